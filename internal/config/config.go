@@ -132,6 +132,7 @@ type Mirror struct {
 	RetryBackoffMin        Duration `yaml:"retry_backoff_min" doc:"First pause before a FAILED partition is tried again; doubles, with jitter."`
 	RetryBackoffMax        Duration `yaml:"retry_backoff_max" doc:"Longest such pause."`
 	RetryAttempts          int      `yaml:"retry_attempts" doc:"Tries before a FAILED partition waits for the operator."`
+	WatchAfterStop         Duration `yaml:"watch_after_stop" doc:"How long after a stop Lockstep goes on watching the source's ends, and counts the records that are still written there. 0: it does not watch."`
 
 	contradicts bool // unclean_leader_election and its aliases differ
 }
@@ -242,6 +243,7 @@ func DefaultMirror() Mirror {
 		RetryBackoffMin:        Duration(100 * time.Millisecond),
 		RetryBackoffMax:        Duration(300 * time.Second),
 		RetryAttempts:          20,
+		WatchAfterStop:         Duration(7 * 24 * time.Hour),
 	}
 }
 
