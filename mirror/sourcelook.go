@@ -107,14 +107,16 @@ func only(all *kmsg.MetadataResponse, topics map[string]kadm.TopicDetail) *kmsg.
 // lookResult is a look and how it went.
 type lookResult struct {
 	*sourceLook
-	err error
+	asked time.Time // when the look began, whether or not it succeeded
+	err   error
 }
 
 func (s *source) looks(ctx context.Context) lookResult {
 	ctx, cancel := context.WithTimeout(ctx, syncLimit)
 	defer cancel()
+	asked := time.Now()
 	l, err := s.look(ctx)
-	return lookResult{l, err}
+	return lookResult{l, asked, err}
 }
 
 // unfetched are the source brokers that will be asked for ends before anything is

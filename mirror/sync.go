@@ -34,6 +34,7 @@ type source struct {
 	life   context.Context // of Manager.Run; nil before
 	led    sourceLedger
 	reach  reach
+	rounds syncRounds
 
 	mu     sync.Mutex
 	id     string                // cluster id of the source
@@ -101,6 +102,7 @@ func (s *source) syncs(ctx context.Context) error {
 			err = s.sync(ctx, last.sourceLook)
 		}
 		s.setErr(err)
+		s.rounds.finish(last.asked, err)
 		s.wake.wake()
 		var again <-chan time.Time
 		pending := false

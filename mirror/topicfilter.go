@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
@@ -49,7 +50,7 @@ func wholeNames(what string, list []string) ([]*regexp.Regexp, error) {
 
 // Match says whether a topic is mirrored, if it is no internal one.
 func (f *TopicFilter) Match(topic string) bool {
-	return matches(f.include, topic) && !matches(f.exclude, topic)
+	return matches(f.include, topic) && !matches(f.exclude, topic) && !ownTopic(topic)
 }
 
 // Excluded says whether an expression of topics.exclude matches.
@@ -67,7 +68,7 @@ func (f *TopicFilter) Select(topic string, internal bool) (ok bool, why string) 
 		return false, fmt.Sprintf("excluded: it matches %q of topics.exclude", x[len(`\A(?:`):len(x)-len(`)\z`)])
 	}
 	switch {
-	case ownTopics[topic]:
+	case ownTopic(topic):
 		return false, "a topic of Lockstep itself: it is never mirrored"
 	case internal && !f.named[topic]:
 		return false, "internal: the source's brokers keep their own data in it; to mirror it all the same, name it exactly in topics.include"
@@ -75,8 +76,10 @@ func (f *TopicFilter) Select(topic string, internal bool) (ok bool, why string) 
 	return true, ""
 }
 
-// ownTopics belong to the Lockstep in front of the source.
-var ownTopics = map[string]bool{ledger.Topic: true, "__lockstep_probe": true}
+// ownTopic reports whether a Lockstep keeps its own data in a topic.
+func ownTopic(topic string) bool {
+	return topic == ledger.Topic || topic == "__lockstep_probe" || strings.HasPrefix(topic, "__lockstep_spool")
+}
 
 func matches(res []*regexp.Regexp, s string) bool {
 	return slices.ContainsFunc(res, func(re *regexp.Regexp) bool { return re.MatchString(s) })
