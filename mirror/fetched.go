@@ -40,6 +40,9 @@ func (p *Partition) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopi
 	if p.tail.position >= p.stats.sourceEnd {
 		p.stats.caughtUp = p.stats.lastFetch // it was, up to this answer
 	}
+	if a.HighWatermark >= 0 {
+		p.stats.sourceHigh = a.HighWatermark
+	}
 	if a.LastStableOffset >= 0 {
 		p.stats.sourceEnd = a.LastStableOffset
 	} else if a.HighWatermark >= 0 {

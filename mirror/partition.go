@@ -136,6 +136,7 @@ type Partition struct {
 // stats are numbers for lag and describe.
 type stats struct {
 	sourceStart, sourceEnd int64 // end: last stable offset; -1 unknown
+	sourceHigh             int64 // the high watermark that was heard last; -1 unknown
 	caughtUp               time.Time
 	lastFetch, lastAppend  time.Time
 	bytes, records         int64 // appended, for the mean record size
@@ -151,7 +152,7 @@ func newPartition(e *Engine, s Spec) *Partition {
 		wake: make(wakeChan, 1), stop: func() {},
 		src: leader{broker: -1, epoch: -1}, dst: leader{broker: -1, epoch: -1},
 		unsure: -1, mayShow: -1, asked: -1, todo: todo{advance: -1},
-		stats: stats{sourceStart: -1, sourceEnd: -1, verified: -1, caughtUp: time.Now()},
+		stats: stats{sourceStart: -1, sourceEnd: -1, sourceHigh: -1, verified: -1, caughtUp: time.Now()},
 		saved: ledger.Checkpoint{Position: -1}, held: heldBack{offset: -1},
 	}
 	if p.keepTombs <= 0 {

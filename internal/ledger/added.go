@@ -106,16 +106,23 @@ func (w *Writer) PutACLs(ctx context.Context, a *ACLs) error {
 // putNamed writes an entry that belongs to no partition, and waits until the
 // view has it. One that can't be read here is not overwritten.
 func (w *Writer) putNamed(ctx context.Context, key string, value []byte) error {
-	if err := w.view.Broken()[key]; err != nil {
-		return fmt.Errorf("not overwritten: %w", err)
+	return w.putNamedIn(ctx, PartitionFor(key, Partitions), entry{key: key, value: value})
+}
+
+// putNamedIn is putNamed for several entries of ledger partition n.
+func (w *Writer) putNamedIn(ctx context.Context, n int32, es ...entry) error {
+	broken := w.view.Broken()
+	for _, e := range es {
+		if err := broken[e.key]; err != nil {
+			return fmt.Errorf("not overwritten: %w", err)
+		}
 	}
-	if err := w.named(ctx, entry{key: key, value: value}); err != nil {
+	if err := w.plain(ctx, n, es...); err != nil {
 		return err
 	}
-	n := PartitionFor(key, Partitions)
 	end, err := w.end(ctx, n)
 	if err != nil {
-		return fmt.Errorf("ledger entry %q: its end: %w", key, err)
+		return fmt.Errorf("ledger entry %q: its end: %w", es[0].key, err)
 	}
 	return w.view.WaitFor(ctx, n, end)
 }
@@ -136,11 +143,17 @@ func (v *View) applyNamed(c change) {
 		v.configs[c.key.ID] = x
 	case *ACLs:
 		v.acls[c.key.ID] = x
+	case *Note:
+		v.notes.Store(noteKeyOf(c.key), x)
 	default:
 		if c.err != nil {
 			v.broken[key] = c.err
 			switch c.key.Kind {
 			case KindMirror: // what was known stays: a switch must not fall back by itself
+				return
+			case KindNote:
+				k := noteKeyOf(c.key)
+				v.notes.Store(k, &Note{Subject: k.subject, ID: k.id, err: c.err})
 				return
 			case KindInstance: // it is there, and has acknowledged nothing that is known
 				v.instances[c.key.ID] = unreadable(c.key.ID, time.Now().Add(v.opts.Lease))
@@ -161,6 +174,8 @@ func (v *View) dropNamed(k Key) {
 		delete(v.configs, k.ID)
 	case KindACLs:
 		delete(v.acls, k.ID)
+	case KindNote:
+		v.notes.Delete(noteKeyOf(k))
 	}
 }
 
@@ -179,6 +194,9 @@ func (v *View) named() []Key {
 	}
 	for id := range maps.Keys(v.acls) {
 		add(KindACLs, id)
+	}
+	for _, n := range v.notes.Range {
+		add(KindNote, n.(*Note).Subject+"/"+n.(*Note).ID)
 	}
 	return out
 }

@@ -57,11 +57,6 @@ type recordJSON struct {
 	CutAt         int64        `json:"cutAt,omitempty"`
 }
 
-type commandJSON struct {
-	V int `json:"v"`
-	Command
-}
-
 type mirrorSettingsJSON struct {
 	V int `json:"v"`
 	MirrorSettings
@@ -77,37 +72,9 @@ type aclsJSON struct {
 	ACLs
 }
 
-type checkpointJSON struct {
-	V         int    `json:"v"`
-	Topic     string `json:"topic"`
-	Partition int32  `json:"partition"`
-	Lineage   string `json:"lineage"`
-	Gen       int16  `json:"gen"`
-
-	VEnd      int64 `json:"vEnd"`
-	ChainEnd  int64 `json:"chainEnd"`
-	P         int64 `json:"p"`
-	Position  int64 `json:"position"`
-	LastEpoch int32 `json:"lastEpoch"`
-	EndShown  int64 `json:"endShown"`
-	SourceEnd int64 `json:"sourceEnd"`
-	Open      bool  `json:"open,omitempty"`
-	Under     int16 `json:"under,omitempty"`
-
-	StateEpoch int64     `json:"stateEpoch,omitempty"`
-	CaughtUp   time.Time `json:"caughtUp,omitzero"`
-
-	At       time.Time `json:"at"`
-	Released bool      `json:"released,omitempty"`
-}
-
-type instanceJSON struct {
-	V int `json:"v"`
-	Instance
-}
-
 // Decode reads an entry of the ledger topic: a *[Record], a *[Checkpoint], a
-// *[Command], an *[Instance], *[MirrorSettings], *[TopicConfigs] or *[ACLs] by the kind of its key; nil for a nil value (a tombstone). Every
+// *[Command], an *[Instance], *[MirrorSettings], *[TopicConfigs], *[ACLs] or a
+// *[Note] by the kind of its key; nil for a nil value (a tombstone). Every
 // error names the key. What can't be read whole and for certain is an error:
 // another format number ([ErrNewer]), an unknown field, a value that belongs
 // to another key, a virtual log that breaks its invariants.
@@ -140,6 +107,8 @@ func decodeAs(k Key, value []byte) (any, error) {
 		return decodeTopicConfigs(k, value)
 	case KindACLs:
 		return decodeACLs(k, value)
+	case KindNote:
+		return decodeNote(k, value)
 	}
 	return decodeRecord(k, value)
 }
@@ -178,49 +147,6 @@ func decodeRecord(k Key, value []byte) (*Record, error) {
 		return nil, fmt.Errorf("virtual log: %w", err)
 	}
 	return r, nil
-}
-
-func decodeCheckpoint(k Key, value []byte) (*Checkpoint, error) {
-	var j checkpointJSON
-	if err := unmarshal(value, k.Kind, &j); err != nil {
-		return nil, err
-	}
-	if j.Topic != k.Topic || j.Partition != k.Partition {
-		return nil, fmt.Errorf("the value is about %s", CheckpointKey(j.Topic, j.Partition))
-	}
-	return &Checkpoint{
-		Topic: j.Topic, Partition: j.Partition, Lineage: j.Lineage, Gen: j.Gen,
-		V: j.VEnd, ChainEnd: j.ChainEnd, P: j.P, Position: j.Position, LastEpoch: j.LastEpoch, EndShown: j.EndShown, SourceEnd: j.SourceEnd, Open: j.Open, Under: j.Under,
-		StateEpoch: j.StateEpoch, CaughtUp: j.CaughtUp, At: j.At, Released: j.Released,
-	}, nil
-}
-
-func decodeInstance(k Key, value []byte) (*Instance, error) {
-	var j instanceJSON
-	if err := unmarshal(value, k.Kind, &j); err != nil {
-		return nil, err
-	}
-	if j.ID != k.ID {
-		return nil, fmt.Errorf("the value is about instance %q", j.ID)
-	}
-	if n := len(j.Applied); n != 0 && n != Partitions {
-		return nil, fmt.Errorf("%d acknowledged offsets, want %d", n, Partitions)
-	}
-	return &j.Instance, nil
-}
-
-func decodeCommand(k Key, value []byte) (*Command, error) {
-	var j commandJSON
-	if err := unmarshal(value, k.Kind, &j); err != nil {
-		return nil, err
-	}
-	switch {
-	case j.Topic != k.Topic || j.Partition != k.Partition:
-		return nil, fmt.Errorf("the value is about %s", CommandKey(j.Topic, j.Partition))
-	case j.Desired != "" && !j.Desired.Valid():
-		return nil, fmt.Errorf("unknown desired state %q", j.Desired)
-	}
-	return &j.Command, nil
 }
 
 func decodeMirrorSettings(k Key, value []byte) (*MirrorSettings, error) {
@@ -266,7 +192,7 @@ func unmarshal(value []byte, kind Kind, into any) error {
 		return err
 	}
 	switch {
-	case format > kind.Format():
+	case format > kind.baseFormat() && format > kind.Format():
 		return fmt.Errorf("format %d, newest known here %d: %w", format, kind.Format(), ErrNewer)
 	case format < 1:
 		return fmt.Errorf("garbled: format %d", format)
@@ -303,15 +229,15 @@ func formatOf(value []byte) (int, error) {
 	return format, nil
 }
 
-// Encode writes a value in the newest format. Like [Decode] it refuses a
+// Encode writes a value in the oldest format that holds it. Like [Decode] it refuses a
 // record whose virtual log breaks its invariants: what is written could not be
 // read back.
 func (r *Record) Encode() ([]byte, error) {
 	if err := r.Log.Validate(); err != nil {
 		return nil, fmt.Errorf("ledger entry %q: virtual log: %w", r.Key(), err)
 	}
-	return r.check(json.Marshal(recordJSON{
-		V: KindRecord.Format(), Mirror: r.Mirror, Topic: r.Topic, Partition: r.Partition,
+	return r.check(marshal(KindRecord, r.Key(), &recordJSON{
+		Mirror: r.Mirror, Topic: r.Topic, Partition: r.Partition,
 		State: r.State, Desired: r.Desired, Previous: r.Previous, StateEpoch: r.StateEpoch, Error: r.Error, Retries: r.Retries,
 		Log: r.Log, Shadow: r.Shadow, Lacks: r.Lacks, Cleaner: r.Cleaner, CopyFrom: r.CopyFrom, Plain: r.Plain,
 		Lineage: r.Lineage, TopicID: r.TopicID, SourceTopicID: r.SourceTopicID, SourceCluster: r.SourceCluster,
@@ -324,7 +250,7 @@ func (r *Record) Encode() ([]byte, error) {
 // nobody could.
 func (r *Record) check(b []byte, err error) ([]byte, error) {
 	if err != nil {
-		return nil, fmt.Errorf("ledger entry %q: %w", r.Key(), err)
+		return nil, err
 	}
 	if _, err := Decode([]byte(r.Key()), b); err != nil {
 		return nil, fmt.Errorf("not written: %w", err)
@@ -332,60 +258,17 @@ func (r *Record) check(b []byte, err error) ([]byte, error) {
 	return b, nil
 }
 
-// Encode writes a value in the newest format.
-func (c *Checkpoint) Encode() ([]byte, error) {
-	b, err := json.Marshal(checkpointJSON{
-		V: KindCheckpoint.Format(), Topic: c.Topic, Partition: c.Partition, Lineage: c.Lineage, Gen: c.Gen,
-		VEnd: c.V, ChainEnd: c.ChainEnd, P: c.P, Position: c.Position, LastEpoch: c.LastEpoch, EndShown: c.EndShown, SourceEnd: c.SourceEnd, Open: c.Open, Under: c.Under,
-		StateEpoch: c.StateEpoch, CaughtUp: c.CaughtUp, At: c.At, Released: c.Released,
-	})
-	if err != nil {
-		return nil, fmt.Errorf("ledger entry %q: %w", c.Key(), err)
-	}
-	return b, nil
-}
-
-// Encode writes a value in the newest format.
-func (i *Instance) Encode() ([]byte, error) {
-	b, err := json.Marshal(instanceJSON{V: KindInstance.Format(), Instance: *i})
-	if err != nil {
-		return nil, fmt.Errorf("ledger entry %q: %w", i.Key(), err)
-	}
-	return b, nil
-}
-
-// Encode writes a value in the newest format.
-func (c *Command) Encode() ([]byte, error) {
-	b, err := json.Marshal(commandJSON{V: KindCommand.Format(), Command: *c})
-	if err != nil {
-		return nil, fmt.Errorf("ledger entry %q: %w", c.Key(), err)
-	}
-	return b, nil
-}
-
-// Encode writes a value in the newest format.
+// Encode writes a value in the oldest format that holds it.
 func (m *MirrorSettings) Encode() ([]byte, error) {
-	b, err := json.Marshal(mirrorSettingsJSON{V: KindMirror.Format(), MirrorSettings: *m})
-	if err != nil {
-		return nil, fmt.Errorf("ledger entry %q: %w", m.Key(), err)
-	}
-	return b, nil
+	return marshal(KindMirror, m.Key(), &mirrorSettingsJSON{MirrorSettings: *m})
 }
 
-// Encode writes a value in the newest format.
+// Encode writes a value in the oldest format that holds it.
 func (c *TopicConfigs) Encode() ([]byte, error) {
-	b, err := json.Marshal(topicConfigsJSON{V: KindConfigs.Format(), TopicConfigs: *c})
-	if err != nil {
-		return nil, fmt.Errorf("ledger entry %q: %w", c.Key(), err)
-	}
-	return b, nil
+	return marshal(KindConfigs, c.Key(), &topicConfigsJSON{TopicConfigs: *c})
 }
 
-// Encode writes a value in the newest format.
+// Encode writes a value in the oldest format that holds it.
 func (a *ACLs) Encode() ([]byte, error) {
-	b, err := json.Marshal(aclsJSON{V: KindACLs.Format(), ACLs: *a})
-	if err != nil {
-		return nil, fmt.Errorf("ledger entry %q: %w", a.Key(), err)
-	}
-	return b, nil
+	return marshal(KindACLs, a.Key(), &aclsJSON{ACLs: *a})
 }

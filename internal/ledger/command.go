@@ -1,6 +1,9 @@
 package ledger
 
-import "time"
+import (
+	"fmt"
+	"time"
+)
 
 // Command says where the operator wants a mirror partition. Any instance may
 // write it; the partition's owner acts on it once, when its Seq is above the
@@ -22,3 +25,27 @@ type Command struct {
 
 // Key is the command's key in the ledger topic.
 func (c *Command) Key() string { return CommandKey(c.Topic, c.Partition) }
+
+type commandJSON struct {
+	V int `json:"v"`
+	Command
+}
+
+func decodeCommand(k Key, value []byte) (*Command, error) {
+	var j commandJSON
+	if err := unmarshal(value, k.Kind, &j); err != nil {
+		return nil, err
+	}
+	switch {
+	case j.Topic != k.Topic || j.Partition != k.Partition:
+		return nil, fmt.Errorf("the value is about %s", CommandKey(j.Topic, j.Partition))
+	case j.Desired != "" && !j.Desired.Valid():
+		return nil, fmt.Errorf("unknown desired state %q", j.Desired)
+	}
+	return &j.Command, nil
+}
+
+// Encode writes a value in the oldest format that holds it.
+func (c *Command) Encode() ([]byte, error) {
+	return marshal(KindCommand, c.Key(), &commandJSON{Command: *c})
+}

@@ -1,6 +1,9 @@
 package ledger
 
-import "time"
+import (
+	"fmt"
+	"time"
+)
 
 // Instance is what one running Lockstep says about itself. Only it writes its
 // record.
@@ -30,3 +33,27 @@ func unreadable(id string, until time.Time) *Instance {
 
 // Key is the instance's key in the ledger topic.
 func (i *Instance) Key() string { return InstanceKey(i.ID) }
+
+type instanceJSON struct {
+	V int `json:"v"`
+	Instance
+}
+
+func decodeInstance(k Key, value []byte) (*Instance, error) {
+	var j instanceJSON
+	if err := unmarshal(value, k.Kind, &j); err != nil {
+		return nil, err
+	}
+	if j.ID != k.ID {
+		return nil, fmt.Errorf("the value is about instance %q", j.ID)
+	}
+	if n := len(j.Applied); n != 0 && n != Partitions {
+		return nil, fmt.Errorf("%d acknowledged offsets, want %d", n, Partitions)
+	}
+	return &j.Instance, nil
+}
+
+// Encode writes a value in the oldest format that holds it.
+func (i *Instance) Encode() ([]byte, error) {
+	return marshal(KindInstance, i.Key(), &instanceJSON{Instance: *i})
+}

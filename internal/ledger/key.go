@@ -19,19 +19,11 @@ const (
 	KindMirror                     // m//name
 	KindConfigs                    // t//topic
 	KindACLs                       // a//mirror/shard
+	KindNote                       // n//subject/id
 )
 
-// Format is the newest value format of a kind that this program reads, and the
-// one that it writes. A field more, another meaning of one, or of its absence,
-// is a new number for its kind (of a record: of all that it holds): an older
-// program refuses it ([ErrNewer]) and must not rewrite it, while what has not
-// changed stays readable for it. Files under testdata hold the formats to this.
-func (k Kind) Format() int {
-	if k == KindRecord {
-		return 4 // cleaner, copyFrom, plain and shadow.anew say something by their absence
-	}
-	return 2
-}
+// named reports whether entries of the kind belong to no mirror partition.
+func (k Kind) named() bool { return k != KindRecord && k != KindCheckpoint && k != KindCommand }
 
 // Key is a key of the ledger topic, taken apart. Topic names can't contain a
 // slash, so the number and place of the slashes tell the kinds apart whatever
@@ -40,7 +32,7 @@ type Key struct {
 	Kind      Kind
 	Topic     string
 	Partition int32
-	ID        string // of an instance, a mirror's name, a topic, or mirror/shard
+	ID        string // of an instance, a mirror's name, a topic, mirror/shard, or subject/id
 }
 
 const (
@@ -50,6 +42,7 @@ const (
 	mirrorPrefix     = "m//"
 	configsPrefix    = "t//"
 	aclsPrefix       = "a//"
+	notePrefix       = "n//"
 )
 
 // RecordKey is the key of a mirror partition's [Record].
@@ -111,6 +104,12 @@ func ParseKey(b []byte) (Key, error) {
 		}
 		return Key{Kind: KindACLs, ID: id}, nil
 	}
+	if id, ok := strings.CutPrefix(s, notePrefix); ok {
+		if subject, rest, _ := strings.Cut(id, "/"); subject == "" || rest == "" {
+			return Key{}, errors.New("ledger key " + strconv.Quote(s) + ": want n//subject/id")
+		}
+		return Key{Kind: KindNote, ID: id}, nil
+	}
 	k := Key{Kind: KindRecord}
 	rest := s
 	if strings.Count(s, "/") == 2 {
@@ -151,6 +150,8 @@ func (k Key) String() string {
 		return ConfigsKey(k.ID)
 	case KindACLs:
 		return aclsPrefix + k.ID
+	case KindNote:
+		return notePrefix + k.ID
 	}
 	return RecordKey(k.Topic, k.Partition)
 }
@@ -158,8 +159,12 @@ func (k Key) String() string {
 // LedgerPartition is where the key belongs: a checkpoint lies with its record,
 // so that one owner, with one transactional id, writes both.
 func (k Key) LedgerPartition() int32 {
-	switch k.Kind {
-	case KindInstance, KindMirror, KindConfigs, KindACLs:
+	if k.Kind == KindNote {
+		// A note whose id is a RecordKey lies with that record, so every view takes
+		// the two in in the order in which they were written.
+		return PartitionFor(noteKeyOf(k).id, Partitions)
+	}
+	if k.Kind.named() {
 		return PartitionFor(k.String(), Partitions)
 	}
 	return PartitionFor(RecordKey(k.Topic, k.Partition), Partitions)

@@ -16,7 +16,7 @@ const Topic = "__mirror_state"
 // partition, so the number never changes ([EnsureTopic] and [View] check it).
 const Partitions = 50
 
-// State of a mirror partition (facts §1).
+// State of a mirror partition.
 type State = epoch.State
 
 // ID is a Kafka topic id.
@@ -51,7 +51,7 @@ func (id *ID) UnmarshalText(b []byte) error {
 // Record is what the ledger knows about one mirror partition. Records that
 // come from a [View] are shared: change a [Record.Next], never the original.
 type Record struct {
-	V         int // format read; Encode always writes the newest, [Kind.Format]
+	V         int // the format that was read; Encode ignores it
 	Mirror    string
 	Topic     string
 	Partition int32
@@ -114,16 +114,6 @@ type Record struct {
 type Cut struct {
 	From int64 `json:"from"`
 	End  int64 `json:"end"`
-}
-
-// Left is what a stop leaves behind: up to where the source was mirrored, and
-// how far it went as far as is known.
-type Left struct {
-	Offset    int64     `json:"offset"`       // LMO: the first source offset that is not here
-	Epoch     int32     `json:"epoch"`        // of the last mirrored batch, -1: none
-	Timestamp int64     `json:"timestamp"`    // largest one of the last mirrored batch, ms; -1: not known
-	SourceEnd int64     `json:"sourceEnd"`    // the source's last known end, -1: not known
-	At        time.Time `json:"at,omitempty"` // when stopped
 }
 
 // Pair is what a finished mirroring left behind: up to where this log and that

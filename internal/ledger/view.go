@@ -16,7 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// DefaultLease is how old the last full read of the ledger may be (DESIGN §4).
+// DefaultLease is how old the last full read of the ledger may be.
 const DefaultLease = 10 * time.Second
 
 // ViewOptions of a [View]. Client is required, the rest has defaults.
@@ -40,6 +40,7 @@ type View struct {
 	log  *slog.Logger
 
 	index   *index
+	notes   sync.Map // noteKey to *Note
 	version atomic.Uint64
 	fresh   atomic.Pointer[time.Time] // every partition was read to its end at or after this
 	until   atomic.Pointer[time.Time] // not fresh from then on; nil: no bound
@@ -300,8 +301,7 @@ func (v *View) apply(changes []change) {
 	added := map[string]*slot{}
 	touched := map[*slot]bool{} // true: not by a checkpoint alone
 	for _, c := range changes {
-		switch c.key.Kind {
-		case KindInstance, KindMirror, KindConfigs, KindACLs:
+		if c.key.Kind.named() {
 			v.applyNamed(c)
 			continue
 		}

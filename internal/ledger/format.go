@@ -1,0 +1,104 @@
+package ledger
+
+import (
+	"encoding/json"
+	"fmt"
+	"reflect"
+	"strconv"
+)
+
+// A program refuses a value whose format it doesn't know. So that old and new
+// instances can run side by side, every value is written in the oldest format
+// that holds it: a field that was added after the base format carries the tag
+// since:"N", is omitted when empty, and raises the value's format to N when set.
+
+// baseFormat is the oldest format of a kind that this program writes.
+func (k Kind) baseFormat() int {
+	switch k {
+	case KindRecord:
+		return 4
+	case KindNote:
+		return 1
+	}
+	return 2
+}
+
+// stored is the type of a kind's values as they stand in the topic.
+func (k Kind) stored() reflect.Type {
+	switch k {
+	case KindCheckpoint:
+		return reflect.TypeFor[checkpointJSON]()
+	case KindInstance:
+		return reflect.TypeFor[instanceJSON]()
+	case KindCommand:
+		return reflect.TypeFor[commandJSON]()
+	case KindMirror:
+		return reflect.TypeFor[mirrorSettingsJSON]()
+	case KindConfigs:
+		return reflect.TypeFor[topicConfigsJSON]()
+	case KindACLs:
+		return reflect.TypeFor[aclsJSON]()
+	case KindNote:
+		return reflect.TypeFor[noteJSON]()
+	}
+	return reflect.TypeFor[recordJSON]()
+}
+
+// Format is the newest format of a kind that this program reads. It refuses a
+// newer one with [ErrNewer]. Files under testdata pin the fields of each format.
+func (k Kind) Format() int { return max(k.baseFormat(), newestOf(k.stored())) }
+
+func sinceOf(f reflect.StructField) int {
+	tag, ok := f.Tag.Lookup("since")
+	if !ok {
+		return 0
+	}
+	n, _ := strconv.Atoi(tag) // TestFieldsArePinned finds a tag that is no number
+	return n
+}
+
+// newestOf is the highest format that a field of t names, at any depth.
+func newestOf(t reflect.Type) (format int) {
+	switch t.Kind() {
+	case reflect.Pointer, reflect.Slice:
+		return newestOf(t.Elem())
+	case reflect.Struct:
+		for f := range t.Fields() {
+			if f.IsExported() {
+				format = max(format, sinceOf(f), newestOf(f.Type))
+			}
+		}
+	}
+	return format
+}
+
+// neededBy is the highest format that a field which is set in v names.
+func neededBy(v reflect.Value) (format int) {
+	switch v.Kind() {
+	case reflect.Pointer:
+		return neededBy(v.Elem())
+	case reflect.Slice:
+		for i := 0; i < v.Len() && v.Type().Elem().Kind() == reflect.Struct; i++ {
+			format = max(format, neededBy(v.Index(i)))
+		}
+	case reflect.Struct:
+		for f, x := range v.Fields() {
+			empty := x.IsZero() || (x.Kind() == reflect.Slice || x.Kind() == reflect.Map) && x.Len() == 0
+			if f.IsExported() && !empty {
+				format = max(format, sinceOf(f), neededBy(x))
+			}
+		}
+	}
+	return format
+}
+
+// marshal encodes a pointer to a kind's stored type, and fills in its format.
+func marshal(kind Kind, key string, stored any) ([]byte, error) {
+	v := reflect.ValueOf(stored).Elem()
+	v.FieldByName("V").SetInt(int64(max(kind.baseFormat(), neededBy(v))))
+	b, err := json.Marshal(stored)
+	if err != nil {
+		return nil, fmt.Errorf("ledger entry %q: %w", key, err)
+	}
+	return b, nil
+}
