@@ -82,6 +82,8 @@ type Manager struct {
 	end     context.CancelFunc
 	ahead   sync.Once // LookAhead
 	wg      sync.WaitGroup
+
+	warnings warnings
 }
 
 // New connects nothing yet.

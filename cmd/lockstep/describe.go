@@ -60,6 +60,7 @@ on the destination; age is the time since it was in step last.
 				Partitions []control.Partition `json:"partitions"`
 				Topics     []control.Topic     `json:"topics"` // not mirrored, and why
 				LeftOut    int                 `json:"left_out,omitempty"`
+				Warnings   []control.Warning   `json:"warnings,omitempty"`
 			}
 			if err := c.Get(cmd.Context(), "/v1/topics", q, &got); err != nil {
 				return err
@@ -84,7 +85,10 @@ on the destination; age is the time since it was in step last.
 			if err != nil {
 				return err
 			}
-			return printTopics(cmd, got.Topics, got.LeftOut)
+			if err := printTopics(cmd, got.Topics, got.LeftOut); err != nil {
+				return err
+			}
+			return printWarnings(cmd, got.Warnings)
 		},
 	}
 	to.flags(cmd)
@@ -109,6 +113,23 @@ func printTopics(cmd *cobra.Command, ts []control.Topic, left int) error {
 	if left > 0 {
 		_, err := fmt.Fprintf(cmd.OutOrStdout(), "%d more are not listed.\n", left)
 		return err
+	}
+	return nil
+}
+
+// printWarnings prints one line for each warning.
+func printWarnings(cmd *cobra.Command, ws []control.Warning) error {
+	for _, w := range ws {
+		about := ""
+		switch {
+		case w.Topic != "":
+			about = "topic " + w.Topic + ": "
+		case w.Mirror != "":
+			about = "mirror " + w.Mirror + ": "
+		}
+		if _, err := fmt.Fprintf(cmd.OutOrStdout(), "WARNING: %s%s\n", about, w.Text); err != nil {
+			return err
+		}
 	}
 	return nil
 }

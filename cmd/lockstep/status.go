@@ -31,6 +31,7 @@ transaction open on the source holds back, or that are not where they are wanted
 				Mirrors    []control.MirrorStatus `json:"mirrors"`
 				Partitions []control.Partition    `json:"partitions"` // those that need attention
 				Topics     []control.Topic        `json:"topics"`     // that failed as a whole
+				Warnings   []control.Warning      `json:"warnings,omitempty"`
 			}
 			if err := c.Get(cmd.Context(), "/v1/topics", nil, &got); err != nil {
 				return err
@@ -67,10 +68,14 @@ transaction open on the source holds back, or that are not where they are wanted
 				return err
 			}
 			if len(got.Partitions) == 0 {
-				_, err := fmt.Fprintln(cmd.OutOrStdout(), allWell(len(got.Topics), len(all.Partitions)))
+				_, err = fmt.Fprintln(cmd.OutOrStdout(), allWell(len(got.Topics), len(all.Partitions)))
+			} else {
+				err = printPartitions(cmd, got.Partitions)
+			}
+			if err != nil {
 				return err
 			}
-			return printPartitions(cmd, got.Partitions)
+			return printWarnings(cmd, got.Warnings)
 		},
 	}
 	to.flags(cmd)

@@ -40,7 +40,12 @@ func API(s *control.Service) map[string]http.HandlerFunc {
 				return
 			}
 			t, left, err := s.Topics(sel)
-			answer(w, map[string]any{"topics": t, "left_out": left}, err)
+			if err != nil {
+				answer(w, nil, err)
+				return
+			}
+			warnings, err := s.Warnings(sel)
+			answer(w, map[string]any{"topics": t, "left_out": left, "warnings": warnings}, err)
 		},
 		"GET /v1/acls": func(w http.ResponseWriter, r *http.Request) {
 			a, err := s.ACLs(r.Context(), r.URL.Query().Get("mirror"))

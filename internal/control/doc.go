@@ -39,6 +39,8 @@ type Options struct {
 	// SourceAway says since when a mirror's source has not answered this instance,
 	// and why; zero: it does. nil: not known.
 	SourceAway func(mirror string) (since time.Time, why string)
+	// Warnings returns this instance's warnings. nil: it has none.
+	Warnings func() []Warning
 	// ACLs is what a sync of a mirror's ACLs would change now. nil: not known.
 	ACLs func(ctx context.Context, mirror string) (*ACLs, error)
 	// Groups are the group offsets that this instance knows, of those that keep

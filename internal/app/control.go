@@ -1,0 +1,20 @@
+package app
+
+import "github.com/lockstep-kafka/lockstep/internal/control"
+
+// withMirrors adds to o what the control service asks of the running mirrors.
+func (a *app) withMirrors(o control.Options) control.Options {
+	o.Warnings = a.warnings
+	return o
+}
+
+// warnings returns what status and describe warn about.
+func (a *app) warnings() []control.Warning {
+	out := []control.Warning{}
+	if m := a.mirrors.manager(); m != nil {
+		for _, w := range m.Warnings() {
+			out = append(out, control.Warning(w))
+		}
+	}
+	return out
+}

@@ -1,0 +1,29 @@
+package control
+
+// Warning describes something that would cost data at a failover, although
+// mirroring goes on.
+type Warning struct {
+	Mirror string `json:"mirror,omitempty"` // empty when it concerns the whole instance
+	Topic  string `json:"topic,omitempty"`  // empty when it concerns the whole mirror
+	Kind   string `json:"kind"`
+	Text   string `json:"text"`
+}
+
+// Warnings returns this instance's warnings about the selected topics, their
+// mirrors and the instance itself.
+func (s *Service) Warnings(sel Selection) ([]Warning, error) {
+	match, err := sel.matcher(false)
+	if err != nil {
+		return nil, err
+	}
+	out := []Warning{}
+	if s.o.Warnings == nil {
+		return out, nil
+	}
+	for _, w := range s.o.Warnings() {
+		if (w.Topic == "" || match(w.Topic)) && (sel.Mirror == "" || w.Mirror == "" || sel.Mirror == w.Mirror) {
+			out = append(out, w)
+		}
+	}
+	return out, nil
+}
