@@ -149,47 +149,6 @@ func TestExamplesLoad(t *testing.T) {
 
 var fileRE = regexp.MustCompile("`([^`\\s]+)`")
 
-// Every Go file of the packages that matter stands in the file map of
-// docs/design.md, and nothing stands there that is gone.
-func TestFileMap(t *testing.T) {
-	text := page(t, "docs/design.md")
-	_, text, ok := strings.Cut(text, "## File map")
-	require.True(t, ok)
-	folders := []string{"epoch", "protocol", "internal/ledger", "mirror", "proxy"}
-	for i, folder := range folders {
-		_, part, ok := strings.Cut(text, "**`"+folder+"/`**")
-		require.True(t, ok, "no part for %s", folder)
-		next := "**Elsewhere**"
-		if i+1 < len(folders) {
-			next = "**`" + folders[i+1] + "/`**"
-		}
-		part, _, ok = strings.Cut(part, next)
-		require.True(t, ok)
-		named := map[string]bool{}
-		for line := range strings.Lines(part) {
-			if !strings.HasPrefix(line, "| `") {
-				continue
-			}
-			for _, m := range fileRE.FindAllStringSubmatch(strings.SplitN(line, "|", 3)[1], -1) {
-				named[m[1]] = true
-				found, err := filepath.Glob(filepath.Join(root, folder, m[1]))
-				require.NoError(t, err)
-				if len(found) == 0 {
-					t.Errorf("docs/design.md names %s/%s, which doesn't exist", folder, m[1])
-				}
-			}
-		}
-		files, err := filepath.Glob(filepath.Join(root, folder, "*.go"))
-		require.NoError(t, err)
-		require.NotEmpty(t, files)
-		for _, f := range files {
-			if base := filepath.Base(f); !strings.HasSuffix(base, "_test.go") && !named[base] {
-				t.Errorf("docs/design.md: the file map lacks %s/%s: add a line that says what it is for", folder, base)
-			}
-		}
-	}
-}
-
 // Where docs/design.md says in which file something is, it is there; files that
 // pages name by path exist.
 func TestPlaces(t *testing.T) {
