@@ -8,7 +8,7 @@ import (
 	"math"
 )
 
-// The slow path: batches that a broker won't take as they are (DESIGN §6), and
+// The slow path: batches that a broker won't take as they are, and
 // everything else that has to look at records. For a worker pool, never an
 // event loop.
 //
@@ -32,6 +32,11 @@ import (
 // deltas say so already only the header changes. The way back is the attribute
 // bit (RestoreLogAppend): clients then take maxTimestamp for every record. What
 // the producer thought is lost; no client of the source could see it.
+//
+// Emptied batches. Kafka 4's cleaner keeps the last batch of a cleaning round as
+// a bare header when it removes all its records (KAFKA-17076). The source's
+// lastOffsetDelta goes with the records, so such a batch counts for the offsets
+// that its header names. That is never too many, and the rest is a hole.
 //
 // Delete horizon. With attribute bit 6 the base timestamp is the horizon and
 // deltas are relative to that (DefaultRecordBatch), so both keep it.
@@ -58,14 +63,16 @@ func Densify(b Batch, logAppend bool, maxOut int) (Batch, error) {
 
 // Undensify returns a renumbered batch as the source had it, at v and with
 // leader epoch, producer fields -1; logAppend: the stamp's flag. The result
-// shares nothing with b. Errors as of Densify; ErrCorruptBatch too when a
-// record lacks its header.
+// shares nothing with b. A batch that the cleaner has emptied stays empty.
+// Errors: ErrCRC, ErrCodec, ErrTooLarge, and ErrCorruptBatch, also when a record
+// lacks its header.
 func Undensify(b Batch, v int64, epoch int32, logAppend bool) (Batch, error) {
 	return NewRecoder(DefaultMaxOut).Undensify(b, v, epoch, logAppend)
 }
 
 // VirtualCount is the number of offsets that a renumbered batch took on the
-// source: its lastOffsetDelta there + 1. Errors as of Undensify.
+// source: its lastOffsetDelta there + 1. For a batch that the cleaner has emptied
+// it is the number of offsets that the batch takes here. Errors as of Undensify.
 func VirtualCount(b Batch) (int64, error) { return NewRecoder(DefaultMaxOut).VirtualCount(b) }
 
 // Records calls f for each record until f returns false. The view dies with the
@@ -153,10 +160,10 @@ func (r *Recoder) Densify(b Batch, logAppend bool) (Batch, error) {
 // Undensify: see the function of this name.
 func (r *Recoder) Undensify(b Batch, v int64, epoch int32, logAppend bool) (Batch, error) {
 	switch {
-	case b.NumRecords() == 0:
-		return nil, ErrEmptyBatch
 	case !b.CheckCRC():
 		return nil, ErrCRC
+	case b.NumRecords() == 0:
+		return HoleBatch(v, v+int64(b.LastOffsetDelta())+1, epoch), nil
 	}
 	previous, last := int32(-1), int32(-1)
 	err := r.rebuild(b, func(rec *RecordView) error {
@@ -193,10 +200,10 @@ func (r *Recoder) Undensify(b Batch, v int64, epoch int32, logAppend bool) (Batc
 // VirtualCount: see the function of this name.
 func (r *Recoder) VirtualCount(b Batch) (int64, error) {
 	switch {
-	case b.NumRecords() == 0:
-		return 0, ErrEmptyBatch
 	case !b.CheckCRC():
 		return 0, ErrCRC
+	case b.NumRecords() == 0:
+		return int64(b.LastOffsetDelta()) + 1, nil
 	}
 	count := int64(0)
 	err := r.each(b, func(rec *RecordView) error {

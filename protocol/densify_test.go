@@ -355,8 +355,12 @@ func TestSlowPathRefuses(t *testing.T) {
 	}
 	_, err = r.Undensify(wrong(onDestination), 1, 1, false)
 	require.ErrorIs(t, err, ErrCRC)
-	_, err = r.Undensify(changed(onDestination, empty), 1, 1, false)
-	require.ErrorIs(t, err, ErrEmptyBatch)
+	emptied, err := r.Undensify(changed(onDestination, empty), 1, 1, false)
+	require.NoError(t, err)
+	require.Equal(t, HoleBatch(1, 1+int64(onDestination.NumRecords()), 1), emptied)
+	count, err := r.VirtualCount(changed(onDestination, empty))
+	require.NoError(t, err)
+	require.EqualValues(t, onDestination.NumRecords(), count)
 	_, err = r.Undensify(dense, 1, 1, false) // no headers of ours
 	require.ErrorIs(t, err, ErrCorruptBatch)
 	_, err = r.VirtualCount(wrong(onDestination))
