@@ -38,6 +38,8 @@ type Conn struct {
 	rtt      time.Duration // 0: nothing answered yet
 	head     []byte        // request header, reused
 
+	mutedUntil time.Time // end of the last answer's throttle time; zero: none
+
 	// Alloc, when set, gives the Buffer for a response larger than allocFrom
 	// bytes, n of them, and may wait. To be set before use.
 	Alloc func(ctx context.Context, n int) (*Buffer, error)
@@ -98,6 +100,9 @@ func (c *Conn) Closed() bool {
 // which owns its memory. The wait is bounded by ctx and the dialer's request
 // timeout.
 func (c *Conn) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+	if err := c.WaitThrottle(ctx); err != nil {
+		return nil, err
+	}
 	if err := c.reauthenticate(ctx); err != nil {
 		return nil, err
 	}
@@ -116,6 +121,7 @@ func (c *Conn) request(ctx context.Context, req kmsg.Request) (kmsg.Response, er
 		c.Close()
 		return nil, fmt.Errorf("%w: %s v%d from %s: %w", ErrNonsense, kmsg.NameForKey(req.Key()), req.GetVersion(), c.addr, err)
 	}
+	c.throttle(ThrottleOf(resp))
 	return resp, nil
 }
 
@@ -124,10 +130,17 @@ func (c *Conn) request(ctx context.Context, req kmsg.Request) (kmsg.Response, er
 // into a Buffer with one reference. wait is added to the request timeout: how
 // long the broker may hold the request on purpose.
 func (c *Conn) RoundTripRaw(ctx context.Context, key, version int16, body net.Buffers, wait time.Duration) (*Buffer, error) {
+	if err := c.WaitThrottle(ctx); err != nil {
+		return nil, err
+	}
 	if err := c.reauthenticate(ctx); err != nil {
 		return nil, err
 	}
-	return c.roundTrip(ctx, key, version, body, wait)
+	buf, err := c.roundTrip(ctx, key, version, body, wait)
+	if err == nil {
+		c.throttle(rawThrottle(key, version, buf.Bytes()))
+	}
+	return buf, err
 }
 
 func (c *Conn) roundTrip(ctx context.Context, key, version int16, body net.Buffers, wait time.Duration) (*Buffer, error) {

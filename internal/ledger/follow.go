@@ -16,6 +16,8 @@ import (
 )
 
 const (
+	// clientID differs from the mirror's, so that the ledger can have its own quota.
+	clientID = "lockstep-ledger"
 	// retryPause is how long a view waits after an error before it asks again.
 	retryPause = 200 * time.Millisecond
 	// fetchPartitionBytes and fetchBytes bound one answer. A larger batch is
@@ -48,7 +50,7 @@ func (f *follower) reset(position int64) {
 // turns out not to be a ledger. Everything else is retried: while the cluster
 // can't be read the view is not fresh, and that is all.
 func (v *View) Run(ctx context.Context) error {
-	opts := append(slices.Clone(v.opts.Client), ledgerVersions(), kgo.ClientID("lockstep-ledger"), kgo.RequestRetries(2))
+	opts := append(slices.Clone(v.opts.Client), ledgerVersions(), kgo.ClientID(clientID), kgo.RequestRetries(2))
 	cl, err := kgo.NewClient(opts...)
 	if err != nil {
 		return fmt.Errorf("ledger: client for the destination: %w", err)
@@ -150,6 +152,7 @@ func triesUnsaid(err error) int {
 // fetchFrom reads the partitions that a broker leads, until it leads none.
 func (r *reader) fetchFrom(ctx context.Context, broker int32) {
 	failed, told := 0, false // in a row
+	var throttledSince time.Time
 	pause := firstPause
 	// What is there is asked for without a wait for more, as long as that gets on.
 	soon := true
@@ -167,6 +170,21 @@ func (r *reader) fetchFrom(ctx context.Context, broker int32) {
 			return
 		}
 		moved, err := r.fetch(ctx, broker, req)
+		if wait, ok := errors.AsType[throttledError](err); ok {
+			if throttledSince.IsZero() {
+				throttledSince = time.Now()
+			}
+			if !told && time.Since(throttledSince)+time.Duration(wait) > r.v.opts.Lease/2 {
+				told = true
+				r.v.log.Warn("ledger: a quota holds back its reading, and mirror topics are refused if that outlasts the lease: give this client id a quota of its own",
+					"broker", broker, "client_id", clientID, "throttle", time.Duration(wait), "lease", r.v.opts.Lease)
+			}
+			// The client would wait too, but within the next fetch's time limit.
+			sleep(ctx, time.Duration(wait))
+			soon = true
+			continue
+		}
+		throttledSince = time.Time{}
 		if err != nil && ctx.Err() == nil {
 			if failed++; !told && failed >= triesUnsaid(err) {
 				told = true
@@ -262,6 +280,9 @@ func (r *reader) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest
 	resp := kresp.(*kmsg.FetchResponse)
 	if err := kerr.ErrorForCode(resp.ErrorCode); err != nil {
 		return false, err
+	}
+	if kconn.Throttled(resp) {
+		return false, throttledError(kconn.ThrottleOf(resp))
 	}
 	var first error
 	some := false
@@ -449,6 +470,12 @@ func (r *reader) lost(p, broker int32, off, start int64, why string) {
 	st.reload = true
 	v.fresh.Store(nil)
 }
+
+// throttledError is the time for which a broker that enforces a quota reads no
+// request (KIP-219).
+type throttledError time.Duration
+
+func (e throttledError) Error() string { return "throttled for " + time.Duration(e).String() }
 
 var errHangs = errors.New("the broker does not answer")
 

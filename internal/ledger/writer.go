@@ -92,7 +92,7 @@ type producer struct {
 
 // NewWriter makes a writer and its client; nothing is sent yet.
 func NewWriter(o WriterOptions) (*Writer, error) {
-	opts := append(slices.Clone(o.Client), ledgerVersions(), kgo.ClientID("lockstep-ledger"))
+	opts := append(slices.Clone(o.Client), ledgerVersions(), kgo.ClientID(clientID))
 	cl, err := kgo.NewClient(opts...)
 	if err != nil {
 		return nil, fmt.Errorf("ledger: client for the destination: %w", err)
