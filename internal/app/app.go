@@ -282,7 +282,7 @@ func proxyLimits(l *config.Limits) proxy.Limits {
 func newControl(c *config.Config, a *app) *control.Service {
 	o := control.Options{View: a.view, Writer: a.writer, ID: a.id, UncleanElections: a.uncleanElections, Ends: a.ends, PartitionCount: a.partitionCount, Topics: a.topics, ACLs: a.acls, Groups: a.groups, SourceAway: a.sourceAway, Unselected: a.unselected}
 	o.Mirrors = declared(c)
-	return control.New(o)
+	return control.New(a.withMirrors(o))
 }
 
 func declared(c *config.Config) (out []control.Mirror) {
