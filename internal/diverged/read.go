@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -221,17 +222,9 @@ func (r *Reader) fetch(ctx context.Context, at part, from int64) ([]byte, error)
 	req.ReplicaID, req.MinBytes, req.MaxBytes, req.MaxWaitMillis = -1, 1, 8<<20, 500
 	req.SessionID, req.SessionEpoch = 0, -1
 	req.Topics = append(req.Topics, rt)
-	kresp, err := r.cl.Broker(int(leader)).Request(ctx, req)
+	a, err := kconn.FetchOne(ctx, r.cl.Broker(int(leader)), req)
 	if err != nil {
 		return nil, err
 	}
-	resp := kresp.(*kmsg.FetchResponse)
-	if err := kerr.ErrorForCode(resp.ErrorCode); err != nil {
-		return nil, err
-	}
-	if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-		return nil, errors.New("the broker's answer lacks the partition")
-	}
-	a := &resp.Topics[0].Partitions[0]
-	return a.RecordBatches, kerr.ErrorForCode(a.ErrorCode)
+	return a.RecordBatches, nil
 }
