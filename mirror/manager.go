@@ -40,6 +40,9 @@ type MirrorOptions struct {
 	// UncleanElections: what the configuration says of epoch.SettingULE; a verb
 	// may say otherwise ([ledger.MirrorSettings]), and [Manager.SetUnclean].
 	UncleanElections bool
+	// WatchAfterStop is how long the source of a STOPPED partition is watched for
+	// further writes. 0 turns that off.
+	WatchAfterStop time.Duration
 	Tuning
 }
 

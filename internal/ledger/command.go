@@ -21,6 +21,9 @@ type Command struct {
 	DiscardLocal bool      `json:"discardLocal,omitempty"` // start: drop local records that the source lacks
 	By           string    `json:"by,omitempty"`           // who asked
 	At           time.Time `json:"at"`
+	// CatchUp makes a stop wait until the partition has reached the source's
+	// end. The command stays pending meanwhile, so a new owner starts over with it.
+	CatchUp bool `json:"catchUp,omitempty" since:"3"`
 }
 
 // Key is the command's key in the ledger topic.
