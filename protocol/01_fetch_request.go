@@ -58,7 +58,6 @@ type FetchForgottenTopic struct {
 const (
 	fetchFlexible = 12
 	fetchTopicIDs = 13
-	fetchMax      = 18
 )
 
 // Reset empties q, keeps its slices, and sets Kafka's defaults.
@@ -79,7 +78,7 @@ func (q *FetchRequest) AddTopic(name string, id [16]byte) *FetchRequestTopic {
 
 // Decode reads a body of the given version. On an error q is unusable.
 func (q *FetchRequest) Decode(version int16, body []byte) error {
-	if version < 0 || version > fetchMax {
+	if version < 0 || version > MaxVersion(KeyFetch) {
 		return fmt.Errorf("%w: Fetch v%d", ErrUnknownVersion, version)
 	}
 	q.Reset(version)

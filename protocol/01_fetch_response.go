@@ -137,7 +137,7 @@ func (r *FetchResponse) MapEndpoints(f AddressFunc) {
 
 // Decode reads a body of the given version. On an error r is unusable.
 func (r *FetchResponse) Decode(version int16, body []byte) error {
-	if version < 0 || version > fetchMax {
+	if version < 0 || version > MaxVersion(KeyFetch) {
 		return fmt.Errorf("%w: Fetch v%d", ErrUnknownVersion, version)
 	}
 	*r = FetchResponse{Version: version, Topics: r.Topics[:0], NodeEndpoints: r.NodeEndpoints[:0]}

@@ -24,7 +24,7 @@ func TestFetchEveryVersion(t *testing.T) {
 	var q FetchRequest
 	var r FetchResponse
 	var parts Parts
-	for v := int16(0); v <= fetchMax; v++ {
+	for v := int16(0); v <= MaxVersion(KeyFetch); v++ {
 		for i := range 60 {
 			rnd := rand.New(rand.NewPCG(uint64(v), uint64(i)))
 			kq := kmsg.NewPtrFetchRequest()
