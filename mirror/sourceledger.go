@@ -63,7 +63,7 @@ func (s *source) sourceRecordSince(ctx context.Context, topic string, partition 
 	case v == nil:
 		return epoch.SourceRecord{Reading: epoch.Absent}
 	}
-	return sourceRecord(v.Partition(topic, partition))
+	return withShownIDs(sourceRecord(v.Partition(topic, partition)), v.TopicIDs(topic), s.m.self(), s.m.opts.View.TopicIDs(topic))
 }
 
 // readSince waits until all of a ledger was read to an end asked for after

@@ -11,12 +11,13 @@ import (
 // a topic's partitions are a slice that grows, topics and ids lie in shards of
 // which one is copied when a topic comes or goes.
 type index struct {
-	seed   maphash.Seed
-	topics [indexShards]atomic.Pointer[map[string]*topicSlots]
-	ids    [indexShards]atomic.Pointer[map[ID]string] // own (destination) topic ids
-	shown  atomic.Int64                               // topics with an entry
+	seed    maphash.Seed
+	topics  [indexShards]atomic.Pointer[map[string]*topicSlots]
+	ids     idSet        // the destination's own topic ids
+	aliases idSet        // the sources' topic ids, and those that are shown
+	shown   atomic.Int64 // topics with an entry
 
-	uses map[ID]int // partitions with an id; the view's own
+	moves moves
 }
 
 const indexShards = 256
@@ -24,14 +25,14 @@ const indexShards = 256
 // topicSlots are a topic's slots by partition; nil where there is none.
 type topicSlots struct {
 	slots   atomic.Pointer[[]atomic.Pointer[slot]]
-	entries atomic.Int32 // partitions with an entry
+	entries atomic.Int32       // partitions with an entry
+	own     atomic.Pointer[ID] // the id that a record last named as the destination's
 }
 
 func newIndex() *index {
-	x := &index{seed: maphash.MakeSeed(), uses: map[ID]int{}}
+	x := &index{seed: maphash.MakeSeed()}
 	for i := range indexShards {
 		x.topics[i].Store(&map[string]*topicSlots{})
-		x.ids[i].Store(&map[ID]string{})
 	}
 	return x
 }
@@ -53,10 +54,7 @@ func (x *index) slot(topic string, p int32) *slot {
 	return nil
 }
 
-func (x *index) byID(id ID) (string, bool) {
-	topic, ok := (*x.ids[id[0]].Load())[id]
-	return topic, ok
-}
+func (x *index) byID(id ID) (string, bool) { return x.ids.topic(id) }
 
 // has tells whether a topic has an entry.
 func (x *index) has(topic string) bool {
@@ -128,26 +126,65 @@ func (x *index) moved(sl *slot, before, after *Partition) (changed bool) {
 			changed = true
 		}
 	}
+	x.aliases.replace(sourceTopicID(before), sourceTopicID(after), sl.topic)
 	was, is := topicID(before), topicID(after)
+	if was != is && !is.IsZero() {
+		x.topic(sl.topic).own.Store(new(is))
+	}
+	return x.ids.replace(was, is, sl.topic) || changed
+}
+
+func sourceTopicID(p *Partition) ID {
+	if p == nil || p.Record == nil {
+		return ID{}
+	}
+	return p.Record.SourceTopicID
+}
+
+// idSet finds topics by id. Its zero value is empty.
+type idSet struct {
+	shards [indexShards]atomic.Pointer[map[ID]string]
+	uses   map[ID]int // how many entries name an id; guarded by the view's lock
+}
+
+func (s *idSet) topic(id ID) (topic string, ok bool) {
+	if m := s.shards[id[0]].Load(); m != nil {
+		topic, ok = (*m)[id]
+	}
+	return topic, ok
+}
+
+// replace takes in that an entry names another id. It tells whether the set has
+// changed. A zero id stands for none.
+func (s *idSet) replace(was, is ID, topic string) (changed bool) {
 	if was == is {
-		return changed
+		return false
 	}
-	if !was.IsZero() {
-		if x.uses[was]--; x.uses[was] == 0 {
-			delete(x.uses, was)
-			n := maps.Clone(*x.ids[was[0]].Load())
-			delete(n, was)
-			x.ids[was[0]].Store(&n)
-			changed = true
-		}
+	added, removed := s.count(is, topic, 1), s.count(was, topic, -1)
+	return added || removed
+}
+
+func (s *idSet) count(id ID, topic string, by int) (changed bool) {
+	if id.IsZero() {
+		return false
 	}
-	if !is.IsZero() {
-		if x.uses[is]++; x.uses[is] == 1 {
-			n := maps.Clone(*x.ids[is[0]].Load())
-			n[is] = sl.topic
-			x.ids[is[0]].Store(&n)
-			changed = true
-		}
+	if s.uses == nil {
+		s.uses = map[ID]int{}
 	}
-	return changed
+	before := s.uses[id]
+	if s.uses[id] += by; before > 0 && s.uses[id] > 0 {
+		return false
+	}
+	next := map[ID]string{}
+	if m := s.shards[id[0]].Load(); m != nil {
+		next = maps.Clone(*m)
+	}
+	if before == 0 {
+		next[id] = topic
+	} else {
+		delete(next, id)
+		delete(s.uses, id)
+	}
+	s.shards[id[0]].Store(&next)
+	return true
 }

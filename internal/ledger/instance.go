@@ -2,6 +2,8 @@ package ledger
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 )
 
@@ -23,12 +25,14 @@ type Instance struct {
 	// taken the ledger in; the client writes that it had forwarded before are
 	// all answered (H10). Empty: none yet.
 	Applied []int64 `json:"applied,omitempty"`
+
+	moves bool // see servesMoves
 }
 
 // unreadable stands for an instance whose record can't be read (a newer
 // program's): it renewed it a moment ago, and is waited for as any other (H10).
 func unreadable(id string, until time.Time) *Instance {
-	return &Instance{ID: id, Version: "not known: its record can't be read here", Lease: until, ServesUntil: until}
+	return &Instance{ID: id, Version: "not known: its record can't be read here", Lease: until, ServesUntil: until, moves: true}
 }
 
 // Key is the instance's key in the ledger topic.
@@ -50,10 +54,29 @@ func decodeInstance(k Key, value []byte) (*Instance, error) {
 	if n := len(j.Applied); n != 0 && n != Partitions {
 		return nil, fmt.Errorf("%d acknowledged offsets, want %d", n, Partitions)
 	}
+	j.Version, j.moves = strings.CutSuffix(j.Version, servesMoves)
 	return &j.Instance, nil
 }
 
 // Encode writes a value in the oldest format that holds it.
 func (i *Instance) Encode() ([]byte, error) {
-	return marshal(KindInstance, i.Key(), &instanceJSON{Instance: *i})
+	j := instanceJSON{Instance: *i}
+	if i.moves {
+		j.Version += servesMoves
+	}
+	return marshal(KindInstance, i.Key(), &j)
+}
+
+// servesMoves ends the version of an instance that reads the notes about topic ids
+// and producers. It is not a field, because earlier programs refuse a record with
+// a field that they don't know.
+const servesMoves = "+moves"
+
+// AllServeMoves tells whether every instance that may be serving clients reads
+// the notes about topic ids and producers. Before that, such a note would make ids
+// differ from one connection to the next (W2).
+func AllServeMoves(instances []*Instance, now time.Time) bool {
+	return !slices.ContainsFunc(instances, func(i *Instance) bool {
+		return !i.moves && now.Before(latest(i.Lease, i.ServesUntil).Add(RequestTimeout))
+	})
 }

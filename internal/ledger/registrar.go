@@ -69,7 +69,7 @@ func NewRegistrar(o RegistrarOptions) *Registrar {
 	if o.Drain == nil {
 		o.Drain = func(context.Context) error { return nil }
 	}
-	return &Registrar{o: o, self: Instance{ID: o.ID, Version: o.Version, Address: o.Address, Mirrors: o.Mirrors, Started: time.Now().UTC()}}
+	return &Registrar{o: o, self: Instance{ID: o.ID, Version: o.Version, Address: o.Address, Mirrors: o.Mirrors, Started: time.Now().UTC(), moves: true}}
 }
 
 // Run registers the instance when the view is ready, renews its lease, and

@@ -1,0 +1,145 @@
+package ledger
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/producers"
+)
+
+// These notes let clients move from the source to this cluster.
+const (
+	// SubjectTopicID notes hold the [ID] that clients see. Their id is the topic.
+	SubjectTopicID = "topic-id"
+	// SubjectProducers notes hold a [producers.Stop]. Their id is the [RecordKey].
+	SubjectProducers = "producers"
+)
+
+// moves holds those notes decoded, so that the proxy's event loops parse nothing.
+type moves struct {
+	shown    sync.Map     // topic → ID
+	stops    sync.Map     // record key → *producers.Stop
+	lastStop atomic.Int64 // in ms
+}
+
+// noted takes in a note, or its removal if n is nil. After a note that can't be
+// read the one before it stays in use. v.mu is held.
+func (v *View) noted(k noteKey, n *Note) {
+	var err error
+	switch k.subject {
+	case SubjectTopicID:
+		err = v.index.show(k.id, n)
+	case SubjectProducers:
+		err = v.index.moves.stopped(k.id, n)
+	}
+	if err != nil {
+		v.broken[n.Key()] = err
+		v.log.Error("ledger entry can't be read", "key", n.Key(), "err", err)
+	}
+}
+
+func (x *index) show(topic string, n *Note) error {
+	var id ID
+	if n != nil {
+		if err := n.Read(&id); err != nil {
+			return err
+		}
+	}
+	x.aliases.replace(x.moves.shownID(topic), id, topic)
+	if id.IsZero() {
+		x.moves.shown.Delete(topic)
+	} else {
+		x.moves.shown.Store(topic, id)
+	}
+	return nil
+}
+
+func (m *moves) shownID(topic string) ID {
+	found, _ := m.shown.Load(topic)
+	id, _ := found.(ID)
+	return id
+}
+
+func (m *moves) stopped(key string, n *Note) error {
+	if n == nil {
+		m.stops.Delete(key)
+		return nil
+	}
+	s := &producers.Stop{}
+	if err := n.Read(s); err != nil {
+		return err
+	}
+	if err := s.Check(); err != nil {
+		return err
+	}
+	m.stops.Store(key, s)
+	m.lastStop.Store(max(m.lastStop.Load(), s.At.UnixMilli()))
+	return nil
+}
+
+// TopicIDs are the ids of a mirror topic.
+type TopicIDs struct {
+	Own   ID // the brokers' id; zero while no record names it
+	Shown ID // what clients see in its place; zero if they see Own
+}
+
+// TopicIDs returns a topic's ids. Both are zero unless it is a mirror topic.
+func (v *View) TopicIDs(topic string) (ids TopicIDs) {
+	if !v.Topic(topic) {
+		return ids
+	}
+	if own := v.index.topic(topic).own.Load(); own != nil {
+		if _, named := v.index.byID(*own); named {
+			ids.Own = *own
+		}
+	}
+	ids.Shown = v.index.moves.shownID(topic)
+	return ids
+}
+
+// OwnID returns the brokers' id for an id that a client of this cluster's
+// Lockstep saw for a topic (W1).
+func (v *View) OwnID(topic string, seen ID) ID {
+	if ids := v.TopicIDs(topic); !seen.IsZero() && seen == ids.Shown {
+		return ids.Own
+	}
+	return seen
+}
+
+// TopicByAlias finds a mirror topic by the id that is shown for it or by its
+// source's id.
+func (v *View) TopicByAlias(id [16]byte) (string, bool) {
+	topic, ok := v.index.aliases.topic(id)
+	return topic, ok && v.Topic(topic)
+}
+
+// StopOf returns what was noted about producers when the log of a record stopped
+// being mirrored. It returns nil if the note is missing or is about an earlier stop.
+func (v *View) StopOf(r *Record) *producers.Stop {
+	found, _ := v.index.moves.stops.Load(r.Key())
+	s, _ := found.(*producers.Stop)
+	if s == nil || s.Lineage != r.Lineage || s.Generation != r.Log.LastGen {
+		return nil
+	}
+	return s
+}
+
+// Stops yields [View.StopOf] of every partition that has one.
+func (v *View) Stops(yield func(*producers.Stop) bool) {
+	more := true
+	v.Each(func(p *Partition) {
+		if more && p.Record != nil {
+			if s := v.StopOf(p.Record); s != nil {
+				more = yield(s)
+			}
+		}
+	})
+}
+
+// StoppedWithin tells whether a partition was stopped less than d ago. It reads
+// no clock while none was ever stopped.
+func (v *View) StoppedWithin(d time.Duration) bool {
+	at := v.index.moves.lastStop.Load()
+	return at > 0 && time.Since(time.UnixMilli(at)) < d
+}

@@ -1,0 +1,58 @@
+// Package producers keeps what Lockstep must know about producers that follow an
+// address from one cluster to another.
+//
+// The mirror fills a [Table] from the source's batch headers and turns it into a
+// [Stop] when a partition stops. The proxy uses the Stop to recognise batches and
+// commits that are sent again, and to keep the producer ids of two clusters
+// apart. The package does no I/O.
+package producers
+
+import "hash/crc32"
+
+// Every cluster counts producer ids from 0, and a broker takes any id that is
+// not negative. Lockstep uses the high bits to keep producers apart (M24):
+//
+//	bits  0-35  the number that a broker gave
+//	bits 36-52  the Home of the cluster, if the id was given through Lockstep
+//	bits 53-61  the visit: which stop of the partition the producer moved in at
+//	bit  62     set on a batch that Lockstep writes again (H8)
+//
+// A client only ever gets bits 0-52, which a JavaScript number can hold.
+const (
+	numberBits = 36
+	clientBits = 53
+	maxHome    = 1<<(clientBits-numberBits) - 1
+	maxVisit   = 1<<9 - 1
+	againBit   = 1 << 62
+)
+
+// Home is the number that stands for a cluster in producer ids. It is never 0.
+type Home int64
+
+// HomeOf derives a cluster's number from its id.
+func HomeOf(cluster string) Home {
+	return Home(crc32.ChecksumIEEE([]byte(cluster))%maxHome + 1)
+}
+
+// Mark returns the id that a client gets for one that a broker gave. An id that
+// has no room for the mark stays as it is.
+func (h Home) Mark(id int64) int64 {
+	if id>>numberBits != 0 {
+		return id
+	}
+	return id | int64(h)<<numberBits
+}
+
+func (h Home) gave(id int64) bool { return id>>numberBits == int64(h) }
+
+// ofClient returns the id that the client knows for an id in a log.
+func ofClient(id int64) int64 { return id & (1<<clientBits - 1) }
+
+func visiting(id int64, generation int16) int64 {
+	return ofClient(id) | (int64(uint16(generation))%maxVisit+1)<<clientBits
+}
+
+// Again returns the id under which a batch is written again after the broker
+// took it for a duplicate of a batch that was cut. generation is the partition's
+// newest. The result is the same for each retry, so the broker recognises those.
+func Again(id int64, generation int16) int64 { return visiting(id, generation) | againBit }

@@ -1,0 +1,106 @@
+package producers
+
+import (
+	"iter"
+	"slices"
+)
+
+// Coordinator is what the source's coordinator said about a producer at a stop.
+type Coordinator struct {
+	TransactionalID string `json:"id"`
+	TimeoutMillis   int32  `json:"timeoutMs"`
+	Committed       bool   `json:"committed,omitempty"` // its newest transaction was
+	StartMillis     int64  `json:"startMs"`             // when that one began
+}
+
+// Txn names the transaction of a request.
+type Txn struct {
+	TransactionalID string
+	ProducerID      int64
+	Epoch           int16
+	// OwnEpoch says that each of the client's transactions has an epoch of its own,
+	// and its markers the next one (KIP-890).
+	OwnEpoch bool
+}
+
+// Outcome says what this cluster holds of a transaction that began at the source.
+type Outcome uint8
+
+// The outcomes.
+const (
+	Unknown   Outcome = iota // it can't be told, or a part is here
+	Committed                // its records are here
+	Absent                   // none of its records is here
+)
+
+// History is what the stops know about a transactional producer (W5).
+type History struct {
+	Outcome Outcome
+	// Fenced says that a later epoch of the producer wrote to the source.
+	Fenced bool
+	// TimeoutMillis is the producer's transaction timeout, or 0 if it is not known.
+	TimeoutMillis int32
+	// ActiveMillis is the last known time at which the source's brokers served the
+	// producer, or 0.
+	ActiveMillis int64
+}
+
+// Recall puts together what the stops of all partitions know about a transaction.
+func Recall(stops iter.Seq[*Stop], t Txn) History {
+	var h History
+	var seen, here, missing, confirmed, denied bool
+	for s := range stops {
+		p := s.Producers[t.ProducerID]
+		if p == nil || !p.InTransactions() {
+			continue
+		}
+		if c := p.Coordinator; c != nil {
+			if c.TransactionalID != t.TransactionalID {
+				continue
+			}
+			h.TimeoutMillis, h.ActiveMillis = c.TimeoutMillis, max(h.ActiveMillis, c.StartMillis)
+			denied = denied || !c.Committed
+		}
+		seen = true
+		for _, b := range p.Batches {
+			if b.Kind == Transactional {
+				h.Fenced = h.Fenced || b.Epoch > t.Epoch
+			} else {
+				h.ActiveMillis = max(h.ActiveMillis, b.Time)
+			}
+		}
+		switch last := p.last(); {
+		case !slices.ContainsFunc(p.Batches, func(b Batch) bool { return b.Kind == Transactional && b.Epoch == t.Epoch }) && !t.endedBy(last):
+			// The transaction did not write to this partition.
+		case last.Kind == Commit && t.endedBy(last) && s.has(last):
+			// With a shared epoch, a marker from before the coordinator's newest
+			// transaction began is an earlier transaction's, or the clocks differ.
+			here = true
+			confirmed = confirmed || p.Coordinator != nil && p.Coordinator.Committed && last.Time >= p.Coordinator.StartMillis
+		case last.Kind != Abort:
+			missing = true
+		}
+	}
+	switch {
+	case !seen || h.Fenced:
+		h.Outcome = Unknown
+	case !here, !t.OwnEpoch && denied && !confirmed:
+		h.Outcome = Absent
+	case missing, !t.OwnEpoch && (denied || !confirmed):
+		// With a shared epoch only the coordinator can tell that no later transaction
+		// was begun and not mirrored.
+		h.Outcome = Unknown
+	default:
+		h.Outcome = Committed
+	}
+	return h
+}
+
+// endedBy tells whether b is a marker with the epoch that the transaction's has.
+func (t Txn) endedBy(b Batch) bool {
+	want := t.Epoch
+	if t.OwnEpoch {
+		want++
+	}
+	return b.Kind >= Commit && b.Epoch == want
+}

@@ -1,0 +1,148 @@
+package mirror
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/producers"
+)
+
+// noteProducers stores what a partition's table knows. b is the book that is about
+// to be written as STOPPED, and end is the first source offset that is not here.
+type noteProducers func(ctx context.Context, k partKey, t *producers.Table, b epoch.Book, end int64) error
+
+// producerNotes returns the noteProducers of a mirror. s is nil for partitions
+// whose mirror is not configured here.
+func (m *Manager) producerNotes(s *source) noteProducers {
+	txns := &sourceTxns{s: s}
+	return func(ctx context.Context, k partKey, t *producers.Table, b epoch.Book, end int64) error {
+		view := m.opts.View
+		if !ledger.AllServeMoves(view.Instances(), time.Now()) {
+			m.log.Warn("an instance of an earlier version is running, so producers that move here are not recognised: restart them", "topic", k.topic, "partition", k.partition)
+			return nil
+		}
+		next := &ledger.Record{Topic: k.topic, Partition: k.partition, Lineage: b.Self.Lineage, Log: *b.Log}
+		stop := t.Stop(producers.HomeOf(b.Self.Cluster), end)
+		if was := view.StopOf(next); was != nil && was.End == end && len(stop.Producers) == 0 {
+			return nil // the owner before this one got as far as the note
+		}
+		stop.Lineage, stop.Generation = next.Lineage, b.Log.LastGen
+		txns.describe(ctx, stop)
+		return m.putStop(ctx, next.Key(), stop)
+	}
+}
+
+// putStop writes a note with as many of the newest producers as fit.
+func (m *Manager) putStop(ctx context.Context, key string, stop *producers.Stop) error {
+	n, err := ledger.NewNote(ledger.SubjectProducers, key, stop)
+	for err == nil && len(n.Value) > ledger.MaxNoteBytes && len(stop.Producers) > 0 {
+		stop.Producers.Keep(len(stop.Producers) * 3 / 4)
+		n, err = ledger.NewNote(ledger.SubjectProducers, key, stop)
+	}
+	if err == nil {
+		err = m.opts.Writer.PutNotes(ctx, n)
+	}
+	if err != nil {
+		return fmt.Errorf("note the source's producers: %w", err)
+	}
+	return nil
+}
+
+// A stop must not wait long for a source that is gone: the coordinators get
+// coordinatorWait to answer, and after a failure they are left alone for
+// coordinatorPause.
+const (
+	coordinatorWait  = 2 * time.Second
+	coordinatorPause = 30 * time.Second
+)
+
+// sourceTxns asks the source's transaction coordinators, once for all partitions
+// that stop together.
+type sourceTxns struct {
+	s *source
+
+	mu    sync.Mutex // held while they are asked
+	good  time.Time  // found serves the stops up to this time
+	found map[int64]*producers.Coordinator
+}
+
+func (c *sourceTxns) describe(ctx context.Context, stop *producers.Stop) {
+	for id, p := range stop.Producers {
+		if c.s != nil && p.InTransactions() {
+			p.Coordinator = c.since(ctx, stop.At)[id]
+		}
+	}
+}
+
+func (c *sourceTxns) since(ctx context.Context, at time.Time) map[int64]*producers.Coordinator {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !at.After(c.good) {
+		return c.found
+	}
+	c.good, c.found = time.Now(), map[int64]*producers.Coordinator{}
+	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
+	defer cancel()
+	all, err := kadm.NewClient(c.s.client).DescribeTransactions(ctx)
+	if err != nil {
+		c.good = c.good.Add(coordinatorPause)
+		c.s.log.Info("the source did not describe its transactions: a commit that is sent again is judged by the mirrored markers alone", "err", err)
+		return c.found
+	}
+	for _, t := range all {
+		if t.Err == nil {
+			c.found[t.ProducerID] = &producers.Coordinator{
+				TransactionalID: t.TxnID, TimeoutMillis: t.TimeoutMillis, StartMillis: t.StartTimestamp,
+				Committed: t.State == "CompleteCommit" || t.State == "PrepareCommit",
+			}
+		}
+	}
+	return c.found
+}
+
+// expireProducers keeps the notes about producers small until ctx ends.
+func (m *Manager) expireProducers(ctx context.Context) error {
+	tick := time.NewTicker(time.Hour)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case now := <-tick.C:
+			if err := m.expireStops(ctx, now); err != nil && ctx.Err() == nil {
+				m.log.Warn("old notes about producers stay in the ledger for another hour", "err", err)
+			}
+		}
+	}
+}
+
+// expireStops takes the producers out of the notes that are older than their
+// retention, and deletes the notes of partitions that are gone.
+func (m *Manager) expireStops(ctx context.Context, now time.Time) error {
+	for _, n := range m.opts.View.Notes(ledger.SubjectProducers) {
+		var stop producers.Stop
+		k, err := ledger.ParseKey([]byte(n.ID))
+		if err != nil || !m.owned.has(k.LedgerPartition()) || n.Read(&stop) != nil || now.Sub(stop.At) < producers.Retention {
+			continue
+		}
+		switch p := m.opts.View.Partition(k.Topic, k.Partition); {
+		case p == nil:
+			err = m.opts.Writer.PutNotes(ctx, &ledger.Note{Subject: n.Subject, ID: n.ID})
+		case p.Record == nil || p.Record.State == epoch.StateStopping || m.opts.View.Note(n.Subject, n.ID) != n:
+			// A new stop's note must not be overwritten.
+		case len(stop.Producers) > 0:
+			stop.Producers = nil
+			err = m.putStop(ctx, n.ID, &stop)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

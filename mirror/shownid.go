@@ -1,0 +1,80 @@
+package mirror
+
+import (
+	"context"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// chooseID decides which id clients see for a topic. It runs before the topic's
+// first records are written, and at every sync after that (began).
+//
+// A new topic gets its source's id, so that clients which move here recognise it.
+// A topic that holds records keeps the id that its clients know, because franz-go
+// takes another id for another topic. With all set it gets the source's too, at a
+// time when no partition is open for writes.
+func (s *source) chooseID(ctx context.Context, t *topicSync, began, all bool) error {
+	view, name, want := s.m.opts.View, t.source.Topic, ledger.ID(t.source.ID)
+	if began && (!all || !s.copies(name, want)) {
+		return nil
+	}
+	var noted ledger.ID
+	if n := view.Note(ledger.SubjectTopicID, name); n != nil {
+		if err := n.Read(&noted); err != nil {
+			return err
+		}
+	}
+	switch {
+	case !began && view.Topic(name):
+		return nil // whoever wrote the first record has decided
+	case !ledger.AllServeMoves(view.Instances(), time.Now()):
+		if began {
+			return nil
+		}
+		s.log.Warn("an instance of an earlier version is running, so clients will see the destination's own topic id: after the upgrade, set topics.source_ids to all", "topic", name)
+		want = ledger.ID{}
+	case !began && len(t.taken) > 0:
+		want = ledger.ID{}
+	}
+	if want == noted {
+		return nil
+	}
+	n, err := ledger.NewNote(ledger.SubjectTopicID, name, want)
+	if err != nil {
+		return err
+	}
+	if want.IsZero() {
+		n.Value = nil
+	}
+	if err = s.m.opts.Writer.PutNotes(ctx, n); err == nil && began {
+		s.log.Info("clients see the source's topic id from now on", "topic", name, "id", want)
+	}
+	return err
+}
+
+// copies tells whether all partitions of a topic are bound to the source topic
+// with the given id.
+func (s *source) copies(topic string, id ledger.ID) bool {
+	all := !id.IsZero()
+	s.m.opts.View.EachOf(topic, func(p *ledger.Partition) {
+		all = all && bound(p) && p.Record.SourceTopicID == id
+	})
+	return all
+}
+
+// withShownIDs makes a record of the source's ledger comparable with what this
+// side knows (W1). Each side stores its brokers' topic id for itself, and for the
+// other side the id that the other side's Lockstep showed.
+func withShownIDs(r epoch.SourceRecord, theirs ledger.TopicIDs, self string, ours ledger.TopicIDs) epoch.SourceRecord {
+	if r.TopicID != "" && !theirs.Shown.IsZero() {
+		r.TopicID = idText(theirs.Shown)
+	}
+	for i := range r.Pairs {
+		if p := &r.Pairs[i]; p.Cluster == self && !ours.Shown.IsZero() && p.TopicID == idText(ours.Shown) {
+			p.TopicID = idText(ours.Own)
+		}
+	}
+	return r
+}

@@ -1,0 +1,15 @@
+package protocol
+
+// SetProducerID changes the producer id in place and updates the CRC without
+// reading the records.
+func (b Batch) SetProducerID(id int64) {
+	before := b.headCRC()
+	b.putInt64(offProducerID, id)
+	b.fixCRC(before)
+}
+
+// IsCommitMarker tells whether the batch commits a transaction. A marker whose
+// record the cleaner has removed does not.
+func (b Batch) IsCommitMarker() bool {
+	return b.IsControl() && b.IsTransactional() && b.NumRecords() > 0 && !isAbortMarker(b)
+}
