@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/time/rate"
 
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -237,19 +238,8 @@ func (c *cluster) fetchOnce(ctx context.Context, at place, from int64) (*kmsg.Fe
 	req.ReplicaID, req.MinBytes, req.MaxBytes, req.MaxWaitMillis, req.IsolationLevel = -1, 1, c.maxBytes, 100, 1
 	req.SessionID, req.SessionEpoch = 0, -1
 	req.Topics = append(req.Topics, rt)
-	kresp, err := c.cl.Broker(int(leader)).Request(ctx, req)
+	a, err := kconn.FetchOne(ctx, c.cl.Broker(int(leader)), req)
 	if err != nil {
-		return nil, err
-	}
-	resp := kresp.(*kmsg.FetchResponse)
-	if err := kerr.ErrorForCode(resp.ErrorCode); err != nil {
-		return nil, err
-	}
-	if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-		return nil, errors.New("the broker's answer lacks the partition")
-	}
-	a := &resp.Topics[0].Partitions[0]
-	if err := kerr.ErrorForCode(a.ErrorCode); err != nil {
 		return nil, err
 	}
 	n := len(a.RecordBatches)
