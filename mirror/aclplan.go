@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
 // ACLOptions are a mirror's settings for copying the source's ACLs.
@@ -27,7 +28,7 @@ func NewACLOptions(include, exclude, users []string) (o ACLOptions, err error) {
 		list []string
 		to   *[]*regexp.Regexp
 	}{{include, &o.Include}, {exclude, &o.Exclude}, {users, &o.Users}} {
-		if *x.to, err = wholeNames("ACL", x.list); err != nil {
+		if *x.to, err = topicrules.WholeNames("ACL", x.list); err != nil {
 			return o, err
 		}
 	}
@@ -39,7 +40,7 @@ func NewACLOptions(include, exclude, users []string) (o ACLOptions, err error) {
 func (o *ACLOptions) selects(r ledger.ACL, f *TopicFilter) bool {
 	what := strings.ToLower(r.Resource) + ":" + r.Name
 	switch {
-	case !matches(o.Include, what), matches(o.Exclude, what), matches(o.Users, r.Principal):
+	case !topicrules.Matches(o.Include, what), topicrules.Matches(o.Exclude, what), topicrules.Matches(o.Users, r.Principal):
 		return false
 	case r.Resource == "TOPIC" && r.Pattern == "LITERAL" && r.Name != "*":
 		return f.Match(r.Name)

@@ -99,7 +99,9 @@ func (s *source) syncACLs(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s.m.metrics.acls(s.o.Name, p)
+	for kind, n := range map[string]int{"in_step": p.inStep(), "to_add": len(p.create), "to_remove": len(p.remove), "held_back": len(p.held)} {
+		s.m.metrics.aclRules.WithLabelValues(s.o.Name, kind).Set(float64(n))
+	}
 	if s.o.ACLs.DryRun {
 		if len(p.create)+len(p.remove) > 0 {
 			s.log.Info("dry run of the ACLs: `lockstep acls` lists them", "to_add", len(p.create), "to_remove", len(p.remove), "held_back", len(p.held))

@@ -71,8 +71,8 @@ func (t topicCleaner) Was(ctx context.Context, topic string) (map[string]string,
 	}
 	was := map[string]string{}
 	for k := range cleanerHold() {
-		if e := cs[topic][k]; e.dynamic {
-			was[k] = e.value
+		if e := cs[topic][k]; e.Dynamic {
+			was[k] = e.Value
 		} else {
 			was[k] = ""
 		}

@@ -42,7 +42,7 @@ func withDead(retention, dead, segment int64) int64 {
 // partitions holds dead batches. How large they are is reckoned from the mean
 // size of what is mirrored; until that is known a larger value stays.
 func (s *source) roomForDead(ctx context.Context, topic string, partitions int, src, have topicConfigs, want map[string]string) error {
-	keep := number(want["retention.bytes"])
+	keep, _ := strconv.ParseInt(want["retention.bytes"], 10, 64)
 	if keep <= 0 {
 		return nil
 	}
@@ -66,7 +66,7 @@ func (s *source) roomForDead(ctx context.Context, topic string, partitions int, 
 	case !found:
 		return nil
 	case offsets == 0:
-		if n := number(have["retention.bytes"].value); n > keep {
+		if n := have.Int("retention.bytes"); n > keep {
 			want["retention.bytes"] = strconv.FormatInt(n, 10)
 		}
 		return nil
@@ -82,7 +82,7 @@ func (s *source) roomForDead(ctx context.Context, topic string, partitions int, 
 		}
 	}
 	dead := int64(float64(most) * float64(bytes) / float64(offsets))
-	want["retention.bytes"] = strconv.FormatInt(withDead(keep, dead, number(src["segment.bytes"].value)), 10)
+	want["retention.bytes"] = strconv.FormatInt(withDead(keep, dead, src.Int("segment.bytes")), 10)
 	return nil
 }
 

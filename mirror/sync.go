@@ -15,6 +15,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
 // source is one mirror at work: its engine, and which topics it mirrors.
@@ -301,14 +302,14 @@ func (s *source) ensure(ctx context.Context, t *topicSync, src, known topicConfi
 	}
 	wish := destWish{
 		topic: name, partitions: len(t.source.Partitions), compacted: compacted(src),
-		keepsTombs: time.Duration(number(src["delete.retention.ms"].value)) * time.Millisecond,
+		keepsTombs: time.Duration(src.Int("delete.retention.ms")) * time.Millisecond,
 		configs: func(now topicConfigs) (map[string]string, error) {
-			want := wantedConfigs(src, known, s.admin.rules)
+			want := topicrules.Wanted(src, known, topicrules.Rules{Filter: s.admin.rules.filter, MinLag: s.admin.rules.minLag})
 			if len(s.m.held(name)) > 0 { // its owner changes them, and puts them back
 				for k := range cleanerHold() {
 					delete(want, k)
-					if e := now[k]; e.dynamic {
-						want[k] = e.value
+					if e := now[k]; e.Dynamic {
+						want[k] = e.Value
 					}
 				}
 			}

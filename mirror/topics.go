@@ -11,6 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
 // topicError fails a topic as a whole, before any of its partitions has a
@@ -117,7 +119,7 @@ func configs(ctx context.Context, c *kadm.Client, topics ...string) (map[string]
 		}
 		tc := topicConfigs{}
 		for _, e := range r.Configs {
-			tc[e.Key] = configEntry{value: e.MaybeValue(), dynamic: e.Source == kmsg.ConfigSourceDynamicTopicConfig}
+			tc[e.Key] = topicrules.Entry{Value: e.MaybeValue(), Dynamic: e.Source == kmsg.ConfigSourceDynamicTopicConfig}
 		}
 		out[r.Name] = tc
 	}
@@ -185,9 +187,9 @@ func (a *topicAdmin) ensure(ctx context.Context, w destWish, have *kadm.TopicDet
 	if err != nil {
 		return nil, err
 	}
-	plan := planConfigs(cs[w.topic], want, w.set)
-	if !maps.Equal(plan.set, w.set) {
-		if err := w.keep(ctx, plan.set); err != nil {
+	plan := topicrules.PlanChanges(cs[w.topic], want, w.set)
+	if !maps.Equal(plan.Set, w.set) {
+		if err := w.keep(ctx, plan.Set); err != nil {
 			return nil, err
 		}
 	}
@@ -254,13 +256,13 @@ func (a *topicAdmin) grow(ctx context.Context, topic string, n int) error {
 	return nil
 }
 
-func (a *topicAdmin) alter(ctx context.Context, topic string, plan configPlan) error {
+func (a *topicAdmin) alter(ctx context.Context, topic string, plan topicrules.Plan) error {
 	var acs []kadm.AlterConfig
-	for _, k := range sortedKeys(plan.alter) {
-		v := plan.alter[k]
+	for _, k := range sortedKeys(plan.Alter) {
+		v := plan.Alter[k]
 		acs = append(acs, kadm.AlterConfig{Op: kadm.SetConfig, Name: k, Value: &v})
 	}
-	for _, k := range plan.drop {
+	for _, k := range plan.Drop {
 		acs = append(acs, kadm.AlterConfig{Op: kadm.DeleteConfig, Name: k})
 	}
 	if len(acs) == 0 {

@@ -247,7 +247,7 @@ func TestConfigsFollow(t *testing.T) {
 	set := func(key string) (value string, own bool) {
 		cs, err := configs(t.Context(), to, "t")
 		require.NoError(t, err)
-		return cs["t"][key].value, cs["t"][key].dynamic
+		return cs["t"][key].Value, cs["t"][key].Dynamic
 	}
 	alter(from, kadm.SetConfig, "retention.ms", "111000")
 	alter(from, kadm.SetConfig, "cleanup.policy", "compact")

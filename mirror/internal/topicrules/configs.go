@@ -1,4 +1,4 @@
-package mirror
+package topicrules
 
 import (
 	"maps"
@@ -10,15 +10,15 @@ import (
 	"time"
 )
 
-// configEntry is one topic config as a cluster describes it.
-type configEntry struct {
-	value   string
-	dynamic bool // set on the topic itself, not inherited from broker or default
+// Entry is one topic config as a cluster describes it.
+type Entry struct {
+	Value   string
+	Dynamic bool // set on the topic itself, not inherited from broker or default
 }
 
-// topicConfigs are a topic's configs by key. What a cluster doesn't list it
+// Configs are a topic's configs by key. What a cluster doesn't list it
 // doesn't know.
-type topicConfigs map[string]configEntry
+type Configs map[string]Entry
 
 // Configs that never follow the source (facts §7): they say how a cluster
 // keeps its replicas, or where its brokers put data, not what the topic is.
@@ -54,31 +54,31 @@ func neverSync(key string) bool {
 
 // ConfigFilter selects the topic configs that follow the source, by RE2
 // expressions that match a whole key; exclude wins. What a mirror needs for
-// itself ([wantedConfigs]) and what never follows stand above it.
+// itself ([Wanted]) and what never follows stand above it.
 type ConfigFilter struct{ include, exclude []*regexp.Regexp }
 
 // NewConfigFilter compiles the expressions.
 func NewConfigFilter(include, exclude []string) (f ConfigFilter, err error) {
-	if f.include, err = wholeNames("config", include); err != nil {
+	if f.include, err = WholeNames("config", include); err != nil {
 		return f, err
 	}
-	f.exclude, err = wholeNames("config", exclude)
+	f.exclude, err = WholeNames("config", exclude)
 	return f, err
 }
 
 // follows tells whether a key of the source's topic is set here too. The zero
 // filter follows all.
 func (f ConfigFilter) follows(key string) bool {
-	return !neverSync(key) && (f.include == nil || matches(f.include, key)) && !matches(f.exclude, key)
+	return !neverSync(key) && (f.include == nil || Matches(f.include, key)) && !Matches(f.exclude, key)
 }
 
-// configRules are a mirror's settings for the configs of its topics.
-type configRules struct {
-	filter ConfigFilter
-	minLag time.Duration // hazard H1
+// Rules are a mirror's settings for the configs of its topics.
+type Rules struct {
+	Filter ConfigFilter
+	MinLag time.Duration // hazard H1
 }
 
-// wantedConfigs is what the destination's topic must have while it is
+// Wanted is what the destination's topic must have while it is
 // mirrored: the source topic's own (dynamic) configs, and what keeps stamped
 // batches as they are:
 //   - compression.type=producer, or the broker recompresses each batch;
@@ -90,15 +90,15 @@ type configRules struct {
 //
 // known has the keys the destination knows (its version decides which
 // timestamp bounds exist); a key it doesn't know is left out.
-func wantedConfigs(src, known topicConfigs, rules configRules) map[string]string {
+func Wanted(src, known Configs, rules Rules) map[string]string {
 	want := map[string]string{}
 	for k, e := range src {
-		if e.dynamic && rules.filter.follows(k) {
-			want[k] = e.value
+		if e.Dynamic && rules.Filter.follows(k) {
+			want[k] = e.Value
 		}
 	}
 	// The policy counts even when the source has it from its broker's defaults.
-	if p := src["cleanup.policy"].value; p != "" {
+	if p := src["cleanup.policy"].Value; p != "" {
 		want["cleanup.policy"] = p
 	}
 	want["compression.type"] = "producer"
@@ -107,18 +107,18 @@ func wantedConfigs(src, known topicConfigs, rules configRules) map[string]string
 	for _, k := range []string{"message.timestamp.before.max.ms", "message.timestamp.after.max.ms", "message.timestamp.difference.max.ms"} {
 		want[k] = forever
 	}
-	if n := number(src["max.message.bytes"].value); n > 0 {
-		if compacted(src) {
+	if n := src.Int("max.message.bytes"); n > 0 {
+		if src.Compacted() {
 			// Batches with holes are written anew with a header per record (DESIGN §6).
 			// Bounded, as the source may be a former mirror that has its value from here.
 			n = max(n, min(2*n+1<<20, maxGrown))
 		}
-		want["max.message.bytes"] = strconv.FormatInt(max(n, number(known["max.message.bytes"].value)), 10)
+		want["max.message.bytes"] = strconv.FormatInt(max(n, known.Int("max.message.bytes")), 10)
 	}
-	if compacted(src) {
-		lag := max(number(src["min.compaction.lag.ms"].value), rules.minLag.Milliseconds())
+	if src.Compacted() {
+		lag := max(src.Int("min.compaction.lag.ms"), rules.MinLag.Milliseconds())
 		want["min.compaction.lag.ms"] = strconv.FormatInt(lag, 10)
-		if m := number(src["max.compaction.lag.ms"].value); m > 0 {
+		if m := src.Int("max.compaction.lag.ms"); m > 0 {
 			want["max.compaction.lag.ms"] = strconv.FormatInt(max(m, lag), 10)
 		}
 	}
@@ -132,38 +132,42 @@ func wantedConfigs(src, known topicConfigs, rules configRules) map[string]string
 // the source's: well below what brokers take in one request.
 const maxGrown = 64 << 20
 
-// configPlan is how a topic's configs are brought to what is wanted.
-type configPlan struct {
-	alter map[string]string // what differs, and nothing else: the operator's own settings stay (CF-03)
-	drop  []string          // set by Lockstep, and not wanted any more
-	set   map[string]string // what Lockstep will have set, to be remembered first
+// Plan is how a topic's configs are brought to what is wanted.
+type Plan struct {
+	Alter map[string]string // what differs, and nothing else: the operator's own settings stay (CF-03)
+	Drop  []string          // set by Lockstep, and not wanted any more
+	Set   map[string]string // what Lockstep will have set, to be remembered first
 }
 
-// planConfigs compares what a topic has with what is wanted. set is what
+// PlanChanges compares what a topic has with what is wanted. set is what
 // Lockstep remembers to have set: of that, what is not wanted any more (the
 // source has gone back to its default) is dropped, unless somebody has given it
 // another value since.
-func planConfigs(have topicConfigs, want, set map[string]string) configPlan {
-	p := configPlan{alter: map[string]string{}, set: map[string]string{}}
+func PlanChanges(have Configs, want, set map[string]string) Plan {
+	p := Plan{Alter: map[string]string{}, Set: map[string]string{}}
 	for k, v := range want {
 		_, ours := set[k]
-		if have[k].value != v {
-			p.alter[k], ours = v, true
+		if have[k].Value != v {
+			p.Alter[k], ours = v, true
 		}
 		if ours {
-			p.set[k] = v
+			p.Set[k] = v
 		}
 	}
 	for k, v := range set {
-		if _, wanted := want[k]; !wanted && have[k].dynamic && have[k].value == v {
-			p.drop, p.set[k] = append(p.drop, k), v // forgotten at the next sync, when it is gone
+		if _, wanted := want[k]; !wanted && have[k].Dynamic && have[k].Value == v {
+			p.Drop, p.Set[k] = append(p.Drop, k), v // forgotten at the next sync, when it is gone
 		}
 	}
-	slices.Sort(p.drop)
+	slices.Sort(p.Drop)
 	return p
 }
 
-func compacted(c topicConfigs) bool { return strings.Contains(c["cleanup.policy"].value, "compact") }
+// Compacted reports whether the cleanup policy includes compaction.
+func (c Configs) Compacted() bool { return strings.Contains(c["cleanup.policy"].Value, "compact") }
+
+// Int returns the value of a numeric config, or 0 if it is missing.
+func (c Configs) Int(key string) int64 { return number(c[key].Value) }
 
 func number(s string) int64 {
 	n, err := strconv.ParseInt(s, 10, 64)

@@ -1,4 +1,4 @@
-package mirror
+package topicrules
 
 import (
 	"fmt"
@@ -20,10 +20,10 @@ type TopicFilter struct {
 func NewTopicFilter(include, exclude []string) (*TopicFilter, error) {
 	f := &TopicFilter{named: map[string]bool{}}
 	var err error
-	if f.include, err = wholeNames("topic", include); err != nil {
+	if f.include, err = WholeNames("topic", include); err != nil {
 		return nil, err
 	}
-	if f.exclude, err = wholeNames("topic", exclude); err != nil {
+	if f.exclude, err = WholeNames("topic", exclude); err != nil {
 		return nil, err
 	}
 	for _, x := range include {
@@ -35,8 +35,8 @@ func NewTopicFilter(include, exclude []string) (*TopicFilter, error) {
 	return f, nil
 }
 
-// wholeNames compiles expressions that must match a whole name.
-func wholeNames(what string, list []string) ([]*regexp.Regexp, error) {
+// WholeNames compiles expressions that must match a whole name.
+func WholeNames(what string, list []string) ([]*regexp.Regexp, error) {
 	out := make([]*regexp.Regexp, 0, len(list))
 	for _, x := range list {
 		re, err := regexp.Compile(`\A(?:` + x + `)\z`)
@@ -50,17 +50,17 @@ func wholeNames(what string, list []string) ([]*regexp.Regexp, error) {
 
 // Match says whether a topic is mirrored, if it is no internal one.
 func (f *TopicFilter) Match(topic string) bool {
-	return matches(f.include, topic) && !matches(f.exclude, topic) && !ownTopic(topic)
+	return Matches(f.include, topic) && !Matches(f.exclude, topic) && !ownTopic(topic)
 }
 
 // Excluded says whether an expression of topics.exclude matches.
-func (f *TopicFilter) Excluded(topic string) bool { return matches(f.exclude, topic) }
+func (f *TopicFilter) Excluded(topic string) bool { return Matches(f.exclude, topic) }
 
 // Select says whether a topic of the source is mirrored; internal is what the
 // source says of it. Of one that topics.include matches and that is left out
 // all the same, why tells the reason.
 func (f *TopicFilter) Select(topic string, internal bool) (ok bool, why string) {
-	if !matches(f.include, topic) {
+	if !Matches(f.include, topic) {
 		return false, ""
 	}
 	if i := slices.IndexFunc(f.exclude, func(re *regexp.Regexp) bool { return re.MatchString(topic) }); i >= 0 {
@@ -81,6 +81,7 @@ func ownTopic(topic string) bool {
 	return topic == ledger.Topic || topic == "__lockstep_probe" || strings.HasPrefix(topic, "__lockstep_spool")
 }
 
-func matches(res []*regexp.Regexp, s string) bool {
+// Matches reports whether any of the expressions matches s.
+func Matches(res []*regexp.Regexp, s string) bool {
 	return slices.ContainsFunc(res, func(re *regexp.Regexp) bool { return re.MatchString(s) })
 }

@@ -1,0 +1,32 @@
+package mirror
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+)
+
+// M6: retention.bytes has room for the dead batches that are still there.
+func TestM6RoomForDeadBatches(t *testing.T) {
+	l := &epoch.Log{Spans: []epoch.Span{
+		{Kind: epoch.Mirrored, Gen: 1, VStart: 0, PStart: 10, PEnd: 110},   // 0…9 dropped, 100 live
+		{Kind: epoch.Mirrored, Gen: 2, VStart: 100, PStart: 150, PEnd: -1}, // 110…149 dead; end not known
+		{Kind: epoch.Mirrored, Gen: 3, VStart: 130, PStart: 200, PEnd: -1}, // 180…199 dead
+	}}
+	require.EqualValues(t, 10+40+20, deadOffsets(l, 0))
+	require.EqualValues(t, 40+20, deadOffsets(l, 60))
+	require.EqualValues(t, 10+20, deadOffsets(l, 140))
+	require.EqualValues(t, 20, deadOffsets(l, 160))
+	require.EqualValues(t, 5, deadOffsets(l, 195))
+	require.Zero(t, deadOffsets(l, 200))
+	require.Zero(t, deadOffsets(&epoch.Log{}, 7))
+	holes := &epoch.Log{Spans: []epoch.Span{{PEnd: -1}, {VStart: 500, PStart: 100}}}
+	require.Zero(t, deadOffsets(holes, 0), "virtual offsets skipped are not dead ones")
+
+	require.EqualValues(t, 1000, withDead(1000, 0, 100))
+	require.EqualValues(t, 1100, withDead(1000, 1, 100), "whole segments")
+	require.EqualValues(t, 1300, withDead(1000, 300, 100))
+	require.EqualValues(t, 1007, withDead(1000, 7, 0))
+}
