@@ -19,6 +19,9 @@ type Identity struct {
 	// theirs. A log that was cut and then filled from a third cluster gets a
 	// new lineage (Renew), and pairs that name the old one count up to there.
 	Before []Past
+	// OwnTopicID is the brokers' id of the topic, if the log's Lockstep shows
+	// another one in TopicID. Older pairs name it (W1).
+	OwnTopicID string
 }
 
 // Past is an earlier lineage: below offset Below this log is still its.
@@ -77,7 +80,7 @@ func (p Pair) String() string { return fmt.Sprintf("(%d, %d)", p.LME, p.LMO) }
 // cluster, topic id and lineage are equal, lowered when the lineage is an
 // earlier one of id's, NoPair when not (hazard H7).
 func (p Pair) For(id Identity) Pair {
-	if p.None() || p.Cluster != id.Cluster || p.TopicID != id.TopicID {
+	if p.None() || p.Cluster != id.Cluster || p.TopicID != id.TopicID && (id.OwnTopicID == "" || p.TopicID != id.OwnTopicID) {
 		return NoPair()
 	}
 	if p.Lineage == id.Lineage {
@@ -191,6 +194,9 @@ type SourceRecord struct {
 	// StoppedAt is when it stopped mirroring, in ms; 0: not known, or it has not.
 	StoppedAt int64
 	Pairs     []Pair
+	// OwnTopicID is the brokers' id of the topic, if the log's Lockstep shows
+	// another one in TopicID. Older pairs name it (W1).
+	OwnTopicID string
 }
 
 // Identity is the source log's identity: cluster and topicID as its metadata
@@ -198,7 +204,7 @@ type SourceRecord struct {
 func (s SourceRecord) Identity(cluster, topicID string) Identity {
 	id := Identity{Cluster: cluster, TopicID: topicID}
 	if s.Reading == Present && s.TopicID == topicID {
-		id.Lineage, id.Before = s.Lineage, s.Past
+		id.Lineage, id.Before, id.OwnTopicID = s.Lineage, s.Past, s.OwnTopicID
 	}
 	return id
 }

@@ -122,6 +122,8 @@ type EngineOptions struct {
 	// Fenced is told that another instance owns the partition now, which has
 	// stopped. It must not block; Remove the partition from elsewhere.
 	Fenced func(topic string, partition int32)
+
+	noteProducers noteProducers // nil: nothing is noted
 }
 
 type partKey struct {

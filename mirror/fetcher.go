@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
 // fetcher reads from one source broker for all partitions led there.
@@ -49,6 +50,9 @@ func (f *fetcher) run(ctx context.Context) {
 				try++
 				continue
 			}
+		}
+		if conn.WaitThrottle(ctx) != nil {
+			return
 		}
 		asked, kind, wait, again := f.collect(turn, conn, &iso)
 		if len(asked) == 0 {
@@ -347,7 +351,7 @@ const maxQueue = 4096
 // fetch sends one request and hands the answers out. last is the last one in list
 // of which there were records, -1: of none.
 func (f *fetcher) fetch(ctx context.Context, conn *kconn.Conn, list []asked, wait time.Duration) (last int, err error) {
-	hi := int16(18)
+	hi := protocol.MaxVersion(protocol.KeyFetch)
 	for i := range list {
 		if list[i].spec.id == [16]byte{} {
 			hi = 12
@@ -400,6 +404,9 @@ func (f *fetcher) fetch(ctx context.Context, conn *kconn.Conn, list []asked, wai
 			return -1, nil
 		}
 		return -1, fmt.Errorf("fetch: %w", err)
+	}
+	if kconn.Throttled(resp) { // the connection waits before its next request
+		return -1, nil
 	}
 	stale := false
 	last = -1

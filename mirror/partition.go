@@ -8,6 +8,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/producers"
 )
 
 // phase is what a partition does right now; the ledger's state is coarser.
@@ -125,6 +126,9 @@ type Partition struct {
 	gathered   mergeRun  // empty but while an answer is taken in
 	unmerged   bool      // merging went wrong here
 
+	probe     sourceProbe     // what a stop or a lag check heard from the source
+	producers producers.Table // the newest batches of each producer on the source
+
 	stats  stats
 	held   heldBack          // by a transaction open on the source
 	saved  ledger.Checkpoint // last handed out
@@ -158,6 +162,7 @@ func newPartition(e *Engine, s Spec) *Partition {
 	if p.keepTombs <= 0 {
 		p.keepTombs = 24 * time.Hour // Kafka's default
 	}
+	p.walk.producers = &p.producers
 	e.Metrics.add(p)
 	return p
 }
@@ -361,6 +366,7 @@ func (p *Partition) checkpoint(final, clean bool) (cp ledger.Checkpoint, ok bool
 		cp.CaughtUp = p.caught
 	}
 	p.saved = cp
+	cp.CaughtUp = p.caught // tells an owner that never reaches the source when it was last heard
 	cp.At = time.Now()
 	return cp, true
 }

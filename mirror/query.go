@@ -90,7 +90,7 @@ func endOfEpoch(ctx context.Context, c *kconn.Conn, topic string, p, cur, epoch 
 
 // fetchOnce is one Fetch of one destination partition.
 func fetchOnce(ctx context.Context, c *kconn.Conn, l leader, topic string, p int32, from int64, most int32, isolation int8) (*kmsg.FetchResponseTopicPartition, error) {
-	hi := int16(18)
+	hi := protocol.MaxVersion(protocol.KeyFetch)
 	if l.id.IsZero() {
 		hi = 12
 	}
@@ -106,22 +106,7 @@ func fetchOnce(ctx context.Context, c *kconn.Conn, l leader, topic string, p int
 	req.Version, req.ReplicaID, req.MinBytes, req.MaxBytes, req.IsolationLevel = v, -1, 1, most, isolation
 	req.SessionID, req.SessionEpoch = 0, -1
 	req.Topics = append(req.Topics, rt)
-	r, err := c.Request(ctx, req)
-	if err != nil {
-		return nil, err
-	}
-	resp := r.(*kmsg.FetchResponse)
-	if err := kerr.ErrorForCode(resp.ErrorCode); err != nil {
-		return nil, fmt.Errorf("fetch: %w", err)
-	}
-	if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-		return nil, fmt.Errorf("%w: Fetch answer without the partition", kconn.ErrNonsense)
-	}
-	a := &resp.Topics[0].Partitions[0]
-	if err := kerr.ErrorForCode(a.ErrorCode); err != nil {
-		return nil, fmt.Errorf("fetch: %w", err)
-	}
-	return a, nil
+	return kconn.FetchOne(ctx, c, req)
 }
 
 // readBatches reads a destination partition's batches in [from, to) up to the

@@ -243,6 +243,12 @@ func (p *Partition) stopped(ctx context.Context, step epoch.StopStep, st *epoch.
 		p.slog.Warn("source transactions that were not whole here are left out, with all that lies behind the first of them",
 			"from", left.Offset, "position", st.Read.Recovered.Position)
 	}
+	p.tellLeft(left)
+	if st.Opened != nil && p.eng.noteProducers != nil {
+		if err := p.eng.noteProducers(ctx, partKey{p.topic, p.partition}, &p.producers, step.Book, left.Offset); err != nil {
+			return err
+		}
+	}
 	err := p.put(ctx, func(r *ledger.Record) {
 		setBook(r, step.Book)
 		r.Error, r.Retries = "", 0
@@ -258,6 +264,7 @@ func (p *Partition) stopped(ctx context.Context, step epoch.StopStep, st *epoch.
 	p.slog.Info("state", "from", epoch.StateStopping, "to", epoch.StateStopped,
 		"pair", step.Pair, "end", left.Offset, "sourceEnd", left.SourceEnd, "epoch", step.Book.Log.Shown(p.dst.epoch))
 	p.errOp = ""
+	p.producers.Reset()
 	p.live.Forget(0)
 	p.enter("")
 	return nil
@@ -290,7 +297,7 @@ func openingBatch(o epoch.Opening, gen int16, at time.Time) (protocol.Batch, err
 // produceOne appends one batch with acks=all. Any error leaves open whether it
 // is there.
 func produceOne(ctx context.Context, c *kconn.Conn, l leader, topic string, p int32, raw protocol.Batch, timeout time.Duration) (base int64, err error) {
-	hi := int16(13)
+	hi := protocol.MaxVersion(protocol.KeyProduce)
 	if l.id.IsZero() {
 		hi = 12
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -37,6 +38,8 @@ type walkState struct {
 	chainEnd int64 // from where the next hole counts
 	epoch    int32 // of the last batch seen, -1: none
 	open     openTxns
+	// producers is shown every batch before it is stamped; it may be nil.
+	producers *producers.Table
 }
 
 // stopKind says why a walk ended before the end of the records.
@@ -115,6 +118,9 @@ func walkRecords(st *walkState, known int32, records []byte, aborted []kmsg.Fetc
 		if stop.kind != stopNone {
 			flush()
 			return stop
+		}
+		if st.producers != nil {
+			st.producers.Observe(b)
 		}
 		if drop := ab.Pass(b); drop || b.IsControl() || b.NumRecords() == 0 {
 			if b.IsControl() {

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
 // writer produces to one destination broker for all partitions led there that
@@ -54,6 +55,9 @@ func (w *writer) run(ctx context.Context) {
 		}
 	}()
 	for try, turn := 0, 0; ctx.Err() == nil; turn++ {
+		if conn != nil && conn.WaitThrottle(ctx) != nil { // first, so that no batch counts as in flight meanwhile
+			return
+		}
 		list = w.collect(list[:0], turn)
 		if len(list) == 0 {
 			w.sleep(ctx)
@@ -154,7 +158,7 @@ func (w *writer) broken(ctx context.Context, err error, list []sent, try int) {
 
 // produce sends one request and hands the answers out.
 func (w *writer) produce(ctx context.Context, conn *kconn.Conn, enc *produceEncoder, list []sent) error {
-	hi := int16(13)
+	hi := protocol.MaxVersion(protocol.KeyProduce)
 	for i := range list {
 		if list[i].at.id.IsZero() {
 			hi = 12

@@ -145,6 +145,7 @@ func (v *View) applyNamed(c change) {
 		v.acls[c.key.ID] = x
 	case *Note:
 		v.notes.Store(noteKeyOf(c.key), x)
+		v.noted(noteKeyOf(c.key), x)
 	default:
 		if c.err != nil {
 			v.broken[key] = c.err
@@ -176,6 +177,7 @@ func (v *View) dropNamed(k Key) {
 		delete(v.acls, k.ID)
 	case KindNote:
 		v.notes.Delete(noteKeyOf(k))
+		v.noted(noteKeyOf(k), nil)
 	}
 }
 

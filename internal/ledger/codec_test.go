@@ -171,7 +171,7 @@ func fieldsOf(t reflect.Type, at string, format int, out *[]string) {
 	case t.Kind() == reflect.Struct:
 		for i := range t.NumField() {
 			f := t.Field(i)
-			if sinceOf(f) > format {
+			if !f.IsExported() || sinceOf(f) > format {
 				continue
 			}
 			name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
@@ -248,7 +248,7 @@ func TestEveryFieldIsStored(t *testing.T) {
 	for _, v := range []any{*sampleRecord(), *sampleCheckpoint(), *sampleInstance(), *sampleCommand(), *sampleSettings(), *sampleConfigs(), *sampleACLs(), sampleACLs().Rules[0]} {
 		rv := reflect.ValueOf(v)
 		for i := range rv.NumField() {
-			require.False(t, rv.Field(i).IsZero() && sinceOf(rv.Type().Field(i)) == 0, "%T.%s has no value in the sample", v, rv.Type().Field(i).Name)
+			require.False(t, rv.Field(i).IsZero() && rv.Type().Field(i).IsExported() && sinceOf(rv.Type().Field(i)) == 0, "%T.%s has no value in the sample", v, rv.Type().Field(i).Name)
 		}
 	}
 }

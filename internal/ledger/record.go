@@ -114,6 +114,9 @@ type Record struct {
 type Cut struct {
 	From int64 `json:"from"`
 	End  int64 `json:"end"`
+	// Same is the offset up to which both logs had the same offsets, if a
+	// transaction took the cut below it (R7); else it is 0.
+	Same int64 `json:"same,omitempty" since:"5"`
 }
 
 // Pair is what a finished mirroring left behind: up to where this log and that
