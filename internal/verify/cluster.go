@@ -291,13 +291,28 @@ func (c *cluster) ends(ctx context.Context, topics []string) (starts, ends kadm.
 
 // configs are what cleans a topic.
 type configs struct {
-	compact     bool
-	retentionMS int64 // -1: none
-	bytes       bool  // retention.bytes is set
+	compact        bool
+	retentionMS    int64 // -1: none
+	retentionBytes int64 // -1: none
+	known          bool  // the configs could be read
 }
 
-// deletes tells whether old segments go.
-func (c configs) deletes() bool { return c.bytes || c.retentionMS >= 0 }
+// expired reports whether a record's timestamp is past the topic's retention.ms.
+func (c configs) expired(timestamp int64) bool {
+	return c.known && c.retentionMS >= 0 && time.Now().UnixMilli()-timestamp >= c.retentionMS
+}
+
+// dueOnSource reports whether the source's own retention gives up a record that
+// the destination has deleted. Brokers delete whole segments, so with equal
+// settings either side may be first. A size limit can't be checked record by
+// record: it counts if the destination's limits are no lower than the source's.
+func (p *partition) dueOnSource(timestamp int64) bool {
+	src, dst := p.src.configs, p.dst.configs
+	if src.expired(timestamp) {
+		return dst.expired(timestamp) || dst.known && dst.retentionBytes >= 0
+	}
+	return src.known && dst.known && src.retentionBytes >= 0 && dst.retentionBytes >= src.retentionBytes && !dst.expired(timestamp)
+}
 
 func (c *cluster) configs(ctx context.Context, topics []string) (map[string]configs, error) {
 	rcs, err := c.adm.DescribeTopicConfigs(ctx, topics...)
@@ -310,7 +325,7 @@ func (c *cluster) configs(ctx context.Context, topics []string) (map[string]conf
 			err = fmt.Errorf("configs of topic %s on the %s: %w", rc.Name, c.what, rc.Err)
 			continue
 		}
-		x := configs{retentionMS: -1}
+		x := configs{retentionMS: -1, retentionBytes: -1, known: true}
 		var deletes bool
 		for _, kv := range rc.Configs {
 			switch v := kv.MaybeValue(); kv.Key {
@@ -322,11 +337,13 @@ func (c *cluster) configs(ctx context.Context, topics []string) (map[string]conf
 					x.retentionMS = -1
 				}
 			case "retention.bytes":
-				x.bytes = v != "" && v != "-1"
+				if _, err := fmt.Sscan(v, &x.retentionBytes); err != nil {
+					x.retentionBytes = -1
+				}
 			}
 		}
 		if !deletes {
-			x.retentionMS, x.bytes = -1, false
+			x.retentionMS, x.retentionBytes = -1, -1
 		}
 		out[rc.Name] = x
 	}

@@ -33,6 +33,7 @@ func (s side) other() side { return 1 - s }
 // waitingKey is a key whose newest record is on one side only.
 type waitingKey struct {
 	offset    int64
+	timestamp int64
 	side      side
 	tombstone bool
 }
@@ -84,6 +85,6 @@ func (t *keyTable) oneSided(s side, r *rec) error {
 	if _, known := t.keys[h]; !known && len(t.keys) >= t.max {
 		return errTooManyKeys
 	}
-	t.keys[h] = waitingKey{offset: r.offset, side: s, tombstone: r.view.Value == nil}
+	t.keys[h] = waitingKey{offset: r.offset, timestamp: r.time, side: s, tombstone: r.view.Value == nil}
 	return nil
 }

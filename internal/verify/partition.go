@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/maphash"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -88,7 +87,7 @@ func (p *partition) find(ctx context.Context) (*Difference, error) {
 			p.bounds()
 		}
 	}
-	if !r.Compacted && !r.Resumed {
+	if !r.Compacted {
 		if d, err := p.starts(ctx); d != nil || err != nil {
 			return d, err
 		}
@@ -105,7 +104,7 @@ func (p *partition) find(ctx context.Context) (*Difference, error) {
 }
 
 // starts compares where the logs begin. A destination that begins further on
-// may do so by its own retention, or because there is no record between.
+// differs, unless the source's retention gives up all records in between too.
 func (p *partition) starts(ctx context.Context) (*Difference, error) {
 	if p.dst.start < p.src.start {
 		p.note("the destination still shows offsets %d to %d, which the source has deleted", p.dst.start, min(p.src.start, p.dst.end)-1)
@@ -113,28 +112,38 @@ func (p *partition) starts(ctx context.Context) (*Difference, error) {
 	}
 	var first *Record
 	var err error
+	due := int64(-1) // the first record that the source is about to delete
 	if p.dst.start > p.src.start {
 		err = p.eachRecord(ctx, p.src.c, p.src.start, min(p.dst.start, p.src.end), func(x *rec) bool {
-			first = x.report(nil)
-			return false
+			if !p.dueOnSource(x.time) {
+				first = x.report(nil)
+			} else if due < 0 {
+				due = x.offset
+			}
+			return first == nil
 		})
 	}
 	var moved *movedError
-	if errors.As(err, &moved) {
-		return nil, nil // they are gone on the source too
-	}
-	if first == nil || err != nil {
+	switch {
+	case errors.As(err, &moved): // the source has just deleted some of them
+		start, err := p.src.c.offset(ctx, p.at, p.src.c.adm.ListStartOffsets)
+		if err != nil || start <= p.src.start {
+			return nil, errors.Join(err, moved)
+		}
+		p.src.start = start
+		return p.starts(ctx)
+	case err != nil:
 		return nil, err
+	case first != nil:
+		detail := fmt.Sprintf("the destination's log begins at offset %d: it lacks offsets %d to %d, which the source still keeps", p.dst.start, first.Offset, min(p.dst.start, p.src.end)-1)
+		if x := p.dst.configs; x.expired(first.Timestamp) || x.known && x.retentionBytes >= 0 {
+			detail += fmt.Sprintf("; its retention has deleted them (retention.ms=%d, retention.bytes=%d)", x.retentionMS, x.retentionBytes)
+		}
+		return &Difference{Kind: KindStart, Offset: first.Offset, Source: first, Detail: detail}, nil
+	case due >= 0:
+		p.note("the destination has deleted offsets %d to %d; the source still has them, but they are past its retention too", due, p.dst.start-1)
 	}
-	switch x := p.dst.configs; {
-	case x.bytes, x.retentionMS >= 0 && first.Timestamp+x.retentionMS <= time.Now().UnixMilli():
-		p.note("the destination's retention has deleted offsets %d to %d, which the source still has", first.Offset, p.dst.start-1)
-		return nil, nil
-	}
-	return &Difference{
-		Kind: KindStart, Offset: first.Offset, Source: first,
-		Detail: fmt.Sprintf("the destination's log begins at offset %d", p.dst.start),
-	}, nil
+	return nil, nil
 }
 
 // records compares [From, To), a compacted partition by as many readings as its

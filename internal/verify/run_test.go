@@ -279,7 +279,7 @@ func TestStart(t *testing.T) {
 	cut(p.dst, 5)
 	r = p.run(Options{})
 	require.Equal(t, Equal, r.Outcome, "%+v", r)
-	require.Equal(t, []string{"the destination's retention has deleted offsets 3 to 4, which the source still has"}, r.Partitions[0].Notes)
+	require.Equal(t, []string{"the destination has deleted offsets 3 to 4; the source still has them, but they are past its retention too"}, r.Partitions[0].Notes)
 
 	forever := "-1"
 	cl, err := kgo.NewClient(opts(p.dst)...)

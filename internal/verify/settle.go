@@ -97,7 +97,7 @@ func (p *partition) lookUp(ctx context.Context, t *keyTable, lacking side) ([]wa
 	for _, w := range wanted {
 		switch {
 		case w.tombstone && !w.older: // and what it deleted is gone
-		case w.offset < start && (lacking == onSource || s.configs.deletes()):
+		case w.offset < start && (lacking == onSource || p.dueOnSource(w.timestamp)):
 		default:
 			left = append(left, w.waitingKey)
 		}
