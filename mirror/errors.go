@@ -134,7 +134,10 @@ func rejection(code int16, message *string, size int) error {
 	advice := "see the destination broker's log"
 	reason := reasonRejected
 	switch code {
-	case kerr.MessageTooLarge.Code, kerr.RecordListTooLarge.Code:
+	case kerr.RecordListTooLarge.Code: // Kafka's log refuses an append that is larger than a segment
+		advice = fmt.Sprintf("the batch is larger than a log segment: raise segment.bytes above %d on the source topic, which the destination follows, "+
+			"or add segment.bytes to configs.exclude and raise it on the destination topic", size)
+	case kerr.MessageTooLarge.Code:
 		advice = fmt.Sprintf("raise max.message.bytes of the destination topic above %d (and the brokers' socket.request.max.bytes if need be)", size)
 	case kerr.InvalidTimestamp.Code:
 		advice = "raise message.timestamp.before.max.ms and message.timestamp.after.max.ms of the destination topic"

@@ -54,6 +54,10 @@ type topicSync struct {
 	err    error
 	missed time.Time      // when the newest look began, if that was the first without it
 	taken  map[int32]bool // partitions that held records before they had a ledger record
+
+	configs  topicConfigs // of the source topic
+	warnings []string     // about configs that do not follow the source
+	raised   string       // says that segment.bytes was raised
 }
 
 // run keeps the topics in sync, and what runs here as it should. The two don't
@@ -61,6 +65,7 @@ type topicSync struct {
 func (s *source) run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return s.syncs(ctx) })
+	g.Go(func() error { return s.watchRetention(ctx) })
 	g.Go(func() error {
 		for ctx.Err() == nil {
 			var again <-chan time.Time
@@ -196,7 +201,7 @@ func (s *source) sync(ctx context.Context, l *sourceLook) error {
 	var g errgroup.Group
 	g.SetLimit(reconcilers)
 	for _, name := range names {
-		t := &topicSync{source: found[name]}
+		t := &topicSync{source: found[name], configs: src[name]}
 		next[name] = t
 		if prev := old[name]; prev != nil && prev.err == nil && prev.dest != nil {
 			t.dest = prev.dest // what runs goes on while this sync has trouble with it
@@ -228,6 +233,7 @@ func (s *source) sync(ctx context.Context, l *sourceLook) error {
 	s.mu.Lock()
 	s.topics, s.left, s.synced = next, left, l.began
 	s.mu.Unlock()
+	s.warnOfConfigs(old, next)
 	s.findLoops()
 	s.poll.refresh()
 	return nil
@@ -295,17 +301,48 @@ func (s *source) ensure(ctx context.Context, t *topicSync, src, known topicConfi
 		t.dest, err = s.admin.destinationOnly(ctx, have)
 		return err
 	}
+	if began {
+		if err := s.holdRecreated(ctx, t, have); err != nil {
+			return err
+		}
+	}
+	if err := s.chooseID(ctx, t, began, s.admin.filter.AllSourceIDs()); err != nil {
+		return err
+	}
 	// The ledger knows each partition before the topic is created: no client
 	// may ever take the topic for an ordinary one and see physical offsets.
 	if err := s.records(ctx, t); err != nil {
 		return err
 	}
-	wish := destWish{
-		topic: name, partitions: len(t.source.Partitions), compacted: compacted(src),
+	wish := s.wishFor(ctx, t, src, known, began)
+	d, err := s.admin.ensure(ctx, wish, have)
+	if err != nil {
+		return err
+	}
+	t.dest, t.raised = d, topicrules.Raised(src, s.admin.rules.filter)
+	t.warnings = append(topicrules.Excluded(src, d.configs, s.admin.rules.filter), d.refused...)
+	return nil
+}
+
+// wishFor describes the destination topic that fits a source topic.
+func (s *source) wishFor(ctx context.Context, t *topicSync, src, known topicConfigs, began bool) destWish {
+	name, partitions := t.source.Topic, len(t.source.Partitions)
+	rules := topicrules.Rules{Filter: s.admin.rules.filter, MinLag: s.admin.rules.minLag}
+	var set map[string]string
+	if began { // otherwise the ledger remembers an earlier topic of this name
+		set = s.m.opts.View.TopicConfigs(name)
+	}
+	return destWish{
+		topic: name, partitions: partitions, compacted: compacted(src), set: set,
 		keepsTombs: time.Duration(src.Int("delete.retention.ms")) * time.Millisecond,
+		optional:   topicrules.Inherited(src, rules.Filter),
 		configs: func(now topicConfigs) (map[string]string, error) {
-			want := topicrules.Wanted(src, known, topicrules.Rules{Filter: s.admin.rules.filter, MinLag: s.admin.rules.minLag})
-			if len(s.m.held(name)) > 0 { // its owner changes them, and puts them back
+			want := topicrules.Wanted(src, known, rules)
+			if err := s.roomForDead(ctx, name, partitions, src, now, want); err != nil {
+				return nil, err
+			}
+			topicrules.Destination{Topic: now, Defaults: known, Set: set}.Trim(want, src)
+			if len(s.m.held(name)) > 0 { // the partition that holds the cleaner back restores these
 				for k := range cleanerHold() {
 					delete(want, k)
 					if e := now[k]; e.Dynamic {
@@ -313,21 +350,12 @@ func (s *source) ensure(ctx context.Context, t *topicSync, src, known topicConfi
 					}
 				}
 			}
-			return want, s.roomForDead(ctx, name, len(t.source.Partitions), src, now, want)
+			return want, nil
 		},
 		keep: func(ctx context.Context, set map[string]string) error {
 			return s.m.opts.Writer.PutTopicConfigs(ctx, name, set)
 		},
 	}
-	if began { // else the memory is of another topic of that name
-		wish.set = s.m.opts.View.TopicConfigs(name)
-	}
-	d, err := s.admin.ensure(ctx, wish, have)
-	if err != nil {
-		return err
-	}
-	t.dest = d
-	return nil
 }
 
 // errPending: another instance has not written its partitions' records yet, or

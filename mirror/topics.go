@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -117,13 +118,17 @@ func configs(ctx context.Context, c *kadm.Client, topics ...string) (map[string]
 			errs = append(errs, fmt.Errorf("describe configs of topic %s (needs DescribeConfigs on it): %w", r.Name, r.Err))
 			continue
 		}
-		tc := topicConfigs{}
-		for _, e := range r.Configs {
-			tc[e.Key] = topicrules.Entry{Value: e.MaybeValue(), Dynamic: e.Source == kmsg.ConfigSourceDynamicTopicConfig}
-		}
-		out[r.Name] = tc
+		out[r.Name] = configsOf(r.Configs)
 	}
 	return out, errors.Join(errs...)
+}
+
+func configsOf(list []kadm.Config) topicConfigs {
+	tc := topicConfigs{}
+	for _, e := range list {
+		tc[e.Key] = topicrules.Entry{Value: e.MaybeValue(), Dynamic: e.Source == kmsg.ConfigSourceDynamicTopicConfig}
+	}
+	return tc
 }
 
 // destTopic is the destination's side of a topic, ready to be written to.
@@ -132,6 +137,8 @@ type destTopic struct {
 	partitions kadm.PartitionDetails
 	compacted  bool
 	keepsTombs time.Duration // the source's delete.retention.ms
+	configs    topicConfigs  // before this sync altered any; nil if unknown
+	refused    []string      // warnings about optional configs that the destination refused
 }
 
 // destWish is what the destination's topic should be.
@@ -145,6 +152,9 @@ type destWish struct {
 	configs func(have topicConfigs) (map[string]string, error)
 	set     map[string]string                              // configs that Lockstep remembers to have set
 	keep    func(context.Context, map[string]string) error // remembers them
+	// optional are keys whose refusal is only a warning. A destination whose policy
+	// forbids the source brokers' defaults must still get the records.
+	optional []string
 }
 
 // ensure makes the destination's topic fit: creates it with its configs in the
@@ -153,20 +163,7 @@ type destWish struct {
 func (a *topicAdmin) ensure(ctx context.Context, w destWish, have *kadm.TopicDetail) (_ *destTopic, err error) {
 	n := w.partitions
 	if have == nil {
-		want, err := w.configs(nil)
-		if err != nil {
-			return nil, err
-		}
-		if err := w.keep(ctx, want); err != nil {
-			return nil, err
-		}
-		if err := a.create(ctx, w.topic, n, want); err != nil {
-			return nil, err
-		}
-		if have, err = a.await(ctx, w.topic, n); err != nil {
-			return nil, err
-		}
-		return w.result(have), nil
+		return a.ensureNew(ctx, w)
 	}
 	switch m := len(have.Partitions); {
 	case m > n:
@@ -193,10 +190,77 @@ func (a *topicAdmin) ensure(ctx context.Context, w destWish, have *kadm.TopicDet
 			return nil, err
 		}
 	}
-	if err := a.alter(ctx, w.topic, plan); err != nil {
+	d := w.result(have)
+	d.configs = cs[w.topic]
+	if d.refused, err = a.apply(ctx, w, plan); err != nil {
 		return nil, err
 	}
-	return w.result(have), nil
+	return d, nil
+}
+
+// ensureNew creates the destination's topic.
+func (a *topicAdmin) ensureNew(ctx context.Context, w destWish) (*destTopic, error) {
+	want, err := w.configs(nil)
+	if err != nil {
+		return nil, err
+	}
+	if err := w.keep(ctx, want); err != nil {
+		return nil, err
+	}
+	cs, err := a.create(ctx, w.topic, w.partitions, want)
+	required := w.required(want)
+	partial := refusedConfig(err) && len(required) < len(want)
+	if partial {
+		cs, err = a.create(ctx, w.topic, w.partitions, required)
+	}
+	if err != nil {
+		return nil, err
+	}
+	have, err := a.await(ctx, w.topic, w.partitions)
+	if err != nil {
+		return nil, err
+	}
+	if partial { // the optional configs are tried one by one
+		w.set = want
+		return a.ensure(ctx, w, have)
+	}
+	d := w.result(have)
+	d.configs = cs
+	return d, nil
+}
+
+// apply alters the topic's configs, and returns a warning for each optional one
+// that the destination refuses.
+func (a *topicAdmin) apply(ctx context.Context, w destWish, plan topicrules.Plan) (refused []string, err error) {
+	required := w.required(plan.Alter)
+	if err = a.alter(ctx, w.topic, plan); !refusedConfig(err) || len(required) == len(plan.Alter) {
+		return nil, err
+	}
+	for _, k := range w.optional {
+		v, ok := plan.Alter[k]
+		if !ok {
+			continue
+		}
+		switch err := a.alter(ctx, w.topic, topicrules.Plan{Alter: map[string]string{k: v}}); {
+		case refusedConfig(err):
+			refused = append(refused, fmt.Sprintf("%s=%s is in force on the source and can't be set here, so the destination may keep less: %v", k, v, err))
+		case err != nil:
+			return nil, err
+		}
+	}
+	return refused, a.alter(ctx, w.topic, topicrules.Plan{Alter: required, Drop: plan.Drop})
+}
+
+// required returns the configs without the optional ones.
+func (w *destWish) required(all map[string]string) map[string]string {
+	out := maps.Clone(all)
+	maps.DeleteFunc(out, func(k, _ string) bool { return slices.Contains(w.optional, k) })
+	return out
+}
+
+// refusedConfig reports whether the destination has refused a config for good.
+func refusedConfig(err error) bool {
+	return errors.Is(err, kerr.PolicyViolation) || errors.Is(err, kerr.InvalidConfig) || errors.Is(err, kerr.TopicAuthorizationFailed)
 }
 
 func (w *destWish) result(t *kadm.TopicDetail) *destTopic {
@@ -221,22 +285,26 @@ func (a *topicAdmin) destination(ctx context.Context, topic string) (*kadm.Topic
 	return &t, nil
 }
 
-func (a *topicAdmin) create(ctx context.Context, topic string, partitions int, want map[string]string) error {
+// create returns the configs in force on the new topic, or nil if the broker
+// does not tell them.
+func (a *topicAdmin) create(ctx context.Context, topic string, partitions int, want map[string]string) (topicConfigs, error) {
 	cs := map[string]*string{}
 	for k, v := range want {
 		cs[k] = &v
 	}
 	r, err := a.dst.CreateTopic(ctx, int32(partitions), a.rf, cs, topic)
 	switch {
+	case err == nil && len(r.Configs) > 0:
+		return configsOf(slices.Collect(maps.Values(r.Configs))), nil
 	case err == nil, errors.Is(err, kerr.TopicAlreadyExists):
-		return nil
+		return nil, nil
 	case errors.Is(err, kerr.InvalidReplicationFactor):
 		// Seen while a broker is down (wire.md §3): the next sync tries again.
-		return fmt.Errorf("create topic %s on the destination: %w (%s)", topic, err, r.ErrMessage)
+		return nil, fmt.Errorf("create topic %s on the destination: %w (%s)", topic, err, r.ErrMessage)
 	case r.Err != nil:
-		return topicFailed("create_topic", "the destination refuses topic %s: %w (%s)", topic, r.Err, r.ErrMessage)
+		return nil, topicFailed("create_topic", "the destination refuses topic %s: %w (%s)", topic, r.Err, r.ErrMessage)
 	}
-	return fmt.Errorf("create topic %s on the destination: %w", topic, err)
+	return nil, fmt.Errorf("create topic %s on the destination: %w", topic, err)
 }
 
 // grow adds partitions up to n.

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -60,9 +62,7 @@ func (s *source) unmirrored() []TopicStatus {
 			add(name, TopicFailed, topicReason(t.err), t.err.Error())
 		}
 	}
-	for name, why := range s.left {
-		add(name, TopicExcluded, "", why)
-	}
+	left := maps.Clone(s.left)
 	s.mu.Unlock()
 	seen := ""
 	for _, e := range s.m.opts.View.All() {
@@ -70,7 +70,15 @@ func (s *source) unmirrored() []TopicStatus {
 			continue
 		}
 		seen = e.Topic
-		add(e.Topic, TopicUnselected, "", "no expression of topics.include matches it any more: it is not mirrored and not writable; include it again, or `lockstep stop` it")
+		delete(left, e.Topic)
+		why := "no expression of topics.include matches it any more"
+		if s.admin.filter.Excluded(e.Topic) {
+			why = "topics.exclude matches it and topics.on_exclude is hold"
+		}
+		add(e.Topic, TopicUnselected, "", fmt.Sprintf("%s: it is not mirrored and not writable. Select it again, or fail it over with `lockstep stop --topic %s`", why, e.Topic))
+	}
+	for name, why := range left {
+		add(name, TopicExcluded, "", why)
 	}
 	return rows
 }
@@ -78,7 +86,7 @@ func (s *source) unmirrored() []TopicStatus {
 // unselected tells whether a partition stands still because topics.include
 // matches its topic no more.
 func (s *source) unselected(r *ledger.Record) bool {
-	return r != nil && r.Mirror == s.o.Name && r.State != epoch.StateStopped && !s.admin.filter.Match(r.Topic) && !s.admin.filter.Excluded(r.Topic)
+	return r != nil && r.Mirror == s.o.Name && r.State != epoch.StateStopped && !s.admin.filter.Match(r.Topic) && !s.admin.filter.Stops(r.Topic)
 }
 
 // Unselected tells whether a partition is of a topic that is listed as
@@ -106,7 +114,7 @@ func (s *source) stopExcluded(ctx context.Context) error {
 	var excluded []*ledger.Partition
 	mine := s.m.owned.mine()
 	s.m.opts.View.Each(func(e *ledger.Partition) {
-		if e.Record != nil && e.Record.Mirror == s.o.Name && mine[e.Home] && s.admin.filter.Excluded(e.Topic) {
+		if e.Record != nil && e.Record.Mirror == s.o.Name && mine[e.Home] && s.admin.filter.Stops(e.Topic) {
 			excluded = append(excluded, e)
 		}
 	})
@@ -124,7 +132,7 @@ func (s *source) stopExcluded(ctx context.Context) error {
 		}
 		if told != e.Topic {
 			told = e.Topic
-			s.log.Warn("topics.exclude matches a mirrored topic: it is stopped, clients may write to it then", "topic", e.Topic)
+			s.log.Warn("topics.exclude matches a mirrored topic, so it is stopped and opened for writes (topics.on_exclude: hold would keep it read-only)", "topic", e.Topic)
 		}
 		now := time.Now()
 		c := ledger.Command{

@@ -214,6 +214,12 @@ func (a *app) newMirrors(c *config.Config) (*mirrors, error) {
 		if err != nil {
 			return nil, fmt.Errorf("mirror %s: %w", m.Name, err)
 		}
+		if m.Topics.OnExclude == config.OnExcludeHold {
+			filter = filter.Holding()
+		}
+		if m.Topics.SourceIDs == config.SourceIDsAll {
+			filter = filter.WithAllSourceIDs()
+		}
 		configs, err := mirror.NewConfigFilter(m.Configs.Include, m.Configs.Exclude)
 		if err != nil {
 			return nil, fmt.Errorf("mirror %s: %w", m.Name, err)
@@ -235,6 +241,7 @@ func (a *app) newMirrors(c *config.Config) (*mirrors, error) {
 			Name: m.Name, Source: mirror.Access{Client: srcOpts, Dialer: dialer(srcSec)}, Filter: filter,
 			Groups:            groups,
 			UncleanElections:  m.UncleanLeaderElection,
+			WatchAfterStop:    m.WatchAfterStop.Std(),
 			Configs:           configs,
 			ACLs:              acls,
 			ReplicationFactor: m.ReplicationFactor, MinCompactionLag: m.MinCompactionLag.Std(), Refresh: m.MetadataRefresh.Std(),

@@ -56,10 +56,11 @@ func (a *app) uncleanElections(mirror, topic string) bool {
 	return a.view.MirrorSettings(mirror).Unclean(topic, (*a.switches.unclean.Load())[mirror])
 }
 
-// reload follows the configuration file until ctx ends. What can't change without a restart is named in the
+// reload follows the configuration file until ctx ends, and returns the
+// configuration in effect then. What can't change without a restart is named in the
 // log, and stays as it was. A change counts when the file looks the same twice: a
 // file that is just being written may be a whole one, with fewer mirrors.
-func (a *app) reload(ctx context.Context, c *config.Config, r Reload) {
+func (a *app) reload(ctx context.Context, c *config.Config, r Reload) *config.Config {
 	running := c
 	look := func() [sha256.Size]byte {
 		b, err := os.ReadFile(r.Path)
@@ -75,7 +76,7 @@ func (a *app) reload(ctx context.Context, c *config.Config, r Reload) {
 		asked := false
 		select {
 		case <-ctx.Done():
-			return
+			return running
 		case <-r.Now:
 			asked = true
 		case <-tick.C:

@@ -40,7 +40,7 @@ func (k *checker) withRecords(ctx context.Context, m *config.Mirror, src, dst *s
 		for p, end := range full[t] {
 			up := int64(-1)
 			if ok {
-				up = sharedUpTo(v.Partition(t, p), ledger.ID(there[t].ID), dst.meta.Cluster, ledger.ID(have[t].ID))
+				up = sharedUpTo(v.Partition(t, p), v.OwnID(t, ledger.ID(there[t].ID)), dst.meta.Cluster, ledger.ID(have[t].ID))
 			}
 			ok = ok && up >= 0
 			only += max(end-up, 0)

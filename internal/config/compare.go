@@ -108,5 +108,12 @@ func (m *Mirror) Fingerprint() map[string]string {
 		sum := sha256.Sum256(fmt.Appendf(nil, "%q", fmt.Sprint(v)))
 		out[key] = hex.EncodeToString(sum[:4])
 	}
+	// Defaults are left out, so that releases without these keys compare as equal.
+	if m.Topics.SourceIDs == SourceIDsAll {
+		out["topics.source_ids"] = string(SourceIDsAll)
+	}
+	if m.Topics.OnExclude == OnExcludeHold {
+		out["topics.on_exclude"] = string(OnExcludeHold)
+	}
 	return out
 }

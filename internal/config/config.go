@@ -139,13 +139,15 @@ type Mirror struct {
 
 // Topics selects topics by regular expressions.
 type Topics struct {
-	Include []string `yaml:"include" doc:"RE2 expressions; a topic is mirrored when one matches its whole name."`
-	Exclude []string `yaml:"exclude" doc:"RE2 expressions; exclude wins over include."`
+	Include   []string  `yaml:"include" doc:"RE2 expressions; a topic is mirrored when one matches its whole name."`
+	Exclude   []string  `yaml:"exclude" doc:"RE2 expressions; exclude wins over include."`
+	OnExclude OnExclude `yaml:"on_exclude" doc:"What happens to a mirrored topic when exclude begins to match it. stop: it is failed over and opened for writes as soon as the file is read. hold: it stands still and stays read-only, like a topic that include no longer matches."`
+	SourceIDs SourceIDs `yaml:"source_ids" doc:"Which topics clients see under the source's topic id. new: a topic that held records here before (mirrored by an earlier version, or taken over) keeps the id that its clients know. all: it changes to the source's id while it is mirrored, which franz-go producers need in order to move here without a restart. See docs/migration.md."`
 }
 
 // Configs selects topic configs by regular expressions.
 type Configs struct {
-	Include []string `yaml:"include" doc:"RE2 expressions; a config that is set on the source's topic is set here too when one matches its whole key. What a mirror needs for itself (docs/operations.md) follows in any case."`
+	Include []string `yaml:"include" doc:"RE2 expressions; a config follows the source when one matches its whole key. This covers the configs set on the source's topic, and the retention and segment settings that it inherits from its broker. The configs that a mirror needs in order to work (docs/mirroring.md) are set in any case."`
 	Exclude []string `yaml:"exclude" doc:"RE2 expressions; exclude wins over include."`
 }
 
@@ -228,7 +230,7 @@ func Default() Config {
 // DefaultMirror has the defaults of one entry of mirrors.
 func DefaultMirror() Mirror {
 	return Mirror{
-		Topics:                 Topics{Exclude: []string{"__.*"}},
+		Topics:                 Topics{Exclude: []string{"__.*"}, OnExclude: OnExcludeStop, SourceIDs: SourceIDsNew},
 		Configs:                Configs{Include: []string{".*"}},
 		ACLs:                   ACLs{Include: []string{"topic:.*", "group:.*", "transactional_id:.*"}, Exclude: []string{"topic:__.*"}},
 		Groups:                 Groups{Enabled: true, Include: []string{".*"}, Interval: Duration(time.Minute)},

@@ -207,3 +207,31 @@ func word[T ~string](text string, to *T, all ...T) error {
 	*to = T(text)
 	return nil
 }
+
+// OnExclude says what happens to a mirrored topic that becomes excluded.
+type OnExclude string
+
+// The settings of topics.on_exclude.
+const (
+	OnExcludeStop OnExclude = "stop"
+	OnExcludeHold OnExclude = "hold"
+)
+
+// UnmarshalYAML reads stop or hold.
+func (o *OnExclude) UnmarshalYAML(n ast.Node) error {
+	return place(n, word(n.String(), o, OnExcludeStop, OnExcludeHold))
+}
+
+// SourceIDs says which topics clients see under the source's topic id.
+type SourceIDs string
+
+// The settings of topics.source_ids.
+const (
+	SourceIDsNew SourceIDs = "new"
+	SourceIDsAll SourceIDs = "all"
+)
+
+// UnmarshalYAML reads new or all.
+func (s *SourceIDs) UnmarshalYAML(n ast.Node) error {
+	return place(n, word(n.String(), s, SourceIDsNew, SourceIDsAll))
+}

@@ -79,8 +79,8 @@ type Rules struct {
 }
 
 // Wanted is what the destination's topic must have while it is
-// mirrored: the source topic's own (dynamic) configs, and what keeps stamped
-// batches as they are:
+// mirrored: the source topic's own configs, the [Inherited] ones, and the
+// settings that keep stamped batches as they are:
 //   - compression.type=producer, or the broker recompresses each batch;
 //   - CreateTime with open bounds, or the broker overwrites or rejects the
 //     source's timestamps;
@@ -97,9 +97,15 @@ func Wanted(src, known Configs, rules Rules) map[string]string {
 			want[k] = e.Value
 		}
 	}
-	// The policy counts even when the source has it from its broker's defaults.
-	if p := src["cleanup.policy"].Value; p != "" {
-		want["cleanup.policy"] = p
+	for _, k := range Inherited(src, rules.Filter) {
+		want[k] = src[k].Value
+	}
+	if Raised(src, rules.Filter) != "" {
+		want["segment.bytes"] = strconv.Itoa(MinSegmentBytes)
+	}
+	// An empty policy counts too: it neither deletes nor compacts.
+	if p, ok := src["cleanup.policy"]; ok {
+		want["cleanup.policy"] = p.Value
 	}
 	want["compression.type"] = "producer"
 	want["message.timestamp.type"] = "CreateTime"
@@ -165,6 +171,8 @@ func PlanChanges(have Configs, want, set map[string]string) Plan {
 
 // Compacted reports whether the cleanup policy includes compaction.
 func (c Configs) Compacted() bool { return strings.Contains(c["cleanup.policy"].Value, "compact") }
+
+func (c Configs) deletes() bool { return strings.Contains(c["cleanup.policy"].Value, "delete") }
 
 // Int returns the value of a numeric config, or 0 if it is missing.
 func (c Configs) Int(key string) int64 { return number(c[key].Value) }

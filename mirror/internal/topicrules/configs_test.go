@@ -19,7 +19,7 @@ func TestWantedConfigs(t *testing.T) {
 	src := Configs{
 		"cleanup.policy":                 {Value: "compact"},
 		"retention.ms":                   {Value: "1000", Dynamic: true},
-		"segment.ms":                     {Value: "5"}, // inherited: stays the destination's own
+		"segment.ms":                     {Value: "5"}, // inherited, and follows all the same
 		"min.insync.replicas":            {Value: "2", Dynamic: true},
 		"unclean.leader.election.enable": {Value: "true", Dynamic: true},
 		"message.timestamp.type":         {Value: "LogAppendTime", Dynamic: true},
@@ -32,6 +32,7 @@ func TestWantedConfigs(t *testing.T) {
 	require.Equal(t, map[string]string{
 		"cleanup.policy":                      "compact",
 		"retention.ms":                        "1000",
+		"segment.ms":                          "5",
 		"compression.type":                    "producer",
 		"message.timestamp.type":              "CreateTime",
 		"message.timestamp.before.max.ms":     "9223372036854775807",

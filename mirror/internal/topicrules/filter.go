@@ -14,6 +14,8 @@ import (
 type TopicFilter struct {
 	include, exclude []*regexp.Regexp
 	named            map[string]bool // included by an expression that is one name
+	hold             bool            // see Holding
+	allIDs           bool            // see WithAllSourceIDs
 }
 
 // NewTopicFilter compiles the expressions.
@@ -55,6 +57,29 @@ func (f *TopicFilter) Match(topic string) bool {
 
 // Excluded says whether an expression of topics.exclude matches.
 func (f *TopicFilter) Excluded(topic string) bool { return Matches(f.exclude, topic) }
+
+// Holding returns a filter under which a mirrored topic that becomes excluded
+// stays read-only and is not stopped (topics.on_exclude: hold).
+func (f *TopicFilter) Holding() *TopicFilter {
+	held := *f
+	held.hold = true
+	return &held
+}
+
+// WithAllSourceIDs returns a filter under which clients see every mirrored topic
+// under the source's topic id, not only new ones (topics.source_ids: all).
+func (f *TopicFilter) WithAllSourceIDs() *TopicFilter {
+	all := *f
+	all.allIDs = true
+	return &all
+}
+
+// AllSourceIDs reports whether the filter comes from [TopicFilter.WithAllSourceIDs].
+func (f *TopicFilter) AllSourceIDs() bool { return f.allIDs }
+
+// Stops reports whether the filter fails a mirrored topic over, which opens the
+// topic for writes.
+func (f *TopicFilter) Stops(topic string) bool { return !f.hold && f.Excluded(topic) }
 
 // Select says whether a topic of the source is mirrored; internal is what the
 // source says of it. Of one that topics.include matches and that is left out

@@ -1,0 +1,302 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// retentionEvery is the longest pause between two comparisons of the log starts.
+const retentionEvery = 30 * time.Second
+
+// retentionWatch counts the offsets that the destination has deleted while the
+// source still has them. It works from the ledger and the brokers alone, so every
+// instance knows the result for all partitions, also after a restart.
+type retentionWatch struct {
+	s      *source
+	gauge  *prometheus.GaugeVec
+	fronts map[partKey]logFront
+	losses map[partKey]retentionLoss // an entry stays while a cluster can't be asked
+	shown  map[string]topicLoss
+}
+
+// logFront says how much the destination has deleted from the front of a log.
+type logFront struct {
+	of      frontKey // zero if the result must not be reused
+	deleted int64    // the source offset at which the deleted records end
+	exact   bool     // false: a hole may begin below deleted
+}
+
+// frontKey holds everything on which a logFront depends.
+type frontKey struct {
+	start   int64 // physical
+	lineage string
+	gen     int16
+}
+
+// retentionLoss is the range [from, to) of offsets that only the source still
+// has. Those below kept are past the source's own retention too. That part is
+// normal, because brokers delete whole segments and the two logs roll at
+// different offsets.
+type retentionLoss struct{ from, kept, to int64 }
+
+// topicLoss sums up a topic's partitions.
+type topicLoss struct {
+	kept, expired int64
+	partitions    int   // how many lack offsets that the source keeps
+	first         int32 // the lowest of those
+}
+
+func (s *source) watchRetention(ctx context.Context) error {
+	w := &retentionWatch{s: s, fronts: map[partKey]logFront{}, losses: map[partKey]retentionLoss{}}
+	w.gauge = prometheus.NewGaugeVec(prometheus.GaugeOpts{
+		Name:        "lockstep_mirror_retention_deleted_offsets",
+		Help:        "Offsets that the destination has deleted while the source still has them. on_source is kept, or expired if they are past the source's own retention too.",
+		ConstLabels: prometheus.Labels{"mirror": s.o.Name},
+	}, []string{"topic", "on_source"})
+	if r := s.m.opts.Registerer; r != nil {
+		if err := r.Register(w.gauge); err != nil {
+			return fmt.Errorf("register the metric of retention: %w", err)
+		}
+		defer r.Unregister(w.gauge)
+	}
+	every := min(s.o.Refresh, retentionEvery)
+	for ctx.Err() == nil {
+		// The first sync after a start ends the first pause early.
+		asked, synced, _ := s.rounds.newest()
+		if !asked.IsZero() {
+			synced = nil
+		}
+		if err := w.compare(ctx); err != nil && ctx.Err() == nil {
+			s.log.Debug("not all log starts could be compared with the source's", "err", err)
+		}
+		w.publish()
+		select {
+		case <-synced:
+		case <-time.After(every):
+		case <-ctx.Done():
+		}
+	}
+	return nil
+}
+
+// watched returns the partitions that are being mirrored, and forgets all others.
+func (w *retentionWatch) watched() (parts map[partKey]*ledger.Partition, topics map[string]*topicSync) {
+	w.s.mu.Lock()
+	synced := w.s.topics // a sync replaces the map and never changes it
+	w.s.mu.Unlock()
+	parts, topics = map[partKey]*ledger.Partition{}, map[string]*topicSync{}
+	w.s.m.opts.View.Each(func(e *ledger.Partition) {
+		t := synced[e.Topic]
+		if t != nil && t.dest != nil && t.configs != nil && topicReason(t.err) != reasonRecreated &&
+			bound(e) && e.Record.Mirror == w.s.o.Name && e.Log.Open() != nil {
+			parts[partKey{e.Topic, e.Partition}], topics[e.Topic] = e, t
+		}
+	})
+	for k := range w.fronts {
+		if parts[k] == nil {
+			delete(w.fronts, k)
+			delete(w.losses, k)
+		}
+	}
+	return parts, topics
+}
+
+// compare looks at the destination first, so that records which both sides
+// delete in the meantime are not counted.
+func (w *retentionWatch) compare(ctx context.Context) error {
+	parts, topics := w.watched()
+	if len(parts) == 0 {
+		return nil
+	}
+	ahead, err := w.readFronts(ctx, parts, sortedKeys(topics))
+	// Topics with the same retention share their requests to the source.
+	byAge := map[int64][]string{}
+	for name := range ahead {
+		age := topics[name].configs.Retention().Millis
+		byAge[age] = append(byAge[age], name)
+	}
+	ctx, cancel := context.WithTimeout(ctx, retentionEvery)
+	defer cancel()
+	for age, names := range byAge {
+		starts, startErr := w.s.admin.src.ListStartOffsets(ctx, names...)
+		young, youngErr := starts, error(nil)
+		if since := time.Now().UnixMilli() - age; since > 0 {
+			young, youngErr = w.s.admin.src.ListOffsetsAfterMilli(ctx, since, names...)
+		}
+		err = errors.Join(err, startErr, youngErr)
+		for _, name := range names {
+			src, dst := topics[name].configs.Retention(), topics[name].dest.configs.Retention()
+			for _, k := range ahead[name] {
+				if start, kept := listedOffset(starts, k), listedOffset(young, k); start >= 0 && kept >= 0 {
+					w.losses[k] = lossOf(w.fronts[k], start, kept, src, dst)
+				}
+			}
+		}
+	}
+	return err
+}
+
+// listedOffset returns a partition's offset, or -1 if the broker did not tell it.
+func listedOffset(all kadm.ListedOffsets, k partKey) int64 {
+	if o, ok := all.Lookup(k.topic, k.partition); ok && o.Err == nil {
+		return o.Offset
+	}
+	return -1
+}
+
+// lossOf compares a log's front with the source's log start. young is the
+// source's first offset that is within its retention.ms.
+func lossOf(f logFront, start, young int64, src, dst topicrules.Retention) retentionLoss {
+	to := max(f.deleted, start)
+	// Timestamps prove nothing where the size limit may have applied, or where
+	// young may lie in a hole. The configs decide then.
+	unproven := src.Bytes != topicrules.Unlimited || !f.exact && src.Millis != topicrules.Unlimited
+	if unproven && !dst.Below(src) {
+		young = to
+	}
+	return retentionLoss{from: start, kept: min(max(young, start), to), to: to}
+}
+
+// readFronts updates w.fronts. It returns, by topic, the partitions that begin
+// above the source's last known log start.
+func (w *retentionWatch) readFronts(ctx context.Context, parts map[partKey]*ledger.Partition, topics []string) (map[string][]partKey, error) {
+	ctx, cancel := context.WithTimeout(ctx, retentionEvery)
+	defer cancel()
+	starts, failed := w.s.m.admin.ListStartOffsets(ctx, topics...)
+	var meta *Cluster
+	ahead := map[string][]partKey{}
+	for k, e := range parts {
+		key := frontKey{listedOffset(starts, k), e.Record.Lineage, e.Log.LastGen}
+		switch {
+		case key.start < 0:
+			continue
+		case key.start == 0:
+			w.fronts[k] = logFront{}
+		case mirroredEnd(e) <= e.Log.Start && e.Checkpoint != nil: // the source is empty too
+			w.fronts[k] = logFront{}
+		case w.fronts[k].of != key:
+			var err error
+			if meta == nil {
+				if meta, err = metadata(ctx, w.s.m.client, topics); err != nil {
+					return ahead, err
+				}
+			}
+			f, err := w.readFront(ctx, e, meta.leader(k.topic, k.partition), key)
+			if err != nil {
+				failed = fmt.Errorf("%s: %w", k, err)
+				continue
+			}
+			w.fronts[k] = f
+		}
+		if w.fronts[k].deleted > e.Log.Start {
+			ahead[k.topic] = append(ahead[k.topic], k)
+		} else {
+			delete(w.losses, k)
+		}
+	}
+	return ahead, failed
+}
+
+// readFront finds the first live batch of a destination log.
+func (w *retentionWatch) readFront(ctx context.Context, e *ledger.Partition, l leader, key frontKey) (logFront, error) {
+	if l.broker < 0 {
+		return logFront{}, errors.New("the partition has no leader")
+	}
+	f := logFront{deleted: mirroredEnd(e), exact: true} // holds if no live batch is left
+	err := w.s.engine.dst.with(ctx, l.addr, func(c *kconn.Conn) error {
+		end, err := listOffset(ctx, c, e.Topic, e.Partition, l.epoch, tsLatest)
+		for at := e.Log.SkipTo(key.start); err == nil && at < end; {
+			var b epoch.Batch
+			if b, err = batchFrom(ctx, c, l, e, at); err != nil {
+				break
+			}
+			if place, verdict := e.Log.Classify(b); verdict == epoch.Live {
+				f = logFront{of: key, deleted: place.V - int64(b.Hole), exact: b.P <= at && b.Hole != epoch.HoleMore}
+				if b.P < at { // DeleteRecords can cut into a batch
+					f.deleted = place.V + at - b.P
+				}
+				break
+			}
+			at = e.Log.SkipTo(max(b.PEnd(), at+1))
+		}
+		return err
+	})
+	return f, err
+}
+
+// batchFrom returns the header of the batch that holds or follows a physical offset.
+func batchFrom(ctx context.Context, c *kconn.Conn, l leader, e *ledger.Partition, at int64) (epoch.Batch, error) {
+	a, err := fetchOnce(ctx, c, l, e.Topic, e.Partition, at, 1, 0)
+	if err != nil {
+		return epoch.Batch{}, err
+	}
+	raw, _, err := protocol.NextBatch(a.RecordBatches)
+	if err != nil {
+		return epoch.Batch{}, err
+	}
+	return readHeader(raw), nil
+}
+
+// mirroredEnd returns a source offset up to which a partition has surely been
+// mirrored. On an instance that does not own the partition it lags by seconds.
+func mirroredEnd(e *ledger.Partition) int64 {
+	if t := e.Tail(); t.Known {
+		return t.VEnd
+	}
+	if cp := e.Checkpoint; cp != nil && cp.Lineage == e.Record.Lineage && cp.StateEpoch >= e.Record.CutAt {
+		return cp.V
+	}
+	return 0
+}
+
+// publish shows the losses in the metric, the warnings and the log.
+func (w *retentionWatch) publish() {
+	sums := map[string]topicLoss{}
+	for k, l := range w.losses {
+		sum := sums[k.topic]
+		sum.expired += l.kept - l.from
+		if l.to > l.kept {
+			if sum.partitions == 0 || k.partition < sum.first {
+				sum.first = k.partition
+			}
+			sum.kept += l.to - l.kept
+			sum.partitions++
+		}
+		sums[k.topic] = sum
+	}
+	for topic := range w.shown {
+		if _, still := sums[topic]; !still {
+			w.gauge.DeletePartialMatch(prometheus.Labels{"topic": topic})
+		}
+	}
+	var all []Warning
+	for topic, sum := range sums {
+		w.gauge.WithLabelValues(topic, "kept").Set(float64(sum.kept))
+		w.gauge.WithLabelValues(topic, "expired").Set(float64(sum.expired))
+		if sum.kept == 0 {
+			continue
+		}
+		l := w.losses[partKey{topic, sum.first}]
+		text := fmt.Sprintf("the destination has deleted %s that the source still keeps, in %s (partition %d: %d to %d). "+
+			"A failover would lose them. Let retention.ms and retention.bytes follow the source, then see \"Start a topic anew\" in docs/troubleshooting.md",
+			plural.Of(sum.kept, "offset"), plural.Of(sum.partitions, "partition"), sum.first, l.kept, l.to-1)
+		all = append(all, Warning{Topic: topic, Text: text})
+		if w.shown[topic].kept == 0 {
+			w.s.log.Warn("the destination has deleted records that the source still keeps", "topic", topic, "detail", text)
+		}
+	}
+	w.shown = sums
+	w.s.warn("retention", all...)
+}
