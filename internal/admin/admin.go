@@ -27,6 +27,8 @@ type Options struct {
 	Ready     func() error                // nil: ready; else the reason, shown by /readyz
 	Status    func() any                  // JSON of /v1/status
 	Routes    map[string]http.HandlerFunc // further patterns, behind the token too
+	// Listen opens the socket. nil: net.Listen.
+	Listen func(network, address string) (net.Listener, error)
 }
 
 // Server listens from New on and serves in Run.
@@ -83,7 +85,10 @@ func New(o Options) (*Server, error) {
 	for pattern, h := range o.Routes {
 		mux.Handle(pattern, guard(h))
 	}
-	ln, err := net.Listen("tcp", o.Address)
+	if o.Listen == nil {
+		o.Listen = net.Listen
+	}
+	ln, err := o.Listen("tcp", o.Address)
 	if err != nil {
 		return nil, fmt.Errorf("listen on admin.address: %w", err)
 	}
