@@ -1,45 +1,125 @@
 package mirror
 
 import (
+	"context"
 	"sync"
 	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// reach knows since when a mirror's source has not answered.
+// reach tracks whether a mirror's source answers.
 type reach struct {
 	mu    sync.Mutex
-	since time.Time // zero: it answers
-	why   string
+	heard time.Time // the last answer, or the first failure if there never was one
+	why   string    // empty while the source answers
 }
 
-// tell takes in what a question to the source has come to.
-func (r *reach) tell(err error) {
+// tell takes in the result of a question. fetched is the time of the last
+// answer to a fetch.
+func (r *reach) tell(err error, fetched time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
 	case err == nil:
-		r.since, r.why = time.Time{}, ""
+		r.heard, r.why = time.Now(), ""
 		return
-	case r.since.IsZero():
-		r.since = time.Now().UTC()
+	case fetched.After(r.heard):
+		r.heard = fetched
+	case r.heard.IsZero():
+		r.heard = time.Now()
 	}
 	r.why = err.Error()
 }
 
+func (r *reach) away() (since time.Time, why string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.why == "" {
+		return time.Time{}, ""
+	}
+	return r.heard.UTC(), r.why
+}
+
 // reached notes whether the source has answered.
 func (s *source) reached(err error) {
-	s.reach.tell(err)
+	var fetched time.Time
+	if err != nil {
+		for _, p := range s.engine.all() {
+			if at := p.Status().LastFetch; at.After(fetched) {
+				fetched = at
+			}
+		}
+	}
+	s.reach.tell(err, fetched)
 	s.m.metrics.sourceUp(s.o.Name, err == nil)
 }
 
-// SourceAway says since when a mirror's source has not answered this instance,
-// and why; zero: it does, or the mirror is none of this instance's.
+// SourceAway returns when this instance last heard a source that doesn't answer
+// now, and the error. The time is zero if the source answers, or if this
+// instance has no such mirror.
 func (m *Manager) SourceAway(mirror string) (since time.Time, why string) {
-	s := m.source(mirror)
-	if s == nil {
-		return time.Time{}, ""
+	if s := m.source(mirror); s != nil {
+		since, why = s.reach.away()
 	}
-	s.reach.mu.Lock()
-	defer s.reach.mu.Unlock()
-	return s.reach.since, s.reach.why
+	return since, why
+}
+
+// SourceEnd returns the last known end of a partition's source, -1 if there is
+// none. current reports whether the source has told it just now, and here
+// whether the partition is this instance's to measure.
+func (m *Manager) SourceEnd(r *ledger.Record) (end int64, current, here bool) {
+	s := m.source(r.Mirror)
+	if s == nil {
+		return -1, false, false
+	}
+	p := s.engine.Partition(r.Topic, r.Partition)
+	if p == nil {
+		return -1, false, !m.owner.Healthy() || m.owned.has(ledger.PartitionOf(r.Topic, r.Partition))
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	end, current = p.measuredEnd()
+	return end, current, true
+}
+
+const (
+	probeEvery   = time.Second
+	probeSilence = 3 * time.Second
+)
+
+// probeLags asks the source for the ends of partitions that don't fetch: paused
+// and failed ones, and those that wait for the destination. It also notices a
+// dead source well before the metadata poller's retries run out.
+func (s *source) probeLags(ctx context.Context) {
+	for failures := 0; ctx.Err() == nil; {
+		pause(ctx, backoff(failures, probeEvery, tryMax))
+		var parts []*Partition
+		var recs []*ledger.Record
+		for _, p := range s.engine.all() {
+			p.mu.Lock()
+			if r := p.rec; r != nil && r.State != epoch.StateStopped && r.State != epoch.StateStopping && !p.fetchesAnswered() {
+				parts, recs = append(parts, p), append(recs, r)
+			}
+			p.mu.Unlock()
+		}
+		if len(parts) == 0 {
+			failures = 0
+			continue
+		}
+		ends := s.askHigh(ctx, recs, sourcePatience{silence: probeSilence, knock: probeEvery / 2})
+		for _, p := range parts {
+			p.heard(ends)
+		}
+		if ends.err == nil {
+			failures = 0
+			continue
+		}
+		failures++
+		// An earlier error has had more time, and names the cause better.
+		if since, _ := s.reach.away(); since.IsZero() && ctx.Err() == nil {
+			s.reached(ends.err)
+		}
+	}
 }

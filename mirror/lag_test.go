@@ -84,8 +84,8 @@ func gathered(t *testing.T, reg *prometheus.Registry, name string) map[string]*d
 	return out
 }
 
-// ME-03: the lag of a topic that nobody writes to is 0, as a number, from the first moment on, and its series stay when
-// the source goes away.
+// ME-03: the lag of a topic that nobody writes to is 0 once it is measured. When the source goes away its series stay,
+// and say that the lag is not known.
 func TestME03IdleTopic(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	r := newRig(t, 2)
@@ -100,7 +100,7 @@ func TestME03IdleTopic(t *testing.T) {
 			require.Len(t, got, 2, name)
 			for k, m := range got {
 				v := m.GetGauge().GetValue()
-				require.False(t, math.IsNaN(v) || math.IsInf(v, 0) || v < 0, "%s of %s: %v", name, k, v)
+				require.False(t, math.IsInf(v, 0) || v < 0, "%s of %s: %v", name, k, v)
 				if v != 0 {
 					return false
 				}
@@ -113,9 +113,10 @@ func TestME03IdleTopic(t *testing.T) {
 	r.src.breakFetch = func(*kmsg.FetchRequest) bool { return true }
 	r.src.mu.Unlock()
 	r.src.dropConns()
-	for end := time.Now().Add(100 * time.Millisecond); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
-		idle() // all there, and numbers
-	}
+	eventually(t, "the lag is unknown", func() bool {
+		return math.IsNaN(gathered(t, reg, "lockstep_mirror_lag_records")["0 t "].GetGauge().GetValue())
+	})
+	require.Zero(t, gathered(t, reg, "lockstep_mirror_lag_known")["0 t "].GetGauge().GetValue())
 	require.Len(t, gathered(t, reg, "lockstep_mirror_lag_records"), 2)
 	r.stop()
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// The life of a partition (facts.md §1): its state is in the ledger, written
+// The life of a partition: its state is in the ledger, written
 // before it is acted on, so that a new owner repeats the state's action.
 
 // enter takes up the action of the record's state. mu is held.
@@ -47,6 +47,7 @@ func (p *Partition) enter(why string) {
 	case epoch.StateStopped:
 		p.phase = phaseWatch
 		p.everRan, p.unsure, p.suspect, p.awaits = false, -1, nil, 0
+		p.probe = sourceProbe{}
 		p.live.Retract()
 	case epoch.StateFailed:
 		p.phase = phaseFailed
@@ -93,7 +94,7 @@ func begunState(r *ledger.Record) bool {
 	return false
 }
 
-// accepts tells whether a command makes sense in a state; facts.md §1: pause
+// accepts tells whether a command makes sense in a state. A pause
 // needs MIRRORING.
 func accepts(state, desired ledger.State) bool {
 	switch desired {
@@ -105,8 +106,22 @@ func accepts(state, desired ledger.State) bool {
 	return false
 }
 
-// command is the newest one that was not taken in yet. mu is held.
+// command returns the command to obey now, or nil. While a stop waits for the
+// partition to catch up, a paused partition is told to resume. mu is held.
 func (p *Partition) command() *ledger.Command {
+	cmd := p.pendingCommand()
+	switch {
+	case cmd == nil || !p.holdsBack(cmd):
+		return cmd
+	case p.rec.State == epoch.StatePaused && p.probe.stop.seq == cmd.Seq:
+		return &ledger.Command{Mirror: cmd.Mirror, Desired: epoch.StateMirroring, Seq: p.rec.CommandSeq, By: cmd.By}
+	}
+	return nil
+}
+
+// pendingCommand returns the newest command unless the record has taken it in.
+// mu is held.
+func (p *Partition) pendingCommand() *ledger.Command {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	if s == nil || s.Err != nil || s.Command == nil || p.rec == nil || s.Command.Seq <= p.rec.CommandSeq {
 		return nil
@@ -304,8 +319,7 @@ const (
 	leastWait  = 5 * time.Millisecond
 )
 
-// await ends ULE_RECOVERY when every instance has taken in the new generation
-// (DESIGN §7.5).
+// await ends ULE_RECOVERY when every instance has taken in the new generation.
 func (p *Partition) await(ctx context.Context) error {
 	if !p.waitFor(ctx, p.instances(), awaitPause) {
 		return nil

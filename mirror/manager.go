@@ -126,6 +126,9 @@ func New(o Options) (*Manager, error) {
 		m.sources = append(m.sources, s)
 	}
 	metrics.absent = m.absent
+	if o.Registerer != nil {
+		o.Registerer.MustRegister(newLateCollector(m))
+	}
 	return m, nil
 }
 
@@ -204,6 +207,7 @@ func (m *Manager) newEngine(s *source, o MirrorOptions, memory *Memory, metrics 
 		}
 		eo.RefreshSource, eo.Clusters, eo.SourceLedger, eo.Unclean, eo.Unready = s.poll.refresh, s.clusters, s.sourceRecord, s.unclean, s.unready
 	}
+	eo.noteProducers = m.producerNotes(s)
 	return NewEngine(eo)
 }
 
@@ -263,11 +267,16 @@ func (m *Manager) Run(ctx context.Context) error {
 	g.Go(func() error { return m.learnCluster(ctx) })
 	g.Go(func() error { return m.follow(ctx) })
 	g.Go(func() error { return m.notice(ctx) })
+	g.Go(func() error { m.followOrders(ctx); return nil })
+	g.Go(func() error { return m.expireProducers(ctx) })
 	g.Go(func() error { return m.checkpoints(ctx) })
 	g.Go(func() error { return m.dest.run(ctx) })
 	for _, s := range m.sources {
 		g.Go(func() error { return s.run(ctx) })
 		g.Go(func() error { return s.poll.run(ctx) })
+		g.Go(func() error { s.followStops(ctx); return nil })
+		g.Go(func() error { s.probeLags(ctx); return nil })
+		g.Go(func() error { s.watchStopped(ctx); return nil })
 		g.Go(func() error { return s.followTxns(ctx) })
 		if s.o.ACLs.Enabled {
 			g.Go(func() error { return s.followACLs(ctx) })

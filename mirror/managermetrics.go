@@ -43,11 +43,7 @@ func (m *managerMetrics) owned(n int) { m.ledgerPartitions.Set(float64(n)) }
 
 // sourceUp says whether the source answered just now.
 func (m *managerMetrics) sourceUp(mirror string, up bool) {
-	v := 0.0
-	if up {
-		v = 1
-	}
-	m.sources.WithLabelValues(mirror).Set(v)
+	m.sources.WithLabelValues(mirror).Set(oneIf(up))
 }
 
 func (m *managerMetrics) syncFailed(mirror string) { m.syncFailures.WithLabelValues(mirror).Inc() }
@@ -60,11 +56,3 @@ func (m *managerMetrics) topicFailed(mirror, topic, reason string, failed bool) 
 }
 
 func (m *managerMetrics) aclsFailed(mirror string) { m.aclFailures.WithLabelValues(mirror).Inc() }
-
-func (m *managerMetrics) acls(mirror string, p aclPlan) {
-	for kind, n := range map[string]int{
-		"in_step": p.inStep(), "to_add": len(p.create), "to_remove": len(p.remove), "held_back": len(p.held),
-	} {
-		m.aclRules.WithLabelValues(mirror, kind).Set(float64(n))
-	}
-}

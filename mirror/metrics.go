@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"math"
 	"sync"
 	"time"
 
@@ -130,6 +131,9 @@ type Lag struct {
 	Offsets int64         // source offsets up to its last stable offset
 	Bytes   int64         // estimated by the mean size so far
 	Time    time.Duration // since it had caught up last
+	// Unknown reports that the source has not told its end lately. Offsets and
+	// Bytes are then only what was known before.
+	Unknown bool
 }
 
 // staleAfter is how old the last good fetch may be: a partition that isn't
@@ -151,11 +155,14 @@ func (p *Partition) lag() Lag {
 	if p.rec != nil && (p.rec.State == epoch.StateStopped || p.rec.State == epoch.StateStopping) {
 		return l
 	}
-	if time.Since(p.stats.lastFetch) > staleAfter {
+	end, current := p.measuredEnd()
+	position := p.knownPosition()
+	l.Unknown = !current || position < 0
+	if l.Unknown || time.Since(p.stats.lastFetch) > staleAfter {
 		l.Time = time.Since(p.stats.caughtUp)
 	}
-	if p.stats.sourceEnd > p.tail.position {
-		l.Offsets = p.stats.sourceEnd - p.tail.position
+	if position >= 0 && end > position {
+		l.Offsets = end - position
 		l.Time = time.Since(p.stats.caughtUp)
 		if p.stats.records > 0 {
 			l.Bytes = int64(float64(l.Offsets) * float64(p.stats.bytes) / float64(p.stats.records))
@@ -165,11 +172,12 @@ func (p *Partition) lag() Lag {
 }
 
 var (
-	lagLabels  = []string{"mirror", "topic", "partition"}
-	descLag    = prometheus.NewDesc("lockstep_mirror_lag_records", "Source offsets not yet mirrored.", lagLabels, nil)
-	descLagB   = prometheus.NewDesc("lockstep_mirror_lag_bytes", "Estimated bytes not yet mirrored.", lagLabels, nil)
-	descLagT   = prometheus.NewDesc("lockstep_mirror_lag_seconds", "Time since the partition had caught up.", lagLabels, nil)
-	descFailed = prometheus.NewDesc("lockstep_mirror_partition_failed", "1 while the partition is FAILED.", lagLabels, nil)
+	lagLabels    = []string{"mirror", "topic", "partition"}
+	descLag      = prometheus.NewDesc("lockstep_mirror_lag_records", "Source offsets not yet mirrored. While the lag is not known: the last value above 0, or NaN.", lagLabels, nil)
+	descLagB     = prometheus.NewDesc("lockstep_mirror_lag_bytes", "Estimated bytes not yet mirrored.", lagLabels, nil)
+	descLagT     = prometheus.NewDesc("lockstep_mirror_lag_seconds", "Time since the partition had caught up.", lagLabels, nil)
+	descLagKnown = prometheus.NewDesc("lockstep_mirror_lag_known", "1 while the lag is measured, 0 while the source does not tell its end.", lagLabels, nil)
+	descFailed   = prometheus.NewDesc("lockstep_mirror_partition_failed", "1 while the partition is FAILED.", lagLabels, nil)
 )
 
 // lagCollector computes the lag of every partition when it is asked for.
@@ -179,6 +187,7 @@ func (c lagCollector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- descLag
 	ch <- descLagB
 	ch <- descLagT
+	ch <- descLagKnown
 	ch <- descFailed
 }
 
@@ -190,15 +199,7 @@ func (c lagCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	c.m.mu.Unlock()
 	for _, p := range ps {
-		l, failed := p.Lag(), 0.0
-		if p.Status().Failed {
-			failed = 1
-		}
-		labels := []string{p.eng.Mirror, p.topic, itoa(p.partition)}
-		ch <- prometheus.MustNewConstMetric(descLag, prometheus.GaugeValue, float64(l.Offsets), labels...)
-		ch <- prometheus.MustNewConstMetric(descLagB, prometheus.GaugeValue, float64(l.Bytes), labels...)
-		ch <- prometheus.MustNewConstMetric(descLagT, prometheus.GaugeValue, l.Time.Seconds(), labels...)
-		ch <- prometheus.MustNewConstMetric(descFailed, prometheus.GaugeValue, failed, labels...)
+		collectLag(ch, absentKey{p.eng.Mirror, p.topic, p.partition}, p.Lag(), p.Status().Failed)
 	}
 	for _, k := range c.m.absent() {
 		c.m.mu.Lock()
@@ -207,10 +208,31 @@ func (c lagCollector) Collect(ch chan<- prometheus.Metric) {
 		if !ok {
 			was.since = c.m.started
 		}
-		labels := []string{k.mirror, k.topic, itoa(k.partition)}
-		ch <- prometheus.MustNewConstMetric(descLag, prometheus.GaugeValue, float64(was.offsets), labels...)
-		ch <- prometheus.MustNewConstMetric(descLagB, prometheus.GaugeValue, float64(was.bytes), labels...)
-		ch <- prometheus.MustNewConstMetric(descLagT, prometheus.GaugeValue, time.Since(was.since).Seconds(), labels...)
-		ch <- prometheus.MustNewConstMetric(descFailed, prometheus.GaugeValue, 0, labels...)
+		collectLag(ch, k, Lag{Offsets: was.offsets, Bytes: was.bytes, Time: time.Since(was.since), Unknown: true}, false)
 	}
+}
+
+func collectLag(ch chan<- prometheus.Metric, k absentKey, l Lag, failed bool) {
+	gauge := func(d *prometheus.Desc, v float64) {
+		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, k.mirror, k.topic, itoa(k.partition))
+	}
+	// A lag above 0 stays, so that an alert on it doesn't end when the source goes.
+	lag := func(n int64) float64 {
+		if l.Unknown && n == 0 {
+			return math.NaN()
+		}
+		return float64(n)
+	}
+	gauge(descLag, lag(l.Offsets))
+	gauge(descLagB, lag(l.Bytes))
+	gauge(descLagT, l.Time.Seconds())
+	gauge(descLagKnown, oneIf(!l.Unknown))
+	gauge(descFailed, oneIf(failed))
+}
+
+func oneIf(b bool) float64 {
+	if b {
+		return 1
+	}
+	return 0
 }

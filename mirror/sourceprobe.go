@@ -3,18 +3,18 @@ package mirror
 import (
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
 // sourceProbe is what a partition was told about its source outside of its own
 // fetches. Partition.mu guards it.
 type sourceProbe struct {
-	stable heardEnd // asked for while the partition doesn't fetch, for its lag
-	high   heardEnd // asked for by a stop
-	stop   stopVerdict
+	high heardEnd
+	stop stopVerdict
 }
 
-// heardEnd is an end of the source's log. The zero value means that none is known.
+// heardEnd is the high watermark of the source's log. The zero value means that none is known.
 type heardEnd struct {
 	offset int64
 	at     time.Time // when the question was sent
@@ -30,9 +30,83 @@ type stopVerdict struct {
 	writing  *ledger.Writing
 }
 
+// heard takes in the partition's share of an answer.
+func (p *Partition) heard(e *sourceEnds) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if e.at.Before(p.probe.high.at) {
+		return
+	}
+	if end, ok := e.high[partKey{p.topic, p.partition}]; ok {
+		p.probe.high = heardEnd{offset: end, at: e.at}
+	} else {
+		p.probe.high.stale = true
+	}
+}
+
+// measureLife is how long the next answer may be overdue before a lag is unknown.
+const measureLife = 1500 * time.Millisecond
+
+// fetchesAnswered reports whether the source's present leader answers the
+// partition's fetches. mu is held.
+func (p *Partition) fetchesAnswered() bool {
+	return p.phase == phaseRun && p.errOp == "" && p.todo.ask == nil && p.stats.verified == p.src.epoch &&
+		time.Since(p.stats.lastFetch) < p.eng.Tuning.FetchWaitMax+measureLife
+}
+
+// measuredEnd returns the source's last known end, -1 if there is none, and
+// reports whether it is current. mu is held.
+func (p *Partition) measuredEnd() (end int64, current bool) {
+	answered := p.fetchesAnswered()
+	if h := p.probe.high; !answered && h.at.After(p.stats.lastFetch) {
+		return h.offset, !h.stale && time.Since(h.at) < probeEvery+measureLife
+	}
+	return p.stats.sourceEnd, answered
+}
+
+// knownPosition is how far the partition is mirrored, -1 if that is not known.
+// An owner that found it paused has only the checkpoint. mu is held.
+func (p *Partition) knownPosition() int64 {
+	if p.everRan {
+		return p.tail.position
+	}
+	if e := p.eng.Store.Partition(p.topic, p.partition); e != nil && e.Checkpoint != nil {
+		return e.Checkpoint.Position
+	}
+	return -1
+}
+
+// holdsBack reports whether cmd has to wait for the partition to catch up. mu is held.
+func (p *Partition) holdsBack(cmd *ledger.Command) bool {
+	r := p.rec
+	switch {
+	case !cmd.CatchUp, p.eng.Mirror != r.Mirror, r.Desired == epoch.StateStopped, r.State == epoch.StateStopped, r.State == epoch.StateStopping:
+		return false
+	case r.Log.Open() == nil && r.Lineage == "", r.Log.Open() != nil && r.Log.Open().Kind == epoch.Native:
+		// This stop calls off a start. Catching up would cut the local records
+		// that the operator wants to keep.
+		return false
+	}
+	return p.probe.stop.seq != cmd.Seq || !p.probe.stop.released
+}
+
 // tellLeft adds to left what is known about the source. It takes mu.
 func (p *Partition) tellLeft(left *ledger.Left) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	left.Heard = p.stats.lastFetch.UTC()
+	heard := p.stats.lastFetch
+	left.SourceEnd = max(left.SourceEnd, p.stats.sourceHigh)
+	if h := p.probe.high; h.at.After(heard) {
+		heard, left.SourceEnd = h.at, max(left.SourceEnd, h.offset)
+	}
+	if e := p.eng.Store.Partition(p.topic, p.partition); heard.IsZero() && e != nil && e.Checkpoint != nil {
+		heard = e.Checkpoint.CaughtUp
+	}
+	left.Heard = heard.UTC()
+	if v := p.probe.stop; v.released && v.seq == p.rec.CommandSeq {
+		left.Asked, left.Why, left.Writing = v.asked, v.why, v.writing
+		if v.asked {
+			left.SourceEnd = max(left.SourceEnd, p.probe.high.offset)
+		}
+	}
 }

@@ -1,0 +1,146 @@
+// Package late deals with records that a source has and a STOPPED partition
+// lacks: those that the stop left behind, and those written there afterwards.
+// The partition's owner counts them; `lockstep late` reads and appends them.
+package late
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// Each of the two notes has one writer, so neither can overwrite the other's news.
+const (
+	subjectSeen     = "late"
+	subjectAppended = "late-appended"
+)
+
+// Seen is what a partition's owner last found at the source.
+type Seen struct {
+	Stop time.Time `json:"stop"` // identifies the stop: its Left.At
+	From int64     `json:"from"` // the first source offset that is not here
+	End  int64     `json:"end"`  // the source's high watermark
+	At   time.Time `json:"at"`   // when that end was first seen
+	// Over is set once the source mirrors from here. Its log then grows by our
+	// own records, and its failback has cut the late ones.
+	Over bool `json:"over,omitempty"`
+}
+
+// appended says how far the source's late records have been appended here.
+type appended struct {
+	Stop    time.Time `json:"stop"`
+	Next    int64     `json:"next"` // the source offset to go on with
+	Records int64     `json:"records"`
+}
+
+// Stopped reports whether r is a STOPPED partition that knows where it left its source.
+func Stopped(r *ledger.Record) bool {
+	return r != nil && r.State == epoch.StateStopped && r.Left != nil && r.Left.Offset >= 0
+}
+
+// SeenOf returns what is known about the source of a [Stopped] partition.
+func SeenOf(v *ledger.View, r *ledger.Record) Seen {
+	var s Seen
+	if n := v.Note(subjectSeen, r.Key()); n != nil && n.Read(&s) == nil && s.Stop.Equal(r.Left.At) {
+		return s
+	}
+	return Seen{Stop: r.Left.At, From: r.Left.Offset, End: max(r.Left.SourceEnd, r.Left.Offset), At: r.Left.Heard}
+}
+
+// Note returns the ledger entry that stores s for a partition.
+func (s Seen) Note(r *ledger.Record) (*ledger.Note, error) {
+	return ledger.NewNote(subjectSeen, r.Key(), s)
+}
+
+func appendedOf(v *ledger.View, r *ledger.Record) (appended, error) {
+	var a appended
+	if n := v.Note(subjectAppended, r.Key()); n != nil {
+		if err := n.Read(&a); err != nil || a.Stop.Equal(r.Left.At) {
+			return a, err
+		}
+	}
+	return appended{Stop: r.Left.At}, nil
+}
+
+// Count is how much a STOPPED partition lacks of its source.
+type Count struct {
+	// Offsets are on the source and not here. Transaction markers and aborted
+	// records have offsets too, so there may be fewer records.
+	Offsets   int64     `json:"offsets"`
+	SourceEnd int64     `json:"source_end"`
+	Seen      time.Time `json:"seen,omitzero"` // when that end was first seen
+	Appended  int64     `json:"appended"`      // records that were appended here
+}
+
+// CountOf returns a partition's count, or nil if no late record is known.
+func CountOf(v *ledger.View, r *ledger.Record) *Count {
+	if !Stopped(r) {
+		return nil
+	}
+	s := SeenOf(v, r)
+	a, _ := appendedOf(v, r) // an unreadable note only makes the count too high
+	if s.Over || s.End <= s.From && a.Records == 0 {
+		return nil
+	}
+	return &Count{Offsets: max(s.End-max(s.From, a.Next), 0), SourceEnd: max(s.End, a.Next), Seen: s.At, Appended: a.Records}
+}
+
+// FailedBack reports whether the source has mirrored a partition from cluster
+// self since it stopped here. theirs is its entry in the source's ledger, or nil.
+func FailedBack(self string, ours *ledger.Record, theirs *ledger.Partition) bool {
+	if theirs == nil || theirs.Record == nil {
+		return false
+	}
+	r := theirs.Record
+	if r.SourceCluster != self && !slices.Contains(r.Path, self) {
+		return false
+	}
+	if r.State != epoch.StateStopped {
+		// A start that has cut nothing yet can still be called off.
+		return r.Log.Open() != nil && r.Log.Open().Kind != epoch.Native
+	}
+	return r.Left != nil && (r.Left.Epoch > ours.Left.Epoch || r.Left.At.After(ours.Left.At))
+}
+
+// Forks returns, by record key, the offset from which the source's log differs
+// from what was mirrored. That is below the stop's offset if the source lost
+// the end of its log in a crash, and gave the same offsets to new records.
+// A partition for which the source gave no answer is missing.
+func Forks(ctx context.Context, source *kadm.Client, recs []*ledger.Record) map[string]int64 {
+	out := map[string]int64{}
+	var req kadm.OffsetForLeaderEpochRequest
+	for _, r := range recs {
+		if r.Left.Epoch < 0 {
+			out[r.Key()] = r.Left.Offset
+			continue
+		}
+		req.Add(r.Topic, r.Partition, r.Left.Epoch)
+	}
+	if len(req) == 0 {
+		return out
+	}
+	got, _ := source.OffsetForLeaderEpoch(ctx, req) // the brokers that answered count
+	for _, r := range recs {
+		a, ok := got[r.Topic][r.Partition]
+		if !ok || a.Err != nil {
+			continue
+		}
+		fork := r.Left.Offset
+		if a.EndOffset >= 0 {
+			fork = min(fork, a.EndOffset)
+			// The source may have lost whole epochs, and then answers for an older one.
+			for _, e := range r.Log.Chain {
+				if a.LeaderEpoch >= 0 && e.Epoch > a.LeaderEpoch {
+					fork = min(fork, e.Start)
+				}
+			}
+		}
+		out[r.Key()] = fork
+	}
+	return out
+}

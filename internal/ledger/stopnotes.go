@@ -1,0 +1,107 @@
+package ledger
+
+import (
+	"context"
+	"regexp"
+	"slices"
+	"time"
+)
+
+// The subjects of the notes that belong to a stop.
+const (
+	SubjectStopOrder    = "stop-order"    // a [StopOrder]
+	SubjectStopTopics   = "stop-topics"   // a [StopTopics], under its order's id
+	SubjectStopProgress = "stop-progress" // a [StopProgress]
+)
+
+// StopOrderLife bounds how long an order is acted on and waited for, so that a
+// forgotten one can't stop a topic that is created later.
+const StopOrderLife = 90 * time.Second
+
+// StopOrder extends a stop to the source's partitions that the ledger doesn't
+// know yet, for which no [Command] can be written.
+type StopOrder struct {
+	Mirror string   `json:"mirror"`
+	Topics []string `json:"topics,omitempty"`
+	Regex  string   `json:"regex,omitempty"` // without topics and expression, all topics are meant
+	// Home is the ledger partition whose owner answers the order.
+	Home int32 `json:"home"`
+	// LookOnly has new partitions mirrored, but not stopped.
+	LookOnly bool      `json:"lookOnly,omitempty"`
+	By       string    `json:"by,omitempty"`
+	At       time.Time `json:"at"`
+}
+
+// Matcher returns a function that reports whether the order means a topic.
+func (o *StopOrder) Matcher() (func(topic string) bool, error) {
+	if o.Regex == "" {
+		return func(t string) bool { return len(o.Topics) == 0 || slices.Contains(o.Topics, t) }, nil
+	}
+	re, err := regexp.Compile("^(?:" + o.Regex + ")$")
+	if err != nil {
+		return nil, err
+	}
+	return re.MatchString, nil
+}
+
+// StopTopics answers a [StopOrder].
+type StopTopics struct {
+	Order time.Time `json:"order"` // the order's At
+	Done  bool      `json:"done"`
+	Error string    `json:"error,omitempty"` // why the source's topics could not be listed
+	// New are the topics with partitions that the ledger didn't know, each with
+	// its number of partitions.
+	New map[string]int32 `json:"new,omitempty"`
+	// LeftOut are the topics that could not be mirrored, each with the reason.
+	LeftOut map[string]string `json:"leftOut,omitempty"`
+}
+
+// StopProgress is how far one instance has caught up for one stop.
+type StopProgress struct {
+	At     time.Time                `json:"at"` // of the stop's commands
+	Topics map[string]TopicProgress `json:"topics"`
+}
+
+// TopicProgress is a topic's share of a [StopProgress].
+type TopicProgress struct {
+	Behind int64 `json:"behind"` // offsets that are still to be mirrored
+	Writing
+}
+
+// maxProducers bounds how many writers are named.
+const maxProducers = 5
+
+// Add counts the writers of another partition in.
+func (w *Writing) Add(o Writing) {
+	w.Rate += o.Rate
+	ids := slices.Concat(w.Producers, o.Producers)
+	slices.Sort(ids)
+	ids = slices.Compact(ids)
+	w.Producers = ids[:min(len(ids), maxProducers)]
+}
+
+// StopOrder returns an order, or nil, and its answer so far. An order that has
+// outlived [StopOrderLife] without an answer gets one that says so.
+func (v *View) StopOrder(id string, now time.Time) (*StopOrder, StopTopics) {
+	var o StopOrder
+	if n := v.Note(SubjectStopOrder, id); n == nil || n.Read(&o) != nil {
+		return nil, StopTopics{}
+	}
+	var a StopTopics
+	if n := v.Note(SubjectStopTopics, id); n == nil || n.Read(&a) != nil || !a.Order.Equal(o.At) {
+		a = StopTopics{Order: o.At}
+	}
+	if !a.Done && now.Sub(o.At) > StopOrderLife {
+		a = StopTopics{Order: o.At, Done: true, Error: "no instance did it within " + StopOrderLife.String()}
+	}
+	return &o, a
+}
+
+// PutValue writes one note that holds value as JSON.
+func (w *Writer) PutValue(ctx context.Context, subject, id string, value any) error {
+	n, err := NewNote(subject, id, value)
+	if err != nil {
+		return err
+	}
+	return w.PutNotes(ctx, n)
+}

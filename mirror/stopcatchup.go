@@ -1,0 +1,297 @@
+package mirror
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/catchup"
+)
+
+// A stop command with CatchUp stays pending while its partition mirrors up to
+// the source's end. Each instance runs one catchUp for the commands of one stop,
+// which it recognises by their common time, and then releases its partitions.
+
+// keyedJobs runs at most one goroutine for each key.
+type keyedJobs struct {
+	sync.WaitGroup
+	running sync.Map
+}
+
+func (j *keyedJobs) start(key any, f func()) {
+	if _, busy := j.running.LoadOrStore(key, true); !busy {
+		j.Go(func() {
+			defer j.running.Delete(key)
+			f()
+		})
+	}
+}
+
+// followStops starts a catchUp for each stop that a partition holds back.
+func (s *source) followStops(ctx context.Context) {
+	feed := s.m.opts.View.Feed()
+	defer feed.Close()
+	var jobs keyedJobs
+	defer jobs.Wait()
+	look := func(p *Partition) {
+		if cmd := p.heldStop(); cmd != nil {
+			jobs.start(cmd.At.UnixNano(), func() { (&catchUp{s: s, at: cmd.At}).run(ctx) })
+		}
+	}
+	// A partition that was taken over changes nothing in the ledger.
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	for {
+		select {
+		case <-feed.Wake():
+			feed.Take(func(topic string, n int32, _ *ledger.Partition) { look(s.engine.Partition(topic, n)) })
+		case <-tick.C:
+			for _, p := range s.engine.all() {
+				look(p)
+			}
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// heldStop returns the stop command that waits for p to catch up. p may be nil.
+func (p *Partition) heldStop() *ledger.Command {
+	if p == nil {
+		return nil
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if cmd := p.pendingCommand(); cmd != nil && p.holdsBack(cmd) {
+		return cmd
+	}
+	return nil
+}
+
+// catchUp is this instance's share of one stop.
+type catchUp struct {
+	s         *source
+	at        time.Time // of the commands
+	plan      catchup.Plan[partKey]
+	producers map[partKey][]int64
+	note      string // the id of its progress note, once there is one
+}
+
+const (
+	catchUpPause  = 100 * time.Millisecond
+	progressEvery = time.Second
+)
+
+func (c *catchUp) run(ctx context.Context) {
+	var telling keyedJobs // a destination that is slow must not hold up the questions
+	defer func() {
+		telling.Wait()
+		if c.note != "" {
+			c.s.m.wg.Go(func() { c.s.m.dropNotes(ctx, &ledger.Note{Subject: ledger.SubjectStopProgress, ID: c.note}) })
+		}
+	}()
+	wait, due := c.s.firstPatience(), time.Now().Add(progressEvery/2)
+	for ctx.Err() == nil {
+		recs, held := c.members()
+		if len(held) == 0 {
+			return
+		}
+		ends := c.s.askHigh(ctx, recs, wait)
+		if ctx.Err() != nil {
+			return
+		}
+		// The commands of one stop arrive in several ledger partitions.
+		all, held := c.members()
+		for p := range held {
+			p.heard(ends)
+		}
+		if len(ends.silent) > 0 || c.plan.Round(ends.at, c.sights(recs, held, ends)) && len(all) == len(recs) {
+			c.release(held, ends)
+			continue
+		}
+		for p, seq := range held {
+			p.decide(stopVerdict{seq: seq})
+		}
+		if time.Now().After(due) {
+			due = time.Now().Add(progressEvery)
+			c.nameWriters(ctx, held)
+			progress, id := c.progress(held)
+			telling.start(id, func() {
+				ctx, cancel := context.WithTimeout(ctx, tryMax)
+				defer cancel()
+				_ = c.s.m.opts.Writer.PutValue(ctx, ledger.SubjectStopProgress, id, progress) // the next one replaces it
+			})
+		}
+		// A source that has answered gets time for a leader election.
+		wait = sourcePatience{silence: 10 * time.Second, errors: tryMax, knock: time.Second}
+		pause(ctx, catchUpPause)
+	}
+}
+
+// members returns the records of all the stop's partitions, whoever owns them,
+// and those that wait here, with their command's number.
+func (c *catchUp) members() (recs []*ledger.Record, held map[*Partition]int64) {
+	c.s.m.opts.View.Each(func(e *ledger.Partition) {
+		if e.Record != nil && e.Record.Mirror == c.s.o.Name && e.Command != nil && e.Command.CatchUp && e.Command.At.Equal(c.at) {
+			recs = append(recs, e.Record)
+		}
+	})
+	held = map[*Partition]int64{}
+	for _, r := range recs {
+		p := c.s.engine.Partition(r.Topic, r.Partition)
+		if cmd := p.heldStop(); cmd != nil && cmd.At.Equal(c.at) {
+			held[p] = cmd.Seq
+		}
+	}
+	return recs, held
+}
+
+func (c *catchUp) sights(recs []*ledger.Record, held map[*Partition]int64, ends *sourceEnds) map[partKey]catchup.Sight {
+	view := c.s.m.opts.View
+	out := make(map[partKey]catchup.Sight, len(recs))
+	for _, r := range recs {
+		k := partKey{r.Topic, r.Partition}
+		var x catchup.Sight
+		p := c.s.engine.Partition(k.topic, k.partition)
+		if _, mine := held[p]; mine {
+			refused := c.s.refusal(k.topic)
+			x = p.sight(refused)
+			x.Excused = x.Excused || !view.Fresh()
+			// A topic that is STOPPED gets no more partitions, so the known ones wait for the new.
+			if t := ends.meta.Topics[k.topic]; t != nil && refused == "" && x.Agreed {
+				if e := view.Partition(k.topic, int32(len(t.Partitions)-1)); e == nil || !begunRecord(e) {
+					x.Agreed, x.Trouble = false, "the topic's new partitions were not set up"
+				}
+			}
+		}
+		x.End = ends.high[k]
+		if err := ends.absent[k]; err != nil {
+			x.End, x.Hopeless = -1, err.Error()
+		}
+		out[k] = x
+	}
+	return out
+}
+
+// sight describes the partition. refused is why its topic can't be mirrored.
+func (p *Partition) sight(refused string) catchup.Sight {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	x := catchup.Sight{
+		Mine: true, Position: p.knownPosition(), Appended: p.stats.lastAppend,
+		Agreed:  p.fetchesAnswered() && !p.shadowing(),
+		Failed:  p.rec.State == epoch.StateFailed,
+		Excused: p.dst.known && p.dst.broker < 0,
+		Trouble: cmp.Or(p.errOp, p.rec.Error),
+	}
+	x.Position = max(x.Position, p.inHand())
+	if len(p.waiting) > 0 {
+		x.Trouble = "it waited for " + strings.Join(p.waiting, ", ")
+	}
+	switch {
+	case p.idleOnly && refused != "":
+		x.Hopeless = refused
+	case p.phase == phaseFailed && p.rec.Retries < 0:
+		x.Hopeless = "it was FAILED: " + x.Trouble
+	}
+	return x
+}
+
+// decide stores a verdict and lets the partition act on it.
+func (p *Partition) decide(v stopVerdict) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !v.released && p.probe.stop.seq == v.seq {
+		return
+	}
+	p.probe.stop = v
+	if p.phase == phaseFailed {
+		p.retryAt = time.Now() // its next try may be minutes away
+	}
+	p.wake.wake()
+}
+
+// release lets the partitions stop.
+func (c *catchUp) release(held map[*Partition]int64, ends *sourceEnds) {
+	for p, seq := range held {
+		k := partKey{p.topic, p.partition}
+		st := c.plan.Standing(k)
+		v := stopVerdict{seq: seq, released: true, why: st.GaveUp}
+		var end int64
+		end, v.asked = ends.high[k]
+		switch silence := cmp.Or(ends.silent[k], ends.err); {
+		case ends.absent[k] != nil:
+			v.why = ends.absent[k].Error()
+		case !v.asked && silence != nil:
+			v.why = "the source did not answer: " + silence.Error()
+		case !v.asked:
+			continue // its command came during the last question
+		case len(ends.silent) > 0:
+			if x := p.sight(""); !x.Agreed || x.Position < end {
+				v.why = "it stopped at once, because the source answered only for some partitions"
+			}
+		}
+		if st.Rate > 0 && v.asked {
+			v.writing = &ledger.Writing{}
+			v.writing.Add(ledger.Writing{Rate: st.Rate, Producers: c.producers[k]})
+		}
+		p.decide(v)
+	}
+	if len(ends.silent) > 0 {
+		c.s.log.Warn("stopping without catching up: the source does not answer", "partitions", len(held), "unanswered", len(ends.silent))
+	}
+}
+
+// nameWriters asks which producers have written lately. A source older than
+// Kafka 2.8 can't say, and the writers then stay without a name.
+func (c *catchUp) nameWriters(ctx context.Context, held map[*Partition]int64) {
+	var growing kadm.TopicsSet
+	for p := range held {
+		if c.plan.Standing(partKey{p.topic, p.partition}).Rate > 0 {
+			growing.Add(p.topic, p.partition)
+		}
+	}
+	if len(growing) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, progressEvery)
+	defer cancel()
+	found, err := c.s.admin.src.DescribeProducers(ctx, growing)
+	if err != nil {
+		return
+	}
+	c.producers = map[partKey][]int64{}
+	since := max(c.at.UnixMilli(), time.Now().Add(-catchup.Grace).UnixMilli())
+	found.EachProducer(func(x kadm.DescribedProducer) {
+		if k := (partKey{x.Topic, x.Partition}); x.LastTimestamp >= since {
+			c.producers[k] = append(c.producers[k], x.ProducerID)
+		}
+	})
+}
+
+// progress returns the note that tells the other instances how far this one is.
+func (c *catchUp) progress(held map[*Partition]int64) (_ ledger.StopProgress, id string) {
+	out := ledger.StopProgress{At: c.at, Topics: map[string]ledger.TopicProgress{}}
+	home := int32(ledger.Partitions) // the lowest one stands for this instance
+	for p := range held {
+		k := partKey{p.topic, p.partition}
+		home = min(home, ledger.PartitionOf(k.topic, k.partition))
+		if st := c.plan.Standing(k); st.Behind > 0 || st.Rate > 0 {
+			t := out.Topics[k.topic]
+			t.Behind += st.Behind
+			t.Add(ledger.Writing{Rate: st.Rate, Producers: c.producers[k]})
+			out.Topics[k.topic] = t
+		}
+	}
+	if c.note == "" {
+		c.note = fmt.Sprintf("%s.%d.%d", c.s.o.Name, c.at.UnixNano(), home)
+	}
+	return out, c.note
+}

@@ -1,0 +1,256 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+const (
+	// newTopicsWait is how long new topics get to be set up for a stop.
+	newTopicsWait = time.Minute
+	// stopNotesLife is how long the notes of a stop stay in the ledger.
+	stopNotesLife = 7 * 24 * time.Hour
+)
+
+// followOrders brings the source's new partitions into a stop. One instance
+// answers each order. All of them sync their topics when it has found something,
+// because each writes the first records of its own partitions.
+func (m *Manager) followOrders(ctx context.Context) {
+	var jobs keyedJobs
+	defer jobs.Wait()
+	view := m.opts.View
+	for ctx.Err() == nil {
+		changed, began := view.Changed(), time.Now()
+		for _, n := range view.Notes(ledger.SubjectStopOrder) {
+			o, a := view.StopOrder(n.ID, time.Now())
+			if o == nil {
+				continue
+			}
+			if s := m.source(o.Mirror); s != nil && !a.Done && len(a.New) > 0 {
+				jobs.start(s, func() {
+					_ = s.syncNow(ctx) // the sync logs its own errors
+					pause(ctx, pendingPause)
+				})
+			}
+			switch {
+			case !m.owned.has(o.Home):
+			case !a.Done:
+				jobs.start(n, func() { m.answerOrder(ctx, n.ID, o, a) })
+			case time.Since(o.At) > stopNotesLife:
+				jobs.start(n, func() { m.dropOrder(ctx, n.ID) })
+			}
+		}
+		// The look walks all notes, so it is rarer in a ledger that has many.
+		pause(ctx, max(noticePause, 50*time.Since(began)))
+		select {
+		case <-changed:
+		case <-time.After(time.Second):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// dropOrder deletes an old order, and progress notes that killed instances left.
+func (m *Manager) dropOrder(ctx context.Context, id string) {
+	notes := []*ledger.Note{{Subject: ledger.SubjectStopOrder, ID: id}, {Subject: ledger.SubjectStopTopics, ID: id}}
+	for _, n := range m.opts.View.Notes(ledger.SubjectStopProgress) {
+		var p ledger.StopProgress
+		if n.Read(&p) == nil && time.Since(p.At) > stopNotesLife {
+			notes = append(notes, &ledger.Note{Subject: n.Subject, ID: n.ID})
+		}
+	}
+	m.dropNotes(ctx, notes...)
+}
+
+func (m *Manager) dropNotes(ctx context.Context, notes ...*ledger.Note) {
+	ctx, cancel := context.WithTimeout(ctx, tryMax)
+	defer cancel()
+	if err := m.opts.Writer.PutNotes(ctx, notes...); err != nil {
+		m.log.Debug("the notes of a finished stop were not deleted", "err", err)
+	}
+}
+
+// answerOrder goes on from a, which an earlier try may have written.
+func (m *Manager) answerOrder(ctx context.Context, id string, o *ledger.StopOrder, a ledger.StopTopics) {
+	ctx, cancel := context.WithDeadline(ctx, o.At.Add(ledger.StopOrderLife))
+	defer cancel()
+	w := &orderWork{m: m, s: m.source(o.Mirror), id: id, order: o, answer: a}
+	if err := w.run(ctx); err != nil && !errors.Is(err, errOrderReplaced) && ctx.Err() == nil {
+		m.log.Warn("a stop could not take in the source's new topics, and tries again", "mirror", o.Mirror, "err", err)
+		pause(ctx, time.Second)
+	}
+}
+
+var errOrderReplaced = errors.New("the order was replaced")
+
+// orderWork answers one order.
+type orderWork struct {
+	m      *Manager
+	s      *source // nil if this instance doesn't have the mirror
+	id     string
+	order  *ledger.StopOrder
+	answer ledger.StopTopics
+}
+
+func (w *orderWork) run(ctx context.Context) error {
+	all, err := w.list(ctx)
+	if err != nil {
+		w.answer.Error, w.answer.New = err.Error(), nil
+	} else if err := w.bringIn(ctx, all); err != nil {
+		return err
+	}
+	w.answer.Done = true
+	return w.tell(ctx)
+}
+
+func (w *orderWork) current() error {
+	if o, _ := w.m.opts.View.StopOrder(w.id, time.Now()); o == nil || !o.At.Equal(w.order.At) {
+		return errOrderReplaced
+	}
+	return nil
+}
+
+func (w *orderWork) tell(ctx context.Context) error {
+	if err := w.current(); err != nil {
+		return err
+	}
+	return w.m.opts.Writer.PutValue(ctx, ledger.SubjectStopTopics, w.id, w.answer)
+}
+
+// list returns the source's topics that the order means, with their numbers of partitions.
+func (w *orderWork) list(ctx context.Context) (map[string]int32, error) {
+	match, err := w.order.Matcher()
+	if err != nil {
+		return nil, err
+	}
+	if w.s == nil {
+		return nil, errors.New("the mirror is not in the configuration of every instance")
+	}
+	wait := w.s.firstPatience()
+	ctx, cancel := context.WithTimeoutCause(ctx, wait.silence, fmt.Errorf("no answer within %v", wait.silence))
+	defer cancel()
+	resp, err := w.s.metadataNow(ctx, nil, wait.knock)
+	if err != nil {
+		return nil, err
+	}
+	if id := resp.ClusterID; id != nil && (*id == w.m.self() || w.s.cluster() != "" && *id != w.s.cluster()) {
+		return nil, fmt.Errorf("source.bootstrap leads to another cluster, %s", *id)
+	}
+	found, _ := w.s.admin.selected(detailsOf(resp))
+	out := map[string]int32{}
+	for name, t := range found {
+		if match(name) {
+			out[name] = int32(len(t.Partitions))
+		}
+	}
+	return out, nil
+}
+
+// bringIn has the partitions that the stop missed mirrored, and stops them too.
+func (w *orderWork) bringIn(ctx context.Context, all map[string]int32) error {
+	a := &w.answer
+	before := a.New
+	a.New, a.LeftOut = map[string]int32{}, map[string]string{}
+	for topic, n := range all {
+		if cs, whole := w.missed(topic, n); !whole || len(cs) > 0 || before[topic] > 0 {
+			a.New[topic] = n
+		}
+	}
+	if len(a.New) == 0 {
+		return nil
+	}
+	if err := w.tell(ctx); err != nil {
+		return err
+	}
+	limit, cancel := context.WithTimeout(ctx, newTopicsWait)
+	defer cancel()
+	syncErr := w.s.syncNow(limit)
+	for open := maps.Clone(a.New); len(open) > 0; pause(ctx, noticePause) {
+		if err := errors.Join(ctx.Err(), w.current()); err != nil {
+			return err
+		}
+		var commands []ledger.Command
+		for topic, n := range open {
+			cs, whole := w.missed(topic, n)
+			if !whole && !w.leaveOut(topic, errors.Join(syncErr, limit.Err())) {
+				continue
+			}
+			commands = append(commands, cs...)
+			delete(open, topic)
+		}
+		if err := w.m.opts.Writer.PutCommands(ctx, commands...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// leaveOut reports whether it is useless to wait for a topic, and notes why.
+func (w *orderWork) leaveOut(topic string, trouble error) bool {
+	switch err := w.s.topicErr(topic); {
+	case elsewhere(err): // it is mirrored from here, so the source has only a copy
+	case err != nil:
+		w.answer.LeftOut[topic] = err.Error()
+	case w.s.rested(topic):
+		w.answer.LeftOut[topic] = "the source's topic has partitions that the STOPPED topic here lacks"
+	case trouble != nil:
+		w.answer.LeftOut[topic] = "it could not be set up: " + trouble.Error()
+	default:
+		return false
+	}
+	delete(w.answer.New, topic)
+	return true
+}
+
+// missed returns the commands that a topic's partitions still need. whole
+// reports whether all n partitions exist on the destination.
+func (w *orderWork) missed(topic string, n int32) (cs []ledger.Command, whole bool) {
+	o := w.order
+	whole = n > 0
+	for i := range n {
+		e := w.m.opts.View.Partition(topic, i)
+		if e == nil || !begunRecord(e) {
+			whole = false
+			continue
+		}
+		r, c := e.Record, e.Command
+		if r.Mirror != o.Mirror && r.State != epoch.StateStopped {
+			return nil, false
+		}
+		if o.LookOnly || r.Desired == epoch.StateStopped || c != nil && (c.Seq > r.CommandSeq || !c.At.Before(o.At)) {
+			continue
+		}
+		cs = append(cs, ledger.Command{
+			Mirror: o.Mirror, Topic: topic, Partition: i, Desired: epoch.StateStopped, CatchUp: true,
+			Seq: max(o.At.UnixMilli(), r.CommandSeq+1), By: o.By, At: o.At,
+		})
+	}
+	return cs, whole
+}
+
+// topicErr returns why the newest sync refused a topic.
+func (s *source) topicErr(topic string) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if t := s.topics[topic]; t != nil && !errors.Is(t.err, errPending) {
+		return t.err
+	}
+	return nil
+}
+
+// refusal says why a topic can't be mirrored. It is empty if nothing is known against it.
+func (s *source) refusal(topic string) string {
+	if !s.admin.filter.Match(topic) {
+		return "the mirror's configuration no longer selects the topic"
+	}
+	if err := s.topicErr(topic); err != nil {
+		return err.Error()
+	}
+	return ""
+}

@@ -1,0 +1,155 @@
+package mirror
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/lockstep-kafka/lockstep/internal/late"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+const (
+	watchEvery = 5 * time.Second // or the mirror's refresh interval, if that is shorter
+	lateLogGap = time.Minute     // between two log lines about one topic
+)
+
+// lateWatch counts what is written to a source after its partitions stopped here.
+type lateWatch struct {
+	s      *source
+	logged map[string]time.Time // by topic
+}
+
+func (s *source) watchStopped(ctx context.Context) {
+	w := lateWatch{s: s, logged: map[string]time.Time{}}
+	for s.o.WatchAfterStop > 0 && ctx.Err() == nil {
+		pause(ctx, min(watchEvery, s.o.Refresh))
+		if err := w.look(ctx); err != nil && ctx.Err() == nil {
+			s.log.Warn("writes to the source after the stop could not be counted", "err", err)
+		}
+	}
+}
+
+// watched returns this instance's STOPPED partitions whose source is still watched.
+func (s *source) watched() (recs []*ledger.Record) {
+	if s.deleted() {
+		return nil
+	}
+	view, mine := s.m.opts.View, s.m.owned.mine()
+	view.Each(func(e *ledger.Partition) {
+		if r := e.Record; mine[e.Home] && late.Stopped(r) && r.Mirror == s.o.Name && time.Since(r.Left.At) < s.o.WatchAfterStop {
+			recs = append(recs, r)
+		}
+	})
+	return slices.DeleteFunc(recs, func(r *ledger.Record) bool { return late.SeenOf(view, r).Over })
+}
+
+func (w *lateWatch) look(ctx context.Context) error {
+	s, view := w.s, w.s.m.opts.View
+	recs := s.watched()
+	if len(recs) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, lookWait)
+	defer cancel()
+	ends := s.askHigh(ctx, recs, sourcePatience{silence: answerWait, knock: time.Second})
+	recs = slices.DeleteFunc(recs, func(r *ledger.Record) bool {
+		_, answered := ends.high[partKey{r.Topic, r.Partition}]
+		return !answered
+	})
+	if len(recs) == 0 {
+		return nil // after a failover that is no news
+	}
+	forks := late.Forks(ctx, s.admin.src, recs)
+	moved := map[*ledger.Record]late.Seen{}
+	for _, r := range recs {
+		was, end := late.SeenOf(view, r), ends.high[partKey{r.Topic, r.Partition}]
+		from, ok := forks[r.Key()]
+		if !ok {
+			from = was.From
+		}
+		if end != was.End || from != was.From {
+			moved[r] = late.Seen{Stop: was.Stop, From: from, End: end, At: ends.at.UTC()}
+		}
+	}
+	if err := w.markFailbacks(ctx, recs, moved); err != nil {
+		return err
+	}
+	var notes []*ledger.Note
+	for r, seen := range moved {
+		n, err := seen.Note(r)
+		if err != nil {
+			return err
+		}
+		notes = append(notes, n)
+	}
+	if err := s.m.opts.Writer.PutNotes(ctx, notes...); err != nil {
+		return err
+	}
+	w.log(recs, moved)
+	return nil
+}
+
+// markFailbacks ends the watch of partitions that the source now mirrors from here.
+func (w *lateWatch) markFailbacks(ctx context.Context, recs []*ledger.Record, moved map[*ledger.Record]late.Seen) error {
+	var since time.Time
+	if len(moved) > 0 {
+		since = time.Now() // only a ledger that is newer than the ends can explain them
+	}
+	theirs, bare, err := w.s.sourceView(ctx, since)
+	if err == nil && theirs != nil {
+		err = w.s.readSince(ctx, theirs, since)
+	}
+	if err != nil && len(moved) > 0 {
+		return err
+	}
+	for _, r := range recs {
+		if bare[r.Topic] || theirs != nil && late.FailedBack(w.s.m.self(), r, theirs.Partition(r.Topic, r.Partition)) {
+			moved[r] = late.Seen{Stop: r.Left.At, Over: true}
+		}
+	}
+	return nil
+}
+
+func (w *lateWatch) log(recs []*ledger.Record, moved map[*ledger.Record]late.Seen) {
+	offsets := map[string]int64{}
+	for _, r := range recs {
+		if c := late.CountOf(w.s.m.opts.View, r); c != nil {
+			offsets[r.Topic] += c.Offsets
+		}
+	}
+	for r := range moved {
+		if offsets[r.Topic] > 0 && time.Since(w.logged[r.Topic]) >= lateLogGap {
+			w.logged[r.Topic] = time.Now()
+			w.s.log.Warn("the source was written to after the stop, and those records are not here: move its producers",
+				"topic", r.Topic, "offsets", offsets[r.Topic], "see", "lockstep late list --topic "+r.Topic)
+		}
+	}
+}
+
+// lateCollector reports the late offsets of the watched partitions.
+type lateCollector struct {
+	m    *Manager
+	desc *prometheus.Desc
+}
+
+func newLateCollector(m *Manager) lateCollector {
+	return lateCollector{m, prometheus.NewDesc("lockstep_mirror_late_records",
+		"Offsets that the source of a STOPPED partition is known to have and that are not here.", lagLabels, nil)}
+}
+
+func (c lateCollector) Describe(ch chan<- *prometheus.Desc) { ch <- c.desc }
+
+func (c lateCollector) Collect(ch chan<- prometheus.Metric) {
+	for _, s := range c.m.sources {
+		for _, r := range s.watched() {
+			var n int64
+			if count := late.CountOf(c.m.opts.View, r); count != nil {
+				n = count.Offsets
+			}
+			ch <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, float64(n), r.Mirror, r.Topic, itoa(r.Partition))
+		}
+	}
+}
