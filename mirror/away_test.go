@@ -24,7 +24,7 @@ func TestSourceAwaySince(t *testing.T) {
 	require.NotEmpty(t, why)
 	errs := []error{errNoLeader, errNoTopic, nil}
 	for i, err := range errs {
-		x.m.sources[0].reach.tell(err)
+		x.m.sources[0].reached(err)
 		at, why := x.m.SourceAway("m")
 		if err == nil {
 			require.True(t, at.IsZero() || at.After(since), "told again at most by a newer look")
