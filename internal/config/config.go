@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Config is the whole file. Field tags: yaml is the key, doc the sentence of
-// the reference; defaults are those of Default.
+// Config is the whole file. Field tags: yaml is the key, also lists its other
+// names, and doc is its text in the reference; defaults are those of Default.
 type Config struct {
 	Listeners   []Listener  `yaml:"listeners" doc:"Where clients connect: one or more addresses; [listeners.md](listeners.md) has examples."`
 	Destination Destination `yaml:"destination" doc:"The cluster behind the proxy: clients are passed through to it, mirrors are written into it."`
@@ -120,7 +120,7 @@ type Mirror struct {
 	ACLs                   ACLs     `yaml:"acls" doc:"Which of the source's ACLs are added to the destination."`
 	Groups                 Groups   `yaml:"groups" doc:"Which consumer groups' offsets follow the source."`
 	ReplicationFactor      int      `yaml:"replication_factor" doc:"Of topics created on the destination. 0: the destination's default."`
-	UncleanLeaderElection  bool     `yaml:"unclean_leader_election" doc:"Support for unclean leader elections on the source. true: what the source lost is cut here too, then mirroring goes on. false: such a partition is FAILED. Also accepted as mirror.unclean.leader.election.enable and mirror.support.unclean.leader.election. Takes effect without a restart."`
+	UncleanLeaderElection  bool     `yaml:"unclean_leader_election" also:"mirror.unclean.leader.election.enable mirror.support.unclean.leader.election" doc:"Support for unclean leader elections on the source. true: what the source lost is cut here too, then mirroring goes on. false: such a partition is FAILED. Also accepted as mirror.unclean.leader.election.enable and mirror.support.unclean.leader.election. Takes effect without a restart."`
 	BumpStep               int32    `yaml:"bump_step" doc:"By how much the leader epoch shown rises at least when a partition is STOPPED, so that writers here never reach the source's epochs (hazard M1)."`
 	Acks                   Acks     `yaml:"acks" doc:"all: a record counts as mirrored when every in-sync replica has it. leader: when the leader has it; offsets shown still come only from below the high watermark."`
 	FetchMaxBytes          Bytes    `yaml:"fetch_max_bytes" doc:"Most bytes of one fetch answer from a source broker."`
@@ -133,8 +133,6 @@ type Mirror struct {
 	RetryBackoffMax        Duration `yaml:"retry_backoff_max" doc:"Longest such pause."`
 	RetryAttempts          int      `yaml:"retry_attempts" doc:"Tries before a FAILED partition waits for the operator."`
 	WatchAfterStop         Duration `yaml:"watch_after_stop" doc:"How long after a stop Lockstep goes on watching the source's ends, and counts the records that are still written there. 0: it does not watch."`
-
-	contradicts bool // unclean_leader_election and its aliases differ
 }
 
 // Topics selects topics by regular expressions.
@@ -247,39 +245,4 @@ func DefaultMirror() Mirror {
 		RetryAttempts:          20,
 		WatchAfterStop:         Duration(7 * 24 * time.Hour),
 	}
-}
-
-// UnmarshalYAML fills in an entry's defaults before its keys are read, and takes
-// the names that KIP-1279 gave to unclean_leader_election, in its newer and its
-// older text.
-func (m *Mirror) UnmarshalYAML(unmarshal func(any) error) error {
-	type Plain Mirror
-	type entry struct {
-		Plain `yaml:",inline"`
-		New   *bool `yaml:"mirror.unclean.leader.election.enable"`
-		Old   *bool `yaml:"mirror.support.unclean.leader.election"`
-	}
-	e, other := entry{Plain: Plain(DefaultMirror())}, entry{Plain: Plain(DefaultMirror())}
-	other.UncleanLeaderElection = !e.UncleanLeaderElection
-	if err := unmarshal(&e); err != nil {
-		return err
-	}
-	if err := unmarshal(&other); err != nil {
-		return err
-	}
-	var said []bool
-	if e.UncleanLeaderElection == other.UncleanLeaderElection { // else the key isn't there
-		said = append(said, e.UncleanLeaderElection)
-	}
-	for _, b := range []*bool{e.New, e.Old} {
-		if b != nil {
-			said = append(said, *b)
-		}
-	}
-	*m = Mirror(e.Plain)
-	for _, b := range said {
-		m.UncleanLeaderElection = b
-		m.contradicts = m.contradicts || b != said[0]
-	}
-	return nil
 }

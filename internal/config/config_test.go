@@ -134,7 +134,7 @@ func TestBadFiles(t *testing.T) {
 		{"no include", `include: ["orders.*"]`, `include: []`, "line 11: mirrors[0].topics.include: is missing"},
 		{"bad name", "dc1", "dc 1", "line 7: mirrors[0].name:"},
 		{"bump step", "    fetch_max_bytes: 32MiB", "    bump_step: 0", "line 12: mirrors[0].bump_step: 0 is not between"},
-		{"said twice", "    fetch_max_bytes: 32MiB", "    unclean_leader_election: false\n    mirror.unclean.leader.election.enable: true", "line 12: mirrors[0].unclean_leader_election: stands there under two names"},
+		{"said twice", "    fetch_max_bytes: 32MiB", "    unclean_leader_election: false\n    mirror.unclean.leader.election.enable: true", "line 13: mirror.unclean.leader.election.enable: unclean_leader_election is set under two names"},
 		{"acks", "    fetch_max_bytes: 32MiB", "    acks: some", "line 12: acks: \"some\" is not a setting"},
 		{"admin open to all", "mirrors:", "admin: {address: \"0.0.0.0:9644\"}\nmirrors:", "line 6: admin.address: \"0.0.0.0:9644\" can be reached from other machines: set admin.token_file"},
 		{"password nowhere", "mirrors:", "  sasl: {mechanism: PLAIN, username: u}\nmirrors:", "line 6: destination.sasl: needs one of password_file and password_env"},
@@ -146,7 +146,7 @@ func TestBadFiles(t *testing.T) {
 		{"connections too short", "mirrors:", "limits: {max_connection_age: 9s}\nmirrors:", "line 6: limits.max_connection_age: 9s is below 10s"},
 		{"limit above the protocol's", "mirrors:", "limits: {max_frame_bytes: 2GiB}\nmirrors:", "line 6: limits.max_frame_bytes: 2GiB is more than"},
 		{"limit that would wrap to nothing", "mirrors:", "limits: {fetch_upstream_max_bytes: 4GiB}\nmirrors:", "line 6: limits.fetch_upstream_max_bytes: 4GiB is more than"},
-		{"a word for a list", `include: ["orders.*"]`, `include: orders`, "line 11: include: string was used where sequence is expected: it is a list: write [VALUE, …]"},
+		{"a word for a list", `include: ["orders.*"]`, `include: orders`, "line 11: include: it is a list: write [VALUE, …]"},
 		{"a word for keys", "topics:\n      include: [\"orders.*\"]", "topics: orders", "it has keys of its own"},
 		{"a tab", "    broker_ports:", "\tbroker_ports:", "indent with spaces"},
 		{"a list for a string", "127.0.0.1:19092", "[a, b]", "line 2: address:"},
@@ -164,7 +164,7 @@ func TestBadFiles(t *testing.T) {
 	require.ErrorContains(t, err, "does not exist")
 }
 
-// The switch has three names (facts §8).
+// The switch has three names: its own, and those in two revisions of KIP-1279.
 func TestUncleanLeaderElectionNames(t *testing.T) {
 	for _, key := range []string{"unclean_leader_election", "mirror.unclean.leader.election.enable", "mirror.support.unclean.leader.election"} {
 		for _, on := range []string{"true", "false"} {

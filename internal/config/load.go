@@ -37,14 +37,19 @@ func Load(path string) (*Config, error) {
 // Parse is Load for bytes at hand.
 func Parse(b []byte) (*Config, error) {
 	c := Default()
-	if strings.TrimSpace(string(b)) == "" {
-		return nil, errors.New("the file is empty: it needs at least listeners and destination.bootstrap (deploy/lockstep.yaml is an example)")
+	text, err := plainText(b)
+	if err != nil {
+		return nil, err
 	}
-	if err := yaml.UnmarshalWithOptions(b, &c, yaml.Strict()); err != nil {
+	f, err := parser.ParseBytes([]byte(text), 0)
+	if err != nil {
 		return nil, explain(err)
 	}
+	if err := decode(f, &c); err != nil {
+		return nil, err
+	}
 	if p := c.problems(); len(p) > 0 {
-		lines := lineFinder(b)
+		lines := lineFinder(f)
 		slices.SortStableFunc(p, func(a, b problem) int { return lines(a.key) - lines(b.key) })
 		errs := make([]error, len(p))
 		for i, x := range p {
@@ -64,15 +69,6 @@ func explain(err error) error {
 		}
 		return 1
 	}
-	var unknown *yaml.UnknownFieldError
-	if errors.As(err, &unknown) {
-		key := unknown.GetToken().Value
-		return fmt.Errorf("line %d: %s: unknown key: remove it or correct its spelling (docs/config.md has every key)", line(unknown), key)
-	}
-	var value *valueError
-	if errors.As(err, &value) {
-		return value
-	}
 	var ye yaml.Error
 	if errors.As(err, &ye) {
 		return fmt.Errorf("line %d: %s: %s%s", line(ye), keyOf(ye), ye.GetMessage(), shape(ye.GetMessage()))
@@ -83,10 +79,8 @@ func explain(err error) error {
 // shape is what to write instead, where the library only says what it found.
 func shape(message string) string {
 	switch {
-	case strings.Contains(message, "sequence is expected"):
-		return ": it is a list: write [VALUE, …], or each value on a line of its own after a dash"
-	case strings.Contains(message, "mapping is expected"):
-		return ": it has keys of its own: write them below it, indented"
+	case strings.Contains(message, "escape"):
+		return ": put an expression or a Windows path with backslashes in single quotes"
 	case strings.Contains(message, "found character '\t'"):
 		return ": that is a tab: indent with spaces"
 	}
@@ -105,10 +99,9 @@ func keyOf(e yaml.Error) string {
 
 // lineFinder finds the line of a key path such as mirrors[1].source.bootstrap;
 // a key that is not in the file is at its nearest parent's line.
-func lineFinder(b []byte) func(key string) int {
-	f, err := parser.ParseBytes(b, 0)
+func lineFinder(f *ast.File) func(key string) int {
 	return func(key string) int {
-		for err == nil && key != "" {
+		for key != "" {
 			p, perr := yaml.PathString("$." + key)
 			if perr == nil {
 				if n, nerr := p.FilterFile(f); nerr == nil && n != nil {
@@ -220,6 +213,9 @@ func (m *Mirror) check(key string, bad report) {
 			if _, err := regexp.Compile(x); err != nil {
 				bad(fmt.Sprintf("%s.%s[%d]", key, name, i), "%v", err)
 			}
+			if r := lookalikeDash(x); r != 0 && strings.HasPrefix(name, "topics.") {
+				bad(fmt.Sprintf("%s.%s[%d]", key, name, i), "no topic name can contain %c (%U): write a plain hyphen", r, r)
+			}
 		}
 	}
 	for name, list := range map[string][]string{"include": m.Groups.Include, "exclude": m.Groups.Exclude} {
@@ -237,9 +233,6 @@ func (m *Mirror) check(key string, bad report) {
 	}
 	if m.ReplicationFactor < 0 {
 		bad(key+".replication_factor", "may not be negative: 0 is the destination's default")
-	}
-	if m.contradicts {
-		bad(key+".unclean_leader_election", "stands there under two names that say different things: keep one")
 	}
 	if m.BumpStep < 1 || m.BumpStep > maxBumpStep {
 		bad(key+".bump_step", "%d is not between 1 and %d", m.BumpStep, maxBumpStep)

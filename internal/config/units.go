@@ -6,14 +6,12 @@ import (
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/goccy/go-yaml/ast"
 )
 
 // Bytes is a size: a whole number of bytes, or with KiB, MiB, GiB.
 type Bytes int64
 
-// Duration is a time span as Go writes it: 500ms, 10s, 1h30m.
+// Duration is a time span as Go writes it (500ms, 10s, 1h30m), or whole days (7d).
 type Duration time.Duration
 
 // PortRange is FIRST-LAST, both included.
@@ -28,38 +26,13 @@ const (
 	AcksLeader Acks = "leader"
 )
 
-// valueError is a bad value with its place in the file.
-type valueError struct {
-	line int
-	key  string
-	err  error
-}
-
-func (e *valueError) Error() string { return fmt.Sprintf("line %d: %s: %v", e.line, e.key, e.err) }
-func (e *valueError) Unwrap() error { return e.err }
-
-// place adds line and key to a value's error.
-func place(n ast.Node, err error) error {
-	if err == nil {
-		return nil
-	}
-	path := n.GetPath()
-	return &valueError{line: nodeLine(n), key: path[strings.LastIndexByte(path, '.')+1:], err: err}
-}
-
-// scalar is a node's text without quotes and white space.
-func scalar(s string) string { return strings.Trim(strings.TrimSpace(s), `"'`) }
-
 var units = []struct {
 	suffix string
 	factor int64
 }{{"GiB", 1 << 30}, {"MiB", 1 << 20}, {"KiB", 1 << 10}, {"B", 1}, {"", 1}}
 
-// UnmarshalYAML reads 16MiB or 1048576.
-func (b *Bytes) UnmarshalYAML(n ast.Node) error { return place(n, b.parse(n.String())) }
-
 func (b *Bytes) parse(t string) error {
-	s := scalar(t)
+	s := strings.TrimSpace(t)
 	for _, u := range units {
 		if n, ok := strings.CutSuffix(s, u.suffix); ok {
 			v, err := strconv.ParseInt(strings.TrimSpace(n), 10, 64)
@@ -89,14 +62,16 @@ func (b *Bytes) Set(t string) error { return b.parse(t) }
 // Type is what flags show.
 func (b *Bytes) Type() string { return "size" }
 
-// UnmarshalYAML reads 500ms.
-func (d *Duration) UnmarshalYAML(n ast.Node) error { return place(n, d.parse(n.String())) }
-
 func (d *Duration) parse(t string) error {
-	t = scalar(t)
+	t = strings.TrimSpace(t)
 	v, err := time.ParseDuration(t)
+	if days, ok := strings.CutSuffix(t, "d"); ok {
+		var n uint64
+		n, err = strconv.ParseUint(days, 10, 16)
+		v = time.Duration(n) * 24 * time.Hour
+	}
 	if err != nil || v < 0 {
-		return fmt.Errorf("%q is not a time span: write 500ms, 10s, 5m or 1h", t)
+		return fmt.Errorf("%q is not a time span: write 500ms, 10s, 5m, 1h or 7d", t)
 	}
 	*d = Duration(v)
 	return nil
@@ -117,11 +92,8 @@ func (d Duration) String() string {
 	return s
 }
 
-// UnmarshalYAML reads 19100-19149.
-func (p *PortRange) UnmarshalYAML(n ast.Node) error { return place(n, p.parse(n.String())) }
-
 func (p *PortRange) parse(t string) error {
-	t = scalar(t)
+	t = strings.TrimSpace(t)
 	a, b, ok := strings.Cut(t, "-")
 	first, err1 := strconv.Atoi(a)
 	last, err2 := strconv.Atoi(b)
@@ -147,11 +119,8 @@ func (p PortRange) String() string {
 	return fmt.Sprintf("%d-%d", p.First, p.Last)
 }
 
-// UnmarshalYAML reads all or leader.
-func (a *Acks) UnmarshalYAML(n ast.Node) error { return place(n, a.parse(n.String())) }
-
 func (a *Acks) parse(t string) error {
-	t = scalar(t)
+	t = strings.TrimSpace(t)
 	switch Acks(t) {
 	case AcksAll, AcksLeader:
 		*a = Acks(t)
@@ -183,24 +152,21 @@ const (
 	TLS13 TLSVersion = "1.3"
 )
 
-// UnmarshalYAML reads off, allowed or required.
-func (p *ProxyProtocol) UnmarshalYAML(n ast.Node) error {
-	return place(n, word(n.String(), p, ProxyOff, ProxyAllowed, ProxyRequired))
+func (p *ProxyProtocol) parse(t string) error {
+	return word(t, p, ProxyOff, ProxyAllowed, ProxyRequired)
 }
 
-// UnmarshalYAML reads none, optional or required.
-func (a *ClientAuth) UnmarshalYAML(n ast.Node) error {
-	return place(n, word(n.String(), a, ClientAuthNone, ClientAuthOptional, ClientAuthRequired))
+func (a *ClientAuth) parse(t string) error {
+	return word(t, a, ClientAuthNone, ClientAuthOptional, ClientAuthRequired)
 }
 
-// UnmarshalYAML reads 1.2 or 1.3.
-func (v *TLSVersion) UnmarshalYAML(n ast.Node) error {
-	return place(n, word(n.String(), v, TLS12, TLS13))
+func (v *TLSVersion) parse(t string) error {
+	return word(t, v, TLS12, TLS13)
 }
 
 // word takes one of a few words.
 func word[T ~string](text string, to *T, all ...T) error {
-	text = scalar(text)
+	text = strings.TrimSpace(text)
 	if !slices.Contains(all, T(text)) {
 		return fmt.Errorf("%q is none of %v", text, all)
 	}
@@ -217,9 +183,8 @@ const (
 	OnExcludeHold OnExclude = "hold"
 )
 
-// UnmarshalYAML reads stop or hold.
-func (o *OnExclude) UnmarshalYAML(n ast.Node) error {
-	return place(n, word(n.String(), o, OnExcludeStop, OnExcludeHold))
+func (o *OnExclude) parse(t string) error {
+	return word(t, o, OnExcludeStop, OnExcludeHold)
 }
 
 // SourceIDs says which topics clients see under the source's topic id.
@@ -231,7 +196,6 @@ const (
 	SourceIDsAll SourceIDs = "all"
 )
 
-// UnmarshalYAML reads new or all.
-func (s *SourceIDs) UnmarshalYAML(n ast.Node) error {
-	return place(n, word(n.String(), s, SourceIDsNew, SourceIDsAll))
+func (s *SourceIDs) parse(t string) error {
+	return word(t, s, SourceIDsNew, SourceIDsAll)
 }
