@@ -48,6 +48,9 @@ compacted topic a record may be on one side only, as the cleaners run at differe
 is what has to be equal. What a cut takes away while it is compared is told as a difference, or as not compared: run it
 again.
 
+Records that the destination has deleted while the source still has them are a difference, unless they are past the
+source's own retention too.
+
 With --resume, what was found equal is kept in a file, and the next run goes on from there, unless a log was cut since;
 compacted topics are compared from the start each time.
 

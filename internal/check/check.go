@@ -15,6 +15,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/client"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
 // Level of a finding.
@@ -65,14 +67,9 @@ func Run(ctx context.Context, c *config.Config) []Finding {
 			k.ledgerRights(ctx, dst)
 		}
 	}
+	k.settings()
 	for i := range c.Mirrors {
-		if m := &c.Mirrors[i]; c.Instance.ID == "" && m.UncleanLeaderElection {
-			k.add(Warn, m.Name, "instance.id", "it is not set, and unclean_leader_election is on: once an instance was killed, starts and recoveries wait for it under its old name until `lockstep forget`: set it to a name that outlives a restart")
-		}
 		k.mirror(ctx, &c.Mirrors[i], dst)
-	}
-	if len(c.Mirrors) == 0 {
-		k.add(Warn, "mirrors", "none", "no mirror is configured: Lockstep is a plain proxy")
 	}
 	return k.findings
 }
@@ -88,6 +85,19 @@ type side struct {
 	meta  kadm.Metadata
 	where string
 	opts  []kgo.Opt
+	view  *ledger.View // see ledger
+}
+
+// ledger reads the cluster's ledger once. It returns nil if there is none.
+func (s *side) ledger(ctx context.Context) (*ledger.View, error) {
+	if s.view == nil {
+		v, err := readLedger(ctx, s)
+		if err != nil {
+			return nil, err
+		}
+		s.view = v
+	}
+	return s.view, nil
 }
 
 // connect reaches a cluster and says what it is.
@@ -155,6 +165,14 @@ func (k *checker) destination(ctx context.Context) *side {
 }
 
 func (k *checker) mirror(ctx context.Context, m *config.Mirror, dst *side) {
+	filter, err := mirror.NewTopicFilter(m.Topics.Include, m.Topics.Exclude)
+	if err != nil {
+		k.add(Fail, m.Name, "topics", "%v", err)
+		return
+	}
+	if dst != nil {
+		k.deselected(ctx, m, filter, dst)
+	}
 	opts, _, err := client.Source(m.Source)
 	if err != nil {
 		k.add(Fail, m.Name, "config", "%v", err)
@@ -172,6 +190,6 @@ func (k *checker) mirror(ctx context.Context, m *config.Mirror, dst *side) {
 		k.add(Fail, m.Name, "loop", "source and destination are the same cluster (%s): correct source.bootstrap", src.meta.Cluster)
 		return
 	}
-	k.topics(ctx, m, src, dst)
+	k.topics(ctx, m, filter, src, dst)
 	k.groups(ctx, m, src, dst)
 }

@@ -26,7 +26,7 @@ func (k *checker) withRecords(ctx context.Context, m *config.Mirror, src, dst *s
 	there, err := src.adm.ListTopics(ctx, names...)
 	var v *ledger.View
 	if err == nil {
-		v, err = sourceLedger(ctx, src)
+		v, err = src.ledger(ctx)
 	}
 	if err != nil {
 		k.add(Fail, m.Name, "destination topics", "%v hold records, and the source's ledger (topic %s there) can't be read, so it can't be told whether they are the source's (needs Read and Describe on it): %v",
@@ -86,9 +86,9 @@ func sharedUpTo(p *ledger.Partition, source ledger.ID, cluster string, topic led
 	return up
 }
 
-// sourceLedger reads the source's ledger, nil if it has none.
-func sourceLedger(ctx context.Context, src *side) (*ledger.View, error) {
-	ts, err := src.adm.ListTopics(ctx, ledger.Topic)
+// readLedger reads a cluster's ledger. It returns nil if there is none.
+func readLedger(ctx context.Context, s *side) (*ledger.View, error) {
+	ts, err := s.adm.ListTopics(ctx, ledger.Topic)
 	if err == nil {
 		err = ts[ledger.Topic].Err
 	}
@@ -98,7 +98,7 @@ func sourceLedger(ctx context.Context, src *side) (*ledger.View, error) {
 	if err != nil {
 		return nil, err
 	}
-	return ledger.ReadOnce(ctx, ledger.ViewOptions{Client: src.opts, Logger: slog.New(slog.DiscardHandler)})
+	return ledger.ReadOnce(ctx, ledger.ViewOptions{Client: s.opts, Logger: slog.New(slog.DiscardHandler)})
 }
 
 // proxied tells whether a side is reached through a Lockstep.

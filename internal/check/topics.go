@@ -3,12 +3,10 @@ package check
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"slices"
 	"strconv"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
@@ -18,12 +16,7 @@ import (
 )
 
 // topics looks at what the mirror would take over.
-func (k *checker) topics(ctx context.Context, m *config.Mirror, src, dst *side) {
-	filter, err := mirror.NewTopicFilter(m.Topics.Include, m.Topics.Exclude)
-	if err != nil {
-		k.add(Fail, m.Name, "topics", "%v", err)
-		return
-	}
+func (k *checker) topics(ctx context.Context, m *config.Mirror, filter *mirror.TopicFilter, src, dst *side) {
 	all, err := src.adm.ListTopics(kadm.WithAuthorizedOps(ctx))
 	if err != nil {
 		k.add(Fail, m.Name, "topics", "can't be listed: %v", err)
@@ -48,6 +41,9 @@ func (k *checker) topics(ctx context.Context, m *config.Mirror, src, dst *side) 
 		}
 	}
 	slices.Sort(names)
+	if k.hidden(ctx, m, filter, src, all, len(names)) && len(names) == 0 {
+		return
+	}
 	if len(names) == 0 {
 		k.add(Warn, m.Name, "topics", "none of the source's %d topics matches topics.include and is not excluded", len(all))
 		return
@@ -55,20 +51,27 @@ func (k *checker) topics(ctx context.Context, m *config.Mirror, src, dst *side) 
 	if bad == 0 {
 		k.add(OK, m.Name, "topics", "%s with %s can be read", plural.Of(len(names), "topic"), plural.Of(partitions, "partition"))
 	}
-	largest := k.sourceConfigs(ctx, m, src, names)
-	if dst != nil {
-		k.requestSize(ctx, m, dst, largest)
-		k.existing(ctx, m, src, dst, names)
+	configs, largest := k.sourceConfigs(ctx, m, src, names)
+	if dst == nil {
+		return
 	}
+	k.requestSize(ctx, m, dst, largest)
+	have, err := dst.adm.ListTopics(kadm.WithAuthorizedOps(ctx), append(names, ledger.Topic)...)
+	if err != nil {
+		k.add(Fail, m.Name, "destination topics", "can't be listed (needs Describe on each of them): %v", err)
+		return
+	}
+	k.existing(ctx, m, src, dst, have, names)
+	k.fit(ctx, m, dst, all, have, configs)
 }
 
-// sourceConfigs finds the largest batch the source may hold, and compacted
-// topics.
-func (k *checker) sourceConfigs(ctx context.Context, m *config.Mirror, src *side, names []string) (largest int64) {
+// sourceConfigs returns the topics' configs and the size of the largest batch
+// that they accept.
+func (k *checker) sourceConfigs(ctx context.Context, m *config.Mirror, src *side, names []string) (_ kadm.ResourceConfigs, largest int64) {
 	rcs, err := src.adm.DescribeTopicConfigs(ctx, names...)
 	if err != nil {
 		k.add(Fail, m.Name, "configs", "topic configs of the source can't be read: %v", err)
-		return 0
+		return nil, 0
 	}
 	for _, rc := range rcs {
 		if rc.Err != nil {
@@ -86,7 +89,7 @@ func (k *checker) sourceConfigs(ctx context.Context, m *config.Mirror, src *side
 	if limit := int64(k.c.Limits.MaxFrameBytes); largest > limit {
 		k.add(Fail, m.Name, "limits", "a topic of the source allows batches of %d bytes, limits.max_frame_bytes is %d: raise it", largest, limit)
 	}
-	return largest
+	return rcs, largest
 }
 
 // requestSize compares with what a broker of the destination takes in one
@@ -109,12 +112,7 @@ func (k *checker) requestSize(ctx context.Context, m *config.Mirror, dst *side, 
 
 // existing finds topics on the destination that hold records of another
 // origin.
-func (k *checker) existing(ctx context.Context, m *config.Mirror, src, dst *side, names []string) {
-	have, err := dst.adm.ListTopics(kadm.WithAuthorizedOps(ctx), append(names, ledger.Topic)...)
-	if err != nil {
-		k.add(Fail, m.Name, "destination topics", "can't be listed: %v", err)
-		return
-	}
+func (k *checker) existing(ctx context.Context, m *config.Mirror, src, dst *side, have kadm.TopicDetails, names []string) {
 	_, mirrored := have[ledger.Topic]
 	mirrored = mirrored && have[ledger.Topic].Err == nil
 	var found []string
@@ -150,7 +148,7 @@ func (k *checker) existing(ctx context.Context, m *config.Mirror, src, dst *side
 // inLedger compares with what the ledger says of the topics; foreign are those
 // that it doesn't know.
 func (k *checker) inLedger(ctx context.Context, m *config.Mirror, dst *side, found []string, of int) (foreign []string) {
-	owners, err := mirrorsInLedger(ctx, dst.opts)
+	owners, err := mirrorsInLedger(ctx, dst)
 	if err != nil {
 		k.add(Fail, m.Name, "ledger", "topic %s can't be read (needs Read and Describe on it): %v", ledger.Topic, err)
 		return nil
@@ -174,16 +172,19 @@ func (k *checker) inLedger(ctx context.Context, m *config.Mirror, dst *side, fou
 	return foreign
 }
 
-// mirrorsInLedger reads the ledger once: topic to mirror name.
-func mirrorsInLedger(ctx context.Context, opts []kgo.Opt) (map[string]string, error) {
-	v, err := ledger.ReadOnce(ctx, ledger.ViewOptions{Client: opts, Logger: slog.New(slog.DiscardHandler)})
+// mirrorsInLedger maps each topic in the ledger to the name of its mirror.
+func mirrorsInLedger(ctx context.Context, s *side) (map[string]string, error) {
+	v, err := s.ledger(ctx)
+	if v == nil {
+		return nil, err
+	}
 	out := map[string]string{}
 	for _, p := range v.All() {
 		if p.Record != nil {
 			out[p.Topic] = p.Record.Mirror
 		}
 	}
-	return out, err
+	return out, nil
 }
 
 // withRecords finds the partitions that hold records, and where they end.

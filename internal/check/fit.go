@@ -1,0 +1,90 @@
+package check
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror"
+)
+
+// fit compares each selected source topic with the destination's topic of that
+// name, or with the topic that would be created.
+func (k *checker) fit(ctx context.Context, m *config.Mirror, dst *side, sources, have kadm.TopicDetails, configs kadm.ResourceConfigs) {
+	filter, err := mirror.NewConfigFilter(m.Configs.Include, m.Configs.Exclude)
+	if err != nil {
+		k.add(Fail, m.Name, "configs", "%v", err)
+		return
+	}
+	var doubtful []string
+	for _, rc := range configs {
+		if have.Has(rc.Name) {
+			k.sameTopic(ctx, m, dst, sources[rc.Name], have[rc.Name])
+		}
+		if len(mirror.ReviewConfigs(filter, rc.Configs, nil)) > 0 {
+			doubtful = append(doubtful, rc.Name)
+		}
+	}
+	here := destinationConfigs(ctx, m, dst, have, doubtful)
+	topics := map[string][]string{} // by warning, because broker defaults give many topics the same one
+	for _, rc := range configs {
+		for _, text := range mirror.ReviewConfigs(filter, rc.Configs, here[rc.Name]) {
+			topics[text] = append(topics[text], rc.Name)
+		}
+	}
+	for _, text := range slices.Sorted(maps.Keys(topics)) {
+		slices.Sort(topics[text])
+		k.add(Warn, m.Name, "configs", "%v: %s", topics[text], text)
+	}
+}
+
+// sameTopic finds a destination topic that can't be a copy of the source's.
+func (k *checker) sameTopic(ctx context.Context, m *config.Mirror, dst *side, source, have kadm.TopicDetail) {
+	level := Fail
+	if v, err := dst.ledger(ctx); err == nil && v != nil {
+		switch p, id := v.Partition(source.Topic, 0), ledger.ID(source.ID); {
+		case p == nil || p.Record == nil || p.Record.Mirror != m.Name:
+		case p.Record.State == epoch.StateStopped:
+			level = Warn // it only matters for another start
+		case !id.IsZero() && !p.Record.SourceTopicID.IsZero() && id != p.Record.SourceTopicID:
+			k.add(Fail, m.Name, "topics", "topic %s on the source is not the topic that was mirrored (its id is %s, not %s): it was deleted and created again, or source.bootstrap leads to another cluster", source.Topic, id, p.Record.SourceTopicID)
+		}
+	}
+	if here, there := len(have.Partitions), len(source.Partitions); here > there && source.Err == nil {
+		k.add(level, m.Name, "destination topics", "topic %s has %d partitions on the destination but %d on the source, so it can't be mirrored: add partitions on the source, delete the destination's topic, or exclude it", source.Topic, here, there)
+	}
+}
+
+// destinationConfigs returns the configs that topics have, or would inherit if
+// they were created. A topic is missing if the destination does not tell; the
+// warning then calls its values unknown.
+func destinationConfigs(ctx context.Context, m *config.Mirror, dst *side, have kadm.TopicDetails, names []string) map[string][]kadm.Config {
+	out := map[string][]kadm.Config{}
+	var present, absent []string
+	for _, name := range names {
+		if have.Has(name) {
+			present = append(present, name)
+		} else {
+			absent = append(absent, name)
+		}
+	}
+	rcs, _ := dst.adm.DescribeTopicConfigs(ctx, present...)
+	for _, rc := range rcs {
+		out[rc.Name] = rc.Configs
+	}
+	if len(absent) > 0 {
+		// A trial creation returns the configs that would be in force (KIP-525).
+		trial, _ := dst.adm.ValidateCreateTopics(ctx, 1, int16(cmp.Or(m.ReplicationFactor, -1)), nil, absent[0])
+		defaults := slices.Collect(maps.Values(trial[absent[0]].Configs))
+		for _, name := range absent {
+			out[name] = defaults
+		}
+	}
+	return out
+}

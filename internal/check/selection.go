@@ -1,0 +1,82 @@
+package check
+
+import (
+	"context"
+	"maps"
+	"regexp"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror"
+)
+
+// deselected names each mirrored topic that this file no longer selects. It needs
+// no source, because excluding a topic opens it while the source is down too.
+func (k *checker) deselected(ctx context.Context, m *config.Mirror, filter *mirror.TopicFilter, dst *side) {
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	defer cancel()
+	v, err := dst.ledger(ctx)
+	if err != nil {
+		k.add(Warn, m.Name, "selection", "it is unknown which topics this file would open for writes, because topic %s can't be read: %v", ledger.Topic, err)
+	}
+	if err != nil || v == nil {
+		return
+	}
+	told := ""
+	for _, p := range v.All() {
+		if r := p.Record; p.Topic == told || r == nil || r.Mirror != m.Name || r.State == epoch.StateStopped || filter.Match(p.Topic) {
+			continue
+		}
+		told = p.Topic
+		if filter.Excluded(p.Topic) && m.Topics.OnExclude != config.OnExcludeHold {
+			k.add(Warn, m.Name, "selection", "topic %s would be failed over and opened for writes, because topics.exclude matches it: set topics.on_exclude to hold to keep it read-only", p.Topic)
+		} else {
+			k.add(Warn, m.Name, "selection", "topic %s is no longer selected: it stands still and stays read-only", p.Topic)
+		}
+	}
+}
+
+var topicName = regexp.MustCompile(`^[A-Za-z0-9._-]+$`)
+
+// hidden reports whether missing rights explain why an expression of
+// topics.include matches nothing. A broker leaves the topics that a user may not
+// describe out of its list. Asked for a name, it refuses whether or not the topic
+// exists, so one name that the expression could match shows the missing right.
+func (k *checker) hidden(ctx context.Context, m *config.Mirror, filter *mirror.TopicFilter, src *side, visible kadm.TopicDetails, selected int) (found bool) {
+	names := slices.Collect(maps.Keys(visible))
+	for _, x := range m.Topics.Include {
+		one, err := mirror.NewTopicFilter([]string{x}, nil)
+		if err != nil || slices.ContainsFunc(names, one.Match) {
+			continue
+		}
+		name, literal := regexp.MustCompile(x).LiteralPrefix() // config has compiled it before
+		switch {
+		case topicName.MatchString(x):
+			name, literal = x, true
+		case !literal:
+			name += "lockstep-check"
+		}
+		if literal && filter.Excluded(name) {
+			continue
+		}
+		req := kmsg.NewPtrMetadataRequest()
+		req.Topics, req.AllowAutoTopicCreation = []kmsg.MetadataRequestTopic{{Topic: &name}}, false
+		resp, err := req.RequestWith(ctx, src.cl)
+		if err != nil || len(resp.Topics) != 1 || resp.Topics[0].ErrorCode != kerr.TopicAuthorizationFailed.Code {
+			continue
+		}
+		level := Warn
+		if literal || selected == 0 {
+			level = Fail
+		}
+		found = true
+		k.add(level, m.Name, "rights", "the source shows this user no topic for %q of topics.include, and hides topics that the user may not describe: grant Describe, Read and DescribeConfigs on them", x)
+	}
+	return found
+}
