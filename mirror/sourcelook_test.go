@@ -238,7 +238,7 @@ func TestH7StartOfAnotherLog(t *testing.T) {
 	r.same(0)
 }
 
-// Facts §7: only two looks in a row without a topic mean that it is gone, not two
+// Only two looks in a row without a topic mean that it is gone, not two
 // syncs that go by the same look.
 func TestGoneAfterTwoLooks(t *testing.T) {
 	src, dst := fakeCluster(t), fakeCluster(t)

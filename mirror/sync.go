@@ -214,7 +214,7 @@ func (s *source) sync(ctx context.Context, l *sourceLook) error {
 	}
 	_ = g.Wait()
 	// A topic that is missing may be one that may not be described any more, or a
-	// broker's outdated metadata: only two looks in a row mean something (facts §7).
+	// broker's outdated metadata: only two looks in a row mean something.
 	if err := s.missing(ctx, old, next); err != nil {
 		return err
 	}

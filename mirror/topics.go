@@ -299,7 +299,7 @@ func (a *topicAdmin) create(ctx context.Context, topic string, partitions int, w
 	case err == nil, errors.Is(err, kerr.TopicAlreadyExists):
 		return nil, nil
 	case errors.Is(err, kerr.InvalidReplicationFactor):
-		// Seen while a broker is down (wire.md §3): the next sync tries again.
+		// Seen while a broker is down: the next sync tries again.
 		return nil, fmt.Errorf("create topic %s on the destination: %w (%s)", topic, err, r.ErrMessage)
 	case r.Err != nil:
 		return nil, topicFailed("create_topic", "the destination refuses topic %s: %w (%s)", topic, r.Err, r.ErrMessage)

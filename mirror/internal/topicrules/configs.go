@@ -20,7 +20,7 @@ type Entry struct {
 // doesn't know.
 type Configs map[string]Entry
 
-// Configs that never follow the source (facts §7): they say how a cluster
+// Configs that never follow the source: they say how a cluster
 // keeps its replicas, or where its brokers put data, not what the topic is.
 var neverSynced = map[string]bool{
 	"unclean.leader.election.enable":                true,
@@ -115,7 +115,7 @@ func Wanted(src, known Configs, rules Rules) map[string]string {
 	}
 	if n := src.Int("max.message.bytes"); n > 0 {
 		if src.Compacted() {
-			// Batches with holes are written anew with a header per record (DESIGN §6).
+			// Batches with holes are written anew with a header per record.
 			// Bounded, as the source may be a former mirror that has its value from here.
 			n = max(n, min(2*n+1<<20, maxGrown))
 		}
