@@ -69,7 +69,7 @@ func (s *source) copies(topic string, id ledger.ID) bool {
 // other side the id that the other side's Lockstep showed.
 func withShownIDs(r epoch.SourceRecord, theirs ledger.TopicIDs, self string, ours ledger.TopicIDs) epoch.SourceRecord {
 	if r.TopicID != "" && !theirs.Shown.IsZero() {
-		r.TopicID = idText(theirs.Shown)
+		r.OwnTopicID, r.TopicID = r.TopicID, idText(theirs.Shown)
 	}
 	for i := range r.Pairs {
 		if p := &r.Pairs[i]; p.Cluster == self && !ours.Shown.IsZero() && p.TopicID == idText(ours.Shown) {

@@ -42,16 +42,23 @@ type ProducePartition struct {
 	refused    bool
 	code       int16
 	message    string
+	base       int64
 }
 
 // Refuse marks the partition: it is not sent on, and answered with code and,
 // from v8, message. POLICY_VIOLATION (44) fails a producer at once; a retriable
 // code keeps idempotent ones trying for ever.
 func (p *ProducePartition) Refuse(code int16, message string) {
-	p.refused, p.code, p.message = true, code, message
+	p.refused, p.code, p.message, p.base = true, code, message, -1
 }
 
-// Refused says whether Refuse was called.
+// Acknowledge marks a partition whose batch is in the log already. Like a refused
+// one it is not sent on, and it is answered with the given base offset.
+func (p *ProducePartition) Acknowledge(base int64) {
+	p.refused, p.code, p.message, p.base = true, 0, "", base
+}
+
+// Refused says whether Refuse or Acknowledge was called.
 func (p *ProducePartition) Refused() bool { return p.refused }
 
 const (
@@ -237,7 +244,7 @@ func (q *ProduceRequest) addRefused(resp *kmsg.ProduceResponse) {
 				continue
 			}
 			o := kmsg.NewProduceResponseTopicPartition()
-			o.Partition, o.ErrorCode, o.BaseOffset = p.Partition, p.code, -1
+			o.Partition, o.ErrorCode, o.BaseOffset = p.Partition, p.code, p.base
 			if p.message != "" {
 				o.ErrorMessage = &p.message
 			}

@@ -11,6 +11,7 @@ type skimmer struct {
 	skip  uint64 // bytes still to step over
 	v     uint64 // varint being read
 	shift uint
+	ids   []*[16]byte // where the fields of kind skimID lie
 }
 
 type skimLevel struct {
@@ -22,12 +23,14 @@ type skimLevel struct {
 type skimKind uint8
 
 const (
-	skimFixed  skimKind = iota // n bytes
-	skimBytes                  // compact (nullable) string or bytes
-	skimArray                  // compact (nullable) array of elem
-	skimTags                   // tagged fields
-	skimVarint                 // a number
-	skimSized                  // length, then as many bytes (content of a tagged field)
+	skimFixed    skimKind = iota // n bytes
+	skimBytes                    // compact (nullable) string or bytes
+	skimArray                    // compact (nullable) array of elem
+	skimTags                     // tagged fields
+	skimVarint                   // a number
+	skimSized                    // length, then as many bytes (content of a tagged field)
+	skimID                       // a topic id, which must lie within one chunk
+	skimOptional                 // a nullable struct of elem
 )
 
 type skimField struct {
@@ -138,6 +141,21 @@ func (s *skimmer) feed(b []byte) (n int, done bool, err error) {
 		}
 		if n == len(b) {
 			return n, false, nil
+		}
+		switch f.kind {
+		case skimID:
+			if len(b)-n < 16 {
+				return n, false, ErrShort
+			}
+			s.ids, s.skip = append(s.ids, (*[16]byte)(b[n:])), 16
+			top.i++
+			continue
+		case skimOptional:
+			s.skip = 1
+			if top.i++; int8(b[n]) >= 0 {
+				s.stack = append(s.stack, skimLevel{fields: f.elem, left: 1})
+			}
+			continue
 		}
 		s.v |= uint64(b[n]&0x7f) << s.shift
 		more := b[n] >= 0x80

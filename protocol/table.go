@@ -7,23 +7,39 @@ const (
 	KeyListOffsets             int16 = 2
 	KeyMetadata                int16 = 3
 	KeyControlledShutdown      int16 = 7
+	KeyOffsetCommit            int16 = 8
+	KeyOffsetFetch             int16 = 9
 	KeyFindCoordinator         int16 = 10
+	KeyJoinGroup               int16 = 11
+	KeyHeartbeat               int16 = 12
+	KeySyncGroup               int16 = 14
 	KeySaslHandshake           int16 = 17
 	KeyApiVersions             int16 = 18
 	KeyDeleteTopics            int16 = 20
 	KeyDeleteRecords           int16 = 21
+	KeyInitProducerID          int16 = 22
 	KeyOffsetForLeaderEpoch    int16 = 23
+	KeyAddPartitionsToTxn      int16 = 24
+	KeyAddOffsetsToTxn         int16 = 25
+	KeyEndTxn                  int16 = 26
+	KeyTxnOffsetCommit         int16 = 28
 	KeyAlterConfigs            int16 = 33
 	KeySaslAuthenticate        int16 = 36
 	KeyCreatePartitions        int16 = 37
 	KeyIncrementalAlterConfigs int16 = 44
 	KeyDescribeCluster         int16 = 60
 	KeyDescribeProducers       int16 = 61
+	KeyConsumerGroupHeartbeat  int16 = 68
+	KeyConsumerGroupDescribe   int16 = 69
 	KeyDescribeTopicPartitions int16 = 75
+	KeyShareGroupHeartbeat     int16 = 76
+	KeyShareGroupDescribe      int16 = 77
 	KeyShareFetch              int16 = 78
 	KeyShareAcknowledge        int16 = 79
+	KeyStreamsGroupHeartbeat   int16 = 88
 	KeyDescribeShareOffsets    int16 = 90
 	KeyAlterShareOffsets       int16 = 91
+	KeyDeleteShareOffsets      int16 = 92
 )
 
 // Touch says why the proxy can't simply pass an API on; bits add up.
@@ -119,35 +135,35 @@ const (
 // more keys or versions fails a test until its line here was reviewed: does the
 // version carry addresses, offsets or leader epochs in a new place?
 var table = [...]API{
-	{0, "Produce", 0, 13, 9, TouchHandled | TouchAddresses | TouchOffsets | TouchEpochs | TouchRefused, "refused unless STOPPED. NodeEndpoints v10+. Min stays 0: librdkafka derives features from it", "STOPPED: base offset p→v, log start offset; CurrentLeader v10+ gets the bump"},
-	{1, "Fetch", 4, 18, 12, TouchHandled | TouchAddresses | TouchOffsets | TouchEpochs, "NodeEndpoints v16+; sessions are the proxy's (M3). Below v4 brokers convert and stamps vanish (M16)", "fetch offset, epochs and stamps p↔v; high watermark, last stable and log start offset, diverging epoch, aborted transactions in v; CurrentLeader v12+ gets the bump"},
+	{0, "Produce", 0, 13, 9, TouchHandled | TouchAddresses | TouchOffsets | TouchEpochs | TouchRefused, "refused unless STOPPED. NodeEndpoints v10+. Min stays 0: librdkafka derives features from it; topic ids are translated", "STOPPED: base offset p→v, log start offset; CurrentLeader v10+ gets the bump"},
+	{1, "Fetch", 4, 18, 12, TouchHandled | TouchAddresses | TouchOffsets | TouchEpochs, "NodeEndpoints v16+; sessions are the proxy's (M3). Below v4 brokers convert and stamps vanish (M16); topic ids are translated", "fetch offset, epochs and stamps p↔v; high watermark, last stable and log start offset, diverging epoch, aborted transactions in v; CurrentLeader v12+ gets the bump"},
 	{2, "ListOffsets", 0, 11, 6, TouchHandled | TouchOffsets | TouchEpochs, "answered from what the broker says", "offsets and epochs of the virtual log"},
-	{3, "Metadata", 0, 13, 9, TouchAddresses | TouchEpochs, "brokers", "leader epoch v7+ gets the bump"},
+	{3, "Metadata", 0, 13, 9, TouchAddresses | TouchEpochs, "brokers; topic ids are translated", "leader epoch v7+ gets the bump"},
 	{4, "LeaderAndIsr", 0, 7, 4, TouchBlocked, "controller to broker (ZooKeeper)", none},
 	{5, "StopReplica", 0, 4, 2, TouchBlocked, "controller to broker (ZooKeeper)", none},
 	{6, "UpdateMetadata", 0, 8, 6, TouchBlocked, "controller to broker (ZooKeeper)", none},
 	{7, "ControlledShutdown", 0, 3, 3, TouchBlocked, "broker to controller; header v0 without client id at v0", none},
-	{8, "OffsetCommit", 0, 10, 8, 0, "", "virtual already, pass"},
-	{9, "OffsetFetch", 0, 10, 6, 0, "", "virtual already, pass"},
+	{8, "OffsetCommit", 0, 10, 8, 0, "topic ids are translated; a member that has moved here joins anew (W4)", "virtual already, pass"},
+	{9, "OffsetFetch", 0, 10, 6, 0, "topic ids are translated", "virtual already, pass"},
 	{10, "FindCoordinator", 0, 6, 3, TouchAddresses, "coordinator's address, unless node −1", none},
-	{11, "JoinGroup", 0, 9, 6, 0, "", none},
-	{12, "Heartbeat", 0, 4, 4, 0, "", none},
+	{11, "JoinGroup", 0, 9, 6, 0, "a member that has moved here joins anew (W4)", none},
+	{12, "Heartbeat", 0, 4, 4, 0, "a member that has moved here joins anew (W4)", none},
 	{13, "LeaveGroup", 0, 5, 4, 0, "", none},
-	{14, "SyncGroup", 0, 5, 4, 0, "", none},
+	{14, "SyncGroup", 0, 5, 4, 0, "a member that has moved here joins anew (W4)", none},
 	{15, "DescribeGroups", 0, 6, 5, 0, "", none},
 	{16, "ListGroups", 0, 5, 3, 0, "", none},
 	{17, "SaslHandshake", 0, 1, never, 0, "bare tokens without a header follow v0: passed by mechanism (proxy/sasl.go)", none},
 	{18, "ApiVersions", 0, 4, 3, TouchHandled, "answer cut down to this table. v5 (KIP-1242) not advertised: it carries cluster and node id", none},
 	{19, "CreateTopics", 0, 7, 5, 0, "", none},
-	{20, "DeleteTopics", 0, 6, 4, TouchHandled | TouchRefused, "refused on mirror topics unless STOPPED", none},
+	{20, "DeleteTopics", 0, 6, 4, TouchHandled | TouchRefused, "refused on mirror topics unless STOPPED; topic ids are translated", none},
 	{21, "DeleteRecords", 0, 2, 2, TouchHandled | TouchOffsets | TouchRefused, "refused unless STOPPED (M7)", "STOPPED: offset v→p, low watermark p→v"},
-	{22, "InitProducerId", 0, 5, 2, 0, "", none},
+	{22, "InitProducerId", 0, 5, 2, TouchHandled, "an id without transactions gets the cluster's mark (M24)", none},
 	{23, "OffsetForLeaderEpoch", 0, 4, 4, TouchHandled | TouchOffsets | TouchEpochs, "answered from the virtual chain", "epochs and end offset of the virtual log"},
-	{24, "AddPartitionsToTxn", 0, 5, 3, 0, "no records, opens no transaction by itself", none},
-	{25, "AddOffsetsToTxn", 0, 4, 3, 0, "", none},
-	{26, "EndTxn", 0, 5, 3, 0, "no offsets", none},
+	{24, "AddPartitionsToTxn", 0, 5, 3, 0, "no records, opens no transaction by itself; a transaction that began at the source is aborted (W5)", none},
+	{25, "AddOffsetsToTxn", 0, 4, 3, 0, "a transaction that began at the source is aborted (W5)", none},
+	{26, "EndTxn", 0, 5, 3, TouchHandled, "no offsets; ends a transaction that began at the source (W5)", none},
 	{27, "WriteTxnMarkers", 0, 2, 1, 0, "no offsets; brokers want CLUSTER_ACTION", none},
-	{28, "TxnOffsetCommit", 0, 6, 3, 0, "", "virtual already, pass"},
+	{28, "TxnOffsetCommit", 0, 6, 3, 0, "topic ids are translated; a transaction that began at the source is aborted (W5)", "virtual already, pass"},
 	{29, "DescribeAcls", 0, 3, 2, 0, "", none},
 	{30, "CreateAcls", 0, 3, 2, 0, "", none},
 	{31, "DeleteAcls", 0, 3, 2, 0, "", none},
@@ -187,16 +203,16 @@ var table = [...]API{
 	{65, "DescribeTransactions", 0, 0, 0, 0, "", none},
 	{66, "ListTransactions", 0, 2, 0, 0, "", none},
 	{67, "AllocateProducerIds", 0, 0, 0, TouchBlocked, "broker to controller", none},
-	{68, "ConsumerGroupHeartbeat", 0, 1, 0, 0, "", none},
-	{69, "ConsumerGroupDescribe", 0, 1, 0, 0, "", none},
+	{68, "ConsumerGroupHeartbeat", 0, 1, 0, 0, "topic ids are translated; a member that has moved here joins anew (W4)", none},
+	{69, "ConsumerGroupDescribe", 0, 1, 0, 0, "topic ids are translated", none},
 	{70, "ControllerRegistration", 0, 0, 0, TouchBlocked, "controllers", none},
 	{71, "GetTelemetrySubscriptions", 0, 0, 0, TouchBlocked, "telemetry: brokers without a reporter don't advertise it", none},
 	{72, "PushTelemetry", 0, 0, 0, TouchBlocked, "telemetry: brokers without a reporter don't advertise it", none},
 	{73, "AssignReplicasToDirs", 0, 0, 0, TouchBlocked, "broker to controller", none},
 	{74, "ListConfigResources", 0, 1, 0, 0, "", none},
-	{75, "DescribeTopicPartitions", 0, 0, 0, TouchEpochs, "answer changed", "leader epoch gets the bump"},
-	{76, "ShareGroupHeartbeat", 0, 1, 0, 0, "", none},
-	{77, "ShareGroupDescribe", 0, 1, 0, 0, "", none},
+	{75, "DescribeTopicPartitions", 0, 0, 0, TouchEpochs, "answer changed; topic ids are translated", "leader epoch gets the bump"},
+	{76, "ShareGroupHeartbeat", 0, 1, 0, 0, "topic ids are translated; a member that has moved here joins anew (W4)", none},
+	{77, "ShareGroupDescribe", 0, 1, 0, 0, "topic ids are translated", none},
 	{78, "ShareFetch", 0, 2, 0, TouchHandled | TouchAddresses | TouchEpochs | TouchRefused, "refused on mirror topics (M12); NodeEndpoints", "no offsets, as it is refused; CurrentLeader gets the bump"},
 	{79, "ShareAcknowledge", 0, 2, 0, TouchHandled | TouchAddresses | TouchEpochs | TouchRefused, "as ShareFetch", "as ShareFetch"},
 	{80, "AddRaftVoter", 0, 1, 0, 0, "", none},
@@ -207,11 +223,11 @@ var table = [...]API{
 	{85, "WriteShareGroupState", 0, 1, 0, TouchBlocked, "between group coordinator and share coordinator", none},
 	{86, "DeleteShareGroupState", 0, 0, 0, TouchBlocked, "between group coordinator and share coordinator", none},
 	{87, "ReadShareGroupStateSummary", 0, 1, 0, TouchBlocked, "between group coordinator and share coordinator", none},
-	{88, "StreamsGroupHeartbeat", 0, 1, 0, 0, "endpoints in it are the applications' own: stay", "task offsets are virtual already, pass"},
+	{88, "StreamsGroupHeartbeat", 0, 1, 0, 0, "endpoints in it are the applications' own: stay; a member that has moved here joins anew (W4)", "task offsets are virtual already, pass"},
 	{89, "StreamsGroupDescribe", 0, 1, 0, 0, "endpoints in it are the applications' own: stay", "task offsets are virtual already, pass"},
-	{90, "DescribeShareGroupOffsets", 0, 1, 0, TouchOffsets, "answer changed: an error for mirror topics", "share offsets are physical: not shown (M12)"},
-	{91, "AlterShareGroupOffsets", 0, 0, 0, TouchHandled | TouchRefused, "refused on mirror topics", "share offsets are physical: refused (M12)"},
-	{92, "DeleteShareGroupOffsets", 0, 0, 0, 0, "", none},
+	{90, "DescribeShareGroupOffsets", 0, 1, 0, TouchOffsets, "answer changed: an error for mirror topics; topic ids are translated", "share offsets are physical: not shown (M12)"},
+	{91, "AlterShareGroupOffsets", 0, 0, 0, TouchHandled | TouchRefused, "refused on mirror topics; topic ids are translated", "share offsets are physical: refused (M12)"},
+	{92, "DeleteShareGroupOffsets", 0, 0, 0, 0, "topic ids are translated", none},
 	{93, "StreamsGroupTopologyDescriptionUpdate", 0, 0, 0, 0, "newer than Kafka 4.3; no addresses", none},
 	{94, "UnregisterController", 0, 0, 0, 0, "newer than Kafka 4.3; no addresses", none},
 }

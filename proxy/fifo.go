@@ -1,5 +1,7 @@
 package proxy
 
+import "github.com/lockstep-kafka/lockstep/proxy/internal/moved"
+
 // respKind says what happens to the answer of a request.
 type respKind uint8
 
@@ -18,7 +20,8 @@ type awaited struct {
 	kind         respKind
 	x            *xchg // respAsk
 	cb           func(body []byte, err error)
-	topics       uint64 // Fetch passed on: the set of mirror topics it was judged by
+	edit         moved.Edit // changes the answer last; nil: nothing does
+	topics       uint64     // Fetch passed on: the set of mirror topics it was judged by
 }
 
 // fifo holds the awaited answers of one upstream connection in order: a broker

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 )
 
 // produce is one Produce request with a mirror topic in it. What may not be
@@ -67,8 +68,8 @@ func (h *handlers) handleProduce(x exchange, version int16, body []byte) {
 		for _, s := range f.stops { // the ledger may have moved meanwhile
 			if s.code != 0 {
 				f.refuse(s, s.code, fmt.Sprintf("topic %s partition %d: the destination's leader has changed, and what it has is not known yet", s.key.topic, s.key.partition))
-			} else {
-				f.allow(s)
+			} else if f.allow(s) {
+				f.admit(s)
 			}
 		}
 		f.proceed()
@@ -91,6 +92,7 @@ func (f *produce) refuse(s *stoppedPart, code int16, message string) {
 		f.first = message
 	}
 	s.p.Refuse(code, message)
+	f.h.refusals.say(f.x, f.h.now(), s.key, code, message)
 	if f.h.count.refused != nil {
 		f.h.count.refused(s.key.topic, s.key.partition, "Produce")
 	}
@@ -285,7 +287,7 @@ func (f *produce) mapAnswer(r *kmsg.ProduceResponse, done func()) {
 			if s == nil {
 				continue
 			}
-			a.LogStartOffset = -1
+			a.LogStartOffset = min(a.LogStartOffset, -1) // keeps moved.NoRetry
 			if a.ErrorCode != 0 || a.BaseOffset < 0 {
 				continue
 			}
@@ -310,33 +312,37 @@ func (f *produce) mapAnswer(r *kmsg.ProduceResponse, done func()) {
 		return
 	}
 	f.h.sound(f.x, true, slices.Collect(maps.Values(checks)), func() {
-		for _, o := range older {
-			f.mapOlder(o.s, o.a)
-		}
-		done()
+		inTurn(len(older), func(i int, next func()) { f.mapOlder(older[i].s, older[i].a, next) }, done)
 	})
 }
 
-// mapOlder: in an older native part it is a true duplicate; in a dead zone or a
-// mirrored span a duplicate of what a cut has removed, or a write that landed
-// after one, and the producer must not count it as written.
-func (f *produce) mapOlder(s *stoppedPart, a *kmsg.ProduceResponseTopicPartition) {
+// mapOlder maps a base below the open native span. In an older native span it is a
+// true duplicate. Anywhere else it is a duplicate of what a cut has removed, or a
+// write that landed after a cut, and readers will never see it.
+func (f *produce) mapOlder(s *stoppedPart, a *kmsg.ProduceResponseTopicPartition, done func()) {
 	if s.code != 0 {
 		mapFailed(a, s.code)
+		done()
 		return
 	}
 	if v, ok := nativeOffset(s.log, a.BaseOffset); ok && !s.anon {
 		a.BaseOffset = v
+		done()
 		return
 	}
 	if f.h.count.deadDup != nil {
 		f.h.count.deadDup(s.key.topic, s.key.partition)
 	}
-	code := kerr.UnknownProducerID.Code
-	if s.anon {
-		code = retryLater
+	switch b := s.idempotentBatch(); {
+	case s.anon || !s.log.Record.State.Writable():
+		mapFailed(a, retryLater) // the retry is written, or is refused with the reason
+	case b == nil:
+		moved.AbortBatch(a)
+	default:
+		f.writeAgain(s, b, a, done)
+		return
 	}
-	mapFailed(a, code)
+	done()
 }
 
 func mapFailed(a *kmsg.ProduceResponseTopicPartition, code int16) {

@@ -9,16 +9,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// handlers answer what clients ask of mirror topics (DESIGN §9). One value
+// handlers answer what clients ask of mirror topics. One value
 // serves all connections, on several event loops at once.
 //
 // Whatever is answered for a mirror topic has been asked of the broker as the
 // client, on the client's own connection; an error in that answer is passed on.
 type handlers struct {
 	view             ledgerView
+	moves            movesView // the same view; nil if it knows nothing of clients that move
+	refusals         refusalLog
 	log              *slog.Logger
 	work             *workers
 	atlas            atlas
@@ -57,6 +60,7 @@ func newHandlers(o handlerOptions) *handlers {
 		view: o.View, log: o.Logger, count: o.Counters,
 		fetchUpstreamMax: o.FetchUpstreamMax, now: time.Now,
 	}
+	h.moves, _ = o.View.(movesView)
 	if h.log == nil {
 		h.log = slog.Default()
 	}
@@ -74,10 +78,10 @@ func newHandlers(o handlerOptions) *handlers {
 // last connection has gone.
 func (h *handlers) wait() { h.work.wait() }
 
-// takes: the APIs whose requests name offsets, epochs or records of partitions,
-// and those that may be refused, once there is a mirror topic at all.
+// takes chooses the requests that have a handler or are edited, once there is a
+// mirror topic. Producer ids are marked before that too, as producers keep them.
 func (h *handlers) takes(hdr protocol.RequestHeader) bool {
-	return h.handlerOf(hdr.Key) != nil && h.view.Any()
+	return (h.view.Any() || hdr.Key == protocol.KeyInitProducerID) && (h.handlerOf(hdr.Key) != nil || h.edits(hdr))
 }
 
 func (h *handlers) handlerOf(key int16) func(x exchange, version int16, body []byte) {
@@ -106,6 +110,14 @@ func (h *handlers) handlerOf(key int16) func(x exchange, version int16, body []b
 		return h.handleShareAcknowledge
 	case protocol.KeyAlterShareOffsets:
 		return h.handleAlterShareOffsets
+	case protocol.KeyInitProducerID:
+		if h.moves != nil {
+			return h.handleInitProducerID
+		}
+	case protocol.KeyEndTxn:
+		if h.moves != nil && h.moves.StoppedWithin(producers.Retention) {
+			return h.handleEndTxn
+		}
 	}
 	return nil
 }
@@ -114,7 +126,7 @@ func (h *handlers) handlerOf(key int16) func(x exchange, version int16, body []b
 // session that may be ours or may have to end.
 func (h *handlers) concerns(hdr protocol.RequestHeader, frame []byte) bool {
 	if hdr.Key != protocol.KeyProduce {
-		return true
+		return h.handlerOf(hdr.Key) != nil
 	}
 	var q protocol.ProduceRequest
 	if q.Decode(hdr.Version, frame[hdr.HeaderLen:]) != nil {
@@ -154,7 +166,7 @@ func (h *handlers) mirrorTopic(name string, id [16]byte) (string, bool) {
 	if name, ok := h.strangers.Load(id); ok && h.view.Topic(name.(string)) {
 		return name.(string), true
 	}
-	return "", false
+	return h.aliased(id)
 }
 
 // partition is the snapshot of a mirror partition, nil when nothing may be
@@ -169,7 +181,9 @@ func (h *handlers) partition(k partKey, id [16]byte) *ledger.Partition {
 		return nil
 	}
 	if id != [16]byte{} && !p.Record.TopicID.IsZero() && id != [16]byte(p.Record.TopicID) {
-		return nil
+		if name, _ := h.aliased(id); name != k.topic {
+			return nil
+		}
 	}
 	return p
 }

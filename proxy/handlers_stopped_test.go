@@ -68,7 +68,13 @@ func TestH8DeadDuplicates(t *testing.T) {
 	h.show(b)
 	h.write(1, -1, false)
 	send := func(pid, base int64) kmsg.ProduceResponseTopicPartition {
-		b.sim.base = func(protocol.Batch) int64 { return base }
+		b.sim.base = func(got protocol.Batch) int64 {
+			require.True(t, got.CheckCRC())
+			if got.ProducerID() != pid {
+				return -1 // the broker knows no batch of another id
+			}
+			return base
+		}
 		return produceOne(b, idempotent(dense(t, 0, 1, 5), pid))
 	}
 	dups := 0
@@ -76,10 +82,10 @@ func TestH8DeadDuplicates(t *testing.T) {
 	a := send(7, 16)
 	require.Zero(t, a.ErrorCode)
 	require.EqualValues(t, 13, a.BaseOffset, "a true duplicate in an older native part")
-	for _, base := range []int64{18, 19, 3, 13} { // cut, cut, mirrored, foreign
+	for i, base := range []int64{18, 19, 3, 13} { // cut, cut, mirrored, foreign
 		a = send(7, base)
-		require.Equal(t, kerr.UnknownProducerID.Code, a.ErrorCode, "base %d", base)
-		require.EqualValues(t, -1, a.BaseOffset)
+		require.Zero(t, a.ErrorCode, "base %d", base)
+		require.Equal(t, h.log.Open().VStart+1+int64(i), a.BaseOffset, "it is written again")
 	}
 	require.Equal(t, 4, dups)
 	a = send(-1, 18) // nobody remembers batches without a producer id: written just now, behind a cut
@@ -105,7 +111,7 @@ func TestH10LeaseAtTheAnswer(t *testing.T) {
 		h.show(b)
 		return 15
 	}
-	require.Equal(t, kerr.UnknownProducerID.Code, produceOne(b, idempotent(dense(t, 0, 1, 5), 7)).ErrorCode)
+	require.Equal(t, retryLater, produceOne(b, idempotent(dense(t, 0, 1, 5), 7)).ErrorCode)
 	// And the next one is refused before it is sent.
 	end := h.part.end()
 	b.sim.base = nil

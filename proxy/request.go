@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 )
 
 // minRequest is the least length of a request: key, version, correlation id.
@@ -114,7 +115,7 @@ func (s *session) consume(b []byte) int {
 			if head.verdict == reqToken {
 				s.tokenBegun(head)
 			} else {
-				s.awaitAnswer(head)
+				s.awaitAnswer(head, nil)
 			}
 			r.left = total
 			if n := len(r.carry); n > 0 {
@@ -153,11 +154,14 @@ func (s *session) passOn(b []byte) {
 }
 
 // awaitAnswer puts the request into the fifo, unless it has no answer.
-func (s *session) awaitAnswer(h requestHead) {
+func (s *session) awaitAnswer(h requestHead, edit moved.Edit) {
 	if !h.noAnswer {
 		a := awaited{key: h.key, version: h.version, corr: h.corr, kind: s.p.answerKind(h.key, h.version)}
 		if h.key == protocol.KeyFetch {
 			a.topics = s.p.topicsVersion()
+		}
+		if edit != nil {
+			a.kind, a.edit = respRewrite, edit
 		}
 		s.fifo.push(a)
 	}
@@ -216,8 +220,10 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 		return 0, h, nil
 	}
 	if s.p.handler.takes(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr}) {
-		h.verdict = reqBuffer
-		if most := api.MaxHandled(s.p.limits().MaxFrameBytes); size > most {
+		switch most := api.MaxHandled(s.p.limits().MaxFrameBytes); {
+		case size <= most, !api.Has(protocol.TouchHandled): // only the requests of handled APIs grow when decoded
+			h.verdict = reqBuffer
+		default:
 			return 0, h, fmt.Errorf("%w: %s with %d bytes, at most %d are looked into for mirror topics", protocol.ErrFrameTooLarge, api.Name, size, most)
 		}
 		return 0, h, nil

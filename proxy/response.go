@@ -296,6 +296,9 @@ func (s *session) answerComplete(a awaited, frame []byte) {
 	if err == nil {
 		body, err = s.rewrite(a.key, a.version, body)
 	}
+	if err == nil && a.edit != nil {
+		body, err = a.edit(body)
+	}
 	if errors.Is(err, errTopicsMoved) {
 		s.close(ReasonViewStale, err)
 		return

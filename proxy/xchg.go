@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 )
 
 // xchg is the exchange of a session.
@@ -67,8 +68,16 @@ func (x *xchg) AskFrame(key, version int16, bufs [][]byte, cb func(body []byte, 
 		size += len(b)
 	}
 	protocol.AppendFrameSize(head[:0], size)
-	s.fifo.push(awaited{key: key, version: version, corr: x.hdr.CorrelationID, kind: respAsk, x: x, cb: cb})
+	edit := x.outgoing(protocol.RequestHeader{Key: key, Version: version, ClientID: x.hdr.ClientID}, true, bufs)
+	s.fifo.push(awaited{key: key, version: version, corr: x.hdr.CorrelationID, kind: respAsk, x: x, cb: cb, edit: edit})
 	s.upstream.writev(append([][]byte{head}, bufs...))
+}
+
+func (x *xchg) outgoing(hdr protocol.RequestHeader, asked bool, body [][]byte) moved.Edit {
+	if e, ok := x.s.p.handler.(requestEditor); ok {
+		return e.outgoing(hdr, asked, body...)
+	}
+	return nil
 }
 
 // answered gets the answer to an Ask; the header takes n bytes of frame.
@@ -79,12 +88,16 @@ func (x *xchg) answered(a awaited, frame []byte, n int, err error) {
 		return
 	}
 	x.bodies = append(x.bodies, frame)
+	body := frame[min(n, len(frame)):]
+	if err == nil && a.edit != nil {
+		body, err = a.edit(body)
+	}
 	if err != nil {
 		x.s.close(ReasonProtocolError, err)
 		a.cb(nil, errExchangeOver)
 		return
 	}
-	a.cb(frame[n:], nil)
+	a.cb(body, nil)
 }
 
 func (x *xchg) Release(body []byte) {
@@ -156,7 +169,8 @@ func (x *xchg) Forward() {
 		}
 		h.noAnswer = acks == 0
 	}
-	s.awaitAnswer(h)
+	s.iov[0] = x.frame[x.hdr.HeaderLen:]
+	s.awaitAnswer(h, x.outgoing(x.hdr, false, s.iov[:1]))
 	size := protocol.AppendFrameSize(s.small[:0], len(x.frame))
 	s.iov = [3][]byte{size, x.frame, nil}
 	s.upstream.writev(s.iov[:2])

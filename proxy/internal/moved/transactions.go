@@ -1,0 +1,80 @@
+package moved
+
+import (
+	"bytes"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// NoRetry is the log start offset that makes Java abort a transaction on
+// UNKNOWN_PRODUCER_ID. With -1, or with a start above its last acknowledged offset
+// (-1 if there is none), it sends the batch again until its delivery timeout
+// (TransactionManager.canRetry).
+const NoRetry = -2
+
+// AbortBatch answers a transactional batch so that Java, librdkafka and franz-go
+// abort the transaction and keep the producer.
+func AbortBatch(p *kmsg.ProduceResponseTopicPartition) {
+	p.ErrorCode, p.BaseOffset, p.LogAppendTime, p.LogStartOffset = kerr.UnknownProducerID.Code, -1, -1, NoRetry
+	p.ErrorMessage = new("the transaction began before a failover: abort it and begin another")
+}
+
+// ReplacesProducer tells whether a client is Kafka Streams. It makes a new producer
+// on INVALID_PRODUCER_ID_MAPPING, while an abortable error from a commit ends its
+// thread (StreamsProducer.commitTransaction).
+func ReplacesProducer(hdr protocol.RequestHeader) bool {
+	return bytes.Contains(hdr.ClientID, []byte("-StreamThread-"))
+}
+
+// transactionErrors replaces INVALID_PRODUCER_ID_MAPPING, which the coordinator
+// here answers to a producer of the source and which is fatal since Kafka 4.0, by
+// an error that only ends the transaction (W5).
+func transactionErrors(hdr protocol.RequestHeader) Edit {
+	if ReplacesProducer(hdr) {
+		return nil
+	}
+	switch hdr.Key {
+	case protocol.KeyProduce:
+		return decoded(hdr, func(a *kmsg.ProduceResponse) {
+			for _, t := range a.Topics {
+				for i, p := range t.Partitions {
+					if p.ErrorCode == kerr.InvalidProducerIDMapping.Code {
+						AbortBatch(&t.Partitions[i])
+					}
+				}
+			}
+		})
+	case protocol.KeyAddPartitionsToTxn:
+		return decoded(hdr, func(a *kmsg.AddPartitionsToTxnResponse) {
+			for _, t := range a.Topics {
+				for i, p := range t.Partitions {
+					t.Partitions[i].ErrorCode = abortable(p.ErrorCode, kerr.UnknownProducerID)
+				}
+			}
+		})
+	case protocol.KeyTxnOffsetCommit:
+		// Java takes UNKNOWN_PRODUCER_ID for fatal in this answer.
+		with := kerr.TransactionAbortable
+		if hdr.Version < 4 {
+			with = kerr.UnknownMemberID
+		}
+		return decoded(hdr, func(a *kmsg.TxnOffsetCommitResponse) {
+			for _, t := range a.Topics {
+				for i, p := range t.Partitions {
+					t.Partitions[i].ErrorCode = abortable(p.ErrorCode, with)
+				}
+			}
+		})
+	}
+	return leadingCode(func(code int16) int16 { return abortable(code, kerr.UnknownProducerID) })
+}
+
+func abortable(code int16, with *kerr.Error) int16 {
+	if code == kerr.InvalidProducerIDMapping.Code {
+		return with.Code
+	}
+	return code
+}
