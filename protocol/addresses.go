@@ -9,7 +9,7 @@ import (
 // not asked for "no node": id below 0, or an empty host.
 type AddressFunc func(nodeID int32, host string, port int32) (newHost string, newPort int32, ok bool)
 
-// RewriteAddresses maps every broker address in a response body (wire.md §1).
+// RewriteAddresses maps every broker address in a response body.
 // Everything else, unknown tagged fields included, stays byte for byte. The
 // answer is body itself when nothing changed, else a new slice; body is never
 // written to. Keys and versions without addresses come back as they are, and so

@@ -45,7 +45,7 @@ func TestTableCoversKmsg(t *testing.T) {
 }
 
 // Every response that has a host or port in it is either rewritten or on the
-// list of those that must not be (wire.md §1), or never passes.
+// list of those that must not be, or never passes.
 func TestNoUnknownAddresses(t *testing.T) {
 	left := []string{
 		"DescribeQuorum",             // controllers

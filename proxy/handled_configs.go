@@ -16,7 +16,7 @@ import (
 // validate_only.
 
 // guarded are the configs that a mirror sets, or relies on, while it runs
-// (facts §7, H1).
+// (H1).
 var guarded = map[string]bool{
 	"cleanup.policy":                      true,
 	"compression.type":                    true,

@@ -428,7 +428,7 @@ func TestM10AbortedTransactionsOfOneSpan(t *testing.T) {
 	require.EqualValues(t, h.vend-2, offsetsOf(b, 7, protocol.TimestampLatest).Offset, "read_committed")
 }
 
-// The joined chain: ledger below, broker above, as one (DESIGN §3).
+// The joined chain: ledger below, broker above, as one.
 func TestJoinedChain(t *testing.T) {
 	b, h := stoppedBench(t)
 	h.write(3, -1, false) // 115@12

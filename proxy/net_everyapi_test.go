@@ -285,7 +285,7 @@ func TestEveryAPI(t *testing.T) {
 		}
 	}
 	compareGolden(t, "testdata/every_api.txt", golden)
-	// Whatever DESIGN.md says is changed was changed, in each version.
+	// Whatever protocol's table says is changed was changed, in each version.
 	for _, api := range protocol.APIs() {
 		for v := api.Min; v <= api.Max; v++ {
 			changed := slices.ContainsFunc(sortedKeys(golden), func(n string) bool { return strings.HasPrefix(n, fmt.Sprintf("%s v%d ", api.Name, v)) })

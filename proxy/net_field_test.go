@@ -20,7 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Faults that users of other proxies met (cases.md, PX-…), as far as no other
+// Faults that users of other proxies met (internal/e2e/CASES.md, PX-…), as far as no other
 // test has them in its name.
 
 // Random bytes, random frames with sane sizes, unknown keys, and clients that

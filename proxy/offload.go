@@ -7,7 +7,7 @@ import (
 )
 
 // workers run what would hold up an event loop: decompression for look-ups by
-// time and for batches that were renumbered (DESIGN §6). At most size at once;
+// time and for batches that were renumbered. At most size at once;
 // the rest waits its turn in order of arrival.
 type workers struct {
 	mu      sync.Mutex

@@ -53,7 +53,7 @@ func (h *handlers) topicsVersion() uint64 { return h.view.TopicsVersion() }
 
 // shownEpoch is the leader epoch shown for the broker's pe. It is never below
 // the newest epoch of the partition's records: a consumer whose committed epoch
-// is above the metadata's would refresh it for ever (facts §4). Fetch fences by
+// is above the metadata's would refresh it for ever. Fetch fences by
 // the broker's own epoch less the bump, so the two move together.
 func (h *handlers) shownEpoch(topic string, id [16]byte, partition, pe int32) int32 {
 	if topic != "" && id != [16]byte{} {

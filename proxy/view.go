@@ -98,7 +98,7 @@ func endBelow(p *ledger.Partition, hw int64) knownEnd {
 }
 
 // confirmed is the physical offset below which the owner has ruled on what is
-// live: a hole there is the cleaner's work, not a lost batch (DESIGN §1).
+// live: a hole there is the cleaner's work, not a lost batch.
 func confirmed(p *ledger.Partition) int64 {
 	last := p.Log.Open()
 	return max(endBelow(p, maxOffset).p, last.PStart)

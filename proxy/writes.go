@@ -9,8 +9,8 @@ import (
 
 // writes counts the client writes to mirror topics that are under way: from
 // before the ledger view was asked whether they are allowed until the broker's
-// answer, or the end of the connection. Leaving STOPPED waits for them (DESIGN
-// §4, H10). Safe for concurrent use; its zero value is ready.
+// answer, or the end of the connection. Leaving STOPPED waits for them
+// (H10). Safe for concurrent use; its zero value is ready.
 type writes struct {
 	mu    sync.Mutex
 	gates []*gate // the last one takes what begins now, the others are closed
