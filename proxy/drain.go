@@ -2,7 +2,12 @@ package proxy
 
 import (
 	"math/rand/v2"
+	"sync"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
 // drainPace is the time over which closings are spread, for each connection.
@@ -56,6 +61,83 @@ func (p *Proxy) drain() {
 			return
 		}
 	}
+}
+
+// Hurry makes Run end as soon as it safely can once its context has ended. It is
+// for a restart, where clients wait for the next process and gain nothing from a
+// gradual drain. Run then skips Limits.DrainDelay, closes all connections together
+// and does not wait for long polls. Requests that change something still get their
+// answers, within Limits.DrainTimeout. Call Hurry before the context ends.
+func (p *Proxy) Hurry() { p.hurried.Store(true) }
+
+const (
+	hurryPoll = 2 * time.Millisecond
+	// hurryGreeting is how long a new connection may take to send a request. Clients
+	// blame their TLS or SASL settings for a close before the first answer.
+	hurryGreeting = 50 * time.Millisecond
+	// hurryLinger is how long the last answers get to reach their clients.
+	hurryLinger = 20 * time.Millisecond
+)
+
+// drainQuickly is drain after Hurry.
+func (p *Proxy) drainQuickly() {
+	began, timeout := time.Now(), p.limits().DrainTimeout
+	p.log.Info("draining", "connections", p.open.Load(), "timeout", timeout, "at_once", true)
+	tick := time.NewTicker(hurryPoll)
+	defer tick.Stop()
+	for p.open.Load() > 0 {
+		if time.Since(began) >= timeout {
+			p.log.Warn("drain timed out, closing what is left", "connections", p.open.Load())
+			return
+		}
+		var round sync.WaitGroup
+		for _, l := range p.engine.loops {
+			round.Add(1)
+			if !l.post(func() { defer round.Done(); l.hurry(time.Since(began) > drainLinger) }) {
+				round.Done()
+			}
+		}
+		round.Wait()
+		<-tick.C
+	}
+	for closed := time.Now(); p.engine.connections() > 0; <-tick.C {
+		held, _ := p.engine.held()
+		if d := time.Since(closed); d > drainLinger || d > hurryLinger && held == 0 {
+			return
+		}
+	}
+}
+
+// hurry closes the sessions that wait for nothing that matters. If late is set, a
+// request that has not arrived whole does not matter either.
+func (l *loop) hurry(late bool) {
+	for s := range l.sessions {
+		if s.requests == 0 && time.Since(s.started) < hurryGreeting {
+			continue
+		}
+		if s.drain(); !s.closed && s.onlyPolls() && (late || !s.req.midFrame()) {
+			s.close(ReasonDraining, nil)
+		}
+	}
+}
+
+// onlyPolls reports whether all open requests are of the kinds that brokers hold
+// for long and that clients repeat without harm.
+func (s *session) onlyPolls() bool {
+	polls := func(key int16) bool {
+		return key == protocol.KeyFetch || key == int16(kmsg.JoinGroup) || key == int16(kmsg.SyncGroup)
+	}
+	for _, x := range [...]*xchg{s.x, s.waiting} {
+		if x != nil && !polls(x.hdr.Key) {
+			return false
+		}
+	}
+	for i := range s.fifo.n {
+		if a := &s.fifo.ring[(s.fifo.first+i)%len(s.fifo.ring)]; a.kind != respAsk && !polls(a.key) {
+			return false
+		}
+	}
+	return true
 }
 
 // closeAll ends the sessions that are left.

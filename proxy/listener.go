@@ -55,7 +55,7 @@ const (
 
 // bind opens all ports at once: a port that is taken is an error at the start,
 // and a client that comes before the broker is known can wait for it.
-func (p *Proxy) bind(ctx context.Context, cfg Listener) (_ *frontend, err error) {
+func (p *Proxy) bind(cfg Listener) (_ *frontend, err error) {
 	host, _, err := net.SplitHostPort(cfg.Address)
 	if err != nil {
 		return nil, fmt.Errorf("listener address %q: %w", cfg.Address, err)
@@ -85,7 +85,7 @@ func (p *Proxy) bind(ctx context.Context, cfg Listener) (_ *frontend, err error)
 		}
 	}()
 	listen := func(addr string, brokerID int32) error {
-		ln, err := (&net.ListenConfig{}).Listen(ctx, "tcp", addr)
+		ln, err := p.listen("tcp", addr)
 		if err != nil {
 			return fmt.Errorf("listen for clients (is the port taken?): %w", err)
 		}

@@ -37,6 +37,8 @@ type Options struct {
 	ClientOptions []kgo.Opt
 	// Dial opens connections for clients; nil: a net.Dialer's.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
+	// Listen opens the listeners' ports; nil: net.Listen.
+	Listen func(network, addr string) (net.Listener, error)
 	// Refresh is how often the brokers are listed without a reason; 0: 60 s.
 	Refresh time.Duration
 	Loops   int // event loops; 0: one per usable CPU
@@ -107,6 +109,7 @@ type Proxy struct {
 	lim       atomic.Pointer[Limits] // SetLimits replaces it
 	bootstrap []string
 	dial      func(ctx context.Context, network, addr string) (net.Conn, error)
+	listen    func(network, addr string) (net.Listener, error)
 	tls       func(addr string) *tls.Config
 	fronts    []*frontend
 	topology  *topology
@@ -127,6 +130,7 @@ type Proxy struct {
 	nextSeed atomic.Uint32
 	ending   atomic.Bool // Run's context has ended
 	draining atomic.Bool
+	hurried  atomic.Bool // see Hurry
 }
 
 // New binds all ports; clients are served by Run, which must be called (or
@@ -137,13 +141,16 @@ func New(opts Options) (_ *Proxy, err error) {
 	}
 	p := &Proxy{
 		log: opts.Logger, bootstrap: opts.Bootstrap, tls: opts.TLS,
-		dial: opts.Dial, handler: opts.handler, sleep: time.Sleep,
+		dial: opts.Dial, listen: opts.Listen, handler: opts.handler, sleep: time.Sleep,
 	}
 	if p.log == nil {
 		p.log = slog.Default()
 	}
 	if p.dial == nil {
 		p.dial = (&net.Dialer{}).DialContext
+	}
+	if p.listen == nil {
+		p.listen = net.Listen
 	}
 	p.SetLimits(opts.Limits)
 	p.from = make(map[netip.Addr]int)
@@ -168,7 +175,7 @@ func New(opts Options) (_ *Proxy, err error) {
 		return nil, err
 	}
 	for _, cfg := range opts.Listeners {
-		f, err := p.bind(p.ctx, cfg)
+		f, err := p.bind(cfg)
 		if err != nil {
 			return nil, err
 		}
@@ -188,6 +195,9 @@ func New(opts Options) (_ *Proxy, err error) {
 }
 
 func (p *Proxy) limits() *Limits { return p.lim.Load() }
+
+// Limits returns the limits in effect.
+func (p *Proxy) Limits() Limits { return *p.limits() }
 
 // SetLimits changes what is looked at from now on; zero fields get defaults.
 // Connections that are open keep what they have: none is closed for a limit
@@ -249,7 +259,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 	}
 	<-ctx.Done()
 	p.ending.Store(true)
-	if d := p.limits().DrainDelay; d > 0 {
+	if d := p.limits().DrainDelay; d > 0 && !p.hurried.Load() {
 		p.log.Info("not ready any more; clients are still accepted for a while, so that load balancers notice first", "for", d)
 		p.sleep(d)
 	}
@@ -258,7 +268,11 @@ func (p *Proxy) Run(ctx context.Context) error {
 	}
 	accepting.Wait()
 	refuse() // those that are not clients yet
-	p.drain()
+	if p.hurried.Load() {
+		p.drainQuickly()
+	} else {
+		p.drain()
+	}
 	p.closeAll() // first: a dial that p.cancel ends would else say that the broker can't be reached
 	p.cancel()
 	p.engine.stop()
