@@ -23,7 +23,8 @@ type connState struct {
 	passedVersion uint64
 	hasPassed     bool
 
-	cursors map[partKey]*cursor
+	cursors  map[partKey]*cursor
+	patience patience
 
 	// shares is, by member, the view's TopicsVersion when the share session that
 	// the broker keeps for it was begun.
@@ -82,6 +83,10 @@ type cursor struct {
 	// early is when the client was last told to wait above the end, zero: it
 	// stands in range.
 	early time.Time
+	// startAgain is when a failed look-up of the log start may be repeated.
+	startAgain time.Time
+
+	referral referral
 }
 
 // earlyAgain is how often it is looked whether who waits above the end, because

@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"bytes"
 	"errors"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -73,8 +72,9 @@ func (p *fetchPart) failAgain() {
 func (f *fetch) judgePart(p *fetchPart, done func()) {
 	now := f.h.partition(p.partKey, p.id)
 	raw := p.answer
+	p.passed = passable(raw.ErrorCode)
 	switch {
-	case passable(raw.ErrorCode):
+	case p.passed:
 		f.passError(p, raw, now)
 		done()
 		return
@@ -97,6 +97,11 @@ func (f *fetch) judgePart(p *fetchPart, done func()) {
 		return
 	}
 	p.log = now
+	if raw.PreferredReplica >= 0 {
+		f.referred(p, raw)
+		done()
+		return
+	}
 	f.show(p, raw, done)
 }
 
@@ -306,61 +311,6 @@ func (f *fetch) vouch(p *fetchPart, pe int32, done func(code int16)) {
 	})
 }
 
-// slow re-encodes renumbered batches on a worker. It works on copies: the
-// answer's buffer may be gone before it is done.
-func (f *fetch) slow(p *fetchPart, out *pick, done func()) {
-	type job struct {
-		i    int
-		b    protocol.Batch
-		v    int64
-		e    int32
-		flag bool
-	}
-	var jobs []job
-	for i := range out.batches {
-		if s := &out.batches[i]; s.head.Flags&epoch.FlagRenumbered != 0 && s.head.Stamped {
-			jobs = append(jobs, job{i, bytes.Clone(s.batch), s.at.V, s.at.Epoch, s.head.Flags&epoch.FlagLogAppend != 0})
-		}
-	}
-	if len(jobs) == 0 {
-		done()
-		return
-	}
-	var err error
-	f.h.work.offload(f.x, func() {
-		r := protocol.NewRecoder(protocol.DefaultMaxOut)
-		for i := range jobs {
-			j := &jobs[i]
-			var b protocol.Batch
-			if b, err = r.Undensify(j.b, j.v, j.e, j.flag); err != nil {
-				jobs = jobs[:i]
-				return
-			}
-			j.b = bytes.Clone(b) // the recoder may use its buffer again
-		}
-	}, func() {
-		end := len(out.batches)
-		for _, j := range jobs {
-			out.batches[j.i].slow = j.b
-			out.batches[j.i].at.VEnd = j.b.NextOffset()
-			end = j.i + 1
-		}
-		if err != nil {
-			// Everything before it is shown; it and all behind it wait.
-			f.x.Log().Error("a renumbered batch can't be put back", "topic", p.partKey.topic, "partition", p.partKey.partition, "err", err)
-			n := 0
-			for n < len(out.batches) && (out.batches[n].head.Flags&epoch.FlagRenumbered == 0 || out.batches[n].slow != nil) {
-				n++
-			}
-			if n < len(out.batches) {
-				out.next, out.chain = out.batches[n].at.P, -1
-			}
-			out.batches, out.held = out.batches[:max(n, min(end, n))], true
-		}
-		done()
-	})
-}
-
 // finish puts the picked batches back and fills in the rest of the answer.
 func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out pick, records []byte, done func()) {
 	c := f.x.State().cursor(p.partKey, p.log)
@@ -422,11 +372,8 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out pick, reco
 		c.lose()
 	}
 	p.sided = c.ru
-	if raw.PreferredReplica >= 0 {
-		p.outcome = outAnswer
-	}
 	p.answer = protocol.FetchPartition{
-		Partition: p.partition, PreferredReplica: raw.PreferredReplica, Records: pieces,
+		Partition: p.partition, PreferredReplica: -1, Records: pieces,
 		AbortedNull: f.q.IsolationLevel == 0, LogStartOffset: -1,
 	}
 	p.marks(raw, out, end, c.seen)
@@ -481,9 +428,19 @@ func (f *fetch) logStart(p *fetchPart, physical int64, done func()) {
 		done()
 		return
 	}
-	f.reader(p.partKey).virtualStart(p.log, func(v int64, code int16) {
+	c := f.x.State().cursor(p.partKey, p.log)
+	if c.referral.follower || f.h.now().Before(c.startAgain) { // a follower would refuse the look-up
+		done()
+		return
+	}
+	r := f.reader(p.partKey)
+	r.optional = true
+	r.virtualStart(p.log, func(v int64, code int16) {
+		r.optional = false
 		if code == 0 {
 			p.answer.LogStartOffset = v
+		} else {
+			c.startAgain = f.h.now().Add(lookupPatience)
 		}
 		done()
 	})

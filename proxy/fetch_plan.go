@@ -32,6 +32,8 @@ type fetchPart struct {
 	tried bool
 	// sided: it was asked for in the read_uncommitted side request (H16).
 	sided bool
+	// passed: the answer is an error of the broker.
+	passed bool
 
 	// absent: the broker left it out of its answer (its size limit was
 	// reached); so do we.
@@ -197,7 +199,7 @@ func (f *fetch) blind(p *fetchPart) {
 	}
 }
 
-// check is what a broker would say before it reads (facts §3). The leader
+// check is what a broker would say before it reads. The leader
 // epoch is checked by the broker itself.
 func (p *fetchPart) check(e ends, start int64) (epoch.FetchAnswer, epoch.Entry) {
 	shown, last := p.currentEpoch, p.lastEpoch
@@ -222,14 +224,14 @@ func (f *fetch) seek(p *fetchPart, done func()) {
 		return
 	}
 	r := f.reader(p.partKey)
-	r.bounds(func(code int16) {
+	f.replicaBounds(p, r, func(code int16) {
 		if code != 0 {
 			p.p = 0
 			p.refuse(code)
 			done()
 			return
 		}
-		r.virtualStart(p.log, func(start int64, code int16) {
+		r.startFor(p.log, p.offset, func(start int64, code int16) {
 			switch {
 			case code != 0:
 				p.refuse(code)

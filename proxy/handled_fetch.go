@@ -32,6 +32,7 @@ type fetch struct {
 	ruResp   protocol.FetchResponse // of the read_uncommitted side request (H16)
 	held     [][]byte               // their buffers
 	throttle int32
+	hurried  bool // this round gave the broker less time than the client allows
 }
 
 // heldPause is how long a round is put off when something is there that may not
@@ -90,8 +91,12 @@ func (f *fetch) reader(k partKey) *reader {
 // ask sends the translated request: always full and without a session. Whoever
 // is to be read comes first, as a broker gives data to the first ones.
 func (f *fetch) ask() {
+	if muted(f.x) {
+		f.replyThrottled()
+		return
+	}
 	var main, side, tiny []*fetchPart
-	wait := f.deadline.Sub(f.h.now())
+	wait := f.brokerWait()
 	for _, p := range f.parts {
 		switch {
 		case p.mirror && p.decided():
@@ -127,7 +132,7 @@ func (f *fetch) send(parts []*fetchPart, wait time.Duration, isolation int8, int
 	q := &protocol.FetchRequest{}
 	q.Reset(f.q.Version)
 	q.MaxWaitMillis = int32(max(wait, 0) / time.Millisecond)
-	q.MinBytes, q.IsolationLevel, q.Rack = f.q.MinBytes, isolation, f.q.Rack
+	q.MinBytes, q.IsolationLevel, q.Rack = f.q.MinBytes, isolation, f.rack()
 	q.MaxBytes = min(f.q.MaxBytes, f.upstreamMax())
 	q.SessionID, q.SessionEpoch = 0, sessionEpochFinal
 	var t *protocol.FetchRequestTopic
@@ -153,8 +158,26 @@ func (f *fetch) send(parts []*fetchPart, wait time.Duration, isolation int8, int
 			replyFetch(f.x, &protocol.FetchResponse{Version: f.q.Version, ThrottleMillis: f.throttle, ErrorCode: into.ErrorCode})
 			return
 		}
+		if into.ThrottleMillis > 0 && len(into.Topics) == 0 && len(f.ruResp.Topics) == 0 {
+			f.replyThrottled()
+			return
+		}
 		done()
 	})
+}
+
+// replyThrottled answers as a broker that enforces a quota does (KIP-219): with
+// the time to wait, without partitions, and without opening a session.
+func (f *fetch) replyThrottled() {
+	resp := &protocol.FetchResponse{Version: f.q.Version, ThrottleMillis: max(f.throttle, f.x.State().patience.throttle)}
+	switch {
+	case f.session == nil:
+	case f.full:
+		delete(f.x.State().sessions, f.session.id)
+	default:
+		resp.SessionID = f.session.id
+	}
+	replyFetch(f.x, resp)
 }
 
 // rationer is implemented by an exchange that knows how much memory is left.
@@ -200,7 +223,7 @@ func (f *fetch) answered() {
 	for _, p := range f.parts {
 		switch p.outcome {
 		case outAnswer:
-			f.reply()
+			f.referBack(f.reply)
 			return
 		case outAgain:
 			again = true
@@ -214,7 +237,7 @@ func (f *fetch) answered() {
 	switch {
 	case again: // each partition at most once for each reason
 		f.again()
-	case left <= 0 || f.spent > maxFetchRead || !held && !moved:
+	case left <= 0 || f.spent > maxFetchRead || f.throttle > 0 || !held && !moved && !f.hurried:
 		f.reply()
 	case moved:
 		f.again()
@@ -243,7 +266,7 @@ func (f *fetch) again() {
 // reply answers the client: everything, or in an incremental answer what the
 // session's client doesn't know yet.
 func (f *fetch) reply() {
-	resp := &protocol.FetchResponse{Version: f.q.Version, ThrottleMillis: f.throttle}
+	resp := &protocol.FetchResponse{Version: f.q.Version, ThrottleMillis: max(f.throttle, f.x.State().patience.throttle)}
 	if f.session != nil {
 		resp.SessionID = f.session.id
 	}

@@ -356,7 +356,7 @@ func (f *listOffsets) maxTimestamp(l *offsetLookup, r *reader, p, ts int64, next
 			case code != 0:
 				l.fail(code)
 				next()
-			case ok && !h.head.Control:
+			case ok && !h.head.Control && h.batch.NumRecords() > 0:
 				// p itself may be the end of the batch (older brokers, compressed ones).
 				f.recordAt(l, h, next, func(delta, t int64) bool { return t >= ts && h.at.P+delta >= r.start })
 			default:
@@ -390,7 +390,7 @@ func (f *listOffsets) index(l *offsetLookup, r *reader, from int64, done func(x 
 	}
 	r.scan(l.log.Log, start, r.end, maxScanBytes, func(b protocol.Batch, e epochBatch) bool {
 		_, live, ahead := place(l.log.Log, e)
-		if live && !e.Control {
+		if live && !e.Control && b.NumRecords() > 0 {
 			x.add(e.P, e.PEnd(), b.MaxTimestamp())
 		}
 		return !ahead
@@ -435,5 +435,6 @@ func (f *listOffsets) reply() {
 		}
 		f.resp.Topics[i].Partitions = append(f.resp.Topics[i].Partitions, l.out)
 	}
+	f.resp.ThrottleMillis = max(f.resp.ThrottleMillis, f.x.State().patience.throttle)
 	replyKmsg(f.x, f.resp)
 }

@@ -61,14 +61,17 @@ func dense(t require.TestingT, v int64, n int, ts int64) protocol.Batch {
 
 // simPart is one partition on the simulated broker.
 type simPart struct {
-	batches   []protocol.Batch
-	start     int64
-	hw        int64 // -1: the log end
-	lso       int64 // -1: the high watermark
-	epoch     int32
-	aborted   []simTxn    // transactions that were aborted
-	chain     epoch.Chain // of leader epochs, kept by put, truncate and endFor
-	preferred int32
+	batches     []protocol.Batch
+	start       int64
+	hw          int64 // -1: the log end
+	lso         int64 // -1: the high watermark
+	epoch       int32
+	aborted     []simTxn    // transactions that were aborted
+	chain       epoch.Chain // of leader epochs, kept by put, truncate and endFor
+	preferred   int32
+	emptyBelow  int64 // a Fetch below it needs remote storage, and gets no records
+	remoteTakes int32 // unless it waits so many ms; 0: no wait is enough
+	follower    bool  // broker 2 leads it
 }
 
 // simTxn is a transaction: its first record's offset, and that of its marker.
@@ -135,15 +138,17 @@ func (p *simPart) put(b protocol.Batch) (base int64) {
 
 // sim is the broker.
 type sim struct {
-	t       require.TestingT
-	parts   map[partKey]*simPart
-	ids     map[[16]byte]string
-	deny    map[string]map[int16]int16       // topic → api key → error
-	asked   []kmsg.Request                   // all but the forwarded
-	reads   int                              // partitions fetched
-	base    func(b protocol.Batch) int64     // of a batch that the broker has already, as it says; -1: it hasn't
-	admin   func(kmsg.Request) kmsg.Response // the APIs of administrators
-	onFetch func()                           // before a main Fetch (v13+, or by a client) is answered
+	t        require.TestingT
+	parts    map[partKey]*simPart
+	ids      map[[16]byte]string
+	deny     map[string]map[int16]int16       // topic → api key → error
+	asked    []kmsg.Request                   // all but the forwarded
+	reads    int                              // partitions fetched
+	base     func(b protocol.Batch) int64     // of a batch that the broker has already, as it says; -1: it hasn't
+	admin    func(kmsg.Request) kmsg.Response // the APIs of administrators
+	onFetch  func()                           // before a main Fetch (v13+, or by a client) is answered
+	throttle func() int32                     // above 0: a Fetch is throttled for so many ms
+	byRack   bool                             // the replica selector refers only clients that name a rack
 	// leaveOut makes an answer of Fetch say nothing of a partition.
 	leaveOut func(q *kmsg.FetchRequest, topic string, p int32) bool
 }
@@ -168,6 +173,9 @@ func (s *sim) refusal(topic string, key int16, p int32) (*simPart, int16) {
 	if part == nil {
 		return nil, kerr.UnknownTopicOrPartition.Code
 	}
+	if part.follower && key != protocol.KeyFetch {
+		return part, kerr.NotLeaderForPartition.Code
+	}
 	return part, 0
 }
 
@@ -185,10 +193,26 @@ func (s *sim) answer(req kmsg.Request) kmsg.Response {
 	case *kmsg.DeleteRecordsRequest:
 		return s.deleteRecords(q)
 	}
+	if q, ok := req.(*kmsg.MetadataRequest); ok && s.admin == nil {
+		return s.leaders(q)
+	}
 	if s.admin == nil {
 		require.FailNow(s.t, "unexpected request", "%T", req)
 	}
 	return s.admin(req)
+}
+
+// leaders answers Metadata. The simulated broker has id 1.
+func (s *sim) leaders(q *kmsg.MetadataRequest) kmsg.Response {
+	r := q.ResponseKind().(*kmsg.MetadataResponse)
+	for k, part := range s.parts {
+		a := kmsg.MetadataResponseTopicPartition{Partition: k.partition, Leader: 1}
+		if part.follower {
+			a.Leader = 2
+		}
+		r.Topics = append(r.Topics, kmsg.MetadataResponseTopic{Topic: &k.topic, Partitions: []kmsg.MetadataResponseTopicPartition{a}})
+	}
+	return r
 }
 
 func (s *sim) fetch(q *kmsg.FetchRequest) kmsg.Response {
@@ -198,6 +222,11 @@ func (s *sim) fetch(q *kmsg.FetchRequest) kmsg.Response {
 		s.onFetch()
 	}
 	r := q.ResponseKind().(*kmsg.FetchResponse)
+	if s.throttle != nil {
+		if r.ThrottleMillis = s.throttle(); r.ThrottleMillis > 0 {
+			return r
+		}
+	}
 	left, first := int64(q.MaxBytes), true
 	for _, t := range q.Topics {
 		name := t.Topic
@@ -239,10 +268,16 @@ func (s *sim) fetch(q *kmsg.FetchRequest) kmsg.Response {
 			}
 			if a.ErrorCode = code; code == 0 && a.DivergingEpoch.EndOffset < 0 {
 				a.HighWatermark, a.LastStableOffset, a.LogStartOffset = part.high(), part.stable(), part.start
-				a.PreferredReadReplica = part.preferred
+				if q.Version >= 11 && (q.Rack != "" || !s.byRack) {
+					a.PreferredReadReplica = part.preferred
+				}
 				limit := part.high()
 				if q.IsolationLevel == 1 {
 					limit = part.stable()
+				}
+				late := p.FetchOffset < part.emptyBelow && (part.remoteTakes == 0 || q.MaxWaitMillis < part.remoteTakes)
+				if late || a.PreferredReadReplica >= 0 {
+					limit = 0
 				}
 				room := min(left, int64(p.PartitionMaxBytes))
 				for _, b := range part.batches {
@@ -285,6 +320,9 @@ func (s *sim) listOffsets(q *kmsg.ListOffsetsRequest) kmsg.Response {
 			a := kmsg.NewListOffsetsResponseTopicPartition()
 			a.Partition, a.Timestamp, a.Offset = p.Partition, -1, -1
 			part, code := s.refusal(t.Topic, 2, p.Partition)
+			if part != nil && q.ReplicaID == anyReplica {
+				code = 0
+			}
 			if a.ErrorCode = code; code == 0 {
 				s.offsetOf(part, q, p.Timestamp, &a)
 			}
@@ -304,7 +342,9 @@ func (s *sim) offsetOf(p *simPart, q *kmsg.ListOffsetsRequest, ts int64, a *kmsg
 		}
 		return
 	case protocol.TimestampEarliest, protocol.TimestampEarliestLocal:
-		a.Offset = p.start
+		if a.Offset = p.start; ts == protocol.TimestampEarliestLocal {
+			a.Offset = max(p.start, p.emptyBelow)
+		}
 		p.endFor(0)
 		a.LeaderEpoch = p.chain.At(p.start)
 		return

@@ -69,10 +69,14 @@ func (h *handlers) sound(x exchange, anew bool, parts []*nativeCheck, done func(
 		return
 	}
 	_, hi, ok := x.UpstreamVersion(q.Key())
-	if !ok {
+	if !ok || muted(x) {
+		code := retryLater
+		if !ok {
+			code = kerr.UnsupportedVersion.Code
+		}
 		for _, cs := range asked {
 			for _, c := range cs {
-				c.code = kerr.UnsupportedVersion.Code
+				c.code = code
 			}
 		}
 		done()

@@ -64,6 +64,12 @@ type reader struct {
 	start, end int64 // physical log start and high watermark, once bounded
 	leader     int32 // newest physical leader epoch then; -1: an old broker
 	bounded    bool
+	// private takes the atlas's place while the bounds are a follower's, so that
+	// a lagging log misleads no other reader.
+	private *chart
+	// optional: the caller can do without the result, so no read waits for
+	// remote storage.
+	optional bool
 }
 
 // chart is what is known of the log that is read.
@@ -71,53 +77,10 @@ func (r *reader) chart(p *ledger.Partition) *chart {
 	if !r.bounded {
 		return r.h.atlas.chart(r.key, p)
 	}
+	if r.private != nil {
+		return r.private
+	}
 	return r.h.atlas.chartUnder(r.key, p, r.leader)
-}
-
-// chunk is one answer; its records live until the callback returns.
-type chunk struct {
-	code    int16
-	records []byte
-	hw      int64
-}
-
-// read fetches from physical offset p, up to maxBytes but one batch at least.
-// Uncommitted transactions are read too: what is live is decided by stamps.
-func (r *reader) read(p int64, maxBytes int32, cb func(chunk)) {
-	lo, hi, ok := r.x.UpstreamVersion(protocol.KeyFetch)
-	version := min(hi, 12) // the last version with topic names
-	if !ok || version < max(lo, 4) {
-		r.x.Log().Error("the broker speaks no Fetch version that can be used for look-ups", "topic", r.key.topic, "min", lo, "max", hi)
-		cb(chunk{code: kerr.UnsupportedVersion.Code})
-		return
-	}
-	if *r.spent > maxLookupBytes {
-		cb(chunk{code: retryLater})
-		return
-	}
-	req := kmsg.NewPtrFetchRequest()
-	req.Version = version
-	req.SessionID, req.SessionEpoch = 0, sessionEpochFinal
-	req.MaxBytes = max(maxBytes, 1)
-	part := kmsg.NewFetchRequestTopicPartition()
-	part.Partition, part.FetchOffset, part.PartitionMaxBytes = r.key.partition, p, max(maxBytes, 1)
-	req.Topics = []kmsg.FetchRequestTopic{{Topic: r.key.topic, Partitions: []kmsg.FetchRequestTopicPartition{part}}}
-	ask(r.x, req, func(resp *kmsg.FetchResponse) {
-		if resp.ErrorCode != 0 {
-			cb(chunk{code: resp.ErrorCode})
-			return
-		}
-		for _, t := range resp.Topics {
-			for _, a := range t.Partitions {
-				if t.Topic == r.key.topic && a.Partition == r.key.partition {
-					*r.spent += int64(len(a.RecordBatches))
-					cb(chunk{code: a.ErrorCode, records: a.RecordBatches, hw: a.HighWatermark})
-					return
-				}
-			}
-		}
-		cb(chunk{code: kerr.UnknownServerError.Code})
-	})
 }
 
 // bounds asks for the physical log start and high watermark, once an exchange.
@@ -132,7 +95,7 @@ func (r *reader) bounds(cb func(code int16)) {
 		if first != 0 {
 			code = first
 		}
-		r.leader = pe
+		r.leader, r.private = pe, nil
 		r.end, r.bounded = frozen(r.h.view.Partition(r.key.topic, r.key.partition), p), code == 0
 		cb(code)
 	})
@@ -141,13 +104,21 @@ func (r *reader) bounds(cb func(code int16)) {
 // listOffset asks the broker for one physical offset and its leader epoch (-1: it
 // does not say).
 func (r *reader) listOffset(timestamp int64, cb func(p int64, pe int32, code int16)) {
+	r.listOffsetAs(-1, timestamp, cb)
+}
+
+func (r *reader) listOffsetAs(replica int32, timestamp int64, cb func(p int64, pe int32, code int16)) {
+	if muted(r.x) {
+		cb(-1, -1, retryLater)
+		return
+	}
 	_, hi, ok := r.x.UpstreamVersion(protocol.KeyListOffsets)
 	if !ok || hi < 1 {
 		cb(-1, -1, kerr.UnsupportedVersion.Code)
 		return
 	}
 	req := kmsg.NewPtrListOffsetsRequest()
-	req.Version, req.ReplicaID, req.IsolationLevel = min(hi, 7), -1, r.isolation
+	req.Version, req.ReplicaID, req.IsolationLevel = min(hi, firstLocalOffsets), replica, r.isolation
 	part := kmsg.NewListOffsetsRequestTopicPartition()
 	part.Partition, part.Timestamp = r.key.partition, timestamp
 	req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: r.key.topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{part}}}
@@ -182,6 +153,9 @@ func (r *reader) scan(l *epoch.Log, from, to int64, first int32, visit func(prot
 		return
 	}
 	r.read(p, first, func(c chunk) {
+		if c.code != 0 && r.private != nil {
+			c.code = retryLater // only the leader can say that an offset is out of range
+		}
 		if c.code != 0 {
 			done(scanEnd{next: p, code: c.code})
 			return

@@ -8,7 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// ends are the two ends of a mirror partition (DESIGN §3, H11), both in virtual
+// ends are the two ends of a mirror partition (H11), both in virtual
 // offsets.
 type ends struct {
 	virtual  int64 // end of the last live batch: what "latest" and the high watermark say
@@ -245,6 +245,23 @@ func (r *reader) virtualStart(p *ledger.Partition, cb func(v int64, code int16))
 				cb(max(p.Log.Start, emptyEnds(p, start).position), 0)
 			}
 		})
+	})
+}
+
+// startFor is virtualStart for a reader at offset v. If retention has certainly
+// not reached v, a lower bound will do: a reader of new records must not depend
+// on the remote storage that holds the oldest ones.
+func (r *reader) startFor(p *ledger.Partition, v int64, cb func(start int64, code int16)) {
+	end, span := endBelow(p, maxOffset), p.Log.SpanAtV(v)
+	sample, sampled := r.chart(p).floor(v)
+	kept := end.ok && end.p >= r.start && v >= end.v || span >= 0 && p.Log.Spans[span].PStart >= r.start || sampled && sample.P >= r.start
+	r.optional = kept
+	r.virtualStart(p, func(start int64, code int16) {
+		r.optional = false
+		if kept && code == retryLater {
+			start, code = p.Log.Start, 0
+		}
+		cb(start, code)
 	})
 }
 
