@@ -20,7 +20,7 @@ import (
 )
 
 // Group is the consumer group whose assignment of the ledger's partitions says
-// which instance mirrors what (DESIGN §4).
+// which instance mirrors what.
 const Group = "__lockstep"
 
 // DefaultSessionTimeout of the group. Brokers allow 6 s to 30 min as they

@@ -1,10 +1,3 @@
-// Package proxy is Lockstep's data path for clients: it listens like a Kafka
-// cluster, passes everything through to the brokers of the destination, and
-// answers what touches mirror topics from their virtual logs.
-//
-// The net part (engine, conn, session, request, response, xchg, listener, dial,
-// topology, drain) knows frames and headers only. What a request means is
-// behind the interfaces exchange and requestHandler (exchange.go).
 package proxy
 
 import (

@@ -11,10 +11,12 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/app"
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/sockets"
 )
 
 func serveCommand() *cobra.Command {
 	var path, profile string
+	o := app.Options{LogTo: os.Stderr}
 	cmd := &cobra.Command{
 		Use:   "serve",
 		Short: "Run the proxy and the mirrors of a configuration file, until SIGTERM",
@@ -34,11 +36,14 @@ func serveCommand() *cobra.Command {
 			hup := make(chan os.Signal, 1)
 			signal.Notify(hup, syscall.SIGHUP)
 			defer signal.Stop(hup)
-			return app.Run(cmd.Context(), c, app.Options{LogTo: os.Stderr, Reload: &app.Reload{Path: path, Now: hup}})
+			o.Reload, o.Sockets.Systemd = &app.Reload{Path: path, Now: hup}, sockets.FromEnvironment()
+			return app.Run(cmd.Context(), c, o)
 		},
 	}
 	configFlag(cmd, &path)
 	cmd.Flags().StringVar(&profile, "cpuprofile", "", "write a CPU profile to this file")
+	cmd.Flags().StringVar(&o.Sockets.Handover, "handover", "", "path of a Unix socket: take the ports over from the process that runs with the same path, and pass them on to the next")
+	cmd.Flags().BoolVar(&o.StayAfterHandover, "stay-after-handover", false, "after passing the ports on, wait for SIGTERM instead of exiting; for supervisors that restart a process that exits")
 	return cmd
 }
 

@@ -12,6 +12,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -19,13 +20,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/client"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/sockets"
 	"github.com/lockstep-kafka/lockstep/internal/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/version"
 	"github.com/lockstep-kafka/lockstep/mirror"
@@ -38,9 +39,14 @@ type Options struct {
 	Ready chan<- struct{} // closed when clients can be served; may be nil
 	// Reload follows a configuration file; nil: the configuration stays.
 	Reload *Reload
+	// Sockets says how listening sockets outlive the process.
+	Sockets sockets.Options
+	// StayAfterHandover makes Run wait for its context's end after a new process
+	// has taken over.
+	StayAfterHandover bool
 }
 
-// app is a process put together, not yet running.
+// app is all that serves one destination cluster.
 type app struct {
 	id        string // of this instance
 	log       *slog.Logger
@@ -59,75 +65,9 @@ type app struct {
 	admin     *admin.Server // nil: no address
 	tls       []tlsconf.Reloader
 	closes    []func()
-}
-
-// Run runs until ctx ends and everything has been handed over and closed. What
-// can be found wrong at the start is an error at once; later trouble is
-// retried and shown by /readyz, log and metrics.
-func Run(ctx context.Context, c *config.Config, o Options) error {
-	a, err := build(c, o)
-	if err != nil {
-		return err
-	}
-	defer a.close()
-	a.log.Info("starting", "instance", a.id, "version", version.String(), "mirrors", len(c.Mirrors))
-
-	// The proxy drains after ctx ends and still needs the view then.
-	life, end := context.WithCancel(context.WithoutCancel(ctx))
-	defer end()
-	back, life := errgroup.WithContext(life)
-	if a.admin != nil {
-		back.Go(func() error { return a.admin.Run(life) })
-	}
-	back.Go(func() error {
-		if err := a.ensureLedger(life); life.Err() == nil && err != nil {
-			return err
-		}
-		return a.view.Run(life)
-	})
-	back.Go(func() error {
-		if a.waitView(life) {
-			if err := a.onlyOne(c.Admin.Address); err != nil {
-				return err
-			}
-			warnNameless(a.log, c, func(mirror string) bool { return a.uncleanElections(mirror, "") })
-			return a.registrar.Run(life)
-		}
-		return nil
-	})
-	back.Go(func() error { a.compareConfigs(life); return nil })
-	back.Go(func() error { tlsconf.Watch(life, lookEvery, a.log, a.tls...); return nil })
-	if o.Reload != nil {
-		back.Go(func() error { a.reload(life, c, *o.Reload); return nil })
-	}
-	front, frontCtx := errgroup.WithContext(ctx)
-	front.Go(func() error { return a.proxy.Run(frontCtx) })
-	front.Go(func() error { return a.runMirrors(frontCtx, c.Admin.Address) })
-	front.Go(func() error {
-		select {
-		case <-life.Done():
-			return back.Wait()
-		case <-frontCtx.Done():
-			return nil
-		}
-	})
-	if o.Ready != nil {
-		front.Go(func() error { a.tellReady(frontCtx, o.Ready); return nil })
-	}
-	err = front.Wait()
-	end()
-	if e := back.Wait(); err == nil {
-		err = e
-	}
-	if errors.Is(err, context.Canceled) && ctx.Err() != nil {
-		err = nil
-	}
-	if err != nil {
-		a.log.Error("ended", "err", err)
-		return err
-	}
-	a.log.Info("ended")
-	return nil
+	process *process
+	client *kgo.Client // behind adm
+	ending atomic.Bool
 }
 
 // waitView is false when ctx ended before the first full read of the ledger.
@@ -186,6 +126,9 @@ func (a *app) ensureLedger(ctx context.Context) error {
 }
 
 func (a *app) ready() error {
+	if a.ending.Load() {
+		return errors.New("shutting down")
+	}
 	if err := a.proxy.Ready(); err != nil {
 		return err
 	}
@@ -195,7 +138,7 @@ func (a *app) ready() error {
 	return nil
 }
 
-func (a *app) tellReady(ctx context.Context, ready chan<- struct{}) {
+func (a *app) tellReady(ctx context.Context, tell func()) {
 	for a.ready() != nil {
 		select {
 		case <-ctx.Done():
@@ -203,7 +146,7 @@ func (a *app) tellReady(ctx context.Context, ready chan<- struct{}) {
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
-	close(ready)
+	tell()
 }
 
 func (a *app) close() {
@@ -212,9 +155,8 @@ func (a *app) close() {
 	}
 }
 
-func build(c *config.Config, o Options) (_ *app, err error) {
-	a := &app{id: instanceID(c), switches: newSwitches(c), reg: prometheus.NewRegistry(), rf: c.Destination.LedgerReplicationFactor}
-	a.log = newLogger(c.Log, &a.switches.level, o.LogTo)
+func build(c *config.Config, p *process) (_ *app, err error) {
+	a := &app{id: p.id, log: p.log, switches: p.switches, process: p, reg: prometheus.NewRegistry(), rf: c.Destination.LedgerReplicationFactor}
 	a.reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	defer func() {
 		if err != nil {
@@ -231,7 +173,7 @@ func build(c *config.Config, o Options) (_ *app, err error) {
 		return nil, fmt.Errorf("client for the destination: %w", err)
 	}
 	a.closes = append(a.closes, cl.Close)
-	a.adm = kadm.NewClient(cl)
+	a.client, a.adm = cl, kadm.NewClient(cl)
 	a.view = ledger.NewView(ledger.ViewOptions{Client: opts, Logger: a.log})
 	if a.writer, err = ledger.NewWriter(ledger.WriterOptions{Client: opts, View: a.view, Logger: a.log}); err != nil {
 		return nil, err
@@ -255,7 +197,7 @@ func build(c *config.Config, o Options) (_ *app, err error) {
 	if c.Admin.Address != "" {
 		if a.admin, err = admin.New(admin.Options{
 			Address: c.Admin.Address, TokenFile: c.Admin.TokenFile, Gatherer: prometheus.Gatherers{a.reg, a.mirrors}, Ready: a.ready, Status: a.status,
-			Routes: admin.API(a.control),
+			Routes: admin.API(a.control), Listen: p.sockets.Listen,
 		}); err != nil {
 			a.proxy.Close()
 			first.close()
@@ -282,7 +224,7 @@ func proxyLimits(l *config.Limits) proxy.Limits {
 func newControl(c *config.Config, a *app) *control.Service {
 	o := control.Options{View: a.view, Writer: a.writer, ID: a.id, UncleanElections: a.uncleanElections, Ends: a.ends, PartitionCount: a.partitionCount, Topics: a.topics, ACLs: a.acls, Groups: a.groups, SourceAway: a.sourceAway, Unselected: a.unselected}
 	o.Mirrors = declared(c)
-	return control.New(a.withMirrors(o))
+	return control.New(a.withReplacement(a.withMirrors(o)))
 }
 
 func declared(c *config.Config) (out []control.Mirror) {

@@ -35,7 +35,7 @@ func newProxy(c *config.Config, a *app, opts []kgo.Opt, own client.Security) (*p
 		listeners = append(listeners, l)
 	}
 	return proxy.New(proxy.Options{
-		Listeners: listeners, Bootstrap: c.Destination.Bootstrap, TLS: bare.TLSFor(), ClientOptions: opts,
+		Listeners: listeners, Listen: a.process.sockets.Listen, Bootstrap: c.Destination.Bootstrap, TLS: bare.TLSFor(), ClientOptions: opts,
 		View: a.view, FetchUpstreamMaxBytes: int32(c.Limits.FetchUpstreamMaxBytes),
 		Limits: proxyLimits(&c.Limits),
 		Logger: a.log, Registerer: a.reg,

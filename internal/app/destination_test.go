@@ -1,0 +1,59 @@
+package app
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+func TestReplacedDestination(t *testing.T) {
+	src, port := cluster(t, "S"), ports(t, 1)
+	destination := func(id string) *kfake.Cluster {
+		c, err := kfake.NewCluster(kfake.ClusterID(id), kfake.Ports(port))
+		require.NoError(t, err)
+		t.Cleanup(c.Close)
+		return c
+	}
+	client := func(c *kfake.Cluster) *kgo.Client {
+		cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...), kgo.MetadataMinAge(50*time.Millisecond))
+		require.NoError(t, err)
+		t.Cleanup(cl.Close)
+		return cl
+	}
+	mirrored := func(c *kfake.Cluster) {
+		adm := kadm.NewClient(client(c))
+		require.Eventually(t, func() bool {
+			ends, _ := adm.ListEndOffsets(t.Context(), "orders")
+			return ends["orders"][0].Offset == 1
+		}, 2*time.Minute, 50*time.Millisecond)
+	}
+	_, err := kadm.NewClient(client(src)).CreateTopic(t.Context(), 1, 1, nil, "orders")
+	require.NoError(t, err)
+	require.NoError(t, client(src).ProduceSync(t.Context(), &kgo.Record{Topic: "orders"}).FirstErr())
+	dst := destination("old")
+	r := start(t, src, dst)
+	mirrored(dst)
+
+	dst.Close()
+	dst = destination("new")
+	mirrored(dst)
+	_, body := get(t, r.admin+"/v1/topics")
+	require.Contains(t, body, "its id was old and is new")
+
+	// A ledger that is deleted under its mirror topics is not replaced by an empty one.
+	adm := kadm.NewClient(client(dst))
+	_, err = adm.DeleteTopic(t.Context(), ledger.Topic)
+	require.NoError(t, err)
+	require.Never(t, func() bool {
+		_, body := get(t, r.admin+"/readyz")
+		return strings.Contains(body, "shutting down") || dst.TopicInfo(ledger.Topic) != nil
+	}, (replacedLooks+2)*destinationEvery, 50*time.Millisecond)
+	require.NoError(t, r.stop())
+}
