@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/textfile"
 )
 
 // Mechanism is the SASL mechanism of a configuration, nil for none. Secrets are
@@ -78,12 +79,13 @@ func readSecret(key, path string) (string, error) {
 	}
 	defer f.Close()
 	b, err := io.ReadAll(io.LimitReader(f, maxSecret+1))
-	switch b = bytes.TrimSpace(b); {
+	size := len(b)
+	switch b = bytes.TrimSpace(textfile.UTF8(b)); {
 	case err != nil:
 		return "", fmt.Errorf("%s: %w", key, err)
 	case len(b) == 0:
 		return "", fmt.Errorf("%s: %s is empty", key, path)
-	case len(b) > maxSecret:
+	case size > maxSecret:
 		return "", fmt.Errorf("%s: %s is larger than 1 MiB", key, path)
 	}
 	return string(b), nil
