@@ -6,7 +6,7 @@ import (
 	"math"
 )
 
-// Merging (DESIGN §5): many small batches cost a broker, and everybody who
+// Merging: many small batches cost a broker, and everybody who
 // reads them, as much as large ones each. Neighbours can be written as one: the
 // records stay what they are, byte for byte but for the two deltas that count
 // from the batch's header. Where one batch ended and the next began is lost.

@@ -7,8 +7,9 @@ import (
 	"fmt"
 )
 
-// Stamp is what a mirrored batch says of itself in producerId, producerEpoch
-// and baseSequence (DESIGN §1). Flags and Hole as in package epoch.
+// Stamp records where a mirrored batch lay on the source. It is stored in the
+// header fields producerId, producerEpoch and baseSequence, which brokers ignore
+// while the producer id is negative. Package epoch defines Flags and Hole.
 type Stamp struct {
 	V     int64 // virtual base offset, 0 … 2^50-1
 	Hole  uint8 // offsets skipped between the chain end of the batch before and V; 255: that many or more
@@ -27,7 +28,7 @@ const (
 	stampFlagMask  = 31
 )
 
-// ErrStamp: a stamp with a value that its field can't hold.
+// ErrStamp means that a value of a stamp does not fit its field.
 var ErrStamp = errors.New("stamp out of range")
 
 func (s Stamp) check() error {
@@ -48,13 +49,12 @@ func (s Stamp) producerID() int64 {
 	return -(2 + (s.V | int64(s.Hole)<<stampHoleShift | int64(s.Flags)<<stampFlagShift))
 }
 
-// WriteStamp makes a source batch ready for Produce, in place: the stamp goes
-// into the producer fields, the base offset becomes 0 and the transactional bit
-// is cleared (brokers want both so); the CRC is updated, not recomputed, so a
-// wrong one stays as wrong. partitionLeaderEpoch is left alone (the broker sets
-// it). Unchanged and an error: a stamp out of range (ErrStamp), and what a
-// broker would refuse or spoil: ErrControlBatch and ErrEmptyBatch (skip them),
-// ErrHoles and ErrLogAppendTime (Densify first).
+// WriteStamp prepares a source batch for Produce, in place. It writes the stamp
+// and, as brokers require, sets the base offset to 0 and clears the transactional
+// bit. It updates the CRC without recomputing it, so a corrupt batch stays
+// detectable. On an error the batch is unchanged. The errors are ErrStamp;
+// ErrControlBatch and ErrEmptyBatch, for batches to skip; and ErrHoles and
+// ErrLogAppendTime, for batches that need Densify first.
 func (b Batch) WriteStamp(s Stamp) error {
 	if err := s.check(); err != nil {
 		return err
@@ -70,8 +70,8 @@ func (b Batch) WriteStamp(s Stamp) error {
 	return nil
 }
 
-// producible tells, from the header, what keeps a broker from taking the batch
-// as it is.
+// producible returns the reason why a broker would refuse or alter the batch, or
+// nil.
 func (b Batch) producible() error {
 	switch {
 	case b.IsControl():
@@ -86,9 +86,9 @@ func (b Batch) producible() error {
 	return nil
 }
 
-// ReadStamp reads the stamp; false: there is none (producerId >= -1). It only
-// takes the fields apart: flags may be unknown ones and, in a batch that
-// Lockstep didn't write, Gen or Epoch negative.
+// ReadStamp returns the stamp, and false if the batch has none (producerId >= -1).
+// It validates nothing: a batch that Lockstep did not write may have unknown
+// flags, or a negative Gen or Epoch.
 func (b Batch) ReadStamp() (Stamp, bool) {
 	pid := b.ProducerID()
 	if pid >= -1 {
@@ -104,10 +104,9 @@ func (b Batch) ReadStamp() (Stamp, bool) {
 	}, true
 }
 
-// Restore shows a stamped batch as the source had it, in place: base offset v,
-// leader epoch, producer fields -1; the CRC is updated, not recomputed. For
-// batches with neither of the flags renumbered (Undensify) and log-append-time
-// (RestoreLogAppend).
+// Restore gives a stamped batch the source's base offset v and leader epoch, in
+// place. It sets the producer fields to -1 and updates the CRC. A renumbered batch
+// needs Undensify instead, and one stamped log-append-time needs RestoreLogAppend.
 func (b Batch) Restore(v int64, epoch int32) { b.restore(v, epoch, 0) }
 
 // RestoreLogAppend is Restore for a batch stamped log-append-time but not
@@ -122,10 +121,9 @@ func (b Batch) restore(v int64, epoch int32, attributes int16) {
 	b.SetBase(v, epoch)
 }
 
-// Bare takes from a batch, in place, what its producer left in the header: the
-// producer fields become -1, the transactional bit 0; the CRC is updated, not
-// recomputed. A batch of a source and the one that Restore makes of its mirrored
-// copy are then equal from the CRC on, byte for byte.
+// Bare sets the producer fields to -1 and clears the transactional bit, in place,
+// and updates the CRC. After that, a source batch and its restored copy have the
+// same bytes from the CRC on.
 func (b Batch) Bare() {
 	before := b.headCRC()
 	b.setAttributes(b.Attributes() &^ attrTransactional)
@@ -133,12 +131,12 @@ func (b Batch) Bare() {
 	b.fixCRC(before)
 }
 
-// SameContent tells whether two batches are equal from the CRC on: all but base
-// offset, size and leader epoch.
+// SameContent reports whether two batches have the same bytes from the CRC on.
+// That leaves out base offset, size and leader epoch.
 func (b Batch) SameContent(o Batch) bool { return bytes.Equal(b[offCRC:], o[offCRC:]) }
 
-// SetBase sets base offset and leader epoch, which lie outside the CRC: all
-// that a batch of a native span needs to be shown.
+// SetBase sets base offset and leader epoch, which the CRC does not cover. A batch
+// of a native span needs no other change before a client gets it.
 func (b Batch) SetBase(v int64, epoch int32) {
 	b.putInt64(offBaseOffset, v)
 	b.putInt32(offLeaderEpoch, epoch)

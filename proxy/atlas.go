@@ -7,24 +7,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// atlas is what this instance's readers have learned about the physical logs
-// of mirror partitions, for all connections: hints only, batches describe
-// themselves. Safe for concurrent use.
+// atlas caches what look-ups have learned about the physical logs of mirror
+// partitions. All connections share it. Losing an entry only costs reads, because
+// every batch describes itself. It is safe for concurrent use.
 type atlas struct {
 	mu     sync.Mutex
 	charts map[partKey]*chart
 }
 
-// maxCharts and maxSamples bound it: 16 bytes a sample, 24 a timestamp.
+// maxCharts and maxSamples bound the atlas's memory. An offset sample takes 16
+// bytes and a timestamp sample 24.
 const (
 	maxCharts  = 50_000
 	maxSamples = 1024
 )
 
-// chart is one partition's page, of one set of spans and one leader epoch of the
-// destination. When either changes the page is another one: who began to read
-// before that notes what it found on the page of before, which nobody opens any
-// more.
+// chart is the cache of one partition. It holds for one set of spans and one
+// leader epoch of the destination; when either changes, the atlas replaces the
+// chart. A look-up that began earlier writes to the old chart, so it can't mislead
+// later ones.
 type chart struct {
 	spans  spanSet
 	leader int32 // newest physical leader epoch that a reader met; -1: none so far
@@ -45,13 +46,13 @@ func newChart(set spanSet, leader int32) *chart {
 	return &chart{spans: set, leader: leader, index: epoch.NewIndex(maxSamples), startP: -1, startV: -1}
 }
 
-// chart returns the partition's page, a new one when the spans have changed.
+// chart returns the partition's chart, or a new one if the spans have changed.
 func (a *atlas) chart(k partKey, p *ledger.Partition) *chart { return a.chartUnder(k, p, -1) }
 
-// chartUnder is chart for what is read from the leader of physical epoch pe (-1:
-// not known). A later leader begins a new page: what lay at the end of the log
-// may be lost, and other records lie there. An earlier one gets a page of its
-// own, which goes with the reader.
+// chartUnder returns the chart for reads from the leader of physical epoch pe (-1:
+// unknown). A later leader gets a new chart, because it may have lost the log's
+// end and hold other records there. An earlier leader gets a chart that is not
+// stored.
 func (a *atlas) chartUnder(k partKey, p *ledger.Partition, pe int32) *chart {
 	set := spansOf(p)
 	a.mu.Lock()
@@ -71,13 +72,12 @@ func (a *atlas) chartUnder(k partKey, p *ledger.Partition, pe int32) *chart {
 	return c
 }
 
-// deadRange: no live batch ends in (from, to] physically.
+// deadRange is a physical range (from, to] in which no live batch ends.
 type deadRange struct{ from, to int64 }
 
 const maxDeadRanges = 32
 
-// noteDead remembers a stretch, so that a look-up that was given up, or the next
-// one, does not read it again.
+// noteDead records a range without live batches, so that later look-ups skip it.
 func (c *chart) noteDead(from, to int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -93,7 +93,7 @@ func (c *chart) noteDead(from, to int64) {
 	c.dead = append(c.dead, deadRange{from, to})
 }
 
-// skip is the first physical offset at or behind p that isn't known as dead.
+// skip returns the first physical offset from p on that is not known to be dead.
 func (c *chart) skip(p int64) int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -112,8 +112,7 @@ func (c *chart) add(v, p int64) {
 	c.index.Add(v, p)
 }
 
-// skipBack is the largest physical offset at or below p that has no known dead
-// stretch right before it.
+// skipBack moves p back over the known dead ranges that end at it or contain it.
 func (c *chart) skipBack(p int64) int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -125,14 +124,15 @@ func (c *chart) skipBack(p int64) int64 {
 	return p
 }
 
-// forget drops the samples.
+// forget drops the samples and the dead ranges.
 func (c *chart) forget() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.index, c.dead = epoch.NewIndex(maxSamples), nil
 }
 
-// floor is the known live batch nearest to virtual offset v, not above it.
+// floor returns the last known live batch that begins at or below virtual offset
+// v.
 func (c *chart) floor(v int64) (epoch.Sample, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -154,17 +154,18 @@ func (c *chart) setStart(p, v int64) {
 	c.startP, c.startV = p, v
 }
 
-// start is the virtual offset of the first live batch at or above physical log
-// start p, if somebody has looked.
+// start returns the virtual offset of the first live batch at or above physical
+// log start p, if a look-up has recorded it.
 func (c *chart) start(p int64) (v int64, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.startV, c.startP == p && p >= 0
 }
 
-// timeline returns the time index that begins at from or before, a new one when
-// there is none, or when its maximum lies below the log's start now. Whoever
-// fills it asks that one, whatever becomes of the page meanwhile.
+// timeline returns a time index that begins at or before from. It makes a new one
+// if there is none, or if retention has removed the batch with the largest
+// timestamp. The caller must query the index that it filled, because the chart may
+// replace it meanwhile.
 func (c *chart) timeline(from, start int64) *timeline {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -185,14 +186,14 @@ type timeline struct {
 	index *epoch.TimeIndex
 }
 
-// end is where to read on.
+// end returns the first physical offset that is not indexed.
 func (t *timeline) end() int64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.to
 }
 
-// add takes the next live batch: p its base, pEnd its end.
+// add indexes the next live batch, which lies at [p, pEnd).
 func (t *timeline) add(p, pEnd, maxTimestamp int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -202,7 +203,7 @@ func (t *timeline) add(p, pEnd, maxTimestamp int64) {
 	}
 }
 
-// outlived: the batch with the largest timestamp is gone.
+// outlived reports whether the batch with the largest timestamp lies below start.
 func (t *timeline) outlived(start int64) bool {
 	_, p, ok := t.max()
 	return ok && p < start

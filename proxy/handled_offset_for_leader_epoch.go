@@ -22,9 +22,10 @@ type epochLookup struct {
 	end     int64
 }
 
-// epochLookups is one OffsetForLeaderEpoch request with a mirror topic in it.
-// The broker is asked, for authorisation and for whether the epoch asked for is
-// above the one shown; the answer comes from the virtual chain (facts §2).
+// epochLookups is one OffsetForLeaderEpoch request that names a mirror topic. The
+// answer comes from the ledger's epoch chain. The request still goes to the
+// broker, which authorises the client and tells whether the epoch is above the one
+// shown.
 type epochLookups struct {
 	h     *handlers
 	x     exchange
@@ -52,8 +53,8 @@ func (h *handlers) handleOffsetForLeaderEpoch(x exchange, version int16, body []
 			p.CurrentLeaderEpoch, p.LeaderEpoch = -1, 0
 			if l.log != nil {
 				p.CurrentLeaderEpoch = fencedBy(l.log, l.current)
-				// (-1, -1) for this says: above the leader epoch shown. An epoch of the
-				// open native span is the broker's own.
+				// The broker answers (-1, -1) if the epoch is above the one shown. For an epoch of
+				// the open native span, the broker also knows the end.
 				p.LeaderEpoch = max(l.asked-l.log.Log.Bump, 0)
 				if l.native = asksBroker(l.log.Log, l.asked); l.native {
 					p.LeaderEpoch = l.asked - l.log.Log.Open().Bump
@@ -73,8 +74,8 @@ func (h *handlers) handleOffsetForLeaderEpoch(x exchange, version int16, body []
 	})
 }
 
-// index finds the broker's answer for each partition: one that was named twice,
-// with different epochs, has two, in the same order.
+// index matches the broker's answers to the look-ups. A partition that the client
+// named twice has two answers, in the order of the request.
 func (f *epochLookups) index() {
 	asked := make(map[partKey][]*epochLookup, len(f.parts))
 	for _, l := range f.parts {
@@ -124,7 +125,7 @@ func (f *epochLookups) answer(l *epochLookup, next func()) {
 		next()
 		return
 	}
-	above := raw.EndOffset < 0          // of the epoch asked for less the bump: above the broker's own
+	above := raw.EndOffset < 0          // the requested epoch, less the bump, is above the broker's own
 	if spansOf(now) != spansOf(l.log) { // stopped, or started again, meanwhile
 		l.code = retryLater
 		next()
@@ -132,8 +133,9 @@ func (f *epochLookups) answer(l *epochLookup, next func()) {
 	}
 	l.log = now
 	r := &reader{h: f.h, x: f.x, key: l.key, spent: &f.spent}
-	// A client takes its position for validated under the leader epoch shown now.
-	// So not even an older epoch is answered for while the owner has not ruled.
+	// After any answer the client treats its position as valid under the current
+	// leader epoch. So if the broker has lost records below the native span, even
+	// older epochs get no answer until the owner has repaired the log.
 	r.sound(now, true, func(code int16) {
 		switch {
 		case code != 0:
@@ -149,16 +151,16 @@ func (f *epochLookups) answer(l *epochLookup, next func()) {
 	})
 }
 
-// fromChain answers from the ledger's chain. above: the epoch asked for is above
-// the broker's own.
+// fromChain answers from the ledger's chain. If above is set, the requested epoch
+// is above the broker's own.
 func (f *epochLookups) fromChain(l *epochLookup, r *reader, above bool, next func()) {
 	f.lookUp(l, r, func() {
 		switch {
 		case l.code != 0 || l.end >= 0 || l.asked < 0:
 			next()
 		case !above:
-			// Not above what is shown, yet unknown: somebody knows more than
-			// this instance, or it is just being begun (H12).
+			// The epoch is possible but not in the chain. This instance's view may lag, or the
+			// epoch is just beginning, so the client must retry (H12).
 			l.code = kerr.UnknownLeaderEpoch.Code
 			next()
 		default:
@@ -185,9 +187,9 @@ func (f *epochLookups) lookUp(l *epochLookup, r *reader, done func()) {
 				if l.code = code; code == 0 && !f.renew(l) {
 					l.code = retryLater
 				} else if code == 0 {
-					// A tail that the destination lost is mirrored again up to
-					// the end ever shown, before anybody's position is judged.
-					// If that is not known now, whoever asks is not above it.
+					// The mirror copies a tail again that the destination has lost. So the newest
+					// epoch reaches to the highest end ever shown, and no client truncates. If that
+					// end is unknown, the answer is the largest offset.
 					l.epoch, l.end = l.log.Log.EndOffsetFrom(l.asked, start, max(e.position, min(e.shown, epoch.MaxVirtualOffset)))
 				}
 				done()
@@ -196,10 +198,9 @@ func (f *epochLookups) lookUp(l *epochLookup, r *reader, done func()) {
 	})
 }
 
-// renew takes the ledger's newest record for the answer. The ends were found
-// after the one it began with: in between, a newer epoch may have come into the
-// chain and records of it onto the log, and with the old chain these would be the
-// end of the epoch before. ok is false if it is another log by now.
+// renew switches to the ledger's newest record, and reports whether it still has
+// the same spans. While the log's end was read, records of a newer epoch may have
+// arrived. The old chain would count them to the epoch before.
 func (f *epochLookups) renew(l *epochLookup) (ok bool) {
 	now := f.h.partition(l.key, [16]byte{})
 	if now == nil || spansOf(now) != spansOf(l.log) {
@@ -209,8 +210,9 @@ func (f *epochLookups) renew(l *epochLookup) (ok bool) {
 	return true
 }
 
-// confirm: (-1, -1) makes clients reset, and another cluster's mirror cut
-// everything; it is given only after the ledger was read anew (H12).
+// confirm repeats the look-up after the ledger has been read to its end again. The
+// answer (-1, -1) needs this care, because it makes clients reset their position
+// and makes another cluster's mirror drop its whole log (H12).
 func (f *epochLookups) confirm(l *epochLookup, r *reader, done func()) {
 	f.h.reread(f.x, func(ok bool) {
 		if l.log = f.h.partition(l.key, [16]byte{}); !ok || l.log == nil {
