@@ -12,7 +12,16 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/acls"
 )
+
+// ACLOptions are a mirror's settings for copying the source's ACLs.
+type ACLOptions = acls.ACLOptions
+
+// NewACLOptions compiles the expressions.
+func NewACLOptions(include, exclude, users []string) (o ACLOptions, err error) {
+	return acls.NewACLOptions(include, exclude, users)
+}
 
 // ACLDiff is what a sync of a mirror's ACLs would change now.
 type ACLDiff struct {
@@ -36,7 +45,7 @@ func (m *Manager) ACLDiff(ctx context.Context, mirror string) (*ACLDiff, error) 
 	if err != nil {
 		return nil, err
 	}
-	d.Create, d.Remove, d.Held = p.create, p.remove, p.held
+	d.Create, d.Remove, d.Held = p.Create, p.Remove, p.Held
 	return d, nil
 }
 
@@ -99,26 +108,26 @@ func (s *source) syncACLs(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for kind, n := range map[string]int{"in_step": p.inStep(), "to_add": len(p.create), "to_remove": len(p.remove), "held_back": len(p.held)} {
+	for kind, n := range map[string]int{"in_step": p.InStep(), "to_add": len(p.Create), "to_remove": len(p.Remove), "held_back": len(p.Held)} {
 		s.m.metrics.aclRules.WithLabelValues(s.o.Name, kind).Set(float64(n))
 	}
 	if s.o.ACLs.DryRun {
-		if len(p.create)+len(p.remove) > 0 {
-			s.log.Info("dry run of the ACLs: `lockstep acls` lists them", "to_add", len(p.create), "to_remove", len(p.remove), "held_back", len(p.held))
+		if len(p.Create)+len(p.Remove) > 0 {
+			s.log.Info("dry run of the ACLs: `lockstep acls` lists them", "to_add", len(p.Create), "to_remove", len(p.Remove), "held_back", len(p.Held))
 		}
 		return nil
 	}
-	if err := s.rememberACLs(ctx, p.memory); err != nil {
+	if err := s.rememberACLs(ctx, p.Memory); err != nil {
 		return err
 	}
-	if err := createACLs(ctx, s.m.client, p.create); err != nil {
+	if err := acls.Create(ctx, s.m.client, p.Create); err != nil {
 		return err
 	}
-	if err := deleteACLs(ctx, s.m.client, p.remove); err != nil {
+	if err := acls.Delete(ctx, s.m.client, p.Remove); err != nil {
 		return err
 	}
-	if len(p.create)+len(p.remove) > 0 {
-		s.log.Info("ACLs brought in step", "added", len(p.create), "removed", len(p.remove), "held_back", len(p.held))
+	if len(p.Create)+len(p.Remove) > 0 {
+		s.log.Info("ACLs brought in step", "added", len(p.Create), "removed", len(p.Remove), "held_back", len(p.Held))
 	}
 	if d.SourceError != "" {
 		return errors.New(d.SourceError)
@@ -130,34 +139,34 @@ func (s *source) syncACLs(ctx context.Context) error {
 // failover.
 const sourceACLWait = 10 * time.Second
 
-func (s *source) planACLs(ctx context.Context) (aclPlan, *ACLDiff, error) {
+func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
 	d := &ACLDiff{Mirror: s.o.Name, Enabled: s.o.ACLs.Enabled, DryRun: s.o.ACLs.DryRun}
 	memory, err := s.m.opts.View.ACLs(s.o.Name)
 	if err != nil {
-		return aclPlan{}, nil, err
+		return acls.Plan{}, nil, err
 	}
-	have, n, err := listACLs(ctx, s.m.client)
+	have, n, err := acls.List(ctx, s.m.client)
 	if errors.Is(err, kerr.SecurityDisabled) {
-		return aclPlan{}, nil, fmt.Errorf("the destination has no authorizer, so it keeps no ACLs and lets everybody do everything: set authorizer.class.name on its brokers, or leave acls.enabled off (%w)", err)
+		return acls.Plan{}, nil, fmt.Errorf("the destination has no authorizer, so it keeps no ACLs and lets everybody do everything: set authorizer.class.name on its brokers, or leave acls.enabled off (%w)", err)
 	}
 	if err != nil {
-		return aclPlan{}, nil, fmt.Errorf("list the destination's ACLs (needs Describe on the cluster there): %w", err)
+		return acls.Plan{}, nil, fmt.Errorf("list the destination's ACLs (needs Describe on the cluster there): %w", err)
 	}
 	d.NotUnderstood = n
 	sctx, cancel := context.WithTimeout(ctx, sourceACLWait)
-	all, n, err := listACLs(sctx, s.client)
+	all, n, err := acls.List(sctx, s.client)
 	cancel()
 	d.NotUnderstood += n
 	var want []ledger.ACL
 	switch {
 	case err == nil:
 		for _, r := range all {
-			if s.o.ACLs.selects(r, s.admin.filter) {
+			if acls.Selects(&s.o.ACLs, r, s.admin.filter) {
 				want = append(want, r)
 			}
 		}
 	case errors.Is(err, kerr.SecurityDisabled):
-		return aclPlan{}, nil, fmt.Errorf("the source has no authorizer, so there are no ACLs to copy: leave acls.enabled off (%w)", err)
+		return acls.Plan{}, nil, fmt.Errorf("the source has no authorizer, so there are no ACLs to copy: leave acls.enabled off (%w)", err)
 	default:
 		// At a failover the source may be gone: what was held back is in the ledger.
 		d.SourceError = fmt.Sprintf("list the source's ACLs (needs Describe on the cluster there): %v", err)
@@ -168,27 +177,9 @@ func (s *source) planACLs(ctx context.Context) (aclPlan, *ACLDiff, error) {
 		}
 	}
 	mirrored := s.mirrored()
-	p := planACLs(want, have, memory, func(r ledger.ACL) bool { return !s.o.ACLs.AtOnce && s.heldBack(r, mirrored) })
-	d.InStep = p.inStep()
+	p := acls.NewPlan(want, have, memory, func(r ledger.ACL) bool { return !s.o.ACLs.AtOnce && acls.HeldBack(r, s.admin.filter, mirrored) })
+	d.InStep = p.InStep()
 	return p, d, nil
-}
-
-// heldBack tells whether a rule that allows changes covers a topic that is
-// mirrored, or is to be.
-func (s *source) heldBack(r ledger.ACL, mirrored map[string]bool) bool {
-	if !changes(r) {
-		return false
-	}
-	known := false
-	for topic, busy := range mirrored {
-		if covers(r, topic) {
-			if busy {
-				return true
-			}
-			known = true
-		}
-	}
-	return !known && r.Pattern == "LITERAL" && s.admin.filter.Match(r.Name)
 }
 
 // rememberACLs writes the shards of the memory that differ.
@@ -206,8 +197,8 @@ func (s *source) rememberACLs(ctx context.Context, memory []ledger.ACL) error {
 	}
 	before, after := split(was), split(memory)
 	for n := range after {
-		slices.SortFunc(before[n], compareACLs)
-		slices.SortFunc(after[n], compareACLs)
+		slices.SortFunc(before[n], acls.Compare)
+		slices.SortFunc(after[n], acls.Compare)
 		if slices.Equal(before[n], after[n]) {
 			continue
 		}

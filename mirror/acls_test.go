@@ -14,6 +14,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/acls"
 )
 
 // The whole of it between two clusters: what is added, held back, given at a
@@ -24,9 +25,10 @@ func TestACLsFollow(t *testing.T) {
 	from, to := fakeClient(t, src), fakeClient(t, dst)
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(to), 0))
 	own := topicRule("t", "own", "READ")
-	require.NoError(t, createACLs(t.Context(), to, []ledger.ACL{own}))
-	read, write, group := topicRule("t", "a", "READ"), topicRule("t", "a", "WRITE"), acl("GROUP", "g", "LITERAL", "a", "READ", "ALLOW")
-	require.NoError(t, createACLs(t.Context(), from, []ledger.ACL{read, write, group, topicRule("other", "a", "READ")}))
+	require.NoError(t, acls.Create(t.Context(), to, []ledger.ACL{own}))
+	read, write, group := topicRule("t", "a", "READ"), topicRule("t", "a", "WRITE"), topicRule("g", "a", "READ")
+	group.Resource = "GROUP"
+	require.NoError(t, acls.Create(t.Context(), from, []ledger.ACL{read, write, group, topicRule("other", "a", "READ")}))
 	opts := func(o *MirrorOptions) {
 		o.Refresh = 50 * time.Millisecond
 		var err error
@@ -37,7 +39,7 @@ func TestACLsFollow(t *testing.T) {
 	x := startManagedWith(t, src, dst, opts, "t")
 	here := func(want ...ledger.ACL) func() bool {
 		return func() bool {
-			got, _, err := listACLs(t.Context(), to)
+			got, _, err := acls.List(t.Context(), to)
 			require.NoError(t, err)
 			if len(got) != len(want) {
 				return false
@@ -79,9 +81,9 @@ func TestACLsFollow(t *testing.T) {
 		r.SetVersion(q.GetVersion())
 		return r, nil, true
 	})
-	require.NoError(t, deleteACLs(t.Context(), from, []ledger.ACL{group}))
+	require.NoError(t, acls.Delete(t.Context(), from, []ledger.ACL{group}))
 	more := topicRule("t", "b", "READ")
-	require.NoError(t, createACLs(t.Context(), from, []ledger.ACL{more}))
+	require.NoError(t, acls.Create(t.Context(), from, []ledger.ACL{more}))
 	eventually(t, "in step again", here(own, read, more))
 	require.NotEmpty(t, refused)
 	require.NoError(t, fakeClient(t, src).ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("x")}).FirstErr())
@@ -105,7 +107,7 @@ func TestACLsDryRun(t *testing.T) {
 	from, to := fakeClient(t, src), fakeClient(t, dst)
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(to), 0))
 	rule := topicRule("t", "a", "READ")
-	require.NoError(t, createACLs(t.Context(), from, []ledger.ACL{rule}))
+	require.NoError(t, acls.Create(t.Context(), from, []ledger.ACL{rule}))
 	x := startManagedWith(t, src, dst, func(o *MirrorOptions) {
 		o.Refresh = 50 * time.Millisecond
 		var err error
@@ -117,10 +119,14 @@ func TestACLsDryRun(t *testing.T) {
 	d, err := x.m.ACLDiff(t.Context(), "m")
 	require.NoError(t, err)
 	require.Equal(t, []ledger.ACL{rule}, d.Create)
-	got, _, err := listACLs(t.Context(), to)
+	got, _, err := acls.List(t.Context(), to)
 	require.NoError(t, err)
 	require.Empty(t, got)
 	mem, err := x.view.ACLs("m")
 	require.NoError(t, err)
 	require.Empty(t, mem)
+}
+
+func topicRule(name, user, op string) ledger.ACL {
+	return ledger.ACL{Resource: "TOPIC", Name: name, Pattern: "LITERAL", Principal: "User:" + user, Host: "*", Operation: op, Permission: "ALLOW"}
 }

@@ -1,4 +1,4 @@
-package mirror
+package acls
 
 import (
 	"cmp"
@@ -35,9 +35,9 @@ func NewACLOptions(include, exclude, users []string) (o ACLOptions, err error) {
 	return o, nil
 }
 
-// selects tells whether a rule of the source is copied. One for a single topic
+// Selects tells whether a rule of the source is copied. One for a single topic
 // is only where the mirror mirrors that topic.
-func (o *ACLOptions) selects(r ledger.ACL, f *TopicFilter) bool {
+func Selects(o *ACLOptions, r ledger.ACL, f *topicrules.TopicFilter) bool {
 	what := strings.ToLower(r.Resource) + ":" + r.Name
 	switch {
 	case !topicrules.Matches(o.Include, what), topicrules.Matches(o.Exclude, what), topicrules.Matches(o.Users, r.Principal):
@@ -73,18 +73,18 @@ func readOnly(r ledger.ACL) []ledger.ACL {
 	return out
 }
 
-// aclPlan is how the destination's rules are brought to what is wanted.
-type aclPlan struct {
-	create, remove, held []ledger.ACL
-	memory               []ledger.ACL // to be remembered first
+// Plan is how the destination's rules are brought to what is wanted.
+type Plan struct {
+	Create, Remove, Held []ledger.ACL
+	Memory               []ledger.ACL // to be remembered first
 }
 
-// planACLs compares. want are the source's selected rules, have all of the
+// NewPlan compares. want are the source's selected rules, have all of the
 // destination's, memory what the ledger remembers. held says which rules are
 // held back for now. Only what the memory says was added by Lockstep is ever
 // removed; what was there already is not taken over.
-func planACLs(want, have, memory []ledger.ACL, held func(ledger.ACL) bool) aclPlan {
-	var p aclPlan
+func NewPlan(want, have, memory []ledger.ACL, held func(ledger.ACL) bool) Plan {
+	var p Plan
 	there := map[ledger.ACL]bool{}
 	for _, r := range have {
 		there[bare(r)] = true
@@ -100,14 +100,14 @@ func planACLs(want, have, memory []ledger.ACL, held func(ledger.ACL) bool) aclPl
 			given[r] = true
 			continue
 		}
-		p.held = append(p.held, r)
+		p.Held = append(p.Held, r)
 		for _, part := range readOnly(r) {
 			given[part] = true
 		}
 	}
 	for r := range given {
 		if !there[r] {
-			p.create = append(p.create, r)
+			p.Create = append(p.Create, r)
 			added[r] = true
 		}
 	}
@@ -118,26 +118,26 @@ func planACLs(want, have, memory []ledger.ACL, held func(ledger.ACL) bool) aclPl
 		case given[r]: // and there
 			added[r] = true
 		case there[r]: // forgotten at the next sync, when it is gone
-			p.remove = append(p.remove, r)
+			p.Remove = append(p.Remove, r)
 			added[r] = true
 		}
 	}
 	for r := range wanted {
-		p.memory = append(p.memory, ledger.ACL{Resource: r.Resource, Name: r.Name, Pattern: r.Pattern, Principal: r.Principal, Host: r.Host, Operation: r.Operation, Permission: r.Permission, Wanted: true, Added: added[r]})
+		p.Memory = append(p.Memory, ledger.ACL{Resource: r.Resource, Name: r.Name, Pattern: r.Pattern, Principal: r.Principal, Host: r.Host, Operation: r.Operation, Permission: r.Permission, Wanted: true, Added: added[r]})
 		delete(added, r)
 	}
 	for r := range added {
 		r.Added = true
-		p.memory = append(p.memory, r)
+		p.Memory = append(p.Memory, r)
 	}
-	for _, list := range [][]ledger.ACL{p.create, p.remove, p.held, p.memory} {
-		slices.SortFunc(list, compareACLs)
+	for _, list := range [][]ledger.ACL{p.Create, p.Remove, p.Held, p.Memory} {
+		slices.SortFunc(list, Compare)
 	}
 	return p
 }
 
-// inStep is how many rules are as they should be.
-func (p *aclPlan) inStep() int { return len(p.memory) - len(p.create) - len(p.remove) - len(p.held) }
+// InStep is how many rules are as they should be.
+func (p *Plan) InStep() int { return len(p.Memory) - len(p.Create) - len(p.Remove) - len(p.Held) }
 
 // bare is the rule alone.
 func bare(r ledger.ACL) ledger.ACL {
@@ -145,7 +145,7 @@ func bare(r ledger.ACL) ledger.ACL {
 	return r
 }
 
-func compareACLs(a, b ledger.ACL) int {
+func Compare(a, b ledger.ACL) int {
 	return cmp.Or(
 		cmp.Compare(a.Resource, b.Resource), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Pattern, b.Pattern), cmp.Compare(a.Principal, b.Principal),
 		cmp.Compare(a.Host, b.Host), cmp.Compare(a.Operation, b.Operation), cmp.Compare(a.Permission, b.Permission),
@@ -161,4 +161,22 @@ func covers(r ledger.ACL, topic string) bool {
 		return strings.HasPrefix(topic, r.Name)
 	}
 	return r.Name == topic || r.Name == "*"
+}
+
+// HeldBack tells whether a rule that allows changes covers a topic that is
+// mirrored, or is to be.
+func HeldBack(r ledger.ACL, f *topicrules.TopicFilter, mirrored map[string]bool) bool {
+	if !changes(r) {
+		return false
+	}
+	known := false
+	for topic, busy := range mirrored {
+		if covers(r, topic) {
+			if busy {
+				return true
+			}
+			known = true
+		}
+	}
+	return !known && r.Pattern == "LITERAL" && f.Match(r.Name)
 }

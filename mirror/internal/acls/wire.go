@@ -1,4 +1,4 @@
-package mirror
+package acls
 
 import (
 	"context"
@@ -13,9 +13,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// listACLs are all rules of a cluster; unknown is how many are of kinds that
+// List are all rules of a cluster; unknown is how many are of kinds that
 // this release has no words for.
-func listACLs(ctx context.Context, cl *kgo.Client) (out []ledger.ACL, unknown int, err error) {
+func List(ctx context.Context, cl *kgo.Client) (out []ledger.ACL, unknown int, err error) {
 	req := kmsg.NewPtrDescribeACLsRequest()
 	req.ResourceType, req.ResourcePatternType = kmsg.ACLResourceTypeAny, kmsg.ACLResourcePatternTypeAny
 	req.Operation, req.PermissionType = kmsg.ACLOperationAny, kmsg.ACLPermissionTypeAny
@@ -71,7 +71,7 @@ func parseACL(r ledger.ACL) (c kmsg.CreateACLsRequestCreation, err error) {
 // large ones.
 const aclChunk = 500
 
-func createACLs(ctx context.Context, cl *kgo.Client, rules []ledger.ACL) error {
+func Create(ctx context.Context, cl *kgo.Client, rules []ledger.ACL) error {
 	for part := range slices.Chunk(rules, aclChunk) {
 		req := kmsg.NewPtrCreateACLsRequest()
 		for _, r := range part {
@@ -98,7 +98,7 @@ func createACLs(ctx context.Context, cl *kgo.Client, rules []ledger.ACL) error {
 	return nil
 }
 
-func deleteACLs(ctx context.Context, cl *kgo.Client, rules []ledger.ACL) error {
+func Delete(ctx context.Context, cl *kgo.Client, rules []ledger.ACL) error {
 	for part := range slices.Chunk(rules, aclChunk) {
 		req := kmsg.NewPtrDeleteACLsRequest()
 		for _, r := range part {

@@ -1,4 +1,4 @@
-package mirror
+package acls
 
 import (
 	"fmt"
@@ -11,6 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/histories"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
 func acl(resource, name, pattern, who, op, permission string) ledger.ACL {
@@ -24,7 +25,7 @@ func topicRule(name, who, op string) ledger.ACL {
 func TestACLSelection(t *testing.T) {
 	o, err := NewACLOptions([]string{"topic:.*", "group:app-.*"}, []string{"topic:secret.*"}, []string{"User:admin"})
 	require.NoError(t, err)
-	f, err := NewTopicFilter([]string{"orders.*", "secret"}, nil)
+	f, err := topicrules.NewTopicFilter([]string{"orders.*", "secret"}, nil)
 	require.NoError(t, err)
 	for _, x := range []struct {
 		r    ledger.ACL
@@ -40,7 +41,7 @@ func TestACLSelection(t *testing.T) {
 		{acl("GROUP", "x", "LITERAL", "a", "READ", "ALLOW"), false},
 		{acl("CLUSTER", "kafka-cluster", "LITERAL", "a", "ALTER", "ALLOW"), false},
 	} {
-		require.Equal(t, x.want, o.selects(x.r, f), "%s", &x.r)
+		require.Equal(t, x.want, Selects(&o, x.r, f), "%s", &x.r)
 	}
 	_, err = NewACLOptions(nil, []string{"("}, nil)
 	require.ErrorContains(t, err, "ACL expression")
@@ -49,9 +50,8 @@ func TestACLSelection(t *testing.T) {
 // AC-03: what lets somebody change a mirrored topic waits for the failover;
 // reading doesn't, and a refusal never waits.
 func TestAC03HeldBack(t *testing.T) {
-	f, err := NewTopicFilter([]string{"orders.*"}, nil)
+	f, err := topicrules.NewTopicFilter([]string{"orders.*"}, nil)
 	require.NoError(t, err)
-	s := &source{admin: &topicAdmin{filter: f}}
 	mirrored := map[string]bool{"orders": true, "orders.old": false}
 	for _, x := range []struct {
 		r    ledger.ACL
@@ -68,16 +68,16 @@ func TestAC03HeldBack(t *testing.T) {
 		{acl("TOPIC", "orders", "LITERAL", "a", "WRITE", "DENY"), false},
 		{acl("GROUP", "orders", "LITERAL", "a", "ALL", "ALLOW"), false},
 	} {
-		require.Equal(t, x.want, s.heldBack(x.r, mirrored), "%s", &x.r)
+		require.Equal(t, x.want, HeldBack(x.r, f, mirrored), "%s", &x.r)
 	}
 	want := []ledger.ACL{topicRule("orders", "a", "ALL"), topicRule("orders", "b", "WRITE"), topicRule("orders", "c", "READ")}
-	p := planACLs(want, nil, nil, func(r ledger.ACL) bool { return s.heldBack(r, mirrored) })
-	require.Equal(t, []ledger.ACL{topicRule("orders", "a", "ALL"), topicRule("orders", "b", "WRITE")}, p.held)
-	require.Equal(t, []ledger.ACL{topicRule("orders", "a", "DESCRIBE"), topicRule("orders", "a", "DESCRIBE_CONFIGS"), topicRule("orders", "a", "READ"), topicRule("orders", "c", "READ")}, p.create)
+	p := NewPlan(want, nil, nil, func(r ledger.ACL) bool { return HeldBack(r, f, mirrored) })
+	require.Equal(t, []ledger.ACL{topicRule("orders", "a", "ALL"), topicRule("orders", "b", "WRITE")}, p.Held)
+	require.Equal(t, []ledger.ACL{topicRule("orders", "a", "DESCRIBE"), topicRule("orders", "a", "DESCRIBE_CONFIGS"), topicRule("orders", "a", "READ"), topicRule("orders", "c", "READ")}, p.Create)
 
-	after := planACLs(want, p.create, p.memory, func(ledger.ACL) bool { return false })
-	require.Equal(t, []ledger.ACL{topicRule("orders", "a", "ALL"), topicRule("orders", "b", "WRITE")}, after.create)
-	require.Len(t, after.remove, 3, "the parts of ALL")
+	after := NewPlan(want, p.Create, p.Memory, func(ledger.ACL) bool { return false })
+	require.Equal(t, []ledger.ACL{topicRule("orders", "a", "ALL"), topicRule("orders", "b", "WRITE")}, after.Create)
+	require.Len(t, after.Remove, 3, "the parts of ALL")
 }
 
 // AC-01, AC-05 and all that can go wrong: whatever changes on both sides, and
@@ -98,7 +98,7 @@ func TestACLsProperty(t *testing.T) {
 		stopped := map[string]bool{}
 		var memory []ledger.ACL
 		held := func(r ledger.ACL) bool { return changes(r) && !stopped[r.Name] }
-		sync := func(reachable bool, steps int) aclPlan {
+		sync := func(reachable bool, steps int) Plan {
 			var want []ledger.ACL
 			if reachable {
 				want = slices.Collect(maps.Keys(src))
@@ -109,12 +109,12 @@ func TestACLsProperty(t *testing.T) {
 					}
 				}
 			}
-			p := planACLs(want, slices.Collect(maps.Keys(dst)), memory, held)
+			p := NewPlan(want, slices.Collect(maps.Keys(dst)), memory, held)
 			if steps > 0 {
-				memory = p.memory
+				memory = p.Memory
 			}
 			if steps > 1 {
-				for _, r := range p.create {
+				for _, r := range p.Create {
 					if dst[r] != "" {
 						t.Fatalf("created again: %s", &r)
 					}
@@ -122,7 +122,7 @@ func TestACLsProperty(t *testing.T) {
 				}
 			}
 			if steps > 2 {
-				for _, r := range p.remove {
+				for _, r := range p.Remove {
 					if dst[r] != lockstep {
 						t.Fatalf("removed what %q had added: %s", dst[r], &r)
 					}
@@ -174,7 +174,7 @@ func TestACLsProperty(t *testing.T) {
 				}
 				sync(true, 3) // forgets what it removed
 				was := slices.Clone(memory)
-				if p := sync(true, 3); len(p.create)+len(p.remove) > 0 || !slices.Equal(was, memory) {
+				if p := sync(true, 3); len(p.Create)+len(p.Remove) > 0 || !slices.Equal(was, memory) {
 					t.Fatalf("nothing changed, and yet: %+v", p)
 				}
 			}
@@ -190,26 +190,26 @@ func TestAC01Deltas(t *testing.T) {
 		want = append(want, topicRule(fmt.Sprintf("t%04d", i/5), fmt.Sprintf("u%d", i%5), "READ"))
 	}
 	never := func(ledger.ACL) bool { return false }
-	p := planACLs(want, nil, nil, never)
-	require.Len(t, p.create, 5000)
+	p := NewPlan(want, nil, nil, never)
+	require.Len(t, p.Create, 5000)
 	shards := map[int]int{}
-	for _, r := range p.memory {
+	for _, r := range p.Memory {
 		shards[r.ACLShard()]++
 	}
 	require.Len(t, shards, ledger.ACLShards)
 	for n, k := range shards {
 		require.Less(t, k, 300, "shard %d", n)
 	}
-	have := append(slices.Clone(p.create), topicRule("own", "x", "READ"))
-	q := planACLs(append(want[1:], topicRule("new", "u0", "READ")), have, p.memory, never)
-	require.Equal(t, []ledger.ACL{topicRule("new", "u0", "READ")}, q.create)
-	require.Equal(t, []ledger.ACL{want[0]}, q.remove, "and not the operator's own (AC-05)")
+	have := append(slices.Clone(p.Create), topicRule("own", "x", "READ"))
+	q := NewPlan(append(want[1:], topicRule("new", "u0", "READ")), have, p.Memory, never)
+	require.Equal(t, []ledger.ACL{topicRule("new", "u0", "READ")}, q.Create)
+	require.Equal(t, []ledger.ACL{want[0]}, q.Remove, "and not the operator's own (AC-05)")
 	differ := map[int]bool{}
 	before := map[ledger.ACL]bool{}
-	for _, r := range p.memory {
+	for _, r := range p.Memory {
 		before[r] = true
 	}
-	for _, r := range q.memory {
+	for _, r := range q.Memory {
 		if !before[r] {
 			differ[r.ACLShard()] = true
 		}
