@@ -187,23 +187,6 @@ func clusterOf(m *kmsg.MetadataResponse) *Cluster {
 	return c
 }
 
-// askMetadata asks for the metadata of topics, nil: of all that may be
-// described. kadm would answer from kgo's cache, and with an error for all when
-// one topic may not be described.
-func askMetadata(ctx context.Context, cl *kgo.Client, topics []string) (*kmsg.MetadataResponse, error) {
-	req := kmsg.NewPtrMetadataRequest()
-	for _, t := range topics {
-		rt := kmsg.NewMetadataRequestTopic()
-		rt.Topic = kmsg.StringPtr(t)
-		req.Topics = append(req.Topics, rt)
-	}
-	resp, err := req.RequestWith(ctx, cl)
-	if err == nil {
-		err = kerr.ErrorForCode(resp.ErrorCode)
-	}
-	return resp, kconn.OfClient(cl, err)
-}
-
 // maxMetaPartitions bounds what a garbled answer can make us allocate; Kafka's
 // own limit for a whole cluster is of this size.
 const maxMetaPartitions = 1 << 20

@@ -15,6 +15,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
@@ -251,7 +252,7 @@ func (s *source) missing(ctx context.Context, old, next map[string]*topicSync) e
 	if len(names) == 0 {
 		return nil
 	}
-	ts, err := topicDetails(ctx, s.client, names)
+	ts, err := topicadmin.Details(ctx, s.client, names)
 	if err != nil {
 		return fmt.Errorf("look up topics of the source that it does not list any more: %w", err)
 	}
@@ -319,24 +320,27 @@ func (s *source) ensure(ctx context.Context, t *topicSync, src, known topicConfi
 	if err != nil {
 		return err
 	}
-	t.dest, t.raised = d, topicrules.Raised(src, s.admin.rules.filter)
-	t.warnings = append(topicrules.Excluded(src, d.configs, s.admin.rules.filter), d.refused...)
+	t.dest = &destTopic{
+		id: d.ID, partitions: d.Partitions, configs: d.Configs, compacted: compacted(src),
+		keepsTombs: time.Duration(src.Int("delete.retention.ms")) * time.Millisecond,
+	}
+	t.raised = topicrules.Raised(src, s.admin.rules.filter)
+	t.warnings = append(topicrules.Excluded(src, d.Configs, s.admin.rules.filter), d.Refused...)
 	return nil
 }
 
 // wishFor describes the destination topic that fits a source topic.
-func (s *source) wishFor(ctx context.Context, t *topicSync, src, known topicConfigs, began bool) destWish {
+func (s *source) wishFor(ctx context.Context, t *topicSync, src, known topicConfigs, began bool) topicadmin.Wish {
 	name, partitions := t.source.Topic, len(t.source.Partitions)
 	rules := topicrules.Rules{Filter: s.admin.rules.filter, MinLag: s.admin.rules.minLag}
 	var set map[string]string
 	if began { // otherwise the ledger remembers an earlier topic of this name
 		set = s.m.opts.View.TopicConfigs(name)
 	}
-	return destWish{
-		topic: name, partitions: partitions, compacted: compacted(src), set: set,
-		keepsTombs: time.Duration(src.Int("delete.retention.ms")) * time.Millisecond,
-		optional:   topicrules.Inherited(src, rules.Filter),
-		configs: func(now topicConfigs) (map[string]string, error) {
+	return topicadmin.Wish{
+		Topic: name, Partitions: partitions, Set: set,
+		Optional: topicrules.Inherited(src, rules.Filter),
+		Configs: func(now topicConfigs) (map[string]string, error) {
 			want := topicrules.Wanted(src, known, rules)
 			if err := s.roomForDead(ctx, name, partitions, src, now, want); err != nil {
 				return nil, err
@@ -352,7 +356,7 @@ func (s *source) wishFor(ctx context.Context, t *topicSync, src, known topicConf
 			}
 			return want, nil
 		},
-		keep: func(ctx context.Context, set map[string]string) error {
+		Keep: func(ctx context.Context, set map[string]string) error {
 			return s.m.opts.Writer.PutTopicConfigs(ctx, name, set)
 		},
 	}

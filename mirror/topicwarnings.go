@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
@@ -12,10 +13,10 @@ import (
 // in what it keeps or accepts. destination holds the configs that the copy has or
 // would inherit, and is nil if they are unknown.
 func ReviewConfigs(f ConfigFilter, source, destination []kadm.Config) []string {
-	src := configsOf(source)
+	src := topicadmin.ConfigsOf(source)
 	var dst topicConfigs
 	if len(destination) > 0 {
-		dst = configsOf(destination)
+		dst = topicadmin.ConfigsOf(destination)
 	}
 	texts := topicrules.Excluded(src, dst, f)
 	if text := topicrules.Raised(src, f); text != "" {

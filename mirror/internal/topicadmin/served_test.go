@@ -1,4 +1,4 @@
-package mirror
+package topicadmin
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
@@ -18,8 +19,10 @@ func TestNewTopicIsServed(t *testing.T) {
 	c, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(4, "t"))
 	require.NoError(t, err)
 	defer c.Close()
-	cl := fakeClient(t, c)
-	a := &topicAdmin{dst: kadm.NewClient(cl), to: cl}
+	cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...))
+	require.NoError(t, err)
+	defer cl.Close()
+	a := New(cl, -1)
 	codes := map[int32]int16{1: kerr.NotLeaderForPartition.Code, 2: kerr.UnknownTopicOrPartition.Code, 3: kerr.TopicAuthorizationFailed.Code}
 	var asked [][]int32
 	enough := 3
@@ -44,7 +47,7 @@ func TestNewTopicIsServed(t *testing.T) {
 		return resp, nil, true
 	})
 	detail := func() *kadm.TopicDetail {
-		d, err := a.destination(t.Context(), "t")
+		d, err := a.Lookup(t.Context(), "t")
 		require.NoError(t, err)
 		return d
 	}()

@@ -1,0 +1,339 @@
+// Package topicadmin describes a cluster's topics, and creates, grows and
+// configures the topics of a mirror's destination.
+package topicadmin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
+)
+
+// Admin changes the topics of a mirror's destination.
+type Admin struct {
+	to  *kgo.Client
+	dst *kadm.Client
+	rf  int16
+}
+
+// New returns an Admin that creates topics with rf replicas; -1 means the
+// cluster's default.
+func New(cl *kgo.Client, rf int16) *Admin { return &Admin{to: cl, dst: kadm.NewClient(cl), rf: rf} }
+
+// RefusedError is the destination's refusal of a topic, as opposed to a passing
+// failure.
+type RefusedError struct {
+	Reason string // a short and stable word, used as a metric label
+	Err    error
+}
+
+func (e *RefusedError) Error() string { return e.Err.Error() }
+func (e *RefusedError) Unwrap() error { return e.Err }
+
+func refusal(reason, format string, args ...any) error {
+	return &RefusedError{Reason: reason, Err: fmt.Errorf(format, args...)}
+}
+
+// Topic is a destination topic that is ready for writes.
+type Topic struct {
+	kadm.TopicDetail
+	Configs topicrules.Configs // as they were before Ensure altered any; nil if unknown
+	Refused []string           // a warning for each optional config that was refused
+}
+
+// Wish describes what a destination topic should be.
+type Wish struct {
+	Topic      string
+	Partitions int
+	// Configs returns the wanted configs, given the present ones. Its argument is
+	// nil for a topic that has yet to be created.
+	Configs func(have topicrules.Configs) (map[string]string, error)
+	// Optional lists the keys whose refusal is only a warning. A destination whose
+	// policy forbids the source brokers' defaults must still get the records.
+	Optional []string
+	// Set holds the values that Lockstep has set so far. Keep stores a new version
+	// of it, before the topic is changed.
+	Set  map[string]string
+	Keep func(context.Context, map[string]string) error
+}
+
+// Ensure makes the destination's topic fit: creates it with its configs in the
+// same request (CF-01), adds partitions, alters what differs. have is the
+// destination's topic, nil when there is none.
+func (a *Admin) Ensure(ctx context.Context, w Wish, have *kadm.TopicDetail) (_ *Topic, err error) {
+	n := w.Partitions
+	if have == nil {
+		return a.ensureNew(ctx, w)
+	}
+	if len(have.Partitions) < n {
+		if err := a.grow(ctx, w.Topic, n); err != nil {
+			return nil, err
+		}
+		if have, err = a.await(ctx, w.Topic, n); err != nil {
+			return nil, err
+		}
+	}
+	cs, err := Configs(ctx, a.dst, w.Topic)
+	if err != nil {
+		return nil, refusal("describe_configs", "%w", err)
+	}
+	want, err := w.Configs(cs[w.Topic])
+	if err != nil {
+		return nil, err
+	}
+	plan := topicrules.PlanChanges(cs[w.Topic], want, w.Set)
+	if !maps.Equal(plan.Set, w.Set) {
+		if err := w.Keep(ctx, plan.Set); err != nil {
+			return nil, err
+		}
+	}
+	d := &Topic{TopicDetail: *have}
+	d.Configs = cs[w.Topic]
+	if d.Refused, err = a.apply(ctx, w, plan); err != nil {
+		return nil, err
+	}
+	return d, nil
+}
+
+// ensureNew creates the destination's topic.
+func (a *Admin) ensureNew(ctx context.Context, w Wish) (*Topic, error) {
+	want, err := w.Configs(nil)
+	if err != nil {
+		return nil, err
+	}
+	if err := w.Keep(ctx, want); err != nil {
+		return nil, err
+	}
+	cs, err := a.create(ctx, w.Topic, w.Partitions, want)
+	required := w.required(want)
+	partial := refusedConfig(err) && len(required) < len(want)
+	if partial {
+		cs, err = a.create(ctx, w.Topic, w.Partitions, required)
+	}
+	if err != nil {
+		return nil, err
+	}
+	have, err := a.await(ctx, w.Topic, w.Partitions)
+	if err != nil {
+		return nil, err
+	}
+	if partial { // the optional configs are tried one by one
+		w.Set = want
+		return a.Ensure(ctx, w, have)
+	}
+	d := &Topic{TopicDetail: *have}
+	d.Configs = cs
+	return d, nil
+}
+
+// apply alters the topic's configs, and returns a warning for each optional one
+// that the destination refuses.
+func (a *Admin) apply(ctx context.Context, w Wish, plan topicrules.Plan) (refused []string, err error) {
+	required := w.required(plan.Alter)
+	if err = a.alter(ctx, w.Topic, plan); !refusedConfig(err) || len(required) == len(plan.Alter) {
+		return nil, err
+	}
+	for _, k := range w.Optional {
+		v, ok := plan.Alter[k]
+		if !ok {
+			continue
+		}
+		switch err := a.alter(ctx, w.Topic, topicrules.Plan{Alter: map[string]string{k: v}}); {
+		case refusedConfig(err):
+			refused = append(refused, fmt.Sprintf("%s=%s is in force on the source and can't be set here, so the destination may keep less: %v", k, v, err))
+		case err != nil:
+			return nil, err
+		}
+	}
+	return refused, a.alter(ctx, w.Topic, topicrules.Plan{Alter: required, Drop: plan.Drop})
+}
+
+// required returns the configs without the optional ones.
+func (w *Wish) required(all map[string]string) map[string]string {
+	out := maps.Clone(all)
+	maps.DeleteFunc(out, func(k, _ string) bool { return slices.Contains(w.Optional, k) })
+	return out
+}
+
+// refusedConfig reports whether the destination has refused a config for good.
+func refusedConfig(err error) bool {
+	return errors.Is(err, kerr.PolicyViolation) || errors.Is(err, kerr.InvalidConfig) || errors.Is(err, kerr.TopicAuthorizationFailed)
+}
+
+// Lookup is the topic there, nil when it doesn't exist.
+func (a *Admin) Lookup(ctx context.Context, topic string) (*kadm.TopicDetail, error) {
+	ts, err := Details(ctx, a.to, []string{topic})
+	if err != nil {
+		return nil, fmt.Errorf("look up topic %s on the destination: %w", topic, err)
+	}
+	t, ok := ts[topic]
+	switch {
+	case !ok || errors.Is(t.Err, kerr.UnknownTopicOrPartition):
+		return nil, nil
+	case errors.Is(t.Err, kerr.TopicAuthorizationFailed):
+		return nil, refusal("authorization", "look up topic %s on the destination (needs Describe on it): %w", topic, t.Err)
+	case t.Err != nil:
+		return nil, fmt.Errorf("look up topic %s on the destination: %w", topic, t.Err)
+	}
+	return &t, nil
+}
+
+// create returns the configs in force on the new topic, or nil if the broker
+// does not tell them.
+func (a *Admin) create(ctx context.Context, topic string, partitions int, want map[string]string) (topicrules.Configs, error) {
+	cs := map[string]*string{}
+	for k, v := range want {
+		cs[k] = &v
+	}
+	r, err := a.dst.CreateTopic(ctx, int32(partitions), a.rf, cs, topic)
+	switch {
+	case err == nil && len(r.Configs) > 0:
+		return ConfigsOf(slices.Collect(maps.Values(r.Configs))), nil
+	case err == nil, errors.Is(err, kerr.TopicAlreadyExists):
+		return nil, nil
+	case errors.Is(err, kerr.InvalidReplicationFactor):
+		// Seen while a broker is down: the next sync tries again.
+		return nil, fmt.Errorf("create topic %s on the destination: %w (%s)", topic, err, r.ErrMessage)
+	case r.Err != nil:
+		return nil, refusal("create_topic", "the destination refuses topic %s: %w (%s)", topic, r.Err, r.ErrMessage)
+	}
+	return nil, fmt.Errorf("create topic %s on the destination: %w", topic, err)
+}
+
+// grow adds partitions up to n.
+func (a *Admin) grow(ctx context.Context, topic string, n int) error {
+	rs, err := a.dst.UpdatePartitions(ctx, n, topic)
+	if err != nil {
+		return fmt.Errorf("add partitions to topic %s on the destination: %w", topic, err)
+	}
+	for _, r := range rs {
+		switch {
+		case errors.Is(r.Err, kerr.InvalidReplicationFactor): // while a broker is down, as in create
+			return fmt.Errorf("add partitions to topic %s on the destination: %w (%s)", topic, r.Err, r.ErrMessage)
+		case r.Err != nil:
+			return refusal("create_partitions", "the destination refuses more partitions of topic %s (needs Alter on it): %w (%s)", topic, r.Err, r.ErrMessage)
+		}
+	}
+	return nil
+}
+
+func (a *Admin) alter(ctx context.Context, topic string, plan topicrules.Plan) error {
+	var acs []kadm.AlterConfig
+	for _, k := range slices.Sorted(maps.Keys(plan.Alter)) {
+		v := plan.Alter[k]
+		acs = append(acs, kadm.AlterConfig{Op: kadm.SetConfig, Name: k, Value: &v})
+	}
+	for _, k := range plan.Drop {
+		acs = append(acs, kadm.AlterConfig{Op: kadm.DeleteConfig, Name: k})
+	}
+	if len(acs) == 0 {
+		return nil
+	}
+	rs, err := a.dst.AlterTopicConfigs(ctx, acs, topic)
+	if err != nil {
+		return fmt.Errorf("alter configs of topic %s on the destination: %w", topic, err)
+	}
+	for _, r := range rs {
+		if r.Err != nil {
+			return refusal("alter_configs", "the destination refuses configs of topic %s (needs AlterConfigs on it): %w (%s)", topic, r.Err, r.ErrMessage)
+		}
+	}
+	return nil
+}
+
+// await waits until metadata shows the topic with n partitions that have
+// leaders: CreateTopics is answered before that.
+func (a *Admin) await(ctx context.Context, topic string, n int) (*kadm.TopicDetail, error) {
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	for wait := 10 * time.Millisecond; ; wait = min(2*wait, time.Second) {
+		t, err := a.Lookup(ctx, topic)
+		if err == nil && t != nil && len(t.Partitions) >= n && allLed(t.Partitions) {
+			a.served(ctx, t)
+			return t, nil
+		}
+		select {
+		case <-ctx.Done():
+			return nil, fmt.Errorf("topic %s was created on the destination but has not got leaders for its %d partitions: %w", topic, n, errors.Join(ctx.Err(), err))
+		case <-time.After(wait):
+		}
+	}
+}
+
+func allLed(ps kadm.PartitionDetails) bool {
+	for _, p := range ps {
+		if p.Leader < 0 || p.Err != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// servedLimit is how long a new topic's leaders are waited for.
+const servedLimit = 10 * time.Second
+
+// served waits until the leaders serve a new topic's partitions: metadata names
+// them at once, and each broker gets to its partitions one by one, some
+// milliseconds each. Begun together they cost a few ledger writes together; begun
+// as they come, some for each of them, in the way of the broker. Whoever takes
+// long is not waited for: its partitions ask again by themselves.
+func (a *Admin) served(ctx context.Context, t *kadm.TopicDetail) {
+	ctx, cancel := context.WithTimeout(ctx, servedLimit)
+	defer cancel()
+	left := map[int32][]int32{}
+	for _, p := range t.Partitions {
+		left[p.Leader] = append(left[p.Leader], p.Partition)
+	}
+	for wait := 10 * time.Millisecond; len(left) > 0 && ctx.Err() == nil; wait = min(2*wait, 200*time.Millisecond) {
+		for broker, ps := range left {
+			if ps = a.unserved(ctx, t.Topic, broker, ps); len(ps) > 0 {
+				left[broker] = ps
+			} else {
+				delete(left, broker)
+			}
+		}
+		if len(left) > 0 {
+			select {
+			case <-ctx.Done():
+			case <-time.After(wait):
+			}
+		}
+	}
+}
+
+// unserved are those of ps that broker does not serve yet, as their leader; none
+// if it can't be asked.
+func (a *Admin) unserved(ctx context.Context, topic string, broker int32, ps []int32) (left []int32) {
+	req := kmsg.NewPtrListOffsetsRequest()
+	req.ReplicaID = -1
+	rt := kmsg.NewListOffsetsRequestTopic()
+	rt.Topic = topic
+	for _, p := range ps {
+		rp := kmsg.NewListOffsetsRequestTopicPartition()
+		rp.Partition, rp.CurrentLeaderEpoch, rp.Timestamp = p, -1, -1 // the latest offset
+		rt.Partitions = append(rt.Partitions, rp)
+	}
+	req.Topics = append(req.Topics, rt)
+	resp, err := a.to.Broker(int(broker)).Request(ctx, req)
+	if err != nil {
+		return nil
+	}
+	for _, rt := range resp.(*kmsg.ListOffsetsResponse).Topics {
+		for _, rp := range rt.Partitions {
+			switch rp.ErrorCode {
+			case kerr.NotLeaderForPartition.Code, kerr.UnknownTopicOrPartition.Code, kerr.LeaderNotAvailable.Code:
+				left = append(left, rp.Partition)
+			}
+		}
+	}
+	return left
+}
