@@ -3,35 +3,67 @@ package mirror
 import (
 	"context"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
+
+// groupSync is a mirror's sync of consumer groups.
+type groupSync struct{ *groups.Sync }
+
+func (g *groupSync) run(ctx context.Context) error { return g.Run(ctx) }
+
+func (g *groupSync) close() { g.Close() }
+
+func (g *groupSync) last(ctx context.Context, k partKey, b groupBounds) error {
+	return g.Last(ctx, groups.Key{Topic: k.topic, Partition: k.partition}, b.final)
+}
+
+// groupBounds keeps the internal type out of [EngineOptions].
+type groupBounds struct{ final groups.Bounds }
+
+type groupsMetrics = groups.Metrics
+
+func newGroupsMetrics(r prometheus.Registerer) *groupsMetrics { return groups.NewMetrics(r) }
+
+// writtenAnew is a partition's newest [groups.Rebuild].
+type writtenAnew struct {
+	done bool
+	gen  int16
+	at   int64
+}
+
+func (w writtenAnew) rebuild() groups.Rebuild {
+	return groups.Rebuild{Done: w.done, Gen: w.gen, At: w.at}
+}
 
 // groupSyncOf makes the sync of a source's groups; nil: it is off.
 func (m *Manager) groupSyncOf(s *source) error {
 	if s.o.Groups == nil {
 		return nil
 	}
-	g, err := newGroupSync(*s.o.Groups, s.o.Source.Client, m.opts.Destination.Client, s.log, m.groups.of(s.o.Name))
-	if err != nil {
-		return err
+	o := groups.Options{
+		Mirror: s.o.Name, Interval: s.o.Groups.Interval, Source: s.o.Source.Client, Destination: m.opts.Destination.Client,
+		Match:  func(name string) bool { return name != Group && s.o.Groups.Filter.Match(name) },
+		Logger: s.log, Metrics: m.groups, SourceID: s.cluster, Places: engineLogs{s},
 	}
-	g.source = s.cluster
-	g.look = func() map[partKey]groupLook {
-		out := map[partKey]groupLook{}
+	o.Look = func() map[groups.Key]groups.Look {
+		out := map[groups.Key]groups.Look{}
 		for _, p := range s.engine.all() {
 			if m.owned.has(ledger.PartitionOf(p.topic, p.partition)) {
 				b, why := p.groupBounds()
-				out[partKey{p.topic, p.partition}] = groupLook{b, why}
+				out[groups.Key{Topic: p.topic, Partition: p.partition}] = groups.Look{Bounds: b, Why: why}
 			}
 		}
 		return out
 	}
 	// A commit that is late must do no harm: what is not ours any more, or not
 	// mirrored any more, isn't written.
-	g.mine = func(k partKey, last bool) bool {
-		p := s.engine.Partition(k.topic, k.partition)
-		if p == nil || !m.owned.has(ledger.PartitionOf(k.topic, k.partition)) {
+	o.Mine = func(k groups.Key, last bool) bool {
+		p := s.engine.Partition(k.Topic, k.Partition)
+		if p == nil || !m.owned.has(ledger.PartitionOf(k.Topic, k.Partition)) {
 			return false
 		}
 		if last {
@@ -40,9 +72,11 @@ func (m *Manager) groupSyncOf(s *source) error {
 		_, why := p.groupBounds()
 		return why == 0
 	}
-	g.places = engineLogs{s}
-	s.groups = g
-	m.groups.add(s.o.Name, g)
+	g, err := groups.New(o)
+	if err != nil {
+		return err
+	}
+	s.groups = &groupSync{g}
 	return nil
 }
 
@@ -54,8 +88,38 @@ func (p *Partition) lastGroups(ctx context.Context, st *epoch.Stop, l *epoch.Log
 		return true
 	}
 	p.groupsDone = st
-	if err := p.eng.LastGroups(ctx, partKey{p.topic, p.partition}, finalBounds(l)); err != nil && ctx.Err() == nil {
+	if err := p.eng.LastGroups(ctx, partKey{p.topic, p.partition}, groupBounds{groups.Final(l)}); err != nil && ctx.Err() == nil {
 		p.slog.Warn("group offsets are not synced up to the stop: what the last sync left stands", "err", err)
 	}
 	return false
+}
+
+// groupBounds are the partition's bounds for group offsets as they are known
+// right now, to its owner; or why there are none.
+func (p *Partition) groupBounds() (groups.Bounds, groups.Reason) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.rec == nil || p.log == nil || p.log.Open() == nil {
+		return groups.Bounds{}, groups.NotReady
+	}
+	switch p.rec.State {
+	case epoch.StateStopped, epoch.StateStopping:
+		return groups.Bounds{}, groups.Stopped
+	}
+	resting := p.everRan && (p.phase == phaseFailed || p.phase == phaseIdle && p.rec.State == epoch.StatePaused)
+	if p.phase != phaseRun && !resting || p.log.Open().Kind != epoch.Mirrored {
+		return groups.Bounds{}, groups.NotReady
+	}
+	if p.shadowing() { // what is shown is what counts, and stays up to the switch (H15)
+		if !p.prepared() {
+			return groups.Bounds{}, groups.NotReady
+		}
+		l := &p.rec.Log
+		v := max(p.shown.VEnd, min(l.Start, p.shown.Position))
+		return groups.Bounds{Log: l, Start: l.Start, End: v, Position: max(p.shown.Position, v), Verified: -1, Rebuild: p.anew.rebuild()}, 0
+	}
+	v := max(p.tail.vEnd, min(p.log.Start, p.tail.position))
+	return groups.Bounds{
+		Log: p.log, Start: p.log.Start, End: v, Position: max(p.tail.position, v), Verified: p.stats.verified, Rebuild: p.anew.rebuild(),
+	}, 0
 }

@@ -6,12 +6,13 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
 // engineLogs are the logs of the partitions of a source's engine.
 type engineLogs struct{ s *source }
 
-func (e engineLogs) physical(ctx context.Context, k partKey, l *epoch.Log, v int64) (at int64, err error) {
+func (e engineLogs) Physical(ctx context.Context, k groups.Key, l *epoch.Log, v int64) (at int64, err error) {
 	err = e.read(ctx, k, func(p *Partition, c *kconn.Conn, dst leader, ph physical) (err error) {
 		at, err = p.physicalAt(ctx, c, l, dst, ph, v)
 		return err
@@ -19,7 +20,7 @@ func (e engineLogs) physical(ctx context.Context, k partKey, l *epoch.Log, v int
 	return at, err
 }
 
-func (e engineLogs) virtual(ctx context.Context, k partKey, l *epoch.Log, at int64) (v int64, err error) {
+func (e engineLogs) Virtual(ctx context.Context, k groups.Key, l *epoch.Log, at int64) (v int64, err error) {
 	err = e.read(ctx, k, func(p *Partition, c *kconn.Conn, dst leader, ph physical) (err error) {
 		v, err = p.virtualAt(ctx, c, l, dst, ph, max(at, ph.start))
 		return err
@@ -28,10 +29,10 @@ func (e engineLogs) virtual(ctx context.Context, k partKey, l *epoch.Log, at int
 }
 
 // read reads in a partition's own log.
-func (e engineLogs) read(ctx context.Context, k partKey, f func(p *Partition, c *kconn.Conn, dst leader, ph physical) error) error {
-	p := e.s.engine.Partition(k.topic, k.partition)
+func (e engineLogs) read(ctx context.Context, k groups.Key, f func(p *Partition, c *kconn.Conn, dst leader, ph physical) error) error {
+	p := e.s.engine.Partition(k.Topic, k.Partition)
 	if p == nil {
-		return fmt.Errorf("partition %d of %s isn't mirrored here any more", k.partition, k.topic)
+		return fmt.Errorf("partition %d of %s isn't mirrored here any more", k.Partition, k.Topic)
 	}
 	p.mu.Lock()
 	rec, dst := p.rec, p.dst

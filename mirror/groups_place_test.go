@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -47,13 +48,13 @@ func TestPlacesInTheOwnLog(t *testing.T) {
 		end = f.end()
 	})
 	require.Len(t, live, 30)
-	logs, k := engineLogs{&source{engine: r.eng}}, partKey{"t", 0}
+	logs, k := engineLogs{&source{engine: r.eng}}, groups.Key{Topic: "t"}
 	next := 0
 	for v := range int64(39) { // holes too: the record behind
 		for live[next].v < v {
 			next++
 		}
-		at, err := logs.physical(t.Context(), k, l, v)
+		at, err := logs.Physical(t.Context(), k, l, v)
 		require.NoError(t, err)
 		require.Equal(t, live[next].p, at, "of %d", v)
 	}
@@ -65,7 +66,7 @@ func TestPlacesInTheOwnLog(t *testing.T) {
 		if next == len(live) {
 			break
 		}
-		v, err := logs.virtual(t.Context(), k, l, p)
+		v, err := logs.Virtual(t.Context(), k, l, p)
 		require.NoError(t, err)
 		require.LessOrEqual(t, v, live[next].v, "at %d", p)
 		if next > 0 {
@@ -73,7 +74,7 @@ func TestPlacesInTheOwnLog(t *testing.T) {
 		}
 	}
 	last := live[len(live)-1]
-	at, err := logs.physical(t.Context(), k, l, 39)
+	at, err := logs.Physical(t.Context(), k, l, 39)
 	require.NoError(t, err)
 	require.Greater(t, at, last.p)
 	require.LessOrEqual(t, at, end)

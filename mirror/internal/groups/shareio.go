@@ -1,4 +1,4 @@
-package mirror
+package groups
 
 import (
 	"context"
@@ -13,7 +13,7 @@ var errNoShareAPI = errors.New("the coordinator doesn't offer share groups' offs
 
 // shareOffsets is as offsets, for the start offsets of share groups. Their
 // leader epochs say nothing about records: none is given.
-func (c *groupCluster) shareOffsets(ctx context.Context, groups []string, take func(string, []kmsg.OffsetFetchResponseGroupTopic, error)) {
+func (c *cluster) shareOffsets(ctx context.Context, groups []string, take func(string, []kmsg.OffsetFetchResponseGroupTopic, error)) {
 	tell := func(group string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
 		switch {
 		case errors.Is(err, kerr.GroupIDNotFound): // it has no offsets
@@ -46,7 +46,7 @@ func (c *groupCluster) shareOffsets(ctx context.Context, groups []string, take f
 	}
 }
 
-func (c *groupCluster) describeShares(ctx context.Context, broker int32, groups []string) (map[string]*kmsg.DescribeShareGroupOffsetsResponseGroup, error) {
+func (c *cluster) describeShares(ctx context.Context, broker int32, groups []string) (map[string]*kmsg.DescribeShareGroupOffsetsResponseGroup, error) {
 	if can, err := c.offers(ctx, broker); err != nil {
 		return nil, err
 	} else if !can.share {
@@ -94,22 +94,22 @@ func withMessage(code int16, message *string) error {
 
 // alterShare sets where a share group starts, which brokers allow without
 // members only, and make the group for. It gives one error for each, nil: set.
-func (c *groupCluster) alterShare(ctx context.Context, group string, list []groupCommit) []error {
+func (c *cluster) alterShare(ctx context.Context, group string, list []groupCommit) []error {
 	req := kmsg.NewPtrAlterShareGroupOffsetsRequest()
 	req.GroupID = group
 	topics := map[string]int{}
 	for i := range list {
 		x := &list[i]
-		ti, ok := topics[x.topic]
+		ti, ok := topics[x.Topic]
 		if !ok {
 			ti = len(req.Topics)
-			topics[x.topic] = ti
+			topics[x.Topic] = ti
 			t := kmsg.NewAlterShareGroupOffsetsRequestTopic()
-			t.Topic = x.topic
+			t.Topic = x.Topic
 			req.Topics = append(req.Topics, t)
 		}
 		p := kmsg.NewAlterShareGroupOffsetsRequestTopicPartition()
-		p.Partition, p.StartOffset = x.partition, x.offset
+		p.Partition, p.StartOffset = x.Partition, x.At
 		req.Topics[ti].Partitions = append(req.Topics[ti].Partitions, p)
 	}
 	return c.change(ctx, group, list, func(broker int32, tell func(string, int32, error) bool) error {

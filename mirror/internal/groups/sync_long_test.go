@@ -1,6 +1,6 @@
 //go:build long
 
-package mirror
+package groups
 
 import "testing"
 

@@ -1,4 +1,4 @@
-package mirror
+package groups
 
 import (
 	"context"
@@ -16,20 +16,20 @@ import (
 // acknowledged on the source are delivered again on the destination. The
 // destination's broker reads its own log for the group: there it is physical.
 
-// ownLog tells where virtual offsets are in the destination's log.
-type ownLog interface {
-	// physical is where the first live record at or behind virtual offset v of l
+// Places tells where virtual offsets are in the destination's log.
+type Places interface {
+	// Physical is where the first live record at or behind virtual offset v of l
 	// is, or the next one will be.
-	physical(ctx context.Context, k partKey, l *epoch.Log, v int64) (int64, error)
-	// virtual is the virtual offset of the first live record at or behind
+	Physical(ctx context.Context, k Key, l *epoch.Log, v int64) (int64, error)
+	// Virtual is the virtual offset of the first live record at or behind
 	// physical offset p.
-	virtual(ctx context.Context, k partKey, l *epoch.Log, p int64) (int64, error)
+	Virtual(ctx context.Context, k Key, l *epoch.Log, p int64) (int64, error)
 }
 
 var errNotPlaced = errors.New("the offset can't be looked up in the destination's log")
 
 // byKind parts share groups from the others.
-func (s *groupSync) byKind(names []string) (others, shares []string) {
+func (s *Sync) byKind(names []string) (others, shares []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, name := range names {
@@ -43,7 +43,7 @@ func (s *groupSync) byKind(names []string) (others, shares []string) {
 }
 
 // applyShares compares share groups with the destination.
-func (s *groupSync) applyShares(ctx context.Context, names []string, scope func(*groupPart) bool, last bool) (jobs []groupJob) {
+func (s *Sync) applyShares(ctx context.Context, names []string, scope func(*Part) bool, last bool) (jobs []job) {
 	type answer struct {
 		name   string
 		topics []kmsg.OffsetFetchResponseGroupTopic
@@ -57,7 +57,7 @@ func (s *groupSync) applyShares(ctx context.Context, names []string, scope func(
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		g := s.groups[name]
-		g.each(scope, func(e *groupEntry) { e.mark(commitReason(err), s.now()) })
+		g.each(scope, func(e *entry) { e.mark(commitReason(err), s.now()) })
 		g.err = err.Error()
 	})
 	for _, a := range answers {
@@ -65,7 +65,7 @@ func (s *groupSync) applyShares(ctx context.Context, names []string, scope func(
 		s.mu.Lock()
 		g := s.groups[a.name]
 		if err != nil {
-			g.each(scope, func(e *groupEntry) { e.mark(GroupNotReady, s.now()) })
+			g.each(scope, func(e *entry) { e.mark(NotReady, s.now()) })
 			g.err = err.Error()
 		} else if j := s.decide(g, a.topics, scope, last); len(j.list) > 0 {
 			jobs = append(jobs, j)
@@ -76,7 +76,7 @@ func (s *groupSync) applyShares(ctx context.Context, names []string, scope func(
 }
 
 // translate makes a share group's offsets on the destination virtual.
-func (s *groupSync) translate(ctx context.Context, name string, ts []kmsg.OffsetFetchResponseGroupTopic, scope func(*groupPart) bool) error {
+func (s *Sync) translate(ctx context.Context, name string, ts []kmsg.OffsetFetchResponseGroupTopic, scope func(*Part) bool) error {
 	for i := range ts {
 		for j := range ts[i].Partitions {
 			a := &ts[i].Partitions[j]
@@ -86,7 +86,7 @@ func (s *groupSync) translate(ctx context.Context, name string, ts []kmsg.Offset
 			}
 			a.LeaderEpoch = -1
 			if to := s.placed(name, p); to >= 0 {
-				at, err := s.places.physical(ctx, p.partKey, p.bounds.log, to)
+				at, err := s.o.Places.Physical(ctx, p.Key, p.bounds.Log, to)
 				if err != nil {
 					return err
 				}
@@ -95,11 +95,11 @@ func (s *groupSync) translate(ctx context.Context, name string, ts []kmsg.Offset
 					continue
 				}
 			}
-			v, err := s.places.virtual(ctx, p.partKey, p.bounds.log, a.Offset)
+			v, err := s.o.Places.Virtual(ctx, p.Key, p.bounds.Log, a.Offset)
 			if err != nil {
 				return err
 			}
-			a.Offset = min(v, p.bounds.end)
+			a.Offset = min(v, p.bounds.End)
 		}
 	}
 	return nil
@@ -107,26 +107,26 @@ func (s *groupSync) translate(ctx context.Context, name string, ts []kmsg.Offset
 
 // placed is the virtual offset at which a share group should be here; -1: it
 // has none on the source.
-func (s *groupSync) placed(name string, p *groupPart) int64 {
+func (s *Sync) placed(name string, p *Part) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i := range s.groups[name].entries {
-		if e := &s.groups[name].entries[i]; e.part == p && e.src.offset >= 0 {
-			return p.bounds.clamp(e.src).offset
+		if e := &s.groups[name].entries[i]; e.part == p && e.src.At >= 0 {
+			return p.bounds.clamp(e.src).At
 		}
 	}
 	return -1
 }
 
 // send commits a group's offsets on the destination.
-func (s *groupSync) send(ctx context.Context, g *group, list []groupCommit) []error {
+func (s *Sync) send(ctx context.Context, g *group, list []groupCommit) []error {
 	if !g.share {
 		return s.dst.commit(ctx, g.name, list)
 	}
 	moved := make([]groupCommit, len(list))
 	for i, c := range list {
-		p := s.find(c.topic, c.partition)
-		at, err := s.places.physical(ctx, c.partKey, p.bounds.log, c.offset)
+		p := s.find(c.Topic, c.Partition)
+		at, err := s.o.Places.Physical(ctx, c.Key, p.bounds.Log, c.At)
 		if err != nil {
 			errs := make([]error, len(list))
 			for j := range errs {
@@ -134,7 +134,7 @@ func (s *groupSync) send(ctx context.Context, g *group, list []groupCommit) []er
 			}
 			return errs
 		}
-		c.offset = at
+		c.At = at
 		moved[i] = c
 	}
 	return s.dst.alterShare(ctx, g.name, moved)

@@ -1,4 +1,4 @@
-package mirror
+package groups
 
 import (
 	"context"
@@ -10,8 +10,8 @@ import (
 
 // lastSync is a partition that waits to be STOPPED.
 type lastSync struct {
-	k    partKey
-	b    groupBounds
+	k    Key
+	b    Bounds
 	done chan error
 }
 
@@ -29,9 +29,9 @@ const (
 
 var errGroupsEnded = errors.New("the sync of group offsets has ended")
 
-// last syncs the groups' offsets of a partition that is about to be STOPPED with
+// Last syncs the groups' offsets of a partition that is about to be STOPPED with
 // these bounds, and returns when that is done or has taken too long.
-func (s *groupSync) last(ctx context.Context, k partKey, b groupBounds) error {
+func (s *Sync) Last(ctx context.Context, k Key, b Bounds) error {
 	ctx, cancel := context.WithTimeout(ctx, groupLastLimit)
 	defer cancel()
 	x := &lastSync{k, b, make(chan error, 1)}
@@ -41,7 +41,7 @@ func (s *groupSync) last(ctx context.Context, k partKey, b groupBounds) error {
 		s.cancel()
 	}
 	s.mu.Unlock()
-	s.wake.wake()
+	s.wakeUp()
 	select {
 	case err := <-x.done:
 		return err
@@ -54,7 +54,7 @@ func (s *groupSync) last(ctx context.Context, k partKey, b groupBounds) error {
 }
 
 // finish does the last syncs that are waited for.
-func (s *groupSync) finish(ctx context.Context) bool {
+func (s *Sync) finish(ctx context.Context) bool {
 	s.mu.Lock()
 	n := len(s.waiting)
 	s.mu.Unlock()
@@ -66,7 +66,7 @@ func (s *groupSync) finish(ctx context.Context) bool {
 	all := s.waiting
 	s.waiting = nil
 	s.mu.Unlock()
-	last := map[partKey]groupBounds{}
+	last := map[Key]Bounds{}
 	for _, x := range all {
 		last[x.k] = x.b
 	}

@@ -1,4 +1,4 @@
-package mirror
+package groups
 
 import (
 	"context"
@@ -23,9 +23,9 @@ const (
 	groupRetryTimeout = 10 * time.Second
 )
 
-// groupCluster is one side's groups: it asks coordinators itself, as kgo's own
+// cluster is one side's groups: it asks coordinators itself, as kgo's own
 // sharding would try a whole batch again for the sake of one group.
-type groupCluster struct {
+type cluster struct {
 	cl *kgo.Client
 
 	mu     sync.Mutex
@@ -39,7 +39,7 @@ type brokerAPIs struct {
 	share   bool // tells and sets where share groups are
 }
 
-func newGroupCluster(opts []kgo.Opt) (*groupCluster, error) {
+func newCluster(opts []kgo.Opt) (*cluster, error) {
 	v := kconn.ClientVersions()
 	// From v10 on topics have ids only, which all had to be looked up, also
 	// those of topics that are not mirrored.
@@ -49,10 +49,10 @@ func newGroupCluster(opts []kgo.Opt) (*groupCluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &groupCluster{cl: cl, coords: map[string]int32{}, apis: map[int32]brokerAPIs{}}, nil
+	return &cluster{cl: cl, coords: map[string]int32{}, apis: map[int32]brokerAPIs{}}, nil
 }
 
-func (c *groupCluster) close() { c.cl.Close() }
+func (c *cluster) close() { c.cl.Close() }
 
 // listedGroup is a group as a cluster lists it.
 type listedGroup struct {
@@ -62,7 +62,7 @@ type listedGroup struct {
 
 // list are the groups of all brokers that answer; missing says why some may be
 // missing, nil: none is. err: no broker answered.
-func (c *groupCluster) list(ctx context.Context) (groups map[string]listedGroup, missing, err error) {
+func (c *cluster) list(ctx context.Context) (groups map[string]listedGroup, missing, err error) {
 	groups = map[string]listedGroup{}
 	c.mu.Lock()
 	clear(c.apis) // brokers may have been up- or downgraded
@@ -95,7 +95,7 @@ func (c *groupCluster) list(ctx context.Context) (groups map[string]listedGroup,
 }
 
 // locate finds the coordinators of groups, or why not.
-func (c *groupCluster) locate(ctx context.Context, groups []string) (at map[int32][]string, failed map[string]error) {
+func (c *cluster) locate(ctx context.Context, groups []string) (at map[int32][]string, failed map[string]error) {
 	at, failed = map[int32][]string{}, map[string]error{}
 	var unknown []string
 	c.mu.Lock()
@@ -137,7 +137,7 @@ func (c *groupCluster) locate(ctx context.Context, groups []string) (at map[int3
 
 // forget drops a group's coordinator if an error says that it is another's, or
 // can't be reached.
-func (c *groupCluster) forget(group string, err error) {
+func (c *cluster) forget(group string, err error) {
 	var ke *kerr.Error
 	if errors.As(err, &ke) && !errors.Is(err, kerr.NotCoordinator) && !errors.Is(err, kerr.CoordinatorNotAvailable) {
 		return
@@ -148,7 +148,7 @@ func (c *groupCluster) forget(group string, err error) {
 }
 
 // offers tells what a broker can do.
-func (c *groupCluster) offers(ctx context.Context, broker int32) (brokerAPIs, error) {
+func (c *cluster) offers(ctx context.Context, broker int32) (brokerAPIs, error) {
 	c.mu.Lock()
 	b, ok := c.apis[broker]
 	c.mu.Unlock()
@@ -177,7 +177,7 @@ func (c *groupCluster) offers(ctx context.Context, broker int32) (brokerAPIs, er
 
 // offsets fetches the committed offsets of groups, many in a request, and hands
 // each group's to take, one at a time, or why there are none.
-func (c *groupCluster) offsets(ctx context.Context, groups []string, take func(string, []kmsg.OffsetFetchResponseGroupTopic, error)) {
+func (c *cluster) offsets(ctx context.Context, groups []string, take func(string, []kmsg.OffsetFetchResponseGroupTopic, error)) {
 	var mu sync.Mutex
 	tell := func(group string, topics []kmsg.OffsetFetchResponseGroupTopic, err error) {
 		switch {
@@ -201,7 +201,7 @@ func (c *groupCluster) offsets(ctx context.Context, groups []string, take func(s
 	_ = all.Wait()
 }
 
-func (c *groupCluster) fetchFrom(ctx context.Context, broker int32, groups []string, tell func(string, []kmsg.OffsetFetchResponseGroupTopic, error)) {
+func (c *cluster) fetchFrom(ctx context.Context, broker int32, groups []string, tell func(string, []kmsg.OffsetFetchResponseGroupTopic, error)) {
 	can, err := c.offers(ctx, broker)
 	if err != nil {
 		for _, g := range groups {
@@ -222,7 +222,7 @@ func (c *groupCluster) fetchFrom(ctx context.Context, broker int32, groups []str
 	_ = chunks.Wait()
 }
 
-func (c *groupCluster) fetchChunk(ctx context.Context, broker int32, groups []string, many bool, tell func(string, []kmsg.OffsetFetchResponseGroupTopic, error)) {
+func (c *cluster) fetchChunk(ctx context.Context, broker int32, groups []string, many bool, tell func(string, []kmsg.OffsetFetchResponseGroupTopic, error)) {
 	req := kmsg.NewPtrOffsetFetchRequest()
 	req.Group = groups[0]
 	if many {
@@ -269,29 +269,29 @@ func (c *groupCluster) fetchChunk(ctx context.Context, broker int32, groups []st
 
 // groupCommit is one partition of a commit.
 type groupCommit struct {
-	partKey
-	groupOffset
+	Key
+	Offset
 	meta *string
 }
 
 // commit commits a group's offsets as nobody's member, which brokers allow for
 // groups without members only. It gives one error for each, nil: committed.
-func (c *groupCluster) commit(ctx context.Context, group string, list []groupCommit) []error {
+func (c *cluster) commit(ctx context.Context, group string, list []groupCommit) []error {
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group, req.Generation = group, -1
 	topics := map[string]int{}
 	for i := range list {
 		x := &list[i]
-		ti, ok := topics[x.topic]
+		ti, ok := topics[x.Topic]
 		if !ok {
 			ti = len(req.Topics)
-			topics[x.topic] = ti
+			topics[x.Topic] = ti
 			t := kmsg.NewOffsetCommitRequestTopic()
-			t.Topic = x.topic
+			t.Topic = x.Topic
 			req.Topics = append(req.Topics, t)
 		}
 		p := kmsg.NewOffsetCommitRequestTopicPartition()
-		p.Partition, p.Offset, p.LeaderEpoch, p.Metadata = x.partition, x.offset, x.epoch, x.meta
+		p.Partition, p.Offset, p.LeaderEpoch, p.Metadata = x.Partition, x.At, x.Epoch, x.meta
 		req.Topics[ti].Partitions = append(req.Topics[ti].Partitions, p)
 	}
 	return c.change(ctx, group, list, func(broker int32, tell func(string, int32, error) bool) error {
@@ -314,7 +314,7 @@ func (c *groupCluster) commit(ctx context.Context, group string, list []groupCom
 // tells the outcome of each partition (tell says whether it is in list), or gives
 // an error that is of all. It isn't retried: whether it landed is seen in the next
 // cycle. The result is one error for each of list, nil: changed.
-func (c *groupCluster) change(ctx context.Context, group string, list []groupCommit, send func(broker int32, tell func(topic string, partition int32, err error) bool) error) []error {
+func (c *cluster) change(ctx context.Context, group string, list []groupCommit, send func(broker int32, tell func(topic string, partition int32, err error) bool) error) []error {
 	errs := make([]error, len(list))
 	fail := func(err error) []error {
 		c.forget(group, err)
@@ -327,14 +327,14 @@ func (c *groupCluster) change(ctx context.Context, group string, list []groupCom
 	if err := failed[group]; err != nil {
 		return fail(err)
 	}
-	place := map[partKey]int{}
+	place := map[Key]int{}
 	for i := range list {
-		place[list[i].partKey] = i
+		place[list[i].Key] = i
 		errs[i] = kerr.CoordinatorNotAvailable // until it is answered
 	}
 	for broker := range at {
 		err := send(broker, func(topic string, partition int32, err error) bool {
-			i, ok := place[partKey{topic, partition}]
+			i, ok := place[Key{topic, partition}]
 			if ok {
 				errs[i] = err
 			}
@@ -345,4 +345,20 @@ func (c *groupCluster) change(ctx context.Context, group string, list []groupCom
 		}
 	}
 	return errs
+}
+
+// errorCode is an error's name in metrics and in the log.
+func errorCode(err error) string {
+	if ke, ok := errors.AsType[*kerr.Error](err); ok {
+		return ke.Message
+	}
+	return kconn.Name(err)
+}
+
+// pause waits for d or the end of ctx.
+func pause(ctx context.Context, d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
 }

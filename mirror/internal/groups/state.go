@@ -1,4 +1,4 @@
-package mirror
+package groups
 
 import (
 	"cmp"
@@ -11,16 +11,16 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// groupEntry is what is remembered of a group's offset of one partition. There
+// entry is what is remembered of a group's offset of one partition. There
 // may be a million of them.
-type groupEntry struct {
-	part *groupPart
-	src  groupOffset // the newest one seen on the source
-	dst  groupOffset // and on the destination
+type entry struct {
+	part *Part
+	src  Offset // the newest one seen on the source
+	dst  Offset // and on the destination
 	// last is what was in step last, while ours says so.
 	last    syncedOffset
 	ours    bool
-	reason  GroupReason
+	reason  Reason
 	looked  int32   // cycle in which dst was read or written last, or before the one that found the entry
 	meta    uint64  // hash of the source's metadata
 	text    *string // the metadata, while it may have to be written
@@ -33,23 +33,23 @@ type groupEntry struct {
 // group is what is remembered of a group.
 type group struct {
 	name    string
-	share   bool        // a share group: its offsets are where its share partitions start
-	reason  GroupReason // of all of it; 0: each entry has its own
-	err     string      // the words behind a reason that needs some
+	share   bool   // a share group: its offsets are where its share partitions start
+	reason  Reason // of all of it; 0: each entry has its own
+	err     string // the words behind a reason that needs some
 	since   int64
-	entries []groupEntry // by groupPart.id
+	entries []entry // by Part.id
 }
 
-func (e *groupEntry) mark(r GroupReason, now time.Time) {
+func (e *entry) mark(r Reason, now time.Time) {
 	if e.reason != r {
 		e.reason, e.since = r, now.Unix()
 	}
-	if r == GroupSynced {
+	if r == Synced {
 		e.synced = now.Unix()
 	}
 }
 
-func (g *group) mark(r GroupReason, err error, now time.Time) {
+func (g *group) mark(r Reason, err error, now time.Time) {
 	if g.reason != r {
 		g.reason, g.since = r, now.Unix()
 	}
@@ -71,9 +71,9 @@ const (
 
 // settled tells whether nothing has to be looked at: the source's offset is what
 // was synced, whole, and nothing was cut since.
-func (e *groupEntry) settled(now time.Time) bool {
-	return e.reason == GroupSynced && e.ours && e.last.src == e.src && e.dst.offset == e.src.offset && e.text == nil &&
-		e.part.cut(e.looked, e.dst) < 0 && now.Unix()-e.checked < int64(groupRecheck/time.Second)
+func (e *entry) settled(now time.Time) bool {
+	return e.reason == Synced && e.ours && e.last.src == e.src && e.dst.At == e.src.At && e.text == nil &&
+		e.part.Cut(e.looked, e.dst) < 0 && now.Unix()-e.checked < int64(groupRecheck/time.Second)
 }
 
 var metaSeed = maphash.MakeSeed()
@@ -88,8 +88,8 @@ func metaHash(s *string) uint64 {
 // merge takes in what the source has of a group, of the partitions in scope.
 // What it has no more is an entry without offset until the group is looked at,
 // and is dropped then.
-func (g *group) merge(ts []kmsg.OffsetFetchResponseGroupTopic, find func(topic string, p int32) *groupPart, scope func(*groupPart) bool, cycle int32, now time.Time) {
-	var next []groupEntry
+func (g *group) merge(ts []kmsg.OffsetFetchResponseGroupTopic, find func(topic string, p int32) *Part, scope func(*Part) bool, cycle int32, now time.Time) {
+	var next []entry
 	for i := range ts {
 		for j := range ts[i].Partitions {
 			a := &ts[i].Partitions[j]
@@ -97,7 +97,7 @@ func (g *group) merge(ts []kmsg.OffsetFetchResponseGroupTopic, find func(topic s
 			if p == nil || !scope(p) {
 				continue
 			}
-			e := groupEntry{part: p, src: groupOffset{a.Offset, a.LeaderEpoch}, dst: noOffset, looked: cycle - 1, meta: metaHash(a.Metadata), since: now.Unix()}
+			e := entry{part: p, src: Offset{a.Offset, a.LeaderEpoch}, dst: noOffset, looked: cycle - 1, meta: metaHash(a.Metadata), since: now.Unix()}
 			if a.Metadata != nil && *a.Metadata != "" {
 				e.text = a.Metadata
 			}
@@ -107,13 +107,13 @@ func (g *group) merge(ts []kmsg.OffsetFetchResponseGroupTopic, find func(topic s
 			next = append(next, e)
 		}
 	}
-	byID := func(a, b groupEntry) int { return cmp.Compare(a.part.id, b.part.id) }
+	byID := func(a, b entry) int { return cmp.Compare(a.part.id, b.part.id) }
 	if !slices.IsSortedFunc(next, byID) {
 		slices.SortFunc(next, byID)
 	}
-	next = slices.CompactFunc(next, func(a, b groupEntry) bool { return a.part == b.part })
+	next = slices.CompactFunc(next, func(a, b entry) bool { return a.part == b.part })
 	i := 0
-	var kept []groupEntry
+	var kept []entry
 	for _, old := range g.entries {
 		if old.part.gone {
 			continue
@@ -136,7 +136,7 @@ func (g *group) merge(ts []kmsg.OffsetFetchResponseGroupTopic, find func(topic s
 			n.since, n.synced, n.checked, n.written = old.since, old.synced, old.checked, old.written
 		case !scope(old.part):
 			kept = append(kept, old)
-		case old.src.offset >= 0 && old.reason != GroupNull:
+		case old.src.At >= 0 && old.reason != Null:
 			old.src, old.text = noOffset, nil
 			kept = append(kept, old)
 		}
@@ -149,36 +149,36 @@ func (g *group) merge(ts []kmsg.OffsetFetchResponseGroupTopic, find func(topic s
 }
 
 // sourceReason sorts an error of the source.
-func sourceReason(err error) GroupReason {
+func sourceReason(err error) Reason {
 	if errors.Is(err, kerr.GroupAuthorizationFailed) || errors.Is(err, kerr.TopicAuthorizationFailed) {
-		return GroupDenied
+		return Denied
 	}
 	if errors.Is(err, errNoShareAPI) || errors.Is(err, kerr.InvalidRequest) { // the latter from a Lockstep in front of the source
-		return GroupShare
+		return Share
 	}
-	return GroupNoAnswer
+	return NoAnswer
 }
 
 // commitReason sorts an error of the destination.
-func commitReason(err error) GroupReason {
+func commitReason(err error) Reason {
 	switch {
 	case errors.Is(err, errNoShareAPI):
-		return GroupShare
+		return Share
 	case errors.Is(err, errNotPlaced):
-		return GroupNotReady
+		return NotReady
 	}
 	var ke *kerr.Error
 	if !errors.As(err, &ke) {
-		return GroupNoAnswerHere
+		return NoAnswerHere
 	}
 	switch {
 	case errors.Is(err, kerr.UnknownMemberID), errors.Is(err, kerr.IllegalGeneration), errors.Is(err, kerr.RebalanceInProgress),
 		errors.Is(err, kerr.FencedMemberEpoch), errors.Is(err, kerr.StaleMemberEpoch), errors.Is(err, kerr.NonEmptyGroup):
-		return GroupActive
+		return Active
 	case errors.Is(err, kerr.GroupAuthorizationFailed), errors.Is(err, kerr.TopicAuthorizationFailed):
-		return GroupDeniedHere
+		return DeniedHere
 	case ke.Retriable, errors.Is(err, kerr.CoordinatorNotAvailable), errors.Is(err, kerr.NotCoordinator):
-		return GroupNoAnswerHere
+		return NoAnswerHere
 	}
-	return GroupRefused
+	return Refused
 }

@@ -1,4 +1,4 @@
-package mirror
+package groups
 
 import (
 	"context"
@@ -8,36 +8,39 @@ import (
 	"sync"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// GroupOptions are a mirror's settings for consumer groups.
-type GroupOptions struct {
-	Filter   *TopicFilter // of group names
-	Interval time.Duration
+// Options connect a Sync to its mirror.
+type Options struct {
+	Mirror              string
+	Match               func(group string) bool
+	Interval            time.Duration
+	Source, Destination []kgo.Opt
+	Logger              *slog.Logger
+	Metrics             *Metrics
+	Look                func() map[Key]Look
+	Mine                func(k Key, last bool) bool
+	Places              Places
+	SourceID            func() string
 }
 
-// groupSync carries the offsets of a mirror's consumer groups over (DESIGN
+// Sync carries the offsets of a mirror's consumer groups over (DESIGN
 // §10): of the partitions that this instance owns, so that each is some
 // instance's, with bounds that are known here and a state that changes here.
 // One goroutine, run, does it; status is read from others.
-type groupSync struct {
-	o   GroupOptions
+type Sync struct {
+	o   Options
 	log *slog.Logger
-	met *groupMetrics
+	met *mirrorMetrics
 
-	src, dst *groupCluster
-	// look are the partitions that are ours now, each with its bounds or why it
-	// has none. mine tells whether one may still be written.
-	look   func() map[partKey]groupLook
-	mine   func(k partKey, last bool) bool
-	places ownLog        // where offsets are on the destination, for share groups
-	source func() string // the source's cluster id, "": not known
-	now    func() time.Time
+	src, dst *cluster
+	now      func() time.Time
 
-	cycles int32                   // run's own, from 1
-	topics map[string][]*groupPart // run's own, by partition number; nil where there is none
+	cycles int32              // run's own, from 1
+	topics map[string][]*Part // run's own, by partition number; nil where there is none
 	ids    int32
 	down   time.Time // when the source last didn't answer
 
@@ -47,28 +50,29 @@ type groupSync struct {
 	err     error     // of the newest cycle
 	waiting []*lastSync
 	cancel  context.CancelFunc // of the cycle under way
-	wake    wakeChan
+	wake    chan struct{}
 }
 
-type groupLook struct {
-	bounds groupBounds
-	why    GroupReason
+type Look struct {
+	Bounds Bounds
+	Why    Reason
 }
 
-func newGroupSync(o GroupOptions, src, dst []kgo.Opt, log *slog.Logger, met *groupMetrics) (*groupSync, error) {
-	s := &groupSync{o: o, log: log, met: met, now: time.Now, topics: map[string][]*groupPart{}, groups: map[string]*group{}, wake: make(wakeChan, 1)}
+func New(o Options) (*Sync, error) {
+	s := &Sync{o: o, log: o.Logger, met: o.Metrics.of(o.Mirror), now: time.Now, topics: map[string][]*Part{}, groups: map[string]*group{}, wake: make(chan struct{}, 1)}
 	var err error
-	if s.src, err = newGroupCluster(src); err != nil {
+	if s.src, err = newCluster(o.Source); err != nil {
 		return nil, err
 	}
-	if s.dst, err = newGroupCluster(dst); err != nil {
+	if s.dst, err = newCluster(o.Destination); err != nil {
 		s.src.close()
 		return nil, err
 	}
+	o.Metrics.add(o.Mirror, s)
 	return s, nil
 }
 
-func (s *groupSync) close() {
+func (s *Sync) Close() {
 	s.src.close()
 	s.dst.close()
 }
@@ -77,8 +81,8 @@ func (s *groupSync) close() {
 // after a cycle that failed.
 const groupsSoon = 5 * time.Second
 
-// run syncs until ctx ends.
-func (s *groupSync) run(ctx context.Context) error {
+// Run syncs until ctx ends.
+func (s *Sync) Run(ctx context.Context) error {
 	timer := time.NewTimer(min(s.o.Interval, time.Second))
 	defer timer.Stop()
 	for {
@@ -128,16 +132,16 @@ func (s *groupSync) run(ctx context.Context) error {
 
 // take takes in what was seen of each partition; in a last sync, only of those
 // given. mu is held.
-func (s *groupSync) take(looks map[partKey]groupLook, last map[partKey]groupBounds) (ready bool) {
+func (s *Sync) take(looks map[Key]Look, last map[Key]Bounds) (ready bool) {
 	if last != nil {
 		for k, b := range last {
-			s.part(k).look(b, 0, s.cycles)
+			s.part(k).Look(b, 0, s.cycles)
 		}
 		return true
 	}
 	for k, l := range looks {
-		s.part(k).look(l.bounds, l.why, s.cycles)
-		ready = ready || l.why == 0
+		s.part(k).Look(l.Bounds, l.Why, s.cycles)
+		ready = ready || l.Why == 0
 	}
 	for t, ps := range s.topics {
 		left := false
@@ -145,7 +149,7 @@ func (s *groupSync) take(looks map[partKey]groupLook, last map[partKey]groupBoun
 			if p == nil {
 				continue
 			}
-			if _, ok := looks[p.partKey]; !ok {
+			if _, ok := looks[p.Key]; !ok {
 				p.gone = true
 				ps[i] = nil
 				continue
@@ -159,21 +163,21 @@ func (s *groupSync) take(looks map[partKey]groupLook, last map[partKey]groupBoun
 	return ready
 }
 
-func (s *groupSync) part(k partKey) *groupPart {
-	if p := s.find(k.topic, k.partition); p != nil {
+func (s *Sync) part(k Key) *Part {
+	if p := s.find(k.Topic, k.Partition); p != nil {
 		return p
 	}
-	ps := s.topics[k.topic]
-	if n := int(k.partition) + 1; n > len(ps) {
-		ps = append(ps, make([]*groupPart, n-len(ps))...)
+	ps := s.topics[k.Topic]
+	if n := int(k.Partition) + 1; n > len(ps) {
+		ps = append(ps, make([]*Part, n-len(ps))...)
 	}
 	s.ids++
-	ps[k.partition] = &groupPart{partKey: k, id: s.ids}
-	s.topics[k.topic] = ps
-	return ps[k.partition]
+	ps[k.Partition] = &Part{Key: k, id: s.ids}
+	s.topics[k.Topic] = ps
+	return ps[k.Partition]
 }
 
-func (s *groupSync) find(topic string, p int32) *groupPart {
+func (s *Sync) find(topic string, p int32) *Part {
 	if ps := s.topics[topic]; p >= 0 && int(p) < len(ps) {
 		return ps[p]
 	}
@@ -183,12 +187,12 @@ func (s *groupSync) find(topic string, p int32) *groupPart {
 // cycle syncs once. last restricts it to partitions that are about to be
 // STOPPED, with their final bounds; source bounds how long the source is waited
 // for then. ready is false while there is no partition to sync.
-func (s *groupSync) cycle(ctx context.Context, last map[partKey]groupBounds, source func(context.Context) (context.Context, context.CancelFunc)) (ready bool, err error) {
+func (s *Sync) cycle(ctx context.Context, last map[Key]Bounds, source func(context.Context) (context.Context, context.CancelFunc)) (ready bool, err error) {
 	s.cycles++
 	began := s.now()
-	var looks map[partKey]groupLook
+	var looks map[Key]Look
 	if last == nil {
-		looks = s.look() // takes locks of others: mu is a leaf
+		looks = s.o.Look() // takes locks of others: mu is a leaf
 	}
 	s.mu.Lock()
 	ready = s.take(looks, last)
@@ -198,7 +202,7 @@ func (s *groupSync) cycle(ctx context.Context, last map[partKey]groupBounds, sou
 		s.tellDone(last, began)
 		return false, nil
 	}
-	inScope := func(p *groupPart) bool { return p.cycle == s.cycles }
+	inScope := func(p *Part) bool { return p.cycle == s.cycles }
 	here, hereMissing, err := s.dst.list(ctx)
 	if err != nil {
 		return true, fmt.Errorf("destination: %w", err)
@@ -230,7 +234,7 @@ func (s *groupSync) cycle(ctx context.Context, last map[partKey]groupBounds, sou
 	return true, nil
 }
 
-func (s *groupSync) tellDone(last map[partKey]groupBounds, began time.Time) {
+func (s *Sync) tellDone(last map[Key]Bounds, began time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if last == nil {
@@ -241,8 +245,8 @@ func (s *groupSync) tellDone(last map[partKey]groupBounds, began time.Time) {
 
 // fromSource takes in the source's commits, and says which groups have
 // something that is not settled.
-func (s *groupSync) fromSource(ctx context.Context, scope func(*groupPart) bool, here map[string]listedGroup, last bool) (todo []string, err error) {
-	meta, err := brokers(ctx, s.src.cl)
+func (s *Sync) fromSource(ctx context.Context, scope func(*Part) bool, here map[string]listedGroup, last bool) (todo []string, err error) {
+	meta, err := kadm.NewClient(s.src.cl).BrokerMetadata(ctx)
 	var listed map[string]listedGroup
 	var missing error
 	if err == nil {
@@ -253,7 +257,7 @@ func (s *groupSync) fromSource(ctx context.Context, scope func(*groupPart) bool,
 		return nil, err
 	}
 	s.down = time.Time{}
-	if id := s.source(); id != "" && id != meta.Cluster {
+	if id := s.o.SourceID(); id != "" && id != meta.Cluster {
 		return nil, fmt.Errorf("source.bootstrap leads to cluster %s, mirrored is %s: no group offsets are taken from it", meta.Cluster, id)
 	}
 	names := make([]string, 0, len(listed))
@@ -267,7 +271,7 @@ func (s *groupSync) fromSource(ctx context.Context, scope func(*groupPart) bool,
 	}
 	s.mu.Lock()
 	for name, l := range listed {
-		if name == Group || !s.o.Filter.Match(name) {
+		if !s.o.Match(name) {
 			continue
 		}
 		if g := s.groups[name]; g != nil && g.share != l.share {
@@ -326,7 +330,7 @@ func (s *groupSync) fromSource(ctx context.Context, scope func(*groupPart) bool,
 
 // unsettled marks what can't be synced now, and tells whether anything else is
 // not in step.
-func (g *group) unsettled(scope func(*groupPart) bool, now time.Time, active, all bool) bool {
+func (g *group) unsettled(scope func(*Part) bool, now time.Time, active, all bool) bool {
 	any := false
 	for i := range g.entries {
 		e := &g.entries[i]
@@ -338,28 +342,28 @@ func (g *group) unsettled(scope func(*groupPart) bool, now time.Time, active, al
 		case all || !e.settled(now):
 			any = true
 		default:
-			e.mark(GroupSynced, now)
+			e.mark(Synced, now)
 		}
 	}
 	return any
 }
 
 // inScope tells whether anything of the group is.
-func (g *group) inScope(scope func(*groupPart) bool) bool {
-	return slices.ContainsFunc(g.entries, func(e groupEntry) bool { return scope(e.part) })
+func (g *group) inScope(scope func(*Part) bool) bool {
+	return slices.ContainsFunc(g.entries, func(e entry) bool { return scope(e.part) })
 }
 
 // restAll marks everything, when there is no partition to sync.
-func (s *groupSync) restAll() {
+func (s *Sync) restAll() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, g := range s.groups {
-		g.entries = slices.DeleteFunc(g.entries, func(e groupEntry) bool { return e.part.gone })
-		g.unsettled(func(*groupPart) bool { return true }, s.now(), false, false)
+		g.entries = slices.DeleteFunc(g.entries, func(e entry) bool { return e.part.gone })
+		g.unsettled(func(*Part) bool { return true }, s.now(), false, false)
 	}
 }
 
-func (s *groupSync) group(name string) *group {
+func (s *Sync) group(name string) *group {
 	g := s.groups[name]
 	if g == nil {
 		g = &group{name: name}
@@ -369,7 +373,7 @@ func (s *groupSync) group(name string) *group {
 }
 
 // remembered are the groups with something in scope.
-func (s *groupSync) remembered(scope func(*groupPart) bool) []string {
+func (s *Sync) remembered(scope func(*Part) bool) []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var out []string
@@ -383,11 +387,11 @@ func (s *groupSync) remembered(scope func(*groupPart) bool) []string {
 
 // onlyHere are the groups that the source doesn't have, when a log was cut in
 // this cycle: their commits may stand above the cut (H13).
-func (s *groupSync) onlyHere(here map[string]listedGroup) []string {
+func (s *Sync) onlyHere(here map[string]listedGroup) []string {
 	cut := false
 	for _, ps := range s.topics {
 		for _, p := range ps {
-			if p != nil && p.reason == 0 && p.cycle == s.cycles && (p.bounds.exact || p.cutNow()) {
+			if p != nil && p.reason == 0 && p.cycle == s.cycles && (p.bounds.Exact || p.cutNow()) {
 				cut = true
 			}
 		}
@@ -399,7 +403,7 @@ func (s *groupSync) onlyHere(here map[string]listedGroup) []string {
 	defer s.mu.Unlock()
 	var out []string
 	for name, l := range here {
-		if s.groups[name] == nil && !l.share && name != Group && s.o.Filter.Match(name) {
+		if s.groups[name] == nil && !l.share && s.o.Match(name) {
 			out = append(out, name)
 		}
 	}
@@ -408,7 +412,7 @@ func (s *groupSync) onlyHere(here map[string]listedGroup) []string {
 
 // markActive marks the groups that have members on the destination: they are
 // left alone.
-func (s *groupSync) markActive(here map[string]listedGroup, scope func(*groupPart) bool) {
+func (s *Sync) markActive(here map[string]listedGroup, scope func(*Part) bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.now()
@@ -418,8 +422,15 @@ func (s *groupSync) markActive(here map[string]listedGroup, scope func(*groupPar
 		}
 		for i := range g.entries {
 			if e := &g.entries[i]; scope(e.part) && e.part.reason == 0 {
-				e.mark(GroupActive, now)
+				e.mark(Active, now)
 			}
 		}
+	}
+}
+
+func (s *Sync) wakeUp() {
+	select {
+	case s.wake <- struct{}{}:
+	default:
 	}
 }

@@ -1,4 +1,4 @@
-package mirror
+package groups
 
 import (
 	"context"
@@ -16,11 +16,11 @@ import (
 // shifted is a destination whose log has every record 100 offsets further on.
 type shifted struct{ err error }
 
-func (s *shifted) physical(_ context.Context, _ partKey, _ *epoch.Log, v int64) (int64, error) {
+func (s *shifted) Physical(_ context.Context, _ Key, _ *epoch.Log, v int64) (int64, error) {
 	return v + 100, s.err
 }
 
-func (s *shifted) virtual(_ context.Context, _ partKey, _ *epoch.Log, p int64) (int64, error) {
+func (s *shifted) Virtual(_ context.Context, _ Key, _ *epoch.Log, p int64) (int64, error) {
 	return p - 100, s.err
 }
 
@@ -47,8 +47,8 @@ type requester interface {
 func TestGroupShareSync(t *testing.T) {
 	r := newGroupRig(t, 1, "t")
 	log := &shifted{}
-	r.s.places = log
-	r.bounds("t", 0, func(b *groupBounds) { b.start = 10 })
+	r.s.o.Places = log
+	r.bounds("t", 0, func(b *Bounds) { b.Start = 10 })
 	src, dst := fakeClient(t, r.src), fakeClient(t, r.dst)
 	here := func(group string) int64 {
 		t.Helper()
@@ -72,7 +72,7 @@ func TestGroupShareSync(t *testing.T) {
 	require.EqualValues(t, 1100, here("high"))
 	require.EqualValues(t, -1, here("not-this"), "excluded")
 	st := r.state("s", "t", 0)
-	require.Equal(t, GroupSynced, st.Reason)
+	require.Equal(t, Synced, st.Reason)
 	require.EqualValues(t, 50, st.SourceOffset)
 	require.EqualValues(t, 50, st.DestinationOffset, "the source's offset for both")
 	require.EqualValues(t, 950, st.Lag)
@@ -85,11 +85,11 @@ func TestGroupShareSync(t *testing.T) {
 	alterShareAt(t, dst, "s", "t", 180) // it went on here
 	alterShareAt(t, src, "s", "t", 60)
 	r.cycle()
-	require.Equal(t, GroupMoved, r.state("s", "t", 0).Reason)
+	require.Equal(t, Moved, r.state("s", "t", 0).Reason)
 	require.EqualValues(t, 180, here("s"))
 	alterShareAt(t, src, "s", "t", 90) // the source passes it
 	r.cycle()
-	require.Equal(t, GroupSynced, r.state("s", "t", 0).Reason)
+	require.Equal(t, Synced, r.state("s", "t", 0).Reason)
 	require.EqualValues(t, 190, here("s"))
 	alterShareAt(t, src, "s", "t", 70) // the source's own goes back
 	r.cycle()
@@ -98,12 +98,12 @@ func TestGroupShareSync(t *testing.T) {
 	log.err = errors.New("no leader")
 	alterShareAt(t, src, "s", "t", 75)
 	r.cycle()
-	require.Equal(t, GroupNotReady, r.state("s", "t", 0).Reason)
+	require.Equal(t, NotReady, r.state("s", "t", 0).Reason)
 	require.Contains(t, r.state("s", "t", 0).Error, "no leader")
 	log.err = nil
 	r.clock = r.clock.Add(time.Minute)
 	r.cycle()
-	require.Equal(t, GroupSynced, r.state("s", "t", 0).Reason)
+	require.Equal(t, Synced, r.state("s", "t", 0).Reason)
 	require.EqualValues(t, 175, here("s"))
 
 	// A group of that name that is of another kind here, the other way round too.
@@ -113,7 +113,7 @@ func TestGroupShareSync(t *testing.T) {
 	r.commit(r.a, "another", "t", 0, 20, -1)
 	r.cycle()
 	for _, g := range []string{"other", "another"} {
-		require.Equal(t, GroupRefused, r.state(g, "t", 0).Reason, g)
+		require.Equal(t, Refused, r.state(g, "t", 0).Reason, g)
 		require.NotEmpty(t, r.state(g, "t", 0).Error, g)
 	}
 }

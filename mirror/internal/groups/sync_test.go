@@ -1,13 +1,12 @@
-package mirror
+package groups
 
 import (
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
+	"strings"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
@@ -19,15 +18,16 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/leaktest"
 )
 
 // groupRig is a group sync between two kfake clusters, with bounds by hand.
 type groupRig struct {
 	t        *testing.T
 	src, dst *kfake.Cluster
-	s        *groupSync
+	s        *Sync
 	a, b     *kadm.Client // of the source, of the destination
-	looks    map[partKey]groupLook
+	looks    map[Key]Look
 	looked   int
 	requests [2][128]atomic.Int64 // by side and key
 	clock    time.Time
@@ -35,7 +35,7 @@ type groupRig struct {
 
 func newGroupRig(t *testing.T, partitions int32, topics ...string) *groupRig {
 	t.Helper()
-	r := &groupRig{t: t, looks: map[partKey]groupLook{}, clock: time.Unix(1_800_000_000, 0)}
+	r := &groupRig{t: t, looks: map[Key]Look{}, clock: time.Unix(1_800_000_000, 0)}
 	var opts [2][]kgo.Opt
 	for i := range 2 {
 		c, err := kfake.NewCluster(kfake.NumBrokers(2), kfake.SeedTopics(partitions, topics...))
@@ -58,23 +58,25 @@ func newGroupRig(t *testing.T, partitions int32, topics ...string) *groupRig {
 	for _, topic := range topics {
 		for p := range partitions {
 			b := at(l, 1000)
-			r.looks[partKey{topic, p}] = groupLook{bounds: *b}
+			r.looks[Key{topic, p}] = Look{Bounds: *b}
 		}
 	}
-	filter, err := NewTopicFilter([]string{".*"}, []string{"not-.*"})
+	var err error
+	r.s, err = New(Options{
+		Mirror: "m", Match: func(g string) bool { return !strings.HasPrefix(g, "not-") }, Interval: time.Second,
+		Source: opts[0], Destination: opts[1], Logger: slog.New(slog.DiscardHandler), Metrics: NewMetrics(nil),
+	})
 	require.NoError(t, err)
-	r.s, err = newGroupSync(GroupOptions{Filter: filter, Interval: time.Second}, opts[0], opts[1], slog.New(slog.DiscardHandler), newGroupsMetrics(nil).of("m"))
-	require.NoError(t, err)
-	t.Cleanup(r.s.close)
+	t.Cleanup(r.s.Close)
 	r.s.now = func() time.Time { return r.clock }
-	r.s.source = func() string { return "" }
-	r.s.look = func() map[partKey]groupLook {
+	r.s.o.SourceID = func() string { return "" }
+	r.s.o.Look = func() map[Key]Look {
 		r.s.mu.Lock() // a leaf: the real one takes locks of partitions and owners
 		defer r.s.mu.Unlock()
 		r.looked += len(r.looks)
 		return r.looks
 	}
-	r.s.mine = func(partKey, bool) bool { return true }
+	r.s.o.Mine = func(Key, bool) bool { return true }
 	return r
 }
 
@@ -95,13 +97,13 @@ func (r *groupRig) cycle() {
 }
 
 // state is a group's offset as describe has it.
-func (r *groupRig) state(group, topic string, p int32) GroupStatus {
-	for _, x := range r.s.status("m", func(_, g, _ string) bool { return g == group }) {
+func (r *groupRig) state(group, topic string, p int32) Status {
+	for _, x := range r.s.Status("m", func(_, g, _ string) bool { return g == group }) {
 		if x.Topic == topic && x.Partition == p || x.Partition < 0 {
 			return x
 		}
 	}
-	return GroupStatus{}
+	return Status{}
 }
 
 func (r *groupRig) here(group, topic string, p int32) (int64, int32) {
@@ -118,10 +120,10 @@ func (r *groupRig) here(group, topic string, p int32) (int64, int32) {
 	return o.At, o.LeaderEpoch
 }
 
-func (r *groupRig) bounds(topic string, p int32, f func(*groupBounds)) {
-	k := partKey{topic, p}
+func (r *groupRig) bounds(topic string, p int32, f func(*Bounds)) {
+	k := Key{topic, p}
 	l := r.looks[k]
-	f(&l.bounds)
+	f(&l.Bounds)
 	r.looks[k] = l
 }
 
@@ -144,9 +146,9 @@ func TestGroupSync(t *testing.T) {
 	require.EqualValues(t, -1, at)
 	at, _ = r.here("ahead", "t", 0)
 	require.EqualValues(t, 7, at)
-	require.Equal(t, GroupMoved, r.state("ahead", "t", 0).Reason)
+	require.Equal(t, Moved, r.state("ahead", "t", 0).Reason)
 	st := r.state("g", "t", 0)
-	require.Equal(t, GroupSynced, st.Reason)
+	require.Equal(t, Synced, st.Reason)
 	require.EqualValues(t, 500, st.Lag)
 	require.Equal(t, r.clock, st.Synced)
 
@@ -155,14 +157,14 @@ func TestGroupSync(t *testing.T) {
 	r.cycle()
 	require.Equal(t, commits, r.requests[1][kmsg.OffsetCommit].Load(), "nothing changed: nothing is committed")
 	r.commit(r.a, "g", "t", 0, 501, 0)
-	r.bounds("t", 1, func(b *groupBounds) { b.end, b.position = 1500, 1500 })
+	r.bounds("t", 1, func(b *Bounds) { b.End, b.Position = 1500, 1500 })
 	r.cycle()
 	at, _ = r.here("g", "t", 0)
 	require.EqualValues(t, 501, at)
 	at, _ = r.here("g", "t", 1)
 	require.EqualValues(t, 1500, at)
 	require.Equal(t, commits+1, r.requests[1][kmsg.OffsetCommit].Load(), "one request for a group that changed")
-	r.s.groups, r.s.topics, r.s.cycles = map[string]*group{}, map[string][]*groupPart{}, 0
+	r.s.groups, r.s.topics, r.s.cycles = map[string]*group{}, map[string][]*Part{}, 0
 	r.cycle()
 	require.Equal(t, commits+1, r.requests[1][kmsg.OffsetCommit].Load(), "compared with the destination after a restart")
 
@@ -172,10 +174,10 @@ func TestGroupSync(t *testing.T) {
 	at, _ = r.here("g", "t", 0)
 	require.EqualValues(t, 100, at)
 	// OT-25: the log start moves above it.
-	r.bounds("t", 0, func(b *groupBounds) {
-		l := *b.log
+	r.bounds("t", 0, func(b *Bounds) {
+		l := *b.Log
 		l.Start = 600
-		b.log, b.start = &l, 600
+		b.Log, b.Start = &l, 600
 	})
 	r.commit(r.a, "g", "t", 1, 1500, 0)
 	r.commit(r.a, "g", "t", 0, 101, 0)
@@ -184,21 +186,21 @@ func TestGroupSync(t *testing.T) {
 	require.EqualValues(t, 600, at)
 	require.EqualValues(t, 400, r.state("g", "t", 0).Lag)
 	// STOPPED partitions are left alone, the others go on.
-	r.looks[partKey{"t", 0}] = groupLook{why: GroupStopped}
+	r.looks[Key{"t", 0}] = Look{Why: Stopped}
 	r.commit(r.a, "g", "t", 0, 700, 0)
 	r.commit(r.a, "g", "t", 1, 1501, 0)
-	r.bounds("t", 1, func(b *groupBounds) { b.end, b.position = 1600, 1600 })
+	r.bounds("t", 1, func(b *Bounds) { b.End, b.Position = 1600, 1600 })
 	r.cycle()
 	at, _ = r.here("g", "t", 0)
 	require.EqualValues(t, 600, at)
-	require.Equal(t, GroupStopped, r.state("g", "t", 0).Reason)
+	require.Equal(t, Stopped, r.state("g", "t", 0).Reason)
 	at, _ = r.here("g", "t", 1)
 	require.EqualValues(t, 1501, at)
 	// Its commit here expired, or was deleted: it comes back.
 	_, err := r.b.DeleteGroup(t.Context(), "zero")
 	require.NoError(t, err)
 	r.clock = r.clock.Add(groupRecheck + time.Second)
-	r.looks[partKey{"t", 0}] = groupLook{bounds: *atStart(t)}
+	r.looks[Key{"t", 0}] = Look{Bounds: *atStart(t)}
 	r.cycle()
 	at, _ = r.here("zero", "t", 0)
 	require.Zero(t, at)
@@ -216,7 +218,7 @@ func TestGroupSync(t *testing.T) {
 	require.Zero(t, r.state("zero", "t", 0))
 }
 
-func atStart(t *testing.T) *groupBounds {
+func atStart(t *testing.T) *Bounds {
 	return at(groupLog(t, epoch.Entry{Epoch: 0, Start: 0}), 1000)
 }
 
@@ -233,7 +235,7 @@ func TestGroupActiveHere(t *testing.T) {
 	r.cycle()
 	at, _ := r.here("g", "t", 0)
 	require.EqualValues(t, -1, at)
-	require.Equal(t, GroupActive, r.state("g", "t", 0).Reason)
+	require.Equal(t, Active, r.state("g", "t", 0).Reason)
 	member.Close()
 	eventually(t, "no member", func() bool {
 		gs, err := r.b.DescribeGroups(t.Context(), "g")
@@ -276,9 +278,9 @@ func TestGroupBadOnes(t *testing.T) {
 	refused := map[string]int16{"g11": kerr.GroupAuthorizationFailed.Code, "g12": kerr.RebalanceInProgress.Code, "g13": kerr.NotCoordinator.Code, "g14": kerr.OffsetMetadataTooLarge.Code}
 	r.refuse(refused)
 	r.cycle()
-	for g, want := range map[string]GroupReason{
-		"g1": GroupNull, "g2": GroupGarbled, "g3": GroupGarbled, "g4": GroupGarbled, "g5": GroupDenied, "g6": GroupNoAnswer, "g9": GroupEpochUnknown,
-		"g11": GroupDeniedHere, "g12": GroupActive, "g13": GroupNoAnswerHere, "g14": GroupRefused,
+	for g, want := range map[string]Reason{
+		"g1": Null, "g2": Garbled, "g3": Garbled, "g4": Garbled, "g5": Denied, "g6": NoAnswer, "g9": EpochUnknown,
+		"g11": DeniedHere, "g12": Active, "g13": NoAnswerHere, "g14": Refused,
 	} {
 		st := r.state(g, "t", 0)
 		require.Equal(t, want.String(), st.Reason.String(), g)
@@ -306,7 +308,7 @@ func TestGroupBadOnes(t *testing.T) {
 	at, _ := r.here("g5", "t", 0)
 	require.EqualValues(t, 105, at)
 	st := r.state("g5", "t", 0)
-	require.Equal(t, GroupDenied, st.Reason)
+	require.Equal(t, Denied, st.Reason)
 	require.Equal(t, r.clock, st.Synced)
 }
 
@@ -372,16 +374,16 @@ func TestGroupLastSync(t *testing.T) {
 	require.EqualValues(t, 1000, at0)
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	go func() { ended <- r.s.run(ctx) }()
+	go func() { ended <- r.s.Run(ctx) }()
 	defer func() { cancel(); require.NoError(t, <-ended) }()
-	final := func(end int64) groupBounds {
+	final := func(end int64) Bounds {
 		l, err := groupLog(t, epoch.Entry{Epoch: 0, Start: 0}).OpenNative(end, end+1, 0, 1000)
 		require.NoError(t, err)
-		return finalBounds(l)
+		return Final(l)
 	}
 	r.commit(r.a, "g", "t", 1, 400, 0)
 	r.commit(r.a, "late", "t", 1, 7, 0)
-	require.NoError(t, r.s.last(ctx, partKey{"t", 1}, final(900)))
+	require.NoError(t, r.s.Last(ctx, Key{"t", 1}, final(900)))
 	at1, _ := r.here("g", "t", 1)
 	require.EqualValues(t, 400, at1)
 	at1, _ = r.here("late", "t", 1)
@@ -389,7 +391,7 @@ func TestGroupLastSync(t *testing.T) {
 	// A commit above the final end comes down to it; the source is gone by now.
 	r.src.Close()
 	began := time.Now()
-	require.NoError(t, r.s.last(ctx, partKey{"t", 0}, final(1100)))
+	require.NoError(t, r.s.Last(ctx, Key{"t", 0}, final(1100)))
 	require.Less(t, time.Since(began), groupLastLimit)
 	at0, e := r.here("g", "t", 0)
 	require.EqualValues(t, 1100, at0, "the source's last known commit, up to the final end")
@@ -410,22 +412,22 @@ func testManyGroups(t *testing.T, groups int) {
 		_, err := r.a.CommitOffsets(t.Context(), name(i), os)
 		require.NoError(t, err)
 	}
-	count := func(f func()) (lookups int, reads, commits int64, cpu time.Duration) {
-		was, cpu0 := r.looked, cpuTime()
+	count := func(f func()) (lookups int, reads, commits int64, took time.Duration) {
+		was, began := r.looked, time.Now()
 		reads0 := r.requests[0][kmsg.OffsetFetch].Load() + r.requests[1][kmsg.OffsetFetch].Load()
 		commits0 := r.requests[1][kmsg.OffsetCommit].Load()
 		f()
 		return r.looked - was, r.requests[0][kmsg.OffsetFetch].Load() + r.requests[1][kmsg.OffsetFetch].Load() - reads0,
-			r.requests[1][kmsg.OffsetCommit].Load() - commits0, cpuTime() - cpu0
+			r.requests[1][kmsg.OffsetCommit].Load() - commits0, time.Since(began)
 	}
-	lookups, reads, commits, cpu := count(r.cycle)
-	t.Logf("first cycle: %d look-ups of bounds, %d reads, %d commits, CPU %v (kfake's included)", lookups, reads, commits, cpu)
+	lookups, reads, commits, took := count(r.cycle)
+	t.Logf("first cycle: %d look-ups of bounds, %d reads, %d commits, %v", lookups, reads, commits, took)
 	require.EqualValues(t, partitions, lookups)
 	require.EqualValues(t, groups, commits)
 	require.LessOrEqual(t, reads, int64(2*(groups/groupsAFetch)+2*2*(groups/groupsAtOnce+1)))
 
-	lookups, reads, commits, cpu = count(r.cycle)
-	t.Logf("nothing changed: %d look-ups of bounds, %d reads, %d commits, CPU %v", lookups, reads, commits, cpu)
+	lookups, reads, commits, took = count(r.cycle)
+	t.Logf("nothing changed: %d look-ups of bounds, %d reads, %d commits, %v", lookups, reads, commits, took)
 	require.EqualValues(t, partitions, lookups)
 	require.Zero(t, commits)
 	require.LessOrEqual(t, reads, int64(groups/groupsAFetch+2))
@@ -434,13 +436,13 @@ func testManyGroups(t *testing.T, groups int) {
 	for i := range changed {
 		r.commit(r.a, name(i*13), "t", int32(i), 500, 0)
 	}
-	lookups, reads, commits, cpu = count(r.cycle)
-	t.Logf("%d changed: %d look-ups of bounds, %d reads, %d commits, CPU %v", changed, lookups, reads, commits, cpu)
+	lookups, reads, commits, took = count(r.cycle)
+	t.Logf("%d changed: %d look-ups of bounds, %d reads, %d commits, %v", changed, lookups, reads, commits, took)
 	require.EqualValues(t, partitions, lookups)
 	require.EqualValues(t, changed, commits)
 	by, synced, _ := r.s.reasons()
 	require.Equal(t, groups, synced)
-	require.Equal(t, groups*int(partitions), by[GroupSynced])
+	require.Equal(t, groups*int(partitions), by[Synced])
 	at, _ := r.here(name(13), "t", 1)
 	require.EqualValues(t, 500, at)
 	at, _ = r.here(name(groups-1), "t", 99)
@@ -448,14 +450,6 @@ func testManyGroups(t *testing.T, groups int) {
 }
 
 func TestManyGroups(t *testing.T) { testManyGroups(t, 500) }
-
-func cpuTime() time.Duration {
-	var u syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-	}
-	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
-}
 
 // A process that was away knows nothing of what was set back meanwhile. On the source: whether the offset here is an old
 // one of its own or where the group is, can't be told, so it stays, and follows from where the source passes it. Here: it
@@ -466,7 +460,7 @@ func TestGroupSetBackWhileAway(t *testing.T) {
 		r.commit(r.a, g, "t", 0, 100, 0)
 	}
 	r.cycle()
-	r.s.groups, r.s.topics, r.s.cycles = map[string]*group{}, map[string][]*groupPart{}, 0 // another process
+	r.s.groups, r.s.topics, r.s.cycles = map[string]*group{}, map[string][]*Part{}, 0 // another process
 	r.commit(r.a, "source", "t", 0, 40, 0)
 	r.commit(r.b, "here", "t", 0, 40, 0)
 	stands := func(group string, want int64) {
@@ -475,17 +469,17 @@ func TestGroupSetBackWhileAway(t *testing.T) {
 		require.Equal(t, want, at)
 	}
 	r.cycle()
-	require.Equal(t, GroupMoved, r.state("source", "t", 0).Reason)
+	require.Equal(t, Moved, r.state("source", "t", 0).Reason)
 	stands("source", 100)
-	require.Equal(t, GroupSynced, r.state("here", "t", 0).Reason)
+	require.Equal(t, Synced, r.state("here", "t", 0).Reason)
 	stands("here", 100)
 	r.commit(r.a, "source", "t", 0, 99, 0)
 	r.cycle()
-	require.Equal(t, GroupMoved, r.state("source", "t", 0).Reason)
+	require.Equal(t, Moved, r.state("source", "t", 0).Reason)
 	stands("source", 100)
 	r.commit(r.a, "source", "t", 0, 101, 0)
 	r.cycle()
-	require.Equal(t, GroupSynced, r.state("source", "t", 0).Reason)
+	require.Equal(t, Synced, r.state("source", "t", 0).Reason)
 	stands("source", 101)
 	r.commit(r.a, "source", "t", 0, 50, 0) // now it was there
 	r.cycle()
@@ -527,9 +521,9 @@ func TestGroupShareNamed(t *testing.T) {
 	})
 	r.cycle()
 	require.Contains(t, r.state("shared", "", -1).Error, "AlterShareGroupOffsets")
-	require.Equal(t, GroupShare, r.state("shared", "", -1).Reason)
+	require.Equal(t, Share, r.state("shared", "", -1).Reason)
 	require.Equal(t, "share_group", r.state("shared", "", -1).Reason.String())
-	require.Equal(t, GroupSynced, r.state("g", "t", 0).Reason)
+	require.Equal(t, Synced, r.state("g", "t", 0).Reason)
 }
 
 // hookCtx calls f when its Done is asked for the nth time.
@@ -552,7 +546,7 @@ func (c hookCtx) Done() <-chan struct{} {
 func TestGroupCyclesGoOnAfterAStop(t *testing.T) {
 	r := newGroupRig(t, 1, "t")
 	looked := make(chan struct{}, 1)
-	r.s.look = func() map[partKey]groupLook {
+	r.s.o.Look = func() map[Key]Look {
 		select {
 		case looked <- struct{}{}:
 		default:
@@ -560,8 +554,8 @@ func TestGroupCyclesGoOnAfterAStop(t *testing.T) {
 		return r.looks
 	}
 	r.s.o.Interval = time.Millisecond
-	k := partKey{"t", 0}
-	x := &lastSync{k, r.looks[k].bounds, make(chan error, 1)}
+	k := Key{"t", 0}
+	x := &lastSync{k, r.looks[k].Bounds, make(chan error, 1)}
 	inner, cancel := context.WithCancel(t.Context())
 	var n atomic.Int32
 	n.Store(2) // the first is the select's that the timer ends
@@ -569,10 +563,10 @@ func TestGroupCyclesGoOnAfterAStop(t *testing.T) {
 		r.s.mu.Lock()
 		defer r.s.mu.Unlock()
 		r.s.waiting = append(r.s.waiting, x)
-		r.s.wake.wake()
+		r.s.wakeUp()
 	}}
 	ended := make(chan error, 1)
-	go func() { ended <- r.s.run(ctx) }()
+	go func() { ended <- r.s.Run(ctx) }()
 	require.NoError(t, <-x.done)
 	select {
 	case <-looked:
@@ -581,4 +575,19 @@ func TestGroupCyclesGoOnAfterAStop(t *testing.T) {
 	}
 	cancel()
 	require.NoError(t, <-ended)
+}
+
+func TestMain(m *testing.M) { leaktest.Main(m) }
+
+func fakeClient(t *testing.T, c *kfake.Cluster, o ...kgo.Opt) *kgo.Client {
+	t.Helper()
+	cl, err := kgo.NewClient(append(o, kgo.SeedBrokers(c.ListenAddrs()...), kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
+	require.NoError(t, err)
+	t.Cleanup(cl.Close)
+	return cl
+}
+
+func eventually(t *testing.T, what string, f func() bool) {
+	t.Helper()
+	require.Eventually(t, f, time.Minute, 10*time.Millisecond, what)
 }

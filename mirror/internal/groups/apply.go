@@ -1,4 +1,4 @@
-package mirror
+package groups
 
 import (
 	"context"
@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// groupJob is what has to be committed for one group.
-type groupJob struct {
+// job is what has to be committed for one group.
+type job struct {
 	g      *group
 	places []int // in g.entries
 	list   []groupCommit
@@ -17,7 +17,7 @@ type groupJob struct {
 
 // apply compares groups with the destination and commits what is not in step,
 // with one request for each group.
-func (s *groupSync) apply(ctx context.Context, names []string, scope func(*groupPart) bool, last bool) {
+func (s *Sync) apply(ctx context.Context, names []string, scope func(*Part) bool, last bool) {
 	for ; len(names) > 0; names = names[min(groupsAtOnce, len(names)):] {
 		s.applyTo(ctx, names[:min(groupsAtOnce, len(names))], scope, last)
 	}
@@ -26,8 +26,8 @@ func (s *groupSync) apply(ctx context.Context, names []string, scope func(*group
 // groupsAtOnce bounds the commits that wait to be sent.
 const groupsAtOnce = 1000
 
-func (s *groupSync) applyTo(ctx context.Context, names []string, scope func(*groupPart) bool, last bool) {
-	var jobs []groupJob
+func (s *Sync) applyTo(ctx context.Context, names []string, scope func(*Part) bool, last bool) {
+	var jobs []job
 	names, shares := s.byKind(names)
 	s.dst.offsets(ctx, names, func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
 		s.mu.Lock()
@@ -37,7 +37,7 @@ func (s *groupSync) applyTo(ctx context.Context, names []string, scope func(*gro
 			g = &group{name: name} // of the destination alone
 		}
 		if err != nil {
-			g.each(scope, func(e *groupEntry) { e.mark(commitReason(err), s.now()) })
+			g.each(scope, func(e *entry) { e.mark(commitReason(err), s.now()) })
 			g.err = err.Error()
 			return
 		}
@@ -54,7 +54,7 @@ func (s *groupSync) applyTo(ctx context.Context, names []string, scope func(*gro
 	_ = g.Wait()
 }
 
-func (g *group) each(scope func(*groupPart) bool, f func(*groupEntry)) {
+func (g *group) each(scope func(*Part) bool, f func(*entry)) {
 	for i := range g.entries {
 		if e := &g.entries[i]; scope(e.part) && e.part.reason == 0 {
 			f(e)
@@ -63,98 +63,98 @@ func (g *group) each(scope func(*groupPart) bool, f func(*groupEntry)) {
 }
 
 // decide compares a group with what stands on the destination. mu is held.
-func (s *groupSync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, scope func(*groupPart) bool, last bool) groupJob {
+func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, scope func(*Part) bool, last bool) job {
 	now := s.now()
 	type standing struct {
-		groupOffset
+		Offset
 		meta *string
 		code int16
 	}
-	found := make(map[*groupPart]standing, len(g.entries))
+	found := make(map[*Part]standing, len(g.entries))
 	for i := range ts {
 		for j := range ts[i].Partitions {
 			a := &ts[i].Partitions[j]
 			if p := s.find(ts[i].Topic, a.Partition); p != nil && scope(p) && p.reason == 0 {
-				found[p] = standing{groupOffset{a.Offset, a.LeaderEpoch}, a.Metadata, a.ErrorCode}
+				found[p] = standing{Offset{a.Offset, a.LeaderEpoch}, a.Metadata, a.ErrorCode}
 			}
 		}
 	}
 	if s.groups[g.name] == nil {
 		for p := range found {
-			g.entries = append(g.entries, groupEntry{part: p, src: noOffset, looked: s.cycles - 1, since: now.Unix()})
+			g.entries = append(g.entries, entry{part: p, src: noOffset, looked: s.cycles - 1, since: now.Unix()})
 		}
 	}
-	j := groupJob{g: g}
+	j := job{g: g}
 	for i := range g.entries {
 		e := &g.entries[i]
 		p := e.part
-		if !scope(p) || p.reason != 0 || !last && (e.reason == GroupDenied || e.reason == GroupNoAnswer) {
+		if !scope(p) || p.reason != 0 || !last && (e.reason == Denied || e.reason == NoAnswer) {
 			continue
 		}
 		at, ok := found[p]
 		switch {
 		case !ok:
-			at.groupOffset = noOffset
+			at.Offset = noOffset
 		case at.code != 0:
-			e.mark(GroupDeniedHere, now)
+			e.mark(DeniedHere, now)
 			continue
 		}
-		e.dst = at.groupOffset
+		e.dst = at.Offset
 		var before *syncedOffset
 		if e.ours {
 			before = &e.last
 		}
-		cut := p.cut(e.looked, e.dst)
+		cut := p.Cut(e.looked, e.dst)
 		if g.share {
 			cut = -1 // where it is was found in the log as it is now: never above a cut
 		}
-		d := decideGroup(e.src, e.dst, before, &p.bounds, cut)
-		if g.share && d.commit {
-			d.to.epoch = -1
-			d.commit = d.to != e.dst
+		d := Decide(e.src, e.dst, before, &p.bounds, cut)
+		if g.share && d.Commit {
+			d.To.Epoch = -1
+			d.Commit = d.To != e.dst
 		}
 		text := e.text
 		if text == nil && e.meta == metaHash(at.meta) {
 			text = at.meta
 		}
-		if d.reason == GroupSynced && !d.commit && !g.share { // share groups' don't expire
+		if d.Reason == Synced && !d.Commit && !g.share { // share groups' don't expire
 			stale := e.ours && now.Unix()-e.written >= int64(groupRewrite/time.Second)
 			if metaHash(at.meta) != e.meta && e.text != nil || stale {
-				d.commit = true
+				d.Commit = true
 			}
 		}
-		if !d.commit {
+		if !d.Commit {
 			e.looked = s.cycles
-			e.mark(d.reason, now)
-			if d.reason == GroupSynced {
-				e.inStep(now, d.to)
+			e.mark(d.Reason, now)
+			if d.Reason == Synced {
+				e.inStep(now, d.To)
 			}
 			continue
 		}
 		j.places = append(j.places, i)
-		j.list = append(j.list, groupCommit{p.partKey, d.to, text})
+		j.list = append(j.list, groupCommit{p.Key, d.To, text})
 	}
 	return j
 }
 
 // inStep notes that what stands on the destination is what the source's commit
 // comes to.
-func (e *groupEntry) inStep(now time.Time, dst groupOffset) {
+func (e *entry) inStep(now time.Time, dst Offset) {
 	e.dst, e.ours, e.text = dst, true, nil
 	e.last = syncedOffset{e.src, dst}
 	e.checked = now.Unix()
 	if e.written == 0 {
 		e.written = e.checked
 	}
-	e.mark(GroupSynced, now)
+	e.mark(Synced, now)
 }
 
 // commit writes what was decided, of what may still be written.
-func (s *groupSync) commit(ctx context.Context, j groupJob, last bool) {
+func (s *Sync) commit(ctx context.Context, j job, last bool) {
 	var list []groupCommit
 	var places []int
 	for i, c := range j.list {
-		if s.mine(c.partKey, last) {
+		if s.o.Mine(c.Key, last) {
 			list, places = append(list, c), append(places, j.places[i])
 		}
 	}
@@ -171,12 +171,12 @@ func (s *groupSync) commit(ctx context.Context, j groupJob, last bool) {
 		if err == nil {
 			e.looked = s.cycles
 			e.written = now.Unix()
-			e.inStep(now, list[i].groupOffset)
+			e.inStep(now, list[i].Offset)
 			continue
 		}
 		r := commitReason(err)
 		e.mark(r, now)
-		if r != GroupActive {
+		if r != Active {
 			failed = err
 		}
 	}

@@ -1,0 +1,215 @@
+package groups
+
+import (
+	"slices"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+)
+
+// Reason says what became of a group's offset of a partition, or of a
+// whole group: word in the log, metric label, and in describe.
+type Reason uint8
+
+// The reasons; all but Synced mean that nothing is committed.
+const (
+	Synced       Reason = iota + 1
+	Active              // it has members on the destination
+	Moved               // its commit here is ahead of the source's, and not by us
+	Stopped             // the partition is STOPPED or on the way there: clients write here
+	NotReady            // the partition's end is not known now: being aligned, or recovering
+	EpochUnknown        // the commit's leader epoch has not been mirrored yet
+	EndBehind           // the end known here lies below what was committed, and nothing was cut
+	Null                // the source has an offset of -1, or none any more
+	Garbled             // the source's offset or epoch can't be one
+	Denied              // no right to describe the group or topic on the source
+	DeniedHere          // no right to read or commit the group on the destination
+	NoAnswer            // the source's coordinator can't be asked
+	NoAnswerHere        // the destination's
+	Refused             // the destination refuses the commit; the error says why
+	Share               // a share group whose offsets one side doesn't tell, or doesn't let be set
+	reasonEnd
+)
+
+var reasonWords = [reasonEnd]string{
+	"", "synced", "active_here", "moved_here", "stopped", "not_mirroring", "epoch_unknown", "end_behind", "no_offset", "garbled_offset",
+	"denied_source", "denied_destination", "no_coordinator_source", "no_coordinator_destination", "refused", "share_group",
+}
+
+func (r Reason) String() string { return reasonWords[r] }
+
+// Offset is a committed offset; offset -1: there is none, epoch -1: it
+// carries none.
+type Offset struct {
+	At    int64
+	Epoch int32
+}
+
+var noOffset = Offset{-1, -1}
+
+// Bounds are what a cycle knows of a partition: looked up once, used for
+// all groups.
+type Bounds struct {
+	Log      *epoch.Log
+	Start    int64 // virtual log start
+	End      int64 // virtual end: of the last live batch
+	Position int64 // first source offset not mirrored, >= end
+	Verified int32 // a leader epoch of the source under which position was found on its branch; -1: none
+	Exact    bool  // end is final, re-read for STOPPED
+	Rebuild  Rebuild
+}
+
+// Rebuild is the newest switch to a log that was written anew (H15): what was
+// shown below at stayed, and gen was its open generation then.
+type Rebuild struct {
+	Done bool
+	Gen  int16
+	At   int64
+}
+
+// nativeCutOf finds where the newest closed native span was cut below its end,
+// and up to where it had reached: known from the ledger alone, as virtual and
+// physical offsets differ by a constant there. -1: it wasn't cut.
+func nativeCutOf(l *epoch.Log) (cut, upTo int64) {
+	for i := len(l.Spans) - 2; i >= 0; i-- {
+		if s, next := &l.Spans[i], &l.Spans[i+1]; s.Kind == epoch.Native {
+			if n := next.PStart - s.PStart; n > next.VStart-s.VStart {
+				return next.VStart, s.VStart + n
+			}
+			return -1, -1
+		}
+	}
+	return -1, -1
+}
+
+// cutSince is the lowest offset at which the log was cut below end, where it
+// ended at the time of old; -1: it wasn't. The spans of a log that was written
+// anew are no cuts.
+func cutSince(old, now *epoch.Log, end int64, anew Rebuild) int64 {
+	cut := int64(-1)
+	if old == nil || old == now {
+		return cut
+	}
+	for i := len(now.Spans) - 1; i >= 0; i-- {
+		s := &now.Spans[i]
+		if slices.ContainsFunc(old.Spans, func(o epoch.Span) bool { return o.Kind == s.Kind && o.Gen == s.Gen && o.PStart == s.PStart }) {
+			break
+		}
+		if anew.Done && s.Kind == epoch.Mirrored && s.Gen == anew.Gen {
+			if anew.At < end && (cut < 0 || anew.At < cut) {
+				cut = anew.At
+			}
+			break
+		}
+		if s.VStart < end {
+			cut = s.VStart
+		}
+	}
+	return cut
+}
+
+// valid holds a commit to the virtual log by its own epoch, as a consumer that
+// starts from it would (H13). ok is false while the epoch is not known here.
+func (b *Bounds) valid(c Offset) (_ Offset, ok bool) {
+	if c.Epoch < 0 {
+		return c, true
+	}
+	e, end := b.Log.EndOffsetFrom(c.Epoch, b.Start, b.Position)
+	if e >= 0 {
+		return Offset{min(c.At, end), e}, true
+	}
+	if c.Epoch <= b.Verified && c.At <= b.Position {
+		// An epoch in which the source has no record below our position, and the
+		// position was found on the branch of a later one: the commit's end of
+		// epoch lies at or above the position.
+		return Offset{c.At, b.Log.Chain.At(c.At - 1)}, true
+	}
+	return c, false
+}
+
+// clamp brings a valid commit into the range that is here.
+func (b *Bounds) clamp(c Offset) Offset {
+	off := max(b.Start, min(b.End, c.At))
+	e := c.Epoch
+	if off != c.At || e < 0 {
+		e = b.Log.Chain.At(max(off-1, b.Start)) // of what was read last, as consumers commit it
+	}
+	return Offset{off, e}
+}
+
+// above tells whether a commit found here stands on records that were cut: cut
+// is the lowest cut since the group was looked at, -1: none.
+func (b *Bounds) above(c Offset, cut int64) bool {
+	if b.Exact && c.At > b.End {
+		return true
+	}
+	if c.Epoch < 0 {
+		return cut >= 0 && c.At > cut
+	}
+	if cut >= 0 && c.At > cut && c.Epoch <= b.Log.Chain.At(cut-1) {
+		return true // what comes at the cut is of a later epoch, also if none has come yet
+	}
+	// One in the newest epoch and above the end known may be valid: either the
+	// end lags, or the next epoch to come will tell.
+	e, end := b.Log.EndOffsetFrom(c.Epoch, b.Start, b.Position)
+	return e >= 0 && c.At > end && c.Epoch != b.Log.Chain.Newest() ||
+		e < 0 && c.Epoch <= b.Log.MaxEpoch // it was here, and is not in the chain any more
+}
+
+// Decision is what to do about one group's offset of one partition.
+type Decision struct {
+	Commit bool
+	To     Offset
+	Reason Reason
+}
+
+// synced is what this process has committed, or found in step, the last time:
+// the source's commit then, and what stands on the destination for it.
+type syncedOffset struct{ src, dst Offset }
+
+// Decide decides about one group's offset of one partition:
+// the source's commit src, the destination's dst, what was synced before (nil:
+// not known), the partition's bounds, and the lowest cut since the group was
+// looked at (-1: none). It never moves a commit back but above a cut, or when
+// the source's own commit went back and the destination's is ours.
+func Decide(src, dst Offset, last *syncedOffset, b *Bounds, cut int64) Decision {
+	switch {
+	case src.At == -1:
+		if dst.At >= 0 && b.above(dst, cut) {
+			return Decision{Commit: true, To: b.cutDown(dst, cut), Reason: Synced}
+		}
+		return Decision{Reason: Null}
+	case src.At < 0 || src.At > epoch.MaxVirtualOffset || src.Epoch < -1:
+		return Decision{Reason: Garbled}
+	}
+	v, ok := b.valid(src)
+	if !ok {
+		return Decision{Reason: EpochUnknown}
+	}
+	to := b.clamp(v)
+	limited := to.At < src.At && to.At >= b.End // by the end, not by the branch
+	commit := Decision{Commit: true, To: to, Reason: Synced}
+	switch {
+	case dst == to:
+		return Decision{To: to, Reason: Synced}
+	case dst.At <= to.At, b.above(dst, cut):
+		return commit
+	case last == nil || dst != last.dst:
+		return Decision{Reason: Moved}
+	case src.At < last.src.At && !limited:
+		return commit
+	}
+	return Decision{Reason: EndBehind}
+}
+
+// cutDown is where a commit above a cut goes when the source has none: to the
+// cut (H13).
+func (b *Bounds) cutDown(c Offset, cut int64) Offset {
+	v, ok := b.valid(c)
+	if !ok || c.Epoch < 0 {
+		v.Epoch = -1
+	}
+	if cut >= 0 {
+		v.At = min(v.At, cut)
+	}
+	return b.clamp(v)
+}
