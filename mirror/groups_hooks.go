@@ -8,6 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
 // groupSync is a mirror's sync of consumer groups.
@@ -48,11 +49,20 @@ func (m *Manager) groupSyncOf(s *source) error {
 		Mirror: s.o.Name, Interval: s.o.Groups.Interval, Source: s.o.Source.Client, Destination: m.opts.Destination.Client,
 		Match:  func(name string) bool { return name != Group && s.o.Groups.Filter.Match(name) },
 		Logger: s.log, Metrics: m.groups, SourceID: s.cluster, Places: engineLogs{s},
+		Include: topicrules.Includes(s.o.Groups.Filter), Reach: s.groupReach, Notes: m.opts.View, PutNotes: m.opts.Writer.PutNotes,
+	}
+	o.Warn = func(texts []string) {
+		list := make([]Warning, len(texts))
+		for i, text := range texts {
+			list[i].Text = text
+		}
+		s.warn("groups", list...)
 	}
 	o.Look = func() map[groups.Key]groups.Look {
 		out := map[groups.Key]groups.Look{}
+		mine := m.owned.mine()
 		for _, p := range s.engine.all() {
-			if m.owned.has(ledger.PartitionOf(p.topic, p.partition)) {
+			if mine[ledger.PartitionOf(p.topic, p.partition)] {
 				b, why := p.groupBounds()
 				out[groups.Key{Topic: p.topic, Partition: p.partition}] = groups.Look{Bounds: b, Why: why}
 			}
@@ -61,15 +71,15 @@ func (m *Manager) groupSyncOf(s *source) error {
 	}
 	// A commit that is late must do no harm: what is not ours any more, or not
 	// mirrored any more, isn't written.
-	o.Mine = func(k groups.Key, last bool) bool {
+	o.Mine = func(k groups.Key, stopped bool) bool {
 		p := s.engine.Partition(k.Topic, k.Partition)
 		if p == nil || !m.owned.has(ledger.PartitionOf(k.Topic, k.Partition)) {
 			return false
 		}
-		if last {
-			return p.Status().State == epoch.StateStopping
-		}
 		_, why := p.groupBounds()
+		if stopped {
+			return why == groups.Stopped
+		}
 		return why == 0
 	}
 	g, err := groups.New(o)
@@ -84,11 +94,18 @@ func (m *Manager) groupSyncOf(s *source) error {
 // with l. It says whether to go on: after a sync the log is looked at again, as
 // that may have taken a while. What can't be done in time is let be.
 func (p *Partition) lastGroups(ctx context.Context, st *epoch.Stop, l *epoch.Log) bool {
-	if p.eng.LastGroups == nil || p.groupsDone == st || l.Open() == nil {
+	if p.eng.LastGroups == nil || p.groupsDone != nil && p.groupsDone.Opened == st.Opened || l.Open() == nil {
 		return true
 	}
-	p.groupsDone = st
-	if err := p.eng.LastGroups(ctx, partKey{p.topic, p.partition}, groupBounds{groups.Final(l)}); err != nil && ctx.Err() == nil {
+	if was := st.Book.Log.Open(); was == nil || was.Kind == epoch.Native {
+		return true // nothing was mirrored since clients last wrote here, so their commits stand
+	}
+	p.groupsDone = new(*st) // a copy, so that a span that is opened again gets another sync
+	final := groups.Final(l)
+	p.mu.Lock()
+	final.Refill = p.refill()
+	p.mu.Unlock()
+	if err := p.eng.LastGroups(ctx, partKey{p.topic, p.partition}, groupBounds{final}); err != nil && ctx.Err() == nil {
 		p.slog.Warn("group offsets are not synced up to the stop: what the last sync left stands", "err", err)
 	}
 	return false
@@ -103,12 +120,21 @@ func (p *Partition) groupBounds() (groups.Bounds, groups.Reason) {
 		return groups.Bounds{}, groups.NotReady
 	}
 	switch p.rec.State {
-	case epoch.StateStopped, epoch.StateStopping:
+	case epoch.StateStopped:
+		if left := p.rec.Left; left != nil && left.Offset >= 0 {
+			return groups.Local(&p.rec.Log, left.Offset), groups.Stopped
+		}
+		return groups.Bounds{}, groups.Stopped
+	case epoch.StateStopping:
 		return groups.Bounds{}, groups.Stopped
 	}
 	resting := p.everRan && (p.phase == phaseFailed || p.phase == phaseIdle && p.rec.State == epoch.StatePaused)
 	if p.phase != phaseRun && !resting || p.log.Open().Kind != epoch.Mirrored {
 		return groups.Bounds{}, groups.NotReady
+	}
+	refill := p.refill()
+	if p.tail.position < refill.To && (p.stats.sourceEnd < 0 || p.tail.position < p.stats.sourceEnd) {
+		return groups.Bounds{}, groups.NotReady // no group may be clamped to an end that is about to come back
 	}
 	if p.shadowing() { // what is shown is what counts, and stays up to the switch (H15)
 		if !p.prepared() {
@@ -116,10 +142,71 @@ func (p *Partition) groupBounds() (groups.Bounds, groups.Reason) {
 		}
 		l := &p.rec.Log
 		v := max(p.shown.VEnd, min(l.Start, p.shown.Position))
-		return groups.Bounds{Log: l, Start: l.Start, End: v, Position: max(p.shown.Position, v), Verified: -1, Rebuild: p.anew.rebuild()}, 0
+		return groups.Bounds{Log: l, Start: l.Start, End: v, Position: max(p.shown.Position, v), Verified: -1, Rebuild: p.anew.rebuild(), Refill: refill}, 0
 	}
 	v := max(p.tail.vEnd, min(p.log.Start, p.tail.position))
 	return groups.Bounds{
-		Log: p.log, Start: p.log.Start, End: v, Position: max(p.tail.position, v), Verified: p.stats.verified, Rebuild: p.anew.rebuild(),
+		Log: p.log, Start: p.log.Start, End: v, Position: max(p.tail.position, v), Verified: p.stats.verified, Rebuild: p.anew.rebuild(), Refill: refill,
 	}, 0
+}
+
+// refill is what the newest failback mirrors again at the same offsets. mu is held.
+func (p *Partition) refill() groups.Refill {
+	if c := p.rec.Cut; c != nil && c.Same > c.From {
+		return groups.Refill{From: c.From, To: c.Same}
+	}
+	return groups.Refill{}
+}
+
+// groupReach returns how far each partition of the mirror is (R9).
+func (s *source) groupReach() map[groups.Key]groups.Reach {
+	out, mine := map[groups.Key]groups.Reach{}, s.m.owned.mine()
+	selected := map[string]bool{}
+	s.m.opts.View.Each(func(e *ledger.Partition) {
+		if e.Record == nil || e.Record.Mirror != s.o.Name {
+			return
+		}
+		if _, ok := selected[e.Topic]; !ok {
+			selected[e.Topic] = s.o.Filter.Match(e.Topic)
+		}
+		if !selected[e.Topic] {
+			return
+		}
+		r := storedReach(e)
+		r.InHand, r.Mine = r.Stored, mine[e.Home]
+		if p := s.engine.Partition(e.Topic, e.Partition); p != nil && r.Mine && r.Motion != groups.Ended {
+			p.mu.Lock()
+			if p.everRan && p.phase != phaseAlign {
+				r.InHand = p.inHand()
+			}
+			p.mu.Unlock()
+		}
+		out[groups.Key{Topic: e.Topic, Partition: e.Partition}] = r
+	})
+	return out
+}
+
+// storedReach is what the ledger says about a partition's progress.
+func storedReach(e *ledger.Partition) groups.Reach {
+	rec := e.Record
+	r := groups.Reach{Stored: -1, StateEpoch: rec.StateEpoch}
+	if cp := e.Checkpoint; cp != nil && cp.Lineage == rec.Lineage && cp.StateEpoch >= rec.CutAt {
+		r.Stored = cp.Position
+	}
+	if c := e.Command; c != nil && c.Desired == epoch.StateStopped {
+		r.Stop = c.At.UnixNano()
+	}
+	switch {
+	case rec.State == epoch.StateStopped:
+		if r.Motion = groups.Ended; rec.Left != nil {
+			r.Stored = rec.Left.Offset
+		}
+	case rec.State == epoch.StateStopping:
+		r.Motion = groups.Ending
+	case rec.State == epoch.StatePaused, rec.State == epoch.StatePausing, rec.Shadow != nil:
+		r.Motion = groups.Resting
+	case rec.State != epoch.StateMirroring:
+		r.Motion = groups.Stalled
+	}
+	return r
 }

@@ -35,6 +35,7 @@ const (
 	GroupNoAnswerHere = GroupReason(groups.NoAnswerHere) // the destination's
 	GroupRefused      = GroupReason(groups.Refused)      // the destination refuses the commit; the error says why
 	GroupShare        = GroupReason(groups.Share)        // a share group whose offsets one side doesn't tell, or doesn't let be set
+	GroupOutputBehind = GroupReason(groups.OutputBehind) // the offset waits for records that the source had when it was read
 )
 
 func (r GroupReason) String() string { return groups.Reason(r).String() }
@@ -78,4 +79,10 @@ func (m *Manager) Groups(keep func(mirror, group, topic string) bool) []GroupSta
 		return cmp.Or(cmp.Compare(a.Mirror, b.Mirror), cmp.Compare(a.Group, b.Group), cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
 	return out
+}
+
+// LeavesGroups reports whether a mirror is configured not to sync group offsets.
+func (m *Manager) LeavesGroups(mirror string) bool {
+	s := m.source(mirror)
+	return s != nil && s.groups == nil
 }

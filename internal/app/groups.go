@@ -36,3 +36,10 @@ func (a *app) groups(keep func(mirror, group, topic string) bool) []control.Grou
 	}
 	return out
 }
+
+func (a *app) groupHooks() control.GroupHooks {
+	return control.GroupHooks{Off: func(mirror string) bool {
+		m := a.mirrors.manager()
+		return m != nil && m.LeavesGroups(mirror)
+	}}
+}

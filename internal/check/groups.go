@@ -10,11 +10,15 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/grouprights"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
 // groupsLookedAt bounds how many groups are tried.
 const groupsLookedAt = 200
+
+// groupsPolledInTime is how many groups of 100 partitions are polled in a second.
+const groupsPolledInTime = 200
 
 // groups looks for the rights on the consumer groups that are carried over.
 func (k *checker) groups(ctx context.Context, m *config.Mirror, src, dst *side) {
@@ -57,7 +61,19 @@ func (k *checker) groups(ctx context.Context, m *config.Mirror, src, dst *side) 
 			return kerr.ErrorForCode(resp.ErrorCode)
 		})
 	}
-	k.add(OK, m.Name, "groups", "consumer groups of the source that match: %d (those that the user may not describe are not among them)", all)
+	switch hidden, err := grouprights.Probe(ctx, src.cl, m.Groups.Include); {
+	case err != nil:
+		k.add(Warn, m.Name, "groups", "it is not known whether the source's user may describe groups: %v", err)
+	case len(hidden) > 0 && all == 0:
+		k.add(Fail, m.Name, "groups", "%s", hidden.Explain(all))
+	case len(hidden) > 0:
+		k.add(Warn, m.Name, "groups", "%s", hidden.Explain(all))
+	default:
+		k.add(OK, m.Name, "groups", "consumer groups of the source that match: %d", all)
+	}
+	if all > groupsPolledInTime && errors.Is(grouprights.MayFollow(ctx, src.cl), kerr.TopicAuthorizationFailed) {
+		k.add(Warn, m.Name, "groups", "%d groups are polled in turn, so their offsets may follow by more than a second: grant the source's user Read on topic %s", all, grouprights.OffsetsTopic)
+	}
 }
 
 func (k *checker) deniedGroups(m *config.Mirror, names []string, right, where string, try func(name string) error) {

@@ -17,16 +17,16 @@ type job struct {
 
 // apply compares groups with the destination and commits what is not in step,
 // with one request for each group.
-func (s *Sync) apply(ctx context.Context, names []string, scope func(*Part) bool, last bool) {
-	for ; len(names) > 0; names = names[min(groupsAtOnce, len(names)):] {
-		s.applyTo(ctx, names[:min(groupsAtOnce, len(names))], scope, last)
+func (s *Sync) apply(ctx context.Context, names []string, x pass) {
+	for ; len(names) > 0 && ctx.Err() == nil; names = names[min(groupsAtOnce, len(names)):] {
+		s.applyTo(ctx, names[:min(groupsAtOnce, len(names))], x)
 	}
 }
 
 // groupsAtOnce bounds the commits that wait to be sent.
 const groupsAtOnce = 1000
 
-func (s *Sync) applyTo(ctx context.Context, names []string, scope func(*Part) bool, last bool) {
+func (s *Sync) applyTo(ctx context.Context, names []string, x pass) {
 	var jobs []job
 	names, shares := s.byKind(names)
 	s.dst.offsets(ctx, names, func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
@@ -37,33 +37,33 @@ func (s *Sync) applyTo(ctx context.Context, names []string, scope func(*Part) bo
 			g = &group{name: name} // of the destination alone
 		}
 		if err != nil {
-			g.each(scope, func(e *entry) { e.mark(commitReason(err), s.now()) })
+			g.each(x.scope, func(e *entry) { e.mark(commitReason(err), s.now()) })
 			g.err = err.Error()
 			return
 		}
-		if j := s.decide(g, ts, scope, last); len(j.list) > 0 {
+		if j := s.decide(g, ts, x); len(j.list) > 0 {
 			jobs = append(jobs, j)
 		}
 	})
-	jobs = append(jobs, s.applyShares(ctx, shares, scope, last)...)
+	jobs = append(jobs, s.applyShares(ctx, shares, x)...)
 	var g errgroup.Group
 	g.SetLimit(groupCommits)
 	for _, j := range jobs {
-		g.Go(func() error { s.commit(ctx, j, last); return nil })
+		g.Go(func() error { s.commit(ctx, j); return nil })
 	}
 	_ = g.Wait()
 }
 
 func (g *group) each(scope func(*Part) bool, f func(*entry)) {
 	for i := range g.entries {
-		if e := &g.entries[i]; scope(e.part) && e.part.reason == 0 {
+		if e := &g.entries[i]; scope(e.part) {
 			f(e)
 		}
 	}
 }
 
 // decide compares a group with what stands on the destination. mu is held.
-func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, scope func(*Part) bool, last bool) job {
+func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass) job {
 	now := s.now()
 	type standing struct {
 		Offset
@@ -74,21 +74,21 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, scope f
 	for i := range ts {
 		for j := range ts[i].Partitions {
 			a := &ts[i].Partitions[j]
-			if p := s.find(ts[i].Topic, a.Partition); p != nil && scope(p) && p.reason == 0 {
+			if p := s.find(ts[i].Topic, a.Partition); p != nil && x.scope(p) {
 				found[p] = standing{Offset{a.Offset, a.LeaderEpoch}, a.Metadata, a.ErrorCode}
 			}
 		}
 	}
 	if s.groups[g.name] == nil {
 		for p := range found {
-			g.entries = append(g.entries, entry{part: p, src: noOffset, looked: s.cycles - 1, since: now.Unix()})
+			g.entries = append(g.entries, newEntry(p, s.cycles, now))
 		}
 	}
 	j := job{g: g}
 	for i := range g.entries {
 		e := &g.entries[i]
 		p := e.part
-		if !scope(p) || p.reason != 0 || !last && (e.reason == Denied || e.reason == NoAnswer) {
+		if !x.scope(p) {
 			continue
 		}
 		at, ok := found[p]
@@ -99,25 +99,13 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, scope f
 			e.mark(DeniedHere, now)
 			continue
 		}
-		e.dst = at.Offset
-		var before *syncedOffset
-		if e.ours {
-			before = &e.last
-		}
-		cut := p.Cut(e.looked, e.dst)
-		if g.share {
-			cut = -1 // where it is was found in the log as it is now: never above a cut
-		}
-		d := Decide(e.src, e.dst, before, &p.bounds, cut)
-		if g.share && d.Commit {
-			d.To.Epoch = -1
-			d.Commit = d.To != e.dst
-		}
+		e.dst, e.compared = at.Offset, true
+		d := s.decideEntry(g, e, x.force)
 		text := e.text
 		if text == nil && e.meta == metaHash(at.meta) {
 			text = at.meta
 		}
-		if d.Reason == Synced && !d.Commit && !g.share { // share groups' don't expire
+		if d.Reason == Synced && !d.Commit && !g.share && !p.bounds.Local { // offsets of share groups don't expire
 			stale := e.ours && now.Unix()-e.written >= int64(groupRewrite/time.Second)
 			if metaHash(at.meta) != e.meta && e.text != nil || stale {
 				d.Commit = true
@@ -131,10 +119,41 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, scope f
 			}
 			continue
 		}
+		e.text = text
+		if s.here.groups[g.name].active {
+			e.mark(Active, now)
+			continue
+		}
 		j.places = append(j.places, i)
 		j.list = append(j.list, groupCommit{p.Key, d.To, text})
 	}
 	return j
+}
+
+// decideEntry decides about an offset by what was last seen on both sides.
+func (s *Sync) decideEntry(g *group, e *entry, force bool) Decision {
+	p := e.part
+	var before *syncedOffset
+	if e.ours {
+		before = &e.last
+	}
+	cut := p.Cut(e.looked, e.dst)
+	if g.share {
+		cut = -1 // its offset was looked up in the log as it is now
+	}
+	d := Decide(e.src, e.dst, before, &p.bounds, cut)
+	if end, ok := s.gate.ends[p.Key]; ok && d.Reason == EpochUnknown && end.epoch >= 0 && e.src.Epoch > end.epoch && e.src.At > end.offset {
+		// The source has neither the offset nor the epoch, so waiting would not help.
+		d = Decide(Offset{e.src.At, -1}, e.dst, before, &p.bounds, cut)
+	}
+	if force && p.bounds.Local && d.Reason == Moved && e.dst.At < d.To.At {
+		d.Commit, d.Reason = true, Synced
+	}
+	if g.share && d.Commit {
+		d.To.Epoch = -1
+		d.Commit = d.To != e.dst
+	}
+	return d
 }
 
 // inStep notes that what stands on the destination is what the source's commit
@@ -150,17 +169,20 @@ func (e *entry) inStep(now time.Time, dst Offset) {
 }
 
 // commit writes what was decided, of what may still be written.
-func (s *Sync) commit(ctx context.Context, j job, last bool) {
+func (s *Sync) commit(ctx context.Context, j job) {
 	var list []groupCommit
 	var places []int
 	for i, c := range j.list {
-		if s.o.Mine(c.Key, last) {
+		if s.o.Mine(c.Key, j.g.entries[j.places[i]].part.stopped) {
 			list, places = append(list, c), append(places, j.places[i])
 		}
 	}
 	if len(list) == 0 || ctx.Err() != nil {
 		return
 	}
+	// A commit that was given up could land after the next one, so a stop waits for it.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askLimit)
+	defer cancel()
 	errs := s.send(ctx, j.g, list)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -181,10 +203,13 @@ func (s *Sync) commit(ctx context.Context, j job, last bool) {
 		}
 	}
 	s.met.commits.Inc()
+	before := j.g.err
 	j.g.err = ""
 	if failed != nil {
 		j.g.err = failed.Error()
 		s.met.errors.WithLabelValues(s.met.mirror, errorCode(failed)).Inc()
+	}
+	if failed != nil && j.g.err != before {
 		s.log.Warn("group offsets not committed on the destination", "group", j.g.name, "reason", commitReason(failed), "err", failed)
 	}
 }

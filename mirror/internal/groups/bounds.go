@@ -16,31 +16,56 @@ type groupCut struct {
 // one, at the lowest offset of them.
 const cutsKept = 16
 
-// Part is a partition over the cycles: its bounds, looked up once in each,
-// and where its log was cut between them.
+// Part is a partition over the cycles: its newest bounds, and where its log was
+// cut between them.
 type Part struct {
 	Key
-	id     int32 // the order of a group's entries
-	gone   bool  // not this instance's any more
+	id     int32 // orders a group's entries
+	gone   bool  // another instance owns it now
 	bounds Bounds
-	reason Reason     // why it has no bounds now; 0: it has
-	cycle  int32      // of bounds and reason
-	seen   *epoch.Log // of the newest look that had bounds
-	end    int64      // and its position
+	reason Reason // why it is not synced now, or 0
+	since  int64  // when reason was set, in Unix seconds
+
+	cycle int32 // of the newest look
+	began int32 // the cycle from which the source's commits have been followed
+	moved int32 // the cycle in which the bounds last changed
+
+	seen   *epoch.Log // of the newest look while it was mirrored
+	end    int64      // the position then
 	cuts   []groupCut
+	refill Refill // the newest one that was applied to a cut
+
+	stopped  bool // the last sync is done, so the source's commits no longer count
+	report   *report
+	answered int64 // Seq of the newest request that was answered
 }
+
+// local reports whether the partition is STOPPED and takes local writes.
+func (p *Part) local() bool { return p.stopped && p.reason == Stopped && p.bounds.Local }
 
 // Look takes in a partition's bounds.
 func (p *Part) Look(b Bounds, why Reason, cycle int32) {
 	p.reason, p.cycle = why, cycle
+	if b.Local {
+		p.bounds, p.stopped = b, true
+	}
 	if why != 0 {
 		return
 	}
-	p.bounds = b
+	if b != p.bounds {
+		p.bounds, p.moved = b, cycle
+	}
 	at, upTo := cutSince(p.seen, b.Log, p.end, b.Rebuild), int64(-1)
-	if p.seen == nil {
+	if p.seen == nil || at < 0 && p.stopped && !b.Exact {
 		at, upTo = nativeCutOf(b.Log)
 	}
+	if p.stopped && !b.Exact {
+		p.stopped, p.began, p.report = false, cycle, nil
+	}
+	if r := b.Refill; at >= 0 && r != p.refill && r.From <= at && at < r.To {
+		at = r.To
+	}
+	p.refill = b.Refill
 	if at >= 0 {
 		p.cuts = append(p.cuts, groupCut{at, upTo, cycle})
 		if len(p.cuts) > cutsKept {
@@ -62,14 +87,20 @@ func (p *Part) Cut(looked int32, dst Offset) int64 {
 	return cut
 }
 
-// Final are those of a partition that is about to be STOPPED with this
+// Final returns the bounds of a partition that is about to be STOPPED with this
 // log.
 func Final(l *epoch.Log) Bounds {
 	end := max(l.Open().VStart, l.Start)
 	return Bounds{Log: l, Start: l.Start, End: end, Position: end, Verified: -1, Exact: true}
 }
 
-// cutNow tells whether this cycle found a cut.
+// Local returns the bounds of a partition that was STOPPED at the source offset end.
+func Local(l *epoch.Log, end int64) Bounds {
+	end = max(end, l.Start)
+	return Bounds{Log: l, Start: l.Start, End: end, Position: end, Verified: -1, Local: true}
+}
+
+// cutNow reports whether this cycle found a cut.
 func (p *Part) cutNow() bool {
 	return len(p.cuts) > 0 && p.cuts[len(p.cuts)-1].cycle == p.cycle
 }

@@ -27,12 +27,13 @@ const (
 	NoAnswerHere        // the destination's
 	Refused             // the destination refuses the commit; the error says why
 	Share               // a share group whose offsets one side doesn't tell, or doesn't let be set
+	OutputBehind        // the offset waits for records that the source had when it was read (R9)
 	reasonEnd
 )
 
 var reasonWords = [reasonEnd]string{
 	"", "synced", "active_here", "moved_here", "stopped", "not_mirroring", "epoch_unknown", "end_behind", "no_offset", "garbled_offset",
-	"denied_source", "denied_destination", "no_coordinator_source", "no_coordinator_destination", "refused", "share_group",
+	"denied_source", "denied_destination", "no_coordinator_source", "no_coordinator_destination", "refused", "share_group", "output_behind",
 }
 
 func (r Reason) String() string { return reasonWords[r] }
@@ -55,8 +56,14 @@ type Bounds struct {
 	Position int64 // first source offset not mirrored, >= end
 	Verified int32 // a leader epoch of the source under which position was found on its branch; -1: none
 	Exact    bool  // end is final, re-read for STOPPED
+	Local    bool  // the partition is STOPPED, and offsets above End are local records
 	Rebuild  Rebuild
+	Refill   Refill
 }
+
+// Refill is a stretch that a failback cut although both clusters had it. It is
+// mirrored again at the same offsets, so groups inside it keep theirs (R7).
+type Refill struct{ From, To int64 }
 
 // Rebuild is the newest switch to a log that was written anew (H15): what was
 // shown below at stayed, and gen was its open generation then.
@@ -117,11 +124,12 @@ func (b *Bounds) valid(c Offset) (_ Offset, ok bool) {
 	if e >= 0 {
 		return Offset{min(c.At, end), e}, true
 	}
-	if c.Epoch <= b.Verified && c.At <= b.Position {
+	if c.Epoch <= b.Verified {
 		// An epoch in which the source has no record below our position, and the
 		// position was found on the branch of a later one: the commit's end of
 		// epoch lies at or above the position.
-		return Offset{c.At, b.Log.Chain.At(c.At - 1)}, true
+		at := min(c.At, b.Position)
+		return Offset{at, b.Log.Chain.At(at - 1)}, true
 	}
 	return c, false
 }
@@ -174,7 +182,7 @@ type syncedOffset struct{ src, dst Offset }
 func Decide(src, dst Offset, last *syncedOffset, b *Bounds, cut int64) Decision {
 	switch {
 	case src.At == -1:
-		if dst.At >= 0 && b.above(dst, cut) {
+		if !b.Local && dst.At >= 0 && b.above(dst, cut) {
 			return Decision{Commit: true, To: b.cutDown(dst, cut), Reason: Synced}
 		}
 		return Decision{Reason: Null}
@@ -186,6 +194,9 @@ func Decide(src, dst Offset, last *syncedOffset, b *Bounds, cut int64) Decision 
 		return Decision{Reason: EpochUnknown}
 	}
 	to := b.clamp(v)
+	if b.Local {
+		return decideLocal(to, dst, last)
+	}
 	limited := to.At < src.At && to.At >= b.End // by the end, not by the branch
 	commit := Decision{Commit: true, To: to, Reason: Synced}
 	switch {
@@ -212,4 +223,16 @@ func (b *Bounds) cutDown(c Offset, cut int64) Offset {
 		v.At = min(v.At, cut)
 	}
 	return b.clamp(v)
+}
+
+// decideLocal decides for a STOPPED partition, where a commit made here wins.
+// If it is not known what the stop left here, the group only moves forward.
+func decideLocal(to, dst Offset, last *syncedOffset) Decision {
+	switch {
+	case dst.At == to.At, last != nil && last.dst.At == to.At:
+		return Decision{To: to, Reason: Synced}
+	case last != nil && dst.At == last.dst.At, last == nil && dst.At < to.At:
+		return Decision{Commit: true, To: to, Reason: Synced}
+	}
+	return Decision{To: to, Reason: Moved}
 }

@@ -58,6 +58,7 @@ func TestGroupDecisions(t *testing.T) {
 		{"H13 (ii): an epoch of here that was cut", noOffset, Offset{600, 6}, nil, at(cutLog, 800), 500, Decision{true, Offset{500, 4}, Synced}},
 		{"epoch not mirrored yet", Offset{1040, 9}, noOffset, nil, at(l, 1040), -1, Decision{Reason: EpochUnknown}},
 		{"OT-09: an epoch without records, position checked under it", Offset{1040, 9}, noOffset, nil, verified, -1, Decision{true, Offset{1040, 6}, Synced}},
+		{"above the end in an epoch without records", Offset{2000, 9}, noOffset, nil, verified, -1, Decision{true, Offset{1040, 6}, Synced}},
 		{"OT-11: null", noOffset, noOffset, nil, at(l, 1040), -1, Decision{Reason: Null}},
 		{"garbled", Offset{-7, 4}, noOffset, nil, at(l, 1040), -1, Decision{Reason: Garbled}},
 		{"PX-077: the epoch that a group with a broken coordinator had", Offset{7, math.MinInt32}, noOffset, nil, at(l, 1040), -1, Decision{Reason: Garbled}},
@@ -103,6 +104,24 @@ func TestH13CutOfNativeSpan(t *testing.T) {
 	r.Look(*at(back, 140), 0, 3)
 	require.EqualValues(t, 105, r.Cut(1, Offset{120, -1}), "until the group was looked at")
 	require.EqualValues(t, -1, r.Cut(2, Offset{120, -1}))
+}
+
+// A failback cuts to 80 for a transaction's sake, although both clusters agree up to 100.
+func TestR7GroupsInsideTheRefillStay(t *testing.T) {
+	l := groupLog(t, epoch.Entry{Epoch: 4, Start: 0})
+	back, err := l.CutLive(80, 131, 1, 1)
+	require.NoError(t, err)
+	b := at(back.WithEpoch(1004, 100), 140)
+	b.Refill = Refill{From: 80, To: 100}
+	var p Part
+	p.Look(*at(l, 120), 0, 1)
+	p.Look(*b, 0, 2)
+	for _, e := range []int32{-1, 4} {
+		inside, above := Offset{95, e}, Offset{110, e}
+		require.False(t, Decide(noOffset, inside, nil, b, p.Cut(1, inside)).Commit)
+		require.False(t, Decide(Offset{90, 4}, inside, nil, b, p.Cut(1, inside)).Commit)
+		require.Equal(t, Decision{true, Offset{100, 4}, Synced}, Decide(noOffset, above, nil, b, p.Cut(1, above)))
+	}
 }
 
 // groupWorld is a source log that loses tails to unclean elections, a mirror

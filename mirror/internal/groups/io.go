@@ -26,7 +26,8 @@ const (
 // cluster is one side's groups: it asks coordinators itself, as kgo's own
 // sharding would try a whole batch again for the sake of one group.
 type cluster struct {
-	cl *kgo.Client
+	cl      *kgo.Client
+	leaders map[Key]int32 // belongs to the goroutine that runs the cycles
 
 	mu     sync.Mutex
 	coords map[string]int32     // where a group's coordinator is
@@ -49,7 +50,7 @@ func newCluster(opts []kgo.Opt) (*cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &cluster{cl: cl, coords: map[string]int32{}, apis: map[int32]brokerAPIs{}}, nil
+	return &cluster{cl: cl, leaders: map[Key]int32{}, coords: map[string]int32{}, apis: map[int32]brokerAPIs{}}, nil
 }
 
 func (c *cluster) close() { c.cl.Close() }
@@ -62,11 +63,10 @@ type listedGroup struct {
 
 // list are the groups of all brokers that answer; missing says why some may be
 // missing, nil: none is. err: no broker answered.
-func (c *cluster) list(ctx context.Context) (groups map[string]listedGroup, missing, err error) {
+func (c *cluster) list(ctx context.Context, limit time.Duration) (groups map[string]listedGroup, missing, err error) {
 	groups = map[string]listedGroup{}
-	c.mu.Lock()
-	clear(c.apis) // brokers may have been up- or downgraded
-	c.mu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
 	n := 0
 	shards := c.cl.RequestSharded(ctx, kmsg.NewPtrListGroupsRequest())
 	for _, s := range shards {
@@ -145,6 +145,13 @@ func (c *cluster) forget(group string, err error) {
 	c.mu.Lock()
 	delete(c.coords, group)
 	c.mu.Unlock()
+}
+
+// forgetVersions has offers ask again, because brokers may have been replaced.
+func (c *cluster) forgetVersions() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	clear(c.apis)
 }
 
 // offers tells what a broker can do.

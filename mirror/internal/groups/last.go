@@ -2,10 +2,12 @@ package groups
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/groupreport"
 )
 
 // lastSync is a partition that waits to be STOPPED.
@@ -16,23 +18,20 @@ type lastSync struct {
 }
 
 const (
-	// groupLastLimit bounds how long a stop waits for its last sync.
-	groupLastLimit = 5 * time.Second
-	// groupLastSource is the source's part of it: a dead one must not hold it.
-	groupLastSource = 2 * time.Second
-	// groupDownFor is how long a source that didn't answer isn't asked again by a
-	// stop.
-	groupDownFor = time.Minute
-	// groupGather lets the partitions of one stop come together.
-	groupGather = 100 * time.Millisecond
+	// lastLimit bounds how long a stop waits for its last sync.
+	lastLimit = 30 * time.Second
+	// lastSource is how long a stop waits for a silent source, and lastDown for one
+	// that was silent before.
+	lastSource = 2 * time.Second
+	lastDown   = 300 * time.Millisecond
+	// lastGather lets the partitions of one stop come together.
+	lastGather = 100 * time.Millisecond
 )
 
-var errGroupsEnded = errors.New("the sync of group offsets has ended")
-
-// Last syncs the groups' offsets of a partition that is about to be STOPPED with
-// these bounds, and returns when that is done or has taken too long.
+// Last syncs the groups of a partition that is about to be STOPPED with these
+// bounds. It returns when the report is stored or the time is over.
 func (s *Sync) Last(ctx context.Context, k Key, b Bounds) error {
-	ctx, cancel := context.WithTimeout(ctx, groupLastLimit)
+	ctx, cancel := context.WithTimeout(ctx, lastLimit)
 	defer cancel()
 	x := &lastSync{k, b, make(chan error, 1)}
 	s.mu.Lock()
@@ -41,7 +40,10 @@ func (s *Sync) Last(ctx context.Context, k Key, b Bounds) error {
 		s.cancel()
 	}
 	s.mu.Unlock()
-	s.wakeUp()
+	select {
+	case s.wake <- struct{}{}:
+	default:
+	}
 	select {
 	case err := <-x.done:
 		return err
@@ -49,41 +51,118 @@ func (s *Sync) Last(ctx context.Context, k Key, b Bounds) error {
 		s.mu.Lock()
 		s.waiting = slices.DeleteFunc(s.waiting, func(y *lastSync) bool { return y == x })
 		s.mu.Unlock()
-		return fmt.Errorf("not done within %v: %w", groupLastLimit, ctx.Err())
+		return fmt.Errorf("not done within %v: %w", lastLimit, ctx.Err())
 	}
 }
 
 // finish does the last syncs that are waited for.
-func (s *Sync) finish(ctx context.Context) bool {
-	s.mu.Lock()
-	n := len(s.waiting)
-	s.mu.Unlock()
-	if n == 0 {
-		return false
-	}
-	pause(ctx, groupGather)
+func (s *Sync) finish(ctx context.Context) {
+	pause(ctx, lastGather)
+	s.cycles++
+	parts := partSet{}
 	s.mu.Lock()
 	all := s.waiting
 	s.waiting = nil
-	s.mu.Unlock()
-	last := map[Key]Bounds{}
 	for _, x := range all {
-		last[x.k] = x.b
+		p := s.part(x.k)
+		p.Look(x.b, 0, s.cycles)
+		p.reason, p.stopped, p.since = Stopped, true, s.now().Unix()
+		p.report = &report{Report: groupreport.Report{Stop: groupreport.StopOf(x.b.Log)}, complete: true}
+		parts[p] = true
 	}
-	lctx, cancel := context.WithTimeout(ctx, groupLastLimit)
-	defer cancel()
-	_, err := s.cycle(lctx, last, func(c context.Context) (context.Context, context.CancelFunc) {
-		limit := groupLastSource
-		if !s.down.IsZero() && s.now().Sub(s.down) < groupDownFor {
-			limit = 0
-		}
-		return context.WithTimeout(c, limit)
-	})
-	if ctx.Err() != nil {
-		err = errGroupsEnded
-	}
+	s.mu.Unlock()
+	s.syncNow(ctx, parts, pass{}, true)
+	err := s.save(ctx)
 	for _, x := range all {
 		x.done <- err
 	}
-	return true
+}
+
+type partSet map[*Part]bool
+
+func (ps partSet) has(p *Part) bool { return ps[p] }
+
+// syncNow reads all groups if the source answers, commits the newest offsets that
+// the gate allows, and brings the partitions' reports up to date.
+func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool) {
+	x.scope = parts.has
+	asked, err := s.readAll(ctx, x)
+	if err != nil {
+		s.log.Warn("the source can't be asked for group offsets, so the newest known ones count", "err", err, "cause", errorCode(err))
+	}
+	s.release(ctx, x, err == nil, retryPause)
+	if x.force {
+		s.releaseAll(x)
+	}
+	var todo []string
+	for name, g := range s.groups {
+		if x.covers(name) && slices.ContainsFunc(g.entries, func(e entry) bool { return parts[e.part] }) {
+			todo = append(todo, name)
+		}
+	}
+	actx, cancel := context.WithTimeout(ctx, readLimit)
+	defer cancel()
+	if s.listHere(actx) == nil && stopping {
+		todo = append(todo, s.onlyHere()...)
+	}
+	s.apply(actx, todo, x)
+
+	for _, l := range s.late {
+		maps.DeleteFunc(l.parts, func(p *Part, _ bool) bool { return parts[p] })
+	}
+	waiting := false
+	if n := len(s.gate.rounds); n > 0 && err == nil && !x.force && len(x.only) == 0 && !s.gate.rounds[n-1].asked.IsZero() {
+		waiting = true
+		s.late = append(s.late, lateRound{maps.Clone(parts), maps.Clone(s.gate.rounds[n-1].needs)})
+	}
+	for p := range parts {
+		r := p.report
+		r.Asked, r.Waiting, r.unsaved = asked, waiting && p.stopped, true
+		if asked {
+			r.Heard = s.now().UTC()
+		} else if (stopping || !p.stopped) && p.began <= s.plan.done {
+			r.Heard = s.contact.heard.UTC()
+		}
+	}
+	s.summarize(parts)
+	s.listBehind(parts)
+}
+
+// readAll reads every group of a pass, and reports whether the source answered
+// for all of them. An error means that it answers nothing.
+func (s *Sync) readAll(ctx context.Context, x pass) (bool, error) {
+	limit := lastSource
+	if s.contact.down {
+		limit = lastDown
+	}
+	if err := s.greet(ctx, limit); err != nil {
+		return false, err
+	}
+	limit = readLimit
+	if _, err := s.listSource(ctx, lastSource); err != nil || !s.plan.whole {
+		limit = lastSource
+	}
+	s.checkRights(ctx)
+	picked := map[string]bool{}
+	for name := range s.plan.watched {
+		if x.covers(name) {
+			picked[name] = false
+		}
+	}
+	return s.read(ctx, picked, x, limit) && s.plan.whole, nil
+}
+
+// releaseAll releases the newest offsets of a pass without asking the gate.
+func (s *Sync) releaseAll(x pass) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for name, g := range s.groups {
+		if x.covers(name) {
+			g.each(x.scope, func(e *entry) {
+				if e.held {
+					e.release(e.read)
+				}
+			})
+		}
+	}
 }

@@ -43,7 +43,7 @@ func (s *Sync) byKind(names []string) (others, shares []string) {
 }
 
 // applyShares compares share groups with the destination.
-func (s *Sync) applyShares(ctx context.Context, names []string, scope func(*Part) bool, last bool) (jobs []job) {
+func (s *Sync) applyShares(ctx context.Context, names []string, x pass) (jobs []job) {
 	type answer struct {
 		name   string
 		topics []kmsg.OffsetFetchResponseGroupTopic
@@ -57,17 +57,17 @@ func (s *Sync) applyShares(ctx context.Context, names []string, scope func(*Part
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		g := s.groups[name]
-		g.each(scope, func(e *entry) { e.mark(commitReason(err), s.now()) })
+		g.each(x.scope, func(e *entry) { e.mark(commitReason(err), s.now()) })
 		g.err = err.Error()
 	})
 	for _, a := range answers {
-		err := s.translate(ctx, a.name, a.topics, scope)
+		err := s.translate(ctx, a.name, a.topics, x.scope)
 		s.mu.Lock()
 		g := s.groups[a.name]
 		if err != nil {
-			g.each(scope, func(e *entry) { e.mark(NotReady, s.now()) })
+			g.each(x.scope, func(e *entry) { e.mark(NotReady, s.now()) })
 			g.err = err.Error()
-		} else if j := s.decide(g, a.topics, scope, last); len(j.list) > 0 {
+		} else if j := s.decide(g, a.topics, x); len(j.list) > 0 {
 			jobs = append(jobs, j)
 		}
 		s.mu.Unlock()
@@ -81,7 +81,7 @@ func (s *Sync) translate(ctx context.Context, name string, ts []kmsg.OffsetFetch
 		for j := range ts[i].Partitions {
 			a := &ts[i].Partitions[j]
 			p := s.find(ts[i].Topic, a.Partition)
-			if p == nil || !scope(p) || p.reason != 0 || a.ErrorCode != 0 || a.Offset < 0 {
+			if p == nil || !scope(p) || a.ErrorCode != 0 || a.Offset < 0 {
 				continue
 			}
 			a.LeaderEpoch = -1

@@ -5,29 +5,56 @@ import (
 	"errors"
 	"hash/maphash"
 	"slices"
+	"sort"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// entry is what is remembered of a group's offset of one partition. There
-// may be a million of them.
+// commit is an offset of the source with its metadata.
+type commit struct {
+	Offset
+	meta uint64  // hash of the metadata
+	text *string // the metadata, while it may have to be written
+}
+
+func (c commit) same(o commit) bool { return c.Offset == o.Offset && c.meta == o.meta }
+
+// entry is a group's offset of one partition. There may be a million of them.
 type entry struct {
 	part *Part
-	src  Offset // the newest one seen on the source
-	dst  Offset // and on the destination
-	// last is what was in step last, while ours says so.
-	last    syncedOffset
-	ours    bool
-	reason  Reason
-	looked  int32   // cycle in which dst was read or written last, or before the one that found the entry
-	meta    uint64  // hash of the source's metadata
-	text    *string // the metadata, while it may have to be written
-	since   int64   // unix s: since when reason
-	synced  int64   // unix s: in step last; 0: never
-	checked int64   // unix s: dst read or written last
-	written int64   // unix s: dst written last, or first found in step
+	read commit // the newest one that was read from the source
+	src  Offset // the newest one that the gate has released
+	meta uint64 // as in commit, for src
+	text *string
+	dst  Offset       // the newest one seen on the destination
+	last syncedOffset // what was last in step, if ours is set
+
+	held     bool // read waits at the gate
+	compared bool // dst has been read
+	ours     bool
+	owed     bool // the partition's report lists src as still to be written
+	reason   Reason
+	unread   Reason // why the source left it out of its newest answer
+	looked   int32  // the cycle that last settled dst, or the one before the entry was made
+
+	// These are Unix times in seconds, or 0 for never.
+	since   int64 // reason was set
+	synced  int64 // it was last in step
+	checked int64 // dst was last read or written
+	written int64 // dst was last written, or first found in step
+}
+
+// release makes c the offset that the destination should get.
+func (e *entry) release(c commit) {
+	if c.meta != e.meta || c.text != nil {
+		e.text = c.text
+	}
+	e.src, e.meta = c.Offset, c.meta
+	if c.same(e.read) {
+		e.held, e.read.text = false, nil
+	}
 }
 
 // group is what is remembered of a group.
@@ -37,7 +64,9 @@ type group struct {
 	reason  Reason // of all of it; 0: each entry has its own
 	err     string // the words behind a reason that needs some
 	since   int64
-	entries []entry // by Part.id
+	entries []entry   // sorted by Part.id
+	touched bool      // see Sync.touch
+	tried   time.Time // when it was last due
 }
 
 func (e *entry) mark(r Reason, now time.Time) {
@@ -73,7 +102,7 @@ const (
 // was synced, whole, and nothing was cut since.
 func (e *entry) settled(now time.Time) bool {
 	return e.reason == Synced && e.ours && e.last.src == e.src && e.dst.At == e.src.At && e.text == nil &&
-		e.part.Cut(e.looked, e.dst) < 0 && now.Unix()-e.checked < int64(groupRecheck/time.Second)
+		e.looked >= e.part.began && e.part.Cut(e.looked, e.dst) < 0 && now.Unix()-e.checked < int64(groupRecheck/time.Second)
 }
 
 var metaSeed = maphash.MakeSeed()
@@ -85,11 +114,54 @@ func metaHash(s *string) uint64 {
 	return maphash.String(metaSeed, *s)
 }
 
-// merge takes in what the source has of a group, of the partitions in scope.
-// What it has no more is an entry without offset until the group is looked at,
-// and is dropped then.
-func (g *group) merge(ts []kmsg.OffsetFetchResponseGroupTopic, find func(topic string, p int32) *Part, scope func(*Part) bool, cycle int32, now time.Time) {
-	var next []entry
+func (g *group) search(p *Part) (int, bool) {
+	i := sort.Search(len(g.entries), func(i int) bool { return g.entries[i].part.id >= p.id })
+	return i, i < len(g.entries) && g.entries[i].part == p
+}
+
+func (g *group) entry(p *Part) *entry {
+	if i, ok := g.search(p); ok {
+		return &g.entries[i]
+	}
+	return nil
+}
+
+func newEntry(p *Part, cycle int32, now time.Time) entry {
+	return entry{part: p, read: commit{Offset: noOffset}, src: noOffset, dst: noOffset, looked: cycle - 1, since: now.Unix()}
+}
+
+// add returns a partition's entry, which it makes if there is none.
+func (g *group) add(p *Part, cycle int32, now time.Time) *entry {
+	i, ok := g.search(p)
+	if !ok {
+		g.entries = slices.Insert(g.entries, i, newEntry(p, cycle, now))
+	}
+	return &g.entries[i]
+}
+
+// take notes what the source answered, and reports whether that is news.
+func (e *entry) take(a *kmsg.OffsetFetchResponseGroupTopicPartition) bool {
+	if e.unread = 0; a.ErrorCode != 0 {
+		e.unread = sourceReason(kerr.ErrorForCode(a.ErrorCode))
+		return false
+	}
+	c := commit{Offset: Offset{a.Offset, a.LeaderEpoch}, meta: metaHash(a.Metadata)}
+	if c.same(e.read) {
+		return false
+	}
+	if c.meta != 0 {
+		c.text = a.Metadata
+	}
+	e.read, e.held = c, true
+	return true
+}
+
+// merge takes in the source's offsets of the partitions in scope, and reports
+// whether a known one has changed. An offset that the source no longer has
+// becomes -1, and is dropped after it has been compared with the destination.
+func (g *group) merge(ts []kmsg.OffsetFetchResponseGroupTopic, find func(topic string, p int32) *Part, scope func(*Part) bool, cycle int32, now time.Time) (changed bool) {
+	var added []entry
+	answered := make([]bool, len(g.entries))
 	for i := range ts {
 		for j := range ts[i].Partitions {
 			a := &ts[i].Partitions[j]
@@ -97,55 +169,62 @@ func (g *group) merge(ts []kmsg.OffsetFetchResponseGroupTopic, find func(topic s
 			if p == nil || !scope(p) {
 				continue
 			}
-			e := entry{part: p, src: Offset{a.Offset, a.LeaderEpoch}, dst: noOffset, looked: cycle - 1, meta: metaHash(a.Metadata), since: now.Unix()}
-			if a.Metadata != nil && *a.Metadata != "" {
-				e.text = a.Metadata
+			if at, ok := g.search(p); ok {
+				answered[at] = true
+				changed = g.entries[at].take(a) || changed
+			} else {
+				added = append(added, newEntry(p, cycle, now))
+				added[len(added)-1].take(a)
 			}
-			if a.ErrorCode != 0 {
-				e.src, e.reason = noOffset, sourceReason(kerr.ErrorForCode(a.ErrorCode))
-			}
-			next = append(next, e)
 		}
 	}
-	byID := func(a, b entry) int { return cmp.Compare(a.part.id, b.part.id) }
-	if !slices.IsSortedFunc(next, byID) {
-		slices.SortFunc(next, byID)
-	}
-	next = slices.CompactFunc(next, func(a, b entry) bool { return a.part == b.part })
-	i := 0
-	var kept []entry
-	for _, old := range g.entries {
-		if old.part.gone {
-			continue
-		}
-		for i < len(next) && next[i].part.id < old.part.id {
-			i++
-		}
-		found := i < len(next) && next[i].part == old.part
-		switch {
-		case found && next[i].reason != 0: // an error: what was known stays
-			r := next[i].reason
-			next[i] = old
-			next[i].mark(r, now)
-		case found:
-			n := &next[i]
-			if n.meta == old.meta && old.text == nil {
-				n.text = nil // written before
-			}
-			n.dst, n.last, n.ours, n.reason, n.looked = old.dst, old.last, old.ours, old.reason, old.looked
-			n.since, n.synced, n.checked, n.written = old.since, old.synced, old.checked, old.written
-		case !scope(old.part):
-			kept = append(kept, old)
-		case old.src.At >= 0 && old.reason != Null:
-			old.src, old.text = noOffset, nil
-			kept = append(kept, old)
+	for i, ok := range slices.Backward(answered) {
+		switch e := &g.entries[i]; {
+		case ok || !scope(e.part) || e.owed:
+		case e.reason == Null && !e.held:
+			g.entries = slices.Delete(g.entries, i, i+1)
+		default:
+			e.take(&kmsg.OffsetFetchResponseGroupTopicPartition{Offset: -1, LeaderEpoch: -1})
 		}
 	}
-	if len(kept) > 0 {
-		next = append(next, kept...)
-		slices.SortFunc(next, byID)
+	if len(added) > 0 {
+		all := slices.Concat(g.entries, added)
+		slices.SortFunc(all, func(a, b entry) int { return cmp.Compare(a.part.id, b.part.id) })
+		g.entries = slices.CompactFunc(all, func(a, b entry) bool { return a.part == b.part })
 	}
-	g.entries = next
+	return changed
+}
+
+// due reports whether the group has to be compared with the destination now, and
+// whether it may have to be later without another commit on the source. A group
+// with members on the destination is left alone.
+func (g *group) due(now time.Time, active bool) (due, waits bool) {
+	for i := range g.entries {
+		e := &g.entries[i]
+		switch p := e.part; {
+		case p.stopped:
+		case p.reason != 0:
+			waits = true
+		case active:
+			waits = true
+			e.mark(Active, now)
+		case e.settled(now):
+			e.mark(Synced, now)
+		case g.touched, e.reason == Synced && e.last.src != e.src:
+			due = true
+		case e.reason == Moved, e.reason == Null && e.src.At == -1, e.reason == Garbled, e.reason == Synced && e.dst.At >= e.src.At:
+		case e.reason == Synced, e.reason == EpochUnknown, e.reason == EndBehind:
+			due, waits = due || p.moved > e.looked, true
+		case e.reason == Refused, e.reason == DeniedHere, e.reason == Share:
+			due, waits = due || now.Sub(g.tried) >= 10*retryPause, true
+		default:
+			due, waits = due || now.Sub(g.tried) >= retryPause, true
+		}
+	}
+	if g.touched = false; due {
+		g.tried = now
+	}
+	return due, waits
 }
 
 // sourceReason sorts an error of the source.

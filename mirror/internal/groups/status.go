@@ -1,6 +1,7 @@
 package groups
 
 import (
+	"cmp"
 	"sync"
 	"time"
 
@@ -26,6 +27,7 @@ type Status struct {
 	Synced            time.Time // last time in step; zero: never
 }
 
+// Status returns the offsets that keep selects.
 func (s *Sync) Status(mirror string, keep func(mirror, group, topic string) bool) []Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -44,22 +46,40 @@ func (s *Sync) Status(mirror string, keep func(mirror, group, topic string) bool
 			}
 			r := Status{
 				Mirror: mirror, Group: name, Topic: e.part.Topic, Partition: e.part.Partition,
-				SourceOffset: e.src.At, SourceEpoch: e.src.Epoch, DestinationOffset: e.dst.At, DestinationEpoch: e.dst.Epoch,
-				Lag: e.lag(), Reason: e.reason, Since: time.Unix(e.since, 0),
+				SourceOffset: e.read.At, SourceEpoch: e.read.Epoch, DestinationOffset: e.dst.At, DestinationEpoch: e.dst.Epoch,
+				Lag: e.lag(), Reason: s.shown(e), Since: time.Unix(e.since, 0),
+			}
+			if r.Reason == e.part.reason {
+				r.Since = time.Unix(e.part.since, 0)
 			}
 			if e.synced > 0 {
 				r.Synced = time.Unix(e.synced, 0)
 			}
-			if e.reason != Synced {
+			if e.reason != Synced || g.reason != 0 {
 				r.Error = g.err
 			}
-			if g.reason != 0 {
+			if g.reason != 0 && !e.part.stopped {
 				r.Reason, r.Since = g.reason, time.Unix(g.since, 0)
 			}
 			out = append(out, r)
 		}
 	}
 	return out
+}
+
+// shown is the state that operators see of an offset. mu is held.
+func (s *Sync) shown(e *entry) Reason {
+	switch {
+	case e.owed && e.part.stopped:
+		return cmp.Or(e.reason, NoAnswerHere)
+	case e.part.reason != 0:
+		return e.part.reason
+	case e.unread != 0:
+		return e.unread
+	case e.held && (e.src.At == -1 || e.reason == Synced && s.health.held >= heldShown):
+		return OutputBehind
+	}
+	return cmp.Or(e.reason, NotReady)
 }
 
 // lag is how many offsets the group has before it here, counted from the log's
@@ -73,7 +93,7 @@ func (e *entry) lag() int64 {
 }
 
 // reasons counts the offsets by reason, for the metrics. mu is not held.
-func (s *Sync) reasons() (by map[Reason]int, synced int, done time.Time) {
+func (s *Sync) reasons() (by map[Reason]int, synced int, h health) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	by = map[Reason]int{}
@@ -84,14 +104,15 @@ func (s *Sync) reasons() (by map[Reason]int, synced int, done time.Time) {
 		}
 		all := true
 		for i := range g.entries {
-			by[g.entries[i].reason]++
-			all = all && g.entries[i].reason == Synced
+			r := s.shown(&g.entries[i])
+			by[r]++
+			all = all && r == Synced
 		}
 		if all {
 			synced++
 		}
 	}
-	return by, synced, s.done
+	return by, synced, s.health
 }
 
 // Metrics are those of all mirrors; mirrorMetrics one mirror's.
@@ -112,6 +133,7 @@ type mirrorMetrics struct {
 	cycle           prometheus.Gauge
 }
 
+// NewMetrics registers the metrics with r, unless it is nil.
 func NewMetrics(r prometheus.Registerer) *Metrics {
 	m := &Metrics{
 		commits: prometheus.NewCounterVec(prometheus.CounterOpts{
@@ -151,6 +173,10 @@ var (
 	descGroups = prometheus.NewDesc("lockstep_groups_synced", "Groups of which every offset is in step, of the partitions that this instance mirrors.", []string{"mirror"}, nil)
 	descSkips  = prometheus.NewDesc("lockstep_groups_offsets", "Offsets of groups (one for each group and partition) by what became of them: synced, or why not.", []string{"mirror", "reason"}, nil)
 	descAge    = prometheus.NewDesc("lockstep_groups_sync_age_seconds", "Time since the newest whole sync of group offsets.", []string{"mirror"}, nil)
+	descDenied = prometheus.NewDesc("lockstep_groups_source_denied", "1 while the source's user may not describe groups that should be carried over.", []string{"mirror"}, nil)
+	descHeld   = prometheus.NewDesc("lockstep_groups_held_seconds", "How long the oldest group offsets have waited for partitions to catch up.", []string{"mirror"}, nil)
+	descOwed   = prometheus.NewDesc("lockstep_groups_owed", "Groups whose last offsets from the source are still to be written after a stop.", []string{"mirror"}, nil)
+	descFeed   = prometheus.NewDesc("lockstep_groups_following", "1 while the source's offsets topic is followed, 0 while groups are polled.", []string{"mirror"}, nil)
 )
 
 type groupsCollector struct{ m *Metrics }
@@ -159,18 +185,27 @@ func (c groupsCollector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- descGroups
 	ch <- descSkips
 	ch <- descAge
+	ch <- descDenied
+	ch <- descHeld
+	ch <- descOwed
+	ch <- descFeed
 }
 
 func (c groupsCollector) Collect(ch chan<- prometheus.Metric) {
 	c.m.mu.Lock()
 	defer c.m.mu.Unlock()
 	for name, s := range c.m.syncs {
-		by, synced, done := s.reasons()
+		by, synced, h := s.reasons()
+		done := h.swept
 		if done.IsZero() {
 			done = c.m.start
 		}
 		ch <- prometheus.MustNewConstMetric(descGroups, prometheus.GaugeValue, float64(synced), name)
 		ch <- prometheus.MustNewConstMetric(descAge, prometheus.GaugeValue, time.Since(done).Seconds(), name)
+		ch <- prometheus.MustNewConstMetric(descDenied, prometheus.GaugeValue, float64(count(h.denied)), name)
+		ch <- prometheus.MustNewConstMetric(descHeld, prometheus.GaugeValue, h.held.Seconds(), name)
+		ch <- prometheus.MustNewConstMetric(descOwed, prometheus.GaugeValue, float64(h.owed), name)
+		ch <- prometheus.MustNewConstMetric(descFeed, prometheus.GaugeValue, float64(count(s.feed.live.Load())), name)
 		for r := Synced; r < reasonEnd; r++ {
 			ch <- prometheus.MustNewConstMetric(descSkips, prometheus.GaugeValue, float64(by[r]), name, r.String())
 		}

@@ -2,64 +2,91 @@ package groups
 
 import (
 	"context"
-	"fmt"
+	"errors"
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/groupreport"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Options connect a Sync to its mirror.
+// Options connect a Sync to its mirror. All are required. The Sync holds no lock
+// while it calls Look, Reach, Mine, SourceID and Warn.
 type Options struct {
 	Mirror              string
 	Match               func(group string) bool
-	Interval            time.Duration
+	Include             []string      // the expressions behind Match
+	Interval            time.Duration // between two sweeps over all groups
 	Source, Destination []kgo.Opt
 	Logger              *slog.Logger
 	Metrics             *Metrics
-	Look                func() map[Key]Look
-	Mine                func(k Key, last bool) bool
-	Places              Places
-	SourceID            func() string
+
+	// Look returns the partitions that this instance owns.
+	Look func() map[Key]Look
+	// Reach returns how far each partition of the mirror is, whoever owns it.
+	Reach func() map[Key]Reach
+	// Mine reports whether a partition is still owned, and stopped or mirrored as expected.
+	Mine   func(k Key, stopped bool) bool
+	Places Places
+	// SourceID returns the mirrored cluster's id, or "" while it is unknown.
+	SourceID func() string
+	Notes    groupreport.Notes
+	PutNotes func(context.Context, ...*ledger.Note) error
+	// Warn replaces the warnings that status shows.
+	Warn func([]string)
 }
 
-// Sync carries the offsets of a mirror's consumer groups over (DESIGN
-// §10): of the partitions that this instance owns, so that each is some
-// instance's, with bounds that are known here and a state that changes here.
-// One goroutine, run, does it; status is read from others.
-type Sync struct {
-	o   Options
-	log *slog.Logger
-	met *mirrorMetrics
-
-	src, dst *cluster
-	now      func() time.Time
-
-	cycles int32              // run's own, from 1
-	topics map[string][]*Part // run's own, by partition number; nil where there is none
-	ids    int32
-	down   time.Time // when the source last didn't answer
-
-	mu      sync.Mutex
-	groups  map[string]*group
-	done    time.Time // of the newest whole cycle
-	err     error     // of the newest cycle
-	waiting []*lastSync
-	cancel  context.CancelFunc // of the cycle under way
-	wake    chan struct{}
-}
-
+// Look is a partition's bounds, or the reason why it is not synced now. A
+// STOPPED partition has both.
 type Look struct {
 	Bounds Bounds
 	Why    Reason
 }
 
+// Sync syncs the groups of one mirror.
+type Sync struct {
+	o        Options
+	log      *slog.Logger
+	met      *mirrorMetrics
+	src, dst *cluster
+	now      func() time.Time
+	wake     chan struct{}
+	feed     feed
+	busy     atomic.Bool // the source has groups that match, so other instances need our reach
+
+	// These belong to the goroutine that runs the cycles.
+	cycles  int32 // counts from 1
+	plan    schedule
+	gate    gate
+	contact contact
+	here    listing         // the destination's groups
+	open    map[string]bool // groups that may have something to commit
+	late    []lateRound
+
+	// That goroutine changes these under mu, and others read them under mu.
+	mu     sync.Mutex
+	topics map[string][]*Part // by partition number, with nil for gaps
+	ids    int32
+	groups map[string]*group
+	health health
+
+	// Others change these too, under mu.
+	hints   map[string]hint
+	waiting []*lastSync
+	cancel  context.CancelFunc // of the running cycle
+}
+
+// New returns a Sync that has not connected yet.
 func New(o Options) (*Sync, error) {
-	s := &Sync{o: o, log: o.Logger, met: o.Metrics.of(o.Mirror), now: time.Now, topics: map[string][]*Part{}, groups: map[string]*group{}, wake: make(chan struct{}, 1)}
+	s := &Sync{
+		o: o, log: o.Logger, met: o.Metrics.of(o.Mirror), now: time.Now, wake: make(chan struct{}, 1),
+		topics: map[string][]*Part{}, groups: map[string]*group{}, open: map[string]bool{}, hints: map[string]hint{},
+	}
 	var err error
 	if s.src, err = newCluster(o.Source); err != nil {
 		return nil, err
@@ -72,97 +99,166 @@ func New(o Options) (*Sync, error) {
 	return s, nil
 }
 
+// Close closes the clients, after Run has returned.
 func (s *Sync) Close() {
 	s.src.close()
 	s.dst.close()
 }
 
-// groupsSoon is how soon to look again while no partition is mirrored yet, and
-// after a cycle that failed.
-const groupsSoon = 5 * time.Second
+const (
+	// pace is the time between two cycles. It bounds how often a group that commits
+	// after every record is committed here.
+	pace = 250 * time.Millisecond
+	// retryPause is the time between two tries of anything that failed.
+	retryPause = time.Second
+	// askLimit bounds a small request, and readLimit the reading of many groups.
+	askLimit  = 5 * time.Second
+	readLimit = 10 * time.Second
+)
 
 // Run syncs until ctx ends.
 func (s *Sync) Run(ctx context.Context) error {
-	timer := time.NewTimer(min(s.o.Interval, time.Second))
-	defer timer.Stop()
-	for {
-		select {
-		case <-timer.C:
-		case <-s.wake:
-		case <-ctx.Done():
-			return nil
-		}
-		if s.finish(ctx) {
-			continue
-		}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { s.follow(ctx) })
+	wg.Go(func() { s.publishReach(ctx) })
+	var chores time.Time
+	for ctx.Err() == nil {
 		began := time.Now()
 		cctx, cancel := context.WithCancel(ctx)
 		s.mu.Lock()
 		s.cancel = cancel
-		stop := len(s.waiting) > 0
+		stopping := len(s.waiting) > 0
 		s.mu.Unlock()
-		if stop { // it came just now; the timer may have fired
+		if stopping {
 			cancel()
-			timer.Reset(0)
+			s.finish(ctx)
 			continue
 		}
-		ready, err := s.cycle(cctx, nil, nil)
-		interrupted := cctx.Err() != nil
-		cancel()
-		next := s.o.Interval
-		switch {
-		case interrupted: // by a stop, which comes first
-			next = 0
-		case err != nil:
+		err := s.cycle(cctx, false)
+		if now := time.Now(); now.After(chores) && cctx.Err() == nil {
+			s.answerRequests(cctx)
+			now = time.Now()
+			s.repay(cctx)
+			s.review()
+			chores = now.Add(max(retryPause, min(5*time.Since(now), readLimit)))
+		}
+		next := max(pace, perItem*time.Duration(len(s.gate.standings)))
+		if err != nil && cctx.Err() == nil {
 			s.met.failed.Inc()
 			s.log.Warn("sync of group offsets failed", "err", err, "cause", errorCode(err))
-			next = min(next, groupsSoon)
-		case !ready:
-			next = min(next, time.Second)
+			next = retryPause
 		}
-		s.mu.Lock()
-		s.cancel = nil
-		if !interrupted {
-			s.err = err
+		cancel()
+		select {
+		case <-time.After(next - time.Since(began)):
+		case <-s.wake:
+		case <-ctx.Done():
 		}
-		s.mu.Unlock()
-		timer.Reset(max(next-time.Since(began), 0))
+	}
+	return nil
+}
+
+// pass says what one round of reading and committing covers.
+type pass struct {
+	scope func(*Part) bool // the partitions that may be written
+	only  []string         // the groups, or empty for all
+	// force releases held offsets and moves groups forward that have committed here.
+	force bool
+}
+
+func (x pass) covers(group string) bool { return len(x.only) == 0 || slices.Contains(x.only, group) }
+
+// follows reports whether the source's commits count for a partition.
+func (x pass) follows(p *Part) bool { return !p.stopped || x.scope(p) }
+
+func mirrored(p *Part) bool { return p.reason == 0 }
+
+// cycle reads the groups that are due, or all if whole is set, and commits what
+// the gate lets through.
+func (s *Sync) cycle(ctx context.Context, whole bool) error {
+	s.cycles++
+	ready, cut := s.look()
+	s.feed.wanted.Store(ready)
+	if !ready {
+		s.idle(ctx)
+		return nil
+	}
+	x := pass{scope: mirrored}
+	srcErr := s.readDue(ctx, x, whole)
+	s.release(ctx, x, srcErr == nil, gateWait)
+	if len(s.open) == 0 && !cut {
+		return srcErr
+	}
+	if whole || cut || s.here.stale(s.now()) {
+		if err := s.listHere(ctx); err != nil {
+			return errors.Join(srcErr, err)
+		}
+	}
+	todo := s.due()
+	if cut {
+		todo = append(todo, s.onlyHere()...)
+	}
+	s.apply(ctx, todo, x)
+	return srcErr
+}
+
+// idle is the cycle of an instance that mirrors nothing now.
+func (s *Sync) idle(ctx context.Context) {
+	s.swept(s.now())
+	if s.now().Sub(s.gate.observed) >= retryPause {
+		s.gate.observe(s.reach(), s.now())
+	}
+	if !s.gate.running {
+		s.gate.rounds = nil
+	} else if len(s.topics) == 0 {
+		s.checkRights(ctx)
 	}
 }
 
-// take takes in what was seen of each partition; in a last sync, only of those
-// given. mu is held.
-func (s *Sync) take(looks map[Key]Look, last map[Key]Bounds) (ready bool) {
-	if last != nil {
-		for k, b := range last {
-			s.part(k).Look(b, 0, s.cycles)
-		}
-		return true
-	}
-	for k, l := range looks {
-		s.part(k).Look(l.Bounds, l.Why, s.cycles)
-		ready = ready || l.Why == 0
-	}
+// look refreshes the partitions. It reports whether any is mirrored, and whether
+// any was cut since the last look.
+func (s *Sync) look() (ready, cut bool) {
+	looks := s.o.Look()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	lost := false
 	for t, ps := range s.topics {
-		left := false
 		for i, p := range ps {
-			if p == nil {
-				continue
+			if _, ok := looks[Key{t, int32(i)}]; p != nil && !ok {
+				p.gone, ps[i], lost = true, nil, true
 			}
-			if _, ok := looks[p.Key]; !ok {
-				p.gone = true
-				ps[i] = nil
-				continue
-			}
-			left = true
 		}
-		if !left {
+		if !slices.ContainsFunc(ps, func(p *Part) bool { return p != nil }) {
 			delete(s.topics, t)
 		}
 	}
-	return ready
+	for k, l := range looks {
+		p := s.part(k)
+		if p.reason != l.Why {
+			p.since = s.now().Unix()
+		}
+		p.Look(l.Bounds, l.Why, s.cycles)
+		if l.Why == 0 {
+			ready, cut = true, cut || p.cutNow()
+			s.plan.again = s.plan.again || p.began > s.plan.cycle
+		}
+	}
+	if !lost && !cut {
+		return ready, cut
+	}
+	for name, g := range s.groups {
+		g.entries = slices.DeleteFunc(g.entries, func(e entry) bool { return e.part.gone })
+		if len(g.entries) == 0 && g.reason == 0 {
+			delete(s.groups, name)
+		} else if cut {
+			s.touch(g)
+		}
+	}
+	return ready, cut
 }
 
+// part returns a partition, which it adds if it is new. mu is held.
 func (s *Sync) part(k Key) *Part {
 	if p := s.find(k.Topic, k.Partition); p != nil {
 		return p
@@ -172,7 +268,7 @@ func (s *Sync) part(k Key) *Part {
 		ps = append(ps, make([]*Part, n-len(ps))...)
 	}
 	s.ids++
-	ps[k.Partition] = &Part{Key: k, id: s.ids}
+	ps[k.Partition] = &Part{Key: k, id: s.ids, began: s.cycles}
 	s.topics[k.Topic] = ps
 	return ps[k.Partition]
 }
@@ -184,185 +280,17 @@ func (s *Sync) find(topic string, p int32) *Part {
 	return nil
 }
 
-// cycle syncs once. last restricts it to partitions that are about to be
-// STOPPED, with their final bounds; source bounds how long the source is waited
-// for then. ready is false while there is no partition to sync.
-func (s *Sync) cycle(ctx context.Context, last map[Key]Bounds, source func(context.Context) (context.Context, context.CancelFunc)) (ready bool, err error) {
-	s.cycles++
-	began := s.now()
-	var looks map[Key]Look
-	if last == nil {
-		looks = s.o.Look() // takes locks of others: mu is a leaf
-	}
-	s.mu.Lock()
-	ready = s.take(looks, last)
-	s.mu.Unlock()
-	if !ready {
-		s.restAll()
-		s.tellDone(last, began)
-		return false, nil
-	}
-	inScope := func(p *Part) bool { return p.cycle == s.cycles }
-	here, hereMissing, err := s.dst.list(ctx)
-	if err != nil {
-		return true, fmt.Errorf("destination: %w", err)
-	}
-	sctx, cancel := ctx, context.CancelFunc(func() {})
-	if source != nil {
-		sctx, cancel = source(ctx)
-	}
-	defer cancel()
-	todo, err := s.fromSource(sctx, inScope, here, last != nil)
-	if err != nil {
-		if last == nil {
-			return true, fmt.Errorf("source: %w", err)
-		}
-		s.log.Warn("the source can't be asked for group offsets before the stop: the newest ones known are taken", "err", err, "cause", errorCode(err))
-		todo = s.remembered(inScope)
-	}
-	todo = append(todo, s.onlyHere(here)...)
-	s.markActive(here, inScope)
-	todo = slices.DeleteFunc(todo, func(name string) bool { return here[name].active })
-	s.apply(ctx, todo, inScope, last != nil)
-	if hereMissing != nil {
-		s.log.Warn("not every broker of the destination lists its groups", "err", hereMissing)
-	}
-	if ctx.Err() != nil {
-		return true, ctx.Err()
-	}
-	s.tellDone(last, began)
-	return true, nil
-}
-
-func (s *Sync) tellDone(last map[Key]Bounds, began time.Time) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if last == nil {
-		s.done = s.now()
-	}
-	s.met.cycle.Set(s.now().Sub(began).Seconds())
-}
-
-// fromSource takes in the source's commits, and says which groups have
-// something that is not settled.
-func (s *Sync) fromSource(ctx context.Context, scope func(*Part) bool, here map[string]listedGroup, last bool) (todo []string, err error) {
-	meta, err := kadm.NewClient(s.src.cl).BrokerMetadata(ctx)
-	var listed map[string]listedGroup
-	var missing error
-	if err == nil {
-		listed, missing, err = s.src.list(ctx)
-	}
-	if err != nil {
-		s.down = s.now()
-		return nil, err
-	}
-	s.down = time.Time{}
-	if id := s.o.SourceID(); id != "" && id != meta.Cluster {
-		return nil, fmt.Errorf("source.bootstrap leads to cluster %s, mirrored is %s: no group offsets are taken from it", meta.Cluster, id)
-	}
-	names := make([]string, 0, len(listed))
-	var shares []string
-	sort := func(name string, share bool) {
-		if share {
-			shares = append(shares, name)
-		} else {
-			names = append(names, name)
-		}
-	}
-	s.mu.Lock()
-	for name, l := range listed {
-		if !s.o.Match(name) {
-			continue
-		}
-		if g := s.groups[name]; g != nil && g.share != l.share {
-			delete(s.groups, name) // deleted, and another kind of group now
-		}
-		sort(name, l.share)
-	}
-	for name, g := range s.groups {
-		if _, ok := listed[name]; ok {
-			continue
-		}
-		if missing == nil {
-			delete(s.groups, name) // deleted on the source, or expired: what is here stays
-		} else {
-			sort(name, g.share) // its coordinator may be the one that doesn't answer
-		}
-	}
-	s.mu.Unlock()
-	slices.Sort(names)
-	slices.Sort(shares)
-	if missing != nil {
-		s.log.Warn("not every broker of the source lists its groups", "err", missing)
-	}
-	now := s.now()
-	take := func(share bool, name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if err != nil {
-			g := s.group(name)
-			g.share = share
-			g.mark(sourceReason(err), err, now)
-			if last && g.inScope(scope) { // what was known stays
-				todo = append(todo, name)
+func (s *Sync) parts(yield func(*Part) bool) {
+	for _, ps := range s.topics {
+		for _, p := range ps {
+			if p != nil && !yield(p) {
+				return
 			}
-			return
-		}
-		g := s.groups[name]
-		if g == nil {
-			g = &group{name: name, share: share}
-		}
-		g.reason, g.err = 0, ""
-		g.merge(ts, s.find, scope, s.cycles, now)
-		if len(g.entries) == 0 {
-			delete(s.groups, name) // nothing of what is mirrored
-			return
-		}
-		s.groups[name] = g
-		if g.unsettled(scope, now, here[name].active, last) {
-			todo = append(todo, name)
 		}
 	}
-	s.src.offsets(ctx, names, func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) { take(false, name, ts, err) })
-	s.src.shareOffsets(ctx, shares, func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) { take(true, name, ts, err) })
-	return todo, ctx.Err()
 }
 
-// unsettled marks what can't be synced now, and tells whether anything else is
-// not in step.
-func (g *group) unsettled(scope func(*Part) bool, now time.Time, active, all bool) bool {
-	any := false
-	for i := range g.entries {
-		e := &g.entries[i]
-		switch {
-		case !scope(e.part):
-		case e.part.reason != 0:
-			e.mark(e.part.reason, now)
-		case active:
-		case all || !e.settled(now):
-			any = true
-		default:
-			e.mark(Synced, now)
-		}
-	}
-	return any
-}
-
-// inScope tells whether anything of the group is.
-func (g *group) inScope(scope func(*Part) bool) bool {
-	return slices.ContainsFunc(g.entries, func(e entry) bool { return scope(e.part) })
-}
-
-// restAll marks everything, when there is no partition to sync.
-func (s *Sync) restAll() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, g := range s.groups {
-		g.entries = slices.DeleteFunc(g.entries, func(e entry) bool { return e.part.gone })
-		g.unsettled(func(*Part) bool { return true }, s.now(), false, false)
-	}
-}
-
+// group returns a group, which it adds if it is new. mu is held.
 func (s *Sync) group(name string) *group {
 	g := s.groups[name]
 	if g == nil {
@@ -372,65 +300,38 @@ func (s *Sync) group(name string) *group {
 	return g
 }
 
-// remembered are the groups with something in scope.
-func (s *Sync) remembered(scope func(*Part) bool) []string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	var out []string
-	for name, g := range s.groups {
-		if g.inScope(scope) {
-			out = append(out, name)
-		}
-	}
-	return out
-}
+// touch has this cycle or the next look at all of a group's unsettled offsets.
+func (s *Sync) touch(g *group) { g.touched, s.open[g.name] = true, true }
 
-// onlyHere are the groups that the source doesn't have, when a log was cut in
-// this cycle: their commits may stand above the cut (H13).
-func (s *Sync) onlyHere(here map[string]listedGroup) []string {
-	cut := false
-	for _, ps := range s.topics {
-		for _, p := range ps {
-			if p != nil && p.reason == 0 && p.cycle == s.cycles && (p.bounds.Exact || p.cutNow()) {
-				cut = true
-			}
-		}
-	}
-	if !cut {
-		return nil
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	var out []string
-	for name, l := range here {
-		if s.groups[name] == nil && !l.share && s.o.Match(name) {
-			out = append(out, name)
-		}
-	}
-	return out
-}
-
-// markActive marks the groups that have members on the destination: they are
-// left alone.
-func (s *Sync) markActive(here map[string]listedGroup, scope func(*Part) bool) {
+// due returns the groups to compare with the destination now, and closes those
+// that wait for nothing.
+func (s *Sync) due() (todo []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.now()
-	for name, g := range s.groups {
-		if !here[name].active {
+	for name := range s.open {
+		g := s.groups[name]
+		if g == nil {
+			delete(s.open, name)
 			continue
 		}
-		for i := range g.entries {
-			if e := &g.entries[i]; scope(e.part) && e.part.reason == 0 {
-				e.mark(Active, now)
-			}
+		due, waits := g.due(now, s.here.groups[name].active)
+		if due {
+			todo = append(todo, name)
+		} else if !waits {
+			delete(s.open, name)
 		}
 	}
+	return todo
 }
 
-func (s *Sync) wakeUp() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
+// onlyHere returns the groups without members that only the destination has.
+// After a cut their commits may stand above it (H13).
+func (s *Sync) onlyHere() (out []string) {
+	for name, l := range s.here.groups {
+		if s.groups[name] == nil && !l.share && !l.active && s.o.Match(name) {
+			out = append(out, name)
+		}
 	}
+	return out
 }

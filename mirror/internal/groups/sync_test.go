@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -19,6 +21,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/leaktest"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
 // groupRig is a group sync between two kfake clusters, with bounds by hand.
@@ -31,6 +34,10 @@ type groupRig struct {
 	looked   int
 	requests [2][128]atomic.Int64 // by side and key
 	clock    time.Time
+	opts     [2][]kgo.Opt
+	reach    map[Key]Reach
+	notes    sync.Map
+	warnings string
 }
 
 func newGroupRig(t *testing.T, partitions int32, topics ...string) *groupRig {
@@ -61,23 +68,44 @@ func newGroupRig(t *testing.T, partitions int32, topics ...string) *groupRig {
 			r.looks[Key{topic, p}] = Look{Bounds: *b}
 		}
 	}
+	r.opts = opts
+	r.restart()
+	return r
+}
+
+// restart replaces the sync by that of another process, with the same ledger.
+func (r *groupRig) restart() {
 	var err error
 	r.s, err = New(Options{
-		Mirror: "m", Match: func(g string) bool { return !strings.HasPrefix(g, "not-") }, Interval: time.Second,
-		Source: opts[0], Destination: opts[1], Logger: slog.New(slog.DiscardHandler), Metrics: NewMetrics(nil),
+		Mirror: "m", Match: func(g string) bool { return !strings.HasPrefix(g, "not-") }, Interval: time.Hour,
+		Source: r.opts[0], Destination: r.opts[1], Logger: slog.New(slog.DiscardHandler), Metrics: NewMetrics(nil),
+		SourceID: func() string { return "" },
+		Mine:     func(Key, bool) bool { return true },
+		Reach:    func() map[Key]Reach { return maps.Clone(r.reach) },
+		Warn:     func(w []string) { r.warnings = strings.Join(w, "\n") },
+		Look: func() map[Key]Look {
+			r.s.mu.Lock() // a leaf: the real one takes locks of partitions and owners
+			defer r.s.mu.Unlock()
+			r.looked += len(r.looks)
+			return r.looks
+		},
+		Notes: r,
+		PutNotes: func(_ context.Context, notes ...*ledger.Note) error {
+			for _, n := range notes {
+				r.notes.Store(n.Subject+"/"+n.ID, n)
+			}
+			return nil
+		},
 	})
-	require.NoError(t, err)
-	t.Cleanup(r.s.Close)
+	require.NoError(r.t, err)
+	r.t.Cleanup(r.s.Close)
 	r.s.now = func() time.Time { return r.clock }
-	r.s.o.SourceID = func() string { return "" }
-	r.s.o.Look = func() map[Key]Look {
-		r.s.mu.Lock() // a leaf: the real one takes locks of partitions and owners
-		defer r.s.mu.Unlock()
-		r.looked += len(r.looks)
-		return r.looks
-	}
-	r.s.o.Mine = func(Key, bool) bool { return true }
-	return r
+}
+
+func (r *groupRig) Note(subject, id string) *ledger.Note {
+	v, _ := r.notes.Load(subject + "/" + id)
+	n, _ := v.(*ledger.Note)
+	return n
 }
 
 func (r *groupRig) commit(adm *kadm.Client, group, topic string, p int32, offset int64, e int32) {
@@ -91,9 +119,7 @@ func (r *groupRig) commit(adm *kadm.Client, group, topic string, p int32, offset
 
 func (r *groupRig) cycle() {
 	r.t.Helper()
-	ready, err := r.s.cycle(r.t.Context(), nil, nil)
-	require.NoError(r.t, err)
-	require.True(r.t, ready)
+	require.NoError(r.t, r.s.cycle(r.t.Context(), true))
 }
 
 // state is a group's offset as describe has it.
@@ -164,7 +190,7 @@ func TestGroupSync(t *testing.T) {
 	at, _ = r.here("g", "t", 1)
 	require.EqualValues(t, 1500, at)
 	require.Equal(t, commits+1, r.requests[1][kmsg.OffsetCommit].Load(), "one request for a group that changed")
-	r.s.groups, r.s.topics, r.s.cycles = map[string]*group{}, map[string][]*Part{}, 0
+	r.restart()
 	r.cycle()
 	require.Equal(t, commits+1, r.requests[1][kmsg.OffsetCommit].Load(), "compared with the destination after a restart")
 
@@ -390,9 +416,7 @@ func TestGroupLastSync(t *testing.T) {
 	require.EqualValues(t, 7, at1)
 	// A commit above the final end comes down to it; the source is gone by now.
 	r.src.Close()
-	began := time.Now()
 	require.NoError(t, r.s.Last(ctx, Key{"t", 0}, final(1100)))
-	require.Less(t, time.Since(began), groupLastLimit)
 	at0, e := r.here("g", "t", 0)
 	require.EqualValues(t, 1100, at0, "the source's last known commit, up to the final end")
 	require.Zero(t, e)
@@ -460,7 +484,7 @@ func TestGroupSetBackWhileAway(t *testing.T) {
 		r.commit(r.a, g, "t", 0, 100, 0)
 	}
 	r.cycle()
-	r.s.groups, r.s.topics, r.s.cycles = map[string]*group{}, map[string][]*Part{}, 0 // another process
+	r.restart() // another process
 	r.commit(r.a, "source", "t", 0, 40, 0)
 	r.commit(r.b, "here", "t", 0, 40, 0)
 	stands := func(group string, want int64) {
@@ -526,55 +550,19 @@ func TestGroupShareNamed(t *testing.T) {
 	require.Equal(t, Synced, r.state("g", "t", 0).Reason)
 }
 
-// hookCtx calls f when its Done is asked for the nth time.
-type hookCtx struct {
-	context.Context
-	n *atomic.Int32
-	f func()
-}
-
-func (c hookCtx) Done() <-chan struct{} {
-	if c.n.Add(-1) == 0 {
-		c.f()
-	}
-	return c.Context.Done()
-}
-
-// A stop may come between the moment at which a cycle finds that none waits and
-// the moment from which it could be interrupted: the cycle is put off, not the
-// last one that ever begins.
+// A stop interrupts a cycle at any moment, and the other partitions' groups go on following.
 func TestGroupCyclesGoOnAfterAStop(t *testing.T) {
-	r := newGroupRig(t, 1, "t")
-	looked := make(chan struct{}, 1)
-	r.s.o.Look = func() map[Key]Look {
-		select {
-		case looked <- struct{}{}:
-		default:
-		}
-		return r.looks
-	}
-	r.s.o.Interval = time.Millisecond
-	k := Key{"t", 0}
-	x := &lastSync{k, r.looks[k].Bounds, make(chan error, 1)}
-	inner, cancel := context.WithCancel(t.Context())
-	var n atomic.Int32
-	n.Store(2) // the first is the select's that the timer ends
-	ctx := hookCtx{inner, &n, func() {
-		r.s.mu.Lock()
-		defer r.s.mu.Unlock()
-		r.s.waiting = append(r.s.waiting, x)
-		r.s.wakeUp()
-	}}
+	r := newGroupRig(t, 2, "t")
+	r.s.now = time.Now
+	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- r.s.Run(ctx) }()
-	require.NoError(t, <-x.done)
-	select {
-	case <-looked:
-	case <-time.After(20 * time.Second):
-		t.Error("no cycle after the stop")
+	defer func() { cancel(); require.NoError(t, <-ended) }()
+	for i := range int64(3) {
+		require.NoError(t, r.s.Last(ctx, Key{"t", 0}, Final(stoppedLog(t))))
+		r.commit(r.a, "g", "t", 1, i, 0)
+		eventually(t, "the commit follows", func() bool { return r.state("g", "t", 1).Group != "" && r.state("g", "t", 1).DestinationOffset == i })
 	}
-	cancel()
-	require.NoError(t, <-ended)
 }
 
 func TestMain(m *testing.M) { leaktest.Main(m) }

@@ -1,0 +1,166 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/spf13/cobra"
+
+	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/mirror"
+)
+
+func groupsCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "groups", Short: "Work on the offsets of consumer groups", Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
+	cmd.AddCommand(new(groupSync).command())
+	return cmd
+}
+
+type groupSync struct {
+	to      target
+	sel     selection
+	req     control.GroupSyncRequest
+	timeout time.Duration
+	json    bool
+}
+
+func (g *groupSync) command() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "sync",
+		Short: "Carry the groups' offsets over now, also for STOPPED topics",
+		Long: `Read the groups' offsets from the source now, commit them here, and list the groups that are not in step. If the source
+does not answer, its newest known offsets count. On a STOPPED partition no group moves beyond what was mirrored, and a group
+that has committed here since the stop stays where it is. A group with members here gets its offsets when they are gone.
+The command fails if a group remains behind the source, or if nothing is known about a partition's groups.
+
+` + exitCodes,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return g.run(cmd) },
+	}
+	g.to.flags(cmd)
+	g.sel.flags(cmd, true)
+	f := cmd.Flags()
+	f.StringArrayVarP(&g.req.Groups, "group", "g", nil, "only this group; repeat it for several")
+	f.BoolVar(&g.req.Force, "force", false, "also move groups forward that are output_behind or moved_here; output that is missing here is then not produced again")
+	f.DurationVar(&g.timeout, "timeout", 2*time.Minute, "how long to wait")
+	jsonFlag(cmd, &g.json)
+	cmd.MarkFlagsMutuallyExclusive("topic", "regex", "all")
+	return cmd
+}
+
+func (g *groupSync) run(cmd *cobra.Command) error {
+	if g.timeout < 0 {
+		return &usageError{errors.New("--timeout may not be negative")}
+	}
+	c, err := g.to.client(cmd)
+	if err != nil {
+		return err
+	}
+	g.req.Selection = g.sel.Selection
+	var res control.GroupSyncResult
+	for end := time.Now().Add(g.timeout); res.Seq == 0 || !res.Done && time.Now().Before(end); {
+		g.req.Seq, g.req.WaitMillis = res.Seq, int(min(time.Until(end), control.MaxWait-5*time.Second).Milliseconds())
+		res = control.GroupSyncResult{}
+		if err := c.Post(cmd.Context(), "/v1/groups/sync", g.req, &res); err != nil {
+			return err
+		}
+	}
+	if g.json {
+		err = printJSON(cmd.OutOrStdout(), res)
+	} else {
+		err = printGroupReport(cmd, res.Groups)
+	}
+	failed := func(o control.GroupOffset) bool {
+		return o.State != mirror.GroupMoved.String() || o.DestinationOffset < o.SourceOffset
+	}
+	switch {
+	case err != nil:
+		return err
+	case !res.Done:
+		fmt.Fprintf(cmd.ErrOrStderr(), "lockstep: not done after %s: some partitions have no owner, or are neither mirrored nor STOPPED.\n", g.timeout)
+		return &saidError{code: exitTimedOut}
+	case res.Groups.Unknown > 0 || res.Groups.Unlisted > 0 || slices.ContainsFunc(res.Groups.Offsets, failed):
+		return &saidError{code: exitFailed}
+	}
+	return nil
+}
+
+// groupRowsShown keeps the report of a stop readable.
+const groupRowsShown = 40
+
+func printGroupReport(cmd *cobra.Command, r *control.GroupReport) error {
+	if r == nil {
+		return nil
+	}
+	out := cmd.OutOrStdout()
+	switch {
+	case r.Asked:
+		fmt.Fprintf(out, "Groups: %d in step with the source, %d not.\n", r.InStep, r.NotInStep)
+	case !r.Heard.IsZero():
+		fmt.Fprintf(out, "Groups: %d in step with the source as of %s, %d not. What they committed there later is not known, and is read again.\n", r.InStep, utc(r.Heard), r.NotInStep)
+	}
+	var rows []table.Row
+	var notes []string
+	for _, o := range r.Offsets {
+		if len(rows) < groupRowsShown {
+			behind := "-"
+			if o.SourceOffset >= 0 && o.DestinationOffset >= 0 {
+				behind = fmt.Sprint(o.SourceOffset - o.DestinationOffset)
+			}
+			rows = append(rows, table.Row{o.Group, o.Topic, o.Partition, num(o.SourceOffset), num(o.DestinationOffset), behind, o.State, o.Error})
+		}
+		if note := groupAdvice(o, r.Waiting); note != "" && !slices.Contains(notes, o.State+": "+note) {
+			notes = append(notes, o.State+": "+note)
+		}
+	}
+	if len(rows) > 0 {
+		if err := printTable(out, table.Row{"group", "topic", "partition", "source offset", "offset here", "behind", "why", "notes"}, rows, 8); err != nil {
+			return err
+		}
+	}
+	if more := len(r.Offsets) - len(rows); more > 0 {
+		notes = append(notes, fmt.Sprintf("--json lists %s.", plural.Of(more, "more offset")))
+	}
+	if r.Unlisted > 0 {
+		notes = append(notes, fmt.Sprintf("The report has no room for %s out of step, so fewer groups may be in step than it counts.", plural.Of(r.Unlisted, "further offset")))
+	}
+	if r.Unknown > 0 {
+		notes = append(notes, fmt.Sprintf("It is not known whether the groups of %s are in step. They keep the offsets that were synced before. When the source answers, run `lockstep groups sync --all`.", plural.Of(r.Unknown, "partition")))
+	}
+	if r.Off > 0 {
+		notes = append(notes, fmt.Sprintf("The groups of %s are not carried over, because groups.enabled is false.", plural.Of(r.Off, "partition")))
+	}
+	for _, w := range r.Warnings {
+		notes = append(notes, "WARNING: "+w+".")
+	}
+	_, err := fmt.Fprint(out, strings.Join(append(notes, ""), "\n"))
+	return err
+}
+
+// groupAdvice says what an offset's state means for the operator.
+func groupAdvice(o control.GroupOffset, waiting bool) string {
+	const force = "`lockstep groups sync --all --group GROUP --force` moves it forward all the same."
+	switch {
+	case o.State == mirror.GroupActive.String():
+		return "the group has members here; a killed one stays until its session timeout. Lockstep writes the offset as soon as all are gone, unless one commits first. Start the group's consumers after that."
+	case o.Owed:
+		return "Lockstep keeps trying to write the offset, until the group commits here."
+	case o.State == mirror.GroupOutputBehind.String() && waiting:
+		return "the offset follows when the mirror's other partitions have caught up. " + force
+	case o.State == mirror.GroupOutputBehind.String():
+		return "records that the group wrote before this commit may be missing here, so it stays at an earlier commit and reads some records again. " + force
+	case o.State == mirror.GroupMoved.String() && o.DestinationOffset < o.SourceOffset:
+		return "the group has committed here since the stop, so it is left alone. " + force
+	case o.State == mirror.GroupMoved.String():
+		return "the group has read further here than on the source, and stays there."
+	}
+	return ""
+}

@@ -1,0 +1,150 @@
+// Package groupreport defines the ledger notes about consumer groups. A
+// partition's owner writes a [Report] at a stop and in answer to a [Request], so
+// that any instance can show the outcome and the next owner can finish the work.
+package groupreport
+
+import (
+	"encoding/binary"
+	"hash/fnv"
+	"slices"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// The subjects of the notes.
+const (
+	Subject        = "groups"      // a Report; its id is the partition's record key
+	RequestSubject = "groups-sync" // a Request; its id is the topic
+)
+
+// Request asks the owners of a topic's partitions to sync groups now.
+type Request struct {
+	Seq    int64     `json:"seq"`
+	Until  time.Time `json:"until"`            // an owner that sees it later ignores it
+	Groups []string  `json:"groups,omitempty"` // empty means all
+	Force  bool      `json:"force,omitempty"`
+}
+
+// Report says where the groups of one partition stand.
+type Report struct {
+	Stop    *Stop `json:"stop,omitempty"`    // nil while the partition is mirrored
+	Request int64 `json:"request,omitempty"` // Seq of the newest request that was answered
+	// Asked reports whether the source answered for all groups. If it did not,
+	// Heard is when it last had, or zero if it never answered this owner.
+	Asked bool      `json:"asked,omitempty"`
+	Heard time.Time `json:"heard,omitzero"`
+	// Waiting reports whether held offsets may still be released, because the
+	// partitions that hold them are catching up.
+	Waiting bool `json:"waiting,omitempty"`
+	// Names and Warnings cover all partitions of the topic that were synced
+	// together. Only one of their reports carries them.
+	Names    Names    `json:"names,omitempty"`
+	Warnings []string `json:"warnings,omitempty"`
+	Behind   []Offset `json:"behind,omitempty"`   // the offsets that are not in step
+	Unlisted int      `json:"unlisted,omitempty"` // how many more did not fit
+}
+
+// Offset is a group's offset that is not in step.
+type Offset struct {
+	Group  string `json:"group"`
+	Share  bool   `json:"share,omitempty"`
+	State  string `json:"state"`
+	Error  string `json:"error,omitempty"`
+	Here   int64  `json:"here"` // the destination's offset, -1 for none, or Unknown
+	Source Commit `json:"source"`
+	// Owed reports whether Source is still to be written, provided that the
+	// destination's offset has not changed.
+	Owed bool `json:"owed,omitempty"`
+	// Held is a newer commit of the source that waits for the group's output (R9).
+	Held *Commit `json:"held,omitempty"`
+}
+
+// Unknown is an offset that could not be read.
+const Unknown = -2
+
+// Commit is a committed offset, or none if Offset is -1.
+type Commit struct {
+	Offset   int64   `json:"o"`
+	Epoch    int32   `json:"e"`
+	Metadata *string `json:"m,omitempty"`
+}
+
+// Stop identifies a stop by the start of the native span that it opened.
+type Stop struct {
+	V int64 `json:"v"`
+	P int64 `json:"p"`
+}
+
+// StopOf identifies the stop that ended in l.
+func StopOf(l *epoch.Log) *Stop { return &Stop{V: l.Open().VStart, P: l.Open().PStart} }
+
+// Describes reports whether r is about a stop of l after which nothing was mirrored.
+func (r *Report) Describes(l *epoch.Log) bool {
+	if r == nil || r.Stop == nil {
+		return false
+	}
+	for _, s := range slices.Backward(l.Spans) {
+		if s.Kind != epoch.Native {
+			break
+		}
+		if s.VStart == r.Stop.V && s.PStart == r.Stop.P {
+			return true
+		}
+	}
+	return false
+}
+
+// Notes looks up notes, as a [ledger.View] does.
+type Notes interface {
+	Note(subject, id string) *ledger.Note
+}
+
+// Read returns a partition's report, or nil if it has no readable one.
+func Read(v Notes, topic string, partition int32) *Report {
+	var r Report
+	if n := v.Note(Subject, ledger.RecordKey(topic, partition)); n != nil && n.Read(&r) == nil {
+		return &r
+	}
+	return nil
+}
+
+// Names holds a hash of six bytes for each of a set of groups, which is enough
+// to count the groups of several reports.
+type Names []byte
+
+const hashSize = 6
+
+// Set is a set of hashed group names.
+type Set map[[hashSize]byte]bool
+
+func hash(group string) [hashSize]byte {
+	h := fnv.New64a()
+	_, _ = h.Write([]byte(group))
+	return [hashSize]byte(binary.LittleEndian.AppendUint64(nil, h.Sum64()))
+}
+
+// Add adds a group.
+func (s Set) Add(group string) { s[hash(group)] = true }
+
+// Has reports whether the set holds a group.
+func (s Set) Has(group string) bool { return s[hash(group)] }
+
+// Merge adds the groups of a report.
+func (s Set) Merge(n Names) {
+	for ; len(n) >= hashSize; n = n[hashSize:] {
+		s[[hashSize]byte(n)] = true
+	}
+}
+
+// maxNames keeps Names within half of a note.
+const maxNames = 50_000
+
+// Names packs the set, or maxNames of its groups.
+func (s Set) Names() (n Names) {
+	for h := range s {
+		n = append(n, h[:]...)
+	}
+	return n[:min(len(n), maxNames*hashSize)]
+}

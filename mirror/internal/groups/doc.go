@@ -1,0 +1,18 @@
+// Package groups carries the committed offsets of consumer groups and share
+// groups from a mirror's source to the destination. Each instance does so for the
+// partitions that it owns.
+//
+// An offset takes four steps, which sync.go repeats several times a second:
+//
+//  1. The source's offsets topic tells which groups have committed (feed.go).
+//     Without the right to read it, the groups are polled in turn (schedule.go).
+//  2. The group's offsets are read from its coordinator (read.go, state.go).
+//  3. They are held until every partition of the mirror has what the source had
+//     after that read, so that no group runs ahead of its own output (R9:
+//     gate.go, ends.go, peers.go).
+//  4. They are fitted to the mirrored log (bounds.go, decide.go) and committed
+//     (apply.go, share.go).
+//
+// A stop syncs once more (last.go) and stores the outcome in the ledger
+// (report.go). Offsets that could not be written then are written later (owed.go).
+package groups

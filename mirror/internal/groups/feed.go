@@ -1,0 +1,199 @@
+package groups
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/grouprights"
+)
+
+// feed is the state of following the source's offsets topic. Its records serve
+// only as hints, and the offsets themselves always come from the coordinator. So
+// an aborted transaction or a new record format costs a read at worst.
+type feed struct {
+	wanted atomic.Bool // this instance mirrors something
+	live   atomic.Bool
+	gap    atomic.Bool // commits may have been missed, so a sweep is due
+}
+
+// hint says that a group has probably committed an offset.
+type hint struct {
+	key   Key
+	at    int64
+	meta  uint64
+	reads int // that did not find it
+}
+
+const (
+	// hintReads bounds the reads for one hint. A coordinator can show a commit a
+	// moment later than its log does.
+	hintReads = 3
+	// maxHints bounds the hinted groups, and separately those in open transactions.
+	maxHints = 100_000
+	// feedPause lets commits gather, so that not each costs a fetch.
+	feedPause = 50 * time.Millisecond
+	// maxFeedLag is the backlog of records from which a sweep is quicker than the feed.
+	maxFeedLag = 1_000_000
+)
+
+var errFeedLags = errors.New("the source's groups commit faster than their commits arrive here")
+
+// follow follows the offsets topic whenever that is wanted and possible.
+func (s *Sync) follow(ctx context.Context) {
+	told := ""
+	for ; ctx.Err() == nil; pause(ctx, pace) {
+		if !s.feed.wanted.Load() {
+			continue
+		}
+		err := s.consume(ctx)
+		if err == nil || ctx.Err() != nil {
+			continue
+		}
+		if code := errorCode(err); code != told {
+			told = code
+			s.log.Info("the source's offsets topic can't be followed, so its groups are polled", "topic", grouprights.OffsetsTopic, "err", err)
+		}
+		if errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, errFeedLags) {
+			pause(ctx, s.o.Interval)
+		} else {
+			pause(ctx, askLimit)
+		}
+	}
+}
+
+func (s *Sync) consume(ctx context.Context) error {
+	// Reading only committed records would stall behind any group's open transaction.
+	cl, err := kgo.NewClient(append(slices.Clone(s.o.Source), kgo.KeepControlRecords(), kgo.FetchIsolationLevel(kgo.ReadUncommitted()),
+		kgo.FetchMaxBytes(2<<20), kgo.ConsumeResetOffset(kgo.NoResetOffset()), kgo.MetadataMinAge(time.Second),
+		kgo.RetryBackoffFn(func(int) time.Duration { return retryPause }))...)
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	if err := grouprights.MayFollow(ctx, cl); err != nil {
+		return err
+	}
+	ends, err := kadm.NewClient(cl).ListEndOffsets(ctx, grouprights.OffsetsTopic)
+	if err = errors.Join(err, ends.Error()); err != nil {
+		return err
+	}
+	from := map[int32]kgo.Offset{}
+	ends.Each(func(o kadm.ListedOffset) { from[o.Partition] = kgo.NewOffset().At(o.Offset) })
+	if len(from) == 0 {
+		return kerr.UnknownTopicOrPartition
+	}
+	cl.AddConsumePartitions(map[string]map[int32]kgo.Offset{grouprights.OffsetsTopic: from})
+	s.feed.gap.Store(true)
+	s.feed.live.Store(true)
+	defer s.feed.live.Store(false)
+	open := openCommits{}
+	for err == nil && ctx.Err() == nil && s.feed.wanted.Load() {
+		pctx, cancel := context.WithTimeout(ctx, askLimit)
+		fetches := cl.PollFetches(pctx)
+		cancel()
+		fetches.EachPartition(func(p kgo.FetchTopicPartition) {
+			if p.Err != nil && p.Topic != "" { // the poll's own deadline has no topic
+				err = p.Err
+			}
+			if len(p.Records) > 0 && p.HighWatermark-p.Records[0].Offset > maxFeedLag {
+				err = errFeedLags
+			}
+			s.heed(p.Records, open)
+		})
+		if fetches.NumRecords() < pollBudget {
+			pause(ctx, feedPause)
+		}
+	}
+	return err
+}
+
+// openCommits are hints that wait for a transaction's marker, by partition of the
+// offsets topic and producer id, and by group.
+type openCommits map[[2]int64]map[string]hint
+
+// heed turns records of the offsets topic into hints.
+func (s *Sync) heed(records []*kgo.Record, open openCommits) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, r := range records {
+		txn := [2]int64{int64(r.Partition), r.ProducerID}
+		if len(open) > maxHints || len(open[txn]) > maxHints || len(s.hints) > maxHints {
+			clear(open)
+			clear(s.hints)
+			s.feed.gap.Store(true)
+		}
+		if r.Attrs.IsControl() {
+			for name, h := range open[txn] {
+				s.hints[name] = h
+			}
+			delete(open, txn)
+			continue
+		}
+		name, h, ok := parseCommit(r.Key, r.Value)
+		if !ok {
+			continue
+		}
+		if p := s.find(h.key.Topic, h.key.Partition); p == nil || p.stopped {
+			continue
+		}
+		// Idle consumers repeat their commit every few seconds.
+		old, hinted := s.hints[name]
+		if s.knows(name, h) && (!hinted || old.key != h.key) {
+			continue
+		}
+		if g := s.groups[name]; g == nil && !hinted && !s.o.Match(name) || g != nil && g.reason == Denied {
+			continue
+		}
+		switch {
+		case !r.Attrs.IsTransactional():
+			s.hints[name] = h
+		case open[txn] == nil:
+			open[txn] = map[string]hint{name: h}
+		default:
+			open[txn][name] = h
+		}
+	}
+}
+
+// parseCommit reads a record of the offsets topic. Keys of versions 0 and 1 are
+// commits, and the others hold the groups' membership.
+func parseCommit(key, value []byte) (group string, h hint, ok bool) {
+	var k kmsg.OffsetCommitKey
+	if len(key) < 2 || key[0] != 0 || key[1] > 1 || k.ReadFrom(key) != nil {
+		return "", h, false
+	}
+	h = hint{key: Key{k.Topic, k.Partition}, at: -1}
+	var v kmsg.OffsetCommitValue
+	if v.ReadFrom(value) == nil {
+		h.at, h.meta = v.Offset, metaHash(&v.Metadata)
+	}
+	return k.Group, h, true
+}
+
+// knows reports whether the hinted commit has been read. mu is held.
+func (s *Sync) knows(name string, h hint) bool {
+	g, p := s.groups[name], s.find(h.key.Topic, h.key.Partition)
+	if g == nil || p == nil {
+		return false
+	}
+	e := g.entry(p)
+	return e != nil && e.read.At == h.at && e.read.meta == h.meta
+}
+
+// checkHint drops a group's hint once a read has found it. mu is held.
+func (s *Sync) checkHint(name string) {
+	h, ok := s.hints[name]
+	if h.reads++; ok && h.reads < hintReads && !s.knows(name, h) {
+		s.hints[name] = h
+	} else {
+		delete(s.hints, name)
+	}
+}

@@ -1,0 +1,66 @@
+package groups
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+func commitRecord(group, topic string, at int64) *kgo.Record {
+	k := kmsg.OffsetCommitKey{Version: 1, Group: group, Topic: topic}
+	v := kmsg.OffsetCommitValue{Version: 3, Offset: at}
+	return &kgo.Record{Key: k.AppendTo(nil), Value: v.AppendTo(nil)}
+}
+
+func TestHintsCauseReads(t *testing.T) {
+	r := newPipeline(t)
+	r.s.feed.live.Store(true)
+	reads := func(records ...*kgo.Record) int64 {
+		before := r.requests[0][kmsg.OffsetFetch].Load()
+		r.s.heed(records, openCommits{})
+		require.NoError(t, r.s.cycle(t.Context(), false))
+		return r.requests[0][kmsg.OffsetFetch].Load() - before
+	}
+	require.Zero(t, reads(commitRecord("g", "in", 10), commitRecord("g", "other", 1), commitRecord("not-g", "in", 1)))
+	require.EqualValues(t, 1, reads(commitRecord("g", "in", 11)))
+	r.commit(r.a, "g", "in", 0, 11, 0) // the coordinator shows it later than its log
+	require.EqualValues(t, 1, reads())
+	require.EqualValues(t, 11, r.state("g", "in", 0).DestinationOffset)
+	require.Zero(t, reads())
+}
+
+func TestPollingKeepsItsBudget(t *testing.T) {
+	var p schedule
+	now := time.Now()
+	for i := range 10_000 {
+		p.watch(fmt.Sprint(i)).offsets = 100
+	}
+	p.watch("77").changed = now
+	p.sort()
+	seen := map[string]bool{}
+	for range time.Minute / pace {
+		names := p.poll(now, false)
+		require.LessOrEqual(t, 100*len(names), pollBudget+100)
+		require.Contains(t, names, "77")
+		for _, name := range names {
+			seen[name] = true
+		}
+	}
+	require.Len(t, seen, 10_000)
+}
+
+func FuzzParseCommit(f *testing.F) {
+	r := commitRecord("g", "t", 5)
+	f.Add(r.Key, r.Value)
+	f.Add([]byte{0, 2, 0, 1, 'g'}, []byte{})
+	f.Fuzz(func(t *testing.T, key, value []byte) {
+		if group, h, ok := parseCommit(key, value); ok {
+			require.Contains(t, string(key), group)
+			require.Contains(t, string(key), h.key.Topic)
+		}
+	})
+}

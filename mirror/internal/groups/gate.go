@@ -1,0 +1,253 @@
+package groups
+
+import (
+	"context"
+	"maps"
+	"math"
+	"slices"
+	"time"
+)
+
+// A consumer writes its output and then commits. If the commit arrived here and
+// the output did not, a failover would lose that output for good. Nothing tells
+// which topics a group writes to, so offsets wait until every partition of the
+// mirror has passed the high watermark that the source had after they were read
+// (R9).
+//
+// One partition must not freeze all groups for hours, though. A paused one is
+// excused at once and a stalled one after stallLimit, as is one in its first
+// copy. Each stays excused until it has caught up, and status names it.
+
+// Motion says whether a partition can be expected to catch up.
+type Motion uint8
+
+// The motions.
+const (
+	Moving  Motion = iota
+	Stalled        // it has failed or is being aligned
+	Resting        // it is paused or being rebuilt
+	Ending         // it is STOPPING
+	Ended          // it is STOPPED
+)
+
+// Reach is how far a partition is.
+type Reach struct {
+	// InHand is the source offset below which a stop would keep all committed
+	// records. For another instance's partition it equals Stored.
+	InHand int64
+	Stored int64 // the position in the ledger, or -1
+	Motion Motion
+	// Stop is the same for all partitions of one stop command, and 0 without one.
+	Stop       int64
+	Mine       bool
+	StateEpoch int64 // of the partition's record
+}
+
+const (
+	// stallLimit outlasts a leader election and the first retries of a failure.
+	stallLimit = 30 * time.Second
+	// markerWait separates a read from the question for the ends. A transaction's
+	// markers reach the offsets topic and the output at about the same time, but in
+	// no fixed order.
+	markerWait = 50 * time.Millisecond
+	// gateWait is how long a cycle waits for the partitions to pass.
+	gateWait = 100 * time.Millisecond
+	// maxRounds bounds the memory for held offsets. Further reads join the newest
+	// round, and the older rounds still pass in turn under a steady lag.
+	maxRounds = 4
+	// unknownEnd stands for an end that the source did not tell.
+	unknownEnd = math.MaxInt64
+)
+
+// round holds offsets that were read before the source told its ends.
+type round struct {
+	offsets map[*group][]heldOffset
+	since   time.Time
+	asked   time.Time // zero until the source has told its ends
+	needs   needs
+}
+
+type heldOffset struct {
+	part *Part
+	commit
+}
+
+// needs are the ends that partitions have yet to pass.
+type needs map[Key]int64
+
+// check drops the ends that were passed, and returns the worst motion of the rest.
+func (n needs) check(reach map[Key]Reach) (worst Motion) {
+	for k, end := range n {
+		if r, ok := reach[k]; ok && r.InHand >= end {
+			delete(n, k)
+		} else {
+			worst = max(worst, r.Motion)
+		}
+	}
+	return worst
+}
+
+// standing is what the gate remembers about a partition.
+type standing struct {
+	excused bool
+	target  int64 // the end at which the excuse runs out, or unknownEnd
+	stalled time.Time
+}
+
+// gate holds offsets back until their output is here.
+type gate struct {
+	rounds     []*round // oldest first
+	standings  map[Key]*standing
+	observed   time.Time
+	running    bool              // some partition of the mirror is not stopped
+	ends       map[Key]sourceEnd // from the newest answer
+	passedOver []Key             // excused partitions that were behind then
+	peers      peers
+}
+
+// hold adds a group's unreleased offsets to the newest round.
+func (t *gate) hold(g *group, x pass, now time.Time) {
+	var held []heldOffset
+	for i := range g.entries {
+		if e := &g.entries[i]; e.held && x.follows(e.part) {
+			held = append(held, heldOffset{e.part, e.read})
+		}
+	}
+	if len(held) > 0 {
+		t.newest(now).offsets[g] = held
+	}
+}
+
+// newest returns a round whose ends have not been asked for.
+func (t *gate) newest(now time.Time) *round {
+	n := len(t.rounds)
+	if n == 0 || !t.rounds[n-1].asked.IsZero() && n < maxRounds && len(t.rounds[n-1].offsets) > 0 {
+		t.rounds = append(t.rounds, &round{offsets: map[*group][]heldOffset{}, since: now})
+	}
+	r := t.rounds[len(t.rounds)-1]
+	r.asked = time.Time{}
+	return r
+}
+
+// observe notes which partitions are excused. It reports whether one of them is
+// moving, and so may have caught up.
+func (t *gate) observe(reach map[Key]Reach, now time.Time) (recovering bool) {
+	first := t.standings == nil
+	if first {
+		t.standings = map[Key]*standing{}
+	}
+	maps.DeleteFunc(t.standings, func(k Key, _ *standing) bool { _, ok := reach[k]; return !ok })
+	t.observed, t.running = now, false
+	for k, r := range reach {
+		st := t.standings[k]
+		if st == nil {
+			st = &standing{excused: !first || r.Stored < 0, target: unknownEnd}
+			t.standings[k] = st
+		}
+		if _, told := t.ends[k]; r.Motion != Stalled && (told || t.ends == nil) {
+			st.stalled = time.Time{}
+		} else if st.stalled.IsZero() {
+			st.stalled = now
+		}
+		if r.Motion == Resting || r.Motion == Ended || !st.stalled.IsZero() && now.Sub(st.stalled) >= stallLimit {
+			st.excused, st.target = true, unknownEnd
+		}
+		recovering = recovering || st.excused && r.Motion == Moving
+		t.running = t.running || r.Motion != Ended
+	}
+	return recovering
+}
+
+// askEnds asks the source for its ends and sets what the newest round needs.
+func (s *Sync) askEnds(ctx context.Context, reach map[Key]Reach, x pass) {
+	t := &s.gate
+	// A stopped partition counts only for the partitions that are stopped with it.
+	stops := map[int64]bool{}
+	for k, r := range reach {
+		if p := s.find(k.Topic, k.Partition); r.Stop != 0 && (r.Motion != Ended || p != nil && x.scope(p)) {
+			stops[r.Stop] = true
+		}
+	}
+	keys := slices.DeleteFunc(slices.Collect(maps.Keys(reach)), func(k Key) bool { return reach[k].Motion == Ended && !stops[reach[k].Stop] })
+	ends := s.src.ends(ctx, keys)
+	if ctx.Err() != nil || len(ends) == 0 && len(keys) > 0 {
+		return
+	}
+	t.ends, t.passedOver = ends, nil
+	t.observe(reach, s.now())
+	need := needs{}
+	for _, k := range keys {
+		r, st, end := reach[k], t.standings[k], int64(unknownEnd)
+		e, told := ends[k]
+		if told {
+			end = e.offset
+		}
+		if st.excused && r.Motion == Moving {
+			st.target = min(st.target, end)
+			st.excused = r.InHand < st.target
+		}
+		switch {
+		case r.InHand >= end:
+		case st.excused && (r.Stop == 0 || r.Motion == Stalled || !told && s.now().Sub(st.stalled) >= stallLimit):
+			t.passedOver = append(t.passedOver, k)
+		default:
+			need[k] = end
+		}
+	}
+	if n := len(t.rounds); n > 0 && t.rounds[n-1].asked.IsZero() {
+		t.rounds[n-1].asked, t.rounds[n-1].needs = s.now(), need
+	}
+}
+
+// release lets through the rounds whose partitions have passed. It waits a
+// little for a new round, and asks the source nothing unless it answers.
+func (s *Sync) release(ctx context.Context, x pass, answers bool, wait time.Duration) {
+	t, now := &s.gate, s.now()
+	if len(t.rounds) == 0 {
+		if now.Sub(t.observed) >= retryPause {
+			if reach := s.reach(); t.observe(reach, now) && answers && s.busy.Load() {
+				s.askEnds(ctx, reach, x)
+			}
+		}
+		return
+	}
+	// Old rounds are asked for again, because an end can fall and a partition can
+	// be excused. A round that passes takes all older ones along.
+	if last := t.rounds[len(t.rounds)-1]; answers && now.Sub(last.asked) >= retryPause {
+		t.newest(now)
+		pause(ctx, markerWait)
+		s.askEnds(ctx, s.reach(), x)
+	} else {
+		wait = 0
+	}
+	for until := time.Now().Add(wait); ; pause(ctx, gateWait/4) {
+		reach, passed, worst := s.reach(), 0, Moving
+		for i, r := range t.rounds {
+			if worst = r.needs.check(reach); !r.asked.IsZero() && len(r.needs) == 0 {
+				passed = i + 1
+			}
+		}
+		s.letThrough(passed, x)
+		if len(t.rounds) == 0 || worst >= Ending || ctx.Err() != nil || !time.Now().Before(until) {
+			return
+		}
+	}
+}
+
+// letThrough releases the offsets of the n oldest rounds.
+func (s *Sync) letThrough(n int, x pass) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	rounds := s.gate.rounds
+	for _, r := range rounds[:n] {
+		for g, offsets := range r.offsets {
+			for _, h := range offsets {
+				if e := g.entry(h.part); e != nil && e.held && x.follows(h.part) {
+					e.release(h.commit)
+				}
+			}
+			s.touch(g)
+		}
+	}
+	s.gate.rounds = slices.Delete(rounds, 0, n)
+}

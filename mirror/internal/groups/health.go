@@ -1,0 +1,134 @@
+package groups
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/grouprights"
+)
+
+// health is what status and the metrics say about the sync as a whole.
+type health struct {
+	swept  time.Time // when the newest sweep ended
+	hidden grouprights.Hidden
+	denied bool          // missing rights keep groups from being carried over
+	held   time.Duration // how long the oldest offsets have waited at the gate
+	owed   int           // groups with offsets that are still to be written after a stop
+}
+
+// Offsets count as held after heldShown at the gate, and status warns after heldWarned.
+const (
+	heldShown  = 2 * time.Second
+	heldWarned = 10 * time.Second
+)
+
+// checkRights looks at the source user's rights once in each interval. An
+// instance without partitions does so too, because status may ask any instance.
+func (s *Sync) checkRights(ctx context.Context) {
+	if s.now().Sub(s.contact.probed) < s.o.Interval {
+		return
+	}
+	s.contact.probed = s.now()
+	ctx, cancel := context.WithTimeout(ctx, askLimit)
+	defer cancel()
+	hidden, err := grouprights.Probe(ctx, s.src.cl, s.o.Include)
+	if err == nil && len(s.topics) == 0 && len(hidden) > 0 {
+		_, err = s.listSource(ctx, askLimit)
+	}
+	if err == nil {
+		s.mu.Lock()
+		s.health.hidden = hidden
+		s.mu.Unlock()
+	}
+}
+
+// blindSpots returns warnings about what the sync can't vouch for, and whether
+// missing rights are sure to be among the causes.
+func (s *Sync) blindSpots() (warnings []string, denied bool) {
+	var refused, shares []string
+	for name, g := range s.groups {
+		switch g.reason {
+		case Denied:
+			refused = append(refused, name)
+		case Share:
+			shares = append(shares, name)
+		}
+	}
+	if len(refused) > 0 {
+		denied = true
+		warnings = append(warnings, fmt.Sprintf("the source's user may not describe groups %s, so their offsets are not carried over. Grant it Describe on them, or list them in groups.exclude", some(refused)))
+	} else if hidden := s.health.hidden; len(hidden) > 0 {
+		denied = len(s.plan.watched) == 0
+		warnings = append(warnings, hidden.Explain(len(s.plan.watched)))
+	}
+	if len(shares) > 0 {
+		warnings = append(warnings, fmt.Sprintf("the source does not tell the offsets of share groups %s, so they are not carried over", some(shares)))
+	}
+	if keys := s.gate.passedOver; len(keys) > 0 {
+		warnings = append(warnings, fmt.Sprintf("group offsets do not wait for partitions %s, which are paused, failed or still catching up: a group that writes to them may stand ahead of its output", someKeys(keys)))
+	}
+	return warnings, denied
+}
+
+// review refreshes the health and the warnings.
+func (s *Sync) review() {
+	var warnings []string
+	var denied bool
+	var held time.Duration
+	if s.gate.running {
+		warnings, denied = s.blindSpots()
+	}
+	if denied && !s.health.denied {
+		s.log.Warn("rights on the source's groups are missing", "detail", warnings[0])
+	}
+	if rounds := s.gate.rounds; len(rounds) > 0 && s.feed.wanted.Load() {
+		if held = s.now().Sub(rounds[0].since); held >= heldWarned && len(rounds[0].needs) > 0 {
+			warnings = append(warnings, fmt.Sprintf("group offsets have waited %v for partitions %s to catch up: after a failover now, consumers would read that much again",
+				held.Round(time.Second), someKeys(slices.Collect(maps.Keys(rounds[0].needs)))))
+		}
+	}
+	owed := map[string]bool{}
+	for p := range s.parts {
+		if !p.stopped || p.report == nil {
+			continue
+		}
+		for i := range p.report.Behind {
+			if row := &p.report.Behind[i]; row.Owed {
+				owed[row.Group] = true
+			}
+		}
+	}
+	if len(owed) > 0 {
+		warnings = append(warnings, fmt.Sprintf("groups %s have not got their last offsets from the source yet: `lockstep describe --groups` says why", some(slices.Collect(maps.Keys(owed)))))
+	}
+	s.mu.Lock()
+	s.health.denied, s.health.held, s.health.owed = denied, held, len(owed)
+	s.mu.Unlock()
+	s.o.Warn(warnings)
+}
+
+// some quotes the first few of a list.
+func some(names []string) string {
+	const shown = 5
+	slices.Sort(names)
+	var quoted []string
+	for _, name := range names[:min(len(names), shown)] {
+		quoted = append(quoted, fmt.Sprintf("%.255q", name))
+	}
+	if len(names) > shown {
+		return fmt.Sprintf("%s and %d more", strings.Join(quoted, ", "), len(names)-shown)
+	}
+	return strings.Join(quoted, ", ")
+}
+
+func someKeys(keys []Key) string {
+	names := make([]string, len(keys))
+	for i, k := range keys {
+		names[i] = fmt.Sprintf("%s-%d", k.Topic, k.Partition)
+	}
+	return some(names)
+}

@@ -1,0 +1,126 @@
+package groups
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/lockstep-kafka/lockstep/internal/groupreport"
+)
+
+// lateRound is what the held offsets of stopped partitions wait for. Unlike the
+// gate's rounds it is never asked for again, so output that the stop left out
+// holds them for good.
+type lateRound struct {
+	parts partSet
+	needs needs
+}
+
+// load reads a STOPPED partition's report if this process has none.
+func (s *Sync) load(p *Part) {
+	if p.report != nil && p.report.Stop != nil {
+		return
+	}
+	p.report = &report{}
+	if r := groupreport.Read(s.o.Notes, p.Topic, p.Partition); r.Describes(p.bounds.Log) {
+		p.report.Report, p.report.unsaved = *r, r.Waiting
+		p.report.Waiting = false // the ends that it waited for went with the old owner
+		s.restore(p)
+	} else {
+		p.report.Stop = groupreport.StopOf(p.bounds.Log)
+	}
+}
+
+// repay writes the offsets that a stop could not write, mostly because members
+// of the group lingered on the destination.
+func (s *Sync) repay(ctx context.Context) {
+	s.releaseLate()
+	parts, names := partSet{}, map[string]bool{}
+	for p := range s.parts {
+		if !p.local() {
+			continue
+		}
+		s.load(p)
+		for i := range p.report.Behind {
+			if row := &p.report.Behind[i]; row.Owed {
+				parts[p], names[row.Group] = true, true
+			}
+		}
+	}
+	if len(parts) > 0 && s.listHere(ctx) == nil {
+		for p := range parts {
+			s.restore(p)
+		}
+		s.apply(ctx, slices.Collect(maps.Keys(names)), pass{scope: parts.has})
+		s.listBehind(parts)
+	}
+	if err := s.save(ctx); err != nil && ctx.Err() == nil {
+		s.log.Warn("the report on groups is not stored yet", "err", err)
+	}
+}
+
+// releaseLate makes held offsets owed once their output has arrived.
+func (s *Sync) releaseLate() {
+	if len(s.late) == 0 {
+		return
+	}
+	reach := s.reach()
+	s.late = slices.DeleteFunc(s.late, func(l lateRound) bool {
+		maps.DeleteFunc(l.parts, func(p *Part, _ bool) bool { return p.gone || p.report == nil || !p.report.Waiting })
+		hopeless := l.needs.check(reach) == Ended || slices.Contains(slices.Collect(maps.Values(l.needs)), unknownEnd)
+		if len(l.needs) > 0 && !hopeless {
+			return len(l.parts) == 0
+		}
+		for p := range l.parts {
+			s.restore(p)
+			p.report.Waiting, p.report.unsaved = false, true
+		}
+		if !hopeless {
+			s.releaseAll(pass{scope: l.parts.has})
+			s.listBehind(l.parts)
+		}
+		return true
+	})
+}
+
+// answerRequests does what `lockstep groups sync` has asked for.
+func (s *Sync) answerRequests(ctx context.Context) {
+	requests, parts := map[int64]groupreport.Request{}, map[int64]partSet{}
+	for topic, ps := range s.topics {
+		var req groupreport.Request
+		if n := s.o.Notes.Note(groupreport.RequestSubject, topic); n == nil || n.Read(&req) != nil || s.now().After(req.Until) {
+			continue
+		}
+		for _, p := range ps {
+			if p == nil || !p.local() && !mirrored(p) || p.answered >= req.Seq {
+				continue
+			}
+			if r := groupreport.Read(s.o.Notes, p.Topic, p.Partition); r != nil && r.Request >= req.Seq {
+				p.answered = r.Request
+				continue
+			}
+			if parts[req.Seq] == nil {
+				requests[req.Seq], parts[req.Seq] = req, partSet{}
+			}
+			parts[req.Seq][p] = true
+		}
+	}
+	for seq, req := range requests {
+		for p := range parts[seq] {
+			if p.stopped {
+				s.load(p)
+				s.restore(p)
+			} else {
+				p.report = &report{complete: true}
+			}
+		}
+		s.contact.down = false // the operator may know that the source is back
+		s.syncNow(ctx, parts[seq], pass{only: req.Groups, force: req.Force}, false)
+		if ctx.Err() != nil {
+			return
+		}
+		for p := range parts[seq] {
+			p.answered, p.report.Request = seq, seq
+		}
+	}
+}

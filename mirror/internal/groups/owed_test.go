@@ -1,0 +1,103 @@
+package groups
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/groupreport"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+func stoppedLog(t *testing.T) *epoch.Log {
+	l, err := groupLog(t, epoch.Entry{Epoch: 0, Start: 0}).OpenNative(1000, 1001, 0, 1000)
+	require.NoError(t, err)
+	return l
+}
+
+// stop stops the input at offset 1000 and returns its report.
+func (r *groupRig) stop() *groupreport.Report {
+	l := stoppedLog(r.t)
+	x := &lastSync{input, Final(l), make(chan error, 1)}
+	r.s.waiting = append(r.s.waiting, x)
+	r.reach[input] = Reach{Motion: Ending, Stop: 1}
+	r.s.finish(r.t.Context())
+	require.NoError(r.t, <-x.done)
+	r.reach[input], r.looks[input] = Reach{Motion: Ended, Stop: 1}, Look{Local(l, 1000), Stopped}
+	return groupreport.Read(r, "in", 0)
+}
+
+func (r *groupRig) request(seq int64, force bool) {
+	r.put(groupreport.RequestSubject, "in", groupreport.Request{Seq: seq, Until: r.clock.Add(time.Minute), Force: force})
+}
+
+func TestR9OutputArrivesAfterTheStop(t *testing.T) {
+	r := newPipeline(t)
+	r.process(20)
+	require.True(t, r.stop().Waiting)
+	r.after(time.Second, 10)
+	r.reach[output] = Reach{InHand: 1}
+	r.after(time.Second, 20)
+	require.Empty(t, groupreport.Read(r, "in", 0).Behind)
+}
+
+func TestR9OutputLeftOutByTheStop(t *testing.T) {
+	r := newPipeline(t)
+	r.process(20)
+	r.reach[output] = Reach{Motion: Ended, Stop: 1}
+	r.stop()
+	r.after(time.Hour, 10)
+	require.False(t, groupreport.Read(r, "in", 0).Waiting)
+	r.request(1, false)
+	r.after(time.Second, 10)
+	r.request(2, true)
+	r.after(time.Hour, 10) // the request has expired
+	r.restart()
+	r.request(3, true)
+	r.after(time.Second, 20)
+}
+
+// More is owed than a note holds: the report says so, and all of it is written in the end.
+func TestOwedBeyondOneNote(t *testing.T) {
+	const groups = 300
+	r := newPipeline(t)
+	refused, metadata := map[string]int16{}, strings.Repeat("m", 4000)
+	for i := range groups {
+		name := fmt.Sprint("big", i)
+		refused[name] = kerr.UnknownMemberID.Code
+		require.NoError(t, r.a.CommitAllOffsets(t.Context(), name, kadm.Offsets{"in": {0: {Topic: "in", At: 5, Metadata: metadata}}}))
+	}
+	r.refuse(refused)
+	rep := r.stop()
+	require.Equal(t, groups, len(rep.Behind)+rep.Unlisted)
+	require.Less(t, len(r.Note(groupreport.Subject, ledger.RecordKey("in", 0)).Value), ledger.MaxNoteBytes)
+	clear(refused)
+	for range 3 {
+		r.after(time.Second, 10)
+	}
+	for i := range groups {
+		got, err := r.b.FetchOffsets(t.Context(), fmt.Sprint("big", i))
+		require.NoError(t, err)
+		require.EqualValues(t, 5, got["in"][0].At)
+		require.Equal(t, metadata, got["in"][0].Metadata)
+	}
+	require.Zero(t, groupreport.Read(r, "in", 0).Unlisted)
+}
+
+func TestReportOfAnEarlierStop(t *testing.T) {
+	first := stoppedLog(t)
+	rep := &groupreport.Report{Stop: groupreport.StopOf(first)}
+	require.True(t, rep.Describes(first))
+	started, err := first.CutLive(1000, 1001, 0, 1)
+	require.NoError(t, err)
+	require.False(t, rep.Describes(started))
+	second, err := started.OpenNative(1000, 1002, 0, 2000)
+	require.NoError(t, err)
+	require.False(t, rep.Describes(second))
+}

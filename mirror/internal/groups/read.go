@@ -1,0 +1,210 @@
+package groups
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// contact is what is known about the source's answering.
+type contact struct {
+	greeted time.Time // when it last told its cluster id
+	down    bool      // it failed to do so since
+	heard   time.Time // commits before this time have been read
+	probed  time.Time // when the user's rights were last looked at
+}
+
+// greet makes sure that the source answers and is the mirrored cluster.
+func (s *Sync) greet(ctx context.Context, limit time.Duration) error {
+	id, err := s.src.id(ctx, limit)
+	if want := s.o.SourceID(); err == nil && want != "" && want != id {
+		err = fmt.Errorf("source.bootstrap leads to cluster %s, but the mirrored one is %s: no group offsets are taken from it", id, want)
+	}
+	if ctx.Err() == nil { // an interrupted request says nothing about the source
+		s.contact.down = err != nil
+	}
+	if err != nil {
+		return fmt.Errorf("source: %w", err)
+	}
+	s.contact.greeted = s.now()
+	return nil
+}
+
+func (s *Sync) listHere(ctx context.Context) error {
+	groups, missing, err := s.dst.list(ctx, askLimit)
+	if err != nil {
+		return fmt.Errorf("destination: %w", err)
+	}
+	if missing != nil {
+		s.log.Warn("not every broker of the destination lists its groups", "err", missing)
+	}
+	s.here = listing{groups, s.now()}
+	return nil
+}
+
+// listSource adds the source's groups to the schedule and returns the new ones.
+// A group that is missing stays until a read tells whether it was deleted or is
+// hidden from the user.
+func (s *Sync) listSource(ctx context.Context, limit time.Duration) (added []string, err error) {
+	groups, missing, err := s.src.list(ctx, limit)
+	if s.plan.whole = missing == nil && err == nil; err != nil {
+		return nil, fmt.Errorf("source: %w", err)
+	}
+	if missing != nil {
+		s.log.Warn("not every broker of the source lists its groups", "err", missing)
+	}
+	s.plan.listing = listing{groups, s.now()}
+	for name, l := range groups {
+		if s.plan.watched[name] == nil {
+			if !s.o.Match(name) {
+				continue
+			}
+			added = append(added, name)
+		}
+		s.plan.watch(name).share = l.share
+	}
+	s.plan.sort()
+	return added, nil
+}
+
+// readDue reads the hinted groups, the polled ones and a slice of the sweep.
+func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
+	now, p := s.now(), &s.plan
+	if whole || s.contact.down || now.Sub(s.contact.greeted) >= time.Second {
+		if err := s.greet(ctx, askLimit); err != nil {
+			return err
+		}
+	}
+	fed := s.feed.live.Load()
+	p.again = s.feed.gap.Swap(false) || p.again
+	begin := whole || len(p.sweep) == 0 && (p.again || now.Sub(p.began) >= s.o.Interval)
+	picked := map[string]bool{} // true for the sweep's groups
+	if begin || !fed && p.stale(now) {
+		added, err := s.listSource(ctx, askLimit)
+		if err != nil {
+			return err
+		}
+		if begin {
+			p.sweep, p.began, p.cycle, p.again = p.names, now, s.cycles, false
+			s.src.forgetVersions()
+			s.dst.forgetVersions()
+		} else {
+			p.sweep = append(added, p.sweep...)
+		}
+	}
+	s.checkRights(ctx)
+	for _, name := range p.poll(now, fed) {
+		picked[name] = false
+	}
+	s.mu.Lock()
+	for name := range s.hints {
+		if len(picked) >= groupsAtOnce {
+			break
+		}
+		picked[name] = false
+	}
+	s.mu.Unlock()
+	rest, budget := p.sweep, sweepBudget
+	if whole {
+		budget = math.MaxInt
+	}
+	p.slice(picked, budget)
+	answered := s.read(ctx, picked, x, readLimit)
+	if ctx.Err() != nil {
+		p.sweep = rest
+		return ctx.Err()
+	}
+	if len(p.sweep) == 0 && p.done != p.cycle {
+		p.done = p.cycle
+		s.swept(p.began)
+	}
+	if answered && p.whole {
+		s.contact.heard = slices.MinFunc([]time.Time{s.contact.greeted, p.lastLap}, time.Time.Compare)
+	}
+	return nil
+}
+
+func (s *Sync) swept(began time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.health.swept = s.now()
+	s.met.cycle.Set(s.now().Sub(began).Seconds())
+}
+
+// read reads groups from the source and hands their new offsets to the gate. It
+// touches those that picked maps to true, and reports whether every coordinator
+// answered.
+func (s *Sync) read(ctx context.Context, picked map[string]bool, x pass, limit time.Duration) (answered bool) {
+	var names, shares []string
+	for _, name := range slices.Sorted(maps.Keys(picked)) {
+		if s.plan.watch(name).share {
+			shares = append(shares, name)
+		} else {
+			names = append(names, name)
+		}
+	}
+	if len(s.plan.names) != len(s.plan.watched) {
+		s.plan.sort()
+	}
+	s.busy.Store(len(s.plan.names) > 0)
+	answered = true
+	take := func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
+		touch, asked := picked[name]
+		failed := err != nil && sourceReason(err) == NoAnswer
+		answered = answered && !failed
+		if !asked || ctx.Err() != nil {
+			return
+		}
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.plan.watch(name).failed = failed
+		s.take(name, ts, err, x)
+		s.checkHint(name)
+		if g := s.groups[name]; g != nil && touch {
+			s.touch(g)
+		}
+	}
+	rctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	s.src.offsets(rctx, names, take)
+	s.src.shareOffsets(rctx, shares, take)
+	return answered
+}
+
+// take takes in the source's answer about one group. mu is held.
+func (s *Sync) take(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error, x pass) {
+	now, w, g := s.now(), s.plan.watch(name), s.group(name)
+	if g.share != w.share { // another kind of group has taken the name
+		*g = group{name: name, share: w.share}
+	}
+	if err != nil {
+		g.mark(sourceReason(err), err, now)
+		return
+	}
+	if g.reason != 0 {
+		g.mark(0, nil, now)
+	}
+	if _, listed := s.plan.groups[name]; !listed && len(ts) == 0 {
+		// The group was deleted or has expired. Its offsets on the destination stay.
+		delete(s.plan.watched, name)
+		delete(s.groups, name)
+		return
+	}
+	w.offsets = 0
+	for i := range ts {
+		w.offsets += len(ts[i].Partitions)
+	}
+	if g.merge(ts, s.find, x.follows, s.cycles, now) {
+		w.changed = now
+	}
+	if len(g.entries) == 0 {
+		delete(s.groups, name) // it reads none of this instance's partitions
+		return
+	}
+	s.gate.hold(g, x, now)
+}

@@ -1,0 +1,192 @@
+package groups
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"reflect"
+	"slices"
+
+	"github.com/lockstep-kafka/lockstep/internal/groupreport"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// report is a partition's report as its owner keeps it.
+type report struct {
+	groupreport.Report
+	unsaved bool
+	// complete reports whether this process made the stop, and so knows the offsets
+	// that did not fit into the note.
+	complete bool
+}
+
+// The listed offsets of one sync take reportsBytes in the ledger, but each
+// partition gets between minListBytes and maxListBytes.
+const (
+	reportsBytes = 16 << 20
+	minListBytes = 16 << 10
+	maxListBytes = ledger.MaxNoteBytes / 2
+)
+
+// summarize stores the groups' names and the warnings in one report of each topic.
+func (s *Sync) summarize(parts partSet) {
+	names, first := map[string]groupreport.Set{}, map[string]*Part{}
+	for p := range parts {
+		if first[p.Topic] == nil {
+			first[p.Topic], names[p.Topic] = p, groupreport.Set{}
+		}
+		names[p.Topic].Merge(p.report.Names)
+		p.report.Names, p.report.Warnings = nil, nil
+	}
+	for name, g := range s.groups {
+		topic := ""
+		g.each(parts.has, func(e *entry) {
+			if e.read.At != -1 && e.part.Topic != topic {
+				topic = e.part.Topic
+				names[topic].Add(name)
+			}
+		})
+	}
+	warnings, _ := s.blindSpots()
+	for topic, p := range first {
+		p.report.Names, p.report.Warnings = names[topic].Names(), warnings
+	}
+}
+
+// listBehind lists the offsets that are not in step in the partitions' reports.
+func (s *Sync) listBehind(parts partSet) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	lists := map[*Part][]groupreport.Offset{}
+	for _, g := range s.groups {
+		g.each(parts.has, func(e *entry) {
+			row, behind := s.row(g, e)
+			if e.owed = row.Owed; behind {
+				lists[e.part] = append(lists[e.part], row)
+			}
+		})
+	}
+	for p := range parts {
+		list, r := lists[p], p.report
+		slices.SortFunc(list, func(a, b groupreport.Offset) int {
+			return cmp.Or(cmp.Compare(count(b.Owed), count(a.Owed)), cmp.Compare(a.Group, b.Group))
+		})
+		n, room := 0, min(max(reportsBytes/len(parts), minListBytes), maxListBytes)
+		for ; n < len(list); n++ {
+			encoded, _ := json.Marshal(&list[n]) // it holds only strings and numbers
+			if room -= len(encoded) + 1; room < 0 {
+				break
+			}
+		}
+		unlisted := len(list) - n
+		if !r.complete {
+			unlisted = max(unlisted, r.Unlisted)
+		}
+		r.unsaved = r.unsaved || unlisted != r.Unlisted || !reflect.DeepEqual(r.Behind, list[:n])
+		r.Behind, r.Unlisted = slices.Clone(list[:n]), unlisted
+		r.Waiting = r.Waiting && slices.ContainsFunc(list, func(o groupreport.Offset) bool { return o.Held != nil })
+	}
+}
+
+// row describes an offset, and reports whether it is not in step.
+func (s *Sync) row(g *group, e *entry) (groupreport.Offset, bool) {
+	row := groupreport.Offset{
+		Group: g.name, Share: g.share, Here: e.dst.At, Source: groupreport.Commit{Offset: e.src.At, Epoch: e.src.Epoch},
+	}
+	if !e.compared {
+		row.Here = groupreport.Unknown
+	}
+	d := s.decideEntry(g, e, false)
+	reason := d.Reason
+	if d.Commit && d.To.At != e.dst.At {
+		row.Owed, row.Error = true, g.err
+		row.Source = groupreport.Commit{Offset: d.To.At, Epoch: d.To.Epoch, Metadata: e.text}
+		if reason = e.reason; reason == Synced || reason == Null || reason == 0 {
+			reason = NoAnswerHere
+		}
+	}
+	if e.held && e.read.At >= 0 {
+		if v, _ := e.part.bounds.valid(e.read.Offset); e.part.bounds.clamp(v).At != e.dst.At {
+			row.Held = &groupreport.Commit{Offset: e.read.At, Epoch: e.read.Epoch, Metadata: e.read.text}
+		}
+	}
+	if reason == Synced || reason == Null {
+		switch {
+		case row.Held != nil:
+			reason = OutputBehind
+		case g.reason == Denied || g.reason == Share:
+			reason = g.reason
+		case e.unread != 0:
+			reason = e.unread
+		default:
+			return row, false
+		}
+	}
+	row.State = reason.String()
+	return row, true
+}
+
+// restore sets the offsets of a stopped partition to what its report lists,
+// which may come from an earlier owner.
+func (s *Sync) restore(p *Part) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	from := func(c *groupreport.Commit) commit {
+		return commit{Offset{c.Offset, c.Epoch}, metaHash(c.Metadata), c.Metadata}
+	}
+	for i := range p.report.Behind {
+		row := &p.report.Behind[i]
+		g := s.group(row.Group)
+		g.share = row.Share
+		e := g.add(p, s.cycles, s.now())
+		e.read = from(&row.Source)
+		e.release(e.read)
+		if row.Held != nil {
+			e.read, e.held = from(row.Held), true
+		}
+		e.mark(Reason(max(slices.Index(reasonWords[:], row.State), 0)), s.now())
+		e.dst = Offset{max(row.Here, -1), -1}
+		e.compared = row.Here != groupreport.Unknown
+		e.ours, e.last.dst, e.owed = e.compared && (row.Owed || e.src.At >= 0 || e.dst.At <= e.read.At), e.dst, row.Owed
+		switch e.reason {
+		case Moved:
+			e.last.dst.At = groupreport.Unknown // no offset here counts as untouched
+		case Denied, Share, NoAnswer:
+			e.unread = e.reason
+		}
+	}
+}
+
+// save writes the reports that have changed.
+func (s *Sync) save(ctx context.Context) error {
+	var notes []*ledger.Note
+	var saved []*report
+	for p := range s.parts {
+		if p.report == nil || !p.report.unsaved || !s.o.Mine(p.Key, p.stopped) {
+			continue
+		}
+		note, err := ledger.NewNote(groupreport.Subject, ledger.RecordKey(p.Topic, p.Partition), &p.report.Report)
+		if err != nil {
+			return err
+		}
+		notes, saved = append(notes, note), append(saved, p.report)
+	}
+	if len(notes) == 0 {
+		return nil
+	}
+	if err := s.putNotes(ctx, notes...); err != nil {
+		return fmt.Errorf("store the report on groups: %w", err)
+	}
+	for _, r := range saved {
+		r.unsaved = false
+	}
+	return nil
+}
+
+func count(b bool) int {
+	if b {
+		return 1
+	}
+	return 0
+}
