@@ -32,7 +32,7 @@ type ACLDiff struct {
 	InStep, NotUnderstood int    // rules that need nothing; rules of kinds this release doesn't know
 }
 
-// ErrNoMirror: this instance's configuration has no such mirror.
+// ErrNoMirror means that this instance's configuration has no such mirror.
 var ErrNoMirror = errors.New("no such mirror in this instance's configuration")
 
 // ACLDiff compares now, and changes nothing.
@@ -49,8 +49,8 @@ func (m *Manager) ACLDiff(ctx context.Context, mirror string) (*ACLDiff, error) 
 	return d, nil
 }
 
-// followACLs keeps the destination's ACLs in step while this instance is the one
-// to do it: every refresh, and soon after topics were stopped or started.
+// followACLs syncs the ACLs at every refresh, and soon after a topic was stopped
+// or started. Only the instance that owns the mirror's ACL entries does so.
 func (s *source) followACLs(ctx context.Context) error {
 	tick := time.NewTicker(s.o.Refresh)
 	defer tick.Stop()
@@ -71,7 +71,7 @@ func (s *source) followACLs(ctx context.Context) error {
 				s.m.metrics.aclsFailed(s.o.Name)
 				if text := err.Error(); text != told {
 					told = text
-					s.log.Error("ACLs are not in step: tried again every metadata_refresh; nothing else waits for it", "err", err)
+					s.log.Error("ACLs are not in step with the source; mirroring goes on, and they are tried again every metadata_refresh", "err", err)
 				}
 			}
 		}
@@ -90,7 +90,7 @@ func (s *source) followACLs(ctx context.Context) error {
 // stopped or started.
 const aclPause = time.Second
 
-// mirrored are the topics of this destination that nobody may write to.
+// mirrored maps each topic in the ledger to whether it is closed for writes.
 func (s *source) mirrored() map[string]bool {
 	out := map[string]bool{}
 	s.m.opts.View.Each(func(e *ledger.Partition) {
@@ -99,8 +99,8 @@ func (s *source) mirrored() map[string]bool {
 	return out
 }
 
-// syncACLs brings the destination's rules to what is wanted: the ledger first,
-// then what is missing, then what is too many.
+// syncACLs records the plan in the ledger, then adds rules, then removes rules. In
+// that order a crash leaves no added rule that the ledger does not know.
 func (s *source) syncACLs(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
@@ -168,7 +168,8 @@ func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
 	case errors.Is(err, kerr.SecurityDisabled):
 		return acls.Plan{}, nil, fmt.Errorf("the source has no authorizer, so there are no ACLs to copy: leave acls.enabled off (%w)", err)
 	default:
-		// At a failover the source may be gone: what was held back is in the ledger.
+		// The source may be gone at a failover, so the ledger supplies the rules that were
+		// held back.
 		d.SourceError = fmt.Sprintf("list the source's ACLs (needs Describe on the cluster there): %v", err)
 		for _, r := range memory {
 			if r.Wanted {

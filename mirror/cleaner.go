@@ -15,22 +15,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// The destination's cleaner keeps the later record of a key, dead or not, so it
-// must leave a topic alone while live records lie in front of dead ones.
-// min.compaction.lag.ms goes by the records' own timestamps, which mirrored
-// ones brought along: it protects new records only. A dirty ratio of 1 is never
-// exceeded; a log with records older than max.compaction.lag.ms is cleaned all
-// the same, so that must be without end.
+// The destination's log cleaner keeps the later record of a key, even a dead one.
+// It must therefore not run while live records precede dead ones.
+// min.compaction.lag.ms is not enough, because mirrored records bring their old
+// timestamps along. A dirty ratio of 1 is never exceeded and keeps the cleaner
+// away, provided that max.compaction.lag.ms is unlimited too.
 
-// Cleaner is what a partition asks of the destination's cleaner.
+// Cleaner lets a partition suspend compaction of its destination topic.
 type Cleaner interface {
-	// Was tells what the configs that Hold changes are on the topic itself ("":
-	// not set), before another partition's Hold. nil: nothing can be held.
+	// Was returns the topic's own values of the configs that Hold changes, as they
+	// were before any partition's Hold; "" means not set. A nil map means that
+	// compaction can't be suspended.
 	Was(ctx context.Context, topic string) (map[string]string, error)
-	// Hold keeps the cleaner off and returns when every broker goes by it.
+	// Hold suspends compaction. It succeeds only if every broker has the new configs.
 	Hold(ctx context.Context, topic string) error
-	// Release puts back what was. False: another partition of the topic still
-	// needs the hold, nothing was done.
+	// Release restores the configs. It does nothing and returns false while another
+	// partition of the topic still needs the hold.
 	Release(ctx context.Context, topic string, partition int32, was map[string]string) (bool, error)
 }
 
@@ -42,7 +42,7 @@ func (noCleaner) Release(context.Context, string, int32, map[string]string) (boo
 	return true, nil
 }
 
-// cleanerHold keeps the cleaner off a topic.
+// cleanerHold returns the configs that suspend compaction.
 func cleanerHold() map[string]string {
 	return map[string]string{
 		"min.cleanable.dirty.ratio": "1",
@@ -50,7 +50,7 @@ func cleanerHold() map[string]string {
 	}
 }
 
-// isHeld tells whether a topic's configs keep the cleaner off.
+// isHeld reports whether a topic's configs keep the cleaner off.
 func isHeld(get func(key string) string) bool {
 	for k, want := range cleanerHold() {
 		have, err := strconv.ParseFloat(get(k), 64)
@@ -61,7 +61,7 @@ func isHeld(get func(key string) string) bool {
 	return true
 }
 
-// topicCleaner is the destination's.
+// topicCleaner implements Cleaner by altering the destination's topic configs.
 type topicCleaner struct{ m *Manager }
 
 func (t topicCleaner) Was(ctx context.Context, topic string) (map[string]string, error) {
@@ -108,7 +108,7 @@ func (t topicCleaner) Hold(ctx context.Context, topic string) error {
 			return err
 		}
 		if !held {
-			return fmt.Errorf("broker %d does not yet go by %v of topic %s", b, cleanerHold(), topic)
+			return fmt.Errorf("broker %d has not yet applied %v to topic %s", b, cleanerHold(), topic)
 		}
 	}
 	return nil
@@ -156,7 +156,7 @@ func (m *Manager) held(topic string) (rs []*ledger.Record) {
 	return rs
 }
 
-// alter sets configs of a topic; those with "" are given up.
+// alter sets configs of a topic, and deletes those whose value is "".
 func (t topicCleaner) alter(ctx context.Context, topic string, to map[string]string) error {
 	var cs []kadm.AlterConfig
 	for _, k := range sortedKeys(to) {
@@ -179,11 +179,12 @@ func (t topicCleaner) alter(ctx context.Context, topic string, to map[string]str
 	return errors.Join(errs...)
 }
 
-// holdAgain is how often the hold is looked after: an operator, or another
-// instance's sync that was under way when it began, may have undone it.
+// holdAgain is how often a hold is renewed. An operator, or a sync of another
+// instance that was already under way, may have undone it.
 const holdAgain = 5 * time.Second
 
-// holdCleaner keeps the cleaner off; what was before is in the ledger first.
+// holdCleaner suspends compaction, after storing the previous configs in the
+// ledger.
 func (p *Partition) holdCleaner(ctx context.Context) error {
 	if p.rec.Cleaner == nil {
 		was, err := p.eng.Cleaner.Was(ctx, p.topic)
@@ -205,11 +206,11 @@ func (p *Partition) holdCleaner(ctx context.Context) error {
 	return nil
 }
 
-// holdDue tells whether to look after the hold. mu is held.
+// holdDue reports whether the hold must be renewed. The caller holds mu.
 func (p *Partition) holdDue() bool { return p.shadowing() && time.Since(p.heldAt) >= holdAgain }
 
-// releasable tells whether the cleaner is held back for nothing any more: only
-// after the switch has been read back. mu is held.
+// releasable reports whether compaction may resume, which is once the switch to
+// the shadow log has been read back from the ledger. The caller holds mu.
 func (p *Partition) releasable() bool {
 	return p.rec != nil && p.rec.Cleaner != nil && p.rec.Shadow == nil
 }
@@ -219,7 +220,7 @@ func (p *Partition) releaseCleaner(ctx context.Context) error {
 	done, err := p.eng.Cleaner.Release(ctx, p.topic, p.partition, p.rec.Cleaner)
 	switch {
 	case err != nil:
-		return fmt.Errorf("let the cleaner at a compacted topic again: %w", err)
+		return fmt.Errorf("resume compaction of the topic: %w", err)
 	case !done:
 		p.rest(ctx, time.Second)
 		return nil

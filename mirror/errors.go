@@ -28,11 +28,11 @@ const (
 	reasonSourceLedger = "source_ledger"
 )
 
-// ErrBareMirror: the source's batches carry Lockstep's stamps, so it is a
-// mirror itself and was read past its proxy (hazard H18).
+// ErrBareMirror means that the source's batches carry Lockstep's stamps: the
+// source is a mirror itself, and its proxy was bypassed (hazard H18).
 var ErrBareMirror = errors.New("the source is itself a Lockstep mirror and is read without its proxy: set source.bootstrap to the addresses of that proxy")
 
-// failure is what makes a partition FAILED.
+// failure is an error that puts a partition into FAILED.
 type failure struct {
 	reason    string
 	permanent bool // only `recover` or a new start helps: no retry by itself
@@ -42,8 +42,8 @@ type failure struct {
 func (f *failure) Error() string { return f.err.Error() }
 func (f *failure) Unwrap() error { return f.err }
 
-// outside tells failures that have nothing to do with the data: rights and
-// connections. They have no limit of tries.
+// outside reports whether a failure concerns rights or connections rather than the
+// data. Such failures are retried without limit.
 func (f *failure) outside() bool {
 	if f.permanent {
 		return false
@@ -74,8 +74,9 @@ func errorCode(err error) string {
 	return kconn.Name(err)
 }
 
-// staleMetadata tells codes that say we asked the wrong broker or with the
-// wrong leader epoch, or too early: refresh metadata and ask again.
+// staleMetadata reports whether a request should be repeated with fresh metadata,
+// because it went to the wrong broker, had the wrong leader epoch or came too
+// early.
 func staleMetadata(code int16) bool {
 	switch code {
 	case kerr.NotLeaderForPartition.Code, kerr.FencedLeaderEpoch.Code, kerr.UnknownLeaderEpoch.Code,
@@ -86,8 +87,8 @@ func staleMetadata(code int16) bool {
 	return false
 }
 
-// unknownTopic tells codes that a deleted or re-created topic gives, but also
-// one that was created a moment ago.
+// unknownTopic reports whether a code says that the topic is unknown. The topic
+// may have been deleted, created again, or created only a moment ago.
 func unknownTopic(code int16) bool {
 	switch code {
 	case kerr.UnknownTopicOrPartition.Code, kerr.UnknownTopicID.Code, kerr.InconsistentTopicID.Code:
@@ -118,8 +119,8 @@ func outcomeOf(code int16) produceOutcome {
 		kerr.UnsupportedVersion.Code, kerr.InvalidTopicException.Code:
 		return produceRejected
 	}
-	// NOT_LEADER too: a leader that steps down while it waits for the replicas
-	// answers so, and the batch may be in the log.
+	// This includes NOT_LEADER_OR_FOLLOWER: a leader that steps down while it waits
+	// for its replicas returns it, and the batch may be in the log.
 	return produceDoubt
 }
 
@@ -142,7 +143,7 @@ func rejection(code int16, message *string, size int) error {
 	case kerr.InvalidTimestamp.Code:
 		advice = "raise message.timestamp.before.max.ms and message.timestamp.after.max.ms of the destination topic"
 	case kerr.InvalidRecord.Code:
-		advice = "a destination topic with cleanup.policy=compact takes no record without a key, and one with another message.timestamp.* than the mirror set refuses old or future ones: compare its configs with the source's"
+		advice = "compare the destination topic's configs with the source's: cleanup.policy=compact refuses records without a key, and message.timestamp.* can refuse old or future records"
 	case kerr.CorruptMessage.Code:
 		advice = "the batch is corrupt on the source, or was damaged on the way: read it there with kafka-dump-log"
 	case kerr.TopicAuthorizationFailed.Code, kerr.ClusterAuthorizationFailed.Code:
@@ -154,5 +155,6 @@ func rejection(code int16, message *string, size int) error {
 	return fail(reason, "the destination refuses a batch of %d bytes: %w%s; %s", size, err, text, advice)
 }
 
-// canceled tells an error that only says that we are being stopped.
+// canceled reports whether the work is being shut down, so that its error means
+// nothing.
 func canceled(ctx context.Context) bool { return ctx.Err() != nil }

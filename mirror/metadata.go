@@ -21,8 +21,8 @@ import (
 )
 
 const (
-	metadataEvery = 3 * time.Second        // without a reason: leader epochs must be noticed soon (F4b)
-	metadataPause = 100 * time.Millisecond // between two, whatever the reason
+	metadataEvery = 3 * time.Second        // the regular interval; new leader epochs must be noticed soon (F4b)
+	metadataPause = 100 * time.Millisecond // the shortest time between two requests
 )
 
 // Cluster is a snapshot of a cluster's metadata. It is not changed after it
@@ -30,13 +30,13 @@ const (
 type Cluster struct {
 	Brokers map[int32]string // node id -> host:port
 	Topics  map[string]*TopicMeta
-	// Unsure are topics that the cluster gave an error for: what was known of
-	// them before counts on, and the others are not held up.
+	// Unsure holds the topics for which the cluster returned an error. Their previous
+	// metadata stays in use.
 	Unsure map[string]error
 }
 
-// sure tells whether the metadata says something of a topic, if only that it is
-// not there.
+// sure reports whether the snapshot is reliable for a topic, which may mean that
+// the topic does not exist.
 func (c *Cluster) sure(topic string) bool { return c != nil && c.Unsure[topic] == nil }
 
 // TopicMeta is one topic of a Cluster. ID is zero when the cluster has no
@@ -46,7 +46,7 @@ type TopicMeta struct {
 	Partitions []PartitionMeta // by partition
 }
 
-// PartitionMeta: Leader -1 and Epoch -1 stand for unknown.
+// PartitionMeta is a partition's leader and its epoch. Each is -1 if unknown.
 type PartitionMeta struct {
 	Leader int32
 	Epoch  int32
@@ -126,8 +126,7 @@ func (p *poller) run(ctx context.Context) error {
 // answerWait is how long a cluster may take to answer a first, small question.
 const answerWait = 10 * time.Second
 
-// brokers asks a cluster for its brokers and its id. One that takes connections
-// and never answers is called by its name, soon.
+// brokers asks a cluster for its brokers and its id.
 func brokers(ctx context.Context, cl *kgo.Client) (kadm.Metadata, error) {
 	var m kadm.Metadata
 	err := answered(ctx, cl, func(ctx context.Context) (err error) {
@@ -137,7 +136,8 @@ func brokers(ctx context.Context, cl *kgo.Client) (kadm.Metadata, error) {
 	return m, kconn.OfClient(cl, err)
 }
 
-// answered asks a first, small question.
+// answered runs a small request with a short timeout. If the cluster accepts
+// connections and never answers, the error names its addresses.
 func answered(ctx context.Context, cl *kgo.Client, ask func(context.Context) error) error {
 	tctx, cancel := context.WithTimeout(ctx, answerWait)
 	defer cancel()

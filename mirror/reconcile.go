@@ -17,25 +17,25 @@ import (
 // plan is how a partition should run here.
 type plan struct {
 	topic *topicSync // nil: only the ledger knows it
-	idle  bool       // obeys, is stopped and watched, not mirrored
+	idle  bool       // the partition obeys commands but copies nothing
 }
 
-// fits tells whether p runs as it should. A change between delete and compact
-// begins with a look at the log (nowCompacted).
+// fits reports whether p runs as planned. A partition restarts when its cleanup
+// policy changes, because it must then examine its log (nowCompacted).
 func (w plan) fits(p *Partition) bool {
 	return w.idle == p.idleOnly && (w.topic == nil || w.topic.dest.compacted == p.compacted)
 }
 
-// wanted is what should run here, of what is ours: partitions of ready topics,
-// and all that the ledger has of this mirror. The latter need no source: a stop
-// must work when that is dead.
+// wanted returns a plan for each partition of this mirror that this instance owns.
+// It includes partitions that only the ledger knows, because a stop must work
+// while the source is down.
 func (s *source) wanted() map[partKey]plan {
 	out := map[partKey]plan{}
 	s.each(func(k partKey, w plan) bool { out[k] = w; return true })
 	return out
 }
 
-// each calls f for all that is wanted, in no order, until it says false.
+// each calls f for every wanted partition, in no order, until f returns false.
 func (s *source) each(f func(partKey, plan) bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -65,7 +65,8 @@ func (s *source) each(f func(partKey, plan) bool) {
 	})
 }
 
-// home is the ledger partition of a partition, e if the ledger has it.
+// home returns the ledger partition that holds a partition's entries. e may be
+// nil.
 func home(topic string, p int32, e *ledger.Partition) int32 {
 	if e != nil {
 		return e.Home
@@ -73,8 +74,8 @@ func home(topic string, p int32, e *ledger.Partition) int32 {
 	return ledger.PartitionOf(topic, p)
 }
 
-// plan is how a partition of ours should run, by what the ledger has of it; ok
-// is false when it should not. mu is held.
+// plan decides how an owned partition should run. ok is false if it should not run
+// at all. The caller holds mu.
 func (s *source) plan(topic string, p int32, e *ledger.Partition) (w plan, ok bool) {
 	if t := s.topics[topic]; t != nil && t.dest != nil && !s.bare[topic] && int(p) < len(t.source.Partitions) &&
 		(e == nil || e.Record == nil || e.Record.Mirror == s.o.Name) {
@@ -86,13 +87,13 @@ func (s *source) plan(topic string, p int32, e *ledger.Partition) (w plan, ok bo
 	return plan{idle: true}, true
 }
 
-// begunRecord tells whether a record speaks of a destination topic that is
-// there.
+// begunRecord reports whether a record refers to a destination topic that was
+// created.
 func begunRecord(e *ledger.Partition) bool {
 	return e.Record != nil && (!e.Record.TopicID.IsZero() || len(e.Record.Log.Spans) > 0)
 }
 
-// reconcile starts and stops partitions so that what is wanted runs.
+// reconcile starts and stops partitions until they match the plans.
 func (s *source) reconcile(ctx context.Context) error {
 	want := s.wanted()
 	var g errgroup.Group
@@ -112,7 +113,7 @@ func (s *source) reconcile(ctx context.Context) error {
 		errs = append(errs, fmt.Errorf("%s: %w", k, err))
 	}
 	look := s.m.compactions(ctx)
-	groups := map[int32]map[partKey]*topicSync{} // by ledger partition: none waits for another
+	groups := map[int32]map[partKey]*topicSync{} // by ledger partition, so that a slow one delays no other
 	idle := map[partKey]bool{}
 	for k, w := range want {
 		switch n := ledger.PartitionOf(k.topic, k.partition); {
@@ -179,7 +180,7 @@ func (m *Manager) addIdle(e *Engine, k partKey, look compactions) error {
 	return nil
 }
 
-// compactions tells whether a topic of the destination is compacted.
+// compactions reports whether a topic of the destination is compacted.
 type compactions func(topic string) (bool, error)
 
 // compactions asks once for each topic.
@@ -201,7 +202,7 @@ func (m *Manager) compactions(ctx context.Context) compactions {
 	}
 }
 
-// names are the mirrors' that are configured.
+// names returns the names of the configured mirrors.
 func (m *Manager) names() map[string]bool {
 	names := map[string]bool{}
 	for _, s := range m.sources {
@@ -210,14 +211,14 @@ func (m *Manager) names() map[string]bool {
 	return names
 }
 
-// kept tells whether a partition is one of a mirror that is not configured any
-// more.
+// kept reports whether a partition belongs to a mirror that is no longer
+// configured.
 func (m *Manager) kept(e *ledger.Partition, names map[string]bool) bool {
 	return begunRecord(e) && !names[e.Record.Mirror]
 }
 
-// keep runs the partitions of mirrors that are not configured any more: their
-// STOPPED logs are watched all the same (H4), and can be stopped.
+// keep runs the partitions of mirrors that are no longer configured, so that they
+// can be stopped and their STOPPED logs are still watched (H4).
 func (m *Manager) keep(ctx context.Context) {
 	names := m.names()
 	want := map[partKey]bool{}
@@ -239,7 +240,7 @@ func (m *Manager) keep(ctx context.Context) {
 			continue
 		}
 		if err := m.addIdle(m.keeper, k, look); err != nil {
-			m.log.Warn("partition not watched yet", "topic", k.topic, "partition", k.partition, "err", err)
+			m.log.Warn("a partition of a removed mirror can't be watched yet", "topic", k.topic, "partition", k.partition, "err", err)
 			continue
 		}
 		added = true
@@ -249,9 +250,9 @@ func (m *Manager) keep(ctx context.Context) {
 	}
 }
 
-// notice follows the ledger: commands for partitions that run here, and
-// partitions that change hands between mirrors. It looks at what has changed;
-// at all of it only now and then, as what is ours changes without the ledger.
+// notice follows the ledger for commands and for partitions that move between
+// mirrors. It handles changes as they come, and also scans everything
+// periodically, because ownership changes without a ledger write.
 func (m *Manager) notice(ctx context.Context) error {
 	feed := m.opts.View.Feed()
 	defer feed.Close()
@@ -310,8 +311,8 @@ func (m *Manager) noticed(ctx context.Context, feed *ledger.Feed) {
 	}
 }
 
-// misfit tells whether a partition doesn't run as is wanted; p is what runs, nil
-// for nothing.
+// misfit reports whether a partition differs from its plan. p is nil if it is not
+// running.
 func (s *source) misfit(k partKey, e *ledger.Partition, p *Partition, mine [ledger.Partitions]bool) bool {
 	s.mu.Lock()
 	w, ok := s.plan(k.topic, k.partition, e)
@@ -325,7 +326,7 @@ func (s *source) misfit(k partKey, e *ledger.Partition, p *Partition, mine [ledg
 // noticePause bounds how often a busy ledger is looked over.
 const noticePause = 50 * time.Millisecond
 
-// stale tells whether what runs is not what is wanted.
+// stale reports whether any partition differs from its plan.
 func (s *source) stale() (stale bool) {
 	n := 0
 	s.each(func(k partKey, w plan) bool {
@@ -337,7 +338,7 @@ func (s *source) stale() (stale bool) {
 	return stale || n != len(s.engine.all())
 }
 
-// engines are those of all mirrors, and the keeper.
+// engines returns the engines of all mirrors, and the keeper.
 func (m *Manager) engines() []*Engine {
 	out := []*Engine{m.keeper}
 	for _, s := range m.sources {
@@ -346,8 +347,8 @@ func (m *Manager) engines() []*Engine {
 	return out
 }
 
-// stopAll ends the partitions of some ledger partitions. Their last checkpoints
-// go together.
+// stopAll ends the partitions that belong to the given ledger partitions, and
+// writes their last checkpoints together.
 func (m *Manager) stopAll(ctx context.Context, e *Engine, lps map[int32]bool) {
 	var g errgroup.Group
 	g.SetLimit(reconcilers)
@@ -372,17 +373,17 @@ func (m *Manager) stopAll(ctx context.Context, e *Engine, lps map[int32]bool) {
 // reconcilers is how many topics are looked at, or partitions stopped, at once.
 const reconcilers = 16
 
-// record is the first record of a partition, of which nothing is shown until a
-// first generation is in it. A log that holds records already keeps the
-// empty lineage, in which pairs of other clusters speak of it.
+// record builds a partition's first ledger record. Clients see no data until a
+// generation is added to it. A log that already holds records keeps the empty
+// lineage, because other clusters' pairs refer to it by that.
 func (s *source) record(k partKey, t *topicSync) *ledger.Record {
 	id := s.cluster()
 	lineage := newLineage()
 	if t.taken[k.partition] {
 		lineage = ""
 	}
-	// A command of before (the topic was started anew) has been obeyed: it must
-	// not stop the new mirror at once.
+	// A command left over from an earlier copy of the topic counts as obeyed.
+	// Otherwise it would stop the new copy at once.
 	cmd := s.m.opts.View.Command(k.topic, k.partition)
 	var seq int64
 	if cmd != nil && cmd.Desired != epoch.StateMirroring {
@@ -397,8 +398,8 @@ func (s *source) record(k partKey, t *topicSync) *ledger.Record {
 	}
 }
 
-// adopt is the record of a partition bound to the destination topic; nil when
-// it is already.
+// adopt returns the partition's record with the destination topic's id filled in,
+// or nil if nothing has to be written.
 func (s *source) adopt(k partKey, t *topicSync) (*ledger.Record, error) {
 	e := s.m.opts.View.Partition(k.topic, k.partition)
 	if e == nil {
@@ -425,7 +426,8 @@ func (m *Manager) stop(ctx context.Context, e *Engine, topic string, partition i
 	}
 }
 
-// remove ends a partition. ok: it has a last checkpoint, to be written here.
+// remove ends a partition. ok reports that the caller must write its last
+// checkpoint.
 func (m *Manager) remove(ctx context.Context, e *Engine, topic string, partition int32) (cp ledger.Checkpoint, ok bool) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTime)
 	defer cancel()

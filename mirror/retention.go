@@ -11,9 +11,9 @@ import (
 // mirror topic gets room for them on top of the source's value, while they are
 // there (hazard M6).
 
-// deadOffsets is how many physical offsets from start on are dead, as far as
-// the spans tell: what lies between the live end of one and the beginning of the
-// next, and in front of the first.
+// deadOffsets estimates how many physical offsets from start on are dead. It
+// counts those before the first span, and those between the live end of a span and
+// the start of the next.
 func deadOffsets(l *epoch.Log, start int64) int64 {
 	var dead int64
 	for i, s := range l.Spans {
@@ -31,16 +31,16 @@ func deadOffsets(l *epoch.Log, start int64) int64 {
 	return dead
 }
 
-// withDead is retention.bytes with room for dead bytes in front, in whole
-// segments, as retention removes nothing less.
+// withDead adds room for dead bytes to retention.bytes. It rounds up to whole
+// segments, because a broker deletes nothing smaller.
 func withDead(retention, dead, segment int64) int64 {
 	segment = max(segment, 1)
 	return retention + (dead+segment-1)/segment*segment
 }
 
-// roomForDead raises the wanted retention.bytes of a topic while one of its
-// partitions holds dead batches. How large they are is reckoned from the mean
-// size of what is mirrored; until that is known a larger value stays.
+// roomForDead raises the wanted retention.bytes while a partition of the topic
+// holds dead batches. It estimates their size from the mean size of mirrored
+// records. Until that is known, a larger value on the topic stays.
 func (s *source) roomForDead(ctx context.Context, topic string, partitions int, src, have topicConfigs, want map[string]string) error {
 	keep, _ := strconv.ParseInt(want["retention.bytes"], 10, 64)
 	if keep <= 0 {
@@ -86,7 +86,7 @@ func (s *source) roomForDead(ctx context.Context, topic string, partitions int, 
 	return nil
 }
 
-// mean is what was appended here so far: bytes, and offsets.
+// mean returns how many bytes and offsets this partition has appended.
 func (p *Partition) mean() (bytes, offsets int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -12,36 +12,36 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// A source may be far away, and each question that waits for the answer to
-// another one then costs a round trip more until the first record is here. So
-// what does not stand on other answers is asked together, before anything is
-// known of the destination, and what was found serves until what it is for is
-// ours to do.
+// A source may be far away, so every request that waits for another one delays the
+// first record by a round trip. Independent requests therefore run in parallel,
+// before the destination's ledger has been read. Their result is kept until this
+// instance owns the ledger partitions that it needs in order to use it.
 
-// sourceLook is what the source was found to have.
+// sourceLook is a snapshot of the source's topics and their configs.
 type sourceLook struct {
-	began, listed time.Time // listed: when the topics were
+	began, listed time.Time // when the look began, and when the topic list arrived
 	cluster       string
-	meta          *Cluster                    // of what was found
+	meta          *Cluster                    // metadata of the selected topics
 	found         map[string]kadm.TopicDetail // topics that are selected
-	left          map[string]string           // those that are included and left out all the same, with the reason
-	bare          map[string]bool             // topics that the source itself mirrors, read past its proxy
+	left          map[string]string           // why each included topic that is not selected was left out
+	bare          map[string]bool             // the source's own mirror topics, if its proxy is bypassed
 	configs       map[string]topicConfigs
 }
 
-// lookGood is how long a look serves a sync that could not be finished for want
-// of ledger partitions.
+// lookGood is how long a snapshot is reused by a sync that waits for ledger
+// partitions.
 const lookGood = 15 * time.Second
 
-// look asks the source for its topics and their configs, and looks at its
-// endpoint beside. It writes nothing, and needs no ledger of ours.
+// look asks the source for its topics and their configs, and finds out whether the
+// source has a ledger of its own. It writes nothing and does not need the
+// destination's ledger.
 func (s *source) look(ctx context.Context) (*sourceLook, error) {
 	l := &sourceLook{began: time.Now()}
 	g, gctx := errgroup.WithContext(ctx)
-	beside := !s.led.known() // else that ledger is read after the topics are listed
+	parallel := !s.led.known() // a known ledger is read after the topics are listed
 	g.Go(func() (err error) {
-		if !beside {
-			_, err = brokers(gctx, s.client) // one that never answers is called by its name, soon
+		if !parallel {
+			_, err = brokers(gctx, s.client) // fails early, with the address, if the source never answers
 			return err
 		}
 		_, l.bare, err = s.sourceView(gctx, l.began)
@@ -69,18 +69,17 @@ func (s *source) look(ctx context.Context) (*sourceLook, error) {
 		}
 		var configErr error
 		if l.configs, configErr = configs(gctx, s.admin.src, sortedKeys(l.found)...); l.configs == nil {
-			return configErr // else the topics without are reported one by one
+			return configErr // after a partial answer, the sync reports each topic without configs
 		}
 		return nil
 	})
 	if err := g.Wait(); err != nil {
 		return nil, err
 	}
-	// A topic that the source mirrors is in its ledger before it is there. So
-	// where there was a ledger, only one that was looked for after the topics
-	// were listed counts; where the list has none, and one may be described,
-	// there was none then.
-	if !beside || listsLedger || s.led.known() {
+	// A Lockstep records a mirror topic in its ledger before it creates the topic. The
+	// source's ledger therefore covers all listed topics only if it is read after the
+	// list. That read is needless if the source has no ledger.
+	if !parallel || listsLedger || s.led.known() {
 		var err error
 		if _, l.bare, err = s.sourceView(ctx, l.listed); err != nil {
 			return nil, err
@@ -89,7 +88,7 @@ func (s *source) look(ctx context.Context) (*sourceLook, error) {
 	return l, nil
 }
 
-// only is a metadata answer with some of its topics.
+// only returns a copy of a metadata response that is limited to the given topics.
 func only(all *kmsg.MetadataResponse, topics map[string]kadm.TopicDetail) *kmsg.MetadataResponse {
 	some := *all
 	some.Topics = nil
@@ -104,7 +103,7 @@ func only(all *kmsg.MetadataResponse, topics map[string]kadm.TopicDetail) *kmsg.
 	return &some
 }
 
-// lookResult is a look and how it went.
+// lookResult is the outcome of one look at the source.
 type lookResult struct {
 	*sourceLook
 	asked time.Time // when the look began, whether or not it succeeded
@@ -119,8 +118,9 @@ func (s *source) looks(ctx context.Context) lookResult {
 	return lookResult{l, asked, err}
 }
 
-// unfetched are the source brokers that will be asked for ends before anything is
-// fetched; none once that has begun.
+// unfetched returns the addresses of the source's leaders, so that connections can
+// be opened ahead of the first fetch. It returns none once the engine has
+// metadata.
 func (e *Engine) unfetched(c *Cluster) (addrs []string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -138,8 +138,8 @@ func (e *Engine) unfetched(c *Cluster) (addrs []string) {
 	return sortedKeys(set)
 }
 
-// firstSource is SetSource for an engine that was not told of the source yet:
-// what is known of its topics so far.
+// firstSource gives the engine its first metadata of the source, which saves the
+// poller's round trip. It does nothing if the engine already has some.
 func (e *Engine) firstSource(c *Cluster) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

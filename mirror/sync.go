@@ -19,7 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// source is one mirror at work: its engine, and which topics it mirrors.
+// source is one running mirror: its engine and the topics that it selects.
 type source struct {
 	o      MirrorOptions
 	m      *Manager
@@ -31,7 +31,7 @@ type source struct {
 	poll   *poller
 	wake   wakeChan        // reconcile soon
 	resync wakeChan        // look at the topics soon
-	gained wakeChan        // ledger partitions may have become ours
+	gained wakeChan        // this instance may have gained ledger partitions
 	ahead  chan lookResult // a look from before the ledger was read
 	life   context.Context // of Manager.Run; nil before
 	led    sourceLedger
@@ -41,11 +41,11 @@ type source struct {
 	mu     sync.Mutex
 	id     string                // cluster id of the source
 	topics map[string]*topicSync // matching topics of the newest sync
-	left   map[string]string     // those that are included and left out all the same, with the reason
+	left   map[string]string     // why each included topic that is not selected was left out
 	rules  []uncleanRule
-	bare   map[string]bool // topics that the source itself mirrors, read past its proxy
+	bare   map[string]bool // the source's own mirror topics, if its proxy is bypassed
 	err    error           // of the newest sync as a whole
-	synced time.Time       // when the newest one that went well began
+	synced time.Time       // when the newest successful sync began
 }
 
 // topicSync is a topic as the newest sync left it.
@@ -53,7 +53,7 @@ type topicSync struct {
 	source kadm.TopicDetail
 	dest   *destTopic // nil: not ready
 	err    error
-	missed time.Time      // when the newest look began, if that was the first without it
+	missed time.Time      // when a look first lacked the topic; zero while it is listed
 	taken  map[int32]bool // partitions that held records before they had a ledger record
 
 	configs  topicConfigs // of the source topic
@@ -61,8 +61,8 @@ type topicSync struct {
 	raised   string       // says that segment.bytes was raised
 }
 
-// run keeps the topics in sync, and what runs here as it should. The two don't
-// wait for one another: a stop must work while the source is dead.
+// run syncs the topics, and starts and stops partitions. The two loops are
+// independent, because a stop must work while the source is down.
 func (s *source) run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return s.syncs(ctx) })
@@ -87,14 +87,14 @@ func (s *source) run(ctx context.Context) error {
 
 func (s *source) syncs(ctx context.Context) error {
 	select {
-	case <-s.m.learned: // else a source that is the destination itself would not be noticed
+	case <-s.m.learned: // the destination's id shows whether the source is the same cluster
 	case <-ctx.Done():
 		return nil
 	}
 	tick := time.NewTicker(s.o.Refresh)
 	defer tick.Stop()
 	retry := s.o.RetryMin
-	var last lookResult // what serves the next sync too
+	var last lookResult // may be reused by the next sync
 	select {
 	case last = <-s.ahead:
 	case <-ctx.Done():
@@ -147,14 +147,14 @@ func (s *source) syncs(ctx context.Context) error {
 	return nil
 }
 
-// syncLimit is how long a look at the source may take, and what comes of it.
+// syncLimit bounds a look at the source, and separately the sync that follows it.
 const syncLimit = 2 * time.Minute
 
 // pendingPause is how soon a topic that waits for other instances' records is
 // looked at again.
 const pendingPause = 500 * time.Millisecond
 
-// pending tells whether a topic waits for ledger records.
+// pending reports whether a topic waits for ledger records.
 func (s *source) pending() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -166,8 +166,8 @@ func (s *source) pending() bool {
 	return false
 }
 
-// sync makes the destination's topics fit what the source was found to have. A
-// topic that can't be mirrored is remembered with its reason; the others go on.
+// sync makes the destination's topics fit a snapshot of the source. A topic that
+// can't be mirrored keeps its error, and does not hold up the others.
 func (s *source) sync(ctx context.Context, l *sourceLook) error {
 	ctx, cancel := context.WithTimeout(ctx, syncLimit)
 	defer cancel()
@@ -190,7 +190,7 @@ func (s *source) sync(ctx context.Context, l *sourceLook) error {
 	s.mu.Unlock()
 	bare, src := l.bare, l.configs
 	s.setBare(bare)
-	if time.Since(l.began) < metadataEvery { // else a topic may have been made anew since, and be taken for the one before
+	if time.Since(l.began) < metadataEvery { // older metadata could hide that a topic was created again
 		s.engine.firstSource(l.meta)
 	}
 	names := sortedKeys(found)
@@ -205,7 +205,7 @@ func (s *source) sync(ctx context.Context, l *sourceLook) error {
 		t := &topicSync{source: found[name], configs: src[name]}
 		next[name] = t
 		if prev := old[name]; prev != nil && prev.err == nil && prev.dest != nil {
-			t.dest = prev.dest // what runs goes on while this sync has trouble with it
+			t.dest = prev.dest // its partitions keep running if this sync fails for it
 		}
 		g.Go(func() error {
 			t.err = s.ensure(ctx, t, src[name], known, bare, l.listed)
@@ -214,8 +214,9 @@ func (s *source) sync(ctx context.Context, l *sourceLook) error {
 		})
 	}
 	_ = g.Wait()
-	// A topic that is missing may be one that may not be described any more, or a
-	// broker's outdated metadata: only two looks in a row mean something.
+	// A topic can be missing from the list because the user may no longer describe it,
+	// or because a broker's metadata is stale. It counts as gone only after two looks
+	// in a row.
 	if err := s.missing(ctx, old, next); err != nil {
 		return err
 	}
@@ -240,8 +241,9 @@ func (s *source) sync(ctx context.Context, l *sourceLook) error {
 	return nil
 }
 
-// missing asks for topics by name that the source doesn't list any more: those
-// that Lockstep's user may not describe go on as far as they can, and are named.
+// missing asks by name for the topics that the source no longer lists. A topic
+// that the user may not describe is reported as such, and its partitions keep
+// running.
 func (s *source) missing(ctx context.Context, old, next map[string]*topicSync) error {
 	var names []string
 	for name := range old {
@@ -280,10 +282,10 @@ func (s *source) ensure(ctx context.Context, t *topicSync, src, known topicConfi
 		return topicFailed("describe_configs", "the configs of topic %s can't be read on the source: grant DescribeConfigs on it", name)
 	}
 	if was := s.recordedSource(name); was != "" && s.cluster() != was {
-		return topicFailed("source_cluster_changed", "topic %s was mirrored from cluster %s, source.bootstrap leads to cluster %s: correct it, or start the topic anew", name, was, s.cluster())
+		return topicFailed("source_cluster_changed", "topic %s was mirrored from cluster %s, but source.bootstrap leads to cluster %s: correct it, or follow \"Start a topic anew\" in docs/troubleshooting.md", name, was, s.cluster())
 	}
 	if by := s.mirroredBy(name); by != "" && by != s.o.Name {
-		return topicFailed("two_mirrors", "topic %s is mirrored by %q already: exclude it from one of the two", name, by)
+		return topicFailed("two_mirrors", "topic %s is mirrored by %q already: exclude it from mirror %q", name, by, s.o.Name)
 	}
 	have, err := s.admin.destination(ctx, name)
 	if err != nil {
@@ -291,7 +293,7 @@ func (s *source) ensure(ctx context.Context, t *topicSync, src, known topicConfi
 	}
 	began := s.begun(name)
 	if have == nil && began {
-		return topicFailed("destination_topic_deleted", "topic %s was deleted on the destination: its mirrored records are gone; restore it, or delete the mirror's records of it, then start again", name)
+		return topicFailed("destination_topic_deleted", "topic %s was deleted on the destination: its mirrored records are gone. To mirror it again, follow \"Start a topic anew\" in docs/troubleshooting.md", name)
 	}
 	if have != nil && !began {
 		if began, err = s.ownOrTaken(ctx, t, have, listed); err != nil {
@@ -362,13 +364,12 @@ func (s *source) wishFor(ctx context.Context, t *topicSync, src, known topicConf
 	}
 }
 
-// errPending: another instance has not written its partitions' records yet, or
-// nobody owns their ledger partitions for now, or something else that is about
-// to be known.
+// errPending means that a topic must wait briefly, usually for another instance to
+// write the first ledger records of its partitions.
 var errPending = errors.New("waiting for the ledger records of all partitions")
 
-// records writes the missing records of the partitions that are ours. All must
-// be there, whoever writes them.
+// records writes the first ledger record of each new partition that this instance
+// owns. It returns errPending while another instance's partitions have none.
 func (s *source) records(ctx context.Context, t *topicSync) error {
 	name := t.source.Topic
 	var missing []int32
@@ -381,7 +382,7 @@ func (s *source) records(ctx context.Context, t *topicSync) error {
 	var first []*ledger.Record
 	for _, p := range missing {
 		if !s.m.owned.has(ledger.PartitionOf(name, p)) {
-			pending = true // the others' are not held up by it
+			pending = true // this instance still writes its own
 			continue
 		}
 		first = append(first, s.record(partKey{name, p}, t))
@@ -397,8 +398,8 @@ func (s *source) records(ctx context.Context, t *topicSync) error {
 	return nil
 }
 
-// begun tells whether mirroring of a topic has got as far as creating it: from
-// then on its destination topic is ours.
+// begun reports whether the mirror has created or taken over the destination's
+// topic.
 func (s *source) begun(topic string) bool {
 	for p := int32(0); ; p++ {
 		e := s.m.opts.View.Partition(topic, p)
@@ -433,7 +434,7 @@ func (s *source) cluster() string {
 	return s.id
 }
 
-// report logs a topic's trouble once, and its end.
+// report logs each change of a topic's error and updates the metric.
 func (s *source) report(name string, old, now *topicSync) {
 	if errors.Is(now.err, errPending) {
 		return

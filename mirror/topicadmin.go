@@ -13,9 +13,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 )
 
-// topicError fails a topic as a whole, before any of its partitions has a
-// ledger record: it is reported and tried again at the next sync, and clients
-// of a topic that is not ours notice nothing.
+// topicError fails a topic as a whole. It is reported, and the next sync tries
+// again. It changes nothing in the ledger, so the topic's clients are not
+// affected.
 type topicError struct {
 	reason string // short and stable: a metric label
 	err    error
@@ -28,7 +28,7 @@ func topicFailed(reason, format string, args ...any) error {
 	return &topicError{reason: reason, err: fmt.Errorf(format, args...)}
 }
 
-// topicAdmin looks at topics on both sides and makes the destination's fit.
+// topicAdmin holds a mirror's clients for both clusters and its rules for topics.
 type topicAdmin struct {
 	src, dst *kadm.Client
 	from, to *kgo.Client // the same clusters
@@ -37,8 +37,8 @@ type topicAdmin struct {
 	rules    configRules
 }
 
-// selected are the selected topics among all of the source, and those that are
-// included and left out all the same, with the reason.
+// selected returns the source's selected topics, and the reason for each topic
+// that is left out although topics.include matches it.
 func (a *topicAdmin) selected(all kadm.TopicDetails) (found map[string]kadm.TopicDetail, left map[string]string) {
 	found, left = map[string]kadm.TopicDetail{}, map[string]string{}
 	for name, t := range all {

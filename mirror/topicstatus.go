@@ -16,8 +16,8 @@ import (
 // The states of a topic as a whole, when it isn't mirrored as its mirror wants.
 const (
 	TopicFailed     = "FAILED"     // refused, with the reason; tried again at each sync
-	TopicExcluded   = "EXCLUDED"   // topics.include matches it, it is left out all the same
-	TopicUnselected = "UNSELECTED" // mirrored once, topics.include matches it no more
+	TopicExcluded   = "EXCLUDED"   // left out although topics.include matches it
+	TopicUnselected = "UNSELECTED" // mirrored before and no longer selected; read-only
 )
 
 // TopicStatus is a topic that isn't mirrored, and why.
@@ -31,8 +31,8 @@ type TopicStatus struct {
 // maxTopicRows bounds how many of them are listed.
 const maxTopicRows = 1000
 
-// Topics are the topics that aren't mirrored as this instance's newest syncs
-// left them, those that failed first; left is how many more there are.
+// Topics lists the topics that this instance's newest syncs did not mirror, failed
+// ones first. left counts those that did not fit into the list.
 func (m *Manager) Topics() (rows []TopicStatus, left int) {
 	for _, s := range m.sources {
 		rows = append(rows, s.unmirrored()...)
@@ -83,20 +83,20 @@ func (s *source) unmirrored() []TopicStatus {
 	return rows
 }
 
-// unselected tells whether a partition stands still because topics.include
-// matches its topic no more.
+// unselected reports whether a partition stands still because its topic is no
+// longer selected.
 func (s *source) unselected(r *ledger.Record) bool {
 	return r != nil && r.Mirror == s.o.Name && r.State != epoch.StateStopped && !s.admin.filter.Match(r.Topic) && !s.admin.filter.Stops(r.Topic)
 }
 
-// Unselected tells whether a partition is of a topic that is listed as
-// [TopicUnselected]: whatever its state says, nobody mirrors it.
+// Unselected reports whether a partition's topic is [TopicUnselected]. No instance
+// mirrors it then, whatever its state says.
 func (m *Manager) Unselected(r *ledger.Record) bool {
 	s := m.source(r.Mirror)
 	return s != nil && s.unselected(r)
 }
 
-// topicReason is the short word for what a topic as a whole is refused for.
+// topicReason returns the metric label for a topic's error.
 func topicReason(err error) string {
 	var te *topicError
 	if errors.As(err, &te) {
@@ -105,9 +105,9 @@ func topicReason(err error) string {
 	return "sync"
 }
 
-// stopExcluded stops what is mirrored and matches topics.exclude now. It is a
-// stop like an operator's: the topic is STOPPED, clients may write to it, and
-// nothing but `lockstep start` mirrors it again.
+// stopExcluded stops the mirrored topics that topics.exclude now matches, unless
+// topics.on_exclude is hold. As after an operator's stop, clients may then write
+// to them, and only `lockstep start` mirrors them again.
 func (s *source) stopExcluded(ctx context.Context) error {
 	var cs []ledger.Command
 	told := ""

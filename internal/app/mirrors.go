@@ -16,9 +16,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// mirrors are all mirrors of one configuration. Another configuration of them
-// replaces them as a whole (runMirrors): what runs is handed over as at the end of
-// a process, to this very process, and goes on from the ledger.
+// mirrors are all mirrors of one configuration. A reload replaces the whole set:
+// the old one shuts down cleanly, and the new one continues from the ledger.
 type mirrors struct {
 	manager *mirror.Manager // nil: no mirror is configured
 	reg     *prometheus.Registry
@@ -37,14 +36,14 @@ type mirrorSlot struct {
 	now  *mirrors
 	next *mirrors
 	over bool          // runMirrors has ended: nothing runs any more
-	wake chan struct{} // a token may be left of what step has taken already
+	wake chan struct{} // may hold a stale token after step
 }
 
 func newMirrorSlot(first *mirrors) *mirrorSlot {
 	return &mirrorSlot{now: first, wake: make(chan struct{}, 1)}
 }
 
-// manager of the mirrors that run; nil: none.
+// manager returns the manager of the running mirrors, or nil if there are none.
 func (s *mirrorSlot) manager() *mirror.Manager {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -59,7 +58,7 @@ func (s *mirrorSlot) Gather() ([]*dto.MetricFamily, error) {
 	return reg.Gather()
 }
 
-// replace has other mirrors run, soon.
+// replace schedules another set of mirrors.
 func (s *mirrorSlot) replace(next *mirrors) {
 	s.mu.Lock()
 	old := s.next
@@ -77,15 +76,15 @@ func (s *mirrorSlot) replace(next *mirrors) {
 	}
 }
 
-// waits tells whether others are to run. Without them what runs must go on: a
-// set that has ended can't run again.
+// waits reports whether another set is scheduled. If not, the running set must go
+// on, because a set that has ended can't be started again.
 func (s *mirrorSlot) waits() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.next != nil
 }
 
-// step makes the next mirrors those that run.
+// step makes the scheduled set the current one.
 func (s *mirrorSlot) step() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -94,14 +93,14 @@ func (s *mirrorSlot) step() {
 	}
 }
 
-// goesOn tells whether the next mirrors are any.
+// goesOn reports whether the scheduled set has any mirror.
 func (s *mirrorSlot) goesOn() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.next != nil && s.next.manager != nil
 }
 
-// end closes what never ran.
+// end closes a scheduled set that never ran.
 func (s *mirrorSlot) end() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -186,8 +185,8 @@ func (a *app) newMirrors(c *config.Config) (*mirrors, error) {
 	if len(c.Mirrors) == 0 {
 		return set, nil
 	}
-	// What the slow path makes comes on top of what the limit lets in. With less
-	// room for idle buffers, both were made anew each time while it was in use.
+	// Rewritten batches need buffers beyond the memory limit. A smaller pool would
+	// allocate them again for every fetch.
 	pool := &kconn.Pool{Keep: 2 * int(c.Limits.MirrorMemory)}
 	dialer := func(s client.Security) *kconn.Dialer {
 		d := &kconn.Dialer{TLS: s.TLSFor(), ClientID: client.ID, MaxFrame: int32(c.Limits.MaxFrameBytes), Pool: pool}

@@ -50,16 +50,16 @@ func (s *switches) set(c *config.Config) {
 	s.unclean.Store(&unclean)
 }
 
-// uncleanElections tells whether a topic of a mirror is mirrored with support
+// uncleanElections reports whether a topic of a mirror is mirrored with support
 // for unclean leader elections: by what verbs said, else by the configuration.
 func (a *app) uncleanElections(mirror, topic string) bool {
 	return a.view.MirrorSettings(mirror).Unclean(topic, (*a.switches.unclean.Load())[mirror])
 }
 
 // reload follows the configuration file until ctx ends, and returns the
-// configuration in effect then. What can't change without a restart is named in the
-// log, and stays as it was. A change counts when the file looks the same twice: a
-// file that is just being written may be a whole one, with fewer mirrors.
+// configuration in effect then. It logs and ignores changes that need a restart.
+// It takes a change only when two reads agree, because a half-written file may be
+// valid and lack mirrors.
 func (a *app) reload(ctx context.Context, c *config.Config, r Reload) *config.Config {
 	running := c
 	look := func() [sha256.Size]byte {
@@ -148,13 +148,13 @@ func fingerprints(c *config.Config) map[string]map[string]string {
 	return out
 }
 
-// differTolerance is how long instances may differ before it is told: while a
-// change is rolled out, they do.
+// differTolerance is how long instances may differ without a warning, as they do
+// while a change is rolled out.
 const differTolerance = 30 * time.Second
 
-// compareConfigs says when another instance has had other settings for a mirror of
-// the same name for a while: once for each difference, and only the one that came
-// later.
+// compareConfigs warns when another instance has had different settings for the
+// same mirror for a while. The instance that started later warns, once per
+// difference.
 func (a *app) compareConfigs(ctx context.Context) {
 	if a.view.WaitReady(ctx) != nil {
 		return
@@ -198,8 +198,8 @@ type differs struct {
 	told  bool
 }
 
-// note takes in how it is now (mirror, instance, keys), and returns what is to be
-// told: what has been so for differTolerance, once.
+// note records the present differences, by mirror and instance. It returns each
+// one once, when it has lasted for differTolerance.
 func (d *differences) note(now map[string]map[string][]string, at time.Time) (tell []*differs) {
 	was := *d
 	*d = differences{}
@@ -221,7 +221,7 @@ func (d *differences) note(now map[string]map[string][]string, at time.Time) (te
 	return tell
 }
 
-// later tells whether this instance was started after another one.
+// later reports whether this instance was started after another one.
 func (a *app) later(other string) bool {
 	var mine, theirs *ledger.Instance
 	for _, i := range a.view.Instances() {

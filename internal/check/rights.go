@@ -13,9 +13,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// ledgerRights tries whether Lockstep's user may do what the ledger and the
-// instances' group take. It changes nothing, but that a new cluster makes its
-// topics of groups and transactions, as with any client.
+// ledgerRights tests the rights that the ledger and the instances' group need. Its
+// only side effect is that a new cluster creates its internal topics, as it would
+// for any client.
 func (k *checker) ledgerRights(ctx context.Context, s *side) {
 	bad := false
 	for _, try := range []struct {
@@ -46,8 +46,8 @@ func (k *checker) ledgerRights(ctx context.Context, s *side) {
 	}
 }
 
-// joinGroup: a heartbeat of a member that there isn't takes the right that a
-// member takes.
+// joinGroup sends a heartbeat for an unknown member, which needs a member's
+// rights.
 func joinGroup(ctx context.Context, s *side) error {
 	req := kmsg.NewPtrHeartbeatRequest()
 	req.Group, req.MemberID = mirror.Group, "lockstep-check"
@@ -58,7 +58,8 @@ func joinGroup(ctx context.Context, s *side) error {
 	return refusal(err, "offsets.topic.replication.factor")
 }
 
-// endTxn: the end of a transaction that there isn't.
+// endTxn ends an unknown transaction, which needs a transactional producer's
+// rights.
 func endTxn(ctx context.Context, s *side) error {
 	req := kmsg.NewPtrEndTxnRequest()
 	req.TransactionalID = ledger.TransactionalIDPrefix + "check"
@@ -69,8 +70,8 @@ func endTxn(ctx context.Context, s *side) error {
 	return refusal(err, "transaction.state.log.replication.factor")
 }
 
-// refusal is what matters of the answer to a request that can't succeed: the
-// broker's other errors say that it was let in.
+// refusal filters the error of a request that can't succeed. Most of the broker's
+// errors prove that the request was authorised, and become nil.
 func refusal(err error, factor string) error {
 	var answered *kerr.Error
 	switch {
@@ -84,7 +85,7 @@ func refusal(err error, factor string) error {
 	return err
 }
 
-// ledgerTopic: the topic's authorised operations, or a trial of its creation.
+// ledgerTopic checks the rights on the ledger's topic, or validates its creation.
 func (k *checker) ledgerTopic(ctx context.Context, s *side) error {
 	md, err := s.adm.Metadata(kadm.WithAuthorizedOps(ctx), ledger.Topic)
 	if err != nil {

@@ -34,7 +34,7 @@ func Load(path string) (*Config, error) {
 	return c, nil
 }
 
-// Parse is Load for bytes at hand.
+// Parse reads and checks the content of a configuration file.
 func Parse(b []byte) (*Config, error) {
 	c := Default()
 	text, err := plainText(b)
@@ -76,7 +76,7 @@ func explain(err error) error {
 	return err
 }
 
-// shape is what to write instead, where the library only says what it found.
+// shape returns the remedy for a syntax error, or "".
 func shape(message string) string {
 	switch {
 	case strings.Contains(message, "escape"):

@@ -205,8 +205,8 @@ func (p *partition) walk(ctx context.Context, keys *keyTable) (epochsSeen, *Diff
 	return c.epochs, d, err
 }
 
-// behind is for a destination that has more than the source: what was asked
-// for first, so the source must have all of it.
+// behind looks for records that only the destination has at its end. The
+// destination's end was read first, so the source must have all of them.
 func (p *partition) behind(ctx context.Context) (*Difference, error) {
 	if p.dst.end > p.src.end && p.caughtUp { // asked for first
 		end, err := p.src.c.offset(ctx, p.at, p.src.c.adm.ListCommittedOffsets)
@@ -288,7 +288,7 @@ func (c *cluster) endOfEpoch(ctx context.Context, at place, epoch int32) (gotEpo
 	return gotEpoch, end, err
 }
 
-// uncut tells whether what an earlier run compared is still there, as a
+// uncut reports whether what an earlier run compared is still there, as a
 // follower would ask.
 func (p *partition) uncut(ctx context.Context) (bool, error) {
 	n := len(p.resume.Epochs)

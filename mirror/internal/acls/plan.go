@@ -17,8 +17,8 @@ type ACLOptions struct {
 	// Include and Exclude match "type:name" of a rule's resource (topic, group,
 	// transactional_id, cluster, …); Users matches principals that are left out.
 	Include, Exclude, Users []*regexp.Regexp
-	// AtOnce: rules that let somebody change a mirror topic are not held back
-	// until it is STOPPED.
+	// AtOnce copies rules that allow changes to a mirror topic without waiting for it
+	// to be STOPPED.
 	AtOnce bool
 }
 
@@ -35,8 +35,8 @@ func NewACLOptions(include, exclude, users []string) (o ACLOptions, err error) {
 	return o, nil
 }
 
-// Selects tells whether a rule of the source is copied. One for a single topic
-// is only where the mirror mirrors that topic.
+// Selects reports whether a rule of the source is copied. A rule for a single
+// topic is copied only if the mirror selects that topic.
 func Selects(o *ACLOptions, r ledger.ACL, f *topicrules.TopicFilter) bool {
 	what := strings.ToLower(r.Resource) + ":" + r.Name
 	switch {
@@ -48,7 +48,7 @@ func Selects(o *ACLOptions, r ledger.ACL, f *topicrules.TopicFilter) bool {
 	return true
 }
 
-// changes tells whether a rule lets somebody change a topic.
+// changes reports whether a rule lets somebody change a topic.
 func changes(r ledger.ACL) bool {
 	if r.Resource != "TOPIC" || r.Permission != "ALLOW" {
 		return false
@@ -60,7 +60,7 @@ func changes(r ledger.ACL) bool {
 	return false
 }
 
-// readOnly is what of a rule is given while it is held back.
+// readOnly returns the reading rights that are granted while a rule is held back.
 func readOnly(r ledger.ACL) []ledger.ACL {
 	if r.Operation != "ALL" {
 		return nil
@@ -73,16 +73,16 @@ func readOnly(r ledger.ACL) []ledger.ACL {
 	return out
 }
 
-// Plan is how the destination's rules are brought to what is wanted.
+// Plan lists the changes that bring the destination's rules in step.
 type Plan struct {
 	Create, Remove, Held []ledger.ACL
-	Memory               []ledger.ACL // to be remembered first
+	Memory               []ledger.ACL // must be stored in the ledger before any change
 }
 
-// NewPlan compares. want are the source's selected rules, have all of the
-// destination's, memory what the ledger remembers. held says which rules are
-// held back for now. Only what the memory says was added by Lockstep is ever
-// removed; what was there already is not taken over.
+// NewPlan compares the source's selected rules (want) with all of the
+// destination's (have). memory is the Memory of the previous plan, and held
+// reports whether a rule must wait. The plan removes only rules that Lockstep
+// added, and never claims a rule that was already there.
 func NewPlan(want, have, memory []ledger.ACL, held func(ledger.ACL) bool) Plan {
 	var p Plan
 	there := map[ledger.ACL]bool{}
@@ -139,12 +139,13 @@ func NewPlan(want, have, memory []ledger.ACL, held func(ledger.ACL) bool) Plan {
 // InStep is how many rules are as they should be.
 func (p *Plan) InStep() int { return len(p.Memory) - len(p.Create) - len(p.Remove) - len(p.Held) }
 
-// bare is the rule alone.
+// bare returns a rule without the ledger's flags.
 func bare(r ledger.ACL) ledger.ACL {
 	r.Wanted, r.Added = false, false
 	return r
 }
 
+// Compare orders rules by resource, principal and operation.
 func Compare(a, b ledger.ACL) int {
 	return cmp.Or(
 		cmp.Compare(a.Resource, b.Resource), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Pattern, b.Pattern), cmp.Compare(a.Principal, b.Principal),
@@ -152,7 +153,7 @@ func Compare(a, b ledger.ACL) int {
 	)
 }
 
-// covers tells whether a rule's resource covers a topic.
+// covers reports whether a rule's resource covers a topic.
 func covers(r ledger.ACL, topic string) bool {
 	switch {
 	case r.Resource != "TOPIC":
@@ -163,7 +164,7 @@ func covers(r ledger.ACL, topic string) bool {
 	return r.Name == topic || r.Name == "*"
 }
 
-// HeldBack tells whether a rule that allows changes covers a topic that is
+// HeldBack reports whether a rule that allows changes covers a topic that is
 // mirrored, or is to be.
 func HeldBack(r ledger.ACL, f *topicrules.TopicFilter, mirrored map[string]bool) bool {
 	if !changes(r) {

@@ -13,8 +13,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// List are all rules of a cluster; unknown is how many are of kinds that
-// this release has no words for.
+// List returns all rules of a cluster. unknown counts those that are skipped
+// because this release does not know their kind.
 func List(ctx context.Context, cl *kgo.Client) (out []ledger.ACL, unknown int, err error) {
 	req := kmsg.NewPtrDescribeACLsRequest()
 	req.ResourceType, req.ResourcePatternType = kmsg.ACLResourceTypeAny, kmsg.ACLResourcePatternTypeAny
@@ -50,7 +50,7 @@ func withText(code int16, text *string) error {
 	return err
 }
 
-// parseACL takes a rule's words back to numbers.
+// parseACL converts a rule's names to the protocol's codes.
 func parseACL(r ledger.ACL) (c kmsg.CreateACLsRequestCreation, err error) {
 	var errs [4]error
 	c = kmsg.NewCreateACLsRequestCreation()
@@ -71,6 +71,7 @@ func parseACL(r ledger.ACL) (c kmsg.CreateACLsRequestCreation, err error) {
 // large ones.
 const aclChunk = 500
 
+// Create adds rules to the destination.
 func Create(ctx context.Context, cl *kgo.Client, rules []ledger.ACL) error {
 	for part := range slices.Chunk(rules, aclChunk) {
 		req := kmsg.NewPtrCreateACLsRequest()
@@ -98,6 +99,7 @@ func Create(ctx context.Context, cl *kgo.Client, rules []ledger.ACL) error {
 	return nil
 }
 
+// Delete removes rules from the destination.
 func Delete(ctx context.Context, cl *kgo.Client, rules []ledger.ACL) error {
 	for part := range slices.Chunk(rules, aclChunk) {
 		req := kmsg.NewPtrDeleteACLsRequest()

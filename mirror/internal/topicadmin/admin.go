@@ -66,9 +66,8 @@ type Wish struct {
 	Keep func(context.Context, map[string]string) error
 }
 
-// Ensure makes the destination's topic fit: creates it with its configs in the
-// same request (CF-01), adds partitions, alters what differs. have is the
-// destination's topic, nil when there is none.
+// Ensure creates a topic together with its configs, or adds partitions to it and
+// alters the configs that differ. have is nil if the topic does not exist.
 func (a *Admin) Ensure(ctx context.Context, w Wish, have *kadm.TopicDetail) (_ *Topic, err error) {
 	n := w.Partitions
 	if have == nil {
@@ -169,7 +168,7 @@ func refusedConfig(err error) bool {
 	return errors.Is(err, kerr.PolicyViolation) || errors.Is(err, kerr.InvalidConfig) || errors.Is(err, kerr.TopicAuthorizationFailed)
 }
 
-// Lookup is the topic there, nil when it doesn't exist.
+// Lookup returns the destination's topic, or nil if it does not exist.
 func (a *Admin) Lookup(ctx context.Context, topic string) (*kadm.TopicDetail, error) {
 	ts, err := Details(ctx, a.to, []string{topic})
 	if err != nil {
@@ -281,11 +280,10 @@ func allLed(ps kadm.PartitionDetails) bool {
 // servedLimit is how long a new topic's leaders are waited for.
 const servedLimit = 10 * time.Second
 
-// served waits until the leaders serve a new topic's partitions: metadata names
-// them at once, and each broker gets to its partitions one by one, some
-// milliseconds each. Begun together they cost a few ledger writes together; begun
-// as they come, some for each of them, in the way of the broker. Whoever takes
-// long is not waited for: its partitions ask again by themselves.
+// served waits until the leaders serve a new topic's partitions. Metadata names
+// the leaders at once, but a broker needs some milliseconds for each partition.
+// Partitions that start together share their ledger writes, so a short wait pays.
+// After servedLimit the remaining partitions retry by themselves.
 func (a *Admin) served(ctx context.Context, t *kadm.TopicDetail) {
 	ctx, cancel := context.WithTimeout(ctx, servedLimit)
 	defer cancel()
@@ -310,8 +308,8 @@ func (a *Admin) served(ctx context.Context, t *kadm.TopicDetail) {
 	}
 }
 
-// unserved are those of ps that broker does not serve yet, as their leader; none
-// if it can't be asked.
+// unserved returns those of ps that the broker does not lead yet. It returns none
+// if the broker can't be asked.
 func (a *Admin) unserved(ctx context.Context, topic string, broker int32, ps []int32) (left []int32) {
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID = -1

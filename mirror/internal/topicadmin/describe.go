@@ -15,9 +15,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// Metadata asks for the metadata of topics, nil: of all that may be
-// described. kadm would answer from kgo's cache, and with an error for all when
-// one topic may not be described.
+// Metadata asks for the given topics, or for all visible ones if topics is nil. It
+// avoids kadm, which answers from a cache and fails for all topics when one may
+// not be described.
 func Metadata(ctx context.Context, cl *kgo.Client, topics []string) (*kmsg.MetadataResponse, error) {
 	req := kmsg.NewPtrMetadataRequest()
 	for _, t := range topics {
@@ -32,7 +32,7 @@ func Metadata(ctx context.Context, cl *kgo.Client, topics []string) (*kmsg.Metad
 	return resp, kconn.OfClient(cl, err)
 }
 
-// Details asks for topics, nil: all that may be described.
+// Details is [Metadata] in kadm's types.
 func Details(ctx context.Context, cl *kgo.Client, topics []string) (kadm.TopicDetails, error) {
 	resp, err := Metadata(ctx, cl, topics)
 	if err != nil {
@@ -41,6 +41,7 @@ func Details(ctx context.Context, cl *kgo.Client, topics []string) (kadm.TopicDe
 	return DetailsOf(resp), nil
 }
 
+// DetailsOf converts a metadata response to kadm's types.
 func DetailsOf(resp *kmsg.MetadataResponse) kadm.TopicDetails {
 	out := kadm.TopicDetails{}
 	for _, t := range resp.Topics {
@@ -59,8 +60,9 @@ func DetailsOf(resp *kmsg.MetadataResponse) kadm.TopicDetails {
 	return out
 }
 
-// Configs describes topics of one side; a topic that is missing or may not be
-// described is missing in the answer too and named in the error.
+// Configs returns the configs of topics. A topic that is missing or may not be
+// described is left out and named in the error. The map is nil if the request
+// failed as a whole.
 func Configs(ctx context.Context, c *kadm.Client, topics ...string) (map[string]topicrules.Configs, error) {
 	out := map[string]topicrules.Configs{}
 	if len(topics) == 0 {
@@ -69,8 +71,8 @@ func Configs(ctx context.Context, c *kadm.Client, topics ...string) (map[string]
 	rs, err := c.DescribeTopicConfigs(ctx, topics...)
 	var auth *kadm.AuthError
 	if errors.As(err, &auth) {
-		// kadm answers so for all when one may not be described: that one is
-		// looked for, so that it doesn't stop the others.
+		// kadm fails the whole request when one topic may not be described. Halving the
+		// list finds that topic and gets the others' configs.
 		if len(topics) == 1 {
 			return out, fmt.Errorf("describe configs of topic %s (needs DescribeConfigs on it): %w", topics[0], err)
 		}
@@ -100,6 +102,7 @@ func Configs(ctx context.Context, c *kadm.Client, topics ...string) (map[string]
 	return out, errors.Join(errs...)
 }
 
+// ConfigsOf indexes a topic's configs by key.
 func ConfigsOf(list []kadm.Config) topicrules.Configs {
 	tc := topicrules.Configs{}
 	for _, e := range list {

@@ -16,12 +16,11 @@ type Entry struct {
 	Dynamic bool // set on the topic itself, not inherited from broker or default
 }
 
-// Configs are a topic's configs by key. What a cluster doesn't list it
-// doesn't know.
+// Configs are a topic's configs by key. A cluster lists every key that it knows.
 type Configs map[string]Entry
 
-// Configs that never follow the source: they say how a cluster
-// keeps its replicas, or where its brokers put data, not what the topic is.
+// neverSynced lists the configs that are not copied. Either they describe how a
+// cluster stores its replicas, or [Wanted] computes them.
 var neverSynced = map[string]bool{
 	"unclean.leader.election.enable":                true,
 	"min.insync.replicas":                           true,
@@ -53,8 +52,8 @@ func neverSync(key string) bool {
 }
 
 // ConfigFilter selects the topic configs that follow the source, by RE2
-// expressions that match a whole key; exclude wins. What a mirror needs for
-// itself ([Wanted]) and what never follows stand above it.
+// expressions that match a whole key. Exclude wins over include. The filter has no
+// effect on the configs that [Wanted] computes or that never follow.
 type ConfigFilter struct{ include, exclude []*regexp.Regexp }
 
 // NewConfigFilter compiles the expressions.
@@ -66,7 +65,7 @@ func NewConfigFilter(include, exclude []string) (f ConfigFilter, err error) {
 	return f, err
 }
 
-// follows tells whether a key of the source's topic is set here too. The zero
+// follows reports whether a key of the source's topic is set here too. The zero
 // filter follows all.
 func (f ConfigFilter) follows(key string) bool {
 	return !neverSync(key) && (f.include == nil || Matches(f.include, key)) && !Matches(f.exclude, key)
@@ -134,21 +133,20 @@ func Wanted(src, known Configs, rules Rules) map[string]string {
 	return want
 }
 
-// maxGrown is up to where max.message.bytes of a compacted topic is raised above
-// the source's: well below what brokers take in one request.
+// maxGrown limits how far max.message.bytes of a compacted topic is raised above
+// the source's. It is well below the default size limit of a request.
 const maxGrown = 64 << 20
 
-// Plan is how a topic's configs are brought to what is wanted.
+// Plan lists the changes to a topic's configs.
 type Plan struct {
-	Alter map[string]string // what differs, and nothing else: the operator's own settings stay (CF-03)
+	Alter map[string]string // only the values that differ, so the operator's other settings stay
 	Drop  []string          // set by Lockstep, and not wanted any more
-	Set   map[string]string // what Lockstep will have set, to be remembered first
+	Set   map[string]string // the values that Lockstep will have set; stored before any change
 }
 
-// PlanChanges compares what a topic has with what is wanted. set is what
-// Lockstep remembers to have set: of that, what is not wanted any more (the
-// source has gone back to its default) is dropped, unless somebody has given it
-// another value since.
+// PlanChanges compares a topic's configs with the wanted ones. set holds the
+// values that Lockstep has set. Such a config is dropped when it is no longer
+// wanted, unless an operator has changed its value since.
 func PlanChanges(have Configs, want, set map[string]string) Plan {
 	p := Plan{Alter: map[string]string{}, Set: map[string]string{}}
 	for k, v := range want {

@@ -50,12 +50,12 @@ func WholeNames(what string, list []string) ([]*regexp.Regexp, error) {
 	return out, nil
 }
 
-// Match says whether a topic is mirrored, if it is no internal one.
+// Match reports whether a topic is mirrored, provided that it is not internal.
 func (f *TopicFilter) Match(topic string) bool {
 	return Matches(f.include, topic) && !Matches(f.exclude, topic) && !ownTopic(topic)
 }
 
-// Excluded says whether an expression of topics.exclude matches.
+// Excluded reports whether an expression of topics.exclude matches.
 func (f *TopicFilter) Excluded(topic string) bool { return Matches(f.exclude, topic) }
 
 // Holding returns a filter under which a mirrored topic that becomes excluded
@@ -81,9 +81,9 @@ func (f *TopicFilter) AllSourceIDs() bool { return f.allIDs }
 // topic for writes.
 func (f *TopicFilter) Stops(topic string) bool { return !f.hold && f.Excluded(topic) }
 
-// Select says whether a topic of the source is mirrored; internal is what the
-// source says of it. Of one that topics.include matches and that is left out
-// all the same, why tells the reason.
+// Select reports whether a source topic is mirrored. internal is the flag from the
+// source's metadata. why explains a topic that is left out although topics.include
+// matches it.
 func (f *TopicFilter) Select(topic string, internal bool) (ok bool, why string) {
 	if !Matches(f.include, topic) {
 		return false, ""
