@@ -69,7 +69,7 @@ func (a *app) watchDestination(ctx context.Context) error {
 		case now == known:
 			looks = 0
 			topics.follow(a.view)
-		case now.cluster == known.cluster && a.mirrorTopicRemains(ctx, topics.ids):
+		case now.cluster == known.cluster && a.mirrorTopicRemains(ctx, now, topics.ids):
 			looks = 0
 		default:
 			if looks++; looks == replacedLooks {
@@ -101,7 +101,7 @@ func (a *app) identify(ctx context.Context) (identity, error) {
 // mirrorTopicRemains reports whether the cluster may still have one of the known
 // mirror topics. Then only the ledger was lost, and Lockstep must not forget what
 // it knows: it would show that topic's physical offsets to clients.
-func (a *app) mirrorTopicRemains(ctx context.Context, ids map[string]ledger.ID) bool {
+func (a *app) mirrorTopicRemains(ctx context.Context, now identity, ids map[string]ledger.ID) bool {
 	md, err := a.metadata(ctx, append(slices.Collect(maps.Keys(a.view.Topics())), ledger.Topic)...)
 	return err != nil || slices.ContainsFunc(md.Topics, func(t kmsg.MetadataResponseTopic) bool {
 		switch {
@@ -114,7 +114,7 @@ func (a *app) mirrorTopicRemains(ctx context.Context, ids map[string]ledger.ID) 
 		}
 		was, ok := ids[*t.Topic]
 		if !ok { // it came after the last look, by the old ledger or by a new one
-			return a.lostRecord(*t.Topic) || !a.view.Fresh()
+			return !now.hasLedger || a.lostRecord(*t.Topic) || !a.view.Fresh()
 		}
 		return was.IsZero() || was == t.TopicID
 	})
