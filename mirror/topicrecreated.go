@@ -83,3 +83,16 @@ func (s *source) recreated(ctx context.Context, now kadm.TopicDetail) (partition
 	}
 	return recorded, "", nil
 }
+
+// failIfRecreated fails the partition, and reports true, if the source's topic is
+// not the mirrored one. New metadata only fails a partition that is copying at that
+// moment. One that is resumed, recovered or restarted must check before it fetches,
+// or it would append the new topic's records to the old ones. The caller holds mu.
+func (p *Partition) failIfRecreated() bool {
+	mirrored := p.mirroredID()
+	if p.src.id.IsZero() || p.src.id == mirrored {
+		return false
+	}
+	p.setTodoErr(failForGood(reasonRecreated, "the source topic was deleted and created again (its id is %s, and %s was mirrored): `lockstep stop --topic %s` keeps the old records", p.src.id, mirrored, p.topic))
+	return true
+}
