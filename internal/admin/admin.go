@@ -17,6 +17,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/lockstep-kafka/lockstep/internal/textfile"
 )
 
 // Options of a Server.
@@ -46,7 +48,7 @@ func New(o Options) (*Server, error) {
 		if err != nil {
 			return nil, fmt.Errorf("read admin.token_file: %w", err)
 		}
-		t := strings.TrimSpace(string(b))
+		t := strings.TrimSpace(string(textfile.UTF8(b)))
 		if t == "" {
 			return nil, fmt.Errorf("admin.token_file %s is empty", o.TokenFile)
 		}

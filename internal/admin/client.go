@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/textfile"
 )
 
 // maxAnswer bounds an answer of the admin API: a row for each of some hundred
@@ -47,7 +48,7 @@ func NewClient(base, tokenFile string) (*Client, error) {
 		if err != nil {
 			return nil, fmt.Errorf("read the admin token: %w", err)
 		}
-		c.token = strings.TrimSpace(string(b))
+		c.token = strings.TrimSpace(string(textfile.UTF8(b)))
 	}
 	return c, nil
 }
