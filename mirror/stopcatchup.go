@@ -220,6 +220,9 @@ func (p *Partition) decide(v stopVerdict) {
 
 // release lets the partitions stop.
 func (c *catchUp) release(held map[*Partition]int64, ends *sourceEnds) {
+	if ends.err != nil {
+		c.s.reached(ends.err) // so that the rest of the stop doesn't wait for the source again
+	}
 	for p, seq := range held {
 		k := partKey{p.topic, p.partition}
 		st := c.plan.Standing(k)
@@ -235,7 +238,7 @@ func (c *catchUp) release(held map[*Partition]int64, ends *sourceEnds) {
 			continue // its command came during the last question
 		case len(ends.silent) > 0:
 			if x := p.sight(""); !x.Agreed || x.Position < end {
-				v.why = "it stopped at once, because the source answered only for some partitions"
+				v.why = "the source answered only for some partitions"
 			}
 		}
 		if st.Rate > 0 && v.asked {
@@ -278,7 +281,7 @@ func (c *catchUp) nameWriters(ctx context.Context, held map[*Partition]int64) {
 
 // progress returns the note that tells the other instances how far this one is.
 func (c *catchUp) progress(held map[*Partition]int64) (_ ledger.StopProgress, id string) {
-	out := ledger.StopProgress{At: c.at, Topics: map[string]ledger.TopicProgress{}}
+	out := ledger.StopProgress{At: c.at, Written: time.Now().UTC(), Topics: map[string]ledger.TopicProgress{}}
 	home := int32(ledger.Partitions) // the lowest one stands for this instance
 	for p := range held {
 		k := partKey{p.topic, p.partition}

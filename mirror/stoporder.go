@@ -157,8 +157,15 @@ func (w *orderWork) bringIn(ctx context.Context, all map[string]int32) error {
 	a := &w.answer
 	before := a.New
 	a.New, a.LeftOut = map[string]int32{}, map[string]string{}
+	began := time.Now()
 	for topic, n := range all {
-		if cs, whole := w.missed(topic, n); !whole || len(cs) > 0 || before[topic] > 0 {
+		cs, whole := w.missed(topic, n)
+		// The stop's own commands may reach this instance after its order.
+		for len(cs) > 0 && !w.m.opts.View.FreshAt().After(began) && ctx.Err() == nil {
+			pause(ctx, noticePause)
+			cs, whole = w.missed(topic, n)
+		}
+		if !whole || len(cs) > 0 || before[topic] > 0 {
 			a.New[topic] = n
 		}
 	}

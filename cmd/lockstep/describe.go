@@ -26,11 +26,12 @@ func describeCommand() *cobra.Command {
 		Long: `Describe mirrored partitions, and topics that are not mirrored, with the reason. Without --topic or --regex: all.
 
 Source offsets, lag and the source's epoch are known to the instance that mirrors a partition; asked elsewhere they are -.
+The lag is "unknown" while the source doesn't tell its end; the source offset is then the last one heard.
 LME and LMO are the last mirrored leader epoch and offset of the pair with the source, from the newest stop. The column
 epochs is source / destination / shown to clients.
 
 With --groups: the offsets of consumer groups instead, of the partitions that the instance asked mirrors. State is synced,
-or the reason why an offset isn't carried over (docs/operations.md, "Consumer groups"); lag is what the group has before it
+or the reason why an offset isn't carried over (docs/groups.md); lag is what the group has before it
 on the destination; age is the time since it was in step last.
 
 ` + exitCodes,
@@ -105,7 +106,7 @@ func printTopics(cmd *cobra.Command, ts []control.Topic, left int) error {
 	}
 	rows := make([]table.Row, 0, len(ts))
 	for _, t := range ts {
-		rows = append(rows, table.Row{t.Mirror, t.Topic, t.State, t.Reason, t.Text})
+		rows = append(rows, table.Row{t.Mirror, t.Topic, t.State, t.Reason, aboutTopic(t.Text, t.Topic)})
 	}
 	if err := printTable(cmd.OutOrStdout(), table.Row{"mirror", "topic not mirrored", "state", "reason", "why"}, rows, 5); err != nil {
 		return err
@@ -138,7 +139,7 @@ func printPartitions(cmd *cobra.Command, ps []control.Partition) error {
 	rows := make([]table.Row, 0, len(ps))
 	for _, p := range ps {
 		rows = append(rows, table.Row{
-			p.Mirror, p.Topic, p.Partition, num(p.SourceOffset), num(p.DestinationOffset), num(p.Lag), p.State,
+			p.Mirror, p.Topic, p.Partition, num(p.SourceOffset), num(p.DestinationOffset), lagOf(p), p.State,
 			num(p.LME), num(p.LMO), num(p.SourceEpoch) + " / " + num(p.DestinationEpoch) + " / " + num(p.ShownEpoch), num(p.Generation), notes(p),
 		})
 	}
@@ -154,16 +155,22 @@ func notes(p control.Partition) string {
 	if p.Unselected {
 		out = append(out, "UNSELECTED: nobody mirrors it")
 	}
-	if p.Pending != "" {
+	switch {
+	case p.CatchingUp:
+		out = append(out, "stops when its owner has caught up with the source")
+	case p.Pending != "":
 		out = append(out, p.Pending+" not taken in yet")
-	} else if p.Desired != "" && p.Desired != p.State {
+	case p.Desired != "" && p.Desired != p.State:
 		out = append(out, "on the way to "+string(p.Desired))
 	}
 	if len(p.WaitingFor) > 0 {
 		out = append(out, "waits for instance "+strings.Join(p.WaitingFor, ", "))
 	}
 	if c := p.Cut; c != nil && c.End > c.From {
-		out = append(out, fmt.Sprintf("its start cut %s from %d on (lockstep diverged)", plural.Of(c.End-c.From, "offset"), c.From))
+		out = append(out, fmt.Sprintf("its start cut %s from %d on (`lockstep diverged`)", plural.Of(c.End-c.From, "offset"), c.From))
+	}
+	if isLate(p) {
+		out = append(out, fmt.Sprintf("the source has %s beyond the stop: `lockstep late list --topic %s`", plural.Of(p.Late.Offsets, "late offset"), p.Topic))
 	}
 	if p.Lacks {
 		out = append(out, "values of keys may be missing until it has been mirrored once more, which the next start does")
@@ -180,7 +187,16 @@ func notes(p control.Partition) string {
 	if p.Refused != "" {
 		out = append(out, "start was refused: "+p.Refused)
 	}
-	return strings.Join(out, "; ")
+	return aboutTopic(strings.Join(out, "; "), p.Topic)
+}
+
+func isLate(p control.Partition) bool { return p.Late != nil && p.Late.Offsets > 0 }
+
+func lagOf(p control.Partition) string {
+	if p.LagUnknown {
+		return unknown
+	}
+	return num(p.Lag)
 }
 
 // heldNotes say which transactions of the source hold a partition back.

@@ -66,9 +66,20 @@ func printMirrors(cmd *cobra.Command, ms []control.MirrorStatus) error {
 		for _, id := range slices.Sorted(maps.Keys(m.ConfiguredDifferently)) {
 			notes = append(notes, fmt.Sprintf("instance %s has other settings: %s", id, strings.Join(m.ConfiguredDifferently[id], ", ")))
 		}
-		rows = append(rows, table.Row{m.Name, source, m.Topics, m.Partitions, states(m.States), num(m.Lag), strings.Join(notes, "; ")})
+		rows = append(rows, table.Row{m.Name, source, m.Topics, m.Partitions, states(m.States), mirrorLag(m), strings.Join(notes, "; ")})
 	}
 	return printTable(cmd.OutOrStdout(), table.Row{"mirror", "source", "topics", "partitions", "states", "lag", "notes"}, rows, 2, 7)
+}
+
+// mirrorLag doesn't let the lag of some partitions pass for that of all.
+func mirrorLag(m control.MirrorStatus) string {
+	switch {
+	case m.Unmeasured == 0:
+		return num(m.Lag)
+	case m.Lag < 0:
+		return unknown
+	}
+	return fmt.Sprintf("%d, unknown for %d", m.Lag, m.Unmeasured)
 }
 
 // states is "2 MIRRORING, 1 FAILED".

@@ -11,6 +11,8 @@ import (
 	"syscall"
 
 	"github.com/spf13/cobra"
+
+	"github.com/lockstep-kafka/lockstep/internal/version"
 )
 
 func main() {
@@ -35,23 +37,28 @@ func root() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:           "lockstep",
 		Short:         "Mirror a Kafka cluster and read it through a proxy with the source's own offsets and leader epochs",
+		Version:       version.String(),
 		SilenceUsage:  true,
 		SilenceErrors: true,
 	}
+	cmd.SetVersionTemplate("{{.Version}}\n")
 	cmd.AddCommand(
 		serveCommand(), checkCommand(), demoCommand(), versionCommand(),
 		listCommand(), describeCommand(), statusCommand(), aclsCommand(), setCommand(), instancesCommand(), forgetCommand(),
 		startCommand(), stopCommand(), pauseCommand(), resumeCommand(), recoverCommand(), deleteCommand(),
-		divergedCommand(), verifyCommand(), referenceCommand(),
+		divergedCommand(), lateCommand(), groupsCommand(), verifyCommand(), referenceCommand(),
 	)
 	markRuns(cmd)
 	return cmd
 }
 
 // runError is an error of a command that has run: all others are wrong usage.
-type runError struct{ err error }
+type runError struct {
+	err error
+	cmd *cobra.Command
+}
 
-func (e *runError) Error() string { return e.err.Error() }
+func (e *runError) Error() string { return completeHints(e.cmd, e.err.Error()) }
 func (e *runError) Unwrap() error { return e.err }
 
 func markRuns(cmd *cobra.Command) {
@@ -59,8 +66,11 @@ func markRuns(cmd *cobra.Command) {
 		markRuns(c)
 		if run := c.RunE; run != nil {
 			c.RunE = func(cmd *cobra.Command, args []string) error {
+				if cmd.Flag("config") != nil {
+					cmd.SetOut(hintWriter{cmd.OutOrStdout(), cmd})
+				}
 				if err := run(cmd, args); err != nil {
-					return &runError{err}
+					return &runError{err, cmd}
 				}
 				return nil
 			}

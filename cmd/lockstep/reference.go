@@ -59,6 +59,9 @@ waits for the same goal.
 			long = c.Short + "."
 		}
 		long = strings.TrimSpace(strings.ReplaceAll(long, exitCodes, ""))
+		if len(c.Aliases) > 0 {
+			long += "\n\nOther names: `" + strings.Join(c.Aliases, "`, `") + "`."
+		}
 		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| flag | default | what |\n|---|---|---|\n", c.CommandPath(), long)
 		c.LocalFlags().VisitAll(func(f *pflag.Flag) {
 			if f.Name == "help" || f.Hidden {

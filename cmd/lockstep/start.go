@@ -19,6 +19,7 @@ func startCommand() *cobra.Command {
 the rest is cut (not deleted: lockstep diverged lists it), and mirroring goes on. Allowed only when every selected partition
 is STOPPED. Waits until all are MIRRORING. Prints for each partition from which offset on it was cut, and how many offsets
 those are.`)
+	cmd.Aliases = []string{"failback"}
 	cmd.Flags().BoolVar(&v.req.DiscardLocal, "discard-local", false, "drop local records when nothing says that the source shares any")
 	return cmd
 }
@@ -46,11 +47,11 @@ func printCut(cmd *cobra.Command, r *control.Result) error {
 func cutAway(r *control.Result) string {
 	var offsets int64
 	var topics []string
-	unknown := 0
+	untold := 0
 	for _, o := range r.Partitions {
 		switch c := o.Cut; {
 		case c == nil:
-			unknown++
+			untold++
 		case c.End > c.From:
 			offsets += c.End - c.From
 			if !slices.Contains(topics, o.Topic) {
@@ -71,14 +72,14 @@ func cutAway(r *control.Result) string {
 				s += fmt.Sprintf("  … and %s more\n", plural.Of(len(topics)-i, "topic"))
 				break
 			}
-			s += "  lockstep diverged list --topic " + t + "\n"
+			s += "  `lockstep diverged list --topic " + t + "`\n"
 		}
-		s += "`lockstep diverged export` writes them out."
-	case unknown == len(r.Partitions):
+		s += "`lockstep diverged export --all` writes them out."
+	case untold == len(r.Partitions):
 		return "What was cut, if anything, the ledger does not say (an older release made the cut): `lockstep diverged list` shows it."
 	}
-	if unknown > 0 {
-		s += fmt.Sprintf(" Of %s the ledger does not say it (an older release made the cut): `lockstep diverged list` shows it.", plural.Of(unknown, "partition"))
+	if untold > 0 {
+		s += fmt.Sprintf(" Of %s the ledger does not say it (an older release made the cut): `lockstep diverged list` shows it.", plural.Of(untold, "partition"))
 	}
 	return s
 }

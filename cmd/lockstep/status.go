@@ -17,7 +17,8 @@ func statusCommand() *cobra.Command {
 		Use:   "status",
 		Short: "Show the running instances, the mirrors, and partitions that need attention",
 		Long: `Show the registered instances, the mirrors, and the partitions that are FAILED, that wait for an instance, that a
-transaction open on the source holds back, or that are not where they are wanted; and topics that can't be mirrored.
+transaction open on the source holds back, whose lag is unknown, whose source has late records, or that are not where
+they are wanted. Topics that can't be mirrored and warnings are shown too.
 
 ` + exitCodes,
 		Args: cobra.NoArgs,
@@ -51,7 +52,7 @@ transaction open on the source holds back, or that are not where they are wanted
 			}
 			got.Partitions = []control.Partition{}
 			for _, p := range all.Partitions {
-				if p.Error != "" || p.Held != nil || p.Pending != "" || len(p.WaitingFor) > 0 || p.Desired != "" && p.Desired != p.State {
+				if p.Error != "" || p.LagUnknown || isLate(p) || p.Held != nil || p.Pending != "" || len(p.WaitingFor) > 0 || p.Desired != "" && p.Desired != p.State {
 					got.Partitions = append(got.Partitions, p)
 				}
 			}

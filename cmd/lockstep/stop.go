@@ -2,85 +2,124 @@ package main
 
 import (
 	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
 	"time"
 
-	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/spf13/cobra"
 
 	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
 func stopCommand() *cobra.Command {
 	v := &verb{}
-	v.print = printLeft
-	return v.command(control.Stop, "Stop mirroring and let clients write here: failover",
-		`Stop mirroring and let clients write here, with the offsets and epochs going on where the source's ended. Needs no source:
-it works when the source is gone. Prints for each partition what was left behind: the first source offset that is not here,
-epoch and timestamp of the last mirrored batch, and the source's last known end. That is as old as the last answer of the
-source, of a PAUSED partition as old as the pause: what was left behind is at least what lies between the two.`)
+	v.print = func(cmd *cobra.Command, r *control.Result) error { return printLeft(cmd, v.sel.Selection, r) }
+	p := &stopProgress{named: map[string]bool{}}
+	v.progress = func(w io.Writer, r *control.Result) { p.print(w, v.req, r) }
+	cmd := v.command(control.Stop, "Stop mirroring and let clients write here: failover",
+		`Stop mirroring and let clients write here. Offsets and epochs go on where the source's ended.
+
+If the source answers, stop asks it for its topics and ends and mirrors up to them first, new topics and paused partitions
+included. Producers that still write to the source are named, and get 5 seconds to end after the mirror has caught up.
+If the source doesn't answer, or answers only for some partitions, or with --now, the partitions stop at once.
+
+The report says for each partition how far it is mirrored, when the source was last heard, and what is known to be missing.
+Its last line says "Nothing is missing" only if the source was asked and all that it had is here; with --json that is
+"complete". The exit code says only whether the partitions are STOPPED. lockstep late fetches what was left behind.`)
+	cmd.Aliases = []string{"failover", "promote"}
+	cmd.Flags().BoolVar(&v.req.Now, "now", false, "stop at once, without catching up; also ends the wait of an earlier stop")
+	return cmd
 }
 
-func printLeft(cmd *cobra.Command, r *control.Result) error {
-	rows := make([]table.Row, 0, len(r.Partitions))
-	for _, o := range r.Partitions {
-		row := table.Row{o.Mirror, o.Topic, o.Partition.Partition, o.State, "-", "-", "-", "-", "-", outcomeNotes(o)}
-		if l := o.Left; l != nil && o.Outcome == control.OutcomeDone {
-			row[4], row[5], row[7] = num(l.Offset), num(l.Epoch), num(l.SourceEnd)
-			if l.Timestamp >= 0 {
-				row[6] = timestamp(l.Timestamp)
-			}
-			if l.SourceEnd >= 0 && l.Offset >= 0 {
-				row[8] = num(max(l.SourceEnd-l.Offset, 0))
-			}
-		}
-		rows = append(rows, row)
-	}
-	err := printTable(cmd.OutOrStdout(), table.Row{
-		"mirror", "topic", "partition", "state", "mirrored up to", "epoch", "timestamp", "source's last known end", "left behind, at least", "notes",
-	}, rows, 10)
-	if err != nil || !r.Done {
-		return err
-	}
-	_, err = fmt.Fprintln(cmd.OutOrStdout(), leftBehind(r))
-	return err
+// stopProgress tells the operator what a stop is waiting for.
+type stopProgress struct {
+	last   string
+	at     time.Time
+	hinted bool
+	named  map[string]bool // topics whose writers were named
 }
 
-// leftBehind is what a stop that is done means for an operator.
-func leftBehind(r *control.Result) string {
-	var left int64
-	var unknown, lacking int
+// repeatProgress is how often a line that hasn't changed is printed again.
+const repeatProgress = 10 * time.Second
+
+func (p *stopProgress) print(w io.Writer, req control.Request, r *control.Result) {
+	if r.StopReport == nil { // an older release
+		return
+	}
+	done, catching, trouble := 0, 0, ""
 	for _, o := range r.Partitions {
-		if o.Lacks {
-			lacking++
+		switch {
+		case o.Outcome == control.OutcomeDone:
+			done++
+		case o.CatchingUp:
+			catching++
 		}
-		if l := o.Left; l != nil && l.SourceEnd >= 0 && l.Offset >= 0 {
-			left += max(l.SourceEnd-l.Offset, 0)
-		} else {
-			unknown++
+		if trouble == "" && o.CatchingUp && o.Error != "" {
+			trouble = fmt.Sprintf(" (%s-%d: %s)", o.Topic, o.Partition.Partition, o.Error)
 		}
 	}
-	s := fmt.Sprintf("%d partitions are STOPPED: clients may write to them through Lockstep.\n", len(r.Partitions))
-	if len(r.Partitions) == 1 {
-		s = "1 partition is STOPPED: clients may write to it through Lockstep.\n"
+	if catching > 0 && !p.hinted {
+		p.hinted = true
+		fmt.Fprintf(w, "Mirroring up to the source's end first. To stop at once instead, run `lockstep stop %s --now`.\n", req.Selection)
 	}
-	nothing := "Nothing"
-	if lacking > 0 {
-		nothing = "No later record"
-		s += fmt.Sprintf("Of %s values of keys may be missing: the cleaner may have taken them for records that are dead now. The next start brings back those that the source still has.\n", plural.Of(lacking, "compacted partition"))
+	for _, topic := range slices.Sorted(maps.Keys(r.Writers)) {
+		if !p.named[topic] {
+			p.named[topic] = true
+			fmt.Fprintf(w, "Topic %s is still being written to on the source, %s.\n", topic, writing(r.Writers[topic]))
+		}
 	}
+	line := fmt.Sprintf("%d of %s STOPPED; %s%s", done, plural.Of(len(r.Partitions), "partition"), stopActivity(r, done, catching), trouble)
+	if line != p.last || time.Since(p.at) >= repeatProgress {
+		p.last, p.at = line, time.Now()
+		fmt.Fprintln(w, line)
+	}
+}
+
+func stopActivity(r *control.Result, done, catching int) string {
 	switch {
-	case left > 0:
-		s += fmt.Sprintf("Not here: at least %s of the source", plural.Of(left, "offset"))
-	case unknown < len(r.Partitions):
-		s += nothing + " that the source was known to have is missing here"
-	default:
-		return s + "The source's ends are not known: what it had behind \"mirrored up to\" is not here."
+	case done == len(r.Partitions) && len(r.NewTopics) > 0:
+		return "setting up the source's new topics: " + someOf(r.NewTopics)
+	case done == len(r.Partitions):
+		return "asking the source for its topics"
+	case catching == 0:
+		return "stopping"
+	case r.Behind < 0:
+		return "waiting for the partitions' owners to hear from the source"
+	case r.Behind > 0:
+		return plural.Of(r.Behind, "offset") + " to go"
+	case len(r.Writers) > 0:
+		return "caught up, and waiting a few seconds for the writers to end"
 	}
-	if unknown > 0 {
-		s += fmt.Sprintf("; of %s the source's end is not known, and what it had behind \"mirrored up to\" is not here", plural.Of(unknown, "partition"))
+	return "checking that the source has no more"
+}
+
+// writing describes a topic's writers.
+func writing(w ledger.Writing) string {
+	s := fmt.Sprintf("at about %.0f records a second", w.Rate)
+	if w.Rate < 10 {
+		s = fmt.Sprintf("at about %.1f records a second", w.Rate)
 	}
-	return s + "."
+	var ids []string
+	for _, id := range w.Producers {
+		ids = append(ids, fmt.Sprint(id))
+	}
+	if len(ids) > 0 {
+		s += ", by producer id " + someOf(ids)
+	}
+	return s
+}
+
+// someOf lists the first few names.
+func someOf(names []string) string {
+	const most = 5
+	if len(names) > most {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	}
+	return strings.Join(names, ", ")
 }
 
 // utc is how all commands show a time.

@@ -21,13 +21,17 @@ const (
 // On a terminal it is made to fit: first with wrapped headings and without empty
 // columns, and where that is not enough as a block of lines for each row.
 func printTable(w io.Writer, header table.Row, rows []table.Row, wide ...int) error {
-	_, err := fmt.Fprintln(w, renderTable(terminalWidth(w), header, rows, wide...))
+	s := renderTable(terminalWidth(w), header, rows, wide...) + "\n"
+	if h, ok := w.(hintWriter); ok {
+		s += h.commandsIn(rows)
+	}
+	_, err := io.WriteString(verbatim(w), s)
 	return err
 }
 
 // terminalWidth is 0 for what is not a terminal.
 func terminalWidth(w io.Writer) int {
-	if f, ok := w.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
+	if f, ok := verbatim(w).(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		if n, _, err := term.GetSize(int(f.Fd())); err == nil {
 			return n
 		}

@@ -1,9 +1,10 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
+	"io"
+	"strings"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -22,9 +23,14 @@ type verb struct {
 	noWait  bool
 	timeout time.Duration
 	json    bool
-	// rows prints a result for a person; nil: one row for each partition.
+	// print prints a result for a person; nil: one row for each partition.
 	print func(cmd *cobra.Command, r *control.Result) error
+	// progress prints a result that is not final; nil: the verb waits in silence.
+	progress func(w io.Writer, r *control.Result)
 }
+
+// progressEvery is how often a verb that shows progress asks for it.
+const progressEvery = time.Second
 
 func (v *verb) command(name control.Verb, short, long string) *cobra.Command {
 	v.req.Verb = name
@@ -54,8 +60,11 @@ func (v *verb) run(cmd *cobra.Command) error {
 	}
 	v.req.Selection, v.req.By = v.sel.Selection, whoAmI()
 	waiting := v.wait && !v.noWait
-	res, err := v.until(cmd.Context(), c, waiting)
+	res, err := v.until(cmd, c, waiting)
 	if err != nil {
+		if v.req.Poll && cmd.Context().Err() != nil {
+			return fmt.Errorf("interrupted, but the Locksteps go on with it: `lockstep %s %s` waits for it again", v.req.Verb, v.req.Selection)
+		}
 		return err
 	}
 	switch {
@@ -74,6 +83,9 @@ func (v *verb) run(cmd *cobra.Command) error {
 	case !res.Done && waiting:
 		if !v.json {
 			fmt.Fprintf(cmd.ErrOrStderr(), "lockstep: not done after %s; the Locksteps go on with it. Run it again to wait for it.\n", v.timeout)
+			if v.req.Verb == control.Stop && !v.req.Now {
+				fmt.Fprintf(hintWriter{cmd.ErrOrStderr(), cmd}, "To stop without catching up, run `lockstep stop %s --now`.\n", v.req.Selection)
+			}
 		}
 		return &saidError{code: exitTimedOut}
 	}
@@ -81,22 +93,32 @@ func (v *verb) run(cmd *cobra.Command) error {
 }
 
 // until asks until it is done, or failed, or the time is over.
-func (v *verb) until(ctx context.Context, c *admin.Client, waiting bool) (*control.Result, error) {
-	end := time.Now().Add(v.timeout)
+func (v *verb) until(cmd *cobra.Command, c *admin.Client, waiting bool) (*control.Result, error) {
+	ctx, end, step := cmd.Context(), time.Now().Add(v.timeout), control.MaxWait-5*time.Second
+	shows, told := v.progress != nil && !v.json, ""
+	if shows {
+		step = progressEvery
+	}
 	for {
 		left := time.Until(end)
 		v.req.WaitMillis = 0
 		if waiting {
-			v.req.WaitMillis = int(max(0, min(left, control.MaxWait-5*time.Second)) / time.Millisecond)
+			v.req.WaitMillis = int(max(0, min(left, step)) / time.Millisecond)
 		}
 		var res control.Result
 		if err := c.Post(ctx, "/v1/commands", v.req, &res); err != nil {
 			var ce *control.Error
-			passing := errors.Is(err, admin.ErrUnreachable) || errors.As(err, &ce) && ce.Kind == control.Unavailable
-			if !passing || !v.req.Poll || left <= 0 {
+			// Once the verb is stored, the instance may be away for a while. A stop
+			// also waits for a destination that is only just coming back.
+			unavailable := errors.As(err, &ce) && ce.Kind == control.Unavailable
+			passing := v.req.Poll && errors.Is(err, admin.ErrUnreachable) || unavailable && (v.req.Poll || v.req.Verb == control.Stop)
+			if !passing || !waiting || left <= 0 {
 				return nil, err
 			}
-			// What was asked for is stored; the instance that answered is away.
+			if why, _, _ := strings.Cut(err.Error(), "\n"); shows && why != told {
+				told = why
+				fmt.Fprintln(hintWriter{cmd.ErrOrStderr(), cmd}, "Trying again:", why)
+			}
 			select {
 			case <-ctx.Done():
 				return nil, ctx.Err()
@@ -106,6 +128,10 @@ func (v *verb) until(ctx context.Context, c *admin.Client, waiting bool) (*contr
 		}
 		if res.Done || res.Failed || !waiting || left <= 0 {
 			return &res, nil
+		}
+		if shows {
+			v.progress(hintWriter{cmd.ErrOrStderr(), cmd}, &res)
+			step = progressEvery * time.Duration(1+len(res.Partitions)/2000) // each answer describes them all
 		}
 		v.req.Poll = true
 	}
@@ -124,7 +150,7 @@ func outcomeNotes(o control.Outcome) string {
 		return ""
 	}
 	if o.Text != "" {
-		return o.Text
+		return aboutTopic(o.Text, o.Topic)
 	}
 	return notes(o.Partition)
 }

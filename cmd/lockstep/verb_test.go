@@ -59,26 +59,6 @@ func result(done, failed bool) *control.Result {
 	}}}
 }
 
-// What a stop means: a source whose end is not known is not one that had nothing.
-func TestLeftBehind(t *testing.T) {
-	of := func(lefts ...*ledger.Left) *control.Result {
-		r := &control.Result{Done: true}
-		for _, l := range lefts {
-			r.Partitions = append(r.Partitions, control.Outcome{Partition: control.Partition{State: "STOPPED", Left: l}})
-		}
-		return r
-	}
-	all, unknown := &ledger.Left{Offset: 7, SourceEnd: 7}, &ledger.Left{Offset: 7, SourceEnd: -1}
-	require.Contains(t, leftBehind(of(all, all)), "Nothing that the source was known to have is missing here.")
-	lacking := of(all, all)
-	lacking.Partitions[1].Lacks = true
-	require.Contains(t, leftBehind(lacking), "Of 1 compacted partition values of keys may be missing")
-	require.Contains(t, leftBehind(lacking), "No later record that the source was known to have is missing here.")
-	require.Contains(t, leftBehind(of(unknown, nil)), "The source's ends are not known")
-	require.Contains(t, leftBehind(of(all, unknown)), "missing here; of 1 partition the source's end is not known")
-	require.Contains(t, leftBehind(of(&ledger.Left{Offset: 7, SourceEnd: 9}, unknown)), "Not here: at least 2 offsets of the source; of 1 partition the source's end is not known")
-}
-
 // The exit codes that docs/cli.md promises; a verb that waits asks on without
 // writing anything again.
 func TestExitCodes(t *testing.T) {
@@ -88,7 +68,8 @@ func TestExitCodes(t *testing.T) {
 	for _, want := range []string{"41", "7", "2023-11-14T22:13:20.000Z", "44", "3"} {
 		require.Contains(t, out, want, "what was left behind")
 	}
-	require.Contains(t, out, "1 partition is STOPPED: clients may write to it through Lockstep.\nNot here: at least 3 offsets of the source.")
+	require.Contains(t, out, "1 partition is STOPPED: clients may write to it through Lockstep.\n")
+	require.Contains(t, out, "\nNot here: at least 3 offsets of the source.")
 	require.Len(t, *got, 3)
 	require.Equal(t, []bool{false, true, true}, []bool{(*got)[0].Poll, (*got)[1].Poll, (*got)[2].Poll})
 	require.Equal(t, []string{"orders"}, (*got)[0].Topics)
@@ -180,7 +161,7 @@ func TestStartSaysWhatWasCut(t *testing.T) {
 	require.Regexp(t, `tb .* done +│ 40 +│ 12 `, out)
 	require.Regexp(t, `tc .* done +│ - +│ - `, out)
 	require.Contains(t, out, "12 offsets that the source does not have were cut.")
-	require.Contains(t, out, "  lockstep diverged list --topic tb\n`lockstep diverged export`")
+	require.Contains(t, out, "  `lockstep diverged list --topic tb --config FILE`\n`lockstep diverged export --all --config FILE`")
 	require.Contains(t, out, "Of 1 partition the ledger does not say it")
 	require.NotContains(t, out, "--topic ta")
 

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"mime"
 	"net"
 	"net/http"
@@ -19,7 +20,7 @@ const maxBody = 1 << 20
 // /v1/acls, /v1/instances, /v1/commands and /v1/settings. Errors are JSON: {error, remedy, kind,
 // partitions}.
 func API(s *control.Service) map[string]http.HandlerFunc {
-	return map[string]http.HandlerFunc{
+	routes := map[string]http.HandlerFunc{
 		"GET /v1/mirrors": func(w http.ResponseWriter, r *http.Request) {
 			m, err := s.Mirrors(r.Context())
 			answer(w, map[string]any{"mirrors": m}, err)
@@ -95,6 +96,8 @@ func API(s *control.Service) map[string]http.HandlerFunc {
 			answer(w, res, err)
 		},
 	}
+	maps.Copy(routes, groupRoutes(s))
+	return routes
 }
 
 // selected is what a query's parameters select.

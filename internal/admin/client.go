@@ -39,7 +39,7 @@ func NewClient(base, tokenFile string) (*Client, error) {
 		return nil, fmt.Errorf("%q is no URL of an admin address: write http://host:port", base)
 	}
 	c := &Client{base: strings.TrimSuffix(base, "/"), http: &http.Client{
-		Timeout: control.MaxWait + 20*time.Second,
+		Timeout: time.Minute,
 		// A token must not follow a redirect to somewhere else.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}

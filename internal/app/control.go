@@ -1,11 +1,23 @@
 package app
 
-import "github.com/lockstep-kafka/lockstep/internal/control"
+import (
+	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
 
 // withMirrors adds to o what the control service asks of the running mirrors.
 func (a *app) withMirrors(o control.Options) control.Options {
 	o.Warnings = a.warnings
+	o.SourceEnd = a.sourceEnd
+	o.GroupHooks = a.groupHooks()
 	return o
+}
+
+func (a *app) sourceEnd(r *ledger.Record) (end int64, current, here bool) {
+	if m := a.mirrors.manager(); m != nil {
+		return m.SourceEnd(r)
+	}
+	return -1, false, false
 }
 
 // warnings returns what status and describe warn about.

@@ -16,7 +16,7 @@ type partitionStatus struct {
 	SourceStart  int64        `json:"source_start"`
 	SourceEnd    int64        `json:"source_end"`
 	Position     int64        `json:"position"`
-	Lag          int64        `json:"lag"`
+	Lag          int64        `json:"lag"` // -1: not known
 	LeaderEpoch  int32        `json:"source_leader_epoch"`
 	Generation   int16        `json:"generation"`
 	Bump         int32        `json:"bump"`
@@ -48,14 +48,12 @@ func (a *app) status() any {
 			r.MineToMirror, r.Position = true, t.Position
 		}
 		if s, ok := p.Live.Status(); ok {
-			r.SourceStart, r.SourceEnd, r.LeaderEpoch = s.SourceStart, s.SourceEnd, s.SourceEpoch
-			if s.SourceEnd >= 0 && r.Position >= 0 {
-				r.Lag = max(s.SourceEnd-r.Position, 0)
-			}
+			r.SourceStart, r.LeaderEpoch = s.SourceStart, s.SourceEpoch
 			if r.Error == "" {
 				r.Error = s.Error
 			}
 		}
+		r.SourceEnd, r.Lag = a.control.Lag(p)
 		rows = append(rows, r)
 	}
 	topics, left := a.topics()

@@ -37,6 +37,8 @@ type Request struct {
 	Verb Verb `json:"verb"`
 	Selection
 	DiscardLocal bool `json:"discard_local,omitempty"` // start: drop local records that the source lacks
+	// Now makes a stop skip catching up with the source.
+	Now bool `json:"now,omitempty"`
 	// WaitMillis is how long the answer may take, 0: only the commands are
 	// stored.
 	WaitMillis int `json:"wait_ms,omitempty"`
@@ -45,19 +47,28 @@ type Request struct {
 	By   string `json:"by,omitempty"` // who asks, for the record
 }
 
+func (r Request) by() string { return strings.TrimSpace(string(r.Verb) + " " + r.By) }
+
+func (r Request) wait() time.Duration {
+	return time.Duration(min(max(r.WaitMillis, 0), int(MaxWait.Milliseconds()))) * time.Millisecond
+}
+
 // Result is how far a verb is.
 type Result struct {
-	Verb       Verb      `json:"verb"`
-	Done       bool      `json:"done"`
-	Failed     bool      `json:"failed"` // nothing more comes of at least one partition without doing something
-	Partitions []Outcome `json:"partitions"`
+	Verb        Verb         `json:"verb"`
+	Done        bool         `json:"done"`
+	Failed      bool         `json:"failed"` // nothing more comes of at least one partition without doing something
+	Partitions  []Outcome    `json:"partitions"`
+	*StopReport              // only of a stop
+	Groups      *GroupReport `json:"groups,omitempty"` // only of a stop that is done
 }
 
 // Outcome is a partition's part in it.
 type Outcome struct {
 	Partition
-	Outcome string `json:"outcome"` // done, waiting, failed
-	Text    string `json:"text,omitempty"`
+	Outcome string  `json:"outcome"` // done, waiting, failed
+	Text    string  `json:"text,omitempty"`
+	Verdict *Report `json:"report,omitempty"` // only of a stop that is done
 }
 
 // The outcomes.
@@ -79,7 +90,13 @@ func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 	if r.DiscardLocal && r.Verb != Start {
 		return nil, &Error{Kind: BadRequest, Text: "discard_local goes with start only", Remedy: "leave it out"}
 	}
-	if r.Verb == Delete {
+	if r.Now && r.Verb != Stop {
+		return nil, &Error{Kind: BadRequest, Text: "now goes with stop only", Remedy: "leave it out"}
+	}
+	switch r.Verb {
+	case Stop:
+		return s.stop(ctx, r)
+	case Delete:
 		return s.delete(ctx, r)
 	}
 	found, err := s.find(r.Selection, true, s.unknown(ctx, r))
@@ -94,11 +111,13 @@ func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 		if err := s.revive(ctx, r, found); err != nil {
 			return nil, err
 		}
-		if seqs, err = s.write(ctx, r, found); err != nil {
+		if seqs, err = s.write(ctx, r, found, s.o.Now()); err != nil {
 			return nil, err
 		}
 	}
-	return s.await(ctx, r, found, seqs)
+	ctx, cancel := context.WithTimeout(ctx, r.wait())
+	defer cancel()
+	return s.await(ctx, r, found, seqs), nil
 }
 
 // unknown names the partitions of a topic that is on the destination and that
@@ -140,29 +159,29 @@ func begun(v Verb, p *ledger.Partition) bool {
 	return v == Recover || p.Record.Desired == goals[v]
 }
 
-// allowed holds a verb to facts §1: every selected partition must be in a state
-// for it, or on the way where this verb has sent it before.
+// allowed refuses a verb unless every selected partition is in a state for it,
+// or is already on its way there.
 func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 	var fits func(ledger.State) bool
 	var remedy string
 	switch r.Verb {
 	case Start:
 		fits = func(st ledger.State) bool { return st == epoch.StateStopped || st == epoch.StateUnknown }
-		remedy = "start needs every selected partition STOPPED: `lockstep stop` the others first, `lockstep resume` PAUSED ones, or select less"
+		remedy = "start needs every selected partition STOPPED: select less, or run `lockstep stop " + r.String() + "` first; PAUSED ones go on with `lockstep resume " + r.String() + "`"
 	case Pause:
 		fits = func(st ledger.State) bool {
 			return st == epoch.StateMirroring || st == epoch.StatePausing || st == epoch.StatePaused
 		}
-		remedy = "pause needs every selected partition MIRRORING: wait for those on the way, `lockstep recover` FAILED ones, or select less"
+		remedy = "pause needs every selected partition MIRRORING: wait for those on the way, run `lockstep recover " + r.String() + "` for FAILED ones, or select less"
 	case Resume:
 		fits = func(st ledger.State) bool { return st == epoch.StatePaused }
-		remedy = "resume needs every selected partition PAUSED: STOPPED ones take `lockstep start`"
+		remedy = "resume needs every selected partition PAUSED: STOPPED ones take `lockstep start " + r.String() + "`"
 	case Stop:
 		fits = func(st ledger.State) bool { return st != stateUnreadable && st != epoch.StateUnknown }
-		remedy = "the ledger entries of these can't be read: see docs/operations.md, \"The ledger topic is lost or unreadable\""
+		remedy = "the ledger entries of these can't be read: see docs/troubleshooting.md, \"The ledger topic is lost or unreadable\""
 	default:
 		fits = func(st ledger.State) bool { return st != stateUnreadable }
-		remedy = "the ledger entries of these can't be read: see docs/operations.md, \"The ledger topic is lost or unreadable\""
+		remedy = "the ledger entries of these can't be read: see docs/troubleshooting.md, \"The ledger topic is lost or unreadable\""
 	}
 	var bad []string
 	for _, p := range found {
@@ -185,7 +204,7 @@ func (r Request) needed(p *ledger.Partition) bool {
 	}
 	pending := c != nil && c.Seq > p.Record.CommandSeq
 	if pending {
-		return verbOf(c) != string(r.Verb) || c.DiscardLocal != r.DiscardLocal
+		return verbOf(c) != string(r.Verb) || c.DiscardLocal != r.DiscardLocal || r.Now && c.CatchUp
 	}
 	st := p.Record.State
 	if r.Verb == Recover {
@@ -202,9 +221,8 @@ func (r Request) needed(p *ledger.Partition) bool {
 
 // write stores the commands that are needed and says which sequence number
 // each partition has to take in.
-func (s *Service) write(ctx context.Context, r Request, found []*ledger.Partition) (map[string]int64, error) {
+func (s *Service) write(ctx context.Context, r Request, found []*ledger.Partition, now time.Time) (map[string]int64, error) {
 	seqs := map[string]int64{}
-	now := s.o.Now()
 	var cs []ledger.Command
 	for _, p := range found {
 		if !r.needed(p) {
@@ -213,7 +231,7 @@ func (s *Service) write(ctx context.Context, r Request, found []*ledger.Partitio
 		c := ledger.Command{
 			Mirror: cmp.Or(mirrorOf(p), r.Mirror), Topic: p.Topic, Partition: p.Partition, Desired: goals[r.Verb],
 			Seq: now.UnixMilli(), Recover: r.Verb == Recover, DiscardLocal: r.DiscardLocal,
-			By: strings.TrimSpace(string(r.Verb) + " " + r.By), At: now.UTC(),
+			CatchUp: r.Verb == Stop && !r.Now, By: r.by(), At: now.UTC(),
 		}
 		if p.Record != nil {
 			c.Seq = max(c.Seq, p.Record.CommandSeq+1)
@@ -224,16 +242,38 @@ func (s *Service) write(ctx context.Context, r Request, found []*ledger.Partitio
 		seqs[name(p)] = c.Seq
 		cs = append(cs, c)
 	}
-	if err := s.o.Writer.PutCommands(ctx, cs...); err != nil {
+	if err := s.store(ctx, cs); err != nil {
 		return nil, &Error{Kind: Unavailable, Text: fmt.Sprintf("not all commands could be stored in the ledger: %v", err), Remedy: "run it again: it goes on with the others"}
 	}
 	return seqs, nil
 }
 
-// await waits until every partition is done or failed, or the time is over.
-func (s *Service) await(ctx context.Context, r Request, found []*ledger.Partition, seqs map[string]int64) (*Result, error) {
-	ctx, cancel := context.WithTimeout(ctx, min(time.Duration(max(r.WaitMillis, 0))*time.Millisecond, MaxWait))
+// store writes commands and waits until the view shows them, because a later
+// poll knows only the view.
+func (s *Service) store(ctx context.Context, cs []ledger.Command) error {
+	if err := s.o.Writer.PutCommands(ctx, cs...); err != nil {
+		return err
+	}
+	// The open transaction of an owner that was killed hides them until it is aborted.
+	ctx, cancel := context.WithTimeout(ctx, MaxWait)
 	defer cancel()
+	for len(cs) > 0 {
+		changed := s.o.View.Changed()
+		if c := s.o.View.Command(cs[0].Topic, cs[0].Partition); c != nil && c.Seq >= cs[0].Seq {
+			cs = cs[1:]
+			continue
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return fmt.Errorf("they were written, but could not be read back: %w", ctx.Err())
+		}
+	}
+	return nil
+}
+
+// await waits until every partition is done or failed, or ctx ends.
+func (s *Service) await(ctx context.Context, r Request, found []*ledger.Partition, seqs map[string]int64) *Result {
 	for {
 		changed := s.o.View.Changed()
 		now := make([]*ledger.Partition, 0, len(found))
@@ -264,7 +304,7 @@ func (s *Service) await(ctx context.Context, r Request, found []*ledger.Partitio
 		for i, d := range s.describe(dctx, now) {
 			outs[i].Partition = d
 		}
-		return &Result{Verb: r.Verb, Done: left == 0 && !failed, Failed: failed, Partitions: outs}, nil
+		return &Result{Verb: r.Verb, Done: left == 0 && !failed, Failed: failed, Partitions: outs}
 	}
 }
 
@@ -285,6 +325,9 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 			if st, ok := p.Live.Status(); ok && st.Error != "" {
 				return OutcomeWaiting, st.Error
 			}
+		}
+		if catchesUp(p) {
+			return OutcomeWaiting, "" // its description says so
 		}
 		return OutcomeWaiting, "the instance that owns it has not taken the command in"
 	}

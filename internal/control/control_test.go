@@ -187,7 +187,7 @@ func TestResumable(t *testing.T) {
 	require.Equal(t, int64(11), res.Partitions[0].Left.SourceEnd)
 }
 
-// facts §1: start needs STOPPED or UNKNOWN, pause MIRRORING, resume PAUSED,
+// start needs STOPPED or UNKNOWN, pause MIRRORING, resume PAUSED,
 // delete all STOPPED (TD-05); the refusal lists what is in the way, and nothing
 // is written for the others.
 func TestRefusals(t *testing.T) {
@@ -379,7 +379,7 @@ func TestSettings(t *testing.T) {
 }
 
 // start --discard-local of a topic that is on the destination and in no ledger
-// entry yet (facts E1): the commands wait for the mirror that will take it.
+// entry yet: the commands wait for the mirror that will take it.
 func TestStartOfAnUnknownTopic(t *testing.T) {
 	s := newStand(t)
 	_, err := s.do(Request{Verb: Start, Selection: Selection{Mirror: "dc1", Topics: []string{"junk"}}, DiscardLocal: true})

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/late"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
@@ -27,6 +28,8 @@ type Partition struct {
 	Unselected bool `json:"unselected,omitempty"`
 	// Pending is a command that its owner has not taken in yet.
 	Pending string `json:"pending,omitempty"`
+	// CatchingUp reports that the pending stop mirrors up to the source's end first.
+	CatchingUp bool `json:"catching_up,omitempty"`
 	// WaitingFor are the instances that have not taken in the partition's
 	// newest record, in a state that waits for them.
 	WaitingFor []string `json:"waiting_for,omitempty"`
@@ -34,6 +37,11 @@ type Partition struct {
 	SourceOffset      int64 `json:"source_offset"`      // the source's end
 	DestinationOffset int64 `json:"destination_offset"` // first source offset not here; STOPPED, and until a start has cut: the end here
 	Lag               int64 `json:"lag"`
+	// LagUnknown reports that this instance should know the lag, but has no
+	// current end of the source. Lag is -1 then, and SourceOffset the last one heard.
+	LagUnknown bool `json:"lag_unknown,omitempty"`
+	// Late counts what the source of a STOPPED partition has that is not here.
+	Late *late.Count `json:"late,omitempty"`
 
 	LME int32 `json:"lme"` // of the pair with the source
 	LMO int64 `json:"lmo"`
@@ -75,7 +83,10 @@ type MirrorStatus struct {
 	Topics     int                  `json:"topics"`
 	Partitions int                  `json:"partitions"`
 	States     map[ledger.State]int `json:"states"` // partitions of unselected topics as UNSELECTED
-	Lag        int64                `json:"lag"`    // of the partitions whose lag is known; -1: of none
+	Lag        int64                `json:"lag"`    // of the partitions whose lag is known; -1: not known
+	// Unmeasured counts the partitions that should have a lag and have none: the
+	// source doesn't answer for them, or another instance mirrors them.
+	Unmeasured int `json:"unmeasured,omitempty"`
 
 	// ConfiguredDifferently are other instances whose configuration of this
 	// mirror differs, with the keys.
@@ -161,7 +172,7 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 			}
 		}
 		if c := p.Command; c != nil && c.Seq > r.CommandSeq {
-			d.Pending = verbOf(c)
+			d.Pending, d.CatchingUp = verbOf(c), c.CatchUp
 		}
 		if r.State == epoch.StateLogAlignment || r.State == epoch.StateULERecovery {
 			d.WaitingFor = ledger.Waiting(instances, p, s.o.UncleanElections(r.Mirror, r.Topic), s.o.Now())
@@ -170,6 +181,9 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 		case epoch.StateStopped:
 			if r.Left != nil {
 				d.SourceOffset = r.Left.SourceEnd
+			}
+			if d.Late = late.CountOf(s.o.View, r); d.Late != nil {
+				d.SourceOffset = d.Late.SourceEnd
 			}
 		case epoch.StateMirroring:
 			d.Cut = r.Cut
@@ -197,13 +211,33 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 	if p.Record != nil && s.o.Unselected(p.Record) {
 		d.Unselected, d.SourceOffset, d.SourceEpoch, d.Held, d.Instance = true, -1, -1, nil, ""
 	}
-	if d.SourceOffset >= 0 && d.DestinationOffset >= 0 && d.State != epoch.StateStopped {
-		d.Lag = max(d.SourceOffset-d.DestinationOffset, 0)
-	}
+	s.measure(&d, p.Record)
 	if p.Log != nil && d.DestinationEpoch >= 0 {
 		d.ShownEpoch = max(p.Log.Shown(d.DestinationEpoch), p.Log.Chain.Newest())
 	}
 	return d
+}
+
+// measure fills in the lag if it is known.
+func (s *Service) measure(d *Partition, r *ledger.Record) {
+	if r == nil || d.Unselected || d.State == epoch.StateStopped {
+		return
+	}
+	current, here := true, false
+	if s.o.SourceEnd != nil {
+		d.SourceOffset, current, here = s.o.SourceEnd(r)
+	}
+	if current && d.SourceOffset >= 0 && d.DestinationOffset >= 0 {
+		d.Lag = max(d.SourceOffset-d.DestinationOffset, 0)
+	}
+	d.LagUnknown = here && d.Lag < 0
+}
+
+// Lag returns the source's last known end and a partition's lag, each -1 if it
+// is not known.
+func (s *Service) Lag(p *ledger.Partition) (sourceEnd, lag int64) {
+	d := s.one(p, nil)
+	return d.SourceOffset, d.Lag
 }
 
 // Mirrors are the mirrors that are declared here or have partitions, by name.
@@ -228,7 +262,7 @@ func (s *Service) Mirrors(ctx context.Context) ([]MirrorStatus, error) {
 			}
 		}
 	}
-	topics := map[[2]string]bool{}
+	topics, doubt := map[[2]string]bool{}, map[*MirrorStatus]bool{}
 	for _, p := range parts {
 		x := get(p.Mirror)
 		x.Partitions++
@@ -243,13 +277,19 @@ func (s *Service) Mirrors(ctx context.Context) ([]MirrorStatus, error) {
 		}
 		if p.Lag >= 0 {
 			x.Lag = max(x.Lag, 0) + p.Lag
+		} else if p.State != epoch.StateStopped {
+			x.Unmeasured++
 		}
+		doubt[x] = doubt[x] || p.LagUnknown
 		if v := s.o.View.Partition(p.Topic, p.Partition); x.Cluster == "" && v != nil && v.Record != nil {
 			x.Cluster = v.Record.SourceCluster
 		}
 	}
 	out := make([]MirrorStatus, 0, len(by))
 	for _, m := range by {
+		if doubt[m] && m.Lag == 0 {
+			m.Lag = -1
+		}
 		m.UncleanLeaderElection = s.o.UncleanElections(m.Name, "")
 		if set := s.o.View.MirrorSettings(m.Name); set != nil {
 			m.Deleted = set.Deleted

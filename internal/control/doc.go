@@ -39,6 +39,11 @@ type Options struct {
 	// SourceAway says since when a mirror's source has not answered this instance,
 	// and why; zero: it does. nil: not known.
 	SourceAway func(mirror string) (since time.Time, why string)
+	// SourceEnd returns the last known end of a partition's source. It reports
+	// whether that end is current, and whether this instance should be measuring it.
+	// nil: the partition's live status is taken as current.
+	SourceEnd  func(r *ledger.Record) (end int64, current, here bool)
+	GroupHooks GroupHooks
 	// Warnings returns this instance's warnings. nil: it has none.
 	Warnings func() []Warning
 	// ACLs is what a sync of a mirror's ACLs would change now. nil: not known.

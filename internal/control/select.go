@@ -30,12 +30,21 @@ func (s Selection) String() string {
 		f = append(f, "--topic "+t)
 	}
 	if s.Regex != "" {
-		f = append(f, "--regex "+s.Regex)
+		f = append(f, "--regex "+Quote(s.Regex))
 	}
 	if s.All {
 		f = append(f, "--all")
 	}
 	return strings.Join(f, " ")
+}
+
+// Quote makes s one word of a shell command.
+func Quote(s string) string {
+	const plain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_./:@+=,"
+	if s != "" && strings.Trim(s, plain) == "" {
+		return s
+	}
+	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
 }
 
 // Error is a refusal: a sentence, what to do about it, and the partitions in

@@ -58,8 +58,9 @@ type StopTopics struct {
 
 // StopProgress is how far one instance has caught up for one stop.
 type StopProgress struct {
-	At     time.Time                `json:"at"` // of the stop's commands
-	Topics map[string]TopicProgress `json:"topics"`
+	At      time.Time                `json:"at"` // of the stop's commands
+	Written time.Time                `json:"written"`
+	Topics  map[string]TopicProgress `json:"topics"`
 }
 
 // TopicProgress is a topic's share of a [StopProgress].

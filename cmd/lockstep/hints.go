@@ -1,0 +1,94 @@
+package main
+
+import (
+	"io"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/spf13/cobra"
+
+	"github.com/lockstep-kafka/lockstep/internal/control"
+)
+
+// Messages suggest commands in backticks. The server that words them can't know
+// how the operator reaches it, so the command line adds those flags.
+var hintPattern = regexp.MustCompile("`lockstep [a-z][^`\n]*`")
+
+// completeHints makes each command that text suggests runnable as it stands.
+func completeHints(cmd *cobra.Command, text string) string {
+	return hintPattern.ReplaceAllStringFunc(text, func(hint string) string {
+		return "`" + completeCommand(cmd, strings.Trim(hint, "`")) + "`"
+	})
+}
+
+// completeCommand adds the flags by which cmd found its Lockstep to a command line.
+func completeCommand(cmd *cobra.Command, line string) string {
+	to, _, err := cmd.Root().Find(strings.Fields(line)[1:])
+	if err != nil {
+		return line
+	}
+	for _, name := range []string{"config", "admin", "token-file"} {
+		given := cmd.Flag(name)
+		switch {
+		case given == nil || to.Flag(name) == nil || strings.Contains(line, " --"+name):
+		case given.Changed, name == "config" && !cmd.Flags().Changed("admin"):
+			line += " --" + name + " " + control.Quote(given.Value.String())
+		case name == "config" && to.Flag("admin") == nil:
+			line += " --config FILE" // it needs one, and none is known
+		}
+	}
+	return line
+}
+
+// aboutTopic selects a topic in the suggested commands that select nothing.
+func aboutTopic(text, topic string) string {
+	for _, verb := range []string{"stop", "start", "start --discard-local", "resume", "recover", "diverged"} {
+		text = strings.ReplaceAll(text, "`lockstep "+verb+"`", "`lockstep "+verb+" --topic "+topic+"`")
+	}
+	return text
+}
+
+// hintWriter completes the hints in what a verb prints for a person. A hint
+// must come in one write.
+type hintWriter struct {
+	to  io.Writer
+	cmd *cobra.Command
+}
+
+func (h hintWriter) Write(b []byte) (int, error) {
+	if _, err := io.WriteString(h.to, completeHints(h.cmd, string(b))); err != nil {
+		return 0, err
+	}
+	return len(b), nil
+}
+
+// commandsIn lists the first few commands that a table suggests, each complete
+// and on a line of its own: nobody can copy one that is wrapped inside a cell.
+func (h hintWriter) commandsIn(rows []table.Row) string {
+	const most = 10
+	var hints []string
+	list := ""
+	for _, cell := range slices.Concat(rows...) {
+		text, _ := cell.(string)
+		for _, hint := range hintPattern.FindAllString(text, -1) {
+			if len(hints) < most && !slices.Contains(hints, hint) {
+				hints = append(hints, hint)
+				list += "  " + completeCommand(h.cmd, strings.Trim(hint, "`")) + "\n"
+			}
+		}
+	}
+	if list == "" {
+		return ""
+	}
+	return "Commands named above, in full:\n" + list
+}
+
+// verbatim returns the writer below w for output that is data.
+func verbatim(w io.Writer) io.Writer {
+	if h, ok := w.(hintWriter); ok {
+		return h.to
+	}
+	return w
+}

@@ -1,0 +1,129 @@
+package control
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// StopReport is what the [Result] of a stop says beyond its partitions.
+type StopReport struct {
+	// Complete reports that the stop is done, that the sources were asked for
+	// their topics and ends, and that all of it is here.
+	Complete bool `json:"complete"`
+	// Behind is how many offsets a stop that is not done still has to mirror.
+	// It is -1 until an owner has said so.
+	Behind int64 `json:"behind"`
+	// Writers are the topics that are still written to on the source.
+	Writers map[string]ledger.Writing `json:"writers,omitempty"`
+	// NewTopics had partitions that were first mirrored by this stop.
+	NewTopics []string `json:"new_topics,omitempty"`
+	// LeftOut are selected topics of a source that are not here or not stopped,
+	// each with the reason.
+	LeftOut map[string]string `json:"left_out,omitempty"`
+	// Unlisted are the mirrors whose source did not list its topics, each with the reason.
+	Unlisted map[string]string `json:"unlisted,omitempty"`
+}
+
+// Report says what a STOPPED partition has of its source.
+type Report struct {
+	Asked     bool      `json:"asked"`          // the source told the stop its end
+	Heard     time.Time `json:"heard,omitzero"` // what it acknowledged later may be missing
+	SourceEnd int64     `json:"source_end"`     // its last known end; -1: not known
+	Missing   int64     `json:"missing"`        // offsets that it is known to have and that are not here; -1: not known
+	Complete  bool      `json:"complete"`       // it was asked, and all that it had is here
+}
+
+// Report judges a STOPPED partition.
+func (p *Partition) Report() Report {
+	l := p.Left
+	if l == nil {
+		return Report{SourceEnd: -1, Missing: -1}
+	}
+	r := Report{Asked: l.Asked, Heard: l.Heard, SourceEnd: l.SourceEnd, Missing: -1}
+	switch {
+	case p.Late != nil:
+		r.SourceEnd, r.Missing, r.Heard = p.Late.SourceEnd, p.Late.Offsets, p.Late.Seen
+	case l.SourceEnd >= 0 && l.Offset >= 0:
+		r.Missing = max(l.SourceEnd-l.Offset, 0)
+	}
+	r.Complete = l.Asked && r.Missing == 0 && l.Why == "" && l.Writing == nil && len(l.Open) == 0 && !l.Part && !p.Lacks
+	return r
+}
+
+// topicsOf begins a report with the answers to the stop's orders.
+func topicsOf(answers map[string]ledger.StopTopics, mirrors []string, now bool) *StopReport {
+	rep := &StopReport{Writers: map[string]ledger.Writing{}, LeftOut: map[string]string{}, Unlisted: map[string]string{}}
+	for _, m := range mirrors {
+		a, ordered := answers[m]
+		switch {
+		case now || !ordered:
+			rep.Unlisted[m] = "it was not asked"
+		case a.Error != "":
+			rep.Unlisted[m] = a.Error
+		}
+		rep.NewTopics = slices.AppendSeq(rep.NewTopics, maps.Keys(a.New))
+		maps.Copy(rep.LeftOut, a.LeftOut)
+	}
+	slices.Sort(rep.NewTopics)
+	return rep
+}
+
+func (rep *StopReport) addWriter(topic string, w ledger.Writing) {
+	sum := rep.Writers[topic]
+	sum.Add(w)
+	rep.Writers[topic] = sum
+}
+
+// judge finishes the report of a stop that is done.
+func (rep *StopReport) judge(parts []Outcome) {
+	rep.Complete = len(rep.LeftOut) == 0 && len(rep.Unlisted) == 0
+	for i := range parts {
+		o := &parts[i]
+		o.Verdict = new(o.Report())
+		rep.Complete = rep.Complete && o.Verdict.Complete
+		if o.Left != nil && o.Left.Writing != nil {
+			rep.addWriter(o.Topic, *o.Left.Writing)
+		}
+	}
+}
+
+// catchesUp reports whether a partition's stop waits for it to reach the source's end.
+func catchesUp(p *ledger.Partition) bool {
+	return p != nil && p.Record != nil && p.Command != nil && p.Command.CatchUp && p.Command.Seq > p.Record.CommandSeq
+}
+
+// addProgress adds what the owners have said about the partitions that catch up.
+func (s *Service) addProgress(rep *StopReport, found []*ledger.Partition) {
+	topics := map[int64]map[string]bool{} // by the time of their commands
+	for _, p := range found {
+		if p = s.o.View.Partition(p.Topic, p.Partition); catchesUp(p) {
+			at := p.Command.At.UnixNano()
+			if topics[at] == nil {
+				topics[at] = map[string]bool{}
+			}
+			topics[at][p.Topic] = true
+		}
+	}
+	rep.Behind = -1
+	for _, n := range s.o.View.Notes(ledger.SubjectStopProgress) {
+		var p ledger.StopProgress
+		if n.Read(&p) != nil || topics[p.At.UnixNano()] == nil || s.o.Now().Sub(p.Written) > progressLife {
+			continue
+		}
+		rep.Behind = max(rep.Behind, 0)
+		for topic, t := range p.Topics {
+			if !topics[p.At.UnixNano()][topic] {
+				continue
+			}
+			if rep.Behind += t.Behind; t.Rate > 0 {
+				rep.addWriter(topic, t.Writing)
+			}
+		}
+	}
+}
+
+// progressLife is when a progress note is taken for that of an instance that died.
+const progressLife = 15 * time.Second
