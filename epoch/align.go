@@ -34,9 +34,11 @@ const (
 	AlignWait                             // nothing to do but to look again later: Why
 	AlignCut                              // phase one: Book.Cut to T, or Book.Empty when Empty, in one ledger write
 	AlignEndTxns                          // end the open transactions, then read the own log again (H9)
-	AlignInstances                        // wait until the instances have the new generation (DESIGN §7.5)
+	AlignInstances                        // wait until the instances have the new generation
 	AlignMirror                           // go to MIRRORING: phase two is the ordinary fetch
 	AlignFail                             // FAILED with Why
+	AlignAbort                            // abort those of Pair.LeftOut that are open here, then read the own log again; if none is: Alignment.Aborted
+	AlignTxns                             // find the first record below T of a transaction that may have ended differently here: Alignment.Agreed
 )
 
 // AlignStep is a decision.
@@ -53,9 +55,14 @@ type AlignStep struct {
 	Holder PairHolder
 	Epoch  int32 // AlignAskEpoch
 	Repair Repair
+	// Spanning tells AlignTxns to count every transaction that has its marker at or
+	// behind T, and not only those of Pair.LeftOut that were not aborted.
+	Spanning bool
+	// Same is, for AlignCut, up to where both logs have the same offsets and epochs.
+	Same int64
 }
 
-// Alignment is LOG_ALIGNMENT up to MIRRORING (DESIGN §7): the caller fills in
+// Alignment is LOG_ALIGNMENT up to MIRRORING: the caller fills in
 // what it knows and asks Next. It holds nothing that the next owner would
 // miss: what must last is in Book, and Book changes only by ledger writes. So
 // a crash between any two steps begins again with an empty Alignment.
@@ -76,9 +83,15 @@ type Alignment struct {
 	// AwaySource is the time since the source stopped mirroring us; -1 unknown.
 	AwaySource int64
 	KeepTombs  int64 // the source's delete.retention.ms
+
+	// Transactions says that the caller answers AlignAbort and AlignTxns. Without
+	// it, the cut goes down to the first transaction that a stop left out.
+	Transactions bool
+	Aborted      bool
+	Agreed       *int64
 }
 
-// Next decides. The order is DESIGN §7's, with one change: open local
+// Next decides. Note the order: open local
 // transactions are ended after the cut. T <= v(local LSO) has to outlive a crash,
 // and only the cut's ledger write does; an abort before it would move the LSO
 // and T with it. Markers that land behind the cut only raise p.
@@ -179,7 +192,11 @@ func (a *Alignment) phaseOne() AlignStep {
 	default:
 		t = PhaseOneAnswer(pair, *a.Local.EpochEnd, a.Local.VEnd)
 	}
-	t = min(t, a.Local.LSO)
+	same := t
+	t, ask := a.agreed(pair, holder, same)
+	if ask.Do != 0 {
+		return ask
+	}
 	if a.Rounded == nil {
 		return AlignStep{Do: AlignRound, T: t}
 	}
@@ -187,7 +204,7 @@ func (a *Alignment) phaseOne() AlignStep {
 	if t <= a.Local.VStart {
 		return empty
 	}
-	s := AlignStep{Do: AlignCut, T: t, Live: t < a.Local.VEnd, Pair: pair, Holder: holder}
+	s := AlignStep{Do: AlignCut, T: t, Same: same, Live: t < a.Local.VEnd, Pair: pair, Holder: holder}
 	s.Shadow = s.Live && a.Compacted
 	away := a.Away
 	if holder == HeldBySource {
@@ -239,7 +256,7 @@ func (a *Alignment) Cut(s AlignStep, sourceStart int64, gen int16, lineage strin
 }
 
 // PhaseOne is phase one's cut of l (joined): keep records with epoch <= LME and
-// offset < LMO, cut the rest; the smaller cut wins (facts.md E3, E4). end is
+// offset < LMO, cut the rest; the smaller cut wins (E3, E4). end is
 // the end of the last live batch.
 func (l *Log) PhaseOne(p Pair, end int64) int64 {
 	e, at := l.EndOffsetFor(p.LME, max(end, p.LMO))

@@ -38,7 +38,7 @@ func (b Book) BeforeCut() bool {
 // compacted now (M17, H1).
 func (b Book) Unlooked() bool { return b.Plain && b.Shadow == nil && len(b.Log.Spans) > 1 }
 
-// To is b in another state. An error when facts.md §1 does not allow it.
+// To is b in another state. An error when [Allowed] forbids the change.
 func (b Book) To(s State) (Book, error) {
 	if !AllowedBack(b.State, b.Previous, s) {
 		return b, errors.New("epoch: a partition that is " + string(b.State) + " cannot become " + string(s))

@@ -1,6 +1,3 @@
-// Package epoch is Lockstep's pure core: the virtual log of one mirrored
-// partition, its epoch chain, and the rules by which offsets, leader epochs
-// and truncations are decided. It has no I/O, no clock and no goroutine.
 package epoch
 
 import "sort"

@@ -1,8 +1,8 @@
 package epoch
 
 // Epoch fencing: the epoch shown here is never below the source's at an append
-// (DLE >= SLE, DESIGN §8), so that no consumer that comes with a source epoch
-// waits for metadata to reach it (facts.md §4).
+// (DLE >= SLE), so that no consumer that comes with a source epoch
+// waits for metadata to reach it.
 const (
 	// FenceMargin: an epoch this close below the one shown raises it already.
 	FenceMargin int32 = 3

@@ -41,7 +41,7 @@ func (a FetchAnswer) String() string {
 // may be given only after ledger and tail were read anew (hazard H12).
 func (a FetchAnswer) Destructive() bool { return a == FetchOutOfRange || a == FetchDiverging }
 
-// CheckFetch applies facts.md §3, in its order, to the virtual log. The Entry
+// CheckFetch applies a broker's checks, in their order, to the virtual log. The Entry
 // is the diverging epoch and its end offset, (-1, -1) for any other answer.
 func (l *Log) CheckFetch(c FetchCheck) (FetchAnswer, Entry) {
 	none := Entry{Epoch: -1, Start: -1}
@@ -84,7 +84,7 @@ func (l *Log) CheckFetch(c FetchCheck) (FetchAnswer, Entry) {
 
 // TruncateTo is what the fetching side does with a source's answer (epoch,
 // end) to its last epoch: cut to t, and ask again with the new newest epoch
-// if again (facts.md §3; AbstractFetcherThread.getOffsetTruncationState).
+// if again (AbstractFetcherThread.getOffsetTruncationState).
 // localEnd is our position. An undefined end (-1) gives t = -1: the source
 // knows nothing of our epoch, and the caller must find out why before it cuts.
 func (c Chain) TruncateTo(epoch int32, end, localEnd int64) (t int64, again bool) {

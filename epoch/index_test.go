@@ -116,7 +116,7 @@ func TestEndOffsetFromIsCollapse(t *testing.T) {
 	})
 }
 
-// facts.md §3: asking and cutting ends after finitely many rounds, at a common
+// Asking and cutting ends after finitely many rounds, at a common
 // prefix of both chains.
 func TestTruncationEnds(t *testing.T) {
 	histories.Check(t, func(t *rapid.T) {

@@ -6,8 +6,8 @@ import (
 )
 
 // MaxSpans bounds a Log, and with it the ledger record that holds it. A
-// partition that needs more is FAILED before it gets there (hazards.md,
-// "Smaller ones"); DropBelow keeps ordinary ones far from it.
+// partition that needs more is FAILED before it gets there.
+// DropBelow keeps ordinary ones far from it.
 const MaxSpans = 10_000
 
 // Log is the virtual log of one partition as the ledger has it: an immutable
@@ -146,7 +146,7 @@ func (l *Log) vLimit(i int) int64 {
 	return MaxVirtualOffset + 1
 }
 
-// EndOffsetFor answers OffsetForLeaderEpoch (facts.md §2) on the chain
+// EndOffsetFor answers OffsetForLeaderEpoch on the chain
 // collapsed at the ledger's log start; position (>= virtual end) is the end
 // of the newest epoch.
 func (l *Log) EndOffsetFor(e int32, position int64) (int32, int64) {

@@ -55,7 +55,7 @@ func lowerPast(past []Past, t int64) []Past {
 }
 
 // Pair says up to where a log is the same as that of another cluster: records
-// with epoch <= LME and offset < LMO (facts.md E3, E4). Cluster, TopicID and
+// with epoch <= LME and offset < LMO (E3, E4). Cluster, TopicID and
 // Lineage name the other log as it was then. It is proven, so it changes only
 // with a cut, in the same ledger write, or in a STOPPING that comes after phase
 // one's cut (hazard F1).
@@ -65,6 +65,8 @@ type Pair struct {
 	Lineage string
 	LME     int32 // last mirrored leader epoch, -1: nothing
 	LMO     int64 // position at stop, -1: nothing
+	// Unsettled is nil if every transaction below the LMO had ended there.
+	Unsettled *Unsettled
 }
 
 // NoPair is (-1, -1): nothing is shared.
@@ -155,6 +157,7 @@ func LowerPairs(pairs []Pair, chain Chain, t int64, emptied bool) []Pair {
 				p.LME, p.LMO = -1, -1
 			}
 		}
+		p.Unsettled = unsettled(p.LeftOut(), p.Part())
 	}
 	return out
 }

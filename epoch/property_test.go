@@ -11,7 +11,7 @@ import (
 )
 
 // The model: a source log, the destination's physical log as a slice of
-// batches, and what is live computed from DESIGN §3 by brute force. The owner
+// batches, and what is live computed by brute force. The owner
 // acts by the package's own decisions; nobody tells it of losses, of late
 // writes or of foreign ones.
 
@@ -93,7 +93,7 @@ func (w *world) live() []dstBatch {
 	return slices.DeleteFunc(all, func(b dstBatch) bool { return b.P < w.pStart })
 }
 
-// srcEndFor is facts.md §2 on the source, by looking at its elections.
+// srcEndFor answers OffsetForLeaderEpoch on the source, by looking at its elections.
 func (w *world) srcEndFor(e int32) (int32, int64) {
 	below, above := int32(-1), int64(-1)
 	newest := int32(-1)

@@ -44,7 +44,7 @@ func TestScenariosCoverHazards(t *testing.T) {
 		}
 	}
 	for _, id := range []string{
-		"facts-1", "facts-2", "facts-3",
+		"transitions", "epoch-ends", "fetch-epochs",
 		"H1", "H2", "H3", "H5", "H6", "H11", "H12", "H14", "M1", "M2", "M7", "M8", "M9", "M11", "M22",
 		"F2", "F3", "F4a", "F4b", "F4c", "F4d", "F6", "F7", "F8", "F9", "F12", "F13",
 		"H15-shadow", "H15-loss", "H1-keep", "E1", "E2", "E3", "E4", "E5", "E6", "alignment", "stopping", "ule", "flip", "fencing", "H4", "H7", "H9", "H10", "H15", "H17",

@@ -403,7 +403,7 @@ func twoClusters(t *testing.T, loss, move bool) func(*rapid.T) {
 }
 
 // Random histories of writes, elections, failovers, failbacks, crashes and late
-// writes on two clusters of three replicas (issue 4).
+// writes on two clusters of three replicas.
 func TestTwoClusters(t *testing.T) { histories.Check(t, twoClusters(t, true, true)) }
 
 // Without unclean elections: nothing live is cut after an alignment, and

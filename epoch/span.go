@@ -27,7 +27,7 @@ type Span struct {
 
 // Flags of a stamp.
 const (
-	FlagRenumbered   uint8 = 1 << 0 // holes inside were closed; true deltas are in the records (DESIGN §6)
+	FlagRenumbered   uint8 = 1 << 0 // holes inside were closed; true deltas are in the records
 	FlagLogAppend    uint8 = 1 << 1 // the source batch had timestamp type LogAppendTime
 	FlagOpen         uint8 = 1 << 2 // a source transaction is begun and not ended at this batch's end (M11)
 	FlagHidden       uint8 = 1 << 3 // a span-opening record, never shown

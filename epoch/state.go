@@ -1,6 +1,6 @@
 package epoch
 
-// State of a mirrored partition (DESIGN §8, facts.md §1).
+// State of a mirrored partition.
 type State string
 
 // The states. A topic that was never mirrored is StateUnknown.

@@ -107,12 +107,13 @@ type StopAction uint8
 const (
 	StopQuiesce  StopAction = iota + 1 // remove the fetcher, wait for writes in flight or give them up
 	StopRead                           // look at the leader epoch and read the log again under it: Stop.Read
-	StopClosed                         // read further back for a batch without the open flag: Recovered.ClosedV (M11)
+	StopClosed                         // no longer returned: a stop keeps all that was shown (T1)
 	StopRebuild                        // compacted, and dead batches lie behind live ones: begin a local shadow at From (H1): Book.Cut and Book.Beside in one write
 	StopCopy                           // copy what is shown into the local shadow, then Book.Switch
 	StopOpen                           // append the span-opening batch Opening, read it back: Stop.Opened
 	StopWaitTxns                       // a transaction is open below the span: end it, look again (H9)
 	StopWrite                          // write Book: pair, bump, chain, native span and STOPPED at once
+	StopWindow                         // append what has committed behind the log's end, and extend Stop.Read by it (R5)
 )
 
 // StopStep is a decision.
@@ -134,6 +135,13 @@ type StopReading struct {
 	PEnd      int64
 	Broker    Chain // the leader's epochs, physical; for an open native span
 	Recovered Recovered
+
+	// WindowDone says that StopWindow was answered. PEnd and Recovered.Position then
+	// lie behind what it appended, and Recovered.Open is false if that finished every
+	// transaction.
+	WindowDone bool
+	Log        *Log  // the log with a span for what was appended, or nil
+	LeftOut    []Txn // the transactions that were open, oldest first
 }
 
 // StopOpened is the span-opening batch as read back: where it ends, and the
@@ -143,7 +151,7 @@ type StopOpened struct {
 	PEpoch int32
 }
 
-// Stop is STOPPING up to STOPPED (DESIGN §8). Like Alignment it is filled in by
+// Stop is STOPPING up to STOPPED. Like Alignment it is filled in by
 // the caller and holds nothing that must last: pair, bump, chain, native span
 // and state are one ledger write at the very end, so there is no stored step
 // that could be wrong (F6, F10); a new owner begins with an empty Stop and the
@@ -158,6 +166,7 @@ type Stop struct {
 	Opened    *StopOpened
 	Unstable  bool // the log's LSO lies below the span's start
 	Compacted bool
+	Window    bool // the caller answers StopWindow
 }
 
 // Next decides.
@@ -181,8 +190,13 @@ func (s *Stop) Next() StopStep {
 		return step
 	}
 	l := s.Book.Log
-	if s.Book.BeforeCut() {
+	switch {
+	case s.Book.BeforeCut():
 		l = l.Join(s.Read.Broker)
+	case s.Window && !s.Read.WindowDone:
+		return StopStep{Do: StopWindow}
+	case s.Read.Log != nil:
+		l = s.Read.Log
 	}
 	lme := l.Chain.Truncate(lmo).Newest()
 	if s.Opened == nil {
@@ -201,8 +215,7 @@ func (s *Stop) Next() StopStep {
 	return s.write(l, lmo, lme)
 }
 
-// lmo is the last mirrored offset: the position of the re-read log, rounded
-// down to the last batch that leaves no source transaction open (M11), and not
+// lmo is the last mirrored offset: the position of the re-read log, and not
 // below the log start: a generation that was opened at the base of the batch
 // that holds the start (F8) lies below it while it is empty.
 func (s *Stop) lmo() (int64, StopStep, bool) {
@@ -216,15 +229,8 @@ func (s *Stop) lmo() (int64, StopStep, bool) {
 		// What lies ahead of the end will get no live copy any more, and may stand
 		// for any older record.
 		return 0, s.rebuild(r.Dead.Foreign+r.Dead.SameAhead == 0 && r.Dead.LowestV >= 0, max(r.Position, s.Book.Log.Open().VStart), "dead batches lie behind live ones"), false
-	case !r.Open:
-		return max(r.Position, s.Book.Log.Start), StopStep{}, true
-	case r.ClosedV < 0:
-		return 0, StopStep{Do: StopClosed, Why: "a source transaction is open at the end"}, false
-	case s.Compacted && r.ClosedV < r.VEnd:
-		// What is left out would lie behind live records.
-		return 0, s.rebuild(false, max(r.ClosedV, s.Book.Log.Start), "half a source transaction is left out"), false
 	}
-	return max(r.ClosedV, s.Book.Log.Start), StopStep{}, true
+	return max(r.Position, s.Book.Log.Start), StopStep{}, true
 }
 
 // rebuild has the log shown copied behind everything dead, from the lowest copy
@@ -259,6 +265,7 @@ func (s *Stop) write(l *Log, lmo int64, lme int32) StopStep {
 	pair := ValidPair(b.Pairs, s.Book.Source)
 	if !before {
 		pair = Pair{Cluster: s.Book.Source.Cluster, TopicID: s.Book.Source.TopicID, Lineage: s.Book.Source.Lineage, LME: min(lme, l.Chain.Truncate(t).Newest()), LMO: t}
+		pair.Unsettled = unsettled(s.Read.LeftOut, s.Read.Recovered.Open)
 		if pair.None() {
 			pair.LMO = -1
 		}

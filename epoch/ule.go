@@ -31,7 +31,7 @@ type TruncStep struct {
 }
 
 // Truncation decides, while MIRRORING, what a source's answer means for what we
-// have (facts.md §3, hazard H17): begin with one of Diverging, Ranged and
+// have (hazard H17): begin with one of Diverging, Ranged and
 // Stable, then follow Next. It does no harm by itself: the caller must drop it
 // when the partition is no longer at Position under the leader epoch asked
 // with.

@@ -38,7 +38,7 @@ type Placed struct {
 	Epoch   int32 // leader epoch to show in the batch
 }
 
-// Classify applies every rule of DESIGN §3 but the chain, which needs the
+// Classify applies every rule for a live batch but the chain, which needs the
 // batches before b (see Walker). It does not allocate.
 func (l *Log) Classify(b Batch) (Placed, Verdict) {
 	return l.classify(l.SpanAtP(b.P), &b)
@@ -110,8 +110,8 @@ func (l *Log) sameEpoch(pl Placed) bool {
 	return e == -1 || e == pl.Epoch || pl.Epoch < 0
 }
 
-// Walker reads batches in physical order and adds the chain rule of DESIGN §1
-// and §3: a batch follows its predecessor iff the predecessor's chain end +
+// Walker reads batches in physical order and adds the chain rule:
+// a batch follows its predecessor iff the predecessor's chain end +
 // hole = v. It belongs to one Log snapshot, is not safe for concurrent use,
 // and Next does not allocate.
 type Walker struct {

@@ -176,7 +176,6 @@ func (p *Partition) nextJob() func(context.Context) error {
 		case p.rec.State != epoch.StateFailed:
 			return p.tellFailed
 		}
-		return nil
 	case phaseRecover:
 		return p.recover
 	case phaseAlign:
@@ -188,17 +187,21 @@ func (p *Partition) nextJob() func(context.Context) error {
 	case phaseStop:
 		return p.stopping
 	case phaseWatch:
+		if p.txns.window != nil || p.txns.parked != nil || p.txns.givenUp {
+			p.dropWindows()
+		}
 		if p.watchDue() {
 			return p.watch
 		}
 		if p.releasable() {
 			return p.releaseCleaner
 		}
-		return nil
 	case phaseRun:
-		return p.runJob()
+		if job := p.runJob(); job != nil {
+			return job
+		}
 	}
-	return nil
+	return p.spoolJob()
 }
 
 // runJob takes what a partition has to do besides fetching and writing. mu is

@@ -225,7 +225,7 @@ func TestInspectWakesTheWriter(t *testing.T) {
 	p.suspect = &stretch{0, 1, 0}
 	p.queue = []*item{{batch: rawBatch{n: 1}.bytes(), ready: true, vEnd: 1, next: 1, count: 1, size: 1}}
 	w := newWriter(p.eng, 1, p.dst.addr) // doesn't run
-	p.eng.writers[laneKey{1, 0}] = w
+	p.eng.writers[laneKey{broker: 1, lane: 0}] = w
 	defer p.eng.dst.close()
 	_, _, ok := p.take(1, roomForOne, time.Now())
 	require.False(t, ok)

@@ -25,7 +25,7 @@ const (
 	askEpoch                        // Fetch below v12: does the source have our last epoch to our end?
 )
 
-// askSource decides, by facts.md §3, what a source's answer means for what we
+// askSource decides what a source's answer means for what we
 // have.
 func (p *Partition) askSource(ctx context.Context) error {
 	p.mu.Lock()
@@ -52,6 +52,9 @@ func (p *Partition) askSource(ctx context.Context) error {
 	var step epoch.TruncStep
 	err := p.eng.src.with(ctx, src.addr, func(c *kconn.Conn) (err error) {
 		step, err = p.truncation(ctx, c, x, src)
+		if err == nil && a.kind == askEpoch {
+			err = p.checkWindowEnd(ctx, c, src)
+		}
 		return err
 	})
 	if err != nil {
@@ -95,6 +98,11 @@ func (p *Partition) truncation(ctx context.Context, c *kconn.Conn, x *epoch.Trun
 
 // truncate does what was decided; under is the source's leader epoch that was asked.
 func (p *Partition) truncate(ctx context.Context, a *ask, step epoch.TruncStep, t tail, under int32) error {
+	if step.Do != epoch.TruncGoOn {
+		p.mu.Lock()
+		p.setWindow(nil)
+		p.mu.Unlock()
+	}
 	switch step.Do {
 	case epoch.TruncGoOn:
 		p.answered(a, under)

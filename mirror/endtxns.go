@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
@@ -24,12 +25,32 @@ func (m *Manager) endTxns(ctx context.Context, topic string, partition int32) er
 	if err != nil || len(open) == 0 {
 		return err
 	}
+	return m.endOpen(ctx, k, open)
+}
+
+// abortTxns is endTxns for those of some transactions that are open. It reports
+// whether there were any.
+func (m *Manager) abortTxns(ctx context.Context, k partKey, txns []epoch.Txn) (bool, error) {
+	open, err := m.openTxns(ctx, k)
+	open = slices.DeleteFunc(open, func(x openProducer) bool {
+		return !slices.Contains(txns, epoch.Txn{Producer: x.ProducerID, First: x.CurrentTxnStartOffset})
+	})
+	if err != nil || len(open) == 0 {
+		return false, err
+	}
+	return true, m.endOpen(ctx, k, open)
+}
+
+func (m *Manager) endOpen(ctx context.Context, k partKey, open []openProducer) error {
+	topic, partition := k.topic, k.partition
 	ids := map[int64]bool{}
 	for _, x := range open {
 		ids[x.ProducerID] = true
 	}
 	known, err := coordinated(ctx, m.admin, ids)
-	if err != nil {
+	// Kafka 2.8 can't name a transaction's id, so each one gets an abort marker. That
+	// takes nothing from readers: the records are dead here, or about to be cut.
+	if err != nil && m.listsTxns(ctx) {
 		return fmt.Errorf("%s-%d on the destination: %w (needs Describe on transactional ids)", topic, partition, err)
 	}
 	var still []openProducer // once more: one that has ended meanwhile looks like a hanging one
@@ -57,6 +78,20 @@ func (m *Manager) endTxns(ctx context.Context, topic string, partition int32) er
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// listsTxns reports whether the destination's brokers know ListTransactions
+// (KIP-664, Kafka 3.0). A broker that doesn't answer counts as one that does.
+func (m *Manager) listsTxns(ctx context.Context) bool {
+	brokers, _ := m.admin.ApiVersions(ctx) // without an answer the list is empty
+	for _, b := range brokers {
+		if b.Err == nil {
+			if _, known := b.KeyMaxVersion(int16(kmsg.ListTransactions)); !known {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 // openTxns are the producers whose transactions are open in a partition of the

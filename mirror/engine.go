@@ -1,14 +1,10 @@
 package mirror
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
-	"slices"
-	"sort"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -54,8 +50,11 @@ type Tuning struct {
 	BumpStep int32
 	// KeepBatches: small neighbours are not written as one batch.
 	KeepBatches bool
+	// SpoolMaxBytes is how much of one partition may wait in the spool; 64 GiB.
+	SpoolMaxBytes int64
 
-	fencingMargin int32 // a source epoch this close below the one shown raises it
+	spoolAfter    time.Duration // how long a window holds a batch back in memory; 5 s
+	fencingMargin int32         // a source epoch this close below the one shown raises it
 }
 
 func (t *Tuning) defaults() {
@@ -68,6 +67,8 @@ func (t *Tuning) defaults() {
 	def(&t.ProduceMaxBytes, 8<<20)
 	def(&t.ProduceTimeout, 30*time.Second)
 	def(&t.Lanes, 1)
+	def(&t.SpoolMaxBytes, 64<<30)
+	def(&t.spoolAfter, 5*time.Second)
 	def(&t.SlowWorkers, 2)
 	def(&t.RetryMin, 100*time.Millisecond)
 	def(&t.RetryMax, 300*time.Second)
@@ -124,16 +125,15 @@ type EngineOptions struct {
 	Fenced func(topic string, partition int32)
 
 	noteProducers noteProducers // nil: nothing is noted
+	spools        spoolFinder   // nil: windows stay in memory
+	// abortTxns aborts those of some transactions, named by physical offsets, that are
+	// open in a destination partition, and reports whether there were any.
+	abortTxns func(ctx context.Context, k partKey, txns []epoch.Txn) (bool, error)
 }
 
 type partKey struct {
 	topic     string
 	partition int32
-}
-
-type laneKey struct {
-	broker int32
-	lane   int
 }
 
 // Engine mirrors partitions of one mirror. Its methods may be called from any
@@ -180,6 +180,9 @@ func NewEngine(o EngineOptions) *Engine {
 	}
 	if o.EndTxns == nil {
 		o.EndTxns = func(context.Context, string, int32) error { return nil }
+	}
+	if o.abortTxns == nil {
+		o.abortTxns = func(context.Context, partKey, []epoch.Txn) (bool, error) { return false, nil }
 	}
 	if o.Cleaner == nil {
 		o.Cleaner = noCleaner{}
@@ -309,24 +312,6 @@ func (e *Engine) Add(s Spec) *Partition {
 	return p
 }
 
-// routeSoon routes once for the many calls that come together when thousands of
-// partitions are added or removed. mu is held.
-func (e *Engine) routeSoon() {
-	if e.routing {
-		return
-	}
-	e.routing = true
-	e.spawn(func(ctx context.Context) {
-		pause(ctx, 2*time.Millisecond)
-		e.mu.Lock()
-		defer e.mu.Unlock()
-		e.routing = false
-		if ctx.Err() == nil {
-			e.route()
-		}
-	})
-}
-
 // Remove stops a partition: nothing new is fetched, what is in flight is waited
 // for until ctx ends, and the last checkpoint is returned for the caller to
 // write. It says Released only when nothing was left in flight (M20). ok is
@@ -342,6 +327,7 @@ func (e *Engine) Remove(ctx context.Context, topic string, partition int32) (cp 
 	}
 	clean := p.quiesce(ctx)
 	p.stop()
+	p.handOverWindow(ctx)
 	cp, ok = p.checkpoint(true, clean)
 	p.shutdown()
 	e.mu.Lock()
@@ -424,75 +410,6 @@ func (e *Engine) SetDest(c *Cluster) {
 		}
 	}
 	e.route()
-}
-
-// route tells fetchers and writers which partitions are theirs. mu is held.
-func (e *Engine) route() {
-	fetch, write := map[laneKey][]*Partition{}, map[laneKey][]*Partition{}
-	from, to := map[int32]string{}, map[int32]string{} // addresses; the newest metadata's, where it has one
-	led := map[int32]int{}
-	for _, p := range sortParts(slices.Collect(maps.Values(e.parts))) {
-		s, d := p.leaders()
-		if s.broker >= 0 {
-			k := laneKey{s.broker, 0}
-			if e.far[s.broker] {
-				k.lane = led[s.broker] % farLanes
-			}
-			led[s.broker]++
-			fetch[k] = append(fetch[k], p)
-			from[s.broker] = cmp.Or(e.source.Brokers[s.broker], s.addr)
-		}
-		if d.broker >= 0 {
-			k := laneKey{d.broker, int(p.partition) % e.Tuning.Lanes}
-			write[k] = append(write[k], p)
-			to[d.broker] = cmp.Or(e.dest.Brokers[d.broker], d.addr)
-		}
-	}
-	assign(e, e.fetchers, fetch, from, newFetcher)
-	e.share(led)
-	assign(e, e.writers, write, to, newWriter)
-}
-
-// worker is a fetcher or a writer.
-type worker interface {
-	comparable
-	run(ctx context.Context)
-	setParts(ps []*Partition)
-	retire()
-	address() string
-}
-
-// assign makes the workers fit to the partitions wanted of them. mu is held.
-func assign[W worker](e *Engine, have map[laneKey]W, want map[laneKey][]*Partition, addrs map[int32]string, start func(e *Engine, broker int32, addr string) W) {
-	var none W
-	for k, ps := range want {
-		w := have[k]
-		if addr := addrs[k.broker]; w == none || w.address() != addr {
-			if w != none {
-				w.retire()
-			}
-			w = start(e, k.broker, addr)
-			have[k] = w
-			e.spawn(w.run)
-		}
-		w.setParts(ps)
-	}
-	for k, w := range have {
-		if want[k] == nil {
-			w.retire()
-			delete(have, k)
-		}
-	}
-}
-
-func sortParts(ps []*Partition) []*Partition {
-	sort.Slice(ps, func(i, j int) bool {
-		if ps[i].topic != ps[j].topic {
-			return ps[i].topic < ps[j].topic
-		}
-		return ps[i].partition < ps[j].partition
-	})
-	return ps
 }
 
 // wakeChan is a channel that remembers one wake-up.

@@ -9,7 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// examples is A with 0(0) 1(1), mirrored to a fresh B (facts.md E1, E2).
+// examples is A with 0(0) 1(1), mirrored to a fresh B (E1, E2).
 func examples(t *testing.T) (a, b *site) {
 	a, b = newSite(t, "A"), newSite(t, "B")
 	a.write(1)
@@ -65,7 +65,7 @@ func TestE2E3Failback(t *testing.T) {
 	r := b.stopped()
 	require.Len(t, r.Pairs, 1)
 	require.Equal(t, ledger.Pair{Cluster: "A", TopicID: a.phys.id, LME: 1, LMO: 2}, r.Pairs[0])
-	require.Equal(t, &ledger.Left{Offset: 2, Epoch: 1, Timestamp: r.Left.Timestamp, SourceEnd: 2, At: r.Left.At}, r.Left)
+	require.Equal(t, &ledger.Left{Offset: 2, Epoch: 1, Timestamp: r.Left.Timestamp, SourceEnd: 2, At: r.Left.At, Heard: r.Left.Heard}, r.Left)
 	require.Positive(t, r.Left.Timestamp)
 	require.Equal(t, int32(2), b.shownEpoch())
 	a.write(1) // 2(1), never mirrored

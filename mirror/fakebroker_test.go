@@ -311,7 +311,7 @@ func (b *fakeBroker) handle(req kmsg.Request) (kmsg.Response, error) {
 	switch r := req.(type) {
 	case *kmsg.ApiVersionsRequest:
 		resp := kmsg.NewPtrApiVersionsResponse()
-		for _, k := range [][3]int16{{0, 3, 13}, {1, 4, b.maxFetch}, {2, 1, 7}, {18, 0, 3}, {23, 2, 4}} {
+		for _, k := range [][3]int16{{0, 3, 13}, {1, 4, b.maxFetch}, {2, 1, 7}, {18, 0, 3}, {21, 0, 2}, {23, 2, 4}} {
 			resp.ApiKeys = append(resp.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: k[0], MinVersion: k[1], MaxVersion: k[2]})
 		}
 		return resp, nil
@@ -319,6 +319,10 @@ func (b *fakeBroker) handle(req kmsg.Request) (kmsg.Response, error) {
 		return b.produce(r)
 	case *kmsg.FetchRequest:
 		return b.fetch(r)
+	case *kmsg.DeleteRecordsRequest:
+		p := r.Topics[0].Partitions[0]
+		b.with(r.Topics[0].Topic, p.Partition, func(l *fakeLog) { l.start = max(l.start, p.Offset) })
+		return &kmsg.DeleteRecordsResponse{Topics: []kmsg.DeleteRecordsResponseTopic{{Partitions: make([]kmsg.DeleteRecordsResponseTopicPartition, 1)}}}, nil
 	case *kmsg.ListOffsetsRequest:
 		if b.onList != nil {
 			if err := b.onList(r); err != nil {
@@ -476,7 +480,7 @@ func (b *fakeBroker) read(r *kmsg.FetchRequest) (resp *kmsg.FetchResponse, some 
 					a.LastStableOffset = l.lso
 				}
 				for i, x := range l.aborted {
-					if len(l.abortedEnd) == 0 || l.abortedEnd[i] >= p.FetchOffset {
+					if r.IsolationLevel == 1 && (len(l.abortedEnd) == 0 || l.abortedEnd[i] >= p.FetchOffset) {
 						a.AbortedTransactions = append(a.AbortedTransactions, x)
 					}
 				}
@@ -497,7 +501,7 @@ func (b *fakeBroker) read(r *kmsg.FetchRequest) (resp *kmsg.FetchResponse, some 
 					a.RecordBatches = b.garble(p.Partition, a.RecordBatches)
 				}
 				used += len(a.RecordBatches)
-				some = some || len(a.RecordBatches) > 0 || a.LastStableOffset < p.FetchOffset
+				some = some || len(a.RecordBatches) > 0 || r.IsolationLevel == 1 && a.LastStableOffset < p.FetchOffset
 			}
 			some = some || a.ErrorCode != 0
 			rt.Partitions = append(rt.Partitions, a)

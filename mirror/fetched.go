@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -29,7 +30,7 @@ func (p *Partition) fetched(token uint64, spec fetchSpec, a *kmsg.FetchResponseT
 func (p *Partition) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer) (stale bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.token != token || p.phase != phaseRun || p.todo.ask != nil || p.walk.position != spec.offset {
+	if p.token != token || p.phase != phaseRun || p.todo.ask != nil || p.fetchOffset() != spec.offset {
 		return false
 	}
 	p.sourceTry = 0
@@ -64,9 +65,9 @@ func (p *Partition) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopi
 	}
 	switch d := a.DivergingEpoch; {
 	case d.EndOffset >= 0 || d.Epoch >= 0:
-		p.question(&ask{kind: askDiverging, epoch: d.Epoch, end: d.EndOffset})
+		p.doubtEnd(&ask{kind: askDiverging, epoch: d.Epoch, end: d.EndOffset})
 		return false
-	case a.LastStableOffset >= 0 && a.LastStableOffset < spec.offset && a.HighWatermark >= spec.offset:
+	case a.LastStableOffset >= 0 && a.LastStableOffset < p.walk.position && a.HighWatermark >= spec.offset:
 		// A high watermark below the position is a new leader that has not
 		// caught up; a last stable offset alone is a transaction un-decided.
 		p.question(&ask{kind: askStable, end: a.LastStableOffset})
@@ -82,9 +83,40 @@ func (p *Partition) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopi
 	}
 	p.errOp = ""
 	bad := p.badTries
+	if spec.windowed || hasTxns(a, spec.offset) {
+		stale = p.walkEnded(p.intoWindow(spec, a))
+	} else {
+		stale = p.walkEnded(p.queueRecords(a.RecordBatches, a.AbortedTransactions, spec.current, &p.producers, buf))
+	}
+	if p.badTries == bad {
+		p.badTries, p.badText = 0, ""
+	}
+	p.advance()
+	if p.tail.position == a.HighWatermark && a.LastStableOffset == a.HighWatermark {
+		p.tail.openAt = false // every transaction has ended, whether its marker was seen or not
+		clear(p.walk.open.pids)
+	}
+	if p.spoolJob() != nil {
+		p.wake.wake()
+	}
+	p.report()
+	return stale
+}
+
+// fetchOffset is where the next fetch begins. mu is held.
+func (p *Partition) fetchOffset() int64 {
+	if w := p.txns.window; w != nil {
+		return w.End()
+	}
+	return p.walk.position
+}
+
+// queueRecords queues committed batches that lie in buf; see [walkRecords]. seen,
+// which may be nil, is shown their headers. mu is held.
+func (p *Partition) queueRecords(records []byte, aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction, known int32, seen *producers.Table, buf *kconn.Buffer) walkStop {
 	var failed error
-	p.gathered.on, p.gathered.chainEnd = p.merges(), p.walk.chainEnd
-	stop := walkRecords(&p.walk, spec.current, a.RecordBatches, a.AbortedTransactions, func(c chunk) {
+	p.gathered.on, p.gathered.chainEnd, p.walk.producers = p.merges(), p.walk.chainEnd, seen
+	stop := walkRecords(&p.walk, known, records, aborted, func(c chunk) {
 		if failed == nil {
 			failed = p.gather(c, buf)
 		}
@@ -93,10 +125,18 @@ func (p *Partition) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopi
 		failed = p.flush(buf)
 	}
 	p.walk.chainEnd = p.gathered.chainEnd // joined batches may end before the walk's count
-	switch {
-	case failed != nil:
-		// What follows it was walked over already.
+	if failed != nil {
+		// The walk has passed the batches behind it already.
 		p.setTodoErr(failForGood(reasonSourceData, "the source's batch at offset %d can't be stamped: %w", stop.base, failed))
+		return walkStop{}
+	}
+	return stop
+}
+
+// walkEnded acts on the reason why a walk ended early, and reports whether the
+// source's metadata is out of date. mu is held.
+func (p *Partition) walkEnded(stop walkStop) (stale bool) {
+	switch {
 	case stop.kind == stopNewerEpoch:
 		stale = true
 		p.backOff()
@@ -111,11 +151,6 @@ func (p *Partition) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopi
 	case stop.kind != stopNone:
 		p.badAnswer(failForGood(reasonSourceData, "the source's data at offset %d: %w", stop.base, stop.err))
 	}
-	if p.badTries == bad {
-		p.badTries, p.badText = 0, ""
-	}
-	p.advance()
-	p.report()
 	return stale
 }
 
@@ -162,6 +197,18 @@ func (p *Partition) badAnswer(err error) {
 // the ledger.
 const advanceEvery = time.Second
 
+// doubtEnd takes in that the source doesn't have the offset that was fetched at. If
+// that was the end of a window, the next fetch asks about the end of the log. mu is
+// held.
+func (p *Partition) doubtEnd(a *ask) {
+	if p.txns.window != nil {
+		p.setWindow(nil)
+		p.drainThen(func() {}) // queued records may belong to a transaction that has lost its marker
+		return
+	}
+	p.question(a)
+}
+
 // question has a source's answer about our end looked into, with nothing queued
 // or in flight: what is, may be cut, so it is dropped and asked for again. mu is
 // held.
@@ -207,7 +254,7 @@ func (p *Partition) leftOut(token uint64) {
 	p.backOff()
 }
 
-// fetchFailed takes in an error code (facts.md §3, §5).
+// fetchFailed takes in an error code.
 func (p *Partition) fetchFailed(token uint64, code int16) (stale bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -220,7 +267,7 @@ func (p *Partition) fetchFailed(token uint64, code int16) (stale bool) {
 	p.report()
 	switch {
 	case code == kerr.OffsetOutOfRange.Code:
-		p.question(&ask{kind: askRange})
+		p.doubtEnd(&ask{kind: askRange})
 	case staleMetadata(code):
 		p.backOff()
 		return true

@@ -20,7 +20,8 @@ import (
 // fetcher reads from one source broker for all partitions led there.
 type fetcher struct {
 	brokerLoop
-	lanes atomic.Int32 // over how many connections the broker is read; 0: one
+	lanes   atomic.Int32 // over how many connections the broker is read; 0: one
+	windows atomic.Bool  // it serves the partitions that have a window
 }
 
 func newFetcher(e *Engine, broker int32, addr string) *fetcher {
@@ -40,6 +41,7 @@ func (f *fetcher) run(ctx context.Context) {
 	}()
 	var iso isolation
 	var fresh newcomers
+	var levels levelTurns
 	answers := 0 // on this connection
 	for try, turn, idle := 0, 0, 0; ctx.Err() == nil; {
 		if conn == nil || conn.Closed() {
@@ -62,10 +64,12 @@ func (f *fetcher) run(ctx context.Context) {
 		if kind == fetchAll {
 			wait = fresh.wait(len(asked), wait)
 		}
+		wait = f.windowWait(asked, wait)
+		asked, wait = levels.pick(asked, wait)
 		sent := time.Now()
 		last, err := f.fetch(ctx, conn, asked, wait)
 		turn++
-		if kind == fetchAll && last >= 0 { // those behind it got nothing because the answer was full
+		if kind == fetchAll && last >= 0 && !levels.uncommitted { // those behind it got nothing because the answer was full
 			turn = asked[last].at + 1
 		}
 		if err != nil {
@@ -85,6 +89,9 @@ func (f *fetcher) run(ctx context.Context) {
 			f.eng.distance(f.broker, conn.RTT() > farAway)
 		case answers == 1 && conn.RTT() > surelyFar:
 			f.eng.distance(f.broker, true)
+		}
+		if last >= 0 && atHighWatermark(asked) {
+			pause(ctx, uncommittedPace-time.Since(sent))
 		}
 		if last >= 0 || time.Since(sent) >= wait {
 			idle = 0
@@ -173,14 +180,17 @@ type asked struct {
 	token uint64
 	spec  fetchSpec
 	told  bool // it is in the answer
+	bytes int  // of its records there
 }
 
 // fetchSpec is what to ask for.
 type fetchSpec struct {
-	offset    int64
-	current   int32 // CurrentLeaderEpoch
-	lastEpoch int32 // LastFetchedEpoch
-	id        [16]byte
+	offset      int64
+	current     int32 // CurrentLeaderEpoch
+	lastEpoch   int32 // LastFetchedEpoch
+	id          [16]byte
+	windowed    bool // offset is the end of the partition's window
+	uncommitted bool // the request must be READ_UNCOMMITTED
 }
 
 // busyWait is how long a broker may hold a fetch that leaves out a partition
@@ -330,10 +340,23 @@ func (p *Partition) fetchSpec(broker int32, truncates bool, limit int, now time.
 		return fetchSpec{}, 0, fetchWaits
 	case p.drain && (len(p.queue) > 0 || p.inflight != nil):
 		return fetchSpec{}, 0, fetchFull
-	case p.queued >= limit || len(p.queue) >= maxQueue:
+	}
+	spec := fetchSpec{offset: p.walk.position, current: p.src.epoch, lastEpoch: p.walk.epoch, id: p.src.id}
+	full := p.queued >= limit || len(p.queue) >= maxQueue
+	if w := p.runningWindow(); w != nil {
+		// A full window without a spool takes nothing undecided, but must still hear
+		// when the last stable offset moves.
+		spec.offset, spec.lastEpoch, spec.windowed, spec.uncommitted = w.End(), w.Epoch(), true, w.Unstable() && !w.Full()
+		full = w.Backlogged(p.walk.position, limit)
+		if w.Full() && p.spoolErr() == nil {
+			full = true
+			p.wake.wake()
+		}
+	}
+	if full {
 		return fetchSpec{}, 0, fetchFull
 	}
-	if !truncates && p.walk.epoch >= 0 && p.asked != p.src.epoch {
+	if !truncates && spec.lastEpoch >= 0 && p.asked != p.src.epoch {
 		if len(p.queue) > 0 || p.inflight != nil {
 			p.drain = true
 			return fetchSpec{}, 0, fetchFull
@@ -342,7 +365,7 @@ func (p *Partition) fetchSpec(broker int32, truncates bool, limit int, now time.
 		p.wake.wake()
 		return fetchSpec{}, 0, fetchNot
 	}
-	return fetchSpec{offset: p.walk.position, current: p.src.epoch, lastEpoch: p.walk.epoch, id: p.src.id}, p.token, fetchReady
+	return spec, p.token, fetchReady
 }
 
 // maxQueue bounds a queue of many tiny batches.
@@ -365,6 +388,9 @@ func (f *fetcher) fetch(ctx context.Context, conn *kconn.Conn, list []asked, wai
 	req := kmsg.NewPtrFetchRequest()
 	req.Version, req.ReplicaID, req.MaxWaitMillis, req.MinBytes = v, -1, int32(wait.Milliseconds()), 1
 	req.MaxBytes, req.IsolationLevel = f.maxBytes(), 1
+	if list[0].spec.uncommitted {
+		req.IsolationLevel = 0
+	}
 	req.SessionID, req.SessionEpoch = 0, -1
 	partition := f.partitionBytes(conn, len(list))
 	byID := make(map[[16]byte]string, len(list))
@@ -427,7 +453,7 @@ func (f *fetcher) fetch(ctx context.Context, conn *kconn.Conn, list []asked, wai
 				last = max(last, n)
 			}
 			a := &list[n]
-			a.told = true
+			a.told, a.bytes = true, len(rp.RecordBatches)
 			if a.p.fetched(a.token, a.spec, rp, buf) {
 				stale = true
 			}

@@ -20,12 +20,13 @@ func (e *Engine) distance(broker int32, far bool) {
 
 // share tells fetchers over how many connections their broker is read; led are
 // the partitions led there. mu is held.
-func (e *Engine) share(led map[int32]int) {
+func (e *Engine) share(led map[laneKey]int) {
 	for k, f := range e.fetchers {
 		lanes := 1
 		if e.far[k.broker] {
-			lanes = min(led[k.broker], farLanes)
+			lanes = min(led[laneKey{broker: k.broker, windows: k.windows}], farLanes)
 		}
+		f.windows.Store(k.windows)
 		f.lanes.Store(int32(lanes))
 	}
 }

@@ -122,46 +122,6 @@ func (p *Partition) liveEnd(ctx context.Context, c *kconn.Conn, l *epoch.Log, ds
 	return got.VEnd, err
 }
 
-// memory is what the owner knows from before, not from the ledger.
-type memory struct {
-	known  bool // tail is what was confirmed to it
-	tail   tail
-	recent []tail // confirmed before it, some of them, oldest first
-	unsure int64  // -1: none
-	// below, if not 0: look at all that lies at or behind it (suspect).
-	below int64
-}
-
-// memory is what this owner remembers. mu is held.
-func (p *Partition) memory() memory {
-	m := memory{known: p.everRan, tail: p.tail, recent: p.recent.list(), unsure: p.unsure}
-	if p.suspect != nil {
-		m.below = p.suspect.from
-	}
-	return m
-}
-
-// reread finds the last live batch below ph.bound. The anchor is what the
-// reading rested on.
-func (p *Partition) reread(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, cp *ledger.Checkpoint, m memory) (epoch.Recovered, *epoch.Checkpoint, error) {
-	anchor, err := p.anchor(ctx, c, l, dst, ph, cp, m)
-	if err != nil {
-		return epoch.Recovered{}, nil, err
-	}
-	in := epoch.RecoverInput{
-		PStart: ph.start, PEnd: ph.end, LeaderEpoch: dst.epoch,
-		Unsure: ph.bound < ph.end || m.unsure >= 0, UnsureBase: ph.bound,
-		// Another owner's last write may land at any time; a clean hand-over
-		// would say no, but one ledger write is needed to take over anyway.
-		MayLand: !m.known, Checkpoint: anchor,
-	}
-	if p.compacted {
-		in.CleanedBelow = ph.end
-	}
-	got, err := p.readTail(ctx, c, l, dst, in)
-	return got, anchor, err
-}
-
 // brokerChain is the leader's own epoch chain from physical offset from on
 // (M25): read a batch, ask where its epoch ends, read on there.
 func (p *Partition) brokerChain(ctx context.Context, c *kconn.Conn, dst leader, from int64, ph physical) (epoch.Chain, error) {
@@ -207,27 +167,6 @@ func (p *Partition) nativeChain(ctx context.Context, c *kconn.Conn, s *epoch.Spa
 		from = min(from, end)
 	}
 	return p.brokerChain(ctx, c, dst, from, ph)
-}
-
-// backwards reads ever longer stretches in front of physical offset hi, each
-// forward, until f has said in one that it is done.
-func (p *Partition) backwards(ctx context.Context, c *kconn.Conn, dst leader, start, hi int64, f func(protocolBatch, epoch.Batch) (bool, error)) error {
-	for step, done := int64(1), false; hi > start && !done; step *= 4 {
-		lo := max(start, hi-step)
-		first := lo
-		err := readBatches(ctx, c, dst, p.topic, p.partition, lo, hi, func(raw protocolBatch) error {
-			b := readHeader(raw)
-			first = min(first, b.P)
-			d, err := f(raw, b)
-			done = done || d
-			return err
-		})
-		if err != nil {
-			return err
-		}
-		hi = first
-	}
-	return nil
 }
 
 // readHeader is what the rules need of a physical batch. VCount stays 0 for a

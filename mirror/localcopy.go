@@ -243,7 +243,6 @@ func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
 		return nil, errors.Join(err, fmt.Errorf("the destination's log ends at offset %d, the copy at %d: looking again", now, x.at))
 	}
 	x.out.Position = max(x.out.VEnd, end.VStart)
-	x.out.Open = x.out.Open && x.out.Position == x.out.VEnd
 	x.out.LastEpoch = view.Chain.Newest()
 	return &x.out, nil
 }
@@ -344,9 +343,6 @@ func (x *localCopy) append(ctx context.Context, c chunk, gen int16, rec *protoco
 	x.at = base + c.count
 	x.out.VEnd, x.out.LivePEnd = c.next, x.at
 	x.out.Open = x.open[c.base]
-	if !x.out.Open {
-		x.out.ClosedV = c.next
-	}
 	if t := c.maxTS; t >= 0 {
 		x.p.mu.Lock()
 		x.p.lastTS = t

@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 )
 
 // Memory bounds the source data that a process holds (limits.mirror_memory):
@@ -13,6 +14,9 @@ import (
 // what the slow path makes of them. One is shared by all engines.
 type Memory struct {
 	limit int64
+	// windows is a second budget of the same size. Batches wait there for markers,
+	// which could never be fetched if they took the room of answers.
+	windows window.Budget
 
 	mu      sync.Mutex
 	used    int64
@@ -27,7 +31,11 @@ type roomWait struct {
 
 // NewMemory allows limit bytes; a single answer may be larger, and is then
 // let in alone.
-func NewMemory(limit int64) *Memory { return &Memory{limit: limit} }
+func NewMemory(limit int64) *Memory {
+	return &Memory{limit: limit, windows: window.Budget{Limit: limit}}
+}
+
+func (m *Memory) exhausted() bool { return m.Used() >= m.limit }
 
 // get is a buffer of pool for an answer of n bytes, when there is room for it.
 // What counts is what it pins.

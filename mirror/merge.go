@@ -59,6 +59,29 @@ func (r *mergeRun) joins(c chunk, compacted bool) (ok, sparse bool) {
 	return (r.sparse || holed(c) || compacted) && c.next-first.base <= mergeSpan && last.batch.JoinsWith(c.batch), true
 }
 
+// add gathers c. sparse is what joins has said.
+func (r *mergeRun) add(c chunk, sparse bool) {
+	r.list, r.size, r.sparse = append(r.list, c), r.size+c.batch.Size(), sparse
+}
+
+// take empties the run and returns it as one chunk. parts are the batches that have
+// to be merged for that, or nil if there is only one.
+func (r *mergeRun) take() (all chunk, parts []protocol.Batch) {
+	if all = r.list[0]; len(r.list) > 1 {
+		parts = append(make([]protocol.Batch, 0, len(r.list)), all.batch)
+	}
+	for _, c := range r.list[1:] {
+		parts = append(parts, c.batch)
+		all.next, all.count, all.maxTS = c.next, all.count+c.count, max(all.maxTS, c.maxTS)
+	}
+	if r.sparse {
+		all.stamp.Flags |= epoch.FlagRenumbered
+	}
+	clear(r.list)
+	r.list, r.size, r.sparse = r.list[:0], 0, false
+	return all, parts
+}
+
 // holed tells whether records are missing inside c.
 func holed(c chunk) bool { return c.stamp.Flags&epoch.FlagRenumbered != 0 }
 
@@ -106,47 +129,32 @@ func (p *Partition) gather(c chunk, buf *kconn.Buffer) error {
 		}
 		sparse = holed(c)
 	}
-	p.gathered.list = append(p.gathered.list, c)
-	p.gathered.size += c.batch.Size()
-	p.gathered.sparse = sparse
+	p.gathered.add(c, sparse)
 	return nil
 }
 
 // flush queues what is gathered. mu is held.
 func (p *Partition) flush(buf *kconn.Buffer) error {
-	list, size, sparse := p.gathered.list, p.gathered.size, p.gathered.sparse
-	if len(list) == 0 {
+	if len(p.gathered.list) == 0 {
 		return nil
 	}
-	first, last := list[0], list[len(list)-1]
-	defer func() {
-		clear(list)
-		p.gathered.list, p.gathered.size, p.gathered.sparse = list[:0], 0, false
-	}()
-	if len(list) == 1 {
-		return p.enqueue(first, buf)
+	size := p.gathered.size
+	c, batches := p.gathered.take()
+	if batches == nil {
+		return p.enqueue(c, buf)
 	}
+	open := c.stamp.Flags&epoch.FlagOpen != 0
 	it := &item{
-		batch: first.batch, // until they are merged; without one it would be a stretch to skip
-		base:  first.base, vEnd: last.next, next: last.next, epoch: first.epoch,
-		open: first.stamp.Flags&epoch.FlagOpen != 0, openAt: first.stamp.Flags&epoch.FlagOpen != 0, size: size, merged: len(list), buf: buf,
+		batch: c.batch, // until they are merged; without one it would be a stretch to skip
+		base:  c.base, vEnd: c.next, next: c.next, count: c.count, epoch: c.epoch, maxTS: c.maxTS,
+		open: open, openAt: open, size: size, merged: len(batches), buf: buf,
 	}
-	batches := make([]protocol.Batch, len(list))
-	for i, c := range list {
-		batches[i] = c.batch
-		it.count += c.count
-		it.maxTS = max(it.maxTS, c.maxTS)
-	}
-	stamp := first.stamp
-	stamp.Gen, stamp.Hole = p.gen, p.gathered.hole(it.base, it.count)
-	if sparse {
-		stamp.Flags |= epoch.FlagRenumbered
-	}
+	c.stamp.Gen, c.stamp.Hole = p.gen, p.gathered.hole(it.base, it.count)
 	buf.Retain()
 	p.queue = append(p.queue, it)
 	p.queued += size
-	p.met.merged.Add(float64(len(list)))
-	p.eng.slow.submit(slowJob{p: p, it: it, merge: batches, stamp: stamp, buf: buf})
+	p.met.merged.Add(float64(len(batches)))
+	p.eng.slow.submit(slowJob{p: p, it: it, merge: batches, stamp: c.stamp, buf: buf})
 	return nil
 }
 

@@ -129,6 +129,7 @@ type Partition struct {
 	probe     sourceProbe     // what a stop or a lag check heard from the source
 	producers producers.Table // the newest batches of each producer on the source
 
+	txns   txnState
 	stats  stats
 	held   heldBack          // by a transaction open on the source
 	saved  ledger.Checkpoint // last handed out
@@ -162,7 +163,6 @@ func newPartition(e *Engine, s Spec) *Partition {
 	if p.keepTombs <= 0 {
 		p.keepTombs = 24 * time.Hour // Kafka's default
 	}
-	p.walk.producers = &p.producers
 	e.Metrics.add(p)
 	return p
 }
@@ -282,7 +282,7 @@ func (p *Partition) markUnsure(at int64) {
 func (p *Partition) poke() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.rec != nil && (p.command() != nil || p.superseded() || p.holdDue()) {
+	if p.rec != nil && (p.command() != nil || p.superseded() || p.holdDue() || p.spoolJob() != nil) {
 		p.wake.wake()
 	}
 }
@@ -429,6 +429,7 @@ func (p *Partition) shutdown() {
 	p.phase = phaseClosed
 	p.inflight = nil
 	p.dropQueue()
+	p.dropWindows()
 	p.settled()
 	if p.live != nil {
 		p.live.Retract()

@@ -59,7 +59,7 @@ func listOffsetAs(ctx context.Context, c *kconn.Conn, topic string, p, cur int32
 	return 0, fmt.Errorf("%w: ListOffsets answer without the partition", kconn.ErrNonsense)
 }
 
-// endOfEpoch asks OffsetForLeaderEpoch: facts.md §2.
+// endOfEpoch asks OffsetForLeaderEpoch.
 func endOfEpoch(ctx context.Context, c *kconn.Conn, topic string, p, cur, epoch int32) (int32, int64, error) {
 	v, err := c.Version(int16(kmsg.OffsetForLeaderEpoch), 2, 4)
 	if err != nil {
@@ -146,4 +146,24 @@ func readBatches(ctx context.Context, c *kconn.Conn, l leader, topic string, p i
 		from = at
 	}
 	return nil
+}
+
+// deleteRecords moves the start of a partition's log up to an offset.
+func deleteRecords(ctx context.Context, c *kconn.Conn, topic string, p int32, below int64) error {
+	v, err := c.Version(int16(kmsg.DeleteRecords), 0, 2)
+	if err != nil {
+		return err
+	}
+	req := kmsg.NewPtrDeleteRecordsRequest()
+	req.Version = v
+	req.Topics = []kmsg.DeleteRecordsRequestTopic{{Topic: topic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: p, Offset: below}}}}
+	r, err := c.Request(ctx, req)
+	if err != nil {
+		return err
+	}
+	topics := r.(*kmsg.DeleteRecordsResponse).Topics
+	if len(topics) != 1 || len(topics[0].Partitions) != 1 {
+		return fmt.Errorf("%w: DeleteRecords answer without the partition", kconn.ErrNonsense)
+	}
+	return kerr.ErrorForCode(topics[0].Partitions[0].ErrorCode)
 }

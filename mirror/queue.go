@@ -218,6 +218,12 @@ func (p *Partition) take(broker int32, room int, now time.Time) (*item, leader, 
 		return nil, leader{}, false
 	}
 	p.advance()
+	if p.txns.window != nil {
+		if p.queueReleased(); p.phase != phaseRun || p.todo.err != nil {
+			return nil, leader{}, false
+		}
+		p.advance()
+	}
 	if len(p.queue) == 0 {
 		return nil, leader{}, false
 	}

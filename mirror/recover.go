@@ -2,7 +2,6 @@ package mirror
 
 import (
 	"context"
-	"fmt"
 	"reflect"
 	"slices"
 	"time"
@@ -10,7 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 )
 
 // regen asks for recovery: re-read the tail, and a new generation where it is
@@ -52,13 +51,7 @@ func (r *regen) merge(o regen) *regen {
 	return &m
 }
 
-// physical is a destination partition's log as its leader told.
-type physical struct {
-	start, end int64 // end: the high watermark
-	bound      int64 // what lies at or above it can't be of the open generation, or is unsure
-}
-
-// recover re-reads the destination's tail and takes up work there (DESIGN §3).
+// recover re-reads the destination's tail and takes up work there.
 // A new generation is in the ledger before anything is fetched or written.
 func (p *Partition) recover(ctx context.Context) error {
 	p.mu.Lock()
@@ -149,8 +142,16 @@ func (p *Partition) recover(ctx context.Context) error {
 	}
 	if r.rebuild != nil {
 		p.caught = time.Time{}
+		if rec.Shadow == nil {
+			p.park()
+		}
 	}
 	p.mu.Unlock()
+	if !m.known && b.Shadow == nil && !r.hasCut && !r.hasRestart {
+		if err := p.restoreWindow(ctx, rec, window.Start{Offset: t.position, Floor: t.vEnd, Epoch: t.epoch}); err != nil && !canceled(ctx) {
+			p.slog.Warn("the spool can't be read: its records are fetched from the source again", "err", err)
+		}
+	}
 	if state == epoch.StateULERecovery {
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -250,56 +251,6 @@ func (p *Partition) resume(dst leader, fresh bool, t tail, cp *ledger.Checkpoint
 	}
 }
 
-// readEnds asks the destination's leader where its log begins and ends, and up
-// to where the open span's leader epoch reaches: what was appended later is
-// dead, so nothing that is known about offsets above it counts (F4a).
-//
-// It lends a connection of the destination's pool by itself: the caller must hold
-// none ([connPool.with]).
-func (p *Partition) readEnds(ctx context.Context, dst leader, l *epoch.Log, m memory, cp *ledger.Checkpoint) (ph physical, err error) {
-	k, ends := partKey{p.topic, p.partition}, p.eng.ends.dst
-	if ph.start, err = ends.look(ctx, dst.addr, k, dst.epoch, tsEarliest); err != nil {
-		return ph, err
-	}
-	// A new leader's high watermark may lag behind what was acknowledged: give
-	// it a moment before it counts as lost.
-	confirmed := int64(0)
-	switch {
-	case m.known:
-		confirmed = m.tail.p
-	case cp != nil:
-		confirmed = cp.P
-	}
-	for try := 0; ; try++ {
-		if ph.end, err = ends.look(ctx, dst.addr, k, dst.epoch, tsLatest); err != nil {
-			return ph, err
-		}
-		if ph.end >= confirmed || try >= 4 {
-			break
-		}
-		pause(ctx, 100*time.Millisecond<<try)
-	}
-	ph.bound = ph.end
-	if m.unsure >= 0 {
-		ph.bound = min(ph.bound, m.unsure)
-	}
-	o := l.Open()
-	if o == nil || o.PEpoch == dst.epoch {
-		return ph, nil
-	}
-	if dst.epoch < o.PEpoch {
-		return ph, fmt.Errorf("the destination's metadata has leader epoch %d, the ledger %d: waiting for newer metadata (if it stays so the topic was re-created)", dst.epoch, o.PEpoch)
-	}
-	err = p.eng.dst.with(ctx, dst.addr, func(c *kconn.Conn) error {
-		_, end, err := endOfEpoch(ctx, c, p.topic, p.partition, dst.epoch, o.PEpoch)
-		if err == nil && end >= 0 {
-			ph.bound = min(ph.bound, end)
-		}
-		return err
-	})
-	return ph, err
-}
-
 // continued finds the last live batch and makes a new generation behind it, if
 // one is needed; else it returns l itself.
 func (p *Partition) continued(ctx context.Context, c *kconn.Conn, r *regen, l *epoch.Log, dst leader, ph physical, cp *ledger.Checkpoint, m memory) (*epoch.Log, tail, error) {
@@ -389,124 +340,4 @@ func (p *Partition) continued(ctx context.Context, c *kconn.Conn, r *regen, l *e
 	// at the start (F8).
 	t.position = max(vs, n.Start)
 	return n, t, nil
-}
-
-// lastBelow is the tail of log n, whose open generation has just been opened:
-// the last batch that is live in it.
-func (p *Partition) lastBelow(ctx context.Context, c *kconn.Conn, n *epoch.Log, dst leader, ph physical) (tail, error) {
-	o := n.Open()
-	t := tail{vEnd: o.VStart, chainEnd: o.VStart, p: min(o.PStart, ph.end), gen: -1}
-	found, err := p.walkBack(ctx, c, n, dst, ph)
-	if err == nil && found != nil {
-		t = tail{vEnd: found.V, chainEnd: found.ChainEnd, p: found.P, open: found.Open, openAt: found.Open, gen: found.Gen}
-	}
-	return t, err
-}
-
-// anchor is the newest place below ph.bound known to be the end of a live
-// batch: recovery reads forward from it, so that the chain is checked. It is
-// what was confirmed to this owner, or the ledger's checkpoint, or else looked
-// for backwards from the end, on a compacted topic from the beginning of the
-// open generation, as nobody has said that all in it was looked at (H1); nil when
-// there is none.
-func (p *Partition) anchor(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, cp *ledger.Checkpoint, m memory) (*epoch.Checkpoint, error) {
-	if m.below > 0 {
-		ph.bound = min(ph.bound, m.below)
-	}
-	fits := func(at int64) bool { return at <= ph.bound && at > ph.start }
-	if m.known {
-		if t := m.tail; t.gen >= 0 && fits(t.p) {
-			return &epoch.Checkpoint{Gen: t.gen, V: t.vEnd, ChainEnd: t.chainEnd, P: t.p, Position: t.position, LastEpoch: t.epoch, Open: t.openAt, Under: t.under}, nil
-		}
-		for i := len(m.recent) - 1; i >= 0; i-- {
-			if t := m.recent[i]; fits(t.p) {
-				return &epoch.Checkpoint{Gen: t.gen, V: t.vEnd, ChainEnd: t.chainEnd, P: t.p, Position: t.vEnd, LastEpoch: t.epoch, Open: t.open}, nil
-			}
-		}
-	} else if cp != nil && (fits(cp.P) || cp.P <= ph.start) {
-		return &epoch.Checkpoint{Gen: cp.Gen, V: cp.V, ChainEnd: cp.ChainEnd, P: cp.P, Position: cp.Position, EndShown: cp.EndShown, LastEpoch: cp.LastEpoch, Open: cp.Open, Under: cp.Under}, nil
-	}
-	if o := l.Open(); p.compacted && !m.known && cp == nil && o != nil && o.Kind == epoch.Mirrored {
-		ph.bound = min(ph.bound, o.PStart)
-	}
-	return p.walkBack(ctx, c, l, dst, ph)
-}
-
-// readTail runs epoch's recovery against the log.
-func (p *Partition) readTail(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, in epoch.RecoverInput) (epoch.Recovered, error) {
-	rec := l.Recover(in)
-	var renumbered protocol.Batch // the last one that may be live
-	ts := int64(-1)
-	for {
-		from, to, more := rec.Next()
-		if !more {
-			break
-		}
-		err := readBatches(ctx, c, dst, p.topic, p.partition, from, to, func(raw protocol.Batch) error {
-			b := readHeader(raw)
-			if _, v := l.Classify(b); v == epoch.Live && b.Stamped {
-				ts = raw.MaxTimestamp()
-				if b.VCount == 0 {
-					renumbered = append(renumbered[:0], raw...)
-				}
-			}
-			rec.Feed(b)
-			return nil
-		})
-		if err != nil {
-			return epoch.Recovered{}, err
-		}
-	}
-	p.mu.Lock()
-	p.lastTS = ts
-	p.mu.Unlock()
-	got := rec.Result()
-	if got.NeedVCount && len(renumbered) > 0 {
-		b := readHeader(renumbered)
-		n, err := protocol.VirtualCount(renumbered)
-		if err != nil {
-			return got, fail(reasonDestination, "the destination's batch at offset %d can't be read: %w", b.P, err)
-		}
-		b.VCount = n
-		rec.Feed(b)
-		got = rec.Result()
-	}
-	for _, v := range []epoch.Verdict{epoch.Foreign, epoch.Gap} {
-		p.met.verdict(v, got.Count[v])
-	}
-	return got, nil
-}
-
-// walkBack looks at ever longer stretches before ph.bound until one holds a
-// batch that is live by its header. The chain can't be checked backwards; a
-// recovery that reads from there checks what follows.
-func (p *Partition) walkBack(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical) (*epoch.Checkpoint, error) {
-	var found *epoch.Checkpoint
-	hi := ph.bound
-	for step := int64(1); hi > ph.start && found == nil; step *= 4 {
-		lo := max(ph.start, hi-step)
-		first := lo
-		err := readBatches(ctx, c, dst, p.topic, p.partition, lo, hi, func(raw protocol.Batch) error {
-			b := readHeader(raw)
-			first = min(first, b.P)
-			if pl, v := l.Classify(b); v == epoch.Live && b.Stamped {
-				// The true end of a renumbered batch is read again by readTail,
-				// unless this says it is known: so it must not be too high.
-				found = &epoch.Checkpoint{Gen: b.Gen, V: pl.VEnd, ChainEnd: b.ChainEnd(), P: b.PEnd(), Position: pl.VEnd, LastEpoch: b.Epoch, Open: b.Flags&epoch.FlagOpen != 0}
-				if b.VCount == 0 {
-					n, err := protocol.VirtualCount(raw)
-					if err != nil {
-						return fail(reasonDestination, "the destination's batch at offset %d can't be read: %w", b.P, err)
-					}
-					found.V, found.Position = b.V+n, b.V+n
-				}
-			}
-			return nil
-		})
-		if err != nil {
-			return nil, err
-		}
-		hi = first
-	}
-	return found, nil
 }

@@ -24,12 +24,14 @@ import (
 // site is a cluster with a Lockstep in front: partition 0 of topic t, its
 // ledger, and what clients of its proxy see.
 type site struct {
-	said  said // its log
-	t     *testing.T
-	name  string
-	phys  *fakeBroker
-	proxy *fakeBroker
-	store *fakeStore
+	said   said // its log
+	t      *testing.T
+	name   string
+	phys   *fakeBroker
+	proxy  *fakeBroker
+	store  *fakeStore
+	spool  spoolFinder
+	memory int64
 
 	tuning  Tuning
 	compact bool
@@ -48,6 +50,7 @@ type site struct {
 func newSite(t *testing.T, name string) *site {
 	s := &site{
 		t: t, name: name, phys: newFakeBroker(t), proxy: newFakeBroker(t),
+		memory: 64 << 20,
 		store:  &fakeStore{parts: map[partKey]*ledger.Partition{}},
 		tuning: Tuning{FetchWaitMax: 20 * time.Millisecond, RetryMin: time.Millisecond, RetryMax: 5 * time.Millisecond, BumpStep: 1},
 	}
@@ -99,16 +102,18 @@ func (s *site) run() {
 		out = io.MultiWriter(out, os.Stderr)
 	}
 	src := s.src
-	memory := NewMemory(64 << 20)
+	memory := NewMemory(s.memory)
 	eng := NewEngine(EngineOptions{
 		Mirror: "m",
 		Source: (&kconn.Dialer{RequestTimeout: 2 * time.Second}).Init(), Dest: (&kconn.Dialer{RequestTimeout: 2 * time.Second}).Init(),
 		Store: s.store, Memory: memory, Metrics: NewMetrics(nil), Tuning: s.tuning,
-		Logger:   slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug})).With("site", s.name),
-		Clusters: func() (string, string) { return s.name, src.name },
-		Unclean:  func(string) bool { return s.unclean.Load() },
-		Cleaner:  s.cleaner,
-		Unready:  s.unready,
+		Logger:    slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug})).With("site", s.name),
+		Clusters:  func() (string, string) { return s.name, src.name },
+		Unclean:   func(string) bool { return s.unclean.Load() },
+		Cleaner:   s.cleaner,
+		spools:    s.spool,
+		abortTxns: s.abortTxns,
+		Unready:   s.unready,
 		EndTxns: func(context.Context, string, int32) error {
 			if s.endTxns == nil {
 				return nil
@@ -134,6 +139,7 @@ func (s *site) run() {
 			cancel()
 			wg.Wait()
 			require.Zero(s.t, memory.Used(), "memory not given back")
+			require.Zero(s.t, memory.windows.Used(), "the windows' memory not given back")
 		})
 	}
 	s.t.Cleanup(s.stop)
@@ -186,7 +192,11 @@ func (s *site) visible() (out []protocol.Batch, chain epoch.Chain) {
 			continue
 		}
 		x := append(protocol.Batch(nil), raw...)
-		if b.Stamped {
+		if b.Flags&epoch.FlagRenumbered != 0 {
+			var err error
+			x, err = protocol.Undensify(x, at.V, at.Epoch, false)
+			require.NoError(s.t, err)
+		} else if b.Stamped {
 			x.Restore(at.V, at.Epoch)
 		} else {
 			x.SetBase(at.V, at.Epoch)
@@ -211,7 +221,7 @@ func (s *site) show() {
 	})
 }
 
-// dump is the virtual log in the notation of facts.md.
+// dump is the virtual log written as offset(epoch).
 func (s *site) dump() string {
 	s.t.Helper()
 	bs, _ := s.visible()

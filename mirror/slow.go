@@ -10,7 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// slowPool re-encodes batches that a broker won't take as they are (DESIGN §6)
+// slowPool re-encodes batches that a broker won't take as they are
 // on a few goroutines, and merges small ones. What waits is bounded by Memory: each job's batch lies
 // in a fetch buffer.
 type slowPool struct {
@@ -100,17 +100,7 @@ func (j slowJob) encode(rec *protocol.Recoder) (out protocol.Batch, buf *kconn.B
 			buf.Release()
 		}
 	}()
-	switch {
-	case j.merge != nil && j.stamp.Flags&epoch.FlagRenumbered != 0:
-		out, err = rec.MergeSparse(j.merge)
-	case j.merge != nil:
-		out, err = rec.Merge(j.merge)
-	default:
-		out, err = rec.Densify(j.batch, j.batch.LogAppendTime())
-	}
-	if err == nil {
-		err = out.WriteStamp(j.stamp)
-	}
+	out, err = recode(rec, j.batch, j.merge, j.stamp)
 	if err == nil && (buf == nil || !buf.Holds(out)) { // larger than was reckoned with
 		if buf != nil {
 			buf.Release()
@@ -119,6 +109,22 @@ func (j slowJob) encode(rec *protocol.Recoder) (out protocol.Batch, buf *kconn.B
 		out = append(buf.Empty(), out...)
 	}
 	return out, buf, err
+}
+
+// recode makes one stamped batch of parts, or of single if there are none.
+func recode(rec *protocol.Recoder, single protocol.Batch, parts []protocol.Batch, stamp protocol.Stamp) (out protocol.Batch, err error) {
+	switch {
+	case parts == nil:
+		out, err = rec.Densify(single, single.LogAppendTime())
+	case stamp.Flags&epoch.FlagRenumbered != 0:
+		out, err = rec.MergeSparse(parts)
+	default:
+		out, err = rec.Merge(parts)
+	}
+	if err == nil {
+		err = out.WriteStamp(stamp)
+	}
+	return out, err
 }
 
 // reencoded takes in the slow path's result. mu is held.

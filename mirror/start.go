@@ -3,7 +3,6 @@ package mirror
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync"
 	"time"
 
@@ -12,7 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// align takes one step of LOG_ALIGNMENT (DESIGN §7). What must last is in the
+// align takes one step of LOG_ALIGNMENT. What must last is in the
 // ledger; the rest is found out again by whoever comes next.
 func (p *Partition) align(ctx context.Context) error {
 	p.mu.Lock()
@@ -36,6 +35,7 @@ func (p *Partition) align(ctx context.Context) error {
 	}
 	al.Book, al.Cluster, al.TopicID, al.Discard = bookOf(rec, self), source, idText(src.id), rec.DiscardLocal
 	al.Book.Self.TopicID = idText(dst.id)
+	al.Transactions = true
 	step := al.Next()
 	switch step.Do {
 	case epoch.AlignGate:
@@ -59,12 +59,12 @@ func (p *Partition) align(ctx context.Context) error {
 	case epoch.AlignCut:
 		return p.alignCut(ctx, al, step, src, dst, early)
 	case epoch.AlignEndTxns:
-		p.waitFor(ctx, []string{"open transactions in the destination's log"}, awaitPause)
 		al.Local = nil
-		if err := p.eng.EndTxns(ctx, p.topic, p.partition); err != nil {
-			return fmt.Errorf("end open transactions: %w", err)
-		}
-		return nil
+		return p.endLocalTxns(ctx)
+	case epoch.AlignAbort:
+		return p.alignAbort(ctx, al, step.Pair.LeftOut())
+	case epoch.AlignTxns:
+		return p.alignTxns(ctx, al, step, dst)
 	case epoch.AlignInstances:
 		al.Taken = p.waitFor(ctx, p.instances(), awaitPause)
 		return nil
@@ -395,6 +395,7 @@ func (p *Partition) alignCut(ctx context.Context, al *epoch.Alignment, step epoc
 	if anew {
 		t.vEnd = o.VStart
 	}
+	t.openAt = !anew && (step.Same > step.T && len(step.Pair.LeftOut()) > 0 || step.Pair.Part() && step.Holder == epoch.HeldByUs)
 	if step.Shadow {
 		s := epoch.ShadowStart{From: start, Target: o.VStart, PEnd: end, PEpoch: dst.epoch}
 		if b, t, err = p.besideAt(ctx, nil, b, s, dst, physical{end: end}); err != nil {
@@ -411,6 +412,9 @@ func (p *Partition) alignCut(ctx context.Context, al *epoch.Alignment, step epoc
 		if anew {
 			cut.From = al.Local.VStart
 		}
+	}
+	if step.Same > step.T {
+		cut.Same = step.Same
 	}
 	p.met.generation(why)
 	said := []any{
@@ -440,6 +444,7 @@ func (p *Partition) alignCut(ctx context.Context, al *epoch.Alignment, step epoc
 	}
 	p.mu.Lock()
 	p.unsure, p.mayShow, p.caught = -1, t.position, time.Time{}
+	p.dropWindows()
 	p.live.Forget(0)
 	p.pending = &resumption{dst: dst, t: t}
 	p.mu.Unlock()

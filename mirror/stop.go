@@ -17,7 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// stopping takes one step of STOPPING (DESIGN §8). Nothing of it is kept but
+// stopping takes one step of STOPPING. Nothing of it is kept but
 // the ledger write at its end and, when an owner dies before it, one hidden
 // batch more: so it begins anew after any crash. The source is never asked.
 func (p *Partition) stopping(ctx context.Context) error {
@@ -28,7 +28,10 @@ func (p *Partition) stopping(ctx context.Context) error {
 	p.reload()
 	rec, dst := p.rec, p.dst
 	if p.st == nil {
-		p.st = &epoch.Stop{BumpStep: p.eng.Tuning.BumpStep, Quiet: true, Compacted: p.compacted}
+		p.st = &epoch.Stop{BumpStep: p.eng.Tuning.BumpStep, Quiet: true, Compacted: p.compacted, Window: true}
+		if rec.Shadow != nil && !rec.Shadow.Local {
+			p.unpark()
+		}
 		p.live.Retract()
 	}
 	st := p.st
@@ -45,8 +48,8 @@ func (p *Partition) stopping(ctx context.Context) error {
 	case epoch.StopRead:
 		st.Opened = nil
 		return p.stopRead(ctx, st, rec, dst)
-	case epoch.StopClosed:
-		return p.stopClosed(ctx, st, rec, dst)
+	case epoch.StopWindow:
+		return p.stopWindow(ctx, st, rec, dst)
 	case epoch.StopRebuild:
 		return p.stopRebuild(ctx, st, step, rec, dst)
 	case epoch.StopCopy:
@@ -54,13 +57,8 @@ func (p *Partition) stopping(ctx context.Context) error {
 	case epoch.StopOpen:
 		return p.stopOpen(ctx, st, step.Opening, dst)
 	case epoch.StopWaitTxns:
-		st.Unstable = false
-		p.waitFor(ctx, []string{"open transactions in the destination's log"}, awaitPause)
-		if err := p.eng.EndTxns(ctx, p.topic, p.partition); err != nil {
-			return fmt.Errorf("end open transactions: %w", err)
-		}
-		st.Read, st.Opened = nil, nil
-		return nil
+		st.Read, st.Opened, st.Unstable = nil, nil, false
+		return p.endLocalTxns(ctx)
 	case epoch.StopWrite:
 		if !p.lastGroups(ctx, st, step.Book.Log) {
 			return nil
@@ -68,6 +66,15 @@ func (p *Partition) stopping(ctx context.Context) error {
 		return p.stopped(ctx, step, st)
 	}
 	return fail(reasonLedger, "STOPPING can't go on: step %d, %s", step.Do, step.Why)
+}
+
+// endLocalTxns ends the transactions that are open in the destination's log (H9).
+func (p *Partition) endLocalTxns(ctx context.Context) error {
+	p.waitFor(ctx, []string{"open transactions in the destination's log"}, awaitPause)
+	if err := p.eng.EndTxns(ctx, p.topic, p.partition); err != nil {
+		return fmt.Errorf("end open transactions: %w", err)
+	}
+	return nil
 }
 
 // reachable tells why the destination's partition can't be asked now.
@@ -91,6 +98,11 @@ func (p *Partition) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Re
 	p.mu.Lock()
 	m, awaits := p.memory(), p.awaits
 	p.mu.Unlock()
+	if m.unsure >= m.tail.p {
+		// Readers have seen a write that landed without an answer, and the source may
+		// not be there to send it again (T1). A new owner would count it too.
+		m.unsure = -1
+	}
 	cp := p.usable(rec)
 	var lost *epoch.Repair
 	ph, err := p.readEnds(ctx, dst, l, m, cp)
@@ -154,32 +166,6 @@ func (p *Partition) givenUp(ctx context.Context, c *kconn.Conn, l *epoch.Log, ds
 	return nil
 }
 
-// stopClosed looks further back for the end of a batch that leaves no source
-// transaction open (M11).
-func (p *Partition) stopClosed(ctx context.Context, st *epoch.Stop, rec *ledger.Record, dst leader) error {
-	r := &st.Read.Recovered
-	l := &rec.Log
-	return p.eng.dst.with(ctx, dst.addr, func(c *kconn.Conn) error {
-		start, err := listOffset(ctx, c, p.topic, p.partition, dst.epoch, tsEarliest)
-		if err != nil {
-			return err
-		}
-		r.ClosedV = max(l.Start, l.Spans[0].VStart) // all of it lies inside one
-		return p.backwards(ctx, c, dst, start, r.Last.P, func(raw protocol.Batch, b epoch.Batch) (bool, error) {
-			pl, v := l.Classify(b)
-			if v != epoch.Live || b.Flags&epoch.FlagOpen != 0 || pl.V >= r.VEnd {
-				return false, nil
-			}
-			if err := countV(raw, &b); err != nil {
-				return false, err
-			}
-			pl, _ = l.Classify(b)
-			r.ClosedV = max(r.ClosedV, pl.VEnd)
-			return true, nil
-		})
-	})
-}
-
 // stopOpen appends the span-opening batch (H3) and reads it back: the broker
 // has written into it the leader epoch it was appended under.
 func (p *Partition) stopOpen(ctx context.Context, st *epoch.Stop, o epoch.Opening, dst leader) error {
@@ -232,16 +218,13 @@ func (p *Partition) stopped(ctx context.Context, step epoch.StopStep, st *epoch.
 	}
 	if st.Opened != nil {
 		left.Offset, left.Epoch = step.Pair.LMO, step.Pair.LME
+		left.Open, left.Part = step.Pair.LeftOut(), step.Pair.Part()
 		if left.Offset < 0 {
 			left.Offset = step.Book.Log.Open().VStart
 		}
-		if st.Read.Recovered.Basis == epoch.BasisLog {
+		if st.Read.Recovered.Basis == epoch.BasisLog || st.Read.Log != nil {
 			left.Timestamp = ts
 		}
-	}
-	if st.Read != nil && st.Read.Recovered.Open && left.Offset < st.Read.Recovered.Position {
-		p.slog.Warn("source transactions that were not whole here are left out, with all that lies behind the first of them",
-			"from", left.Offset, "position", st.Read.Recovered.Position)
 	}
 	p.tellLeft(left)
 	if st.Opened != nil && p.eng.noteProducers != nil {
@@ -262,7 +245,7 @@ func (p *Partition) stopped(ctx context.Context, step epoch.StopStep, st *epoch.
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.slog.Info("state", "from", epoch.StateStopping, "to", epoch.StateStopped,
-		"pair", step.Pair, "end", left.Offset, "sourceEnd", left.SourceEnd, "epoch", step.Book.Log.Shown(p.dst.epoch))
+		"pair", step.Pair, "transactions_left_out", len(left.Open), "transaction_in_part", left.Part, "end", left.Offset, "sourceEnd", left.SourceEnd, "epoch", step.Book.Log.Shown(p.dst.epoch))
 	p.errOp = ""
 	p.producers.Reset()
 	p.live.Forget(0)
@@ -276,8 +259,13 @@ func openingBatch(o epoch.Opening, gen int16, at time.Time) (protocol.Batch, err
 	if err != nil {
 		return nil, err
 	}
-	rec := []byte{0, 0, 0} // attributes, timestamp and offset delta
-	key := o.Key()
+	b := oneRecordBatch([]byte(o.Key()), value, at)
+	err = b.WriteStamp(protocol.Stamp{V: o.LMO, Flags: epoch.FlagHidden, Gen: max(gen, 0), Epoch: max(o.LME, 0)})
+	return b, err
+}
+
+func oneRecordBatch(key, value []byte, at time.Time) protocol.Batch {
+	rec := make([]byte, 3, len(key)+len(value)+24) // attributes, timestamp and offset delta
 	rec = append(binary.AppendVarint(rec, int64(len(key))), key...)
 	rec = append(binary.AppendVarint(rec, int64(len(value))), value...)
 	rec = append(rec, 0) // no headers
@@ -290,8 +278,7 @@ func openingBatch(o epoch.Opening, gen int16, at time.Time) (protocol.Batch, err
 	rb.Length = int32(49 + len(rb.Records))
 	b := protocol.Batch(rb.AppendTo(nil))
 	binary.BigEndian.PutUint32(b[17:], crc32.Checksum(b[21:], crc32.MakeTable(crc32.Castagnoli)))
-	err = b.WriteStamp(protocol.Stamp{V: o.LMO, Flags: epoch.FlagHidden, Gen: max(gen, 0), Epoch: max(o.LME, 0)})
-	return b, err
+	return b
 }
 
 // produceOne appends one batch with acks=all. Any error leaves open whether it

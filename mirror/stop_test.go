@@ -32,7 +32,7 @@ func (s *site) openings() (out []protocol.Batch) {
 	return out
 }
 
-// F10 and DESIGN §8: killed between any two steps of STOPPING, and with the
+// F10: killed between any two steps of STOPPING, and with the
 // source dead, the next owner ends it the same way.
 func TestStoppingSurvivesKills(t *testing.T) {
 	dead := errors.New("killed")
@@ -169,92 +169,6 @@ func TestH9StoppingEndsTransactions(t *testing.T) {
 	r := b.stopped()
 	require.Equal(t, 1, ended)
 	require.Equal(t, int64(2), r.Pairs[0].LMO)
-}
-
-// M11: a source transaction that is open at the end is left out.
-func TestM11HalfATransaction(t *testing.T) {
-	a, b := newSite(t, "A"), newSite(t, "B")
-	b.tuning.KeepBatches = true // joined, they would be refused together
-	a.phys.with("t", 0, func(l *fakeLog) {
-		l.append(rawBatch{base: 0, n: 2}.bytes())
-		l.append(rawBatch{base: 2, n: 3, pid: 7, txn: true}.bytes())
-		l.append(rawBatch{base: 6, n: 3, pid: 7, txn: true}.bytes()) // behind a hole: it is not merged with the first half
-		l.append(rawBatch{base: 9, n: 1, pid: 7, control: true}.bytes())
-	})
-	// The destination refuses the second half of the transaction.
-	b.tuning.KeepBatches = true
-	b.phys.hook(func(_ partKey, l *fakeLog, x protocol.Batch) (int16, bool) {
-		if s, _ := x.ReadStamp(); s.V == 6 {
-			return kerr.NotEnoughReplicas.Code, true
-		}
-		return 0, false
-	})
-	b.mirrors(a)
-	eventually(t, "half", func() bool { return b.dump() == "0(0) 1(0) 2(0) 3(0) 4(0)" })
-	b.want(epoch.StateStopped)
-	b.is(epoch.StateStopped)
-	require.Equal(t, int64(2), b.rec().Pairs[0].LMO)
-	require.Equal(t, "0(0) 1(0)", b.dump())
-	b.write(1)
-	require.Equal(t, "0(0) 1(0) 2(1)", b.dump())
-}
-
-// M11: LMO is a prefix of the source's log in which no transaction is half. Where
-// transactions overlap without a break there is none but in front of them all,
-// however many have ended: no other prefix keeps them whole, and what is no prefix
-// could not be aligned with. When they have ended, all of it is kept.
-func TestM11OverlapWithoutABreak(t *testing.T) {
-	const txns = 40
-	for _, ended := range []bool{false, true} {
-		t.Run(fmt.Sprintf("all ended: %v", ended), func(t *testing.T) {
-			a, b := newSite(t, "A"), newSite(t, "B")
-			b.tuning.KeepBatches = true
-			var last int64
-			a.phys.with("t", 0, func(l *fakeLog) {
-				l.append(rawBatch{base: 0, n: 2}.bytes())
-				for i := range int64(txns) { // each begins before the one in front of it ends
-					if i%2 == 0 {
-						l.append(rawBatch{base: l.end(), n: 1, pid: 7, txn: true}.bytes())
-					} else {
-						l.append(rawBatch{base: l.end(), n: 1, pid: 8, txn: true}.bytes())
-					}
-					if i > 0 {
-						l.append(rawBatch{base: l.end(), n: 1, pid: 8 - i%2, control: true}.bytes())
-					}
-				}
-				last = l.end()
-				if ended {
-					l.append(rawBatch{base: l.end(), n: 1, pid: 8, control: true}.bytes())
-				} else {
-					l.lso = l.end() - 2 // where the last one begins
-				}
-			})
-			b.mirrors(a)
-			whole := 2 + txns
-			if !ended {
-				whole--
-			}
-			eventually(t, "mirrored", func() bool { return len(strings.Fields(b.dump())) == whole })
-			if ended {
-				eventually(t, "the last marker", func() bool { return b.part().Tail().Position == last+1 })
-			}
-			r := b.stopped()
-			if ended {
-				require.Equal(t, last+1, r.Pairs[0].LMO)
-				require.Len(t, strings.Fields(b.dump()), whole)
-				return
-			}
-			require.Equal(t, int64(2), r.Pairs[0].LMO, "in front of the first")
-			require.Equal(t, int64(2), r.Left.Offset, "and it says so")
-			require.Equal(t, "0(0) 1(0)", b.dump())
-			b.write(1)
-			b.show()
-			a.endTxns = func() error { a.phys.with("t", 0, func(l *fakeLog) { l.lso = -1 }); return nil }
-			a.mirrors(b) // what A has of them is cut there too
-			a.shows("0(0) 1(0) 2(1)")
-			require.Equal(t, b.content(), a.content())
-		})
-	}
 }
 
 // M11: transactions that have ended are whole, though every batch was inside one
@@ -466,32 +380,6 @@ func TestF13RecoverGoesBack(t *testing.T) {
 		require.NotEqual(t, epoch.StateLogAlignment, r.State)
 	}
 	require.Zero(t, b.rec().Retries)
-}
-
-// M11, H1: on a compacted topic what is left out of a half mirrored transaction
-// must not lie behind what stays.
-func TestM11HalfATransactionCompacted(t *testing.T) {
-	a, b := newSite(t, "A"), newSite(t, "B")
-	b.compact, b.tuning.KeepBatches = true, true
-	a.phys.with("t", 0, func(l *fakeLog) {
-		l.append(rawBatch{base: 0, n: 2}.bytes())
-		l.append(rawBatch{base: 2, n: 3, pid: 7, txn: true}.bytes())
-		l.append(rawBatch{base: 5, n: 3, pid: 7, txn: true}.bytes())
-		l.append(rawBatch{base: 8, n: 1, pid: 7, control: true}.bytes())
-	})
-	b.phys.hook(func(_ partKey, _ *fakeLog, x protocol.Batch) (int16, bool) {
-		if s, _ := x.ReadStamp(); s.V == 5 {
-			return kerr.NotEnoughReplicas.Code, true
-		}
-		return 0, false
-	})
-	b.mirrors(a)
-	eventually(t, "half", func() bool { return b.dump() == "0(0) 1(0) 2(0) 3(0) 4(0)" })
-	b.want(epoch.StateStopped)
-	b.is(epoch.StateStopped)
-	require.Equal(t, "0(0) 1(0)", b.dump())
-	require.Equal(t, int64(2), b.rec().Pairs[0].LMO)
-	require.Empty(t, b.deadBehind())
 }
 
 // A transition whose ledger write landed although its answer was lost is acted

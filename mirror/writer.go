@@ -372,24 +372,3 @@ func (p *Partition) disconnected(broker int32) {
 		p.doubt("connection", regen{})
 	}
 }
-
-// kickWriter wakes the writer of a partition.
-func (e *Engine) kickWriter(p *Partition, broker int32) {
-	e.mu.Lock()
-	w := e.writers[laneKey{broker, int(p.partition) % e.Tuning.Lanes}]
-	e.mu.Unlock()
-	if w != nil {
-		w.wake.wake()
-	}
-}
-
-// kickFetcher wakes the fetchers of a source broker.
-func (e *Engine) kickFetcher(broker int32) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	for lane := range farLanes {
-		if f := e.fetchers[laneKey{broker, lane}]; f != nil {
-			f.wake.wake()
-		}
-	}
-}

@@ -128,6 +128,8 @@ type Pair struct {
 	Lineage string `json:"lineage"`
 	LME     int32  `json:"lme"` // last mirrored leader epoch, -1: nothing
 	LMO     int64  `json:"lmo"` // the position at stop, -1: nothing
+	// Unsettled is nil if every transaction below the LMO had ended there.
+	Unsettled *epoch.Unsettled `json:"unsettled,omitempty" since:"5"`
 }
 
 // Work is the log that the owner writes to: the shadow, when there is one.

@@ -1,0 +1,144 @@
+package window
+
+import (
+	"sort"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
+)
+
+// Entry is a piece of a window as it is stored in the spool (R4): the batches of
+// the source offsets [From, Next).
+type Entry struct {
+	Floor int64 `json:"floor"` // see [Start]
+	From  int64 `json:"from"`
+	Next  int64 `json:"next"`
+	Epoch int32 `json:"epoch"` // the leader epoch at From-1, or -1
+	// Whole is an offset below which every transaction has its marker below Next,
+	// or -1.
+	Whole   int64  `json:"whole"`
+	Batches []byte `json:"-"`
+}
+
+// Stretch says where an [Entry] is in the spool.
+type Stretch struct {
+	From, Next int64
+	At         int64 // its offset in the spool
+	total      int64 // the window's spooled bytes up to and with it
+	size       int
+}
+
+type loaded struct {
+	Stretch
+	data []byte
+}
+
+// Overdue reports whether the window has held a batch back in memory since before
+// a time.
+func (w *Window) Overdue(before time.Time) bool {
+	limit := w.Limit()
+	i := sort.Search(len(w.segments), func(i int) bool { return w.segments[i].next > limit })
+	return i < len(w.segments) && w.segments[i].began.Before(before)
+}
+
+// Spill returns a copy of the oldest batches in memory, or false if there are none.
+// They stay in memory until [Window.Spilled] is called.
+func (w *Window) Spill() (Entry, bool) {
+	if len(w.segments) == 0 {
+		return Entry{}, false
+	}
+	first := &w.segments[0]
+	e := Entry{Floor: first.from, From: first.from, Epoch: first.before, Whole: -1}
+	if len(w.spooled) == 0 {
+		e.Floor = min(e.Floor, w.start.Floor)
+	}
+	for i := range w.segments {
+		s := &w.segments[i]
+		if i > 0 && len(e.Batches)+len(s.data) > maxSegment {
+			break
+		}
+		e.Batches, e.Next, s.sealed = append(e.Batches, s.data...), s.next, true
+	}
+	if e.Next == w.end && w.Whole() {
+		e.Whole = max(w.Limit(), w.start.Offset)
+	}
+	return e, true
+}
+
+// Spilled takes in that the spool has an entry at an offset.
+func (w *Window) Spilled(e Entry, at int64) {
+	w.free(e.Next)
+	if e.Next <= w.start.Offset {
+		return
+	}
+	s := Stretch{From: e.From, Next: e.Next, At: at, size: len(e.Batches), total: int64(len(e.Batches))}
+	if n := len(w.spooled); n > 0 {
+		s.total += w.spooled[n-1].total
+	}
+	w.spooled = append(w.spooled, s)
+}
+
+// Spooled returns the offset of the window's oldest entry in the spool and the
+// size of all its entries. The size is 0 if it has none. It accepts nil.
+func (w *Window) Spooled() (oldest, size int64) {
+	if w == nil || len(w.spooled) == 0 {
+		return 0, 0
+	}
+	first, last := w.spooled[0], w.spooled[len(w.spooled)-1]
+	return first.At, last.total - first.total + int64(first.size)
+}
+
+// Load hands over the batches of a stretch that [Window.Read] asked for.
+func (w *Window) Load(s Stretch, batches []byte) { w.loaded = loaded{s, batches} }
+
+func (w *Window) stretchAt(offset int64) (Stretch, bool) {
+	i := sort.Search(len(w.spooled), func(i int) bool { return w.spooled[i].Next > offset })
+	if i == len(w.spooled) {
+		return Stretch{}, false
+	}
+	return w.spooled[i], true
+}
+
+// Replay makes a window from the entries that earlier owners left in the spool.
+// It keeps none of their batches in memory.
+type Replay struct {
+	Pool   *kconn.Pool
+	Budget *Budget
+	Start  Start // where the destination's log ends
+
+	w *Window
+}
+
+// Take takes the spool's next entry, and reports whether it is part of the window.
+//
+// Two logs with the same leader epoch at one offset are equal up to there. So an
+// entry counts if it joins the window or the destination's log by offset and epoch.
+func (r *Replay) Take(e Entry, at int64) bool {
+	epoch, end := e.Epoch, e.From
+	for b := range Batches(e.Batches) {
+		if end = b.NextOffset(); b.BaseOffset() < r.Start.Offset {
+			epoch = max(epoch, b.PartitionLeaderEpoch(), 0)
+		}
+	}
+	switch {
+	case end != e.Next:
+		return false
+	case r.w != nil && e.From == r.w.end && e.Epoch == r.w.epoch:
+	case e.Floor <= r.Start.Offset && r.Start.Offset < e.Next && epoch == r.Start.Epoch:
+		r.w = New(r.Pool, r.Budget, r.Start, false)
+	default:
+		return false
+	}
+	for b := range Batches(e.Batches) {
+		if b.NextOffset() > r.w.end {
+			r.w.note(b, false)
+		}
+	}
+	r.w.lastTxn.next = r.w.end
+	r.w.whole = r.w.whole || e.Whole >= r.Start.Offset
+	r.w.Spilled(e, at)
+	return true
+}
+
+// Window returns the result, which is nil if no entry joined the destination's log.
+func (r *Replay) Window() *Window { return r.w }

@@ -1,0 +1,129 @@
+package mirror
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"sort"
+	"time"
+)
+
+// Routing gives each partition to the fetcher and the writer of its two leaders.
+
+type laneKey struct {
+	broker int32
+	lane   int
+	// windows marks the fetchers of partitions with transactions. Their requests need
+	// another isolation level and another pace than those of the rest.
+	windows bool
+}
+
+// routeSoon routes once for the many calls that come together when thousands of
+// partitions are added or removed. mu is held.
+func (e *Engine) routeSoon() {
+	if e.routing {
+		return
+	}
+	e.routing = true
+	e.spawn(func(ctx context.Context) {
+		pause(ctx, 2*time.Millisecond)
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		e.routing = false
+		if ctx.Err() == nil {
+			e.route()
+		}
+	})
+}
+
+// route tells fetchers and writers which partitions are theirs. mu is held.
+func (e *Engine) route() {
+	fetch, write := map[laneKey][]*Partition{}, map[laneKey][]*Partition{}
+	from, to := map[int32]string{}, map[int32]string{} // addresses; the newest metadata's, where it has one
+	led := map[laneKey]int{}                           // by first lane
+	for _, p := range sortParts(slices.Collect(maps.Values(e.parts))) {
+		s, d := p.leaders()
+		if s.broker >= 0 {
+			first := laneKey{broker: s.broker, windows: p.windowed()}
+			k := first
+			if e.far[s.broker] {
+				k.lane = led[first] % farLanes
+			}
+			led[first]++
+			fetch[k] = append(fetch[k], p)
+			from[s.broker] = cmp.Or(e.source.Brokers[s.broker], s.addr)
+		}
+		if d.broker >= 0 {
+			k := laneKey{broker: d.broker, lane: int(p.partition) % e.Tuning.Lanes}
+			write[k] = append(write[k], p)
+			to[d.broker] = cmp.Or(e.dest.Brokers[d.broker], d.addr)
+		}
+	}
+	assign(e, e.fetchers, fetch, from, newFetcher)
+	e.share(led)
+	assign(e, e.writers, write, to, newWriter)
+}
+
+// worker is a fetcher or a writer.
+type worker interface {
+	comparable
+	run(ctx context.Context)
+	setParts(ps []*Partition)
+	retire()
+	address() string
+}
+
+// assign makes the workers fit to the partitions wanted of them. mu is held.
+func assign[W worker](e *Engine, have map[laneKey]W, want map[laneKey][]*Partition, addrs map[int32]string, start func(e *Engine, broker int32, addr string) W) {
+	var none W
+	for k, ps := range want {
+		w := have[k]
+		if addr := addrs[k.broker]; w == none || w.address() != addr {
+			if w != none {
+				w.retire()
+			}
+			w = start(e, k.broker, addr)
+			have[k] = w
+			e.spawn(w.run)
+		}
+		w.setParts(ps)
+	}
+	for k, w := range have {
+		if want[k] == nil {
+			w.retire()
+			delete(have, k)
+		}
+	}
+}
+
+func sortParts(ps []*Partition) []*Partition {
+	sort.Slice(ps, func(i, j int) bool {
+		if ps[i].topic != ps[j].topic {
+			return ps[i].topic < ps[j].topic
+		}
+		return ps[i].partition < ps[j].partition
+	})
+	return ps
+}
+
+// kickWriter wakes the writer of a partition.
+func (e *Engine) kickWriter(p *Partition, broker int32) {
+	e.mu.Lock()
+	w := e.writers[laneKey{broker: broker, lane: int(p.partition) % e.Tuning.Lanes}]
+	e.mu.Unlock()
+	if w != nil {
+		w.wake.wake()
+	}
+}
+
+// kickFetcher wakes the fetchers of a source broker.
+func (e *Engine) kickFetcher(broker int32) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for _, windows := range [...]bool{false, true} {
+		for k := (laneKey{broker: broker, windows: windows}); e.fetchers[k] != nil; k.lane++ {
+			e.fetchers[k].wake.wake()
+		}
+	}
+}

@@ -1,0 +1,319 @@
+package mirror
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// The spool is a topic on the destination that takes what a window can't keep in
+// memory, or has kept there for long (R4). Each record is one [window.Entry]: its
+// key is a spoolKey in JSON, and its value is the source's batches as they came.
+
+const (
+	spoolFormat = 1
+	// spoolWait bounds one request, because commands wait behind it.
+	spoolWait = 10 * time.Second
+	// spoolRest is the pause after a failure.
+	spoolRest = 5 * time.Second
+	// spoolTrimEvery is well above checkpointEvery, so that the spool still has the
+	// entry in which a new owner's position lies.
+	spoolTrimEvery = 30 * time.Second
+	// handOverWait is how long the spool may hold up a hand-over.
+	handOverWait = 2 * time.Second
+)
+
+type spoolKey struct {
+	V int `json:"v"`
+	// Lineage and Owner are the lineage and the state epoch of the writer's ledger record.
+	Lineage string `json:"lineage"`
+	Owner   int64  `json:"owner"`
+	window.Entry
+}
+
+// spoolState is what an owner knows of its partition of the spool.
+type spoolState struct {
+	start, end int64
+	unused     int64 // no window has needed an entry below it since trimAt was set
+	trimAt     time.Time
+	err        error // why the last write or trim failed
+	retryAt    time.Time
+}
+
+var errSpoolGone = errors.New("the spool no longer has the batches")
+
+// spoolErr says why the spool takes nothing now, or is nil. mu is held.
+func (p *Partition) spoolErr() error {
+	switch _, size := p.txns.window.Spooled(); {
+	case p.eng.spools == nil:
+		return errors.New("this engine has no spool")
+	case size >= p.eng.Tuning.SpoolMaxBytes:
+		return fmt.Errorf("the spool holds %d bytes of the partition, which is its limit: end the transaction on the source, or raise spool_max_bytes of the mirror", size)
+	}
+	return p.txns.spool.err
+}
+
+// spoolJob is what has to be done about the spool now, or nil. mu is held.
+func (p *Partition) spoolJob() func(context.Context) error {
+	t := &p.txns
+	if p.eng.spools == nil || t.window == nil && t.spool.start >= t.spool.end {
+		return nil
+	}
+	_, size := t.window.Spooled()
+	switch now := time.Now(); {
+	case now.Before(t.spool.retryAt):
+	case t.spool.start < p.spoolUnused() && now.After(t.spool.trimAt) && !p.shadowing():
+		return p.trimSpool // comes first, so that a spool which can't be trimmed doesn't grow
+	case t.window != nil && size < p.eng.Tuning.SpoolMaxBytes && (t.window.Full() || t.window.Overdue(now.Add(-p.eng.Tuning.spoolAfter))):
+		return func(ctx context.Context) error { p.spill(ctx); return nil }
+	}
+	if t.wanted != nil && p.phase == phaseRun {
+		return p.loadWanted
+	}
+	return nil
+}
+
+// spoolUnused is the offset in the spool below which the window needs nothing. mu
+// is held.
+func (p *Partition) spoolUnused() int64 {
+	if oldest, size := p.txns.window.Spooled(); size > 0 {
+		return oldest
+	}
+	return p.txns.spool.end
+}
+
+// spoolDone notes the outcome of a write or a trim. A failure doesn't stop the
+// mirror, which goes on as far as its memory reaches. mu is held.
+func (p *Partition) spoolDone(err error) {
+	s := &p.txns.spool
+	if err != nil {
+		if s.err == nil && !errors.Is(err, context.Canceled) {
+			p.slog.Warn("the spool can't be used: records behind an open transaction are kept in memory only", "err", err)
+		}
+		s.retryAt = time.Now().Add(spoolRest)
+	}
+	s.err = err
+}
+
+// withSpool lends f a connection to the leader of the partition's spool.
+func (p *Partition) withSpool(ctx context.Context, create bool, f func(ctx context.Context, c *kconn.Conn, l leader, topic string) error) error {
+	ctx, cancel := context.WithTimeout(ctx, spoolWait)
+	defer cancel()
+	topic := spoolTopic(p.topic)
+	for try := 0; ; try++ {
+		l, err := p.eng.spools.leader(ctx, p.topic, p.partition, create)
+		if err == nil {
+			err = p.eng.dst.long(ctx, l.addr, func(c *kconn.Conn) error { return f(ctx, c, l, topic) })
+		}
+		switch {
+		case err == nil:
+			return nil
+		case errors.Is(err, kerr.TopicAuthorizationFailed):
+			// Not wrapped: a missing right on the spool must not fail the partition.
+			return fmt.Errorf("the destination refuses Lockstep the topic %s: grant its user Create, Alter, Describe, Read, Write and Delete on topics with the prefix %s", topic, spoolTopicPrefix)
+		case !kerr.IsRetriable(err) || ctx.Err() != nil:
+			return fmt.Errorf("spool %s-%d: %w", topic, p.partition, err)
+		}
+		pause(ctx, backoff(try, tryMin, time.Second)) // the topic is new, or its leader moves
+	}
+}
+
+// spill moves the window's oldest batches to the spool, and reports whether it did.
+func (p *Partition) spill(ctx context.Context) bool {
+	p.mu.Lock()
+	w, ok := p.txns.window, false
+	var key spoolKey
+	if w != nil {
+		key = spoolKey{V: spoolFormat, Lineage: p.rec.Lineage, Owner: p.rec.StateEpoch}
+		key.Entry, ok = w.Spill()
+	}
+	p.mu.Unlock()
+	if !ok {
+		return false
+	}
+	var at int64
+	err := p.withSpool(ctx, true, func(ctx context.Context, c *kconn.Conn, l leader, topic string) error {
+		text, err := json.Marshal(key)
+		if err == nil {
+			at, err = produceOne(ctx, c, l, topic, p.partition, oneRecordBatch(text, key.Batches, time.Now()), spoolWait)
+		}
+		return err
+	})
+	defer p.kick()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.spoolDone(err); err != nil {
+		return false
+	}
+	if at < p.txns.spool.end { // the topic was created again
+		p.txns.spool = spoolState{}
+	}
+	p.txns.spool.end = at + 1
+	if p.txns.window == w {
+		w.Spilled(key.Entry, at)
+	}
+	return true
+}
+
+// handOverWindow leaves the window in the spool, because the next owner may find
+// the source gone. The partition's goroutine has ended.
+func (p *Partition) handOverWindow(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, handOverWait)
+	defer cancel()
+	p.mu.Lock()
+	if p.shadowing() {
+		p.unpark()
+	}
+	more := p.inHand() > p.tail.position && p.spoolErr() == nil
+	p.mu.Unlock()
+	for more {
+		more = p.spill(ctx)
+	}
+}
+
+// trimSpool deletes the entries that were unused already when it was called last.
+func (p *Partition) trimSpool(ctx context.Context) error {
+	p.mu.Lock()
+	s := &p.txns.spool
+	from, to := s.start, min(s.unused, p.spoolUnused())
+	if p.phase == phaseWatch {
+		to = s.end
+	}
+	p.mu.Unlock()
+	var err error
+	if to > from {
+		err = p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, _ leader, topic string) error {
+			return deleteRecords(ctx, c, topic, p.partition, to)
+		})
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if spoolGone(err) {
+		err = nil
+	}
+	if p.spoolDone(err); err == nil {
+		s.start, s.unused, s.trimAt = max(from, to), p.spoolUnused(), time.Now().Add(spoolTrimEvery)
+	}
+	return nil
+}
+
+func spoolGone(err error) bool {
+	return errors.Is(err, errSpoolGone) || errors.Is(err, kerr.OffsetOutOfRange)
+}
+
+// readSpool reads the entries at the offsets [from, to). It passes over records
+// that this release doesn't understand.
+func (p *Partition) readSpool(ctx context.Context, from, to int64, f func(key spoolKey, at int64)) error {
+	return p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, l leader, topic string) error {
+		return readBatches(ctx, c, l, topic, p.partition, from, to, func(b protocol.Batch) error {
+			from = b.NextOffset() // a second try goes on here
+			return protocol.Records(b, func(r protocol.RecordView) bool {
+				var key spoolKey
+				if json.Unmarshal(r.Key, &key) == nil && key.V == spoolFormat {
+					key.Batches = r.Value
+					f(key, b.BaseOffset())
+				}
+				return false
+			})
+		})
+	})
+}
+
+// load reads a stretch of a window back from the spool.
+func (p *Partition) load(ctx context.Context, w *window.Window, s window.Stretch) error {
+	var batches []byte
+	err := p.readSpool(ctx, s.At, s.At+1, func(key spoolKey, _ int64) {
+		if key.From == s.From && key.Next == s.Next {
+			batches = slices.Clone(key.Batches)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	if batches == nil {
+		return errSpoolGone
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	w.Load(s, batches)
+	return nil
+}
+
+// loadWanted reads the stretch that the queue waits for. If that fails and the
+// source answers, the records are fetched from there again.
+func (p *Partition) loadWanted(ctx context.Context) error {
+	p.mu.Lock()
+	w, s, src := p.txns.window, p.txns.wanted, p.src
+	p.mu.Unlock()
+	if s == nil {
+		return nil
+	}
+	err := p.load(ctx, w, *s)
+	if err != nil && !spoolGone(err) {
+		asking, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		if _, away := p.eng.ends.src.look(asking, src.addr, partKey{p.topic, p.partition}, src.epoch, tsLatest); away != nil {
+			return err
+		}
+	}
+	defer p.kick()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.txns.wanted = nil; err != nil {
+		p.spoolDone(err)
+		p.setWindow(nil)
+	}
+	return nil
+}
+
+// restoreWindow takes up what earlier owners left in the spool behind the end of
+// the destination's log.
+func (p *Partition) restoreWindow(ctx context.Context, rec *ledger.Record, at window.Start) error {
+	if p.eng.spools == nil {
+		return nil
+	}
+	var start, end int64
+	err := p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, l leader, topic string) (err error) {
+		if start, err = listOffset(ctx, c, topic, p.partition, l.epoch, tsEarliest); err == nil {
+			end, err = listOffset(ctx, c, topic, p.partition, l.epoch, tsLatest)
+		}
+		return err
+	})
+	const step = 32 // entries that are read within one spoolWait
+	replay, owner := window.Replay{Pool: p.eng.Source.Pool, Budget: &p.eng.Memory.windows, Start: at}, rec.CutAt
+	for from := start; from < end && err == nil; from += step {
+		err = p.readSpool(ctx, from, min(from+step, end), func(key spoolKey, at int64) {
+			// An entry from before a cut doesn't count, nor a former owner's late one.
+			if key.Lineage == rec.Lineage && key.Owner >= owner && replay.Take(key.Entry, at) {
+				owner = key.Owner
+				for b := range window.Batches(key.Batches) {
+					p.producers.Observe(b)
+				}
+			}
+		})
+	}
+	if errors.Is(err, errSpoolGone) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.txns.spool = spoolState{start: start, end: end}
+	if w := replay.Window(); w != nil {
+		p.slog.Info("took up the spool", "from", at.Offset, "to", w.End())
+		p.setWindow(w)
+	}
+	return nil
+}

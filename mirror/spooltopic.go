@@ -1,0 +1,116 @@
+package mirror
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"golang.org/x/sync/singleflight"
+)
+
+const spoolTopicPrefix = "__lockstep_spool"
+
+// spoolTopic is the name of a mirrored topic's spool. Partition n of the spool
+// serves partition n of the topic.
+func spoolTopic(topic string) string {
+	const longest = 249 // org.apache.kafka.common.internals.Topic
+	name := spoolTopicPrefix + "_" + topic
+	if len(name) > longest {
+		name = fmt.Sprintf("%s-%x", name[:longest-1-2*sha256.Size], sha256.Sum256([]byte(topic)))
+	}
+	return name
+}
+
+// spoolFinder finds the spools on the destination.
+type spoolFinder interface {
+	// leader returns the leader of a mirrored partition's spool. If there is no
+	// spool, it creates one or returns errSpoolGone.
+	leader(ctx context.Context, topic string, partition int32, create bool) (leader, error)
+}
+
+// spoolTopics is the spoolFinder of a real cluster. Partitions of a topic that ask
+// together share one request.
+type spoolTopics struct {
+	client *kgo.Client
+	asking singleflight.Group
+	known  sync.Map // mirrored topic to spoolLook
+}
+
+type spoolLook struct {
+	cluster *Cluster
+	at      time.Time
+}
+
+// spoolLookGood is how long a spool's metadata is used.
+const spoolLookGood = 500 * time.Millisecond
+
+func (s *spoolTopics) leader(ctx context.Context, topic string, partition int32, create bool) (leader, error) {
+	name := spoolTopic(topic)
+	if k, ok := s.known.Load(topic); ok && time.Since(k.(spoolLook).at) < spoolLookGood {
+		if l := k.(spoolLook).cluster.leader(name, partition); l.broker >= 0 {
+			return l, nil
+		}
+	}
+	found, err, _ := s.asking.Do(topic, func() (any, error) { return metadata(ctx, s.client, []string{name}) })
+	if err != nil {
+		return leader{}, err
+	}
+	c := found.(*Cluster)
+	switch l, unsure := c.leader(name, partition), c.Unsure[name]; {
+	case l.broker >= 0:
+		s.known.Store(topic, spoolLook{c, time.Now()})
+		return l, nil
+	case l.known:
+		return l, kerr.LeaderNotAvailable
+	case !create && (unsure == nil || errors.Is(unsure, kerr.TopicAuthorizationFailed)):
+		return l, errSpoolGone // a user that may not describe it has never written one
+	case unsure != nil:
+		return l, unsure
+	}
+	_, err, _ = s.asking.Do("create "+topic, func() (any, error) { return nil, s.create(ctx, topic, c.Topics[name] != nil) })
+	if err == nil {
+		err = kerr.LeaderNotAvailable // the caller asks again
+	}
+	return leader{}, err
+}
+
+// create gives a topic's spool as many partitions and replicas as the topic has.
+func (s *spoolTopics) create(ctx context.Context, topic string, exists bool) error {
+	m, err := askMetadata(ctx, s.client, []string{topic})
+	if err != nil {
+		return err
+	}
+	if len(m.Topics) != 1 || len(m.Topics[0].Partitions) == 0 {
+		return errNoTopic
+	}
+	admin, name, parts := kadm.NewClient(s.client), spoolTopic(topic), m.Topics[0].Partitions
+	if exists {
+		grown, err := admin.UpdatePartitions(ctx, len(parts), name)
+		if err != nil || errors.Is(grown.Error(), kerr.InvalidPartitions) { // another instance was first
+			return err
+		}
+		return grown.Error()
+	}
+	// An entry is as large as the source's largest batch. Hosted clusters allow less.
+	for _, largest := range []int{100 << 20, 8 << 20} {
+		_, err = admin.CreateTopic(ctx, int32(len(parts)), int16(len(parts[0].Replicas)), map[string]*string{
+			"cleanup.policy": new("delete"), "retention.ms": new("-1"), "retention.bytes": new("-1"), "compression.type": new("producer"),
+			"segment.bytes": new(strconv.Itoa(128 << 20)), "max.message.bytes": new(strconv.Itoa(largest)),
+			"min.insync.replicas": new(strconv.Itoa(len(parts[0].Replicas)/3 + 1)),
+		}, name)
+		if !errors.Is(err, kerr.PolicyViolation) && !errors.Is(err, kerr.InvalidConfig) {
+			break
+		}
+	}
+	if errors.Is(err, kerr.TopicAlreadyExists) {
+		return nil
+	}
+	return err
+}

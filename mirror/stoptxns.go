@@ -1,0 +1,236 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// STOPPING appends what has committed in the window and leaves out the open
+// transactions (R5). It writes a generation that no span names yet, so readers see
+// all of it with the ledger write that says STOPPED, or nothing after a crash.
+
+// stopWindow appends the window and extends st.Read by it. If it fails, the log
+// has to be read again.
+func (p *Partition) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.Record, dst leader) error {
+	read := *st.Read
+	st.Read, read.WindowDone = nil, true
+	from := max(read.Recovered.Position, rec.Log.Start)
+	w, err := p.windowAt(ctx, rec, window.Start{Offset: from, Floor: from, Epoch: rec.Log.Chain.Truncate(from).Newest()})
+	if err != nil {
+		return p.spoolBlocks(err)
+	}
+	if w == nil {
+		st.Read = &read
+		return nil
+	}
+	// The span can't open behind a local transaction (H9), and each further try
+	// would append the window again.
+	stable, err := p.eng.ends.dst.stable(ctx, dst.addr, partKey{p.topic, p.partition}, dst.epoch)
+	if err != nil {
+		return err
+	}
+	if stable < read.PEnd {
+		return p.endLocalTxns(ctx)
+	}
+	p.mu.Lock()
+	x := &windowCopy{p: p, w: w, dst: dst, open: w.Open(), end: w.End(), at: read.PEnd, merges: p.merges() && !p.unmerged}
+	whole := w.Whole()
+	p.mu.Unlock()
+	if x.end > from {
+		if err := x.begin(ctx, rec, &read, from); err != nil {
+			return err
+		}
+		switch err := x.run(ctx); {
+		case err == nil:
+		case spoolGone(err), unwritable(err):
+			return p.windowFailed(x, err)
+		default:
+			return err
+		}
+		read.Log, read.PEnd, read.Recovered.Position = x.log, x.at, x.end
+	}
+	read.LeftOut, read.Recovered.Open = x.open, read.Recovered.Open && !whole
+	st.Read = &read
+	return nil
+}
+
+// windowAt returns the window that goes on at the end of the log, from memory or
+// from the spool, or nil.
+func (p *Partition) windowAt(ctx context.Context, rec *ledger.Record, at window.Start) (*window.Window, error) {
+	p.mu.Lock()
+	if !p.txns.window.Covers(at.Offset) {
+		p.setWindow(nil)
+	}
+	w, givenUp := p.txns.window, p.txns.givenUp
+	p.mu.Unlock()
+	if w != nil || givenUp {
+		return w, nil
+	}
+	err := p.restoreWindow(ctx, rec, at)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.txns.window, err
+}
+
+func (p *Partition) spoolBlocks(err error) error {
+	return fmt.Errorf("the stop waits for committed records that may be in the spool (to stop without them, delete the topic %s on the destination): %w", spoolTopic(p.topic), err)
+}
+
+// unwritable reports whether a batch can't be appended however often it is tried.
+func unwritable(err error) bool {
+	var f *failure
+	return errors.As(err, &f) && (f.reason == reasonRejected || f.reason == reasonSourceData)
+}
+
+// windowFailed decides how the stop goes on after an error that won't pass: with
+// the batches one by one, or else without the window. A failover must stay
+// possible, and its report counts the window as missing.
+func (p *Partition) windowFailed(x *windowCopy, err error) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if x.merges && !spoolGone(err) {
+		p.unmerged = true
+		return nil
+	}
+	p.slog.Error("records that were fetched can't be appended, and the partition stops without them", "from", x.log.Open().VStart, "to", x.end, "err", err)
+	p.setWindow(nil)
+	p.txns.givenUp = true
+	return nil
+}
+
+// windowCopy appends one window.
+type windowCopy struct {
+	p      *Partition
+	w      *window.Window
+	dst    leader
+	open   []epoch.Txn // left out
+	end    int64       // of the window
+	merges bool
+
+	log      *epoch.Log // as it will be, with the window in its open span
+	at       int64      // the physical end
+	walk     walkState
+	gathered mergeRun
+	recoder  *protocol.Recoder
+}
+
+// begin reserves a generation in the ledger, so that no later try takes this one's
+// batches for its own.
+func (x *windowCopy) begin(ctx context.Context, rec *ledger.Record, read *epoch.StopReading, from int64) error {
+	gen, err := rec.Log.NextGeneration(nil)
+	if err == nil {
+		x.log, err = rec.Log.Cut(from, read.PEnd, read.PEpoch, gen)
+	}
+	if err != nil {
+		return fail(reasonLedger, "%w", err)
+	}
+	// The span begins lower where it replaces an empty one; the epochs of the markers
+	// in between still count.
+	x.log.Chain = rec.Log.Chain.Truncate(from)
+	vStart := x.log.Open().VStart
+	x.walk = walkState{position: from, floor: max(vStart, read.Recovered.VEnd), epoch: x.log.Chain.Newest()}
+	x.gathered.chainEnd, x.recoder = vStart, protocol.NewRecoder(protocol.DefaultMaxOut)
+	x.p.waitFor(ctx, []string{"the records that were committed behind open transactions to be appended"}, 0)
+	return x.p.put(ctx, func(r *ledger.Record) { r.Log.LastGen = gen })
+}
+
+func (x *windowCopy) run(ctx context.Context) error {
+	var records []byte
+	for x.walk.position < x.end {
+		x.p.mu.Lock()
+		batches, _, missing := x.w.Read(x.walk.position, x.end, 2*mergeMax)
+		records = joinBatches(records[:0], batches)
+		x.p.mu.Unlock()
+		if missing != nil {
+			if err := x.p.load(ctx, x.w, *missing); err != nil {
+				return x.p.spoolBlocks(err)
+			}
+			continue
+		}
+		var chunks []chunk
+		if stop := walkRecords(&x.walk, -1, records, nil, func(c chunk) { chunks = append(chunks, c) }); stop.kind != stopNone || len(chunks) == 0 {
+			return fail(reasonSourceData, "the fetched batches don't join the log at offset %d", x.walk.position)
+		}
+		for _, c := range chunks {
+			if err := x.gather(ctx, c); err != nil {
+				return err
+			}
+		}
+		if err := x.flush(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// gather joins small batches, also across markers: every batch costs a round trip
+// while clients wait for the failover.
+func (x *windowCopy) gather(ctx context.Context, c chunk) error {
+	if c.epoch != x.log.Chain.Newest() {
+		x.log = x.log.WithEpoch(c.epoch, c.base)
+	}
+	if c.batch == nil {
+		// A failback may cut where a transaction that is left out begins.
+		if slices.ContainsFunc(x.open, func(t epoch.Txn) bool { return c.base <= t.First && t.First < c.next }) {
+			return x.flush(ctx)
+		}
+		return nil
+	}
+	c.stamp.Flags &^= epoch.FlagOpen // the span is shown whole or not at all
+	r, alone := &x.gathered, !x.merges || !small(c)
+	joins, sparse := r.joins(c, true)
+	if alone || !joins {
+		if err := x.flush(ctx); err != nil {
+			return err
+		}
+		sparse = holed(c)
+	}
+	if r.add(c, sparse); alone {
+		return x.flush(ctx)
+	}
+	return nil
+}
+
+// flush appends what is gathered as one batch.
+func (x *windowCopy) flush(ctx context.Context) error {
+	if len(x.gathered.list) == 0 {
+		return nil
+	}
+	c, parts := x.gathered.take()
+	c.stamp.Gen, c.stamp.Hole = x.log.Open().Gen, x.gathered.hole(c.base, c.count)
+	raw, err := c.batch, error(nil)
+	if c.slow || parts != nil {
+		raw, err = recode(x.recoder, c.batch, parts, c.stamp)
+	} else {
+		err = raw.WriteStamp(c.stamp)
+	}
+	if err != nil {
+		return fail(reasonSourceData, "the source's batch at offset %d can't be stamped: %w", c.base, err)
+	}
+	p := x.p
+	var base int64
+	err = p.eng.dst.with(ctx, x.dst.addr, func(conn *kconn.Conn) (err error) {
+		base, err = produceOne(ctx, conn, x.dst, p.topic, p.partition, raw, p.eng.Tuning.ProduceTimeout)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	// Whatever else lands in between is dead, which only a cleaner minds (H1).
+	if base < x.at || base > x.at && p.compacted {
+		return fmt.Errorf("a batch was appended at offset %d, not %d: another writer is at work, or the destination lost its end", base, x.at)
+	}
+	x.at = base + c.count
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.lastTS = c.maxTS
+	return nil
+}

@@ -1,0 +1,190 @@
+package mirror
+
+import (
+	"context"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// A partition without transactions queues the batches of an answer where they lie.
+// From the first transaction on, answers go into a [window.Window] instead, and the
+// queue is filled from there.
+
+// txnState is what a partition keeps for the source's transactions. Partition.mu
+// guards it.
+type txnState struct {
+	window *window.Window // nil while the source has no transactions
+	// parked is the window at the end of the log that is shown while a shadow is
+	// built. A stop gives the shadow up and goes on there.
+	parked *window.Window
+	wanted *window.Stretch // the queue waits for it to be read from the spool
+	spool  spoolState
+	// givenUp says that this stop could not append the window and goes on without it.
+	givenUp bool
+}
+
+// windowIdle is how long after the last transaction a partition does without its
+// window again.
+const windowIdle = 30 * time.Second
+
+// inHand is the source offset below which a stop would keep everything that has
+// committed, without asking the source. mu is held.
+func (p *Partition) inHand() int64 {
+	if w := p.txns.window; w.Covers(p.tail.position) {
+		return w.End()
+	}
+	return p.tail.position
+}
+
+// setWindow replaces the window. mu is held.
+func (p *Partition) setWindow(w *window.Window) {
+	p.txns.window.Close()
+	p.txns.window, p.txns.wanted = w, nil
+	p.token++ // a fetch that is under way asked at the old one's end
+}
+
+// dropWindows forgets all that was fetched beyond the queue. mu is held.
+func (p *Partition) dropWindows() {
+	p.unpark()
+	p.txns.givenUp, p.txns.spool.trimAt = false, time.Time{}
+	p.setWindow(nil)
+}
+
+// park sets the window aside when a shadow begins. mu is held.
+func (p *Partition) park() {
+	p.txns.window, p.txns.parked = p.txns.parked, p.txns.window
+	p.setWindow(nil)
+}
+
+// unpark drops a shadow's window and takes up the parked one. mu is held.
+func (p *Partition) unpark() {
+	p.setWindow(p.txns.parked)
+	p.txns.parked = nil
+}
+
+// runningWindow is the window that the queue goes on with, or nil. mu is held, and
+// the partition runs.
+func (p *Partition) runningWindow() *window.Window {
+	if p.txns.parked != nil && !p.shadowing() {
+		p.txns.parked.Close()
+		p.txns.parked = nil
+	}
+	switch w := p.txns.window; {
+	case w == nil:
+	case !w.Covers(p.walk.position): // the destination lost records in front of it
+		p.setWindow(nil)
+	default:
+		w.Trim(window.Start{Offset: p.tail.position, Floor: p.tail.vEnd, Epoch: p.tail.epoch})
+	}
+	return p.txns.window
+}
+
+// windowed reports whether the partition has a window.
+func (p *Partition) windowed() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.txns.window != nil
+}
+
+// hasTxns reports whether a READ_COMMITTED answer shows a transaction: among its
+// batches, or open right behind them.
+func hasTxns(a *kmsg.FetchResponseTopicPartition, offset int64) bool {
+	for b := range window.Batches(a.RecordBatches) {
+		if b.IsTransactional() {
+			return true
+		}
+		offset = b.NextOffset()
+	}
+	return a.LastStableOffset >= 0 && a.LastStableOffset <= offset && a.LastStableOffset < a.HighWatermark
+}
+
+// intoWindow takes an answer into the window, which it begins if there is none. It
+// returns why the answer's batches ended early. mu is held.
+func (p *Partition) intoWindow(spec fetchSpec, a *kmsg.FetchResponseTopicPartition) walkStop {
+	if p.txns.window == nil {
+		start := window.Start{Offset: p.walk.position, Floor: p.walk.floor, Epoch: p.walk.epoch}
+		p.setWindow(window.New(p.eng.Source.Pool, &p.eng.Memory.windows, start, !p.walk.open.any(start.Offset)))
+	}
+	w, now := p.txns.window, p.stats.lastFetch
+	checked := walkState{position: w.End(), epoch: w.Epoch(), producers: &p.producers}
+	stop := walkRecords(&checked, spec.current, a.RecordBatches, nil, func(chunk) {})
+	ok := w.Add(window.Answer{
+		Records: a.RecordBatches, End: checked.position, Committed: !spec.uncommitted, Aborted: a.AbortedTransactions,
+		Stable: p.stats.sourceEnd, High: a.HighWatermark,
+	}, now)
+	if err := p.spoolErr(); ok && err != nil && w.Full() {
+		ok = w.Force()
+		p.errOp = "a failover now would lose what was committed behind an open transaction: " + err.Error()
+	}
+	if !ok {
+		p.slog.Info("a transaction has ended and its marker is not in hand: its records are fetched again", "from", p.walk.position, "to", w.End())
+		p.setWindow(nil)
+		return walkStop{}
+	}
+	p.queueReleased()
+	if p.walk.position == w.End() && w.Idle(now.Add(-windowIdle)) {
+		p.setWindow(nil)
+	}
+	return stop
+}
+
+// queueReleased queues what the window has released, as far as the queue has room. mu is
+// held, and the partition runs.
+func (p *Partition) queueReleased() {
+	room := int(p.eng.Tuning.FetchPartitionMaxBytes)
+	for w := p.runningWindow(); w != nil && p.queued < room && len(p.queue) < maxQueue; {
+		if p.drain || p.todo.ask != nil || p.todo.err != nil || p.shadowing() && !p.prepared() || p.queued > 0 && p.eng.Memory.exhausted() {
+			return
+		}
+		batches, size, missing := w.Read(p.walk.position, w.Limit(), room)
+		if missing != nil && p.txns.wanted == nil {
+			p.txns.wanted = missing
+			p.wake.wake()
+		}
+		if size == 0 {
+			return
+		}
+		// The queue stamps batches in place, and the window needs them as they were
+		// until their copies are confirmed.
+		buf := p.eng.Memory.take(p.eng.Source.Pool, size)
+		stop := p.queueRecords(joinBatches(buf.Empty(), batches), nil, -1, nil, buf)
+		buf.Release()
+		if stop.kind != stopNone {
+			p.setWindow(nil)
+			p.walkEnded(stop)
+			return
+		}
+	}
+}
+
+func joinBatches(to []byte, batches []protocol.Batch) []byte {
+	for _, b := range batches {
+		to = append(to, b...)
+	}
+	return to
+}
+
+// checkWindowEnd drops the window if the source no longer has its end. Fetch tells
+// that by itself from version 12 on.
+func (p *Partition) checkWindowEnd(ctx context.Context, c *kconn.Conn, src leader) error {
+	p.mu.Lock()
+	w := p.txns.window
+	if w == nil || w.Epoch() < 0 {
+		p.mu.Unlock()
+		return nil
+	}
+	last, end := w.Epoch(), w.End()
+	p.mu.Unlock()
+	known, reaches, err := endOfEpoch(ctx, c, p.topic, p.partition, src.epoch, last)
+	if err == nil && (known != last || reaches < end) {
+		p.mu.Lock()
+		p.setWindow(nil)
+		p.mu.Unlock()
+	}
+	return err
+}
