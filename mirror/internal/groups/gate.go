@@ -1,6 +1,7 @@
 package groups
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"math"
@@ -14,9 +15,9 @@ import (
 // mirror has passed the high watermark that the source had after they were read
 // (R9).
 //
-// One partition must not freeze all groups for hours, though. A paused one is
-// excused at once and a stalled one after stallLimit, as is one in its first
-// copy. Each stays excused until it has caught up, and status names it.
+// One partition must not freeze all groups for hours, though. One that is paused
+// or in its first copy is excused at once, and a stuck one after a time. Each
+// stays excused until it has caught up, and status names it.
 
 // Motion says whether a partition can be expected to catch up.
 type Motion uint8
@@ -46,6 +47,8 @@ type Reach struct {
 const (
 	// stallLimit outlasts a leader election and the first retries of a failure.
 	stallLimit = 30 * time.Second
+	// stuckLimit applies to a partition that makes no progress and reports no failure.
+	stuckLimit = 5 * time.Minute
 	// markerWait separates a read from the question for the ends. A transaction's
 	// markers reach the offsets topic and the output at about the same time, but in
 	// no fixed order.
@@ -91,7 +94,33 @@ func (n needs) check(reach map[Key]Reach) (worst Motion) {
 type standing struct {
 	excused bool
 	target  int64 // the end at which the excuse runs out, or unknownEnd
-	stalled time.Time
+
+	inHand int64
+	stuck  time.Time // since when it is behind without progress, or zero
+	failed bool      // it was stalled or had no leader during that time
+}
+
+// givenUp reports whether the partition has been stuck for too long.
+func (st *standing) givenUp(now time.Time) bool {
+	return !st.stuck.IsZero() && (now.Sub(st.stuck) >= stuckLimit || st.failed && now.Sub(st.stuck) >= stallLimit)
+}
+
+// track notes a partition's progress towards the source's end. A retry that fails
+// again is no progress.
+func (st *standing) track(r Reach, end int64, now time.Time) {
+	if r.InHand != st.inHand || r.InHand >= end {
+		st.inHand, st.stuck, st.failed = r.InHand, time.Time{}, false
+	}
+	if r.InHand < end && r.Motion < Ending {
+		st.stuck = cmp.Or(st.stuck, now)
+		st.failed = st.failed || r.Motion == Stalled || end == unknownEnd
+	}
+	if st.givenUp(now) {
+		st.excused, st.target = true, unknownEnd
+	} else if st.excused && r.Motion == Moving {
+		st.target = min(st.target, end)
+		st.excused = r.InHand < st.target
+	}
 }
 
 // gate holds offsets back until their output is here.
@@ -144,12 +173,7 @@ func (t *gate) observe(reach map[Key]Reach, now time.Time) (recovering bool) {
 			st = &standing{excused: !first || r.Stored < 0, target: unknownEnd}
 			t.standings[k] = st
 		}
-		if _, told := t.ends[k]; r.Motion != Stalled && (told || t.ends == nil) {
-			st.stalled = time.Time{}
-		} else if st.stalled.IsZero() {
-			st.stalled = now
-		}
-		if r.Motion == Resting || r.Motion == Ended || !st.stalled.IsZero() && now.Sub(st.stalled) >= stallLimit {
+		if r.Motion == Resting || r.Motion == Ended {
 			st.excused, st.target = true, unknownEnd
 		}
 		recovering = recovering || st.excused && r.Motion == Moving
@@ -178,17 +202,13 @@ func (s *Sync) askEnds(ctx context.Context, reach map[Key]Reach, x pass) {
 	need := needs{}
 	for _, k := range keys {
 		r, st, end := reach[k], t.standings[k], int64(unknownEnd)
-		e, told := ends[k]
-		if told {
+		if e, told := ends[k]; told {
 			end = e.offset
 		}
-		if st.excused && r.Motion == Moving {
-			st.target = min(st.target, end)
-			st.excused = r.InHand < st.target
-		}
+		st.track(r, end, s.now())
 		switch {
 		case r.InHand >= end:
-		case st.excused && (r.Stop == 0 || r.Motion == Stalled || !told && s.now().Sub(st.stalled) >= stallLimit):
+		case st.excused && (r.Stop == 0 || st.givenUp(s.now())):
 			t.passedOver = append(t.passedOver, k)
 		default:
 			need[k] = end
@@ -203,6 +223,11 @@ func (s *Sync) askEnds(ctx context.Context, reach map[Key]Reach, x pass) {
 // little for a new round, and asks the source nothing unless it answers.
 func (s *Sync) release(ctx context.Context, x pass, answers bool, wait time.Duration) {
 	t, now := &s.gate, s.now()
+	if !answers { // the backlog after an outage must hold groups, so the outage excuses nothing
+		for _, st := range t.standings {
+			st.stuck, st.failed = time.Time{}, false
+		}
+	}
 	if len(t.rounds) == 0 {
 		if now.Sub(t.observed) >= retryPause {
 			if reach := s.reach(); t.observe(reach, now) && answers && s.busy.Load() {

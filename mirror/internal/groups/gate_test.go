@@ -45,10 +45,10 @@ func TestR9OffsetsWaitForOutput(t *testing.T) {
 	for i := range int64(6) {
 		r.process(20 + i)
 	}
-	r.after(time.Hour, 10)
+	r.after(time.Minute, 10)
 	require.Len(t, r.s.gate.rounds, maxRounds)
 	require.Equal(t, OutputBehind, r.state("g", "in", 0).Reason)
-	require.Contains(t, r.warnings, `waited 1h0m0s for partitions "out-0"`)
+	require.Contains(t, r.warnings, `waited 1m0s for partitions "out-0"`)
 	for _, step := range [][2]int64{{1, 20}, {2, 21}, {5, 22}, {6, 25}} {
 		r.reach[output] = Reach{InHand: step[0], Mine: true}
 		r.after(time.Second, step[1])
@@ -73,7 +73,14 @@ func TestR9PausedAndFailedPartitions(t *testing.T) {
 	r.reach[output] = Reach{InHand: 2, Motion: Stalled}
 	r.process(40)
 	r.after(stallLimit-time.Second, 30)
+	r.reach[output] = Reach{InHand: 2} // a retry without progress
 	r.after(time.Second, 40)
+
+	r.reach[output] = Reach{InHand: 3}
+	r.after(time.Second, 40)
+	r.process(50)
+	r.after(stuckLimit-time.Second, 40)
+	r.after(time.Second, 50)
 }
 
 func TestR9DeadSourceExcusesNothing(t *testing.T) {
