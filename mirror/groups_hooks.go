@@ -40,7 +40,7 @@ func (w writtenAnew) rebuild() groups.Rebuild {
 	return groups.Rebuild{Done: w.done, Gen: w.gen, At: w.at}
 }
 
-// groupSyncOf makes the sync of a source's groups; nil: it is off.
+// groupSyncOf sets up the sync of a source's groups, unless it is off.
 func (m *Manager) groupSyncOf(s *source) error {
 	if s.o.Groups == nil {
 		return nil
@@ -90,9 +90,9 @@ func (m *Manager) groupSyncOf(s *source) error {
 	return nil
 }
 
-// lastGroups syncs the groups' offsets once more before the partition is STOPPED
-// with l. It says whether to go on: after a sync the log is looked at again, as
-// that may have taken a while. What can't be done in time is let be.
+// lastGroups syncs the groups once more before the partition is STOPPED with l. It
+// returns false after a sync, which takes time, so that the caller looks at the log
+// again. A failed sync does not hold up the stop.
 func (p *Partition) lastGroups(ctx context.Context, st *epoch.Stop, l *epoch.Log) bool {
 	if p.eng.LastGroups == nil || p.groupsDone != nil && p.groupsDone.Opened == st.Opened || l.Open() == nil {
 		return true
@@ -111,8 +111,8 @@ func (p *Partition) lastGroups(ctx context.Context, st *epoch.Stop, l *epoch.Log
 	return false
 }
 
-// groupBounds are the partition's bounds for group offsets as they are known
-// right now, to its owner; or why there are none.
+// groupBounds returns the partition's bounds for group offsets, and the reason if
+// they are not synced now.
 func (p *Partition) groupBounds() (groups.Bounds, groups.Reason) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -156,8 +156,7 @@ func (s *Sync) decideEntry(g *group, e *entry, force bool) Decision {
 	return d
 }
 
-// inStep notes that what stands on the destination is what the source's commit
-// comes to.
+// inStep notes that the destination's commit matches the source's.
 func (e *entry) inStep(now time.Time, dst Offset) {
 	e.dst, e.ours, e.text = dst, true, nil
 	e.last = syncedOffset{e.src, dst}
@@ -168,7 +167,7 @@ func (e *entry) inStep(now time.Time, dst Offset) {
 	e.mark(Synced, now)
 }
 
-// commit writes what was decided, of what may still be written.
+// commit writes a job's offsets of the partitions that this instance still owns.
 func (s *Sync) commit(ctx context.Context, j job) {
 	var list []groupCommit
 	var places []int

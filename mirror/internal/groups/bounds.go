@@ -76,7 +76,7 @@ func (p *Part) Look(b Bounds, why Reason, cycle int32) {
 	p.seen, p.end = b.Log, b.Position
 }
 
-// Cut is the lowest cut that a group has not been looked at since, -1: none.
+// Cut returns the lowest cut found after the cycle looked that can affect dst, or -1.
 func (p *Part) Cut(looked int32, dst Offset) int64 {
 	cut := int64(-1)
 	for _, c := range p.cuts {

@@ -38,8 +38,8 @@ var reasonWords = [reasonEnd]string{
 
 func (r Reason) String() string { return reasonWords[r] }
 
-// Offset is a committed offset; offset -1: there is none, epoch -1: it
-// carries none.
+// Offset is a committed offset. At is -1 if there is none, and Epoch is -1 if the
+// commit carries none.
 type Offset struct {
 	At    int64
 	Epoch int32
@@ -65,17 +65,17 @@ type Bounds struct {
 // mirrored again at the same offsets, so groups inside it keep theirs (R7).
 type Refill struct{ From, To int64 }
 
-// Rebuild is the newest switch to a log that was written anew (H15): what was
-// shown below at stayed, and gen was its open generation then.
+// Rebuild is the newest switch to a rebuilt log (H15). Offsets below At kept their
+// records, and Gen was the open generation then.
 type Rebuild struct {
 	Done bool
 	Gen  int16
 	At   int64
 }
 
-// nativeCutOf finds where the newest closed native span was cut below its end,
-// and up to where it had reached: known from the ledger alone, as virtual and
-// physical offsets differ by a constant there. -1: it wasn't cut.
+// nativeCutOf returns where the newest closed native span was cut and where it had
+// ended, or -1 if it was not cut. The ledger is enough to tell, because virtual and
+// physical offsets differ by a constant in such a span.
 func nativeCutOf(l *epoch.Log) (cut, upTo int64) {
 	for i := len(l.Spans) - 2; i >= 0; i-- {
 		if s, next := &l.Spans[i], &l.Spans[i+1]; s.Kind == epoch.Native {
@@ -88,9 +88,8 @@ func nativeCutOf(l *epoch.Log) (cut, upTo int64) {
 	return -1, -1
 }
 
-// cutSince is the lowest offset at which the log was cut below end, where it
-// ended at the time of old; -1: it wasn't. The spans of a log that was written
-// anew are no cuts.
+// cutSince returns the lowest cut of a log since it was old and ended at end, or -1.
+// The spans of a rebuilt log do not count as cuts.
 func cutSince(old, now *epoch.Log, end int64, anew Rebuild) int64 {
 	cut := int64(-1)
 	if old == nil || old == now {
@@ -170,15 +169,14 @@ type Decision struct {
 	Reason Reason
 }
 
-// synced is what this process has committed, or found in step, the last time:
-// the source's commit then, and what stands on the destination for it.
+// syncedOffset is the source's commit and the destination's when this process last
+// had them in step.
 type syncedOffset struct{ src, dst Offset }
 
-// Decide decides about one group's offset of one partition:
-// the source's commit src, the destination's dst, what was synced before (nil:
-// not known), the partition's bounds, and the lowest cut since the group was
-// looked at (-1: none). It never moves a commit back but above a cut, or when
-// the source's own commit went back and the destination's is ours.
+// Decide says what to commit, given the source's commit, the destination's, the last
+// sync (or nil) and the lowest cut since the group was compared (or -1). It lowers
+// a commit only if that stands above a cut, or if this process wrote it and the
+// source's has gone back.
 func Decide(src, dst Offset, last *syncedOffset, b *Bounds, cut int64) Decision {
 	switch {
 	case src.At == -1:

@@ -61,8 +61,8 @@ type listedGroup struct {
 	share  bool
 }
 
-// list are the groups of all brokers that answer; missing says why some may be
-// missing, nil: none is. err: no broker answered.
+// list returns the groups of the brokers that answer. It sets missing if some broker
+// did not answer, and err if none did.
 func (c *cluster) list(ctx context.Context, limit time.Duration) (groups map[string]listedGroup, missing, err error) {
 	groups = map[string]listedGroup{}
 	ctx, cancel := context.WithTimeout(ctx, limit)
@@ -281,8 +281,8 @@ type groupCommit struct {
 	meta *string
 }
 
-// commit commits a group's offsets as nobody's member, which brokers allow for
-// groups without members only. It gives one error for each, nil: committed.
+// commit commits offsets without a member id, which brokers allow only for a group
+// without members. It returns one error or nil for each offset.
 func (c *cluster) commit(ctx context.Context, group string, list []groupCommit) []error {
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group, req.Generation = group, -1
@@ -317,10 +317,9 @@ func (c *cluster) commit(ctx context.Context, group string, list []groupCommit) 
 	})
 }
 
-// change has a group's coordinator change the offsets in list. send asks it and
-// tells the outcome of each partition (tell says whether it is in list), or gives
-// an error that is of all. It isn't retried: whether it landed is seen in the next
-// cycle. The result is one error for each of list, nil: changed.
+// change has a group's coordinator change offsets, and returns one error or nil for
+// each. send makes the request and passes each partition's outcome to tell, which
+// reports whether it was asked for. A later cycle sees whether a failed one landed.
 func (c *cluster) change(ctx context.Context, group string, list []groupCommit, send func(broker int32, tell func(topic string, partition int32, err error) bool) error) []error {
 	errs := make([]error, len(list))
 	fail := func(err error) []error {
