@@ -108,7 +108,7 @@ func (st *standing) givenUp(now time.Time) bool {
 // track notes a partition's progress towards the source's end. A retry that fails
 // again is no progress.
 func (st *standing) track(r Reach, end int64, now time.Time) {
-	if r.InHand != st.inHand || r.InHand >= end {
+	if r.InHand != st.inHand || r.InHand >= end || r.Motion >= Ending {
 		st.inHand, st.stuck, st.failed = r.InHand, time.Time{}, false
 	}
 	if r.InHand < end && r.Motion < Ending {
