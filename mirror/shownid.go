@@ -12,7 +12,7 @@ import (
 // first records are written, and at every sync after that (began).
 //
 // A new topic gets its source's id, so that clients which move here recognise it.
-// A topic that holds records keeps the id that its clients know, because franz-go
+// A topic that exists here keeps the id that its clients know, because franz-go
 // takes another id for another topic. With all set it gets the source's too, at a
 // time when no partition is open for writes.
 func (s *source) chooseID(ctx context.Context, t *topicSync, began, all bool) error {
@@ -35,10 +35,10 @@ func (s *source) chooseID(ctx context.Context, t *topicSync, began, all bool) er
 		}
 		s.log.Warn("an instance of an earlier version is running, so clients will see the destination's own topic id: after the upgrade, set topics.source_ids to all", "topic", name)
 		want = ledger.ID{}
-	case !began && len(t.taken) > 0:
+	case !began && t.taken != nil:
 		want = ledger.ID{}
 	}
-	if want == noted {
+	if want == noted || began && noted.IsZero() && want == view.TopicIDs(name).Own {
 		return nil
 	}
 	n, err := ledger.NewNote(ledger.SubjectTopicID, name, want)

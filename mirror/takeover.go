@@ -47,10 +47,10 @@ func (s *source) takeOver(ctx context.Context, t *topicSync, have *kadm.TopicDet
 		return partitionCount(name, m, n)
 	}
 	full, records, err := s.admin.holding(ctx, name)
-	if err != nil || len(full) == 0 {
+	if err != nil {
 		return err
 	}
-	t.taken = map[int32]bool{}
+	t.taken = map[int32]bool{} // not nil even for an empty topic: chooseID goes by that
 	us := epoch.Identity{Cluster: self, TopicID: idText(ledger.ID(have.ID))}
 	for p := range full {
 		if !dropped[p] && epoch.ValidPair(there[p].PairsNow(idText(ledger.ID(t.source.ID))), us).None() {
