@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -28,8 +29,12 @@ func (m *Manager) producerNotes(s *source) noteProducers {
 			return nil
 		}
 		next := &ledger.Record{Topic: k.topic, Partition: k.partition, Lineage: b.Self.Lineage, Log: *b.Log}
-		stop := t.Stop(producers.HomeOf(b.Self.Cluster), end)
-		if was := view.StopOf(next); was != nil && was.End == end && len(stop.Producers) == 0 {
+		if err := view.Broken()[(&ledger.Note{Subject: ledger.SubjectProducers, ID: next.Key()}).Key()]; err != nil {
+			m.log.Warn("producers that move here are not recognised: restart them", "topic", k.topic, "partition", k.partition, "err", err)
+			return nil // such an entry is never overwritten, and must not hold up a failover
+		}
+		stop := m.withSaved(k, t, end).Stop(producers.HomeOf(b.Self.Cluster), end)
+		if was := view.StopOf(next); was != nil && was.End == end && t.Next() == 0 {
 			return nil // the owner before this one got as far as the note
 		}
 		stop.Lineage, stop.Generation = next.Lineage, b.Log.LastGen
@@ -106,16 +111,21 @@ func (c *sourceTxns) since(ctx context.Context, at time.Time) map[int64]*produce
 	return c.found
 }
 
-// expireProducers keeps the notes about producers small until ctx ends.
+// expireProducers saves and expires the notes about producers until ctx ends.
 func (m *Manager) expireProducers(ctx context.Context) error {
 	tick := time.NewTicker(time.Hour)
 	defer tick.Stop()
+	saver, look := tableSaver{m: m}, time.NewTicker(time.Second)
+	defer look.Stop()
 	for {
 		select {
 		case <-ctx.Done():
+			saver.look(ctx, true)
 			return nil
+		case <-look.C:
+			saver.look(ctx, false)
 		case now := <-tick.C:
-			if err := m.expireStops(ctx, now); err != nil && ctx.Err() == nil {
+			if err := errors.Join(m.expireStops(ctx, now), m.expireSaved(ctx, now)); err != nil && ctx.Err() == nil {
 				m.log.Warn("old notes about producers stay in the ledger for another hour", "err", err)
 			}
 		}

@@ -70,7 +70,7 @@ func (m *moves) stopped(key string, n *Note) error {
 	if err := n.Read(s); err != nil {
 		return err
 	}
-	if err := s.Check(); err != nil {
+	if err := s.Producers.Check(); err != nil {
 		return err
 	}
 	m.stops.Store(key, s)

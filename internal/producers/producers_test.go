@@ -69,6 +69,21 @@ func TestW3Written(t *testing.T) {
 	require.EqualValues(t, -1, offset(1, Batch{Sequence: 3}))
 }
 
+func TestW3TableOfAnEarlierOwner(t *testing.T) {
+	var earlier Table
+	earlier.Observe(wire(1, Batch{Offset: 10}))
+	earlier.Observe(wire(2, Batch{Offset: 11, Kind: Transactional}))
+	earlier.Observe(wire(1, Batch{Offset: 12, Sequence: 1}))
+	for first, batches := range map[int64]int{12: 2, 13: 3, 14: 3} {
+		var table Table
+		require.Equal(t, first <= 13, table.After(earlier.Save(), first).set[2] != nil)
+		table.Observe(wire(1, Batch{Offset: first, Sequence: 2}))
+		both := table.After(earlier.Save(), 20).set
+		require.Len(t, both[1].Batches, batches)
+		require.Equal(t, first <= 13, both[2] != nil, "a transaction counts only without a gap")
+	}
+}
+
 func TestTableIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var table Table
@@ -144,7 +159,7 @@ func FuzzStoredStop(f *testing.F) {
 	f.Add(`{"producers":{"1":{}}}`)
 	f.Fuzz(func(t *testing.T, text string) {
 		var s Stop
-		if json.Unmarshal([]byte(text), &s) != nil || s.Check() != nil {
+		if json.Unmarshal([]byte(text), &s) != nil || s.Producers.Check() != nil {
 			require.NotEqual(t, stored, text)
 			return
 		}

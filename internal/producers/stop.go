@@ -28,9 +28,9 @@ type Stop struct {
 	Producers Set `json:"producers,omitempty"`
 }
 
-// Check tells whether a Stop that was read from the ledger can be used.
-func (s *Stop) Check() error {
-	for id, p := range s.Producers {
+// Check tells whether a set that was read from the ledger can be used.
+func (s Set) Check() error {
+	for id, p := range s {
 		if p == nil || len(p.Batches) == 0 {
 			return fmt.Errorf("producer %d has no batches", id)
 		}

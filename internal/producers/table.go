@@ -95,6 +95,7 @@ func (s Set) cut(end int64) {
 type Table struct {
 	mu      sync.Mutex
 	set     Set
+	first   int64 // the lowest offset observed
 	next    int64 // the offset behind the last batch observed
 	swept   time.Time
 	sweptAt int64 // next at that time
@@ -109,6 +110,9 @@ func (t *Table) Observe(b protocol.Batch) {
 	if base := b.BaseOffset(); base < t.next {
 		t.set.cut(base)
 		t.sweptAt = min(t.sweptAt, base)
+	}
+	if t.next == 0 || b.BaseOffset() < t.first {
+		t.first = b.BaseOffset()
 	}
 	t.next = b.NextOffset()
 	if b.ProducerID() < 0 || b.NumRecords() == 0 {
@@ -150,11 +154,8 @@ func (t *Table) Reset() {
 // Stop returns what is to be stored for a partition that stops at the source
 // offset end, in the cluster home. It shares nothing with the table.
 func (t *Table) Stop(home Home, end int64) *Stop {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	s := &Stop{At: time.Now().UTC(), Home: home, End: end, Producers: Set{}}
-	for id, p := range t.set {
-		s.Producers[id] = &Producer{Batches: slices.Clone(p.Batches)}
+	s := &Stop{At: time.Now().UTC(), Home: home, End: end, Producers: t.Save().Producers}
+	for id := range s.Producers {
 		if home.gave(id) {
 			s.Returned = append(s.Returned, id)
 		}

@@ -50,7 +50,7 @@ func Recall(stops iter.Seq[*Stop], t Txn) History {
 	var h History
 	var seen, here, missing, confirmed, denied bool
 	for s := range stops {
-		p := s.Producers[t.ProducerID]
+		p := s.Producers[ofClient(t.ProducerID)]
 		if p == nil || !p.InTransactions() {
 			continue
 		}

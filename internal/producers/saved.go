@@ -1,0 +1,53 @@
+package producers
+
+import "slices"
+
+// Saved is a table as one owner of a partition leaves it for the next.
+type Saved struct {
+	Next      int64 `json:"next"` // the offset behind the last batch observed
+	Producers Set   `json:"producers"`
+}
+
+// Next returns the offset behind the last batch observed, or 0.
+func (t *Table) Next() int64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.next
+}
+
+// Save returns a copy of the table.
+func (t *Table) Save() Saved {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s := Saved{Next: t.next, Producers: make(Set, len(t.set))}
+	for id, p := range t.set {
+		s.Producers[id] = &Producer{Batches: slices.Clone(p.Batches)}
+	}
+	return s
+}
+
+// After returns a new table that also has what an earlier owner saw of the same log
+// before this one began. end is up to where the log is mirrored. It uses up earlier.
+//
+// If nobody observed the batches between the two, transactions may have ended there,
+// so the earlier ones are left out.
+func (t *Table) After(earlier Saved, end int64) *Table {
+	own := t.Save()
+	t.mu.Lock()
+	first := t.first
+	t.mu.Unlock()
+	if own.Next == 0 {
+		first = max(end, earlier.Next)
+	}
+	earlier.Producers.cut(first)
+	for id, p := range earlier.Producers {
+		if p.InTransactions() && earlier.Next < first {
+			continue
+		}
+		if later := own.Producers[id]; later != nil {
+			p.Batches = append(p.Batches, later.Batches...)
+		}
+		own.Producers[id] = &Producer{Batches: p.Batches[max(0, len(p.Batches)-keptBatches):]}
+	}
+	return &Table{set: own.Producers, next: own.Next}
+}
