@@ -177,6 +177,8 @@ var (
 	descLagB     = prometheus.NewDesc("lockstep_mirror_lag_bytes", "Estimated bytes not yet mirrored.", lagLabels, nil)
 	descLagT     = prometheus.NewDesc("lockstep_mirror_lag_seconds", "Time since the partition had caught up.", lagLabels, nil)
 	descLagKnown = prometheus.NewDesc("lockstep_mirror_lag_known", "1 while the lag is measured, 0 while the source does not tell its end.", lagLabels, nil)
+	descSpool    = prometheus.NewDesc("lockstep_mirror_spool_bytes", "Bytes that wait in the spool behind an open transaction.", lagLabels, nil)
+	descFull     = prometheus.NewDesc("lockstep_mirror_window_full", "1 while records behind an open transaction can be neither held nor spooled.", lagLabels, nil)
 	descFailed   = prometheus.NewDesc("lockstep_mirror_partition_failed", "1 while the partition is FAILED.", lagLabels, nil)
 )
 
@@ -189,6 +191,8 @@ func (c lagCollector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- descLagT
 	ch <- descLagKnown
 	ch <- descFailed
+	ch <- descSpool
+	ch <- descFull
 }
 
 func (c lagCollector) Collect(ch chan<- prometheus.Metric) {
@@ -200,6 +204,7 @@ func (c lagCollector) Collect(ch chan<- prometheus.Metric) {
 	c.m.mu.Unlock()
 	for _, p := range ps {
 		collectLag(ch, absentKey{p.eng.Mirror, p.topic, p.partition}, p.Lag(), p.Status().Failed)
+		p.collectWindow(ch)
 	}
 	for _, k := range c.m.absent() {
 		c.m.mu.Lock()
@@ -228,6 +233,20 @@ func collectLag(ch chan<- prometheus.Metric, k absentKey, l Lag, failed bool) {
 	gauge(descLagT, l.Time.Seconds())
 	gauge(descLagKnown, oneIf(!l.Unknown))
 	gauge(descFailed, oneIf(failed))
+}
+
+// collectWindow reports on a partition that holds records behind an open transaction.
+func (p *Partition) collectWindow(ch chan<- prometheus.Metric) {
+	p.mu.Lock()
+	w := p.txns.window
+	_, size := w.Spooled()
+	full := w != nil && w.Full() && p.spoolErr() != nil
+	p.mu.Unlock()
+	if w != nil {
+		labels := []string{p.eng.Mirror, p.topic, itoa(p.partition)}
+		ch <- prometheus.MustNewConstMetric(descSpool, prometheus.GaugeValue, float64(size), labels...)
+		ch <- prometheus.MustNewConstMetric(descFull, prometheus.GaugeValue, oneIf(full), labels...)
+	}
 }
 
 func oneIf(b bool) float64 {
