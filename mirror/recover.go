@@ -245,6 +245,7 @@ func (p *Partition) resume(dst leader, fresh bool, t tail, cp *ledger.Checkpoint
 		return
 	}
 	p.phase = phaseRun
+	p.failIfRecreated()
 	p.publish()
 	if p.near(p.src.epoch, p.log, dst.epoch) {
 		p.todo.bump = true
