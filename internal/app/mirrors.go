@@ -247,7 +247,7 @@ func (a *app) newMirrors(c *config.Config) (*mirrors, error) {
 			Tuning: mirror.Tuning{
 				Acks: acks, FetchMaxBytes: int32(m.FetchMaxBytes), FetchPartitionMaxBytes: int32(m.FetchPartitionMaxBytes),
 				FetchWaitMax: m.FetchWaitMax.Std(), RetryMin: m.RetryBackoffMin.Std(), RetryMax: m.RetryBackoffMax.Std(), RetryAttempts: m.RetryAttempts,
-				BumpStep: m.BumpStep, KeepBatches: !m.MergeSmallBatches,
+				BumpStep: m.BumpStep, KeepBatches: !m.MergeSmallBatches, SpoolMaxBytes: int64(m.SpoolMaxBytes),
 			},
 		})
 	}

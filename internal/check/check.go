@@ -65,6 +65,7 @@ func Run(ctx context.Context, c *config.Config) []Finding {
 		defer dst.cl.Close()
 		if len(c.Mirrors) > 0 {
 			k.ledgerRights(ctx, dst)
+			k.spoolRights(ctx, dst)
 		}
 	}
 	k.settings()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -43,6 +44,34 @@ func (k *checker) ledgerRights(ctx context.Context, s *side) {
 	}
 	if !bad {
 		k.add(OK, s.where, "ledger", "its topic, its transactions and the group %s may be used", mirror.Group)
+	}
+}
+
+// spoolRights warns if the user lacks rights on the spool topics. A broker lists
+// a user's rights only for a topic that exists. Before there is one, only Create
+// and Describe can be tested without a change to the cluster.
+func (k *checker) spoolRights(ctx context.Context, s *side) {
+	const prefix, sample = "__lockstep_spool", "__lockstep_spool_check"
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	var lacks []string
+	trial, err := s.adm.ValidateCreateTopics(ctx, 1, -1, nil, sample)
+	if errors.Is(errors.Join(err, trial[sample].Err), kerr.TopicAuthorizationFailed) {
+		lacks = append(lacks, "CREATE")
+	}
+	if _, err := s.adm.ListTopics(kadm.WithAuthorizedOps(ctx), sample); errors.Is(err, kerr.TopicAuthorizationFailed) {
+		lacks = append(lacks, "DESCRIBE")
+	}
+	all, _ := s.adm.ListTopics(kadm.WithAuthorizedOps(ctx)) // other steps report a cluster that does not answer
+	for _, t := range all.Sorted() {
+		l := lacking(t, kmsg.ACLOperationAlter, kmsg.ACLOperationRead, kmsg.ACLOperationWrite, kmsg.ACLOperationDelete)
+		if l != "" && strings.HasPrefix(t.Topic, prefix) {
+			lacks = append(lacks, l)
+			break
+		}
+	}
+	if len(lacks) > 0 {
+		k.add(Warn, s.where, "spool", "the user lacks %s on topics with the prefix %s, so a failover may lose records that wait behind an open transaction: grant Create, Alter, Describe, Read, Write and Delete on that prefix", strings.Join(lacks, ", "), prefix)
 	}
 }
 

@@ -132,6 +132,7 @@ type Mirror struct {
 	RetryBackoffMin        Duration `yaml:"retry_backoff_min" doc:"First pause before a FAILED partition is tried again; doubles, with jitter."`
 	RetryBackoffMax        Duration `yaml:"retry_backoff_max" doc:"Longest such pause."`
 	RetryAttempts          int      `yaml:"retry_attempts" doc:"Tries before a FAILED partition waits for the operator."`
+	SpoolMaxBytes          Bytes    `yaml:"spool_max_bytes" doc:"How much of one partition may wait in the spool topic behind a transaction that is open on the source. At least 1MiB."`
 	WatchAfterStop         Duration `yaml:"watch_after_stop" doc:"How long after a stop Lockstep goes on watching the source's ends, and counts the records that are still written there. 0: it does not watch."`
 }
 
@@ -140,7 +141,7 @@ type Topics struct {
 	Include   []string  `yaml:"include" doc:"RE2 expressions; a topic is mirrored when one matches its whole name."`
 	Exclude   []string  `yaml:"exclude" doc:"RE2 expressions; exclude wins over include."`
 	OnExclude OnExclude `yaml:"on_exclude" doc:"What happens to a mirrored topic when exclude begins to match it. stop: it is failed over and opened for writes as soon as the file is read. hold: it stands still and stays read-only, like a topic that include no longer matches."`
-	SourceIDs SourceIDs `yaml:"source_ids" doc:"Which topics clients see under the source's topic id. new: a topic that held records here before (mirrored by an earlier version, or taken over) keeps the id that its clients know. all: it changes to the source's id while it is mirrored, which franz-go producers need in order to move here without a restart. See docs/migration.md."`
+	SourceIDs SourceIDs `yaml:"source_ids" doc:"Which topics clients see under the source's topic id. new: a topic that existed here before (mirrored by an earlier version, or taken over) keeps the id that its clients know. all: it changes to the source's id while it is mirrored, which franz-go producers need in order to move here without a restart. See docs/migration.md."`
 }
 
 // Configs selects topic configs by regular expressions.
@@ -188,7 +189,7 @@ type Limits struct {
 	ProxyMemory           Bytes    `yaml:"proxy_memory" doc:"Bytes held for all clients together: what waits for slow ones, and requests and answers that have to be whole. Kept below it by reading less of brokers and clients."`
 	ClientOutboundMax     Bytes    `yaml:"client_outbound_max" doc:"Bytes waiting for a slow reader before its broker is no longer read."`
 	FetchUpstreamMaxBytes Bytes    `yaml:"fetch_upstream_max_bytes" doc:"Most bytes asked of a broker for one client fetch that touches mirror topics."`
-	MirrorMemory          Bytes    `yaml:"mirror_memory" doc:"Bytes of memory for what is fetched from sources and not yet written, over all mirrors."`
+	MirrorMemory          Bytes    `yaml:"mirror_memory" doc:"Bytes of memory for what is fetched from sources and not yet written, over all mirrors. As much again may hold records behind open transactions."`
 	IdleTimeout           Duration `yaml:"idle_timeout" doc:"A client connection without traffic is closed after this time."`
 	StalledFrameTimeout   Duration `yaml:"stalled_frame_timeout" doc:"A client that has begun a request must send the rest of it, or 64 KiB, within each such time."`
 	HandshakeTimeout      Duration `yaml:"handshake_timeout" doc:"Time for a new connection's first request, and for reaching the broker while Lockstep knows none yet or addresses do not answer."`
@@ -243,6 +244,7 @@ func DefaultMirror() Mirror {
 		RetryBackoffMin:        Duration(100 * time.Millisecond),
 		RetryBackoffMax:        Duration(300 * time.Second),
 		RetryAttempts:          20,
+		SpoolMaxBytes:          64 << 30,
 		WatchAfterStop:         Duration(7 * 24 * time.Hour),
 	}
 }

@@ -110,6 +110,7 @@ func TestMistakesAreNamedInWords(t *testing.T) {
 		{last, "retry_attempts: 1.5", `line 12: retry_attempts: "1.5" is not a whole number`},
 		{last, "bump_step: 1.000", `"1.000" is not a whole number`},
 		{last, "bump_step: 4294967297", "4294967297 is too large"},
+		{last, "spool_max_bytes: 1KiB", "line 12: mirrors[0].spool_max_bytes: 1KiB is below 1MiB"},
 		{last, "Fetch-Max-Bytes: 1", "unknown key: write fetch_max_bytes"},
 		{last, "  on_exclude: keep", `line 12: on_exclude: "keep" is none of [stop hold]`},
 		{last, "groups: &g {<<: *g}", "this merge includes itself"},

@@ -249,6 +249,9 @@ func (m *Mirror) check(key string, bad report) {
 	if m.RetryBackoffMin < Duration(1e6) || m.RetryBackoffMax < m.RetryBackoffMin {
 		bad(key+".retry_backoff_min", "must be at least 1ms and not above retry_backoff_max")
 	}
+	if m.SpoolMaxBytes < 1<<20 {
+		bad(key+".spool_max_bytes", "%s is below 1MiB", m.SpoolMaxBytes)
+	}
 	if m.RetryAttempts < 1 {
 		bad(key+".retry_attempts", "must be at least 1")
 	}
