@@ -26,6 +26,7 @@ type stopVerdict struct {
 	seq      int64 // of the command
 	released bool  // the partition may stop; until then it mirrors, even if it was paused
 	asked    bool
+	trimmed  bool
 	why      string
 	writing  *ledger.Writing
 }
@@ -102,9 +103,12 @@ func (p *Partition) tellLeft(left *ledger.Left) {
 	if e := p.eng.Store.Partition(p.topic, p.partition); heard.IsZero() && e != nil && e.Checkpoint != nil {
 		heard = e.Checkpoint.CaughtUp
 	}
+	if o, ok := p.eng.Store.(*owned); ok && o.olderInstance() {
+		return // it could not read the fields below, and would refuse to serve the partition
+	}
 	left.Heard = heard.UTC()
 	if v := p.probe.stop; v.released && v.seq == p.rec.CommandSeq {
-		left.Asked, left.Why, left.Writing = v.asked, v.why, v.writing
+		left.Asked, left.Why, left.Writing, left.Trimmed = v.asked, v.why, v.writing, v.trimmed
 		if v.asked {
 			left.SourceEnd = max(left.SourceEnd, p.probe.high.offset)
 		}

@@ -192,6 +192,9 @@ func (p *Partition) sight(refused string) catchup.Sight {
 		Trouble: cmp.Or(p.errOp, p.rec.Error),
 	}
 	x.Position = max(x.Position, p.inHand())
+	if err := p.spoolErr(); err != nil {
+		x.Trouble = err.Error()
+	}
 	if len(p.waiting) > 0 {
 		x.Trouble = "it waited for " + strings.Join(p.waiting, ", ")
 	}
@@ -223,10 +226,14 @@ func (c *catchUp) release(held map[*Partition]int64, ends *sourceEnds) {
 	if ends.err != nil {
 		c.s.reached(ends.err) // so that the rest of the stop doesn't wait for the source again
 	}
+	trimmed := map[string]bool{}
+	for _, w := range c.s.m.Warnings() {
+		trimmed[w.Topic] = trimmed[w.Topic] || w.Kind == "retention"
+	}
 	for p, seq := range held {
 		k := partKey{p.topic, p.partition}
 		st := c.plan.Standing(k)
-		v := stopVerdict{seq: seq, released: true, why: st.GaveUp}
+		v := stopVerdict{seq: seq, released: true, why: st.GaveUp, trimmed: trimmed[k.topic]}
 		var end int64
 		end, v.asked = ends.high[k]
 		switch silence := cmp.Or(ends.silent[k], ends.err); {

@@ -49,7 +49,7 @@ func (s *source) watched() (recs []*ledger.Record) {
 func (w *lateWatch) look(ctx context.Context) error {
 	s, view := w.s, w.s.m.opts.View
 	recs := s.watched()
-	if len(recs) == 0 {
+	if len(recs) == 0 || s.m.owned.olderInstance() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, lookWait)

@@ -152,6 +152,9 @@ func (o *owned) Waiting(p *ledger.Partition, all bool) []string {
 	return ledger.Waiting(o.view.Instances(), p, all, time.Now())
 }
 
+// olderInstance reports whether a live instance can't read the newest formats.
+func (o *owned) olderInstance() bool { return !ledger.AllServeMoves(o.view.Instances(), time.Now()) }
+
 // Put implements Store. A write of ours that failed leaves the ledger partition
 // not acquired; it is renewed here, which also brings in a write whose outcome
 // was unknown: then the answer is ErrConflict, and the caller makes its change

@@ -86,6 +86,7 @@ func leftNotes(p control.Partition) string {
 	add(l.Writing != nil, "still being written to")
 	add(len(txns) > 0, "open and left out: "+someOf(txns))
 	add(l.Part, "the last transactions may be here only in part")
+	add(l.Trimmed, "old records of the topic were deleted here")
 	add(p.Lacks, "values of keys may be missing")
 	return strings.Join(out, "; ")
 }
@@ -98,7 +99,7 @@ type stopSum struct {
 	missing    int64
 	txns       int
 	// These count partitions.
-	unasked, unheard, doubtful, part, lacking int
+	unasked, unheard, doubtful, part, lacking, trimmed int
 	// The earliest time at which the source was last heard, of all partitions
 	// and of those that it didn't answer the stop for.
 	heard, heardUnasked time.Time
@@ -120,6 +121,7 @@ func sumUp(r *control.Result) stopSum {
 				s.reasons[why] = append(s.reasons[why], fmt.Sprintf("%s-%d", o.Topic, o.Partition.Partition))
 			}
 			s.txns += len(l.Open)
+			count(&s.trimmed, l.Trimmed)
 			count(&s.part, l.Part)
 			count(&s.doubtful, l.Asked && l.Why != "" && rep.Missing == 0)
 		}
@@ -151,6 +153,9 @@ func (s stopSum) details(sel control.Selection) []string {
 	}
 	for _, why := range slices.Sorted(maps.Keys(s.reasons)) {
 		lines = append(lines, fmt.Sprintf("%s could not catch up, because %s.", someOf(s.reasons[why]), why))
+	}
+	if s.OlderRelease {
+		lines = append(lines, "A stop can't catch up with the source while an instance of an older release runs: `lockstep instances` shows them.")
 	}
 	if len(s.NewTopics) > 0 {
 		lines = append(lines, "This stop found new topics or partitions on the source: "+someOf(s.NewTopics)+".")
@@ -189,6 +194,7 @@ func (s stopSum) verdict() string {
 	}
 	add(&sure, s.missing > 0, "at least %s of the source", plural.Of(s.missing, "offset"))
 	add(&sure, s.txns > 0, "%s that had not committed", plural.Of(s.txns, "transaction"))
+	add(&sure, s.trimmed > 0, "old records that the destination's retention has deleted while the source keeps them")
 	add(&sure, len(s.LeftOut) > 0, "topic %s", someOf(slices.Sorted(maps.Keys(s.LeftOut))))
 	add(&sure, len(s.Writers) > 0, "what was written to %s on the source after %s", someOf(slices.Sorted(maps.Keys(s.Writers))), utc(s.heard))
 	add(&maybe, s.unasked > 0, "what the source acknowledged after %s, when it was last heard (%s)", utc(s.heardUnasked), plural.Of(s.unasked, "partition"))

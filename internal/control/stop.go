@@ -18,6 +18,7 @@ import (
 // stop writes commands for the partitions that the ledger knows, and an order
 // for each mirror to look for more at its source.
 func (s *Service) stop(ctx context.Context, r Request) (*Result, error) {
+	r.Now = r.Now || s.olderInstance()
 	found, err := s.find(r.Selection, true, nil)
 	var e *Error
 	if errors.As(err, &e) && e.Kind == NotFound && !r.Poll && !r.Now {
@@ -48,6 +49,10 @@ func (s *Service) stop(ctx context.Context, r Request) (*Result, error) {
 	return s.awaitStop(ctx, r, mirrors, seqs)
 }
 
+// olderInstance reports whether a live instance could not read a command that
+// catches up. A source may die in the middle of a rolling upgrade.
+func (s *Service) olderInstance() bool { return !ledger.AllServeMoves(s.o.View.Instances(), s.o.Now()) }
+
 func (s *Service) awaitStop(ctx context.Context, r Request, mirrors []string, seqs map[string]int64) (*Result, error) {
 	limit, cancel := context.WithTimeout(ctx, r.wait())
 	defer cancel()
@@ -57,6 +62,7 @@ func (s *Service) awaitStop(ctx context.Context, r Request, mirrors []string, se
 		return nil, err
 	}
 	report := topicsOf(answers, mirrors, r.Now)
+	report.OlderRelease = s.olderInstance()
 	var whole bool
 	if answered {
 		found, whole = report.takeOutNewcomers(found, answers)

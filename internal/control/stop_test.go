@@ -55,3 +55,18 @@ func TestStopWaitsForTheSourcesTopics(t *testing.T) {
 	require.Equal(t, [2]bool{true, false}, after(ledger.StopTopics{}))
 	require.Contains(t, res.LeftOut["later"], "appeared during the stop")
 }
+
+// Beside an instance of an older release, a stop writes only what that can read.
+func TestStopDuringAnUpgrade(t *testing.T) {
+	s := newStand(t)
+	s.partition("a", 0, epoch.StateMirroring)
+	require.NoError(t, s.writer.PutInstance(t.Context(), &ledger.Instance{ID: "old", Lease: time.Now().Add(time.Hour), Mirrors: map[string]map[string]string{"dc1": {}}}))
+	require.Eventually(t, func() bool { return len(s.view.Instances()) == 1 }, time.Minute, time.Millisecond)
+	res, err := s.svc.Command(t.Context(), Request{Verb: Stop, Selection: Selection{All: true}})
+	require.NoError(t, err)
+	require.True(t, res.OlderRelease)
+	value, err := s.view.Command("a", 0).Encode()
+	require.NoError(t, err)
+	require.Contains(t, string(value), `{"v":2,`)
+	require.Empty(t, s.view.Notes(ledger.SubjectStopOrder))
+}

@@ -16,6 +16,9 @@ type StopReport struct {
 	// Behind is how many offsets a stop that is not done still has to mirror.
 	// It is -1 until an owner has said so.
 	Behind int64 `json:"behind"`
+	// OlderRelease reports that an instance of a release runs that can't catch up,
+	// so that the stop is made as with Request.Now.
+	OlderRelease bool `json:"older_release,omitempty"`
 	// Writers are the topics that are still written to on the source.
 	Writers map[string]ledger.Writing `json:"writers,omitempty"`
 	// NewTopics had partitions that were first mirrored by this stop.
@@ -49,7 +52,7 @@ func (p *Partition) Report() Report {
 	case l.SourceEnd >= 0 && l.Offset >= 0:
 		r.Missing = max(l.SourceEnd-l.Offset, 0)
 	}
-	r.Complete = l.Asked && r.Missing == 0 && l.Why == "" && l.Writing == nil && len(l.Open) == 0 && !l.Part && !p.Lacks
+	r.Complete = l.Asked && r.Missing == 0 && l.Why == "" && l.Writing == nil && len(l.Open) == 0 && !l.Part && !l.Trimmed && !p.Lacks
 	return r
 }
 

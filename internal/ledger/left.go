@@ -28,6 +28,9 @@ type Left struct {
 	Asked bool `json:"asked,omitempty" since:"5"`
 	// Why says what kept the stop from catching up with the source.
 	Why string `json:"why,omitempty" since:"5"`
+	// Trimmed reports that the destination's retention had deleted records of the
+	// topic that the source still kept.
+	Trimmed bool `json:"trimmed,omitempty" since:"5"`
 	// Writing is set if the source's log was still growing.
 	Writing *Writing `json:"writing,omitempty" since:"5"`
 }
