@@ -84,11 +84,12 @@ func TestH9TransactionsOnTheDestination(t *testing.T) {
 	require.Len(t, waitHeld(ctx, t, a.Lockstep, topic, 0).Transactions, 2)
 	require.Equal(t, want, values(ctx, t, a.Bootstrap(), topic, oracle.ReadUncommitted))
 	p = stop(ctx, t, a.Lockstep, topic)
-	require.Equal(t, stable, p.LMO)
+	require.Equal(t, stable+3, p.LMO, "behind the two transactions that are left out")
+	want = append(want, "behind")
 	commit(ctx, t, manual(t, a.Bootstrap(), kgo.TransactionalID("app-a")), topic, "a3")
 	want = append(want, "a3")
 
-	// Back: B cuts what A never had, and ends what was open in it.
+	// Back: B aborts the transactions that A left out (R7).
 	require.Equal(t, 2, openTxns(ctx, t, b.Cluster, topic))
 	start(ctx, t, b.Lockstep, topic)
 	require.Zero(t, openTxns(ctx, t, b.Cluster, topic))
@@ -97,7 +98,7 @@ func TestH9TransactionsOnTheDestination(t *testing.T) {
 	want = append(want, "a4")
 	b.Same(ctx, b.Bootstrap(), a.Bootstrap(), topic, 0)
 	require.Equal(t, want, values(ctx, t, b.Bootstrap(), topic, oracle.ReadCommitted))
-	require.Equal(t, want, values(ctx, t, b.Bootstrap(), topic, oracle.ReadUncommitted))
+	require.Len(t, values(ctx, t, b.Bootstrap(), topic, oracle.ReadUncommitted), len(want)+2, "the two aborted records stay where they were")
 
 	// Once more: readers of the native span behind the dead transactions get on.
 	b.WaitPosition(ctx, topic, 0, end(ctx, t, a.Bootstrap(), topic))

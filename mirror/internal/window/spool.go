@@ -54,7 +54,7 @@ func (w *Window) Spill() (Entry, bool) {
 	}
 	for i := range w.segments {
 		s := &w.segments[i]
-		if i > 0 && len(e.Batches)+len(s.data) > maxSegment {
+		if i > 0 && len(e.Batches)+len(s.data) > maxEntry {
 			break
 		}
 		e.Batches, e.Next, s.sealed = append(e.Batches, s.data...), s.next, true
@@ -116,12 +116,15 @@ type Replay struct {
 func (r *Replay) Take(e Entry, at int64) bool {
 	epoch, end := e.Epoch, e.From
 	for b := range Batches(e.Batches) {
+		if b.NextOffset() <= end {
+			return false
+		}
 		if end = b.NextOffset(); b.BaseOffset() < r.Start.Offset {
 			epoch = max(epoch, b.PartitionLeaderEpoch(), 0)
 		}
 	}
 	switch {
-	case end != e.Next:
+	case end != e.Next || end == e.From:
 		return false
 	case r.w != nil && e.From == r.w.end && e.Epoch == r.w.epoch:
 	case e.Floor <= r.Start.Offset && r.Start.Offset < e.Next && epoch == r.Start.Epoch:

@@ -35,7 +35,9 @@ func (b *Budget) Used() int64 { return b.used.Load() }
 
 const (
 	minSegment = 8 << 10
-	maxSegment = 1 << 20
+	// maxSegment is small because one held batch pins its whole segment.
+	maxSegment = 56 << 10
+	maxEntry   = 1 << 20
 	// ownShare is what a window may hold back even when the budget is used up, so
 	// that one hanging transaction doesn't slow down the short ones elsewhere.
 	ownShare = 256 << 10
