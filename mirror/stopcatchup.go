@@ -85,6 +85,7 @@ type catchUp struct {
 }
 
 const (
+	gatherPause   = 25 * time.Millisecond
 	catchUpPause  = 100 * time.Millisecond
 	progressEvery = time.Second
 )
@@ -97,6 +98,7 @@ func (c *catchUp) run(ctx context.Context) {
 			c.s.m.wg.Go(func() { c.s.m.dropNotes(ctx, &ledger.Note{Subject: ledger.SubjectStopProgress, ID: c.note}) })
 		}
 	}()
+	c.gather(ctx)
 	wait, due := c.s.firstPatience(), time.Now().Add(progressEvery/2)
 	for ctx.Err() == nil {
 		recs, held := c.members()
@@ -107,8 +109,7 @@ func (c *catchUp) run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		// The commands of one stop arrive in several ledger partitions.
-		all, held := c.members()
+		all, held := c.members() // more may have come meanwhile
 		for p := range held {
 			p.heard(ends)
 		}
@@ -132,6 +133,17 @@ func (c *catchUp) run(ctx context.Context) {
 		// A source that has answered gets time for a leader election.
 		wait = sourcePatience{silence: 10 * time.Second, errors: tryMax, knock: time.Second}
 		pause(ctx, catchUpPause)
+	}
+}
+
+// gather waits while the stop's commands arrive from their ledger partitions.
+func (c *catchUp) gather(ctx context.Context) {
+	for known := 0; ctx.Err() == nil; pause(ctx, gatherPause) {
+		recs, _ := c.members()
+		if len(recs) <= known {
+			return
+		}
+		known = len(recs)
 	}
 }
 

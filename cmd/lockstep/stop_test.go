@@ -20,7 +20,7 @@ func TestLeftBehind(t *testing.T) {
 		"Not here: at least 2 offsets of the source.":                                  func(p *control.Partition) { p.Left.SourceEnd = 9 },
 		"Not here: at least 5 offsets of the source.":                                  func(p *control.Partition) { p.Late = &late.Count{Offsets: 5} },
 		"Not here: old records that the destination's retention has deleted":           func(p *control.Partition) { p.Left.Trimmed = true },
-		"Not here: 1 transaction that had not committed.":                              func(p *control.Partition) { p.Left.Open = []epoch.Txn{{}} },
+		"Not here: 1 open transaction.":                                                func(p *control.Partition) { p.Left.Open = []epoch.Txn{{}} },
 		"This may be missing: what the source acknowledged after 2023-11-14T22:13:20Z": func(p *control.Partition) { p.Left.Asked = false },
 		"This may be missing: parts of the last transactions in 1 partition.":          func(p *control.Partition) { p.Left.Part = true },
 		"This may be missing: values of keys in 1 compacted partition.":                func(p *control.Partition) { p.Lacks = true },

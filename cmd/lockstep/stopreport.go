@@ -69,6 +69,7 @@ func withoutToday(at string) string {
 	return strings.TrimPrefix(at, time.Now().UTC().Format(time.DateOnly)+"T")
 }
 
+// leftNotes leaves out what the lines below the table say once for many partitions.
 func leftNotes(p control.Partition) string {
 	var out, txns []string
 	add := func(when bool, text string) {
@@ -80,10 +81,6 @@ func leftNotes(p control.Partition) string {
 	for _, t := range l.Open {
 		txns = append(txns, fmt.Sprintf("producer id %d from offset %d", t.Producer, t.First))
 	}
-	why, _, _ := strings.Cut(l.Why, ": ") // the rest stands below the table, once
-	add(why != "", why)
-	add(l.Why == "" && !l.Asked, "the source was not asked")
-	add(l.Writing != nil, "still being written to")
 	add(len(txns) > 0, "open and left out: "+someOf(txns))
 	add(l.Part, "the last transactions may be here only in part")
 	add(l.Trimmed, "old records of the topic were deleted here")
@@ -97,7 +94,7 @@ type stopSum struct {
 	partitions int
 	reasons    map[string][]string // the partitions that did not catch up, by reason
 	missing    int64
-	txns       int
+	txns       map[int64]bool // by producer id: a transaction may span partitions
 	// These count partitions.
 	unasked, unheard, doubtful, part, lacking, trimmed int
 	// The earliest time at which the source was last heard, of all partitions
@@ -106,7 +103,7 @@ type stopSum struct {
 }
 
 func sumUp(r *control.Result) stopSum {
-	s := stopSum{StopReport: cmp.Or(r.StopReport, &control.StopReport{}), partitions: len(r.Partitions), reasons: map[string][]string{}}
+	s := stopSum{StopReport: cmp.Or(r.StopReport, &control.StopReport{}), partitions: len(r.Partitions), reasons: map[string][]string{}, txns: map[int64]bool{}}
 	count := func(n *int, when bool) {
 		if when {
 			*n++
@@ -120,7 +117,9 @@ func sumUp(r *control.Result) stopSum {
 			if why := aboutTopic(l.Why, o.Topic); why != "" {
 				s.reasons[why] = append(s.reasons[why], fmt.Sprintf("%s-%d", o.Topic, o.Partition.Partition))
 			}
-			s.txns += len(l.Open)
+			for _, t := range l.Open {
+				s.txns[t.Producer] = true
+			}
 			count(&s.trimmed, l.Trimmed)
 			count(&s.part, l.Part)
 			count(&s.doubtful, l.Asked && l.Why != "" && rep.Missing == 0)
@@ -174,7 +173,7 @@ func (s stopSum) details(sel control.Selection) []string {
 	if s.lacking > 0 {
 		lines = append(lines, "The cleaner may have removed values of compacted topics in favour of records that were cut. The next start brings back those that the source still has.")
 	}
-	if s.missing > 0 || s.txns+s.unasked+s.unheard+s.doubtful+len(s.Writers) > 0 {
+	if s.missing > 0 || len(s.txns)+s.unasked+s.unheard+s.doubtful+len(s.Writers) > 0 {
 		sel.All = false
 		lines = append(lines, "While the source answers, `"+strings.TrimSpace("lockstep late list "+sel.String())+"` shows the records that are not here.")
 	}
@@ -193,7 +192,7 @@ func (s stopSum) verdict() string {
 		}
 	}
 	add(&sure, s.missing > 0, "at least %s of the source", plural.Of(s.missing, "offset"))
-	add(&sure, s.txns > 0, "%s that had not committed", plural.Of(s.txns, "transaction"))
+	add(&sure, len(s.txns) > 0, "%s", plural.Of(len(s.txns), "open transaction"))
 	add(&sure, s.trimmed > 0, "old records that the destination's retention has deleted while the source keeps them")
 	add(&sure, len(s.LeftOut) > 0, "topic %s", someOf(slices.Sorted(maps.Keys(s.LeftOut))))
 	add(&sure, len(s.Writers) > 0, "what was written to %s on the source after %s", someOf(slices.Sorted(maps.Keys(s.Writers))), utc(s.heard))

@@ -7,6 +7,7 @@ import (
 
 // withMirrors adds to o what the control service asks of the running mirrors.
 func (a *app) withMirrors(o control.Options) control.Options {
+	o.RunsMirrors = true
 	o.Warnings = a.warnings
 	o.SourceEnd = a.sourceEnd
 	o.GroupHooks = a.groupHooks()

@@ -21,6 +21,9 @@ type Options struct {
 	ID     string // of this instance
 	// Mirrors are those that this instance's configuration declares.
 	Mirrors []Mirror
+	// RunsMirrors says that this instance runs them, so a stop can have their
+	// sources asked even before the instance is registered.
+	RunsMirrors bool
 	// UncleanElections tells whether a topic of a mirror is mirrored with
 	// support for unclean leader elections. nil: never.
 	UncleanElections func(mirror, topic string) bool

@@ -86,9 +86,12 @@ func (s *Service) awaitStop(ctx context.Context, r Request, mirrors []string, se
 // mirror that no instance declares has no source to ask.
 func (s *Service) mirrorsOf(sel Selection, found []*ledger.Partition) []string {
 	set := map[string]bool{}
+	for _, m := range s.declared() {
+		set[m.Name] = s.o.RunsMirrors
+	}
 	for _, i := range s.o.View.Instances() {
 		for m := range i.Mirrors {
-			set[m] = set[m] || i.ID == s.o.ID || s.o.Now().Before(i.Lease.Add(ledger.StopOrderLife))
+			set[m] = set[m] || s.o.Now().Before(i.Lease.Add(ledger.StopOrderLife))
 		}
 	}
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(set)), func(m string) bool {

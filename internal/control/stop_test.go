@@ -30,8 +30,7 @@ func TestStopWaitsForTheSourcesTopics(t *testing.T) {
 	s.partition("a", 0, epoch.StateStopped, func(r *ledger.Record) {
 		r.Desired, r.Left = epoch.StateStopped, &ledger.Left{Offset: 5, SourceEnd: 5, Asked: true, Heard: time.Now()}
 	})
-	require.NoError(t, s.writer.PutInstance(t.Context(), &ledger.Instance{ID: "me", Mirrors: map[string]map[string]string{"dc1": {}}}))
-	require.Eventually(t, func() bool { return len(s.view.Instances()) == 1 }, time.Minute, time.Millisecond)
+	s.svc.o.RunsMirrors = true
 	r := Request{Verb: Stop, Selection: Selection{All: true}}
 	res, err := s.svc.Command(t.Context(), r)
 	require.NoError(t, err)

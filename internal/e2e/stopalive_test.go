@@ -100,7 +100,7 @@ func stopOpenTransaction(t *testing.T, s stopSite) {
 	s.send(txn, topic, 0, "open", 3)
 	s.send(s.producer(), topic, 0, "behind", 20)
 	_, last := s.says("stop", "--topic", topic)
-	require.Equal(t, "Not here: 1 transaction that had not committed.", last)
+	require.Equal(t, "Not here: 1 open transaction.", last)
 	here := s.dump(s.Bootstrap(), topic, 0)
 	require.Len(t, here, 120)
 	require.EqualValues(t, 103, here[100].Offset)
