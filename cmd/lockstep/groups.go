@@ -109,6 +109,7 @@ func printGroupReport(cmd *cobra.Command, r *control.GroupReport) error {
 	}
 	var rows []table.Row
 	var notes []string
+	advised := map[string]bool{}
 	for _, o := range r.Offsets {
 		if len(rows) < groupRowsShown {
 			behind := "-"
@@ -117,7 +118,8 @@ func printGroupReport(cmd *cobra.Command, r *control.GroupReport) error {
 			}
 			rows = append(rows, table.Row{o.Group, o.Topic, o.Partition, num(o.SourceOffset), num(o.DestinationOffset), behind, o.State, o.Error})
 		}
-		if note := groupAdvice(o, r.Waiting); note != "" && !slices.Contains(notes, o.State+": "+note) {
+		if note := groupAdvice(o, r.Waiting); note != "" && !advised[o.State] {
+			advised[o.State] = true
 			notes = append(notes, o.State+": "+note)
 		}
 	}
@@ -147,7 +149,11 @@ func printGroupReport(cmd *cobra.Command, r *control.GroupReport) error {
 
 // groupAdvice says what an offset's state means for the operator.
 func groupAdvice(o control.GroupOffset, waiting bool) string {
-	const force = "`lockstep groups sync --all --group GROUP --force` moves it forward all the same."
+	group := o.Group
+	if control.Quote(group) != group {
+		group = "GROUP" // a group's name can hold anything, even control characters
+	}
+	force := fmt.Sprintf("`lockstep groups sync --topic %s --group %s --force` moves it forward all the same.", control.Quote(o.Topic), group)
 	switch {
 	case o.State == mirror.GroupActive.String():
 		return "the group has members here; a killed one stays until its session timeout. Lockstep writes the offset as soon as all are gone, unless one commits first. Start the group's consumers after that."

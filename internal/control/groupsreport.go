@@ -146,7 +146,7 @@ func pollFor(ctx context.Context, limit time.Duration, done func() bool) {
 }
 
 func (s *Service) syncsGroups(p *ledger.Partition) bool {
-	return true // HOOK
+	return s.o.GroupHooks.Off == nil || !s.o.GroupHooks.Off(mirrorOf(p))
 }
 
 // groupReport sums up the partitions' current reports, for some groups or all. It
@@ -178,6 +178,9 @@ func (s *Service) groupReport(parts []*ledger.Partition, only []string, current 
 			}
 			known.Add(o.Group)
 			behind[o.Group] = true
+			if o.Stale {
+				o.Source.Offset = -1
+			}
 			out.Offsets = append(out.Offsets, GroupOffset{
 				Group: o.Group, Topic: p.Topic, Partition: p.Partition, State: o.State, Error: o.Error, Owed: o.Owed,
 				SourceOffset: max(cmp.Or(o.Held, &o.Source).Offset, -1), DestinationOffset: max(o.Here, -1),

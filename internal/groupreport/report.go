@@ -57,6 +57,8 @@ type Offset struct {
 	// Owed reports whether Source is still to be written, provided that the
 	// destination's offset has not changed.
 	Owed bool `json:"owed,omitempty"`
+	// Stale reports whether the source did not tell its current commit.
+	Stale bool `json:"stale,omitempty"`
 	// Held is a newer commit of the source that waits for the group's output (R9).
 	Held *Commit `json:"held,omitempty"`
 }

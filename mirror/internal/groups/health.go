@@ -68,10 +68,23 @@ func (s *Sync) blindSpots() (warnings []string, denied bool) {
 	if len(shares) > 0 {
 		warnings = append(warnings, fmt.Sprintf("the source does not tell the offsets of share groups %s, so they are not carried over", some(shares)))
 	}
-	if keys := s.gate.passedOver; len(keys) > 0 {
+	if keys := s.passedOver(); len(keys) > 0 {
 		warnings = append(warnings, fmt.Sprintf("group offsets do not wait for partitions %s, which are paused, failed or still catching up: a group that writes to them may stand ahead of its output", someKeys(keys)))
 	}
 	return warnings, denied
+}
+
+// passedOver returns the excused partitions that are still short of the end that
+// the source told last.
+func (s *Sync) passedOver() []Key {
+	if t := &s.gate; len(t.passedOver) > 0 {
+		reach := s.reach()
+		t.passedOver = slices.DeleteFunc(t.passedOver, func(k Key) bool {
+			end, told := t.ends[k]
+			return told && reach[k].InHand >= end.offset
+		})
+	}
+	return s.gate.passedOver
 }
 
 // review refreshes the health and the warnings.

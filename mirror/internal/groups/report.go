@@ -116,9 +116,9 @@ func (s *Sync) row(g *group, e *entry) (groupreport.Offset, bool) {
 		case row.Held != nil:
 			reason = OutputBehind
 		case g.reason == Denied || g.reason == Share:
-			reason = g.reason
+			reason, row.Stale = g.reason, true
 		case e.unread != 0:
-			reason = e.unread
+			reason, row.Stale = e.unread, true
 		default:
 			return row, false
 		}
