@@ -15,15 +15,15 @@ import (
 //go:embed java/Client.java
 var javaSource []byte
 
-// java is the argument list of the compiled client, its class included; its temporary files are in tmp.
-func java(ctx context.Context, tmp string) ([]string, error) {
+// javaClass compiles a class once and returns the arguments that run it. Its temporary files are in tmp.
+func javaClass(ctx context.Context, tmp, class string, source []byte) ([]string, error) {
 	cp, err := testkafka.Libs(ctx, testkafka.DefaultVersion)
 	if err != nil {
 		return nil, err
 	}
-	classes, err := testkafka.Once(ctx, versioned("java-client", cp+string(javaSource)), cp+string(javaSource), func(ctx context.Context, dir string) error {
-		src := filepath.Join(dir, "Client.java")
-		if err := os.WriteFile(src, javaSource, 0o644); err != nil {
+	classes, err := testkafka.Once(ctx, versioned("java-client", cp+string(source)), cp+string(source), func(ctx context.Context, dir string) error {
+		src := filepath.Join(dir, class+".java")
+		if err := os.WriteFile(src, source, 0o644); err != nil {
 			return err
 		}
 		return testkafka.Run(ctx, dir, "javac", "-nowarn", "-cp", cp, "-d", dir, src)
@@ -35,7 +35,7 @@ func java(ctx context.Context, tmp string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	return append(args, "Client"), nil
+	return append(args, class), nil
 }
 
 // Java runs one verb of the Java client (kafka-clients of testkafka.DefaultVersion): see java/Client.java.
@@ -49,7 +49,7 @@ func javaEach(ctx context.Context, each func(oracle.Rec) bool, args ...string) (
 		return Result{}, err
 	}
 	defer remove()
-	a, err := java(ctx, tmp)
+	a, err := javaClass(ctx, tmp, "Client", javaSource)
 	if err != nil {
 		return Result{}, err
 	}
