@@ -90,7 +90,7 @@ func (f *fetcher) run(ctx context.Context) {
 		case answers == 1 && conn.RTT() > surelyFar:
 			f.eng.distance(f.broker, true)
 		}
-		if last >= 0 && atHighWatermark(asked) {
+		if last >= 0 && atHighWatermark(asked) && !amidMarkers(asked) {
 			pause(ctx, uncommittedPace-time.Since(sent))
 		}
 		if last >= 0 || time.Since(sent) >= wait {
@@ -179,8 +179,9 @@ type asked struct {
 	at    int // among the fetcher's partitions
 	token uint64
 	spec  fetchSpec
-	told  bool // it is in the answer
-	bytes int  // of its records there
+	told  bool  // it is in the answer
+	bytes int   // of its records there
+	ended int64 // the producer whose marker is the last of them, or -1
 }
 
 // fetchSpec is what to ask for.
@@ -453,7 +454,10 @@ func (f *fetcher) fetch(ctx context.Context, conn *kconn.Conn, list []asked, wai
 				last = max(last, n)
 			}
 			a := &list[n]
-			a.told, a.bytes = true, len(rp.RecordBatches)
+			a.told, a.bytes, a.ended = true, len(rp.RecordBatches), -1
+			if a.spec.uncommitted {
+				a.ended = lastMarker(rp.RecordBatches)
+			}
 			if a.p.fetched(a.token, a.spec, rp, buf) {
 				stale = true
 			}

@@ -3,6 +3,8 @@ package mirror
 import (
 	"slices"
 	"time"
+
+	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 )
 
 // The isolation level belongs to a whole Fetch. A window needs READ_COMMITTED below
@@ -52,4 +54,33 @@ const uncommittedPace = 20 * time.Millisecond
 // source has hardly more.
 func atHighWatermark(list []asked) bool {
 	return !slices.ContainsFunc(list, func(a asked) bool { return !a.spec.uncommitted || a.bytes >= mergeSmall })
+}
+
+// lastMarker is the producer id of the last batch if that is a marker, or else -1.
+func lastMarker(records []byte) int64 {
+	id := int64(-1)
+	for b := range window.Batches(records) {
+		if id = -1; b.IsControl() {
+			id = b.ProducerID()
+		}
+	}
+	return id
+}
+
+// amidMarkers reports whether the answer has a transaction's marker in some
+// partitions and lacks it in others. A broker writes them one after the other, and
+// the first one ends a waiting Fetch. If the source died during a pause now, the
+// failover would keep the transaction in only some of its partitions.
+func amidMarkers(list []asked) bool {
+	ended := map[int64]bool{}
+	for i := range list {
+		if a := &list[i]; a.told && a.ended >= 0 {
+			ended[a.ended] = true
+		}
+	}
+	return len(ended) > 0 && slices.ContainsFunc(list, func(a asked) bool {
+		a.p.mu.Lock()
+		defer a.p.mu.Unlock()
+		return a.p.txns.window.AwaitsAny(ended)
+	})
 }

@@ -30,7 +30,7 @@ func (p *Partition) stopping(ctx context.Context) error {
 	if p.st == nil {
 		p.st = &epoch.Stop{BumpStep: p.eng.Tuning.BumpStep, Quiet: true, Compacted: p.compacted, Window: true}
 		if rec.Shadow != nil && !rec.Shadow.Local {
-			p.unpark()
+			p.setWindow(nil) // it belongs to the shadow, which the stop gives up
 		}
 		p.live.Retract()
 	}

@@ -66,6 +66,9 @@ func (p *Partition) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.
 // from the spool, or nil.
 func (p *Partition) windowAt(ctx context.Context, rec *ledger.Record, at window.Start) (*window.Window, error) {
 	p.mu.Lock()
+	if p.txns.parked != nil {
+		p.unpark()
+	}
 	if !p.txns.window.Covers(at.Offset) {
 		p.setWindow(nil)
 	}

@@ -242,6 +242,19 @@ func (w *Window) Whole() bool { return w.whole && !w.txns.anyForced() }
 // Open returns the transactions that have no marker in the window, oldest first.
 func (w *Window) Open() []epoch.Txn { return w.txns.list() }
 
+// AwaitsAny reports whether one of some producers has an open transaction. It
+// accepts nil.
+func (w *Window) AwaitsAny(producers map[int64]bool) bool {
+	if w != nil {
+		for id := range w.txns.open {
+			if producers[id] {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // Idle reports whether the source has had no transaction since a time, and all
 // earlier ones are on the destination.
 func (w *Window) Idle(since time.Time) bool {
