@@ -204,6 +204,9 @@ func (p *Partition) sight(refused string) catchup.Sight {
 		Trouble: cmp.Or(p.errOp, p.rec.Error),
 	}
 	x.Position = max(x.Position, p.inHand())
+	if p.inHand() > p.tail.position {
+		x.Appended = time.Now() // what waits behind an open transaction may be new
+	}
 	if err := p.spoolErr(); err != nil {
 		x.Trouble = err.Error()
 	}

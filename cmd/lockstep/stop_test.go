@@ -97,3 +97,9 @@ func TestHintsAreCompleteCommands(t *testing.T) {
 	out, _ := runCLI(t, "stop", "--all", "--admin", url)
 	require.Contains(t, out, "`lockstep list --admin "+url+"`")
 }
+
+func TestLastLineMindsTheGroups(t *testing.T) {
+	r := result(true, false)
+	r.StopReport, r.Groups = &control.StopReport{Complete: true}, &control.GroupReport{NotInStep: 1}
+	require.Regexp(t, "^No record is missing: .* Some groups may read records again", sumUp(r).verdict())
+}

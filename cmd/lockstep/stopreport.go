@@ -91,6 +91,7 @@ func leftNotes(p control.Partition) string {
 // stopSum adds up the partitions of a stop that is done.
 type stopSum struct {
 	*control.StopReport
+	groups     *control.GroupReport
 	partitions int
 	reasons    map[string][]string // the partitions that did not catch up, by reason
 	missing    int64
@@ -103,7 +104,7 @@ type stopSum struct {
 }
 
 func sumUp(r *control.Result) stopSum {
-	s := stopSum{StopReport: cmp.Or(r.StopReport, &control.StopReport{}), partitions: len(r.Partitions), reasons: map[string][]string{}, txns: map[int64]bool{}}
+	s := stopSum{StopReport: cmp.Or(r.StopReport, &control.StopReport{}), groups: r.Groups, partitions: len(r.Partitions), reasons: map[string][]string{}, txns: map[int64]bool{}}
 	count := func(n *int, when bool) {
 		if when {
 			*n++
@@ -170,6 +171,9 @@ func (s stopSum) details(sel control.Selection) []string {
 	for _, t := range slices.Sorted(maps.Keys(s.Writers)) {
 		lines = append(lines, fmt.Sprintf("Topic %s was still being written to on the source, %s. Move its producers here.", t, writing(s.Writers[t])))
 	}
+	if len(s.txns) > 0 {
+		lines = append(lines, "A transaction counts as open where its marker had not arrived. It may have committed on the source, and may be here in its other partitions.")
+	}
 	if s.lacking > 0 {
 		lines = append(lines, "The cleaner may have removed values of compacted topics in favour of records that were cut. The next start brings back those that the source still has.")
 	}
@@ -182,7 +186,10 @@ func (s stopSum) details(sel control.Selection) []string {
 
 // verdict is the report's last line.
 func (s stopSum) verdict() string {
-	if s.Complete {
+	switch g := s.groups; {
+	case s.Complete && g != nil && (g.NotInStep > 0 || g.Unknown > 0):
+		return fmt.Sprintf("No record is missing: the source was asked at %s. Some groups may read records again: see above.", utc(s.heard))
+	case s.Complete:
 		return fmt.Sprintf("Nothing is missing: the source was asked at %s, and all that it had is here.", utc(s.heard))
 	}
 	var sure, maybe []string

@@ -17,7 +17,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/testkafka"
 )
 
-const nothingMissing = "^Nothing is missing: the source was asked at "
+// The last line speaks only of records if the groups could not be checked in time.
+const nothingMissing = "^(Nothing|No record) is missing: the source was asked at "
 
 // TestStopTellsTheTruth: a stop takes along all that a living source has, and
 // says what it could not take.
