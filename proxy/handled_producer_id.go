@@ -58,7 +58,7 @@ func (h *handlers) initMoved(x exchange, q *kmsg.InitProducerIDRequest, done fun
 		there := producers.Recall(h.moves.Stops, producers.Txn{TransactionalID: *q.TransactionalID, ProducerID: q.ProducerID, Epoch: q.ProducerEpoch})
 		ask(x, d, func(a *kmsg.DescribeTransactionsResponse) {
 			for _, here := range a.TransactionStates {
-				if here.ErrorCode == 0 && here.ProducerID != q.ProducerID && !there.Fenced && here.StartTimestamp > 0 && here.StartTimestamp < there.ActiveMillis {
+				if here.ErrorCode == 0 && here.ProducerID != q.ProducerID && there.Succeeds(here.StartTimestamp, here.TimeoutMillis) {
 					anew := *q
 					anew.ProducerID, anew.ProducerEpoch = -1, -1
 					ask(x, &anew, done)

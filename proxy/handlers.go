@@ -126,7 +126,7 @@ func (h *handlers) handlerOf(key int16) func(x exchange, version int16, body []b
 // session that may be ours or may have to end.
 func (h *handlers) concerns(hdr protocol.RequestHeader, frame []byte) bool {
 	if hdr.Key != protocol.KeyProduce {
-		return h.handlerOf(hdr.Key) != nil
+		return hdr.Key == protocol.KeyFetch || h.handlerOf(hdr.Key) != nil // handlerOf allocates
 	}
 	var q protocol.ProduceRequest
 	if q.Decode(hdr.Version, frame[hdr.HeaderLen:]) != nil {

@@ -29,6 +29,9 @@ func newMoveSites(t *testing.T, sourceVersion string) moveSites {
 	s.b.Mirrors("from-a", s.a.Bootstrap(), []string{"move-.*"}, "groups: {interval: 1s}")
 	s.a.Up()
 	s.b.Up()
+	for range 100 { // a transactional producer that gets the same id from both clusters is fenced when it comes back
+		newProducerID(t.Context(), t, s.b.Cluster.Bootstrap(), nil)
+	}
 	return s
 }
 
@@ -119,9 +122,6 @@ func (s moveSites) thereAndBack(ctx context.Context, t *testing.T) {
 		"librdkafka idempotent", "librdkafka plain", "librdkafka txn", "librdkafka classic-static", "librdkafka consumer",
 		"franz idempotent", "franz txn", "franz classic-static")
 	s.create(ctx, t, ms.topics()...)
-	for range 100 { // a transactional producer that gets the same id from both clusters is fenced when it comes back
-		newProducerID(ctx, t, s.b.Cluster.Bootstrap(), nil)
-	}
 	address := newMovingAddress(t, s.a.Cluster.Bootstrap())
 	finish := ms.run(t, address.bootstrap())
 	ms.progress(t, "at the source")

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/internal/testkafka/content"
 	"github.com/lockstep-kafka/lockstep/internal/testkafka/oracle"
 )
@@ -143,6 +144,11 @@ func (s moveSites) commits(ctx context.Context, t *testing.T) {
 	}
 	doneOld, done := begin("done-old", 3, true), begin("done", 5, true)
 	openOld, open, zombie := begin("open-old", 3, false), begin("open", 5, false), begin("zombie", 5, false)
+	// A failback had ended a transaction of this producer here.
+	back := begin("back", 5, false)
+	askBroker[*kmsg.InitProducerIDResponse](ctx, t, here, &kmsg.InitProducerIDRequest{
+		TransactionalID: &back.TransactionalID, TransactionTimeoutMillis: producers.FenceTimeoutMillis, ProducerID: -1, ProducerEpoch: -1,
+	}, 4)
 	s.b.CLI(ctx, "stop", "--topic", topic)
 	s.b.WaitState(ctx, topic, 1, "STOPPED")
 
@@ -156,6 +162,7 @@ func (s moveSites) commits(ctx context.Context, t *testing.T) {
 	require.Equal(t, next.ProducerID, d.TransactionStates[0].ProducerID)
 	require.EqualValues(t, 7*60_000, d.TransactionStates[0].TimeoutMillis, "the timeout is the one it had at the source")
 
+	endTxn(back, false, nil)
 	newProducerID(ctx, t, here, &zombie.TransactionalID) // its successor starts here
 	endTxn(zombie, false, kerr.ProducerFenced)
 	endTxn(&kmsg.EndTxnRequest{Version: 5, TransactionalID: "never seen", ProducerID: 99_999}, true, kerr.InvalidProducerIDMapping)

@@ -13,6 +13,10 @@ type Coordinator struct {
 	StartMillis     int64  `json:"startMs"`             // when that one began
 }
 
+// FenceTimeoutMillis is the timeout with which Lockstep takes a transactional id over
+// to end its transaction. The odd number tells that from a successor's start.
+const FenceTimeoutMillis = 9973
+
 // Txn names the transaction of a request.
 type Txn struct {
 	TransactionalID string
@@ -43,6 +47,18 @@ type History struct {
 	// ActiveMillis is the last known time at which the source's brokers served the
 	// producer, or 0.
 	ActiveMillis int64
+}
+
+// Succeeds tells whether the producer is a later holder of its transactional id than
+// the one that this cluster's coordinator describes.
+func (h History) Succeeds(startMillis int64, timeoutMillis int32) bool {
+	if h.Fenced || h.ActiveMillis == 0 {
+		return false
+	}
+	if startMillis <= 0 { // nothing has begun since the id was taken
+		return timeoutMillis == FenceTimeoutMillis
+	}
+	return startMillis < h.ActiveMillis
 }
 
 // Recall puts together what the stops of all partitions know about a transaction.
