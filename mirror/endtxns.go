@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/producers"
 )
 
 // endTxns ends the transactions that are open in a partition of the
@@ -112,7 +112,7 @@ func (x openProducer) same(o openProducer) bool {
 func (m *Manager) fence(ctx context.Context, id string) error {
 	req := kmsg.NewPtrInitProducerIDRequest()
 	req.TransactionalID = &id
-	req.TransactionTimeoutMillis = int32(ledger.TransactionTimeout.Milliseconds())
+	req.TransactionTimeoutMillis = producers.FenceTimeoutMillis
 	req.ProducerID, req.ProducerEpoch = -1, -1
 	resp, err := req.RequestWith(ctx, m.client)
 	if err == nil {

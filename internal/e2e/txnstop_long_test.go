@@ -47,7 +47,7 @@ func TestStreamsOverAFailover(t *testing.T) {
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), in, threads, nil))
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), out, 1, nil))
 	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{in, out}})
-	l.WaitMirroring(ctx, out, 1)
+	l.WaitState(ctx, out, 1, "MIRRORING")
 	app, input := startStreams(ctx, t, src.Bootstrap(), in, out), manual(t, src.Bootstrap())
 	for n, flowing := 0, 0; flowing < 200; time.Sleep(25 * time.Millisecond) {
 		require.True(t, app.Alive(), "the application has ended")
