@@ -75,7 +75,7 @@ func TestAllIsWell(t *testing.T) {
 	find(t, fs, OK, "destination", "ledger", "may be used")
 	find(t, fs, OK, "dc1", "topics", "1 topic with 1 partition can be read")
 	find(t, fs, OK, "dc1", "destination topics", "none of the 1 topics exists yet")
-	find(t, fs, OK, "dc1", "groups", "that match: 0 ")
+	find(t, fs, OK, "dc1", "groups", "that match: 0")
 	src.Close()
 	dst.Close()
 }
@@ -93,7 +93,7 @@ func TestGroupRights(t *testing.T) {
 	require.NoError(t, err)
 	fs := Run(t.Context(), parse(t, src, dst, "19100-19149"))
 	require.False(t, Failed(fs), "%v", fs)
-	find(t, fs, OK, "dc1", "groups", "that match: 1 ")
+	find(t, fs, OK, "dc1", "groups", "that match: 1")
 	dst.ControlKey(int16(kmsg.Heartbeat), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		dst.KeepControl()
 		resp := req.ResponseKind().(*kmsg.HeartbeatResponse)

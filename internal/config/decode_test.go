@@ -148,3 +148,18 @@ func FuzzParse(f *testing.F) {
 		require.Empty(t, c.problems())
 	})
 }
+
+// A running Lockstep reads half-edited files, so no mix of YAML's marks may panic.
+func TestStrayMarksDoNotPanic(t *testing.T) {
+	marks := []string{"", "? ", ": ", "- ", "&a ", "*a ", "!!str ", "<<: ", "|\n", "[", "]", "{", "}", ",", "\n", "&", "*"}
+	for _, head := range []string{"", "mirrors:\n- ", "destination:\n bootstrap: "} {
+		for _, a := range marks {
+			for _, b := range marks {
+				for _, c := range marks {
+					text := head + a + b + c
+					require.NotPanics(t, func() { _, _ = Parse([]byte(text)) }, "%q", text)
+				}
+			}
+		}
+	}
+}
