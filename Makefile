@@ -2,6 +2,10 @@
 
 GOFUMPT_VERSION  := v0.12.0
 GOLANGCI_VERSION := v2.15.0
+APIDIFF_VERSION  := v0.0.0-20261211212107-2c960c75c82f
+
+# Programs that were written against the public packages of this commit keep working.
+API_BASE := c2c31d6
 
 BIN     := $(CURDIR)/.bin
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
@@ -12,7 +16,7 @@ PKG     := github.com/lockstep-kafka/lockstep
 kafka_pkgs = $(shell go list $(TAGS) -f '{{$$p := .ImportPath}}{{range .TestImports}}{{if eq . "$(PKG)/internal/testkafka"}}{{$$p}}{{"\n"}}{{end}}{{end}}{{range .XTestImports}}{{if eq . "$(PKG)/internal/testkafka"}}{{$$p}}{{"\n"}}{{end}}{{end}}' ./... | sort -u)
 unit_pkgs  = $(filter-out $(kafka_pkgs),$(shell go list $(TAGS) ./...))
 
-.PHONY: help build demo test test-unit test-long histories test-foreign fuzz bench bench-full bench-growth bench-proxy bench-docs bench-micro bench-gate model haproxy fmt fmt-check lint docs docs-check check tools clean
+.PHONY: help build demo test test-unit test-long histories test-foreign fuzz bench bench-full bench-growth bench-proxy bench-docs bench-micro bench-gate model haproxy fmt fmt-check lint docs docs-check api-check check tools clean
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -99,6 +103,13 @@ $(BIN)/golangci-lint-$(GOLANGCI_VERSION):
 	GOBIN=$(BIN) go install github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(GOLANGCI_VERSION)
 	mv $(BIN)/golangci-lint $@
 
+$(BIN)/apidiff-$(APIDIFF_VERSION):
+	GOBIN=$(BIN) go install golang.org/x/exp/cmd/apidiff@$(APIDIFF_VERSION)
+	mv $(BIN)/apidiff $@
+
+api-check: $(BIN)/apidiff-$(APIDIFF_VERSION) ## Check that proxy, mirror, epoch and protocol still serve programs written for c2c31d6
+	.ci/api-check $< $(API_BASE)
+
 fmt: $(BIN)/gofumpt-$(GOFUMPT_VERSION) ## Format the code
 	$< -w $(shell git ls-files -co --exclude-standard '*.go')
 
@@ -118,7 +129,7 @@ docs-check:
 	(cd "$$tmp" && ./docgen) && go run ./cmd/lockstep reference > "$$tmp/docs/cli.md" && for f in "$$tmp"/docs/*; do \
 	diff -u "docs/$$(basename "$$f")" "$$f" || { echo "docs/$$(basename "$$f") differs from the code: run make docs"; exit 1; }; done
 
-check: fmt-check lint docs-check ## Format, lint and generated docs, as CI looks at them
+check: fmt-check lint docs-check api-check ## Check format, lint, generated docs and the public API, as CI does
 
 clean: ## Remove what was built (the cache of jars and tools stays)
 	rm -rf bin
