@@ -94,11 +94,14 @@ func TestNextRound(t *testing.T) {
 	require.Equal(t, 3*time.Second, nextRound(s, 1, spent))
 }
 
-// docs/benchmarks.md is what the results say, and nobody edits it by hand.
+// The generated parts of the benchmark pages are what the results say.
 func TestPageIsOfTheResults(t *testing.T) {
 	docs := t.TempDir()
+	before, err := os.ReadFile("../docs/benchmarks.md") // its last section is not generated
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(filepath.Join(docs, "benchmarks.md"), before, 0o644))
 	require.NoError(t, writeDocs(settings{results: "results", docs: docs}))
-	for _, name := range []string{"benchmarks.md", "benchmarks"} {
+	for _, name := range []string{"benchmarks.md", "benchmarks/details.md", "benchmarks"} {
 		want, err := os.Stat(filepath.Join(docs, name))
 		require.NoError(t, err)
 		if want.IsDir() {

@@ -179,13 +179,13 @@ func TestPage(t *testing.T) {
 	older := results()
 	older.Mode, older.Started = "full", time.Unix(1e8, 0)
 	require.NoError(t, Page(docs, []*Run{results(), older}))
-	b, err := os.ReadFile(filepath.Join(docs, "benchmarks.md"))
+	b, err := os.ReadFile(filepath.Join(docs, "benchmarks", "details.md"))
 	require.NoError(t, err)
 	text := string(b)
 	require.Contains(t, text, "load average 3.0 on 2 CPUs")
 	require.Contains(t, text, "scaled by 0.5")
 	require.Contains(t, text, "| X: MB/s | kgo copier | 2 | **1.20** (0.90–1.50) | above 1 |")
-	require.Contains(t, text, "![X](benchmarks/x.svg)")
+	require.Contains(t, text, "![X](x.svg)")
 	require.Contains(t, text, "- Nothing in these runs.")
 	require.NotContains(t, text, `Run "full"`, "a newer run has the same scenario")
 	svg(t, filepath.Join(docs, "benchmarks", "x.svg"), "kgo copier")
@@ -205,6 +205,22 @@ func TestPage(t *testing.T) {
 	require.Same(t, near, newest([]*Run{near, far})[0].run, "but no busy one in place of a quiet one")
 	far.Started, near.Started = near.Started, far.Started
 	require.Same(t, near, newest([]*Run{near, far})[0].run)
+}
+
+func TestSummary(t *testing.T) {
+	r := results()
+	r.Scenarios[0].Name = "catchup"
+	for i, s := range r.Scenarios[0].Samples {
+		if s.Peer == "kgo copier" {
+			r.Scenarios[0].Samples[i].Peer += ", tuned"
+		}
+	}
+	text := summary(newest([]*Run{r}), "stale figures"+byTests+"kept figures\n")
+	require.Contains(t, text, "| 1.20 × kgo copier, tuned |")
+	require.Contains(t, text, "the machine was busy")
+	require.Contains(t, text, byTests+"kept figures\n")
+	require.NotContains(t, text, "stale figures")
+	require.NotContains(t, text, "p99", "what was not measured has no row")
 }
 
 // svg checks that a file is well-formed and shows a word.

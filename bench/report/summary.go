@@ -1,0 +1,108 @@
+package report
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+)
+
+// byTests is the heading of the summary's last section. Its figures come from
+// end-to-end tests, not from the bench, so writing the page keeps that section.
+const byTests = "\n## Measured by tests\n"
+
+// figure selects one row of the summary.
+type figure struct {
+	scenario, kase, metric string
+	against                []string
+}
+
+func figures() []figure {
+	const mm2, copier = "MirrorMaker 2", "kgo copier"
+	tuned := []string{mm2 + ", tuned", copier + ", tuned"}
+	return []figure{
+		{"catchup", "", "mb_s", tuned},
+		{"catchup", "", "cpu_s_gb", tuned},
+		{"catchup", "", "rss_mb", nil},
+		{"catchup-lz4", "", "mb_s", tuned},
+		{"catchup-lz4", "", "cpu_s_gb", tuned},
+		{"catchup-500", "", "seconds", []string{copier}},
+		{"latency", "1000 records/s", "p50_ms", []string{mm2, copier}},
+		{"latency", "1000 records/s", "p99_ms", []string{mm2, copier}},
+		{"wan", "1 partition", "mb_s", []string{copier}},
+		{"consume", "", "mb_s", []string{"HAProxy", "direct"}},
+		{"proxy", "", "produce_mb_s", []string{"HAProxy", "direct"}},
+		{"interruption", "SIGTERM", "seconds", nil},
+		{"interruption", "kill -9", "seconds", nil},
+		{"stop", "", "stop_s", nil},
+	}
+}
+
+// cells returns the figure's row, or nil if the scenario didn't measure it.
+func (f figure) cells(s *Scenario) table.Row {
+	values := s.values(row{Subject, f.kase}, f.metric)
+	if len(values) == 0 {
+		return nil
+	}
+	var ratios []string
+	for _, r := range s.RatiosOf() {
+		if r.Case == f.kase && r.Metric == f.metric && slices.Contains(f.against, r.Peer) {
+			ratios = append(ratios, number(r.Median, 2)+" × "+r.Peer)
+		}
+	}
+	m := Metrics()[f.metric]
+	what := strings.TrimSuffix(s.Title+", "+f.kase, ", ")
+	return table.Row{what, m.Title, number(SpreadOf(values).Median, m.Digits), strings.Join(ratios, "; "), len(values)}
+}
+
+// summary returns the main figures on one screen. before is the page that it replaces.
+func summary(list []shown, before string) string {
+	t := newTable(true)
+	t.AppendHeader(table.Row{"scenario", "measure", Subject, "compared", "rounds"})
+	var used []*Run
+	for _, f := range figures() {
+		i := slices.IndexFunc(list, func(s shown) bool { return s.Name == f.scenario })
+		if i < 0 {
+			continue
+		}
+		if cells := f.cells(list[i].Scenario); cells != nil {
+			t.AppendRow(cells)
+			if !slices.Contains(used, list[i].run) {
+				used = append(used, list[i].run)
+			}
+		}
+	}
+	var b strings.Builder
+	b.WriteString(`# Benchmarks
+
+These are medians. Brokers, clients and Lockstep shared one machine, so the ratios say more than the absolute figures.
+"kgo copier" is a plain consumer and producer in Go, and "direct" is a client without a proxy. See also
+[all tables and charts](benchmarks/details.md), [where Lockstep loses](benchmarks/details.md#where-lockstep-loses),
+[how to measure](benchmarking.md) and [a model of large installations](scaling.md).
+
+` + t.RenderMarkdown() + "\n\n")
+	for _, r := range used {
+		fmt.Fprintf(&b, "- `%s` on %s, Lockstep at %s: %d × %s, %s GB, loopback.\n", r.command(), r.Started.UTC().Format("2006-01-02"),
+			r.Versions[Subject], r.Machine.CPUs, r.Machine.Processor, number(float64(r.Machine.Memory)/1e9, 0))
+		if note := r.warning(); note != "" {
+			b.WriteString("  **" + note + "**\n")
+		}
+	}
+	b.WriteString("\n`make bench-docs` generates this page, down to here, from `bench/results/`.\n")
+	if _, kept, ok := strings.Cut(before, byTests); ok {
+		b.WriteString(byTests + kept)
+	}
+	return b.String()
+}
+
+// command returns the command that repeats the run.
+func (r *Run) command() string {
+	switch r.Mode {
+	case "core":
+		return "make bench"
+	case "quick":
+		return "BENCH=quick make bench"
+	}
+	return "make bench-" + r.Mode
+}
