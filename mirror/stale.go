@@ -20,7 +20,7 @@ func (p *Partition) trying(r *ledger.Record) {
 
 // foreign tells whether the ledger holds a record that this owner has neither
 // written nor tried to: another instance acted as the owner meanwhile, and what
-// is in memory here is out of date (DESIGN §4, hazard M20). mu is held.
+// is in memory here is out of date (hazard M20). mu is held.
 func (p *Partition) foreign() bool {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	if p.rec == nil || s == nil || s.Record == nil || s.Record.StateEpoch <= p.rec.StateEpoch {

@@ -219,7 +219,7 @@ func isAlterShare(v reflect.Value) bool {
 	return v.Type() == reflect.TypeFor[kmsg.AlterShareGroupOffsetsResponseTopic]()
 }
 
-// byDesign are the differences that DESIGN.md wants, for clients that have the right to do it: user/request/topic, and
+// byDesign are the differences that are intended, for clients that have the right to do it: user/request/topic, and
 // the code that the proxy answers.
 var byDesign = map[string]string{
 	"reader/ShareFetch/moving":  "INVALID_REQUEST",

@@ -14,7 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/testkafka/oracle"
 )
 
-// TestE6SupportSwitchedOn is facts.md E6 on real clusters (epoch 1 for the example's 5). A replica of A keeps a tail
+// TestE6SupportSwitchedOn is E6 on real clusters (epoch 1 for the example's 5). A replica of A keeps a tail
 // 2…5(1) through an alignment with support off, while both clusters have B's 2…5(1); support is switched on, then the
 // replica is elected. Offsets up to 5 may be of either branch; everything behind them is equal after the next alignment.
 func TestE6SupportSwitchedOn(t *testing.T) {

@@ -130,7 +130,7 @@ func start(ctx context.Context, t *testing.T, l *e2e.Lockstep, topic string) {
 	l.WaitState(ctx, topic, 1, "MIRRORING")
 }
 
-// TestFailback is facts.md E2 and E3 with their exact numbers, on real clusters.
+// TestFailback is E2 and E3 with their exact numbers, on real clusters.
 func TestFailback(t *testing.T) {
 	ctx := withTimeout(t, 6*time.Minute)
 	a, b := sides(t)
@@ -178,7 +178,7 @@ func TestFailback(t *testing.T) {
 	require.Equal(t, []string{"4(3) lost4"}, exported(ctx, t, b.Lockstep))
 }
 
-// TestFailbackLMO is facts.md E4: the last mirrored epoch alone would not be enough.
+// TestFailbackLMO is E4: the last mirrored epoch alone would not be enough.
 func TestFailbackLMO(t *testing.T) {
 	ctx := withTimeout(t, 5*time.Minute)
 	a, b := sides(t)

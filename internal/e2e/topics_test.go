@@ -111,7 +111,7 @@ func chainOf(recs []oracle.Rec) []epochStart {
 	return out
 }
 
-// endOffsetFor is facts §2 for an epoch ≥ 0 that is not above the newest.
+// endOffsetFor answers OffsetForLeaderEpoch as Kafka does, for an epoch ≥ 0 that is not above the newest.
 func endOffsetFor(chain []epochStart, e int32, end int64) (int32, int64) {
 	at := -1
 	for i, c := range chain {

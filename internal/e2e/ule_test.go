@@ -67,8 +67,8 @@ func putAll(ctx context.Context, t *testing.T, c *testkafka.Cluster, from int64,
 	}
 }
 
-// lose makes broker 2 the leader by an unclean election, without b5…b9, and writes c5…c7 there (the recipe of
-// shared/kafka's ule-scenario). Call it in two steps: between them the mirror sees b5…b9.
+// lose makes broker 2 the leader by an unclean election, without b5…b9, and writes c5…c7 there.
+// Call it in two steps: between them the mirror sees b5…b9.
 func beforeLoss(ctx context.Context, t *testing.T, c *testkafka.Cluster) {
 	t.Helper()
 	require.NoError(t, c.Kill(2))

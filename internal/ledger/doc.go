@@ -3,7 +3,7 @@
 // virtual log ([Record]), its newest [Checkpoint], and the instances that
 // serve it ([Instance]).
 //
-// The protocol (DESIGN.md §4), each point of which another package relies on:
+// The protocol, each point of which another package relies on:
 //
 //   - a record is written before what depends on it, and nobody shows what has
 //     not been read back ([Writer.Put] returns only then);
