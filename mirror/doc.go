@@ -1,43 +1,31 @@
 // Package mirror copies partitions of a source cluster into the destination
-// and keeps their virtual logs.
+// and keeps their virtual logs. Package epoch makes the decisions; this package
+// asks the brokers and writes the results to the ledger. docs/design.md follows a
+// batch, a failover and a failback through it.
 //
-// # The path of a mirrored batch
+// # Files
 //
-//  1. A [fetcher] (one for each source broker of a mirror) asks for all of the
-//     broker's partitions that can take data: one READ_COMMITTED Fetch with
-//     CurrentLeaderEpoch and LastFetchedEpoch. The answer lands in one pooled
-//     [kconn.Buffer]; the process-wide [Memory] lets it in before its body is
-//     read, so a slow destination stops the source's socket.
-//  2. [walkRecords] (transform.go, pure) goes over the batch headers: control,
-//     aborted and empty batches only move the position, the rest become items
-//     with virtual offset, hole and flags.
-//  3. [Partition.fetched] stamps them in place and queues them. Batches with
-//     holes inside or of LogAppendTime go through the slow pool first and keep
-//     their place in the queue.
-//  4. A batch of a new leader epoch waits at the head of the queue until the
-//     ledger has the epoch (and, with it, the bump that keeps the epoch shown
-//     at or above the source's).
-//  5. A [writer] (one for each destination broker of a mirror, and lane) takes
-//     the head of each partition's queue, one unacknowledged batch for each
-//     partition, and writes one Produce request out of the fetch buffers.
-//  6. The answer's base offset is checked against the expected one, the tail is
-//     published ([ledger.Live]), the buffer released.
+//   - Ownership: manager.go runs an instance's mirrors. owner.go, takes.go and
+//     store.go acquire ledger partitions, and reconcile.go starts their partitions.
+//   - Topics: sourcelook.go lists the source's, and sync.go makes the destination
+//     match, with internal/topicrules and internal/topicadmin.
+//   - Groups and ACLs: internal/groups and internal/acls, which groups_hooks.go and
+//     acls.go connect.
+//   - The pipeline, in a batch's order: fetcher.go, fetched.go, transform.go,
+//     queue.go, slow.go and writer.go. engine.go runs it, and memory.go bounds it.
+//   - Open transactions: txnwindow.go and internal/window hold their records back,
+//     and spool.go stores them.
+//   - A partition's life: actor.go is its goroutine, and lifecycle.go obeys commands.
+//     recover.go resolves doubts about the destination, and align.go a divergence
+//     from the source.
+//   - Failover: stopcatchup.go mirrors the rest, stop.go and stoptxns.go are
+//     STOPPING, and producers.go stores the source's producers. Afterwards
+//     stopwatch.go watches the source, and local.go the destination.
+//   - Failback: rehearse.go and takeover.go decide whether to begin. start.go and
+//     starttxns.go are LOG_ALIGNMENT.
+//   - Rebuilding a compacted topic: shadow.go, localcopy.go and cleaner.go.
 //
-// Whatever is in doubt (a lost connection, an unknown outcome, another leader
-// epoch of the destination, a base offset that is not the expected one) empties
-// the queue and goes to [Partition.recover]: re-read the tail, open a new
-// generation in the ledger, go on from there.
-//
-// # States
-//
-// A partition's state is in the ledger ([ledger.Record]), written before it is
-// acted on: lifecycle.go turns commands and states into actions, start.go is
-// LOG_ALIGNMENT, stop.go STOPPING, local.go the watch over STOPPED partitions,
-// align.go the way into ULE_RECOVERY. What is decided is decided by package
-// epoch; these files ask its questions and write its answers. None keeps
-// anything that the next owner would miss.
-//
-// # Who owns which goroutine
+// # Goroutines
 //
 // [Engine.Run] starts and waits for all of them: one for each partition (ledger
 // writes and re-reads, which may block), one for each source broker, one for
@@ -48,8 +36,9 @@
 // # Locks
 //
 // Engine.mu before Partition.mu before Metrics.mu and what [ledger.Live] locks;
-// none is held across I/O, a ledger write or a channel send that may block. Partition.mu is taken once for an answered
-// partition and once for a produced batch, never for a record. A fetch answer
+// none is held across I/O, a ledger write or a channel send that may block.
+// Partition.mu is taken once for an answered partition and once for a produced
+// batch, never for a record. A fetch answer
 // counts only if the partition's token is still the one it was asked with: any
 // reset of the position changes the token.
 package mirror

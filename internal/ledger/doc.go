@@ -15,4 +15,14 @@
 //     (M5);
 //   - a view that has not been read to its end within the lease is not fresh,
 //     and an instance without a fresh view serves no mirror topic (H10).
+//
+// # Files
+//
+//   - What is stored: record.go, left.go, checkpoint.go, command.go, instance.go,
+//     mirrorsettings.go, added.go and note.go.
+//   - How it is stored: key.go, codec.go and format.go. topic.go creates the topic.
+//   - Reading: follow.go fetches into view.go, snapshot.go and index.go, and feed.go
+//     reports changes. live.go and lookup.go add what only this instance knows.
+//   - Writing: writer.go, with txn.go for transactions and group.go for writes that
+//     share one. registrar.go renews this instance's lease.
 package ledger

@@ -1,0 +1,19 @@
+// Package epoch is Lockstep's pure core: the virtual log of one mirrored
+// partition, its epoch chain, and the rules that decide offsets, leader epochs
+// and truncations. It has no I/O, no clock and no goroutine.
+//
+// # Files
+//
+//   - The virtual log: log.go, span.go and chain.go define it, and change.go
+//     derives one log from another. book.go groups what one ledger write changes.
+//   - Reading: walk.go decides which batches are live, fetchcheck.go answers a
+//     Fetch as a broker would, and index.go speeds up look-ups.
+//   - Mirroring: state.go has the states, recovery.go finds the place to continue,
+//     fencing.go raises the epoch shown, ule.go judges a source that has lost
+//     records, and shadow.go rebuilds a compacted topic.
+//   - Failover and failback: stop.go and align.go are their steps. pairs.go and
+//     txn.go say what two logs share.
+//
+// The files in testdata are readable scenarios for the rules, and for the hazards
+// of docs/hazards.md.
+package epoch
