@@ -11,7 +11,7 @@ groups:
         annotations:
           summary: No Lockstep runs
           description: No instance of the job answers Prometheus. Clients that come through Lockstep reach nothing, and nothing is mirrored.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/operations.md#an-instance-is-down
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/troubleshooting.md#an-instance-is-down
       - alert: LockstepInstanceDown
         expr: up{job="lockstep"} == 0
         for: 2m
@@ -19,7 +19,7 @@ groups:
         annotations:
           summary: Lockstep instance {{ $labels.instance }} is down
           description: The others take its share over and serve its clients. Alignments and recoveries may wait for it.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/operations.md#an-instance-is-down
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/troubleshooting.md#an-instance-is-down
       - alert: LockstepLedgerNotReadable
         expr: lockstep_ledger_readable{job="lockstep"} == 0
         for: 1m
@@ -27,7 +27,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} can't read the ledger"
           description: Clients of mirrored topics get retriable errors from this instance until it has read __mirror_state to its end again. Other topics are served.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/operations.md#readyz-is-red
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/troubleshooting.md#readyz-is-red
       - alert: LockstepSharesWithoutOwner
         expr: sum by (job) (lockstep_ledger_partitions_owned{job="lockstep"}) < 50 and on (job) count by (job) (lockstep_mirror_source_up{job="lockstep"}) > 0
         for: 5m
@@ -35,7 +35,7 @@ groups:
         annotations:
           summary: Only {{ $value }} of 50 shares of the mirrors have an owner
           description: The partitions in the others stand still, and take no failover. Instances are missing, or can't join the group __lockstep, or Prometheus does not scrape all of them.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/operations.md#an-instance-is-down
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/troubleshooting.md#an-instance-is-down
       - alert: LockstepPartitionFailed
         expr: sum by (job, mirror, topic) (lockstep_mirror_partition_failed{job="lockstep"}) > 0
         for: 1m
@@ -43,7 +43,7 @@ groups:
         annotations:
           summary: "{{ $value }} FAILED in topic {{ $labels.topic }} of mirror {{ $labels.mirror }}"
           description: The number is of partitions. `lockstep status` shows their errors; what a retry can heal is tried again by itself.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/operations.md#a-partition-is-failed
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/errors.md#a-partition-is-failed
       - alert: LockstepTopicFailed
         expr: max by (job, mirror, topic, reason) (lockstep_topic_failed{job="lockstep"}) == 1
         for: 5m
@@ -51,7 +51,7 @@ groups:
         annotations:
           summary: Topic {{ $labels.topic }} of mirror {{ $labels.mirror }} can't be mirrored ({{ $labels.reason }})
           description: It will not be there at a failover. `lockstep describe` says why.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/operations.md#a-topic-cant-be-mirrored
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/errors.md#a-topic-cant-be-mirrored
       - alert: LockstepLag
         expr: max by (job, mirror, topic) (lockstep_mirror_lag_seconds{job="lockstep"}) > 60
         for: 5m
@@ -59,7 +59,7 @@ groups:
         annotations:
           summary: Topic {{ $labels.topic }} of mirror {{ $labels.mirror }} is {{ $value | humanizeDuration }} behind
           description: A failover now would lack what the source has taken since. FAILED and PAUSED partitions count, and so do those whose source or destination is away.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/operations.md#lag-grows
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/troubleshooting.md#lag-grows
       - alert: LockstepSourceAway
         expr: lockstep_mirror_source_up{job="lockstep"} == 0
         for: 2m
@@ -67,7 +67,7 @@ groups:
         annotations:
           summary: The source of mirror {{ $labels.mirror }} does not answer {{ $labels.instance }}
           description: Nothing is mirrored from it, readers here go on. If the site is lost, this is when to think of a failover.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/operations.md#the-source-is-away
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/troubleshooting.md#the-source-is-away
       - alert: LockstepDestinationAway
         expr: |-
           sum by (job, instance) (increase(lockstep_mirror_connect_errors_total{job="lockstep", side="destination"}[2m])) > 0
@@ -77,7 +77,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} can't connect to brokers of the destination"
           description: Partitions that they lead stand still, and their clients are disconnected until they have other leaders.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/operations.md#a-destination-broker-is-down
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/troubleshooting.md#a-destination-broker-is-down
       - alert: LockstepSourceRemovedRecords
         expr: |-
           lockstep_mirror_gaps_total{job="lockstep"} unless lockstep_mirror_gaps_total{job="lockstep"} offset 1h
@@ -86,7 +86,7 @@ groups:
         annotations:
           summary: The source removed records of {{ $labels.topic }} before they were mirrored
           description: They are gone from this side. lockstep_mirror_gap_offsets_total counts them. Raise the source's retention, or find out why the mirror is behind.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/operations.md#lag-grows
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/troubleshooting.md#lag-grows
       - alert: LockstepGroupSyncStale
         expr: lockstep_groups_sync_age_seconds{job="lockstep"} > 600
         for: 1m
@@ -94,7 +94,39 @@ groups:
         annotations:
           summary: Group offsets of mirror {{ $labels.mirror }} were synced {{ $value | humanizeDuration }} ago
           description: Consumers that move here now read again what they have read since. The limit fits groups.interval up to some minutes.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/operations.md#consumer-groups
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/groups.md#states
+      - alert: LockstepLagUnknown
+        expr: min by (job, mirror, topic) (lockstep_mirror_lag_known{job="lockstep"}) == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: The lag of {{ $labels.topic }} is unknown
+          description: The source does not answer for some of its partitions, so nobody knows what a failover would lose.
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/troubleshooting.md#the-source-is-away
+      - alert: LockstepLateWrites
+        expr: sum by (job, mirror, topic) (lockstep_mirror_late_records{job="lockstep"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The source has records of the stopped topic {{ $labels.topic }} that are not here
+          description: Move its producers, then run lockstep late list.
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/failover.md#late-records
+      - alert: LockstepWindowFull
+        expr: max by (job, mirror, topic) (lockstep_mirror_window_full{job="lockstep"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: A failover would lose committed records of {{ $labels.topic }}
+          description: A transaction is open on the source, and the records after it fit neither into memory nor into the spool. lockstep describe says why.
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/transactions.md#the-window-and-the-spool
+      - alert: LockstepDestinationDeletedRecords
+        expr: max by (job, mirror, topic) (lockstep_mirror_retention_deleted_offsets{job="lockstep",on_source="kept"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The destination has deleted records of {{ $labels.topic }} that the source keeps
+          description: A failover would lose them. Let the retention follow the source, then mirror the topic again.
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/troubleshooting.md#the-destination-has-deleted-records
       - alert: LockstepDirectWriter
         expr: |-
           sum by (job, topic) (increase(lockstep_direct_writer_alarms_total{job="lockstep"}[1h])) > 0
@@ -103,14 +135,14 @@ groups:
         annotations:
           summary: Something writes to mirrored topic {{ $labels.topic }} past the proxy
           description: What it writes is hidden from clients, and lost for it. One or two foreign batches after a change of instances are late writes of the older owner, and no harm.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/operations.md#rights-acls
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/security.md#rights-of-locksteps-own-users
       - alert: LockstepAclsNotInStep
         expr: increase(lockstep_acl_sync_failures_total{job="lockstep"}[1h]) > 0
         labels: {severity: warning}
         annotations:
           summary: ACLs of mirror {{ $labels.mirror }} can't be copied
           description: Clients that move here may lack rights, or keep some that they lost. The log says why.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/operations.md#acls
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/security.md#acls
       - alert: LockstepInternalFault
         expr: |-
           lockstep_closed_connections_total{job="lockstep", reason="internal"} unless lockstep_closed_connections_total{job="lockstep", reason="internal"} offset 1h
@@ -119,4 +151,4 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} closed a client's connection because of a fault of its own"
           description: The log has the details; please report it.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/operations.md#why-a-client-was-disconnected
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/errors.md#why-a-client-was-disconnected

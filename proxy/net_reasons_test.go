@@ -158,7 +158,7 @@ func TestCloseReasons(t *testing.T) {
 			}
 		}, broker: hugeAnswers(16<<20, 0)},
 	}
-	docs, err := os.ReadFile("../docs/operations.md")
+	docs, err := os.ReadFile("../docs/errors.md")
 	require.NoError(t, err)
 	words := map[string]bool{}
 	for reason, row := range rows {
@@ -167,7 +167,7 @@ func TestCloseReasons(t *testing.T) {
 		words[r.String()] = true
 		t.Run(r.String(), func(t *testing.T) {
 			require.NotNil(t, row.run, "no test brings this reason about")
-			require.Contains(t, string(docs), "`"+r.String()+"`", "docs/operations.md")
+			require.Contains(t, string(docs), "`"+r.String()+"`", "docs/errors.md")
 			var log syncBuffer
 			broker := row.broker
 			if broker == nil {

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -21,6 +22,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/testkafka/content"
+	"github.com/lockstep-kafka/lockstep/internal/testkafka/oracle"
 )
 
 // The rights that docs/security.md lists are enough on real brokers: to mirror, to add a partition, to change a
@@ -51,7 +53,7 @@ func TestRightsAreEnough(t *testing.T) {
 	require.True(t, ok)
 	dest, source, ok := strings.Cut(dest, "\nSource:\n")
 	require.True(t, ok)
-	grant(ctx, t, src, source, kmsg.ACLOperationAlter, kmsg.ACLOperationAlterConfigs) // what this test does on the source
+	grant(ctx, t, src, source, kmsg.ACLOperationAlter, kmsg.ACLOperationAlterConfigs, kmsg.ACLOperationWrite) // what this test does on the source
 	grant(ctx, t, dst, dest)
 
 	var binary e2e.Binary
@@ -69,6 +71,23 @@ func TestRightsAreEnough(t *testing.T) {
 	l.Restart()
 	l.WaitCaughtUp(ctx, "rights", 2)
 	l.CompareRaw(ctx, "rights", 0)
+
+	// A record behind an open transaction reaches the spool, and a stop by the next process keeps it.
+	_, _, _, err = content.HangTransaction(ctx, src.Bootstrap(), "rights", 1, "rights-open")
+	require.NoError(t, err)
+	_, err = content.Produce(ctx, src.Bootstrap(), "rights", 1, content.Batch(time.Now().UnixMilli(), "k", "behind"))
+	require.NoError(t, err)
+	spooled := regexp.MustCompile(`(?m)^lockstep_mirror_spool_bytes\{.*\} [1-9]`)
+	require.Eventually(t, func() bool {
+		_, metrics, _ := l.Get(ctx, "/metrics")
+		return spooled.MatchString(metrics)
+	}, 2*time.Minute, 200*time.Millisecond)
+	l.Restart()
+	l.Verb(ctx, nil, "stop", "--topic", "rights")
+	kept, err := oracle.Dump(ctx, l.Bootstrap(), "rights", 1, oracle.ReadCommitted)
+	require.NoError(t, err)
+	require.Len(t, kept, 1)
+	require.EqualValues(t, "behind", kept[0].Value)
 
 	// And no more than that: what nobody lists is closed.
 	_, err = content.Produce(ctx, dst.Bootstrap(), "other", 0, content.Batch(1_700_000_000_000, "k", "v"))
@@ -141,6 +160,7 @@ func grant(ctx context.Context, t *testing.T, c *testkafka.Cluster, table string
 	}
 	add(me, kmsg.ACLResourceTypeCluster, "kafka-cluster", literal, kmsg.ACLOperationClusterAction)
 	add(me, kmsg.ACLResourceTypeTopic, "rights", literal, more...)
+	add(me, kmsg.ACLResourceTypeTransactionalId, "rights-open", literal, kmsg.ACLOperationWrite) // the test's own producer
 	n := 0
 	for line := range strings.Lines(table) {
 		cols := strings.Split(strings.Trim(strings.TrimSpace(line), "|"), "|")
@@ -159,7 +179,11 @@ func grant(ctx context.Context, t *testing.T, c *testkafka.Cluster, table string
 		}
 		switch what := strings.Fields(cols[0])[0]; what {
 		case "topic", "topics":
-			add(me, kmsg.ACLResourceTypeTopic, name, literal, ops...)
+			pattern := literal
+			if strings.Contains(cols[0], "with prefix") {
+				pattern = kmsg.ACLResourcePatternTypePrefixed
+			}
+			add(me, kmsg.ACLResourceTypeTopic, name, pattern, ops...)
 		case "groups":
 			add(me, kmsg.ACLResourceTypeGroup, "rights-group", literal, ops...)
 		case "group":

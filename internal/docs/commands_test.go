@@ -37,17 +37,18 @@ func TestCommands(t *testing.T) {
 	all := pages(t)
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		_, blocks := split(t, name, all[name])
+		w.fresh = false
 		for _, b := range blocks {
 			if b.lang != "sh" {
 				continue
 			}
 			for line := range strings.Lines(b.text) {
 				line = strings.TrimSpace(line)
-				if line == "" || strings.HasPrefix(line, "#") || seen[line] {
+				if line == "" || strings.HasPrefix(line, "#") || seen[line] && strings.Contains(line, "make ") {
 					continue
 				}
 				seen[line] = true
-				t.Run(line, func(t *testing.T) { w.run(t, line) })
+				t.Run(filepath.Base(name)+"/"+line, func(t *testing.T) { w.run(t, line) })
 			}
 		}
 	}
@@ -78,6 +79,7 @@ type workshop struct {
 	dest     []string // brokers
 	admin    string
 	stop     func() // ends the Lockstep that verbs ask; nil: none runs
+	fresh    bool   // the current page has found the mirror running, whatever the page before it did
 }
 
 func newWorkshop(t *testing.T) *workshop {
@@ -159,15 +161,14 @@ func (w *workshop) output(t *testing.T, cmd *exec.Cmd) string {
 }
 
 // asking are the verbs that ask a running Lockstep.
-var asking = []string{"list", "describe", "status", "set", "start", "stop", "pause", "resume", "recover", "delete", "verify", "instances", "forget", "acls"}
+var asking = []string{"list", "describe", "status", "set", "start", "stop", "pause", "resume", "recover", "delete", "verify", "instances", "forget", "acls", "late", "groups", "failover", "failback"}
 
-// begin starts a Lockstep for them, once, and waits until it mirrors.
-func (w *workshop) begin(t *testing.T) {
+// launch starts a Lockstep for them, unless one runs.
+func (w *workshop) launch(t *testing.T) {
 	if w.stop != nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
+	w.fresh = false
 	cmd := exec.Command(w.bin, "serve", "--config", "lockstep.yaml")
 	cmd.Dir, cmd.Env = w.dir, env()
 	log, err := os.Create(filepath.Join(w.dir, "log"))
@@ -175,13 +176,28 @@ func (w *workshop) begin(t *testing.T) {
 	cmd.Stdout, cmd.Stderr = log, log
 	require.NoError(t, cmd.Start())
 	w.stop = func() { _ = cmd.Process.Signal(syscall.SIGTERM); _ = cmd.Wait(); _ = log.Close() }
+}
+
+// begin makes sure that a page's first verb meets a Lockstep that mirrors.
+func (w *workshop) begin(t *testing.T) {
+	if w.launch(t); w.fresh {
+		return
+	}
+	w.fresh = true
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
 	for {
 		_, body := get(ctx, "http://"+w.admin+"/v1/partitions?topic=orders")
 		if strings.Count(body, `"state": "MIRRORING"`) == 2 {
 			return
 		}
+		if strings.Count(body, `"state": "STOPPED"`) == 2 {
+			start := exec.CommandContext(ctx, w.bin, "start", "--mirror", "dc1", "--all")
+			start.Dir = w.dir
+			w.output(t, start)
+		}
 		if ctx.Err() != nil {
-			b, _ := os.ReadFile(log.Name())
+			b, _ := os.ReadFile(filepath.Join(w.dir, "log"))
 			t.Fatalf("not mirroring: %s\n%s", body, b)
 		}
 		time.Sleep(50 * time.Millisecond)
@@ -232,7 +248,12 @@ func (w *workshop) run(t *testing.T, line string) {
 		}
 		cmd := exec.CommandContext(t.Context(), w.bin, args...)
 		cmd.Dir = w.dir
-		require.NotEmpty(t, w.output(t, cmd))
+		out := w.output(t, cmd)
+		if i := slices.Index(args, "--output"); i >= 0 {
+			require.FileExists(t, filepath.Join(w.dir, args[i+1]))
+		} else {
+			require.NotEmpty(t, out)
+		}
 		return
 	}
 	require.Len(t, args, 1)

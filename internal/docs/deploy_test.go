@@ -50,7 +50,7 @@ func look(t *testing.T, list map[string][]string, expr string) (q query) {
 			for _, s := range selectorRE.FindAllStringSubmatch(m[2], -1) {
 				require.Contains(t, labels, s[1], expr)
 				if !slices.Contains([]string{"job", "instance", "mirror"}, s[1]) { // words of ours
-					words := row[2] + " " + strings.Join(keys(rows(t, "docs/operations.md", "Why a client was disconnected")), " ")
+					words := row[2] + " " + strings.Join(keys(rows(t, "docs/errors.md", "Why a client was disconnected")), " ")
 					require.Regexp(t, `\b`+s[2]+`\b`, words, expr)
 				}
 			}
@@ -77,7 +77,7 @@ func (q query) carries(t *testing.T, text string) {
 }
 
 // The alerts are of metrics and labels that there are, are listed in the
-// operations page with their severity, and lead to a section that exists.
+// troubleshooting page with their severity, and lead to a section that exists.
 func TestDeployAlerts(t *testing.T) {
 	var file struct {
 		Groups []struct {
@@ -90,9 +90,7 @@ func TestDeployAlerts(t *testing.T) {
 	}
 	require.NoError(t, yaml.UnmarshalWithOptions([]byte(page(t, "deploy/alerts.yml")), &file, yaml.Strict()))
 	require.Len(t, file.Groups, 1)
-	const operations = "docs/operations.md"
-	list, told := rows(t, "docs/metrics.md", ""), rows(t, operations, "What to watch")
-	prose, _ := split(t, operations, page(t, operations))
+	list, told := rows(t, "docs/metrics.md", ""), rows(t, "docs/troubleshooting.md", "Alerts")
 	have := map[string]bool{}
 	for _, r := range file.Groups[0].Rules {
 		have[r.Alert] = true
@@ -107,10 +105,9 @@ func TestDeployAlerts(t *testing.T) {
 		row := told[r.Alert]
 		require.Len(t, row, 3, "%s is not in the table", r.Alert)
 		require.Equal(t, row[0], r.Labels["severity"], r.Alert)
-		url, ok := strings.CutPrefix(r.Annotations["runbook_url"], "https://github.com/lockstep-kafka/lockstep/blob/main/"+operations)
+		url, ok := strings.CutPrefix(r.Annotations["runbook_url"], "https://github.com/lockstep-kafka/lockstep/blob/main/docs/")
 		require.True(t, ok, r.Alert)
-		require.Contains(t, row[2], "("+url+")", r.Alert)
-		require.True(t, anchors(prose)[strings.TrimPrefix(url, "#")], "%s: no section %s", r.Alert, url)
+		require.Contains(t, row[2], "("+strings.TrimPrefix(url, "troubleshooting.md")+")", r.Alert) // TestLinksResolve follows it
 	}
 	require.Len(t, have, len(told), "a row without an alert")
 }

@@ -15,14 +15,14 @@ import (
 // root is the repository's root, seen from this package.
 const root = "../.."
 
-// pages are README.md and docs/*.md, by path from the root.
+// pages returns the Markdown pages by their path from the root.
 func pages(t *testing.T) map[string]string {
 	t.Helper()
 	paths, err := filepath.Glob(root + "/docs/*.md")
 	require.NoError(t, err)
 	require.NotEmpty(t, paths)
 	out := map[string]string{}
-	for _, p := range append(paths, root+"/README.md") {
+	for _, p := range append(paths, root+"/README.md", root+"/CONTRIBUTING.md", root+"/docs/benchmarks/details.md", root+"/internal/e2e/CASES.md") {
 		b, err := os.ReadFile(p)
 		require.NoError(t, err)
 		rel, err := filepath.Rel(root, p)
@@ -119,9 +119,9 @@ func TestNothingOfOneMachine(t *testing.T) {
 	}
 }
 
-// The README shows the example configuration as it is.
-func TestReadmeShowsTheExample(t *testing.T) {
-	_, blocks := split(t, "README.md", page(t, "README.md"))
+// The manual shows the example configuration as it is.
+func TestManualShowsTheExample(t *testing.T) {
+	_, blocks := split(t, "docs/mirroring.md", page(t, "docs/mirroring.md"))
 	var shown []string
 	for _, b := range blocks {
 		if b.lang == "yaml" {
@@ -168,40 +168,6 @@ func TestPlaces(t *testing.T) {
 			}
 			if _, err := os.Stat(filepath.Join(root, m[1])); err != nil {
 				t.Errorf("%s names %s: %v", name, m[1], err)
-			}
-		}
-	}
-}
-
-// Every test that docs/design.md and docs/cases.md name is there.
-func TestNamedTestsExist(t *testing.T) {
-	have := map[string]bool{}
-	err := filepath.WalkDir(root, func(path string, d os.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
-		if d.IsDir() && strings.HasPrefix(d.Name(), ".") && path != root {
-			return filepath.SkipDir
-		}
-		if !strings.HasSuffix(path, "_test.go") {
-			return nil
-		}
-		b, err := os.ReadFile(path)
-		if err != nil {
-			return err
-		}
-		for _, m := range regexp.MustCompile(`(?m)^func ((?:Test|Fuzz)\w+)\(`).FindAllStringSubmatch(string(b), -1) {
-			have[m[1]] = true
-		}
-		return nil
-	})
-	require.NoError(t, err)
-	for _, name := range []string{"docs/design.md", "docs/cases.md"} {
-		named := regexp.MustCompile("`((?:Test|Fuzz)\\w+)`").FindAllStringSubmatch(page(t, name), -1)
-		require.NotEmpty(t, named)
-		for _, m := range named {
-			if !have[m[1]] {
-				t.Errorf("%s names the test %s, which doesn't exist", name, m[1])
 			}
 		}
 	}

@@ -80,7 +80,7 @@ func TestStartATopicAnew(t *testing.T) {
 	})
 
 	// The keys in the runbook's example are those of topic orders, two partitions.
-	_, text, ok := strings.Cut(page(t, "docs/operations.md"), "printf '%s:NULL\\n' ")
+	_, text, ok := strings.Cut(page(t, "docs/troubleshooting.md"), "printf '%s:NULL\\n' ")
 	require.True(t, ok)
 	text, _, ok = strings.Cut(text, " |")
 	require.True(t, ok)
