@@ -80,7 +80,7 @@ func (r *reader) insist(q physicalRead, cb func(chunk)) {
 			cb(c)
 			return
 		}
-		r.withheld(q.from, c.hw, func(held bool, code int16) {
+		r.withheld(q, c.hw, func(held bool, code int16) {
 			pause := max(due.Sub(r.h.now()), 0)
 			q.wait = max(2*q.wait, firstRemoteWait)
 			switch {
@@ -95,18 +95,29 @@ func (r *reader) insist(q physicalRead, cb func(chunk)) {
 	})
 }
 
-// withheld finds out whether the log has records in [from, hw) although a read
+// withheld finds out whether the log has records in [q.from, hw) although q
 // brought none. A cleaner before Kafka 4 may remove a log's last batches. Then
-// the last offset is empty too, and from lies in the local log.
-func (r *reader) withheld(from, hw int64, cb func(held bool, code int16)) {
-	r.fetch(physicalRead{from: hw - 1, maxBytes: probeBytes, version: lastFetchByName}, func(last chunk) {
-		_, hi, _ := r.x.UpstreamVersion(protocol.KeyListOffsets)
-		if last.code != 0 || len(last.records) > 0 || hi < firstLocalOffsets {
+// the last offset is empty too, and q.from lies in the local log.
+func (r *reader) withheld(q physicalRead, hw int64, cb func(held bool, code int16)) {
+	probe := func() {
+		r.fetch(physicalRead{from: hw - 1, maxBytes: probeBytes, version: lastFetchByName}, func(last chunk) {
 			cb(len(last.records) > 0, last.code)
-			return
-		}
-		r.listOffset(protocol.TimestampEarliestLocal, func(local int64, _ int32, code int16) { cb(from < local, code) })
-	})
+		})
+	}
+	switch _, hi, _ := r.x.UpstreamVersion(protocol.KeyListOffsets); {
+	case q.wait > 0: // the first read has found that out
+		cb(true, 0)
+	case hi < firstLocalOffsets:
+		probe()
+	default: // before the probe, which would use up the quota of remote reads
+		r.listOffset(protocol.TimestampEarliestLocal, func(local int64, _ int32, code int16) {
+			if code != 0 || q.from < local {
+				cb(true, code)
+				return
+			}
+			probe()
+		})
+	}
 }
 
 // fetch sends q, and sends it again after a throttled answer or a referral.

@@ -36,14 +36,16 @@ const (
 // FetchOne repeats the request when the broker throttles it (KIP-219) or holds
 // records back (KIP-405); the latter ends in ErrWithheld after about 16 s.
 func FetchOne(ctx context.Context, broker kmsg.Requestor, req *kmsg.FetchRequest) (*kmsg.FetchResponseTopicPartition, error) {
-	q := *req
+	q, held := *req, false
 	for wait := firstRemoteWait; ; wait *= 2 {
 		due := time.Now().Add(time.Duration(q.MaxWaitMillis) * time.Millisecond)
 		a, err := fetchUnthrottled(ctx, broker, &q)
 		if err != nil || len(a.RecordBatches) > 0 {
 			return a, err
 		}
-		held, err := withheld(ctx, broker, &q, a)
+		if !held {
+			held, err = withheld(ctx, broker, &q, a)
+		}
 		switch {
 		case err != nil:
 			return nil, err
@@ -100,16 +102,16 @@ func withheld(ctx context.Context, broker kmsg.Requestor, req *kmsg.FetchRequest
 	if a.PreferredReadReplica >= 0 {
 		return false, fmt.Errorf("the leader refers a client without a rack to broker %d: its replica.selector.class must leave Lockstep with the leader", a.PreferredReadReplica)
 	}
+	// This comes first, because a probe of remote storage would use up its quota.
+	if local, err := localStart(ctx, broker, topic.Topic, part.Partition); err != nil || from < local {
+		return true, err
+	}
 	probe := *req
 	part.FetchOffset, part.PartitionMaxBytes = end-1, 1
 	topic.Partitions = []kmsg.FetchRequestTopicPartition{part}
 	probe.MaxWaitMillis, probe.Topics = 0, []kmsg.FetchRequestTopic{topic}
 	last, err := fetchUnthrottled(ctx, broker, &probe)
-	if err != nil || len(last.RecordBatches) > 0 {
-		return true, err
-	}
-	local, err := localStart(ctx, broker, topic.Topic, part.Partition)
-	return from < local, err
+	return err == nil && len(last.RecordBatches) > 0, err
 }
 
 // localStart returns where a partition's local log begins, or -1 if the broker is
