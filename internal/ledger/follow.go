@@ -152,7 +152,7 @@ func triesUnsaid(err error) int {
 // fetchFrom reads the partitions that a broker leads, until it leads none.
 func (r *reader) fetchFrom(ctx context.Context, broker int32) {
 	failed, told := 0, false // in a row
-	var throttledSince time.Time
+	quota := throttling{maxBytes: fetchBytes}
 	pause := firstPause
 	// What is there is asked for without a wait for more, as long as that gets on.
 	soon := true
@@ -169,12 +169,10 @@ func (r *reader) fetchFrom(ctx context.Context, broker int32) {
 			r.v.mu.Unlock()
 			return
 		}
+		req.MaxBytes = quota.maxBytes
 		moved, err := r.fetch(ctx, broker, req)
 		if wait, ok := errors.AsType[throttledError](err); ok {
-			if throttledSince.IsZero() {
-				throttledSince = time.Now()
-			}
-			if !told && time.Since(throttledSince)+time.Duration(wait) > r.v.opts.Lease/2 {
+			if quota.hit(time.Duration(wait)) > r.v.opts.Lease/2 && !told {
 				told = true
 				r.v.log.Warn("ledger: a quota holds back its reading, and mirror topics are refused if that outlasts the lease: give this client id a quota of its own",
 					"broker", broker, "client_id", clientID, "throttle", time.Duration(wait), "lease", r.v.opts.Lease)
@@ -184,7 +182,7 @@ func (r *reader) fetchFrom(ctx context.Context, broker int32) {
 			soon = true
 			continue
 		}
-		throttledSince = time.Time{}
+		quota.passed()
 		if err != nil && ctx.Err() == nil {
 			if failed++; !told && failed >= triesUnsaid(err) {
 				told = true
@@ -235,7 +233,6 @@ func (r *reader) request(broker int32, soon bool) (*kmsg.FetchRequest, int) {
 		req.MaxWaitMillis = int32(r.v.opts.FetchWait.Milliseconds())
 	}
 	req.MinBytes = 1
-	req.MaxBytes = fetchBytes
 	req.IsolationLevel = 1 // read_committed
 	req.SessionEpoch = -1
 	t := kmsg.NewFetchRequestTopic()
@@ -470,12 +467,6 @@ func (r *reader) lost(p, broker int32, off, start int64, why string) {
 	st.reload = true
 	v.fresh.Store(nil)
 }
-
-// throttledError is the time for which a broker that enforces a quota reads no
-// request (KIP-219).
-type throttledError time.Duration
-
-func (e throttledError) Error() string { return "throttled for " + time.Duration(e).String() }
 
 var errHangs = errors.New("the broker does not answer")
 
