@@ -65,9 +65,9 @@ type app struct {
 	admin     *admin.Server // nil: no address
 	tls       []tlsconf.Reloader
 	closes    []func()
-	process *process
-	client *kgo.Client // behind adm
-	ending atomic.Bool
+	process   *process
+	client    *kgo.Client // behind adm
+	ending    atomic.Bool
 }
 
 // waitView is false when ctx ended before the first full read of the ledger.
