@@ -25,6 +25,8 @@ const retentionEvery = 30 * time.Second
 // instance knows the result for all partitions, also after a restart.
 type retentionWatch struct {
 	s      *source
+	wake   wakeChan
+	rounds syncRounds
 	gauge  *prometheus.GaugeVec
 	fronts map[partKey]logFront
 	losses map[partKey]retentionLoss // an entry stays while a cluster can't be asked
@@ -59,7 +61,7 @@ type topicLoss struct {
 }
 
 func (s *source) watchRetention(ctx context.Context) error {
-	w := &retentionWatch{s: s, fronts: map[partKey]logFront{}, losses: map[partKey]retentionLoss{}}
+	w := &retentionWatch{s: s, wake: make(wakeChan, 1), fronts: map[partKey]logFront{}, losses: map[partKey]retentionLoss{}}
 	w.gauge = prometheus.NewGaugeVec(prometheus.GaugeOpts{
 		Name:        "lockstep_mirror_retention_deleted_offsets",
 		Help:        "Offsets that the destination has deleted while the source still has them. on_source is kept, or expired if they are past the source's own retention too.",
@@ -71,6 +73,7 @@ func (s *source) watchRetention(ctx context.Context) error {
 		}
 		defer r.Unregister(w.gauge)
 	}
+	s.retention.Store(w)
 	every := min(s.o.Refresh, retentionEvery)
 	for ctx.Err() == nil {
 		// The first sync after a start ends the first pause early.
@@ -78,17 +81,34 @@ func (s *source) watchRetention(ctx context.Context) error {
 		if !asked.IsZero() {
 			synced = nil
 		}
-		if err := w.compare(ctx); err != nil && ctx.Err() == nil {
+		began := time.Now()
+		err := w.compare(ctx)
+		if err != nil && ctx.Err() == nil {
 			s.log.Debug("not all log starts could be compared with the source's", "err", err)
 		}
 		w.publish()
+		w.rounds.finish(began, err)
 		select {
+		case <-w.wake:
 		case <-synced:
 		case <-time.After(every):
 		case <-ctx.Done():
 		}
 	}
 	return nil
+}
+
+// retentionWait bounds how long a stop waits for a fresh comparison.
+const retentionWait = 2 * time.Second
+
+// refreshRetention brings the warnings about retention up to date for a stop's
+// report. If that fails or takes too long, the previous comparison stands.
+func (s *source) refreshRetention(ctx context.Context) {
+	if w := s.retention.Load(); w != nil {
+		ctx, cancel := context.WithTimeout(ctx, retentionWait)
+		defer cancel()
+		_ = w.rounds.another(ctx, w.wake) // the watch logs its errors
+	}
 }
 
 // watched returns the partitions that are being mirrored, and forgets all others.

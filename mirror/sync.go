@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -37,6 +38,8 @@ type source struct {
 	led    sourceLedger
 	reach  reach
 	rounds syncRounds
+
+	retention atomic.Pointer[retentionWatch] // nil before run
 
 	mu     sync.Mutex
 	id     string                // cluster id of the source

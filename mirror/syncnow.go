@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// syncRounds lets callers wait for the end of a topic sync.
+// syncRounds lets callers wait for the end of a round of a periodic job, such as
+// the topic sync.
 type syncRounds struct {
 	mu    sync.Mutex
 	asked time.Time     // when the newest finished sync began to ask the source
@@ -38,10 +39,15 @@ func (r *syncRounds) newest() (asked time.Time, next <-chan struct{}, err error)
 // of single topics are in s.topics. A new topic stays pending until every
 // instance has synced, because each one writes the records of its own partitions.
 func (s *source) syncNow(ctx context.Context) error {
+	return s.rounds.another(ctx, s.resync)
+}
+
+// another wakes the job and waits for a round that begins after the call.
+func (r *syncRounds) another(ctx context.Context, job wakeChan) error {
 	called := time.Now()
-	s.resync.wake()
+	job.wake()
 	for {
-		asked, next, err := s.rounds.newest()
+		asked, next, err := r.newest()
 		if !asked.Before(called) {
 			return err
 		}
