@@ -165,7 +165,7 @@ type Groups struct {
 	Enabled  bool     `yaml:"enabled" doc:"Carry committed offsets of the mirrored topics over, while a group has no members on the destination, and once more when a partition is stopped."`
 	Include  []string `yaml:"include" doc:"RE2 expressions; a group is carried over when one matches its whole name."`
 	Exclude  []string `yaml:"exclude" doc:"RE2 expressions; exclude wins over include."`
-	Interval Duration `yaml:"interval" doc:"How often the source's offsets are looked at. At least 1s."`
+	Interval Duration `yaml:"interval" doc:"How often all groups are compared and the rights on them checked. Single commits follow within about a second, whatever this is. At least 1s."`
 }
 
 // Admin is the HTTP endpoint.
