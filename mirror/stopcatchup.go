@@ -114,6 +114,9 @@ func (c *catchUp) run(ctx context.Context) {
 			p.heard(ends)
 		}
 		if len(ends.silent) > 0 || c.plan.Round(ends.at, c.sights(recs, held, ends)) && len(all) == len(recs) {
+			if len(ends.silent) == 0 {
+				c.s.refreshRetention(ctx)
+			}
 			c.release(held, ends)
 			continue
 		}
