@@ -132,13 +132,10 @@ func decodeRecord(k Key, value []byte) (*Record, error) {
 	r := &Record{
 		V: j.V, Mirror: j.Mirror, Topic: j.Topic, Partition: j.Partition,
 		State: j.State, Desired: j.Desired, Previous: j.Previous, StateEpoch: j.StateEpoch, Error: j.Error, Retries: j.Retries,
-		Log: j.Log, Shadow: j.Shadow, Lacks: j.Lacks, Cleaner: j.Cleaner, CopyFrom: j.CopyFrom, Plain: j.Plain || j.V < 3,
+		Log: j.Log, Shadow: j.Shadow, Lacks: j.Lacks, Cleaner: j.Cleaner, CopyFrom: j.CopyFrom, Plain: j.Plain,
 		Lineage: j.Lineage, TopicID: j.TopicID, SourceTopicID: j.SourceTopicID, SourceCluster: j.SourceCluster,
 		Path: j.Path, Pairs: j.Pairs, DiscardLocal: j.DiscardLocal,
 		CommandSeq: j.CommandSeq, Past: j.Past, SourceLineage: j.SourceLineage, SourcePast: j.SourcePast, Left: j.Left, Cut: j.Cut, Checked: j.Checked, CutAt: j.CutAt,
-	}
-	if j.V < 4 && r.Shadow != nil { // or may be
-		r.Shadow.Anew, r.Lacks = !r.Shadow.Local, r.Shadow.Local
 	}
 	if err := r.Log.Validate(); err != nil {
 		return nil, fmt.Errorf("virtual log: %w", err)
@@ -196,6 +193,8 @@ func unmarshal(value []byte, kind Kind, into any) error {
 		return fmt.Errorf("format %d, newest known here %d: %w", format, kind.Format(), ErrNewer)
 	case format < 1:
 		return fmt.Errorf("garbled: format %d", format)
+	case format < kind.baseFormat():
+		return fmt.Errorf("format %d is older than any release: see \"The ledger topic is lost or unreadable\" in docs/troubleshooting.md", format)
 	}
 	d := json.NewDecoder(bytes.NewReader(value))
 	d.DisallowUnknownFields()

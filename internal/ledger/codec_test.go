@@ -185,48 +185,10 @@ func fieldsOf(t reflect.Type, at string, format int, out *[]string) {
 	}
 }
 
-// What an older version wrote is read, and what it says nothing of is not taken
-// for an answer.
-func TestOlderFormatsAreRead(t *testing.T) {
-	for file, key := range map[string]string{
-		"format1/record.json": "orders/3", "format1/checkpoint.json": "c/orders/3", "format1/instance.json": "i//a", "format1/command.json": "d/orders/3",
-		"format1/mirror.json": "m//dc1", "format2/record.json": "orders/3", "format3/record.json": "orders/3",
-	} {
-		b, err := os.ReadFile(filepath.Join("testdata", filepath.FromSlash(file)))
-		require.NoError(t, err)
-		got, err := Decode([]byte(key), b)
-		require.NoError(t, err, file)
-		switch v := got.(type) {
-		case *Record:
-			require.Equal(t, v.V == 1, v.Shadow == nil)
-			require.Less(t, v.V, KindRecord.Format())
-			require.Equal(t, int64(7), v.StateEpoch)
-		case *Checkpoint:
-			require.Equal(t, int64(60), v.Shown(&Record{}), "nothing was cut under the older version's records")
-			require.Equal(t, int64(-1), v.Shown(&Record{CutAt: 1}), "cut by the new one")
-		}
-	}
-	// H15: what a copy under way brings back is not known of an older version's.
-	for format, older := range map[int]bool{2: true, 3: true, 4: false} {
-		for _, local := range []bool{false, true} {
-			v, err := Decode([]byte("t/0"), fmt.Appendf(nil, `{"v":%d,"mirror":"m","topic":"t","partition":0,"state":"MIRRORING","stateEpoch":1,`+
-				`"spans":[{"kind":"mirrored","gen":1,"vs":0,"ps":0,"pe":0,"pend":-1}],"chain":null,"lastGen":2,`+
-				`"shadow":{"log":{"spans":[{"kind":"mirrored","gen":2,"vs":0,"ps":9,"pe":0,"pend":-1}],"chain":null,"lastGen":2},"target":0,"local":%t}}`, format, local))
-			require.NoError(t, err)
-			require.Equal(t, older && !local, v.(*Record).Shadow.Anew, "format %d", format)
-			require.Equal(t, older && local, v.(*Record).Lacks, "format %d", format)
-		}
-	}
-	// M17: whether the topic was compacted is not known of a record that doesn't say.
-	for format, plain := range map[int]bool{1: true, 2: true, 3: false} {
-		v, err := Decode([]byte("t/0"), fmt.Appendf(nil, `{"v":%d,"mirror":"m","topic":"t","partition":0,"state":"STOPPED","stateEpoch":1,"spans":null,"chain":null}`, format))
-		require.NoError(t, err)
-		require.Equal(t, plain, v.(*Record).Plain, "format %d", format)
-		again, err := v.(*Record).Encode()
-		require.NoError(t, err)
-		w, err := Decode([]byte("t/0"), again)
-		require.NoError(t, err)
-		require.Equal(t, plain, w.(*Record).Plain)
+func TestFormatsBeforeTheFirstReleaseAreRefused(t *testing.T) {
+	for key, format := range map[string]int{"orders/3": 3, "c/orders/3": 1} {
+		_, err := Decode([]byte(key), fmt.Appendf(nil, `{"v":%d,"topic":"orders","partition":3}`, format))
+		require.ErrorContains(t, err, "older than any release")
 	}
 }
 

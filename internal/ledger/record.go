@@ -78,8 +78,7 @@ type Record struct {
 	// CopyFrom is when the copy from the source's log start was begun that a
 	// compacted topic shows or builds; zero: not known (M26).
 	CopyFrom time.Time
-	// Plain: the topic was not compacted for a while (epoch.Book.Plain), or nobody
-	// noted that it was (formats 1 and 2).
+	// Plain: the topic was not compacted for a while (epoch.Book.Plain).
 	Plain bool
 
 	Lineage       string // random id of one unbroken history of the log (H7)

@@ -45,7 +45,7 @@ func TestBrokenEntries(t *testing.T) {
 	live := v.Partition("orders", 0).Live
 
 	wait := func(partition int32, offset int64) { require.NoError(t, v.WaitFor(ctx, partition, offset+1)) }
-	wait(n, c.put(n, "orders/0", []byte(`{"v":1,"topic":`)))
+	wait(n, c.put(n, "orders/0", []byte(`{"v":4,"topic":`)))
 	p := v.Partition("orders", 0)
 	require.ErrorContains(t, p.Err, `"orders/0": garbled`)
 	require.Nil(t, p.Record)
