@@ -70,7 +70,7 @@ func TestGroupsCost(t *testing.T) {
 		t.Logf("COST delay after %d commits: median %v, worst %v", n*len(delays), delays[len(delays)/2], delays[len(delays)-1])
 	}
 	measure("following, no commits", func() { time.Sleep(phase) })
-	measure("following, 100 groups a second", func() { moving(100, groups) })
+	measure("following, up to 100 groups a second", func() { moving(100, groups) })
 	s.acl(reserved().Topics("__consumer_offsets"))
 	l.Restart() // it forgets which groups have moved lately
 	s.shows(l, "/metrics", `lockstep_groups_synced{mirror="dc1"} 10000`)
@@ -81,6 +81,6 @@ func TestGroupsCost(t *testing.T) {
 	for i := range 100 {
 		s.arrives(name(i), parts, at)
 	}
-	measure("polling, the same 100 groups each second", func() { moving(100, 100) })
+	measure("polling, the same 100 groups up to once a second", func() { moving(100, 100) })
 	measure("stop", func() { require.Equal(t, groups, s.report(l, 0, "stop", "--topic", topic).InStep) })
 }

@@ -24,6 +24,8 @@ const (
 	// that was silent before.
 	lastSource = 2 * time.Second
 	lastDown   = 300 * time.Millisecond
+	// lastRecheck is how long a stop looks for changes to offsets that were in step.
+	lastRecheck = 2 * time.Second
 	// lastGather lets the partitions of one stop come together.
 	lastGather = 100 * time.Millisecond
 )
@@ -94,18 +96,7 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool
 	if x.force {
 		s.releaseAll(x)
 	}
-	var todo []string
-	for name, g := range s.groups {
-		if x.covers(name) && slices.ContainsFunc(g.entries, func(e entry) bool { return parts[e.part] }) {
-			todo = append(todo, name)
-		}
-	}
-	actx, cancel := context.WithTimeout(ctx, readLimit)
-	defer cancel()
-	if s.listHere(actx) == nil && stopping {
-		todo = append(todo, s.onlyHere()...)
-	}
-	s.apply(actx, todo, x)
+	s.applyAll(ctx, x, stopping)
 
 	for _, l := range s.late {
 		maps.DeleteFunc(l.parts, func(p *Part, _ bool) bool { return parts[p] })
@@ -126,6 +117,35 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool
 	}
 	s.summarize(parts)
 	s.listBehind(parts)
+}
+
+// applyAll compares all groups of a pass with the destination. Those that were in
+// step come last and get little of a stop's time, because producers are waiting.
+func (s *Sync) applyAll(ctx context.Context, x pass, stopping bool) {
+	ctx, cancel := context.WithTimeout(ctx, readLimit)
+	defer cancel()
+	var urgent, settled []string
+	if s.listHere(ctx) == nil && stopping {
+		urgent = s.onlyHere()
+	}
+	now := s.now()
+	for name, g := range s.groups {
+		concerned, inStep := false, stopping && !s.here.groups[name].active
+		g.each(x.scope, func(e *entry) {
+			concerned, inStep = true, inStep && e.settled(now) && e.dst.At <= e.part.bounds.End
+		})
+		switch {
+		case !concerned || !x.covers(name):
+		case inStep:
+			settled = append(settled, name)
+		default:
+			urgent = append(urgent, name)
+		}
+	}
+	s.apply(ctx, urgent, x)
+	ctx, cancel = context.WithTimeout(ctx, lastRecheck)
+	defer cancel()
+	s.apply(ctx, settled, x)
 }
 
 // readAll reads every group of a pass, and reports whether the source answered
