@@ -209,6 +209,13 @@ func (c *ruleCase) excluded(ctx context.Context) {
 	})
 	require.Len(t, c.Same(ctx, c.Bootstrap(), c.src, topic, 0), 5)
 	c.prints(ctx, 0, "equal: 5 records", "verify")
+
+	// A failover does not call such a topic complete.
+	c.write(ctx, topic, 0, 1, 0, "v")
+	c.Same(ctx, c.Bootstrap(), c.src, topic, 0)
+	require.NoError(t, content.DeleteRecords(ctx, c.Cluster.Bootstrap(), topic, 0, 103))
+	c.shows(ctx, "/metrics", metric+"3\n")
+	c.prints(ctx, 0, "Not here: old records that the destination's retention has deleted", "stop", "--topic", topic)
 }
 
 func (c *ruleCase) segments(ctx context.Context) {
