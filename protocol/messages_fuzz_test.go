@@ -239,7 +239,7 @@ func TestHugeCounts(t *testing.T) {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	for _, body := range [][]byte{huge, flex} {
-		for v := range int16(MaxVersion(KeyFetch) + 1) {
+		for v := range MaxVersion(KeyFetch) + 1 {
 			_ = new(FetchRequest).Decode(v, body)
 			_ = new(FetchResponse).Decode(v, body)
 			_ = new(ProduceRequest).Decode(min(v, produceMax), body)
