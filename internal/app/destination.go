@@ -74,7 +74,7 @@ func (a *app) watchDestination(ctx context.Context) error {
 		default:
 			if looks++; looks == replacedLooks {
 				e := &replacedError{was: known, now: now, at: time.Now()}
-				a.log.Error(e.Error())
+				a.log.Error("starting over with a new destination", "why", e)
 				return e
 			}
 		}
