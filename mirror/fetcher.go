@@ -90,7 +90,7 @@ func (f *fetcher) run(ctx context.Context) {
 		case answers == 1 && conn.RTT() > surelyFar:
 			f.eng.distance(f.broker, true)
 		}
-		if last >= 0 && atHighWatermark(asked) && !amidMarkers(asked) {
+		if last >= 0 && mayPause(asked) {
 			pause(ctx, uncommittedPace-time.Since(sent))
 		}
 		if last >= 0 || time.Since(sent) >= wait {
@@ -179,9 +179,8 @@ type asked struct {
 	at    int // among the fetcher's partitions
 	token uint64
 	spec  fetchSpec
-	told  bool  // it is in the answer
-	bytes int   // of its records there
-	ended int64 // the producer whose marker is the last of them, or -1
+	told  bool      // it is in the answer
+	end   answerEnd // of a READ_UNCOMMITTED answer
 }
 
 // fetchSpec is what to ask for.
@@ -191,7 +190,8 @@ type fetchSpec struct {
 	lastEpoch   int32 // LastFetchedEpoch
 	id          [16]byte
 	windowed    bool // offset is the end of the partition's window
-	uncommitted bool // the request must be READ_UNCOMMITTED
+	uncommitted bool // the request may be READ_UNCOMMITTED; after levelTurns.pick, it is
+	urgent      bool // it must be
 }
 
 // busyWait is how long a broker may hold a fetch that leaves out a partition
@@ -348,6 +348,7 @@ func (p *Partition) fetchSpec(broker int32, truncates bool, limit int, now time.
 		// A full window without a spool takes nothing undecided, but must still hear
 		// when the last stable offset moves.
 		spec.offset, spec.lastEpoch, spec.windowed, spec.uncommitted = w.End(), w.Epoch(), true, w.Unstable() && !w.Full()
+		spec.urgent = spec.uncommitted && w.Urgent(now)
 		full = w.Backlogged(p.walk.position, limit)
 		if w.Full() && p.spoolErr() == nil {
 			full = true
@@ -454,9 +455,8 @@ func (f *fetcher) fetch(ctx context.Context, conn *kconn.Conn, list []asked, wai
 				last = max(last, n)
 			}
 			a := &list[n]
-			a.told, a.bytes, a.ended = true, len(rp.RecordBatches), -1
-			if a.spec.uncommitted {
-				a.ended = lastMarker(rp.RecordBatches)
+			if a.told = true; a.spec.uncommitted {
+				a.end = endOf(rp, a.spec.offset)
 			}
 			if a.p.fetched(a.token, a.spec, rp, buf) {
 				stale = true

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 )
 
@@ -17,6 +19,11 @@ type levelTurns struct {
 
 // pick returns the partitions of the next request, and how long a broker may hold it.
 func (t *levelTurns) pick(list []asked, wait time.Duration) ([]asked, time.Duration) {
+	if !slices.ContainsFunc(list, func(a asked) bool { return a.spec.urgent }) {
+		for i := range list {
+			list[i].spec.uncommitted = false
+		}
+	}
 	if !slices.ContainsFunc(list, func(a asked) bool { return a.spec.uncommitted != list[0].spec.uncommitted }) {
 		t.uncommitted = false
 		return list, wait
@@ -24,10 +31,6 @@ func (t *levelTurns) pick(list []asked, wait time.Duration) ([]asked, time.Durat
 	t.uncommitted = !t.uncommitted
 	return slices.DeleteFunc(list, func(a asked) bool { return a.spec.uncommitted != t.uncommitted }), min(wait, busyWait)
 }
-
-// windowWaitMax bounds how long a partition with its first transaction waits for
-// the request that the windows' fetcher has under way.
-const windowWaitMax = 100 * time.Millisecond
 
 // windowWait returns how long a broker may hold the request. If a partition has
 // begun or ended a window, it has the engine give it to the other fetcher.
@@ -40,45 +43,48 @@ func (f *fetcher) windowWait(list []asked, wait time.Duration) time.Duration {
 		return min(wait, busyWait)
 	}
 	if windows {
-		return min(wait, windowWaitMax)
+		return min(wait, window.Patience)
 	}
 	return wait
 }
 
-// uncommittedPace is the least time between two small READ_UNCOMMITTED answers.
+// uncommittedPace is the least time between two READ_UNCOMMITTED requests.
 // Such a Fetch returns for every batch, where READ_COMMITTED returns for every
 // commit, and the wake-ups would cost more than the copy (T7).
-const uncommittedPace = 20 * time.Millisecond
+const uncommittedPace = 40 * time.Millisecond
 
-// atHighWatermark reports whether a READ_UNCOMMITTED answer was so small that the
-// source has hardly more.
-func atHighWatermark(list []asked) bool {
-	return !slices.ContainsFunc(list, func(a asked) bool { return !a.spec.uncommitted || a.bytes >= mergeSmall })
+// answerEnd is how a partition's part of an answer ends.
+type answerEnd struct {
+	atHigh   bool  // at the high watermark
+	marker   bool  // with a marker
+	producer int64 // of that marker
 }
 
-// lastMarker is the producer id of the last batch if that is a marker, or else -1.
-func lastMarker(records []byte) int64 {
-	id := int64(-1)
-	for b := range window.Batches(records) {
-		if id = -1; b.IsControl() {
-			id = b.ProducerID()
-		}
+func endOf(a *kmsg.FetchResponseTopicPartition, offset int64) (e answerEnd) {
+	for b := range window.Batches(a.RecordBatches) {
+		offset, e.marker, e.producer = b.NextOffset(), b.IsControl(), b.ProducerID()
 	}
-	return id
+	e.atHigh = offset >= a.HighWatermark
+	return e
 }
 
-// amidMarkers reports whether the answer has a transaction's marker in some
-// partitions and lacks it in others. A broker writes them one after the other, and
-// the first one ends a waiting Fetch. If the source died during a pause now, the
-// failover would keep the transaction in only some of its partitions.
-func amidMarkers(list []asked) bool {
+// mayPause reports whether the next request can wait for [uncommittedPace].
+//
+// It can't if the answer has a transaction's marker in some partitions and lacks it
+// in others. A broker writes them one after the other, and the first one ends a
+// waiting Fetch. If the source died during the pause, the failover would keep the
+// transaction in only some of its partitions.
+func mayPause(list []asked) bool {
+	if slices.ContainsFunc(list, func(a asked) bool { return !a.end.atHigh }) {
+		return false
+	}
 	ended := map[int64]bool{}
 	for i := range list {
-		if a := &list[i]; a.told && a.ended >= 0 {
-			ended[a.ended] = true
+		if e := list[i].end; e.marker {
+			ended[e.producer] = true
 		}
 	}
-	return len(ended) > 0 && slices.ContainsFunc(list, func(a asked) bool {
+	return len(ended) == 0 || !slices.ContainsFunc(list, func(a asked) bool {
 		a.p.mu.Lock()
 		defer a.p.mu.Unlock()
 		return a.p.txns.window.AwaitsAny(ended)

@@ -209,7 +209,8 @@ func (x *windowCopy) flush(ctx context.Context) error {
 	}
 	c, parts := x.gathered.take()
 	c.stamp.Gen, c.stamp.Hole = x.log.Open().Gen, x.gathered.hole(c.base, c.count)
-	raw, err := c.batch, error(nil)
+	raw := c.batch
+	var err error
 	if c.slow || parts != nil {
 		raw, err = recode(x.recoder, c.batch, parts, c.stamp)
 	} else {

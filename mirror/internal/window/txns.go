@@ -63,6 +63,12 @@ func (x *txns) note(b protocol.Batch, committed bool) {
 	}
 }
 
+// othersOpen reports whether another producer than this one has an open transaction.
+func (x *txns) othersOpen(producer int64) bool {
+	_, own := x.open[producer]
+	return len(x.open) > 1 || len(x.open) == 1 && !own
+}
+
 // hides reports whether a batch's records are aborted or held back.
 func (x *txns) hides(b protocol.Batch) bool {
 	if !b.IsTransactional() || b.IsControl() {

@@ -76,7 +76,10 @@ type Window struct {
 	segments []segment // the newer part
 
 	txns    txns
-	stable  int64 // the source's last stable offset, or -1
+	stable  int64     // the source's last stable offset, or -1
+	high    int64     // its high watermark
+	grew    time.Time // when the end last moved, or was at the high watermark
+	crossed time.Time // when a batch last came behind another producer's open transaction
 	check   check
 	whole   bool
 	lastTxn struct { // the newest transactional batch
@@ -136,13 +139,20 @@ func (w *Window) Add(a Answer, now time.Time) bool {
 		if b.IsTransactional() {
 			w.lastTxn.next, w.lastTxn.at = b.NextOffset(), now
 		}
+		if w.txns.othersOpen(b.ProducerID()) {
+			w.crossed = now
+		}
+		w.grew = now
 		if dropped {
 			b = holeFor(b)
 		}
 		w.store(b, room, now)
 		w.note(b, decided)
 	}
-	if w.stable = a.Stable; a.Stable < a.High {
+	if w.end >= a.High {
+		w.grew = now
+	}
+	if w.stable, w.high = a.Stable, a.High; a.Stable < a.High {
 		w.lastTxn.at = now
 	}
 	return w.settle(a)
@@ -231,6 +241,20 @@ func (w *Window) Covers(offset int64) bool {
 // Unstable reports whether the end has reached the source's last stable offset,
 // so that only READ_UNCOMMITTED brings more (R1).
 func (w *Window) Unstable() bool { return w.end >= w.stable }
+
+// Patience is how long records above the last stable offset stay unfetched while
+// transactions don't overlap.
+const Patience = 250 * time.Millisecond
+
+// overlapLasts is how long transactions count as overlapping after they were seen to.
+const overlapLasts = 30 * time.Second
+
+// Urgent reports whether committed records may lie above the last stable offset.
+// Otherwise a READ_COMMITTED Fetch will do: it returns once for each commit, with
+// the whole transaction, and not once for each batch (T7).
+func (w *Window) Urgent(now time.Time) bool {
+	return now.Sub(w.crossed) < overlapLasts || w.end < w.high && now.Sub(w.grew) >= Patience
+}
 
 // Limit is the offset below which batches may be shown (R2).
 func (w *Window) Limit() int64 { return w.txns.firstHeld(min(w.end, w.stable)) }

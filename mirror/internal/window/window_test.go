@@ -123,7 +123,7 @@ func TestWindowHistories(t *testing.T) {
 				}
 			},
 			"fetch": func(t *rapid.T) {
-				require.True(t, w.Add(log.answer(w.End(), rapid.IntRange(1, 6).Draw(t, "batches"), !w.Unstable()), time.Time{}))
+				require.True(t, w.Add(log.answer(w.End(), rapid.IntRange(1, 6).Draw(t, "batches"), !w.Unstable() || rapid.Bool().Draw(t, "committed")), time.Time{}))
 			},
 			"show": func(t *rapid.T) {
 				more, end := read(w, spool, position, min(w.Limit(), position+rapid.Int64Range(1, 6).Draw(t, "offsets")))
