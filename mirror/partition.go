@@ -2,477 +2,518 @@ package mirror
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"log/slog"
-	"sync"
+	"math/rand/v2"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/producers"
 )
 
-// phase is what a partition does right now; the ledger's state is coarser.
-type phase uint8
-
+// Waits after a try that failed without making the partition FAILED: the other
+// side can't be reached, or has no leader.
 const (
-	phaseIdle    phase = iota // nothing to do: PAUSED, or the topic is not among the mirror's now
-	phaseRecover              // the tail has to be read before anything is fetched or written
-	phaseRun                  // fetches and writes
-	phaseFailed               // waits for its next try, or for the operator
-	phaseAlign                // LOG_ALIGNMENT
-	phaseAwait                // ULE_RECOVERY: the cut is made, instances are waited for
-	phasePause                // PAUSING
-	phaseStop                 // STOPPING
-	phaseWatch                // STOPPED
-	phaseClosed               // quiescing, removed or fenced
+	tryMin = 100 * time.Millisecond
+	tryMax = 5 * time.Second
 )
 
-// todo is what a partition's own goroutine has to do, all that is set.
-type todo struct {
-	regen   *regen // re-read the tail; first of all
-	told    *item  // the queue's head for whose epoch the partition's goroutine was woken (knownEpoch)
-	bump    bool   // the source's leader epoch comes near the one shown
-	advance int64  // the source's log start, when it moved above ours; -1
-	ask     *ask   // ask the source about our end
-	err     error  // go FAILED
-}
-
-// Partition is one mirrored partition. See the package's comment for who may
-// do what.
-type Partition struct {
-	eng       *Engine
-	topic     string
-	partition int32
-	compacted bool
-	keepTombs time.Duration // the source's delete.retention.ms
-	idleOnly  bool          // not among the mirror's topics: it is stopped and watched, not mirrored
-	slog      *slog.Logger
-	met       partMetrics
-	stop      func() // ends run and waits for it
-	wake      wakeChan
-
-	mu    sync.Mutex
-	phase phase
-	todo  todo
-	src   leader
-	dst   leader
-	log   *epoch.Log // as the ledger has it
-	gen   int16      // of the open span
-	live  *ledger.Live
-	rec   *ledger.Record
-	tries []*ledger.Record // writes since rec, of unknown outcome or refused
-	// stepping is the state that phase stands for while a transition is not made:
-	// rec may be ahead of it, when a write of unknown outcome has landed.
-	stepping ledger.State
-
-	al      *epoch.Alignment // LOG_ALIGNMENT in progress
-	early   *sourceStart     // asked for in its step before this one; nil: not
-	st      *epoch.Stop      // STOPPING in progress
-	pending *resumption      // where to go on when the instances have the new generation
-	waiting []string         // ids or things waited for, for status
-	// since when, and whether that is in the log
-	waitsSince time.Time
-	waitTold   bool
-	retryAt    time.Time // of FAILED; zero: not set
-	stopSince  time.Time
-	rehearsed  time.Time // when a start was first looked at that is held; zero: none is
-	// groupsDone is the STOPPING in whose course group offsets were synced last.
-	groupsDone *epoch.Stop
-	shown      ledger.Tail // what is shown beside a shadow; of another generation than the log's: not known yet
-	heldAt     time.Time   // when the cleaner was found held back
-	compared   time.Time   // when the source was asked about what is shown beside a shadow
-	anew       writtenAnew // when a shadow took its place last
-	caught     time.Time   // when the position last was at the source's end; zero: never in this log (M26)
-	caughtOnce time.Time   // the same, by the ledger when this owner began
-	lastTS     int64       // largest timestamp of the last live batch, ms; -1: not known
-
-	everRan  bool // tail is what was confirmed to us
-	tail     tail
-	recent   recents
-	expected int64 // physical base offset that the next produce should get
-	unsure   int64 // physical base expected for the first produce with an unknown outcome, -1: none
-	mayShow  int64 // nothing above it was ever shown (mayHaveShown); -1: not known, a new owner has to ask the source
-	// suspect is what somebody else wrote into a compacted topic and nobody has
-	// looked at yet: nothing is written, and no checkpoint made, behind it.
-	suspect *stretch
-	// awaits is up to where live copies have to come of what lies dead in a
-	// compacted topic's log (H1), all of the chain's newest epoch: no checkpoint is
-	// made behind it before, and a stop makes a copy. When a later epoch begins
-	// below it they won't come.
-	awaits int64
-
-	walk     walkState // where the queue ends
-	queue    []*item
-	queued   int    // bytes in queue
-	inflight *item  // being produced
-	sentAt   int64  // expected when inflight was sent
-	switches bool   // nothing new is sent while the shadow takes its place
-	token    uint64 // changes when the queue's end is set anew
-	// drain: the source said something about our end that may cut it; ask again
-	// only when nothing is queued or in flight.
-	drain      bool
-	asked      int32     // Fetch below v12: source leader epoch for which the end was checked
-	sourceWait time.Time // no fetch before
-	sourceTry  int       // failed fetches in a row
-	badTries   int       // answers in a row that could not be mirrored, all for badText
-	badText    string
-	outside    int       // failures in a row for reasons outside of the data (failure.outside)
-	advanced   time.Time // when the source's log start was last taken over
-	goneSince  time.Time // the source's metadata lacks the topic; zero: it does not
-	produceTry int       // refused produces in a row
-	cutOff     cutOff    // a large batch with which connections broke
-	writeWait  time.Time // no produce before
-	setOpen    bool      // walk.open.until waits for a first high watermark
-	gathered   mergeRun  // empty but while an answer is taken in
-	unmerged   bool      // merging went wrong here
-
-	probe     sourceProbe     // what a stop or a lag check heard from the source
-	producers producers.Table // the newest batches of each producer on the source
-
-	txns   txnState
-	stats  stats
-	held   heldBack          // by a transaction open on the source
-	saved  ledger.Checkpoint // last handed out
-	idle   chan struct{}     // closed when nothing is in flight, while quiescing
-	closed bool              // shutdown was called
-	errOp  string            // last error, for status
-}
-
-// stats are numbers for lag and describe.
-type stats struct {
-	sourceStart, sourceEnd int64 // end: last stable offset; -1 unknown
-	sourceHigh             int64 // the high watermark that was heard last; -1 unknown
-	caughtUp               time.Time
-	lastFetch, lastAppend  time.Time
-	bytes, records         int64 // appended, for the mean record size
-	verified               int32 // leader epoch under which the source took our end for its own, -1: none
-	progressed             bool  // something was appended since the partition left FAILED
-}
-
-func newPartition(e *Engine, s Spec) *Partition {
-	p := &Partition{
-		eng: e, topic: s.Topic, partition: s.Partition, compacted: s.Compacted, keepTombs: s.KeepsTombs, idleOnly: s.Idle, lastTS: -1,
-		slog: e.Logger.With("mirror", e.Mirror, "topic", s.Topic, "partition", s.Partition),
-		met:  e.Metrics.partition(e.Mirror, s.Topic),
-		wake: make(wakeChan, 1), stop: func() {},
-		src: leader{broker: -1, epoch: -1}, dst: leader{broker: -1, epoch: -1},
-		unsure: -1, mayShow: -1, asked: -1, todo: todo{advance: -1},
-		stats: stats{sourceStart: -1, sourceEnd: -1, sourceHigh: -1, verified: -1, caughtUp: time.Now()},
-		saved: ledger.Checkpoint{Position: -1}, held: heldBack{offset: -1},
+// backoff is lo doubled n times, at most hi, with jitter of a fifth.
+func backoff(n int, lo, hi time.Duration) time.Duration {
+	d := hi
+	if n < 30 {
+		d = min(hi, lo<<n)
 	}
-	if p.keepTombs <= 0 {
-		p.keepTombs = 24 * time.Hour // Kafka's default
-	}
-	e.Metrics.add(p)
-	return p
+	return d - time.Duration(rand.Int64N(int64(d)/5+1))
 }
 
-// leaders are where the partition is led on both sides.
-func (p *Partition) leaders() (src, dst leader) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.src, p.dst
+// tries counts tries that failed since the last one that did not, each cause on
+// its own: what has just begun to fail, when an outage ends for instance, is
+// tried again soon, and two causes that take turns are not tried without end.
+type tries map[string]int
+
+// failed counts one more try with this cause, and says how many there were.
+func (t tries) failed(cause string) int {
+	n := t[cause]
+	t[cause]++
+	return n
 }
 
-// setSource takes in metadata of the source; known: there was any.
-func (p *Partition) setSource(l leader, known bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if !known {
+// setTodoErr makes the partition fail. mu is held.
+func (p *Partition) setTodoErr(err error) {
+	switch p.phase {
+	case phaseClosed, phaseFailed, phaseWatch, phaseIdle:
 		return
 	}
-	if l.known && p.src.known && l.id == p.src.id && l.epoch < p.src.epoch {
-		return // a broker that lags
+	p.todo.err = err
+	p.wake.wake()
+}
+
+// run is the partition's own goroutine.
+func (p *Partition) run(ctx context.Context) {
+	if !p.begin() {
+		return
 	}
-	switch {
-	case l.known:
-		p.goneSince = time.Time{}
-		if mirrored := p.mirroredID(); p.copying() && !l.id.IsZero() && !mirrored.IsZero() && l.id != mirrored {
-			p.setTodoErr(failForGood(reasonRecreated, "the source topic was deleted and created again (id %s, mirrored was %s): stop the mirror to keep what it has, or delete the destination topic and mirror anew", l.id, mirrored))
+	for failed := (tries{}); ctx.Err() == nil; {
+		job := p.nextJob()
+		if job == nil {
+			select {
+			case <-p.wake:
+			case <-ctx.Done():
+			}
+			continue
 		}
-	case p.goneSince.IsZero():
-		p.goneSince = time.Now()
-	case time.Since(p.goneSince) >= p.eng.Tuning.GoneAfter && p.copying():
-		p.setTodoErr(failForGood(reasonDeleted, "the source topic is gone from the source cluster: stop the mirror to keep what it has"))
+		err := job(ctx)
+		switch {
+		case err == nil:
+			clear(failed)
+		case canceled(ctx):
+			return
+		case errors.Is(err, ledger.ErrFenced):
+			p.slog.Info("another instance owns the partition now")
+			p.mu.Lock()
+			p.phase = phaseClosed
+			p.dropQueue()
+			p.live.Retract()
+			p.mu.Unlock()
+			p.eng.Fenced(p.topic, p.partition)
+			return
+		default:
+			p.note(err)
+			var f *failure
+			if errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.ClusterAuthorizationFailed) {
+				err = &failure{reason: reasonAuth, err: fmt.Errorf("the user of Lockstep lacks a right (source: READ and DESCRIBE on the topic; destination: READ, WRITE and DESCRIBE): %w", err)}
+			}
+			if errors.As(err, &f) {
+				p.mu.Lock()
+				failing := false
+				if p.todo.err == nil { // else something else comes before it again and again: a command
+					p.setTodoErr(f)
+					failing = p.todo.err != nil
+				}
+				p.mu.Unlock()
+				if failing {
+					continue
+				}
+				// STOPPED never becomes FAILED.
+			}
+			try := failed.failed(errorCode(err))
+			d := backoff(try, tryMin, tryMax)
+			level := slog.LevelDebug
+			if try%10 == 5 { // not at once: a topic that was just created has no leader here yet
+				level = slog.LevelWarn
+			}
+			p.slog.Log(ctx, level, "will try again", "err", err, "cause", errorCode(err), "in", d)
+			p.eng.RefreshSource()
+			p.eng.RefreshDest()
+			p.rest(ctx, d)
+		}
 	}
-	if l == p.src {
-		return
-	}
-	if l.broker != p.src.broker || l.epoch != p.src.epoch {
-		p.token++ // an answer of the old leader doesn't count
-		p.sourceWait, p.sourceTry = time.Time{}, 0
-	}
-	p.src = l
-	if p.phase == phaseRun && p.near(l.epoch, p.log, p.dst.epoch) {
-		p.todo.bump = true
-	}
-	p.wake.wake()
 }
 
-// mirroredID is the source topic's id as it was when mirroring began, zero if
-// not known. mu is held.
-func (p *Partition) mirroredID() ledger.ID {
-	if p.rec != nil && !p.rec.SourceTopicID.IsZero() {
-		return p.rec.SourceTopicID
+// rest waits for d, for a change of metadata (a new leader is no reason to wait
+// on), or the end of ctx.
+func (p *Partition) rest(ctx context.Context, d time.Duration) {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-t.C:
+	case <-p.wake:
+	case <-ctx.Done():
 	}
-	return p.src.id
 }
 
-// copying tells whether the source matters to what is done now. mu is held.
-func (p *Partition) copying() bool {
-	return p.phase == phaseRun || p.phase == phaseRecover || p.phase == phaseAwait
-}
-
-// near tells whether the source's leader epoch comes so close to the one shown
-// that that is raised.
-func (p *Partition) near(sle int32, l *epoch.Log, pe int32) bool {
-	return sle > l.Shown(pe)-p.eng.Tuning.fencingMargin
-}
-
-// setDest takes in metadata of the destination.
-func (p *Partition) setDest(l leader) {
+// begin reads what the ledger says and decides where to begin.
+func (p *Partition) begin() bool {
+	snap := p.eng.Store.Partition(p.topic, p.partition)
+	if snap == nil {
+		p.slog.Error("the ledger has no record of the partition")
+		return false
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if l.known && p.dst.known && l.id == p.dst.id && l.epoch < p.dst.epoch {
-		return
+	p.live = snap.Live
+	err := snap.Err
+	if err == nil && snap.Record.Log.Open() == nil && begunState(snap.Record) {
+		err = fmt.Errorf("the ledger's entry %s says %s, and has no log", snap.Record.Key(), snap.Record.State)
 	}
-	if l == p.dst {
-		return
+	if err != nil {
+		// Nothing may be assumed and nothing written; a repaired ledger is
+		// taken in at the next start.
+		p.phase = phaseFailed
+		p.errOp = err.Error()
+		p.report()
+		p.slog.Error("the ledger's entry can't be used", "err", err)
+		return false
 	}
-	again := p.dst.known && l.known && l.id != p.dst.id
-	p.dst = l
-	switch {
-	case p.phase != phaseRun:
-	case l.broker < 0: // what is queued must not hold memory until there is one
-		p.doubt("no_leader", regen{})
-	case again || l.epoch != p.log.Open().PEpoch:
-		p.doubt("leader_epoch", regen{})
-	}
-	p.wake.wake()
+	p.rec, p.log = snap.Record, snap.Record.Work()
+	p.enter("take-over")
+	return true
 }
 
-// doubt empties the queue and sends the partition into recovery. What is in
-// flight counts as unknown. mu is held.
-func (p *Partition) doubt(why string, r regen) {
-	if p.phase != phaseRun && p.phase != phaseRecover {
-		p.wake.wake()
-		return
+// nextJob takes the most urgent thing to do; nil: nothing.
+func (p *Partition) nextJob() func(context.Context) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case p.phase == phaseClosed:
+		return nil
+	case p.superseded():
+		return func(context.Context) error { return p.supersededBy() }
+	case p.command() != nil || p.stepDue():
+		return p.obey
+	case p.todo.err != nil && p.phase != phaseFailed:
+		return p.failed
+	}
+	switch p.phase {
+	case phaseFailed:
+		switch {
+		case p.rec.Retries >= 0 && p.rec.Retries < p.eng.Tuning.RetryAttempts:
+			return p.retry
+		case p.rec.State != epoch.StateFailed:
+			return p.tellFailed
+		}
+	case phaseRecover:
+		return p.recover
+	case phaseAlign:
+		return p.align
+	case phaseAwait:
+		return p.await
+	case phasePause:
+		return p.pausing
+	case phaseStop:
+		return p.stopping
+	case phaseWatch:
+		if p.txns.window != nil || p.txns.parked != nil || p.txns.givenUp {
+			p.dropWindows()
+		}
+		if p.watchDue() {
+			return p.watch
+		}
+		if p.releasable() {
+			return p.releaseCleaner
+		}
+	case phaseRun:
+		if job := p.runJob(); job != nil {
+			return job
+		}
+	}
+	return p.spoolJob()
+}
+
+// runJob takes what a partition has to do besides fetching and writing. mu is
+// held.
+func (p *Partition) runJob() func(context.Context) error {
+	switch {
+	case p.suspect != nil:
+		return p.inspect
+	case p.rec.State == epoch.StateEpochFencing: // the raise is in the ledger, the write behind it failed
+		return func(ctx context.Context) error {
+			return p.put(ctx, func(r *ledger.Record) { r.State = epoch.StateMirroring })
+		}
+	case p.shadowing() && !p.prepared():
+		return p.prepare
+	case p.holdDue():
+		return p.holdCleaner
+	case p.switchDue() && p.inflight == nil:
+		return p.switchOver
+	case p.todo.ask != nil && len(p.queue) == 0 && p.inflight == nil:
+		return p.askSource
+	case p.assignDue():
+		return p.assign
+	case p.todo.bump:
+		return p.raise
+	case p.todo.advance >= 0:
+		return p.advanceStart
+	case p.releasable():
+		return p.releaseCleaner
+	}
+	return nil
+}
+
+// errMoved says that the ledger has a newer record than the one that a change
+// was computed from: nothing was written, compute it again.
+var errMoved = errors.New("the ledger has a newer record of the partition")
+
+// put writes the ledger record with changes and takes it in. If the ledger has
+// a newer one with another log or state, nothing is written (errMoved): the
+// caller's change was computed from the old one.
+func (p *Partition) put(ctx context.Context, change func(*ledger.Record)) error {
+	p.mu.Lock()
+	if p.foreign() {
+		p.mu.Unlock()
+		return p.supersededBy()
+	}
+	moved := p.reload()
+	base := p.rec
+	p.mu.Unlock()
+	if moved {
+		return errMoved
+	}
+	next := base.Next()
+	change(next)
+	next.Plain = next.Plain || !p.compacted
+	if !next.State.Valid() {
+		return fmt.Errorf("ledger: state %q is none: a fault of Lockstep's, nothing is written", next.State)
+	}
+	p.mu.Lock()
+	p.trying(next)
+	p.mu.Unlock()
+	if err := p.eng.Store.Put(ctx, next); err != nil {
+		return fmt.Errorf("ledger: %w", err)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.rec, p.log, p.tries = next, next.Work(), nil
+	return nil
+}
+
+// putAnyway is put for a change that rests on no log and no state.
+func (p *Partition) putAnyway(ctx context.Context, change func(*ledger.Record)) error {
+	p.mu.Lock()
+	if !p.foreign() {
+		p.reload()
+	}
+	p.mu.Unlock()
+	return p.put(ctx, change)
+}
+
+// assign adds the queue head's epoch to the chain, before anything of it is
+// appended, and with it the bump that keeps the epoch shown at or above it.
+func (p *Partition) assign(ctx context.Context) error {
+	p.mu.Lock()
+	if p.phase != phaseRun || !p.assignDue() {
+		p.mu.Unlock()
+		return nil
+	}
+	if p.compacted && p.tail.vEnd < p.awaits {
+		// What lies dead ahead is of an epoch that the source has lost since, also
+		// where it has no record now (a transaction's marker).
+		p.slog.Warn("on this compacted topic dead batches lie behind mirrored records that the source has lost since, and the cleaner would keep them instead", "from", p.tail.vEnd, "to", p.awaits)
+		p.doubt("dead_behind", regen{force: true, rebuild: &rebuild{}})
+		p.mu.Unlock()
+		return nil
+	}
+	it, l, sle := p.queue[0], p.log, max(p.src.epoch, p.queue[0].epoch)
+	pe := max(p.dst.epoch, l.Open().PEpoch)
+	p.mu.Unlock()
+	l = l.WithEpoch(it.epoch, it.base)
+	state := epoch.StateMirroring
+	if it.epoch > l.Shown(pe) {
+		// Nothing of it is appended before the raise is in the ledger.
+		p.slog.Info("state", "to", epoch.StateEpochFencing, "epoch", it.epoch, "shown", l.Shown(pe))
+		state = epoch.StateEpochFencing
+	}
+	l = p.raised(l, sle, pe)
+	err := p.put(ctx, func(r *ledger.Record) { setWork(r, l); r.State = state })
+	if err == nil && state != epoch.StateMirroring {
+		err = p.put(ctx, func(r *ledger.Record) { r.State = epoch.StateMirroring })
+	}
+	if err != nil {
+		return err
+	}
+	p.mu.Lock()
+	p.advance()
+	p.mu.Unlock()
+	p.kick()
+	return nil
+}
+
+// raised is l with a bump such that the epoch shown stays above the source's
+// leader epoch sle.
+func (p *Partition) raised(l *epoch.Log, sle, pe int32) *epoch.Log {
+	if !p.near(sle, l, pe) {
+		return l
+	}
+	n := *l
+	n.Bump = max(l.Bump, sle+p.eng.Tuning.FencingStep-pe)
+	return &n
+}
+
+// raise does the same for a source epoch that no batch has yet.
+func (p *Partition) raise(ctx context.Context) error {
+	p.mu.Lock()
+	l, sle, pe := p.log, p.src.epoch, max(p.dst.epoch, p.log.Open().PEpoch)
+	p.todo.bump = false
+	p.mu.Unlock()
+	n := p.raised(l, sle, pe)
+	if n == l {
+		return nil
+	}
+	err := p.put(ctx, func(r *ledger.Record) { setWork(r, n) })
+	if err != nil {
+		p.mu.Lock()
+		p.todo.bump = true
+		p.mu.Unlock()
+	}
+	return err
+}
+
+// advanceStart takes the source's log start into the ledger (retention and
+// DeleteRecords there move the virtual start here).
+func (p *Partition) advanceStart(ctx context.Context) error {
+	p.mu.Lock()
+	l, to := p.log, min(p.todo.advance, p.tail.position)
+	p.todo.advance = -1
+	p.mu.Unlock()
+	n := l.AdvanceStart(to)
+	if n == l {
+		return nil
+	}
+	err := p.put(ctx, func(r *ledger.Record) { setWork(r, n) })
+	if err != nil {
+		p.mu.Lock()
+		p.todo.advance = max(p.todo.advance, to)
+		p.mu.Unlock()
+	}
+	return err
+}
+
+// failed makes the partition FAILED, in the ledger too.
+func (p *Partition) failed(ctx context.Context) error {
+	p.mu.Lock()
+	err := p.todo.err
+	var f *failure
+	if !errors.As(err, &f) {
+		f = &failure{reason: reasonSource, err: err}
 	}
 	if p.inflight != nil {
 		p.markUnsure(p.sentAt)
 		p.inflight = nil
 	}
 	p.dropQueue()
-	if r.why == "" {
-		r.why = why
-	}
-	p.phase = phaseRecover
-	p.todo = todo{regen: p.todo.regen.merge(r), advance: -1, err: p.todo.err}
 	p.settled()
-	p.wake.wake()
-}
-
-func (p *Partition) markUnsure(at int64) {
-	if p.unsure < 0 || at < p.unsure {
-		p.unsure = at
-	}
-}
-
-// poke lets the partition look at the ledger again.
-func (p *Partition) poke() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.rec != nil && (p.command() != nil || p.superseded() || p.holdDue() || p.spoolJob() != nil) {
-		p.wake.wake()
-	}
-}
-
-// kick lets fetchers and writers look at the partition again.
-func (p *Partition) kick() {
-	src, dst := p.leaders()
-	p.eng.kickFetcher(src.broker)
-	p.eng.kickWriter(p, dst.broker)
-}
-
-// publish shows the tail. mu is held.
-func (p *Partition) publish() {
-	t := p.live.Tail()
-	if p.shadowing() {
-		if p.prepared() {
-			s := p.shown
-			s.EverShown = max(s.EverShown, t.EverShown)
-			p.live.Publish(s)
-		}
-		return
-	}
-	v := max(p.tail.vEnd, min(p.log.Start, p.tail.position))
-	p.live.Publish(ledger.Tail{
-		VEnd: v, Position: max(p.tail.position, v), PEnd: p.tail.p,
-		PEpoch: p.log.Open().PEpoch, EverShown: max(t.EverShown, v, p.tail.position, p.mayShow), Sure: p.mayShow >= 0, Gen: p.log.Open().Gen, Newest: p.log.Chain.Newest(),
-	})
-	if p.tail.position >= p.stats.sourceEnd {
-		p.stats.caughtUp = time.Now()
-	}
-}
-
-// report shows the numbers that describe wants. mu is held.
-func (p *Partition) report() {
-	if p.live == nil {
-		return
-	}
-	p.live.SetStatus(ledger.Status{
-		SourceStart: p.stats.sourceStart, SourceEnd: p.stats.sourceEnd, SourceEpoch: p.src.epoch, Position: p.tail.position,
-		LastFetch: p.stats.lastFetch, LastAppend: p.stats.lastAppend, Error: p.errOp,
-		Held: p.heldStatus(),
-	})
-}
-
-// checkpoint is the newest one; ok is false when it was handed out before, or
-// there is none yet. final: the partition has stopped; clean: nothing was in
-// flight then.
-func (p *Partition) checkpoint(final, clean bool) (cp ledger.Checkpoint, ok bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.rec == nil || p.log == nil || p.log.Open() == nil || p.live == nil {
-		return cp, false
-	}
-	paused := p.phase == phaseIdle && p.everRan && p.rec.State == epoch.StatePaused
-	if p.phase != phaseRun && !paused && (!final || p.phase != phaseClosed || !clean) || p.suspect != nil || p.awaits > p.tail.position && !p.shadowing() {
-		return cp, false
-	}
-	cp = ledger.Checkpoint{
-		Topic: p.topic, Partition: p.partition, Lineage: p.rec.Lineage, Gen: p.tail.gen, Under: p.tail.under,
-		V: p.tail.vEnd, ChainEnd: p.tail.chainEnd, P: p.tail.p,
-		Position: p.tail.position, LastEpoch: p.tail.epoch,
-		EndShown: p.live.Tail().EverShown, SourceEnd: p.stats.sourceEnd, Open: p.tail.openAt,
-		Released: final && clean, StateEpoch: p.rec.StateEpoch,
-	}
-	if p.shadowing() {
-		cp.EndShown = max(cp.EndShown, p.rec.Shadow.Target)
-	}
-	if p.mayShow < 0 {
-		cp.SourceEnd = -1 // it said more than its end: nobody knows what was shown
-	}
-	// On a compacted topic the time counts even if nothing else is new (M26).
-	if p.compacted && (p.caught.IsZero() || p.caught.Sub(p.saved.CaughtUp) < p.keepTombs/24 && !p.saved.CaughtUp.IsZero()) {
-		cp.CaughtUp = p.saved.CaughtUp
-	} else if p.compacted {
-		cp.CaughtUp = p.caught
-	}
-	if cp == p.saved {
-		return cp, false
-	}
-	if p.compacted {
-		cp.CaughtUp = p.caught
-	}
-	p.saved = cp
-	cp.CaughtUp = p.caught // tells an owner that never reaches the source when it was last heard
-	cp.At = time.Now()
-	return cp, true
-}
-
-// settled tells whoever waits for it that nothing is in flight any more. mu is
-// held.
-func (p *Partition) settled() {
-	if p.inflight != nil {
-		return
-	}
-	if p.idle != nil {
-		close(p.idle)
-		p.idle = nil
+	p.become(phaseFailed)
+	p.al, p.st, p.pending, p.waiting, p.retryAt = nil, nil, nil, nil, time.Time{}
+	p.errOp = f.Error()
+	p.report()
+	p.todo = todo{advance: -1}
+	retries := p.rec.Retries + 1
+	if p.produced() {
+		retries = 1
 	}
 	switch {
-	case p.phase == phaseStop || p.phase == phasePause:
-		p.wake.wake()
-	case p.phase == phaseRun && (p.todo.ask != nil || p.suspect != nil || p.switchDue()):
-		p.wake.wake()
+	case f.permanent:
+		retries = -1
+	case f.outside():
+		// It recovers by itself when the right is given or the broker is back,
+		// however long that takes: never out of tries, but soon at the longest wait.
+		p.outside = min(p.outside+1, 30)
+		retries = min(retries, p.eng.Tuning.RetryAttempts-1)
+	default:
+		p.outside = 0
+	}
+	prev := p.rec.State
+	if prev == epoch.StateFailed {
+		prev = p.rec.Previous
+	}
+	p.mu.Unlock()
+	p.met.failures(f.reason)
+	p.slog.Error("FAILED", "reason", f.reason, "err", f.err, "retries", retries)
+	err = p.putAnyway(ctx, func(r *ledger.Record) {
+		r.State, r.Previous, r.Error, r.Retries = epoch.StateFailed, prev, f.Error(), retries
+	})
+	if err != nil && !errors.Is(err, ledger.ErrFenced) && ctx.Err() == nil {
+		// It is failed in memory, and the next owner finds out by itself.
+		p.slog.Warn("FAILED could not be written to the ledger", "err", err)
+		p.mu.Lock()
+		p.rec = p.rec.Next()
+		p.rec.StateEpoch--
+		p.rec.Retries = retries
+		p.log = p.rec.Work()
+		p.mu.Unlock()
+		return nil
+	}
+	return err
+}
+
+// tellFailed writes FAILED when that could not be done at once and nothing is
+// tried again by itself: nobody would see it, and `recover` would find nothing to
+// recover.
+func (p *Partition) tellFailed(ctx context.Context) error {
+	p.mu.Lock()
+	text, retries := p.errOp, p.rec.Retries
+	p.mu.Unlock()
+	return p.putAnyway(ctx, func(r *ledger.Record) {
+		if r.State != epoch.StateFailed {
+			r.State, r.Previous = epoch.StateFailed, r.State
+		}
+		r.Error, r.Retries = text, retries
+	})
+}
+
+// become changes what the partition does; one that is closed stays so, whatever
+// its goroutine was about to do. mu is held.
+func (p *Partition) become(ph phase) {
+	if p.phase != phaseClosed {
+		p.phase = ph
 	}
 }
 
-// quiesce stops fetching and writing and waits for what is in flight. It says
-// whether the partition stopped cleanly: the next owner then needs no new
-// generation.
-func (p *Partition) quiesce(ctx context.Context) bool {
+// produced: something was appended since the partition last left FAILED. mu is
+// held.
+func (p *Partition) produced() bool {
+	was := p.stats.progressed
+	if p.stats.progressed = false; was {
+		p.outside = 0
+	}
+	return was
+}
+
+// retry waits for the next try of a FAILED partition and takes it back to where
+// it was (F13).
+func (p *Partition) retry(ctx context.Context) error {
 	p.mu.Lock()
-	was := p.phase
-	p.phase = phaseClosed
-	p.dropQueue()
-	var idle chan struct{}
-	if p.inflight != nil {
-		idle = make(chan struct{})
-		p.idle = idle
+	n := max(p.rec.Retries, p.outside, 1)
+	prev, written := p.rec.Previous, p.rec.State == epoch.StateFailed
+	if !written { // the ledger could not be told, and still has the state before
+		prev = p.rec.State
 	}
+	if p.retryAt.IsZero() {
+		p.retryAt = time.Now().Add(backoff(n-1, p.eng.Tuning.RetryMin, p.eng.Tuning.RetryMax))
+	}
+	wait := time.Until(p.retryAt)
 	p.mu.Unlock()
-	if was != phaseRun && (was != phaseIdle || !p.everRan) {
-		return false
+	if wait > 0 { // a command ends it
+		p.rest(ctx, wait)
+		return ctx.Err()
 	}
-	if idle != nil {
-		select {
-		case <-idle:
-		case <-ctx.Done():
-			return false
+	switch prev {
+	case epoch.StateEpochFencing, epoch.StateULERecovery, epoch.StateMirroring:
+		// The ledger says so again with the write that recover makes.
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if p.idleOnly {
+			r := *p.rec // the ledger's is shared
+			r.Retries = -1
+			p.rec, p.log = &r, r.Work()
+			return nil
+		}
+		p.retryAt = time.Time{}
+		p.become(phaseRecover)
+		p.todo = todo{advance: -1, regen: &regen{why: "retry"}}
+		return nil
+	}
+	if written {
+		if err := p.put(ctx, func(r *ledger.Record) { r.State = r.Previous }); err != nil {
+			return err
 		}
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.unsure < 0
+	p.enter("retry")
+	return nil
 }
 
-// shutdown forgets everything; the partition is not used again.
-func (p *Partition) shutdown() {
+// note remembers an error for describe and metrics.
+func (p *Partition) note(err error) {
 	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.closed {
-		return
+	if p.phase != phaseFailed { // why it is FAILED says more
+		p.errOp = err.Error()
 	}
-	p.closed = true
-	p.phase = phaseClosed
-	p.inflight = nil
-	p.dropQueue()
-	p.dropWindows()
-	p.settled()
-	if p.live != nil {
-		p.live.Retract()
-	}
-	p.eng.Metrics.remove(p)
-}
-
-// Status is what describe says about a partition.
-type Status struct {
-	State       ledger.State
-	Failed      bool
-	Error       string // of the last thing that went wrong, "" after a success
-	Position    int64  // first source offset not yet mirrored
-	VirtualEnd  int64
-	SourceStart int64 // -1: not known
-	SourceEnd   int64 // last stable offset; -1: not known
-	SourceEpoch int32
-	DestEpoch   int32
-	LastFetch   time.Time
-	LastAppend  time.Time
-	// Waiting: ids of instances, or things, that LOG_ALIGNMENT, ULE_RECOVERY or
-	// STOPPING wait for.
-	Waiting []string
-	Left    *ledger.Left // what the newest stop left behind
-}
-
-// Status is a snapshot for describe.
-func (p *Partition) Status() Status {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	s := Status{
-		State: epoch.StateUnknown, Failed: p.phase == phaseFailed, Error: p.errOp,
-		Position: p.tail.position, VirtualEnd: p.tail.vEnd,
-		SourceStart: p.stats.sourceStart, SourceEnd: p.stats.sourceEnd,
-		SourceEpoch: p.src.epoch, DestEpoch: p.dst.epoch,
-		LastFetch: p.stats.lastFetch, LastAppend: p.stats.lastAppend,
-	}
-	s.Waiting = p.waiting
-	if p.rec != nil {
-		s.State, s.Left = p.rec.State, p.rec.Left
-	}
-	if s.Failed {
-		s.State = epoch.StateFailed
-	}
-	return s
+	p.report()
+	p.mu.Unlock()
 }
