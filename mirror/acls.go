@@ -87,7 +87,7 @@ func (s *source) followACLs(ctx context.Context) error {
 }
 
 // aclPause bounds how often a busy ledger is looked over for topics that were
-// stopped or started.
+// writeStopped or started.
 const aclPause = time.Second
 
 // mirrored maps each topic in the ledger to whether it is closed for writes.

@@ -41,7 +41,7 @@ func BenchmarkEncode(b *testing.B) {
 	var list []sent
 	batch := protocol.Batch(make([]byte, 16<<10))
 	for i := range int32(100) {
-		list = append(list, sent{p: &Partition{topic: "topic", partition: i}, it: &item{batch: batch}})
+		list = append(list, sent{p: named("topic", i), it: &item{batch: batch}})
 	}
 	var enc produceEncoder
 	b.ReportAllocs()

@@ -207,7 +207,7 @@ func (p *Partition) holdCleaner(ctx context.Context) error {
 }
 
 // holdDue reports whether the hold must be renewed. The caller holds mu.
-func (p *Partition) holdDue() bool { return p.shadowing() && time.Since(p.heldAt) >= holdAgain }
+func (p *pipeline) holdDue() bool { return p.shadowing() && time.Since(p.heldAt) >= holdAgain }
 
 // releasable reports whether compaction may resume, which is once the switch to
 // the shadow log has been read back from the ledger. The caller holds mu.

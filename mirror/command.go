@@ -8,56 +8,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// The life of a partition: its state is in the ledger, written
-// before it is acted on, so that a new owner repeats the state's action.
-
-// enter takes up the action of the record's state. mu is held.
-func (p *Partition) enter(why string) {
-	if p.phase == phaseClosed {
-		return // what was written is the next owner's to act on
-	}
-	p.al, p.st, p.pending, p.waiting, p.stepping = nil, nil, nil, nil, ""
-	p.retryAt, p.stopSince = time.Time{}, time.Time{}
-	ask := p.todo.err
-	p.todo = todo{advance: -1}
-	if p.rec.Mirror != p.eng.Mirror && p.eng.Mirror != "" {
-		p.phase = phaseIdle // another mirror's now
-		return
-	}
-	st := p.rec.State
-	switch st {
-	case epoch.StateStopped, epoch.StateStopping, epoch.StateFailed, epoch.StatePausing, epoch.StatePaused:
-	default:
-		if p.idleOnly {
-			p.phase = phaseIdle
-			return
-		}
-		p.todo.err = ask
-	}
-	switch st {
-	case epoch.StateLogAlignment:
-		p.phase = phaseAlign
-	case epoch.StateEpochFencing, epoch.StateULERecovery, epoch.StateMirroring:
-		p.phase = phaseRecover
-		p.todo.regen = &regen{why: why}
-	case epoch.StatePausing:
-		p.phase = phasePause
-	case epoch.StateStopping:
-		p.phase = phaseStop
-	case epoch.StateStopped:
-		p.phase = phaseWatch
-		p.everRan, p.unsure, p.suspect, p.awaits = false, -1, nil, 0
-		p.probe = sourceProbe{}
-		p.live.Retract()
-	case epoch.StateFailed:
-		p.phase = phaseFailed
-		p.errOp = p.rec.Error
-	default:
-		p.phase = phaseIdle
-	}
-	p.report()
-	p.wake.wake()
-}
+// A command in the ledger says where the operator wants a partition. Its owner obeys
+// with one ledger write, and then enters the new state (state.go).
 
 // nextState is where a state leads when desired is wanted; ok is false when it is
 // there, or can't go there now.
@@ -134,7 +86,7 @@ func (p *Partition) stepDue() bool {
 	if p.stepping != "" && p.stepping != p.rec.State {
 		return true
 	}
-	if p.phase == phasePause || p.phase == phaseStop || p.rec.Mirror != p.eng.Mirror && p.eng.Mirror != "" {
+	if is[pausing](p.state) || is[stopping](p.state) || p.rec.Mirror != p.eng.Mirror && p.eng.Mirror != "" {
 		return false
 	}
 	_, ok := nextState(p.rec.State, p.rec.Desired)
@@ -147,18 +99,19 @@ func (p *Partition) obey(ctx context.Context) error {
 	if p.stepping == "" {
 		p.stepping = p.rec.State
 	}
-	was := p.stepping // what the phase stands for: a write of before may have landed after all
+	was := p.stepping // what p.state stands for: a write of before may have landed after all
 	p.reload()
 	cmd := p.command()
 	leaves, due := p.leaves(cmd), p.watchDue()
+	st := p.asStopped()
 	p.mu.Unlock()
 	refused := ""
 	if leaves {
 		if due {
-			return p.watch(ctx) // clients may wait for it, however long the start does
+			return st.watch(ctx) // clients may wait for it, however long the start does
 		}
 		var err error
-		if refused, err = p.rehearse(ctx, cmd != nil && cmd.DiscardLocal); err != nil {
+		if refused, err = st.rehearse(ctx, cmd != nil && cmd.DiscardLocal); err != nil {
 			return err
 		}
 	}
@@ -188,7 +141,7 @@ func (p *Partition) obey(ctx context.Context) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := p.rec.State
-	p.rehearsed = time.Time{}
+	st.rehearsed = time.Time{}
 	if now == epoch.StateStopped {
 		p.errOp = "" // why a start was held
 		p.report()
@@ -234,125 +187,5 @@ func note(r *ledger.Record, cmd *ledger.Command, fits bool) {
 	}
 	if cmd.Desired == epoch.StateMirroring && r.State == epoch.StateStopped {
 		r.Mirror = cmd.Mirror
-	}
-}
-
-// quiet waits until nothing is in flight; after limit what is left counts as
-// unknown. It says whether to go on.
-func (p *Partition) quiet(ctx context.Context, limit time.Duration) bool {
-	p.mu.Lock()
-	if p.stopSince.IsZero() {
-		p.stopSince = time.Now()
-	}
-	busy := p.inflight != nil
-	if busy && time.Since(p.stopSince) >= limit {
-		p.slog.Warn("a write in flight is given up; should it land it is dead")
-		p.markUnsure(p.sentAt)
-		p.inflight = nil
-		p.settled()
-		busy = false
-	}
-	p.mu.Unlock()
-	if busy {
-		p.rest(ctx, 20*time.Millisecond)
-	}
-	return !busy
-}
-
-// quietTime is how long a stop waits for a write in flight.
-const quietTime = 5 * time.Second
-
-// pausing waits for what is in flight, then PAUSED.
-func (p *Partition) pausing(ctx context.Context) error {
-	if !p.quiet(ctx, quietTime) {
-		return nil
-	}
-	if err := p.put(ctx, func(r *ledger.Record) { r.State = epoch.StatePaused }); err != nil {
-		return err
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.slog.Info("state", "from", epoch.StatePausing, "to", epoch.StatePaused)
-	p.enter("")
-	return nil
-}
-
-// waitUnsaid: every instance, this one too, takes a moment to take a record in,
-// which is no news. (Status shows it at once.)
-const waitUnsaid = 2 * time.Second
-
-// waitFor notes who or what is waited for, and lets some time pass. It says
-// whether there is nothing to wait for.
-func (p *Partition) waitFor(ctx context.Context, ids []string, d time.Duration) bool {
-	p.mu.Lock()
-	now := time.Now()
-	switch {
-	case len(ids) == 0:
-		p.waitsSince = time.Time{}
-	case p.waitsSince.IsZero():
-		p.waitsSince, p.waitTold = now, false
-	case !p.waitTold && now.Sub(p.waitsSince) >= waitUnsaid:
-		p.slog.Info("waiting", "state", p.rec.State, "for", ids)
-		p.waitTold = true
-	}
-	p.waiting = ids
-	// As long again as was waited, so that a moment's wait is not made longer.
-	d = min(d, max(now.Sub(p.waitsSince), leastWait))
-	p.mu.Unlock()
-	if len(ids) > 0 {
-		p.rest(ctx, d)
-	}
-	return len(ids) == 0
-}
-
-// instances are those that have not taken in the newest record.
-func (p *Partition) instances() []string {
-	s := p.eng.Store.Partition(p.topic, p.partition)
-	if s == nil {
-		return nil
-	}
-	return p.eng.Store.Waiting(s, p.eng.Unclean(p.topic))
-}
-
-const (
-	awaitPause = 50 * time.Millisecond
-	leastWait  = 5 * time.Millisecond
-)
-
-// await ends ULE_RECOVERY when every instance has taken in the new generation.
-func (p *Partition) await(ctx context.Context) error {
-	if !p.waitFor(ctx, p.instances(), awaitPause) {
-		return nil
-	}
-	return p.mirroring(ctx)
-}
-
-// resumption is where to go on once the state says MIRRORING.
-type resumption struct {
-	dst leader
-	t   tail
-	cp  *ledger.Checkpoint
-}
-
-// mirroring writes MIRRORING and goes on: where the cut was made if it was
-// made here, else by a recovery.
-func (p *Partition) mirroring(ctx context.Context) error {
-	err := p.put(ctx, func(r *ledger.Record) { r.State, r.Error = epoch.StateMirroring, "" })
-	if err != nil {
-		return err
-	}
-	p.goOn()
-	return nil
-}
-
-// goOn takes up work once the ledger says MIRRORING.
-func (p *Partition) goOn() {
-	p.mu.Lock()
-	next := p.pending
-	p.enter("take-over")
-	p.mu.Unlock()
-	if next != nil {
-		p.resume(next.dst, true, next.t, next.cp)
-		p.kick()
 	}
 }

@@ -10,8 +10,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// What STOPPED, STOPPING and LOG_ALIGNMENT look up in the destination's own
-// log.
+// destLog looks things up in a partition's log on the destination. It never changes,
+// so it needs no lock.
+type destLog struct {
+	eng       *Engine
+	topic     string
+	partition int32
+	compacted bool
+}
 
 type protocolBatch = protocol.Batch
 
@@ -26,45 +32,6 @@ func notFound(err error) error {
 		return nil
 	}
 	return err
-}
-
-// watch looks at a STOPPED log under a leader epoch that is new: a destination
-// that has lost its tail below the native span needs another (H4, F5). Until
-// the ledger has the answer clients get retriable errors.
-func (p *Partition) watch(ctx context.Context) error {
-	p.mu.Lock()
-	p.reload()
-	rec, dst := p.rec, p.dst
-	p.mu.Unlock()
-	if err := p.reachable(rec, dst); err != nil {
-		return err
-	}
-	var lost *epoch.Repair
-	err := p.eng.dst.with(ctx, dst.addr, func(c *kconn.Conn) error {
-		ph, err := p.nativeEnds(ctx, c, dst)
-		if err != nil {
-			return err
-		}
-		chain, err := p.nativeChain(ctx, c, rec.Log.Open(), dst, ph)
-		if err != nil {
-			return err
-		}
-		lost = rec.Log.NativeLost(chain, ph.end)
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	if lost != nil {
-		return p.repair(ctx, rec, dst, *lost)
-	}
-	return p.put(ctx, func(r *ledger.Record) { r.Checked = dst.epoch })
-}
-
-// watchDue tells whether a STOPPED partition has a leader epoch that was not
-// looked at. mu is held.
-func (p *Partition) watchDue() bool {
-	return p.dst.known && p.dst.broker >= 0 && p.dst.epoch > p.rec.Checked && p.rec.Log.Open() != nil
 }
 
 // repair opens a native span in place of the one whose beginning is lost.
@@ -100,7 +67,7 @@ func (p *Partition) repair(ctx context.Context, rec *ledger.Record, dst leader, 
 }
 
 // nativeEnds are the ends of a log nobody here writes to.
-func (p *Partition) nativeEnds(ctx context.Context, c *kconn.Conn, dst leader) (ph physical, err error) {
+func (p *destLog) nativeEnds(ctx context.Context, c *kconn.Conn, dst leader) (ph physical, err error) {
 	if ph.start, err = listOffset(ctx, c, p.topic, p.partition, dst.epoch, tsEarliest); err != nil {
 		return ph, err
 	}
@@ -124,7 +91,7 @@ func (p *Partition) liveEnd(ctx context.Context, c *kconn.Conn, l *epoch.Log, ds
 
 // brokerChain is the leader's own epoch chain from physical offset from on
 // (M25): read a batch, ask where its epoch ends, read on there.
-func (p *Partition) brokerChain(ctx context.Context, c *kconn.Conn, dst leader, from int64, ph physical) (epoch.Chain, error) {
+func (p *destLog) brokerChain(ctx context.Context, c *kconn.Conn, dst leader, from int64, ph physical) (epoch.Chain, error) {
 	w := epoch.NewChainWalk(max(from, ph.start), ph.end)
 	for !w.Done() {
 		e := int32(-1)
@@ -157,7 +124,7 @@ func (p *Partition) brokerChain(ctx context.Context, c *kconn.Conn, dst leader, 
 // nativeChain is the leader's own epoch chain as far as the open native span s
 // needs it: from the batch in front of the span on, or from where its log
 // first has a later epoch than the span was opened under.
-func (p *Partition) nativeChain(ctx context.Context, c *kconn.Conn, s *epoch.Span, dst leader, ph physical) (epoch.Chain, error) {
+func (p *destLog) nativeChain(ctx context.Context, c *kconn.Conn, s *epoch.Span, dst leader, ph physical) (epoch.Chain, error) {
 	from := max(s.PStart-1, 0)
 	_, end, err := endOfEpoch(ctx, c, p.topic, p.partition, dst.epoch, s.PEpoch)
 	if err != nil {
@@ -194,5 +161,131 @@ func countV(raw protocolBatch, b *epoch.Batch) error {
 		return fail(reasonDestination, "the destination's batch at offset %d can't be read: %w", b.P, err)
 	}
 	b.VCount = n
+	return nil
+}
+
+// virtualAt is the virtual offset of the first live record at or behind
+// physical offset at; of a renumbered batch, its base.
+func (p *destLog) virtualAt(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, at int64) (int64, error) {
+	i := l.SpanAtP(at)
+	if i < 0 {
+		return l.Spans[0].VStart, nil
+	}
+	s := &l.Spans[i]
+	limit, to := l.NativeEnd(ph.end), ph.end
+	if i+1 < len(l.Spans) {
+		limit, to = l.Spans[i+1].VStart, l.Spans[i+1].PStart
+	}
+	if s.Kind == epoch.Native {
+		return min(s.VStart+at-s.PStart, limit), nil
+	}
+	v := limit
+	err := readBatches(ctx, c, dst, p.topic, p.partition, at, to, func(raw protocolBatch) error {
+		b := readHeader(raw)
+		pl, verdict := l.Classify(b)
+		if verdict != epoch.Live {
+			return nil
+		}
+		v = pl.V
+		if b.Flags&epoch.FlagRenumbered == 0 {
+			v += max(at-pl.P, 0)
+		}
+		return errFound
+	})
+	return v, notFound(err)
+}
+
+// roundDown is the base of the live batch that holds virtual offset t inside, t
+// itself when none does. pEnd and vEnd are the log's ends.
+func (p *destLog) roundDown(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, pEnd, vEnd, t int64) (int64, error) {
+	i := l.SpanAtV(t)
+	if i < 0 || t == l.Spans[i].VStart || t >= vEnd {
+		return t, nil
+	}
+	s := &l.Spans[i]
+	hi := pEnd
+	if i+1 < len(l.Spans) {
+		hi = l.Spans[i+1].PStart
+	}
+	lo := s.PStart
+	if s.Kind == epoch.Native {
+		lo = s.PStart + t - s.VStart
+		hi = min(lo+1, hi)
+	} else {
+		var err error
+		if lo, err = p.bisect(ctx, c, l, dst, lo, hi, t); err != nil {
+			return 0, err
+		}
+	}
+	r := t
+	err := readBatches(ctx, c, dst, p.topic, p.partition, lo, hi, func(raw protocolBatch) error {
+		b := readHeader(raw)
+		pl, v := l.Classify(b)
+		if v != epoch.Live || pl.Span != i {
+			return nil
+		}
+		if err := countV(raw, &b); err != nil {
+			return err
+		}
+		if pl, _ = l.Classify(b); pl.V < t && t < pl.VEnd {
+			r = pl.V
+		}
+		if pl.VEnd <= t {
+			return nil
+		}
+		return errFound
+	})
+	return r, notFound(err)
+}
+
+// bisect finds a physical offset in [lo, hi) of a mirrored span at or in front
+// of the live batch that holds virtual offset t.
+func (p *destLog) bisect(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, lo, hi, t int64) (int64, error) {
+	for hi-lo > 1000 {
+		mid := lo + (hi-lo)/2
+		v, at := int64(-1), mid
+		err := readBatches(ctx, c, dst, p.topic, p.partition, mid, hi, func(raw protocolBatch) error {
+			if pl, verdict := l.Classify(readHeader(raw)); verdict == epoch.Live {
+				v, at = pl.V, pl.P
+				return errFound
+			}
+			return nil
+		})
+		if err := notFound(err); err != nil {
+			return 0, err
+		}
+		if v < 0 || v > t {
+			hi = mid
+		} else {
+			lo = max(at, lo+1)
+		}
+	}
+	return lo, nil
+}
+
+// givenUp looks at what lies between the live end of each closed generation and
+// the next one, that is, at writes of unknown outcome that were made once more,
+// for those whose copy has not come (H1). What lies in front of physical offset
+// from is left out.
+func (p *destLog) givenUp(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, from int64, r *epoch.Recovered) error {
+	for i := range len(l.Spans) - 1 {
+		s, next := &l.Spans[i], &l.Spans[i+1]
+		if s.Kind != epoch.Mirrored || s.PEnd < 0 {
+			continue
+		}
+		err := readBatches(ctx, c, dst, p.topic, p.partition, max(s.PEnd, ph.start, from), min(next.PStart, ph.end), func(raw protocol.Batch) error {
+			b := readHeader(raw)
+			if err := countV(raw, &b); err != nil {
+				return err
+			}
+			if b.P >= s.PEnd {
+				r.Dead.Left(b, l.Chain, next.VStart, r.Position)
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
 	return nil
 }

@@ -26,7 +26,7 @@ type physical struct {
 //
 // It lends a connection of the destination's pool by itself: the caller must hold
 // none ([connPool.with]).
-func (p *Partition) readEnds(ctx context.Context, dst leader, l *epoch.Log, m memory, cp *ledger.Checkpoint) (ph physical, err error) {
+func (p *destLog) readEnds(ctx context.Context, dst leader, l *epoch.Log, m memory, cp *ledger.Checkpoint) (ph physical, err error) {
 	k, ends := partKey{p.topic, p.partition}, p.eng.ends.dst
 	if ph.start, err = ends.look(ctx, dst.addr, k, dst.epoch, tsEarliest); err != nil {
 		return ph, err
@@ -72,7 +72,7 @@ func (p *Partition) readEnds(ctx context.Context, dst leader, l *epoch.Log, m me
 
 // lastBelow is the tail of log n, whose open generation has just been opened:
 // the last batch that is live in it.
-func (p *Partition) lastBelow(ctx context.Context, c *kconn.Conn, n *epoch.Log, dst leader, ph physical) (tail, error) {
+func (p *destLog) lastBelow(ctx context.Context, c *kconn.Conn, n *epoch.Log, dst leader, ph physical) (tail, error) {
 	o := n.Open()
 	t := tail{vEnd: o.VStart, chainEnd: o.VStart, p: min(o.PStart, ph.end), gen: -1}
 	found, err := p.walkBack(ctx, c, n, dst, ph)
@@ -88,7 +88,7 @@ func (p *Partition) lastBelow(ctx context.Context, c *kconn.Conn, n *epoch.Log, 
 // for backwards from the end, on a compacted topic from the beginning of the
 // open generation, as nobody has said that all in it was looked at (H1); nil when
 // there is none.
-func (p *Partition) anchor(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, cp *ledger.Checkpoint, m memory) (*epoch.Checkpoint, error) {
+func (p *destLog) anchor(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, cp *ledger.Checkpoint, m memory) (*epoch.Checkpoint, error) {
 	if m.below > 0 {
 		ph.bound = min(ph.bound, m.below)
 	}
@@ -159,7 +159,7 @@ func (p *Partition) readTail(ctx context.Context, c *kconn.Conn, l *epoch.Log, d
 // walkBack looks at ever longer stretches before ph.bound until one holds a
 // batch that is live by its header. The chain can't be checked backwards; a
 // recovery that reads from there checks what follows.
-func (p *Partition) walkBack(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical) (*epoch.Checkpoint, error) {
+func (p *destLog) walkBack(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical) (*epoch.Checkpoint, error) {
 	var found *epoch.Checkpoint
 	hi := ph.bound
 	for step := int64(1); hi > ph.start && found == nil; step *= 4 {

@@ -97,7 +97,7 @@ func (m *Manager) listsTxns(ctx context.Context) bool {
 // openTxns are the producers whose transactions are open in a partition of the
 // destination.
 func (m *Manager) openTxns(ctx context.Context, k partKey) ([]openProducer, error) {
-	open, failed := describeOpen(ctx, m.client, []*Partition{{topic: k.topic, partition: k.partition}})
+	open, failed := describeOpen(ctx, m.client, []*Partition{named(k.topic, k.partition)})
 	if err := failed[k]; err != nil {
 		return nil, fmt.Errorf("%s-%d on the destination: %w", k.topic, k.partition, err)
 	}

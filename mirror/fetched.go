@@ -13,9 +13,27 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
+// reading is the pipeline's side towards the source.
+type reading struct {
+	src       leader
+	goneSince time.Time // since when the source's metadata lacks the topic
+	token     uint64    // changes with the fetch offset, so that late answers are ignored
+	// drain says that the source has cast doubt on the end of the log. The next fetch
+	// waits until nothing is queued or in flight.
+	drain      bool
+	asked      int32     // below Fetch v12, the source's leader epoch for which the end was checked
+	sourceWait time.Time // no fetch is sent before
+	sourceTry  int       // failed fetches in a row
+	badTries   int       // answers in a row that could not be mirrored, all because of badText
+	badText    string
+	advanced   time.Time       // when the source's log start was last taken over
+	held       heldBack        // by a transaction that is open on the source
+	producers  producers.Table // the newest batches of each producer on the source
+}
+
 // fetched takes in one partition's part of a Fetch answer, if it still stands
 // where it asked from. It says whether the source's metadata is out of date.
-func (p *Partition) fetched(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer) (stale bool) {
+func (p *pipeline) fetched(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer) (stale bool) {
 	if a.ErrorCode != 0 {
 		return p.fetchFailed(token, a.ErrorCode)
 	}
@@ -23,14 +41,14 @@ func (p *Partition) fetched(token uint64, spec fetchSpec, a *kmsg.FetchResponseT
 	p.mu.Lock()
 	dst := p.dst.broker
 	p.mu.Unlock()
-	p.eng.kickWriter(p, dst)
+	p.eng.kickWriter(p.of, dst)
 	return stale
 }
 
-func (p *Partition) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer) (stale bool) {
+func (p *pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer) (stale bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.token != token || p.phase != phaseRun || p.todo.ask != nil || p.fetchOffset() != spec.offset {
+	if p.token != token || !is[running](p.state) || p.todo.ask != nil || p.fetchOffset() != spec.offset {
 		return false
 	}
 	p.sourceTry = 0
@@ -104,7 +122,7 @@ func (p *Partition) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopi
 }
 
 // fetchOffset is where the next fetch begins. mu is held.
-func (p *Partition) fetchOffset() int64 {
+func (p *pipeline) fetchOffset() int64 {
 	if w := p.txns.window; w != nil {
 		return w.End()
 	}
@@ -113,7 +131,7 @@ func (p *Partition) fetchOffset() int64 {
 
 // queueRecords queues committed batches that lie in buf; see [walkRecords]. seen,
 // which may be nil, is shown their headers. mu is held.
-func (p *Partition) queueRecords(records []byte, aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction, known int32, seen *producers.Table, buf *kconn.Buffer) walkStop {
+func (p *pipeline) queueRecords(records []byte, aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction, known int32, seen *producers.Table, buf *kconn.Buffer) walkStop {
 	var failed error
 	p.gathered.on, p.gathered.chainEnd, p.walk.producers = p.merges(), p.walk.chainEnd, seen
 	stop := walkRecords(&p.walk, known, records, aborted, func(c chunk) {
@@ -135,7 +153,7 @@ func (p *Partition) queueRecords(records []byte, aborted []kmsg.FetchResponseTop
 
 // walkEnded acts on the reason why a walk ended early, and reports whether the
 // source's metadata is out of date. mu is held.
-func (p *Partition) walkEnded(stop walkStop) (stale bool) {
+func (p *pipeline) walkEnded(stop walkStop) (stale bool) {
 	switch {
 	case stop.kind == stopNewerEpoch:
 		stale = true
@@ -163,7 +181,7 @@ func (p *Partition) walkEnded(stop walkStop) (stale bool) {
 // reaches up to here, and who stands above after an unclean election goes on
 // there. The source's end would lead him over the records of an epoch that has
 // been fetched, and is not in the chain yet. mu is held.
-func (p *Partition) mayHaveShown(end int64) {
+func (p *pipeline) mayHaveShown(end int64) {
 	if end > p.mayShow {
 		p.mayShow = end
 		p.publish()
@@ -176,7 +194,7 @@ const badAnswers = 5
 
 // badAnswer takes in data that can't be mirrored: it is asked for again, and
 // fails the partition if it stays the same. mu is held.
-func (p *Partition) badAnswer(err error) {
+func (p *pipeline) badAnswer(err error) {
 	if text := err.Error(); text != p.badText {
 		p.badTries, p.badText = 0, text
 	}
@@ -200,7 +218,7 @@ const advanceEvery = time.Second
 // doubtEnd takes in that the source doesn't have the offset that was fetched at. If
 // that was the end of a window, the next fetch asks about the end of the log. mu is
 // held.
-func (p *Partition) doubtEnd(a *ask) {
+func (p *pipeline) doubtEnd(a *ask) {
 	if p.txns.window != nil {
 		p.setWindow(nil)
 		p.drainThen(func() {}) // queued records may belong to a transaction that has lost its marker
@@ -212,7 +230,7 @@ func (p *Partition) doubtEnd(a *ask) {
 // question has a source's answer about our end looked into, with nothing queued
 // or in flight: what is, may be cut, so it is dropped and asked for again. mu is
 // held.
-func (p *Partition) question(a *ask) {
+func (p *pipeline) question(a *ask) {
 	p.drainThen(func() {
 		p.todo.ask = a
 		p.wake.wake()
@@ -222,7 +240,7 @@ func (p *Partition) question(a *ask) {
 // drainThen runs f if nothing is queued or in flight. Otherwise the queue is
 // dropped, and the source is asked again, and will answer the same way, when
 // what is in flight has settled. mu is held.
-func (p *Partition) drainThen(f func()) {
+func (p *pipeline) drainThen(f func()) {
 	if len(p.queue) == 0 && p.inflight == nil {
 		f()
 		return
@@ -232,20 +250,20 @@ func (p *Partition) drainThen(f func()) {
 }
 
 // backOff lets the source rest after an error. mu is held.
-func (p *Partition) backOff() {
+func (p *pipeline) backOff() {
 	p.sourceWait = time.Now().Add(backoff(p.sourceTry, tryMin, tryMax))
 	p.sourceTry++
 }
 
 // holdFetch waits a moment before the same question is asked again. mu is held.
-func (p *Partition) holdFetch() { p.sourceWait = time.Now().Add(tryMin) }
+func (p *pipeline) holdFetch() { p.sourceWait = time.Now().Add(tryMin) }
 
 // leftOut: the source's answer says nothing of the partition though there was
 // room for it. Asked again at once, it would say so again.
-func (p *Partition) leftOut(token uint64) {
+func (p *pipeline) leftOut(token uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.token != token || p.phase != phaseRun {
+	if p.token != token || !is[running](p.state) {
 		return
 	}
 	p.met.fetchError(errorCode(kconn.ErrNonsense))
@@ -255,10 +273,10 @@ func (p *Partition) leftOut(token uint64) {
 }
 
 // fetchFailed takes in an error code.
-func (p *Partition) fetchFailed(token uint64, code int16) (stale bool) {
+func (p *pipeline) fetchFailed(token uint64, code int16) (stale bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.token != token || p.phase != phaseRun {
+	if p.token != token || !is[running](p.state) {
 		return false
 	}
 	err := kerr.ErrorForCode(code)

@@ -139,10 +139,10 @@ func (f *fetcher) blame(iso *isolation, list []asked, kind fetchKind, err error)
 
 // tooLarge: an answer with nothing but this partition's next batch is above what
 // is accepted.
-func (p *Partition) tooLarge(token uint64, err error) {
+func (p *pipeline) tooLarge(token uint64, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.token == token && p.phase == phaseRun {
+	if p.token == token && is[running](p.state) {
 		p.setTodoErr(fail(reasonSourceData, "the source's batch at offset %d is too large: raise limits.max_frame_bytes above its size: %w", p.walk.position, err))
 	}
 }
@@ -329,11 +329,11 @@ const (
 )
 
 // fetchSpec says what to ask the source for.
-func (p *Partition) fetchSpec(broker int32, truncates bool, limit int, now time.Time) (fetchSpec, uint64, fetchState) {
+func (p *pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.Time) (fetchSpec, uint64, fetchState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
-	case p.phase != phaseRun || p.src.broker != broker || p.todo.ask != nil || p.todo.err != nil:
+	case !is[running](p.state) || p.src.broker != broker || p.todo.ask != nil || p.todo.err != nil:
 		return fetchSpec{}, 0, fetchNot
 	case p.failIfRecreated(), p.shadowing() && !p.prepared():
 		return fetchSpec{}, 0, fetchNot

@@ -93,7 +93,7 @@ func (m *Manager) groupSyncOf(s *source) error {
 // lastGroups syncs the groups once more before the partition is STOPPED with l. It
 // returns false after a sync, which takes time, so that the caller looks at the log
 // again. A failed sync does not hold up the stop.
-func (p *Partition) lastGroups(ctx context.Context, st *epoch.Stop, l *epoch.Log) bool {
+func (p *stopping) lastGroups(ctx context.Context, st *epoch.Stop, l *epoch.Log) bool {
 	if p.eng.LastGroups == nil || p.groupsDone != nil && p.groupsDone.Opened == st.Opened || l.Open() == nil {
 		return true
 	}
@@ -128,8 +128,8 @@ func (p *Partition) groupBounds() (groups.Bounds, groups.Reason) {
 	case epoch.StateStopping:
 		return groups.Bounds{}, groups.Stopped
 	}
-	resting := p.everRan && (p.phase == phaseFailed || p.phase == phaseIdle && p.rec.State == epoch.StatePaused)
-	if p.phase != phaseRun && !resting || p.log.Open().Kind != epoch.Mirrored {
+	resting := p.everRan && (is[failed](p.state) || is[idle](p.state) && p.rec.State == epoch.StatePaused)
+	if !is[running](p.state) && !resting || p.log.Open().Kind != epoch.Mirrored {
 		return groups.Bounds{}, groups.NotReady
 	}
 	refill := p.refill()
@@ -176,7 +176,7 @@ func (s *source) groupReach() map[groups.Key]groups.Reach {
 		r.InHand, r.Mine = r.Stored, mine[e.Home]
 		if p := s.engine.Partition(e.Topic, e.Partition); p != nil && r.Mine && r.Motion != groups.Ended {
 			p.mu.Lock()
-			if p.everRan && p.phase != phaseAlign {
+			if p.everRan && !is[aligning](p.state) {
 				r.InHand = p.inHand()
 			}
 			p.mu.Unlock()

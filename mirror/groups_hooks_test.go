@@ -18,7 +18,8 @@ func TestLastGroupsOnlyForANewSpan(t *testing.T) {
 	native, err := mirrored.OpenNative(10, 11, 0, 1000)
 	require.NoError(t, err)
 	syncs := 0
-	p := &Partition{eng: &Engine{}, rec: &ledger.Record{}}
+	p := &stopping{Partition: named("t", 0)}
+	p.eng, p.rec = &Engine{}, &ledger.Record{}
 	p.eng.LastGroups = func(context.Context, partKey, groupBounds) error { syncs++; return nil }
 	require.True(t, p.lastGroups(t.Context(), &epoch.Stop{Book: epoch.Book{Log: native}}, native))
 	require.Zero(t, syncs)

@@ -55,7 +55,7 @@ func (e engineLogs) read(ctx context.Context, k groups.Key, f func(p *Partition,
 // physicalAt is the physical offset of the first live record at or behind
 // virtual offset v, or where the next one will be at the earliest; in a
 // renumbered batch, its base.
-func (p *Partition) physicalAt(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, v int64) (int64, error) {
+func (p *destLog) physicalAt(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, v int64) (int64, error) {
 	for i := max(l.SpanAtV(v), 0); ; i++ {
 		s := &l.Spans[i]
 		lo, hi, last := max(s.PStart, ph.start), ph.end, i+1 == len(l.Spans)
@@ -82,7 +82,7 @@ func (p *Partition) physicalAt(ctx context.Context, c *kconn.Conn, l *epoch.Log,
 // liveAt is where in [lo, hi), a part of mirrored span i, the first live record
 // at or behind virtual offset v is, -1: nowhere; and the end of the last live
 // batch in front of it, as far as it came by one.
-func (p *Partition) liveAt(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, i int, lo, hi, v int64) (at, end int64, err error) {
+func (p *destLog) liveAt(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, i int, lo, hi, v int64) (at, end int64, err error) {
 	from, err := p.bisect(ctx, c, l, dst, lo, hi, v)
 	if err != nil {
 		return -1, -1, err

@@ -85,7 +85,7 @@ func TestH12SourceThatLags(t *testing.T) {
 	r.reached(0, 5)
 	p := r.eng.Partition("t", 0)
 	r.stop()
-	p.phase, p.mayShow, p.saved = phaseRun, -1, ledger.Checkpoint{}
+	p.state, p.mayShow, p.saved = &running{p}, -1, ledger.Checkpoint{}
 	answer := func(end int64) (ledger.Tail, ledger.Checkpoint) {
 		a := kmsg.NewFetchResponseTopicPartition()
 		a.HighWatermark, a.LastStableOffset, a.LogStartOffset = end, end, 0
@@ -101,7 +101,7 @@ func TestH12SourceThatLags(t *testing.T) {
 	require.True(t, tail.Sure)
 	require.EqualValues(t, 8, tail.EverShown)
 	require.Equal(t, []int64{8, 8}, []int64{cp.EndShown, cp.SourceEnd})
-	p.phase = phaseClosed
+	p.state = &closed{}
 }
 
 // H2: a produce timed out, and lands in front of the first batch of the new
@@ -327,7 +327,8 @@ func TestF4dCutAboveReread(t *testing.T) {
 	eventually(t, "cut decided", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		return p.todo.regen != nil && p.todo.regen.hasCut && p.todo.regen.cut == 5
+		s, ok := p.state.(*recovering)
+		return ok && s.regen.hasCut && s.regen.cut == 5
 	})
 	r.meta()
 	r.reached(0, 6)

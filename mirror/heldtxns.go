@@ -36,7 +36,7 @@ type heldBack struct {
 }
 
 // hold takes in both ends of an answer. mu is held.
-func (p *Partition) hold(stable, high int64) {
+func (p *pipeline) hold(stable, high int64) {
 	switch {
 	case stable < 0 || high <= stable:
 		p.held = heldBack{offset: -1}
@@ -48,7 +48,7 @@ func (p *Partition) hold(stable, high int64) {
 }
 
 // heldStatus is for [ledger.Status]; nil: nothing, or not for long. mu is held.
-func (p *Partition) heldStatus() *ledger.Held {
+func (p *pipeline) heldStatus() *ledger.Held {
 	h := &p.held
 	if h.offset < 0 || time.Since(h.since) < heldAfter {
 		return nil
@@ -66,7 +66,7 @@ func (e *Engine) heldBack() []*Partition {
 	var all []at
 	for _, p := range e.all() {
 		p.mu.Lock()
-		if p.heldStatus() != nil && p.phase == phaseRun {
+		if p.heldStatus() != nil && is[running](p.state) {
 			all = append(all, at{p, p.held.since})
 		}
 		p.mu.Unlock()

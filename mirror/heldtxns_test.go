@@ -15,7 +15,8 @@ import (
 
 // TX-03: what is shown of a last stable offset that stands still.
 func TestHeldBack(t *testing.T) {
-	p := &Partition{held: heldBack{offset: -1}}
+	p := named("t", 0)
+	p.held.offset = -1
 	p.hold(10, 10)
 	require.Nil(t, p.heldStatus())
 	p.hold(10, 12)
@@ -86,7 +87,8 @@ func TestLookUpTxnsRefused(t *testing.T) {
 				resp.Topics = append(resp.Topics, rt)
 				return resp, nil, true
 			})
-			p := &Partition{topic: "t", held: heldBack{offset: 3, since: time.Now().Add(-time.Hour)}}
+			p := named("t", 0)
+			p.held = heldBack{offset: 3, since: time.Now().Add(-time.Hour)}
 			ctx := t.Context()
 			err = lookUpTxns(ctx, fakeClient(t, c), []*Partition{p})
 			require.ErrorContains(t, err, "describe its producers")

@@ -109,13 +109,13 @@ func small(c chunk) bool {
 // front of it in the same batch be gone until it is mirrored again. Nor in what
 // is written anew beside what is shown: who mirrors from here may stand between
 // two batches, and would have to go back to the first (F8). mu is held.
-func (p *Partition) merges() bool {
+func (p *pipeline) merges() bool {
 	return !p.eng.Tuning.KeepBatches && !p.eng.Unclean(p.topic) && !p.shadowing()
 }
 
 // gather queues c, or holds it back for its neighbours; [Partition.flush] has
 // to be called after the last one. mu is held.
-func (p *Partition) gather(c chunk, buf *kconn.Buffer) error {
+func (p *pipeline) gather(c chunk, buf *kconn.Buffer) error {
 	if !p.gathered.on || p.unmerged || !small(c) {
 		if err := p.flush(buf); err != nil {
 			return err
@@ -134,7 +134,7 @@ func (p *Partition) gather(c chunk, buf *kconn.Buffer) error {
 }
 
 // flush queues what is gathered. mu is held.
-func (p *Partition) flush(buf *kconn.Buffer) error {
+func (p *pipeline) flush(buf *kconn.Buffer) error {
 	if len(p.gathered.list) == 0 {
 		return nil
 	}
@@ -154,7 +154,7 @@ func (p *Partition) flush(buf *kconn.Buffer) error {
 	p.queue = append(p.queue, it)
 	p.queued += size
 	p.met.merged.Add(float64(len(batches)))
-	p.eng.slow.submit(slowJob{p: p, it: it, merge: batches, stamp: c.stamp, buf: buf})
+	p.eng.slow.submit(slowJob{p: p.of, it: it, merge: batches, stamp: c.stamp, buf: buf})
 	return nil
 }
 
@@ -162,7 +162,7 @@ func (p *Partition) flush(buf *kconn.Buffer) error {
 // batches or in their size together. From now on they are written one by one,
 // so that an error names the right one. Nothing of the queue is in flight, or
 // what is was surely not appended. mu is held.
-func (p *Partition) keepBatches(err error) {
+func (p *pipeline) keepBatches(err error) {
 	p.unmerged = true
 	p.slog.Warn("small batches of this partition are no longer merged", "err", err)
 	p.dropQueue()

@@ -16,18 +16,18 @@ import (
 // The source may change its leader between a question and what is made of the
 // answer: the new one is asked for itself.
 func TestAnswerOvertakenByALeader(t *testing.T) {
-	p := running(t)
+	p := runningPartition(t)
 	a := &ask{kind: askEpoch}
 	p.mu.Lock()
 	p.walk.epoch = 0
 	p.question(a)
 	p.mu.Unlock()
 	p.setSource(leader{broker: 1, epoch: 1, known: true}, true)
-	p.answered(a, 0)
+	p.state.(*running).answered(a, 0)
 	_, _, st := p.fetchSpec(1, false, 1<<20, time.Now())
 	require.Equal(t, fetchNot, st, "the new leader is read without having been asked")
 	require.NotNil(t, p.todo.ask)
-	p.answered(p.todo.ask, 1)
+	p.state.(*running).answered(p.todo.ask, 1)
 	_, _, st = p.fetchSpec(1, false, 1<<20, time.Now())
 	require.Equal(t, fetchReady, st)
 }
@@ -36,7 +36,7 @@ func TestAnswerOvertakenByALeader(t *testing.T) {
 // although the failure to be written waits behind the command.
 func TestCommandBeforeAFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := running(t)
+		p := runningPartition(t)
 		store := p.eng.Store.(*fakeStore)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()

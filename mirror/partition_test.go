@@ -15,9 +15,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// running is a partition in MIRRORING whose own goroutine is the test: what it
+// runningPartition is a partition in MIRRORING whose own goroutine is the test: what it
 // does between two steps of others has no room for chance.
-func running(t *testing.T) *Partition {
+func runningPartition(t *testing.T) *Partition {
 	d := (&kconn.Dialer{}).Init()
 	rec := &ledger.Record{Mirror: "m", Topic: "t", State: epoch.StateMirroring, StateEpoch: 1, Lineage: "l", Log: epoch.Log{
 		Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 1, PEnd: -1}}, Chain: epoch.Chain{{Epoch: 0, Start: 0}}, Bump: 10, LastGen: 1,
@@ -30,9 +30,9 @@ func running(t *testing.T) *Partition {
 	p := newPartition(e, Spec{Topic: "t"})
 	require.True(t, p.begin())
 	p.src, p.dst = leader{broker: 1, known: true}, leader{broker: 1, known: true}
-	p.phase = phaseRecover
+	p.state = &recovering{Partition: p}
 	p.resume(p.dst, true, tail{gen: -1, epoch: -1}, nil)
-	require.Equal(t, phaseRun, p.phase)
+	require.IsType(t, &running{}, p.state)
 	p.mu.Lock()
 	p.todo.bump = false
 	p.mu.Unlock()
@@ -53,7 +53,7 @@ func woken(p *Partition) bool {
 // must not make the partition deaf for the next epoch: it stood still until
 // something else woke it.
 func TestNextEpochIsAskedFor(t *testing.T) {
-	p := running(t)
+	p := runningPartition(t)
 	one := &item{batch: rawBatch{n: 1}.bytes(), ready: true, vEnd: 1, next: 1, count: 1, epoch: 1, size: 1}
 	two := &item{batch: rawBatch{n: 1}.bytes(), ready: true, base: 1, vEnd: 2, next: 2, count: 1, epoch: 2, size: 1}
 	p.queue, p.queued = []*item{one, two}, 2
@@ -93,7 +93,7 @@ func TestNextEpochIsAskedFor(t *testing.T) {
 // The destination may change its leader between the moment that a question to
 // the source is taken up and the moment that it is asked.
 func TestQuestionOvertakenByALeader(t *testing.T) {
-	p := running(t)
+	p := runningPartition(t)
 	p.mu.Lock()
 	p.question(&ask{kind: askRange})
 	p.mu.Unlock()
@@ -101,7 +101,7 @@ func TestQuestionOvertakenByALeader(t *testing.T) {
 	require.NotNil(t, job)
 	p.setDest(leader{broker: 2, epoch: 1, known: true})
 	require.NoError(t, job(t.Context()))
-	require.Equal(t, phaseRecover, p.phase)
+	require.IsType(t, &recovering{}, p.state)
 }
 
 // A destination that answers for one partition twice and for another not at all:
@@ -111,7 +111,7 @@ func TestEachProduceIsAnsweredOnce(t *testing.T) {
 	var resp kmsg.ProduceResponse
 	rt := kmsg.ProduceResponseTopic{Topic: "t"}
 	for i := range int32(2) {
-		p := running(t)
+		p := runningPartition(t)
 		p.partition = i
 		it := &item{batch: rawBatch{n: 1}.bytes(), ready: true, vEnd: 1, next: 1, count: 1}
 		p.inflight = it
@@ -129,14 +129,14 @@ func TestEachProduceIsAnsweredOnce(t *testing.T) {
 // A permanent failure that the ledger could not be told of: what only memory
 // knows nobody sees, and `recover` has nothing to recover.
 func TestFailedIsToldInTheEnd(t *testing.T) {
-	p := running(t)
+	p := runningPartition(t)
 	store := p.eng.Store.(*fakeStore)
 	p.mu.Lock()
 	p.setTodoErr(failForGood(reasonTruncation, "records are gone"))
 	p.mu.Unlock()
 	store.err = errors.New("the ledger is away")
 	require.NoError(t, p.nextJob()(t.Context()))
-	require.Equal(t, phaseFailed, p.phase)
+	require.IsType(t, &failed{}, p.state)
 	require.Same(t, &p.rec.Log, p.log) // no shadow
 	store.err = errors.New("the ledger is away still")
 	job := p.nextJob()
@@ -151,14 +151,14 @@ func TestFailedIsToldInTheEnd(t *testing.T) {
 	snap.Command = &ledger.Command{Mirror: "m", Topic: "t", Seq: 1, Recover: true}
 	store.parts[partKey{"t", 0}] = &snap
 	require.NoError(t, p.nextJob()(t.Context()))
-	require.Equal(t, phaseRecover, p.phase)
+	require.IsType(t, &recovering{}, p.state)
 }
 
 // A partition that is handed over does not begin anything any more, whatever its
 // goroutine has just written: its last checkpoint says that nothing is in flight
 // (M20).
 func TestClosedStaysClosed(t *testing.T) {
-	p := running(t)
+	p := runningPartition(t)
 	store := p.eng.Store.(*fakeStore)
 	command := func(seq int64, to ledger.State) {
 		snap := *store.Partition("t", 0)
@@ -166,7 +166,7 @@ func TestClosedStaysClosed(t *testing.T) {
 		store.parts[partKey{"t", 0}] = &snap
 	}
 	command(1, epoch.StatePaused)
-	for p.phase != phaseIdle {
+	for !is[idle](p.state) {
 		require.NoError(t, p.nextJob()(t.Context()))
 	}
 	command(2, epoch.StateMirroring)
@@ -177,20 +177,20 @@ func TestClosedStaysClosed(t *testing.T) {
 	}
 	require.NoError(t, job(t.Context()))
 	require.Equal(t, epoch.StateMirroring, store.Partition("t", 0).Record.State)
-	require.Equal(t, phaseClosed, p.phase)
+	require.IsType(t, &closed{}, p.state)
 	require.Nil(t, p.nextJob())
 }
 
 // What the ledger shows is everybody's: a partition that gives up here must not
 // change it.
 func TestLedgersRecordIsNotChanged(t *testing.T) {
-	p := running(t)
+	p := runningPartition(t)
 	rec := p.rec.Next()
 	rec.State, rec.Previous, rec.Retries = epoch.StateFailed, epoch.StateMirroring, 1
 	p.eng.Store.(*fakeStore).parts[partKey{"t", 0}] = &ledger.Partition{Topic: "t", Live: &ledger.Live{}, Record: rec, Log: &rec.Log}
 	idle := newPartition(p.eng, Spec{Topic: "t", Idle: true})
 	require.True(t, idle.begin())
-	idle.retryAt = time.Now()
+	idle.state.(*failed).retryAt = time.Now()
 	for job := idle.nextJob(); job != nil; job = idle.nextJob() {
 		require.NoError(t, job(t.Context()))
 	}
@@ -201,7 +201,7 @@ func TestLedgersRecordIsNotChanged(t *testing.T) {
 // end the process of each owner in turn.
 func TestEntryWithoutALog(t *testing.T) {
 	for _, st := range []ledger.State{epoch.StateMirroring, epoch.StateULERecovery, epoch.StatePaused, epoch.StateFailed} {
-		p := running(t)
+		p := runningPartition(t)
 		rec := &ledger.Record{Mirror: "m", Topic: "t", State: st, Previous: epoch.StateMirroring, StateEpoch: 1}
 		p.eng.Store.(*fakeStore).parts[partKey{"t", 0}] = &ledger.Partition{Topic: "t", Live: &ledger.Live{}, Record: rec, Log: &rec.Log}
 		n := newPartition(p.eng, Spec{Topic: "t"})
@@ -218,7 +218,7 @@ func TestEntryWithoutALog(t *testing.T) {
 // H1: what is queued while a look at a foreign write is under way goes on at
 // once, and not when the writer looks by itself.
 func TestInspectWakesTheWriter(t *testing.T) {
-	p := running(t)
+	p := runningPartition(t)
 	b := newFakeBroker(t)
 	b.with("t", 0, func(l *fakeLog) { l.append(rawBatch{n: 1, txn: true, control: true}.bytes()) })
 	p.dst.addr = b.ln.Addr().String()
@@ -238,7 +238,7 @@ func TestInspectWakesTheWriter(t *testing.T) {
 // H1: that the cleaner is kept off is looked after while the source is silent,
 // too.
 func TestHoldIsLookedAfterWithoutTheSource(t *testing.T) {
-	p := running(t)
+	p := runningPartition(t)
 	p.poke()
 	require.False(t, woken(p))
 	p.rec = p.rec.Next()
@@ -267,7 +267,7 @@ func TestNonsenseMetadata(t *testing.T) {
 // moves again: when retention has emptied the log it is all that tells the
 // position (M22).
 func TestCheckpointComesAgain(t *testing.T) {
-	p := running(t)
+	p := runningPartition(t)
 	p.eng.parts[partKey{"t", 0}] = p
 	m := &Manager{log: slog.New(slog.DiscardHandler), owned: newOwned(nil, nil)} // owns nothing: no write is possible
 	m.checkpoint(t.Context(), &source{engine: p.eng})
@@ -280,7 +280,7 @@ func TestCheckpointComesAgain(t *testing.T) {
 // have been: not what the source has there, of an epoch that is not in the chain yet. For OffsetForLeaderEpoch would
 // give it to the epoch before, and readers that stood above the cut would go on behind it.
 func TestH12NothingIsShownBeforeItIsSent(t *testing.T) {
-	p := running(t)
+	p := runningPartition(t)
 	p.mayShow, p.unmerged = 0, true // cut to 0
 	a := kmsg.NewFetchResponseTopicPartition()
 	a.HighWatermark, a.LastStableOffset, a.LogStartOffset = 5, 5, 0

@@ -1,10 +1,20 @@
 package mirror
 
 import (
+	"context"
 	"encoding/binary"
+	"fmt"
+	"hash/crc32"
 	"net"
 	"slices"
 	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
 // produceEncoder builds the body of a Produce request around record batches
@@ -95,4 +105,59 @@ func (e *produceEncoder) encode(version, acks int16, timeoutMs int32, list []sen
 // sortSent brings partitions of one topic together.
 func sortSent(list []sent) {
 	slices.SortStableFunc(list, func(a, b sent) int { return strings.Compare(a.p.topic, b.p.topic) })
+}
+
+func oneRecordBatch(key, value []byte, at time.Time) protocol.Batch {
+	rec := make([]byte, 3, len(key)+len(value)+24) // attributes, timestamp and offset delta
+	rec = append(binary.AppendVarint(rec, int64(len(key))), key...)
+	rec = append(binary.AppendVarint(rec, int64(len(value))), value...)
+	rec = append(rec, 0) // no headers
+	rb := kmsg.NewRecordBatch()
+	rb.Magic, rb.PartitionLeaderEpoch = 2, -1
+	rb.ProducerID, rb.ProducerEpoch, rb.FirstSequence = -1, -1, -1
+	rb.FirstTimestamp, rb.MaxTimestamp = at.UnixMilli(), at.UnixMilli()
+	rb.NumRecords = 1
+	rb.Records = append(binary.AppendVarint(nil, int64(len(rec))), rec...)
+	rb.Length = int32(49 + len(rb.Records))
+	b := protocol.Batch(rb.AppendTo(nil))
+	binary.BigEndian.PutUint32(b[17:], crc32.Checksum(b[21:], crc32.MakeTable(crc32.Castagnoli)))
+	return b
+}
+
+// produceOne appends one batch with acks=all. Any error leaves open whether it
+// is there.
+func produceOne(ctx context.Context, c *kconn.Conn, l leader, topic string, p int32, raw protocol.Batch, timeout time.Duration) (base int64, err error) {
+	hi := protocol.MaxVersion(protocol.KeyProduce)
+	if l.id.IsZero() {
+		hi = 12
+	}
+	v, err := c.Version(int16(kmsg.Produce), 3, hi)
+	if err != nil {
+		return 0, err
+	}
+	var enc produceEncoder
+	part := named(topic, p)
+	bufs := enc.encode(v, -1, int32(timeout.Milliseconds()), []sent{{p: part, it: &item{batch: raw}, at: l}})
+	buf, err := c.RoundTripRaw(ctx, int16(kmsg.Produce), v, bufs, timeout)
+	if err != nil {
+		return 0, err
+	}
+	defer buf.Release()
+	resp := kmsg.NewPtrProduceResponse()
+	resp.Version = v
+	if err := resp.ReadFrom(buf.Bytes()); err != nil {
+		c.Close()
+		return 0, fmt.Errorf("%w: Produce v%d: %w", kconn.ErrNonsense, v, err)
+	}
+	if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
+		return 0, fmt.Errorf("%w: Produce answer without the partition", kconn.ErrNonsense)
+	}
+	a := &resp.Topics[0].Partitions[0]
+	if outcomeOf(a.ErrorCode) == produceRejected {
+		return 0, rejection(a.ErrorCode, a.ErrorMessage, len(raw))
+	}
+	if err := kerr.ErrorForCode(a.ErrorCode); err != nil {
+		return 0, fmt.Errorf("produce: %w", err)
+	}
+	return a.BaseOffset, nil
 }

@@ -9,6 +9,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
+// queuing is the batches between the fetch and the write.
+type queuing struct {
+	queue    []*item
+	queued   int       // bytes
+	walk     walkState // where the queue ends
+	setOpen  bool      // walk.open.until waits for a first high watermark
+	gathered mergeRun  // empty except while an answer is taken in
+	unmerged bool      // merging has failed here, and stays off
+}
+
 // item is an entry of a partition's queue: a batch to be written, or (batch
 // nil) a stretch of source offsets that only moves the position.
 type item struct {
@@ -82,7 +92,7 @@ func (r *recents) list() []tail { return append([]tail(nil), r.l...) }
 
 // dropQueue forgets what is queued; the next fetch asks at the confirmed
 // position. mu is held.
-func (p *Partition) dropQueue() {
+func (p *pipeline) dropQueue() {
 	for _, it := range p.queue {
 		it.dropped = true
 		it.free()
@@ -111,11 +121,11 @@ func (p *Partition) dropQueue() {
 // what is the end at the next fetch. The last stable offset of that moment is not
 // below the position (else it would be a question), so they all have ended, with
 // markers below that end.
-func (p *Partition) forgetOpen() {
+func (p *pipeline) forgetOpen() {
 	p.walk.open.until, p.setOpen = math.MaxInt64, true
 }
 
-func (p *Partition) vStart() int64 {
+func (p *pipeline) vStart() int64 {
 	if p.log == nil || p.log.Open() == nil {
 		return 0
 	}
@@ -124,7 +134,7 @@ func (p *Partition) vStart() int64 {
 
 // enqueue takes what a fetch brought. mu is held; buf is retained for each
 // batch.
-func (p *Partition) enqueue(c chunk, buf *kconn.Buffer) error {
+func (p *pipeline) enqueue(c chunk, buf *kconn.Buffer) error {
 	it := &item{base: c.base, vEnd: c.next, next: c.next, count: c.count, epoch: c.epoch, maxTS: c.maxTS, ready: true}
 	if c.batch == nil {
 		// Only the position moves: joined to what is before it, if of one epoch.
@@ -151,14 +161,14 @@ func (p *Partition) enqueue(c chunk, buf *kconn.Buffer) error {
 	p.queued += it.size
 	if c.slow {
 		p.met.slow.Inc()
-		p.eng.slow.submit(slowJob{p: p, it: it, batch: c.batch, stamp: c.stamp, buf: buf})
+		p.eng.slow.submit(slowJob{p: p.of, it: it, batch: c.batch, stamp: c.stamp, buf: buf})
 	}
 	return nil
 }
 
 // advance lets the position pass what needs no write, as far as it can: never
 // past a batch that was given up. mu is held.
-func (p *Partition) advance() {
+func (p *pipeline) advance() {
 	moved := false
 	for p.todo.err == nil && len(p.queue) > 0 && p.inflight == nil && p.queue[0].batch == nil {
 		it := p.queue[0]
@@ -180,7 +190,7 @@ func (p *Partition) advance() {
 	}
 }
 
-func (p *Partition) pop() {
+func (p *pipeline) pop() {
 	p.queued -= p.queue[0].size
 	p.queue[0] = nil
 	p.queue = p.queue[1:]
@@ -189,7 +199,7 @@ func (p *Partition) pop() {
 // knownEpoch says whether the ledger's chain has the epoch of the queue's head
 // as the newest one; if not, the partition's goroutine is woken to add it, once
 // for each head: after a failed write of the ledger it rests.
-func (p *Partition) knownEpoch(head *item) bool {
+func (p *pipeline) knownEpoch(head *item) bool {
 	if p.log.Chain.Newest() == head.epoch {
 		p.todo.told = nil // else it would hold the batch's memory for as long as nothing else is told
 		return true
@@ -204,22 +214,22 @@ func (p *Partition) knownEpoch(head *item) bool {
 // assignDue tells whether the queue's head waits for its epoch to be in the
 // ledger's chain. It is looked at anew each time: a note of it would outlive
 // the head, or an epoch that has come meanwhile. mu is held.
-func (p *Partition) assignDue() bool {
+func (p *pipeline) assignDue() bool {
 	return p.inflight == nil && len(p.queue) > 0 && p.queue[0].epoch != p.log.Chain.Newest()
 }
 
 // take gives the writer for broker the next batch, if there is one that may be
 // sent now: none once the partition is to fail, as what failed may be a batch
 // in front of it. mu is not held.
-func (p *Partition) take(broker int32, room int, now time.Time) (*item, leader, bool) {
+func (p *pipeline) take(broker int32, room int, now time.Time) (*item, leader, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.phase != phaseRun || p.todo.err != nil || p.inflight != nil || p.switches || p.suspect != nil || p.dst.broker != broker || now.Before(p.writeWait) || p.switchDue() {
+	if !is[running](p.state) || p.todo.err != nil || p.inflight != nil || p.switches || p.suspect != nil || p.dst.broker != broker || now.Before(p.writeWait) || p.switchDue() {
 		return nil, leader{}, false
 	}
 	p.advance()
 	if p.txns.window != nil {
-		if p.queueReleased(); p.phase != phaseRun || p.todo.err != nil {
+		if p.queueReleased(); !is[running](p.state) || p.todo.err != nil {
 			return nil, leader{}, false
 		}
 		p.advance()
@@ -249,7 +259,7 @@ func (p *Partition) take(broker int32, room int, now time.Time) (*item, leader, 
 
 // epochsEnd is where the batches of it's epoch end that are queued behind it:
 // told once for all of them. mu is held.
-func (p *Partition) epochsEnd(it *item) int64 {
+func (p *pipeline) epochsEnd(it *item) int64 {
 	end := it.vEnd
 	for _, next := range p.queue {
 		if next.epoch != it.epoch {

@@ -2,7 +2,11 @@ package mirror
 
 import (
 	"bytes"
+	"context"
+	"errors"
 	"fmt"
+	"reflect"
+	"slices"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
@@ -41,10 +45,82 @@ func (p *Partition) foreign() bool {
 // superseded is foreign for what runs by itself: a partition that rests here
 // may have become another mirror's.
 func (p *Partition) superseded() bool {
-	return p.phase != phaseIdle && p.phase != phaseClosed && !p.idleOnly && p.foreign()
+	return !is[idle](p.state) && !is[closed](p.state) && !p.idleOnly && p.foreign()
 }
 
 // supersededBy is the error that ends the partition here.
 func (p *Partition) supersededBy() error {
 	return fmt.Errorf("the ledger has a record of %s/%d that this instance did not write: %w", p.topic, p.partition, ledger.ErrFenced)
+}
+
+// errMoved says that the ledger has a newer record than the one that a change
+// was computed from: nothing was written, compute it again.
+var errMoved = errors.New("the ledger has a newer record of the partition")
+
+// put writes the ledger record with changes and takes it in. If the ledger has
+// a newer one with another log or state, nothing is written (errMoved): the
+// caller's change was computed from the old one.
+func (p *Partition) put(ctx context.Context, change func(*ledger.Record)) error {
+	p.mu.Lock()
+	if p.foreign() {
+		p.mu.Unlock()
+		return p.supersededBy()
+	}
+	moved := p.reload()
+	base := p.rec
+	p.mu.Unlock()
+	if moved {
+		return errMoved
+	}
+	next := base.Next()
+	change(next)
+	next.Plain = next.Plain || !p.compacted
+	if !next.State.Valid() {
+		return fmt.Errorf("ledger: state %q is none: a fault of Lockstep's, nothing is written", next.State)
+	}
+	p.mu.Lock()
+	p.trying(next)
+	p.mu.Unlock()
+	if err := p.eng.Store.Put(ctx, next); err != nil {
+		return fmt.Errorf("ledger: %w", err)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.rec, p.log, p.tries = next, next.Work(), nil
+	return nil
+}
+
+// putAnyway is put for a change that rests on no log and no state.
+func (p *Partition) putAnyway(ctx context.Context, change func(*ledger.Record)) error {
+	p.mu.Lock()
+	if !p.foreign() {
+		p.reload()
+	}
+	p.mu.Unlock()
+	return p.put(ctx, change)
+}
+
+// reload takes in the newest ledger record: a write whose outcome was unknown
+// may be there after all, the manager notes what is desired, or another owner
+// has been at work. moved: the log or the state is not what this partition
+// works with; if it runs, it goes into recovery, and whatever was computed
+// from them must not be written. mu is held.
+func (p *Partition) reload() (moved bool) {
+	s := p.eng.Store.Partition(p.topic, p.partition)
+	if s == nil || s.Record == nil || s.Record.StateEpoch <= p.rec.StateEpoch {
+		return false
+	}
+	was := p.rec
+	p.rec, p.log = s.Record, s.Record.Work()
+	if was.State == s.Record.State && was.Lineage == s.Record.Lineage && reflect.DeepEqual(&was.Log, s.Log) && reflect.DeepEqual(was.Shadow, s.Record.Shadow) && slices.Equal(was.Pairs, s.Record.Pairs) {
+		return false
+	}
+	if s, ok := p.state.(interface{ forgetCut() }); ok {
+		s.forgetCut()
+	}
+	if is[running](p.state) || is[recovering](p.state) {
+		p.slog.Warn("the ledger's record is not the one that is worked with: the log is read again")
+		p.doubt("ledger", regen{force: true})
+	}
+	return true
 }

@@ -218,7 +218,7 @@ func (r *rig) reached(p int32, pos int64) {
 func (p *Partition) running() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.phase == phaseRun
+	return is[running](p.state)
 }
 
 // failedWith waits for FAILED with a text in its error.

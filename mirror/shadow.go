@@ -16,6 +16,26 @@ import (
 // else it takes: to begin, to hold the cleaner back, to go on showing the other
 // log, and to switch.
 
+// compaction is what the pipeline of a compacted topic keeps besides.
+type compaction struct {
+	keepTombs  time.Duration // the source's delete.retention.ms
+	caught     time.Time     // when the position last was at the source's end in this log (M26)
+	caughtOnce time.Time     // the same, by the ledger when this owner began
+	// suspect is a foreign write that has not been inspected. No batch and no
+	// checkpoint is written behind it.
+	suspect *stretch
+	// awaits is the end of the dead batches whose live copies are still to come (H1).
+	// Until then no checkpoint is written, and a stop makes a local copy. If a later
+	// leader epoch begins below it, the copies won't come.
+	awaits int64
+
+	shown    ledger.Tail // the end of the log that readers see while a shadow is built
+	heldAt   time.Time   // when the cleaner was last found held back
+	compared time.Time   // when the source was last asked about the log that readers see
+	switches bool        // the shadow is taking its place, so nothing is sent
+	anew     writtenAnew // when a shadow last took its place
+}
+
 // rebuild asks for a shadow.
 type rebuild struct {
 	keep bool  // only from an offset on: a copy of live records lies behind them
@@ -38,7 +58,7 @@ func (r *rebuild) merge(o *rebuild) *rebuild {
 // beside makes a shadow part of what recovery is about to write: next is the
 // log that was just cut, or, when there is a shadow already, that one's own
 // continuation, which is given up with it.
-func (p *Partition) beside(ctx context.Context, c *kconn.Conn, r *regen, b epoch.Book, dst leader, ph physical) (epoch.Book, tail, error) {
+func (p *recovering) beside(ctx context.Context, c *kconn.Conn, r *regen, b epoch.Book, dst leader, ph physical) (epoch.Book, tail, error) {
 	s := epoch.ShadowStart{From: r.rebuild.from, Keep: r.rebuild.keep, Target: b.Log.Open().VStart, PEnd: ph.end, PEpoch: dst.epoch}
 	if b.Shadow != nil {
 		s.Target = max(s.Target, b.Shadow.Target)
@@ -112,17 +132,17 @@ func (p *Partition) viewLost(ctx context.Context, c *kconn.Conn, b epoch.Book, d
 }
 
 // shadowing tells whether a shadow is built. mu is held.
-func (p *Partition) shadowing() bool { return p.rec != nil && p.rec.Shadow != nil }
+func (p *pipeline) shadowing() bool { return p.rec != nil && p.rec.Shadow != nil }
 
 // prepared tells whether prepare has been here since the log shown was cut last. mu is held.
-func (p *Partition) prepared() bool {
+func (p *pipeline) prepared() bool {
 	o := p.rec.Log.Open()
 	return p.shown.Known && p.shown.Gen == o.Gen && p.shown.Position == o.VStart
 }
 
 // prepare holds the cleaner back and finds out what to go on showing, before
 // anything is fetched for a shadow.
-func (p *Partition) prepare(ctx context.Context) error {
+func (p *running) prepare(ctx context.Context) error {
 	if err := p.holdCleaner(ctx); err != nil {
 		return err
 	}
@@ -144,7 +164,7 @@ func (p *Partition) prepare(ctx context.Context) error {
 }
 
 // viewTail is the end of the log that is shown beside a shadow.
-func (p *Partition) viewTail(ctx context.Context, rec *ledger.Record, dst leader) (ledger.Tail, error) {
+func (p *destLog) viewTail(ctx context.Context, rec *ledger.Record, dst leader) (ledger.Tail, error) {
 	l := &rec.Log
 	o := l.Open()
 	t := ledger.Tail{Known: true, VEnd: o.VStart, Position: o.VStart, PEnd: o.PStart, PEpoch: o.PEpoch, EverShown: rec.Shadow.Target, Gen: o.Gen, Newest: l.Chain.Newest()}
@@ -166,17 +186,17 @@ func (p *Partition) viewTail(ctx context.Context, rec *ledger.Record, dst leader
 }
 
 // switchDue tells whether the shadow may take its place. mu is held.
-func (p *Partition) switchDue() bool {
+func (p *pipeline) switchDue() bool {
 	return p.shadowing() && p.prepared() && p.rec.Shadow.Due(p.tail.position, p.stats.sourceEnd) &&
 		(p.tail.position >= p.rec.Shadow.Target || time.Since(p.compared) >= time.Second)
 }
 
 // switchOver makes the shadow what is shown. Nothing is in flight. The source
 // is asked whether it still has all that is shown: below, the chain stays.
-func (p *Partition) switchOver(ctx context.Context) error {
+func (p *running) switchOver(ctx context.Context) error {
 	p.mu.Lock()
 	rec, src, shown := p.rec, p.src, p.shown
-	due := p.phase == phaseRun && p.switchDue()
+	due := is[running](p.state) && p.switchDue()
 	p.mu.Unlock()
 	if !due { // any more: the destination changed its leader
 		return nil
@@ -219,7 +239,7 @@ func (p *Partition) switchOver(ctx context.Context) error {
 	if b.WantsAnew(t) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if p.rec == rec && p.phase == phaseRun {
+		if p.rec == rec && is[running](p.state) {
 			p.slog.Warn("the source lost records that are shown here: the compacted topic is mirrored anew", "from", t, "was", end)
 			p.doubt("source_cut", regen{force: true, rebuild: &rebuild{}})
 		}
@@ -230,7 +250,7 @@ func (p *Partition) switchOver(ctx context.Context) error {
 		return fail(reasonLedger, "%w", err)
 	}
 	p.mu.Lock()
-	if p.phase != phaseRun || p.inflight != nil {
+	if !is[running](p.state) || p.inflight != nil {
 		// The destination changed its leader meanwhile, or the source has more now
 		// and something is under way.
 		p.mu.Unlock()
@@ -260,13 +280,12 @@ func (p *Partition) switchOver(ctx context.Context) error {
 	if t < end {
 		p.mayShow = p.tail.position
 	}
-	if p.phase != phaseRun { // the tail is read anew first, and the state is in the ledger
+	if !is[running](p.state) { // the tail is read anew first, and the state is in the ledger
 		return nil
 	}
 	if live {
-		p.pending = &resumption{dst: p.dst, t: p.tail}
 		p.dropQueue()
-		p.become(phaseAwait)
+		p.become(&awaiting{afterCut{p.Partition, &resumption{dst: p.dst, t: p.tail}}})
 		p.wake.wake()
 		return nil
 	}
@@ -277,7 +296,7 @@ func (p *Partition) switchOver(ctx context.Context) error {
 }
 
 // switched lets writers go on.
-func (p *Partition) switched() {
+func (p *running) switched() {
 	p.mu.Lock()
 	p.switches = false
 	p.mu.Unlock()
@@ -288,7 +307,7 @@ func (p *Partition) switched() {
 // source's end for longer than that keeps tombstones: what they deleted there
 // would live on here (M26). A log that never was at the end is still its first
 // copy, which can only be reported (lateCopy).
-func (p *Partition) missedTombstones(r *regen, rec *ledger.Record, cp *ledger.Checkpoint) {
+func (p *recovering) missedTombstones(r *regen, rec *ledger.Record, cp *ledger.Checkpoint) {
 	p.mu.Lock()
 	last := p.caught
 	if cp != nil && cp.CaughtUp.After(last) {
@@ -307,7 +326,7 @@ func (p *Partition) missedTombstones(r *regen, rec *ledger.Record, cp *ledger.Ch
 
 // nowCompacted asks for a shadow when the topic has become a compacted one and
 // what was cut or given up before lies behind live records (M17, H1).
-func (p *Partition) nowCompacted(r *regen, rec *ledger.Record) {
+func (p *recovering) nowCompacted(r *regen, rec *ledger.Record) {
 	if p.compacted && bookOf(rec, "").Unlooked() && !r.hasRestart {
 		p.slog.Warn("the topic is compacted now, and dead records may lie behind live ones: it is mirrored anew")
 		r.force, r.rebuild = true, &rebuild{}
@@ -318,7 +337,7 @@ func (p *Partition) nowCompacted(r *regen, rec *ledger.Record) {
 // the first time, later than the source keeps tombstones: of a record that was
 // copied early on, the tombstone may have come and gone meanwhile (M26). mu is
 // held.
-func (p *Partition) lateCopy() {
+func (p *pipeline) lateCopy() {
 	began := p.rec.CopyFrom
 	if !p.compacted || began.IsZero() || p.caught.After(began) || p.caughtOnce.After(began) {
 		return
@@ -332,7 +351,7 @@ func (p *Partition) lateCopy() {
 // givenUpBefore is givenUp for a new owner. What lies in front of a checkpoint the
 // one before had seen, and its copies had come, but for those in a shadow; that
 // itself is the copy of what lies in front of it.
-func (p *Partition) givenUpBefore(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, cp *ledger.Checkpoint, r *epoch.Recovered) error {
+func (p *recovering) givenUpBefore(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, cp *ledger.Checkpoint, r *epoch.Recovered) error {
 	p.mu.Lock()
 	from := int64(0)
 	switch {
@@ -350,7 +369,7 @@ func (p *Partition) givenUpBefore(ctx context.Context, c *kconn.Conn, l *epoch.L
 type stretch struct{ from, to, v int64 }
 
 // inspect looks at what was written into a compacted topic (H1).
-func (p *Partition) inspect(ctx context.Context) error {
+func (p *running) inspect(ctx context.Context) error {
 	p.mu.Lock()
 	s, dst, chain := p.suspect, p.dst, p.log.Chain
 	p.mu.Unlock()

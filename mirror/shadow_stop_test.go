@@ -243,7 +243,7 @@ func TestH1StopBeforeTheCopyOfALateWrite(t *testing.T) {
 					_, ok := p.checkpoint(false, false)
 					p.mu.Lock()
 					defer p.mu.Unlock()
-					return p.phase == phaseRun && p.awaits == v+2 && !ok
+					return is[running](p.state) && p.awaits == v+2 && !ok
 				})
 			}
 			b.stopped()

@@ -308,7 +308,7 @@ func TestH15SwitchOvertakenByALeader(t *testing.T) {
 	var once sync.Once
 	overtake := func() {
 		p.mu.Lock()
-		due := p.phase == phaseRun && p.switchDue()
+		due := is[running](p.state) && p.switchDue()
 		p.mu.Unlock()
 		if !due {
 			return

@@ -128,7 +128,7 @@ func recode(rec *protocol.Recoder, single protocol.Batch, parts []protocol.Batch
 }
 
 // reencoded takes in the slow path's result. mu is held.
-func (p *Partition) reencoded(it *item, out protocol.Batch, buf *kconn.Buffer, err error) {
+func (p *pipeline) reencoded(it *item, out protocol.Batch, buf *kconn.Buffer, err error) {
 	if it.dropped {
 		if err == nil {
 			buf.Release()

@@ -51,7 +51,7 @@ const measureLife = 1500 * time.Millisecond
 // fetchesAnswered reports whether the source's present leader answers the
 // partition's fetches. mu is held.
 func (p *Partition) fetchesAnswered() bool {
-	return p.phase == phaseRun && p.errOp == "" && p.todo.ask == nil && p.stats.verified == p.src.epoch &&
+	return is[running](p.state) && p.errOp == "" && p.todo.ask == nil && p.stats.verified == p.src.epoch &&
 		time.Since(p.stats.lastFetch) < p.eng.Tuning.FetchWaitMax+measureLife
 }
 

@@ -53,7 +53,7 @@ type spoolState struct {
 var errSpoolGone = errors.New("the spool no longer has the batches")
 
 // spoolErr says why the spool takes nothing now, or is nil. mu is held.
-func (p *Partition) spoolErr() error {
+func (p *pipeline) spoolErr() error {
 	switch _, size := p.txns.window.Spooled(); {
 	case p.eng.spools == nil:
 		return errors.New("this engine has no spool")
@@ -64,7 +64,7 @@ func (p *Partition) spoolErr() error {
 }
 
 // spoolJob is what has to be done about the spool now, or nil. mu is held.
-func (p *Partition) spoolJob() func(context.Context) error {
+func (p *pipeline) spoolJob() job {
 	t := &p.txns
 	if p.eng.spools == nil || t.window == nil && t.spool.start >= t.spool.end {
 		return nil
@@ -77,7 +77,7 @@ func (p *Partition) spoolJob() func(context.Context) error {
 	case t.window != nil && size < p.eng.Tuning.SpoolMaxBytes && (t.window.Full() || t.window.Overdue(now.Add(-p.eng.Tuning.spoolAfter))):
 		return func(ctx context.Context) error { p.spill(ctx); return nil }
 	}
-	if t.wanted != nil && p.phase == phaseRun {
+	if t.wanted != nil && is[running](p.state) {
 		return p.loadWanted
 	}
 	return nil
@@ -85,7 +85,7 @@ func (p *Partition) spoolJob() func(context.Context) error {
 
 // spoolUnused is the offset in the spool below which the window needs nothing. mu
 // is held.
-func (p *Partition) spoolUnused() int64 {
+func (p *pipeline) spoolUnused() int64 {
 	if oldest, size := p.txns.window.Spooled(); size > 0 {
 		return oldest
 	}
@@ -94,7 +94,7 @@ func (p *Partition) spoolUnused() int64 {
 
 // spoolDone notes the outcome of a write or a trim. A failure doesn't stop the
 // mirror, which goes on as far as its memory reaches. mu is held.
-func (p *Partition) spoolDone(err error) {
+func (p *pipeline) spoolDone(err error) {
 	s := &p.txns.spool
 	if err != nil {
 		if s.err == nil && !errors.Is(err, context.Canceled) {
@@ -106,7 +106,7 @@ func (p *Partition) spoolDone(err error) {
 }
 
 // withSpool lends f a connection to the leader of the partition's spool.
-func (p *Partition) withSpool(ctx context.Context, create bool, f func(ctx context.Context, c *kconn.Conn, l leader, topic string) error) error {
+func (p *pipeline) withSpool(ctx context.Context, create bool, f func(ctx context.Context, c *kconn.Conn, l leader, topic string) error) error {
 	ctx, cancel := context.WithTimeout(ctx, spoolWait)
 	defer cancel()
 	topic := spoolTopic(p.topic)
@@ -129,7 +129,7 @@ func (p *Partition) withSpool(ctx context.Context, create bool, f func(ctx conte
 }
 
 // spill moves the window's oldest batches to the spool, and reports whether it did.
-func (p *Partition) spill(ctx context.Context) bool {
+func (p *pipeline) spill(ctx context.Context) bool {
 	p.mu.Lock()
 	w, ok := p.txns.window, false
 	var key spoolKey
@@ -167,7 +167,7 @@ func (p *Partition) spill(ctx context.Context) bool {
 
 // handOverWindow leaves the window in the spool, because the next owner may find
 // the source gone. The partition's goroutine has ended.
-func (p *Partition) handOverWindow(ctx context.Context) {
+func (p *pipeline) handOverWindow(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, handOverWait)
 	defer cancel()
 	p.mu.Lock()
@@ -182,11 +182,11 @@ func (p *Partition) handOverWindow(ctx context.Context) {
 }
 
 // trimSpool deletes the entries that were unused already when it was called last.
-func (p *Partition) trimSpool(ctx context.Context) error {
+func (p *pipeline) trimSpool(ctx context.Context) error {
 	p.mu.Lock()
 	s := &p.txns.spool
 	from, to := s.start, min(s.unused, p.spoolUnused())
-	if p.phase == phaseWatch {
+	if is[stopped](p.state) {
 		to = s.end
 	}
 	p.mu.Unlock()
@@ -213,7 +213,7 @@ func spoolGone(err error) bool {
 
 // readSpool reads the entries at the offsets [from, to). It passes over records
 // that this release doesn't understand.
-func (p *Partition) readSpool(ctx context.Context, from, to int64, f func(key spoolKey, at int64)) error {
+func (p *pipeline) readSpool(ctx context.Context, from, to int64, f func(key spoolKey, at int64)) error {
 	return p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, l leader, topic string) error {
 		return readBatches(ctx, c, l, topic, p.partition, from, to, func(b protocol.Batch) error {
 			from = b.NextOffset() // a second try goes on here
@@ -230,7 +230,7 @@ func (p *Partition) readSpool(ctx context.Context, from, to int64, f func(key sp
 }
 
 // load reads a stretch of a window back from the spool.
-func (p *Partition) load(ctx context.Context, w *window.Window, s window.Stretch) error {
+func (p *pipeline) load(ctx context.Context, w *window.Window, s window.Stretch) error {
 	var batches []byte
 	err := p.readSpool(ctx, s.At, s.At+1, func(key spoolKey, _ int64) {
 		if key.From == s.From && key.Next == s.Next {
@@ -251,7 +251,7 @@ func (p *Partition) load(ctx context.Context, w *window.Window, s window.Stretch
 
 // loadWanted reads the stretch that the queue waits for. If that fails and the
 // source answers, the records are fetched from there again.
-func (p *Partition) loadWanted(ctx context.Context) error {
+func (p *pipeline) loadWanted(ctx context.Context) error {
 	p.mu.Lock()
 	w, s, src := p.txns.window, p.txns.wanted, p.src
 	p.mu.Unlock()
@@ -278,7 +278,7 @@ func (p *Partition) loadWanted(ctx context.Context) error {
 
 // restoreWindow takes up what earlier owners left in the spool behind the end of
 // the destination's log.
-func (p *Partition) restoreWindow(ctx context.Context, rec *ledger.Record, at window.Start) error {
+func (p *pipeline) restoreWindow(ctx context.Context, rec *ledger.Record, at window.Start) error {
 	if p.eng.spools == nil {
 		return nil
 	}

@@ -11,9 +11,20 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// align takes one step of LOG_ALIGNMENT. What must last is in the
+// aligning is the state LOG_ALIGNMENT of a first start or a failback. It closes the
+// partition to clients' writes and cuts the log to what it shares with the source.
+// [epoch.Alignment] decides the steps.
+type aligning struct {
+	afterCut
+	al    *epoch.Alignment
+	early *sourceStart // what the step before asked for ahead, or nil
+}
+
+func (p *aligning) next() job { return p.step }
+
+// step takes one step of LOG_ALIGNMENT. What must last is in the
 // ledger; the rest is found out again by whoever comes next.
-func (p *Partition) align(ctx context.Context) error {
+func (p *aligning) step(ctx context.Context) error {
 	p.mu.Lock()
 	p.reload()
 	rec, src, dst := p.rec, p.src, p.dst
@@ -97,7 +108,7 @@ func (s *sourceStart) of(src leader) (int64, error) {
 // source's leader beside for the start of its log, which the cut wants that most
 // often comes next. It counts only for a log that no Lockstep makes: one that does
 // may have replaced it between the two answers (H7).
-func (p *Partition) askAhead(ctx context.Context, al *epoch.Alignment, src leader) {
+func (p *aligning) askAhead(ctx context.Context, al *epoch.Alignment, src leader) {
 	early := &sourceStart{from: src, err: errNotAsked}
 	var asking sync.WaitGroup
 	if src.broker >= 0 {
@@ -118,7 +129,7 @@ func (p *Partition) askAhead(ctx context.Context, al *epoch.Alignment, src leade
 
 // away finds out how long this log has not been compared with the source's end
 // (M26), by our own checkpoint and by when the source stopped mirroring us.
-func (p *Partition) away(al *epoch.Alignment, rec *ledger.Record) {
+func (p *aligning) away(al *epoch.Alignment, rec *ledger.Record) {
 	if cp := p.usable(rec); cp != nil && !cp.CaughtUp.IsZero() {
 		al.Away = max(time.Since(cp.CaughtUp).Milliseconds(), 0)
 	}
@@ -127,7 +138,7 @@ func (p *Partition) away(al *epoch.Alignment, rec *ledger.Record) {
 	}
 }
 
-func (p *Partition) alignFailed(al *epoch.Alignment, step epoch.AlignStep) error {
+func (p *aligning) alignFailed(al *epoch.Alignment, step epoch.AlignStep) error {
 	switch {
 	case step.Retry:
 		return fail(reasonSourceLedger, "%s", step.Why)
@@ -140,7 +151,7 @@ func (p *Partition) alignFailed(al *epoch.Alignment, step epoch.AlignStep) error
 }
 
 // alignLocal reads the destination's own log, with the gate closed.
-func (p *Partition) alignLocal(ctx context.Context, al *epoch.Alignment, rec *ledger.Record, dst leader) error {
+func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *ledger.Record, dst leader) error {
 	if rec.Log.Open() == nil {
 		switch end, err := p.eng.ends.dst.look(ctx, dst.addr, partKey{p.topic, p.partition}, dst.epoch, tsLatest); {
 		case err != nil:
@@ -188,7 +199,7 @@ func (p *Partition) alignLocal(ctx context.Context, al *epoch.Alignment, rec *le
 	return nil
 }
 
-func (p *Partition) localLog(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, stable int64) (_ *epoch.LocalLog, err error) {
+func (p *destLog) localLog(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, stable int64) (_ *epoch.LocalLog, err error) {
 	out := &epoch.LocalLog{PEnd: ph.end, PEpoch: dst.epoch}
 	o := l.Open()
 	out.LSOBehind = stable < ph.end
@@ -232,39 +243,8 @@ func liveNative(l *epoch.Log, ph physical) bool {
 	return false
 }
 
-// virtualAt is the virtual offset of the first live record at or behind
-// physical offset at; of a renumbered batch, its base.
-func (p *Partition) virtualAt(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, at int64) (int64, error) {
-	i := l.SpanAtP(at)
-	if i < 0 {
-		return l.Spans[0].VStart, nil
-	}
-	s := &l.Spans[i]
-	limit, to := l.NativeEnd(ph.end), ph.end
-	if i+1 < len(l.Spans) {
-		limit, to = l.Spans[i+1].VStart, l.Spans[i+1].PStart
-	}
-	if s.Kind == epoch.Native {
-		return min(s.VStart+at-s.PStart, limit), nil
-	}
-	v := limit
-	err := readBatches(ctx, c, dst, p.topic, p.partition, at, to, func(raw protocolBatch) error {
-		b := readHeader(raw)
-		pl, verdict := l.Classify(b)
-		if verdict != epoch.Live {
-			return nil
-		}
-		v = pl.V
-		if b.Flags&epoch.FlagRenumbered == 0 {
-			v += max(at-pl.P, 0)
-		}
-		return errFound
-	})
-	return v, notFound(err)
-}
-
 // alignRound finds the live batch that holds t inside; the cut is at its base.
-func (p *Partition) alignRound(ctx context.Context, al *epoch.Alignment, rec *ledger.Record, dst leader, t int64) error {
+func (p *aligning) alignRound(ctx context.Context, al *epoch.Alignment, rec *ledger.Record, dst leader, t int64) error {
 	return p.eng.dst.with(ctx, dst.addr, func(c *kconn.Conn) error {
 		r, err := p.roundDown(ctx, c, &rec.Log, dst, al.Local.PEnd, al.Local.VEnd, t)
 		if err == nil {
@@ -274,77 +254,9 @@ func (p *Partition) alignRound(ctx context.Context, al *epoch.Alignment, rec *le
 	})
 }
 
-// roundDown is the base of the live batch that holds virtual offset t inside, t
-// itself when none does. pEnd and vEnd are the log's ends.
-func (p *Partition) roundDown(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, pEnd, vEnd, t int64) (int64, error) {
-	i := l.SpanAtV(t)
-	if i < 0 || t == l.Spans[i].VStart || t >= vEnd {
-		return t, nil
-	}
-	s := &l.Spans[i]
-	hi := pEnd
-	if i+1 < len(l.Spans) {
-		hi = l.Spans[i+1].PStart
-	}
-	lo := s.PStart
-	if s.Kind == epoch.Native {
-		lo = s.PStart + t - s.VStart
-		hi = min(lo+1, hi)
-	} else {
-		var err error
-		if lo, err = p.bisect(ctx, c, l, dst, lo, hi, t); err != nil {
-			return 0, err
-		}
-	}
-	r := t
-	err := readBatches(ctx, c, dst, p.topic, p.partition, lo, hi, func(raw protocolBatch) error {
-		b := readHeader(raw)
-		pl, v := l.Classify(b)
-		if v != epoch.Live || pl.Span != i {
-			return nil
-		}
-		if err := countV(raw, &b); err != nil {
-			return err
-		}
-		if pl, _ = l.Classify(b); pl.V < t && t < pl.VEnd {
-			r = pl.V
-		}
-		if pl.VEnd <= t {
-			return nil
-		}
-		return errFound
-	})
-	return r, notFound(err)
-}
-
-// bisect finds a physical offset in [lo, hi) of a mirrored span at or in front
-// of the live batch that holds virtual offset t.
-func (p *Partition) bisect(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, lo, hi, t int64) (int64, error) {
-	for hi-lo > 1000 {
-		mid := lo + (hi-lo)/2
-		v, at := int64(-1), mid
-		err := readBatches(ctx, c, dst, p.topic, p.partition, mid, hi, func(raw protocolBatch) error {
-			if pl, verdict := l.Classify(readHeader(raw)); verdict == epoch.Live {
-				v, at = pl.V, pl.P
-				return errFound
-			}
-			return nil
-		})
-		if err := notFound(err); err != nil {
-			return 0, err
-		}
-		if v < 0 || v > t {
-			hi = mid
-		} else {
-			lo = max(at, lo+1)
-		}
-	}
-	return lo, nil
-}
-
 // alignCut is phase one's cut, one ledger write. The state stays LOG_ALIGNMENT
 // until the instances have taken it in, if there was anything to cut.
-func (p *Partition) alignCut(ctx context.Context, al *epoch.Alignment, step epoch.AlignStep, src, dst leader, early *sourceStart) error {
+func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch.AlignStep, src, dst leader, early *sourceStart) error {
 	if src.broker < 0 {
 		return errors.New("the source partition has no leader")
 	}

@@ -28,7 +28,7 @@ func nativeAt(l *epoch.Log, v int64) int64 {
 }
 
 // alignAbort aborts those of the transactions that are still open here.
-func (p *Partition) alignAbort(ctx context.Context, al *epoch.Alignment, leftOut []epoch.Txn) error {
+func (p *aligning) alignAbort(ctx context.Context, al *epoch.Alignment, leftOut []epoch.Txn) error {
 	p.waitFor(ctx, []string{"the abort of the transactions that the failover left out"}, awaitPause)
 	al.Local = nil
 	txns := slices.Clone(leftOut)
@@ -45,7 +45,7 @@ func (p *Partition) alignAbort(ctx context.Context, al *epoch.Alignment, leftOut
 
 // alignTxns finds up to where the transactions below step.T ended here as they did
 // for the other cluster.
-func (p *Partition) alignTxns(ctx context.Context, al *epoch.Alignment, step epoch.AlignStep, dst leader) error {
+func (p *aligning) alignTxns(ctx context.Context, al *epoch.Alignment, step epoch.AlignStep, dst leader) error {
 	return p.eng.dst.long(ctx, dst.addr, func(c *kconn.Conn) error {
 		ph, err := p.nativeEnds(ctx, c, dst)
 		if err != nil {
@@ -84,7 +84,7 @@ func (p *Partition) alignTxns(ctx context.Context, al *epoch.Alignment, step epo
 
 // abortedHere reports whether the destination lists the producer's transaction that
 // begins at a physical offset as aborted.
-func (p *Partition) abortedHere(ctx context.Context, c *kconn.Conn, dst leader, ph physical, producer, first int64) (bool, error) {
+func (p *destLog) abortedHere(ctx context.Context, c *kconn.Conn, dst leader, ph physical, producer, first int64) (bool, error) {
 	if first < 0 {
 		return false, nil
 	}
@@ -101,7 +101,7 @@ const longestTxn = time.Hour
 
 // spanningTxns returns the physical first offset, by producer id, of each
 // transaction that has records below physical offset at and its marker behind.
-func (p *Partition) spanningTxns(ctx context.Context, c *kconn.Conn, dst leader, ph physical, at int64) (map[int64]int64, error) {
+func (p *destLog) spanningTxns(ctx context.Context, c *kconn.Conn, dst leader, ph physical, at int64) (map[int64]int64, error) {
 	sought := map[int64]bool{}
 	err := readBatches(ctx, c, dst, p.topic, p.partition, at, ph.end, func(b protocol.Batch) error {
 		if b.IsControl() {

@@ -2,8 +2,6 @@ package mirror
 
 import (
 	"context"
-	"reflect"
-	"slices"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
@@ -11,6 +9,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 )
+
+// recovering is the state after a take-over or any doubt about the end of the
+// destination's log. Nothing is fetched or written until that end has been read again.
+type recovering struct {
+	*Partition
+	regen *regen
+}
+
+func (p *recovering) next() job { return p.step }
 
 // regen asks for recovery: re-read the tail, and a new generation where it is
 // needed.
@@ -51,12 +58,12 @@ func (r *regen) merge(o regen) *regen {
 	return &m
 }
 
-// recover re-reads the destination's tail and takes up work there.
+// step re-reads the destination's tail and takes up work there.
 // A new generation is in the ledger before anything is fetched or written.
-func (p *Partition) recover(ctx context.Context) error {
+func (p *recovering) step(ctx context.Context) error {
 	p.mu.Lock()
 	p.reload()
-	r := p.todo.regen.merge(regen{}) // continued may add to it
+	r := p.regen.merge(regen{}) // continued may add to it
 	dst, rec, l := p.dst, p.rec, p.log
 	m, suspect := p.memory(), p.suspect
 	p.mu.Unlock()
@@ -155,11 +162,11 @@ func (p *Partition) recover(ctx context.Context) error {
 	if state == epoch.StateULERecovery {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if p.phase == phaseRecover {
+		if is[recovering](p.state) {
 			p.slog.Info("state", "to", state, "v", t.vEnd)
 			// Without the checkpoint: the end it has shown was cut, and who stands
 			// above the new one is out of range now, not early (H12).
-			p.phase, p.pending = phaseAwait, &resumption{dst: dst, t: t}
+			p.state = &awaiting{afterCut{p.Partition, &resumption{dst: dst, t: t}}}
 			p.todo = todo{advance: -1, err: p.todo.err}
 			p.live.Retract()
 		}
@@ -171,7 +178,7 @@ func (p *Partition) recover(ctx context.Context) error {
 }
 
 // takenOn is the record's rules with next in place of l, pairs lowered with it.
-func (p *Partition) takenOn(rec *ledger.Record, l, next *epoch.Log, dst leader) (epoch.Book, *epoch.Log) {
+func (p *recovering) takenOn(rec *ledger.Record, l, next *epoch.Log, dst leader) (epoch.Book, *epoch.Log) {
 	b := bookOf(rec, "")
 	if genOf(next) == genOf(l) {
 		return b, next
@@ -184,34 +191,11 @@ func (p *Partition) takenOn(rec *ledger.Record, l, next *epoch.Log, dst leader) 
 	return lowered(b, l, next), next
 }
 
-// reload takes in the newest ledger record: a write whose outcome was unknown
-// may be there after all, the manager notes what is desired, or another owner
-// has been at work. moved: the log or the state is not what this partition
-// works with; if it runs, it goes into recovery, and whatever was computed
-// from them must not be written. mu is held.
-func (p *Partition) reload() (moved bool) {
-	s := p.eng.Store.Partition(p.topic, p.partition)
-	if s == nil || s.Record == nil || s.Record.StateEpoch <= p.rec.StateEpoch {
-		return false
-	}
-	was := p.rec
-	p.rec, p.log = s.Record, s.Record.Work()
-	if was.State == s.Record.State && was.Lineage == s.Record.Lineage && reflect.DeepEqual(&was.Log, s.Log) && reflect.DeepEqual(was.Shadow, s.Record.Shadow) && slices.Equal(was.Pairs, s.Record.Pairs) {
-		return false
-	}
-	p.pending = nil
-	if p.phase == phaseRun || p.phase == phaseRecover {
-		p.slog.Warn("the ledger's record is not the one that is worked with: the log is read again")
-		p.doubt("ledger", regen{force: true})
-	}
-	return true
-}
-
 // resume puts the partition to work at t.
 func (p *Partition) resume(dst leader, fresh bool, t tail, cp *ledger.Checkpoint) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.phase != phaseRecover {
+	if !is[recovering](p.state) {
 		return
 	}
 	o := p.log.Open()
@@ -227,7 +211,7 @@ func (p *Partition) resume(dst leader, fresh bool, t tail, cp *ledger.Checkpoint
 	p.errOp = ""
 	p.produceTry, p.writeWait = 0, time.Time{}
 	p.drain = false
-	p.todo.regen, p.todo.ask = nil, nil
+	p.todo.ask = nil
 	p.walk.open = openTxns{}
 	p.dropQueue()
 	if t.openAt {
@@ -241,10 +225,10 @@ func (p *Partition) resume(dst leader, fresh bool, t tail, cp *ledger.Checkpoint
 	}
 	if p.dst.epoch != dst.epoch || p.dst.broker != dst.broker {
 		// It changed again meanwhile.
-		p.todo.regen = &regen{why: "leader_epoch"}
+		p.state = &recovering{Partition: p, regen: &regen{why: "leader_epoch"}}
 		return
 	}
-	p.phase = phaseRun
+	p.state = &running{p}
 	p.failIfRecreated()
 	p.publish()
 	if p.near(p.src.epoch, p.log, dst.epoch) {
@@ -254,7 +238,7 @@ func (p *Partition) resume(dst leader, fresh bool, t tail, cp *ledger.Checkpoint
 
 // continued finds the last live batch and makes a new generation behind it, if
 // one is needed; else it returns l itself.
-func (p *Partition) continued(ctx context.Context, c *kconn.Conn, r *regen, l *epoch.Log, dst leader, ph physical, cp *ledger.Checkpoint, m memory) (*epoch.Log, tail, error) {
+func (p *recovering) continued(ctx context.Context, c *kconn.Conn, r *regen, l *epoch.Log, dst leader, ph physical, cp *ledger.Checkpoint, m memory) (*epoch.Log, tail, error) {
 	got, anchor, err := p.reread(ctx, c, l, dst, ph, cp, m)
 	if err != nil {
 		return nil, tail{}, err

@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,88 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
+
+// writeStopped is the state STOPPED, in which clients write. The partition checks its log
+// after each election on the destination, and rehearses a start before it leaves.
+type stopped struct {
+	*Partition
+	rehearsed time.Time // when a start that is held was first looked at
+}
+
+// enterStopped forgets what was known of the source. mu is held.
+func (p *Partition) enterStopped() {
+	p.state = &stopped{Partition: p}
+	p.everRan, p.unsure, p.suspect, p.awaits = false, -1, nil, 0
+	p.probe = sourceProbe{}
+	p.dropWindows()
+	p.live.Retract()
+}
+
+// asStopped returns the state in which a start is rehearsed. mu is held.
+func (p *Partition) asStopped() *stopped {
+	switch s := p.state.(type) {
+	case *stopped:
+		return s
+	case *idle: // the start gives the partition to another mirror
+		s.start = cmp.Or(s.start, &stopped{Partition: p})
+		return s.start
+	case *stopping:
+		if p.rec.State == epoch.StateStopped { // its last write has landed without an answer
+			p.enterStopped()
+			return p.asStopped()
+		}
+	}
+	return &stopped{Partition: p}
+}
+
+func (p *stopped) next() job {
+	switch {
+	case p.watchDue():
+		return p.watch
+	case p.releasable():
+		return p.releaseCleaner
+	}
+	return nil
+}
+
+// watch looks at a STOPPED log under a leader epoch that is new: a destination
+// that has lost its tail below the native span needs another (H4, F5). Until
+// the ledger has the answer clients get retriable errors.
+func (p *stopped) watch(ctx context.Context) error {
+	p.mu.Lock()
+	p.reload()
+	rec, dst := p.rec, p.dst
+	p.mu.Unlock()
+	if err := p.reachable(rec, dst); err != nil {
+		return err
+	}
+	var lost *epoch.Repair
+	err := p.eng.dst.with(ctx, dst.addr, func(c *kconn.Conn) error {
+		ph, err := p.nativeEnds(ctx, c, dst)
+		if err != nil {
+			return err
+		}
+		chain, err := p.nativeChain(ctx, c, rec.Log.Open(), dst, ph)
+		if err != nil {
+			return err
+		}
+		lost = rec.Log.NativeLost(chain, ph.end)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if lost != nil {
+		return p.repair(ctx, rec, dst, *lost)
+	}
+	return p.put(ctx, func(r *ledger.Record) { r.Checked = dst.epoch })
+}
+
+// watchDue tells whether a STOPPED partition has a leader epoch that was not
+// looked at. mu is held.
+func (p *Partition) watchDue() bool {
+	return p.dst.known && p.dst.broker >= 0 && p.dst.epoch > p.rec.Checked && p.rec.Log.Open() != nil
+}
 
 // A start closes its topic to clients' writes before all else, and when it fails
 // they stay closed out until somebody stops it. So what can be told beforehand
@@ -30,7 +113,7 @@ func (p *Partition) leaves(cmd *ledger.Command) bool {
 
 // rehearse says why a start is refused, "" when nothing speaks against it. An
 // error holds it.
-func (p *Partition) rehearse(ctx context.Context, discard bool) (refused string, err error) {
+func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, err error) {
 	p.mu.Lock()
 	if p.rehearsed.IsZero() {
 		p.rehearsed = time.Now()
@@ -88,7 +171,7 @@ func (p *Partition) rehearse(ctx context.Context, discard bool) (refused string,
 }
 
 // holdsNative tells whether records that clients wrote here are in the log.
-func (p *Partition) holdsNative(ctx context.Context, rec *ledger.Record, dst leader) (native bool, err error) {
+func (p *destLog) holdsNative(ctx context.Context, rec *ledger.Record, dst leader) (native bool, err error) {
 	err = p.eng.dst.with(ctx, dst.addr, func(c *kconn.Conn) error {
 		ph, err := p.nativeEnds(ctx, c, dst)
 		native = err == nil && liveNative(&rec.Log, ph)

@@ -2,14 +2,9 @@ package mirror
 
 import (
 	"context"
-	"encoding/binary"
 	"encoding/json"
 	"fmt"
-	"hash/crc32"
 	"time"
-
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
@@ -17,11 +12,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// stopping takes one step of STOPPING. Nothing of it is kept but
+// step is the state STOPPING: the way from `lockstep stop` to STOPPED. Before it,
+// the command has waited for the mirror to catch up (stopcatchup.go). [epoch.Stop]
+// decides the steps:
+//
+//  1. Wait for the write in flight, and read the end of the log again.
+//  2. On a compacted topic with dead batches behind live ones, copy the live ones
+//     behind them (state_stopping_copy.go).
+//  3. Append what has committed in the window (state_stopping_window.go).
+//  4. Append the batch that opens the native span, and end local transactions.
+//  5. Sync the consumer groups once more.
+//  6. Write pair, native span and STOPPED to the ledger at once.
+type stopping struct {
+	*Partition
+	since      time.Time
+	st         *epoch.Stop // nil until nothing is in flight
+	groupsDone *epoch.Stop // st as it was when the groups were synced
+	noWindow   bool        // the window can't be appended, and the stop goes on without it
+}
+
+func (p *stopping) next() job { return p.step }
+
+// step takes one step of STOPPING. Nothing of it is kept but
 // the ledger write at its end and, when an owner dies before it, one hidden
 // batch more: so it begins anew after any crash. The source is never asked.
-func (p *Partition) stopping(ctx context.Context) error {
-	if !p.quiet(ctx, quietTime) {
+func (p *stopping) step(ctx context.Context) error {
+	if !p.quiet(ctx, p.since) {
 		return nil
 	}
 	p.mu.Lock()
@@ -63,7 +79,7 @@ func (p *Partition) stopping(ctx context.Context) error {
 		if !p.lastGroups(ctx, st, step.Book.Log) {
 			return nil
 		}
-		return p.stopped(ctx, step, st)
+		return p.writeStopped(ctx, step, st)
 	}
 	return fail(reasonLedger, "STOPPING can't go on: step %d, %s", step.Do, step.Why)
 }
@@ -78,7 +94,7 @@ func (p *Partition) endLocalTxns(ctx context.Context) error {
 }
 
 // reachable tells why the destination's partition can't be asked now.
-func (p *Partition) reachable(rec *ledger.Record, dst leader) error {
+func (p *destLog) reachable(rec *ledger.Record, dst leader) error {
 	switch {
 	case !dst.known:
 		return errNoTopic
@@ -93,7 +109,7 @@ func (p *Partition) reachable(rec *ledger.Record, dst leader) error {
 }
 
 // stopRead reads the log again under the leader epoch known now.
-func (p *Partition) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Record, dst leader) error {
+func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Record, dst leader) error {
 	l := &rec.Log
 	p.mu.Lock()
 	m, awaits := p.memory(), p.awaits
@@ -139,36 +155,9 @@ func (p *Partition) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Re
 	return p.repair(ctx, rec, dst, *lost) // H4; then it is read again
 }
 
-// givenUp looks at what lies between the live end of each closed generation and
-// the next one, that is, at writes of unknown outcome that were made once more,
-// for those whose copy has not come (H1). What lies in front of physical offset
-// from is left out.
-func (p *Partition) givenUp(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, from int64, r *epoch.Recovered) error {
-	for i := range len(l.Spans) - 1 {
-		s, next := &l.Spans[i], &l.Spans[i+1]
-		if s.Kind != epoch.Mirrored || s.PEnd < 0 {
-			continue
-		}
-		err := readBatches(ctx, c, dst, p.topic, p.partition, max(s.PEnd, ph.start, from), min(next.PStart, ph.end), func(raw protocol.Batch) error {
-			b := readHeader(raw)
-			if err := countV(raw, &b); err != nil {
-				return err
-			}
-			if b.P >= s.PEnd {
-				r.Dead.Left(b, l.Chain, next.VStart, r.Position)
-			}
-			return nil
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // stopOpen appends the span-opening batch (H3) and reads it back: the broker
 // has written into it the leader epoch it was appended under.
-func (p *Partition) stopOpen(ctx context.Context, st *epoch.Stop, o epoch.Opening, dst leader) error {
+func (p *stopping) stopOpen(ctx context.Context, st *epoch.Stop, o epoch.Opening, dst leader) error {
 	raw, err := openingBatch(o, genOf(st.Book.Log), time.Now())
 	if err != nil {
 		return fail(reasonLedger, "span-opening batch: %w", err)
@@ -206,9 +195,9 @@ func (p *Partition) stopOpen(ctx context.Context, st *epoch.Stop, o epoch.Openin
 	return nil
 }
 
-// stopped makes the partition STOPPED: pair, bump, chain, native span and state
+// writeStopped makes the partition STOPPED: pair, bump, chain, native span and state
 // in one write.
-func (p *Partition) stopped(ctx context.Context, step epoch.StopStep, st *epoch.Stop) error {
+func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *epoch.Stop) error {
 	p.mu.Lock()
 	left := &ledger.Left{Offset: -1, Epoch: -1, Timestamp: -1, SourceEnd: p.stats.sourceEnd, At: time.Now().UTC()}
 	ts := p.lastTS
@@ -262,59 +251,4 @@ func openingBatch(o epoch.Opening, gen int16, at time.Time) (protocol.Batch, err
 	b := oneRecordBatch([]byte(o.Key()), value, at)
 	err = b.WriteStamp(protocol.Stamp{V: o.LMO, Flags: epoch.FlagHidden, Gen: max(gen, 0), Epoch: max(o.LME, 0)})
 	return b, err
-}
-
-func oneRecordBatch(key, value []byte, at time.Time) protocol.Batch {
-	rec := make([]byte, 3, len(key)+len(value)+24) // attributes, timestamp and offset delta
-	rec = append(binary.AppendVarint(rec, int64(len(key))), key...)
-	rec = append(binary.AppendVarint(rec, int64(len(value))), value...)
-	rec = append(rec, 0) // no headers
-	rb := kmsg.NewRecordBatch()
-	rb.Magic, rb.PartitionLeaderEpoch = 2, -1
-	rb.ProducerID, rb.ProducerEpoch, rb.FirstSequence = -1, -1, -1
-	rb.FirstTimestamp, rb.MaxTimestamp = at.UnixMilli(), at.UnixMilli()
-	rb.NumRecords = 1
-	rb.Records = append(binary.AppendVarint(nil, int64(len(rec))), rec...)
-	rb.Length = int32(49 + len(rb.Records))
-	b := protocol.Batch(rb.AppendTo(nil))
-	binary.BigEndian.PutUint32(b[17:], crc32.Checksum(b[21:], crc32.MakeTable(crc32.Castagnoli)))
-	return b
-}
-
-// produceOne appends one batch with acks=all. Any error leaves open whether it
-// is there.
-func produceOne(ctx context.Context, c *kconn.Conn, l leader, topic string, p int32, raw protocol.Batch, timeout time.Duration) (base int64, err error) {
-	hi := protocol.MaxVersion(protocol.KeyProduce)
-	if l.id.IsZero() {
-		hi = 12
-	}
-	v, err := c.Version(int16(kmsg.Produce), 3, hi)
-	if err != nil {
-		return 0, err
-	}
-	var enc produceEncoder
-	part := &Partition{topic: topic, partition: p}
-	bufs := enc.encode(v, -1, int32(timeout.Milliseconds()), []sent{{p: part, it: &item{batch: raw}, at: l}})
-	buf, err := c.RoundTripRaw(ctx, int16(kmsg.Produce), v, bufs, timeout)
-	if err != nil {
-		return 0, err
-	}
-	defer buf.Release()
-	resp := kmsg.NewPtrProduceResponse()
-	resp.Version = v
-	if err := resp.ReadFrom(buf.Bytes()); err != nil {
-		c.Close()
-		return 0, fmt.Errorf("%w: Produce v%d: %w", kconn.ErrNonsense, v, err)
-	}
-	if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-		return 0, fmt.Errorf("%w: Produce answer without the partition", kconn.ErrNonsense)
-	}
-	a := &resp.Topics[0].Partitions[0]
-	if outcomeOf(a.ErrorCode) == produceRejected {
-		return 0, rejection(a.ErrorCode, a.ErrorMessage, len(raw))
-	}
-	if err := kerr.ErrorForCode(a.ErrorCode); err != nil {
-		return 0, fmt.Errorf("produce: %w", err)
-	}
-	return a.BaseOffset, nil
 }

@@ -19,7 +19,7 @@ import (
 // and epochs: a shadow that is fed from the log itself.
 
 // stopRebuild begins it: one ledger write, still STOPPING.
-func (p *Partition) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.StopStep, rec *ledger.Record, dst leader) error {
+func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.StopStep, rec *ledger.Record, dst leader) error {
 	read := st.Read
 	st.Read = nil
 	self, _ := p.eng.Clusters()
@@ -62,7 +62,7 @@ func (p *Partition) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.
 
 // stopCopy copies what is shown until all of it is there, then shows the copy.
 // Whoever comes after a crash goes on where the copy ends, in a new generation.
-func (p *Partition) stopCopy(ctx context.Context, st *epoch.Stop, dst leader) error {
+func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst leader) error {
 	if err := p.holdCleaner(ctx); err != nil {
 		return err
 	}
@@ -74,7 +74,7 @@ func (p *Partition) stopCopy(ctx context.Context, st *epoch.Stop, dst leader) er
 		p.mu.Lock()
 		rec := p.rec // with the generation of the connection before, whose last write may still land
 		p.mu.Unlock()
-		x := &localCopy{p: p, c: c, dst: dst}
+		x := &localCopy{p: p.Partition, c: c, dst: dst}
 		if x.rec, err = p.copyOn(ctx, c, rec, dst, x); err != nil {
 			return err
 		}
@@ -111,7 +111,7 @@ func (p *Partition) stopCopy(ctx context.Context, st *epoch.Stop, dst leader) er
 // was here before may still land. Had one landed behind a record that it is a
 // copy of, all is begun anew behind it: nothing else would take the place of
 // what is dead there.
-func (p *Partition) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.Record, dst leader, x *localCopy) (*ledger.Record, error) {
+func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.Record, dst leader, x *localCopy) (*ledger.Record, error) {
 	b := bookOf(rec, "")
 	work := b.Work()
 	ph, err := p.readEnds(ctx, dst, work, memory{unsure: -1}, nil)
@@ -176,7 +176,7 @@ func ownSpan(b epoch.Book) epoch.Span {
 // record in it, or in front of it, that is not copied once more (H1). shared:
 // at most behind the copy's own records, not those in front that it shares with
 // the log shown.
-func (p *Partition) copyClean(ctx context.Context, c *kconn.Conn, b epoch.Book, own epoch.Span, dst leader, ph physical) (clean, shared bool, err error) {
+func (p *destLog) copyClean(ctx context.Context, c *kconn.Conn, b epoch.Book, own epoch.Span, dst leader, ph physical) (clean, shared bool, err error) {
 	w := b.Work().Walk(own.VStart, true)
 	clean, shared = true, true
 	err = readBatches(ctx, c, dst, p.topic, p.partition, own.PStart, ph.end, func(raw protocol.Batch) error {

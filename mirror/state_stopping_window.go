@@ -19,7 +19,7 @@ import (
 
 // stopWindow appends the window and extends st.Read by it. If it fails, the log
 // has to be read again.
-func (p *Partition) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.Record, dst leader) error {
+func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.Record, dst leader) error {
 	read := *st.Read
 	st.Read, read.WindowDone = nil, true
 	from := max(read.Recovered.Position, rec.Log.Start)
@@ -41,7 +41,7 @@ func (p *Partition) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.
 		return p.endLocalTxns(ctx)
 	}
 	p.mu.Lock()
-	x := &windowCopy{p: p, w: w, dst: dst, open: w.Open(), end: w.End(), at: read.PEnd, merges: p.merges() && !p.unmerged}
+	x := &windowCopy{p: p.Partition, w: w, dst: dst, open: w.Open(), end: w.End(), at: read.PEnd, merges: p.merges() && !p.unmerged}
 	whole := w.Whole()
 	p.mu.Unlock()
 	if x.end > from {
@@ -64,7 +64,7 @@ func (p *Partition) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.
 
 // windowAt returns the window that goes on at the end of the log, from memory or
 // from the spool, or nil.
-func (p *Partition) windowAt(ctx context.Context, rec *ledger.Record, at window.Start) (*window.Window, error) {
+func (p *stopping) windowAt(ctx context.Context, rec *ledger.Record, at window.Start) (*window.Window, error) {
 	p.mu.Lock()
 	if p.txns.parked != nil {
 		p.unpark()
@@ -72,7 +72,7 @@ func (p *Partition) windowAt(ctx context.Context, rec *ledger.Record, at window.
 	if !p.txns.window.Covers(at.Offset) {
 		p.setWindow(nil)
 	}
-	w, givenUp := p.txns.window, p.txns.givenUp
+	w, givenUp := p.txns.window, p.noWindow
 	p.mu.Unlock()
 	if w != nil || givenUp {
 		return w, nil
@@ -96,7 +96,7 @@ func unwritable(err error) bool {
 // windowFailed decides how the stop goes on after an error that won't pass: with
 // the batches one by one, or else without the window. A failover must stay
 // possible, and its report counts the window as missing.
-func (p *Partition) windowFailed(x *windowCopy, err error) error {
+func (p *stopping) windowFailed(x *windowCopy, err error) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if x.merges && !spoolGone(err) {
@@ -105,7 +105,7 @@ func (p *Partition) windowFailed(x *windowCopy, err error) error {
 	}
 	p.slog.Error("records that were fetched can't be appended, and the partition stops without them", "from", x.log.Open().VStart, "to", x.end, "err", err)
 	p.setWindow(nil)
-	p.txns.givenUp = true
+	p.noWindow = true
 	return nil
 }
 

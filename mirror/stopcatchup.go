@@ -219,7 +219,7 @@ func (p *Partition) sight(refused string) catchup.Sight {
 	switch {
 	case p.idleOnly && refused != "":
 		x.Hopeless = refused
-	case p.phase == phaseFailed && p.rec.Retries < 0:
+	case is[failed](p.state) && p.rec.Retries < 0:
 		x.Hopeless = "it was FAILED: " + x.Trouble
 	}
 	return x
@@ -233,8 +233,8 @@ func (p *Partition) decide(v stopVerdict) {
 		return
 	}
 	p.probe.stop = v
-	if p.phase == phaseFailed {
-		p.retryAt = time.Now() // its next try may be minutes away
+	if s, ok := p.state.(*failed); ok {
+		s.retryAt = time.Now() // its next try may be minutes away
 	}
 	p.wake.wake()
 }

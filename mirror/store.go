@@ -99,7 +99,7 @@ func (o *owned) forget(lps map[int32]bool) {
 	}
 }
 
-// stopped says that nothing of the ledger partitions runs here any more.
+// writeStopped says that nothing of the ledger partitions runs here any more.
 func (o *owned) stopped(lps map[int32]bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -106,7 +106,7 @@ func (a *topicAdmin) holding(ctx context.Context, topic string) (full map[int32]
 }
 
 // rested tells whether all partitions of a topic are STOPPED, or about to
-// align: such a topic is not made to fit the source.
+// step: such a topic is not made to fit the source.
 func (s *source) rested(topic string) (stopped bool) {
 	for p := int32(0); ; p++ {
 		e := s.m.opts.View.Partition(topic, p)

@@ -88,7 +88,7 @@ func (s *source) recreated(ctx context.Context, now kadm.TopicDetail) (partition
 // not the mirrored one. New metadata only fails a partition that is copying at that
 // moment. One that is resumed, recovered or restarted must check before it fetches,
 // or it would append the new topic's records to the old ones. The caller holds mu.
-func (p *Partition) failIfRecreated() bool {
+func (p *pipeline) failIfRecreated() bool {
 	mirrored := p.mirroredID()
 	if p.src.id.IsZero() || p.src.id == mirrored {
 		return false

@@ -27,7 +27,7 @@ const (
 
 // askSource decides what a source's answer means for what we
 // have.
-func (p *Partition) askSource(ctx context.Context) error {
+func (p *running) askSource(ctx context.Context) error {
 	p.mu.Lock()
 	a, t, l, src := p.todo.ask, p.tail, p.log, p.src
 	p.mu.Unlock()
@@ -64,7 +64,7 @@ func (p *Partition) askSource(ctx context.Context) error {
 }
 
 // truncation asks the source what x wants to know.
-func (p *Partition) truncation(ctx context.Context, c *kconn.Conn, x *epoch.Truncation, src leader) (epoch.TruncStep, error) {
+func (p *running) truncation(ctx context.Context, c *kconn.Conn, x *epoch.Truncation, src leader) (epoch.TruncStep, error) {
 	for {
 		step := x.Next()
 		switch step.Do {
@@ -97,7 +97,7 @@ func (p *Partition) truncation(ctx context.Context, c *kconn.Conn, x *epoch.Trun
 }
 
 // truncate does what was decided; under is the source's leader epoch that was asked.
-func (p *Partition) truncate(ctx context.Context, a *ask, step epoch.TruncStep, t tail, under int32) error {
+func (p *running) truncate(ctx context.Context, a *ask, step epoch.TruncStep, t tail, under int32) error {
 	if step.Do != epoch.TruncGoOn {
 		p.mu.Lock()
 		p.setWindow(nil)
@@ -134,7 +134,7 @@ func (p *Partition) truncate(ctx context.Context, a *ask, step epoch.TruncStep, 
 
 // truncated is the failure when what the source lost is not cut here, with what
 // to do about it.
-func (p *Partition) truncated(step epoch.TruncStep) error {
+func (p *running) truncated(step epoch.TruncStep) error {
 	if !strings.Contains(step.Why, epoch.SettingULE) {
 		return failForGood(reasonTruncation, "%s", step.Why)
 	}
@@ -142,7 +142,7 @@ func (p *Partition) truncated(step epoch.TruncStep) error {
 }
 
 // restartAtSource begins anew at the source's log start.
-func (p *Partition) restartAtSource(ctx context.Context, a *ask, r regen) error {
+func (p *running) restartAtSource(ctx context.Context, a *ask, r regen) error {
 	src, _ := p.leaders()
 	return p.eng.src.with(ctx, src.addr, func(c *kconn.Conn) error {
 		start, err := listOffset(ctx, c, p.topic, p.partition, src.epoch, tsEarliest)
@@ -156,7 +156,7 @@ func (p *Partition) restartAtSource(ctx context.Context, a *ask, r regen) error 
 
 // regenerate sends the partition into recovery, unless the question is no
 // longer of today.
-func (p *Partition) regenerate(a *ask, r regen) error {
+func (p *running) regenerate(a *ask, r regen) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.todo.ask == a {
@@ -167,7 +167,7 @@ func (p *Partition) regenerate(a *ask, r regen) error {
 
 // answered goes on where the partition is. A leader that has come since the
 // question is asked for itself.
-func (p *Partition) answered(a *ask, under int32) {
+func (p *running) answered(a *ask, under int32) {
 	p.mu.Lock()
 	if p.todo.ask == a {
 		p.todo.ask = nil
@@ -183,7 +183,7 @@ func (p *Partition) answered(a *ask, under int32) {
 
 // gap counts and reports source offsets that retention removed before they were
 // mirrored.
-func (p *Partition) gap(from, to int64) {
+func (p *running) gap(from, to int64) {
 	p.met.gaps.Inc()
 	p.met.gapOffsets.Add(float64(to - from))
 	p.slog.Warn("the source removed records before they were mirrored: raise its retention or the mirror's throughput", "from", from, "to", to, "offsets", to-from)

@@ -118,7 +118,7 @@ func (s *site) holdsAll() {
 		s.meta()
 		return s.partition(func(p *Partition) bool {
 			w := p.txns.window
-			return p.phase == phaseRun && !p.shadowing() && p.inHand() == end && p.stats.verified == newest && (w == nil || w.Whole())
+			return is[running](p.state) && !p.shadowing() && p.inHand() == end && p.stats.verified == newest && (w == nil || w.Whole())
 		})
 	})
 }

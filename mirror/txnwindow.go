@@ -24,8 +24,6 @@ type txnState struct {
 	parked *window.Window
 	wanted *window.Stretch // the queue waits for it to be read from the spool
 	spool  spoolState
-	// givenUp says that this stop could not append the window and goes on without it.
-	givenUp bool
 }
 
 // windowIdle is how long after the last transaction a partition does without its
@@ -34,7 +32,7 @@ const windowIdle = 30 * time.Second
 
 // inHand is the source offset below which a stop would keep everything that has
 // committed, without asking the source. mu is held.
-func (p *Partition) inHand() int64 {
+func (p *pipeline) inHand() int64 {
 	if w := p.txns.window; w.Covers(p.tail.position) {
 		return w.End()
 	}
@@ -42,34 +40,34 @@ func (p *Partition) inHand() int64 {
 }
 
 // setWindow replaces the window. mu is held.
-func (p *Partition) setWindow(w *window.Window) {
+func (p *pipeline) setWindow(w *window.Window) {
 	p.txns.window.Close()
 	p.txns.window, p.txns.wanted = w, nil
 	p.token++ // a fetch that is under way asked at the old one's end
 }
 
 // dropWindows forgets all that was fetched beyond the queue. mu is held.
-func (p *Partition) dropWindows() {
+func (p *pipeline) dropWindows() {
 	p.unpark()
-	p.txns.givenUp, p.txns.spool.trimAt = false, time.Time{}
+	p.txns.spool.trimAt = time.Time{}
 	p.setWindow(nil)
 }
 
 // park sets the window aside when a shadow begins. mu is held.
-func (p *Partition) park() {
+func (p *pipeline) park() {
 	p.txns.window, p.txns.parked = p.txns.parked, p.txns.window
 	p.setWindow(nil)
 }
 
 // unpark drops a shadow's window and takes up the parked one. mu is held.
-func (p *Partition) unpark() {
+func (p *pipeline) unpark() {
 	p.setWindow(p.txns.parked)
 	p.txns.parked = nil
 }
 
 // runningWindow is the window that the queue goes on with, or nil. mu is held, and
 // the partition runs.
-func (p *Partition) runningWindow() *window.Window {
+func (p *pipeline) runningWindow() *window.Window {
 	if p.txns.parked != nil && !p.shadowing() {
 		p.txns.parked.Close()
 		p.txns.parked = nil
@@ -85,7 +83,7 @@ func (p *Partition) runningWindow() *window.Window {
 }
 
 // windowed reports whether the partition has a window.
-func (p *Partition) windowed() bool {
+func (p *pipeline) windowed() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.txns.window != nil
@@ -105,7 +103,7 @@ func hasTxns(a *kmsg.FetchResponseTopicPartition, offset int64) bool {
 
 // intoWindow takes an answer into the window, which it begins if there is none. It
 // returns why the answer's batches ended early. mu is held.
-func (p *Partition) intoWindow(spec fetchSpec, a *kmsg.FetchResponseTopicPartition) walkStop {
+func (p *pipeline) intoWindow(spec fetchSpec, a *kmsg.FetchResponseTopicPartition) walkStop {
 	if p.txns.window == nil {
 		start := window.Start{Offset: p.walk.position, Floor: p.walk.floor, Epoch: p.walk.epoch}
 		p.setWindow(window.New(p.eng.Source.Pool, &p.eng.Memory.windows, start, !p.walk.open.any(start.Offset)))
@@ -135,7 +133,7 @@ func (p *Partition) intoWindow(spec fetchSpec, a *kmsg.FetchResponseTopicPartiti
 
 // queueReleased queues what the window has released, as far as the queue has room. mu is
 // held, and the partition runs.
-func (p *Partition) queueReleased() {
+func (p *pipeline) queueReleased() {
 	room := int(p.eng.Tuning.FetchPartitionMaxBytes)
 	for w := p.runningWindow(); w != nil && p.queued < room && len(p.queue) < maxQueue; {
 		if p.drain || p.todo.ask != nil || p.todo.err != nil || p.shadowing() && !p.prepared() || p.queued > 0 && p.eng.Memory.exhausted() {
@@ -171,7 +169,7 @@ func joinBatches(to []byte, batches []protocol.Batch) []byte {
 
 // checkWindowEnd drops the window if the source no longer has its end. Fetch tells
 // that by itself from version 12 on.
-func (p *Partition) checkWindowEnd(ctx context.Context, c *kconn.Conn, src leader) error {
+func (p *running) checkWindowEnd(ctx context.Context, c *kconn.Conn, src leader) error {
 	p.mu.Lock()
 	w := p.txns.window
 	if w == nil || w.Epoch() < 0 {

@@ -222,15 +222,35 @@ func answers(list []sent, v int16, resp *kmsg.ProduceResponse) (stale bool, left
 	return stale, left
 }
 
+// writing is the pipeline's side towards the destination.
+type writing struct {
+	dst      leader
+	gen      int16 // of the open span
+	everRan  bool  // the destination has confirmed tail to this owner
+	tail     tail
+	recent   recents
+	inflight *item
+	expected int64 // the physical base offset that the next batch should get
+	sentAt   int64 // what expected was when inflight was sent
+	unsure   int64 // the same of the first write with an unknown outcome, or -1
+	// mayShow is an offset above which nothing was ever shown. It is -1 until a new
+	// owner has asked the source.
+	mayShow    int64
+	produceTry int           // refused writes in a row
+	cutOff     cutOff        // a large batch with which connections broke
+	writeWait  time.Time     // no write is sent before
+	idle       chan struct{} // a hand-over waits for it to be closed when nothing is in flight
+}
+
 // settle takes in the answer for what was in flight. It says whether the
 // destination's metadata may be out of date.
-func (p *Partition) settle(it *item, a *kmsg.ProduceResponseTopicPartition) (stale bool) {
+func (p *pipeline) settle(it *item, a *kmsg.ProduceResponseTopicPartition) (stale bool) {
 	src, stale := p.answer(it, a)
 	p.eng.kickFetcher(src)
 	return stale
 }
 
-func (p *Partition) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (src int32, stale bool) {
+func (p *pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (src int32, stale bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	src = p.src.broker
@@ -290,7 +310,7 @@ func (p *Partition) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (src
 }
 
 // confirm: it lies at physical offset base. mu is held.
-func (p *Partition) confirm(it *item, base int64) {
+func (p *pipeline) confirm(it *item, base int64) {
 	now := time.Now()
 	p.tail = tail{vEnd: it.vEnd, chainEnd: it.base + it.count, p: base + it.count, position: it.next, epoch: it.epoch, open: it.open, openAt: it.openAt, gen: p.gen, under: p.gen, at: now.UnixMilli()}
 	p.recent.add(p.tail)
@@ -304,7 +324,7 @@ func (p *Partition) confirm(it *item, base int64) {
 	p.met.batches.Inc()
 	p.met.records.Add(float64(it.vEnd - it.base))
 	p.sample(it.base, base, it.maxTS)
-	if p.phase == phaseRun || p.phase == phaseClosed || p.phase == phasePause {
+	if is[running](p.state) || is[closed](p.state) || is[pausing](p.state) {
 		p.publish()
 	}
 	p.advance()
@@ -317,7 +337,7 @@ func (p *Partition) confirm(it *item, base int64) {
 }
 
 // unsent: the request with it failed as a whole. sure: no byte of it went out.
-func (p *Partition) unsent(it *item, sure bool, err error) {
+func (p *pipeline) unsent(it *item, sure bool, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.inflight != it {
@@ -329,7 +349,7 @@ func (p *Partition) unsent(it *item, sure bool, err error) {
 		p.markUnsure(p.sentAt)
 		p.brokeOff(it, err)
 	}
-	if p.phase == phaseRun {
+	if is[running](p.state) {
 		p.doubt("connection", regen{})
 	}
 	p.settled()
@@ -351,7 +371,7 @@ const (
 )
 
 // brokeOff: the connection broke with it under way. mu is held.
-func (p *Partition) brokeOff(it *item, err error) {
+func (p *pipeline) brokeOff(it *item, err error) {
 	if it.size <= cutOffSize || errors.Is(err, kconn.ErrTimeout) || errors.Is(err, context.Canceled) {
 		return
 	}
@@ -365,10 +385,10 @@ func (p *Partition) brokeOff(it *item, err error) {
 
 // disconnected: the connection to the broker is gone. What this owner knows of
 // the tail has to be compared with the log again.
-func (p *Partition) disconnected(broker int32) {
+func (p *pipeline) disconnected(broker int32) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.phase == phaseRun && p.dst.broker == broker && p.inflight == nil {
+	if is[running](p.state) && p.dst.broker == broker && p.inflight == nil {
 		p.doubt("connection", regen{})
 	}
 }

@@ -1,0 +1,168 @@
+package mirror
+
+import (
+	"context"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+)
+
+// A partition is in one state at a time. Each state is a type in a file
+// state_NAME.go, holds what only it needs, and enters the next one itself:
+//
+//	state       in the ledger             leads to
+//	aligning    LOG_ALIGNMENT             running, recovering
+//	recovering  MIRRORING                 running, awaiting
+//	awaiting    ULE_RECOVERY              running, recovering
+//	running     MIRRORING, EPOCH_FENCING  recovering, awaiting, pausing
+//	pausing     PAUSING                   idle
+//	idle        PAUSED                    recovering
+//	stopping    STOPPING                  stopped
+//	stopped     STOPPED                   aligning
+//	failed      FAILED                    the state before
+//
+// A stop command (command.go) leads from any state to stopping, and a hand-over to
+// closed. The ledger is written before a state acts, so a new owner enters the same
+// state and repeats its work.
+
+type state interface {
+	// next returns what the partition's goroutine has to do now, or nil. mu is held.
+	next() job
+}
+
+// job is one step of a state. It runs without mu and may block. After an error the
+// state is asked again.
+type job = func(context.Context) error
+
+// is reports whether s is the state S.
+func is[S any](s state) bool {
+	_, ok := any(s).(*S)
+	return ok
+}
+
+// idle is the state of a partition that is paused, or whose topic the mirror doesn't
+// select now.
+type idle struct {
+	start *stopped // see asStopped
+}
+
+func (*idle) next() job { return nil }
+
+// closed is the last state: the partition is handed over, removed or fenced.
+type closed struct{}
+
+func (*closed) next() job { return nil }
+
+// become changes the state. A closed partition stays closed, whatever its goroutine
+// was about to do. mu is held.
+func (p *pipeline) become(s state) {
+	if !is[closed](p.state) {
+		p.state = s
+	}
+}
+
+// nextJob returns the most urgent thing to do, or nil.
+func (p *Partition) nextJob() job {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case is[closed](p.state):
+		return nil
+	case p.superseded():
+		return func(context.Context) error { return p.supersededBy() }
+	case p.command() != nil || p.stepDue():
+		return p.obey
+	case p.todo.err != nil && !is[failed](p.state):
+		return p.enterFailed
+	}
+	if j := p.state.next(); j != nil {
+		return j
+	}
+	return p.spoolJob()
+}
+
+// enter enters the state that the ledger's record names. why is the cause to count a
+// new generation under. mu is held.
+func (p *Partition) enter(why string) {
+	if is[closed](p.state) {
+		return // the next owner acts on the record
+	}
+	err := p.todo.err
+	p.todo, p.waiting, p.stepping, p.state = todo{advance: -1}, nil, "", &idle{}
+	if p.rec.Mirror != p.eng.Mirror && p.eng.Mirror != "" {
+		return // the partition belongs to another mirror now
+	}
+	switch p.rec.State {
+	case epoch.StateStopped, epoch.StateStopping, epoch.StateFailed, epoch.StatePausing, epoch.StatePaused:
+	default:
+		if p.idleOnly {
+			return
+		}
+		p.todo.err = err
+	}
+	switch p.rec.State {
+	case epoch.StateLogAlignment:
+		p.state = &aligning{afterCut: afterCut{Partition: p}}
+	case epoch.StateEpochFencing, epoch.StateULERecovery, epoch.StateMirroring:
+		p.state = &recovering{Partition: p, regen: &regen{why: why}}
+	case epoch.StatePausing:
+		p.state = &pausing{Partition: p, since: time.Now()}
+	case epoch.StateStopping:
+		p.state = &stopping{Partition: p, since: time.Now()}
+	case epoch.StateStopped:
+		p.enterStopped()
+	case epoch.StateFailed:
+		p.state, p.errOp = &failed{Partition: p}, p.rec.Error
+	}
+	p.report()
+	p.wake.wake()
+}
+
+// waits is what a state is waiting for, for status and the log.
+type waits struct {
+	waiting    []string // ids of instances, or descriptions
+	waitsSince time.Time
+	waitTold   bool // the log has said so
+}
+
+// waitUnsaid: every instance, this one too, takes a moment to take a record in,
+// which is no news. (Status shows it at once.)
+const waitUnsaid = 2 * time.Second
+
+// waitFor notes who or what is waited for, and lets some time pass. It says
+// whether there is nothing to wait for.
+func (p *Partition) waitFor(ctx context.Context, ids []string, d time.Duration) bool {
+	p.mu.Lock()
+	now := time.Now()
+	switch {
+	case len(ids) == 0:
+		p.waitsSince = time.Time{}
+	case p.waitsSince.IsZero():
+		p.waitsSince, p.waitTold = now, false
+	case !p.waitTold && now.Sub(p.waitsSince) >= waitUnsaid:
+		p.slog.Info("waiting", "state", p.rec.State, "for", ids)
+		p.waitTold = true
+	}
+	p.waiting = ids
+	// As long again as was waited, so that a moment's wait is not made longer.
+	d = min(d, max(now.Sub(p.waitsSince), leastWait))
+	p.mu.Unlock()
+	if len(ids) > 0 {
+		p.rest(ctx, d)
+	}
+	return len(ids) == 0
+}
+
+// instances are those that have not taken in the newest record.
+func (p *Partition) instances() []string {
+	s := p.eng.Store.Partition(p.topic, p.partition)
+	if s == nil {
+		return nil
+	}
+	return p.eng.Store.Waiting(s, p.eng.Unclean(p.topic))
+}
+
+const (
+	awaitPause = 50 * time.Millisecond
+	leastWait  = 5 * time.Millisecond
+)

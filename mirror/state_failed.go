@@ -1,0 +1,154 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// enterFailed is the state FAILED. The partition goes back to the state before it after a
+// pause, or on the command recover if trying again can't help.
+type failed struct {
+	*Partition
+	retryAt time.Time // zero until the pause has begun
+}
+
+func (p *failed) next() job {
+	switch {
+	case p.rec.Retries >= 0 && p.rec.Retries < p.eng.Tuning.RetryAttempts:
+		return p.retry
+	case p.rec.State != epoch.StateFailed:
+		return p.tellFailed
+	}
+	return nil
+}
+
+// enterFailed makes the partition FAILED, in the ledger too.
+func (p *Partition) enterFailed(ctx context.Context) error {
+	p.mu.Lock()
+	err := p.todo.err
+	var f *failure
+	if !errors.As(err, &f) {
+		f = &failure{reason: reasonSource, err: err}
+	}
+	if p.inflight != nil {
+		p.markUnsure(p.sentAt)
+		p.inflight = nil
+	}
+	p.dropQueue()
+	p.settled()
+	p.become(&failed{Partition: p})
+	p.waiting = nil
+	p.errOp = f.Error()
+	p.report()
+	p.todo = todo{advance: -1}
+	retries := p.rec.Retries + 1
+	if p.produced() {
+		retries = 1
+	}
+	switch {
+	case f.permanent:
+		retries = -1
+	case f.outside():
+		// It recovers by itself when the right is given or the broker is back,
+		// however long that takes: never out of tries, but soon at the longest wait.
+		p.outside = min(p.outside+1, 30)
+		retries = min(retries, p.eng.Tuning.RetryAttempts-1)
+	default:
+		p.outside = 0
+	}
+	prev := p.rec.State
+	if prev == epoch.StateFailed {
+		prev = p.rec.Previous
+	}
+	p.mu.Unlock()
+	p.met.failures(f.reason)
+	p.slog.Error("FAILED", "reason", f.reason, "err", f.err, "retries", retries)
+	err = p.putAnyway(ctx, func(r *ledger.Record) {
+		r.State, r.Previous, r.Error, r.Retries = epoch.StateFailed, prev, f.Error(), retries
+	})
+	if err != nil && !errors.Is(err, ledger.ErrFenced) && ctx.Err() == nil {
+		// It is failed in memory, and the next owner finds out by itself.
+		p.slog.Warn("FAILED could not be written to the ledger", "err", err)
+		p.mu.Lock()
+		p.rec = p.rec.Next()
+		p.rec.StateEpoch--
+		p.rec.Retries = retries
+		p.log = p.rec.Work()
+		p.mu.Unlock()
+		return nil
+	}
+	return err
+}
+
+// tellFailed writes FAILED when that could not be done at once and nothing is
+// tried again by itself: nobody would see it, and `recover` would find nothing to
+// step.
+func (p *failed) tellFailed(ctx context.Context) error {
+	p.mu.Lock()
+	text, retries := p.errOp, p.rec.Retries
+	p.mu.Unlock()
+	return p.putAnyway(ctx, func(r *ledger.Record) {
+		if r.State != epoch.StateFailed {
+			r.State, r.Previous = epoch.StateFailed, r.State
+		}
+		r.Error, r.Retries = text, retries
+	})
+}
+
+// produced: something was appended since the partition last left FAILED. mu is
+// held.
+func (p *Partition) produced() bool {
+	was := p.stats.progressed
+	if p.stats.progressed = false; was {
+		p.outside = 0
+	}
+	return was
+}
+
+// retry waits for the next try of a FAILED partition and takes it back to where
+// it was (F13).
+func (p *failed) retry(ctx context.Context) error {
+	p.mu.Lock()
+	n := max(p.rec.Retries, p.outside, 1)
+	prev, written := p.rec.Previous, p.rec.State == epoch.StateFailed
+	if !written { // the ledger could not be told, and still has the state before
+		prev = p.rec.State
+	}
+	if p.retryAt.IsZero() {
+		p.retryAt = time.Now().Add(backoff(n-1, p.eng.Tuning.RetryMin, p.eng.Tuning.RetryMax))
+	}
+	wait := time.Until(p.retryAt)
+	p.mu.Unlock()
+	if wait > 0 { // a command ends it
+		p.rest(ctx, wait)
+		return ctx.Err()
+	}
+	switch prev {
+	case epoch.StateEpochFencing, epoch.StateULERecovery, epoch.StateMirroring:
+		// The ledger says so again with the write that recover makes.
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if p.idleOnly {
+			r := *p.rec // the ledger's is shared
+			r.Retries = -1
+			p.rec, p.log = &r, r.Work()
+			return nil
+		}
+		p.become(&recovering{Partition: p.Partition, regen: &regen{why: "retry"}})
+		p.todo = todo{advance: -1}
+		return nil
+	}
+	if written {
+		if err := p.put(ctx, func(r *ledger.Record) { r.State = r.Previous }); err != nil {
+			return err
+		}
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.enter("retry")
+	return nil
+}

@@ -1,0 +1,54 @@
+package mirror
+
+import (
+	"context"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// step is the state PAUSING. It ends when no write is in flight.
+type pausing struct {
+	*Partition
+	since time.Time
+}
+
+func (p *pausing) next() job { return p.step }
+
+// step waits for what is in flight, then PAUSED.
+func (p *pausing) step(ctx context.Context) error {
+	if !p.quiet(ctx, p.since) {
+		return nil
+	}
+	if err := p.put(ctx, func(r *ledger.Record) { r.State = epoch.StatePaused }); err != nil {
+		return err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.slog.Info("state", "from", epoch.StatePausing, "to", epoch.StatePaused)
+	p.enter("")
+	return nil
+}
+
+// quiet waits until nothing is in flight; after quietTime what is left counts as
+// unknown. It says whether to go on.
+func (p *Partition) quiet(ctx context.Context, since time.Time) bool {
+	p.mu.Lock()
+	busy := p.inflight != nil
+	if busy && time.Since(since) >= quietTime {
+		p.slog.Warn("a write in flight is given up; should it land it is dead")
+		p.markUnsure(p.sentAt)
+		p.inflight = nil
+		p.settled()
+		busy = false
+	}
+	p.mu.Unlock()
+	if busy {
+		p.rest(ctx, 20*time.Millisecond)
+	}
+	return !busy
+}
+
+// quietTime is how long a stop waits for a write in flight.
+const quietTime = 5 * time.Second
