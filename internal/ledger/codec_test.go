@@ -138,7 +138,7 @@ func TestFormatIsPinned(t *testing.T) {
 // out would be refused by a program that doesn't know it, as garbled.
 func TestFieldsArePinned(t *testing.T) {
 	for kind := KindRecord; kind <= KindNote; kind++ {
-		for format := kind.baseFormat(); format <= kind.baseFormat(); format++ {
+		for format := kind.baseFormat(); format <= kind.Format(); format++ {
 			var lines []string
 			fieldsOf(kind.stored(), "", format, &lines)
 			now := strings.Join(lines, "\n") + "\n"
