@@ -127,6 +127,30 @@ groups:
           summary: The destination has deleted records of {{ $labels.topic }} that the source keeps
           description: A failover would lose them. Let the retention follow the source, then mirror the topic again.
           runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/troubleshooting.md#the-destination-has-deleted-records
+      - alert: LockstepGroupsDenied
+        expr: lockstep_groups_source_denied{job="lockstep"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The source's user of mirror {{ $labels.mirror }} may not describe consumer groups
+          description: Their offsets are not carried over, so their consumers start over after a failover.
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/groups.md#groups-that-lockstep-may-not-see
+      - alert: LockstepGroupsHeld
+        expr: lockstep_groups_held_seconds{job="lockstep"} > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Group offsets of mirror {{ $labels.mirror }} wait for partitions that lag
+          description: lockstep status names the partitions.
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/groups.md#offsets-wait-for-output
+      - alert: LockstepGroupsOwed
+        expr: lockstep_groups_owed{job="lockstep"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Groups of mirror {{ $labels.mirror }} have not got their last offsets after a stop
+          description: lockstep describe --groups says why.
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/groups.md#at-a-failover
       - alert: LockstepDirectWriter
         expr: |-
           sum by (job, topic) (increase(lockstep_direct_writer_alarms_total{job="lockstep"}[1h])) > 0

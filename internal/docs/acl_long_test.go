@@ -95,7 +95,7 @@ func TestRightsAreEnough(t *testing.T) {
 
 	conf := filepath.Join(t.TempDir(), "lockstep.yaml")
 	require.NoError(t, os.WriteFile(conf, fmt.Appendf(nil, "listeners:\n- {address: 127.0.0.1:19092, broker_ports: 19100-19149}\n"+
-		"destination: {bootstrap: [%q]}\nmirrors:\n- {name: dc1, source: {bootstrap: [%q]}, topics: {include: [rights]}}\n",
+		"destination: {bootstrap: [%q]}\nmirrors:\n- {name: dc1, source: {bootstrap: [%q]}, topics: {include: [rights]}, groups: {include: [rights-group]}}\n",
 		dst.Bootstrap(), src.Bootstrap()), 0o600))
 	out, err := exec.CommandContext(ctx, binary.Path(t), "check", "--config", conf).CombinedOutput()
 	require.NoError(t, err, "%s", out)

@@ -205,3 +205,10 @@ func TestMetricsList(t *testing.T) {
 	}
 	require.Equal(t, have, said)
 }
+
+// docs/admin-api.md has a row for each route.
+func TestRoutesList(t *testing.T) {
+	for _, route := range words(t, "internal/admin", `"((?:GET|POST) /v1/[\w/]+)"`) {
+		require.Regexp(t, `\| `+route+`[ ?]`, page(t, "docs/admin-api.md"))
+	}
+}
