@@ -69,6 +69,7 @@ type Writer struct {
 	parts [Partitions]producer
 
 	acquiring time.Duration // AcquireTimeout
+	primed    sync.Once
 
 	life    context.Context // ends with Close
 	cancel  context.CancelFunc
@@ -142,6 +143,7 @@ func txnID(n int32) string { return TransactionalIDPrefix + strconv.Itoa(int(n))
 //
 // It fences whoever writes there: call it only as the partition's owner.
 func (w *Writer) Acquire(ctx context.Context, n int32) error {
+	w.primed.Do(func() { w.prime(ctx) })
 	ctx, cancel := context.WithTimeoutCause(ctx, w.acquiring, errAcquire)
 	defer cancel()
 	p, err := w.lock(ctx, n)
