@@ -61,7 +61,7 @@ func (s *source) followACLs(ctx context.Context) error {
 	for ctx.Err() == nil {
 		changed := s.m.opts.View.Changed()
 		now := s.mirrored()
-		if due = due || !maps.Equal(was, now); due && s.m.owned.has(owner) && !s.deleted() {
+		if due = due || !maps.Equal(was, now); due && s.m.owned.Has(owner) && !s.deleted() {
 			err := s.syncACLs(ctx)
 			was, due = now, false // after an error again at the next tick
 			switch {

@@ -76,7 +76,7 @@ func (m *Manager) SourceEnd(r *ledger.Record) (end int64, current, here bool) {
 	}
 	p := s.engine.Partition(r.Topic, r.Partition)
 	if p == nil {
-		return -1, false, !m.owner.Healthy() || m.owned.has(ledger.PartitionOf(r.Topic, r.Partition))
+		return -1, false, !m.owner.Healthy() || m.owned.Has(ledger.PartitionOf(r.Topic, r.Partition))
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -7,6 +7,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -38,7 +39,7 @@ func notFound(err error) error {
 func (p *Partition) repair(ctx context.Context, rec *ledger.Record, dst leader, r epoch.Repair) error {
 	l := &rec.Log
 	var vEnd int64
-	err := p.eng.dst.with(ctx, dst.addr, func(c *kconn.Conn) error {
+	err := p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
 		ph, err := p.nativeEnds(ctx, c, dst)
 		if err != nil {
 			return err
@@ -68,10 +69,10 @@ func (p *Partition) repair(ctx context.Context, rec *ledger.Record, dst leader, 
 
 // nativeEnds are the ends of a log nobody here writes to.
 func (p *destLog) nativeEnds(ctx context.Context, c *kconn.Conn, dst leader) (ph physical, err error) {
-	if ph.start, err = listOffset(ctx, c, p.topic, p.partition, dst.epoch, tsEarliest); err != nil {
+	if ph.start, err = conns.ListOffset(ctx, c, p.topic, p.partition, dst.epoch, conns.Earliest); err != nil {
 		return ph, err
 	}
-	ph.end, err = listOffset(ctx, c, p.topic, p.partition, dst.epoch, tsLatest)
+	ph.end, err = conns.ListOffset(ctx, c, p.topic, p.partition, dst.epoch, conns.Latest)
 	ph.bound = ph.end
 	return ph, err
 }
@@ -95,7 +96,7 @@ func (p *destLog) brokerChain(ctx context.Context, c *kconn.Conn, dst leader, fr
 	w := epoch.NewChainWalk(max(from, ph.start), ph.end)
 	for !w.Done() {
 		e := int32(-1)
-		err := readBatches(ctx, c, dst, p.topic, p.partition, w.Read(), ph.end, func(raw protocolBatch) error {
+		err := conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), w.Read(), ph.end, func(raw protocolBatch) error {
 			e = raw.PartitionLeaderEpoch()
 			return errFound
 		})
@@ -106,7 +107,7 @@ func (p *destLog) brokerChain(ctx context.Context, c *kconn.Conn, dst leader, fr
 		if w.Done() {
 			break
 		}
-		_, end, err := endOfEpoch(ctx, c, p.topic, p.partition, dst.epoch, ask)
+		_, end, err := conns.EndOfEpoch(ctx, c, p.topic, p.partition, dst.epoch, ask)
 		if err != nil {
 			return nil, err
 		}
@@ -126,7 +127,7 @@ func (p *destLog) brokerChain(ctx context.Context, c *kconn.Conn, dst leader, fr
 // first has a later epoch than the span was opened under.
 func (p *destLog) nativeChain(ctx context.Context, c *kconn.Conn, s *epoch.Span, dst leader, ph physical) (epoch.Chain, error) {
 	from := max(s.PStart-1, 0)
-	_, end, err := endOfEpoch(ctx, c, p.topic, p.partition, dst.epoch, s.PEpoch)
+	_, end, err := conns.EndOfEpoch(ctx, c, p.topic, p.partition, dst.epoch, s.PEpoch)
 	if err != nil {
 		return nil, err
 	}
@@ -180,7 +181,7 @@ func (p *destLog) virtualAt(ctx context.Context, c *kconn.Conn, l *epoch.Log, ds
 		return min(s.VStart+at-s.PStart, limit), nil
 	}
 	v := limit
-	err := readBatches(ctx, c, dst, p.topic, p.partition, at, to, func(raw protocolBatch) error {
+	err := conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), at, to, func(raw protocolBatch) error {
 		b := readHeader(raw)
 		pl, verdict := l.Classify(b)
 		if verdict != epoch.Live {
@@ -218,7 +219,7 @@ func (p *destLog) roundDown(ctx context.Context, c *kconn.Conn, l *epoch.Log, ds
 		}
 	}
 	r := t
-	err := readBatches(ctx, c, dst, p.topic, p.partition, lo, hi, func(raw protocolBatch) error {
+	err := conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), lo, hi, func(raw protocolBatch) error {
 		b := readHeader(raw)
 		pl, v := l.Classify(b)
 		if v != epoch.Live || pl.Span != i {
@@ -244,7 +245,7 @@ func (p *destLog) bisect(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst l
 	for hi-lo > 1000 {
 		mid := lo + (hi-lo)/2
 		v, at := int64(-1), mid
-		err := readBatches(ctx, c, dst, p.topic, p.partition, mid, hi, func(raw protocolBatch) error {
+		err := conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), mid, hi, func(raw protocolBatch) error {
 			if pl, verdict := l.Classify(readHeader(raw)); verdict == epoch.Live {
 				v, at = pl.V, pl.P
 				return errFound
@@ -273,7 +274,7 @@ func (p *destLog) givenUp(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst 
 		if s.Kind != epoch.Mirrored || s.PEnd < 0 {
 			continue
 		}
-		err := readBatches(ctx, c, dst, p.topic, p.partition, max(s.PEnd, ph.start, from), min(next.PStart, ph.end), func(raw protocol.Batch) error {
+		err := conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), max(s.PEnd, ph.start, from), min(next.PStart, ph.end), func(raw protocol.Batch) error {
 			b := readHeader(raw)
 			if err := countV(raw, &b); err != nil {
 				return err

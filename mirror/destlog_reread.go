@@ -8,6 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -27,8 +28,8 @@ type physical struct {
 // It lends a connection of the destination's pool by itself: the caller must hold
 // none ([connPool.with]).
 func (p *destLog) readEnds(ctx context.Context, dst leader, l *epoch.Log, m memory, cp *ledger.Checkpoint) (ph physical, err error) {
-	k, ends := partKey{p.topic, p.partition}, p.eng.ends.dst
-	if ph.start, err = ends.look(ctx, dst.addr, k, dst.epoch, tsEarliest); err != nil {
+	ends := p.eng.ends.dst
+	if ph.start, err = ends.Look(ctx, dst.addr, p.topic, p.partition, dst.epoch, conns.Earliest); err != nil {
 		return ph, err
 	}
 	// A new leader's high watermark may lag behind what was acknowledged: give
@@ -41,7 +42,7 @@ func (p *destLog) readEnds(ctx context.Context, dst leader, l *epoch.Log, m memo
 		confirmed = cp.P
 	}
 	for try := 0; ; try++ {
-		if ph.end, err = ends.look(ctx, dst.addr, k, dst.epoch, tsLatest); err != nil {
+		if ph.end, err = ends.Look(ctx, dst.addr, p.topic, p.partition, dst.epoch, conns.Latest); err != nil {
 			return ph, err
 		}
 		if ph.end >= confirmed || try >= 4 {
@@ -60,8 +61,8 @@ func (p *destLog) readEnds(ctx context.Context, dst leader, l *epoch.Log, m memo
 	if dst.epoch < o.PEpoch {
 		return ph, fmt.Errorf("the destination's metadata has leader epoch %d, the ledger %d: waiting for newer metadata (if it stays so the topic was re-created)", dst.epoch, o.PEpoch)
 	}
-	err = p.eng.dst.with(ctx, dst.addr, func(c *kconn.Conn) error {
-		_, end, err := endOfEpoch(ctx, c, p.topic, p.partition, dst.epoch, o.PEpoch)
+	err = p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
+		_, end, err := conns.EndOfEpoch(ctx, c, p.topic, p.partition, dst.epoch, o.PEpoch)
 		if err == nil && end >= 0 {
 			ph.bound = min(ph.bound, end)
 		}
@@ -121,7 +122,7 @@ func (p *Partition) readTail(ctx context.Context, c *kconn.Conn, l *epoch.Log, d
 		if !more {
 			break
 		}
-		err := readBatches(ctx, c, dst, p.topic, p.partition, from, to, func(raw protocol.Batch) error {
+		err := conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), from, to, func(raw protocol.Batch) error {
 			b := readHeader(raw)
 			if _, v := l.Classify(b); v == epoch.Live && b.Stamped {
 				ts = raw.MaxTimestamp()
@@ -165,7 +166,7 @@ func (p *destLog) walkBack(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst
 	for step := int64(1); hi > ph.start && found == nil; step *= 4 {
 		lo := max(ph.start, hi-step)
 		first := lo
-		err := readBatches(ctx, c, dst, p.topic, p.partition, lo, hi, func(raw protocol.Batch) error {
+		err := conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), lo, hi, func(raw protocol.Batch) error {
 			b := readHeader(raw)
 			first = min(first, b.P)
 			if pl, v := l.Classify(b); v == epoch.Live && b.Stamped {

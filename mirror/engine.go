@@ -14,6 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
 
 // Store is what an engine needs of the ledger ([ledger.View] and
@@ -140,8 +141,8 @@ type partKey struct {
 // goroutine, before Run too.
 type Engine struct {
 	EngineOptions
-	src, dst *connPool
-	ends     struct{ src, dst *endLooks }
+	src, dst *conns.Pool
+	ends     struct{ src, dst *conns.Ends }
 	slow     *slowPool
 
 	mu       sync.Mutex
@@ -197,8 +198,8 @@ func NewEngine(o EngineOptions) *Engine {
 		far:           map[int32]bool{},
 		writers:       map[laneKey]*writer{},
 	}
-	e.src, e.dst = newConnPool(o.Source), newConnPool(o.Dest)
-	e.ends.src, e.ends.dst = newEndLooks(e.src), newEndLooks(e.dst)
+	e.src, e.dst = conns.NewPool(o.Source), conns.NewPool(o.Dest)
+	e.ends.src, e.ends.dst = conns.NewEnds(e.src), conns.NewEnds(e.dst)
 	e.slow = newSlowPool()
 	return e
 }
@@ -230,8 +231,8 @@ func (e *Engine) Run(ctx context.Context) error {
 		return nil
 	})
 	err := g.Wait()
-	e.src.close()
-	e.dst.close()
+	e.src.Close()
+	e.dst.Close()
 	e.mu.Lock()
 	for _, p := range e.parts {
 		p.shutdown()

@@ -18,6 +18,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -524,7 +525,7 @@ func (b *fakeBroker) listOffsets(r *kmsg.ListOffsetsRequest) kmsg.Response {
 			a.Partition, a.ErrorCode = p.Partition, fenced(p.CurrentLeaderEpoch, l)
 			a.Offset = l.end()
 			switch {
-			case p.Timestamp == tsEarliest:
+			case p.Timestamp == conns.Earliest:
 				a.Offset = l.start
 			case r.IsolationLevel == 1 && l.lso >= 0:
 				a.Offset = min(a.Offset, l.lso)

@@ -107,7 +107,7 @@ func (f *fetcher) run(ctx context.Context) {
 const hasty = 3
 
 func (f *fetcher) dial(ctx context.Context) (*kconn.Conn, error) {
-	c := f.eng.src.takeSpare(f.addr)
+	c := f.eng.src.TakeSpare(f.addr)
 	if c == nil {
 		var err error
 		if c, err = f.eng.Source.Dial(ctx, f.addr); err != nil {

@@ -60,7 +60,7 @@ func (m *Manager) groupSyncOf(s *source) error {
 	}
 	o.Look = func() map[groups.Key]groups.Look {
 		out := map[groups.Key]groups.Look{}
-		mine := m.owned.mine()
+		mine := m.owned.Mine()
 		for _, p := range s.engine.all() {
 			if mine[ledger.PartitionOf(p.topic, p.partition)] {
 				b, why := p.groupBounds()
@@ -73,7 +73,7 @@ func (m *Manager) groupSyncOf(s *source) error {
 	// mirrored any more, isn't written.
 	o.Mine = func(k groups.Key, stopped bool) bool {
 		p := s.engine.Partition(k.Topic, k.Partition)
-		if p == nil || !m.owned.has(ledger.PartitionOf(k.Topic, k.Partition)) {
+		if p == nil || !m.owned.Has(ledger.PartitionOf(k.Topic, k.Partition)) {
 			return false
 		}
 		_, why := p.groupBounds()
@@ -160,7 +160,7 @@ func (p *Partition) refill() groups.Refill {
 
 // groupReach returns how far each partition of the mirror is (R9).
 func (s *source) groupReach() map[groups.Key]groups.Reach {
-	out, mine := map[groups.Key]groups.Reach{}, s.m.owned.mine()
+	out, mine := map[groups.Key]groups.Reach{}, s.m.owned.Mine()
 	selected := map[string]bool{}
 	s.m.opts.View.Each(func(e *ledger.Partition) {
 		if e.Record == nil || e.Record.Mirror != s.o.Name {

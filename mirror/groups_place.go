@@ -6,6 +6,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
@@ -43,7 +44,7 @@ func (e engineLogs) read(ctx context.Context, k groups.Key, f func(p *Partition,
 	if err := p.reachable(rec, dst); err != nil {
 		return err
 	}
-	return p.eng.dst.with(ctx, dst.addr, func(c *kconn.Conn) error {
+	return p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
 		ph, err := p.nativeEnds(ctx, c, dst)
 		if err != nil {
 			return err
@@ -88,7 +89,7 @@ func (p *destLog) liveAt(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst l
 		return -1, -1, err
 	}
 	at, end = -1, from
-	err = readBatches(ctx, c, dst, p.topic, p.partition, from, hi, func(raw protocolBatch) error {
+	err = conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), from, hi, func(raw protocolBatch) error {
 		b := readHeader(raw)
 		pl, verdict := l.Classify(b)
 		if verdict != epoch.Live || pl.Span != i {

@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
 )
 
 // Access is how a cluster is reached: by kgo for what is rare, by kconn for
@@ -68,9 +69,9 @@ type Options struct {
 type Manager struct {
 	opts    Options
 	log     *slog.Logger
-	owned   *owned
+	owned   *ownership.Store
 	owner   *Owner
-	takes   *takes
+	takes   *ownership.Takes
 	saves   saves
 	metrics *managerMetrics
 	groups  *groupsMetrics
@@ -91,7 +92,7 @@ type Manager struct {
 
 // New connects nothing yet.
 func New(o Options) (*Manager, error) {
-	m := &Manager{opts: o, log: o.Logger, learned: make(chan struct{}), owned: newOwned(o.View, o.Writer), metrics: newManagerMetrics(o.Registerer), groups: newGroupsMetrics(o.Registerer)}
+	m := &Manager{opts: o, log: o.Logger, learned: make(chan struct{}), owned: ownership.NewStore(o.View, o.Writer), metrics: newManagerMetrics(o.Registerer), groups: newGroupsMetrics(o.Registerer)}
 	m.life, m.end = context.WithCancel(context.Background())
 	var err error
 	if m.client, err = kgo.NewClient(o.Destination.Client...); err != nil {
@@ -108,9 +109,9 @@ func New(o Options) (*Manager, error) {
 		m.Close()
 		return nil, err
 	}
-	m.owned.healthy = m.owner.Healthy
-	m.takes = newTakes(m.owned, func(n int32) bool { return !m.owner.HandsOver(n) }, m.log)
-	m.owned.fenced = func(n int32) {
+	m.owned.Healthy = m.owner.Healthy
+	m.takes = ownership.NewTakes(m.owned, func(n int32) bool { return !m.owner.HandsOver(n) }, m.log)
+	m.owned.Fenced = func(n int32) {
 		m.log.Warn("fenced: another instance writes the ledger partition", "ledger_partition", n)
 		m.owner.Fenced(n)
 	}
@@ -137,7 +138,7 @@ func New(o Options) (*Manager, error) {
 // nobody knows whose they are.
 func (m *Manager) absent() []absentKey {
 	var out []absentKey
-	lost, mine := !m.owner.Healthy(), m.owned.mine()
+	lost, mine := !m.owner.Healthy(), m.owned.Mine()
 	m.opts.View.Each(func(e *ledger.Partition) {
 		r := e.Record
 		if r == nil || r.State == epoch.StateStopped || !lost && !mine[e.Home] {
@@ -235,7 +236,7 @@ func (m *Manager) Close() {
 	m.client.Close()
 	for _, s := range m.sources {
 		s.client.Close()
-		s.engine.src.close()
+		s.engine.src.Close()
 		if s.groups != nil {
 			s.groups.close()
 		}
@@ -305,93 +306,6 @@ func (m *Manager) Run(ctx context.Context) error {
 	return err
 }
 
-// takenTogether is how long what was acquired waits for what still is: one look
-// at topics and partitions for all is less work.
-const takenTogether = time.Second
-
-// follow takes ledger partitions that the group gives to this instance.
-func (m *Manager) follow(ctx context.Context) error {
-	defer m.takes.close()
-	news, due := true, false
-	var soon <-chan time.Time
-	for {
-		changed := m.owner.Changes()
-		// What is lost is dropped at once and all together, before anything is
-		// waited for; what was fenced stops before it may be taken again.
-		owns := m.owner.Owned()
-		m.takes.end(func(n int32) bool { return !slices.Contains(owns, n) })
-		if lost := m.owned.left(owns); len(lost) > 0 {
-			m.lose(ctx, lost)
-			news = true
-			continue // that takes time
-		}
-		for _, n := range owns {
-			if !m.owned.has(n) {
-				m.takes.begin(ctx, n)
-			}
-		}
-		switch {
-		case news && (due || m.takes.running() == 0):
-			news, soon = false, nil
-			m.metrics.owned(len(m.owned.list()))
-			for _, s := range m.sources {
-				s.wake.wake()
-				s.gained.wake()
-			}
-		case news && soon == nil:
-			soon = time.After(takenTogether)
-		}
-		due = false
-		select {
-		case <-changed:
-			news = true
-		case <-m.takes.ended:
-			news = true
-		case <-soon:
-			soon, due = nil, true
-		case <-ctx.Done():
-			return nil
-		}
-	}
-}
-
-// lose stops what was ours until now, without a word in the ledger.
-func (m *Manager) lose(ctx context.Context, lps map[int32]bool) {
-	m.owned.forget(lps)
-	var wg sync.WaitGroup
-	for _, e := range m.engines() {
-		wg.Go(func() { m.stopAll(ctx, e, lps) })
-	}
-	wg.Wait()
-	m.owned.stopped(lps)
-}
-
-// release is called before ledger partitions go to another instance: it stops
-// their partitions and writes their last checkpoints.
-func (m *Manager) release(ctx context.Context, lps []int32) {
-	set := map[int32]bool{}
-	for _, n := range lps {
-		set[n] = true
-	}
-	m.takes.end(func(n int32) bool { return set[n] })
-	var wg sync.WaitGroup
-	for _, e := range m.engines() {
-		wg.Go(func() { m.stopAll(ctx, e, set) })
-	}
-	wg.Wait()
-	m.owned.forget(set)
-	m.owned.stopped(set)
-	for _, n := range lps {
-		_ = m.opts.Writer.Release(ctx, n)
-	}
-}
-
-// fenced: another instance writes the ledger partition of a partition of ours.
-// The group will say whose it is.
-func (m *Manager) fenced(topic string, partition int32) {
-	m.owned.fence(ledger.PartitionOf(topic, partition))
-}
-
 // checkpointEvery is below the 10 s of hazard M22.
 const checkpointEvery = 5 * time.Second
 
@@ -424,7 +338,7 @@ func (m *Manager) checkpoint(ctx context.Context, s *source) {
 	}
 	for n, cps := range by {
 		begun := m.saves.begin(saveKey{s.o.Name, n}, func() {
-			if err := m.owned.checkpoint(ctx, cps); err != nil && ctx.Err() == nil {
+			if err := m.owned.Checkpoint(ctx, cps); err != nil && ctx.Err() == nil {
 				s.engine.unsaved(cps)
 				m.log.Warn("checkpoints not written", "mirror", s.o.Name, "err", err)
 			}

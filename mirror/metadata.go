@@ -18,6 +18,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
 
 const (
@@ -59,6 +60,11 @@ type leader struct {
 	addr   string
 	epoch  int32
 	id     ledger.ID
+}
+
+// of names partition p of a topic for a request to this leader.
+func (l leader) of(topic string, p int32) conns.Target {
+	return conns.Target{Topic: topic, TopicID: l.id, Partition: p, Epoch: l.epoch}
 }
 
 func (c *Cluster) leader(topic string, p int32) leader {

@@ -21,6 +21,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/valvetest"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -30,7 +32,7 @@ type managed struct {
 	view   *ledger.View
 	writer *ledger.Writer
 	m      *Manager
-	valve  ownerValve
+	valve  valvetest.Valve
 	end    func()
 }
 
@@ -45,9 +47,9 @@ func startManagedWith(t *testing.T, src, dst *kfake.Cluster, change func(*Mirror
 	t.Helper()
 	x := &managed{}
 	opts := func(c *kfake.Cluster) []kgo.Opt {
-		return []kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...), kgo.MetadataMinAge(10 * time.Millisecond), kgo.Dialer(x.valve.dial)}
+		return []kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...), kgo.MetadataMinAge(10 * time.Millisecond), kgo.Dialer(x.valve.Dial)}
 	}
-	dialer := func() *kconn.Dialer { return (&kconn.Dialer{DialFunc: x.valve.dial}).Init() }
+	dialer := func() *kconn.Dialer { return (&kconn.Dialer{DialFunc: x.valve.Dial}).Init() }
 	log := slog.New(slog.DiscardHandler)
 	var err error
 	x.view = ledger.NewView(ledger.ViewOptions{Client: opts(dst), Logger: log, FetchWait: 50 * time.Millisecond})
@@ -118,9 +120,9 @@ func virtual(t *testing.T, c *kfake.Cluster, v *ledger.View, topic string, p int
 	lg := v.Partition(topic, p).Log
 	require.NotEmpty(t, lg.Spans)
 	w := lg.Walk(lg.Spans[0].VStart, true)
-	end, err := listOffset(t.Context(), conn, topic, p, -1, tsLatest)
+	end, err := conns.ListOffset(t.Context(), conn, topic, p, -1, conns.Latest)
 	require.NoError(t, err)
-	require.NoError(t, readBatches(t.Context(), conn, l, topic, p, 0, end, func(b protocol.Batch) error {
+	require.NoError(t, conns.ReadBatches(t.Context(), conn, l.of(topic, p), 0, end, func(b protocol.Batch) error {
 		pl, verdict := w.Next(readHeader(b))
 		if verdict != epoch.Live {
 			return nil
@@ -165,16 +167,16 @@ func TestM20PausedInstanceComesBack(t *testing.T) {
 	a := startManaged(t, src, dst, "t")
 	eventually(t, "first one mirrors", caughtUp(a))
 	b := startManaged(t, src, dst, "t")
-	eventually(t, "shared", func() bool { return len(b.m.owned.list()) > 0 && len(a.m.owned.list()) > 0 })
+	eventually(t, "shared", func() bool { return len(b.m.owned.List()) > 0 && len(a.m.owned.List()) > 0 })
 	for range 2 {
 		write()
-		a.valve.set(true)
-		eventually(t, "the second one takes over", func() bool { return len(b.m.owned.list()) == ledger.Partitions })
+		a.valve.Set(true)
+		eventually(t, "the second one takes over", func() bool { return len(b.m.owned.List()) == ledger.Partitions })
 		write()
 		eventually(t, "the second one mirrors", caughtUp(b))
-		a.valve.set(false)
+		a.valve.Set(false)
 		write()
-		eventually(t, "shared again", func() bool { return len(a.m.owned.list()) > 0 && len(b.m.owned.list()) > 0 })
+		eventually(t, "shared again", func() bool { return len(a.m.owned.List()) > 0 && len(b.m.owned.List()) > 0 })
 		write()
 		eventually(t, "all of it", func() bool {
 			for p := range int32(parts) {
@@ -377,4 +379,14 @@ func refuse(c *kfake.Cluster, key kmsg.Key, answer func(kmsg.Request) kmsg.Respo
 		r.SetVersion(q.GetVersion())
 		return r, nil, true
 	})
+}
+
+func firstRecord(t *testing.T) *ledger.Record {
+	t.Helper()
+	l, err := (&epoch.Log{}).Restart(0, 0, 0, 1)
+	require.NoError(t, err)
+	return &ledger.Record{
+		Mirror: "m", Topic: "t", State: epoch.StateMirroring, StateEpoch: 1, Log: *l,
+		Lineage: "l", SourceCluster: "s", Path: []string{"s"},
+	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
 )
 
 // runningPartition is a partition in MIRRORING whose own goroutine is the test: what it
@@ -226,7 +227,7 @@ func TestInspectWakesTheWriter(t *testing.T) {
 	p.queue = []*item{{batch: rawBatch{n: 1}.bytes(), ready: true, vEnd: 1, next: 1, count: 1, size: 1}}
 	w := newWriter(p.eng, 1, p.dst.addr) // doesn't run
 	p.eng.writers[laneKey{broker: 1, lane: 0}] = w
-	defer p.eng.dst.close()
+	defer p.eng.dst.Close()
 	_, _, ok := p.take(1, roomForOne, time.Now())
 	require.False(t, ok)
 	require.NoError(t, p.nextJob()(t.Context()))
@@ -269,7 +270,7 @@ func TestNonsenseMetadata(t *testing.T) {
 func TestCheckpointComesAgain(t *testing.T) {
 	p := runningPartition(t)
 	p.eng.parts[partKey{"t", 0}] = p
-	m := &Manager{log: slog.New(slog.DiscardHandler), owned: newOwned(nil, nil)} // owns nothing: no write is possible
+	m := &Manager{log: slog.New(slog.DiscardHandler), owned: ownership.NewStore(nil, nil)} // owns nothing: no write is possible
 	m.checkpoint(t.Context(), &source{engine: p.eng})
 	m.saves.wg.Wait()
 	require.Len(t, p.eng.Checkpoints(), 1)

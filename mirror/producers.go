@@ -138,7 +138,7 @@ func (m *Manager) expireStops(ctx context.Context, now time.Time) error {
 	for _, n := range m.opts.View.Notes(ledger.SubjectProducers) {
 		var stop producers.Stop
 		k, err := ledger.ParseKey([]byte(n.ID))
-		if err != nil || !m.owned.has(k.LedgerPartition()) || n.Read(&stop) != nil || now.Sub(stop.At) < producers.Retention {
+		if err != nil || !m.owned.Has(k.LedgerPartition()) || n.Read(&stop) != nil || now.Sub(stop.At) < producers.Retention {
 			continue
 		}
 		switch p := m.opts.View.Partition(k.Topic, k.Partition); {

@@ -103,7 +103,7 @@ func (m *Manager) expireSaved(ctx context.Context, now time.Time) error {
 	var gone []*ledger.Note
 	for _, n := range m.opts.View.Notes(subjectSavedProducers) {
 		var s savedTable
-		if m.owned.has(ledger.PartitionFor(n.ID, ledger.Partitions)) && n.Read(&s) == nil && now.Sub(s.At) >= producers.Retention {
+		if m.owned.Has(ledger.PartitionFor(n.ID, ledger.Partitions)) && n.Read(&s) == nil && now.Sub(s.At) >= producers.Retention {
 			gone = append(gone, &ledger.Note{Subject: n.Subject, ID: n.ID})
 		}
 	}

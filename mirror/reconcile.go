@@ -39,7 +39,7 @@ func (s *source) wanted() map[partKey]plan {
 func (s *source) each(f func(partKey, plan) bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	mine := s.m.owned.mine()
+	mine := s.m.owned.Mine()
 	for name, t := range s.topics {
 		if t.dest == nil || s.bare[name] {
 			continue
@@ -222,7 +222,7 @@ func (m *Manager) kept(e *ledger.Partition, names map[string]bool) bool {
 func (m *Manager) keep(ctx context.Context) {
 	names := m.names()
 	want := map[partKey]bool{}
-	mine := m.owned.mine()
+	mine := m.owned.Mine()
 	m.opts.View.Each(func(e *ledger.Partition) {
 		if mine[e.Home] && m.kept(e, names) {
 			want[partKey{e.Topic, e.Partition}] = true
@@ -287,7 +287,7 @@ func (m *Manager) notice(ctx context.Context) error {
 
 // noticed looks at the partitions that have changed in the ledger.
 func (m *Manager) noticed(ctx context.Context, feed *ledger.Feed) {
-	mine, names := m.owned.mine(), m.names()
+	mine, names := m.owned.Mine(), m.names()
 	keep := false
 	feed.Take(func(topic string, partition int32, e *ledger.Partition) {
 		k := partKey{topic, partition}
@@ -432,7 +432,7 @@ func (m *Manager) remove(ctx context.Context, e *Engine, topic string, partition
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTime)
 	defer cancel()
 	cp, ok = e.Remove(ctx, topic, partition)
-	return cp, ok && m.owned.has(ledger.PartitionOf(topic, partition))
+	return cp, ok && m.owned.Has(ledger.PartitionOf(topic, partition))
 }
 
 // last writes checkpoints of partitions that have ended.
@@ -442,7 +442,7 @@ func (m *Manager) last(ctx context.Context, cps []ledger.Checkpoint) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTime)
 	defer cancel()
-	if err := m.owned.checkpoint(ctx, cps); err != nil {
+	if err := m.owned.Checkpoint(ctx, cps); err != nil {
 		m.log.Warn("last checkpoints not written: the next owner re-reads the tails", "partitions", len(cps), "err", err)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -235,8 +236,8 @@ func (w *retentionWatch) readFront(ctx context.Context, e *ledger.Partition, l l
 		return logFront{}, errors.New("the partition has no leader")
 	}
 	f := logFront{deleted: mirroredEnd(e), exact: true} // holds if no live batch is left
-	err := w.s.engine.dst.with(ctx, l.addr, func(c *kconn.Conn) error {
-		end, err := listOffset(ctx, c, e.Topic, e.Partition, l.epoch, tsLatest)
+	err := w.s.engine.dst.With(ctx, l.addr, func(c *kconn.Conn) error {
+		end, err := conns.ListOffset(ctx, c, e.Topic, e.Partition, l.epoch, conns.Latest)
 		for at := e.Log.SkipTo(key.start); err == nil && at < end; {
 			var b epoch.Batch
 			if b, err = batchFrom(ctx, c, l, e, at); err != nil {
@@ -258,7 +259,7 @@ func (w *retentionWatch) readFront(ctx context.Context, e *ledger.Partition, l l
 
 // batchFrom returns the header of the batch that holds or follows a physical offset.
 func batchFrom(ctx context.Context, c *kconn.Conn, l leader, e *ledger.Partition, at int64) (epoch.Batch, error) {
-	a, err := fetchOnce(ctx, c, l, e.Topic, e.Partition, at, 1, 0)
+	a, err := conns.FetchOnce(ctx, c, l.of(e.Topic, e.Partition), at, 1, 0)
 	if err != nil {
 		return epoch.Batch{}, err
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
 )
 
 // looked is a source whose n partitions (100 in a topic) are in a ledger, all
@@ -48,9 +49,9 @@ func looked(tb testing.TB, n int) *source {
 	require.NoError(tb, cl.Flush(context.Background()))
 	v, err := ledger.ReadOnce(context.Background(), ledger.ViewOptions{Client: []kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...)}, Logger: quiet})
 	require.NoError(tb, err)
-	o := newOwned(v, nil)
+	o := ownership.NewStore(v, acquiresAll{})
 	for n := range int32(ledger.Partitions) {
-		o.parts[n] = true
+		require.NoError(tb, o.Take(tb.Context(), n))
 	}
 	s.m = &Manager{opts: Options{View: v}, log: quiet, owned: o}
 	d := (&kconn.Dialer{}).Init()
@@ -87,7 +88,7 @@ func TestLooksFindWhatDoesNotFit(t *testing.T) {
 	s := looked(t, 250)
 	k := partKey{"orders-000001", 7}
 	e := s.m.opts.View.Partition(k.topic, k.partition)
-	mine := s.m.owned.mine()
+	mine := s.m.owned.Mine()
 	check := func(fits bool) {
 		t.Helper()
 		require.Equal(t, !fits, s.stale())
@@ -110,11 +111,14 @@ func TestLooksFindWhatDoesNotFit(t *testing.T) {
 	s.bare = map[string]bool{k.topic: true}
 	check(false)
 	s.bare = nil
-	s.m.owned.mu.Lock()
-	delete(s.m.owned.parts, e.Home) // another instance's now
-	s.m.owned.mu.Unlock()
-	mine = s.m.owned.mine()
+	s.m.owned.Fence(e.Home) // another instance's now
+	mine = s.m.owned.Mine()
 	check(false)
 	delete(s.engine.parts, k)
 	require.False(t, s.misfit(k, e, nil, mine))
 }
+
+// acquiresAll acquires any ledger partition at once, and can't write.
+type acquiresAll struct{ ownership.Writer }
+
+func (acquiresAll) Acquire(context.Context, int32) error { return nil }

@@ -7,6 +7,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -65,8 +66,8 @@ func (p *recovering) beside(ctx context.Context, c *kconn.Conn, r *regen, b epoc
 	}
 	if !s.Keep {
 		src, _ := p.leaders()
-		err := p.eng.src.with(ctx, src.addr, func(c *kconn.Conn) (err error) {
-			s.From, err = listOffset(ctx, c, p.topic, p.partition, src.epoch, tsEarliest)
+		err := p.eng.src.With(ctx, src.addr, func(c *kconn.Conn) (err error) {
+			s.From, err = conns.ListOffset(ctx, c, p.topic, p.partition, src.epoch, conns.Earliest)
 			return err
 		})
 		if err != nil {
@@ -104,7 +105,7 @@ func (p *Partition) viewLost(ctx context.Context, c *kconn.Conn, b epoch.Book, d
 	o := l.Open()
 	v := physical{start: ph.start, end: ph.end, bound: ph.end}
 	if o.PEpoch != dst.epoch {
-		_, end, err := endOfEpoch(ctx, c, p.topic, p.partition, dst.epoch, o.PEpoch)
+		_, end, err := conns.EndOfEpoch(ctx, c, p.topic, p.partition, dst.epoch, o.PEpoch)
 		if err != nil {
 			return b, false, err
 		}
@@ -171,8 +172,8 @@ func (p *destLog) viewTail(ctx context.Context, rec *ledger.Record, dst leader) 
 	if n := len(l.Spans); n > 1 && l.Spans[n-2].Kind == epoch.Native {
 		return t, nil
 	}
-	err := p.eng.dst.with(ctx, dst.addr, func(c *kconn.Conn) error {
-		start, err := listOffset(ctx, c, p.topic, p.partition, dst.epoch, tsEarliest)
+	err := p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
+		start, err := conns.ListOffset(ctx, c, p.topic, p.partition, dst.epoch, conns.Earliest)
 		if err != nil {
 			return err
 		}
@@ -211,7 +212,7 @@ func (p *running) switchOver(ctx context.Context) error {
 	}
 	x.Ask()
 	var step epoch.TruncStep
-	err := p.eng.src.with(ctx, src.addr, func(c *kconn.Conn) (err error) {
+	err := p.eng.src.With(ctx, src.addr, func(c *kconn.Conn) (err error) {
 		step, err = p.truncation(ctx, c, x, src)
 		return err
 	})
@@ -375,8 +376,8 @@ func (p *running) inspect(ctx context.Context) error {
 	p.mu.Unlock()
 	var dead *rebuild
 	awaits := int64(0)
-	err := p.eng.dst.with(ctx, dst.addr, func(c *kconn.Conn) error {
-		return readBatches(ctx, c, dst, p.topic, p.partition, s.from, s.to, func(raw protocol.Batch) error {
+	err := p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
+		return conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), s.from, s.to, func(raw protocol.Batch) error {
 			b := readHeader(raw)
 			if err := countV(raw, &b); err != nil {
 				return err

@@ -14,8 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
 
 // sourcePatience says when a source counts as not answering.
@@ -75,9 +75,9 @@ func (s *source) askHigh(ctx context.Context, recs []*ledger.Record, wait source
 }
 
 // route sorts the partitions by their leader's address, and notes those without one.
-func (e *sourceEnds) route(resp *kmsg.MetadataResponse, recs []*ledger.Record) map[string][]*endLook {
+func (e *sourceEnds) route(resp *kmsg.MetadataResponse, recs []*ledger.Record) map[string][]conns.Target {
 	e.meta = clusterOf(resp)
-	by := map[string][]*endLook{}
+	by := map[string][]conns.Target{}
 	for _, r := range recs {
 		k, l, unsure := partKey{r.Topic, r.Partition}, e.meta.leader(r.Topic, r.Partition), e.meta.Unsure[r.Topic]
 		switch {
@@ -94,37 +94,33 @@ func (e *sourceEnds) route(resp *kmsg.MetadataResponse, recs []*ledger.Record) m
 		case l.broker < 0:
 			e.silent[k] = errors.New("the partition has no leader")
 		default:
-			by[l.addr] = append(by[l.addr], &endLook{k: k, epoch: l.epoch})
+			by[l.addr] = append(by[l.addr], l.of(r.Topic, r.Partition))
 		}
 	}
 	return by
 }
 
-func (e *sourceEnds) ask(ctx context.Context, pool *connPool, by map[string][]*endLook) {
+func (e *sourceEnds) ask(ctx context.Context, pool *conns.Pool, by map[string][]conns.Target) {
 	var wg sync.WaitGroup
-	for addr, all := range by {
+	var mu sync.Mutex
+	for addr, parts := range by {
 		wg.Go(func() {
-			for list := range slices.Chunk(all, maxLooks) {
-				err := pool.long(ctx, addr, func(c *kconn.Conn) error { return askEnds(ctx, c, endKind{ts: tsLatest}, list) })
-				for i := 0; err != nil && i < len(list); i++ {
-					list[i].err = err
+			ends := pool.HighWatermarks(ctx, addr, parts)
+			mu.Lock()
+			defer mu.Unlock()
+			for i, end := range ends {
+				switch k := (partKey{parts[i].Topic, parts[i].Partition}); {
+				case end.Err != nil:
+					e.silent[k] = end.Err
+				case end.Offset < 0:
+					e.silent[k] = kerr.OffsetNotAvailable
+				default:
+					e.high[k] = end.Offset
 				}
 			}
 		})
 	}
 	wg.Wait()
-	for _, all := range by {
-		for _, x := range all {
-			switch {
-			case x.err != nil:
-				e.silent[x.k] = x.err
-			case x.off < 0:
-				e.silent[x.k] = kerr.OffsetNotAvailable
-			default:
-				e.high[x.k] = x.off
-			}
-		}
-	}
 }
 
 // metadataNow asks for topics, nil for all. The client library retries a dead

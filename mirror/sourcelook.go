@@ -65,7 +65,7 @@ func (s *source) look(ctx context.Context) (*sourceLook, error) {
 		}
 		l.meta = clusterOf(only(all, l.found))
 		for _, addr := range s.engine.unfetched(l.meta) {
-			s.m.wg.Go(func() { s.engine.src.warm(s.m.life, addr) })
+			s.m.wg.Go(func() { s.engine.src.Warm(s.m.life, addr) })
 		}
 		var configErr error
 		if l.configs, configErr = configs(gctx, s.admin.src, sortedKeys(l.found)...); l.configs == nil {

@@ -20,6 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
 
 // unready is a Manager with one mirror of "t" whose ledger is never read, and
@@ -100,14 +101,11 @@ func TestLookAheadAsksTogether(t *testing.T) {
 	// Connections to who leads lie ready, for a look-up and for the first fetch.
 	pool, addr := m.sources[0].engine.src, r.meta.leader("t", 0).addr
 	eventually(t, "connections made ahead", func() bool {
-		pool.mu.Lock()
-		defer pool.mu.Unlock()
-		return len(pool.idle[addr]) == 1 && pool.spare[addr].c != nil
+		idle, spare := pool.Unused(addr)
+		return idle == 1 && spare != nil
 	})
 	f := newFetcher(m.sources[0].engine, 0, addr)
-	pool.mu.Lock()
-	ahead := pool.spare[addr].c
-	pool.mu.Unlock()
+	_, ahead := pool.Unused(addr)
 	c, err := f.dial(t.Context())
 	require.NoError(t, err)
 	require.Same(t, ahead, c)
@@ -176,7 +174,7 @@ func TestAlignmentAsksTogether(t *testing.T) {
 	var times atomic.Int32
 	asked := make(chan struct{})
 	r.src.onList = func(q *kmsg.ListOffsetsRequest) error {
-		if q.Topics[0].Partitions[0].Timestamp == tsEarliest && times.Add(1) == 1 {
+		if q.Topics[0].Partitions[0].Timestamp == conns.Earliest && times.Add(1) == 1 {
 			close(asked)
 		}
 		return nil
@@ -205,7 +203,7 @@ func TestH7StartOfAnotherLog(t *testing.T) {
 	further := func() { on.Do(func() { close(goOn) }) }
 	var times atomic.Int32
 	r.src.listed = func(q *kmsg.ListOffsetsRequest) {
-		if q.Topics[0].Partitions[0].Timestamp != tsEarliest {
+		if q.Topics[0].Partitions[0].Timestamp != conns.Earliest {
 			return
 		}
 		listed.Do(func() { close(early) })

@@ -5,6 +5,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
 )
 
 // sourceProbe is what a partition was told about its source outside of its own
@@ -103,7 +104,7 @@ func (p *Partition) tellLeft(left *ledger.Left) {
 	if e := p.eng.Store.Partition(p.topic, p.partition); heard.IsZero() && e != nil && e.Checkpoint != nil {
 		heard = e.Checkpoint.CaughtUp
 	}
-	if o, ok := p.eng.Store.(*owned); ok && o.olderInstance() {
+	if o, ok := p.eng.Store.(*ownership.Store); ok && o.OlderInstance() {
 		return // it could not read the fields below, and would refuse to serve the partition
 	}
 	left.Heard = heard.UTC()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -113,7 +114,7 @@ func (p *pipeline) withSpool(ctx context.Context, create bool, f func(ctx contex
 	for try := 0; ; try++ {
 		l, err := p.eng.spools.leader(ctx, p.topic, p.partition, create)
 		if err == nil {
-			err = p.eng.dst.long(ctx, l.addr, func(c *kconn.Conn) error { return f(ctx, c, l, topic) })
+			err = p.eng.dst.Long(ctx, l.addr, func(c *kconn.Conn) error { return f(ctx, c, l, topic) })
 		}
 		switch {
 		case err == nil:
@@ -193,7 +194,7 @@ func (p *pipeline) trimSpool(ctx context.Context) error {
 	var err error
 	if to > from {
 		err = p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, _ leader, topic string) error {
-			return deleteRecords(ctx, c, topic, p.partition, to)
+			return conns.DeleteRecords(ctx, c, topic, p.partition, to)
 		})
 	}
 	p.mu.Lock()
@@ -215,7 +216,7 @@ func spoolGone(err error) bool {
 // that this release doesn't understand.
 func (p *pipeline) readSpool(ctx context.Context, from, to int64, f func(key spoolKey, at int64)) error {
 	return p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, l leader, topic string) error {
-		return readBatches(ctx, c, l, topic, p.partition, from, to, func(b protocol.Batch) error {
+		return conns.ReadBatches(ctx, c, l.of(topic, p.partition), from, to, func(b protocol.Batch) error {
 			from = b.NextOffset() // a second try goes on here
 			return protocol.Records(b, func(r protocol.RecordView) bool {
 				var key spoolKey
@@ -262,7 +263,7 @@ func (p *pipeline) loadWanted(ctx context.Context) error {
 	if err != nil && !spoolGone(err) {
 		asking, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
-		if _, away := p.eng.ends.src.look(asking, src.addr, partKey{p.topic, p.partition}, src.epoch, tsLatest); away != nil {
+		if _, away := p.eng.ends.src.Look(asking, src.addr, p.topic, p.partition, src.epoch, conns.Latest); away != nil {
 			return err
 		}
 	}
@@ -284,8 +285,8 @@ func (p *pipeline) restoreWindow(ctx context.Context, rec *ledger.Record, at win
 	}
 	var start, end int64
 	err := p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, l leader, topic string) (err error) {
-		if start, err = listOffset(ctx, c, topic, p.partition, l.epoch, tsEarliest); err == nil {
-			end, err = listOffset(ctx, c, topic, p.partition, l.epoch, tsLatest)
+		if start, err = conns.ListOffset(ctx, c, topic, p.partition, l.epoch, conns.Earliest); err == nil {
+			end, err = conns.ListOffset(ctx, c, topic, p.partition, l.epoch, conns.Latest)
 		}
 		return err
 	})

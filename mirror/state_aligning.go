@@ -9,6 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
 
 // aligning is the state LOG_ALIGNMENT of a first start or a failback. It closes the
@@ -113,7 +114,7 @@ func (p *aligning) askAhead(ctx context.Context, al *epoch.Alignment, src leader
 	var asking sync.WaitGroup
 	if src.broker >= 0 {
 		asking.Go(func() {
-			early.at, early.err = p.eng.ends.src.look(ctx, src.addr, partKey{p.topic, p.partition}, src.epoch, tsEarliest)
+			early.at, early.err = p.eng.ends.src.Look(ctx, src.addr, p.topic, p.partition, src.epoch, conns.Earliest)
 		})
 	}
 	r := p.eng.SourceLedger(ctx, p.topic, p.partition)
@@ -153,7 +154,7 @@ func (p *aligning) alignFailed(al *epoch.Alignment, step epoch.AlignStep) error 
 // alignLocal reads the destination's own log, with the gate closed.
 func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *ledger.Record, dst leader) error {
 	if rec.Log.Open() == nil {
-		switch end, err := p.eng.ends.dst.look(ctx, dst.addr, partKey{p.topic, p.partition}, dst.epoch, tsLatest); {
+		switch end, err := p.eng.ends.dst.Look(ctx, dst.addr, p.topic, p.partition, dst.epoch, conns.Latest); {
 		case err != nil:
 			return err
 		case end == 0: // nothing has ever been written
@@ -171,11 +172,11 @@ func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *led
 	adopts := l.Open() == nil && ph.end > 0 // a topic that was here before: all of it is native
 	stable := int64(-1)
 	if !adopts {
-		if stable, err = p.eng.ends.dst.stable(ctx, dst.addr, partKey{p.topic, p.partition}, dst.epoch); err != nil {
+		if stable, err = p.eng.ends.dst.Stable(ctx, dst.addr, p.topic, p.partition, dst.epoch); err != nil {
 			return err
 		}
 	}
-	err = p.eng.dst.with(ctx, dst.addr, func(c *kconn.Conn) error {
+	err = p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
 		if adopts {
 			chain, err := p.brokerChain(ctx, c, dst, 0, ph)
 			if err != nil {
@@ -245,7 +246,7 @@ func liveNative(l *epoch.Log, ph physical) bool {
 
 // alignRound finds the live batch that holds t inside; the cut is at its base.
 func (p *aligning) alignRound(ctx context.Context, al *epoch.Alignment, rec *ledger.Record, dst leader, t int64) error {
-	return p.eng.dst.with(ctx, dst.addr, func(c *kconn.Conn) error {
+	return p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
 		r, err := p.roundDown(ctx, c, &rec.Log, dst, al.Local.PEnd, al.Local.VEnd, t)
 		if err == nil {
 			al.Rounded = &r
@@ -260,15 +261,14 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 	if src.broker < 0 {
 		return errors.New("the source partition has no leader")
 	}
-	k := partKey{p.topic, p.partition}
 	start, err := early.of(src)
 	if err != nil {
-		start, err = p.eng.ends.src.look(ctx, src.addr, k, src.epoch, tsEarliest)
+		start, err = p.eng.ends.src.Look(ctx, src.addr, p.topic, p.partition, src.epoch, conns.Earliest)
 	}
 	if err != nil {
 		return err
 	}
-	end, err := p.eng.ends.dst.look(ctx, dst.addr, k, dst.epoch, tsLatest)
+	end, err := p.eng.ends.dst.Look(ctx, dst.addr, p.topic, p.partition, dst.epoch, conns.Latest)
 	if err != nil {
 		return err
 	}

@@ -343,3 +343,18 @@ func TestStartWhoseAnswerIsLost(t *testing.T) {
 	b.want(epoch.StateMirroring)
 	b.is(epoch.StateMirroring)
 }
+
+// An empty topic's first start is two writes less than any other: nobody has
+// shown anything of it, so nobody has to take in a cut first.
+func TestFirstStartWaitsForNobodyTwice(t *testing.T) {
+	r := newRig(t, 1)
+	r.write(0, rawBatch{base: 0, n: 3})
+	r.start()
+	r.reached(0, 3)
+	r.same(0)
+	states := []ledger.State{}
+	for _, rec := range r.store.written() {
+		states = append(states, rec.State)
+	}
+	require.Equal(t, []ledger.State{epoch.StateMirroring, epoch.StateMirroring}, states, "the first generation, and the epoch of the first batch")
+}

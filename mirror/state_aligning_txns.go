@@ -11,6 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -46,7 +47,7 @@ func (p *aligning) alignAbort(ctx context.Context, al *epoch.Alignment, leftOut 
 // alignTxns finds up to where the transactions below step.T ended here as they did
 // for the other cluster.
 func (p *aligning) alignTxns(ctx context.Context, al *epoch.Alignment, step epoch.AlignStep, dst leader) error {
-	return p.eng.dst.long(ctx, dst.addr, func(c *kconn.Conn) error {
+	return p.eng.dst.Long(ctx, dst.addr, func(c *kconn.Conn) error {
 		ph, err := p.nativeEnds(ctx, c, dst)
 		if err != nil {
 			return err
@@ -103,7 +104,7 @@ const longestTxn = time.Hour
 // transaction that has records below physical offset at and its marker behind.
 func (p *destLog) spanningTxns(ctx context.Context, c *kconn.Conn, dst leader, ph physical, at int64) (map[int64]int64, error) {
 	sought := map[int64]bool{}
-	err := readBatches(ctx, c, dst, p.topic, p.partition, at, ph.end, func(b protocol.Batch) error {
+	err := conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), at, ph.end, func(b protocol.Batch) error {
 		if b.IsControl() {
 			sought[b.ProducerID()] = true
 		}
@@ -115,7 +116,7 @@ func (p *destLog) spanningTxns(ctx context.Context, c *kconn.Conn, dst leader, p
 	for step := int64(64); err == nil && at > ph.start && len(sought) > 0 && newest-oldest < longestTxn.Milliseconds(); step *= 2 {
 		from := max(ph.start, at-step)
 		open, ended := map[int64]int64{}, map[int64]bool{}
-		err = readBatches(ctx, c, dst, p.topic, p.partition, from, at, func(b protocol.Batch) error {
+		err = conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), from, at, func(b protocol.Batch) error {
 			id := b.ProducerID()
 			if b.IsControl() {
 				oldest, newest, ended[id] = min(oldest, b.MaxTimestamp()), max(newest, b.MaxTimestamp()), true

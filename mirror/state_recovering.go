@@ -79,7 +79,7 @@ func (p *recovering) step(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	err = p.eng.dst.with(ctx, dst.addr, func(c *kconn.Conn) (err error) {
+	err = p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) (err error) {
 		p.missedTombstones(r, rec, cp)
 		p.nowCompacted(r, rec)
 		if next, t, err = p.continued(ctx, c, r, l, dst, ph, cp, m); err != nil {

@@ -69,7 +69,7 @@ func (p *stopped) watch(ctx context.Context) error {
 		return err
 	}
 	var lost *epoch.Repair
-	err := p.eng.dst.with(ctx, dst.addr, func(c *kconn.Conn) error {
+	err := p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
 		ph, err := p.nativeEnds(ctx, c, dst)
 		if err != nil {
 			return err
@@ -172,7 +172,7 @@ func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, e
 
 // holdsNative tells whether records that clients wrote here are in the log.
 func (p *destLog) holdsNative(ctx context.Context, rec *ledger.Record, dst leader) (native bool, err error) {
-	err = p.eng.dst.with(ctx, dst.addr, func(c *kconn.Conn) error {
+	err = p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
 		ph, err := p.nativeEnds(ctx, c, dst)
 		native = err == nil && liveNative(&rec.Log, ph)
 		return err

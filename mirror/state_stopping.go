@@ -9,6 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -125,7 +126,7 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 	if err != nil {
 		return err
 	}
-	err = p.eng.dst.with(ctx, dst.addr, func(c *kconn.Conn) (err error) {
+	err = p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) (err error) {
 		r := &epoch.StopReading{PEpoch: dst.epoch, PEnd: ph.end}
 		if l.Open().Kind == epoch.Native {
 			if r.Broker, err = p.nativeChain(ctx, c, l.Open(), dst, ph); err != nil {
@@ -163,13 +164,13 @@ func (p *stopping) stopOpen(ctx context.Context, st *epoch.Stop, o epoch.Opening
 		return fail(reasonLedger, "span-opening batch: %w", err)
 	}
 	var found *epoch.StopOpened
-	err = p.eng.dst.with(ctx, dst.addr, func(c *kconn.Conn) error {
+	err = p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
 		base, err := produceOne(ctx, c, dst, p.topic, p.partition, raw, p.eng.Tuning.ProduceTimeout)
 		if err != nil {
 			return err
 		}
 		found = nil
-		err = readBatches(ctx, c, dst, p.topic, p.partition, base, base+1, func(b protocol.Batch) error {
+		err = conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), base, base+1, func(b protocol.Batch) error {
 			if s, ok := b.ReadStamp(); ok && b.BaseOffset() == base && s.Flags&epoch.FlagHidden != 0 && s.V == o.LMO {
 				found = &epoch.StopOpened{PEnd: b.NextOffset(), PEpoch: b.PartitionLeaderEpoch()}
 			}
@@ -187,7 +188,7 @@ func (p *stopping) stopOpen(ctx context.Context, st *epoch.Stop, o epoch.Opening
 		st.Read = nil
 		return nil
 	}
-	stable, err := p.eng.ends.dst.stable(ctx, dst.addr, partKey{p.topic, p.partition}, dst.epoch)
+	stable, err := p.eng.ends.dst.Stable(ctx, dst.addr, p.topic, p.partition, dst.epoch)
 	if err != nil {
 		return err
 	}

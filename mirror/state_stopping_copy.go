@@ -10,6 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -24,7 +25,7 @@ func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.S
 	st.Read = nil
 	self, _ := p.eng.Clusters()
 	b := bookOf(rec, self)
-	err := p.eng.dst.with(ctx, dst.addr, func(c *kconn.Conn) error {
+	err := p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
 		ph, err := p.nativeEnds(ctx, c, dst)
 		if err != nil {
 			return err
@@ -70,7 +71,7 @@ func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst leader) err
 	self, _ := p.eng.Clusters()
 	var done *epoch.Recovered
 	var end int64
-	err := p.eng.dst.long(ctx, dst.addr, func(c *kconn.Conn) (err error) {
+	err := p.eng.dst.Long(ctx, dst.addr, func(c *kconn.Conn) (err error) {
 		p.mu.Lock()
 		rec := p.rec // with the generation of the connection before, whose last write may still land
 		p.mu.Unlock()
@@ -179,7 +180,7 @@ func ownSpan(b epoch.Book) epoch.Span {
 func (p *destLog) copyClean(ctx context.Context, c *kconn.Conn, b epoch.Book, own epoch.Span, dst leader, ph physical) (clean, shared bool, err error) {
 	w := b.Work().Walk(own.VStart, true)
 	clean, shared = true, true
-	err = readBatches(ctx, c, dst, p.topic, p.partition, own.PStart, ph.end, func(raw protocol.Batch) error {
+	err = conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), own.PStart, ph.end, func(raw protocol.Batch) error {
 		x := readHeader(raw)
 		if err := countV(raw, &x); err != nil {
 			return err
@@ -239,7 +240,7 @@ func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
 			}
 		}
 	}
-	if now, err := listOffset(ctx, x.c, x.p.topic, x.p.partition, x.dst.epoch, tsLatest); err != nil || now != x.at {
+	if now, err := conns.ListOffset(ctx, x.c, x.p.topic, x.p.partition, x.dst.epoch, conns.Latest); err != nil || now != x.at {
 		return nil, errors.Join(err, fmt.Errorf("the destination's log ends at offset %d, the copy at %d: looking again", now, x.at))
 	}
 	x.out.Position = max(x.out.VEnd, end.VStart)
@@ -353,7 +354,7 @@ func (x *localCopy) append(ctx context.Context, c chunk, gen int16, rec *protoco
 
 // readStable is one READ_COMMITTED read of a destination partition.
 func readStable(ctx context.Context, c *kconn.Conn, l leader, topic string, p int32, from int64) ([]byte, []kmsg.FetchResponseTopicPartitionAbortedTransaction, error) {
-	a, err := fetchOnce(ctx, c, l, topic, p, from, 1<<20, 1)
+	a, err := conns.FetchOnce(ctx, c, l.of(topic, p), from, 1<<20, 1)
 	if err != nil {
 		return nil, nil, err
 	}

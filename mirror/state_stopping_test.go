@@ -4,14 +4,18 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -421,4 +425,44 @@ func unknownTransitionLanded(t *testing.T, fails int) {
 	a.write(1)
 	b.meta()
 	b.shows("0(0) 1(0)")
+}
+
+// A stop of many partitions asks for their ends together.
+func TestStopAsksTogether(t *testing.T) {
+	const n = 40
+	r := newRig(t, n)
+	for p := range int32(n) {
+		r.write(p, rawBatch{n: 1})
+	}
+	var stopping atomic.Bool
+	var requests atomic.Int32
+	first, release := make(chan struct{}), make(chan struct{})
+	r.dst.onList = func(q *kmsg.ListOffsetsRequest) error {
+		if stopping.Load() && q.Topics[0].Partitions[0].Timestamp == conns.Earliest && requests.Add(1) == 1 {
+			close(first)
+			<-release
+		}
+		return nil
+	}
+	r.start()
+	for p := range int32(n) {
+		r.reached(p, 1)
+	}
+	stopping.Store(true)
+	r.store.mu.Lock()
+	for k, old := range r.store.parts {
+		x := *old
+		x.Command = &ledger.Command{Mirror: "m", Topic: k.topic, Partition: k.partition, Desired: epoch.StateStopped, Seq: 1}
+		r.store.parts[k] = &x
+	}
+	r.store.mu.Unlock()
+	r.eng.Poke()
+	addr := r.dst.ln.Addr().String()
+	<-first
+	eventually(t, "all wait", func() bool { return r.eng.ends.dst.Waiting(addr, conns.Earliest) == n-1 || requests.Load() > 1 })
+	close(release)
+	for p := range int32(n) {
+		eventually(t, "STOPPED", func() bool { return r.store.Partition("t", p).Record.State == epoch.StateStopped })
+	}
+	require.Less(t, requests.Load(), int32(n), "2, if the first was not given up")
 }

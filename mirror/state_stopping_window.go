@@ -33,7 +33,7 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.R
 	}
 	// The span can't open behind a local transaction (H9), and each further try
 	// would append the window again.
-	stable, err := p.eng.ends.dst.stable(ctx, dst.addr, partKey{p.topic, p.partition}, dst.epoch)
+	stable, err := p.eng.ends.dst.Stable(ctx, dst.addr, p.topic, p.partition, dst.epoch)
 	if err != nil {
 		return err
 	}
@@ -221,7 +221,7 @@ func (x *windowCopy) flush(ctx context.Context) error {
 	}
 	p := x.p
 	var base int64
-	err = p.eng.dst.with(ctx, x.dst.addr, func(conn *kconn.Conn) (err error) {
+	err = p.eng.dst.With(ctx, x.dst.addr, func(conn *kconn.Conn) (err error) {
 		base, err = produceOne(ctx, conn, x.dst, p.topic, p.partition, raw, p.eng.Tuning.ProduceTimeout)
 		return err
 	})

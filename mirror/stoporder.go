@@ -39,7 +39,7 @@ func (m *Manager) followOrders(ctx context.Context) {
 				})
 			}
 			switch {
-			case !m.owned.has(o.Home):
+			case !m.owned.Has(o.Home):
 			case !a.Done:
 				jobs.start(n, func() { m.answerOrder(ctx, n.ID, o, a) })
 			case time.Since(o.At) > stopNotesLife:

@@ -37,7 +37,7 @@ func (s *source) watched() (recs []*ledger.Record) {
 	if s.deleted() {
 		return nil
 	}
-	view, mine := s.m.opts.View, s.m.owned.mine()
+	view, mine := s.m.opts.View, s.m.owned.Mine()
 	view.Each(func(e *ledger.Partition) {
 		if r := e.Record; mine[e.Home] && late.Stopped(r) && r.Mirror == s.o.Name && time.Since(r.Left.At) < s.o.WatchAfterStop {
 			recs = append(recs, r)
@@ -49,7 +49,7 @@ func (s *source) watched() (recs []*ledger.Record) {
 func (w *lateWatch) look(ctx context.Context) error {
 	s, view := w.s, w.s.m.opts.View
 	recs := s.watched()
-	if len(recs) == 0 || s.m.owned.olderInstance() {
+	if len(recs) == 0 || s.m.owned.OlderInstance() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, lookWait)

@@ -384,7 +384,7 @@ func (s *source) records(ctx context.Context, t *topicSync) error {
 	pending := false
 	var first []*ledger.Record
 	for _, p := range missing {
-		if !s.m.owned.has(ledger.PartitionOf(name, p)) {
+		if !s.m.owned.Has(ledger.PartitionOf(name, p)) {
 			pending = true // this instance still writes its own
 			continue
 		}

@@ -1,8 +1,6 @@
 package mirror
 
 import (
-	"context"
-	"log/slog"
 	"slices"
 	"strconv"
 	"sync/atomic"
@@ -66,13 +64,13 @@ func TestHangingLedgerPartition(t *testing.T) {
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
 	on := hang(dst, n)
 	count := func(x *managed, want int) func() bool {
-		return func() bool { return len(x.m.owned.list()) == want }
+		return func() bool { return len(x.m.owned.List()) == want }
 	}
 	a := startManaged(t, src, dst, "t")
 	eventually(t, "the first one has the others", count(a, ledger.Partitions-1))
 	b := startManaged(t, src, dst, "t")
 	eventually(t, "shared", func() bool {
-		return len(a.m.owned.list()) > 0 && len(b.m.owned.list()) > 0 && len(a.m.owned.list())+len(b.m.owned.list()) == ledger.Partitions-1
+		return len(a.m.owned.List()) > 0 && len(b.m.owned.List()) > 0 && len(a.m.owned.List())+len(b.m.owned.List()) == ledger.Partitions-1
 	})
 	stays, goes := a, b
 	if slices.Contains(b.m.owner.Owned(), n) {
@@ -82,39 +80,12 @@ func TestHangingLedgerPartition(t *testing.T) {
 	eventually(t, "who waits for it takes the rest over", count(stays, ledger.Partitions-1))
 	c := startManaged(t, src, dst, "t")
 	eventually(t, "shared again", func() bool {
-		return len(c.m.owned.list()) > 0 && len(stays.m.owned.list())+len(c.m.owned.list()) == ledger.Partitions-1
+		return len(c.m.owned.List()) > 0 && len(stays.m.owned.List())+len(c.m.owned.List()) == ledger.Partitions-1
 	})
 	stays.end()
 	eventually(t, "handed over", count(c, ledger.Partitions-1))
 	on.Store(false)
 	eventually(t, "it too", count(c, ledger.Partitions))
-}
-
-// M20: what is being handed over is not acquired again, and what is given up is
-// over before its end is told.
-func TestTakesAndHandOver(t *testing.T) {
-	handing := map[int32]bool{2: true}
-	var asked atomic.Int32
-	x := &takes{
-		take: func(ctx context.Context, _ int32) error {
-			asked.Add(1)
-			<-ctx.Done()
-			return ctx.Err()
-		},
-		mayTake: func(n int32) bool { return !handing[n] },
-		log:     slog.New(slog.DiscardHandler), ended: make(wakeChan, 1), now: map[int32]*taking{},
-	}
-	defer x.close()
-	for range 2 { // the second time they are at it
-		for n := range int32(3) {
-			x.begin(t.Context(), n)
-		}
-	}
-	require.Equal(t, 2, x.running())
-	eventually(t, "both", func() bool { return asked.Load() == 2 })
-	x.end(func(n int32) bool { return n == 1 })
-	require.Equal(t, 1, x.running())
-	require.Empty(t, x.ended, "nothing was acquired")
 }
 
 // M22: checkpoints of a ledger partition that hangs hold up nobody else's.
@@ -167,4 +138,26 @@ func TestHangingCheckpoints(t *testing.T) {
 	}
 	cp := a.view.Partition(topics[0], 0).Checkpoint
 	require.True(t, cp == nil || cp.Position < end)
+}
+
+// M20: an owner that sees a record in the ledger which it did not write stops,
+// and overwrites nothing.
+func TestM20ForeignRecordStopsOwner(t *testing.T) {
+	r := newRig(t, 1)
+	r.write(0, rawBatch{base: 0, n: 1})
+	r.start()
+	r.reached(0, 1)
+	n := r.store.Partition("t", 0).Record.Next()
+	l, err := n.Log.CutLive(1, 1, 0, 2)
+	require.NoError(t, err)
+	l.Bump = 500
+	n.Log = *l
+	require.NoError(t, r.store.Put(t.Context(), n))
+	r.src.with("t", 0, func(l *fakeLog) { l.append(rawBatch{base: 1, n: 1, epoch: 3}.bytes()); l.epoch = 3 })
+	r.eng.Poke() // as Manager.notice does at every change
+	eventually(t, "fenced", func() bool { return len(r.fenced) == 1 })
+	require.EqualValues(t, 2, r.store.Partition("t", 0).Log.LastGen)
+	require.EqualValues(t, 500, r.store.Partition("t", 0).Log.Bump)
+	require.Equal(t, n.StateEpoch, r.store.Partition("t", 0).Record.StateEpoch)
+	require.False(t, r.eng.Partition("t", 0).running())
 }

@@ -112,7 +112,7 @@ func (s *source) stopExcluded(ctx context.Context) error {
 	var cs []ledger.Command
 	told := ""
 	var excluded []*ledger.Partition
-	mine := s.m.owned.mine()
+	mine := s.m.owned.Mine()
 	s.m.opts.View.Each(func(e *ledger.Partition) {
 		if e.Record != nil && e.Record.Mirror == s.o.Name && mine[e.Home] && s.admin.filter.Stops(e.Topic) {
 			excluded = append(excluded, e)

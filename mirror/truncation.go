@@ -6,6 +6,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
 
 // ask is what a source said about the end of our log, to be looked into when
@@ -50,7 +51,7 @@ func (p *running) askSource(ctx context.Context) error {
 		x.Ask()
 	}
 	var step epoch.TruncStep
-	err := p.eng.src.with(ctx, src.addr, func(c *kconn.Conn) (err error) {
+	err := p.eng.src.With(ctx, src.addr, func(c *kconn.Conn) (err error) {
 		step, err = p.truncation(ctx, c, x, src)
 		if err == nil && a.kind == askEpoch {
 			err = p.checkWindowEnd(ctx, c, src)
@@ -69,23 +70,23 @@ func (p *running) truncation(ctx context.Context, c *kconn.Conn, x *epoch.Trunca
 		step := x.Next()
 		switch step.Do {
 		case epoch.TruncAskEnd:
-			e, end, err := endOfEpoch(ctx, c, p.topic, p.partition, src.epoch, step.Epoch)
+			e, end, err := conns.EndOfEpoch(ctx, c, p.topic, p.partition, src.epoch, step.Epoch)
 			if err != nil {
 				return step, err
 			}
 			x.Diverging(e, end)
 		case epoch.TruncAskLSO:
-			lso, err := stableOffset(ctx, c, p.topic, p.partition, src.epoch)
+			lso, err := conns.StableOffset(ctx, c, p.topic, p.partition, src.epoch)
 			if err != nil {
 				return step, err
 			}
 			x.Stable(lso)
 		case epoch.TruncAskEnds:
-			start, err := listOffset(ctx, c, p.topic, p.partition, src.epoch, tsEarliest)
+			start, err := conns.ListOffset(ctx, c, p.topic, p.partition, src.epoch, conns.Earliest)
 			if err != nil {
 				return step, err
 			}
-			end, err := listOffset(ctx, c, p.topic, p.partition, src.epoch, tsLatest)
+			end, err := conns.ListOffset(ctx, c, p.topic, p.partition, src.epoch, conns.Latest)
 			if err != nil {
 				return step, err
 			}
@@ -144,8 +145,8 @@ func (p *running) truncated(step epoch.TruncStep) error {
 // restartAtSource begins anew at the source's log start.
 func (p *running) restartAtSource(ctx context.Context, a *ask, r regen) error {
 	src, _ := p.leaders()
-	return p.eng.src.with(ctx, src.addr, func(c *kconn.Conn) error {
-		start, err := listOffset(ctx, c, p.topic, p.partition, src.epoch, tsEarliest)
+	return p.eng.src.With(ctx, src.addr, func(c *kconn.Conn) error {
+		start, err := conns.ListOffset(ctx, c, p.topic, p.partition, src.epoch, conns.Earliest)
 		if err != nil {
 			return err
 		}

@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -178,7 +179,7 @@ func (p *running) checkWindowEnd(ctx context.Context, c *kconn.Conn, src leader)
 	}
 	last, end := w.Epoch(), w.End()
 	p.mu.Unlock()
-	known, reaches, err := endOfEpoch(ctx, c, p.topic, p.partition, src.epoch, last)
+	known, reaches, err := conns.EndOfEpoch(ctx, c, p.topic, p.partition, src.epoch, last)
 	if err == nil && (known != last || reaches < end) {
 		p.mu.Lock()
 		p.setWindow(nil)

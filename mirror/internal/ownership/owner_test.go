@@ -1,11 +1,9 @@
-package mirror
+package ownership
 
 import (
 	"cmp"
 	"context"
-	"errors"
 	"log/slog"
-	"net"
 	"os"
 	"slices"
 	"strings"
@@ -21,7 +19,10 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/leaktest"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/valvetest"
 )
+
+func TestMain(m *testing.M) { leaktest.Main(m) }
 
 // ownerCluster is kfake, or what LOCKSTEP_TEST_BOOTSTRAP names.
 func ownerCluster(t *testing.T) []string {
@@ -54,13 +55,13 @@ type ownerRun struct {
 
 	mu       sync.Mutex
 	released []int32
-	valve    ownerValve
+	valve    valvetest.Valve
 }
 
 func startOwner(t *testing.T, seed []string, group string, o OwnerOptions) *ownerRun {
 	t.Helper()
 	r := &ownerRun{}
-	o.Client = []kgo.Opt{kgo.SeedBrokers(seed...), kgo.Dialer(r.valve.dial)}
+	o.Client = []kgo.Opt{kgo.SeedBrokers(seed...), kgo.Dialer(r.valve.Dial)}
 	o.Logger = slog.New(slog.DiscardHandler)
 	o.SessionTimeout = cmp.Or(o.SessionTimeout, ownerSession)
 	o.group = group
@@ -109,38 +110,6 @@ func (r *ownerRun) until(t *testing.T, ok func(owned []int32) bool) {
 
 func count(n int) func([]int32) bool { return func(o []int32) bool { return len(o) == n } }
 
-type ownerValve struct {
-	mu    sync.Mutex
-	shut  bool
-	conns []net.Conn
-}
-
-func (d *ownerValve) dial(ctx context.Context, network, host string) (net.Conn, error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.shut {
-		return nil, errors.New("valve is shut")
-	}
-	var nd net.Dialer
-	c, err := nd.DialContext(ctx, network, host)
-	if err == nil {
-		d.conns = append(d.conns, c)
-	}
-	return c, err
-}
-
-func (d *ownerValve) set(shut bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.shut = shut
-	if shut {
-		for _, c := range d.conns {
-			_ = c.Close()
-		}
-		d.conns = nil
-	}
-}
-
 // Two instances share the partitions; what moves is released first, by the one
 // that has it, before the other gets it.
 func TestOwnersShare(t *testing.T) {
@@ -185,7 +154,7 @@ func TestOwnerCutOff(t *testing.T) {
 	b.until(t, count(ledger.Partitions/2))
 	a.until(t, count(ledger.Partitions/2))
 	before := len(a.given())
-	a.valve.set(true)
+	a.valve.Set(true)
 	gone := make(chan time.Time, 1)
 	go func() {
 		for ch := a.Changes(); len(a.Owned()) > 0; ch = a.Changes() {
@@ -198,7 +167,7 @@ func TestOwnerCutOff(t *testing.T) {
 	require.True(t, (<-gone).Before(taken), "the old owner stopped before the new one began")
 	require.False(t, a.Healthy())
 	require.Len(t, a.given(), before)
-	a.valve.set(false)
+	a.valve.Set(false)
 	a.until(t, count(ledger.Partitions/2))
 	b.until(t, count(ledger.Partitions/2))
 }
@@ -279,7 +248,7 @@ func TestOwnerEndsWithoutCluster(t *testing.T) {
 	seed := ownerCluster(t)
 	a := startOwner(t, seed, "gone", OwnerOptions{})
 	a.until(t, count(ledger.Partitions))
-	a.valve.set(true)
+	a.valve.Set(true)
 	begun := time.Now()
 	require.NoError(t, a.stop())
 	t.Logf("ended after %v", time.Since(begun))

@@ -1,4 +1,4 @@
-package mirror
+package ownership
 
 import (
 	"context"
@@ -10,12 +10,12 @@ import (
 // takes are the ledger partitions that are being acquired, each on a goroutine of
 // its own: brokers that hang hold up one, and not the others or what the group
 // says meanwhile.
-type takes struct {
+type Takes struct {
 	take func(ctx context.Context, n int32) error
 	// mayTake: it is not being handed over to another instance.
-	mayTake func(n int32) bool
-	log     *slog.Logger
-	ended   wakeChan // one was acquired
+	mayTake  func(n int32) bool
+	log      *slog.Logger
+	Acquired chan struct{} // one was acquired
 
 	wg  sync.WaitGroup
 	mu  sync.Mutex
@@ -27,15 +27,16 @@ type taking struct {
 	over   chan struct{} // closed when nothing is sent any more
 }
 
-func newTakes(o *owned, mayTake func(n int32) bool, log *slog.Logger) *takes {
-	return &takes{take: o.take, mayTake: mayTake, log: log, ended: make(wakeChan, 1), now: map[int32]*taking{}}
+// NewTakes acquires ledger partitions for o, but only those that mayTake allows.
+func NewTakes(o *Store, mayTake func(n int32) bool, log *slog.Logger) *Takes {
+	return &Takes{take: o.Take, mayTake: mayTake, log: log, Acquired: make(chan struct{}, 1), now: map[int32]*taking{}}
 }
 
 // takeAgain is the pause between tries.
 const takeAgain = time.Second
 
 // begin acquires n, however long that takes, unless it is at it.
-func (t *takes) begin(ctx context.Context, n int32) {
+func (t *Takes) Begin(ctx context.Context, n int32) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.now[n] != nil || !t.mayTake(n) {
@@ -52,21 +53,27 @@ func (t *takes) begin(ctx context.Context, n int32) {
 				break
 			}
 			t.log.Warn("ledger partition not acquired yet", "ledger_partition", n, "err", err)
-			pause(ctx, takeAgain)
+			select {
+			case <-time.After(takeAgain):
+			case <-ctx.Done():
+			}
 		}
 		t.mu.Lock()
 		delete(t.now, n)
 		t.mu.Unlock()
 		close(x.over)
 		if ctx.Err() == nil {
-			t.ended.wake()
+			select {
+			case t.Acquired <- struct{}{}:
+			default:
+			}
 		}
 	})
 }
 
 // end gives up those that gone names, and returns when they are: who acquires late
 // fences whose it is by then.
-func (t *takes) end(gone func(n int32) bool) {
+func (t *Takes) End(gone func(n int32) bool) {
 	t.mu.Lock()
 	var all []*taking
 	for n, x := range t.now {
@@ -82,14 +89,14 @@ func (t *takes) end(gone func(n int32) bool) {
 }
 
 // running is how many are being acquired.
-func (t *takes) running() int {
+func (t *Takes) Running() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return len(t.now)
 }
 
 // close gives up all.
-func (t *takes) close() {
-	t.end(func(int32) bool { return true })
+func (t *Takes) Close() {
+	t.End(func(int32) bool { return true })
 	t.wg.Wait()
 }

@@ -1,4 +1,4 @@
-package mirror
+package conns
 
 import (
 	"context"
@@ -13,22 +13,22 @@ import (
 
 // Special timestamps of ListOffsets.
 const (
-	tsLatest   = -1
-	tsEarliest = -2
+	Latest   = -1
+	Earliest = -2
 )
 
 // listOffset asks a partition's leader, at leader epoch cur (-1: no check), for
 // an end of its log, READ_UNCOMMITTED: -2 earliest, -1 latest (the high
 // watermark).
-func listOffset(ctx context.Context, c *kconn.Conn, topic string, p, cur int32, ts int64) (int64, error) {
+func ListOffset(ctx context.Context, c *kconn.Conn, topic string, p, cur int32, ts int64) (int64, error) {
 	return listOffsetAs(ctx, c, topic, p, cur, ts, 0)
 }
 
 // stableOffset asks for the last stable offset, at or below the high
 // watermark. A new leader answers only when its high watermark has reached its
 // epoch's start (KIP-207), so nothing that was decided before is open in it.
-func stableOffset(ctx context.Context, c *kconn.Conn, topic string, p, cur int32) (int64, error) {
-	return listOffsetAs(ctx, c, topic, p, cur, tsLatest, 1)
+func StableOffset(ctx context.Context, c *kconn.Conn, topic string, p, cur int32) (int64, error) {
+	return listOffsetAs(ctx, c, topic, p, cur, Latest, 1)
 }
 
 func listOffsetAs(ctx context.Context, c *kconn.Conn, topic string, p, cur int32, ts int64, isolation int8) (int64, error) {
@@ -60,7 +60,7 @@ func listOffsetAs(ctx context.Context, c *kconn.Conn, topic string, p, cur int32
 }
 
 // endOfEpoch asks OffsetForLeaderEpoch.
-func endOfEpoch(ctx context.Context, c *kconn.Conn, topic string, p, cur, epoch int32) (int32, int64, error) {
+func EndOfEpoch(ctx context.Context, c *kconn.Conn, topic string, p, cur, epoch int32) (int32, int64, error) {
 	v, err := c.Version(int16(kmsg.OffsetForLeaderEpoch), 2, 4)
 	if err != nil {
 		return 0, 0, err
@@ -88,10 +88,18 @@ func endOfEpoch(ctx context.Context, c *kconn.Conn, topic string, p, cur, epoch 
 	return 0, 0, fmt.Errorf("%w: OffsetForLeaderEpoch answer without the partition", kconn.ErrNonsense)
 }
 
+// Target names a partition and the leader epoch that its broker must have.
+type Target struct {
+	Topic     string
+	TopicID   [16]byte // zero if the cluster has no topic ids
+	Partition int32
+	Epoch     int32
+}
+
 // fetchOnce is one Fetch of one destination partition.
-func fetchOnce(ctx context.Context, c *kconn.Conn, l leader, topic string, p int32, from int64, most int32, isolation int8) (*kmsg.FetchResponseTopicPartition, error) {
+func FetchOnce(ctx context.Context, c *kconn.Conn, t Target, from int64, most int32, isolation int8) (*kmsg.FetchResponseTopicPartition, error) {
 	hi := protocol.MaxVersion(protocol.KeyFetch)
-	if l.id.IsZero() {
+	if t.TopicID == [16]byte{} {
 		hi = 12
 	}
 	v, err := c.Version(int16(kmsg.Fetch), 4, hi)
@@ -99,9 +107,9 @@ func fetchOnce(ctx context.Context, c *kconn.Conn, l leader, topic string, p int
 		return nil, err
 	}
 	rp := kmsg.NewFetchRequestTopicPartition()
-	rp.Partition, rp.CurrentLeaderEpoch, rp.FetchOffset, rp.PartitionMaxBytes = p, l.epoch, from, most
+	rp.Partition, rp.CurrentLeaderEpoch, rp.FetchOffset, rp.PartitionMaxBytes = t.Partition, t.Epoch, from, most
 	rt := kmsg.NewFetchRequestTopic()
-	rt.Topic, rt.TopicID, rt.Partitions = topic, l.id, append(rt.Partitions, rp)
+	rt.Topic, rt.TopicID, rt.Partitions = t.Topic, t.TopicID, append(rt.Partitions, rp)
 	req := kmsg.NewPtrFetchRequest()
 	req.Version, req.ReplicaID, req.MinBytes, req.MaxBytes, req.IsolationLevel = v, -1, 1, most, isolation
 	req.SessionID, req.SessionEpoch = 0, -1
@@ -113,13 +121,13 @@ func fetchOnce(ctx context.Context, c *kconn.Conn, l leader, topic string, p int
 // high watermark, READ_UNCOMMITTED, in order, whole ones, the first of which
 // may begin below from; it ends early where the broker has no more. f stops it
 // with an error.
-func readBatches(ctx context.Context, c *kconn.Conn, l leader, topic string, p int32, from, to int64, f func(protocol.Batch) error) error {
+func ReadBatches(ctx context.Context, c *kconn.Conn, t Target, from, to int64, f func(protocol.Batch) error) error {
 	for from < to {
 		most := int32(1 << 20)
 		if to-from == 1 {
 			most = 1 // the one batch that holds it
 		}
-		a, err := fetchOnce(ctx, c, l, topic, p, from, most, 0)
+		a, err := FetchOnce(ctx, c, t, from, most, 0)
 		if err != nil {
 			return err
 		}
@@ -149,7 +157,7 @@ func readBatches(ctx context.Context, c *kconn.Conn, l leader, topic string, p i
 }
 
 // deleteRecords moves the start of a partition's log up to an offset.
-func deleteRecords(ctx context.Context, c *kconn.Conn, topic string, p int32, below int64) error {
+func DeleteRecords(ctx context.Context, c *kconn.Conn, topic string, p int32, below int64) error {
 	v, err := c.Version(int16(kmsg.DeleteRecords), 0, 2)
 	if err != nil {
 		return err

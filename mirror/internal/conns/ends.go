@@ -1,4 +1,4 @@
-package mirror
+package conns
 
 import (
 	"context"
@@ -18,11 +18,16 @@ import (
 // partitions costs a few requests, not some for each of them.
 
 // endLooks are the questions that wait, by what they have in common.
-type endLooks struct {
-	pool *connPool
+type Ends struct {
+	pool *Pool
 
 	mu    sync.Mutex
 	lines map[endKind]*endLine
+}
+
+type partKey struct {
+	topic     string
+	partition int32
 }
 
 type endKind struct {
@@ -61,23 +66,24 @@ const maxLooks = 1000
 // errAskAlone: the request for many failed, which says nothing about one.
 var errAskAlone = errors.New("the question for many partitions at once failed")
 
-func newEndLooks(pool *connPool) *endLooks {
-	return &endLooks{pool: pool, lines: map[endKind]*endLine{}}
+// NewEnds returns an Ends that sends its requests through pool.
+func NewEnds(pool *Pool) *Ends {
+	return &Ends{pool: pool, lines: map[endKind]*endLine{}}
 }
 
 // look is listOffset for a caller that holds no connection of the pool.
-func (e *endLooks) look(ctx context.Context, addr string, k partKey, epoch int32, ts int64) (int64, error) {
-	return e.ask(ctx, endKind{addr, ts, false}, k, epoch)
+func (e *Ends) Look(ctx context.Context, addr, topic string, partition, epoch int32, ts int64) (int64, error) {
+	return e.ask(ctx, endKind{addr, ts, false}, partKey{topic, partition}, epoch)
 }
 
 // stable asks for the last stable offset, at or below the high watermark. A new
 // leader answers only when its high watermark has reached its epoch's start
 // (KIP-207), so nothing that was decided before is open in it.
-func (e *endLooks) stable(ctx context.Context, addr string, k partKey, epoch int32) (int64, error) {
-	return e.ask(ctx, endKind{addr, tsLatest, true}, k, epoch)
+func (e *Ends) Stable(ctx context.Context, addr, topic string, partition, epoch int32) (int64, error) {
+	return e.ask(ctx, endKind{addr, Latest, true}, partKey{topic, partition}, epoch)
 }
 
-func (e *endLooks) ask(ctx context.Context, kind endKind, k partKey, epoch int32) (int64, error) {
+func (e *Ends) ask(ctx context.Context, kind endKind, k partKey, epoch int32) (int64, error) {
 	x := &endLook{k: k, epoch: epoch, turn: make(chan struct{}), done: make(chan struct{})}
 	if !e.queue(kind, x) {
 		select {
@@ -93,7 +99,7 @@ func (e *endLooks) ask(ctx context.Context, kind endKind, k partKey, epoch int32
 	}
 	list := e.take(kind)
 	// Not in the line of those who lend a connection: everybody waits for this one.
-	err := e.pool.long(ctx, kind.addr, func(c *kconn.Conn) error { return askEnds(ctx, c, kind, list) })
+	err := e.pool.Long(ctx, kind.addr, func(c *kconn.Conn) error { return askEnds(ctx, c, kind, list) })
 	e.next(kind)
 	for _, y := range list {
 		if err != nil {
@@ -109,11 +115,11 @@ func (e *endLooks) ask(ctx context.Context, kind endKind, k partKey, epoch int32
 
 // result is what was found out; what could not be found out together is asked
 // alone.
-func (x *endLook) result(ctx context.Context, pool *connPool, kind endKind) (off int64, err error) {
+func (x *endLook) result(ctx context.Context, pool *Pool, kind endKind) (off int64, err error) {
 	if !errors.Is(x.err, errAskAlone) {
 		return x.off, x.err
 	}
-	err = pool.with(ctx, kind.addr, func(c *kconn.Conn) error {
+	err = pool.With(ctx, kind.addr, func(c *kconn.Conn) error {
 		off, err = listOffsetAs(ctx, c, x.k.topic, x.k.partition, x.epoch, kind.ts, kind.isolation())
 		return err
 	})
@@ -121,7 +127,7 @@ func (x *endLook) result(ctx context.Context, pool *connPool, kind endKind) (off
 }
 
 // queue adds x to its line. It says whether x has to ask at once.
-func (e *endLooks) queue(kind endKind, x *endLook) (first bool) {
+func (e *Ends) queue(kind endKind, x *endLook) (first bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	l := e.lines[kind]
@@ -135,7 +141,7 @@ func (e *endLooks) queue(kind endKind, x *endLook) (first bool) {
 }
 
 // take is what goes in the next request: each partition once.
-func (e *endLooks) take(kind endKind) (list []*endLook) {
+func (e *Ends) take(kind endKind) (list []*endLook) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	l := e.lines[kind]
@@ -154,7 +160,7 @@ func (e *endLooks) take(kind endKind) (list []*endLook) {
 }
 
 // next gives the line to the first that waits.
-func (e *endLooks) next(kind endKind) {
+func (e *Ends) next(kind endKind) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	l := e.lines[kind]
@@ -166,7 +172,7 @@ func (e *endLooks) next(kind endKind) {
 }
 
 // leave takes x out of its line; false: it was its turn to ask.
-func (e *endLooks) leave(kind endKind, x *endLook) bool {
+func (e *Ends) leave(kind endKind, x *endLook) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	l := e.lines[kind]
@@ -226,4 +232,42 @@ func askEnds(ctx context.Context, c *kconn.Conn, kind endKind, list []*endLook) 
 		}
 	}
 	return nil
+}
+
+// Waiting returns how many calls of Look wait for the next request to addr.
+func (e *Ends) Waiting(addr string, ts int64) int { return e.waitingLooks(endKind{addr: addr, ts: ts}) }
+
+func (e *Ends) waitingLooks(kind endKind) int {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if l := e.lines[kind]; l != nil {
+		return len(l.waiting)
+	}
+	return 0
+}
+
+// End is a partition's high watermark, or the reason why it is not known.
+type End struct {
+	Offset int64
+	Err    error
+}
+
+// HighWatermarks asks the broker at addr about partitions that it leads, and
+// returns one End for each. Unlike [Ends], it shares no request with other callers.
+func (p *Pool) HighWatermarks(ctx context.Context, addr string, parts []Target) []End {
+	ends := make([]End, 0, len(parts))
+	for some := range slices.Chunk(parts, maxLooks) {
+		list := make([]*endLook, len(some))
+		for i, t := range some {
+			list[i] = &endLook{k: partKey{t.Topic, t.Partition}, epoch: t.Epoch}
+		}
+		err := p.Long(ctx, addr, func(c *kconn.Conn) error { return askEnds(ctx, c, endKind{ts: Latest}, list) })
+		for _, x := range list {
+			if err != nil {
+				x.err = err
+			}
+			ends = append(ends, End{x.off, x.err})
+		}
+	}
+	return ends
 }

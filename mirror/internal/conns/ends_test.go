@@ -1,7 +1,8 @@
-package mirror
+package conns
 
 import (
 	"context"
+	"errors"
 	"math/rand/v2"
 	"sync"
 	"sync/atomic"
@@ -10,29 +11,54 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
-	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/leaktest"
 )
 
-// looks is a broker with n partitions, of which partition p ends at p, and is
-// stable up to half of that, and the questions about them.
-func looks(t *testing.T, n int32, onList func(*kmsg.ListOffsetsRequest) error) (*endLooks, string) {
-	b := newFakeBroker(t)
-	b.onList = onList
-	for p := range n {
-		b.with("t", p, func(l *fakeLog) {
-			if p > 0 {
-				l.append(rawBatch{n: int(p)}.bytes())
+func TestMain(m *testing.M) { leaktest.Main(m) }
+
+// looks starts a broker with n partitions at leader epoch 0. Partition p ends at
+// p and is stable up to half of that. An error of onList closes the connection.
+func looks(t *testing.T, n int32, onList func(*kmsg.ListOffsetsRequest) error) (*Ends, string) {
+	c, err := kfake.NewCluster(kfake.NumBrokers(1))
+	require.NoError(t, err)
+	t.Cleanup(c.Close)
+	c.ControlKey(int16(kmsg.ListOffsets), func(req kmsg.Request) (kmsg.Response, error, bool) {
+		c.KeepControl()
+		r := req.(*kmsg.ListOffsetsRequest)
+		if onList != nil {
+			if err := onList(r); err != nil {
+				return nil, err, true
 			}
-			l.lso = int64(p) / 2
-		})
-	}
-	pool := newConnPool((&kconn.Dialer{RequestTimeout: time.Minute}).Init())
-	t.Cleanup(pool.close)
-	return newEndLooks(pool), b.ln.Addr().String()
+		}
+		resp := r.ResponseKind().(*kmsg.ListOffsetsResponse)
+		for _, topic := range r.Topics {
+			rt := kmsg.ListOffsetsResponseTopic{Topic: topic.Topic}
+			for _, p := range topic.Partitions {
+				a := kmsg.ListOffsetsResponseTopicPartition{Partition: p.Partition}
+				switch {
+				case topic.Topic != "t" || p.Partition >= n:
+					a.ErrorCode = kerr.UnknownTopicOrPartition.Code
+				case p.CurrentLeaderEpoch > 0:
+					a.ErrorCode = kerr.UnknownLeaderEpoch.Code
+				case p.Timestamp == Earliest:
+				case r.IsolationLevel == 1:
+					a.Offset = int64(p.Partition) / 2
+				default:
+					a.Offset = int64(p.Partition)
+				}
+				rt.Partitions = append(rt.Partitions, a)
+			}
+			resp.Topics = append(resp.Topics, rt)
+		}
+		return resp, nil, true
+	})
+	pool := NewPool((&kconn.Dialer{RequestTimeout: time.Minute}).Init())
+	t.Cleanup(pool.Close)
+	return NewEnds(pool), c.ListenAddrs()[0]
 }
 
 // asks is how many partitions a request asks for.
@@ -41,16 +67,6 @@ func asks(r *kmsg.ListOffsetsRequest) (n int) {
 		n += len(r.Topics[i].Partitions)
 	}
 	return n
-}
-
-// waitingLooks is how many wait in a line that asks.
-func (e *endLooks) waitingLooks(kind endKind) int {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if l := e.lines[kind]; l != nil {
-		return len(l.waiting)
-	}
-	return 0
 }
 
 // What comes while a request is on its way goes in the next one, and each has
@@ -68,7 +84,7 @@ func TestEndsAreAskedTogether(t *testing.T) {
 				}
 				return nil
 			})
-			kind := endKind{addr: addr, ts: tsLatest, stable: stable}
+			kind := endKind{addr: addr, ts: Latest, stable: stable}
 			var wg sync.WaitGroup
 			ask := func(p, epoch int32) {
 				off, err := e.ask(t.Context(), kind, partKey{"t", p}, epoch)
@@ -88,7 +104,7 @@ func TestEndsAreAskedTogether(t *testing.T) {
 			for p := range int32(n) {
 				wg.Go(func() { ask(p, p%7&^1) }) // some under an epoch that the broker doesn't know
 			}
-			eventually(t, "all wait", func() bool { return e.waitingLooks(kind) == n })
+			require.Eventually(t, func() bool { return e.waitingLooks(kind) == n }, time.Minute, 2*time.Millisecond, "all wait")
 			close(release)
 			wg.Wait()
 			require.Equal(t, int32(2), requests.Load())
@@ -102,59 +118,19 @@ func TestEndsAreAskedTogether(t *testing.T) {
 	}
 }
 
-// A stop of many partitions asks for their ends together.
-func TestStopAsksTogether(t *testing.T) {
-	const n = 40
-	r := newRig(t, n)
-	for p := range int32(n) {
-		r.write(p, rawBatch{n: 1})
-	}
-	var stopping atomic.Bool
-	var requests atomic.Int32
-	first, release := make(chan struct{}), make(chan struct{})
-	r.dst.onList = func(q *kmsg.ListOffsetsRequest) error {
-		if stopping.Load() && q.Topics[0].Partitions[0].Timestamp == tsEarliest && requests.Add(1) == 1 {
-			close(first)
-			<-release
-		}
-		return nil
-	}
-	r.start()
-	for p := range int32(n) {
-		r.reached(p, 1)
-	}
-	stopping.Store(true)
-	r.store.mu.Lock()
-	for k, old := range r.store.parts {
-		x := *old
-		x.Command = &ledger.Command{Mirror: "m", Topic: k.topic, Partition: k.partition, Desired: epoch.StateStopped, Seq: 1}
-		r.store.parts[k] = &x
-	}
-	r.store.mu.Unlock()
-	r.eng.Poke()
-	kind := endKind{addr: r.dst.ln.Addr().String(), ts: tsEarliest}
-	<-first
-	eventually(t, "all wait", func() bool { return r.eng.ends.dst.waitingLooks(kind) == n-1 || requests.Load() > 1 })
-	close(release)
-	for p := range int32(n) {
-		eventually(t, "STOPPED", func() bool { return r.store.Partition("t", p).Record.State == epoch.StateStopped })
-	}
-	require.Less(t, requests.Load(), int32(n), "2, if the first was not given up")
-}
-
 // A request for many that breaks the connection says nothing about one: each is
 // asked alone.
 func TestEndsAreAskedAloneAfterAnError(t *testing.T) {
 	e, addr := looks(t, 40, func(r *kmsg.ListOffsetsRequest) error {
 		if asks(r) > 1 {
-			return errHangUp
+			return errors.New("hang up")
 		}
 		return nil
 	})
 	var wg sync.WaitGroup
 	for p := range int32(40) {
 		wg.Go(func() {
-			off, err := e.look(t.Context(), addr, partKey{"t", p}, 0, tsLatest)
+			off, err := e.Look(t.Context(), addr, "t", p, 0, Latest)
 			require.NoError(t, err)
 			require.Equal(t, int64(p), off)
 		})
@@ -171,7 +147,7 @@ func TestEndsDontWaitForConnections(t *testing.T) {
 		require.NoError(t, err)
 		defer done()
 	}
-	off, err := e.look(t.Context(), addr, partKey{"t", 1}, 0, tsLatest)
+	off, err := e.Look(t.Context(), addr, "t", 1, 0, Latest)
 	require.NoError(t, err)
 	require.Equal(t, int64(1), off)
 }
@@ -192,7 +168,7 @@ func TestEndsCallersGiveUp(t *testing.T) {
 			if !patient {
 				time.AfterFunc(time.Duration(rand.IntN(3000))*time.Microsecond, cancel)
 			}
-			off, err := e.look(ctx, addr, partKey{"t", p}, 0, tsLatest)
+			off, err := e.Look(ctx, addr, "t", p, 0, Latest)
 			if err == nil {
 				require.Equal(t, int64(p), off)
 				return
@@ -208,22 +184,22 @@ func TestEndsCallersGiveUp(t *testing.T) {
 // A caller that gives up in the moment its turn comes passes it on.
 func TestEndsTurnIsPassedOn(t *testing.T) {
 	e, addr := looks(t, 3, nil)
-	kind := endKind{addr: addr, ts: tsLatest}
+	kind := endKind{addr: addr, ts: Latest}
 	for range 20 {
 		require.True(t, e.queue(kind, &endLook{k: partKey{"t", 0}}))
 		require.Len(t, e.take(kind), 1) // its request is on its way
 		gone, leave := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() { _, _ = e.ask(gone, kind, partKey{"t", 1}, 0) })
-		eventually(t, "one waits", func() bool { return e.waitingLooks(kind) == 1 })
+		require.Eventually(t, func() bool { return e.waitingLooks(kind) == 1 }, time.Minute, 2*time.Millisecond, "one waits")
 		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			off, err := e.ask(ctx, kind, partKey{"t", 2}, 0)
 			require.NoError(t, err)
 			require.Equal(t, int64(2), off)
 		})
-		eventually(t, "two wait", func() bool { return e.waitingLooks(kind) == 2 })
+		require.Eventually(t, func() bool { return e.waitingLooks(kind) == 2 }, time.Minute, 2*time.Millisecond, "two wait")
 		leave()
 		e.mu.Lock()
 		if l := e.lines[kind]; l.waiting[0].k.partition == 1 { // it has not left yet
@@ -236,19 +212,4 @@ func TestEndsTurnIsPassedOn(t *testing.T) {
 		wg.Wait()
 		require.Empty(t, e.lines)
 	}
-}
-
-// An empty topic's first start is two writes less than any other: nobody has
-// shown anything of it, so nobody has to take in a cut first.
-func TestFirstStartWaitsForNobodyTwice(t *testing.T) {
-	r := newRig(t, 1)
-	r.write(0, rawBatch{base: 0, n: 3})
-	r.start()
-	r.reached(0, 3)
-	r.same(0)
-	states := []ledger.State{}
-	for _, rec := range r.store.written() {
-		states = append(states, rec.State)
-	}
-	require.Equal(t, []ledger.State{epoch.StateMirroring, epoch.StateMirroring}, states, "the first generation, and the epoch of the first batch")
 }

@@ -1,4 +1,4 @@
-package mirror
+package conns
 
 import (
 	"context"
@@ -16,7 +16,7 @@ const lookupConns = 16
 // connPool lends connections for look-ups and re-reads by partitions'
 // goroutines, apart from those of fetchers and writers. A broker that can't be
 // reached is not dialled again for a moment, whoever asks.
-type connPool struct {
+type Pool struct {
 	d *kconn.Dialer
 
 	mu     sync.Mutex
@@ -40,12 +40,13 @@ type downUntil struct {
 // downFor is how long a failed dial counts.
 const downFor = 200 * time.Millisecond
 
-func newConnPool(d *kconn.Dialer) *connPool {
-	return &connPool{d: d, lent: map[string]chan struct{}{}, idle: map[string][]*kconn.Conn{}, down: map[string]downUntil{}, spare: map[string]spareConn{}}
+// NewPool returns an empty pool that connects through d.
+func NewPool(d *kconn.Dialer) *Pool {
+	return &Pool{d: d, lent: map[string]chan struct{}{}, idle: map[string][]*kconn.Conn{}, down: map[string]downUntil{}, spare: map[string]spareConn{}}
 }
 
 // turn waits until a connection to addr may be lent, which done gives back.
-func (p *connPool) turn(ctx context.Context, addr string) (done func(), err error) {
+func (p *Pool) turn(ctx context.Context, addr string) (done func(), err error) {
 	p.mu.Lock()
 	lent := p.lent[addr]
 	if lent == nil {
@@ -61,7 +62,7 @@ func (p *connPool) turn(ctx context.Context, addr string) (done func(), err erro
 	}
 }
 
-func (p *connPool) get(ctx context.Context, addr string) (*kconn.Conn, error) {
+func (p *Pool) get(ctx context.Context, addr string) (*kconn.Conn, error) {
 	p.mu.Lock()
 	if l := p.idle[addr]; len(l) > 0 {
 		c := l[len(l)-1]
@@ -88,7 +89,7 @@ func (p *connPool) get(ctx context.Context, addr string) (*kconn.Conn, error) {
 
 // warm makes connections to addr ahead: one for look-ups, and one for whoever
 // fetches from it first.
-func (p *connPool) warm(ctx context.Context, addr string) {
+func (p *Pool) Warm(ctx context.Context, addr string) {
 	var both sync.WaitGroup
 	both.Go(func() {
 		if done, err := p.turn(ctx, addr); err == nil {
@@ -116,7 +117,7 @@ func (p *connPool) warm(ctx context.Context, addr string) {
 const spareFor = 30 * time.Second
 
 // takeSpare is a connection to addr made ahead, nil if there is none.
-func (p *connPool) takeSpare(addr string) *kconn.Conn {
+func (p *Pool) TakeSpare(addr string) *kconn.Conn {
 	p.mu.Lock()
 	s, ok := p.spare[addr]
 	delete(p.spare, addr)
@@ -131,7 +132,7 @@ func (p *connPool) takeSpare(addr string) *kconn.Conn {
 	return s.c
 }
 
-func (p *connPool) put(c *kconn.Conn) {
+func (p *Pool) put(c *kconn.Conn) {
 	if c == nil || c.Closed() {
 		return
 	}
@@ -146,7 +147,8 @@ func (p *connPool) put(c *kconn.Conn) {
 	}
 }
 
-func (p *connPool) close() {
+// Close closes the unused connections. A lent one is closed when it comes back.
+func (p *Pool) Close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.closed = true
@@ -165,17 +167,17 @@ func (p *connPool) close() {
 // with lends a connection to f, which is a pure look-up: one that had lain idle
 // may have been closed by the broker meanwhile, then f runs once more on another.
 // f must not lend another one of the same pool: it might wait for itself.
-func (p *connPool) with(ctx context.Context, addr string, f func(c *kconn.Conn) error) error {
+func (p *Pool) With(ctx context.Context, addr string, f func(c *kconn.Conn) error) error {
 	done, err := p.turn(ctx, addr)
 	if err != nil {
 		return err
 	}
 	defer done()
-	return p.long(ctx, addr, f)
+	return p.Long(ctx, addr, f)
 }
 
 // long is with for what takes long, so that nobody waits for it.
-func (p *connPool) long(ctx context.Context, addr string, f func(c *kconn.Conn) error) error {
+func (p *Pool) Long(ctx context.Context, addr string, f func(c *kconn.Conn) error) error {
 	for try := 0; ; try++ {
 		c, err := p.get(ctx, addr)
 		if err != nil {
@@ -188,4 +190,12 @@ func (p *connPool) long(ctx context.Context, addr string, f func(c *kconn.Conn) 
 			return err
 		}
 	}
+}
+
+// Unused returns the number of idle connections to addr and the spare one, which
+// may be nil. They all stay in the pool.
+func (p *Pool) Unused(addr string) (idle int, spare *kconn.Conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.idle[addr]), p.spare[addr].c
 }

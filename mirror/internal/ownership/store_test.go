@@ -1,4 +1,4 @@
-package mirror
+package ownership
 
 import (
 	"context"
@@ -16,7 +16,7 @@ import (
 )
 
 // twoOwners are two instances' ways to one ledger.
-func twoOwners(t *testing.T) (x, y *owned) {
+func twoOwners(t *testing.T) (x, y *Store) {
 	t.Helper()
 	c, err := kfake.NewCluster(kfake.NumBrokers(1))
 	require.NoError(t, err)
@@ -26,7 +26,7 @@ func twoOwners(t *testing.T) (x, y *owned) {
 	require.NoError(t, err)
 	defer cl.Close()
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(cl), 1))
-	mk := func() *owned {
+	mk := func() *Store {
 		v := ledger.NewView(ledger.ViewOptions{Client: opts})
 		ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
 		var wg sync.WaitGroup
@@ -35,7 +35,7 @@ func twoOwners(t *testing.T) (x, y *owned) {
 		w, err := ledger.NewWriter(ledger.WriterOptions{Client: opts, View: v})
 		require.NoError(t, err)
 		t.Cleanup(func() { w.Close(); cancel(); wg.Wait() })
-		return newOwned(v, w)
+		return NewStore(v, w)
 	}
 	return mk(), mk()
 }
@@ -59,14 +59,14 @@ func TestM20FencedOwnerStaysFenced(t *testing.T) {
 			x, y := twoOwners(t)
 			ctx := t.Context()
 			var told []int32
-			x.fenced = func(n int32) { told = append(told, n) }
+			x.Fenced = func(n int32) { told = append(told, n) }
 			n := ledger.PartitionOf("t", 0)
-			require.NoError(t, x.take(ctx, n))
+			require.NoError(t, x.Take(ctx, n))
 			rec := firstRecord(t)
 			require.NoError(t, x.Put(ctx, rec))
 			old := x.Partition("t", 0).Record
 
-			require.NoError(t, y.take(ctx, n))
+			require.NoError(t, y.Take(ctx, n))
 			yr := y.Partition("t", 0).Record.Next()
 			l, err := yr.Log.Cut(5, 5, 0, 2)
 			require.NoError(t, err)
@@ -75,7 +75,7 @@ func TestM20FencedOwnerStaysFenced(t *testing.T) {
 
 			write := map[string]func() error{
 				"checkpoint": func() error {
-					return x.checkpoint(ctx, []ledger.Checkpoint{{Topic: "t", Lineage: "l", V: 1, P: 1, Position: 1}})
+					return x.Checkpoint(ctx, []ledger.Checkpoint{{Topic: "t", Lineage: "l", V: 1, P: 1, Position: 1}})
 				},
 				"record": func() error {
 					base := old
@@ -91,7 +91,7 @@ func TestM20FencedOwnerStaysFenced(t *testing.T) {
 			// at most for the writer itself.
 			require.NoError(t, x.view.WaitFor(ctx, n, y.view.Position(n)))
 			require.ErrorIs(t, write[first](), ledger.ErrFenced)
-			require.False(t, x.has(n))
+			require.False(t, x.Has(n))
 			require.Equal(t, []int32{n}, told)
 			for range 3 {
 				require.ErrorIs(t, write["record"](), ledger.ErrFenced)
@@ -102,13 +102,13 @@ func TestM20FencedOwnerStaysFenced(t *testing.T) {
 			require.Equal(t, y.Partition("t", 0).Log.Spans, yr.Log.Spans)
 
 			// It comes back when the group says so, and what ran has stopped.
-			require.Error(t, x.take(ctx, n), "what ran here may still run")
-			lost := x.left([]int32{n})
+			require.Error(t, x.Take(ctx, n), "what ran here may still run")
+			lost := x.Left([]int32{n})
 			require.Equal(t, map[int32]bool{n: true}, lost)
-			x.forget(lost)
-			x.stopped(lost)
-			require.NoError(t, x.take(ctx, n))
-			require.Empty(t, x.left([]int32{n}))
+			x.Forget(lost)
+			x.Stopped(lost)
+			require.NoError(t, x.Take(ctx, n))
+			require.Empty(t, x.Left([]int32{n}))
 			require.NoError(t, x.Put(ctx, x.Partition("t", 0).Record.Next()))
 			require.NoError(t, y.view.WaitFor(ctx, n, x.view.Position(n))) // as above
 			require.ErrorIs(t, y.Put(ctx, y.Partition("t", 0).Record.Next()), ledger.ErrFenced)
@@ -122,14 +122,14 @@ func TestM20UnconfirmedOwnerWritesNothing(t *testing.T) {
 	x, y := twoOwners(t)
 	ctx := t.Context()
 	n := ledger.PartitionOf("t", 0)
-	require.NoError(t, x.take(ctx, n))
+	require.NoError(t, x.Take(ctx, n))
 	require.NoError(t, x.Put(ctx, firstRecord(t)))
 	healthy := false
-	x.healthy = func() bool { return healthy }
+	x.Healthy = func() bool { return healthy }
 	require.ErrorIs(t, x.Put(ctx, x.Partition("t", 0).Record.Next()), ledger.ErrFenced)
-	require.False(t, x.has(n))
-	require.NoError(t, y.take(ctx, n))
-	require.ErrorIs(t, x.take(ctx, n), ledger.ErrFenced)
+	require.False(t, x.Has(n))
+	require.NoError(t, y.Take(ctx, n))
+	require.ErrorIs(t, x.Take(ctx, n), ledger.ErrFenced)
 	require.NoError(t, y.Put(ctx, y.Partition("t", 0).Record.Next()), "the other was not fenced")
 }
 
@@ -137,7 +137,7 @@ func TestM20UnconfirmedOwnerWritesNothing(t *testing.T) {
 func TestRenewAfterOwnFailure(t *testing.T) {
 	x, _ := twoOwners(t)
 	n := ledger.PartitionOf("t", 0)
-	require.NoError(t, x.take(t.Context(), n))
+	require.NoError(t, x.Take(t.Context(), n))
 	short, cancel := context.WithTimeout(t.Context(), time.Nanosecond)
 	defer cancel()
 	<-short.Done()
@@ -145,27 +145,5 @@ func TestRenewAfterOwnFailure(t *testing.T) {
 		require.Error(t, x.Put(short, firstRecord(t)))
 	}
 	require.NoError(t, x.Put(t.Context(), firstRecord(t)))
-	require.True(t, x.has(n))
-}
-
-// M20: an owner that sees a record in the ledger which it did not write stops,
-// and overwrites nothing.
-func TestM20ForeignRecordStopsOwner(t *testing.T) {
-	r := newRig(t, 1)
-	r.write(0, rawBatch{base: 0, n: 1})
-	r.start()
-	r.reached(0, 1)
-	n := r.store.Partition("t", 0).Record.Next()
-	l, err := n.Log.CutLive(1, 1, 0, 2)
-	require.NoError(t, err)
-	l.Bump = 500
-	n.Log = *l
-	require.NoError(t, r.store.Put(t.Context(), n))
-	r.src.with("t", 0, func(l *fakeLog) { l.append(rawBatch{base: 1, n: 1, epoch: 3}.bytes()); l.epoch = 3 })
-	r.eng.Poke() // as Manager.notice does at every change
-	eventually(t, "fenced", func() bool { return len(r.fenced) == 1 })
-	require.EqualValues(t, 2, r.store.Partition("t", 0).Log.LastGen)
-	require.EqualValues(t, 500, r.store.Partition("t", 0).Log.Bump)
-	require.Equal(t, n.StateEpoch, r.store.Partition("t", 0).Record.StateEpoch)
-	require.False(t, r.eng.Partition("t", 0).running())
+	require.True(t, x.Has(n))
 }

@@ -1,0 +1,8 @@
+// Package ownership decides which ledger partitions an instance may write, and
+// thereby which partitions it mirrors (M20).
+//
+//   - owner.go is the member of the consumer group that assigns them.
+//   - takes.go acquires the assigned ones, which fences their former owners.
+//   - store.go writes the acquired ones, until it is fenced or the group stops
+//     confirming the instance.
+package ownership
