@@ -3,42 +3,46 @@
 // asks the brokers and writes the results to the ledger. docs/design.md follows a
 // batch, a failover and a failback through it.
 //
+// An instance has one [Manager], which runs an [Engine] for each mirror. The engine
+// runs a [Partition] for each partition that the instance owns.
+//
 // # Files
 //
-//   - Ownership: manager.go runs an instance's mirrors. owner.go, takes.go and
-//     store.go acquire ledger partitions, and reconcile.go starts their partitions.
-//   - Topics: sourcelook.go lists the source's, and sync.go makes the destination
-//     match, with internal/topicrules and internal/topicadmin.
-//   - Groups and ACLs: internal/groups and internal/acls, which groups_hooks.go and
-//     acls.go connect.
-//   - The pipeline, in a batch's order: fetcher.go, fetched.go, transform.go,
-//     queue.go, slow.go and writer.go. engine.go runs it, and memory.go bounds it.
-//   - Open transactions: txnwindow.go and internal/window hold their records back,
-//     and spool.go stores them.
-//   - A partition's life: actor.go is its goroutine, and lifecycle.go obeys commands.
-//     recover.go resolves doubts about the destination, and align.go a divergence
-//     from the source.
-//   - Failover: stopcatchup.go mirrors the rest, stop.go and stoptxns.go are
-//     STOPPING, and producers.go stores the source's producers. Afterwards
-//     stopwatch.go watches the source, and local.go the destination.
-//   - Failback: rehearse.go and takeover.go decide whether to begin. start.go and
-//     starttxns.go are LOG_ALIGNMENT.
-//   - Rebuilding a compacted topic: shadow.go, localcopy.go and cleaner.go.
+// A file's prefix names its subject:
+//
+//   - manager: which partitions run on this instance. internal/ownership shares
+//     them out among the instances.
+//   - source: one configured mirror, and what it knows about its source cluster.
+//   - topic: makes the destination's topics match the source's, with
+//     internal/topicrules and internal/topicadmin.
+//   - groups, acls: connect internal/groups and internal/acls to the manager.
+//   - engine: assigns partitions to fetchers and writers, by the leaders that
+//     metadata.go reports. Occasional requests go through internal/conns.
+//   - pipeline: the hot path. A batch passes fetcher, fetched, transform, merge,
+//     queue, slow (if it must be re-encoded) and writer.
+//   - txn: holds records back until their transaction ends, in internal/window or
+//     in a spool topic. It also looks up open transactions, and ends local ones.
+//   - partition: a partition's goroutine, its commands and its ledger record.
+//   - state: one type for each state of a partition; state.go lists them. A failover
+//     is state_stopping.go, and a first start or a failback is state_aligning.go.
+//   - stop: the work around STOPPING. It catches up before (with internal/catchup),
+//     stores the source's producers, and watches the source afterwards.
+//   - destlog: reads a partition's log back from the destination.
+//   - shadow: rebuilds a compacted partition while readers still see the old log.
 //
 // # Goroutines
 //
-// [Engine.Run] starts and waits for all of them: one for each partition (ledger
-// writes and re-reads, which may block), one for each source broker, one for
-// each destination broker and lane, and the slow pool's workers. Only the
-// partition's own goroutine changes its log, generation and state; fetchers
-// only append to its queue, writers only take from it.
+// [Engine.Run] starts and waits for an engine's goroutines: one for each partition,
+// the fetchers of each source broker, the writers of each destination broker, and
+// the slow pool's workers. Only a partition's own goroutine changes its log, its
+// generation and its state in the ledger, and it may block to do so. Fetchers fill
+// the partition's queue, and writers drain it.
 //
 // # Locks
 //
-// Engine.mu before Partition.mu before Metrics.mu and what [ledger.Live] locks;
-// none is held across I/O, a ledger write or a channel send that may block.
-// Partition.mu is taken once for an answered partition and once for a produced
-// batch, never for a record. A fetch answer
-// counts only if the partition's token is still the one it was asked with: any
-// reset of the position changes the token.
+// The order is Engine.mu, Partition.mu, and then Metrics.mu or the locks of
+// [ledger.Live]. None is held across I/O, a ledger write or a channel send that may
+// block. Partition.mu is taken for each fetch answer and each produced batch, never
+// for a record. Every reset of the position changes the partition's token, and a
+// fetch answer counts only if the token has not changed since the request.
 package mirror

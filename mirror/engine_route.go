@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"sort"
+	"sync"
 	"time"
 )
 
@@ -125,5 +126,91 @@ func (e *Engine) kickFetcher(broker int32) {
 		for k := (laneKey{broker: broker, windows: windows}); e.fetchers[k] != nil; k.lane++ {
 			e.fetchers[k].wake.wake()
 		}
+	}
+}
+
+// A source broker a long way off is read over several connections.
+
+// farLanes is over how many connections a source broker a long way off is read
+// at most: each of them brings one answer in a round trip, and answers of a part
+// of the partitions each are written and gone sooner than one of all.
+const farLanes = 16
+
+// distance takes in how far a source broker is.
+func (e *Engine) distance(broker int32, far bool) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.far[broker] == far || e.source == nil || e.dest == nil {
+		return
+	}
+	e.far[broker] = far
+	e.route()
+}
+
+// share tells fetchers over how many connections their broker is read; led are
+// the partitions led there. mu is held.
+func (e *Engine) share(led map[laneKey]int) {
+	for k, f := range e.fetchers {
+		lanes := 1
+		if e.far[k.broker] {
+			lanes = min(led[laneKey{broker: k.broker, windows: k.windows}], farLanes)
+		}
+		f.windows.Store(k.windows)
+		f.lanes.Store(int32(lanes))
+	}
+}
+
+// brokerLoop is what fetchers and writers have in common: a goroutine for one
+// broker, the partitions it serves now, and its end.
+type brokerLoop struct {
+	eng    *Engine
+	broker int32
+	addr   string
+	wake   wakeChan
+
+	mu      sync.Mutex
+	parts   []*Partition
+	retired bool
+	cancel  context.CancelFunc
+}
+
+func (l *brokerLoop) init(e *Engine, broker int32, addr string) {
+	l.eng, l.broker, l.addr, l.wake = e, broker, addr, make(wakeChan, 1)
+}
+
+func (l *brokerLoop) setParts(ps []*Partition) {
+	l.mu.Lock()
+	l.parts = ps
+	l.mu.Unlock()
+	l.wake.wake()
+}
+
+func (l *brokerLoop) address() string { return l.addr }
+
+func (l *brokerLoop) partitions() []*Partition {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.parts
+}
+
+// begin gives the goroutine its context, which retire ends too.
+func (l *brokerLoop) begin(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.cancel = cancel
+	if l.retired {
+		cancel()
+	}
+	return ctx, cancel
+}
+
+// retire ends the loop; its goroutine is waited for by Engine.Run.
+func (l *brokerLoop) retire() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.retired, l.parts = true, nil
+	if l.cancel != nil {
+		l.cancel()
 	}
 }

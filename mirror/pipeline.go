@@ -28,11 +28,11 @@ type pipeline struct {
 	errOp string // the last error, for status
 	stats stats
 
-	reading             // fetched.go
-	queuing             // queue.go
-	writing             // writer.go
+	reading             // pipeline_fetched.go
+	queuing             // pipeline_queue.go
+	writing             // pipeline_writer.go
 	compaction          // shadow.go
-	txns       txnState // txnwindow.go
+	txns       txnState // txn_window.go
 }
 
 // todo is what the pipeline asks of the partition's goroutine.

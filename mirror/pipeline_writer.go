@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -391,4 +392,14 @@ func (p *pipeline) disconnected(broker int32) {
 	if is[running](p.state) && p.dst.broker == broker && p.inflight == nil {
 		p.doubt("connection", regen{})
 	}
+}
+
+// sample tells readers of this instance where a confirmed batch lies; hints
+// that save them round trips. mu is held.
+func (p *pipeline) sample(v, at, maxTS int64) {
+	if p.shadowing() {
+		return // readers see another log
+	}
+	p.live.Sample(v, at)
+	p.live.Times(func(t *epoch.TimeIndex) { t.Add(at, maxTS) })
 }

@@ -2,9 +2,70 @@ package mirror
 
 import (
 	"context"
+	"errors"
+	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"golang.org/x/sync/errgroup"
 )
+
+// source is one running mirror: its engine and the topics that it selects.
+type source struct {
+	o      MirrorOptions
+	m      *Manager
+	log    *slog.Logger
+	client *kgo.Client
+	admin  *topicAdmin
+	engine *Engine
+	groups *groupSync // nil: off
+	poll   *poller
+	wake   wakeChan        // reconcile soon
+	resync wakeChan        // look at the topics soon
+	gained wakeChan        // this instance may have gained ledger partitions
+	ahead  chan lookResult // a look from before the ledger was read
+	life   context.Context // of Manager.Run; nil before
+	led    sourceLedger
+	reach  reach
+	rounds syncRounds
+
+	retention atomic.Pointer[retentionWatch] // nil before run
+
+	mu     sync.Mutex
+	id     string                // cluster id of the source
+	topics map[string]*topicSync // matching topics of the newest sync
+	left   map[string]string     // why each included topic that is not selected was left out
+	rules  []uncleanRule
+	bare   map[string]bool // the source's own mirror topics, if its proxy is bypassed
+	err    error           // of the newest sync as a whole
+	synced time.Time       // when the newest successful sync began
+}
+
+// run syncs the topics, and starts and stops partitions. The two loops are
+// independent, because a stop must work while the source is down.
+func (s *source) run(ctx context.Context) error {
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return s.syncs(ctx) })
+	g.Go(func() error { return s.watchRetention(ctx) })
+	g.Go(func() error {
+		for ctx.Err() == nil {
+			var again <-chan time.Time
+			if err := errors.Join(s.stopExcluded(ctx), s.reconcile(ctx)); err != nil && ctx.Err() == nil {
+				s.log.Warn("partitions could not be started", "err", err)
+				again = time.After(s.o.RetryMin)
+			}
+			select {
+			case <-s.wake:
+			case <-again:
+			case <-ctx.Done():
+			}
+		}
+		return nil
+	})
+	return g.Wait()
+}
 
 // syncRounds lets callers wait for the end of a round of a periodic job, such as
 // the topic sync.

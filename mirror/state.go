@@ -21,7 +21,7 @@ import (
 //	stopped     STOPPED                   aligning
 //	failed      FAILED                    the state before
 //
-// A stop command (command.go) leads from any state to stopping, and a hand-over to
+// A stop command (partition_command.go) leads from any state to stopping, and a hand-over to
 // closed. The ledger is written before a state acts, so a new owner enters the same
 // state and repeats its work.
 

@@ -9,7 +9,7 @@ import (
 
 // running is the state in which fetchers and writers drive the pipeline. The
 // partition's goroutine does what they can't wait for: ledger writes, and questions
-// to the source (truncation.go). Any doubt leads to [recovering].
+// to the source (state_running_truncation.go). Any doubt leads to [recovering].
 type running struct{ *Partition }
 
 // next takes what a partition has to do besides fetching and writing. mu is

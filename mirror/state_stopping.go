@@ -14,7 +14,7 @@ import (
 )
 
 // step is the state STOPPING: the way from `lockstep stop` to STOPPED. Before it,
-// the command has waited for the mirror to catch up (stopcatchup.go). [epoch.Stop]
+// the command has waited for the mirror to catch up (stop_catchup.go). [epoch.Stop]
 // decides the steps:
 //
 //  1. Wait for the write in flight, and read the end of the log again.
