@@ -28,14 +28,14 @@ type ACLDiff struct {
 	Mirror                string
 	Enabled, DryRun       bool
 	Create, Remove, Held  []ledger.ACL
-	SourceError           string // the source can't be asked: the rules are those it had
+	SourceError           string // why the source can't be asked; its last known rules are used then
 	InStep, NotUnderstood int    // rules that need nothing; rules of kinds this release doesn't know
 }
 
 // ErrNoMirror means that this instance's configuration has no such mirror.
 var ErrNoMirror = errors.New("no such mirror in this instance's configuration")
 
-// ACLDiff compares now, and changes nothing.
+// ACLDiff compares a mirror's ACLs on both clusters now, and changes nothing.
 func (m *Manager) ACLDiff(ctx context.Context, mirror string) (*ACLDiff, error) {
 	s := m.source(mirror)
 	if s == nil {
@@ -63,7 +63,7 @@ func (s *source) followACLs(ctx context.Context) error {
 		now := s.mirrored()
 		if due = due || !maps.Equal(was, now); due && s.m.owned.Has(owner) && !s.deleted() {
 			err := s.syncACLs(ctx)
-			was, due = now, false // after an error again at the next tick
+			was, due = now, false // after an error, the next tick tries again
 			switch {
 			case err == nil:
 				told = ""
@@ -86,8 +86,7 @@ func (s *source) followACLs(ctx context.Context) error {
 	return nil
 }
 
-// aclPause bounds how often a busy ledger is looked over for topics that were
-// writeStopped or started.
+// aclPause bounds how often a busy ledger is scanned for topics that were stopped or started.
 const aclPause = time.Second
 
 // mirrored maps each topic in the ledger to whether it is closed for writes.

@@ -53,7 +53,7 @@ func (p *Partition) repair(ctx context.Context, rec *ledger.Record, dst leader, 
 		return err
 	}
 	self, _ := p.eng.Clusters()
-	// The leader's own epoch: what clients write from now on is shown under it.
+	// Clients' writes are shown under the current leader's epoch from now on.
 	b, err := bookOf(rec, self).Repair(r, vEnd)
 	if err != nil {
 		return fail(reasonLedger, "%w", err)
@@ -67,7 +67,7 @@ func (p *Partition) repair(ctx context.Context, rec *ledger.Record, dst leader, 
 	})
 }
 
-// nativeEnds are the ends of a log nobody here writes to.
+// nativeEnds returns the physical start and end of the log, without regard to writes of the mirror.
 func (p *destLog) nativeEnds(ctx context.Context, c *kconn.Conn, dst leader) (ph physical, err error) {
 	if ph.start, err = conns.ListOffset(ctx, c, p.topic, p.partition, dst.epoch, conns.Earliest); err != nil {
 		return ph, err
@@ -77,7 +77,7 @@ func (p *destLog) nativeEnds(ctx context.Context, c *kconn.Conn, dst leader) (ph
 	return ph, err
 }
 
-// liveEnd is the virtual end of what is live below ph.end.
+// liveEnd returns the virtual end of the live records below ph.end.
 func (p *Partition) liveEnd(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical) (int64, error) {
 	if i := l.SpanAtP(ph.end - 1); i >= 0 && l.Spans[i].Kind == epoch.Native {
 		v := l.Spans[i].VStart + ph.end - l.Spans[i].PStart
@@ -90,8 +90,8 @@ func (p *Partition) liveEnd(ctx context.Context, c *kconn.Conn, l *epoch.Log, ds
 	return got.VEnd, err
 }
 
-// brokerChain is the leader's own epoch chain from physical offset from on
-// (M25): read a batch, ask where its epoch ends, read on there.
+// brokerChain returns the broker's own epoch chain, starting at physical offset from (M25). It reads a batch, asks
+// where that batch's epoch ends, and repeats from there.
 func (p *destLog) brokerChain(ctx context.Context, c *kconn.Conn, dst leader, from int64, ph physical) (epoch.Chain, error) {
 	w := epoch.NewChainWalk(max(from, ph.start), ph.end)
 	for !w.Done() {
@@ -115,16 +115,14 @@ func (p *destLog) brokerChain(ctx context.Context, c *kconn.Conn, dst leader, fr
 	}
 	chain := w.Chain()
 	if dst.epoch > chain.Newest() {
-		// Nothing was appended under it: it begins at the end, where a leader
-		// notes the start of its epoch.
+		// The current epoch has no batch yet, so it begins at the end of the log, as it does for the broker.
 		chain = chain.Assign(dst.epoch, ph.end)
 	}
 	return chain, nil
 }
 
-// nativeChain is the leader's own epoch chain as far as the open native span s
-// needs it: from the batch in front of the span on, or from where its log
-// first has a later epoch than the span was opened under.
+// nativeChain returns the part of the broker's epoch chain that the open native span s needs. It starts at the batch
+// before the span, or at the end of the epoch under which the span was opened if that is lower.
 func (p *destLog) nativeChain(ctx context.Context, c *kconn.Conn, s *epoch.Span, dst leader, ph physical) (epoch.Chain, error) {
 	from := max(s.PStart-1, 0)
 	_, end, err := conns.EndOfEpoch(ctx, c, p.topic, p.partition, dst.epoch, s.PEpoch)
@@ -137,8 +135,8 @@ func (p *destLog) nativeChain(ctx context.Context, c *kconn.Conn, s *epoch.Span,
 	return p.brokerChain(ctx, c, dst, from, ph)
 }
 
-// readHeader is what the rules need of a physical batch. VCount stays 0 for a
-// renumbered one: it stands in its records.
+// readHeader describes a physical batch for package epoch. VCount stays 0 for a renumbered batch, because only its
+// records tell it (countV).
 func readHeader(raw protocol.Batch) epoch.Batch {
 	b := epoch.Batch{P: raw.BaseOffset(), Count: int64(raw.LastOffsetDelta()) + 1, PEpoch: raw.PartitionLeaderEpoch(), Control: raw.IsControl()}
 	s, ok := raw.ReadStamp()
@@ -165,8 +163,8 @@ func countV(raw protocolBatch, b *epoch.Batch) error {
 	return nil
 }
 
-// virtualAt is the virtual offset of the first live record at or behind
-// physical offset at; of a renumbered batch, its base.
+// virtualAt returns the virtual offset of the first live record at or after physical offset at. Within a renumbered
+// batch it returns the batch's base.
 func (p *destLog) virtualAt(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, at int64) (int64, error) {
 	i := l.SpanAtP(at)
 	if i < 0 {
@@ -196,8 +194,8 @@ func (p *destLog) virtualAt(ctx context.Context, c *kconn.Conn, l *epoch.Log, ds
 	return v, notFound(err)
 }
 
-// roundDown is the base of the live batch that holds virtual offset t inside, t
-// itself when none does. pEnd and vEnd are the log's ends.
+// roundDown returns the base of the live batch that contains virtual offset t, or t if there is none. pEnd and vEnd are
+// the log's ends.
 func (p *destLog) roundDown(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, pEnd, vEnd, t int64) (int64, error) {
 	i := l.SpanAtV(t)
 	if i < 0 || t == l.Spans[i].VStart || t >= vEnd {
@@ -264,10 +262,9 @@ func (p *destLog) bisect(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst l
 	return lo, nil
 }
 
-// givenUp looks at what lies between the live end of each closed generation and
-// the next one, that is, at writes of unknown outcome that were made once more,
-// for those whose copy has not come (H1). What lies in front of physical offset
-// from is left out.
+// givenUp adds to r the dead batches that still lack a live copy (H1). It reads between the live end of each closed
+// generation and the start of the next, where writes of unknown outcome land. It skips everything below physical offset
+// from.
 func (p *destLog) givenUp(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, from int64, r *epoch.Recovered) error {
 	for i := range len(l.Spans) - 1 {
 		s, next := &l.Spans[i], &l.Spans[i+1]

@@ -15,25 +15,22 @@ import (
 // A recovery, a stop and a start all begin by reading the end of the destination's
 // log again.
 
-// physical is a destination partition's log as its leader told.
+// physical holds the ends of a destination partition's log, as its leader reported them.
 type physical struct {
-	start, end int64 // end: the high watermark
-	bound      int64 // what lies at or above it can't be of the open generation, or is unsure
+	start, end int64 // end is the high watermark
+	bound      int64 // batches from here on are uncertain, or can't belong to the open generation
 }
 
-// readEnds asks the destination's leader where its log begins and ends, and up
-// to where the open span's leader epoch reaches: what was appended later is
-// dead, so nothing that is known about offsets above it counts (F4a).
+// readEnds asks the destination's leader for the ends of its log, and for the end of the open span's leader epoch.
+// Batches appended under a later epoch are dead, so the owner must not trust its memory of offsets above that (F4a).
 //
-// It lends a connection of the destination's pool by itself: the caller must hold
-// none ([connPool.with]).
+// It borrows a connection to the destination, so the caller must not hold one ([conns.Pool.With]).
 func (p *destLog) readEnds(ctx context.Context, dst leader, l *epoch.Log, m memory, cp *ledger.Checkpoint) (ph physical, err error) {
 	ends := p.eng.ends.dst
 	if ph.start, err = ends.Look(ctx, dst.addr, p.topic, p.partition, dst.epoch, conns.Earliest); err != nil {
 		return ph, err
 	}
-	// A new leader's high watermark may lag behind what was acknowledged: give
-	// it a moment before it counts as lost.
+	// A new leader's high watermark may lag behind acknowledged batches. They count as lost only after a short wait.
 	confirmed := int64(0)
 	switch {
 	case m.known:
@@ -71,8 +68,7 @@ func (p *destLog) readEnds(ctx context.Context, dst leader, l *epoch.Log, m memo
 	return ph, err
 }
 
-// lastBelow is the tail of log n, whose open generation has just been opened:
-// the last batch that is live in it.
+// lastBelow returns the tail at the last live batch of log n, whose open generation is still empty.
 func (p *destLog) lastBelow(ctx context.Context, c *kconn.Conn, n *epoch.Log, dst leader, ph physical) (tail, error) {
 	o := n.Open()
 	t := tail{vEnd: o.VStart, chainEnd: o.VStart, p: min(o.PStart, ph.end), gen: -1}
@@ -83,12 +79,12 @@ func (p *destLog) lastBelow(ctx context.Context, c *kconn.Conn, n *epoch.Log, ds
 	return t, err
 }
 
-// anchor is the newest place below ph.bound known to be the end of a live
-// batch: recovery reads forward from it, so that the chain is checked. It is
-// what was confirmed to this owner, or the ledger's checkpoint, or else looked
-// for backwards from the end, on a compacted topic from the beginning of the
-// open generation, as nobody has said that all in it was looked at (H1); nil when
-// there is none.
+// anchor returns the newest known end of a live batch below ph.bound, or nil. Recovery reads forward from there and
+// checks that the batches chain.
+//
+// It uses a tail that was confirmed to this owner, or else the ledger's checkpoint. Failing that it searches backwards
+// from the end. On a compacted topic with neither, the search starts before the open generation, whose batches may
+// never have been inspected (H1).
 func (p *destLog) anchor(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, cp *ledger.Checkpoint, m memory) (*epoch.Checkpoint, error) {
 	if m.below > 0 {
 		ph.bound = min(ph.bound, m.below)
@@ -115,7 +111,7 @@ func (p *destLog) anchor(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst l
 // readTail runs epoch's recovery against the log.
 func (p *Partition) readTail(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, in epoch.RecoverInput) (epoch.Recovered, error) {
 	rec := l.Recover(in)
-	var renumbered protocol.Batch // the last one that may be live
+	var renumbered protocol.Batch // the last renumbered batch that may be live
 	ts := int64(-1)
 	for {
 		from, to, more := rec.Next()
@@ -170,8 +166,7 @@ func (p *destLog) walkBack(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst
 			b := readHeader(raw)
 			first = min(first, b.P)
 			if pl, v := l.Classify(b); v == epoch.Live && b.Stamped {
-				// The true end of a renumbered batch is read again by readTail,
-				// unless this says it is known: so it must not be too high.
+				// readTail trusts the end of the anchor, so a renumbered batch needs its true end.
 				found = &epoch.Checkpoint{Gen: b.Gen, V: pl.VEnd, ChainEnd: b.ChainEnd(), P: b.PEnd(), Position: pl.VEnd, LastEpoch: b.Epoch, Open: b.Flags&epoch.FlagOpen != 0}
 				if b.VCount == 0 {
 					n, err := protocol.VirtualCount(raw)
@@ -191,13 +186,13 @@ func (p *destLog) walkBack(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst
 	return found, nil
 }
 
-// memory is what the owner knows from before, not from the ledger.
+// memory is what this owner knows about the log in addition to the ledger.
 type memory struct {
-	known  bool // tail is what was confirmed to it
+	known  bool // the destination has confirmed tail to this owner
 	tail   tail
-	recent []tail // confirmed before it, some of them, oldest first
-	unsure int64  // -1: none
-	// below, if not 0: look at all that lies at or behind it (suspect).
+	recent []tail // a sample of earlier tails, oldest first
+	unsure int64  // the physical offset of the first write of unknown outcome, or -1
+	// below, unless 0, is where a suspect write begins. The re-read must start at or before it.
 	below int64
 }
 
@@ -210,8 +205,7 @@ func (p *Partition) memory() memory {
 	return m
 }
 
-// reread finds the last live batch below ph.bound. The anchor is what the
-// reading rested on.
+// reread finds the last live batch below ph.bound. It also returns the anchor from which it read.
 func (p *Partition) reread(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, cp *ledger.Checkpoint, m memory) (epoch.Recovered, *epoch.Checkpoint, error) {
 	anchor, err := p.anchor(ctx, c, l, dst, ph, cp, m)
 	if err != nil {
@@ -220,8 +214,8 @@ func (p *Partition) reread(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst
 	in := epoch.RecoverInput{
 		PStart: ph.start, PEnd: ph.end, LeaderEpoch: dst.epoch,
 		Unsure: ph.bound < ph.end || m.unsure >= 0, UnsureBase: ph.bound,
-		// Another owner's last write may land at any time; a clean hand-over
-		// would say no, but one ledger write is needed to take over anyway.
+		// A former owner's last write may still land. A clean hand-over rules that out, but taking over costs one
+		// ledger write anyway.
 		MayLand: !m.known, Checkpoint: anchor,
 	}
 	if p.compacted {

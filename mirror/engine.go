@@ -20,14 +20,12 @@ import (
 // Store is what an engine needs of the ledger ([ledger.View] and
 // [ledger.Writer] together).
 type Store interface {
-	// Partition is the newest snapshot as read back, nil when there is none.
+	// Partition returns the newest entry as read back from the ledger, or nil.
 	Partition(topic string, p int32) *ledger.Partition
-	// Put writes r, whose StateEpoch is that of the record it replaces plus
-	// one ([ledger.Record.Next]), and returns when it has been read back.
-	// ledger.ErrFenced: another instance owns the partition now.
+	// Put writes r and returns when it has been read back. Its StateEpoch must be one above that of the record it
+	// replaces ([ledger.Record.Next]). [ledger.ErrFenced] means that another instance owns the partition now.
 	Put(ctx context.Context, r *ledger.Record) error
-	// Waiting are the ids of the instances that have not taken in the newest
-	// record of p ([ledger.Waiting]).
+	// Waiting returns the ids of the instances that have not read the newest record of p ([ledger.Waiting]).
 	Waiting(p *ledger.Partition, all bool) []string
 }
 
@@ -42,20 +40,20 @@ type Tuning struct {
 	ProduceTimeout         time.Duration // 30 s
 	Lanes                  int           // connections to each destination broker; 1
 	SlowWorkers            int           // 2
-	RetryMin, RetryMax     time.Duration // of FAILED; 100 ms, 300 s
+	RetryMin, RetryMax     time.Duration // the pause before a FAILED partition tries again; 100 ms, 300 s
 	RetryAttempts          int           // 20
 	GoneAfter              time.Duration // how long metadata must lack a source topic to call it deleted; 30 s
 	FencingStep            int32         // how far a bump goes above the source's leader epoch; 10
 	// BumpStep is how far a stop raises the leader epoch shown; 1000. 1 is for
 	// tests with exact numbers: then there is no headroom while mirroring either.
 	BumpStep int32
-	// KeepBatches: small neighbours are not written as one batch.
+	// KeepBatches turns off the merging of small adjacent batches.
 	KeepBatches bool
 	// SpoolMaxBytes is how much of one partition may wait in the spool; 64 GiB.
 	SpoolMaxBytes int64
 
 	spoolAfter    time.Duration // how long a window holds a batch back in memory; 5 s
-	fencingMargin int32         // a source epoch this close below the one shown raises it
+	fencingMargin int32         // the shown epoch is raised when the source's comes this close to it
 }
 
 func (t *Tuning) defaults() {
@@ -90,7 +88,7 @@ func def[T ~int | ~int32 | ~int64](v *T, d T) {
 	}
 }
 
-// EngineOptions: all but the callbacks and Tuning are required.
+// EngineOptions configures an [Engine]. All fields but the callbacks and Tuning are required.
 type EngineOptions struct {
 	Mirror       string
 	Source, Dest *kconn.Dialer
@@ -102,33 +100,32 @@ type EngineOptions struct {
 	// RefreshSource and RefreshDest ask for newer metadata soon; they must not
 	// block, and are called often while something is wrong.
 	RefreshSource, RefreshDest func()
-	// Clusters are the cluster ids of destination and source.
+	// Clusters returns the cluster ids of the destination and the source.
 	Clusters func() (self, source string)
-	// Unclean tells whether the source of a topic may have unclean leader
-	// elections that are followed (epoch.SettingULE). It may change at any time.
+	// Unclean reports whether a topic follows unclean leader elections on the source (epoch.SettingULE). The answer may
+	// change at any time.
 	Unclean func(topic string) bool
-	// SourceLedger is what the source's own ledger has of a partition, read to
-	// its end after the call.
+	// SourceLedger returns a partition's record in the source's own ledger. It must read that ledger up to an end that
+	// is no older than the call.
 	SourceLedger func(ctx context.Context, topic string, partition int32) epoch.SourceRecord
-	// Unready says why an idle partition ([Spec]) of a topic can't be started;
-	// sure: it is no use to wait. A look at the source from before since doesn't
-	// count. nil: its mirror is not configured here.
+	// Unready returns why an idle partition ([Spec]) of a topic can't be started. sure means that waiting won't help.
+	// It must not rely on answers of the source from before since. It is nil if the mirror is not configured here.
 	Unready func(topic string, since time.Time) (why string, sure bool)
 	// EndTxns ends the transactions open in a destination partition (H9).
 	EndTxns func(ctx context.Context, topic string, partition int32) error
-	// LastGroups syncs the groups' offsets of a partition before it is STOPPED
-	// with these bounds, in a bounded time; nil: nobody does.
+	// LastGroups syncs a partition's group offsets within these bounds before it becomes STOPPED. It must return in a
+	// bounded time, and may be nil.
 	LastGroups func(ctx context.Context, k partKey, b groupBounds) error
-	// Cleaner is the destination's; nil: there is none to keep off.
+	// Cleaner suspends compaction on the destination. It may be nil.
 	Cleaner Cleaner
-	// Fenced is told that another instance owns the partition now, which has
-	// stopped. It must not block; Remove the partition from elsewhere.
+	// Fenced is called after a partition has ended because another instance owns it. It must not block, so call Remove
+	// from another goroutine.
 	Fenced func(topic string, partition int32)
 
 	noteProducers noteProducers // nil: nothing is noted
 	spools        spoolFinder   // nil: windows stay in memory
-	// abortTxns aborts those of some transactions, named by physical offsets, that are
-	// open in a destination partition, and reports whether there were any.
+	// abortTxns aborts the listed transactions in a destination partition, and reports whether any was open. Their
+	// offsets are physical.
 	abortTxns func(ctx context.Context, k partKey, txns []epoch.Txn) (bool, error)
 }
 
@@ -155,7 +152,7 @@ type Engine struct {
 	dest     *Cluster
 	fetchers map[laneKey]*fetcher
 	far      map[int32]bool // source brokers a long way off
-	routing  bool           // routeSoon is at it
+	routing  bool           // routeSoon has scheduled a call of route
 	writers  map[laneKey]*writer
 }
 
@@ -241,8 +238,8 @@ func (e *Engine) Run(ctx context.Context) error {
 	return err
 }
 
-// spawn starts f with the engine, or at once when it runs. It returns what
-// ends and then waits for it. mu is held.
+// spawn runs f on a goroutine, at once if the engine is running and otherwise when Run begins. stop cancels f and waits
+// for it. mu is held.
 func (e *Engine) spawn(f func(ctx context.Context)) (stop func()) {
 	done := make(chan struct{})
 	var cancel atomic.Pointer[context.CancelFunc]
@@ -286,8 +283,8 @@ type Spec struct {
 	Compacted bool // the destination topic's cleanup.policy contains compact (hazard H1)
 	// KeepsTombs is the source topic's delete.retention.ms (M26); 0: not known.
 	KeepsTombs time.Duration
-	// Idle: not among the mirror's topics now. It obeys commands, but is not
-	// started from STOPPED; it is stopped and watched, not mirrored.
+	// Idle means that the mirror doesn't select the topic now. The partition can be stopped and is then watched, but it
+	// copies nothing and can't leave STOPPED.
 	Idle bool
 }
 
@@ -313,10 +310,9 @@ func (e *Engine) Add(s Spec) *Partition {
 	return p
 }
 
-// Remove stops a partition: nothing new is fetched, what is in flight is waited
-// for until ctx ends, and the last checkpoint is returned for the caller to
-// write. It says Released only when nothing was left in flight (M20). ok is
-// false when the partition had nothing to say.
+// Remove ends a partition. It waits for the write in flight until ctx ends, and returns the last checkpoint for the
+// caller to write. The checkpoint says Released only if nothing was left in flight (M20). ok is false if there is no
+// checkpoint to write.
 func (e *Engine) Remove(ctx context.Context, topic string, partition int32) (cp ledger.Checkpoint, ok bool) {
 	e.mu.Lock()
 	k := partKey{topic, partition}
@@ -337,22 +333,22 @@ func (e *Engine) Remove(ctx context.Context, topic string, partition int32) (cp 
 	return cp, ok
 }
 
-// Partition is a running partition, nil when there is none.
+// Partition returns a running partition, or nil.
 func (e *Engine) Partition(topic string, partition int32) *Partition {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.parts[partKey{topic, partition}]
 }
 
-// Poke lets partitions look at the ledger again: a command may be there.
+// Poke makes all partitions check the ledger for new commands.
 func (e *Engine) Poke() {
 	for _, p := range e.all() {
 		p.poke()
 	}
 }
 
-// Checkpoints are those of all partitions that moved since they were last asked
-// for. The caller writes them at least every 10 s (M22).
+// Checkpoints returns the checkpoints that have changed since the last call. The caller must write them at least every
+// 10 s (M22).
 func (e *Engine) Checkpoints() []ledger.Checkpoint {
 	var out []ledger.Checkpoint
 	for _, p := range e.all() {
@@ -363,8 +359,7 @@ func (e *Engine) Checkpoints() []ledger.Checkpoint {
 	return out
 }
 
-// unsaved says that some of these checkpoints could not be written: they come
-// again, also if their partitions never move again.
+// unsaved makes Checkpoints return these partitions again after a failed write, even if they don't move.
 func (e *Engine) unsaved(cps []ledger.Checkpoint) {
 	for i := range cps {
 		if p := e.Partition(cps[i].Topic, cps[i].Partition); p != nil {

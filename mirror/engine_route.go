@@ -41,8 +41,8 @@ func (e *Engine) routeSoon() {
 // route tells fetchers and writers which partitions are theirs. mu is held.
 func (e *Engine) route() {
 	fetch, write := map[laneKey][]*Partition{}, map[laneKey][]*Partition{}
-	from, to := map[int32]string{}, map[int32]string{} // addresses; the newest metadata's, where it has one
-	led := map[laneKey]int{}                           // by first lane
+	from, to := map[int32]string{}, map[int32]string{} // broker addresses, from the newest metadata if it has them
+	led := map[laneKey]int{}                           // the number of partitions, under the key of lane 0
 	for _, p := range sortParts(slices.Collect(maps.Values(e.parts))) {
 		s, d := p.leaders()
 		if s.broker >= 0 {
@@ -75,7 +75,7 @@ type worker interface {
 	address() string
 }
 
-// assign makes the workers fit to the partitions wanted of them. mu is held.
+// assign starts, updates and retires workers until they match want. mu is held.
 func assign[W worker](e *Engine, have map[laneKey]W, want map[laneKey][]*Partition, addrs map[int32]string, start func(e *Engine, broker int32, addr string) W) {
 	var none W
 	for k, ps := range want {
@@ -129,14 +129,11 @@ func (e *Engine) kickFetcher(broker int32) {
 	}
 }
 
-// A source broker a long way off is read over several connections.
-
-// farLanes is over how many connections a source broker a long way off is read
-// at most: each of them brings one answer in a round trip, and answers of a part
-// of the partitions each are written and gone sooner than one of all.
+// farLanes is the largest number of connections to a distant source broker. Each brings one answer in a round trip, and
+// several small answers are written and freed sooner than one large one.
 const farLanes = 16
 
-// distance takes in how far a source broker is.
+// distance records whether a source broker is far away, and reroutes if that has changed.
 func (e *Engine) distance(broker int32, far bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -147,8 +144,7 @@ func (e *Engine) distance(broker int32, far bool) {
 	e.route()
 }
 
-// share tells fetchers over how many connections their broker is read; led are
-// the partitions led there. mu is held.
+// share tells each fetcher how many connections read from its broker. led counts the broker's partitions. mu is held.
 func (e *Engine) share(led map[laneKey]int) {
 	for k, f := range e.fetchers {
 		lanes := 1
@@ -160,8 +156,8 @@ func (e *Engine) share(led map[laneKey]int) {
 	}
 }
 
-// brokerLoop is what fetchers and writers have in common: a goroutine for one
-// broker, the partitions it serves now, and its end.
+// brokerLoop is the common part of fetchers and writers. It holds the partitions that one broker's goroutine serves,
+// and can end that goroutine.
 type brokerLoop struct {
 	eng    *Engine
 	broker int32

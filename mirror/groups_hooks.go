@@ -69,8 +69,7 @@ func (m *Manager) groupSyncOf(s *source) error {
 		}
 		return out
 	}
-	// A commit that is late must do no harm: what is not ours any more, or not
-	// mirrored any more, isn't written.
+	// A commit may come late. It is dropped if this instance no longer owns the partition, or no longer mirrors it.
 	o.Mine = func(k groups.Key, stopped bool) bool {
 		p := s.engine.Partition(k.Topic, k.Partition)
 		if p == nil || !m.owned.Has(ledger.PartitionOf(k.Topic, k.Partition)) {
@@ -136,7 +135,7 @@ func (p *Partition) groupBounds() (groups.Bounds, groups.Reason) {
 	if p.tail.position < refill.To && (p.stats.sourceEnd < 0 || p.tail.position < p.stats.sourceEnd) {
 		return groups.Bounds{}, groups.NotReady // no group may be clamped to an end that is about to come back
 	}
-	if p.shadowing() { // what is shown is what counts, and stays up to the switch (H15)
+	if p.shadowing() { // groups follow the shown log until the switch (H15)
 		if !p.prepared() {
 			return groups.Bounds{}, groups.NotReady
 		}

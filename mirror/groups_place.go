@@ -10,7 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
-// engineLogs are the logs of the partitions of a source's engine.
+// engineLogs translates offsets for the group sync by reading the destination's logs.
 type engineLogs struct{ s *source }
 
 func (e engineLogs) Physical(ctx context.Context, k groups.Key, l *epoch.Log, v int64) (at int64, err error) {
@@ -29,7 +29,7 @@ func (e engineLogs) Virtual(ctx context.Context, k groups.Key, l *epoch.Log, at 
 	return v, err
 }
 
-// read reads in a partition's own log.
+// read calls f with a connection to the partition's leader on the destination, and the ends of its log.
 func (e engineLogs) read(ctx context.Context, k groups.Key, f func(p *Partition, c *kconn.Conn, dst leader, ph physical) error) error {
 	p := e.s.engine.Partition(k.Topic, k.Partition)
 	if p == nil {
@@ -53,9 +53,8 @@ func (e engineLogs) read(ctx context.Context, k groups.Key, f func(p *Partition,
 	})
 }
 
-// physicalAt is the physical offset of the first live record at or behind
-// virtual offset v, or where the next one will be at the earliest; in a
-// renumbered batch, its base.
+// physicalAt returns the physical offset of the first live record at or after virtual offset v. If there is none yet,
+// it returns the lowest offset that one could get. Within a renumbered batch it returns the batch's base.
 func (p *destLog) physicalAt(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, v int64) (int64, error) {
 	for i := max(l.SpanAtV(v), 0); ; i++ {
 		s := &l.Spans[i]
@@ -80,9 +79,8 @@ func (p *destLog) physicalAt(ctx context.Context, c *kconn.Conn, l *epoch.Log, d
 	}
 }
 
-// liveAt is where in [lo, hi), a part of mirrored span i, the first live record
-// at or behind virtual offset v is, -1: nowhere; and the end of the last live
-// batch in front of it, as far as it came by one.
+// liveAt searches [lo, hi) of mirrored span i for the first live record at or after virtual offset v. at is its
+// physical offset, or -1. end is the end of the last live batch that the search passed, or else where it began to read.
 func (p *destLog) liveAt(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, i int, lo, hi, v int64) (at, end int64, err error) {
 	from, err := p.bisect(ctx, c, l, dst, lo, hi, v)
 	if err != nil {

@@ -22,19 +22,19 @@ type GroupReason uint8
 const (
 	GroupSynced       = GroupReason(groups.Synced)
 	GroupActive       = GroupReason(groups.Active)       // it has members on the destination
-	GroupMoved        = GroupReason(groups.Moved)        // its commit here is ahead of the source's, and not by us
+	GroupMoved        = GroupReason(groups.Moved)        // a client's commit here is ahead of the source's
 	GroupStopped      = GroupReason(groups.Stopped)      // the partition is STOPPED or on the way there: clients write here
 	GroupNotReady     = GroupReason(groups.NotReady)     // the partition's end is not known now: being aligned, or recovering
 	GroupEpochUnknown = GroupReason(groups.EpochUnknown) // the commit's leader epoch has not been mirrored yet
 	GroupEndBehind    = GroupReason(groups.EndBehind)    // the end known here lies below what was committed, and nothing was cut
 	GroupNull         = GroupReason(groups.Null)         // the source has an offset of -1, or none any more
-	GroupGarbled      = GroupReason(groups.Garbled)      // the source's offset or epoch can't be one
+	GroupGarbled      = GroupReason(groups.Garbled)      // the source's offset or epoch is invalid
 	GroupDenied       = GroupReason(groups.Denied)       // no right to describe the group or topic on the source
 	GroupDeniedHere   = GroupReason(groups.DeniedHere)   // no right to read or commit the group on the destination
 	GroupNoAnswer     = GroupReason(groups.NoAnswer)     // the source's coordinator can't be asked
-	GroupNoAnswerHere = GroupReason(groups.NoAnswerHere) // the destination's
+	GroupNoAnswerHere = GroupReason(groups.NoAnswerHere) // the destination's coordinator can't be asked
 	GroupRefused      = GroupReason(groups.Refused)      // the destination refuses the commit; the error says why
-	GroupShare        = GroupReason(groups.Share)        // a share group whose offsets one side doesn't tell, or doesn't let be set
+	GroupShare        = GroupReason(groups.Share)        // a cluster can't list or set this share group's offsets
 	GroupOutputBehind = GroupReason(groups.OutputBehind) // the offset waits for records that the source had when it was read
 )
 
@@ -52,15 +52,15 @@ type GroupStatus struct {
 	SourceEpoch       int32
 	DestinationOffset int64 // -1: none, or not known
 	DestinationEpoch  int32
-	Lag               int64 // records here behind the destination's offset; -1: not known
+	Lag               int64 // how far the destination's offset trails the end here; -1 if unknown
 	Reason            GroupReason
 	Error             string
-	Since             time.Time // since when Reason
+	Since             time.Time // when Reason last changed
 	Synced            time.Time // last time in step; zero: never
 }
 
-// Groups are the group offsets of all mirrors that keep says to keep, as this
-// instance knows them: those of the partitions that it mirrors. Sorted.
+// Groups returns the group offsets for which keep returns true, sorted. It covers only the partitions that this
+// instance mirrors.
 func (m *Manager) Groups(keep func(mirror, group, topic string) bool) []GroupStatus {
 	var out []GroupStatus
 	for _, s := range m.sources {

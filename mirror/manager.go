@@ -20,8 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
 )
 
-// Access is how a cluster is reached: by kgo for what is rare, by kconn for
-// records.
+// Access says how to reach a cluster. Client serves occasional requests, and Dialer carries the records.
 type Access struct {
 	Client []kgo.Opt
 	Dialer *kconn.Dialer
@@ -38,8 +37,8 @@ type MirrorOptions struct {
 	Refresh           time.Duration // of topics and configs
 	ACLs              ACLOptions
 	Groups            *GroupOptions // nil: group offsets are not synced
-	// UncleanElections: what the configuration says of epoch.SettingULE; a verb
-	// may say otherwise ([ledger.MirrorSettings]), and [Manager.SetUnclean].
+	// UncleanElections is the configured value of epoch.SettingULE. A verb ([ledger.MirrorSettings]) or
+	// [Manager.SetUnclean] can override it.
 	UncleanElections bool
 	// WatchAfterStop is how long the source of a STOPPED partition is watched for
 	// further writes. 0 turns that off.
@@ -47,7 +46,7 @@ type MirrorOptions struct {
 	Tuning
 }
 
-// Options of a Manager; all are required but the mirrors.
+// Options configures a [Manager].
 type Options struct {
 	Mirrors        []MirrorOptions
 	Destination    Access
@@ -58,14 +57,13 @@ type Options struct {
 	SessionTimeout time.Duration
 	Logger         *slog.Logger
 	Registerer     prometheus.Registerer
-	// Unclean tells whether a topic of a mirror follows unclean leader elections
-	// of its source; nil: MirrorOptions and the ledger's settings do.
+	// Unclean reports whether a topic of a mirror follows unclean leader elections on its source. If it is nil,
+	// MirrorOptions and the ledger's settings decide.
 	Unclean func(mirror, topic string) bool
 }
 
-// Manager runs the mirrors of one instance: it shares the ledger's partitions
-// with other instances, follows the sources' topics, and starts and stops the
-// partitions that are its to mirror.
+// Manager runs the mirrors of one instance. It shares the ledger's partitions with other instances, follows the
+// sources' topics, and runs the partitions that this instance owns.
 type Manager struct {
 	opts    Options
 	log     *slog.Logger
@@ -80,9 +78,9 @@ type Manager struct {
 	dest    *poller
 	sources []*source
 	keeper  *Engine                // partitions of mirrors that are not configured any more
-	cluster atomic.Pointer[string] // id of the destination's
+	cluster atomic.Pointer[string] // the destination's cluster id
 	learned chan struct{}          // closed when cluster is known
-	life    context.Context        // of engines and of what looks at sources
+	life    context.Context        // bounds the engines and the background requests to sources
 	end     context.CancelFunc
 	ahead   sync.Once // LookAhead
 	wg      sync.WaitGroup
@@ -90,7 +88,7 @@ type Manager struct {
 	warnings warnings
 }
 
-// New connects nothing yet.
+// New returns a Manager. It connects nothing yet.
 func New(o Options) (*Manager, error) {
 	m := &Manager{opts: o, log: o.Logger, learned: make(chan struct{}), owned: ownership.NewStore(o.View, o.Writer), metrics: newManagerMetrics(o.Registerer), groups: newGroupsMetrics(o.Registerer)}
 	m.life, m.end = context.WithCancel(context.Background())
@@ -133,9 +131,8 @@ func New(o Options) (*Manager, error) {
 	return m, nil
 }
 
-// absent lists the partitions that should be mirrored here and aren't running:
-// the source can't be reached since the start, or the group is lost, so that
-// nobody knows whose they are.
+// absent lists the partitions that should run here and don't. Either the source has been unreachable since the start,
+// or the instance has lost the group and can't tell who owns them.
 func (m *Manager) absent() []absentKey {
 	var out []absentKey
 	lost, mine := !m.owner.Healthy(), m.owned.Mine()
@@ -192,8 +189,7 @@ func (m *Manager) source(mirror string) *source {
 	return nil
 }
 
-// newEngine makes the engine of a mirror, or with s nil the keeper's, which
-// mirrors nothing.
+// newEngine makes the engine of a mirror. If s is nil it makes the keeper, which mirrors nothing.
 func (m *Manager) newEngine(s *source, o MirrorOptions, memory *Memory, metrics *Metrics) *Engine {
 	eo := EngineOptions{
 		Mirror: o.Name, Source: o.Source.Dialer, Dest: m.opts.Destination.Dialer, Store: m.owned,
@@ -213,13 +209,11 @@ func (m *Manager) newEngine(s *source, o MirrorOptions, memory *Memory, metrics 
 	return NewEngine(eo)
 }
 
-// Stay has Run end without leaving the group: another Manager of this instance
-// takes over.
+// Stay makes Run end without leaving the group, so that another Manager of this instance can take over.
 func (m *Manager) Stay() { m.owner.Stay() }
 
-// LookAhead begins to ask the sources for what they have, so that it is there
-// when the ledger has been read: a source may be far away. Nothing is written.
-// Run or Close must follow.
+// LookAhead begins to list the sources' topics while the ledger is still being read, which saves time with a distant
+// source. It writes nothing. Run or Close must follow.
 func (m *Manager) LookAhead() {
 	m.ahead.Do(func() {
 		for _, s := range m.sources {
@@ -229,7 +223,7 @@ func (m *Manager) LookAhead() {
 	})
 }
 
-// Close gives back what New took, when Run is not called.
+// Close releases the resources of a Manager whose Run is never called.
 func (m *Manager) Close() {
 	m.end()
 	m.wg.Wait()
@@ -243,8 +237,7 @@ func (m *Manager) Close() {
 	}
 }
 
-// Run mirrors until ctx ends, then hands over cleanly: nothing in flight, the
-// last checkpoints written, the group left.
+// Run mirrors until ctx ends. Then it waits for the writes in flight, writes the last checkpoints and leaves the group.
 func (m *Manager) Run(ctx context.Context) error {
 	defer m.Close()
 	m.LookAhead()
@@ -288,7 +281,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		}
 	}
 	err := g.Wait()
-	// The owner has released what it owned; what is left is stopped without.
+	// The owner has released its partitions. Any that still run end without a checkpoint.
 	all := map[int32]bool{}
 	for n := range int32(ledger.Partitions) {
 		all[n] = true
@@ -322,14 +315,13 @@ func (m *Manager) checkpoints(ctx context.Context) error {
 		for _, s := range m.sources {
 			m.checkpoint(ctx, s)
 		}
-		if pool := m.opts.Destination.Dialer.Pool; pool != nil { // one for all engines
+		if pool := m.opts.Destination.Dialer.Pool; pool != nil { // all engines share the pool
 			pool.Age()
 		}
 	}
 }
 
-// checkpoint writes the checkpoints of a mirror's partitions that have moved. It
-// waits for none.
+// checkpoint starts to write a mirror's changed checkpoints, and doesn't wait for the writes.
 func (m *Manager) checkpoint(ctx context.Context, s *source) {
 	by := map[int32][]ledger.Checkpoint{}
 	for _, cp := range s.engine.Checkpoints() {
@@ -349,8 +341,8 @@ func (m *Manager) checkpoint(ctx context.Context, s *source) {
 	}
 }
 
-// saves are the checkpoints being written: those of one ledger partition don't
-// wait for another's, whose brokers may hang.
+// saves tracks the checkpoint writes under way. Each ledger partition has its own, so that a hanging broker delays no
+// other.
 type saves struct {
 	wg  sync.WaitGroup
 	mu  sync.Mutex
@@ -362,7 +354,7 @@ type saveKey struct {
 	n      int32 // ledger partition
 }
 
-// begin runs f on a goroutine of its own; false: the one before is still at it.
+// begin runs f on a new goroutine. It returns false instead if the previous write for k is still running.
 func (x *saves) begin(k saveKey, f func()) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -382,7 +374,7 @@ func (x *saves) begin(k saveKey, f func()) bool {
 	return true
 }
 
-// topics are all whose destination metadata some engine needs.
+// topics returns the topics for which an engine needs the destination's metadata.
 func (m *Manager) topics() []string {
 	set := map[string]bool{}
 	for _, e := range m.engines() {
@@ -399,7 +391,7 @@ func (m *Manager) setDest(c *Cluster) {
 	}
 }
 
-// knownConfigs are the topic configs that the destination knows, with its own
+// knownConfigs returns the topic configs that the destination knows, with its own
 // defaults, as its ledger topic shows them.
 func (m *Manager) knownConfigs(ctx context.Context) (topicConfigs, error) {
 	cs, err := configs(ctx, m.admin, ledger.Topic)

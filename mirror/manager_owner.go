@@ -27,8 +27,8 @@ type Owner = ownership.Owner
 // NewOwner returns an Owner. It connects nothing before Run.
 func NewOwner(o OwnerOptions) (*Owner, error) { return ownership.NewOwner(o) }
 
-// takenTogether is how long what was acquired waits for what still is: one look
-// at topics and partitions for all is less work.
+// takenTogether is how long acquired ledger partitions wait for the remaining ones, so that one topic sync serves them
+// all.
 const takenTogether = time.Second
 
 // follow takes ledger partitions that the group gives to this instance.
@@ -38,14 +38,14 @@ func (m *Manager) follow(ctx context.Context) error {
 	var soon <-chan time.Time
 	for {
 		changed := m.owner.Changes()
-		// What is lost is dropped at once and all together, before anything is
-		// waited for; what was fenced stops before it may be taken again.
+		// Lost ledger partitions are dropped together, before any new one is taken. A fenced one can be taken again
+		// only after its mirrored partitions have ended.
 		owns := m.owner.Owned()
 		m.takes.End(func(n int32) bool { return !slices.Contains(owns, n) })
 		if lost := m.owned.Left(owns); len(lost) > 0 {
 			m.lose(ctx, lost)
 			news = true
-			continue // that takes time
+			continue // the assignment may have changed meanwhile
 		}
 		for _, n := range owns {
 			if !m.owned.Has(n) {
@@ -77,7 +77,7 @@ func (m *Manager) follow(ctx context.Context) error {
 	}
 }
 
-// lose stops what was ours until now, without a word in the ledger.
+// lose ends the partitions of lost ledger partitions, and writes nothing to the ledger.
 func (m *Manager) lose(ctx context.Context, lps map[int32]bool) {
 	m.owned.Forget(lps)
 	var wg sync.WaitGroup
@@ -108,8 +108,8 @@ func (m *Manager) release(ctx context.Context, lps []int32) {
 	}
 }
 
-// fenced: another instance writes the ledger partition of a partition of ours.
-// The group will say whose it is.
+// fenced drops the ledger partition of a partition that another instance has written. The group then decides who owns
+// it.
 func (m *Manager) fenced(topic string, partition int32) {
 	m.owned.Fence(ledger.PartitionOf(topic, partition))
 }

@@ -447,7 +447,7 @@ func (m *Manager) last(ctx context.Context, cps []ledger.Checkpoint) {
 	}
 }
 
-// names are the topics whose metadata the engine needs.
+// names returns the topics whose metadata the engine needs.
 func (s *source) names() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()

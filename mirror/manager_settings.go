@@ -7,16 +7,14 @@ import (
 	"time"
 )
 
-// uncleanRule says what the configuration wants for some topics; the last that
-// matches counts.
+// uncleanRule turns the following of unclean elections on or off for some topics. The last matching rule wins.
 type uncleanRule struct {
 	topics *regexp.Regexp // nil: all
 	on     bool
 }
 
-// SetUnclean switches the support for unclean leader elections of a mirror's
-// source, for topics that match an expression ("": all), from now on. What
-// verbs have said stands above it.
+// SetUnclean sets whether a mirror follows unclean leader elections on its source, for the topics that match an
+// expression, or for all if it is empty. A setting made by a verb takes precedence.
 func (m *Manager) SetUnclean(mirror, topics string, on bool) error {
 	s := m.source(mirror)
 	if s == nil {
@@ -43,7 +41,7 @@ func (s *source) setUnclean(topics string, on bool) error {
 	return nil
 }
 
-// unclean tells whether unclean leader elections of the source are followed for
+// unclean reports whether unclean leader elections of the source are followed for
 // a topic.
 func (s *source) unclean(topic string) bool {
 	if f := s.m.opts.Unclean; f != nil {
@@ -60,13 +58,13 @@ func (s *source) unclean(topic string) bool {
 	return s.m.opts.View.MirrorSettings(s.o.Name).Unclean(topic, on)
 }
 
-// deleted tells whether a verb has deleted the mirror: it mirrors nothing.
+// deleted reports whether a verb has deleted the mirror: it mirrors nothing.
 func (s *source) deleted() bool {
 	ms := s.m.opts.View.MirrorSettings(s.o.Name)
 	return ms != nil && ms.Deleted
 }
 
-// clusters are the ids of destination and source, "" while not known.
+// clusters returns the ids of destination and source, "" while not known.
 func (s *source) clusters() (self, source string) { return s.m.self(), s.cluster() }
 
 func (m *Manager) self() string {
@@ -113,7 +111,7 @@ type PartitionStatus struct {
 	Status
 }
 
-// Partitions are those that run on this instance.
+// Partitions returns the status of the partitions that run on this instance.
 func (m *Manager) Partitions() []PartitionStatus {
 	var out []PartitionStatus
 	for _, e := range m.engines() {

@@ -53,7 +53,7 @@ type PartitionMeta struct {
 	Epoch  int32
 }
 
-// leader is where a partition is led, as one side's metadata has it.
+// leader is a partition's leader according to one cluster's metadata.
 type leader struct {
 	known  bool // the topic is in the metadata
 	broker int32
@@ -109,7 +109,7 @@ func (p *poller) run(ctx context.Context) error {
 			case err == nil:
 				text := ""
 				if err := c.firstUnsure(); err != nil {
-					if text = err.Error(); text != told { // a right may be missing for long
+					if text = err.Error(); text != told { // reported once, because a right may be missing for a long time
 						p.failed(err)
 					}
 				}
@@ -202,9 +202,9 @@ func topicMeta(t *kmsg.MetadataResponseTopic) *TopicMeta {
 	slices.SortFunc(t.Partitions, func(a, b kmsg.MetadataResponseTopicPartition) int { return cmp.Compare(a.Partition, b.Partition) })
 	for _, p := range t.Partitions {
 		if p.Partition < int32(len(tm.Partitions)) || p.Partition >= maxMetaPartitions {
-			continue // below 0, named twice, or no number that a topic has
+			continue // negative, repeated or impossibly large
 		}
-		for int(p.Partition) > len(tm.Partitions) { // a hole: not known
+		for int(p.Partition) > len(tm.Partitions) { // a partition that the answer skips has no known leader
 			tm.Partitions = append(tm.Partitions, PartitionMeta{Leader: -1, Epoch: -1})
 		}
 		tm.Partitions = append(tm.Partitions, PartitionMeta{Leader: p.Leader, Epoch: p.LeaderEpoch})

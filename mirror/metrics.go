@@ -21,10 +21,9 @@ type Metrics struct {
 
 	mu    sync.Mutex
 	parts map[*Partition]struct{}
-	// What is not running although it should: its lag must not vanish from the
-	// alerts just when nothing moves.
+	// absent lists the partitions that should run and don't. Their lag must stay visible to alerts.
 	absent  func() []absentKey
-	left    map[absentKey]absentLag // as it was when it stopped running
+	left    map[absentKey]absentLag // each partition's lag when it stopped running
 	started time.Time
 }
 
@@ -106,7 +105,7 @@ func (p *partMetrics) produceError(code string) {
 	p.m.produceErrs.WithLabelValues(p.mirror, code).Inc()
 }
 
-// verdict counts what a re-read of the tail met.
+// verdict counts the foreign batches that a re-read of the tail found.
 func (p *partMetrics) verdict(v epoch.Verdict, n int) {
 	if v == epoch.Foreign {
 		p.foreign.Add(float64(n))
@@ -115,8 +114,7 @@ func (p *partMetrics) verdict(v epoch.Verdict, n int) {
 
 func (m *Metrics) add(p *Partition) { m.mu.Lock(); m.parts[p] = struct{}{}; m.mu.Unlock() }
 
-// remove takes a partition out, which is p.mu's holder's own doing; its lag
-// stays known.
+// remove stops collecting from a partition, and remembers its last lag. p.mu is held.
 func (m *Metrics) remove(p *Partition) {
 	l := p.lag()
 	k := absentKey{p.eng.Mirror, p.topic, p.partition}
@@ -136,9 +134,8 @@ type Lag struct {
 	Unknown bool
 }
 
-// staleAfter is how old the last good fetch may be: a partition that isn't
-// fetched is not caught up, whatever its numbers say. An idle one is fetched
-// all the time.
+// staleAfter is how long after its last successful fetch a partition may count as caught up. Even a partition without
+// new records is fetched more often than that.
 const staleAfter = 5 * time.Second
 
 // Lag is zero when the partition has caught up, or isn't to be mirrored now
@@ -256,7 +253,7 @@ func oneIf(b bool) float64 {
 	return 0
 }
 
-// managerMetrics are those of ownership and topics; the engine has its own.
+// managerMetrics covers ownership, sources, topics and ACLs.
 type managerMetrics struct {
 	ledgerPartitions prometheus.Gauge
 	syncFailures     *prometheus.CounterVec
@@ -295,7 +292,7 @@ func newManagerMetrics(r prometheus.Registerer) *managerMetrics {
 
 func (m *managerMetrics) owned(n int) { m.ledgerPartitions.Set(float64(n)) }
 
-// sourceUp says whether the source answered just now.
+// sourceUp records whether the source has just answered.
 func (m *managerMetrics) sourceUp(mirror string, up bool) {
 	m.sources.WithLabelValues(mirror).Set(oneIf(up))
 }

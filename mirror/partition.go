@@ -31,7 +31,7 @@ type Partition struct {
 	probe   sourceProbe       // what a stop or a lag check heard from the source
 	lastTS  int64             // the largest timestamp of the last live batch in ms, or -1
 	outside int               // failures in a row for reasons outside of the data (failure.outside)
-	saved   ledger.Checkpoint // the one that was handed out last
+	saved   ledger.Checkpoint // the checkpoint that was handed out last
 	closed  bool              // shutdown was called
 }
 
@@ -59,8 +59,8 @@ func newPartition(e *Engine, s Spec) *Partition {
 	return p
 }
 
-// Waits after a try that failed without making the partition FAILED: the other
-// side can't be reached, or has no leader.
+// These bound the pause after an error that doesn't make the partition FAILED, such as an unreachable broker or a
+// missing leader.
 const (
 	tryMin = 100 * time.Millisecond
 	tryMax = 5 * time.Second
@@ -75,12 +75,11 @@ func backoff(n int, lo, hi time.Duration) time.Duration {
 	return d - time.Duration(rand.Int64N(int64(d)/5+1))
 }
 
-// tries counts tries that failed since the last one that did not, each cause on
-// its own: what has just begun to fail, when an outage ends for instance, is
-// tried again soon, and two causes that take turns are not tried without end.
+// tries counts the failures since the last success, separately for each cause. A new cause, as at the end of an outage,
+// is thus retried soon, and two alternating causes can't keep each other's pauses short.
 type tries map[string]int
 
-// enterFailed counts one more try with this cause, and says how many there were.
+// failed counts a failure and returns the number of earlier ones with that cause.
 func (t tries) failed(cause string) int {
 	n := t[cause]
 	t[cause]++
@@ -135,7 +134,7 @@ func (p *Partition) run(ctx context.Context) {
 			if errors.As(err, &f) {
 				p.mu.Lock()
 				failing := false
-				if p.todo.err == nil { // else something else comes before it again and again: a command
+				if p.todo.err == nil { // otherwise a failing command keeps coming first, and needs the pause below
 					p.setTodoErr(f)
 					failing = p.todo.err != nil
 				}
@@ -148,7 +147,7 @@ func (p *Partition) run(ctx context.Context) {
 			try := failed.failed(errorCode(err))
 			d := backoff(try, tryMin, tryMax)
 			level := slog.LevelDebug
-			if try%10 == 5 { // not at once: a topic that was just created has no leader here yet
+			if try%10 == 5 { // warn late, because a new topic briefly has no leader
 				level = slog.LevelWarn
 			}
 			p.slog.Log(ctx, level, "will try again", "err", err, "cause", errorCode(err), "in", d)
@@ -159,8 +158,7 @@ func (p *Partition) run(ctx context.Context) {
 	}
 }
 
-// rest waits for d, for a change of metadata (a new leader is no reason to wait
-// on), or the end of ctx.
+// rest waits for d or until ctx ends. A wake-up, such as for a new leader, ends the wait early.
 func (p *Partition) rest(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -171,7 +169,7 @@ func (p *Partition) rest(ctx context.Context, d time.Duration) {
 	}
 }
 
-// begin reads what the ledger says and decides where to begin.
+// begin enters the state that the ledger names. It returns false if the partition has no usable record.
 func (p *Partition) begin() bool {
 	snap := p.eng.Store.Partition(p.topic, p.partition)
 	if snap == nil {
@@ -186,8 +184,7 @@ func (p *Partition) begin() bool {
 		err = fmt.Errorf("the ledger's entry %s says %s, and has no log", snap.Record.Key(), snap.Record.State)
 	}
 	if err != nil {
-		// Nothing may be assumed and nothing written; a repaired ledger is
-		// taken in at the next start.
+		// The partition writes nothing. It reads a repaired entry at its next start.
 		p.state = &failed{Partition: p}
 		p.errOp = err.Error()
 		p.report()
@@ -202,7 +199,7 @@ func (p *Partition) begin() bool {
 // note remembers an error for describe and metrics.
 func (p *Partition) note(err error) {
 	p.mu.Lock()
-	if !is[failed](p.state) { // why it is FAILED says more
+	if !is[failed](p.state) { // the reason for FAILED is more useful
 		p.errOp = err.Error()
 	}
 	p.report()
@@ -218,9 +215,8 @@ func (p *Partition) poke() {
 	}
 }
 
-// checkpoint is the newest one; ok is false when it was handed out before, or
-// there is none yet. final: the partition has stopped; clean: nothing was in
-// flight then.
+// checkpoint returns the current checkpoint. ok is false if it has not changed since the last call, or if none may be
+// written now. final says that the partition has ended here, and clean that no write was in flight then.
 func (p *Partition) checkpoint(final, clean bool) (cp ledger.Checkpoint, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -242,7 +238,7 @@ func (p *Partition) checkpoint(final, clean bool) (cp ledger.Checkpoint, ok bool
 		cp.EndShown = max(cp.EndShown, p.rec.Shadow.Target)
 	}
 	if p.mayShow < 0 {
-		cp.SourceEnd = -1 // it said more than its end: nobody knows what was shown
+		cp.SourceEnd = -1 // readers may have seen more than the end that the source reported
 	}
 	// On a compacted topic the time counts even if nothing else is new (M26).
 	if p.compacted && (p.caught.IsZero() || p.caught.Sub(p.saved.CaughtUp) < p.keepTombs/24 && !p.saved.CaughtUp.IsZero()) {
@@ -262,9 +258,8 @@ func (p *Partition) checkpoint(final, clean bool) (cp ledger.Checkpoint, ok bool
 	return cp, true
 }
 
-// quiesce stops fetching and writing and waits for what is in flight. It says
-// whether the partition stopped cleanly: the next owner then needs no new
-// generation.
+// quiesce stops fetching and writing, and waits for the write in flight. It reports whether the outcome of every write
+// is known.
 func (p *Partition) quiesce(ctx context.Context) bool {
 	p.mu.Lock()
 	was := p.state
@@ -314,7 +309,7 @@ func (p *Partition) shutdown() {
 type Status struct {
 	State       ledger.State
 	Failed      bool
-	Error       string // of the last thing that went wrong, "" after a success
+	Error       string // the most recent error; empty after a success
 	Position    int64  // first source offset not yet mirrored
 	VirtualEnd  int64
 	SourceStart int64 // -1: not known
@@ -323,8 +318,7 @@ type Status struct {
 	DestEpoch   int32
 	LastFetch   time.Time
 	LastAppend  time.Time
-	// Waiting: ids of instances, or things, that LOG_ALIGNMENT, ULE_RECOVERY or
-	// STOPPING wait for.
+	// Waiting lists the instances or conditions that LOG_ALIGNMENT, ULE_RECOVERY or STOPPING waits for.
 	Waiting []string
 	Left    *ledger.Left // what the newest stop left behind
 }

@@ -11,8 +11,8 @@ import (
 // A command in the ledger says where the operator wants a partition. Its owner obeys
 // with one ledger write, and then enters the new state (state.go).
 
-// nextState is where a state leads when desired is wanted; ok is false when it is
-// there, or can't go there now.
+// nextState returns the next state on the way to desired. ok is false if the partition is already there, or can't go
+// there now.
 func nextState(state, desired ledger.State) (to ledger.State, ok bool) {
 	switch desired {
 	case epoch.StateStopped:
@@ -32,8 +32,7 @@ func nextState(state, desired ledger.State) (to ledger.State, ok bool) {
 	return to, ok && epoch.Allowed(state, to)
 }
 
-// begunState tells whether a record is in a state that only a log with a first
-// generation comes to.
+// begunState reports whether a record's state implies that its log has a generation.
 func begunState(r *ledger.Record) bool {
 	st := r.State
 	if st == epoch.StateFailed {
@@ -46,7 +45,7 @@ func begunState(r *ledger.Record) bool {
 	return false
 }
 
-// accepts tells whether a command makes sense in a state. A pause
+// accepts reports whether a command makes sense in a state. A pause
 // needs MIRRORING.
 func accepts(state, desired ledger.State) bool {
 	switch desired {
@@ -71,8 +70,7 @@ func (p *Partition) command() *ledger.Command {
 	return nil
 }
 
-// pendingCommand returns the newest command unless the record has taken it in.
-// mu is held.
+// pendingCommand returns the newest command, unless the record has already acknowledged it. mu is held.
 func (p *Partition) pendingCommand() *ledger.Command {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	if s == nil || s.Err != nil || s.Command == nil || p.rec == nil || s.Command.Seq <= p.rec.CommandSeq {
@@ -81,7 +79,7 @@ func (p *Partition) pendingCommand() *ledger.Command {
 	return s.Command
 }
 
-// stepDue tells whether the desired state asks for a transition. mu is held.
+// stepDue reports whether the desired state asks for a transition. mu is held.
 func (p *Partition) stepDue() bool {
 	if p.stepping != "" && p.stepping != p.rec.State {
 		return true
@@ -93,13 +91,13 @@ func (p *Partition) stepDue() bool {
 	return ok
 }
 
-// obey acts on the newest command and on what is desired, in one ledger write.
+// obey acknowledges the newest command and moves towards the desired state, in one ledger write.
 func (p *Partition) obey(ctx context.Context) error {
 	p.mu.Lock()
 	if p.stepping == "" {
 		p.stepping = p.rec.State
 	}
-	was := p.stepping // what p.state stands for: a write of before may have landed after all
+	was := p.stepping // matches p.state; p.rec is ahead if an earlier write has landed after all
 	p.reload()
 	cmd := p.command()
 	leaves, due := p.leaves(cmd), p.watchDue()
@@ -108,7 +106,7 @@ func (p *Partition) obey(ctx context.Context) error {
 	refused := ""
 	if leaves {
 		if due {
-			return st.watch(ctx) // clients may wait for it, however long the start does
+			return st.watch(ctx) // clients may be waiting for this check, so a held start must not delay it
 		}
 		var err error
 		if refused, err = st.rehearse(ctx, cmd != nil && cmd.DiscardLocal); err != nil {
@@ -143,7 +141,7 @@ func (p *Partition) obey(ctx context.Context) error {
 	now := p.rec.State
 	st.rehearsed = time.Time{}
 	if now == epoch.StateStopped {
-		p.errOp = "" // why a start was held
+		p.errOp = "" // clears the reason why a start was held
 		p.report()
 	}
 	switch {
@@ -159,25 +157,25 @@ func (p *Partition) obey(ctx context.Context) error {
 		return nil
 	}
 	if now == epoch.StateStopping || now == epoch.StatePausing {
-		p.dropQueue() // what is in flight is waited for
+		p.dropQueue() // the new state waits for the write in flight
 	}
 	p.errOp = ""
 	p.enter("resume")
 	return nil
 }
 
-// note notes a command in the record.
+// note acknowledges a command in the record, and applies it if it fits the state.
 func note(r *ledger.Record, cmd *ledger.Command, fits bool) {
 	r.CommandSeq = cmd.Seq
 	if !fits {
 		return
 	}
 	if r.State == epoch.StateStopped {
-		r.Error = "" // of a start that was refused
+		r.Error = "" // clears the reason why a start was refused
 	}
 	again := cmd.Recover
 	if cmd.DiscardLocal && r.State == epoch.StateFailed && r.Previous == epoch.StateLogAlignment {
-		r.DiscardLocal, again = true, true // the start that failed for want of it goes on
+		r.DiscardLocal, again = true, true // retries a start that failed without --discard-local
 	}
 	if again && r.State == epoch.StateFailed && epoch.AllowedBack(r.State, r.Previous, r.Previous) && r.Previous.Valid() {
 		r.State, r.Error, r.Retries = r.Previous, "", 0

@@ -25,9 +25,8 @@ func (p *Partition) trying(r *ledger.Record) {
 	p.tries = append(p.tries, r)
 }
 
-// foreign tells whether the ledger holds a record that this owner has neither
-// written nor tried to: another instance acted as the owner meanwhile, and what
-// is in memory here is out of date (hazard M20). mu is held.
+// foreign reports whether the ledger holds a record that this owner has not tried to write. Another instance has then
+// acted as the owner, and the state in memory is out of date (M20). mu is held.
 func (p *Partition) foreign() bool {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	if p.rec == nil || s == nil || s.Record == nil || s.Record.StateEpoch <= p.rec.StateEpoch {
@@ -45,8 +44,8 @@ func (p *Partition) foreign() bool {
 	return true
 }
 
-// superseded is foreign for what runs by itself: a partition that rests here
-// may have become another mirror's.
+// superseded is like foreign, but false for an idle or closed partition, which another mirror may rightly have taken
+// over.
 func (p *Partition) superseded() bool {
 	return !is[idle](p.state) && !is[closed](p.state) && !p.idleOnly && p.foreign()
 }
@@ -60,9 +59,8 @@ func (p *Partition) supersededBy() error {
 // was computed from: nothing was written, compute it again.
 var errMoved = errors.New("the ledger has a newer record of the partition")
 
-// put writes the ledger record with changes and takes it in. If the ledger has
-// a newer one with another log or state, nothing is written (errMoved): the
-// caller's change was computed from the old one.
+// put applies change to a copy of the record, writes it and adopts it. It returns errMoved instead if the ledger has a
+// newer record with another log or state, because the caller computed its change from the old one.
 func (p *Partition) put(ctx context.Context, change func(*ledger.Record)) error {
 	p.mu.Lock()
 	if p.foreign() {
@@ -93,7 +91,7 @@ func (p *Partition) put(ctx context.Context, change func(*ledger.Record)) error 
 	return nil
 }
 
-// putAnyway is put for a change that rests on no log and no state.
+// putAnyway is like put, for a change that depends on neither the log nor the state.
 func (p *Partition) putAnyway(ctx context.Context, change func(*ledger.Record)) error {
 	p.mu.Lock()
 	if !p.foreign() {
@@ -103,11 +101,9 @@ func (p *Partition) putAnyway(ctx context.Context, change func(*ledger.Record)) 
 	return p.put(ctx, change)
 }
 
-// reload takes in the newest ledger record: a write whose outcome was unknown
-// may be there after all, the manager notes what is desired, or another owner
-// has been at work. moved: the log or the state is not what this partition
-// works with; if it runs, it goes into recovery, and whatever was computed
-// from them must not be written. mu is held.
+// reload adopts the newest ledger record. That may come from a write of unknown outcome, from the manager, or from
+// another owner. moved reports that the log or the state has changed. A running partition then goes into recovery, and
+// the caller must not write anything that it computed from the old record. mu is held.
 func (p *Partition) reload() (moved bool) {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	if s == nil || s.Record == nil || s.Record.StateEpoch <= p.rec.StateEpoch {
@@ -139,8 +135,8 @@ func bookOf(r *ledger.Record, self string) epoch.Book {
 	}
 }
 
-// setBook puts a changed book into a record. Topic ids and the own cluster id
-// are not the rules' to change.
+// setBook puts a changed book into a record. It leaves out the topic ids and the destination's cluster id, which
+// package epoch must not change.
 func setBook(r *ledger.Record, b epoch.Book) {
 	r.State, r.Log, r.Shadow, r.Lacks, r.Plain, r.Lineage, r.Past = b.State, *b.Log, b.Shadow, b.Lacks, b.Plain, b.Self.Lineage, b.Self.Before
 	r.Pairs = r.Pairs[:0:0]
@@ -157,14 +153,14 @@ func pairsOf(ps []ledger.Pair) []epoch.Pair {
 	return out
 }
 
-// setWork puts a changed log into r: the one that is written to.
+// setWork replaces the log in r that is written to: the shadow, if there is one.
 func setWork(r *ledger.Record, l *epoch.Log) {
 	b := bookOf(r, "").WithWork(l)
 	r.Log, r.Shadow = *b.Log, b.Shadow
 }
 
-// lowered is b with pairs and earlier lineages after a cut of was to next, to be
-// written with it (H7, F1).
+// lowered returns b after a cut from log was to log next. It lowers the pairs and the earlier lineages too, which must
+// be written together with the cut (H7, F1).
 func lowered(b epoch.Book, was, next *epoch.Log) epoch.Book {
 	t := next.Open().VStart
 	b.Pairs = epoch.LowerPairs(b.Pairs, was.Chain, t, len(next.Chain) == 0)
@@ -176,7 +172,7 @@ func lowered(b epoch.Book, was, next *epoch.Log) epoch.Book {
 	return b
 }
 
-// sourceRecord is a record of the source's ledger as the rules want it.
+// sourceRecord converts an entry of the source's ledger for package epoch.
 func sourceRecord(p *ledger.Partition) epoch.SourceRecord {
 	if p == nil {
 		return epoch.SourceRecord{Reading: epoch.Absent}
@@ -196,14 +192,14 @@ func sourceRecord(p *ledger.Partition) epoch.SourceRecord {
 	}
 }
 
-// idText is a topic id as the rules have it: "" for none.
+// idText formats a topic id for package epoch. The zero id becomes "".
 func idText(id ledger.ID) string {
 	b, _ := id.MarshalText()
 	return string(b)
 }
 
 func idOf(s string) (id ledger.ID) {
-	_ = id.UnmarshalText([]byte(s)) // only what idText made comes here
+	_ = id.UnmarshalText([]byte(s)) // s always comes from idText
 	return id
 }
 
@@ -221,7 +217,7 @@ func genOf(l *epoch.Log) int16 {
 	return l.Open().Gen
 }
 
-// usable is the checkpoint, if it speaks of this log.
+// usable returns the ledger's checkpoint if it belongs to rec's lineage, or else nil.
 func (p *Partition) usable(rec *ledger.Record) *ledger.Checkpoint {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	if s == nil || s.Checkpoint == nil || s.Checkpoint.Lineage != rec.Lineage {

@@ -23,7 +23,7 @@ type pipeline struct {
 	state state
 	todo  todo
 	rec   *ledger.Record
-	log   *epoch.Log // the one of rec that is written to
+	log   *epoch.Log // the log in rec that is written to: the shadow, if there is one
 	live  *ledger.Live
 	errOp string // the last error, for status
 	stats stats
@@ -41,28 +41,28 @@ type todo struct {
 	bump    bool  // raise the epoch shown, because the source's comes near it
 	advance int64 // move the log start up to here, or -1
 	ask     *ask  // ask the source about the end of the log
-	err     error // fail
+	err     error // fail the partition with this error
 }
 
 // stats are numbers for lag and describe.
 type stats struct {
-	sourceStart, sourceEnd int64 // end: last stable offset; -1 unknown
+	sourceStart, sourceEnd int64 // the source's log start and last stable offset; -1 if unknown
 	sourceHigh             int64 // the high watermark that was heard last; -1 unknown
 	caughtUp               time.Time
 	lastFetch, lastAppend  time.Time
 	bytes, records         int64 // appended, for the mean record size
-	verified               int32 // leader epoch under which the source took our end for its own, -1: none
+	verified               int32 // the leader epoch under which the source last accepted the fetch offset, or -1
 	progressed             bool  // something was appended since the partition left FAILED
 }
 
-// leaders are where the partition is led on both sides.
+// leaders returns the partition's leaders on the source and on the destination.
 func (p *pipeline) leaders() (src, dst leader) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.src, p.dst
 }
 
-// setSource takes in metadata of the source; known: there was any.
+// setSource applies new metadata of the source. It does nothing unless known is set.
 func (p *pipeline) setSource(l leader, known bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -70,7 +70,7 @@ func (p *pipeline) setSource(l leader, known bool) {
 		return
 	}
 	if l.known && p.src.known && l.id == p.src.id && l.epoch < p.src.epoch {
-		return // a broker that lags
+		return // the metadata came from a broker that lags
 	}
 	switch {
 	case l.known:
@@ -106,18 +106,18 @@ func (p *pipeline) mirroredID() ledger.ID {
 	return p.src.id
 }
 
-// copying tells whether the source matters to what is done now. mu is held.
+// copying reports whether the current state depends on the source. mu is held.
 func (p *pipeline) copying() bool {
 	return is[running](p.state) || is[recovering](p.state) || is[awaiting](p.state)
 }
 
-// near tells whether the source's leader epoch comes so close to the one shown
-// that that is raised.
+// near reports whether the source's leader epoch sle is so close to the epoch shown to clients that the latter must be
+// raised. pe is the destination's leader epoch.
 func (p *pipeline) near(sle int32, l *epoch.Log, pe int32) bool {
 	return sle > l.Shown(pe)-p.eng.Tuning.fencingMargin
 }
 
-// setDest takes in metadata of the destination.
+// setDest applies new metadata of the destination.
 func (p *pipeline) setDest(l leader) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -131,7 +131,7 @@ func (p *pipeline) setDest(l leader) {
 	p.dst = l
 	switch {
 	case !is[running](p.state):
-	case l.broker < 0: // what is queued must not hold memory until there is one
+	case l.broker < 0: // the queue must not hold memory while there is no leader
 		p.doubt("no_leader", regen{})
 	case again || l.epoch != p.log.Open().PEpoch:
 		p.doubt("leader_epoch", regen{})
@@ -139,8 +139,8 @@ func (p *pipeline) setDest(l leader) {
 	p.wake.wake()
 }
 
-// doubt empties the queue and sends the partition into recovery. What is in
-// flight counts as unknown. mu is held.
+// doubt empties the queue and sends the partition into recovery. The outcome of a write in flight counts as unknown. mu
+// is held.
 func (p *pipeline) doubt(why string, r regen) {
 	if !is[running](p.state) && !is[recovering](p.state) {
 		p.wake.wake()
@@ -177,7 +177,7 @@ func (p *pipeline) kick() {
 	p.eng.kickWriter(p.of, dst.broker)
 }
 
-// publish shows the tail. mu is held.
+// publish makes the confirmed end of the log visible to this instance's readers. mu is held.
 func (p *pipeline) publish() {
 	t := p.live.Tail()
 	if p.shadowing() {
@@ -198,7 +198,7 @@ func (p *pipeline) publish() {
 	}
 }
 
-// report shows the numbers that describe wants. mu is held.
+// report publishes the numbers that describe shows. mu is held.
 func (p *pipeline) report() {
 	if p.live == nil {
 		return
@@ -210,8 +210,7 @@ func (p *pipeline) report() {
 	})
 }
 
-// settled tells whoever waits for it that nothing is in flight any more. mu is
-// held.
+// settled wakes a hand-over or a job that waits until no write is in flight. mu is held.
 func (p *pipeline) settled() {
 	if p.inflight != nil {
 		return

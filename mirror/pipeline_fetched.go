@@ -27,12 +27,12 @@ type reading struct {
 	badTries   int       // answers in a row that could not be mirrored, all because of badText
 	badText    string
 	advanced   time.Time       // when the source's log start was last taken over
-	held       heldBack        // by a transaction that is open on the source
+	held       heldBack        // the open transaction on the source that holds the partition back
 	producers  producers.Table // the newest batches of each producer on the source
 }
 
-// fetched takes in one partition's part of a Fetch answer, if it still stands
-// where it asked from. It says whether the source's metadata is out of date.
+// fetched handles one partition's part of a Fetch answer, unless the position has been reset since the request. It
+// reports whether the source's metadata is out of date.
 func (p *pipeline) fetched(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer) (stale bool) {
 	if a.ErrorCode != 0 {
 		return p.fetchFailed(token, a.ErrorCode)
@@ -57,7 +57,7 @@ func (p *pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 		p.wake.wake()
 	}
 	if p.tail.position >= p.stats.sourceEnd {
-		p.stats.caughtUp = p.stats.lastFetch // it was, up to this answer
+		p.stats.caughtUp = p.stats.lastFetch // the partition was caught up until this answer
 	}
 	if a.HighWatermark >= 0 {
 		p.stats.sourceHigh = a.HighWatermark
@@ -86,13 +86,13 @@ func (p *pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 		p.doubtEnd(&ask{kind: askDiverging, epoch: d.Epoch, end: d.EndOffset})
 		return false
 	case a.LastStableOffset >= 0 && a.LastStableOffset < p.walk.position && a.HighWatermark >= spec.offset:
-		// A high watermark below the position is a new leader that has not
-		// caught up; a last stable offset alone is a transaction un-decided.
+		// A high watermark below the position would mean a new leader that has not caught up. If only the last stable
+		// offset is below it, a transaction that had ended is open again.
 		p.question(&ask{kind: askStable, end: a.LastStableOffset})
 		return false
 	}
-	if p.mayShow < 0 && a.HighWatermark >= spec.offset { // else a new leader's, that has not caught up
-		p.mayHaveShown(p.stats.sourceEnd) // whatever an owner of before had
+	if p.mayShow < 0 && a.HighWatermark >= spec.offset { // a lower one comes from a new leader that has not caught up
+		p.mayHaveShown(p.stats.sourceEnd) // no former owner can have shown more
 	}
 	p.hold(a.LastStableOffset, a.HighWatermark)
 	p.stats.verified = spec.current
@@ -172,15 +172,13 @@ func (p *pipeline) walkEnded(stop walkStop) (stale bool) {
 	return stale
 }
 
-// mayHaveShown notes up to where readers may be shown something from now on: a
-// batch is shown as soon as the destination has it, also when its answer is lost
-// and it is dead in the generation to come. Its records come again, and who has
-// read them already waits for them (H12).
+// mayHaveShown raises the offset up to which readers may have seen records. A batch is visible as soon as the
+// destination has it, even if its answer is lost and the next generation declares it dead. Its records are then
+// mirrored again, and a reader that is already past them must wait (H12).
 //
-// Not more than that: OffsetForLeaderEpoch says that the chain's newest epoch
-// reaches up to here, and who stands above after an unclean election goes on
-// there. The source's end would lead him over the records of an epoch that has
-// been fetched, and is not in the chain yet. mu is held.
+// The offset must not be higher than necessary. OffsetForLeaderEpoch reports it as the end of the chain's newest epoch,
+// and a reader above it continues there after an unclean election. With the source's end, that reader would skip the
+// records of an epoch that is fetched but not yet in the chain. mu is held.
 func (p *pipeline) mayHaveShown(end int64) {
 	if end > p.mayShow {
 		p.mayShow = end
@@ -188,12 +186,12 @@ func (p *pipeline) mayHaveShown(end int64) {
 	}
 }
 
-// badAnswers is how many times in a row the source must answer the same before
-// what is wrong is taken for its log and not for one garbled answer.
+// badAnswers is how often in a row the source must return the same bad data before the fault is blamed on its log
+// rather than on a garbled answer.
 const badAnswers = 5
 
-// badAnswer takes in data that can't be mirrored: it is asked for again, and
-// fails the partition if it stays the same. mu is held.
+// badAnswer handles data that can't be mirrored. The partition fetches it again, and fails if the error stays the same.
+// mu is held.
 func (p *pipeline) badAnswer(err error) {
 	if text := err.Error(); text != p.badText {
 		p.badTries, p.badText = 0, text
@@ -215,9 +213,8 @@ func (p *pipeline) badAnswer(err error) {
 // the ledger.
 const advanceEvery = time.Second
 
-// doubtEnd takes in that the source doesn't have the offset that was fetched at. If
-// that was the end of a window, the next fetch asks about the end of the log. mu is
-// held.
+// doubtEnd handles an answer that says the source doesn't have the fetch offset. If that was the end of a window, the
+// next fetch tries the end of the log. mu is held.
 func (p *pipeline) doubtEnd(a *ask) {
 	if p.txns.window != nil {
 		p.setWindow(nil)
@@ -227,9 +224,8 @@ func (p *pipeline) doubtEnd(a *ask) {
 	p.question(a)
 }
 
-// question has a source's answer about our end looked into, with nothing queued
-// or in flight: what is, may be cut, so it is dropped and asked for again. mu is
-// held.
+// question has the partition's goroutine examine the source's objection to the end of the log. Queued batches might be
+// cut, so they are dropped first. mu is held.
 func (p *pipeline) question(a *ask) {
 	p.drainThen(func() {
 		p.todo.ask = a
@@ -237,9 +233,8 @@ func (p *pipeline) question(a *ask) {
 	})
 }
 
-// drainThen runs f if nothing is queued or in flight. Otherwise the queue is
-// dropped, and the source is asked again, and will answer the same way, when
-// what is in flight has settled. mu is held.
+// drainThen runs f if nothing is queued or in flight. Otherwise it only drops the queue. The next fetch then waits for
+// the write in flight, and gets the same answer again. mu is held.
 func (p *pipeline) drainThen(f func()) {
 	if len(p.queue) == 0 && p.inflight == nil {
 		f()
@@ -249,17 +244,17 @@ func (p *pipeline) drainThen(f func()) {
 	p.drain = true
 }
 
-// backOff lets the source rest after an error. mu is held.
+// backOff delays the next fetch after an error. mu is held.
 func (p *pipeline) backOff() {
 	p.sourceWait = time.Now().Add(backoff(p.sourceTry, tryMin, tryMax))
 	p.sourceTry++
 }
 
-// holdFetch waits a moment before the same question is asked again. mu is held.
+// holdFetch delays the next fetch briefly, because it may get the same answer. mu is held.
 func (p *pipeline) holdFetch() { p.sourceWait = time.Now().Add(tryMin) }
 
-// leftOut: the source's answer says nothing of the partition though there was
-// room for it. Asked again at once, it would say so again.
+// leftOut backs off after an answer that omits the partition although it had room. An immediate retry would get the
+// same answer.
 func (p *pipeline) leftOut(token uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -272,7 +267,7 @@ func (p *pipeline) leftOut(token uint64) {
 	p.backOff()
 }
 
-// fetchFailed takes in an error code.
+// fetchFailed handles a partition's error code, and reports whether the source's metadata is out of date.
 func (p *pipeline) fetchFailed(token uint64, code int16) (stale bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -290,7 +285,7 @@ func (p *pipeline) fetchFailed(token uint64, code int16) (stale bool) {
 		p.backOff()
 		return true
 	case unknownTopic(code):
-		// Deleted or created again, if the next metadata says so (setSource).
+		// The next metadata tells setSource whether the topic was deleted or created again.
 		p.backOff()
 		return true
 	case code == kerr.TopicAuthorizationFailed.Code:

@@ -20,7 +20,7 @@ import (
 // fetcher reads from one source broker for all partitions led there.
 type fetcher struct {
 	brokerLoop
-	lanes   atomic.Int32 // over how many connections the broker is read; 0: one
+	lanes   atomic.Int32 // how many connections read from the broker; 0 means one
 	windows atomic.Bool  // it serves the partitions that have a window
 }
 
@@ -69,12 +69,12 @@ func (f *fetcher) run(ctx context.Context) {
 		sent := time.Now()
 		last, err := f.fetch(ctx, conn, asked, wait)
 		turn++
-		if kind == fetchAll && last >= 0 && !levels.uncommitted { // those behind it got nothing because the answer was full
+		if kind == fetchAll && last >= 0 && !levels.uncommitted { // the answer may have been full, so the following partitions go first next time
 			turn = asked[last].at + 1
 		}
 		if err != nil {
 			f.blame(&iso, asked, kind, err)
-			if kind == fetchAlone { // has a back-off of its own
+			if kind == fetchAlone { // the partition has its own back-off
 				f.broken(ctx, err, 0, []*Partition{asked[0].p})
 				continue
 			}
@@ -95,15 +95,14 @@ func (f *fetcher) run(ctx context.Context) {
 		}
 		if last >= 0 || time.Since(sent) >= wait {
 			idle = 0
-		} else if idle++; idle > hasty { // it doesn't hold requests until there is something
+		} else if idle++; idle > hasty { // the broker doesn't wait for records, so the loop would spin
 			f.sleep(ctx, min(wait, tryMin))
 		}
 	}
 }
 
-// hasty is how many answers in a row may come without records and sooner than
-// asked for, as they do when a partition has an error, before there is a pause
-// between them.
+// hasty is how many empty answers in a row may come early before the fetcher pauses between requests. A broker answers
+// early when a partition has an error.
 const hasty = 3
 
 func (f *fetcher) dial(ctx context.Context) (*kconn.Conn, error) {
@@ -126,7 +125,7 @@ func (f *fetcher) dial(ctx context.Context) (*kconn.Conn, error) {
 // blame looks for the partition that makes requests fail.
 func (f *fetcher) blame(iso *isolation, list []asked, kind fetchKind, err error) {
 	if errors.Is(err, kconn.ErrNotSent) || errors.Is(err, context.Canceled) {
-		return // says nothing about what was asked
+		return // no partition can have caused these
 	}
 	large := errors.Is(err, kconn.ErrFrameTooLarge)
 	if p := iso.broke(list, kind, large); p != nil {
@@ -137,8 +136,7 @@ func (f *fetcher) blame(iso *isolation, list []asked, kind fetchKind, err error)
 	}
 }
 
-// tooLarge: an answer with nothing but this partition's next batch is above what
-// is accepted.
+// tooLarge fails the partition because its next batch alone exceeds the frame limit.
 func (p *pipeline) tooLarge(token uint64, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -176,7 +174,7 @@ func (f *fetcher) sleep(ctx context.Context, d time.Duration) {
 // asked is one partition's part of a request.
 type asked struct {
 	p     *Partition
-	at    int // among the fetcher's partitions
+	at    int // its index among the fetcher's partitions
 	token uint64
 	spec  fetchSpec
 	told  bool      // it is in the answer
@@ -191,7 +189,7 @@ type fetchSpec struct {
 	id          [16]byte
 	windowed    bool // offset is the end of the partition's window
 	uncommitted bool // the request may be READ_UNCOMMITTED; after levelTurns.pick, it is
-	urgent      bool // it must be
+	urgent      bool // the request must be READ_UNCOMMITTED
 }
 
 // busyWait is how long a broker may hold a fetch that leaves out a partition
@@ -199,16 +197,15 @@ type fetchSpec struct {
 // over.
 const busyWait = 10 * time.Millisecond
 
-// newcomers shortens the wait of fetches while partitions join: the first of
-// a mirror that starts would keep the others out for FetchWaitMax when it has
-// no more data.
+// newcomers shortens the wait of fetches while partitions join. Otherwise the first partition of a starting mirror,
+// once it has caught up, would delay the others by FetchWaitMax.
 type newcomers struct {
 	n    int // partitions in the fetch before
 	most time.Duration
 }
 
-// wait is the wait of a fetch of n partitions, at most wait: short after some
-// have joined, and twice as long with each fetch since.
+// wait returns how long a broker may hold a fetch of n partitions. The time is short after a partition has joined, and
+// doubles with each fetch up to the given wait.
 func (c *newcomers) wait(n int, wait time.Duration) time.Duration {
 	c.most *= 2
 	if n > c.n {
@@ -219,9 +216,8 @@ func (c *newcomers) wait(n int, wait time.Duration) time.Duration {
 	return c.most
 }
 
-// collect finds the partitions that can take data. turn says which is the first,
-// as brokers fill an answer in the order of the request. again: when to look
-// anew if there is none.
+// collect returns the partitions for the next request. turn selects the first one, because brokers fill an answer in
+// the order of the request. If the list is empty, again says when to look next.
 func (f *fetcher) collect(turn int, conn *kconn.Conn, iso *isolation) (list []asked, kind fetchKind, wait, again time.Duration) {
 	ps := f.partitions()
 	r, _ := conn.Versions(int16(kmsg.Fetch))
@@ -239,7 +235,7 @@ func (f *fetcher) collect(turn int, conn *kconn.Conn, iso *isolation) (list []as
 	}
 	list, wait, again = f.ready(slices.DeleteFunc(slices.Clone(ps), iso.apart), turn, r.Max >= 12, limit(ps), now)
 	if iso.others = !iso.others; iso.others && len(list) > 0 {
-		return list, fetchAll, wait, again // in turns, so that neither waits for the other for ever
+		return list, fetchAll, wait, again // common and isolated requests alternate, so that neither starves
 	}
 	for p, l := range iso.alone {
 		if left := l.next.Sub(now); left > 0 {
@@ -251,8 +247,7 @@ func (f *fetcher) collect(turn int, conn *kconn.Conn, iso *isolation) (list []as
 	return list, fetchAll, wait, again
 }
 
-// ready are those of ps that can take data: that have less than limit bytes
-// queued.
+// ready returns those of ps that can be fetched now and have less than limit bytes queued.
 func (f *fetcher) ready(ps []*Partition, turn int, truncates bool, limit int, now time.Time) (list []asked, wait, again time.Duration) {
 	wait, again = f.eng.Tuning.FetchWaitMax, time.Second
 	for i := range ps {
@@ -272,9 +267,8 @@ func (f *fetcher) ready(ps []*Partition, turn int, truncates bool, limit int, no
 	return list, wait, again
 }
 
-// maxBytes is what is asked for at most: an answer with it fits into a frame, and
-// over several connections each brings a part. A batch in an answer that is not
-// written yet keeps all of it in memory.
+// maxBytes returns the size limit of one answer. The answer must fit into a frame, and a broker's connections share
+// farBytes, because a single unwritten batch keeps its whole answer in memory.
 func (f *fetcher) maxBytes() int32 {
 	most := min(f.eng.Tuning.FetchMaxBytes, farBytes/max(f.lanes.Load(), 1))
 	if limit := f.eng.Source.MaxFrame; limit > 0 {
@@ -283,35 +277,31 @@ func (f *fetcher) maxBytes() int32 {
 	return most
 }
 
-// surelyFar is the round trip that is believed after one answer, for the time
-// being.
+// surelyFar is a round trip so long that the first answer marks a broker as far, until the measurement has settled.
 const surelyFar = 4 * farAway
 
-// farBytes is how much is asked for at most over all connections to a source
-// broker: it may be under way for a round trip. farAnswer is as much of it as one
-// answer brings where there are connections enough; a little below a size of
-// buffers, so that nothing is wasted.
+// farBytes limits the bytes in flight over all connections to a source broker. farAnswer is one connection's share when
+// all lanes are in use. It is just below a buffer size, so that no memory is wasted.
 const (
 	farBytes  = farLanes * farAnswer
 	farAnswer = 4<<20 - 64<<10
 )
 
-// farAway is the round trip from which on fetches get larger than
-// FetchPartitionMaxBytes: one answer for each round trip is all that a
-// partition gets.
+// farAway is the round trip above which fetches may exceed FetchPartitionMaxBytes, because a partition gets only one
+// answer in each round trip.
 const farAway = 5 * time.Millisecond
 
-// settled is after how many answers a connection's round trip is believed: the
-// first ones may have waited for a broker that was busy.
+// settled is the number of answers after which the measured round trip is trusted. A busy broker may have delayed the
+// first ones.
 const settled = 5
 
-// partitionBytes is what is asked of one partition of n at most.
+// partitionBytes returns the size limit for each of n partitions in a request.
 func (f *fetcher) partitionBytes(conn *kconn.Conn, n int) int32 {
 	return stretched(f.eng.Tuning.FetchPartitionMaxBytes, f.maxBytes(), n, conn.RTT())
 }
 
-// stretched makes own larger in proportion to a long round trip, as long as an
-// answer of all bytes has room for n of them.
+// stretched scales a partition's limit, own, with a long round trip. It stops where n partitions would exceed the
+// answer's limit, all.
 func stretched(own, all int32, n int, rtt time.Duration) int32 {
 	if rtt > farAway {
 		own = int32(min(int64(own)*int64(1+rtt/farAway), max(int64(all)/int64(max(n, 1)), int64(own))))
@@ -373,8 +363,7 @@ func (p *pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.T
 // maxQueue bounds a queue of many tiny batches.
 const maxQueue = 4096
 
-// fetch sends one request and hands the answers out. last is the last one in list
-// of which there were records, -1: of none.
+// fetch sends one request and hands the answers out. last is the highest index in list that got records, or -1.
 func (f *fetcher) fetch(ctx context.Context, conn *kconn.Conn, list []asked, wait time.Duration) (last int, err error) {
 	hi := protocol.MaxVersion(protocol.KeyFetch)
 	for i := range list {
@@ -400,7 +389,7 @@ func (f *fetcher) fetch(ctx context.Context, conn *kconn.Conn, list []asked, wai
 	for i := range list {
 		a := &list[i]
 		at := len(req.Topics) - 1
-		if at < 0 || req.Topics[at].Topic != a.p.topic { // in the order of the list, though a topic may come twice: see turn
+		if at < 0 || req.Topics[at].Topic != a.p.topic { // a topic may come twice, because the order matters (see collect)
 			rt := kmsg.NewFetchRequestTopic()
 			rt.Topic, rt.TopicID = a.p.topic, a.spec.id
 			req.Topics = append(req.Topics, rt)
@@ -425,7 +414,7 @@ func (f *fetcher) fetch(ctx context.Context, conn *kconn.Conn, list []asked, wai
 		return -1, fmt.Errorf("%w: Fetch v%d: %w", kconn.ErrNonsense, v, err)
 	}
 	if err := kerr.ErrorForCode(resp.ErrorCode); err != nil {
-		if unknownTopic(resp.ErrorCode) { // of topic ids, for the whole request
+		if unknownTopic(resp.ErrorCode) { // an error about a topic id fails the whole request
 			for i := range list {
 				list[i].p.fetchFailed(list[i].token, resp.ErrorCode)
 			}
@@ -464,7 +453,7 @@ func (f *fetcher) fetch(ctx context.Context, conn *kconn.Conn, list []asked, wai
 		}
 	}
 	for i := range list {
-		if a := &list[i]; !a.told && last < 0 { // else it may have been full
+		if a := &list[i]; !a.told && last < 0 { // an answer with records may just have been full
 			a.p.leftOut(a.token)
 			stale = true
 		}

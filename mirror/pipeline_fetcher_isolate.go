@@ -5,18 +5,16 @@ import (
 	"time"
 )
 
-// isolation finds out which partitions break a connection to a source broker
-// whenever they are in a Fetch, so that the others go on. It is a fetcher
-// goroutine's own.
+// isolation finds the partitions that break the connection whenever they are in a Fetch, so that the others can go on.
+// Only its fetcher's goroutine uses it.
 //
-// After sentErrors connection errors in a row right after sending, what was
-// asked is split in halves that are asked apart, down to single partitions.
-// These are asked alone then, with a back-off, until an answer comes.
+// After sentErrors broken requests in a row, it splits the partitions into halves and fetches each half separately,
+// down to single partitions. Such a partition is then fetched alone, with a back-off, until it gets an answer.
 type isolation struct {
-	errors int            // in a row, of requests with all in them
-	groups [][]*Partition // to be asked apart, once each
+	errors int            // broken common requests in a row
+	groups [][]*Partition // halves that are still to be tried, once each
 	alone  map[*Partition]*loner
-	others bool // it is the turn of those that are not alone
+	others bool // the common request goes next
 }
 
 // loner is a partition that is asked alone.
@@ -41,7 +39,7 @@ func (x *isolation) prune(ps []*Partition) {
 	}
 }
 
-// apart tells whether a partition is left out of the common request.
+// apart reports whether a partition is left out of the common request.
 func (x *isolation) apart(p *Partition) bool {
 	if x.alone[p] != nil {
 		return true
@@ -54,7 +52,7 @@ func (x *isolation) apart(p *Partition) bool {
 	return false
 }
 
-// answered: a request with these had an answer.
+// answered records that a request got an answer.
 func (x *isolation) answered(list []asked, kind fetchKind) {
 	switch kind {
 	case fetchGroup:
@@ -66,9 +64,8 @@ func (x *isolation) answered(list []asked, kind fetchKind) {
 	}
 }
 
-// broke: a request with these was sent and broke the connection. now is set for
-// an error that its content explains. The result is the partition found to be
-// the cause, if this was the first time.
+// broke records that a request broke the connection. If now is set, the error points to the request's content, and the
+// search begins at once. found is the partition that has just been identified as the cause, or nil.
 func (x *isolation) broke(list []asked, kind fetchKind, now bool) (found *Partition) {
 	switch kind {
 	case fetchAlone:
@@ -101,11 +98,11 @@ func (x *isolation) broke(list []asked, kind fetchKind, now bool) (found *Partit
 	return nil
 }
 
-// fetchKind says with whom a partition is asked.
+// fetchKind says which partitions a request contains.
 type fetchKind uint8
 
 const (
-	fetchAll   fetchKind = iota // all that are not apart
+	fetchAll   fetchKind = iota // all that are not under suspicion
 	fetchGroup                  // a part of those under suspicion
 	fetchAlone
 )

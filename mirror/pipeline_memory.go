@@ -9,9 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 )
 
-// Memory bounds the source data that a process holds (limits.mirror_memory):
-// the buffers of answers, as long as a batch in them is not written yet, and
-// what the slow path makes of them. One is shared by all engines.
+// Memory bounds the source data that a process holds (limits.mirror_memory). It counts the buffer of an answer until
+// all its batches are written, and the output of the slow path. All engines share one.
 type Memory struct {
 	limit int64
 	// windows is a second budget of the same size. Batches wait there for markers,
@@ -26,7 +25,7 @@ type Memory struct {
 // roomWait is an answer that waits for room.
 type roomWait struct {
 	n    int64
-	done chan struct{} // closed: it has it
+	done chan struct{} // closed when the bytes are reserved
 }
 
 // NewMemory allows limit bytes; a single answer may be larger, and is then
@@ -37,8 +36,8 @@ func NewMemory(limit int64) *Memory {
 
 func (m *Memory) exhausted() bool { return m.Used() >= m.limit }
 
-// get is a buffer of pool for an answer of n bytes, when there is room for it.
-// What counts is what it pins.
+// get waits for room and returns a buffer for an answer of n bytes. The buffer's whole capacity counts against the
+// limit.
 func (m *Memory) get(ctx context.Context, pool *kconn.Pool, n int) (*kconn.Buffer, error) {
 	room := int64(kconn.Room(n))
 	if err := m.acquire(ctx, room); err != nil {
@@ -49,11 +48,11 @@ func (m *Memory) get(ctx context.Context, pool *kconn.Pool, n int) (*kconn.Buffe
 	return b, nil
 }
 
-// take is get without waiting, for what is made of data that is let in already:
-// whoever waited would hold on to that.
+// take is like get, but never waits. It is for copies of data that is already counted: a waiting caller would keep that
+// data in memory, and might wait for ever.
 func (m *Memory) take(pool *kconn.Pool, n int) *kconn.Buffer {
 	b := pool.Get(n)
-	c := int64(b.Cap()) // an idle one may be larger
+	c := int64(b.Cap()) // a reused buffer may be larger than n
 	m.add(c)
 	b.OnFree(func() { m.add(-c) })
 	return b
@@ -80,13 +79,13 @@ func (m *Memory) acquire(ctx context.Context, n int64) error {
 	if i := slices.Index(m.waiting, w); i >= 0 {
 		m.waiting = slices.Delete(m.waiting, i, i+1)
 	} else {
-		m.used -= n // it had just got it
+		m.used -= n // the bytes had just been reserved
 	}
 	m.wake()
 	return context.Cause(ctx)
 }
 
-// add takes n bytes more without waiting; less than 0 gives back.
+// add counts n more bytes without waiting. A negative n frees bytes.
 func (m *Memory) add(n int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -94,10 +93,10 @@ func (m *Memory) add(n int64) {
 	m.wake()
 }
 
-// fits tells whether n bytes are free. mu is held.
+// fits reports whether n bytes are free. mu is held.
 func (m *Memory) fits(n int64) bool { return m.used <= 0 || m.used+n <= m.limit }
 
-// wake lets in whom there is room for. mu is held.
+// wake admits waiting answers in order, as long as they fit. mu is held.
 func (m *Memory) wake() {
 	for len(m.waiting) > 0 && m.fits(m.waiting[0].n) {
 		w := m.waiting[0]
@@ -107,7 +106,7 @@ func (m *Memory) wake() {
 	}
 }
 
-// Used is what is held now, in bytes.
+// Used returns the number of bytes held now.
 func (m *Memory) Used() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -6,44 +6,41 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Small neighbours that came in one answer are written as one batch
-// (protocol.Recoder.Merge): with one unacknowledged batch for each partition
-// (M21), small ones would each cost a round trip. When the mirror has caught
-// up, an answer brings one batch, and nothing is merged.
+// Small adjacent batches of one answer are written as one batch (protocol.Recoder.Merge). A partition has only one
+// unacknowledged batch (M21), so each small one would cost a round trip. When the mirror has caught up, an answer
+// brings one batch, and nothing is merged.
 //
-// Only batches that agree in all that a stamp says are joined: leader epoch,
-// open transaction, no hole between them. Whatever is cut later is cut to the
-// base of the merged batch and fetched again.
+// Batches are merged only if one stamp can describe them: they have the same leader epoch and flags, and no hole
+// between them. A later cut goes down to the base of the merged batch, and the records from there on are fetched again.
 //
-// Those with holes have to be written anew in any case, so they are joined across
-// the holes between them too (protocol.Recoder.MergeSparse), and on compacted
-// topics, where a hole is the rule, so are the ones that have none inside.
+// Batches with holes inside must be re-encoded anyway, so they are also merged across the holes between them
+// (protocol.Recoder.MergeSparse). On compacted topics, where holes are common, that applies to all small batches.
 const (
-	// mergeSmall: to copy a larger batch costs more than its round trip.
+	// mergeSmall is the size above which copying a batch costs more than its round trip.
 	mergeSmall = 64 << 10
-	// mergeSmallCompressed is lower: a compressed one has to be compressed anew.
+	// mergeSmallCompressed is lower, because the records must be compressed again.
 	mergeSmallCompressed = 16 << 10
 	// mergeMax is how large a merged batch may get, before compression; below
 	// the 1 MiB that topics take by default.
 	mergeMax = 512 << 10
-	// mergeSpan is how many source offsets a merged batch may span: whoever wants
-	// one of them has to read it.
+	// mergeSpan is how many source offsets a merged batch may span. A reader of any one of them has to fetch the whole
+	// batch.
 	mergeSpan = 1 << 20
 )
 
-// mergeRun is what has been gathered of an answer and is not queued yet.
+// mergeRun collects the batches of an answer that will be merged into one.
 type mergeRun struct {
-	on     bool // for this answer
+	on     bool // merging is allowed for this answer
 	list   []chunk
 	size   int
 	sparse bool // some of list have holes inside, or between them
-	// chainEnd is from where the hole in front of the next batch counts: where the
-	// newest queued one ends by its number of records.
+	// chainEnd is the base of the newest queued batch plus its number of records. The next batch's hole counts from
+	// there.
 	chainEnd int64
 }
 
-// joins tells whether c can be written in one batch with what is gathered, and
-// whether there are holes in that. compacted: of the topic.
+// joins reports whether c can be merged with the gathered batches, and whether the result has holes. compacted allows
+// holes between batches that have none inside.
 func (r *mergeRun) joins(c chunk, compacted bool) (ok, sparse bool) {
 	n := len(r.list)
 	if n == 0 {
@@ -82,18 +79,17 @@ func (r *mergeRun) take() (all chunk, parts []protocol.Batch) {
 	return all, parts
 }
 
-// holed tells whether records are missing inside c.
+// holed reports whether records are missing inside c.
 func holed(c chunk) bool { return c.stamp.Flags&epoch.FlagRenumbered != 0 }
 
-// hole is the hole field of a batch at base that is queued now, with so many
-// records.
+// hole returns the stamp's hole field for the next batch, which has count records at base, and advances chainEnd.
 func (r *mergeRun) hole(base, count int64) uint8 {
 	h := hole(base - r.chainEnd)
 	r.chainEnd = base + count
 	return h
 }
 
-// small tells whether c is worth merging.
+// small reports whether c is worth merging.
 func small(c chunk) bool {
 	if c.batch == nil || c.batch.HasDeleteHorizon() || c.batch.LogAppendTime() {
 		return false
@@ -104,17 +100,16 @@ func small(c chunk) bool {
 	return c.batch.Size() <= mergeSmallCompressed
 }
 
-// merges tells whether batches may be joined. Not where the source may lose
-// records in an unclean election: the cut would fall inside, and what lies in
-// front of it in the same batch be gone until it is mirrored again. Nor in what
-// is written anew beside what is shown: who mirrors from here may stand between
-// two batches, and would have to go back to the first (F8). mu is held.
+// merges reports whether batches may be merged. There are two exceptions apart from KeepBatches. After an unclean
+// election on the source, a cut inside a merged batch would hide its earlier records until they are mirrored again. And
+// in a shadow, a downstream mirror that stands between two merged batches would have to go back to the first (F8). mu
+// is held.
 func (p *pipeline) merges() bool {
 	return !p.eng.Tuning.KeepBatches && !p.eng.Unclean(p.topic) && !p.shadowing()
 }
 
-// gather queues c, or holds it back for its neighbours; [Partition.flush] has
-// to be called after the last one. mu is held.
+// gather queues c, or holds it back to merge it with the following chunks. The caller must call flush after the last
+// one. mu is held.
 func (p *pipeline) gather(c chunk, buf *kconn.Buffer) error {
 	if !p.gathered.on || p.unmerged || !small(c) {
 		if err := p.flush(buf); err != nil {
@@ -145,7 +140,7 @@ func (p *pipeline) flush(buf *kconn.Buffer) error {
 	}
 	open := c.stamp.Flags&epoch.FlagOpen != 0
 	it := &item{
-		batch: c.batch, // until they are merged; without one it would be a stretch to skip
+		batch: c.batch, // a placeholder until the merge, because nil would mean offsets to skip
 		base:  c.base, vEnd: c.next, next: c.next, count: c.count, epoch: c.epoch, maxTS: c.maxTS,
 		open: open, openAt: open, size: size, merged: len(batches), buf: buf,
 	}
@@ -158,10 +153,8 @@ func (p *pipeline) flush(buf *kconn.Buffer) error {
 	return nil
 }
 
-// keepBatches: merging went wrong, for a reason that may lie in one of the
-// batches or in their size together. From now on they are written one by one,
-// so that an error names the right one. Nothing of the queue is in flight, or
-// what is was surely not appended. mu is held.
+// keepBatches turns merging off after an error, which one batch or their combined size may have caused. They are then
+// written one by one, so that an error names the right batch. No queued batch has been appended. mu is held.
 func (p *pipeline) keepBatches(err error) {
 	p.unmerged = true
 	p.slog.Warn("small batches of this partition are no longer merged", "err", err)

@@ -9,7 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// queuing is the batches between the fetch and the write.
+// queuing holds the batches between the fetch and the write.
 type queuing struct {
 	queue    []*item
 	queued   int       // bytes
@@ -19,25 +19,25 @@ type queuing struct {
 	unmerged bool      // merging has failed here, and stays off
 }
 
-// item is an entry of a partition's queue: a batch to be written, or (batch
-// nil) a stretch of source offsets that only moves the position.
+// item is an entry of a partition's queue. It is a batch to write or, if batch is nil, a range of source offsets that
+// only moves the position.
 type item struct {
 	batch   protocol.Batch // stamped when ready
 	buf     *kconn.Buffer  // holds batch
 	ready   bool           // stamped, or nothing to stamp
-	base    int64          // source offset it begins at
-	vEnd    int64          // its own end
-	next    int64          // vEnd, or the end of what is skipped behind it
+	base    int64          // the first source offset
+	vEnd    int64          // the source offset after the batch
+	next    int64          // vEnd, or the end of the skipped offsets that follow
 	count   int64
 	epoch   int32
 	open    bool // a source transaction is open at vEnd
-	openAt  bool // the same at next: markers lie behind the batch
+	openAt  bool // the same at next, after any skipped markers
 	maxTS   int64
 	size    int
 	dropped bool  // no longer in the queue: the slow path's result isn't wanted
-	err     error // the slow path's: it fails the partition when all in front of it is written
-	alone   bool  // fills a request by itself
-	merged  int   // source batches that are in it; 0: it is one
+	err     error // from the slow path; fails the partition when the item reaches the head
+	alone   bool  // must be the only batch of its request
+	merged  int   // how many source batches were merged into it, or 0
 }
 
 func (it *item) free() {
@@ -47,9 +47,9 @@ func (it *item) free() {
 	}
 }
 
-// tail is the end of what is confirmed on the destination.
+// tail is the end of the log as the destination has confirmed it.
 type tail struct {
-	vEnd     int64 // end of the last live batch, the open span's virtual start before any
+	vEnd     int64 // the end of the last live batch, or the open span's virtual start if there is none
 	chainEnd int64 // its chain end; the next batch's hole counts from it in the same generation
 	p        int64 // physical end of the last live batch
 	position int64 // first source offset not yet mirrored
@@ -58,11 +58,11 @@ type tail struct {
 	openAt   bool  // the same at position
 	gen      int16 // of the last live batch, -1: none
 	under    int16 // the generation that is open
-	at       int64 // unix ms of its answer
+	at       int64 // when the write was confirmed, in Unix ms
 }
 
-// recents are some of the tails confirmed within the last seconds: where to
-// read on from if the destination turns out to have lost the newest ones.
+// recents is a sample of the most recently confirmed tails. If the destination loses the newest batches, recovery reads
+// forward from one of them.
 type recents struct{ l []tail }
 
 const (
@@ -81,7 +81,7 @@ func (r *recents) add(t tail) {
 	r.l = append(r.l, t)
 }
 
-// dropFrom forgets what lies behind physical offset p.
+// dropFrom forgets the tails above physical offset p.
 func (r *recents) dropFrom(p int64) {
 	for len(r.l) > 0 && r.l[len(r.l)-1].p > p {
 		r.l = r.l[:len(r.l)-1]
@@ -90,8 +90,8 @@ func (r *recents) dropFrom(p int64) {
 
 func (r *recents) list() []tail { return append([]tail(nil), r.l...) }
 
-// dropQueue forgets what is queued; the next fetch asks at the confirmed
-// position. mu is held.
+// dropQueue empties the queue. The next fetch begins at the confirmed position, or after the batch in flight. mu is
+// held.
 func (p *pipeline) dropQueue() {
 	for _, it := range p.queue {
 		it.dropped = true
@@ -102,25 +102,23 @@ func (p *pipeline) dropQueue() {
 	p.token++
 	if it := p.inflight; it == nil {
 		p.walk.position, p.walk.epoch, p.walk.chainEnd = p.tail.position, p.tail.epoch, p.tail.chainEnd
-		if p.tail.gen != p.gen { // of this generation there is no live batch yet
+		if p.tail.gen != p.gen { // this generation has no live batch yet
 			p.walk.chainEnd = p.vStart()
 		}
 		p.walk.floor = max(p.tail.vEnd, p.vStart())
 	} else {
 		p.walk.position, p.walk.epoch, p.walk.chainEnd, p.walk.floor = it.next, it.epoch, it.base+it.count, it.vEnd
 	}
-	// Transactions seen to begin in what was dropped are seen again.
+	// The next fetch shows again which transactions begin in the dropped batches.
 	if len(p.walk.open.pids) > 0 {
 		clear(p.walk.open.pids)
 		p.forgetOpen()
 	}
 }
 
-// forgetOpen: nothing is known about transactions begun before the walk's
-// position, so every batch counts as inside one until the position has reached
-// what is the end at the next fetch. The last stable offset of that moment is not
-// below the position (else it would be a question), so they all have ended, with
-// markers below that end.
+// forgetOpen treats the transactions before the walk's position as unknown. Every batch then counts as inside a
+// transaction, up to the source's end in the next answer. That is enough, because took accepts no answer whose last
+// stable offset is below the position. All earlier transactions thus have their markers below that end.
 func (p *pipeline) forgetOpen() {
 	p.walk.open.until, p.setOpen = math.MaxInt64, true
 }
@@ -132,12 +130,11 @@ func (p *pipeline) vStart() int64 {
 	return p.log.Open().VStart
 }
 
-// enqueue takes what a fetch brought. mu is held; buf is retained for each
-// batch.
+// enqueue stamps and queues a fetched chunk, and retains buf for its batch. mu is held.
 func (p *pipeline) enqueue(c chunk, buf *kconn.Buffer) error {
 	it := &item{base: c.base, vEnd: c.next, next: c.next, count: c.count, epoch: c.epoch, maxTS: c.maxTS, ready: true}
 	if c.batch == nil {
-		// Only the position moves: joined to what is before it, if of one epoch.
+		// The chunk only moves the position, so it extends the previous item of the same epoch.
 		if n := len(p.queue); n > 0 && p.queue[n-1].epoch == c.epoch {
 			p.queue[n-1].next, p.queue[n-1].openAt = c.next, c.open
 			return nil
@@ -166,8 +163,8 @@ func (p *pipeline) enqueue(c chunk, buf *kconn.Buffer) error {
 	return nil
 }
 
-// advance lets the position pass what needs no write, as far as it can: never
-// past a batch that was given up. mu is held.
+// advance moves the position over the items at the head of the queue that need no write. It never passes a batch that
+// was given up. mu is held.
 func (p *pipeline) advance() {
 	moved := false
 	for p.todo.err == nil && len(p.queue) > 0 && p.inflight == nil && p.queue[0].batch == nil {
@@ -196,12 +193,11 @@ func (p *pipeline) pop() {
 	p.queue = p.queue[1:]
 }
 
-// knownEpoch says whether the ledger's chain has the epoch of the queue's head
-// as the newest one; if not, the partition's goroutine is woken to add it, once
-// for each head: after a failed write of the ledger it rests.
+// knownEpoch reports whether head's epoch is the newest in the ledger's chain. If not, it wakes the partition's
+// goroutine to add it. It does so only once for each head, so that the goroutine can pause after a failed ledger write.
 func (p *pipeline) knownEpoch(head *item) bool {
 	if p.log.Chain.Newest() == head.epoch {
-		p.todo.told = nil // else it would hold the batch's memory for as long as nothing else is told
+		p.todo.told = nil // the pointer would keep the batch's memory alive
 		return true
 	}
 	if p.todo.told != head {
@@ -211,16 +207,14 @@ func (p *pipeline) knownEpoch(head *item) bool {
 	return false
 }
 
-// assignDue tells whether the queue's head waits for its epoch to be in the
-// ledger's chain. It is looked at anew each time: a note of it would outlive
-// the head, or an epoch that has come meanwhile. mu is held.
+// assignDue reports whether the queue's head waits for its epoch to be added to the chain. A stored flag would go stale
+// when the head is dropped or the epoch arrives. mu is held.
 func (p *pipeline) assignDue() bool {
 	return p.inflight == nil && len(p.queue) > 0 && p.queue[0].epoch != p.log.Chain.Newest()
 }
 
-// take gives the writer for broker the next batch, if there is one that may be
-// sent now: none once the partition is to fail, as what failed may be a batch
-// in front of it. mu is not held.
+// take hands the next batch to the writer for broker, if one may be sent now. It hands out nothing once the partition
+// is about to fail, because an earlier batch may be missing. It locks mu.
 func (p *pipeline) take(broker int32, room int, now time.Time) (*item, leader, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -244,7 +238,7 @@ func (p *pipeline) take(broker int32, room int, now time.Time) (*item, leader, b
 	}
 	it.alone = p.cutOff.times > 0 && p.cutOff.base == it.base
 	if it.alone && room < roomForOne {
-		return nil, leader{}, false // first of a request, or not in it
+		return nil, leader{}, false // it waits until it can be the first batch of a request
 	}
 	if !it.ready || it.size > room || !p.knownEpoch(it) {
 		return nil, leader{}, false
@@ -257,8 +251,8 @@ func (p *pipeline) take(broker int32, room int, now time.Time) (*item, leader, b
 	return it, p.dst, true
 }
 
-// epochsEnd is where the batches of it's epoch end that are queued behind it:
-// told once for all of them. mu is held.
+// epochsEnd returns the end of the queued batches that follow the item in the same epoch, so that take publishes once
+// for all of them. mu is held.
 func (p *pipeline) epochsEnd(it *item) int64 {
 	end := it.vEnd
 	for _, next := range p.queue {

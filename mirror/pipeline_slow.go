@@ -10,9 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// slowPool re-encodes batches that a broker won't take as they are
-// on a few goroutines, and merges small ones. What waits is bounded by Memory: each job's batch lies
-// in a fetch buffer.
+// slowPool runs the slow path on a few goroutines. It re-encodes batches that a broker won't accept as they are, and
+// merges small ones. Memory bounds the waiting jobs, because each holds a fetch buffer.
 type slowPool struct {
 	mu   sync.Mutex
 	jobs []slowJob
@@ -23,7 +22,7 @@ type slowJob struct {
 	p     *Partition
 	it    *item
 	batch protocol.Batch
-	merge []protocol.Batch // instead of batch: to be made one
+	merge []protocol.Batch // the batches to merge, if batch is nil
 	stamp protocol.Stamp
 	buf   *kconn.Buffer // retained while the job lives
 }
@@ -88,7 +87,7 @@ func (j slowJob) run(rec *protocol.Recoder) {
 	p.eng.kickWriter(p, dst)
 }
 
-// encode makes the batch to be written, in a buffer that counts like an answer.
+// encode builds the batch to write, in a buffer that counts against Memory.
 func (j slowJob) encode(rec *protocol.Recoder) (out protocol.Batch, buf *kconn.Buffer, err error) {
 	e := j.p.eng
 	rec.Alloc = func(n int) []byte {
@@ -101,7 +100,7 @@ func (j slowJob) encode(rec *protocol.Recoder) (out protocol.Batch, buf *kconn.B
 		}
 	}()
 	out, err = recode(rec, j.batch, j.merge, j.stamp)
-	if err == nil && (buf == nil || !buf.Holds(out)) { // larger than was reckoned with
+	if err == nil && (buf == nil || !buf.Holds(out)) { // the batch has outgrown the estimate
 		if buf != nil {
 			buf.Release()
 		}
@@ -127,7 +126,7 @@ func recode(rec *protocol.Recoder, single protocol.Batch, parts []protocol.Batch
 	return out, err
 }
 
-// reencoded takes in the slow path's result. mu is held.
+// reencoded stores the slow path's result in its item. mu is held.
 func (p *pipeline) reencoded(it *item, out protocol.Batch, buf *kconn.Buffer, err error) {
 	if it.dropped {
 		if err == nil {

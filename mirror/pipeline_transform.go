@@ -14,7 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// chunk is one source batch as the mirror has to deal with it.
+// chunk is one source batch to write, or a range of source offsets to skip.
 type chunk struct {
 	batch protocol.Batch // as the source sent it; nil: only the position moves
 	base  int64          // source offsets [base, next)
@@ -22,18 +22,16 @@ type chunk struct {
 	count int64 // offsets it takes on the destination (dense)
 	epoch int32
 	stamp protocol.Stamp // all but the generation
-	slow  bool           // holes inside or LogAppendTime: Densify first
-	open  bool           // skipped ones: a source transaction is open at next
+	slow  bool           // it has holes or LogAppendTime, and needs Densify
+	open  bool           // for a skipped range: a source transaction is open at next
 	maxTS int64          // ms
 }
 
-// walkState is where a partition's copy stands: all that [walkRecords] needs
-// to know, and what it leaves behind for the next answer.
+// walkState is the state that [walkRecords] carries from one answer to the next.
 type walkState struct {
 	position int64 // next source offset wanted
-	// floor: a batch whose base lies below the position is appended whole if
-	// its base is not below floor (the open span's virtual start and the end
-	// of what is mirrored or queued).
+	// floor is the end of the mirrored and queued batches, and at least the open span's virtual start. A batch that
+	// begins below the position is appended whole, unless it also begins below floor.
 	floor    int64
 	chainEnd int64 // from where the next hole counts
 	epoch    int32 // of the last batch seen, -1: none
@@ -48,7 +46,7 @@ type stopKind uint8
 const (
 	stopNone        stopKind = iota
 	stopRebase               // the batch at stop.base must be appended whole: cut to its base first (F8, M9)
-	stopNewerEpoch           // a batch of a later leader epoch than was asked with (UL-03): ask again
+	stopNewerEpoch           // a batch's leader epoch is newer than the request's (UL-03): fetch again
 	stopEpochFell            // leader epochs fall: not a Kafka log
 	stopBareMirror           // stamped (H18)
 	stopOldFormat            // magic 0 or 1
@@ -62,16 +60,14 @@ type walkStop struct {
 	err  error
 }
 
-// walkRecords goes over the records of one partition's READ_COMMITTED answer,
-// headers only. known is the leader epoch the request was sent with (-1: no
-// check). It drops what a read_committed consumer drops (Kafka's
-// CompletedFetch): aborted batches by the answer's list, control batches; and
-// empty ones. emit gets the rest in order; the skipped ones are emitted as
-// chunks without a batch, neighbours of one epoch joined. Nothing is changed
-// in records.
+// walkRecords reads the batch headers of one partition's READ_COMMITTED answer, and calls emit for each batch in order.
+// It doesn't change records. known is the request's leader epoch, or -1 for no check.
+//
+// It skips aborted and control batches, as a read_committed consumer does (Kafka's CompletedFetch), and empty ones.
+// Adjacent skipped batches of one epoch are emitted as one chunk without a batch.
 func walkRecords(st *walkState, known int32, records []byte, aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction, emit func(chunk)) walkStop {
 	ab, answer := protocol.NewAbortedTxns(aborted), len(records)
-	var skip chunk // pending, base < 0: none
+	var skip chunk // the range not yet emitted, unless its base is negative
 	skip.base = -1
 	flush := func() {
 		if skip.base >= 0 {
@@ -167,9 +163,8 @@ func walkRecords(st *walkState, known int32, records []byte, aborted []kmsg.Fetc
 	}
 }
 
-// isOldMessage tells a message of format v0 or v1 that may stand at a position
-// from bytes that happen to have their magic. A compressed one has the offset of
-// its last message.
+// isOldMessage reports whether b is plausibly a message of format v0 or v1 at position, and not garbage with that magic
+// byte. A compressed message carries the offset of its last inner message.
 func isOldMessage(b []byte, position int64) bool {
 	base := int64(binary.BigEndian.Uint64(b))
 	return b[16] <= 1 && base >= position && base-position <= math.MaxInt32
@@ -183,12 +178,11 @@ func hole(n int64) uint8 {
 	return uint8(max(n, 0))
 }
 
-// openTxns tells whether a source transaction was begun and not ended at an
-// offset (stamp flag open, hazard M11). After a restart nothing is known about
-// transactions begun before: until says up to where one may still be open.
+// openTxns tracks whether a source transaction is open at an offset, for the stamp's flag (M11). After a restart
+// earlier transactions are unknown, so one is assumed to be open up to until.
 type openTxns struct {
 	pids  map[int64]struct{}
-	until int64 // what ends below may be inside a transaction not seen to begin
+	until int64 // a batch that ends below it may be inside an unknown transaction
 }
 
 func (o *openTxns) begun(pid int64) {

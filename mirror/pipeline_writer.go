@@ -15,8 +15,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// writer produces to one destination broker for all partitions led there that
-// are of its lane: one request at a time, one batch for each partition in it.
+// writer produces to one destination broker, for the partitions of one lane. It sends one request at a time, with at
+// most one batch for each partition.
 type writer struct {
 	brokerLoop
 	took prometheus.Observer // how long the broker takes for a request
@@ -38,7 +38,7 @@ type sent struct {
 	p    *Partition
 	it   *item
 	at   leader
-	done bool // its part of the answer was taken in
+	done bool // its part of the answer has been handled
 }
 
 func (w *writer) run(ctx context.Context) {
@@ -101,11 +101,11 @@ func (w *writer) sleep(ctx context.Context) {
 	}
 }
 
-// roomForOne: the first batch of a request always fits.
+// roomForOne is the room for the first batch of a request, which must always fit.
 const roomForOne = 1 << 30
 
-// collect takes the next batch of each partition up to a request's size; turn
-// moves the first one, for fairness.
+// collect takes the next batch of each partition until the request is full. turn rotates the first partition, for
+// fairness.
 func (w *writer) collect(list []sent, turn int) []sent {
 	ps := w.partitions()
 	room := w.eng.Tuning.ProduceMaxBytes
@@ -139,9 +139,8 @@ func (w *writer) dial(ctx context.Context) (*kconn.Conn, error) {
 	return c, nil
 }
 
-// broken reports a connection error. What was being sent has an unknown
-// outcome, unless no byte of it went out; every partition of the broker looks
-// at its tail again before the next write (F4b).
+// broken handles a connection error. The request's outcome is unknown unless no byte of it was sent. Each of the
+// writer's partitions reads its tail again before the next write (F4b).
 func (w *writer) broken(ctx context.Context, err error, list []sent, try int) {
 	sure := errors.Is(err, kconn.ErrNotSent)
 	if !canceled(ctx) {
@@ -195,9 +194,8 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, enc *produceEnco
 	return nil
 }
 
-// answers hands the parts of an answer out, one to each that was sent: nothing
-// would end the wait of one that is not named because another is named twice.
-// left is how many are not named.
+// answers hands each sent batch its part of the answer. left counts the batches that got none. A partition that is
+// named twice counts once, or the batch that is missing instead would wait for ever.
 func answers(list []sent, v int16, resp *kmsg.ProduceResponse) (stale bool, left int) {
 	left = len(list)
 	at := 0
@@ -205,7 +203,7 @@ func answers(list []sent, v int16, resp *kmsg.ProduceResponse) (stale bool, left
 		rt := &resp.Topics[i]
 		for j := range rt.Partitions {
 			rp := &rt.Partitions[j]
-			for range list { // brokers mostly answer in our order
+			for range list { // brokers mostly answer in the order of the request
 				s := &list[at]
 				at = (at + 1) % len(list)
 				if s.done || s.p.partition != rp.Partition || v >= 13 && rt.TopicID != s.at.id || v < 13 && rt.Topic != s.p.topic {
@@ -233,7 +231,7 @@ type writing struct {
 	inflight *item
 	expected int64 // the physical base offset that the next batch should get
 	sentAt   int64 // what expected was when inflight was sent
-	unsure   int64 // the same of the first write with an unknown outcome, or -1
+	unsure   int64 // sentAt of the first write with an unknown outcome, or -1
 	// mayShow is an offset above which nothing was ever shown. It is -1 until a new
 	// owner has asked the source.
 	mayShow    int64
@@ -243,8 +241,7 @@ type writing struct {
 	idle       chan struct{} // a hand-over waits for it to be closed when nothing is in flight
 }
 
-// settle takes in the answer for what was in flight. It says whether the
-// destination's metadata may be out of date.
+// settle handles the answer for the batch in flight. It reports whether the destination's metadata may be out of date.
 func (p *pipeline) settle(it *item, a *kmsg.ProduceResponseTopicPartition) (stale bool) {
 	src, stale := p.answer(it, a)
 	p.eng.kickFetcher(src)
@@ -268,19 +265,18 @@ func (p *pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (src 
 	}
 	switch outcome {
 	case produceRefused:
-		// Nothing else was in flight: the place is still free, the same
-		// generation goes on there.
+		// No other write was in flight, so the same generation can continue at the same offset.
 		p.dropQueue()
 		p.writeWait = time.Now().Add(backoff(p.produceTry, tryMin, tryMax))
 		p.sourceWait = p.writeWait
 		p.produceTry++
 		return src, true
 	case produceRejected:
-		if it.merged > 0 { // one by one they may be taken, or the right one is named
+		if it.merged > 0 { // separately they may be accepted, or the error names the right batch
 			p.keepBatches(kerr.ErrorForCode(a.ErrorCode))
 			return src, false
 		}
-		// What is queued behind it would chain to a batch that is not there.
+		// The queued batches would chain to a batch that is not in the log.
 		p.dropQueue()
 		p.setTodoErr(rejection(a.ErrorCode, a.ErrorMessage, it.size))
 		return src, false
@@ -292,8 +288,7 @@ func (p *pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (src 
 	base := a.BaseOffset
 	switch {
 	case base < p.expected:
-		// The leader lost what it had acknowledged. Our batch lies on a log
-		// that lacks its predecessors (H2, F3).
+		// The leader has lost acknowledged batches, so this batch lacks its predecessors (H2, F3).
 		p.slog.Warn("the destination lost the end of its log", "base", base, "expected", p.expected)
 		p.markUnsure(base)
 		p.doubt("lost_tail", regen{force: true})
@@ -310,7 +305,7 @@ func (p *pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (src 
 	return src, false
 }
 
-// confirm: it lies at physical offset base. mu is held.
+// confirm advances the tail over a batch that was appended at physical offset base. mu is held.
 func (p *pipeline) confirm(it *item, base int64) {
 	now := time.Now()
 	p.tail = tail{vEnd: it.vEnd, chainEnd: it.base + it.count, p: base + it.count, position: it.next, epoch: it.epoch, open: it.open, openAt: it.openAt, gen: p.gen, under: p.gen, at: now.UnixMilli()}
@@ -337,7 +332,7 @@ func (p *pipeline) confirm(it *item, base int64) {
 	}
 }
 
-// unsent: the request with it failed as a whole. sure: no byte of it went out.
+// unsent handles a batch whose request failed as a whole. sure means that no byte of it was sent.
 func (p *pipeline) unsent(it *item, sure bool, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -362,16 +357,15 @@ type cutOff struct {
 	times int
 }
 
-// A broker answers a request above its socket.request.max.bytes by closing the
-// connection: no error code tells. So a batch of more than cutOffSize with
-// which cutOffTimes connections in a row were lost, all but the first time alone
-// in its request, makes the partition FAILED, rather than open a generation for each try for ever.
+// A broker closes the connection, without an error code, when a request exceeds its socket.request.max.bytes. Each
+// retry would open another generation. A batch above cutOffSize is therefore retried in a request of its own, and the
+// partition fails when the batch has broken cutOffTimes connections in a row.
 const (
 	cutOffSize  = 1 << 20
 	cutOffTimes = 3
 )
 
-// brokeOff: the connection broke with it under way. mu is held.
+// brokeOff counts a connection that broke while the item was in flight. mu is held.
 func (p *pipeline) brokeOff(it *item, err error) {
 	if it.size <= cutOffSize || errors.Is(err, kconn.ErrTimeout) || errors.Is(err, context.Canceled) {
 		return
@@ -384,8 +378,8 @@ func (p *pipeline) brokeOff(it *item, err error) {
 	}
 }
 
-// disconnected: the connection to the broker is gone. What this owner knows of
-// the tail has to be compared with the log again.
+// disconnected sends the partition into recovery after the connection to its leader broke, because the log may no
+// longer end at the known tail.
 func (p *pipeline) disconnected(broker int32) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -394,8 +388,7 @@ func (p *pipeline) disconnected(broker int32) {
 	}
 }
 
-// sample tells readers of this instance where a confirmed batch lies; hints
-// that save them round trips. mu is held.
+// sample tells this instance's readers where a confirmed batch lies, which saves them round trips. mu is held.
 func (p *pipeline) sample(v, at, maxTS int64) {
 	if p.shadowing() {
 		return // readers see another log

@@ -17,8 +17,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// produceEncoder builds the body of a Produce request around record batches
-// that stay where they are. Its buffers are used again by the next call.
+// produceEncoder builds the body of a Produce request without copying the record batches. The next call reuses its
+// buffers.
 type produceEncoder struct {
 	head []byte
 	cuts []int // ends in head of the pieces before each batch

@@ -11,17 +11,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A compacted topic that is mirrored once more beside what is shown (H1, H15):
-// epoch.Shadow. The partition's own log, p.log, is the shadow then; everything
-// that is done to a log is done to it in the same way. What is here is what
-// else it takes: to begin, to hold the cleaner back, to go on showing the other
-// log, and to switch.
+// When the log cleaner could keep a dead record instead of a live one, a compacted partition is rebuilt (H1, H15). The
+// mirror writes a second log, the shadow ([epoch.Shadow]), while readers go on seeing the old one, the shown log.
+// During that time p.log is the shadow, and the pipeline treats it like any other log. This file begins a shadow, keeps
+// serving the shown log, and switches over.
 
-// compaction is what the pipeline of a compacted topic keeps besides.
+// compaction is the part of the pipeline's state that only compacted topics need.
 type compaction struct {
 	keepTombs  time.Duration // the source's delete.retention.ms
-	caught     time.Time     // when the position last was at the source's end in this log (M26)
-	caughtOnce time.Time     // the same, by the ledger when this owner began
+	caught     time.Time     // when this log had last caught up with the source (M26)
+	caughtOnce time.Time     // the same at the last recovery, counting the checkpoint too
 	// suspect is a foreign write that has not been inspected. No batch and no
 	// checkpoint is written behind it.
 	suspect *stretch
@@ -33,17 +32,17 @@ type compaction struct {
 	shown    ledger.Tail // the end of the log that readers see while a shadow is built
 	heldAt   time.Time   // when the cleaner was last found held back
 	compared time.Time   // when the source was last asked about the log that readers see
-	switches bool        // the shadow is taking its place, so nothing is sent
-	anew     writtenAnew // when a shadow last took its place
+	switches bool        // the switch to the shadow is under way, so nothing is sent
+	anew     writtenAnew // the last switch to a shadow
 }
 
 // rebuild asks for a shadow.
 type rebuild struct {
-	keep bool  // only from an offset on: a copy of live records lies behind them
-	from int64 // keep: that offset
+	keep bool  // keep the log below from: the dead batches are only copies of live ones
+	from int64 // where the shadow begins, if keep is set
 }
 
-// merge: the one that copies more.
+// merge returns a request that covers both. Either may be nil.
 func (r *rebuild) merge(o *rebuild) *rebuild {
 	switch {
 	case r == nil:
@@ -56,9 +55,8 @@ func (r *rebuild) merge(o *rebuild) *rebuild {
 	return &rebuild{keep: true, from: min(r.from, o.from)}
 }
 
-// beside makes a shadow part of what recovery is about to write: next is the
-// log that was just cut, or, when there is a shadow already, that one's own
-// continuation, which is given up with it.
+// beside adds a new shadow to b, the book that recovery is about to write. If b already has a shadow, the new one
+// replaces it.
 func (p *recovering) beside(ctx context.Context, c *kconn.Conn, r *regen, b epoch.Book, dst leader, ph physical) (epoch.Book, tail, error) {
 	s := epoch.ShadowStart{From: r.rebuild.from, Keep: r.rebuild.keep, Target: b.Log.Open().VStart, PEnd: ph.end, PEpoch: dst.epoch}
 	if b.Shadow != nil {
@@ -98,8 +96,8 @@ func (p *Partition) besideAt(ctx context.Context, c *kconn.Conn, b epoch.Book, s
 	return b, t, nil
 }
 
-// viewLost looks whether the destination has lost records of the log shown
-// while its shadow was built, and cuts it there.
+// viewLost checks whether the destination has lost records of the shown log while the shadow was being built. If so, it
+// cuts the shown log there and returns true.
 func (p *Partition) viewLost(ctx context.Context, c *kconn.Conn, b epoch.Book, dst leader, ph physical) (epoch.Book, bool, error) {
 	l := b.Log
 	o := l.Open()
@@ -132,17 +130,16 @@ func (p *Partition) viewLost(ctx context.Context, c *kconn.Conn, b epoch.Book, d
 	return b, true, nil
 }
 
-// shadowing tells whether a shadow is built. mu is held.
+// shadowing reports whether a shadow is being built. mu is held.
 func (p *pipeline) shadowing() bool { return p.rec != nil && p.rec.Shadow != nil }
 
-// prepared tells whether prepare has been here since the log shown was cut last. mu is held.
+// prepared reports whether prepare has run since the shown log was last cut. mu is held.
 func (p *pipeline) prepared() bool {
 	o := p.rec.Log.Open()
 	return p.shown.Known && p.shown.Gen == o.Gen && p.shown.Position == o.VStart
 }
 
-// prepare holds the cleaner back and finds out what to go on showing, before
-// anything is fetched for a shadow.
+// prepare suspends compaction and finds the end of the shown log. Nothing is fetched for a shadow before that.
 func (p *running) prepare(ctx context.Context) error {
 	if err := p.holdCleaner(ctx); err != nil {
 		return err
@@ -164,7 +161,7 @@ func (p *running) prepare(ctx context.Context) error {
 	return nil
 }
 
-// viewTail is the end of the log that is shown beside a shadow.
+// viewTail returns the end of the shown log of a record that has a shadow.
 func (p *destLog) viewTail(ctx context.Context, rec *ledger.Record, dst leader) (ledger.Tail, error) {
 	l := &rec.Log
 	o := l.Open()
@@ -186,20 +183,20 @@ func (p *destLog) viewTail(ctx context.Context, rec *ledger.Record, dst leader) 
 	return t, err
 }
 
-// switchDue tells whether the shadow may take its place. mu is held.
+// switchDue reports whether the shadow is far enough to replace the shown log. mu is held.
 func (p *pipeline) switchDue() bool {
 	return p.shadowing() && p.prepared() && p.rec.Shadow.Due(p.tail.position, p.stats.sourceEnd) &&
 		(p.tail.position >= p.rec.Shadow.Target || time.Since(p.compared) >= time.Second)
 }
 
-// switchOver makes the shadow what is shown. Nothing is in flight. The source
-// is asked whether it still has all that is shown: below, the chain stays.
+// switchOver replaces the shown log with the shadow. No write is in flight. It first asks the source how much of the
+// shown log it still has, because the epoch chain is kept up to there.
 func (p *running) switchOver(ctx context.Context) error {
 	p.mu.Lock()
 	rec, src, shown := p.rec, p.src, p.shown
 	due := is[running](p.state) && p.switchDue()
 	p.mu.Unlock()
-	if !due { // any more: the destination changed its leader
+	if !due { // the destination has changed its leader meanwhile
 		return nil
 	}
 	self, _ := p.eng.Clusters()
@@ -252,8 +249,7 @@ func (p *running) switchOver(ctx context.Context) error {
 	}
 	p.mu.Lock()
 	if !is[running](p.state) || p.inflight != nil {
-		// The destination changed its leader meanwhile, or the source has more now
-		// and something is under way.
+		// The destination has changed its leader, or a new batch from the source is in flight.
 		p.mu.Unlock()
 		return nil
 	}
@@ -281,7 +277,7 @@ func (p *running) switchOver(ctx context.Context) error {
 	if t < end {
 		p.mayShow = p.tail.position
 	}
-	if !is[running](p.state) { // the tail is read anew first, and the state is in the ledger
+	if !is[running](p.state) { // recovery reads the tail again, and finds the state in the ledger
 		return nil
 	}
 	if live {
@@ -304,10 +300,9 @@ func (p *running) switched() {
 	p.kick()
 }
 
-// missedTombstones asks for a shadow when the mirror was away from a compacted
-// source's end for longer than that keeps tombstones: what they deleted there
-// would live on here (M26). A log that never was at the end is still its first
-// copy, which can only be reported (lateCopy).
+// missedTombstones asks for a shadow if the mirror has not caught up with a compacted source for longer than the source
+// keeps tombstones. Keys that were deleted there would otherwise live on here (M26). A log that has never caught up is
+// still the first copy, for which lateCopy can only warn.
 func (p *recovering) missedTombstones(r *regen, rec *ledger.Record, cp *ledger.Checkpoint) {
 	p.mu.Lock()
 	last := p.caught
@@ -325,8 +320,8 @@ func (p *recovering) missedTombstones(r *regen, rec *ledger.Record, cp *ledger.C
 	}
 }
 
-// nowCompacted asks for a shadow when the topic has become a compacted one and
-// what was cut or given up before lies behind live records (M17, H1).
+// nowCompacted asks for a shadow if the topic has become compacted, and batches that were cut or given up earlier may
+// follow live records (M17, H1).
 func (p *recovering) nowCompacted(r *regen, rec *ledger.Record) {
 	if p.compacted && bookOf(rec, "").Unlooked() && !r.hasRestart {
 		p.slog.Warn("the topic is compacted now, and dead records may lie behind live ones: it is mirrored anew")
@@ -334,10 +329,8 @@ func (p *recovering) nowCompacted(r *regen, rec *ledger.Record) {
 	}
 }
 
-// lateCopy reports a copy of a compacted topic that is at the source's end for
-// the first time, later than the source keeps tombstones: of a record that was
-// copied early on, the tombstone may have come and gone meanwhile (M26). mu is
-// held.
+// lateCopy warns if a compacted partition took longer to catch up for the first time than the source keeps tombstones.
+// A record that was copied early may have had a tombstone that the mirror never saw (M26). mu is held.
 func (p *pipeline) lateCopy() {
 	began := p.rec.CopyFrom
 	if !p.compacted || began.IsZero() || p.caught.After(began) || p.caughtOnce.After(began) {
@@ -349,9 +342,9 @@ func (p *pipeline) lateCopy() {
 	}
 }
 
-// givenUpBefore is givenUp for a new owner. What lies in front of a checkpoint the
-// one before had seen, and its copies had come, but for those in a shadow; that
-// itself is the copy of what lies in front of it.
+// givenUpBefore runs givenUp for a new owner. It starts at the checkpoint, because the former owner wrote that only
+// when all earlier dead batches had live copies. This doesn't hold within a shadow. There it starts at the shadow's
+// first own span, because the shadow is itself the copy of the batches before it.
 func (p *recovering) givenUpBefore(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, cp *ledger.Checkpoint, r *epoch.Recovered) error {
 	p.mu.Lock()
 	from := int64(0)
@@ -365,11 +358,12 @@ func (p *recovering) givenUpBefore(ctx context.Context, c *kconn.Conn, l *epoch.
 	return p.givenUp(ctx, c, l, dst, ph, from, r)
 }
 
-// stretch is a physical range that somebody else wrote, in front of a batch of
-// ours that begins at virtual offset v.
+// stretch is the physical range [from, to) that another writer filled. The mirrored batch after it begins at virtual
+// offset v.
 type stretch struct{ from, to, v int64 }
 
-// inspect looks at what was written into a compacted topic (H1).
+// inspect reads another writer's batches in a compacted partition, and asks for a shadow if they could displace live
+// records (H1).
 func (p *running) inspect(ctx context.Context) error {
 	p.mu.Lock()
 	s, dst, chain := p.suspect, p.dst, p.log.Chain
@@ -392,14 +386,14 @@ func (p *running) inspect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer p.kick() // nothing was taken meanwhile
+	defer p.kick() // the writer took no batch during the inspection
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.suspect == s {
 		p.awaits = max(p.awaits, awaits)
 		if dead == nil {
 			p.suspect = nil
-		} else { // it stays until the ledger knows: a stop may come first, and has to find it too
+		} else { // suspect stays until the shadow is in the ledger: an earlier stop must find it too
 			p.slog.Warn("on this compacted topic something was written behind mirrored records, and the cleaner would keep it instead", "from", s.from, "to", s.to)
 			p.doubt("dead_behind", regen{force: true, rebuild: dead})
 		}
@@ -407,9 +401,9 @@ func (p *running) inspect(ctx context.Context) error {
 	return nil
 }
 
-// deadBehind is what a batch at or behind physical offset p of a compacted topic
-// asks for that won't be followed by live copies of its records, which are
-// mirrored from v on (H1: the cleaner keeps the later copy); nil: nothing.
+// deadBehind returns the rebuild that dead batch b makes necessary, or nil. The cleaner keeps the later record of a key
+// (H1), so dead records are harmless only if live copies follow them. Mirroring continues at virtual offset v, and
+// batches below physical offset p are ignored.
 func deadBehind(chain epoch.Chain, b epoch.Batch, p, v int64) *rebuild {
 	same := b.Stamped && chain.At(b.V) == b.Epoch
 	if b.P < p || b.Control || b.Stamped && b.Flags&epoch.FlagHidden != 0 || same && b.V >= v {

@@ -146,7 +146,7 @@ func (t topicCleaner) Release(ctx context.Context, topic string, partition int32
 	return true, t.alter(ctx, topic, was)
 }
 
-// held are the records of a topic's partitions that hold the cleaner back.
+// held returns the records of those partitions of a topic that have suspended compaction.
 func (m *Manager) held(topic string) (rs []*ledger.Record) {
 	m.opts.View.EachOf(topic, func(e *ledger.Partition) {
 		if e.Record != nil && e.Record.Cleaner != nil {

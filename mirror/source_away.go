@@ -16,8 +16,7 @@ type reach struct {
 	why   string    // empty while the source answers
 }
 
-// tell takes in the result of a question. fetched is the time of the last
-// answer to a fetch.
+// tell records the result of a request. fetched is the time of the last answer to a fetch.
 func (r *reach) tell(err error, fetched time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -66,9 +65,8 @@ func (m *Manager) SourceAway(mirror string) (since time.Time, why string) {
 	return since, why
 }
 
-// SourceEnd returns the last known end of a partition's source, -1 if there is
-// none. current reports whether the source has told it just now, and here
-// whether the partition is this instance's to measure.
+// SourceEnd returns the last known end of a partition's source, or -1. current reports whether the source has just
+// confirmed it, and here whether this instance is responsible for measuring it.
 func (m *Manager) SourceEnd(r *ledger.Record) (end int64, current, here bool) {
 	s := m.source(r.Mirror)
 	if s == nil {

@@ -18,17 +18,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// sourceLedger is what the source's own ledger says, if the source is a
-// Lockstep. It is followed from the first question on.
+// sourceLedger gives access to the source's own ledger, if the source is a Lockstep. It follows that ledger from the
+// first use on.
 type sourceLedger struct {
-	// turn holds a token during a look at the endpoint, so that one look serves
-	// all who wait for it; who has it waits for the source, at most lookWait.
+	// turn holds a token while one caller examines the endpoint, for at most lookWait. The callers that wait meanwhile
+	// can share one result.
 	turn chan struct{}
 
-	mu      sync.Mutex // never over a look
+	mu      sync.Mutex // never held during a request
 	looked  time.Time  // when the newest look began
 	proxied bool       // the source's endpoint is a Lockstep
-	there   bool       // there is a ledger without one in front
+	there   bool       // the source has a ledger, but its proxy is bypassed
 	addrs   []string   // brokers that the source lists
 	bare    map[string]bool
 	err     error
@@ -43,8 +43,8 @@ const ledgerWait = 15 * time.Second
 // a ledger that is not followed.
 const lookWait = time.Minute
 
-// sourceRecord is what the source's ledger has of a partition, read to its end
-// after the call. What can't be read is said, never taken for absent (M5).
+// sourceRecord returns a partition's record in the source's ledger, as of this call or later. An unreadable ledger is
+// reported as such, never as absent (M5).
 func (s *source) sourceRecord(ctx context.Context, topic string, partition int32) epoch.SourceRecord {
 	return s.sourceRecordSince(ctx, topic, partition, time.Now())
 }
@@ -66,8 +66,7 @@ func (s *source) sourceRecordSince(ctx context.Context, topic string, partition 
 	return withShownIDs(sourceRecord(v.Partition(topic, partition)), v.TopicIDs(topic), s.m.self(), s.m.opts.View.TopicIDs(topic))
 }
 
-// readSince waits until all of a ledger was read to an end asked for after
-// since.
+// readSince waits until v has read everything that was written before since.
 func (s *source) readSince(ctx context.Context, v *ledger.View, since time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, ledgerWait)
 	defer cancel()
@@ -91,9 +90,8 @@ func (s *source) readSince(ctx context.Context, v *ledger.View, since time.Time)
 	}
 }
 
-// sourceView looks at the source's endpoint, after since. view is nil when the
-// source has no Lockstep in front; bare are then the topics that it mirrors all
-// the same.
+// sourceView examines the source's endpoint, unless that was done after since. view is nil if the endpoint is not a
+// Lockstep. bare then holds the source's mirror topics, whose proxy is bypassed.
 func (s *source) sourceView(ctx context.Context, since time.Time) (view *ledger.View, bare map[string]bool, err error) {
 	l := &s.led
 	select {
@@ -110,7 +108,7 @@ func (s *source) sourceView(ctx context.Context, since time.Time) (view *ledger.
 		lctx, cancel := context.WithTimeout(ctx, lookWait)
 		e, err := s.endpoint(lctx, l.addresses())
 		cancel()
-		if ctx.Err() != nil { // says nothing to the others
+		if ctx.Err() != nil { // the result of a cancelled look is not stored for other callers
 			return nil, nil, context.Cause(ctx)
 		}
 		l.mu.Lock()
@@ -142,8 +140,7 @@ func (s *source) sourceView(ctx context.Context, since time.Time) (view *ledger.
 	return l.view, nil, nil
 }
 
-// findLoops looks at the paths upstream again: they grow while we mirror
-// (hazard M18).
+// findLoops checks the upstream paths for a loop again, because they can grow during mirroring (M18).
 func (s *source) findLoops() {
 	s.led.mu.Lock()
 	v := s.led.view
@@ -163,8 +160,7 @@ func (s *source) findLoops() {
 	}
 }
 
-// known tells whether the newest look found a ledger that is no Lockstep's in
-// front.
+// known reports whether the source was last found to have a ledger whose proxy is bypassed.
 func (l *sourceLedger) known() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -177,18 +173,17 @@ func (l *sourceLedger) addresses() []string {
 	return l.addrs
 }
 
-// endpoint is what a source is reached through.
+// endpoint describes the addresses through which a source is reached.
 type endpoint struct {
 	addrs   []string // its brokers
-	proxied bool     // they are a Lockstep's
-	there   bool     // else: there is a ledger all the same
+	proxied bool     // the addresses belong to a Lockstep
+	there   bool     // they don't, but the cluster has a ledger
 	bare    map[string]bool
 }
 
-// endpoint tells whether the source is reached through a Lockstep, and if not
-// which of its topics are mirrors all the same (hazard H18): physical offsets
-// there are not the topic's own. One of the addresses listed before is dialled
-// while the source is asked, and given up if it is not listed any more.
+// endpoint finds out whether the source is reached through a Lockstep. If not, it lists the source's mirror topics,
+// whose brokers show physical offsets instead of the true ones (H18). To save a round trip it dials one of the
+// addresses in before while it asks for metadata, and drops that connection if the address is no longer listed.
 func (s *source) endpoint(ctx context.Context, before []string) (e endpoint, err error) {
 	var addr string
 	var conn *kconn.Conn

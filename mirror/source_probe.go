@@ -32,7 +32,7 @@ type stopVerdict struct {
 	writing  *ledger.Writing
 }
 
-// heard takes in the partition's share of an answer.
+// heard stores the partition's high watermark from an answer.
 func (p *Partition) heard(e *sourceEnds) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

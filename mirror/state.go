@@ -125,12 +125,11 @@ type waits struct {
 	waitTold   bool // the log has said so
 }
 
-// waitUnsaid: every instance, this one too, takes a moment to take a record in,
-// which is no news. (Status shows it at once.)
+// waitUnsaid is how long a wait stays out of the log, because every instance needs a moment to read a record. Status
+// shows the wait at once.
 const waitUnsaid = 2 * time.Second
 
-// waitFor notes who or what is waited for, and lets some time pass. It says
-// whether there is nothing to wait for.
+// waitFor returns true if ids is empty. Otherwise it records ids as the reason for waiting, and pauses for at most d.
 func (p *Partition) waitFor(ctx context.Context, ids []string, d time.Duration) bool {
 	p.mu.Lock()
 	now := time.Now()
@@ -144,7 +143,7 @@ func (p *Partition) waitFor(ctx context.Context, ids []string, d time.Duration) 
 		p.waitTold = true
 	}
 	p.waiting = ids
-	// As long again as was waited, so that a moment's wait is not made longer.
+	// The pause grows with the time waited so far, so that a short wait stays short.
 	d = min(d, max(now.Sub(p.waitsSince), leastWait))
 	p.mu.Unlock()
 	if len(ids) > 0 {
@@ -153,7 +152,7 @@ func (p *Partition) waitFor(ctx context.Context, ids []string, d time.Duration) 
 	return len(ids) == 0
 }
 
-// instances are those that have not taken in the newest record.
+// instances returns the ids of the instances that have not yet read the newest record.
 func (p *Partition) instances() []string {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	if s == nil {

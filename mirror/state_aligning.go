@@ -18,19 +18,19 @@ import (
 type aligning struct {
 	afterCut
 	al    *epoch.Alignment
-	early *sourceStart // what the step before asked for ahead, or nil
+	early *sourceStart // the answer that askAhead got in the previous step, or nil
 }
 
 func (p *aligning) next() job { return p.step }
 
-// step takes one step of LOG_ALIGNMENT. What must last is in the
-// ledger; the rest is found out again by whoever comes next.
+// step takes one step of LOG_ALIGNMENT. Its decisions are in the ledger, and a new owner can look up everything else
+// again.
 func (p *aligning) step(ctx context.Context) error {
 	p.mu.Lock()
 	p.reload()
 	rec, src, dst := p.rec, p.src, p.dst
 	if p.al != nil && p.al.Local != nil && p.al.Local.PEpoch != dst.epoch {
-		p.al = nil // read under another leader
+		p.al = nil // the log was read under another leader
 	}
 	if p.al == nil {
 		p.al = &epoch.Alignment{Compacted: p.compacted, Away: -1, AwaySource: -1, KeepTombs: p.keepTombs.Milliseconds()}
@@ -97,7 +97,7 @@ type sourceStart struct {
 
 var errNotAsked = errors.New("the source's leader was not asked")
 
-// of is the start as src has it.
+// of returns the log start, provided that src is the leader that was asked.
 func (s *sourceStart) of(src leader) (int64, error) {
 	if s == nil || s.from != src {
 		return 0, errNotAsked
@@ -105,10 +105,9 @@ func (s *sourceStart) of(src leader) (int64, error) {
 	return s.at, s.err
 }
 
-// askAhead reads what the source's ledger has of the partition, and asks the
-// source's leader beside for the start of its log, which the cut wants that most
-// often comes next. It counts only for a log that no Lockstep makes: one that does
-// may have replaced it between the two answers (H7).
+// askAhead reads the partition's record in the source's ledger. In parallel it asks for the source's log start, because
+// the cut needs it and usually comes next. It keeps that answer only if the source has no record: a Lockstep there
+// could have replaced the log between the two answers (H7).
 func (p *aligning) askAhead(ctx context.Context, al *epoch.Alignment, src leader) {
 	early := &sourceStart{from: src, err: errNotAsked}
 	var asking sync.WaitGroup
@@ -128,8 +127,8 @@ func (p *aligning) askAhead(ctx context.Context, al *epoch.Alignment, src leader
 	p.mu.Unlock()
 }
 
-// away finds out how long this log has not been compared with the source's end
-// (M26), by our own checkpoint and by when the source stopped mirroring us.
+// away finds out for how long this log has not followed the source (M26). It uses the local checkpoint, and the time at
+// which the source stopped mirroring from here.
 func (p *aligning) away(al *epoch.Alignment, rec *ledger.Record) {
 	if cp := p.usable(rec); cp != nil && !cp.CaughtUp.IsZero() {
 		al.Away = max(time.Since(cp.CaughtUp).Milliseconds(), 0)
@@ -151,7 +150,7 @@ func (p *aligning) alignFailed(al *epoch.Alignment, step epoch.AlignStep) error 
 	return failForGood(reasonForeign, "%s", step.Why)
 }
 
-// alignLocal reads the destination's own log, with the gate closed.
+// alignLocal reads the destination's log, which clients can no longer write to.
 func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *ledger.Record, dst leader) error {
 	if rec.Log.Open() == nil {
 		switch end, err := p.eng.ends.dst.Look(ctx, dst.addr, p.topic, p.partition, dst.epoch, conns.Latest); {
@@ -169,7 +168,7 @@ func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *led
 	if err != nil {
 		return err
 	}
-	adopts := l.Open() == nil && ph.end > 0 // a topic that was here before: all of it is native
+	adopts := l.Open() == nil && ph.end > 0 // the topic existed before the mirror, so all of it is native
 	stable := int64(-1)
 	if !adopts {
 		if stable, err = p.eng.ends.dst.Stable(ctx, dst.addr, p.topic, p.partition, dst.epoch); err != nil {
@@ -225,7 +224,7 @@ func (p *destLog) localLog(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst
 	return out, err
 }
 
-// liveNative tells whether a native span still holds records.
+// liveNative reports whether a native span still holds records.
 func liveNative(l *epoch.Log, ph physical) bool {
 	for i := range l.Spans {
 		s := &l.Spans[i]
@@ -244,7 +243,7 @@ func liveNative(l *epoch.Log, ph physical) bool {
 	return false
 }
 
-// alignRound finds the live batch that holds t inside; the cut is at its base.
+// alignRound rounds the cut at t down to the base of the live batch that contains it.
 func (p *aligning) alignRound(ctx context.Context, al *epoch.Alignment, rec *ledger.Record, dst leader, t int64) error {
 	return p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
 		r, err := p.roundDown(ctx, c, &rec.Log, dst, al.Local.PEnd, al.Local.VEnd, t)
@@ -255,8 +254,8 @@ func (p *aligning) alignRound(ctx context.Context, al *epoch.Alignment, rec *led
 	})
 }
 
-// alignCut is phase one's cut, one ledger write. The state stays LOG_ALIGNMENT
-// until the instances have taken it in, if there was anything to cut.
+// alignCut cuts the log, in one ledger write. Unless the log has always been empty, the state stays LOG_ALIGNMENT until
+// the instances have read the cut.
 func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch.AlignStep, src, dst leader, early *sourceStart) error {
 	if src.broker < 0 {
 		return errors.New("the source partition has no leader")
@@ -295,8 +294,8 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 		b.Log = b.Log.AdvanceStart(min(start, b.Log.Open().VStart))
 	}
 	b.Log = p.raised(b.Log, src.epoch, dst.epoch)
-	// Of a log in which nothing was ever written no instance has shown anything
-	// that the cut could take away: nobody is waited for.
+	// If nothing was ever written, the cut takes nothing from any reader, so there is no need to wait for the other
+	// instances.
 	b.State = epoch.StateLogAlignment
 	untouched := al.Book.Log.Open() == nil && end == 0 && !step.Shadow
 	if untouched {

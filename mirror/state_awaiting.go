@@ -13,7 +13,7 @@ type awaiting struct{ afterCut }
 
 func (p *awaiting) next() job { return p.await }
 
-// await ends ULE_RECOVERY when every instance has taken in the new generation.
+// await ends ULE_RECOVERY when every instance has read the new generation.
 func (p *awaiting) await(ctx context.Context) error {
 	if !p.waitFor(ctx, p.instances(), awaitPause) {
 		return nil
@@ -21,14 +21,14 @@ func (p *awaiting) await(ctx context.Context) error {
 	return p.mirroring(ctx)
 }
 
-// resumption is where to go on once the state says MIRRORING.
+// resumption says where the pipeline continues once the state is MIRRORING.
 type resumption struct {
 	dst leader
 	t   tail
 	cp  *ledger.Checkpoint
 }
 
-// afterCut is what [aligning] and [awaiting] share: the way on from a cut.
+// afterCut resumes mirroring after a cut. [aligning] and [awaiting] share it.
 type afterCut struct {
 	*Partition
 	pending *resumption // nil if another owner made the cut, or the ledger has moved on

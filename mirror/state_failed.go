@@ -9,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// enterFailed is the state FAILED. The partition goes back to the state before it after a
-// pause, or on the command recover if trying again can't help.
+// failed is the state FAILED. After a pause the partition returns to its previous state. If trying again can't help, it
+// waits for the command recover.
 type failed struct {
 	*Partition
 	retryAt time.Time // zero until the pause has begun
@@ -53,8 +53,8 @@ func (p *Partition) enterFailed(ctx context.Context) error {
 	case f.permanent:
 		retries = -1
 	case f.outside():
-		// It recovers by itself when the right is given or the broker is back,
-		// however long that takes: never out of tries, but soon at the longest wait.
+		// A missing right or an unreachable broker may take any time to mend. The partition therefore never runs out of
+		// tries, and only its pauses grow.
 		p.outside = min(p.outside+1, 30)
 		retries = min(retries, p.eng.Tuning.RetryAttempts-1)
 	default:
@@ -71,7 +71,7 @@ func (p *Partition) enterFailed(ctx context.Context) error {
 		r.State, r.Previous, r.Error, r.Retries = epoch.StateFailed, prev, f.Error(), retries
 	})
 	if err != nil && !errors.Is(err, ledger.ErrFenced) && ctx.Err() == nil {
-		// It is failed in memory, and the next owner finds out by itself.
+		// The partition is FAILED in memory only. A new owner would meet the error itself.
 		p.slog.Warn("FAILED could not be written to the ledger", "err", err)
 		p.mu.Lock()
 		p.rec = p.rec.Next()
@@ -84,9 +84,8 @@ func (p *Partition) enterFailed(ctx context.Context) error {
 	return err
 }
 
-// tellFailed writes FAILED when that could not be done at once and nothing is
-// tried again by itself: nobody would see it, and `recover` would find nothing to
-// step.
+// tellFailed writes FAILED if enterFailed could not and no retry is coming. Otherwise other instances would not show
+// the failure, and `lockstep recover` would find nothing to recover.
 func (p *failed) tellFailed(ctx context.Context) error {
 	p.mu.Lock()
 	text, retries := p.errOp, p.rec.Retries
@@ -99,8 +98,7 @@ func (p *failed) tellFailed(ctx context.Context) error {
 	})
 }
 
-// produced: something was appended since the partition last left FAILED. mu is
-// held.
+// produced reports whether a batch was appended since the last failure, and resets that mark. mu is held.
 func (p *Partition) produced() bool {
 	was := p.stats.progressed
 	if p.stats.progressed = false; was {
@@ -115,7 +113,7 @@ func (p *failed) retry(ctx context.Context) error {
 	p.mu.Lock()
 	n := max(p.rec.Retries, p.outside, 1)
 	prev, written := p.rec.Previous, p.rec.State == epoch.StateFailed
-	if !written { // the ledger could not be told, and still has the state before
+	if !written { // FAILED was never written, so the ledger still has the previous state
 		prev = p.rec.State
 	}
 	if p.retryAt.IsZero() {
@@ -123,17 +121,17 @@ func (p *failed) retry(ctx context.Context) error {
 	}
 	wait := time.Until(p.retryAt)
 	p.mu.Unlock()
-	if wait > 0 { // a command ends it
+	if wait > 0 { // a command ends the wait early
 		p.rest(ctx, wait)
 		return ctx.Err()
 	}
 	switch prev {
 	case epoch.StateEpochFencing, epoch.StateULERecovery, epoch.StateMirroring:
-		// The ledger says so again with the write that recover makes.
+		// The recovery's own ledger write restores the state.
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if p.idleOnly {
-			r := *p.rec // the ledger's is shared
+			r := *p.rec // a copy, because the ledger's view shares the record
 			r.Retries = -1
 			p.rec, p.log = &r, r.Work()
 			return nil

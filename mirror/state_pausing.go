@@ -8,7 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// step is the state PAUSING. It ends when no write is in flight.
+// pausing is the state PAUSING. It ends when no write is in flight.
 type pausing struct {
 	*Partition
 	since time.Time
@@ -16,7 +16,7 @@ type pausing struct {
 
 func (p *pausing) next() job { return p.step }
 
-// step waits for what is in flight, then PAUSED.
+// step waits for the write in flight, and then writes PAUSED.
 func (p *pausing) step(ctx context.Context) error {
 	if !p.quiet(ctx, p.since) {
 		return nil
@@ -31,8 +31,8 @@ func (p *pausing) step(ctx context.Context) error {
 	return nil
 }
 
-// quiet waits until nothing is in flight; after quietTime what is left counts as
-// unknown. It says whether to go on.
+// quiet reports whether no write is in flight, and pauses briefly if one is. After quietTime it gives the write up, and
+// the outcome counts as unknown.
 func (p *Partition) quiet(ctx context.Context, since time.Time) bool {
 	p.mu.Lock()
 	busy := p.inflight != nil
@@ -50,5 +50,5 @@ func (p *Partition) quiet(ctx context.Context, since time.Time) bool {
 	return !busy
 }
 
-// quietTime is how long a stop waits for a write in flight.
+// quietTime is how long a stop or a pause waits for a write in flight.
 const quietTime = 5 * time.Second

@@ -19,17 +19,16 @@ type recovering struct {
 
 func (p *recovering) next() job { return p.step }
 
-// regen asks for recovery: re-read the tail, and a new generation where it is
-// needed.
+// regen asks for a recovery, which reads the tail again and opens a new generation if one is needed.
 type regen struct {
 	why        string
-	force      bool  // a new generation even if nothing seems to have changed
-	hasCut     bool  // cut: go on at this source offset at the latest
-	cut        int64 // no live record lies at or above it, or they are of the same branch
-	hasRestart bool  // restart: as from an empty log at this source offset
+	force      bool  // open a new generation even if nothing seems to have changed
+	hasCut     bool  // cut is set
+	cut        int64 // continue at this source offset at the latest
+	hasRestart bool  // start over with an empty log at the source offset restart
 	restart    int64
-	ule        bool // live records go: ULE_RECOVERY
-	truncated  bool // the source has records at the cut: a virtual start above it comes down with it
+	ule        bool // live records are cut, which takes ULE_RECOVERY
+	truncated  bool // the source has records at the cut, so a higher virtual log start is lowered to it
 	rebuild    *rebuild
 }
 
@@ -63,7 +62,7 @@ func (r *regen) merge(o regen) *regen {
 func (p *recovering) step(ctx context.Context) error {
 	p.mu.Lock()
 	p.reload()
-	r := p.regen.merge(regen{}) // continued may add to it
+	r := p.regen.merge(regen{}) // a copy, because the steps below add to it
 	dst, rec, l := p.dst, p.rec, p.log
 	m, suspect := p.memory(), p.suspect
 	p.mu.Unlock()
@@ -121,10 +120,10 @@ func (p *recovering) step(ctx context.Context) error {
 				rec.CopyFrom = time.Now().UTC()
 			}
 			if restarted {
-				// An emptied log is another history: no pair of before, here or
-				// at the other side, may count for it (H7).
+				// An emptied log begins another history. No earlier pair, in this ledger or in the other cluster's, may
+				// apply to it (H7).
 				rec.Lineage, rec.Past, rec.Pairs = newLineage(), nil, nil
-				rec.Lacks, rec.Plain = false, false // all that the source has comes
+				rec.Lacks, rec.Plain = false, false // the source's whole log is copied again
 			}
 			rec.State, rec.Error = state, ""
 		})
@@ -133,7 +132,7 @@ func (p *recovering) step(ctx context.Context) error {
 		}
 	}
 	if fresh && (r.hasCut || r.hasRestart) {
-		// What was shown above the cut is no longer the end ever shown.
+		// Offsets above the cut no longer count as ever shown.
 		p.live.Retract()
 		cp = nil
 	}
@@ -142,10 +141,10 @@ func (p *recovering) step(ctx context.Context) error {
 		p.mayShow = t.position
 	}
 	if fresh && r.hasRestart || r.rebuild != nil && !r.rebuild.keep {
-		p.awaits = 0 // nothing live lies in front of it
+		p.awaits = 0 // no live record precedes the dead batches any more
 	}
 	if p.suspect == suspect {
-		p.suspect = nil // it was read, from in front of it
+		p.suspect = nil // the re-read has covered it
 	}
 	if r.rebuild != nil {
 		p.caught = time.Time{}
@@ -164,8 +163,8 @@ func (p *recovering) step(ctx context.Context) error {
 		defer p.mu.Unlock()
 		if is[recovering](p.state) {
 			p.slog.Info("state", "to", state, "v", t.vEnd)
-			// Without the checkpoint: the end it has shown was cut, and who stands
-			// above the new one is out of range now, not early (H12).
+			// The checkpoint is left out, because its end was cut. A reader above the new end is now out of range, and
+			// must not be told to wait (H12).
 			p.state = &awaiting{afterCut{p.Partition, &resumption{dst: dst, t: t}}}
 			p.todo = todo{advance: -1, err: p.todo.err}
 			p.live.Retract()
@@ -177,7 +176,8 @@ func (p *recovering) step(ctx context.Context) error {
 	return nil
 }
 
-// takenOn is the record's rules with next in place of l, pairs lowered with it.
+// takenOn returns the record's book with next in place of l, and the pairs lowered to match. It also returns next, with
+// its shown epoch raised if necessary.
 func (p *recovering) takenOn(rec *ledger.Record, l, next *epoch.Log, dst leader) (epoch.Book, *epoch.Log) {
 	b := bookOf(rec, "")
 	if genOf(next) == genOf(l) {
@@ -224,7 +224,7 @@ func (p *Partition) resume(dst leader, fresh bool, t tail, cp *ledger.Checkpoint
 		}
 	}
 	if p.dst.epoch != dst.epoch || p.dst.broker != dst.broker {
-		// It changed again meanwhile.
+		// The destination's leader has changed again.
 		p.state = &recovering{Partition: p, regen: &regen{why: "leader_epoch"}}
 		return
 	}
@@ -309,7 +309,7 @@ func (p *recovering) continued(ctx context.Context, c *kconn.Conn, r *regen, l *
 		return nil, t, fail(reasonLedger, "%w", err)
 	}
 	n = n.WithLiveEnd(t.p)
-	vs := n.Open().VStart // not above cut; lower by H5
+	vs := n.Open().VStart // at most cut, and lower where H5 requires it
 	if r.truncated && vs < n.Start {
 		c := *n
 		c.Start = vs
@@ -321,8 +321,8 @@ func (p *recovering) continued(ctx context.Context, c *kconn.Conn, r *regen, l *
 		}
 	}
 	t.epoch = n.Chain.Newest()
-	// Not below the source's log start: a batch that begins below is fetched
-	// at the start (F8).
+	// The position never lies below the source's log start. A fetch at the start also returns a batch that begins below
+	// it (F8).
 	t.position = max(vs, n.Start)
 	return n, t, nil
 }

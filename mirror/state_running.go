@@ -12,13 +12,12 @@ import (
 // to the source (state_running_truncation.go). Any doubt leads to [recovering].
 type running struct{ *Partition }
 
-// next takes what a partition has to do besides fetching and writing. mu is
-// held.
+// next returns the most urgent job of a running partition, or nil. mu is held.
 func (p *running) next() job {
 	switch {
 	case p.suspect != nil:
 		return p.inspect
-	case p.rec.State == epoch.StateEpochFencing: // the raise is in the ledger, the write behind it failed
+	case p.rec.State == epoch.StateEpochFencing: // assign has written the raised epoch, but its second write failed
 		return func(ctx context.Context) error {
 			return p.put(ctx, func(r *ledger.Record) { r.State = epoch.StateMirroring })
 		}
@@ -42,8 +41,8 @@ func (p *running) next() job {
 	return nil
 }
 
-// assign adds the queue head's epoch to the chain, before anything of it is
-// appended, and with it the bump that keeps the epoch shown at or above it.
+// assign adds the epoch of the queue's head to the chain, before any batch of that epoch is appended. The same write
+// keeps the epoch shown to clients at or above it.
 func (p *running) assign(ctx context.Context) error {
 	p.mu.Lock()
 	if !is[running](p.state) || !p.assignDue() {
@@ -51,8 +50,8 @@ func (p *running) assign(ctx context.Context) error {
 		return nil
 	}
 	if p.compacted && p.tail.vEnd < p.awaits {
-		// What lies dead ahead is of an epoch that the source has lost since, also
-		// where it has no record now (a transaction's marker).
+		// The dead batches that await their copies are from an epoch that the source has since lost. That also holds
+		// where the source now has only a transaction marker.
 		p.slog.Warn("on this compacted topic dead batches lie behind mirrored records that the source has lost since, and the cleaner would keep them instead", "from", p.tail.vEnd, "to", p.awaits)
 		p.doubt("dead_behind", regen{force: true, rebuild: &rebuild{}})
 		p.mu.Unlock()
@@ -64,7 +63,7 @@ func (p *running) assign(ctx context.Context) error {
 	l = l.WithEpoch(it.epoch, it.base)
 	state := epoch.StateMirroring
 	if it.epoch > l.Shown(pe) {
-		// Nothing of it is appended before the raise is in the ledger.
+		// No batch of this epoch is appended before the raise is in the ledger.
 		p.slog.Info("state", "to", epoch.StateEpochFencing, "epoch", it.epoch, "shown", l.Shown(pe))
 		state = epoch.StateEpochFencing
 	}
@@ -94,7 +93,7 @@ func (p *Partition) raised(l *epoch.Log, sle, pe int32) *epoch.Log {
 	return &n
 }
 
-// raise does the same for a source epoch that no batch has yet.
+// raise raises the shown epoch for a source epoch that no batch carries yet.
 func (p *running) raise(ctx context.Context) error {
 	p.mu.Lock()
 	l, sle, pe := p.log, p.src.epoch, max(p.dst.epoch, p.log.Open().PEpoch)

@@ -9,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
 
-// ask is what a source said about the end of our log, to be looked into when
-// nothing is queued or in flight.
+// ask is a doubt about whether the source has the end of the mirrored log. askSource resolves it when nothing is queued
+// or in flight.
 type ask struct {
 	kind  askKind
 	epoch int32 // askDiverging
@@ -23,11 +23,10 @@ const (
 	askDiverging askKind = iota + 1 // Fetch said DIVERGING (epoch, end)
 	askRange                        // OFFSET_OUT_OF_RANGE
 	askStable                       // the last stable offset fell below our position (H17)
-	askEpoch                        // Fetch below v12: does the source have our last epoch to our end?
+	askEpoch                        // below Fetch v12, a new leader must confirm the last epoch and its end
 )
 
-// askSource decides what a source's answer means for what we
-// have.
+// askSource finds out whether the mirrored log must be cut, and acts on the result.
 func (p *running) askSource(ctx context.Context) error {
 	p.mu.Lock()
 	a, t, l, src := p.todo.ask, p.tail, p.log, p.src
@@ -97,7 +96,7 @@ func (p *running) truncation(ctx context.Context, c *kconn.Conn, x *epoch.Trunca
 	}
 }
 
-// truncate does what was decided; under is the source's leader epoch that was asked.
+// truncate carries out a decision. under is the epoch of the source's leader that answered.
 func (p *running) truncate(ctx context.Context, a *ask, step epoch.TruncStep, t tail, under int32) error {
 	if step.Do != epoch.TruncGoOn {
 		p.mu.Lock()
@@ -109,7 +108,8 @@ func (p *running) truncate(ctx context.Context, a *ask, step epoch.TruncStep, t 
 		p.answered(a, under)
 		return nil
 	case epoch.TruncCut:
-		// No live record goes: not an unclean election (compacted epochs).
+		// The cut removes no live record, so it doesn't count as an unclean election. Compaction of whole epochs can
+		// cause it.
 		p.slog.Info("cut without a live record", "to", step.T, "position", t.position)
 		return p.regenerate(a, regen{why: "source_cut", force: true, truncated: true, hasCut: true, cut: step.T})
 	case epoch.TruncULE:
@@ -118,11 +118,11 @@ func (p *running) truncate(ctx context.Context, a *ask, step epoch.TruncStep, t 
 	case epoch.TruncShadow:
 		p.slog.Warn("the source lost records that are mirrored already (an unclean leader election there): they are cut off here too, and the compacted topic is mirrored anew", "from", step.T, "end", t.vEnd)
 		if p.shadowing() {
-			return p.restartAtSource(ctx, a, regen{why: "unclean_election", force: true}) // the shadow; what is shown is compared when it switches
+			return p.restartAtSource(ctx, a, regen{why: "unclean_election", force: true}) // restarts only the shadow; switchOver checks the shown log
 		}
 		return p.regenerate(a, regen{why: "unclean_election", force: true, ule: true, truncated: true, hasCut: true, cut: step.T, rebuild: &rebuild{}})
 	case epoch.TruncRestart:
-		if step.T <= t.position { // the source knows nothing of what we have seen
+		if step.T <= t.position { // the source shares no history with this log
 			return p.restartAtSource(ctx, a, regen{why: "source_unknown", force: true})
 		}
 		p.gap(t.position, step.T)
@@ -133,8 +133,7 @@ func (p *running) truncate(ctx context.Context, a *ask, step epoch.TruncStep, t 
 	return fail(reasonLedger, "the source's answer can't be judged: step %d, %s", step.Do, step.Why)
 }
 
-// truncated is the failure when what the source lost is not cut here, with what
-// to do about it.
+// truncated returns the failure, with advice, for records that the source has lost and that may not be cut here.
 func (p *running) truncated(step epoch.TruncStep) error {
 	if !strings.Contains(step.Why, epoch.SettingULE) {
 		return failForGood(reasonTruncation, "%s", step.Why)
@@ -142,7 +141,7 @@ func (p *running) truncated(step epoch.TruncStep) error {
 	return failForGood(reasonTruncation, "%s: `lockstep set --mirror %s --unclean-leader-election true`, then `lockstep recover`", step.Why, p.eng.Mirror)
 }
 
-// restartAtSource begins anew at the source's log start.
+// restartAtSource starts over with an empty log at the source's log start.
 func (p *running) restartAtSource(ctx context.Context, a *ask, r regen) error {
 	src, _ := p.leaders()
 	return p.eng.src.With(ctx, src.addr, func(c *kconn.Conn) error {
@@ -155,8 +154,7 @@ func (p *running) restartAtSource(ctx context.Context, a *ask, r regen) error {
 	})
 }
 
-// regenerate sends the partition into recovery, unless the question is no
-// longer of today.
+// regenerate sends the partition into recovery, unless a is no longer the pending question.
 func (p *running) regenerate(a *ask, r regen) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -166,8 +164,8 @@ func (p *running) regenerate(a *ask, r regen) error {
 	return nil
 }
 
-// answered goes on where the partition is. A leader that has come since the
-// question is asked for itself.
+// answered resumes fetching at the same position. The answer holds only for leader epoch under, so a newer leader is
+// asked again.
 func (p *running) answered(a *ask, under int32) {
 	p.mu.Lock()
 	if p.todo.ask == a {

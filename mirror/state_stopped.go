@@ -14,11 +14,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// writeStopped is the state STOPPED, in which clients write. The partition checks its log
-// after each election on the destination, and rehearses a start before it leaves.
+// stopped is the state STOPPED, in which clients write. The partition checks its log after each election on the
+// destination, and rehearses a start before it leaves.
 type stopped struct {
 	*Partition
-	rehearsed time.Time // when a start that is held was first looked at
+	rehearsed time.Time // when the pending start was first rehearsed
 }
 
 // enterStopped forgets what was known of the source. mu is held.
@@ -57,9 +57,8 @@ func (p *stopped) next() job {
 	return nil
 }
 
-// watch looks at a STOPPED log under a leader epoch that is new: a destination
-// that has lost its tail below the native span needs another (H4, F5). Until
-// the ledger has the answer clients get retriable errors.
+// watch checks a STOPPED log after a leader election. If the destination has lost records below the start of the native
+// span, a new span is needed (H4, F5). Clients get retriable errors until the result is in the ledger.
 func (p *stopped) watch(ctx context.Context) error {
 	p.mu.Lock()
 	p.reload()
@@ -90,19 +89,17 @@ func (p *stopped) watch(ctx context.Context) error {
 	return p.put(ctx, func(r *ledger.Record) { r.Checked = dst.epoch })
 }
 
-// watchDue tells whether a STOPPED partition has a leader epoch that was not
-// looked at. mu is held.
+// watchDue reports whether the destination has a leader epoch that watch has not checked. mu is held.
 func (p *Partition) watchDue() bool {
 	return p.dst.known && p.dst.broker >= 0 && p.dst.epoch > p.rec.Checked && p.rec.Log.Open() != nil
 }
 
-// A start closes its topic to clients' writes before all else, and when it fails
-// they stay closed out until somebody stops it. So what can be told beforehand
-// is looked at while the partition is still STOPPED: a start that can't succeed
-// is refused, one that can't be judged yet is held, and clients notice neither.
+// A start first closes the topic to clients' writes, and after a failed start it stays closed until an operator stops
+// it. The partition therefore rehearses the start while it is still STOPPED. It refuses a start that can't succeed, and
+// holds one that it can't judge yet. Clients notice neither.
 
-// leaves tells whether obeying cmd (nil: what is desired already) leaves
-// STOPPED. mu is held.
+// leaves reports whether obeying cmd takes the partition out of STOPPED. If cmd is nil, the record's desired state
+// decides. mu is held.
 func (p *Partition) leaves(cmd *ledger.Command) bool {
 	want := p.rec.Desired
 	if cmd != nil && cmd.Desired != "" && accepts(p.rec.State, cmd.Desired) {
@@ -111,8 +108,7 @@ func (p *Partition) leaves(cmd *ledger.Command) bool {
 	return p.rec.State == epoch.StateStopped && want == epoch.StateMirroring
 }
 
-// rehearse says why a start is refused, "" when nothing speaks against it. An
-// error holds it.
+// rehearse returns the reason for refusing a start, or "" if there is none. An error means that the start must wait.
 func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, err error) {
 	p.mu.Lock()
 	if p.rehearsed.IsZero() {
@@ -170,7 +166,7 @@ func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, e
 	}
 }
 
-// holdsNative tells whether records that clients wrote here are in the log.
+// holdsNative reports whether records that clients wrote here are in the log.
 func (p *destLog) holdsNative(ctx context.Context, rec *ledger.Record, dst leader) (native bool, err error) {
 	err = p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
 		ph, err := p.nativeEnds(ctx, c, dst)
@@ -186,8 +182,7 @@ func held(err error) error {
 	return fmt.Errorf("the start waits, and the topic stays STOPPED and writable: %w", err)
 }
 
-// refuseStart notes that a start came to nothing; cmd is the command that asked for
-// it, if one did.
+// refuseStart records why a start was refused. cmd is the start's command, and may be nil.
 func refuseStart(r *ledger.Record, cmd *ledger.Command, why string) {
 	if cmd != nil {
 		r.CommandSeq = cmd.Seq
@@ -195,10 +190,8 @@ func refuseStart(r *ledger.Record, cmd *ledger.Command, why string) {
 	r.Desired, r.Error = epoch.StateStopped, why
 }
 
-// unready says why a partition of ours that is not among those of the topics at
-// hand can't be started; sure: no later look will find otherwise, but for
-// something that an operator does. It goes by a look at the source that began
-// after since.
+// unready returns why an idle partition of a topic can't be started. sure means that only an operator can change that.
+// It relies only on a topic sync that began after since.
 func (s *source) unready(topic string, since time.Time) (why string, sure bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -217,14 +210,14 @@ func (s *source) unready(topic string, since time.Time) (why string, sure bool) 
 	case verdict(t.err):
 		return t.err.Error(), true
 	case t.err != nil && !errors.Is(t.err, errPending):
-		return t.err.Error(), false // the next look comes by itself
+		return t.err.Error(), false // the next sync tries again
 	}
 	s.wake.wake()
 	return "the topic is being looked at", false
 }
 
-// verdict tells whether err, of a look at a topic, is what was found there and
-// not what kept from looking: a broker away, a write that timed out.
+// verdict reports whether a sync's error is a finding about the topic, rather than a passing fault such as an
+// unreachable broker or a timeout.
 func verdict(err error) bool {
 	var t *topicError
 	var k *kerr.Error

@@ -13,7 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// step is the state STOPPING: the way from `lockstep stop` to STOPPED. Before it,
+// stopping is the state STOPPING: the way from `lockstep stop` to STOPPED. Before it,
 // the command has waited for the mirror to catch up (stop_catchup.go). [epoch.Stop]
 // decides the steps:
 //
@@ -34,9 +34,8 @@ type stopping struct {
 
 func (p *stopping) next() job { return p.step }
 
-// step takes one step of STOPPING. Nothing of it is kept but
-// the ledger write at its end and, when an owner dies before it, one hidden
-// batch more: so it begins anew after any crash. The source is never asked.
+// step takes one step of STOPPING. After a crash the next owner starts over from the ledger, which may leave one more
+// hidden batch in the log. No step depends on an answer from the source.
 func (p *stopping) step(ctx context.Context) error {
 	if !p.quiet(ctx, p.since) {
 		return nil
@@ -94,7 +93,7 @@ func (p *Partition) endLocalTxns(ctx context.Context) error {
 	return nil
 }
 
-// reachable tells why the destination's partition can't be asked now.
+// reachable returns an error if the destination's partition can't be used now.
 func (p *destLog) reachable(rec *ledger.Record, dst leader) error {
 	switch {
 	case !dst.known:
@@ -144,7 +143,7 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 				return err
 			}
 			if awaits > r.Recovered.Position {
-				r.Recovered.Dead.SameAhead++ // seen before, further up in the log
+				r.Recovered.Dead.SameAhead++ // this owner has seen such a dead batch earlier in the log
 			}
 		}
 		st.Read = r
@@ -153,7 +152,7 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 	if err != nil || lost == nil {
 		return err
 	}
-	return p.repair(ctx, rec, dst, *lost) // H4; then it is read again
+	return p.repair(ctx, rec, dst, *lost) // H4; the next step reads the log again
 }
 
 // stopOpen appends the span-opening batch (H3) and reads it back: the broker
@@ -177,14 +176,14 @@ func (p *stopping) stopOpen(ctx context.Context, st *epoch.Stop, o epoch.Opening
 			return nil
 		})
 		if p.compacted && base != st.Read.PEnd {
-			found = nil // something landed in front of it that was not looked at (H1)
+			found = nil // a batch that was not inspected has landed before it (H1)
 		}
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	if found == nil { // not there: the leader lost it
+	if found == nil { // the batch can't be relied on, so the log is read again
 		st.Read = nil
 		return nil
 	}

@@ -14,12 +14,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A compacted topic is only STOPPED with a clean tail (H1): no dead record may
-// stay behind a live one for the cleaner to keep instead. The source may be
-// gone by then, so what is shown is copied behind what is dead, with its offsets
-// and epochs: a shadow that is fed from the log itself.
+// A compacted partition becomes STOPPED only if no dead record follows a live one, because the cleaner would keep the
+// dead one (H1). The source may be gone by then. The stop therefore fills a shadow from the shown log itself: it copies
+// the live records, with their offsets and epochs, to the end of the physical log.
 
-// stopRebuild begins it: one ledger write, still STOPPING.
+// stopRebuild begins that shadow with one ledger write. The state stays STOPPING.
 func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.StopStep, rec *ledger.Record, dst leader) error {
 	read := st.Read
 	st.Read = nil
@@ -61,8 +60,8 @@ func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.S
 	return p.put(ctx, func(r *ledger.Record) { setBook(r, b) })
 }
 
-// stopCopy copies what is shown until all of it is there, then shows the copy.
-// Whoever comes after a crash goes on where the copy ends, in a new generation.
+// stopCopy copies the shown log and then switches to the copy. After a crash, the next owner continues at the end of
+// the copy in a new generation.
 func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst leader) error {
 	if err := p.holdCleaner(ctx); err != nil {
 		return err
@@ -73,7 +72,7 @@ func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst leader) err
 	var end int64
 	err := p.eng.dst.Long(ctx, dst.addr, func(c *kconn.Conn) (err error) {
 		p.mu.Lock()
-		rec := p.rec // with the generation of the connection before, whose last write may still land
+		rec := p.rec // on a retry it has the previous try's generation, whose last write may still land
 		p.mu.Unlock()
 		x := &localCopy{p: p.Partition, c: c, dst: dst}
 		if x.rec, err = p.copyOn(ctx, c, rec, dst, x); err != nil {
@@ -102,16 +101,15 @@ func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst leader) err
 	p.waiting = nil
 	p.live.Forget(0)
 	p.mu.Unlock()
-	// Read now, with what no record says: how far the source was mirrored.
+	// This replaces a re-read, which could not tell how far the source was mirrored.
 	st.Read = &epoch.StopReading{PEpoch: dst.epoch, PEnd: end, Recovered: *done}
 	p.slog.Info("the copy is shown now", "v", done.Position, "p", end)
 	return nil
 }
 
-// copyOn opens a new generation at the end of the copy, as a write of whoever
-// was here before may still land. Had one landed behind a record that it is a
-// copy of, all is begun anew behind it: nothing else would take the place of
-// what is dead there.
+// copyOn opens a new generation at the end of the copy, because a write of an earlier try may still land. If such a
+// write has already landed after the record that it duplicates, the copy starts over. No live record would supersede
+// the dead one otherwise.
 func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.Record, dst leader, x *localCopy) (*ledger.Record, error) {
 	b := bookOf(rec, "")
 	work := b.Work()
@@ -173,10 +171,9 @@ func ownSpan(b epoch.Book) epoch.Span {
 	return *w.Open()
 }
 
-// copyClean reads the copy from own on. Not clean: something dead lies behind a
-// record in it, or in front of it, that is not copied once more (H1). shared:
-// at most behind the copy's own records, not those in front that it shares with
-// the log shown.
+// copyClean reads the copy from span own on. clean is false if it finds a dead batch that no live copy will follow
+// (H1). shared is true if such batches concern only the copy's own records, so that the part shared with the shown log
+// can be kept.
 func (p *destLog) copyClean(ctx context.Context, c *kconn.Conn, b epoch.Book, own epoch.Span, dst leader, ph physical) (clean, shared bool, err error) {
 	w := b.Work().Walk(own.VStart, true)
 	clean, shared = true, true
@@ -185,12 +182,12 @@ func (p *destLog) copyClean(ctx context.Context, c *kconn.Conn, b epoch.Book, ow
 		if err := countV(raw, &x); err != nil {
 			return err
 		}
-		// What lies above the end of what is shown is not copied: a late write of
-		// what would have been mirrored next, had there been no stop.
+		// A batch above the end of the shown log gets no copy. It is a late write of records that would have been
+		// mirrored next without the stop.
 		same := x.Stamped && b.Log.Chain.At(x.V) == x.Epoch && x.V+max(x.Count, x.VCount, 1) <= b.Shadow.Target
 		switch _, v := w.Next(x); {
 		case v == epoch.Live || v == epoch.Hidden || x.Control || x.P < own.PStart:
-		case same && x.V >= w.V(): // its copy comes behind it
+		case same && x.V >= w.V(): // its live copy will follow
 		default:
 			clean = false
 			shared = shared && same && x.V >= own.VStart
@@ -200,7 +197,7 @@ func (p *destLog) copyClean(ctx context.Context, c *kconn.Conn, b epoch.Book, ow
 	return clean, shared, err
 }
 
-// localCopy copies the live batches of a log behind it.
+// localCopy appends a copy of a log's live batches to the same partition.
 type localCopy struct {
 	p   *Partition
 	c   *kconn.Conn
@@ -214,8 +211,8 @@ type localCopy struct {
 	todo []chunk
 }
 
-// run copies all that is shown and not there yet. The result is what a
-// re-reading of the copy would find, but for its position: that of the log shown.
+// run copies the rest of the shown log. It returns what a re-read of the copy would find, except that the position is
+// that of the shown log.
 func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
 	view, work := &x.rec.Log, &x.rec.Shadow.Log
 	end := view.Open()
@@ -248,8 +245,7 @@ func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
 	return &x.out, nil
 }
 
-// from is where to read on in the log shown: some physical offset in front of
-// what is not copied yet.
+// from returns a physical offset in the shown log at or before the first record that is not yet copied.
 func (x *localCopy) from(view *epoch.Log) int64 {
 	i := max(view.SpanAtV(x.st.position), 0)
 	s := &view.Spans[i]
@@ -259,11 +255,11 @@ func (x *localCopy) from(view *epoch.Log) int64 {
 	return s.PStart
 }
 
-// take sorts out one answer; what is to be copied is in todo.
+// take puts the live batches of one answer into x.todo, and returns the physical offset to read next.
 func (x *localCopy) take(records []byte, aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction, view *epoch.Log, from, to int64) (next int64, err error) {
 	next = from
 	x.todo, x.open = x.todo[:0], map[int64]bool{}
-	var source []byte // as the source would send them
+	var source []byte // the batches as the source would send them
 	for rest := records; len(rest) > 0 && next < to; {
 		var raw protocol.Batch
 		if raw, rest, err = protocol.NextBatch(rest); err != nil {

@@ -228,7 +228,7 @@ func (x *windowCopy) flush(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Whatever else lands in between is dead, which only a cleaner minds (H1).
+	// A batch that lands in between is dead, which matters only on a compacted topic (H1).
 	if base < x.at || base > x.at && p.compacted {
 		return fmt.Errorf("a batch was appended at offset %d, not %d: another writer is at work, or the destination lost its end", base, x.at)
 	}

@@ -208,7 +208,7 @@ func (p *Partition) sight(refused string) catchup.Sight {
 	}
 	x.Position = max(x.Position, p.inHand())
 	if p.inHand() > p.tail.position {
-		x.Appended = time.Now() // what waits behind an open transaction may be new
+		x.Appended = time.Now() // records behind an open transaction may be new
 	}
 	if err := p.spoolErr(); err != nil {
 		x.Trouble = err.Error()

@@ -152,7 +152,7 @@ func (w *orderWork) list(ctx context.Context) (map[string]int32, error) {
 	return out, nil
 }
 
-// bringIn has the partitions that the stop missed mirrored, and stops them too.
+// bringIn starts to mirror the partitions that the stop missed, and gives them the stop command too.
 func (w *orderWork) bringIn(ctx context.Context, all map[string]int32) error {
 	a := &w.answer
 	before := a.New

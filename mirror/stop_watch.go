@@ -60,7 +60,7 @@ func (w *lateWatch) look(ctx context.Context) error {
 		return !answered
 	})
 	if len(recs) == 0 {
-		return nil // after a failover that is no news
+		return nil // a silent source is normal after a failover
 	}
 	forks := late.Forks(ctx, s.admin.src, recs)
 	moved := map[*ledger.Record]late.Seen{}

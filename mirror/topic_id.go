@@ -28,7 +28,7 @@ func (s *source) chooseID(ctx context.Context, t *topicSync, began, all bool) er
 	}
 	switch {
 	case !began && view.Topic(name):
-		return nil // whoever wrote the first record has decided
+		return nil // the instance that wrote the first record has decided
 	case !ledger.AllServeMoves(view.Instances(), time.Now()):
 		if began {
 			return nil
@@ -54,7 +54,7 @@ func (s *source) chooseID(ctx context.Context, t *topicSync, began, all bool) er
 	return err
 }
 
-// copies tells whether all partitions of a topic are bound to the source topic
+// copies reports whether all partitions of a topic are bound to the source topic
 // with the given id.
 func (s *source) copies(topic string, id ledger.ID) bool {
 	all := !id.IsZero()

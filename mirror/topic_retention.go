@@ -21,7 +21,7 @@ func deadOffsets(l *epoch.Log, start int64) int64 {
 		if i > 0 {
 			prev := l.Spans[i-1]
 			from = prev.PEnd
-			if from < prev.PStart { // not known: live ones are at most as many as virtual offsets
+			if from < prev.PStart { // the live end is unknown, but the span's virtual length bounds it
 				from = prev.PStart + s.VStart - prev.VStart
 			}
 			from = max(from, start)

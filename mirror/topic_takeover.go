@@ -12,19 +12,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// A topic that is on the destination before the mirror has a record of it.
+// This file handles a topic that exists on the destination before the mirror has a record of it.
 
-// takeOver decides whether such a topic may be mirrored into: it is empty, or
-// every partition that holds records shares them with the source by a pair
-// (failback into what was the source), or start was told to drop them. Anything
-// else is left alone, and its clients notice nothing: above all a topic, empty
-// or not, that the source mirrors from here, or may do so for all that its
-// ledger tells, read after since.
+// takeOver decides whether the mirror may write into such a topic. Each partition must be empty, or share its records
+// with the source by a pair (a failback), or have a start with --discard-local. Any other topic is left alone, and its
+// clients notice nothing. Even an empty topic is left alone if the source mirrors it from here, or if the source's
+// ledger, read after since, can't rule that out.
 func (s *source) takeOver(ctx context.Context, t *topicSync, have *kadm.TopicDetail, since time.Time) error {
 	name := t.source.Topic
 	self, source := s.clusters()
 	if self == "" {
-		return errPending // asked for at this moment
+		return errPending // learnCluster is still asking for the id
 	}
 	dropped, there := map[int32]bool{}, map[int32]epoch.SourceRecord{}
 	for p := range int32(len(t.source.Partitions)) {
@@ -61,15 +59,15 @@ func (s *source) takeOver(ctx context.Context, t *topicSync, have *kadm.TopicDet
 	return nil
 }
 
-// elsewhere tells of a topic that is left alone as the source mirrors it from
-// here: nobody has to do anything about it.
+// elsewhere reports whether a topic is left alone because the source mirrors it from here. That needs no action from an
+// operator.
 func elsewhere(err error) bool {
 	var te *topicError
 	return errors.As(err, &te) && te.reason == reasonLoop
 }
 
-// ownOrTaken is takeOver, but for a topic whose mirroring begins meanwhile: what
-// it is found to hold then is what was mirrored. began tells.
+// ownOrTaken calls takeOver, but ignores its refusal if mirroring has begun meanwhile, because the records that it
+// found are then the mirror's own. began reports that case.
 func (s *source) ownOrTaken(ctx context.Context, t *topicSync, have *kadm.TopicDetail, since time.Time) (began bool, err error) {
 	if err = s.takeOver(ctx, t, have, since); err != nil && s.begun(t.source.Topic) {
 		t.taken = nil
@@ -78,8 +76,7 @@ func (s *source) ownOrTaken(ctx context.Context, t *topicSync, have *kadm.TopicD
 	return false, err
 }
 
-// holding are the partitions of a destination topic that hold records, and how
-// many offsets that is in all.
+// holding returns the partitions of a destination topic that hold records, and their total number of offsets.
 func (a *topicAdmin) holding(ctx context.Context, topic string) (full map[int32]bool, n int64, err error) {
 	start, err := a.dst.ListStartOffsets(ctx, topic)
 	if err == nil {
@@ -105,8 +102,7 @@ func (a *topicAdmin) holding(ctx context.Context, topic string) (full map[int32]
 	return full, n, nil
 }
 
-// rested tells whether all partitions of a topic are STOPPED, or about to
-// step: such a topic is not made to fit the source.
+// rested reports whether all partitions of a topic are STOPPED. The sync doesn't change such a topic.
 func (s *source) rested(topic string) (stopped bool) {
 	for p := int32(0); ; p++ {
 		e := s.m.opts.View.Partition(topic, p)
@@ -119,14 +115,13 @@ func (s *source) rested(topic string) (stopped bool) {
 	}
 }
 
-// bound tells whether a record still binds the topic to the source and the
-// mirror it names: not while it is STOPPED, nor before phase one's cut of a new
-// start.
+// bound reports whether a record ties the topic to the source and the mirror that it names. It doesn't while it is
+// STOPPED, nor before a new start has cut the log.
 func bound(e *ledger.Partition) bool {
 	return e != nil && e.Record != nil && e.Record.State.Active() && !(epoch.Book{Log: &e.Record.Log}).BeforeCut()
 }
 
-// destinationOnly is a topic's destination as it is.
+// destinationOnly describes the destination's topic without changing it.
 func (a *topicAdmin) destinationOnly(ctx context.Context, have *kadm.TopicDetail) (*destTopic, error) {
 	cs, err := configs(ctx, a.dst, have.Topic)
 	if err != nil {

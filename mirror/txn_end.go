@@ -14,11 +14,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 )
 
-// endTxns ends the transactions that are open in a partition of the
-// destination (hazard H9): each that a coordinator will end by InitProducerId on
-// its transactional id, which fences its producer as its own restart would; a
-// hanging one, which no coordinator counts as open there (its producer id may
-// well be known), by an abort marker.
+// endTxns ends the open transactions of a destination partition (H9). If a coordinator knows the transaction,
+// InitProducerId on its transactional id fences the producer, as a restart would. A hanging transaction gets an abort
+// marker. It is one that no coordinator counts as open in this partition, even if the producer id is known.
 func (m *Manager) endTxns(ctx context.Context, topic string, partition int32) error {
 	k := partKey{topic, partition}
 	open, err := m.openTxns(ctx, k)
@@ -28,8 +26,7 @@ func (m *Manager) endTxns(ctx context.Context, topic string, partition int32) er
 	return m.endOpen(ctx, k, open)
 }
 
-// abortTxns is endTxns for those of some transactions that are open. It reports
-// whether there were any.
+// abortTxns is like endTxns, but ends only the listed transactions. It reports whether any of them was open.
 func (m *Manager) abortTxns(ctx context.Context, k partKey, txns []epoch.Txn) (bool, error) {
 	open, err := m.openTxns(ctx, k)
 	open = slices.DeleteFunc(open, func(x openProducer) bool {
@@ -53,7 +50,7 @@ func (m *Manager) endOpen(ctx context.Context, k partKey, open []openProducer) e
 	if err != nil && m.listsTxns(ctx) {
 		return fmt.Errorf("%s-%d on the destination: %w (needs Describe on transactional ids)", topic, partition, err)
 	}
-	var still []openProducer // once more: one that has ended meanwhile looks like a hanging one
+	var still []openProducer // a second look, because a transaction that has just ended seems to hang
 	var errs []error
 	for _, x := range open {
 		d, ok := known[x.ProducerID]
@@ -94,7 +91,7 @@ func (m *Manager) listsTxns(ctx context.Context) bool {
 	return true
 }
 
-// openTxns are the producers whose transactions are open in a partition of the
+// openTxns returns the producers whose transactions are open in a partition of the
 // destination.
 func (m *Manager) openTxns(ctx context.Context, k partKey) ([]openProducer, error) {
 	open, failed := describeOpen(ctx, m.client, []*Partition{named(k.topic, k.partition)})

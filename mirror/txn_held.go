@@ -16,13 +16,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// A transaction that is open on the source holds its partition back, and only
-// it: nothing behind the last stable offset is mirrored. One that stays open is
-// looked up there, for describe and status.
+// An open transaction on the source holds back its own partition: readers here see nothing beyond the last stable
+// offset. If it stays open, the mirror asks the source about it, for describe and status.
 const (
 	heldAfter = 3 * time.Second  // how long a last stable offset must stand still
 	heldEvery = 3 * time.Second  // between two looks
-	heldRest  = time.Minute      // after one that the source refused
+	heldRest  = time.Minute      // the pause after a look that failed
 	heldWait  = 10 * time.Second // for an answer
 	heldMost  = 200              // partitions in one look
 )
@@ -30,12 +29,12 @@ const (
 // heldBack is a last stable offset below the high watermark.
 type heldBack struct {
 	offset, high int64     // offset -1: nothing is held back
-	since        time.Time // when it was seen there first
+	since        time.Time // when the offset was first seen
 	found        []ledger.SourceTxn
-	err          string // why nobody is found
+	err          string // why the look-up failed
 }
 
-// hold takes in both ends of an answer. mu is held.
+// hold records the last stable offset and the high watermark of an answer. mu is held.
 func (p *pipeline) hold(stable, high int64) {
 	switch {
 	case stable < 0 || high <= stable:
@@ -47,7 +46,7 @@ func (p *pipeline) hold(stable, high int64) {
 	}
 }
 
-// heldStatus is for [ledger.Status]; nil: nothing, or not for long. mu is held.
+// heldStatus returns nil unless the partition has been held back for heldAfter. mu is held.
 func (p *pipeline) heldStatus() *ledger.Held {
 	h := &p.held
 	if h.offset < 0 || time.Since(h.since) < heldAfter {
@@ -56,7 +55,7 @@ func (p *pipeline) heldStatus() *ledger.Held {
 	return &ledger.Held{Offset: h.offset, HighWatermark: h.high, Since: h.since, Transactions: h.found, Error: h.err}
 }
 
-// heldBack are the partitions to look up, those held for the longest time
+// heldBack returns the partitions to look up, those held for the longest time
 // first.
 func (e *Engine) heldBack() []*Partition {
 	type at struct {
@@ -79,8 +78,8 @@ func (e *Engine) heldBack() []*Partition {
 	return out
 }
 
-// followTxns looks up who holds partitions back. A source that doesn't say
-// (Kafka before 2.8, a missing right) is asked again seldom.
+// followTxns looks up the transactions that hold partitions back. It asks less often if the source can't answer, as
+// before Kafka 2.8 or without the right.
 func (s *source) followTxns(ctx context.Context) error {
 	told := ""
 	rest := heldEvery
@@ -104,8 +103,8 @@ func (s *source) followTxns(ctx context.Context) error {
 	return nil
 }
 
-// lookUpTxns asks the source for the open transactions of partitions, and keeps
-// them there. The error is the first of what could not be told.
+// lookUpTxns asks the source for the partitions' open transactions, and stores the result in each partition. It returns
+// the first error.
 func lookUpTxns(ctx context.Context, cl *kgo.Client, held []*Partition) error {
 	ctx, cancel := context.WithTimeout(ctx, heldWait)
 	defer cancel()
@@ -138,8 +137,8 @@ type openProducer struct {
 	kmsg.DescribeProducersResponseTopicPartitionActiveProducer
 }
 
-// describeOpen asks the partitions' leaders. (kadm would give up all for the
-// sake of one topic that may not be read.)
+// describeOpen asks the partitions' leaders for their open transactions. It avoids kadm, which fails the whole call if
+// one topic may not be read.
 func describeOpen(ctx context.Context, cl *kgo.Client, held []*Partition) (open map[partKey][]openProducer, failed map[partKey]error) {
 	open, failed = map[partKey][]openProducer{}, map[partKey]error{}
 	topics := map[string][]int32{}
@@ -184,7 +183,7 @@ func describeOpen(ctx context.Context, cl *kgo.Client, held []*Partition) (open 
 	return open, failed
 }
 
-// coordinated are the transactions that a cluster's coordinators know of these
+// coordinated returns the transactions that a cluster's coordinators know of these
 // producer ids.
 func coordinated(ctx context.Context, adm *kadm.Client, ids map[int64]bool) (map[int64]kadm.DescribedTransaction, error) {
 	out := map[int64]kadm.DescribedTransaction{}
@@ -217,8 +216,7 @@ func coordinated(ctx context.Context, adm *kadm.Client, ids map[int64]bool) (map
 	return out, nil
 }
 
-// openTxnsOf puts together what leader and coordinator know; sure: the
-// coordinators were asked.
+// openTxnsOf combines the answers of the leader and the coordinators. sure means that the coordinators have answered.
 func openTxnsOf(open []openProducer, known map[int64]kadm.DescribedTransaction, sure bool) []ledger.SourceTxn {
 	var out []ledger.SourceTxn
 	for _, x := range open {
@@ -243,8 +241,7 @@ func openTxnsOf(open []openProducer, known map[int64]kadm.DescribedTransaction, 
 	return out
 }
 
-// inTxn tells whether a coordinator will end x by itself, by what it knows of
-// its producer id.
+// inTxn reports whether the coordinator counts x's transaction as open, and will therefore end it.
 func inTxn(d kadm.DescribedTransaction, x openProducer) bool {
 	switch d.State {
 	case "Empty", "CompleteCommit", "CompleteAbort", "Dead":
@@ -257,7 +254,7 @@ func inTxn(d kadm.DescribedTransaction, x openProducer) bool {
 	return in
 }
 
-// heldBy takes in what was found.
+// heldBy stores the result of a look-up.
 func (p *Partition) heldBy(found []ledger.SourceTxn, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -12,9 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A partition without transactions queues the batches of an answer where they lie.
-// From the first transaction on, answers go into a [window.Window] instead, and the
-// queue is filled from there.
+// A partition without transactions queues an answer's batches without copying them. From the first transaction on,
+// answers go into a [window.Window] instead, and the queue is filled from there.
 
 // txnState is what a partition keeps for the source's transactions. Partition.mu
 // guards it.

@@ -13,11 +13,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 )
 
-// Ends of partitions' logs are asked for together: what comes while a question
-// is on its way to a broker goes in the next one. So the start of thousands of
-// partitions costs a few requests, not some for each of them.
-
-// endLooks are the questions that wait, by what they have in common.
+// Ends combines questions about the ends of logs. Questions that arrive while a request to the broker is in flight
+// share the next request, so starting thousands of partitions takes only a few.
 type Ends struct {
 	pool *Pool
 
@@ -32,7 +29,7 @@ type partKey struct {
 
 type endKind struct {
 	addr   string
-	ts     int64 // tsEarliest or tsLatest
+	ts     int64 // Earliest or Latest
 	stable bool  // READ_COMMITTED: the last stable offset
 }
 
@@ -43,9 +40,8 @@ func (k endKind) isolation() int8 {
 	return 0
 }
 
-// endLine are the questions of one kind, in the order in which they came. While
-// asking is set, one caller has a request on its way; when it is back, the first
-// in the line asks for all that are there by then.
+// endLine holds the waiting questions of one kind, oldest first. While asking is set, one caller has a request in
+// flight. When that returns, the first caller in the line asks for all that are waiting.
 type endLine struct {
 	asking  bool
 	waiting []*endLook
@@ -54,8 +50,8 @@ type endLine struct {
 type endLook struct {
 	k     partKey
 	epoch int32
-	turn  chan struct{} // closed: the line is this one's to ask for
-	done  chan struct{} // closed: off and err are set
+	turn  chan struct{} // closed when this caller must send the next request
+	done  chan struct{} // closed when off and err are set
 	off   int64
 	err   error
 }
@@ -63,7 +59,7 @@ type endLook struct {
 // maxLooks bounds one request.
 const maxLooks = 1000
 
-// errAskAlone: the request for many failed, which says nothing about one.
+// errAskAlone means that a shared request failed. The partition may still get an answer on its own.
 var errAskAlone = errors.New("the question for many partitions at once failed")
 
 // NewEnds returns an Ends that sends its requests through pool.
@@ -71,14 +67,12 @@ func NewEnds(pool *Pool) *Ends {
 	return &Ends{pool: pool, lines: map[endKind]*endLine{}}
 }
 
-// look is listOffset for a caller that holds no connection of the pool.
+// Look is [ListOffset] in a shared request. The caller must not hold a connection of the pool.
 func (e *Ends) Look(ctx context.Context, addr, topic string, partition, epoch int32, ts int64) (int64, error) {
 	return e.ask(ctx, endKind{addr, ts, false}, partKey{topic, partition}, epoch)
 }
 
-// stable asks for the last stable offset, at or below the high watermark. A new
-// leader answers only when its high watermark has reached its epoch's start
-// (KIP-207), so nothing that was decided before is open in it.
+// Stable is [StableOffset] in a shared request, and can rely on KIP-207 in the same way.
 func (e *Ends) Stable(ctx context.Context, addr, topic string, partition, epoch int32) (int64, error) {
 	return e.ask(ctx, endKind{addr, Latest, true}, partKey{topic, partition}, epoch)
 }
@@ -92,13 +86,13 @@ func (e *Ends) ask(ctx context.Context, kind endKind, k partKey, epoch int32) (i
 		case <-x.turn:
 		case <-ctx.Done():
 			if !e.leave(kind, x) {
-				e.next(kind) // it was this one's turn
+				e.next(kind) // the turn had just come, and must be passed on
 			}
 			return 0, context.Cause(ctx)
 		}
 	}
 	list := e.take(kind)
-	// Not in the line of those who lend a connection: everybody waits for this one.
+	// The whole line waits for this request, so it must not queue for a connection.
 	err := e.pool.Long(ctx, kind.addr, func(c *kconn.Conn) error { return askEnds(ctx, c, kind, list) })
 	e.next(kind)
 	for _, y := range list {
@@ -113,8 +107,7 @@ func (e *Ends) ask(ctx context.Context, kind endKind, k partKey, epoch int32) (i
 	return x.result(ctx, e.pool, kind)
 }
 
-// result is what was found out; what could not be found out together is asked
-// alone.
+// result returns the answer. If the shared request failed, it asks again for this partition alone.
 func (x *endLook) result(ctx context.Context, pool *Pool, kind endKind) (off int64, err error) {
 	if !errors.Is(x.err, errAskAlone) {
 		return x.off, x.err
@@ -126,7 +119,7 @@ func (x *endLook) result(ctx context.Context, pool *Pool, kind endKind) (off int
 	return off, err
 }
 
-// queue adds x to its line. It says whether x has to ask at once.
+// queue adds x to its line, and reports whether x must send a request at once.
 func (e *Ends) queue(kind endKind, x *endLook) (first bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -140,7 +133,7 @@ func (e *Ends) queue(kind endKind, x *endLook) (first bool) {
 	return first
 }
 
-// take is what goes in the next request: each partition once.
+// take removes the questions for the next request from the line, at most one for each partition.
 func (e *Ends) take(kind endKind) (list []*endLook) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -159,7 +152,7 @@ func (e *Ends) take(kind endKind) (list []*endLook) {
 	return list
 }
 
-// next gives the line to the first that waits.
+// next passes the turn to the first waiting caller.
 func (e *Ends) next(kind endKind) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -171,7 +164,7 @@ func (e *Ends) next(kind endKind) {
 	close(l.waiting[0].turn)
 }
 
-// leave takes x out of its line; false: it was its turn to ask.
+// leave takes x out of its line. It returns false if x had already been given the turn.
 func (e *Ends) leave(kind endKind, x *endLook) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -190,8 +183,8 @@ func (e *Ends) leave(kind endKind, x *endLook) bool {
 	}
 }
 
-// askEnds is one ListOffsets for all of list. The error is the request's; a
-// partition's own is in its look.
+// askEnds sends one ListOffsets request for list. It returns the error of the request, and stores each partition's
+// result in its element.
 func askEnds(ctx context.Context, c *kconn.Conn, kind endKind, list []*endLook) error {
 	v, err := c.Version(int16(kmsg.ListOffsets), 1+int16(kind.isolation()), 7)
 	if err != nil {

@@ -8,14 +8,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 )
 
-// lookupConns is how many look-ups go to one broker at once, and how many
-// connections are kept for them: when thousands of partitions start together
-// they take turns.
+// lookupConns limits the concurrent look-ups at one broker, and the idle connections to it. Thousands of partitions
+// that start together take turns.
 const lookupConns = 16
 
-// connPool lends connections for look-ups and re-reads by partitions'
-// goroutines, apart from those of fetchers and writers. A broker that can't be
-// reached is not dialled again for a moment, whoever asks.
+// Pool lends connections for look-ups and re-reads. After a failed dial, all callers get that error for a moment
+// instead of dialling again.
 type Pool struct {
 	d *kconn.Dialer
 
@@ -24,7 +22,7 @@ type Pool struct {
 	lent   map[string]chan struct{} // a token for each connection in use
 	idle   map[string][]*kconn.Conn
 	down   map[string]downUntil
-	spare  map[string]spareConn // made ahead, for who fetches first
+	spare  map[string]spareConn // opened ahead for the first fetcher
 }
 
 type spareConn struct {
@@ -37,7 +35,7 @@ type downUntil struct {
 	err error
 }
 
-// downFor is how long a failed dial counts.
+// downFor is how long the error of a failed dial is reused.
 const downFor = 200 * time.Millisecond
 
 // NewPool returns an empty pool that connects through d.
@@ -45,7 +43,7 @@ func NewPool(d *kconn.Dialer) *Pool {
 	return &Pool{d: d, lent: map[string]chan struct{}{}, idle: map[string][]*kconn.Conn{}, down: map[string]downUntil{}, spare: map[string]spareConn{}}
 }
 
-// turn waits until a connection to addr may be lent, which done gives back.
+// turn waits until a connection to addr may be lent. done ends the turn.
 func (p *Pool) turn(ctx context.Context, addr string) (done func(), err error) {
 	p.mu.Lock()
 	lent := p.lent[addr]
@@ -87,14 +85,13 @@ func (p *Pool) get(ctx context.Context, addr string) (*kconn.Conn, error) {
 	return c, err
 }
 
-// warm makes connections to addr ahead: one for look-ups, and one for whoever
-// fetches from it first.
+// Warm opens two connections to addr ahead of time: one for look-ups, and a spare one for the first fetcher.
 func (p *Pool) Warm(ctx context.Context, addr string) {
 	var both sync.WaitGroup
 	both.Go(func() {
 		if done, err := p.turn(ctx, addr); err == nil {
 			defer done()
-			if c, err := p.get(ctx, addr); err == nil { // else whoever wants one finds out
+			if c, err := p.get(ctx, addr); err == nil { // the first real request reports any error
 				p.put(c)
 			}
 		}
@@ -112,11 +109,10 @@ func (p *Pool) Warm(ctx context.Context, addr string) {
 	both.Wait()
 }
 
-// spareFor is how long a connection made ahead is of use: brokers close those
-// that lie idle.
+// spareFor is how long a spare connection is trusted, because brokers close idle ones.
 const spareFor = 30 * time.Second
 
-// takeSpare is a connection to addr made ahead, nil if there is none.
+// TakeSpare hands over the spare connection to addr, or returns nil.
 func (p *Pool) TakeSpare(addr string) *kconn.Conn {
 	p.mu.Lock()
 	s, ok := p.spare[addr]
@@ -164,9 +160,9 @@ func (p *Pool) Close() {
 	clear(p.spare)
 }
 
-// with lends a connection to f, which is a pure look-up: one that had lain idle
-// may have been closed by the broker meanwhile, then f runs once more on another.
-// f must not lend another one of the same pool: it might wait for itself.
+// With lends a connection to f. If f fails and the connection is broken, f runs again on another one, because the
+// broker may have closed an idle connection. f must therefore be safe to repeat. It must not call With on the same
+// pool, or it might wait for itself.
 func (p *Pool) With(ctx context.Context, addr string, f func(c *kconn.Conn) error) error {
 	done, err := p.turn(ctx, addr)
 	if err != nil {
@@ -176,7 +172,8 @@ func (p *Pool) With(ctx context.Context, addr string, f func(c *kconn.Conn) erro
 	return p.Long(ctx, addr, f)
 }
 
-// long is with for what takes long, so that nobody waits for it.
+// Long is like With, but doesn't count against the limit of concurrent look-ups. It neither waits for them nor holds
+// them up.
 func (p *Pool) Long(ctx context.Context, addr string, f func(c *kconn.Conn) error) error {
 	for try := 0; ; try++ {
 		c, err := p.get(ctx, addr)

@@ -17,16 +17,14 @@ const (
 	Earliest = -2
 )
 
-// listOffset asks a partition's leader, at leader epoch cur (-1: no check), for
-// an end of its log, READ_UNCOMMITTED: -2 earliest, -1 latest (the high
-// watermark).
+// ListOffset asks a partition's leader for its log start ([Earliest]) or its high watermark ([Latest]). cur is the
+// expected leader epoch, or -1 for any.
 func ListOffset(ctx context.Context, c *kconn.Conn, topic string, p, cur int32, ts int64) (int64, error) {
 	return listOffsetAs(ctx, c, topic, p, cur, ts, 0)
 }
 
-// stableOffset asks for the last stable offset, at or below the high
-// watermark. A new leader answers only when its high watermark has reached its
-// epoch's start (KIP-207), so nothing that was decided before is open in it.
+// StableOffset asks for the last stable offset. A new leader answers only when its high watermark has reached the start
+// of its epoch (KIP-207), so a transaction that had ended never looks open again.
 func StableOffset(ctx context.Context, c *kconn.Conn, topic string, p, cur int32) (int64, error) {
 	return listOffsetAs(ctx, c, topic, p, cur, Latest, 1)
 }
@@ -59,7 +57,8 @@ func listOffsetAs(ctx context.Context, c *kconn.Conn, topic string, p, cur int32
 	return 0, fmt.Errorf("%w: ListOffsets answer without the partition", kconn.ErrNonsense)
 }
 
-// endOfEpoch asks OffsetForLeaderEpoch.
+// EndOfEpoch asks OffsetForLeaderEpoch. It returns the leader's newest epoch at or below epoch, and the offset at which
+// that one ends.
 func EndOfEpoch(ctx context.Context, c *kconn.Conn, topic string, p, cur, epoch int32) (int32, int64, error) {
 	v, err := c.Version(int16(kmsg.OffsetForLeaderEpoch), 2, 4)
 	if err != nil {
@@ -96,7 +95,7 @@ type Target struct {
 	Epoch     int32
 }
 
-// fetchOnce is one Fetch of one destination partition.
+// FetchOnce sends one Fetch for one partition, without waiting for new records.
 func FetchOnce(ctx context.Context, c *kconn.Conn, t Target, from int64, most int32, isolation int8) (*kmsg.FetchResponseTopicPartition, error) {
 	hi := protocol.MaxVersion(protocol.KeyFetch)
 	if t.TopicID == [16]byte{} {
@@ -117,15 +116,13 @@ func FetchOnce(ctx context.Context, c *kconn.Conn, t Target, from int64, most in
 	return kconn.FetchOne(ctx, c, req)
 }
 
-// readBatches reads a destination partition's batches in [from, to) up to the
-// high watermark, READ_UNCOMMITTED, in order, whole ones, the first of which
-// may begin below from; it ends early where the broker has no more. f stops it
-// with an error.
+// ReadBatches calls f in order for each whole batch in [from, to), read with READ_UNCOMMITTED. The first batch may
+// begin below from. It ends early at the high watermark, or when f returns an error.
 func ReadBatches(ctx context.Context, c *kconn.Conn, t Target, from, to int64, f func(protocol.Batch) error) error {
 	for from < to {
 		most := int32(1 << 20)
 		if to-from == 1 {
-			most = 1 // the one batch that holds it
+			most = 1 // the broker then returns only the batch that holds the offset
 		}
 		a, err := FetchOnce(ctx, c, t, from, most, 0)
 		if err != nil {
@@ -156,7 +153,7 @@ func ReadBatches(ctx context.Context, c *kconn.Conn, t Target, from, to int64, f
 	return nil
 }
 
-// deleteRecords moves the start of a partition's log up to an offset.
+// DeleteRecords moves the start of a partition's log up to an offset.
 func DeleteRecords(ctx context.Context, c *kconn.Conn, topic string, p int32, below int64) error {
 	v, err := c.Version(int16(kmsg.DeleteRecords), 0, 2)
 	if err != nil {

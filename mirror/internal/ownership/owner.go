@@ -19,15 +19,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Group is the consumer group whose assignment of the ledger's partitions says
-// which instance mirrors what.
+// Group is the consumer group that assigns the ledger's partitions to instances.
 const Group = "__lockstep"
 
-// DefaultSessionTimeout of the group. Brokers allow 6 s to 30 min as they
-// come (group.min.session.timeout.ms, group.max.session.timeout.ms).
+// DefaultSessionTimeout is within the 6 s to 30 min that brokers allow by default (group.min.session.timeout.ms,
+// group.max.session.timeout.ms).
 const DefaultSessionTimeout = 10 * time.Second
 
-// OwnerOptions of an [Owner]. Client is required, the rest has defaults.
+// OwnerOptions configures an [Owner]. Only Client is required.
 type OwnerOptions struct {
 	Client []kgo.Opt // how the destination is reached
 	Logger *slog.Logger
@@ -37,39 +36,38 @@ type OwnerOptions struct {
 	// InstanceID makes the membership static (KIP-345): a restart within the
 	// session timeout gets its partitions back without a rebalance.
 	InstanceID string
-	// Release is called before partitions go to another instance, and at the
-	// end of Run: it stops what is theirs, so that nothing is in flight, and
-	// writes the last checkpoints. The group waits for it, for as long as its
-	// ctx lasts (one session timeout). Not called for what is already lost.
+	// Release is called before ledger partitions go to another instance, and at the end of Run. It must end their
+	// mirrored partitions and write the last checkpoints. The group waits for it, and its ctx lasts one session
+	// timeout. It is not called for ledger partitions that are already lost.
 	Release func(ctx context.Context, partitions []int32)
 
 	group string // for tests
 }
 
-// Owner takes part in the group. What [Owner.Owned] says holds until
-// [Owner.Changes] fires; it is empty whenever it can't be told for certain.
+// Owner is an instance's member of the group. The result of [Owner.Owned] holds until [Owner.Changes] fires, and is
+// empty whenever ownership is uncertain.
 type Owner struct {
 	o   OwnerOptions
 	log *slog.Logger
 
-	beat chan struct{} // heartbeat now
-	stay atomic.Bool   // Stay
+	beat chan struct{} // asks for a heartbeat now
+	stay atomic.Bool   // set by Stay
 
 	mu        sync.Mutex
 	assigned  map[int32]bool
 	fenced    map[int32]time.Time
-	handing   map[int32]bool // they are being revoked
-	confirmed time.Time      // when the newest heartbeat that was answered well was sent
+	handing   map[int32]bool // partitions that are being revoked
+	confirmed time.Time      // when the last successful heartbeat was sent
 	since     time.Time      // when this membership was confirmed first
 	replaced  int            // times in a row that a young membership was replaced
-	owned     []int32        // what was last told
+	owned     []int32        // the partitions as of the last change
 	changed   chan struct{}
 	fatal     error
 	fatalCh   chan struct{}
-	rejoin    chan struct{} // this membership is over: begin another
+	rejoin    chan struct{} // ends this membership and begins another
 }
 
-// NewOwner connects nothing yet.
+// NewOwner returns an Owner. It connects nothing before Run.
 func NewOwner(o OwnerOptions) (*Owner, error) {
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	o.SessionTimeout = cmp.Or(o.SessionTimeout, DefaultSessionTimeout)
@@ -86,23 +84,23 @@ func NewOwner(o OwnerOptions) (*Owner, error) {
 	}, nil
 }
 
-// Owned are the ledger partitions that this instance owns now, sorted.
+// Owned returns the ledger partitions that this instance owns now, sorted.
 func (w *Owner) Owned() []int32 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.tell() // what is said here is what the next change is from
+	w.tell() // Changes must fire for any later difference from this result
 	return slices.Clone(w.owned)
 }
 
-// Changes is closed at the next change of Owned. Take it, then ask Owned, then
-// wait.
+// Changes returns a channel that is closed at the next change of Owned. Call it before Owned, so that no change is
+// missed.
 func (w *Owner) Changes() <-chan struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.changed
 }
 
-// Healthy tells whether the group has confirmed this member within 0.8 of the
+// Healthy reports whether the group has confirmed this member within 0.8 of the
 // session timeout.
 func (w *Owner) Healthy() bool {
 	w.mu.Lock()
@@ -110,18 +108,16 @@ func (w *Owner) Healthy() bool {
 	return w.healthy()
 }
 
-// Deadline is when this instance stops being an owner unless the group
-// confirms it again before; zero before the first time.
+// Deadline returns when ownership ends unless the group confirms this instance again. It is zero before the first
+// confirmation.
 func (w *Owner) Deadline() time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.deadline()
 }
 
-// Fenced says that a write to ledger partition n was refused as fenced. It is
-// not ours until the group confirms, by a heartbeat sent after this, that it
-// still is (then it was an older owner's last attempt, or our own transaction
-// had timed out).
+// Fenced records that a write to ledger partition n was fenced. The partition counts as owned again only when a later
+// heartbeat confirms it. In that case the cause was a former owner's last attempt, or a transaction that had timed out.
 func (w *Owner) Fenced(n int32) {
 	w.mu.Lock()
 	w.fenced[n] = time.Now()
@@ -144,7 +140,7 @@ func (w *Owner) healthy() bool {
 	return now.Before(end) && now.Round(0).Before(end.Round(0))
 }
 
-// now is what is owned now; w.mu is held.
+// now returns the partitions that are owned at this moment. w.mu is held.
 func (w *Owner) now() []int32 {
 	if !w.healthy() {
 		return nil
@@ -159,7 +155,7 @@ func (w *Owner) now() []int32 {
 	return out
 }
 
-// tell fires Changes when Owned is another than before; w.mu is held.
+// tell fires Changes if the owned partitions have changed. w.mu is held.
 func (w *Owner) tell() {
 	n := w.now()
 	if slices.Equal(n, w.owned) {
@@ -177,12 +173,12 @@ func (w *Owner) kick() {
 	}
 }
 
-// Stay has Run end without leaving the group, where membership is static: an
-// owner of the same InstanceID goes on at once.
+// Stay makes Run end without leaving the group, if membership is static. The next Owner with the same InstanceID then
+// continues at once.
 func (w *Owner) Stay() { w.stay.Store(true) }
 
-// Run takes part in the group until ctx ends, then releases what is owned and
-// leaves. An error means that trying again doesn't help.
+// Run takes part in the group until ctx ends. Then it releases its partitions and leaves. It returns only errors that a
+// retry can't mend.
 func (w *Owner) Run(ctx context.Context) error {
 	for {
 		if again, err := w.membership(ctx); err != nil || !again {
@@ -191,8 +187,7 @@ func (w *Owner) Run(ctx context.Context) error {
 	}
 }
 
-// membership is one client in the group. again: it was replaced, and another is
-// to begin.
+// membership runs one client in the group. again reports that the coordinator replaced it and that another should join.
 func (w *Owner) membership(ctx context.Context) (again bool, err error) {
 	opts := append(
 		slices.Clone(w.o.Client),
@@ -202,9 +197,9 @@ func (w *Owner) membership(ctx context.Context) (again bool, err error) {
 		kgo.Balancers(kgo.CooperativeStickyBalancer()),
 		kgo.SessionTimeout(w.o.SessionTimeout),
 		kgo.HeartbeatInterval(w.o.SessionTimeout/3),
-		// Longer than a release may take, or the group would drop us for it.
+		// This must outlast a release, or the group would drop the member meanwhile.
 		kgo.RebalanceTimeout(3*w.o.SessionTimeout),
-		// A coordinator that hangs is given up early, at the end too.
+		// The client gives up early on a hanging coordinator, also at shutdown.
 		kgo.RequestTimeoutOverhead(max(w.o.SessionTimeout/2, time.Second)),
 		kgo.RetryTimeout(w.o.SessionTimeout),
 		kgo.DisableAutoCommit(),
@@ -221,7 +216,7 @@ func (w *Owner) membership(ctx context.Context) (again bool, err error) {
 	if err != nil {
 		return false, fmt.Errorf("client for group %s: %w", w.o.group, err)
 	}
-	// The group is all that this client is for; the view reads the topic.
+	// This client only takes part in the group. The ledger's view reads the topic.
 	cl.PauseFetchTopics(ledger.Topic)
 
 	var wg sync.WaitGroup
@@ -250,8 +245,8 @@ func (w *Owner) membership(ctx context.Context) (again bool, err error) {
 	return again && w.fatal == nil, w.fatal
 }
 
-// leave takes a static member out of the group, which its client doesn't do: the
-// others would wait for its session's end before they take over.
+// leave takes a static member out of the group, which the client library doesn't do. Other instances would otherwise
+// wait for its session to expire.
 func (w *Owner) leave(ctx context.Context, member string) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), max(w.o.SessionTimeout/4, time.Second))
 	defer cancel()
@@ -263,7 +258,7 @@ func (w *Owner) leave(ctx context.Context, member string) {
 		m := kmsg.NewLeaveGroupRequestMember()
 		m.MemberID, m.InstanceID = member, &w.o.InstanceID
 		req.Members = append(req.Members, m)
-		_, err = req.RequestWith(ctx, cl) // an answer that we are no member is as good
+		_, err = req.RequestWith(ctx, cl) // an unknown member has left already, so the code is ignored
 	}
 	if err != nil {
 		w.log.Warn("group not left: others take over when the session ends", "group", w.o.group, "err", err)
@@ -292,7 +287,7 @@ func (w *Owner) revoke(ctx context.Context, ps []int32) {
 	owned := w.now()
 	var release []int32
 	for _, n := range ps {
-		w.handing[n] = true // what is fenced, too: it may be confirmed before this is over
+		w.handing[n] = true // fenced ones too, which a heartbeat may confirm during the release
 		if slices.Contains(owned, n) {
 			release = append(release, n)
 		}
@@ -318,7 +313,7 @@ func (w *Owner) lose(ps []int32) {
 	w.tell()
 }
 
-// HandsOver tells whether ledger partition n is about to go to another instance.
+// HandsOver reports whether ledger partition n is about to go to another instance.
 func (w *Owner) HandsOver(n int32) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -360,11 +355,9 @@ func (w *Owner) manageError(err error) {
 // maxReplaced is how often a young membership may be replaced in a row.
 const maxReplaced = 2
 
-// fencedInstance: a member with our instance.id has joined after us. That may
-// have been ourselves: a coordinator that hung answers the join that was given
-// up after the one that was sent for it, and one of a process that was killed.
-// So a membership that is younger than a session begins again; the older one of
-// two that live with the same id ends.
+// fencedInstance handles a later join with the same instance.id. That join may be this instance's own: a hanging
+// coordinator can process an abandoned join, or that of a killed process, after the current one. A membership younger
+// than one session therefore joins again. Of two live instances with the same id, the older one ends.
 func (w *Owner) fencedInstance(err error) {
 	w.mu.Lock()
 	if !w.since.IsZero() && time.Since(w.since) > w.o.SessionTimeout {
@@ -393,7 +386,7 @@ func (w *Owner) fail(err error) {
 	}
 }
 
-// drain takes what the client has to say. Fetching is paused: that is errors.
+// drain polls the client, which returns only errors because fetching is paused.
 func (w *Owner) drain(ctx context.Context, cl *kgo.Client) {
 	for ctx.Err() == nil {
 		fs := cl.PollFetches(ctx)
@@ -403,9 +396,8 @@ func (w *Owner) drain(ctx context.Context, cl *kgo.Client) {
 	}
 }
 
-// heartbeats asks the coordinator, beside the client's own heartbeats, whether
-// we still are a member: only here is the answer seen together with the time
-// at which the question was sent. It also notices when the deadline passes.
+// heartbeats sends heartbeats in addition to the client's own, because the client doesn't tell when a successful one
+// was sent. It also notices when the deadline passes.
 func (w *Owner) heartbeats(ctx context.Context, cl *kgo.Client) {
 	every := w.o.SessionTimeout / 4
 	for {
@@ -434,7 +426,7 @@ func (w *Owner) heartbeat(ctx context.Context, cl *kgo.Client) {
 	if member == "" || generation < 0 {
 		return
 	}
-	// Never past the deadline, so that it is noticed in time.
+	// The timeout is short, so that a hanging request doesn't hide the deadline for long.
 	ctx, cancel := context.WithTimeout(ctx, w.o.SessionTimeout/4)
 	defer cancel()
 	req := kmsg.NewPtrHeartbeatRequest()
@@ -442,7 +434,7 @@ func (w *Owner) heartbeat(ctx context.Context, cl *kgo.Client) {
 	if w.o.InstanceID != "" {
 		req.InstanceID = kmsg.StringPtr(w.o.InstanceID)
 	}
-	// The session counts from when the coordinator got it: not before this.
+	// The coordinator renews the session no earlier than this.
 	sent := time.Now()
 	resp, err := req.RequestWith(ctx, cl)
 	if err != nil {
@@ -460,15 +452,15 @@ func (w *Owner) heartbeat(ctx context.Context, cl *kgo.Client) {
 			}
 		}
 		w.confirm(sent)
-	case errors.Is(err, kerr.RebalanceInProgress): // a member still; nothing is taken from it unasked
+	case errors.Is(err, kerr.RebalanceInProgress): // the member keeps its partitions until it gives them up
 		w.confirm(sent)
-	default: // the client sees it too, and says what is lost
+	default: // the client gets the same error, and reports the lost partitions
 		w.log.Debug("heartbeat refused", "group", w.o.group, "err", err)
 	}
 	w.tell()
 }
 
-// confirm: we were a member when a heartbeat was sent; w.mu is held.
+// confirm records that the instance was a member at the time sent. w.mu is held.
 func (w *Owner) confirm(sent time.Time) {
 	w.confirmed = sent
 	switch {

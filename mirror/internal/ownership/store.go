@@ -21,19 +21,19 @@ type Writer interface {
 	PutCheckpoints(ctx context.Context, cps []ledger.Checkpoint) error
 }
 
-// owned is which ledger partitions this instance owns and has acquired, and
-// the way to write them: the Store of all engines.
+// Store tracks the ledger partitions that this instance has acquired, and writes to them. All engines share one.
 type Store struct {
 	view   *ledger.View
 	writer Writer
-	// healthy is Owner.Healthy: what is ours is ours only while it says so.
+	// Healthy is [Owner.Healthy]. While it returns false, the store owns nothing. Set it and Fenced before the first
+	// use.
 	Healthy func() bool
-	// fenced is told of each fence, after the ledger partition has been dropped.
+	// Fenced is called after a fenced ledger partition has been dropped.
 	Fenced func(n int32)
 
 	mu    sync.Mutex
 	parts map[int32]bool
-	lost  map[int32]bool // not ours any more, what is theirs may still run here
+	lost  map[int32]bool // no longer owned, but their mirrored partitions may still run here
 }
 
 // NewStore returns a store that has acquired nothing yet.
@@ -44,7 +44,7 @@ func NewStore(v *ledger.View, w Writer) *Store {
 	}
 }
 
-// take acquires a ledger partition that the group gave to us.
+// Take acquires a ledger partition that the group has assigned to this instance.
 func (o *Store) Take(ctx context.Context, n int32) error {
 	if o.Has(n) {
 		return nil
@@ -70,8 +70,8 @@ func (o *Store) confirmed() error {
 	return nil
 }
 
-// fence forgets a ledger partition that another instance writes now. It comes
-// back only by take, once the group has confirmed that it is ours after all.
+// Fence drops a ledger partition that another instance writes now. Only Take brings it back, after the group has
+// confirmed the assignment.
 func (o *Store) Fence(n int32) {
 	o.mu.Lock()
 	had := o.parts[n]
@@ -83,9 +83,8 @@ func (o *Store) Fence(n int32) {
 	}
 }
 
-// left are the ledger partitions that are not among owns, or were fenced, while
-// what is theirs may still run here. It has to stop before they are taken again,
-// as it goes by what it has in memory.
+// Left returns the ledger partitions that were fenced or are missing from owns, and whose mirrored partitions may still
+// run here. Those must end before the next Take, because their state in memory is stale.
 func (o *Store) Left(owns []int32) map[int32]bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -98,8 +97,8 @@ func (o *Store) Left(owns []int32) map[int32]bool {
 	return l
 }
 
-// forget drops ledger partitions, all at once: nothing more is written there.
-// They can't be taken again before stopped.
+// Forget drops ledger partitions all at once, so that nothing more is written to them. They can't be taken again before
+// Stopped is called.
 func (o *Store) Forget(lps map[int32]bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -109,7 +108,7 @@ func (o *Store) Forget(lps map[int32]bool) {
 	}
 }
 
-// writeStopped says that nothing of the ledger partitions runs here any more.
+// Stopped records that no mirrored partition of these ledger partitions runs here any more.
 func (o *Store) Stopped(lps map[int32]bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -120,8 +119,8 @@ func (o *Store) Stopped(lps map[int32]bool) {
 	}
 }
 
-// has tells whether a ledger partition may be written: acquired, not fenced
-// since, and the group has confirmed this instance lately.
+// Has reports whether a ledger partition may be written. It must be acquired and not fenced, and the group must have
+// confirmed this instance recently.
 func (o *Store) Has(n int32) bool {
 	if !o.Healthy() {
 		return false
@@ -131,7 +130,7 @@ func (o *Store) Has(n int32) bool {
 	return o.parts[n]
 }
 
-// mine is has for all ledger partitions, as it is now.
+// Mine returns the result of Has for all ledger partitions.
 func (o *Store) Mine() (m [ledger.Partitions]bool) {
 	if !o.Healthy() {
 		return m
@@ -155,27 +154,25 @@ func (o *Store) List() []int32 {
 	return out
 }
 
-// Partition implements Store.
+// Partition returns the newest ledger entry of a partition, or nil.
 func (o *Store) Partition(topic string, p int32) *ledger.Partition { return o.view.Partition(topic, p) }
 
-// Waiting implements Store.
+// Waiting returns the ids of the instances that have not read the newest record of p.
 func (o *Store) Waiting(p *ledger.Partition, all bool) []string {
 	return ledger.Waiting(o.view.Instances(), p, all, time.Now())
 }
 
-// olderInstance reports whether a live instance can't read the newest formats.
+// OlderInstance reports whether a live instance can't read the newest formats.
 func (o *Store) OlderInstance() bool { return !ledger.AllServeMoves(o.view.Instances(), time.Now()) }
 
-// Put implements Store. A write of ours that failed leaves the ledger partition
-// not acquired; it is renewed here, which also brings in a write whose outcome
-// was unknown: then the answer is ErrConflict, and the caller makes its change
-// from the newest record.
+// Put writes a record. After a failed write it first renews the ledger partition, which reveals whether that write has
+// landed. If it has, Put returns [ledger.ErrConflict], and the caller must redo its change on the newest record.
 func (o *Store) Put(ctx context.Context, r *ledger.Record) error {
 	n := ledger.PartitionOf(r.Topic, r.Partition)
 	return o.write(ctx, n, func() error { return o.writer.Put(ctx, r) })
 }
 
-// PutAll is Put for many records, which go together.
+// PutAll writes many records together, and returns the error for each.
 func (o *Store) PutAll(ctx context.Context, rs []*ledger.Record) []error {
 	errs := make([]error, len(rs))
 	var mine []*ledger.Record
@@ -199,7 +196,7 @@ func (o *Store) PutAll(ctx context.Context, rs []*ledger.Record) []error {
 	return errs
 }
 
-// checkpoint writes checkpoints of any ledger partitions that are still ours.
+// Checkpoint writes checkpoints, in parallel for each ledger partition that is still owned.
 func (o *Store) Checkpoint(ctx context.Context, cps []ledger.Checkpoint) error {
 	by := map[int32][]ledger.Checkpoint{}
 	for _, cp := range cps {

@@ -7,15 +7,14 @@ import (
 	"time"
 )
 
-// takes are the ledger partitions that are being acquired, each on a goroutine of
-// its own: brokers that hang hold up one, and not the others or what the group
-// says meanwhile.
+// Takes acquires ledger partitions, each on its own goroutine. A hanging broker thus delays neither the other
+// partitions nor the reaction to a rebalance.
 type Takes struct {
 	take func(ctx context.Context, n int32) error
-	// mayTake: it is not being handed over to another instance.
+	// mayTake returns false while a partition is being handed over to another instance.
 	mayTake  func(n int32) bool
 	log      *slog.Logger
-	Acquired chan struct{} // one was acquired
+	Acquired chan struct{} // receives a value after one or more were acquired
 
 	wg  sync.WaitGroup
 	mu  sync.Mutex
@@ -35,7 +34,7 @@ func NewTakes(o *Store, mayTake func(n int32) bool, log *slog.Logger) *Takes {
 // takeAgain is the pause between tries.
 const takeAgain = time.Second
 
-// begin acquires n, however long that takes, unless it is at it.
+// Begin starts to acquire n, unless that is already under way. It retries until it succeeds or is ended.
 func (t *Takes) Begin(ctx context.Context, n int32) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -71,8 +70,8 @@ func (t *Takes) Begin(ctx context.Context, n int32) {
 	})
 }
 
-// end gives up those that gone names, and returns when they are: who acquires late
-// fences whose it is by then.
+// End cancels the attempts for which gone returns true, and waits for them. A late attempt would fence the partition's
+// next owner.
 func (t *Takes) End(gone func(n int32) bool) {
 	t.mu.Lock()
 	var all []*taking
@@ -88,14 +87,14 @@ func (t *Takes) End(gone func(n int32) bool) {
 	}
 }
 
-// running is how many are being acquired.
+// Running returns the number of attempts under way.
 func (t *Takes) Running() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return len(t.now)
 }
 
-// close gives up all.
+// Close cancels all attempts and waits for them.
 func (t *Takes) Close() {
 	t.End(func(int32) bool { return true })
 	t.wg.Wait()
