@@ -105,7 +105,7 @@ func (p *stopping) lastGroups(ctx context.Context, st *epoch.Stop, l *epoch.Log)
 	final.Refill = p.refill()
 	p.mu.Unlock()
 	if err := p.eng.LastGroups(ctx, partKey{p.topic, p.partition}, groupBounds{final}); err != nil && ctx.Err() == nil {
-		p.slog.Warn("group offsets are not synced up to the stop: what the last sync left stands", "err", err)
+		p.slog.Warn("group offsets are not synced up to the stop: the offsets of the last sync remain", "err", err)
 	}
 	return false
 }

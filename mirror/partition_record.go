@@ -77,7 +77,7 @@ func (p *Partition) put(ctx context.Context, change func(*ledger.Record)) error 
 	change(next)
 	next.Plain = next.Plain || !p.compacted
 	if !next.State.Valid() {
-		return fmt.Errorf("ledger: state %q is none: a fault of Lockstep's, nothing is written", next.State)
+		return fmt.Errorf("ledger: state %q is invalid, so nothing is written: this is a bug in Lockstep", next.State)
 	}
 	p.mu.Lock()
 	p.trying(next)
@@ -118,7 +118,7 @@ func (p *Partition) reload() (moved bool) {
 		s.forgetCut()
 	}
 	if is[running](p.state) || is[recovering](p.state) {
-		p.slog.Warn("the ledger's record is not the one that is worked with: the log is read again")
+		p.slog.Warn("the partition's record in the ledger has changed: the log is read again")
 		p.doubt("ledger", regen{force: true})
 	}
 	return true

@@ -126,7 +126,7 @@ func (p *Partition) viewLost(ctx context.Context, c *kconn.Conn, b epoch.Book, d
 	if err != nil {
 		return b, false, fail(reasonLedger, "%w", err)
 	}
-	p.slog.Warn("the destination lost records that are shown while the topic is written once more", "from", b.Log.Open().VStart, "was", o.VStart)
+	p.slog.Warn("the destination lost visible records while the compacted topic was being rebuilt", "from", b.Log.Open().VStart, "was", o.VStart)
 	return b, true, nil
 }
 
@@ -238,7 +238,7 @@ func (p *running) switchOver(ctx context.Context) error {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if p.rec == rec && is[running](p.state) {
-			p.slog.Warn("the source lost records that are shown here: the compacted topic is mirrored anew", "from", t, "was", end)
+			p.slog.Warn("the source lost records that are shown here: the compacted topic is rebuilt", "from", t, "was", end)
 			p.doubt("source_cut", regen{force: true, rebuild: &rebuild{}})
 		}
 		return nil
@@ -315,7 +315,7 @@ func (p *recovering) missedTombstones(r *regen, rec *ledger.Record, cp *ledger.C
 		return
 	}
 	if away := time.Since(last); epoch.TombstonesMissed(p.compacted, away.Milliseconds(), p.keepTombs.Milliseconds()) {
-		p.slog.Warn("the mirror was away for longer than the source keeps tombstones: the compacted topic is mirrored anew", "away", away, "delete.retention.ms", p.keepTombs.Milliseconds())
+		p.slog.Warn("the mirror was away for longer than the source keeps tombstones: the compacted topic is rebuilt", "away", away, "delete.retention.ms", p.keepTombs.Milliseconds())
 		r.force, r.rebuild = true, &rebuild{}
 	}
 }
@@ -324,7 +324,7 @@ func (p *recovering) missedTombstones(r *regen, rec *ledger.Record, cp *ledger.C
 // follow live records (M17, H1).
 func (p *recovering) nowCompacted(r *regen, rec *ledger.Record) {
 	if p.compacted && bookOf(rec, "").Unlooked() && !r.hasRestart {
-		p.slog.Warn("the topic is compacted now, and dead records may lie behind live ones: it is mirrored anew")
+		p.slog.Warn("the topic is compacted now, and dead records may follow live ones: it is rebuilt")
 		r.force, r.rebuild = true, &rebuild{}
 	}
 }
@@ -394,7 +394,7 @@ func (p *running) inspect(ctx context.Context) error {
 		if dead == nil {
 			p.suspect = nil
 		} else { // suspect stays until the shadow is in the ledger: an earlier stop must find it too
-			p.slog.Warn("on this compacted topic something was written behind mirrored records, and the cleaner would keep it instead", "from", s.from, "to", s.to)
+			p.slog.Warn("another writer appended to this compacted topic, and compaction would keep its records instead of mirrored ones", "from", s.from, "to", s.to)
 			p.doubt("dead_behind", regen{force: true, rebuild: dead})
 		}
 	}

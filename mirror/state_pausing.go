@@ -37,7 +37,7 @@ func (p *Partition) quiet(ctx context.Context, since time.Time) bool {
 	p.mu.Lock()
 	busy := p.inflight != nil
 	if busy && time.Since(since) >= quietTime {
-		p.slog.Warn("a write in flight is given up; should it land it is dead")
+		p.slog.Warn("gave up waiting for a write in flight; its outcome is unknown")
 		p.markUnsure(p.sentAt)
 		p.inflight = nil
 		p.settled()

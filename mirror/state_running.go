@@ -52,7 +52,7 @@ func (p *running) assign(ctx context.Context) error {
 	if p.compacted && p.tail.vEnd < p.awaits {
 		// The dead batches that await their copies are from an epoch that the source has since lost. That also holds
 		// where the source now has only a transaction marker.
-		p.slog.Warn("on this compacted topic dead batches lie behind mirrored records that the source has lost since, and the cleaner would keep them instead", "from", p.tail.vEnd, "to", p.awaits)
+		p.slog.Warn("on this compacted topic dead batches hold records that the source has lost, and compaction would keep them instead of mirrored ones", "from", p.tail.vEnd, "to", p.awaits)
 		p.doubt("dead_behind", regen{force: true, rebuild: &rebuild{}})
 		p.mu.Unlock()
 		return nil

@@ -101,7 +101,7 @@ func (p *destLog) reachable(rec *ledger.Record, dst leader) error {
 	case dst.broker < 0:
 		return errNoLeader
 	case dst.epoch < 0:
-		return fail(reasonDestination, "the destination tells no leader epochs, so that a mirror can't know what it has lost: Kafka 2.8 or later does, and what is compatible with it")
+		return fail(reasonDestination, "the destination tells no leader epochs, so the mirror can't detect lost records: use Kafka 2.8 or later, or a compatible broker")
 	case !dst.id.IsZero() && !rec.TopicID.IsZero() && dst.id != rec.TopicID:
 		return failForGood(reasonRecreated, "the destination topic was deleted and created again (id %s, mirrored into was %s): delete the mirror's partitions and mirror anew", dst.id, rec.TopicID)
 	}

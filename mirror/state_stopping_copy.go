@@ -47,11 +47,11 @@ func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.S
 				return fail(reasonLedger, "%w", err)
 			}
 		}
-		p.slog.Warn("not stopped yet", "why", step.Why)
+		p.slog.Warn("the stop must first copy the compacted partition", "why", step.Why)
 		b, _, err = p.besideAt(ctx, c, b, epoch.ShadowStart{
 			From: from, Keep: step.Keep, Local: true, Target: b.Log.Open().VStart, PEnd: ph.end, PEpoch: dst.epoch,
 		}, dst, ph)
-		p.slog.Warn("values of keys that the cleaner took for what is dead now may be missing until the mirror is started again")
+		p.slog.Warn("compaction may have removed values in favour of records that are now dead: they stay missing until the mirror is started again")
 		return err
 	})
 	if err != nil {
@@ -135,7 +135,7 @@ func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.Record
 			b = b.WithWork(n)
 		}
 	default:
-		p.slog.Warn("the copy is begun anew: a write of somebody else landed behind it", "from", own.VStart)
+		p.slog.Warn("the local copy starts over, because another write landed after it", "from", own.VStart)
 		s := epoch.ShadowStart{From: own.VStart, Keep: true, Local: true, Target: b.Shadow.Target, PEnd: ph.end, PEpoch: dst.epoch, Gen: gen}
 		if !shared || own == work.Spans[0] {
 			s.From, s.Keep = b.Log.Spans[0].VStart, false
@@ -228,7 +228,7 @@ func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
 			return nil, err
 		}
 		if next == from {
-			return nil, fmt.Errorf("the destination has no more at offset %d of what is to be copied up to %d: is a client's transaction open?", from, end.PStart)
+			return nil, fmt.Errorf("the destination returns no records at offset %d, but the local copy must reach %d: is a client's transaction open?", from, end.PStart)
 		}
 		from = next
 		for _, ch := range x.todo {

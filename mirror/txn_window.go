@@ -120,7 +120,7 @@ func (p *pipeline) intoWindow(spec fetchSpec, a *kmsg.FetchResponseTopicPartitio
 		p.errOp = "a failover now would lose what was committed behind an open transaction: " + err.Error()
 	}
 	if !ok {
-		p.slog.Info("a transaction has ended and its marker is not in hand: its records are fetched again", "from", p.walk.position, "to", w.End())
+		p.slog.Info("a transaction has ended and its marker was not fetched: its records are fetched again", "from", p.walk.position, "to", w.End())
 		p.setWindow(nil)
 		return walkStop{}
 	}

@@ -261,7 +261,7 @@ func (w *Owner) leave(ctx context.Context, member string) {
 		_, err = req.RequestWith(ctx, cl) // an unknown member has left already, so the code is ignored
 	}
 	if err != nil {
-		w.log.Warn("group not left: others take over when the session ends", "group", w.o.group, "err", err)
+		w.log.Warn("could not leave the group: other instances take over when the session ends", "group", w.o.group, "err", err)
 	}
 }
 

@@ -57,7 +57,7 @@ func (o *Store) Take(ctx context.Context, n int32) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.lost[n] {
-		return fmt.Errorf("ledger partition %d: what ran here has not stopped yet: %w", n, ledger.ErrNotAcquired)
+		return fmt.Errorf("ledger partition %d: its mirrored partitions are still running here: %w", n, ledger.ErrNotAcquired)
 	}
 	o.parts[n] = true
 	return nil
