@@ -47,11 +47,11 @@ linters:
             - {pkg: github.com/lockstep-kafka/lockstep/proxy, desc: "imports go one way"}
             - {pkg: github.com/lockstep-kafka/lockstep/mirror, desc: "imports go one way"}
         mirror:
-          files: ["**/mirror/*.go"]
+          files: ["**/mirror/*.go", "**/mirror/internal/**/*.go"]
           deny:
             - {pkg: github.com/lockstep-kafka/lockstep/proxy, desc: "imports go one way"}
         proxy:
-          files: ["**/proxy/*.go"]
+          files: ["**/proxy/*.go", "**/proxy/internal/**/*.go"]
           deny:
             - {pkg: github.com/lockstep-kafka/lockstep/mirror, desc: "imports go one way"}
     errcheck:

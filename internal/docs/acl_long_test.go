@@ -73,8 +73,12 @@ func TestRightsAreEnough(t *testing.T) {
 	l.CompareRaw(ctx, "rights", 0)
 
 	// A record behind an open transaction reaches the spool, and a stop by the next process keeps it.
-	_, _, _, err = content.HangTransaction(ctx, src.Bootstrap(), "rights", 1, "rights-open")
+	open, err := kgo.NewClient(kgo.SeedBrokers(src.Bootstrap()), kgo.TransactionalID("rights-open"),
+		kgo.TransactionTimeout(10*time.Minute), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	require.NoError(t, err)
+	defer open.Close()
+	require.NoError(t, open.BeginTransaction())
+	require.NoError(t, open.ProduceSync(ctx, &kgo.Record{Topic: "rights", Partition: 1, Value: []byte("open")}).FirstErr())
 	_, err = content.Produce(ctx, src.Bootstrap(), "rights", 1, content.Batch(time.Now().UnixMilli(), "k", "behind"))
 	require.NoError(t, err)
 	spooled := regexp.MustCompile(`(?m)^lockstep_mirror_spool_bytes\{.*\} [1-9]`)
