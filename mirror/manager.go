@@ -46,7 +46,7 @@ type MirrorOptions struct {
 	Tuning
 }
 
-// Options configures a [Manager].
+// Options configures a [Manager]. Destination, View, Writer, MemoryLimit and Logger are required.
 type Options struct {
 	Mirrors        []MirrorOptions
 	Destination    Access

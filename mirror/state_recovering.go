@@ -24,7 +24,7 @@ type regen struct {
 	why        string
 	force      bool  // open a new generation even if nothing seems to have changed
 	hasCut     bool  // cut is set
-	cut        int64 // continue at this source offset at the latest
+	cut        int64 // continue at this source offset at the latest; live records above it are of the same branch
 	hasRestart bool  // start over with an empty log at the source offset restart
 	restart    int64
 	ule        bool // live records are cut, which takes ULE_RECOVERY
