@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"time"
 
@@ -16,11 +17,21 @@ import (
 )
 
 // ACLOptions are a mirror's settings for copying the source's ACLs.
-type ACLOptions = acls.ACLOptions
+type ACLOptions struct {
+	Enabled bool
+	DryRun  bool // only say what would be done
+	// Include and Exclude match "type:name" of a rule's resource (topic, group,
+	// transactional_id, cluster, …); Users matches principals that are left out.
+	Include, Exclude, Users []*regexp.Regexp
+	// AtOnce copies rules that allow changes to a mirror topic without waiting for it
+	// to be STOPPED.
+	AtOnce bool
+}
 
 // NewACLOptions compiles the expressions.
 func NewACLOptions(include, exclude, users []string) (o ACLOptions, err error) {
-	return acls.NewACLOptions(include, exclude, users)
+	compiled, err := acls.NewACLOptions(include, exclude, users)
+	return ACLOptions(compiled), err
 }
 
 // ACLDiff is what a sync of a mirror's ACLs would change now.
@@ -160,7 +171,7 @@ func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
 	switch {
 	case err == nil:
 		for _, r := range all {
-			if acls.Selects(&s.o.ACLs, r, s.admin.filter) {
+			if acls.Selects((*acls.ACLOptions)(&s.o.ACLs), r, s.admin.filter.rules()) {
 				want = append(want, r)
 			}
 		}
@@ -177,7 +188,7 @@ func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
 		}
 	}
 	mirrored := s.mirrored()
-	p := acls.NewPlan(want, have, memory, func(r ledger.ACL) bool { return !s.o.ACLs.AtOnce && acls.HeldBack(r, s.admin.filter, mirrored) })
+	p := acls.NewPlan(want, have, memory, func(r ledger.ACL) bool { return !s.o.ACLs.AtOnce && acls.HeldBack(r, s.admin.filter.rules(), mirrored) })
 	d.InStep = p.InStep()
 	return p, d, nil
 }

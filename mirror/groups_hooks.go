@@ -49,7 +49,7 @@ func (m *Manager) groupSyncOf(s *source) error {
 		Mirror: s.o.Name, Interval: s.o.Groups.Interval, Source: s.o.Source.Client, Destination: m.opts.Destination.Client,
 		Match:  func(name string) bool { return name != Group && s.o.Groups.Filter.Match(name) },
 		Logger: s.log, Metrics: m.groups, SourceID: s.cluster, Places: engineLogs{s},
-		Include: topicrules.Includes(s.o.Groups.Filter), Reach: s.groupReach, Notes: m.opts.View, PutNotes: m.opts.Writer.PutNotes,
+		Include: topicrules.Includes(s.o.Groups.Filter.rules()), Reach: s.groupReach, Notes: m.opts.View, PutNotes: m.opts.Writer.PutNotes,
 	}
 	o.Warn = func(texts []string) {
 		list := make([]Warning, len(texts))

@@ -161,7 +161,7 @@ func (m *Manager) newSource(o MirrorOptions, memory *Memory, metrics *Metrics) (
 	}
 	s := &source{
 		o: o, m: m, log: m.log.With("mirror", o.Name), client: client, wake: make(wakeChan, 1), resync: make(wakeChan, 1), gained: make(wakeChan, 1), ahead: make(chan lookResult, 1), led: sourceLedger{turn: make(chan struct{}, 1)},
-		admin:  &topicAdmin{src: kadm.NewClient(client), dst: m.admin, from: client, to: m.client, filter: o.Filter, rf: rf, rules: configRules{filter: o.Configs, minLag: o.MinCompactionLag}},
+		admin:  &topicAdmin{src: kadm.NewClient(client), dst: m.admin, from: client, to: m.client, filter: o.Filter, rf: rf, rules: configRules{filter: o.Configs.rules(), minLag: o.MinCompactionLag}},
 		topics: map[string]*topicSync{},
 	}
 	s.poll = newPoller(client, s.names, func(c *Cluster) {

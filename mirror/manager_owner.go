@@ -2,9 +2,12 @@ package mirror
 
 import (
 	"context"
+	"log/slog"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
@@ -18,14 +21,65 @@ const Group = ownership.Group
 const DefaultSessionTimeout = ownership.DefaultSessionTimeout
 
 // OwnerOptions configures an [Owner]. Only Client is required.
-type OwnerOptions = ownership.OwnerOptions
+type OwnerOptions struct {
+	Client []kgo.Opt // how the destination is reached
+	Logger *slog.Logger
+	// SessionTimeout is how long the group keeps a silent member. After 0.8
+	// of it without a confirmed heartbeat an owner stops by itself (M20).
+	SessionTimeout time.Duration
+	// InstanceID makes the membership static (KIP-345): a restart within the
+	// session timeout gets its partitions back without a rebalance.
+	InstanceID string
+	// Release is called before ledger partitions go to another instance, and at the end of Run. It must end their
+	// mirrored partitions and write the last checkpoints. The group waits for it, and its ctx lasts one session
+	// timeout. It is not called for ledger partitions that are already lost.
+	Release func(ctx context.Context, partitions []int32)
+}
 
 // Owner is an instance's member of [Group]. The result of its method Owned holds
 // until Changes fires, and is empty whenever ownership is uncertain.
-type Owner = ownership.Owner
+type Owner struct{ member *ownership.Owner }
 
 // NewOwner returns an Owner. It connects nothing before Run.
-func NewOwner(o OwnerOptions) (*Owner, error) { return ownership.NewOwner(o) }
+func NewOwner(o OwnerOptions) (*Owner, error) {
+	member, err := ownership.NewOwner(ownership.OwnerOptions{
+		Client: o.Client, Logger: o.Logger, SessionTimeout: o.SessionTimeout, InstanceID: o.InstanceID, Release: o.Release,
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &Owner{member}, nil
+}
+
+// Owned returns the ledger partitions that this instance owns now, sorted.
+func (w *Owner) Owned() []int32 { return w.member.Owned() }
+
+// Changes returns a channel that is closed at the next change of Owned. Call it before Owned, so that no change is
+// missed.
+func (w *Owner) Changes() <-chan struct{} { return w.member.Changes() }
+
+// Healthy reports whether the group has confirmed this member within 0.8 of the
+// session timeout.
+func (w *Owner) Healthy() bool { return w.member.Healthy() }
+
+// Deadline returns when ownership ends unless the group confirms this instance again. It is zero before the first
+// confirmation.
+func (w *Owner) Deadline() time.Time { return w.member.Deadline() }
+
+// Fenced records that a write to ledger partition n was fenced. The partition counts as owned again only when a later
+// heartbeat confirms it. In that case the cause was a former owner's last attempt, or a transaction that had timed out.
+func (w *Owner) Fenced(n int32) { w.member.Fenced(n) }
+
+// Stay makes Run end without leaving the group, if membership is static. The next Owner with the same InstanceID then
+// continues at once.
+func (w *Owner) Stay() { w.member.Stay() }
+
+// Run takes part in the group until ctx ends. Then it releases its partitions and leaves. It returns only errors that a
+// retry can't mend.
+func (w *Owner) Run(ctx context.Context) error { return w.member.Run(ctx) }
+
+// HandsOver reports whether ledger partition n is about to go to another instance.
+func (w *Owner) HandsOver(n int32) bool { return w.member.HandsOver(n) }
 
 // takenTogether is how long acquired ledger partitions wait for the remaining ones, so that one topic sync serves them
 // all.

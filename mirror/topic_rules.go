@@ -12,28 +12,64 @@ import (
 
 // TopicFilter selects topics by RE2 expressions that match a whole name.
 // Exclude wins over include, as in KIP-1279.
-type TopicFilter = topicrules.TopicFilter
+type TopicFilter topicrules.TopicFilter
 
 // NewTopicFilter compiles the expressions.
 func NewTopicFilter(include, exclude []string) (*TopicFilter, error) {
-	return topicrules.NewTopicFilter(include, exclude)
+	f, err := topicrules.NewTopicFilter(include, exclude)
+	return (*TopicFilter)(f), err
+}
+
+func (f *TopicFilter) rules() *topicrules.TopicFilter { return (*topicrules.TopicFilter)(f) }
+
+// Match reports whether a topic is mirrored, provided that it is not internal.
+func (f *TopicFilter) Match(topic string) bool { return f.rules().Match(topic) }
+
+// Excluded reports whether an expression of topics.exclude matches.
+func (f *TopicFilter) Excluded(topic string) bool { return f.rules().Excluded(topic) }
+
+// Holding returns a filter under which a mirrored topic that becomes excluded
+// stays read-only and is not stopped (topics.on_exclude: hold).
+func (f *TopicFilter) Holding() *TopicFilter { return (*TopicFilter)(f.rules().Holding()) }
+
+// WithAllSourceIDs returns a filter under which clients see every mirrored topic
+// under the source's topic id, not only new ones (topics.source_ids: all).
+func (f *TopicFilter) WithAllSourceIDs() *TopicFilter {
+	return (*TopicFilter)(f.rules().WithAllSourceIDs())
+}
+
+// AllSourceIDs reports whether the filter comes from [TopicFilter.WithAllSourceIDs].
+func (f *TopicFilter) AllSourceIDs() bool { return f.rules().AllSourceIDs() }
+
+// Stops reports whether the filter fails a mirrored topic over, which opens the
+// topic for writes.
+func (f *TopicFilter) Stops(topic string) bool { return f.rules().Stops(topic) }
+
+// Select reports whether a source topic is mirrored. internal is the flag from the
+// source's metadata. why explains a topic that is left out although topics.include
+// matches it.
+func (f *TopicFilter) Select(topic string, internal bool) (ok bool, why string) {
+	return f.rules().Select(topic, internal)
 }
 
 // ConfigFilter selects the topic configs that follow the source, by RE2
 // expressions that match a whole key. It has no effect on the configs that a
 // mirror needs in order to work. The zero value selects all.
-type ConfigFilter = topicrules.ConfigFilter
+type ConfigFilter topicrules.ConfigFilter
 
 // NewConfigFilter compiles the expressions.
 func NewConfigFilter(include, exclude []string) (f ConfigFilter, err error) {
-	return topicrules.NewConfigFilter(include, exclude)
+	rules, err := topicrules.NewConfigFilter(include, exclude)
+	return ConfigFilter(rules), err
 }
+
+func (f ConfigFilter) rules() topicrules.ConfigFilter { return topicrules.ConfigFilter(f) }
 
 type topicConfigs = topicrules.Configs
 
 // configRules are a mirror's settings for the configs of its topics.
 type configRules struct {
-	filter ConfigFilter
+	filter topicrules.ConfigFilter
 	minLag time.Duration
 }
 
@@ -48,8 +84,8 @@ func ReviewConfigs(f ConfigFilter, source, destination []kadm.Config) []string {
 	if len(destination) > 0 {
 		dst = topicadmin.ConfigsOf(destination)
 	}
-	texts := topicrules.Excluded(src, dst, f)
-	if text := topicrules.Raised(src, f); text != "" {
+	texts := topicrules.Excluded(src, dst, f.rules())
+	if text := topicrules.Raised(src, f.rules()); text != "" {
 		texts = append(texts, text)
 	}
 	return texts
