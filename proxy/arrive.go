@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
 // arrival is a client on its way from the listener to a session.
@@ -48,10 +49,10 @@ func overLimit(reason CloseReason, limit int) error {
 }
 
 // place hands a client to the loop with the fewest connections.
-func (p *Proxy) place(c netConn, a arrival) {
+func (p *Proxy) place(c eventloop.NetConn, a arrival) {
 	l := p.engine.next()
-	if !l.post(func() { p.newSession(l, c, a) }) {
-		c.discard()
+	if !l.Post(func() { p.newSession(l, c, a) }) {
+		c.Discard()
 		p.countOut(a.ip)
 		p.sessionClosed(ReasonDraining)
 	}
@@ -80,7 +81,7 @@ func (p *Proxy) greet(ctx context.Context, c net.Conn, a arrival) {
 }
 
 // meet does what comes before Kafka's own protocol.
-func (p *Proxy) meet(c net.Conn, a *arrival) (netConn, CloseReason, error) {
+func (p *Proxy) meet(c net.Conn, a *arrival) (eventloop.NetConn, CloseReason, error) {
 	f, peer := a.front, c.RemoteAddr()
 	var early []byte
 	if f.ProxyProtocol != ProxyOff {
@@ -100,29 +101,28 @@ func (p *Proxy) meet(c net.Conn, a *arrival) (netConn, CloseReason, error) {
 		return nil, ReasonMaxConnectionsPerIP, overLimit(ReasonMaxConnectionsPerIP, limit)
 	}
 	if f.TLS == nil {
-		sc, err := adopt(c, a.name)
+		sc, err := eventloop.Adopt(c, a.name, early)
 		if err != nil {
 			return nil, ReasonInternal, err
 		}
-		sc.early = early
 		return sc, 0, nil
 	}
 	settings := f.TLS()
 	if f.names != nil {
 		settings = f.names.with(settings)
 	}
-	pipe := &tlsPipe{Conn: c, in: early}
+	pipe := eventloop.NewTLSPipe(c, early)
 	tc := tls.Server(pipe, settings)
 	if err := tc.Handshake(); err != nil {
-		if pipe.refused != nil {
-			err = pipe.refused
+		if pipe.Refused != nil {
+			err = pipe.Refused
 		}
 		return nil, handshakeReason(err), err
 	}
 	if f.names != nil {
 		a.brokerID, _ = f.names.brokerID(tc.ConnectionState().ServerName) // checked in the handshake
 	}
-	client, err := newTLSConn(tc, pipe, a.name)
+	client, err := eventloop.AdoptTLS(tc, pipe, a.name)
 	if err != nil {
 		return nil, ReasonInternal, err
 	}

@@ -5,6 +5,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
 // budget is the bound on what the client side of the process holds
@@ -69,7 +71,7 @@ func (b *budget) readSize() int {
 	if b.waiting.Load() > 0 || b.left() < b.limit()/8 {
 		return floorBytes
 	}
-	return readBufferBytes
+	return eventloop.ReadBufferBytes
 }
 
 // ration is how large an answer should be that is asked for now.
@@ -181,7 +183,7 @@ func (s *session) claimFrame(h *holding, size int, resume func()) bool {
 	}
 	var c *claim
 	c = b.take(n, func() {
-		granted := s.l.post(func() {
+		granted := s.l.Post(func() {
 			if s.closed || h.claim != c {
 				return // given back by release
 			}
@@ -198,7 +200,7 @@ func (s *session) claimFrame(h *holding, size int, resume func()) bool {
 		return true
 	}
 	h.claim = c
-	s.l.afterFunc(b.patience, func() { s.starving(h, c) })
+	s.l.AfterFunc(b.patience, func() { s.starving(h, c) })
 	return false
 }
 
@@ -216,10 +218,10 @@ func (s *session) starving(h *holding, c *claim) {
 	b := s.p.budget
 	if b.first() == c {
 		for _, l := range s.p.engine.loops {
-			l.post(func() { s.p.relieve(l, c.n) })
+			l.Post(func() { s.p.relieve(l, c.n) })
 		}
 	}
-	s.l.afterFunc(b.patience/8, func() { s.starving(h, c) })
+	s.l.AfterFunc(b.patience/8, func() { s.starving(h, c) })
 }
 
 // relieve closes connections of a loop that hold room for too long, the oldest
@@ -258,9 +260,9 @@ func (s *session) trim() {
 		return
 	}
 	need := roomOf(s.req.size) + roomOf(s.resp.size) + roomOf(s.asked.paid) + roomOf(s.answers.paid)
-	rest := int64(s.client.buffered())
+	rest := int64(s.client.Buffered())
 	if s.upstream != nil {
-		rest += int64(s.upstream.buffered())
+		rest += int64(s.upstream.Buffered())
 	}
 	if rest < freeFrameBytes {
 		rest = 0
@@ -300,7 +302,7 @@ func (s *session) endClaims() {
 		*h = holding{}
 	}
 	if room > 0 {
-		s.client.atEnd(func() {
+		s.client.AtEnd(func() {
 			s.p.budget.rest.Add(-rest)
 			s.p.budget.giveBack(room)
 		})

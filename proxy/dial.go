@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
 // dialTimeout is for one address; HandshakeTimeout bounds all tries of a client.
@@ -16,9 +18,9 @@ const dialTimeout = 3 * time.Second
 // that can be reached (every bootstrap address is tried, then every broker
 // known), else just that one, wherever it is by now. ctx bounds it; a broker that
 // is down is told much sooner, by one look at the cluster.
-func (p *Proxy) dialBroker(ctx context.Context, f *frontend, id int32) (netConn, error) {
+func (p *Proxy) dialBroker(ctx context.Context, f *frontend, id int32) (eventloop.NetConn, error) {
 	var errs error
-	try := func(addr string) netConn {
+	try := func(addr string) eventloop.NetConn {
 		c, err := p.dialAddr(ctx, f, addr)
 		if err != nil {
 			p.m.dialFailures.Inc()
@@ -65,7 +67,7 @@ func (p *Proxy) dialBroker(ctx context.Context, f *frontend, id int32) (netConn,
 	}
 }
 
-func (p *Proxy) dialAddr(ctx context.Context, f *frontend, addr string) (netConn, error) {
+func (p *Proxy) dialAddr(ctx context.Context, f *frontend, addr string) (eventloop.NetConn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	c, err := p.dial(ctx, "tcp", addr)
@@ -77,21 +79,13 @@ func (p *Proxy) dialAddr(ctx context.Context, f *frontend, addr string) (netConn
 		settings = f.BrokerTLS
 	}
 	if settings == nil {
-		sc, err := adopt(c, addr)
-		if err != nil {
-			return nil, err
-		}
-		return sc, nil
+		return eventloop.Adopt(c, addr, nil)
 	}
-	pipe := &tlsPipe{Conn: c}
+	pipe := eventloop.NewTLSPipe(c, nil)
 	tc := tls.Client(pipe, settings(addr))
 	if err := tc.HandshakeContext(ctx); err != nil {
 		c.Close() // can't be used
 		return nil, fmt.Errorf("TLS to %s: %w", addr, err)
 	}
-	up, err := newTLSConn(tc, pipe, addr)
-	if err != nil {
-		return nil, err
-	}
-	return up, nil
+	return eventloop.AdoptTLS(tc, pipe, addr)
 }

@@ -20,8 +20,7 @@
 // in exchange.go, which xchg.go implements.
 //
 //   - listener.go, arrive.go, proxyproto.go and sni.go accept clients.
-//   - engine.go, poller_*.go, timers.go, conn.go and tlsconn.go are the event loops
-//     and their sockets.
+//   - loops.go places them on the loops of internal/eventloop.
 //   - session.go pairs a client with a broker connection. request.go, response.go
 //     and sasl.go parse the two streams.
 //   - topology.go, versions.go and dial.go know and reach the brokers.

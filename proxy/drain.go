@@ -28,13 +28,13 @@ func (p *Proxy) drain() {
 	spread := min(timeout*4/5, time.Duration(p.open.Load())*drainPace)
 	p.log.Info("draining", "connections", p.open.Load(), "timeout", timeout)
 	for _, l := range p.engine.loops {
-		l.post(func() {
+		l.Post(func() {
 			for s := range l.sessions {
 				delay := time.Duration(0)
 				if spread > 0 {
 					delay = rand.N(spread)
 				}
-				l.afterFunc(delay, func() {
+				l.AfterFunc(delay, func() {
 					if !s.closed {
 						s.drain()
 					}
@@ -45,14 +45,14 @@ func (p *Proxy) drain() {
 	hard := time.NewTimer(timeout)
 	defer hard.Stop()
 	var grace <-chan time.Time
-	for p.open.Load() > 0 || p.engine.connections() > 0 {
+	for p.open.Load() > 0 || p.engine.Connections() > 0 {
 		if grace == nil && p.open.Load() == 0 {
 			grace = time.After(drainLinger)
 		}
 		select {
 		case <-p.engine.gone:
 		case <-grace:
-			if held, _ := p.engine.held(); held == 0 {
+			if held, _ := p.engine.Held(); held == 0 {
 				return
 			}
 			grace = nil // something is still on its way
@@ -93,15 +93,15 @@ func (p *Proxy) drainQuickly() {
 		var round sync.WaitGroup
 		for _, l := range p.engine.loops {
 			round.Add(1)
-			if !l.post(func() { defer round.Done(); l.hurry(time.Since(began) > drainLinger) }) {
+			if !l.Post(func() { defer round.Done(); l.hurry(time.Since(began) > drainLinger) }) {
 				round.Done()
 			}
 		}
 		round.Wait()
 		<-tick.C
 	}
-	for closed := time.Now(); p.engine.connections() > 0; <-tick.C {
-		held, _ := p.engine.held()
+	for closed := time.Now(); p.engine.Connections() > 0; <-tick.C {
+		held, _ := p.engine.Held()
 		if d := time.Since(closed); d > drainLinger || d > hurryLinger && held == 0 {
 			return
 		}
@@ -143,7 +143,7 @@ func (s *session) onlyPolls() bool {
 // closeAll ends the sessions that are left.
 func (p *Proxy) closeAll() {
 	for _, l := range p.engine.loops {
-		l.post(func() {
+		l.Post(func() {
 			for s := range l.sessions {
 				s.close(ReasonDraining, nil)
 			}

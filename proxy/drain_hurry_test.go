@@ -8,10 +8,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 func TestHurriedDrainWaitsForAllButPolls(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	got, answer := make(chan struct{}), make(chan struct{})
 	opts := testOptions(scriptedBroker(t, serveFrames(func(h protocol.RequestHeader, f []byte) []byte {
 		if h.CorrelationID == 50 {

@@ -27,7 +27,7 @@ func (l *loop) holdFrame(n, size int) {
 	if size >= freeFrameBytes {
 		l.whole.Add(int64(n))
 	}
-	l.hold(n)
+	l.Hold(n)
 }
 
 func (l *loop) getFrame(n int) []byte {

@@ -11,6 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // adminBroker answers administrators: topics it deletes, grows or configures
@@ -406,7 +407,7 @@ func TestM13DescribeProducers(t *testing.T) {
 // A request that is only looked into for mirror topics, and is larger than any
 // real one, is not decoded.
 func TestLargestHandledRequest(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, serveFrames(sumAnswer)), func(o *Options) {
 		o.handler = &stubHandler{key: protocol.KeyListOffsets, do: func(x exchange) { x.Reply(nil) }}
 	})
@@ -416,7 +417,7 @@ func TestLargestHandledRequest(t *testing.T) {
 	c.send(frame)
 	c.ended()
 	eventually(t, "reason", func() bool { return closedFor(p, ReasonFrameTooLarge) == 1 })
-	held, most := p.engine.held()
+	held, most := p.engine.Held()
 	require.LessOrEqual(t, held, int64(1<<20))
 	require.LessOrEqual(t, most, int64(1<<20))
 }

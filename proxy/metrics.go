@@ -80,7 +80,7 @@ func newMetrics(reg prometheus.Registerer, p *Proxy) (*metrics, error) {
 		Name: "lockstep_proxy_buffered_bytes",
 		Help: "Bytes of clients and brokers that wait in Lockstep's own buffers.",
 	}, func() float64 {
-		now, _ := p.engine.held()
+		now, _ := p.engine.Held()
 		return float64(now)
 	})
 	waiting := prometheus.NewGaugeFunc(prometheus.GaugeOpts{

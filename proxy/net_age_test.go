@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // PX-095: a connection that is older than its share of limits.MaxAge is closed
@@ -18,7 +19,7 @@ import (
 // once, and no request is left without its answer. One that always has something
 // under way begins no further request after limits.DrainTimeout.
 func TestMaxAge(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	asked, answer := make(chan struct{}, 100), make(chan struct{})
 	p := testProxy(t, scriptedBroker(t, serveFrames(func(h protocol.RequestHeader, frame []byte) []byte {
 		if h.CorrelationID == 1 {
@@ -88,7 +89,7 @@ func TestMaxAge(t *testing.T) {
 func eachSession(p *Proxy, f func(s *session)) {
 	for _, l := range p.engine.loops {
 		done := make(chan struct{})
-		if l.post(func() {
+		if l.Post(func() {
 			defer close(done)
 			for s := range l.sessions {
 				f(s)
@@ -129,7 +130,7 @@ func TestAgeShares(t *testing.T) {
 // clients that were there before, none of which sees more than a reconnect
 // between two requests.
 func TestMaxAgeSpreadsClients(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	broker := scriptedBroker(t, serveFrames(sumAnswer))
 	start := func() *Proxy {
 		return testProxy(t, broker, func(o *Options) { o.Limits.MaxAge = 300 * time.Millisecond })

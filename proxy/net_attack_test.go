@@ -18,6 +18,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/tlsconf/tlstest"
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // A client that always has one more large request under way, or one more large
@@ -47,7 +48,7 @@ func TestMemoryOfPipelines(t *testing.T) {
 		"large answers to handled requests": {asksWhole(), func(corr int32) []byte { return request(protocol.KeyListOffsets, 1, corr, nil, nil) }, size},
 	} {
 		t.Run(name, func(t *testing.T) {
-			leakCheck(t)
+			proxytest.LeakCheck(t)
 			p := testProxy(t, scriptedBroker(t, serveFrames(func(protocol.RequestHeader, []byte) []byte { return large[:c.answer] })), func(o *Options) {
 				o.handler = c.handler
 				o.Limits.Memory = 64 << 20
@@ -76,7 +77,7 @@ func TestMemoryOfPipelines(t *testing.T) {
 
 // The same for large answers that are rewritten, which come without a gap.
 func TestMemoryOfPipelinedAnswers(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	const n = 40
 	meta := kmsg.NewPtrMetadataResponse()
 	meta.SetVersion(1)
@@ -158,7 +159,7 @@ func TestMemoryClaimGivenUp(t *testing.T) {
 
 // Room that a session gets just when it ends is given back.
 func TestMemoryGrantedAtTheEnd(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	opts := testOptions(scriptedBroker(t, hugeAnswers(1<<20, 0)))
 	opts.Limits.Memory = 32 << 20
 	opts.handler = asksWhole()
@@ -172,7 +173,7 @@ func TestMemoryGrantedAtTheEnd(t *testing.T) {
 	c.send(request(protocol.KeyListOffsets, 1, 1, nil, nil))
 	eventually(t, "waits", func() bool { return p.budget.waiting.Load() == 1 })
 	l := p.engine.loops[0]
-	l.post(func() {
+	l.Post(func() {
 		p.budget.giveBack(16 << 20) // the session hears of it when this is done
 		for s := range l.sessions {
 			s.close(ReasonClientEOF, nil)
@@ -185,7 +186,7 @@ func TestMemoryGrantedAtTheEnd(t *testing.T) {
 
 // A bound that is raised while running lets those go on that wait.
 func TestMemoryBoundRaised(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	opts := testOptions(scriptedBroker(t, hugeAnswers(1<<20, 0)))
 	opts.Limits.Memory = 32 << 20
 	opts.handler = asksWhole()
@@ -208,7 +209,7 @@ func TestMemoryBoundRaised(t *testing.T) {
 // Nothing is buffered for an ApiVersions of a version we don't know but what a
 // client could mean.
 func TestHugeUnknownApiVersions(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, serveFrames(sumAnswer)), nil)
 	c := dialRaw(t, p)
 	b := request(protocol.KeyApiVersions, 99, 1, nil, nil)
@@ -221,7 +222,7 @@ func TestHugeUnknownApiVersions(t *testing.T) {
 // A client whose session has ended counts as long as its socket is there: else
 // who provokes the end and stays could use up all files.
 func TestLingeringClientsCount(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	const answer = 16 << 20
 	p := testProxy(t, scriptedBroker(t, hugeAnswers(answer, 0)), func(o *Options) {
 		o.Limits.MaxConnections, o.Limits.MaxConnectionsPerIP = 3, 2
@@ -230,7 +231,7 @@ func TestLingeringClientsCount(t *testing.T) {
 		c := dialRaw(t, p)
 		require.NoError(t, c.SetReadBuffer(4<<10))
 		c.send(request(keyHeartbeat, 0, 1, nil, nil))
-		eventually(t, "an answer waits", func() bool { now, _ := p.engine.held(); return now > 0 })
+		eventually(t, "an answer waits", func() bool { now, _ := p.engine.Held(); return now > 0 })
 		c.send([]byte("GET / HTTP/1.1\r\n\r\n"))
 		return c
 	}
@@ -249,7 +250,7 @@ func TestLingeringClientsCount(t *testing.T) {
 
 // Who takes a little now and then of what was left for it is not waited for.
 func TestLingerEndsForDrips(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, hugeAnswers(16<<20, 0)), nil)
 	raw, err := p.fronts[0].lns[0].Listener.(*net.TCPListener).SyscallConn()
 	require.NoError(t, err)
@@ -260,7 +261,7 @@ func TestLingerEndsForDrips(t *testing.T) {
 	c := dialRaw(t, p)
 	require.NoError(t, c.SetReadBuffer(4<<10))
 	c.send(request(keyHeartbeat, 0, 1, nil, nil))
-	eventually(t, "an answer waits", func() bool { now, _ := p.engine.held(); return now > 0 })
+	eventually(t, "an answer waits", func() bool { now, _ := p.engine.Held(); return now > 0 })
 	p.SetLimits(Limits{HandshakeTimeout: 200 * time.Millisecond})
 	c.send([]byte("GET / HTTP/1.1\r\n\r\n"))
 	dripped := make(chan struct{})
@@ -283,7 +284,7 @@ func TestLingerEndsForDrips(t *testing.T) {
 // when requests behind the one that is handled were sent: it comes back again and
 // again.
 func TestClientGoneWhileBrokerHangs(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	var got atomic.Int64
 	p := testProxy(t, scriptedBroker(t, serveFrames(func(protocol.RequestHeader, []byte) []byte { got.Add(1); return nil })), func(o *Options) {
 		o.handler = asksWhole()
@@ -309,7 +310,7 @@ func TestClientGoneWhileBrokerHangs(t *testing.T) {
 
 // What waited to be looked at is not kept by a connection that idles.
 func TestIdleSessionKeepsNoBuffer(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	release := make(chan struct{})
 	p := testProxy(t, scriptedBroker(t, serveFrames(func(h protocol.RequestHeader, f []byte) []byte {
 		if h.CorrelationID == 1 {
@@ -320,13 +321,13 @@ func TestIdleSessionKeepsNoBuffer(t *testing.T) {
 	c := dialRaw(t, p)
 	c.send(request(protocol.KeyListOffsets, 1, 1, nil, nil))
 	c.send(request(keyHeartbeat, 0, 2, nil, make([]byte, 100<<10)))
-	eventually(t, "waits", func() bool { now, _ := p.engine.held(); return now > 50<<10 })
+	eventually(t, "waits", func() bool { now, _ := p.engine.Held(); return now > 50<<10 })
 	close(release)
 	c.answer()
 	c.answer()
 	for _, l := range p.engine.loops {
 		done := make(chan int, 1)
-		l.post(func() {
+		l.Post(func() {
 			n := 0
 			for s := range l.sessions {
 				n += cap(s.pending) + cap(s.resp.stash) + cap(s.req.frame)
@@ -340,7 +341,7 @@ func TestIdleSessionKeepsNoBuffer(t *testing.T) {
 // A TLS broker's last answer isn't lost when it has to wait for room, and the
 // broker closes behind it.
 func TestTLSBrokerClosesWhileAnswerWaits(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	ca := tlstest.NewCA(t)
 	const size = 90 << 10
 	broker := scriptedBroker(t, func(c *net.TCPConn) {
@@ -386,7 +387,7 @@ func onLoop(p *Proxy, log *slog.Logger) (s *session, client, broker *memConn, ru
 	l := p.engine.loops[0]
 	run = func(f func()) {
 		done := make(chan struct{})
-		if l.post(func() { defer close(done); f() }) {
+		if l.Post(func() { defer close(done); f() }) {
 			<-done
 		}
 	}
@@ -406,7 +407,7 @@ func onLoop(p *Proxy, log *slog.Logger) (s *session, client, broker *memConn, ru
 func TestBrokerEndsBehindWaitingAnswer(t *testing.T) {
 	for name, end := range map[string]error{"in order": io.EOF, "broken": errors.New("cut by a test")} {
 		t.Run(name, func(t *testing.T) {
-			leakCheck(t)
+			proxytest.LeakCheck(t)
 			p := testProxy(t, "", func(o *Options) { o.Limits.Memory = 32 << 20 })
 			p.budget.force(16 << 20)
 			var log syncBuffer
@@ -421,9 +422,9 @@ func TestBrokerEndsBehindWaitingAnswer(t *testing.T) {
 			body := meta.AppendTo(nil)
 			require.Greater(t, len(body), freeFrameBytes)
 			run(func() {
-				s.onData(client, request(protocol.KeyMetadata, 1, 7, nil, metadataBody))
-				s.onData(broker, answerFrame(7, body))
-				s.onEOF(broker, end)
+				s.OnData(client, request(protocol.KeyMetadata, 1, 7, nil, metadataBody))
+				s.OnData(broker, answerFrame(7, body))
+				s.OnEOF(broker, end)
 			})
 			var waits, closed bool
 			run(func() { waits, closed = s.answers.claim != nil && len(client.out) == 0, s.closed })
@@ -442,7 +443,7 @@ func TestBrokerEndsBehindWaitingAnswer(t *testing.T) {
 // A client that arrives just when the loops have ended: its socket is closed, it
 // counts no more, and it has a reason.
 func TestArrivalAfterTheEnd(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	p, err := New(testOptions("127.0.0.1:1"))
 	require.NoError(t, err)
 	runProxy(t, p)()

@@ -14,12 +14,13 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/testkafka"
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // What is no Kafka request closes the connection, under its own reason, and no
 // broker is bothered with it.
 func TestBadClients(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	var dialled atomic.Int64
 	p := testProxy(t, scriptedBroker(t, func(c *net.TCPConn) {
 		dialled.Add(1)
@@ -67,7 +68,7 @@ func TestBadClients(t *testing.T) {
 // Answers that nobody asked for, out of order or nonsense: the client is never
 // given them.
 func TestBadBroker(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	for name, sends := range map[string][]byte{
 		"other correlation id": answerFrame(8, []byte("xx")),
 		"two for one":          append(answerFrame(7, nil), answerFrame(7, nil)...),
@@ -108,7 +109,7 @@ func TestBadBroker(t *testing.T) {
 
 // ApiVersions of a version from the future is answered the v0 way, in order.
 func TestUnknownApiVersions(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, serveFrames(sumAnswer)), nil)
 	c := dialRaw(t, p)
 	first := request(keyHeartbeat, 0, 1, nil, nil)
@@ -127,7 +128,7 @@ func TestUnknownApiVersions(t *testing.T) {
 }
 
 func TestLimits(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	broker := scriptedBroker(t, serveFrames(func(h protocol.RequestHeader, f []byte) []byte {
 		if h.CorrelationID == 99 {
 			return nil // never answered
@@ -188,7 +189,7 @@ func TestLimits(t *testing.T) {
 // All bootstrap addresses are tried (PX-097); a client of an unknown broker
 // waits, but not for ever.
 func TestUnreachable(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	broker := scriptedBroker(t, serveFrames(sumAnswer))
 	dead, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)

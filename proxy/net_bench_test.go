@@ -15,6 +15,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/tlsconf/tlstest"
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
 // plainRelay copies bytes between two sockets with two goroutines: the least a
@@ -41,7 +42,7 @@ func plainRelay(tb testing.TB, broker string, splice bool) (addr string) {
 				if splice {
 					_, _ = io.Copy(dst, src)
 				} else {
-					_, _ = io.CopyBuffer(struct{ io.Writer }{dst}, struct{ io.Reader }{src}, make([]byte, readBufferBytes))
+					_, _ = io.CopyBuffer(struct{ io.Writer }{dst}, struct{ io.Reader }{src}, make([]byte, eventloop.ReadBufferBytes))
 				}
 				_ = dst.(*net.TCPConn).CloseWrite()
 			}

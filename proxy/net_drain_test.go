@@ -10,12 +10,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // On SIGTERM: nobody new is accepted, open requests are answered, new ones are
 // not begun, idle connections are closed.
 func TestDrain(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	got := make(chan struct{})
 	answer := make(chan struct{})
 	broker := scriptedBroker(t, serveFrames(func(h protocol.RequestHeader, f []byte) []byte {
@@ -44,7 +45,7 @@ func TestDrain(t *testing.T) {
 	eventually(t, "the busy one drains, too", func() bool {
 		done := make(chan bool, 1)
 		for _, l := range p.engine.loops {
-			l.post(func() {
+			l.Post(func() {
 				n := 0
 				for s := range l.sessions {
 					if s.draining {
@@ -76,7 +77,7 @@ func TestDrain(t *testing.T) {
 
 // What doesn't end in time is ended.
 func TestDrainHardStop(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	broker := scriptedBroker(t, serveFrames(func(protocol.RequestHeader, []byte) []byte { return nil }))
 	opts := testOptions(broker)
 	opts.Limits.DrainTimeout = 50 * time.Millisecond
@@ -94,7 +95,7 @@ func TestDrainHardStop(t *testing.T) {
 // A dial that is under way when the time for the drain is over ends with the
 // drain, and doesn't say that the broker can't be reached.
 func TestDrainHardStopWhileDialling(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	opts := testOptions("")
 	opts.Loops = 1
 	opts.Dial = func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -114,7 +115,7 @@ func TestDrainHardStopWhileDialling(t *testing.T) {
 	c := dialRaw(t, p)
 	c.send(request(keyHeartbeat, 0, 1, nil, nil))
 	eventually(t, "dials", func() bool { return count(p, func(s *session) bool { return s.dialing != nil }) == 1 })
-	p.engine.loops[0].post(func() { <-ended }) // it has something else to do meanwhile
+	p.engine.loops[0].Post(func() { <-ended }) // it has something else to do meanwhile
 	stop()
 	require.Empty(t, c.ended())
 	require.Equal(t, 1, closedFor(p, ReasonDraining))
@@ -124,7 +125,7 @@ func TestDrainHardStopWhileDialling(t *testing.T) {
 // of a header, part of a frame, a broker that is being dialled) end with the
 // drain, with their files and goroutines, however often it happens.
 func TestDrainOfEarlyStates(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	broker := scriptedBroker(t, serveFrames(sumAnswer))
 	frame := request(keyHeartbeat, 0, 1, nil, make([]byte, 100))
 	for round := range 20 {
@@ -159,7 +160,7 @@ func TestDrainOfEarlyStates(t *testing.T) {
 // A drain is over when the last connection is gone, however long it might take;
 // clients are accepted during the delay before it, and the proxy isn't ready.
 func TestDrainDelayAndEarlyEnd(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	opts := testOptions(scriptedBroker(t, serveFrames(sumAnswer)))
 	opts.Limits.DrainTimeout = time.Hour
 	opts.Limits.DrainDelay = time.Hour
@@ -199,7 +200,7 @@ func TestDrainDelayAndEarlyEnd(t *testing.T) {
 // A client with max_in_flight unanswered requests is read no further, and goes
 // on when they are answered.
 func TestMaxInFlight(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	const most, all = 5, 50
 	var got atomic.Int64
 	release := make(chan struct{})
@@ -228,7 +229,7 @@ func TestMaxInFlight(t *testing.T) {
 	bound := func() (n int) {
 		done := make(chan int)
 		for _, l := range p.engine.loops {
-			l.post(func() {
+			l.Post(func() {
 				n := 0
 				for s := range l.sessions {
 					n += s.fifo.len()

@@ -21,6 +21,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/wiregen"
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 var update = flag.Bool("update", false, "write the golden files anew")
@@ -195,7 +196,7 @@ func mapBrokers(v reflect.Value, f protocol.AddressFunc) {
 // ApiVersions. Those are golden too, in testdata. Once without a mirror topic, once
 // with one that none of the requests names, so that handlers decode and pass.
 func TestEveryAPI(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	golden := map[string]string{}
 	for _, mirrors := range []bool{false, true} {
 		var script atomic.Pointer[[]apiCall]
@@ -298,7 +299,7 @@ func TestEveryAPI(t *testing.T) {
 // PX-017, PX-019: the versions around the reviewed ranges are never guessed; but
 // ApiVersions, where they are answered the v0 way, with the range (PX-001).
 func TestVersionsAround(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, serveFrames(sumAnswer)), nil)
 	closed := 0
 	for _, api := range protocol.APIs() {

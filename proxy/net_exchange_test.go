@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // stubHandler takes one key; do handles, mine says which frames concern it.
@@ -31,7 +32,7 @@ func (h *stubHandler) response(_, _ int16, body []byte) ([]byte, error) { return
 // A handled request starts when what is before it is answered, asks in order on
 // the same connection as the client, and what is behind it waits.
 func TestExchangeOrder(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	var order []int32 // of the broker, one connection
 	var clients []string
 	p := testProxy(t, scriptedBroker(t, serveFrames(func(h protocol.RequestHeader, f []byte) []byte {
@@ -82,7 +83,7 @@ func TestExchangeOrder(t *testing.T) {
 
 // Forwarded requests: changed or not, with their answer or without one.
 func TestExchangeForward(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, serveFrames(func(h protocol.RequestHeader, f []byte) []byte {
 		if answer := sumAnswer(h, f); answer == nil {
 			return nil
@@ -130,7 +131,7 @@ func TestExchangeForward(t *testing.T) {
 // A frame that doesn't concern the handler isn't held up: it is at the broker
 // while the answer before it is still out.
 func TestExchangeLetsOthersPipeline(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, func(c *net.TCPConn) {
 		var frames [][]byte
 		for range 3 { // answered only when all three are here
@@ -160,7 +161,7 @@ func TestExchangeLetsOthersPipeline(t *testing.T) {
 // The connection goes away in the middle of an exchange, on either side, or by
 // the handler's wish; a handler that panics costs its connection only.
 func TestExchangeEnds(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	var over, panics atomic.Int64
 	asked := make(chan struct{}, 10)
 	p := testProxy(t, scriptedBroker(t, func(c *net.TCPConn) {
@@ -217,7 +218,7 @@ func TestExchangeEnds(t *testing.T) {
 
 // Clients whose answers wait don't get more of them made.
 func TestExchangeRespectsBacklog(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	body := make([]byte, 1<<20)
 	var made atomic.Int64
 	p := testProxy(t, scriptedBroker(t, serveFrames(sumAnswer)), func(o *Options) {
@@ -232,7 +233,7 @@ func TestExchangeRespectsBacklog(t *testing.T) {
 		c.send(request(protocol.KeyListOffsets, 1, i, nil, nil))
 	}
 	eventually(t, "backlog", func() bool {
-		now, _ := p.engine.held()
+		now, _ := p.engine.Held()
 		return now > int64(p.limits().ClientOutboundMax)
 	})
 	require.Less(t, made.Load(), int64(n))
@@ -240,13 +241,13 @@ func TestExchangeRespectsBacklog(t *testing.T) {
 		_, got := c.answer()
 		require.Len(t, got, len(body))
 	}
-	_, peak := p.engine.held()
+	_, peak := p.engine.Held()
 	require.LessOrEqual(t, peak, bound(p)+int64(len(body)))
 }
 
 // An exchange that asks often and gives answers back holds one of them at a time.
 func TestExchangeReleases(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	answer := make([]byte, 256<<10)
 	p := testProxy(t, scriptedBroker(t, serveFrames(func(_ protocol.RequestHeader, _ []byte) []byte { return answer })), func(o *Options) {
 		o.handler = &stubHandler{key: protocol.KeyListOffsets, do: func(x exchange) {
@@ -274,6 +275,6 @@ func TestExchangeReleases(t *testing.T) {
 	c.send(request(protocol.KeyListOffsets, 1, 2, nil, nil))
 	_, body := c.answer()
 	require.Len(t, body, 3)
-	_, most := p.engine.held()
+	_, most := p.engine.Held()
 	require.Less(t, most, int64(4*len(answer)))
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // Faults that users of other proxies met (internal/e2e/CASES.md, PX-…), as far as no other
@@ -28,7 +29,7 @@ import (
 // its own, and a client beside them doesn't notice. No label grows with what
 // clients send (PX-113).
 func TestGarbageBesideAHealthyClient(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	b, _ := chainBench(t)
 	b.h.view, b.h.now = liveView{b.view}, time.Now
 	srv := &simServer{t: t, sim: b.sim}
@@ -100,7 +101,7 @@ func TestGarbageBesideAHealthyClient(t *testing.T) {
 // PX-013: a broker that resets the connection on an ApiVersions it doesn't like:
 // the client hears of it as it would without a proxy, and comes back with less.
 func TestResetOnApiVersions(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, func(c *net.TCPConn) {
 		serveFrames(func(h protocol.RequestHeader, f []byte) []byte {
 			if h.Key == protocol.KeyApiVersions && h.Version > 3 {
@@ -131,7 +132,7 @@ func TestResetOnApiVersions(t *testing.T) {
 // PX-003, PX-111: never more than the broker has, never a key or version that
 // Lockstep doesn't know.
 func TestOldAndNewBrokers(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, serveFrames(func(h protocol.RequestHeader, _ []byte) []byte {
 		resp := kmsg.NewPtrApiVersionsResponse()
 		resp.SetVersion(h.Version)
@@ -159,7 +160,7 @@ func TestOldAndNewBrokers(t *testing.T) {
 // PX-047: the broker answers the second request first. Nothing is put in order
 // by guessing: neither answer is passed on, the connection ends.
 func TestAnswersOutOfOrder(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, func(c *net.TCPConn) {
 		var corrs []int32
 		for range 2 {
@@ -181,7 +182,7 @@ func TestAnswersOutOfOrder(t *testing.T) {
 // PX-049: whatever ids a client picks, the same one for all of its requests even,
 // what Lockstep asks on the same connection is never taken for theirs.
 func TestClientsUseAnyCorrelationID(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	var asked atomic.Int64
 	p := testProxy(t, scriptedBroker(t, serveFrames(func(h protocol.RequestHeader, f []byte) []byte {
 		if h.Key == 14 {
@@ -223,7 +224,7 @@ func TestClientsUseAnyCorrelationID(t *testing.T) {
 // shown, on mirror topics and others. PX-081 (KIP-1102): the error that tells a
 // client to begin anew passes, in Metadata v13's own field.
 func TestMetadataOddities(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	b, _ := chainBench(t) // bump 10, newest epoch of the chain 7
 	b.h.view, b.h.now = liveView{b.view}, time.Now
 	answer := func(version int16, epoch int32, code int16) []byte {
@@ -266,7 +267,7 @@ func TestMetadataOddities(t *testing.T) {
 // answer that has one, and a live client whose address leads to another cluster
 // from one moment to the next (a failover by DNS) goes on there.
 func TestClusterIDIsTheDestinations(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*testPatience)
 	defer cancel()
 	first := freePorts(t, 3)

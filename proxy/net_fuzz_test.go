@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
 // memConn is a conn without a socket: the session core needs no event loop.
@@ -19,32 +20,31 @@ type memConn struct {
 	over    bool
 }
 
-func (c *memConn) write(b []byte) { c.out = append(c.out, b...) }
-func (c *memConn) writev(bufs [][]byte) {
+func (c *memConn) Write(b []byte) { c.out = append(c.out, b...) }
+func (c *memConn) Writev(bufs [][]byte) {
 	for _, b := range bufs {
-		c.write(b)
+		c.Write(b)
 	}
 }
-func (c *memConn) buffered() int        { return 0 }
-func (c *memConn) atEnd(f func())       { f() }
-func (c *memConn) progress() int64      { return 0 }
-func (c *memConn) hungUp() bool         { return false }
-func (c *memConn) setReading(on bool)   { c.reading = on }
-func (c *memConn) finish(time.Duration) { c.over = true }
-func (c *memConn) abort()               { c.over = true }
-func (c *memConn) remote() string       { return "mem" }
+func (c *memConn) Buffered() int        { return 0 }
+func (c *memConn) AtEnd(f func())       { f() }
+func (c *memConn) Progress() int64      { return 0 }
+func (c *memConn) HungUp() bool         { return false }
+func (c *memConn) SetReading(on bool)   { c.reading = on }
+func (c *memConn) Finish(time.Duration) { c.over = true }
+func (c *memConn) Abort()               { c.over = true }
+func (c *memConn) Remote() string       { return "mem" }
 
 // memSession is a session between two memConns, the broker connected already.
 func memSession(t *testing.T, h requestHandler) (s *session, client, broker *memConn) {
 	p := &Proxy{log: slog.New(slog.DiscardHandler), handler: h}
 	p.SetLimits(Limits{MaxFrameBytes: 1 << 20})
-	p.engine = &engine{}
+	p.engine = &engine{Engine: &eventloop.Engine{}}
 	p.budget = newBudget(p.engine, func() int64 { return p.limits().Memory })
 	m, err := newMetrics(nil, p)
 	require.NoError(t, err)
 	p.m = m
-	l := &loop{log: p.log, sessions: map[*session]struct{}{}, wake: time.NewTimer(time.Hour)}
-	t.Cleanup(func() { l.wake.Stop() })
+	l := newLoop(eventloop.NewLoop(p.log))
 	client, broker = &memConn{reading: true}, &memConn{reading: true}
 	front := &frontend{Listener: Listener{AdvertisedHost: "proxy", FirstPort: 100, LastPort: 200}, p: p}
 	s = &session{p: p, l: l, client: client, upstream: broker, brokerID: -1, front: front, log: p.log}
@@ -60,8 +60,8 @@ func feed(s *session, c *memConn, b, cuts []byte) {
 		if len(cuts) > 0 {
 			n = min(n, 1+int(cuts[i%len(cuts)]))
 		}
-		s.onData(c, b[:n:n])
-		s.l.runLater()
+		s.OnData(c, b[:n:n])
+		s.l.RunLater()
 		b = b[n:]
 	}
 }
@@ -85,8 +85,8 @@ func FuzzClientBytes(f *testing.F) {
 			require.True(t, bytes.HasPrefix(b, broker.out), "the broker got something else")
 		}
 		s.close(ReasonClientEOF, nil)
-		s.l.runLater()
-		require.Zero(t, s.l.held.Load())
+		s.l.RunLater()
+		require.Zero(t, s.l.Held())
 		require.Zero(t, closedFor(s.p, ReasonInternal), "panic")
 	})
 }
@@ -110,8 +110,8 @@ func FuzzBrokerBytes(f *testing.F) {
 		feed(s, client, request(protocol.KeyApiVersions, 3, 4, nil, nil), nil)
 		feed(s, broker, b, cuts)
 		s.close(ReasonClientEOF, nil)
-		s.l.runLater()
-		require.Zero(t, s.l.held.Load())
+		s.l.RunLater()
+		require.Zero(t, s.l.Held())
 		require.Zero(t, closedFor(s.p, ReasonInternal), "panic")
 	})
 }
@@ -152,8 +152,8 @@ func FuzzRawSASL(f *testing.F) {
 			require.True(t, bytes.HasPrefix(sent, broker.out), "the broker got something else")
 		}
 		s.close(ReasonClientEOF, nil)
-		s.l.runLater()
-		require.Zero(t, s.l.held.Load())
+		s.l.RunLater()
+		require.Zero(t, s.l.Held())
 		require.Zero(t, closedFor(s.p, ReasonInternal), "panic")
 	})
 }

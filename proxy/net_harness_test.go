@@ -15,33 +15,14 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
-	"github.com/lockstep-kafka/lockstep/internal/leaktest"
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // testPatience bounds waits for what must happen; no test asserts how long
 // something took.
-const testPatience = 3 * time.Minute
-
-// leakCheck fails the test when it leaves goroutines or files behind. It must
-// be called before anything is started.
-func leakCheck(t *testing.T) {
-	t.Helper()
-	before := openFiles(t)
-	goroutines := goleak.IgnoreCurrent()
-	t.Cleanup(func() {
-		leaktest.None(t, goroutines)
-		require.Eventually(t, func() bool { return openFiles(t) <= before }, testPatience, 5*time.Millisecond, "files were left open")
-	})
-}
-
-func openFiles(t *testing.T) int {
-	d, err := os.ReadDir("/proc/self/fd")
-	require.NoError(t, err)
-	return len(d)
-}
+const testPatience = proxytest.Patience
 
 // testProxy runs a Proxy whose clients are connected to broker, whatever
 // address they ask for.
@@ -87,11 +68,11 @@ func runProxy(t *testing.T, p *Proxy) (stop func()) {
 		once.Do(func() {
 			cancel()
 			require.NoError(t, <-done)
-			held, _ := p.engine.held()
+			held, _ := p.engine.Held()
 			require.Zero(t, held, "bytes still counted as buffered")
 			require.Zero(t, p.open.Load())
 			require.Zero(t, p.sockets.Load())
-			require.Zero(t, p.engine.connections())
+			require.Zero(t, p.engine.Connections())
 		})
 	}
 	t.Cleanup(stop)

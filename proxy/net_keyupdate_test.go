@@ -16,13 +16,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/tlsconf/tlstest"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // A peer that asks for new keys (TLS 1.3) is answered at once, on its own
 // connection, though nothing else is to be sent. crypto/tls can't ask, so the
 // record is made by hand.
 func TestTLSKeyUpdateIsAnswered(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	ca := tlstest.NewCA(t)
 	p := testProxy(t, scriptedBroker(t, serveFrames(sumAnswer)), func(o *Options) {
 		o.Limits.HandshakeTimeout = time.Hour // an end would send it, too

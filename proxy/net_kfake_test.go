@@ -16,6 +16,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // kfakeProxy is a proxy in front of an in-process cluster of three.
@@ -36,7 +38,7 @@ func kfakeProxy(t *testing.T) (*Proxy, *kfake.Cluster) {
 // kgo through the proxy: idempotent production, a group that commits, and a
 // client that never dials anything but the proxy.
 func TestKfakeProduceConsume(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	p, cluster := kfakeProxy(t)
 	brokers := strings.Join(cluster.ListenAddrs(), " ")
 	var past atomic.Int64
@@ -98,7 +100,7 @@ func TestKfakeProduceConsume(t *testing.T) {
 
 // acks=0 through the proxy, followed by something with an answer.
 func TestKfakeAcks0(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	p, _ := kfakeProxy(t)
 	ctx, cancel := context.WithTimeout(context.Background(), testPatience)
 	defer cancel()
@@ -119,7 +121,7 @@ func TestKfakeAcks0(t *testing.T) {
 // A broker whose address changes is found again under its old port (PX-031),
 // and a new broker under its own (PX-099).
 func TestKfakeBrokersMove(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	p, cluster := kfakeProxy(t)
 	ctx, cancel := context.WithTimeout(context.Background(), testPatience)
 	defer cancel()
@@ -147,7 +149,7 @@ func TestKfakeBrokersMove(t *testing.T) {
 // has moved, or come back, since the last look is found by the client that asks
 // for it.
 func TestBrokerDown(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	cluster, err := kfake.NewCluster(kfake.NumBrokers(3))
 	require.NoError(t, err)
 	defer cluster.Close()

@@ -12,13 +12,15 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // PX-105: two instances are restarted in turn, again and again, under a producer
 // (acks=all, idempotent) and a consumer group that know both: no error, nothing
 // lost, nothing twice in the log.
 func TestRollingRestart(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	cluster, err := kfake.NewCluster(kfake.NumBrokers(3), kfake.SeedTopics(6, "t"))
 	require.NoError(t, err)
 	defer cluster.Close()
@@ -112,7 +114,7 @@ func TestRollingRestart(t *testing.T) {
 // (or a name that stands for both): a client that has no way back to a bootstrap
 // address goes on when its instance ends for good.
 func TestOneAddressOfTwoInstances(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	cluster, err := kfake.NewCluster(kfake.NumBrokers(3), kfake.SeedTopics(6, "t"))
 	require.NoError(t, err)
 	defer cluster.Close()
@@ -156,7 +158,7 @@ func TestOneAddressOfTwoInstances(t *testing.T) {
 // the connection and says nothing is the client's to give up: nothing is left
 // when it does.
 func TestBrokerClosesIdle(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	idle := make(chan struct{})
 	p := testProxy(t, scriptedBroker(t, func(c *net.TCPConn) {
 		f, err := readFrame(c)
@@ -179,15 +181,15 @@ func TestBrokerClosesIdle(t *testing.T) {
 	eventually(t, "reason", func() bool { return closedFor(p, ReasonBrokerEOF) == 1 })
 	silent := dialRaw(t, p)
 	silent.send(request(keyHeartbeat, 0, 99, nil, nil))
-	eventually(t, "connected", func() bool { return p.engine.connections() >= 2 })
+	eventually(t, "connected", func() bool { return p.engine.Connections() >= 2 })
 	require.NoError(t, silent.SetLinger(0))
 	require.NoError(t, silent.Close())
-	eventually(t, "nothing is left", func() bool { return p.open.Load() == 0 && p.engine.connections() == 0 })
+	eventually(t, "nothing is left", func() bool { return p.open.Load() == 0 && p.engine.Connections() == 0 })
 }
 
 // PX-107: many short connections leave nothing behind, in the metrics neither.
 func TestShortConnections(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	reg := prometheus.NewRegistry()
 	p := testProxy(t, scriptedBroker(t, serveFrames(sumAnswer)), func(o *Options) { o.Registerer = reg })
 	series := func() (n int) {
@@ -210,13 +212,13 @@ func TestShortConnections(t *testing.T) {
 			}
 			require.NoError(t, c.Close())
 		}
-		eventually(t, "all are gone", func() bool { return p.open.Load() == 0 && p.engine.connections() == 0 })
+		eventually(t, "all are gone", func() bool { return p.open.Load() == 0 && p.engine.Connections() == 0 })
 	}
 	run(10)
-	before, files := series(), openFiles(t)
+	before, files := series(), proxytest.OpenFiles(t)
 	run(2000)
 	require.Equal(t, before, series())
-	require.LessOrEqual(t, openFiles(t), files+5)
+	require.LessOrEqual(t, proxytest.OpenFiles(t), files+5)
 	eventually(t, "counted out", func() bool { // a moment after the socket is closed
 		p.mu.Lock()
 		defer p.mu.Unlock()

@@ -19,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/tlsconf/tlstest"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // Names of brokers: exactly those that are shown lead to a broker.
@@ -49,7 +50,7 @@ func TestSNINames(t *testing.T) {
 }
 
 func TestSNINeedsTLS(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	opts := testOptions("")
 	opts.Listeners[0] = Listener{Address: "127.0.0.1:0", SNI: &SNI{BootstrapHost: "boot.test", BrokerHost: "b%d.test"}}
 	_, err := New(opts)
@@ -60,7 +61,7 @@ func TestSNINeedsTLS(t *testing.T) {
 // by port with other numbers outside on the other. The client's dialer knows no
 // address but those that the proxy shows.
 func TestTwoListeners(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	cluster, err := kfake.NewCluster(kfake.NumBrokers(3), kfake.SeedTopics(6, "t"))
 	require.NoError(t, err)
 	defer cluster.Close()
@@ -149,7 +150,7 @@ func TestTwoListeners(t *testing.T) {
 // A client that dials a broker's port before the proxy knows any broker is
 // served as soon as it does.
 func TestBrokerPortBeforeTopology(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	cluster, err := kfake.NewCluster(kfake.NumBrokers(1))
 	require.NoError(t, err)
 	defer cluster.Close()
@@ -180,7 +181,7 @@ func TestBrokerPortBeforeTopology(t *testing.T) {
 // What no TLS handshake comes of is closed with the right reason, and nobody
 // else notices.
 func TestTLSRefusals(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	ca, other := tlstest.NewCA(t), tlstest.NewCA(t)
 	server := &tls.Config{
 		Certificates: []tls.Certificate{ca.Certificate(t, "lockstep", "lockstep.test", "b1.lockstep.test")},
@@ -284,7 +285,7 @@ func (c *rawClient) closed() {
 // After the handshake: records that can't be decrypted, or an alert, end the
 // connection; bytes on other connections of the loop are not touched.
 func TestTLSGarbageAfterHandshake(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	ca := tlstest.NewCA(t)
 	p := testProxy(t, scriptedBroker(t, serveFrames(sumAnswer)), func(o *Options) {
 		tlsFront(&tls.Config{Certificates: []tls.Certificate{ca.Certificate(t, "lockstep", "lockstep.test")}})(o)
@@ -313,7 +314,7 @@ func TestTLSGarbageAfterHandshake(t *testing.T) {
 
 // PX-091: connections that are no clients yet don't hold up the end.
 func TestDrainWhileArriving(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	ca := tlstest.NewCA(t)
 	opts := testOptions(scriptedBroker(t, serveFrames(sumAnswer)))
 	tlsFront(&tls.Config{Certificates: []tls.Certificate{ca.Certificate(t, "lockstep", "lockstep.test")}})(&opts)
@@ -336,7 +337,7 @@ func TestDrainWhileArriving(t *testing.T) {
 // The certificate for brokers is the listener's: clients of another listener
 // come without one.
 func TestBrokerCertificateByListener(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	ca := tlstest.NewCA(t)
 	raw := scriptedBroker(t, func(c *net.TCPConn) {
 		tc := tls.Server(c, &tls.Config{

@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // hugeAnswers answers each request with size bytes, which cost the test nothing.
@@ -72,7 +74,7 @@ func TestMemoryBound(t *testing.T) {
 	const clients, answer, limit = 1000, 50_000_000, 256 << 20
 	for name, key := range map[string]int16{"passing": keyHeartbeat, "both": -1} {
 		t.Run(name, func(t *testing.T) {
-			leakCheck(t)
+			proxytest.LeakCheck(t)
 			broker := scriptedBroker(t, hugeAnswers(answer, 128<<10))
 			before := heapInUse()
 			opts := testOptions(broker)
@@ -101,9 +103,9 @@ func TestMemoryBound(t *testing.T) {
 				}
 				last = in
 			}
-			const each = floorBytes + chunkBytes + 2<<10 // 2 KiB: the stash and pending of each are below the floor
-			most := int64(limit + clients*each + len(p.engine.loops)*readBufferBytes)
-			_, peak := p.engine.held()
+			const each = floorBytes + eventloop.ChunkBytes + 2<<10 // 2 KiB: the stash and pending of each are below the floor
+			most := int64(limit + clients*each + len(p.engine.loops)*eventloop.ReadBufferBytes)
+			_, peak := p.engine.Held()
 			heap := heapInUse() - before
 			t.Logf("held at most %d MiB, heap %d MiB, limit %d MiB", peak>>20, heap>>20, limit>>20)
 			require.LessOrEqual(t, peak, most)
@@ -148,10 +150,10 @@ func outlast(t *testing.T, p *Proxy, stuck []*rawClient, insisting *sync.WaitGro
 		case <-done: // before
 			return true
 		default:
-			return count(p, func(s *session) bool { return names[s.client.remote()] }) == 0
+			return count(p, func(s *session) bool { return names[s.client.Remote()] }) == 0
 		}
 	})
-	p.engine.loops[0].post(func() { p.budget.patience = time.Hour })
+	p.engine.loops[0].Post(func() { p.budget.patience = time.Hour })
 	<-done
 }
 
@@ -159,7 +161,7 @@ func outlast(t *testing.T, p *Proxy, stuck []*rawClient, insisting *sync.WaitGro
 // when others wait for the memory. What others get is complete, and everything
 // is given back.
 func TestMemoryIsSharedOut(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	const answer, limit, stuck, readers = 8 << 20, 64 << 20, 20, 10
 	opts := testOptions(scriptedBroker(t, hugeAnswers(answer, 0)))
 	opts.Limits.Memory = limit
@@ -201,7 +203,7 @@ func TestMemoryIsSharedOut(t *testing.T) {
 // Large requests that are handled wait for room as answers do: one that was
 // announced and doesn't come is closed, the others go through.
 func TestMemoryOfRequests(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	const size = 8 << 20
 	opts := testOptions(scriptedBroker(t, serveFrames(sumAnswer)))
 	opts.Limits.Memory = 64 << 20

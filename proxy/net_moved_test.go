@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // movingHandler knows which topic is a mirror topic, from some moment on.
@@ -45,7 +46,7 @@ func (h *movingHandler) response(key, version int16, body []byte) ([]byte, error
 // asked with physical offsets: its answer never reaches the client (M3). Of
 // other topics it does.
 func TestFetchUnderWayWhenTopicsMove(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	answer := func(topic string) []byte {
 		r := kmsg.NewPtrFetchResponse()
 		r.SetVersion(12)
@@ -85,7 +86,7 @@ func TestFetchUnderWayWhenTopicsMove(t *testing.T) {
 // The same when only the start of the answer's head was here before the topic
 // became one.
 func TestFetchHeadHereWhenTopicsMove(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	for _, version := range []int16{11, 12} {
 		for n := 1; n <= 7; n++ {
 			rest := make(chan struct{})

@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // liveView is a fakeView that is always fresh, by the real clock.
@@ -274,7 +275,7 @@ func nonsense(rnd *rand.Rand) spoilt {
 // connection, for the right reason; nothing panics, hangs or leaks, and another
 // client doesn't notice.
 func TestNonsenseToHandlers(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	rounds := 8
 	if testing.Short() {
 		rounds = 2
@@ -338,7 +339,7 @@ func TestNonsenseToHandlers(t *testing.T) {
 // with another end, or asked for itself: what reaches the client is nothing, or
 // what stands before the part that is held back, and never a wrong address.
 func TestBrokerClosesInRewrittenAnswers(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	b, _ := chainBench(t)
 	b.h.view, b.h.now = liveView{b.view}, time.Now
 	var answer atomic.Pointer[[]byte]
@@ -400,7 +401,7 @@ func TestBrokerClosesInRewrittenAnswers(t *testing.T) {
 // Each handled request, cut at each byte: the client closes in the middle, and
 // nothing of it reaches the broker.
 func TestClientClosesInHandledRequests(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	b, _ := chainBench(t)
 	id := b.id("m", 9)
 	b.h.view, b.h.now = liveView{b.view}, time.Now

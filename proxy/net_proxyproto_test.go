@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/tlsconf/tlstest"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 const proxyV1Header = "PROXY TCP4 192.0.2.7 198.51.100.1 56324 9092\r\n"
@@ -149,7 +150,7 @@ func FuzzProxyHeader(f *testing.F) {
 // address. Header and request in one segment, byte by byte, and with TLS after
 // it (PX-093).
 func TestProxyProtocolListener(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	ca := tlstest.NewCA(t)
 	var log syncBuffer
 	broker := scriptedBroker(t, serveFrames(sumAnswer))

@@ -17,6 +17,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/tlsconf/tlstest"
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // syncBuffer takes a log of several goroutines.
@@ -62,7 +63,7 @@ func (reasonsHandler) response(key, _ int16, body []byte) ([]byte, error) {
 // Every reason to close a connection: what brings it about, the word in the log
 // and the documentation, the label of the metric. A reason without a row fails.
 func TestCloseReasons(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	frame := func(words ...uint32) []byte {
 		var b []byte
 		for _, w := range words {
@@ -195,7 +196,7 @@ func TestCloseReasons(t *testing.T) {
 			if r == ReasonDraining {
 				done := make(chan struct{})
 				go func() { defer close(done); row.run(t, p) }()
-				eventually(t, "the broker is asked", func() bool { return p.engine.connections() == 2 })
+				eventually(t, "the broker is asked", func() bool { return p.engine.Connections() == 2 })
 				stop()
 				<-done
 			} else {

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/oauth"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // reauthBroker wants SaslHandshake v1 and SaslAuthenticate first, then again
@@ -61,7 +62,7 @@ func reauthBroker(t *testing.T, lifetime int, auths *atomic.Int64) func(c *net.T
 // less than the broker's connections.max.reauth.ms. The client hears the broker's
 // figure, and authenticates anew in time on the connection that it has.
 func TestSessionAsLongAsTheToken(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	const reauth, token = int64(time.Hour / time.Millisecond), int64(1200)
 	var auths, closed atomic.Int64
 	p := testProxy(t, scriptedBroker(t, func(c *net.TCPConn) {
@@ -115,7 +116,7 @@ func TestSessionAsLongAsTheToken(t *testing.T) {
 // waits behind requests that Lockstep answers itself and that ask the broker
 // several times: none of these questions gets between handshake and token.
 func TestReauthentication(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	const lifetime = 3 + 2 + 1
 	var auths atomic.Int64
 	p := testProxy(t, scriptedBroker(t, reauthBroker(t, lifetime, &auths)), func(o *Options) {

@@ -20,12 +20,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // The node endpoints at the end of a Fetch answer are the proxy's, whatever the
 // size of the answer and wherever it is cut; everything else is as it was.
 func TestFetchEndpoints(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	first := freePorts(t, 5)
 	resp := kmsg.NewPtrFetchResponse()
 	resp.SetVersion(16)
@@ -76,7 +77,7 @@ func TestFetchEndpoints(t *testing.T) {
 
 // A broker behind TLS, with the same back-pressure.
 func TestTLSBroker(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	cert, pool := selfSigned(t)
 	raw := scriptedBroker(t, func(c *net.TCPConn) {
 		tc := tls.Server(c, &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12})
@@ -101,7 +102,7 @@ func TestTLSBroker(t *testing.T) {
 		c.send(request(keyHeartbeat, 0, corr, nil, make([]byte, 1000)))
 	}
 	eventually(t, "the mark is reached", func() bool {
-		now, _ := p.engine.held()
+		now, _ := p.engine.Held()
 		return now > int64(p.limits().ClientOutboundMax)
 	})
 	for range n {
@@ -109,7 +110,7 @@ func TestTLSBroker(t *testing.T) {
 		require.NoError(t, err)
 		checkPattern(t, c.r, 1<<20)
 	}
-	_, peak := p.engine.held()
+	_, peak := p.engine.Held()
 	require.LessOrEqual(t, peak, bound(p))
 	require.NoError(t, c.Close())
 	eventually(t, "closed", func() bool { return closedFor(p, ReasonClientEOF) == 1 })
@@ -146,7 +147,7 @@ func selfSigned(t *testing.T) (tls.Certificate, *x509.CertPool) {
 
 // Start-up refuses what could only fail later.
 func TestNewRefuses(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	taken, err := (&net.ListenConfig{}).Listen(context.Background(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer taken.Close()

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // rawTurn is a token of the client and the broker's, nil: none.
@@ -122,8 +123,8 @@ func TestRawSASL(t *testing.T) {
 					require.Len(t, broker.out, got)
 					require.Zero(t, s.fifo.len())
 					s.close(ReasonClientEOF, nil)
-					s.l.runLater()
-					require.Zero(t, s.l.held.Load())
+					s.l.RunLater()
+					require.Zero(t, s.l.Held())
 				})
 			}
 		}
@@ -143,7 +144,7 @@ func TestRawSASLRefused(t *testing.T) {
 	feed(s, client, sized([]byte{1}), nil)
 	require.False(t, s.closed)
 	require.Equal(t, []byte{0, 0, 0, 1, 1}, broker.out[len(broker.out)-5:])
-	s.onEOF(broker, errors.New("authentication failed"))
+	s.OnEOF(broker, errors.New("authentication failed"))
 	require.Equal(t, 1, closedFor(s.p, ReasonBrokerEOF))
 }
 
@@ -190,8 +191,8 @@ func TestRawSASLHostile(t *testing.T) {
 					require.Equal(t, 1, closedFor(s.p, tc.reason))
 				}
 				s.close(ReasonClientEOF, nil)
-				s.l.runLater()
-				require.Zero(t, s.l.held.Load())
+				s.l.RunLater()
+				require.Zero(t, s.l.Held())
 			})
 		}
 	}
@@ -200,7 +201,7 @@ func TestRawSASLHostile(t *testing.T) {
 // Over real sockets, and the end that PX-065 wants: a session of bare tokens
 // can't be renewed, the broker cuts it off, and the client hears of it at once.
 func TestRawSASLOverSockets(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	for mechanism, turns := range rawMechanisms() {
 		p := testProxy(t, scriptedBroker(t, func(c *net.TCPConn) {
 			if _, err := readFrame(c); err != nil {

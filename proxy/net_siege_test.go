@@ -18,6 +18,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/tlsconf/tlstest"
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // fragConn writes in pieces of any size: TLS records, and frames, come cut
@@ -70,7 +71,7 @@ func siegeAnswerTo(f []byte) []byte {
 }
 
 func (g siege) run(t *testing.T, seed uint64) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	ca := tlstest.NewCA(t)
 	server := &tls.Config{Certificates: []tls.Certificate{ca.Certificate(t, "lockstep", "lockstep.test")}}
 	brokerCert := &tls.Config{Certificates: []tls.Certificate{ca.Certificate(t, "broker", "broker.test")}}

@@ -14,6 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 const keyHeartbeat = 12
@@ -23,7 +25,7 @@ func closedFor(p *Proxy, r CloseReason) int { return int(testutil.ToFloat64(p.m.
 // Requests and answers of all sizes, in segments cut anywhere, pipelined: every
 // one arrives whole, and the answers come in order.
 func TestStreamKeepsOrderAndBytes(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, serveFrames(sumAnswer)), nil)
 	rng := rand.New(rand.NewPCG(1, 2))
 	var stream []byte
@@ -72,7 +74,7 @@ func TestStreamKeepsOrderAndBytes(t *testing.T) {
 
 // PX-041: a flood of requests without answers, then one with.
 func TestAcks0FloodThenMetadata(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	var seen atomic.Int64
 	first := freePorts(t, 5)
 	meta := kmsg.NewPtrMetadataResponse()
@@ -134,7 +136,7 @@ func checkPattern(t *testing.T, r io.Reader, n int) {
 
 // bound is the most that may wait in Lockstep for one direction of one client.
 func bound(p *Proxy) int64 {
-	return int64(p.limits().ClientOutboundMax) + readBufferBytes + 2*chunkBytes
+	return int64(p.limits().ClientOutboundMax) + eventloop.ReadBufferBytes + 2*eventloop.ChunkBytes
 }
 
 const slowTotal, slowFrame = 256 << 20, 4 << 20
@@ -142,7 +144,7 @@ const slowTotal, slowFrame = 256 << 20, 4 << 20
 // A client that doesn't read: its broker is no longer read, memory stays
 // bounded, and when it reads at last every byte is there.
 func TestSlowReader(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, func(c *net.TCPConn) {
 		body := make([]byte, slowFrame)
 		pattern(body, 0)
@@ -153,7 +155,7 @@ func TestSlowReader(t *testing.T) {
 		c.send(request(keyHeartbeat, 0, corr, nil, nil))
 	}
 	eventually(t, "the mark is reached", func() bool {
-		now, _ := p.engine.held()
+		now, _ := p.engine.Held()
 		return now > int64(p.limits().ClientOutboundMax)
 	})
 	in := testutil.ToFloat64(p.m.upstreamIn)
@@ -166,13 +168,13 @@ func TestSlowReader(t *testing.T) {
 		require.EqualValues(t, corr, binary.BigEndian.Uint32(head[4:]))
 		checkPattern(t, c.r, slowFrame)
 	}
-	_, peak := p.engine.held()
+	_, peak := p.engine.Held()
 	require.LessOrEqual(t, peak, bound(p))
 }
 
 // A broker that doesn't read: the client is no longer read.
 func TestSlowBroker(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	read := make(chan struct{})
 	result := make(chan *net.TCPConn)
 	done := make(chan struct{})
@@ -198,7 +200,7 @@ func TestSlowBroker(t *testing.T) {
 		sent <- nil
 	}()
 	eventually(t, "the mark is reached", func() bool {
-		now, _ := p.engine.held()
+		now, _ := p.engine.Held()
 		return now > int64(p.limits().ClientOutboundMax)
 	})
 	require.Less(t, testutil.ToFloat64(p.m.clientIn), float64(slowTotal))
@@ -212,14 +214,14 @@ func TestSlowBroker(t *testing.T) {
 		checkPattern(t, b, slowFrame)
 	}
 	require.NoError(t, <-sent)
-	_, peak := p.engine.held()
+	_, peak := p.engine.Held()
 	require.LessOrEqual(t, peak, bound(p))
 }
 
 // kroxylicious #4094: what a client sent before it closed reaches the broker,
 // also when the broker is slow: acks=0 has no other proof of delivery.
 func TestHalfCloseDeliversAcks0Tail(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	for _, hard := range []bool{false, true} {
 		read := make(chan struct{})
 		got := make(chan int, 1)
@@ -246,7 +248,7 @@ func TestHalfCloseDeliversAcks0Tail(t *testing.T) {
 			}
 		}()
 		eventually(t, "the broker's side backs up", func() bool {
-			now, _ := p.engine.held()
+			now, _ := p.engine.Held()
 			return now > int64(p.limits().ClientOutboundMax)
 		})
 		close(read)
@@ -260,7 +262,7 @@ func TestHalfCloseDeliversAcks0Tail(t *testing.T) {
 // byte of an answer it closes; and an idle client is closed with its broker
 // (PX-103).
 func TestBrokerClosesAnywhere(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	answer := answerFrame(7, []byte("0123456789"))
 	var cut atomic.Int64
 	p := testProxy(t, scriptedBroker(t, func(c *net.TCPConn) {
@@ -284,7 +286,7 @@ func TestBrokerClosesAnywhere(t *testing.T) {
 
 // A client that stops at any byte of a request.
 func TestClientClosesAnywhere(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	frame := request(protocol.KeyProduce, 9, 7, []byte("an-id"), []byte{3, 'x', 'y', 0, 0, 1, 2, 3})
 	got := make(chan []byte, 1)
 	p := testProxy(t, scriptedBroker(t, func(c *net.TCPConn) {

@@ -14,6 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // patternAnswer answers with a pattern whose length follows from the request.
@@ -27,7 +29,7 @@ func patternAnswer(h protocol.RequestHeader, frame []byte) []byte {
 // sides, with handled, forwarded and streamed requests between each other: no
 // byte is lost, doubled or out of place.
 func TestStressTinyMarks(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, func(c *net.TCPConn) {
 		rng := rand.New(rand.NewPCG(9, 9))
 		serveFrames(func(h protocol.RequestHeader, f []byte) []byte {
@@ -100,16 +102,16 @@ func TestStressTinyMarks(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	_, peak := p.engine.held()
+	_, peak := p.engine.Held()
 	// Per connection: both directions over the mark by one read or one frame,
 	// one read pending, one request and one answer buffered.
-	require.LessOrEqual(t, peak, int64(conns*(2*(16<<10+readBufferBytes)+readBufferBytes+2*150_000+40_000)))
+	require.LessOrEqual(t, peak, int64(conns*(2*(16<<10+eventloop.ReadBufferBytes)+eventloop.ReadBufferBytes+2*150_000+40_000)))
 }
 
 // PX-091, PX-107: connections that come and go in every early state leave
 // nothing behind, and the metrics don't grow.
 func TestChurn(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	reg := prometheus.NewRegistry()
 	p := testProxy(t, scriptedBroker(t, serveFrames(sumAnswer)), func(o *Options) { o.Registerer = reg })
 	count := func() (n int) {
@@ -147,6 +149,6 @@ func TestChurn(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	eventually(t, "all are closed", func() bool { return p.open.Load() == 0 && p.engine.connections() == 0 })
+	eventually(t, "all are closed", func() bool { return p.open.Load() == 0 && p.engine.Connections() == 0 })
 	require.Equal(t, before, count())
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/tlsconf/tlstest"
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // tlsFront makes the first listener a TLS one.
@@ -64,7 +65,7 @@ func (c *tlsClient) answer() (corr int32, body []byte) {
 // Requests and answers of all sizes come through in order, unchanged, with
 // either version of TLS, also when both sides speak it.
 func TestTLSListener(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	ca := tlstest.NewCA(t)
 	server := &tls.Config{Certificates: []tls.Certificate{ca.Certificate(t, "lockstep", "lockstep.test")}}
 	broker := scriptedBroker(t, serveFrames(sumAnswer))
@@ -117,7 +118,7 @@ func TestTLSListener(t *testing.T) {
 // crypto/tls goes on after a Read that had nothing, wherever in a record the
 // bytes stopped.
 func TestTLSByteByByte(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	ca := tlstest.NewCA(t)
 	p := testProxy(t, scriptedBroker(t, serveFrames(sumAnswer)),
 		tlsFront(&tls.Config{Certificates: []tls.Certificate{ca.Certificate(t, "lockstep", "lockstep.test")}}))
@@ -164,7 +165,7 @@ func (c *heldConn) Write(b []byte) (int, error) {
 // What comes in one segment with the end of the handshake isn't lost, and not
 // waited with until more comes.
 func TestTLSRequestWithHandshake(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	ca := tlstest.NewCA(t)
 	p := testProxy(t, scriptedBroker(t, serveFrames(sumAnswer)),
 		tlsFront(&tls.Config{Certificates: []tls.Certificate{ca.Certificate(t, "lockstep", "lockstep.test")}}))
@@ -186,7 +187,7 @@ func TestTLSRequestWithHandshake(t *testing.T) {
 // The last answer reaches a TLS client before its connection ends, whoever ends
 // it, and the end is TLS's own.
 func TestTLSCloseFlushes(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	ca := tlstest.NewCA(t)
 	body := make([]byte, 3<<20)
 	pattern(body, 0)
@@ -228,7 +229,7 @@ func (c *recordedConn) Read(b []byte) (int, error) {
 
 // A TLS client that reads slowly costs a bounded buffer, as a plaintext one.
 func TestTLSSlowReader(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	ca := tlstest.NewCA(t)
 	body := make([]byte, 1<<20)
 	pattern(body, 0)
@@ -240,7 +241,7 @@ func TestTLSSlowReader(t *testing.T) {
 		c.send(request(keyHeartbeat, 0, corr, nil, make([]byte, 1000)))
 	}
 	eventually(t, "the mark is reached", func() bool {
-		now, _ := p.engine.held()
+		now, _ := p.engine.Held()
 		return now > int64(p.limits().ClientOutboundMax)
 	})
 	for range n {
@@ -248,6 +249,6 @@ func TestTLSSlowReader(t *testing.T) {
 		require.NoError(t, err)
 		checkPattern(t, c.r, 1<<20)
 	}
-	_, peak := p.engine.held()
+	_, peak := p.engine.Held()
 	require.LessOrEqual(t, peak, bound(p))
 }

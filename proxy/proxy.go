@@ -213,7 +213,7 @@ func (p *Proxy) Close() {
 		p.topology.client.Close()
 	}
 	if p.engine != nil {
-		p.engine.closePollers()
+		p.engine.Close()
 	}
 }
 
@@ -234,7 +234,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 		return nil
 	default:
 	}
-	p.engine.start()
+	p.engine.Start()
 	p.topology.onBrokers = func(ids []int32) {
 		for _, f := range p.fronts {
 			f.logMap(ids)
@@ -268,7 +268,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 	}
 	p.closeAll() // first: a dial that p.cancel ends would else say that the broker can't be reached
 	p.cancel()
-	p.engine.stop()
+	p.engine.Stop()
 	p.wg.Wait()
 	if p.handlers != nil {
 		p.handlers.wait()

@@ -24,7 +24,7 @@ type requestParser struct {
 func (r *requestParser) midFrame() bool { return r.left > 0 || r.size > 0 || len(r.carry) > 0 }
 
 func (r *requestParser) release(l *loop) {
-	l.hold(-len(r.carry))
+	l.Hold(-len(r.carry))
 	l.holdFrame(-len(r.frame), r.size)
 	l.putFrame(r.frame)
 	*r = requestParser{}
@@ -96,7 +96,7 @@ func (s *session) consume(b []byte) int {
 			}
 			n := min(need-len(r.carry), len(b)-i)
 			r.carry = append(r.carry, b[i:i+n]...)
-			s.l.hold(n)
+			s.l.Hold(n)
 			i += n
 			run = i
 			again = len(r.carry) == need
@@ -120,7 +120,7 @@ func (s *session) consume(b []byte) int {
 			r.left = total
 			if n := len(r.carry); n > 0 {
 				s.passOn(r.carry)
-				s.l.hold(-n)
+				s.l.Hold(-n)
 				r.carry = r.carry[:0]
 				r.left -= n
 				run = i
@@ -132,7 +132,7 @@ func (s *session) consume(b []byte) int {
 			i += protocol.FrameSizeLen
 		} else {
 			r.frame = s.l.appendFrame(nil, r.carry[protocol.FrameSizeLen:], head.size)
-			s.l.hold(-len(r.carry))
+			s.l.Hold(-len(r.carry))
 			r.carry = r.carry[:0]
 		}
 		run = i
@@ -149,7 +149,7 @@ func (s *session) consume(b []byte) int {
 
 func (s *session) passOn(b []byte) {
 	if len(b) > 0 && !s.closed {
-		s.upstream.write(b)
+		s.upstream.Write(b)
 	}
 }
 

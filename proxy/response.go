@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
 // responseParser is where the broker's stream stands.
@@ -23,7 +24,7 @@ type responseParser struct {
 
 func (r *responseParser) release(l *loop) {
 	l.holdFrame(-len(r.frame), r.size)
-	l.hold(-len(r.stash))
+	l.Hold(-len(r.stash))
 	l.putFrame(r.frame)
 	*r = responseParser{}
 }
@@ -211,8 +212,8 @@ const (
 	directMax = 1 << 20
 )
 
-// target (frameFiller): the rest of an answer that is buffered.
-func (s *session) target(c conn) []byte {
+// Target (frameFiller): the rest of an answer that is buffered.
+func (s *session) Target(c eventloop.Conn) []byte {
 	r := &s.resp
 	if c != s.upstream || s.closed || r.size-len(r.frame) < directMin || cap(r.frame) < r.size || s.answers.claim != nil || len(r.stash) > 0 {
 		return nil
@@ -220,7 +221,7 @@ func (s *session) target(c conn) []byte {
 	return r.frame[len(r.frame):min(r.size, len(r.frame)+directMax)]
 }
 
-func (s *session) filled(_ conn, n int) {
+func (s *session) Filled(_ eventloop.Conn, n int) {
 	s.enter()
 	defer s.leave()
 	s.active = time.Now()
@@ -244,14 +245,14 @@ func (s *session) bufferedAll() {
 // stashAnswers keeps what was read and can't be taken yet.
 func (s *session) stashAnswers(b []byte) {
 	s.resp.stash = append(s.resp.stash, b...)
-	s.l.hold(len(b))
+	s.l.Hold(len(b))
 }
 
 func (s *session) unstash() {
 	b := s.resp.stash
 	s.resp.stash = nil
 	s.consumeAnswers(b)
-	s.l.hold(-len(b))
+	s.l.Hold(-len(b))
 	if s.brokerEOF && s.answers.claim == nil {
 		s.close(ReasonBrokerEOF, s.brokerErr)
 	}
@@ -259,7 +260,7 @@ func (s *session) unstash() {
 
 func (s *session) deliver(b []byte) {
 	if len(b) > 0 && !s.closed {
-		s.client.write(b)
+		s.client.Write(b)
 	}
 }
 
@@ -309,7 +310,7 @@ func (s *session) answerComplete(a awaited, frame []byte) {
 	}
 	size := protocol.AppendFrameSize(s.small[:0], n+len(body))
 	s.iov = [3][]byte{size, frame[:n], body}
-	s.client.writev(s.iov[:])
+	s.client.Writev(s.iov[:])
 	clear(s.iov[:])
 }
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
 // session is one client connection and its connection to a broker. Client bytes
@@ -35,8 +36,8 @@ type session struct {
 	brokerID int32      // -1: bootstrap
 	ip       netip.Addr // of the client, for limits
 
-	client   conn
-	upstream conn // nil until it is connected
+	client   eventloop.Conn
+	upstream eventloop.Conn // nil until it is connected
 	dialing  context.CancelFunc
 	depth    int
 	closed   bool
@@ -73,20 +74,22 @@ type session struct {
 	small    [64]byte
 }
 
+var _ eventloop.Filler = (*session)(nil)
+
 // prebufferBytes is how much of a client is taken in before its broker is
 // connected.
 const prebufferBytes = 64 << 10
 
 // newSession starts a session on the loop; client is not attached yet.
-func (p *Proxy) newSession(l *loop, client netConn, a arrival) {
+func (p *Proxy) newSession(l *loop, client eventloop.NetConn, a arrival) {
 	s := &session{p: p, l: l, client: client, ip: a.ip, front: a.front, brokerID: a.brokerID, started: time.Now(), ageShare: randomShare()}
 	s.active = s.started
-	s.log = p.log.With("conn", client.remote())
+	s.log = p.log.With("conn", client.Remote())
 	if a.brokerID >= 0 {
 		s.log = s.log.With("broker", a.brokerID)
 	}
 	l.sessions[s] = struct{}{}
-	if err := client.attach(l, s, p.m.clientIn, p.m.clientOut); err != nil {
+	if err := client.Attach(l.Loop, s, p.m.clientIn, p.m.clientOut); err != nil {
 		s.close(ReasonInternal, err)
 		return
 	}
@@ -138,7 +141,7 @@ func (s *session) pump() {
 			if s.closed {
 				return // pending is gone
 			}
-			s.l.hold(-n)
+			s.l.Hold(-n)
 			s.pending = s.pending[:copy(s.pending, s.pending[n:])]
 			if len(s.pending) == 0 { // ten thousand clients that once had some would keep it
 				s.l.putFrame(s.pending)
@@ -195,8 +198,8 @@ func (s *session) precheck() bool {
 
 // overMark says whether what waits for c is above the mark. It has hysteresis,
 // so a slow reader toggles once per half a mark, not with every packet.
-func (s *session) overMark(is *bool, c conn) bool {
-	n := c.buffered()
+func (s *session) overMark(is *bool, c eventloop.Conn) bool {
+	n := c.Buffered()
 	if n == 0 {
 		*is = false
 		return false
@@ -216,20 +219,20 @@ func (s *session) updateReading() {
 		clientOn = len(s.pending) < prebufferBytes
 	} else {
 		clientOn = clientOn && !s.overMark(&s.upstreamFull, s.upstream)
-		s.upstream.setReading(!s.overMark(&s.clientFull, s.client) && s.answers.claim == nil)
+		s.upstream.SetReading(!s.overMark(&s.clientFull, s.client) && s.answers.claim == nil)
 	}
-	s.client.setReading(clientOn)
+	s.client.SetReading(clientOn)
 }
 
-// room: what waits for the other side may have come above the mark without a
+// Room: what waits for the other side may have come above the mark without a
 // byte of this one, as the mark falls when memory is short.
-func (s *session) room(c conn) int {
+func (s *session) Room(c eventloop.Conn) int {
 	to, full, whole := s.client, &s.clientFull, s.resp.size > 0
 	if c == s.client {
 		to, full, whole = s.upstream, &s.upstreamFull, s.req.size > 0
 	}
 	if whole { // its room is there
-		return readBufferBytes
+		return eventloop.ReadBufferBytes
 	}
 	if to != nil && s.overMark(full, to) {
 		s.updateReading()
@@ -238,7 +241,7 @@ func (s *session) room(c conn) int {
 	return s.p.budget.readSize()
 }
 
-func (s *session) onData(c conn, b []byte) {
+func (s *session) OnData(c eventloop.Conn, b []byte) {
 	s.enter()
 	defer s.leave()
 	s.active = time.Now()
@@ -260,18 +263,18 @@ func (s *session) onData(c conn, b []byte) {
 			s.pending = s.l.getFrame(len(b))
 		}
 		s.pending = append(s.pending, b...)
-		s.l.hold(len(b))
+		s.l.Hold(len(b))
 	}
 }
 
-func (s *session) onDrained(conn) {
+func (s *session) OnDrained(eventloop.Conn) {
 	s.enter()
 	defer s.leave()
 	s.active = time.Now()
 	s.updateReading()
 }
 
-func (s *session) onEOF(c conn, err error) {
+func (s *session) OnEOF(c eventloop.Conn, err error) {
 	s.enter()
 	defer s.leave()
 	if c == s.upstream {
@@ -293,7 +296,7 @@ func (s *session) onEOF(c conn, err error) {
 	}
 }
 
-func (s *session) onBroken(c conn, err error) {
+func (s *session) OnBroken(c eventloop.Conn, err error) {
 	s.enter()
 	defer s.leave()
 	// On the broker's side the end of its data follows. On the client's side,
@@ -310,19 +313,19 @@ func (s *session) dial() {
 	s.p.wg.Go(func() {
 		defer cancel()
 		up, err := s.p.dialBroker(ctx, s.front, s.brokerID)
-		if !s.l.post(func() { s.dialled(up, err) }) && up != nil {
-			up.discard()
+		if !s.l.Post(func() { s.dialled(up, err) }) && up != nil {
+			up.Discard()
 		}
 	})
 }
 
-func (s *session) dialled(up netConn, err error) {
+func (s *session) dialled(up eventloop.NetConn, err error) {
 	s.enter()
 	defer s.leave()
 	s.dialing = nil
 	if s.closed {
 		if up != nil {
-			up.discard()
+			up.Discard()
 		}
 		return
 	}
@@ -330,13 +333,13 @@ func (s *session) dialled(up netConn, err error) {
 		s.close(ReasonConnectFailed, err)
 		return
 	}
-	if err := up.attach(s.l, s, s.p.m.upstreamIn, s.p.m.upstreamOut); err != nil {
+	if err := up.Attach(s.l.Loop, s, s.p.m.upstreamIn, s.p.m.upstreamOut); err != nil {
 		s.close(ReasonInternal, err)
 		return
 	}
 	s.upstream = up
 	s.active = time.Now()
-	s.log.Debug("connected to a broker", "address", up.remote())
+	s.log.Debug("connected to a broker", "address", up.Remote())
 }
 
 // watch looks from time to time whether the session has stalled. Waiting for
@@ -344,7 +347,7 @@ func (s *session) dialled(up netConn, err error) {
 // time limit for that.
 func (s *session) watch() {
 	lim := s.p.limits()
-	s.unwatch = s.l.afterFunc(min(lim.HandshakeTimeout, lim.IdleTimeout, lim.StalledFrameTimeout, s.nextAge(lim)), func() {
+	s.unwatch = s.l.AfterFunc(min(lim.HandshakeTimeout, lim.IdleTimeout, lim.StalledFrameTimeout, s.nextAge(lim)), func() {
 		if s.look(); !s.closed {
 			s.watch()
 		}
@@ -376,7 +379,7 @@ func (s *session) look() {
 // that hangs may keep it so for a quarter of an hour, until the kernel gives its
 // connection up; the client comes back meanwhile, again and again.
 func (s *session) clientGone() bool {
-	return s.clientEOF || len(s.pending) > 0 && s.client.hungUp()
+	return s.clientEOF || len(s.pending) > 0 && s.client.HungUp()
 }
 
 // drain: no new request is begun; the session ends when the last one is
@@ -413,16 +416,16 @@ func (s *session) close(reason CloseReason, err error) {
 	s.log.LogAttrs(context.Background(), level, "connection closed", attrs...)
 
 	if reason == ReasonMemory || reason == ReasonSlowConsumer {
-		s.client.abort() // what it doesn't take is what is to be freed
+		s.client.Abort() // what it doesn't take is what is to be freed
 	} else {
-		s.client.finish(s.p.limits().linger())
+		s.client.Finish(s.p.limits().linger())
 	}
-	s.client.atEnd(func() { s.p.countOut(s.ip) })
+	s.client.AtEnd(func() { s.p.countOut(s.ip) })
 	if s.upstream != nil {
 		if reason == ReasonProtocolError {
-			s.upstream.abort()
+			s.upstream.Abort()
 		} else {
-			s.upstream.finish(s.p.limits().linger())
+			s.upstream.Finish(s.p.limits().linger())
 		}
 	}
 	if s.x != nil {
@@ -445,7 +448,7 @@ func (s *session) release() {
 	}
 	s.x, s.waiting = nil, nil
 	s.endClaims()
-	s.l.hold(-len(s.pending))
+	s.l.Hold(-len(s.pending))
 	s.pending = nil
 	s.req.release(s.l)
 	s.resp.release(s.l)

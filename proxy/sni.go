@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
+
+	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
 // SNI tells brokers apart by the name that clients ask for in their TLS hello,
@@ -77,8 +79,8 @@ func (n *brokerNames) with(cfg *tls.Config) *tls.Config {
 		if _, ok := n.brokerID(hello.ServerName); ok {
 			return nil, nil
 		}
-		if pipe, ok := hello.Conn.(*tlsPipe); ok {
-			pipe.refused = n.refused(hello.ServerName)
+		if pipe, ok := hello.Conn.(*eventloop.TLSPipe); ok {
+			pipe.Refused = n.refused(hello.ServerName)
 		}
 		return nobody, nil
 	}

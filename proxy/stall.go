@@ -42,8 +42,8 @@ func (s *session) stalledFrame(now time.Time, limit time.Duration) bool {
 // little of it.
 func (s *session) slowConsumer(now time.Time, limit time.Duration) bool {
 	st := &s.stall
-	waits := int64(s.client.buffered())
-	sent := s.client.progress()
+	waits := int64(s.client.Buffered())
+	sent := s.client.Progress()
 	if waits == 0 {
 		st.backlog = 0
 		return false

@@ -13,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 func TestWritesDrain(t *testing.T) {
@@ -57,7 +58,7 @@ func (v *switchView) set(l *epoch.Log, s epoch.State) {
 // Leaving STOPPED: writes under way are waited for, also when the broker is
 // late or the client goes; what comes later is refused.
 func TestH10DrainOfWrites(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	l, err := logOf(t).OpenNative(0, 5, 5, 10)
 	require.NoError(t, err)
 	view := &switchView{fakeView: fakeView{fresh: true, topics: map[string]bool{"m": true}}}

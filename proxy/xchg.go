@@ -70,7 +70,7 @@ func (x *xchg) AskFrame(key, version int16, bufs [][]byte, cb func(body []byte, 
 	protocol.AppendFrameSize(head[:0], size)
 	edit := x.outgoing(protocol.RequestHeader{Key: key, Version: version, ClientID: x.hdr.ClientID}, true, bufs)
 	s.fifo.push(awaited{key: key, version: version, corr: x.hdr.CorrelationID, kind: respAsk, x: x, cb: cb, edit: edit})
-	s.upstream.writev(append([][]byte{head}, bufs...))
+	s.upstream.Writev(append([][]byte{head}, bufs...))
 }
 
 func (x *xchg) outgoing(hdr protocol.RequestHeader, asked bool, body [][]byte) moved.Edit {
@@ -118,7 +118,7 @@ func (x *xchg) Release(body []byte) {
 		if len(frame) >= freeFrameBytes {
 			x.s.dropRoom(frameCost(len(frame)))
 		}
-		l.after(func() { l.putFrame(frame) })
+		l.Later(func() { l.putFrame(frame) })
 		return
 	}
 }
@@ -136,7 +136,7 @@ func (x *xchg) Reply(body [][]byte) {
 		size += len(b)
 	}
 	protocol.AppendFrameSize(head[:0], size)
-	s.client.writev(append([][]byte{head}, body...))
+	s.client.Writev(append([][]byte{head}, body...))
 	x.end()
 }
 
@@ -173,7 +173,7 @@ func (x *xchg) Forward() {
 	s.awaitAnswer(h, x.outgoing(x.hdr, false, s.iov[:1]))
 	size := protocol.AppendFrameSize(s.small[:0], len(x.frame))
 	s.iov = [3][]byte{size, x.frame, nil}
-	s.upstream.writev(s.iov[:2])
+	s.upstream.Writev(s.iov[:2])
 	clear(s.iov[:])
 	x.end()
 }
@@ -191,7 +191,7 @@ func (x *xchg) After(d time.Duration, cb func()) (cancel func()) {
 	if x.over {
 		return func() {}
 	}
-	stop := x.s.l.afterFunc(d, func() {
+	stop := x.s.l.AfterFunc(d, func() {
 		if x.over {
 			return
 		}
@@ -214,7 +214,7 @@ func (x *xchg) OnEnd(f func()) {
 // Post runs f on the loop, or never when the exchange has ended. Unlike the
 // rest it may be called from any goroutine (offload.go).
 func (x *xchg) Post(f func()) {
-	x.s.l.post(func() {
+	x.s.l.Post(func() {
 		if x.over {
 			return
 		}
@@ -245,7 +245,7 @@ func (x *xchg) release(reuse bool) {
 	}
 	x.stops, x.ends = nil, nil
 	l := x.s.l
-	l.after(func() {
+	l.Later(func() {
 		for _, b := range append(x.bodies, x.frame) {
 			l.holdFrame(-len(b), len(b))
 			if reuse {

@@ -1,4 +1,4 @@
-package proxy
+package eventloop
 
 import (
 	"crypto/tls"
@@ -20,20 +20,24 @@ import (
 type tlsConn struct {
 	sock *sockConn
 	tls  *tls.Conn
-	pipe *tlsPipe
-	h    connHandler // nil: finishing, or closed
-	eof  bool        // no more data comes
+	pipe *TLSPipe
+	h    Handler // nil: finishing, or closed
+	eof  bool    // no more data comes
 }
 
-// tlsPipe is what crypto/tls takes for its connection.
-type tlsPipe struct {
+// TLSPipe is what crypto/tls takes for its connection.
+type TLSPipe struct {
 	net.Conn        // while the handshake runs
 	in       []byte // received and not yet taken
-	l        *loop  // nil: the handshake runs
-	refused  error  // the name in the client's hello leads nowhere (sni.go)
+	l        *Loop  // nil: the handshake runs
+	Refused  error  // the name in the client's hello leads nowhere (sni.go)
 }
 
-func (p *tlsPipe) Read(b []byte) (int, error) {
+// NewTLSPipe wraps c for tls.Client or tls.Server. Reads first return early, the
+// bytes that the caller has already taken from c.
+func NewTLSPipe(c net.Conn, early []byte) *TLSPipe { return &TLSPipe{Conn: c, in: early} }
+
+func (p *TLSPipe) Read(b []byte) (int, error) {
 	switch {
 	case len(p.in) > 0:
 		n := copy(b, p.in)
@@ -45,7 +49,7 @@ func (p *tlsPipe) Read(b []byte) (int, error) {
 	return 0, errNoData
 }
 
-func (p *tlsPipe) Write(b []byte) (int, error) {
+func (p *TLSPipe) Write(b []byte) (int, error) {
 	if p.l == nil {
 		return p.Conn.Write(b)
 	}
@@ -54,7 +58,7 @@ func (p *tlsPipe) Write(b []byte) (int, error) {
 }
 
 // SetWriteDeadline is called by crypto/tls for its close_notify.
-func (p *tlsPipe) SetWriteDeadline(t time.Time) error {
+func (p *TLSPipe) SetWriteDeadline(t time.Time) error {
 	if p.l == nil {
 		return p.Conn.SetWriteDeadline(t)
 	}
@@ -77,9 +81,9 @@ const (
 	tlsBatch  = 4 * tlsRecord
 )
 
-// newTLSConn takes over a connection whose handshake is done; its socket is
+// AdoptTLS takes over a connection whose handshake is done; its socket is
 // pipe.Conn's. Any goroutine may call it.
-func newTLSConn(tc *tls.Conn, pipe *tlsPipe, name string) (*tlsConn, error) {
+func AdoptTLS(tc *tls.Conn, pipe *TLSPipe, name string) (NetConn, error) {
 	sock, err := adopt(pipe.Conn, name)
 	if err != nil {
 		return nil, err
@@ -87,29 +91,29 @@ func newTLSConn(tc *tls.Conn, pipe *tlsPipe, name string) (*tlsConn, error) {
 	return &tlsConn{sock: sock, tls: tc, pipe: pipe}, nil
 }
 
-func (c *tlsConn) attach(l *loop, h connHandler, in, sent counter) error {
+func (c *tlsConn) Attach(l *Loop, h Handler, in, sent Counter) error {
 	c.h, c.pipe.l = h, l
 	if l.plain == nil {
-		l.plain = make([]byte, readBufferBytes+2*tlsRecord)
+		l.plain = make([]byte, ReadBufferBytes+2*tlsRecord)
 		l.stage = make([]byte, 0, tlsRecord)
 	}
-	if err := c.sock.attach(l, c, in, sent); err != nil {
+	if err := c.sock.Attach(l, c, in, sent); err != nil {
 		return err
 	}
-	l.after(c.pump) // the handshake may have read more than it needed
+	l.Later(c.pump) // the handshake may have read more than it needed
 	return nil
 }
 
-func (c *tlsConn) discard()        { c.sock.discard() }
-func (c *tlsConn) remote() string  { return c.sock.remote() }
-func (c *tlsConn) buffered() int   { return c.sock.buffered() }
-func (c *tlsConn) progress() int64 { return c.sock.progress() }
-func (c *tlsConn) hungUp() bool    { return c.sock.hungUp() }
+func (c *tlsConn) Discard()        { c.sock.Discard() }
+func (c *tlsConn) Remote() string  { return c.sock.Remote() }
+func (c *tlsConn) Buffered() int   { return c.sock.Buffered() }
+func (c *tlsConn) Progress() int64 { return c.sock.Progress() }
+func (c *tlsConn) HungUp() bool    { return c.sock.HungUp() }
 
-// setReading: what was read together is still delivered together.
-func (c *tlsConn) setReading(on bool) { c.sock.setReading(on) }
+// SetReading: what was read together is still delivered together.
+func (c *tlsConn) SetReading(on bool) { c.sock.SetReading(on) }
 
-func (c *tlsConn) onData(_ conn, b []byte) {
+func (c *tlsConn) OnData(_ Conn, b []byte) {
 	c.pipe.in = b
 	c.pump()
 	c.pipe.in = nil // b is the loop's
@@ -127,7 +131,7 @@ func (c *tlsConn) pump() {
 		}
 		c.flush() // an alert, or the answer to a key update
 		if n > 0 {
-			c.h.onData(c, b[:n])
+			c.h.OnData(c, b[:n])
 		}
 		switch {
 		case err == nil:
@@ -136,7 +140,7 @@ func (c *tlsConn) pump() {
 			return
 		case c.h != nil:
 			c.eof = true
-			c.h.onEOF(c, err)
+			c.h.OnEOF(c, err)
 		}
 	}
 }
@@ -145,12 +149,12 @@ func (c *tlsConn) pump() {
 func (c *tlsConn) flush() {
 	l := c.pipe.l
 	if len(l.cipher) > 0 {
-		c.sock.write(l.cipher)
+		c.sock.Write(l.cipher)
 		l.cipher = l.cipher[:0]
 	}
 }
 
-func (c *tlsConn) write(b []byte) {
+func (c *tlsConn) Write(b []byte) {
 	for len(b) > 0 && !c.sock.broken && !c.sock.closed {
 		n := min(len(b), tlsBatch)
 		_, err := c.tls.Write(b[:n])
@@ -163,14 +167,14 @@ func (c *tlsConn) write(b []byte) {
 	}
 }
 
-// writev puts small pieces together, as each write is at least one record.
-func (c *tlsConn) writev(bufs [][]byte) {
+// Writev puts small pieces together, as each write is at least one record.
+func (c *tlsConn) Writev(bufs [][]byte) {
 	stage := c.pipe.l.stage
 	for _, b := range bufs {
 		for len(b) > 0 {
 			if len(stage) == 0 && len(b) >= tlsRecord {
 				n := len(b) - len(b)%tlsRecord
-				c.write(b[:n])
+				c.Write(b[:n])
 				b = b[n:]
 				continue
 			}
@@ -178,59 +182,59 @@ func (c *tlsConn) writev(bufs [][]byte) {
 			stage = append(stage, b[:n]...)
 			b = b[n:]
 			if len(stage) == tlsRecord {
-				c.write(stage)
+				c.Write(stage)
 				stage = stage[:0]
 			}
 		}
 	}
-	c.write(stage)
+	c.Write(stage)
 }
 
-func (c *tlsConn) room(conn) int {
+func (c *tlsConn) Room(Conn) int {
 	if c.h == nil {
-		return readBufferBytes
+		return ReadBufferBytes
 	}
-	return c.h.room(c)
+	return c.h.Room(c)
 }
 
-func (c *tlsConn) onDrained(conn) {
+func (c *tlsConn) OnDrained(Conn) {
 	if c.h != nil {
-		c.h.onDrained(c)
+		c.h.OnDrained(c)
 	}
 }
 
-// onEOF: an end without TLS's own close_notify is taken for one: a Kafka frame
+// OnEOF: an end without TLS's own close_notify is taken for one: a Kafka frame
 // that is cut short is noticed by its length.
-func (c *tlsConn) onEOF(_ conn, err error) {
+func (c *tlsConn) OnEOF(_ Conn, err error) {
 	switch {
 	case c.h == nil:
 	case !c.eof:
 		c.eof = true
-		c.h.onEOF(c, err)
+		c.h.OnEOF(c, err)
 	case !errors.Is(err, io.EOF):
-		c.h.onBroken(c, err)
+		c.h.OnBroken(c, err)
 	}
 }
 
-func (c *tlsConn) onBroken(_ conn, err error) {
+func (c *tlsConn) OnBroken(_ Conn, err error) {
 	if c.h != nil {
-		c.h.onBroken(c, err)
+		c.h.OnBroken(c, err)
 	}
 }
 
-func (c *tlsConn) finish(linger time.Duration) {
+func (c *tlsConn) Finish(linger time.Duration) {
 	if c.sock.finishing || c.sock.closed {
 		return
 	}
 	c.h = nil
 	_ = c.tls.CloseWrite() // fails only when writing has failed before
 	c.flush()
-	c.sock.finish(linger)
+	c.sock.Finish(linger)
 }
 
-func (c *tlsConn) atEnd(f func()) { c.sock.atEnd(f) }
+func (c *tlsConn) AtEnd(f func()) { c.sock.AtEnd(f) }
 
-func (c *tlsConn) abort() {
+func (c *tlsConn) Abort() {
 	c.h = nil
-	c.sock.abort()
+	c.sock.Abort()
 }

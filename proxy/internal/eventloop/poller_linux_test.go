@@ -1,4 +1,4 @@
-package proxy
+package eventloop
 
 import (
 	"log/slog"
@@ -8,11 +8,12 @@ import (
 	"testing"
 	"time"
 
+	gerrors "github.com/panjf2000/gnet/v2/pkg/errors"
 	"github.com/panjf2000/gnet/v2/pkg/netpoll"
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
-	gerrors "github.com/panjf2000/gnet/v2/pkg/errors"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // polled runs p until the test ends; event gets what it hands out.
@@ -32,7 +33,7 @@ func polled(t *testing.T, event func(fd int, ev netpoll.IOEvent)) *poller {
 		case err := <-done:
 			require.ErrorIs(t, err, gerrors.ErrEngineShutdown)
 			require.NoError(t, p.Close())
-		case <-time.After(testPatience):
+		case <-time.After(proxytest.Patience):
 			t.Error("the wake-up for a task was lost")
 		}
 	})
@@ -49,7 +50,7 @@ func socketPair(t *testing.T) (a, b int) {
 // it: bytes go round and round between sockets of two pollers, one at a time,
 // each sent by the event before it, while tasks come from elsewhere.
 func TestPollerLosesNoWakeUp(t *testing.T) {
-	leakCheck(t)
+	proxytest.LeakCheck(t)
 	const rounds = 20_000
 	a, b := socketPair(t)
 	defer func() { _, _ = unix.Close(a), unix.Close(b) }()
@@ -93,7 +94,7 @@ func within(t *testing.T, c <-chan struct{}) {
 	t.Helper()
 	select {
 	case <-c:
-	case <-time.After(testPatience):
+	case <-time.After(proxytest.Patience):
 		t.Fatal("a wake-up was lost")
 	}
 }
@@ -102,19 +103,19 @@ func within(t *testing.T, c <-chan struct{}) {
 // waits for sockets, not in a system call. With one loop for each processor the
 // process's other sockets would else be nobody's for up to 20 ms.
 func TestLoopsThatWaitHoldNoProcessor(t *testing.T) {
-	leakCheck(t)
-	e, err := newEngine(0, slog.New(slog.DiscardHandler))
+	proxytest.LeakCheck(t)
+	e, err := New(0, nil, slog.New(slog.DiscardHandler))
 	require.NoError(t, err)
-	e.start()
-	defer e.stop()
+	e.Start()
+	defer e.Stop()
 	for range 3 { // also after they had something to do
 		for _, l := range e.loops {
 			done := make(chan struct{})
-			require.True(t, l.post(func() { close(done) }))
+			require.True(t, l.Post(func() { close(done) }))
 			within(t, done)
 		}
-		require.Eventually(t, func() bool { return statesOf("proxy.(*loop).run(")["IO wait"] == len(e.loops) }, testPatience, time.Millisecond,
-			"loops that wait: %v", statesOf("proxy.(*loop).run("))
+		require.Eventually(t, func() bool { return statesOf("eventloop.(*Loop).run(")["IO wait"] == len(e.loops) }, proxytest.Patience, time.Millisecond,
+			"loops that wait: %v", statesOf("eventloop.(*Loop).run("))
 	}
 }
 

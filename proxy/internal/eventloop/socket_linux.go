@@ -1,4 +1,4 @@
-package proxy
+package eventloop
 
 import (
 	"github.com/panjf2000/gnet/v2/pkg/netpoll"

@@ -1,4 +1,4 @@
-package proxy
+package eventloop
 
 // outQueue holds what a socket didn't take, in chunks of one size from the
 // loop's free list.
@@ -12,18 +12,18 @@ type outQueue struct {
 // way costs a chunk.
 
 const (
-	chunkBytes     = 16 << 10
+	ChunkBytes     = 16 << 10
 	freeChunks     = 256 // kept per loop: 4 MiB
 	maxFlushChunks = 64
 )
 
-func (q *outQueue) push(l *loop, b []byte) {
+func (q *outQueue) push(l *Loop, b []byte) {
 	q.n += len(b)
 	for len(b) > 0 {
 		last := len(q.chunks) - 1
 		if last < 0 || len(q.chunks[last]) == cap(q.chunks[last]) {
 			q.chunks = append(q.chunks, l.chunk())
-			l.hold(chunkBytes)
+			l.Hold(ChunkBytes)
 			last++
 		}
 		c := q.chunks[last]
@@ -34,7 +34,7 @@ func (q *outQueue) push(l *loop, b []byte) {
 }
 
 // drop takes n sent bytes off the front.
-func (q *outQueue) drop(l *loop, n int) {
+func (q *outQueue) drop(l *Loop, n int) {
 	q.n -= n
 	done := 0
 	for n > 0 {
@@ -47,7 +47,7 @@ func (q *outQueue) drop(l *loop, n int) {
 		n -= left
 		q.head = 0
 		l.freeChunk(c)
-		l.hold(-chunkBytes)
+		l.Hold(-ChunkBytes)
 		done++
 	}
 	k := copy(q.chunks, q.chunks[done:])
@@ -55,17 +55,17 @@ func (q *outQueue) drop(l *loop, n int) {
 	q.chunks = q.chunks[:k]
 }
 
-func (l *loop) chunk() []byte {
+func (l *Loop) chunk() []byte {
 	if n := len(l.chunks); n > 0 {
 		c := l.chunks[n-1]
 		l.chunks[n-1] = nil
 		l.chunks = l.chunks[:n-1]
 		return c
 	}
-	return make([]byte, 0, chunkBytes)
+	return make([]byte, 0, ChunkBytes)
 }
 
-func (l *loop) freeChunk(c []byte) {
+func (l *Loop) freeChunk(c []byte) {
 	if len(l.chunks) < freeChunks {
 		l.chunks = append(l.chunks, c[:0])
 	}

@@ -1,4 +1,4 @@
-package proxy
+package eventloop
 
 import (
 	"errors"
@@ -13,77 +13,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// conn is one side of a session, as the session core sees it. All methods and
-// all callbacks run on one event loop.
-type conn interface {
-	// write sends b: what the socket takes at once goes out from b itself, the
-	// rest is copied and sent later. b may be reused after the call. After an
-	// error it does nothing.
-	write(b []byte)
-	// writev is write of several buffers; the slices in bufs are changed.
-	writev(bufs [][]byte)
-	// buffered is the number of bytes written and not yet taken by the socket.
-	buffered() int
-	// progress is the number of bytes that the socket has taken so far.
-	progress() int64
-	// hungUp tells whether the peer has closed while nothing is read.
-	hungUp() bool
-	// setReading starts or stops reading. Nothing is lost: bytes stay in the
-	// socket. A callback that stops reading gets no more data.
-	setReading(on bool)
-	// finish ends the connection in order: what is buffered is sent, the writing
-	// side is shut down, what still comes is discarded until the peer closes (a
-	// close with unread bytes would be a reset, which may destroy what the peer
-	// has not read yet), or until linger passed without progress. No callback
-	// comes any more.
-	finish(linger time.Duration)
-	// atEnd calls f once when the connection is closed, after finish or abort; at
-	// once if it is.
-	atEnd(f func())
-	// abort ends it now. No callback comes any more.
-	abort()
-	remote() string
-}
-
-// netConn is a conn that isn't registered with a loop yet.
-type netConn interface {
-	conn
-	// attach registers it; loop only.
-	attach(l *loop, h connHandler, in, sent counter) error
-	// discard closes a connection that was never attached.
-	discard()
-}
-
-// connHandler gets a conn's events.
-type connHandler interface {
-	// room is how much may be read now; 0: nothing, reading has been stopped.
-	room(c conn) int
-	// onData: b is the loop's read buffer, valid during the call.
-	onData(c conn, b []byte)
-	// onDrained: something of what was buffered has gone out.
-	onDrained(c conn)
-	// onEOF: the peer closed its writing side (io.EOF) or the connection broke;
-	// no more data comes. What was buffered may still go out.
-	onEOF(c conn, err error)
-	// onBroken: nothing can be sent any more; sent bytes may be lost. Data may
-	// still come, then onEOF.
-	onBroken(c conn, err error)
-}
-
-// frameFiller is a connHandler that may want bytes right where they belong.
-type frameFiller interface {
-	// target is where the next bytes go; empty: they go through onData.
-	target(c conn) []byte
-	// filled: the first n bytes of target are there.
-	filled(c conn, n int)
-}
-
 // sockConn is a conn over a socket that the loop's poller watches.
 type sockConn struct {
-	l   *loop
+	l   *Loop
 	fd  int
-	h   connHandler // nil: finishing, or closed
-	f   frameFiller // h, if it is one
+	h   Handler // nil: finishing, or closed
+	f   Filler  // h, if it is one
 	out outQueue
 	reg registration
 
@@ -99,11 +34,20 @@ type sockConn struct {
 	took     int64    // bytes written
 	linger   func()   // cancels the timer of finish
 	ends     []func() // atEnd
-	in, sent counter
+	in, sent Counter
 }
 
-// counter is a metric of bytes.
-type counter interface{ Add(float64) }
+// Adopt takes over the socket of c and closes c. The name stands for the peer in
+// logs. The handler first gets early, the bytes that the caller has already read.
+// Any goroutine may call Adopt.
+func Adopt(c net.Conn, name string, early []byte) (NetConn, error) {
+	sc, err := adopt(c, name)
+	if err != nil {
+		return nil, err
+	}
+	sc.early = early
+	return sc, nil
+}
 
 // adopt takes over c's socket: c is closed, a duplicate of its fd lives on.
 // The result isn't registered with a loop yet. name stands for the peer in logs.
@@ -129,22 +73,22 @@ func adopt(c net.Conn, name string) (*sockConn, error) {
 	return &sockConn{fd: fd, addr: name}, nil
 }
 
-// attach registers the connection with the loop; loop only.
-func (c *sockConn) attach(l *loop, h connHandler, in, sent counter) error {
+// Attach registers the connection with the loop; loop only.
+func (c *sockConn) Attach(l *Loop, h Handler, in, sent Counter) error {
 	c.l, c.h, c.in, c.sent = l, h, in, sent
-	c.f, _ = h.(frameFiller)
+	c.f, _ = h.(Filler)
 	l.conns[c.fd] = c
 	l.load.Add(1)
 	c.reading = true
 	if err := c.update(); err != nil {
-		c.abort()
+		c.Abort()
 		return err
 	}
 	if len(c.early) > 0 {
-		l.after(func() {
+		l.Later(func() {
 			if c.h != nil {
 				c.in.Add(float64(len(c.early)))
-				c.h.onData(c, c.early)
+				c.h.OnData(c, c.early)
 			}
 			c.early = nil
 		})
@@ -152,13 +96,13 @@ func (c *sockConn) attach(l *loop, h connHandler, in, sent counter) error {
 	return nil
 }
 
-// discard closes a connection that was never attached.
-func (c *sockConn) discard() { _ = unix.Close(c.fd) }
+// Discard closes a connection that was never attached.
+func (c *sockConn) Discard() { _ = unix.Close(c.fd) }
 
-func (c *sockConn) remote() string  { return c.addr }
-func (c *sockConn) buffered() int   { return c.out.n }
-func (c *sockConn) progress() int64 { return c.took }
-func (c *sockConn) hungUp() bool    { return !c.closed && peerClosed(c.fd) }
+func (c *sockConn) Remote() string  { return c.addr }
+func (c *sockConn) Buffered() int   { return c.out.n }
+func (c *sockConn) Progress() int64 { return c.took }
+func (c *sockConn) HungUp() bool    { return !c.closed && peerClosed(c.fd) }
 
 func (c *sockConn) onEvent(ev netpoll.IOEvent, flags netpoll.IOFlags) {
 	failed := netpoll.IsErrorEvent(ev, flags)
@@ -186,13 +130,13 @@ var errHangup = errors.New("the peer is gone")
 func (c *sockConn) read() {
 	most := len(c.l.buf)
 	if c.h != nil {
-		if most = min(most, c.h.room(c)); most <= 0 || c.closed {
+		if most = min(most, c.h.Room(c)); most <= 0 || c.closed {
 			return
 		}
 	}
 	var target []byte
 	if c.h != nil && c.f != nil {
-		target = c.f.target(c)
+		target = c.f.Target(c)
 	}
 	into := c.l.buf[:most]
 	if len(target) > 0 {
@@ -206,9 +150,9 @@ func (c *sockConn) read() {
 		}
 		c.in.Add(float64(n))
 		if len(target) > 0 {
-			c.f.filled(c, n)
+			c.f.Filled(c, n)
 		} else {
-			c.h.onData(c, c.l.buf[:n])
+			c.h.OnData(c, c.l.buf[:n])
 		}
 		return
 	case err == unix.EAGAIN || err == unix.EINTR:
@@ -227,11 +171,11 @@ func (c *sockConn) read() {
 	}
 	c.mustUpdate()
 	if c.h != nil {
-		c.h.onEOF(c, err)
+		c.h.OnEOF(c, err)
 	}
 }
 
-func (c *sockConn) write(b []byte) {
+func (c *sockConn) Write(b []byte) {
 	if c.broken || c.closed || len(b) == 0 {
 		return
 	}
@@ -250,7 +194,7 @@ func (c *sockConn) write(b []byte) {
 	}
 }
 
-func (c *sockConn) writev(bufs [][]byte) {
+func (c *sockConn) Writev(bufs [][]byte) {
 	if c.broken || c.closed {
 		return
 	}
@@ -351,7 +295,7 @@ func (c *sockConn) flush() {
 	if c.finishing {
 		c.finishStep()
 	} else if c.h != nil {
-		c.h.onDrained(c)
+		c.h.OnDrained(c)
 	}
 }
 
@@ -374,14 +318,14 @@ func (c *sockConn) setBroken(err error) {
 		c.finishStep()
 		return
 	}
-	c.l.after(func() {
+	c.l.Later(func() {
 		if c.h != nil {
-			c.h.onBroken(c, err)
+			c.h.OnBroken(c, err)
 		}
 	})
 }
 
-func (c *sockConn) setReading(on bool) {
+func (c *sockConn) SetReading(on bool) {
 	if c.reading != on && !c.closed {
 		c.reading = on
 		c.mustUpdate()
@@ -390,7 +334,7 @@ func (c *sockConn) setReading(on bool) {
 
 func (c *sockConn) wantRead() bool { return c.reading && !c.eof }
 
-func (c *sockConn) finish(linger time.Duration) {
+func (c *sockConn) Finish(linger time.Duration) {
 	if c.finishing || c.closed {
 		return
 	}
@@ -409,20 +353,20 @@ func (c *sockConn) finish(linger time.Duration) {
 // side is shut down the time isn't prolonged: a peer that goes on sending would
 // keep it alive.
 func (c *sockConn) lingerOn(linger time.Duration) {
-	wasShut, took, least := c.shut, c.took, int64(min(c.out.n, chunkBytes))
-	c.linger = c.l.afterFunc(linger, func() {
+	wasShut, took, least := c.shut, c.took, int64(min(c.out.n, ChunkBytes))
+	c.linger = c.l.AfterFunc(linger, func() {
 		if c.closed {
 			return
 		}
 		if wasShut || c.took-took < least {
-			c.abort()
+			c.Abort()
 			return
 		}
 		c.lingerOn(linger)
 	})
 }
 
-func (c *sockConn) atEnd(f func()) {
+func (c *sockConn) AtEnd(f func()) {
 	if c.closed {
 		f()
 		return
@@ -435,18 +379,18 @@ func (c *sockConn) finishStep() {
 		return
 	}
 	if c.eof || c.broken {
-		c.abort()
+		c.Abort()
 		return
 	}
 	if !c.shut {
 		c.shut = true
 		if err := unix.Shutdown(c.fd, unix.SHUT_WR); err != nil {
-			c.abort()
+			c.Abort()
 		}
 	}
 }
 
-func (c *sockConn) abort() {
+func (c *sockConn) Abort() {
 	if c.closed {
 		return
 	}
@@ -481,9 +425,9 @@ func (c *sockConn) mustUpdate() {
 	if err := c.update(); err != nil {
 		c.l.log.Error("event poller refused a connection", "conn", c.addr, "err", err)
 		h := c.h
-		c.abort()
+		c.Abort()
 		if h != nil {
-			c.l.after(func() { h.onEOF(c, fmt.Errorf("event poller: %w", err)) })
+			c.l.Later(func() { h.OnEOF(c, fmt.Errorf("event poller: %w", err)) })
 		}
 	}
 }

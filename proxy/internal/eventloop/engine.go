@@ -1,4 +1,4 @@
-package proxy
+package eventloop
 
 import (
 	"errors"
@@ -29,28 +29,25 @@ import (
 //     a connection flushes, shuts its writing side down, and only then closes.
 //
 // So bytes wait in one place only, sockConn.out, which we count and bound.
-type engine struct {
-	loops []*loop
-	gone  chan struct{}
-	turn  atomic.Uint32
+type Engine struct {
+	loops []*Loop
 	log   *slog.Logger
 	wg    sync.WaitGroup
 }
 
-// readBufferBytes is what one read takes at most: also the overshoot of every
+// ReadBufferBytes is what one read takes at most: also the overshoot of every
 // bound on buffered bytes.
-const readBufferBytes = 128 << 10
+const ReadBufferBytes = 128 << 10
 
-// loop is one event loop: everything of a client's session (both sockets,
+// Loop is one event loop: everything of a client's session (both sockets,
 // timers, parser state) lives on one, so nothing of it needs a lock.
-type loop struct {
+type Loop struct {
 	idx    int
 	log    *slog.Logger
 	poller *poller
 	conns  map[int]*sockConn
 
-	sessions map[*session]struct{}
-	gone     chan struct{} // shared by the loops, capacity 1: some connection closed
+	gone chan<- struct{} // shared by the loops, capacity 1: some connection closed
 
 	buf    []byte     // the read buffer, shared by all connections of the loop
 	plain  []byte     // the same, decrypted; the next two are scratch of tlsConn, too
@@ -58,8 +55,6 @@ type loop struct {
 	cipher []byte     // encrypted, not yet given to the socket
 	iov    [][]byte   // scratch of flush
 	chunks [][]byte   // free list of outQueue chunks
-	frames [][]byte   // free list of frame buffers
-	large  sync.Pool  // *[]byte, those above frameKeep
 	later  []func()   // run when the current event is done
 	timers timerQueue // see timers.go
 	wake   *time.Timer
@@ -67,60 +62,68 @@ type loop struct {
 	load atomic.Int64 // connections, for placing new ones
 	held atomic.Int64 // bytes waiting in outQueues and session buffers
 	peak atomic.Int64 // highest held ever
-	// of held, what is in frames that have room in the budget
-	whole atomic.Int64
 
 	mu     sync.Mutex // guards ended and closed against post
 	ended  bool       // what is posted from now on would not be run
 	closed bool       // the poller's fds are gone
 }
 
-// newEngine opens n loops (n <= 0: one per usable CPU); none runs yet.
-func newEngine(n int, log *slog.Logger) (*engine, error) {
+// New opens n loops (n <= 0: one per usable CPU); none runs yet.
+func New(n int, gone chan<- struct{}, log *slog.Logger) (*Engine, error) {
 	if n <= 0 {
 		n = runtime.GOMAXPROCS(0)
 	}
-	e := &engine{log: log, gone: make(chan struct{}, 1)}
+	e := &Engine{log: log}
 	for i := range n {
 		p, err := openPoller()
 		if err != nil {
-			e.closePollers()
+			e.Close()
 			return nil, fmt.Errorf("open an event loop (raise the limit on open files?): %w", err)
 		}
-		l := &loop{
-			idx: i, log: log, poller: p, gone: e.gone, buf: make([]byte, readBufferBytes),
-			conns: make(map[int]*sockConn), sessions: make(map[*session]struct{}),
-		}
-		l.wake = time.AfterFunc(time.Hour, func() { l.post(l.runTimers) })
-		l.wake.Stop()
+		l := NewLoop(log)
+		l.idx, l.poller, l.gone, l.buf = i, p, gone, make([]byte, ReadBufferBytes)
+		l.closed = false
 		e.loops = append(e.loops, l)
 	}
 	return e, nil
 }
 
-// start runs the loops until stop.
-func (e *engine) start() {
+// NewLoop returns a loop without a poller, which a test can drive with RunLater.
+// It accepts no connections, refuses Post and never runs a timer.
+func NewLoop(log *slog.Logger) *Loop {
+	l := &Loop{log: log, conns: make(map[int]*sockConn), closed: true}
+	l.wake = time.AfterFunc(time.Hour, func() { l.Post(l.runTimers) })
+	l.wake.Stop()
+	return l
+}
+
+// Loops returns the engine's loops. The caller must not change the slice.
+func (e *Engine) Loops() []*Loop { return e.loops }
+
+// Start runs the loops until stop.
+func (e *Engine) Start() {
 	for _, l := range e.loops {
 		e.wg.Go(l.run)
 	}
 }
 
-// stop closes every connection that is left, ends the loops and waits for them.
-func (e *engine) stop() {
+// Stop closes every connection that is left, ends the loops and waits for them.
+func (e *Engine) Stop() {
 	for _, l := range e.loops {
 		l.last(func() error {
 			for _, c := range l.conns {
-				c.abort()
+				c.Abort()
 			}
-			l.runLater()
+			l.RunLater()
 			return gerrors.ErrEngineShutdown
 		})
 	}
 	e.wg.Wait()
-	e.closePollers()
+	e.Close()
 }
 
-func (e *engine) closePollers() {
+// Close closes the pollers of an engine that does not run. Stop calls it too.
+func (e *Engine) Close() {
 	for _, l := range e.loops {
 		l.mu.Lock()
 		if !l.closed {
@@ -134,30 +137,16 @@ func (e *engine) closePollers() {
 	}
 }
 
-// next is the loop with the fewest connections; among equals (a burst of new
-// ones isn't counted yet) they take turns.
-func (e *engine) next() *loop {
-	n := len(e.loops)
-	first := int(e.turn.Add(1)) % n
-	best := e.loops[first]
-	for i := 1; i < n; i++ {
-		if l := e.loops[(first+i)%n]; l.load.Load() < best.load.Load() {
-			best = l
-		}
-	}
-	return best
-}
-
-// connections is the number of sockets of both sides that are open.
-func (e *engine) connections() (n int64) {
+// Connections is the number of sockets of both sides that are open.
+func (e *Engine) Connections() (n int64) {
 	for _, l := range e.loops {
 		n += l.load.Load()
 	}
 	return n
 }
 
-// held is the number of bytes that wait in Lockstep's own buffers.
-func (e *engine) held() (now, peak int64) {
+// Held is the number of bytes that wait in Lockstep's own buffers.
+func (e *Engine) Held() (now, peak int64) {
 	for _, l := range e.loops {
 		now += l.held.Load()
 		peak += l.peak.Load()
@@ -165,21 +154,13 @@ func (e *engine) held() (now, peak int64) {
 	return now, peak
 }
 
-// passing is held without whole frames.
-func (e *engine) passing() (n int64) {
-	for _, l := range e.loops {
-		n += l.held.Load() - l.whole.Load()
-	}
-	return n
-}
-
-func (l *loop) run() {
+func (l *Loop) run() {
 	err := l.poller.Polling(func(fd int, ev netpoll.IOEvent, flags netpoll.IOFlags) error {
 		// No connection: it was closed by an earlier event of this round. fds are
 		// not reused within a round, new ones are registered between rounds.
 		if c := l.conns[fd]; c != nil {
 			c.onEvent(ev, flags)
-			l.runLater()
+			l.RunLater()
 		}
 		return nil
 	})
@@ -188,17 +169,17 @@ func (l *loop) run() {
 	}
 }
 
-// post runs f on the loop soon; false: the loop is closed and f won't run. Any
+// Post runs f on the loop soon; false: the loop is closed and f won't run. Any
 // goroutine may call it.
-func (l *loop) post(f func()) bool {
+func (l *Loop) Post(f func()) bool {
 	return l.trigger(func() error {
 		f()
-		l.runLater()
+		l.RunLater()
 		return nil
 	})
 }
 
-func (l *loop) trigger(f func() error) bool {
+func (l *Loop) trigger(f func() error) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.ended || l.closed {
@@ -210,7 +191,7 @@ func (l *loop) trigger(f func() error) bool {
 // last is trigger for the task that ends the loop: what was posted before it is
 // run, what comes after it is refused (a dial that ends just now would else leave
 // its socket behind).
-func (l *loop) last(f func() error) {
+func (l *Loop) last(f func() error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.ended && !l.closed {
@@ -219,10 +200,12 @@ func (l *loop) last(f func() error) {
 	}
 }
 
-// after runs f on the loop when what runs now is done; loop only.
-func (l *loop) after(f func()) { l.later = append(l.later, f) }
+// Later runs f on the loop when what runs now is done; loop only.
+func (l *Loop) Later(f func()) { l.later = append(l.later, f) }
 
-func (l *loop) runLater() {
+// RunLater runs the functions that Later has queued. A running loop calls it after
+// each event.
+func (l *Loop) RunLater() {
 	for i := 0; i < len(l.later); i++ { // may grow while it runs
 		l.later[i]()
 		l.later[i] = nil
@@ -230,9 +213,15 @@ func (l *loop) runLater() {
 	l.later = l.later[:0]
 }
 
-// hold counts n bytes more (or less) in Lockstep's own buffers; loop only.
-func (l *loop) hold(n int) {
+// Hold counts n bytes more (or less) in Lockstep's own buffers; loop only.
+func (l *Loop) Hold(n int) {
 	if h := l.held.Add(int64(n)); h > l.peak.Load() {
 		l.peak.Store(h)
 	}
 }
+
+// Held returns the number of bytes that Hold has counted. Any goroutine may call it.
+func (l *Loop) Held() int64 { return l.held.Load() }
+
+// Connections returns the number of open sockets. Any goroutine may call it.
+func (l *Loop) Connections() int64 { return l.load.Load() }

@@ -1,4 +1,4 @@
-package proxy
+package eventloop
 
 import (
 	"container/heap"
@@ -38,9 +38,9 @@ func (q *timerQueue) Pop() any {
 	return t
 }
 
-// afterFunc runs f on the loop after d; the result cancels it (no-op when it
+// AfterFunc runs f on the loop after d; the result cancels it (no-op when it
 // ran). Loop only.
-func (l *loop) afterFunc(d time.Duration, f func()) (cancel func()) {
+func (l *Loop) AfterFunc(d time.Duration, f func()) (cancel func()) {
 	t := &timer{when: time.Now().Add(d), f: f}
 	heap.Push(&l.timers, t)
 	if t.i == 0 {
@@ -54,7 +54,7 @@ func (l *loop) afterFunc(d time.Duration, f func()) (cancel func()) {
 }
 
 // runTimers runs what is due and sets the runtime timer for the rest.
-func (l *loop) runTimers() {
+func (l *Loop) runTimers() {
 	now := time.Now()
 	for len(l.timers) > 0 && !l.timers[0].when.After(now) {
 		t := heap.Pop(&l.timers).(*timer)

@@ -1,6 +1,6 @@
 //go:build darwin || dragonfly || freebsd || netbsd || openbsd
 
-package proxy
+package eventloop
 
 import (
 	"github.com/panjf2000/gnet/v2/pkg/netpoll"
