@@ -5,6 +5,8 @@ import (
 	"log/slog"
 	"sync/atomic"
 	"time"
+
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
 // CloseReason says why a client connection ended. It is the word in the log
@@ -88,4 +90,21 @@ func (c *closeLog) level(r CloseReason, now time.Time) (level slog.Level, skippe
 		return slog.LevelDebug, 0
 	}
 	return slog.LevelWarn, c.skipped.Swap(0)
+}
+
+// reasonOf returns the reason for a close that a handler asks for.
+func reasonOf(f virtual.Fault) CloseReason {
+	switch f {
+	case virtual.FaultBadFrame:
+		return ReasonBadFrame
+	case virtual.FaultBrokerEOF:
+		return ReasonBrokerEOF
+	case virtual.FaultProtocolError:
+		return ReasonProtocolError
+	case virtual.FaultAcks0Refused:
+		return ReasonAcks0Refused
+	case virtual.FaultViewStale:
+		return ReasonViewStale
+	}
+	return ReasonInternal
 }

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"math/rand/v2"
 	"sync"
 	"time"
@@ -127,7 +128,7 @@ func (s *session) onlyPolls() bool {
 	polls := func(key int16) bool {
 		return key == protocol.KeyFetch || key == int16(kmsg.JoinGroup) || key == int16(kmsg.SyncGroup)
 	}
-	for _, x := range [...]*xchg{s.x, s.waiting} {
+	for _, x := range [...]*exchange{s.x, s.waiting} {
 		if x != nil && !polls(x.hdr.Key) {
 			return false
 		}
@@ -149,4 +150,16 @@ func (p *Proxy) closeAll() {
 			}
 		})
 	}
+}
+
+// Drain returns when every client Produce, and other write, to a mirror topic
+// that was passed on before the call is answered or its connection is closed.
+// Writes that come later are judged by the ledger as the caller has seen it: so
+// take a state in, call Drain, then acknowledge. It may be called at any time,
+// several times at once; its only error is that of ctx.
+func (p *Proxy) Drain(ctx context.Context) error {
+	if p.handlers == nil {
+		return nil
+	}
+	return p.handlers.DrainWrites(ctx)
 }

@@ -1,123 +1,276 @@
 package proxy
 
 import (
-	"errors"
 	"log/slog"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// exchange is one *handled* client request (handled_*.go): one that Lockstep
-// answers itself, or looks into before it passes it on. It starts when every
-// request before it on this connection is answered; client frames behind it
-// wait until it ends.
-//
-// All calls and all callbacks run on the connection's event loop: nothing may
-// block, and nothing needs a lock. An exchange ends with exactly one of Reply,
-// ReplyNothing, Forward and Close; later calls are no-ops. When the connection
-// goes away first, each outstanding Ask callback is called once with
-// errExchangeOver, timers are cancelled, and whatever the callback then does
-// on the exchange is a no-op.
-type exchange interface {
-	// Header is the parsed request header.
-	Header() protocol.RequestHeader
-	// Frame is the whole request without its 4-byte size: header and body. It
-	// may be changed in place and lives until the exchange ends.
-	Frame() []byte
-	// Ask sends req upstream on this client's own, authenticated connection,
-	// with the client's client id; the version is req.GetVersion(). cb gets the
-	// response's body (after its header, error codes uninterpreted); the body
-	// may be changed in place and lives until Release or the end of the
-	// exchange. Several may be outstanding: answers come in the order of the calls.
-	Ask(req kmsg.Request, cb func(body []byte, err error))
-	// AskFrame is Ask with a body encoded by the caller; bufs (everything after
-	// the request header) are not kept after the call.
-	AskFrame(key, version int16, bufs [][]byte, cb func(body []byte, err error))
-	// Release gives back the buffer of an answer, body as cb got it, once the
-	// caller and everything that aliases it is done with it; nil and bodies given
-	// back before are no-ops. Without it the buffer lives until the exchange ends:
-	// who asks often must release, so that one exchange holds about two answers.
-	Release(body []byte)
-	// UpstreamVersion is the range of versions of an API that both the broker
-	// behind this connection speaks and we have reviewed.
-	UpstreamVersion(key int16) (minVersion, maxVersion int16, ok bool)
-	// Reply answers the client: body is everything after the response header;
-	// size, correlation id and header tags are added. bufs may alias Frame and
-	// Ask bodies and are not kept after the call. Ends the exchange.
-	Reply(body [][]byte)
-	// ReplyNothing ends the exchange without an answer (Produce, acks=0).
-	ReplyNothing()
-	// Forward sends Frame on as it is now and streams its answer (rewritten
-	// where a passed-through one would be). Ends the exchange.
-	Forward()
-	// Close closes the client's connection. Ends the exchange.
-	Close(reason CloseReason, err error)
-	// After calls cb on the loop after d unless cancelled or the exchange ended
-	// before.
-	After(d time.Duration, cb func()) (cancel func())
-	// OnEnd calls f once when the exchange has ended in whatever way.
-	OnEnd(f func())
-	// State is what handlers keep per client connection.
-	State() *connState
-	// BrokerID is the broker this connection's listener stands for, -1 for
-	// bootstrap.
-	BrokerID() int32
-	Log() *slog.Logger
+// exchange is the exchange of a session.
+type exchange struct {
+	s      *session
+	hdr    protocol.RequestHeader
+	frame  []byte
+	local  bool // an ApiVersions request that no handler and no broker sees
+	over   bool
+	bodies [][]byte // answers to Ask, given back at the end
+	stops  []func() // timers
+	ends   []func() // OnEnd
+
+	// dropped: the exchange ended in order; answers that still come belong to
+	// nobody.
+	dropped bool
 }
 
-// errExchangeOver is what Ask callbacks get when the connection went away
-// before the answer came.
-var errExchangeOver = errors.New("connection closed before the broker answered")
+var _ interface {
+	virtual.Exchange
+	virtual.Poster
+	virtual.Addresser
+	virtual.Rationer
+} = (*exchange)(nil)
 
-// requestHandler decides which requests are handled, and how. Its methods run
-// on event loops, several at once for different connections: they may not
-// block and share only concurrency-safe state.
-type requestHandler interface {
-	// takes says, from key and version alone (the only fields of hdr that are
-	// set besides the correlation id), whether this request's frame has to be
-	// buffered and given to handle.
-	takes(hdr protocol.RequestHeader) bool
-	// handle runs one exchange; it may end later, from a callback.
-	handle(x exchange)
-	// response changes a buffered pass-through answer, body = after the
-	// response header, addresses already rewritten. The result may be body
-	// itself, changed in place.
-	response(key, version int16, body []byte) ([]byte, error)
-}
-
-// framePeeker is optionally implemented by a requestHandler: concerns says,
-// from a whole frame, whether handle is needed at all. When it isn't, the frame
-// is passed on at once, without waiting for the answers before it, so that
-// pipelined requests for ordinary topics stay pipelined.
-type framePeeker interface {
-	concerns(hdr protocol.RequestHeader, frame []byte) bool
-}
-
-// topicsVersioner is optionally implemented by a requestHandler: the number
-// changes when the set of mirror topics does. A Fetch that was passed on may
-// wait for long, and its topic may have become a mirror topic meanwhile: its
-// answer is then buffered and given to response, which refuses it (M3).
-type topicsVersioner interface {
-	topicsVersion() uint64
-}
-
-func (p *Proxy) topicsVersion() uint64 {
-	if v, ok := p.handler.(topicsVersioner); ok {
-		return v.topicsVersion()
+func (x *exchange) start() {
+	if x.local {
+		x.Reply([][]byte{protocol.UnsupportedApiVersionsBody()})
+		return
 	}
-	return 0
+	x.s.p.handler.Handle(x)
 }
 
-// errTopicsMoved: an answer with physical offsets of what is a mirror topic by
-// now.
-var errTopicsMoved = errors.New("a topic of this answer became a mirror topic while the request was under way")
+func (x *exchange) Header() protocol.RequestHeader { return x.hdr }
+func (x *exchange) Frame() []byte                  { return x.frame }
+func (x *exchange) State() *virtual.ConnState      { return &x.s.state }
+func (x *exchange) BrokerID() int32                { return x.s.brokerID }
+func (x *exchange) Log() *slog.Logger              { return x.s.log }
 
-// noHandler passes everything through: a destination without mirrors.
-type noHandler struct{}
+func (x *exchange) UpstreamVersion(key int16) (minVersion, maxVersion int16, ok bool) {
+	v := x.s.known
+	if v == nil {
+		v = x.s.p.topology.versions(x.s.brokerID)
+	}
+	return v.get(key)
+}
 
-func (noHandler) takes(protocol.RequestHeader) bool                { return false }
-func (noHandler) handle(x exchange)                                { x.Forward() }
-func (noHandler) response(_, _ int16, body []byte) ([]byte, error) { return body, nil }
+func (x *exchange) Ask(req kmsg.Request, cb func(body []byte, err error)) {
+	x.AskFrame(req.Key(), req.GetVersion(), [][]byte{req.AppendTo(nil)}, cb)
+}
+
+func (x *exchange) AskFrame(key, version int16, bufs [][]byte, cb func(body []byte, err error)) {
+	if x.over {
+		return
+	}
+	s := x.s
+	s.enter()
+	defer s.leave()
+	// Correlation ids need not be unique: answers are told apart by their order.
+	head := protocol.AppendRequestHeader(make([]byte, protocol.FrameSizeLen, 64), key, version, x.hdr.CorrelationID, x.hdr.ClientID)
+	size := len(head) - protocol.FrameSizeLen
+	for _, b := range bufs {
+		size += len(b)
+	}
+	protocol.AppendFrameSize(head[:0], size)
+	edit := x.outgoing(protocol.RequestHeader{Key: key, Version: version, ClientID: x.hdr.ClientID}, true, bufs)
+	s.fifo.push(awaited{key: key, version: version, corr: x.hdr.CorrelationID, kind: respAsk, x: x, cb: cb, edit: edit})
+	s.upstream.Writev(append([][]byte{head}, bufs...))
+}
+
+func (x *exchange) outgoing(hdr protocol.RequestHeader, asked bool, body [][]byte) moved.Edit {
+	if e, ok := x.s.p.handler.(requestEditor); ok {
+		return e.Outgoing(hdr, asked, body...)
+	}
+	return nil
+}
+
+// answered gets the answer to an Ask; the header takes n bytes of frame.
+func (x *exchange) answered(a awaited, frame []byte, n int, err error) {
+	if x.dropped {
+		x.s.l.holdFrame(-len(frame), len(frame))
+		x.s.l.putFrame(frame)
+		return
+	}
+	x.bodies = append(x.bodies, frame)
+	body := frame[min(n, len(frame)):]
+	if err == nil && a.edit != nil {
+		body, err = a.edit(body)
+	}
+	if err != nil {
+		x.s.close(ReasonProtocolError, err)
+		a.cb(nil, virtual.ErrExchangeOver)
+		return
+	}
+	a.cb(body, nil)
+}
+
+func (x *exchange) Release(body []byte) {
+	if cap(body) == 0 {
+		return
+	}
+	for i, frame := range x.bodies {
+		// Bodies are the tails of their frames' buffers.
+		if cap(frame) < cap(body) || &frame[:cap(frame)][cap(frame)-1] != &body[:cap(body)][cap(body)-1] {
+			continue
+		}
+		last := len(x.bodies) - 1
+		x.bodies[i] = x.bodies[last]
+		x.bodies[last] = nil
+		x.bodies = x.bodies[:last]
+		l := x.s.l
+		l.holdFrame(-len(frame), len(frame))
+		if len(frame) >= freeFrameBytes {
+			x.s.dropRoom(frameCost(len(frame)))
+		}
+		l.Later(func() { l.putFrame(frame) })
+		return
+	}
+}
+
+func (x *exchange) Reply(body [][]byte) {
+	if x.over {
+		return
+	}
+	s := x.s
+	s.enter()
+	defer s.leave()
+	head := protocol.AppendResponseHeader(s.small[:protocol.FrameSizeLen], x.hdr.Key, x.hdr.Version, x.hdr.CorrelationID)
+	size := len(head) - protocol.FrameSizeLen
+	for _, b := range body {
+		size += len(b)
+	}
+	protocol.AppendFrameSize(head[:0], size)
+	s.client.Writev(append([][]byte{head}, body...))
+	x.end()
+}
+
+func (x *exchange) ReplyNothing() {
+	if x.over {
+		return
+	}
+	x.s.enter()
+	defer x.s.leave()
+	x.end()
+}
+
+func (x *exchange) Forward() {
+	if x.over {
+		return
+	}
+	s := x.s
+	s.enter()
+	defer s.leave()
+	h := requestHead{key: x.hdr.Key, version: x.hdr.Version, corr: x.hdr.CorrelationID}
+	if h.key == protocol.KeyProduce {
+		api, _ := protocol.LookupAPI(h.key)
+		acks, need, err := produceAcks(x.frame, len(x.frame), api.Flexible(h.version), h.version)
+		if err == nil && need > 0 {
+			err = errBadProduce
+		}
+		if err != nil {
+			s.badFrame(err)
+			return
+		}
+		h.noAnswer = acks == 0
+	}
+	s.iov[0] = x.frame[x.hdr.HeaderLen:]
+	s.awaitAnswer(h, x.outgoing(x.hdr, false, s.iov[:1]))
+	size := protocol.AppendFrameSize(s.small[:0], len(x.frame))
+	s.iov = [3][]byte{size, x.frame, nil}
+	s.upstream.Writev(s.iov[:2])
+	clear(s.iov[:])
+	x.end()
+}
+
+func (x *exchange) Close(fault virtual.Fault, err error) {
+	if x.over {
+		return
+	}
+	x.s.enter()
+	defer x.s.leave()
+	x.s.close(reasonOf(fault), err)
+}
+
+func (x *exchange) After(d time.Duration, cb func()) (cancel func()) {
+	if x.over {
+		return func() {}
+	}
+	stop := x.s.l.AfterFunc(d, func() {
+		if x.over {
+			return
+		}
+		x.s.enter()
+		defer x.s.leave()
+		cb()
+	})
+	x.stops = append(x.stops, stop)
+	return stop
+}
+
+func (x *exchange) OnEnd(f func()) {
+	if x.over {
+		f()
+		return
+	}
+	x.ends = append(x.ends, f)
+}
+
+// Post runs f on the loop, or never when the exchange has ended. Unlike the
+// rest it may be called from any goroutine (offload.go).
+func (x *exchange) Post(f func()) {
+	x.s.l.Post(func() {
+		if x.over {
+			return
+		}
+		x.s.enter()
+		defer x.s.leave()
+		f()
+	})
+}
+
+// end ends the exchange; the session goes on when what runs now is done.
+func (x *exchange) end() {
+	x.over, x.dropped = true, true
+	if x.s.x == x {
+		x.s.x = nil
+	}
+	x.release(true)
+}
+
+// release gives the buffers back once what runs now is done: the caller may
+// still hold slices of them. reuse is false when the connection went away in the
+// middle: a worker may still be reading them, so they are left to the collector.
+func (x *exchange) release(reuse bool) {
+	for _, stop := range x.stops {
+		stop()
+	}
+	for _, f := range x.ends {
+		f()
+	}
+	x.stops, x.ends = nil, nil
+	l := x.s.l
+	l.Later(func() {
+		for _, b := range append(x.bodies, x.frame) {
+			l.holdFrame(-len(b), len(b))
+			if reuse {
+				l.putFrame(b)
+			}
+		}
+		x.bodies, x.frame = nil, nil
+	})
+}
+
+// Ration is how much should be asked for in one answer, most at best (rationer).
+func (x *exchange) Ration(most int32) int32 {
+	if n := x.s.p.limits().FetchUpstreamMax; n > 0 {
+		most = n
+	}
+	return x.s.p.budget.ration(most)
+}
+
+// Advertise is how this client sees a broker's address (addresser).
+func (x *exchange) Advertise(nodeID int32, host string, port int32) (newHost string, newPort int32, ok bool) {
+	return x.s.front.advertise(nodeID, host, port)
+}

@@ -18,7 +18,7 @@ type awaited struct {
 	key, version int16
 	corr         int32
 	kind         respKind
-	x            *xchg // respAsk
+	x            *exchange // respAsk
 	cb           func(body []byte, err error)
 	edit         moved.Edit // changes the answer last; nil: nothing does
 	topics       uint64     // Fetch passed on: the set of mirror topics it was judged by

@@ -4,6 +4,8 @@ import (
 	"fmt"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
 // metrics are the numbers of the proxy. No label comes from a client: topics
@@ -15,7 +17,7 @@ type metrics struct {
 	upstreamIn   prometheus.Counter
 	upstreamOut  prometheus.Counter
 	dialFailures prometheus.Counter
-	handlers     handlerCounters
+	handlers     virtual.Counters
 }
 
 // newMetrics registers with reg unless it is nil.
@@ -64,13 +66,13 @@ func newMetrics(reg prometheus.Registerer, p *Proxy) (*metrics, error) {
 		Name: "lockstep_fetches_without_epoch_above_cut_total",
 		Help: "Fetches of clients that send no leader epochs, at a position above a cut: they go on in what is there now, as with Kafka itself.",
 	}, []string{"topic"})
-	m.handlers = handlerCounters{
-		unsound: func(topic string, _ int32) { unsound.WithLabelValues(topic).Inc() },
-		deadDup: func(topic string, _ int32) { deadDup.WithLabelValues(topic).Inc() },
-		blind:   func(topic string, _ int32) { blind.WithLabelValues(topic).Inc() },
-		hidden:  func(topic string, _ int32, n int) { hidden.WithLabelValues(topic).Add(float64(n)) },
-		alarm:   func(topic string, _ int32) { alarms.WithLabelValues(topic).Inc() },
-		refused: func(topic string, _ int32, api string) { refused.WithLabelValues(topic, api).Inc() },
+	m.handlers = virtual.Counters{
+		Unsound: func(topic string, _ int32) { unsound.WithLabelValues(topic).Inc() },
+		DeadDup: func(topic string, _ int32) { deadDup.WithLabelValues(topic).Inc() },
+		Blind:   func(topic string, _ int32) { blind.WithLabelValues(topic).Inc() },
+		Hidden:  func(topic string, _ int32, n int) { hidden.WithLabelValues(topic).Add(float64(n)) },
+		Alarm:   func(topic string, _ int32) { alarms.WithLabelValues(topic).Inc() },
+		Refused: func(topic string, _ int32, api string) { refused.WithLabelValues(topic, api).Inc() },
 	}
 	open := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "lockstep_open_connections",

@@ -19,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/tlsconf/tlstest"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
 // A client that always has one more large request under way, or one more large
@@ -32,7 +33,7 @@ func TestMemoryOfPipelines(t *testing.T) {
 		request func(corr int32) []byte
 		answer  int
 	}{
-		"large handled requests": {&stubHandler{key: protocol.KeyListOffsets, do: func(x exchange) {
+		"large handled requests": {&stubHandler{key: protocol.KeyListOffsets, do: func(x virtual.Exchange) {
 			x.AskFrame(keyHeartbeat, 0, nil, func(_ []byte, err error) {
 				if err == nil {
 					x.Reply([][]byte{large[:8]})

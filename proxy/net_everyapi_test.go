@@ -18,10 +18,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/wiregen"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
 var update = flag.Bool("update", false, "write the golden files anew")
@@ -229,8 +229,8 @@ func TestEveryAPI(t *testing.T) {
 			o.Listeners[0].AdvertisedHost = "lockstep.example"
 			o.Listeners[0].FirstPort, o.Listeners[0].LastPort = 0, -1 // binds none
 			if mirrors {
-				view := &fakeView{fresh: true, freshAt: time.Now(), version: 1, topics: map[string]bool{"a mirror topic": true}, parts: map[partKey]*ledger.Partition{}}
-				h := newHandlers(handlerOptions{View: view, Logger: slog.New(slog.DiscardHandler)})
+				view := &proxytest.View{IsFresh: true, ReadAt: time.Now(), Version: 1, Topics: map[string]bool{"a mirror topic": true}}
+				h := virtual.New(virtual.Options{View: view, Logger: slog.New(slog.DiscardHandler)})
 				o.handler = h
 			}
 		})

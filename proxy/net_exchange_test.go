@@ -13,21 +13,22 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
 // stubHandler takes one key; do handles, mine says which frames concern it.
 type stubHandler struct {
 	key  int16
 	mine func(frame []byte) bool
-	do   func(x exchange)
+	do   func(x virtual.Exchange)
 }
 
-func (h *stubHandler) takes(hdr protocol.RequestHeader) bool { return hdr.Key == h.key }
-func (h *stubHandler) concerns(_ protocol.RequestHeader, frame []byte) bool {
+func (h *stubHandler) Takes(hdr protocol.RequestHeader) bool { return hdr.Key == h.key }
+func (h *stubHandler) Concerns(_ protocol.RequestHeader, frame []byte) bool {
 	return h.mine == nil || h.mine(frame)
 }
-func (h *stubHandler) handle(x exchange)                                { h.do(x) }
-func (h *stubHandler) response(_, _ int16, body []byte) ([]byte, error) { return body, nil }
+func (h *stubHandler) Handle(x virtual.Exchange)                        { h.do(x) }
+func (h *stubHandler) Response(_, _ int16, body []byte) ([]byte, error) { return body, nil }
 
 // A handled request starts when what is before it is answered, asks in order on
 // the same connection as the client, and what is behind it waits.
@@ -40,7 +41,7 @@ func TestExchangeOrder(t *testing.T) {
 		clients = append(clients, string(h.ClientID))
 		return sumAnswer(h, f)
 	})), func(o *Options) {
-		o.handler = &stubHandler{key: protocol.KeyListOffsets, do: func(x exchange) {
+		o.handler = &stubHandler{key: protocol.KeyListOffsets, do: func(x virtual.Exchange) {
 			require.Equal(t, []byte("body"), x.Frame()[x.Header().HeaderLen:])
 			var answers [][]byte
 			got := func(body []byte, err error) {
@@ -93,7 +94,7 @@ func TestExchangeForward(t *testing.T) {
 		o.handler = &stubHandler{
 			key:  protocol.KeyProduce,
 			mine: func(f []byte) bool { return f[len(f)-1] == 'm' },
-			do: func(x exchange) {
+			do: func(x virtual.Exchange) {
 				f := x.Frame()
 				f[len(f)-1] = 'M'
 				x.Forward()
@@ -171,25 +172,25 @@ func TestExchangeEnds(t *testing.T) {
 		}
 		_, _ = readFrame(c)
 	}), func(o *Options) {
-		o.handler = &stubHandler{key: protocol.KeyListOffsets, do: func(x exchange) {
+		o.handler = &stubHandler{key: protocol.KeyListOffsets, do: func(x virtual.Exchange) {
 			f := x.Frame()
 			switch f[len(f)-1] {
 			case 'p':
 				panics.Add(1)
 				panic("a fault")
 			case 'r':
-				x.Close(ReasonAcks0Refused, nil)
+				x.Close(virtual.FaultAcks0Refused, nil)
 				return
 			}
 			x.After(time.Hour, func() { panic("not cancelled") })
 			x.AskFrame(keyHeartbeat, 0, [][]byte{f[len(f)-1:]}, func(_ []byte, err error) {
-				if err == errExchangeOver { //nolint:errorlint // exactly this
+				if err == virtual.ErrExchangeOver { //nolint:errorlint // exactly this
 					over.Add(1)
 				}
 				x.Reply(nil)
 				x.Forward()
 				x.AskFrame(keyHeartbeat, 0, nil, nil)
-				x.Close(ReasonInternal, nil)
+				x.Close(0, nil) // would count as ReasonInternal
 			})
 			asked <- struct{}{}
 		}}
@@ -222,7 +223,7 @@ func TestExchangeRespectsBacklog(t *testing.T) {
 	body := make([]byte, 1<<20)
 	var made atomic.Int64
 	p := testProxy(t, scriptedBroker(t, serveFrames(sumAnswer)), func(o *Options) {
-		o.handler = &stubHandler{key: protocol.KeyListOffsets, do: func(x exchange) {
+		o.handler = &stubHandler{key: protocol.KeyListOffsets, do: func(x virtual.Exchange) {
 			made.Add(1)
 			x.Reply([][]byte{body})
 		}}
@@ -250,7 +251,7 @@ func TestExchangeReleases(t *testing.T) {
 	proxytest.LeakCheck(t)
 	answer := make([]byte, 256<<10)
 	p := testProxy(t, scriptedBroker(t, serveFrames(func(_ protocol.RequestHeader, _ []byte) []byte { return answer })), func(o *Options) {
-		o.handler = &stubHandler{key: protocol.KeyListOffsets, do: func(x exchange) {
+		o.handler = &stubHandler{key: protocol.KeyListOffsets, do: func(x virtual.Exchange) {
 			left := 50
 			var again func()
 			again = func() {
@@ -277,4 +278,22 @@ func TestExchangeReleases(t *testing.T) {
 	require.Len(t, body, 3)
 	_, most := p.engine.Held()
 	require.Less(t, most, int64(4*len(answer)))
+}
+
+// A request that is only looked into for mirror topics, and is larger than any
+// real one, is not decoded.
+func TestLargestHandledRequest(t *testing.T) {
+	proxytest.LeakCheck(t)
+	p := testProxy(t, scriptedBroker(t, serveFrames(sumAnswer)), func(o *Options) {
+		o.handler = &stubHandler{key: protocol.KeyListOffsets, do: func(x virtual.Exchange) { x.Reply(nil) }}
+	})
+	c := dialRaw(t, p)
+	frame := binary.BigEndian.AppendUint32(nil, 100<<20)
+	frame = append(frame, 0, 2, 0, 1, 0, 0, 0, 9, 0xff, 0xff)
+	c.send(frame)
+	c.ended()
+	eventually(t, "reason", func() bool { return closedFor(p, ReasonFrameTooLarge) == 1 })
+	held, most := p.engine.Held()
+	require.LessOrEqual(t, held, int64(1<<20))
+	require.LessOrEqual(t, most, int64(1<<20))
 }

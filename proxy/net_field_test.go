@@ -19,6 +19,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
 // Faults that users of other proxies met (internal/e2e/CASES.md, PX-…), as far as no other
@@ -30,12 +31,12 @@ import (
 // clients send (PX-113).
 func TestGarbageBesideAHealthyClient(t *testing.T) {
 	proxytest.LeakCheck(t)
-	b, _ := chainBench(t)
-	b.h.view, b.h.now = liveView{b.view}, time.Now
-	srv := &simServer{t: t, sim: b.sim}
+	b, _ := proxytest.Mirroring(t)
+	handler := liveHandlers(b)
+	srv := &simServer{t: t, sim: b.Broker}
 	reg := prometheus.NewRegistry()
 	p := testProxy(t, scriptedBroker(t, srv.serve), func(o *Options) {
-		o.handler = b.h
+		o.handler = handler
 		o.Registerer = reg
 		o.Limits.MaxFrameBytes = 1 << 20
 		o.Limits.HandshakeTimeout, o.Limits.StalledFrameTimeout = 2*time.Second, time.Second
@@ -95,7 +96,7 @@ func TestGarbageBesideAHealthyClient(t *testing.T) {
 	require.Zero(t, closedFor(p, ReasonInternal))
 	require.Equal(t, before, series())
 	require.Positive(t, stop())
-	b.h.wait()
+	handler.Wait()
 }
 
 // PX-013: a broker that resets the connection on an ApiVersions it doesn't like:
@@ -191,7 +192,7 @@ func TestClientsUseAnyCorrelationID(t *testing.T) {
 		}
 		return f[h.HeaderLen:]
 	})), func(o *Options) {
-		o.handler = &stubHandler{key: protocol.KeyListOffsets, do: func(x exchange) {
+		o.handler = &stubHandler{key: protocol.KeyListOffsets, do: func(x virtual.Exchange) {
 			left := 3
 			for range left {
 				x.AskFrame(14, 0, [][]byte{[]byte("q")}, func(body []byte, err error) {
@@ -225,8 +226,8 @@ func TestClientsUseAnyCorrelationID(t *testing.T) {
 // client to begin anew passes, in Metadata v13's own field.
 func TestMetadataOddities(t *testing.T) {
 	proxytest.LeakCheck(t)
-	b, _ := chainBench(t) // bump 10, newest epoch of the chain 7
-	b.h.view, b.h.now = liveView{b.view}, time.Now
+	b, _ := proxytest.Mirroring(t) // bump 10, newest epoch of the chain 7
+	handler := liveHandlers(b)
 	answer := func(version int16, epoch int32, code int16) []byte {
 		r := kmsg.NewPtrMetadataResponse()
 		r.SetVersion(version)
@@ -242,7 +243,7 @@ func TestMetadataOddities(t *testing.T) {
 		return append([]byte{0}, r.AppendTo(nil)...)
 	}
 	var next atomic.Pointer[[]byte]
-	p := testProxy(t, scriptedBroker(t, serveFrames(func(protocol.RequestHeader, []byte) []byte { return *next.Load() })), func(o *Options) { o.handler = b.h })
+	p := testProxy(t, scriptedBroker(t, serveFrames(func(protocol.RequestHeader, []byte) []byte { return *next.Load() })), func(o *Options) { o.handler = handler })
 	c := dialRaw(t, p)
 	for _, tc := range []struct {
 		version     int16

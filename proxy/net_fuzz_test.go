@@ -11,6 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
 // memConn is a conn without a socket: the session core needs no event loop.
@@ -77,7 +78,7 @@ func FuzzClientBytes(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b, cuts []byte, handled bool) {
 		var h requestHandler = noHandler{}
 		if handled {
-			h = &stubHandler{key: protocol.KeyListOffsets, do: func(x exchange) { x.Forward() }}
+			h = &stubHandler{key: protocol.KeyListOffsets, do: func(x virtual.Exchange) { x.Forward() }}
 		}
 		s, client, broker := memSession(t, h)
 		feed(s, client, b, cuts)

@@ -18,6 +18,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
 // testPatience bounds waits for what must happen; no test asserts how long
@@ -227,4 +228,14 @@ func request(key, version int16, corr int32, clientID []byte, body []byte) []byt
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	require.Eventually(t, ok, testPatience, 2*time.Millisecond, what)
+}
+
+// liveView is a view that has always just been read, by the real clock.
+type liveView struct{ *proxytest.View }
+
+func (liveView) FreshAt() time.Time { return time.Now() }
+
+// liveHandlers serves the mirror topics of d.
+func liveHandlers(d *proxytest.Destination) *virtual.Handlers {
+	return virtual.New(virtual.Options{View: liveView{d.View}, Logger: slog.New(slog.DiscardHandler)})
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
 // hugeAnswers answers each request with size bytes, which cost the test nothing.
@@ -57,7 +58,7 @@ func heapInUse() int64 {
 
 // asksWhole makes each request of the handled key one whole answer of the broker.
 func asksWhole() *stubHandler {
-	return &stubHandler{key: protocol.KeyListOffsets, do: func(x exchange) {
+	return &stubHandler{key: protocol.KeyListOffsets, do: func(x virtual.Exchange) {
 		x.AskFrame(keyHeartbeat, 0, nil, func(body []byte, err error) {
 			if err == nil {
 				x.Reply([][]byte{body})
@@ -208,7 +209,7 @@ func TestMemoryOfRequests(t *testing.T) {
 	opts := testOptions(scriptedBroker(t, serveFrames(sumAnswer)))
 	opts.Limits.Memory = 64 << 20
 	opts.Loops = 1
-	opts.handler = &stubHandler{key: protocol.KeyProduce, do: func(x exchange) { x.Forward() }}
+	opts.handler = &stubHandler{key: protocol.KeyProduce, do: func(x virtual.Exchange) { x.Forward() }}
 	p, err := New(opts)
 	require.NoError(t, err)
 	p.budget.patience = 200 * time.Millisecond

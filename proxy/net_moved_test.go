@@ -15,6 +15,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
 // movingHandler knows which topic is a mirror topic, from some moment on.
@@ -24,9 +25,9 @@ type movingHandler struct {
 	mirror  string
 }
 
-func (h *movingHandler) topicsVersion() uint64 { return h.version.Load() }
+func (h *movingHandler) TopicsVersion() uint64 { return h.version.Load() }
 
-func (h *movingHandler) response(key, version int16, body []byte) ([]byte, error) {
+func (h *movingHandler) Response(key, version int16, body []byte) ([]byte, error) {
 	if key != protocol.KeyFetch {
 		return body, nil
 	}
@@ -36,7 +37,7 @@ func (h *movingHandler) response(key, version int16, body []byte) ([]byte, error
 	}
 	for _, t := range r.Topics {
 		if t.Name == h.mirror {
-			return nil, errTopicsMoved
+			return nil, virtual.ErrTopicsMoved
 		}
 	}
 	return body, nil

@@ -20,11 +20,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
-// liveView is a fakeView that is always fresh, by the real clock.
-type liveView struct{ *fakeView }
-
-func (liveView) FreshAt() time.Time { return time.Now() }
-
 // spoilt says what the broker sends in place of an answer (a frame with its
 // size), and whether it then closes.
 type spoilt func(answer []byte) (send []byte, then error)
@@ -34,7 +29,7 @@ type spoilt func(answer []byte) (send []byte, then error)
 type simServer struct {
 	t     *testing.T
 	mu    sync.Mutex
-	sim   *sim
+	sim   *proxytest.Broker
 	spoil atomic.Pointer[spoilt]
 	hit   atomic.Int64 // answers that were spoilt
 }
@@ -86,95 +81,7 @@ func (s *simServer) answer(req kmsg.Request) kmsg.Response {
 	case *kmsg.HeartbeatRequest:
 		return req.ResponseKind()
 	}
-	return s.sim.answer(req)
-}
-
-// mirrorRequests name the mirror topic m in every API that has a handler, in the
-// lowest, a middle and the highest version.
-func mirrorRequests(t testing.TB, h *handlers, id [16]byte) (out []kmsg.Request) {
-	for _, api := range protocol.APIs() {
-		if h.handlerOf(api.Key) == nil {
-			continue
-		}
-		for _, v := range []int16{api.Min, (api.Min + api.Max) / 2, api.Max} {
-			req := kmsg.RequestForKey(api.Key)
-			req.SetVersion(v)
-			switch q := req.(type) {
-			case *kmsg.ProduceRequest:
-				q.Acks = -1
-				rt := kmsg.NewProduceRequestTopic()
-				rt.Topic, rt.TopicID = "m", id
-				rp := kmsg.NewProduceRequestTopicPartition()
-				rp.Records = idempotent(dense(t, 0, 1, 5), 7)
-				rt.Partitions = append(rt.Partitions, rp)
-				q.Topics = append(q.Topics, rt)
-			case *kmsg.FetchRequest:
-				q.MaxBytes, q.SessionEpoch = 1<<20, -1
-				rt := kmsg.NewFetchRequestTopic()
-				rt.Topic, rt.TopicID = "m", id
-				rp := kmsg.NewFetchRequestTopicPartition()
-				rp.FetchOffset, rp.PartitionMaxBytes, rp.CurrentLeaderEpoch = 3, 1<<20, -1
-				rt.Partitions = append(rt.Partitions, rp)
-				q.Topics = append(q.Topics, rt)
-			case *kmsg.ListOffsetsRequest:
-				rt := kmsg.NewListOffsetsRequestTopic()
-				rt.Topic = "m"
-				rp := kmsg.NewListOffsetsRequestTopicPartition()
-				rp.Timestamp, rp.MaxNumOffsets = 6, 1
-				rt.Partitions = append(rt.Partitions, rp)
-				q.Topics = append(q.Topics, rt)
-			case *kmsg.DeleteRecordsRequest:
-				rt := kmsg.NewDeleteRecordsRequestTopic()
-				rt.Topic = "m"
-				rp := kmsg.NewDeleteRecordsRequestTopicPartition()
-				rp.Offset = 1
-				rt.Partitions = append(rt.Partitions, rp)
-				q.Topics = append(q.Topics, rt)
-			case *kmsg.OffsetForLeaderEpochRequest:
-				q.ReplicaID = -1
-				rt := kmsg.NewOffsetForLeaderEpochRequestTopic()
-				rt.Topic = "m"
-				rp := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
-				rp.LeaderEpoch, rp.CurrentLeaderEpoch = 5, -1
-				rt.Partitions = append(rt.Partitions, rp)
-				q.Topics = append(q.Topics, rt)
-			case *kmsg.DeleteTopicsRequest:
-				name := "m"
-				q.TopicNames = []string{name}
-				q.Topics = []kmsg.DeleteTopicsRequestTopic{{Topic: &name}}
-			case *kmsg.CreatePartitionsRequest:
-				q.Topics = []kmsg.CreatePartitionsRequestTopic{{Topic: "m", Count: 3}}
-			case *kmsg.AlterConfigsRequest:
-				rc := kmsg.NewAlterConfigsRequestResource()
-				rc.ResourceType, rc.ResourceName = kmsg.ConfigResourceTypeTopic, "m"
-				q.Resources = append(q.Resources, rc)
-			case *kmsg.IncrementalAlterConfigsRequest:
-				rc := kmsg.NewIncrementalAlterConfigsRequestResource()
-				rc.ResourceType, rc.ResourceName = kmsg.ConfigResourceTypeTopic, "m"
-				rc.Configs = append(rc.Configs, setConfig("max.message.bytes", "5"))
-				q.Resources = append(q.Resources, rc)
-			case *kmsg.ShareFetchRequest:
-				q.GroupID, q.MemberID = kmsg.StringPtr("g"), kmsg.StringPtr("me")
-				rt := kmsg.NewShareFetchRequestTopic()
-				rt.TopicID = id
-				rt.Partitions = append(rt.Partitions, kmsg.NewShareFetchRequestTopicPartition())
-				q.Topics = append(q.Topics, rt)
-			case *kmsg.ShareAcknowledgeRequest:
-				q.GroupID, q.MemberID = kmsg.StringPtr("g"), kmsg.StringPtr("me")
-				rt := kmsg.NewShareAcknowledgeRequestTopic()
-				rt.TopicID = id
-				rt.Partitions = append(rt.Partitions, kmsg.NewShareAcknowledgeRequestTopicPartition())
-				q.Topics = append(q.Topics, rt)
-			case *kmsg.AlterShareGroupOffsetsRequest:
-				q.GroupID = "g"
-				q.Topics = []kmsg.AlterShareGroupOffsetsRequestTopic{{Topic: "m", Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{Partition: 0}}}}
-			default:
-				t.Fatalf("no request for the handler of %s", api.Name)
-			}
-			out = append(out, req)
-		}
-	}
-	return out
+	return s.sim.Answer(req)
 }
 
 // healthy runs one client that asks all the time and gets the same answers;
@@ -280,15 +187,15 @@ func TestNonsenseToHandlers(t *testing.T) {
 	if testing.Short() {
 		rounds = 2
 	}
-	for name, start := range map[string]func(*testing.T) (*bench, *history){"mirroring": chainBench, "stopped": stoppedBench} {
+	for name, start := range map[string]func(*testing.T) (*proxytest.Destination, *proxytest.History){"mirroring": proxytest.Mirroring, "stopped": proxytest.Stopped} {
 		t.Run(name, func(t *testing.T) {
 			b, _ := start(t)
-			id := b.id("m", 9)
-			newAdminBroker(t, b)
-			b.h.view, b.h.now = liveView{b.view}, time.Now
-			srv := &simServer{t: t, sim: b.sim}
+			id := b.ID("m", 9)
+			proxytest.NewAdminBroker(t, b.Broker)
+			handler := liveHandlers(b)
+			srv := &simServer{t: t, sim: b.Broker}
 			p := testProxy(t, scriptedBroker(t, srv.serve), func(o *Options) {
-				o.handler = b.h
+				o.handler = handler
 				o.Limits.MaxFrameBytes = 1 << 20
 			})
 			stop := healthy(t, p)
@@ -296,7 +203,7 @@ func TestNonsenseToHandlers(t *testing.T) {
 			spoil := nonsense(rnd)
 			srv.spoil.Store(&spoil)
 			answered, closed := 0, 0
-			for _, req := range mirrorRequests(t, b.h, id) {
+			for _, req := range proxytest.MirrorRequests(t, handler.Takes, id) {
 				for range rounds {
 					c := dialRaw(t, p)
 					clientID := fmt.Appendf(nil, "spoil %d", 1+rnd.IntN(3))
@@ -330,7 +237,7 @@ func TestNonsenseToHandlers(t *testing.T) {
 			require.Greater(t, srv.hit.Load(), int64(answered+closed)/4)
 			t.Logf("answered %d, closed %d, spoilt %d", answered, closed, srv.hit.Load())
 			require.Positive(t, stop())
-			b.h.wait()
+			handler.Wait()
 		})
 	}
 }
@@ -340,15 +247,15 @@ func TestNonsenseToHandlers(t *testing.T) {
 // what stands before the part that is held back, and never a wrong address.
 func TestBrokerClosesInRewrittenAnswers(t *testing.T) {
 	proxytest.LeakCheck(t)
-	b, _ := chainBench(t)
-	b.h.view, b.h.now = liveView{b.view}, time.Now
+	b, _ := proxytest.Mirroring(t)
+	handler := liveHandlers(b)
 	var answer atomic.Pointer[[]byte]
 	var cut atomic.Int64
 	p := testProxy(t, scriptedBroker(t, func(c *net.TCPConn) {
 		if _, err := readFrame(c); err == nil {
 			_, _ = c.Write((*answer.Load())[:cut.Load()])
 		}
-	}), func(o *Options) { o.handler = b.h })
+	}), func(o *Options) { o.handler = handler })
 	meta := kmsg.NewPtrMetadataResponse()
 	meta.SetVersion(1)
 	meta.Brokers = []kmsg.MetadataResponseBroker{{NodeID: 3, Host: "internal.example", Port: 9092}}
@@ -402,16 +309,16 @@ func TestBrokerClosesInRewrittenAnswers(t *testing.T) {
 // nothing of it reaches the broker.
 func TestClientClosesInHandledRequests(t *testing.T) {
 	proxytest.LeakCheck(t)
-	b, _ := chainBench(t)
-	id := b.id("m", 9)
-	b.h.view, b.h.now = liveView{b.view}, time.Now
+	b, _ := proxytest.Mirroring(t)
+	id := b.ID("m", 9)
+	handler := liveHandlers(b)
 	p := testProxy(t, scriptedBroker(t, func(c *net.TCPConn) {
 		if got, _ := io.ReadAll(c); len(got) > 0 {
 			t.Errorf("the broker got %x", got)
 		}
-	}), func(o *Options) { o.handler = b.h })
+	}), func(o *Options) { o.handler = handler })
 	total := 0
-	for i, req := range mirrorRequests(t, b.h, id) {
+	for i, req := range proxytest.MirrorRequests(t, handler.Takes, id) {
 		frame := request(req.Key(), req.GetVersion(), 7, []byte("c"), req.AppendTo(nil))
 		for n := 1 + i%3; n < len(frame); n += 3 { // each byte, over the three versions
 			c := dialRaw(t, p)
@@ -426,5 +333,5 @@ func TestClientClosesInHandledRequests(t *testing.T) {
 		}
 	}
 	eventually(t, "reasons", func() bool { return closedFor(p, ReasonClientEOF) == total })
-	b.h.wait()
+	handler.Wait()
 }

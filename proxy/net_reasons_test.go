@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/tlsconf/tlstest"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
 // syncBuffer takes a log of several goroutines.
@@ -42,20 +43,20 @@ func (s *syncBuffer) String() string {
 // topics of each Metadata answer have moved.
 type reasonsHandler struct{}
 
-func (reasonsHandler) takes(h protocol.RequestHeader) bool {
+func (reasonsHandler) Takes(h protocol.RequestHeader) bool {
 	return h.Key == protocol.KeyProduce || h.Key == protocol.KeyListOffsets
 }
 
-func (reasonsHandler) handle(x exchange) {
+func (reasonsHandler) Handle(x virtual.Exchange) {
 	if x.Header().Key == protocol.KeyListOffsets {
 		panic("a fault")
 	}
-	x.Close(ReasonAcks0Refused, nil)
+	x.Close(virtual.FaultAcks0Refused, nil)
 }
 
-func (reasonsHandler) response(key, _ int16, body []byte) ([]byte, error) {
+func (reasonsHandler) Response(key, _ int16, body []byte) ([]byte, error) {
 	if key == protocol.KeyMetadata {
-		return nil, errTopicsMoved
+		return nil, virtual.ErrTopicsMoved
 	}
 	return body, nil
 }

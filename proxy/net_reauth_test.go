@@ -14,6 +14,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
 // reauthBroker wants SaslHandshake v1 and SaslAuthenticate first, then again
@@ -120,7 +121,7 @@ func TestReauthentication(t *testing.T) {
 	const lifetime = 3 + 2 + 1
 	var auths atomic.Int64
 	p := testProxy(t, scriptedBroker(t, reauthBroker(t, lifetime, &auths)), func(o *Options) {
-		o.handler = &stubHandler{key: protocol.KeyListOffsets, do: func(x exchange) {
+		o.handler = &stubHandler{key: protocol.KeyListOffsets, do: func(x virtual.Exchange) {
 			rounds := 0
 			var ask func()
 			ask = func() {

@@ -19,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/tlsconf/tlstest"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
 // fragConn writes in pieces of any size: TLS records, and frames, come cut
@@ -99,7 +100,7 @@ func (g siege) run(t *testing.T, seed uint64) {
 	if g.brokerTLS {
 		opts.TLS = fixedTLS(&tls.Config{RootCAs: ca.Pool, ServerName: "broker.test"})
 	}
-	opts.handler = &stubHandler{key: protocol.KeyListOffsets, mine: func(f []byte) bool { return f[len(f)-1]%4 != 0 }, do: func(x exchange) {
+	opts.handler = &stubHandler{key: protocol.KeyListOffsets, mine: func(f []byte) bool { return f[len(f)-1]%4 != 0 }, do: func(x virtual.Exchange) {
 		f := x.Frame()
 		body := f[x.Header().HeaderLen:]
 		if f[len(f)-1]%4 == 1 {

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
 // patternAnswer answers with a pattern whose length follows from the request.
@@ -43,7 +44,7 @@ func TestStressTinyMarks(t *testing.T) {
 		o.handler = &stubHandler{
 			key:  protocol.KeyListOffsets,
 			mine: func(f []byte) bool { return f[len(f)-1]%3 != 0 },
-			do: func(x exchange) {
+			do: func(x virtual.Exchange) {
 				f := x.Frame()
 				if f[len(f)-1]%3 == 1 {
 					x.Forward()

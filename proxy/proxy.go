@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
 // Options of New.
@@ -107,8 +108,8 @@ type Proxy struct {
 	fronts    []*frontend
 	topology  *topology
 	handler   requestHandler
-	view      *ledger.View // nil: no mirrors are known of
-	handlers  *handlers    // the same, when there is a view
+	view      *ledger.View      // nil: no mirrors are known of
+	handlers  *virtual.Handlers // the same, when there is a view
 	engine    *engine
 	budget    *budget
 	m         *metrics
@@ -175,7 +176,7 @@ func New(opts Options) (_ *Proxy, err error) {
 		p.fronts = append(p.fronts, f)
 	}
 	if opts.View != nil && p.handler == nil {
-		p.handlers = newHandlers(handlerOptions{
+		p.handlers = virtual.New(virtual.Options{
 			View: opts.View, Logger: p.log, FetchUpstreamMax: opts.FetchUpstreamMaxBytes,
 			Counters: p.m.handlers,
 		})
@@ -271,7 +272,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 	p.engine.Stop()
 	p.wg.Wait()
 	if p.handlers != nil {
-		p.handlers.wait()
+		p.handlers.Wait()
 	}
 	return nil
 }

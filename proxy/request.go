@@ -219,7 +219,7 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 		h.verdict = reqSASL
 		return 0, h, nil
 	}
-	if s.p.handler.takes(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr}) {
+	if s.p.handler.Takes(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr}) {
 		switch most := api.MaxHandled(s.p.limits().MaxFrameBytes); {
 		case size <= most, !api.Has(protocol.TouchHandled): // only the requests of handled APIs grow when decoded
 			h.verdict = reqBuffer
@@ -267,11 +267,11 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 			s.rejectRequest(err)
 			return
 		}
-		(&xchg{s: s, hdr: hdr, frame: frame}).Forward()
+		(&exchange{s: s, hdr: hdr, frame: frame}).Forward()
 		return
 	}
-	x := &xchg{s: s, hdr: hdr, frame: frame, local: h.verdict == reqLocal}
-	if peek, ok := s.p.handler.(framePeeker); ok && !x.local && !peek.concerns(hdr, frame) {
+	x := &exchange{s: s, hdr: hdr, frame: frame, local: h.verdict == reqLocal}
+	if peek, ok := s.p.handler.(framePeeker); ok && !x.local && !peek.Concerns(hdr, frame) {
 		x.Forward()
 		return
 	}

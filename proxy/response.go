@@ -9,6 +9,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
 // responseParser is where the broker's stream stands.
@@ -300,7 +301,7 @@ func (s *session) answerComplete(a awaited, frame []byte) {
 	if err == nil && a.edit != nil {
 		body, err = a.edit(body)
 	}
-	if errors.Is(err, errTopicsMoved) {
+	if errors.Is(err, virtual.ErrTopicsMoved) {
 		s.close(ReasonViewStale, err)
 		return
 	}
@@ -326,5 +327,5 @@ func (s *session) rewrite(key, version int16, body []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return s.p.handler.response(key, version, body)
+	return s.p.handler.Response(key, version, body)
 }

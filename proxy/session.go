@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
 // session is one client connection and its connection to a broker. Client bytes
@@ -57,9 +58,9 @@ type session struct {
 	req     requestParser
 	resp    responseParser
 	fifo    fifo
-	waiting *xchg // a whole handled request, until its turn comes
-	x       *xchg // the exchange that runs
-	state   connState
+	waiting *exchange // a whole handled request, until its turn comes
+	x       *exchange // the exchange that runs
+	state   virtual.ConnState
 	known   *versions // what the broker behind said in ApiVersions, nil: nothing yet
 
 	sasl       *rawSASL // not nil: the client sends, or may soon send, bare SASL tokens (sasl.go)
@@ -433,7 +434,7 @@ func (s *session) close(reason CloseReason, err error) {
 	}
 	for s.fifo.len() > 0 {
 		if a := s.fifo.pop(); a.cb != nil && !a.x.dropped {
-			a.cb(nil, errExchangeOver)
+			a.cb(nil, virtual.ErrExchangeOver)
 		}
 	}
 	s.release()
@@ -441,7 +442,7 @@ func (s *session) close(reason CloseReason, err error) {
 
 // release gives back what the session has buffered.
 func (s *session) release() {
-	for _, x := range []*xchg{s.x, s.waiting} {
+	for _, x := range []*exchange{s.x, s.waiting} {
 		if x != nil {
 			x.release(false)
 		}

@@ -1,4 +1,3 @@
-// Package proxytest holds what the tests of proxy and its internal packages share.
 package proxytest
 
 import (

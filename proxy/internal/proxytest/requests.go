@@ -1,0 +1,125 @@
+package proxytest
+
+import (
+	"testing"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// MirrorRequests name the mirror topic m in every API that has a handler, in the
+// lowest, a middle and the highest version.
+func MirrorRequests(t testing.TB, takes func(protocol.RequestHeader) bool, id [16]byte) (out []kmsg.Request) {
+	for _, api := range protocol.APIs() {
+		if !takes(protocol.RequestHeader{Key: api.Key}) {
+			continue
+		}
+		for _, v := range []int16{api.Min, (api.Min + api.Max) / 2, api.Max} {
+			req := kmsg.RequestForKey(api.Key)
+			req.SetVersion(v)
+			switch q := req.(type) {
+			case *kmsg.ProduceRequest:
+				q.Acks = -1
+				rt := kmsg.NewProduceRequestTopic()
+				rt.Topic, rt.TopicID = "m", id
+				rp := kmsg.NewProduceRequestTopicPartition()
+				rp.Records = Idempotent(Dense(t, 0, 1, 5), 7)
+				rt.Partitions = append(rt.Partitions, rp)
+				q.Topics = append(q.Topics, rt)
+			case *kmsg.FetchRequest:
+				q.MaxBytes, q.SessionEpoch = 1<<20, -1
+				rt := kmsg.NewFetchRequestTopic()
+				rt.Topic, rt.TopicID = "m", id
+				rp := kmsg.NewFetchRequestTopicPartition()
+				rp.FetchOffset, rp.PartitionMaxBytes, rp.CurrentLeaderEpoch = 3, 1<<20, -1
+				rt.Partitions = append(rt.Partitions, rp)
+				q.Topics = append(q.Topics, rt)
+			case *kmsg.ListOffsetsRequest:
+				rt := kmsg.NewListOffsetsRequestTopic()
+				rt.Topic = "m"
+				rp := kmsg.NewListOffsetsRequestTopicPartition()
+				rp.Timestamp, rp.MaxNumOffsets = 6, 1
+				rt.Partitions = append(rt.Partitions, rp)
+				q.Topics = append(q.Topics, rt)
+			case *kmsg.DeleteRecordsRequest:
+				rt := kmsg.NewDeleteRecordsRequestTopic()
+				rt.Topic = "m"
+				rp := kmsg.NewDeleteRecordsRequestTopicPartition()
+				rp.Offset = 1
+				rt.Partitions = append(rt.Partitions, rp)
+				q.Topics = append(q.Topics, rt)
+			case *kmsg.OffsetForLeaderEpochRequest:
+				q.ReplicaID = -1
+				rt := kmsg.NewOffsetForLeaderEpochRequestTopic()
+				rt.Topic = "m"
+				rp := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
+				rp.LeaderEpoch, rp.CurrentLeaderEpoch = 5, -1
+				rt.Partitions = append(rt.Partitions, rp)
+				q.Topics = append(q.Topics, rt)
+			case *kmsg.DeleteTopicsRequest:
+				name := "m"
+				q.TopicNames = []string{name}
+				q.Topics = []kmsg.DeleteTopicsRequestTopic{{Topic: &name}}
+			case *kmsg.CreatePartitionsRequest:
+				q.Topics = []kmsg.CreatePartitionsRequestTopic{{Topic: "m", Count: 3}}
+			case *kmsg.AlterConfigsRequest:
+				rc := kmsg.NewAlterConfigsRequestResource()
+				rc.ResourceType, rc.ResourceName = kmsg.ConfigResourceTypeTopic, "m"
+				q.Resources = append(q.Resources, rc)
+			case *kmsg.IncrementalAlterConfigsRequest:
+				rc := kmsg.NewIncrementalAlterConfigsRequestResource()
+				rc.ResourceType, rc.ResourceName = kmsg.ConfigResourceTypeTopic, "m"
+				rc.Configs = append(rc.Configs, SetConfig("max.message.bytes", "5"))
+				q.Resources = append(q.Resources, rc)
+			case *kmsg.ShareFetchRequest:
+				q.GroupID, q.MemberID = kmsg.StringPtr("g"), kmsg.StringPtr("me")
+				rt := kmsg.NewShareFetchRequestTopic()
+				rt.TopicID = id
+				rt.Partitions = append(rt.Partitions, kmsg.NewShareFetchRequestTopicPartition())
+				q.Topics = append(q.Topics, rt)
+			case *kmsg.ShareAcknowledgeRequest:
+				q.GroupID, q.MemberID = kmsg.StringPtr("g"), kmsg.StringPtr("me")
+				rt := kmsg.NewShareAcknowledgeRequestTopic()
+				rt.TopicID = id
+				rt.Partitions = append(rt.Partitions, kmsg.NewShareAcknowledgeRequestTopicPartition())
+				q.Topics = append(q.Topics, rt)
+			case *kmsg.AlterShareGroupOffsetsRequest:
+				q.GroupID = "g"
+				q.Topics = []kmsg.AlterShareGroupOffsetsRequestTopic{{Topic: "m", Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{Partition: 0}}}}
+			default:
+				t.Fatalf("no request for the handler of %s", api.Name)
+			}
+			out = append(out, req)
+		}
+	}
+	return out
+}
+
+func SetConfig(name, value string) kmsg.IncrementalAlterConfigsRequestResourceConfig {
+	return kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Value: &value}
+}
+
+func ProduceReq(acks int16, topics map[string][]byte) *kmsg.ProduceRequest {
+	q := kmsg.NewPtrProduceRequest()
+	q.Version, q.Acks, q.TimeoutMillis = 9, acks, 1000
+	for _, name := range []string{"m", "other"} {
+		if records, ok := topics[name]; ok {
+			p := kmsg.NewProduceRequestTopicPartition()
+			p.Records = records
+			q.Topics = append(q.Topics, kmsg.ProduceRequestTopic{Topic: name, Partitions: []kmsg.ProduceRequestTopicPartition{p}})
+		}
+	}
+	return q
+}
+
+// FetchOne asks for one partition.
+func FetchOne(version int16, topic string, id [16]byte, offset int64, maxBytes int32) *kmsg.FetchRequest {
+	q := kmsg.NewPtrFetchRequest()
+	q.Version, q.MaxWaitMillis, q.MinBytes, q.MaxBytes = version, 500, 1, 1<<20
+	q.SessionEpoch = -1
+	p := kmsg.NewFetchRequestTopicPartition()
+	p.FetchOffset, p.PartitionMaxBytes = offset, maxBytes
+	q.Topics = []kmsg.FetchRequestTopic{{Topic: topic, TopicID: id, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
+	return q
+}

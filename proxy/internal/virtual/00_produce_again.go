@@ -1,0 +1,87 @@
+package virtual
+
+import (
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// idempotentBatch returns the batch of a producer that has an id and no
+// transaction, or nil. Brokers refuse more than one batch for a partition.
+func (s *stoppedPart) idempotentBatch() protocol.Batch {
+	b, rest, err := protocol.NextBatch(s.p.Records)
+	if err != nil || len(rest) > 0 || b.ProducerID() < 0 || b.IsTransactional() {
+		return nil
+	}
+	return b
+}
+
+// admit answers a batch that the source had written with the offset that it has
+// (W3). Any other batch gets an id that meets no other producer's (M24).
+func (f *produce) admit(s *stoppedPart) {
+	b := s.idempotentBatch()
+	if b == nil || f.h.moves == nil {
+		return
+	}
+	stop := f.h.moves.StopOf(s.log.Record)
+	if stop == nil {
+		return
+	}
+	if v, ok := stop.Written(b); ok && f.q.Acks != 0 && stillMirrored(s.log.Log, v+int64(b.LastOffsetDelta())) {
+		s.p.Acknowledge(v)
+		f.x.Log().Debug("a batch that the source had written was sent again", "topic", s.key.topic, "partition", s.key.partition, "offset", v)
+	} else if id := stop.IDFor(b.ProducerID()); id != b.ProducerID() {
+		b.SetProducerID(id)
+	}
+}
+
+// stillMirrored tells whether an offset lies in a mirrored span. A destination that
+// loses records after the stop begins a native span below them (H4).
+func stillMirrored(l *epoch.Log, v int64) bool {
+	for i := len(l.Spans) - 1; i >= 0; i-- {
+		if l.Spans[i].VStart <= v {
+			return l.Spans[i].Kind == epoch.Mirrored
+		}
+	}
+	return false
+}
+
+// writeAgain writes a batch under another producer id, after the broker took it for
+// a duplicate of one that was cut (H8). No error code would serve: librdkafka takes
+// those that make Java send it anew for fatal. The producer's next sequence follows
+// the one that was cut, so the broker accepts it under the producer's own id.
+func (f *produce) writeAgain(s *stoppedPart, b protocol.Batch, a *kmsg.ProduceResponseTopicPartition, done func()) {
+	b.SetProducerID(producers.Again(b.ProducerID(), s.log.Log.LastGen))
+	q := &kmsg.ProduceRequest{Version: f.q.Version, Acks: f.q.Acks, TimeoutMillis: f.q.TimeoutMillis, Topics: []kmsg.ProduceRequestTopic{{
+		Topic: s.key.topic, TopicID: s.id, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: s.key.partition, Records: b}},
+	}}}
+	ask(f.x, q, func(r *kmsg.ProduceResponse) {
+		if len(r.Topics) != 1 || len(r.Topics[0].Partitions) != 1 {
+			f.failed(fmt.Errorf("it is not about topic %s partition %d alone", s.key.topic, s.key.partition))
+			return
+		}
+		got := r.Topics[0].Partitions[0]
+		v, shown := int64(-1), false
+		if p := f.h.partition(s.key, s.id); p != nil && got.ErrorCode == 0 {
+			if o := nativeSpan(p.Log); o != nil && got.BaseOffset >= o.PStart {
+				v, shown = nativeOffset(p, got.BaseOffset)
+			}
+		}
+		switch {
+		case shown:
+			a.BaseOffset, a.LogAppendTime = v, got.LogAppendTime
+		case got.ErrorCode != 0 && !kerr.IsRetriable(kerr.ErrorForCode(got.ErrorCode)):
+			mapFailed(a, got.ErrorCode)
+		default:
+			// After a retriable error the batches behind this one would overtake it.
+			f.x.Close(FaultViewStale, fmt.Errorf("topic %s partition %d changed while a batch was written again (error code %d)", s.key.topic, s.key.partition, got.ErrorCode))
+			return
+		}
+		done()
+	})
+}

@@ -1,0 +1,120 @@
+package virtual
+
+import (
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// A stopped partition can end in offsets that hold no record. The source's log may
+// have ended in a transaction marker or in aborted records, which leaves a hole in
+// front of the open native span. A late write of an old owner leaves one inside
+// that span. A reader that polls until it reaches the end offset must get over
+// both, so the proxy sends it an empty batch that covers the hole.
+
+// brokerWait returns how long the broker may hold this round's Fetch. The broker
+// knows nothing of holes and would wait for records, so it gets no time while a
+// reader stands in front of a hole, and little while a stop may open one.
+func (f *fetch) brokerWait() time.Duration {
+	left := f.deadline.Sub(f.h.now())
+	wait := left
+	for _, p := range f.parts {
+		if p.log == nil {
+			continue
+		}
+		switch s := nativeSpan(p.log.Log); {
+		case s != nil && (p.offset < s.VStart && p.p >= s.PStart || p.astray(p.p)):
+			if !f.sentOn(f.x.State().cursor(p.partKey, p.log), p) {
+				wait = min(wait, 0)
+			}
+		case p.log.Record != nil && p.log.Record.State == epoch.StateStopping:
+			wait = min(wait, heldPause)
+		}
+	}
+	f.hurried = wait < left
+	return wait
+}
+
+// hole returns the virtual offset behind the hole that the reader stands in, or -1
+// if it stands in none.
+func (f *fetch) hole(p *fetchPart, c *cursor, raw protocol.FetchPartition, out pick) int64 {
+	s := nativeSpan(p.log.Log)
+	if s == nil || out.held || out.next < s.PStart || raw.HighWatermark < s.PStart {
+		return -1
+	}
+	if p.offset < s.VStart {
+		return s.VStart
+	}
+	end := raw.HighWatermark
+	if f.q.IsolationLevel != 0 && raw.LastStableOffset >= 0 {
+		end = min(end, raw.LastStableOffset)
+	}
+	if to := out.next - s.PStart + s.VStart; to > p.offset && out.next >= end && max(out.deadPE, c.deadPE) >= 0 {
+		return to
+	}
+	return -1
+}
+
+// astray reports whether physical offset at lies behind the reader's own place in
+// the open native span, because dead batches were passed over. Such an offset holds
+// for one request only: an unclean election may remove the dead batches, and
+// clients may then write records in their place.
+func (p *fetchPart) astray(at int64) bool {
+	s := nativeSpan(p.log.Log)
+	return s != nil && at > s.PStart+max(p.offset-s.VStart, 0)
+}
+
+// passedOver decides how a round goes on that found only hidden batches up to
+// physical offset at.
+func (f *fetch) passedOver(p *fetchPart, c *cursor, at int64) outcome {
+	switch {
+	case !p.astray(at):
+		return outMoved
+	case f.spent <= maxFetchRead:
+		return outAgain // the next request would begin in front of them again
+	}
+	c.far = at // one request can't read them all, so the next one begins here
+	return outMoved
+}
+
+// overHole checks, before a reader is sent over a hole, that the broker still has
+// everything below the span (H4). Otherwise records may later fill the hole.
+func (f *fetch) overHole(p *fetchPart, raw protocol.FetchPartition, out pick, done func(code int16)) {
+	for i := range out.batches {
+		if out.batches[i].at.VEnd > p.offset {
+			done(0)
+			return
+		}
+	}
+	if c := f.x.State().cursor(p.partKey, p.log); f.hole(p, c, raw, out) < 0 || f.sentOn(c, p) {
+		done(0)
+		return
+	}
+	f.reader(p.partKey).sound(p.log, true, done)
+}
+
+// sentOn reports whether the client recently got the empty batch for this offset.
+func (f *fetch) sentOn(c *cursor, p *fetchPart) bool {
+	return c.hole == p.offset && f.h.now().Sub(c.holeAt) < holeAgain
+}
+
+// sendOver returns the empty batch that takes the reader to v. A client gets it
+// once per holeAgain, because one that ignores empty batches would ask in a tight loop.
+func (f *fetch) sendOver(c *cursor, p *fetchPart, out pick, v int64) protocol.Batch {
+	l := p.log.Log
+	s := nativeSpan(l)
+	e := l.Chain.At(v - 1)
+	switch {
+	case v > s.VStart: // inside the span it has the broker's epoch, like clients' records
+		e = max(c.deadPE+s.Bump, l.Chain.Newest())
+	case e < 0: // no record lies below, but the reader needs an epoch to detect a later cut
+		e = l.Chain.At(v)
+	}
+	p.outcome, c.hole, c.holeAt = outAnswer, p.offset, f.h.now()
+	c.lose()
+	if v > s.VStart || out.next == s.PStart {
+		c.advance(mark{v, out.next, -1})
+	}
+	return protocol.HoleBatch(p.offset, v, e)
+}

@@ -1,0 +1,34 @@
+package virtual
+
+// shownEpoch is the leader epoch shown for the broker's pe. It is never below
+// the newest epoch of the partition's records: a consumer whose committed epoch
+// is above the metadata's would refresh it for ever. Fetch fences by
+// the broker's own epoch less the bump, so the two move together.
+func (h *Handlers) shownEpoch(topic string, id [16]byte, partition, pe int32) int32 {
+	if topic != "" && id != [16]byte{} {
+		h.noteID(topic, id)
+	}
+	name, ok := h.mirrorTopic(topic, id)
+	if !ok {
+		return pe
+	}
+	p := h.view.Partition(name, partition)
+	if p == nil || p.Err != nil || p.Log == nil {
+		return pe
+	}
+	return max(p.Log.Shown(pe), p.Log.Chain.Newest())
+}
+
+// noteID remembers an id that a broker shows for a mirror topic's name, but
+// that the ledger does not know.
+func (h *Handlers) noteID(topic string, id [16]byte) {
+	if !h.view.Topic(topic) {
+		return
+	}
+	if _, known := h.view.TopicByID(id); known {
+		return
+	}
+	if _, seen := h.strangers.LoadOrStore(id, topic); !seen {
+		h.log.Debug("a mirror topic has an id that the ledger does not know (yet)", "topic", topic, "id", id)
+	}
+}

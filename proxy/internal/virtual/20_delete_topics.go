@@ -1,0 +1,100 @@
+package virtual
+
+import (
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// topicRef is a topic as a request names it: by name or by id.
+type topicRef struct {
+	name string
+	id   [16]byte
+}
+
+func (h *Handlers) handleDeleteTopics(x Exchange, version int16, body []byte) {
+	q := kmsg.NewPtrDeleteTopicsRequest()
+	if err := protocol.DecodeBody(version, body, q); err != nil {
+		badRequest(x, err)
+		return
+	}
+	var all []topicRef
+	var names []string // of the refused
+	refused := map[topicRef]refusal{}
+	consider := func(t topicRef) bool {
+		all = append(all, t)
+		name, ok := h.mirrorTopic(t.name, t.id)
+		if !ok {
+			return false
+		}
+		code, message := h.notStopped(name, "its deletion")
+		if code != 0 {
+			refused[t] = refusal{code, message}
+			names = append(names, name)
+			h.countRefused(name, protocol.KeyDeleteTopics)
+		}
+		return code != 0
+	}
+	rest := *q
+	rest.Topics, rest.TopicNames = nil, nil
+	for _, name := range q.TopicNames {
+		if !consider(topicRef{name: name}) {
+			rest.TopicNames = append(rest.TopicNames, name)
+		}
+	}
+	for _, t := range q.Topics {
+		ref := topicRef{id: t.TopicID}
+		if t.Topic != nil {
+			ref = topicRef{name: *t.Topic}
+		}
+		if !consider(ref) {
+			rest.Topics = append(rest.Topics, t)
+		}
+	}
+	if len(refused) == 0 {
+		x.Forward()
+		return
+	}
+	resp := kmsg.NewPtrDeleteTopicsResponse()
+	resp.Version = version
+	given := map[topicRef]kmsg.DeleteTopicsResponseTopic{}
+	reply := func() {
+		for _, ref := range all {
+			if t, ok := given[ref]; ok {
+				resp.Topics = append(resp.Topics, t)
+			}
+		}
+		replyKmsg(x, resp)
+	}
+	authorise(x, names, mayDelete, func(denied map[string]int16) {
+		for ref, no := range refused {
+			t := kmsg.NewDeleteTopicsResponseTopic()
+			name, _ := h.mirrorTopic(ref.name, ref.id)
+			t.Topic, t.TopicID = &name, ref.id
+			t.ErrorCode, t.ErrorMessage = no.code, &no.message
+			if code, ok := denied[name]; ok {
+				t.ErrorCode, t.ErrorMessage = code, nil
+				if ref.name == "" {
+					t.Topic = nil // an id doesn't give its name away
+				}
+			}
+			given[ref] = t
+		}
+		if len(rest.TopicNames)+len(rest.Topics) == 0 {
+			reply()
+			return
+		}
+		ask(x, &rest, func(r *kmsg.DeleteTopicsResponse) {
+			resp.ThrottleMillis = r.ThrottleMillis
+			for _, t := range r.Topics {
+				if t.TopicID != [16]byte{} {
+					given[topicRef{id: t.TopicID}] = t
+				}
+				if t.Topic != nil {
+					given[topicRef{name: *t.Topic}] = t
+				}
+			}
+			reply()
+		})
+	})
+}

@@ -1,0 +1,70 @@
+package virtual
+
+import (
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// handleInitProducerID marks the ids of producers without transactions as this
+// cluster's (M24), and lets a transactional producer come back after a failback.
+func (h *Handlers) handleInitProducerID(x Exchange, version int16, body []byte) {
+	q := kmsg.NewPtrInitProducerIDRequest()
+	switch err := protocol.DecodeBody(version, body, q); {
+	case err != nil:
+		badRequest(x, err)
+	case q.TransactionalID == nil:
+		markProducerID(x, q)
+	case q.ProducerID >= 0 && h.moves.StoppedWithin(producers.Retention):
+		h.initMoved(x, q, func(r *kmsg.InitProducerIDResponse) { replyKmsg(x, r) })
+	default:
+		x.Forward()
+	}
+}
+
+func markProducerID(x Exchange, q *kmsg.InitProducerIDRequest) {
+	meta := kmsg.NewPtrMetadataRequest()
+	meta.Version, meta.Topics = 4, []kmsg.MetadataRequestTopic{} // as old as InitProducerId
+	if oldest, _, ok := x.UpstreamVersion(protocol.KeyMetadata); ok {
+		meta.Version = max(meta.Version, oldest)
+	}
+	ask(x, meta, func(m *kmsg.MetadataResponse) {
+		ask(x, q, func(r *kmsg.InitProducerIDResponse) {
+			if r.ErrorCode == 0 && m.ClusterID != nil {
+				r.ProducerID = producers.HomeOf(*m.ClusterID).Mark(r.ProducerID)
+			}
+			replyKmsg(x, r)
+		})
+	})
+}
+
+// initMoved asks for an id in place of the one in q, which may be the source's.
+//
+// A coordinator that doesn't know the transactional id gives one. If it knows it
+// under another producer id it answers "fenced", which is right when a successor has
+// started here. It is wrong when what it knows is this producer from before it left:
+// then the last transaction here began before the producer worked at the source.
+func (h *Handlers) initMoved(x Exchange, q *kmsg.InitProducerIDRequest, done func(*kmsg.InitProducerIDResponse)) {
+	ask(x, q, func(r *kmsg.InitProducerIDResponse) {
+		d := &kmsg.DescribeTransactionsRequest{TransactionalIDs: []string{*q.TransactionalID}}
+		_, _, describes := x.UpstreamVersion(d.Key())
+		if !describes || r.ErrorCode != kerr.ProducerFenced.Code && r.ErrorCode != kerr.InvalidProducerEpoch.Code {
+			done(r)
+			return
+		}
+		there := producers.Recall(h.moves.Stops, producers.Txn{TransactionalID: *q.TransactionalID, ProducerID: q.ProducerID, Epoch: q.ProducerEpoch})
+		ask(x, d, func(a *kmsg.DescribeTransactionsResponse) {
+			for _, here := range a.TransactionStates {
+				if here.ErrorCode == 0 && here.ProducerID != q.ProducerID && there.Succeeds(here.StartTimestamp, here.TimeoutMillis) {
+					anew := *q
+					anew.ProducerID, anew.ProducerEpoch = -1, -1
+					ask(x, &anew, done)
+					return
+				}
+			}
+			done(r)
+		})
+	})
+}

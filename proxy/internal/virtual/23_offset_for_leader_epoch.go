@@ -1,0 +1,226 @@
+package virtual
+
+import (
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// epochLookup is one mirror partition in an OffsetForLeaderEpoch request.
+type epochLookup struct {
+	key     partKey
+	current int32
+	asked   int32
+	log     *ledger.Partition
+	native  bool                                             // the broker's answer is mapped
+	raw     *kmsg.OffsetForLeaderEpochResponseTopicPartition // what the broker says, nil: nothing
+	code    int16
+	epoch   int32
+	end     int64
+}
+
+// epochLookups is one OffsetForLeaderEpoch request that names a mirror topic. The
+// answer comes from the ledger's epoch chain. The request still goes to the
+// broker, which authorises the client and tells whether the epoch is above the one
+// shown.
+type epochLookups struct {
+	h     *Handlers
+	x     Exchange
+	parts []*epochLookup
+	spent int64
+	resp  *kmsg.OffsetForLeaderEpochResponse
+}
+
+func (h *Handlers) handleOffsetForLeaderEpoch(x Exchange, version int16, body []byte) {
+	q, err := protocol.DecodeOffsetForLeaderEpochRequest(version, body)
+	if err != nil {
+		badRequest(x, err)
+		return
+	}
+	f := &epochLookups{h: h, x: x}
+	for i := range q.Topics {
+		t := &q.Topics[i]
+		if !h.view.Topic(t.Topic) {
+			continue
+		}
+		for j := range t.Partitions {
+			p := &t.Partitions[j]
+			l := &epochLookup{key: partKey{t.Topic, p.Partition}, current: p.CurrentLeaderEpoch, asked: p.LeaderEpoch}
+			l.log = h.partition(l.key, [16]byte{})
+			p.CurrentLeaderEpoch, p.LeaderEpoch = -1, 0
+			if l.log != nil {
+				p.CurrentLeaderEpoch = fencedBy(l.log, l.current)
+				// The broker answers (-1, -1) if the epoch is above the one shown. For an epoch of
+				// the open native span, the broker also knows the end.
+				p.LeaderEpoch = max(l.asked-l.log.Log.Bump, 0)
+				if l.native = asksBroker(l.log.Log, l.asked); l.native {
+					p.LeaderEpoch = l.asked - l.log.Log.Open().Bump
+				}
+			}
+			f.parts = append(f.parts, l)
+		}
+	}
+	if len(f.parts) == 0 {
+		x.Forward()
+		return
+	}
+	ask(x, q, func(r *kmsg.OffsetForLeaderEpochResponse) {
+		f.resp = r
+		f.index()
+		inTurn(len(f.parts), func(i int, next func()) { f.answer(f.parts[i], next) }, f.reply)
+	})
+}
+
+// index matches the broker's answers to the look-ups. A partition that the client
+// named twice has two answers, in the order of the request.
+func (f *epochLookups) index() {
+	asked := make(map[partKey][]*epochLookup, len(f.parts))
+	for _, l := range f.parts {
+		asked[l.key] = append(asked[l.key], l)
+	}
+	for i := range f.resp.Topics {
+		t := &f.resp.Topics[i]
+		for j := range t.Partitions {
+			k := partKey{t.Topic, t.Partitions[j].Partition}
+			if ls := asked[k]; len(ls) > 0 {
+				ls[0].raw, asked[k] = &t.Partitions[j], ls[1:]
+			}
+		}
+	}
+}
+
+// reply puts what was found into the broker's answer.
+func (f *epochLookups) reply() {
+	for _, l := range f.parts {
+		if a := l.raw; a != nil {
+			a.ErrorCode, a.LeaderEpoch, a.EndOffset = l.code, l.epoch, l.end
+		}
+	}
+	replyKmsg(f.x, f.resp)
+}
+
+// answer decides about one partition.
+func (f *epochLookups) answer(l *epochLookup, next func()) {
+	l.epoch, l.end = -1, -1
+	raw := l.raw
+	now := f.h.partition(l.key, [16]byte{})
+	switch {
+	case raw == nil:
+		next()
+		return
+	case raw.ErrorCode != 0:
+		l.code = raw.ErrorCode
+		next()
+		return
+	case now == nil || l.log == nil:
+		l.code = retryLater
+		next()
+		return
+	}
+	if _, ok := physicalEpoch(now, l.current); !ok || now.Log.Bump != l.log.Log.Bump && l.current >= 0 {
+		l.code = kerr.FencedLeaderEpoch.Code
+		next()
+		return
+	}
+	above := raw.EndOffset < 0          // the requested epoch, less the bump, is above the broker's own
+	if spansOf(now) != spansOf(l.log) { // stopped, or started again, meanwhile
+		l.code = retryLater
+		next()
+		return
+	}
+	l.log = now
+	r := &reader{h: f.h, x: f.x, key: l.key, spent: &f.spent}
+	// After any answer the client treats its position as valid under the current
+	// leader epoch. So if the broker has lost records below the native span, even
+	// older epochs get no answer until the owner has repaired the log.
+	r.sound(now, true, func(code int16) {
+		switch {
+		case code != 0:
+			l.code = code
+			next()
+		case above || !l.native:
+			f.fromChain(l, r, above, next)
+		default:
+			s := nativeSpan(now.Log)
+			l.epoch, l.end = joined(now.Log, s, answeredEpoch(f.resp.Version, raw, l.asked-s.Bump), raw.EndOffset)
+			next()
+		}
+	})
+}
+
+// fromChain answers from the ledger's chain. If above is set, the requested epoch
+// is above the broker's own.
+func (f *epochLookups) fromChain(l *epochLookup, r *reader, above bool, next func()) {
+	f.lookUp(l, r, func() {
+		switch {
+		case l.code != 0 || l.end >= 0 || l.asked < 0:
+			next()
+		case !above:
+			// The epoch is possible but not in the chain. This instance's view may lag, or the
+			// epoch is just beginning, so the client must retry (H12).
+			l.code = kerr.UnknownLeaderEpoch.Code
+			next()
+		default:
+			f.confirm(l, r, next)
+		}
+	})
+}
+
+// lookUp asks the chain, with a position that is re-read from the log.
+func (f *epochLookups) lookUp(l *epochLookup, r *reader, done func()) {
+	r.bounds(func(code int16) {
+		if code != 0 {
+			l.code = code
+			done()
+			return
+		}
+		r.virtualStart(l.log, func(start int64, code int16) {
+			if code != 0 {
+				l.code = code
+				done()
+				return
+			}
+			r.tail(l.log, r.end, func(e ends, code int16) {
+				if l.code = code; code == 0 && !f.renew(l) {
+					l.code = retryLater
+				} else if code == 0 {
+					// The mirror copies a tail again that the destination has lost. So the newest
+					// epoch reaches to the highest end ever shown, and no client truncates. If that
+					// end is unknown, the answer is the largest offset.
+					l.epoch, l.end = l.log.Log.EndOffsetFrom(l.asked, start, max(e.position, min(e.shown, epoch.MaxVirtualOffset)))
+				}
+				done()
+			})
+		})
+	})
+}
+
+// renew switches to the ledger's newest record, and reports whether it still has
+// the same spans. While the log's end was read, records of a newer epoch may have
+// arrived. The old chain would count them to the epoch before.
+func (f *epochLookups) renew(l *epochLookup) (ok bool) {
+	now := f.h.partition(l.key, [16]byte{})
+	if now == nil || spansOf(now) != spansOf(l.log) {
+		return false
+	}
+	l.log = now
+	return true
+}
+
+// confirm repeats the look-up after the ledger has been read to its end again. The
+// answer (-1, -1) needs this care, because it makes clients reset their position
+// and makes another cluster's mirror drop its whole log (H12).
+func (f *epochLookups) confirm(l *epochLookup, r *reader, done func()) {
+	f.h.reread(f.x, func(ok bool) {
+		if l.log = f.h.partition(l.key, [16]byte{}); !ok || l.log == nil {
+			l.code = retryLater
+			done()
+			return
+		}
+		r.bounded = false
+		f.lookUp(l, r, done)
+	})
+}

@@ -1,0 +1,79 @@
+package virtual
+
+import (
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
+)
+
+// endTxnWithID is the first version of EndTxn whose answer gives the producer its
+// next id and epoch (KIP-890).
+const endTxnWithID = 5
+
+// handleEndTxn ends a transaction that began at the source (W5). The coordinator is
+// asked first, so it authorises the client and serves its own producers.
+func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
+	q := kmsg.NewPtrEndTxnRequest()
+	if err := protocol.DecodeBody(version, body, q); err != nil {
+		badRequest(x, err)
+		return
+	}
+	ask(x, q, func(r *kmsg.EndTxnResponse) {
+		if r.ErrorCode != kerr.InvalidProducerIDMapping.Code {
+			replyKmsg(x, r)
+			return
+		}
+		there := producers.Recall(h.moves.Stops, producers.Txn{
+			TransactionalID: q.TransactionalID, ProducerID: q.ProducerID, Epoch: q.ProducerEpoch, OwnEpoch: version >= endTxnWithID,
+		})
+		switch {
+		case q.Commit && there.Outcome == producers.Committed:
+			// This is the source's answer. The next transaction is the one to be aborted.
+			r.ErrorCode, r.ProducerID, r.ProducerEpoch = 0, q.ProducerID, q.ProducerEpoch+1
+		case there.Fenced, moved.ReplacesProducer(x.Header()):
+		case q.Commit && there.Outcome == producers.Absent:
+			r.ErrorCode = kerr.UnknownProducerID.Code
+		case q.Commit:
+			x.Log().Warn("a producer commits a transaction that began at the source, and it is not known whether all of its records are here: look for them before it sends them again",
+				"transactional_id", q.TransactionalID, "producer_id", q.ProducerID, "producer_epoch", q.ProducerEpoch)
+		case version < endTxnWithID:
+			r.ErrorCode = 0 // such a client asks for its next id by itself
+		case there.Outcome != producers.Committed:
+			h.abortMoved(x, q, r, there.TimeoutMillis)
+			return
+		}
+		replyKmsg(x, r)
+	})
+}
+
+// Bounds of the transaction timeout that abortMoved asks for. The longest is the
+// brokers' default transaction.max.timeout.ms.
+const (
+	longestTxnMillis  = 15 * 60 * 1000
+	shortestTxnMillis = 1000
+)
+
+// abortMoved answers an abort with an id of this cluster. If the producer's timeout
+// is not known it takes a long one, because a short one would abort its work.
+func (h *Handlers) abortMoved(x Exchange, q *kmsg.EndTxnRequest, r *kmsg.EndTxnResponse, timeoutMillis int32) {
+	if timeoutMillis <= 0 {
+		timeoutMillis = longestTxnMillis
+	}
+	next := &kmsg.InitProducerIDRequest{
+		Version: 4, TransactionalID: &q.TransactionalID, TransactionTimeoutMillis: timeoutMillis,
+		ProducerID: q.ProducerID, ProducerEpoch: q.ProducerEpoch,
+	}
+	h.initMoved(x, next, func(a *kmsg.InitProducerIDResponse) {
+		if a.ErrorCode == kerr.InvalidTransactionTimeout.Code && timeoutMillis > shortestTxnMillis {
+			h.abortMoved(x, q, r, timeoutMillis*3/4)
+			return
+		}
+		if r.ErrorCode, r.ProducerID, r.ProducerEpoch = a.ErrorCode, a.ProducerID, a.ProducerEpoch; a.ErrorCode == 0 {
+			x.Log().Info("a transactional producer has moved here", "transactional_id", q.TransactionalID, "producer_id", a.ProducerID, "timeout_ms", timeoutMillis)
+		}
+		replyKmsg(x, r)
+	})
+}

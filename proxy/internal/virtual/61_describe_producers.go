@@ -1,0 +1,40 @@
+package virtual
+
+import (
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// describeProducers shows where a producer's open transaction began in virtual
+// offsets; -1 where that can't be told, or is hidden (M13).
+func (h *Handlers) describeProducers(version int16, body []byte) ([]byte, error) {
+	r := kmsg.NewPtrDescribeProducersResponse()
+	if err := protocol.DecodeBody(version, body, r); err != nil {
+		return nil, err
+	}
+	for i := range r.Topics {
+		t := &r.Topics[i]
+		if !h.view.Topic(t.Topic) {
+			continue
+		}
+		for j := range t.Partitions {
+			a := &t.Partitions[j]
+			p := h.partition(partKey{t.Topic, a.Partition}, [16]byte{})
+			for k := range a.ActiveProducers {
+				at := &a.ActiveProducers[k].CurrentTxnStartOffset
+				if *at < 0 {
+					continue
+				}
+				v, ok := int64(-1), false
+				if p != nil {
+					v, ok = nativeOffset(p, *at)
+				}
+				if *at = v; !ok {
+					*at = -1
+				}
+			}
+		}
+	}
+	return r.AppendTo(nil), nil
+}

@@ -1,0 +1,19 @@
+// Package virtual decides what each Kafka request becomes on a mirror topic. Clients
+// see the virtual log, which has the source's offsets and epochs. The broker stores
+// the physical log. The package has no sockets: it reaches the client and the broker
+// through an Exchange. docs/hazards.md explains ids such as H12 and M3.
+//
+// The file of an API begins with the API's key, as in package protocol. A Fetch
+// starts in 01_fetch.go, 01_fetch_plan.go decides what to ask the broker, and
+// 01_fetch_answer.go rewrites the answer. The other files serve several APIs:
+//
+//   - handlers.go chooses a request's handler, and exchange.go says what it can do.
+//   - view.go reads the ledger, and physical*.go read the broker's log.
+//   - lookup.go, logend.go, native.go and records.go find offsets in that log.
+//     atlas.go remembers them for all connections, and connstate.go for one.
+//   - topics.go, configs.go, share.go, authorise.go and refusals.go refuse requests
+//     that would harm a mirror.
+//   - moves.go applies package moved to clients that come over from the source.
+//   - writes.go tracks the clients' writes that a failback has to wait for.
+//   - offload.go and inturn.go run long work without blocking the event loop.
+package virtual
