@@ -7,9 +7,8 @@ import (
 	"sync/atomic"
 )
 
-// admission counts clients' sockets, in all and by address. A session may end
-// long before its socket: what is left for a slow client is still sent. So
-// p.open, which counts sessions, is not what can be limited.
+// admission counts clients' sockets, in total and by address. The limits apply to sockets rather than sessions
+// (p.open), because a socket outlives its session while a slow client reads the rest.
 type admission struct {
 	sockets atomic.Int64
 
@@ -17,16 +16,16 @@ type admission struct {
 	from map[netip.Addr]int
 }
 
-// admit counts a client connection in; false: it is above the limit of all, and
-// is to be counted out as any other, by countOut and sessionClosed.
+// admit counts a new connection and reports whether it is within the total limit. Either way, it must later be counted
+// out with countOut and sessionClosed.
 func (p *Proxy) admit() (limit int, ok bool) {
 	p.open.Add(1)
 	limit = p.limits().MaxConnections
 	return limit, p.sockets.Add(1) <= int64(limit)
 }
 
-// admitIP counts a client connection to its address, which must be known by
-// then; false: it is above that limit, and is to be counted out.
+// admitIP counts a connection for its address and reports whether it is within the limit per address. Either way,
+// countOut must follow.
 func (p *Proxy) admitIP(ip netip.Addr) (limit int, ok bool) {
 	if !ip.IsValid() {
 		return 0, true
@@ -39,8 +38,7 @@ func (p *Proxy) admitIP(ip netip.Addr) (limit int, ok bool) {
 	return limit, limit <= 0 || n <= limit
 }
 
-// countOut counts a socket out when it is closed; ip is the zero Addr if it was
-// not counted to one.
+// countOut removes a closed socket from the counts. ip is zero if admitIP did not count it.
 func (p *Proxy) countOut(ip netip.Addr) {
 	p.sockets.Add(-1)
 	if !ip.IsValid() {
@@ -66,8 +64,7 @@ func (p *Proxy) sessionClosed(reason CloseReason) {
 	}
 }
 
-// ipOf is the address that a connection's limit is counted by; the zero Addr
-// for what is no TCP address.
+// ipOf returns the address for the limit per address, or zero if a is no TCP address.
 func ipOf(a net.Addr) netip.Addr {
 	if t, ok := a.(*net.TCPAddr); ok {
 		return t.AddrPort().Addr().Unmap()

@@ -5,30 +5,27 @@ import (
 	"time"
 )
 
-// A client that keeps its connections for days stays at the instance where it
-// began, however many others there are by now. So a connection may have a
-// greatest age (limits.MaxAge): from then on it is closed at the first moment at
-// which nothing is under way, and the client connects anew, to whatever its load
-// balancer or DNS says. One that always has something under way begins no
-// further request after limits.DrainTimeout more, as in a drain.
+// A client that keeps its connections for days never moves to an instance that was added later. So Limits.MaxAge closes
+// an old connection as soon as it is idle, and the client reconnects through its load balancer or DNS. A connection
+// that is never idle is drained after a further Limits.DrainTimeout.
 
-// ageSpread: connections that began together, as after a restart, don't end
-// together. Each one's own age is a share of the limit between 1-ageSpread and 1.
+// ageSpread keeps connections that began together from ending together. Each one gets a random share of the limit,
+// between 1-ageSpread and 1.
 const ageSpread = 0.2
 
 func randomShare() float64 { return 1 - ageSpread*rand.Float64() }
 
-// overAge is by how much the session is older than it may become.
+// overAge returns the time by which the session exceeds its maximum age.
 func (s *session) overAge(lim *Limits, now time.Time) (over time.Duration, limited bool) {
 	return now.Sub(s.started) - time.Duration(float64(lim.MaxAge)*s.ageShare), lim.MaxAge > 0
 }
 
-// nextAge is in how long lookAtAge is due.
+// nextAge returns the time until lookAtAge is due.
 func (s *session) nextAge(lim *Limits) time.Duration {
 	over, limited := s.overAge(lim, time.Now())
 	switch {
 	case !limited || s.aged && s.draining:
-		return lim.IdleTimeout // looked at more often for other reasons
+		return lim.IdleTimeout // watch runs at least this often anyway
 	case over < 0:
 		return -over
 	}

@@ -21,11 +21,11 @@ type arrival struct {
 	front    *frontend
 	brokerID int32      // bootstrap: any
 	name     string     // its address in logs; behind a load balancer that of the PROXY header
-	ip       netip.Addr // the same, once it is counted to it
+	ip       netip.Addr // the client's address, once admitIP has counted it
 }
 
-// accept gets a new connection: it is counted, what comes before Kafka's own
-// protocol (PROXY header, TLS) is done on a goroutine, then a loop gets it.
+// accept counts a new connection and hands it to a loop. If the listener expects a PROXY header or TLS, a goroutine
+// handles those first.
 func (p *Proxy) accept(ctx context.Context, c net.Conn, f *frontend, brokerID int32) {
 	a := arrival{front: f, brokerID: brokerID, name: c.RemoteAddr().String()}
 	if limit, ok := p.admit(); !ok {
@@ -58,7 +58,7 @@ func (p *Proxy) place(c eventloop.NetConn, a arrival) {
 	}
 }
 
-// greet is meet within the handshake timeout; the end of ctx ends it at once.
+// greet runs meet until the handshake timeout or the end of ctx, and then places or refuses the client.
 func (p *Proxy) greet(ctx context.Context, c net.Conn, a arrival) {
 	if err := c.SetDeadline(time.Now().Add(p.limits().HandshakeTimeout)); err != nil {
 		p.refuse(ctx, c, a, ReasonInternal, err)
@@ -80,7 +80,7 @@ func (p *Proxy) greet(ctx context.Context, c net.Conn, a arrival) {
 	p.refuse(ctx, c, a, reason, err)
 }
 
-// meet does what comes before Kafka's own protocol.
+// meet reads the PROXY header, checks the limit per address and does the TLS handshake.
 func (p *Proxy) meet(c net.Conn, a *arrival) (eventloop.NetConn, CloseReason, error) {
 	f, peer := a.front, c.RemoteAddr()
 	var early []byte
@@ -161,7 +161,7 @@ func (p *Proxy) refuse(ctx context.Context, c net.Conn, a arrival, reason CloseR
 		// An alert is on its way. A close with unread bytes is a reset, which may
 		// destroy it.
 		if tcp.CloseWrite() == nil && tcp.SetReadDeadline(time.Now().Add(time.Second)) == nil {
-			_, _ = io.CopyN(io.Discard, tcp, 64<<10) // ends with the client, or the second
+			_, _ = io.CopyN(io.Discard, tcp, 64<<10) // until the client closes or the deadline passes
 		}
 	}
 	c.Close() // refused anyway

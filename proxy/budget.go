@@ -9,43 +9,38 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
-// budget is the bound on what the client side of the process holds
-// (limits.proxy_memory). It has two halves.
+// budget bounds the memory that the proxy holds for clients (limits.proxy_memory). It has two halves.
 //
-// The first is for bytes that pass. There the mark above which a slow peer's
-// other side is not read any more falls with what is left: a fourth of it, so
-// that ten slow readers have 4 MiB each, a thousand 260 KiB each, and something
-// is always left for the next one. Nobody waits for anybody: a connection with
-// nothing in its way may always read a little (floorBytes).
+// The first half is for streamed bytes. When more than a mark is buffered for a slow peer, the session stops reading
+// the other side. The mark is a quarter of the free memory at most. So ten slow readers get 4 MiB each, a thousand get
+// 260 KiB each, and some is always left. No connection waits for another here, because each may always buffer
+// floorBytes.
 //
-// The second is for frames that have to be whole: requests and answers of
-// handled exchanges, answers that are rewritten, and what is left of them for a
-// slow client. Their size is known when they begin, so the room is asked for then
-// (claim), in the order of asking; while it is waited for, that socket isn't
-// read. Whoever holds something already is let through, since it can't give
-// back what it has before it gets the rest. Small frames don't ask. A connection
-// that has held its room for long without an exchange that runs, while others
-// wait for it, is closed: ReasonMemory.
+// The second half is for whole frames: the requests and answers of exchanges, rewritten answers, and the parts of them
+// that a slow peer has not taken yet. A large frame claims its room when its size is known, and its socket is not read
+// until the claim is granted. Claims are granted in order. A session that already holds room skips the queue, because
+// it can free nothing until it gets the rest. A session that holds room for long without an exchange, while others
+// wait, is closed with ReasonMemory.
 type budget struct {
 	limit    func() int64
 	passing  func() int64 // bytes held that are not in whole frames
 	patience time.Duration
 
 	granted atomic.Int64
-	rest    atomic.Int64 // of granted, what has become bytes that pass
+	rest    atomic.Int64 // the part of granted that now waits in sockets' queues
 	waiting atomic.Int32
 
-	mu    sync.Mutex // a leaf; guards queue, and granted against claims
+	mu    sync.Mutex // guards queue and the granting of claims; no lock is taken under it
 	queue []*claim
 }
 
 const (
-	floorBytes     = 16 << 10 // what may wait for one peer, however little is left
-	freeFrameBytes = 64 << 10 // frames below need no claim
+	floorBytes     = 16 << 10 // may always be buffered for one peer
+	freeFrameBytes = 64 << 10 // smaller frames need no claim
 	memoryPatience = 10 * time.Second
 )
 
-// claim waits for room; ready runs when it is there, called on any goroutine.
+// claim is a waiting request for n bytes. When it is granted, ready runs on any goroutine.
 type claim struct {
 	n     int64
 	ready func()
@@ -55,18 +50,18 @@ func newBudget(e *engine, limit func() int64) *budget {
 	return &budget{limit: limit, patience: memoryPatience, passing: e.passing}
 }
 
-// left is what is free of the first half.
+// left returns the free bytes of the first half.
 func (b *budget) left() int64 {
 	limit, granted := b.limit(), b.granted.Load()
 	return min(limit/2, limit-granted) - max(0, b.passing()-b.rest.Load())
 }
 
-// mark is how much may wait for one slow peer, most at best.
+// mark returns how many bytes may be buffered for one slow peer, up to most.
 func (b *budget) mark(most int) int {
 	return max(min(most, int(b.left()/4)), min(most, floorBytes))
 }
 
-// readSize is what one read takes at most.
+// readSize returns the most bytes that one read may take.
 func (b *budget) readSize() int {
 	if b.waiting.Load() > 0 || b.left() < b.limit()/8 {
 		return floorBytes
@@ -74,18 +69,18 @@ func (b *budget) readSize() int {
 	return eventloop.ReadBufferBytes
 }
 
-// ration is how large an answer should be that is asked for now.
+// ration returns how many bytes to ask a broker for now, up to most.
 func (b *budget) ration(most int32) int32 {
 	free := (b.limit()/2 - b.granted.Load()) / 8
 	return int32(min(int64(most), max(free, 4*freeFrameBytes)))
 }
 
-// take gets n bytes at once, or puts a claim into the queue. One claim can
-// always be met, whatever its size.
+// take grants n bytes and returns nil, or queues a claim and returns it. A claim of any size fits while nothing else is
+// granted.
 func (b *budget) take(n int64, ready func()) *claim {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.waiting.Add(1) // before granted is looked at: giveBack does both the other way round
+	b.waiting.Add(1) // must precede the read of granted; giveBack uses the opposite order
 	if len(b.queue) == 0 && b.fits(n) {
 		b.granted.Add(n)
 		b.waiting.Add(-1)
@@ -101,10 +96,10 @@ func (b *budget) fits(n int64) bool {
 	return g == 0 || g+n <= b.limit()/2
 }
 
-// force gets n bytes, whatever is left.
+// force grants n bytes even if that exceeds the limit.
 func (b *budget) force(n int64) { b.granted.Add(n) }
 
-// giveBack lets those go on that are next.
+// giveBack frees n bytes and grants the waiting claims that now fit, in order.
 func (b *budget) giveBack(n int64) {
 	b.granted.Add(-n)
 	if b.waiting.Load() == 0 {
@@ -125,8 +120,8 @@ func (b *budget) giveBack(n int64) {
 	}
 }
 
-// cancel ends a claim; false: it has been met already, and its room has to be
-// given back.
+// cancel removes a claim from the queue. It returns false if the claim was already granted; the caller must then give
+// the room back.
 func (b *budget) cancel(c *claim) bool {
 	b.mu.Lock()
 	i := slices.Index(b.queue, c)
@@ -141,7 +136,7 @@ func (b *budget) cancel(c *claim) bool {
 	return i >= 0
 }
 
-// first is the claim that is met next; nil: none waits.
+// first returns the claim at the head of the queue, or nil.
 func (b *budget) first() *claim {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -151,21 +146,21 @@ func (b *budget) first() *claim {
 	return b.queue[0]
 }
 
-// holding is the room that a session has, and what it waits for.
+// holding is the room that a session holds or has claimed for one direction.
 type holding struct {
 	room  int64
-	rest  int64 // of room: waits for the client, or the broker
+	rest  int64 // the part of room that waits in the sockets' queues
 	since time.Time
 	claim *claim // one frame at a time is claimed
-	paid  int    // size of the frame that the newest room is for; 0: it has begun
+	paid  int    // size of a frame that has its room and has not begun, or 0
 }
 
-// frameCost is what a frame of size bytes can take: itself, and once more as
-// what waits for a slow peer, or while its buffer grows.
+// frameCost returns the memory that a frame can need. The frame exists twice while its buffer grows or while it is
+// queued for a slow peer.
 func frameCost(size int) int64 { return 2 * int64(size) }
 
-// claimFrame says whether a frame may be buffered now; if not, resume runs on
-// the loop when it may, and claimFrame then says so.
+// claimFrame reports whether a frame may be buffered now. If not, resume runs on the loop once the room is granted, and
+// the next call returns true.
 func (s *session) claimFrame(h *holding, size int, resume func()) bool {
 	b, n := s.p.budget, frameCost(size)
 	switch {
@@ -209,8 +204,8 @@ func (s *session) gotRoom(h *holding, n int64) {
 	h.since = time.Now()
 }
 
-// starving looks whether a claim is still not met: then those that hold their
-// room for too long are closed.
+// starving runs repeatedly while c waits. If c heads the queue, it makes every loop close the sessions that have held
+// room for too long.
 func (s *session) starving(h *holding, c *claim) {
 	if s.closed || h.claim != c {
 		return
@@ -250,10 +245,8 @@ func (s *session) heldSince() time.Time {
 	return s.answers.since
 }
 
-// trim gives back the room of what has gone out; it is called whenever
-// something has moved, and before another exchange starts: a client with always
-// one more request under way would else keep the room of all that it has ever
-// sent. An exchange keeps what it has until it ends.
+// trim gives back the room of bytes that have been sent. It runs after every event and before each exchange, because a
+// client that is never idle would otherwise keep all the room it ever had. An exchange keeps its room until it ends.
 func (s *session) trim() {
 	room := s.asked.room + s.answers.room
 	if room == 0 || s.x != nil || s.waiting != nil {
@@ -276,7 +269,7 @@ func (s *session) trim() {
 	}
 }
 
-// roomOf is what was claimed for a frame of size bytes.
+// roomOf returns the room that a frame of size bytes claims.
 func roomOf(size int) int64 {
 	if size < freeFrameBytes {
 		return 0
@@ -291,8 +284,8 @@ func (s *session) dropRoom(n int64) {
 	s.p.budget.giveBack(n)
 }
 
-// endClaims gives everything back when the session ends: what the client's
-// socket still has to take stays counted until that is gone.
+// endClaims cancels the claims of a session that ends. Its room is freed when the client's socket closes, because bytes
+// may still be queued there.
 func (s *session) endClaims() {
 	room, rest := s.asked.room+s.answers.room, s.answers.rest
 	for _, h := range []*holding{&s.asked, &s.answers} {

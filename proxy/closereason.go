@@ -68,9 +68,8 @@ func (r CloseReason) expected() bool {
 
 var errMemory = errors.New("the client takes an answer too slowly while others wait for memory: raise limits.proxy_memory, or lower limits.fetch_upstream_max_bytes")
 
-// closeLog keeps the log readable while a broker is down and ten thousand
-// clients retry: one line per reason and ten seconds is a warning, the rest is told
-// at debug level and counted. (The metric counts all.)
+// closeLog keeps the log readable when thousands of clients retry. It allows one warning per reason every ten seconds,
+// and counts the other lines, which go to debug level. The metric counts all of them.
 type closeLog struct {
 	last    atomic.Int64 // unix nanoseconds of the last warning
 	skipped atomic.Int64
@@ -78,8 +77,8 @@ type closeLog struct {
 
 const closeLogEvery = 10 * time.Second
 
-// level of the log line about a connection closed now; skipped: how many lines
-// since the last warning were not warnings.
+// level returns the log level for a connection that closes now. With a warning, it also returns how many lines went to
+// debug level since the last one.
 func (c *closeLog) level(r CloseReason, now time.Time) (level slog.Level, skipped int64) {
 	if r.expected() {
 		return slog.LevelDebug, 0

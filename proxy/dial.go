@@ -14,10 +14,8 @@ import (
 // dialTimeout is for one address; HandshakeTimeout bounds all tries of a client.
 const dialTimeout = 3 * time.Second
 
-// dialBroker connects to the broker that a client's port stands for: -1 is any
-// that can be reached (every bootstrap address is tried, then every broker
-// known), else just that one, wherever it is by now. ctx bounds it; a broker that
-// is down is told much sooner, by one look at the cluster.
+// dialBroker connects to broker id at its current address. For id -1 it tries every bootstrap address and then every
+// known broker. If a broker is down, it fails after one refresh of the topology rather than at the end of ctx.
 func (p *Proxy) dialBroker(ctx context.Context, f *frontend, id int32) (eventloop.NetConn, error) {
 	var errs error
 	try := func(addr string) eventloop.NetConn {
@@ -54,8 +52,8 @@ func (p *Proxy) dialBroker(ctx context.Context, f *frontend, id int32) (eventloo
 		if c := try(addr); c != nil {
 			return c, nil
 		}
-		// It may have moved. If not, the client hears of it now, as without a
-		// proxy, and has other brokers to go to meanwhile.
+		// The broker may have moved. If it has not, the client must learn of the failure now, so that it can try other
+		// brokers.
 		look, end := context.WithTimeout(ctx, p.topology.gap)
 		p.topology.nextLook(look)
 		end()

@@ -11,18 +11,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// drainPace is the time over which closings are spread, for each connection.
+// drainPace is how much each connection adds to the time over which a drain spreads its closings.
 const drainPace = 50 * time.Millisecond
 
 // drainLinger is how long a client may take to notice that its connection was
 // closed in order; an idle one may notice only when it has something to send.
 const drainLinger = time.Second
 
-// drain ends all sessions in order, at most limits.DrainTimeout long, and
-// returns when the last one is gone: each one ends at its own moment, so that
-// the clients don't all come to the other instances at once; many of them within
-// the first four fifths of that time, few of them sooner (drainPace). From its moment on a session
-// begins no further request; it is closed when its open ones are answered.
+// drain ends all sessions gracefully and waits for them, for at most Limits.DrainTimeout. Each session stops taking
+// requests at a random moment, and closes when its open ones are answered. So the clients don't all reach the other
+// instances at once. The moments lie in the first four fifths of the timeout, and closer together if there are few
+// sessions (drainPace).
 func (p *Proxy) drain() {
 	p.draining.Store(true) // sessions that start now end at once
 	timeout := p.limits().DrainTimeout
@@ -152,11 +151,9 @@ func (p *Proxy) closeAll() {
 	}
 }
 
-// Drain returns when every client Produce, and other write, to a mirror topic
-// that was passed on before the call is answered or its connection is closed.
-// Writes that come later are judged by the ledger as the caller has seen it: so
-// take a state in, call Drain, then acknowledge. It may be called at any time,
-// several times at once; its only error is that of ctx.
+// Drain waits until every client write to a mirror topic that began before the call is answered or has lost its
+// connection. Later writes see at least the ledger state that the caller saw. So read a new state, call Drain, and then
+// acknowledge the state. Drain may be called at any time and concurrently. It fails only when ctx ends.
 func (p *Proxy) Drain(ctx context.Context) error {
 	if p.handlers == nil {
 		return nil

@@ -11,7 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// exchange is the exchange of a session.
+// exchange implements virtual.Exchange on a session.
 type exchange struct {
 	s      *session
 	hdr    protocol.RequestHeader
@@ -22,8 +22,7 @@ type exchange struct {
 	stops  []func() // timers
 	ends   []func() // OnEnd
 
-	// dropped: the exchange ended in order; answers that still come belong to
-	// nobody.
+	// dropped is set if the exchange ended normally. Answers that still arrive are discarded.
 	dropped bool
 }
 
@@ -217,8 +216,7 @@ func (x *exchange) OnEnd(f func()) {
 	x.ends = append(x.ends, f)
 }
 
-// Post runs f on the loop, or never when the exchange has ended. Unlike the
-// rest it may be called from any goroutine (offload.go).
+// Post runs f on the loop, unless the exchange has ended by then. It is the only method that other goroutines may call.
 func (x *exchange) Post(f func()) {
 	x.s.l.Post(func() {
 		if x.over {
@@ -230,7 +228,7 @@ func (x *exchange) Post(f func()) {
 	})
 }
 
-// end ends the exchange; the session goes on when what runs now is done.
+// end ends the exchange. The session continues at its outermost leave.
 func (x *exchange) end() {
 	x.over, x.dropped = true, true
 	if x.s.x == x {
@@ -239,9 +237,8 @@ func (x *exchange) end() {
 	x.release(true)
 }
 
-// release gives the buffers back once what runs now is done: the caller may
-// still hold slices of them. reuse is false when the connection went away in the
-// middle: a worker may still be reading them, so they are left to the collector.
+// release frees the buffers after the current event, because the caller may still hold slices of them. reuse is false
+// if the connection closed during the exchange. A worker may then still read them, so the garbage collector gets them.
 func (x *exchange) release(reuse bool) {
 	for _, stop := range x.stops {
 		stop()
@@ -262,7 +259,8 @@ func (x *exchange) release(reuse bool) {
 	})
 }
 
-// Ration is how much should be asked for in one answer, most at best (rationer).
+// Ration returns how many bytes to ask the broker for. Limits.FetchUpstreamMax, if set, replaces most as the upper
+// bound.
 func (x *exchange) Ration(most int32) int32 {
 	if n := x.s.p.limits().FetchUpstreamMax; n > 0 {
 		most = n
@@ -270,7 +268,7 @@ func (x *exchange) Ration(most int32) int32 {
 	return x.s.p.budget.ration(most)
 }
 
-// Advertise is how this client sees a broker's address (addresser).
+// Advertise returns the address at which this client reaches a broker.
 func (x *exchange) Advertise(nodeID int32, host string, port int32) (newHost string, newPort int32, ok bool) {
 	return x.s.front.advertise(nodeID, host, port)
 }

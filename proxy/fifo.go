@@ -20,8 +20,8 @@ type awaited struct {
 	kind         respKind
 	x            *exchange // respAsk
 	cb           func(body []byte, err error)
-	edit         moved.Edit // changes the answer last; nil: nothing does
-	topics       uint64     // Fetch passed on: the set of mirror topics it was judged by
+	edit         moved.Edit // the last change to the answer, or nil
+	topics       uint64     // the TopicsVersion at which a Fetch was passed on
 }
 
 // fifo holds the awaited answers of one upstream connection in order: a broker

@@ -1,7 +1,7 @@
 package proxy
 
 const (
-	frameStart  = 32 << 10 // what a frame's buffer starts with, whatever size the frame claims
+	frameStart  = 32 << 10 // first size of a buffer, however large the frame claims to be
 	frameKeep   = 1 << 20  // larger buffers are kept until the garbage collector comes
 	framesKept  = 16       // per loop
 	frameGrowBy = 2
@@ -21,8 +21,8 @@ func (l *loop) appendFrame(frame, b []byte, size int) []byte {
 	return append(frame, b...)
 }
 
-// holdFrame is hold for bytes of a frame that has, or will have, size bytes: of
-// the large ones the budget knows already.
+// holdFrame counts n bytes of a frame of size bytes as held. It counts those of large frames separately too, because
+// the budget has already granted them.
 func (l *loop) holdFrame(n, size int) {
 	if size >= freeFrameBytes {
 		l.whole.Add(int64(n))

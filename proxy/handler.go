@@ -10,30 +10,25 @@ import (
 // on event loops, several at once for different connections: they may not
 // block and share only concurrency-safe state.
 type requestHandler interface {
-	// Takes says, from key and version alone (the only fields of hdr that are
-	// set besides the correlation id), whether this request's frame has to be
-	// buffered and given to handle.
+	// Takes reports whether a request must be buffered for Handle. Only the key, the version and the correlation id of
+	// hdr are set.
 	Takes(hdr protocol.RequestHeader) bool
 	// Handle runs one exchange; it may end later, from a callback.
 	Handle(x virtual.Exchange)
-	// Response changes a buffered pass-through answer, body = after the
-	// response header, addresses already rewritten. The result may be body
-	// itself, changed in place.
+	// Response rewrites the body of a buffered answer whose addresses have already been replaced. It may change body in
+	// place and return it.
 	Response(key, version int16, body []byte) ([]byte, error)
 }
 
-// framePeeker is optionally implemented by a requestHandler: concerns says,
-// from a whole frame, whether handle is needed at all. When it isn't, the frame
-// is passed on at once, without waiting for the answers before it, so that
-// pipelined requests for ordinary topics stay pipelined.
+// framePeeker is an optional part of a requestHandler. Concerns reports whether a whole frame needs Handle. If not, the
+// frame is passed on without waiting for earlier answers, so requests for ordinary topics stay pipelined.
 type framePeeker interface {
 	Concerns(hdr protocol.RequestHeader, frame []byte) bool
 }
 
-// topicsVersioner is optionally implemented by a requestHandler: the number
-// changes when the set of mirror topics does. A Fetch that was passed on may
-// wait for long, and its topic may have become a mirror topic meanwhile: its
-// answer is then buffered and given to response, which refuses it (M3).
+// topicsVersioner is an optional part of a requestHandler. Its number changes with the set of mirror topics. If it
+// changes while a forwarded Fetch waits, the answer is buffered, and Response refuses it if it holds a mirror topic
+// (M3).
 type topicsVersioner interface {
 	TopicsVersion() uint64
 }

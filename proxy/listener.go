@@ -24,8 +24,7 @@ type Listener struct {
 	TLS           func() *tls.Config // settings for the next client; nil: plaintext
 	ProxyProtocol ProxyProtocol
 
-	// BrokerTLS is TLS of these clients' connections to brokers, instead of
-	// Options.TLS.
+	// BrokerTLS replaces Options.TLS for the clients of this listener.
 	BrokerTLS func(addr string) *tls.Config
 }
 
@@ -34,7 +33,7 @@ type Listener struct {
 type frontend struct {
 	Listener
 	names   *brokerNames // nil: a port for each broker
-	port    int          // where the first one listens
+	port    int          // the bootstrap port
 	lns     []boundListener
 	refused sync.Map // broker ids without a port that were logged
 	p       *Proxy
@@ -45,9 +44,8 @@ type boundListener struct {
 	brokerID int32
 }
 
-// A broker without a port is shown at a name that says so and that nobody can
-// have (RFC 6761): clients fail on it, and none is sent past the proxy. Each has
-// a name of its own, as librdkafka thrashes when two share an address (PX-035).
+// A broker without a port is advertised under an invalid name (RFC 6761) that explains the problem, so no client
+// bypasses the proxy. Each broker gets its own name, because librdkafka thrashes when two share an address (PX-035).
 const (
 	noPort     = 1
 	noPortHost = "broker-%d-has-no-port-in-lockstep.invalid"
@@ -167,7 +165,7 @@ func (f *frontend) serve(ctx context.Context, ln boundListener) {
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
-		// Out of files, most likely: others must end first.
+		// The process is probably out of files, so wait for connections to close.
 		f.p.log.Warn("accepting a client failed", "address", ln.Addr(), "err", err)
 		select {
 		case <-ctx.Done():

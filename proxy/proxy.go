@@ -18,27 +18,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// Options of New.
+// Options configures New.
 type Options struct {
 	Listeners []Listener
 	// Bootstrap addresses of the destination, host:port; all are tried.
 	Bootstrap []string
-	// TLS to the destination's brokers, for clients' connections: the settings
-	// for the next one to addr; nil: plaintext.
+	// TLS returns the settings for a client's next connection to the broker at addr. If TLS is nil, those connections
+	// are plaintext.
 	TLS func(addr string) *tls.Config
-	// ClientOptions are TLS and SASL of Lockstep's own connection to the
-	// destination, by which it knows the brokers.
+	// ClientOptions set TLS and SASL for the proxy's own connection, which lists the destination's brokers.
 	ClientOptions []kgo.Opt
 	// Dial opens connections for clients; nil: a net.Dialer's.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 	// Listen opens the listeners' ports; nil: net.Listen.
 	Listen func(network, addr string) (net.Listener, error)
-	// Refresh is how often the brokers are listed without a reason; 0: 60 s.
+	// Refresh is the interval at which the brokers are listed. The default is 60 s.
 	Refresh time.Duration
 	Loops   int // event loops; 0: one per usable CPU
 	Limits  Limits
-	// View of the ledger: which topics are mirrors, and how they are to be
-	// shown. nil: none, everything passes through.
+	// View tells which topics are mirrors and how to show them. If it is nil, all requests pass through.
 	View *ledger.View
 	// FetchUpstreamMaxBytes is the most that is asked of a broker for one client
 	// Fetch that touches mirror topics; 0: 8 MiB.
@@ -93,8 +91,7 @@ func (l Limits) withDefaults() Limits {
 	return l
 }
 
-// linger is how long a closed connection may take to get rid of what it still
-// has to say.
+// linger returns how long a closing connection may go without sending its remaining bytes.
 func (l Limits) linger() time.Duration { return l.HandshakeTimeout }
 
 // Proxy serves clients.
@@ -108,8 +105,8 @@ type Proxy struct {
 	fronts    []*frontend
 	topology  *topology
 	handler   requestHandler
-	view      *ledger.View      // nil: no mirrors are known of
-	handlers  *virtual.Handlers // the same, when there is a view
+	view      *ledger.View      // nil if the proxy only passes requests through
+	handlers  *virtual.Handlers // the same as handler, if there is a view
 	engine    *engine
 	budget    *budget
 	m         *metrics
@@ -117,7 +114,7 @@ type Proxy struct {
 
 	ctx    context.Context // of dials; ends after the drain
 	cancel context.CancelFunc
-	wg     sync.WaitGroup // goroutines but the loops
+	wg     sync.WaitGroup // all goroutines except the loops
 	open   atomic.Int64   // client connections
 	admission
 	sleep    func(time.Duration)
@@ -127,8 +124,7 @@ type Proxy struct {
 	hurried  atomic.Bool // see Hurry
 }
 
-// New binds all ports; clients are served by Run, which must be called (or
-// Close, to give the ports back).
+// New binds all ports. The caller must then call Run to serve clients, or Close to free the ports.
 func New(opts Options) (_ *Proxy, err error) {
 	if len(opts.Listeners) == 0 || len(opts.Bootstrap) == 0 {
 		return nil, errors.New("proxy needs a listener and a bootstrap address of the destination")
@@ -193,18 +189,17 @@ func (p *Proxy) limits() *Limits { return p.lim.Load() }
 // Limits returns the limits in effect.
 func (p *Proxy) Limits() Limits { return *p.limits() }
 
-// SetLimits changes what is looked at from now on; zero fields get defaults.
-// Connections that are open keep what they have: none is closed for a limit
-// that was lowered.
+// SetLimits replaces the limits; zero fields get their defaults. Open connections keep what they hold, and the call
+// itself closes none.
 func (p *Proxy) SetLimits(l Limits) {
 	l = l.withDefaults()
 	p.lim.Store(&l)
 	if p.budget != nil {
-		p.budget.giveBack(0) // a higher bound lets those go on that wait
+		p.budget.giveBack(0) // waiting claims may fit under a higher limit
 	}
 }
 
-// Close gives back what New took; only for a Proxy that Run was not called on.
+// Close frees the ports and loops of a Proxy on which Run was not called.
 func (p *Proxy) Close() {
 	p.cancel()
 	for _, f := range p.fronts {
@@ -222,9 +217,8 @@ func (p *Proxy) Close() {
 // requests finish, and returns when the last connection is closed, or after
 // limits.DrainTimeout. It returns nil then.
 func (p *Proxy) Run(ctx context.Context) error {
-	// Before the first full read of the ledger nobody knows which topics are
-	// mirrors: nothing may pass (hazard H10). The ports are bound, so clients
-	// that come early wait.
+	// No request may pass before the ledger has been read, because the mirror topics are unknown until then (H10). The
+	// ports are bound, so early clients wait.
 	if p.view != nil {
 		_ = p.view.WaitReady(ctx) // its only error is that of ctx
 	}
@@ -261,13 +255,13 @@ func (p *Proxy) Run(ctx context.Context) error {
 		f.close()
 	}
 	accepting.Wait()
-	refuse() // those that are not clients yet
+	refuse() // ends the handshakes that are under way
 	if p.hurried.Load() {
 		p.drainQuickly()
 	} else {
 		p.drain()
 	}
-	p.closeAll() // first: a dial that p.cancel ends would else say that the broker can't be reached
+	p.closeAll() // before p.cancel, or cancelled dials would be logged as unreachable brokers
 	p.cancel()
 	p.engine.Stop()
 	p.wg.Wait()
@@ -280,8 +274,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 // Addr is the bootstrap address of the first listener.
 func (p *Proxy) Addr() net.Addr { return p.fronts[0].lns[0].Addr() }
 
-// Ready says what is missing before clients can be served: nil when the
-// destination's brokers are known.
+// Ready returns nil if the proxy knows the destination's brokers and is not shutting down.
 func (p *Proxy) Ready() error {
 	if p.ending.Load() {
 		return errors.New("shutting down")

@@ -21,8 +21,8 @@ type ProxyProtocol uint8
 // The settings.
 const (
 	ProxyOff      ProxyProtocol = iota
-	ProxyAllowed                // with or without
-	ProxyRequired               // without: closed
+	ProxyAllowed                // the header is optional
+	ProxyRequired               // a connection without the header is closed
 )
 
 var errProxyHeader = errors.New("bad PROXY protocol header")
@@ -35,8 +35,8 @@ const (
 	proxyV2Max  = 4 << 10 // what may follow; addresses take 216 at most, the rest is TLVs
 )
 
-// proxyHeaderLen is the length of the PROXY header at the start of b, 0 when b
-// doesn't begin with one. more: that can't be told yet.
+// proxyHeaderLen returns the length of the PROXY header at the start of b, or 0 if there is none. It sets more if it
+// needs more bytes.
 func proxyHeaderLen(b []byte) (n int, more bool, err error) {
 	begins := func(sig string) bool {
 		k := min(len(b), len(sig))
@@ -66,8 +66,8 @@ func proxyHeaderLen(b []byte) (n int, more bool, err error) {
 	return 0, false, nil
 }
 
-// parseProxyHeader gets a whole header. nil: it tells no TCP address (the load
-// balancer's own health check, or a family without one).
+// parseProxyHeader returns the client's address from a whole header. It returns nil for a load balancer's health check
+// and for a family other than TCP.
 func parseProxyHeader(b []byte) (net.Addr, error) {
 	if len(b) >= proxyV2Head && strings.HasPrefix(string(b), proxyV2) && b[12] == 0x21 && b[13] == 0 {
 		return nil, nil // PROXY, unspecified family: left to the receiver, and go-proxyproto refuses it
@@ -82,9 +82,8 @@ func parseProxyHeader(b []byte) (net.Addr, error) {
 	return nil, nil
 }
 
-// readProxyHeader reads a connection's header, which may come in pieces, or in
-// one with what follows. src is nil when it tells none; rest is what was read
-// behind it.
+// readProxyHeader reads a connection's header, however it is split over reads. src is nil if no header names an
+// address. rest holds the bytes read after the header.
 func readProxyHeader(r io.Reader, mode ProxyProtocol) (src net.Addr, rest []byte, err error) {
 	b := make([]byte, 0, 512)
 	for {

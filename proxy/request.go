@@ -12,9 +12,9 @@ import (
 // minRequest is the least length of a request: key, version, correlation id.
 const minRequest = 8
 
-// requestParser is where the client's stream stands.
+// requestParser holds the position in the client's stream.
 type requestParser struct {
-	carry []byte // the start of a frame, with its size, until what is needed of its header is there
+	carry []byte // the start of a frame, with its size, until inspect has enough of it
 	left  int    // bytes still to pass of a frame that streams
 	frame []byte // the frame being buffered, without its size
 	size  int    // how long it will be; 0: none is being buffered
@@ -55,7 +55,7 @@ const (
 func (s *session) consume(b []byte) int {
 	r := &s.req
 	i, run := 0, 0 // b[run:i] is to be passed on
-	again := false // what was missing in carry is there: it may be all of the frame
+	again := false // carry has enough bytes now, perhaps the whole frame
 	for (i < len(b) || again) && !s.closed {
 		again = false
 		switch {
@@ -167,15 +167,14 @@ func (s *session) awaitAnswer(h requestHead, edit moved.Edit) {
 	}
 }
 
-// errUnknownAPI: a request that ApiVersions didn't offer.
+// errUnknownAPI is the error for a request that ApiVersions did not offer.
 var errUnknownAPI = errors.New("request was not offered in ApiVersions")
 
 // maxSmall is the largest SaslHandshake v0 (a client id and a mechanism), and the
 // largest ApiVersions that is answered here: both are buffered without a claim.
 const maxSmall = freeFrameBytes - 1
 
-// inspect reads the start of a frame (with its size). need > 0: more bytes are
-// needed, so many from the frame's start.
+// inspect reads the start of a frame, including its size. If need > 0, it must be called again with that many bytes.
 func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 	if s.sasl != nil {
 		if need, h, token, err := s.inspectToken(b); token {
@@ -282,16 +281,15 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 // transactional id of at most 32 KiB each stand before it, and tagged fields.
 const maxAcksOffset = 128 << 10
 
-// produceAcks finds acks in the first bytes of a Produce request: behind client
-// id (nullable), tagged fields (flexible versions) and transactional id
-// (nullable, from v3). need > 0: b must have that many bytes. size is the length
-// of the whole frame.
+// produceAcks reads acks from the first bytes of a Produce frame of length size. The field follows the client id, the
+// tagged fields (flexible versions) and the transactional id (from v3). If need > 0, b is too short and must have that
+// many bytes.
 func produceAcks(b []byte, size int, flexible bool, version int16) (acks int16, need int, err error) {
 	bad := func(what string) (int16, int, error) {
 		return 0, 0, fmt.Errorf("%w, version %d: %s", errBadProduce, version, what)
 	}
 	at := minRequest
-	// has says whether n more bytes are there, and sets need if not.
+	// has reports whether n more bytes are there, and sets need if not.
 	has := func(n int) bool {
 		if at+n > len(b) {
 			need = at + n
@@ -305,7 +303,7 @@ func produceAcks(b []byte, size int, flexible bool, version int16) (acks int16, 
 		}
 		return 0, need, nil
 	}
-	// String length: at stands behind it, n is -1 for null.
+	// shortLen reads a string's length, which is -1 for null.
 	shortLen := func() (n int, ok bool) {
 		if !has(2) {
 			return 0, false

@@ -12,7 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// responseParser is where the broker's stream stands.
+// responseParser holds the position in the broker's stream.
 type responseParser struct {
 	head  [tailHead]byte // size, correlation id, count of header tags: until enough of it is there
 	headN int
@@ -30,7 +30,7 @@ func (r *responseParser) release(l *loop) {
 	*r = responseParser{}
 }
 
-// tailHead is how much is looked at of an answer that streams but for its tail.
+// tailHead is the number of leading bytes that are parsed of a respTail answer.
 const tailHead = 9
 
 // answerKind says how the answer of a request that is passed on is treated.
@@ -190,7 +190,7 @@ func (s *session) consumeAnswers(b []byte) {
 				return
 			}
 			r.size = int(size)
-			r.frame = s.l.getFrame(r.size) // it has its room already: a broker is believed, and nothing is moved later
+			r.frame = s.l.getFrame(r.size) // a broker's size is trusted, so the buffer never has to grow
 			if r.headN > 0 {
 				r.frame = s.l.appendFrame(r.frame, r.head[protocol.FrameSizeLen:need], r.size)
 				r.headN = 0
@@ -205,15 +205,14 @@ func (s *session) consumeAnswers(b []byte) {
 	s.deliver(b[run:i])
 }
 
-// directMin is from how many missing bytes on an answer is read right into its
-// frame; directMax is what one read takes, so that the loop's other connections
-// get their turn.
+// An answer is read directly into its frame while at least directMin bytes are missing. One read takes at most
+// directMax, so that the loop's other connections get their turn.
 const (
 	directMin = 16 << 10
 	directMax = 1 << 20
 )
 
-// Target (frameFiller): the rest of an answer that is buffered.
+// Target returns the unfilled part of the answer that is being buffered.
 func (s *session) Target(c eventloop.Conn) []byte {
 	r := &s.resp
 	if c != s.upstream || s.closed || r.size-len(r.frame) < directMin || cap(r.frame) < r.size || s.answers.claim != nil || len(r.stash) > 0 {
@@ -233,7 +232,7 @@ func (s *session) Filled(_ eventloop.Conn, n int) {
 	s.updateReading()
 }
 
-// bufferedAll takes an answer that is whole.
+// bufferedAll hands on the buffered answer if it is complete.
 func (s *session) bufferedAll() {
 	r := &s.resp
 	if len(r.frame) == r.size {
@@ -243,7 +242,7 @@ func (s *session) bufferedAll() {
 	}
 }
 
-// stashAnswers keeps what was read and can't be taken yet.
+// stashAnswers keeps the broker's bytes while an answer waits for room.
 func (s *session) stashAnswers(b []byte) {
 	s.resp.stash = append(s.resp.stash, b...)
 	s.l.Hold(len(b))
@@ -265,7 +264,7 @@ func (s *session) deliver(b []byte) {
 	}
 }
 
-// checkAnswer: the answer must be the one to the oldest open request.
+// checkAnswer verifies that an answer belongs to the oldest open request.
 func checkAnswer(a *awaited, size int32, head []byte) error {
 	least := int32(4)
 	if a.kind == respTail {

@@ -9,24 +9,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// rawSASL is the authentication of a client that asked for it with SaslHandshake
-// v0: what follows are bare tokens, a size and opaque bytes, in both directions,
-// until the mechanism is through; then requests again, and nothing on the wire
-// marks the border. Where it lies follows from the mechanism (RFC 4616, 5802,
-// 7628, 4752) and from strict turns: no frame of the client is begun before the
-// last one is answered.
+// rawSASL follows an authentication that began with SaslHandshake v0. Both sides then send bare tokens, each a size and
+// opaque bytes, and nothing on the wire marks where requests resume. The proxy derives that point from the mechanism
+// (RFC 4616, 5802, 7628, 4752). It takes no frame from the client until the previous one is answered.
 //
-// An answer with addresses must never pass as a token. So a mechanism whose end
-// isn't known is refused; what reads as the head of a reviewed request is one, as
-// no token does; and a client that is through for us and not for the broker, or
-// the other way round, is cut off: an answer without the right correlation id is
-// a protocol error, a token in place of a request an unknown API.
+// An answer with brokers' addresses must never pass as a token. So the proxy refuses mechanisms whose end it does not
+// know, and treats a frame that begins like a known request as a request. If it disagrees with the broker about the
+// end, the connection closes: an answer has the wrong correlation id, or a token reads as an unknown API.
 //
-// SaslHandshake v1 needs none of this: its tokens have headers.
+// SaslHandshake v1 needs none of this, because its tokens have headers.
 type rawSASL struct {
 	mechanism string
 	accepted  bool // the broker has said yes to the handshake
-	tokens    int  // of the client that are still to come; GSSAPI: at most
+	tokens    int  // client tokens still to come; an upper bound for GSSAPI
 	refused   bool // OAUTHBEARER: the broker said why it refuses, the client confirms with one byte
 }
 
@@ -35,9 +30,8 @@ const (
 	saslKerb   = "GSSAPI"
 )
 
-// rawTokens says how many tokens a client sends, each answered by one; 0: nobody
-// knows. OAUTHBEARER has a second one if the first is refused; GSSAPI ends with
-// its only wrapped token.
+// rawTokens returns how many tokens a client sends, or 0 for an unknown mechanism. The broker answers each with one.
+// OAUTHBEARER sends a second token if the first is refused, and GSSAPI ends with its only wrapped token.
 func rawTokens(mechanism string) int {
 	switch mechanism {
 	case "PLAIN", saslBearer, "AWS_MSK_IAM":
@@ -64,7 +58,7 @@ func (s *session) rawHandshake(frame []byte, hdr protocol.RequestHeader) error {
 	return nil
 }
 
-// handshakeAnswered: raw tokens follow unless the broker refuses.
+// handshakeAnswered expects bare tokens from now on, unless the broker refused.
 func (s *session) handshakeAnswered(body []byte) error {
 	resp := kmsg.NewPtrSASLHandshakeResponse()
 	if err := protocol.DecodeBody(0, body, resp); err != nil {
@@ -78,8 +72,7 @@ func (s *session) handshakeAnswered(body []byte) error {
 	return nil
 }
 
-// inspectToken reads the start of a frame (with its size) of a client that
-// authenticates. token false: it is a request.
+// inspectToken is like inspect, for a client that authenticates. token is false if the frame is a request.
 func (s *session) inspectToken(b []byte) (need int, h requestHead, token bool, err error) {
 	size, ok, err := protocol.ReadFrameSize(b, 0, s.p.limits().MaxFrameBytes)
 	if err != nil {
@@ -108,14 +101,15 @@ func (s *session) inspectToken(b []byte) (need int, h requestHead, token bool, e
 	return 0, h, true, nil
 }
 
-// readsAsRequest: printable characters, or 0 and some, never do.
+// readsAsRequest reports whether a frame begins with a known key and version. A token of printable characters never
+// does, even after a leading zero byte.
 func readsAsRequest(frame []byte) bool {
 	api, ok := protocol.LookupAPI(int16(binary.BigEndian.Uint16(frame)))
 	version := int16(binary.BigEndian.Uint16(frame[2:]))
 	return ok && api.Advertised() && version >= api.Min && version <= api.Max
 }
 
-// tokenBegun: the frame that inspectToken has looked at is about to be passed on.
+// tokenBegun notes that a client's token is about to be passed on.
 func (s *session) tokenBegun(h requestHead) {
 	if h.noAnswer {
 		// Kafka answers GSSAPI's last token with nothing, other brokers with an
@@ -137,8 +131,7 @@ func (s *session) tokenAnswered(size int) {
 	}
 }
 
-// awaitsSASL: the answer to the handshake or to a token must be here before
-// anything else of the client is looked at.
+// awaitsSASL reports whether the client's next frame must wait for the answer to its handshake or token.
 func (s *session) awaitsSASL() bool { return s.sasl != nil && (!s.sasl.accepted || s.fifo.len() > 0) }
 
 // gssLook is how much of a token gssKind looks at: a DER length and an object id

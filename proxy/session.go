@@ -15,20 +15,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// session is one client connection and its connection to a broker. Client bytes
-// are parsed only as far as the request headers (request.go), answers only as
-// far as their size and correlation id (response.go); everything else goes from
-// the loop's read buffer straight to the other socket.
+// session is one client connection and its connection to a broker. It parses requests only as far as their headers
+// (request.go), and answers as far as their correlation id (response.go). The rest goes from the loop's read buffer
+// straight to the other socket.
 //
-// Memory is bounded: what waits for a slow client is at most clientOutboundMax
-// plus one read (reading of the broker pauses above it, goes on below half of
-// it), less when all clients together hold much (budget.go), the same towards
-// the broker; one read waits in pending; one request
-// and one answer are buffered at a time, each up to maxFrameBytes, where they
-// are handled or rewritten.
+// Its memory is bounded. At most ClientOutboundMax plus one read is buffered for each peer, and less when memory is
+// short (budget.go). Above that mark the other side is paused until half has drained. One more read may wait in
+// pending. One request and one answer at a time may be buffered whole, each up to MaxFrameBytes.
 //
-// Everything runs on the loop. enter and leave bracket every way in: the last
-// leave runs pump, which starts what has become possible.
+// All methods run on the loop. Every entry point calls enter and leave, and the outermost leave runs pump.
 type session struct {
 	p        *Proxy
 	l        *loop
@@ -44,8 +39,8 @@ type session struct {
 	closed   bool
 
 	clientEOF    bool
-	brokerEOF    bool  // and what came before waits for room
-	brokerErr    error // why
+	brokerEOF    bool  // the broker closed while its last answer waits for room
+	brokerErr    error // the error that came with brokerEOF
 	clientFull   bool  // what waits for the client is above the mark
 	upstreamFull bool
 	draining     bool
@@ -61,7 +56,7 @@ type session struct {
 	waiting *exchange // a whole handled request, until its turn comes
 	x       *exchange // the exchange that runs
 	state   virtual.ConnState
-	known   *versions // what the broker behind said in ApiVersions, nil: nothing yet
+	known   *versions // the broker's answer to ApiVersions, or nil
 
 	sasl       *rawSASL // not nil: the client sends, or may soon send, bare SASL tokens (sasl.go)
 	emptyToken bool     // the next bytes of the broker may be an empty SASL token
@@ -77,8 +72,7 @@ type session struct {
 
 var _ eventloop.Filler = (*session)(nil)
 
-// prebufferBytes is how much of a client is taken in before its broker is
-// connected.
+// prebufferBytes is how much is read from a client before its broker is connected.
 const prebufferBytes = 64 << 10
 
 // newSession starts a session on the loop; client is not attached yet.
@@ -103,8 +97,7 @@ func (p *Proxy) newSession(l *loop, client eventloop.NetConn, a arrival) {
 
 func (s *session) enter() { s.depth++ }
 
-// leave is always deferred: a fault while one connection is served ends that
-// connection, not the process.
+// leave must be deferred. It recovers from a panic, which then ends only this connection.
 func (s *session) leave() {
 	if r := recover(); r != nil {
 		s.fault(r)
@@ -128,8 +121,7 @@ func (s *session) fault(r any) {
 	s.close(ReasonInternal, fmt.Errorf("panic: %v", r))
 }
 
-// pump starts what can go on now: the handled request whose turn it is, client
-// bytes that waited, the end of the session.
+// pump starts waiting exchanges and consumes pending bytes until the session is blocked.
 func (s *session) pump() {
 	for !s.closed {
 		s.trim()
@@ -144,7 +136,7 @@ func (s *session) pump() {
 			}
 			s.l.Hold(-n)
 			s.pending = s.pending[:copy(s.pending, s.pending[n:])]
-			if len(s.pending) == 0 { // ten thousand clients that once had some would keep it
+			if len(s.pending) == 0 { // thousands of idle clients must not each keep a buffer
 				s.l.putFrame(s.pending)
 				s.pending = nil
 			}
@@ -155,12 +147,13 @@ func (s *session) pump() {
 	}
 }
 
-// blocked: no further client frame may be begun.
+// blocked reports whether the client's next frame has to wait.
 func (s *session) blocked() bool {
 	return s.upstream == nil || s.waiting != nil || s.x != nil || s.asked.claim != nil || s.draining || s.fifo.len() >= s.p.limits().MaxInFlight || s.awaitsSASL()
 }
 
-// settle is what remains when nothing can be started.
+// settle runs when pump has nothing to start. It dials the broker, closes a session that is done, or updates which
+// sides are read.
 func (s *session) settle() {
 	quiet := s.waiting == nil && s.x == nil
 	if s.upstream == nil && s.dialing == nil && len(s.pending) > 0 && !s.precheck() {
@@ -183,8 +176,8 @@ func (s *session) settle() {
 	s.updateReading()
 }
 
-// precheck looks at the first bytes of a connection: a broker is only dialled
-// for what may be a Kafka request. false: the session was closed.
+// precheck dials the broker once the client's first bytes look like a Kafka request. It returns false if it closed the
+// session.
 func (s *session) precheck() bool {
 	_, ok, err := protocol.ReadFrameSize(s.pending, minRequest, s.p.limits().MaxFrameBytes)
 	if err != nil {
@@ -197,8 +190,8 @@ func (s *session) precheck() bool {
 	return true
 }
 
-// overMark says whether what waits for c is above the mark. It has hysteresis,
-// so a slow reader toggles once per half a mark, not with every packet.
+// overMark reports whether more than the mark is buffered for c. The result stays true down to half the mark, so that
+// reading does not toggle with every packet.
 func (s *session) overMark(is *bool, c eventloop.Conn) bool {
 	n := c.Buffered()
 	if n == 0 {
@@ -225,14 +218,13 @@ func (s *session) updateReading() {
 	s.client.SetReading(clientOn)
 }
 
-// Room: what waits for the other side may have come above the mark without a
-// byte of this one, as the mark falls when memory is short.
+// Room checks the mark before each read, because the mark falls when memory is short.
 func (s *session) Room(c eventloop.Conn) int {
 	to, full, whole := s.client, &s.clientFull, s.resp.size > 0
 	if c == s.client {
 		to, full, whole = s.upstream, &s.upstreamFull, s.req.size > 0
 	}
-	if whole { // its room is there
+	if whole { // the frame already has its room
 		return eventloop.ReadBufferBytes
 	}
 	if to != nil && s.overMark(full, to) {
@@ -247,7 +239,7 @@ func (s *session) OnData(c eventloop.Conn, b []byte) {
 	defer s.leave()
 	s.active = time.Now()
 	if c == s.upstream {
-		if s.answers.claim != nil { // was read together with what is stashed
+		if s.answers.claim != nil { // TLS read these bytes together with the stashed ones
 			s.stashAnswers(b)
 			return
 		}
@@ -282,7 +274,7 @@ func (s *session) OnEOF(c eventloop.Conn, err error) {
 		if errors.Is(err, io.EOF) {
 			err = nil
 		}
-		if s.answers.claim != nil { // with TLS the end may come with what is stashed
+		if s.answers.claim != nil { // TLS may deliver the end together with the stashed bytes
 			s.brokerEOF, s.brokerErr = true, err
 			return
 		}
@@ -300,8 +292,7 @@ func (s *session) OnEOF(c eventloop.Conn, err error) {
 func (s *session) OnBroken(c eventloop.Conn, err error) {
 	s.enter()
 	defer s.leave()
-	// On the broker's side the end of its data follows. On the client's side,
-	// too, unless it isn't read because an answer is being made for it.
+	// OnEOF normally follows. It may not for a client that is paused while its exchange runs.
 	if c == s.client && (s.x != nil || s.waiting != nil) {
 		s.close(ReasonClientEOF, err)
 	}
@@ -376,15 +367,13 @@ func (s *session) look() {
 	}
 }
 
-// clientGone: the client has closed, and what it asked for is not done. A broker
-// that hangs may keep it so for a quarter of an hour, until the kernel gives its
-// connection up; the client comes back meanwhile, again and again.
+// clientGone reports whether the client has closed with requests still open. A hanging broker could keep such a session
+// for a quarter of an hour, until the kernel gives up, while the client opens more and more.
 func (s *session) clientGone() bool {
 	return s.clientEOF || len(s.pending) > 0 && s.client.HungUp()
 }
 
-// drain: no new request is begun; the session ends when the last one is
-// answered.
+// drain makes the session take no more requests, and end when the open ones are answered.
 func (s *session) drain() {
 	s.enter()
 	defer s.leave()
@@ -417,7 +406,7 @@ func (s *session) close(reason CloseReason, err error) {
 	s.log.LogAttrs(context.Background(), level, "connection closed", attrs...)
 
 	if reason == ReasonMemory || reason == ReasonSlowConsumer {
-		s.client.Abort() // what it doesn't take is what is to be freed
+		s.client.Abort() // the point is to free the buffered bytes
 	} else {
 		s.client.Finish(s.p.limits().linger())
 	}

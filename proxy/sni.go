@@ -22,13 +22,13 @@ type SNI struct {
 // bootstrap is the broker id of a connection that any broker may serve.
 const bootstrap int32 = -1
 
-// errUnknownSNI: the hello's name leads nowhere.
+// errUnknownSNI is the error for a server name that is neither a broker's nor the bootstrap's.
 var errUnknownSNI = errors.New("TLS hello with a server name that is not this listener's")
 
 // brokerNames are the names of an SNI.
 type brokerNames struct {
 	bootstrap, before, after string
-	settings                 atomic.Pointer[[2]*tls.Config] // as given, and with check
+	settings                 atomic.Pointer[[2]*tls.Config] // the last argument and result of with
 }
 
 func newBrokerNames(s SNI) (*brokerNames, error) {
@@ -51,7 +51,7 @@ func (n *brokerNames) host(id int32) string {
 	return n.before + strconv.Itoa(int(id)) + n.after
 }
 
-// brokerID is the broker with that name; bootstrap for the bootstrap's.
+// brokerID returns the id of the broker with that name, or bootstrap for the bootstrap name.
 func (n *brokerNames) brokerID(name string) (id int32, ok bool) {
 	name = strings.ToLower(name)
 	digits, ok1 := strings.CutPrefix(name, n.before)
@@ -64,11 +64,9 @@ func (n *brokerNames) brokerID(name string) (id int32, ok bool) {
 	return bootstrap, name == n.bootstrap
 }
 
-// with are the settings with a check of the name, so that a client with a wrong
-// one is refused in the handshake. They stay the same for as long as cfg does:
-// session tickets belong to them. crypto/tls sends the alert that is meant for
-// this, unrecognized_name, only where it has no certificate at all, and for an
-// error internal_error; so wrong names get settings without one.
+// with returns cfg plus a check that refuses unknown names in the handshake. It caches the result, because session
+// tickets belong to it. A wrong name gets settings without a certificate: only then does crypto/tls send
+// unrecognized_name rather than internal_error.
 func (n *brokerNames) with(cfg *tls.Config) *tls.Config {
 	if s := n.settings.Load(); s != nil && s[0] == cfg {
 		return s[1]
@@ -88,7 +86,7 @@ func (n *brokerNames) with(cfg *tls.Config) *tls.Config {
 	return checked
 }
 
-// refused is what to say of a hello with a wrong name.
+// refused returns the error for a hello with a wrong name.
 func (n *brokerNames) refused(name string) error {
 	if name == "" {
 		return fmt.Errorf("%w: it names none; clients must connect by host name, to %s", errUnknownSNI, n.bootstrap)

@@ -6,21 +6,20 @@ import "time"
 // or takes a byte now and then (slow loris) is as good as one that does nothing.
 const stallBytes = 64 << 10
 
-// stall is how far both sides of a session have come when it was last looked
-// at; nothing is looked at where bytes move.
+// stall records a session's progress at the last check. A timer does the checks, so they cost nothing where bytes move.
 type stall struct {
 	in int64 // bytes of the client so far
 
 	frame    int64     // which frame the client is in; 0: in none, or it is not read
-	frameAt  time.Time // since when that is looked at
-	frameIn  int64     // in, then
+	frameAt  time.Time // when the measurement of this frame began
+	frameIn  int64     // the value of in at frameAt
 	backlog  int64     // bytes that wait for the client; 0: none
 	backAt   time.Time
-	backSent int64 // bytes taken by the client, then
+	backSent int64 // bytes that the client had taken at backAt
 }
 
-// stalledFrame says whether the client has begun a request and sends too little
-// of it. It is no stall while we don't read the client.
+// stalledFrame reports whether the client has begun a request and sends it too slowly. Time in which the client is
+// paused does not count.
 func (s *session) stalledFrame(now time.Time, limit time.Duration) bool {
 	st := &s.stall
 	if !s.req.midFrame() || s.upstreamFull || s.upstream == nil || s.asked.claim != nil || len(s.pending) > 0 {
@@ -38,8 +37,7 @@ func (s *session) stalledFrame(now time.Time, limit time.Duration) bool {
 	return now.Sub(st.frameAt) >= limit
 }
 
-// slowConsumer says whether something waits for the client, and it takes too
-// little of it.
+// slowConsumer reports whether the client reads its buffered answers too slowly.
 func (s *session) slowConsumer(now time.Time, limit time.Duration) bool {
 	st := &s.stall
 	waits := int64(s.client.Buffered())

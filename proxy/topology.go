@@ -23,13 +23,13 @@ type topology struct {
 	client *kgo.Client
 	log    *slog.Logger
 	every  time.Duration
-	gap    time.Duration // how long a client waits for what should have been known
+	gap    time.Duration // how long a client waits for a missing broker to appear
 	poked  chan struct{}
 	// onBrokers hears of the broker ids, whenever they have changed.
 	onBrokers func(ids []int32)
 
 	snap atomic.Pointer[topoSnap]
-	mu   sync.Mutex // of changed
+	mu   sync.Mutex // guards changed
 	// changed is closed and replaced whenever a look at the cluster ended.
 	changed chan struct{}
 }
@@ -98,8 +98,7 @@ func (t *topology) look(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, topologyTimeout)
 	defer cancel()
 	defer t.notify()
-	// Not kadm's BrokerMetadata: that may answer from kgo's cache, and a look is
-	// asked for just because a broker is no longer where it was.
+	// kadm's BrokerMetadata may answer from kgo's cache, which would hide a broker that has just moved.
 	req := kmsg.NewPtrMetadataRequest()
 	req.Topics = []kmsg.MetadataRequestTopic{} // none
 	meta, err := req.RequestWith(ctx, t.client)
@@ -202,8 +201,8 @@ func (t *topology) known(id int32) (addr string, ok bool) {
 	return b.addr, ok
 }
 
-// address waits until the broker is known: while none is, as long as ctx allows;
-// else it is down, or has just come, which the next looks will show.
+// address waits until the broker's address is known. While no broker is known, it waits until ctx ends. Otherwise it
+// waits only for t.gap, which is enough to find a broker that has just joined.
 func (t *topology) address(ctx context.Context, id int32) (string, error) {
 	var gap <-chan time.Time
 	for {
@@ -227,7 +226,7 @@ func (t *topology) address(ctx context.Context, id int32) (string, error) {
 	}
 }
 
-// nextLook waits until a look that is asked for now has ended.
+// nextLook asks for a refresh and waits until the next one ends.
 func (t *topology) nextLook(ctx context.Context) {
 	t.mu.Lock()
 	changed := t.changed
@@ -239,8 +238,8 @@ func (t *topology) nextLook(ctx context.Context) {
 	}
 }
 
-// versions of a broker; of all in common for bootstrap (-1) and brokers that
-// have not answered. nil: nothing is known.
+// versions returns a broker's API versions. For bootstrap and for a broker that has not answered, it returns those
+// common to all brokers, or nil if none is known.
 func (t *topology) versions(id int32) *versions {
 	snap := t.snap.Load()
 	if v := snap.brokers[id].versions; v != nil {
@@ -249,7 +248,7 @@ func (t *topology) versions(id int32) *versions {
 	return snap.common
 }
 
-// addresses of all brokers.
+// addresses returns the addresses of all brokers.
 func (t *topology) addresses() (out []string) {
 	for _, b := range t.snap.Load().brokers {
 		out = append(out, b.addr)

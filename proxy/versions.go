@@ -8,7 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// versions is what a broker speaks of what we have reviewed, by key.
+// versions holds, by API key, the versions that both a broker and Lockstep support.
 type versions struct {
 	ranges map[int16][2]int16
 }
@@ -21,7 +21,7 @@ func (v *versions) get(key int16) (minVersion, maxVersion int16, ok bool) {
 	return r[0], r[1], ok
 }
 
-// add narrows a range as the table has it down to what a broker said.
+// add records the part of a broker's version range that Lockstep supports.
 func (v *versions) add(key, minVersion, maxVersion int16) {
 	api, ok := protocol.LookupAPI(key)
 	if !ok || !api.Advertised() {
@@ -32,7 +32,7 @@ func (v *versions) add(key, minVersion, maxVersion int16) {
 	}
 }
 
-// intersect is what both speak.
+// intersect returns the versions that are in both v and o.
 func (v *versions) intersect(o *versions) *versions {
 	out := &versions{ranges: map[int16][2]int16{}}
 	for key, a := range v.ranges {
@@ -45,15 +45,15 @@ func (v *versions) intersect(o *versions) *versions {
 	return out
 }
 
-// rewriteApiVersions answers with what both the broker speaks and we have
-// reviewed, and keeps it: it is exact for this connection.
+// rewriteApiVersions limits a broker's answer to the versions that Lockstep supports, and keeps the result for this
+// connection's handlers.
 func (s *session) rewriteApiVersions(version int16, body []byte) ([]byte, error) {
 	out, err := protocol.IntersectApiVersions(body, version, protocol.ApiVersionsOptions{})
 	if err != nil {
 		return nil, err
 	}
 	resp := kmsg.NewPtrApiVersionsResponse()
-	if len(out) < 2 || out[0]|out[1] != 0 { // an error, 35 has a v0 body: nothing to learn
+	if len(out) < 2 || out[0]|out[1] != 0 { // an error teaches nothing, and code 35 comes in a v0 body
 		return out, nil
 	}
 	resp.SetVersion(version)

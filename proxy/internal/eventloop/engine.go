@@ -13,41 +13,35 @@ import (
 	"github.com/panjf2000/gnet/v2/pkg/netpoll"
 )
 
-// The engine is a set of event loops over a poller (epoll on Linux, gnet's
-// kqueue elsewhere). gnet's own connection type is not used,
-// because what a proxy needs of a connection it doesn't have (gnet 2.9.7):
+// Engine is a set of event loops, each with a poller: epoll on Linux and gnet's kqueue elsewhere. It does not use the
+// connections of gnet 2.9.7, for three reasons:
 //
-//   - no pause: it reads a socket for as long as there is something, and what
-//     the handler leaves goes to an unbounded buffer. Its work-around
-//     (duplicate the fd, close, enrol the duplicate again) costs a worker
-//     goroutine, two dups and several epoll calls per toggle, and a slow reader
-//     toggles all the time. Here a pause is one epoll_ctl call and touches no
-//     byte;
-//   - nobody is told when the outbound buffer has drained, so a pause could
-//     only be ended by polling. Here EPOLLOUT comes to us;
-//   - Close drops what is left after EAGAIN, and a half-close is a close. Here
-//     a connection flushes, shuts its writing side down, and only then closes.
+//   - They can't pause reading, and they buffer unconsumed input without bound. The work-around (duplicate the fd,
+//     close it, enrol the duplicate) costs a goroutine, two dups and several epoll calls, and a slow reader causes
+//     pauses all the time. Here a pause is one epoll_ctl call.
+//   - They don't report that their output has drained, so only polling could end a pause. Here the handler hears of
+//     EPOLLOUT.
+//   - Their Close drops the bytes left after EAGAIN, and they treat a half-close as a close. Here a connection flushes,
+//     shuts down its writing side and then closes.
 //
-// So bytes wait in one place only, sockConn.out, which we count and bound.
+// So bytes wait only in sockConn.out, where they are counted and can be bounded.
 type Engine struct {
 	loops []*Loop
 	log   *slog.Logger
 	wg    sync.WaitGroup
 }
 
-// ReadBufferBytes is what one read takes at most: also the overshoot of every
-// bound on buffered bytes.
+// ReadBufferBytes is the most that one read takes. Every bound on buffered bytes can be exceeded by this much.
 const ReadBufferBytes = 128 << 10
 
-// Loop is one event loop: everything of a client's session (both sockets,
-// timers, parser state) lives on one, so nothing of it needs a lock.
+// Loop is one event loop. State that only its callbacks use needs no lock.
 type Loop struct {
 	idx    int
 	log    *slog.Logger
 	poller *poller
 	conns  map[int]*sockConn
 
-	gone chan<- struct{} // shared by the loops, capacity 1: some connection closed
+	gone chan<- struct{} // signalled when a connection closes
 
 	buf    []byte     // the read buffer, shared by all connections of the loop
 	plain  []byte     // the same, decrypted; the next two are scratch of tlsConn, too
@@ -63,12 +57,13 @@ type Loop struct {
 	held atomic.Int64 // bytes waiting in outQueues and session buffers
 	peak atomic.Int64 // highest held ever
 
-	mu     sync.Mutex // guards ended and closed against post
-	ended  bool       // what is posted from now on would not be run
+	mu     sync.Mutex // guards ended and closed
+	ended  bool       // the last task is queued, so Post refuses more
 	closed bool       // the poller's fds are gone
 }
 
-// New opens n loops (n <= 0: one per usable CPU); none runs yet.
+// New opens n loops, or one per usable CPU if n <= 0, without starting them. Whenever a connection closes, its loop
+// sends on gone unless that would block.
 func New(n int, gone chan<- struct{}, log *slog.Logger) (*Engine, error) {
 	if n <= 0 {
 		n = runtime.GOMAXPROCS(0)
@@ -100,7 +95,7 @@ func NewLoop(log *slog.Logger) *Loop {
 // Loops returns the engine's loops. The caller must not change the slice.
 func (e *Engine) Loops() []*Loop { return e.loops }
 
-// Start runs the loops until stop.
+// Start runs the loops until Stop.
 func (e *Engine) Start() {
 	for _, l := range e.loops {
 		e.wg.Go(l.run)
@@ -137,7 +132,7 @@ func (e *Engine) Close() {
 	}
 }
 
-// Connections is the number of sockets of both sides that are open.
+// Connections returns the number of open sockets.
 func (e *Engine) Connections() (n int64) {
 	for _, l := range e.loops {
 		n += l.load.Load()
@@ -145,7 +140,7 @@ func (e *Engine) Connections() (n int64) {
 	return n
 }
 
-// Held is the number of bytes that wait in Lockstep's own buffers.
+// Held returns the buffered bytes of all loops, and the sum of their peaks.
 func (e *Engine) Held() (now, peak int64) {
 	for _, l := range e.loops {
 		now += l.held.Load()
@@ -156,8 +151,8 @@ func (e *Engine) Held() (now, peak int64) {
 
 func (l *Loop) run() {
 	err := l.poller.Polling(func(fd int, ev netpoll.IOEvent, flags netpoll.IOFlags) error {
-		// No connection: it was closed by an earlier event of this round. fds are
-		// not reused within a round, new ones are registered between rounds.
+		// An earlier event of this round may have closed the connection. Its fd can't belong to another one yet,
+		// because connections are registered between rounds.
 		if c := l.conns[fd]; c != nil {
 			c.onEvent(ev, flags)
 			l.RunLater()
@@ -169,8 +164,8 @@ func (l *Loop) run() {
 	}
 }
 
-// Post runs f on the loop soon; false: the loop is closed and f won't run. Any
-// goroutine may call it.
+// Post queues f to run on the loop. It returns false if the loop has ended and f will not run. Any goroutine may call
+// it.
 func (l *Loop) Post(f func()) bool {
 	return l.trigger(func() error {
 		f()
@@ -188,9 +183,8 @@ func (l *Loop) trigger(f func() error) bool {
 	return l.poller.Trigger(f) == nil
 }
 
-// last is trigger for the task that ends the loop: what was posted before it is
-// run, what comes after it is refused (a dial that ends just now would else leave
-// its socket behind).
+// last queues the task that ends the loop. Earlier tasks still run. Later ones are refused, so that a dial that ends
+// just now knows to close its socket.
 func (l *Loop) last(f func() error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -200,7 +194,7 @@ func (l *Loop) last(f func() error) {
 	}
 }
 
-// Later runs f on the loop when what runs now is done; loop only.
+// Later runs f after the current event. It must be called on the loop.
 func (l *Loop) Later(f func()) { l.later = append(l.later, f) }
 
 // RunLater runs the functions that Later has queued. A running loop calls it after
@@ -213,7 +207,7 @@ func (l *Loop) RunLater() {
 	l.later = l.later[:0]
 }
 
-// Hold counts n bytes more (or less) in Lockstep's own buffers; loop only.
+// Hold adds n, which may be negative, to the count of buffered bytes. It must be called on the loop.
 func (l *Loop) Hold(n int) {
 	if h := l.held.Add(int64(n)); h > l.peak.Load() {
 		l.peak.Store(h)

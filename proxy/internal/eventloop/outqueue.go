@@ -8,11 +8,11 @@ type outQueue struct {
 	n      int // bytes waiting
 }
 
-// What is counted as held are whole chunks: a slow client with one byte in its
-// way costs a chunk.
+// ChunkBytes is the unit in which output is buffered and counted as held. One
+// waiting byte costs a whole chunk.
+const ChunkBytes = 16 << 10
 
 const (
-	ChunkBytes     = 16 << 10
 	freeChunks     = 256 // kept per loop: 4 MiB
 	maxFlushChunks = 64
 )

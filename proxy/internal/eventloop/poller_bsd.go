@@ -16,7 +16,7 @@ func openPoller() (*poller, error) {
 	return &poller{p}, err
 }
 
-// Trigger has task run by Polling. Any goroutine may call it.
+// Trigger queues task for Polling to run. Any goroutine may call it.
 func (p *poller) Trigger(task func() error) error {
 	return p.Poller.Trigger(queue.HighPriority, func(any) error { return task() }, nil)
 }

@@ -11,15 +11,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// poller is an epoll set that is waited for where Go waits for its own sockets:
-// in the runtime's poller, in which the set is itself a file that becomes
-// readable.
+// poller is an epoll set that waits in the Go runtime's poller, where the set is a file that becomes readable.
 //
-// A goroutine that waits in epoll_wait has a processor (P) of Go's for as long
-// as nobody takes it away. As there is a loop for each of them, all may be held
-// by loops that wait; then nobody looks after the process's other sockets until
-// the runtime's watch comes by, which takes up to 20 ms. So the mirror slept
-// whenever both loops of a machine with two CPUs had just had something to do.
+// A goroutine that blocks in epoll_wait keeps its processor (P) until the runtime's monitor takes it away, which can
+// take 20 ms. With one loop per processor, idle loops could hold them all. The process's other sockets, such as the
+// mirror's, would not be served for that long.
 type poller struct {
 	set  int      // the epoll set
 	file *os.File // the same
@@ -30,7 +26,7 @@ type poller struct {
 	tasks []func() error
 }
 
-// pollEvents is what is taken from the set at once; the rest stays in it.
+// pollEvents is the most events that one epoll_wait returns.
 const pollEvents = 256
 
 func openPoller() (*poller, error) {
@@ -38,7 +34,7 @@ func openPoller() (*poller, error) {
 	if err != nil {
 		return nil, os.NewSyscallError("epoll_create1", err)
 	}
-	if err := unix.SetNonblock(set, true); err != nil { // what os.NewFile hands to the runtime's poller
+	if err := unix.SetNonblock(set, true); err != nil { // os.NewFile polls only non-blocking files
 		_ = unix.Close(set)
 		return nil, os.NewSyscallError("fcntl", err)
 	}
@@ -58,7 +54,7 @@ func openPoller() (*poller, error) {
 	return p, nil
 }
 
-// Close is for when Polling has returned and Trigger is not called any more.
+// Close may be called only after Polling has returned and after the last Trigger.
 func (p *poller) Close() error {
 	var err error
 	if p.wake >= 0 {
@@ -67,14 +63,13 @@ func (p *poller) Close() error {
 	return errors.Join(err, p.file.Close())
 }
 
-// Trigger has task run by Polling, in the order of the calls. Any goroutine may
-// call it.
+// Trigger queues task for Polling, which runs tasks in order. Any goroutine may call it.
 func (p *poller) Trigger(task func() error) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.tasks = append(p.tasks, task)
 	if len(p.tasks) > 1 {
-		return nil // on its way
+		return nil // an earlier call has sent the wake-up
 	}
 	one := [8]byte{1}
 	for {
@@ -92,8 +87,8 @@ func (p *poller) Polling(event func(fd int, ev netpoll.IOEvent, flags netpoll.IO
 	var events [pollEvents]unix.EpollEvent
 	var n int
 	var failed error
-	// What the runtime knows of the set is edge triggered: it parks only when
-	// nothing was there after it was asked to tell.
+	// The runtime watches the set edge-triggered. It arms the wait first, and parks the goroutine only if look then
+	// finds no event.
 	look := func(uintptr) bool {
 		for {
 			n, failed = unix.EpollWait(p.set, events[:], 0)
@@ -127,10 +122,10 @@ func (p *poller) Polling(event func(fd int, ev netpoll.IOEvent, flags netpoll.IO
 	}
 }
 
-// run runs what was triggered until now.
+// run runs the queued tasks.
 func (p *poller) run() error {
 	var count [8]byte
-	_, _ = unix.Read(p.wake, count[:]) // first, so that what is triggered from here on wakes again
+	_, _ = unix.Read(p.wake, count[:]) // reset first, so that a later Trigger wakes the loop again
 	p.mu.Lock()
 	tasks := p.tasks
 	p.tasks = nil
@@ -147,7 +142,7 @@ func (p *poller) control(op, fd int, events uint32) error {
 	return os.NewSyscallError("epoll_ctl", unix.EpollCtl(p.set, op, fd, &unix.EpollEvent{Fd: int32(fd), Events: events}))
 }
 
-// Add has fd watched for events; Change and Delete are what they say.
+// Add starts to watch fd for events.
 func (p *poller) Add(fd int, events uint32) error { return p.control(unix.EPOLL_CTL_ADD, fd, events) }
 
 func (p *poller) Change(fd int, events uint32) error {

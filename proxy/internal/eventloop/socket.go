@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sockConn is a conn over a socket that the loop's poller watches.
+// sockConn is a Conn over a socket that the loop's poller watches.
 type sockConn struct {
 	l   *Loop
 	fd  int
@@ -32,8 +32,8 @@ type sockConn struct {
 	addr     string
 	early    []byte   // received before the loop got the connection
 	took     int64    // bytes written
-	linger   func()   // cancels the timer of finish
-	ends     []func() // atEnd
+	linger   func()   // cancels the timer of Finish
+	ends     []func() // see AtEnd
 	in, sent Counter
 }
 
@@ -49,9 +49,7 @@ func Adopt(c net.Conn, name string, early []byte) (NetConn, error) {
 	return sc, nil
 }
 
-// adopt takes over c's socket: c is closed, a duplicate of its fd lives on.
-// The result isn't registered with a loop yet. name stands for the peer in logs.
-// Any goroutine may call it.
+// adopt duplicates the fd of c and closes c.
 func adopt(c net.Conn, name string) (*sockConn, error) {
 	defer c.Close() // the duplicate lives on
 	sc, ok := c.(syscall.Conn)
@@ -73,7 +71,6 @@ func adopt(c net.Conn, name string) (*sockConn, error) {
 	return &sockConn{fd: fd, addr: name}, nil
 }
 
-// Attach registers the connection with the loop; loop only.
 func (c *sockConn) Attach(l *Loop, h Handler, in, sent Counter) error {
 	c.l, c.h, c.in, c.sent = l, h, in, sent
 	c.f, _ = h.(Filler)
@@ -96,7 +93,6 @@ func (c *sockConn) Attach(l *Loop, h Handler, in, sent Counter) error {
 	return nil
 }
 
-// Discard closes a connection that was never attached.
 func (c *sockConn) Discard() { _ = unix.Close(c.fd) }
 
 func (c *sockConn) Remote() string  { return c.addr }
@@ -118,8 +114,7 @@ func (c *sockConn) onEvent(ev netpoll.IOEvent, flags netpoll.IOFlags) {
 		}
 		return
 	}
-	// Not reading: the registration is edge triggered (see update), so this
-	// comes once. What the peer sent before stays readable for the session.
+	// A paused socket is edge-triggered (see update), so this event comes once. The peer's earlier bytes stay readable.
 	if failed && c.out.n == 0 {
 		c.setBroken(errHangup)
 	}
@@ -305,8 +300,8 @@ func (c *sockConn) dropOut() {
 	}
 }
 
-// setBroken: nothing can be sent any more. The handler hears of it when the
-// current event is done, as it may be what is writing.
+// setBroken notes that nothing can be sent any more. It tells the handler after the current event, because the handler
+// may be the one that is writing.
 func (c *sockConn) setBroken(err error) {
 	if c.broken || c.closed {
 		return
@@ -348,10 +343,9 @@ func (c *sockConn) Finish(linger time.Duration) {
 	}
 }
 
-// lingerOn closes the connection when less than a chunk was taken in a whole
-// linger: a byte now and then would keep what waits for days. Once the writing
-// side is shut down the time isn't prolonged: a peer that goes on sending would
-// keep it alive.
+// lingerOn closes the connection if the peer takes less than a chunk within linger. Otherwise a peer that takes an
+// occasional byte could hold the buffers for days. After the writing side is shut down the time is not extended, even
+// if the peer keeps sending.
 func (c *sockConn) lingerOn(linger time.Duration) {
 	wasShut, took, least := c.shut, c.took, int64(min(c.out.n, ChunkBytes))
 	c.linger = c.l.AfterFunc(linger, func() {
@@ -416,8 +410,7 @@ func (c *sockConn) Abort() {
 	}
 }
 
-// mustUpdate sets the poller's interest; epoll_ctl fails only for want of
-// memory or by a fault of ours: then the connection is ended.
+// mustUpdate calls update and ends the connection if that fails. Only a lack of memory or a bug makes epoll_ctl fail.
 func (c *sockConn) mustUpdate() {
 	if c.closed {
 		return

@@ -67,5 +67,5 @@ func (c *sockConn) update() error {
 
 func (c *sockConn) unregister() { c.reg = 0 } // closing the fd does it
 
-// peerClosed can't be told here without reading what is unread.
+// peerClosed returns false, because only a read could tell on these systems.
 func peerClosed(int) bool { return false }

@@ -18,10 +18,9 @@ const (
 
 // update tells the poller what the connection waits for now.
 //
-// A paused socket is registered edge triggered for writing: one event at once,
-// which is ignored, then only errors and hang-ups, so that a client that
-// vanishes while it is paused is noticed. Level triggered an error would be
-// reported for ever.
+// A paused socket is registered edge-triggered for writing. After one event, which is ignored, it reports only errors
+// and hang-ups, so a peer that vanishes is still noticed. A level-triggered registration would report the error
+// endlessly.
 func (c *sockConn) update() error {
 	want := regWatch
 	switch r, w := c.wantRead(), c.out.n > 0; {
@@ -61,8 +60,7 @@ func (c *sockConn) unregister() {
 	}
 }
 
-// peerClosed tells whether the peer has shut down its side, whatever is still
-// unread.
+// peerClosed reports whether the peer has shut down its side, even if bytes are unread.
 func peerClosed(fd int) bool {
 	p := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}
 	n, err := unix.Poll(p, 0)

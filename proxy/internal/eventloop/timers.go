@@ -38,8 +38,7 @@ func (q *timerQueue) Pop() any {
 	return t
 }
 
-// AfterFunc runs f on the loop after d; the result cancels it (no-op when it
-// ran). Loop only.
+// AfterFunc runs f on the loop after d, unless cancel is called first. Both must be called on the loop.
 func (l *Loop) AfterFunc(d time.Duration, f func()) (cancel func()) {
 	t := &timer{when: time.Now().Add(d), f: f}
 	heap.Push(&l.timers, t)

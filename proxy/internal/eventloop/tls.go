@@ -8,15 +8,12 @@ import (
 	"time"
 )
 
-// tlsConn is a conn over TLS. The handshake runs on a goroutine, as it costs
-// time; then crypto/tls works on the loop, between the socket and the session,
-// without a goroutine, a pipe or a buffer of its own for each connection.
+// tlsConn is a Conn over TLS. The caller does the slow handshake on a goroutine. Afterwards crypto/tls runs on the
+// loop, with no goroutine or extra buffer per connection.
 //
-// crypto/tls expects a connection that blocks. It is given tlsPipe, which on the
-// loop never does: a Write goes to a scratch buffer, a Read that has nothing
-// fails with errNoData. That is a temporary net.Error, as a passed deadline is,
-// and after such a one crypto/tls goes on where it was: TestTLSByteByByte holds
-// it to that.
+// crypto/tls expects a blocking connection, but TLSPipe never blocks on the loop. Its Write fills a scratch buffer, and
+// its Read fails with errNoData when it has nothing. That is a temporary net.Error, like a passed deadline, and
+// crypto/tls resumes after it. TestTLSByteByByte checks that this stays so.
 type tlsConn struct {
 	sock *sockConn
 	tls  *tls.Conn
@@ -25,12 +22,12 @@ type tlsConn struct {
 	eof  bool    // no more data comes
 }
 
-// TLSPipe is what crypto/tls takes for its connection.
+// TLSPipe is the connection that crypto/tls reads and writes.
 type TLSPipe struct {
 	net.Conn        // while the handshake runs
 	in       []byte // received and not yet taken
 	l        *Loop  // nil: the handshake runs
-	Refused  error  // the name in the client's hello leads nowhere (sni.go)
+	Refused  error  // a handshake callback may note here why it refused the peer
 }
 
 // NewTLSPipe wraps c for tls.Client or tls.Server. Reads first return early, the
@@ -110,7 +107,7 @@ func (c *tlsConn) Buffered() int   { return c.sock.Buffered() }
 func (c *tlsConn) Progress() int64 { return c.sock.Progress() }
 func (c *tlsConn) HungUp() bool    { return c.sock.HungUp() }
 
-// SetReading: what was read together is still delivered together.
+// SetReading pauses the socket. Bytes that were already read are still delivered.
 func (c *tlsConn) SetReading(on bool) { c.sock.SetReading(on) }
 
 func (c *tlsConn) OnData(_ Conn, b []byte) {
@@ -203,8 +200,7 @@ func (c *tlsConn) OnDrained(Conn) {
 	}
 }
 
-// OnEOF: an end without TLS's own close_notify is taken for one: a Kafka frame
-// that is cut short is noticed by its length.
+// OnEOF accepts an end without close_notify. The handler detects a truncated frame by its length.
 func (c *tlsConn) OnEOF(_ Conn, err error) {
 	switch {
 	case c.h == nil:

@@ -25,6 +25,7 @@ type AdminBroker struct {
 	Group int16 // share requests' error
 }
 
+// NewAdminBroker makes b answer the administrators' APIs.
 func NewAdminBroker(t testing.TB, b *Broker) *AdminBroker {
 	a := &AdminBroker{t: t, b: b, Sizes: map[string]string{}, May: opRead | opDelete}
 	b.admin = a.answer

@@ -57,6 +57,7 @@ func (p *Partition) endFor(e int32) (int32, int64) {
 	return p.chain.AdvanceStart(p.Start).EndOffsetFor(e, p.End())
 }
 
+// End returns the log end offset.
 func (p *Partition) End() int64 {
 	if n := len(p.Batches); n > 0 {
 		return p.Batches[n-1].NextOffset()
@@ -110,6 +111,7 @@ func newSim(t require.TestingT) *Broker {
 	return &Broker{t: t, parts: map[TopicPartition]*Partition{}, IDs: map[[16]byte]string{}, Deny: map[string]map[int16]int16{}}
 }
 
+// Part returns a partition, and creates it if needed.
 func (s *Broker) Part(topic string, p int32) *Partition {
 	k := TopicPartition{topic, p}
 	if s.parts[k] == nil {
@@ -132,6 +134,7 @@ func (s *Broker) refusal(topic string, key int16, p int32) (*Partition, int16) {
 	return part, 0
 }
 
+// Answer notes a request in Asked and answers it.
 func (s *Broker) Answer(req kmsg.Request) kmsg.Response {
 	s.Asked = append(s.Asked, req)
 	switch q := req.(type) {
@@ -168,6 +171,7 @@ func (s *Broker) leaders(q *kmsg.MetadataRequest) kmsg.Response {
 	return r
 }
 
+// Fetch answers a Fetch without waiting.
 func (s *Broker) Fetch(q *kmsg.FetchRequest) kmsg.Response {
 	require.EqualValues(s.t, 0, q.SessionID, "the proxy keeps sessions itself")
 	require.EqualValues(s.t, -1, q.SessionEpoch)
@@ -406,6 +410,7 @@ func (s *Broker) deleteRecords(q *kmsg.DeleteRecordsRequest) kmsg.Response {
 	return r
 }
 
+// AskedFor counts the requests of one API in Asked.
 func (s *Broker) AskedFor(key int16) (n int) {
 	for _, q := range s.Asked {
 		if q.Key() == key {

@@ -68,7 +68,7 @@ func Mirroring(t *testing.T) (*Destination, *History) {
 	return b, h
 }
 
-// Stopped is mirroring, stopped at virtual offset 12: physically there are
+// Stopped is like Mirroring, but stopped at virtual offset 12: physically there are
 // a foreign batch and the span-opening one in front, so the native span begins
 // at p 15. Physical epoch 5, bump 10 + 100.
 func Stopped(t *testing.T) (*Destination, *History) {

@@ -47,6 +47,7 @@ type History struct {
 	Pids    int64
 }
 
+// NewHistory begins a history under the destination's leader epoch 5.
 func NewHistory(t require.TestingT, part *Partition) *History { return NewHistoryAt(t, part, 5) }
 
 // NewHistoryAt begins under the destination's leader epoch pe.
@@ -58,6 +59,7 @@ func NewHistoryAt(t require.TestingT, part *Partition, pe int32) *History {
 	return &History{t: t, Log: l, Part: part, Src: 3, Time: 1000, Next: map[int16]protocol.Stamp{}}
 }
 
+// Gen returns the generation of the open span.
 func (h *History) Gen() int16 { return h.Log.Open().Gen }
 
 // Append mirrors a batch of n records, hole offsets behind the last.
@@ -79,6 +81,7 @@ func (h *History) AppendHoles(hole int64, last int32, deltas ...int32) {
 	h.Put(b, v, int64(last)+1, epoch.FlagRenumbered, deltas...)
 }
 
+// Put stamps b and appends it as the live batch for vcount offsets from v on.
 func (h *History) Put(b protocol.Batch, v, vcount int64, flags uint8, deltas ...int32) {
 	count := int64(b.LastOffsetDelta()) + 1
 	Stamp(h.t, b, protocol.Stamp{V: v, Hole: uint8(min(v-h.Chain, 255)), Flags: flags, Gen: h.Gen(), Epoch: h.Src})
@@ -103,16 +106,16 @@ func (h *History) Put(b protocol.Batch, v, vcount int64, flags uint8, deltas ...
 	h.VEnd, h.Chain, h.PEnd = v+vcount, v+count, p+count
 }
 
-// Foreign: somebody writes past Lockstep.
+// Foreign simulates that somebody writes past Lockstep.
 func (h *History) Foreign(n int) { h.Part.Put(Dense(h.t, 7_000_000, n, h.Time)) }
 
-// Late: a write that an older owner had in flight lands.
+// Late simulates that a write that an older owner had in flight lands.
 func (h *History) Late(gen int16, n int) {
 	s := h.Next[gen]
 	h.Part.Put(Stamp(h.t, Dense(h.t, s.V, n, h.Time), s))
 }
 
-// Again: a write of an older owner that was answered with a time-out lands once
+// Again simulates that a write of an older owner that was answered with a time-out lands once
 // more. (An owner itself never sends anything twice in one generation.)
 func (h *History) Again(i int) {
 	if s, _ := h.Old[i].ReadStamp(); s.Gen != h.Gen() {
@@ -123,7 +126,7 @@ func (h *History) Again(i int) {
 // TakeOver opens a new generation at the virtual end.
 func (h *History) TakeOver() { h.Cut(h.VEnd) }
 
-// Elect: the destination's leader changes, and with it the generation.
+// Elect simulates that the destination's leader changes, and with it the generation.
 func (h *History) Elect() {
 	h.Part.Lead(h.Part.Epoch + 1)
 	h.TakeOver()
@@ -159,7 +162,7 @@ func (h *History) Cut(t int64) {
 	h.Chain = h.VEnd
 }
 
-// Lose: the destination loses its last n batches in an unclean election; the
+// Lose simulates that the destination loses its last n batches in an unclean election; the
 // owner finds out, and goes on behind the last live batch that is left.
 func (h *History) Lose(n int) {
 	h.Part.Truncate(n)
@@ -173,7 +176,7 @@ func (h *History) Lose(n int) {
 	h.Cut(vend)
 }
 
-// Gap: a batch lands although the one before it was lost; the owner has not
+// Gap simulates that a batch lands although the one before it was lost; the owner has not
 // ruled yet.
 func (h *History) Gap() {
 	v := h.VEnd + 2

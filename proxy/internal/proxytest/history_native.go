@@ -83,7 +83,7 @@ func (h *History) StartAgain(t int64) {
 	h.Cut(t)
 }
 
-// LoseNative: an unclean election takes the last n batches. Below the native
+// LoseNative simulates that an unclean election takes the last n batches. Below the native
 // span the owner opens a new one.
 func (h *History) LoseNative(n int) {
 	if h.LoseOnly(n); h.Lost {

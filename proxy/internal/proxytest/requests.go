@@ -96,10 +96,12 @@ func MirrorRequests(t testing.TB, takes func(protocol.RequestHeader) bool, id [1
 	return out
 }
 
+// SetConfig returns the change that sets one config.
 func SetConfig(name, value string) kmsg.IncrementalAlterConfigsRequestResourceConfig {
 	return kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Value: &value}
 }
 
+// ProduceReq writes records to partition 0 of the topics "m" and "other".
 func ProduceReq(acks int16, topics map[string][]byte) *kmsg.ProduceRequest {
 	q := kmsg.NewPtrProduceRequest()
 	q.Version, q.Acks, q.TimeoutMillis = 9, acks, 1000

@@ -25,18 +25,25 @@ type View struct {
 	Parts   map[TopicPartition]*ledger.Partition
 }
 
+// Fresh returns IsFresh.
 func (v *View) Fresh() bool { return v.IsFresh }
 
+// FreshAt returns ReadAt.
 func (v *View) FreshAt() time.Time { return v.ReadAt }
 
+// TopicsVersion returns Version.
 func (v *View) TopicsVersion() uint64 { return v.Version }
 
+// Any reports whether there is a mirror topic.
 func (v *View) Any() bool { return len(v.Topics) > 0 }
 
+// Topic reports whether t is a mirror topic.
 func (v *View) Topic(t string) bool { return v.Topics[t] }
 
+// TopicByID returns the name of a mirror topic.
 func (v *View) TopicByID(id [16]byte) (string, bool) { n, ok := v.IDs[id]; return n, ok }
 
+// All returns the partitions in no order.
 func (v *View) All() (all []*ledger.Partition) {
 	for _, p := range v.Parts {
 		all = append(all, p)
@@ -44,6 +51,7 @@ func (v *View) All() (all []*ledger.Partition) {
 	return all
 }
 
+// Partition returns a mirror partition, or nil.
 func (v *View) Partition(t string, p int32) *ledger.Partition {
 	return v.Parts[TopicPartition{t, p}]
 }

@@ -13,9 +13,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 )
 
-// produce is one Produce request with a mirror topic in it. What may not be
-// written is taken out, the rest is sent on, and the answers are put together
-// (M15).
+// produce is one Produce request that names a mirror topic. It takes out the partitions that may not be written, sends
+// the rest to the broker and merges the answers (M15).
 type produce struct {
 	h      *Handlers
 	x      Exchange
@@ -30,7 +29,7 @@ type stoppedPart struct {
 	nativeCheck
 	id   [16]byte
 	p    *protocol.ProducePartition
-	anon bool // a producer without an id: nobody remembers its batches
+	anon bool // the producer has no id, so the broker detects no duplicates
 }
 
 func (h *Handlers) handleProduce(x Exchange, version int16, body []byte) {
@@ -76,7 +75,7 @@ func (h *Handlers) handleProduce(x Exchange, version int16, body []byte) {
 	})
 }
 
-// allow looks whether a partition may be written, and refuses it if not.
+// allow reports whether a partition may be written, and refuses it if not.
 func (f *produce) allow(s *stoppedPart) bool {
 	code, message := f.h.mayProduce(s.key.topic, s.id, s.p)
 	if code != 0 {
@@ -98,7 +97,7 @@ func (f *produce) refuse(s *stoppedPart, code int16, message string) {
 	}
 }
 
-// proceed sends on what is left.
+// proceed sends the partitions that were not refused to the broker.
 func (f *produce) proceed() {
 	refused, all := f.q.Count()
 	switch {
@@ -107,8 +106,8 @@ func (f *produce) proceed() {
 	case refused == 0 && len(f.stops) == 0:
 		f.x.Forward()
 	case f.q.Acks == 0:
-		// Nobody could say when it has been written, or where: the broker is asked
-		// to answer, the client isn't.
+		// The proxy must learn when and where the batch was written. So it asks the broker for an answer, which the
+		// client does not get.
 		f.silent = true
 		f.q.SetAcks(1)
 		f.sendOn()
@@ -121,9 +120,8 @@ func (f *produce) proceed() {
 	}
 }
 
-// mayProduce says whether a client may write to a mirror partition now.
-// POLICY_VIOLATION fails a producer at once, with the message; KIP-1279's
-// READ_ONLY_TOPIC is unknown to today's clients.
+// mayProduce returns code 0 if a client may write to a mirror partition now. It refuses with POLICY_VIOLATION, which
+// fails a producer at once. Today's clients don't know KIP-1279's READ_ONLY_TOPIC.
 func (h *Handlers) mayProduce(topic string, id [16]byte, p *protocol.ProducePartition) (code int16, message string) {
 	lp := h.partition(partKey{topic, p.Partition}, id)
 	if lp == nil {
@@ -146,10 +144,9 @@ func (h *Handlers) mayProduce(topic string, id [16]byte, p *protocol.ProducePart
 	return 0, ""
 }
 
-// authorise asks the broker as the client what it says to an empty produce to
-// the refused partitions: who may not write, or writes to what isn't there, is
-// told so and not what we know of it. A broker authorises first and then
-// answers INVALID_RECORD to an empty set of records, without writing anything.
+// authorise sends an empty Produce for the refused partitions. A client without the right to write then gets the
+// broker's error and learns nothing about the mirror. A broker authorises first, and then answers an empty set of
+// records with INVALID_RECORD without writing anything.
 func (f *produce) authorise(done func()) {
 	req := kmsg.NewPtrProduceRequest()
 	req.Version, req.Acks, req.TimeoutMillis = f.q.Version, -1, f.q.TimeoutMillis
@@ -253,13 +250,12 @@ func (f *produce) reply(r *kmsg.ProduceResponse) {
 	f.x.Reply([][]byte{body})
 }
 
-// mapAnswer turns the base offsets of STOPPED mirror partitions into virtual
-// ones, by the span that contains them and never by the newest shift (H8).
+// mapAnswer turns the base offsets of STOPPED partitions into virtual ones. It uses the span that contains each offset,
+// which may not be the newest (H8).
 //
-// A base at or behind the start of the open native span is a new record, or a
-// true duplicate of one. Any other is of an older part of the log: so was it
-// lost, or was it found by the producer's sequence number? The broker is asked
-// anew whether it still has what lies below the span.
+// An offset in the open native span belongs to a new record or a true duplicate. A lower offset means that the broker
+// has lost the end of its log, or has matched the producer's sequence number to an older batch. To tell these apart,
+// mapAnswer asks whether the broker still has everything below the span.
 func (f *produce) mapAnswer(r *kmsg.ProduceResponse, done func()) {
 	type place struct {
 		s *stoppedPart
@@ -291,7 +287,7 @@ func (f *produce) mapAnswer(r *kmsg.ProduceResponse, done func()) {
 			if a.ErrorCode != 0 || a.BaseOffset < 0 {
 				continue
 			}
-			s.log = f.h.partition(s.key, s.id) // as it is now (H10)
+			s.log = f.h.partition(s.key, s.id) // the ledger may have changed since the request (H10)
 			if s.log == nil {
 				mapFailed(a, retryLater)
 				continue

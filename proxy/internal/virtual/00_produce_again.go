@@ -40,7 +40,7 @@ func (f *produce) admit(s *stoppedPart) {
 	}
 }
 
-// stillMirrored tells whether an offset lies in a mirrored span. A destination that
+// stillMirrored reports whether an offset lies in a mirrored span. A destination that
 // loses records after the stop begins a native span below them (H4).
 func stillMirrored(l *epoch.Log, v int64) bool {
 	for i := len(l.Spans) - 1; i >= 0; i-- {
@@ -51,10 +51,9 @@ func stillMirrored(l *epoch.Log, v int64) bool {
 	return false
 }
 
-// writeAgain writes a batch under another producer id, after the broker took it for
-// a duplicate of one that was cut (H8). No error code would serve: librdkafka takes
-// those that make Java send it anew for fatal. The producer's next sequence follows
-// the one that was cut, so the broker accepts it under the producer's own id.
+// writeAgain writes a batch under another producer id, after the broker took it for a duplicate of one that was cut
+// (H8). No error code would serve, because the codes that make Java resend are fatal to librdkafka. The producer's next
+// sequence follows the one that was cut, so the broker accepts it under the producer's own id.
 func (f *produce) writeAgain(s *stoppedPart, b protocol.Batch, a *kmsg.ProduceResponseTopicPartition, done func()) {
 	b.SetProducerID(producers.Again(b.ProducerID(), s.log.Log.LastGen))
 	q := &kmsg.ProduceRequest{Version: f.q.Version, Acks: f.q.Acks, TimeoutMillis: f.q.TimeoutMillis, Topics: []kmsg.ProduceRequestTopic{{

@@ -26,7 +26,7 @@ type fetch struct {
 
 	deadline time.Time
 	spent    int64 // bytes of batches read
-	rounds   int   // that brought nothing to show
+	rounds   int   // rounds that brought nothing to show
 
 	resp     protocol.FetchResponse // newest answer of the broker
 	ruResp   protocol.FetchResponse // of the read_uncommitted side request (H16)
@@ -35,12 +35,12 @@ type fetch struct {
 	hurried  bool // this round gave the broker less time than the client allows
 }
 
-// heldPause is how long a round is put off when something is there that may not
-// be shown yet: a gap the owner has to rule on, or an epoch not read back.
+// heldPause is the pause before the next round when a batch may not be shown yet. Such a batch follows a gap that the
+// owner has not judged, or has an epoch that this instance has not read from the ledger.
 const heldPause = 100 * time.Millisecond
 
-// maxFetchRead bounds what one Fetch reads, and holds in memory, in search of
-// something to show. The next one goes on from there.
+// maxFetchRead bounds the bytes that one Fetch reads while it searches for a live batch. The next Fetch continues where
+// it stopped.
 const maxFetchRead = 16 << 20
 
 func (h *Handlers) handleFetch(x Exchange, version int16, body []byte) {
@@ -88,8 +88,8 @@ func (f *fetch) reader(k partKey) *reader {
 	return r
 }
 
-// ask sends the translated request: always full and without a session. Whoever
-// is to be read comes first, as a broker gives data to the first ones.
+// ask sends the translated request, always in full and without a session. The partitions that need records come first,
+// because a broker fills its answer in order.
 func (f *fetch) ask() {
 	if muted(f.x) {
 		f.replyThrottled()
@@ -180,7 +180,7 @@ func (f *fetch) replyThrottled() {
 	replyFetch(f.x, resp)
 }
 
-// upstreamMax is the most that is asked of the broker at once.
+// upstreamMax returns the most bytes to ask the broker for at once.
 func (f *fetch) upstreamMax() int32 {
 	if r, ok := f.x.(Rationer); ok {
 		return r.Ration(f.h.fetchUpstreamMax)
@@ -188,7 +188,7 @@ func (f *fetch) upstreamMax() int32 {
 	return f.h.fetchUpstreamMax
 }
 
-// upstream is the partition as the broker is asked for it.
+// upstream returns the partition's entry in the request to the broker.
 func (p *fetchPart) upstream() protocol.FetchRequestPartition {
 	a := protocol.NewFetchRequestPartition(p.partition)
 	a.MaxBytes = p.maxBytes
@@ -205,8 +205,8 @@ func (p *fetchPart) upstream() protocol.FetchRequestPartition {
 			a.CurrentLeaderEpoch = pe
 		}
 	}
-	// Once tried, the joined chain has been asked: the broker itself doesn't know
-	// an epoch in which nothing is left, the ledger does.
+	// If p.tried is set, the joined chain has already judged the epoch. The broker would judge wrongly: unlike the
+	// ledger, it forgets an epoch that has no records left.
 	if p.log != nil && !p.decided() && !p.tried && asksBroker(p.log.Log, p.lastEpoch) && p.p >= p.log.Log.Open().PStart {
 		a.LastFetchedEpoch = p.lastEpoch - p.log.Log.Open().Bump
 	}
@@ -232,7 +232,7 @@ func (f *fetch) answered() {
 	}
 	left := f.deadline.Sub(f.h.now())
 	switch {
-	case again: // each partition at most once for each reason
+	case again: // a partition causes this at most once for each reason
 		f.again()
 	case left <= 0 || f.spent > maxFetchRead || f.throttle > 0 || !held && !moved && !f.hurried:
 		f.reply()
@@ -243,8 +243,7 @@ func (f *fetch) answered() {
 	}
 }
 
-// again starts another round: every partition is looked at anew, since the
-// ledger may have moved.
+// again starts another round. It plans every partition again, because the ledger may have changed.
 func (f *fetch) again() {
 	f.rounds++
 	for _, r := range f.readers {
@@ -254,14 +253,13 @@ func (f *fetch) again() {
 		f.x.Release(body)
 	}
 	f.held = f.held[:0]
-	// What the broker leaves out next time must not be found in what it said
-	// last time: that lies in buffers which have been given back.
+	// The old answers point into released buffers. They must not supply a partition that the broker leaves out next
+	// time.
 	f.resp.Topics, f.ruResp.Topics = f.resp.Topics[:0], f.ruResp.Topics[:0]
 	f.plan()
 }
 
-// reply answers the client: everything, or in an incremental answer what the
-// session's client doesn't know yet.
+// reply answers the client. An incremental answer leaves out the partitions that have not changed.
 func (f *fetch) reply() {
 	resp := &protocol.FetchResponse{Version: f.q.Version, ThrottleMillis: max(f.throttle, f.x.State().patience.throttle)}
 	if f.session != nil {
@@ -308,8 +306,8 @@ func replyFetch(x Exchange, resp *protocol.FetchResponse) {
 	x.Reply(parts.Bufs())
 }
 
-// passable says whether a broker's error on a mirror partition is for the
-// client: all are, but the ones that speak of physical offsets.
+// passable reports whether the client gets a broker's error on a mirror partition. It gets all except
+// OFFSET_OUT_OF_RANGE, which refers to a physical offset.
 func passable(code int16) bool {
 	return code != 0 && code != kerr.OffsetOutOfRange.Code
 }

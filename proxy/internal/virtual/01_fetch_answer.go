@@ -10,11 +10,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// What a client gets of a broker's answer: the live batches of one span, put
-// back as they were on the source, classified by the ledger view at answer
-// time.
+// Of a broker's answer, the client gets the live batches of one span, restored to their form on the source. The ledger
+// at the time of the answer decides which batches are live.
 
-// judge decides about the partitions of this round.
+// judge sets the outcome of each partition for this round.
 func (f *fetch) judge() {
 	f.collect()
 	inTurn(len(f.parts), func(i int, next func()) {
@@ -25,7 +24,7 @@ func (f *fetch) judge() {
 			next()
 		case !p.mirror:
 			p.outcome = outNothing
-			if _, became := f.h.mirrorTopic(p.topic, p.id); became { // meanwhile: what there is of it is physical (M3)
+			if _, became := f.h.mirrorTopic(p.topic, p.id); became { // it just became one, so its offsets are physical (M3)
 				p.fail(retryLater)
 			} else if a := &p.answer; a.ErrorCode != 0 || len(a.Records) > 0 || a.Diverging.Set || a.PreferredReplica >= 0 {
 				p.outcome = outAnswer
@@ -37,7 +36,7 @@ func (f *fetch) judge() {
 	}, f.answered)
 }
 
-// collect gives each partition what the broker said of it.
+// collect assigns the broker's answers to the partitions.
 func (f *fetch) collect() {
 	for _, p := range f.parts {
 		p.absent = true
@@ -63,7 +62,7 @@ func (p *fetchPart) fail(code int16) {
 	p.outcome = outAnswer
 }
 
-// failAgain: an error, unless the client can wait for another round.
+// failAgain asks for another round. If the Fetch is answered first, the partition gets a retriable error.
 func (p *fetchPart) failAgain() {
 	p.fail(retryLater)
 	p.outcome = outAgain
@@ -122,9 +121,9 @@ func (f *fetch) passError(p *fetchPart, raw protocol.FetchPartition, now *ledger
 	}
 }
 
-// moved re-checks the partition against the ledger as it is when the answer
-// comes, which may be a long poll later (M3): after a cut the client's position
-// may lie on the lost branch, and it has to learn the new leader epoch first.
+// moved reports whether the ledger has changed so that the broker's answer can't be used, and sets the outcome if so. A
+// long poll may outlast a cut (M3). The client's position may then lie on the lost branch, so it must learn the new
+// leader epoch first.
 func (p *fetchPart) moved(now *ledger.Partition) bool {
 	if now.Log == p.log.Log {
 		return false
@@ -139,25 +138,23 @@ func (p *fetchPart) moved(now *ledger.Partition) bool {
 		p.fail(retryLater)
 		return true
 	case respanned:
-		// What was asked for, the physical offset and the chain end there, is of
-		// the span list before: the same virtual offset may lie elsewhere now, and
-		// in the middle of a batch.
+		// The physical offset and the chain end were found under the old spans. The same virtual offset may now lie
+		// elsewhere, even inside a batch.
 		p.failAgain()
 		return true
 	}
 	if answer, _ := p.check(ends{maxOffset, maxOffset, maxOffset}, now.Log.Start); answer != epoch.FetchRead {
-		p.fail(retryLater) // asked again, it is settled with care
+		p.fail(retryLater) // the client's retry goes through confirm
 		return true
 	}
 	return false
 }
 
-// outOfRange: the broker has nothing at the physical offset we asked for, which
-// says nothing of the virtual one; or, in the open native span, something else
-// than the client has read. Look again, with care (H12).
+// outOfRange handles a broker's "out of range" or "diverging". Both refer to the physical log and prove nothing about
+// the virtual one, so confirm checks the client's position first (H12).
 func (f *fetch) outOfRange(p *fetchPart, done func()) {
 	f.x.State().cursor(p.partKey, p.log).doubt()
-	if p.tried { // found again, refused again: a follower that lags, or a leader that lost its tail
+	if p.tried { // a second refusal comes from a lagging follower, or a leader that lost its tail
 		p.fail(retryLater)
 		done()
 		return
@@ -176,7 +173,7 @@ func (f *fetch) outOfRange(p *fetchPart, done func()) {
 	})
 }
 
-// shown is a live batch to be shown, from its place in the answer's records.
+// shown is a live batch that the client will get, with its place in the answer's records.
 type shown struct {
 	hit
 	from, to int            // in the records
@@ -190,12 +187,12 @@ type pick struct {
 	chain   int64 // chain end there, -1: not known
 	held    bool
 	hidden  int
-	pe      int32 // newest physical epoch of what lies in the open native span
-	deadPE  int32 // the same of what is dead there, -1: nothing is
+	pe      int32 // newest physical epoch of the live batches in the open native span
+	deadPE  int32 // the same for the dead batches there, or -1
 }
 
-// choose walks over the records and picks what may be shown: live batches of
-// one span that chain, from the one that holds the offset asked for.
+// choose picks the batches that the client may see. They are live, lie in one span, follow each other without a gap,
+// and begin with the batch that holds the requested offset.
 func (p *fetchPart) choose(records []byte) pick {
 	l := p.log.Log
 	w := l.Walk(p.offset, false)
@@ -208,7 +205,7 @@ func (p *fetchPart) choose(records []byte) pick {
 	for len(rest) > 0 {
 		b, after, err := protocol.NextBatch(rest)
 		if err != nil {
-			// A trailing part is dropped; what can't be read at all is never shown.
+			// A partial batch at the end is dropped. An unreadable batch holds the reader back.
 			out.held = out.held || !errors.Is(err, protocol.ErrPartialBatch)
 			break
 		}
@@ -240,14 +237,14 @@ func (p *fetchPart) choose(records []byte) pick {
 			continue
 		}
 		if l.Spans[at.Span].Kind == epoch.Mirrored && at.Epoch > l.Chain.Newest() {
-			out.held = true // of an epoch that is not read back from the ledger yet
+			out.held = true // this instance has not read the batch's epoch from the ledger yet
 			return out
 		}
 		if n := len(out.batches); n > 0 {
 			if n == 1 && out.batches[0].at.VEnd <= p.offset && at.V <= p.offset {
-				out.batches = out.batches[:0] // renumbered, and all of it lies before what is asked for
+				out.batches = out.batches[:0] // the renumbered first batch ends below the requested offset
 			} else if at.Span != out.batches[0].at.Span {
-				return out // one span an answer (M10)
+				return out // an answer holds batches of one span only (M10)
 			}
 		}
 		if at.Span == len(l.Spans)-1 && !e.Stamped {
@@ -262,7 +259,7 @@ func (p *fetchPart) choose(records []byte) pick {
 	return out
 }
 
-// show makes the partition's answer of what the broker sent.
+// show builds the partition's answer from the broker's.
 func (f *fetch) show(p *fetchPart, raw protocol.FetchPartition, done func()) {
 	var records []byte
 	if len(raw.Records) > 0 {
@@ -293,9 +290,8 @@ func (f *fetch) show(p *fetchPart, raw protocol.FetchPartition, done func()) {
 	})
 }
 
-// vouch looks, when there is something of a leader epoch in the open native span
-// that this instance has not met yet, whether that leader still had everything
-// below the span (H4, F5). A new epoch costs one look-up for all connections.
+// vouch checks that the leader of physical epoch pe had lost nothing below the open native span (H4, F5). All
+// connections share the result, so each new epoch costs one look-up.
 func (f *fetch) vouch(p *fetchPart, pe int32, done func(code int16)) {
 	s := nativeSpan(p.log.Log)
 	c := f.h.atlas.chart(p.partKey, p.log)
@@ -311,7 +307,7 @@ func (f *fetch) vouch(p *fetchPart, pe int32, done func(code int16)) {
 	})
 }
 
-// finish puts the picked batches back and fills in the rest of the answer.
+// finish restores the picked batches and fills in the rest of the answer.
 func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out pick, records []byte, done func()) {
 	c := f.x.State().cursor(p.partKey, p.log)
 	var pieces [][]byte
@@ -319,7 +315,7 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out pick, reco
 	for i := range out.batches {
 		s := &out.batches[i]
 		if s.at.VEnd <= p.offset {
-			continue // renumbered, and after all it lies before what is asked for
+			continue // a renumbered batch turned out to end below the requested offset
 		}
 		end = s.at.VEnd
 		switch {
@@ -359,7 +355,7 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out pick, reco
 	case out.held:
 		p.outcome = outHeld
 		c.advance(mark{p.offset, out.next, out.chain})
-		if out.chain < 0 { // so it rests on a look-up: the next try begins with a new one
+		if out.chain < 0 { // the offset came from a look-up, which the next try repeats
 			c.lose()
 			f.h.atlas.chart(p.partKey, p.log).forget()
 		}
@@ -387,7 +383,7 @@ func (p *fetchPart) marks(raw protocol.FetchPartition, out pick, end, seen int64
 	known := endBelow(p.log, raw.HighWatermark)
 	hw := max(end, seen, l.Start, l.Spans[0].VStart)
 	if known.ok {
-		hw = max(hw, known.v) // H14: never by the distance to the broker's own
+		hw = max(hw, known.v) // the distance to the broker's high watermark would be wrong (H14)
 	}
 	a := &p.answer
 	a.HighWatermark, a.LastStableOffset = hw, hw
@@ -398,9 +394,8 @@ func (p *fetchPart) marks(raw protocol.FetchPartition, out pick, end, seen int64
 	}
 	if len(out.batches) > 0 {
 		if s := l.Spans[out.batches[0].at.Span]; s.Kind == epoch.Native {
-			// No transaction is open where a span begins or ends (H9). One that began
-			// elsewhere has its marker elsewhere too: a client that is told of it
-			// would drop what the same producer wrote here (M10).
+			// No transaction is open where a span begins or ends (H9), so a transaction of another span has its marker
+			// there too. A client that was told of it would drop the same producer's records in this span (M10).
 			limit := maxOffset
 			if i := out.batches[0].at.Span; i+1 < len(l.Spans) {
 				limit = l.Spans[i+1].PStart
@@ -416,8 +411,7 @@ func (p *fetchPart) marks(raw protocol.FetchPartition, out pick, end, seen int64
 	}
 }
 
-// logStart fills in the virtual log start, looking for the first live batch
-// when retention has moved the physical one since somebody last did.
+// logStart fills in the virtual log start. If retention has moved the physical start, it looks up the first live batch.
 func (f *fetch) logStart(p *fetchPart, physical int64, done func()) {
 	if physical < 0 {
 		done()
@@ -446,10 +440,9 @@ func (f *fetch) logStart(p *fetchPart, physical int64, done func()) {
 	})
 }
 
-// alarm: below a mirrored span no transaction can be open (H9), so a last stable
-// offset below the high watermark there comes from somebody who writes past the
-// proxy. It would hold up read_committed readers for as long as he likes: this
-// partition is read uncommitted from now on; stamps decide anyway (H16).
+// alarm detects an open transaction in a mirrored span. A mirror leaves none open (H9), so it comes from a producer
+// that bypasses the proxy, and it could block read_committed readers indefinitely. This connection then reads the
+// partition uncommitted, which is safe because stamps decide what is shown (H16).
 func (f *fetch) alarm(p *fetchPart, raw protocol.FetchPartition) {
 	if f.q.IsolationLevel == 0 || raw.LastStableOffset < 0 || raw.LastStableOffset >= raw.HighWatermark {
 		return

@@ -11,8 +11,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// What is to be read: which partitions (the session decides), from which
-// physical offsets (the look-up), and which are answered with an error of ours.
+// This file plans a Fetch. The session decides which partitions are read, and a look-up finds their physical offsets.
+// Some partitions get an error from the proxy instead.
 
 // fetchPart is one partition of a running Fetch.
 type fetchPart struct {
@@ -23,37 +23,36 @@ type fetchPart struct {
 	log   *ledger.Partition // the snapshot it was planned under
 	p     int64             // physical offset to read from
 	chain int64             // chain end there, -1: not known
-	code  int16             // our own answer; the broker is asked nonetheless, an error of its comes first
-	split epoch.Entry       // our own answer: DivergingEpoch, when its epoch is >= 0
-	// unfenced: the client's leader epoch is the one shown, though the broker's
-	// own plus bump is still below it (see shownEpoch).
+	code  int16             // the proxy's own error; an error from the broker takes precedence
+	split epoch.Entry       // the proxy's own DivergingEpoch, if its epoch is >= 0
+	// unfenced is set if the broker must not check the client's leader epoch, because the epoch shown is ahead of the
+	// broker's plus the bump (see shownEpoch).
 	unfenced bool
-	// tried: OFFSET_OUT_OF_RANGE of the broker was looked into already.
+	// tried is set once outOfRange has checked a refusal by the broker.
 	tried bool
-	// sided: it was asked for in the read_uncommitted side request (H16).
+	// sided is set if the partition goes into the read_uncommitted side request (H16).
 	sided bool
-	// passed: the answer is an error of the broker.
+	// passed is set if the answer is an error from the broker.
 	passed bool
 
-	// absent: the broker left it out of its answer (its size limit was
-	// reached); so do we.
+	// absent is set if the broker left the partition out. The proxy then leaves it out too.
 	absent  bool
 	outcome outcome
 	answer  protocol.FetchPartition
 }
 
-// outcome of one round for one partition.
+// outcome is the result of one round for one partition.
 type outcome uint8
 
 const (
-	outNothing outcome = iota // nothing there
-	outMoved                  // only hidden batches: reads on behind them
-	outHeld                   // something is there that may not be shown yet
-	outAgain                  // must be asked for once more, in another way
+	outNothing outcome = iota // the broker had no batches
+	outMoved                  // all batches were hidden, and reading continues behind them
+	outHeld                   // a batch may not be shown yet
+	outAgain                  // the partition needs another, different request
 	outAnswer                 // data, an error, or something else that the client waits for
 )
 
-// decided says whether our own answer stands before anything is read.
+// decided reports whether the proxy has its answer without reading records.
 func (p *fetchPart) decided() bool { return p.code != 0 || p.split.Epoch >= 0 }
 
 func (p *fetchPart) refuse(code int16) { p.code, p.split = code, epoch.Entry{Epoch: -1, Start: -1} }
@@ -77,20 +76,20 @@ func wantedOf(q *protocol.FetchRequest) (parts []wanted, forgotten []wantedKey) 
 	return parts, forgotten
 }
 
-// sessionPlan is what the session part of a Fetch comes to.
+// sessionPlan says how a Fetch is served, given its session fields.
 type sessionPlan struct {
 	forward bool
 	code    int16         // session error
-	session *fetchSession // nil: none, or not ours
+	session *fetchSession // nil unless the proxy keeps the session
 	full    bool          // every partition is answered
 	wants   []wanted
 }
 
-// planSession applies KIP-227 to the sessions that the proxy keeps, and decides
-// whether the request is any of its business.
+// planSession applies KIP-227 to the sessions that the proxy keeps, and decides whether the request can be forwarded
+// unchanged.
 func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionPlan {
 	parts, forgotten := wantedOf(q)
-	version, mirrored := h.view.TopicsVersion(), false // in this order: what comes meanwhile makes another one
+	version, mirrored := h.view.TopicsVersion(), false // read first, so that a topic added meanwhile changes it
 	for i := range parts {
 		if _, mirrored = h.mirrorTopic(parts[i].topic, parts[i].id); mirrored {
 			break
@@ -115,8 +114,8 @@ func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionP
 	fs := st.sessions[q.SessionID]
 	switch {
 	case fs == nil && (mirrored || !st.hasPassed || st.passedVersion != version):
-		// A broker's session in which a partition is, or may be, a mirror's
-		// now; or one of ours that went with its connection.
+		// This is either a broker's session that may now hold a mirror partition, or a session of the proxy that ended
+		// with its connection.
 		return sessionPlan{code: kerr.FetchSessionIDNotFound.Code}
 	case fs == nil:
 		return sessionPlan{forward: true}
@@ -128,7 +127,7 @@ func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionP
 		delete(st.sessions, q.SessionID)
 		return sessionPlan{code: kerr.FetchSessionIDNotFound.Code}
 	}
-	if len(fs.parts) == 0 { // as a broker: the session is over
+	if len(fs.parts) == 0 { // a broker ends an empty session too
 		delete(st.sessions, q.SessionID)
 		return sessionPlan{full: true}
 	}
@@ -136,7 +135,7 @@ func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionP
 	return sessionPlan{session: fs, wants: fs.wants()}
 }
 
-// plan finds out what to ask for each partition; then it asks.
+// plan prepares each mirror partition and then asks the broker.
 func (f *fetch) plan() {
 	inTurn(len(f.parts), func(i int, next func()) {
 		if p := f.parts[i]; p.mirror {
@@ -147,13 +146,12 @@ func (f *fetch) plan() {
 	}, f.ask)
 }
 
-// planPart decides about one mirror partition: an error of ours, or the
-// physical offset to read from.
+// planPart finds the physical offset to read a mirror partition from, or refuses the partition.
 func (f *fetch) planPart(p *fetchPart, done func()) {
 	p.refuse(0)
 	p.log = f.h.partition(p.partKey, p.id)
 	switch {
-	case f.q.Version < 4: // a broker would convert down, and stamps would go (M16)
+	case f.q.Version < 4: // the broker would convert the batches and lose their stamps (M16)
 		p.refuse(kerr.UnsupportedVersion.Code)
 		done()
 		return
@@ -168,8 +166,7 @@ func (f *fetch) planPart(p *fetchPart, done func()) {
 		done()
 		return
 	}
-	// The upper end is not looked at yet: it moves all the time, and most
-	// readers stand where they were told to go on.
+	// The log's end is not checked yet. It moves all the time, and most readers continue where their last answer ended.
 	first := p.log.Log.Start
 	switch answer, _ := p.check(ends{maxOffset, maxOffset, maxOffset}, first); answer {
 	case epoch.FetchRead:
@@ -186,8 +183,7 @@ func (f *fetch) planPart(p *fetchPart, done func()) {
 	}
 }
 
-// blind counts readers without epochs that stand above a cut: nothing can tell
-// them, as with Kafka itself.
+// blind counts readers above a cut that send no epochs. Neither the proxy nor Kafka itself can tell them of the cut.
 func (f *fetch) blind(p *fetchPart) {
 	c := f.x.State().cursors[p.partKey]
 	l := p.log.Log
@@ -199,15 +195,15 @@ func (f *fetch) blind(p *fetchPart) {
 	}
 }
 
-// check is what a broker would say before it reads. The leader
-// epoch is checked by the broker itself.
+// check validates the position against the virtual log, as a broker does before it reads. The real broker checks the
+// current leader epoch.
 func (p *fetchPart) check(e ends, start int64) (epoch.FetchAnswer, epoch.Entry) {
 	shown, last := p.currentEpoch, p.lastEpoch
 	if shown < 0 {
 		shown = math.MaxInt32
 	}
 	if asksBroker(p.log.Log, last) {
-		last = -1 // asked with the Fetch itself, or by settle
+		last = -1 // the broker checks it, in the Fetch itself or for settleNative
 	}
 	return p.log.Log.CheckFetch(epoch.FetchCheck{
 		Offset: p.offset, CurrentLeaderEpoch: -1, LastFetchedEpoch: last, LeaderEpoch: shown,
@@ -274,8 +270,8 @@ func (f *fetch) locate(p *fetchPart, r *reader, seen int64, done func()) {
 	})
 }
 
-// confirm settles what looks like a destructive answer, after ledger and tail
-// were read anew (H12); what can't be settled is retried.
+// confirm reads the ledger and the log's end again before an answer that would make the client reset or truncate (H12).
+// If that fails, the client gets a retriable error.
 func (f *fetch) confirm(p *fetchPart, done func()) {
 	f.h.reread(f.x, func(ok bool) {
 		if p.log = f.h.partition(p.partKey, p.id); !ok || p.log == nil {
@@ -287,7 +283,7 @@ func (f *fetch) confirm(p *fetchPart, done func()) {
 	})
 }
 
-// look reads start and end anew, and settles.
+// look reads the log's start and end again, and then settles the answer.
 func (f *fetch) look(p *fetchPart, r *reader, done func()) {
 	refuse := func(code int16) bool {
 		if code != 0 {
@@ -319,12 +315,10 @@ func (f *fetch) look(p *fetchPart, r *reader, done func()) {
 	})
 }
 
-// settleNative is settle for a last fetched epoch of the open native span, which
-// the broker knows about; any other passes.
+// settleNative asks the broker about a last fetched epoch of the open native span. It leaves all other cases to settle.
 func (f *fetch) settleNative(p *fetchPart, r *reader, e ends, start int64, done func()) {
 	if nativeSpan(p.log.Log) != nil && !p.tried {
-		// What lies above the high watermark may be in range all the same: the
-		// broker knows.
+		// An offset above the high watermark may still be in range. The broker decides that.
 		e = ends{maxOffset, maxOffset, -1}
 	}
 	if !asksBroker(p.log.Log, p.lastEpoch) {
@@ -362,7 +356,8 @@ func (f *fetch) settle(p *fetchPart, r *reader, e ends, start int64, done func()
 		f.locate(p, r, e.virtual, done)
 		return
 	case epoch.FetchNotAvailable:
-		// Shown before, not there now, and nothing was cut: wait at the end.
+		// The offset may have been shown before, and nothing was cut. The client waits at the end until the records are
+		// back.
 		f.locate(p, r, e.virtual, done)
 		return
 	case epoch.FetchUnknownEpoch:

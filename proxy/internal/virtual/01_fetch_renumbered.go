@@ -48,7 +48,7 @@ func (f *fetch) slow(p *fetchPart, out *pick, done func()) {
 			end = j.i + 1
 		}
 		if err != nil {
-			// Everything before it is shown; it and all behind it wait.
+			// The client gets only the batches before the one that failed.
 			f.x.Log().Error("a renumbered batch can't be put back", "topic", p.partKey.topic, "partition", p.partKey.partition, "err", err)
 			n := 0
 			for n < len(out.batches) && (out.batches[n].head.Flags&epoch.FlagRenumbered == 0 || out.batches[n].slow != nil) {

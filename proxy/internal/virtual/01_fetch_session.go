@@ -5,10 +5,8 @@ import (
 	"math/rand/v2"
 )
 
-// Fetch sessions as a broker keeps them (KIP-227; Kafka's FetchSession.scala),
-// ended here for every session that has, or had, a mirror partition in it: what
-// the client has been shown decides what an incremental answer may leave out,
-// and only the proxy knows that (M3).
+// The proxy keeps every fetch session that has or had a mirror partition, by the rules of KIP-227 and Kafka's
+// FetchSession.scala. An incremental answer depends on what the client has seen, and only the proxy knows that (M3).
 
 // Session epochs with a meaning of their own (FetchMetadata).
 const (
@@ -16,8 +14,7 @@ const (
 	sessionEpochFinal   int32 = -1
 )
 
-// wanted is one partition as a client asks for it: everything in the client's
-// terms.
+// wanted is one partition of a request, with the client's own offsets and epochs.
 type wanted struct {
 	topic        string   // by name (Fetch v0–12), else ""
 	id           [16]byte // by id (v13+), else zero
@@ -37,7 +34,7 @@ type wantedKey struct {
 
 func (w *wanted) key() wantedKey { return wantedKey{w.topic, w.id, w.partition} }
 
-// sessionPart is a partition of a session with what it was last answered.
+// sessionPart is a partition of a session, with the offsets of its last answer.
 type sessionPart struct {
 	wanted
 	hw, logStart int64 // -1: must be answered
@@ -48,7 +45,7 @@ type fetchSession struct {
 	epoch int32 // of the next request
 	byID  bool
 	parts map[wantedKey]*sessionPart
-	order []*sessionPart // in the order to read them: who was given data goes last
+	order []*sessionPart // reading order; a partition that got records moves to the end
 }
 
 func nextSessionEpoch(e int32) int32 {
@@ -61,9 +58,8 @@ func nextSessionEpoch(e int32) int32 {
 	return e + 1
 }
 
-// newSession makes a session of the partitions of a full request. nil: too
-// many; the client is then served without one, as by a broker whose cache is
-// full.
+// newSession opens a session for the partitions of a full request. It returns nil if there are none or too many. The
+// client then gets no session, as from a broker whose cache is full.
 func (s *ConnState) newSession(byID bool, parts []wanted) *fetchSession {
 	if len(parts) == 0 || len(parts) > maxPartitionsPerSess {
 		return nil
@@ -72,7 +68,7 @@ func (s *ConnState) newSession(byID bool, parts []wanted) *fetchSession {
 		s.sessions = map[int32]*fetchSession{}
 	}
 	if len(s.sessions) >= maxSessionsPerConn {
-		clear(s.sessions) // their client starts anew at FETCH_SESSION_ID_NOT_FOUND
+		clear(s.sessions) // the client opens a new one after FETCH_SESSION_ID_NOT_FOUND
 	}
 	fs := &fetchSession{epoch: nextSessionEpoch(sessionEpochInitial), byID: byID, parts: map[wantedKey]*sessionPart{}}
 	for fs.id == 0 || s.sessions[fs.id] != nil {
@@ -83,8 +79,8 @@ func (s *ConnState) newSession(byID bool, parts []wanted) *fetchSession {
 	return fs
 }
 
-// update applies an incremental request: partitions added or changed, and
-// partitions forgotten. False: the session would grow too large.
+// update adds, changes and forgets partitions as an incremental request says. It returns false if the session would
+// grow too large.
 func (fs *fetchSession) update(parts []wanted, forgotten []wantedKey) bool {
 	for i := range parts {
 		k := parts[i].key()
@@ -125,7 +121,7 @@ func (fs *fetchSession) wants() []wanted {
 	return out
 }
 
-// answered is what matters of a partition's answer to the session.
+// answered is the part of a partition's answer that the session needs.
 type answered struct {
 	key          wantedKey
 	hw, logStart int64

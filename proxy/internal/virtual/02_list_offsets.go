@@ -11,11 +11,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// listOffsets is one ListOffsets request with a mirror topic in it. The broker
-// is asked for ordinary topics, and for STOPPED partitions, as the client did;
-// and for the physical answers of mirrored partitions, read_uncommitted (a
-// broker's read_committed answer means nothing on a mirrored span, M8). Those of
-// mirror partitions are then turned into what is shown.
+// listOffsets is one ListOffsets request that names a mirror topic. It asks the broker for physical offsets and
+// translates those of mirror partitions. Ordinary topics and STOPPED partitions keep the client's isolation level. The
+// others use read_uncommitted, because the last stable offset means nothing in a mirrored span (M8).
 type listOffsets struct {
 	h       *Handlers
 	x       Exchange
@@ -26,7 +24,7 @@ type listOffsets struct {
 	spent   int64
 }
 
-// offsetLookup is one mirror partition in it.
+// offsetLookup is one mirror partition of a ListOffsets request.
 type offsetLookup struct {
 	key       partKey
 	timestamp int64
@@ -110,7 +108,7 @@ func (h *Handlers) handleListOffsets(x Exchange, version int16, body []byte) {
 	}
 }
 
-// translate makes of the broker's physical answer what is shown.
+// translate checks that the broker's answer still fits the ledger, and then translates it.
 func (f *listOffsets) translate(l *offsetLookup, next func()) {
 	l.out = kmsg.NewListOffsetsResponseTopicPartition()
 	l.out.Partition, l.out.ErrorCode = l.key.partition, kerr.UnknownServerError.Code
@@ -128,7 +126,7 @@ func (f *listOffsets) translate(l *offsetLookup, next func()) {
 		l.fail(retryLater)
 		next()
 		return
-	case f.q.Version == 0: // a list of segment starts: has no meaning here
+	case f.q.Version == 0: // version 0 lists segment starts, and a virtual log has none
 		l.fail(kerr.UnsupportedVersion.Code)
 		next()
 		return
@@ -155,14 +153,14 @@ func (f *listOffsets) translate(l *offsetLookup, next func()) {
 	})
 }
 
-// turn makes what is shown of a broker's answer.
+// turn chooses the translation by the kind of timestamp that the client sent.
 func (f *listOffsets) turn(l *offsetLookup, rd *reader, raw kmsg.ListOffsetsResponseTopicPartition, next func()) {
 	switch ts := l.timestamp; {
 	case ts == protocol.TimestampLatest:
 		f.latest(l, rd, raw.Offset, next)
 	case ts == protocol.TimestampEarliest, ts == protocol.TimestampEarliestLocal && raw.Offset >= 0:
 		f.earliest(l, rd, raw.Offset, next)
-	case raw.Offset < 0: // none
+	case raw.Offset < 0: // the broker found no offset
 		l.answer(-1, -1, -1)
 		next()
 	case ts == protocol.TimestampMax && f.q.Version >= 7:
@@ -180,16 +178,16 @@ func (l *offsetLookup) fail(code int16) {
 	l.out.Timestamp, l.out.Offset, l.out.LeaderEpoch = -1, -1, -1
 }
 
-// answer: the epoch is one of the chain, never the one shown in metadata, which
-// OffsetForLeaderEpoch would later know nothing of (M13).
+// answer sets the result. The epoch must come from the chain, because OffsetForLeaderEpoch may not know the one that
+// Metadata shows (M13).
 func (l *offsetLookup) answer(v, timestamp int64, epoch int32) {
 	l.fail(0)
 	l.out.Offset, l.out.Timestamp, l.out.LeaderEpoch = v, timestamp, epoch
 }
 
-// latest is the virtual end below the broker's high watermark hw, in both
-// isolation levels: no transaction is open below a mirrored span. A reader up
-// to it never waits at a hole in the tail (H11).
+// latest answers with the virtual end below the broker's high watermark hw. A mirrored span has no open transactions,
+// so both isolation levels get the same end there. A client that reads up to it never waits at a hole in the tail
+// (H11).
 func (f *listOffsets) latest(l *offsetLookup, r *reader, hw int64, next func()) {
 	r.tail(l.log, hw, func(e ends, code int16) {
 		if code != 0 {
@@ -205,7 +203,7 @@ func (f *listOffsets) latest(l *offsetLookup, r *reader, hw int64, next func()) 
 	})
 }
 
-// earliest is the virtual log start (M7); for -4 the same from the local start.
+// earliest answers with the virtual offset of the log start, or of the local log start for timestamp -4 (M7).
 func (f *listOffsets) earliest(l *offsetLookup, r *reader, physical int64, next func()) {
 	r.bounds(func(code int16) {
 		if code != 0 {
@@ -230,9 +228,8 @@ func (f *listOffsets) earliest(l *offsetLookup, r *reader, physical int64, next 
 	})
 }
 
-// startInNative: all that is left is in the open native span, from v on. The
-// broker's answer is of what lies dead before that, and of an earlier epoch: the
-// batch there tells.
+// startInNative answers when the first live offset v lies in the open native span. The broker's epoch belongs to a dead
+// batch before the span, so the epoch is read from the batch at v.
 func (f *listOffsets) startInNative(l *offsetLookup, r *reader, s *epoch.Span, v int64, next func()) {
 	p, pe := s.PStart+v-s.VStart, s.PEpoch
 	r.scan(l.log.Log, p, r.end, probeBytes, func(_ protocol.Batch, e epoch.Batch) bool {
@@ -271,14 +268,13 @@ func (f *listOffsets) mapped(l *offsetLookup, r *reader, p int64, next func()) {
 	})
 }
 
-// byTime finds the first record shown with a timestamp at or above ts. Before
-// the broker's answer p no record at all has one, so only what lies at or
-// behind p matters; when p is dead or hidden, the next live batches decide.
+// byTime finds the first live record with a timestamp at or above ts. No record before the broker's answer p has one,
+// so the search begins at p.
 func (f *listOffsets) byTime(l *offsetLookup, r *reader, p, ts int64, next func()) {
 	f.atTime(l, r, p, ts, false, next)
 }
 
-// atTime: indexed says that p already comes from the time index.
+// atTime is one step of byTime. If indexed is set, p came from the time index.
 func (f *listOffsets) atTime(l *offsetLookup, r *reader, p, ts int64, indexed bool, next func()) {
 	r.bounds(func(code int16) {
 		if code != 0 {
@@ -297,8 +293,7 @@ func (f *listOffsets) atTime(l *offsetLookup, r *reader, p, ts int64, indexed bo
 			case h.head.Control:
 				f.atTime(l, r, h.at.PEnd, ts, indexed, next)
 			case h.batch.MaxTimestamp() >= ts:
-				// If it is not there after all (a wrong maximum in the header),
-				// the next one.
+				// The header's maximum may be wrong. The search then continues with the next batch.
 				found := func() {
 					if l.out.ErrorCode == 0 && l.out.Offset < 0 {
 						f.atTime(l, r, h.at.PEnd, ts, indexed, next)
@@ -321,8 +316,8 @@ func (f *listOffsets) atTime(l *offsetLookup, r *reader, p, ts int64, indexed bo
 			case indexed:
 				f.atTime(l, r, h.at.PEnd, ts, true, next)
 			default:
-				// The broker's answer is not shown, and what follows it is older:
-				// without an index every look-up would read on from here (M8).
+				// The broker's answer is a hidden record, and the next live batch is older. Without an index, every
+				// look-up would scan from here (M8).
 				f.index(l, r, p, func(x *timeline, code int16) {
 					if code != 0 {
 						l.fail(code)
@@ -342,8 +337,8 @@ func (f *listOffsets) atTime(l *offsetLookup, r *reader, p, ts int64, indexed bo
 	})
 }
 
-// maxTimestamp: the broker's answer if it is shown; else the largest timestamp
-// of what is.
+// maxTimestamp answers with the live record that has the largest timestamp. It uses the broker's answer if that record
+// is live.
 func (f *listOffsets) maxTimestamp(l *offsetLookup, r *reader, p, ts int64, next func()) {
 	r.bounds(func(code int16) {
 		if code != 0 {
@@ -357,7 +352,7 @@ func (f *listOffsets) maxTimestamp(l *offsetLookup, r *reader, p, ts int64, next
 				l.fail(code)
 				next()
 			case ok && !h.head.Control && h.batch.NumRecords() > 0:
-				// p itself may be the end of the batch (older brokers, compressed ones).
+				// For a compressed batch, an older broker may answer with the batch's last offset.
 				f.recordAt(l, h, next, func(delta, t int64) bool { return t >= ts && h.at.P+delta >= r.start })
 			default:
 				f.index(l, r, r.start, func(x *timeline, code int16) {
@@ -397,12 +392,11 @@ func (f *listOffsets) index(l *offsetLookup, r *reader, from int64, done func(x 
 	}, func(end scanEnd) { done(x, end.code) })
 }
 
-// recordAt finds, on a worker, the first record of a live batch that want
-// accepts (its offset delta as it lies here, and its timestamp), and answers
-// with it; with -1 when there is none.
+// recordAt answers with the first record of a live batch that want accepts, or with -1. want runs on a worker and gets
+// each record's physical offset delta and timestamp.
 func (f *listOffsets) recordAt(l *offsetLookup, h hit, next func(), want func(delta, timestamp int64) bool) {
 	b := protocol.Batch(bytes.Clone(h.batch))
-	least := l.log.Log.Start // which may lie inside the batch
+	least := l.log.Log.Start // the log start may lie inside the batch
 	v, ts := int64(-1), int64(-1)
 	var err error
 	f.h.work.offload(f.x, func() {
@@ -421,7 +415,7 @@ func (f *listOffsets) recordAt(l *offsetLookup, h hit, next func(), want func(de
 	})
 }
 
-// reply puts the answers together, topics as the client named them.
+// reply groups the answers by topic and sends them.
 func (f *listOffsets) reply() {
 	at := map[string]int{}
 	for _, l := range f.lookups {

@@ -1,9 +1,8 @@
 package virtual
 
-// shownEpoch is the leader epoch shown for the broker's pe. It is never below
-// the newest epoch of the partition's records: a consumer whose committed epoch
-// is above the metadata's would refresh it for ever. Fetch fences by
-// the broker's own epoch less the bump, so the two move together.
+// shownEpoch returns the leader epoch that clients see for the broker's epoch pe. It is never below the newest epoch of
+// the partition's records, because a consumer whose committed epoch is above the metadata's refreshes for ever. Fetch
+// subtracts the bump again, so the broker fences by its own epoch.
 func (h *Handlers) shownEpoch(topic string, id [16]byte, partition, pe int32) int32 {
 	if topic != "" && id != [16]byte{} {
 		h.noteID(topic, id)

@@ -19,7 +19,7 @@ func (h *Handlers) handleDeleteTopics(x Exchange, version int16, body []byte) {
 		return
 	}
 	var all []topicRef
-	var names []string // of the refused
+	var names []string // the refused topics
 	refused := map[topicRef]refusal{}
 	consider := func(t topicRef) bool {
 		all = append(all, t)
@@ -75,7 +75,7 @@ func (h *Handlers) handleDeleteTopics(x Exchange, version int16, body []byte) {
 			if code, ok := denied[name]; ok {
 				t.ErrorCode, t.ErrorMessage = code, nil
 				if ref.name == "" {
-					t.Topic = nil // an id doesn't give its name away
+					t.Topic = nil // an unauthorised client must not learn the name
 				}
 			}
 			given[ref] = t

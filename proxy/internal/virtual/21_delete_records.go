@@ -15,15 +15,13 @@ type deletion struct {
 	log  *ledger.Partition
 	v    int64 // as asked, -1: to the high watermark
 	p    *kmsg.DeleteRecordsRequestTopicPartition
-	code int16 // refused
+	code int16 // not 0 if the partition is refused
 }
 
-// deleteRecords is one DeleteRecords request with a mirror topic in it. Where a
-// mirrored log begins is the source's to say: refused (M7); the broker is asked
-// as the client to delete up to offset 0 there, which changes nothing but is
-// authorised first. On STOPPED partitions the offset is turned into the physical
-// one of the record there, or of the next one shown. Ordinary topics go along in
-// the same request as they are.
+// deleteRecords is one DeleteRecords request that names a mirror topic. The source decides where a mirrored log begins,
+// so such a partition is refused (M7). The broker still gets it with offset 0, which authorises the client and deletes
+// nothing. For a STOPPED partition the broker gets the physical offset of the record, or of the next live one. Ordinary
+// topics stay in the request unchanged.
 type deleteRecords struct {
 	h     *Handlers
 	x     Exchange
@@ -87,8 +85,7 @@ func (f *deleteRecords) translate(d *deletion, next func()) {
 	})
 }
 
-// find is the physical offset up to which everything below d.v lies, and nothing
-// that is shown at or above it.
+// find looks up the physical offset to delete up to. No live record at or above d.v lies below it.
 func (f *deleteRecords) find(d *deletion, r *reader, cb func(p int64, code int16)) {
 	r.bounds(func(code int16) {
 		if code != 0 {
@@ -115,8 +112,7 @@ func (f *deleteRecords) find(d *deletion, r *reader, cb func(p int64, code int16
 	})
 }
 
-// firstAt goes on from physical offset at to the first batch that has something
-// at or above d.v.
+// firstAt searches from physical offset at for the first batch that reaches d.v.
 func (f *deleteRecords) firstAt(d *deletion, r *reader, at int64, cb func(p int64, code int16)) {
 	r.firstLive(d.log, at, r.end, func(h hit, ok bool, code int16) {
 		switch {
@@ -130,7 +126,7 @@ func (f *deleteRecords) firstAt(d *deletion, r *reader, at int64, cb func(p int6
 					f.firstAt(d, r, h.at.PEnd, cb)
 					return
 				}
-				cb(h.at.P, code) // where in it is not worth looking: less is deleted
+				cb(h.at.P, code) // keeping the whole batch only deletes less
 			})
 		case h.at.VEnd <= d.v:
 			f.firstAt(d, r, h.at.PEnd, cb)

@@ -6,8 +6,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// handleAlterConfigs refuses every change of a topic that is mirrored: what the
-// request does not name goes back to its default.
+// handleAlterConfigs refuses every change of a topic that is being mirrored, because this API resets the configs that
+// the request does not name.
 func (h *Handlers) handleAlterConfigs(x Exchange, version int16, body []byte) {
 	q := kmsg.NewPtrAlterConfigsRequest()
 	if err := protocol.DecodeBody(version, body, q); err != nil {

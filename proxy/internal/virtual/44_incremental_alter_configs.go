@@ -55,8 +55,7 @@ func (h *Handlers) handleIncrementalAlterConfigs(x Exchange, version int16, body
 	})
 }
 
-// lowers says whether a change of max.message.bytes may be to less than it is,
-// by what it is now for each topic as far as that is known.
+// lowers reports whether c may lower max.message.bytes. If known is set, now is the current value.
 func lowers(c *kmsg.IncrementalAlterConfigsRequestResourceConfig, now int64, known bool) bool {
 	if c.Op != kmsg.IncrementalAlterConfigOpSet || c.Value == nil || !known {
 		return true

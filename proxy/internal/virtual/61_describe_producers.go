@@ -6,8 +6,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// describeProducers shows where a producer's open transaction began in virtual
-// offsets; -1 where that can't be told, or is hidden (M13).
+// describeProducers translates the offsets at which open transactions began. An offset that is hidden or can't be
+// translated becomes -1 (M13).
 func (h *Handlers) describeProducers(version int16, body []byte) ([]byte, error) {
 	r := kmsg.NewPtrDescribeProducersResponse()
 	if err := protocol.DecodeBody(version, body, r); err != nil {

@@ -42,7 +42,7 @@ func (h *Handlers) handleShareFetch(x Exchange, version int16, body []byte) {
 		askShare(x, &rest, func(r *kmsg.ShareFetchResponse) {
 			for _, t := range q.Topics {
 				name := names[t.TopicID]
-				if name == "" || r.ErrorCode != 0 { // the group, or its session, comes first
+				if name == "" || r.ErrorCode != 0 { // an error of the group or session takes precedence
 					continue
 				}
 				h.countRefused(name, protocol.KeyShareFetch)

@@ -6,8 +6,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// describeShareOffsets: a share group's offsets on a mirror topic are physical
-// ones of a group that can't read it (M12).
+// describeShareOffsets hides a share group's offsets on mirror topics. They are physical, and the group can't read
+// those topics anyway (M12).
 func (h *Handlers) describeShareOffsets(version int16, body []byte) ([]byte, error) {
 	r := kmsg.NewPtrDescribeShareGroupOffsetsResponse()
 	if err := protocol.DecodeBody(version, body, r); err != nil {
@@ -22,7 +22,7 @@ func (h *Handlers) describeShareOffsets(version int16, body []byte) ([]byte, err
 			for k := range t.Partitions {
 				a := &t.Partitions[k]
 				if a.ErrorCode != 0 {
-					continue // the broker's own: it goes with no offset
+					continue // the broker's error carries no offset
 				}
 				a.StartOffset, a.LeaderEpoch = -1, -1
 				if version >= 1 {

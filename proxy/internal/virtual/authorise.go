@@ -13,9 +13,8 @@ const (
 	mayDelete int32 = 1 << 6
 )
 
-// authorise asks the broker as the client whether it may do op to topics, by
-// name; for APIs that can't be asked themselves without an effect. cb gets the
-// error of each topic that it may not touch.
+// authorise uses Metadata to ask whether the client may do op on topics. It serves APIs that have no dry run. cb gets
+// an error code for each topic that is denied.
 func authorise(x Exchange, topics []string, op int32, cb func(denied map[string]int16)) {
 	denied := map[string]int16{}
 	_, hi, ok := x.UpstreamVersion(protocol.KeyMetadata)

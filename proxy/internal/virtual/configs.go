@@ -7,9 +7,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// AlterConfigs and IncrementalAlterConfigs: what would break a mirror is refused
-// on its topics (M17), the rest passes. The broker judges first, with
-// validate_only.
+// AlterConfigs and IncrementalAlterConfigs refuse the changes that would break a mirror (M17) and pass on the rest. The
+// broker first checks a refused change with validate_only, and its error takes precedence.
 
 // guarded are the configs that a mirror sets, or relies on, while it runs
 // (H1).
@@ -26,9 +25,9 @@ var guarded = map[string]bool{
 
 const maxMessageBytes = "max.message.bytes"
 
-// deadInFront says whether dead records may lie between live ones of a topic:
-// its log has more behind a closed span's live end than a span-opening batch.
-// Compaction would then keep a dead record and drop a live one (H1, M17).
+// deadInFront reports whether dead records may lie between a topic's live ones. That is so if more than the
+// span-opening batch follows the live end of a closed span. Compaction could then keep a dead record and drop a live
+// one (H1, M17).
 func (h *Handlers) deadInFront(topic string) bool {
 	for _, p := range h.mirrored(topic) {
 		if p.Log == nil || p.Err != nil {
@@ -43,8 +42,8 @@ func (h *Handlers) deadInFront(topic string) bool {
 	return false
 }
 
-// refuseConfig says why one change of a topic's config is refused. lowers:
-// max.message.bytes is, or may be, below what it was.
+// refuseConfig returns the error for one change of a topic's config, or code 0. If lowers is set, the change may lower
+// max.message.bytes.
 func (h *Handlers) refuseConfig(topic, name, value string, lowers bool) (code int16, message string) {
 	if guarded[name] || name == maxMessageBytes && lowers {
 		if code, message = h.notStopped(topic, "changing "+name); code != 0 {

@@ -16,23 +16,20 @@ type partKey struct {
 // value is ready to use; it is touched on the connection's event loop only.
 type ConnState struct {
 	sessions map[int32]*fetchSession
-	// passedVersion is the view's TopicsVersion when a session-creating Fetch
-	// of this connection was last passed on to the broker; hasPassed: there was
-	// one. A broker's own session is continued only while the set of mirror
-	// topics is the same (M3).
+	// passedVersion is the view's TopicsVersion at the last forwarded Fetch that opened a session; hasPassed is set if
+	// there was one. A broker's session may continue only while the set of mirror topics stays the same (M3).
 	passedVersion uint64
 	hasPassed     bool
 
 	cursors  map[partKey]*cursor
 	patience patience
 
-	// shares is, by member, the view's TopicsVersion when the share session that
-	// the broker keeps for it was begun.
+	// shares maps each member to the view's TopicsVersion at the start of its share session.
 	shares map[string]uint64
 }
 
-// shareSession says whether a broker's share session may go on: all that is in
-// it was looked at when it was begun, and the set of mirror topics is the same.
+// shareSession reports whether a broker's share session may continue. Its topics were checked when they were added, so
+// it may while the set of mirror topics stays the same.
 func (s *ConnState) shareSession(member *string, epoch int32, version uint64) bool {
 	m := ""
 	if member != nil {
@@ -47,41 +44,39 @@ func (s *ConnState) shareSession(member *string, epoch int32, version uint64) bo
 		return true
 	}
 	if s.shares == nil || len(s.shares) >= maxSessionsPerConn && !ok {
-		s.shares = map[string]uint64{} // those of before begin anew
+		s.shares = map[string]uint64{} // the earlier members must open new sessions
 	}
 	s.shares[m] = version
 	return true
 }
 
-// Bounds of what one connection may make Lockstep keep.
+// These constants bound the state of one connection.
 const (
 	maxSessionsPerConn   = 4
 	maxCursorsPerConn    = 20_000
 	maxPartitionsPerSess = 100_000
 )
 
-// cursor remembers where reading a mirror partition goes on: two pairs, so that
-// a client that asks again for what it was just given doesn't cost a look-up.
+// cursor remembers where a connection continues to read a mirror partition. It keeps the previous mark too, so that a
+// repeated Fetch needs no look-up.
 type cursor struct {
 	next, prev mark
 	spans      spanSet
 	seen       int64 // highest virtual end this connection was shown, -1: none
-	// ru: the broker's last stable offset was below its high watermark in a
-	// mirrored span, so this partition is read READ_UNCOMMITTED (H16).
+	// ru is set if the partition is read uncommitted, because alarm found an open transaction in a mirrored span (H16).
 	ru bool
-	// sound is when the broker behind was last asked whether the open native
-	// span is whole (native.go).
+	// sound is when the broker last confirmed that it has everything below the open native span (native.go).
 	sound time.Time
-	bump  int32 // of the log it was used with last
-	// hole is the offset from which the client was last sent on over a hole, at
-	// holeAt; -1: it has asked for another since.
+	bump  int32 // the log's bump at the last use
+	// hole is the offset for which the client got an empty batch at holeAt. It is -1 once the client has asked for
+	// another offset.
 	hole   int64
 	holeAt time.Time
-	deadPE int32 // newest physical epoch of what was passed over as dead in the open native span, -1: nothing
-	// far is where a request goes on though it is astray, as one can't read more.
+	deadPE int32 // newest physical epoch of the dead batches skipped in the open native span, or -1
+	// far is a physical offset that the next request may use although it is astray, because one request could not read
+	// past all the dead batches.
 	far int64
-	// early is when the client was last told to wait above the end, zero: it
-	// stands in range.
+	// early is when the client was last made to wait above the log's end. It is zero while the client is in range.
 	early time.Time
 	// startAgain is when a failed look-up of the log start may be repeated.
 	startAgain time.Time
@@ -89,24 +84,21 @@ type cursor struct {
 	referral referral
 }
 
-// earlyAgain is how often it is looked whether who waits above the end, because
-// that may have been shown, is out of range after all.
+// earlyAgain is how often the proxy checks whether a client that waits above the log's end is out of range after all.
 const earlyAgain = time.Second
 
-// holeAgain: a client may have dropped the batch that sends it over a hole.
+// holeAgain is the time after which the empty batch for a hole is sent again, in case the client dropped it.
 const holeAgain = 5 * time.Second
 
-// mark says: who wants v reads on at p, and the chain of batches stands there at
-// chain (-1: not known, as after a look-up; the first batch then only has to
-// reach down to v).
+// mark says that a read of virtual offset v continues at physical offset p, where the previous batch's chain end is
+// chain. After a look-up chain is -1, and the first batch only has to reach down to v.
 type mark struct {
 	v, p, chain int64
 }
 
-// spanSet identifies the history and the span list a physical offset was found
-// under. A new span may mean that the destination has lost its tail, and that the
-// same virtual offset now lies lower: cursors do not outlive it. A topic that was
-// made anew has the first one's numbers again.
+// spanSet identifies the lineage and the spans under which a physical offset was found. A new span invalidates cursors,
+// because the destination may have lost its tail and the same virtual offset may now lie lower. The lineage tells a
+// recreated topic from the old one, which had the same numbers.
 type spanSet struct {
 	lineage  string
 	n        int
@@ -129,8 +121,7 @@ func spansOf(p *ledger.Partition) spanSet {
 	return spanSet{lineage: set.lineage, n: len(l.Spans), vs: s.VStart, ps: s.PStart, gen: s.Gen, pe: s.PEpoch, occupied: true}
 }
 
-// cursor returns the partition's cursor, made when there is none, emptied when
-// it was found under other spans.
+// cursor returns the partition's cursor. It creates a missing one, and resets one whose spans have changed.
 func (s *ConnState) cursor(k partKey, p *ledger.Partition) *cursor {
 	c := s.cursors[k]
 	if c == nil {
@@ -162,8 +153,8 @@ func (c *cursor) find(v int64) (m mark, ok bool) {
 	return mark{}, false
 }
 
-// advance: the client that asked for m.v is read on at m.p without having been
-// given anything (what lay before is hidden), or will ask for m.v next.
+// advance records that a read of m.v continues at m.p. Either the client will ask for m.v next, or it has asked and the
+// batches before m.p were hidden.
 func (c *cursor) advance(m mark) {
 	if c.next.v != m.v {
 		c.prev = c.next
@@ -171,18 +162,18 @@ func (c *cursor) advance(m mark) {
 	c.next = m
 }
 
-// forget drops what is known, not the isolation alarm.
+// forget resets what the cursor knows of the log. It keeps ru.
 func (c *cursor) forget() {
 	c.lose()
 	c.seen, c.hole, c.deadPE, c.far, c.sound, c.early = -1, -1, -1, -1, time.Time{}, time.Time{}
 }
 
-// doubt is forget, but for where the client was sent over a hole.
+// doubt is like forget, but remembers the last empty batch that the client got.
 func (c *cursor) doubt() {
 	hole, at := c.hole, c.holeAt
 	c.forget()
 	c.hole, c.holeAt = hole, at
 }
 
-// lose drops where to read on.
+// lose drops both marks, so the next read needs a look-up.
 func (c *cursor) lose() { c.next, c.prev = mark{-1, -1, -1}, mark{-1, -1, -1} }

@@ -10,17 +10,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Exchange is one *handled* client request (handled_*.go): one that Lockstep
-// answers itself, or looks into before it passes it on. It starts when every
-// request before it on this connection is answered; client frames behind it
-// wait until it ends.
+// Exchange is one client request that Lockstep answers itself, or inspects before it passes it on. It starts when all
+// earlier requests on the connection are answered. Later requests wait until it ends.
 //
-// All calls and all callbacks run on the connection's event loop: nothing may
-// block, and nothing needs a lock. An exchange ends with exactly one of Reply,
-// ReplyNothing, Forward and Close; later calls are no-ops. When the connection
-// goes away first, each outstanding Ask callback is called once with
-// errExchangeOver, timers are cancelled, and whatever the callback then does
-// on the exchange is a no-op.
+// All calls and callbacks run on the connection's event loop, so they must not block and need no lock. An exchange ends
+// with exactly one of Reply, ReplyNothing, Forward and Close; later calls do nothing. If the connection closes first,
+// the exchange ends, its timers are cancelled, and each outstanding Ask callback gets ErrExchangeOver once.
 type Exchange interface {
 	// Header is the parsed request header.
 	Header() protocol.RequestHeader
@@ -36,13 +31,11 @@ type Exchange interface {
 	// AskFrame is Ask with a body encoded by the caller; bufs (everything after
 	// the request header) are not kept after the call.
 	AskFrame(key, version int16, bufs [][]byte, cb func(body []byte, err error))
-	// Release gives back the buffer of an answer, body as cb got it, once the
-	// caller and everything that aliases it is done with it; nil and bodies given
-	// back before are no-ops. Without it the buffer lives until the exchange ends:
-	// who asks often must release, so that one exchange holds about two answers.
+	// Release frees the buffer of a body that a callback got. Nothing may use the body afterwards. Releasing nil or a
+	// released body does nothing. A buffer otherwise lives until the exchange ends, so a handler that asks often must
+	// release to hold only about two answers.
 	Release(body []byte)
-	// UpstreamVersion is the range of versions of an API that both the broker
-	// behind this connection speaks and we have reviewed.
+	// UpstreamVersion returns the versions of an API that both Lockstep and this connection's broker support.
 	UpstreamVersion(key int16) (minVersion, maxVersion int16, ok bool)
 	// Reply answers the client: body is everything after the response header;
 	// size, correlation id and header tags are added. bufs may alias Frame and
@@ -72,8 +65,7 @@ type Exchange interface {
 // before the answer came.
 var ErrExchangeOver = errors.New("connection closed before the broker answered")
 
-// ErrTopicsMoved: an answer with physical offsets of what is a mirror topic by
-// now.
+// ErrTopicsMoved means that an answer holds physical offsets of a topic that has since become a mirror topic.
 var ErrTopicsMoved = errors.New("a topic of this answer became a mirror topic while the request was under way")
 
 // Poster is implemented by exchanges that can be woken from another goroutine:

@@ -13,11 +13,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Handlers answer what clients ask of mirror topics. One value
-// serves all connections, on several event loops at once.
+// Handlers answers clients' requests about mirror topics. One value serves all connections, on several event loops at
+// once.
 //
-// Whatever is answered for a mirror topic has been asked of the broker as the
-// client, on the client's own connection; an error in that answer is passed on.
+// Before it answers for a mirror topic, it asks the broker on the client's own connection and passes on any error. So
+// the broker's authorisation applies.
 type Handlers struct {
 	view             View
 	moves            movesView // the same view; nil if it knows nothing of clients that move
@@ -28,15 +28,14 @@ type Handlers struct {
 	fetchUpstreamMax int32 // most bytes asked of a broker for one Fetch
 	now              func() time.Time
 	count            Counters
-	writes           writes // of clients to mirror topics, under way
+	writes           writes // clients' writes to mirror topics that are under way
 
-	// strangers are ids under which brokers show topics whose name is a mirror
-	// topic's, but not its id: re-created behind our back (M22). Fetches by
-	// such an id would pass for those of an ordinary topic.
+	// strangers holds the ids of topics that have a mirror topic's name but another id, as after somebody recreated the
+	// topic (M22). Without it, a Fetch by such an id would pass as one for an ordinary topic.
 	strangers sync.Map // [16]byte → topic name
 }
 
-// Counters are called from event loops; nil ones are left out.
+// Counters feed the metrics. They run on event loops, and any of them may be nil.
 type Counters struct {
 	Hidden  func(topic string, partition int32, batches int)
 	Alarm   func(topic string, partition int32) // LSO below the high watermark in a mirrored span (H16)
@@ -46,7 +45,7 @@ type Counters struct {
 	Blind   func(topic string, partition int32) // a Fetch without epochs went on above a cut
 }
 
-// Options: View is required.
+// Options configures New. Only View is required.
 type Options struct {
 	View             View
 	Logger           *slog.Logger
@@ -55,6 +54,7 @@ type Options struct {
 	Counters         Counters
 }
 
+// New returns handlers that answer from o.View.
 func New(o Options) *Handlers {
 	h := &Handlers{
 		view: o.View, log: o.Logger, count: o.Counters,
@@ -122,15 +122,15 @@ func (h *Handlers) handlerOf(key int16) func(x Exchange, version int16, body []b
 	return nil
 }
 
-// Concerns says whether a frame names a mirror topic, or is part of a fetch
-// session that may be ours or may have to end.
+// Concerns reports whether a frame needs Handle. A Produce does if it names a mirror topic. A Fetch always does,
+// because its session may hold one.
 func (h *Handlers) Concerns(hdr protocol.RequestHeader, frame []byte) bool {
 	if hdr.Key != protocol.KeyProduce {
 		return hdr.Key == protocol.KeyFetch || h.handlerOf(hdr.Key) != nil // handlerOf allocates
 	}
 	var q protocol.ProduceRequest
 	if q.Decode(hdr.Version, frame[hdr.HeaderLen:]) != nil {
-		return true // handle closes the connection
+		return true // Handle closes the connection
 	}
 	for i := range q.Topics {
 		if _, ok := h.mirrorTopic(q.Topics[i].Name, q.Topics[i].ID); ok {
@@ -140,6 +140,7 @@ func (h *Handlers) Concerns(hdr protocol.RequestHeader, frame []byte) bool {
 	return false
 }
 
+// Handle serves one request. The exchange may end later, in a callback.
 func (h *Handlers) Handle(x Exchange) {
 	hdr := x.Header()
 	body := x.Frame()[hdr.HeaderLen:]
@@ -169,9 +170,8 @@ func (h *Handlers) mirrorTopic(name string, id [16]byte) (string, bool) {
 	return h.aliased(id)
 }
 
-// partition is the snapshot of a mirror partition, nil when nothing may be
-// answered from it: the view is stale (H10), there is no record, it can't be
-// read, its log was not begun, or the id asked for is not the one it speaks of.
+// partition returns the snapshot of a mirror partition. It returns nil if the view is stale (H10), if the snapshot is
+// not usable, or if id belongs to another topic.
 func (h *Handlers) partition(k partKey, id [16]byte) *ledger.Partition {
 	if !h.view.Fresh() {
 		return nil
@@ -188,9 +188,8 @@ func (h *Handlers) partition(k partKey, id [16]byte) *ledger.Partition {
 	return p
 }
 
-// Re-reading the ledger before a destructive answer (H12): the view follows the
-// ledger all the time, so it is enough to wait until it has been read to its
-// end after the question was put.
+// The ledger must be read again before an answer that makes a client reset (H12). The view follows the ledger all the
+// time, so reread only waits until it next reaches the end.
 const (
 	rereadPoll = 20 * time.Millisecond
 	rereadMax  = 3 * time.Second
@@ -214,8 +213,8 @@ func (h *Handlers) reread(x Exchange, cb func(ok bool)) {
 	look()
 }
 
-// addresses maps the node endpoints (KIP-951) in answers that handlers build;
-// nil: leave them out, clients then ask for metadata.
+// addresses returns the mapping for node endpoints (KIP-951) in answers that handlers build. If it is nil, they leave
+// the endpoints out and clients ask for metadata.
 func addresses(x Exchange) protocol.AddressFunc {
 	if a, ok := x.(Addresser); ok {
 		return a.Advertise
@@ -228,9 +227,8 @@ func replyKmsg(x Exchange, resp kmsg.Response) {
 	x.Reply([][]byte{resp.AppendTo(nil)})
 }
 
-// physicalEpoch translates a leader epoch as the client knows it to the
-// broker's, so that the broker itself fences, by the epoch it has right now.
-// ok false: below every epoch that was shown under this bump.
+// physicalEpoch translates a client's leader epoch to the broker's, so that the broker can fence by its current epoch.
+// ok is false if the client's epoch is below all that were shown under this bump.
 func physicalEpoch(p *ledger.Partition, shown int32) (pe int32, ok bool) {
 	if shown < 0 {
 		return -1, true
@@ -239,9 +237,8 @@ func physicalEpoch(p *ledger.Partition, shown int32) (pe int32, ok bool) {
 	return pe, pe >= 0
 }
 
-// fencedBy is the leader epoch to ask the broker with where a wrong refusal
-// can't be looked into: none when the client's is the newest of the chain,
-// which is shown even while the broker's own is still below it (shownEpoch).
+// fencedBy returns the leader epoch to send in a request that can't recover from a wrong refusal. It returns -1 for the
+// chain's newest epoch, which clients see even while the broker's own is still lower (see shownEpoch).
 func fencedBy(p *ledger.Partition, shown int32) int32 {
 	pe, ok := physicalEpoch(p, shown)
 	if !ok || shown == p.Log.Chain.Newest() {
@@ -250,10 +247,9 @@ func fencedBy(p *ledger.Partition, shown int32) int32 {
 	return pe
 }
 
-// Response shows the leader epochs of mirror topics in passed-through answers:
-// physical epoch + bump, -1 stays (M13); in Metadata, DescribeTopicPartitions
-// and the share APIs' CurrentLeader; and offsets (rewritten_offsets.go). Produce and Fetch answers of mirror topics
-// are made by their handlers.
+// Response rewrites an answer that otherwise passes through. It adds the bump to the leader epochs of mirror topics,
+// except to -1 (M13), and translates or hides their offsets. The result may be body itself. Produce and Fetch answers
+// for mirror topics come from their handlers instead.
 func (h *Handlers) Response(key, version int16, body []byte) ([]byte, error) {
 	switch key {
 	case protocol.KeyFetch:
@@ -294,5 +290,5 @@ func (h *Handlers) noMirrors(version int16, body []byte) error {
 	return nil
 }
 
-// TopicsVersion implements topicsVersioner.
+// TopicsVersion returns a number that changes with the set of mirror topics.
 func (h *Handlers) TopicsVersion() uint64 { return h.view.TopicsVersion() }

@@ -1,10 +1,8 @@
 package virtual
 
-// inTurn runs step for 0 … n-1, each when the one before it has called next, and
-// then done. All of it happens on the connection's loop; a step calls next once,
-// at once or when a broker has answered. One that calls it at once costs no
-// stack: a request may have as many partitions as a frame has room for, and
-// calls that nest as deep would end the process.
+// inTurn runs step for 0 … n-1 and then done, all on the connection's loop. Each step calls next once, either directly
+// or after a broker's answer. A direct call does not grow the stack, because a request can name enough partitions to
+// overflow it.
 func inTurn(n int, step func(i int, next func()), done func()) {
 	t := &turns{n: n, step: step, done: done}
 	t.next = t.run

@@ -16,9 +16,8 @@ type ends struct {
 	shown    int64 // >= position: nothing above it was ever shown; maxOffset: not known
 }
 
-// tail finds the ends below the broker's high watermark hw: what the owner
-// published if it is this instance, else the last live batch, re-read from the
-// log, and never less than the checkpoint knows.
+// tail finds the log's ends below the broker's high watermark hw. If this instance owns the partition, it uses the ends
+// that the owner published. Otherwise it reads the last live batch. The result is never below the checkpoint.
 func (r *reader) tail(p *ledger.Partition, hw int64, cb func(e ends, code int16)) {
 	if s := nativeSpan(p.Log); s != nil {
 		r.nativeTail(p, s, hw, cb)
@@ -35,8 +34,7 @@ func (r *reader) tail(p *ledger.Partition, hw int64, cb func(e ends, code int16)
 		cb(known.ends(), 0)
 		return
 	}
-	// Behind the checkpoint nothing needs the physical start, unless retention
-	// has passed it.
+	// A search from the checkpoint needs the physical start only if retention has passed the checkpoint.
 	from := func(done func(code int16)) { done(0) }
 	if !known.ok || r.bounded {
 		from = r.bounds
@@ -61,14 +59,13 @@ func (r *reader) tail(p *ledger.Partition, hw int64, cb func(e ends, code int16)
 					r.tail(p, hw, cb)
 				})
 			case code == kerr.TopicAuthorizationFailed.Code && known.ok:
-				// May describe but not read the topic: the checkpoint, at most
-				// 10 s old, has to do.
+				// The client may describe the topic but not read it. It gets the checkpoint, which is at most 10 s old.
 				cb(known.ends(), 0)
 			case code != 0:
 				cb(ends{}, code)
 			case ok:
 				r.endOf(h, func(v int64, code int16) {
-					// The newest span begins where the owner stood, at the least.
+					// The owner's position is at least the start of the newest span.
 					position := max(v, known.position, p.Log.Open().VStart)
 					cb(ends{v, position, max(position, known.shown)}, code)
 				})
@@ -85,8 +82,8 @@ func (k knownEnd) ends() ends {
 	return ends{k.v, max(k.v, k.position), max(k.v, k.position, k.shown)}
 }
 
-// emptyEnds are the ends of a log without a live batch at or above physical log
-// start: retention took the last one, or none was ever written.
+// emptyEnds returns the ends of a log that has no live batch at or above physical offset start. Either retention
+// removed the last one, or none was written.
 func emptyEnds(p *ledger.Partition, start int64) ends {
 	if known := endBelow(p, maxOffset); known.ok && known.p <= start && nativeSpan(p.Log) == nil {
 		return known.ends()
@@ -95,10 +92,9 @@ func emptyEnds(p *ledger.Partition, start int64) ends {
 	return ends{v, v, v}
 }
 
-// lastChained is lastLive for the open end of the log: a batch that does not
-// follow the one before it was let through where that one was lost (H2). Readers
-// stop in front of it, so the end shown must be there too. Only what lies behind
-// the checkpoint is looked at; the owner has ruled on the rest.
+// lastChained is like lastLive, but skips a batch that landed after its predecessor was lost (H2). Readers stop in
+// front of such a batch, so the log must end there too. It checks only batches above the checkpoint, because the owner
+// has judged the rest.
 func (r *reader) lastChained(p *ledger.Partition, low, hi int64, cb func(h hit, ok bool, code int16)) {
 	l := p.Log
 	r.lastLive(p, low, hi, 1, func(h hit, ok bool, code int16) {
@@ -129,8 +125,8 @@ func (r *reader) lastChained(p *ledger.Partition, low, hi int64, cb func(h hit, 
 	})
 }
 
-// reachable says whether readers can get to a live batch: beyond what the owner
-// has ruled on, only if it follows the one before it.
+// reachable finds out whether readers can get to a live batch. A batch that the owner has not confirmed must follow its
+// predecessor.
 func (r *reader) reachable(p *ledger.Partition, h hit, cb func(ok bool, code int16)) {
 	low := max(confirmed(p), r.start)
 	if h.at.PEnd <= low {
@@ -142,7 +138,7 @@ func (r *reader) reachable(p *ledger.Partition, h hit, cb func(ok bool, code int
 	})
 }
 
-// follows says whether a batch chains to the chain end before it.
+// follows reports whether b directly follows a batch whose chain end is end.
 func follows(b epoch.Batch, end int64) bool {
 	if b.Hole == epoch.HoleMore {
 		return b.V-end >= int64(epoch.HoleMore)
@@ -150,11 +146,11 @@ func follows(b epoch.Batch, end int64) bool {
 	return b.V-int64(b.Hole) == end
 }
 
-// lastLive finds the last live batch that begins in [low, hi): one batch back
-// first, then in strides that grow over what is dead.
+// lastLive finds the last live batch that begins in [low, hi). It searches backwards, in strides that grow while it
+// finds only dead batches.
 func (r *reader) lastLive(p *ledger.Partition, low, hi, stride int64, cb func(h hit, ok bool, code int16)) {
 	l := p.Log
-	for i := l.SpanAtP(hi - 1); i >= 0; i = l.SpanAtP(hi - 1) { // over the dead end of closed spans
+	for i := l.SpanAtP(hi - 1); i >= 0; i = l.SpanAtP(hi - 1) { // skip the dead ends of closed spans
 		if s := l.Spans[i]; s.PEnd < 0 || hi <= s.PEnd || hi <= low {
 			break
 		} else if hi = s.PEnd; s.PEnd > s.PStart {
@@ -177,12 +173,12 @@ func (r *reader) lastLive(p *ledger.Partition, low, hi, stride int64, cb func(h 
 	r.scan(l, from, hi, size, func(b protocol.Batch, e epoch.Batch) bool {
 		at, live, ahead := place(l, e)
 		if live {
-			last = hit{append(last.batch[:0], b...), e, at} // the read's buffer goes
+			last = hit{append(last.batch[:0], b...), e, at} // copied, because the buffer will be released
 		}
 		dead = dead && !live && !ahead
 		return true
 	}, func(end scanEnd) {
-		if dead && end.code == 0 && end.next >= hi { // all of it was seen
+		if dead && end.code == 0 && end.next >= hi { // the scan covered the whole range
 			c.noteDead(from, hi)
 		}
 		if last.batch != nil || end.code != 0 {
@@ -193,14 +189,13 @@ func (r *reader) lastLive(p *ledger.Partition, low, hi, stride int64, cb func(h 
 	})
 }
 
-// endOf is a live batch's virtual end. A renumbered one says it in its records
-// only.
+// endOf finds a live batch's virtual end. For a renumbered batch it has to read the records.
 func (r *reader) endOf(h hit, cb func(v int64, code int16)) {
 	if h.head.VCount != 0 {
 		cb(h.at.VEnd, 0)
 		return
 	}
-	b := protocol.Batch(append([]byte(nil), h.batch...)) // a worker's own: the buffer may go with the exchange
+	b := protocol.Batch(append([]byte(nil), h.batch...)) // copied, because the worker may outlive the exchange
 	var n int64
 	var err error
 	r.h.work.offload(r.x, func() {
@@ -215,8 +210,8 @@ func (r *reader) endOf(h hit, cb func(v int64, code int16)) {
 	})
 }
 
-// virtualStart is the virtual log start shown (M7): what the source said, or,
-// when retention here has taken more, where the first live batch begins.
+// virtualStart finds the log start that clients see (M7). It is the source's log start, or the first live offset if the
+// destination's retention has removed more.
 func (r *reader) virtualStart(p *ledger.Partition, cb func(v int64, code int16)) {
 	r.bounds(func(code int16) {
 		if code != 0 {
@@ -237,7 +232,7 @@ func (r *reader) virtualStart(p *ledger.Partition, cb func(v int64, code int16))
 				if in := start - h.at.P; in > 0 && h.head.Flags&epoch.FlagRenumbered == 0 { // DeleteRecords cut into it
 					v += in
 				}
-				if s := nativeSpan(p.Log); s == nil || v < s.VStart { // else an election may take it, and who asks may not know
+				if s := nativeSpan(p.Log); s == nil || v < s.VStart { // an election could change a start in the native span unnoticed
 					r.chart(p).setStart(start, v)
 				}
 				cb(max(p.Log.Start, v), 0)
@@ -265,7 +260,7 @@ func (r *reader) startFor(p *ledger.Partition, v int64, cb func(start int64, cod
 	})
 }
 
-// startKnown is virtualStart as far as it needs no reading.
+// startKnown returns the virtual log start if it is known without a read.
 func (c *chart) startKnown(p *ledger.Partition, physicalStart int64) (int64, bool) {
 	if first := p.Log.Spans[0]; physicalStart <= first.PStart {
 		return max(p.Log.Start, first.VStart), true

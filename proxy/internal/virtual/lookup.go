@@ -16,8 +16,8 @@ type hit struct {
 	at    epoch.Placed
 }
 
-// firstLive finds the first live batch that ends above physical offset from and
-// begins below to. ok false and code 0: there is none.
+// firstLive finds the first live batch that ends above physical offset from and begins below to. If there is none, cb
+// gets false and code 0.
 func (r *reader) firstLive(lp *ledger.Partition, from, to int64, cb func(h hit, ok bool, code int16)) {
 	var found hit
 	l, c := lp.Log, r.chart(lp)
@@ -26,7 +26,7 @@ func (r *reader) firstLive(lp *ledger.Partition, from, to int64, cb func(h hit, 
 		at, live, ahead := place(l, e)
 		switch {
 		case live:
-			found = hit{bytes.Clone(b), e, at} // the read's buffer goes
+			found = hit{bytes.Clone(b), e, at} // copied, because the buffer will be released
 		case !ahead:
 			dead = e.PEnd()
 		}
@@ -39,9 +39,8 @@ func (r *reader) firstLive(lp *ledger.Partition, from, to int64, cb func(h hit, 
 	})
 }
 
-// search is one look-up of the physical offset to read virtual offset v from:
-// bisection of a span by the stamps of its batches, with guesses first, as the
-// virtual and the physical distance mostly are the same.
+// search looks up the physical offset for virtual offset v. It bisects a span by the stamps of its batches. It guesses
+// first, because virtual and physical distances are usually equal.
 type search struct {
 	r     *reader
 	log   *ledger.Partition
@@ -58,9 +57,8 @@ type search struct {
 // maxGuesses steps may be guesses; then every other step halves the range.
 const maxGuesses = 4
 
-// locate finds where to read for virtual offset v: a physical offset before
-// which no live batch ends above v, close to the batch that contains v or, if
-// none does, to the first one behind it.
+// locate finds a physical offset from which to read virtual offset v. No live batch before that offset ends above v. It
+// lies close to the batch that contains v, or to the next batch if v is in a hole.
 func (r *reader) locate(p *ledger.Partition, v int64, cb func(at int64, code int16)) {
 	l := p.Log
 	i := max(l.SpanAtV(v), 0)

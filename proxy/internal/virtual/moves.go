@@ -18,11 +18,13 @@ type movesView interface {
 
 var _ movesView = (*ledger.View)(nil)
 
-// edits tells whether outgoing needs to see the requests of an API.
+// edits reports whether Outgoing needs to see the requests of an API.
 func (h *Handlers) edits(hdr protocol.RequestHeader) bool {
 	return h.moves != nil && (protocol.HasTopicIDs(hdr.Key, hdr.Version) || moved.Concerns(h.moves, hdr.Key, hdr.Version))
 }
 
+// Outgoing puts the brokers' topic ids into a request just before it is sent, and
+// returns the edit for its answer. asked is set if a handler made the request.
 func (h *Handlers) Outgoing(hdr protocol.RequestHeader, asked bool, body ...[]byte) moved.Edit {
 	if h.moves == nil || len(body) == 0 {
 		return nil
@@ -70,7 +72,7 @@ func (t topicIDs) Shown(own [16]byte) [16]byte {
 	if !ok {
 		return own
 	}
-	// A topic that was made anew behind Lockstep's back must look like another (M22).
+	// A topic that was recreated without Lockstep must show a different id (M22).
 	if ids := t.h.moves.TopicIDs(name); !ids.Shown.IsZero() && (ids.Own == own || ids.Own.IsZero()) {
 		return ids.Shown
 	}

@@ -11,14 +11,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// The open native span of a STOPPED partition: v and p differ by a constant,
-// epochs by the span's bump, and the broker's own word is mapped. It holds as
-// long as the broker still has everything below the span's start: an unclean
-// election may have taken it, and what is written then must not be taken for
-// what was (H4, F5). The broker's own epoch chain tells: while the epoch that the
-// span was opened under ends at or behind its start, nothing below is lost.
+// In the open native span of a STOPPED partition, virtual and physical offsets differ by a constant, and epochs by the
+// span's bump. So the proxy only shifts the broker's answers. This is right as long as the span is sound, which means
+// that the broker still has everything below its start. After an unclean election, new records could take the offsets
+// of lost ones (H4, F5). The span is sound while the broker says that the epoch in which it was opened ends at or after
+// its start.
 
-// nativeSpan is the open span when it is native, else nil.
+// nativeSpan returns the open span if it is native, or nil.
 func nativeSpan(l *epoch.Log) *epoch.Span {
 	if s := l.Open(); s != nil && s.Kind == epoch.Native {
 		return s
@@ -26,22 +25,20 @@ func nativeSpan(l *epoch.Log) *epoch.Span {
 	return nil
 }
 
-// soundFor is how long that is believed of one connection to a broker, without
-// asking again. A leader loses its log's tail only by being down (its
-// connections end), or by following another for a while, which takes longer.
+// soundFor is how long a connection trusts that a span is sound. A leader loses its log's tail only if it goes down,
+// which ends its connections, or if it follows another leader, which takes longer than this.
 const soundFor = time.Second
 
-// nativeCheck is one partition to be asked about: code 0, or why its native
-// span can't be served now.
+// nativeCheck is one partition for sound to check. Afterwards, code is 0 or says why its native span can't be served
+// now.
 type nativeCheck struct {
 	key  partKey
 	log  *ledger.Partition
 	code int16
 }
 
-// sound asks the broker about the native spans of parts, in one request; for
-// those it was asked about lately only if anew is set. A log whose open span is
-// not native, or begins at the very start, is sound.
+// sound checks in one request that the native spans of parts are sound. It skips recently checked ones unless anew is
+// set. A log needs no check if its open span is not native or begins at physical offset 0.
 func (h *Handlers) sound(x Exchange, anew bool, parts []*nativeCheck, done func()) {
 	now := h.now()
 	q := kmsg.NewPtrOffsetForLeaderEpochRequest()
@@ -96,7 +93,7 @@ func (h *Handlers) sound(x Exchange, anew bool, parts []*nativeCheck, done func(
 	})
 }
 
-// judgeSound takes in what the broker says of the epoch below a native span.
+// judgeSound sets c.code from the end of the epoch in which the native span was opened.
 func (h *Handlers) judgeSound(x Exchange, c *nativeCheck, a *kmsg.OffsetForLeaderEpochResponseTopicPartition, now time.Time) {
 	switch s := nativeSpan(c.log.Log); {
 	case a.ErrorCode != 0:
@@ -123,15 +120,15 @@ func addEpochQuestion(q *kmsg.OffsetForLeaderEpochRequest, topic string, p kmsg.
 	q.Topics[n-1].Partitions = append(q.Topics[n-1].Partitions, p)
 }
 
-// sound is handlers.sound for the reader's partition.
+// sound calls Handlers.sound for the reader's partition.
 func (r *reader) sound(p *ledger.Partition, anew bool, cb func(code int16)) {
 	c := &nativeCheck{key: r.key, log: p}
 	r.h.sound(r.x, anew, []*nativeCheck{c}, func() { cb(c.code) })
 }
 
-// nativeTail is tail for an open native span: the broker's own end, shifted.
+// nativeTail finds the ends of an open native span by shifting the broker's.
 func (r *reader) nativeTail(p *ledger.Partition, s *epoch.Span, hw int64, cb func(e ends, code int16)) {
-	if hw < s.PStart { // lost, or a new leader that does not know its high watermark yet
+	if hw < s.PStart { // records were lost, or a new leader does not know its high watermark yet
 		cb(ends{}, retryLater)
 		return
 	}
@@ -141,21 +138,19 @@ func (r *reader) nativeTail(p *ledger.Partition, s *epoch.Span, hw int64, cb fun
 	})
 }
 
-// asksBroker says whether the end of leader epoch e is the broker's to tell: it
-// is one of the open native span.
+// asksBroker reports whether leader epoch e belongs to the open native span, so that only the broker knows its end.
 func asksBroker(l *epoch.Log, e int32) bool {
 	s := nativeSpan(l)
 	return s != nil && e >= l.Chain.Newest() && e >= s.Bump
 }
 
-// joined maps the broker's answer for an epoch of the open native span: to the
-// joined chain, ledger and broker, without having to know all of the latter.
-// (-1, -1) stays.
+// joined translates the broker's end of an epoch in the open native span. The result is what the ledger's chain, joined
+// with the broker's, would answer. (-1, -1) stays unchanged.
 func joined(l *epoch.Log, s *epoch.Span, e int32, end int64) (int32, int64) {
 	if end < 0 {
 		return -1, -1
 	}
-	if e += s.Bump; e < l.Chain.Newest() { // of before the span: it ends where the span begins, at the latest
+	if e += s.Bump; e < l.Chain.Newest() { // an epoch from before the span ends no later than the span's start
 		e = l.Chain.Newest()
 	}
 	return e, max(end, s.PStart) - s.PStart + s.VStart
@@ -193,7 +188,7 @@ func (r *reader) endOffset(p *ledger.Partition, e int32, cb func(epoch int32, en
 	})
 }
 
-// answeredEpoch: version 0 does not say which epoch the end is of.
+// answeredEpoch returns the epoch whose end a holds. Version 0 does not name it.
 func answeredEpoch(version int16, a *kmsg.OffsetForLeaderEpochResponseTopicPartition, asked int32) int32 {
 	if version == 0 {
 		return asked
@@ -201,8 +196,8 @@ func answeredEpoch(version int16, a *kmsg.OffsetForLeaderEpochResponseTopicParti
 	return a.LeaderEpoch
 }
 
-// nativeEpoch is the epoch shown for what the broker says of physical offset p
-// (ListOffsets): its own shifted in the open native span, else the chain's.
+// nativeEpoch returns the epoch that ListOffsets shows for physical offset p. In the open native span it is the
+// broker's epoch plus the bump. Elsewhere it comes from the chain.
 func nativeEpoch(l *epoch.Log, p, v int64, pe int32) int32 {
 	if s := nativeSpan(l); s != nil && p >= s.PStart && pe >= 0 {
 		return max(pe+s.Bump, l.Chain.Newest())

@@ -6,9 +6,8 @@ import (
 	"time"
 )
 
-// workers run what would hold up an event loop: decompression for look-ups by
-// time and for batches that were renumbered. At most size at once;
-// the rest waits its turn in order of arrival.
+// workers run jobs that would block an event loop, namely decompression for look-ups by time and for renumbered
+// batches. At most size jobs run at once, and the others wait in order.
 type workers struct {
 	mu      sync.Mutex
 	size    int
@@ -53,8 +52,8 @@ func (w *workers) wait() { w.wg.Wait() }
 // exchange can't be woken.
 const offloadPoll = time.Millisecond
 
-// offload runs work on a worker and then done on the exchange's loop. work must
-// touch nothing of the exchange but buffers that nobody else does.
+// offload runs work on a worker and then done on the exchange's loop. work must not use the exchange, or any buffer
+// that it shares.
 func (w *workers) offload(x Exchange, work, done func()) {
 	if p, ok := x.(Poster); ok {
 		w.do(func() {

@@ -12,11 +12,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// retryLater is what a client of a mirror topic gets while nothing certain can
-// be said (H10): all clients know it, refresh their metadata and try again, in
-// Fetch, ListOffsets, OffsetForLeaderEpoch and Produce alike
-// (LEADER_NOT_AVAILABLE is unexpected in a Java Fetch, BROKER_NOT_AVAILABLE is
-// fatal).
+// retryLater is the error for a mirror topic while the proxy has no certain answer (H10). It makes all clients refresh
+// their metadata and retry, in Fetch, ListOffsets, OffsetForLeaderEpoch and Produce. A Java Fetch does not expect
+// LEADER_NOT_AVAILABLE, and BROKER_NOT_AVAILABLE is fatal.
 var retryLater = kerr.NotLeaderForPartition.Code
 
 // Sizes of look-up reads.
@@ -24,7 +22,7 @@ const (
 	probeBytes     int32 = 1        // one batch: a broker always returns the first whole
 	scanBytes      int32 = 64 << 10 // first read of a scan
 	maxScanBytes   int32 = 1 << 20  // what a scan's reads grow to
-	maxLookupBytes int64 = 32 << 20 // an exchange asks the client to come again after reading so many
+	maxLookupBytes int64 = 32 << 20 // after reading this much, an exchange tells the client to retry
 )
 
 // ask sends a request upstream as the client and decodes the answer. When that
@@ -57,22 +55,20 @@ type reader struct {
 	x     Exchange
 	key   partKey
 	spent *int64 // bytes of batches read by the exchange so far
-	// isolation says which end the log has for bounds: high watermark, or last
-	// stable offset.
+	// isolation decides whether bounds takes the high watermark or the last stable offset as the end.
 	isolation int8
 
 	start, end int64 // physical log start and high watermark, once bounded
-	leader     int32 // newest physical leader epoch then; -1: an old broker
+	leader     int32 // the physical leader epoch at that time; -1 from an old broker
 	bounded    bool
 	// private takes the atlas's place while the bounds are a follower's, so that
 	// a lagging log misleads no other reader.
 	private *chart
-	// optional: the caller can do without the result, so no read waits for
-	// remote storage.
+	// optional is set if the caller can do without the result. No read then waits for remote storage.
 	optional bool
 }
 
-// chart is what is known of the log that is read.
+// chart returns the cache for the log that r reads.
 func (r *reader) chart(p *ledger.Partition) *chart {
 	if !r.bounded {
 		return r.h.atlas.chart(r.key, p)
@@ -83,7 +79,7 @@ func (r *reader) chart(p *ledger.Partition) *chart {
 	return r.h.atlas.chartUnder(r.key, p, r.leader)
 }
 
-// bounds asks for the physical log start and high watermark, once an exchange.
+// bounds asks for the physical log start and high watermark, unless r has them already.
 func (r *reader) bounds(cb func(code int16)) {
 	if r.bounded {
 		cb(0)
@@ -135,17 +131,16 @@ func (r *reader) listOffsetAs(replica int32, timestamp int64, cb func(p int64, p
 	})
 }
 
-// scanEnd says how a scan ended: code of the broker or retryLater; stopped by
-// the visitor; else the limit or the high watermark was reached.
+// scanEnd says how a scan ended. It failed if code is not 0, and the visitor ended it if stopped is set. Otherwise it
+// reached its limit or the high watermark.
 type scanEnd struct {
 	next    int64 // physical offset behind the last batch visited
 	code    int16
 	stopped bool
 }
 
-// scan shows the batches of [from, to) to visit in physical order until it
-// returns false; a batch that contains from comes too, dead ends of closed
-// spans do not. first is the size of the first read; the following grow.
+// scan calls visit for the batches of [from, to) in physical order, until visit returns false. It includes a batch that
+// contains from, and skips the dead ends of closed spans. The first read asks for first bytes, and later reads grow.
 func (r *reader) scan(l *epoch.Log, from, to int64, first int32, visit func(protocol.Batch, epoch.Batch) bool, done func(scanEnd)) {
 	p := jump(l, from)
 	if p >= to {
@@ -165,7 +160,7 @@ func (r *reader) scan(l *epoch.Log, from, to int64, first int32, visit func(prot
 		for len(rest) > 0 {
 			b, after, err := protocol.NextBatch(rest)
 			if err != nil {
-				break // a trailing part; or nonsense, which the next read meets first
+				break // the next read begins at this partial or unreadable batch
 			}
 			rest = after
 			e := headerOf(b)

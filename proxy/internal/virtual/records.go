@@ -8,10 +8,9 @@ import (
 // epochBatch is a batch's header as package epoch wants it.
 type epochBatch = epoch.Batch
 
-// findRecord finds the first record of a live batch, at virtual offset least or
-// above, that want accepts, given its offset delta as it lies here and its
-// timestamp (ms). It returns the record's virtual offset and timestamp, (-1, -1)
-// for none. It decompresses: for workers only.
+// findRecord returns the virtual offset and timestamp of the first record at or above virtual offset least that want
+// accepts, or (-1, -1). want gets the physical offset delta and the timestamp in ms. Only workers may call findRecord,
+// because it decompresses.
 func findRecord(b protocol.Batch, h hit, least int64, want func(delta, timestamp int64) bool) (v, timestamp int64, err error) {
 	offset, err := virtualOffsets(b, h)
 	if err != nil {
@@ -31,9 +30,8 @@ func findRecord(b protocol.Batch, h hit, least int64, want func(delta, timestamp
 	return v, timestamp, err
 }
 
-// virtualOffsets says where the n-th record of a live batch, which lies here as
-// r, is in the virtual log. The true offset of a renumbered record stands in
-// the record.
+// virtualOffsets returns a function that gives the virtual offset of r, the n-th record of a live batch. A renumbered
+// record carries its true offset inside.
 func virtualOffsets(b protocol.Batch, h hit) (func(n int, r protocol.RecordView) int64, error) {
 	if h.head.Flags&epoch.FlagRenumbered == 0 {
 		return func(_ int, r protocol.RecordView) int64 { return h.at.V + int64(r.OffsetDelta) }, nil

@@ -20,7 +20,7 @@ func shareMessage(topic string) string {
 	return fmt.Sprintf("topic %s is a mirror topic: share groups can't read it, use a consumer group", topic)
 }
 
-// shareTopics sorts the topics of a share request: which are mirrors, by id.
+// shareTopics returns the names of the mirror topics among ids, by id and as a list.
 func (h *Handlers) shareTopics(ids [][16]byte) (names map[[16]byte]string, all []string) {
 	names = map[[16]byte]string{}
 	for _, id := range ids {
@@ -41,8 +41,8 @@ func refuseShare(name string, denied map[string]int16) (code int16, message *str
 	return shareRefusal, &m
 }
 
-// askShare sends a share request on, addresses in its answer turned into ours;
-// its records live on until the exchange ends.
+// askShare sends a share request and puts the proxy's addresses into the answer. The answer's records stay valid until
+// the exchange ends.
 func askShare[R kmsg.Response](x Exchange, req kmsg.Request, cb func(R)) {
 	x.Ask(req, func(body []byte, err error) {
 		if err == nil {

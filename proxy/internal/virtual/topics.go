@@ -10,10 +10,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// DeleteTopics and CreatePartitions: refused on a topic of which a partition is
-// mirrored (M17). What the broker itself says against it comes first.
+// DeleteTopics and CreatePartitions are refused while any partition of the topic is being mirrored (M17). An error from
+// the broker takes precedence.
 
-// mirrored are the partitions of a mirror topic.
+// mirrored returns the partitions of a mirror topic.
 func (h *Handlers) mirrored(topic string) (out []*ledger.Partition) {
 	for _, p := range h.view.All() {
 		if p.Topic == topic {
@@ -23,8 +23,8 @@ func (h *Handlers) mirrored(topic string) (out []*ledger.Partition) {
 	return out
 }
 
-// notStopped says why a change that a mirror would not survive is refused on a
-// topic; code 0: it isn't.
+// notStopped returns the error for a change that a running mirror would not survive. The code is 0 for an ordinary
+// topic, or if all partitions are STOPPED.
 func (h *Handlers) notStopped(topic, what string) (code int16, message string) {
 	if !h.view.Topic(topic) {
 		return 0, ""
@@ -51,7 +51,7 @@ func (h *Handlers) countRefused(topic string, key int16) {
 	}
 }
 
-// refusal is an answer of ours.
+// refusal is an error that the proxy gives in place of the broker.
 type refusal struct {
 	code    int16
 	message string

@@ -21,14 +21,12 @@ type View interface {
 	All() []*ledger.Partition
 }
 
-// usable says whether anything can be answered from a partition's snapshot:
-// there is one, it can be read, and its log has been begun.
+// usable reports whether a partition's snapshot exists, is readable and has a span.
 func usable(p *ledger.Partition) bool {
 	return p != nil && p.Err == nil && p.Log != nil && len(p.Log.Spans) > 0
 }
 
-// checkpointOf is the partition's checkpoint if it speaks of the log as it is
-// now: same lineage, and not of a generation that a later cut has shortened.
+// checkpointOf returns the partition's checkpoint, or nil if it has another lineage or a later cut has outdated it.
 func checkpointOf(p *ledger.Partition) *ledger.Checkpoint {
 	cp := p.Checkpoint
 	if cp == nil || p.Record == nil || cp.Lineage != p.Record.Lineage {
@@ -36,7 +34,7 @@ func checkpointOf(p *ledger.Partition) *ledger.Checkpoint {
 	}
 	last := p.Log.Open()
 	if !p.Log.HasGeneration(cp.Gen) && (cp.Gen >= 0 || p.Record.Shadow != nil) {
-		return nil // of the log that is built beside it, or long gone
+		return nil // it belongs to the shadow log, or to a generation that is gone
 	}
 	of := cp.Gen
 	if of < 0 {
@@ -48,7 +46,7 @@ func checkpointOf(p *ledger.Partition) *ledger.Checkpoint {
 	return cp
 }
 
-// positionOf is the checkpoint's position, but not above a cut made since.
+// positionOf returns the checkpoint's position, limited by any later cut.
 func positionOf(l *epoch.Log, cp *ledger.Checkpoint) int64 {
 	under := cp.Under
 	if under == 0 {
@@ -57,11 +55,11 @@ func positionOf(l *epoch.Log, cp *ledger.Checkpoint) int64 {
 	if limit, ok := cutAt(l, under); ok {
 		return max(min(cp.Position, limit), cp.V)
 	}
-	return cp.V // a generation that began no higher took the other's place
+	return cp.V // a generation that began no higher has replaced the checkpoint's
 }
 
-// cutAt is where the log was cut after generation g: what was known of it then
-// says nothing of what lies there now.
+// cutAt returns the virtual offset at which the span of generation g ends, or maxOffset if the span is open. A
+// checkpoint of g says nothing about higher offsets.
 func cutAt(l *epoch.Log, g int16) (v int64, ok bool) {
 	for i := range l.Spans {
 		switch s := &l.Spans[i]; {
@@ -83,10 +81,9 @@ type knownEnd struct {
 	ok       bool
 }
 
-// endBelow is the newest virtual end that this instance knows without asking,
-// of those that lie below the broker's high watermark hw (H14): the owner's
-// tail when the owner is this instance and the tail is of the log as the view
-// has it, else the checkpoint.
+// endBelow returns the newest virtual end below the broker's high watermark hw that this instance knows without a read
+// (H14). It uses the owner's tail if this instance is the owner and the tail matches the view. Otherwise it uses the
+// checkpoint.
 func endBelow(p *ledger.Partition, hw int64) knownEnd {
 	if t := p.Tail(); t.Known && t.PEnd <= hw {
 		return knownEnd{v: t.VEnd, p: t.PEnd, position: max(t.Position, t.VEnd), shown: max(t.EverShown, t.VEnd), ok: true}
@@ -97,15 +94,15 @@ func endBelow(p *ledger.Partition, hw int64) knownEnd {
 	return knownEnd{}
 }
 
-// confirmed is the physical offset below which the owner has ruled on what is
-// live: a hole there is the cleaner's work, not a lost batch.
+// confirmed returns the physical offset below which the owner has judged all batches. A gap below it comes from the log
+// cleaner and is no loss.
 func confirmed(p *ledger.Partition) int64 {
 	last := p.Log.Open()
 	return max(endBelow(p, maxOffset).p, last.PStart)
 }
 
-// frozen is hw, or where the log that is shown ends physically while another one
-// is built behind it (H15): nothing of that is live.
+// frozen limits hw to the physical end of the visible log while a shadow log is built behind it (H15). No batch of the
+// shadow log is live.
 func frozen(p *ledger.Partition, hw int64) int64 {
 	if p != nil && p.Record != nil && p.Record.Shadow != nil {
 		return min(hw, p.Log.Open().PStart)
@@ -113,14 +110,12 @@ func frozen(p *ledger.Partition, hw int64) int64 {
 	return hw
 }
 
-// everShown is an offset above which nothing was ever shown of a log whose open
-// span is mirrored, -1: nothing above its end was; maxOffset: not known here.
+// everShown returns an upper bound on the offsets that clients have seen of a log whose open span is mirrored. It
+// returns -1 if they saw nothing above the log's end, and maxOffset if this instance can't tell.
 //
-// A batch is shown as soon as it is there. When its answer is lost, a generation
-// begins in front of it, and who has read it stands above the end until its
-// records have come again. So whatever the owner had may have been shown, and
-// only the source's end, asked for after that generation began, says what that
-// can be at most.
+// Clients see a batch as soon as the broker has it. If the answer to its write is lost, a new generation begins in
+// front of it, and its readers stand above the end until the records are copied again. So clients may have seen
+// anything that the owner had fetched. The only bound is the source's end, read after that generation began.
 func everShown(p *ledger.Partition) int64 {
 	if p.Record == nil {
 		return -1
@@ -146,21 +141,21 @@ func everShown(p *ledger.Partition) int64 {
 
 const maxOffset = int64(1)<<62 - 1
 
-// headerOf is what the rules of package epoch need of a physical batch.
+// headerOf extracts the fields of a physical batch that package epoch needs.
 func headerOf(b protocol.Batch) epoch.Batch {
 	count := int64(b.LastOffsetDelta()) + 1
 	e := epoch.Batch{P: b.BaseOffset(), Count: count, PEpoch: b.PartitionLeaderEpoch(), VCount: count, Control: b.IsControl()}
 	if s, ok := b.ReadStamp(); ok {
 		e.Stamped, e.V, e.Hole, e.Flags, e.Gen, e.Epoch = true, s.V, s.Hole, s.Flags, s.Gen, s.Epoch
 		if s.Flags&epoch.FlagRenumbered != 0 {
-			e.VCount = 0 // stands in the records only
+			e.VCount = 0 // only the records hold it
 		}
 	}
 	return e
 }
 
-// place classifies a batch, and holds back what the view can't know yet: a
-// batch of an epoch that the ledger has and this instance has not read.
+// place classifies a batch. It sets ahead instead of live if this instance has not read the batch's epoch from the
+// ledger yet.
 func place(l *epoch.Log, b epoch.Batch) (at epoch.Placed, live, ahead bool) {
 	at, verdict := l.Classify(b)
 	if verdict != epoch.Live {

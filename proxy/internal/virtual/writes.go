@@ -7,24 +7,23 @@ import (
 	"sync"
 )
 
-// writes counts the client writes to mirror topics that are under way: from
-// before the ledger view was asked whether they are allowed until the broker's
-// answer, or the end of the connection. Leaving STOPPED waits for them
-// (H10). Safe for concurrent use; its zero value is ready.
+// writes counts the clients' writes to mirror topics that are under way. A write begins before the view is checked, and
+// ends with the broker's answer or with the connection. A partition that leaves STOPPED waits for them (H10). The zero
+// value is ready and safe for concurrent use.
 type writes struct {
 	mu    sync.Mutex
-	gates []*gate // the last one takes what begins now, the others are closed
+	gates []*gate // new writes join the last gate; the others are closed
 }
 
 // gate holds the writes that began between two drains.
 type gate struct {
 	open   int
 	closed bool
-	empty  chan struct{} // closed when it is closed and the last one has ended
+	empty  chan struct{} // closed once the gate is closed and its last write has ended
 }
 
-// begin must be called before the view is looked at: then a write either is
-// seen by a drain, or sees what the drain's caller has seen.
+// begin registers a write. Call it before reading the view. Then either a drain waits for the write, or the write sees
+// the state that the drain's caller saw.
 func (w *writes) begin() (end func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -48,7 +47,7 @@ func (w *writes) last() *gate {
 	return w.gates[len(w.gates)-1]
 }
 
-// settle lets go of a closed gate that nothing is left in; w.mu is held.
+// settle removes a gate that is closed and empty. The caller holds w.mu.
 func (w *writes) settle(g *gate) {
 	if g.closed && g.open == 0 {
 		close(g.empty)
