@@ -21,9 +21,9 @@ var works = []struct{ name, function string }{
 	{"partitions", "mirror.(*Partition).run"},
 	{"metadata", "mirror.(*poller).run"},
 	{"sync of topics", "mirror.(*source)"},
-	{"sync of groups", "mirror.(*groupSync)"},
-	{"group membership", "mirror.(*Owner)"},
-	{"proxy", "lockstep/proxy."},
+	{"sync of groups", "groups.(*Sync)"},
+	{"group membership", "ownership.(*Owner)"},
+	{"proxy", "lockstep/proxy"},
 	{"garbage collection", "runtime.gcBgMarkWorker"},
 	{"own clients (franz-go)", "franz-go/pkg/kgo"},
 }
