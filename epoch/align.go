@@ -2,46 +2,50 @@ package epoch
 
 import "fmt"
 
-// LocalLog is the destination's own log as an aligning owner has read it
-// again, to the end, with the gate closed. Offsets are virtual unless said.
+// LocalLog describes the destination's log, which the owner has re-read to its end after client writes stopped. Offsets
+// are virtual unless a field says otherwise.
 type LocalLog struct {
 	PEnd   int64 // physical end
-	PEpoch int32 // leader epoch it was read under
+	PEpoch int32 // the leader epoch under which the log was read
 	Broker Chain // the leader's epochs, physical; only those of an open native span matter
 	VStart int64 // virtual start shown
 	VEnd   int64 // end of the last live batch
-	// LSO is the log's last stable offset, VEnd when no transaction is open. In
-	// front of the open native span: the first live batch behind it.
+	// LSO is the last stable offset, or VEnd if no transaction is open. If it would lie before the open native span, it
+	// is the offset of the next live batch.
 	LSO        int64
-	LSOBehind  bool // a transaction is open, wherever it lies
-	LiveNative bool // live native records are in it
+	LSOBehind  bool // a transaction is open anywhere in the log
+	LiveNative bool // the log holds live native records
 	// EpochEnd answers AlignAskEpoch, when Broker is not known (M25).
 	EpochEnd *Entry
 	NoChain  bool // Broker is not known
 }
 
-// AlignAction is what to do next in LOG_ALIGNMENT.
+// AlignAction is the caller's next task in LOG_ALIGNMENT.
 type AlignAction uint8
 
-// The actions; the zero value is none of them.
+// These are the actions of an alignment. The zero value is not an action.
 const (
 	AlignGate      AlignAction = iota + 1 // wait until every instance refuses client writes and has drained (H10)
-	AlignReadLocal                        // read the own log again: Alignment.Local
-	AlignRepair                           // the native span's beginning is lost: Book.Repair to the ledger (H4), then read again
-	AlignReadPair                         // read the source's ledger: Alignment.Record
-	AlignAskEpoch                         // ask the own leader's OffsetForLeaderEpoch for Epoch: LocalLog.EpochEnd
-	AlignRound                            // find the live batch that holds T inside: Alignment.Rounded = its base, T when none does
-	AlignWait                             // nothing to do but to look again later: Why
-	AlignCut                              // phase one: Book.Cut to T, or Book.Empty when Empty, in one ledger write
-	AlignEndTxns                          // end the open transactions, then read the own log again (H9)
+	AlignReadLocal                        // re-read the local log into Alignment.Local
+	AlignRepair                           // the native span's start is lost (H4), so store Book.Repair and re-read
+	AlignReadPair                         // read the source's ledger into Alignment.Record
+	AlignAskEpoch                         // ask the local leader where Epoch ends, and set LocalLog.EpochEnd
+	AlignRound                            // set Alignment.Rounded to the base of the live batch that holds T, or to T
+	AlignWait                             // try again later, for the reason in Why
+	AlignCut                              // store phase one's cut, which Alignment.Cut returns, in one ledger write
+	AlignEndTxns                          // end the open transactions, then re-read the local log (H9)
 	AlignInstances                        // wait until the instances have the new generation
-	AlignMirror                           // go to MIRRORING: phase two is the ordinary fetch
-	AlignFail                             // FAILED with Why
-	AlignAbort                            // abort those of Pair.LeftOut that are open here, then read the own log again; if none is: Alignment.Aborted
-	AlignTxns                             // find the first record below T of a transaction that may have ended differently here: Alignment.Agreed
+	AlignMirror                           // go to MIRRORING, whose ordinary fetch is phase two
+	AlignFail                             // go to FAILED, for the reason in Why
+	// AlignAbort tells the caller to abort the transactions of Pair.LeftOut that are open locally, and to re-read the
+	// local log. If none is open, the caller sets Alignment.Aborted.
+	AlignAbort
+	// AlignTxns tells the caller to set Alignment.Agreed to the first record below T whose transaction may have ended
+	// differently on the two clusters.
+	AlignTxns
 )
 
-// AlignStep is a decision.
+// AlignStep is an action with its arguments. A field's comment names the actions that use it.
 type AlignStep struct {
 	Do    AlignAction
 	Why   string
@@ -49,38 +53,37 @@ type AlignStep struct {
 
 	T      int64 // AlignRound, AlignCut
 	Empty  bool  // AlignCut: drop the log, begin at the source's log start
-	Live   bool  // AlignCut: live records go
-	Shadow bool  // AlignCut: compacted, so with Book.Beside in the same write: all is mirrored once more (H15)
-	Pair   Pair  // AlignCut: what it rests on
+	Live   bool  // AlignCut: the cut removes live records
+	Shadow bool  // AlignCut: add Book.Beside to the same write, to rebuild a compacted topic (H15)
+	Pair   Pair  // AlignCut: the pair that justifies the cut
 	Holder PairHolder
 	Epoch  int32 // AlignAskEpoch
 	Repair Repair
-	// Spanning tells AlignTxns to count every transaction that has its marker at or
-	// behind T, and not only those of Pair.LeftOut that were not aborted.
+	// Spanning tells AlignTxns to count every transaction whose marker lies at or after T. Otherwise it counts only the
+	// transactions of Pair.LeftOut that were not aborted.
 	Spanning bool
-	// Same is, for AlignCut, up to where both logs have the same offsets and epochs.
+	// Same is the offset below which both logs have the same offsets and epochs. It is set for AlignCut.
 	Same int64
 }
 
-// Alignment is LOG_ALIGNMENT up to MIRRORING: the caller fills in
-// what it knows and asks Next. It holds nothing that the next owner would
-// miss: what must last is in Book, and Book changes only by ledger writes. So
-// a crash between any two steps begins again with an empty Alignment.
+// Alignment decides the steps from LOG_ALIGNMENT to MIRRORING. The caller fills in the fields that it knows and calls
+// Next. All lasting state is in Book, which changes only through ledger writes. After a crash between any two steps,
+// the next owner can therefore start with an empty Alignment.
 type Alignment struct {
 	Book    Book
 	Cluster string // the source's cluster id
-	TopicID string // and topic id, as its metadata say now
+	TopicID string // the topic id in the source's current metadata
 	Discard bool   // start was given --discard-local
 
 	GateClosed bool          // every instance acknowledged LOG_ALIGNMENT, or its lease is over
-	Local      *LocalLog     // nil: not read
-	Record     *SourceRecord // nil: not read, since LOG_ALIGNMENT was written
+	Local      *LocalLog     // nil until the log has been read
+	Record     *SourceRecord // nil until it has been read after LOG_ALIGNMENT was written
 	Rounded    *int64        // base of the local batch that holds T, or T
 	Taken      bool          // every awaited instance has the generation
 
 	Compacted bool  // cleanup.policy contains compact
-	Away      int64 // since our last fetch that reached the source's end, in the unit of KeepTombs; -1 unknown
-	// AwaySource is the time since the source stopped mirroring us; -1 unknown.
+	Away      int64 // time since a fetch last reached the source's end, in KeepTombs' unit; -1 if unknown
+	// AwaySource is the time since the source stopped mirroring this cluster, or -1 if that is unknown.
 	AwaySource int64
 	KeepTombs  int64 // the source's delete.retention.ms
 
@@ -91,10 +94,11 @@ type Alignment struct {
 	Agreed       *int64
 }
 
-// Next decides. Note the order: open local
-// transactions are ended after the cut. T <= v(local LSO) has to outlive a crash,
-// and only the cut's ledger write does; an abort before it would move the LSO
-// and T with it. Markers that land behind the cut only raise p.
+// Next returns the next step.
+//
+// Open local transactions are ended only after the cut. T must not exceed the local last stable offset, and only the
+// cut's ledger write preserves that bound across a crash. An earlier abort would move the last stable offset, and T
+// with it. Markers that land after the cut only raise the physical offset.
 func (a *Alignment) Next() AlignStep {
 	if !a.GateClosed {
 		return AlignStep{Do: AlignGate}
@@ -117,17 +121,15 @@ func (a *Alignment) Next() AlignStep {
 	return a.phaseOne()
 }
 
-// Rehearse tells beforehand, while clients still write, whether a start can
-// succeed, so that one that can't doesn't take the topic from them:
-// AlignReadPair, AlignReadLocal (only LiveNative counts), AlignWait, AlignFail,
-// or AlignGate when nothing speaks against it. It takes nothing from Next,
-// which asks everything again behind the gate.
+// Rehearse predicts whether a start can succeed while clients still write, so that a hopeless start doesn't make the
+// topic read-only. It returns AlignGate if the start may proceed. Otherwise it returns AlignReadPair, AlignReadLocal
+// (for LiveNative only), AlignWait or AlignFail. Next repeats every check after client writes have stopped.
 func (a *Alignment) Rehearse() AlignStep {
 	if a.Record == nil {
 		return AlignStep{Do: AlignReadPair}
 	}
 	if s, bad := a.source(); bad {
-		s.Retry = s.Retry && !a.Record.Bare // it stays so until somebody changes an address
+		s.Retry = s.Retry && !a.Record.Bare // only a change of the address helps with a bare source
 		return s
 	}
 	if pair, _ := a.pair(); pair.None() && !a.Discard {
@@ -141,8 +143,7 @@ func (a *Alignment) Rehearse() AlignStep {
 	return AlignStep{Do: AlignGate}
 }
 
-// source judges what was read of the source; bad: it is not to be mirrored, or
-// not yet.
+// source checks the source's ledger record. It sets bad if the alignment must fail or wait.
 func (a *Alignment) source() (s AlignStep, bad bool) {
 	switch r := a.Record; r.Reading {
 	case Absent, Present:
@@ -164,7 +165,7 @@ func (a *Alignment) source() (s AlignStep, bad bool) {
 	return s, false
 }
 
-// pair is what phase one's cut rests on.
+// pair returns the pair on which phase one bases its cut.
 func (a *Alignment) pair() (Pair, PairHolder) {
 	return ChoosePair(a.Record.PairsNow(a.TopicID), a.Book.Self, a.Book.Pairs, a.Record.Identity(a.Cluster, a.TopicID))
 }
@@ -208,7 +209,7 @@ func (a *Alignment) phaseOne() AlignStep {
 	s.Shadow = s.Live && a.Compacted
 	away := a.Away
 	if holder == HeldBySource {
-		away = a.AwaySource // until then it had all from us
+		away = a.AwaySource // until it stopped, the source got all its records from this cluster
 	}
 	if TombstonesMissed(a.Compacted, away, a.KeepTombs) {
 		s.Shadow, s.Why = true, "away longer than delete.retention.ms of the source: its tombstones may be gone"
@@ -232,10 +233,11 @@ func (a *Alignment) afterCut() AlignStep {
 	return AlignStep{Do: AlignMirror}
 }
 
-// Cut is the book after AlignCut's step s, to be written at once. sourceStart is
-// the source's virtual log start, gen from NextGeneration, lineage a new random
-// id (M18's ring and a third cluster make every alignment a new lineage; pairs
-// that name the old one count up to the cut).
+// Cut returns the book after the AlignCut step s, which the caller stores in one write. sourceStart is the source's
+// virtual log start, gen comes from NextGeneration, and lineage is a new random id.
+//
+// Every alignment begins a new lineage, because the log may now be filled from a third cluster or in a ring (M18).
+// Pairs that name the old lineage stay valid up to the cut.
 func (a *Alignment) Cut(s AlignStep, sourceStart int64, gen int16, lineage string) (Book, error) {
 	b := a.Book
 	b.Source = a.Record.Identity(a.Cluster, a.TopicID)
@@ -255,17 +257,15 @@ func (a *Alignment) Cut(s AlignStep, sourceStart int64, gen int16, lineage strin
 	return b, nil
 }
 
-// PhaseOne is phase one's cut of l (joined): keep records with epoch <= LME and
-// offset < LMO, cut the rest; the smaller cut wins (E3, E4). end is
-// the end of the last live batch.
+// PhaseOne returns the offset at which phase one cuts l. The cut keeps only records that have both an epoch <= LME and
+// an offset < LMO (E3, E4). l must be a result of Join, and end is the end of its last live batch.
 func (l *Log) PhaseOne(p Pair, end int64) int64 {
 	e, at := l.EndOffsetFor(p.LME, max(end, p.LMO))
 	return PhaseOneAnswer(p, Entry{Epoch: e, Start: at}, end)
 }
 
-// PhaseOneAnswer is PhaseOne with the answer of the own leader to
-// OffsetForLeaderEpoch(LME): the local end of that epoch, (-1, -1) when no
-// local epoch is above it (M25).
+// PhaseOneAnswer is PhaseOne for a log whose chain is unknown (M25). answer is the local leader's answer to
+// OffsetForLeaderEpoch(LME). It holds the end of that epoch, or (-1, -1) if no local epoch is higher.
 func PhaseOneAnswer(p Pair, answer Entry, end int64) int64 {
 	t := min(p.LMO, end)
 	if answer.Epoch >= 0 {
@@ -274,10 +274,9 @@ func PhaseOneAnswer(p Pair, answer Entry, end int64) int64 {
 	return t
 }
 
-// TombstonesMissed tells that a mirror of a compacted topic was away from the
-// source's end so long that tombstones may have been written and cleaned
-// meanwhile: what they removed would live on here (hazard M26). away is -1
-// when not known, which is as long as can be.
+// TombstonesMissed reports whether the mirror of a compacted topic lagged so long that the source may have written and
+// cleaned tombstones meanwhile. The deleted keys would then survive on the destination (M26). An away of -1 means
+// unknown and counts as too long.
 func TombstonesMissed(compacted bool, away, keeps int64) bool {
 	return compacted && (away < 0 || away > keeps)
 }

@@ -6,39 +6,36 @@ import "errors"
 // together. A changed Book goes to the ledger in one write.
 type Book struct {
 	State    State
-	Previous State // before FAILED
+	Previous State // the state before FAILED
 	Log      *Log
-	Shadow   *Shadow  // nil but on a compacted topic that is built anew (H15)
-	Self     Identity // Cluster, TopicID: of the destination's own topic
-	// Lacks: a stop made the end of a compacted log clean with what is here, so
-	// values of keys may be missing that the cleaner took for something dead, or
-	// that a shadow was to bring back, and the source still has. They come with the
-	// next copy from its log start.
+	Shadow   *Shadow  // nil unless a compacted topic is being rebuilt (H15)
+	Self     Identity // the identity of the destination's own log
+	// Lacks says that the log may lack values that the source still has, because a stop rebuilt it from local records
+	// only. The cleaner may have removed those values in favour of dead records, or an unfinished shadow was meant to
+	// restore them. The next copy from the source's log start brings them back.
 	Lacks bool
-	// Plain: the topic was not always compacted since this log was begun, or
-	// written anew as a whole, so that nobody looked what lies behind live records;
-	// or nobody knows.
+	// Plain says that the topic was, or may have been, uncompacted at some time since this log was begun or last
+	// rebuilt in full. During that time no owner checked for dead batches after live ones.
 	Plain bool
-	// Source is the log that is mirrored, as it was when it was aligned with:
-	// set by the alignment's cut, and what STOPPING makes the pair out.
+	// Source identifies the source's log as it was at the alignment. The alignment's cut sets it, and STOPPING copies
+	// it into the pair.
 	Source Identity
 	Pairs  []Pair
 }
 
-// BeforeCut tells that phase one's cut of the present mirroring is not made
-// yet: STOPPED leaves a native span open, UNKNOWN none at all, and the cut
-// opens a mirrored one. So the log itself says it, and no stored step can
-// contradict it (F1, F10).
+// BeforeCut reports whether the current mirror has yet to make phase one's cut. A STOPPED partition has an open native
+// span, an UNKNOWN one has no span, and the cut opens a mirrored span. The answer thus comes from the log itself, and
+// no stored step can contradict it (F1, F10).
 func (b Book) BeforeCut() bool {
 	s := b.Log.Open()
 	return s == nil || s.Kind == Native
 }
 
-// Unlooked tells that dead records may lie behind live ones, of a topic that is
-// compacted now (M17, H1).
+// Unlooked reports whether unnoticed dead records may follow live ones. That matters once the topic has become
+// compacted (M17, H1).
 func (b Book) Unlooked() bool { return b.Plain && b.Shadow == nil && len(b.Log.Spans) > 1 }
 
-// To is b in another state. An error when [Allowed] forbids the change.
+// To returns b in state s, or an error if [AllowedBack] forbids the change.
 func (b Book) To(s State) (Book, error) {
 	if !AllowedBack(b.State, b.Previous, s) {
 		return b, errors.New("epoch: a partition that is " + string(b.State) + " cannot become " + string(s))
@@ -50,9 +47,8 @@ func (b Book) To(s State) (Book, error) {
 	return b, nil
 }
 
-// Adopt is the log of a topic that was never mirrored: everything is native,
-// v = p, epochs as they are. broker is its leader's epoch chain as far as it
-// is known (see ChainWalk), start its log start.
+// Adopt returns the log of a topic that was never mirrored. It has one native span, whose offsets and epochs equal the
+// physical ones. broker is the known part of the leader's epoch chain (see ChainWalk), and start is the log start.
 func Adopt(broker Chain, start int64) *Log {
 	return &Log{
 		Spans: []Span{{Kind: Native, PEnd: -1}},
@@ -60,8 +56,8 @@ func Adopt(broker Chain, start int64) *Log {
 	}
 }
 
-// Join is l with the destination's own epochs of the open native span in its
-// chain and in MaxEpoch, as every change that closes the span needs it.
+// Join returns l with the broker's epochs of the open native span added to Chain and MaxEpoch. Call it before any
+// change that closes that span.
 func (l *Log) Join(broker Chain) *Log {
 	n := *l
 	n.Chain = l.Joined(broker).AdvanceStart(l.Start)
@@ -69,22 +65,20 @@ func (l *Log) Join(broker Chain) *Log {
 	return &n
 }
 
-// CutTo is one cut, all of it read from the log again just now, never from
-// memory (F4d).
+// CutTo describes a cut. Its values must come from a fresh read of the log, never from memory (F4d).
 type CutTo struct {
-	T      int64 // rounded down to a batch; the end of the log for a mere new generation
-	VEnd   int64 // end of the last live batch: above T, live records go
+	T      int64 // where to cut, rounded down to a batch; the log end only opens a new generation
+	VEnd   int64 // end of the last live batch; if it is above T, the cut removes live records
 	PEnd   int64 // physical end of the log
 	PEpoch int32 // the destination's leader epoch
 	Gen    int16 // from NextGeneration
-	// MoveStart: a cut below the virtual start takes it along, as the source has
-	// records there (a truncation; not F8's cut to the base of a batch).
+	// MoveStart lowers the virtual start to the cut if the cut lies below it. A truncation sets it, because the source
+	// has records there. A cut to the base of a batch (F8) does not.
 	MoveStart bool
 }
 
-// Cut opens a new generation at c.T: chain, pairs, and with live records the
-// epoch shown (M2), in one write. b.Log must be joined when its open span is
-// native.
+// Cut opens a new generation at c.T, and cuts the chain and the pairs with it. If it removes live records, it also
+// raises the epoch shown (M2). If the open span is native, b.Log must be a result of Join.
 func (b Book) Cut(c CutTo) (Book, error) {
 	cut := b.Log.Cut
 	if c.T < c.VEnd {
@@ -107,8 +101,7 @@ func (b Book) Cut(c CutTo) (Book, error) {
 	return b, nil
 }
 
-// Empty drops the log and begins at the source's log start: a new lineage, and
-// no pair proves anything any more.
+// Empty drops the log and restarts it at the source's log start. The log gets a new lineage, and all pairs become void.
 func (b Book) Empty(start int64, c CutTo, lineage string) (Book, error) {
 	n, err := b.Log.Restart(start, c.PEnd, c.PEpoch, c.Gen)
 	if err != nil {
@@ -120,20 +113,18 @@ func (b Book) Empty(start int64, c CutTo, lineage string) (Book, error) {
 	return b, nil
 }
 
-// Instance is one Lockstep that serves the destination, as far as waiting for
-// it goes.
+// Instance describes a Lockstep process for which an owner may have to wait.
 type Instance struct {
 	ID    string
-	Taken int64 // the partition's state epoch it has acknowledged, drained (H10)
-	// LeaseOver: its serving lease and the request timeout are over, so it
-	// neither serves nor has a client's write on its way.
+	Taken int64 // the partition's state epoch that the instance has acknowledged after draining its writes (H10)
+	// LeaseOver says that the instance's lease and the request timeout have both run out. The instance then serves no
+	// clients and has no client write in flight.
 	LeaseOver bool
 }
 
-// Awaited lists the instances that have not taken state epoch need in. An
-// instance whose lease is over is not waited for, unless known is set: LOG_ALIGNMENT
-// and ULE_RECOVERY under support for unclean elections end only when every
-// registered one has the new generation.
+// Awaited returns the instances that have not acknowledged the state epoch need. It skips instances whose lease is
+// over, unless known is set. That serves the support for unclean elections, under which LOG_ALIGNMENT and ULE_RECOVERY
+// end only when every registered instance has the new generation.
 func Awaited(all []Instance, need int64, known bool) []string {
 	var ids []string
 	for _, i := range all {
@@ -144,26 +135,24 @@ func Awaited(all []Instance, need int64, known bool) []string {
 	return ids
 }
 
-// ChainWalk finds the epoch chain of a log that can't be listed (hazard M25):
-// read the batch at Read() and feed its epoch, ask OffsetForLeaderEpoch for
-// that and feed the answer, until Done.
+// ChainWalk discovers a broker's epoch chain, which no API lists (M25). Until Done, the caller reads the batch at Read,
+// passes its epoch to Batch, asks OffsetForLeaderEpoch for that epoch, and passes the result to Answer.
 type ChainWalk struct {
 	at, end int64
 	c       Chain
 	done    bool
 }
 
-// NewChainWalk begins at the log start; end is the log end.
+// NewChainWalk returns a walk from the log start to the log end.
 func NewChainWalk(start, end int64) *ChainWalk {
 	return &ChainWalk{at: start, end: end, done: start >= end}
 }
 
-// Read is where to read the next batch.
+// Read returns the offset at which to read the next batch.
 func (w *ChainWalk) Read() int64 { return w.at }
 
-// Batch takes the epoch of the first batch at or behind Read (-1: there is none)
-// and returns the one to ask for. It begins where the one before ends, also
-// when the cleaner has left a hole there.
+// Batch takes the epoch of the first batch at or after Read, or -1 if there is none, and returns the epoch to ask for.
+// An epoch begins where the previous one ends, even if the cleaner has left a hole there.
 func (w *ChainWalk) Batch(epoch int32) int32 {
 	if epoch < 0 {
 		w.done = true
@@ -175,7 +164,7 @@ func (w *ChainWalk) Batch(epoch int32) int32 {
 	return epoch
 }
 
-// Answer takes OffsetForLeaderEpoch's end for that epoch.
+// Answer takes the end offset that OffsetForLeaderEpoch returned for the epoch from Batch.
 func (w *ChainWalk) Answer(end int64) {
 	if end <= w.at || end >= w.end {
 		w.done = true
@@ -192,8 +181,8 @@ func (w *ChainWalk) Leads(epoch int32) {
 	}
 }
 
-// Done tells that Chain is complete.
+// Done reports whether the chain is complete.
 func (w *ChainWalk) Done() bool { return w.done }
 
-// Chain is what was found.
+// Chain returns the epochs found so far.
 func (w *ChainWalk) Chain() Chain { return w.c }

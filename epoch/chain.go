@@ -8,13 +8,12 @@ type Entry struct {
 	Start int64 `json:"s"`
 }
 
-// Chain maps leader epochs to their first virtual offsets, rising strictly in
-// both: Kafka's LeaderEpochFileCache, fed by the source's batches (skipped
-// control batches included). A Chain is a value: its methods return a new one
-// and never change the receiver, so that snapshots may be shared.
+// Chain maps leader epochs to their first virtual offsets, and both rise strictly. It works like Kafka's
+// LeaderEpochFileCache and learns from the source's batches, including skipped control batches. Its methods never
+// change the receiver, so snapshots can share a Chain.
 type Chain []Entry
 
-// Newest is the newest epoch known, -1 for an empty chain.
+// Newest returns the newest epoch, or -1 if the chain is empty.
 func (c Chain) Newest() int32 {
 	if len(c) == 0 {
 		return -1
@@ -22,8 +21,7 @@ func (c Chain) Newest() int32 {
 	return c[len(c)-1].Epoch
 }
 
-// At is the epoch of the record at offset off, -1 when off lies before the
-// first entry.
+// At returns the epoch of the record at offset off, or -1 if off lies before the first entry.
 func (c Chain) At(off int64) int32 {
 	i := sort.Search(len(c), func(i int) bool { return c[i].Start > off })
 	if i == 0 {
@@ -32,9 +30,8 @@ func (c Chain) At(off int64) int32 {
 	return c[i-1].Epoch
 }
 
-// Assign adds (e, start): a no-op when the newest entry has epoch e and start
-// is not lower; else entries with epoch >= e or start >= start are dropped
-// from the end first (LeaderEpochFileCache.assign).
+// Assign adds the entry (e, start), after dropping the entries whose epoch or start is at least as high. It changes
+// nothing if the newest entry has epoch e and begins at or below start (LeaderEpochFileCache.assign).
 func (c Chain) Assign(e int32, start int64) Chain {
 	if n := len(c); n > 0 && c[n-1].Epoch == e && start >= c[n-1].Start {
 		return c
@@ -69,9 +66,8 @@ func (c Chain) AdvanceStart(n int64) Chain {
 	return append(out, c[i:]...)
 }
 
-// EndOffsetFor answers OffsetForLeaderEpoch for epoch e on a log that ends at
-// end: (largest known epoch <= e, where it ends), (-1, -1) when that cannot be
-// told (LeaderEpochFileCache.endOffsetFor).
+// EndOffsetFor answers OffsetForLeaderEpoch for epoch e on a log that ends at end. It returns the largest known epoch
+// <= e and that epoch's end, or (-1, -1) if they are undefined (LeaderEpochFileCache.endOffsetFor).
 func (c Chain) EndOffsetFor(e int32, end int64) (int32, int64) {
 	if e == -1 {
 		return -1, -1
@@ -81,7 +77,7 @@ func (c Chain) EndOffsetFor(e int32, end int64) (int32, int64) {
 	}
 	i := sort.Search(len(c), func(i int) bool { return c[i].Epoch > e })
 	switch i {
-	case len(c): // none above e, or none at all
+	case len(c): // the chain has no epoch above e
 		return -1, -1
 	case 0: // e lies below all known epochs
 		return e, c[0].Start

@@ -2,7 +2,7 @@ package epoch
 
 import "fmt"
 
-// clone copies l with a span list of its own, room for one more.
+// clone copies l with the given number of its spans, and leaves room for one more.
 func (l *Log) clone(spans int) *Log {
 	n := *l
 	n.Spans = make([]Span, spans, spans+1)
@@ -10,25 +10,22 @@ func (l *Log) clone(spans int) *Log {
 	return &n
 }
 
-// Cut opens mirrored generation gen at virtual offset t (rounded down to a
-// batch by the caller) and physical offset pEnd, the log's end, under the
-// destination's leader epoch pe. Nothing is deleted: what lay at t and above
-// is dead from the ledger write on.
+// Cut opens the mirrored generation gen at virtual offset t and at the log's physical end pEnd, under the destination's
+// leader epoch pe. The caller rounds t down to a batch. Cut deletes nothing, but the batches at and above t are dead
+// once the result is in the ledger.
 //
-// Spans that start at or behind pEnd (the destination lost its tail) or at or
-// above t are removed, and the new span's VStart is not above theirs (hazard
-// H5): the caller goes on mirroring at the result's Open().VStart, which may
-// lie below t. The chain is cut to it; MaxEpoch, Start and Bump stay. Use
-// CutLive when live records were cut.
+// Cut removes the spans that start at or above t. It also removes those at or after pEnd, which exist if the
+// destination has lost its tail. The new span starts no higher than any removed span (H5), so the caller must continue
+// at the result's Open().VStart, which may lie below t. The chain is cut there too, while MaxEpoch, Start and Bump
+// stay. Use CutLive to cut live records.
 //
-// An error names the invariant that the change would break; l stays valid.
+// An error names the invariant that the change would break, and leaves l valid.
 func (l *Log) Cut(t, pEnd int64, pe int32, gen int16) (*Log, error) {
 	return l.open(t, pEnd, Span{Kind: Mirrored, Gen: gen, PEpoch: pe})
 }
 
-// CutLive is Cut when anything live is cut: the leader epoch shown rises in
-// the same ledger write (hazard M2), so that consumers validate their
-// positions.
+// CutLive is Cut for a cut that removes live records. It also raises the epoch shown, so that consumers validate their
+// positions (M2).
 func (l *Log) CutLive(t, pEnd int64, pe int32, gen int16) (*Log, error) {
 	n, err := l.Cut(t, pEnd, pe, gen)
 	if err != nil {
@@ -38,10 +35,9 @@ func (l *Log) CutLive(t, pEnd int64, pe int32, gen int16) (*Log, error) {
 	return n, nil
 }
 
-// OpenNative opens a native span at virtual offset t (LMO) and physical offset
-// pEnd, the end of its span-opening batch, and raises Bump by at least step
-// and so that the epoch shown is above MaxEpoch (hazards F2, M1). The bump is
-// frozen in the span.
+// OpenNative opens a native span at virtual offset t (the LMO) and physical offset pEnd (the end of the span-opening
+// batch). It raises Bump by at least step, and far enough to lift the epoch shown above MaxEpoch (F2, M1). The span
+// keeps that bump for good.
 func (l *Log) OpenNative(t, pEnd int64, pe, step int32) (*Log, error) {
 	if step < 0 {
 		return nil, fmt.Errorf("epoch: bump step %d is negative", step)
@@ -98,13 +94,11 @@ func (l *Log) open(t, pEnd int64, s Span) (*Log, error) {
 	return n, nil
 }
 
-// Restart begins as from an empty log, at the source's log start: for the
-// first mirroring of a partition and after a jump to a source start that lies
-// above the position (hazard F12). All spans and the chain go, so the next
-// fetch sends no last epoch; the epoch shown rises when there was a log
-// before.
+// Restart returns an empty log that begins at the source's log start. It serves a partition's first mirroring, and the
+// jump to a source start above the position (F12). It drops all spans and the chain, so the next fetch sends no last
+// epoch. If l had spans, the epoch shown rises.
 func (l *Log) Restart(start, pEnd int64, pe int32, gen int16) (*Log, error) {
-	// One Cut below everything checks generation and physical epoch.
+	// Cut checks the generation and the physical epoch.
 	n, err := l.Cut(0, pEnd, pe, gen)
 	if err != nil {
 		return nil, err
@@ -120,9 +114,8 @@ func (l *Log) Restart(start, pEnd int64, pe int32, gen int16) (*Log, error) {
 	return n, nil
 }
 
-// WithLiveEnd notes where the live batches of the newest closed span end
-// physically (hazard M7), for a Cut that has just closed it. It is clamped to
-// that span's range; without a closed span it is a no-op.
+// WithLiveEnd records p as the physical end of the live batches in the span that a Cut has just closed (M7). It clamps
+// p to that span's range, and does nothing if no span is closed.
 func (l *Log) WithLiveEnd(p int64) *Log {
 	i := len(l.Spans) - 2
 	if i < 0 {
@@ -133,13 +126,11 @@ func (l *Log) WithLiveEnd(p int64) *Log {
 	return n
 }
 
-// WithEpoch feeds the chain with the leader epoch e of a source batch that
-// starts at start; skipped control batches feed it too. It returns l itself
-// when nothing changes: only then does the batch need no ledger write.
+// WithEpoch adds the leader epoch e of the source batch at start to the chain. Skipped control batches count too. If
+// nothing changes it returns l itself, and only then may the caller skip the ledger write.
 //
-// What the chain knew from start on goes first: after a take-over at a lower
-// position batches are fed again, and Assign alone would take an older epoch
-// for a new branch and drop the entries below it.
+// It first drops the entries from start on, because a new owner at a lower position adds the same batches again. Assign
+// alone would mistake their older epoch for a new branch and drop the entries below it.
 func (l *Log) WithEpoch(e int32, start int64) *Log {
 	c := l.Chain.Truncate(start).Assign(e, start)
 	if len(c) == len(l.Chain) && (len(c) == 0 || c[len(c)-1] == l.Chain[len(c)-1]) && e <= l.MaxEpoch {
@@ -178,10 +169,9 @@ func (l *Log) DropBelow(pStart int64) *Log {
 	return &n
 }
 
-// NextGeneration is a generation number for the next Cut: the one behind the
-// last, wrapping at MaxGeneration, that no span has and that used (batches
-// with it may be left in the log, or may still land; nil: none) does not
-// report. An error says that none is free.
+// NextGeneration returns the next free generation for a Cut, wrapping at MaxGeneration, or an error if none is free. A
+// generation is free if no span has it and used returns false. used may be nil. It reports whether batches of a
+// generation may remain in the log or may still land.
 func (l *Log) NextGeneration(used func(int16) bool) (int16, error) {
 	taken := make(map[int16]bool, len(l.Spans))
 	last := l.LastGen

@@ -1,22 +1,21 @@
 package epoch
 
-// FetchCheck is what a Fetch asks of a partition and what is shown of it now,
-// all in virtual offsets.
+// FetchCheck holds a Fetch's arguments for one partition and that partition's current bounds. All offsets are virtual.
 type FetchCheck struct {
 	Offset             int64
 	CurrentLeaderEpoch int32 // -1: not given
 	LastFetchedEpoch   int32 // -1: not given
-	LeaderEpoch        int32 // shown now
+	LeaderEpoch        int32 // the current epoch shown
 	Start              int64 // virtual log start shown
 	VirtualEnd         int64 // end of the last live batch
 	Position           int64 // >= VirtualEnd: first source offset not yet mirrored
 	EverShown          int64 // highest end or position shown since the last cut
 }
 
-// FetchAnswer is what a broker would do with a Fetch before it reads.
+// FetchAnswer is the outcome of the checks that a broker makes before it reads for a Fetch.
 type FetchAnswer uint8
 
-// The answers; the zero value is none of them.
+// These are the results of CheckFetch. The zero value is not a result.
 const (
 	FetchRead         FetchAnswer = iota + 1
 	FetchEmpty                    // offset in (VirtualEnd, Position]: nothing to read yet (hazard H11)
@@ -24,12 +23,12 @@ const (
 	FetchUnknownEpoch             // UNKNOWN_LEADER_EPOCH
 	FetchOutOfRange               // OFFSET_OUT_OF_RANGE
 	FetchDiverging                // no records, DivergingEpoch
-	FetchNotAvailable             // OFFSET_NOT_AVAILABLE: was shown before, and nothing was cut (hazard H12)
+	FetchNotAvailable             // OFFSET_NOT_AVAILABLE: the offset was shown before and has not been cut (H12)
 )
 
 var fetchAnswerNames = [...]string{"none", "read", "empty", "fenced", "unknown-epoch", "out-of-range", "diverging", "not-available"}
 
-// String is the answer as a word for logs and metric labels.
+// String returns the answer's name for logs and metric labels.
 func (a FetchAnswer) String() string {
 	if int(a) < len(fetchAnswerNames) {
 		return fetchAnswerNames[a]
@@ -37,8 +36,8 @@ func (a FetchAnswer) String() string {
 	return "unknown"
 }
 
-// Destructive answers make a client throw its position or records away; they
-// may be given only after ledger and tail were read anew (hazard H12).
+// Destructive reports whether the answer makes a client discard its position or records. The proxy must re-read ledger
+// and tail before it gives such an answer (H12).
 func (a FetchAnswer) Destructive() bool { return a == FetchOutOfRange || a == FetchDiverging }
 
 // CheckFetch applies a broker's checks, in their order, to the virtual log. The Entry
@@ -53,8 +52,8 @@ func (l *Log) CheckFetch(c FetchCheck) (FetchAnswer, Entry) {
 			return FetchUnknownEpoch, none
 		}
 	}
-	// Above our end, but not above what we have shown: we lag, or the high
-	// watermark of a new leader does.
+	// An offset above the position may have been shown before. Then this instance lags, or a new leader's high
+	// watermark does.
 	behind := c.Offset > c.Position && c.Offset <= c.EverShown
 	if c.LastFetchedEpoch >= 0 {
 		e, end := l.EndOffsetFrom(c.LastFetchedEpoch, c.Start, c.Position)
@@ -82,11 +81,11 @@ func (l *Log) CheckFetch(c FetchCheck) (FetchAnswer, Entry) {
 	return FetchRead, none
 }
 
-// TruncateTo is what the fetching side does with a source's answer (epoch,
-// end) to its last epoch: cut to t, and ask again with the new newest epoch
-// if again (AbstractFetcherThread.getOffsetTruncationState).
-// localEnd is our position. An undefined end (-1) gives t = -1: the source
-// knows nothing of our epoch, and the caller must find out why before it cuts.
+// TruncateTo returns the offset t to which a follower cuts when the source answers its last epoch with (epoch, end). If
+// again is set, the follower asks again with the newest epoch that remains
+// (AbstractFetcherThread.getOffsetTruncationState). localEnd is the follower's position.
+//
+// If end is -1, the source doesn't know the epoch. Then t is -1, and the caller must find out why before it cuts.
 func (c Chain) TruncateTo(epoch int32, end, localEnd int64) (t int64, again bool) {
 	if end < 0 {
 		return -1, false
@@ -95,9 +94,8 @@ func (c Chain) TruncateTo(epoch int32, end, localEnd int64) (t int64, again bool
 		return min(end, localEnd), false
 	}
 	if c[0].Epoch > epoch {
-		// Nothing of ours is the source's. A cut that moves nothing would get
-		// the same answer for ever; Kafka's own look-up, (epoch, our first
-		// start), goes there at once.
+		// The source has none of the local epochs. A cut that removes nothing would get the same answer for ever, so in
+		// that case cut to the first local epoch's start. Kafka's own look-up goes there at once.
 		if end < localEnd {
 			return end, false
 		}
@@ -107,24 +105,23 @@ func (c Chain) TruncateTo(epoch int32, end, localEnd int64) (t int64, again bool
 	switch f {
 	case epoch:
 		return min(fo, end, localEnd), false
-	case -1: // above all our epochs
+	case -1: // epoch lies above all local epochs
 		return min(end, localEnd), false
 	}
 	return min(fo, localEnd), true
 }
 
-// RangeAction is what to do when the source says OFFSET_OUT_OF_RANGE.
+// RangeAction is the mirror's reaction to OFFSET_OUT_OF_RANGE from the source.
 type RangeAction uint8
 
-// The actions; the zero value is none of them.
+// These are the results of OutOfRange. The zero value is not a result.
 const (
-	RangeGoOn    RangeAction = iota + 1 // go on at our end
-	RangeCut                            // the source's log is shorter: cut to its end
-	RangeRestart                        // retention passed us: Restart at the source's start; count and report
+	RangeGoOn    RangeAction = iota + 1 // continue at the position
+	RangeCut                            // cut to the end of the source's log, which is shorter
+	RangeRestart                        // retention has passed the position, so Restart at the source's start and report the gap
 )
 
-// OutOfRange decides by the source's log start and end, asked for anew; at is
-// where to go on.
+// OutOfRange returns the action and the offset at which to continue. sourceStart and sourceEnd must be freshly read.
 func OutOfRange(position, sourceStart, sourceEnd int64) (a RangeAction, at int64) {
 	switch {
 	case sourceEnd < position:
@@ -135,12 +132,9 @@ func OutOfRange(position, sourceStart, sourceEnd int64) (a RangeAction, at int64
 	return RangeGoOn, position
 }
 
-// HighWatermark is the virtual high watermark to show next to a returned
-// stretch of batches that ends with last (zero Placed when nothing was
-// returned): knownEnd is the newest virtual end known to lie below the
-// broker's high watermark hw (physical). The distance hw - PEnd counts only
-// inside the open native span, where nothing dead lies in between (hazard
-// H14).
+// HighWatermark returns the virtual high watermark for an answer whose last batch is last, which is zero for an empty
+// answer. hw is the broker's physical high watermark, and knownEnd is the newest virtual end known to lie below it. The
+// distance hw - PEnd counts only inside the open native span, where no dead batches lie in between (H14).
 func (l *Log) HighWatermark(last Placed, hw, knownEnd int64) int64 {
 	end := max(last.VEnd, knownEnd)
 	if n := len(l.Spans) - 1; n >= 0 && last.PEnd > last.P && last.Span == n && l.Spans[n].Kind == Native {

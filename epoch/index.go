@@ -6,37 +6,36 @@ import "sort"
 // offset P.
 type Sample struct{ V, P int64 }
 
-// Index is a bounded, sparse list of samples over the live batches of one
-// partition, to find the physical offset of a virtual one in few round trips.
-// It is only a hint: batches describe themselves. Live batches rise in both
-// coordinates, so one list serves all spans. Not safe for concurrent use; the
-// zero value holds nothing and takes nothing, see NewIndex.
+// Index is a bounded, sparse list of samples of one partition's live batches. It helps to find the physical offset of a
+// virtual one in few round trips. It is only a hint, because batches describe themselves. Live batches rise in both
+// offsets, so one list serves all spans.
+//
+// An Index is not safe for concurrent use. The zero value ignores all samples, so use NewIndex.
 type Index struct {
 	s    []Sample
 	max  int
 	step int64 // least virtual distance between samples; doubles whenever the list is full
 }
 
-// NewIndex holds at most limit samples (16 bytes each; at least 2).
+// NewIndex returns an index for up to max(limit, 2) samples of 16 bytes each.
 func NewIndex(limit int) *Index { return &Index{max: max(limit, 2), step: 1} }
 
 // Len is the number of samples held.
 func (x *Index) Len() int { return len(x.s) }
 
-// Add takes a sample of a live batch, in any order. Samples that contradict
-// it heal themselves: of two samples the one that lies later physically is
-// right, as a cut appends the new branch behind the old one.
+// Add takes a sample of a live batch, in any order. If two samples contradict each other, the physically later one
+// wins, because a cut appends the new branch after the old one.
 func (x *Index) Add(v, p int64) {
 	if x.max == 0 {
 		return
 	}
 	i := sort.Search(len(x.s), func(i int) bool { return x.s[i].V >= v })
 	if i > 0 && x.s[i-1].P >= p {
-		return // v above, p not behind: of a branch that was cut
+		return // the new sample belongs to a branch that was cut
 	}
 	j := i
 	for j < len(x.s) && x.s[j].P <= p {
-		j++ // v not below, p not behind: cut since, or this very sample
+		j++ // the old sample has been cut, or equals the new one
 	}
 	if j < len(x.s) && x.s[j].V == v {
 		return
@@ -59,8 +58,8 @@ func (x *Index) Add(v, p int64) {
 	x.s[i] = Sample{V: v, P: p}
 }
 
-// thin doubles the distance until something went; at least every second
-// sample does when they lie evenly.
+// thin doubles the distance between samples until it has dropped some. If they are evenly spaced, it drops at least
+// half.
 func (x *Index) thin() {
 	for n := len(x.s); len(x.s) == n; {
 		x.step *= 2
@@ -92,25 +91,24 @@ func (x *Index) FloorP(p int64) (Sample, bool) {
 	return x.s[i-1], true
 }
 
-// DropFromV forgets samples at virtual offset t and above: a cut to t.
+// DropFromV forgets the samples at or above virtual offset t, after a cut.
 func (x *Index) DropFromV(t int64) {
 	x.s = x.s[:sort.Search(len(x.s), func(i int) bool { return x.s[i].V >= t })]
 }
 
-// DropFrom forgets samples at physical offset p and behind: a lost tail.
+// DropFrom forgets the samples at or above physical offset p, after the loss of a tail.
 func (x *Index) DropFrom(p int64) {
 	x.s = x.s[:sort.Search(len(x.s), func(i int) bool { return x.s[i].P >= p })]
 }
 
-// DropBelow forgets samples below physical offset p: retention.
+// DropBelow forgets the samples below physical offset p, after retention has removed their batches.
 func (x *Index) DropBelow(p int64) {
 	x.s = append(x.s[:0], x.s[sort.Search(len(x.s), func(i int) bool { return x.s[i].P >= p }):]...)
 }
 
-// Follow forgets what a change of the log from old to l made untrue: samples at
-// or above the first span that old did not have, virtually or physically.
-// Call it with every new snapshot of a partition, before samples found under
-// it are added; drop samples found under an older one.
+// Follow forgets the samples that the change from old to l has made wrong. These lie at or above the virtual or
+// physical start of the first span that old lacks. Call it with every new snapshot of a partition before adding samples
+// found under that snapshot, and add none that were found under an older one.
 func (x *Index) Follow(old, l *Log) {
 	for i := range l.Spans {
 		s := &l.Spans[i]
@@ -129,11 +127,12 @@ func (x *Index) Follow(old, l *Log) {
 	}
 }
 
-// SeekV is the physical offset at which to begin to read for virtual offset v,
-// and the span it lies in (-1: no span; p is then the first span's start). A
-// walk from there is Walk(from, false): from is v, or the virtual offset of
-// the batch at p when the index knows one, which makes the chain exact from
-// it on. Live batches that hold or follow v lie at or behind p. x may be nil.
+// SeekV returns the physical offset p at which to start reading for virtual offset v, and the span that holds p. All
+// live batches that hold or follow v lie at or after p. If no span holds v, span is -1 and p is the first span's start.
+// x may be nil.
+//
+// The caller walks from p with Walk(from, false). If the index knows the batch at p, from is that batch's virtual
+// offset, and the chain is exact from there. Otherwise from is v.
 func (l *Log) SeekV(x *Index, v int64) (p, from int64, span int) {
 	span = l.SpanAtV(v)
 	if span < 0 {
@@ -162,9 +161,8 @@ func (l *Log) SeekV(x *Index, v int64) (p, from int64, span int) {
 	return p, from, span
 }
 
-// SkipTo is the first physical offset at or behind p where a live batch may
-// begin: it jumps over the rest of closed spans whose live end is known
-// (hazard M7), so that dead zones are not read.
+// SkipTo returns the first physical offset at or after p where a live batch may begin. It skips the dead rest of each
+// closed span whose live end is known (M7).
 func (l *Log) SkipTo(p int64) int64 {
 	i := l.SpanAtP(p)
 	if i < 0 {
@@ -179,11 +177,11 @@ func (l *Log) SkipTo(p int64) int64 {
 	return p
 }
 
-// TimeIndex is a sparse running maximum of the timestamps (ms) of the live
-// batches of one span, or of consecutive ones (hazard M8). A running maximum
-// is monotone, so look-ups are exact up to its sparseness. Dead batches never
-// enter it; when a cut makes live ones dead, DropFrom the first of them, or
-// begin anew. Not safe for concurrent use; see NewTimeIndex.
+// TimeIndex is a sparse running maximum of the timestamps, in ms, of the live batches in consecutive spans (M8). A
+// running maximum never falls, so only the sparseness limits the precision of a look-up. It must hold no dead batches.
+// After a cut, call DropFrom with the first batch that was cut, or start a new index.
+//
+// A TimeIndex is not safe for concurrent use. Create it with NewTimeIndex.
 type TimeIndex struct {
 	e   []timeEntry
 	max int
@@ -191,15 +189,13 @@ type TimeIndex struct {
 	any bool
 }
 
-// timeEntry: the batches from p up to the next entry's raise the maximum to
-// ts, reached by the one at last.
+// timeEntry says that the batches from p to the next entry raise the maximum to ts. The batch at last reaches ts.
 type timeEntry struct{ p, last, ts int64 }
 
-// NewTimeIndex holds at most limit entries (24 bytes each; at least 2).
+// NewTimeIndex returns an index for up to max(limit, 2) entries of 24 bytes each.
 func NewTimeIndex(limit int) *TimeIndex { return &TimeIndex{max: max(limit, 2)} }
 
-// Add takes the next live batch: physical offsets must rise. False, and
-// nothing done, when they do not.
+// Add takes the next live batch. If p does not rise, it does nothing and returns false.
 func (x *TimeIndex) Add(p, maxTs int64) bool {
 	if x.any && p <= x.p {
 		return false
@@ -210,7 +206,7 @@ func (x *TimeIndex) Add(p, maxTs int64) bool {
 		return true
 	}
 	if n >= max(x.max, 2) {
-		// Merge pairs: first p, later maximum; look-ups still begin early enough.
+		// A merged pair keeps the first p and the later maximum, so look-ups still begin early enough.
 		out := x.e[:0]
 		for i := 0; i < n; i += 2 {
 			m := x.e[i]
@@ -225,9 +221,8 @@ func (x *TimeIndex) Add(p, maxTs int64) bool {
 	return true
 }
 
-// FirstAtOrAbove is the physical offset to search from for the first record
-// with a timestamp at or above ts: no live batch before it holds one, and one
-// at or behind it does. False: none of the batches added holds one.
+// FirstAtOrAbove returns the physical offset from which to search for the first record with a timestamp of at least ts.
+// No earlier live batch holds such a record. ok reports whether any batch in the index does.
 func (x *TimeIndex) FirstAtOrAbove(ts int64) (p int64, ok bool) {
 	i := sort.Search(len(x.e), func(i int) bool { return x.e[i].ts >= ts })
 	if i == len(x.e) {
@@ -236,8 +231,8 @@ func (x *TimeIndex) FirstAtOrAbove(ts int64) (p int64, ok bool) {
 	return x.e[i].p, true
 }
 
-// Max is the largest timestamp added and the physical offset of the first
-// batch that holds it; false when nothing was added.
+// Max returns the largest timestamp and the physical offset of the first batch that holds it. ok is false if the index
+// is empty.
 func (x *TimeIndex) Max() (ts, p int64, ok bool) {
 	if len(x.e) == 0 {
 		return -1, -1, false
@@ -254,9 +249,9 @@ func (x *TimeIndex) End() int64 {
 	return x.p
 }
 
-// DropFrom forgets the batches at physical offset p and behind (a cut or a
-// lost tail) and returns the offset from which live batches must be added
-// again: p, or earlier when an entry covers batches on both sides.
+// DropFrom forgets the batches at or after physical offset p, after a cut or the loss of a tail. It returns the offset
+// from which the caller must add live batches again. That offset is below p if an entry covered batches on both sides
+// of p.
 func (x *TimeIndex) DropFrom(p int64) int64 {
 	if !x.any || x.p < p {
 		return p
@@ -268,8 +263,7 @@ func (x *TimeIndex) DropFrom(p int64) int64 {
 		from = x.e[n-1].p
 		x.e = x.e[:n-1]
 	}
-	// p-1 and not the last batch's own offset, which is not kept: Add must
-	// take any batch from here on.
+	// The offset of the last remaining batch is unknown. from-1 lets Add accept every batch that can follow it.
 	x.p, x.any = from-1, len(x.e) > 0
 	return from
 }

@@ -18,16 +18,15 @@ const MaxSpans = 10_000
 type Log struct {
 	Spans []Span `json:"spans"`
 	Chain Chain  `json:"chain"`
-	// Start is the virtual log start said by the source; what is shown is
-	// max(Start, first live).
+	// Start is the source's log start. Clients see the higher of Start and the first live offset.
 	Start int64 `json:"start"`
-	// Bump makes the leader epoch shown: physical epoch + Bump.
+	// Bump is added to the physical leader epoch to get the epoch shown.
 	Bump int32 `json:"bump"`
 	// MaxEpoch is the highest epoch that ever was in the chain or was shown
 	// for a native span, cut ones included; it never falls (hazard F2).
 	MaxEpoch int32 `json:"maxEpoch"`
-	// LastGen is the generation given out last, also when its span is gone, so
-	// that late writes of it meet no new span with its number.
+	// LastGen is the latest generation given out. It outlives its span, so that no new span gets the same number and
+	// makes late writes live.
 	LastGen int16 `json:"lastGen"`
 }
 
@@ -103,8 +102,7 @@ func (l *Log) validateSpan(i int) error {
 	return nil
 }
 
-// Open is the newest span, the one that takes appends; nil for a log without
-// spans.
+// Open returns the newest span, which takes appends, or nil if the log has no spans.
 func (l *Log) Open() *Span {
 	if len(l.Spans) == 0 {
 		return nil
@@ -112,7 +110,7 @@ func (l *Log) Open() *Span {
 	return &l.Spans[len(l.Spans)-1]
 }
 
-// SpanAtP is the index of the span whose [ps, next ps) holds p, -1 for none.
+// SpanAtP returns the index of the last span with PStart <= p, or -1.
 func (l *Log) SpanAtP(p int64) int {
 	lo, hi := 0, len(l.Spans)
 	for lo < hi {
@@ -125,7 +123,7 @@ func (l *Log) SpanAtP(p int64) int {
 	return lo - 1
 }
 
-// SpanAtV is the index of the last span with VStart <= v, -1 for none.
+// SpanAtV returns the index of the last span with VStart <= v, or -1.
 func (l *Log) SpanAtV(v int64) int {
 	return sort.Search(len(l.Spans), func(i int) bool { return l.Spans[i].VStart > v }) - 1
 }
@@ -153,8 +151,8 @@ func (l *Log) EndOffsetFor(e int32, position int64) (int32, int64) {
 	return l.Chain.endOffsetFrom(e, l.Start, position)
 }
 
-// EndOffsetFrom is EndOffsetFor with the virtual start shown, max(Start, first
-// live), when the caller knows it (hazard F12).
+// EndOffsetFrom is EndOffsetFor for a caller that knows the start shown, which is the higher of Start and the first
+// live offset (F12).
 func (l *Log) EndOffsetFrom(e int32, start, position int64) (int32, int64) {
 	return l.Chain.endOffsetFrom(e, max(start, l.Start), position)
 }
@@ -173,16 +171,15 @@ func (c Chain) endOffsetFrom(e int32, start, end int64) (int32, int64) {
 	return c.EndOffsetFor(e, end)
 }
 
-// EpochAhead tells that epoch e is not known here but may be in a newer ledger
-// record: asked for, it must get a retriable UNKNOWN_LEADER_EPOCH, not
-// (-1, -1) (hazard H12). Epochs up to MaxEpoch were here and were cut.
+// EpochAhead reports whether l lacks epoch e although a newer ledger record may have it. A client that asks for such an
+// epoch must get the retriable UNKNOWN_LEADER_EPOCH, not (-1, -1) (H12). Missing epochs up to MaxEpoch don't count,
+// because they have been cut.
 func (l *Log) EpochAhead(e, shown int32) bool {
 	return e > l.MaxEpoch && e > l.Chain.Newest() && e <= shown
 }
 
-// Joined is the chain of a log whose open span is native: the ledger's chain
-// and, shifted to virtual offsets and epochs, the destination broker's own
-// epochs from that span's start on. broker is in physical coordinates.
+// Joined returns the ledger's chain, followed by the broker's epochs in the open span if that span is native. broker
+// holds physical offsets and epochs, which Joined shifts to virtual ones.
 func (l *Log) Joined(broker Chain) Chain {
 	s := l.Open()
 	if s == nil || s.Kind != Native {

@@ -5,36 +5,33 @@ import (
 	"slices"
 )
 
-// Identity names one unbroken history of a partition's log (hazard H7).
-// Cluster, topic id and lineage are opaque: only equality counts, and the
-// order of cluster ids in CheckLoop. A cluster without topic ids has TopicID
-// "". Lineage is "" for a log that Lockstep never emptied: a record made for a
-// topic that already had records keeps it, so that pairs written while the
-// topic had no record yet stay valid.
+// Identity names one unbroken history of a partition's log (H7). Its ids are opaque and are only compared for equality,
+// except that CheckLoop orders cluster ids. TopicID is "" on a cluster without topic ids.
+//
+// Lineage is "" for a log that Lockstep has never emptied. The first ledger record of an existing topic keeps that
+// value, so that pairs written before it stay valid.
 type Identity struct {
 	Cluster string
 	TopicID string
 	Lineage string
-	// Before lists earlier lineages of this log and how far it still is
-	// theirs. A log that was cut and then filled from a third cluster gets a
-	// new lineage (Renew), and pairs that name the old one count up to there.
+	// Before lists the log's earlier lineages and how much of each remains. A log that is cut and then filled from a
+	// third cluster gets a new lineage (Renew). Pairs that name the old one stay valid up to the cut.
 	Before []Past
 	// OwnTopicID is the brokers' id of the topic, if the log's Lockstep shows
 	// another one in TopicID. Older pairs name it (W1).
 	OwnTopicID string
 }
 
-// Past is an earlier lineage: below offset Below this log is still its.
+// Past is an earlier lineage. The log's records below the offset Below still belong to it.
 type Past struct {
 	Lineage string `json:"lineage"`
 	Below   int64  `json:"below"`
 }
 
-// maxPast bounds Before: pairs that name a lineage further back count as none.
+// maxPast limits the length of Before. Pairs that name an even older lineage are void.
 const maxPast = 16
 
-// Renew is id with a new lineage after a cut to t; what lay below t is still
-// of the older lineages.
+// Renew returns id with a new lineage after a cut to t. The records below t still belong to the older lineages.
 func (id Identity) Renew(lineage string, t int64) Identity {
 	n := id
 	n.Lineage = lineage
@@ -43,7 +40,7 @@ func (id Identity) Renew(lineage string, t int64) Identity {
 	return n
 }
 
-// lowerPast is past after a cut to t.
+// lowerPast returns the lineages that remain after a cut to t.
 func lowerPast(past []Past, t int64) []Past {
 	var out []Past
 	for _, p := range past {
@@ -54,33 +51,30 @@ func lowerPast(past []Past, t int64) []Past {
 	return out
 }
 
-// Pair says up to where a log is the same as that of another cluster: records
-// with epoch <= LME and offset < LMO (E3, E4). Cluster, TopicID and
-// Lineage name the other log as it was then. It is proven, so it changes only
-// with a cut, in the same ledger write, or in a STOPPING that comes after phase
-// one's cut (hazard F1).
+// Pair proves that a log shares the records with epoch <= LME and offset < LMO with another cluster's log (E3, E4).
+// Cluster, TopicID and Lineage identify the other log as it was then. A pair changes only in the ledger write of a cut,
+// or in a stop that follows phase one's cut (F1).
 type Pair struct {
 	Cluster string
 	TopicID string
 	Lineage string
-	LME     int32 // last mirrored leader epoch, -1: nothing
-	LMO     int64 // position at stop, -1: nothing
+	LME     int32 // the last mirrored leader epoch, or -1
+	LMO     int64 // the position at the stop, or -1
 	// Unsettled is nil if every transaction below the LMO had ended there.
 	Unsettled *Unsettled
 }
 
-// NoPair is (-1, -1): nothing is shared.
+// NoPair returns (-1, -1), which says that the logs share nothing.
 func NoPair() Pair { return Pair{LME: -1, LMO: -1} }
 
-// None tells that the pair proves nothing.
+// None reports whether the pair proves nothing.
 func (p Pair) None() bool { return p.LME < 0 || p.LMO < 0 }
 
 // String is "(LME, LMO)".
 func (p Pair) String() string { return fmt.Sprintf("(%d, %d)", p.LME, p.LMO) }
 
-// For is what the pair proves about the log that is id now: itself when
-// cluster, topic id and lineage are equal, lowered when the lineage is an
-// earlier one of id's, NoPair when not (hazard H7).
+// For returns the part of the pair that is valid for the log id (H7). That is p itself if cluster, topic id and lineage
+// match, and a lowered pair if p names an earlier lineage of id. Otherwise it is NoPair.
 func (p Pair) For(id Identity) Pair {
 	if p.None() || p.Cluster != id.Cluster || p.TopicID != id.TopicID && (id.OwnTopicID == "" || p.TopicID != id.OwnTopicID) {
 		return NoPair()
@@ -97,7 +91,7 @@ func (p Pair) For(id Identity) Pair {
 	return NoPair()
 }
 
-// below tells whether p proves less than q.
+// below reports whether p proves less than q.
 func (p Pair) below(q Pair) bool {
 	if p.None() || q.None() {
 		return p.None() && !q.None()
@@ -105,7 +99,7 @@ func (p Pair) below(q Pair) bool {
 	return p.LMO < q.LMO || p.LMO == q.LMO && p.LME < q.LME
 }
 
-// ValidPair is the largest of pairs that counts for id, NoPair for none.
+// ValidPair returns the largest pair that is valid for id, or NoPair.
 func ValidPair(pairs []Pair, id Identity) Pair {
 	best := NoPair()
 	for _, p := range pairs {
@@ -116,19 +110,18 @@ func ValidPair(pairs []Pair, id Identity) Pair {
 	return best
 }
 
-// PairHolder says in whose ledger a pair stands.
+// PairHolder says which cluster's ledger holds a pair.
 type PairHolder string
 
-// The holders.
+// These are the possible holders of a pair.
 const (
 	HeldByNone   PairHolder = "none"
-	HeldBySource PairHolder = "source" // the source mirrored us before
-	HeldByUs     PairHolder = "own"    // we mirrored this source before (M4)
+	HeldBySource PairHolder = "source" // the source has mirrored this cluster before
+	HeldByUs     PairHolder = "own"    // this cluster has mirrored the source before (M4)
 )
 
-// ChoosePair is T1 of phase one: the larger of the source's valid pair for us
-// and our own valid pair for this source. Both are proven common prefixes
-// (hazard M4).
+// ChoosePair returns the pair for phase one. It takes the larger of the source's valid pair for this log and this log's
+// valid pair for the source, since each proves a common prefix (M4).
 func ChoosePair(sources []Pair, us Identity, own []Pair, source Identity) (Pair, PairHolder) {
 	s, o := ValidPair(sources, us), ValidPair(own, source)
 	switch {
@@ -140,10 +133,9 @@ func ChoosePair(sources []Pair, us Identity, own []Pair, source Identity) (Pair,
 	return s, HeldBySource
 }
 
-// LowerPairs is pairs after a cut to t: every pair above it proves
-// (epoch at t-1, t) only, and nothing when the log was emptied. chain is the
-// joined chain of the log that is cut. Goes into the ledger write of the cut
-// (hazards H7, F1).
+// LowerPairs returns the pairs after a cut to t. A pair above t becomes (epoch at t-1, t), and all pairs become void if
+// the log was emptied. chain is the joined chain of the log before the cut. The result must be stored in the same
+// ledger write as the cut (H7, F1).
 func LowerPairs(pairs []Pair, chain Chain, t int64, emptied bool) []Pair {
 	out := slices.Clone(pairs)
 	for i := range out {
@@ -162,39 +154,38 @@ func LowerPairs(pairs []Pair, chain Chain, t int64, emptied bool) []Pair {
 	return out
 }
 
-// SetPair is pairs with p in place of the one for the same cluster, topic id
-// and lineage; those of that cluster's former topics and lineages go, they
-// can't become valid again but through Before, where p proves more.
+// SetPair returns pairs with p as the only pair for p's cluster. Pairs for that cluster's former topics and lineages
+// could become valid again only through Before, and there p proves more.
 func SetPair(pairs []Pair, p Pair) []Pair {
 	out := slices.DeleteFunc(slices.Clone(pairs), func(q Pair) bool { return q.Cluster == p.Cluster })
 	return append(out, p)
 }
 
-// Reading says how the look at another cluster's ledger record ended.
+// Reading is the outcome of reading another cluster's ledger record.
 type Reading uint8
 
-// The readings; the zero value is none of them.
+// These are the possible outcomes. The zero value is not an outcome.
 const (
-	Absent     Reading = iota + 1 // a full, authorised, read_committed read to the ledger's end found none
+	Absent     Reading = iota + 1 // an authorised, read_committed read of the whole ledger found no record
 	Present                       // there is a record
-	Unreadable                    // anything else: ACL, partition offline, time-out. Never (-1, -1) (hazard M5)
-	Garbled                       // a record of a newer version, or not understood: an operator must look
+	Unreadable                    // an ACL, an offline partition or a timeout stopped the read; not the same as Absent (M5)
+	Garbled                       // the record is malformed or of a newer format, which needs an operator
 )
 
-// SourceRecord is the source's ledger record of the partition as read.
+// SourceRecord is the result of reading a partition's record from the source's ledger.
 type SourceRecord struct {
 	Reading Reading
 	Err     string // Unreadable, Garbled: what went wrong, with the key
 	Bare    bool   // Unreadable: the source is a mirror, reached past its proxy (H18)
 
 	State   State
-	Before  bool     // phase one's cut of its present mirroring is not made yet
-	From    string   // cluster id it mirrors from
-	Path    []string // cluster ids upstream of it, From first
+	Before  bool     // the source's own mirror has yet to make phase one's cut
+	From    string   // the id of the cluster that the source mirrors
+	Path    []string // the ids of the clusters upstream of the source, From first
 	Lineage string
 	Past    []Past
-	TopicID string // its own topic id, as the record has it
-	// StoppedAt is when it stopped mirroring, in ms; 0: not known, or it has not.
+	TopicID string // the source's topic id according to the record
+	// StoppedAt is the time, in ms, at which the source stopped mirroring. It is 0 if no stop is known.
 	StoppedAt int64
 	Pairs     []Pair
 	// OwnTopicID is the brokers' id of the topic, if the log's Lockstep shows
@@ -202,8 +193,8 @@ type SourceRecord struct {
 	OwnTopicID string
 }
 
-// Identity is the source log's identity: cluster and topicID as its metadata
-// say now, the lineage from the record. A log without a record has lineage "".
+// Identity returns the identity of the source's log. cluster and topicID come from the source's current metadata, and
+// the lineage comes from the record. A log without a record has the lineage "".
 func (s SourceRecord) Identity(cluster, topicID string) Identity {
 	id := Identity{Cluster: cluster, TopicID: topicID}
 	if s.Reading == Present && s.TopicID == topicID {
@@ -212,8 +203,7 @@ func (s SourceRecord) Identity(cluster, topicID string) Identity {
 	return id
 }
 
-// PairsNow is what its pairs are worth: none when its topic was made anew
-// since (H7 iii).
+// PairsNow returns the source's pairs, or none if its topic has been recreated since they were written (H7).
 func (s SourceRecord) PairsNow(topicID string) []Pair {
 	if s.Reading != Present || s.TopicID != topicID {
 		return nil
@@ -221,7 +211,7 @@ func (s SourceRecord) PairsNow(topicID string) []Pair {
 	return s.Pairs
 }
 
-// PathOf is our path while we mirror this source.
+// PathOf returns the ids of the upstream clusters of a partition that mirrors this source.
 func (s SourceRecord) PathOf(cluster string) []string {
 	path := []string{cluster}
 	if s.Reading == Present && s.State.Active() {
@@ -233,23 +223,20 @@ func (s SourceRecord) PathOf(cluster string) []string {
 // LoopVerdict is the outcome of the loop check.
 type LoopVerdict uint8
 
-// The verdicts; the zero value is none of them.
+// These are the results of CheckLoop. The zero value is not a result.
 const (
 	LoopNone LoopVerdict = iota + 1
-	LoopWait             // the other side is about to decide: look again
-	LoopFail             // FAILED "mirror loop"
+	LoopWait             // check again, because the other side is about to decide
+	LoopFail             // go to FAILED with "mirror loop"
 )
 
-// CheckLoop tells whether mirroring this source closes a loop (hazard M18). It
-// must be asked after our LOG_ALIGNMENT is in the ledger, so that of two that
-// start at once at least one sees the other, and again now and then while
-// mirroring, as paths grow upstream. us is our cluster id, before: phase one's
-// cut is not made.
+// CheckLoop decides whether mirroring this source closes a loop (M18). us is the local cluster id, and before says that
+// phase one's cut is still to come. Call it after LOG_ALIGNMENT is in the ledger, so that at least one of two
+// simultaneous starts sees the other. Repeat it while mirroring, because paths can grow upstream.
 //
-// A source that is FAILED counts as mirroring (F13). Whoever has cut goes on
-// and the newcomer fails; among equals the largest cluster id of the loop
-// does, and the others wait until it has. A FAILED source of that id which has
-// not cut may be mirrored: before it cuts it must ask again, and finds us.
+// A FAILED source counts as mirroring (F13). If only one side has cut, it continues and the other fails. Otherwise the
+// cluster with the largest id in the loop fails, and the others wait for that. Once it is FAILED and has not cut, it
+// may be mirrored, because it must check again before it cuts and will then find the loop.
 func CheckLoop(us string, before bool, cluster string, s SourceRecord) LoopVerdict {
 	if s.Reading != Present || !s.State.Active() {
 		return LoopNone

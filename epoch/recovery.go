@@ -1,9 +1,7 @@
 package epoch
 
-// Checkpoint is what the ledger's checkpoint says, as far as recovery needs.
-// Every lowering of the position must open a span (Cut), also one that removes
-// no live record: that is how recovery tells an older checkpoint's Position
-// from a valid one.
+// Checkpoint is the part of a ledger checkpoint that recovery needs. An owner that lowers the position must open a span
+// with Cut, even if it removes no live record. Recovery recognises an outdated Position by that span.
 type Checkpoint struct {
 	Gen       int16
 	V         int64 // virtual end of the last live batch confirmed below the high watermark
@@ -13,64 +11,63 @@ type Checkpoint struct {
 	EndShown  int64 // highest end ever shown since the last cut
 	LastEpoch int32 // epoch of the last source batch seen, skipped ones included
 	Open      bool  // a source transaction is open at Position
-	// Under is the generation that was open when Position was known, which may be
-	// one without a live batch yet; 0: Gen.
+	// Under is the generation that was open when Position was noted. It may have no live batch yet. 0 stands for Gen.
 	Under int16
 }
 
-// RecoverInput is what an owner knows before it reads the log again.
+// RecoverInput holds the facts that an owner knows before it re-reads the log.
 type RecoverInput struct {
 	PStart int64 // physical log start
-	PEnd   int64 // physical log end as far as it can be read: the high watermark
+	PEnd   int64 // physical high watermark, where reading must end
 	// LeaderEpoch is the destination's leader epoch now.
 	LeaderEpoch int32
-	// Unsure: the outcome of a produce is unknown; UnsureBase is the physical
-	// offset that was expected for the first such one. What lies there or
-	// behind does not count (hazard H2).
+	// Unsure says that the outcome of a produce is unknown. UnsureBase is the physical offset that was expected for the
+	// first such produce. Batches at or after it don't count (H2).
 	Unsure     bool
 	UnsureBase int64
-	// MayLand: a produce of this or of an older owner may still land. False
-	// only after a clean hand-over with nothing in flight.
+	// MayLand says that a produce of this or an earlier owner may still land. It is false only after a clean hand-over
+	// with nothing in flight.
 	MayLand bool
-	// CleanedBelow: the cleaner may have removed batches below this physical
-	// offset, so the chain cannot be checked there; 0 for topics that are not
-	// compacted.
+	// CleanedBelow is the physical offset below which the cleaner may have removed batches, so that the chain can't be
+	// checked there. It is 0 unless the topic is compacted.
 	CleanedBelow int64
-	// Checkpoint is nil when there is none of this lineage.
+	// Checkpoint is nil if this lineage has none.
 	Checkpoint *Checkpoint
 }
 
-// Basis says what the recovered position rests on.
+// Basis names the evidence for a recovered position.
 type Basis string
 
-// The bases.
+// These are the kinds of evidence.
 const (
-	BasisNone       Basis = "none"       // no spans: nothing was ever mirrored
+	BasisNone       Basis = "none"       // the log has no spans, because nothing was ever mirrored
 	BasisLog        Basis = "log"        // the last live batch of any span
-	BasisCheckpoint Basis = "checkpoint" // no live batch left, retention took them: the checkpoint
-	BasisSpan       Basis = "span"       // no live batch left: a span's start
+	BasisCheckpoint Basis = "checkpoint" // the checkpoint, because retention has removed all live batches
+	BasisSpan       Basis = "span"       // a span's start, because no live batch is left
 )
 
-// DeadBehind counts the dead batches that lie physically behind a live one,
-// which the cleaner of a compacted topic would keep instead (hazard H1). The
-// repair: SameBelow → shadow generation from LowestV; Foreign → mirror anew;
-// SameAhead alone → go on, the live copies will lie behind them. Control and
-// hidden batches don't count. Only what recovery had to read is counted, and
-// branches are told apart by the chain alone: after a cut of live records a
-// compacted topic is mirrored anew whatever stands here (H15).
+// DeadBehind counts the dead batches that physically follow a live one. The cleaner of a compacted topic would keep
+// them in place of the live records (H1). Each kind has its own repair:
+//
+//   - SameBelow needs a shadow from LowestV on.
+//   - Foreign needs a new copy of the whole log.
+//   - SameAhead alone needs none, because mirroring will append live copies after those batches.
+//
+// Control batches, hidden batches and batches that recovery didn't read are not counted. Only the chain tells branches
+// apart, so a compacted topic is rebuilt after every cut of live records, regardless of these counts (H15).
 type DeadBehind struct {
 	SameAhead int   // same branch, at or above the live end there
 	SameBelow int   // same branch, copy of live records
 	Foreign   int   // unstamped, not understood, of another branch or of an epoch the chain doesn't have
 	LowestV   int64 // lowest v among SameBelow, -1 for none
-	AheadEnd  int64 // where SameAhead ends: the live copies of all are there when the live end is; 0 for none
+	AheadEnd  int64 // virtual end of the SameAhead batches, or 0; all have live copies once the live end reaches it
 }
 
-// Any tells whether a compacted topic needs a repair.
+// Any reports whether a compacted topic needs a repair.
 func (d DeadBehind) Any() bool { return d.SameBelow+d.Foreign > 0 }
 
-// Left counts a dead batch that is followed by the live records of [from, to):
-// one of the same branch that lies in there has its live copy behind it.
+// Left counts the dead batch b, which is followed by the live records of [from, to). It skips a batch of the same
+// branch within that range, because a live copy follows it.
 func (d *DeadBehind) Left(b Batch, c Chain, from, to int64) {
 	top := b.V + max(b.Count, b.VCount, 1) - 1
 	switch {
@@ -88,60 +85,57 @@ func (d *DeadBehind) Left(b Batch, c Chain, from, to int64) {
 	}
 }
 
-// Recovered is the outcome. The owner goes on at Position; with NewGeneration
-// it first writes Cut(Position, PEnd, …), whose span may begin lower still.
+// Recovered is the result of a recovery. The owner continues at Position. If NewGeneration is set, it first stores
+// Cut(Position, PEnd, …), whose span may begin even lower.
 type Recovered struct {
 	Basis    Basis
 	Last     Placed // last live batch when Basis is BasisLog
 	VEnd     int64  // virtual end
 	Position int64  // >= VEnd
 	ChainEnd int64  // where the next batch's hole counts from while the generation stays
-	// LastChainEnd is the last live batch's own, for the next checkpoint (Gen, P,
-	// ChainEnd speak of one batch). It is ChainEnd unless the open generation has
-	// no batch yet.
+	// LastChainEnd is the chain end of the last live batch. The next checkpoint needs it, because its Gen, P and
+	// ChainEnd describe one batch. It equals ChainEnd unless the open generation has no batch yet.
 	LastChainEnd int64
 	LivePEnd     int64 // where live batches end physically, -1 when none is left
-	// LastEpoch is for the next fetch: the chain's newest below Position, -1
-	// from an empty log.
+	// LastEpoch is the newest epoch below Position, or -1 for an empty log. The next fetch sends it.
 	LastEpoch int32
 	Open      bool  // a source transaction is open at Position (M11)
-	ClosedV   int64 // virtual end of the last live batch met without the open flag, -1 for none met
-	// NeedVCount: Last is renumbered and its VCount was not given, so VEnd and
-	// Position are too low. Read its records, Feed it again with VCount, then
-	// call Result again.
+	ClosedV   int64 // virtual end of the last live batch read that lacks FlagOpen, or -1
+	// NeedVCount says that VEnd and Position are too low, because Last is renumbered and came without its VCount. Read
+	// its records, Feed it again with VCount, and call Result again.
 	NeedVCount bool
-	// NewGeneration tells that the open generation must not be written to any
-	// more, and Why.
+	// NewGeneration says that the owner must stop writing to the open generation. Why gives the reason.
 	NewGeneration bool
 	Why           string
-	Gap           bool // a batch that does not chain was met
-	// Lost: the destination lost a tail: what was confirmed or opened lies at
-	// or above the physical end, or behind batches that are gone.
+	Gap           bool // recovery read a batch that does not chain
+	// Lost says that the destination has lost a tail. A confirmed batch or a span's start lies beyond the physical end,
+	// or after batches that are gone.
 	Lost  bool
 	Dead  DeadBehind
 	Count [int(Below) + 1]int // batches read, by verdict
 }
 
-// Recovery finds the last live batch of any span by reading the log again: the
-// newest span first, then older ones, each forward so that the chain can be
-// checked, from the checkpoint where the log bears it out, else from the
-// span's start. Use: while Next says so, read [from, to) and Feed each batch
-// in physical order (a first one that begins before from too); then Result.
+// Recovery re-reads the log to find the last live batch. It tries the newest span first and then older ones. It reads
+// each span forward, so that it can check the chain. It starts at the checkpoint if the log confirms that, and
+// otherwise at the span's start.
+//
+// While Next returns a range, read it and Feed each batch in physical order, including a first batch that begins before
+// the range. Then call Result.
 type Recovery struct {
 	l    *Log
 	in   RecoverInput
-	end  int64 // of what may count: PEnd, UnsureBase
+	end  int64 // the lower of PEnd and UnsureBase; later batches don't count
 	span int   // span being read
 	from int64 // where the read in progress begins
 	w    *Walker
 
 	anchored bool // reading from the checkpoint
-	verified bool // the checkpoint's batch was met
-	distrust bool // the checkpoint is not borne out
-	headless bool // the span's beginning is gone: the first batch begins the chain
+	verified bool // the checkpoint's batch was found
+	distrust bool // the log contradicts the checkpoint
+	headless bool // the span's start is gone, so the first batch begins the chain
 
 	found bool
-	last  Batch // the last live one
+	last  Batch // the last live batch
 	out   Recovered
 }
 
@@ -155,8 +149,8 @@ func (l *Log) Recover(in RecoverInput) *Recovery {
 	return r
 }
 
-// limit is where reading ends: in a compacted log what does not count may lie
-// behind a live record of its key, and must be known.
+// limit returns the physical offset at which reading ends. A compacted log is read to its end, because a batch that
+// doesn't count may still follow a live record with the same key.
 func (r *Recovery) limit() int64 {
 	if r.in.CleanedBelow > 0 {
 		return r.in.PEnd
@@ -183,7 +177,7 @@ func (r *Recovery) cpSpan() int {
 	return -1
 }
 
-// cpLimit is what the checkpoint's position can't be above: a cut made since.
+// cpLimit returns the upper bound that a later cut puts on the checkpoint's position.
 func (r *Recovery) cpLimit(cpSpan int) int64 {
 	for i := len(r.l.Spans) - 1; i > cpSpan; i-- {
 		if s := &r.l.Spans[i]; s.Kind == Mirrored && s.Gen == r.in.Checkpoint.Under && s.VStart <= r.in.Checkpoint.Position {
@@ -193,10 +187,10 @@ func (r *Recovery) cpLimit(cpSpan int) int64 {
 	return r.l.vLimit(cpSpan)
 }
 
-// Next is the next physical range to read, forward; false: call Result.
+// Next returns the next physical range to read. If ok is false, call Result.
 func (r *Recovery) Next() (from, to int64, ok bool) {
 	if r.w != nil && r.anchored && !r.verified {
-		// The batch that the checkpoint names is not there as it says.
+		// The log doesn't have the batch that the checkpoint describes.
 		r.distrust = true
 		r.span++
 	}
@@ -289,10 +283,10 @@ func (r *Recovery) live(b Batch) {
 	}
 }
 
-// dead counts b for hazard H1; end is the live end in front of it.
+// dead counts b in DeadBehind (H1). end is the virtual end of the live batches before b.
 func (r *Recovery) dead(b Batch, end int64) {
 	if b.Control || b.Flags&FlagHidden != 0 || r.span == 0 && !r.found {
-		return // no live record lies in front of it
+		return // b can't displace a live record
 	}
 	d := &r.out.Dead
 	c := r.l.Chain
@@ -312,7 +306,7 @@ func (r *Recovery) dead(b Batch, end int64) {
 	}
 }
 
-// Result decides, once Next has said that there is nothing more to read.
+// Result returns the outcome. Call it when Next has no more ranges.
 func (r *Recovery) Result() Recovered {
 	o := r.out
 	cp, cpSpan := r.in.Checkpoint, r.cpSpan()
@@ -349,9 +343,8 @@ func (r *Recovery) Result() Recovered {
 	return r.verdict(o)
 }
 
-// withoutLive: no live batch is left. A span's start or the checkpoint counts
-// only if its p is below the physical log start (retention), never if it lies
-// at or above the log end (loss): hazards F9, M22.
+// withoutLive finds the position when no live batch is left. It trusts a span's start or the checkpoint only if
+// retention has reached its physical offset. An offset beyond the log end means a loss and is never trusted (F9, M22).
 func (r *Recovery) withoutLive(o *Recovered, cp *Checkpoint, cpSpan int) {
 	o.Basis = BasisSpan
 	o.Position = r.l.Spans[0].VStart
@@ -377,8 +370,7 @@ func (r *Recovery) withoutLive(o *Recovered, cp *Checkpoint, cpSpan int) {
 func (r *Recovery) verdict(o Recovered) Recovered {
 	s := r.l.Open()
 	cp := r.in.Checkpoint
-	// A checkpoint's batch that is not there was lost, unless the cleaner may
-	// have taken it.
+	// If the checkpoint's batch is missing, it was lost, unless the cleaner may have removed it.
 	o.Lost = s != nil && r.in.PEnd < s.PStart || cp != nil && (cp.P > r.in.PEnd || r.distrust && cp.P > r.in.CleanedBelow)
 	switch {
 	case s == nil:

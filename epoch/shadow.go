@@ -5,42 +5,38 @@ import (
 	"fmt"
 )
 
-// Shadow is a log that is built beside the one shown (hazards H1, H15). On a
-// compacted topic a cut must not be followed by appends to what is left: the
-// dead records would lie behind live ones with the same keys, and the cleaner
-// keeps the later. So everything is written once more, behind everything dead,
-// while readers go on seeing the old log up to the cut; when the new one has
-// got there it takes the old one's place, in one ledger write.
+// Shadow is a hidden second log that will replace the log shown (H1, H15). A compacted topic can't simply continue
+// after a cut. Dead records would follow live ones with the same keys, and the cleaner keeps the later record. So the
+// owner writes all records again after the dead ones, while readers see the old log up to the cut. When the shadow
+// reaches the cut, one ledger write makes it the log shown.
 //
-// The log shown is frozen meanwhile: its open span is the empty generation that
-// the cut opened, and takes nothing, so that all that is appended is dead in it.
+// Meanwhile the log shown is frozen. Its open span is the empty generation that the cut opened, so every new batch is
+// dead in it.
 type Shadow struct {
 	Log Log `json:"log"`
-	// Target is the position from which on it may replace the log shown: where
-	// that was cut, or how far it reached before the destination lost some.
+	// Target is the position that the shadow must reach before it may replace the log shown. It is the offset of the
+	// cut, or the end that the log shown had before the destination lost records.
 	Target int64 `json:"target"`
-	// Local: it is copied from the log shown, not from the source, which may be
-	// gone (STOPPING).
+	// Local says that the shadow is copied from the log shown. STOPPING does that, because the source may be gone.
 	Local bool `json:"local,omitempty"`
-	// Anew: it is copied from the source's log start. It brings back older values
-	// of keys, which the cleaner here took for newer ones that were cut since.
+	// Anew says that the shadow is copied from the source's log start. That restores older values, which the local
+	// cleaner removed in favour of newer ones that have since been cut.
 	Anew bool `json:"anew,omitempty"`
 }
 
 // ShadowStart is where a shadow begins.
 type ShadowStart struct {
 	From   int64 // virtual offset of its first record: the source's log start, or a batch's base
-	Keep   bool  // what the log shown has below From stays live (H1: only copies lie behind)
+	Keep   bool  // the records shown below From stay live, because only late copies are in the way (H1)
 	Local  bool
 	Target int64
 	PEnd   int64 // physical end of the log
 	PEpoch int32
-	Gen    int16 // another one than the cut's (Book.NextGeneration)
+	Gen    int16 // must differ from the cut's generation (Book.NextGeneration)
 }
 
-// Beside begins a shadow next to b.Log, which was cut just now (its open span is
-// mirrored and empty); it goes into the same ledger write. A shadow that was
-// there before is given up: what it wrote is dead.
+// Beside begins a shadow. b.Log must just have been cut, so that its open span is mirrored and empty, and both changes
+// go into one ledger write. An earlier shadow is abandoned, and its batches are dead.
 func (b Book) Beside(s ShadowStart) (Book, error) {
 	if o := b.Log.Open(); o == nil || o.Kind != Mirrored {
 		return b, errors.New("epoch: no shadow beside a log that is not cut")
@@ -63,7 +59,7 @@ func (b Book) Beside(s ShadowStart) (Book, error) {
 	return b, b.ValidateShadow()
 }
 
-// Work is the log that is written to: the shadow, when there is one.
+// Work returns the log that takes writes, which is the shadow if there is one.
 func (b Book) Work() *Log {
 	if b.Shadow != nil {
 		return &b.Shadow.Log
@@ -71,9 +67,8 @@ func (b Book) Work() *Log {
 	return b.Log
 }
 
-// WithWork is b with a changed Work. What counts for a partition and not for
-// one of its logs, the epoch shown and the numbers given out, is always the same
-// in both; the virtual start rises in both.
+// WithWork returns b with l as its Work. It keeps Bump, MaxEpoch and LastGen equal in both logs, because they belong to
+// the partition. It also advances the virtual start of both.
 func (b Book) WithWork(l *Log) Book {
 	if b.Shadow == nil {
 		b.Log = l
@@ -90,7 +85,7 @@ func (b Book) WithWork(l *Log) Book {
 	return b
 }
 
-// NextGeneration is a generation that neither log has; not names one more.
+// NextGeneration returns a generation that neither log has. The argument excludes one more generation.
 func (b Book) NextGeneration(not int16) (int16, error) {
 	taken := func(g int16) bool {
 		if g == not {
@@ -101,15 +96,14 @@ func (b Book) NextGeneration(not int16) (int16, error) {
 	return b.Work().NextGeneration(taken)
 }
 
-// ViewLost is b after the destination lost records of the log shown while a
-// shadow is built: it ends at c.T now, and the shadow's target stays, so that the
-// end shown does not fall for good.
+// ViewLost cuts the log shown to c.T, after the destination has lost some of its records while a shadow is being built.
+// The shadow keeps its target, so the end shown falls only until the switch.
 func (b Book) ViewLost(c CutTo) (Book, error) {
 	n, err := b.Log.Cut(c.T, c.PEnd, c.PEpoch, c.Gen)
 	if err != nil {
 		return b, err
 	}
-	// What comes back with the switch is the source's of now: as after any loss.
+	// The switch brings back the source's current records, which may differ. So the pairs fall as after any loss.
 	t := n.Open().VStart
 	b.Pairs = LowerPairs(b.Pairs, b.Log.Chain, t, len(n.Chain) == 0)
 	b.Self.Before = lowerPast(b.Self.Before, t)
@@ -122,27 +116,27 @@ func (b Book) ViewLost(c CutTo) (Book, error) {
 	return b, b.ValidateShadow()
 }
 
-// Due tells whether the shadow may have got as far as it must, at its
-// position: the source is asked (Truncation, about the log shown) whether that
-// still is of its branch, and if so and position is below Target, it has not. A
-// source that has lost more meanwhile may end below Target for good, so that is
-// asked too when its end is reached (sourceEnd -1: not known).
+// Due reports whether the shadow may be complete at this position. The caller then uses a Truncation to check that the
+// source still has the log shown. If it does and position is below Target, the shadow must continue.
+//
+// A source that has lost more records may end below Target for good, so a shadow is also due at sourceEnd, which is -1
+// if unknown.
 func (s *Shadow) Due(position, sourceEnd int64) bool {
 	return s != nil && !s.Local && (position >= s.Target || sourceEnd >= 0 && position >= sourceEnd)
 }
 
-// WantsAnew tells that the shadow must not take its place with a cut to t, but be
-// begun again at the source's log start: it shares the front with the log shown,
-// where the cleaner may have taken values for later ones that go with the cut.
+// WantsAnew reports whether a cut to t forces the shadow to restart at the source's log start. That is so if it shares
+// its first records with the log shown. The cleaner may have removed values there in favour of later ones that the cut
+// drops.
 func (b Book) WantsAnew(t int64) bool {
 	return b.Shadow != nil && !b.Shadow.Anew && t < b.Log.Open().VStart
 }
 
-// Switch makes the shadow the log shown. What is shown below t is the shadow's
-// branch (the source has been asked, see Truncation), so the chain below it
-// stays, with epochs of which compaction has left no record, and positions there
-// stay valid. t below the end of the log shown is a cut, and lowers the pairs.
-// The epoch shown rises, so that readers look again.
+// Switch makes the shadow the log shown, and raises the epoch shown so that readers validate their positions.
+//
+// The caller has confirmed with a Truncation that both logs are the same branch below t. So Switch keeps the chain
+// below t, including epochs of which compaction has left no record, and positions there stay valid. A t below the end
+// of the log shown is a cut and lowers the pairs.
 func (b Book) Switch(t int64) (Book, error) {
 	if b.Shadow == nil {
 		return b, errors.New("epoch: there is no shadow")
@@ -173,17 +167,17 @@ func (b Book) Switch(t int64) (Book, error) {
 		b.Self.Before = lowerPast(b.Self.Before, t)
 	}
 	b.Lacks = b.Lacks && !b.Shadow.Anew
-	if first := n.Spans[0]; first.Kind == Mirrored && !view.HasGeneration(first.Gen) { // all of it was written anew
+	if first := n.Spans[0]; first.Kind == Mirrored && !view.HasGeneration(first.Gen) { // the whole log was rebuilt
 		b.Plain = false
 	}
 	b.Log, b.Shadow = &n, nil
 	return b, nil
 }
 
-// ValidateShadow checks what must hold between a shadow and the log shown.
+// ValidateShadow checks the invariants that tie a shadow to the log shown.
 func (b Book) ValidateShadow() error { return b.Shadow.Validate(b.Log) }
 
-// Validate checks s, which may be nil, beside the log shown.
+// Validate checks s, which may be nil, against the log shown.
 func (s *Shadow) Validate(view *Log) error {
 	if s == nil {
 		return nil
@@ -209,7 +203,7 @@ func (s *Shadow) Validate(view *Log) error {
 	return nil
 }
 
-// HasGeneration tells whether one of the spans is of generation g.
+// HasGeneration reports whether one of the spans is of generation g.
 func (l *Log) HasGeneration(g int16) bool {
 	for i := range l.Spans {
 		if l.Spans[i].Kind == Mirrored && l.Spans[i].Gen == g {

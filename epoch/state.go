@@ -1,9 +1,9 @@
 package epoch
 
-// State of a mirrored partition.
+// State is the state of a mirrored partition.
 type State string
 
-// The states. A topic that was never mirrored is StateUnknown.
+// These are the states. A topic that was never mirrored is in StateUnknown.
 const (
 	StateUnknown      State = "UNKNOWN"
 	StateLogAlignment State = "LOG_ALIGNMENT"
@@ -17,7 +17,7 @@ const (
 	StateFailed       State = "FAILED"
 )
 
-// Valid tells whether s is a state this version knows.
+// Valid reports whether s is a state this version knows.
 func (s State) Valid() bool {
 	switch s {
 	case StateUnknown, StateLogAlignment, StateEpochFencing, StateULERecovery, StateMirroring,
@@ -27,18 +27,16 @@ func (s State) Valid() bool {
 	return false
 }
 
-// Writable tells whether clients may write: only when STOPPED.
+// Writable reports whether clients may write in this state.
 func (s State) Writable() bool { return s == StateStopped }
 
-// Active tells whether the partition counts as mirroring its source in the
-// loop check; FAILED does (hazard F13).
+// Active reports whether the loop check counts the partition as mirroring its source. A FAILED partition counts (F13).
 func (s State) Active() bool {
 	return s.Valid() && s != StateUnknown && s != StateStopped
 }
 
-// Allowed tells whether a partition may go from one state to the other. The
-// way from FAILED back needs the previous state: AllowedBack. Same to same is
-// allowed: it re-asserts the state and repeats its action.
+// Allowed reports whether a partition may go from one state to the other. A partition may always re-enter its current
+// state, which repeats that state's action. Use AllowedBack for the return from FAILED.
 func Allowed(from, to State) bool {
 	if !from.Valid() || !to.Valid() {
 		return false
@@ -70,9 +68,8 @@ func Allowed(from, to State) bool {
 	return false // nothing leads to UNKNOWN
 }
 
-// AllowedBack is Allowed for a partition that remembers the state before
-// FAILED: a retry or `recover` leads back there, never to an earlier one
-// (hazard F13).
+// AllowedBack is like Allowed, but also lets a retry or `recover` return from FAILED to the previous state. Neither
+// returns to an earlier one (F13).
 func AllowedBack(from, previous, to State) bool {
 	if from == StateFailed && to == previous && previous.Valid() && previous != StateStopped {
 		return true
@@ -80,23 +77,23 @@ func AllowedBack(from, previous, to State) bool {
 	return Allowed(from, to)
 }
 
-// CanStart tells whether a mirror may start: every partition is STOPPED or
+// CanStart reports whether a mirror may start: every partition is STOPPED or
 // UNKNOWN.
 func CanStart(states ...State) bool {
 	return all(states, func(s State) bool { return s == StateStopped || s == StateUnknown })
 }
 
-// CanPause tells whether a mirror may pause: every partition is MIRRORING.
+// CanPause reports whether a mirror may pause: every partition is MIRRORING.
 func CanPause(states ...State) bool {
 	return all(states, func(s State) bool { return s == StateMirroring })
 }
 
-// CanResume tells whether a mirror may resume: every partition is PAUSED.
+// CanResume reports whether a mirror may resume: every partition is PAUSED.
 func CanResume(states ...State) bool {
 	return all(states, func(s State) bool { return s == StatePaused })
 }
 
-// CanDelete tells whether a mirror may be deleted: every partition is STOPPED.
+// CanDelete reports whether a mirror may be deleted: every partition is STOPPED.
 func CanDelete(states ...State) bool {
 	return all(states, func(s State) bool { return s == StateStopped })
 }

@@ -6,30 +6,27 @@ import (
 	"slices"
 )
 
-// Repair says that a STOPPED log lost its tail below its native span: writes
-// from P on, the first under physical epoch PEpoch, need a native span of their
-// own (hazards H4, F5).
+// Repair says that a STOPPED log has lost its tail below its native span (H4, F5). The writes from P on need a new
+// native span. The first of them has the physical epoch PEpoch.
 type Repair struct {
 	P      int64
 	PEpoch int32
-	// Partial: P is only where the chain that was given begins, and epochs above
-	// pe may reach further down. Ask again with the chain from the log start.
+	// Partial says that P is merely the start of the given chain, and that epochs above the span's may begin earlier.
+	// Call NativeLost again with the chain from the log start.
 	Partial bool
 }
 
-// NativeLost finds that loss. By Kafka's epochs two logs that have the same
-// epoch at one offset are the same up to it, so the span is whole iff the log
-// still has, at ps-1, the epoch pe of the span-opening batch, or (a span that
-// Repair opened) epoch pe begins at ps. Looking at the log end alone would be
-// taken in by a replica that was out of sync for long and has a tail of its own
-// there. The new span starts at the first physical offset of a leader epoch
-// above pe, so that writes which landed before the look are in it.
+// NativeLost returns the repair for a log that has lost its tail below the open native span. It returns nil if nothing
+// is lost, or if retention has removed the span's start. The owner calls it after each change of the physical leader
+// epoch, and until then Produce and Fetch get retriable errors.
 //
-// nil: nothing is lost, or retention has taken the place. broker is the leader's
-// own epoch chain from ps-1 at least, its present epoch included even if it has
-// no batch yet (ChainWalk.Leads), pEnd its log end. An owner looks whenever the
-// physical leader epoch has changed, and until then Produce and Fetch get
-// retriable errors.
+// pEnd is the leader's log end, and broker is its epoch chain from PStart-1 or earlier. The chain must include the
+// current epoch, even if that has no batch yet (ChainWalk.Leads).
+//
+// Two Kafka logs with the same epoch at one offset are equal up to that offset. So the span is whole exactly if the log
+// still has the span's PEpoch at PStart-1 or, for a span that Repair opened, if that epoch begins at PStart. The log
+// end alone proves nothing, because a replica that was long out of sync may have its own tail there. The new span
+// starts with the first epoch above PEpoch, so it includes writes that landed before this check.
 func (l *Log) NativeLost(broker Chain, pEnd int64) *Repair {
 	s := l.Open()
 	if s == nil || s.Kind != Native {
@@ -48,20 +45,18 @@ func (l *Log) NativeLost(broker Chain, pEnd int64) *Repair {
 	return &Repair{P: pEnd, PEpoch: s.PEpoch}
 }
 
-// NativeEnd is the virtual end of a log whose open span is native and of which
-// NativeLost finds nothing lost; pEnd is its physical end. The span's own start
-// is where the log has been at least, whatever retention took below it. Markers
-// of transactions at its end count, as they do for Kafka's own end.
+// NativeEnd returns the virtual end of a log with the physical end pEnd. The open span must be native, and NativeLost
+// must have found no loss. The result is never below the span's start, regardless of retention. Transaction markers at
+// the end count, as they do in Kafka.
 func (l *Log) NativeEnd(pEnd int64) int64 {
 	s := l.Open()
 	return s.VStart + max(pEnd-s.PStart, 0)
 }
 
-// Repair opens the native span that r asks for, in one ledger write; vEnd is
-// the end of the last live batch below r.P, from a Recovery with PEnd = r.P.
-// Pairs stay: phase two finds the loss by epoch, and it is an unclean election
-// of this cluster (H4). Nothing was lost that a wider span would keep, so the
-// epoch rises by 1, or as far as it must.
+// Repair opens the native span that r asks for, in one ledger write. vEnd is the end of the last live batch below r.P,
+// from a Recovery with PEnd = r.P. The pairs stay, because the loss is an unclean election of this cluster, which phase
+// two detects by epoch (H4). The bump rises by 1, or as far as needed to pass MaxEpoch. A larger step would save no
+// record.
 func (b Book) Repair(r Repair, vEnd int64) (Book, error) {
 	n, err := b.Log.OpenNative(max(vEnd, b.Log.Start), r.P, r.PEpoch, 1)
 	if err != nil {
@@ -71,9 +66,8 @@ func (b Book) Repair(r Repair, vEnd int64) (Book, error) {
 	return b, nil
 }
 
-// Opening is what the span-opening batch says (hazard H3): enough to find the
-// native span again should the ledger be lost. It is a hidden, stamped, keyed
-// record.
+// Opening is the content of the span-opening batch, which holds one hidden, stamped record with a key. It suffices to
+// find the native span again if the ledger is lost (H3).
 type Opening struct {
 	V       int    `json:"v"` // format, 1
 	LMO     int64  `json:"lmo"`
@@ -81,18 +75,17 @@ type Opening struct {
 	Bump    int32  `json:"bump"`
 	Chain   Chain  `json:"chain"`
 	Start   int64  `json:"start"`
-	Gen     int16  `json:"gen"` // the last one given out
+	Gen     int16  `json:"gen"` // the latest generation given out
 	Cluster string `json:"cluster"`
 	TopicID string `json:"topicId"`
 	Lineage string `json:"lineage"`
 }
 
-// Key is the record's key: one per stop, so that the cleaner keeps it.
+// Key returns the record's key. Each stop has its own key, so the cleaner keeps the record.
 func (o Opening) Key() string { return fmt.Sprintf("lockstep.span.%d", o.Gen) }
 
-// Log is the log as far as an opening batch tells it: the native span from
-// pEnd, the batch's physical end, on, under its physical epoch pe. What was
-// mirrored before is not known any more, but for its chain.
+// Log reconstructs the log from an opening batch with the physical end pEnd and the physical epoch pe. The result has
+// only the native span. Of the records mirrored before it, only the epoch chain is known.
 func (o Opening) Log(pEnd int64, pe int32) *Log {
 	return &Log{
 		Spans: []Span{{Kind: Native, VStart: o.LMO, PStart: pEnd, PEpoch: pe, Bump: o.Bump, PEnd: -1}},
@@ -100,68 +93,64 @@ func (o Opening) Log(pEnd int64, pe int32) *Log {
 	}
 }
 
-// StopAction is what to do next in STOPPING.
+// StopAction is the caller's next task in STOPPING.
 type StopAction uint8
 
-// The actions; the zero value is none of them.
+// These are the actions of a stop. The zero value is not an action.
 const (
 	StopQuiesce  StopAction = iota + 1 // remove the fetcher, wait for writes in flight or give them up
-	StopRead                           // look at the leader epoch and read the log again under it: Stop.Read
+	StopRead                           // get the leader epoch, and re-read the log under it into Stop.Read
 	StopClosed                         // no longer returned: a stop keeps all that was shown (T1)
-	StopRebuild                        // compacted, and dead batches lie behind live ones: begin a local shadow at From (H1): Book.Cut and Book.Beside in one write
-	StopCopy                           // copy what is shown into the local shadow, then Book.Switch
-	StopOpen                           // append the span-opening batch Opening, read it back: Stop.Opened
-	StopWaitTxns                       // a transaction is open below the span: end it, look again (H9)
+	StopRebuild                        // begin a local shadow at From, with Book.Cut and Book.Beside in one write (H1)
+	StopCopy                           // copy the log shown into the local shadow, then store Book.Switch
+	StopOpen                           // append the batch for Opening, and read it back into Stop.Opened
+	StopWaitTxns                       // end the transaction that is open below the span, and check again (H9)
 	StopWrite                          // write Book: pair, bump, chain, native span and STOPPED at once
-	StopWindow                         // append what has committed behind the log's end, and extend Stop.Read by it (R5)
+	StopWindow                         // append the committed records beyond the log's end, and extend Stop.Read (R5)
 )
 
-// StopStep is a decision.
+// StopStep is an action with its arguments. A field's comment names the actions that use it.
 type StopStep struct {
 	Do      StopAction
 	Why     string
-	Again   bool // StopRead: what was known is of an older leader epoch (F6)
+	Again   bool // StopRead: the last reading was made under an older leader epoch (F6)
 	Opening Opening
-	From    int64 // StopRebuild: all live from here on is copied; what is below stays if Keep
+	From    int64 // StopRebuild: copy the live records from here on; with Keep, earlier ones stay
 	Keep    bool
 	T       int64 // StopRebuild: where the log shown ends
 	Book    Book
 	Pair    Pair // StopWrite: the pair stored, or left alone
 }
 
-// StopReading is the log as read again under a known leader epoch.
+// StopReading is the result of re-reading the log under a known leader epoch.
 type StopReading struct {
 	PEpoch    int32
 	PEnd      int64
 	Broker    Chain // the leader's epochs, physical; for an open native span
 	Recovered Recovered
 
-	// WindowDone says that StopWindow was answered. PEnd and Recovered.Position then
-	// lie behind what it appended, and Recovered.Open is false if that finished every
-	// transaction.
+	// WindowDone says that the caller has carried out StopWindow. PEnd and Recovered.Position then include the appended
+	// records, and Recovered.Open is false if those finished every transaction.
 	WindowDone bool
-	Log        *Log  // the log with a span for what was appended, or nil
+	Log        *Log  // the log with a span for the appended records, or nil
 	LeftOut    []Txn // the transactions that were open, oldest first
 }
 
-// StopOpened is the span-opening batch as read back: where it ends, and the
-// physical epoch that the broker wrote into it.
+// StopOpened holds the end of the span-opening batch and the physical epoch that the broker wrote into it.
 type StopOpened struct {
 	PEnd   int64
 	PEpoch int32
 }
 
-// Stop is STOPPING up to STOPPED. Like Alignment it is filled in by
-// the caller and holds nothing that must last: pair, bump, chain, native span
-// and state are one ledger write at the very end, so there is no stored step
-// that could be wrong (F6, F10); a new owner begins with an empty Stop and the
-// only trace of the old one is a second hidden batch.
+// Stop decides the steps from STOPPING to STOPPED. The caller fills it in like an Alignment, and it holds no lasting
+// state. One final ledger write stores pair, bump, chain, native span and state, so no stored step can be wrong (F6,
+// F10). A new owner starts with an empty Stop, and the earlier attempt leaves only batches that clients never see.
 type Stop struct {
 	Book     Book
 	BumpStep int32
 
 	Quiet     bool
-	Leader    int32 // the destination's leader epoch, looked at after everything else
+	Leader    int32 // the destination's leader epoch, which the caller must read last
 	Read      *StopReading
 	Opened    *StopOpened
 	Unstable  bool // the log's LSO lies below the span's start
@@ -169,7 +158,7 @@ type Stop struct {
 	Window    bool // the caller answers StopWindow
 }
 
-// Next decides.
+// Next returns the next step.
 func (s *Stop) Next() StopStep {
 	switch {
 	case !s.Quiet:
@@ -215,26 +204,25 @@ func (s *Stop) Next() StopStep {
 	return s.write(l, lmo, lme)
 }
 
-// lmo is the last mirrored offset: the position of the re-read log, and not
-// below the log start: a generation that was opened at the base of the batch
-// that holds the start (F8) lies below it while it is empty.
+// lmo returns the LMO, or false and a step that must come first. The LMO is the position of the re-read log, but at
+// least the log start. The position can be lower in an empty generation that was opened at the base of the batch that
+// holds the start (F8).
 func (s *Stop) lmo() (int64, StopStep, bool) {
 	r := &s.Read.Recovered
 	switch {
-	case s.Book.Shadow != nil: // the source may be gone: of what it was to be built from nothing is left but the log shown
+	case s.Book.Shadow != nil: // the source may be gone, so only the log shown can fill a shadow
 		return 0, s.rebuild(false, max(r.Position, s.Book.Log.Open().VStart), "it was being mirrored anew"), false
 	case s.Compacted && s.Book.Unlooked():
 		return 0, s.rebuild(false, max(r.Position, s.Book.Log.Open().VStart), "the topic was not always compacted, and dead records may lie behind live ones"), false
 	case s.Compacted && (r.Dead.Any() || r.Dead.SameAhead > 0):
-		// What lies ahead of the end will get no live copy any more, and may stand
-		// for any older record.
+		// Dead batches above the end will never get a live copy, and they may displace any older record.
 		return 0, s.rebuild(r.Dead.Foreign+r.Dead.SameAhead == 0 && r.Dead.LowestV >= 0, max(r.Position, s.Book.Log.Open().VStart), "dead batches lie behind live ones"), false
 	}
 	return max(r.Position, s.Book.Log.Start), StopStep{}, true
 }
 
-// rebuild has the log shown copied behind everything dead, from the lowest copy
-// on or all of it: the source is not needed, and offsets and epochs stay.
+// rebuild returns the step that copies the log shown to after the last dead batch. With keep, the copy starts at the
+// lowest offset that has a dead copy. It needs no source, and preserves offsets and epochs.
 func (s *Stop) rebuild(keep bool, t int64, why string) StopStep {
 	l := s.Book.Log
 	step := StopStep{Do: StopRebuild, Why: why, Keep: keep, T: t, From: l.Spans[0].VStart}
@@ -244,8 +232,8 @@ func (s *Stop) rebuild(keep bool, t int64, why string) StopStep {
 	return step
 }
 
-// unchanged: stopped before phase one's cut, the native log goes on and the
-// pairs prove what they did before (F1).
+// unchanged finishes a stop that came before phase one's cut. The native log continues, and the pairs stay as they are
+// (F1).
 func (s *Stop) unchanged(l *Log) StopStep {
 	b := s.Book
 	b.Log, b.State = l, StateStopped
@@ -257,7 +245,7 @@ func (s *Stop) write(l *Log, lmo int64, lme int32) StopStep {
 	before := b.BeforeCut()
 	n, err := l.OpenNative(lmo, s.Opened.PEnd, s.Opened.PEpoch, s.BumpStep)
 	if err != nil {
-		// An invariant of spans: what was read is not of this log any more.
+		// The new span would break an invariant, so the reading no longer matches the log.
 		return StopStep{Do: StopRead, Again: true, Why: err.Error()}
 	}
 	t := n.Open().VStart
@@ -275,8 +263,8 @@ func (s *Stop) write(l *Log, lmo int64, lme int32) StopStep {
 	return StopStep{Do: StopWrite, Book: b, Pair: pair}
 }
 
-// nativeBump is the bump of a native span opened under pe: step above the
-// epoch shown now, and above every epoch there ever was (F2, M1).
+// nativeBump returns the bump for a native span that opens under pe. It raises the epoch shown by at least step, and
+// above every epoch that the log has ever had (F2, M1).
 func nativeBump(l *Log, pe, step int32) int32 {
 	least := max(l.MaxEpoch, l.Chain.Newest()) + 1 - pe
 	return min(max(l.Bump+step, least), math.MaxInt32-pe)

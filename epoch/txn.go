@@ -6,8 +6,8 @@ type Txn struct {
 	First    int64 `json:"first"`    // the offset of its first record
 }
 
-// Unsettled is what a stop could not know about the transactions below its LMO
-// (R6). It is never changed once a [Pair] points to it.
+// Unsettled describes the transactions below the LMO whose outcome a stop could not know (R6). It never changes once a
+// [Pair] points to it.
 type Unsettled struct {
 	// LeftOut are the transactions that were open, oldest first. The stopped log
 	// lacks their records, and the source may have committed them since.
@@ -39,12 +39,11 @@ func (p Pair) LeftOut() []Txn {
 // Part reports whether the log that holds the pair may have a transaction in part.
 func (p Pair) Part() bool { return p.Unsettled != nil && p.Unsettled.Part }
 
-// agreed lowers same, the end of what both logs share by offsets and epochs, to
-// where they also agree on every transaction (R7). If it needs an answer first, it
-// returns the step that gets it.
+// agreed returns the offset below which both logs agree on every transaction (R7). It is at most same, below which they
+// share offsets and epochs. If agreed needs an answer first, it returns the step that gets it.
 func (a *Alignment) agreed(pair Pair, holder PairHolder, same int64) (int64, AlignStep) {
 	t, leftOut := min(same, a.Local.LSO), pair.LeftOut()
-	// An unclean election may have taken markers that the other log went by.
+	// An unclean election may have removed markers on which the other log relied.
 	spanning := same < pair.LMO || pair.Part()
 	switch {
 	case holder != HeldBySource || !a.Transactions:

@@ -6,23 +6,23 @@ import "fmt"
 // unclean leader election.
 const SettingULE = "mirror.unclean.leader.election.enable"
 
-// TruncAction is what to do when the source's log seems not to hold ours.
+// TruncAction is the caller's next task when the source seems to lack mirrored records.
 type TruncAction uint8
 
-// The actions; the zero value is none of them.
+// These are the actions of a Truncation. The zero value is not an action.
 const (
-	TruncGoOn    TruncAction = iota + 1 // nothing is lost: fetch at the position
-	TruncAskEnd                         // ask the source's OffsetForLeaderEpoch for Epoch: Epoched
-	TruncAskLSO                         // ask its ListOffsets(latest, read_committed) until it answers: Stable
-	TruncAskEnds                        // ask its log start and end: Ranged
-	TruncCut                            // new generation at T, MoveStart: no live record goes, so go on, no ULE_RECOVERY
-	TruncULE                            // cut to T, MoveStart, ULE_RECOVERY, MIRRORING when all instances have it
-	TruncShadow                         // the same on a compacted topic: mirror anew as a shadow generation (H15)
-	TruncRestart                        // retention passed us: Restart at T, count and report the gap
-	TruncFail                           // FAILED, not retryable
+	TruncGoOn    TruncAction = iota + 1 // nothing is lost, so fetch at the position
+	TruncAskEnd                         // ask the source's OffsetForLeaderEpoch for Epoch, and call Diverging
+	TruncAskLSO                         // ask its ListOffsets(latest, read_committed) until it answers, and call Stable
+	TruncAskEnds                        // ask for its log start and end, and call Ranged
+	TruncCut                            // cut to T with MoveStart and skip ULE_RECOVERY, because no live record is cut
+	TruncULE                            // cut to T with MoveStart, and stay in ULE_RECOVERY until all instances have the cut
+	TruncShadow                         // do as for TruncULE, and rebuild the compacted topic in a shadow (H15)
+	TruncRestart                        // retention has passed the position, so Restart at T and report the gap
+	TruncFail                           // go to FAILED without a retry
 )
 
-// TruncStep is a decision.
+// TruncStep is an action with its arguments.
 type TruncStep struct {
 	Do    TruncAction
 	T     int64
@@ -30,16 +30,14 @@ type TruncStep struct {
 	Why   string
 }
 
-// Truncation decides, while MIRRORING, what a source's answer means for what we
-// have (hazard H17): begin with one of Diverging, Ranged and
-// Stable, then follow Next. It does no harm by itself: the caller must drop it
-// when the partition is no longer at Position under the leader epoch asked
-// with.
+// Truncation decides whether an answer of the source requires a cut of a MIRRORING partition (H17). Begin with
+// Diverging, Ranged or Stable, and then follow Next. A Truncation changes nothing itself. The caller must discard it if
+// the partition leaves Position, or if the leader epoch changes under which it asked.
 type Truncation struct {
-	Chain    Chain // ours, collapsed at the virtual start
+	Chain    Chain // the local chain, collapsed at the virtual start
 	Position int64
-	// VEnd is the end of the last live batch; RereadEnd the position as just
-	// read from the log, which may lie below memory's (F4d).
+	// VEnd is the end of the last live batch. RereadEnd is the position as just read from the log, which may be lower
+	// than the position in memory (F4d).
 	VEnd, RereadEnd int64
 	Start           int64 // virtual log start shown
 	Support         bool  // SettingULE
@@ -49,11 +47,11 @@ type Truncation struct {
 	begun   bool
 	restart int64
 	ask     int32 // epoch to ask the source for, -1 none
-	lost    bool  // the source knows nothing of our epoch
-	anew    bool  // and nothing of it is shown here
+	lost    bool  // the source doesn't know the last mirrored epoch
+	anew    bool  // lost is set, and the local log shows no records
 	ends    bool  // the source's log start and end are wanted
 	stable  bool  // its LSO is known
-	low     bool  // a Fetch answer's LSO was below our position
+	low     bool  // a Fetch answer's LSO was below the position
 }
 
 func (x *Truncation) begin() {
@@ -62,16 +60,15 @@ func (x *Truncation) begin() {
 	}
 }
 
-// Diverging takes Fetch's DivergingEpoch, or OffsetForLeaderEpoch's answer for
-// the epoch asked: (-1, -1) when the source has no such epoch. Several rounds
-// may follow, each with the newest epoch that the cut so far leaves (the case
-// "flip": the end answered equals our own and still means a cut).
+// Diverging takes a Fetch's DivergingEpoch or the answer to OffsetForLeaderEpoch, which is (-1, -1) if the source lacks
+// the epoch. Further rounds may follow, each with the newest epoch that the cut so far leaves. Even an end that equals
+// the local end can mean a cut (the case "flip").
 func (x *Truncation) Diverging(epoch int32, end int64) {
 	x.begin()
 	x.ask = -1
 	c := x.Chain.Truncate(x.t)
 	if end >= 0 && epoch >= 0 && epoch == c.Newest() && end >= x.t {
-		return // it has all of that epoch
+		return // the source has all records of that epoch
 	}
 	t, again := c.TruncateTo(epoch, end, x.t)
 	if t < 0 {
@@ -85,9 +82,8 @@ func (x *Truncation) Diverging(epoch int32, end int64) {
 	}
 }
 
-// Ask begins with the question itself, for sources below Fetch v12: before the
-// first fetch and at each new source leader epoch. An empty log has nothing to
-// ask.
+// Ask makes Next begin with OffsetForLeaderEpoch, unless the log is empty. Sources below Fetch v12 need that before the
+// first fetch and after each change of their leader epoch.
 func (x *Truncation) Ask() {
 	x.begin()
 	x.ask = x.Chain.Truncate(x.Position).Newest()
@@ -118,26 +114,23 @@ func (x *Truncation) Ranged(start, end int64) {
 	}
 }
 
-// Unstable takes a last stable offset below our position, as a Fetch answer
-// carries it. A new leader's lags with its high watermark, so this decides
-// nothing yet.
+// Unstable notes that a Fetch answer's last stable offset was below the position. That proves nothing yet, because a
+// new leader's last stable offset lags along with its high watermark.
 func (x *Truncation) Unstable() {
 	x.begin()
 	x.low = true
 }
 
-// Stable takes the source's last stable offset from ListOffsets, read_committed,
-// under its present leader epoch: a broker (2.2 and up, KIP-207) answers that
-// only when the high watermark has reached the epoch's start, so every
-// transaction decided before is decided in it. Below our position it un-decided
-// some (H17).
+// Stable takes the source's last stable offset, from a read_committed ListOffsets under its current leader epoch. Since
+// Kafka 2.2 (KIP-207), a broker answers only when its high watermark has reached the epoch's start, so the answer
+// covers all transactions decided earlier. An offset below the position means that the source has reopened some (H17).
 func (x *Truncation) Stable(lso int64) {
 	x.begin()
 	x.stable = true
 	x.t = min(x.t, lso)
 }
 
-// Next decides.
+// Next returns the next step.
 func (x *Truncation) Next() TruncStep {
 	x.begin()
 	switch {
@@ -158,7 +151,7 @@ func (x *Truncation) Next() TruncStep {
 	switch {
 	case t >= x.Position:
 		return TruncStep{Do: TruncGoOn}
-	case x.t >= x.VEnd, x.VEnd <= x.Start: // what is missing here below it the destination lost itself
+	case x.t >= x.VEnd, x.VEnd <= x.Start: // the source's cut removes no live record; any loss below it is the destination's
 		return TruncStep{Do: TruncCut, T: t}
 	case !x.Support:
 		return TruncStep{Do: TruncFail, T: t, Why: fmt.Sprintf("the source lost records that are mirrored already, from offset %d on (an unclean leader election there, or one here before the mirror was started): set %s=true to let the mirror cut them off", x.t, SettingULE)}

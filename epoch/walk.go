@@ -1,27 +1,26 @@
 package epoch
 
-// Verdict says what a physical batch is on the virtual log. Only Live ones may
-// be shown.
+// Verdict classifies a physical batch. Clients may see only Live batches.
 type Verdict uint8
 
-// The verdicts; the zero value is none of them.
+// These are the verdicts. The zero value is not a verdict.
 const (
 	Live           Verdict = iota + 1
 	DeadGeneration         // stamped by another generation than the span's: a late or a cut write
-	DeadEpoch              // physical epoch is not the span's, or of a native span: before it, behind its closing, or not what the chain has there
+	DeadEpoch              // the physical epoch doesn't fit the span or, in a closed native span, the chain
 	DeadRange              // p or v lies outside of every span, or outside of its span
 	Foreign                // unstamped in a mirrored span: a direct write
 	Late                   // stamped in a native span
 	Hidden                 // span-opening batch
 	Duplicate              // lower v than the chain has reached
-	Gap                    // does not chain: something before it was lost; all behind it in its generation too
-	Invalid                // flags or numbers this version does not know: refuse and say why
+	Gap                    // follows a lost batch of its generation, so it does not chain
+	Invalid                // has flags or numbers that this version doesn't know; readers refuse it with a reason
 	Below                  // live, but ends at or below the position of a reader that is not exact
 )
 
 var verdictNames = [...]string{"none", "live", "dead-generation", "dead-epoch", "dead-range", "foreign", "late", "hidden", "duplicate", "gap", "invalid", "below"}
 
-// String is the verdict as a word for logs and metric labels.
+// String returns the verdict's name for logs and metric labels.
 func (v Verdict) String() string {
 	if int(v) < len(verdictNames) {
 		return verdictNames[v]
@@ -29,8 +28,7 @@ func (v Verdict) String() string {
 	return "unknown"
 }
 
-// Placed is where a batch lies. Of batches that are not live, V and Epoch say
-// what the stamp claims.
+// Placed locates a batch in both logs. If the batch is not live, V and Epoch merely repeat its stamp.
 type Placed struct {
 	Span    int   // index in Log.Spans, -1 for none
 	P, PEnd int64 // physical [P, PEnd)
@@ -69,7 +67,7 @@ func (l *Log) classify(i int, b *Batch) (Placed, Verdict) {
 		return pl, Hidden
 	case b.Flags&^KnownFlags != 0, b.Count <= 0, b.Epoch < 0, b.V < 0, b.ChainEnd() > MaxVirtualOffset+1:
 		return pl, Invalid
-	case b.V < s.VStart || b.ChainEnd() > l.vLimit(i): // by the header alone: every reader must say the same
+	case b.V < s.VStart || b.ChainEnd() > l.vLimit(i): // uses only the header, so that all readers agree
 		return pl, DeadRange
 	}
 	return pl, Live
@@ -102,65 +100,60 @@ func (l *Log) classifyNative(i int, s *Span, b *Batch, pl Placed) (Placed, Verdi
 	return pl, Live
 }
 
-// sameEpoch tells whether a batch of a closed native span has the epoch that
-// the chain had there when the span was closed. After an unclean election to a
-// replica with a tail of its own it may not: the offset was another record's.
+// sameEpoch reports whether a batch in a closed native span has the epoch that the chain recorded for its offset. The
+// two can differ after the unclean election of a replica that has other records at those offsets.
 func (l *Log) sameEpoch(pl Placed) bool {
 	e := l.Chain.At(max(pl.V, l.Start))
 	return e == -1 || e == pl.Epoch || pl.Epoch < 0
 }
 
-// Walker reads batches in physical order and adds the chain rule:
-// a batch follows its predecessor iff the predecessor's chain end +
-// hole = v. It belongs to one Log snapshot, is not safe for concurrent use,
-// and Next does not allocate.
+// Walker classifies batches in physical order and also checks the chain. A batch chains if its predecessor's chain end
+// plus its hole equals its virtual offset. A Walker belongs to one Log snapshot and is not safe for concurrent use.
+// Next does not allocate.
 type Walker struct {
 	l       *Log
 	span    int
 	end     int64 // V()
 	expect  int64 // chain end, or the reader's position while loose
-	start   bool  // loose flag to begin a span with that holds the start position
-	loose   bool  // no batch of this span's chain met yet
-	broken  bool  // a gap was met in this span
+	start   bool  // the initial value of loose in the span that holds the start position
+	loose   bool  // no live batch of this span has been seen yet
+	broken  bool  // this span has a gap
 	lenient int64
 }
 
-// Walk begins at virtual offset v. exact: v is the chain end of the last live
-// batch before the first one to come (owner, recovery, a reader that goes on
-// where another walk of the same span ended: ChainEnd). Not exact: v is any
-// position of a reader, and the first batch shown must hold v, or reach down
-// to it by its hole, or have hole 255; from there on the chain is exact. Such
-// a reader must not stand above the virtual end: only an exact walk finds
-// that.
+// Walk returns a Walker that begins at virtual offset v.
+//
+// If exact is set, v must be the chain end of the preceding live batch. The owner and recovery know it, and so does a
+// reader that continues at the ChainEnd of an earlier walk in the same span.
+//
+// Otherwise v may be any position of a reader. The first batch shown must hold v, reach down to v with its hole, or
+// have the hole HoleMore. From there on the chain is exact. v must not lie above the virtual end, which only an exact
+// walk can find.
 func (l *Log) Walk(v int64, exact bool) *Walker {
 	return &Walker{l: l, span: -2, end: v, expect: v, start: !exact}
 }
 
-// Lenient leaves the chain unchecked for batches that start below physical
-// offset p: parts of a compacted topic where the cleaner may have removed
-// whole batches. It returns w.
+// Lenient turns the chain check off for batches below physical offset p, where the cleaner may have removed whole
+// batches. It returns w.
 func (w *Walker) Lenient(p int64) *Walker {
 	w.lenient = p
 	return w
 }
 
-// V is the virtual offset behind the last live batch, the start position
-// before any.
+// V returns the virtual offset after the last live batch, or the start position if there has been none.
 func (w *Walker) V() int64 { return w.end }
 
-// ChainEnd is the offset from which the next batch's hole counts: V() but for
-// renumbered batches and at a span's start.
+// ChainEnd returns the offset from which the next batch's hole counts. It equals V, except after a renumbered batch and
+// at a span's start.
 func (w *Walker) ChainEnd() int64 { return w.expect }
 
-// Broken tells that a gap was met in the span the walker is in.
+// Broken reports whether the walker has found a gap in its current span.
 func (w *Walker) Broken() bool { return w.broken }
 
-// Next places the next batch. After a Gap every batch of that generation is a
-// Gap, or what Classify says of it.
+// Next classifies the next batch. After a Gap, every otherwise live batch of that generation is a Gap too.
 //
-// A renumbered batch whose VCount is not known and whose header ends at or
-// below a reader's position is Live with VEnd <= V(): only its records tell
-// whether it holds the position.
+// A renumbered batch without VCount may end, by its header, at or below the reader's position. Next returns it as Live
+// with VEnd <= V(), because only its records show whether it holds the position.
 func (w *Walker) Next(b Batch) (Placed, Verdict) {
 	l := w.l
 	i := w.span
