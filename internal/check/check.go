@@ -1,5 +1,5 @@
-// Package check is `lockstep check`: it connects to both clusters and says
-// what it found and what is missing, before a mirror is started.
+// Package check implements `lockstep check`. It connects to both clusters and reports the problems that a mirror would
+// meet.
 package check
 
 import (
@@ -19,10 +19,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// Level of a finding.
+// Level is the severity of a finding.
 type Level string
 
-// The three levels: only Fail makes the check fail.
+// Of these levels, only Fail makes the check fail.
 const (
 	OK   Level = "ok"
 	Warn Level = "warn"
@@ -37,7 +37,7 @@ type Finding struct {
 	Detail string `json:"detail"`
 }
 
-// Failed tells whether a finding is a Fail.
+// Failed reports whether any finding has the level Fail.
 func Failed(fs []Finding) bool {
 	for _, f := range fs {
 		if f.Level == Fail {
@@ -101,7 +101,7 @@ func (s *side) ledger(ctx context.Context) (*ledger.View, error) {
 	return s.view, nil
 }
 
-// connect reaches a cluster and says what it is.
+// connect connects to a cluster and reports its id and brokers. It returns nil if that fails.
 func (k *checker) connect(ctx context.Context, where string, bootstrap []string, opts []kgo.Opt) *side {
 	cl, err := kgo.NewClient(append(opts, kgo.RetryTimeout(connectTimeout), kgo.DialTimeout(connectTimeout/2))...)
 	if err != nil {
@@ -122,7 +122,7 @@ func (k *checker) connect(ctx context.Context, where string, bootstrap []string,
 	return s
 }
 
-// explain adds the remedy to what Go says about common mistakes.
+// explain adds a remedy to the errors that common mistakes cause.
 func explain(err error) error {
 	if errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("%w (no answer in %s: is the address right, does the port speak TLS, is a firewall between?)", err, connectTimeout)

@@ -16,8 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 )
 
-// need is an API version without which a side can't be used (bad), or only
-// with less (warn).
+// need is an API version that Lockstep requires (Fail) or prefers (Warn).
 type need struct {
 	key     int16
 	version int16
@@ -37,12 +36,12 @@ var sourceNeeds = []need{
 	{key: int16(kmsg.Fetch), version: 12, level: Warn, why: "below it a truncation is found by OffsetForLeaderEpoch, not by the fetch"},
 }
 
-// versions asks each broker what it speaks.
+// versions compares each broker's API versions with needs.
 func (k *checker) versions(ctx context.Context, s *side, needs []need) {
 	guesses := map[string][]int32{}
 	for _, b := range s.meta.Brokers {
 		req := kmsg.NewPtrApiVersionsRequest()
-		req.ClientSoftwareName, req.ClientSoftwareVersion = client.ID, "check" // refused without
+		req.ClientSoftwareName, req.ClientSoftwareVersion = client.ID, "check" // brokers require both
 		resp, err := req.RequestWith(ctx, s.cl.Broker(int(b.NodeID)))
 		if err == nil {
 			err = kerr.ErrorForCode(resp.ErrorCode)
@@ -77,7 +76,7 @@ func (k *checker) brokerPorts(s *side) {
 	}
 }
 
-// groupTimeout compares instance.session_timeout with what brokers allow.
+// groupTimeout checks instance.session_timeout against the brokers' limits.
 func (k *checker) groupTimeout(ctx context.Context, s *side) {
 	ids := s.meta.Brokers.NodeIDs()
 	rcs, err := s.adm.DescribeBrokerConfigs(ctx, ids...)

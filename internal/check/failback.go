@@ -18,9 +18,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
-// withRecords says what will become of topics on the destination that hold
-// records which this mirror didn't write: those that the source has mirrored
-// from here are taken over (failback), others are left alone.
+// withRecords reports on destination topics with records that this mirror didn't write. The mirror will take over those
+// that the source has mirrored from here (failback), and leave the others alone.
 func (k *checker) withRecords(ctx context.Context, m *config.Mirror, src, dst *side, have kadm.TopicDetails, full map[string]map[int32]int64) {
 	names := slices.Sorted(maps.Keys(full))
 	there, err := src.adm.ListTopics(ctx, names...)
@@ -70,9 +69,8 @@ func (k *checker) withRecords(ctx context.Context, m *config.Mirror, src, dst *s
 	k.add(Warn, m.Name, "destination topics", what+"; cut then: %s that only this side has (lockstep diverged lists and exports them)", shared, plural.Of(cut, "offset"))
 }
 
-// sharedUpTo is up to which offset the source's ledger says that its partition
-// is the same as that of a topic on the destination; -1: it says nothing.
-// source is the id that the source's topic has now.
+// sharedUpTo returns the offset below which the source's partition equals the destination's, according to the source's
+// ledger. It returns -1 if that ledger has no valid pair. source is the current id of the source's topic.
 func sharedUpTo(p *ledger.Partition, source ledger.ID, cluster string, topic ledger.ID) int64 {
 	if p == nil || p.Record == nil || p.Record.TopicID != source {
 		return -1
@@ -101,10 +99,10 @@ func readLedger(ctx context.Context, s *side) (*ledger.View, error) {
 	return ledger.ReadOnce(ctx, ledger.ViewOptions{Client: s.opts, Logger: slog.New(slog.DiscardHandler)})
 }
 
-// proxied tells whether a side is reached through a Lockstep.
+// proxied reports whether a side is reached through a Lockstep.
 func proxied(ctx context.Context, s *side) bool {
 	req := kmsg.NewPtrApiVersionsRequest()
-	req.ClientSoftwareName, req.ClientSoftwareVersion = client.ID, "check" // refused without
+	req.ClientSoftwareName, req.ClientSoftwareVersion = client.ID, "check" // brokers require both
 	resp, err := req.RequestWith(ctx, s.cl)
 	if err != nil {
 		return false

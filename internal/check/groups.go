@@ -49,8 +49,7 @@ func (k *checker) groups(ctx context.Context, m *config.Mirror, src, dst *side) 
 		return err
 	})
 	if dst != nil {
-		// A heartbeat of a member that there isn't changes nothing; it takes the
-		// right that a commit takes.
+		// A heartbeat of an unknown member changes nothing, and needs the same right as a commit.
 		k.deniedGroups(m, names, "READ", "destination", func(name string) error {
 			req := kmsg.NewPtrHeartbeatRequest()
 			req.Group, req.MemberID = name, "lockstep-check"

@@ -19,8 +19,8 @@ import (
 // probeTopic is created for one batch and deleted again.
 const probeTopic = "__lockstep_probe"
 
-// probe writes one stamped batch to the destination and reads it back: all of
-// Lockstep rests on the broker keeping the stamp.
+// probe writes one stamped batch to the destination and reads it back, because Lockstep depends on brokers preserving
+// stamps.
 func (k *checker) probe(ctx context.Context, s *side, _ client.Security) {
 	err := k.probeStamp(ctx, s)
 	if err != nil {

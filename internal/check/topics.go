@@ -15,7 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// topics looks at what the mirror would take over.
+// topics checks the topics that the mirror selects.
 func (k *checker) topics(ctx context.Context, m *config.Mirror, filter *mirror.TopicFilter, src, dst *side) {
 	all, err := src.adm.ListTopics(kadm.WithAuthorizedOps(ctx))
 	if err != nil {
@@ -92,12 +92,12 @@ func (k *checker) sourceConfigs(ctx context.Context, m *config.Mirror, src *side
 	return rcs, largest
 }
 
-// requestSize compares with what a broker of the destination takes in one
-// request; its topic limits are set by the mirror itself.
+// requestSize checks that the largest batch fits into one request to the destination's brokers. The topics' own limits
+// need no check, because the mirror sets them.
 func (k *checker) requestSize(ctx context.Context, m *config.Mirror, dst *side, largest int64) {
 	rcs, err := dst.adm.DescribeBrokerConfigs(ctx, dst.meta.Brokers.NodeIDs()...)
 	if err != nil {
-		return // said already
+		return // groupTimeout has reported it
 	}
 	for _, rc := range rcs {
 		for _, c := range rc.Configs {
@@ -145,8 +145,7 @@ func (k *checker) existing(ctx context.Context, m *config.Mirror, src, dst *side
 	}
 }
 
-// inLedger compares with what the ledger says of the topics; foreign are those
-// that it doesn't know.
+// inLedger checks that the ledger assigns the topics to this mirror, and returns those that the ledger doesn't know.
 func (k *checker) inLedger(ctx context.Context, m *config.Mirror, dst *side, found []string, of int) (foreign []string) {
 	owners, err := mirrorsInLedger(ctx, dst)
 	if err != nil {

@@ -32,9 +32,8 @@ func (c *Config) Take(next *Config) *Config {
 	return &out
 }
 
-// Changes are the keys in which two configurations differ, in the order of the
-// reference; a mirror's keys by its name: mirrors[dc1].acks. A mirror that only
-// one of them has is one key, mirrors[dc1].
+// Changes returns the keys in which two configurations differ, in the order of the reference. It identifies mirrors by
+// name, as in mirrors[dc1].acks. An added or removed mirror yields the single key mirrors[dc1].
 func Changes(a, b *Config) []string {
 	var keys []string
 	differ(reflect.ValueOf(*a), reflect.ValueOf(*b), "", &keys)
@@ -80,10 +79,8 @@ func differ(a, b reflect.Value, prefix string, keys *[]string) {
 	}
 }
 
-// Fingerprint has a short digest of each of a mirror's settings that decide
-// what is mirrored and how it looks on the destination, by key. All Locksteps in
-// front of one destination must have the same ones; where files lie, and
-// credentials, may differ.
+// Fingerprint returns, by key, a short digest of each setting that affects the mirror's result on the destination.
+// These must be equal on all instances of one destination, while file paths and credentials may differ.
 func (m *Mirror) Fingerprint() map[string]string {
 	bootstrap := slices.Sorted(slices.Values(m.Source.Bootstrap))
 	out := map[string]string{}

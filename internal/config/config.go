@@ -1,14 +1,14 @@
-// Package config is Lockstep's configuration: one strict YAML file. Types,
-// defaults and the texts of the reference stand here; load.go reads and checks
-// a file, reference.go writes docs/config.md from the same tags.
+// Package config reads Lockstep's configuration from one strict YAML file. config.go has the types, the defaults and
+// the texts of the reference. load.go reads and checks a file, and reference.go generates docs/config.md from the field
+// tags.
 package config
 
 import (
 	"time"
 )
 
-// Config is the whole file. Field tags: yaml is the key, also lists its other
-// names, and doc is its text in the reference; defaults are those of Default.
+// Config is the whole file. A field's tag "yaml" is its key, "also" lists other names for that key, and "doc" is its
+// text in the reference. Default returns the defaults.
 type Config struct {
 	Listeners   []Listener  `yaml:"listeners" doc:"Where clients connect: one or more addresses; [listeners.md](listeners.md) has examples."`
 	Destination Destination `yaml:"destination" doc:"The cluster behind the proxy: clients are passed through to it, mirrors are written into it."`
@@ -31,14 +31,14 @@ type Listener struct {
 	BrokerCertificate BrokerCertificate `yaml:"broker_certificate" doc:"A certificate for the brokers, presented on the connections of this listener's clients, for a destination that demands one. To the brokers every client of this listener is its subject then, unless it authenticates with SASL: [listeners.md](listeners.md#a-destination-that-demands-client-certificates)."`
 }
 
-// SNI is a name for each broker.
+// SNI gives each broker a host name instead of a port.
 type SNI struct {
 	BootstrapHost  string `yaml:"bootstrap_host" doc:"Name that clients use for bootstrap."`
 	BrokerHost     string `yaml:"broker_host" doc:"Names of the brokers, with %d for the id, as broker-%d.kafka.example: needs a DNS entry (a wildcard will do) and a certificate that holds them. A client that asks for another name is refused."`
 	AdvertisedPort int    `yaml:"advertised_port" doc:"Port that clients are told. 0: the port of address."`
 }
 
-// ListenerTLS is TLS of clients.
+// ListenerTLS configures TLS for clients' connections.
 type ListenerTLS struct {
 	Enabled      bool       `yaml:"enabled" doc:"Accept TLS, and nothing else."`
 	CertFile     string     `yaml:"cert_file" doc:"PEM file with the certificate, followed by its chain. This and the next two are loaded again when they change; open connections stay."`
@@ -49,7 +49,7 @@ type ListenerTLS struct {
 	CipherSuites []string   `yaml:"cipher_suites" doc:"Cipher suites of TLS 1.2, by their standard names. Default: Go's choice of secure ones. Those of TLS 1.3 can't be chosen."`
 }
 
-// BrokerCertificate is what brokers are shown on clients' connections.
+// BrokerCertificate is the certificate that the proxy presents to brokers on behalf of clients.
 type BrokerCertificate struct {
 	CertFile string `yaml:"cert_file" doc:"PEM file with the certificate. Loaded again when it changes, as the key."`
 	KeyFile  string `yaml:"key_file" doc:"PEM file with its key."`
@@ -70,7 +70,7 @@ type Source struct {
 	SASL      SASL     `yaml:"sasl" doc:"Credentials for the source."`
 }
 
-// TLS of a connection that Lockstep opens.
+// TLS configures the connections that Lockstep opens.
 type TLS struct {
 	Enabled            bool       `yaml:"enabled" doc:"Use TLS."`
 	CAFile             string     `yaml:"ca_file" doc:"PEM file with the authorities to trust. Default: the system's. This and the next two are loaded again when they change; open connections stay."`
@@ -82,7 +82,7 @@ type TLS struct {
 	CipherSuites       []string   `yaml:"cipher_suites" doc:"Cipher suites of TLS 1.2, by their standard names. Default: Go's choice of secure ones. Those of TLS 1.3 can't be chosen."`
 }
 
-// SASL credentials; no secret ever stands in the file.
+// SASL says where to find credentials. The configuration itself never holds a secret.
 type SASL struct {
 	Mechanism    string `yaml:"mechanism" doc:"PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER or AWS_MSK_IAM; examples: [security.md](security.md#credentials-of-locksteps-own). Empty: no SASL."`
 	Username     string `yaml:"username" doc:"User name, for PLAIN and SCRAM."`
@@ -180,7 +180,7 @@ type Instance struct {
 	SessionTimeout Duration `yaml:"session_timeout" doc:"After this time without a heartbeat another instance takes over. Within the destination's group.min/max.session.timeout.ms."`
 }
 
-// Limits bound what the process uses.
+// Limits bounds the process's memory, connections and waits.
 type Limits struct {
 	MaxFrameBytes         Bytes    `yaml:"max_frame_bytes" doc:"Largest request or rewritten answer; a larger frame closes its connection."`
 	MaxConnections        int      `yaml:"max_connections" doc:"Client connections at once. A change counts for new ones."`
@@ -204,7 +204,7 @@ type Log struct {
 	Format string `yaml:"format" doc:"text or json."`
 }
 
-// Default has every default; a file only says what differs.
+// Default returns the configuration that applies where a file sets nothing.
 func Default() Config {
 	return Config{
 		Admin:    Admin{Address: "127.0.0.1:9644"},

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// checkListeners checks each listener, and that they don't contradict.
+// checkListeners checks each listener and looks for conflicts between them.
 func (c *Config) checkListeners(bad report) {
 	if len(c.Listeners) == 0 {
 		bad("listeners", "one listener is needed at least: give address and broker_ports")
@@ -84,7 +84,7 @@ func (l *Listener) checkSNI(key string, bad report) {
 	}
 }
 
-// hostName tells whether s may stand in a TLS hello as server name.
+// hostName reports whether s is a valid server name for a TLS hello.
 func hostName(s string) bool {
 	if s == "" || len(s) > 253 || net.ParseIP(s) != nil {
 		return false
@@ -114,7 +114,8 @@ func (t ListenerTLS) check(key string, bad report) {
 	checkVersions(key, t.MinVersion, t.CipherSuites, bad)
 }
 
-// checkBrokerCertificate: it must be for something, and not Lockstep's own.
+// checkBrokerCertificate checks that the certificate is complete, that the destination uses TLS, and that it is not
+// Lockstep's own certificate.
 func (c *Config) checkBrokerCertificate(b BrokerCertificate, key string, bad report) {
 	if b.CertFile == "" || b.KeyFile == "" {
 		bad(key, "needs cert_file and key_file")
@@ -133,7 +134,7 @@ func (l *Listener) against(o *Listener, key, other string, bad report) {
 	host, port, err := net.SplitHostPort(l.Address)
 	oHost, oPort, oErr := net.SplitHostPort(o.Address)
 	if err != nil || oErr != nil {
-		return // told
+		return // check has reported it
 	}
 	if host == oHost || anyHost(host) || anyHost(oHost) {
 		p, _ := strconv.Atoi(port)
@@ -158,7 +159,7 @@ func (l *Listener) against(o *Listener, key, other string, bad report) {
 	}
 }
 
-// shown are the ports that clients are told.
+// shown returns the ports that are advertised to clients.
 func (l *Listener) shown() PortRange {
 	if l.AdvertisedPorts.First != 0 {
 		return l.AdvertisedPorts

@@ -126,7 +126,7 @@ func nodeLine(n ast.Node) int {
 
 type problem struct{ key, text string }
 
-// problems checks what types alone can't say.
+// problems returns the mistakes that decoding can't detect.
 func (c *Config) problems() (ps []problem) {
 	bad := func(key, format string, args ...any) { ps = append(ps, problem{key, fmt.Sprintf(format, args...)}) }
 	c.checkListeners(bad)

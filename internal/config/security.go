@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Mechanisms are those that Lockstep's own connections can use.
+// mechanisms lists the SASL mechanisms that Lockstep's own connections can use.
 var mechanisms = []string{"PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER", "AWS_MSK_IAM"}
 
 var (
@@ -16,8 +16,7 @@ var (
 	extensionVal = regexp.MustCompile(`^[\x20-\x7e\t]+$`)
 )
 
-// check checks the settings; it never repeats what may be a secret that was
-// written in the wrong place.
+// check validates the settings. Its messages never quote a value that may be a misplaced secret.
 func (s SASL) check(key string, bad report) {
 	all := strings.Join(mechanisms[:len(mechanisms)-1], ", ") + " or " + mechanisms[len(mechanisms)-1]
 	switch {

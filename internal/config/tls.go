@@ -7,8 +7,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/tlsconf"
 )
 
-// Client loads the TLS settings of own connections, nil when TLS is off. what
-// names the cluster in errors and logs.
+// Client loads the TLS settings for Lockstep's own connections, or returns nil if TLS is off. The argument names the
+// cluster in errors and logs.
 func (t TLS) Client(what string) (*tlsconf.Client, error) {
 	if !t.Enabled {
 		return nil, nil
@@ -46,8 +46,7 @@ func (t ListenerTLS) Server(what string) (*tlsconf.Server, error) {
 	})
 }
 
-// WithCertificate are the same settings with another certificate; the zero one
-// for none.
+// WithCertificate returns t with another certificate, or with none if c is zero.
 func (t TLS) WithCertificate(c BrokerCertificate) TLS {
 	t.CertFile, t.KeyFile = c.CertFile, c.KeyFile
 	return t
@@ -71,7 +70,7 @@ func suites(names []string) (ids []uint16, err error) {
 	return ids, nil
 }
 
-// checkVersions checks what TLS of both sides has in common.
+// checkVersions checks the minimum version and the cipher suites, for both listeners and outgoing connections.
 func checkVersions(key string, v TLSVersion, names []string, bad report) {
 	for i, n := range names {
 		if _, err := tlsconf.CipherSuite(n); err != nil {

@@ -56,10 +56,10 @@ func (b Bytes) String() string {
 	return strconv.FormatInt(int64(b), 10)
 }
 
-// Set and Type make it a flag of the command line.
+// Set parses a size. With Type, it lets Bytes serve as a command-line flag.
 func (b *Bytes) Set(t string) error { return b.parse(t) }
 
-// Type is what flags show.
+// Type returns the name of the flag's type in help texts.
 func (b *Bytes) Type() string { return "size" }
 
 func (d *Duration) parse(t string) error {
@@ -77,7 +77,7 @@ func (d *Duration) parse(t string) error {
 	return nil
 }
 
-// Std is the standard library's type.
+// Std converts d to a time.Duration.
 func (d Duration) Std() time.Duration { return time.Duration(d) }
 
 // String leaves out the zero tail that time.Duration writes (1h0m0s).
@@ -138,7 +138,7 @@ type ClientAuth string
 // TLSVersion is a version of TLS.
 type TLSVersion string
 
-// The settings of these. Empty is the default.
+// These are the values of ProxyProtocol, ClientAuth and TLSVersion. An empty value selects the default.
 const (
 	ProxyOff      ProxyProtocol = "off"
 	ProxyAllowed  ProxyProtocol = "allowed"
@@ -164,7 +164,7 @@ func (v *TLSVersion) parse(t string) error {
 	return word(t, v, TLS12, TLS13)
 }
 
-// word takes one of a few words.
+// word stores text if it is one of the allowed words.
 func word[T ~string](text string, to *T, all ...T) error {
 	text = strings.TrimSpace(text)
 	if !slices.Contains(all, T(text)) {

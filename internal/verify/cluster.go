@@ -20,7 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// cluster is one side.
+// cluster is the source or the destination of a comparison.
 type cluster struct {
 	what     string // source, destination
 	cl       *kgo.Client
@@ -46,7 +46,7 @@ func (c *cluster) id(ctx context.Context) (string, error) {
 	return m.Cluster, nil
 }
 
-// topic is what metadata says of one that is there.
+// topicInfo holds a topic's metadata.
 type topicInfo struct {
 	name       string
 	id         kadm.TopicID
@@ -55,8 +55,7 @@ type topicInfo struct {
 	err        error
 }
 
-// topics lists them by name; those asked for by name that are not there have an
-// err.
+// topics returns the named topics, or all if none is named. A named topic that doesn't exist has err set.
 func (c *cluster) topics(ctx context.Context, names ...string) (map[string]topicInfo, error) {
 	m, err := c.adm.Metadata(ctx, names...)
 	if err != nil {
@@ -72,7 +71,7 @@ func (c *cluster) topics(ctx context.Context, names ...string) (map[string]topic
 	return out, nil
 }
 
-// leader is who leads a partition, by metadata not older than the last forget.
+// leader returns a partition's leader. It refreshes the metadata after a call of forget.
 func (c *cluster) leader(ctx context.Context, at place) (int32, kadm.TopicID, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -107,8 +106,7 @@ func (c *cluster) leader(ctx context.Context, at place) (int32, kadm.TopicID, er
 	return p.Leader, t.ID, nil
 }
 
-// forget lets the next leader ask for metadata, if what there is is of before
-// since.
+// forget makes the next call of leader refresh the metadata, if that is older than since.
 func (c *cluster) forget(since time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -117,7 +115,7 @@ func (c *cluster) forget(since time.Time) {
 	}
 }
 
-// again tells whether an error may pass.
+// again reports whether an error is worth a retry.
 func again(ctx context.Context, err error) bool {
 	var moved *movedError
 	if ctx.Err() != nil || errors.Is(err, kgo.ErrClientClosed) || errors.Is(err, errBroken) || errors.As(err, &moved) {
@@ -150,7 +148,7 @@ func (c *cluster) retry(ctx context.Context, f func() error) error {
 
 var errNothing = errors.New("the log has nothing to show at an offset below its end")
 
-// fetch is the answer at an offset below to.
+// fetch returns one answer for the start of the range [from, to).
 func (c *cluster) fetch(ctx context.Context, at place, from, to int64) chunk {
 	began := time.Now()
 	var out chunk
@@ -166,7 +164,7 @@ func (c *cluster) fetch(ctx context.Context, at place, from, to int64) chunk {
 		for rest := a.RecordBatches; ; {
 			var b protocol.Batch
 			if b, rest, err = protocol.NextBatch(rest); err != nil {
-				break // at the end; or met again by who reads it
+				break // the end, or an error that the chunk's reader will meet again
 			}
 			out.next = max(out.next, b.NextOffset())
 		}
@@ -195,10 +193,11 @@ func (c *cluster) fetch(ctx context.Context, at place, from, to int64) chunk {
 	return out
 }
 
-// errBroken is an answer that isn't record batches: no use to try again.
+// errBroken means that an answer holds no valid batches. It is not retried.
 var errBroken = errors.New("not a record batch")
 
-// outOfRange says what an offset below the end and out of range means.
+// outOfRange explains OFFSET_OUT_OF_RANGE for an offset that was in range. Either the log's start has moved or the log
+// was cut.
 func (c *cluster) outOfRange(ctx context.Context, at place, from int64) error {
 	start, err := c.offset(ctx, at, c.adm.ListStartOffsets)
 	if err != nil {
@@ -247,7 +246,7 @@ func (c *cluster) fetchOnce(ctx context.Context, at place, from int64) (*kmsg.Fe
 	return a, c.wait(ctx, n)
 }
 
-// wait holds back who has read n bytes.
+// wait applies the rate limit after the caller has read n bytes.
 func (c *cluster) wait(ctx context.Context, n int) error {
 	for c.limit != nil && n > 0 {
 		m := min(n, c.limit.Burst())
@@ -259,8 +258,7 @@ func (c *cluster) wait(ctx context.Context, n int) error {
 	return nil
 }
 
-// ends are start and end of every partition of topics: the last stable offset
-// is the end.
+// ends returns the log start and the last stable offset of every partition of the topics.
 func (c *cluster) ends(ctx context.Context, topics []string) (starts, ends kadm.ListedOffsets, err error) {
 	for _, x := range []struct {
 		list func(context.Context, ...string) (kadm.ListedOffsets, error)
@@ -289,7 +287,7 @@ func (c *cluster) ends(ctx context.Context, topics []string) (starts, ends kadm.
 	return starts, ends, nil
 }
 
-// configs are what cleans a topic.
+// configs holds a topic's settings for compaction and retention.
 type configs struct {
 	compact        bool
 	retentionMS    int64 // -1: none

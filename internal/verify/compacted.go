@@ -5,21 +5,16 @@ import (
 	"hash/maphash"
 )
 
-// A compacted partition. A cleaner keeps the last record of every key, and
-// removes tombstones some time after everything older of their key. So with
-// records walked in the order of their offsets, one that is on one side only
+// This file compares compacted partitions. A cleaner keeps the last record of every key, and removes a tombstone some
+// time after all older records of its key. So a record that only one side has is acceptable in these cases:
 //
-//   - is superseded if a record of the same key comes later that is on both;
-//   - else its key's newest record is missing on the other side, which is right
-//     only if that side has a still newer one (beyond what was compared; its
-//     cleaner then removed ours), or if it is a tombstone and that side has
-//     nothing of the key any more.
+//   - Both sides have a later record of its key.
+//   - The other side has a later record of its key beyond the compared range, so its cleaner has removed this one.
+//   - It is a tombstone, and the other side has no record of its key left.
 //
-// The keyTable holds the keys whose newest record, so far, is on one side only:
-// few, unless one cleaner has just run. It holds hashes, 64 bits: a collision
-// could hide a difference with a chance of some 1 in 10^7 for a million keys at
-// a time, never invent one. What is left in the end is looked up on the other
-// side (settle in settle.go).
+// The keyTable holds the keys whose newest record so far is on one side only. They are few, unless one cleaner has just
+// run. It stores 64-bit hashes, so with a million keys a collision hides a difference with a chance of about 1 in 10^7.
+// A collision never invents one. At the end, settle (settle.go) looks the remaining keys up on the other side.
 
 type side uint8
 
@@ -48,8 +43,8 @@ type keyTable struct {
 	count         int64  // of records on one side only
 }
 
-// newKeyTable: all shards of one comparison have the same seed, or a key could
-// fall into none of them.
+// newKeyTable returns the table for one shard. All shards of a comparison must use the same seed, or a key could fall
+// into none of them.
 func newKeyTable(seed maphash.Seed, limit int, shard, shards uint64) *keyTable {
 	return &keyTable{seed: seed, keys: map[uint64]waitingKey{}, max: limit, shard: shard, shards: shards}
 }
@@ -61,7 +56,7 @@ func (t *keyTable) hash(key []byte) (h uint64, ours bool) {
 
 func (t *keyTable) waiting() bool { return len(t.keys) > 0 }
 
-// both takes in a record that is on both sides.
+// both notes a record that both sides have.
 func (t *keyTable) both(r *rec) {
 	if len(t.keys) == 0 {
 		return
@@ -71,8 +66,7 @@ func (t *keyTable) both(r *rec) {
 	}
 }
 
-// oneSided takes in a record that is on one side only. Records without key are
-// dropped by every cleaner.
+// oneSided notes a record that only one side has. It accepts records without a key, because every cleaner drops them.
 func (t *keyTable) oneSided(s side, r *rec) error {
 	t.count++
 	if r.view.Key == nil {

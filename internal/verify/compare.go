@@ -144,8 +144,8 @@ func (c *comparison) extra(s, t *rec) *Difference {
 	return &Difference{Kind: KindExtra, Offset: t.offset, Destination: t.report(nil), Detail: detail}
 }
 
-// corrupt is the difference of a batch that can't be read: consumers can't
-// either. (Two that are equal, byte for byte, are not taken apart.)
+// corrupt reports an unreadable batch as a difference, because consumers can't read it either. Batches with identical
+// bytes are normally not decoded, so damage that both sides share goes unreported.
 func (c *comparison) corrupt(err *corruptError) *Difference {
 	d := &Difference{Kind: KindCRC, Offset: err.base}
 	side := "destination"
@@ -159,7 +159,7 @@ func (c *comparison) corrupt(err *corruptError) *Difference {
 // epochsSeen are the leader epochs of the records that were equal.
 type epochsSeen []epochSeen
 
-// epochSeen: the records of an epoch lie in [First, End).
+// epochSeen says that the records of an epoch lie in [First, End).
 type epochSeen struct {
 	Epoch int32 `json:"epoch"`
 	First int64 `json:"first"`

@@ -11,8 +11,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// Where is the destination, if not the configuration's first listener, and how
-// to trust it.
+// Where overrides the destination's address and TLS settings. By default they come from the configuration's first
+// listener.
 type Where struct {
 	Bootstrap []string
 	TLS       bool // the first listener's otherwise
@@ -22,9 +22,8 @@ type Where struct {
 	Name      string // in the certificate
 }
 
-// FromConfig makes the options for a mirror of a configuration ("": the only
-// one): both sides and the mirror's topics. Credentials for the destination are
-// the configuration's own, which the proxy passes on.
+// FromConfig returns the options for comparing the topics of a configured mirror. name may be "" if there is only one
+// mirror. The destination's client uses the configured credentials, which the proxy passes on.
 func FromConfig(c *config.Config, name string, w Where) (Options, error) {
 	m, err := mirrorOf(c, name)
 	if err != nil {
@@ -53,7 +52,7 @@ func FromConfig(c *config.Config, name string, w Where) (Options, error) {
 	}, nil
 }
 
-// listener is where a client on this machine finds it.
+// listener points w at l, as a client on this machine reaches it.
 func (w *Where) listener(l *config.Listener) {
 	host, port, err := net.SplitHostPort(l.Address)
 	if err != nil { // the configuration has been checked
@@ -70,7 +69,7 @@ func (w *Where) listener(l *config.Listener) {
 	if l.TLS.Enabled {
 		w.TLS = true
 		if w.CAFile == "" {
-			w.CAFile = l.TLS.CertFile // just what it presents
+			w.CAFile = l.TLS.CertFile // trust exactly the listener's own certificate
 		}
 	}
 }

@@ -7,37 +7,36 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// Options of [Run].
+// Options configures [Run].
 type Options struct {
-	// Source and Destination are options of a client of each side: seed brokers,
-	// security. The destination is a Lockstep's listener.
+	// Source and Destination hold each side's client options, such as seed brokers and security. Destination must lead
+	// to a Lockstep listener.
 	Source, Destination []kgo.Opt
-	// Topics to compare, by name. Empty: all of the source that Match selects.
+	// Topics names the topics to compare. If it is empty, Match selects among the source's topics.
 	Topics []string
-	// Match selects topics of the source; internal is what the source says of
-	// one. nil: all that are not internal.
+	// Match selects topics of the source, which also says whether a topic is internal. The default selects all that are
+	// not internal.
 	Match func(topic string, internal bool) bool
 
-	// CaughtUp: compare up to the source's last stable offset, so that a
-	// destination that lags differs. Else up to where both are.
+	// CaughtUp compares up to the source's last stable offset, so that a lagging destination differs. Otherwise the
+	// comparison stops at the lower of the two ends.
 	CaughtUp bool
-	// Rate bounds the bytes read in a second, both sides together. 0: no bound.
+	// Rate limits the bytes read per second from both sides together. 0 means no limit.
 	Rate int
-	// Parallel is how many partitions are compared at a time. 0: 4.
+	// Parallel is how many partitions are compared at a time. The default is 4.
 	Parallel int
-	// Resume is a file in which it is kept what was compared: a later run goes on
-	// from there. Empty: none.
+	// Resume optionally names a file that records the progress, so that a later run can continue from there.
 	Resume string
-	// MaxKeys bounds the keys of a compacted partition that are in memory at a
-	// time; if more are needed, it is read several times. 0: 1,000,000.
+	// MaxKeys limits how many keys of a compacted partition are in memory at a time. A partition that needs more is
+	// read several times. The default is 1,000,000.
 	MaxKeys int
-	// Patience is how long a partition is tried again when it can't be read. 0: 30 s.
+	// Patience is how long an unreadable partition is retried. The default is 30 s.
 	Patience time.Duration
-	// Progress is told now and then how far it is; never two calls at a time.
+	// Progress is called periodically, and never concurrently.
 	Progress func(Progress)
 }
 
-// Progress is how far a run is.
+// Progress says how much a run has compared.
 type Progress struct {
 	Done, Total int64 // offsets
 	Bytes       int64 // read from both sides
@@ -84,11 +83,10 @@ type Report struct {
 	Partitions  []PartitionReport `json:"partitions"`
 }
 
-// Outcome of a run or of a partition.
+// Outcome is the verdict on a run or a partition.
 type Outcome string
 
-// The outcomes. Of a run: Different if one partition is, else Failed if one
-// is.
+// These are the outcomes. A run is Different if any partition is, and otherwise Failed if any partition is.
 const (
 	Equal     Outcome = "equal"
 	Different Outcome = "different"
@@ -104,32 +102,32 @@ type PartitionReport struct {
 	DestinationStart int64   `json:"destination_start"`
 	SourceEnd        int64   `json:"source_end"` // last stable offset
 	DestinationEnd   int64   `json:"destination_end"`
-	From             int64   `json:"from"` // compared are the records in [From, To)
+	From             int64   `json:"from"` // the comparison covers [From, To)
 	To               int64   `json:"to"`
-	Resumed          bool    `json:"resumed,omitempty"` // what lies below From was compared by an earlier run
+	Resumed          bool    `json:"resumed,omitempty"` // an earlier run compared the records below From
 	Records          int64   `json:"records"`
 	ByBatch          int64   `json:"batches_compared_as_a_whole"`
 	ByRecord         int64   `json:"batches_compared_by_records"` // of the destination
 	Epochs           int     `json:"epochs"`
-	// Compacted: compared by the last value of each key.
+	// Compacted says that the partition was compared by the last value of each key.
 	Compacted bool  `json:"compacted,omitempty"`
 	OneSided  int64 `json:"one_sided,omitempty"` // records that one cleaner has removed already and the other not yet
-	// DestinationAborted are batches of transactions aborted on the destination:
-	// of what a mirror wrote there are none.
+	// DestinationAborted counts the batches of transactions that were aborted on the destination. A mirror writes no
+	// such batches.
 	DestinationAborted int64       `json:"destination_aborted,omitempty"`
 	Notes              []string    `json:"notes,omitempty"`
 	Difference         *Difference `json:"difference,omitempty"`
 	Error              string      `json:"error,omitempty"`
 }
 
-// Kind of a difference.
+// Kind classifies a difference.
 type Kind string
 
 // The kinds of difference.
 const (
 	KindTopic      Kind = "topic"          // missing on the destination
 	KindPartition  Kind = "partition"      // on one side only
-	KindStart      Kind = "start"          // the destination's log begins behind a record of the source
+	KindStart      Kind = "start"          // the destination's log begins after a record of the source
 	KindMissing    Kind = "missing record" // on the destination
 	KindExtra      Kind = "extra record"   // on the destination
 	KindEpoch      Kind = "leader epoch"
@@ -142,7 +140,7 @@ const (
 	KindStale      Kind = "stale value" // compacted: the last record of a key is on one side only
 )
 
-// Difference is the first one of a partition.
+// Difference describes the first difference in a partition.
 type Difference struct {
 	Kind        Kind    `json:"kind"`
 	Topic       string  `json:"topic"`
@@ -153,7 +151,7 @@ type Difference struct {
 	Detail      string  `json:"detail"`
 }
 
-// String is for a person.
+// String formats the difference for a person.
 func (d *Difference) String() string {
 	switch d.Kind {
 	case KindTopic:

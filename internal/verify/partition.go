@@ -17,7 +17,7 @@ type half struct {
 	configs    configs
 }
 
-// partition is one that is compared.
+// partition holds the comparison of one partition.
 type partition struct {
 	at       place
 	src, dst half
@@ -27,7 +27,7 @@ type partition struct {
 	report   *PartitionReport
 	step     func(next int64, seen epochsSeen)
 
-	// For step: how far it is, what was told of it, and what the resume file says.
+	// step uses these fields for the offset reached, the offset last reported, and the entry in the resume file.
 	reached, told int64
 	seen          epochsSeen
 	ids           partState
@@ -40,7 +40,7 @@ func (p *partition) side(s side) *half {
 	return &p.dst
 }
 
-// bounds says what is compared.
+// bounds sets the range of offsets to compare.
 func (p *partition) bounds() {
 	r := p.report
 	r.SourceStart, r.DestinationStart, r.SourceEnd, r.DestinationEnd = p.src.start, p.dst.start, p.src.end, p.dst.end
@@ -146,8 +146,7 @@ func (p *partition) starts(ctx context.Context) (*Difference, error) {
 	return nil, nil
 }
 
-// records compares [From, To), a compacted partition by as many readings as its
-// keys need.
+// records compares [From, To). It reads a compacted partition several times if its keys don't fit into memory.
 func (p *partition) records(ctx context.Context) (epochsSeen, *Difference, error) {
 	if !p.report.Compacted {
 		return p.walk(ctx, nil)
@@ -182,7 +181,7 @@ func (p *partition) walkShards(ctx context.Context, shards uint64) (seen epochsS
 func (p *partition) walk(ctx context.Context, keys *keyTable) (epochsSeen, *Difference, error) {
 	r := p.report
 	srcFrom, dstFrom := r.From, r.From
-	if keys != nil { // what one side has deleted is judged by key
+	if keys != nil { // records that one side has deleted are judged by key
 		srcFrom, dstFrom = p.src.start, p.dst.start
 	}
 	src := p.src.c.stream(p.at, srcFrom, min(r.To, p.src.end))
@@ -208,7 +207,7 @@ func (p *partition) walk(ctx context.Context, keys *keyTable) (epochsSeen, *Diff
 // behind looks for records that only the destination has at its end. The
 // destination's end was read first, so the source must have all of them.
 func (p *partition) behind(ctx context.Context) (*Difference, error) {
-	if p.dst.end > p.src.end && p.caughtUp { // asked for first
+	if p.dst.end > p.src.end && p.caughtUp { // the source's end was read first, so it may be stale
 		end, err := p.src.c.offset(ctx, p.at, p.src.c.adm.ListCommittedOffsets)
 		if err != nil {
 			return nil, fmt.Errorf("end of the source: %w", err)
@@ -232,9 +231,8 @@ func (p *partition) behind(ctx context.Context) (*Difference, error) {
 	return d, err
 }
 
-// epochChain asks both sides for the end of every epoch seen. Every answer must
-// part the records seen of this epoch from those of the next: where no record
-// is, the sides may differ (a batch that was compacted away, a marker).
+// epochChain asks both sides for the end of every epoch seen. Each answer must lie between that epoch's last record and
+// the next epoch's first. Within that range the sides may differ, because of markers and compacted batches.
 func (p *partition) epochChain(ctx context.Context, seen epochsSeen) (*Difference, error) {
 	for _, s := range []side{onSource, onDestination} {
 		h := p.side(s)
@@ -288,8 +286,8 @@ func (c *cluster) endOfEpoch(ctx context.Context, at place, epoch int32) (gotEpo
 	return gotEpoch, end, err
 }
 
-// uncut reports whether what an earlier run compared is still there, as a
-// follower would ask.
+// uncut reports whether both sides still have the records that an earlier run compared. It asks by leader epoch, as a
+// follower does.
 func (p *partition) uncut(ctx context.Context) (bool, error) {
 	n := len(p.resume.Epochs)
 	if n == 0 {

@@ -27,8 +27,7 @@ type Header struct {
 	Value Bytes `json:"value"`
 }
 
-// Bytes are abbreviated: Hex and Text are the bytes from At on, as many as are
-// shown.
+// Bytes is an excerpt of a byte string. Hex and Text show up to shownBytes bytes, starting at At.
 type Bytes struct {
 	Null bool   `json:"null,omitempty"`
 	Size int    `json:"size"`
@@ -64,7 +63,7 @@ func excerpt(b, other []byte) Bytes {
 	return e
 }
 
-// String is for a person.
+// String formats the excerpt for a person.
 func (b Bytes) String() string {
 	switch {
 	case b.Null:
@@ -82,7 +81,7 @@ func (b Bytes) String() string {
 	return fmt.Sprintf("%d bytes: %s%s%s (%q)", b.Size, before, b.Hex, after, b.Text)
 }
 
-// String is for a person.
+// String formats the record for a person.
 func (r *Record) String() string {
 	if r == nil {
 		return "no record"
@@ -112,8 +111,7 @@ func when(ms int64) string {
 	return time.UnixMilli(ms).UTC().Format("2006-01-02T15:04:05.000Z")
 }
 
-// rec is one record of a batch, as it is compared. It lives as long as its
-// batch is the walker's.
+// rec is a record under comparison. It is valid until the walker leaves its batch.
 type rec struct {
 	offset    int64
 	epoch     int32
@@ -122,7 +120,7 @@ type rec struct {
 	view      protocol.RecordView
 }
 
-// report is the record for a Difference from o, which may be nil.
+// report converts r for a Difference, with excerpts around the bytes that differ from o. o may be nil.
 func (r *rec) report(o *rec) *Record {
 	if r == nil {
 		return nil
@@ -142,7 +140,7 @@ func (r *rec) report(o *rec) *Record {
 	return out
 }
 
-// differs says in what two records of one offset differ.
+// differs describes the first difference between two records of the same offset.
 func (r *rec) differs(o *rec) (Kind, string) {
 	switch {
 	case r.epoch != o.epoch:

@@ -15,9 +15,8 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// Run compares. An error means that nothing was compared, or that ctx ended, or
-// that the resume file couldn't be written; the report is what is known by then.
-// What keeps single partitions from being compared is in the report.
+// Run compares the two clusters. It returns an error if it could compare nothing, if ctx ended, or if it couldn't write
+// the resume file. The report then holds the results so far. Errors of single partitions appear only in the report.
 func Run(ctx context.Context, o Options) (Report, error) {
 	if err := o.check(); err != nil {
 		return Report{Outcome: Failed}, err
@@ -95,8 +94,8 @@ func (r *run) run(ctx context.Context) error {
 	return errors.Join(g.Wait(), r.keeper.save())
 }
 
-// plan finds the partitions and where they begin and end: the destination's
-// ends first, so that the source must have all of it.
+// plan lists the partitions with their starts and ends. Unless CaughtUp is set, it reads the destination's ends first,
+// so that the source must have every record below them.
 func (r *run) plan(ctx context.Context) ([]*partition, error) {
 	srcTopics, err := r.src.topics(ctx, r.o.Topics...)
 	if err != nil {
@@ -140,7 +139,7 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 	var starts, ends [2]kadm.ListedOffsets
 	order := []side{onDestination, onSource}
 	if r.o.CaughtUp {
-		slices.Reverse(order) // so that the destination has had the time
+		slices.Reverse(order) // gives the destination time to reach the source's end
 	}
 	for _, s := range order {
 		c := r.src
@@ -213,10 +212,10 @@ func (r *run) add(p PartitionReport) *PartitionReport {
 	return &p
 }
 
-// stepOffsets is how far a partition goes on before it tells.
+// stepOffsets is the number of offsets between a partition's progress reports.
 const stepOffsets = 4096
 
-// step takes in that all below next is equal.
+// step notes that all records below next are equal.
 func (r *run) step(p *partition, next int64, seen epochsSeen) {
 	p.reached, p.seen = next, seen
 	if next-p.told >= stepOffsets {
@@ -235,7 +234,7 @@ func (r *run) tell(p *partition) {
 	}
 }
 
-// done is for a partition that has ended.
+// done reports a finished partition's final progress.
 func (r *run) done(p *partition) {
 	if p.report.Outcome == Equal { // holes at the end
 		p.reached = max(p.reached, p.report.To)

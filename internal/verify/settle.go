@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// settle looks up, on the other side, the keys whose newest record is on one
-// side only, and gives the first difference that is left.
+// settle takes the keys whose newest record is on one side only, and looks them up on the other side. It returns the
+// first difference that remains.
 func (p *partition) settle(ctx context.Context, t *keyTable) (*Difference, error) {
 	if !t.waiting() {
 		return nil, nil
@@ -23,7 +23,7 @@ func (p *partition) settle(ctx context.Context, t *keyTable) (*Difference, error
 				if err != nil {
 					return nil, err
 				}
-				if still != nil { // else it has been cleaned away here too
+				if still != nil { // otherwise this side's cleaner has removed it too
 					first = &w
 				}
 			}
@@ -50,8 +50,7 @@ func (p *partition) settle(ctx context.Context, t *keyTable) (*Difference, error
 	return d, nil
 }
 
-// lookUp reads a side again and gives the keys waiting for it that it doesn't
-// settle.
+// lookUp re-reads one side and returns the keys whose newest record it lacks without a valid reason.
 func (p *partition) lookUp(ctx context.Context, t *keyTable, lacking side) ([]waitingKey, error) {
 	type seen struct {
 		waitingKey
@@ -96,7 +95,7 @@ func (p *partition) lookUp(ctx context.Context, t *keyTable, lacking side) ([]wa
 	var left []waitingKey
 	for _, w := range wanted {
 		switch {
-		case w.tombstone && !w.older: // and what it deleted is gone
+		case w.tombstone && !w.older: // the records that it deleted are gone too
 		case w.offset < start && (lacking == onSource || p.dueOnSource(w.timestamp)):
 		default:
 			left = append(left, w.waitingKey)
@@ -105,7 +104,7 @@ func (p *partition) lookUp(ctx context.Context, t *keyTable, lacking side) ([]wa
 	return left, nil
 }
 
-// eachRecord reads a stretch of one side until f says no.
+// eachRecord calls f for one side's records in [from, to), until f returns false.
 func (p *partition) eachRecord(ctx context.Context, c *cluster, from, to int64, f func(*rec) bool) error {
 	in := c.stream(p.at, from, to)
 	defer in.close()
@@ -119,7 +118,7 @@ func (p *partition) eachRecord(ctx context.Context, c *cluster, from, to int64, 
 	}
 }
 
-// recordAt is the record at an offset, nil: none.
+// recordAt returns the record at an offset, or nil.
 func (p *partition) recordAt(ctx context.Context, s side, offset int64) (found *Record, err error) {
 	err = p.eachRecord(ctx, p.side(s).c, offset, offset+1, func(r *rec) bool {
 		found = r.report(nil)

@@ -20,7 +20,7 @@ type state struct {
 	Partitions  map[string]*partState `json:"partitions"` // by topic/partition
 }
 
-// partState is what was compared of a partition and equal.
+// partState records how much of a partition was found equal.
 type partState struct {
 	SourceTopic      string     `json:"source_topic_id"`
 	DestinationTopic string     `json:"destination_topic_id"`
@@ -33,7 +33,7 @@ const (
 	saveEvery    = 5 * time.Second
 )
 
-// keeper writes the state file; nil: there is none.
+// keeper writes the resume file. A nil keeper does nothing.
 type keeper struct {
 	path string
 
@@ -52,7 +52,7 @@ func openState(path, source, destination string) (*keeper, error) {
 	k.state = state{Version: stateVersion, Source: source, Destination: destination, Partitions: map[string]*partState{}}
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return k, k.save() // an unwritable place is told now, not after hours
+		return k, k.save() // report an unwritable path now, not after hours
 	}
 	if err != nil {
 		return nil, fmt.Errorf("resume file: %w", err)
@@ -78,7 +78,7 @@ func openState(path, source, destination string) (*keeper, error) {
 
 func (at place) String() string { return at.topic + "/" + strconv.Itoa(int(at.partition)) }
 
-// of is what was compared of a partition, if it is the same topic still.
+// of returns a partition's saved progress, or nil if there is none for these topic ids.
 func (k *keeper) of(at place, source, destination string) *partState {
 	if k == nil {
 		return nil
@@ -93,7 +93,7 @@ func (k *keeper) of(at place, source, destination string) *partState {
 	return &c
 }
 
-// compared takes in how far a partition is, and writes the file now and then.
+// compared records a partition's progress, and saves the file periodically.
 func (k *keeper) compared(at place, p partState) {
 	if k == nil {
 		return
@@ -107,7 +107,6 @@ func (k *keeper) compared(at place, p partState) {
 	}
 }
 
-// save writes the file.
 func (k *keeper) save() error {
 	if k == nil {
 		return nil
@@ -118,7 +117,7 @@ func (k *keeper) save() error {
 	return k.err
 }
 
-// saveLocked replaces the file: whole, or not at all.
+// saveLocked replaces the file atomically.
 func (k *keeper) saveLocked() {
 	k.saved, k.err = time.Now(), nil
 	b, err := json.MarshalIndent(&k.state, "", " ")
@@ -153,7 +152,7 @@ func replaceFile(path string, b []byte) (err error) {
 	}
 	d, err := os.Open(dir)
 	if err != nil {
-		return nil // the file is there; that it outlives a power cut can't be had here
+		return nil // the file is written, although it may not survive a power cut
 	}
 	_ = d.Sync()
 	return d.Close()

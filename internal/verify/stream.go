@@ -15,7 +15,7 @@ import (
 type chunk struct {
 	records []byte
 	aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction
-	next    int64 // offset behind the last whole batch
+	next    int64 // offset after the last whole batch
 	err     error
 }
 
@@ -25,8 +25,8 @@ type partStream struct {
 	c    *cluster
 	at   place
 	to   int64
-	pos  int64 // the next fetch's
-	from int64 // what ends at or below isn't shown
+	pos  int64 // offset of the next fetch
+	from int64 // batches that end at or below this offset are skipped
 
 	rest    []byte
 	aborted *protocol.AbortedTxns
@@ -72,7 +72,7 @@ func (s *partStream) next(ctx context.Context) (protocol.Batch, error) {
 	}
 }
 
-// take is the next batch of the answer at hand; nil: there is none.
+// take returns the next batch of the current answer, or nil.
 func (s *partStream) take() (protocol.Batch, error) {
 	for len(s.rest) > 0 {
 		b, rest, err := protocol.NextBatch(s.rest)
@@ -98,7 +98,7 @@ func (s *partStream) take() (protocol.Batch, error) {
 	return nil, nil
 }
 
-// fetch asks for the answer at pos, beside.
+// fetch starts to fetch at pos in the background.
 func (s *partStream) fetch(ctx context.Context) {
 	ctx, s.cancel = context.WithCancel(ctx)
 	ahead, at, pos, to := make(chan chunk, 1), s.at, s.pos, s.to

@@ -11,22 +11,20 @@ import (
 
 // stream is a partition of one side, batch by batch.
 type stream interface {
-	// next is the next batch that holds records a consumer would be shown, with
-	// the producer's part of the header taken off; io.EOF at the end.
+	// next returns the next batch whose records a consumer would see, without the producer's header fields. It returns
+	// io.EOF at the end.
 	next(ctx context.Context) (protocol.Batch, error)
-	// skip goes on at an offset, further on.
+	// skip moves forward to an offset.
 	skip(offset int64)
 	close()
 }
 
-// movedError: the log's start is now behind the position (retention, or
-// records deleted).
+// movedError means that retention or DeleteRecords has moved the log's start past the position.
 type movedError struct{ start int64 }
 
 func (e *movedError) Error() string { return fmt.Sprintf("the log begins at %d now", e.start) }
 
-// walker goes over one side's records in [from, to), by batch where that will
-// do.
+// walker iterates over one side's records in [from, to), by whole batches where possible.
 type walker struct {
 	in       stream
 	from, to int64
@@ -44,8 +42,8 @@ func newWalker(in stream, from, to int64) *walker {
 	return &walker{in: in, from: from, to: to, rc: protocol.NewRecoder(protocol.DefaultMaxOut), epoch: -1}
 }
 
-// fill makes batch the one with the next record; nil: there is none. A batch
-// that is cut by the bounds is decoded at once.
+// fill sets batch to the batch with the next record, or to nil at the end. It decodes a batch at once if that reaches
+// outside [from, to).
 func (w *walker) fill(ctx context.Context) error {
 	for w.batch == nil && !w.end {
 		b, err := w.in.next(ctx)
@@ -79,7 +77,7 @@ func (w *walker) fill(ctx context.Context) error {
 	return nil
 }
 
-// corruptError is a batch that can't be taken apart.
+// corruptError means that a batch can't be decoded.
 type corruptError struct {
 	base int64
 	err  error
@@ -111,10 +109,10 @@ func (w *walker) decode() error {
 	return nil
 }
 
-// whole tells whether nothing of the batch has been taken.
+// whole reports whether the walker has a batch that it has not decoded yet.
 func (w *walker) whole() bool { return w.batch != nil && !w.decoded }
 
-// record is the next one; nil at the end.
+// record returns the next record, or nil at the end.
 func (w *walker) record(ctx context.Context) (*rec, error) {
 	for {
 		if err := w.fill(ctx); err != nil || w.batch == nil {
@@ -140,7 +138,7 @@ func (w *walker) pop() {
 	}
 }
 
-// skip leaves out what lies below an offset.
+// skip skips the records below an offset.
 func (w *walker) skip(offset int64) {
 	if offset <= w.from {
 		return
@@ -157,7 +155,7 @@ func (w *walker) skip(offset int64) {
 	}
 	if !w.decoded {
 		if w.batch.BaseOffset() < offset {
-			// fill would have decoded it: the same way now.
+			// The batch now reaches below from, so decode it as fill would.
 			if err := w.decode(); err != nil {
 				return // the next use of the batch meets it again
 			}
