@@ -7,11 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ProduceRequest is a Produce request v0 to v13, walked, not copied: records
-// alias the body. A handler marks partitions with Refuse, then sends on the rest
-// (EncodeAllowed), and puts the answers together (MergeAnswer), or answers all
-// by itself (AppendAnswer). acks=0 has no answer: a refusal closes the
-// connection there, as Kafka does (M15).
+// ProduceRequest is a decoded Produce request, v0 to v13, whose records alias the body. A handler marks partitions with
+// Refuse. It then forwards the rest with EncodeAllowed and completes the broker's answer with MergeAnswer, or answers
+// alone with AppendAnswer. A request with acks=0 gets no answer, so a refusal closes the connection, as in Kafka (M15).
 type ProduceRequest struct {
 	Version         int16
 	TransactionalID []byte // v3+; nil: null. Aliases the body
@@ -23,7 +21,7 @@ type ProduceRequest struct {
 	topicsAt        int // where the array of topics begins
 }
 
-// ProduceTopic: Name up to v12, ID from v13.
+// ProduceTopic is one topic of a Produce request. It has a Name up to v12 and an ID from v13.
 type ProduceTopic struct {
 	Name       string
 	ID         [16]byte
@@ -35,7 +33,7 @@ type ProduceTopic struct {
 type ProducePartition struct {
 	Partition int32
 	Records   []byte // aliases the body; nil: null
-	// RecordsStart and RecordsEnd are where they lie in the body, [start,end).
+	// The records lie at [RecordsStart, RecordsEnd) in the body.
 	RecordsStart, RecordsEnd int
 
 	start, end int // the whole entry in the body
@@ -45,9 +43,8 @@ type ProducePartition struct {
 	base       int64
 }
 
-// Refuse marks the partition: it is not sent on, and answered with code and,
-// from v8, message. POLICY_VIOLATION (44) fails a producer at once; a retriable
-// code keeps idempotent ones trying for ever.
+// Refuse keeps the partition from being forwarded. Its answer carries code and, from v8, message. POLICY_VIOLATION (44)
+// fails a producer at once, while a retriable code keeps an idempotent one trying for ever.
 func (p *ProducePartition) Refuse(code int16, message string) {
 	p.refused, p.code, p.message, p.base = true, code, message, -1
 }
@@ -58,7 +55,7 @@ func (p *ProducePartition) Acknowledge(base int64) {
 	p.refused, p.code, p.message, p.base = true, 0, "", base
 }
 
-// Refused says whether Refuse or Acknowledge was called.
+// Refused reports whether Refuse or Acknowledge was called.
 func (p *ProducePartition) Refused() bool { return p.refused }
 
 const (
@@ -67,8 +64,8 @@ const (
 	produceMax      = 13
 )
 
-// OldRecords: v0 to v2 carry message sets of magic 0 and 1 (KIP-98 came with
-// v3), which can't hold what a mirror topic needs: refuse them there.
+// OldRecords reports whether the request carries message sets of magic 0 or 1, as all versions before v3 do (KIP-98).
+// These lack fields that a mirror topic needs, so handlers refuse them there.
 func (q *ProduceRequest) OldRecords() bool { return q.Version < 3 }
 
 // Decode reads a body of the given version. On an error q is unusable.
@@ -160,9 +157,8 @@ func (t *ProduceTopic) refused() (n int) {
 	return n
 }
 
-// EncodeAllowed writes the request without the refused partitions, and without
-// topics that have none left, into parts (after a Reset of it). Every partition
-// kept is one piece of the body it came in.
+// EncodeAllowed resets parts and writes the request into it, without the refused partitions and the topics that they
+// leave empty. Each remaining partition aliases the original body.
 func (q *ProduceRequest) EncodeAllowed(parts *Parts) {
 	parts.Reset()
 	flex := q.Version >= produceFlexible
@@ -208,8 +204,8 @@ func (q *ProduceRequest) AppendAnswer(dst []byte) []byte {
 	return resp.AppendTo(dst)
 }
 
-// MergeAnswer adds the refused partitions to the broker's answer to what
-// EncodeAllowed sent. Topics keep the broker's order, refused ones come behind.
+// MergeAnswer adds the refused partitions to the broker's answer to the request from EncodeAllowed. Topics keep the
+// broker's order, and wholly refused ones come last.
 func (q *ProduceRequest) MergeAnswer(body []byte) ([]byte, error) {
 	resp := kmsg.NewProduceResponse()
 	if err := DecodeBody(q.Version, body, &resp); err != nil {

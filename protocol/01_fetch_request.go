@@ -2,8 +2,7 @@ package protocol
 
 import "fmt"
 
-// FetchRequest is a Fetch request v0 to v18. Reading one into a value that was
-// used before keeps its slices. Tags alias the body; names are copied.
+// FetchRequest is a Fetch request, v0 to v18. Decode reuses its slices. Tags alias the body, and names are copied.
 type FetchRequest struct {
 	Version int16
 	// ReplicaID is −1 for consumers. From v15 it is read out of tag 1 (replica
@@ -21,7 +20,7 @@ type FetchRequest struct {
 	Tags           Tags                  // v12+: 0 cluster id, 1 replica state
 }
 
-// FetchRequestTopic: Name up to v12, ID from v13.
+// FetchRequestTopic is one topic of a Fetch request. It has a Name up to v12 and an ID from v13.
 type FetchRequestTopic struct {
 	Name       string
 	ID         [16]byte
@@ -37,17 +36,17 @@ type FetchRequestPartition struct {
 	LastFetchedEpoch   int32 // v12+; −1: no divergence check
 	LogStartOffset     int64 // v5+; followers only, −1 else
 	MaxBytes           int32
-	// Tags: 0 replica directory, 1 the follower's high watermark (v18). Both
-	// are for followers only, and physical: leave them out of a translated request.
+	// Tags may hold the replica directory (tag 0) and the follower's high watermark (tag 1, v18). Only followers send
+	// them, and they describe the physical log, so a translated request must omit them.
 	Tags Tags
 }
 
-// NewFetchRequestPartition has −1 where Kafka's default is −1.
+// NewFetchRequestPartition returns a partition with Kafka's defaults.
 func NewFetchRequestPartition(partition int32) FetchRequestPartition {
 	return FetchRequestPartition{Partition: partition, CurrentLeaderEpoch: -1, LastFetchedEpoch: -1, LogStartOffset: -1}
 }
 
-// FetchForgottenTopic: partitions to drop from the session.
+// FetchForgottenTopic lists partitions to drop from the fetch session.
 type FetchForgottenTopic struct {
 	Name       string
 	ID         [16]byte

@@ -2,10 +2,9 @@ package protocol
 
 import "fmt"
 
-// FetchResponse is a Fetch answer v0 to v18. Decode leaves Records aliasing the
-// body and copies nothing but names; Encode writes the rest into one buffer and
-// leaves the payload where it is. Used again and again, a value allocates
-// nothing at its usual size.
+// FetchResponse is a Fetch answer, v0 to v18. Decode copies only names, so Records alias the body. Encode writes all
+// other fields into one buffer and leaves the records where they are. A reused value stops allocating once it has
+// reached its usual size.
 type FetchResponse struct {
 	Version        int16
 	ThrottleMillis int32 // v1+
@@ -16,7 +15,7 @@ type FetchResponse struct {
 	Tags           Tags           // v12+, unknown ones
 }
 
-// FetchTopic: Name up to v12, ID from v13.
+// FetchTopic is one topic of a Fetch answer. It has a Name up to v12 and an ID from v13.
 type FetchTopic struct {
 	Name       string
 	ID         [16]byte
@@ -24,8 +23,8 @@ type FetchTopic struct {
 	Tags       Tags
 }
 
-// FetchPartition is the answer for one partition. Make new ones with
-// FetchTopic.AddPartition: zero isn't the default of all fields.
+// FetchPartition is the answer for one partition. Create it with FetchTopic.AddPartition, because some defaults are not
+// zero.
 type FetchPartition struct {
 	Partition        int32
 	ErrorCode        int16
@@ -39,14 +38,13 @@ type FetchPartition struct {
 	CurrentLeader    LeaderEpoch          // v12+, tag 1
 	Snapshot         EpochEnd             // v12+, tag 2
 	Tags             Tags                 // unknown ones
-	// Records are pieces of record data in order. Decode gives one (none when
-	// empty); an encoder may put any number, of any buffers. The last batch of
-	// what a broker sends may be cut off.
+	// Records holds the record data in pieces. Decode yields at most one piece, while Encode accepts any number from
+	// any buffers. A broker may cut off the last batch.
 	Records     [][]byte
 	RecordsNull bool // null instead of empty; brokers send empty
 }
 
-// AbortedTransaction of read_committed answers.
+// AbortedTransaction names an aborted transaction in a read_committed answer.
 type AbortedTransaction struct {
 	ProducerID  int64
 	FirstOffset int64
@@ -270,8 +268,7 @@ func (p *FetchPartition) decode(version int16, w *wireReader) {
 	}
 }
 
-// Encode writes the body in version r.Version into parts (after a Reset of it).
-// Record data is not copied.
+// Encode resets parts and writes the body into it, in version r.Version. It does not copy record data.
 func (r *FetchResponse) Encode(parts *Parts) {
 	parts.Reset()
 	v, flex := r.Version, r.Version >= fetchFlexible

@@ -7,30 +7,27 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// FeatureName is the supported feature by which a proxy tells that it is one
-// (versions 1 to 1). A mirror whose source is itself a mirror must find it: else
-// it would read bare physical offsets (H18).
+// FeatureName is the supported feature, in version 1, by which a proxy identifies itself. A mirror requires it of a
+// source that is itself a mirror, because it would otherwise read physical offsets (H18).
 const FeatureName = "lockstep.proxy"
 
 const errUnsupportedVersion = 35
 
-// ApiVersionsOptions: the zero value is right for clients.
+// ApiVersionsOptions configures IntersectApiVersions. The zero value is right for clients.
 type ApiVersionsOptions struct {
 	// NoFeature leaves FeatureName out.
 	NoFeature bool
-	// Max raises the highest version shown of single keys above the reviewed
-	// one, at the operator's own risk: such a version may carry addresses or
-	// offsets that nobody maps. Its request header must be like the reviewed one's.
+	// Max raises the highest advertised version of single keys above the reviewed one. That is at the operator's risk,
+	// because such a version may carry addresses or offsets that the proxy doesn't map. It must use the same request
+	// header as the reviewed version.
 	Max map[int16]int16
 }
 
-// IntersectApiVersions rewrites a broker's ApiVersions answer: keys the table
-// doesn't know, and those not meant for clients, go; ranges shrink to what was
-// reviewed, and a key without a common version goes. From v3 the feature
-// FeatureName is added; everything else (throttle, features, finalized features
-// with their epoch, ZkMigrationReady, unknown tagged fields) stays as it is.
+// IntersectApiVersions narrows a broker's ApiVersions answer to the reviewed versions. It drops keys that the table
+// lacks, that are not meant for clients, or that have no version in common. From v3 it adds the feature FeatureName.
+// All other fields stay, including finalized features and unknown tagged fields.
 //
-// version is the request's; an answer with error 35 has a v0 body all the same.
+// version is the request's version. An answer with error 35 always has a v0 body.
 func IntersectApiVersions(body []byte, version int16, opts ApiVersionsOptions) ([]byte, error) {
 	if unsupportedVersion(body) {
 		version = 0
@@ -79,7 +76,7 @@ func IntersectApiVersions(body []byte, version int16, opts ApiVersionsOptions) (
 	return out, nil
 }
 
-// unsupportedVersion: the answer has a v0 body, whatever was asked.
+// unsupportedVersion reports whether the answer is UNSUPPORTED_VERSION, which always has a v0 body.
 func unsupportedVersion(body []byte) bool {
 	return len(body) >= 2 && int16(binary.BigEndian.Uint16(body)) == errUnsupportedVersion
 }
@@ -104,8 +101,7 @@ func (r *wireReader) features(out []byte, add bool) []byte {
 	if !add {
 		return all.appendTo(out)
 	}
-	// Entries that are there already are copied as they are, one of our name
-	// excepted (a proxy behind a proxy).
+	// Copy the existing entries except FeatureName, which is present if the broker is itself a proxy.
 	in := wireReader{b: old, flex: true}
 	n := 0
 	var entries []byte
@@ -138,7 +134,7 @@ func (r *wireReader) features(out []byte, add bool) []byte {
 	return append(out, all.Raw...)
 }
 
-// HasFeature says whether an ApiVersions answer comes from a proxy (v3+; older
+// HasFeature reports whether an ApiVersions answer comes from a proxy (v3+; older
 // answers can't tell).
 func HasFeature(body []byte, version int16) (bool, error) {
 	if unsupportedVersion(body) {
@@ -156,10 +152,9 @@ func HasFeature(body []byte, version int16) (bool, error) {
 	return false, nil
 }
 
-// UnsupportedApiVersionsBody answers an ApiVersions request of a version the
-// table doesn't know: a v0 body with error 35 that lists just the range of
-// ApiVersions itself, so that the client can ask again (KIP-511). Its header is
-// v0 as ever.
+// UnsupportedApiVersionsBody returns the answer to an ApiVersions request of an unknown version. It is a v0 body with
+// error 35 that lists only the range of ApiVersions itself, so that the client can ask again (KIP-511). It needs a v0
+// header.
 func UnsupportedApiVersionsBody() []byte {
 	a, _ := LookupAPI(KeyApiVersions)
 	b := appendI16(nil, errUnsupportedVersion)

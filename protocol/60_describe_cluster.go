@@ -1,12 +1,11 @@
 package protocol
 
-// endpointControllers: type of a DescribeCluster v1+ answer that lists
-// controllers instead of brokers (KIP-919).
+// endpointControllers is the endpoint type of a DescribeCluster answer (v1+) that lists controllers instead of brokers
+// (KIP-919).
 const endpointControllers int8 = 2
 
-// describeCluster walks a DescribeCluster answer to the brokers. It returns
-// false when the answer lists controllers: they have no port at the proxy, and
-// whoever asked for them wants to dial them directly.
+// describeCluster rewrites the brokers in a DescribeCluster answer. It returns false if the answer lists controllers.
+// Those have no port at the proxy, so the client must dial them directly.
 func (p *patcher) describeCluster(version int16) bool {
 	r := &p.r
 	r.i32() // throttle

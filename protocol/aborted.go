@@ -7,11 +7,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// AbortedTxns is a read_committed consumer's view of one Fetch answer's list of
-// aborted transactions (Kafka's CompletedFetch).
+// AbortedTxns finds the aborted batches in one Fetch answer, as a read_committed consumer does (Kafka's
+// CompletedFetch).
 type AbortedTxns struct {
 	list []kmsg.FetchResponseTopicPartitionAbortedTransaction // by first offset
-	now  map[int64]struct{}                                   // producer ids whose aborted transaction goes on here
+	now  map[int64]struct{}                                   // producers with an aborted transaction open at the current batch
 }
 
 // NewAbortedTxns takes an answer's list, which it sorts.
@@ -26,8 +26,8 @@ func NewAbortedTxns(list []kmsg.FetchResponseTopicPartitionAbortedTransaction) *
 	return a
 }
 
-// Pass takes the next batch of the answer in and says whether its records are
-// aborted ones. Control batches are none: the caller drops them by themselves.
+// Pass takes the answer's next batch and reports whether it was aborted. It returns false for control batches, which
+// the caller must drop itself.
 func (a *AbortedTxns) Pass(b Batch) bool {
 	if len(a.list) == 0 && len(a.now) == 0 || b.ProducerID() < 0 {
 		return false
@@ -50,8 +50,8 @@ func (a *AbortedTxns) Pass(b Batch) bool {
 	return is
 }
 
-// isAbortMarker reads a control batch's first record's key: version, type 0.
-// The cleaner leaves control batches without records behind; they are none.
+// isAbortMarker reports whether a control batch aborts a transaction. Its first record's key holds a version and a
+// type, and type 0 means abort. A batch that the cleaner has emptied doesn't count.
 func isAbortMarker(b Batch) bool {
 	abort := false
 	_ = Records(b, func(r RecordView) bool {

@@ -5,20 +5,17 @@ import (
 	"slices"
 )
 
-// AddressFunc maps the address of a broker. ok false leaves it as it is. It is
-// not asked for "no node": id below 0, or an empty host.
+// AddressFunc maps a broker's address, or returns false to keep it. It is not called for a negative id or an empty
+// host, which mean "no node".
 type AddressFunc func(nodeID int32, host string, port int32) (newHost string, newPort int32, ok bool)
 
-// RewriteAddresses maps every broker address in a response body.
-// Everything else, unknown tagged fields included, stays byte for byte. The
-// answer is body itself when nothing changed, else a new slice; body is never
-// written to. Keys and versions without addresses come back as they are, and so
-// do DescribeCluster answers that list controllers (endpoint type 2).
+// RewriteAddresses maps every broker address in a response body and preserves all other bytes, including unknown tagged
+// fields. It never writes to body. It returns a new slice if an address changed, and otherwise body itself.
 //
-// Addresses that are deliberately left alone: DescribeQuorum v2 (controllers)
-// and StreamsGroupHeartbeat/-Describe (the applications' own endpoints).
+// It deliberately keeps the controllers' addresses in DescribeCluster (endpoint type 2) and DescribeQuorum v2, and the
+// applications' own endpoints in StreamsGroupHeartbeat and StreamsGroupDescribe.
 //
-// A large Fetch answer should not be buffered for this: see TailRewriter.
+// Use TailRewriter for a large Fetch answer, which should not be buffered.
 func RewriteAddresses(key, version int16, body []byte, f AddressFunc) ([]byte, error) {
 	a, ok := LookupAPI(key)
 	if !ok || !a.Has(TouchAddresses) {
@@ -72,7 +69,7 @@ func rewriteAddresses(a API, version int16, body []byte, f AddressFunc) ([]byte,
 	return p.finish(), nil
 }
 
-// patcher copies a body and puts other bytes in place of some spans of it.
+// patcher copies a body and replaces the addresses in it.
 type patcher struct {
 	r      wireReader
 	f      AddressFunc
@@ -123,7 +120,7 @@ type tail struct {
 	tagged    bool // endpoints are tag 0, else a plain array in front of the section
 	found     bool // the array is there
 	endpoints []endpoint
-	before    Tags // fields in front of tag 0; by order there are none
+	before    Tags // fields before tag 0; empty if the tags are in order
 	after     Tags
 	last      uint32 // highest tag seen
 }
@@ -178,7 +175,7 @@ func readEndpoints(r *wireReader) (es []endpoint, found bool) {
 	return es, true
 }
 
-// mapWith maps the endpoints; false when none changed.
+// mapWith maps the endpoints and reports whether any changed.
 func (t *tail) mapWith(f AddressFunc) (changed bool) {
 	for i := range t.endpoints {
 		e := &t.endpoints[i]

@@ -9,8 +9,8 @@ import (
 	"math"
 )
 
-// Places of the fields of a v2 record batch (Kafka's DefaultRecordBatch). The
-// CRC covers everything from the attributes on.
+// These are the byte offsets of the fields of a v2 record batch (Kafka's DefaultRecordBatch). The CRC covers everything
+// from the attributes on.
 const (
 	offBaseOffset      = 0
 	offLength          = 8
@@ -29,7 +29,7 @@ const (
 	// BatchHeaderSize is the size in bytes of a v2 batch without its records.
 	BatchHeaderSize = 61
 
-	sizePrefix = 12 // base offset and length: what the length field doesn't count
+	sizePrefix = 12 // base offset and length, which the length field doesn't count
 	magicV2    = 2
 )
 
@@ -71,39 +71,36 @@ func (c Codec) String() string {
 	return fmt.Sprintf("codec %d", uint8(c))
 }
 
-// What can be wrong with a batch. Errors returned by this package wrap one of
-// these and say what was found.
+// These errors classify unusable batches. This package may wrap them with details.
 var (
-	// ErrPartialBatch: the bytes end inside a batch. Normal at the end of a
-	// Fetch answer, which is cut at its size limit: drop the rest, ask again.
+	// ErrPartialBatch means that the bytes end inside a batch. That is normal for a Fetch answer that reached its size
+	// limit, so drop the rest and fetch again.
 	ErrPartialBatch = errors.New("partial record batch")
-	// ErrMagic: message format v0/v1 (or one newer than v2).
+	// ErrMagic means that the message format is not v2.
 	ErrMagic = errors.New("record batch is not of message format v2")
-	// ErrCorruptBatch: sizes, counts or records that contradict each other.
+	// ErrCorruptBatch means that sizes, counts or records contradict each other.
 	ErrCorruptBatch = errors.New("corrupt record batch")
-	// ErrCRC: the batch's CRC-32C is wrong. Such a batch is never given a right one.
+	// ErrCRC means that the batch's CRC-32C is wrong. This package never gives such a batch a valid one.
 	ErrCRC = errors.New("record batch with a wrong CRC")
-	// ErrControlBatch: brokers refuse control batches from clients; skip it.
+	// ErrControlBatch marks a control batch. Brokers refuse it from clients, so skip it.
 	ErrControlBatch = errors.New("control batch")
-	// ErrEmptyBatch: no records (an emptied, compacted batch); brokers refuse it; skip it.
+	// ErrEmptyBatch marks a batch that compaction has emptied. Brokers refuse it, so skip it.
 	ErrEmptyBatch = errors.New("record batch without records")
-	// ErrHoles: fewer records than offsets; brokers refuse it. Densify it first.
+	// ErrHoles marks a batch with fewer records than offsets. Brokers refuse it, so Densify it first.
 	ErrHoles = errors.New("record batch with holes")
-	// ErrLogAppendTime: timestamp type LogAppendTime. Densify it first: brokers
-	// refuse it, or put the producer's times in place of the append time.
+	// ErrLogAppendTime marks a batch of the timestamp type LogAppendTime. Brokers refuse it or replace the append time
+	// with the producer's times, so Densify it first.
 	ErrLogAppendTime = errors.New("record batch with timestamp type LogAppendTime")
 )
 
-// Batch is the bytes of exactly one v2 record batch, as NextBatch cuts it out
-// of a buffer (header of 61 bytes, then records, maybe compressed). Accessors
-// and the methods that change it in place neither check nor allocate; on
-// anything else than a slice from NextBatch they may panic.
+// Batch holds exactly one v2 record batch, which is a header of 61 bytes followed by the possibly compressed records.
+// Its accessors and in-place methods neither check bounds nor allocate, so they may panic on a slice that doesn't come
+// from NextBatch.
 type Batch []byte
 
-// NextBatch cuts the first batch off b. Both results alias b. At the end of b
-// it returns io.EOF, for a trailing part of a batch ErrPartialBatch, for v0/v1
-// messages ErrMagic, for lengths and counts that can't be ErrCorruptBatch. It
-// looks at the header only: CRC and records are not checked.
+// NextBatch splits b into its first batch and the rest, which both alias b. It checks the header, but not the CRC or
+// the records. It returns io.EOF if b is empty, ErrPartialBatch if b ends inside the batch, ErrMagic for v0 and v1
+// messages, and ErrCorruptBatch for impossible lengths and counts.
 func NextBatch(b []byte) (Batch, []byte, error) {
 	if len(b) == 0 {
 		return nil, nil, io.EOF
@@ -136,8 +133,8 @@ func NextBatch(b []byte) (Batch, []byte, error) {
 	return batch, b[size:], nil
 }
 
-// HoleBatch is a batch without records in place of offsets [v, end), as Kafka's
-// cleaner leaves them: a reader goes on at end.
+// HoleBatch returns a batch without records for the offsets [v, end), like those that Kafka's cleaner leaves. It makes
+// a reader continue at end.
 func HoleBatch(v, end int64, epoch int32) Batch {
 	b := make(Batch, BatchHeaderSize)
 	b.SetBase(v, epoch)
@@ -158,11 +155,10 @@ func (b Batch) BaseOffset() int64 { return b.int64(offBaseOffset) }
 // Size is the batch's whole size in bytes: 12 + its length field.
 func (b Batch) Size() int { return int(b.int32(offLength)) + sizePrefix }
 
-// PartitionLeaderEpoch is the epoch of the leader that appended the batch. Not
-// under the CRC.
+// PartitionLeaderEpoch is the epoch of the leader that appended the batch. The CRC doesn't cover it.
 func (b Batch) PartitionLeaderEpoch() int32 { return b.int32(offLeaderEpoch) }
 
-// Magic is the message format: 2.
+// Magic is the message format, which is always 2.
 func (b Batch) Magic() int8 { return int8(b[offMagic]) }
 
 // CRC is the CRC-32C field.
@@ -175,8 +171,8 @@ func (b Batch) Attributes() int16 { return int16(binary.BigEndian.Uint16(b[offAt
 // cleaner when that record goes).
 func (b Batch) LastOffsetDelta() int32 { return b.int32(offLastOffsetDelta) }
 
-// BaseTimestamp is, in ms, what the records' timestamp deltas are relative to:
-// the first record's time, or the delete horizon when HasDeleteHorizon.
+// BaseTimestamp is the time, in ms, from which the records' timestamp deltas count. It is the delete horizon if
+// HasDeleteHorizon, and otherwise the first record's time.
 func (b Batch) BaseTimestamp() int64 { return b.int64(offBaseTimestamp) }
 
 // MaxTimestamp is the largest timestamp in ms, or the append time of the whole
@@ -195,27 +191,27 @@ func (b Batch) BaseSequence() int32 { return b.int32(offBaseSequence) }
 // NumRecords is the number of records in the batch.
 func (b Batch) NumRecords() int32 { return b.int32(offNumRecords) }
 
-// NextOffset is the offset behind the batch.
+// NextOffset is the offset after the batch.
 func (b Batch) NextOffset() int64 { return b.BaseOffset() + int64(b.LastOffsetDelta()) + 1 }
 
-// IsControl tells transaction markers and other control batches.
+// IsControl reports whether b is a control batch, such as a transaction marker.
 func (b Batch) IsControl() bool { return b.Attributes()&attrControl != 0 }
 
-// IsTransactional tells batches written in a transaction.
+// IsTransactional reports whether b was written in a transaction.
 func (b Batch) IsTransactional() bool { return b.Attributes()&attrTransactional != 0 }
 
 // Codec is the batch's compression; values above 4 are unknown to Kafka.
 func (b Batch) Codec() Codec { return Codec(b.Attributes() & attrCodec) }
 
-// LogAppendTime tells that every record's timestamp is MaxTimestamp.
+// LogAppendTime reports whether MaxTimestamp serves as every record's timestamp.
 func (b Batch) LogAppendTime() bool { return b.Attributes()&attrLogAppendTime != 0 }
 
-// HasDeleteHorizon tells that BaseTimestamp is the time from which the cleaner
-// may remove tombstones and markers in this batch (KIP-534).
+// HasDeleteHorizon reports whether BaseTimestamp is the time from which the cleaner may remove the batch's tombstones
+// and markers (KIP-534).
 func (b Batch) HasDeleteHorizon() bool { return b.Attributes()&attrDeleteHorizon != 0 }
 
-// HasHoles tells that there are fewer records than offsets, as in a batch that
-// the cleaner has thinned out. Record offsets rise, so without it they are dense.
+// HasHoles reports whether b has fewer records than offsets, as it does after the cleaner has removed some. Otherwise
+// its records have consecutive offsets.
 func (b Batch) HasHoles() bool { return b.NumRecords() != b.LastOffsetDelta()+1 }
 
 func (b Batch) int32(at int) int32 { return int32(binary.BigEndian.Uint32(b[at:])) }

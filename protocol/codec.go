@@ -15,9 +15,9 @@ import (
 )
 
 var (
-	// ErrTooLarge: a batch decompresses to more than the caller allows.
+	// ErrTooLarge means that a batch decompresses to more than the caller allows.
 	ErrTooLarge = errors.New("record batch decompresses to more than is allowed")
-	// ErrCodec: a compression that Kafka doesn't know (attribute bits 5–7).
+	// ErrCodec means that a batch names a compression that Kafka doesn't know (5 to 7).
 	ErrCodec = errors.New("unknown compression")
 )
 
@@ -31,19 +31,19 @@ var (
 
 const (
 	xerialBlock = 32 << 10 // what Java's client writes
-	// A snappy element of 3 bytes yields 64 at most, so a block that claims
-	// more than this factor lies; it isn't given the memory it asks for.
+	// A snappy element of 3 bytes yields at most 64. A block that claims a higher ratio is corrupt, and is refused
+	// before memory is allocated for it.
 	snappyMaxRatio = 24
 
-	// zstd: the limit holds for the window a frame declares too, and small
-	// batches declare large ones; 8 MiB is what RFC 8878 asks of every decoder.
+	// zstd applies its memory limit to a frame's declared window too, and small batches declare large windows. RFC 8878
+	// asks every decoder to support 8 MiB.
 	zstdMinMemory = 8 << 20
 
 	keepScratch = 4 << 20 // buffers above this aren't kept for the next batch
 )
 
-// codecs holds one (de)compressor of each kind, made when first needed. Not
-// for concurrent use.
+// codecs holds one compressor and decompressor of each kind, and creates them on first use. It is not safe for
+// concurrent use.
 type codecs struct {
 	maxOut int // bytes that one batch may decompress to
 
@@ -55,8 +55,8 @@ type codecs struct {
 	zstdW *zstd.Encoder
 }
 
-// decompress appends to dst what src decompresses to: at most maxOut bytes
-// (ErrTooLarge). Memory stays near that (zstd: near 8 MiB if that is more).
+// decompress appends the decompressed src to dst, or returns ErrTooLarge if that exceeds maxOut bytes. It uses about
+// maxOut bytes of memory at most, although zstd may always use 8 MiB.
 func (c *codecs) decompress(dst []byte, codec Codec, src []byte) ([]byte, error) {
 	var err error
 	limit := c.maxOut
@@ -125,7 +125,7 @@ func unsnappy(dst, src []byte, limit int) ([]byte, error) {
 	}
 	start := len(dst)
 	for len(src) > 0 {
-		if bytes.HasPrefix(src, xerialMagic) { // also between blocks: joined streams
+		if bytes.HasPrefix(src, xerialMagic) { // concatenated streams repeat the header between blocks
 			if len(src) < len(xerialHeader) {
 				return nil, io.ErrUnexpectedEOF
 			}
@@ -188,8 +188,7 @@ func (c *codecs) compress(dst []byte, codec Codec, src []byte) ([]byte, error) {
 		return dst, nil
 	case CodecLZ4:
 		if c.lz4W == nil {
-			// Java's reader wants independent blocks; 64 KiB and no checksums
-			// are what its writer does.
+			// Java's reader needs independent blocks. Its writer uses 64 KiB and no checksums.
 			c.lz4W = lz4.NewWriter(nil)
 			if err := c.lz4W.Apply(lz4.BlockSizeOption(lz4.Block64Kb), lz4.ChecksumOption(false)); err != nil {
 				return nil, err

@@ -8,13 +8,13 @@ import (
 // crcTable is read-only; hash/crc32 recognises it and uses the CPU's own instruction.
 var crcTable = crc32.MakeTable(crc32.Castagnoli)
 
-// CRCUpdate returns the CRC-32C of a message in which a stretch of bytes was
-// changed, given the message's CRC before, the CRC-32C of the stretch alone
-// before and after, and how many bytes lie behind the stretch. What lies before
-// and behind is not read: with both CRCs of the stretch started alike,
-// before XOR after is the CRC of the difference, and the bytes behind move it,
-// as a polynomial over GF(2), by x^(8·behind) mod P. Time: two multiplications
-// up to 4 MiB, three up to the longest batch (behind must be below 2^33).
+// CRCUpdate returns a message's CRC-32C after a range of its bytes has changed, without reading the message. crc is the
+// message's old CRC, before and after are the CRCs of the range alone, and behind is the number of bytes after the
+// range, which must be below 2^33.
+//
+// If both CRCs of the range start from the same value, before XOR after is the CRC of the difference. The following
+// bytes multiply it, as a polynomial over GF(2), by x^(8·behind) mod P. That takes two multiplications up to 4 MiB, and
+// three for longer batches.
 func CRCUpdate(crc, before, after uint32, behind int) uint32 {
 	return crc ^ crcShift(before^after, uint64(behind))
 }
@@ -32,8 +32,8 @@ func crcShift(crc uint32, n uint64) uint32 {
 	return crc
 }
 
-// crcDigit: a length is taken apart into digits of that many bits, each with a
-// table of its powers (24 KiB in all).
+// crcDigit is the number of bits in one digit of a length. Each digit has a table of powers, and the tables total 24
+// KiB.
 const crcDigit = 11
 
 // crcPowers[i][d] is x^(8·d·2^(11·i)) mod P: one factor per digit of the length.
@@ -51,8 +51,7 @@ func makeCRCPowers() (t [3][1 << crcDigit]uint32) {
 	return t
 }
 
-// mulMod is a·b mod P over GF(2), reflected; without branches, as the bits are
-// as good as random.
+// mulMod returns a·b mod P over GF(2), reflected. It avoids branches, because the bits are unpredictable.
 func mulMod(a, b uint32) uint32 {
 	var p uint32
 	for range 32 {
@@ -69,8 +68,8 @@ func (b Batch) CheckCRC() bool { return crc32.Checksum(b[offAttributes:], crcTab
 
 func (b Batch) putCRC(c uint32) { binary.BigEndian.PutUint32(b[offCRC:], c) }
 
-// What stamp and restoration change lies in bytes 21–56: attributes and
-// producer fields, so one update serves both ranges.
+// headCRC returns the CRC of bytes 21–56. They include both the attributes and the producer fields, so a stamp or its
+// removal needs only one update.
 func (b Batch) headCRC() uint32 { return crc32.Update(0, crcTable, b[offAttributes:offNumRecords]) }
 
 // fixCRC updates the field after a change in bytes 21–56; before is headCRC

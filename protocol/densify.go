@@ -8,87 +8,73 @@ import (
 	"math"
 )
 
-// The slow path: batches that a broker won't take as they are, and
-// everything else that has to look at records. For a worker pool, never an
-// event loop.
+// This file is the slow path. It handles batches that a broker won't accept unchanged, and all other work that reads
+// records. Run it in a worker pool, never on an event loop.
 //
-// Holes. A compacted source's batch may have fewer records than offsets; a
-// broker refuses it. Densify numbers the records 0, 1, 2 … and appends to each a
-// header, key DeltaHeader, value two unsigned varints (base 128, low bits
-// first): the record's offset delta in the source batch, and that batch's
-// lastOffsetDelta. The second stands in every record and not just in the last
-// one, as the destination's cleaner may remove any of them; it never changes a
-// header. The stamp's flag "renumbered" tells that the last header of each
-// record is ours; an application's own header of that name stays where it is.
+// Holes. A compacted source's batch may have fewer records than offsets, and brokers refuse that. Densify renumbers the
+// records 0, 1, 2 … and appends a header with the key DeltaHeader to each. Its value is two unsigned varints (base 128,
+// low bits first), which hold the record's offset delta and the batch's lastOffsetDelta on the source. Every record
+// repeats the second, because the destination's cleaner may remove any record. The cleaner never changes a header. The
+// stamp's flag "renumbered" says that each record's last header is Lockstep's, so an application's header of the same
+// name is preserved.
 //
-// LogAppendTime. The true time of each record is the batch's maxTimestamp, the
-// deltas hold what the producer thought. The header alone can't carry it
-// through a CreateTime topic: with attribute bit 3 cleared Kafka's LogValidator
-// walks the records (compressed ones too) and writes the largest record time
-// into maxTimestamp; with bit 3 left on, 4.3.1 clears it and keeps maxTimestamp,
-// but older brokers refuse that, and a cleaner that rewrites the batch loses it
-// all the same. So each record gets the append time as its own; then time
-// index, retention and readers of the bare destination see it as well. Where the
-// deltas say so already only the header changes. The way back is the attribute
-// bit (RestoreLogAppend): clients then take maxTimestamp for every record. What
-// the producer thought is lost; no client of the source could see it.
+// LogAppendTime. Each record's true time is the batch's maxTimestamp, while the deltas hold the producer's times. The
+// header alone can't carry the true time through a CreateTime topic. If attribute bit 3 is cleared, Kafka's
+// LogValidator reads the records, even compressed ones, and writes their largest time into maxTimestamp. If the bit
+// stays set, 4.3.1 clears it and keeps maxTimestamp, but older brokers refuse the batch, and a cleaner that rewrites it
+// loses the time anyway. So Densify writes the append time into each record, where the time index, retention and direct
+// readers of the destination see it too. If the deltas already match, only the header changes. RestoreLogAppend sets
+// the bit again, and clients then use maxTimestamp for every record. The producer's times are lost, but no client of
+// the source could see them.
 //
-// Emptied batches. Kafka 4's cleaner keeps the last batch of a cleaning round as
-// a bare header when it removes all its records (KAFKA-17076). The source's
-// lastOffsetDelta goes with the records, so such a batch counts for the offsets
+// Emptied batches. When Kafka 4's cleaner removes all records of the last batch in a cleaning round, it keeps the bare
+// header (KAFKA-17076). The source's lastOffsetDelta is lost with the records, so such a batch covers only the offsets
 // that its header names. That is never too many, and the rest is a hole.
 //
-// Delete horizon. With attribute bit 6 the base timestamp is the horizon and
-// deltas are relative to that (DefaultRecordBatch), so both keep it.
+// Delete horizon. With attribute bit 6, the base timestamp is the horizon and the deltas count from it
+// (DefaultRecordBatch). So Densify and Undensify both keep that base timestamp.
 
 // DeltaHeader is the key of the header that Densify appends to records.
 const DeltaHeader = "lockstep.delta"
 
-// DefaultMaxOut is what the functions without a limit of their own allow one
-// batch to decompress to, in bytes.
+// DefaultMaxOut limits the decompressed size of a batch, in bytes, for the functions that take no limit.
 const DefaultMaxOut = 128 << 20
 
-// Densify makes of a batch with holes or of timestamp type LogAppendTime one
-// that WriteStamp takes: same records and codec, new CRC. logAppend is what the
-// stamp's flag log-append-time will say and must be b.LogAppendTime();
-// renumbered must be set iff b.HasHoles(). A batch that needs neither is
-// returned as it is, else the result shares nothing with b.
+// Densify converts a batch with holes or with LogAppendTime into one that WriteStamp accepts. The result has the same
+// records and codec and a new CRC, and shares no memory with b. A batch that needs no conversion is returned itself.
+// logAppend is the stamp's flag log-append-time and must equal b.LogAppendTime(). The stamp's flag renumbered must
+// equal b.HasHoles().
 //
-// Errors: ErrCRC (checked first: a bad batch never gets a good CRC),
-// ErrControlBatch, ErrEmptyBatch (skip both), ErrCorruptBatch, ErrCodec,
-// ErrTooLarge (more than maxOut bytes; memory used is a small multiple of that).
+// Densify checks the CRC before it converts, and returns ErrCRC, so that a corrupt batch never gets a valid CRC. It
+// returns ErrControlBatch or ErrEmptyBatch for batches to skip, and ErrCorruptBatch or ErrCodec for unreadable ones. It
+// returns ErrTooLarge above maxOut bytes, and uses at most a small multiple of that in memory.
 func Densify(b Batch, logAppend bool, maxOut int) (Batch, error) {
 	return NewRecoder(maxOut).Densify(b, logAppend)
 }
 
-// Undensify returns a renumbered batch as the source had it, at v and with
-// leader epoch, producer fields -1; logAppend: the stamp's flag. The result
-// shares nothing with b. A batch that the cleaner has emptied stays empty.
-// Errors: ErrCRC, ErrCodec, ErrTooLarge, and ErrCorruptBatch, also when a record
-// lacks its header.
+// Undensify returns a renumbered batch as the source had it, with base offset v, the given leader epoch, and producer
+// fields of -1. logAppend is the stamp's flag. The result shares no memory with b, and a batch that the cleaner has
+// emptied stays empty. The errors are ErrCRC, ErrCodec, ErrTooLarge and ErrCorruptBatch, which also covers a missing
+// DeltaHeader.
 func Undensify(b Batch, v int64, epoch int32, logAppend bool) (Batch, error) {
 	return NewRecoder(DefaultMaxOut).Undensify(b, v, epoch, logAppend)
 }
 
-// VirtualCount is the number of offsets that a renumbered batch took on the
-// source: its lastOffsetDelta there + 1. For a batch that the cleaner has emptied
-// it is the number of offsets that the batch takes here. Errors as of Undensify.
+// VirtualCount returns the number of offsets that a renumbered batch covered on the source. For a batch that the
+// cleaner has emptied, it returns the number of physical offsets. It fails like Undensify.
 func VirtualCount(b Batch) (int64, error) { return NewRecoder(DefaultMaxOut).VirtualCount(b) }
 
-// Records calls f for each record until f returns false. The view dies with the
-// callback. Errors: ErrCorruptBatch, ErrCodec, ErrTooLarge; the CRC is not
-// checked.
+// Records calls f for each record until f returns false. The view is valid only during the call. Records doesn't check
+// the CRC, and its errors are ErrCorruptBatch, ErrCodec and ErrTooLarge.
 func Records(b Batch, f func(RecordView) bool) error {
 	return NewRecoder(DefaultMaxOut).Records(b, f)
 }
 
-// Recoder is the slow path with its buffers and (de)compressors kept from batch
-// to batch: one per worker, not for concurrent use. Its methods are the
-// functions of the same names.
+// Recoder runs the slow path and reuses its buffers and codecs between batches. It is not safe for concurrent use, so
+// each worker needs its own.
 type Recoder struct {
-	// Alloc, when set, gives the memory for a result: an empty slice with a
-	// capacity of n. It is asked at most once for each; a result that turns out
-	// larger lies elsewhere.
+	// Alloc, if set, returns an empty slice with capacity n for a result. It is called at most once per result, and a
+	// result that outgrows the slice moves to new memory.
 	Alloc func(n int) []byte
 
 	codecs  codecs
@@ -99,7 +85,7 @@ type Recoder struct {
 // NewRecoder makes a Recoder that lets one batch decompress to maxOut bytes.
 func NewRecoder(maxOut int) *Recoder { return &Recoder{codecs: codecs{maxOut: maxOut}} }
 
-// Densify: see the function of this name.
+// Densify works like the function [Densify].
 func (r *Recoder) Densify(b Batch, logAppend bool) (Batch, error) {
 	holes := b.HasHoles()
 	switch {
@@ -157,7 +143,7 @@ func (r *Recoder) Densify(b Batch, logAppend bool) (Batch, error) {
 	return out, nil
 }
 
-// Undensify: see the function of this name.
+// Undensify works like the function [Undensify].
 func (r *Recoder) Undensify(b Batch, v int64, epoch int32, logAppend bool) (Batch, error) {
 	switch {
 	case !b.CheckCRC():
@@ -197,7 +183,7 @@ func (r *Recoder) Undensify(b Batch, v int64, epoch int32, logAppend bool) (Batc
 	return out, nil
 }
 
-// VirtualCount: see the function of this name.
+// VirtualCount works like the function [VirtualCount].
 func (r *Recoder) VirtualCount(b Batch) (int64, error) {
 	switch {
 	case !b.CheckCRC():
@@ -212,12 +198,12 @@ func (r *Recoder) VirtualCount(b Batch) (int64, error) {
 			return err
 		}
 		count = int64(last) + 1
-		return errStop // one record tells
+		return errStop // all records hold the same value
 	})
 	return count, err
 }
 
-// Records: see the function of this name.
+// Records works like the function [Records].
 func (r *Recoder) Records(b Batch, f func(RecordView) bool) error {
 	return r.each(b, func(rec *RecordView) error {
 		if f(*rec) {
@@ -227,7 +213,7 @@ func (r *Recoder) Records(b Batch, f func(RecordView) bool) error {
 	})
 }
 
-// errStop ends each early and without an error.
+// errStop makes Recoder.each return early without an error.
 var errStop = errors.New("stop")
 
 // each decompresses b's records and walks them.
@@ -248,15 +234,13 @@ func (r *Recoder) each(b Batch, f func(*RecordView) error) error {
 	return nil
 }
 
-// rebuild is each for an f that builds new records with appendRecord; close
-// then makes a batch of them.
+// rebuild calls f for each record of b. f builds new records with appendRecord, and close turns them into a batch.
 func (r *Recoder) rebuild(b Batch, f func(*RecordView) error) error {
 	r.records = r.records[:0]
 	return r.each(b, f)
 }
 
-// appendRecord adds rec, with the encoded headers given and, unless own is nil,
-// one more: DeltaHeader with that value.
+// appendRecord appends rec with the given encoded headers. Unless own is nil, it adds a DeltaHeader with that value.
 func (r *Recoder) appendRecord(rec *RecordView, headers, own []byte) {
 	numHeaders := int64(rec.NumHeaders)
 	size := 1 + varintSize(rec.TimestampDelta) + varintSize(int64(rec.OffsetDelta)) + len(rec.keyValue) + len(headers)
@@ -302,7 +286,7 @@ func (r *Recoder) close(b Batch) (Batch, error) {
 	return out, nil
 }
 
-// begin is memory for a result of n bytes, with b's header in it.
+// begin allocates a result of n bytes and copies b's header into it.
 func (r *Recoder) begin(b Batch, n int) []byte {
 	if r.Alloc == nil {
 		return append(make([]byte, 0, n), b[:BatchHeaderSize]...)
@@ -310,7 +294,7 @@ func (r *Recoder) begin(b Batch, n int) []byte {
 	return append(r.Alloc(n), b[:BatchHeaderSize]...)
 }
 
-// shrink guesses how far compression takes the records down.
+// shrink returns a guess of the compression ratio.
 func (b Batch) shrink() int {
 	if b.Codec() == CodecNone {
 		return 1
@@ -318,12 +302,10 @@ func (b Batch) shrink() int {
 	return 2
 }
 
-// renewCRC computes the CRC anew: only after the CRC of what the batch was made
-// from has been found right.
+// renewCRC recomputes the CRC. The caller must have checked the CRCs of the batches from which b was made.
 func (b Batch) renewCRC() { b.putCRC(crc32.Checksum(b[offAttributes:], crcTable)) }
 
-// cutDelta takes the record's last header, which must be ours, off its headers
-// and reads it.
+// cutDelta parses the record's last header, which must be a DeltaHeader. It also returns the headers before that one.
 func (r *RecordView) cutDelta() (headers []byte, delta, last int32, err error) {
 	in := recReader{b: r.Headers}
 	var key, value []byte

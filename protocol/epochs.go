@@ -5,17 +5,14 @@ import (
 	"fmt"
 )
 
-// EpochFunc gives the leader epoch to show for a partition, given the broker's.
-// The topic has a name, an id (not zero), or both, as the answer has it. It is
-// not asked for −1 (unknown), which stays.
+// EpochFunc maps a broker's leader epoch to the epoch shown. It gets the topic's name, its id, or both, depending on
+// the answer. It is not called for the unknown epoch −1.
 type EpochFunc func(topic string, id [16]byte, partition, epoch int32) int32
 
-// AdjustLeaderEpochs changes the leader epochs in a response body **in place**
-// (they have a fixed width, so nothing moves): Metadata v7+,
-// DescribeTopicPartitions, and CurrentLeader in Produce v10+, ShareFetch and
-// ShareAcknowledge answers. Fetch answers of mirror topics go through
-// FetchResponse instead. Other keys and versions stay as they are. After an
-// error the body may be half changed: close the connection.
+// AdjustLeaderEpochs changes the leader epochs in a response body in place, which their fixed width allows. It handles
+// Metadata v7+, DescribeTopicPartitions, and the CurrentLeader of Produce v10+, ShareFetch and ShareAcknowledge. It
+// ignores other keys and versions, and Fetch answers of mirror topics go through FetchResponse instead. After an error
+// the body may be half changed, so the caller must close the connection.
 func AdjustLeaderEpochs(key, version int16, body []byte, f EpochFunc) error {
 	a, ok := LookupAPI(key)
 	if !ok || !a.Has(TouchEpochs) {
@@ -70,7 +67,7 @@ func (e *epochPatcher) ints() {
 	e.span(4 * n)
 }
 
-// produce: CurrentLeader is tag 0 of a partition (KIP-951).
+// produce patches a Produce answer, where CurrentLeader is tag 0 of a partition (KIP-951).
 func (e *epochPatcher) produce(version int16) {
 	topics, _ := e.arrayLen(produceTopicMin(version))
 	for range topics {
@@ -110,7 +107,7 @@ func (e *epochPatcher) produce(version int16) {
 	}
 }
 
-// share: CurrentLeader is a plain struct there.
+// share patches a ShareFetch or ShareAcknowledge answer, where CurrentLeader is a plain struct.
 func (e *epochPatcher) share(key, version int16) {
 	e.span(4 + 2) // throttle, error
 	e.nullableString()

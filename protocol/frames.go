@@ -11,17 +11,17 @@ const FrameSizeLen = 4
 
 // Errors of ReadFrameSize.
 var (
-	// ErrFrameTooLarge: the size is above the limit. Raise limits.max_frame_bytes if the client is right.
+	// ErrFrameTooLarge means that the size exceeds the limit. Raise limits.max_frame_bytes if the frame is legitimate.
 	ErrFrameTooLarge = errors.New("frame is larger than the limit")
-	// ErrFrameNegative: the size is negative; no Kafka client sends that.
+	// ErrFrameNegative means that the size is negative, which no Kafka client sends.
 	ErrFrameNegative = errors.New("frame size is negative")
-	// ErrFrameTiny: the size can't hold a request header (8 bytes) or response header (4 bytes).
+	// ErrFrameTiny means that the frame can't hold a request header (8 bytes) or response header (4 bytes).
 	ErrFrameTiny = errors.New("frame is too small for its header")
-	// ErrLooksLikeTLS: the bytes are a TLS record, the listener is plaintext.
+	// ErrLooksLikeTLS means that a plaintext listener received a TLS record.
 	ErrLooksLikeTLS = errors.New("looks like TLS on a plaintext listener: set security.protocol to PLAINTEXT, or use a TLS listener")
-	// ErrLooksLikeProxy: the bytes are a header of the PROXY protocol.
+	// ErrLooksLikeProxy means that the bytes are a header of the PROXY protocol.
 	ErrLooksLikeProxy = errors.New("looks like a PROXY protocol header, which this listener doesn't expect: set its proxy_protocol, or turn it off at the load balancer")
-	// ErrLooksLikeHTTP: the bytes are an HTTP request or answer.
+	// ErrLooksLikeHTTP means that the bytes are an HTTP request or answer.
 	ErrLooksLikeHTTP = errors.New("looks like HTTP on a Kafka listener: check host and port")
 )
 
@@ -53,13 +53,13 @@ func ReadFrameSize(b []byte, minSize, limit int) (size int, ok bool, err error) 
 	return 0, false, fmt.Errorf("%w: %d bytes", ErrFrameTiny, n)
 }
 
-// LooksLikeTLS: b starts like a TLS alert (0x15) or handshake (0x16) record of
-// any version from SSL 3.0 to TLS 1.3 (major version 3).
+// LooksLikeTLS reports whether b starts like a TLS alert (0x15) or handshake (0x16) record. All versions from SSL 3.0
+// to TLS 1.3 have the major version 3.
 func LooksLikeTLS(b []byte) bool {
 	return len(b) >= 3 && (b[0] == 0x15 || b[0] == 0x16) && b[1] == 0x03 && b[2] <= 0x04
 }
 
-// LooksLikeHTTP: b starts with an HTTP method or "HTTP".
+// LooksLikeHTTP reports whether b starts with an HTTP method or "HTTP".
 func LooksLikeHTTP(b []byte) bool {
 	if len(b) < FrameSizeLen {
 		return false

@@ -6,14 +6,13 @@ import (
 	"fmt"
 )
 
-// Errors of ParseRequestHeader. With either of the first two the header that
-// comes back is filled as far as it can be known.
+// ParseRequestHeader returns these errors. With the first two, it still fills in as much of the header as it can.
 var (
-	// ErrUnknownAPI: the key is not in the table; the header's end can't be known.
+	// ErrUnknownAPI means that the table lacks the key, so the header's length is unknown.
 	ErrUnknownAPI = errors.New("unknown api key")
-	// ErrUnknownVersion: a version outside the reviewed range; see API.
+	// ErrUnknownVersion means that the version is outside the reviewed range of its [API].
 	ErrUnknownVersion = errors.New("api version is outside the reviewed range")
-	// ErrHeader: the header can't be read.
+	// ErrHeader means that the header is malformed.
 	ErrHeader = errors.New("bad header")
 )
 
@@ -76,8 +75,7 @@ func ParseRequestHeader(frame []byte) (RequestHeader, error) {
 	return h, nil
 }
 
-// AppendRequestHeader appends the header of a request of our own. clientID nil
-// is null. key must be in the table.
+// AppendRequestHeader appends a request header. It encodes a nil clientID as null. key must be in the table.
 func AppendRequestHeader(dst []byte, key, version int16, correlationID int32, clientID []byte) []byte {
 	dst = appendI16(dst, key)
 	dst = appendI16(dst, version)

@@ -10,9 +10,8 @@ type kmsgBody interface {
 	ReadFrom([]byte) error
 }
 
-// DecodeBody reads a request or response body with kmsg, for APIs where speed
-// doesn't matter. Strings and slices are copies. What remains after the last
-// field, and versions the table doesn't know, are errors.
+// DecodeBody decodes a request or response body with kmsg, for APIs where speed doesn't matter. It copies strings, but
+// byte slices alias b. It refuses versions that the table lacks, and ignores bytes after the last field.
 func DecodeBody(version int16, b []byte, into kmsgBody) error {
 	a, ok := LookupAPI(into.Key())
 	if !ok {

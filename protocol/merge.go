@@ -6,28 +6,24 @@ import (
 	"math"
 )
 
-// Merging: many small batches cost a broker, and everybody who
-// reads them, as much as large ones each. Neighbours can be written as one: the
-// records stay what they are, byte for byte but for the two deltas that count
-// from the batch's header. Where one batch ended and the next began is lost.
+// A small batch costs brokers and readers as much overhead as a large one, so the mirror can merge neighbours. The
+// records keep all their bytes except the two deltas that count from the batch's header. The boundaries between the
+// batches are lost.
 
-// MergesWith tells whether next can be joined to the batch b by Merge, from the
-// headers alone: it begins where b ends, with the same codec, and neither is
-// one that a broker won't take as it is or whose base timestamp is a delete
-// horizon.
+// MergesWith reports, from the headers alone, whether Merge can append next to b. next must begin where b ends and use
+// the same codec. Both must be acceptable to a broker as they are, and neither may have a delete horizon.
 func (b Batch) MergesWith(next Batch) bool {
 	return b.NextOffset() == next.BaseOffset() && b.Codec() == next.Codec() && b.mergeable() && next.mergeable()
 }
 
 func (b Batch) mergeable() bool { return b.producible() == nil && !b.HasDeleteHorizon() }
 
-// Merge makes one batch of neighbours, each of which MergesWith the one before:
-// base offset, base timestamp, codec, leader epoch and producer fields of the
-// first, the transactional bit cleared, new CRC. The result shares nothing with
-// them.
+// Merge joins batches into one. MergesWith must hold for each pair of neighbours. The result has the first batch's base
+// offset, base timestamp, codec, leader epoch and producer fields. It is not transactional, has a new CRC, and shares
+// no memory with the input.
 //
-// Errors: ErrCRC (checked first: a bad batch never gets a good CRC),
-// ErrCorruptBatch, ErrCodec, ErrTooLarge.
+// Merge checks the CRCs first and returns ErrCRC, so that a corrupt batch never gets a valid CRC. Its other errors are
+// ErrCorruptBatch, ErrCodec and ErrTooLarge.
 func (r *Recoder) Merge(list []Batch) (Batch, error) {
 	if len(list) == 0 {
 		return nil, ErrEmptyBatch
@@ -89,8 +85,7 @@ func (r *Recoder) Merge(list []Batch) (Batch, error) {
 	return out, nil
 }
 
-// joined fills in the header of a batch of n records joined from others, which
-// begins as the first of them.
+// joined completes the header of a merged batch of n records. b starts out with the first input batch's header.
 func (b Batch) joined(n int32, latest int64) {
 	b.setAttributes(b.Attributes() &^ attrTransactional)
 	b.putInt32(offLastOffsetDelta, n-1)
@@ -99,10 +94,9 @@ func (b Batch) joined(n int32, latest int64) {
 	b.renewCRC()
 }
 
-// JoinsWith tells whether next can be joined to the batch b by MergeSparse, from
-// the headers alone: it lies behind b, whatever is missing between and in them,
-// with the same codec, and neither is a control batch, empty, of LogAppendTime or
-// one whose base timestamp is a delete horizon.
+// JoinsWith reports, from the headers alone, whether MergeSparse can append next to b. next must lie after b and use
+// the same codec, but holes in and between them are allowed. Neither may be a control batch, be empty, use
+// LogAppendTime or have a delete horizon.
 func (b Batch) JoinsWith(next Batch) bool {
 	return b.NextOffset() <= next.BaseOffset() && b.Codec() == next.Codec() && b.sparse() && next.sparse()
 }
@@ -111,10 +105,8 @@ func (b Batch) sparse() bool {
 	return !b.IsControl() && b.NumRecords() > 0 && !b.LogAppendTime() && !b.HasDeleteHorizon()
 }
 
-// MergeSparse makes one renumbered batch, as Densify does, of batches each of
-// which JoinsWith the one before: records numbered 0, 1, 2 …, with their offset
-// deltas from the first batch's base in the header of Densify, as if the source
-// had had them in one batch, that ends where the last one does. Otherwise as Merge.
+// MergeSparse is like Merge, but needs only JoinsWith to hold for each pair of neighbours. It returns a renumbered
+// batch, as if Densify had converted one source batch that reaches from the first batch's base to the last batch's end.
 func (r *Recoder) MergeSparse(list []Batch) (Batch, error) {
 	if len(list) == 0 {
 		return nil, ErrEmptyBatch
@@ -161,8 +153,8 @@ func (r *Recoder) MergeSparse(list []Batch) (Batch, error) {
 	return out, nil
 }
 
-// appendShifted appends the n records in data, whose offset deltas are 0, 1, 2
-// …, with the deltas raised: of time by ms, of offsets by offset.
+// appendShifted appends the n records in data, whose offset deltas must be 0, 1, 2 …. It adds ms to their timestamp
+// deltas and offset to their offset deltas.
 func appendShifted(dst, data []byte, n int32, ms int64, offset int32) ([]byte, error) {
 	in := recReader{b: data}
 	for i := range n {

@@ -8,7 +8,7 @@ func (b Batch) SetProducerID(id int64) {
 	b.fixCRC(before)
 }
 
-// IsCommitMarker tells whether the batch commits a transaction. A marker whose
+// IsCommitMarker reports whether the batch commits a transaction. A marker whose
 // record the cleaner has removed does not.
 func (b Batch) IsCommitMarker() bool {
 	return b.IsControl() && b.IsTransactional() && b.NumRecords() > 0 && !isAbortMarker(b)

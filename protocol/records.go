@@ -2,8 +2,8 @@ package protocol
 
 import "fmt"
 
-// RecordView is one record of a batch. Its slices alias the batch or a buffer
-// that is reused after the callback returns: copy what must survive.
+// RecordView is one record of a batch. Its slices alias the batch or a reused buffer, so copy any bytes that must
+// outlive the callback.
 type RecordView struct {
 	Attributes     int8
 	TimestampDelta int64  // ms, to Batch.BaseTimestamp; see Batch.Timestamp
@@ -16,9 +16,9 @@ type RecordView struct {
 	keyValue []byte // key and value with their lengths, as they stand
 }
 
-// Timestamp is the record's time in ms, as a consumer gets it: the batch's
-// append time, or base timestamp + delta (also when the base is a delete
-// horizon). int64 all the way: times may be negative and beyond the year 9999.
+// Timestamp returns the record's time in ms, as a consumer sees it. That is the batch's append time, or else the base
+// timestamp plus the delta, even if the base is a delete horizon. It is an int64 because times may be negative or
+// beyond the year 9999.
 func (b Batch) Timestamp(r RecordView) int64 {
 	if b.LogAppendTime() {
 		return b.MaxTimestamp()
@@ -42,9 +42,8 @@ func (r RecordView) EachHeader(f func(key, value []byte) bool) error {
 	return nil
 }
 
-// eachRecord walks n records in data, the uncompressed records part of a batch,
-// checking all that a reader relies on: sizes, rising offset deltas up to
-// last, nothing left over (DefaultRecord.readFrom, DefaultRecordBatch).
+// eachRecord calls f for the n uncompressed records in data. It checks that the sizes fit, that the offset deltas rise
+// and don't exceed last, and that no bytes remain (DefaultRecord.readFrom, DefaultRecordBatch).
 func eachRecord(data []byte, n, last int32, f func(r *RecordView) error) error {
 	in := recReader{b: data}
 	if n < 0 || int64(n)*minRecordSize > int64(len(data)) {
@@ -75,7 +74,7 @@ func eachRecord(data []byte, n, last int32, f func(r *RecordView) error) error {
 	return nil
 }
 
-// minRecordSize: size, attributes, both deltas, key and value length, header count.
+// minRecordSize counts one byte each for size, attributes, both deltas, key length, value length and header count.
 const minRecordSize = 7
 
 func (r *RecordView) parse(body []byte) error {
@@ -135,7 +134,7 @@ func (r *recReader) take(n int) []byte {
 	return s
 }
 
-// uvarint of at most limit bytes (ByteUtils.readUnsignedVarlong).
+// uvarint reads an unsigned varint of at most limit bytes (ByteUtils.readUnsignedVarlong).
 func (r *recReader) uvarint(limit int) uint64 {
 	var v uint64
 	for i := range min(limit, len(r.b)) {
@@ -160,7 +159,7 @@ func (r *recReader) varlong() int64 {
 	return int64(u>>1) ^ -int64(u&1)
 }
 
-// bytes with a length before them; -1 is null. Below that the file is corrupt.
+// bytes reads a length and that many bytes. A length of -1 means null, and a lower one is an error.
 func (r *recReader) bytes() []byte {
 	n := r.varint()
 	if n == -1 {

@@ -2,10 +2,9 @@ package protocol
 
 import "fmt"
 
-// skimmer steps over a flexible message body that comes in chunks, without
-// keeping or decoding it: it reads counts and lengths only. It ends where its
-// shape ends, which for Fetch and Share answers is right before the brokers'
-// addresses. State is a few words whatever the size of the message.
+// skimmer steps over a flexible message body that arrives in chunks. It reads only counts and lengths, so its state is
+// a few words for a message of any size. It stops at the end of its shape, which for Fetch and Share answers is just
+// before the brokers' addresses.
 type skimmer struct {
 	stack []skimLevel
 	skip  uint64 // bytes still to step over
@@ -83,9 +82,8 @@ var (
 	shareAckTopics = array(fixed(16), array(fixed(4+2), aBytes, shareLeader, someTags, someTags), someTags)
 )
 
-// endpointShape gives the shape in front of the node endpoints of an answer,
-// and whether these are tag 0 of the top-level section (else a plain array
-// before it). nil: the answer has none at its end.
+// endpointShape returns the shape of an answer up to its node endpoints, or nil if it doesn't end with any. tagged
+// reports whether they are the top-level tag 0, rather than a plain array before the tags.
 func endpointShape(key, version int16) (shape []skimField, tagged bool) {
 	switch {
 	case key == KeyProduce && version >= 13:
@@ -111,8 +109,8 @@ func (s *skimmer) start(shape []skimField) {
 	s.skip, s.v, s.shift = 0, 0, 0
 }
 
-// feed consumes b up to the end of the shape. done: n bytes of b belong to it,
-// the rest comes after. Not done: all of b was consumed.
+// feed consumes b up to the end of the shape and returns the number of bytes consumed. done reports whether it reached
+// that end.
 func (s *skimmer) feed(b []byte) (n int, done bool, err error) {
 	for {
 		if s.skip > 0 {

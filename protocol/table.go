@@ -1,6 +1,6 @@
 package protocol
 
-// Keys that code names; the rest stand in the table only.
+// These are the API keys that code refers to. The others appear only in the table.
 const (
 	KeyProduce                 int16 = 0
 	KeyFetch                   int16 = 1
@@ -42,44 +42,43 @@ const (
 	KeyDeleteShareOffsets      int16 = 92
 )
 
-// Touch says why the proxy can't simply pass an API on; bits add up.
+// Touch is a set of reasons why the proxy can't simply forward an API.
 type Touch uint8
 
 const (
-	// TouchAddresses: some version's answer holds brokers' addresses (RewriteAddresses).
+	// TouchAddresses means that some version's answer holds brokers' addresses (RewriteAddresses).
 	TouchAddresses Touch = 1 << iota
-	// TouchOffsets: offsets of mirror topics are mapped between p and v.
+	// TouchOffsets means that the proxy maps between physical and virtual offsets of mirror topics.
 	TouchOffsets
-	// TouchEpochs: leader epochs of mirror topics are mapped.
+	// TouchEpochs means that the proxy maps the leader epochs of mirror topics.
 	TouchEpochs
-	// TouchHandled: requests that name a mirror topic are answered by a handler.
+	// TouchHandled means that a handler answers requests that name a mirror topic.
 	TouchHandled
-	// TouchRefused: a handler may refuse it on mirror topics.
+	// TouchRefused means that a handler may refuse the request on mirror topics.
 	TouchRefused
-	// TouchBlocked: never passes a client proxy: between brokers and controllers,
-	// or not advertised for another reason. Not in ApiVersions; a request for it
-	// closes the connection as an unknown API does.
+	// TouchBlocked means that the proxy never forwards the API, usually because only brokers and controllers use it.
+	// ApiVersions omits it, and a request for it closes the connection, as an unknown API does.
 	TouchBlocked
 )
 
 // API is one line of the table.
 type API struct {
 	Key          int16
-	Name         string // Kafka's
-	Min, Max     int16  // reviewed versions, both included; what ApiVersions shows at most
+	Name         string // Kafka's name for the API
+	Min, Max     int16  // the reviewed versions, inclusive; ApiVersions offers no others
 	FlexibleFrom int16  // first flexible version (KIP-482): request header v2, response header v1
 	Touch        Touch
 	Why          string
-	Offsets      string // offsets and leader epochs of mirror topics in it: "none", or how they are treated
+	Offsets      string // how the proxy treats its offsets and leader epochs of mirror topics, or "none"
 }
 
-// Has says whether any bit of t is set.
+// Has reports whether any bit of t is set.
 func (a API) Has(t Touch) bool { return a.Touch&t != 0 }
 
-// Advertised says whether the API is shown to clients at all.
+// Advertised reports whether the API is shown to clients at all.
 func (a API) Advertised() bool { return a.Touch&TouchBlocked == 0 }
 
-// Flexible says whether a version uses compact lengths and tagged fields.
+// Flexible reports whether a version uses compact lengths and tagged fields.
 func (a API) Flexible(version int16) bool { return version >= a.FlexibleFrom }
 
 // RequestHeaderVersion is 0 (no client id), 1 or 2 (tagged fields).
@@ -101,11 +100,9 @@ func (a API) ResponseHeaderVersion(version int16) int {
 	return 0
 }
 
-// MaxHandled is the largest request frame, in bytes, that should be buffered and
-// decoded for a handler; limit is the connection's own. Decoded structs take up
-// to about 30 times the bytes of the smallest elements a client can send, so
-// that everything but Produce, whose records aren't decoded, gets 4 MiB at most
-// (some 100,000 partitions). What is only passed on needs no such limit.
+// MaxHandled returns the size, in bytes, of the largest request frame that a handler should buffer and decode. limit is
+// the connection's own limit. Decoding can take about 30 times a frame's size, so the result is at most 4 MiB, or some
+// 100,000 partitions. Produce is exempt, because its records aren't decoded, and so are frames that are only forwarded.
 func (a API) MaxHandled(limit int) int {
 	if a.Key == KeyProduce {
 		return limit
@@ -129,11 +126,11 @@ const (
 	none  = "none"
 )
 
-// table is read-only. The index is the key. Ranges are kmsg's, checked against
-// the message definitions of Kafka 4.3.1; where kmsg is ahead of it (DeleteGroups
-// v3, TxnOffsetCommit v6, Streams v1) against kmsg alone. A new version of kmsg that knows
-// more keys or versions fails a test until its line here was reviewed: does the
-// version carry addresses, offsets or leader epochs in a new place?
+// table is read-only and indexed by key. The ranges come from kmsg and were checked against the message definitions of
+// Kafka 4.3.1. Newer versions (DeleteGroups v3, TxnOffsetCommit v6, Streams v1) were checked against kmsg alone.
+//
+// If kmsg gains a key or version, a test fails until this table has it. Before adding one, check whether it carries
+// addresses, offsets or leader epochs in a new place.
 var table = [...]API{
 	{0, "Produce", 0, 13, 9, TouchHandled | TouchAddresses | TouchOffsets | TouchEpochs | TouchRefused, "refused unless STOPPED. NodeEndpoints v10+. Min stays 0: librdkafka derives features from it; topic ids are translated", "STOPPED: base offset p→v, log start offset; CurrentLeader v10+ gets the bump"},
 	{1, "Fetch", 4, 18, 12, TouchHandled | TouchAddresses | TouchOffsets | TouchEpochs, "NodeEndpoints v16+; sessions are the proxy's (M3). Below v4 brokers convert and stamps vanish (M16); topic ids are translated", "fetch offset, epochs and stamps p↔v; high watermark, last stable and log start offset, diverging epoch, aborted transactions in v; CurrentLeader v12+ gets the bump"},

@@ -5,23 +5,18 @@ import (
 	"fmt"
 )
 
-// ErrTailTooLong: what follows the topics of an answer is longer than any real
-// list of node endpoints.
+// ErrTailTooLong means that the bytes after an answer's topics are too many for any real list of node endpoints.
 var ErrTailTooLong = errors.New("tail of the answer is longer than 1 MiB")
 
 const maxTail = 1 << 20
 
-// TailRewriter rewrites the broker addresses of a Fetch or ShareFetch answer
-// while it streams by: such an answer may be 50 MB, and its node endpoints (KIP-951)
-// are the last thing in it. Only lengths are read on the way; the bytes up to
-// the endpoints pass as they are, in whatever chunks they come, and just the
-// tail (one byte, when no partition has moved) is held back.
+// TailRewriter rewrites the broker addresses in a streaming Fetch or ShareFetch answer. Such an answer may have 50 MB,
+// and its node endpoints (KIP-951) come last. The rewriter reads only lengths and passes the bytes before the endpoints
+// through, in chunks of any size. It holds back only the tail, which is one byte if no partition has moved.
 //
-// As the frame's size has long been sent when the tail comes, the tail keeps
-// its length: it is filled up with a tagged field that no reader knows and each
-// skips. New addresses that need more room than the old ones take it from the
-// racks first; then endpoints are left out, from the last one on. Clients treat
-// them as a hint only: without it they refresh their metadata.
+// The tail must keep its length, because the frame's size has already been sent. A shorter tail is padded with an
+// unknown tagged field, which all readers skip. A longer one first loses its racks and then endpoints, starting with
+// the last. That is safe, because clients refresh their metadata if an endpoint is missing.
 type TailRewriter struct {
 	skim   skimmer
 	f      AddressFunc
@@ -31,9 +26,8 @@ type TailRewriter struct {
 	tail   []byte
 }
 
-// NewTailRewriter: bodyLen is the length of the body without response header.
-// ok is false when the key and version have no addresses at the end of their
-// answer: then everything may pass.
+// NewTailRewriter returns a rewriter for a body of bodyLen bytes, not counting the response header. ok is false if
+// answers of this key and version don't end with addresses, so that they need no rewriter.
 func NewTailRewriter(key, version int16, bodyLen int, f AddressFunc) (t *TailRewriter, ok bool) {
 	shape, tagged := endpointShape(key, version)
 	if shape == nil {
@@ -44,11 +38,9 @@ func NewTailRewriter(key, version int16, bodyLen int, f AddressFunc) (t *TailRew
 	return t, true
 }
 
-// Feed takes the next chunk of the body, in order, never more than is left of
-// it. Send chunk[:pass] as it is. tail is nil until the whole body was fed, then
-// send it behind; pass and tail together are as long as the body. An error means
-// that the answer can't be read: nothing after chunk[:pass] may be sent, the
-// connection must be closed.
+// Feed takes the body's next chunk, which must not reach beyond the body. The caller sends chunk[:pass] unchanged and
+// then tail, which is nil until the last chunk. The bytes sent add up to the body's length. After an error the caller
+// must send nothing beyond chunk[:pass], and must close the connection.
 func (t *TailRewriter) Feed(chunk []byte) (pass int, tail []byte, err error) {
 	if len(chunk) > t.left {
 		return 0, nil, fmt.Errorf("fed %d bytes, the body has %d left: %w", len(chunk), t.left, ErrTrailing)
@@ -98,25 +90,25 @@ func fitTail(b []byte, tagged bool, f AddressFunc) ([]byte, error) {
 		case len(t.endpoints) > 0:
 			t.endpoints = t.endpoints[:len(t.endpoints)-1]
 		default:
-			// Can't be: an endpoint takes at least 11 bytes, more than any filler needs.
+			// This can't happen, because dropping an endpoint frees at least 11 bytes, and any filler fits there.
 			return nil, fmt.Errorf("no room for a tail of %d bytes: %w", len(b), ErrShort)
 		}
 	}
 }
 
-// padTo encodes t in exactly want bytes; false when it is too long, or one byte
-// short: no tagged field is that small.
+// padTo encodes t in exactly want bytes. It returns false if t is too long, or if it is one byte short, because no
+// tagged field is that small.
 func (t tail) padTo(want int) ([]byte, bool) {
 	out := t.appendTo(make([]byte, 0, want))
 	if len(out) == want {
 		return out, true
 	}
-	// Two filler tags of different width close the gaps that the width of the
-	// length leaves; numbers rise, as the protocol wants.
+	// A filler can't have every size, because its length is a varint. A second, wider tag covers the missing sizes. The
+	// protocol requires tags to rise.
 	narrow := max(t.last+1, 100)
 	for _, tag := range []uint32{narrow, 1 << (7 * uvarintLen(narrow))} {
 		if tag <= t.last {
-			continue // above every number there is
+			continue // the filler's tag must be the highest
 		}
 		pad := t
 		n := want - len(out) - uvarintLen(tag)

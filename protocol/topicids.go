@@ -2,8 +2,8 @@ package protocol
 
 import "fmt"
 
-// idShape leads to the topic ids of a request and of its answer, from one version
-// of an API on. A shape ends behind the last id; nil means that there is none.
+// idShape locates the topic ids in a request and its answer, from one version of an API on. A shape ends after the last
+// id, and is nil if the message has no ids.
 type idShape struct {
 	from            int16
 	request, answer []skimField
@@ -85,7 +85,7 @@ func idShapeOf(key, version int16) idShape {
 	return idShape{}
 }
 
-// HasTopicIDs tells whether [RequestTopicIDs] or [AnswerTopicIDs] can find ids in
+// HasTopicIDs reports whether [RequestTopicIDs] or [AnswerTopicIDs] can find ids in
 // a version of an API.
 func HasTopicIDs(key, version int16) bool { return idShapeOf(key, version).answer != nil }
 

@@ -6,18 +6,18 @@ import (
 	"fmt"
 )
 
-// Errors of the message parsers. They wrap details with %w; a frame that gives
-// one of them can't be read on: the caller closes the connection and says so.
+// The message parsers return these errors, wrapped with details. The rest of such a frame is unreadable, so the caller
+// closes the connection and logs the reason.
 var (
-	// ErrShort: the frame ends before the field it promises.
+	// ErrShort means that the frame ends inside a field or before it.
 	ErrShort = errors.New("message is shorter than its fields say")
-	// ErrCount: an array says it has more elements than bytes are left for.
+	// ErrCount means that an array claims more elements than the remaining bytes can hold.
 	ErrCount = errors.New("array count is larger than the bytes left allow")
-	// ErrVarint: an unsigned varint longer than 5 bytes or above 2^32-1.
+	// ErrVarint means that an unsigned varint is longer than 5 bytes or above 2^32-1.
 	ErrVarint = errors.New("varint is too long")
-	// ErrTrailing: bytes are left after the last field.
+	// ErrTrailing means that bytes remain after the last field.
 	ErrTrailing = errors.New("bytes are left after the last field")
-	// ErrNull: a field that can't be null is null.
+	// ErrNull means that a non-nullable field is null.
 	ErrNull = errors.New("null in a field that can't be null")
 )
 
@@ -104,7 +104,7 @@ func (r *wireReader) uvarint() uint32 {
 	return 0
 }
 
-// lengthed reads a length in the given form and the bytes behind it; nil, true for null.
+// lengthed reads the n bytes that follow a length field. A length of -1 means null.
 func (r *wireReader) lengthed(n int64) (b []byte, null bool) {
 	if n == -1 {
 		return nil, true
@@ -155,9 +155,8 @@ func (r *wireReader) nullableBytes() (s []byte, ok bool) {
 	return s, !null && r.err == nil
 }
 
-// arrayLen reads an array's count; null counts as 0, ok false. minElem is the
-// least number of bytes an element takes: a count the bytes left can't hold is
-// an error before anything is allocated for it.
+// arrayLen reads an array's count, and returns 0 and false for null. minElem is the smallest size of an element. A
+// count that the remaining bytes can't hold is an error, so the caller never allocates for it.
 func (r *wireReader) arrayLen(minElem int) (n int, ok bool) {
 	var c int64
 	if r.flex {
@@ -177,7 +176,7 @@ func (r *wireReader) arrayLen(minElem int) (n int, ok bool) {
 	return int(c), true
 }
 
-// tag reads one tagged field: number, content (aliasing) and the raw field.
+// tag reads one tagged field and returns its number, its content and its raw bytes. The slices alias the body.
 func (r *wireReader) tag() (tag uint32, data, raw []byte) {
 	start := r.off
 	tag = r.uvarint()
@@ -193,7 +192,7 @@ func (r *wireReader) tag() (tag uint32, data, raw []byte) {
 	return tag, data, r.b[start:r.off:r.off]
 }
 
-// tagCount reads the number of tagged fields; 0 where there are none by version.
+// tagCount reads the number of tagged fields. It returns 0 for a version that is not flexible.
 func (r *wireReader) tagCount() int {
 	if !r.flex {
 		return 0
@@ -250,8 +249,8 @@ func (t Tags) Get(tag uint32) ([]byte, bool) {
 	return nil, false
 }
 
-// add appends one raw field. The first one aliases; Raw's capacity ends with
-// it, so that a second one copies and never writes into the message.
+// add appends one raw field. The first field aliases the message and has no spare capacity, so adding a second copies
+// it and never writes into the message.
 func (t *Tags) add(raw []byte) {
 	t.Count++
 	if t.Raw == nil {
@@ -261,7 +260,7 @@ func (t *Tags) add(raw []byte) {
 	t.Raw = append(t.Raw, raw...)
 }
 
-// appendTo writes the section behind known fields: the caller wrote the count.
+// appendTo appends the count and the fields.
 func (t Tags) appendTo(dst []byte) []byte {
 	dst = appendUvarint(dst, uint32(t.Count))
 	return append(dst, t.Raw...)
@@ -321,8 +320,7 @@ func appendNullCount(dst []byte, flex bool) []byte {
 	return appendI32(dst, -1)
 }
 
-// grow lengthens s by one element and keeps what an earlier use left in it, so
-// that inner slices are used again.
+// grow lengthens s by one element. It keeps that element's old content, so that inner slices are reused.
 func grow[T any](s []T) ([]T, *T) {
 	if len(s) < cap(s) {
 		s = s[:len(s)+1]
@@ -341,9 +339,8 @@ func keepString(old string, b []byte) string {
 	return string(b)
 }
 
-// Parts is a message body in pieces for a vectored write: small pieces lie in
-// one buffer of its own, payloads alias what the caller gave. Not safe for
-// concurrent use; Reset makes it fit for the next message, capacity kept.
+// Parts is a message body in pieces, for a vectored write. Small pieces share one buffer, and payloads alias the
+// caller's memory. Reset prepares it for the next message and keeps its capacity. It is not safe for concurrent use.
 type Parts struct {
 	meta []byte
 	cuts []partsCut

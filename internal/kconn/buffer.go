@@ -7,10 +7,8 @@ import (
 	"sync/atomic"
 )
 
-// Buffer is a pooled piece of memory that holds one response. It is reference
-// counted: the holder of the last reference gives it back to its pool with
-// Release. The memory may be changed in place by whoever holds a reference to
-// that part of it.
+// Buffer is pooled, reference-counted memory that holds one response. The last Release returns it to its pool. The
+// holder of a reference may change its own part of the memory in place.
 type Buffer struct {
 	pool  *Pool
 	class int
@@ -18,18 +16,17 @@ type Buffer struct {
 	body  []byte
 	refs  atomic.Int32
 	free  func()
-	old   bool // lay idle at the last Pool.Age already; Pool.mu is held
+	old   bool // was already idle at the last Pool.Age; guarded by Pool.mu
 }
 
 // Bytes is the response after its header. It must not be used after the last
 // Release.
 func (b *Buffer) Bytes() []byte { return b.body }
 
-// Empty is the buffer's memory with nothing in it, to append to, for who got it
-// from a Pool itself.
+// Empty returns the buffer's memory as an empty slice. A caller that got the buffer from Pool.Get appends to it.
 func (b *Buffer) Empty() []byte { return b.mem[:0] }
 
-// Holds tells whether b begins where the buffer's memory does.
+// Holds reports whether p begins at the start of the buffer's memory.
 func (b *Buffer) Holds(p []byte) bool { return len(p) > 0 && &p[0] == &b.mem[0] }
 
 // Cap is the memory the buffer pins, in bytes.
@@ -38,8 +35,8 @@ func (b *Buffer) Cap() int { return cap(b.mem) }
 // Retain adds a reference.
 func (b *Buffer) Retain() { b.refs.Add(1) }
 
-// OnFree sets what is called when the last reference is gone and the memory may
-// be handed out again. To be set by the only holder.
+// OnFree sets a function that runs after the last Release, when the memory can be reused. The caller must hold the only
+// reference.
 func (b *Buffer) OnFree(f func()) { b.free = f }
 
 // Release drops a reference; the last one returns the memory to its pool.
@@ -53,32 +50,30 @@ func (b *Buffer) Release() {
 	f := b.free
 	b.body, b.free = nil, nil
 	b.pool.put(b)
-	if f != nil { // who waits for its room may get it at once
+	if f != nil { // runs after put, so that a goroutine that f wakes can reuse this buffer
 		f()
 	}
 }
 
-// Size classes: four steps for each doubling (at most a quarter is wasted),
-// from 4 KiB up to 128 MiB. Larger ones are not pooled.
+// Size classes range from 4 KiB to 128 MiB in four steps per doubling, so a buffer wastes at most a quarter. Larger
+// buffers have no class.
 const (
 	minShift   = 12
 	maxShift   = 27
 	classCount = (maxShift-minShift)*4 + 1
 )
 
-// Buffers of at least largeBuffer bytes lie idle in one list: by class in
-// sync.Pools, each class would keep its own, and the collector, which counts
-// them as live, lets twice as much pile up. Idle ones are kept only while they
-// and those in use have at most largeKeep bytes together.
+// Idle buffers of at least largeBuffer bytes share one list. With a sync.Pool per class, each class would keep its own,
+// and the garbage collector would count them as live and let the heap grow by twice their size. The list keeps buffers
+// only while idle and used ones total at most largeKeep bytes.
 const (
 	largeBuffer = 64 << 10
 	largeKeep   = 32 << 20
 )
 
-// Pool hands out Buffers by size. The zero value is ready. Small idle ones go
-// with the garbage collector.
+// Pool hands out Buffers by size. The zero value is ready for use. The garbage collector frees small idle buffers.
 type Pool struct {
-	// Keep is instead of largeKeep when it is above 0. To be set before use.
+	// Keep replaces largeKeep if it is above 0. Set it before the first use.
 	Keep    int
 	classes [classCount]sync.Pool
 
@@ -88,7 +83,7 @@ type Pool struct {
 	used  int       // bytes of large ones in use
 }
 
-// Room is what a new Buffer for n bytes pins.
+// Room returns the capacity of a new Buffer for n bytes.
 func Room(n int) int {
 	_, size := classFor(n)
 	return size
@@ -119,8 +114,8 @@ func (p *Pool) Get(n int) *Buffer {
 	return b
 }
 
-// idleFor finds an idle buffer: of the class, or, of the large ones, the
-// smallest that is large enough and at most twice as large.
+// idleFor returns an idle buffer, or nil. For a small size it takes one of that class. For a large size it takes the
+// smallest one that fits and is at most twice as large.
 func (p *Pool) idleFor(class, size int) *Buffer {
 	if size < largeBuffer {
 		b, _ := p.classes[class].Get().(*Buffer)
@@ -161,9 +156,8 @@ func (p *Pool) put(b *Buffer) {
 	p.trim()
 }
 
-// Age lets those large idle buffers go that nobody has used since the call
-// before. To be called every few seconds: a pool whose user has fallen idle
-// holds nothing then.
+// Age frees the large buffers that have been idle since the previous call. Call it every few seconds, so that an unused
+// pool holds no memory.
 func (p *Pool) Age() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -178,8 +172,7 @@ func (p *Pool) Age() {
 	}
 }
 
-// trim lets the oldest idle buffers go, as far as there are too many. mu is
-// held.
+// trim frees the oldest idle buffers until the pool is within its limit. mu is held.
 func (p *Pool) trim() {
 	keep := p.Keep
 	if keep <= 0 {

@@ -1,6 +1,5 @@
-// Package kconn speaks to one Kafka broker over one TCP or TLS connection:
-// strictly one request at a time, no goroutine of its own, responses in pooled
-// buffers, and requests written from several slices without being copied.
+// Package kconn speaks to one Kafka broker over one TCP or TLS connection. It sends one request at a time and starts no
+// goroutine. It writes requests from several slices without copying them, and reads responses into pooled buffers.
 package kconn
 
 import (
@@ -19,12 +18,11 @@ import (
 // Range is a span of API versions, both ends included.
 type Range struct{ Min, Max int16 }
 
-// allocFrom is the size from which Conn.Alloc is asked.
+// allocFrom is the response size above which a Conn calls Alloc.
 const allocFrom = 8 << 10
 
-// Conn is a ready connection: versions known, authenticated. It is used by one
-// goroutine at a time, but Close, which any may call. After an error from
-// Request or RoundTripRaw other than ErrNotSent the connection is closed.
+// Conn is an authenticated connection that knows its broker's versions. Only one goroutine may use it at a time, but
+// any may call Close. An error from Request or RoundTripRaw other than ErrNotSent leaves it closed.
 type Conn struct {
 	d        *Dialer
 	addr     string
@@ -32,16 +30,16 @@ type Conn struct {
 	corr     int32
 	versions map[int16]Range
 	features map[string]Range
-	reauthAt time.Time // the SASL session is renewed from here on; zero: it has no end
-	sessEnd  time.Time // and is over from here on
+	reauthAt time.Time // when to renew the SASL session; zero if it never ends
+	sessEnd  time.Time // when the SASL session ends
 	closed   atomic.Bool
 	rtt      time.Duration // 0: nothing answered yet
 	head     []byte        // request header, reused
 
 	mutedUntil time.Time // end of the last answer's throttle time; zero: none
 
-	// Alloc, when set, gives the Buffer for a response larger than allocFrom
-	// bytes, n of them, and may wait. To be set before use.
+	// Alloc, if set, returns the Buffer for a response of n bytes, where n exceeds allocFrom. It may block. Set it
+	// before the first request.
 	Alloc func(ctx context.Context, n int) (*Buffer, error)
 
 	in [8]byte
@@ -54,10 +52,10 @@ func (c *Conn) Addr() string { return c.addr }
 // names none.
 func (c *Conn) Features() map[string]Range { return c.features }
 
-// IsLockstep says whether the other side is a Lockstep proxy.
+// IsLockstep reports whether the other side is a Lockstep proxy.
 func (c *Conn) IsLockstep() bool { _, ok := c.features[LockstepFeature]; return ok }
 
-// Versions is what the broker speaks of API key.
+// Versions returns the versions of an API that the broker supports.
 func (c *Conn) Versions(key int16) (Range, bool) { r, ok := c.versions[key]; return r, ok }
 
 // Version is the highest version of API key in [lo, hi] that the broker
@@ -74,8 +72,7 @@ func (c *Conn) Version(key, lo, hi int16) (int16, error) {
 	return v, nil
 }
 
-// RTT is the shortest time in which a request on this connection was answered:
-// the network's round trip, with what the broker took for its quickest answer.
+// RTT returns the shortest response time on this connection, which approximates the network's round trip.
 func (c *Conn) RTT() time.Duration { return c.rtt }
 
 // Close closes the connection.
@@ -86,9 +83,8 @@ func (c *Conn) Close() error {
 	return c.nc.Close()
 }
 
-// Closed says whether the connection can't be used any more. One whose SASL
-// session has ended while nobody used it is closed by this: brokers cut it off at
-// the next request, whatever that is.
+// Closed reports whether the connection is unusable. It closes a connection whose SASL session ran out while it was
+// idle, because the broker would drop it at the next request.
 func (c *Conn) Closed() bool {
 	if !c.closed.Load() && !c.sessEnd.IsZero() && time.Now().After(c.sessEnd) {
 		c.Close()
@@ -125,10 +121,9 @@ func (c *Conn) request(ctx context.Context, req kmsg.Request) (kmsg.Response, er
 	return resp, nil
 }
 
-// RoundTripRaw sends a request whose body (all after the request header) is in
-// body, written as it is without a copy (TLS makes one), and reads the answer
-// into a Buffer with one reference. wait is added to the request timeout: how
-// long the broker may hold the request on purpose.
+// RoundTripRaw sends an encoded request and returns the answer in a Buffer with one reference. body is the part after
+// the request header, and only TLS copies it. wait is the time for which the broker may hold the request on purpose,
+// and extends the request timeout.
 func (c *Conn) RoundTripRaw(ctx context.Context, key, version int16, body net.Buffers, wait time.Duration) (*Buffer, error) {
 	if err := c.WaitThrottle(ctx); err != nil {
 		return nil, err
@@ -260,10 +255,10 @@ func (c *Conn) alloc(ctx context.Context, n int) (*Buffer, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The wait was ours, not the broker's.
+	// The wait for memory must not count against the broker.
 	err = c.nc.SetDeadline(time.Now().Add(c.d.RequestTimeout))
 	if err == nil {
-		err = ctx.Err() // its own deadline may just have been overwritten
+		err = ctx.Err() // SetDeadline may have overwritten the deadline that a cancellation set
 	}
 	if err != nil {
 		b.Release()

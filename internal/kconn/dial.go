@@ -19,10 +19,9 @@ import (
 // ApiVersions (hazard H18).
 const LockstepFeature = "lockstep.proxy"
 
-// Dialer holds how to reach the brokers of one cluster. Its fields must not be
-// changed after the first Dial.
+// Dialer holds the settings for connections to one cluster. Its fields must not change after the first Dial.
 type Dialer struct {
-	// TLS settings for the next connection to addr; nil: plaintext.
+	// TLS returns the settings for the next connection to addr. If it is nil, connections are plaintext.
 	TLS  func(addr string) *tls.Config
 	SASL []sasl.Mechanism // the first that the broker offers is used; empty: none
 
@@ -34,7 +33,7 @@ type Dialer struct {
 	RequestTimeout time.Duration // 30 s
 	SocketBuffer   int           // SO_RCVBUF and SO_SNDBUF in bytes; 0: the system's choice
 	MaxFrame       int32         // largest response accepted, in bytes; 100 MiB
-	Pool           *Pool         // where responses go; shared if wanted
+	Pool           *Pool         // provides the response buffers; dialers may share it
 
 	// DialFunc replaces net.Dialer.DialContext in tests.
 	DialFunc func(ctx context.Context, network, addr string) (net.Conn, error)
@@ -126,8 +125,8 @@ func (d *Dialer) open(ctx context.Context, addr string) (*Conn, error) {
 	return &Conn{d: d, addr: addr, nc: nc}, nil
 }
 
-// apiVersions asks at version v; a broker that doesn't know it answers the v0
-// way with UNSUPPORTED_VERSION, and is then asked at version 0.
+// apiVersions asks at version v. If the broker answers UNSUPPORTED_VERSION, which has a v0 body, it asks again at
+// version 0.
 func (c *Conn) apiVersions(ctx context.Context, v int16) error {
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.Version = v
@@ -168,8 +167,7 @@ func (c *Conn) apiVersions(ctx context.Context, v int16) error {
 	return nil
 }
 
-// Failer is a sasl.Session that wants to know of a login that failed, and whether
-// the broker has refused it.
+// Failer is implemented by a sasl.Session that wants to learn of a failed login, and whether the broker refused it.
 type Failer interface {
 	Failed(err error, refused bool)
 }
@@ -237,7 +235,7 @@ func (c *Conn) tokens(ctx context.Context, began time.Time, mechanism string, se
 			return fmt.Errorf("%w: %s: %s; check the credentials under sasl", ErrCredentials, mechanism, text)
 		}
 		if ms := resp.SessionLifetimeMillis; ms > 0 {
-			// KIP-368: renewed in place well before the broker cuts us off.
+			// Renew the session on this connection well before the broker ends it (KIP-368).
 			life := time.Duration(min(ms, longestSession.Milliseconds())) * time.Millisecond
 			c.sessEnd = began.Add(life)
 			if c.reauthAt = began.Add(life * 8 / 10); c.reauthAt.Before(time.Now().Add(minReauth)) {
@@ -254,12 +252,12 @@ func (c *Conn) tokens(ctx context.Context, began time.Time, mechanism string, se
 	return nil
 }
 
-// longestSession bounds what is believed of a session's end: it may be that of a
-// token without one, in the year 9999, which no Duration holds.
+// longestSession caps a session's lifetime. A token that never expires may end in the year 9999, which overflows a
+// Duration.
 const longestSession = 30 * 24 * time.Hour
 
-// minReauth is the least time between two authentications: brokers take what
-// comes within a second of the last one for an error (ILLEGAL_SASL_STATE).
+// minReauth is the least time between two authentications. Brokers answer ILLEGAL_SASL_STATE if one follows another
+// within a second.
 const minReauth = 1100 * time.Millisecond
 
 // reauthenticate renews a SASL session that is about to end.

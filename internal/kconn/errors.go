@@ -15,8 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// What can be wrong with a connection, for errors.Is; the text that wraps one
-// of these says what to do. Name gives the word for metrics.
+// These errors classify a connection's failure, for errors.Is. The error that wraps one says what to do, and Name
+// returns its metric label.
 var (
 	ErrRefused     = errors.New("connection refused")
 	ErrUnreachable = errors.New("host unreachable")
@@ -28,15 +28,14 @@ var (
 	ErrMechanism   = errors.New("SASL mechanism not offered")
 	ErrNonsense    = errors.New("answer is not the Kafka protocol")
 	ErrVersion     = errors.New("no version in common")
-	// ErrFrameTooLarge: an answer above [Dialer.MaxFrame]; its size is in the text.
+	// ErrFrameTooLarge means that an answer exceeds [Dialer.MaxFrame]. The wrapping error names its size.
 	ErrFrameTooLarge = errors.New("answer above limits.max_frame_bytes")
-	// ErrNotSent: not a single byte of the request went out, so it can't have
-	// had any effect.
+	// ErrNotSent means that no byte of the request was sent, so it had no effect.
 	ErrNotSent = errors.New("request not sent")
 )
 
-// Name is a short word for err's cause: log field and metric label. It also
-// knows the errors of other clients' connections.
+// Name returns a short word for err's cause, for log fields and metric labels. It also classifies the connection errors
+// of other clients.
 func Name(err error) string {
 	if n := name(err); n != "other" {
 		return n
@@ -69,8 +68,7 @@ func name(err error) string {
 	return "other"
 }
 
-// IsConnection tells errors of the connection from answers: unreachable, closed,
-// refused, not let in.
+// IsConnection reports whether err is a failure to connect, to log in or to stay connected, rather than an answer.
 func IsConnection(err error) bool {
 	for _, e := range []error{ErrRefused, ErrUnreachable, ErrTimeout, ErrClosed, ErrTLSMismatch, ErrCertificate, ErrCredentials, ErrMechanism} {
 		if errors.Is(err, e) {
@@ -110,10 +108,9 @@ func classify(err error) error {
 	return err
 }
 
-// OfClient puts what a client says of a connection that was closed before its
-// first answer in words of ours: its own guess, that TLS or SASL is missing, is
-// wrong for a proxy whose brokers are away, and it names no address. Other errors
-// are as they were.
+// OfClient rewords kgo's error for a connection that was closed before its first answer, and returns other errors
+// unchanged. kgo names no address and guesses that TLS or SASL is missing, which is wrong for a proxy whose brokers are
+// down.
 func OfClient(cl *kgo.Client, err error) error {
 	var first *kgo.ErrFirstReadEOF
 	if !errors.As(err, &first) {

@@ -19,7 +19,7 @@ import (
 // connection for weeks.
 const maxThrottle = 10 * time.Minute
 
-// ThrottleOf returns how long the broker that sent resp wants to be left alone.
+// ThrottleOf returns how long the client must wait after resp before it sends the next request.
 func ThrottleOf(resp kmsg.Response) time.Duration {
 	t, ok := resp.(kmsg.ThrottleResponse)
 	if !ok {

@@ -5,12 +5,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 )
 
-// ClientVersions are what our kgo clients speak: all of kgo's, but for
-// ApiVersions. Brokers that don't know its newest version are asked twice on a new
-// connection, one round trip for nothing. All from 2.4 on know the third, and
-// nothing of the later ones is used.
+// ClientVersions returns the versions for Lockstep's kgo clients. They are kgo's own, with ApiVersions capped at v3. A
+// newer version costs an extra round trip with brokers that don't know it. All brokers since 2.4 know v3, and Lockstep
+// needs nothing newer.
 //
-// kgo.MaxVersions replaces what earlier options say: who caps more begins here.
+// kgo.MaxVersions overrides earlier options, so a caller that caps more APIs must start from this result.
 func ClientVersions() *kversion.Versions {
 	v := kversion.Stable()
 	v.SetMaxKeyVersion(int16(kmsg.ApiVersions), 3)

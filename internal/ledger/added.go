@@ -9,9 +9,8 @@ import (
 	"time"
 )
 
-// What Lockstep itself has set on the destination is remembered here, so that
-// it takes away nothing else. Any instance may write these entries, outside of
-// the owners' transactions, before it acts on them.
+// The entries in this file record the configs and ACLs that Lockstep has set on the destination, so that it never
+// removes any others. An instance writes them before it acts on them, outside of the owners' transactions.
 
 // TopicConfigs are the configs that Lockstep has set on a destination topic,
 // with the values it gave them.
@@ -20,11 +19,11 @@ type TopicConfigs struct {
 	Set   map[string]string `json:"set"`
 }
 
-// Key is its key in the ledger topic.
+// Key returns the entry's key in the ledger topic.
 func (c *TopicConfigs) Key() string { return ConfigsKey(c.Topic) }
 
-// ACLShards is how many entries a mirror's ACLs are spread over, so that a
-// change of one rule doesn't write thousands anew.
+// ACLShards is the number of entries over which a mirror's ACLs are spread, so that a change of one rule doesn't
+// rewrite thousands.
 const ACLShards = 32
 
 // ACLs are the rules of one shard that a mirror has added to the destination,
@@ -35,7 +34,7 @@ type ACLs struct {
 	Rules  []ACL  `json:"rules"`
 }
 
-// Key is their key in the ledger topic.
+// Key returns the entry's key in the ledger topic.
 func (a *ACLs) Key() string { return ACLsKey(a.Mirror, a.Shard) }
 
 // ACL is one rule, in Kafka's words.
@@ -47,14 +46,14 @@ type ACL struct {
 	Host       string `json:"host"`
 	Operation  string `json:"operation"`
 	Permission string `json:"permission"`
-	// Wanted: the source has it. Added: Lockstep has added it to the destination,
-	// or is about to.
+	// Wanted says that the source has the rule. Added says that Lockstep has added it to the destination, or is about
+	// to.
 	Wanted bool `json:"wanted,omitempty"`
 	Added  bool `json:"added,omitempty"`
 }
 
-// TopicConfigs are what was set on a topic, nil: nothing is known. They must
-// not be changed.
+// TopicConfigs returns the configs that Lockstep has set on a topic, or nil if none are known. The caller must not
+// change the map.
 func (v *View) TopicConfigs(topic string) map[string]string {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -64,8 +63,8 @@ func (v *View) TopicConfigs(topic string) map[string]string {
 	return nil
 }
 
-// ACLs are a mirror's rules, in no order. An entry that can't be read is an
-// error: what it holds is not known.
+// ACLs returns a mirror's rules in no particular order. It fails if a shard is unreadable, because that shard's rules
+// are then unknown.
 func (v *View) ACLs(mirror string) ([]ACL, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -82,8 +81,7 @@ func (v *View) ACLs(mirror string) ([]ACL, error) {
 	return out, nil
 }
 
-// PutTopicConfigs writes what was set on a topic and returns when the view
-// shows it.
+// PutTopicConfigs stores the configs that Lockstep has set on a topic, and returns when the view shows them.
 func (w *Writer) PutTopicConfigs(ctx context.Context, topic string, set map[string]string) error {
 	c := &TopicConfigs{Topic: topic, Set: set}
 	value, err := c.Encode()
@@ -103,8 +101,8 @@ func (w *Writer) PutACLs(ctx context.Context, a *ACLs) error {
 	return w.putNamed(ctx, a.Key(), value)
 }
 
-// putNamed writes an entry that belongs to no partition, and waits until the
-// view has it. One that can't be read here is not overwritten.
+// putNamed writes an entry that belongs to no mirror partition, and waits until the view has it. It refuses to
+// overwrite an entry that this instance can't read.
 func (w *Writer) putNamed(ctx context.Context, key string, value []byte) error {
 	return w.putNamedIn(ctx, PartitionFor(key, Partitions), entry{key: key, value: value})
 }
@@ -130,7 +128,7 @@ func (w *Writer) putNamedIn(ctx context.Context, n int32, es ...entry) error {
 // ACLsOwner is the ledger partition whose owner keeps a mirror's ACLs in step.
 func ACLsOwner(mirror string) int32 { return PartitionFor(aclsPrefix+mirror, Partitions) }
 
-// applyNamed takes in an entry that belongs to no partition.
+// applyNamed applies an entry that belongs to no mirror partition.
 func (v *View) applyNamed(c change) {
 	key := c.key.String()
 	delete(v.broken, key)
@@ -150,13 +148,13 @@ func (v *View) applyNamed(c change) {
 		if c.err != nil {
 			v.broken[key] = c.err
 			switch c.key.Kind {
-			case KindMirror: // what was known stays: a switch must not fall back by itself
+			case KindMirror: // keep the last known settings, so that no switch reverts by itself
 				return
 			case KindNote:
 				k := noteKeyOf(c.key)
 				v.notes.Store(k, &Note{Subject: k.subject, ID: k.id, err: c.err})
 				return
-			case KindInstance: // it is there, and has acknowledged nothing that is known
+			case KindInstance: // the instance exists, but its acknowledgements are unknown
 				v.instances[c.key.ID] = unreadable(c.key.ID, time.Now().Add(v.opts.Lease))
 				return
 			}
@@ -181,7 +179,7 @@ func (v *View) dropNamed(k Key) {
 	}
 }
 
-// named are the keys of all entries that belong to no partition.
+// named returns the keys of all entries that belong to no mirror partition.
 func (v *View) named() []Key {
 	var out []Key
 	add := func(kind Kind, id string) { out = append(out, Key{Kind: kind, ID: id}) }
@@ -203,7 +201,7 @@ func (v *View) named() []Key {
 	return out
 }
 
-// ACLShard is where a rule is kept.
+// ACLShard returns the shard that stores the rule.
 func (a *ACL) ACLShard() int {
 	return int(murmur2(strings.Join([]string{a.Resource, a.Name, a.Pattern, a.Principal, a.Host, a.Operation, a.Permission}, "\x00")) % ACLShards)
 }

@@ -13,11 +13,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// ErrNewer says that the value was written by a newer program. It is shown as broken,
-// never read in part: an older program can't know what the rest means.
+// ErrNewer means that a newer program wrote the value. The entry counts as broken and is never read in part, because
+// this program can't know what the other fields mean.
 var ErrNewer = errors.New("written in a newer format; run the same version of lockstep everywhere")
 
-// recordJSON is a [Record] as it stands in the topic.
+// recordJSON is the stored form of a [Record].
 type recordJSON struct {
 	V         int    `json:"v"`
 	Mirror    string `json:"mirror"`
@@ -31,7 +31,7 @@ type recordJSON struct {
 	Error      string `json:"error,omitempty"`
 	Retries    int    `json:"retries,omitempty"`
 
-	epoch.Log               // inlined; a golden test holds its fields to the format number
+	epoch.Log               // inlined; a golden test pins its fields for each format
 	Shadow    *epoch.Shadow `json:"shadow,omitempty"`
 
 	Lacks    bool              `json:"lacks,omitempty"`
@@ -72,12 +72,11 @@ type aclsJSON struct {
 	ACLs
 }
 
-// Decode reads an entry of the ledger topic: a *[Record], a *[Checkpoint], a
-// *[Command], an *[Instance], *[MirrorSettings], *[TopicConfigs], *[ACLs] or a
-// *[Note] by the kind of its key; nil for a nil value (a tombstone). Every
-// error names the key. What can't be read whole and for certain is an error:
-// another format number ([ErrNewer]), an unknown field, a value that belongs
-// to another key, a virtual log that breaks its invariants.
+// Decode reads an entry of the ledger topic. Depending on the key, it returns a *[Record], *[Checkpoint], *[Command],
+// *[Instance], *[MirrorSettings], *[TopicConfigs], *[ACLs] or *[Note]. It returns nil for a tombstone.
+//
+// Decode refuses an unknown format ([ErrNewer]), an unknown field, a value that belongs to another key, and a virtual
+// log that breaks its invariants. Every error names the key.
 func Decode(key, value []byte) (any, error) {
 	k, err := ParseKey(key)
 	if err != nil {
@@ -207,8 +206,7 @@ func unmarshal(value []byte, kind Kind, into any) error {
 	return nil
 }
 
-// formatOf is a value's format number, which is the first field of all that
-// Lockstep writes.
+// formatOf returns a value's format number. Lockstep always writes it as the first field.
 func formatOf(value []byte) (int, error) {
 	if rest, ok := bytes.CutPrefix(value, []byte(`{"v":`)); ok {
 		if digits, _, ok := bytes.Cut(rest, []byte{','}); ok {
@@ -228,9 +226,8 @@ func formatOf(value []byte) (int, error) {
 	return format, nil
 }
 
-// Encode writes a value in the oldest format that holds it. Like [Decode] it refuses a
-// record whose virtual log breaks its invariants: what is written could not be
-// read back.
+// Encode writes a value in the oldest format that holds it. It refuses a record whose virtual log breaks its
+// invariants, because [Decode] would refuse it too.
 func (r *Record) Encode() ([]byte, error) {
 	if err := r.Log.Validate(); err != nil {
 		return nil, fmt.Errorf("ledger entry %q: virtual log: %w", r.Key(), err)
@@ -245,8 +242,7 @@ func (r *Record) Encode() ([]byte, error) {
 	}))
 }
 
-// check reads back what was encoded: the cheapest place to find out that
-// nobody could.
+// check decodes the encoded record, so that an unreadable one never reaches the ledger.
 func (r *Record) check(b []byte, err error) ([]byte, error) {
 	if err != nil {
 		return nil, err

@@ -5,21 +5,19 @@ import (
 	"time"
 )
 
-// Command says where the operator wants a mirror partition. Any instance may
-// write it; the partition's owner acts on it once, when its Seq is above the
-// record's CommandSeq, and says so in the record.
+// Command holds the state that the operator wants for a mirror partition. Any instance may write it. The partition's
+// owner obeys it once, if Seq is above the record's CommandSeq, and then updates CommandSeq.
 type Command struct {
 	Mirror    string `json:"mirror"`
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
 
-	Desired State `json:"desired,omitempty"` // MIRRORING, PAUSED or STOPPED; "": as it is
-	// Seq rises from command to command: the unix time in ms, or one more than
-	// the newest command's.
+	Desired State `json:"desired,omitempty"` // MIRRORING, PAUSED, STOPPED, or "" for no change
+	// Seq rises with each command. It is the Unix time in ms, or the previous Seq plus one if that is higher.
 	Seq          int64     `json:"seq"`
-	Recover      bool      `json:"recover,omitempty"`      // FAILED: back to the state before, retries counted anew
+	Recover      bool      `json:"recover,omitempty"`      // return from FAILED to the previous state, and reset the retries
 	DiscardLocal bool      `json:"discardLocal,omitempty"` // start: drop local records that the source lacks
-	By           string    `json:"by,omitempty"`           // who asked
+	By           string    `json:"by,omitempty"`           // the requester
 	At           time.Time `json:"at"`
 	// CatchUp makes a stop wait until the partition has reached the source's
 	// end. The command stays pending meanwhile, so a new owner starts over with it.

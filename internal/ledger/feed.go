@@ -1,14 +1,14 @@
 package ledger
 
-// Feed tells which mirror partitions have a new record or command (checkpoints
-// alone don't count), so that who follows them need not look over all.
+// Feed reports the mirror partitions that have a new record or command, so that its reader need not scan all
+// partitions. It ignores checkpoints.
 type Feed struct {
 	v       *View
 	wake    chan struct{}
 	changed map[*slot]bool // under View.mu
 }
 
-// Feed begins to follow. What is there already is not told.
+// Feed returns a feed of the changes from now on.
 func (v *View) Feed() *Feed {
 	f := &Feed{v: v, wake: make(chan struct{}, 1), changed: map[*slot]bool{}}
 	v.mu.Lock()
@@ -17,18 +17,18 @@ func (v *View) Feed() *Feed {
 	return f
 }
 
-// Close ends it.
+// Close ends the feed.
 func (f *Feed) Close() {
 	f.v.mu.Lock()
 	defer f.v.mu.Unlock()
 	delete(f.v.feeds, f)
 }
 
-// Wake has something in it when Take has.
+// Wake returns a channel that becomes ready when Take has changes.
 func (f *Feed) Wake() <-chan struct{} { return f.wake }
 
-// Take calls with for each partition that has changed since the last call; p is
-// nil for one that the ledger has no record of any more.
+// Take passes each partition that has changed since the last call to the given function. p is nil if the partition's
+// record was deleted.
 func (f *Feed) Take(with func(topic string, partition int32, p *Partition)) {
 	f.v.mu.Lock()
 	list := f.changed
@@ -39,7 +39,7 @@ func (f *Feed) Take(with func(topic string, partition int32, p *Partition)) {
 	}
 }
 
-// add takes in what was published; View.mu is held.
+// add queues the slots that the view has just published. View.mu is held.
 func (f *Feed) add(touched map[*slot]bool) {
 	for sl, counts := range touched {
 		if counts {

@@ -26,7 +26,7 @@ const (
 	fetchBytes          = 8 << 20
 )
 
-// follower is the view's place in one ledger partition; under View.mu.
+// follower is the view's progress in one ledger partition. View.mu guards it.
 type follower struct {
 	leader   int32 // broker that is asked now; -1: none
 	position int64 // next offset to read
@@ -35,10 +35,10 @@ type follower struct {
 	awaited  int64 // offset of the newest record in a state that waits for acknowledgements, -1: none
 	endAt    time.Time
 
-	// loading holds back what is read until the end is reached for the first
-	// time (then it is nil), so that no half-read state is ever shown.
+	// loading collects entries until the follower first reaches the end, and is nil after that. So the view never shows
+	// a half-read partition.
 	loading map[string]change
-	reload  bool // the topic lost writes: what is not read again is lost
+	reload  bool // the topic lost writes, so entries that don't reappear are lost
 }
 
 func (f *follower) reset(position int64) {
@@ -46,9 +46,8 @@ func (f *follower) reset(position int64) {
 	f.endAt, f.loading = time.Time{}, map[string]change{}
 }
 
-// Run follows the ledger until ctx ends (then it returns nil) or the topic
-// turns out not to be a ledger. Everything else is retried: while the cluster
-// can't be read the view is not fresh, and that is all.
+// Run follows the ledger until ctx ends, and then returns nil. It fails if the topic turns out not to be a ledger. It
+// retries after all other errors, and meanwhile the view merely stops being fresh.
 func (v *View) Run(ctx context.Context) error {
 	opts := append(slices.Clone(v.opts.Client), ledgerVersions(), kgo.ClientID(clientID), kgo.RequestRetries(2))
 	cl, err := kgo.NewClient(opts...)
@@ -63,8 +62,7 @@ func (v *View) Run(ctx context.Context) error {
 	defer r.wg.Wait()
 	defer cancel()
 	for {
-		// Without an error too: a leader that the cluster has replaced may
-		// still answer, with an end that is no longer the end.
+		// Look up the leaders even without an error, because a replaced leader may keep answering with a stale end.
 		wait := v.opts.Lease / 4
 		leaders, err := ledgerLeaders(ctx, cl)
 		var perm *TopicError
@@ -111,8 +109,7 @@ func (r *reader) again() {
 	}
 }
 
-// assign gives each partition to its leader's fetcher; false when one has no
-// leader.
+// assign gives each partition to its leader's fetcher, and reports whether all partitions have a leader.
 func (r *reader) assign(ctx context.Context, leaders [Partitions]int32) (complete bool) {
 	r.v.mu.Lock()
 	defer r.v.mu.Unlock()
@@ -131,15 +128,15 @@ func (r *reader) assign(ctx context.Context, leaders [Partitions]int32) (complet
 	return complete
 }
 
-// movingTries is how often a read may fail while leaders move, or have just been
-// made as at the first start, before it is told: for two seconds.
+// movingTries is how often a read may fail before it is logged, while leaders move or are first elected. It amounts to
+// about two seconds.
 const movingTries = 3 + int(2*time.Second/retryPause)
 
-// firstPause is how long a fetcher that has never had an answer waits at first:
-// the leaders of a new topic are there in some milliseconds.
+// firstPause is the first retry pause of a fetcher that has never had an answer. It is short, because a new topic gets
+// its leaders within milliseconds.
 const firstPause = 20 * time.Millisecond
 
-// triesUnsaid is at which failed try in a row the log says so.
+// triesUnsaid returns the number of consecutive failures at which err is logged.
 func triesUnsaid(err error) int {
 	for _, moving := range []error{kerr.NotLeaderForPartition, kerr.LeaderNotAvailable, kerr.UnknownTopicOrPartition, kerr.FencedLeaderEpoch, kerr.UnknownLeaderEpoch} {
 		if errors.Is(err, moving) {
@@ -151,16 +148,16 @@ func triesUnsaid(err error) int {
 
 // fetchFrom reads the partitions that a broker leads, until it leads none.
 func (r *reader) fetchFrom(ctx context.Context, broker int32) {
-	failed, told := 0, false // in a row
+	failed, told := 0, false // failures in a row, and whether they were logged
 	quota := throttling{maxBytes: fetchBytes}
 	pause := firstPause
-	// What is there is asked for without a wait for more, as long as that gets on.
+	// Fetches don't wait for new records as long as the first read makes progress.
 	soon := true
 	for {
 		req, n := r.request(broker, soon)
 		if n == 0 || ctx.Err() != nil {
 			r.v.mu.Lock()
-			// Asked again under the lock: assign may just have come.
+			// Check again under the lock, because assign may just have run.
 			if again := ctx.Err() == nil && r.leads(broker); again {
 				r.v.mu.Unlock()
 				continue
@@ -201,7 +198,7 @@ func (r *reader) fetchFrom(ctx context.Context, broker int32) {
 	}
 }
 
-// loading tells whether a partition that broker leads has not been read to its
+// loading reports whether a partition that broker leads has not been read to its
 // end.
 func (r *reader) loading(broker int32) bool {
 	r.v.mu.Lock()
@@ -223,9 +220,8 @@ func (r *reader) leads(broker int32) bool {
 	return false
 }
 
-// request asks for all partitions that broker leads. No fetch session: every
-// answer then says for each partition where its end is. soon: also if there is
-// nothing new.
+// request builds a Fetch for all partitions that broker leads. It uses no fetch session, so that every answer names
+// each partition's end. With soon, the broker answers at once even if nothing is new.
 func (r *reader) request(broker int32, soon bool) (*kmsg.FetchRequest, int) {
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID = -1
@@ -257,15 +253,14 @@ func (r *reader) request(broker int32, soon bool) (*kmsg.FetchRequest, int) {
 	return req, len(t.Partitions)
 }
 
-// fetch asks once and takes in the answer. The error is the first one of the
-// request or of a partition in it. moved: some partition was read further, or
-// found to be read to its end.
+// fetch sends one request and applies the answer. It returns the first error of the request or of a partition. moved
+// reports whether a partition advanced or finished loading.
 func (r *reader) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest) (moved bool, _ error) {
 	asked := make(map[int32]int64, Partitions)
 	for _, p := range req.Topics[0].Partitions {
 		asked[p.Partition] = p.FetchOffset
 	}
-	// The lease counts from before the question: the answer is not newer.
+	// The lease counts from before the request, because the answer may be that old.
 	sent := time.Now()
 	// A broker that hangs is given up well within the lease.
 	ctx, cancel := context.WithTimeoutCause(ctx, r.v.opts.FetchWait+max(r.v.opts.Lease/4, time.Second), errHangs)
@@ -302,14 +297,14 @@ func (r *reader) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest
 			moved = moved || more
 		}
 	}
-	if len(asked) > 0 && !some && first == nil { // else it may have been full
+	if len(asked) > 0 && !some && first == nil { // an answer with records may have been full
 		return moved, fmt.Errorf("%w: %d of %d partitions are not in it", errNonsense, len(asked), len(req.Topics[0].Partitions))
 	}
 	return moved, first
 }
 
-// take takes in one partition's answer to a fetch at offset off. moved:
-// it was read further, or found to be read to its end.
+// take applies one partition's answer to a fetch at offset off. moved reports whether the partition advanced or
+// finished loading.
 func (r *reader) take(ctx context.Context, broker int32, rp *kmsg.FetchResponseTopicPartition, off int64, sent time.Time) (moved bool, _ error) {
 	err := kerr.ErrorForCode(rp.ErrorCode)
 	switch {
@@ -336,7 +331,7 @@ func (r *reader) take(ctx context.Context, broker int32, rp *kmsg.FetchResponseT
 	for _, rec := range fp.Records {
 		c, err := readEntry(rp.Partition, rec.Key, rec.Value, rec.Offset)
 		if err != nil && rec.Value == nil {
-			continue // a tombstone in the wrong place, as stock tools put it: of nothing
+			continue // stock tools put tombstones into the wrong partition, where they delete nothing
 		}
 		if err != nil {
 			r.v.log.Error("ledger: foreign record", "ledgerPartition", rp.Partition, "offset", rec.Offset, "err", err)
@@ -351,7 +346,7 @@ func (r *reader) take(ctx context.Context, broker int32, rp *kmsg.FetchResponseT
 	defer v.mu.Unlock()
 	st := &v.parts[rp.Partition]
 	if st.position != off || st.leader != broker {
-		return false, nil // overtaken
+		return false, nil // the answer is stale
 	}
 	for _, err := range foreign {
 		v.broken[fmt.Sprintf("%s-%d", Topic, rp.Partition)] = err
@@ -378,14 +373,14 @@ func (r *reader) take(ctx context.Context, broker int32, rp *kmsg.FetchResponseT
 		st.endAt = sent
 		v.markFresh()
 	}
-	if moved { // what WaitFor looks at
+	if moved { // wake WaitFor
 		close(v.moved)
 		v.moved = make(chan struct{})
 	}
 	return moved, nil
 }
 
-// loaded shows what a first or renewed reading of a partition found; mu held.
+// loaded publishes the entries that a first or repeated read of a partition has found. mu is held.
 func (v *View) loaded(p int32) {
 	st := &v.parts[p]
 	found := st.loading
@@ -401,9 +396,8 @@ func (v *View) loaded(p int32) {
 	v.apply(changes)
 }
 
-// compare marks the entries that a renewed reading did not bring back; mu
-// held. Those that it did bring back are judged by their state epoch: the same
-// one is the same record.
+// compare marks or drops the entries that a repeated read did not find. A record that reappears with the same state
+// epoch counts as unchanged. mu is held.
 func (v *View) compare(p int32, found map[string]change) {
 	touched := map[*slot]bool{}
 	v.index.each(func(sl *slot) {
@@ -421,7 +415,7 @@ func (v *View) compare(p int32, found map[string]change) {
 		case !ok:
 			sl.setLost()
 		case rec != nil && rec.StateEpoch == sl.highest:
-			sl.highest-- // taken in again
+			sl.highest-- // lets setRecord accept the same record again
 		}
 		touched[sl] = true
 	})
@@ -433,8 +427,8 @@ func (v *View) compare(p int32, found map[string]change) {
 	}
 }
 
-// outOfRange finds out why a fetch at off was refused: the log begins later
-// (records were deleted before we first read), or it has lost what we read.
+// outOfRange handles OFFSET_OUT_OF_RANGE for a fetch at off. Either records were deleted before the view's first read,
+// or the log has lost records that the view has read.
 func (r *reader) outOfRange(ctx context.Context, broker, p int32, off int64) error {
 	start, err := listOffset(ctx, r.cl, broker, p, -2)
 	if err != nil {
@@ -452,7 +446,7 @@ func (r *reader) outOfRange(ctx context.Context, broker, p int32, off int64) err
 	return nil
 }
 
-// lost begins to read a partition anew, from start.
+// lost restarts the reading of a partition at start.
 func (r *reader) lost(p, broker int32, off, start int64, why string) {
 	v := r.v
 	v.mu.Lock()

@@ -9,12 +9,10 @@ import (
 	"sync/atomic"
 )
 
-// Writes of one ledger partition that come while a transaction of it is under
-// way go together in the next one (group commit): a transaction costs four
-// round trips and three flushes, whatever is in it. Each write is checked
-// against the view when its transaction begins: the turn is held from then
-// until the view has read all of it back. What becomes of the transaction holds
-// for every write in it.
+// Writes that arrive while their ledger partition has a transaction under way share the next one (group commit). A
+// transaction costs four round trips and three flushes, regardless of its size. Each write is checked against the view
+// when its transaction begins, and the writer holds the partition's turn until the view has read the transaction back.
+// All writes in a transaction share its outcome.
 
 // groupBytes bounds a transaction, so that it fits into one batch of a topic
 // with Kafka's own max.message.bytes; a larger write goes alone.
@@ -22,11 +20,11 @@ const groupBytes = 512 << 10
 
 var errClosed = errors.New("the ledger's writer is closed")
 
-// write is what one caller wants to have written: all of it or nothing.
+// write holds one caller's entries, which are stored all or not at all.
 type write struct {
 	ctx     context.Context
 	entries []entry
-	check   func() error // with the turn held, nil: nothing to check; its error is this write's alone
+	check   func() error // optional; runs with the turn held, and its error fails only this write
 
 	done chan struct{} // closed when err is set
 	err  error
@@ -48,12 +46,12 @@ func (x *write) settle(err error) {
 type commits struct {
 	mu      sync.Mutex
 	waiting []*write
-	running bool // a goroutine takes them
+	running bool // a goroutine is committing the waiting writes
 }
 
-// next takes the writes of the next transaction, in the order they came. Of two
-// with a key in common the later one stays: it is checked against what the view
-// shows of the first. Nothing waits: the goroutine that asks has to end.
+// next removes and returns the writes of the next transaction, in the order of their arrival. If two share a key, the
+// later one keeps waiting, so that its check sees the earlier one in the view. If next returns none, the calling
+// goroutine must end.
 func (c *commits) next() (group []*write) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -65,7 +63,7 @@ func (c *commits) next() (group []*write) {
 	)
 	for _, x := range c.waiting {
 		fits := len(group) == 0 || size+x.size() <= groupBytes
-		full = full || !fits // nobody overtakes the one that has no room
+		full = full || !fits // later writes must not overtake one that doesn't fit
 		if full || slices.ContainsFunc(x.entries, func(e entry) bool { return seen[e.key] }) {
 			left = append(left, x)
 		} else {
@@ -81,7 +79,7 @@ func (c *commits) next() (group []*write) {
 	return group
 }
 
-// drop takes back a write that no transaction has taken.
+// drop withdraws a write, and reports whether it was still waiting.
 func (c *commits) drop(x *write) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -92,9 +90,8 @@ func (c *commits) drop(x *write) bool {
 	return i >= 0
 }
 
-// submit writes entries in one transaction, with what else waits for ledger
-// partition n, and returns when the view shows them. When ctx ends before that
-// transaction begins, nothing is written; later, the outcome is unknown.
+// submit writes entries in the next transaction of ledger partition n, and returns when the view shows them. If ctx
+// ends before that transaction begins, nothing is written. If it ends later, the outcome is unknown.
 func (w *Writer) submit(ctx context.Context, n int32, check func() error, es ...entry) error {
 	x := &write{ctx: ctx, entries: es, check: check, done: make(chan struct{})}
 	if err := w.enqueue(n, x); err != nil {
@@ -103,7 +100,7 @@ func (w *Writer) submit(ctx context.Context, n int32, check func() error, es ...
 	return w.settled(n, x)
 }
 
-// settled waits for a write that was handed over, as submit says.
+// settled waits for a queued write. It treats the end of the write's context as submit does.
 func (w *Writer) settled(n int32, x *write) error {
 	ctx := x.ctx
 	select {
@@ -122,7 +119,7 @@ func (w *Writer) settled(n int32, x *write) error {
 	}
 }
 
-// enqueue hands writes over, which go together as far as there is room.
+// enqueue queues writes, which share a transaction as far as they fit.
 func (w *Writer) enqueue(n int32, xs ...*write) error {
 	c := &w.parts[n].commits
 	c.mu.Lock()
@@ -140,7 +137,7 @@ func (w *Writer) enqueue(n int32, xs ...*write) error {
 	return nil
 }
 
-// work commits what waits for ledger partition n until nothing does.
+// work commits the waiting writes of ledger partition n until none is left.
 func (w *Writer) work(n int32) {
 	p := &w.parts[n]
 	for {
@@ -191,8 +188,8 @@ func (w *Writer) commitGroup(n int32, p *producer, group []*write) {
 	}
 }
 
-// together is a context that ends with life, or when the callers of all writes
-// have gone: one that goes leaves the others alone.
+// together returns a context that ends with life, or when the contexts of all writes have ended. So one caller that
+// gives up doesn't cancel the others.
 func together(life context.Context, in []*write) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancelCause(life)
 	var here atomic.Int32

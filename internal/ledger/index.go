@@ -6,10 +6,9 @@ import (
 	"sync/atomic"
 )
 
-// index finds the slots of mirror partitions. Readers take no lock; the view
-// changes it under its own. A change costs what is changed, not what is there:
-// a topic's partitions are a slice that grows, topics and ids lie in shards of
-// which one is copied when a topic comes or goes.
+// index finds the slots of mirror partitions. Readers take no lock, and the view changes it under View.mu. Changes stay
+// cheap in a large index, because a topic's partitions lie in a growing slice, and adding or removing a topic or id
+// copies only one shard.
 type index struct {
 	seed    maphash.Seed
 	topics  [indexShards]atomic.Pointer[map[string]*topicSlots]
@@ -56,7 +55,7 @@ func (x *index) slot(topic string, p int32) *slot {
 
 func (x *index) byID(id ID) (string, bool) { return x.ids.topic(id) }
 
-// has tells whether a topic has an entry.
+// has reports whether a topic has an entry.
 func (x *index) has(topic string) bool {
 	t := x.topic(topic)
 	return t != nil && t.entries.Load() > 0
@@ -89,7 +88,6 @@ func (x *index) names() map[string]bool {
 	return out
 }
 
-// add takes in a new slot.
 func (x *index) add(sl *slot) {
 	t := x.topic(sl.topic)
 	if t == nil {
@@ -112,8 +110,8 @@ func (x *index) add(sl *slot) {
 	slots[sl.partition].Store(sl)
 }
 
-// moved takes in what a slot shows now and showed before. It says whether the
-// set of topics, or of their ids, is another.
+// moved updates the index after a slot's snapshot has changed. It reports whether the set of topics or of their ids has
+// changed.
 func (x *index) moved(sl *slot, before, after *Partition) (changed bool) {
 	if had, has := before != nil, after != nil; had != has {
 		t := x.topic(sl.topic)
@@ -154,8 +152,8 @@ func (s *idSet) topic(id ID) (topic string, ok bool) {
 	return topic, ok
 }
 
-// replace takes in that an entry names another id. It tells whether the set has
-// changed. A zero id stands for none.
+// replace records that an entry now names another id, and reports whether the set has changed. A zero id stands for
+// none.
 func (s *idSet) replace(was, is ID, topic string) (changed bool) {
 	if was == is {
 		return false

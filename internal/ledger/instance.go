@@ -7,30 +7,27 @@ import (
 	"time"
 )
 
-// Instance is what one running Lockstep says about itself. Only it writes its
-// record.
+// Instance is the ledger entry of one running Lockstep process, which is its only writer.
 type Instance struct {
 	ID      string    `json:"id"`
 	Version string    `json:"version,omitempty"` // of the program
 	Address string    `json:"address,omitempty"` // where its admin API listens
 	Started time.Time `json:"started"`
 	Lease   time.Time `json:"lease"` // it counts as live until then
-	// Mirrors are the mirrors of its configuration, with a digest of each setting
-	// that must be the same on every instance, by name and key.
+	// Mirrors holds a digest of each setting that must be equal on all instances, by mirror name and configuration key.
 	Mirrors map[string]map[string]string `json:"mirrors,omitempty"`
-	// ServesUntil is when it stops showing mirror topics, unless it renews its
-	// record before: its own view enforces it ([View.ServeUntil]).
+	// ServesUntil is when the instance stops serving mirror topics unless it renews this entry. Its own view enforces
+	// that ([View.ServeUntil]).
 	ServesUntil time.Time `json:"servesUntil"`
-	// Applied is, for each ledger partition, the offset up to which it has
-	// taken the ledger in; the client writes that it had forwarded before are
-	// all answered (H10). Empty: none yet.
+	// Applied holds, for each ledger partition, the offset up to which the instance has applied the ledger. All client
+	// writes that it forwarded before then have been answered (H10). It is empty until the first acknowledgement.
 	Applied []int64 `json:"applied,omitempty"`
 
 	moves bool // see servesMoves
 }
 
-// unreadable stands for an instance whose record can't be read (a newer
-// program's): it renewed it a moment ago, and is waited for as any other (H10).
+// unreadable returns a placeholder for an instance whose entry can't be read, such as a newer program's. That instance
+// has just renewed its entry, so owners wait for it as for any other (H10).
 func unreadable(id string, until time.Time) *Instance {
 	return &Instance{ID: id, Version: "not known: its record can't be read here", Lease: until, ServesUntil: until, moves: true}
 }
@@ -72,7 +69,7 @@ func (i *Instance) Encode() ([]byte, error) {
 // a field that they don't know.
 const servesMoves = "+moves"
 
-// AllServeMoves tells whether every instance that may be serving clients reads
+// AllServeMoves reports whether every instance that may be serving clients reads
 // the notes about topic ids and producers. Before that, such a note would make ids
 // differ from one connection to the next (W2).
 func AllServeMoves(instances []*Instance, now time.Time) bool {

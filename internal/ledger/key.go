@@ -7,10 +7,10 @@ import (
 	"strings"
 )
 
-// Kind tells apart what a key names.
+// Kind is the type of entry that a key names.
 type Kind uint8
 
-// The kinds of entry, and what their keys look like.
+// These are the kinds of entry, each with the form of its key.
 const (
 	KindRecord     Kind = iota + 1 // topic/partition
 	KindCheckpoint                 // c/topic/partition
@@ -25,14 +25,13 @@ const (
 // named reports whether entries of the kind belong to no mirror partition.
 func (k Kind) named() bool { return k != KindRecord && k != KindCheckpoint && k != KindCommand }
 
-// Key is a key of the ledger topic, taken apart. Topic names can't contain a
-// slash, so the number and place of the slashes tell the kinds apart whatever
-// topics are called ("i/3" is partition 3 of a topic named i).
+// Key is a parsed key of the ledger topic. Topic names can't contain a slash, so the slashes identify the kind for any
+// topic name. For example, "i/3" is partition 3 of a topic named i.
 type Key struct {
 	Kind      Kind
 	Topic     string
 	Partition int32
-	ID        string // of an instance, a mirror's name, a topic, mirror/shard, or subject/id
+	ID        string // an instance id, a mirror's name, a topic, mirror/shard, or subject/id
 }
 
 const (
@@ -74,8 +73,7 @@ func ACLsKey(mirror string, shard int) string {
 // MirrorKey is the key of a mirror's [MirrorSettings].
 func MirrorKey(name string) string { return mirrorPrefix + name }
 
-// ParseKey takes a key apart. An error means a key that this program never
-// writes.
+// ParseKey parses a key. It fails for keys that this program never writes.
 func ParseKey(b []byte) (Key, error) {
 	s := string(b)
 	if id, ok := strings.CutPrefix(s, instancePrefix); ok {
@@ -156,12 +154,12 @@ func (k Key) String() string {
 	return RecordKey(k.Topic, k.Partition)
 }
 
-// LedgerPartition is where the key belongs: a checkpoint lies with its record,
-// so that one owner, with one transactional id, writes both.
+// LedgerPartition returns the ledger partition that stores the key. A checkpoint shares its record's partition, so that
+// one owner writes both with one transactional id.
 func (k Key) LedgerPartition() int32 {
 	if k.Kind == KindNote {
-		// A note whose id is a RecordKey lies with that record, so every view takes
-		// the two in in the order in which they were written.
+		// A note whose id is a RecordKey shares that record's partition, so every view applies the two in the order in
+		// which they were written.
 		return PartitionFor(noteKeyOf(k).id, Partitions)
 	}
 	if k.Kind.named() {
@@ -170,8 +168,7 @@ func (k Key) LedgerPartition() int32 {
 	return PartitionFor(RecordKey(k.Topic, k.Partition), Partitions)
 }
 
-// PartitionOf is the ledger partition of a mirror partition: who owns the one
-// owns the other.
+// PartitionOf returns the ledger partition of a mirror partition. The same instance owns both.
 func PartitionOf(topic string, partition int32) int32 {
 	return PartitionFor(RecordKey(topic, partition), Partitions)
 }

@@ -22,7 +22,7 @@ type Left struct {
 	// watermark, so a transaction just below Offset may be here only in part.
 	Part bool `json:"part,omitempty" since:"5"`
 
-	// Heard is when the source last told its end. It is zero if nobody knows.
+	// Heard is when the source last reported its end, or zero if that is unknown.
 	Heard time.Time `json:"heard,omitzero" since:"5"`
 	// Asked reports that the stop asked the source for its end and got an answer.
 	Asked bool `json:"asked,omitempty" since:"5"`

@@ -5,39 +5,38 @@ import (
 	"time"
 )
 
-// Tail is the end of a mirror partition as its owner, if it is this instance,
-// knows it right now. Readers elsewhere find it out from the log.
+// Tail is the current end of a mirror partition that this instance owns. Other instances must read the end from the
+// log.
 type Tail struct {
 	Known     bool
-	VEnd      int64 // virtual end: of the last live batch
+	VEnd      int64 // virtual end of the last live batch
 	Position  int64 // first source offset not yet mirrored, >= VEnd
 	PEnd      int64 // physical end of the last live batch
 	PEpoch    int32 // the destination's leader epoch under which this was seen
 	EverShown int64 // nothing above it was ever shown; at least Position
-	Sure      bool  // EverShown is: the source has been asked for its end since
-	Gen       int16 // the open generation it was seen in: [Partition.Tail]
-	Newest    int32 // the chain's newest epoch of then: [Partition.Tail]
+	Sure      bool  // EverShown is certain, because the owner has asked the source for its end
+	Gen       int16 // the open generation at the time; see [Partition.Tail]
+	Newest    int32 // the chain's newest epoch at the time; see [Partition.Tail]
 }
 
-// Status is what describe and the metrics say about a partition that this
-// instance owns.
+// Status holds the figures that describe and the metrics show for a partition that this instance owns.
 type Status struct {
 	SourceStart, SourceEnd int64 // of the source's log; -1: not known
 	SourceEpoch            int32 // the source's leader epoch, -1: not known
 	Position               int64 // first source offset not yet mirrored
 	LastFetch, LastAppend  time.Time
 	Error                  string // of the last failed try, "" after a good one
-	Held                   *Held  // nil: no transaction of the source holds it back for long
+	Held                   *Held  // nil unless a source transaction has held the partition back for long
 }
 
-// Held says that the source's last stable offset stands still below its high
-// watermark: what lies between can't be mirrored before a transaction has ended.
+// Held says that the source's last stable offset is stuck below its high watermark. The records in between can't be
+// mirrored until a transaction ends.
 type Held struct {
-	Offset        int64       `json:"offset"` // the last stable one
+	Offset        int64       `json:"offset"` // the last stable offset
 	HighWatermark int64       `json:"high_watermark"`
-	Since         time.Time   `json:"since"`           // seen there first by this instance
+	Since         time.Time   `json:"since"`           // when this instance first saw that offset
 	Transactions  []SourceTxn `json:"transactions"`    // open ones, by first offset
-	Error         string      `json:"error,omitempty"` // why the source doesn't name them, or not fully
+	Error         string      `json:"error,omitempty"` // why Transactions is empty or incomplete
 }
 
 // SourceTxn is a transaction open on the source.
@@ -46,18 +45,16 @@ type SourceTxn struct {
 	ProducerEpoch   int16  `json:"producer_epoch"`
 	TransactionalID string `json:"transactional_id,omitempty"` // "": not known
 	State           string `json:"state,omitempty"`            // as its coordinator has it
-	// Hanging: no coordinator has this partition in a transaction of the producer.
-	// It will not end by itself, unless only the right to describe its
-	// transactional id is missing.
+	// Hanging says that no coordinator lists this partition in a transaction of the producer. Either the transaction
+	// will never end by itself, or Lockstep lacks the right to describe its transactional id.
 	Hanging     bool      `json:"hanging"`
 	FirstOffset int64     `json:"first_offset"`
 	Started     time.Time `json:"started,omitzero"` // zero: not known
 	LastWrite   time.Time `json:"last_write,omitzero"`
 }
 
-// Live is what this instance knows about a mirror partition besides the
-// ledger. It is shared by all snapshots of the partition, and safe for
-// concurrent use.
+// Live holds this instance's knowledge of a mirror partition that is not in the ledger. All snapshots of the partition
+// share it, and it is safe for concurrent use.
 type Live struct {
 	tail   atomic.Pointer[Tail]
 	status atomic.Pointer[Status]
@@ -70,10 +67,10 @@ func (l *Live) Publish(t Tail) {
 	l.tail.Store(&t)
 }
 
-// Retract says that this instance no longer knows the tail: ownership went.
+// Retract withdraws the tail, for example when this instance loses the partition.
 func (l *Live) Retract() { l.tail.Store(nil) }
 
-// Tail is what was published last; Known is false when nothing was.
+// Tail returns the latest published tail. Its Known is false if there is none.
 func (l *Live) Tail() Tail {
 	if t := l.tail.Load(); t != nil {
 		return *t
@@ -84,7 +81,7 @@ func (l *Live) Tail() Tail {
 // SetStatus replaces the status numbers.
 func (l *Live) SetStatus(s Status) { l.status.Store(&s) }
 
-// Status is what was set last; ok is false when nothing was.
+// Status returns the latest status. ok is false if none has been set.
 func (l *Live) Status() (s Status, ok bool) {
 	if p := l.status.Load(); p != nil {
 		return *p, true

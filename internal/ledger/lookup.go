@@ -6,16 +6,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// Bounds of the look-up hints of one partition: 32 KiB and 6 KiB at most, and
-// nothing until something is added.
+// These limits keep one partition's look-up hints within 32 KiB and 6 KiB. Empty hints allocate nothing.
 const (
 	indexSamples = 2048
 	timeEntries  = 256
 )
 
-// lookup holds hints for finding physical offsets in few round trips. They
-// are only hints: batches describe themselves. Readers and the owner add what
-// they pass.
+// lookup holds hints for finding physical offsets in few round trips. Correctness doesn't depend on them, because
+// batches describe themselves. Readers and the owner add the batches that they see.
 type lookup struct {
 	mu    sync.Mutex
 	index epoch.Index
@@ -41,22 +39,21 @@ func (l *lookup) Seek(log *epoch.Log, v int64) (p, from int64, span int) {
 	return log.SeekV(&l.index, v)
 }
 
-// Index calls f with the index, alone.
+// Index calls f with exclusive access to the index.
 func (l *lookup) Index(f func(*epoch.Index)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	f(&l.index)
 }
 
-// Times calls f with the index of timestamps, alone.
+// Times calls f with exclusive access to the index of timestamps.
 func (l *lookup) Times(f func(*epoch.TimeIndex)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	f(&l.times)
 }
 
-// Forget drops what is known at or behind physical offset p, after a cut or a
-// lost tail.
+// Forget drops the hints at or after physical offset p, after a cut or the loss of a tail.
 func (l *lookup) Forget(p int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

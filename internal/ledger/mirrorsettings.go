@@ -8,29 +8,27 @@ import (
 	"time"
 )
 
-// MirrorSettings is what an operator has said about a mirror by a verb; it
-// stands above the configuration files, on every instance. Any instance may
-// write it, outside of the owners' transactions.
+// MirrorSettings holds the settings that an operator has given a mirror with verbs. They override the configuration
+// files on every instance. Any instance may write them, outside of the owners' transactions.
 type MirrorSettings struct {
 	Name string `json:"name"`
-	// Deleted: nothing is mirrored by it any more. Its partitions' records stay,
-	// they are what a later start in either direction needs.
+	// Deleted says that the mirror no longer runs. Its partitions' records stay, because a later start in either
+	// direction needs them.
 	Deleted bool `json:"deleted,omitempty"`
-	// UncleanElections is the support for unclean leader elections of the
-	// source, nil: as configured. TopicUncleanElections is above it, by topic.
+	// UncleanElections switches the support for the source's unclean leader elections. If it is nil, the configuration
+	// applies. TopicUncleanElections overrides it per topic.
 	UncleanElections      *bool           `json:"uncleanElections,omitempty"`
 	TopicUncleanElections map[string]bool `json:"topicUncleanElections,omitempty"`
 
-	By string    `json:"by,omitempty"` // who asked
+	By string    `json:"by,omitempty"` // the requester
 	At time.Time `json:"at"`
 }
 
-// Key is its key in the ledger topic.
+// Key returns the entry's key in the ledger topic.
 func (m *MirrorSettings) Key() string { return MirrorKey(m.Name) }
 
-// Unclean tells whether a topic of the mirror is mirrored with support for
-// unclean leader elections; configured is what the configuration says. m may
-// be nil.
+// Unclean reports whether a topic is mirrored with support for unclean leader elections. configured is the
+// configuration's value. m may be nil.
 func (m *MirrorSettings) Unclean(topic string, configured bool) bool {
 	if m == nil {
 		return configured
@@ -44,29 +42,28 @@ func (m *MirrorSettings) Unclean(topic string, configured bool) bool {
 	return configured
 }
 
-// Clone is a copy to change.
+// Clone returns a copy that the caller may change.
 func (m *MirrorSettings) Clone() *MirrorSettings {
 	n := *m
 	n.TopicUncleanElections = maps.Clone(m.TopicUncleanElections)
 	return &n
 }
 
-// MirrorSettings is what was said about a mirror by verbs, nil: nothing. It
-// must not be changed.
+// MirrorSettings returns a mirror's settings, or nil if it has none. The caller must not change them.
 func (v *View) MirrorSettings(name string) *MirrorSettings {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.settings[name]
 }
 
-// AllMirrorSettings are all of them, by name.
+// AllMirrorSettings returns the settings of all mirrors, sorted by name.
 func (v *View) AllMirrorSettings() []*MirrorSettings {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return slices.SortedFunc(maps.Values(v.settings), func(a, b *MirrorSettings) int { return cmp.Compare(a.Name, b.Name) })
 }
 
-// PutMirrorSettings writes them and returns when the view shows them.
+// PutMirrorSettings stores a mirror's settings and returns when the view shows them.
 func (w *Writer) PutMirrorSettings(ctx context.Context, m *MirrorSettings) error {
 	value, err := m.Encode()
 	if err != nil {

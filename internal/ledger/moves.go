@@ -23,8 +23,8 @@ type moves struct {
 	lastStop atomic.Int64 // in ms
 }
 
-// noted takes in a note, or its removal if n is nil. After a note that can't be
-// read the one before it stays in use. v.mu is held.
+// noted applies a note, or its removal if n is nil. If the note is unreadable, the previous one stays in use. v.mu is
+// held.
 func (v *View) noted(k noteKey, n *Note) {
 	var err error
 	switch k.subject {
@@ -81,7 +81,7 @@ func (m *moves) stopped(key string, n *Note) error {
 // TopicIDs are the ids of a mirror topic.
 type TopicIDs struct {
 	Own   ID // the brokers' id; zero while no record names it
-	Shown ID // what clients see in its place; zero if they see Own
+	Shown ID // the id that clients see; zero if they see Own
 }
 
 // TopicIDs returns a topic's ids. Both are zero unless it is a mirror topic.
@@ -98,8 +98,7 @@ func (v *View) TopicIDs(topic string) (ids TopicIDs) {
 	return ids
 }
 
-// OwnID returns the brokers' id for an id that a client of this cluster's
-// Lockstep saw for a topic (W1).
+// OwnID translates a topic id that a client saw through this cluster's Lockstep into the brokers' id (W1).
 func (v *View) OwnID(topic string, seen ID) ID {
 	if ids := v.TopicIDs(topic); !seen.IsZero() && seen == ids.Shown {
 		return ids.Own
@@ -114,8 +113,8 @@ func (v *View) TopicByAlias(id [16]byte) (string, bool) {
 	return topic, ok && v.Topic(topic)
 }
 
-// StopOf returns what was noted about producers when the log of a record stopped
-// being mirrored. It returns nil if the note is missing or is about an earlier stop.
+// StopOf returns the producers that were noted at the latest stop of r's partition. It returns nil if the note is
+// missing or belongs to an earlier stop.
 func (v *View) StopOf(r *Record) *producers.Stop {
 	found, _ := v.index.moves.stops.Load(r.Key())
 	s, _ := found.(*producers.Stop)
@@ -137,7 +136,7 @@ func (v *View) Stops(yield func(*producers.Stop) bool) {
 	})
 }
 
-// StoppedWithin tells whether a partition was stopped less than d ago. It reads
+// StoppedWithin reports whether a partition was stopped less than d ago. It reads
 // no clock while none was ever stopped.
 func (v *View) StoppedWithin(d time.Duration) bool {
 	at := v.index.moves.lastStop.Load()

@@ -16,13 +16,13 @@ const Topic = "__mirror_state"
 // partition, so the number never changes ([EnsureTopic] and [View] check it).
 const Partitions = 50
 
-// State of a mirror partition.
+// State is the state of a mirror partition.
 type State = epoch.State
 
 // ID is a Kafka topic id.
 type ID [16]byte
 
-// IsZero tells whether the id is absent: clusters older than 2.8 have none.
+// IsZero reports whether the id is absent: clusters older than 2.8 have none.
 func (id ID) IsZero() bool { return id == ID{} }
 
 func (id ID) String() string { return hex.EncodeToString(id[:]) }
@@ -48,8 +48,8 @@ func (id *ID) UnmarshalText(b []byte) error {
 	return err
 }
 
-// Record is what the ledger knows about one mirror partition. Records that
-// come from a [View] are shared: change a [Record.Next], never the original.
+// Record is the ledger entry of one mirror partition. Records from a [View] are shared, so change only the copy that
+// [Record.Next] returns.
 type Record struct {
 	V         int // the format that was read; Encode ignores it
 	Mirror    string
@@ -57,8 +57,8 @@ type Record struct {
 	Partition int32
 
 	State    State
-	Desired  State // where the operator wants it
-	Previous State // before FAILED: where a retry goes back to (F13)
+	Desired  State // the state that the operator wants
+	Previous State // the state before FAILED, to which a retry returns (F13)
 	// StateEpoch counts the writes of this record, from 1. A write carries
 	// the epoch of the record it replaces plus one.
 	StateEpoch int64
@@ -66,19 +66,18 @@ type Record struct {
 	Retries    int    // tries since the last success
 
 	Log epoch.Log // start, spans, chain, bump, maxEpoch
-	// Shadow is a log that is built beside it on a compacted topic (H15); nil:
-	// none. The owner writes to it, readers see Log.
+	// Shadow is the log that will replace Log while a compacted topic is being rebuilt, and nil otherwise (H15). The
+	// owner writes to it, while readers see Log.
 	Shadow *epoch.Shadow
-	// Lacks: values of keys may be missing that the source has (epoch.Book.Lacks).
+	// Lacks says that the log may lack values that the source still has (epoch.Book.Lacks).
 	Lacks bool
-	// Cleaner is what the destination topic's own configs were that are changed
-	// to keep the cleaner off while there is a shadow ("": not set); they are
-	// put back before it is forgotten. nil: not changed.
+	// Cleaner holds the original values of the topic configs that the owner has changed to keep the cleaner off for a
+	// shadow. "" stands for a config that was not set. The owner restores them before it resets Cleaner to nil.
 	Cleaner map[string]string
-	// CopyFrom is when the copy from the source's log start was begun that a
-	// compacted topic shows or builds; zero: not known (M26).
+	// CopyFrom is when a compacted topic's latest copy from the source's log start began, whether or not that copy is
+	// finished. It is zero if unknown (M26).
 	CopyFrom time.Time
-	// Plain: the topic was not compacted for a while (epoch.Book.Plain).
+	// Plain says that the topic was uncompacted for a while (epoch.Book.Plain).
 	Plain bool
 
 	Lineage       string // random id of one unbroken history of the log (H7)
@@ -90,26 +89,23 @@ type Record struct {
 
 	DiscardLocal bool // start was told to drop local records
 
-	CommandSeq int64 // of the newest [Command] taken in
-	// Past and SourcePast are earlier lineages of this log and of the source's,
-	// and how far each still is theirs; SourceLineage is the source's, "" when
-	// the source had no record when it was aligned with.
+	CommandSeq int64 // Seq of the newest [Command] that the owner has handled
+	// Past and SourcePast list the earlier lineages of this log and of the source's log, and how much of each remains.
+	// SourceLineage is the source's lineage, or "" if the source had no record at the alignment.
 	Past          []epoch.Past
 	SourceLineage string
 	SourcePast    []epoch.Past
-	Left          *Left // what the newest stop left behind
-	Cut           *Cut  // what the newest start took out; nil: none yet, or an older version's
-	// CutAt is the state epoch of the newest write that cut the log: what a
-	// checkpoint of before says was shown, may be gone.
+	Left          *Left // the result of the latest stop
+	Cut           *Cut  // the latest start's cut; nil before the first, or if an older version made it
+	// CutAt is the state epoch of the latest write that cut the log. The offsets that an earlier checkpoint reports as
+	// shown may be gone.
 	CutAt int64
-	// Checked is, while STOPPED, the destination's leader epoch up to which the
-	// native span was found whole (H4, F5): under a later one clients are
-	// answered retriable errors until the owner has looked.
+	// Checked is the latest physical leader epoch under which the owner found a STOPPED partition's native span whole
+	// (H4, F5). Under a later epoch, clients get retriable errors until the owner has checked again.
 	Checked int32
 }
 
-// Cut is what a start took out of the log shown here: offsets from From to
-// before End, none if they are the same.
+// Cut holds the offsets [From, End) that a start removed from the log shown. The range may be empty.
 type Cut struct {
 	From int64 `json:"from"`
 	End  int64 `json:"end"`
@@ -118,9 +114,8 @@ type Cut struct {
 	Same int64 `json:"same,omitempty" since:"5"`
 }
 
-// Pair is what a finished mirroring left behind: up to where this log and that
-// of another cluster are the same. It counts only while cluster id, topic id
-// and lineage are still the same (H7).
+// Pair records how much of this log equals another cluster's log after a stop. It is valid only while that log keeps
+// its cluster id, topic id and lineage (H7).
 type Pair struct {
 	Cluster string `json:"cluster"`
 	TopicID ID     `json:"topicId"`
@@ -131,7 +126,7 @@ type Pair struct {
 	Unsettled *epoch.Unsettled `json:"unsettled,omitempty" since:"5"`
 }
 
-// Work is the log that the owner writes to: the shadow, when there is one.
+// Work returns the log that the owner writes to, which is the shadow if there is one.
 func (r *Record) Work() *epoch.Log {
 	if r.Shadow != nil {
 		return &r.Shadow.Log
@@ -142,8 +137,7 @@ func (r *Record) Work() *epoch.Log {
 // Key is the record's key in the ledger topic.
 func (r *Record) Key() string { return RecordKey(r.Topic, r.Partition) }
 
-// Next is a copy that shares nothing changeable with r, with the state epoch
-// of the write that replaces r.
+// Next returns a copy of r for the caller to change, with the next state epoch.
 func (r *Record) Next() *Record {
 	n := *r
 	n.StateEpoch++

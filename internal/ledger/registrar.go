@@ -13,10 +13,9 @@ import (
 // may still land after the instance stopped serving.
 const RequestTimeout = 30 * time.Second
 
-// Waiting are the ids of the instances that have not taken in the partition's
-// newest record, or still have client writes from before on their way. An
-// instance whose lease and [RequestTimeout] are over is not waited for, unless
-// all is set: with support for unclean elections every registered one is.
+// Waiting returns the ids of the instances that have not applied the partition's newest record, or still have earlier
+// client writes in flight. It skips an instance whose lease and [RequestTimeout] have run out, unless all is set. The
+// support for unclean elections sets it.
 func Waiting(instances []*Instance, p *Partition, all bool, now time.Time) []string {
 	n := PartitionOf(p.Topic, p.Partition)
 	var ids []string
@@ -38,31 +37,30 @@ func latest(a, b time.Time) time.Time {
 	return b
 }
 
-// RegistrarOptions of a [Registrar]. ID, View and Writer are required.
+// RegistrarOptions configures a [Registrar]. ID, View and Writer are required.
 type RegistrarOptions struct {
 	ID, Version, Address string
 	Mirrors              map[string]map[string]string // [Instance.Mirrors]
 	View                 *View
 	Writer               *Writer
-	// Drain returns when every client write that was forwarded before the call
-	// is answered, or its connection closed. nil: there are none.
+	// Drain returns when every client write that was forwarded before the call has been answered or has lost its
+	// connection. It may be nil if the instance forwards no writes.
 	Drain  func(context.Context) error
 	Lease  time.Duration // default: the view's
 	Logger *slog.Logger
 }
 
-// Registrar keeps this instance's record in the ledger: its lease, and how far
-// it has taken the ledger in.
+// Registrar maintains this instance's ledger entry, which holds its lease and the offsets that it has applied.
 type Registrar struct {
 	o       RegistrarOptions
 	self    Instance
 	mirrors atomic.Pointer[map[string]map[string]string]
 }
 
-// SetMirrors changes what the next renewals say of the mirrors' settings.
+// SetMirrors sets [Instance.Mirrors] for the next renewals.
 func (r *Registrar) SetMirrors(m map[string]map[string]string) { r.mirrors.Store(&m) }
 
-// NewRegistrar writes nothing yet.
+// NewRegistrar returns a registrar, which writes nothing until Run.
 func NewRegistrar(o RegistrarOptions) *Registrar {
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	o.Lease = cmp.Or(o.Lease, o.View.opts.Lease)
@@ -72,9 +70,8 @@ func NewRegistrar(o RegistrarOptions) *Registrar {
 	return &Registrar{o: o, self: Instance{ID: o.ID, Version: o.Version, Address: o.Address, Mirrors: o.Mirrors, Started: time.Now().UTC(), moves: true}}
 }
 
-// Run registers the instance when the view is ready, renews its lease, and
-// acknowledges records that others wait for. When ctx ends it deregisters:
-// nothing may be served from the view any more then.
+// Run registers the instance when the view is ready, renews its lease, and acknowledges the records that owners wait
+// for. When ctx ends it deregisters the instance, and the view stops being fresh.
 func (r *Registrar) Run(ctx context.Context) error {
 	if err := r.o.View.WaitReady(ctx); err != nil {
 		return nil
@@ -83,7 +80,7 @@ func (r *Registrar) Run(ctx context.Context) error {
 	every := r.o.Lease / 3
 	for ctx.Err() == nil {
 		wait, least := every, minRenew
-		changed := r.o.View.Changed() // before positions are looked at
+		changed := r.o.View.Changed() // taken before renew reads the positions, so that no change is missed
 		if err := r.renew(ctx); err != nil && ctx.Err() == nil {
 			r.o.Logger.Warn("this instance's record in the ledger is not renewed: mirror topics are refused when its lease ends", "instance", r.o.ID, "err", err)
 			wait, least = min(every, time.Second), 200*time.Millisecond
@@ -98,7 +95,7 @@ func (r *Registrar) Run(ctx context.Context) error {
 // minRenew bounds how often the record is written.
 const minRenew = 20 * time.Millisecond
 
-// sleep waits for d, or until a record that others wait for is new.
+// sleep waits for d, or until a record needs an acknowledgement.
 func (r *Registrar) sleep(ctx context.Context, d time.Duration, changed <-chan struct{}) {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -117,8 +114,7 @@ func (r *Registrar) sleep(ctx context.Context, d time.Duration, changed <-chan s
 	}
 }
 
-// due tells whether a record that is waited for was taken in and is not
-// acknowledged.
+// due reports whether the view has applied a record that still needs this instance's acknowledgement.
 func (r *Registrar) due() bool {
 	if len(r.self.Applied) == 0 {
 		return false
@@ -134,8 +130,8 @@ func (r *Registrar) due() bool {
 	return false
 }
 
-// renew writes the record with a new lease. What it acknowledges was taken in
-// before the drain began.
+// renew writes the entry with a new lease. It acknowledges only offsets that the view had applied before the drain
+// began.
 func (r *Registrar) renew(ctx context.Context) error {
 	v := r.o.View
 	applied := make([]int64, Partitions)

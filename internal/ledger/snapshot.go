@@ -8,41 +8,36 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// ErrLost says that the ledger topic has lost writes that were already read (an unclean
-// election, a deleted or re-created topic, records deleted by hand). What
-// remains is older than what was built on it and can't be trusted (H3).
+// ErrLost means that the ledger topic has lost writes that were already read. An unclean election can cause that, and
+// so can deleting the topic or its records. The remaining entries are older than the logs that they describe, and can't
+// be trusted (H3).
 var ErrLost = errors.New("the ledger topic lost writes; compare the partition with its source, then recover or delete the mirror")
 
-// Partition is a mirror partition as the ledger has it. It never changes; the
-// view replaces it. Only Live moves, and is the same in all of a partition's
-// snapshots.
+// Partition is an immutable snapshot of a mirror partition's ledger entries. Only Live changes, and all snapshots of a
+// partition share it.
 type Partition struct {
 	Topic     string
 	Partition int32
 
-	// Err: the ledger has an entry for this partition that can't be read or
-	// can't be trusted. Record and Log are nil then: nothing may be assumed,
-	// the proxy answers a retriable error, the mirror goes FAILED. Look at it
-	// first.
+	// Err is set if an entry of this partition is unreadable or can't be trusted. Check it first, because Record and
+	// Log are then nil. The proxy answers with a retriable error, and the mirror goes to FAILED.
 	Err error
 
 	Record     *Record
 	Log        *epoch.Log  // = &Record.Log
 	Checkpoint *Checkpoint // nil: none
 	Command    *Command    // the newest, nil: none
-	// RecordOffset is where the record stands in its ledger partition: who has
-	// taken in more than that has the record.
+	// RecordOffset is the record's offset in its ledger partition. An instance that has read past it has the record.
 	RecordOffset int64
 	Live         *Live
 	// Home is the ledger partition of the partition's entries.
 	Home int32
 }
 
-// Tail is what the owner published, if it is of the log as it is in this
-// snapshot: after a cut, or another owner's generation, the tail known before
-// may hold what is dead now; and one published since a newer epoch came into the
-// chain may end behind records of that epoch, which this snapshot would take for
-// the epoch before. Known is false when there is none.
+// Tail returns the owner's published tail if it matches this snapshot. Otherwise the result's Known is false.
+//
+// A tail from before a cut or a change of owner may include batches that are now dead. A tail that is newer than this
+// snapshot's chain may include records of a new epoch, which the snapshot would assign to the previous epoch.
 func (p *Partition) Tail() Tail {
 	if p.Live == nil || p.Log == nil || p.Log.Open() == nil {
 		return Tail{}
@@ -53,7 +48,7 @@ func (p *Partition) Tail() Tail {
 	return Tail{}
 }
 
-// slot is the place of one partition; it outlives its snapshots.
+// slot holds one partition's current snapshot and the entries from which the view builds the next.
 type slot struct {
 	topic     string
 	partition int32
@@ -61,7 +56,7 @@ type slot struct {
 	live      *Live
 	cur       atomic.Pointer[Partition] // nil: not a mirror partition
 
-	// What follows is the view's own, under its lock.
+	// View.mu guards the fields below.
 	record     *Record
 	recordErr  error
 	highest    int64 // newest state epoch read since the last tombstone
@@ -72,11 +67,10 @@ type slot struct {
 	recordAt   int64
 }
 
-// maxPartition bounds what a garbled key can make the view allocate.
+// maxPartition limits the memory that a garbled key can make the view allocate.
 const maxPartition = 1 << 17
 
-// setRecord takes in a record entry: r, or err when it can't be read, or
-// neither for a tombstone.
+// setRecord applies a record entry. err is set for an unreadable entry, and both arguments are nil for a tombstone.
 func (s *slot) setRecord(r *Record, err error) {
 	switch {
 	case err != nil:
@@ -84,7 +78,7 @@ func (s *slot) setRecord(r *Record, err error) {
 	case r == nil:
 		s.record, s.recordErr, s.highest = nil, nil, 0
 	case r.StateEpoch <= s.highest:
-		// No writer of ours does this: each write is one above what was read.
+		// A Writer always raises the state epoch by one, so the ledger must have lost writes.
 		s.record = nil
 		s.recordErr = fmt.Errorf("ledger entry %q: state epoch %d follows %d: %w", r.Key(), r.StateEpoch, s.highest, ErrLost)
 	default:
@@ -96,7 +90,7 @@ func (s *slot) setCommand(c *Command, err error) { s.command, s.commandErr = c, 
 
 func (s *slot) setCheckpoint(c *Checkpoint, err error) { s.checkpoint, s.cpErr = c, err }
 
-// setLost: the entry was there, and after the ledger lost its tail is not.
+// setLost marks a record that has vanished with the ledger's tail.
 func (s *slot) setLost() {
 	if s.record != nil || s.recordErr != nil {
 		s.record = nil

@@ -17,8 +17,7 @@ type throttling struct {
 
 const leastFetchBytes = 1 << 10
 
-// hit notes a throttled answer. It returns for how long nothing will have been
-// read once the wait is over.
+// hit notes a throttled answer. It returns the time from the first throttled answer in a row to the end of this wait.
 func (t *throttling) hit(wait time.Duration) time.Duration {
 	if t.since.IsZero() {
 		t.since = time.Now()

@@ -29,8 +29,8 @@ func wrongPartitions(n int) error {
 	}
 }
 
-// topicConfigs are what the ledger's topic is created with. Small and young
-// segments, as the cleaner leaves the active one alone.
+// topicConfigs returns the configs for a new ledger topic. Its segments roll early, because the cleaner skips the
+// active segment.
 func topicConfigs(rf int) map[string]string {
 	c := map[string]string{
 		"cleanup.policy":                 "compact",
@@ -48,14 +48,12 @@ func topicConfigs(rf int) map[string]string {
 	return c
 }
 
-// EnsureTopic creates the ledger's topic, or checks one that is there. rf is
-// the replication factor; 0 means 3, or as many brokers as there are if those
-// are fewer. It waits until every partition has a leader. What passes by
-// itself (a broker that is down, a leader not yet elected) is retried until
-// ctx ends; a topic that can't serve is a [*TopicError].
+// EnsureTopic creates the ledger's topic or checks the existing one, and waits until every partition has a leader. rf
+// is the replication factor, and 0 means the lower of 3 and the number of brokers. It retries temporary errors, such as
+// a broker that is down, until ctx ends. It returns a [*TopicError] for an unusable topic.
 func EnsureTopic(ctx context.Context, adm *kadm.Client, rf int) error {
 	var last error
-	for pause := 10 * time.Millisecond; ; pause = min(2*pause, 2*time.Second) { // soon: a topic that was made is there in some milliseconds
+	for pause := 10 * time.Millisecond; ; pause = min(2*pause, 2*time.Second) { // a new topic appears within milliseconds
 		done, err := ensureTopic(ctx, adm, rf)
 		switch {
 		case err == nil && done:
@@ -86,7 +84,7 @@ func permanent(err error) bool {
 
 // ensureTopic is one try; done is false when there is more to wait for.
 func ensureTopic(ctx context.Context, adm *kadm.Client, rf int) (done bool, err error) {
-	// With authorised operations: else kadm answers from a cache 5 s old.
+	// Asking for the authorised operations bypasses kadm's cache, which can be 5 s old.
 	md, err := adm.Metadata(kadm.WithAuthorizedOps(ctx), Topic)
 	if err != nil {
 		return false, fmt.Errorf("metadata: %w", err)
@@ -116,7 +114,7 @@ func ensureTopic(ctx context.Context, adm *kadm.Client, rf int) (done bool, err 
 	resp, err := adm.CreateTopic(ctx, Partitions, int16(rf), cfg, Topic)
 	switch {
 	case err == nil, errors.Is(err, kerr.TopicAlreadyExists):
-		// Answered before metadata has it: look again.
+		// The broker answers before Metadata shows the topic, so check again.
 		return false, nil
 	case errors.Is(err, kerr.InvalidReplicationFactor):
 		return false, fmt.Errorf("create with replication factor %d: %w: bring the brokers up, or set destination.ledger_replication_factor", rf, err)

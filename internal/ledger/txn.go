@@ -12,8 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// attempt is how long a partition's leader is given before it is looked up
-// again: it may hang, and another lead.
+// attempt is the timeout of one request. After it the writer looks the broker up again, because a hanging one may have
+// been replaced.
 const attempt = 3 * time.Second
 
 // entry is a record to be written; a nil value is a tombstone.
@@ -22,16 +22,16 @@ type entry struct {
 	value []byte
 }
 
-// size is about what the entry takes in a batch.
+// size estimates the entry's size in a batch.
 func (e *entry) size() int { return len(e.key) + len(e.value) + 32 }
 
-// outcome sorts a broker's answer.
+// outcome reports whether a broker's error is worth a retry, and adds advice to it.
 func outcome(err error) (retry bool, _ error) {
 	switch {
 	case err == nil:
 		return false, nil
 	case errors.Is(err, kerr.InvalidProducerEpoch), errors.Is(err, kerr.ProducerFenced),
-		errors.Is(err, kerr.InvalidTxnState): // the transaction that we opened is not open: somebody ended it
+		errors.Is(err, kerr.InvalidTxnState): // another writer or the coordinator has ended the transaction
 		return false, fmt.Errorf("%w (%w)", ErrFenced, err)
 	case errors.Is(err, kerr.ConcurrentTransactions): // the transaction before is still being ended
 		return true, err
@@ -62,14 +62,14 @@ func (w *Writer) retry(ctx context.Context, try func() error) error {
 	}
 }
 
-// connection tells whether an error is none of a broker's answers: a broken or
-// refused connection, an unknown broker.
+// connection reports whether err comes from a failed connection or an unknown broker, rather than from a broker's
+// answer.
 func connection(err error) bool {
 	var ke *kerr.Error
 	return !errors.As(err, &ke) && !errors.Is(err, errNonsense) && !errors.Is(err, kgo.ErrClientClosed)
 }
 
-// errNonsense: an answer without what was asked for.
+// errNonsense means that an answer lacks the requested data.
 var errNonsense = errors.New("the broker's answer does not fit the question")
 
 func (w *Writer) initProducer(ctx context.Context, n int32, oldID int64, oldEpoch int16) (id int64, epoch int16, err error) {
@@ -105,7 +105,7 @@ func (w *Writer) addPartition(ctx context.Context, n int32, p *producer) error {
 	})
 }
 
-// abort ends the transaction that may be open, if it is ours.
+// abort aborts this producer's open transaction, if it has one.
 func (w *Writer) abort(ctx context.Context, n int32, p *producer) error {
 	err := w.retry(ctx, func() error {
 		req := kmsg.NewPtrEndTxnRequest()
@@ -124,13 +124,12 @@ func (w *Writer) abort(ctx context.Context, n int32, p *producer) error {
 	return nil
 }
 
-// errNoAnswer: a request was sent, and what became of it is not known.
+// errNoAnswer means that a request was sent and its outcome is unknown.
 var errNoAnswer = errors.New("no answer")
 
-// ask asks the coordinator of ledger partition n once; judge turns its answer
-// into an error. The coordinator is looked for anew after any error: the
-// client's own Request dials a dead one until the time is over (LA-07). The
-// error is errNoAnswer if the request may have been carried out unseen.
+// ask sends one request to the coordinator of ledger partition n, and judge turns the answer into an error. It returns
+// errNoAnswer if the outcome is unknown. After any error it looks the coordinator up again, whereas kgo's own Request
+// would dial a dead one until its timeout (LA-07).
 func (w *Writer) ask(ctx context.Context, n int32, req kmsg.Request, judge func(kmsg.Response) error) error {
 	id, err := w.coordinator(ctx, n)
 	if err != nil {
@@ -150,10 +149,8 @@ func (w *Writer) ask(ctx context.Context, n int32, req kmsg.Request, judge func(
 	return err
 }
 
-// commit ends the transaction. From the first try whose answer is lost or
-// unclear on, the commit may have been stored, whatever a later try is
-// answered: so nothing below this may try again unseen (the client's own
-// Request would).
+// commit commits the transaction. Once an answer is lost or unclear, the commit may have been stored, regardless of
+// later answers. So commit must see every try, and can't use kgo's Request, which retries silently.
 func (w *Writer) commit(ctx context.Context, n int32, p *producer) error {
 	unclear := false
 	err := w.retry(ctx, func() error {
@@ -175,7 +172,7 @@ func (w *Writer) commit(ctx context.Context, n int32, p *producer) error {
 	return err
 }
 
-// refused tells whether an answer to EndTxn says for certain that this request
+// refused reports whether an answer to EndTxn says for certain that this request
 // stored nothing.
 func refused(err error) bool {
 	for _, e := range []*kerr.Error{
@@ -226,8 +223,8 @@ func (w *Writer) findCoordinator(ctx context.Context, n int32) (int32, error) {
 	return resp.NodeID, kerr.ErrorForCode(resp.ErrorCode)
 }
 
-// produce writes one batch to ledger partition n and answers its base offset.
-// Trying the same batch again is safe: the broker knows its sequence.
+// produce writes one batch to ledger partition n and returns its base offset. Retrying a transactional batch is safe,
+// because the broker knows its sequence number.
 func (w *Writer) produce(ctx context.Context, n int32, b batch) (base int64, err error) {
 	err = w.retry(ctx, func() error {
 		leader, err := w.leader(ctx, n)
@@ -269,7 +266,7 @@ func (w *Writer) produce(ctx context.Context, n int32, b batch) (base int64, err
 	return base, err
 }
 
-// end is where ledger partition n ends now: its high watermark.
+// end returns the current high watermark of ledger partition n.
 func (w *Writer) end(ctx context.Context, n int32) (end int64, err error) {
 	err = w.retry(ctx, func() error {
 		leader, err := w.leader(ctx, n)
@@ -295,8 +292,7 @@ func (w *Writer) named(ctx context.Context, e entry) error {
 	return w.plain(ctx, k.LedgerPartition(), e)
 }
 
-// plain writes entries of ledger partition n outside transactions, together as
-// far as there is room.
+// plain writes entries to ledger partition n without a transaction, in as few batches as possible.
 func (w *Writer) plain(ctx context.Context, n int32, es ...entry) error {
 	for len(es) > 0 {
 		some, size := 1, es[0].size()
@@ -372,8 +368,8 @@ func encodeBatch(pid int64, epoch int16, seq int32, txn bool, es []entry) []byte
 		rec := kmsg.NewRecord()
 		rec.OffsetDelta = int32(i)
 		rec.Key, rec.Value = []byte(e.key), e.value
-		// The length field counts what follows it and is itself a varint, so
-		// it is known only after encoding: one byte long while it is 0.
+		// The length field is a varint that counts the bytes after it. It takes one byte while it is 0, so a trial
+		// encoding gives its value.
 		rec.Length = int32(len(rec.AppendTo(nil)) - 1)
 		rb.Records = rec.AppendTo(rb.Records)
 	}

@@ -19,7 +19,7 @@ import (
 // DefaultLease is how old the last full read of the ledger may be.
 const DefaultLease = 10 * time.Second
 
-// ViewOptions of a [View]. Client is required, the rest has defaults.
+// ViewOptions configures a [View]. Only Client is required.
 type ViewOptions struct {
 	// Client says how the destination is reached: seed brokers, TLS, SASL.
 	Client []kgo.Opt
@@ -27,14 +27,13 @@ type ViewOptions struct {
 	// Lease is how long the view counts as fresh after the ledger was read to
 	// its end; default [DefaultLease].
 	Lease time.Duration
-	// FetchWait is how long a broker may hold a fetch when nothing is new, and
-	// so how often an idle ledger is found to be read to its end; default
-	// 500 ms. It must be well below Lease.
+	// FetchWait is how long a broker may hold a fetch when nothing is new, 500 ms by default. The view of an idle
+	// ledger is refreshed at this interval, so it must be well below Lease.
 	FetchWait time.Duration
 }
 
-// View is what this instance knows of the ledger. Its readers take no lock and
-// allocate nothing. One View serves all of a process; Run must be running.
+// View is this instance's copy of the ledger, which Run keeps current. Looking up a partition takes no lock and
+// allocates nothing. A process needs only one View.
 type View struct {
 	opts ViewOptions
 	log  *slog.Logger
@@ -46,7 +45,7 @@ type View struct {
 	until   atomic.Pointer[time.Time] // not fresh from then on; nil: no bound
 	ready   chan struct{}             // closed after the first full read
 
-	mu        sync.Mutex // below: and writes to the above
+	mu        sync.Mutex // guards the fields below, and writes to those above
 	changed   chan struct{}
 	moved     chan struct{} // closed and replaced when a position moves
 	parts     [Partitions]follower
@@ -75,8 +74,7 @@ func NewView(o ViewOptions) *View {
 	return v
 }
 
-// ReadOnce reads the ledger once, to its end, and gives back the view as it was
-// then: it follows nothing any more.
+// ReadOnce reads the ledger to its end and returns a view that is no longer updated.
 func ReadOnce(ctx context.Context, o ViewOptions) (*View, error) {
 	v := NewView(o)
 	ctx, cancel := context.WithCancel(ctx)
@@ -94,7 +92,7 @@ func ReadOnce(ctx context.Context, o ViewOptions) (*View, error) {
 	return v, err
 }
 
-// WaitReady waits for the first full read. Before it, absence means nothing.
+// WaitReady waits for the first full read. Until then, a missing entry may simply be unread.
 func (v *View) WaitReady(ctx context.Context) error {
 	select {
 	case <-v.ready:
@@ -104,10 +102,9 @@ func (v *View) WaitReady(ctx context.Context) error {
 	}
 }
 
-// Fresh tells whether all of the ledger was read to its end within the lease.
-// Nothing may be served from the view while it is not (H10). A clock set back
-// makes it false until the next full read, and time that passed while the
-// machine slept counts.
+// Fresh reports whether the whole ledger was read to its end within the lease. Nothing may be served from a view that
+// is not fresh (H10). After the clock is set back, Fresh is false until the next full read. Time during which the
+// machine slept counts against the lease.
 func (v *View) Fresh() bool {
 	at := v.fresh.Load()
 	if at == nil {
@@ -124,12 +121,11 @@ func (v *View) Fresh() bool {
 	return wall >= 0 && wall < int64(v.opts.Lease)
 }
 
-// ServeUntil sets when the view stops being fresh whatever it reads: what this
-// instance has promised in its own record ([Registrar]). It must not fall.
+// ServeUntil sets the time after which the view is not fresh, even if it keeps reading. The [Registrar] passes the time
+// that this instance has promised in its ledger entry.
 func (v *View) ServeUntil(t time.Time) { v.until.Store(&t) }
 
-// FreshAt is when the ledger was last known to be read to its end, zero before
-// the first time: the lease ends at FreshAt + lease.
+// FreshAt returns when the view last reached the ledger's end, or zero if it never has. The lease counts from then.
 func (v *View) FreshAt() time.Time {
 	if at := v.fresh.Load(); at != nil {
 		return *at
@@ -140,8 +136,8 @@ func (v *View) FreshAt() time.Time {
 // TopicsVersion grows when the set of mirror topics, or of their ids, changes.
 func (v *View) TopicsVersion() uint64 { return v.version.Load() }
 
-// Partition is a mirror partition's newest snapshot, nil when the ledger has
-// no record of it. Look at its Err before anything else.
+// Partition returns a mirror partition's newest snapshot, or nil if the ledger has no record of it. Check its Err
+// first.
 func (v *View) Partition(topic string, p int32) *Partition {
 	if sl := v.index.slot(topic, p); sl != nil {
 		return sl.cur.Load()
@@ -149,8 +145,7 @@ func (v *View) Partition(topic string, p int32) *Partition {
 	return nil
 }
 
-// Command is the newest command for a partition, nil for none; also for one
-// that has no record yet.
+// Command returns the newest command for a partition, or nil. The partition need not have a record yet.
 func (v *View) Command(topic string, p int32) *Command {
 	sl := v.index.slot(topic, p)
 	if sl == nil {
@@ -161,14 +156,14 @@ func (v *View) Command(topic string, p int32) *Command {
 	return sl.command
 }
 
-// Topic tells whether a partition of the topic has a record, a broken one
+// Topic reports whether a partition of the topic has a record, a broken one
 // included.
 func (v *View) Topic(topic string) bool { return v.index.has(topic) }
 
-// Any tells whether there is a mirror topic at all.
+// Any reports whether there is a mirror topic at all.
 func (v *View) Any() bool { return v.index.shown.Load() > 0 }
 
-// Topics are the mirror topics. The map is the caller's.
+// Topics returns the mirror topics in a new map.
 func (v *View) Topics() map[string]bool { return v.index.names() }
 
 // TopicByID finds a mirror topic by its id in this (the destination) cluster,
@@ -177,8 +172,7 @@ func (v *View) TopicByID(id [16]byte) (string, bool) {
 	return v.index.byID(ID(id))
 }
 
-// All are the newest snapshots of all mirror partitions, sorted by topic and
-// partition.
+// All returns the newest snapshots of all mirror partitions, sorted by topic and partition.
 func (v *View) All() []*Partition {
 	var all []*Partition
 	v.Each(func(p *Partition) { all = append(all, p) })
@@ -220,16 +214,16 @@ func (v *View) Instances() []*Instance {
 	return slices.SortedFunc(maps.Values(v.instances), func(a, b *Instance) int { return cmp.Compare(a.ID, b.ID) })
 }
 
-// Broken are the entries that can't be read and belong to no mirror partition
-// (those that do are that partition's Err), by key.
+// Broken returns, by key, the unreadable entries that belong to no mirror partition. The others appear in
+// [Partition.Err].
 func (v *View) Broken() map[string]error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return maps.Clone(v.broken)
 }
 
-// Changed is closed at the next change of any entry. Take it, then look, then
-// wait.
+// Changed returns a channel that is closed at the next change of any entry. To miss no change, call it before reading
+// the view.
 func (v *View) Changed() <-chan struct{} {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -269,13 +263,13 @@ func (v *View) WaitFor(ctx context.Context, ledgerPartition int32, offset int64)
 // change is one entry as read.
 type change struct {
 	key    Key
-	val    any // *Record, *Checkpoint, *Command, *Instance, *MirrorSettings; nil: tombstone
+	val    any // a result of Decode; nil for a tombstone
 	err    error
 	offset int64
 }
 
-// readEntry decodes a record of the topic. ok is false when the key is none
-// that this program writes.
+// readEntry decodes a record of the topic. It fails if this program would never write that key to that partition. An
+// unreadable value sets c.err instead.
 func readEntry(ledgerPartition int32, key, value []byte, offset int64) (c change, err error) {
 	k, err := ParseKey(key)
 	if err != nil {
@@ -292,14 +286,14 @@ func readEntry(ledgerPartition int32, key, value []byte, offset int64) (c change
 	return c, nil
 }
 
-// apply takes in changes and publishes them; v.mu is held.
+// apply stores changes and publishes them. v.mu is held.
 func (v *View) apply(changes []change) {
 	if len(changes) == 0 {
 		return
 	}
 	var fresh []*slot
 	added := map[string]*slot{}
-	touched := map[*slot]bool{} // true: not by a checkpoint alone
+	touched := map[*slot]bool{} // true if more than the checkpoint changed
 	for _, c := range changes {
 		if c.key.Kind.named() {
 			v.applyNamed(c)
@@ -349,8 +343,8 @@ func (v *View) apply(changes []change) {
 	v.publish(fresh, touched)
 }
 
-// publish makes the touched slots' new state visible: slots first, then the
-// set of topics, so that a topic that is shown has its partitions.
+// publish makes the touched slots visible. It updates the slots before the set of topics, so that a visible topic
+// always has its partitions.
 func (v *View) publish(add []*slot, touched map[*slot]bool) {
 	before := make(map[*slot]*Partition, len(touched))
 	for sl := range touched {
@@ -391,7 +385,7 @@ func (v *View) markFresh() {
 		}
 	}
 	if oldest.IsZero() {
-		v.fresh.Store(nil) // a partition is being read anew
+		v.fresh.Store(nil) // a partition is still loading
 		return
 	}
 	v.fresh.Store(&oldest)

@@ -13,10 +13,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 )
 
-// ledgerVersions caps what the ledger's clients speak: Fetch and Produce by
-// topic name, and transactions as they were before KIP-890's second part, in
-// which EndTxn would change the producer's epoch. Brokers 2.8 to 4.x know them
-// all.
+// ledgerVersions caps the API versions of the ledger's clients. Fetch and Produce go by topic name, and transactions
+// stay below the second part of KIP-890, where EndTxn changes the producer's epoch. These caps work with brokers from
+// 2.8 to 4.x.
 func ledgerVersions() kgo.Opt {
 	v := kconn.ClientVersions()
 	v.SetMaxKeyVersion(int16(kmsg.Produce), 11)
@@ -28,7 +27,7 @@ func ledgerVersions() kgo.Opt {
 	return kgo.MaxVersions(v)
 }
 
-// ledgerLeaders asks who leads the ledger's partitions; -1: nobody.
+// ledgerLeaders returns the leader of each ledger partition, or -1 where there is none.
 func ledgerLeaders(ctx context.Context, cl *kgo.Client) (leaders [Partitions]int32, err error) {
 	req := kmsg.NewPtrMetadataRequest()
 	t := kmsg.NewMetadataRequestTopic()
@@ -59,7 +58,7 @@ func ledgerLeaders(ctx context.Context, cl *kgo.Client) (leaders [Partitions]int
 	return leaders, nil
 }
 
-// listOffset asks for -2 the log start, for -1 the high watermark.
+// listOffset returns the log start if at is -2, and the high watermark if it is -1.
 func listOffset(ctx context.Context, cl *kgo.Client, broker, p int32, at int64) (int64, error) {
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID = -1
@@ -84,9 +83,8 @@ func listOffset(ctx context.Context, cl *kgo.Client, broker, p int32, at int64) 
 	return a.Offset, nil
 }
 
-// lastBatch walks batch headers: where the last whole batch ends and its
-// leader epoch; (-1, -1) for none. Emptied batches count: their offsets are
-// read too.
+// lastBatch returns the end offset and leader epoch of the last whole batch in b, or (-1, -1). It counts emptied
+// batches, because the reader must pass their offsets too.
 func lastBatch(b []byte) (end int64, epoch int32) {
 	end, epoch = -1, -1
 	for len(b) >= 61 {

@@ -24,44 +24,39 @@ const TransactionalIDPrefix = "lockstep-ledger-"
 // ends it at once.
 const TransactionTimeout = 10 * time.Second
 
-// AcquireTimeout bounds one try to acquire a ledger partition: while it waits,
-// writes there, and who wants to write elsewhere after them, wait too.
+// AcquireTimeout limits one try to acquire a ledger partition. Writes to that partition wait meanwhile, and so do their
+// callers' later writes to other partitions.
 const AcquireTimeout = 10 * time.Second
 
 var errAcquire = fmt.Errorf("the destination took longer than %v", AcquireTimeout)
 
 var (
-	// ErrFenced says that somebody else has acquired the ledger partition since (or our
-	// own transaction was ended by its timeout, which looks the same). The
-	// owner stops at once. It may acquire again only when a heartbeat that was
-	// answered after this says that it still is the owner; else two owners
-	// would fence one another for ever.
+	// ErrFenced means that another writer has acquired the ledger partition, or that this writer's transaction timed
+	// out, which looks the same. The owner must stop at once. It may acquire again only after a later heartbeat has
+	// confirmed its ownership. Otherwise two owners would fence each other for ever.
 	ErrFenced = errors.New("fenced: another instance writes this ledger partition now")
 	// ErrUnknownOutcome says that the commit was sent and its answer never
 	// came, or was unclear. The write may or may not be there. Acquire again, then look at the view.
 	ErrUnknownOutcome = errors.New("outcome unknown: acquire the ledger partition again, then read the entry")
-	// ErrNotAcquired says to call Acquire first. An error in the middle of a write
-	// leads here too: the next Acquire ends what was left open.
+	// ErrNotAcquired means that the caller must call Acquire first. That is also necessary after a write has failed
+	// midway, and Acquire then ends the open transaction.
 	ErrNotAcquired = errors.New("ledger partition not acquired")
-	// ErrConflict says that the record's state epoch isn't the view's plus
-	// one: it was made from an older record.
+	// ErrConflict means that the record was derived from an outdated one, so its state epoch isn't the view's plus one.
 	ErrConflict = errors.New("made from a record that is not the newest")
 )
 
-// WriterOptions of a [Writer]. Client and View are required.
+// WriterOptions configures a [Writer]. Client and View are required.
 type WriterOptions struct {
 	Client []kgo.Opt // how the destination is reached
-	View   *View     // must be running: a write returns when it was read back
+	View   *View     // must be running, because writes wait until it has read them back
 	Logger *slog.Logger
 }
 
-// Writer writes to the ledger. Its methods may be called from anywhere; those
-// for one ledger partition take turns, and writes that wait for theirs go
-// together (group.go).
+// Writer writes to the ledger and is safe for concurrent use. Calls for the same ledger partition take turns, and
+// waiting writes share a transaction (group.go).
 //
-// After any error but [ErrConflict] and one from encoding, the ledger
-// partition must be acquired again. Without [ErrUnknownOutcome] the write did
-// not happen.
+// After an error, the ledger partition must be acquired again, unless the error is [ErrConflict] or comes from
+// encoding. A failed write has stored nothing, unless the error is [ErrUnknownOutcome].
 type Writer struct {
 	view  *View
 	log   *slog.Logger
@@ -83,9 +78,9 @@ type Writer struct {
 // producer is the transactional producer of one ledger partition.
 type producer struct {
 	commits  commits
-	turn     chan struct{} // holds one token; who has it may use the rest
+	turn     chan struct{} // a lock that guards the fields below
 	acquired bool
-	fenced   bool // not acquired because somebody else did since: only Acquire helps
+	fenced   bool // another writer has acquired the partition, so only Acquire helps
 	id       int64
 	epoch    int16
 	seq      int32
@@ -136,12 +131,11 @@ func (p *producer) unlock() { <-p.turn }
 
 func txnID(n int32) string { return TransactionalIDPrefix + strconv.Itoa(int(n)) }
 
-// Acquire makes this writer the only one of ledger partition n: it fences the
-// one before and ends its open transaction (InitProducerId), and waits until
-// the view has read what was written until then. Only after that may the
-// caller act on what the view says (M19).
+// Acquire makes w the only writer of ledger partition n. Its InitProducerId fences the previous writer and ends that
+// writer's open transaction. Acquire then waits until the view has read all earlier writes, and only after that may the
+// caller act on the view (M19).
 //
-// It fences whoever writes there: call it only as the partition's owner.
+// Only the partition's owner may call it, because it fences any other writer.
 func (w *Writer) Acquire(ctx context.Context, n int32) error {
 	w.primed.Do(func() { w.prime(ctx) })
 	ctx, cancel := context.WithTimeoutCause(ctx, w.acquiring, errAcquire)
@@ -154,9 +148,9 @@ func (w *Writer) Acquire(ctx context.Context, n int32) error {
 	return w.begin(ctx, n, p, -1, -1)
 }
 
-// Renew acquires n again after a write of ours that failed, but fences nobody:
-// if somebody else has acquired it since, the answer is [ErrFenced] (KIP-360: a
-// producer's epoch rises only from the one it names).
+// Renew acquires n again after a failed write, without fencing another writer. It returns [ErrFenced] if another writer
+// has acquired n since. This relies on KIP-360, by which the broker raises an epoch only if the producer names the
+// current one.
 func (w *Writer) Renew(ctx context.Context, n int32) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, w.acquiring, errAcquire)
 	defer cancel()
@@ -166,13 +160,13 @@ func (w *Writer) Renew(ctx context.Context, n int32) error {
 	}
 	defer p.unlock()
 	if p.acquired {
-		return nil // another write of ours was first
+		return nil // another call has already renewed it
 	}
 	if err := p.refused(n); p.fenced || p.id < 0 {
 		return err
 	}
-	// What was left open is ended first: else the coordinator ends it by raising
-	// the epoch, and takes us for fenced.
+	// Abort an open transaction first. Otherwise the coordinator ends it by raising the epoch, and this writer appears
+	// fenced.
 	if err = w.abort(ctx, n, p); err == nil {
 		err = w.begin(ctx, n, p, p.id, p.epoch)
 	}
@@ -183,7 +177,7 @@ func (w *Writer) Renew(ctx context.Context, n int32) error {
 	return err
 }
 
-// refused is why a write can't be made now.
+// refused returns the error for a write to a partition that is not acquired.
 func (p *producer) refused(n int32) error {
 	if p.fenced {
 		return fmt.Errorf("ledger partition %d: %w: %w", n, ErrNotAcquired, ErrFenced)
@@ -191,8 +185,8 @@ func (p *producer) refused(n int32) error {
 	return fmt.Errorf("ledger partition %d: %w", n, ErrNotAcquired)
 }
 
-// begin is Acquire, with the turn on n held; id and epoch are those of our
-// producer, -1 for whoever's.
+// begin acquires n while the caller holds its turn. id and epoch name the producer to renew, or are -1 to fence any
+// producer.
 func (w *Writer) begin(ctx context.Context, n int32, p *producer, id int64, epoch int16) error {
 	p.acquired = false
 	id, epoch, err := w.initProducer(ctx, n, id, epoch)
@@ -211,8 +205,7 @@ func (w *Writer) begin(ctx context.Context, n int32, p *producer, id int64, epoc
 	return nil
 }
 
-// Release forgets that n was acquired: writes fail until the next Acquire.
-// Nothing is sent.
+// Release makes writes to n fail until the next Acquire. It sends nothing.
 func (w *Writer) Release(ctx context.Context, n int32) error {
 	p, err := w.lock(ctx, n)
 	if err != nil {
@@ -223,9 +216,8 @@ func (w *Writer) Release(ctx context.Context, n int32) error {
 	return nil
 }
 
-// Put writes a record, and returns when the view shows it. The record must be
-// the view's with changes ([Record.Next]; state epoch 1 for a new one). It may
-// be used again after Put returns.
+// Put writes a record and returns when the view shows it. r must be the [Record.Next] of the view's record, or have
+// state epoch 1 if it is new. The caller may reuse r after Put returns.
 func (w *Writer) Put(ctx context.Context, r *Record) error {
 	value, err := r.Encode()
 	if err != nil {
@@ -238,8 +230,8 @@ func (w *Writer) Put(ctx context.Context, r *Record) error {
 	return nil
 }
 
-// PutAll is Put for many records: those of one ledger partition go in one
-// transaction, as far as there is room. Each has its own error.
+// PutAll is like Put for many records, and returns an error for each. Records of the same ledger partition share a
+// transaction as far as they fit.
 func (w *Writer) PutAll(ctx context.Context, rs []*Record) []error {
 	errs := make([]error, len(rs))
 	by := map[int32][]int{}
@@ -278,9 +270,8 @@ func (w *Writer) PutAll(ctx context.Context, rs []*Record) []error {
 	return errs
 }
 
-// Delete writes tombstones for a mirror partition's record, checkpoint and
-// command in one transaction. Its pairs and native spans are forgotten with
-// it (H3): only for topics that are gone.
+// Delete writes tombstones for a mirror partition's record, checkpoint and command in one transaction. That loses its
+// pairs and native spans (H3), so use it only for topics that are gone.
 func (w *Writer) Delete(ctx context.Context, topic string, partition int32) error {
 	err := w.submit(ctx, PartitionOf(topic, partition), nil,
 		entry{key: CheckpointKey(topic, partition)}, entry{key: CommandKey(topic, partition)}, entry{key: RecordKey(topic, partition)})
@@ -336,9 +327,8 @@ func (w *Writer) PutCheckpoints(ctx context.Context, cps []Checkpoint) error {
 	return errors.Join(errs...)
 }
 
-// PutInstance writes what an instance says about itself, and returns when it
-// is stored. Only the instance writes its key, whoever owns the ledger
-// partition: so this is no part of the owner's transactions.
+// PutInstance writes an instance's entry and returns when it is stored. It uses no transaction, because each instance
+// writes its own entry even if another owns that ledger partition.
 func (w *Writer) PutInstance(ctx context.Context, i *Instance) error {
 	value, err := i.Encode()
 	if err != nil {
@@ -347,11 +337,9 @@ func (w *Writer) PutInstance(ctx context.Context, i *Instance) error {
 	return w.named(ctx, entry{key: i.Key(), value: value})
 }
 
-// PutCommands writes what the operator wants of partitions, and returns when it
-// is stored; the partitions' owners act on it. Any instance may, so it is no part
-// of the owners' transactions. Those of one ledger partition go together, so that
-// a topic's partitions act together too. The error joins those of the ledger
-// partitions that failed; the others' commands are stored.
+// PutCommands stores commands for the partitions' owners. It uses no transaction, because any instance may write them.
+// It batches them per ledger partition, so that a topic's partitions act at about the same time. The error joins the
+// errors of the ledger partitions that failed, and the other commands are stored.
 func (w *Writer) PutCommands(ctx context.Context, cs ...Command) error {
 	by := map[int32][]entry{}
 	for i := range cs {
@@ -392,9 +380,9 @@ func (w *Writer) DeleteInstance(ctx context.Context, id string) error {
 // transact writes entries in one transaction and waits until the view has read
 // them; the turn on n is held.
 func (w *Writer) transact(ctx context.Context, n int32, p *producer, es []entry) (err error) {
-	p.acquired = false // until all went well
+	p.acquired = false // stays false unless the write succeeds
 	defer func() { p.fenced = errors.Is(err, ErrFenced) }()
-	// The coordinator ends what takes longer; then nothing would be known.
+	// Give up before the coordinator's timeout, after which the outcome would be unknown.
 	tctx, cancel := context.WithTimeoutCause(ctx, TransactionTimeout*4/5, errSlow)
 	defer cancel()
 	if err := w.addPartition(tctx, n, p); err != nil {
