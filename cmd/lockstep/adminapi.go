@@ -15,7 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/control"
 )
 
-// The exit codes of every verb, as docs/cli.md has them.
+// These are the exit codes of every verb. docs/cli.md lists them.
 const (
 	exitFailed   = 1
 	exitUsage    = 2
@@ -30,7 +30,7 @@ type usageError struct{ err error }
 func (e *usageError) Error() string { return e.err.Error() }
 func (e *usageError) Unwrap() error { return e.err }
 
-// exitCode of an error that ends the program.
+// exitCode returns the exit code for an error that ends the program.
 func exitCode(err error) int {
 	var said *saidError
 	var usage *usageError
@@ -47,7 +47,7 @@ func exitCode(err error) int {
 	return exitFailed
 }
 
-// target is where the running Lockstep is.
+// target holds the flags that locate the running Lockstep.
 type target struct{ config, admin, tokenFile string }
 
 func (t *target) flags(cmd *cobra.Command) {
@@ -88,7 +88,7 @@ func (t *target) client(cmd *cobra.Command) (*admin.Client, error) {
 	return admin.NewClient(c.Admin.Address, token)
 }
 
-// selection is the flags that choose partitions.
+// selection holds the flags that choose partitions.
 type selection struct{ control.Selection }
 
 func (s *selection) flags(cmd *cobra.Command, change bool) {
@@ -122,7 +122,7 @@ func printJSON(w io.Writer, v any) error {
 	return e.Encode(v)
 }
 
-// num is a number, - for one that is not known.
+// num formats a number, or returns "-" if it is unknown.
 func num[T int16 | int32 | int64](n T) string {
 	if n < 0 {
 		return "-"

@@ -69,7 +69,7 @@ on the destination; age is the time since it was in step last.
 			err = c.Get(cmd.Context(), "/v1/partitions", q, &got)
 			var ce *control.Error
 			if errors.As(err, &ce) && ce.Kind == control.NotFound && len(got.Topics) > 0 {
-				got.Partitions, err = []control.Partition{}, nil // what there is to say of it stands in topics
+				got.Partitions, err = []control.Partition{}, nil // Topics explains why there are no partitions
 			}
 			if err != nil {
 				return err
@@ -148,8 +148,7 @@ func printPartitions(cmd *cobra.Command, ps []control.Partition) error {
 	}, rows, 12)
 }
 
-// notes say what a partition is on the way to, what it waits for, and its
-// error.
+// notes describes a partition's pending change, the reasons for its waiting, and its error.
 func notes(p control.Partition) string {
 	var out []string
 	if p.Unselected {
@@ -199,7 +198,7 @@ func lagOf(p control.Partition) string {
 	return num(p.Lag)
 }
 
-// heldNotes say which transactions of the source hold a partition back.
+// heldNotes names the source's transactions that hold a partition back.
 func heldNotes(h *ledger.Held) string {
 	var txns []string
 	for i, t := range h.Transactions {

@@ -70,8 +70,8 @@ func describeGroups(cmd *cobra.Command, c *admin.Client, q url.Values, g groupFl
 	return err
 }
 
-// sourcesAway says what is missing in a list of groups while sources don't
-// answer: an instance that began to mirror meanwhile knows none.
+// sourcesAway returns a warning for each source that doesn't answer. The list of groups may then be incomplete, because
+// an instance that began to mirror during the outage knows none.
 func sourcesAway(cmd *cobra.Command, c *admin.Client, mirror string) (string, error) {
 	var got struct {
 		Mirrors []control.MirrorStatus `json:"mirrors"`
@@ -88,7 +88,7 @@ func sourcesAway(cmd *cobra.Command, c *admin.Client, mirror string) (string, er
 	return b.String(), nil
 }
 
-// age is a time in seconds, - for never.
+// age formats a number of seconds, or returns "-" for never.
 func age(s float64) string {
 	if s < 0 {
 		return "-"

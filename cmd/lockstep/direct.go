@@ -20,8 +20,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// This file holds what diverged and late share. Both read the clusters directly
-// instead of asking a running Lockstep.
+// This file holds the code that diverged and late share. Both read the clusters directly instead of asking a running
+// Lockstep.
 
 // ledgerWait bounds the first read of the destination's ledger.
 const ledgerWait = 2 * time.Minute
@@ -123,7 +123,7 @@ func (d *partitionFlags) exporting(cmd *cobra.Command, write func(context.Contex
 				return fmt.Errorf("--output: %w", err)
 			}
 			defer func() {
-				// An empty file would say that there is nothing, and refuse the next try.
+				// An empty file would suggest that there are no records, and would make the next try fail.
 				if info, e := f.Stat(); err != nil && e == nil && info.Size() == 0 {
 					_ = os.Remove(*output)
 				}

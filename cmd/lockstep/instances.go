@@ -53,7 +53,7 @@ func instancesCommand() *cobra.Command {
 	return cmd
 }
 
-// behind is how much of the ledger an instance has not taken in.
+// behind formats the number of ledger records that an instance has not acknowledged.
 func behind(records int64) string {
 	switch {
 	case records < 0:

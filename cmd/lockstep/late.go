@@ -32,7 +32,7 @@ func lateCommand() *cobra.Command {
 	return withDefault(lateListCommand, "late", "List, export or append what the source has beyond a stop", lateExportCommand(), lateAppendCommand())
 }
 
-// lateRun is the selected STOPPED partitions, and the destination's ledger as it moves.
+// lateRun holds the selected STOPPED partitions and a live view of the destination's ledger.
 type lateRun struct {
 	conf *config.Config
 	dest []kgo.Opt
@@ -148,7 +148,7 @@ func (r *lateRow) count(rec *kgo.Record) error {
 	return nil
 }
 
-// warning says what the row's records don't cover.
+// warning describes the late records that the row can't count.
 func (r lateRow) warning() string {
 	var out []string
 	if r.FailedBack {

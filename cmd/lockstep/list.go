@@ -71,7 +71,7 @@ func printMirrors(cmd *cobra.Command, ms []control.MirrorStatus) error {
 	return printTable(cmd.OutOrStdout(), table.Row{"mirror", "source", "topics", "partitions", "states", "lag", "notes"}, rows, 2, 7)
 }
 
-// mirrorLag doesn't let the lag of some partitions pass for that of all.
+// mirrorLag formats a mirror's lag, and says if it is unknown for some partitions.
 func mirrorLag(m control.MirrorStatus) string {
 	switch {
 	case m.Unmeasured == 0:
@@ -82,7 +82,7 @@ func mirrorLag(m control.MirrorStatus) string {
 	return fmt.Sprintf("%d, unknown for %d", m.Lag, m.Unmeasured)
 }
 
-// states is "2 MIRRORING, 1 FAILED".
+// states formats counts by state, as in "1 FAILED, 2 MIRRORING".
 func states(m map[ledger.State]int) string {
 	var out []string
 	for _, s := range slices.Sorted(maps.Keys(m)) {

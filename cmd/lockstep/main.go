@@ -17,7 +17,7 @@ import (
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	// The second one ends the process at once, whatever still drains.
+	// A second signal ends the process at once, even while it drains.
 	context.AfterFunc(ctx, stop)
 	err := root().ExecuteContext(ctx)
 	stop()
@@ -28,7 +28,7 @@ func main() {
 	os.Exit(exitCode(err))
 }
 
-// saidError ends the program with a code when all has been said already.
+// saidError carries the exit code of a command that has already printed its message.
 type saidError struct{ code int }
 
 func (e *saidError) Error() string { return fmt.Sprintf("exit code %d", e.code) }
@@ -52,7 +52,7 @@ func root() *cobra.Command {
 	return cmd
 }
 
-// runError is an error of a command that has run: all others are wrong usage.
+// runError wraps the error of a command that has started to run. Errors without it are usage errors.
 type runError struct {
 	err error
 	cmd *cobra.Command
@@ -78,7 +78,7 @@ func markRuns(cmd *cobra.Command) {
 	}
 }
 
-// configFlag is --config of the verbs that need one.
+// configFlag adds --config to a verb.
 func configFlag(cmd *cobra.Command, path *string) {
 	cmd.Flags().StringVarP(path, "config", "c", "lockstep.yaml", "configuration file")
 }

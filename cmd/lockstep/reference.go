@@ -19,7 +19,7 @@ func referenceCommand() *cobra.Command {
 	}
 }
 
-// reference is every command with its flags.
+// reference returns the Markdown for every command and its flags.
 func reference(root *cobra.Command) string {
 	var b strings.Builder
 	b.WriteString(`# Command-line reference

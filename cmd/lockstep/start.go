@@ -43,7 +43,7 @@ func printCut(cmd *cobra.Command, r *control.Result) error {
 	return err
 }
 
-// cutAway is what a start that is done took out of what was shown here.
+// cutAway summarises the offsets that a finished start has cut.
 func cutAway(r *control.Result) string {
 	var offsets int64
 	var topics []string

@@ -84,8 +84,8 @@ they are wanted. Topics that can't be mirrored and warnings are shown too.
 	return cmd
 }
 
-// allWell is the last line when no partition needs attention. Topics that are not
-// mirrored, as their mirror wants it, are not passed over by it.
+// allWell returns the last line for the case that no partition needs attention. It still mentions selected topics that
+// are not mirrored.
 func allWell(topics, partitions int) string {
 	switch {
 	case topics > 0:

@@ -125,8 +125,8 @@ func someOf(names []string) string {
 // utc is how all commands show a time.
 func utc(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
-// timestamp shows a record's timestamp, milliseconds since 1970; what no
-// calendar has stays a number.
+// timestamp formats a record's timestamp, given in Unix milliseconds. Outside the years 1970 to 9999 it falls back to
+// num.
 func timestamp(ms int64) string {
 	const year9999 = 253402300799999
 	if ms < 0 || ms > year9999 {

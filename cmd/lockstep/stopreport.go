@@ -69,7 +69,7 @@ func withoutToday(at string) string {
 	return strings.TrimPrefix(at, time.Now().UTC().Format(time.DateOnly)+"T")
 }
 
-// leftNotes leaves out what the lines below the table say once for many partitions.
+// leftNotes returns a stopped partition's notes, without those that the lines below the table summarise.
 func leftNotes(p control.Partition) string {
 	var out, txns []string
 	add := func(when bool, text string) {
@@ -98,8 +98,8 @@ type stopSum struct {
 	txns       map[int64]bool // by producer id: a transaction may span partitions
 	// These count partitions.
 	unasked, unheard, doubtful, part, lacking, trimmed int
-	// The earliest time at which the source was last heard, of all partitions
-	// and of those that it didn't answer the stop for.
+	// heard is the oldest time at which a partition last heard from the source. heardUnasked is the same for the
+	// partitions whose source didn't answer the stop.
 	heard, heardUnasked time.Time
 }
 

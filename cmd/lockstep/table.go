@@ -13,13 +13,12 @@ import (
 )
 
 const (
-	wideMost  = 60 // a column that is wrapped
-	wideLeast = 24 // the same on a narrow terminal; below, rows are printed as blocks
+	wideMost  = 60 // the greatest width of a wrapped column
+	wideLeast = 24 // its least width; if that doesn't fit, rows are printed as blocks
 )
 
-// printTable prints rows; a column whose number (from 1) is in wide is wrapped.
-// On a terminal it is made to fit: first with wrapped headings and without empty
-// columns, and where that is not enough as a block of lines for each row.
+// printTable prints rows and wraps the columns in wide, which count from 1. To fit a terminal, it wraps the headings
+// and drops empty columns. If that is not enough, it prints each row as a block of lines.
 func printTable(w io.Writer, header table.Row, rows []table.Row, wide ...int) error {
 	s := renderTable(terminalWidth(w), header, rows, wide...) + "\n"
 	if h, ok := w.(hintWriter); ok {
@@ -29,7 +28,7 @@ func printTable(w io.Writer, header table.Row, rows []table.Row, wide ...int) er
 	return err
 }
 
-// terminalWidth is 0 for what is not a terminal.
+// terminalWidth returns the width of w, or 0 if w is not a terminal.
 func terminalWidth(w io.Writer) int {
 	if f, ok := verbatim(w).(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		if n, _, err := term.GetSize(int(f.Fd())); err == nil {

@@ -14,7 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/control"
 )
 
-// verb is what the verbs that change something have in common.
+// verb holds the flags and logic that all state-changing verbs share.
 type verb struct {
 	to      target
 	sel     selection
@@ -23,9 +23,9 @@ type verb struct {
 	noWait  bool
 	timeout time.Duration
 	json    bool
-	// print prints a result for a person; nil: one row for each partition.
+	// print prints a result for a person. If it is nil, the verb prints one row per partition.
 	print func(cmd *cobra.Command, r *control.Result) error
-	// progress prints a result that is not final; nil: the verb waits in silence.
+	// progress prints an intermediate result. If it is nil, the verb waits silently.
 	progress func(w io.Writer, r *control.Result)
 }
 
@@ -92,7 +92,7 @@ func (v *verb) run(cmd *cobra.Command) error {
 	return nil
 }
 
-// until asks until it is done, or failed, or the time is over.
+// until polls until the verb is done, has failed or has timed out.
 func (v *verb) until(cmd *cobra.Command, c *admin.Client, waiting bool) (*control.Result, error) {
 	ctx, end, step := cmd.Context(), time.Now().Add(v.timeout), control.MaxWait-5*time.Second
 	shows, told := v.progress != nil && !v.json, ""

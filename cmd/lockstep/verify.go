@@ -19,14 +19,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/verify"
 )
 
-// exitNotCompared is verify's own; a wrong usage is the same.
+// exitNotCompared is verify's exit code for an incomplete comparison. It equals exitUsage.
 const exitNotCompared = 2
 
 type verifyFlags struct {
 	config string
 	sel    selection
 	where  verify.Where
-	opts   verify.Options // what flags set of it
+	opts   verify.Options // only the fields that flags set
 	rate   config.Bytes
 	quiet  bool
 	json   bool
@@ -163,7 +163,7 @@ func (b *verifyBar) end() {
 	}
 }
 
-// partitionNumber: a topic that is on one side only has none.
+// partitionNumber formats a partition, or returns "-" for the row of a topic that only one side has.
 func partitionNumber(n int32) string {
 	if n < 0 {
 		return "-"

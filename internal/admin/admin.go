@@ -1,5 +1,4 @@
-// Package admin is the HTTP side of a running Lockstep: health, metrics and
-// status, on loopback or behind a token.
+// Package admin serves a running Lockstep's health, metrics and admin API over HTTP, on loopback or with a token.
 package admin
 
 import (
@@ -21,19 +20,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/textfile"
 )
 
-// Options of a Server.
+// Options configures a Server.
 type Options struct {
 	Address   string                      // host:port
 	TokenFile string                      // empty: no token is asked for
-	Gatherer  prometheus.Gatherer         // what /metrics shows
-	Ready     func() error                // nil: ready; else the reason, shown by /readyz
+	Gatherer  prometheus.Gatherer         // the source of /metrics
+	Ready     func() error                // returns nil if ready, and otherwise the reason for /readyz
 	Status    func() any                  // JSON of /v1/status
 	Routes    map[string]http.HandlerFunc // further patterns, behind the token too
-	// Listen opens the socket. nil: net.Listen.
+	// Listen opens the socket. The default is net.Listen.
 	Listen func(network, address string) (net.Listener, error)
 }
 
-// Server listens from New on and serves in Run.
+// Server is the admin server. New opens its listener, and Run serves it.
 type Server struct {
 	ln  net.Listener
 	srv *http.Server
@@ -104,10 +103,10 @@ func New(o Options) (*Server, error) {
 	}}, nil
 }
 
-// Addr is where it listens.
+// Addr returns the listener's address.
 func (s *Server) Addr() net.Addr { return s.ln.Addr() }
 
-// Close gives the listener back when Run is never called.
+// Close closes the listener of a server whose Run is never called.
 func (s *Server) Close() error { return s.ln.Close() }
 
 // Run serves until ctx ends, then lets open requests finish for a second.

@@ -16,9 +16,8 @@ import (
 // maxBody bounds a request's body.
 const maxBody = 1 << 20
 
-// API is the routes of /v1/mirrors, /v1/partitions, /v1/groups, /v1/topics,
-// /v1/acls, /v1/instances, /v1/commands and /v1/settings. Errors are JSON: {error, remedy, kind,
-// partitions}.
+// API returns the routes below /v1, except /v1/status. They report errors as JSON objects with the fields error,
+// remedy, kind and partitions.
 func API(s *control.Service) map[string]http.HandlerFunc {
 	routes := map[string]http.HandlerFunc{
 		"GET /v1/mirrors": func(w http.ResponseWriter, r *http.Request) {
@@ -100,7 +99,7 @@ func API(s *control.Service) map[string]http.HandlerFunc {
 	return routes
 }
 
-// selected is what a query's parameters select.
+// selected parses a selection from a query's parameters.
 func selected(q url.Values) (control.Selection, error) {
 	for k := range q {
 		if k != "mirror" && k != "topic" && k != "regex" {
@@ -114,9 +113,8 @@ func badRequest(text, remedy string) error {
 	return &control.Error{Kind: control.BadRequest, Text: text, Remedy: remedy}
 }
 
-// read reads a JSON body strictly. The content type has to be said, and the
-// host to be an address: a web page in an operator's browser can send neither
-// without being asked.
+// read decodes a JSON body strictly. It requires the JSON content type and, without a token, a Host that is an IP
+// address or localhost. That keeps a web page in an operator's browser from sending commands.
 func read(w http.ResponseWriter, r *http.Request, into any) error {
 	if t, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || t != "application/json" {
 		return badRequest("the request's content type is not application/json", "send Content-Type: application/json")

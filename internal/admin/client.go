@@ -17,8 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/textfile"
 )
 
-// maxAnswer bounds an answer of the admin API: a row for each of some hundred
-// thousand partitions.
+// maxAnswer limits an answer of the admin API. It leaves room for several hundred thousand partitions.
 const maxAnswer = 256 << 20
 
 // Client asks the admin API of a running Lockstep.

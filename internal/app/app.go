@@ -1,5 +1,5 @@
-// Package app puts a Lockstep process together from its configuration: ledger,
-// mirrors, proxy and admin server, in the order in which they need each other.
+// Package app builds a Lockstep process from its configuration. It starts and ends the ledger, mirrors, proxy and admin
+// server in the order of their dependencies.
 package app
 
 import (
@@ -33,11 +33,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
 
-// Options of Run besides the configuration.
+// Options holds the arguments of Run that are not in the configuration.
 type Options struct {
 	LogTo io.Writer
 	Ready chan<- struct{} // closed when clients can be served; may be nil
-	// Reload follows a configuration file; nil: the configuration stays.
+	// Reload names a configuration file to follow. If it is nil, the configuration never changes.
 	Reload *Reload
 	// Sockets says how listening sockets outlive the process.
 	Sockets sockets.Options
@@ -46,7 +46,7 @@ type Options struct {
 	StayAfterHandover bool
 }
 
-// app is all that serves one destination cluster.
+// app holds the components that serve one destination cluster.
 type app struct {
 	id        string // of this instance
 	log       *slog.Logger
@@ -59,8 +59,8 @@ type app struct {
 	registrar *ledger.Registrar
 	control   *control.Service
 	mirrors   *mirrorSlot
-	opts      []kgo.Opt       // of own clients of the destination
-	sec       client.Security // and of its other connections
+	opts      []kgo.Opt       // for Lockstep's kgo clients of the destination
+	sec       client.Security // for its other connections to the destination
 	proxy     *proxy.Proxy
 	admin     *admin.Server // nil: no address
 	tls       []tlsconf.Reloader
@@ -70,12 +70,11 @@ type app struct {
 	ending    atomic.Bool
 }
 
-// waitView is false when ctx ended before the first full read of the ledger.
+// waitView waits for the first full read of the ledger. It returns false if ctx ends first.
 func (a *app) waitView(ctx context.Context) bool { return a.view.WaitReady(ctx) == nil }
 
-// onlyOne refuses to take over the group membership of a live instance with
-// the same id at another admin address: the two would fence one another for
-// ever. A restart at the same address goes on at once.
+// onlyOne fails if a live instance at another admin address has the same id, because the two would fence each other for
+// ever. A restart at the same address passes at once.
 func (a *app) onlyOne(address string) error {
 	for _, i := range a.view.Instances() {
 		if i.ID == a.id && i.Address != "" && i.Address != address && time.Now().Before(i.Lease) {
@@ -85,20 +84,17 @@ func (a *app) onlyOne(address string) error {
 	return nil
 }
 
-// ensureFirst and ensureWait are how long the destination may take to answer,
-// the first time and later, before the log says that it does not. A wrong address
-// is told at once.
+// ensureFirst and ensureWait are the timeouts of the first and of later tries to reach the destination. The first is
+// short, so that a wrong address is logged quickly.
 const (
 	ensureFirst = 2 * time.Second
 	ensureWait  = 10 * time.Second
 )
 
-// ensureBackoff is the longest pause between two tries: each try with a wrong
-// password counts on the brokers, too.
+// ensureBackoff is the longest pause between two tries. Tries slow down because brokers count each failed login.
 const ensureBackoff = 30 * time.Second
 
-// ensureLedger makes the ledger's topic; a destination that can't be reached
-// yet is waited for, and the log says so.
+// ensureLedger creates the ledger's topic. While the destination is unreachable, it logs that and retries.
 func (a *app) ensureLedger(ctx context.Context) error {
 	limit := ensureFirst
 	for wait := time.Second; ; wait = min(2*wait, ensureBackoff) {
@@ -220,7 +216,7 @@ func proxyLimits(l *config.Limits) proxy.Limits {
 	return p
 }
 
-// newControl answers for operators.
+// newControl returns the service that the admin API calls.
 func newControl(c *config.Config, a *app) *control.Service {
 	o := control.Options{View: a.view, Writer: a.writer, ID: a.id, UncleanElections: a.uncleanElections, Ends: a.ends, PartitionCount: a.partitionCount, Topics: a.topics, ACLs: a.acls, Groups: a.groups, SourceAway: a.sourceAway, Unselected: a.unselected}
 	o.Mirrors = declared(c)
@@ -235,7 +231,7 @@ func declared(c *config.Config) (out []control.Mirror) {
 	return out
 }
 
-// topics are those that are not mirrored, as the mirrors of this instance know.
+// topics returns the topics that this instance knows not to be mirrored.
 func (a *app) topics() (rows []control.Topic, left int) {
 	m := a.mirrors.manager()
 	if m == nil {
@@ -248,7 +244,7 @@ func (a *app) topics() (rows []control.Topic, left int) {
 	return rows, left
 }
 
-// sourceAway is since when a mirror's source has not answered.
+// sourceAway returns when and why a mirror's source stopped answering.
 func (a *app) sourceAway(name string) (since time.Time, why string) {
 	if m := a.mirrors.manager(); m != nil {
 		since, why = m.SourceAway(name)
@@ -256,13 +252,13 @@ func (a *app) sourceAway(name string) (since time.Time, why string) {
 	return since, why
 }
 
-// unselected tells whether a partition's topic is selected no more.
+// unselected reports whether a partition's topic is no longer selected.
 func (a *app) unselected(r *ledger.Record) bool {
 	m := a.mirrors.manager()
 	return m != nil && m.Unselected(r)
 }
 
-// acls is what a sync of a mirror's ACLs would change now.
+// acls returns the changes that a sync of a mirror's ACLs would make now.
 func (a *app) acls(ctx context.Context, name string) (*control.ACLs, error) {
 	m := a.mirrors.manager()
 	if m == nil {
@@ -286,8 +282,7 @@ func texts(rules []ledger.ACL) []string {
 	return out
 }
 
-// ends are the high watermarks of destination topics; what can't be found out
-// soon is left out.
+// ends returns the high watermarks of destination topics. It omits partitions that don't answer in time.
 func (a *app) ends(ctx context.Context, topics []string) map[string]map[int32]int64 {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
@@ -324,8 +319,8 @@ func (a *app) partitionCount(ctx context.Context, topic string) (int32, error) {
 	return int32(len(t.Partitions)), t.Err
 }
 
-// warnNameless says what a name that no restart keeps costs: after a kill this
-// instance is another one, and the one before is waited for.
+// warnNameless warns if unclean elections are supported without an instance.id. A killed process then restarts under a
+// new id, and owners keep waiting for the old one.
 func warnNameless(log *slog.Logger, c *config.Config, unclean func(mirror string) bool) {
 	if c.Instance.ID != "" {
 		return

@@ -5,7 +5,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// withMirrors adds to o what the control service asks of the running mirrors.
+// withMirrors adds the hooks through which the control service queries the running mirrors.
 func (a *app) withMirrors(o control.Options) control.Options {
 	o.RunsMirrors = true
 	o.Warnings = a.warnings
@@ -21,7 +21,7 @@ func (a *app) sourceEnd(r *ledger.Record) (end int64, current, here bool) {
 	return -1, false, false
 }
 
-// warnings returns what status and describe warn about.
+// warnings returns the warnings for status and describe.
 func (a *app) warnings() []control.Warning {
 	out := []control.Warning{}
 	if m := a.mirrors.manager(); m != nil {

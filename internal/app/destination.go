@@ -15,15 +15,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// All that an app knows is true of one destination cluster: the ledger, topic ids,
-// producer ids, its place in the group. When another cluster answers at the same
-// address, the app ends and Run builds a new one on the same listening sockets.
+// An app's ledger, topic ids, producer ids and group membership all belong to one destination cluster. When another
+// cluster answers at the same address, the app ends and Run builds a new one on the same listening sockets.
 
 const (
 	destinationEvery   = time.Second
 	destinationTimeout = 5 * time.Second
-	// replacedLooks is how many answers in a row must say so. A broker that has just
-	// started may know no topics.
+	// replacedLooks is how many answers in a row must indicate another cluster. One is not enough, because a broker
+	// that has just started may know no topics.
 	replacedLooks = 3
 	// replacedWarning is how long status and describe tell of a replacement.
 	replacedWarning = 24 * time.Hour

@@ -11,7 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
 
-// follow has a cluster's TLS files watched.
+// follow adds a cluster's TLS files to those that the app watches.
 func (a *app) follow(s client.Security) {
 	if s.TLS != nil {
 		a.tls = append(a.tls, s.TLS)

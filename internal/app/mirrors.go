@@ -50,7 +50,7 @@ func (s *mirrorSlot) manager() *mirror.Manager {
 	return s.now.manager
 }
 
-// Gather makes the slot a gatherer of the metrics of what runs now.
+// Gather returns the metrics of the running mirrors.
 func (s *mirrorSlot) Gather() ([]*dto.MetricFamily, error) {
 	s.mu.Lock()
 	reg := s.now.reg
@@ -142,7 +142,7 @@ func (a *app) runMirrors(ctx context.Context, address string) error {
 	}
 }
 
-// runOnce runs one set of mirrors until ctx ends or others are to run (again).
+// runOnce runs one set of mirrors until ctx ends or another set is scheduled. again reports the second case.
 func (a *app) runOnce(ctx context.Context, set *mirrors) (again bool, err error) {
 	run, stop := context.WithCancel(ctx)
 	defer stop()
@@ -156,7 +156,7 @@ func (a *app) runOnce(ctx context.Context, set *mirrors) (again bool, err error)
 	}
 	for ended := false; !again && !ended; {
 		select {
-		case err := <-done: // by itself
+		case err := <-done: // the manager ended by itself
 			return false, err
 		case <-ctx.Done():
 			ended = true
@@ -179,7 +179,7 @@ func (a *app) runOnce(ctx context.Context, set *mirrors) (again bool, err error)
 	return again && ctx.Err() == nil, err
 }
 
-// newMirrors makes what a configuration's mirrors need; nothing connects yet.
+// newMirrors builds a configuration's mirrors without connecting them.
 func (a *app) newMirrors(c *config.Config) (*mirrors, error) {
 	set := &mirrors{reg: prometheus.NewRegistry()}
 	if len(c.Mirrors) == 0 {

@@ -13,14 +13,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 )
 
-// quietEvery is how often a cause that lasts is told of one broker or mirror.
+// quietEvery is how often a lasting cause is logged for one broker or mirror.
 const quietEvery = time.Minute
 
-// quietHandler keeps the log readable while a password or a certificate is wrong,
-// or a cluster is away: every loop of Lockstep notices it for itself, and tries
-// again and again. Of the warnings with one such cause, about one broker of one
-// mirror, one a minute stays a warning, with the number of those that did not; they
-// are told at debug level. Of a cluster that is away each kind of warning is told.
+// quietHandler keeps the log readable while a password or certificate is wrong or a cluster is down. Every retry loop
+// in Lockstep would otherwise warn at each try.
+//
+// It passes one warning a minute for each cause, mirror and broker, with the number that it suppressed, and lowers the
+// others to debug level. For a cluster that is down, each distinct message counts separately.
 type quietHandler struct {
 	slog.Handler
 	mirror string // attribute of the logger
@@ -40,7 +40,7 @@ type told struct {
 	skipped int
 }
 
-// maxTold bounds the keys; when there are more all begin anew.
+// maxTold limits the number of keys. When it is reached, all keys are forgotten.
 const maxTold = 1000
 
 func quiet(h slog.Handler) slog.Handler {
@@ -67,7 +67,7 @@ func (h *quietHandler) Handle(ctx context.Context, r slog.Record) error {
 	return h.Handler.Handle(ctx, r) //nolint:wrapcheck // a handler's error is its caller's
 }
 
-// key of a warning whose cause lasts.
+// key returns a warning's key. ok reports whether the warning has a lasting cause.
 func (h *quietHandler) key(r slog.Record) (key toldKey, ok bool) {
 	key.mirror = h.mirror
 	r.Attrs(func(a slog.Attr) bool {
@@ -90,7 +90,7 @@ func (h *quietHandler) key(r slog.Record) (key toldKey, ok bool) {
 	return key, key.cause != ""
 }
 
-// causeOf is empty for what is told each time.
+// causeOf names a lasting cause. It returns "" for errors that are always logged.
 func causeOf(err error) string {
 	var held *client.HeldBackError
 	if errors.As(err, &held) || errors.Is(err, kerr.SaslAuthenticationFailed) {
@@ -103,7 +103,7 @@ func causeOf(err error) string {
 	return ""
 }
 
-// note says whether a warning is told, and how many were not since the last one.
+// note reports whether to log a warning, and how many were suppressed since the last one.
 func (t *toldCauses) note(key toldKey) (skipped int, warn bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

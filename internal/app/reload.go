@@ -16,8 +16,8 @@ import (
 
 // Reload is where a changed configuration comes from.
 type Reload struct {
-	Path string           // the file; looked at now and then
-	Now  <-chan os.Signal // and at once; may be nil
+	Path string           // the file, which is polled
+	Now  <-chan os.Signal // triggers an immediate read; may be nil
 
 	lookEvery time.Duration // tests
 }
@@ -50,8 +50,8 @@ func (s *switches) set(c *config.Config) {
 	s.unclean.Store(&unclean)
 }
 
-// uncleanElections reports whether a topic of a mirror is mirrored with support
-// for unclean leader elections: by what verbs said, else by the configuration.
+// uncleanElections reports whether a topic is mirrored with support for unclean leader elections. A setting made with a
+// verb overrides the configuration.
 func (a *app) uncleanElections(mirror, topic string) bool {
 	return a.view.MirrorSettings(mirror).Unclean(topic, (*a.switches.unclean.Load())[mirror])
 }
@@ -64,7 +64,7 @@ func (a *app) reload(ctx context.Context, c *config.Config, r Reload) *config.Co
 	running := c
 	look := func() [sha256.Size]byte {
 		b, err := os.ReadFile(r.Path)
-		if err != nil { // as if it were empty: told once
+		if err != nil { // treat it as empty, so that the error is logged once
 			b = nil
 		}
 		return sha256.Sum256(bytes.TrimSpace(b))
@@ -97,8 +97,7 @@ func (a *app) reload(ctx context.Context, c *config.Config, r Reload) *config.Co
 	}
 }
 
-// take puts what can be reloaded into effect, and returns the configuration as
-// it is in effect then.
+// take applies the reloadable settings and returns the configuration that is then in effect.
 func (a *app) take(running, next *config.Config) *config.Config {
 	taken, refused, ofMirrors := []string{}, []string{}, false
 	for _, k := range config.Changes(running, next) {
@@ -186,7 +185,7 @@ func (a *app) compareConfigs(ctx context.Context) {
 	}
 }
 
-// differences are those between this instance's settings and others'.
+// differences tracks where this instance's settings differ from those of other instances.
 type differences map[difference]*differs
 
 type difference struct{ mirror, instance string }

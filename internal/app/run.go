@@ -15,7 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/version"
 )
 
-// process is what stays when the app is built again for another destination cluster.
+// process holds the state that survives when the app is rebuilt for another destination cluster.
 type process struct {
 	id        string
 	log       *slog.Logger
@@ -31,9 +31,9 @@ type relievedError struct{ by string }
 
 func (e *relievedError) Error() string { return "instance " + e.by + " takes over" }
 
-// Run runs until ctx ends or a new process takes over, and everything has been
-// handed over and closed. What can be found wrong at the start is an error at
-// once; later trouble is retried and shown by /readyz, log and metrics.
+// Run serves until ctx ends or a new process takes over, and returns when it has handed over and closed everything. It
+// fails at once for mistakes that it can detect at the start. It retries after later errors, and reports them in
+// /readyz, the log and the metrics.
 func Run(ctx context.Context, c *config.Config, o Options) error {
 	p := &process{id: instanceID(c), switches: newSwitches(c), reload: o.Reload}
 	p.log = newLogger(c.Log, &p.switches.level, o.LogTo)
@@ -73,7 +73,7 @@ func Run(ctx context.Context, c *config.Config, o Options) error {
 	}
 }
 
-// reread takes in what was saved to the configuration file while no app followed it.
+// reread applies the changes that were saved to the configuration file while no app followed it.
 func (p *process) reread(c *config.Config) *config.Config {
 	if p.reload != nil {
 		if next, err := config.Load(p.reload.Path); err == nil {
@@ -119,7 +119,7 @@ func (a *app) run(ctx context.Context, c *config.Config) (*config.Config, error)
 	var first error
 	var once sync.Once
 	fail := func(err error) { once.Do(func() { first = err; cancel(err) }) }
-	// The stages end in this order, because each needs those behind it.
+	// The stages end in this order, because each depends on the later ones.
 	watchers, mirrors, clients, base := newStage(ctx, fail), newStage(ctx, fail), newStage(ctx, fail), newStage(ctx, fail)
 
 	base.run(func(ctx context.Context) error {
@@ -172,7 +172,7 @@ func (a *app) relievePredecessor(ctx context.Context, adminAddress string) bool 
 	return ctx.Err() == nil
 }
 
-// startBase starts what must run for as long as a client is served.
+// startBase starts the goroutines that must run as long as any client is served.
 func (a *app) startBase(base *stage, c *config.Config) {
 	if a.admin != nil {
 		base.run(a.admin.Run)
@@ -191,7 +191,7 @@ func (a *app) startBase(base *stage, c *config.Config) {
 	base.run(func(ctx context.Context) error { tlsconf.Watch(ctx, lookEvery, a.log, a.tls...); return nil })
 }
 
-// startWatchers starts what waits for the app's readiness, or for a reason to end it.
+// startWatchers starts the goroutines that wait for the app's readiness, or for a reason to end it.
 func (a *app) startWatchers(watchers *stage) {
 	watchers.run(a.watchDestination)
 	watchers.run(func(ctx context.Context) error {

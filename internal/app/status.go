@@ -23,7 +23,7 @@ type partitionStatus struct {
 	MineToMirror bool         `json:"mirrored_by_this_instance"`
 }
 
-// status is what /v1/status answers.
+// status returns the body of /v1/status.
 func (a *app) status() any {
 	parts := a.view.All()
 	rows := make([]partitionStatus, 0, len(parts))

@@ -21,7 +21,7 @@ import (
 // ID is the client id of all of Lockstep's own connections.
 const ID = "lockstep"
 
-// Security is what a connection to a cluster needs besides an address.
+// Security holds the TLS and SASL settings for connections to a cluster.
 type Security struct {
 	TLS  *tlsconf.Client // nil: plaintext
 	SASL sasl.Mechanism  // nil: none
@@ -53,7 +53,7 @@ func (s Security) dial(ctx context.Context, network, addr string) (net.Conn, err
 	return (&tls.Dialer{Config: s.TLS.Config(addr)}).DialContext(ctx, network, addr)
 }
 
-// TLSFor are the TLS settings of the next connection to addr; nil: plaintext.
+// TLSFor returns a function that gives the current TLS settings for an address, or nil for plaintext.
 func (s Security) TLSFor() func(addr string) *tls.Config {
 	if s.TLS == nil {
 		return nil
@@ -61,12 +61,12 @@ func (s Security) TLSFor() func(addr string) *tls.Config {
 	return s.TLS.Config
 }
 
-// Options of a kgo client for a cluster.
+// Options returns the options of a kgo client for a cluster.
 func Options(bootstrap []string, sec Security) []kgo.Opt {
 	opts := []kgo.Opt{
 		kgo.SeedBrokers(bootstrap...), kgo.ClientID(ID),
-		// kadm answers from kgo's metadata cache, which is 5 s old by default:
-		// too old to notice leaders and new topics.
+		// kadm answers from kgo's metadata cache. Its default age of 5 s would hide new leaders and topics for too
+		// long.
 		kgo.MetadataMinAge(100 * time.Millisecond),
 		kgo.MaxVersions(kconn.ClientVersions()),
 	}

@@ -13,26 +13,24 @@ import (
 )
 
 const (
-	loginPatience = 2 * time.Second // a login that isn't accepted by then was refused
+	loginPatience = 2 * time.Second // a login that isn't accepted by then counts as refused
 	loginMinWait  = time.Second
 	loginMaxWait  = 30 * time.Second
-	loginsAtOnce  = 8 // unanswered ones, while credentials are known to be good
+	loginsAtOnce  = 8 // concurrent logins while the credentials are known to be good
 )
 
-// logins holds a cluster's logins back while they are refused, so that a wrong or
-// locked user isn't tried by every connection for itself: until one login was
-// accepted there is one at a time, and after each that was refused a pause that
-// doubles, up to 30 s. kgo doesn't tell a mechanism that the broker refused it, so
-// there a login without an end counts as refused after loginPatience.
+// logins throttles the logins to a cluster, so that not every connection tries a wrong or locked user. It allows one
+// login at a time until one is accepted. After each refusal it pauses, twice as long each time and up to 30 s. kgo
+// doesn't tell a mechanism about a refusal, so an unfinished login counts as refused after loginPatience.
 type logins struct {
 	sasl.Mechanism
 
 	mu      sync.Mutex
-	open    map[*login]time.Time // when they began
+	open    map[*login]time.Time // logins in progress, with their start times
 	good    bool                 // the last one that ended was accepted
 	refused int                  // in a row
-	next    time.Time            // not before
-	why     error                // what the broker said last, if it is known
+	next    time.Time            // the earliest time for the next login
+	why     error                // the broker's last error, if known
 	ended   chan struct{}        // closed when one of open ends
 }
 
@@ -40,10 +38,10 @@ func newLogins(m sasl.Mechanism) *logins {
 	return &logins{Mechanism: m, open: map[*login]time.Time{}, ended: make(chan struct{})}
 }
 
-// HeldBackError is a login that was not tried, as the last one was refused.
+// HeldBackError means that a login was not tried, because the previous one was refused.
 type HeldBackError struct {
 	In  time.Duration // until the next one is tried
-	Why error         // what the broker said, if it is known
+	Why error         // the broker's error, if known
 }
 
 func (e *HeldBackError) Error() string {
@@ -56,7 +54,7 @@ func (e *HeldBackError) Error() string {
 
 func (e *HeldBackError) Unwrap() error { return e.Why }
 
-// login is one of them.
+// login is one attempt to log in.
 type login struct {
 	sasl.Session
 	of *logins
@@ -117,7 +115,7 @@ func b2i(b bool) int {
 	return 0
 }
 
-// sweep ends what was given up, and returns when the oldest of the others began.
+// sweep counts overdue logins as refused, and returns the start of the oldest remaining one.
 func (l *logins) sweep(now time.Time) (oldest time.Time) {
 	oldest = now
 	for in, began := range l.open {
@@ -132,7 +130,7 @@ func (l *logins) sweep(now time.Time) (oldest time.Time) {
 	return oldest
 }
 
-// end takes a login out, once.
+// end removes a login and reports whether it was still open.
 func (l *logins) end(in *login) bool {
 	if _, ok := l.open[in]; !ok {
 		return false
@@ -143,7 +141,7 @@ func (l *logins) end(in *login) bool {
 	return true
 }
 
-// refuse lets the next login wait; those that were under way together count once.
+// refuse delays the next login. Refusals of concurrent logins count as one.
 func (l *logins) refuse(now time.Time, why error) {
 	l.good, l.why = false, why
 	if now.Before(l.next) {

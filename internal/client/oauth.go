@@ -23,36 +23,35 @@ const (
 	endpointTimeout = 10 * time.Second
 	endpointMinWait = time.Second
 	endpointMaxWait = 30 * time.Second
-	// unknownLife is how long a token is used whose end the endpoint doesn't tell.
+	// unknownLife is how long a token is used if the endpoint gives no expiry.
 	unknownLife = time.Minute
-	// minRest is the least rest of a token's life that makes a session: shorter ones
-	// can't be renewed (brokers want a second between two authentications).
+	// minRest is the least remaining lifetime with which a token should start a session. A shorter session can't be
+	// renewed, because brokers require a second between two authentications.
 	minRest = 5 * time.Second
 )
 
-// endpoint gets tokens from a token endpoint by client credentials. One token
-// serves all connections of a cluster; it is renewed when four fifths of its life
-// are over, in good time for sessions that end with it. An endpoint that refuses is
-// left alone for a while, however many connections ask.
+// endpoint gets OAuth tokens with client credentials. All connections to a cluster share one token. It is renewed after
+// four fifths of its lifetime, in time for the sessions that end with it. After a failure the endpoint is not asked
+// again for a while, however many connections need a token.
 type endpoint struct {
 	o    config.OAuth
-	turn chan struct{} // held by who may look at what follows
+	turn chan struct{} // a lock that guards the fields below
 	have string
-	ends time.Time // have is refused by brokers from here on
-	next time.Time // have is to be renewed from here on; or when the endpoint may be asked again
+	ends time.Time // when the token in have expires
+	next time.Time // when to renew the token, or to retry after a failure
 	wait time.Duration
 	err  error // of the last try
 }
 
 func newEndpoint(o config.OAuth) *endpoint { return &endpoint{o: o, turn: make(chan struct{}, 1)} }
 
-// try reads what the configuration names, and asks nobody.
+// try checks that the configured secrets and files are readable, without contacting the endpoint.
 func (e *endpoint) try() error {
 	_, _, err := e.settings()
 	return err
 }
 
-// token is a token to log in with.
+// token returns a valid token, and renews it first if that is due.
 func (e *endpoint) token(ctx context.Context) (string, error) {
 	select {
 	case e.turn <- struct{}{}:
@@ -69,7 +68,7 @@ func (e *endpoint) token(ctx context.Context) (string, error) {
 	return "", e.err
 }
 
-// renew asks the endpoint. Holds turn.
+// renew asks the endpoint for a token. The caller holds turn.
 func (e *endpoint) renew(ctx context.Context) {
 	asked := time.Now()
 	t, err := e.ask(ctx)
@@ -81,7 +80,7 @@ func (e *endpoint) renew(ctx context.Context) {
 	}
 	if err != nil {
 		if ctx.Err() != nil && e.err != nil {
-			return // says nothing of the endpoint
+			return // a cancellation is not the endpoint's fault
 		}
 		e.wait = min(max(2*e.wait, endpointMinWait), endpointMaxWait)
 		e.next = time.Now().Add(e.wait/2 + rand.N(e.wait/2+1))
@@ -96,7 +95,7 @@ func (e *endpoint) renew(ctx context.Context) {
 	e.wait, e.err = 0, nil
 }
 
-// host of the endpoint: its path or query may say more than a log should.
+// host returns the endpoint's host for messages. The path and query may hold secrets.
 func (e *endpoint) host() string {
 	u, err := url.Parse(e.o.TokenURL)
 	if err != nil {
@@ -120,8 +119,8 @@ func (e *endpoint) ask(ctx context.Context) (*oauth2.Token, error) {
 	return t, nil
 }
 
-// explain leaves out of an error what the endpoint may have repeated of the
-// request: of its answer only the words that RFC 6749 has for it remain.
+// explain reduces an endpoint's error to the HTTP status and the code from RFC 6749, because its other text may repeat
+// secrets from the request.
 func explain(err error) error {
 	var re *oauth2.RetrieveError
 	if errors.As(err, &re) {

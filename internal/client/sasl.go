@@ -19,9 +19,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/textfile"
 )
 
-// Mechanism is the SASL mechanism of a configuration, nil for none. Secrets are
-// read here once, so that a mistake ends the start, and again at each login, so
-// that new ones are used without a restart (AU-01); none is kept.
+// Mechanism returns the configured SASL mechanism, or nil. It reads the secrets once, so that a mistake fails the
+// start. It keeps none of them, and each login reads them again, so new ones take effect without a restart (AU-01).
 func Mechanism(s config.SASL) (sasl.Mechanism, error) {
 	var m sasl.Mechanism
 	var try func() error
@@ -67,11 +66,10 @@ func Mechanism(s config.SASL) (sasl.Mechanism, error) {
 	return m, nil
 }
 
-// maxSecret is the most that is read of a file with a secret.
+// maxSecret limits the size of a file with a secret.
 const maxSecret = 1 << 20
 
-// readSecret is a file's content without white space around it. The error never
-// has any of it.
+// readSecret returns a file's content without surrounding white space. Its errors never include the content.
 func readSecret(key, path string) (string, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -91,7 +89,7 @@ func readSecret(key, path string) (string, error) {
 	return string(b), nil
 }
 
-// secret is a secret from a file or from the environment.
+// secret reads a secret from a file or from the environment.
 func secret(key, file, env string) (string, error) {
 	if env == "" {
 		return readSecret(key+"_file", file)
@@ -105,7 +103,6 @@ func secret(key, file, env string) (string, error) {
 
 var errToken = errors.New("is no token: it has characters that none can have")
 
-// tokenFile reads a token.
 func tokenFile(path string) (string, error) {
 	t, err := readSecret("sasl.oauth.token_file", path)
 	if err == nil && !isToken(t) {
@@ -117,7 +114,7 @@ func tokenFile(path string) (string, error) {
 	return t, nil
 }
 
-// isToken tells whether t can stand behind "Bearer " (RFC 6750, 2.1).
+// isToken reports whether t has only the characters of a bearer token (RFC 6750, 2.1).
 func isToken(t string) bool {
 	return t != "" && !strings.ContainsFunc(t, func(r rune) bool {
 		return (r < 'A' || r > 'Z') && (r < 'a' || r > 'z') && (r < '0' || r > '9') && !strings.ContainsRune("-._~+/=", r)

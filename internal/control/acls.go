@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// ACLs is what a sync of a mirror's ACLs would change now.
+// ACLs lists the changes that a sync of a mirror's ACLs would make now.
 type ACLs struct {
 	Mirror  string   `json:"mirror"`
 	Enabled bool     `json:"enabled"`
@@ -18,10 +18,10 @@ type ACLs struct {
 	InStep   int      `json:"in_step"` // rules that need nothing
 	// NotUnderstood is how many rules are of kinds this release doesn't know.
 	NotUnderstood int    `json:"not_understood"`
-	SourceError   string `json:"source_error,omitempty"` // the rules are those the source had before
+	SourceError   string `json:"source_error,omitempty"` // if set, the comparison used the source's last known rules
 }
 
-// ACLs compares now, and changes nothing.
+// ACLs compares a mirror's ACLs on both clusters without changing any.
 func (s *Service) ACLs(ctx context.Context, mirror string) (*ACLs, error) {
 	if mirror == "" {
 		return nil, &Error{Kind: BadRequest, Text: "no mirror is named", Remedy: "name it with --mirror"}

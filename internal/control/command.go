@@ -13,10 +13,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
-// Verb is what an operator asks for.
+// Verb names an operator's action.
 type Verb string
 
-// The verbs that change something.
+// These verbs change the state of partitions or mirrors.
 const (
 	Start   Verb = "start"
 	Stop    Verb = "stop"
@@ -26,7 +26,7 @@ const (
 	Delete  Verb = "delete"
 )
 
-// goals are where a verb leads to.
+// goals maps each verb to the state that it leads to.
 var goals = map[Verb]ledger.State{
 	Start: epoch.StateMirroring, Stop: epoch.StateStopped, Pause: epoch.StatePaused, Resume: epoch.StateMirroring,
 	Recover: "", Delete: epoch.StateStopped,
@@ -39,12 +39,11 @@ type Request struct {
 	DiscardLocal bool `json:"discard_local,omitempty"` // start: drop local records that the source lacks
 	// Now makes a stop skip catching up with the source.
 	Now bool `json:"now,omitempty"`
-	// WaitMillis is how long the answer may take, 0: only the commands are
-	// stored.
+	// WaitMillis is how long to wait for the verb to finish. With 0, the request only stores the commands.
 	WaitMillis int `json:"wait_ms,omitempty"`
-	// Poll asks on for what an earlier request began: nothing is written.
+	// Poll continues to wait for an earlier request, and writes nothing.
 	Poll bool   `json:"poll,omitempty"`
-	By   string `json:"by,omitempty"` // who asks, for the record
+	By   string `json:"by,omitempty"` // the requester, which is stored in the ledger
 }
 
 func (r Request) by() string { return strings.TrimSpace(string(r.Verb) + " " + r.By) }
@@ -53,17 +52,17 @@ func (r Request) wait() time.Duration {
 	return time.Duration(min(max(r.WaitMillis, 0), int(MaxWait.Milliseconds()))) * time.Millisecond
 }
 
-// Result is how far a verb is.
+// Result reports a verb's progress.
 type Result struct {
 	Verb        Verb         `json:"verb"`
 	Done        bool         `json:"done"`
-	Failed      bool         `json:"failed"` // nothing more comes of at least one partition without doing something
+	Failed      bool         `json:"failed"` // at least one partition can't finish without the operator
 	Partitions  []Outcome    `json:"partitions"`
 	*StopReport              // only of a stop
 	Groups      *GroupReport `json:"groups,omitempty"` // only of a stop that is done
 }
 
-// Outcome is a partition's part in it.
+// Outcome is one partition's part of a Result.
 type Outcome struct {
 	Partition
 	Outcome string  `json:"outcome"` // done, waiting, failed
@@ -71,7 +70,7 @@ type Outcome struct {
 	Verdict *Report `json:"report,omitempty"` // only of a stop that is done
 }
 
-// The outcomes.
+// These are the values of Outcome.Outcome.
 const (
 	OutcomeDone    = "done"
 	OutcomeWaiting = "waiting"
@@ -81,8 +80,8 @@ const (
 // MaxWait bounds [Request.WaitMillis].
 const MaxWait = 25 * time.Second
 
-// Command does a verb. Its error is nil or an [*Error]; nothing was written
-// then, or some commands, and running it again goes on.
+// Command carries out a verb. Any error is an [*Error]. Some commands may have been stored before it, and repeating the
+// request stores the rest.
 func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 	if _, ok := goals[r.Verb]; !ok {
 		return nil, &Error{Kind: BadRequest, Text: fmt.Sprintf("unknown verb %q", r.Verb), Remedy: "verbs are start, stop, pause, resume, recover, delete"}
@@ -120,9 +119,8 @@ func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 	return s.await(ctx, r, found, seqs), nil
 }
 
-// unknown names the partitions of a topic that is on the destination and that
-// no mirror has begun with: start --discard-local is how a mirror of the
-// configuration may take it. nil for other verbs.
+// unknown returns a function that lists the partitions of a destination topic that the ledger lacks. That lets a
+// configured mirror take over such a topic with start --discard-local. For other verbs it returns nil.
 func (s *Service) unknown(ctx context.Context, r Request) func(string) ([]*ledger.Partition, error) {
 	if r.Verb != Start || r.Mirror == "" || s.o.PartitionCount == nil {
 		return nil
@@ -146,8 +144,7 @@ func verbOf(c *ledger.Command) string {
 	return v
 }
 
-// begun tells whether the partition's newest command is of this verb, and not
-// used up by a state that has nothing to do with it.
+// begun reports whether the partition's newest command comes from this verb and is still pending or in effect.
 func begun(v Verb, p *ledger.Partition) bool {
 	c := p.Command
 	if c == nil || verbOf(c) != string(v) {
@@ -159,8 +156,7 @@ func begun(v Verb, p *ledger.Partition) bool {
 	return v == Recover || p.Record.Desired == goals[v]
 }
 
-// allowed refuses a verb unless every selected partition is in a state for it,
-// or is already on its way there.
+// allowed refuses a verb unless every selected partition is in a suitable state or has already begun that verb.
 func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 	var fits func(ledger.State) bool
 	var remedy string
@@ -195,8 +191,8 @@ func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 	return nil
 }
 
-// needed tells whether a command has to be written: not when the partition is
-// where the verb leads, or a command of the verb is on its way.
+// needed reports whether the partition needs a new command. It needs none if it has reached the verb's goal, or if the
+// same command is under way.
 func (r Request) needed(p *ledger.Partition) bool {
 	c := p.Command
 	if p.Record == nil {
@@ -213,14 +209,13 @@ func (r Request) needed(p *ledger.Partition) bool {
 	switch {
 	case st == goals[r.Verb] && p.Record.Desired == goals[r.Verb]:
 		return false
-	case st == epoch.StateFailed: // a try of its own
+	case st == epoch.StateFailed: // a new command triggers another try
 		return true
 	}
 	return p.Record.Desired != goals[r.Verb] || c == nil || verbOf(c) != string(r.Verb)
 }
 
-// write stores the commands that are needed and says which sequence number
-// each partition has to take in.
+// write stores the needed commands and returns their sequence numbers by partition.
 func (s *Service) write(ctx context.Context, r Request, found []*ledger.Partition, now time.Time) (map[string]int64, error) {
 	seqs := map[string]int64{}
 	var cs []ledger.Command
@@ -308,7 +303,7 @@ func (s *Service) await(ctx context.Context, r Request, found []*ledger.Partitio
 	}
 }
 
-// outcome judges a partition that had to take in command seq (0: none).
+// outcome returns a partition's outcome and its explanation. seq is the command that the owner must have handled, or 0.
 func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 	if p.Record == nil {
 		if p.Err != nil {
@@ -349,8 +344,7 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 	return OutcomeWaiting, ""
 }
 
-// delete marks a mirror as deleted. Its partitions' records stay: their pairs
-// say up to where both clusters are the same.
+// delete marks a mirror as deleted. Its partitions' records stay, because their pairs say how much both clusters share.
 func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 	if r.Mirror == "" {
 		return nil, &Error{Kind: BadRequest, Text: "delete is for a mirror as a whole", Remedy: "name it with --mirror"}
@@ -384,7 +378,7 @@ func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 	return res, nil
 }
 
-// revive takes a deletion back when something of the mirror is started again.
+// revive undoes a mirror's deletion when one of its partitions is started again.
 func (s *Service) revive(ctx context.Context, r Request, found []*ledger.Partition) error {
 	if r.Verb != Start {
 		return nil
@@ -406,7 +400,7 @@ func (s *Service) revive(ctx context.Context, r Request, found []*ledger.Partiti
 	return nil
 }
 
-// change writes a mirror's settings anew.
+// change applies f to a mirror's settings and stores them.
 func (s *Service) change(ctx context.Context, mirror, by string, f func(*ledger.MirrorSettings)) error {
 	m := &ledger.MirrorSettings{Name: mirror}
 	if old := s.o.View.MirrorSettings(mirror); old != nil {

@@ -11,8 +11,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Partition is what is known of a mirror partition. Numbers that are not known
-// are -1: how far the source is, only the instance knows that mirrors it.
+// Partition describes a mirror partition. Unknown numbers are -1. Only the partition's owner knows the source's current
+// end.
 type Partition struct {
 	Mirror    string       `json:"mirror"`
 	Topic     string       `json:"topic"`
@@ -21,21 +21,20 @@ type Partition struct {
 	Desired   ledger.State `json:"desired,omitempty"`
 	Error     string       `json:"error,omitempty"`
 	Retries   int          `json:"retries"`
-	// Refused is, while STOPPED, why the newest start was.
+	// Refused is the reason why the latest start of a STOPPED partition was refused.
 	Refused string `json:"refused,omitempty"`
-	// Unselected: topics.include matches the topic no more. Nobody mirrors the
-	// partition then, whatever State is, and how far the source is is not known.
+	// Unselected says that topics.include no longer matches the topic. No instance then mirrors the partition,
+	// regardless of State, and the source's end is unknown.
 	Unselected bool `json:"unselected,omitempty"`
-	// Pending is a command that its owner has not taken in yet.
+	// Pending is the verb of a command that the owner has not handled yet.
 	Pending string `json:"pending,omitempty"`
 	// CatchingUp reports that the pending stop mirrors up to the source's end first.
 	CatchingUp bool `json:"catching_up,omitempty"`
-	// WaitingFor are the instances that have not taken in the partition's
-	// newest record, in a state that waits for them.
+	// WaitingFor lists the instances that must still acknowledge the partition's newest record.
 	WaitingFor []string `json:"waiting_for,omitempty"`
 
 	SourceOffset      int64 `json:"source_offset"`      // the source's end
-	DestinationOffset int64 `json:"destination_offset"` // first source offset not here; STOPPED, and until a start has cut: the end here
+	DestinationOffset int64 `json:"destination_offset"` // the position; the local end from STOPPED until a start's cut
 	Lag               int64 `json:"lag"`
 	// LagUnknown reports that this instance should know the lag, but has no
 	// current end of the source. Lag is -1 then, and SourceOffset the last one heard.
@@ -48,35 +47,34 @@ type Partition struct {
 
 	SourceEpoch      int32 `json:"source_epoch"`      // the source's leader epoch
 	DestinationEpoch int32 `json:"destination_epoch"` // the destination's own, physical
-	ShownEpoch       int32 `json:"shown_epoch"`       // what clients are shown
+	ShownEpoch       int32 `json:"shown_epoch"`       // the epoch that clients see
 	Generation       int16 `json:"generation"`
 	Bump             int32 `json:"bump"`
 	Spans            int   `json:"spans"`
 
-	Instance string       `json:"instance,omitempty"` // the one that mirrors it, if that is the one that answers
-	Left     *ledger.Left `json:"left,omitempty"`     // what the newest stop left behind
-	// Lacks: the newest stop made the end of a compacted topic clean without the
-	// source, and values of keys may be missing until the mirror is started again.
+	Instance string       `json:"instance,omitempty"` // the owner, if that is the answering instance
+	Left     *ledger.Left `json:"left,omitempty"`     // the result of the latest stop
+	// Lacks says that the latest stop rebuilt a compacted log without the source. Some values may be missing until the
+	// mirror is started again.
 	Lacks bool         `json:"lacks,omitempty"`
 	Held  *ledger.Held `json:"held,omitempty"` // a transaction open on the source holds it back
-	Cut   *ledger.Cut  `json:"cut,omitempty"`  // by the start that it is MIRRORING since; none: an older release made it
+	Cut   *ledger.Cut  `json:"cut,omitempty"`  // the latest start's cut, while MIRRORING; nil if an older release made it
 }
 
-// stateUnselected is under which a mirror's unselected partitions are counted.
+// stateUnselected is the state under which a mirror counts its unselected partitions.
 const stateUnselected ledger.State = "UNSELECTED"
 
-// MirrorStatus is a mirror as a whole.
+// MirrorStatus summarises a mirror.
 type MirrorStatus struct {
 	Name     string `json:"name"`
 	Source   string `json:"source,omitempty"`  // bootstrap addresses; "": not in this instance's configuration
 	Cluster  string `json:"cluster,omitempty"` // the source's cluster id
-	Declared bool   `json:"declared"`          // stands in this instance's configuration
+	Declared bool   `json:"declared"`          // this instance's configuration has the mirror
 	Deleted  bool   `json:"deleted"`
-	// UncleanLeaderElection is the support for unclean elections as it is now.
+	// UncleanLeaderElection says whether the support for unclean elections is on.
 	UncleanLeaderElection bool `json:"unclean_leader_election"`
 
-	// SourceAway is since when the source has not answered the instance that was
-	// asked, SourceError why.
+	// SourceAway is when the source stopped answering this instance, and SourceError is the reason.
 	SourceAway  *time.Time `json:"source_away_since,omitempty"`
 	SourceError string     `json:"source_error,omitempty"`
 
@@ -88,8 +86,7 @@ type MirrorStatus struct {
 	// source doesn't answer for them, or another instance mirrors them.
 	Unmeasured int `json:"unmeasured,omitempty"`
 
-	// ConfiguredDifferently are other instances whose configuration of this
-	// mirror differs, with the keys.
+	// ConfiguredDifferently maps other instances to the keys in which their configuration of this mirror differs.
 	ConfiguredDifferently map[string][]string `json:"configured_differently,omitempty"`
 }
 
@@ -141,7 +138,7 @@ func openNative(l *epoch.Log) *epoch.Span {
 	return nil
 }
 
-// one is a partition by the ledger and by what this instance knows besides.
+// one describes a partition from the ledger and from this instance's live status.
 func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partition {
 	d := Partition{
 		Mirror: mirrorOf(p), Topic: p.Topic, Partition: p.Partition, State: stateOf(p),
@@ -197,7 +194,7 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 	}
 	st, ok := p.Live.Status()
 	if ok && d.Pending == string(Start) {
-		d.Error = st.Error // what it waits for
+		d.Error = st.Error // the reason why the start waits
 	}
 	if ok && d.State != epoch.StateStopped {
 		d.SourceOffset, d.SourceEpoch = st.SourceEnd, st.SourceEpoch
@@ -240,7 +237,7 @@ func (s *Service) Lag(p *ledger.Partition) (sourceEnd, lag int64) {
 	return d.SourceOffset, d.Lag
 }
 
-// Mirrors are the mirrors that are declared here or have partitions, by name.
+// Mirrors returns the mirrors that are declared here or have partitions, sorted by name.
 func (s *Service) Mirrors(ctx context.Context) ([]MirrorStatus, error) {
 	parts, err := s.Partitions(ctx, Selection{})
 	if err != nil {

@@ -1,9 +1,6 @@
-// Package control is what an operator sees of mirrors and does to them: which
-// partitions are meant, what is known of each, and the verbs that change where
-// they are wanted. It works on any instance: a verb becomes a
-// [ledger.Command] for each partition, the partition's owner acts on it, and
-// the ledger says when it is done. Running a verb again goes on with what the
-// first run began.
+// Package control lets an operator select, describe and change mirror partitions, from any instance. A verb becomes a
+// [ledger.Command] for each partition. The partition's owner acts on it, and the ledger shows when it is done.
+// Repeating a verb continues the first run.
 package control
 
 import (
@@ -14,7 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Options of a [Service]. View, Writer and ID are required.
+// Options configures a [Service]. View, Writer and ID are required, and all functions may be nil.
 type Options struct {
 	View   *ledger.View
 	Writer *ledger.Writer
@@ -24,35 +21,32 @@ type Options struct {
 	// RunsMirrors says that this instance runs them, so a stop can have their
 	// sources asked even before the instance is registered.
 	RunsMirrors bool
-	// UncleanElections tells whether a topic of a mirror is mirrored with
-	// support for unclean leader elections. nil: never.
+	// UncleanElections reports whether a topic is mirrored with support for unclean leader elections. By default none
+	// is.
 	UncleanElections func(mirror, topic string) bool
-	// Ends are high watermarks of destination topics, physical, by topic and
-	// partition; for partitions that clients write to here. nil: not known.
+	// Ends returns the physical high watermarks of destination topics, by topic and partition. The service needs them
+	// for partitions that clients write to.
 	Ends func(ctx context.Context, topics []string) map[string]map[int32]int64
-	// PartitionCount is how many partitions a destination topic has, for topics
-	// that the ledger does not know yet. nil: not known.
+	// PartitionCount returns the number of partitions of a destination topic that the ledger doesn't know yet.
 	PartitionCount func(ctx context.Context, topic string) (int32, error)
-	// Topics are the topics that are not mirrored, and why, as this instance
-	// knows them, and how many more there are. nil: not known.
+	// Topics returns the topics that this instance knows not to be mirrored, with the reasons, and the number that it
+	// has left out of the list.
 	Topics func() (rows []Topic, left int)
-	// Unselected tells whether topics.include matches a mirrored partition's topic
-	// no more, so that nobody mirrors it. nil: never.
+	// Unselected reports whether topics.include no longer matches a partition's topic, so that no instance mirrors it.
 	Unselected func(r *ledger.Record) bool
-	// SourceAway says since when a mirror's source has not answered this instance,
-	// and why; zero: it does. nil: not known.
+	// SourceAway returns when and why a mirror's source stopped answering this instance. The time is zero while the
+	// source answers.
 	SourceAway func(mirror string) (since time.Time, why string)
-	// SourceEnd returns the last known end of a partition's source. It reports
-	// whether that end is current, and whether this instance should be measuring it.
-	// nil: the partition's live status is taken as current.
+	// SourceEnd returns the last known end of a partition's source. It reports whether that end is current, and whether
+	// this instance should be measuring it. By default the partition's live status counts as current.
 	SourceEnd  func(r *ledger.Record) (end int64, current, here bool)
 	GroupHooks GroupHooks
-	// Warnings returns this instance's warnings. nil: it has none.
+	// Warnings returns this instance's warnings.
 	Warnings func() []Warning
-	// ACLs is what a sync of a mirror's ACLs would change now. nil: not known.
+	// ACLs returns the changes that a sync of a mirror's ACLs would make now.
 	ACLs func(ctx context.Context, mirror string) (*ACLs, error)
-	// Groups are the group offsets that this instance knows, of those that keep
-	// keeps (topic is "" for a group as a whole). nil: none.
+	// Groups returns the group offsets that this instance knows and for which keep returns true. keep gets the topic ""
+	// for a group as a whole.
 	Groups func(keep func(mirror, group, topic string) bool) []Group
 	Now    func() time.Time // nil: time.Now
 }
@@ -64,18 +58,18 @@ type Mirror struct {
 	Fingerprint map[string]string
 }
 
-// Service answers for one instance. Its methods may be called from anywhere.
+// Service answers operators' requests on one instance. It is safe for concurrent use.
 type Service struct {
 	o       Options
 	mirrors atomic.Pointer[[]Mirror]
 }
 
-// SetMirrors says what the configuration declares from now on.
+// SetMirrors replaces the list of declared mirrors.
 func (s *Service) SetMirrors(m []Mirror) { s.mirrors.Store(&m) }
 
 func (s *Service) declared() []Mirror { return *s.mirrors.Load() }
 
-// New makes a service; nothing runs.
+// New returns a service. It starts no goroutine.
 func New(o Options) *Service {
 	if o.Now == nil {
 		o.Now = time.Now

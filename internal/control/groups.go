@@ -6,9 +6,8 @@ import (
 	"time"
 )
 
-// Group is a consumer group's offset of one partition, as the instance that
-// mirrors the partition knows it. Numbers that are not known are -1. Partition
-// is -1, and Topic empty, for a group of which nothing more is known.
+// Group is a consumer group's offset in one partition, as that partition's owner knows it. Unknown numbers are -1. If
+// no offset of the group is known, Partition is -1 and Topic is empty.
 type Group struct {
 	Mirror            string    `json:"mirror"`
 	Group             string    `json:"group"`
@@ -17,15 +16,15 @@ type Group struct {
 	SourceOffset      int64     `json:"source_offset"`
 	DestinationOffset int64     `json:"destination_offset"`
 	Epoch             int32     `json:"epoch"` // committed with the destination's offset
-	Lag               int64     `json:"lag"`   // offsets that the group has before it on the destination
+	Lag               int64     `json:"lag"`   // offsets that the group has yet to read on the destination
 	State             string    `json:"state"` // synced, or why not
 	Error             string    `json:"error,omitempty"`
-	Since             time.Time `json:"since"`           // since when State
-	Synced            time.Time `json:"synced,omitzero"` // when it was in step last
+	Since             time.Time `json:"since"`           // when State began
+	Synced            time.Time `json:"synced,omitzero"` // when the offset was last in step
 	AgeSeconds        float64   `json:"age_seconds"`     // since then; -1: never
 }
 
-// GroupSelection says which groups are meant, of which topics.
+// GroupSelection selects groups and topics.
 type GroupSelection struct {
 	Selection
 	Groups     []string

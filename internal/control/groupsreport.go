@@ -12,7 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// GroupHooks are what the verbs need to know about the sync of groups.
+// GroupHooks lets the verbs query the sync of groups.
 type GroupHooks struct {
 	// Off reports whether a mirror has groups.enabled set to false. It may be nil.
 	Off func(mirror string) bool
@@ -63,7 +63,7 @@ type GroupSyncRequest struct {
 	Seq int64 `json:"seq,omitempty"`
 }
 
-// GroupSyncResult is how far a sync on demand is.
+// GroupSyncResult reports the progress of a sync on demand.
 type GroupSyncResult struct {
 	Seq    int64        `json:"seq"`
 	Done   bool         `json:"done"`

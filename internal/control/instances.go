@@ -18,11 +18,10 @@ type Instance struct {
 	Lease   time.Time `json:"lease"`
 	Live    bool      `json:"live"`
 	Self    bool      `json:"self"`
-	// Behind is how many ledger records it has not taken in; -1: all of it, it
-	// has acknowledged nothing yet.
+	// Behind counts the ledger records that the instance has not acknowledged. It is -1 before the first
+	// acknowledgement.
 	Behind int64 `json:"behind"`
-	// Awaited are partitions that wait for it, at most maxAwaited of them, and
-	// how many there are.
+	// Awaited names up to maxAwaited partitions that wait for the instance, and AwaitedCount counts all of them.
 	Awaited      []string `json:"awaited,omitempty"`
 	AwaitedCount int      `json:"awaited_count"`
 }
@@ -35,7 +34,7 @@ type ForgetRequest struct {
 	Instance string `json:"instance"`
 }
 
-// Instances are the registered instances, by id, with what waits for whom.
+// Instances returns the registered instances, sorted by id, each with the partitions that wait for it.
 func (s *Service) Instances() []Instance {
 	all := s.o.View.Instances()
 	parts := s.o.View.All()
@@ -70,9 +69,8 @@ func (s *Service) Instances() []Instance {
 	return out
 }
 
-// Forget removes an instance's registration, so that alignments and recoveries
-// no longer wait for it. One that may still serve is refused: it would go on
-// showing what the others have cut.
+// Forget removes an instance's registration, so that alignments and recoveries no longer wait for it. It refuses an
+// instance that may still serve, because that one would keep showing records that the others have cut.
 func (s *Service) Forget(ctx context.Context, r ForgetRequest) (*Instance, error) {
 	if r.Instance == "" {
 		return nil, &Error{Kind: BadRequest, Text: "no instance is named", Remedy: "`lockstep instances` lists them"}

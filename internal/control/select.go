@@ -11,8 +11,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Selection says which partitions are meant: of one mirror or of all, and
-// topics by name, by a regular expression (RE2, the whole name), or all.
+// Selection selects the partitions of one mirror or of all mirrors. It takes topics by name, by an RE2 expression for
+// the whole name, or all of them.
 type Selection struct {
 	Mirror string   `json:"mirror,omitempty"`
 	Topics []string `json:"topics,omitempty"`
@@ -20,7 +20,7 @@ type Selection struct {
 	All    bool     `json:"all,omitempty"`
 }
 
-// String is the selection as flags.
+// String formats the selection as command-line flags.
 func (s Selection) String() string {
 	var f []string
 	if s.Mirror != "" {
@@ -47,8 +47,7 @@ func Quote(s string) string {
 	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
 }
 
-// Error is a refusal: a sentence, what to do about it, and the partitions in
-// the way.
+// Error describes a failed request, its remedy, and the partitions that caused it.
 type Error struct {
 	Kind       ErrorKind `json:"kind"`
 	Text       string    `json:"error"`
@@ -59,12 +58,12 @@ type Error struct {
 // ErrorKind sorts errors for HTTP and exit codes.
 type ErrorKind string
 
-// The kinds.
+// These are the kinds of error.
 const (
 	BadRequest  ErrorKind = "bad_request" // the request itself is wrong
 	NotFound    ErrorKind = "not_found"
-	Refused     ErrorKind = "refused"     // the partitions are not in a state for it
-	Unavailable ErrorKind = "unavailable" // not now: run it again
+	Refused     ErrorKind = "refused"     // the partitions' states don't allow the verb
+	Unavailable ErrorKind = "unavailable" // the failure is temporary
 	Failed      ErrorKind = "failed"
 )
 
@@ -81,8 +80,8 @@ func (e *Error) Error() string {
 
 const maxTopics = 10_000
 
-// matcher tells which topics are meant. A verb that changes something must be
-// told so in words; one that only looks takes all for none.
+// matcher returns a function that reports whether a topic is selected. An empty selection means all topics, unless
+// change is set, which makes it an error.
 func (s Selection) matcher(change bool) (func(topic string) bool, error) {
 	n := 0
 	for _, given := range []bool{len(s.Topics) > 0, s.Regex != "", s.All} {
@@ -113,8 +112,8 @@ func (s Selection) matcher(change bool) (func(topic string) bool, error) {
 	return func(string) bool { return true }, nil
 }
 
-// find are the selected partitions, sorted. unknown, if given, may name those
-// of a topic that the ledger does not know.
+// find returns the selected partitions, sorted. If unknown is not nil, find asks it for the partitions of named topics
+// that the ledger lacks.
 func (s *Service) find(sel Selection, change bool, unknown func(topic string) ([]*ledger.Partition, error)) ([]*ledger.Partition, error) {
 	match, err := sel.matcher(change)
 	if err != nil {
@@ -159,7 +158,7 @@ func by(mirror string) string {
 	return fmt.Sprintf(" by %q", mirror)
 }
 
-// known tells whether a mirror is declared here or has partitions.
+// known reports whether a mirror is declared here or has partitions.
 func (s *Service) known(name string) bool {
 	if slices.ContainsFunc(s.declared(), func(m Mirror) bool { return m.Name == name }) {
 		return true

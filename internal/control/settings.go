@@ -15,17 +15,17 @@ import (
 type SettingsRequest struct {
 	Mirror string   `json:"mirror"`
 	Topics []string `json:"topics,omitempty"`
-	// UncleanLeaderElection is "true", "false", or "config" for what the
-	// configuration (a topic: the mirror) says.
+	// UncleanLeaderElection is "true", "false" or "config". With "config", a mirror follows the configuration again,
+	// and a topic follows its mirror.
 	UncleanLeaderElection string `json:"unclean_leader_election"`
 	By                    string `json:"by,omitempty"`
 }
 
-// Settings are a mirror's as they are now.
+// Settings holds a mirror's current settings.
 type Settings struct {
 	Mirror                string          `json:"mirror"`
 	UncleanLeaderElection bool            `json:"unclean_leader_election"`
-	Topics                map[string]bool `json:"topics,omitempty"` // those that differ by a verb
+	Topics                map[string]bool `json:"topics,omitempty"` // the topics that a verb has set individually
 }
 
 // Set changes a mirror's settings and returns them.
@@ -77,8 +77,7 @@ func (s *Service) Set(ctx context.Context, r SettingsRequest) (*Settings, error)
 	return out, nil
 }
 
-// differing are the live instances that have other settings for a mirror than
-// this one, with the keys.
+// differing maps other live instances to the keys in which their settings for a mirror differ from this instance's.
 func (s *Service) differing(m Mirror) map[string][]string {
 	out := map[string][]string{}
 	for _, i := range s.o.View.Instances() {
@@ -93,8 +92,8 @@ func (s *Service) differing(m Mirror) map[string][]string {
 	return out
 }
 
-// Differing are the other live instances whose configuration of a mirror that
-// is declared here differs, with the keys: mirror, instance, keys.
+// Differing returns the keys in which other live instances configure the declared mirrors differently, by mirror and
+// instance.
 func (s *Service) Differing() map[string]map[string][]string {
 	out := map[string]map[string][]string{}
 	for _, m := range s.declared() {

@@ -8,7 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// StopReport is what the [Result] of a stop says beyond its partitions.
+// StopReport is the part of a stop's [Result] that concerns all partitions.
 type StopReport struct {
 	// Complete reports that the stop is done, that the sources were asked for
 	// their topics and ends, and that all of it is here.
@@ -16,8 +16,8 @@ type StopReport struct {
 	// Behind is how many offsets a stop that is not done still has to mirror.
 	// It is -1 until an owner has said so.
 	Behind int64 `json:"behind"`
-	// OlderRelease reports that an instance of a release runs that can't catch up,
-	// so that the stop is made as with Request.Now.
+	// OlderRelease reports that an instance runs a release that can't catch up. The stop then behaves as with
+	// Request.Now.
 	OlderRelease bool `json:"older_release,omitempty"`
 	// Writers are the topics that are still written to on the source.
 	Writers map[string]ledger.Writing `json:"writers,omitempty"`
@@ -30,10 +30,10 @@ type StopReport struct {
 	Unlisted map[string]string `json:"unlisted,omitempty"`
 }
 
-// Report says what a STOPPED partition has of its source.
+// Report says how much of its source a STOPPED partition holds.
 type Report struct {
 	Asked     bool      `json:"asked"`          // the source told the stop its end
-	Heard     time.Time `json:"heard,omitzero"` // what it acknowledged later may be missing
+	Heard     time.Time `json:"heard,omitzero"` // records that the source acknowledged later may be missing
 	SourceEnd int64     `json:"source_end"`     // its last known end; -1: not known
 	Missing   int64     `json:"missing"`        // offsets that it is known to have and that are not here; -1: not known
 	Complete  bool      `json:"complete"`       // it was asked, and all that it had is here
@@ -98,7 +98,7 @@ func catchesUp(p *ledger.Partition) bool {
 	return p != nil && p.Record != nil && p.Command != nil && p.Command.CatchUp && p.Command.Seq > p.Record.CommandSeq
 }
 
-// addProgress adds what the owners have said about the partitions that catch up.
+// addProgress adds the owners' progress notes for the partitions that are catching up.
 func (s *Service) addProgress(rep *StopReport, found []*ledger.Partition) {
 	topics := map[int64]map[string]bool{} // by the time of their commands
 	for _, p := range found {
@@ -128,5 +128,5 @@ func (s *Service) addProgress(rep *StopReport, found []*ledger.Partition) {
 	}
 }
 
-// progressLife is when a progress note is taken for that of an instance that died.
+// progressLife is the age at which a progress note is ignored, because its instance has probably died.
 const progressLife = 15 * time.Second

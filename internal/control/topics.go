@@ -11,8 +11,8 @@ type Topic struct {
 	Text   string `json:"text"`
 }
 
-// Topics are the selected topics that aren't mirrored, those that failed first,
-// as this instance knows them; left is how many more there are than it lists.
+// Topics returns the selected topics that this instance knows not to be mirrored, failed ones first. left counts
+// further ones that the list omits.
 func (s *Service) Topics(sel Selection) (rows []Topic, left int, err error) {
 	match, err := sel.matcher(false)
 	if err != nil {
@@ -28,8 +28,7 @@ func (s *Service) Topics(sel Selection) (rows []Topic, left int, err error) {
 	return rows, left, nil
 }
 
-// notMirrored is the answer for a topic that the ledger doesn't know: with the
-// reason, if there is one.
+// notMirrored returns the error for a topic that the ledger lacks, with the reason if one is known.
 func (s *Service) notMirrored(topic, mirror string) *Error {
 	rows, _ := s.o.Topics()
 	for _, t := range rows {

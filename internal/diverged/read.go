@@ -24,11 +24,10 @@ type Reader struct {
 	adm *kadm.Client
 }
 
-// NewReader takes a client of the destination; it must read at its brokers, not
-// through a proxy.
+// NewReader returns a reader that uses cl, which must connect to the destination's brokers and not to a proxy.
 func NewReader(cl *kgo.Client) *Reader { return &Reader{cl: cl, adm: kadm.NewClient(cl)} }
 
-// part is a partition as it lies there now.
+// part describes a partition's current physical log.
 type part struct {
 	topic      string
 	id         kadm.TopicID
@@ -57,24 +56,24 @@ func (r *Reader) Partition(ctx context.Context, p *ledger.Partition) (*Partition
 	return &Partition{r: r, at: at, found: f}, nil
 }
 
-// Partition is a scanned one.
+// Partition is the result of scanning a mirror partition.
 type Partition struct {
 	r     *Reader
 	at    part
 	found *Found
 }
 
-// Unknown are batches whose offsets can't be told: see [Found.Unknown].
+// Unknown returns the number of batches whose virtual offsets are unknown. See [Found.Unknown].
 func (p *Partition) Unknown() int { return p.found.Unknown }
 
-// Each calls f for every diverged record, in physical order: oldest history
-// first. What f gets is valid during the call.
+// Each calls f for every diverged record in physical order, so the oldest history comes first. The record is valid only
+// during the call.
 func (p *Partition) Each(ctx context.Context, f func(Record) error) error {
 	met := seen{}
 	for i := 0; i < len(p.found.dead); {
 		d := p.found.dead[i]
 		next := i
-		// Neighbours come with one fetch.
+		// One read covers neighbouring dead batches.
 		err := p.r.batches(ctx, p.at, d.P, p.at.end, func(b protocol.Batch) error {
 			if next >= len(p.found.dead) || b.BaseOffset() < p.found.dead[next].P {
 				if next >= len(p.found.dead) || p.found.dead[next].P-b.BaseOffset() > farAway {
@@ -100,12 +99,12 @@ func (p *Partition) Each(ctx context.Context, f func(Record) error) error {
 	return nil
 }
 
-// errFar ends a reading: the next dead batch lies far behind.
+// errFar ends a read when the next dead batch is far ahead.
 var errFar = errors.New("far away")
 
 const farAway = 10_000 // offsets
 
-// Ranges are the diverged records by leader epoch.
+// Ranges returns the diverged records, grouped by leader epoch.
 func (p *Partition) Ranges(ctx context.Context) ([]Range, error) {
 	var pts []point
 	err := p.Each(ctx, func(r Record) error {

@@ -24,8 +24,7 @@ type Header struct {
 	Value []byte `json:"value"`
 }
 
-// records calls f for the diverged records of a dead batch, which it changes.
-// What f gets aliases the batch.
+// records passes the diverged records of a dead batch to the callback. They alias a copy of the batch.
 func (f *Found) records(d Dead, b protocol.Batch, met seen, each func(Record) error) error {
 	if d.Aborted {
 		return nil

@@ -14,7 +14,7 @@ import (
 // Origin says how a diverged record came here.
 type Origin string
 
-// The origins.
+// These are the possible origins.
 const (
 	Mirrored Origin = "mirrored" // from the source
 	Native   Origin = "native"   // written here by a client, while STOPPED
@@ -33,8 +33,8 @@ type Dead struct {
 	pid                   int64 // of a transactional one, else -1
 }
 
-// Scan takes a partition's physical batches in order and sorts out the dead
-// ones. It keeps their headers only. Not safe for concurrent use.
+// Scan takes a partition's physical batches in order and collects the headers of the dead ones. It is not safe for
+// concurrent use.
 type Scan struct {
 	log     *epoch.Log
 	lenient bool
@@ -44,7 +44,7 @@ type Scan struct {
 	liveEnd int64
 	dead    []Dead
 	zone    *zone
-	unknown int // unstamped batches whose offsets nobody can tell
+	unknown int // batches whose virtual offsets are unknown
 
 	open map[int64][]int // transactional dead batches not decided yet, by producer id
 	err  error
@@ -56,26 +56,26 @@ type zone struct {
 	o     epoch.Opening
 }
 
-// NewScan begins at a partition's physical log start. compacted: the cleaner
-// may have removed batches, so gaps mean nothing.
+// NewScan returns a scan that begins at a partition's physical log start. If compacted is set, it tolerates gaps,
+// because the cleaner may have removed batches.
 func NewScan(l *epoch.Log, compacted bool) *Scan {
 	return &Scan{log: l, lenient: compacted, open: map[int64][]int{}}
 }
 
-// header is what the rules need of a batch.
+// header extracts the fields of a batch that package epoch needs.
 func header(b protocol.Batch) epoch.Batch {
 	count := int64(b.LastOffsetDelta()) + 1
 	h := epoch.Batch{P: b.BaseOffset(), Count: count, PEpoch: b.PartitionLeaderEpoch(), VCount: count, Control: b.IsControl()}
 	if s, ok := b.ReadStamp(); ok {
 		h.Stamped, h.V, h.Hole, h.Flags, h.Gen, h.Epoch = true, s.V, s.Hole, s.Flags, s.Gen, s.Epoch
 		if s.Flags&epoch.FlagRenumbered != 0 {
-			h.VCount, _ = protocol.VirtualCount(b) // 0: by its header then
+			h.VCount, _ = protocol.VirtualCount(b) // after an error it is 0, and the header's count applies
 		}
 	}
 	return h
 }
 
-// Take takes the next batch.
+// Take classifies the next batch.
 func (s *Scan) Take(b protocol.Batch) {
 	h := header(b)
 	if h.Control && !h.Stamped {
@@ -126,7 +126,7 @@ func (s *Scan) deadBatch(b protocol.Batch, h epoch.Batch, pl epoch.Placed) {
 		return
 	case h.Stamped:
 		if s.zone != nil && newer(h.Gen, s.zone.o.Gen) {
-			s.zone = nil // mirroring began anew
+			s.zone = nil // a new generation ends the native stretch
 		}
 		d.V, d.VEnd, d.Epoch, d.Origin = h.V, pl.VEnd, h.Epoch, Mirrored
 		d.renumbered, d.logAppend = h.Flags&epoch.FlagRenumbered != 0, h.Flags&epoch.FlagLogAppend != 0
@@ -146,14 +146,13 @@ func (s *Scan) deadBatch(b protocol.Batch, h epoch.Batch, pl epoch.Placed) {
 	s.dead = append(s.dead, d)
 }
 
-// behind tells whether a span of the ledger begins between the zone's start
-// and p: then p is not of the zone.
+// behind reports whether p lies beyond the zone, because a span of the ledger begins between the zone's start and p.
 func (s *Scan) behind(p int64) bool {
 	i := s.log.SpanAtP(p)
 	return i >= 0 && s.log.Spans[i].PStart > s.zone.start
 }
 
-// newer tells whether generation a was given out after b; numbers wrap.
+// newer reports whether generation a was given out after b; numbers wrap.
 func newer(a, b int16) bool {
 	d := (int32(a) - int32(b)) & 0x7fff
 	return d > 0 && d < 0x4000
@@ -178,14 +177,14 @@ func (s *Scan) marker(b protocol.Batch) {
 	delete(s.open, b.ProducerID())
 }
 
-// Found is what a scan has found.
+// Found is the result of a scan.
 type Found struct {
-	below   epoch.Chain // the ledger's, for what lies below the first live batch met
+	below   epoch.Chain // the ledger's chain, for offsets below the first live batch
 	live    epoch.Chain
 	liveEnd int64
 	dead    []Dead
-	// Unknown are unstamped batches in a mirrored stretch: direct writes past
-	// the proxy, or native ones whose span-opening batch is gone.
+	// Unknown counts the unstamped batches in mirrored spans. They were written past the proxy, or belong to a native
+	// span whose opening batch is gone.
 	Unknown int
 }
 
@@ -204,8 +203,8 @@ func (s *Scan) End() (*Found, error) {
 	return f, nil
 }
 
-// copied tells whether the live log has all of [v, vEnd) under epoch e: then it
-// is the same records, as in Kafka offset and leader epoch name a record.
+// copied reports whether the live log has all of [v, vEnd) under epoch e. The records are then the same, because offset
+// and leader epoch identify a record in Kafka.
 func (f *Found) copied(e int32, v, vEnd int64) bool {
 	at := func(v int64) int32 {
 		if len(f.live) == 0 || v < f.live[0].Start {
@@ -227,8 +226,7 @@ type Range struct {
 	MaxTime int64  `json:"max_timestamp"`
 }
 
-// seen are the records met already, by epoch: the same one may lie there in
-// several generations.
+// seen holds the offsets already reported, by epoch, because several generations may hold the same record.
 type seen map[int32]map[int64]bool
 
 func (s seen) first(e int32, v int64) bool {
@@ -242,7 +240,7 @@ func (s seen) first(e int32, v int64) bool {
 	return true
 }
 
-// rangesOf sorts records into ranges: holes within an epoch don't part them.
+// rangesOf groups records into ranges. Holes within an epoch don't split a range.
 func rangesOf(recs []point) []Range {
 	slices.SortFunc(recs, func(a, b point) int { return cmp.Or(cmp.Compare(a.epoch, b.epoch), cmp.Compare(a.v, b.v)) })
 	var out []Range
