@@ -216,7 +216,7 @@ func (a *Alignment) phaseOne() AlignStep {
 	}
 	switch {
 	case a.Compacted && a.Book.Lacks:
-		s.Shadow, s.Why = true, "stopped with what was here: values of keys may be missing that the source has"
+		s.Shadow, s.Why = true, "the last stop rebuilt the log without the source, so values of keys may be missing"
 	case a.Compacted && a.Book.Unlooked():
 		s.Shadow, s.Why = true, "the topic was not always compacted: dead records may lie behind live ones"
 	}

@@ -39,7 +39,7 @@ type ShadowStart struct {
 // go into one ledger write. An earlier shadow is abandoned, and its batches are dead.
 func (b Book) Beside(s ShadowStart) (Book, error) {
 	if o := b.Log.Open(); o == nil || o.Kind != Mirrored {
-		return b, errors.New("epoch: no shadow beside a log that is not cut")
+		return b, errors.New("epoch: a shadow can't begin while the log is not cut")
 	}
 	begin := b.Work().Cut
 	if !s.Keep {
@@ -142,7 +142,7 @@ func (b Book) Switch(t int64) (Book, error) {
 		return b, errors.New("epoch: there is no shadow")
 	}
 	if b.WantsAnew(t) {
-		return b, errors.New("epoch: a shadow with what was kept can't take its place with a cut")
+		return b, errors.New("epoch: a shadow that shares records with the log shown can't replace it with a cut")
 	}
 	view, n := b.Log, b.Shadow.Log
 	end := view.Open().VStart
@@ -188,7 +188,7 @@ func (s *Shadow) Validate(view *Log) error {
 	o, w := view.Open(), s.Log.Open()
 	switch {
 	case o == nil || o.Kind != Mirrored || w == nil || w.Kind != Mirrored:
-		return errors.New("epoch: a shadow stands beside a log whose open span is mirrored, and is so itself")
+		return errors.New("epoch: the open spans of a shadow and of the log shown must both be mirrored")
 	case s.Target < o.VStart:
 		return fmt.Errorf("epoch: shadow's target %d lies below the end %d of the log shown", s.Target, o.VStart)
 	case s.Log.Bump != view.Bump || s.Log.MaxEpoch != view.MaxEpoch || s.Log.LastGen != view.LastGen:

@@ -211,7 +211,7 @@ func (s *Stop) lmo() (int64, StopStep, bool) {
 	r := &s.Read.Recovered
 	switch {
 	case s.Book.Shadow != nil: // the source may be gone, so only the log shown can fill a shadow
-		return 0, s.rebuild(false, max(r.Position, s.Book.Log.Open().VStart), "it was being mirrored anew"), false
+		return 0, s.rebuild(false, max(r.Position, s.Book.Log.Open().VStart), "a rebuild from the source was unfinished"), false
 	case s.Compacted && s.Book.Unlooked():
 		return 0, s.rebuild(false, max(r.Position, s.Book.Log.Open().VStart), "the topic was not always compacted, and dead records may lie behind live ones"), false
 	case s.Compacted && (r.Dead.Any() || r.Dead.SameAhead > 0):

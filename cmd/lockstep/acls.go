@@ -55,9 +55,9 @@ and removed now, and what is held back until a failover. Nothing is changed. It 
 			fmt.Fprintf(cmd.OutOrStdout(), "%d to add, %d to remove, %d held back, %d in step.\n", len(got.Add), len(got.Remove), len(got.HeldBack), got.InStep)
 			switch {
 			case !got.Enabled:
-				fmt.Fprintln(cmd.OutOrStdout(), "Nothing is done about it: acls.enabled is false.")
+				fmt.Fprintln(cmd.OutOrStdout(), "Lockstep does not apply these changes, because acls.enabled is false.")
 			case got.DryRun:
-				fmt.Fprintln(cmd.OutOrStdout(), "Nothing is done about it: acls.dry_run is true.")
+				fmt.Fprintln(cmd.OutOrStdout(), "Lockstep does not apply these changes, because acls.dry_run is true.")
 			}
 			if got.NotUnderstood > 0 {
 				fmt.Fprintf(cmd.ErrOrStderr(), "lockstep: %d rules are of kinds that this release doesn't know, and left alone\n", got.NotUnderstood)

@@ -158,7 +158,7 @@ func notes(p control.Partition) string {
 	case p.CatchingUp:
 		out = append(out, "stops when its owner has caught up with the source")
 	case p.Pending != "":
-		out = append(out, p.Pending+" not taken in yet")
+		out = append(out, p.Pending+" is waiting for the partition's owner")
 	case p.Desired != "" && p.Desired != p.State:
 		out = append(out, "on the way to "+string(p.Desired))
 	}

@@ -76,7 +76,7 @@ func cutAway(r *control.Result) string {
 		}
 		s += "`lockstep diverged export --all` writes them out."
 	case untold == len(r.Partitions):
-		return "What was cut, if anything, the ledger does not say (an older release made the cut): `lockstep diverged list` shows it."
+		return "An older release made this start, so the ledger does not say whether it cut records: `lockstep diverged list` shows them."
 	}
 	if untold > 0 {
 		s += fmt.Sprintf(" Of %s the ledger does not say it (an older release made the cut): `lockstep diverged list` shows it.", plural.Of(untold, "partition"))

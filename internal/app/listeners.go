@@ -74,7 +74,7 @@ func newListener(c *config.Config, a *app, l *config.Listener, own client.Securi
 		return out, errOwnCertificate
 	}
 	if l.TLS.ClientAuth != config.ClientAuthRequired {
-		a.log.Warn("whoever can connect to this listener is, to the brokers, the subject of broker_certificate, unless it authenticates with SASL: set tls.client_auth to required, or let only those connect who may be it",
+		a.log.Warn("the brokers treat every client of this listener as the subject of broker_certificate, unless it authenticates with SASL: set tls.client_auth to required, or restrict access to the listener",
 			"listener", l.Address, "subject", broker.TLS.Subject())
 	}
 	out.BrokerTLS = broker.TLSFor()

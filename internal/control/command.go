@@ -186,7 +186,7 @@ func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 		}
 	}
 	if len(bad) > 0 {
-		return &Error{Kind: Refused, Text: fmt.Sprintf("%s is refused: of %d selected partitions %d are in no state for it", r.Verb, len(found), len(bad)), Remedy: remedy, Partitions: bad}
+		return &Error{Kind: Refused, Text: fmt.Sprintf("%s is refused: of %d selected partitions %d are in a state that does not allow it", r.Verb, len(found), len(bad)), Remedy: remedy, Partitions: bad}
 	}
 	return nil
 }
@@ -309,7 +309,7 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 		if p.Err != nil {
 			return OutcomeFailed, p.Err.Error()
 		}
-		return OutcomeWaiting, "no instance has begun with it"
+		return OutcomeWaiting, "no instance has started to mirror it"
 	}
 	r := p.Record
 	if p.Command != nil && verbOf(p.Command) == string(v) {
@@ -324,7 +324,7 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 		if catchesUp(p) {
 			return OutcomeWaiting, "" // its description says so
 		}
-		return OutcomeWaiting, "the instance that owns it has not taken the command in"
+		return OutcomeWaiting, "the instance that owns it has not handled the command yet"
 	}
 	c := p.Command
 	if c != nil && verbOf(c) != string(v) && (seq > 0 && c.Seq > seq || seq == 0 && v != Recover && cmp.Or(c.Desired, goals[v]) != goals[v]) {

@@ -120,7 +120,7 @@ func (s *Service) find(sel Selection, change bool, unknown func(topic string) ([
 		return nil, err
 	}
 	if !s.o.View.Fresh() {
-		return nil, &Error{Kind: Unavailable, Text: "this instance has not read the ledger to its end within the last seconds, so it can't answer for it", Remedy: "look at /readyz, then run it again, or ask another instance"}
+		return nil, &Error{Kind: Unavailable, Text: "this instance has not read the ledger to its end within the last seconds, so its answer could be out of date", Remedy: "look at /readyz, then run it again, or ask another instance"}
 	}
 	var out []*ledger.Partition
 	seen := map[string]bool{}
@@ -146,7 +146,7 @@ func (s *Service) find(sel Selection, change bool, unknown func(topic string) ([
 		}
 	}
 	if len(out) == 0 && change {
-		return nil, &Error{Kind: NotFound, Text: "no mirrored topic is selected", Remedy: "`lockstep describe` shows what there is"}
+		return nil, &Error{Kind: NotFound, Text: "no mirrored topic is selected", Remedy: "`lockstep describe` shows the mirrored topics"}
 	}
 	return out, nil
 }

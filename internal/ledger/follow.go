@@ -455,7 +455,7 @@ func (r *reader) lost(p, broker int32, off, start int64, why string) {
 	if st.position != off || st.leader != broker {
 		return
 	}
-	v.log.Error("ledger: the topic lost records that were read; reading it anew, nothing is served meanwhile",
+	v.log.Error("ledger: the topic lost records that were read; mirror topics are not served until it has been read again",
 		"topic", Topic, "ledgerPartition", p, "offset", off, "why", why)
 	st.reset(start)
 	st.reload = true

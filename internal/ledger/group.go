@@ -109,7 +109,7 @@ func (w *Writer) settled(n int32, x *write) error {
 	case <-ctx.Done():
 	}
 	if w.parts[n].commits.drop(x) {
-		return fmt.Errorf("ledger partition %d: waiting for a write before: %w", n, context.Cause(ctx))
+		return fmt.Errorf("ledger partition %d: waiting for an earlier write: %w", n, context.Cause(ctx))
 	}
 	select {
 	case <-x.done:
@@ -164,7 +164,7 @@ func (w *Writer) commitGroup(n int32, p *producer, group []*write) {
 	for _, x := range group {
 		switch err := context.Cause(x.ctx); {
 		case err != nil:
-			x.settle(fmt.Errorf("ledger partition %d: waiting for a write before: %w", n, err))
+			x.settle(fmt.Errorf("ledger partition %d: waiting for an earlier write: %w", n, err))
 			continue
 		case !p.acquired:
 			x.settle(p.refused(n))

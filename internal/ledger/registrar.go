@@ -173,6 +173,6 @@ func (r *Registrar) deregister(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
 	defer cancel()
 	if err := r.o.Writer.DeleteInstance(ctx, r.o.ID); err != nil {
-		r.o.Logger.Warn("this instance's record is left in the ledger: its lease is waited for", "instance", r.o.ID, "err", err)
+		r.o.Logger.Warn("this instance's record is left in the ledger: other instances will wait for its lease to end", "instance", r.o.ID, "err", err)
 	}
 }

@@ -119,7 +119,7 @@ func (w *Writer) abort(ctx context.Context, n int32, p *producer) error {
 		})
 	})
 	if err != nil {
-		return fmt.Errorf("ledger partition %d: end what is open: %w", n, err)
+		return fmt.Errorf("ledger partition %d: abort the open transaction: %w", n, err)
 	}
 	return nil
 }

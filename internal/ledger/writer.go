@@ -123,7 +123,7 @@ func (w *Writer) lock(ctx context.Context, n int32) (*producer, error) {
 	case p.turn <- struct{}{}:
 		return p, nil
 	case <-ctx.Done():
-		return nil, fmt.Errorf("ledger partition %d: waiting for a write before: %w", n, context.Cause(ctx))
+		return nil, fmt.Errorf("ledger partition %d: waiting for an earlier write: %w", n, context.Cause(ctx))
 	}
 }
 

@@ -82,7 +82,7 @@ func (p *partition) find(ctx context.Context) (*Difference, error) {
 			return nil, err
 		}
 		if !same {
-			p.note("a log was cut, or begun anew, since the earlier run: compared from the start")
+			p.note("a log was cut or replaced since the earlier run: compared from the start")
 			p.resume, r.Resumed = nil, false
 			p.bounds()
 		}

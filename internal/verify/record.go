@@ -148,7 +148,7 @@ func (r *rec) differs(o *rec) (Kind, string) {
 	case r.time != o.time:
 		return KindTimestamp, fmt.Sprintf("%d on the source, %d on the destination", r.time, o.time)
 	case r.logAppend != o.logAppend:
-		return KindTimestamp, "of another type"
+		return KindTimestamp, "the timestamp types differ"
 	case !sameBytes(r.view.Key, o.view.Key):
 		return KindKey, firstByte(r.view.Key, o.view.Key)
 	case !sameBytes(r.view.Value, o.view.Value):
@@ -156,7 +156,7 @@ func (r *rec) differs(o *rec) (Kind, string) {
 	case r.view.NumHeaders != o.view.NumHeaders:
 		return KindHeaders, fmt.Sprintf("%d on the source, %d on the destination", r.view.NumHeaders, o.view.NumHeaders)
 	case !bytes.Equal(r.view.Headers, o.view.Headers) && !sameHeaders(&r.view, &o.view):
-		return KindHeaders, "of another content"
+		return KindHeaders, "their keys or values differ"
 	}
 	return "", ""
 }

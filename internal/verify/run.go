@@ -170,7 +170,7 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 			}{{&p.src.start, starts[onSource]}, {&p.src.end, ends[onSource]}, {&p.dst.start, starts[onDestination]}, {&p.dst.end, ends[onDestination]}} {
 				l, ok := x.from.Lookup(n, id)
 				if !ok || l.Err != nil {
-					p.report.Outcome, p.report.Error = Failed, fmt.Sprintf("its ends can't be told: %v", orMissing(l.Err))
+					p.report.Outcome, p.report.Error = Failed, fmt.Sprintf("its start and end offsets can't be read: %v", orMissing(l.Err))
 				}
 				*x.into = l.Offset
 			}
