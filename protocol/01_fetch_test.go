@@ -46,7 +46,7 @@ func TestFetchEveryVersion(t *testing.T) {
 			require.Equal(t, len(body), parts.Size())
 		}
 	}
-	require.ErrorIs(t, q.Decode(19, nil), ErrUnknownVersion)
+	require.ErrorIs(t, q.Decode(MaxVersion(KeyFetch)+1, nil), ErrUnknownVersion)
 	require.ErrorIs(t, r.Decode(-1, nil), ErrUnknownVersion)
 }
 
