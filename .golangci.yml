@@ -54,6 +54,11 @@ linters:
           files: ["**/proxy/*.go", "**/proxy/internal/**/*.go"]
           deny:
             - {pkg: github.com/lockstep-kafka/lockstep/mirror, desc: "imports go one way"}
+        eventloop:
+          files: ["**/proxy/internal/eventloop/*.go", "!$test"]
+          deny:
+            - {pkg: github.com/lockstep-kafka/lockstep, desc: "the event loop knows no Kafka"}
+            - {pkg: github.com/twmb/franz-go, desc: "the event loop knows no Kafka"}
     errcheck:
       exclude-functions:
         - fmt.Fprint
