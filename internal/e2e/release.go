@@ -29,7 +29,7 @@ func BinaryAt(t testing.TB, commit string) *Binary {
 
 		// The rename keeps a build that was interrupted out of the cache.
 		require.NoError(t, os.MkdirAll(b.dir, 0o755))
-		out, err := os.MkdirTemp(b.dir, "build")
+		out, err := os.MkdirTemp(b.dir, "build") //nolint:usetesting // a rename needs the same file system
 		require.NoError(t, err)
 		defer func() { _ = os.RemoveAll(out) }()
 		require.NoError(t, testkafka.Run(ctx, tree, "go", "build", "-buildvcs=false", "-o", out, "./cmd/lockstep"))
