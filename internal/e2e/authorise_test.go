@@ -231,6 +231,10 @@ var byDesign = map[string]string{
 	"reader/DescribeShareGroupOffsets/stopped":    "INVALID_REQUEST",
 	"reader/AlterShareGroupOffsets/moving":        "INVALID_REQUEST",
 	"reader/AlterShareGroupOffsets/stopped":       "INVALID_REQUEST",
+
+	// After a stop, a producer id that the coordinator doesn't know may be one from the source (W5).
+	"reader/TxnOffsetCommit/moving":  "TRANSACTION_ABORTABLE",
+	"reader/TxnOffsetCommit/stopped": "TRANSACTION_ABORTABLE",
 }
 
 // authorisation asks broker and proxy the same, as several users, about mirror topics and others: the proxy tells
