@@ -155,8 +155,8 @@ func (r *Registrar) renew(ctx context.Context) error {
 	} else {
 		next.Applied = applied
 	}
-	now := time.Now().UTC()
-	next.Lease, next.ServesUntil = now.Add(r.o.Lease), now.Add(r.o.Lease)
+	until := time.Now().Add(r.o.Lease)
+	next.Lease, next.ServesUntil = until.UTC(), until.UTC()
 	wctx, cancel := context.WithTimeout(ctx, r.o.Lease/2)
 	defer cancel()
 	if err := r.o.Writer.PutInstance(wctx, &next); err != nil {
@@ -164,7 +164,7 @@ func (r *Registrar) renew(ctx context.Context) error {
 	}
 	r.self = next
 	// Monotonic: a clock that is set does not stretch it.
-	v.ServeUntil(now.Add(r.o.Lease))
+	v.ServeUntil(until)
 	return nil
 }
 

@@ -137,3 +137,14 @@ func TestCommandsGoTogether(t *testing.T) {
 	require.LessOrEqual(t, largest.Load(), int32(groupBytes), "a batch that every broker takes")
 	require.Error(t, w.PutCommands(ctx, cs[0], Command{Topic: "orders"}))
 }
+
+// H10: a clock that is set back must not stretch the time for which an instance serves.
+func TestLeaseIsMonotonic(t *testing.T) {
+	c := newCluster(t)
+	c.ensure()
+	v := c.view(ViewOptions{})
+	require.NoError(t, v.WaitReady(c.ctx()))
+	r := NewRegistrar(RegistrarOptions{ID: "a", View: v, Writer: c.writer(v), Drain: func(context.Context) error { return nil }})
+	require.NoError(t, r.renew(c.ctx()))
+	require.Contains(t, v.until.Load().String(), " m=+", "the time has lost its monotonic reading")
+}

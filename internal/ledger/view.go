@@ -114,7 +114,7 @@ func (v *View) Fresh() bool {
 	if d := now.Sub(*at); d < 0 || d >= v.opts.Lease {
 		return false
 	}
-	if until := v.until.Load(); until != nil && !now.Before(*until) {
+	if until := v.until.Load(); until != nil && (!now.Before(*until) || now.UnixNano() >= until.UnixNano()) {
 		return false
 	}
 	wall := now.UnixNano() - at.UnixNano()
