@@ -81,7 +81,11 @@ func (s *source) look(ctx context.Context) (*sourceLook, error) {
 	// list. That read is needless if the source has no ledger.
 	if !parallel || listsLedger || s.led.known() {
 		var err error
-		if _, l.bare, err = s.sourceView(ctx, l.listed); err != nil {
+		since := l.listed
+		if parallel && listsLedger && !s.led.known() {
+			since = time.Now() // a lagging broker may have denied the ledger even after the list
+		}
+		if _, l.bare, err = s.sourceView(ctx, since); err != nil {
 			return nil, err
 		}
 	}
