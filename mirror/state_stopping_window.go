@@ -221,9 +221,12 @@ func (x *windowCopy) flush(ctx context.Context) error {
 	}
 	p := x.p
 	var base int64
-	err = p.eng.dst.With(ctx, x.dst.addr, func(conn *kconn.Conn) (err error) {
-		base, err = produceOne(ctx, conn, x.dst, p.topic, p.partition, raw, p.eng.Tuning.ProduceTimeout)
-		return err
+	var unsure error
+	err = p.eng.dst.With(ctx, x.dst.addr, func(conn *kconn.Conn) error {
+		if unsure == nil { // the pool tries again, but a generation must not get a batch twice (H2)
+			base, unsure = produceOne(ctx, conn, x.dst, p.topic, p.partition, raw, p.eng.Tuning.ProduceTimeout)
+		}
+		return unsure
 	})
 	if err != nil {
 		return err

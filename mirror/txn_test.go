@@ -182,6 +182,27 @@ func TestR5KilledWhileStopping(t *testing.T) {
 	}
 }
 
+// R5, H2: the connection breaks after a batch of the window has landed.
+func TestR5LostAnswerIsANewGeneration(t *testing.T) {
+	a, b, _ := txnSites(t)
+	a.play(overlap)
+	var gens []int16
+	b.phys.hook(func(_ partKey, _ *fakeLog, x protocol.Batch) (int16, bool) {
+		if s, _ := x.ReadStamp(); s.V == 3 {
+			if gens = append(gens, s.Gen); len(gens) == 1 {
+				return -1, false
+			}
+		}
+		return 0, false
+	})
+	b.mirrors(a)
+	b.holdsAll()
+	b.stopped()
+	require.Equal(t, []int64{0, 1, 3, 7}, b.offsets())
+	require.Len(t, gens, 2)
+	require.NotEqual(t, gens[0], gens[1])
+}
+
 // A batch that the destination never takes must not make a failover impossible.
 func TestStopWithAWindowThatIsRefused(t *testing.T) {
 	a, b, _ := txnSites(t)

@@ -76,7 +76,9 @@ func (o *Store) Fence(n int32) {
 	o.mu.Lock()
 	had := o.parts[n]
 	delete(o.parts, n)
-	o.lost[n] = o.lost[n] || had
+	if had {
+		o.lost[n] = true
+	}
 	o.mu.Unlock()
 	if had {
 		o.Fenced(n)

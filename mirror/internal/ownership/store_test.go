@@ -147,3 +147,10 @@ func TestRenewAfterOwnFailure(t *testing.T) {
 	require.NoError(t, x.Put(t.Context(), firstRecord(t)))
 	require.True(t, x.Has(n))
 }
+
+// The manager would drop the ledger partition after its next take, without ending what runs on it.
+func TestFenceOfAPartitionThatIsNotHeld(t *testing.T) {
+	o := NewStore(nil, nil)
+	o.Fence(3)
+	require.Empty(t, o.Left([]int32{3}))
+}
