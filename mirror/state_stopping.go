@@ -18,8 +18,8 @@ import (
 // decides the steps:
 //
 //  1. Wait for the write in flight, and read the end of the log again.
-//  2. On a compacted topic with dead batches behind live ones, copy the live ones
-//     behind them (state_stopping_copy.go).
+//  2. On a compacted topic, if dead batches follow live ones, append the live ones again so that the cleaner keeps them
+//     (state_stopping_copy.go).
 //  3. Append what has committed in the window (state_stopping_window.go).
 //  4. Append the batch that opens the native span, and end local transactions.
 //  5. Sync the consumer groups once more.

@@ -2,7 +2,8 @@ package protocol
 
 import "fmt"
 
-// FetchRequest is a Fetch request, v0 to v18. Decode reuses its slices. Tags alias the body, and names are copied.
+// FetchRequest is a Fetch request of any version up to MaxVersion(KeyFetch). Decode reuses its slices. Tags alias the
+// body, and names are copied.
 type FetchRequest struct {
 	Version int16
 	// ReplicaID is −1 for consumers. From v15 it is read out of tag 1 (replica
