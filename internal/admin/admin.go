@@ -3,21 +3,14 @@ package admin
 
 import (
 	"context"
-	"crypto/sha256"
-	"crypto/subtle"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
 	"net/http"
-	"os"
-	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
-
-	"github.com/lockstep-kafka/lockstep/internal/textfile"
 )
 
 // Options configures a Server.
@@ -28,44 +21,25 @@ type Options struct {
 	Ready     func() error                // returns nil if ready, and otherwise the reason for /readyz
 	Status    func() any                  // JSON of /v1/status
 	Routes    map[string]http.HandlerFunc // further patterns, behind the token too
+	// ReadTokenFile holds a second token, which may look and not act.
+	ReadTokenFile string
 	// Listen opens the socket. The default is net.Listen.
 	Listen func(network, address string) (net.Listener, error)
 }
 
 // Server is the admin server. New opens its listener, and Run serves it.
 type Server struct {
-	ln  net.Listener
-	srv *http.Server
+	ln     net.Listener
+	srv    *http.Server
+	mux    *http.ServeMux
+	tokens tokens
 }
 
 // New opens the listener, so that an address in use is an error at start.
 func New(o Options) (*Server, error) {
-	var token [sha256.Size]byte
-	guarded := o.TokenFile != ""
-	if guarded {
-		b, err := os.ReadFile(o.TokenFile)
-		if err != nil {
-			return nil, fmt.Errorf("read admin.token_file: %w", err)
-		}
-		t := strings.TrimSpace(string(textfile.UTF8(b)))
-		if t == "" {
-			return nil, fmt.Errorf("admin.token_file %s is empty", o.TokenFile)
-		}
-		token = sha256.Sum256([]byte(t))
-	}
-	guard := func(h http.Handler) http.Handler {
-		if !guarded {
-			return h
-		}
-		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			given, _ := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
-			sum := sha256.Sum256([]byte(given))
-			if subtle.ConstantTimeCompare(sum[:], token[:]) != 1 {
-				http.Error(w, "a bearer token is needed (admin.token_file)", http.StatusUnauthorized)
-				return
-			}
-			h.ServeHTTP(w, r)
-		})
+	tokens, err := readTokens(&o)
+	if err != nil {
+		return nil, err
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { _, _ = fmt.Fprintln(w, "ok") })
@@ -76,16 +50,15 @@ func New(o Options) (*Server, error) {
 		}
 		_, _ = fmt.Fprintln(w, "ok")
 	})
-	mux.Handle("GET /metrics", guard(promhttp.HandlerFor(o.Gatherer, promhttp.HandlerOpts{})))
-	mux.Handle("GET /v1/status", guard(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "application/json")
-		e := json.NewEncoder(w)
-		e.SetIndent("", "  ")
-		_ = e.Encode(o.Status())
-	})))
-	for pattern, h := range o.Routes {
-		mux.Handle(pattern, guard(h))
-	}
+	s := &Server{mux: mux, tokens: tokens}
+	s.Mount(Routes{
+		"GET /metrics":   promhttp.HandlerFor(o.Gatherer, promhttp.HandlerOpts{}).ServeHTTP,
+		"GET /v1/status": func(w http.ResponseWriter, _ *http.Request) { answer(w, o.Status(), nil) },
+		"GET /v1/access": func(w http.ResponseWriter, r *http.Request) {
+			answer(w, map[string]bool{"may_act": tokens.mayAct(r)}, nil)
+		},
+	})
+	s.Mount(o.Routes)
 	if o.Listen == nil {
 		o.Listen = net.Listen
 	}
@@ -93,15 +66,19 @@ func New(o Options) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("listen on admin.address: %w", err)
 	}
-	return &Server{ln: ln, srv: &http.Server{
+	s.ln, s.srv = ln, &http.Server{
 		Handler:           mux,
 		ReadHeaderTimeout: 5 * time.Second,
 		ReadTimeout:       30 * time.Second,
 		WriteTimeout:      60 * time.Second,
 		IdleTimeout:       60 * time.Second,
 		MaxHeaderBytes:    16 << 10,
-	}}, nil
+	}
+	return s, nil
 }
+
+// Public adds a route that needs no token, so it must tell nothing about the clusters.
+func (s *Server) Public(pattern string, h http.Handler) { s.mux.Handle(pattern, h) }
 
 // Addr returns the listener's address.
 func (s *Server) Addr() net.Addr { return s.ln.Addr() }

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"mime"
 	"net"
 	"net/http"
@@ -18,8 +17,8 @@ const maxBody = 1 << 20
 
 // API returns the routes below /v1, except /v1/status. They report errors as JSON objects with the fields error,
 // remedy, kind and partitions.
-func API(s *control.Service) map[string]http.HandlerFunc {
-	routes := map[string]http.HandlerFunc{
+func API(s *control.Service) Routes {
+	return Routes{
 		"GET /v1/mirrors": func(w http.ResponseWriter, r *http.Request) {
 			m, err := s.Mirrors(r.Context())
 			answer(w, map[string]any{"mirrors": m}, err)
@@ -67,36 +66,11 @@ func API(s *control.Service) map[string]http.HandlerFunc {
 		"GET /v1/instances": func(w http.ResponseWriter, _ *http.Request) {
 			answer(w, map[string]any{"instances": s.Instances()}, nil)
 		},
-		"POST /v1/instances/forget": func(w http.ResponseWriter, r *http.Request) {
-			var req control.ForgetRequest
-			if err := read(w, r, &req); err != nil {
-				answer(w, nil, err)
-				return
-			}
-			res, err := s.Forget(r.Context(), req)
-			answer(w, res, err)
-		},
-		"POST /v1/commands": func(w http.ResponseWriter, r *http.Request) {
-			var req control.Request
-			if err := read(w, r, &req); err != nil {
-				answer(w, nil, err)
-				return
-			}
-			res, err := s.Command(r.Context(), req)
-			answer(w, res, err)
-		},
-		"POST /v1/settings": func(w http.ResponseWriter, r *http.Request) {
-			var req control.SettingsRequest
-			if err := read(w, r, &req); err != nil {
-				answer(w, nil, err)
-				return
-			}
-			res, err := s.Set(r.Context(), req)
-			answer(w, res, err)
-		},
+		"POST /v1/instances/forget": Action(s.Forget),
+		"POST /v1/commands":         Action(s.Command),
+		"POST /v1/settings":         Action(s.Set),
+		"POST /v1/groups/sync":      Action(s.SyncGroups),
 	}
-	maps.Copy(routes, groupRoutes(s))
-	return routes
 }
 
 // selected parses a selection from a query's parameters.
@@ -169,6 +143,10 @@ func answer(w http.ResponseWriter, v any, err error) {
 		}
 		code, v = statusOf(e.Kind), e
 	}
+	writeJSON(w, code, v)
+}
+
+func writeJSON(w http.ResponseWriter, code int, v any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.WriteHeader(code)

@@ -1,0 +1,39 @@
+package admin
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+)
+
+// Routes maps patterns of [http.ServeMux], such as "GET /v1/mirrors", to their handlers. A GET accepts either token,
+// so it must change nothing. Every other method needs the token that may act.
+type Routes = map[string]http.HandlerFunc
+
+// Mount adds routes behind the tokens.
+func (s *Server) Mount(routes Routes) {
+	for pattern, h := range routes {
+		s.mux.Handle(pattern, s.tokens.guard(h))
+	}
+}
+
+// Query makes the handler of a GET that answers with JSON. The kind of a *control.Error chooses the HTTP status.
+func Query[Res any](f func(context.Context, url.Values) (Res, error)) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		res, err := f(r.Context(), r.URL.Query())
+		answer(w, res, err)
+	}
+}
+
+// Action makes the handler of a POST. It decodes the JSON body strictly, and answers as [Query] does.
+func Action[Req, Res any](f func(context.Context, Req) (Res, error)) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		var req Req
+		if err := read(w, r, &req); err != nil {
+			answer(w, nil, err)
+			return
+		}
+		res, err := f(r.Context(), req)
+		answer(w, res, err)
+	}
+}
