@@ -29,6 +29,7 @@ type Listener struct {
 	TLS               ListenerTLS       `yaml:"tls" doc:"TLS of the clients. It ends in Lockstep."`
 	ProxyProtocol     ProxyProtocol     `yaml:"proxy_protocol" doc:"off, allowed or required: whether a connection begins with a header of the PROXY protocol, v1 or v2, that tells the client's address. Anyone who can connect can claim any address by it: let only the load balancer connect. Default: off."`
 	BrokerCertificate BrokerCertificate `yaml:"broker_certificate" doc:"A certificate for the brokers, presented on the connections of this listener's clients, for a destination that demands one. To the brokers every client of this listener is its subject then, unless it authenticates with SASL: [listeners.md](listeners.md#a-destination-that-demands-client-certificates)."`
+	Cutover           string            `yaml:"cutover" doc:"Name of a mirror. The listener is then its front: it shows the source until lockstep switch moves its clients to the destination. Default: it always shows the destination."`
 }
 
 // SNI gives each broker a host name instead of a port.
@@ -68,6 +69,13 @@ type Source struct {
 	Bootstrap []string `yaml:"bootstrap" doc:"host:port of some of the source's brokers; all are tried."`
 	TLS       TLS      `yaml:"tls" doc:"TLS of the connections to the source."`
 	SASL      SASL     `yaml:"sasl" doc:"Credentials for the source."`
+}
+
+// SourceAdmin leads to the Lockstep that stands in front of a mirror's source.
+type SourceAdmin struct {
+	Address   string `yaml:"address" doc:"Its admin address, as host:port or as an http or https URL."`
+	TokenFile string `yaml:"token_file" doc:"File that holds its admin token."`
+	Mirror    string `yaml:"mirror" doc:"Its name for the mirror that copies from here. Default: the name of this mirror."`
 }
 
 // TLS configures the connections that Lockstep opens.
@@ -113,27 +121,28 @@ type AWS struct {
 
 // Mirror is a named source with its filters.
 type Mirror struct {
-	Name                   string   `yaml:"name" doc:"Unique name: letters, digits, dot, dash, underscore."`
-	Source                 Source   `yaml:"source" doc:"The cluster to read."`
-	Topics                 Topics   `yaml:"topics" doc:"Which topics."`
-	Configs                Configs  `yaml:"configs" doc:"Which topic configs follow the source."`
-	ACLs                   ACLs     `yaml:"acls" doc:"Which of the source's ACLs are added to the destination."`
-	Groups                 Groups   `yaml:"groups" doc:"Which consumer groups' offsets follow the source."`
-	ReplicationFactor      int      `yaml:"replication_factor" doc:"Of topics created on the destination. 0: the destination's default."`
-	UncleanLeaderElection  bool     `yaml:"unclean_leader_election" also:"mirror.unclean.leader.election.enable mirror.support.unclean.leader.election" doc:"Support for unclean leader elections on the source. true: what the source lost is cut here too, then mirroring goes on. false: such a partition is FAILED. Also accepted as mirror.unclean.leader.election.enable and mirror.support.unclean.leader.election. Takes effect without a restart."`
-	BumpStep               int32    `yaml:"bump_step" doc:"By how much the leader epoch shown rises at least when a partition is STOPPED, so that writers here never reach the source's epochs (hazard M1)."`
-	Acks                   Acks     `yaml:"acks" doc:"all: a record counts as mirrored when every in-sync replica has it. leader: when the leader has it; offsets shown still come only from below the high watermark."`
-	FetchMaxBytes          Bytes    `yaml:"fetch_max_bytes" doc:"Most bytes of one fetch answer from a source broker."`
-	FetchPartitionMaxBytes Bytes    `yaml:"fetch_partition_max_bytes" doc:"Most bytes of one partition in it; a larger batch comes alone. Over a round trip of more than 5 ms in proportion more, where few partitions share an answer."`
-	FetchWaitMax           Duration `yaml:"fetch_wait_max" doc:"How long a source broker may hold a fetch that has no data."`
-	MetadataRefresh        Duration `yaml:"metadata_refresh" doc:"How often topics, partitions, configs and leaders are looked at without a reason."`
-	MinCompactionLag       Duration `yaml:"min_compaction_lag" doc:"Floor for min.compaction.lag.ms of compacted topics on the destination while they are mirrored (hazard H1)."`
-	MergeSmallBatches      bool     `yaml:"merge_small_batches" doc:"While behind, write neighbouring batches of up to 64 KiB (16 KiB compressed) as one. Records, offsets, epochs and timestamps stay as they are; where one batch ends and the next begins doesn't. false: every batch stays one."`
-	RetryBackoffMin        Duration `yaml:"retry_backoff_min" doc:"First pause before a FAILED partition is tried again; doubles, with jitter."`
-	RetryBackoffMax        Duration `yaml:"retry_backoff_max" doc:"Longest such pause."`
-	RetryAttempts          int      `yaml:"retry_attempts" doc:"Tries before a FAILED partition waits for the operator."`
-	SpoolMaxBytes          Bytes    `yaml:"spool_max_bytes" doc:"How much of one partition may wait in the spool topic behind a transaction that is open on the source. At least 1MiB."`
-	WatchAfterStop         Duration `yaml:"watch_after_stop" doc:"How long after a stop Lockstep goes on watching the source's ends, and counts the records that are still written there. 0: it does not watch."`
+	Name                   string      `yaml:"name" doc:"Unique name: letters, digits, dot, dash, underscore."`
+	Source                 Source      `yaml:"source" doc:"The cluster to read."`
+	SourceAdmin            SourceAdmin `yaml:"source_admin" doc:"The admin API of the Lockstep that source.bootstrap leads to. lockstep switch --back needs it once clients have written here."`
+	Topics                 Topics      `yaml:"topics" doc:"Which topics."`
+	Configs                Configs     `yaml:"configs" doc:"Which topic configs follow the source."`
+	ACLs                   ACLs        `yaml:"acls" doc:"Which of the source's ACLs are added to the destination."`
+	Groups                 Groups      `yaml:"groups" doc:"Which consumer groups' offsets follow the source."`
+	ReplicationFactor      int         `yaml:"replication_factor" doc:"Of topics created on the destination. 0: the destination's default."`
+	UncleanLeaderElection  bool        `yaml:"unclean_leader_election" also:"mirror.unclean.leader.election.enable mirror.support.unclean.leader.election" doc:"Support for unclean leader elections on the source. true: what the source lost is cut here too, then mirroring goes on. false: such a partition is FAILED. Also accepted as mirror.unclean.leader.election.enable and mirror.support.unclean.leader.election. Takes effect without a restart."`
+	BumpStep               int32       `yaml:"bump_step" doc:"By how much the leader epoch shown rises at least when a partition is STOPPED, so that writers here never reach the source's epochs (hazard M1)."`
+	Acks                   Acks        `yaml:"acks" doc:"all: a record counts as mirrored when every in-sync replica has it. leader: when the leader has it; offsets shown still come only from below the high watermark."`
+	FetchMaxBytes          Bytes       `yaml:"fetch_max_bytes" doc:"Most bytes of one fetch answer from a source broker."`
+	FetchPartitionMaxBytes Bytes       `yaml:"fetch_partition_max_bytes" doc:"Most bytes of one partition in it; a larger batch comes alone. Over a round trip of more than 5 ms in proportion more, where few partitions share an answer."`
+	FetchWaitMax           Duration    `yaml:"fetch_wait_max" doc:"How long a source broker may hold a fetch that has no data."`
+	MetadataRefresh        Duration    `yaml:"metadata_refresh" doc:"How often topics, partitions, configs and leaders are looked at without a reason."`
+	MinCompactionLag       Duration    `yaml:"min_compaction_lag" doc:"Floor for min.compaction.lag.ms of compacted topics on the destination while they are mirrored (hazard H1)."`
+	MergeSmallBatches      bool        `yaml:"merge_small_batches" doc:"While behind, write neighbouring batches of up to 64 KiB (16 KiB compressed) as one. Records, offsets, epochs and timestamps stay as they are; where one batch ends and the next begins doesn't. false: every batch stays one."`
+	RetryBackoffMin        Duration    `yaml:"retry_backoff_min" doc:"First pause before a FAILED partition is tried again; doubles, with jitter."`
+	RetryBackoffMax        Duration    `yaml:"retry_backoff_max" doc:"Longest such pause."`
+	RetryAttempts          int         `yaml:"retry_attempts" doc:"Tries before a FAILED partition waits for the operator."`
+	SpoolMaxBytes          Bytes       `yaml:"spool_max_bytes" doc:"How much of one partition may wait in the spool topic behind a transaction that is open on the source. At least 1MiB."`
+	WatchAfterStop         Duration    `yaml:"watch_after_stop" doc:"How long after a stop Lockstep goes on watching the source's ends, and counts the records that are still written there. 0: it does not watch."`
 }
 
 // Topics selects topics by regular expressions.
@@ -170,13 +179,14 @@ type Groups struct {
 
 // Admin is the HTTP endpoint.
 type Admin struct {
-	Address   string `yaml:"address" doc:"host:port of /livez, /readyz, /metrics and the status API. Empty: none. Anything but loopback needs token_file."`
-	TokenFile string `yaml:"token_file" doc:"File with a bearer token that every request but /livez and /readyz must carry."`
+	Address       string `yaml:"address" doc:"host:port of /livez, /readyz, /metrics and the status API. Empty: none. Anything but loopback needs token_file."`
+	TokenFile     string `yaml:"token_file" doc:"File with a bearer token that every request but /livez and /readyz must carry."`
+	ReadTokenFile string `yaml:"read_token_file" doc:"File with a second token, which may look (status page, metrics, every GET) and not act. Needs token_file."`
 }
 
 // Instance names this process.
 type Instance struct {
-	ID             string   `yaml:"id" doc:"Stable name of this instance; set, a restart takes its partitions back at once. Default: random, a restart waits for session_timeout after a crash."`
+	ID             string   `yaml:"id" doc:"Stable name of this instance; set, a restart takes its partitions back at once. Default: the environment variable LOCKSTEP_INSTANCE_ID. Without either, the name is random, and a restart waits for session_timeout after a crash."`
 	SessionTimeout Duration `yaml:"session_timeout" doc:"After this time without a heartbeat another instance takes over. Within the destination's group.min/max.session.timeout.ms."`
 }
 

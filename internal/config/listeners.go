@@ -17,8 +17,9 @@ func (c *Config) checkListeners(bad report) {
 		l, key := &c.Listeners[i], fmt.Sprintf("listeners[%d]", i)
 		l.check(key, bad)
 		if l.BrokerCertificate != (BrokerCertificate{}) {
-			c.checkBrokerCertificate(l.BrokerCertificate, key+".broker_certificate", bad)
+			c.checkBrokerCertificate(l, key+".broker_certificate", bad)
 		}
+		c.checkCutover(l, key, bad)
 		for j := range i {
 			l.against(&c.Listeners[j], key, fmt.Sprintf("listeners[%d]", j), bad)
 		}
@@ -114,16 +115,17 @@ func (t ListenerTLS) check(key string, bad report) {
 	checkVersions(key, t.MinVersion, t.CipherSuites, bad)
 }
 
-// checkBrokerCertificate checks that the certificate is complete, that the destination uses TLS, and that it is not
+// checkBrokerCertificate checks that the certificate is complete, that its brokers use TLS, and that it is not
 // Lockstep's own certificate.
-func (c *Config) checkBrokerCertificate(b BrokerCertificate, key string, bad report) {
+func (c *Config) checkBrokerCertificate(l *Listener, key string, bad report) {
+	b, m := l.BrokerCertificate, c.FrontOf(l)
 	if b.CertFile == "" || b.KeyFile == "" {
 		bad(key, "needs cert_file and key_file")
 	}
-	if !c.Destination.TLS.Enabled {
+	if !c.Destination.TLS.Enabled && (m == nil || !m.Source.TLS.Enabled) {
 		bad(key, "is for brokers with TLS: set destination.tls, or remove it")
 	}
-	if b.CertFile != "" && b.CertFile == c.Destination.TLS.CertFile {
+	if b.CertFile != "" && (b.CertFile == c.Destination.TLS.CertFile || m != nil && b.CertFile == m.Source.TLS.CertFile) {
 		bad(key, "is Lockstep's own: its clients would have Lockstep's rights; give them one of their own")
 	}
 }
@@ -151,7 +153,7 @@ func (l *Listener) against(o *Listener, key, other string, bad report) {
 		}
 	}
 	a, b := l.shown(), o.shown()
-	if strings.EqualFold(l.AdvertisedHost, o.AdvertisedHost) && a.First != b.First && a.meets(b) {
+	if strings.EqualFold(l.AdvertisedHost, o.AdvertisedHost) && (a.First != b.First || l.Cutover != o.Cutover) && a.meets(b) {
 		bad(key, "shows some brokers at addresses where %s shows others (%s, ports %s and %s): an address must stand for one broker only", other, l.AdvertisedHost, a, b)
 	}
 	if l.SNI != (SNI{}) && strings.EqualFold(l.SNI.BootstrapHost, o.SNI.BootstrapHost) && !strings.EqualFold(l.SNI.BrokerHost, o.SNI.BrokerHost) {

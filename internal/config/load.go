@@ -31,6 +31,9 @@ func Load(path string) (*Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("config file %s: %w", path, err)
 	}
+	if c.Instance.ID == "" { // instances that share one file, such as pods, each need an id of their own
+		c.Instance.ID = os.Getenv("LOCKSTEP_INSTANCE_ID")
+	}
 	return c, nil
 }
 
@@ -152,6 +155,9 @@ func (c *Config) problems() (ps []problem) {
 			bad("admin.address", "%q can be reached from other machines: set admin.token_file, or use 127.0.0.1", a)
 		}
 	}
+	if c.Admin.ReadTokenFile != "" && c.Admin.TokenFile == "" {
+		bad("admin.read_token_file", "needs admin.token_file, because everybody may act without one")
+	}
 	if s := c.Instance.SessionTimeout; s < Duration(1e9) {
 		bad("instance.session_timeout", "%s is below 1s", s)
 	}
@@ -202,6 +208,7 @@ func (m *Mirror) check(key string, bad report) {
 		bad(key+".name", "%q: a name is letters, digits, dot, dash and underscore", m.Name)
 	}
 	checkEndpoint(key+".source", m.Source.Bootstrap, m.Source.TLS, m.Source.SASL, bad)
+	m.checkSourceAdmin(key+".source_admin", bad)
 	if len(m.Topics.Include) == 0 {
 		bad(key+".topics.include", "is missing: nothing would be mirrored; write [\".*\"] for all topics")
 	}
