@@ -78,6 +78,8 @@ type Setup struct {
 	SessionTimeout string
 	// Limits are further lines of the limits block, without indentation.
 	Limits []string
+	// Front adds a second listener, which is the front of "dc1".
+	Front bool
 }
 
 // Lockstep is a running `lockstep serve`.
@@ -86,6 +88,7 @@ type Lockstep struct {
 	setup Setup
 	bin   string
 	ports *testkafka.Ports
+	front *front
 	conf  string
 	log   string
 	proc  *testkafka.Process
@@ -118,6 +121,9 @@ func Prepare(t testing.TB, b *Binary, s Setup) *Lockstep {
 	l := &Lockstep{
 		t: t, setup: s, bin: b.Path(t), ports: ports,
 		conf: filepath.Join(dir, "lockstep.yaml"), log: filepath.Join(dir, s.Instance+".log"),
+	}
+	if s.Front {
+		l.AddFront("dc1")
 	}
 	l.Reconfigure(func(*Setup) {})
 	t.Cleanup(l.finish)
@@ -161,7 +167,7 @@ func (l *Lockstep) config() string {
 		p("admin:\n  address: %s\ninstance:\n  id: e2e\nlog:\n  level: debug", l.ports.Addr(1))
 		return b.String()
 	}
-	p("listeners:\n  - address: %s\n    broker_ports: %d-%d", l.Bootstrap(), l.ports.First+2, l.ports.First+15)
+	p("%s", l.listeners())
 	p("destination:\n  bootstrap: [%s]", cmp.Or(l.setup.DestinationBootstrap, l.setup.Destination.Bootstrap()))
 	if !l.setup.ServeOnly {
 		l.mirrorConfig(p)

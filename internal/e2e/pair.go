@@ -67,8 +67,7 @@ func (s *Side) ReplaceConfig(from, to string) {
 // WriteConfig writes the configuration file.
 func (s *Side) WriteConfig() {
 	s.t.Helper()
-	conf := fmt.Sprintf("listeners:\n  - address: %s\n    broker_ports: %d-%d\ndestination:\n  bootstrap: [%s]\n",
-		s.Bootstrap(), s.ports.First+2, s.ports.First+15, s.Cluster.Bootstrap())
+	conf := fmt.Sprintf("%s\ndestination:\n  bootstrap: [%s]\n", s.listeners(), s.Cluster.Bootstrap())
 	if len(s.mirrors) > 0 {
 		conf += "mirrors:\n" + strings.Join(s.mirrors, "")
 	}
