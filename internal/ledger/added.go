@@ -144,6 +144,7 @@ func (v *View) applyNamed(c change) {
 	case *Note:
 		v.notes.Store(noteKeyOf(c.key), x)
 		v.noted(noteKeyOf(c.key), x)
+		v.switches.apply(noteKeyOf(c.key), x, c.offset)
 	default:
 		if c.err != nil {
 			v.broken[key] = c.err
@@ -152,7 +153,9 @@ func (v *View) applyNamed(c change) {
 				return
 			case KindNote:
 				k := noteKeyOf(c.key)
-				v.notes.Store(k, &Note{Subject: k.subject, ID: k.id, err: c.err})
+				n := &Note{Subject: k.subject, ID: k.id, err: c.err}
+				v.notes.Store(k, n)
+				v.switches.apply(k, n, c.offset)
 				return
 			case KindInstance: // the instance exists, but its acknowledgements are unknown
 				v.instances[c.key.ID] = unreadable(c.key.ID, time.Now().Add(v.opts.Lease))
@@ -176,6 +179,7 @@ func (v *View) dropNamed(k Key) {
 	case KindNote:
 		v.notes.Delete(noteKeyOf(k))
 		v.noted(noteKeyOf(k), nil)
+		v.switches.apply(noteKeyOf(k), nil, 0)
 	}
 }
 

@@ -227,43 +227,47 @@ func (w *Writer) findCoordinator(ctx context.Context, n int32) (int32, error) {
 // because the broker knows its sequence number.
 func (w *Writer) produce(ctx context.Context, n int32, b batch) (base int64, err error) {
 	err = w.retry(ctx, func() error {
-		leader, err := w.leader(ctx, n)
-		if err != nil {
-			return err
-		}
-		req := kmsg.NewPtrProduceRequest()
-		req.TransactionID = b.txn
-		req.Acks = -1
-		req.TimeoutMillis = int32(attempt.Milliseconds())
-		t := kmsg.NewProduceRequestTopic()
-		t.Topic = Topic
-		rp := kmsg.NewProduceRequestTopicPartition()
-		rp.Partition, rp.Records = n, b.bytes
-		t.Partitions = append(t.Partitions, rp)
-		req.Topics = append(req.Topics, t)
-		actx, cancel := context.WithTimeout(ctx, attempt)
-		defer cancel()
-		kresp, err := w.cl.Broker(int(leader)).Request(actx, req)
-		if err != nil {
-			w.forget(n)
-			return err
-		}
-		resp := kresp.(*kmsg.ProduceResponse)
-		if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-			return errNonsense
-		}
-		a := resp.Topics[0].Partitions[0]
-		if err := kerr.ErrorForCode(a.ErrorCode); err != nil {
-			w.forget(n)
-			if a.ErrorMessage != nil {
-				return fmt.Errorf("%w: %s", err, *a.ErrorMessage)
-			}
-			return err
-		}
-		base = a.BaseOffset
-		return nil
+		base, err = w.produceOnce(ctx, n, b)
+		return err
 	})
 	return base, err
+}
+
+func (w *Writer) produceOnce(ctx context.Context, n int32, b batch) (int64, error) {
+	leader, err := w.leader(ctx, n)
+	if err != nil {
+		return 0, err
+	}
+	req := kmsg.NewPtrProduceRequest()
+	req.TransactionID = b.txn
+	req.Acks = -1
+	req.TimeoutMillis = int32(attempt.Milliseconds())
+	t := kmsg.NewProduceRequestTopic()
+	t.Topic = Topic
+	rp := kmsg.NewProduceRequestTopicPartition()
+	rp.Partition, rp.Records = n, b.bytes
+	t.Partitions = append(t.Partitions, rp)
+	req.Topics = append(req.Topics, t)
+	actx, cancel := context.WithTimeout(ctx, attempt)
+	defer cancel()
+	kresp, err := w.cl.Broker(int(leader)).Request(actx, req)
+	if err != nil {
+		w.forget(n)
+		return 0, err
+	}
+	resp := kresp.(*kmsg.ProduceResponse)
+	if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
+		return 0, errNonsense
+	}
+	a := resp.Topics[0].Partitions[0]
+	if err := kerr.ErrorForCode(a.ErrorCode); err != nil {
+		w.forget(n)
+		if a.ErrorMessage != nil {
+			return 0, fmt.Errorf("%w: %s", err, *a.ErrorMessage)
+		}
+		return 0, err
+	}
+	return a.BaseOffset, nil
 }
 
 // end returns the current high watermark of ledger partition n.

@@ -55,6 +55,7 @@ type View struct {
 	acls      map[string]*ACLs
 	broken    map[string]error // entries that belong to no mirror partition
 	feeds     map[*Feed]bool
+	switches  switches
 }
 
 // NewView makes a view; nothing is read until [View.Run].
@@ -67,6 +68,7 @@ func NewView(o ViewOptions) *View {
 		index: newIndex(), ready: make(chan struct{}), changed: make(chan struct{}), moved: make(chan struct{}),
 		instances: map[string]*Instance{}, settings: map[string]*MirrorSettings{},
 		configs: map[string]*TopicConfigs{}, acls: map[string]*ACLs{}, broken: map[string]error{}, feeds: map[*Feed]bool{},
+		switches: switches{proposals: map[noteKey]int64{}, members: map[string]map[string]Member{}},
 	}
 	for i := range v.parts {
 		v.parts[i].reset(0)

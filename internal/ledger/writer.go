@@ -372,9 +372,14 @@ func (w *Writer) PutCommands(ctx context.Context, cs ...Command) error {
 	return errors.Join(errs...)
 }
 
-// DeleteInstance removes an instance.
+// DeleteInstance removes an instance, so that neither owners nor switches wait for it.
 func (w *Writer) DeleteInstance(ctx context.Context, id string) error {
-	return w.named(ctx, entry{key: InstanceKey(id)})
+	for _, e := range append(w.view.memberships(id), entry{key: InstanceKey(id)}) {
+		if err := w.named(ctx, e); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // transact writes entries in one transaction and waits until the view has read

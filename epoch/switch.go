@@ -1,0 +1,136 @@
+package epoch
+
+// Side names one of a mirror's two clusters.
+type Side uint8
+
+// These are the sides. Clients begin on the source.
+const (
+	SideSource Side = iota
+	SideDestination
+)
+
+// Other returns the opposite side.
+func (s Side) Other() Side { return s ^ 1 }
+
+// String is "source" or "destination".
+func (s Side) String() string {
+	if s == SideSource {
+		return "source"
+	}
+	return "destination"
+}
+
+// SwitchStep says how far an attempt to move the clients has come.
+type SwitchStep uint8
+
+// These are the steps, in their order.
+const (
+	SwitchSettled SwitchStep = iota // no attempt is under way
+	SwitchArmed                     // the instances are asked whether they take part
+	SwitchFenced                    // the fronts pass nothing on
+	SwitchHeld                      // the other side has everything, and neither side takes writes
+)
+
+// Switch says which cluster a mirror's fronts show. The zero value is FREE: they show the source.
+//
+// Every change raises Seq by one. If several changes have the same Seq, the first in the ledger counts. So an attempt
+// is either pointed or given up, never both (W8).
+type Switch struct {
+	Seq     int64      `json:"seq"`
+	Attempt int64      `json:"attempt"`
+	Side    Side       `json:"side"` // where the clients are; an attempt leads to the other side
+	Step    SwitchStep `json:"step"`
+	Lost    bool       `json:"lost,omitempty"` // the attempt expects no answer from the source
+	// Raise is added to the source's leader epochs, for clients that have seen the destination's higher ones (W11).
+	Raise int32 `json:"raise,omitempty"`
+	// Keep is the highest mark of partitions that may hold records which the source lacks. Only an operator starts them.
+	Keep int64 `json:"keep,omitempty"`
+	// Leader is the id of the source cluster if the Lockstep there decides, and LeaderSeq is that Lockstep's Seq.
+	Leader    string `json:"leader,omitempty"`
+	LeaderSeq int64  `json:"leaderSeq,omitempty"`
+}
+
+// State returns FREE, ARMED, FENCED, HELD or POINTED.
+func (s Switch) State() string {
+	switch {
+	case s.Step == SwitchArmed:
+		return "ARMED"
+	case s.Step == SwitchFenced:
+		return "FENCED"
+	case s.Step == SwitchHeld:
+		return "HELD"
+	case s.Side == SideDestination:
+		return "POINTED"
+	}
+	return "FREE"
+}
+
+// Settled reports whether no attempt is under way.
+func (s Switch) Settled() bool { return s.Step == SwitchSettled }
+
+// Next returns the next state on the way to the other side. Every instance must have acknowledged ARMED and FENCED
+// before the state after it is written (W6).
+func (s Switch) Next() Switch {
+	s.Seq++
+	switch s.Step {
+	case SwitchSettled:
+		s.Step = SwitchArmed
+		s.Attempt++
+	case SwitchHeld:
+		s.Step, s.Side, s.Lost = SwitchSettled, s.Side.Other(), false
+	default:
+		s.Step++
+	}
+	return s
+}
+
+// GiveUp ends an attempt and leaves the clients where they are. Any instance may write it, unless there is a Leader.
+func (s Switch) GiveUp() Switch {
+	s.Seq++
+	s.Step, s.Lost = SwitchSettled, false
+	return s
+}
+
+// SourceLost replaces any attempt, and any leader, by an attempt that needs no source. If the clients are on the
+// destination already, the result is settled.
+func (s Switch) SourceLost() Switch {
+	s = s.GiveUp()
+	s.Attempt++
+	s.Leader, s.LeaderSeq = "", 0
+	if s.Side == SideSource {
+		s.Step, s.Lost = SwitchArmed, true
+	}
+	return s
+}
+
+// Follow takes over the state of the Lockstep in front of the source, whose mirror runs in the opposite direction. It
+// returns false for a state that is not news, and for a leader that disagrees about where the clients are.
+func (s Switch) Follow(leader string, theirs Switch) (Switch, bool) {
+	side := theirs.Side.Other()
+	joins := s.Leader == "" && s.Settled() && theirs.Step == SwitchArmed && (s.Seq == 0 || s.Side == side)
+	if !joins && (s.Leader != leader || theirs.Seq <= s.LeaderSeq) {
+		return s, false
+	}
+	if s.Side == SideDestination && side == SideSource && s.Step != SwitchHeld {
+		s.Keep = s.Seq // the clients have left without a fence
+	}
+	s.Seq++
+	s.Attempt, s.Side, s.Step = theirs.Attempt, side, theirs.Step
+	s.Leader, s.LeaderSeq = leader, theirs.Seq
+	return s, true
+}
+
+// Passes reports whether a registered instance's fronts pass requests on to Side. leased says that the instance has
+// read the ledger lately. A settled front needs no lease, because no attempt can go on without its acknowledgement.
+func (s Switch) Passes(leased bool) bool { return s.Settled() || s.Step == SwitchArmed && leased }
+
+// Writable reports whether clients may write to a STOPPED partition. mark is the Seq under which a switch stopped it,
+// or 0 if an operator did. The mark makes the answer right even if s is older than the partition's record.
+func (s Switch) Writable(mark int64) bool {
+	return s.Step < SwitchFenced && (mark == 0 || s.Side == SideDestination && s.Seq >= mark)
+}
+
+// Restarts reports whether a stopped partition with this mark is to be mirrored again.
+func (s Switch) Restarts(mark int64) bool {
+	return s.Settled() && s.Side == SideSource && s.Keep < mark && mark <= s.Seq
+}

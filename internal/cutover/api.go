@@ -1,0 +1,139 @@
+package cutover
+
+import (
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// These are the paths of the admin API.
+const (
+	// PathSwitch takes a [Request] by POST, and answers with the [Report] once the attempt has begun or was refused. A
+	// GET with the parameter mirror returns the [Report] of the newest attempt.
+	PathSwitch = "/v1/switch"
+	// PathCheck answers a GET with a [Check]. Its parameters are mirror, and back, source_lost or discard_local set to true.
+	PathCheck = "/v1/switch/check"
+	// PathCancel takes a [Cancel] by POST, and answers with the [Report].
+	PathCancel = "/v1/switch/cancel"
+	// PathFollow is where the Lockstep that decides talks to the one in front of its source.
+	PathFollow = "/v1/switch/follow"
+)
+
+// DefaultMaxPause is below the time after which the first stock clients give up or fill their queues.
+const DefaultMaxPause = 5 * time.Second
+
+// Request asks for a switch.
+type Request struct {
+	Mirror     string `json:"mirror"`
+	Back       bool   `json:"back,omitempty"`
+	SourceLost bool   `json:"source_lost,omitempty"`
+	// Force goes on despite writers past the front, groups that are not in step, and gates that are not Firm.
+	Force bool `json:"force,omitempty"`
+	// DiscardLocal goes back without the records that were written here.
+	DiscardLocal   bool   `json:"discard_local,omitempty"`
+	MaxPauseMillis int64  `json:"max_pause_ms,omitempty"` // 0 means DefaultMaxPause; SourceLost ignores it
+	By             string `json:"by,omitempty"`
+}
+
+// Cancel gives an attempt up, unless it has been decided.
+type Cancel struct {
+	Mirror  string `json:"mirror"`
+	Attempt int64  `json:"attempt"`
+	By      string `json:"by,omitempty"`
+}
+
+// Level is a gate's result.
+type Level string
+
+// These are the levels.
+const (
+	OK      Level = "ok"
+	Warning Level = "warning"
+	No      Level = "no"
+)
+
+// Gate is one condition for a switch.
+type Gate struct {
+	Name   string `json:"name"`
+	Level  Level  `json:"level"`
+	Text   string `json:"text"`
+	Remedy string `json:"remedy,omitempty"`
+	Firm   bool   `json:"firm,omitempty"` // Force doesn't pass this No
+}
+
+// Check says whether a switch would work now.
+type Check struct {
+	Mirror string    `json:"mirror"`
+	State  string    `json:"state"` // FREE, ARMED, FENCED, HELD or POINTED
+	Back   bool      `json:"back"`
+	At     time.Time `json:"at"`
+	Gates  []Gate    `json:"gates"`
+	Ready  bool      `json:"ready"`
+	// PauseMillis estimates how long the fronts would be shut. It is absent unless Ready is set.
+	PauseMillis int64  `json:"pause_ms,omitempty"`
+	Verdict     string `json:"verdict"` // "Ready to switch: yes. …" or "Ready to switch: no, because …"
+}
+
+// Outcome says how an attempt has ended.
+type Outcome string
+
+// These are the outcomes.
+const (
+	Running  Outcome = "running"
+	Switched Outcome = "switched"
+	GivenUp  Outcome = "given_up"
+	Refused  Outcome = "refused" // a gate said no, and nothing was changed
+)
+
+// Report describes one attempt.
+type Report struct {
+	Mirror  string    `json:"mirror"`
+	Attempt int64     `json:"attempt"`
+	State   string    `json:"state"`
+	Back    bool      `json:"back"`
+	By      string    `json:"by,omitempty"`
+	At      time.Time `json:"at"`
+	Outcome Outcome   `json:"outcome"`
+	// Why says why the attempt was given up or refused. While it runs, Why may say what keeps it from ending.
+	Why   string `json:"why,omitempty"`
+	Check *Check `json:"check,omitempty"`
+	Steps []Step `json:"steps,omitempty"` // those that are done
+	Doing string `json:"doing,omitempty"` // the step that is under way
+	// PauseMillis is the time from the fence to the decision. It is absent if there was no fence or the time is unknown.
+	PauseMillis int64    `json:"pause_ms,omitempty"`
+	Clients     *Clients `json:"clients,omitempty"` // absent unless every front has reported
+	Writers     []Writer `json:"writers,omitempty"`
+	Data        string   `json:"data,omitempty"`  // a sentence about the records and groups that the new side has
+	Watch       string   `json:"watch,omitempty"` // a sentence about what is watched from now on
+	Warnings    []string `json:"warnings,omitempty"`
+}
+
+// Step is a step of an attempt with its duration.
+type Step struct {
+	Name   string `json:"name"`
+	Millis int64  `json:"ms"`
+}
+
+// Clients says what the fronts' clients saw.
+type Clients struct {
+	Connections       int   `json:"connections"`
+	Moved             int   `json:"moved"`
+	LongestWaitMillis int64 `json:"longest_wait_ms"`
+	Unread            int   `json:"unread_answers"`
+}
+
+// Writer describes the writes to one topic that went past the fronts.
+type Writer struct {
+	Topic     string  `json:"topic"`
+	Offsets   int64   `json:"offsets"`
+	Rate      float64 `json:"rate"`                // offsets a second
+	Producers []int64 `json:"producers,omitempty"` // only idempotent producers have an id
+}
+
+// Clusters gives access to a mirror's two clusters, with Lockstep's own logins.
+type Clusters struct {
+	Mirror              string
+	Source, Destination *kgo.Client
+	// Topic and Group report whether the mirror selects a name. Group is nil if the mirror leaves groups alone.
+	Topic, Group func(name string) bool
+}

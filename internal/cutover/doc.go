@@ -1,0 +1,11 @@
+// Package cutover moves the clients of a mirror's fronts from one cluster to the other. [epoch.Switch] has the states,
+// and docs/switch.md explains them.
+//
+//   - member.go runs on every instance. It opens and shuts the fronts as the ledger says, and acknowledges.
+//   - attempt.go runs on the instance that took the command, and goes through the states.
+//   - arrive.go prepares the cluster that clients go to, and leave.go checks the one that they leave. ends.go reads
+//     the clusters' log ends for both.
+//   - peer.go has the Lockstep in front of the source do its half.
+//   - upkeep.go finishes what a dead instance has left, and starts the mirror on the side that clients have left.
+//   - check.go says whether a switch would work. Package gates examines the clusters for it.
+package cutover

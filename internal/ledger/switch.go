@@ -1,0 +1,216 @@
+package ledger
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+)
+
+// The notes of a switch all have the mirror's name as their id. They therefore share a ledger partition, and an
+// instance that has read its own note back has read all earlier ones.
+const (
+	// Each proposal for a state has its own subject, switch.SEQ.RANDOM, so that compaction can't change which was first.
+	switchSubject = "switch."
+	// Each instance acknowledges under the subject member.INSTANCE.
+	memberSubject = "member."
+)
+
+// Switch is the stored state of a mirror's switch.
+type Switch struct {
+	epoch.Switch
+	Token    string    `json:"token"`    // tells its writer whether this proposal has won
+	Instance string    `json:"instance"` // its writer
+	By       string    `json:"by,omitempty"`
+	At       time.Time `json:"at"`
+	// LimitMillis is how long the state may last before any instance gives the attempt up.
+	LimitMillis int64  `json:"limitMs,omitempty"`
+	Peer        bool   `json:"peer,omitempty"` // a Lockstep in front of the source takes part
+	Why         string `json:"why,omitempty"`  // why the attempt was given up
+
+	Err    error `json:"-"` // the state can't be read, and counts as FENCED
+	offset int64
+}
+
+// Member is an instance's acknowledgement of a mirror's switch.
+type Member struct {
+	Seq   int64  `json:"seq"`             // the state that the instance has put into effect
+	Front bool   `json:"front,omitempty"` // it serves a front, so every attempt waits for it
+	Error string `json:"error,omitempty"` // why it can't take part
+	// These describe its fronts' clients since the last fence began.
+	Connections int   `json:"connections,omitempty"`
+	Moved       int   `json:"moved,omitempty"`
+	Unread      int   `json:"unread,omitempty"`
+	WaitMillis  int64 `json:"waitMs,omitempty"`
+}
+
+// switches holds the notes of all switches. The view's lock guards the plain maps.
+type switches struct {
+	states    sync.Map                     // mirror → *Switch
+	proposals map[noteKey]int64            // the Seq of each proposal in the ledger
+	members   map[string]map[string]Member // by mirror and instance
+}
+
+// apply takes in a note, or its removal if n is nil. A state never goes back, not even if the ledger loses writes.
+func (s *switches) apply(k noteKey, n *Note, offset int64) {
+	if id, ok := strings.CutPrefix(k.subject, memberSubject); ok {
+		s.applyMember(k.id, id, n)
+	}
+	rest, ok := strings.CutPrefix(k.subject, switchSubject)
+	if !ok {
+		return
+	}
+	number, _, _ := strings.Cut(rest, ".")
+	seq, err := strconv.ParseInt(number, 10, 64)
+	if n == nil || err != nil {
+		delete(s.proposals, k)
+		return
+	}
+	s.proposals[k] = seq
+	if now := s.state(k.id); seq < now.Seq || seq == now.Seq && offset >= now.offset {
+		return
+	}
+	next := &Switch{offset: offset}
+	if err = n.Read(next); err == nil && (next.Seq != seq || next.Side > epoch.SideDestination || next.Step > epoch.SwitchHeld) {
+		err = fmt.Errorf("ledger entry %q holds no known state", n.Key())
+	}
+	if err != nil {
+		next = &Switch{Switch: epoch.Switch{Seq: seq, Step: epoch.SwitchFenced}, Err: err, offset: offset}
+	}
+	s.states.Store(k.id, next)
+}
+
+func (s *switches) applyMember(mirror, escaped string, n *Note) {
+	id, err := url.PathUnescape(escaped)
+	if n == nil || err != nil {
+		delete(s.members[mirror], id)
+		return
+	}
+	var m Member
+	if err := n.Read(&m); err != nil {
+		m = Member{Seq: -1, Front: true, Error: err.Error()}
+	}
+	if s.members[mirror] == nil {
+		s.members[mirror] = map[string]Member{}
+	}
+	s.members[mirror][id] = m
+}
+
+func (s *switches) state(mirror string) Switch {
+	if found, ok := s.states.Load(mirror); ok {
+		return *found.(*Switch)
+	}
+	return Switch{}
+}
+
+// Switch returns the state of a mirror's switch. It takes no lock.
+func (v *View) Switch(mirror string) Switch { return v.switches.state(mirror) }
+
+// Members returns the acknowledgements of a mirror's switch by instance, in a new map.
+func (v *View) Members(mirror string) map[string]Member {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return maps.Clone(v.switches.members[mirror])
+}
+
+// Held reports whether a switch keeps clients from writing to a STOPPED partition. It takes no lock.
+func (v *View) Held(p *Partition) bool {
+	return p != nil && p.Record != nil && p.Record.State == epoch.StateStopped && !v.Switch(p.Record.Mirror).Writable(p.Mark())
+}
+
+// markPrefix begins Command.By of a switch's commands. The mark is no field, so that earlier releases can read them.
+const markPrefix = "switch #"
+
+// Marked returns the [Command.By] of a command that a switch gives in the state seq.
+func Marked(seq int64) string { return markPrefix + strconv.FormatInt(seq, 10) }
+
+// Mark returns the Seq of the switch's state in which the partition got its newest command. It is 0 if that command
+// came from an operator.
+func (p *Partition) Mark() int64 {
+	if p == nil || p.Command == nil || p.Record == nil || p.Command.Seq < p.Record.CommandSeq {
+		return 0
+	}
+	number, ok := strings.CutPrefix(p.Command.By, markPrefix)
+	if !ok {
+		return 0
+	}
+	mark, _ := strconv.ParseInt(number, 10, 64)
+	return mark
+}
+
+// ErrOvertaken means that the ledger holds another state than the one proposed.
+var ErrOvertaken = errors.New("another change of the switch came first")
+
+// Propose stores next, which must derive from the view's state, and returns when the view shows it. After any other
+// error than [ErrOvertaken] the proposal may still win, so only the view can tell the state (W8).
+func (w *Writer) Propose(ctx context.Context, mirror string, next Switch) error {
+	if now := w.view.Switch(mirror); now.Err != nil {
+		return fmt.Errorf("not overwritten: %w", now.Err)
+	}
+	next.Token, next.At = rand.Text()[:13], time.Now().UTC()
+	n, err := NewNote("", mirror, next)
+	if err != nil {
+		return err
+	}
+	value, err := n.Encode()
+	if err != nil {
+		return err
+	}
+	home := PartitionFor(mirror, Partitions)
+	var base int64
+	err = w.retry(ctx, func() (err error) {
+		// A second write of one key would move that proposal behind a rival at the next compaction.
+		n.Subject = fmt.Sprintf("%s%d.%s", switchSubject, next.Seq, rand.Text()[:13])
+		es := append([]entry{{key: n.Key(), value: value}}, w.view.outdated(mirror)...)
+		base, err = w.produceOnce(ctx, home, batch{bytes: encodeBatch(-1, -1, -1, false, es)})
+		return err
+	})
+	if err == nil {
+		err = w.view.WaitFor(ctx, home, base+1)
+	}
+	switch {
+	case w.view.Switch(mirror).Token == next.Token:
+		return nil
+	case err != nil:
+		return fmt.Errorf("store %s in the ledger: %w", next.State(), err)
+	}
+	return ErrOvertaken
+}
+
+// outdated returns tombstones for the proposals of earlier states.
+func (v *View) outdated(mirror string) (es []entry) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	now := v.Switch(mirror).Seq
+	for k, seq := range v.switches.proposals {
+		if k.id == mirror && seq < now {
+			es = append(es, entry{key: (&Note{Subject: k.subject, ID: k.id}).Key()})
+		}
+	}
+	return es
+}
+
+// PutMember stores an instance's acknowledgement and returns when the view shows it.
+func (w *Writer) PutMember(ctx context.Context, mirror, instance string, m Member) error {
+	return w.PutValue(ctx, memberSubject+url.PathEscape(instance), mirror, m)
+}
+
+// memberships returns tombstones for an instance's acknowledgements.
+func (v *View) memberships(instance string) (es []entry) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for mirror, members := range v.switches.members {
+		if _, ok := members[instance]; ok {
+			es = append(es, entry{key: (&Note{Subject: memberSubject + url.PathEscape(instance), ID: mirror}).Key()})
+		}
+	}
+	return es
+}
