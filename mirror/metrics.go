@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
 // Metrics are the mirror's Prometheus collectors, one set for a process.
@@ -82,6 +83,9 @@ type partMetrics struct {
 }
 
 func (m *Metrics) partition(mirror, topic string) partMetrics {
+	if ledger.DrillTopic(topic) {
+		topic = ledger.DrillPrefix // each drill has new names, whose series would pile up
+	}
 	return partMetrics{
 		m: m, mirror: mirror, topic: topic,
 		bytes: m.bytes.WithLabelValues(mirror, topic), batches: m.batches.WithLabelValues(mirror, topic),
@@ -121,7 +125,9 @@ func (m *Metrics) remove(p *Partition) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.parts, p)
-	m.left[k] = absentLag{since: time.Now().Add(-l.Time), offsets: l.Offsets, bytes: l.Bytes}
+	if !ledger.DrillTopic(p.topic) {
+		m.left[k] = absentLag{since: time.Now().Add(-l.Time), offsets: l.Offsets, bytes: l.Bytes}
+	}
 }
 
 // Lag is how far a partition is behind its source.
@@ -215,6 +221,9 @@ func (c lagCollector) Collect(ch chan<- prometheus.Metric) {
 }
 
 func collectLag(ch chan<- prometheus.Metric, k absentKey, l Lag, failed bool) {
+	if ledger.DrillTopic(k.topic) {
+		return
+	}
 	gauge := func(d *prometheus.Desc, v float64) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, k.mirror, k.topic, itoa(k.partition))
 	}

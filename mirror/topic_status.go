@@ -86,7 +86,8 @@ func (s *source) unmirrored() []TopicStatus {
 // unselected reports whether a partition stands still because its topic is no
 // longer selected.
 func (s *source) unselected(r *ledger.Record) bool {
-	return r != nil && r.Mirror == s.o.Name && r.State != epoch.StateStopped && !s.admin.filter.Match(r.Topic) && !s.admin.filter.Stops(r.Topic)
+	return r != nil && r.Mirror == s.o.Name && r.State != epoch.StateStopped && !ledger.DrillTopic(r.Topic) &&
+		!s.admin.filter.Match(r.Topic) && !s.admin.filter.Stops(r.Topic)
 }
 
 // Unselected reports whether a partition's topic is [TopicUnselected]. No instance

@@ -28,6 +28,9 @@ func (a *app) status() any {
 	parts := a.view.All()
 	rows := make([]partitionStatus, 0, len(parts))
 	for _, p := range parts {
+		if ledger.DrillTopic(p.Topic) {
+			continue
+		}
 		r := partitionStatus{Topic: p.Topic, Partition: p.Partition, SourceStart: -1, SourceEnd: -1, Position: -1, LeaderEpoch: -1, Generation: -1}
 		if p.Err != nil {
 			r.Error = p.Err.Error()

@@ -81,7 +81,7 @@ func (e *Error) Error() string {
 const maxTopics = 10_000
 
 // matcher returns a function that reports whether a topic is selected. An empty selection means all topics, unless
-// change is set, which makes it an error.
+// change is set, which makes it an error. A drill's stand-ins are selected only by name.
 func (s Selection) matcher(change bool) (func(topic string) bool, error) {
 	n := 0
 	for _, given := range []bool{len(s.Topics) > 0, s.Regex != "", s.All} {
@@ -101,7 +101,7 @@ func (s Selection) matcher(change bool) (func(topic string) bool, error) {
 		if err != nil {
 			return nil, &Error{Kind: BadRequest, Text: err.Error(), Remedy: "write an RE2 expression that matches whole topic names"}
 		}
-		return re.MatchString, nil
+		return func(t string) bool { return !ledger.DrillTopic(t) && re.MatchString(t) }, nil
 	case len(s.Topics) > 0:
 		set := map[string]bool{}
 		for _, t := range s.Topics {
@@ -109,7 +109,7 @@ func (s Selection) matcher(change bool) (func(topic string) bool, error) {
 		}
 		return func(t string) bool { return set[t] }, nil
 	}
-	return func(string) bool { return true }, nil
+	return func(t string) bool { return !ledger.DrillTopic(t) }, nil
 }
 
 // find returns the selected partitions, sorted. If unknown is not nil, find asks it for the partitions of named topics
