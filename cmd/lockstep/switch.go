@@ -1,0 +1,211 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/lockstep-kafka/lockstep/internal/admin"
+	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/cutover"
+)
+
+const (
+	switchPoll = 50 * time.Millisecond
+	// switchSilence is how long an instance may fail to answer before the verb calls the outcome unknown.
+	switchSilence = 15 * time.Second
+)
+
+type switchVerb struct {
+	to                target
+	req               cutover.Request
+	maxPause, timeout time.Duration
+	check, json       bool
+}
+
+func switchCommand() *cobra.Command {
+	v := &switchVerb{}
+	cmd := &cobra.Command{
+		Use:   "switch",
+		Short: "Move the clients of a mirror's front to the destination, or back",
+		Long: `Move the clients of a mirror's front from the source to the destination. A front is a listener with the key cutover.
+Its clients keep their address and need no restart. They wait while Lockstep mirrors the last records and group offsets.
+
+If a step fails or the wait exceeds --max-pause, the switch is given up and the clients go on where they were. Ctrl-C
+does the same until the decision is written. --check changes nothing, and says whether a switch would work now.
+
+Exit codes: 0 switched or ready, 1 refused, given up or not ready, 2 wrong usage, 3 the outcome is not known.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return v.run(cmd) },
+	}
+	v.to.flags(cmd)
+	f := cmd.Flags()
+	f.StringVarP(&v.req.Mirror, "mirror", "m", "", "the mirror whose clients move")
+	f.BoolVar(&v.check, "check", false, "only say whether the switch would work now")
+	f.BoolVar(&v.req.Back, "back", false, "move the clients back to the source")
+	f.BoolVar(&v.req.SourceLost, "source-lost", false, "fail over without the source, and without the records that were not mirrored")
+	f.BoolVar(&v.req.Force, "force", false, "go on despite writers past the front, groups that are not in step, and most gates that say no")
+	f.BoolVar(&v.req.DiscardLocal, "discard-local", false, "with --back: go back without the records that were written on the destination")
+	f.DurationVar(&v.maxPause, "max-pause", cutover.DefaultMaxPause, "give up when clients have waited this long; --source-lost ignores it")
+	f.DurationVar(&v.timeout, "timeout", 10*time.Minute, "how long to wait for the outcome; the attempt goes on afterwards")
+	jsonFlag(cmd, &v.json)
+	return cmd
+}
+
+func (v *switchVerb) validate() error {
+	switch {
+	case v.req.Mirror == "":
+		return errors.New("name the mirror with --mirror: `lockstep list` shows the mirrors")
+	case v.req.Back && v.req.SourceLost:
+		return errors.New("clients can't go back to a lost source: give either --back or --source-lost")
+	case v.req.DiscardLocal && !v.req.Back:
+		return errors.New("--discard-local needs --back")
+	case v.maxPause < time.Millisecond:
+		return errors.New("--max-pause must be at least 1ms")
+	case v.timeout <= 0:
+		return errors.New("--timeout must be positive")
+	}
+	return nil
+}
+
+func (v *switchVerb) run(cmd *cobra.Command) error {
+	if err := v.validate(); err != nil {
+		return &usageError{err}
+	}
+	c, err := v.to.client(cmd)
+	if err != nil {
+		return err
+	}
+	if v.check {
+		return v.runCheck(cmd, c)
+	}
+	v.req.By, v.req.MaxPauseMillis = whoAmI(), v.maxPause.Milliseconds()
+	a := &switchAttempt{cmd: cmd, client: c, req: v.req}
+	// The requests outlive Ctrl-C, because only their answers tell where the clients are.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(cmd.Context()), v.timeout)
+	defer cancel()
+	if err := a.begin(ctx); err != nil {
+		return err
+	}
+	err = a.follow(ctx)
+	switch {
+	case v.json:
+		err = errors.Join(err, printJSON(cmd.OutOrStdout(), a.report))
+	case err == nil:
+		err = printSwitchReport(cmd, &a.report)
+	}
+	if err == nil && a.report.Outcome != cutover.Switched {
+		return &saidError{code: exitFailed}
+	}
+	return err
+}
+
+func (v *switchVerb) runCheck(cmd *cobra.Command, c *admin.Client) error {
+	query := url.Values{"mirror": {v.req.Mirror}}
+	for name, set := range map[string]bool{"back": v.req.Back, "source_lost": v.req.SourceLost, "discard_local": v.req.DiscardLocal} {
+		if set {
+			query.Set(name, "true")
+		}
+	}
+	var check cutover.Check
+	err := c.Get(cmd.Context(), cutover.PathCheck, query, &check)
+	switch {
+	case err != nil:
+	case v.json:
+		err = printJSON(cmd.OutOrStdout(), check)
+	default:
+		err = printSwitchCheck(cmd, &check)
+	}
+	if err == nil && !check.Ready {
+		return &saidError{code: exitFailed}
+	}
+	return err
+}
+
+// switchAttempt follows one attempt until it has an outcome.
+type switchAttempt struct {
+	cmd       *cobra.Command
+	client    *admin.Client
+	req       cutover.Request
+	report    cutover.Report // the newest
+	cancelled bool           // the instance has taken the request to give up
+	shown     string         // the newest line of progress
+}
+
+func (a *switchAttempt) begin(ctx context.Context) error {
+	if err := a.cmd.Context().Err(); err != nil {
+		return err
+	}
+	err := a.client.Post(ctx, cutover.PathSwitch, a.req, &a.report)
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
+		return err
+	}
+	if _, refused := errors.AsType[*control.Error](err); err != nil && !refused {
+		return a.unknown(err) // the request may have arrived
+	}
+	return err
+}
+
+func (a *switchAttempt) follow(ctx context.Context) error {
+	for heard := time.Now(); a.report.Outcome == cutover.Running; {
+		a.showProgress()
+		select {
+		case <-ctx.Done():
+			return a.unknown(fmt.Errorf("it was %s when --timeout ran out", a.report.State))
+		case <-time.After(switchPoll):
+		}
+		switch next, err := a.ask(ctx); {
+		case err == nil && next.Attempt == a.report.Attempt:
+			a.report, heard = next, time.Now()
+		case err == nil && next.Attempt > a.report.Attempt:
+			return a.unknown(errors.New("another attempt has begun since"))
+		case err != nil && time.Since(heard) >= switchSilence:
+			return a.unknown(err)
+		}
+	}
+	if a.cmd.Context().Err() != nil && a.report.Outcome == cutover.Switched {
+		fmt.Fprintln(a.cmd.ErrOrStderr(), "The interrupt came too late: the switch had been decided.")
+	}
+	return nil
+}
+
+// ask returns the newest report. After Ctrl-C it first asks to give the attempt up.
+func (a *switchAttempt) ask(ctx context.Context) (r cutover.Report, err error) {
+	ctx, cancel := context.WithTimeout(ctx, switchSilence)
+	defer cancel()
+	if a.cmd.Context().Err() != nil && !a.cancelled {
+		err = a.client.Post(ctx, cutover.PathCancel, cutover.Cancel{Mirror: a.req.Mirror, Attempt: a.report.Attempt, By: a.req.By}, &r)
+		if a.cancelled = err == nil; a.cancelled {
+			return r, nil
+		}
+	}
+	err = a.client.Get(ctx, cutover.PathSwitch, url.Values{"mirror": {a.req.Mirror}}, &r)
+	return r, err
+}
+
+func (a *switchAttempt) showProgress() {
+	line := a.report.State
+	for _, more := range []string{a.report.Doing, a.report.Why} {
+		if more != "" {
+			line += ": " + more
+		}
+	}
+	if a.cmd.Context().Err() != nil {
+		line += " (interrupted, giving up)"
+	}
+	if line != a.shown {
+		a.shown = line
+		fmt.Fprintln(a.cmd.ErrOrStderr(), forTerminal(a.cmd, line))
+	}
+}
+
+func (a *switchAttempt) unknown(why error) error {
+	text := fmt.Sprintf("lockstep: the outcome of the switch is not known: %v. `lockstep status` at any instance tells where the clients are.", why)
+	fmt.Fprintln(a.cmd.ErrOrStderr(), forTerminal(a.cmd, text))
+	return &saidError{code: exitTimedOut}
+}
