@@ -104,6 +104,9 @@ const aclPause = time.Second
 func (s *source) mirrored() map[string]bool {
 	out := map[string]bool{}
 	s.m.opts.View.Each(func(e *ledger.Partition) {
+		if ledger.DrillTopic(e.Topic) {
+			return // a drill must not take a rule for * away from the writers of STOPPED topics
+		}
 		out[e.Topic] = out[e.Topic] || e.Record == nil || e.Record.State != epoch.StateStopped
 	})
 	return out

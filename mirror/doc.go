@@ -27,6 +27,7 @@
 //     is state_stopping.go, and a first start or a failback is state_aligning.go.
 //   - stop: the work around STOPPING. It catches up before (with internal/catchup),
 //     stores the source's producers, and watches the source afterwards.
+//   - drill: mirrors a drill's stand-in topics, which internal/sweep removes afterwards.
 //   - destlog: reads a partition's log back from the destination.
 //   - shadow: rebuilds a compacted partition while readers still see the old log.
 //

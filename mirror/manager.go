@@ -138,7 +138,7 @@ func (m *Manager) absent() []absentKey {
 	lost, mine := !m.owner.Healthy(), m.owned.Mine()
 	m.opts.View.Each(func(e *ledger.Partition) {
 		r := e.Record
-		if r == nil || r.State == epoch.StateStopped || !lost && !mine[e.Home] {
+		if r == nil || r.State == epoch.StateStopped || ledger.DrillTopic(e.Topic) || !lost && !mine[e.Home] {
 			return
 		}
 		for _, s := range m.sources {
@@ -155,13 +155,17 @@ func (m *Manager) newSource(o MirrorOptions, memory *Memory, metrics *Metrics) (
 	if err != nil {
 		return nil, fmt.Errorf("mirror %s: client for the source: %w", o.Name, err)
 	}
+	if o.Groups != nil {
+		o.Groups = new(*o.Groups)
+		o.Groups.Filter = m.withDrills(o.Name, o.Groups.Filter)
+	}
 	rf := int16(-1)
 	if o.ReplicationFactor > 0 {
 		rf = int16(o.ReplicationFactor)
 	}
 	s := &source{
 		o: o, m: m, log: m.log.With("mirror", o.Name), client: client, wake: make(wakeChan, 1), resync: make(wakeChan, 1), gained: make(wakeChan, 1), ahead: make(chan lookResult, 1), led: sourceLedger{turn: make(chan struct{}, 1)},
-		admin:  &topicAdmin{src: kadm.NewClient(client), dst: m.admin, from: client, to: m.client, filter: o.Filter, rf: rf, rules: configRules{filter: o.Configs.rules(), minLag: o.MinCompactionLag}},
+		admin:  &topicAdmin{src: kadm.NewClient(client), dst: m.admin, from: client, to: m.client, filter: m.withDrills(o.Name, o.Filter), rf: rf, rules: configRules{filter: o.Configs.rules(), minLag: o.MinCompactionLag}},
 		topics: map[string]*topicSync{},
 	}
 	s.poll = newPoller(client, s.names, func(c *Cluster) {
@@ -263,6 +267,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	g.Go(func() error { return m.follow(ctx) })
 	g.Go(func() error { return m.notice(ctx) })
 	g.Go(func() error { m.followOrders(ctx); return nil })
+	g.Go(func() error { m.followDrills(ctx); return nil })
 	g.Go(func() error { return m.expireProducers(ctx) })
 	g.Go(func() error { return m.checkpoints(ctx) })
 	g.Go(func() error { return m.dest.run(ctx) })

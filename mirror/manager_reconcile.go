@@ -77,6 +77,9 @@ func home(topic string, p int32, e *ledger.Partition) int32 {
 // plan decides how an owned partition should run. ok is false if it should not run
 // at all. The caller holds mu.
 func (s *source) plan(topic string, p int32, e *ledger.Partition) (w plan, ok bool) {
+	if s.m.discarded(topic) {
+		return plan{}, false
+	}
 	if t := s.topics[topic]; t != nil && t.dest != nil && !s.bare[topic] && int(p) < len(t.source.Partitions) &&
 		(e == nil || e.Record == nil || e.Record.Mirror == s.o.Name) {
 		return plan{topic: t}, true
@@ -214,7 +217,7 @@ func (m *Manager) names() map[string]bool {
 // kept reports whether a partition belongs to a mirror that is no longer
 // configured.
 func (m *Manager) kept(e *ledger.Partition, names map[string]bool) bool {
-	return begunRecord(e) && !names[e.Record.Mirror]
+	return begunRecord(e) && !names[e.Record.Mirror] && !ledger.DrillTopic(e.Topic)
 }
 
 // keep runs the partitions of mirrors that are no longer configured, so that they
@@ -432,7 +435,7 @@ func (m *Manager) remove(ctx context.Context, e *Engine, topic string, partition
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTime)
 	defer cancel()
 	cp, ok = e.Remove(ctx, topic, partition)
-	return cp, ok && m.owned.Has(ledger.PartitionOf(topic, partition))
+	return cp, ok && !m.discarded(topic) && m.owned.Has(ledger.PartitionOf(topic, partition))
 }
 
 // last writes checkpoints of partitions that have ended.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -116,6 +117,7 @@ func (s *source) sync(ctx context.Context, l *sourceLook) error {
 	ctx, cancel := context.WithTimeout(ctx, syncLimit)
 	defer cancel()
 	found, left := l.found, l.left
+	maps.DeleteFunc(found, func(name string, _ kadm.TopicDetail) bool { return s.m.discarded(name) }) // the look may be older than a drill's end
 	if s.deleted() {
 		clear(found)
 		clear(left)

@@ -36,8 +36,8 @@ type Range struct {
 }
 
 func (g *Range) has(r *kgo.Record) bool {
-	return !r.Attrs.IsControl() && (r.Offset >= g.fork || r.Attrs.IsTransactional() &&
-		slices.ContainsFunc(g.Record.Left.Open, func(t epoch.Txn) bool { return t.Producer == r.ProducerID && t.First <= r.Offset }))
+	return r.Offset >= g.fork || r.Attrs.IsTransactional() &&
+		slices.ContainsFunc(g.Record.Left.Open, func(t epoch.Txn) bool { return t.Producer == r.ProducerID && t.First <= r.Offset })
 }
 
 // Source reads late records from one mirror's source.
@@ -131,12 +131,21 @@ func (s *Source) rangeOf(l *look, r *ledger.Record) (Range, error) {
 
 // Each calls f for the committed late records of a range, in order.
 func (s *Source) Each(ctx context.Context, g Range, f func(*kgo.Record) error) error {
-	if g.From >= g.To {
+	return ReadCommitted(ctx, s.Client, g.Record.Topic, g.Record.Partition, g.From, g.To, func(r *kgo.Record) error {
+		if !g.has(r) {
+			return nil
+		}
+		return f(r)
+	})
+}
+
+// ReadCommitted calls f for the committed records of a source partition in [from, to), in order.
+func ReadCommitted(ctx context.Context, source []kgo.Opt, topic string, partition int32, from, to int64, f func(*kgo.Record) error) error {
+	if from >= to {
 		return nil
 	}
-	topic, partition := g.Record.Topic, g.Record.Partition
-	cl, err := kgo.NewClient(append(slices.Clone(s.Client),
-		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {partition: kgo.NewOffset().At(g.From)}}),
+	cl, err := kgo.NewClient(append(slices.Clone(source),
+		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {partition: kgo.NewOffset().At(from)}}),
 		kgo.ConsumeResetOffset(kgo.NoResetOffset()), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.KeepControlRecords(), // the range may end in a marker
 	)...)
@@ -144,7 +153,7 @@ func (s *Source) Each(ctx context.Context, g Range, f func(*kgo.Record) error) e
 		return err
 	}
 	defer cl.Close()
-	for next := g.From; next < g.To; {
+	for next := from; next < to; {
 		limit, cancel := context.WithTimeout(ctx, patience)
 		got := cl.PollFetches(limit)
 		cancel()
@@ -152,7 +161,7 @@ func (s *Source) Each(ctx context.Context, g Range, f func(*kgo.Record) error) e
 			return fmt.Errorf("read %s-%d from the source at offset %d: %w", topic, partition, next, err)
 		}
 		for r := range got.RecordsAll() {
-			if next = r.Offset + 1; r.Offset < g.To && g.has(r) {
+			if next = r.Offset + 1; r.Offset < to && !r.Attrs.IsControl() {
 				if err := f(r); err != nil {
 					return err
 				}

@@ -1,6 +1,7 @@
 package ledger
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"time"
@@ -112,4 +113,9 @@ func (v *View) StandInNotes(id string) (out []*Note) {
 		}
 	}
 	return out
+}
+
+// DeleteTopicConfigs forgets which configs Lockstep has set on a topic that is gone.
+func (w *Writer) DeleteTopicConfigs(ctx context.Context, topic string) error {
+	return w.putNamed(ctx, ConfigsKey(topic), nil)
 }

@@ -13,9 +13,10 @@ import (
 // exclude wins (KIP-1279: topics.include, topics.exclude).
 type TopicFilter struct {
 	include, exclude []*regexp.Regexp
-	named            map[string]bool // included by an expression that is one name
-	hold             bool            // see Holding
-	allIDs           bool            // see WithAllSourceIDs
+	named            map[string]bool        // included by an expression that is one name
+	hold             bool                   // see Holding
+	allIDs           bool                   // see WithAllSourceIDs
+	drills           func(name string) bool // see WithDrills
 }
 
 // NewTopicFilter compiles the expressions.
@@ -52,11 +53,27 @@ func WholeNames(what string, list []string) ([]*regexp.Regexp, error) {
 
 // Match reports whether a topic is mirrored, provided that it is not internal.
 func (f *TopicFilter) Match(topic string) bool {
+	if ledger.DrillTopic(topic) {
+		return f.drills != nil && f.drills(topic)
+	}
 	return Matches(f.include, topic) && !Matches(f.exclude, topic) && !ownTopic(topic)
 }
 
 // Excluded reports whether an expression of topics.exclude matches.
-func (f *TopicFilter) Excluded(topic string) bool { return Matches(f.exclude, topic) }
+func (f *TopicFilter) Excluded(topic string) bool {
+	return !ledger.DrillTopic(topic) && Matches(f.exclude, topic)
+}
+
+// WithDrills returns a filter that selects the drill's names for which running reports true. The expressions never apply
+// to such names, so no other mirror of the same source copies them.
+func WithDrills(f *TopicFilter, running func(name string) bool) *TopicFilter {
+	if f == nil {
+		return nil
+	}
+	with := *f
+	with.drills = running
+	return &with
+}
 
 // Holding returns a filter under which a mirrored topic that becomes excluded
 // stays read-only and is not stopped (topics.on_exclude: hold).
@@ -85,6 +102,9 @@ func (f *TopicFilter) Stops(topic string) bool { return !f.hold && f.Excluded(to
 // source's metadata. why explains a topic that is left out although topics.include
 // matches it.
 func (f *TopicFilter) Select(topic string, internal bool) (ok bool, why string) {
+	if ledger.DrillTopic(topic) {
+		return f.Match(topic), ""
+	}
 	if !Matches(f.include, topic) {
 		return false, ""
 	}

@@ -1,0 +1,89 @@
+package mirror
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/sweep"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
+)
+
+// withDrills returns a filter that also selects the stand-ins and the group of a mirror's running drills.
+func (m *Manager) withDrills(mirror string, f *TopicFilter) *TopicFilter {
+	return (*TopicFilter)(topicrules.WithDrills(f.rules(), func(name string) bool {
+		d := m.opts.View.RunningDrill(name)
+		return d != nil && d.Mirror == mirror
+	}))
+}
+
+// discarded reports whether a topic is the stand-in of a drill that has ended.
+func (m *Manager) discarded(topic string) bool {
+	return ledger.DrillTopic(topic) && m.opts.View.RunningDrill(topic) == nil
+}
+
+// followDrills mirrors the stand-ins of running drills, and removes those of all others.
+func (m *Manager) followDrills(ctx context.Context) {
+	s := sweep.Sweeper{
+		View: m.opts.View, Writer: m.opts.Writer, Destination: m.admin, Logger: m.log,
+		Mirrors: &drillHooks{m: m}, Grace: syncLimit + time.Minute,
+	}
+	s.Run(ctx)
+}
+
+// drillHooks implements [sweep.Mirrors].
+type drillHooks struct{ m *Manager }
+
+func (h *drillHooks) Owns(n int32) bool { return h.m.owned.Has(n) }
+
+func (h *drillHooks) Delete(ctx context.Context, topic string, partition int32) error {
+	return h.m.owned.Write(ctx, ledger.PartitionOf(topic, partition), func() error { return h.m.opts.Writer.Delete(ctx, topic, partition) })
+}
+
+func (h *drillHooks) Follow(d *ledger.Drill) {
+	s := h.m.source(d.Mirror)
+	if s == nil {
+		return
+	}
+	ended := h.m.discarded(d.Group())
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	differs := slices.ContainsFunc(d.StandIns(), func(topic string) bool {
+		t := s.topics[topic]
+		return ended && t != nil || !ended && (t == nil || t.dest == nil)
+	})
+	// A sync that has failed is tried again anyway, and a sync of many topics is costly.
+	if differs && s.err == nil && time.Since(s.synced) > time.Second {
+		s.resync.wake()
+	}
+}
+
+func (h *drillHooks) Runs(topic string, partition int32) bool {
+	for _, s := range h.m.sources {
+		if s.engine.Partition(topic, partition) != nil {
+			s.wake.wake()
+			return true
+		}
+	}
+	return h.m.keeper.Partition(topic, partition) != nil
+}
+
+func (h *drillHooks) Source(mirror string) *kadm.Client {
+	if s := h.m.source(mirror); s != nil && !s.deleted() {
+		return s.admin.src
+	}
+	return nil
+}
+
+func (h *drillHooks) Warn(texts map[string][]string) {
+	for _, s := range h.m.sources {
+		var list []Warning
+		for _, text := range texts[s.o.Name] {
+			list = append(list, Warning{Text: text})
+		}
+		s.warn("drill", list...)
+	}
+}
