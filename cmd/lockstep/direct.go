@@ -6,9 +6,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"regexp"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -16,15 +18,32 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/client"
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/diverged"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// This file holds the code that diverged and late share. Both read the clusters directly instead of asking a running
+// This file holds the code that diverged, late and drill share. They read the clusters directly instead of asking a running
 // Lockstep.
 
 // ledgerWait bounds the first read of the destination's ledger.
 const ledgerWait = 2 * time.Minute
+
+// withView calls f with a live view of the destination's ledger. The view outlasts an interrupt, so that f can end in
+// order.
+func withView(ctx context.Context, dest []kgo.Opt, f func(*ledger.View) error) error {
+	view := ledger.NewView(ledger.ViewOptions{Client: dest, Logger: slog.New(slog.DiscardHandler)})
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	life, end := context.WithCancel(context.WithoutCancel(ctx))
+	defer end()
+	ctx, fail := context.WithCancelCause(ctx)
+	wg.Go(func() { fail(view.Run(life)) })
+	ctx, cancel := context.WithTimeout(ctx, ledgerWait)
+	defer cancel()
+	if err := view.WaitReady(ctx); err != nil {
+		return fmt.Errorf("read the destination's ledger: %w", err)
+	}
+	return f(view)
+}
 
 // withDefault makes a group of commands that does the first one when none is named.
 func withDefault(first func() *cobra.Command, name, short string, more ...*cobra.Command) *cobra.Command {
@@ -77,18 +96,26 @@ func (d *partitionFlags) load() (c *config.Config, dest []kgo.Opt, err error) {
 	return c, dest, err
 }
 
+func (d *partitionFlags) takesTopic(topic string) bool {
+	return !ledger.DrillTopic(topic) && (len(d.sel.Topics) == 0 || slices.Contains(d.sel.Topics, topic)) && (d.regex == nil || d.regex.MatchString(topic))
+}
+
+func (d *partitionFlags) takesPartition(n int32) bool {
+	return len(d.partitions) == 0 || slices.Contains(d.partitions, int(n))
+}
+
 // choose returns the selected partitions.
 func (d *partitionFlags) choose(all []*ledger.Partition) (out []*ledger.Partition, _ error) {
 	found := map[string]bool{}
 	for _, p := range all {
 		switch {
-		case len(d.sel.Topics) > 0 && !slices.Contains(d.sel.Topics, p.Topic), d.regex != nil && !d.regex.MatchString(p.Topic):
+		case !d.takesTopic(p.Topic):
 			continue
 		case d.sel.Mirror != "" && (p.Record == nil || p.Record.Mirror != d.sel.Mirror):
 			continue
 		}
 		found[p.Topic] = true
-		if len(d.partitions) == 0 || slices.Contains(d.partitions, int(p.Partition)) {
+		if d.takesPartition(p.Partition) {
 			out = append(out, p)
 		}
 	}
@@ -98,13 +125,6 @@ func (d *partitionFlags) choose(all []*ledger.Partition) (out []*ledger.Partitio
 		}
 	}
 	return out, nil
-}
-
-// exportLine is one record of an export.
-type exportLine struct {
-	Topic     string `json:"topic"`
-	Partition int32  `json:"partition"`
-	diverged.Record
 }
 
 // exporting makes cmd write JSON lines to standard output or to a new file.

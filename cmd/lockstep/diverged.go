@@ -15,11 +15,11 @@ import (
 )
 
 func divergedCommand() *cobra.Command {
-	return withDefault(divergedListCommand, "diverged", "List or export what cuts have left behind", divergedExportCommand())
+	return withDefault(divergedListCommand, "diverged", "List, export or import the records that cuts have left behind", divergedExportCommand(), divergedImportCommand())
 }
 
-const divergedLong = `What a cut took out of a mirrored log (records that the other side never had at a failback, or that the source lost by an
-unclean election) is not deleted: it lies in the destination's topic, hidden, until retention removes it. This reads the
+const divergedLong = `A failback cuts the records that the other side never had, and an unclean election on the source cuts those that the source
+has lost. Such records stay hidden in the destination's topic until retention removes them. This command reads the
 destination's topic and ledger directly, with the configuration's credentials; no Lockstep has to run. Records of aborted
 transactions are left out.`
 
@@ -106,7 +106,7 @@ func divergedListCommand() *cobra.Command {
 				return err
 			}
 			if foreign > 0 {
-				fmt.Fprintf(cmd.ErrOrStderr(), "lockstep: %d more batches lie there that were written past the proxy: nobody was shown an offset for them\n", foreign)
+				fmt.Fprintf(cmd.ErrOrStderr(), "lockstep: the topic also holds %d batches that were written past the proxy; they are not listed, because they never had an offset that clients saw\n", foreign)
 			}
 			return nil
 		},
@@ -130,7 +130,9 @@ key, value and headers [{key, value}] in base64 (null where they are null), orig
 	}
 	return d.exporting(cmd, func(ctx context.Context, to *json.Encoder) error {
 		return d.each(ctx, func(p *ledger.Partition, s *diverged.Partition) error {
-			return s.Each(ctx, func(r diverged.Record) error { return to.Encode(exportLine{p.Topic, p.Partition, r}) })
+			return s.Each(ctx, func(r diverged.Record) error {
+				return to.Encode(diverged.Line{Topic: p.Topic, Partition: p.Partition, Record: r})
+			})
 		})
 	})
 }

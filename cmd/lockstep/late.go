@@ -5,10 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"strings"
-	"sync"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/spf13/cobra"
@@ -21,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/late"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/writeback"
 )
 
 const lateLong = `Late records are the committed records that a source has and a STOPPED partition lacks: those that the stop left behind,
@@ -55,17 +54,16 @@ func (d *partitionFlags) withLate(ctx context.Context, f func(*lateRun) error) (
 	if err != nil {
 		return fmt.Errorf("the destination does not answer: %w", err)
 	}
-	l.self, l.view = meta.Cluster, ledger.NewView(ledger.ViewOptions{Client: l.dest, Logger: slog.New(slog.DiscardHandler)})
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	wg.Go(func() { cancel(l.view.Run(ctx)) })
-	limit, stop := context.WithTimeout(ctx, ledgerWait)
-	defer stop()
-	if err := l.view.WaitReady(limit); err != nil {
-		return fmt.Errorf("read the destination's ledger: %w", err)
-	}
+	return withView(ctx, l.dest, func(view *ledger.View) error {
+		l.self, l.view = meta.Cluster, view
+		if err := l.choose(d); err != nil {
+			return err
+		}
+		return f(&l)
+	})
+}
+
+func (l *lateRun) choose(d *partitionFlags) error {
 	parts, err := d.choose(l.view.All())
 	if err != nil {
 		return err
@@ -81,7 +79,7 @@ func (d *partitionFlags) withLate(ctx context.Context, f func(*lateRun) error) (
 	if len(l.recs) == 0 {
 		return errors.New("no selected partition is STOPPED after mirroring, so none has late records: `lockstep describe` shows their states")
 	}
-	return f(&l)
+	return nil
 }
 
 // each calls f for every partition, mirror by mirror.
@@ -242,13 +240,13 @@ func lateExportCommand() *cobra.Command {
 	})
 }
 
-func lateLine(r *kgo.Record) exportLine {
+func lateLine(r *kgo.Record) diverged.Line {
 	headers := make([]diverged.Header, len(r.Headers))
 	for i, h := range r.Headers {
 		headers[i] = diverged.Header{Key: []byte(h.Key), Value: h.Value}
 	}
-	return exportLine{r.Topic, r.Partition, diverged.Record{
-		Offset: r.Offset, Epoch: r.LeaderEpoch, Timestamp: r.Timestamp.UnixMilli(), Key: r.Key, Value: r.Value, Headers: headers, Origin: "late",
+	return diverged.Line{Topic: r.Topic, Partition: r.Partition, Record: diverged.Record{
+		Offset: r.Offset, Epoch: r.LeaderEpoch, Timestamp: r.Timestamp.UnixMilli(), Key: r.Key, Value: r.Value, Headers: headers, Origin: diverged.Late,
 	}}
 }
 
@@ -275,7 +273,7 @@ may be interrupted and repeated. Consumers with read_uncommitted also see a tran
 			})
 			records, remarks := lateTotals(rows)
 			switch {
-			case errors.Is(err, late.ErrCompacted):
+			case errors.Is(err, writeback.ErrCompacted):
 				return fmt.Errorf("%w\nNothing was appended. If that is what you want, run `lockstep late append %s --compacted`", err, &d)
 			case err != nil && len(rows) > 0:
 				return fmt.Errorf("%w\n`lockstep late append %s` goes on without repeating a record", err, &d)
@@ -306,7 +304,7 @@ func (l *lateRun) append(ctx context.Context, compacted bool) (rows []lateRow, e
 	if err != nil {
 		return nil, err
 	}
-	a, err := late.NewAppender(ctx, l.dest, l.view, topics.Topics(), compacted)
+	a, err := writeback.New(ctx, l.dest, l.view, topics.Topics(), compacted)
 	if err != nil {
 		return nil, err
 	}
@@ -314,7 +312,7 @@ func (l *lateRun) append(ctx context.Context, compacted bool) (rows []lateRow, e
 	err = l.each(ctx, func(src *late.Source, g late.Range) (err error) {
 		row := lateRowOf(g)
 		if _, ok := topics[row.Topic]; ok {
-			row.Records, err = a.Append(ctx, src, g)
+			row.Records, err = src.Append(ctx, a, g)
 		}
 		rows = append(rows, row)
 		return err

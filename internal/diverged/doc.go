@@ -6,4 +6,6 @@
 // offsets under the same leader epochs, a dead batch is merely a copy from a retried write. Batches that clients wrote
 // while the partition was STOPPED have no stamps. Their offsets follow from the preceding span-opening batch, even if
 // the ledger no longer has that span.
+//
+// [Import] writes the records of an export back as new ones.
 package diverged

@@ -18,6 +18,7 @@ type Origin string
 const (
 	Mirrored Origin = "mirrored" // from the source
 	Native   Origin = "native"   // written here by a client, while STOPPED
+	Late     Origin = "late"     // still on the source, beyond a stop
 )
 
 // Dead is a dead batch and the offsets it had.

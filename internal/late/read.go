@@ -61,7 +61,7 @@ func (s *Source) Ranges(ctx context.Context, recs []*ledger.Record) ([]Range, er
 		set.Add(r.Topic)
 	}
 	var l look
-	if l.meta, err = adm.Metadata(ctx, append(set.Topics(), ledger.Topic)...); err != nil {
+	if l.meta, err = adm.Metadata(ctx, set.Topics()...); err != nil {
 		return nil, fmt.Errorf("the source does not answer: %w", err)
 	}
 	// A broker that fails shows up as partitions without an answer.
@@ -70,10 +70,8 @@ func (s *Source) Ranges(ctx context.Context, recs []*ledger.Record) ([]Range, er
 	l.high, _ = adm.ListEndOffsets(ctx, set.Topics()...)
 	l.forks = Forks(ctx, adm, recs)
 	// Its ledger is read after the ends, so it knows of any failback that moved them.
-	if !errors.Is(l.meta.Topics[ledger.Topic].Err, kerr.UnknownTopicOrPartition) {
-		if l.ledger, err = ledger.ReadOnce(ctx, ledger.ViewOptions{Client: s.Client, Logger: slog.New(slog.DiscardHandler)}); err != nil {
-			return nil, fmt.Errorf("read the source's ledger: %w", err)
-		}
+	if l.ledger, err = SourceLedger(ctx, s.Client); err != nil {
+		return nil, err
 	}
 	out := make([]Range, len(recs))
 	for i, r := range recs {
@@ -82,6 +80,25 @@ func (s *Source) Ranges(ctx context.Context, recs []*ledger.Record) ([]Range, er
 		}
 	}
 	return out, nil
+}
+
+// SourceLedger reads a source's ledger to its end. It returns nil if the source has none.
+func SourceLedger(ctx context.Context, source []kgo.Opt) (v *ledger.View, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	adm, err := kadm.NewOptClient(source...)
+	if err != nil {
+		return nil, err
+	}
+	defer adm.Close()
+	meta, err := adm.Metadata(ctx, ledger.Topic)
+	if err == nil && !errors.Is(meta.Topics[ledger.Topic].Err, kerr.UnknownTopicOrPartition) {
+		v, err = ledger.ReadOnce(ctx, ledger.ViewOptions{Client: source, Logger: slog.New(slog.DiscardHandler)})
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read the source's ledger: %w", err)
+	}
+	return v, nil
 }
 
 // look holds the source's answers.

@@ -1,0 +1,170 @@
+package main
+
+import (
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/lockstep-kafka/lockstep/internal/client"
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/diverged"
+	"github.com/lockstep-kafka/lockstep/internal/late"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/writeback"
+)
+
+type importFlags struct {
+	parts               partitionFlags
+	im                  diverged.Import
+	input               string
+	keys, encodedKeys   []string
+	since, until        time.Time
+	first, last         int64
+	withoutSource, json bool
+}
+
+func divergedImportCommand() *cobra.Command {
+	var d importFlags
+	cmd := &cobra.Command{
+		Use: "import", Short: "Write exported records back as new records, each of them once", Args: cobra.NoArgs,
+		Long: `This reads a file of lockstep diverged export, and appends the chosen records to the configuration's destination. Their
+partitions must be STOPPED there. The records keep their partition, order, key, headers and timestamp, and get new offsets. A
+record is chosen if it matches all the flags given; the bounds are inclusive.
+
+Each transaction also notes in the ledger which records it holds. So you may interrupt the command, repeat it, and make choices
+that overlap. It also skips the records that were imported on the mirror's source, or appended as late records on either side.
+Consumers with read_uncommitted also see a transaction that was aborted.
+
+Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
+		RunE: func(cmd *cobra.Command, _ []string) error { return d.run(cmd) },
+	}
+	d.parts.flags(cmd)
+	f := cmd.Flags()
+	f.StringVarP(&d.input, "input", "i", "", "the file that lockstep diverged export has written")
+	f.StringArrayVar(&d.keys, "key", nil, "only records with this key; repeat it for several")
+	f.StringArrayVar(&d.encodedKeys, "key-base64", nil, "like --key, for a key as it stands in the file")
+	f.TimeVar(&d.since, "since", time.Time{}, []string{time.RFC3339}, "only records with this timestamp or a later one, such as 2026-03-01T02:30:00Z")
+	f.TimeVar(&d.until, "until", time.Time{}, []string{time.RFC3339}, "only records with this timestamp or an earlier one")
+	f.Int64Var(&d.first, "from-offset", 0, "only records that had this offset or a higher one")
+	f.Int64Var(&d.last, "to-offset", -1, "only records that had this offset or a lower one; -1: no bound")
+	f.BoolVar(&d.im.Compacted, "compacted", false, "write to compacted topics too, where an old record replaces a newer one with its key")
+	f.BoolVar(&d.im.DryRun, "dry-run", false, "count the records, and write nothing")
+	f.BoolVar(&d.withoutSource, "without-source", false, "don't ask the mirror's source which records were written back there")
+	jsonFlag(cmd, &d.json)
+	return cmd
+}
+
+func (d *importFlags) check() error {
+	for _, k := range d.encodedKeys {
+		key, err := base64.StdEncoding.DecodeString(k)
+		if err != nil {
+			return fmt.Errorf("--key-base64 %q: %w", k, err)
+		}
+		d.keys = append(d.keys, string(key))
+	}
+	switch {
+	case d.input == "":
+		return errors.New("name the exported file with --input")
+	case !d.parts.named():
+		return errors.New("name what to import: --topic, --regex or --all")
+	case d.first < 0, d.last != -1 && d.last < d.first:
+		return errors.New("--from-offset must lie between 0 and --to-offset")
+	case !d.until.IsZero() && d.until.Before(d.since):
+		return errors.New("--until lies before --since")
+	}
+	return nil
+}
+
+func (d *importFlags) chosen(l *diverged.Line) bool {
+	if mirror := d.parts.sel.Mirror; mirror != "" {
+		if p := d.im.View.Partition(l.Topic, l.Partition); p == nil || p.Err == nil && p.Record.Mirror != mirror {
+			return false
+		}
+	}
+	at := time.UnixMilli(l.Timestamp)
+	return d.parts.takesTopic(l.Topic) && d.parts.takesPartition(l.Partition) &&
+		(len(d.keys) == 0 || l.Key != nil && slices.Contains(d.keys, string(l.Key))) &&
+		!at.Before(d.since) && (d.until.IsZero() || !at.After(d.until)) &&
+		l.Offset >= d.first && (d.last < 0 || l.Offset <= d.last)
+}
+
+func (d *importFlags) run(cmd *cobra.Command) error {
+	if err := d.check(); err != nil {
+		return &usageError{err}
+	}
+	conf, dest, err := d.parts.load()
+	if err != nil {
+		return err
+	}
+	file, err := os.Open(d.input)
+	if err != nil {
+		return fmt.Errorf("--input: %w", err)
+	}
+	defer file.Close()
+	d.im.File, d.im.Destination, d.im.Chosen = file, dest, d.chosen
+	d.im.SourceLedger = func(ctx context.Context, mirror string) (v *ledger.View, err error) {
+		if !d.withoutSource {
+			v, err = sourceLedger(ctx, conf, mirror)
+		}
+		if err != nil {
+			err = fmt.Errorf("mirror %s: %w\nIf nobody has imported or appended these records on that side, add --without-source", mirror, err)
+		}
+		return v, err
+	}
+	var n diverged.Imported
+	err = withView(cmd.Context(), dest, func(view *ledger.View) (err error) {
+		if _, err = d.parts.choose(view.All()); err == nil { // a mistyped topic is an error
+			d.im.View = view
+			n, err = d.im.Run(cmd.Context())
+		}
+		return err
+	})
+	switch {
+	case errors.Is(err, writeback.ErrCompacted):
+		return fmt.Errorf("%w\nNothing was imported. If the old records should win, add --compacted", err)
+	case err != nil && n.Records > 0:
+		return fmt.Errorf("%w\nImported %s before that. Run the command again: it goes on without repeating a record", err, plural.Of(n.Records, "record"))
+	case err != nil:
+		return err
+	case d.json:
+		return printJSON(cmd.OutOrStdout(), n)
+	}
+	printImported(cmd.OutOrStdout(), n, d.im.DryRun)
+	return nil
+}
+
+func sourceLedger(ctx context.Context, conf *config.Config, mirror string) (*ledger.View, error) {
+	i := slices.IndexFunc(conf.Mirrors, func(m config.Mirror) bool { return m.Name == mirror })
+	if i < 0 {
+		return nil, errors.New("the configuration lacks the mirror, so its source can't be asked")
+	}
+	opts, _, err := client.Source(conf.Mirrors[i].Source)
+	if err != nil {
+		return nil, err
+	}
+	return late.SourceLedger(ctx, opts)
+}
+
+func printImported(to io.Writer, n diverged.Imported, dry bool) {
+	skipped := func(count int64, why string) {
+		if count > 0 {
+			fmt.Fprintf(to, "Skipped %s that %s.\n", plural.Of(count, "record"), why)
+		}
+	}
+	skipped(n.NotChosen, "the flags don't choose")
+	skipped(n.Before, "an import or append has already written here")
+	skipped(n.OnSource, "an import or append has already written to the mirror's source")
+	verb := "Imported"
+	if dry {
+		verb = "Would import"
+	}
+	fmt.Fprintf(to, "%s %s.\n", verb, plural.Of(n.Records, "record"))
+}

@@ -1,0 +1,119 @@
+package writeback
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+const (
+	subject = "written-back"
+	// blockSize is how many offsets share a note. The note fits the ledger even if each was written by a run of its own.
+	blockSize = 2048
+)
+
+// Notes is the part of a [ledger.View] that [Written] reads.
+type Notes interface {
+	Note(subject, id string) *ledger.Note
+}
+
+// Written is the set of records that were written back, as one ledger tells it. Leader epoch and offset identify a
+// record within a partition. A topic that was created again uses them a second time, so the timestamp must fit too.
+type Written struct {
+	notes   Notes
+	blocks  map[blockKey]*block
+	changed map[blockKey]bool
+}
+
+type blockKey struct {
+	topic            string
+	partition, epoch int32
+	n                int64
+}
+
+func keyOf(r *kgo.Record) blockKey {
+	return blockKey{r.Topic, r.Partition, r.LeaderEpoch, r.Offset / blockSize}
+}
+
+func (k blockKey) id() string { return fmt.Sprintf("%s/%d/%d/%d", k.topic, k.partition, k.epoch, k.n) }
+
+type block struct {
+	runs []run
+	ours bool // the last run is this one
+}
+
+// run holds the records of a block that one run has written.
+type run struct {
+	Offsets []byte `json:"offsets"` // one bit for each
+	MinTime int64  `json:"minTime"`
+	MaxTime int64  `json:"maxTime"`
+}
+
+func bitOf(r *kgo.Record) (index int, mask byte) {
+	return int(r.Offset % blockSize / 8), 1 << (r.Offset % 8)
+}
+
+// NewWritten returns the set that a ledger holds. It reads each note once, when it first needs it.
+func NewWritten(notes Notes) *Written {
+	return &Written{notes: notes, blocks: map[blockKey]*block{}, changed: map[blockKey]bool{}}
+}
+
+func (w *Written) block(k blockKey) (*block, error) {
+	b := w.blocks[k]
+	if b == nil {
+		b = &block{}
+		if n := w.notes.Note(subject, k.id()); n != nil {
+			if err := n.Read(&b.runs); err != nil {
+				return nil, err
+			}
+		}
+		w.blocks[k] = b
+	}
+	return b, nil
+}
+
+// Has reports whether a record is in the set. Its offset must not be negative.
+func (w *Written) Has(r *kgo.Record) (bool, error) {
+	b, err := w.block(keyOf(r))
+	i, mask := bitOf(r)
+	at := r.Timestamp.UnixMilli()
+	return err == nil && slices.ContainsFunc(b.runs, func(x run) bool {
+		return i < len(x.Offsets) && x.Offsets[i]&mask != 0 && x.MinTime <= at && at <= x.MaxTime
+	}), err
+}
+
+// Add adds a record to the set in memory.
+func (w *Written) Add(r *kgo.Record) error {
+	b, err := w.block(keyOf(r))
+	if err != nil {
+		return err
+	}
+	i, mask := bitOf(r)
+	at := r.Timestamp.UnixMilli()
+	// An offset that comes twice begins another history, whose times must not widen those of the first.
+	if last := len(b.runs) - 1; !b.ours || i < len(b.runs[last].Offsets) && b.runs[last].Offsets[i]&mask != 0 {
+		b.runs, b.ours = append(b.runs, run{MinTime: at, MaxTime: at}), true
+	}
+	x := &b.runs[len(b.runs)-1]
+	x.Offsets = append(x.Offsets, make([]byte, max(i+1-len(x.Offsets), 0))...)
+	x.Offsets[i] |= mask
+	x.MinTime, x.MaxTime = min(x.MinTime, at), max(x.MaxTime, at)
+	w.changed[keyOf(r)] = true
+	return nil
+}
+
+// changes returns the notes that store what was added since the last call.
+func (w *Written) changes() (notes []*ledger.Note, _ error) {
+	for k := range w.changed {
+		n, err := ledger.NewNote(subject, k.id(), w.blocks[k].runs)
+		if err != nil {
+			return nil, err
+		}
+		notes = append(notes, n)
+	}
+	clear(w.changed)
+	return notes, nil
+}
