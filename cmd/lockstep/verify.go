@@ -73,12 +73,7 @@ Exit codes: 0 equal, 1 different, 2 not (all) compared, or wrong usage. Nothing 
 	configFlag(cmd, &v.config)
 	v.sel.flags(cmd, false)
 	f := cmd.Flags()
-	f.StringArrayVar(&v.where.Bootstrap, "destination", nil, "host:port of the destination's proxy; repeat it for several; default: the configuration's first listener")
-	f.BoolVar(&v.where.TLS, "destination-tls", false, "use TLS to --destination (to a listener of the configuration: as that says)")
-	f.StringVar(&v.where.CAFile, "destination-ca", "", "PEM file with the authorities to trust; default: the listener's own certificate, with --destination the system's")
-	f.StringVar(&v.where.CertFile, "destination-cert", "", "PEM file with a client certificate; needs --destination-key")
-	f.StringVar(&v.where.KeyFile, "destination-key", "", "PEM file with its key")
-	f.StringVar(&v.where.Name, "destination-name", "", "name to verify in the certificate; default: the host dialled")
+	proxyFlags(cmd, &v.where)
 	f.Var(&v.rate, "rate", "most bytes to read in a second, both sides together, such as 50MiB; 0: no bound")
 	f.IntVar(&v.opts.Parallel, "parallel", 4, "partitions compared at a time")
 	f.StringVar(&v.opts.Resume, "resume", "", "file that keeps what was compared; it is made when it isn't there")
@@ -88,8 +83,19 @@ Exit codes: 0 equal, 1 different, 2 not (all) compared, or wrong usage. Nothing 
 	f.BoolVarP(&v.quiet, "quiet", "q", false, "no progress bar; it is only shown on a terminal")
 	jsonFlag(cmd, &v.json)
 	cmd.MarkFlagsMutuallyExclusive("topic", "regex")
-	cmd.MarkFlagsRequiredTogether("destination-cert", "destination-key")
 	return cmd
+}
+
+// proxyFlags adds the flags that say how to reach the proxy as a client.
+func proxyFlags(cmd *cobra.Command, w *verify.Where) {
+	f := cmd.Flags()
+	f.StringArrayVar(&w.Bootstrap, "destination", nil, "host:port of the destination's proxy; repeat it for several; default: the configuration's first listener")
+	f.BoolVar(&w.TLS, "destination-tls", false, "use TLS to --destination (to a listener of the configuration: as that says)")
+	f.StringVar(&w.CAFile, "destination-ca", "", "PEM file with the authorities to trust; default: the listener's own certificate, with --destination the system's")
+	f.StringVar(&w.CertFile, "destination-cert", "", "PEM file with a client certificate; needs --destination-key")
+	f.StringVar(&w.KeyFile, "destination-key", "", "PEM file with its key")
+	f.StringVar(&w.Name, "destination-name", "", "name to verify in the certificate; default: the host dialled")
+	cmd.MarkFlagsRequiredTogether("destination-cert", "destination-key")
 }
 
 func (v *verifyFlags) options() (verify.Options, error) {

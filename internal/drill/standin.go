@@ -1,0 +1,102 @@
+package drill
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+)
+
+// shape is what a stand-in has in common with its topic. It gets none of the records, because other people may have
+// rights on it.
+type shape struct {
+	partitions int32
+	replicas   int16
+	configs    map[string]*string
+}
+
+// shapes reports whether a config changes how a topic fails over. A short retention would only delete the drill's records.
+func shapes(key string) bool {
+	return slices.Contains([]string{"cleanup.policy", "compression.type", "max.message.bytes", "message.timestamp.type", "min.insync.replicas"}, key)
+}
+
+func shapesOf(ctx context.Context, source *kadm.Client, topics []string) ([]shape, error) {
+	details, err := source.ListTopicsWithInternal(ctx, topics...)
+	if err != nil {
+		return nil, fmt.Errorf("look the topics up on the source: %w", err)
+	}
+	configs, err := source.DescribeTopicConfigs(ctx, topics...)
+	if err != nil {
+		return nil, fmt.Errorf("read the topics' configs on the source: %w", err)
+	}
+	out := make([]shape, len(topics))
+	for i, topic := range topics {
+		t := details[topic]
+		of, err := configs.On(topic, nil)
+		if err := errors.Join(t.Err, err, of.Err); err != nil {
+			return nil, fmt.Errorf("topic %s on the source: %w", topic, err)
+		}
+		out[i] = shape{int32(len(t.Partitions)), int16(t.Partitions.NumReplicas()), map[string]*string{}}
+		for _, c := range of.Configs {
+			if c.Source == kmsg.ConfigSourceDynamicTopicConfig && shapes(c.Key) {
+				out[i].configs[c.Key] = c.Value
+			}
+		}
+	}
+	return out, nil
+}
+
+func (d *drill) create(ctx context.Context) (string, error) {
+	if err := errors.Join(d.allowed(ctx, "source", d.source), d.allowed(ctx, "destination", d.proxy)); err != nil {
+		return "", err
+	}
+	if err := d.announce(ctx); err != nil {
+		return "", fmt.Errorf("announce the drill in the ledger: %w", err)
+	}
+	for i, topic := range d.standIns {
+		s := d.shapes[i]
+		if a, err := kadm.NewClient(d.source).CreateTopic(ctx, s.partitions, s.replicas, s.configs, topic); err != nil {
+			return "", fmt.Errorf("create topic %s on the source: %w %s", topic, err, a.ErrMessage)
+		}
+		for p := range s.partitions {
+			d.logs = append(d.logs, &log{topic: topic, partition: p, acked: map[int64]string{}})
+		}
+	}
+	return fmt.Sprintf("%s with %s on the source: %s%s_*", plural.Of(len(d.standIns), "stand-in topic"), plural.Of(len(d.logs), "partition"), ledger.DrillPrefix, d.result.ID), nil
+}
+
+// allowed makes sure that a cluster will let the stand-ins be deleted, before any exists. Brokers tell a user's rights
+// on a name even if no topic has it (KIP-430).
+func (d *drill) allowed(ctx context.Context, side string, cl *kgo.Client) error {
+	req := kmsg.NewPtrMetadataRequest()
+	req.Topics, req.IncludeTopicAuthorizedOperations = []kmsg.MetadataRequestTopic{{Topic: &d.standIns[0]}}, true
+	resp, err := req.RequestWith(ctx, cl)
+	if err != nil {
+		return fmt.Errorf("the %s does not answer: %w", side, err)
+	}
+	var lacks []string
+	for _, t := range resp.Topics {
+		for _, op := range []kmsg.ACLOperation{kmsg.ACLOperationRead, kmsg.ACLOperationWrite, kmsg.ACLOperationDelete, kmsg.ACLOperationDescribeConfigs} {
+			if t.ErrorCode == kerr.TopicAuthorizationFailed.Code || t.AuthorizedOperations > 0 && t.AuthorizedOperations&(1<<op) == 0 {
+				lacks = append(lacks, op.String())
+			}
+		}
+	}
+	if len(lacks) > 0 {
+		return fmt.Errorf("on the %s, Lockstep's user lacks %s on the drill's topics: run `kafka-acls.sh --bootstrap-server BROKER --add --allow-principal User:NAME --operation All --resource-pattern-type prefixed --topic %s --group %[3]s` there",
+			side, strings.Join(lacks, ", "), ledger.DrillPrefix)
+	}
+	if _, err := kadm.NewClient(cl).DeleteTopic(ctx, d.standIns[0]); errors.Is(err, kerr.TopicDeletionDisabled) {
+		return fmt.Errorf("the %s has delete.topic.enable=false, so the drill could not remove its topics", side)
+	}
+	return nil
+}
