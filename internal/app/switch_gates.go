@@ -1,0 +1,23 @@
+package app
+
+import (
+	"context"
+
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/cutover"
+	"github.com/lockstep-kafka/lockstep/internal/cutover/gates"
+)
+
+// switchGates says whether clients can move from a mirror's source to this destination. running is the configuration
+// in effect.
+func (a *app) switchGates(ctx context.Context, running *config.Config, c cutover.Clusters) []cutover.Gate {
+	for i := range running.Mirrors {
+		if m := &running.Mirrors[i]; m.Name == c.Mirror {
+			return gates.Run(ctx, gates.Options{Clusters: c, Config: m, Listeners: running.Listeners, Ledger: a.view, ACLs: a.acls, Groups: a.groups})
+		}
+	}
+	return []cutover.Gate{{
+		Name: "mirror", Level: cutover.No, Firm: true,
+		Text: "this instance's configuration has no mirror " + c.Mirror, Remedy: "ask an instance that has it",
+	}}
+}
