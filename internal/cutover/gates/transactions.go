@@ -3,14 +3,14 @@ package gates
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/grouprights"
 )
 
 // longOpen is the age from which a transaction is worth a warning. A switch costs every open one an abort.
@@ -23,9 +23,7 @@ func (s *survey) transactions(ctx context.Context, f *findings) {
 		f.warn("it is not known "+what+", because brokers before Kafka 3.0 don't tell", "end transactional producers for the switch")
 		return
 	}
-	// A listing silently leaves out the ids that the user may not describe.
-	const probe = "lockstep-probe"
-	if errors.Is(s.src.adm.FindTxnCoordinators(ctx, probe)[probe].Err, kerr.TransactionalIDAuthorizationFailed) {
+	if grouprights.HidesTransactions(ctx, s.Source) {
 		f.warn("the source may hide transactions from Lockstep, so a producer that commits during the switch may need a restart", "grant the source's user Describe on all transactional ids")
 	}
 	listed, err := s.src.adm.ListTransactions(ctx, nil, nil)

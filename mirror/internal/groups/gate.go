@@ -246,17 +246,24 @@ func (s *Sync) release(ctx context.Context, x pass, answers bool, wait time.Dura
 		wait = 0
 	}
 	for until := time.Now().Add(wait); ; pause(ctx, gateWait/4) {
-		reach, passed, worst := s.reach(), 0, Moving
-		for i, r := range t.rounds {
-			if worst = r.needs.check(reach); !r.asked.IsZero() && len(r.needs) == 0 {
-				passed = i + 1
-			}
-		}
-		s.letThrough(passed, x)
+		worst := s.passRounds(s.reach(), x)
 		if len(t.rounds) == 0 || worst >= Ending || ctx.Err() != nil || !time.Now().Before(until) {
 			return
 		}
 	}
+}
+
+// passRounds releases the rounds that need nothing more. It returns the worst
+// motion among the partitions that the newest round waits for.
+func (s *Sync) passRounds(reach map[Key]Reach, x pass) (worst Motion) {
+	passed := 0
+	for i, r := range s.gate.rounds {
+		if worst = r.needs.check(reach); !r.asked.IsZero() && len(r.needs) == 0 {
+			passed = i + 1
+		}
+	}
+	s.letThrough(passed, x)
+	return worst
 }
 
 // letThrough releases the offsets of the n oldest rounds.

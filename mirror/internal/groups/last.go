@@ -42,9 +42,11 @@ func (s *Sync) Last(ctx context.Context, k Key, b Bounds) error {
 		s.cancel()
 	}
 	s.mu.Unlock()
-	select {
-	case s.wake <- struct{}{}:
-	default:
+	for _, wake := range []chan struct{}{s.wake, s.publish} {
+		select {
+		case wake <- struct{}{}:
+		default:
+		}
 	}
 	select {
 	case err := <-x.done:
@@ -59,7 +61,8 @@ func (s *Sync) Last(ctx context.Context, k Key, b Bounds) error {
 
 // finish does the last syncs that are waited for.
 func (s *Sync) finish(ctx context.Context) {
-	pause(ctx, lastGather)
+	last := pass{fenced: s.fenced()}
+	s.gather(ctx, last)
 	s.cycles++
 	parts := partSet{}
 	s.mu.Lock()
@@ -73,7 +76,11 @@ func (s *Sync) finish(ctx context.Context) {
 		parts[p] = true
 	}
 	s.mu.Unlock()
-	s.syncNow(ctx, parts, pass{}, true)
+	s.syncNow(ctx, parts, last, true)
+	for try := 1; last.fenced && try < fencedTries && parts.unfinished() && s.fenced(); try++ {
+		pause(ctx, time.Duration(try)*fencedPace)
+		s.syncNow(ctx, parts, last, true)
+	}
 	err := s.save(ctx)
 	for _, x := range all {
 		x.done <- err
@@ -92,7 +99,11 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool
 	if err != nil {
 		s.log.Warn("the source can't be asked for group offsets, so the newest known ones count", "err", err, "cause", errorCode(err))
 	}
-	s.release(ctx, x, err == nil, retryPause)
+	if x.fenced && err == nil {
+		s.releaseFenced(ctx, x)
+	} else {
+		s.release(ctx, x, err == nil, retryPause)
+	}
 	if x.force {
 		s.releaseAll(x)
 	}
@@ -158,6 +169,7 @@ func (s *Sync) readAll(ctx context.Context, x pass) (bool, error) {
 	if err := s.greet(ctx, limit); err != nil {
 		return false, err
 	}
+	settled := !x.fenced || s.awaitMarkers(ctx)
 	limit = readLimit
 	if _, err := s.listSource(ctx, lastSource); err != nil || !s.plan.whole {
 		limit = lastSource
@@ -169,7 +181,7 @@ func (s *Sync) readAll(ctx context.Context, x pass) (bool, error) {
 			picked[name] = false
 		}
 	}
-	return s.read(ctx, picked, x, limit) && s.plan.whole, nil
+	return s.read(ctx, picked, x, limit) && s.plan.whole && settled, nil
 }
 
 // releaseAll releases the newest offsets of a pass without asking the gate.

@@ -55,8 +55,8 @@ func (s *Sync) reach() map[Key]Reach {
 }
 
 func (s *Sync) publishReach(ctx context.Context) {
-	for next := pace; ctx.Err() == nil; pause(ctx, next) {
-		if !s.busy.Load() {
+	for next := pace; ctx.Err() == nil; s.restPublisher(ctx, next) {
+		if !s.busy.Load() && !s.fenced() {
 			continue
 		}
 		own, lowest, shared := reachNote{}, int32(ledger.Partitions), false
@@ -85,6 +85,23 @@ func (s *Sync) publishReach(ctx context.Context) {
 		if err != nil && ctx.Err() == nil {
 			s.log.Warn("other instances can't be told how far this one is, so their groups follow later", "err", err)
 			next = askLimit
+		}
+	}
+}
+
+// restPublisher waits for d, or a tenth of it while a switch waits for the reach.
+func (s *Sync) restPublisher(ctx context.Context, d time.Duration) {
+	if s.fenced() {
+		pause(ctx, d/10)
+		return
+	}
+	for over := time.After(d); !s.fenced(); {
+		select {
+		case <-s.publish:
+		case <-over:
+			return
+		case <-ctx.Done():
+			return
 		}
 	}
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Options connect a Sync to its mirror. All are required. The Sync holds no lock
-// while it calls Look, Reach, Mine, SourceID and Warn.
+// Options connect a Sync to its mirror. All but Fenced are required. The Sync holds
+// no lock while it calls Look, Reach, Mine, SourceID and Warn.
 type Options struct {
 	Mirror              string
 	Match               func(group string) bool
@@ -39,6 +39,8 @@ type Options struct {
 	PutNotes func(context.Context, ...*ledger.Note) error
 	// Warn replaces the warnings that status shows.
 	Warn func([]string)
+	// Fenced reports whether a switch keeps clients from committing on a live source.
+	Fenced func() bool
 }
 
 // Look is a partition's bounds, or the reason why it is not synced now. A
@@ -56,6 +58,7 @@ type Sync struct {
 	src, dst *cluster
 	now      func() time.Time
 	wake     chan struct{}
+	publish  chan struct{} // wakes publishReach, which then looks for a fence
 	feed     feed
 	busy     atomic.Bool // the source has groups that match, so other instances need our reach
 
@@ -84,7 +87,7 @@ type Sync struct {
 // New returns a Sync that has not connected yet.
 func New(o Options) (*Sync, error) {
 	s := &Sync{
-		o: o, log: o.Logger, met: o.Metrics.of(o.Mirror), now: time.Now, wake: make(chan struct{}, 1),
+		o: o, log: o.Logger, met: o.Metrics.of(o.Mirror), now: time.Now, wake: make(chan struct{}, 1), publish: make(chan struct{}, 1),
 		topics: map[string][]*Part{}, groups: map[string]*group{}, open: map[string]bool{}, hints: map[string]hint{},
 	}
 	var err error
@@ -165,6 +168,8 @@ type pass struct {
 	only  []string         // the groups, or empty for all
 	// force releases held offsets and moves groups forward that have committed here.
 	force bool
+	// fenced marks the last sync of a switch.
+	fenced bool
 }
 
 func (x pass) covers(group string) bool { return len(x.only) == 0 || slices.Contains(x.only, group) }

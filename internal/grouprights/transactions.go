@@ -1,0 +1,28 @@
+package grouprights
+
+import (
+	"context"
+	"errors"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// HidesTransactions reports whether the user may lack the right to describe some
+// transactional ids. ListTransactions silently leaves those out.
+func HidesTransactions(ctx context.Context, cl *kgo.Client) bool {
+	brokers := cl.DiscoveredBrokers()
+	if len(brokers) == 0 {
+		brokers = cl.SeedBrokers()
+	}
+	// Any broker checks the right first. Looking for the coordinator would create its topic.
+	req := kmsg.NewPtrDescribeTransactionsRequest()
+	req.TransactionalIDs = []string{"lockstep-probe"}
+	for _, b := range brokers {
+		if resp, err := req.RequestWith(ctx, b); err == nil && len(resp.TransactionStates) == 1 {
+			return errors.Is(kerr.ErrorForCode(resp.TransactionStates[0].ErrorCode), kerr.TransactionalIDAuthorizationFailed)
+		}
+	}
+	return true
+}

@@ -1,0 +1,151 @@
+package groups
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/internal/groupreport"
+	"github.com/lockstep-kafka/lockstep/internal/grouprights"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// Behind the fence of a switch, clients wait for the last sync and join their
+// groups right after it. An offset that comes later is of no use to them. So that
+// sync waits for conditions instead of fixed times, and leaves as little as it can
+// for later.
+//
+// Offsets still pass the gate (R9), because the source may die during the switch.
+
+const (
+	// fencedPoll is the time between two looks at a condition.
+	fencedPoll = 4 * time.Millisecond
+	// fencedPace is the pause before the second try.
+	fencedPace = 25 * time.Millisecond
+	// fencedWait bounds the waits for commit markers and for other partitions. The
+	// switch has its own limit, and giving up here would only make it fail.
+	fencedWait = 10 * time.Second
+	// fencedTries allows for a coordinator that has moved, or whose members are just leaving.
+	fencedTries = 4
+)
+
+func (s *Sync) fenced() bool { return s.o.Fenced != nil && s.o.Fenced() }
+
+// gather lets the partitions of one stop come together. A switch stops all of
+// them, so it is known when the last one has come.
+func (s *Sync) gather(ctx context.Context, x pass) {
+	if !x.fenced {
+		pause(ctx, lastGather)
+		return
+	}
+	expected := 0
+	for k, r := range s.o.Reach() {
+		if p := s.find(k.Topic, k.Partition); r.Mine && r.Motion != Ended && (p == nil || !p.stopped) {
+			expected++
+		}
+	}
+	for limit := time.After(lastGather); ; {
+		s.mu.Lock()
+		all := len(s.waiting) >= expected
+		s.mu.Unlock()
+		if all {
+			return
+		}
+		select {
+		case <-s.wake:
+		case <-limit:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// unfinished reports whether another try could improve a partition's report.
+func (ps partSet) unfinished() bool {
+	for p := range ps {
+		if !p.report.Asked || slices.ContainsFunc(p.report.Behind, func(o groupreport.Offset) bool { return o.Owed }) {
+			return true
+		}
+	}
+	return false
+}
+
+// awaitMarkers waits until the transactions that have committed by now have their
+// markers everywhere. It returns false if some are known to lack them.
+//
+// A coordinator answers EndTxn in the state PrepareCommit, before it sends the
+// markers. Until then OffsetFetch shows the earlier offsets, from which the group
+// would produce its output a second time. The offsets of a transaction that is
+// still open stay hidden, and the stop leaves its output out as well.
+func (s *Sync) awaitMarkers(ctx context.Context) bool {
+	first, complete := s.src.committing(ctx)
+	if !complete {
+		pause(ctx, markerWait)
+	}
+	for until := time.Now().Add(fencedWait); len(first) > 0; {
+		if pause(ctx, fencedPoll); ctx.Err() != nil || !s.fenced() || time.Now().After(until) {
+			return false
+		}
+		if still, _ := s.src.committing(ctx); still != nil {
+			maps.DeleteFunc(first, func(id string, _ bool) bool { return !still[id] })
+		}
+	}
+	return true
+}
+
+// committing returns the transactional ids in PrepareCommit, or nil if the source
+// does not tell. complete reports that the user may see all ids.
+func (c *cluster) committing(ctx context.Context) (ids map[string]bool, complete bool) {
+	ctx, cancel := context.WithTimeout(ctx, lastSource)
+	defer cancel()
+	hidden := make(chan bool)
+	go func() { hidden <- grouprights.HidesTransactions(ctx, c.cl) }()
+	listed, err := kadm.NewClient(c.cl).ListTransactions(ctx, nil, []string{"PrepareCommit"})
+	if complete = !<-hidden; err != nil {
+		return nil, false
+	}
+	ids = map[string]bool{}
+	for id := range listed {
+		if !strings.HasPrefix(id, ledger.TransactionalIDPrefix) {
+			ids[id] = true
+		}
+	}
+	return ids, complete
+}
+
+// releaseFenced lets all held offsets through as soon as their output is here. It
+// also waits for other instances' STOPPING partitions, which are about to tell how
+// far they are.
+func (s *Sync) releaseFenced(ctx context.Context, x pass) {
+	if len(s.gate.rounds) == 0 {
+		return
+	}
+	last := s.gate.newest(s.now())
+	for until := time.Now().Add(fencedWait); ; pause(ctx, fencedPoll+perItem/10*time.Duration(len(s.gate.standings))) {
+		if last.asked.IsZero() || slices.Contains(slices.Collect(maps.Values(last.needs)), unknownEnd) {
+			if last.asked = (time.Time{}); s.awaitMarkers(ctx) {
+				s.askEnds(ctx, s.reach(), x)
+			}
+		}
+		reach := s.reach()
+		s.passRounds(reach, x)
+		if len(s.gate.rounds) == 0 || last.needs.hopeless(reach) || ctx.Err() != nil || !s.fenced() || time.Now().After(until) {
+			return
+		}
+	}
+}
+
+// hopeless reports whether a partition has stopped short of the end that is needed.
+func (n needs) hopeless(reach map[Key]Reach) bool {
+	for k, end := range n {
+		if r := reach[k]; end != unknownEnd && (r.Motion == Ended || r.Motion == Ending && r.Mine) {
+			return true
+		}
+	}
+	return false
+}
