@@ -21,6 +21,8 @@ type Options struct {
 	// CaughtUp compares up to the source's last stable offset, so that a lagging destination differs. Otherwise the
 	// comparison stops at the lower of the two ends.
 	CaughtUp bool
+	// Newest limits the comparison to so many offsets at the end of each partition. 0 compares all of them.
+	Newest int64
 	// Rate limits the bytes read per second from both sides together. 0 means no limit.
 	Rate int
 	// Parallel is how many partitions are compared at a time. The default is 4.

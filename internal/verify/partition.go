@@ -24,6 +24,7 @@ type partition struct {
 	resume   *partState // nil: from the start
 	maxKeys  int
 	caughtUp bool
+	newest   int64
 	report   *PartitionReport
 	step     func(next int64, seen epochsSeen)
 
@@ -51,6 +52,9 @@ func (p *partition) bounds() {
 	}
 	if p.resume != nil && !r.Compacted && p.resume.Next > r.From {
 		r.From, r.Resumed = p.resume.Next, true
+	}
+	if p.newest > 0 {
+		r.From = max(r.From, r.To-p.newest)
 	}
 	r.To = max(r.From, r.To)
 }
@@ -181,7 +185,7 @@ func (p *partition) walkShards(ctx context.Context, shards uint64) (seen epochsS
 func (p *partition) walk(ctx context.Context, keys *keyTable) (epochsSeen, *Difference, error) {
 	r := p.report
 	srcFrom, dstFrom := r.From, r.From
-	if keys != nil { // records that one side has deleted are judged by key
+	if keys != nil && p.newest == 0 { // records that one side has deleted are judged by key
 		srcFrom, dstFrom = p.src.start, p.dst.start
 	}
 	src := p.src.c.stream(p.at, srcFrom, min(r.To, p.src.end))

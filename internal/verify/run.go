@@ -162,7 +162,7 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 				}})
 				continue
 			}
-			p := &partition{at: at, maxKeys: r.o.MaxKeys, caughtUp: r.o.CaughtUp, report: r.add(PartitionReport{Topic: n, Partition: id})}
+			p := &partition{at: at, maxKeys: r.o.MaxKeys, caughtUp: r.o.CaughtUp, newest: r.o.Newest, report: r.add(PartitionReport{Topic: n, Partition: id})}
 			p.src, p.dst = half{c: r.src, configs: srcConfigs[n]}, half{c: r.dst, configs: dstConfigs[n]}
 			for _, x := range []struct {
 				into *int64
