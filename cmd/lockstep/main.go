@@ -47,6 +47,7 @@ func root() *cobra.Command {
 		listCommand(), describeCommand(), statusCommand(), aclsCommand(), setCommand(), instancesCommand(), forgetCommand(),
 		startCommand(), stopCommand(), pauseCommand(), resumeCommand(), recoverCommand(), deleteCommand(),
 		divergedCommand(), lateCommand(), groupsCommand(), verifyCommand(), referenceCommand(),
+		switchCommand(),
 	)
 	markRuns(cmd)
 	return cmd

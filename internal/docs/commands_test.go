@@ -36,6 +36,9 @@ func TestCommands(t *testing.T) {
 	seen := map[string]bool{}
 	all := pages(t)
 	for _, name := range slices.Sorted(maps.Keys(all)) {
+		if name == "docs/migration.md" {
+			continue // TestMigrationRunbook in internal/e2e runs these on real Kafka
+		}
 		_, blocks := split(t, name, all[name])
 		w.fresh = false
 		for _, b := range blocks {
@@ -161,7 +164,7 @@ func (w *workshop) output(t *testing.T, cmd *exec.Cmd) string {
 }
 
 // asking are the verbs that ask a running Lockstep.
-var asking = []string{"list", "describe", "status", "set", "start", "stop", "pause", "resume", "recover", "delete", "verify", "instances", "forget", "acls", "late", "groups", "failover", "failback"}
+var asking = []string{"list", "describe", "status", "set", "start", "stop", "pause", "resume", "recover", "delete", "verify", "instances", "forget", "acls", "late", "groups", "failover", "failback", "drill", "detach"}
 
 // launch starts a Lockstep for them, unless one runs.
 func (w *workshop) launch(t *testing.T) {
