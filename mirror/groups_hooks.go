@@ -77,7 +77,7 @@ func (m *Manager) groupSyncOf(s *source) error {
 		}
 		_, why := p.groupBounds()
 		if stopped {
-			return why == groups.Stopped
+			return why == groups.Stopped && !m.detached(k.Topic, k.Partition)
 		}
 		return why == 0
 	}

@@ -116,6 +116,9 @@ func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, e
 	}
 	rec, src, dst, since := p.rec, p.src, p.dst, p.rehearsed
 	p.mu.Unlock()
+	if why := p.unstartable(discard); why != "" {
+		return why, nil
+	}
 	switch {
 	case p.idleOnly && p.eng.Unready == nil:
 		return "its mirror is not in the configuration of the instance that owns the partition: declare it there under mirrors", nil

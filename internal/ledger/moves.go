@@ -21,6 +21,7 @@ type moves struct {
 	shown    sync.Map     // topic → ID
 	stops    sync.Map     // record key → *producers.Stop
 	lastStop atomic.Int64 // in ms
+	detached detachments
 }
 
 // noted applies a note, or its removal if n is nil. If the note is unreadable, the previous one stays in use. v.mu is
@@ -30,6 +31,8 @@ func (v *View) noted(k noteKey, n *Note) {
 	switch k.subject {
 	case SubjectTopicID:
 		err = v.index.show(k.id, n)
+	case SubjectDetached:
+		err = v.index.moves.detached.noted(k.id, n)
 	case SubjectProducers:
 		err = v.index.moves.stopped(k.id, n)
 	}
