@@ -43,7 +43,7 @@ func (s *source) watched() (recs []*ledger.Record) {
 			recs = append(recs, r)
 		}
 	})
-	return slices.DeleteFunc(recs, func(r *ledger.Record) bool { return late.SeenOf(view, r).Over })
+	return slices.DeleteFunc(recs, func(r *ledger.Record) bool { return late.SeenOf(view, r).Over || ledger.DrillTopic(r.Topic) })
 }
 
 func (w *lateWatch) look(ctx context.Context) error {

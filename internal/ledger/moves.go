@@ -76,6 +76,9 @@ func (m *moves) stopped(key string, n *Note) error {
 	if err := s.Producers.Check(); err != nil {
 		return err
 	}
+	if DrillTopic(key) {
+		return nil // no client moves in a drill, and the proxy must go on fencing the members of real groups
+	}
 	m.stops.Store(key, s)
 	m.lastStop.Store(max(m.lastStop.Load(), s.At.UnixMilli()))
 	return nil

@@ -35,13 +35,13 @@ type StopOrder struct {
 // Matcher returns a function that reports whether the order means a topic.
 func (o *StopOrder) Matcher() (func(topic string) bool, error) {
 	if o.Regex == "" {
-		return func(t string) bool { return len(o.Topics) == 0 || slices.Contains(o.Topics, t) }, nil
+		return func(t string) bool { return len(o.Topics) == 0 && !DrillTopic(t) || slices.Contains(o.Topics, t) }, nil
 	}
 	re, err := regexp.Compile("^(?:" + o.Regex + ")$")
 	if err != nil {
 		return nil, err
 	}
-	return re.MatchString, nil
+	return func(t string) bool { return re.MatchString(t) && !DrillTopic(t) }, nil
 }
 
 // StopTopics answers a [StopOrder].
