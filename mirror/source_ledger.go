@@ -63,7 +63,12 @@ func (s *source) sourceRecordSince(ctx context.Context, topic string, partition 
 	case v == nil:
 		return epoch.SourceRecord{Reading: epoch.Absent}
 	}
-	return withShownIDs(sourceRecord(v.Partition(topic, partition)), v.TopicIDs(topic), s.m.self(), s.m.opts.View.TopicIDs(topic))
+	p := v.Partition(topic, partition)
+	r := sourceRecord(p)
+	if v.Held(p) && r.From == s.m.self() {
+		r.State = epoch.StateStopping // the source's switch may still be given up, and clients would then write here (W15)
+	}
+	return withShownIDs(r, v.TopicIDs(topic), s.m.self(), s.m.opts.View.TopicIDs(topic))
 }
 
 // readSince waits until v has read everything that was written before since.

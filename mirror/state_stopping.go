@@ -10,6 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -44,7 +45,7 @@ func (p *stopping) step(ctx context.Context) error {
 	p.reload()
 	rec, dst := p.rec, p.dst
 	if p.st == nil {
-		p.st = &epoch.Stop{BumpStep: p.eng.Tuning.BumpStep, Quiet: true, Compacted: p.compacted, Window: true}
+		p.st = &epoch.Stop{BumpStep: p.bumpStep(), Quiet: true, Compacted: p.compacted, Window: true}
 		if rec.Shadow != nil && !rec.Shadow.Local {
 			p.setWindow(nil) // it belongs to the shadow, which the stop gives up
 		}
@@ -82,6 +83,19 @@ func (p *stopping) step(ctx context.Context) error {
 		return p.writeStopped(ctx, step, st)
 	}
 	return fail(reasonLedger, "STOPPING can't go on: step %d, %s", step.Do, step.Why)
+}
+
+// bumpStep returns by how much the stop raises the epoch shown. A front may have shown clients the source's epochs
+// raised, and the step counts from the highest of those (W11). mu is held.
+func (p *stopping) bumpStep() int32 {
+	step := p.eng.Tuning.BumpStep
+	if store, ok := p.eng.Store.(*ownership.Store); ok {
+		if st := store.Switch(p.rec.Mirror); st.Seq > 0 {
+			seen := max(p.src.epoch, p.rec.Log.Chain.Newest()) + st.Raise
+			step += max(seen-p.rec.Log.Shown(p.dst.epoch), 0)
+		}
+	}
+	return step
 }
 
 // endLocalTxns ends the transactions that are open in the destination's log (H9).

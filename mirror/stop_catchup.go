@@ -42,7 +42,9 @@ func (s *source) followStops(ctx context.Context) {
 	defer jobs.Wait()
 	look := func(p *Partition) {
 		if cmd := p.heldStop(); cmd != nil {
-			jobs.start(cmd.At.UnixNano(), func() { (&catchUp{s: s, at: cmd.At}).run(ctx) })
+			jobs.start(cmd.At.UnixNano(), func() {
+				(&catchUp{s: s, at: cmd.At, plan: catchup.Plan[partKey]{Fenced: cmd.Mark() > 0}}).run(ctx)
+			})
 		}
 	}
 	// A partition that was taken over changes nothing in the ledger.
@@ -114,7 +116,7 @@ func (c *catchUp) run(ctx context.Context) {
 			p.heard(ends)
 		}
 		if len(ends.silent) > 0 || c.plan.Round(ends.at, c.sights(recs, held, ends)) && len(all) == len(recs) {
-			if len(ends.silent) == 0 {
+			if len(ends.silent) == 0 && !c.plan.Fenced { // a switch has looked before its clients had to wait
 				c.s.refreshRetention(ctx)
 			}
 			c.release(held, ends)
@@ -135,7 +137,11 @@ func (c *catchUp) run(ctx context.Context) {
 		}
 		// A source that has answered gets time for a leader election.
 		wait = sourcePatience{silence: 10 * time.Second, errors: tryMax, knock: time.Second}
-		pause(ctx, catchUpPause)
+		if c.plan.Fenced {
+			pause(ctx, gatherPause)
+		} else {
+			pause(ctx, catchUpPause)
+		}
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -57,12 +58,14 @@ type switches struct {
 	states    sync.Map                     // mirror → *Switch
 	proposals map[noteKey]int64            // the Seq of each proposal in the ledger
 	members   map[string]map[string]Member // by mirror and instance
+	changed   chan struct{}
 }
 
 // apply takes in a note, or its removal if n is nil. A state never goes back, not even if the ledger loses writes.
 func (s *switches) apply(k noteKey, n *Note, offset int64) {
 	if id, ok := strings.CutPrefix(k.subject, memberSubject); ok {
 		s.applyMember(k.id, id, n)
+		s.announce()
 	}
 	rest, ok := strings.CutPrefix(k.subject, switchSubject)
 	if !ok {
@@ -86,6 +89,12 @@ func (s *switches) apply(k noteKey, n *Note, offset int64) {
 		next = &Switch{Switch: epoch.Switch{Seq: seq, Step: epoch.SwitchFenced}, Err: err, offset: offset}
 	}
 	s.states.Store(k.id, next)
+	s.announce()
+}
+
+func (s *switches) announce() {
+	close(s.changed)
+	s.changed = make(chan struct{})
 }
 
 func (s *switches) applyMember(mirror, escaped string, n *Note) {
@@ -114,6 +123,25 @@ func (s *switches) state(mirror string) Switch {
 // Switch returns the state of a mirror's switch. It takes no lock.
 func (v *View) Switch(mirror string) Switch { return v.switches.state(mirror) }
 
+// SwitchChanged is [View.Changed] for the states and members of switches only.
+func (v *View) SwitchChanged() <-chan struct{} {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.switches.changed
+}
+
+// Switched returns the sorted names of the mirrors that have had a front or a switch.
+func (v *View) Switched() []string {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	names := slices.Collect(maps.Keys(v.switches.members))
+	for mirror := range v.switches.states.Range {
+		names = append(names, mirror.(string))
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
 // Members returns the acknowledgements of a mirror's switch by instance, in a new map.
 func (v *View) Members(mirror string) map[string]Member {
 	v.mu.Lock()
@@ -138,7 +166,12 @@ func (p *Partition) Mark() int64 {
 	if p == nil || p.Command == nil || p.Record == nil || p.Command.Seq < p.Record.CommandSeq {
 		return 0
 	}
-	number, ok := strings.CutPrefix(p.Command.By, markPrefix)
+	return p.Command.Mark()
+}
+
+// Mark returns the Seq of the state in which a switch gave the command, or 0 if an operator gave it.
+func (c *Command) Mark() int64 {
+	number, ok := strings.CutPrefix(c.By, markPrefix)
 	if !ok {
 		return 0
 	}

@@ -51,6 +51,9 @@ type partition struct {
 
 // Plan follows the partitions of one stop. The zero value is ready to use.
 type Plan[K comparable] struct {
+	// Fenced says that a switch holds the writers back and watches for others, so the first ends are final.
+	Fenced bool
+
 	parts     map[K]*partition
 	active    time.Time // when a writer was last known to be at work
 	reached   time.Time // when every partition had reached its first target
@@ -67,6 +70,9 @@ func (p *Plan[K]) Round(now time.Time, sights map[K]Sight) bool {
 			atTarget = atTarget && s.Agreed && s.Position >= min(x.target, x.end)
 			atEnd = atEnd && s.Agreed && x.Behind == 0
 		}
+	}
+	if p.Fenced {
+		return atTarget
 	}
 	if now.Sub(p.active) >= Quiet {
 		for _, x := range p.parts {

@@ -1,0 +1,45 @@
+package control
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// GroupsAtStop reports on the groups of STOPPED partitions.
+func (s *Service) GroupsAtStop(ctx context.Context, parts []*ledger.Partition) *GroupReport {
+	return s.groupsAtStop(ctx, parts)
+}
+
+// LookAtSource has a mirror take in its source's new topics now. If that fails, the next refresh finds them.
+func (s *Service) LookAtSource(ctx context.Context, mirror string) {
+	_ = s.lookAtSources(ctx, Request{Verb: "switch", Selection: Selection{Mirror: mirror, All: true}})
+}
+
+// switchAllows refuses a verb that would interfere with a switch, or cut what its clients have written.
+func (s *Service) switchAllows(r Request, found []*ledger.Partition) error {
+	for _, p := range found {
+		mirror := mirrorOf(p)
+		switch st := s.o.View.Switch(mirror); {
+		case r.Poll || r.Verb == Recover || ledger.DrillTopic(p.Topic):
+		case !st.Settled():
+			return &Error{
+				Kind: Refused, Text: fmt.Sprintf("%s is refused: the switch of mirror %s is %s", r.Verb, mirror, st.State()),
+				Remedy: "wait for its end; if the source is lost, run `lockstep switch --mirror " + mirror + " --source-lost`",
+			}
+		case r.Verb == Start && st.Side == epoch.SideDestination:
+			return &Error{
+				Kind: Refused, Text: fmt.Sprintf("start is refused: the clients of mirror %s were switched here, and it would cut their records", mirror),
+				Remedy: "`lockstep switch --mirror " + mirror + " --back` moves them to the source and starts the mirror",
+			}
+		case r.Verb == Stop && s.o.View.Held(p):
+			return &Error{
+				Kind: Refused, Text: fmt.Sprintf("%s is stopped already, but takes no writes while the clients of mirror %s are on the source", name(p), mirror),
+				Remedy: "if the source is lost, run `lockstep switch --mirror " + mirror + " --source-lost`",
+			}
+		}
+	}
+	return nil
+}

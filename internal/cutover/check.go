@@ -1,0 +1,249 @@
+package cutover
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+)
+
+// checkLimit bounds a whole check.
+const checkLimit = 15 * time.Second
+
+// plan is a check together with the way that it has chosen.
+type plan struct {
+	m     *Mirror
+	st    ledger.Switch // the state that was checked
+	peer  *Peer         // nil if this Lockstep switches alone
+	check *Check
+}
+
+// Check says whether a switch would work now. It changes nothing.
+func (s *Service) Check(ctx context.Context, r Request) (*Check, error) {
+	p, err := s.plan(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	if ctx.Err() == nil && !r.SourceLost && !r.DiscardLocal && r.Back == (p.st.Side == epoch.SideDestination) {
+		s.mu.Lock()
+		s.checks[r.Mirror] = checked{*p.check, p.st.Seq}
+		s.mu.Unlock()
+	}
+	return p.check, nil
+}
+
+func (s *Service) plan(ctx context.Context, r Request) (*plan, error) {
+	m, err := s.requested(r)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkLimit)
+	defer cancel()
+	p := &plan{m: m, st: s.o.View.Switch(r.Mirror), peer: m.Peer}
+	gates := []Gate{s.stateGate(r, p.st)}
+	if gates[0].Level != No {
+		gates = append(gates, s.frontGate(r, p.st), s.instancesGate(r.Mirror, r.SourceLost))
+		gates = append(gates, s.wayGates(ctx, r, p)...)
+	}
+	p.check = s.judge(r, p.st, gates)
+	return p, nil
+}
+
+func (s *Service) judge(r Request, st ledger.Switch, gates []Gate) *Check {
+	c := &Check{Mirror: r.Mirror, State: st.State(), Back: r.Back, At: time.Now().UTC(), Gates: gates}
+	if g := obstacle(gates, false); g != nil {
+		c.Verdict = "Ready to switch: no, because " + g.Text
+		return c
+	}
+	pause, basis := s.estimate(r.Mirror)
+	c.Ready, c.PauseMillis = true, pause.Milliseconds()
+	c.Verdict = fmt.Sprintf("Ready to switch: yes. Clients would wait about %.1f s, %s.", pause.Seconds(), basis)
+	if pause > DefaultMaxPause && !r.SourceLost {
+		c.Gates = append(c.Gates, Gate{
+			Name: "pause", Level: Warning, Text: "the switch may take longer than the default of --max-pause",
+			Remedy: fmt.Sprintf("add --max-pause %v if your clients can wait that long", (2 * pause).Round(time.Second)),
+		})
+	}
+	return c
+}
+
+// The first estimate of a pause, rounded from the switches in docs/benchmarks.md.
+const (
+	basePause      = 500 * time.Millisecond
+	partitionPause = 3 * time.Millisecond
+)
+
+func (s *Service) estimate(mirror string) (pause time.Duration, basis string) {
+	if r := s.lastReport(mirror); r.Outcome == Switched && r.PauseMillis > 0 {
+		return time.Duration(r.PauseMillis) * time.Millisecond, "as in the last switch"
+	}
+	n := len(s.partitions(mirror))
+	return basePause + time.Duration(n)*partitionPause, "as estimated for " + plural.Of(n, "partition")
+}
+
+// obstacle returns the first gate that keeps a switch from beginning, or nil.
+func obstacle(gates []Gate, force bool) *Gate {
+	for i, g := range gates {
+		if g.Level == No && (g.Firm || !force) {
+			return &gates[i]
+		}
+	}
+	return nil
+}
+
+func never(name, text, remedy string) Gate {
+	return Gate{Name: name, Level: No, Text: text, Remedy: remedy, Firm: true}
+}
+
+func (s *Service) stateGate(r Request, st ledger.Switch) Gate {
+	const name = "state"
+	switch {
+	case !s.o.View.Fresh():
+		return never(name, "this instance can't read the ledger on the destination", "look at `lockstep status`")
+	case st.Err != nil:
+		return never(name, "the switch's state can't be read: "+st.Err.Error(), "run the release that wrote it")
+	case r.SourceLost && (st.Leader != "" || !st.Settled()):
+	case st.Leader != "":
+		return never(name, "the Lockstep in front of the source decides this mirror's switches", "run the command there; if it is lost, run `"+command(r.Mirror, "--source-lost")+"`")
+	case !st.Settled():
+		return never(name, fmt.Sprintf("attempt %d is under way at instance %s", st.Attempt, st.Instance), "wait for its end")
+	case r.Back && st.Side == epoch.SideSource:
+		return never(name, "the clients are on the source already", "`"+command(r.Mirror, "")+"` moves them here")
+	case !r.Back && st.Side == epoch.SideDestination:
+		return never(name, "the clients are on the destination already", "`"+command(r.Mirror, "--back")+"` moves them back")
+	}
+	return Gate{Name: name, Level: OK, Text: "the clients are on the " + st.Side.String()}
+}
+
+func (s *Service) frontGate(r Request, st ledger.Switch) Gate {
+	if n := len(s.awaited(r.Mirror, true)); n > 0 {
+		return Gate{Name: "front", Level: OK, Text: "the front runs on " + plural.Of(n, "instance")}
+	}
+	g := Gate{Name: "front", Level: No, Text: "no listener is a front of this mirror, so no client would move", Remedy: "add a listener with `cutover: " + r.Mirror + "`, and give clients its address"}
+	if r.SourceLost || st.Side == epoch.SideDestination {
+		g.Level = Warning
+	}
+	return g
+}
+
+func (s *Service) instancesGate(mirror string, lost bool) Gate {
+	const name = "instances"
+	silent := s.awaited(mirror, lost)
+	n := len(silent)
+	for _, i := range s.o.View.Instances() {
+		if time.Now().Before(i.Lease) {
+			delete(silent, i.ID)
+		}
+	}
+	if ids := slices.Sorted(maps.Keys(silent)); len(ids) > 0 {
+		return never(name, "instance "+some(ids)+" is silent, and may still pass writes on", "start it again, or make sure that it has ended and run `"+forget(ids[0])+"`")
+	}
+	if !lost && !ledger.AllServeMoves(s.o.View.Instances(), time.Now()) {
+		return never(name, "an instance runs a release that can't switch", "upgrade it; `lockstep instances` shows the releases")
+	}
+	return Gate{Name: name, Level: OK, Text: fmt.Sprintf("%d of %d are alive", n, n)}
+}
+
+// wayGates examines the clusters, and leaves the peer out of the plan if it can't take part.
+func (s *Service) wayGates(ctx context.Context, r Request, p *plan) []Gate {
+	switch {
+	case r.SourceLost:
+		return []Gate{lostGate(ctx, p.m)}
+	case r.Back && slices.ContainsFunc(s.partitions(r.Mirror), s.detached):
+		return []Gate{never("way back", "`lockstep detach` has taken topics out of the mirror", "mirror this cluster into the other one as a new move")}
+	case p.peer == nil && r.Back:
+		return s.atOnceGates(ctx, r, p.m)
+	case p.peer == nil:
+		return append(s.o.Gates(ctx, p.m.Clusters), Gate{
+			Name: "way back", Level: Warning, Text: "--back works only until the first write to the destination",
+			Remedy: "to go back later, put a Lockstep in front of the source and set source_admin (docs/switch.md)",
+		})
+	}
+	gates := s.peerGates(ctx, r, p)
+	if !r.Back {
+		gates = append(s.o.Gates(ctx, p.m.Clusters), gates...)
+	}
+	return gates
+}
+
+// lostGate only warns about a source that answers, because a single broker may answer for a cluster that is useless.
+func lostGate(ctx context.Context, m *Mirror) Gate {
+	ctx, cancel := context.WithTimeout(ctx, lostAnswers)
+	defer cancel()
+	if _, err := clusterID(ctx, m.Source); err != nil {
+		return Gate{Name: "source", Level: Warning, Text: "records that are not mirrored yet stay on the source", Remedy: "when it is back, `lockstep late list` shows them"}
+	}
+	return Gate{Name: "source", Level: Warning, Text: "the source still answers", Remedy: "`" + command(m.Mirror, "") + "` switches without a loss"}
+}
+
+func (s *Service) peerGates(ctx context.Context, r Request, p *plan) []Gate {
+	const name = "way back"
+	no := func(text, remedy string) []Gate { return []Gate{never(name, text, remedy)} }
+	a, err := p.peer.ask(ctx, p.m, order{Arrive: r.Back})
+	if err != nil {
+		return no(err.Error(), "mend that, or remove source_admin from the mirror")
+	}
+	switch source, err := clusterID(ctx, p.m.Source); {
+	case err != nil:
+		return no("the source does not answer: "+err.Error(), "check source.bootstrap")
+	case source != a.Cluster:
+		return no("the Lockstep at "+p.peer.Address+" stands in front of another cluster than the source", "correct source_admin")
+	}
+	_, follows := a.State.Follow(cmp.Or(a.State.Leader, "new"), p.st.Next())
+	switch apart := !follows && r.Back && a.State.State() == "POINTED"; {
+	case apart && r.DiscardLocal:
+		p.peer = nil
+		return s.atOnceGates(ctx, r, p.m)
+	case apart:
+		return no("both clusters take writes, because the source was switched with --source-lost", "give up the writes here with `"+command(r.Mirror, "--back --discard-local")+"`")
+	case !follows:
+		return no("the Lockstep at "+p.peer.Address+" is "+a.State.State()+" by a switch of its own", "run the command there")
+	case r.DiscardLocal:
+		return no("a Lockstep keeps the source in step, so nothing needs to be discarded", "leave out --discard-local")
+	}
+	if r.Back {
+		if err := s.leadsToPeer(ctx, r.Mirror); err != nil {
+			return no(err.Error(), "change the configuration of every instance")
+		}
+	}
+	for i, g := range a.Gates {
+		if g.Remedy != "" {
+			a.Gates[i].Remedy = "at " + p.peer.Address + ": " + g.Remedy
+		}
+	}
+	text := "the Lockstep at " + p.peer.Address + " will keep the source in step"
+	if r.Back {
+		text = "the Lockstep at " + p.peer.Address + " mirrors back; the lines below are its own, and call this cluster the source"
+	}
+	return append([]Gate{{Name: name, Level: OK, Text: text}}, a.Gates...)
+}
+
+func (s *Service) atOnceGates(ctx context.Context, r Request, m *Mirror) []Gate {
+	const name = "way back"
+	ctx, cancel := context.WithTimeout(ctx, askLimit)
+	defer cancel()
+	l, err := s.localWrites(ctx, m)
+	if len(l.written) > 0 && !r.DiscardLocal {
+		return []Gate{never(name, "topic "+some(l.written)+" was written here, and nothing keeps the source in step", "put a Lockstep in front of the source and set source_admin (docs/switch.md)")}
+	}
+	if err == nil {
+		err = s.takesWrites(ctx, m)
+	}
+	if err != nil {
+		return []Gate{never(name, err.Error(), "mend that, and check again")}
+	}
+	gates := []Gate{{Name: name, Level: OK, Text: "no mirror topic was written here"}}
+	if len(l.written) > 0 {
+		gates[0] = Gate{Name: name, Level: Warning, Text: "what was written to " + some(l.written) + " here will be cut", Remedy: "`lockstep diverged export --topic " + l.written[0] + "` writes it out afterwards"}
+	}
+	if len(l.own) > 0 {
+		gates = append(gates, Gate{Name: "topics", Level: No, Text: "the records of topic " + some(l.own) + " exist only here", Remedy: "add --force if the front's clients don't need them"})
+	}
+	return gates
+}

@@ -1,0 +1,176 @@
+package cutover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+type partition struct {
+	topic  string
+	number int32
+}
+
+func keyOf(p *ledger.Partition) partition { return partition{p.Topic, p.Partition} }
+
+func (p partition) String() string { return ledger.RecordKey(p.topic, p.number) }
+
+// end describes the end of a partition's log.
+type end struct {
+	// log is the leader's log end. Records with acks=1 are acknowledged before the high watermark reaches them.
+	log, high, stable int64
+	epoch             int32 // of the leader
+}
+
+// ends is one reading of a cluster.
+type ends struct {
+	at time.Time
+	of map[partition]*end
+}
+
+// debuggingReplica makes ListOffsets answer with the log end. Kafka's ReplicaManager.fetchOffset applies an isolation
+// level only to the replica id -1, and KafkaApis asks for no right but Describe.
+const debuggingReplica = -2
+
+// electionPause is the time between two questions that clients are waiting for.
+const electionPause = 20 * time.Millisecond
+
+// readEnds reads the ends of the wanted topics. It waits for leaders that are being elected (W13).
+func readEnds(ctx context.Context, cl *kgo.Client, wanted func(topic string, internal bool) bool) (ends, error) {
+	for pause := electionPause; ; pause = min(2*pause, retryPause/2) {
+		e, err := tryEnds(ctx, cl, wanted)
+		if refused, ok := errors.AsType[*kerr.Error](err); err == nil || ok && !refused.Retriable || !sleep(ctx, pause) {
+			return e, err
+		}
+	}
+}
+
+func tryEnds(ctx context.Context, cl *kgo.Client, wanted func(string, bool) bool) (ends, error) {
+	out := ends{at: time.Now(), of: map[partition]*end{}}
+	meta, err := kmsg.NewPtrMetadataRequest().RequestWith(ctx, cl)
+	if err != nil {
+		return out, fmt.Errorf("list topics: %w", err)
+	}
+	led := map[int32][]partition{}
+	for _, t := range meta.Topics {
+		if t.Topic == nil || !wanted(*t.Topic, t.IsInternal) {
+			continue
+		}
+		if err := kerr.ErrorForCode(t.ErrorCode); err != nil {
+			return out, fmt.Errorf("topic %s: %w", *t.Topic, err)
+		}
+		for _, p := range t.Partitions {
+			k := partition{*t.Topic, p.Partition}
+			if p.Leader < 0 {
+				return out, fmt.Errorf("%v has no leader", k)
+			}
+			out.of[k], led[p.Leader] = &end{epoch: p.LeaderEpoch}, append(led[p.Leader], k)
+		}
+	}
+	var g errgroup.Group
+	for id, parts := range led {
+		b := cl.Broker(int(id))
+		g.Go(func() error { return out.list(ctx, b, parts, -1, 1, func(e *end) *int64 { return &e.stable }) })
+		g.Go(func() error { return out.list(ctx, b, parts, -1, 0, func(e *end) *int64 { return &e.high }) })
+		g.Go(func() error {
+			return out.list(ctx, b, parts, debuggingReplica, 0, func(e *end) *int64 { return &e.log })
+		})
+	}
+	return out, g.Wait()
+}
+
+// list asks a leader for the latest offsets of parts, which are ordered by topic, and stores them in field.
+func (e ends) list(ctx context.Context, leader *kgo.Broker, parts []partition, replica int32, isolation int8, field func(*end) *int64) error {
+	req := kmsg.NewPtrListOffsetsRequest()
+	req.ReplicaID, req.IsolationLevel = replica, isolation
+	open := map[partition]bool{}
+	for i, k := range parts {
+		if i == 0 || parts[i-1].topic != k.topic {
+			req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: k.topic})
+		}
+		p := kmsg.NewListOffsetsRequestTopicPartition()
+		p.Partition, p.Timestamp, p.CurrentLeaderEpoch = k.number, -1, e.of[k].epoch
+		t := &req.Topics[len(req.Topics)-1]
+		t.Partitions, open[k] = append(t.Partitions, p), true
+	}
+	resp, err := req.RequestWith(ctx, leader)
+	if err != nil {
+		return fmt.Errorf("ask the leader of %v: %w", parts[0], err)
+	}
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			k := partition{t.Topic, p.Partition}
+			if err := kerr.ErrorForCode(p.ErrorCode); err != nil {
+				return fmt.Errorf("%v: %w", k, err)
+			}
+			if open[k] && p.Offset >= 0 {
+				*field(e.of[k]) = p.Offset
+				delete(open, k)
+			}
+		}
+	}
+	for k := range open {
+		return fmt.Errorf("the leader of %v told no end", k)
+	}
+	return nil
+}
+
+// awaitMarkers waits for the transactions whose end a coordinator has answered but not yet written into the logs. It
+// sees none on a cluster before Kafka 3.0 or without the right to describe them. Their markers then move the ends,
+// which the switch compares once more before it decides.
+func awaitMarkers(ctx context.Context, cl *kgo.Client) error {
+	// Only those of the first list count, because the transactions of other clients never stop coming.
+	var awaited kadm.ListedTransactions
+	for first := true; ; first = false {
+		ending, _ := kadm.NewClient(cl).ListTransactions(ctx, nil, []string{"PrepareCommit", "PrepareAbort"})
+		maps.DeleteFunc(ending, func(id string, _ kadm.ListedTransaction) bool {
+			_, was := awaited[id]
+			return !first && !was || strings.HasPrefix(id, ledger.TransactionalIDPrefix)
+		})
+		if awaited = ending; len(awaited) == 0 {
+			return nil
+		}
+		if !sleep(ctx, electionPause) {
+			return fmt.Errorf("the transaction of %q has ended, but its markers are not written", awaited.Sorted()[0].TxnID)
+		}
+	}
+}
+
+// writers names the topics that have grown since before. grown holds the number of new offsets by partition.
+func writers(ctx context.Context, cl *kgo.Client, grown map[partition]int64, before, after time.Time) []Writer {
+	var set kadm.TopicsSet
+	offsets := map[string]int64{}
+	for k, n := range grown {
+		set.Add(k.topic, k.number)
+		offsets[k.topic] += n
+	}
+	ctx, cancel := context.WithTimeout(ctx, retryPause)
+	defer cancel()
+	// Without an answer, as from Kafka before 2.8, the writers stay without ids.
+	found, _ := kadm.NewClient(cl).DescribeProducers(ctx, set)
+	ids := map[string]ledger.Writing{}
+	found.EachProducer(func(p kadm.DescribedProducer) {
+		if w := ids[p.Topic]; p.LastTimestamp >= before.UnixMilli() {
+			w.Add(ledger.Writing{Producers: []int64{p.ProducerID}})
+			ids[p.Topic] = w
+		}
+	})
+	var out []Writer
+	for _, topic := range slices.Sorted(maps.Keys(offsets)) {
+		n := offsets[topic]
+		out = append(out, Writer{Topic: topic, Offsets: n, Rate: float64(n) / max(after.Sub(before), time.Millisecond).Seconds(), Producers: ids[topic].Producers})
+	}
+	return out
+}
