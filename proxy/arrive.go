@@ -18,7 +18,7 @@ import (
 
 // arrival is a client on its way from the listener to a session.
 type arrival struct {
-	front    *frontend
+	listener *listener
 	brokerID int32      // bootstrap: any
 	name     string     // its address in logs; behind a load balancer that of the PROXY header
 	ip       netip.Addr // the client's address, once admitIP has counted it
@@ -26,8 +26,8 @@ type arrival struct {
 
 // accept counts a new connection and hands it to a loop. If the listener expects a PROXY header or TLS, a goroutine
 // handles those first.
-func (p *Proxy) accept(ctx context.Context, c net.Conn, f *frontend, brokerID int32) {
-	a := arrival{front: f, brokerID: brokerID, name: c.RemoteAddr().String()}
+func (p *Proxy) accept(ctx context.Context, c net.Conn, f *listener, brokerID int32) {
+	a := arrival{listener: f, brokerID: brokerID, name: c.RemoteAddr().String()}
 	if limit, ok := p.admit(); !ok {
 		p.refuse(ctx, c, a, ReasonMaxConnections, overLimit(ReasonMaxConnections, limit))
 		return
@@ -82,7 +82,7 @@ func (p *Proxy) greet(ctx context.Context, c net.Conn, a arrival) {
 
 // meet reads the PROXY header, checks the limit per address and does the TLS handshake.
 func (p *Proxy) meet(c net.Conn, a *arrival) (eventloop.NetConn, CloseReason, error) {
-	f, peer := a.front, c.RemoteAddr()
+	f, peer := a.listener, c.RemoteAddr()
 	var early []byte
 	if f.ProxyProtocol != ProxyOff {
 		src, rest, err := readProxyHeader(c, f.ProxyProtocol)

@@ -16,10 +16,10 @@ const dialTimeout = 3 * time.Second
 
 // dialBroker connects to broker id at its current address. For id -1 it tries every bootstrap address and then every
 // known broker. If a broker is down, it fails after one refresh of the topology rather than at the end of ctx.
-func (p *Proxy) dialBroker(ctx context.Context, f *frontend, id int32) (eventloop.NetConn, error) {
+func (p *Proxy) dialBroker(ctx context.Context, to *cluster, f *listener, id int32) (eventloop.NetConn, error) {
 	var errs error
 	try := func(addr string) eventloop.NetConn {
-		c, err := p.dialAddr(ctx, f, addr)
+		c, err := p.dialAddr(ctx, to, f, addr)
 		if err != nil {
 			p.m.dialFailures.Inc()
 			errs = errors.Join(errs, err)
@@ -27,24 +27,24 @@ func (p *Proxy) dialBroker(ctx context.Context, f *frontend, id int32) (eventloo
 		return c
 	}
 	if id < 0 {
-		n := len(p.bootstrap)
-		first := int(p.nextSeed.Add(1)) % n
+		n := len(to.bootstrap)
+		first := int(to.nextSeed.Add(1)) % n
 		for i := range n {
-			if c := try(p.bootstrap[(first+i)%n]); c != nil {
+			if c := try(to.bootstrap[(first+i)%n]); c != nil {
 				return c, nil
 			}
 		}
-		for _, addr := range p.topology.addresses() {
-			if slices.Contains(p.bootstrap, addr) {
+		for _, addr := range to.topology.addresses() {
+			if slices.Contains(to.bootstrap, addr) {
 				continue
 			}
 			if c := try(addr); c != nil {
 				return c, nil
 			}
 		}
-		return nil, fmt.Errorf("no broker of the destination could be reached: %w", errs)
+		return nil, fmt.Errorf("no broker of the %s could be reached: %w", to.side, errs)
 	}
-	addr, err := p.topology.address(ctx, id)
+	addr, err := to.topology.address(ctx, id)
 	if err != nil {
 		return nil, err
 	}
@@ -54,10 +54,10 @@ func (p *Proxy) dialBroker(ctx context.Context, f *frontend, id int32) (eventloo
 		}
 		// The broker may have moved. If it has not, the client must learn of the failure now, so that it can try other
 		// brokers.
-		look, end := context.WithTimeout(ctx, p.topology.gap)
-		p.topology.nextLook(look)
+		look, end := context.WithTimeout(ctx, to.topology.gap)
+		to.topology.nextLook(look)
 		end()
-		moved, ok := p.topology.known(id)
+		moved, ok := to.topology.known(id)
 		if !ok || moved == addr {
 			return nil, fmt.Errorf("broker %d could not be reached: %w", id, errs)
 		}
@@ -65,17 +65,14 @@ func (p *Proxy) dialBroker(ctx context.Context, f *frontend, id int32) (eventloo
 	}
 }
 
-func (p *Proxy) dialAddr(ctx context.Context, f *frontend, addr string) (eventloop.NetConn, error) {
+func (p *Proxy) dialAddr(ctx context.Context, to *cluster, f *listener, addr string) (eventloop.NetConn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	c, err := p.dial(ctx, "tcp", addr)
 	if err != nil {
 		return nil, err
 	}
-	settings := p.tls
-	if f.BrokerTLS != nil {
-		settings = f.BrokerTLS
-	}
+	settings := to.tlsFor(f)
 	if settings == nil {
 		return eventloop.Adopt(c, addr, nil)
 	}
@@ -86,4 +83,55 @@ func (p *Proxy) dialAddr(ctx context.Context, f *frontend, addr string) (eventlo
 		return nil, fmt.Errorf("TLS to %s: %w", addr, err)
 	}
 	return eventloop.AdoptTLS(tc, pipe, addr)
+}
+
+// dial connects to the broker on a goroutine of its own.
+func (s *session) dial() {
+	if s.route = s.nextRoute(); s.route == nil {
+		return
+	}
+	to, id := s.route.cluster, s.brokerID
+	ctx, cancel := context.WithTimeout(s.p.ctx, s.p.limits().HandshakeTimeout)
+	s.dialing = cancel
+	s.p.wg.Go(func() {
+		defer cancel()
+		if f := s.listener.front; f != nil && f.lacks(ctx, to, id) {
+			id = bootstrap
+		}
+		up, err := s.p.dialBroker(ctx, to, s.listener, id)
+		if !s.l.Post(func() { s.dialled(up, id, err) }) && up != nil {
+			up.Discard()
+		}
+	})
+}
+
+func (s *session) dialled(up eventloop.NetConn, id int32, err error) {
+	s.enter()
+	defer s.leave()
+	s.dialing = nil
+	// Behind a fence, the client waits for the decision rather than fail with a cluster that may be lost.
+	if s.closed || s.nextRoute() != s.route {
+		if up != nil {
+			up.Discard()
+		}
+		return
+	}
+	if err != nil {
+		s.close(ReasonConnectFailed, err)
+		return
+	}
+	if err := up.Attach(s.l.Loop, s, s.p.m.upstreamIn, s.p.m.upstreamOut); err != nil {
+		s.close(ReasonInternal, err)
+		return
+	}
+	s.upstream = up
+	if f := s.listener.front; f != nil {
+		f.tally.routed.Add(1)
+	}
+	if id != s.brokerID {
+		s.watchStandIn(s.brokerID)
+		s.brokerID = id
+	}
+	s.active = time.Now()
+	s.log.Debug("connected to a broker", "address", up.Remote())
 }

@@ -9,7 +9,8 @@
 //   - session.go pairs a client with a broker connection. request.go, response.go
 //     and sasl.go parse the two streams, and fifo.go matches answers to requests.
 //   - handler.go and exchange.go hand a request to internal/virtual.
-//   - topology.go, versions.go and dial.go know and reach the brokers.
+//   - front.go, front_fence.go and front_move.go switch a listener between two clusters.
+//   - cluster.go, topology.go, versions.go and dial.go know and reach the brokers.
 //   - admission.go, budget.go, stall.go, age.go and drain.go enforce the limits and
 //     end connections.
 //
@@ -17,6 +18,7 @@
 //
 //   - internal/virtual decides what each Kafka request becomes on a mirror topic.
 //   - internal/moved helps clients that come over from the source.
+//   - internal/switched has the rules for clients that a front moves.
 //   - internal/eventloop has the loops, timers, sockets and TLS.
 //   - internal/proxytest simulates a destination for the tests.
 package proxy

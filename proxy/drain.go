@@ -132,8 +132,8 @@ func (s *session) onlyPolls() bool {
 			return false
 		}
 	}
-	for i := range s.fifo.n {
-		if a := &s.fifo.ring[(s.fifo.first+i)%len(s.fifo.ring)]; a.kind != respAsk && !polls(a.key) {
+	for a := range s.fifo.all {
+		if a.kind != respAsk && !polls(a.key) {
 			return false
 		}
 	}

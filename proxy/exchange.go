@@ -38,7 +38,7 @@ func (x *exchange) start() {
 		x.Reply([][]byte{protocol.UnsupportedApiVersionsBody()})
 		return
 	}
-	x.s.p.handler.Handle(x)
+	x.s.route.handler.Handle(x)
 }
 
 func (x *exchange) Header() protocol.RequestHeader { return x.hdr }
@@ -50,7 +50,7 @@ func (x *exchange) Log() *slog.Logger              { return x.s.log }
 func (x *exchange) UpstreamVersion(key int16) (minVersion, maxVersion int16, ok bool) {
 	v := x.s.known
 	if v == nil {
-		v = x.s.p.topology.versions(x.s.brokerID)
+		v = x.s.route.topology.versions(x.s.brokerID)
 	}
 	return v.get(key)
 }
@@ -79,7 +79,7 @@ func (x *exchange) AskFrame(key, version int16, bufs [][]byte, cb func(body []by
 }
 
 func (x *exchange) outgoing(hdr protocol.RequestHeader, asked bool, body [][]byte) moved.Edit {
-	if e, ok := x.s.p.handler.(requestEditor); ok {
+	if e, ok := x.s.route.handler.(requestEditor); ok {
 		return e.Outgoing(hdr, asked, body...)
 	}
 	return nil
@@ -270,5 +270,5 @@ func (x *exchange) Ration(most int32) int32 {
 
 // Advertise returns the address at which this client reaches a broker.
 func (x *exchange) Advertise(nodeID int32, host string, port int32) (newHost string, newPort int32, ok bool) {
-	return x.s.front.advertise(nodeID, host, port)
+	return x.s.listener.advertise(nodeID, host, port)
 }

@@ -11,6 +11,7 @@ const (
 	respRewrite                 // buffered, rewritten
 	respAsk                     // answers a request of an exchange
 	respToken                   // a bare SASL token: streams, has no correlation id
+	respProof                   // answers the request of a fence, and is dropped
 )
 
 // awaited is a request that was sent to the broker and will be answered.
@@ -18,6 +19,7 @@ type awaited struct {
 	key, version int16
 	corr         int32
 	kind         respKind
+	proves       bool      // it follows a request without an answer
 	x            *exchange // respAsk
 	cb           func(body []byte, err error)
 	edit         moved.Edit // the last change to the answer, or nil
@@ -31,11 +33,14 @@ type fifo struct {
 	ring  []awaited // length is a power of two
 	first int
 	n     int
+
+	unproven bool // the newest request has no answer
 }
 
 func (f *fifo) len() int { return f.n }
 
 func (f *fifo) push(a awaited) {
+	a.proves, f.unproven = f.unproven, false
 	if f.n == len(f.ring) {
 		bigger := make([]awaited, max(8, 2*len(f.ring)))
 		for i := range f.n {
@@ -45,6 +50,15 @@ func (f *fifo) push(a awaited) {
 	}
 	f.ring[(f.first+f.n)&(len(f.ring)-1)] = a
 	f.n++
+}
+
+// all yields the entries, oldest first.
+func (f *fifo) all(yield func(*awaited) bool) {
+	for i := range f.n {
+		if !yield(&f.ring[(f.first+i)&(len(f.ring)-1)]) {
+			return
+		}
+	}
 }
 
 // head may only be called when len() > 0.

@@ -48,8 +48,8 @@ var _ interface {
 	requestEditor
 } = (*virtual.Handlers)(nil)
 
-func (p *Proxy) topicsVersion() uint64 {
-	if v, ok := p.handler.(topicsVersioner); ok {
+func (r *route) topicsVersion() uint64 {
+	if v, ok := r.handler.(topicsVersioner); ok {
 		return v.TopicsVersion()
 	}
 	return 0

@@ -26,17 +26,21 @@ type Listener struct {
 
 	// BrokerTLS replaces Options.TLS for the clients of this listener.
 	BrokerTLS func(addr string) *tls.Config
+
+	// Cutover names the mirror whose [Front] this listener is. If it is empty, the listener shows the destination.
+	Cutover string
 }
 
-// frontend is a Listener at work. A broker's address depends on its id alone,
+// listener is a Listener at work. A broker's address depends on its id alone,
 // so it is the same over restarts and on every instance.
-type frontend struct {
+type listener struct {
 	Listener
 	names   *brokerNames // nil: a port for each broker
 	port    int          // the bootstrap port
 	lns     []boundListener
 	refused sync.Map // broker ids without a port that were logged
 	p       *Proxy
+	front   *Front // nil unless Cutover is set
 }
 
 type boundListener struct {
@@ -53,12 +57,12 @@ const (
 
 // bind opens all ports at once: a port that is taken is an error at the start,
 // and a client that comes before the broker is known can wait for it.
-func (p *Proxy) bind(cfg Listener) (_ *frontend, err error) {
+func (p *Proxy) bind(cfg Listener) (_ *listener, err error) {
 	host, _, err := net.SplitHostPort(cfg.Address)
 	if err != nil {
 		return nil, fmt.Errorf("listener address %q: %w", cfg.Address, err)
 	}
-	f := &frontend{Listener: cfg, p: p}
+	f := &listener{Listener: cfg, p: p}
 	if f.SNI != nil {
 		if f.TLS == nil || f.LastPort > 0 {
 			return nil, fmt.Errorf("listener %s: sni needs tls, and no broker ports", cfg.Address)
@@ -104,7 +108,7 @@ func (p *Proxy) bind(cfg Listener) (_ *frontend, err error) {
 	return f, nil
 }
 
-func (f *frontend) close() {
+func (f *listener) close() {
 	for _, ln := range f.lns {
 		if err := ln.Close(); err != nil && !errors.Is(err, net.ErrClosed) {
 			f.p.log.Warn("closing a listener failed", "address", ln.Addr(), "err", err)
@@ -113,7 +117,7 @@ func (f *frontend) close() {
 }
 
 // advertise is the AddressFunc of this listener's clients.
-func (f *frontend) advertise(nodeID int32, _ string, _ int32) (string, int32, bool) {
+func (f *listener) advertise(nodeID int32, _ string, _ int32) (string, int32, bool) {
 	if f.names != nil {
 		port := f.SNI.AdvertisedPort
 		if port == 0 {
@@ -132,7 +136,7 @@ func (f *frontend) advertise(nodeID int32, _ string, _ int32) (string, int32, bo
 }
 
 // logStart says where the listener is, and by what rule brokers are shown.
-func (f *frontend) logStart() {
+func (f *listener) logStart() {
 	attrs := []any{"listener", f.Address, "address", f.lns[0].Addr().String(), "tls", f.TLS != nil}
 	if f.names != nil {
 		_, port, _ := f.advertise(0, "", 0)
@@ -141,11 +145,14 @@ func (f *frontend) logStart() {
 		attrs = append(attrs, "broker_ports", fmt.Sprintf("%d-%d", f.FirstPort, f.LastPort),
 			"advertised_host", f.AdvertisedHost, "advertised_first_port", f.AdvertisedFirstPort)
 	}
+	if f.front != nil {
+		attrs = append(attrs, "cutover", f.Cutover)
+	}
 	f.p.log.Info("listening for clients", attrs...)
 }
 
 // logMap says where clients find the brokers.
-func (f *frontend) logMap(ids []int32) {
+func (f *listener) logMap(ids []int32) {
 	shown := make([]string, len(ids))
 	for i, id := range ids {
 		host, port, _ := f.advertise(id, "", 0)
@@ -155,7 +162,7 @@ func (f *frontend) logMap(ids []int32) {
 }
 
 // serve accepts until the listener is closed.
-func (f *frontend) serve(ctx context.Context, ln boundListener) {
+func (f *listener) serve(ctx context.Context, ln boundListener) {
 	for {
 		c, err := ln.Accept()
 		if err == nil {

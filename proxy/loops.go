@@ -21,9 +21,10 @@ type engine struct {
 type loop struct {
 	*eventloop.Loop
 	sessions map[*session]struct{}
-	frames   [][]byte     // free frame buffers
-	large    sync.Pool    // free frame buffers above frameKeep, as *[]byte
-	whole    atomic.Int64 // the part of Held that is in frames with a grant from the budget
+	orphans  map[eventloop.Conn]*Front // broker connections that have writes under way and no client
+	frames   [][]byte                  // free frame buffers
+	large    sync.Pool                 // free frame buffers above frameKeep, as *[]byte
+	whole    atomic.Int64              // the part of Held that is in frames with a grant from the budget
 }
 
 func newEngine(n int, log *slog.Logger) (*engine, error) {
@@ -40,7 +41,7 @@ func newEngine(n int, log *slog.Logger) (*engine, error) {
 }
 
 func newLoop(l *eventloop.Loop) *loop {
-	return &loop{Loop: l, sessions: make(map[*session]struct{})}
+	return &loop{Loop: l, sessions: make(map[*session]struct{}), orphans: make(map[eventloop.Conn]*Front)}
 }
 
 // next returns the loop with the fewest connections. Equal loops take turns,

@@ -253,7 +253,7 @@ func TestLingeringClientsCount(t *testing.T) {
 func TestLingerEndsForDrips(t *testing.T) {
 	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, hugeAnswers(16<<20, 0)), nil)
-	raw, err := p.fronts[0].lns[0].Listener.(*net.TCPListener).SyscallConn()
+	raw, err := p.listeners[0].lns[0].Listener.(*net.TCPListener).SyscallConn()
 	require.NoError(t, err)
 	require.NoError(t, raw.Control(func(fd uintptr) { // what it accepts has it, too: little waits in the kernel
 		err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_SNDBUF, 4<<10)
@@ -393,7 +393,7 @@ func onLoop(p *Proxy, log *slog.Logger) (s *session, client, broker *memConn, ru
 		}
 	}
 	client, broker = &memConn{reading: true}, &memConn{reading: true}
-	s = &session{p: p, l: l, client: client, upstream: broker, brokerID: bootstrap, front: p.fronts[0], log: log}
+	s = &session{p: p, route: p.destination, l: l, client: client, upstream: broker, brokerID: bootstrap, listener: p.listeners[0], log: log}
 	run(func() {
 		l.sessions[s] = struct{}{}
 		p.open.Add(1)
@@ -454,7 +454,7 @@ func TestArrivalAfterTheEnd(t *testing.T) {
 	client := dialTCP(t, ln.Addr().String())
 	c, err := ln.Accept()
 	require.NoError(t, err)
-	a := arrival{front: p.fronts[0], brokerID: bootstrap, name: "late"}
+	a := arrival{listener: p.listeners[0], brokerID: bootstrap, name: "late"}
 	_, ok := p.admit()
 	require.True(t, ok)
 	got, _, err := p.meet(c, &a)

@@ -208,7 +208,7 @@ func TestUnreachable(t *testing.T) {
 	}
 	p.SetLimits(Limits{HandshakeTimeout: 300 * time.Millisecond})
 	for closedFor(p, ReasonConnectFailed) == 0 { // a client that takes too long to ask hears something else
-		c := dialTCP(t, p.fronts[0].lns[1].Addr().String())
+		c := dialTCP(t, p.listeners[0].lns[1].Addr().String())
 		_, _ = c.Write(request(keyHeartbeat, 0, 1, nil, nil))
 		_, err := c.Read(make([]byte, 1))
 		require.Error(t, err)

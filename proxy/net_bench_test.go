@@ -127,7 +127,7 @@ func benchPass(b *testing.B, way string, ask, answer int) {
 			b.Fatal(err)
 		}
 		// The brokers aren't looked for: the listener takes one connection only.
-		p.topology.client.Close()
+		p.destination.topology.client.Close()
 		ctx, cancel := context.WithCancel(context.Background())
 		wg.Go(func() { _ = p.Run(ctx) })
 		defer cancel()

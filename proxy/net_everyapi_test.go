@@ -234,7 +234,7 @@ func TestEveryAPI(t *testing.T) {
 				o.handler = h
 			}
 		})
-		front := p.fronts[0]
+		front := p.listeners[0]
 		for _, api := range protocol.APIs() {
 			calls := apiCalls(api, mirrors)
 			script.Store(&calls)

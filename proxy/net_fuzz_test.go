@@ -38,7 +38,7 @@ func (c *memConn) Remote() string       { return "mem" }
 
 // memSession is a session between two memConns, the broker connected already.
 func memSession(t *testing.T, h requestHandler) (s *session, client, broker *memConn) {
-	p := &Proxy{log: slog.New(slog.DiscardHandler), handler: h}
+	p := &Proxy{log: slog.New(slog.DiscardHandler)}
 	p.SetLimits(Limits{MaxFrameBytes: 1 << 20})
 	p.engine = &engine{Engine: &eventloop.Engine{}}
 	p.budget = newBudget(p.engine, func() int64 { return p.limits().Memory })
@@ -47,8 +47,8 @@ func memSession(t *testing.T, h requestHandler) (s *session, client, broker *mem
 	p.m = m
 	l := newLoop(eventloop.NewLoop(p.log))
 	client, broker = &memConn{reading: true}, &memConn{reading: true}
-	front := &frontend{Listener: Listener{AdvertisedHost: "proxy", FirstPort: 100, LastPort: 200}, p: p}
-	s = &session{p: p, l: l, client: client, upstream: broker, brokerID: -1, front: front, log: p.log}
+	front := &listener{Listener: Listener{AdvertisedHost: "proxy", FirstPort: 100, LastPort: 200}, p: p}
+	s = &session{p: p, route: &route{handler: h}, l: l, client: client, upstream: broker, brokerID: -1, listener: front, log: p.log}
 	p.open.Add(1)
 	l.sessions[s] = struct{}{}
 	return s, client, broker

@@ -92,7 +92,7 @@ func TestKfakeProduceConsume(t *testing.T) {
 	require.NoError(t, err)
 	for _, b := range meta.Brokers {
 		require.Equal(t, "127.0.0.1", b.Host)
-		require.EqualValues(t, p.fronts[0].FirstPort+int(b.NodeID), b.Port)
+		require.EqualValues(t, p.listeners[0].FirstPort+int(b.NodeID), b.Port)
 	}
 	require.Zero(t, past.Load(), "the client went past the proxy")
 	require.NoError(t, p.Ready())
@@ -126,7 +126,7 @@ func TestKfakeBrokersMove(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), testPatience)
 	defer cancel()
 	ask := func(id int) error {
-		cl, err := kgo.NewClient(kgo.SeedBrokers(fmt.Sprintf("127.0.0.1:%d", p.fronts[0].FirstPort+id)))
+		cl, err := kgo.NewClient(kgo.SeedBrokers(fmt.Sprintf("127.0.0.1:%d", p.listeners[0].FirstPort+id)))
 		if err != nil {
 			return err
 		}
@@ -170,7 +170,7 @@ func TestBrokerDown(t *testing.T) {
 		p, err := New(opts)
 		require.NoError(t, err)
 		if gap > 0 {
-			p.topology.gap = gap
+			p.destination.topology.gap = gap
 		}
 		runProxy(t, p)
 		eventually(t, "ready", func() bool { return p.Ready() == nil })
@@ -184,20 +184,20 @@ func TestBrokerDown(t *testing.T) {
 	}
 	t.Run("told at once", func(t *testing.T) {
 		p := start(t, 0)
-		down, _ := p.topology.known(2)
+		down, _ := p.destination.topology.known(2)
 		refused.Store(&down)
 		require.Empty(t, ask(t).ended())
 		eventually(t, "reason", func() bool { return closedFor(p, ReasonConnectFailed) == 1 })
 		require.NoError(t, cluster.RemoveNode(2))
-		p.topology.poke()
-		eventually(t, "no longer listed", func() bool { _, ok := p.topology.known(2); return !ok })
+		p.destination.topology.poke()
+		eventually(t, "no longer listed", func() bool { _, ok := p.destination.topology.known(2); return !ok })
 		require.Empty(t, ask(t).ended())
 		eventually(t, "reason", func() bool { return closedFor(p, ReasonConnectFailed) == 2 })
 	})
 	t.Run("back since the last look, then moved", func(t *testing.T) {
 		p := start(t, testPatience)
 		for i := range 2 {
-			was, _ := p.topology.known(2)
+			was, _ := p.destination.topology.known(2)
 			refused.Store(&was)
 			_, _, err := cluster.AddNode(2, first+3+i)
 			require.NoError(t, err)

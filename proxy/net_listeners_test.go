@@ -83,8 +83,8 @@ func TestTwoListeners(t *testing.T) {
 	})
 	ctx, cancel := context.WithTimeout(context.Background(), testPatience)
 	defer cancel()
-	byName := p.fronts[0].lns[0].Addr().String()
-	plain := p.fronts[1].lns[0].Addr().String()
+	byName := p.listeners[0].lns[0].Addr().String()
+	plain := p.listeners[1].lns[0].Addr().String()
 	var dialled atomic.Int64
 	dialTLS := func(ctx context.Context, _, addr string) (net.Conn, error) {
 		host, port, err := net.SplitHostPort(addr)
@@ -139,7 +139,7 @@ func TestTwoListeners(t *testing.T) {
 	// A broker that comes is reachable at once, and shown in the log.
 	id, _, err := cluster.AddNode(7, 0)
 	require.NoError(t, err)
-	p.topology.poke()
+	p.destination.topology.poke()
 	c := overTLS(t, dialTCP(t, byName), &tls.Config{RootCAs: ca.Pool, ServerName: fmt.Sprintf("b%d.kafka.test", id)})
 	c.send(request(18, 0, 9, nil, nil))
 	corr, _ := c.answer()
@@ -366,7 +366,7 @@ func TestBrokerCertificateByListener(t *testing.T) {
 		o.Listeners = append(o.Listeners, Listener{Address: "127.0.0.1:0", BrokerTLS: fixedTLS(with)})
 	})
 	for i, want := range []string{"nobody", "apps"} {
-		c := dialTCP(t, p.fronts[i].lns[0].Addr().String())
+		c := dialTCP(t, p.listeners[i].lns[0].Addr().String())
 		_, err := c.Write(request(keyHeartbeat, 0, 1, nil, nil))
 		require.NoError(t, err)
 		f, err := readFrame(c)

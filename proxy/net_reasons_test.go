@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/tlsconf/tlstest"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
@@ -97,6 +98,14 @@ func TestCloseReasons(t *testing.T) {
 		run     func(*testing.T, *Proxy)
 		handler requestHandler
 	}{
+		ReasonSwitched: {listen: func(l *Listener) { l.Cutover = "m" }, run: func(t *testing.T, p *Proxy) {
+			p.Front("m").Open(epoch.SideSource, 0)
+			c := dialRaw(t, p)
+			c.send(request(keyHeartbeat, 0, 1, nil, nil))
+			c.answer()
+			p.Front("m").Open(epoch.SideDestination, 0)
+			c.ended()
+		}},
 		ReasonClientEOF: {run: func(t *testing.T, p *Proxy) {
 			c := dialRaw(t, p)
 			c.send(beat)
@@ -178,6 +187,7 @@ func TestCloseReasons(t *testing.T) {
 			opts := testOptions(scriptedBroker(t, broker))
 			opts.Logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 			opts.handler = reasonsHandler{}
+			opts.Sources = map[string]Source{"m": {Bootstrap: opts.Bootstrap}}
 			if row.handler != nil {
 				opts.handler = row.handler
 			}

@@ -78,7 +78,7 @@ func TestH10DrainOfWrites(t *testing.T) {
 	require.NoError(t, err)
 	p.handlers = h
 	known := &versions{ranges: map[int16][2]int16{protocol.KeyOffsetForLeaderEpoch: {0, 4}, protocol.KeyProduce: {0, 9}}}
-	p.topology.snap.Store(&topoSnap{common: known})
+	p.destination.topology.snap.Store(&topoSnap{common: known})
 	runProxy(t, p)
 
 	produce := func(acks int16) *rawClient {

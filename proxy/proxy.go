@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
@@ -28,6 +29,8 @@ type Options struct {
 	TLS func(addr string) *tls.Config
 	// ClientOptions set TLS and SASL for the proxy's own connection, which lists the destination's brokers.
 	ClientOptions []kgo.Opt
+	// Sources has the source of each mirror that a Listener.Cutover names.
+	Sources map[string]Source
 	// Dial opens connections for clients; nil: a net.Dialer's.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 	// Listen opens the listeners' ports; nil: net.Listen.
@@ -96,29 +99,30 @@ func (l Limits) linger() time.Duration { return l.HandshakeTimeout }
 
 // Proxy serves clients.
 type Proxy struct {
-	log       *slog.Logger
-	lim       atomic.Pointer[Limits] // SetLimits replaces it
-	bootstrap []string
-	dial      func(ctx context.Context, network, addr string) (net.Conn, error)
-	listen    func(network, addr string) (net.Listener, error)
-	tls       func(addr string) *tls.Config
-	fronts    []*frontend
-	topology  *topology
-	handler   requestHandler
-	view      *ledger.View      // nil if the proxy only passes requests through
-	handlers  *virtual.Handlers // the same as handler, if there is a view
-	engine    *engine
-	budget    *budget
-	m         *metrics
-	logged    [numReasons]closeLog
+	log         *slog.Logger
+	lim         atomic.Pointer[Limits] // SetLimits replaces it
+	dial        func(ctx context.Context, network, addr string) (net.Conn, error)
+	listen      func(network, addr string) (net.Listener, error)
+	listeners   []*listener
+	fronts      map[string]*Front // by mirror
+	destination *route
+	refresh     time.Duration
+	fenceGrace  time.Duration
+	view        *ledger.View      // nil if the proxy only passes requests through
+	handlers    *virtual.Handlers // the destination's handler, if there is a view
+	engine      *engine
+	budget      *budget
+	m           *metrics
+	logged      [numReasons]closeLog
 
 	ctx    context.Context // of dials; ends after the drain
 	cancel context.CancelFunc
 	wg     sync.WaitGroup // all goroutines except the loops
+	spawn  sync.Mutex     // orders background and end
 	open   atomic.Int64   // client connections
 	admission
 	sleep    func(time.Duration)
-	nextSeed atomic.Uint32
+	running  atomic.Bool // the loops have started
 	ending   atomic.Bool // Run's context has ended
 	draining atomic.Bool
 	hurried  atomic.Bool // see Hurry
@@ -130,8 +134,8 @@ func New(opts Options) (_ *Proxy, err error) {
 		return nil, errors.New("proxy needs a listener and a bootstrap address of the destination")
 	}
 	p := &Proxy{
-		log: opts.Logger, bootstrap: opts.Bootstrap, tls: opts.TLS,
-		dial: opts.Dial, listen: opts.Listen, handler: opts.handler, sleep: time.Sleep,
+		log: opts.Logger, refresh: opts.Refresh, fronts: map[string]*Front{}, fenceGrace: fenceGrace,
+		dial: opts.Dial, listen: opts.Listen, sleep: time.Sleep,
 	}
 	if p.log == nil {
 		p.log = slog.Default()
@@ -157,29 +161,33 @@ func New(opts Options) (_ *Proxy, err error) {
 	if p.m, err = newMetrics(opts.Registerer, p); err != nil {
 		return nil, err
 	}
-	refresh := opts.Refresh
-	if refresh <= 0 {
-		refresh = time.Minute
+	if p.refresh <= 0 {
+		p.refresh = time.Minute
 	}
-	if p.topology, err = newTopology(opts.Bootstrap, opts.ClientOptions, refresh, p.log); err != nil {
+	c, err := p.newCluster(epoch.SideDestination, Source{Bootstrap: opts.Bootstrap, TLS: opts.TLS, ClientOptions: opts.ClientOptions})
+	if err != nil {
 		return nil, err
 	}
+	p.destination = &route{cluster: c, handler: opts.handler}
 	for _, cfg := range opts.Listeners {
 		f, err := p.bind(cfg)
 		if err != nil {
 			return nil, err
 		}
-		p.fronts = append(p.fronts, f)
+		p.listeners = append(p.listeners, f)
+		if f.front, err = p.frontOf(cfg, opts.Sources); err != nil {
+			return nil, err
+		}
 	}
-	if opts.View != nil && p.handler == nil {
+	if opts.View != nil && p.destination.handler == nil {
 		p.handlers = virtual.New(virtual.Options{
 			View: opts.View, Logger: p.log, FetchUpstreamMax: opts.FetchUpstreamMaxBytes,
 			Counters: p.m.handlers,
 		})
-		p.handler, p.view = p.handlers, opts.View
+		p.destination.handler, p.view = p.handlers, opts.View
 	}
-	if p.handler == nil {
-		p.handler = noHandler{}
+	if p.destination.handler == nil {
+		p.destination.handler = noHandler{}
 	}
 	return p, nil
 }
@@ -201,16 +209,35 @@ func (p *Proxy) SetLimits(l Limits) {
 
 // Close frees the ports and loops of a Proxy on which Run was not called.
 func (p *Proxy) Close() {
-	p.cancel()
-	for _, f := range p.fronts {
+	p.end()
+	for _, f := range p.listeners {
 		f.close()
 	}
-	if p.topology != nil {
-		p.topology.client.Close()
+	if p.destination != nil {
+		p.destination.topology.client.Close()
 	}
 	if p.engine != nil {
 		p.engine.Close()
 	}
+	p.wg.Wait()
+}
+
+// background runs work on a goroutine for which Run waits. It does nothing and returns false if the proxy has ended.
+func (p *Proxy) background(work func(context.Context)) bool {
+	p.spawn.Lock()
+	defer p.spawn.Unlock()
+	if p.ctx.Err() != nil {
+		return false
+	}
+	p.wg.Go(func() { work(p.ctx) })
+	return true
+}
+
+// end cancels all background work.
+func (p *Proxy) end() {
+	p.spawn.Lock()
+	defer p.spawn.Unlock()
+	p.cancel()
 }
 
 // Run serves clients until ctx ends, then drains: it stops accepting, lets open
@@ -230,16 +257,17 @@ func (p *Proxy) Run(ctx context.Context) error {
 	default:
 	}
 	p.engine.Start()
-	p.topology.onBrokers = func(ids []int32) {
-		for _, f := range p.fronts {
+	p.running.Store(true)
+	p.destination.topology.onBrokers = func(ids []int32) {
+		for _, f := range p.listeners {
 			f.logMap(ids)
 		}
 	}
-	p.wg.Go(func() { p.topology.run(p.ctx) })
+	p.wg.Go(func() { p.destination.topology.run(p.ctx) })
 	arriving, refuse := context.WithCancel(p.ctx)
 	defer refuse()
 	var accepting sync.WaitGroup
-	for _, f := range p.fronts {
+	for _, f := range p.listeners {
 		for _, ln := range f.lns {
 			accepting.Go(func() { f.serve(arriving, ln) })
 		}
@@ -251,7 +279,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 		p.log.Info("not ready any more; clients are still accepted for a while, so that load balancers notice first", "for", d)
 		p.sleep(d)
 	}
-	for _, f := range p.fronts {
+	for _, f := range p.listeners {
 		f.close()
 	}
 	accepting.Wait()
@@ -261,8 +289,8 @@ func (p *Proxy) Run(ctx context.Context) error {
 	} else {
 		p.drain()
 	}
-	p.closeAll() // before p.cancel, or cancelled dials would be logged as unreachable brokers
-	p.cancel()
+	p.closeAll() // before p.end, or cancelled dials would be logged as unreachable brokers
+	p.end()
 	p.engine.Stop()
 	p.wg.Wait()
 	if p.handlers != nil {
@@ -272,14 +300,14 @@ func (p *Proxy) Run(ctx context.Context) error {
 }
 
 // Addr is the bootstrap address of the first listener.
-func (p *Proxy) Addr() net.Addr { return p.fronts[0].lns[0].Addr() }
+func (p *Proxy) Addr() net.Addr { return p.listeners[0].lns[0].Addr() }
 
 // Ready returns nil if the proxy knows the destination's brokers and is not shutting down.
 func (p *Proxy) Ready() error {
 	if p.ending.Load() {
 		return errors.New("shutting down")
 	}
-	if len(p.topology.snap.Load().brokers) == 0 {
+	if len(p.destination.topology.snap.Load().brokers) == 0 {
 		return errors.New("the destination's brokers are not known yet")
 	}
 	return nil

@@ -77,7 +77,7 @@ func (s *session) consume(b []byte) int {
 			continue
 		}
 		// The start of a frame.
-		if len(r.carry) == 0 && s.blocked() {
+		if len(r.carry) == 0 && (s.blocked() || s.fenced(b[i:])) {
 			break
 		}
 		start := b[i:]
@@ -110,6 +110,9 @@ func (s *session) consume(b []byte) int {
 			s.asked.paid = 0 // the room is not needed: the topic is no mirror's any more
 		}
 		s.requests++
+		if head.key != protocol.KeyApiVersions {
+			s.visit.asked++
+		}
 		total := protocol.FrameSizeLen + head.size
 		if head.verdict == reqStream || head.verdict == reqToken {
 			if head.verdict == reqToken {
@@ -155,16 +158,18 @@ func (s *session) passOn(b []byte) {
 
 // awaitAnswer puts the request into the fifo, unless it has no answer.
 func (s *session) awaitAnswer(h requestHead, edit moved.Edit) {
-	if !h.noAnswer {
-		a := awaited{key: h.key, version: h.version, corr: h.corr, kind: s.p.answerKind(h.key, h.version)}
-		if h.key == protocol.KeyFetch {
-			a.topics = s.p.topicsVersion()
-		}
-		if edit != nil {
-			a.kind, a.edit = respRewrite, edit
-		}
-		s.fifo.push(a)
+	if h.noAnswer {
+		s.fifo.unproven = true
+		return
 	}
+	a := awaited{key: h.key, version: h.version, corr: h.corr, kind: s.p.answerKind(h.key, h.version)}
+	if h.key == protocol.KeyFetch {
+		a.topics = s.route.topicsVersion()
+	}
+	if edit != nil {
+		a.kind, a.edit = respRewrite, edit
+	}
+	s.fifo.push(a)
 }
 
 // errUnknownAPI is the error for a request that ApiVersions did not offer.
@@ -218,7 +223,7 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 		h.verdict = reqSASL
 		return 0, h, nil
 	}
-	if s.p.handler.Takes(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr}) {
+	if s.route.handler.Takes(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr}) {
 		switch most := api.MaxHandled(s.p.limits().MaxFrameBytes); {
 		case size <= most, !api.Has(protocol.TouchHandled): // only the requests of handled APIs grow when decoded
 			h.verdict = reqBuffer
@@ -270,7 +275,7 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 		return
 	}
 	x := &exchange{s: s, hdr: hdr, frame: frame, local: h.verdict == reqLocal}
-	if peek, ok := s.p.handler.(framePeeker); ok && !x.local && !peek.Concerns(hdr, frame) {
+	if peek, ok := s.route.handler.(framePeeker); ok && !x.local && !peek.Concerns(hdr, frame) {
 		x.Forward()
 		return
 	}

@@ -121,7 +121,7 @@ func (s *session) consumeAnswers(b []byte) {
 			return
 		}
 		a := s.fifo.head()
-		if a.key == protocol.KeyFetch && a.kind != respAsk && r.headN < tailHead && a.topics != s.p.topicsVersion() {
+		if a.key == protocol.KeyFetch && a.kind != respAsk && r.headN < tailHead && a.topics != s.route.topicsVersion() {
 			a.kind = respRewrite
 		}
 		need := 8
@@ -179,7 +179,7 @@ func (s *session) consumeAnswers(b []byte) {
 					s.close(ReasonProtocolError, fmt.Errorf("empty answer to key %d", a.key))
 					return
 				}
-				r.tail, _ = protocol.NewTailRewriter(a.key, a.version, r.left, s.front.advertise)
+				r.tail, _ = protocol.NewTailRewriter(a.key, a.version, r.left, s.listener.advertise)
 			} else if r.left == 0 { // the head was all of it
 				s.fifo.pop()
 			}
@@ -293,6 +293,9 @@ func (s *session) answerComplete(a awaited, frame []byte) {
 		s.l.holdFrame(-len(frame), len(frame))
 		s.l.putFrame(frame)
 	}()
+	if a.kind == respProof {
+		return
+	}
 	body := frame[min(n, len(frame)):]
 	if err == nil {
 		body, err = s.rewrite(a.key, a.version, body)
@@ -322,9 +325,9 @@ func (s *session) rewrite(key, version int16, body []byte) ([]byte, error) {
 	if key == protocol.KeySaslHandshake {
 		return body, s.handshakeAnswered(body)
 	}
-	body, err := protocol.RewriteAddresses(key, version, body, s.front.advertise)
+	body, err := protocol.RewriteAddresses(key, version, body, s.listener.advertise)
 	if err != nil {
 		return nil, err
 	}
-	return s.p.handler.Response(key, version, body)
+	return s.route.handler.Response(key, version, body)
 }

@@ -28,7 +28,9 @@ type session struct {
 	p        *Proxy
 	l        *loop
 	log      *slog.Logger
-	front    *frontend
+	listener *listener
+	route    *route // nil until it dials
+	visit    visit
 	brokerID int32      // -1: bootstrap
 	ip       netip.Addr // of the client, for limits
 
@@ -77,13 +79,16 @@ const prebufferBytes = 64 << 10
 
 // newSession starts a session on the loop; client is not attached yet.
 func (p *Proxy) newSession(l *loop, client eventloop.NetConn, a arrival) {
-	s := &session{p: p, l: l, client: client, ip: a.ip, front: a.front, brokerID: a.brokerID, started: time.Now(), ageShare: randomShare()}
+	s := &session{p: p, l: l, client: client, ip: a.ip, listener: a.listener, brokerID: a.brokerID, started: time.Now(), ageShare: randomShare()}
 	s.active = s.started
 	s.log = p.log.With("conn", client.Remote())
 	if a.brokerID >= 0 {
 		s.log = s.log.With("broker", a.brokerID)
 	}
 	l.sessions[s] = struct{}{}
+	if f := s.listener.front; f != nil {
+		f.tally.open.Add(1)
+	}
 	if err := client.Attach(l.Loop, s, p.m.clientIn, p.m.clientOut); err != nil {
 		s.close(ReasonInternal, err)
 		return
@@ -129,7 +134,7 @@ func (s *session) pump() {
 		case s.waiting != nil && s.x == nil && s.fifo.len() == 0 && !s.overMark(&s.clientFull, s.client):
 			s.x, s.waiting = s.waiting, nil
 			s.x.start()
-		case len(s.pending) > 0 && s.upstream != nil && !s.blocked():
+		case len(s.pending) > 0 && s.upstream != nil && !s.blocked() && (s.req.midFrame() || !s.fenced(s.pending)):
 			n := s.consume(s.pending)
 			if s.closed {
 				return // pending is gone
@@ -159,7 +164,7 @@ func (s *session) settle() {
 	if s.upstream == nil && s.dialing == nil && len(s.pending) > 0 && !s.precheck() {
 		return
 	}
-	if s.clientEOF && quiet && (len(s.pending) == 0 || s.upstream == nil) && s.dialing == nil {
+	if s.clientEOF && quiet && (len(s.pending) == 0 || s.upstream == nil || s.visit.held) && s.dialing == nil {
 		s.close(ReasonClientEOF, nil)
 		return
 	}
@@ -212,6 +217,8 @@ func (s *session) updateReading() {
 	if s.upstream == nil {
 		clientOn = len(s.pending) < prebufferBytes
 	} else {
+		// A fence looks at what comes behind the request that it holds.
+		clientOn = clientOn || s.visit.held && len(s.pending) < prebufferBytes
 		clientOn = clientOn && !s.overMark(&s.upstreamFull, s.upstream)
 		s.upstream.SetReading(!s.overMark(&s.clientFull, s.client) && s.answers.claim == nil)
 	}
@@ -298,42 +305,6 @@ func (s *session) OnBroken(c eventloop.Conn, err error) {
 	}
 }
 
-// dial connects to the broker on a goroutine of its own.
-func (s *session) dial() {
-	ctx, cancel := context.WithTimeout(s.p.ctx, s.p.limits().HandshakeTimeout)
-	s.dialing = cancel
-	s.p.wg.Go(func() {
-		defer cancel()
-		up, err := s.p.dialBroker(ctx, s.front, s.brokerID)
-		if !s.l.Post(func() { s.dialled(up, err) }) && up != nil {
-			up.Discard()
-		}
-	})
-}
-
-func (s *session) dialled(up eventloop.NetConn, err error) {
-	s.enter()
-	defer s.leave()
-	s.dialing = nil
-	if s.closed {
-		if up != nil {
-			up.Discard()
-		}
-		return
-	}
-	if err != nil {
-		s.close(ReasonConnectFailed, err)
-		return
-	}
-	if err := up.Attach(s.l.Loop, s, s.p.m.upstreamIn, s.p.m.upstreamOut); err != nil {
-		s.close(ReasonInternal, err)
-		return
-	}
-	s.upstream = up
-	s.active = time.Now()
-	s.log.Debug("connected to a broker", "address", up.Remote())
-}
-
 // watch looks from time to time whether the session has stalled. Waiting for
 // the broker (a long poll, a JoinGroup) is no stall: the client has its own
 // time limit for that.
@@ -350,9 +321,9 @@ func (s *session) watch() {
 func (s *session) look() {
 	lim, now := s.p.limits(), time.Now()
 	quiet := now.Sub(s.active)
-	waits := s.fifo.len() > 0 || s.x != nil || s.waiting != nil || s.dialing != nil
+	waits := s.fifo.len() > 0 || s.x != nil || s.waiting != nil || s.dialing != nil || s.visit.held
 	switch {
-	case s.requests == 0 && s.dialing == nil && now.Sub(s.started) >= lim.HandshakeTimeout:
+	case s.requests == 0 && s.dialing == nil && !s.visit.held && now.Sub(s.started) >= lim.HandshakeTimeout:
 		s.close(ReasonHandshakeTimeout, nil)
 	case s.slowConsumer(now, lim.IdleTimeout):
 		s.close(ReasonSlowConsumer, nil)
@@ -394,6 +365,7 @@ func (s *session) close(reason CloseReason, err error) {
 		s.unwatch()
 	}
 	delete(s.l.sessions, s)
+	s.leaveFront()
 	s.p.sessionClosed(reason)
 	attrs := []slog.Attr{slog.String("reason", reason.String()), slog.Int64("requests", s.requests)}
 	if err != nil {

@@ -16,10 +16,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// topology knows the destination's brokers, by Lockstep's own connection.
+// topology knows a cluster's brokers, by Lockstep's own connection.
 type topology struct {
+	side   epoch.Side
 	client *kgo.Client
 	log    *slog.Logger
 	every  time.Duration
@@ -27,6 +30,8 @@ type topology struct {
 	poked  chan struct{}
 	// onBrokers hears of the broker ids, whenever they have changed.
 	onBrokers func(ids []int32)
+	// unused, if set, reports whether no client needs the cluster, which may then be switched off.
+	unused func() bool
 
 	snap atomic.Pointer[topoSnap]
 	mu   sync.Mutex // guards changed
@@ -52,13 +57,16 @@ const (
 	topologyGap     = time.Second            // topology.gap
 )
 
-func newTopology(bootstrap []string, opts []kgo.Opt, every time.Duration, log *slog.Logger) (*topology, error) {
+func newTopology(side epoch.Side, bootstrap []string, opts []kgo.Opt, every time.Duration, log *slog.Logger) (*topology, error) {
 	opts = append([]kgo.Opt{kgo.SeedBrokers(bootstrap...), kgo.ClientID("lockstep-proxy"), kgo.RequestRetries(2), kgo.MetadataMinAge(topologyBackoff)}, opts...)
 	client, err := kgo.NewClient(opts...)
 	if err != nil {
-		return nil, fmt.Errorf("client of the destination: %w", err)
+		return nil, fmt.Errorf("client of the %s: %w", side, err)
 	}
-	t := &topology{client: client, log: log, every: every, gap: topologyGap, poked: make(chan struct{}, 1), changed: make(chan struct{})}
+	if side == epoch.SideSource {
+		log = log.With("cluster", side.String())
+	}
+	t := &topology{side: side, client: client, log: log, every: every, gap: topologyGap, poked: make(chan struct{}, 1), changed: make(chan struct{})}
 	t.snap.Store(&topoSnap{})
 	return t, nil
 }
@@ -73,8 +81,8 @@ func (t *topology) run(ctx context.Context) {
 			return
 		}
 		pause := t.every
-		if err != nil {
-			t.log.Warn("the destination's brokers can't be listed; clients of unknown brokers wait", "err", err, "retry_in", wait)
+		if err != nil && (t.unused == nil || !t.unused()) {
+			t.log.Warn("the "+t.side.String()+"'s brokers can't be listed; clients of unknown brokers wait", "err", err, "retry_in", wait)
 			pause = wait
 			wait = min(2*wait, topologyMaxWait)
 		} else {
@@ -106,7 +114,7 @@ func (t *topology) look(ctx context.Context) error {
 		err = kerr.ErrorForCode(meta.ErrorCode)
 	}
 	if err != nil {
-		return fmt.Errorf("ask the destination for its brokers: %w", err)
+		return fmt.Errorf("ask the %s for its brokers: %w", t.side, err)
 	}
 	old := t.snap.Load()
 	snap := &topoSnap{brokers: make(map[int32]topoBroker, len(meta.Brokers))}
@@ -193,7 +201,7 @@ func (t *topology) poke() {
 	}
 }
 
-var errUnknownBroker = errors.New("the destination has no such broker now")
+var errUnknownBroker = errors.New("has no such broker now")
 
 // known is where the broker was at the last look.
 func (t *topology) known(id int32) (addr string, ok bool) {
@@ -222,7 +230,7 @@ func (t *topology) address(ctx context.Context, id int32) (string, error) {
 		case <-gap:
 		case <-ctx.Done():
 		}
-		return "", fmt.Errorf("broker %d: %w", id, errUnknownBroker)
+		return "", fmt.Errorf("broker %d: the %s %w", id, t.side, errUnknownBroker)
 	}
 }
 

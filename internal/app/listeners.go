@@ -34,20 +34,24 @@ func newProxy(c *config.Config, a *app, opts []kgo.Opt, own client.Security) (*p
 		}
 		listeners = append(listeners, l)
 	}
+	sources, err := a.frontSources(c)
+	if err != nil {
+		return nil, err
+	}
 	return proxy.New(proxy.Options{
 		Listeners: listeners, Listen: a.process.sockets.Listen, Bootstrap: c.Destination.Bootstrap, TLS: bare.TLSFor(), ClientOptions: opts,
-		View: a.view, FetchUpstreamMaxBytes: int32(c.Limits.FetchUpstreamMaxBytes),
+		Sources: sources, View: a.view, FetchUpstreamMaxBytes: int32(c.Limits.FetchUpstreamMaxBytes),
 		Limits: proxyLimits(&c.Limits),
 		Logger: a.log, Registerer: a.reg,
 	})
 }
 
-var errOwnCertificate = errors.New("broker_certificate has the subject of Lockstep's own certificate (destination.tls): its clients would have Lockstep's rights; give them one of another subject")
+var errOwnCertificate = errors.New("broker_certificate has the subject of Lockstep's own certificate (destination.tls, or source.tls for a front): its clients would have Lockstep's rights; give them one of another subject")
 
 func newListener(c *config.Config, a *app, l *config.Listener, own client.Security) (proxy.Listener, error) {
 	out := proxy.Listener{
 		Address: l.Address, AdvertisedHost: l.AdvertisedHost, FirstPort: l.BrokerPorts.First, LastPort: l.BrokerPorts.Last,
-		AdvertisedFirstPort: l.AdvertisedPorts.First,
+		AdvertisedFirstPort: l.AdvertisedPorts.First, Cutover: l.Cutover,
 		ProxyProtocol: map[config.ProxyProtocol]proxy.ProxyProtocol{
 			config.ProxyAllowed: proxy.ProxyAllowed, config.ProxyRequired: proxy.ProxyRequired,
 		}[l.ProxyProtocol],
@@ -74,8 +78,12 @@ func newListener(c *config.Config, a *app, l *config.Listener, own client.Securi
 		return out, errOwnCertificate
 	}
 	if l.TLS.ClientAuth != config.ClientAuthRequired {
+		subject := "that of " + l.BrokerCertificate.CertFile // only a front's source uses TLS
+		if broker.TLS != nil {
+			subject = broker.TLS.Subject()
+		}
 		a.log.Warn("the brokers treat every client of this listener as the subject of broker_certificate, unless it authenticates with SASL: set tls.client_auth to required, or restrict access to the listener",
-			"listener", l.Address, "subject", broker.TLS.Subject())
+			"listener", l.Address, "subject", subject)
 	}
 	out.BrokerTLS = broker.TLSFor()
 	a.follow(broker)

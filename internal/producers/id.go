@@ -56,3 +56,13 @@ func visiting(id int64, generation int16) int64 {
 // took it for a duplicate of a batch that was cut. generation is the partition's
 // newest. The result is the same for each retry, so the broker recognises those.
 func Again(id int64, generation int16) int64 { return visiting(id, generation) | againBit }
+
+// Returning returns the id under which a producer without transactions writes to a source without Lockstep after it
+// was switched back. raise is that of the source's leader epochs, which grows with each return.
+func Returning(id int64, raise int32) int64 { return visiting(id, int16(raise%maxVisit)) }
+
+// Disowned returns an id that no coordinator knows, and that [Recall] takes for id.
+func Disowned(id int64) int64 { return id | againBit }
+
+// Owned undoes Disowned.
+func Owned(id int64) int64 { return ofClient(id) }

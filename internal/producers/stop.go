@@ -45,8 +45,12 @@ func (s *Stop) IDFor(id int64) int64 {
 	if _, returned := slices.BinarySearch(s.Returned, id); s.Home.gave(id) && !returned {
 		return id
 	}
-	return visiting(id, s.Generation)
+	return s.Visitor(id)
 }
+
+// Visitor is IDFor after a switch, where every producer comes from elsewhere. Returned can't tell that, because it lacks
+// those that did not write to this partition while they were last away.
+func (s *Stop) Visitor(id int64) int64 { return visiting(id, s.Generation) }
 
 // Written returns the offset of a client's batch if the source had written it
 // and it was mirrored (W3).

@@ -80,7 +80,7 @@ func Errors(s Stops, hdr protocol.RequestHeader, body []byte) Edit {
 	r.Span(length)
 	switch hdr.Key {
 	case protocol.KeyProduce, protocol.KeyAddPartitionsToTxn, protocol.KeyAddOffsetsToTxn, protocol.KeyTxnOffsetCommit:
-		return transactionErrors(hdr)
+		return TransactionErrors(hdr)
 	}
 	return groupErrors(s, hdr, &r)
 }

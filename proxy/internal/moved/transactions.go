@@ -29,10 +29,10 @@ func ReplacesProducer(hdr protocol.RequestHeader) bool {
 	return bytes.Contains(hdr.ClientID, []byte("-StreamThread-"))
 }
 
-// transactionErrors replaces INVALID_PRODUCER_ID_MAPPING, which the coordinator
+// TransactionErrors replaces INVALID_PRODUCER_ID_MAPPING, which the coordinator
 // here answers to a producer of the source and which is fatal since Kafka 4.0, by
 // an error that only ends the transaction (W5).
-func transactionErrors(hdr protocol.RequestHeader) Edit {
+func TransactionErrors(hdr protocol.RequestHeader) Edit {
 	if ReplacesProducer(hdr) {
 		return nil
 	}

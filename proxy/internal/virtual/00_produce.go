@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -22,6 +23,8 @@ type produce struct {
 	stops  []*stoppedPart // STOPPED partitions in it: their answers have to be mapped
 	first  string         // the first refusal's message
 	silent bool           // acks=0
+
+	pointed time.Time // see mayOpen
 }
 
 // stoppedPart is a STOPPED partition in a Produce request.
@@ -38,6 +41,11 @@ func (h *Handlers) handleProduce(x Exchange, version int16, body []byte) {
 		badRequest(x, err)
 		return
 	}
+	f.awaitSwitch(arrivalWait)
+}
+
+func (f *produce) start() {
+	h, x := f.h, f.x
 	x.OnEnd(h.writes.begin()) // before the view is looked at
 	var checks []*nativeCheck
 	for i := range f.q.Topics {
@@ -68,6 +76,10 @@ func (h *Handlers) handleProduce(x Exchange, version int16, body []byte) {
 			if s.code != 0 {
 				f.refuse(s, s.code, fmt.Sprintf("topic %s partition %d: the destination's leader has changed, and what it has is not known yet", s.key.topic, s.key.partition))
 			} else if f.allow(s) {
+				if x.State().retries.overtakes(s) { // the client then sends both again, in order
+					x.Close(FaultViewStale, fmt.Errorf("topic %s partition %d became writable between two batches of a producer", s.key.topic, s.key.partition))
+					return
+				}
 				f.admit(s)
 			}
 		}
@@ -77,7 +89,7 @@ func (h *Handlers) handleProduce(x Exchange, version int16, body []byte) {
 
 // allow reports whether a partition may be written, and refuses it if not.
 func (f *produce) allow(s *stoppedPart) bool {
-	code, message := f.h.mayProduce(s.key.topic, s.id, s.p)
+	code, message := f.mayProduce(s.key.topic, s.id, s.p)
 	if code != 0 {
 		f.refuse(s, code, message)
 		return false
@@ -91,6 +103,9 @@ func (f *produce) refuse(s *stoppedPart, code int16, message string) {
 		f.first = message
 	}
 	s.p.Refuse(code, message)
+	if code == retryLater && f.h.view.Partition(s.key.topic, s.key.partition) != nil {
+		f.x.State().retries.expect(s)
+	}
 	f.h.refusals.say(f.x, f.h.now(), s.key, code, message)
 	if f.h.count.Refused != nil {
 		f.h.count.Refused(s.key.topic, s.key.partition, "Produce")
@@ -122,12 +137,18 @@ func (f *produce) proceed() {
 
 // mayProduce returns code 0 if a client may write to a mirror partition now. It refuses with POLICY_VIOLATION, which
 // fails a producer at once. Today's clients don't know KIP-1279's READ_ONLY_TOPIC.
-func (h *Handlers) mayProduce(topic string, id [16]byte, p *protocol.ProducePartition) (code int16, message string) {
-	lp := h.partition(partKey{topic, p.Partition}, id)
+func (f *produce) mayProduce(topic string, id [16]byte, p *protocol.ProducePartition) (code int16, message string) {
+	lp := f.h.partition(partKey{topic, p.Partition}, id)
 	if lp == nil {
 		return retryLater, fmt.Sprintf("topic %s partition %d belongs to a mirror whose state is not known right now", topic, p.Partition)
 	}
-	if !lp.Record.State.Writable() {
+	switch {
+	case f.h.writable(lp):
+	case f.mayOpen(lp):
+		return retryLater, fmt.Sprintf("topic %s partition %d takes no writes while the clients of mirror %q are being switched", topic, p.Partition, lp.Record.Mirror)
+	case lp.Record.State.Writable():
+		return kerr.PolicyViolation.Code, fmt.Sprintf("topic %s partition %d is read-only, because the clients of mirror %q are on its source", topic, p.Partition, lp.Record.Mirror)
+	default:
 		return kerr.PolicyViolation.Code, fmt.Sprintf("topic %s partition %d is mirrored by mirror %q and is %s: read-only until the mirror is stopped",
 			topic, p.Partition, lp.Record.Mirror, lp.Record.State)
 	}

@@ -35,6 +35,8 @@ func (f *produce) admit(s *stoppedPart) {
 	if v, ok := stop.Written(b); ok && f.q.Acks != 0 && stillMirrored(s.log.Log, v+int64(b.LastOffsetDelta())) {
 		s.p.Acknowledge(v)
 		f.x.Log().Debug("a batch that the source had written was sent again", "topic", s.key.topic, "partition", s.key.partition, "offset", v)
+	} else if f.h.switchOf(s.log).Side == epoch.SideDestination {
+		b.SetProducerID(stop.Visitor(b.ProducerID()))
 	} else if id := stop.IDFor(b.ProducerID()); id != b.ProducerID() {
 		b.SetProducerID(id)
 	}

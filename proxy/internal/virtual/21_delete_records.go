@@ -49,8 +49,8 @@ func (h *Handlers) handleDeleteRecords(x Exchange, version int16, body []byte) {
 			switch {
 			case d.log == nil:
 				d.code = retryLater
-			case !d.log.Record.State.Writable():
-				d.code = kerr.PolicyViolation.Code
+			case !h.writable(d.log):
+				d.code = h.readOnly(d.log)
 			}
 			if d.code != 0 && h.count.Refused != nil {
 				h.count.Refused(d.key.topic, d.key.partition, "DeleteRecords")
@@ -143,8 +143,8 @@ func (f *deleteRecords) send() {
 		case d.code != 0:
 		case now == nil || spansOf(now) != spansOf(d.log):
 			d.code, d.p.Offset = retryLater, 0
-		case !now.Record.State.Writable():
-			d.code, d.p.Offset = kerr.PolicyViolation.Code, 0
+		case !f.h.writable(now):
+			d.code, d.p.Offset = f.h.readOnly(now), 0
 		}
 	}
 	ask(f.x, f.q, func(r *kmsg.DeleteRecordsResponse) {

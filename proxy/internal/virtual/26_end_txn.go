@@ -32,7 +32,7 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 		switch {
 		case q.Commit && there.Outcome == producers.Committed:
 			// This is the source's answer. The next transaction is the one to be aborted.
-			r.ErrorCode, r.ProducerID, r.ProducerEpoch = 0, q.ProducerID, q.ProducerEpoch+1
+			r.ErrorCode, r.ProducerID, r.ProducerEpoch = 0, producers.Owned(q.ProducerID), q.ProducerEpoch+1
 		case there.Fenced, moved.ReplacesProducer(x.Header()):
 		case q.Commit && there.Outcome == producers.Absent:
 			r.ErrorCode = kerr.UnknownProducerID.Code
@@ -42,23 +42,25 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 		case version < endTxnWithID:
 			r.ErrorCode = 0 // such a client asks for its next id by itself
 		case there.Outcome != producers.Committed:
-			h.abortMoved(x, q, r, there.TimeoutMillis)
+			AbortWithNewID(x, q, there.TimeoutMillis, func(next *kmsg.InitProducerIDRequest, done func(*kmsg.InitProducerIDResponse)) {
+				h.initMoved(x, next, done)
+			})
 			return
 		}
 		replyKmsg(x, r)
 	})
 }
 
-// Bounds of the transaction timeout that abortMoved asks for. The longest is the
+// Bounds of the transaction timeout that AbortWithNewID asks for. The longest is the
 // brokers' default transaction.max.timeout.ms.
 const (
 	longestTxnMillis  = 15 * 60 * 1000
 	shortestTxnMillis = 1000
 )
 
-// abortMoved answers an abort with an id of this cluster. If the producer's timeout
+// AbortWithNewID answers an abort with the id that take gets. If the producer's timeout
 // is not known it takes a long one, because a short one would abort its work.
-func (h *Handlers) abortMoved(x Exchange, q *kmsg.EndTxnRequest, r *kmsg.EndTxnResponse, timeoutMillis int32) {
+func AbortWithNewID(x Exchange, q *kmsg.EndTxnRequest, timeoutMillis int32, take func(*kmsg.InitProducerIDRequest, func(*kmsg.InitProducerIDResponse))) {
 	if timeoutMillis <= 0 {
 		timeoutMillis = longestTxnMillis
 	}
@@ -66,12 +68,13 @@ func (h *Handlers) abortMoved(x Exchange, q *kmsg.EndTxnRequest, r *kmsg.EndTxnR
 		Version: 4, TransactionalID: &q.TransactionalID, TransactionTimeoutMillis: timeoutMillis,
 		ProducerID: q.ProducerID, ProducerEpoch: q.ProducerEpoch,
 	}
-	h.initMoved(x, next, func(a *kmsg.InitProducerIDResponse) {
+	take(next, func(a *kmsg.InitProducerIDResponse) {
 		if a.ErrorCode == kerr.InvalidTransactionTimeout.Code && timeoutMillis > shortestTxnMillis {
-			h.abortMoved(x, q, r, timeoutMillis*3/4)
+			AbortWithNewID(x, q, timeoutMillis*3/4, take)
 			return
 		}
-		if r.ErrorCode, r.ProducerID, r.ProducerEpoch = a.ErrorCode, a.ProducerID, a.ProducerEpoch; a.ErrorCode == 0 {
+		r := &kmsg.EndTxnResponse{Version: q.Version, ErrorCode: a.ErrorCode, ProducerID: a.ProducerID, ProducerEpoch: a.ProducerEpoch}
+		if a.ErrorCode == 0 {
 			x.Log().Info("a transactional producer has moved here", "transactional_id", q.TransactionalID, "producer_id", a.ProducerID, "timeout_ms", timeoutMillis)
 		}
 		replyKmsg(x, r)

@@ -15,6 +15,7 @@ type partKey struct {
 // ConnState is what the handlers keep for one client connection. Its zero
 // value is ready to use; it is touched on the connection's event loop only.
 type ConnState struct {
+	retries  retries
 	sessions map[int32]*fetchSession
 	// passedVersion is the view's TopicsVersion at the last forwarded Fetch that opened a session; hasPassed is set if
 	// there was one. A broker's session may continue only while the set of mirror topics stays the same (M3).

@@ -95,3 +95,6 @@ const (
 	FaultAcks0Refused                   // a Produce failed that has no answer to say so
 	FaultViewStale                      // the ledger changed during the request
 )
+
+// Ask sends a request on the client's connection and gives cb the decoded answer. If that fails, it closes the connection.
+func Ask[R kmsg.Response](x Exchange, req kmsg.Request, cb func(R)) { ask(x, req, cb) }

@@ -20,7 +20,8 @@ import (
 // the broker's authorisation applies.
 type Handlers struct {
 	view             View
-	moves            movesView // the same view; nil if it knows nothing of clients that move
+	moves            movesView  // the same view; nil if it knows nothing of clients that move
+	switches         switchView // the same view; nil if it knows no switches
 	refusals         refusalLog
 	log              *slog.Logger
 	work             *workers
@@ -61,6 +62,7 @@ func New(o Options) *Handlers {
 		fetchUpstreamMax: o.FetchUpstreamMax, now: time.Now,
 	}
 	h.moves, _ = o.View.(movesView)
+	h.switches, _ = o.View.(switchView)
 	if h.log == nil {
 		h.log = slog.Default()
 	}

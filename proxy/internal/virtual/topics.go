@@ -39,6 +39,8 @@ func (h *Handlers) notStopped(topic, what string) (code int16, message string) {
 		case p.Record.State != epoch.StateStopped:
 			return kerr.PolicyViolation.Code, fmt.Sprintf("topic %s is mirrored by mirror %q, its partition %d is %s: %s is refused until the mirror is stopped",
 				topic, p.Record.Mirror, p.Partition, p.Record.State, what)
+		case !h.writable(p):
+			return h.readOnly(p), fmt.Sprintf("a switch of mirror %q holds topic %s: %s is refused until its clients are here", p.Record.Mirror, topic, what)
 		}
 	}
 	return 0, ""

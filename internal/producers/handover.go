@@ -1,0 +1,110 @@
+package producers
+
+// Holder is what a coordinator says about a transactional id. A nil Holder stands for an id that it doesn't know.
+type Holder struct {
+	ProducerID    int64
+	Epoch         int16
+	State         string // as in DescribeTransactions
+	StartMillis   int64  // when its newest transaction began, or -1 if none has since InitProducerId
+	TimeoutMillis int32
+}
+
+// Open reports whether a transaction is under way.
+func (h *Holder) Open() bool { return h != nil && h.State == "Ongoing" }
+
+func (h *Holder) committed() bool { return h.State == "PrepareCommit" || h.State == "CompleteCommit" }
+
+func (h *Holder) aborted() bool {
+	return h.State == "PrepareAbort" || h.State == "CompleteAbort" || h.State == "PrepareEpochFence"
+}
+
+// vacant reports whether Lockstep has taken the id to end its transaction, and no producer has taken it since.
+func (h *Holder) vacant() bool { return h.TimeoutMillis == FenceTimeoutMillis }
+
+func (h *Holder) numbers(t Txn) bool { return h != nil && h.ProducerID == t.ProducerID }
+
+// is reports whether t's producer is the holder. The end of a transaction may have raised the epoch without the
+// producer's knowledge.
+func (h *Holder) is(t Txn) bool {
+	if !h.numbers(t) || h.Epoch < t.Epoch {
+		return false
+	}
+	return h.Epoch == t.Epoch || h.vacant() || h.Epoch-t.Epoch == 1 && (h.aborted() || h.committed())
+}
+
+// Handover holds what both clusters said about one transactional id when clients were switched (W5).
+//
+// The coordinator here can't judge a producer that comes from there. It takes its own memory of an earlier stay for a
+// successor. And as both clusters count from 0, it may accept the producer's id and epoch as its own, and commit the
+// second half of a transaction.
+type Handover struct {
+	Here, There *Holder
+	Blind       bool // the cluster that clients left did not answer
+}
+
+// Verdict says what becomes of a producer while nobody has taken its transactional id here.
+type Verdict uint8
+
+// These are the verdicts.
+const (
+	Stays  Verdict = iota // the coordinator's answer is right
+	Moves                 // it aborts its transaction and gets a new id
+	Zombie                // a successor has replaced it
+)
+
+// Judge returns the verdict on a request's producer.
+func (o Handover) Judge(t Txn) Verdict {
+	switch {
+	case t.ProducerID < 0:
+		return Stays
+	case o.There.is(t), o.Blind && o.Here.numbers(t):
+		return Moves
+	case !o.Here.is(t):
+		if o.Here.numbers(t) || o.There.numbers(t) {
+			return Zombie
+		}
+		return Stays
+	case o.There != nil && o.Here.StartMillis > 0 && o.There.StartMillis > o.Here.StartMillis:
+		return Zombie // it slept while its successor worked there
+	case o.Here.Open(), o.Here.vacant(), o.Here.Epoch != t.Epoch:
+		return Moves // it got no id there, but may have been told that its transaction is aborted
+	}
+	return Stays
+}
+
+// Taken reports whether a producer has used the id here since the switch. now is the coordinator's present answer.
+func (o Handover) Taken(now *Holder) bool {
+	was := o.Here
+	switch {
+	case now == nil, now.vacant():
+		return false
+	case was == nil, now.ProducerID != was.ProducerID, now.StartMillis != was.StartMillis:
+		return true
+	}
+	// The abort of a transaction that was left behind raises the epoch too.
+	return now.Epoch != was.Epoch && (!was.Open() || !now.aborted())
+}
+
+// own returns the entry that describes a producer that moves.
+func (o Handover) own(t Txn) *Holder {
+	if o.There.is(t) {
+		return o.There
+	}
+	return o.Here
+}
+
+// Uncommitted reports whether the transaction of a producer that moves has certainly not been committed.
+func (o Handover) Uncommitted(t Txn) bool {
+	h := o.own(t)
+	return !o.Blind && (!h.committed() || t.OwnEpoch && h.Epoch == t.Epoch)
+}
+
+// TimeoutMillis returns the producer's transaction timeout, or 0 if it is not known.
+func (o Handover) TimeoutMillis() int32 {
+	for _, h := range [...]*Holder{o.There, o.Here} {
+		if h != nil && !h.vacant() {
+			return h.TimeoutMillis
+		}
+	}
+	return 0
+}

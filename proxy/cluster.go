@@ -1,0 +1,47 @@
+package proxy
+
+import (
+	"crypto/tls"
+	"sync/atomic"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+)
+
+// cluster holds what the proxy needs to reach the brokers of one Kafka cluster.
+type cluster struct {
+	side      epoch.Side
+	bootstrap []string
+	topology  *topology
+	nextSeed  atomic.Uint32
+
+	tls         func(addr string) *tls.Config            // for clients' connections; nil: plaintext
+	listenerTLS map[string]func(addr string) *tls.Config // see Source.ListenerTLS
+}
+
+// route is a cluster together with the handler through which clients see it. A session keeps its route for life. A
+// front makes a new one whenever its clients move.
+type route struct {
+	*cluster
+	handler requestHandler
+	raise   int32 // see Front.Open
+}
+
+func (p *Proxy) newCluster(side epoch.Side, s Source) (*cluster, error) {
+	t, err := newTopology(side, s.Bootstrap, s.ClientOptions, p.refresh, p.log)
+	if err != nil {
+		return nil, err
+	}
+	return &cluster{side: side, bootstrap: s.Bootstrap, topology: t, tls: s.TLS, listenerTLS: s.ListenerTLS}, nil
+}
+
+// tlsFor returns the TLS settings for the clients of a listener, or nil for plaintext.
+func (c *cluster) tlsFor(l *listener) func(addr string) *tls.Config {
+	own := c.listenerTLS[l.Address]
+	if c.side == epoch.SideDestination {
+		own = l.BrokerTLS
+	}
+	if own != nil {
+		return own
+	}
+	return c.tls
+}

@@ -1,0 +1,238 @@
+package proxy
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
+)
+
+// Source says how a front reaches its mirror's source.
+type Source struct {
+	// Bootstrap has addresses of the source, as host:port. All are tried.
+	Bootstrap []string
+	// TLS returns the settings for a client's next connection to the broker at addr. They must not hold Lockstep's own
+	// certificate. If TLS is nil, those connections are plaintext.
+	TLS func(addr string) *tls.Config
+	// ListenerTLS replaces TLS for the clients of single listeners. Its keys are their Listener.Address.
+	ListenerTLS map[string]func(addr string) *tls.Config
+	// ClientOptions set TLS and SASL for the proxy's own connection, which lists brokers and transactional ids.
+	ClientOptions []kgo.Opt
+}
+
+// FrontSeen describes a front's clients since its last fence began.
+type FrontSeen struct {
+	Connections int           // those that are open, or were when the fence ended
+	Moved       int           // those that were closed to send their clients to the other side
+	Unread      int           // writes that were passed on, and whose answers no client got
+	LongestWait time.Duration // of a request at the fence
+}
+
+// Front controls the listeners whose Cutover names one mirror. They show either that mirror's source or the
+// destination. A front starts shut: it accepts connections, and they wait for Open. It is safe for concurrent use.
+type Front struct {
+	p      *Proxy
+	mirror string
+	gate   atomic.Pointer[gate]
+	source atomic.Pointer[cluster]
+	tally  tally
+
+	mu        sync.Mutex // serialises changes of gate and source; event loops never take it
+	endSource context.CancelFunc
+	ahead     *switched.Census // of the other side, as the last fence began
+	dropped   bool             // Drop was called since the last Open
+}
+
+// gate says where a front's clients go, and which of their requests pass. It is immutable.
+type gate struct {
+	route *route // nil until the first Open
+	level level
+}
+
+// Front returns the front of a mirror, or nil if no listener is one.
+func (p *Proxy) Front(mirror string) *Front { return p.fronts[mirror] }
+
+// frontOf returns a listener's front, and creates it for the first listener that names the mirror.
+func (p *Proxy) frontOf(l Listener, sources map[string]Source) (*Front, error) {
+	if f := p.fronts[l.Cutover]; f != nil || l.Cutover == "" {
+		return f, nil
+	}
+	f := &Front{p: p, mirror: l.Cutover}
+	f.gate.Store(&gate{level: levelShut})
+	p.fronts[l.Cutover] = f
+	return f, f.SetSource(sources[l.Cutover])
+}
+
+// SetSource replaces the way to the source. Clients that are on the source get their answers and then connect again.
+func (f *Front) SetSource(s Source) error {
+	if len(s.Bootstrap) == 0 {
+		return fmt.Errorf("the front of mirror %q needs a bootstrap address of its source", f.mirror)
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	c, err := f.p.newCluster(epoch.SideSource, s)
+	if err != nil {
+		return err
+	}
+	c.topology.unused = f.showsDestination
+	if f.endSource != nil {
+		f.endSource()
+	}
+	ctx, cancel := context.WithCancel(f.p.ctx)
+	f.endSource = cancel
+	f.source.Store(c)
+	if !f.p.background(func(context.Context) { c.topology.run(ctx) }) {
+		c.topology.client.Close()
+		return errEnded
+	}
+	if g := f.gate.Load(); g.route != nil && g.route.side == epoch.SideSource {
+		f.set(&gate{route: &route{cluster: c, handler: g.route.handler, raise: g.route.raise}, level: g.level})
+	}
+	return nil
+}
+
+var errEnded = errors.New("the proxy has ended")
+
+// Open lets requests pass to one side. If the clients are there already, the requests that waited go on. Otherwise
+// their connections close once the answers are out, and the clients send those requests again (W9).
+//
+// On the source, raise is added to all current leader epochs (W11). Open is idempotent and does not block.
+func (f *Front) Open(side epoch.Side, raise int32) {
+	if side == epoch.SideDestination {
+		raise = 0
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	was := f.gate.Load()
+	to := was.route
+	if to == nil || to.side != side || to.raise != raise {
+		to = f.newRoute(side, raise, to != nil && to.side != side)
+		to.topology.poke()
+		f.p.log.Info("the front shows the "+side.String(), "mirror", f.mirror, "epochs_raised_by", raise)
+	} else if was.level == levelOpen {
+		return
+	}
+	f.ahead, f.dropped = nil, false
+	f.tally.end(to != was.route)
+	f.set(&gate{route: to, level: levelOpen})
+}
+
+// newRoute chooses the handler for a side. Until its clients have been away, the source needs none.
+func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
+	r := &route{cluster: f.clusterOn(side), handler: f.p.destination.handler, raise: raise}
+	if side == epoch.SideSource {
+		if r.handler = (noHandler{}); moving || raise > 0 {
+			r.handler = switched.NewReturn(raise, moving)
+		}
+	}
+	if inner, ok := r.handler.(switched.Handler); ok && moving && f.ahead != nil {
+		var behind *switched.Census
+		if !f.dropped {
+			behind = switched.TakeCensus(f.coordinators(side.Other()))
+		}
+		r.handler = switched.NewTransactions(inner, f.ahead, behind)
+	}
+	return r
+}
+
+func (f *Front) coordinators(side epoch.Side) switched.Coordinators {
+	return switched.Coordinators{
+		Client: func() *kgo.Client { return f.clusterOn(side).topology.client },
+		Go:     f.p.background,
+		Log:    f.p.log.With("mirror", f.mirror, "cluster", side.String()),
+	}
+}
+
+func (f *Front) clusterOn(side epoch.Side) *cluster {
+	if side == epoch.SideSource {
+		return f.source.Load()
+	}
+	return f.p.destination.cluster
+}
+
+func (f *Front) showsDestination() bool {
+	r := f.gate.Load().route
+	return r != nil && r.side == epoch.SideDestination
+}
+
+// ServesSource reports whether the front is open to a source whose brokers it knows. It then needs no destination.
+func (f *Front) ServesSource() bool {
+	g := f.gate.Load()
+	return g.level == levelOpen && g.route.side == epoch.SideSource && len(g.route.topology.snap.Load().brokers) > 0
+}
+
+// set puts a gate into effect and wakes the sessions. The caller holds f.mu.
+func (f *Front) set(g *gate) {
+	f.gate.Store(g)
+	for _, l := range f.p.engine.loops {
+		l.Post(func() { f.sessionsOn(l, (*session).gateChanged) })
+	}
+}
+
+// sessionsOn calls do for the front's sessions on a loop. It must run there.
+func (f *Front) sessionsOn(l *loop, do func(*session)) {
+	for s := range l.sessions {
+		if s.listener.front == f {
+			do(s)
+		}
+	}
+}
+
+// Seen reports on the clients. After a fence, the figures are final when Open returns.
+func (f *Front) Seen() FrontSeen { return f.tally.seen() }
+
+// tally collects a FrontSeen. The event loops use only its atomic fields.
+type tally struct {
+	open, routed    atomic.Int64 // sessions, and those of them that have a route
+	dropped, unread atomic.Int64
+	firstWait       atomic.Pointer[time.Time]
+	final           atomic.Pointer[FrontSeen]
+	fenced          bool // guarded by Front.mu
+}
+
+func (t *tally) begin() {
+	t.fenced = true
+	t.dropped.Store(0)
+	t.unread.Store(0)
+	t.firstWait.Store(nil)
+	t.final.Store(nil)
+}
+
+func (t *tally) waits() {
+	if t.firstWait.Load() == nil {
+		t.firstWait.CompareAndSwap(nil, new(time.Now()))
+	}
+}
+
+func (t *tally) end(moved bool) {
+	if !t.fenced {
+		t.firstWait.Store(nil)
+		return
+	}
+	s := t.seen()
+	if moved {
+		s.Moved = int(t.routed.Load() + t.dropped.Load())
+		s.Connections = max(s.Connections, s.Moved)
+	}
+	t.fenced = false
+	t.final.Store(&s)
+}
+
+func (t *tally) seen() FrontSeen {
+	if s := t.final.Load(); s != nil {
+		return *s
+	}
+	s := FrontSeen{Connections: int(t.open.Load()), Unread: int(t.unread.Load())}
+	if at := t.firstWait.Load(); at != nil {
+		s.LongestWait = time.Since(*at)
+	}
+	return s
+}

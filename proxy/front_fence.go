@@ -1,0 +1,246 @@
+package proxy
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
+)
+
+// level says how far a front is shut.
+type level uint8
+
+const (
+	levelOpen    level = iota
+	levelClosing       // clients may only finish their work, by commits and the like
+	levelShut          // nothing passes that changes the cluster
+)
+
+func (l level) passes(k switched.Kind) bool {
+	return l == levelOpen || k == switched.Harmless || l == levelClosing && k == switched.Finishing
+}
+
+const (
+	// fenceGrace is how long consumers get to commit the records that they have.
+	fenceGrace = 25 * time.Millisecond
+	fencePoll  = 2 * time.Millisecond
+	// fenceStall is how long a fence waits for a client that has gone silent in the middle of a request.
+	fenceStall = 500 * time.Millisecond
+)
+
+// Fence shuts the front until Open. It returns nil once the brokers have handled every write that was passed on (W7).
+// It does not wait for long polls or rebalances. After an error the front stays shut. Fence is idempotent.
+func (f *Front) Fence(ctx context.Context) error {
+	g := f.beginFence()
+	if g.route == nil {
+		return nil
+	}
+	if g.level == levelClosing {
+		if f.tally.routed.Load() > 0 {
+			pause(ctx, f.p.fenceGrace)
+		}
+		f.mu.Lock()
+		if now := f.gate.Load(); now.level == levelClosing {
+			f.set(&gate{route: now.route, level: levelShut})
+		}
+		f.mu.Unlock()
+	}
+	for {
+		busy, err := f.onLoops(f.unsettled)
+		switch {
+		case err != nil:
+			return err
+		case f.gate.Load().level != levelShut:
+			return fmt.Errorf("the front of mirror %q was opened during its fence", f.mirror)
+		case busy == 0:
+			return nil
+		case ctx.Err() != nil:
+			return fmt.Errorf("the %s has not answered clients' writes (connections that wait: %d): %w", g.route.side, busy, context.Cause(ctx))
+		}
+		pause(ctx, fencePoll)
+	}
+}
+
+func (f *Front) beginFence() *gate {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if g := f.gate.Load(); g.level == levelOpen {
+		other := g.route.side.Other()
+		f.tally.begin()
+		f.set(&gate{route: g.route, level: levelClosing})
+		f.clusterOn(other).topology.poke()
+		f.ahead = switched.TakeCensus(f.coordinators(other))
+	}
+	return f.gate.Load()
+}
+
+func pause(ctx context.Context, d time.Duration) {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+}
+
+// Drop closes the connections to brokers that have not answered a Fence, and discards what was still to be sent to
+// them. Their clients connect again and wait for Open.
+func (f *Front) Drop() {
+	f.mu.Lock()
+	f.dropped = true
+	f.mu.Unlock()
+	_, _ = f.onLoops(func(l *loop) int { // a proxy that has ended has no connections
+		f.sessionsOn(l, func(s *session) {
+			if s.upstream != nil {
+				f.tally.dropped.Add(1)
+				s.closeMoved()
+			}
+		})
+		for c, of := range l.orphans {
+			if of == f {
+				c.Abort()
+			}
+		}
+		return 0
+	})
+}
+
+// onLoops runs count on every event loop and adds up the results. The wait is short, because loops never block.
+func (f *Front) onLoops(count func(*loop) int) (sum int, err error) {
+	if !f.p.running.Load() {
+		return 0, nil
+	}
+	loops := f.p.engine.loops
+	counts := make(chan int, len(loops))
+	for _, l := range loops {
+		if !l.Post(func() { counts <- count(l) }) {
+			return 0, errEnded
+		}
+	}
+	for range loops {
+		select {
+		case n := <-counts:
+			sum += n
+		case <-f.p.ctx.Done():
+			return 0, errEnded
+		}
+	}
+	return sum, nil
+}
+
+// unsettled counts a loop's connections on which a broker may still handle a write.
+func (f *Front) unsettled(l *loop) (n int) {
+	f.sessionsOn(l, func(s *session) {
+		if s.prove(); !s.closed && s.writing() {
+			n++
+		}
+	})
+	for _, of := range l.orphans {
+		if of == f {
+			n++
+		}
+	}
+	return n
+}
+
+// prove follows a Produce without an answer with an ApiVersions. A broker handles a connection's requests one by one,
+// so that answer proves that the records were appended (W7).
+func (s *session) prove() {
+	s.enter()
+	defer s.leave()
+	switch {
+	case s.req.midFrame():
+		// A broker discards half a request. The answers to earlier ones must be out first.
+		if time.Since(s.active) > fenceStall && s.fifo.len() <= s.streaming() && len(s.pending) == 0 && s.upstream.Buffered() == 0 {
+			s.close(ReasonStalledFrame, nil)
+		}
+	case s.fifo.unproven && s.x == nil:
+		frame := protocol.AppendRequestHeader(make([]byte, protocol.FrameSizeLen, 32), protocol.KeyApiVersions, 0, 0, []byte("lockstep-fence"))
+		protocol.AppendFrameSize(frame[:0], len(frame)-protocol.FrameSizeLen)
+		s.fifo.push(awaited{key: protocol.KeyApiVersions, kind: respProof})
+		s.upstream.Write(frame)
+	}
+}
+
+// streaming returns 1 if the newest entry of the fifo is a request that the client is still sending.
+func (s *session) streaming() int {
+	if s.req.left > 0 && !s.fifo.unproven {
+		return 1
+	}
+	return 0
+}
+
+// writing reports whether the session has let a write in that the broker may not have handled yet.
+func (s *session) writing() bool {
+	if s.fifo.unproven || s.req.midFrame() || s.unanswered(switched.Kind.Changes) > 0 {
+		return true
+	}
+	for a := range s.fifo.all {
+		if a.proves {
+			return true
+		}
+	}
+	return false
+}
+
+// unanswered counts the client's open requests of some kinds.
+func (s *session) unanswered(counts func(switched.Kind) bool) (n int) {
+	for _, x := range [...]*exchange{s.x, s.waiting} {
+		if x != nil && counts(switched.KindOf(x.hdr.Key)) {
+			n++
+		}
+	}
+	for a := range s.fifo.all {
+		if a.kind != respAsk && a.kind != respProof && counts(switched.KindOf(a.key)) {
+			n++
+		}
+	}
+	return n
+}
+
+// fenced reports whether the frame at the start of b must wait at the front's gate.
+func (s *session) fenced(b []byte) bool {
+	f := s.listener.front
+	if f == nil {
+		return false
+	}
+	g := f.gate.Load()
+	s.visit.held = g.route != s.route || g.level != levelOpen && !g.level.admits(b)
+	if s.visit.held && g.level != levelOpen {
+		f.tally.waits()
+	}
+	return s.visit.held
+}
+
+// admits reports whether the frame at the start of b may pass. A Fetch waits, so that consumers read no more than they
+// can commit. If it would hold up a commit or a heartbeat behind it, it passes, and loses its right to wait for records.
+func (l level) admits(b []byte) bool {
+	kind, size, ok := peekKind(b)
+	switch {
+	case !ok:
+		return false
+	case kind != switched.Reading:
+		return l.passes(kind)
+	case len(b) <= size:
+		return false
+	}
+	next, _, ok := peekKind(b[size:])
+	return ok && l.passes(next) && switched.DontWait(b[protocol.FrameSizeLen:size])
+}
+
+// peekKind returns the kind and the whole length of the frame at the start of b. ok is false if b is too short. What is
+// no known request is harmless: it is a SASL token, or inspect refuses it.
+func peekKind(b []byte) (kind switched.Kind, size int, ok bool) {
+	if len(b) < protocol.FrameSizeLen {
+		return 0, 0, false
+	}
+	n, frame := int(int32(binary.BigEndian.Uint32(b))), b[protocol.FrameSizeLen:]
+	switch {
+	case n >= minRequest && len(frame) < minRequest:
+		return 0, 0, false
+	case n < minRequest || !readsAsRequest(frame):
+		return switched.Harmless, 0, true
+	}
+	return switched.KindOf(int16(binary.BigEndian.Uint16(frame))), protocol.FrameSizeLen + n, true
+}

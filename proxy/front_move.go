@@ -1,0 +1,147 @@
+package proxy
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
+)
+
+// visit is the state that a session has because its listener is a front.
+type visit struct {
+	held    bool      // its next request waits at the gate
+	asked   int64     // its requests other than ApiVersions
+	leaving bool      // the front has another route, and a timer will end the session
+	due     time.Time // when that timer first ran
+}
+
+const (
+	// movePace is how much each connection adds to the time over which a move spreads its closings (W9).
+	movePace   = 50 * time.Microsecond
+	moveSpread = 500 * time.Millisecond
+	// moveWait is how long a move waits for answers that change nothing.
+	moveWait = 100 * time.Millisecond
+	movePoll = 5 * time.Millisecond
+)
+
+// nextRoute returns the route for a session that wants a broker, or nil while its front is shut. Such a client waits
+// before its first answer, so it learns the API versions of the cluster that will serve it, and logs in there.
+func (s *session) nextRoute() *route {
+	f := s.listener.front
+	if f == nil {
+		return s.p.destination
+	}
+	g := f.gate.Load()
+	if s.visit.held = g.level != levelOpen; s.visit.held {
+		f.tally.waits()
+		return nil
+	}
+	return g.route
+}
+
+// outdated reports whether the session's front has left a route.
+func (s *session) outdated(r *route) bool {
+	f := s.listener.front
+	return f != nil && f.gate.Load().route != r
+}
+
+// gateChanged makes a session follow its front.
+func (s *session) gateChanged() {
+	s.enter()
+	defer s.leave()
+	switch {
+	case s.visit.held && s.client.HungUp():
+		// The client may have sent these requests elsewhere by now.
+		s.close(ReasonClientEOF, nil)
+	case s.route == nil || !s.outdated(s.route):
+	case s.dialing != nil:
+		s.dialing() // dialled begins again
+	case s.upstream != nil && !s.visit.leaving:
+		s.visit.leaving = true
+		spread := min(moveSpread, time.Duration(s.listener.front.tally.open.Load())*movePace)
+		s.l.AfterFunc(rand.N(spread+1), s.move)
+	}
+}
+
+// move closes a session whose front has left its route, as soon as its answers are out.
+func (s *session) move() {
+	if s.closed {
+		return
+	}
+	if s.visit.due.IsZero() {
+		s.visit.due = time.Now()
+	}
+	late := time.Since(s.visit.due)
+	answers := s.resp.left > 0 || s.unanswered(func(k switched.Kind) bool { return k == switched.Harmless }) > 0
+	writes := s.req.midFrame() || s.unanswered(switched.Kind.Changes) > 0
+	if answers && late < moveWait || writes && late < s.p.limits().linger() {
+		s.l.AfterFunc(movePoll, s.move)
+		return
+	}
+	s.closeMoved()
+}
+
+// closeMoved ends a session so that its client connects again.
+func (s *session) closeMoved() {
+	// franz-go takes an orderly close before its first answer for a missing login, and fails the request. It retries
+	// after a reset (ErrFirstReadEOF in kgo/broker.go). A reset may destroy unread answers, but there are none.
+	if s.visit.asked <= int64(s.unanswered(func(switched.Kind) bool { return true })) {
+		eventloop.Reset(s.client)
+	}
+	s.close(ReasonSwitched, nil)
+}
+
+// leaveFront accounts for a session that closes. The broker may still handle its writes, so a fence waits until the
+// broker has closed too.
+func (s *session) leaveFront() {
+	f, l, up := s.listener.front, s.l, s.upstream
+	if f == nil {
+		return
+	}
+	f.tally.open.Add(-1)
+	if up == nil {
+		return
+	}
+	f.tally.routed.Add(-1)
+	if f.gate.Load().level != levelOpen {
+		f.tally.unread.Add(int64(s.unanswered(switched.Kind.Changes)))
+	}
+	if s.writing() {
+		l.orphans[up] = f
+		up.AtEnd(func() { delete(l.orphans, up) })
+	}
+}
+
+// lacks reports whether a cluster behind the front has no broker with this id. Any of its brokers then stands in, and
+// its NOT_LEADER and NOT_COORDINATOR send the client on. Some clients know only the brokers of the side that they have
+// left, and never go back to their bootstrap address (W10).
+func (f *Front) lacks(ctx context.Context, c *cluster, id int32) bool {
+	if _, ok := c.topology.known(id); ok || id == bootstrap {
+		return false
+	}
+	if _, theirs := f.clusterOn(c.side.Other()).topology.known(id); theirs && len(c.topology.snap.Load().brokers) > 0 {
+		c.topology.poke()
+		return true
+	}
+	_, err := c.topology.address(ctx, id)
+	return err != nil
+}
+
+// watchStandIn ends a session that another broker serves, once the one that it asked for exists.
+func (s *session) watchStandIn(id int32) {
+	t, before := s.route.topology, s.requests
+	s.l.AfterFunc(t.gap, func() {
+		switch _, exists := t.known(id); {
+		case s.closed:
+		case exists:
+			s.drain()
+		default:
+			if s.requests != before {
+				t.poke()
+			}
+			s.watchStandIn(id)
+		}
+	})
+}

@@ -1,0 +1,62 @@
+// Package switched holds what a front must know about Kafka's requests to move its clients between two clusters.
+//
+//   - kind.go sorts requests for the fence.
+//   - return.go shows the source to clients that have been on the destination.
+//   - census.go asks both clusters about their transactional ids, and transactions.go hands each id over.
+package switched
+
+import (
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// Kind says what a fence does with a request.
+type Kind uint8
+
+// These are the kinds.
+const (
+	Writing   Kind = iota // it is held at once, and the fence waits for its answer
+	Finishing             // it ends a client's work, so it passes a little longer than other writes
+	Reading               // it is a Fetch, which is held unless it blocks something else
+	Waiting               // it is held, but brokers may keep it for long and nothing that it changes is mirrored
+	Harmless              // it always passes
+)
+
+// Changes reports whether a fence must wait for the answer.
+func (k Kind) Changes() bool { return k == Writing || k == Finishing }
+
+// KindOf sorts an API. One that is not listed counts as a write.
+func KindOf(key int16) Kind {
+	switch kmsg.Key(key) {
+	case kmsg.OffsetCommit, kmsg.LeaveGroup, kmsg.AddOffsetsToTxn, kmsg.TxnOffsetCommit, kmsg.EndTxn, kmsg.ShareAcknowledge:
+		return Finishing
+	case kmsg.Fetch:
+		return Reading
+	case kmsg.JoinGroup, kmsg.SyncGroup, kmsg.ShareFetch:
+		return Waiting
+	case kmsg.ApiVersions, kmsg.SASLHandshake, kmsg.SASLAuthenticate, kmsg.Metadata, kmsg.FindCoordinator,
+		kmsg.Heartbeat, kmsg.ConsumerGroupHeartbeat, kmsg.ShareGroupHeartbeat, kmsg.StreamsGroupHeartbeat,
+		kmsg.ListOffsets, kmsg.OffsetFetch, kmsg.OffsetForLeaderEpoch, kmsg.DescribeCluster, kmsg.DescribeTopicPartitions,
+		kmsg.DescribeConfigs, kmsg.ListGroups, kmsg.DescribeGroups, kmsg.ConsumerGroupDescribe:
+		return Harmless
+	}
+	return Writing
+}
+
+// fetchWithoutReplica is the first version of Fetch that begins with the time to wait (KIP-903).
+const fetchWithoutReplica = 15
+
+// DontWait changes a whole Fetch request in place, so that the broker answers at once. It reports whether it could.
+func DontWait(frame []byte) bool {
+	hdr, err := protocol.ParseRequestHeader(frame)
+	at := hdr.HeaderLen
+	if hdr.Version < fetchWithoutReplica {
+		at += 4
+	}
+	if err != nil || len(frame) < at+4 {
+		return false
+	}
+	clear(frame[at : at+4])
+	return true
+}

@@ -1,0 +1,140 @@
+package switched
+
+import (
+	"github.com/twmb/franz-go/pkg/kbin"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
+)
+
+// ownEpochs is the first version of EndTxn and TxnOffsetCommit that gives each transaction an epoch (KIP-890).
+const ownEpochs = 5
+
+// maxDecoded bounds the requests other than Produce that are decoded, because they grow by that.
+const maxDecoded = 4 << 20
+
+// transactional reports whether a request begins with a producer's transactional id.
+func transactional(hdr protocol.RequestHeader) bool {
+	switch hdr.Key {
+	case protocol.KeyProduce:
+		return hdr.Version >= 3
+	case protocol.KeyAddPartitionsToTxn:
+		return hdr.Version < 4 // later versions are for brokers
+	case protocol.KeyInitProducerID, protocol.KeyAddOffsetsToTxn, protocol.KeyTxnOffsetCommit, protocol.KeyEndTxn:
+		return true
+	}
+	return false
+}
+
+// transactionalID returns that id, or "" if it is null.
+func transactionalID(hdr protocol.RequestHeader, body []byte) string {
+	r := kbin.Reader{Src: body}
+	if api, _ := protocol.LookupAPI(hdr.Key); api.Flexible(hdr.Version) {
+		return string(r.CompactNullableBytes())
+	}
+	return string(r.Span(max(int(r.Int16()), 0)))
+}
+
+// request is a decoded request of a transactional producer.
+type request struct {
+	producers.Txn
+	decoded kmsg.Request // nil for Produce
+	produce protocol.ProduceRequest
+}
+
+func readRequest(hdr protocol.RequestHeader, frame []byte) (*request, error) {
+	body := frame[hdr.HeaderLen:]
+	q := &request{Txn: producers.Txn{TransactionalID: transactionalID(hdr, body), ProducerID: -1}}
+	if hdr.Key == protocol.KeyProduce {
+		return q, q.readProduce(hdr.Version, body)
+	}
+	if len(body) > maxDecoded {
+		return nil, protocol.ErrFrameTooLarge
+	}
+	q.decoded = kmsg.RequestForKey(hdr.Key)
+	if err := protocol.DecodeBody(hdr.Version, body, q.decoded); err != nil {
+		return nil, err
+	}
+	switch r := q.decoded.(type) {
+	case *kmsg.InitProducerIDRequest:
+		q.ProducerID, q.Epoch = r.ProducerID, r.ProducerEpoch
+	case *kmsg.AddPartitionsToTxnRequest:
+		q.ProducerID, q.Epoch = r.ProducerID, r.ProducerEpoch
+	case *kmsg.AddOffsetsToTxnRequest:
+		q.ProducerID, q.Epoch = r.ProducerID, r.ProducerEpoch
+	case *kmsg.TxnOffsetCommitRequest:
+		q.ProducerID, q.Epoch = r.ProducerID, r.ProducerEpoch
+	case *kmsg.EndTxnRequest:
+		q.ProducerID, q.Epoch, q.OwnEpoch = r.ProducerID, r.ProducerEpoch, r.Version >= ownEpochs
+	}
+	return q, nil
+}
+
+func (q *request) readProduce(version int16, body []byte) error {
+	if err := q.produce.Decode(version, body); err != nil || q.produce.Acks == 0 { // transactions need answers
+		return err
+	}
+	for _, t := range q.produce.Topics {
+		for _, p := range t.Partitions {
+			if b, _, err := protocol.NextBatch(p.Records); err == nil {
+				q.ProducerID, q.Epoch = b.ProducerID(), b.ProducerEpoch()
+				return nil
+			}
+		}
+	}
+	return nil
+}
+
+// answer gives the whole request one error code. INVALID_PRODUCER_ID_MAPPING becomes the error that makes this client
+// abort, as it does when a broker gives it.
+func (q *request) answer(x virtual.Exchange, code int16) {
+	body := q.answerBody(code)
+	if edit := moved.TransactionErrors(x.Header()); edit != nil {
+		var err error
+		if body, err = edit(body); err != nil {
+			x.Close(virtual.FaultBadFrame, err)
+			return
+		}
+	}
+	x.Reply([][]byte{body})
+}
+
+func (q *request) answerBody(code int16) []byte {
+	switch r := q.decoded.(type) {
+	case *kmsg.InitProducerIDRequest:
+		return (&kmsg.InitProducerIDResponse{Version: r.Version, ErrorCode: code, ProducerID: -1, ProducerEpoch: -1}).AppendTo(nil)
+	case *kmsg.EndTxnRequest:
+		return (&kmsg.EndTxnResponse{Version: r.Version, ErrorCode: code, ProducerID: -1, ProducerEpoch: -1}).AppendTo(nil)
+	case *kmsg.AddOffsetsToTxnRequest:
+		return (&kmsg.AddOffsetsToTxnResponse{Version: r.Version, ErrorCode: code}).AppendTo(nil)
+	case *kmsg.AddPartitionsToTxnRequest:
+		a := kmsg.AddPartitionsToTxnResponse{Version: r.Version}
+		for _, t := range r.Topics {
+			at := kmsg.AddPartitionsToTxnResponseTopic{Topic: t.Topic}
+			for _, p := range t.Partitions {
+				at.Partitions = append(at.Partitions, kmsg.AddPartitionsToTxnResponseTopicPartition{Partition: p, ErrorCode: code})
+			}
+			a.Topics = append(a.Topics, at)
+		}
+		return a.AppendTo(nil)
+	case *kmsg.TxnOffsetCommitRequest:
+		a := kmsg.TxnOffsetCommitResponse{Version: r.Version}
+		for _, t := range r.Topics {
+			at := kmsg.TxnOffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
+			for _, p := range t.Partitions {
+				at.Partitions = append(at.Partitions, kmsg.TxnOffsetCommitResponseTopicPartition{Partition: p.Partition, ErrorCode: code})
+			}
+			a.Topics = append(a.Topics, at)
+		}
+		return a.AppendTo(nil)
+	}
+	for _, t := range q.produce.Topics {
+		for i := range t.Partitions {
+			t.Partitions[i].Refuse(code, "the producer got its id before its clients were switched to this cluster")
+		}
+	}
+	return q.produce.AppendAnswer(nil)
+}

@@ -1,0 +1,140 @@
+package virtual
+
+import (
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// switchView is what the handlers need of ledger.View while clients are switched between two clusters.
+type switchView interface {
+	Switch(mirror string) ledger.Switch
+	Held(p *ledger.Partition) bool
+}
+
+var _ switchView = (*ledger.View)(nil)
+
+func (h *Handlers) switchOf(p *ledger.Partition) epoch.Switch {
+	if h.switches == nil {
+		return epoch.Switch{}
+	}
+	return h.switches.Switch(p.Record.Mirror).Switch
+}
+
+// writable reports whether clients may change a partition now.
+func (h *Handlers) writable(p *ledger.Partition) bool {
+	return p.Record.State.Writable() && (h.switches == nil || !h.switches.Held(p))
+}
+
+// mayOpen reports whether a partition that was not writable may be so in a moment, because of a switch. Its clients
+// must then not get the fatal read-only error. The decision and the partition's record lie in different parts of the
+// ledger, so a view that has the decision must read to the end once more. asked is when the caller first saw it.
+func (h *Handlers) mayOpen(p *ledger.Partition, asked time.Time) bool {
+	switch s := h.switchOf(p); {
+	case s.Step >= epoch.SwitchFenced, p.Mark() > s.Seq:
+		return true
+	case s.Side == epoch.SideSource:
+		return false
+	}
+	state := p.Record.State
+	return state == epoch.StateStopping || state == epoch.StateStopped || !h.view.FreshAt().After(asked) ||
+		h.view.Partition(p.Topic, p.Partition) != p
+}
+
+// readOnly returns the error for an administrator's change to a partition that is not writable.
+func (h *Handlers) readOnly(p *ledger.Partition) int16 {
+	if h.mayOpen(p, time.Time{}) {
+		return kerr.RequestTimedOut.Code
+	}
+	return kerr.PolicyViolation.Code
+}
+
+// A Produce waits for a switch for at most arrivalWait, and is then refused with a retriable error.
+const (
+	arrivalWait = 3 * time.Second
+	arrivalPoll = 5 * time.Millisecond
+)
+
+// awaitSwitch starts the request once none of its partitions is about to open. It does not wait while clients are
+// leaving this cluster, because their fence waits for the answer.
+func (f *produce) awaitSwitch(left time.Duration) {
+	waits := false
+	for _, t := range f.q.Topics {
+		name, ok := f.h.mirrorTopic(t.Name, t.ID)
+		for i := 0; ok && i < len(t.Partitions); i++ {
+			p := f.h.partition(partKey{name, t.Partitions[i].Partition}, t.ID)
+			if p == nil || f.h.writable(p) {
+				continue
+			}
+			s := f.h.switchOf(p)
+			leaving := s.Side == epoch.SideDestination && s.Step >= epoch.SwitchFenced
+			waits = f.mayOpen(p) && !leaving || waits
+		}
+	}
+	if waits && left > 0 {
+		f.x.After(arrivalPoll, func() { f.awaitSwitch(left - arrivalPoll) })
+		return
+	}
+	f.start()
+}
+
+// mayOpen is Handlers.mayOpen from the moment at which the request first saw that clients are here.
+func (f *produce) mayOpen(p *ledger.Partition) bool {
+	if f.pointed.IsZero() && f.h.switchOf(p).Side == epoch.SideDestination {
+		f.pointed = f.h.now()
+	}
+	if f.pointed.IsZero() {
+		return f.h.mayOpen(p, f.h.now())
+	}
+	return f.h.mayOpen(p, f.pointed)
+}
+
+// retries remembers, for one connection, the first batch of each partition that Lockstep has told a producer to send
+// again. A broker that doesn't know the producer takes any sequence. It would accept a batch that was already on its way
+// behind the refused one, and then reject the retry for ever.
+type retries map[partKey]sequence
+
+type sequence struct {
+	producer int64
+	epoch    int16
+	first    int32
+}
+
+// behind reports whether s follows o. Sequences wrap at 2^31.
+func (s sequence) behind(o sequence) bool {
+	return s.producer == o.producer && s.epoch == o.epoch && (s.first-o.first)<<1 > 0
+}
+
+func sequenceOf(s *stoppedPart) (sequence, bool) {
+	b, _, err := protocol.NextBatch(s.p.Records)
+	if err != nil || b.ProducerID() < 0 {
+		return sequence{}, false
+	}
+	return sequence{b.ProducerID(), b.ProducerEpoch(), b.BaseSequence()}, true
+}
+
+func (r *retries) expect(s *stoppedPart) {
+	now, ok := sequenceOf(s)
+	if was, waits := (*r)[s.key]; !ok || waits && now.behind(was) {
+		return
+	}
+	if *r == nil {
+		*r = retries{}
+	}
+	(*r)[s.key] = now
+}
+
+// overtakes reports whether a batch that is about to be written has left a refused one behind.
+func (r *retries) overtakes(s *stoppedPart) bool {
+	was, waits := (*r)[s.key]
+	if !waits {
+		return false
+	}
+	delete(*r, s.key)
+	now, ok := sequenceOf(s)
+	return ok && now.behind(was)
+}
