@@ -13,6 +13,7 @@
 //     records, and shadow.go rebuilds a compacted topic.
 //   - Failover and failback: stop.go and align.go are their steps. pairs.go and
 //     txn.go say what two logs share.
+//   - Moving clients: switch.go has the states of a switch.
 //
 // The files in testdata are readable scenarios for the rules, and for the hazards
 // of docs/hazards.md.
