@@ -51,6 +51,10 @@ func (m *Manager) groupSyncOf(s *source) error {
 		Logger: s.log, Metrics: m.groups, SourceID: s.cluster, Places: engineLogs{s},
 		Include: topicrules.Includes(s.o.Groups.Filter.rules()), Reach: s.groupReach, Notes: m.opts.View, PutNotes: m.opts.Writer.PutNotes,
 	}
+	o.Fenced = func() bool {
+		st := m.opts.View.Switch(s.o.Name)
+		return st.Step == epoch.SwitchFenced && !st.Lost
+	}
 	o.Warn = func(texts []string) {
 		list := make([]Warning, len(texts))
 		for i, text := range texts {

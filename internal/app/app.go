@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -25,6 +26,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/client"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/cutover"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/sockets"
 	"github.com/lockstep-kafka/lockstep/internal/tlsconf"
@@ -58,6 +60,8 @@ type app struct {
 	writer    *ledger.Writer
 	registrar *ledger.Registrar
 	control   *control.Service
+	cutover   *cutover.Service
+	switched  []*proxy.Front
 	mirrors   *mirrorSlot
 	opts      []kgo.Opt       // for Lockstep's kgo clients of the destination
 	sec       client.Security // for its other connections to the destination
@@ -128,6 +132,9 @@ func (a *app) ready() error {
 	if err := a.proxy.Ready(); err != nil {
 		return err
 	}
+	if slices.ContainsFunc(a.switched, (*proxy.Front).ServesSource) {
+		return nil // the clients of the source must not lose their address because the destination is down
+	}
 	if !a.view.Fresh() {
 		return fmt.Errorf("the ledger has not been read to its end within the last %s", ledger.DefaultLease)
 	}
@@ -190,6 +197,8 @@ func build(c *config.Config, p *process) (_ *app, err error) {
 		View: a.view, Writer: a.writer, Drain: a.proxy.Drain, Logger: a.log,
 	})
 	a.control = newControl(c, a)
+	a.cutover = a.newCutover(c)
+	a.cutover.SetMirrors(first.switchable)
 	if c.Admin.Address != "" {
 		if a.admin, err = admin.New(admin.Options{
 			Address: c.Admin.Address, TokenFile: c.Admin.TokenFile, Gatherer: prometheus.Gatherers{a.reg, a.mirrors}, Ready: a.ready, Status: a.status,
@@ -199,6 +208,7 @@ func build(c *config.Config, p *process) (_ *app, err error) {
 			first.close()
 			return nil, err
 		}
+		a.admin.Mount(a.cutover.Routes())
 	}
 	return a, nil
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/client"
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/cutover"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/tlsconf"
 	"github.com/lockstep-kafka/lockstep/mirror"
@@ -19,9 +20,10 @@ import (
 // mirrors are all mirrors of one configuration. A reload replaces the whole set:
 // the old one shuts down cleanly, and the new one continues from the ledger.
 type mirrors struct {
-	manager *mirror.Manager // nil: no mirror is configured
-	reg     *prometheus.Registry
-	tls     []tlsconf.Reloader
+	manager    *mirror.Manager // nil: no mirror is configured
+	reg        *prometheus.Registry
+	tls        []tlsconf.Reloader
+	switchable map[string]*cutover.Mirror
 }
 
 func (s *mirrors) close() {
@@ -181,7 +183,7 @@ func (a *app) runOnce(ctx context.Context, set *mirrors) (again bool, err error)
 
 // newMirrors builds a configuration's mirrors without connecting them.
 func (a *app) newMirrors(c *config.Config) (*mirrors, error) {
-	set := &mirrors{reg: prometheus.NewRegistry()}
+	set := &mirrors{reg: prometheus.NewRegistry(), switchable: map[string]*cutover.Mirror{}}
 	if len(c.Mirrors) == 0 {
 		return set, nil
 	}
@@ -250,6 +252,7 @@ func (a *app) newMirrors(c *config.Config) (*mirrors, error) {
 				BumpStep: m.BumpStep, KeepBatches: !m.MergeSmallBatches, SpoolMaxBytes: int64(m.SpoolMaxBytes),
 			},
 		})
+		set.switchable[m.Name] = a.switchable(c, &m, &o.Mirrors[len(o.Mirrors)-1])
 	}
 	var err error
 	if set.manager, err = mirror.New(o); err != nil {

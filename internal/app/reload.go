@@ -116,11 +116,17 @@ func (a *app) take(running, next *config.Config) *config.Config {
 	now := running.Take(next)
 	if ofMirrors {
 		set, err := a.newMirrors(now)
+		if err == nil {
+			if err = a.reloadFronts(now); err != nil {
+				set.close()
+			}
+		}
 		if err != nil {
 			a.log.Error("nothing of the changed configuration is taken, as its mirrors can't be set up: everything stays as it was", "keys", taken, "err", err)
 			return running
 		}
 		a.mirrors.replace(set)
+		a.cutover.SetMirrors(set.switchable)
 		a.control.SetMirrors(declared(now))
 		a.registrar.SetMirrors(fingerprints(now))
 	}

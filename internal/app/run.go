@@ -120,7 +120,8 @@ func (a *app) run(ctx context.Context, c *config.Config) (*config.Config, error)
 	var once sync.Once
 	fail := func(err error) { once.Do(func() { first = err; cancel(err) }) }
 	// The stages end in this order, because each depends on the later ones.
-	watchers, mirrors, clients, base := newStage(ctx, fail), newStage(ctx, fail), newStage(ctx, fail), newStage(ctx, fail)
+	watchers, mirrors, clients := newStage(ctx, fail), newStage(ctx, fail), newStage(ctx, fail)
+	switching, base := newStage(ctx, fail), newStage(ctx, fail)
 
 	base.run(func(ctx context.Context) error {
 		if err := a.ensureLedger(ctx); err != nil {
@@ -134,6 +135,12 @@ func (a *app) run(ctx context.Context, c *config.Config) (*config.Config, error)
 		if r := a.process.reload; r != nil {
 			base.run(func(ctx context.Context) error { inEffect = a.reload(ctx, c, *r); return nil })
 		}
+		switching.run(func(ctx context.Context) error {
+			if a.waitView(ctx) && a.onlyOne(c.Admin.Address) == nil {
+				a.cutover.Run(ctx)
+			}
+			return nil
+		})
 		a.startWatchers(watchers)
 	} else { // the two below only release what they hold
 		mirrors.cancel()
@@ -149,6 +156,7 @@ func (a *app) run(ctx context.Context, c *config.Config) (*config.Config, error)
 	a.ending.Store(true)
 	watchers.end()
 	a.endWork(context.Cause(ctx), mirrors, clients)
+	switching.end()
 	base.end()
 	return inEffect, first
 }

@@ -160,14 +160,14 @@ func (s *Service) wayGates(ctx context.Context, r Request, p *plan) []Gate {
 	case p.peer == nil && r.Back:
 		return s.atOnceGates(ctx, r, p.m)
 	case p.peer == nil:
-		return append(s.o.Gates(ctx, p.m.Clusters), Gate{
+		return append(p.m.Gates(ctx, p.m.Clusters), Gate{
 			Name: "way back", Level: Warning, Text: "--back works only until the first write to the destination",
 			Remedy: "to go back later, put a Lockstep in front of the source and set source_admin (docs/switch.md)",
 		})
 	}
 	gates := s.peerGates(ctx, r, p)
 	if !r.Back {
-		gates = append(s.o.Gates(ctx, p.m.Clusters), gates...)
+		gates = append(p.m.Gates(ctx, p.m.Clusters), gates...)
 	}
 	return gates
 }

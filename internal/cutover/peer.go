@@ -101,7 +101,7 @@ func (s *Service) introduce(ctx context.Context, m *Mirror, o order, a *answer) 
 		a.Gates = append(a.Gates, g)
 	}
 	if o.Arrive {
-		a.Gates = append(a.Gates, s.o.Gates(ctx, m.Clusters)...)
+		a.Gates = append(a.Gates, m.Gates(ctx, m.Clusters)...)
 	}
 	return nil
 }

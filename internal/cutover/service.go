@@ -23,9 +23,7 @@ type Options struct {
 	Control *control.Service
 	Fronts  map[string]Front // by mirror
 	// Drain returns when the writes to mirror topics that began before the call have ended.
-	Drain func(context.Context) error
-	// Gates examines whether clients can move from a mirror's source to its destination.
-	Gates  func(context.Context, Clusters) []Gate
+	Drain  func(context.Context) error
 	Logger *slog.Logger
 }
 
@@ -35,6 +33,8 @@ type Mirror struct {
 	SourceOptions []kgo.Opt     // from which the service makes Clusters.Source when it first needs it
 	Watch         time.Duration // how long the source is watched after a stop
 	Peer          *Peer         // nil if no Lockstep in front of the source takes part
+	// Gates examines whether clients can move from the source to the destination.
+	Gates func(context.Context, Clusters) []Gate
 }
 
 // Service runs this instance's part of all switches. It is safe for concurrent use.

@@ -1,0 +1,52 @@
+package app
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/cutover"
+	"github.com/lockstep-kafka/lockstep/mirror"
+	"github.com/lockstep-kafka/lockstep/proxy"
+)
+
+// newCutover returns the service that opens, shuts and switches the proxy's fronts.
+func (a *app) newCutover(c *config.Config) *cutover.Service {
+	fronts := map[string]cutover.Front{}
+	for i := range c.Mirrors {
+		if f := a.proxy.Front(c.Mirrors[i].Name); f != nil {
+			fronts[c.Mirrors[i].Name] = switchedFront{f}
+			a.switched = append(a.switched, f)
+		}
+	}
+	s := cutover.New(cutover.Options{
+		ID: a.id, View: a.view, Writer: a.writer, Control: a.control, Fronts: fronts,
+		Drain: a.proxy.Drain, Logger: a.log,
+	})
+	a.reg.MustRegister(s)
+	a.closes = append(a.closes, func() { s.SetMirrors(nil) })
+	return s
+}
+
+type switchedFront struct{ *proxy.Front }
+
+func (f switchedFront) Clients() cutover.Clients {
+	seen := f.Seen()
+	return cutover.Clients{Connections: seen.Connections, Moved: seen.Moved, Unread: seen.Unread, LongestWaitMillis: seen.LongestWait.Milliseconds()}
+}
+
+// switchable describes a mirror for its switch.
+func (a *app) switchable(c *config.Config, m *config.Mirror, o *mirror.MirrorOptions) *cutover.Mirror {
+	out := &cutover.Mirror{
+		Clusters:      cutover.Clusters{Mirror: m.Name, Destination: a.client, Topic: o.Filter.Match},
+		SourceOptions: o.Source.Client, Watch: o.WatchAfterStop,
+		Gates: func(ctx context.Context, both cutover.Clusters) []cutover.Gate { return a.switchGates(ctx, c, both) },
+	}
+	if o.Groups != nil {
+		out.Group = o.Groups.Filter.Match
+	}
+	if peer := m.SourceAdmin; peer.Address != "" {
+		out.Peer = &cutover.Peer{Address: peer.Address, TokenFile: peer.TokenFile, Mirror: cmp.Or(peer.Mirror, m.Name)}
+	}
+	return out
+}
