@@ -14,6 +14,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/client"
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/cost"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror"
@@ -55,6 +56,7 @@ const (
 type checker struct {
 	c        *config.Config
 	findings []Finding
+	load     load
 }
 
 // Run checks everything it can reach; it stops early only when ctx ends.
@@ -72,6 +74,7 @@ func Run(ctx context.Context, c *config.Config) []Finding {
 	for i := range c.Mirrors {
 		k.mirror(ctx, &c.Mirrors[i], dst)
 	}
+	k.cost(cost.Measured())
 	return k.findings
 }
 
@@ -191,6 +194,9 @@ func (k *checker) mirror(ctx context.Context, m *config.Mirror, dst *side) {
 		k.add(Fail, m.Name, "loop", "source and destination are the same cluster (%s): correct source.bootstrap", src.meta.Cluster)
 		return
 	}
-	k.topics(ctx, m, filter, src, dst)
+	selected := k.topics(ctx, m, filter, src, dst)
 	k.groups(ctx, m, src, dst)
+	if selected != nil {
+		k.traffic(ctx, src, selected)
+	}
 }

@@ -15,20 +15,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// topics checks the topics that the mirror selects.
-func (k *checker) topics(ctx context.Context, m *config.Mirror, filter *mirror.TopicFilter, src, dst *side) {
+// topics checks the topics that the mirror selects, and returns them. It returns nil if they are unknown.
+func (k *checker) topics(ctx context.Context, m *config.Mirror, filter *mirror.TopicFilter, src, dst *side) kadm.TopicDetails {
 	all, err := src.adm.ListTopics(kadm.WithAuthorizedOps(ctx))
 	if err != nil {
 		k.add(Fail, m.Name, "topics", "can't be listed: %v", err)
-		return
+		return nil
 	}
 	var names []string
+	selected := kadm.TopicDetails{}
 	partitions, bad := 0, 0
 	for name, t := range all {
 		if ok, _ := filter.Select(name, t.IsInternal); !ok {
 			continue
 		}
-		names = append(names, name)
+		names, selected[name] = append(names, name), t
 		partitions += len(t.Partitions)
 		if t.Err != nil {
 			bad++
@@ -42,27 +43,28 @@ func (k *checker) topics(ctx context.Context, m *config.Mirror, filter *mirror.T
 	}
 	slices.Sort(names)
 	if k.hidden(ctx, m, filter, src, all, len(names)) && len(names) == 0 {
-		return
+		return nil
 	}
 	if len(names) == 0 {
 		k.add(Warn, m.Name, "topics", "none of the source's %d topics matches topics.include and is not excluded", len(all))
-		return
+		return selected
 	}
 	if bad == 0 {
 		k.add(OK, m.Name, "topics", "%s with %s can be read", plural.Of(len(names), "topic"), plural.Of(partitions, "partition"))
 	}
 	configs, largest := k.sourceConfigs(ctx, m, src, names)
 	if dst == nil {
-		return
+		return selected
 	}
 	k.requestSize(ctx, m, dst, largest)
 	have, err := dst.adm.ListTopics(kadm.WithAuthorizedOps(ctx), append(names, ledger.Topic)...)
 	if err != nil {
 		k.add(Fail, m.Name, "destination topics", "can't be listed (needs Describe on each of them): %v", err)
-		return
+		return selected
 	}
 	k.existing(ctx, m, src, dst, have, names)
 	k.fit(ctx, m, dst, all, have, configs)
+	return selected
 }
 
 // sourceConfigs returns the topics' configs and the size of the largest batch

@@ -1,0 +1,94 @@
+// Command costgen carries the newest results of the bench into the README, docs/cost.md and the figures that
+// `lockstep check` computes with. The Makefile runs it after each bench, in the repository's root.
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/lockstep-kafka/lockstep/internal/cost"
+)
+
+func main() {
+	files, err := generate(".")
+	for name, text := range files {
+		err = errors.Join(err, os.WriteFile(name, []byte(text), 0o644))
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "costgen:", err)
+		os.Exit(1)
+	}
+}
+
+// generate returns the new text of each file by its path.
+func generate(root string) (map[string]string, error) {
+	r, err := load(filepath.Join(root, "bench/results"))
+	if err != nil {
+		return nil, err
+	}
+	f, speed := r.figures(), headlines(r)
+	if r.missing != nil {
+		return nil, fmt.Errorf("bench/results is incomplete, so run make bench: %w", r.missing)
+	}
+	stored, err := json.MarshalIndent(f, "", " ")
+	if err != nil {
+		return nil, err
+	}
+	files := map[string]string{filepath.Join(root, "internal/cost/figures.json"): string(stored) + "\n"}
+	const begin, end = "<!-- make bench-docs writes from here -->\n", "<!-- to here -->\n"
+	for name, part := range map[string]string{"README.md": speed + costTable(f), "docs/cost.md": measuredTable(f)} {
+		name = filepath.Join(root, name)
+		page, err := os.ReadFile(name)
+		if err != nil {
+			return nil, err
+		}
+		before, rest, _ := strings.Cut(string(page), begin)
+		_, after, ok := strings.Cut(rest, end)
+		if !ok {
+			return nil, fmt.Errorf("%s needs the lines %q and %q", name, begin, end)
+		}
+		files[name] = before + begin + "\n" + part + "\n" + end + after
+	}
+	return files, nil
+}
+
+func headlines(r *results) string {
+	const rival = "MirrorMaker 2, tuned"
+	return fmt.Sprintf(`On %d cores that also ran both brokers ([benchmarks](docs/benchmarks.md)):
+
+- It catches up at **%.2f times** the speed of a tuned MirrorMaker 2.
+- It uses **%.2f times** that MirrorMaker's CPU per GB.
+- At 1,000 records/s, 99 %% of the records are readable on the mirror within **%.2f ms**.
+
+`, r.run("catchup").Machine.CPUs, r.ratio("catchup", rival, "mb_s"), r.ratio("catchup", rival, "cpu_s_gb"), r.median("latency", "1000 records/s", "p99_ms"))
+}
+
+func costTable(f cost.Figures) string {
+	var b strings.Builder
+	b.WriteString(`One instance that mirrors and serves one reader needs about this much:
+
+| traffic | CPU | latency, p99 | basis | peak memory, 1,000 partitions | destination disk per day and replica |
+|---:|---:|---:|---|---:|---:|
+`)
+	for _, mbs := range []float64{10, 100, 1000} {
+		e := f.Estimate(mbs, 1000)
+		fmt.Fprintf(&b, "| %.0f MB/s | %s | %s | %s | %s | %s |\n", mbs, e.CPU(), e.Latency(), e.Basis, e.Memory(), cost.PerDay(mbs))
+	}
+	return b.String()
+}
+
+func measuredTable(f cost.Figures) string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "| measured on %s, %s | median |\n|---|---|\n", f.Machine, f.Date)
+	for _, p := range f.Steady {
+		fmt.Fprintf(&b, "| a steady %.0f MB/s, mirrored and read once | %.2f cores; p99 %.2f ms |\n", p.MBs, p.Cores, p.P99Ms)
+	}
+	fmt.Fprintf(&b, "| catching up, at %.0f MB/s | %.2f CPU s per GB; %.0f MB |\n", f.CatchUpMBs, f.MirrorCPU, f.MirrorMB)
+	fmt.Fprintf(&b, "| serving readers at full speed | %.2f CPU s per GB; %.0f MB |\n", f.ReadCPU, f.ReadMB)
+	fmt.Fprintf(&b, "| each further partition | %s |\n", cost.Size(f.PartitionMB*1e6))
+	return b.String()
+}
