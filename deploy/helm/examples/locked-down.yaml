@@ -1,0 +1,43 @@
+# All secrets exist already, only named peers get in and out, and the Prometheus Operator scrapes.
+replicas: 5
+image:
+  repository: registry.example/lockstep
+imagePullSecrets: [{name: registry}]
+instanceIdPrefix: dc2
+admin:
+  existingSecret: lockstep-token
+secrets: [kafka-login]
+service:
+  brokerIds: [1, 2, 3]
+resources:
+  requests: {cpu: 2, memory: 2Gi}
+  limits: {memory: 2Gi}
+nodeSelector: {kubernetes.io/os: linux}
+serviceMonitor:
+  enabled: true
+  labels: {release: prometheus}
+networkPolicy:
+  clients:
+    - namespaceSelector: {matchLabels: {kafka-client: "true"}}
+  admin:
+    - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
+  egress:
+    - to: [{ipBlock: {cidr: 10.0.0.0/8}}]
+      ports: [{port: 9093}]
+config:
+  destination:
+    bootstrap: ["destination.example:9093"]
+    tls: {enabled: true, ca_file: /secrets/kafka-login/ca.crt}
+    sasl: {mechanism: SCRAM-SHA-512, username: lockstep, password_file: /secrets/kafka-login/destination}
+  mirrors:
+    - name: dc1
+      source:
+        bootstrap: ["source.example:9093"]
+        tls: {enabled: true, ca_file: /secrets/kafka-login/ca.crt}
+        sasl: {mechanism: SCRAM-SHA-512, username: lockstep, password_file: /secrets/kafka-login/source}
+      topics:
+        include: [".*"]
+        on_exclude: hold
+  limits:
+    proxy_memory: 1GiB
+    max_connection_age: 30m

@@ -1,0 +1,25 @@
+# Clients come from outside, with TLS, through one port of a load balancer. DNS and the certificate need kafka.example
+# and *.kafka.example.
+replicas: 2
+image:
+  repository: registry.example/lockstep
+service:
+  type: LoadBalancer
+  loadBalancerSourceRanges: [10.0.0.0/8]
+shutdown:
+  delaySeconds: 30 # load balancers are slower than kube-proxy
+secrets: [kafka-tls]
+config:
+  listeners:
+    - address: 0.0.0.0:9093
+      sni: {bootstrap_host: kafka.example, broker_host: "broker-%d.kafka.example", advertised_port: 443}
+      tls: {enabled: true, cert_file: /secrets/kafka-tls/tls.crt, key_file: /secrets/kafka-tls/tls.key}
+  destination:
+    bootstrap: ["destination.example:9092"]
+  mirrors:
+    - name: dc1
+      source:
+        bootstrap: ["source.example:9092"]
+      topics:
+        include: [".*"]
+        on_exclude: hold
