@@ -16,13 +16,29 @@ PKG     := github.com/lockstep-kafka/lockstep
 kafka_pkgs = $(shell go list $(TAGS) -f '{{$$p := .ImportPath}}{{range .TestImports}}{{if eq . "$(PKG)/internal/testkafka"}}{{$$p}}{{"\n"}}{{end}}{{end}}{{range .XTestImports}}{{if eq . "$(PKG)/internal/testkafka"}}{{$$p}}{{"\n"}}{{end}}{{end}}' ./... | sort -u)
 unit_pkgs  = $(filter-out $(kafka_pkgs),$(shell go list $(TAGS) ./...))
 
-.PHONY: help build demo test test-unit test-long histories test-foreign fuzz bench bench-full bench-growth bench-proxy bench-docs bench-micro bench-gate model haproxy fmt fmt-check lint docs docs-check api-check check tools clean
+.PHONY: help build packages release manifests demo test test-unit test-long test-install histories test-foreign fuzz bench bench-full bench-growth bench-proxy bench-docs bench-micro bench-gate model haproxy fmt fmt-check lint docs docs-check api-check check tools clean
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
 
 build: ## Build bin/lockstep
 	CGO_ENABLED=0 go build -trimpath -ldflags "-X $(PKG)/internal/version.Version=$(VERSION)" -o bin/lockstep ./cmd/lockstep
+
+DIST ?= dist
+SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct 2>/dev/null || echo 0)
+dist_dir = $(if $(filter /%,$(firstword $(DIST))),,$(CURDIR)/)$(DIST)
+
+packages: ## Build deb, rpm, apk, archives, the OCI image, the Helm chart, SBOMs and checksums into dist
+	CGO_ENABLED=0 GOOS= GOARCH= GOWORK=off go -C deploy/packager run -trimpath . -version "$(VERSION)" -time $(SOURCE_DATE_EPOCH) -out "$(dist_dir)"
+
+release: ## make packages from the checked-out tag, after make bench-gate
+	.ci/release "$(dist_dir)"
+
+# .ci/install-tools puts Helm and the programs of Kubernetes here.
+with_kubernetes = PATH="$(or $(LOCKSTEP_CACHE),$(CURDIR)/.cache)/kubernetes-1.34.3/bin:$$PATH"
+
+manifests: ## Write deploy/kubernetes/lockstep.yaml from the Helm chart
+	text=$$($(with_kubernetes) deploy/kubernetes/render) && printf '%s\n' "$$text" > deploy/kubernetes/lockstep.yaml
 
 demo: ## Show a mirror between two embedded clusters; DEMO_SECONDS=20 ends by itself with a check
 	@$(MAKE) --no-print-directory -s build
@@ -53,6 +69,10 @@ histories: ## Each property test (rapid) with other histories for HISTORIES (20s
 	awk '/^func Test/ { n = $$2; sub(/\(.*/, "", n) } /histories\.Check\(/ { print n }' | sort -u | paste -sd '|' -); \
 	LOCKSTEP_HISTORIES=$(HISTORIES) go test -count=1 -timeout 24h -run "^($$names)\$$" $$dirs
 
+test-install: ## Install, run, upgrade and remove each package, the image and the chart; needs root and .ci/install-tools
+	CGO_ENABLED=0 go -C deploy/packager test -trimpath -vet=off .
+	$(with_kubernetes) go test -tags install -count=1 -v -timeout $(TIMEOUT) -run '$(INSTALL_RUN)' ./internal/installtest
+
 test-foreign: ## Public suites of client libraries, at the brokers and through Lockstep; FOREIGN_RUN='TestTxnEtl|TestGroup.*' for some
 	go test -tags foreign -count=1 -timeout 60m -run 'TestFranzSuite' ./internal/e2e/foreign -v
 
@@ -66,12 +86,15 @@ fuzz: ## Each fuzz test for FUZZTIME (10s); what they find is written to testdat
 # leaves docs/benchmarks.md alone.
 bench: ## Lockstep beside what people would use instead, on real brokers: at most 20 minutes; BENCH=quick: 4
 	go run ./bench $(if $(filter-out core,$(BENCH)),,-docs docs)
+	go run ./bench/costgen
 
 bench-full: ## All of the bench, each part for longer: hours
 	BENCH=full go run ./bench -docs docs
+	go run ./bench/costgen
 
 bench-growth: ## How time and memory go with partitions, batch size, failovers, connections and groups: 5 minutes
 	BENCH=growth go run ./bench -docs docs
+	go run ./bench/costgen
 
 bench-proxy: haproxy ## The proxy alone beside HAProxy, direct, and the proxies of BENCH_PROXY_ADDR=name=host:port,…
 	BENCH=proxy go run ./bench -docs docs
@@ -81,8 +104,9 @@ haproxy:
 	@[ -x /usr/sbin/haproxy ] || command -v haproxy >/dev/null || [ "$$(id -u)" != 0 ] || ! command -v apt-get >/dev/null || \
 	{ apt-get update -q && DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends haproxy; } || true
 
-bench-docs: ## Write docs/benchmarks.md and its charts from bench/results
+bench-docs: ## Write docs/benchmarks.md, its charts, and the cost in the README and in lockstep check, from bench/results
 	go run ./bench -only-docs -docs docs
+	go run ./bench/costgen
 
 model: ## Write docs/scaling.md and its charts from bench/model/measured.json; MEASURE=1 measures anew first (10 minutes)
 	go run ./bench/model $(if $(MEASURE),-measure)
@@ -90,8 +114,9 @@ model: ## Write docs/scaling.md and its charts from bench/model/measured.json; M
 bench-micro: ## Go benchmarks of the hot paths
 	go test -run '^$$' -bench . -benchmem ./protocol/... ./epoch/...
 
-bench-gate: ## Allocations and ratios of the hot paths against internal/benchgate/limits.txt
+bench-gate: ## Allocations and ratios of the hot paths; with BASE=commit also what got worse since then, on real brokers
 	go run ./internal/benchgate
+	$(if $(BASE),go run ./bench -mode gate -base '$(BASE)')
 
 tools: $(BIN)/gofumpt-$(GOFUMPT_VERSION) $(BIN)/golangci-lint-$(GOLANGCI_VERSION) ## Install the pinned formatter and linter into .bin
 
@@ -119,6 +144,7 @@ fmt-check: $(BIN)/gofumpt-$(GOFUMPT_VERSION)
 
 lint: $(BIN)/golangci-lint-$(GOLANGCI_VERSION) ## Run the linters
 	$< run ./...
+	cd deploy/packager && CGO_ENABLED=0 GOFLAGS=-trimpath $< run .
 
 docs: ## Write the generated pages of docs/
 	go run ./internal/docgen
@@ -132,4 +158,4 @@ docs-check:
 check: fmt-check lint docs-check api-check ## Check format, lint, generated docs and the public API, as CI does
 
 clean: ## Remove what was built (the cache of jars and tools stays)
-	rm -rf bin
+	rm -rf bin dist

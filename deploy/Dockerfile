@@ -13,6 +13,8 @@ COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /lockstep /lockstep
 COPY --from=build --chown=65532:65532 /empty /run
 USER 65532:65532
+ENV PATH=/
+WORKDIR /etc/lockstep
 ENTRYPOINT ["/lockstep"]
 # A new container that shares the network and a volume at /run/lockstep with the old
 # one takes its ports over.
