@@ -94,7 +94,7 @@ func (f *produce) allow(s *stoppedPart) bool {
 		f.refuse(s, code, message)
 		return false
 	}
-	s.log = f.h.partition(s.key, s.id)
+	s.log = f.h.snapshot(s.key, s.id)
 	return s.log != nil
 }
 
@@ -138,11 +138,13 @@ func (f *produce) proceed() {
 // mayProduce returns code 0 if a client may write to a mirror partition now. It refuses with POLICY_VIOLATION, which
 // fails a producer at once. Today's clients don't know KIP-1279's READ_ONLY_TOPIC.
 func (f *produce) mayProduce(topic string, id [16]byte, p *protocol.ProducePartition) (code int16, message string) {
-	lp := f.h.partition(partKey{topic, p.Partition}, id)
+	lp := f.h.snapshot(partKey{topic, p.Partition}, id)
 	if lp == nil {
 		return retryLater, fmt.Sprintf("topic %s partition %d belongs to a mirror whose state is not known right now", topic, p.Partition)
 	}
 	switch {
+	case f.h.rewriting(topic):
+		return retryLater, fmt.Sprintf("topic %s is being rewritten by lockstep detach", topic)
 	case f.h.writable(lp):
 	case f.mayOpen(lp):
 		return retryLater, fmt.Sprintf("topic %s partition %d takes no writes while the clients of mirror %q are being switched", topic, p.Partition, lp.Record.Mirror)
@@ -308,7 +310,7 @@ func (f *produce) mapAnswer(r *kmsg.ProduceResponse, done func()) {
 			if a.ErrorCode != 0 || a.BaseOffset < 0 {
 				continue
 			}
-			s.log = f.h.partition(s.key, s.id) // the ledger may have changed since the request (H10)
+			s.log = f.h.snapshot(s.key, s.id) // the ledger may have changed since the request (H10)
 			if s.log == nil {
 				mapFailed(a, retryLater)
 				continue

@@ -68,7 +68,7 @@ func (f *produce) writeAgain(s *stoppedPart, b protocol.Batch, a *kmsg.ProduceRe
 		}
 		got := r.Topics[0].Partitions[0]
 		v, shown := int64(-1), false
-		if p := f.h.partition(s.key, s.id); p != nil && got.ErrorCode == 0 {
+		if p := f.h.snapshot(s.key, s.id); p != nil && got.ErrorCode == 0 {
 			if o := nativeSpan(p.Log); o != nil && got.BaseOffset >= o.PStart {
 				v, shown = nativeOffset(p, got.BaseOffset)
 			}

@@ -156,7 +156,7 @@ func (f *fetch) planPart(p *fetchPart, done func()) {
 		done()
 		return
 	case p.log == nil:
-		p.refuse(retryLater)
+		p.refuse(f.h.unserved(p.partKey))
 		done()
 		return
 	}

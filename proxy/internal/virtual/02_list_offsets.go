@@ -123,7 +123,7 @@ func (f *listOffsets) translate(l *offsetLookup, next func()) {
 		next()
 		return
 	case p == nil || l.log == nil:
-		l.fail(retryLater)
+		l.fail(f.h.unserved(l.key))
 		next()
 		return
 	case f.q.Version == 0: // version 0 lists segment starts, and a virtual log has none

@@ -116,7 +116,7 @@ func (f *epochLookups) answer(l *epochLookup, next func()) {
 		next()
 		return
 	case now == nil || l.log == nil:
-		l.code = retryLater
+		l.code = f.h.unserved(l.key)
 		next()
 		return
 	}

@@ -23,6 +23,7 @@ type Handlers struct {
 	moves            movesView  // the same view; nil if it knows nothing of clients that move
 	switches         switchView // the same view; nil if it knows no switches
 	refusals         refusalLog
+	detach           detachView
 	log              *slog.Logger
 	work             *workers
 	atlas            atlas
@@ -63,6 +64,7 @@ func New(o Options) *Handlers {
 	}
 	h.moves, _ = o.View.(movesView)
 	h.switches, _ = o.View.(switchView)
+	h.detach, _ = o.View.(detachView)
 	if h.log == nil {
 		h.log = slog.Default()
 	}
@@ -112,6 +114,14 @@ func (h *Handlers) handlerOf(key int16) func(x Exchange, version int16, body []b
 		return h.handleShareAcknowledge
 	case protocol.KeyAlterShareOffsets:
 		return h.handleAlterShareOffsets
+	case protocol.KeyOffsetCommit:
+		if h.anyDetached() {
+			return h.handleOffsetCommit
+		}
+	case protocol.KeyTxnOffsetCommit:
+		if h.anyDetached() {
+			return h.handleTxnOffsetCommit
+		}
 	case protocol.KeyInitProducerID:
 		if h.moves != nil {
 			return h.handleInitProducerID
@@ -172,9 +182,9 @@ func (h *Handlers) mirrorTopic(name string, id [16]byte) (string, bool) {
 	return h.aliased(id)
 }
 
-// partition returns the snapshot of a mirror partition. It returns nil if the view is stale (H10), if the snapshot is
+// snapshot returns the ledger entry of a mirror partition. It returns nil if the view is stale (H10), if the snapshot is
 // not usable, or if id belongs to another topic.
-func (h *Handlers) partition(k partKey, id [16]byte) *ledger.Partition {
+func (h *Handlers) snapshot(k partKey, id [16]byte) *ledger.Partition {
 	if !h.view.Fresh() {
 		return nil
 	}

@@ -1,0 +1,50 @@
+package virtual
+
+import (
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// A detached topic's groups have the brokers' offsets, while a consumer that still runs has the source's. The proxy
+// can't tell the two apart, and serving either kind would let the other skip records. So it serves no reads and takes
+// no commits. Writes name no offset, and go on.
+
+// detachView is what the handlers need of ledger.View for topics that leave.
+type detachView interface {
+	AnyDetached() bool
+	Detachment(topic string) ledger.Detachment
+}
+
+var _ detachView = (*ledger.View)(nil)
+
+func (h *Handlers) anyDetached() bool { return h.detach != nil && h.detach.AnyDetached() }
+
+// detachStep returns "" for a topic that is attached.
+func (h *Handlers) detachStep(topic string) ledger.DetachStep {
+	if !h.anyDetached() {
+		return ""
+	}
+	return h.detach.Detachment(topic).Step
+}
+
+// rewriting reports whether writes must wait for a copy of the log.
+func (h *Handlers) rewriting(topic string) bool { return h.detachStep(topic) == ledger.Rewriting }
+
+// partition returns the snapshot of a mirror partition for a request that deals in offsets. It returns nil if snapshot
+// does, or if the topic is not attached.
+func (h *Handlers) partition(k partKey, id [16]byte) *ledger.Partition {
+	if h.detachStep(k.topic) != "" {
+		return nil
+	}
+	return h.snapshot(k, id)
+}
+
+// unserved returns the error for a read for which partition has returned nil. Clients report POLICY_VIOLATION to their
+// application, and none resets its position for it.
+func (h *Handlers) unserved(k partKey) int16 {
+	if h.detachStep(k.topic) != ledger.Detached {
+		return retryLater
+	}
+	return kerr.PolicyViolation.Code
+}
