@@ -1,0 +1,68 @@
+package crowd
+
+import (
+	"slices"
+	"strconv"
+)
+
+// Library is a Kafka client library.
+type Library string
+
+// The libraries, in the versions that package foreign pins.
+const (
+	Java        Library = "java"
+	Librdkafka  Library = "librdkafka"
+	Franz       Library = "franz"
+	Sarama      Library = "sarama"
+	KafkaPython Library = "kafka-python"
+)
+
+// Role is what a client does.
+type Role string
+
+// The first three roles are those of producers. The others name a consumer's group protocol.
+const (
+	Plain          Role = "plain"
+	Idempotent     Role = "idempotent"
+	Transactional  Role = "txn"
+	Classic        Role = "classic"
+	ClassicStatic  Role = "classic-static"
+	Consumer       Role = "consumer"
+	ConsumerStatic Role = "consumer-static"
+)
+
+// Client is one producer or consumer. No two of a crowd have the same library and role.
+type Client struct {
+	Library Library
+	Role    Role
+	// Topic numbers the topic. Its consumers are in one group if they have the same role.
+	Topic int
+}
+
+func (c Client) name() string { return string(c.Library) + "-" + string(c.Role) }
+
+func (c Client) produces() bool {
+	return slices.Contains([]Role{Plain, Idempotent, Transactional}, c.Role)
+}
+
+func (c Client) group() string { return string(c.Role) + "-" + strconv.Itoa(c.Topic) }
+
+// Twenty returns ten producers and ten consumers of five topics. The consumers of the first topic share a group.
+func Twenty() []Client {
+	return slices.Concat(
+		[]Client{{Java, Idempotent, 0}, {Sarama, Idempotent, 0}, {Java, Classic, 0}, {Librdkafka, Classic, 0}},
+		[]Client{{Java, Transactional, 1}, {Librdkafka, Plain, 1}, {Librdkafka, Consumer, 1}, {Franz, ClassicStatic, 1}},
+		[]Client{{Librdkafka, Transactional, 2}, {Franz, Idempotent, 2}, {Java, Consumer, 2}, {Sarama, Classic, 2}},
+		[]Client{{Franz, Transactional, 3}, {KafkaPython, Idempotent, 3}, {Java, ClassicStatic, 3}, {Franz, Consumer, 3}},
+		[]Client{{Librdkafka, Idempotent, 4}, {Sarama, Plain, 4}, {Java, ConsumerStatic, 4}, {KafkaPython, Classic, 4}},
+	)
+}
+
+// Others returns combinations of library and role that Twenty lacks.
+func Others() []Client {
+	return slices.Concat(
+		[]Client{{Sarama, Transactional, 0}, {Java, Plain, 0}, {Librdkafka, ClassicStatic, 0}, {Franz, Classic, 0}},
+		[]Client{{KafkaPython, Transactional, 1}, {Franz, Plain, 1}, {Librdkafka, ConsumerStatic, 1}, {Sarama, ClassicStatic, 1}},
+		[]Client{{KafkaPython, Plain, 2}, {Franz, ConsumerStatic, 2}, {KafkaPython, ClassicStatic, 2}},
+	)
+}

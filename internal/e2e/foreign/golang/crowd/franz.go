@@ -1,0 +1,70 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+type franz struct {
+	*client
+	kafka *kgo.Client
+}
+
+func (f *franz) open(opts ...kgo.Opt) (err error) {
+	logger := kgo.BasicLogger(os.Stderr, kgo.LogLevelInfo, func() string { return time.Now().Format("15:04:05.000 ") + f.name + " " })
+	f.kafka, err = kgo.NewClient(append(opts, kgo.SeedBrokers(f.bootstrap...), kgo.ClientID(f.name), kgo.WithLogger(logger))...)
+	return err
+}
+
+func (f *franz) openProducer() error {
+	opts := []kgo.Opt{kgo.RecordPartitioner(kgo.ManualPartitioner())}
+	switch f.role {
+	case "plain":
+		opts = append(opts, kgo.DisableIdempotentWrite())
+	case "txn":
+		opts = append(opts, kgo.TransactionalID(f.topic+"-"+f.name))
+	}
+	return f.open(opts...)
+}
+
+func (f *franz) send(partition int32, value string, done func(int64, error)) {
+	r := &kgo.Record{Topic: f.topic, Partition: partition, Value: []byte(value)}
+	f.kafka.Produce(context.Background(), r, func(r *kgo.Record, err error) { done(r.Offset, err) })
+}
+
+func (f *franz) begin() error { return f.kafka.BeginTransaction() }
+
+func (f *franz) end(commit bool) error {
+	return f.kafka.EndTransaction(context.Background(), kgo.TransactionEndTry(commit))
+}
+
+func (f *franz) consume(ctx context.Context) error {
+	opts := []kgo.Opt{kgo.ConsumerGroup(f.group), kgo.ConsumeTopics(f.topic), kgo.FetchIsolationLevel(kgo.ReadCommitted())}
+	if strings.HasPrefix(f.role, "consumer") {
+		opts = append(opts, kgo.ServerSideBalancer())
+	}
+	if strings.HasSuffix(f.role, "-static") {
+		opts = append(opts, kgo.InstanceID(f.name))
+	}
+	if err := f.open(opts...); err != nil {
+		return err
+	}
+	defer f.kafka.Close()
+	for ctx.Err() == nil {
+		got := f.kafka.PollFetches(ctx)
+		got.EachRecord(func(r *kgo.Record) { f.say("GOT", string(r.Value), r.Partition, r.Offset) })
+		got.EachError(func(_ string, _ int32, err error) {
+			if _, rejoins := errors.AsType[*kgo.ErrGroupSession](err); rejoins {
+				f.say("REJOIN", err)
+			} else if ctx.Err() == nil {
+				f.say("ERR", err)
+			}
+		})
+	}
+	return nil
+}
