@@ -15,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
 )
 
 // Store is what an engine needs of the ledger ([ledger.View] and
@@ -154,6 +155,8 @@ type Engine struct {
 	far      map[int32]bool // source brokers a long way off
 	routing  bool           // routeSoon has scheduled a call of route
 	writers  map[laneKey]*writer
+
+	quotas struct{ source, dest exposure.Quota }
 }
 
 // NewEngine makes an engine without partitions.

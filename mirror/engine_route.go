@@ -56,7 +56,7 @@ func (e *Engine) route() {
 			from[s.broker] = cmp.Or(e.source.Brokers[s.broker], s.addr)
 		}
 		if d.broker >= 0 {
-			k := laneKey{broker: d.broker, lane: int(p.partition) % e.Tuning.Lanes}
+			k := e.writerKey(p, d.broker)
 			write[k] = append(write[k], p)
 			to[d.broker] = cmp.Or(e.dest.Brokers[d.broker], d.addr)
 		}
@@ -108,10 +108,45 @@ func sortParts(ps []*Partition) []*Partition {
 	return ps
 }
 
+// wakeUps collects who has work after an answer, so that each is woken once, when all of the answer has been handled.
+type wakeUps struct {
+	fetchers     []int32 // by broker
+	writers      []laneKey
+	source, dest bool // that cluster's metadata is out of date
+}
+
+func (w *wakeUps) send(e *Engine) {
+	for _, broker := range w.fetchers {
+		e.kickFetcher(broker)
+	}
+	for _, k := range w.writers {
+		e.kickLane(k)
+	}
+	if w.source {
+		e.RefreshSource()
+	}
+	if w.dest {
+		e.RefreshDest()
+	}
+}
+
+func including[T comparable](set []T, x T) []T {
+	if slices.Contains(set, x) {
+		return set
+	}
+	return append(set, x)
+}
+
+func (e *Engine) writerKey(p *Partition, broker int32) laneKey {
+	return laneKey{broker: broker, lane: int(p.partition) % e.Tuning.Lanes}
+}
+
 // kickWriter wakes the writer of a partition.
-func (e *Engine) kickWriter(p *Partition, broker int32) {
+func (e *Engine) kickWriter(p *Partition, broker int32) { e.kickLane(e.writerKey(p, broker)) }
+
+func (e *Engine) kickLane(k laneKey) {
 	e.mu.Lock()
-	w := e.writers[laneKey{broker: broker, lane: int(p.partition) % e.Tuning.Lanes}]
+	w := e.writers[k]
 	e.mu.Unlock()
 	if w != nil {
 		w.wake.wake()

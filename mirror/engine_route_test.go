@@ -29,6 +29,7 @@ func TestAnswersOverSeveralConnections(t *testing.T) {
 func TestFetchesTakeTurns(t *testing.T) {
 	const parts = 8
 	r := newRig(t, parts)
+	r.src.sessions.full = true // in a session the broker rotates
 	r.start()
 	one, two := rawBatch{base: 0, n: 1}, rawBatch{base: 1, n: 1}
 	var first []int32

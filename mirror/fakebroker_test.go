@@ -174,6 +174,7 @@ type fakeBroker struct {
 	produces   int
 	changed    chan struct{}
 	maxFetch   int16
+	sessions   fakeSessions
 }
 
 func newFakeBroker(t *testing.T) *fakeBroker {
@@ -319,7 +320,7 @@ func (b *fakeBroker) handle(req kmsg.Request) (kmsg.Response, error) {
 	case *kmsg.ProduceRequest:
 		return b.produce(r)
 	case *kmsg.FetchRequest:
-		return b.fetch(r)
+		return b.fetchInSession(r)
 	case *kmsg.DeleteRecordsRequest:
 		p := r.Topics[0].Partitions[0]
 		b.with(r.Topics[0].Topic, p.Partition, func(l *fakeLog) { l.start = max(l.start, p.Offset) })
@@ -417,7 +418,7 @@ func (b *fakeBroker) produce(r *kmsg.ProduceRequest) (kmsg.Response, error) {
 	return resp, nil
 }
 
-func (b *fakeBroker) fetch(r *kmsg.FetchRequest) (kmsg.Response, error) {
+func (b *fakeBroker) fetch(r *kmsg.FetchRequest) (*kmsg.FetchResponse, error) {
 	deadline := time.Now().Add(time.Duration(r.MaxWaitMillis) * time.Millisecond)
 	for {
 		b.mu.Lock()

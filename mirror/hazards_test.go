@@ -3,6 +3,7 @@ package mirror
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -89,7 +90,7 @@ func TestH12SourceThatLags(t *testing.T) {
 	answer := func(end int64) (ledger.Tail, ledger.Checkpoint) {
 		a := kmsg.NewFetchResponseTopicPartition()
 		a.HighWatermark, a.LastStableOffset, a.LogStartOffset = end, end, 0
-		require.False(t, p.took(p.token, fetchSpec{offset: 5, current: -1}, &a, nil))
+		require.False(t, p.took(p.token, fetchSpec{offset: 5, current: -1}, &a, nil, time.Now()))
 		cp, ok := p.checkpoint(false, false)
 		require.True(t, ok)
 		return p.live.Tail(), cp

@@ -289,7 +289,7 @@ func TestH12NothingIsShownBeforeItIsSent(t *testing.T) {
 		a.RecordBatches = append(a.RecordBatches, b.bytes()...)
 	}
 	buf := (&kconn.Pool{}).Get(len(a.RecordBatches))
-	require.False(t, p.took(p.token, fetchSpec{offset: 0, current: 4}, &a, buf))
+	require.False(t, p.took(p.token, fetchSpec{offset: 0, current: 4}, &a, buf, time.Now()))
 	shown := func() int64 { return p.live.Tail().EverShown }
 	take := func() *item {
 		it, _, _ := p.take(1, roomForOne, time.Now())

@@ -7,6 +7,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
 )
 
 // pipeline is the hot path of one partition: fetch, stamp, queue, write. Fetchers
@@ -53,6 +54,8 @@ type stats struct {
 	bytes, records         int64 // appended, for the mean record size
 	verified               int32 // the leader epoch under which the source last accepted the fetch offset, or -1
 	progressed             bool  // something was appended since the partition left FAILED
+
+	exposure exposure.Meter // what a failover would lose
 }
 
 // leaders returns the partition's leaders on the source and on the destination.

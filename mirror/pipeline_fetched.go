@@ -31,28 +31,28 @@ type reading struct {
 	producers  producers.Table // the newest batches of each producer on the source
 }
 
-// fetched handles one partition's part of a Fetch answer, unless the position has been reset since the request. It
-// reports whether the source's metadata is out of date.
-func (p *pipeline) fetched(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer) (stale bool) {
+// fetched handles one partition's part of a Fetch answer that arrived at now, and notes in due who has work after it.
+func (p *pipeline) fetched(q *asked, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer, now time.Time, due *wakeUps) {
 	if a.ErrorCode != 0 {
-		return p.fetchFailed(token, a.ErrorCode)
+		due.source = p.fetchFailed(q.token, a.ErrorCode) || due.source
+		return
 	}
-	stale = p.took(token, spec, a, buf)
-	p.mu.Lock()
-	dst := p.dst.broker
-	p.mu.Unlock()
-	p.eng.kickWriter(p.of, dst)
-	return stale
-}
-
-func (p *pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer) (stale bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	due.source = p.took(q.token, q.spec, a, buf, now) || due.source
+	if len(p.queue) > 0 || p.txns.window != nil {
+		due.writers = including(due.writers, p.eng.writerKey(p.of, p.dst.broker))
+	}
+}
+
+// took takes in an answer without an error, unless the position has been reset since the request. It reports whether
+// the source's metadata is out of date. mu is held.
+func (p *pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer, now time.Time) (stale bool) {
 	if p.token != token || !is[running](p.state) || p.todo.ask != nil || p.fetchOffset() != spec.offset {
 		return false
 	}
 	p.sourceTry = 0
-	p.stats.lastFetch = time.Now()
+	p.stats.lastFetch = now
 	if p.holdDue() {
 		p.wake.wake()
 	}
@@ -96,6 +96,7 @@ func (p *pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 	}
 	p.hold(a.LastStableOffset, a.HighWatermark)
 	p.stats.verified = spec.current
+	p.stats.exposure.Told(a.HighWatermark, spec.asked, p.tail.position)
 	if p.setOpen && a.HighWatermark >= 0 {
 		p.walk.open.until, p.setOpen = max(a.HighWatermark, a.LastStableOffset), false
 	}
@@ -103,7 +104,7 @@ func (p *pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 	bad := p.badTries
 	if spec.windowed || hasTxns(a, spec.offset) {
 		stale = p.walkEnded(p.intoWindow(spec, a))
-	} else {
+	} else if len(a.RecordBatches) > 0 {
 		stale = p.walkEnded(p.queueRecords(a.RecordBatches, a.AbortedTransactions, spec.current, &p.producers, buf))
 	}
 	if p.badTries == bad {

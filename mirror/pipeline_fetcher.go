@@ -3,29 +3,27 @@ package mirror
 import (
 	"context"
 	"errors"
-	"fmt"
-	"net"
 	"slices"
 	"strconv"
 	"sync/atomic"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
-	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
 // fetcher reads from one source broker for all partitions led there.
 type fetcher struct {
 	brokerLoop
+	requests
 	lanes   atomic.Int32 // how many connections read from the broker; 0 means one
 	windows atomic.Bool  // it serves the partitions that have a window
 }
 
 func newFetcher(e *Engine, broker int32, addr string) *fetcher {
 	f := &fetcher{}
+	f.aside.Off = true
 	f.init(e, broker, addr)
 	return f
 }
@@ -67,7 +65,7 @@ func (f *fetcher) run(ctx context.Context) {
 		wait = f.windowWait(asked, wait)
 		asked, wait = levels.pick(asked, wait)
 		sent := time.Now()
-		last, err := f.fetch(ctx, conn, asked, wait)
+		last, err := f.fetch(ctx, conn, asked, kind, wait)
 		turn++
 		if kind == fetchAll && last >= 0 && !levels.uncommitted { // the answer may have been full, so the following partitions go first next time
 			turn = asked[last].at + 1
@@ -190,6 +188,8 @@ type fetchSpec struct {
 	windowed    bool // offset is the end of the partition's window
 	uncommitted bool // the request may be READ_UNCOMMITTED; after levelTurns.pick, it is
 	urgent      bool // the request must be READ_UNCOMMITTED
+
+	asked time.Time // the request is not sent before
 }
 
 // busyWait is how long a broker may hold a fetch that leaves out a partition
@@ -225,30 +225,31 @@ func (f *fetcher) collect(turn int, conn *kconn.Conn, iso *isolation) (list []as
 	limit := func(ps []*Partition) int { return 2 * int(f.partitionBytes(conn, len(ps))) }
 	iso.prune(ps)
 	for ; len(iso.groups) > 0; iso.groups = iso.groups[1:] {
-		if list, _, _ = f.ready(iso.groups[0], 0, r.Max >= 12, limit(iso.groups[0]), now); len(list) > 0 {
+		if list, _, _ = f.ready(nil, iso.groups[0], 0, r.Max >= 12, limit(iso.groups[0]), now); len(list) > 0 {
 			return list, fetchGroup, busyWait, 0
 		}
 	}
 	if len(iso.alone) == 0 {
-		list, wait, again = f.ready(ps, turn, r.Max >= 12, limit(ps), now)
-		return list, fetchAll, wait, again
+		clear(f.list) // it must not keep removed partitions alive
+		f.list, wait, again = f.ready(f.list[:0], ps, turn, r.Max >= 12, limit(ps), now)
+		return f.list, fetchAll, wait, again
 	}
-	list, wait, again = f.ready(slices.DeleteFunc(slices.Clone(ps), iso.apart), turn, r.Max >= 12, limit(ps), now)
+	list, wait, again = f.ready(nil, slices.DeleteFunc(slices.Clone(ps), iso.apart), turn, r.Max >= 12, limit(ps), now)
 	if iso.others = !iso.others; iso.others && len(list) > 0 {
 		return list, fetchAll, wait, again // common and isolated requests alternate, so that neither starves
 	}
 	for p, l := range iso.alone {
 		if left := l.next.Sub(now); left > 0 {
 			again = min(again, left)
-		} else if one, _, _ := f.ready([]*Partition{p}, 0, r.Max >= 12, limit(ps), now); len(one) > 0 {
+		} else if one, _, _ := f.ready(nil, []*Partition{p}, 0, r.Max >= 12, limit(ps), now); len(one) > 0 {
 			return one, fetchAlone, busyWait, 0
 		}
 	}
 	return list, fetchAll, wait, again
 }
 
-// ready returns those of ps that can be fetched now and have less than limit bytes queued.
-func (f *fetcher) ready(ps []*Partition, turn int, truncates bool, limit int, now time.Time) (list []asked, wait, again time.Duration) {
+// ready appends to list those of ps that can be fetched now and have less than limit bytes queued.
+func (f *fetcher) ready(list []asked, ps []*Partition, turn int, truncates bool, limit int, now time.Time) (_ []asked, wait, again time.Duration) {
 	wait, again = f.eng.Tuning.FetchWaitMax, time.Second
 	for i := range ps {
 		at := (i + turn) % len(ps)
@@ -322,6 +323,7 @@ const (
 func (p *pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.Time) (fetchSpec, uint64, fetchState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.refillAt = 0
 	switch {
 	case !is[running](p.state) || p.src.broker != broker || p.todo.ask != nil || p.todo.err != nil:
 		return fetchSpec{}, 0, fetchNot
@@ -332,7 +334,7 @@ func (p *pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.T
 	case p.drain && (len(p.queue) > 0 || p.inflight != nil):
 		return fetchSpec{}, 0, fetchFull
 	}
-	spec := fetchSpec{offset: p.walk.position, current: p.src.epoch, lastEpoch: p.walk.epoch, id: p.src.id}
+	spec := fetchSpec{offset: p.walk.position, current: p.src.epoch, lastEpoch: p.walk.epoch, id: p.src.id, asked: now}
 	full := p.queued >= limit || len(p.queue) >= maxQueue
 	if w := p.runningWindow(); w != nil {
 		// A full window without a spool takes nothing undecided, but must still hear
@@ -346,6 +348,9 @@ func (p *pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.T
 		}
 	}
 	if full {
+		if !spec.windowed {
+			p.refillAt = limit / 2
+		}
 		return fetchSpec{}, 0, fetchFull
 	}
 	if !truncates && spec.lastEpoch >= 0 && p.asked != p.src.epoch {
@@ -362,106 +367,5 @@ func (p *pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.T
 
 // maxQueue bounds a queue of many tiny batches.
 const maxQueue = 4096
-
-// fetch sends one request and hands the answers out. last is the highest index in list that got records, or -1.
-func (f *fetcher) fetch(ctx context.Context, conn *kconn.Conn, list []asked, wait time.Duration) (last int, err error) {
-	hi := protocol.MaxVersion(protocol.KeyFetch)
-	for i := range list {
-		if list[i].spec.id == [16]byte{} {
-			hi = 12
-		}
-	}
-	v, err := conn.Version(int16(kmsg.Fetch), 4, hi)
-	if err != nil {
-		conn.Close()
-		return -1, err
-	}
-	req := kmsg.NewPtrFetchRequest()
-	req.Version, req.ReplicaID, req.MaxWaitMillis, req.MinBytes = v, -1, int32(wait.Milliseconds()), 1
-	req.MaxBytes, req.IsolationLevel = f.maxBytes(), 1
-	if list[0].spec.uncommitted {
-		req.IsolationLevel = 0
-	}
-	req.SessionID, req.SessionEpoch = 0, -1
-	partition := f.partitionBytes(conn, len(list))
-	byID := make(map[[16]byte]string, len(list))
-	place := make(map[partKey]int, len(list))
-	for i := range list {
-		a := &list[i]
-		at := len(req.Topics) - 1
-		if at < 0 || req.Topics[at].Topic != a.p.topic { // a topic may come twice, because the order matters (see collect)
-			rt := kmsg.NewFetchRequestTopic()
-			rt.Topic, rt.TopicID = a.p.topic, a.spec.id
-			req.Topics = append(req.Topics, rt)
-			byID[a.spec.id] = a.p.topic
-			at++
-		}
-		rp := kmsg.NewFetchRequestTopicPartition()
-		rp.Partition, rp.CurrentLeaderEpoch, rp.FetchOffset = a.p.partition, a.spec.current, a.spec.offset
-		rp.LastFetchedEpoch, rp.PartitionMaxBytes = a.spec.lastEpoch, partition
-		req.Topics[at].Partitions = append(req.Topics[at].Partitions, rp)
-		place[partKey{a.p.topic, a.p.partition}] = i
-	}
-	buf, err := conn.RoundTripRaw(ctx, req.Key(), v, net.Buffers{req.AppendTo(nil)}, wait)
-	if err != nil {
-		return -1, err
-	}
-	defer buf.Release()
-	resp := kmsg.NewPtrFetchResponse()
-	resp.Version = v
-	if err := resp.ReadFrom(buf.Bytes()); err != nil { // record bytes alias buf
-		conn.Close()
-		return -1, fmt.Errorf("%w: Fetch v%d: %w", kconn.ErrNonsense, v, err)
-	}
-	if err := kerr.ErrorForCode(resp.ErrorCode); err != nil {
-		if unknownTopic(resp.ErrorCode) { // an error about a topic id fails the whole request
-			for i := range list {
-				list[i].p.fetchFailed(list[i].token, resp.ErrorCode)
-			}
-			return -1, nil
-		}
-		return -1, fmt.Errorf("fetch: %w", err)
-	}
-	if kconn.Throttled(resp) { // the connection waits before its next request
-		return -1, nil
-	}
-	stale := false
-	last = -1
-	for i := range resp.Topics {
-		rt := &resp.Topics[i]
-		name := rt.Topic
-		if v >= 13 {
-			name = byID[rt.TopicID]
-		}
-		for j := range rt.Partitions {
-			rp := &rt.Partitions[j]
-			n, ok := place[partKey{name, rp.Partition}]
-			if !ok {
-				conn.Close()
-				return -1, fmt.Errorf("%w: Fetch answer for %s/%d, which was not asked for", kconn.ErrNonsense, name, rp.Partition)
-			}
-			if len(rp.RecordBatches) > 0 {
-				last = max(last, n)
-			}
-			a := &list[n]
-			if a.told = true; a.spec.uncommitted {
-				a.end = endOf(rp, a.spec.offset)
-			}
-			if a.p.fetched(a.token, a.spec, rp, buf) {
-				stale = true
-			}
-		}
-	}
-	for i := range list {
-		if a := &list[i]; !a.told && last < 0 { // an answer with records may just have been full
-			a.p.leftOut(a.token)
-			stale = true
-		}
-	}
-	if stale {
-		f.eng.RefreshSource()
-	}
-	return last, nil
-}
 
 func itoa(n int32) string { return strconv.Itoa(int(n)) }

@@ -13,6 +13,7 @@ import (
 type queuing struct {
 	queue    []*item
 	queued   int       // bytes
+	refillAt int       // if above 0, the queue was full, and writes wake the fetcher only once it is down to this size
 	walk     walkState // where the queue ends
 	setOpen  bool      // walk.open.until waits for a first high watermark
 	gathered mergeRun  // empty except while an answer is taken in

@@ -183,20 +183,19 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, enc *produceEnco
 		conn.Close()
 		return fmt.Errorf("%w: Produce v%d: %w", kconn.ErrNonsense, v, err)
 	}
-	stale, left := answers(list, v, resp)
+	w.eng.quotas.dest.Note(resp.ThrottleMillis)
+	due, left := answers(list, v, resp)
+	due.send(w.eng)
 	if left != 0 {
 		conn.Close()
 		return fmt.Errorf("%w: Produce answer names %d partitions, sent were %d", kconn.ErrNonsense, len(list)-left, len(list))
-	}
-	if stale {
-		w.eng.RefreshDest()
 	}
 	return nil
 }
 
 // answers hands each sent batch its part of the answer. left counts the batches that got none. A partition that is
 // named twice counts once, or the batch that is missing instead would wait for ever.
-func answers(list []sent, v int16, resp *kmsg.ProduceResponse) (stale bool, left int) {
+func answers(list []sent, v int16, resp *kmsg.ProduceResponse) (due wakeUps, left int) {
 	left = len(list)
 	at := 0
 	for i := range resp.Topics {
@@ -210,15 +209,13 @@ func answers(list []sent, v int16, resp *kmsg.ProduceResponse) (stale bool, left
 					continue
 				}
 				s.done = true
-				if s.p.settle(s.it, rp) {
-					stale = true
-				}
+				s.p.settle(s.it, rp, &due)
 				left--
 				break
 			}
 		}
 	}
-	return stale, left
+	return due, left
 }
 
 // writing is the pipeline's side towards the destination.
@@ -241,19 +238,20 @@ type writing struct {
 	idle       chan struct{} // a hand-over waits for it to be closed when nothing is in flight
 }
 
-// settle handles the answer for the batch in flight. It reports whether the destination's metadata may be out of date.
-func (p *pipeline) settle(it *item, a *kmsg.ProduceResponseTopicPartition) (stale bool) {
-	src, stale := p.answer(it, a)
-	p.eng.kickFetcher(src)
-	return stale
-}
-
-func (p *pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (src int32, stale bool) {
+// settle handles the answer for the batch in flight, and notes in due who has work after it.
+func (p *pipeline) settle(it *item, a *kmsg.ProduceResponseTopicPartition, due *wakeUps) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	src = p.src.broker
+	due.dest = p.answer(it, a) || due.dest
+	if p.refillAt == 0 || p.queued <= p.refillAt {
+		due.fetchers = including(due.fetchers, p.src.broker)
+	}
+}
+
+// answer reports whether the destination's metadata may be out of date. mu is held.
+func (p *pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (stale bool) {
 	if p.inflight != it {
-		return src, false // given up meanwhile
+		return false // given up meanwhile
 	}
 	p.inflight = nil
 	defer p.settled()
@@ -261,6 +259,7 @@ func (p *pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (src 
 	if outcome != produceOK {
 		err := kerr.ErrorForCode(a.ErrorCode)
 		p.met.produceError(errorCode(err))
+		p.stats.exposure.Wrote(err)
 		p.errOp = fmt.Sprintf("produce to the destination: %v", err)
 	}
 	switch outcome {
@@ -270,20 +269,20 @@ func (p *pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (src 
 		p.writeWait = time.Now().Add(backoff(p.produceTry, tryMin, tryMax))
 		p.sourceWait = p.writeWait
 		p.produceTry++
-		return src, true
+		return true
 	case produceRejected:
 		if it.merged > 0 { // separately they may be accepted, or the error names the right batch
 			p.keepBatches(kerr.ErrorForCode(a.ErrorCode))
-			return src, false
+			return false
 		}
 		// The queued batches would chain to a batch that is not in the log.
 		p.dropQueue()
 		p.setTodoErr(rejection(a.ErrorCode, a.ErrorMessage, it.size))
-		return src, false
+		return false
 	case produceDoubt:
 		p.markUnsure(p.sentAt)
 		p.doubt(errorCode(kerr.ErrorForCode(a.ErrorCode)), regen{})
-		return src, true
+		return true
 	}
 	base := a.BaseOffset
 	switch {
@@ -292,7 +291,7 @@ func (p *pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (src 
 		p.slog.Warn("the destination lost the end of its log", "base", base, "expected", p.expected)
 		p.markUnsure(base)
 		p.doubt("lost_tail", regen{force: true})
-		return src, true
+		return true
 	case base > p.expected:
 		p.met.foreign.Inc()
 		p.slog.Warn("something else was written into the mirrored partition", "from", p.expected, "to", base)
@@ -302,7 +301,7 @@ func (p *pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (src 
 		}
 	}
 	p.confirm(it, base)
-	return src, false
+	return false
 }
 
 // confirm advances the tail over a batch that was appended at physical offset base. mu is held.
@@ -313,6 +312,7 @@ func (p *pipeline) confirm(it *item, base int64) {
 	p.expected = p.tail.p
 	p.produceTry, p.cutOff = 0, cutOff{}
 	p.stats.lastAppend = now
+	p.stats.exposure.Wrote(nil)
 	p.stats.bytes += int64(it.size)
 	p.stats.records += it.vEnd - it.base
 	p.stats.progressed = true
@@ -341,6 +341,7 @@ func (p *pipeline) unsent(it *item, sure bool, err error) {
 	}
 	p.inflight = nil
 	p.errOp = err.Error()
+	p.stats.exposure.Wrote(err)
 	if !sure {
 		p.markUnsure(p.sentAt)
 		p.brokeOff(it, err)

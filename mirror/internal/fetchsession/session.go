@@ -1,0 +1,210 @@
+// Package fetchsession is the client's side of a fetch session (KIP-227), in which requests and answers name only the
+// partitions that have changed. It does no I/O and reads no clock.
+//
+// The rules follow Kafka's FetchSession.scala. A broker reads every partition of the session for every request. It
+// omits one that has no records, no error and no diverging epoch, and whose high watermark and log start are those of
+// its last answer (CachedPartition.maybeUpdateResponseData). An omission thus confirms these two offsets. It says
+// nothing about the last stable offset, so a session lasts only while that equals the high watermark everywhere.
+package fetchsession
+
+import (
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+const (
+	sessionsFrom = 7  // the first version of Fetch with sessions
+	topicIDsFrom = 13 // the first one that names topics by id
+)
+
+// Lifetime is how long a session is used. It bounds the harm if a server that is not Kafka omits too much.
+const Lifetime = time.Minute
+
+// Partition is what a request asks of one partition.
+type Partition struct {
+	Topic       string
+	TopicID     [16]byte
+	Partition   int32
+	Offset      int64
+	LeaderEpoch int32
+	LastEpoch   int32
+	MaxBytes    int32
+}
+
+// Answer is one partition's part of a Fetch answer.
+type Answer = kmsg.FetchResponseTopicPartition
+
+type key struct {
+	topic     string
+	partition int32
+}
+
+// entry is what the broker has cached for a partition.
+type entry struct {
+	sent                Partition
+	asked, told         uint64 // the numbers of the last request with it, and of the last answer; 0 if there is none
+	at                  int    // its index in that request
+	high, stable, start int64
+}
+
+// Session builds the requests to one broker and reads their answers. The zero value is ready for use. It is not safe
+// for concurrent use.
+type Session struct {
+	// Off makes every request a full one that leaves no session on the broker.
+	Off bool
+
+	id, epoch int32 // of the last request; the epoch of a full one is 0
+	inStep    bool  // the next request may be incremental
+	version   int16
+	began     time.Time
+	request   uint64 // counts requests from 1
+	entries   map[key]*entry
+	names     map[[16]byte]string
+	wanted    []*entry // of the last request
+}
+
+// Fill writes the session's fields and the partitions into req, whose version is set. want lists all partitions to be
+// read. The request is a full one unless the previous one has had a flawless answer.
+func (s *Session) Fill(req *kmsg.FetchRequest, want []Partition, now time.Time) {
+	s.request++
+	same := s.match(want)
+	full := !s.inStep || !same || req.Version != s.version || now.Sub(s.began) >= Lifetime
+	s.inStep, s.version = false, req.Version
+	if full {
+		s.epoch, s.began = 0, now
+		clear(s.names)
+	} else {
+		s.epoch = s.epoch%math.MaxInt32 + 1
+	}
+	req.SessionID, req.SessionEpoch = s.id, s.epoch // a full request closes the session that it names
+	if s.Off || req.Version < sessionsFrom {
+		req.SessionID, req.SessionEpoch = 0, -1
+	}
+	for i, e := range s.wanted {
+		if full {
+			e.told = 0
+		}
+		if e.told == 0 || e.sent != want[i] {
+			e.sent = want[i]
+			s.add(req, &e.sent)
+		}
+	}
+	if len(s.entries) > len(want) {
+		s.forget(req)
+	}
+}
+
+// match finds or makes the partitions' entries. It returns false if one may now have another log, whose high watermark
+// could equal the cached one by chance.
+func (s *Session) match(want []Partition) (same bool) {
+	if s.entries == nil {
+		s.entries, s.names = map[key]*entry{}, map[[16]byte]string{}
+	}
+	same, s.wanted = true, s.wanted[:0]
+	for i := range want {
+		p := &want[i]
+		k := key{p.Topic, p.Partition}
+		e := s.entries[k]
+		if e == nil {
+			e = &entry{}
+			s.entries[k] = e
+		} else if e.sent.TopicID != p.TopicID || e.sent.LeaderEpoch != p.LeaderEpoch {
+			same = false
+		}
+		e.asked, e.at = s.request, i
+		s.wanted = append(s.wanted, e)
+	}
+	return same
+}
+
+// add may name a topic twice, because brokers fill an answer in the order of the request.
+func (s *Session) add(req *kmsg.FetchRequest, p *Partition) {
+	n := len(req.Topics)
+	if n == 0 || req.Topics[n-1].Topic != p.Topic || req.Topics[n-1].TopicID != p.TopicID {
+		req.Topics = append(req.Topics, kmsg.FetchRequestTopic{Topic: p.Topic, TopicID: p.TopicID})
+		s.names[p.TopicID] = p.Topic
+		n++
+	}
+	rp := kmsg.NewFetchRequestTopicPartition()
+	rp.Partition, rp.CurrentLeaderEpoch, rp.FetchOffset = p.Partition, p.LeaderEpoch, p.Offset
+	rp.LastFetchedEpoch, rp.PartitionMaxBytes = p.LastEpoch, p.MaxBytes
+	req.Topics[n-1].Partitions = append(req.Topics[n-1].Partitions, rp)
+}
+
+// forget takes the partitions that are no longer wanted out of the session.
+func (s *Session) forget(req *kmsg.FetchRequest) {
+	topics := map[Partition][]int32{}
+	for k, e := range s.entries {
+		if e.asked == s.request {
+			continue
+		}
+		delete(s.entries, k)
+		if s.epoch > 0 {
+			t := Partition{Topic: k.topic, TopicID: e.sent.TopicID}
+			topics[t] = append(topics[t], k.partition)
+		}
+	}
+	for t, ps := range topics {
+		req.ForgottenTopics = append(req.ForgottenTopics, kmsg.FetchRequestForgottenTopic{Topic: t.Topic, TopicID: t.TopicID, Partitions: ps})
+	}
+}
+
+// Lost reports whether resp says only that the broker has dropped the session, as it does to make room for another.
+// The caller then sends its next request at once.
+func (s *Session) Lost(resp *kmsg.FetchResponse) bool {
+	switch resp.ErrorCode {
+	case kerr.FetchSessionIDNotFound.Code, kerr.InvalidFetchSessionEpoch.Code, kerr.FetchSessionTopicIDError.Code:
+		return s.epoch > 0
+	case 0:
+		return s.epoch > 0 && resp.SessionID != s.id
+	}
+	return false
+}
+
+// Read takes in an answer that has no error code and is not [Session.Lost]. It calls each for every partition in it,
+// with the partition's index in the request.
+func (s *Session) Read(resp *kmsg.FetchResponse, each func(i int, a *Answer)) error {
+	s.id = resp.SessionID // 0 if the broker's cache is full; the next request asks again
+	inStep := s.id != 0 && !s.Off
+	for i := range resp.Topics {
+		t := &resp.Topics[i]
+		name := t.Topic
+		if s.version >= topicIDsFrom {
+			name = s.names[t.TopicID]
+		}
+		for j := range t.Partitions {
+			a := &t.Partitions[j]
+			e := s.entries[key{name, a.Partition}]
+			if e == nil {
+				return fmt.Errorf("the Fetch answer names %s/%d, which was not asked for", name, a.Partition)
+			}
+			e.told, e.high, e.stable, e.start = s.request, a.HighWatermark, a.LastStableOffset, a.LogStartOffset
+			inStep = inStep && settled(a)
+			each(e.at, a)
+		}
+	}
+	s.inStep = inStep
+	return nil
+}
+
+// settled reports whether a later omission of the partition would repeat all that a says.
+func settled(a *Answer) bool {
+	return a.ErrorCode == 0 && a.DivergingEpoch.Epoch < 0 && a.DivergingEpoch.EndOffset < 0 &&
+		a.HighWatermark >= 0 && a.LastStableOffset == a.HighWatermark
+}
+
+// Unchanged returns what the last answer has said about partition i of the request by omitting it. ok is false if the
+// omission says nothing. Don't call it after a throttled answer, which omits everything.
+func (s *Session) Unchanged(i int) (a Answer, ok bool) {
+	e := s.wanted[i]
+	if e.told == 0 || e.told == s.request {
+		return a, false
+	}
+	a = kmsg.NewFetchResponseTopicPartition()
+	a.Partition, a.HighWatermark, a.LastStableOffset, a.LogStartOffset = e.sent.Partition, e.high, e.stable, e.start
+	return a, true
+}
