@@ -19,6 +19,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/bench/report"
 	"github.com/lockstep-kafka/lockstep/bench/scenario"
+	"github.com/lockstep-kafka/lockstep/internal/testkafka"
 )
 
 type settings struct {
@@ -34,6 +35,7 @@ type settings struct {
 	upstream string
 	others   []scenario.Other
 	builds   []scenario.Other
+	base     string // a commit that is built and added to builds
 	peers    *regexp.Regexp
 	broken   bool // the run ended before its end
 }
@@ -56,6 +58,18 @@ func run(ctx context.Context, args []string, env func(string) string) error {
 	if onlyDocs {
 		return writeDocs(s)
 	}
+	if s.base != "" {
+		dir, remove, err := testkafka.Scratch("lockstep-bench-base")
+		if err != nil {
+			return err
+		}
+		defer remove()
+		program, err := buildCommit(ctx, s.base, dir)
+		if err != nil {
+			return err
+		}
+		s.builds = append(s.builds, scenario.Other{Name: s.base, Addr: program})
+	}
 	if s.only.String() != "" || s.peers.String() != "" || len(s.builds) > 0 {
 		s.docs = "" // a part doesn't replace what is known of the rest
 	}
@@ -72,7 +86,7 @@ func parse(args []string, env func(string) string) (s settings, onlyDocs bool, e
 		return otherwise
 	}
 	f := flag.NewFlagSet("bench", flag.ContinueOnError)
-	mode := f.String("mode", or("BENCH", "core"), "how much: quick, core, full, growth, or proxy (BENCH)")
+	mode := f.String("mode", or("BENCH", "core"), "how much: quick, core, full, growth, proxy or gate (BENCH)")
 	scale := f.String("scale", or("BENCH_SCALE", "1"), "factor for amounts of data and counts; below 1 only to try the bench itself (BENCH_SCALE)")
 	rounds := f.String("rounds", or("BENCH_ROUNDS", "0"), "rounds of each scenario; 0: its own number (BENCH_ROUNDS)")
 	only := f.String("only", or("BENCH_ONLY", ""), "regular expression: only scenarios whose name has it (BENCH_ONLY)")
@@ -80,6 +94,7 @@ func parse(args []string, env func(string) string) (s settings, onlyDocs bool, e
 	builds := f.String("against", or("BENCH_AGAINST", ""), "other builds of Lockstep to compare with, name=path,… (BENCH_AGAINST)")
 	others := f.String("proxies", or("BENCH_PROXY_ADDR", ""), "further proxies to compare with, name=host:port,…; they must lead to -upstream (BENCH_PROXY_ADDR)")
 	f.StringVar(&s.upstream, "upstream", or("BENCH_PROXY_UPSTREAM", ""), "host:port where the destination broker also listens, for those proxies (BENCH_PROXY_UPSTREAM)")
+	f.StringVar(&s.base, "base", or("BENCH_BASE", ""), "a commit or tag that is built, and takes part like those of -against (BENCH_BASE)")
 	f.StringVar(&s.acks, "acks", or("BENCH_ACKS", "all"), "how Lockstep writes: all or leader (BENCH_ACKS)")
 	f.BoolVar(&s.profile, "profile", or("PROFILE", "0") != "0", "CPU profiles of Lockstep and flame graphs, beside the results (PROFILE=1)")
 	f.StringVar(&s.results, "results", filepath.Join("bench", "results"), "folder for results")
@@ -95,10 +110,10 @@ func parse(args []string, env func(string) string) (s settings, onlyDocs bool, e
 		s.budget = orTime(s.budget, 4*time.Minute)
 	case scenario.Core:
 		s.budget = orTime(s.budget, 20*time.Minute)
-	case scenario.Full, scenario.Proxy, scenario.Growth:
+	case scenario.Full, scenario.Proxy, scenario.Growth, scenario.Gate:
 		s.budget = orTime(s.budget, 24*time.Hour)
 	default:
-		return s, false, fmt.Errorf("mode %q: want quick, core, full, growth or proxy", *mode)
+		return s, false, fmt.Errorf("mode %q: want quick, core, full, growth, proxy or gate", *mode)
 	}
 	if s.scale, err = strconv.ParseFloat(*scale, 64); err != nil || s.scale <= 0 {
 		return s, false, fmt.Errorf("scale %q: want a number above 0", *scale)
@@ -114,6 +129,9 @@ func parse(args []string, env func(string) string) (s settings, onlyDocs bool, e
 	}
 	if s.builds, err = parseBuilds(*builds); err != nil {
 		return s, false, err
+	}
+	if s.mode == scenario.Gate && s.base == "" && len(s.builds) == 0 {
+		return s, false, errors.New("the gate needs a commit to compare with: run make bench-gate BASE=HEAD~1")
 	}
 	if s.acks != "all" && s.acks != "leader" {
 		return s, false, fmt.Errorf("acks %q: want all or leader", s.acks)

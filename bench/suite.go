@@ -105,7 +105,12 @@ func measureAll(ctx context.Context, s settings) error {
 	if len(u.failed) > 0 {
 		return fmt.Errorf("failed: %s", strings.Join(u.failed, "; "))
 	}
-	return nil
+	if s.mode == scenario.Gate {
+		for _, b := range s.builds {
+			err = errors.Join(err, u.result.Gate(os.Stdout, b.Name))
+		}
+	}
+	return err
 }
 
 // watched runs something; the death of a broker ends what waits for it.

@@ -12,6 +12,7 @@ type CopierOptions struct {
 	Topic, Dst string
 	Partitions int
 	LZ4, Tuned bool
+	Committed  bool              // it reads only committed records
 	Configs    map[string]string // of the destination's topic
 }
 
@@ -29,6 +30,9 @@ func StartCopier(ctx context.Context, l *lab.Lab, o CopierOptions) (*Process, er
 	}
 	if o.Tuned {
 		args = append(args, "-tuned")
+	}
+	if o.Committed {
+		args = append(args, "-committed")
 	}
 	return start(l, "copier", l.Program("worker"), args...)
 }

@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -18,6 +19,7 @@ import (
 type Lockstep struct {
 	*Process
 	Addr   string // bootstrap address of its proxy
+	Front  string // bootstrap address of its front, if it has one
 	Admin  string // host:port
 	Config string // its file
 	ports  *testkafka.Ports
@@ -27,15 +29,21 @@ type Lockstep struct {
 type LockstepOptions struct {
 	Topics  []string // mirrored; empty: no mirror, the proxy alone
 	Source  string   // where the source is reached; empty: directly
+	Dest    string   // the same for the destination
 	Extra   string   // lines for the mirror, as "groups: {interval: 5s}"
 	Profile string   // name for a CPU profile, if profiles are wanted
+	Front   bool     // it has a second listener, which is the mirror's front
+
+	ports *testkafka.Ports // is reserved ahead if another instance has to name this one
 }
 
 // StartLockstep starts an instance and waits until it is ready.
 func StartLockstep(ctx context.Context, l *lab.Lab, o LockstepOptions) (_ *Lockstep, err error) {
-	ports, err := testkafka.ReservePorts(8)
-	if err != nil {
-		return nil, err
+	ports := o.ports
+	if ports == nil {
+		if ports, err = testkafka.ReservePorts(16); err != nil {
+			return nil, err
+		}
 	}
 	ls := &Lockstep{Addr: ports.Addr(0), Admin: ports.Addr(1), ports: ports}
 	defer func() {
@@ -46,8 +54,13 @@ func StartLockstep(ctx context.Context, l *lab.Lab, o LockstepOptions) (_ *Locks
 	if o.Source == "" {
 		o.Source = l.Source.Addr(1)
 	}
-	text := fmt.Sprintf("listeners: [{address: %q, broker_ports: \"%d-%d\"}]\ndestination: {bootstrap: [%q]}\nadmin: {address: %q}\nlog: {level: warn}\n",
-		ls.Addr, ports.First+2, ports.First+7, l.Dest.Addr(1), ls.Admin)
+	front := ""
+	if o.Front {
+		ls.Front = ports.Addr(8)
+		front = fmt.Sprintf(`, {address: %q, broker_ports: "%d-%d", cutover: bench}`, ls.Front, ports.First+9, ports.First+15)
+	}
+	text := fmt.Sprintf("listeners: [{address: %q, broker_ports: \"%d-%d\"}%s]\ndestination: {bootstrap: [%q]}\nadmin: {address: %q}\nlog: {level: warn}\n",
+		ls.Addr, ports.First+2, ports.First+7, front, cmp.Or(o.Dest, l.Dest.Addr(1)), ls.Admin)
 	if len(o.Topics) > 0 {
 		var include []string
 		for _, t := range o.Topics {

@@ -21,7 +21,8 @@ var mm2POM string
 type MM2Options struct {
 	Topic      string
 	Tuned, LZ4 bool
-	N          int // tells runs apart: its internal topics are named after it
+	N          int    // tells runs apart: its internal topics are named after it
+	Extra      string // further properties, which win over the others
 }
 
 // Remote is what MirrorMaker 2 calls the mirrored topic.
@@ -57,7 +58,7 @@ func StartMM2(ctx context.Context, l *lab.Lab, o MM2Options) (*Process, error) {
 	if err != nil {
 		return nil, err
 	}
-	path, err := tempFile(l, "mm2-*.properties", mm2Properties(l.Source.Addr(1), l.Dest.Addr(1), o))
+	path, err := tempFile(l, "mm2-*.properties", mm2Properties(l.Source.Addr(1), l.Dest.Addr(1), o)+o.Extra)
 	if err != nil {
 		return nil, err
 	}

@@ -21,14 +21,19 @@ func Goals() []Goal {
 	var g []Goal
 	for _, s := range []string{"catchup", "catchup-lz4", "catchup-large"} {
 		g = append(g,
-			Goal{s, "", "mb_s", "kgo copier", 1},
+			Goal{s, "", "mb_s", "kgo copier", 1.2},
 			Goal{s, "", "cpu_s_gb", "kgo copier", 1. / 3},
-			Goal{s, "", "cpu_s_gb", "MirrorMaker 2, tuned", 1. / 15},
-			Goal{s, "", "cpu_s_gb", "bare relay", 1.5},
+			Goal{s, "", "cpu_s_gb", "MirrorMaker 2, tuned", 0.05},
+			Goal{s, "", "cpu_s_gb", "bare relay", 1.3},
 			Goal{s, "", "rss_mb", "", 150},
 		)
 	}
 	return append(g,
+		Goal{"catchup", "", "mb_s", "direct produce", 0.8},
+		Goal{"catchup-busy", "", "mb_s", "kgo copier", 1.2},
+		Goal{"catchup-500", "", "seconds", "kgo copier", 0.8},
+		Goal{"latency", "1000 records/s", "cpu_pct", "kgo copier", 0.5},
+		Goal{"idle", "", "cpu_pct", "", 1},
 		Goal{"catchup-small", "", "mb_s", "kgo copier", 1},
 		Goal{"catchup-small", "", "rss_mb", "", 150},
 		Goal{"catchup-small-lz4", "", "mb_s", "kgo copier", 1},
@@ -101,7 +106,7 @@ func goals(b *strings.Builder, list []shown) {
 			}
 			digits := 2
 			if g.Bound < 0.5 {
-				digits = 3 // of a fifteenth
+				digits = 3
 			}
 			t.AppendRow(table.Row{
 				what + ": " + m.Title, against, sign + " " + number(g.Bound, digits), o.found.N,

@@ -120,8 +120,10 @@ func (s *Scenario) Superlinear() (out []Growth) {
 // pages of memory.
 func noise(metric string) float64 {
 	switch metric {
-	case "seconds", "stop_s", "start_s":
+	case "seconds", "stop_s", "start_s", "unwritable_s":
 		return 0.25
+	case "cpu_pct":
+		return 0.5
 	case "cpu_s":
 		return 0.1
 	case "rss_mb", "idle_rss_mb":

@@ -16,6 +16,7 @@ type kind struct {
 	rounds             int // in the core
 	mm2                int // sure rounds with MirrorMaker 2 in the core; 0: without it
 	tunedCopier        bool
+	busy               bool // other work keeps every CPU busy
 	whole              bool // the time from the start counts: there is too little data to measure a rate
 }
 
@@ -33,6 +34,15 @@ func lz4() kind {
 	k.name, k.title = "catchup-lz4", "Catch-up, lz4"
 	k.about = "The same, compressed by the producers with lz4. The copier and MirrorMaker 2 (tuned) compress anew; MirrorMaker 2 with default settings stores it uncompressed."
 	k.shape.Topic, k.shape.LZ4 = "catchup-lz4", true
+	return k
+}
+
+func busy() kind {
+	k := ordinary()
+	k.name, k.title = "catchup-busy", "Catch-up, busy machine"
+	k.about = "1 GiB of the uncompressed catch-up, while another process of the same priority computes on one thread for each CPU."
+	k.shape.Topic, k.shape.Bytes = k.name, 1<<30
+	k.busy, k.mm2, k.tunedCopier = true, 0, false
 	return k
 }
 
@@ -121,9 +131,16 @@ func catchUp(l *lab.Lab, o Options, k kind) *Scenario {
 	}
 	add := func(name string, sure int, do func(ctx context.Context, round int) (map[string]float64, error)) {
 		// Enough for the brokers' compilers: they are asked for the same by the tuned copier, and by the relay for nothing.
-		warms := sure == 0 && name != "bare relay" && name != "kgo copier, tuned"
+		warms := sure == 0 && !k.busy && name != "bare relay" && name != "kgo copier, tuned"
 		s.Runs = append(s.Runs, Run{Peer: name, Sure: sure, Warms: warms, Do: func(ctx context.Context, round int) ([]report.Sample, error) {
 			defer tidy(ctx, l, keepSource)
+			if k.busy {
+				other, err := peer.StartSpin(l)
+				if err != nil {
+					return nil, err
+				}
+				defer other.End()
+			}
 			return one(do(ctx, round))
 		}})
 	}
@@ -174,10 +191,10 @@ func catchUp(l *lab.Lab, o Options, k kind) *Scenario {
 			add("MirrorMaker 2", k.mm2, mm2(false))
 		}
 	}
-	if !k.whole {
+	if !k.whole && !k.busy {
 		add("bare relay", 0, func(ctx context.Context, _ int) (map[string]float64, error) { return relayed(ctx, l, data) })
 	}
-	if shape.Keys == 0 {
+	if shape.Keys == 0 && !k.busy {
 		add("direct produce", 0, func(ctx context.Context, _ int) (map[string]float64, error) {
 			began := time.Now()
 			p, err := peer.StartProduce(ctx, l, shape.Topic, "produced", shape.Partitions)

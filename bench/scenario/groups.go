@@ -14,77 +14,89 @@ import (
 	"github.com/lockstep-kafka/lockstep/bench/peer"
 )
 
-// groupPrefix begins the names of the groups that the bench makes.
-const groupPrefix = "bench-group-"
+const (
+	groupPrefix     = "bench-group-" // begins the names of the groups that the bench makes
+	groupTopic      = "grouped"
+	groupPartitions = 4
+)
+
+func groupName(i int) string { return fmt.Sprintf("%s%d", groupPrefix, i) }
+
+// groups are n consumer groups on the source, and the clients of both clusters.
+type groups struct {
+	n        int
+	from, to *kadm.Client
+}
+
+// withGroups makes a topic and n groups that stand at its offset 1. It deletes the groups after do.
+func withGroups(ctx context.Context, l *lab.Lab, n int, do func(*groups) error) (err error) {
+	if _, err := l.Fill(ctx, lab.Shape{Topic: groupTopic, Partitions: groupPartitions, Bytes: 1 << 20, Record: 1024, Min: 16, Max: 16}); err != nil {
+		return err
+	}
+	g := &groups{n: n}
+	if g.from, err = lab.Admin(l.Source); err != nil {
+		return err
+	}
+	defer g.from.Close()
+	if g.to, err = lab.Admin(l.Dest); err != nil {
+		return err
+	}
+	defer g.to.Close()
+	if err := errors.Join(deleteGroups(ctx, g.from), deleteGroups(ctx, g.to)); err != nil {
+		return err
+	}
+	all, gctx := errgroup.WithContext(ctx)
+	all.SetLimit(16)
+	for i := range n {
+		all.Go(func() error { return g.commit(gctx, groupName(i), 1) })
+	}
+	if err := all.Wait(); err != nil {
+		return fmt.Errorf("commit on the source: %w", err)
+	}
+	return errors.Join(do(g), deleteGroups(ctx, g.from), deleteGroups(ctx, g.to))
+}
+
+func (g *groups) commit(ctx context.Context, name string, offset int64) error {
+	var at kadm.Offsets
+	for p := range int32(groupPartitions) {
+		at.AddOffset(groupTopic, p, offset, -1)
+	}
+	return g.from.CommitAllOffsets(ctx, name, at)
+}
+
+// arrive waits until all groups are on the destination.
+func (g *groups) arrive(ctx context.Context, p *peer.Lockstep) error {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
+	defer cancel()
+	for {
+		have, err := countGroups(ctx, g.to)
+		if err != nil || len(have) >= g.n {
+			return err
+		}
+		if err := errors.Join(p.Ended(), lab.Sleep(ctx, 100*time.Millisecond)); err != nil {
+			return fmt.Errorf("%d of %d groups are on the destination: %w\n%s", len(have), g.n, err, p.Tail())
+		}
+	}
+}
 
 // manyGroups measures from the start of Lockstep until the committed offsets of
 // so many consumer groups are on the destination.
-func manyGroups(ctx context.Context, l *lab.Lab, profile string, n int) (map[string]float64, error) {
-	const topic = "grouped"
-	d, err := l.Fill(ctx, lab.Shape{Topic: topic, Partitions: 4, Bytes: 1 << 20, Record: 1024, Min: 16, Max: 16})
-	if err != nil {
-		return nil, err
-	}
-	from, err := lab.Admin(l.Source)
-	if err != nil {
-		return nil, err
-	}
-	defer from.Close()
-	to, err := lab.Admin(l.Dest)
-	if err != nil {
-		return nil, err
-	}
-	defer to.Close()
-	for _, adm := range []*kadm.Client{from, to} {
-		if err := deleteGroups(ctx, adm); err != nil {
-			return nil, err
-		}
-	}
-	g, gctx := errgroup.WithContext(ctx)
-	g.SetLimit(16)
-	for i := range n {
-		g.Go(func() error {
-			var at kadm.Offsets
-			for p, end := range d.Ends {
-				at.AddOffset(topic, int32(p), end, -1)
-			}
-			return from.CommitAllOffsets(gctx, fmt.Sprintf("%s%d", groupPrefix, i), at)
-		})
-	}
-	if err := g.Wait(); err != nil {
-		return nil, fmt.Errorf("commit on the source: %w", err)
-	}
-	began := time.Now()
-	p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{topic}, Profile: profile, Extra: "groups: {interval: 1s}"})
-	if err != nil {
-		return nil, err
-	}
-	defer p.End()
-	for {
-		have, err := countGroups(ctx, to)
+func manyGroups(ctx context.Context, l *lab.Lab, profile string, n int) (v map[string]float64, err error) {
+	err = withGroups(ctx, l, n, func(g *groups) error {
+		began := time.Now()
+		p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{groupTopic}, Profile: profile, Extra: "groups: {interval: 1s}"})
 		if err != nil {
-			return nil, err
+			return err
 		}
-		if len(have) >= n {
-			break
+		defer p.End()
+		if err := g.arrive(ctx, p); err != nil {
+			return err
 		}
-		if err := p.Ended(); err != nil {
-			return nil, err
-		}
-		if time.Since(began) > 5*time.Minute {
-			return nil, fmt.Errorf("%d of %d groups are on the destination\n%s", len(have), n, p.Tail())
-		}
-		if err := lab.Sleep(ctx, 100*time.Millisecond); err != nil {
-			return nil, err
-		}
-	}
-	v := map[string]float64{"seconds": time.Since(began).Seconds()}
-	u, err := p.Usage()
-	if err != nil {
-		return nil, err
-	}
-	v["cpu_s"], v["rss_mb"] = u.CPU.Seconds(), float64(u.Peak)/1e6
-	return v, errors.Join(deleteGroups(ctx, from), deleteGroups(ctx, to))
+		u, err := p.Usage()
+		v = map[string]float64{"seconds": time.Since(began).Seconds(), "cpu_s": u.CPU.Seconds(), "rss_mb": float64(u.Peak) / 1e6}
+		return err
+	})
+	return v, err
 }
 
 func countGroups(ctx context.Context, adm *kadm.Client) (names []string, err error) {

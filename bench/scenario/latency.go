@@ -3,6 +3,7 @@ package scenario
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/bench/lab"
@@ -13,16 +14,16 @@ import (
 // latency measures from the producer's ack on the source to the arrival at a
 // consumer on the destination.
 func latency(l *lab.Lab, o Options) *Scenario {
-	rates, lasts, rounds, mm2 := []int{1000, 20_000}, 10*time.Second, 2, 1
+	rates, lasts, rounds, mm2 := []int{1000, 20_000}, 8*time.Second, 2, 1
 	switch o.Mode {
-	case Quick:
+	case Quick, Gate:
 		rates, lasts, mm2 = []int{1000}, 6*time.Second, 0
 	case Full:
 		lasts, rounds, mm2 = time.Minute, 5, 5
 	}
 	s := &Scenario{
 		Scenario: report.Scenario{
-			Name: "latency", Title: "Replication latency", Chart: "p99_ms", Ratios: []string{"p50_ms", "p99_ms"}, Limits: []string{"bare pass", "source"},
+			Name: "latency", Title: "Replication latency", Chart: "p99_ms", Ratios: []string{"p50_ms", "p99_ms", "cpu_pct"}, Limits: []string{"bare pass", "source"},
 			About: "From the producer's acknowledgement on the source to the arrival at a consumer on the destination (of Lockstep: through its proxy), 1 KiB records, 4 partitions, " +
 				"sent on a fixed schedule whatever the answers. The columns from when a record was due count the producer's own delay too, so that nothing is omitted by a sender that waits. " +
 				"\"bare pass\" reads and writes each batch as it is, one request after the other, and its consumer reads from the broker: what two brokers and this machine take for it. " +
@@ -38,7 +39,7 @@ func latency(l *lab.Lab, o Options) *Scenario {
 	}
 	n := 0
 	add := func(name string, sure int, start func(ctx context.Context, topic string) (started, error)) {
-		s.Runs = append(s.Runs, Run{Peer: name, Sure: sure, Warms: sure == 0, Do: func(ctx context.Context, round int) (out []report.Sample, err error) {
+		s.Runs = append(s.Runs, Run{Peer: name, Sure: sure, Warms: sure == 0 && name != "source", Do: func(ctx context.Context, round int) (out []report.Sample, err error) {
 			lasts := lasts
 			if round < 0 { // the warm-up
 				lasts = time.Second
@@ -54,13 +55,21 @@ func latency(l *lab.Lab, o Options) *Scenario {
 				return nil, err
 			}
 			defer st.end()
-			warm := peerWarm
-			for _, rate := range rates {
+			warm, rates := peerWarm, rates
+			if round >= 0 && sure == 0 {
+				warm = goWarm
+			}
+			if round == 0 && name == report.Subject && l.Build == "" && len(rates) > 1 {
+				rates = slices.Concat(rates, []int{10_000, 100_000}) // for the cost of 10 and 100 MB/s
+			}
+			for i, rate := range rates {
 				f := flow{
 					from: l.Source.Addr(1), to: st.to, topic: topic, dst: st.name, partitions: 4, record: 1024,
 					rate: int(l.Count(int64(rate), 100)), warm: warm, lasts: lasts, proc: st.p,
 				}
-				warm = peerWarm / 2
+				if i > 0 {
+					f.warm /= 2
+				}
 				v, err := f.measure(ctx)
 				if err != nil {
 					return out, err
@@ -112,3 +121,6 @@ func latency(l *lab.Lab, o Options) *Scenario {
 // processors from all that is measured for as long: a peer's own, here; the
 // brokers', in the warm-up round.
 const peerWarm = 10 * time.Second
+
+// goWarm is the same for a peer that has no compiler.
+const goWarm = 2 * time.Second

@@ -24,6 +24,7 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 	}
 	var (
 		ls      *peer.Lockstep
+		front   *peer.Lockstep
 		haproxy *peer.Process
 		missing error
 		n       int
@@ -48,6 +49,11 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 			if ls, err = peer.StartLockstep(ctx, l, peer.LockstepOptions{Profile: "proxy"}); err != nil {
 				return err
 			}
+			// The front's source is the broker that all other peers lead to.
+			reversed := peer.LockstepOptions{Front: true, Topics: []string{"none-such"}, Source: l.Dest.Addr(1), Dest: l.Source.Addr(1)}
+			if front, err = peer.StartLockstep(ctx, l, reversed); err != nil {
+				return err
+			}
 			haproxy, missing = peer.StartHAProxy(ctx, l)
 			if missing != nil && !errors.Is(missing, peer.ErrMissing) {
 				return missing
@@ -57,6 +63,9 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 		Finish: func() {
 			if ls != nil {
 				ls.End()
+			}
+			if front != nil {
+				front.End()
 			}
 			if haproxy != nil {
 				haproxy.End()
@@ -78,6 +87,7 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 		}})
 	}
 	add(report.Subject, func() (string, int, error) { return ls.Addr, ls.Pid(), nil })
+	add("front before a switch", func() (string, int, error) { return front.Front, front.Pid(), nil })
 	add("HAProxy", func() (string, int, error) {
 		if missing != nil {
 			return "", 0, missing

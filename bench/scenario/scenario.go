@@ -25,6 +25,10 @@ const (
 	Proxy Mode = "proxy" // the proxy alone, beside other proxies
 	// Growth is how time and memory go with size: 5 minutes on 2 cores.
 	Growth Mode = "growth"
+	// Gate compares this tree with other builds of Lockstep, and with nothing else.
+	Gate Mode = "gate"
+	// Switch moves running clients between two clusters a hundred times.
+	Switch Mode = "switch"
 )
 
 // Scenario is a question that is answered in rounds.
@@ -108,19 +112,23 @@ func All(l *lab.Lab, o Options) []*Scenario {
 		out = []*Scenario{proxyScenario(l, o)}
 	case Growth:
 		out = growth(l, o)
+	case Gate:
+		out = gate(l, o)
 	case Quick:
 		out = []*Scenario{catchUp(l, o, ordinary()), latency(l, o), consume(l, o), wan(l, o)}
 	case Core:
 		out = []*Scenario{
 			catchUp(l, o, ordinary()), catchUp(l, o, lz4()), latency(l, o), consume(l, o), wan(l, o), catchUp(l, o, small()), catchUp(l, o, large()),
-			catchUp(l, o, holes()), catchUp(l, o, many()), interruption(l, o), stopMany(l, o),
+			catchUp(l, o, holes()), catchUp(l, o, many()), catchUp(l, o, busy()), transactions(l, o), failover(l, o),
+			interruption(l, o), stopMany(l, o), groupLag(l, o), idlePartitions(l, o),
 		}
 		out = append(out, growth(l, o)...)
 	case Full:
-		for _, k := range []kind{ordinary(), lz4(), small(), smallLZ4(), large(), holes(), many()} {
+		for _, k := range []kind{ordinary(), lz4(), small(), smallLZ4(), large(), holes(), many(), busy()} {
 			out = append(out, catchUp(l, o, k))
 		}
 		out = append(out, latency(l, o), consume(l, o), proxyScenario(l, o), wan(l, o), interruption(l, o), stopMany(l, o))
+		out = append(out, transactions(l, o), failover(l, o), groupLag(l, o), idlePartitions(l, o))
 		out = append(out, growth(l, o)...)
 	}
 	for _, s := range out {
@@ -135,10 +143,22 @@ func All(l *lab.Lab, o Options) []*Scenario {
 	return out
 }
 
+func gate(l *lab.Lab, o Options) []*Scenario {
+	out := []*Scenario{
+		catchUp(l, o, ordinary()), catchUp(l, o, lz4()), catchUp(l, o, small()), catchUp(l, o, many()),
+		latency(l, o), transactions(l, o), failover(l, o), stopMany(l, o),
+	}
+	for _, s := range out {
+		s.Rounds = report.GateRounds
+		s.Runs = slices.DeleteFunc(s.Runs, func(r Run) bool { return r.Peer != report.Subject })
+	}
+	return out
+}
+
 // addBuilds lets other builds of Lockstep take part where each turn starts an
 // instance of its own.
 func (s *Scenario) addBuilds(l *lab.Lab, builds []Other) {
-	if s.Name != "latency" && s.Name != "wan" && s.Name != "stop" && !strings.HasPrefix(s.Name, "catchup") {
+	if !slices.Contains([]string{"latency", "wan", "stop", "transactions", "failover", "idle"}, s.Name) && !strings.HasPrefix(s.Name, "catchup") {
 		return
 	}
 	at := slices.IndexFunc(s.Runs, func(r Run) bool { return r.Peer == report.Subject })
@@ -148,7 +168,7 @@ func (s *Scenario) addBuilds(l *lab.Lab, builds []Other) {
 	for _, b := range builds {
 		r := s.Runs[at]
 		do := r.Do
-		r.Peer = report.Subject + " " + b.Name
+		r.Peer, r.Warms = report.Subject+" "+b.Name, false
 		r.Do = func(ctx context.Context, round int) ([]report.Sample, error) {
 			l.Build = b.Addr
 			defer func() { l.Build = "" }()

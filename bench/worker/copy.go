@@ -20,6 +20,7 @@ func copyTopic(ctx context.Context, args []string) error {
 	dst := f.String("dst", "", "topic to write")
 	compression := f.String("compression", "none", "none or lz4")
 	tuned := f.Bool("tuned", false, "bigger fetches, 1 MB batches, 5 ms linger, acks=1")
+	committed := f.Bool("committed", false, "read only committed records")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
@@ -29,6 +30,9 @@ func copyTopic(ctx context.Context, args []string) error {
 	out := []kgo.Opt{
 		kgo.SeedBrokers(strings.Split(*to, ",")...), kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.ProducerBatchCompression(map[bool]kgo.CompressionCodec{true: kgo.Lz4Compression(), false: kgo.NoCompression()}[*compression == "lz4"]),
+	}
+	if *committed {
+		in = append(in, kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 	}
 	if *tuned {
 		in = append(in, kgo.FetchMaxPartitionBytes(4<<20), kgo.FetchMaxBytes(32<<20))

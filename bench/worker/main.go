@@ -13,9 +13,9 @@ import (
 )
 
 func main() {
-	verbs := map[string]func(context.Context, []string) error{"copy": copyTopic, "relay": relay, "produce": produce, "pass": passBatches}
+	verbs := map[string]func(context.Context, []string) error{"copy": copyTopic, "relay": relay, "produce": produce, "pass": passBatches, "spin": spin}
 	if len(os.Args) < 2 || verbs[os.Args[1]] == nil {
-		fmt.Fprintln(os.Stderr, "usage: worker copy|relay|produce|pass [flags]; the bench starts it")
+		fmt.Fprintln(os.Stderr, "usage: worker copy|relay|produce|pass|spin [flags]; the bench starts it")
 		os.Exit(2)
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
