@@ -344,7 +344,7 @@ func TestFetchRequestFields(t *testing.T) {
 	r := newRig(t, 1)
 	var seen []kmsg.FetchRequestTopicPartition
 	r.src.onFetch = func(q *kmsg.FetchRequest) {
-		if q.IsolationLevel != 1 || q.ReplicaID != -1 || q.SessionEpoch != -1 {
+		if q.IsolationLevel != 1 || q.ReplicaID != -1 || q.SessionEpoch < 0 {
 			t.Errorf("request %+v", q)
 		}
 		seen = append(seen, q.Topics[0].Partitions[0])

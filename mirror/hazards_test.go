@@ -459,12 +459,20 @@ func TestULEFails(t *testing.T) {
 
 // H17: the source's last stable offset fell below the position.
 func TestH17Undecided(t *testing.T) {
-	r := newRig(t, 1)
-	r.write(0, rawBatch{base: 0, n: 3}, rawBatch{base: 3, n: 2})
-	r.start()
-	r.reached(0, 5)
-	r.src.with("t", 0, func(l *fakeLog) { l.lso = 3 })
-	r.failedWith(0, "from offset 3 on")
+	for _, session := range []bool{false, true} {
+		r := newRig(t, 1)
+		r.src.sessions.full = !session
+		r.write(0, rawBatch{base: 0, n: 3}, rawBatch{base: 3, n: 2})
+		r.start()
+		r.reached(0, 5)
+		r.src.with("t", 0, func(l *fakeLog) {
+			if l.lso = 3; session { // with the same high watermark, only the election's epoch shows it at once
+				l.epoch++
+			}
+		})
+		r.meta()
+		r.failedWith(0, "from offset 3 on")
+	}
 }
 
 // A cut that removes no live record is no unclean election.
