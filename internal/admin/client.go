@@ -73,6 +73,9 @@ func (c *Client) Post(ctx context.Context, path string, body, v any) error {
 // ErrUnreachable says that no Lockstep answered.
 var ErrUnreachable = errors.New("no running Lockstep answers there: start `lockstep serve`, or name another with --admin")
 
+// ErrNoRoute says that the server doesn't know a path, as when it runs an older release.
+var ErrNoRoute = errors.New("404 Not Found")
+
 func (c *Client) do(ctx context.Context, method, path string, body []byte, v any) error {
 	req, err := http.NewRequestWithContext(ctx, method, c.base+path, bytes.NewReader(body))
 	if err != nil {
@@ -109,6 +112,9 @@ func (c *Client) do(ctx context.Context, method, path string, body []byte, v any
 	text := strings.TrimSpace(string(b[:min(len(b), 300)]))
 	if resp.StatusCode == http.StatusUnauthorized {
 		return &control.Error{Kind: control.Failed, Text: text, Remedy: "give --token-file, or --config with admin.token_file"}
+	}
+	if resp.StatusCode == http.StatusNotFound {
+		return fmt.Errorf("admin API: %s answered %w: %s", c.base+path, ErrNoRoute, text)
 	}
 	return fmt.Errorf("admin API: %s answered %s: %s", c.base+path, resp.Status, text)
 }

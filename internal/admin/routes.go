@@ -2,8 +2,11 @@ package admin
 
 import (
 	"context"
+	"encoding/json"
 	"net/http"
 	"net/url"
+
+	"github.com/klauspost/compress/gzhttp"
 )
 
 // Routes maps patterns of [http.ServeMux], such as "GET /v1/mirrors", to their handlers. A GET accepts either token,
@@ -23,6 +26,16 @@ func Query[Res any](f func(context.Context, url.Values) (Res, error)) http.Handl
 		res, err := f(r.Context(), r.URL.Query())
 		answer(w, res, err)
 	}
+}
+
+// Polled makes the handler of a GET whose answer is large and asked for often. It compresses, and doesn't indent.
+func Polled[Res any](f func() Res) http.HandlerFunc {
+	return gzhttp.GzipHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		w.Header().Set("X-Content-Type-Options", "nosniff")
+		w.Header().Set("Cache-Control", "no-store")
+		_ = json.NewEncoder(w).Encode(f())
+	}))
 }
 
 // Action makes the handler of a POST. It decodes the JSON body strictly, and answers as [Query] does.

@@ -158,6 +158,9 @@ func begun(v Verb, p *ledger.Partition) bool {
 
 // allowed refuses a verb unless every selected partition is in a suitable state or has already begun that verb.
 func (s *Service) allowed(r Request, found []*ledger.Partition) error {
+	if err := s.switchAllows(r, found); err != nil {
+		return err
+	}
 	var fits func(ledger.State) bool
 	var remedy string
 	switch r.Verb {
@@ -389,7 +392,7 @@ func (s *Service) revive(ctx context.Context, r Request, found []*ledger.Partiti
 	}
 	for m := range mirrors {
 		if old := s.o.View.MirrorSettings(m); old != nil && old.Deleted {
-			if !slices.ContainsFunc(s.declared(), func(x Mirror) bool { return x.Name == m }) {
+			if !slices.ContainsFunc(s.Declared(), func(x Mirror) bool { return x.Name == m }) {
 				return &Error{Kind: Refused, Text: fmt.Sprintf("mirror %s was deleted, and this instance's configuration does not declare it", m), Remedy: "declare it under mirrors and restart, then start it"}
 			}
 			if err := s.change(ctx, m, r.By, func(x *ledger.MirrorSettings) { x.Deleted = false }); err != nil {

@@ -171,9 +171,7 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 		if c := p.Command; c != nil && c.Seq > r.CommandSeq {
 			d.Pending, d.CatchingUp = verbOf(c), c.CatchUp
 		}
-		if r.State == epoch.StateLogAlignment || r.State == epoch.StateULERecovery {
-			d.WaitingFor = ledger.Waiting(instances, p, s.o.UncleanElections(r.Mirror, r.Topic), s.o.Now())
-		}
+		d.WaitingFor = s.WaitingFor(p, instances)
 		switch r.State {
 		case epoch.StateStopped:
 			if r.Left != nil {
@@ -215,6 +213,14 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 	return d
 }
 
+// WaitingFor returns the instances that must acknowledge a partition's record before it can go on.
+func (s *Service) WaitingFor(p *ledger.Partition, instances []*ledger.Instance) []string {
+	if r := p.Record; r.State == epoch.StateLogAlignment || r.State == epoch.StateULERecovery {
+		return ledger.Waiting(instances, p, s.o.UncleanElections(r.Mirror, r.Topic), s.o.Now())
+	}
+	return nil
+}
+
 // measure fills in the lag if it is known.
 func (s *Service) measure(d *Partition, r *ledger.Record) {
 	if r == nil || d.Unselected || d.State == epoch.StateStopped {
@@ -250,7 +256,7 @@ func (s *Service) Mirrors(ctx context.Context) ([]MirrorStatus, error) {
 		}
 		return by[name]
 	}
-	for _, m := range s.declared() {
+	for _, m := range s.Declared() {
 		x := get(m.Name)
 		x.Declared, x.Source, x.ConfiguredDifferently = true, m.Source, s.differing(m)
 		if s.o.SourceAway != nil {

@@ -67,7 +67,8 @@ type Service struct {
 // SetMirrors replaces the list of declared mirrors.
 func (s *Service) SetMirrors(m []Mirror) { s.mirrors.Store(&m) }
 
-func (s *Service) declared() []Mirror { return *s.mirrors.Load() }
+// Declared returns the mirrors in this instance's configuration. The caller must not change them.
+func (s *Service) Declared() []Mirror { return *s.mirrors.Load() }
 
 // New returns a service. It starts no goroutine.
 func New(o Options) *Service {

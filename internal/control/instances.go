@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
@@ -54,10 +53,7 @@ func (s *Service) Instances() []Instance {
 			if x.Behind >= 0 && i.Applied[ledger.PartitionOf(p.Topic, p.Partition)] <= p.RecordOffset {
 				x.Behind++
 			}
-			if st := p.Record.State; st != epoch.StateLogAlignment && st != epoch.StateULERecovery {
-				continue
-			}
-			if len(ledger.Waiting([]*ledger.Instance{i}, p, s.o.UncleanElections(p.Record.Mirror, p.Topic), s.o.Now())) == 0 {
+			if len(s.WaitingFor(p, []*ledger.Instance{i})) == 0 {
 				continue
 			}
 			if x.AwaitedCount++; len(x.Awaited) < maxAwaited {

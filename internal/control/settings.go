@@ -96,7 +96,7 @@ func (s *Service) differing(m Mirror) map[string][]string {
 // instance.
 func (s *Service) Differing() map[string]map[string][]string {
 	out := map[string]map[string][]string{}
-	for _, m := range s.declared() {
+	for _, m := range s.Declared() {
 		if d := s.differing(m); len(d) > 0 {
 			out[m.Name] = d
 		}

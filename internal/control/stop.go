@@ -86,7 +86,7 @@ func (s *Service) awaitStop(ctx context.Context, r Request, mirrors []string, se
 // mirror that no instance declares has no source to ask.
 func (s *Service) mirrorsOf(sel Selection, found []*ledger.Partition) []string {
 	set := map[string]bool{}
-	for _, m := range s.declared() {
+	for _, m := range s.Declared() {
 		set[m.Name] = s.o.RunsMirrors
 	}
 	for _, i := range s.o.View.Instances() {

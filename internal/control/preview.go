@@ -1,0 +1,49 @@
+package control
+
+import (
+	"fmt"
+
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+)
+
+// Preview says what a verb would do.
+type Preview struct {
+	Topics     int      `json:"topics"`
+	Partitions int      `json:"partitions"`
+	Effects    []string `json:"effects"`
+	Command    string   `json:"command"` // does the same
+}
+
+// Preview describes a pause, resume or stop, and changes nothing. It fails if the verb would be refused.
+func (s *Service) Preview(r Request) (*Preview, error) {
+	if r.Verb != Pause && r.Verb != Resume && r.Verb != Stop {
+		return nil, &Error{Kind: BadRequest, Text: fmt.Sprintf("verb %q has no preview", r.Verb), Remedy: "give pause, resume or stop"}
+	}
+	found, err := s.find(r.Selection, true, nil)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.allowed(r, found); err != nil {
+		return nil, err
+	}
+	out, topics := &Preview{Command: "lockstep " + string(r.Verb) + " " + r.String()}, map[string]bool{}
+	for _, p := range found {
+		if stateOf(p) != goals[r.Verb] {
+			topics[p.Topic] = true
+			out.Partitions++
+		}
+	}
+	out.Topics = len(topics)
+	which := plural.Of(out.Partitions, "partition") + " of " + plural.Of(out.Topics, "topic")
+	out.Effects = map[Verb][]string{
+		Pause:  {"Lockstep stops copying " + which + ". Clients can still read what is here.", "The loss at a failover grows until you resume."},
+		Resume: {"Lockstep goes on copying " + which + " from where it paused."},
+		Stop: {
+			"Mirroring ends for " + which + ", and clients may then write here.",
+			"If the source answers, Lockstep first copies all that it has, new topics included. If not, Lockstep stops with what is here.",
+			"No client is moved. What the source takes afterwards stays there.",
+			"Once clients have written here, only a failback undoes this without loss.",
+		},
+	}[r.Verb]
+	return out, nil
+}
