@@ -2,10 +2,15 @@ package mirror
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"sync"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
+
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
@@ -14,6 +19,7 @@ type reach struct {
 	mu    sync.Mutex
 	heard time.Time // the last answer, or the first failure if there never was one
 	why   string    // empty while the source answers
+	alive bool      // the error shows that something answers at the source's address
 }
 
 // tell records the result of a request. fetched is the time of the last answer to a fetch.
@@ -30,6 +36,14 @@ func (r *reach) tell(err error, fetched time.Time) {
 		r.heard = time.Now()
 	}
 	r.why = err.Error()
+	_, answered := errors.AsType[*kerr.Error](err)
+	r.alive = answered && !kerr.IsRetriable(err) || slices.Contains([]string{"tls_mismatch", "certificate", "credentials", "sasl_mechanism"}, kconn.Name(err))
+}
+
+func (r *reach) cause() (why string, alive bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.why, r.why != "" && r.alive
 }
 
 func (r *reach) away() (since time.Time, why string) {

@@ -47,21 +47,30 @@ func (m *Manager) Topics() (rows []TopicStatus, left int) {
 	return rows, 0
 }
 
+// failedTopics returns the topics for which the newest sync had an error, sorted.
+func (s *source) failedTopics() (rows []TopicStatus) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for name, t := range s.topics {
+		if t.err == nil || errors.Is(t.err, errPending) {
+			continue
+		}
+		row := TopicStatus{Mirror: s.o.Name, Topic: name, State: TopicFailed, Reason: topicReason(t.err), Text: t.err.Error()}
+		if elsewhere(t.err) {
+			row.State, row.Reason = TopicExcluded, reasonLoop
+		}
+		rows = append(rows, row)
+	}
+	slices.SortFunc(rows, func(a, b TopicStatus) int { return cmp.Compare(a.Topic, b.Topic) })
+	return rows
+}
+
 func (s *source) unmirrored() []TopicStatus {
-	var rows []TopicStatus
-	add := func(topic, state, reason, text string) {
-		rows = append(rows, TopicStatus{Mirror: s.o.Name, Topic: topic, State: state, Reason: reason, Text: text})
+	rows := s.failedTopics()
+	add := func(topic, state, text string) {
+		rows = append(rows, TopicStatus{Mirror: s.o.Name, Topic: topic, State: state, Text: text})
 	}
 	s.mu.Lock()
-	for name, t := range s.topics {
-		switch {
-		case t.err == nil, errors.Is(t.err, errPending):
-		case elsewhere(t.err):
-			add(name, TopicExcluded, reasonLoop, t.err.Error())
-		default:
-			add(name, TopicFailed, topicReason(t.err), t.err.Error())
-		}
-	}
 	left := maps.Clone(s.left)
 	s.mu.Unlock()
 	seen := ""
@@ -75,10 +84,10 @@ func (s *source) unmirrored() []TopicStatus {
 		if s.admin.filter.Excluded(e.Topic) {
 			why = "topics.exclude matches it and topics.on_exclude is hold"
 		}
-		add(e.Topic, TopicUnselected, "", fmt.Sprintf("%s: it is not mirrored and not writable. Select it again, or fail it over with `lockstep stop --topic %s`", why, e.Topic))
+		add(e.Topic, TopicUnselected, fmt.Sprintf("%s: it is not mirrored and not writable. Select it again, or fail it over with `lockstep stop --topic %s`", why, e.Topic))
 	}
 	for name, why := range left {
-		add(name, TopicExcluded, "", why)
+		add(name, TopicExcluded, why)
 	}
 	return rows
 }

@@ -23,9 +23,8 @@ type mark struct {
 type Meter struct {
 	marks []mark // offsets and times both rise
 
-	// Refusal is the destination's newest error since it last took a batch, and Refused is the time of the first one.
+	// Refusal is the destination's newest error since it last took a batch.
 	Refusal error
-	Refused time.Time
 
 	rate      float64
 	rateBytes int64
@@ -81,12 +80,7 @@ func (m *Meter) Safe(offset int64) time.Time {
 }
 
 // Wrote notes the result of a write to the destination.
-func (m *Meter) Wrote(err error) {
-	if err != nil && m.Refusal == nil {
-		m.Refused = time.Now()
-	}
-	m.Refusal = err
-}
+func (m *Meter) Wrote(err error) { m.Refusal = err }
 
 // rateSpan is the least time over which a rate is averaged.
 const rateSpan = 2 * time.Second

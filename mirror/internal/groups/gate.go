@@ -68,6 +68,7 @@ type round struct {
 	since   time.Time
 	asked   time.Time // zero until the source has told its ends
 	needs   needs
+	after   *time.Time // its offsets were committed after this time; nil until its cycle has ended
 }
 
 type heldOffset struct {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/grouprights"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
 // health is what status and the metrics say about the sync as a whole.
@@ -18,6 +19,9 @@ type health struct {
 	denied bool          // missing rights keep groups from being carried over
 	held   time.Duration // how long the oldest offsets have waited at the gate
 	owed   int           // groups with offsets that are still to be written after a stop
+
+	deniedWhy string
+	carried   verdict.Groups
 }
 
 // Offsets count as held after heldShown at the gate, and status warns after heldWarned.
@@ -120,6 +124,9 @@ func (s *Sync) review() {
 	}
 	s.mu.Lock()
 	s.health.denied, s.health.held, s.health.owed = denied, held, len(owed)
+	if denied {
+		s.health.deniedWhy = warnings[0]
+	}
 	s.mu.Unlock()
 	s.o.Warn(warnings)
 }

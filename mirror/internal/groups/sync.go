@@ -138,6 +138,7 @@ func (s *Sync) Run(ctx context.Context) error {
 			s.finish(ctx)
 			continue
 		}
+		before := s.contact.heard
 		err := s.cycle(cctx, false)
 		if now := time.Now(); now.After(chores) && cctx.Err() == nil {
 			s.answerRequests(cctx)
@@ -146,6 +147,7 @@ func (s *Sync) Run(ctx context.Context) error {
 			s.review()
 			chores = now.Add(max(retryPause, min(5*time.Since(now), readLimit)))
 		}
+		s.vouch(before, errors.Join(err, cctx.Err()))
 		next := max(pace, perItem*time.Duration(len(s.gate.standings)))
 		if err != nil && cctx.Err() == nil {
 			s.met.failed.Inc()

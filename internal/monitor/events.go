@@ -1,0 +1,209 @@
+package monitor
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
+)
+
+// Event is something that has happened to one mirror or instance.
+type Event struct {
+	At         time.Time `json:"at"`
+	Kind       string    `json:"kind"`
+	Mirror     string    `json:"mirror,omitempty"`
+	Text       string    `json:"text"`
+	Partitions int       `json:"partitions,omitempty"`
+	Topics     []string  `json:"topics,omitempty"` // the first few
+}
+
+const (
+	maxEvents = 50
+	// eventSpan is the time within which the same thing in several partitions is one event.
+	eventSpan = 30 * time.Second
+	// failureSpan keeps the retries of a FAILED partition from pushing all other events out.
+	failureSpan = 10 * time.Minute
+)
+
+// journal finds events by comparing each look with the one before. Every instance sees the same ledger, and so keeps
+// the same journal.
+type journal struct {
+	events  []Event // newest first
+	version int
+
+	looks      int
+	partitions map[*ledger.Live]*seen
+	mirrors    map[string]*seenMirror
+	live       []string
+}
+
+type seen struct {
+	look   int
+	record *ledger.Record
+	failed time.Time // when it was last seen to fail
+}
+
+type seenMirror struct {
+	owners [ledger.Partitions]string
+	gone   bool
+	seq    int64 // of the switch
+	drill  string
+}
+
+func (m *Monitor) events() (events []Event, version int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return append([]Event{}, m.journal.events...), m.journal.version
+}
+
+// add notes an event, which concerns one partition if topic is set.
+func (j *journal) add(e Event, topic string) {
+	j.version++
+	i := slices.IndexFunc(j.events, func(o Event) bool {
+		return topic != "" && o.Text == e.Text && o.Mirror == e.Mirror && e.At.Sub(o.At).Abs() < eventSpan
+	})
+	if i < 0 {
+		for i = 0; i < len(j.events) && j.events[i].At.After(e.At); {
+			i++
+		}
+		j.events = slices.Insert(j.events, i, e)
+	}
+	if to := &j.events[i]; topic != "" {
+		if to.Partitions++; len(to.Topics) < 3 && !slices.Contains(to.Topics, topic) {
+			to.Topics = append(slices.Clip(to.Topics), topic)
+		}
+	}
+	j.events = j.events[:min(len(j.events), maxEvents)]
+}
+
+func (j *journal) observe(l *look, view *ledger.View) {
+	live := liveIDs(l.instances, l.now)
+	if j.looks++; j.looks == 1 {
+		j.partitions, j.mirrors = map[*ledger.Live]*seen{}, map[string]*seenMirror{}
+		j.live = slices.DeleteFunc(slices.Clone(live), func(id string) bool { return id == l.own.Instance })
+		if n := view.Note(subjectEvents, eventsID); n != nil && json.Unmarshal(n.Value, &j.events) != nil {
+			j.events = nil
+		}
+	}
+	for _, id := range slices.Concat(live, j.live) {
+		if !slices.Contains(j.live, id) {
+			j.add(Event{At: l.At, Kind: "instance", Text: "Instance " + id + " joined"}, "")
+		} else if !slices.Contains(live, id) {
+			j.add(Event{At: l.At, Kind: "instance", Text: "Instance " + id + " left"}, "")
+		}
+	}
+	j.live = live
+	takers := map[string]map[int32]string{}
+	for i := range l.Mirrors {
+		takers[l.Mirrors[i].Name] = j.observeMirror(&l.Mirrors[i], view, l.At)
+	}
+	for _, p := range l.entries {
+		if p.Record == nil || ledger.DrillTopic(p.Topic) {
+			continue
+		}
+		if text := takers[p.Record.Mirror][p.Home]; text != "" {
+			j.add(Event{At: l.At, Kind: "take-over", Mirror: p.Record.Mirror, Text: text}, p.Topic)
+		}
+		s := j.partitions[p.Live]
+		if s == nil {
+			s = &seen{record: p.Record}
+			j.partitions[p.Live] = s
+		}
+		if s.record != p.Record {
+			j.changed(s, p, l.At)
+		}
+		s.look, s.record = j.looks, p.Record
+	}
+	for key, s := range j.partitions {
+		if s.look != j.looks {
+			delete(j.partitions, key)
+		}
+	}
+}
+
+// observeMirror returns the words for the ledger partitions that have changed hands.
+func (j *journal) observeMirror(m *verdict.Mirror, view *ledger.View, now time.Time) map[int32]string {
+	s, known := j.mirrors[m.Name]
+	if !known {
+		s = &seenMirror{}
+		j.mirrors[m.Name] = s
+	}
+	add := func(at time.Time, kind, text string) {
+		if known {
+			j.add(Event{At: at, Kind: kind, Mirror: m.Name, Text: text}, "")
+		}
+	}
+	unheard := time.Duration(m.UnheardSeconds * float64(time.Second))
+	if m.State == verdict.SourceGone && !s.gone {
+		s.gone = true
+		add(now.Add(-max(unheard, 0)), "source", "The source fell silent")
+	} else if s.gone && unheard >= 0 && unheard < 2*time.Second {
+		s.gone = false
+		add(now, "source", "The source answers again")
+	}
+	if sw := view.Switch(m.Name); sw.Seq != s.seq && sw.Settled() {
+		text := "Clients were switched to the " + sw.Side.String()
+		if s.seq = sw.Seq; sw.Why != "" {
+			text = fmt.Sprintf("A switch was given up: %.200s", sw.Why)
+		}
+		add(sw.At, "switch", text)
+	}
+	if d := view.LastDrill(m.Name); d != nil && d.ID != s.drill {
+		s.drill = d.ID
+		add(d.At, "drill", fmt.Sprintf("%.200s", d.Text))
+	}
+	taken := map[int32]string{}
+	for home, owner := range m.Owners {
+		if was := s.owners[home]; was != "" && was != owner {
+			taken[home] = fmt.Sprintf("Instance %s took over from %s", owner, was)
+		}
+		s.owners[home] = owner
+	}
+	return taken
+}
+
+func (j *journal) changed(s *seen, p *ledger.Partition, now time.Time) {
+	was, r := s.record, p.Record
+	add := func(at time.Time, kind, text string) {
+		j.add(Event{At: at, Kind: kind, Mirror: r.Mirror, Text: text}, p.Topic)
+	}
+	by := " by " + verdict.Requester(p.Command)
+	stopped := r.Left != nil && (was.Left == nil || !r.Left.At.Equal(was.Left.At))
+	if stopped {
+		add(r.Left.At, "failover", "Failed over"+by)
+	}
+	started := (stopped || was.State == epoch.StateStopped) && r.State != epoch.StateStopped && r.State != epoch.StateStopping
+	switch {
+	case started:
+		add(now, "start", "Mirroring was started"+by)
+	case r.State == epoch.StateFailed:
+		if now.Sub(s.failed) > failureSpan {
+			add(now, "failure", "Mirroring failed")
+		}
+		s.failed = now
+	case r.State == epoch.StatePaused && was.State != epoch.StatePaused:
+		add(now, "pause", "Paused"+by)
+	case r.State == epoch.StateMirroring && was.State == epoch.StatePaused:
+		add(now, "resume", "Resumed"+by)
+	}
+	if c := r.Cut; c != nil && c.End > c.From && (was.Cut == nil || *was.Cut != *c) {
+		add(now, "cut", "Records that the source lacks were cut")
+	}
+	a, b := was.Log.Open(), r.Log.Open()
+	if started || a == nil || b == nil || a.Kind != epoch.Mirrored || b.Kind != epoch.Mirrored || was.State == epoch.StateLogAlignment {
+		return
+	}
+	if r.CutAt > was.CutAt {
+		add(now, "cut", "The log was cut back to follow the source")
+	}
+	if n := was.Log.Chain.Newest(); n >= 0 && r.Log.Chain.Newest() > n {
+		add(now, "election", "Records of a new leader of the source arrived")
+	}
+	if b.PEpoch > a.PEpoch {
+		add(now, "election", "The destination elected a new leader")
+	}
+}

@@ -1,0 +1,117 @@
+package monitor
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
+)
+
+// Instances need not reach each other, so they exchange these notes.
+const (
+	subjectReport  = "status-report"  // a verdict.Report, under the instance's id
+	subjectDetails = "status-details" // the rows of its tables, under the instance's id
+	subjectEvents  = "status-events"  // the recent events, under eventsID
+	eventsID       = "recent"
+)
+
+const (
+	// A single instance reports only for its successor: when something changes, and at this pace.
+	loneReports = 30 * time.Second
+	// Details and events are written at most this often.
+	detailsPace = 5 * time.Second
+	// detailsBudget bounds the bytes a second that an instance's details add to the ledger.
+	detailsBudget = 2000
+	// keepReports is how long the notes of an instance that is gone stay for the new owners of its partitions.
+	keepReports = 10 * time.Minute
+)
+
+// inbox decodes each note once.
+type inbox[T any] struct{ decoded map[*ledger.Note]*T }
+
+// read returns the notes' values by id, and calls arrived for the new ones. It skips a note that it can't read, whose
+// partitions then count as unmeasured. It allows unknown fields, so that a later release can add some.
+func (in *inbox[T]) read(notes []*ledger.Note, arrived func(*T)) map[string]*T {
+	out, keep := map[string]*T{}, map[*ledger.Note]*T{}
+	for _, n := range notes {
+		v := in.decoded[n]
+		if v == nil {
+			if v = new(T); json.Unmarshal(n.Value, v) != nil {
+				continue
+			}
+			arrived(v)
+		}
+		out[n.ID], keep[n] = v, v
+	}
+	in.decoded = keep
+	return out
+}
+
+// outbox remembers what has been published. It belongs to Run.
+type outbox struct {
+	m                       *Monitor
+	report, details, events time.Time // when each is due
+	outline                 string
+	journal                 int // the version that is stored
+}
+
+func (o *outbox) publish(ctx context.Context, l *look, shared bool) {
+	m, before := o.m, *o
+	var notes []*ledger.Note
+	add := func(subject, id string, value any) (size int) {
+		n, err := ledger.NewNote(subject, id, value)
+		if err != nil || len(n.Value) > ledger.MaxNoteBytes {
+			m.o.Logger.Warn("a note for the other instances is too large, so they show its figures as unknown", "note", subject, "err", err)
+			notes = append(notes, &ledger.Note{Subject: subject, ID: id})
+			return ledger.MaxNoteBytes
+		}
+		notes = append(notes, n)
+		return len(n.Value)
+	}
+	if outline := outlineOf(l); len(l.samples) > 0 && (shared || outline != o.outline || l.now.After(o.report)) {
+		add(subjectReport, m.o.ID, l.own)
+		o.outline, o.report = outline, l.now.Add(loneReports)
+	}
+	if len(l.samples) > 0 && shared && l.now.After(o.details) {
+		size := add(subjectDetails, m.o.ID, m.ownDetails(l))
+		o.details = l.now.Add(max(detailsPace, time.Duration(size)*time.Second/detailsBudget))
+	}
+	if live := liveIDs(l.instances, l.now); len(live) > 0 && live[0] == m.o.ID { // one instance does the chores
+		if events, version := m.events(); version != o.journal && l.now.After(o.events) {
+			add(subjectEvents, eventsID, events)
+			o.journal, o.events = version, l.now.Add(detailsPace)
+		}
+		notes = append(notes, outdated(l)...)
+	}
+	ctx, cancel := context.WithTimeout(ctx, verdict.ReportLife/2)
+	defer cancel()
+	if err := m.o.Writer.PutNotes(ctx, notes...); err != nil {
+		m.o.Logger.Debug("this instance's report is not stored", "err", err)
+		o.outline, o.journal = "", before.journal
+	}
+}
+
+// outlineOf changes whenever a successor would be misled by the report before.
+func outlineOf(l *look) (s string) {
+	for _, m := range l.Mirrors {
+		s += fmt.Sprint(m.Name, m.State, l.own.Shares[m.Name].Homes)
+	}
+	return s
+}
+
+// outdated returns the deletions of notes that nobody needs. Ids may change with every start, so notes would pile up.
+func outdated(l *look) (notes []*ledger.Note) {
+	for _, r := range l.others {
+		if l.now.Sub(r.At) > keepReports && !slices.ContainsFunc(l.Mirrors, func(m verdict.Mirror) bool {
+			return slices.Contains(slices.Collect(maps.Values(m.Owners)), r.Instance)
+		}) {
+			notes = append(notes, &ledger.Note{Subject: subjectReport, ID: r.Instance}, &ledger.Note{Subject: subjectDetails, ID: r.Instance})
+		}
+	}
+	return notes
+}

@@ -1,0 +1,76 @@
+package monitor
+
+import (
+	"math"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
+)
+
+// collector judges at each scrape.
+type collector struct {
+	m                                              *Monitor
+	ready, state, troubles, drilled, drillOK       *prometheus.Desc
+	seconds, records, bytes, groups, sourceUnheard *prometheus.Desc
+}
+
+// Collector returns the verdict's metrics. Every instance reports the whole installation.
+func (m *Monitor) Collector() prometheus.Collector {
+	desc := func(name, help string, labels ...string) *prometheus.Desc {
+		return prometheus.NewDesc(name, help, append([]string{"mirror"}, labels...), nil)
+	}
+	return &collector{
+		m:             m,
+		ready:         desc("lockstep_failover_ready", "1 if the mirror is ready for a failover, or is failed over."),
+		state:         desc("lockstep_failover_verdict", "1 for the current verdict, 0 for the others.", "verdict"),
+		seconds:       desc("lockstep_failover_loss_seconds", "All that the source acknowledged longer ago is here. NaN if unknown."),
+		records:       desc("lockstep_failover_loss_records", "Offsets that the source has told of and that are not here. NaN if unknown."),
+		bytes:         desc("lockstep_failover_loss_bytes", "The estimated size of those offsets. NaN if unknown."),
+		groups:        desc("lockstep_failover_groups_back_seconds", "All that groups committed longer ago is here. NaN if unknown."),
+		sourceUnheard: desc("lockstep_failover_source_unheard_seconds", "Time since any instance last heard the source. NaN if unknown."),
+		troubles:      desc("lockstep_failover_troubles", "Entries that need attention.", "kind", "severity"),
+		drilled:       desc("lockstep_drill_last_timestamp_seconds", "When the latest drill began."),
+		drillOK:       desc("lockstep_drill_last_ok", "1 if the latest drill passed."),
+	}
+}
+
+func (c *collector) Describe(ch chan<- *prometheus.Desc) {
+	for _, d := range []*prometheus.Desc{c.ready, c.state, c.troubles, c.drilled, c.drillOK, c.seconds, c.records, c.bytes, c.groups, c.sourceUnheard} {
+		ch <- d
+	}
+}
+
+func (c *collector) Collect(ch chan<- prometheus.Metric) { c.collect(ch, c.m.Verdict()) }
+
+func (c *collector) collect(ch chan<- prometheus.Metric, r *verdict.Result) {
+	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
+		if v < 0 {
+			v = math.NaN()
+		}
+		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
+	}
+	one, severity := map[bool]float64{true: 1}, map[bool]string{true: "blocks", false: "warns"}
+	for _, m := range r.Mirrors {
+		gauge(c.ready, one[m.State == verdict.Ready || m.State == verdict.FailedOver], m.Name)
+		for _, s := range verdict.States() {
+			gauge(c.state, one[m.State == s], m.Name, string(s))
+		}
+		gauge(c.seconds, m.LossSeconds, m.Name)
+		gauge(c.records, float64(m.LossRecords), m.Name)
+		gauge(c.bytes, float64(m.LossBytes), m.Name)
+		gauge(c.groups, m.GroupsBackSeconds, m.Name)
+		gauge(c.sourceUnheard, m.UnheardSeconds, m.Name)
+		if d := c.m.o.View.LastDrill(m.Name); d != nil {
+			gauge(c.drilled, float64(d.At.Unix()), m.Name)
+			gauge(c.drillOK, one[d.Passed], m.Name)
+		}
+	}
+	counts := map[[3]string]float64{}
+	for _, t := range r.Troubles {
+		counts[[3]string{t.Mirror, t.Kind, severity[t.Blocks]}]++
+	}
+	for labels, n := range counts {
+		gauge(c.troubles, n, labels[:]...)
+	}
+}

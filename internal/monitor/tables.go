@@ -1,0 +1,129 @@
+package monitor
+
+import (
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
+)
+
+// details are an instance's figures for the tables. The verdict doesn't use them, so they may be older than a report.
+type details struct {
+	At time.Time `json:"at"`
+	// Partitions holds the loss in seconds, the missing records and the bytes a second, by topic and partition.
+	Partitions map[string]map[int32][3]float64 `json:"partitions"`
+	Groups     map[string][]verdict.Group      `json:"groups"` // by mirror
+}
+
+func (m *Monitor) ownDetails(l *look) *details {
+	d := &details{At: l.now, Partitions: map[string]map[int32][3]float64{}, Groups: map[string][]verdict.Group{}}
+	for _, s := range l.samples {
+		for i := range s.Partitions {
+			r := &s.Partitions[i]
+			if d.Partitions[r.Entry.Topic] == nil {
+				d.Partitions[r.Entry.Topic] = map[int32][3]float64{}
+			}
+			d.Partitions[r.Entry.Topic][r.Entry.Partition] = [3]float64{verdict.Age(r.Safe, l.now), float64(r.Records), math.Round(r.Rate)}
+		}
+		if mirrors := m.o.Mirrors(); mirrors != nil {
+			d.Groups[s.Mirror] = mirrors.GroupSums(s.Mirror)
+		}
+	}
+	return d
+}
+
+// Tables lists the partitions and groups of all instances. Unknown numbers are -1.
+type Tables struct {
+	Partitions []PartitionRow `json:"partitions"`
+	Groups     []GroupRow     `json:"groups"`
+	// AgeSeconds is the age of the oldest figures, which come from another instance.
+	AgeSeconds float64 `json:"age_seconds"`
+}
+
+// PartitionRow is one partition.
+type PartitionRow struct {
+	Mirror         string  `json:"mirror"`
+	Topic          string  `json:"topic"`
+	Partition      int32   `json:"partition"`
+	State          string  `json:"state"`
+	Instance       string  `json:"instance"`
+	LossSeconds    float64 `json:"loss_seconds"`
+	LossRecords    int64   `json:"loss_records"`
+	BytesPerSecond float64 `json:"bytes_per_second"`
+}
+
+// GroupRow is one group.
+type GroupRow struct {
+	Mirror string `json:"mirror"`
+	verdict.Group
+}
+
+// Tables returns the tables.
+func (m *Monitor) Tables() *Tables {
+	l := m.look()
+	m.mu.Lock()
+	stored := m.details.read(m.o.View.Notes(subjectDetails), func(*details) {})
+	m.mu.Unlock()
+	t, all := &Tables{Partitions: make([]PartitionRow, 0, len(l.entries)), Groups: []GroupRow{}}, map[string]*details{m.o.ID: m.ownDetails(l)}
+	for _, r := range l.others {
+		if d := stored[r.Instance]; d != nil && l.now.Sub(r.At) <= verdict.ReportLife {
+			all[r.Instance], t.AgeSeconds = d, max(t.AgeSeconds, verdict.Age(d.At, l.now))
+		}
+	}
+	owners := map[string]map[int32]string{}
+	for i := range l.Mirrors {
+		owners[l.Mirrors[i].Name] = l.Mirrors[i].Owners
+		t.Groups = append(t.Groups, groupRows(&l.Mirrors[i], all)...)
+	}
+	mirrors := m.o.Mirrors()
+	for _, p := range l.entries {
+		if ledger.DrillTopic(p.Topic) {
+			continue
+		}
+		row := PartitionRow{Topic: p.Topic, Partition: p.Partition, State: "UNREADABLE", LossSeconds: -1, LossRecords: -1, BytesPerSecond: -1}
+		if r := p.Record; r != nil {
+			row.Mirror, row.State = r.Mirror, string(r.State)
+		}
+		if mirrors != nil && verdict.Measured(p) && mirrors.Unselected(p.Record) {
+			row.State = "UNSELECTED"
+		} else if verdict.Measured(p) {
+			row.Instance = owners[row.Mirror][p.Home]
+		}
+		if d := all[row.Instance]; d != nil {
+			if x, ok := d.Partitions[p.Topic][p.Partition]; ok {
+				row.LossSeconds, row.LossRecords, row.BytesPerSecond = x[0], int64(x[1]), x[2]
+			}
+		}
+		t.Partitions = append(t.Partitions, row)
+	}
+	return t
+}
+
+// groupRows adds up what the instances know of each group.
+func groupRows(m *verdict.Mirror, all map[string]*details) (rows []GroupRow) {
+	partial := m.AtLeast
+	for _, owner := range m.Owners {
+		partial = partial || all[owner] == nil
+	}
+	index := map[string]int{}
+	for _, d := range all {
+		for _, g := range d.Groups[m.Name] {
+			if _, ok := index[g.Name]; !ok {
+				index[g.Name], rows = len(rows), append(rows, GroupRow{m.Name, verdict.Group{Name: g.Name, State: g.State}})
+			}
+			to := &rows[index[g.Name]]
+			to.Partitions, to.Again, to.Lag = to.Partitions+g.Partitions, verdict.Add(to.Again, g.Again), verdict.Add(to.Lag, g.Lag)
+			if to.State == "synced" {
+				to.State = g.State
+			}
+			if partial {
+				to.Again, to.Lag = -1, -1
+			}
+		}
+	}
+	slices.SortFunc(rows, func(a, b GroupRow) int { return strings.Compare(a.Name, b.Name) })
+	return rows
+}

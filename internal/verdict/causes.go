@@ -1,0 +1,107 @@
+package verdict
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+)
+
+const checkCommand = "lockstep check"
+
+// diagnose names what is wrong with a partition that the ledger calls MIRRORING. The kind is empty if nothing is.
+func (s *Sample) diagnose(r *Reading, instance string, now time.Time) Trouble {
+	if !flows(r.Entry.Record.State) {
+		return Trouble{}
+	}
+	loss, fetches := now.Sub(r.Safe), now.Sub(r.Fetched) <= s.Quiet
+	switch {
+	case r.DestinationError != "" && (loss > s.Quiet || !fetches):
+		return Trouble{
+			Kind: KindDestination, Blocks: true, Title: "can't be written to the destination",
+			Cause: r.DestinationError, Remedy: destinationRemedy(r.DestinationError), Command: checkCommand,
+		}
+	case r.Heard.IsZero() && r.SourceError == "" && s.Away == "":
+		return Trouble{
+			Kind: KindUnmeasured, Blocks: true, Title: "not measured yet",
+			Cause:  "instance " + instance + " has taken them on, and the source has not told their ends yet",
+			Remedy: "This ends within seconds. If it doesn't, test connections and rights.", Command: checkCommand,
+		}
+	case now.Sub(r.Heard) > s.Quiet && !s.SourceQuota, r.SourceError != "" && !fetches:
+		return Trouble{
+			Kind: KindSource, Blocks: true, Title: "can't be read from the source",
+			Cause:  cmp.Or(r.SourceError, s.Away, "their leader doesn't answer"),
+			Remedy: "Look at their leaders on the source, and test connections and rights on instance " + instance + ".", Command: checkCommand,
+		}
+	case loss > s.Quiet && r.Records != 0:
+		return s.behind(r, loss)
+	case r.Held != nil:
+		return held(r, now)
+	}
+	return Trouble{}
+}
+
+// flows reports whether a state copies records. EPOCH_FENCING lasts only for one write to the ledger.
+func flows(s epoch.State) bool { return s == epoch.StateMirroring || s == epoch.StateEpochFencing }
+
+func destinationRemedy(cause string) string {
+	switch {
+	case strings.Contains(cause, "KAFKA_STORAGE_ERROR"):
+		return "A disk of the destination is full or broken. Make room and restart that broker; mirroring then goes on by itself."
+	case strings.Contains(cause, "NOT_ENOUGH_REPLICAS"):
+		return "Bring the destination's replicas back in sync, or lower min.insync.replicas there."
+	}
+	return "Look at the destination's brokers and their disks. Mirroring goes on by itself once they take writes."
+}
+
+func (s *Sample) behind(r *Reading, loss time.Duration) Trouble {
+	const quotas = "kafka-configs.sh --bootstrap-server %s:9092 --describe --entity-type clients"
+	t := Trouble{Kind: KindBehind, Blocks: loss > MaxLoss, Title: "behind", Command: "lockstep describe --topic " + r.Entry.Topic}
+	switch {
+	case r.SourceError != "":
+		t.Cause = r.SourceError
+	case s.SourceQuota:
+		t.Cause, t.Command = "the source throttles Lockstep, which is over its quota there", fmt.Sprintf(quotas, "SOURCE")
+		t.Remedy = "Raise consumer_byte_rate or request_percentage for Lockstep's user or client id."
+	case s.DestinationQuota:
+		t.Cause, t.Command = "the destination throttles Lockstep, which is over its quota there", fmt.Sprintf(quotas, "DESTINATION")
+		t.Remedy = "Raise producer_byte_rate or request_percentage for Lockstep's user or client id."
+	case r.Safe.IsZero():
+		t.Cause, t.Remedy = "the copy has not reached the source's end yet", "Wait until it has caught up."
+	case r.Queued:
+		t.Cause, t.Remedy = "fetched records wait for the destination, which takes them too slowly", "Look at the load, the disks and the replicas of the destination's brokers."
+	default:
+		t.Cause = "records arrive too slowly: the link to the source, or the source itself, is the limit"
+		t.Remedy = "Look at the link's bandwidth. On a long link, raise fetch_partition_max_bytes."
+	}
+	return t
+}
+
+// held describes an open transaction. It blocks nothing, because a stop keeps what others have committed behind it.
+func held(r *Reading, now time.Time) Trouble {
+	h, p := r.Held, r.Entry
+	const tool = "kafka-transactions.sh --bootstrap-server SOURCE:9092 %s --topic %s --partition %d"
+	t := Trouble{
+		Kind: KindTransaction, Title: "held by an open transaction", Command: fmt.Sprintf(tool, "describe-producers", p.Topic, p.Partition),
+		Remedy: "A failover leaves that transaction out and keeps the rest. Its producer or its timeout will end it.",
+	}
+	who, hangs := "a producer", false
+	if len(h.Transactions) > 0 {
+		x := h.Transactions[0]
+		if who, hangs = fmt.Sprintf("producer %d", x.ProducerID), x.Hanging; x.TransactionalID != "" {
+			who += fmt.Sprintf(" (%.100q)", x.TransactionalID)
+		}
+	}
+	t.Cause = fmt.Sprintf("%s has left it open on the source at offset %d, and readers wait for %s", who, h.Offset, plural.Of(h.HighWatermark-h.Offset, "offset"))
+	if hangs {
+		t.Title = "held by a hanging transaction"
+		t.Remedy = "A failover leaves that transaction out and keeps the rest. No coordinator lists it: make sure that its producer is gone, then abort it."
+		t.Command = fmt.Sprintf(tool+" --start-offset %d", "abort", p.Topic, p.Partition, h.Transactions[0].FirstOffset)
+	} else if now.Sub(h.Since) < heldWarned {
+		return Trouble{}
+	}
+	return t
+}

@@ -1,0 +1,256 @@
+package verdict
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+)
+
+// Facts is all that a verdict rests on.
+type Facts struct {
+	Now time.Time
+	// LedgerRead is when the ledger was last read to its end. LedgerFresh says that the instance may serve from it.
+	LedgerRead  time.Time
+	LedgerFresh bool
+	Mirrors     []*Census // sorted by name
+	Reports     []*Report // of all instances
+	Findings    Findings  // about no single mirror; one that blocks does so for all
+}
+
+// Judge returns the verdict.
+func Judge(f *Facts) *Result {
+	res := &Result{At: f.Now.UTC(), Mirrors: []Mirror{}}
+	if !f.LedgerFresh || f.Now.Sub(f.LedgerRead) > ReportLife {
+		return withoutLedger(res, f)
+	}
+	general := f.Findings.troubles("")
+	res.Troubles = slices.Clone(general)
+	for _, c := range f.Mirrors {
+		j := join(c, f.Reports, f.Now)
+		troubles := j.findings.troubles(c.Name)
+		j.decide(slices.Concat(troubles, general))
+		res.Mirrors, res.Troubles = append(res.Mirrors, j.Mirror), append(res.Troubles, troubles...)
+	}
+	sortTroubles(res.Troubles)
+	res.Verdict = overall(res.Mirrors)
+	return res
+}
+
+// NotKnown returns the verdict for the case that nothing can be measured.
+func NotKnown(why string) Verdict {
+	return Verdict{State: Unknown, Text: "Not known: " + why, AtLeast: true, LossSeconds: -1, LossRecords: -1, LossBytes: -1, GroupsBackSeconds: -1, UnheardSeconds: -1}
+}
+
+// withoutLedger leaves all other troubles out, because the leases and reports in an old view only seem to have expired.
+func withoutLedger(res *Result, f *Facts) *Result {
+	title := "destination not heard yet"
+	if !f.LedgerRead.IsZero() {
+		title = "destination unheard for " + Span(Age(f.LedgerRead, f.Now))
+	}
+	if f.Now.Sub(f.LedgerRead) <= ReportLife {
+		title = "destination doesn't take this instance's lease"
+	}
+	res.Verdict = NotKnown(title + "; this instance can't fail over")
+	res.Troubles = []Trouble{{
+		Kind: KindLedger, Blocks: true, Title: title,
+		Cause:  "the ledger (topic __mirror_state) can't be read or written: brokers of the destination are down or cut off, a disk is full, or a right is missing",
+		Remedy: "Ask another instance, and test connections and rights on this one.", Command: checkCommand,
+	}}
+	for _, c := range f.Mirrors {
+		res.Mirrors = append(res.Mirrors, Mirror{Name: c.Name, Verdict: res.Verdict, BytesPerSecond: -1})
+	}
+	return res
+}
+
+// joined is a mirror's shares, added up.
+type joined struct {
+	Mirror
+	census   *Census
+	findings Findings
+
+	safe, heard time.Time
+	groups      Groups
+	hearing     int // partitions whose source answers
+	away        string
+	alive       bool
+}
+
+func join(c *Census, reports []*Report, now time.Time) *joined {
+	j := &joined{census: c, findings: slices.Clone(c.Findings), safe: now, groups: Groups{Safe: now}}
+	j.Mirror = Mirror{Name: c.Name, States: c.states, StoppedTopics: c.stoppedTopics.n, Owners: map[int32]string{}}
+	j.Topics, j.Partitions = c.topics.n, c.measured+c.stopping
+	// The newest report on a ledger partition is its owner's. What no report covers is unknown.
+	left := c.homes
+	for _, r := range slices.SortedFunc(slices.Values(reports), func(a, b *Report) int { return b.At.Compare(a.At) }) {
+		s, owns := r.Shares[c.Name], 0
+		for home, n := range s.Homes {
+			if n = min(n, left[home]); n > 0 && j.Owners[int32(home)] == "" {
+				j.Owners[int32(home)], left[home], owns = r.Instance, left[home]-n, owns+n
+			}
+		}
+		j.add(r, &s, owns, now)
+	}
+	// In the order of the instances' names, every instance chooses the same examples.
+	for _, r := range slices.SortedFunc(slices.Values(reports), func(a, b *Report) int { return cmp.Compare(a.Instance, b.Instance) }) {
+		if s := r.Shares[c.Name]; now.Sub(r.At) <= ReportLife {
+			j.away, j.alive = cmp.Or(j.away, s.Away), j.alive || s.Alive
+			for _, f := range s.Findings {
+				j.findings.join(f)
+			}
+		}
+	}
+	j.uncovered(left[:])
+	j.figures(now)
+	return j
+}
+
+func (j *joined) add(r *Report, s *Share, owns int, now time.Time) {
+	if owns == 0 || s.Mirrored == 0 {
+		return
+	}
+	j.heard = latest(j.heard, s.Heard)
+	j.groups = Groups{Off: j.groups.Off || s.Groups.Off, Safe: earliest(j.groups.Safe, s.Groups.Safe), Why: cmp.Or(j.groups.Why, s.Groups.Why)}
+	if now.Sub(r.At) > ReportLife {
+		j.safe, j.AtLeast, j.BytesPerSecond = earliest(j.safe, s.Stored), true, -1
+		j.findings.Add("", "", Trouble{
+			Kind: KindInstanceGone, Blocks: true, Title: fmt.Sprintf("instance %s silent for %s", r.Instance, Span(Age(r.At, now))),
+			Cause:  "it mirrored " + plural.Of(owns, "partition") + " and no longer reports: it has ended, is cut off, or its clock is behind",
+			Remedy: "Start it again. Other instances take over after instance.session_timeout.", Command: "lockstep instances",
+		})
+		return
+	}
+	j.safe, j.AtLeast = earliest(j.safe, s.Safe), j.AtLeast || s.Uncounted > 0
+	j.LossRecords, j.LossBytes, j.BytesPerSecond = j.LossRecords+s.Records, Add(j.LossBytes, s.Bytes), Add(j.BytesPerSecond, s.Rate)
+	j.hearing += s.Mirrored - s.Unheard
+}
+
+func (j *joined) uncovered(left []int) {
+	n := 0
+	for _, k := range left {
+		n += k
+	}
+	if n == 0 {
+		return
+	}
+	j.safe, j.AtLeast, j.BytesPerSecond = time.Time{}, true, -1
+	j.findings.join(Finding{Noun: "partition", Trouble: Trouble{
+		Kind: KindUnmeasured, Blocks: true, Count: n, Title: "not measured",
+		Cause:  "no instance reports on them: they are changing hands, or their owner lacks this mirror or runs an older release",
+		Remedy: "If this lasts, give all instances the same mirrors and release.", Command: "lockstep instances",
+	}})
+}
+
+// figures turns the times into the verdict's numbers, and adds the troubles that only the sum shows.
+func (j *joined) figures(now time.Time) {
+	// No time bounds the loss of records that the destination has deleted again.
+	trimmed := slices.ContainsFunc(j.findings, func(f Finding) bool { return f.Kind == KindRetention })
+	if j.census.measured == 0 || j.census.stopping > 0 || trimmed {
+		j.safe, j.AtLeast = time.Time{}, true
+	}
+	if j.AtLeast && j.LossRecords == 0 {
+		j.LossRecords, j.LossBytes = -1, -1
+	}
+	// An offset can't stand beyond the records that are here.
+	j.groups.Safe, j.GroupsOff = earliest(j.groups.Safe, j.safe), j.groups.Off
+	j.LossSeconds, j.GroupsBackSeconds, j.UnheardSeconds = Age(j.safe, now), Age(j.groups.Safe, now), Age(j.heard, now)
+	if j.hearing == 0 && j.away != "" && (j.census.measured > 0 || len(j.States) == 0) {
+		j.sourceAway()
+	}
+	if j.census.measured == 0 || j.findings.blocks() {
+		return
+	}
+	describe := "lockstep describe " + j.census.Flag
+	if now.Sub(j.safe) > MaxLoss {
+		j.findings.Add("", "", Trouble{
+			Kind: KindBehind, Blocks: true, Title: "copy not confirmed", Command: describe,
+			Cause: "some partitions have not been seen at the source's end within the last " + Span(MaxLoss.Seconds()),
+		})
+	} else if back := now.Sub(j.groups.Safe); !j.GroupsOff && back > groupsWarned {
+		j.findings = slices.DeleteFunc(j.findings, func(f Finding) bool { return f.Cause == j.groups.Why })
+		j.findings.Add("", "", Trouble{
+			Kind: KindGroups, Blocks: back > MaxGroupsBack, Title: "group offsets not in step", Command: describe + " --groups",
+			Cause: cmp.Or(j.groups.Why, "not all groups have been read from the source and written here yet"),
+		})
+	}
+}
+
+// sourceAway replaces the partitions' complaints with their common cause.
+func (j *joined) sourceAway() {
+	j.findings = slices.DeleteFunc(j.findings, func(f Finding) bool { return f.Kind == KindSource })
+	t := Trouble{
+		Kind: KindSourceGone, Blocks: true, Title: "source unheard", Cause: j.away, Command: checkCommand,
+		Remedy: "If only the link is down, mend that: mirroring then goes on by itself.",
+	}
+	if j.UnheardSeconds >= 0 {
+		t.Title += " for " + Span(j.UnheardSeconds)
+	}
+	if j.alive {
+		t.Kind, t.Title, t.Remedy = KindSource, "source can't be used", "The source answers, so its clients may be well. Mend the login, the certificate or the address."
+	}
+	j.findings.Add("", "", t)
+}
+
+func (j *joined) decide(troubles []Trouble) {
+	var blockers []string
+	gone := ""
+	for _, t := range troubles {
+		if t.Kind == KindSourceGone {
+			gone = t.Title
+		} else if t.Blocks {
+			blockers = append(blockers, t.Title)
+		}
+	}
+	c := j.census
+	failover := "lockstep stop " + c.Flag + " --all"
+	if c.Front {
+		failover = "lockstep switch " + c.Flag
+	}
+	switch {
+	case j.Partitions == 0 && j.StoppedTopics == 0:
+		j.Verdict = NotKnown("no partition is mirrored")
+		j.Advice, j.Command = "See what topics.include matches:", checkCommand
+	case j.Partitions == 0:
+		j.State, j.Text = FailedOver, failedOver(j.StoppedTopics, c.late)+also(blockers)
+	case c.measured == 0:
+		j.State, j.Text = NotNow, "Failing over: "+listed(blockers)
+	case gone != "":
+		if c.Front {
+			failover += " --source-lost"
+		}
+		j.State, j.Text = SourceGone, strings.ToUpper(gone[:1])+gone[1:]+": "+j.costInSilence()+also(blockers)
+		j.Advice, j.Command = "If the source is down for its clients too, fail over now:", failover
+	case len(blockers) > 0:
+		j.State, j.Text = NotNow, "Not now: "+listed(blockers)+"; "+j.costAtLeast()
+	default:
+		j.State, j.Text = Ready, j.ready()
+		j.Advice, j.Command = "The source answers, so a planned failover catches up first:", failover
+	}
+}
+
+// overall is the verdict of the mirror that needs attention most. Mirrors that are ready add up.
+func overall(mirrors []Mirror) Verdict {
+	if len(mirrors) == 0 {
+		return NotKnown("no mirror is configured")
+	}
+	first := slices.MinFunc(mirrors, func(a, b Mirror) int { return slices.Index(States(), a.State) - slices.Index(States(), b.State) })
+	v, names := first.Verdict, []string{first.Name}
+	for _, m := range mirrors {
+		if v.State != Ready || m.State != Ready || m.Name == first.Name {
+			continue
+		}
+		names = append(names, m.Name)
+		v.Topics, v.Partitions = v.Topics+m.Topics, v.Partitions+m.Partitions
+		v.LossRecords, v.LossBytes, v.AtLeast = Add(v.LossRecords, m.LossRecords), Add(v.LossBytes, m.LossBytes), v.AtLeast || m.AtLeast
+		v.LossSeconds, v.UnheardSeconds = worst(v.LossSeconds, m.LossSeconds), worst(v.UnheardSeconds, m.UnheardSeconds)
+		v.GroupsBackSeconds, v.GroupsOff = worst(v.GroupsBackSeconds, m.GroupsBackSeconds), v.GroupsOff && m.GroupsOff
+		v.Text, v.Advice, v.Command = v.ready(), "", ""
+	}
+	if len(names) < len(mirrors) {
+		v.Text += " (mirror " + listed(names) + ")"
+	}
+	return v
+}

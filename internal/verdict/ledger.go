@@ -1,0 +1,119 @@
+package verdict
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// Census is what the ledger says about one mirror. Every instance can take it.
+type Census struct {
+	Name string
+	// Flag selects the mirror on a command line.
+	Flag string
+	// Front says that clients reach the source through Lockstep, so that a switch can move them.
+	Front    bool
+	Findings Findings
+
+	homes                 [ledger.Partitions]int
+	states                map[string]int
+	measured, stopping    int
+	topics, stoppedTopics tally
+	late                  int64
+}
+
+// tally counts the different names in a sorted list.
+type tally struct {
+	n    int
+	last string
+}
+
+func (t *tally) add(name string) {
+	if name != t.last {
+		t.n, t.last = t.n+1, name
+	}
+}
+
+// Entry is a partition with what the rest of the ledger says about it.
+type Entry struct {
+	*ledger.Partition
+	Unselected bool
+	Held       bool     // it is STOPPED, but a switch keeps clients from writing to it
+	Late       int64    // offsets that the source has beyond the stop
+	WaitingFor []string // instances
+}
+
+// Count adds a partition that has a record. Partitions must come sorted by topic.
+func (c *Census) Count(e Entry) {
+	r := e.Record
+	if c.states == nil {
+		c.states = map[string]int{}
+	}
+	if Measured(e.Partition) {
+		c.homes[e.Home]++
+	}
+	switch {
+	case e.Unselected:
+		c.states["UNSELECTED"]++
+		return
+	case r.State == epoch.StateStopped && !e.Held:
+		c.stoppedTopics.add(e.Topic)
+		c.late += e.Late
+	case Measured(e.Partition):
+		c.topics.add(e.Topic)
+		c.measured++
+	default:
+		c.topics.add(e.Topic)
+		c.stopping++
+	}
+	c.states[string(r.State)]++
+	if t := c.diagnose(e); t.Kind != "" {
+		c.Findings.Add("partition", nameOf(e.Partition), t)
+	}
+}
+
+func (c *Census) diagnose(e Entry) Trouble {
+	r := e.Record
+	if flows(r.State) || r.State == epoch.StateStopped && !e.Held && e.Late == 0 {
+		return Trouble{}
+	}
+	t := Trouble{Kind: KindWaiting, Blocks: true, Title: "in " + string(r.State), Command: "lockstep describe --topic " + e.Topic}
+	switch {
+	case e.Held:
+		t.Title, t.Cause, t.Command = "held by a switch", "clients can't write to them until the switch is decided", "lockstep switch --check "+c.Flag
+	case r.State == epoch.StateStopped:
+		t = Trouble{
+			Kind: KindLate, Title: "with late records on the source", Cause: "the stop left them behind, or somebody still writes to the old cluster",
+			Remedy: "Move that producer here, then export or append its records.", Command: "lockstep late list " + c.Flag,
+		}
+	case r.State == epoch.StateFailed:
+		t.Kind, t.Title, t.Cause = KindFailed, "FAILED", r.Error
+		t.Remedy, t.Command = "Mend the cause, then have them tried again at once.", "lockstep recover "+c.Flag+" --all"
+	case r.State == epoch.StatePaused || r.State == epoch.StatePausing:
+		t.Kind, t.Title, t.Cause = KindPaused, "PAUSED", "nothing is copied since the pause by "+Requester(e.Command)
+		t.Remedy, t.Command = "Resume each topic, unless the pause keeps bad records out.", "lockstep resume --topic "+e.Topic
+	case r.State == epoch.StateStopping:
+		t.Title, t.Cause = "STOPPING", "the stop by "+Requester(e.Command)+" is under way"
+	case len(e.WaitingFor) > 0:
+		t.Cause = fmt.Sprintf("they wait until instance %s has seen their cut", strings.Join(e.WaitingFor, ", "))
+		t.Remedy, t.Command = "Start that instance, or forget it if it is gone for good.", "lockstep instances"
+	default:
+		t.Cause, t.Remedy = cmp.Or(r.Error, "their logs are being compared with the source's"), "This ends by itself while both clusters answer."
+	}
+	return t
+}
+
+// Requester returns who gave a command.
+func Requester(c *ledger.Command) string {
+	if c == nil {
+		return "an operator"
+	}
+	verb, who, _ := strings.Cut(c.By, " ")
+	if verb == "switch" {
+		return "a switch"
+	}
+	return cmp.Or(strings.TrimPrefix(who, "by "), "an operator")
+}

@@ -1,0 +1,199 @@
+package verdict
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// Measured reports whether a partition's owner has to measure it.
+func Measured(p *ledger.Partition) bool {
+	r := p.Record
+	return r != nil && r.State != epoch.StateStopped && r.State != epoch.StateStopping && !ledger.DrillTopic(p.Topic)
+}
+
+// Reading is what its owner has measured of one partition. Unknown times are zero, and unknown numbers are -1.
+type Reading struct {
+	Entry      *ledger.Partition
+	Unselected bool
+	// Safe is a time before which the source acknowledged nothing that a stop would lose. Stored is the same without
+	// the records that only this process holds.
+	Safe, Stored time.Time
+	// Heard is when the source last told its end, and Fetched is when it last did so in the answer to a fetch.
+	Heard, Fetched time.Time
+	Records, Bytes int64 // that are not here
+	Rate           float64
+	// The errors are current ones, but may be over in a moment.
+	SourceError, DestinationError string
+	Queued                        bool // fetched records wait for the destination
+	Held                          *ledger.Held
+}
+
+// Groups says how far the offsets of a mirror's groups are carried over.
+type Groups struct {
+	Off  bool      `json:"off,omitempty"`
+	Safe time.Time `json:"safe,omitzero"` // earlier commits are here
+	Why  string    `json:"why,omitempty"` // what keeps Safe from advancing
+}
+
+// Group sums up one group's offsets. Unknown numbers are -1.
+type Group struct {
+	Name       string `json:"name"`
+	State      string `json:"state"` // synced, or why one of its offsets is not
+	Partitions int    `json:"partitions"`
+	Again      int64  `json:"again"` // offsets that it would read again after a failover
+	Lag        int64  `json:"lag"`   // offsets that it has yet to read here
+}
+
+// Sample is what one instance has measured of one mirror.
+type Sample struct {
+	Mirror string
+	// Quiet is the longest time without an answer that is still normal.
+	Quiet time.Duration
+	// Away says why the source can't be asked. Alive reports that it is there nevertheless, as when it refuses a login.
+	Away                          string
+	Alive                         bool
+	SourceQuota, DestinationQuota bool // that cluster throttles the mirror
+	Groups                        Groups
+	Partitions                    []Reading
+	Findings                      Findings // about whole topics and the mirror
+}
+
+// Share is the sum of a [Sample]. Its size doesn't depend on the number of partitions.
+type Share struct {
+	// Homes counts the partitions by their ledger partition, which is the unit of ownership.
+	Homes [ledger.Partitions]int `json:"homes"`
+	// Mirrored counts the selected ones. Of those, Unheard have no current end of the source, and Uncounted have that
+	// or another reason why their missing records are unknown.
+	Mirrored  int `json:"mirrored"`
+	Unheard   int `json:"unheard,omitempty"`
+	Uncounted int `json:"uncounted,omitempty"`
+
+	Safe     time.Time `json:"safe,omitzero"`   // the earliest
+	Stored   time.Time `json:"stored,omitzero"` // the earliest
+	Heard    time.Time `json:"heard,omitzero"`  // the latest
+	Records  int64     `json:"records"`
+	Bytes    int64     `json:"bytes"`
+	Rate     float64   `json:"rate"`
+	Away     string    `json:"away,omitempty"`
+	Alive    bool      `json:"alive,omitempty"`
+	Groups   Groups    `json:"groups"`
+	Findings Findings  `json:"findings,omitempty"`
+}
+
+// Report holds an instance's shares by mirror. Instances exchange reports through the ledger.
+type Report struct {
+	Instance string           `json:"instance"`
+	At       time.Time        `json:"at"`
+	Shares   map[string]Share `json:"shares"`
+}
+
+// Arrived corrects a report whose writer's clock is ahead. Its losses would otherwise look smaller than they are.
+func (r *Report) Arrived(now time.Time) {
+	ahead := r.At.Sub(now)
+	if ahead <= 0 {
+		return
+	}
+	r.At = now
+	for name, s := range r.Shares {
+		for _, t := range []*time.Time{&s.Safe, &s.Stored, &s.Heard, &s.Groups.Safe} {
+			if !t.IsZero() {
+				*t = t.Add(-ahead)
+			}
+		}
+		r.Shares[name] = s
+	}
+}
+
+// Sum sums the sample up. For partitions that this process has not measured yet, it takes the times from earlier
+// reports. So the loss stays known if an instance dies together with the source.
+func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
+	sh := Share{Safe: now, Stored: now, Away: s.Away, Alive: s.Alive, Groups: s.Groups, Findings: s.Findings}
+	for i := range s.Partitions {
+		sh.Homes[s.Partitions[i].Entry.Home]++
+	}
+	for i := range s.Partitions {
+		r := &s.Partitions[i]
+		if r.Unselected {
+			continue
+		}
+		if r.Safe.IsZero() && caughtUpBefore(r.Entry) {
+			before := bestOf(earlier, s.Mirror, r.Entry.Home, sh.Homes[r.Entry.Home])
+			r.Safe, r.Stored, sh.Heard = before.Stored, before.Stored, latest(sh.Heard, before.Heard)
+			if sh.Mirrored == 0 && sh.Groups == (Groups{}) {
+				sh.Groups.Safe = before.Groups.Safe
+			}
+			sh.Groups.Safe = earliest(sh.Groups.Safe, before.Groups.Safe)
+		}
+		sh.Mirrored++
+		sh.Safe, sh.Stored, sh.Heard = earliest(sh.Safe, r.Safe), earliest(sh.Stored, r.Stored), latest(sh.Heard, r.Heard)
+		unheard := now.Sub(r.Heard) > s.Quiet
+		if unheard {
+			sh.Unheard++
+		}
+		if unheard || r.Records < 0 {
+			sh.Uncounted++
+		}
+		if r.Records > 0 {
+			sh.Records, sh.Bytes = sh.Records+r.Records, Add(sh.Bytes, r.Bytes)
+		} else if unheard {
+			r.Records = -1
+		}
+		sh.Rate = Add(sh.Rate, r.Rate)
+		if t := s.diagnose(r, instance, now); t.Kind != "" {
+			sh.Findings.Add("partition", nameOf(r.Entry), t)
+		}
+	}
+	return sh
+}
+
+// caughtUpBefore reports whether an earlier owner has reached the source's end with the log as it is now.
+func caughtUpBefore(p *ledger.Partition) bool {
+	c, r := p.Checkpoint, p.Record
+	return c != nil && !c.CaughtUp.IsZero() && c.Lineage == r.Lineage && c.StateEpoch >= r.CutAt && r.State != epoch.StateLogAlignment
+}
+
+// bestOf returns the share that vouches for the most, among those that cover n partitions of a ledger partition.
+func bestOf(reports []*Report, mirror string, home int32, n int) (best Share) {
+	for _, r := range reports {
+		if s := r.Shares[mirror]; s.Homes[home] >= n && s.Mirrored > 0 && s.Stored.After(best.Stored) {
+			best = s
+		}
+	}
+	return best
+}
+
+func nameOf(p *ledger.Partition) string { return fmt.Sprintf("%s-%d", p.Topic, p.Partition) }
+
+// Add adds two figures. The sum is unknown if either is.
+func Add[N int64 | float64](a, b N) N {
+	if a < 0 || b < 0 {
+		return -1
+	}
+	return a + b
+}
+
+// worst returns the greater of two figures. It is unknown if either is.
+func worst(a, b float64) float64 {
+	if a < 0 || b < 0 {
+		return -1
+	}
+	return max(a, b)
+}
+
+// earliest is unknown if either time is, because the zero time comes before all others.
+func earliest(a, b time.Time) time.Time {
+	if b.Before(a) {
+		return b
+	}
+	return a
+}
+
+func latest(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
+}

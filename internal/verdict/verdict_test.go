@@ -1,0 +1,197 @@
+package verdict
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+func ago(seconds float64) time.Time {
+	return time.Unix(1e9, 0).Add(-time.Duration(seconds*1000) * time.Millisecond)
+}
+
+// world has two healthy instances, a and b, with two partitions each.
+type world struct {
+	a, b    Sample
+	earlier []*Report
+	front   bool
+	after   func(*Facts)
+}
+
+func newWorld() *world {
+	w := &world{after: func(*Facts) {}}
+	for i, s := range []*Sample{&w.a, &w.b} {
+		*s = Sample{Mirror: "dc1", Quiet: 4 * time.Second, Groups: Groups{Safe: ago(0.9)}}
+		for p := range int32(2) {
+			s.Partitions = append(s.Partitions, Reading{
+				Entry: &ledger.Partition{
+					Topic: fmt.Sprint("t", i), Partition: p, Home: 2*int32(i) + p,
+					Record: &ledger.Record{State: epoch.StateMirroring}, Checkpoint: &ledger.Checkpoint{CaughtUp: ago(60)},
+				},
+				Safe: ago(0.31), Stored: ago(2), Heard: ago(0.1), Fetched: ago(0.1), Records: 3, Bytes: 750,
+			})
+		}
+	}
+	return w
+}
+
+func (w *world) each(f func(*Reading)) {
+	for _, s := range []*Sample{&w.a, &w.b} {
+		for i := range s.Partitions {
+			f(&s.Partitions[i])
+		}
+	}
+}
+
+func (w *world) facts() *Facts {
+	c := &Census{Name: "dc1", Flag: "--mirror dc1", Front: w.front}
+	w.each(func(r *Reading) { c.Count(Entry{Partition: r.Entry}) })
+	f := &Facts{Now: ago(0), LedgerRead: ago(0), LedgerFresh: true, Mirrors: []*Census{c}}
+	for i, s := range []*Sample{&w.a, &w.b} {
+		id := "ab"[i : i+1]
+		f.Reports = append(f.Reports, &Report{Instance: id, At: f.Now, Shares: map[string]Share{"dc1": s.Sum(id, w.earlier, f.Now)}})
+	}
+	w.after(f)
+	return f
+}
+
+func silence(samples ...*Sample) {
+	for _, s := range samples {
+		s.Away, s.Groups.Safe = "connection refused", ago(13)
+		for i := range s.Partitions {
+			r := &s.Partitions[i]
+			r.Safe, r.Stored, r.Heard, r.Fetched, r.Records = ago(12.4), ago(14), ago(12), ago(12), 0
+		}
+	}
+}
+
+// restart makes the instances forget what they have measured of a silent source, but for their reports.
+func (w *world) restart() {
+	silence(&w.a, &w.b)
+	w.earlier = w.facts().Reports
+	w.a.Groups, w.b.Groups = Groups{}, Groups{}
+	w.each(func(r *Reading) { *r = Reading{Entry: r.Entry, Records: -1} })
+}
+
+func TestWords(t *testing.T) {
+	const (
+		well = "Failover now: loses at most 0.4 s (12 records, 3 KB) of 2 topics; groups "
+		cost = "; would lose at least 12 records (3 KB) and at most "
+		gone = "Source unheard for 12 s: a failover loses %s of 2 topics before the silence, and whatever the source took since; %s"
+		back = "groups go back at most %s before the silence"
+	)
+	check := func(name string, state State, text string, change func(*world)) {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld()
+			change(w)
+			got := Judge(w.facts())
+			require.Equal(t, text, got.Text)
+			require.Equal(t, state, got.State)
+			require.False(t, got.AtLeast && got.LossRecords == 0, "unknown is never 0")
+		})
+	}
+	check("well", Ready, well+"go back at most 0.9 s", func(*world) {})
+	check("groups off", Ready, well+"are not mirrored", func(w *world) { w.a.Groups, w.b.Groups = Groups{Off: true}, Groups{Off: true} })
+	check("groups unknown", NotNow, "Not now: group offsets not in step"+cost+"0.4 s of 2 topics", func(w *world) { w.b.Groups = Groups{} })
+	check("failed", NotNow, "Not now: 4 partitions FAILED"+cost+"0.4 s of 2 topics", func(w *world) {
+		w.each(func(r *Reading) {
+			r.Entry.Record.State, r.Entry.Record.Error = epoch.StateFailed, fmt.Sprint("offset ", r.Entry.Home)
+		})
+	})
+	check("far behind", NotNow, "Not now: 1 partition behind"+cost+"31 s of 2 topics", func(w *world) { w.b.Partitions[1].Safe = ago(30.1) })
+	check("first copy", NotNow, "Not now: 1 partition behind; would lose at least 12 records (3 KB) of 2 topics", func(w *world) {
+		w.b.Partitions[1].Safe = time.Time{}
+	})
+	check("full disk", NotNow, "Not now: 1 partition can't be written to the destination"+cost+"5.0 s of 2 topics", func(w *world) {
+		w.b.Partitions[0].Safe, w.b.Partitions[0].DestinationError = ago(5), "KAFKA_STORAGE_ERROR"
+	})
+	check("an older release", NotNow, "Not now: 2 partitions not measured; would lose at least 6 records (1.5 KB) of 2 topics", func(w *world) {
+		w.after = func(f *Facts) { f.Reports = f.Reports[:1] }
+	})
+	check("a silent instance", NotNow, "Not now: instance b silent for 6.0 s; would lose at least 6 records (1.5 KB) and at most 9.0 s of 2 topics", func(w *world) {
+		w.b.Partitions[0].Stored = ago(9)
+		w.after = func(f *Facts) { f.Reports[1].At = ago(6) }
+	})
+	check("a replaced instance", Ready, well+"go back at most 0.9 s", func(w *world) {
+		w.after = func(f *Facts) {
+			f.Reports = append(f.Reports, &Report{Instance: "old", At: ago(9), Shares: f.Reports[0].Shares})
+		}
+	})
+	check("one instance is cut off", NotNow, "Not now: 2 partitions can't be read from the source; would lose at least 6 records (1.5 KB) and at most 13 s of 2 topics",
+		func(w *world) { silence(&w.a) })
+	check("source gone", SourceGone, fmt.Sprintf(gone, "at most 0.4 s", fmt.Sprintf(back, "1.0 s")), func(w *world) { silence(&w.a, &w.b) })
+	check("wrong password", NotNow, "Not now: source can't be used; would lose at most 13 s of 2 topics", func(w *world) { silence(&w.a, &w.b); w.a.Alive = true })
+	check("restarted", SourceGone, fmt.Sprintf(gone, "at most 2.0 s", fmt.Sprintf(back, "2.0 s")), (*world).restart)
+	check("a new partition inherits nothing", SourceGone, fmt.Sprintf(gone, "an unknown time", "how far groups go back is unknown"), func(w *world) {
+		w.restart()
+		w.a.Partitions[1].Entry.Checkpoint = nil
+	})
+	check("stopping", NotNow, "Failing over: 4 partitions STOPPING", func(w *world) { w.each(func(r *Reading) { r.Entry.Record.State = epoch.StateStopping }) })
+	check("stopped", FailedOver, "Failed over: clients can write to 2 topics here", func(w *world) {
+		w.each(func(r *Reading) { r.Entry.Record.State = epoch.StateStopped })
+	})
+	check("nothing", Unknown, "Not known: no partition is mirrored", func(w *world) { w.a.Partitions, w.b.Partitions = nil, nil })
+	check("old ledger", Unknown, "Not known: destination unheard for 7.0 s; this instance can't fail over", func(w *world) {
+		w.after = func(f *Facts) { f.LedgerRead = ago(7) }
+	})
+}
+
+func TestAFrontIsSwitched(t *testing.T) {
+	w := newWorld()
+	w.front = true
+	silence(&w.a, &w.b)
+	require.Equal(t, "lockstep switch --mirror dc1 --source-lost", Judge(w.facts()).Command)
+}
+
+func TestSeveralMirrors(t *testing.T) {
+	f := newWorld().facts()
+	second := *f.Mirrors[0]
+	second.Name = "dc2"
+	f.Mirrors = append(f.Mirrors, &second)
+	require.Equal(t, "Not now: 4 partitions not measured; the loss is unknown (mirror dc2)", Judge(f).Text)
+	for _, r := range f.Reports {
+		r.Shares["dc2"] = r.Shares["dc1"]
+	}
+	require.Equal(t, "Failover now: loses at most 0.4 s (24 records, 6 KB) of 4 topics; groups go back at most 0.9 s", Judge(f).Text)
+}
+
+func TestAClockThatIsAheadHidesNoLoss(t *testing.T) {
+	r := &Report{At: ago(-60), Shares: map[string]Share{"dc1": {Safe: ago(-20)}}}
+	r.Arrived(ago(0))
+	require.Equal(t, &Report{At: ago(0), Shares: map[string]Share{"dc1": {Safe: ago(40)}}}, r)
+}
+
+func TestFindingsAreBounded(t *testing.T) {
+	var fs Findings
+	for i := range 5000 {
+		fs.Add("partition", fmt.Sprint("t-", i), Trouble{Kind: KindFailed, Title: "FAILED", Cause: strings.Repeat("x", i)})
+	}
+	require.Len(t, fs, maxCauses)
+	require.Equal(t, 5000, fs[0].Count+fs[1].Count+fs[2].Count)
+	require.Len(t, fs[2].Where, maxWhere)
+}
+
+// Whatever another instance reports, a verdict that says "ready" has a known, small loss.
+func FuzzReport(f *testing.F) {
+	seed, err := json.Marshal(newWorld().facts().Reports[1])
+	require.NoError(f, err)
+	f.Add(seed)
+	f.Fuzz(func(t *testing.T, raw []byte) {
+		facts := newWorld().facts()
+		if facts.Reports[1] = new(Report); json.Unmarshal(raw, facts.Reports[1]) != nil {
+			return
+		}
+		facts.Reports[1].Arrived(facts.Now)
+		if v := Judge(facts); v.State == Ready {
+			require.Positive(t, v.LossSeconds)
+			require.LessOrEqual(t, v.LossSeconds, MaxLoss.Seconds())
+		}
+	})
+}

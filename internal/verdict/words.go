@@ -1,0 +1,129 @@
+package verdict
+
+import (
+	"fmt"
+	"math"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+)
+
+// Age returns the seconds from t to now, or -1 if either is unknown. It rounds up as [Span] does, so that a bound stays
+// a bound and the words have the same number as the metric.
+func Age(t, now time.Time) float64 {
+	if t.IsZero() || now.IsZero() {
+		return -1
+	}
+	const tenth = 100 * time.Millisecond
+	s := float64(max((now.Sub(t)+tenth-1)/tenth, 1)) / 10
+	if s > 10 {
+		return math.Ceil(s)
+	}
+	return s
+}
+
+// Span words the seconds that [Age] returns.
+func Span(seconds float64) string {
+	switch {
+	case seconds < 10:
+		return fmt.Sprintf("%.1f s", seconds)
+	case seconds < 300:
+		return fmt.Sprintf("%.0f s", seconds)
+	case seconds < 3*3600:
+		return fmt.Sprintf("%.0f min", math.Ceil(seconds/60))
+	}
+	return fmt.Sprintf("%.0f h", math.Ceil(seconds/3600))
+}
+
+func size(bytes int64) string {
+	n, units := float64(bytes), []string{"B", "KB", "MB", "GB", "TB"}
+	for ; n >= 999.5 && len(units) > 1; n /= 1000 {
+		units = units[1:]
+	}
+	if n < 10 {
+		return fmt.Sprintf("%.2g %s", n, units[0])
+	}
+	return fmt.Sprintf("%.0f %s", n, units[0])
+}
+
+// amount words the missing records in brackets. It is empty if they are unknown.
+func (v *Verdict) amount() string {
+	if v.LossRecords < 0 {
+		return ""
+	}
+	s := plural.Of(v.LossRecords, "record")
+	if v.AtLeast {
+		s = "at least " + s
+	}
+	if v.LossBytes > 0 {
+		s += ", " + size(v.LossBytes)
+	}
+	return " (" + s + ")"
+}
+
+func (v *Verdict) groupsBack(seconds float64, from string) string {
+	switch {
+	case v.GroupsOff:
+		return "groups are not mirrored"
+	case seconds < 0:
+		return "how far groups go back is unknown"
+	}
+	return "groups go back at most " + Span(seconds) + from
+}
+
+func (v *Verdict) ready() string {
+	return fmt.Sprintf("Failover now: loses at most %s%s of %s; %s", Span(v.LossSeconds), v.amount(), plural.Of(v.Topics, "topic"), v.groupsBack(v.GroupsBackSeconds, ""))
+}
+
+func (v *Verdict) costAtLeast() string {
+	var bounds []string
+	if v.LossRecords > 0 {
+		s := "at least " + plural.Of(v.LossRecords, "record")
+		if v.LossBytes > 0 {
+			s += " (" + size(v.LossBytes) + ")"
+		}
+		bounds = append(bounds, s)
+	}
+	if v.LossSeconds >= 0 {
+		bounds = append(bounds, "at most "+Span(v.LossSeconds))
+	}
+	if len(bounds) == 0 {
+		return "the loss is unknown"
+	}
+	return "would lose " + strings.Join(bounds, " and ") + " of " + plural.Of(v.Topics, "topic")
+}
+
+// costInSilence counts back from the source's last answer, because a dead source takes no more records.
+func (j *joined) costInSilence() string {
+	const from = " before the silence"
+	loss := "an unknown time"
+	if s := Age(j.safe, j.heard); s >= 0 {
+		loss = "at most " + Span(s)
+	}
+	return fmt.Sprintf("a failover loses %s%s of %s%s, and whatever the source took since; %s",
+		loss, j.amount(), plural.Of(j.Topics, "topic"), from, j.groupsBack(Age(j.groups.Safe, j.heard), from))
+}
+
+func failedOver(topics int, late int64) string {
+	s := "Failed over: clients can write to " + plural.Of(topics, "topic") + " here"
+	if late > 0 {
+		s += "; the source has " + plural.Of(late, "late record")
+	}
+	return s
+}
+
+func listed(names []string) string {
+	const most = 3
+	if len(names) > most {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	}
+	return strings.Join(names, ", ")
+}
+
+func also(blockers []string) string {
+	if len(blockers) == 0 {
+		return ""
+	}
+	return "; also " + listed(blockers)
+}

@@ -1,0 +1,97 @@
+package groups
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
+)
+
+// Carried says up to which time the source's commits are on the destination.
+func (s *Sync) Carried() verdict.Groups {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.health.denied {
+		return verdict.Groups{Why: s.health.deniedWhy}
+	}
+	return s.health.carried
+}
+
+// vouch advances that time after a cycle. before is up to when commits had been read when the cycle began.
+func (s *Sync) vouch(before time.Time, cycleErr error) {
+	for _, r := range s.gate.rounds {
+		if r.after == nil {
+			r.after = &before
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c := &s.health.carried
+	if c.Why = s.stuck(); cycleErr != nil && !s.contact.down {
+		c.Why = cycleErr.Error()
+	}
+	// After a gap in the feed, and for new partitions, only a whole sweep finds every commit.
+	unread := s.plan.again || s.feed.gap.Load() || len(s.hints) > groupsAtOnce
+	for p := range s.parts {
+		unread = unread || p.reason == 0 && p.began > s.plan.done
+	}
+	switch {
+	case cycleErr != nil || c.Why != "" || unread:
+	case len(s.gate.rounds) > 0:
+		c.Safe, c.Why = *s.gate.rounds[0].after, "offsets wait until the records that their groups may have written are here"
+	default:
+		c.Safe = s.contact.heard
+	}
+}
+
+// stuck names a group that has a released offset which is not on the destination. A group that has moved there doesn't
+// count, because a failover takes it nowhere. mu is held.
+func (s *Sync) stuck() (why string) {
+	first := ""
+	for name := range s.open {
+		g := s.groups[name]
+		if g == nil || why != "" && name > first {
+			continue
+		}
+		for i := range g.entries {
+			e := &g.entries[i]
+			reason := cmp.Or(e.part.reason, e.reason, NotReady)
+			if e.part.stopped || e.src.At < 0 || e.dst.At == e.src.At || reason == Synced || e.reason == Active || e.reason == Moved || ledger.DrillTopic(e.part.Topic) {
+				continue
+			}
+			first, why = name, strings.TrimSpace(fmt.Sprintf("an offset of group %.255q can't be written here (%s) %s", name, reason, g.err))
+			break
+		}
+	}
+	return why
+}
+
+// Sums sums up each group's offsets.
+func (s *Sync) Sums() []verdict.Group {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	out := make([]verdict.Group, 0, len(s.groups))
+	for name, g := range s.groups {
+		sum, reason := verdict.Group{Name: name, Partitions: len(g.entries)}, cmp.Or(g.reason, Synced)
+		if g.reason != 0 {
+			sum.Again, sum.Lag = -1, -1
+		}
+		for i := range g.entries {
+			e := &g.entries[i]
+			again, lag := max(e.read.At-e.dst.At, 0), e.lag()
+			if e.dst.At < 0 || e.part.stopped {
+				again, lag = -1, -1
+			}
+			if sum.Again, sum.Lag = verdict.Add(sum.Again, again), verdict.Add(sum.Lag, lag); reason == Synced {
+				reason = s.shown(e)
+			}
+		}
+		if sum.State = reason.String(); !ledger.DrillTopic(name) {
+			out = append(out, sum)
+		}
+	}
+	return out
+}

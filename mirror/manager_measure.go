@@ -1,0 +1,126 @@
+package mirror
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	judged "github.com/lockstep-kafka/lockstep/internal/verdict"
+)
+
+// Measure returns, for each mirror, what a failover would cost those of the entries that this instance owns. It asks no
+// broker.
+func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
+	mine, now := m.owned.Mine(), time.Now()
+	out := make([]judged.Sample, 0, len(m.sources))
+	for _, s := range m.sources {
+		x := judged.Sample{
+			Mirror: s.o.Name, Quiet: probeSilence + 2*s.engine.Tuning.FetchWaitMax, Groups: judged.Groups{Off: true},
+			SourceQuota: s.engine.quotas.source.Throttles(now), DestinationQuota: s.engine.quotas.dest.Throttles(now),
+			Partitions: make([]judged.Reading, 0, len(entries)/len(m.sources)), Findings: s.findings(),
+		}
+		x.Away, x.Alive = s.reach.cause()
+		if s.groups != nil {
+			x.Groups = s.groups.Carried()
+		}
+		topic, unselected := "", false
+		for _, e := range entries {
+			if !judged.Measured(e) || e.Record.Mirror != s.o.Name || !mine[e.Home] {
+				continue
+			}
+			if e.Topic != topic {
+				topic, unselected = e.Topic, s.unselected(e.Record)
+			}
+			r := judged.Reading{Entry: e, Unselected: unselected, Records: -1, Bytes: -1, Rate: -1}
+			if p := s.engine.Partition(e.Topic, e.Partition); p != nil {
+				p.measure(&r, now)
+			}
+			x.Partitions = append(x.Partitions, r)
+		}
+		out = append(out, x)
+	}
+	return out
+}
+
+// GroupSums sums up each group's offsets in the partitions of a mirror that this instance owns.
+func (m *Manager) GroupSums(mirror string) []judged.Group {
+	if s := m.source(mirror); s != nil && s.groups != nil {
+		return s.groups.Sums()
+	}
+	return nil
+}
+
+// findings returns the mirror's failed topics and its warnings.
+func (s *source) findings() (out judged.Findings) {
+	for _, t := range s.failedTopics() {
+		if t.State == TopicFailed && !ledger.DrillTopic(t.Topic) {
+			out.Add("topic", t.Topic, judged.Trouble{
+				Kind: judged.KindTopicFailed, Blocks: true, Title: "can't be mirrored", Cause: t.Text,
+				Remedy: "Mend the cause, or list the topic in topics.exclude if it was never mirrored.", Command: "lockstep check",
+			})
+		}
+	}
+	for _, w := range s.m.Warnings() {
+		t := judged.Trouble{Kind: w.Kind, Title: "warning about " + w.Kind, Cause: w.Text}
+		switch {
+		case w.Mirror != s.o.Name:
+		case w.Topic == "":
+			out.Add("", "", t)
+		default:
+			t.Title, t.Command = "with a "+t.Title, "lockstep describe --topic "+w.Topic
+			if w.Kind == judged.KindRetention {
+				t.Title, t.Blocks = "trimmed by the destination", true
+			}
+			out.Add("topic", w.Topic, t)
+		}
+	}
+	return out
+}
+
+func (p *Partition) measure(r *judged.Reading, now time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	meter, high, position := &p.stats.exposure, p.stats.sourceHigh, p.knownPosition()
+	r.Heard, r.Fetched, r.Rate = p.stats.lastFetch, p.stats.lastFetch, meter.Rate(p.stats.bytes, now)
+	if h := p.probe.high; h.at.After(r.Heard) {
+		r.Heard, high = h.at, h.offset
+		// Only a fetch shows that a new leader has the same records at these offsets.
+		if p.stats.verified == p.src.epoch {
+			meter.Told(h.offset, h.at, position)
+		}
+	}
+	r.SourceError, r.DestinationError = p.blame()
+	if position < 0 || is[aligning](p.state) {
+		return
+	}
+	inHand := position
+	if p.everRan {
+		inHand = p.inHand()
+	}
+	r.Safe, r.Stored = meter.Safe(inHand), meter.Safe(position)
+	r.Queued, r.Held = len(p.queue) > 0 || p.inflight != nil, p.heldStatus()
+	if high >= 0 {
+		r.Records = max(high-max(inHand, p.stats.sourceStart), 0)
+	}
+	if r.Records >= 0 && p.stats.records > 0 {
+		r.Bytes = int64(float64(r.Records) * float64(p.stats.bytes) / float64(p.stats.records))
+	}
+	if r.Records == 0 && !r.Queued {
+		meter.Wrote(nil) // a recovery may have found the batch whose answer was an error
+	}
+}
+
+// blame says which cluster keeps the partition from mirroring, if one does. mu is held.
+func (p *Partition) blame() (source, destination string) {
+	switch refusal := p.stats.exposure.Refusal; {
+	case refusal != nil:
+		return "", refusal.Error()
+	case p.dst.known && p.dst.broker < 0:
+		return "", "they have no leader there: a broker is down, or its disk is full or broken"
+	case p.src.known && p.src.broker < 0:
+		return cmp.Or(p.errOp, "they have no leader there"), ""
+	case is[recovering](p.state) && p.src.known && !p.probe.high.stale && p.errOp != p.rec.Error:
+		return "", p.errOp // a recovery reads the destination's log
+	}
+	return p.errOp, ""
+}
