@@ -1,87 +1,128 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/spf13/cobra"
 
+	"github.com/lockstep-kafka/lockstep/internal/admin"
 	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/cutover"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/monitor"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
 func statusCommand() *cobra.Command {
 	var to target
-	var asJSON bool
+	var asJSON, check, watch, full bool
+	var every time.Duration
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "Show the running instances, the mirrors, and partitions that need attention",
-		Long: `Show the registered instances, the mirrors, and the partitions that are FAILED, that wait for an instance, that a
-transaction open on the source holds back, whose lag is unknown, whose source has late records, or that are not where
-they are wanted. Topics that can't be mirrored and warnings are shown too.
+		Short: "Say whether you can fail over now, what it would cost, and what needs attention",
+		Long: `The first line is the verdict on all instances: whether you can fail over now, and what it would lose. What needs
+attention follows, each with its cause and a command.
 
-` + exitCodes,
+With --full, or if the output is no terminal, the switch's gates and tables follow: the registered instances, the mirrors,
+the topics that can't be mirrored, and the partitions that are FAILED, that wait for an instance, that a transaction
+open on the source holds back, whose lag is unknown, whose source has late records, or that are not where they are wanted.
+
+Exit codes: 0 shown, 1 failed, 2 wrong usage. With --check: 0 ready for a failover, 4 not now, 5 the source is unheard,
+6 failed over, 7 not known.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if every < 100*time.Millisecond {
+				return &usageError{errors.New("--interval must be at least 100ms")}
+			}
 			c, err := to.client(cmd)
 			if err != nil {
 				return err
 			}
-			var got struct {
-				Instances  []control.Instance     `json:"instances"`
-				Mirrors    []control.MirrorStatus `json:"mirrors"`
-				Partitions []control.Partition    `json:"partitions"` // those that need attention
-				Topics     []control.Topic        `json:"topics"`     // that failed as a whole
-				Warnings   []control.Warning      `json:"warnings,omitempty"`
+			if watch {
+				return watchStatus(cmd, c, every, asJSON)
 			}
-			if err := c.Get(cmd.Context(), "/v1/topics", nil, &got); err != nil {
-				return err
-			}
-			got.Topics = slices.DeleteFunc(got.Topics, func(t control.Topic) bool { return t.State == "EXCLUDED" })
-			if err := c.Get(cmd.Context(), "/v1/instances", nil, &got); err != nil {
-				return err
-			}
-			if err := c.Get(cmd.Context(), "/v1/mirrors", nil, &got); err != nil {
-				return err
-			}
-			var all struct {
-				Partitions []control.Partition `json:"partitions"`
-			}
-			if err := c.Get(cmd.Context(), "/v1/partitions", nil, &all); err != nil {
-				return err
-			}
-			got.Partitions = []control.Partition{}
-			for _, p := range all.Partitions {
-				if p.Error != "" || p.LagUnknown || isLate(p) || p.Held != nil || p.Pending != "" || len(p.WaitingFor) > 0 || p.Desired != "" && p.Desired != p.State {
-					got.Partitions = append(got.Partitions, p)
-				}
-			}
-			if asJSON {
-				return printJSON(cmd.OutOrStdout(), got)
-			}
-			if err := printInstances(cmd, got.Instances); err != nil {
-				return err
-			}
-			if err := printMirrors(cmd, got.Mirrors); err != nil {
-				return err
-			}
-			if err := printTopics(cmd, got.Topics, 0); err != nil {
-				return err
-			}
-			if len(got.Partitions) == 0 {
-				_, err = fmt.Fprintln(cmd.OutOrStdout(), allWell(len(got.Topics), len(all.Partitions)))
-			} else {
-				err = printPartitions(cmd, got.Partitions)
-			}
+			o, err := getOverview(cmd.Context(), c)
 			if err != nil {
 				return err
 			}
-			return printWarnings(cmd, got.Warnings)
+			if !asJSON {
+				err = printLines(cmd, firstScreen(cmd, o))
+			} else if check {
+				err = printJSON(cmd.OutOrStdout(), map[string]any{"verdict": o.Verdict})
+			}
+			switch {
+			case err != nil:
+				return err
+			case check:
+				return verdictError(o.Verdict.State)
+			case !asJSON && !full && o.Verdict.State != verdict.Unknown && terminalWidth(cmd.OutOrStdout()) > 0:
+				// A table of 5,000 partitions would push the verdict off the screen.
+				_, err = fmt.Fprintln(cmd.OutOrStdout(), "\n`lockstep status --full` adds instances, mirrors, partitions and gates.")
+				return err
+			}
+			return printFullStatus(cmd, c, o, asJSON)
 		},
 	}
 	to.flags(cmd)
 	jsonFlag(cmd, &asJSON)
+	f := cmd.Flags()
+	f.BoolVar(&check, "check", false, "print no tables, and tell the verdict by the exit code")
+	f.BoolVarP(&watch, "watch", "w", false, "keep the verdict current until Ctrl-C; a pipe gets one line each time")
+	f.DurationVar(&every, "interval", time.Second, "time between two verdicts of --watch")
+	f.BoolVar(&full, "full", false, "print the gates and tables on a terminal too")
+	cmd.MarkFlagsMutuallyExclusive("check", "watch", "full")
 	return cmd
+}
+
+// fullStatus is the output of status --json.
+type fullStatus struct {
+	Verdict    *verdict.Result        `json:"verdict"`
+	Instances  []control.Instance     `json:"instances"`
+	Mirrors    []control.MirrorStatus `json:"mirrors"`
+	Partitions []control.Partition    `json:"partitions"` // those that need attention
+	Topics     []control.Topic        `json:"topics"`     // that failed as a whole
+	Warnings   []control.Warning      `json:"warnings,omitempty"`
+	Switches   []cutover.Check        `json:"switches,omitempty"`
+	Drills     []*ledger.DrillResult  `json:"drills,omitempty"`
+}
+
+func needsAttention(p control.Partition) bool {
+	return p.Error != "" || p.LagUnknown || isLate(p) || p.Held != nil || p.Pending != "" || len(p.WaitingFor) > 0 || p.Desired != "" && p.Desired != p.State
+}
+
+func printFullStatus(cmd *cobra.Command, c *admin.Client, o *monitor.Overview, asJSON bool) error {
+	got := fullStatus{Verdict: o.Verdict, Switches: o.Switches, Drills: o.Drills, Partitions: []control.Partition{}}
+	for _, path := range []string{"/v1/topics", "/v1/instances", "/v1/mirrors", "/v1/partitions"} {
+		if err := c.Get(cmd.Context(), path, nil, &got); err != nil {
+			return err
+		}
+	}
+	partitions := len(got.Partitions)
+	got.Topics = slices.DeleteFunc(got.Topics, func(t control.Topic) bool { return t.State == "EXCLUDED" })
+	got.Partitions = slices.DeleteFunc(got.Partitions, func(p control.Partition) bool { return !needsAttention(p) })
+	if asJSON {
+		return printJSON(cmd.OutOrStdout(), got)
+	}
+	errs := []error{printLines(cmd, nil)}
+	for i := range got.Switches {
+		errs = append(errs, printSwitchCheck(cmd, &got.Switches[i]))
+	}
+	errs = append(errs, printInstances(cmd, got.Instances), printMirrors(cmd, got.Mirrors), printTopics(cmd, got.Topics, 0))
+	// The table lacks the troubles that only other instances see, so an empty one alone doesn't mean that all is well.
+	elsewhere := slices.ContainsFunc(o.Verdict.Troubles, func(t verdict.Trouble) bool {
+		return t.Kind == verdict.KindSource || t.Kind == verdict.KindSourceGone || t.Kind == verdict.KindDestination
+	})
+	if len(got.Partitions) > 0 {
+		errs = append(errs, printPartitions(cmd, got.Partitions))
+	} else if !elsewhere || partitions == 0 {
+		_, err := fmt.Fprintln(cmd.OutOrStdout(), allWell(len(got.Topics), partitions))
+		errs = append(errs, err)
+	}
+	return errors.Join(append(errs, printWarnings(cmd, got.Warnings))...)
 }
 
 // allWell returns the last line for the case that no partition needs attention. It still mentions selected topics that

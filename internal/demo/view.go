@@ -35,7 +35,7 @@ func newView(d *demo, r *reader) (*view, error) {
 func (v *view) intro() string {
 	return fmt.Sprintf(`Lockstep mirrors cluster demo-source into cluster demo-destination, both in this process.
 Any Kafka client can connect to the proxy while this runs:   %s
-It sees the source's own offsets and leader epochs.   Metrics: http://127.0.0.1:%d/metrics
+It sees the source's own offsets and leader epochs.   Status page: http://127.0.0.1:%d/
 
 `, v.d.proxy, v.d.o.Port-1)
 }

@@ -1,0 +1,191 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/jedib0t/go-pretty/v6/text"
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	"github.com/lockstep-kafka/lockstep/internal/admin"
+	"github.com/lockstep-kafka/lockstep/internal/monitor"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
+)
+
+// These are the exit codes of status --check. They lie above those that every verb has.
+const (
+	exitNotNow     = 4
+	exitSourceGone = 5
+	exitFailedOver = 6
+	exitNotKnown   = 7
+)
+
+func verdictError(s verdict.State) error {
+	if s == verdict.Ready {
+		return nil
+	}
+	codes := map[verdict.State]int{verdict.NotNow: exitNotNow, verdict.SourceGone: exitSourceGone, verdict.FailedOver: exitFailedOver}
+	return &saidError{cmp.Or(codes[s], exitNotKnown)}
+}
+
+func notKnown(why string) *monitor.Overview {
+	return &monitor.Overview{Verdict: &verdict.Result{At: time.Now().UTC(), Verdict: verdict.NotKnown(why)}}
+}
+
+func getOverview(ctx context.Context, c *admin.Client) (*monitor.Overview, error) {
+	var o monitor.Overview
+	if err := c.Get(ctx, monitor.PathOverview, nil, &o); err != nil && !errors.Is(err, admin.ErrNoRoute) {
+		return nil, err
+	}
+	if o.Verdict == nil {
+		return notKnown("this instance runs an older release, which gives no verdict"), nil
+	}
+	return &o, nil
+}
+
+// printable keeps names and brokers' messages from steering the terminal.
+func printable(s string) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.IsPrint(r) {
+			return r
+		}
+		return ' '
+	}, s)
+}
+
+// firstScreen returns the verdict, what to do, and what needs attention.
+func firstScreen(cmd *cobra.Command, o *monitor.Overview) (lines []string) {
+	add := func(indent, s string) {
+		if s != "" {
+			lines = append(lines, indent+printable(s))
+		}
+	}
+	command := func(s string) string {
+		if strings.HasPrefix(s, "lockstep ") {
+			return completeCommand(cmd, s)
+		}
+		return s
+	}
+	v := o.Verdict
+	add("", v.Text)
+	add("", v.Advice)
+	add("  $ ", command(v.Command))
+	for _, m := range v.Mirrors {
+		if len(v.Mirrors) > 1 {
+			add("  ", m.Name+": "+m.Text)
+		}
+	}
+	for _, t := range v.Troubles {
+		title := t.Title
+		if len(v.Mirrors) > 1 && t.Mirror != "" {
+			title = t.Mirror + ": " + title
+		}
+		if where := strings.Join(t.Where, ", "); t.Count > len(t.Where) && where != "" {
+			title += " (" + where + ", …)"
+		} else if where != "" {
+			title += " (" + where + ")"
+		}
+		lines = append(lines, "")
+		add(map[bool]string{true: "✗ ", false: "! "}[t.Blocks], title)
+		add("  Cause: ", completeHints(cmd, t.Cause))
+		add("  ", t.Remedy)
+		add("  $ ", command(t.Command))
+	}
+	if len(o.Switches)+len(o.Drills) > 0 {
+		lines = append(lines, "")
+	}
+	for _, c := range o.Switches {
+		add("", fmt.Sprintf("Front of %s (%s): %s", c.Mirror, c.State, c.Verdict))
+	}
+	for _, d := range o.Drills {
+		add("", fmt.Sprintf("Last drill of %s, %s: %s", d.Mirror, utc(d.At), d.Text))
+	}
+	return lines
+}
+
+func printLines(cmd *cobra.Command, lines []string) error {
+	_, err := io.WriteString(verbatim(cmd.OutOrStdout()), strings.Join(lines, "\n")+"\n")
+	return err
+}
+
+// watchStatus shows the verdict until it is interrupted. It outlasts a restart of the instance, and never leaves an old
+// verdict standing.
+func watchStatus(cmd *cobra.Command, c *admin.Client, every time.Duration, asJSON bool) error {
+	out := verbatim(cmd.OutOrStdout())
+	tick := time.NewTicker(every)
+	defer tick.Stop()
+	for {
+		ctx, cancel := context.WithTimeout(cmd.Context(), verdict.ReportLife)
+		o, err := getOverview(ctx, c)
+		cancel()
+		if errors.Is(err, context.DeadlineExceeded) {
+			err = fmt.Errorf("the instance has not answered within %v", verdict.ReportLife)
+		}
+		if err != nil {
+			o = notKnown(err.Error())
+		}
+		switch width, height := terminalSize(out); {
+		case cmd.Context().Err() != nil:
+			return nil //nolint:nilerr // an interrupt is the normal end
+		case asJSON:
+			err = json.NewEncoder(out).Encode(o.Verdict)
+		case height > 0:
+			_, err = io.WriteString(out, frame(append(firstScreen(cmd, o), lately(o)...), width, height))
+		default:
+			err = printLines(cmd, []string{utc(o.Verdict.At) + " " + printable(o.Verdict.Text)})
+		}
+		if err != nil {
+			return err
+		}
+		select {
+		case <-cmd.Context().Done():
+			return nil
+		case <-tick.C:
+		}
+	}
+}
+
+func lately(o *monitor.Overview) []string {
+	lines := []string{"", "Measured at " + utc(o.Verdict.At) + ". Ctrl-C ends this."}
+	for _, e := range o.Events[:min(len(o.Events), 8)] {
+		line := "  " + utc(e.At) + "  " + e.Text
+		if e.Partitions > 0 {
+			line += " (" + plural.Of(e.Partitions, "partition") + " of " + e.Mirror + ")"
+		}
+		lines = append(lines, printable(line))
+	}
+	return lines
+}
+
+// terminalSize returns zeros if w is not a terminal.
+func terminalSize(w io.Writer) (width, height int) {
+	if f, ok := w.(*os.File); ok {
+		if width, height, err := term.GetSize(int(f.Fd())); err == nil && width > 0 {
+			return width, height
+		}
+	}
+	return 0, 0
+}
+
+// frame redraws a terminal with as many lines as fit, so that the verdict never scrolls away.
+func frame(lines []string, width, height int) string {
+	var b strings.Builder
+	b.WriteString("\x1b[H\x1b[J")
+	for i, line := range lines {
+		if height -= max(text.StringWidth(line)-1, 0)/width + 1; height <= 0 && i > 0 {
+			break
+		}
+		b.WriteString(line + "\n")
+	}
+	return b.String()
+}

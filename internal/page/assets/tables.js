@@ -1,0 +1,112 @@
+// Searches and sorts all rows in memory, and draws one page of them.
+
+import { $, badge, clock, count, h, onClick, rate, show, span } from './dom.js';
+
+const pageSize = 12;
+const tones = { MIRRORING: 'good', synced: 'good', live: 'good', STOPPED: 'done', stopped: 'done', FAILED: 'bad', UNREADABLE: 'bad', gone: 'bad' };
+const toneOf = (state) => tones[state] ?? 'warn';
+const urgency = (state) => ['bad', 'warn', 'good', 'done'].indexOf(toneOf(state));
+
+const text = (key, title, format = (s) => s) => ({ key, title, format });
+const number = (key, title, format = count) => ({ key, title, format, numeric: true });
+// After a failover these figures are not unknown, but meaningless.
+const figure = (key, title, format = count) => number(key, title, (n, row) => (toneOf(row.state) === 'done' ? '–' : format(n)));
+const state = text('state', 'State', (s) => badge(toneOf(s), s));
+const mirror = text('mirror', 'Mirror');
+const loss = [figure('loss_seconds', 'Loses at most', span), figure('loss_records', 'Records'), figure('bytes_per_second', 'Throughput', rate)];
+const columns = {
+  Topics: [text('name', 'Topic', (name) => h('button.name', { 'data-topic': name }, name)), state, ...loss, number('partitions', 'Partitions'), mirror],
+  Partitions: [text('name', 'Partition'), state, ...loss, text('instance', 'Instance')],
+  Groups: [text('name', 'Group'), state, figure('again', 'Would read again'), figure('lag', 'Lag here'), number('partitions', 'Partitions'), mirror],
+  Instances: [text('name', 'Instance'), state, number('partitions', 'Partitions'), text('started', 'Started', clock), text('address', 'Address'), text('version', 'Version')],
+};
+
+const rows = {}; // by tab, in the order of their names; missing until they are known
+const view = { tab: 'Topics', sort: 'state', sign: 1, page: 0 };
+let age = 0;
+
+const unlessUnknown = (a, b, result) => (a < 0 || b < 0 ? -1 : result);
+
+function topicsOf(partitions) {
+  const topics = new Map();
+  for (const p of partitions) {
+    const t = topics.get(p.topic);
+    if (!t) {
+      topics.set(p.topic, { ...p, name: p.topic, partitions: 1 });
+      continue;
+    }
+    t.partitions++;
+    if (urgency(p.state) < urgency(t.state)) t.state = p.state;
+    t.loss_seconds = unlessUnknown(t.loss_seconds, p.loss_seconds, Math.max(t.loss_seconds, p.loss_seconds));
+    for (const key of ['loss_records', 'bytes_per_second']) t[key] = unlessUnknown(t[key], p[key], t[key] + p[key]);
+  }
+  return [...topics.values()];
+}
+
+// tables is null if they could not be fetched.
+export function setTables(tables) {
+  age = tables?.age_seconds;
+  rows.Partitions = tables?.partitions.map((p) => ({ ...p, name: `${p.topic}-${p.partition}` }));
+  rows.Topics = tables && topicsOf(tables.partitions);
+  rows.Groups = tables?.groups;
+  draw();
+}
+
+export function setInstances(instances) {
+  rows.Instances = instances.map((i) => ({
+    ...i, name: i.id, state: i.live ? 'live' : 'gone', partitions: rows.Partitions?.filter((p) => p.instance === i.id).length ?? -1,
+  }));
+  draw();
+}
+
+function matching(all) {
+  const words = $('#search').value.toLowerCase().split(/\s+/).filter(Boolean);
+  const texts = columns[view.tab].filter((c) => !c.numeric);
+  const found = all.filter((row) => words.every((word) => texts.some((c) => row[c.key]?.toLowerCase().includes(word))));
+  if (view.sort === 'name') return view.sign > 0 ? found : found.reverse();
+  const value = (row) => {
+    if (view.sort === 'state') return urgency(row.state) + row.state;
+    // An unknown figure may be the worst one.
+    return row[view.sort] === -1 && toneOf(row.state) !== 'done' ? Infinity : row[view.sort];
+  };
+  return found.map((row) => [value(row), row]).sort(([a], [b]) => view.sign * ((a > b) - (a < b))).map(([, row]) => row);
+}
+
+function draw() {
+  show($('#tabs'), Object.keys(columns).map((tab) =>
+    h('button', { 'data-tab': tab, 'aria-pressed': String(tab === view.tab) }, tab, rows[tab] && h('span.note', count(rows[tab].length)))));
+  if (!rows[view.tab]) return show($('#table'), h('p.strip.note', 'Waiting for Lockstep’s answer…'));
+  const found = matching(rows[view.tab]);
+  view.page = Math.max(0, Math.min(view.page, Math.ceil(found.length / pageSize) - 1));
+  const first = view.page * pageSize;
+  const page = found.slice(first, first + pageSize);
+  const cells = (tag, content) => columns[view.tab].map((c) => h(c.numeric ? `${tag}.number` : tag, ...content(c)));
+  const order = view.sign > 0 ? 'ascending' : 'descending';
+  show($('#table'),
+    h('div.scroll', h('table',
+      h('thead', h('tr', cells('th', (c) => [{ 'aria-sort': c.key === view.sort && order }, h('button', { 'data-sort': c.key }, c.title)]))),
+      h('tbody', page.map((row) => h('tr', cells('td', (c) => [c.format(row[c.key], row)])))))),
+    h('div.bar',
+      h('span.note.range', found.length ? `${count(first + 1)}–${count(first + page.length)} of ${count(found.length)}` : 'Nothing matches.'),
+      h('span.note', age > 0 && `Other instances’ figures are up to ${span(age)} old.`),
+      h('div.buttons',
+        h('button', { 'data-page': -1, disabled: first === 0 }, 'Previous'),
+        h('button', { 'data-page': 1, disabled: first + pageSize >= found.length }, 'Next'))));
+}
+
+function change(to) {
+  Object.assign(view, { page: 0 }, to);
+  draw();
+}
+
+$('#search').addEventListener('input', () => change({}));
+onClick('tab', ({ tab }) => change({ tab, sort: 'state', sign: 1 }));
+onClick('page', ({ page }) => change({ page: view.page + Number(page) }));
+onClick('sort', ({ sort }) => {
+  const largestFirst = columns[view.tab].find((c) => c.key === sort).numeric;
+  change({ sort, sign: sort === view.sort ? -view.sign : largestFirst ? -1 : 1 });
+});
+onClick('topic', ({ topic }) => {
+  $('#search').value = `${topic}-`;
+  change({ tab: 'Partitions', sort: 'state', sign: 1 });
+});
