@@ -199,7 +199,7 @@ func describeGroups(names, topics []string, there, here kadm.FetchOffsetsRespons
 }
 
 func (d *drill) compareNamed(ctx context.Context) (string, error) {
-	n, err := d.compare(ctx, verify.Options{Topics: d.Topics})
+	n, err := d.compare(ctx, verify.Options{Topics: d.Topics, Newest: d.Newest})
 	return fmt.Sprintf("both sides agree on the newest %s", plural.Of(n, "record")), err
 }
 

@@ -157,10 +157,13 @@ func (s *Sweeper) undo(ctx context.Context, d *ledger.Drill, end ledger.DrillEnd
 	}
 	now := ledger.DrillEnd{Removed: true}
 	w.due, w.swept = time.Now().Add(s.Grace), err == nil
+	if end.Removed {
+		return nil // a second removal that fails has most likely nothing to remove, so it is not urgent
+	}
 	if err != nil {
 		w.due, now = time.Now().Add(retryEvery), ledger.DrillEnd{Error: strings.ReplaceAll(err.Error(), "\n", "; ")}
 	}
-	if now == end || end.Removed { // a second removal that fails has most likely nothing to remove
+	if now == end {
 		return nil
 	}
 	if e := s.Writer.PutValue(ctx, ledger.SubjectDrillEnd, d.ID, now); e != nil {
@@ -194,7 +197,9 @@ func (s *Sweeper) remove(ctx context.Context, d *ledger.Drill) error {
 	}
 	errs = append(errs, s.Writer.PutNotes(ctx, notes...))
 	for _, topic := range d.StandIns() {
-		errs = append(errs, s.Writer.DeleteTopicConfigs(ctx, topic))
+		if s.View.TopicConfigs(topic) != nil {
+			errs = append(errs, s.Writer.DeleteTopicConfigs(ctx, topic))
+		}
 	}
 	if source := s.Mirrors.Source(d.Mirror); source != nil {
 		errs = append(errs, removeFrom(ctx, "source", source, d))
