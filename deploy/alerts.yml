@@ -1,9 +1,77 @@
 # Alerting rules for Prometheus, made for a scrape job named lockstep (deploy/prometheus.yml). Load it with rule_files.
-# A job is one Lockstep with all its instances: give each side of a pair a job of its own, and name both in job= below.
-# A counter with labels appears with its first event, which increase() alone doesn't see: hence `unless … offset`.
+# A job holds all instances in front of one destination. For a second destination, copy this file with its job's name.
+# increase() misses an event from before a counter's first scrape, so `> 0 unless … offset` finds such counters.
+# docs/alerts.md lists the alerts, and `promtool test rules alerts_test.yml` tests them.
 groups:
   - name: lockstep
     rules:
+      - alert: LockstepSourceUnheard
+        expr: |-
+          min by (job, mirror) (lockstep_failover_source_unheard_seconds{job="lockstep"}) > 30
+          unless on (job, mirror) lockstep_failover_verdict{job="lockstep", verdict="failed_over"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: No instance has heard the source of mirror {{ $labels.mirror }} for {{ $value | humanizeDuration }}
+          description: Decide whether to fail over. The first line of `lockstep status` says what that would lose.
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/troubleshooting.md#the-source-is-away
+      - alert: LockstepFailoverNotReady
+        expr: max by (job, mirror) (lockstep_failover_ready{job="lockstep"}) == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Mirror {{ $labels.mirror }} is not ready for a failover
+          description: The status page and `lockstep status` name each cause, with the command that mends it.
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/status.md#what-needs-attention
+      - alert: LockstepFailoverLoss
+        expr: max by (job, mirror) (lockstep_failover_loss_seconds{job="lockstep"}) > 10
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A failover of mirror {{ $labels.mirror }} would lose up to {{ $value | humanizeDuration }} of records
+          description: Set this rule's limit to the loss that you can bear. `lockstep status` names the partitions that are behind.
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/troubleshooting.md#lag-grows
+      - alert: LockstepGroupsBehind
+        expr: max by (job, mirror) (lockstep_failover_groups_back_seconds{job="lockstep"}) > 120
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: After a failover, groups of mirror {{ $labels.mirror }} would go back by up to {{ $value | humanizeDuration }}
+          description: Their consumers would read those records again. `lockstep describe --groups` says what holds the offsets back.
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/groups.md#states
+      - alert: LockstepNeedsAttention
+        expr: max by (job, mirror, kind) (lockstep_failover_troubles{job="lockstep", severity="warns"}) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Lockstep has had a warning of the kind {{ $labels.kind }} for half an hour
+          description: It does not block a failover. The status page and `lockstep status` show its cause and remedy.
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/status.md#what-needs-attention
+      - alert: LockstepDrillFailed
+        expr: |-
+          max by (job, mirror) (lockstep_drill_last_ok{job="lockstep"}) == 0
+          unless on (job, mirror) lockstep_failover_verdict{job="lockstep", verdict="failed_over"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: The latest drill of mirror {{ $labels.mirror }} has failed
+          description: A real failover may fail in the same way. The status page shows the step and the reason.
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/drill.md#when-a-drill-fails
+      - alert: LockstepDrillOverdue
+        expr: |-
+          time() - max by (job, mirror) (lockstep_drill_last_timestamp_seconds{job="lockstep"}) > 8 * 86400
+          unless on (job, mirror) lockstep_failover_verdict{job="lockstep", verdict="failed_over"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: Mirror {{ $labels.mirror }} has had no drill for more than eight days
+          description: Check the timer that runs `lockstep drill`.
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/drill.md#run-it-every-week
+      - alert: LockstepFrontShut
+        expr: lockstep_front_open{job="lockstep"} == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: The front of mirror {{ $labels.mirror }} on {{ $labels.instance }} passes no requests on
+          description: Its clients wait. A switch shuts the front only for a moment.
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/switch.md#the-front-stays-shut
       - alert: LockstepDown
         expr: absent(up{job="lockstep"} == 1)
         for: 1m
@@ -41,8 +109,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} FAILED in topic {{ $labels.topic }} of mirror {{ $labels.mirror }}"
-          description: The number is of partitions. `lockstep status` shows their errors; what a retry can heal is tried again by itself.
+          summary: Topic {{ $labels.topic }} of mirror {{ $labels.mirror }} has FAILED partitions ({{ $value }})
+          description: They are not mirrored. `lockstep status` shows their errors. Lockstep tries again if a retry can help.
           runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/errors.md#a-partition-is-failed
       - alert: LockstepTopicFailed
         expr: max by (job, mirror, topic, reason) (lockstep_topic_failed{job="lockstep"}) == 1
@@ -61,12 +129,14 @@ groups:
           description: A failover now would lack what the source has taken since. FAILED and PAUSED partitions count, and so do those whose source or destination is away.
           runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/troubleshooting.md#lag-grows
       - alert: LockstepSourceAway
-        expr: lockstep_mirror_source_up{job="lockstep"} == 0
+        expr: |-
+          lockstep_mirror_source_up{job="lockstep"} == 0
+          unless on (job, mirror) lockstep_failover_verdict{job="lockstep", verdict="failed_over"} == 1
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: The source of mirror {{ $labels.mirror }} does not answer {{ $labels.instance }}
-          description: Nothing is mirrored from it, readers here go on. If the site is lost, this is when to think of a failover.
+          description: This instance mirrors nothing from it, and readers here go on. If the site is lost, decide whether to fail over.
           runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/troubleshooting.md#the-source-is-away
       - alert: LockstepDestinationAway
         expr: |-
@@ -80,7 +150,7 @@ groups:
           runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/troubleshooting.md#a-destination-broker-is-down
       - alert: LockstepSourceRemovedRecords
         expr: |-
-          lockstep_mirror_gaps_total{job="lockstep"} unless lockstep_mirror_gaps_total{job="lockstep"} offset 1h
+          lockstep_mirror_gaps_total{job="lockstep"} > 0 unless lockstep_mirror_gaps_total{job="lockstep"} offset 1h
           or increase(lockstep_mirror_gaps_total{job="lockstep"}[1h]) > 0
         labels: {severity: critical}
         annotations:
@@ -88,7 +158,9 @@ groups:
           description: They are gone from this side. lockstep_mirror_gap_offsets_total counts them. Raise the source's retention, or find out why the mirror is behind.
           runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/troubleshooting.md#lag-grows
       - alert: LockstepGroupSyncStale
-        expr: lockstep_groups_sync_age_seconds{job="lockstep"} > 600
+        expr: |-
+          lockstep_groups_sync_age_seconds{job="lockstep"} > 600
+          unless on (job, mirror) lockstep_failover_verdict{job="lockstep", verdict="failed_over"} == 1
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -155,13 +227,17 @@ groups:
         expr: |-
           sum by (job, topic) (increase(lockstep_direct_writer_alarms_total{job="lockstep"}[1h])) > 0
           or sum by (job, topic) (increase(lockstep_mirror_foreign_batches_total{job="lockstep"}[1h])) > 0
+          or sum by (job, topic) (lockstep_direct_writer_alarms_total{job="lockstep"} > 0 unless lockstep_direct_writer_alarms_total{job="lockstep"} offset 1h)
+          or sum by (job, topic) (lockstep_mirror_foreign_batches_total{job="lockstep"} > 0 unless lockstep_mirror_foreign_batches_total{job="lockstep"} offset 1h)
         labels: {severity: warning}
         annotations:
           summary: Something writes to mirrored topic {{ $labels.topic }} past the proxy
-          description: What it writes is hidden from clients, and lost for it. One or two foreign batches after a change of instances are late writes of the older owner, and no harm.
+          description: Clients never see those records. One or two such batches after a change of instances are late writes of the former owner, and do no harm.
           runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/security.md#rights-of-locksteps-own-users
       - alert: LockstepAclsNotInStep
-        expr: increase(lockstep_acl_sync_failures_total{job="lockstep"}[1h]) > 0
+        expr: |-
+          lockstep_acl_sync_failures_total{job="lockstep"} > 0 unless lockstep_acl_sync_failures_total{job="lockstep"} offset 1h
+          or increase(lockstep_acl_sync_failures_total{job="lockstep"}[1h]) > 0
         labels: {severity: warning}
         annotations:
           summary: ACLs of mirror {{ $labels.mirror }} can't be copied
@@ -169,7 +245,7 @@ groups:
           runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/security.md#acls
       - alert: LockstepInternalFault
         expr: |-
-          lockstep_closed_connections_total{job="lockstep", reason="internal"} unless lockstep_closed_connections_total{job="lockstep", reason="internal"} offset 1h
+          lockstep_closed_connections_total{job="lockstep", reason="internal"} > 0 unless lockstep_closed_connections_total{job="lockstep", reason="internal"} offset 1h
           or increase(lockstep_closed_connections_total{job="lockstep", reason="internal"}[1h]) > 0
         labels: {severity: warning}
         annotations:

@@ -58,7 +58,8 @@ func look(t *testing.T, list map[string][]string, expr string) (q query) {
 		q.metrics, all = append(q.metrics, m[1]), append(all, labels...)
 	}
 	q.labels = all
-	for _, g := range groupingRE.FindAllStringSubmatch(expr, -1) {
+	kept, _, _ := strings.Cut(expr, "unless on") // it takes series away, but no labels
+	for _, g := range groupingRE.FindAllStringSubmatch(kept, -1) {
 		by := strings.Split(g[1], ", ")
 		for _, l := range by {
 			require.Contains(t, all, l, expr)
@@ -76,8 +77,8 @@ func (q query) carries(t *testing.T, text string) {
 	}
 }
 
-// The alerts are of metrics and labels that there are, are listed in the
-// troubleshooting page with their severity, and lead to a section that exists.
+// The alerts are of metrics and labels that there are, are listed in
+// alerts.md with their severity, and lead to a section that exists.
 func TestDeployAlerts(t *testing.T) {
 	var file struct {
 		Groups []struct {
@@ -90,7 +91,7 @@ func TestDeployAlerts(t *testing.T) {
 	}
 	require.NoError(t, yaml.UnmarshalWithOptions([]byte(page(t, "deploy/alerts.yml")), &file, yaml.Strict()))
 	require.Len(t, file.Groups, 1)
-	list, told := rows(t, "docs/metrics.md", ""), rows(t, "docs/troubleshooting.md", "Alerts")
+	list, told := rows(t, "docs/metrics.md", ""), rows(t, "docs/alerts.md", "Alerts")
 	have := map[string]bool{}
 	for _, r := range file.Groups[0].Rules {
 		have[r.Alert] = true
@@ -107,7 +108,7 @@ func TestDeployAlerts(t *testing.T) {
 		require.Equal(t, row[0], r.Labels["severity"], r.Alert)
 		url, ok := strings.CutPrefix(r.Annotations["runbook_url"], "https://github.com/lockstep-kafka/lockstep/blob/main/docs/")
 		require.True(t, ok, r.Alert)
-		require.Contains(t, row[2], "("+strings.TrimPrefix(url, "troubleshooting.md")+")", r.Alert) // TestLinksResolve follows it
+		require.Contains(t, row[2], "("+url+")", r.Alert) // TestLinksResolve follows it
 	}
 	require.Len(t, have, len(told), "a row without an alert")
 }

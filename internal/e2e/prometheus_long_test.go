@@ -1,0 +1,68 @@
+//go:build long
+
+package e2e_test
+
+import (
+	"crypto/rand"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/testkafka"
+)
+
+// These troubles need clusters of their own: rights are taken away, and both clusters die.
+func TestPrometheusInOutages(t *testing.T) {
+	const orders, blocked = "watched-orders", "watched-blocked"
+	src := testkafka.Start(t, testkafka.Options{Name: "source", Props: guarded})
+	s := watchSite(t, src, testkafka.Start(t, testkafka.Options{Name: "destination", Props: guarded}), orders, blocked)
+	closed := func(kind kmsg.ACLResourceType, name string) rule {
+		return rule{kind, name, kmsg.ACLOperationAll, "somebody-else", true}
+	}
+
+	s.deleteRecords(s.dst, orders, 10)
+	group := closed(kmsg.ACLResourceTypeGroup, "watched")
+	addRules(s.ctx, t, src, group)
+	s.fire("DestinationDeletedRecords: "+orders, "GroupsDenied")
+	removeRules(s.ctx, t, src, group)
+
+	txn := s.producer(kgo.TransactionalID("watched"), kgo.TransactionTimeout(10*time.Minute))
+	require.NoError(t, txn.BeginTransaction())
+	s.send(txn, blocked, 0, "open", 1)
+	plain, value := s.producer(), make([]byte, 900<<10)
+	_, _ = rand.Read(value)
+	for range 60 {
+		require.NoError(t, plain.ProduceSync(s.ctx, &kgo.Record{Topic: blocked, Value: value}).FirstErr())
+	}
+	commitOffset(s.ctx, t, src.Bootstrap(), "watched", orders, 10, -1)
+	s.fire("WindowFull: "+blocked, "GroupsHeld", "GroupsBehind")
+	require.NoError(t, txn.EndTransaction(s.ctx, kgo.TryAbort))
+
+	addRules(s.ctx, t, src, rule{kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationAll, "ANONYMOUS", true},
+		rule{kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationDescribe, "ANONYMOUS", false})
+	s.side.ReplaceConfig("enabled: false", "enabled: true")
+	s.Reload()
+	s.fire("AclsNotInStep")
+
+	addRules(s.ctx, t, s.dst, group)
+	s.says("stop", "--topic", orders, "--now")
+	s.fire("GroupsOwed")
+
+	require.NoError(t, src.Kill(1))
+	s.fire("SourceUnheard: mirror dc1", "SourceAway", "LagUnknown: "+blocked, "GroupSyncStale", "FailoverNotReady")
+	s.shows("Verdict", "4")
+	s.says("stop", "--all")
+	s.shows("Verdict", "2")
+	s.alerts("of a dead source to end with the failover", func(f map[string]string) bool {
+		return f["SourceUnheard"]+f["SourceAway"]+f["LagUnknown"]+f["Lag"]+f["GroupSyncStale"]+f["FailoverNotReady"]+f["FailoverLoss"]+f["GroupsBehind"]+f["GroupsHeld"] == ""
+	})
+
+	require.NoError(t, s.dst.Kill(1))
+	groupClient(t, s.Bootstrap(), kgo.ConsumeTopics(orders))
+	s.fire("LedgerNotReadable", "DestinationAway", "SharesWithoutOwner")
+	require.NotEmpty(t, s.prom.Dashboard()["Errors of fetch, produce and connections"])
+	s.Kill9()
+}
