@@ -17,9 +17,9 @@ func aclsCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "acls",
-		Short: "Show what copying a mirror's ACLs would change now: a dry run",
-		Long: `Compare the source's ACLs, as far as mirrors[].acls selects them, with the destination's, and print what would be added
-and removed now, and what is held back until a failover. Nothing is changed. It works whether acls.enabled is set or not.
+		Short: "Show the ACLs that a mirror would add or remove, and change nothing",
+		Long: `Compare the source's ACLs that mirrors[].acls selects with the destination's. The command lists the rules that Lockstep
+would add, remove, or hold back until a failover. It changes nothing, and also works while acls.enabled is false.
 
 ` + exitCodes,
 		Args: cobra.NoArgs,
@@ -60,10 +60,10 @@ and removed now, and what is held back until a failover. Nothing is changed. It 
 				fmt.Fprintln(cmd.OutOrStdout(), "Lockstep does not apply these changes, because acls.dry_run is true.")
 			}
 			if got.NotUnderstood > 0 {
-				fmt.Fprintf(cmd.ErrOrStderr(), "lockstep: %d rules are of kinds that this release doesn't know, and left alone\n", got.NotUnderstood)
+				fmt.Fprintf(cmd.ErrOrStderr(), "lockstep: %d rules were skipped, because this release doesn't know their kind\n", got.NotUnderstood)
 			}
 			if got.SourceError != "" {
-				fmt.Fprintf(cmd.ErrOrStderr(), "lockstep: compared with what the source had before: %s\n", got.SourceError)
+				fmt.Fprintf(cmd.ErrOrStderr(), "lockstep: the source's ACLs can't be read now, so the last known ones were compared: %s\n", got.SourceError)
 			}
 			return nil
 		},

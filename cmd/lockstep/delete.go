@@ -8,7 +8,7 @@ import (
 
 func deleteCommand() *cobra.Command {
 	return (&verb{}).command(control.Delete, "Delete a mirror whose partitions are all STOPPED",
-		`Delete a mirror whose partitions are all STOPPED: nothing is mirrored by it any more, new topics included. Its partitions
-stay as they are, readable and writable, and the ledger keeps their records: a later mirror in either direction needs them.
-Remove it from the configuration too. To take it back, start its topics.`)
+		`Delete a mirror whose partitions are all STOPPED. Lockstep then copies nothing from its source, not even new topics.
+The topics stay readable and writable. The ledger keeps their entries, because a later mirror in either direction needs them.
+Remove the mirror from the configuration too. To undo the deletion, start its topics.`)
 }

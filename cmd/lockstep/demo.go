@@ -19,9 +19,9 @@ func demoCommand() *cobra.Command {
 	var port int
 	cmd := &cobra.Command{
 		Use:   "demo",
-		Short: "Run the main job on two embedded clusters, and check it",
-		Long: `Run the main job on two embedded Kafka clusters: live traffic on the source, a mirror, the proxy.
-Ends on Ctrl-C, or after DEMO_SECONDS seconds, with a comparison of what was read through the proxy with the source.`,
+		Short: "Mirror between two embedded clusters, and check the result",
+		Long: `Start two embedded Kafka clusters, write to one of them, and mirror it into the other. The demo ends on Ctrl-C or after
+DEMO_SECONDS seconds. It then compares the records that it has read through the proxy with the source's.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o := demo.Options{

@@ -23,16 +23,16 @@ func describeCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "describe",
 		Short: "Describe mirrored partitions: offsets, lag, state, epochs, what they wait for",
-		Long: `Describe mirrored partitions, and topics that are not mirrored, with the reason. Without --topic or --regex: all.
+		Long: `Describe the mirrored partitions, and say why other topics are not mirrored. Without --topic or --regex, it shows all topics.
 
-Source offsets, lag and the source's epoch are known to the instance that mirrors a partition; asked elsewhere they are -.
-The lag is "unknown" while the source doesn't tell its end; the source offset is then the last one heard.
-LME and LMO are the last mirrored leader epoch and offset of the pair with the source, from the newest stop. The column
-epochs is source / destination / shown to clients.
+Only the instance that mirrors a partition knows its source offset, lag and source epoch; other instances show "-".
+While the source doesn't answer, the lag is "unknown" and the source offset is the last one heard.
+LME and LMO are the leader epoch and the offset up to which the latest stop had mirrored. The column epochs shows the
+source's leader epoch, the destination's, and the one that clients see.
 
-With --groups: the offsets of consumer groups instead, of the partitions that the instance asked mirrors. State is synced,
-or the reason why an offset isn't carried over (docs/groups.md); lag is what the group has before it
-on the destination; age is the time since it was in step last.
+With --groups, it describes the consumer groups' offsets in the partitions that the answering instance mirrors. The state is
+"synced", or the reason why an offset isn't carried over (docs/groups.md). The lag counts the offsets that the group has yet
+to read on the destination. The age is the time since the offset was last in step.
 
 ` + exitCodes,
 		Args: cobra.NoArgs,

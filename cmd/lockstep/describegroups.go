@@ -51,7 +51,7 @@ func describeGroups(cmd *cobra.Command, c *admin.Client, q url.Values, g groupFl
 		_, err := fmt.Fprint(cmd.OutOrStdout(), away)
 		return err
 	case len(got.Groups) == 0:
-		_, err := fmt.Fprintln(cmd.OutOrStdout(), "No offsets of groups are known here: none are committed on the source for the partitions that this instance mirrors, or the\nsource has not answered since it mirrors them (the log says so). What is committed on the destination stays.")
+		_, err := fmt.Fprintln(cmd.OutOrStdout(), "No offsets of groups are known here: none are committed on the source for the partitions that this instance mirrors, or the\nsource has not answered since this instance took them over. Offsets that are committed on the destination stay.")
 		return err
 	}
 	rows := make([]table.Row, 0, len(got.Groups))
@@ -82,7 +82,7 @@ func sourcesAway(cmd *cobra.Command, c *admin.Client, mirror string) (string, er
 	var b strings.Builder
 	for i := range got.Mirrors {
 		if m := &got.Mirrors[i]; m.SourceAway != nil && (mirror == "" || mirror == m.Name) {
-			fmt.Fprintf(&b, "The source of mirror %s is away since %s. Groups that it was not asked for since this instance mirrors their partitions\nare not listed. What was synced before is committed on the destination, and consumers there find it:\n  kafka-consumer-groups.sh --bootstrap-server LOCKSTEP --describe --all-groups\n", m.Name, utc(*m.SourceAway))
+			fmt.Fprintf(&b, "The source of mirror %s is away since %s. This list lacks the groups that this instance had not read by then.\nTheir earlier offsets are still committed on the destination. To see them, run:\n  kafka-consumer-groups.sh --bootstrap-server LOCKSTEP --describe --all-groups\n", m.Name, utc(*m.SourceAway))
 		}
 	}
 	return b.String(), nil

@@ -15,9 +15,9 @@ func forgetCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "forget INSTANCE",
 		Short: "Remove an instance that is gone for good, so that nothing waits for it",
-		Long: `Remove the registration of an instance that will not come back. With support for unclean leader elections, start and the
-recovery from one wait for every registered instance. It is refused while the instance's lease lives, and for 30 s after.
-An instance that comes back all the same registers again, and reads the ledger before it serves.
+		Long: `Remove the registration of an instance that will not come back. If unclean leader elections are supported, each start and
+each recovery from such an election waits for all registered instances. The command is refused until 30 s after the
+instance's lease has ended. If the instance does come back, it registers again and reads the ledger before it serves clients.
 
 ` + exitCodes,
 		Args: cobra.ExactArgs(1),

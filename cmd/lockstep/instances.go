@@ -16,8 +16,8 @@ func instancesCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "instances",
-		Short: "List the Locksteps in front of the destination, and what waits for whom",
-		Long:  "List the registered instances: lease, how much of the ledger they have not taken in, and the partitions that wait for them.\n\n" + exitCodes,
+		Short: "List the instances in front of the destination, and the partitions that wait for them",
+		Long:  "List the registered instances. Each row shows the instance's lease, how many ledger records it has yet to acknowledge,\nand the partitions that wait for it.\n\n" + exitCodes,
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := to.client(cmd)

@@ -19,7 +19,7 @@ func listCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "list",
 		Short: "List the mirrors of a running Lockstep",
-		Long:  "List the mirrors: those of the configuration and those that the ledger has partitions of.\n\n" + exitCodes,
+		Long:  "List the configured mirrors, and any other mirror that still has partitions in the ledger.\n\n" + exitCodes,
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := to.client(cmd)

@@ -7,6 +7,6 @@ import (
 )
 
 func pauseCommand() *cobra.Command {
-	return (&verb{}).command(control.Pause, "Pause mirroring; what is mirrored stays readable",
-		"Pause mirroring. What is mirrored stays readable, clients can't write. Allowed only when every selected partition is MIRRORING.")
+	return (&verb{}).command(control.Pause, "Pause mirroring, and keep the topics read-only",
+		"Pause mirroring. Clients can still read the mirrored records, and still can't write. Every selected partition must be MIRRORING.")
 }

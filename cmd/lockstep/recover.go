@@ -8,5 +8,5 @@ import (
 
 func recoverCommand() *cobra.Command {
 	return (&verb{}).command(control.Recover, "Try FAILED partitions again",
-		"Try FAILED partitions again, once the cause is removed: they go back to the state before, and their retries are counted anew.\nPartitions that are not FAILED are left alone.")
+		"Try FAILED partitions again after you have removed the cause. Each returns to its previous state, and its count of retries\nbegins at 0.\nPartitions that are not FAILED are left alone.")
 }

@@ -7,6 +7,6 @@ import (
 )
 
 func resumeCommand() *cobra.Command {
-	return (&verb{}).command(control.Resume, "Go on with PAUSED partitions",
-		"Go on with PAUSED partitions where they were, without aligning anew. Allowed only when every selected partition is PAUSED.")
+	return (&verb{}).command(control.Resume, "Resume the mirroring of PAUSED partitions",
+		"Resume the mirroring of PAUSED partitions at the offsets where they paused. Every selected partition must be PAUSED.")
 }

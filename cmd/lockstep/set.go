@@ -16,10 +16,10 @@ func setCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "set",
-		Short: "Switch support for unclean leader elections of the source, for a mirror or some topics",
-		Long: `Switch support for unclean leader elections of the source, for a mirror as a whole or for some of its topics. It takes effect
-on all instances at once and lasts: it stands above the configuration until it is set to config again. A partition that is
-FAILED for want of it goes on after lockstep recover.
+		Short: "Turn the support for the source's unclean leader elections on or off",
+		Long: `Turn the support for the source's unclean leader elections on or off, for a mirror or for some of its topics. The setting
+takes effect on all instances at once, and overrides the configuration until you set it to config. If a partition is FAILED
+because the support was off, run lockstep recover afterwards.
 
 ` + exitCodes,
 		Args: cobra.NoArgs,
@@ -52,7 +52,7 @@ FAILED for want of it goes on after lockstep recover.
 	f := cmd.Flags()
 	f.StringVarP(&req.Mirror, "mirror", "m", "", "the mirror")
 	f.StringArrayVarP(&req.Topics, "topic", "t", nil, "only this topic; repeat it for several")
-	f.StringVar(&req.UncleanLeaderElection, "unclean-leader-election", "", "true, false, or config for what the configuration (a topic: the mirror) says")
+	f.StringVar(&req.UncleanLeaderElection, "unclean-leader-election", "", "true, false, or config; with config, a mirror follows the configuration and a topic follows its mirror")
 	_ = cmd.MarkFlagRequired("mirror")
 	_ = cmd.MarkFlagRequired("unclean-leader-election")
 	jsonFlag(cmd, &asJSON)

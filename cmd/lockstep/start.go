@@ -14,13 +14,12 @@ import (
 func startCommand() *cobra.Command {
 	v := &verb{}
 	v.print = printCut
-	cmd := v.command(control.Start, "Mirror STOPPED partitions from their source (again): failback",
-		`Mirror STOPPED partitions from their source. Clients' writes here are refused from then on, what both sides share is kept,
-the rest is cut (not deleted: lockstep diverged lists it), and mirroring goes on. Allowed only when every selected partition
-is STOPPED. Waits until all are MIRRORING. Prints for each partition from which offset on it was cut, and how many offsets
-those are.`)
+	cmd := v.command(control.Start, "Fail back: mirror STOPPED partitions from their source again",
+		`Mirror STOPPED partitions from their source. From then on, Lockstep refuses clients' writes to them. It keeps the records
+that both sides share and cuts the others, which lockstep diverged can still export. Every selected partition must be STOPPED.
+The command waits until all are MIRRORING, and prints where each was cut and by how many offsets.`)
 	cmd.Aliases = []string{"failback"}
-	cmd.Flags().BoolVar(&v.req.DiscardLocal, "discard-local", false, "drop local records when nothing says that the source shares any")
+	cmd.Flags().BoolVar(&v.req.DiscardLocal, "discard-local", false, "drop the local records of a topic that has no known history in common with the source")
 	return cmd
 }
 
@@ -66,7 +65,7 @@ func cutAway(r *control.Result) string {
 		if offsets == 1 {
 			was = "was"
 		}
-		s = fmt.Sprintf("%s that the source does not have %s cut. They are hidden, and there until retention removes them:\n", plural.Of(offsets, "offset"), was)
+		s = fmt.Sprintf("%s that the source does not have %s cut. They stay hidden in the topic until retention removes them:\n", plural.Of(offsets, "offset"), was)
 		for i, t := range topics {
 			if i == 5 {
 				s += fmt.Sprintf("  … and %s more\n", plural.Of(len(topics)-i, "topic"))
@@ -79,7 +78,7 @@ func cutAway(r *control.Result) string {
 		return "An older release made this start, so the ledger does not say whether it cut records: `lockstep diverged list` shows them."
 	}
 	if untold > 0 {
-		s += fmt.Sprintf(" Of %s the ledger does not say it (an older release made the cut): `lockstep diverged list` shows it.", plural.Of(untold, "partition"))
+		s += fmt.Sprintf(" An older release started %s and did not note the cut: `lockstep diverged list` shows it.", plural.Of(untold, "partition"))
 	}
 	return s
 }

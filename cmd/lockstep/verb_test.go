@@ -162,7 +162,7 @@ func TestStartSaysWhatWasCut(t *testing.T) {
 	require.Regexp(t, `tc .* done +│ - +│ - `, out)
 	require.Contains(t, out, "12 offsets that the source does not have were cut.")
 	require.Contains(t, out, "  `lockstep diverged list --topic tb --config FILE`\n`lockstep diverged export --all --config FILE`")
-	require.Contains(t, out, "Of 1 partition the ledger does not say it")
+	require.Contains(t, out, "An older release started 1 partition and did not note the cut")
 	require.NotContains(t, out, "--topic ta")
 
 	require.Equal(t, "Nothing that was shown here was cut.", cutAway(of(none, none)))

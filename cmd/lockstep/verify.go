@@ -36,25 +36,23 @@ func verifyCommand() *cobra.Command {
 	var v verifyFlags
 	cmd := &cobra.Command{
 		Use:   "verify",
-		Short: "Compare source and destination through the wire, record by record",
+		Short: "Compare the source with the destination, record by record",
 		Long: `Compare a mirror's source with its destination, as clients see both: the source directly, the destination through
-the proxy. Compared are offsets, leader epochs, timestamps and their type, keys, values and headers of every record,
-where logs begin and end, and the ends of all leader epochs. Batches that are one to one are compared by their bytes, the
-rest record by record; what read_committed readers don't see is skipped. Without --topic or --regex: all topics that the
-mirror's configuration selects.
+the proxy. It compares each record's offset, leader epoch, timestamp, timestamp type, key, value and headers. It also compares
+where the logs and their leader epochs begin and end. It skips the records that read_committed consumers don't see. Without
+--topic or --regex, it takes all topics that the mirror's configuration selects.
 
-Each partition is compared up to where both sides are at the start, and to its first difference, which is printed. Of a
-compacted topic a record may be on one side only, as the cleaners run at different times: then the last value of each key
-is what has to be equal. What a cut takes away while it is compared is told as a difference, or as not compared: run it
-again.
+The comparison of a partition ends at the offset that both sides had reached when the command began, or at the first
+difference, which it prints. The two cleaners of a compacted topic run at different times, so only the last value of each key
+must be equal there. If a partition is cut during the comparison, it shows as different or not compared; run the command again.
 
 Records that the destination has deleted while the source still has them are a difference, unless they are past the
 source's own retention too.
 
-With --resume, what was found equal is kept in a file, and the next run goes on from there, unless a log was cut since;
-compacted topics are compared from the start each time.
+With --resume, a file records how far the partitions were equal, and the next run goes on from there. Compacted topics, and
+partitions that were cut since, are compared from their start.
 
-Exit codes: 0 equal, 1 different, 2 not (all) compared, or wrong usage. Nothing has to run but both clusters and the proxy.`,
+Exit codes: 0 equal, 1 different, 2 not (all) compared, or wrong usage. Both clusters and the proxy must run.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			code, err := v.run(cmd)
@@ -76,10 +74,10 @@ Exit codes: 0 equal, 1 different, 2 not (all) compared, or wrong usage. Nothing 
 	proxyFlags(cmd, &v.where)
 	f.Var(&v.rate, "rate", "most bytes to read in a second, both sides together, such as 50MiB; 0: no bound")
 	f.IntVar(&v.opts.Parallel, "parallel", 4, "partitions compared at a time")
-	f.StringVar(&v.opts.Resume, "resume", "", "file that keeps what was compared; it is made when it isn't there")
+	f.StringVar(&v.opts.Resume, "resume", "", "file that records the progress; it is created if it doesn't exist")
 	f.BoolVar(&v.opts.CaughtUp, "caught-up", false, "compare up to the source's end: a destination that lags is different")
 	f.IntVar(&v.opts.MaxKeys, "max-keys", 1_000_000, "most keys of a compacted partition in memory; if there are more, it is read several times")
-	f.DurationVar(&v.opts.Patience, "patience", 30*time.Second, "how long to try again what can't be read")
+	f.DurationVar(&v.opts.Patience, "patience", 30*time.Second, "how long to retry a partition that can't be read")
 	f.BoolVarP(&v.quiet, "quiet", "q", false, "no progress bar; it is only shown on a terminal")
 	jsonFlag(cmd, &v.json)
 	cmd.MarkFlagsMutuallyExclusive("topic", "regex")
@@ -90,7 +88,7 @@ Exit codes: 0 equal, 1 different, 2 not (all) compared, or wrong usage. Nothing 
 func proxyFlags(cmd *cobra.Command, w *verify.Where) {
 	f := cmd.Flags()
 	f.StringArrayVar(&w.Bootstrap, "destination", nil, "host:port of the destination's proxy; repeat it for several; default: the configuration's first listener")
-	f.BoolVar(&w.TLS, "destination-tls", false, "use TLS to --destination (to a listener of the configuration: as that says)")
+	f.BoolVar(&w.TLS, "destination-tls", false, "use TLS to --destination; for the configuration's listener, its own setting applies")
 	f.StringVar(&w.CAFile, "destination-ca", "", "PEM file with the authorities to trust; default: the listener's own certificate, with --destination the system's")
 	f.StringVar(&w.CertFile, "destination-cert", "", "PEM file with a client certificate; needs --destination-key")
 	f.StringVar(&w.KeyFile, "destination-key", "", "PEM file with its key")
