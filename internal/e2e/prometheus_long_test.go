@@ -23,6 +23,10 @@ func TestPrometheusInOutages(t *testing.T) {
 		return rule{kind, name, kmsg.ACLOperationAll, "somebody-else", true}
 	}
 
+	s.says("drill")
+	s.shows("Latest drill", "1")
+	require.Empty(t, s.prom.Query(`last_over_time(ALERTS{topic=~"__lockstep.*"}[1h])`), "a stand-in raises no alert")
+
 	s.deleteRecords(s.dst, orders, 10)
 	group := closed(kmsg.ACLResourceTypeGroup, "watched")
 	addRules(s.ctx, t, src, group)
