@@ -23,7 +23,8 @@ type cluster struct {
 type route struct {
 	*cluster
 	handler requestHandler
-	raise   int32 // see Front.Open
+	raise   int32       // see Front.Open
+	warned  atomic.Bool // about records with acks=0 that were lost when clients left
 }
 
 func (p *Proxy) newCluster(side epoch.Side, s Source) (*cluster, error) {

@@ -85,6 +85,7 @@ func (f *Front) SetSource(s Source) error {
 	c.topology.unused = f.showsDestination
 	if f.endSource != nil {
 		f.endSource()
+		c.topology.oldTransactions.Store(f.source.Load().topology.oldTransactions.Load())
 	}
 	ctx, cancel := context.WithCancel(f.p.ctx)
 	f.endSource = cancel

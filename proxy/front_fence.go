@@ -40,7 +40,7 @@ func (f *Front) Fence(ctx context.Context) error {
 	}
 	if g.level == levelClosing {
 		if f.tally.routed.Load() > 0 {
-			pause(ctx, f.p.fenceGrace)
+			pause(ctx, fenceGrace)
 		}
 		f.mu.Lock()
 		if now := f.gate.Load(); now.level == levelClosing {

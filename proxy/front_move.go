@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
@@ -85,12 +86,31 @@ func (s *session) move() {
 
 // closeMoved ends a session so that its client connects again.
 func (s *session) closeMoved() {
+	if s.holdsAcks0() && s.route.warned.CompareAndSwap(false, true) {
+		s.log.Warn("records that this client, and perhaps others, sent with acks=0 during the switch are lost: use acks=1 or acks=all", "mirror", s.listener.Cutover)
+	}
 	// franz-go takes an orderly close before its first answer for a missing login, and fails the request. It retries
 	// after a reset (ErrFirstReadEOF in kgo/broker.go). A reset may destroy unread answers, but there are none.
 	if s.visit.asked <= int64(s.unanswered(func(switched.Kind) bool { return true })) {
 		eventloop.Reset(s.client)
 	}
 	s.close(ReasonSwitched, nil)
+}
+
+// holdsAcks0 reports whether the request at the gate is a Produce that its client will never send again.
+func (s *session) holdsAcks0() bool {
+	_, size, _ := peekKind(s.pending)
+	if !s.visit.held || size == 0 {
+		return false
+	}
+	frame := s.pending[protocol.FrameSizeLen:min(size, len(s.pending))]
+	hdr, err := protocol.ParseRequestHeader(frame)
+	if err != nil || hdr.Key != protocol.KeyProduce {
+		return false
+	}
+	api, _ := protocol.LookupAPI(hdr.Key)
+	acks, need, err := produceAcks(frame, size-protocol.FrameSizeLen, api.Flexible(hdr.Version), hdr.Version)
+	return err == nil && need == 0 && acks == 0
 }
 
 // leaveFront accounts for a session that closes. The broker may still handle its writes, so a fence waits until the

@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"encoding/binary"
+	"log/slog"
 	"net"
 	"slices"
 	"sync"
@@ -59,13 +60,14 @@ type frontRig struct {
 	*Front
 	t        *testing.T
 	src, dst *slowBroker
+	log      syncBuffer
 }
 
 func shutFront(t *testing.T) *frontRig {
 	proxytest.LeakCheck(t)
 	r := &frontRig{t: t, src: newSlowBroker(t, "source"), dst: newSlowBroker(t, "destination")}
 	r.Front = testProxy(t, "", func(o *Options) {
-		o.Listeners[0].Cutover = "m"
+		o.Listeners[0].Cutover, o.Logger = "m", slog.New(slog.NewTextHandler(&r.log, nil))
 		o.Bootstrap, o.Sources = []string{r.dst.addr}, map[string]Source{"m": {Bootstrap: []string{r.src.addr}, ClientOptions: noOwnClient()}}
 		o.Dial, o.ClientOptions = nil, noOwnClient()
 	}).Front("m")
@@ -258,6 +260,17 @@ func TestMoveW9(t *testing.T) {
 	require.Equal(t, 200, closedFor(r.p, ReasonSwitched))
 	require.Nil(t, r.src.body(2))
 	require.Nil(t, r.dst.body(2))
+	require.NotContains(t, r.log.String(), "acks=0")
+}
+
+func TestMoveWarnsOfLostAcks0W9(t *testing.T) {
+	r, c := openFront(t)
+	r.fence()
+	c.send(produceFrame(2, 0))
+	r.holds()
+	r.Open(epoch.SideDestination, 0)
+	require.Empty(t, c.ended())
+	require.Contains(t, r.log.String(), "sent with acks=0 during the switch are lost")
 }
 
 func TestMoveResetsAConnectionWithoutAnswersW9(t *testing.T) {

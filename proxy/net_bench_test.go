@@ -13,6 +13,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/tlsconf/tlstest"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
@@ -60,11 +61,11 @@ func plainRelay(tb testing.TB, broker string, splice bool) (addr string) {
 // none).
 func BenchmarkPassThrough(b *testing.B) {
 	for _, size := range []int{200, 10_000, 1 << 20} {
-		for _, way := range []string{"lockstep", "lockstep-tls", "relay", "splice"} {
+		for _, way := range []string{"lockstep", "lockstep-front", "lockstep-tls", "relay", "splice"} {
 			b.Run(fmt.Sprintf("produce/%d/%s", size, way), func(b *testing.B) { benchPass(b, way, size, 0) })
 		}
 	}
-	for _, way := range []string{"lockstep", "lockstep-tls", "relay", "splice"} {
+	for _, way := range []string{"lockstep", "lockstep-front", "lockstep-tls", "relay", "splice"} {
 		b.Run("fetch/1048576/"+way, func(b *testing.B) { benchPass(b, way, 50, 1<<20) })
 	}
 }
@@ -113,7 +114,11 @@ func benchPass(b *testing.B, way string, ask, answer int) {
 			cfg := &tls.Config{Certificates: []tls.Certificate{ca.Certificate(b, "lockstep", "lockstep.test")}, DynamicRecordSizingDisabled: true}
 			listener.TLS = func() *tls.Config { return cfg }
 		}
+		if way == "lockstep-front" {
+			listener.Cutover = "m"
+		}
 		p, err := New(Options{
+			Sources:   map[string]Source{"m": {Bootstrap: []string{ln.Addr().String()}, ClientOptions: noOwnClient()}},
 			Listeners: []Listener{listener},
 			Bootstrap: []string{ln.Addr().String()},
 			Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
@@ -125,6 +130,9 @@ func benchPass(b *testing.B, way string, ask, answer int) {
 		})
 		if err != nil {
 			b.Fatal(err)
+		}
+		if f := p.Front("m"); f != nil {
+			f.Open(epoch.SideSource, 0)
 		}
 		// The brokers aren't looked for: the listener takes one connection only.
 		p.destination.topology.client.Close()

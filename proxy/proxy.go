@@ -107,7 +107,6 @@ type Proxy struct {
 	fronts      map[string]*Front // by mirror
 	destination *route
 	refresh     time.Duration
-	fenceGrace  time.Duration
 	view        *ledger.View      // nil if the proxy only passes requests through
 	handlers    *virtual.Handlers // the destination's handler, if there is a view
 	engine      *engine
@@ -134,7 +133,7 @@ func New(opts Options) (_ *Proxy, err error) {
 		return nil, errors.New("proxy needs a listener and a bootstrap address of the destination")
 	}
 	p := &Proxy{
-		log: opts.Logger, refresh: opts.Refresh, fronts: map[string]*Front{}, fenceGrace: fenceGrace,
+		log: opts.Logger, refresh: opts.Refresh, fronts: map[string]*Front{},
 		dial: opts.Dial, listen: opts.Listen, sleep: time.Sleep,
 	}
 	if p.log == nil {

@@ -32,6 +32,8 @@ type topology struct {
 	onBrokers func(ids []int32)
 	// unused, if set, reports whether no client needs the cluster, which may then be switched off.
 	unused func() bool
+	// oldTransactions is set if the brokers lacked newTransactions when they last answered.
+	oldTransactions atomic.Bool
 
 	snap atomic.Pointer[topoSnap]
 	mu   sync.Mutex // guards changed
@@ -144,6 +146,9 @@ func (t *topology) look(ctx context.Context) error {
 			snap.common = snap.common.intersect(b.versions)
 		}
 	}
+	if snap.common != nil {
+		t.oldTransactions.Store(snap.common.oldTransactions)
+	}
 	t.snap.Store(snap)
 	if ids := slices.Sorted(maps.Keys(snap.brokers)); t.onBrokers != nil && !slices.Equal(ids, slices.Sorted(maps.Keys(old.brokers))) {
 		t.onBrokers(ids)
@@ -174,6 +179,7 @@ func (t *topology) spoken(ctx context.Context, brokers map[int32]topoBroker) map
 				return
 			}
 			v := &versions{ranges: make(map[int16][2]int16, len(resp.ApiKeys))}
+			v.oldTransactions = !slices.ContainsFunc(resp.FinalizedFeatures, newTransactions)
 			for _, k := range resp.ApiKeys {
 				v.add(k.ApiKey, k.MinVersion, k.MaxVersion)
 			}

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -10,7 +11,8 @@ import (
 
 // versions holds, by API key, the versions that both a broker and Lockstep support.
 type versions struct {
-	ranges map[int16][2]int16
+	ranges          map[int16][2]int16
+	oldTransactions bool // see newTransactions
 }
 
 func (v *versions) get(key int16) (minVersion, maxVersion int16, ok bool) {
@@ -34,7 +36,7 @@ func (v *versions) add(key, minVersion, maxVersion int16) {
 
 // intersect returns the versions that are in both v and o.
 func (v *versions) intersect(o *versions) *versions {
-	out := &versions{ranges: map[int16][2]int16{}}
+	out := &versions{ranges: map[int16][2]int16{}, oldTransactions: v.oldTransactions || o.oldTransactions}
 	for key, a := range v.ranges {
 		if b, ok := o.ranges[key]; ok {
 			if lo, hi := max(a[0], b[0]), min(a[1], b[1]); lo <= hi {
@@ -64,5 +66,18 @@ func (s *session) rewriteApiVersions(version int16, body []byte) ([]byte, error)
 	for _, k := range resp.ApiKeys {
 		s.known.add(k.ApiKey, k.MinVersion, k.MaxVersion)
 	}
+	if f := s.listener.front; f != nil && f.clusterOn(s.route.side.Other()).topology.oldTransactions.Load() {
+		if i := slices.IndexFunc(resp.FinalizedFeatures, newTransactions); i >= 0 {
+			resp.FinalizedFeatures[i].MinVersionLevel, resp.FinalizedFeatures[i].MaxVersionLevel = 1, 1
+			return resp.AppendTo(nil), nil
+		}
+	}
 	return out, nil
+}
+
+// newTransactions reports whether a feature tells producers to leave out AddPartitionsToTxn (KIP-890). A front hides it
+// if the other side lacks it, because producers don't unlearn it: franz-go never does (tx890p2 in kgo/txn.go), and Java
+// only if that cluster's count of feature changes is higher (TransactionManager.maybeUpdateTransactionV2Enabled).
+func newTransactions(f kmsg.ApiVersionsResponseFinalizedFeature) bool {
+	return f.Name == "transaction.version" && f.MaxVersionLevel >= 2
 }

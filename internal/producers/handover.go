@@ -29,7 +29,7 @@ func (h *Holder) is(t Txn) bool {
 	if !h.numbers(t) || h.Epoch < t.Epoch {
 		return false
 	}
-	return h.Epoch == t.Epoch || h.vacant() || h.Epoch-t.Epoch == 1 && (h.aborted() || h.committed())
+	return h.Epoch == t.Epoch || h.vacant() || h.Epoch-t.Epoch == 1 && (h.aborted() || h.committed() && t.OwnEpoch)
 }
 
 // Handover holds what both clusters said about one transactional id when clients were switched (W5).

@@ -22,11 +22,13 @@ func AbortBatch(p *kmsg.ProduceResponseTopicPartition) {
 	p.ErrorMessage = new("the transaction began before a failover: abort it and begin another")
 }
 
-// ReplacesProducer tells whether a client is Kafka Streams. It makes a new producer
-// on INVALID_PRODUCER_ID_MAPPING, while an abortable error from a commit ends its
-// thread (StreamsProducer.commitTransaction).
+// ReplacesProducer tells whether a client can go on only with a new producer, and so
+// needs the fatal INVALID_PRODUCER_ID_MAPPING. Kafka Streams then makes one, while an
+// abortable error from a commit ends its thread (StreamsProducer.commitTransaction).
+// kafka-python 3.0 keeps its id after an abort, so it would hang or abort for ever
+// (AddPartitionsToTxnHandler in transaction_manager.py).
 func ReplacesProducer(hdr protocol.RequestHeader) bool {
-	return bytes.Contains(hdr.ClientID, []byte("-StreamThread-"))
+	return bytes.Contains(hdr.ClientID, []byte("-StreamThread-")) || bytes.HasPrefix(hdr.ClientID, []byte("kafka-python"))
 }
 
 // TransactionErrors replaces INVALID_PRODUCER_ID_MAPPING, which the coordinator

@@ -297,6 +297,9 @@ func (s *Broker) offsetOf(p *Partition, q *kmsg.ListOffsetsRequest, ts int64, a 
 		if a.Offset = p.high(); q.IsolationLevel == 1 {
 			a.Offset = p.stable()
 		}
+		if q.ReplicaID == debugReplica {
+			a.Offset = p.End()
+		}
 		return
 	case protocol.TimestampEarliest, protocol.TimestampEarliestLocal:
 		if a.Offset = p.Start; ts == protocol.TimestampEarliestLocal {

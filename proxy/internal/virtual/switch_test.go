@@ -1,0 +1,137 @@
+package virtual
+
+import (
+	"context"
+	"encoding/binary"
+	"hash/crc32"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
+)
+
+// fakeSwitch is a switch that has stopped all partitions in its first state.
+type fakeSwitch struct{ state epoch.Switch }
+
+func (f fakeSwitch) Switch(string) ledger.Switch { return ledger.Switch{Switch: f.state} }
+func (f fakeSwitch) Held(*ledger.Partition) bool { return !f.state.Writable(1) }
+
+func (b *bench) switchIs(side epoch.Side, step epoch.SwitchStep) {
+	b.h.switches = fakeSwitch{epoch.Switch{Seq: 1, Side: side, Step: step}}
+}
+
+func sequenced(t *testing.T, producer int64, first uint32) protocol.Batch {
+	b := proxytest.Idempotent(proxytest.Dense(t, 0, 1, 5), producer)
+	binary.BigEndian.PutUint32(b[53:], first)
+	binary.BigEndian.PutUint32(b[17:], crc32.Checksum(b[21:], crc32.MakeTable(crc32.Castagnoli)))
+	return b
+}
+
+func TestHeldPartitionTakesNoWritesW8(t *testing.T) {
+	for name, row := range map[string]struct {
+		side           epoch.Side
+		step           epoch.SwitchStep
+		produce, admin int16
+		wait           time.Duration // in simulated time
+	}{
+		"arriving": {epoch.SideSource, epoch.SwitchHeld, retryLater, kerr.RequestTimedOut.Code, arrivalWait},
+		"leaving":  {epoch.SideDestination, epoch.SwitchFenced, retryLater, kerr.RequestTimedOut.Code, 0},
+		"left":     {epoch.SideSource, epoch.SwitchSettled, kerr.PolicyViolation.Code, kerr.PolicyViolation.Code, 0},
+	} {
+		b, h := stoppedBench(t)
+		b.switchIs(row.side, row.step)
+		end, began := h.Part.End(), b.now
+		require.Equal(t, row.produce, produceOne(b, sequenced(t, 7, 0)).ErrorCode, name)
+		require.Equal(t, row.wait, b.now.Sub(began), name)
+		require.Equal(t, end, h.Part.End(), name)
+		require.Equal(t, row.admin, deleteOne(b, 5).ErrorCode, name)
+		code, _ := b.h.notStopped("m", "deleting it")
+		require.Equal(t, row.admin, code, name)
+	}
+}
+
+// The client has moved, and this instance reads first the decision and then the stop.
+func TestLaggingViewRefusesNoMovedClientW12(t *testing.T) {
+	b, h := chainBench(t)
+	b.switchIs(epoch.SideSource, epoch.SwitchFenced)
+	polls, read := 0, b.now
+	b.onWait = func() {
+		ctx, cancel := context.WithTimeout(t.Context(), proxytest.Patience)
+		defer cancel()
+		require.NoError(t, b.h.DrainWrites(ctx), "a write that waits holds up no acknowledgement")
+		switch polls++; polls {
+		case 3:
+			read = b.now
+			b.switchIs(epoch.SideDestination, epoch.SwitchSettled)
+		case 6:
+			h.Stop(0, 100)
+			h.Show(b.Destination)
+		}
+		b.View.ReadAt = read
+	}
+	a := produceOne(b, sequenced(t, 7, 4))
+	require.Zero(t, a.ErrorCode)
+	require.EqualValues(t, 12, a.BaseOffset)
+
+	b, _ = chainBench(t)
+	b.switchIs(epoch.SideDestination, epoch.SwitchSettled)
+	require.Equal(t, kerr.PolicyViolation.Code, produceOne(b, sequenced(t, 7, 4)).ErrorCode, "the partition really is mirrored")
+}
+
+func TestNoBatchOvertakesARefusedOneW8(t *testing.T) {
+	for _, next := range []uint32{1<<31 - 1, 0, 1} {
+		b, h := stoppedBench(t)
+		b.switchIs(epoch.SideDestination, epoch.SwitchFenced)
+		require.Equal(t, retryLater, produceOne(b, sequenced(t, 7, 1<<31-1)).ErrorCode)
+		require.Equal(t, retryLater, produceOne(b, sequenced(t, 7, 0)).ErrorCode)
+		b.switchIs(epoch.SideDestination, epoch.SwitchSettled)
+		end := h.Part.End()
+		r := b.run(proxytest.ProduceReq(-1, map[string][]byte{"m": sequenced(t, 7, next)}))
+		require.Equal(t, next <= 1, r.closed == FaultViewStale)
+		require.Equal(t, next <= 1, h.Part.End() == end)
+	}
+}
+
+type oneStop struct {
+	movesView
+	stop *producers.Stop
+}
+
+func (o oneStop) StopOf(*ledger.Record) *producers.Stop { return o.stop }
+
+// A producer of this cluster gets a new id for each stay, even if it did not write here while it was away.
+func TestEachStayHasItsOwnProducerIDW16(t *testing.T) {
+	b, _ := stoppedBench(t)
+	b.switchIs(epoch.SideDestination, epoch.SwitchSettled)
+	home := producers.HomeOf("here")
+	ids := map[int64]bool{home.Mark(7): true}
+	b.Broker.Base = func(got protocol.Batch) int64 { ids[got.ProducerID()] = true; return -1 }
+	for stay := range int16(100) {
+		b.h.moves = oneStop{stop: &producers.Stop{Home: home, Generation: 3 * stay}}
+		for first := range uint32(2) {
+			require.Zero(t, produceOne(b, sequenced(t, home.Mark(7), first)).ErrorCode)
+		}
+	}
+	require.Len(t, ids, 101)
+}
+
+func TestLogEndAboveTheHighWatermarkW7(t *testing.T) {
+	b, h := stoppedBench(t)
+	h.Write(2, -1, false)
+	hw := h.Part.End()
+	h.Write(3, -1, false)
+	h.Part.HW = hw
+	for replica, want := range map[int32]int64{-1: 14, -2: 17} {
+		q := askOffset(7, protocol.TimestampLatest)
+		q.ReplicaID, q.IsolationLevel = replica, 0
+		require.Equal(t, want, respond[*kmsg.ListOffsetsResponse](b, q).Topics[0].Partitions[0].Offset)
+	}
+}
