@@ -16,7 +16,7 @@ PKG     := github.com/lockstep-kafka/lockstep
 kafka_pkgs = $(shell go list $(TAGS) -f '{{$$p := .ImportPath}}{{range .TestImports}}{{if eq . "$(PKG)/internal/testkafka"}}{{$$p}}{{"\n"}}{{end}}{{end}}{{range .XTestImports}}{{if eq . "$(PKG)/internal/testkafka"}}{{$$p}}{{"\n"}}{{end}}{{end}}' ./... | sort -u)
 unit_pkgs  = $(filter-out $(kafka_pkgs),$(shell go list $(TAGS) ./...))
 
-.PHONY: help build packages release manifests demo test test-unit test-long test-install histories test-foreign fuzz bench bench-full bench-growth bench-proxy bench-docs bench-micro bench-gate model haproxy fmt fmt-check lint docs docs-check api-check check tools clean
+.PHONY: help build packages release manifests demo test test-unit test-long test-install histories test-foreign fuzz bench bench-full bench-growth bench-proxy bench-switch bench-docs bench-micro bench-gate model haproxy fmt fmt-check lint docs docs-check api-check check tools clean
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -98,6 +98,9 @@ bench-growth: ## How time and memory go with partitions, batch size, failovers, 
 
 bench-proxy: haproxy ## The proxy alone beside HAProxy, direct, and the proxies of BENCH_PROXY_ADDR=name=host:port,…
 	BENCH=proxy go run ./bench -docs docs
+
+bench-switch: ## 100 switches under twenty real clients, MirrorMaker 2 by hand beside them, and 1,000 partitions
+	BENCH=switch go run ./bench -docs docs
 
 # A peer of bench-proxy. Without it, and without the rights to install it, the bench names it as left out.
 haproxy:
