@@ -3,7 +3,9 @@ package gates
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -11,7 +13,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
-	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/cutover/regroup"
@@ -27,7 +28,7 @@ type cluster struct {
 
 	// The first round sets these.
 	meta kadm.Metadata
-	apis []*kversion.Versions // of each broker that answers
+	apis [][]kmsg.ApiVersionsResponseApiKey // of each broker that answers
 
 	occupied answer[[]regroup.Group]
 	stable   answer[kadm.ListedOffsets]
@@ -96,7 +97,7 @@ func (s *survey) greet(ctx context.Context, c *cluster, f *findings) (err error)
 			if err != nil {
 				silent = append(silent, fmt.Sprintf("%d at %s:%d", b.NodeID, b.Host, b.Port))
 			} else {
-				c.apis = append(c.apis, kversion.FromApiVersionsResponse(resp.(*kmsg.ApiVersionsResponse)))
+				c.apis = append(c.apis, resp.(*kmsg.ApiVersionsResponse).ApiKeys)
 			}
 		})
 	}
@@ -120,12 +121,40 @@ func (s *survey) greet(ctx context.Context, c *cluster, f *findings) (err error)
 
 // offers reports whether every broker has an API.
 func (c *cluster) offers(key kmsg.Key) bool {
-	for _, v := range c.apis {
-		if !v.HasKey(int16(key)) {
-			return false
+	oldest, newest := c.versions(key)
+	return oldest <= newest
+}
+
+// versions returns the range of an API's versions that every broker has. It may be empty.
+func (c *cluster) versions(key kmsg.Key) (oldest, newest int16) {
+	newest = key.Request().MaxVersion()
+	for _, apis := range c.apis {
+		i := slices.IndexFunc(apis, func(a kmsg.ApiVersionsResponseApiKey) bool { return a.ApiKey == int16(key) })
+		if i < 0 {
+			return 0, -1
+		}
+		oldest, newest = max(oldest, apis[i].MinVersion), min(newest, apis[i].MaxVersion)
+	}
+	return oldest, newest
+}
+
+// versions only warns, because most clients ask for the versions on each new connection.
+func (s *survey) versions(_ context.Context, f *findings) {
+	f.well = "the destination has the source's versions of Produce, Fetch and Metadata"
+	var lacking []string
+	for _, key := range []kmsg.Key{kmsg.Produce, kmsg.Fetch, kmsg.Metadata} {
+		from, to := s.src.versions(key)
+		oldest, newest := s.dst.versions(key)
+		if oldest > from {
+			lacking = append(lacking, fmt.Sprintf("%s before v%d", key.Name(), oldest))
+		}
+		if newest < to {
+			lacking = append(lacking, fmt.Sprintf("%s after v%d", key.Name(), newest))
 		}
 	}
-	return true
+	if len(lacking) > 0 {
+		f.warn("only the source has "+strings.Join(lacking, ", "), "try very old clients on the destination, and those that keep one version, such as sarama and kafka-python")
+	}
 }
 
 // setting returns each broker's value of a config, which is "" if the broker does not know the key.

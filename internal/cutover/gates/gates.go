@@ -70,6 +70,7 @@ func Run(ctx context.Context, o Options) []cutover.Gate {
 		return first
 	}
 	return append(first, together(ctx, []gate{
+		{"versions", s.versions},
 		{"partitions", s.partitions},
 		{"lag", s.lag},
 		{"other topics", s.otherTopics},

@@ -23,8 +23,10 @@ func (s *survey) transactions(ctx context.Context, f *findings) {
 		f.warn("it is not known "+what+", because brokers before Kafka 3.0 don't tell", "end transactional producers for the switch")
 		return
 	}
-	if grouprights.HidesTransactions(ctx, s.Source) {
-		f.warn("the source may hide transactions from Lockstep, so a producer that commits during the switch may need a restart", "grant the source's user Describe on all transactional ids")
+	for _, c := range []*cluster{s.src, s.dst} {
+		if grouprights.HidesTransactions(ctx, c.cl) {
+			f.warn("the "+c.name+" may hide transactions from Lockstep, so transactional producers may need a restart", "grant Lockstep's users Describe on all transactional ids")
+		}
 	}
 	listed, err := s.src.adm.ListTransactions(ctx, nil, nil)
 	if err == nil {

@@ -1,0 +1,53 @@
+package regroup
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// tenRecords returns a client of a new cluster whose topic orders ends at 10.
+func tenRecords(t *testing.T) *kgo.Client {
+	c, err := kfake.NewCluster(kfake.SeedTopics(1, "orders", "other"))
+	require.NoError(t, err)
+	t.Cleanup(c.Close)
+	cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...))
+	require.NoError(t, err)
+	t.Cleanup(cl.Close)
+	for range 10 {
+		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "orders"}).FirstErr())
+	}
+	return cl
+}
+
+func TestCarryBack(t *testing.T) {
+	from, to := tenRecords(t), tenRecords(t)
+	commit := func(cl *kgo.Client, group, topic string, at int64, epoch int32) {
+		offsets := kadm.Offsets{topic: {0: {Topic: topic, At: at, LeaderEpoch: epoch, Metadata: fmt.Sprint("m", at)}}}
+		require.NoError(t, kadm.NewClient(cl).CommitAllOffsets(t.Context(), group, offsets))
+	}
+	commit(to, "moved", "orders", 3, 0)
+	commit(from, "moved", "orders", 7, 0)
+	commit(from, "moved", "other", 0, 0)
+	commit(to, "stayed", "orders", 8, 0)
+	commit(from, "stayed", "orders", 3, 0)
+	commit(from, "new", "orders", 10, 1000)
+	commit(from, "beyond", "orders", 12, 0)
+	commit(from, "other", "orders", 5, 0)
+	selected, all := func(name string) bool { return name != "other" }, func(string) bool { return true }
+	require.NoError(t, CarryBack(t.Context(), from, to, selected, selected))
+
+	committed, err := Committed(t.Context(), to, all, all)
+	require.NoError(t, err)
+	var got []string
+	for group, offsets := range committed {
+		offsets.Each(func(o kadm.Offset) {
+			got = append(got, fmt.Sprintf("%s %d(%d) %s", group, o.At, o.LeaderEpoch, o.Metadata))
+		})
+	}
+	require.ElementsMatch(t, []string{"moved 7(0) m7", "stayed 8(0) m8", "new 10(-1) m10", "beyond 10(-1) m12"}, got)
+}
