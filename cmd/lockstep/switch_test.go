@@ -1,0 +1,138 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/lockstep-kafka/lockstep/internal/cutover"
+)
+
+type switchRun struct {
+	out, progress string
+	code          int
+	requests      []string
+}
+
+// runSwitch runs the verb against an admin API that answers from a list, the last entry for ever. nil drops the
+// connection. If interrupt is set, Ctrl-C comes before the first answer.
+func runSwitch(t *testing.T, flags string, interrupt bool, list ...any) (r switchRun) {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		body, _ := io.ReadAll(req.Body)
+		r.requests = append(r.requests, req.Method+" "+req.URL.String()+" "+string(body))
+		if interrupt {
+			cancel()
+		}
+		answer := list[min(len(r.requests), len(list))-1]
+		if answer == nil {
+			panic(http.ErrAbortHandler)
+		}
+		_ = json.NewEncoder(w).Encode(answer)
+	}))
+	var out, progress bytes.Buffer
+	cmd := root()
+	cmd.SetOut(&out)
+	cmd.SetErr(&progress)
+	cmd.SetArgs(strings.Fields("switch --mirror dc1 --admin " + srv.URL + " " + flags))
+	r.code = exitCode(cmd.ExecuteContext(ctx))
+	srv.Close()
+	r.out, r.progress = strings.ReplaceAll(out.String(), srv.URL, "URL"), progress.String()
+	return r
+}
+
+func attemptIn(state string, outcome cutover.Outcome, why string) cutover.Report {
+	return cutover.Report{Mirror: "dc1", Attempt: 4, State: state, Outcome: outcome, Why: why}
+}
+
+func TestSwitchCheck(t *testing.T) {
+	check := cutover.Check{Verdict: "Ready to switch: no, because it is paused.", Gates: []cutover.Gate{
+		{Name: "source", Level: cutover.OK, Text: "it\x1b\nanswers"},
+		{Name: "partitions", Level: cutover.No, Text: "it is paused", Remedy: "run `lockstep resume --all`"},
+	}}
+	r := runSwitch(t, "--check --back --discard-local", false, check)
+	require.Equal(t, exitFailed, r.code)
+	require.Equal(t, []string{"GET /v1/switch/check?back=true&discard_local=true&mirror=dc1 "}, r.requests)
+	require.Equal(t, "ok       source      it answers.\n"+
+		"no       partitions  it is paused. To do: run `lockstep resume --all --admin URL`.\n"+
+		"Ready to switch: no, because it is paused.\n", r.out)
+	require.Equal(t, exitFailed, runSwitch(t, "--check --json", false, check).code)
+	require.Zero(t, runSwitch(t, "--check", false, cutover.Check{Ready: true}).code)
+}
+
+func TestSwitchReport(t *testing.T) {
+	fenced, done := attemptIn("FENCED", cutover.Running, ""), attemptIn("FREE", cutover.Switched, "")
+	fenced.Doing = "stop"
+	done.Back, done.PauseMillis, done.Watch = true, 1200, "The ends are watched"
+	done.Steps = []cutover.Step{{Name: "fence", Millis: 200}, {Name: "stop", Millis: 1000}}
+	done.Clients = &cutover.Clients{Connections: 9, Moved: 8, LongestWaitMillis: 1100}
+	r := runSwitch(t, "--back --max-pause 2s", false, fenced, nil, nil, fenced, done)
+	require.Zero(t, r.code)
+	require.Contains(t, r.requests[0], `POST /v1/switch {"mirror":"dc1","back":true,"max_pause_ms":2000,`)
+	require.Equal(t, "FENCED: stop\n", r.progress)
+	require.Equal(t, `Steps:    fence 200ms, stop 1s
+Clients:  The front was shut for 1.2s. 8 of 9 connections moved, the longest wait was 1.1s, and 0 answers went unread.
+Watched:  The ends are watched.
+Switched: the clients of dc1 are on the source.
+`, r.out)
+
+	var decoded cutover.Report
+	require.NoError(t, json.Unmarshal([]byte(runSwitch(t, "--json", false, fenced, done).out), &decoded))
+	require.Equal(t, done, decoded)
+}
+
+func TestSwitchOutcomes(t *testing.T) {
+	running, done := attemptIn("HELD", cutover.Running, ""), attemptIn("POINTED", cutover.Switched, "")
+	later, writer := done, attemptIn("FREE", cutover.GivenUp, "somebody writes")
+	later.Attempt++
+	writer.Writers = []cutover.Writer{{Topic: "orders", Offsets: 3, Rate: 30}}
+	for _, c := range []struct {
+		flags   string
+		answers []any
+		code    int
+		want    string
+	}{
+		{"", []any{done}, 0, "Not every instance has told"},
+		{"", []any{attemptIn("FREE", cutover.Refused, "it lags")}, exitFailed, "Refused: it lags. Nothing was changed."},
+		{"", []any{running, writer}, exitFailed, "Topic orders grew by 3 offsets (30.0 a second) past the front.\nGiven up: somebody writes. The clients of dc1 stay on the source."},
+		{"", []any{nil}, exitTimedOut, "not known"},
+		{"", []any{running, later}, exitTimedOut, "another attempt has begun"},
+		{"--timeout 200ms", []any{running}, exitTimedOut, "not known"},
+	} {
+		r := runSwitch(t, c.flags, false, c.answers...)
+		require.Equal(t, c.code, r.code, c.want)
+		require.Contains(t, r.out+r.progress, c.want)
+	}
+	for _, flags := range []string{"--mirror=", "--back --source-lost", "--discard-local", "--max-pause 0", "--timeout -1s"} {
+		r := runSwitch(t, flags, false, done)
+		require.Equal(t, exitUsage, r.code, flags)
+		require.Empty(t, r.requests)
+	}
+}
+
+func TestSwitchInterrupted(t *testing.T) {
+	running := attemptIn("FENCED", cutover.Running, "")
+	r := runSwitch(t, "", true, running, running, attemptIn("FREE", cutover.GivenUp, "cancelled"))
+	require.Equal(t, exitFailed, r.code)
+	require.Contains(t, r.requests[1], `POST /v1/switch/cancel {"mirror":"dc1","attempt":4,`)
+	require.Contains(t, r.out, "stay on the source")
+
+	r = runSwitch(t, "", true, running, attemptIn("POINTED", cutover.Switched, ""))
+	require.Zero(t, r.code)
+	require.Contains(t, r.progress, "too late")
+}
+
+func TestSwitchPageKeepsCommandsWhole(t *testing.T) {
+	p := &switchPage{cmd: root(), width: 20}
+	p.line("no  ", "it is paused, so run `lockstep resume --all` now")
+	require.Equal(t, "no  it is paused, so\n    run\n    `lockstep resume --all`\n    now\n", p.String())
+}
