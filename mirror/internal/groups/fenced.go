@@ -78,10 +78,8 @@ func (ps partSet) unfinished() bool {
 // awaitMarkers waits until the transactions that have committed by now have their
 // markers everywhere. It returns false if some are known to lack them.
 //
-// A coordinator answers EndTxn in the state PrepareCommit, before it sends the
-// markers. Until then OffsetFetch shows the earlier offsets, from which the group
-// would produce its output a second time. The offsets of a transaction that is
-// still open stay hidden, and the stop leaves its output out as well.
+// It takes the place of markerWait, and mostly costs one round trip. The switch has
+// already waited out the commits of the fronts' clients, but others may go on.
 func (s *Sync) awaitMarkers(ctx context.Context) bool {
 	first, complete := s.src.committing(ctx)
 	if !complete {

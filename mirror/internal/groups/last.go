@@ -169,7 +169,6 @@ func (s *Sync) readAll(ctx context.Context, x pass) (bool, error) {
 	if err := s.greet(ctx, limit); err != nil {
 		return false, err
 	}
-	settled := !x.fenced || s.awaitMarkers(ctx)
 	limit = readLimit
 	if _, err := s.listSource(ctx, lastSource); err != nil || !s.plan.whole {
 		limit = lastSource
@@ -181,7 +180,7 @@ func (s *Sync) readAll(ctx context.Context, x pass) (bool, error) {
 			picked[name] = false
 		}
 	}
-	return s.read(ctx, picked, x, limit) && s.plan.whole && settled, nil
+	return s.read(ctx, picked, x, limit) && s.plan.whole, nil
 }
 
 // releaseAll releases the newest offsets of a pass without asking the gate.
