@@ -133,6 +133,6 @@ func (s *survey) users(ctx context.Context, f *findings) {
 	case own.Mechanism != "":
 		f.warn("it is not known whether the destination accepts the clients' logins, because brokers list only SCRAM users", "try each login on the destination")
 	default:
-		f.well = "the source needs no SASL login"
+		f.well = "the source has no SCRAM users, and lets Lockstep in without SASL"
 	}
 }

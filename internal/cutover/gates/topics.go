@@ -17,7 +17,7 @@ import (
 )
 
 func (s *survey) partitions(_ context.Context, f *findings) {
-	f.well = fmt.Sprintf("%d of %s MIRRORING", len(s.parts), plural.Of(len(s.parts), "partition"))
+	f.well = fmt.Sprintf("every partition is MIRRORING (%d in all)", len(s.parts))
 	known, troubled := map[string]bool{}, map[finding][]string{}
 	for _, p := range s.parts {
 		name := partitionName(p.Topic, p.Partition)

@@ -158,7 +158,7 @@ func ids[M any](members []M, id func(M) string) (out []string) {
 	return out
 }
 
-// coordinator routes the requests of streams groups, which kgo would send to any broker.
+// coordinator routes the requests of streams groups, which kgo can't route.
 type coordinator struct {
 	cl    *kgo.Client
 	group string
