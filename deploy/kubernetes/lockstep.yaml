@@ -75,6 +75,7 @@ data:
   lockstep.yaml: |
     admin:
       address: 0.0.0.0:9644
+      read_token_file: /admin/read-token
       token_file: /admin/token
     destination:
       bootstrap:

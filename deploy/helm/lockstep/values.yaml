@@ -26,8 +26,9 @@ secrets: []
 
 admin:
   port: 9644
-  # A Secret with the key "token". If this is empty, the chart makes one and keeps it over upgrades. Set it where
-  # `helm template` renders the chart, as in Argo CD, because each rendering would make a new token.
+  # A Secret with the keys "token" and "read-token". Prometheus gets the second, which can change nothing.
+  # If this is empty, the chart makes one and keeps it over upgrades. Set it where `helm template` renders the chart,
+  # as in Argo CD, because each rendering would make new tokens.
   existingSecret: ""
 
 # An instance's id is PREFIX.POD, and the default prefix is the namespace. Set it if pods of several Kubernetes clusters

@@ -54,7 +54,7 @@ labels:
 {{- $_ = set $limits "drain_delay" (printf "%ds" (int .Values.shutdown.delaySeconds)) -}}
 {{- $_ = set $limits "drain_timeout" (printf "%ds" (int .Values.shutdown.drainSeconds)) -}}
 {{- $_ = set $c "limits" $limits -}}
-{{- $_ = set $c "admin" (dict "address" (printf "0.0.0.0:%d" (int .Values.admin.port)) "token_file" "/admin/token") -}}
+{{- $_ = set $c "admin" (dict "address" (printf "0.0.0.0:%d" (int .Values.admin.port)) "token_file" "/admin/token" "read_token_file" "/admin/read-token") -}}
 {{- toYaml $c -}}
 {{- end -}}
 

@@ -6,5 +6,7 @@ metadata:
   {{- include "lockstep.metadata" . | nindent 2 }}
 data:
   {{- $old := lookup "v1" "Secret" .Release.Namespace (include "lockstep.adminSecret" .) }}
-  token: {{ dig "data" "token" (randAlphaNum 40 | b64enc) $old | quote }}
+  {{- range list "token" "read-token" }}
+  {{ . }}: {{ dig "data" . (randAlphaNum 40 | b64enc) $old | quote }}
+  {{- end }}
 {{- end }}

@@ -18,7 +18,7 @@ spec:
       path: /metrics
       interval: {{ .Values.serviceMonitor.interval }}
       authorization:
-        credentials: {name: {{ include "lockstep.adminSecret" . | quote }}, key: token}
+        credentials: {name: {{ include "lockstep.adminSecret" . | quote }}, key: read-token}
       relabelings: # a pod keeps its name over a restart, but not its address
         - action: replace
           sourceLabels: [__meta_kubernetes_namespace, __meta_kubernetes_pod_name]
