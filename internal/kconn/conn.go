@@ -194,7 +194,7 @@ func (c *Conn) exchange(ctx context.Context, key, version int16, flexible bool, 
 	c.head = h
 	out := make(net.Buffers, 0, len(body)+1)
 	out = append(append(out, h), body...)
-	if n, err := out.WriteTo(c.nc); err != nil {
+	if n, err := writeAll(c.nc, out); err != nil {
 		return nil, n > 0, err
 	}
 	sentAt := time.Now()

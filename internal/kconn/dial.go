@@ -122,7 +122,7 @@ func (d *Dialer) open(ctx context.Context, addr string) (*Conn, error) {
 		}
 		nc = tc
 	}
-	return &Conn{d: d, addr: addr, nc: nc}, nil
+	return &Conn{d: d, addr: addr, nc: newSocket(nc)}, nil
 }
 
 // apiVersions asks at version v. If the broker answers UNSUPPORTED_VERSION, which has a v0 body, it asks again at
