@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"reflect"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -53,6 +54,7 @@ type Tuning struct {
 	// SpoolMaxBytes is how much of one partition may wait in the spool; 64 GiB.
 	SpoolMaxBytes int64
 
+	farAway       time.Duration // the round trip above which a source broker gets several connections
 	spoolAfter    time.Duration // how long a window holds a batch back in memory; 5 s
 	fencingMargin int32         // the shown epoch is raised when the source's comes this close to it
 }
@@ -69,6 +71,7 @@ func (t *Tuning) defaults() {
 	def(&t.Lanes, 1)
 	def(&t.SpoolMaxBytes, 64<<30)
 	def(&t.spoolAfter, 5*time.Second)
+	def(&t.farAway, farAway)
 	def(&t.SlowWorkers, 2)
 	def(&t.RetryMin, 100*time.Millisecond)
 	def(&t.RetryMax, 300*time.Second)
@@ -142,6 +145,7 @@ type Engine struct {
 	src, dst *conns.Pool
 	ends     struct{ src, dst *conns.Ends }
 	slow     *slowPool
+	moves    atomic.Uint64 // counts the changes of all partitions' ends
 
 	mu       sync.Mutex
 	group    *errgroup.Group
@@ -387,13 +391,16 @@ func (e *Engine) all() []*Partition {
 func (e *Engine) SetSource(c *Cluster) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+	same := reflect.DeepEqual(e.source, c)
 	e.source = c
 	for k, p := range e.parts {
 		if c.sure(k.topic) {
 			p.setSource(c.leader(k.topic, k.partition), true)
 		}
 	}
-	e.route()
+	if !same {
+		e.route()
+	}
 }
 
 // SetDest hands over newer metadata of the destination. A new leader epoch
@@ -402,13 +409,16 @@ func (e *Engine) SetSource(c *Cluster) {
 func (e *Engine) SetDest(c *Cluster) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+	same := reflect.DeepEqual(e.dest, c)
 	e.dest = c
 	for k, p := range e.parts {
 		if c.sure(k.topic) {
 			p.setDest(c.leader(k.topic, k.partition))
 		}
 	}
-	e.route()
+	if !same {
+		e.route()
+	}
 }
 
 // wakeChan is a channel that remembers one wake-up.

@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -29,6 +30,7 @@ func TestAnswersOverSeveralConnections(t *testing.T) {
 func TestFetchesTakeTurns(t *testing.T) {
 	const parts = 8
 	r := newRig(t, parts)
+	r.tuning.farAway = time.Hour
 	r.src.sessions.full = true // in a session the broker rotates
 	r.start()
 	one, two := rawBatch{base: 0, n: 1}, rawBatch{base: 1, n: 1}

@@ -18,7 +18,7 @@ import (
 
 // runningPartition is a partition in MIRRORING whose own goroutine is the test: what it
 // does between two steps of others has no room for chance.
-func runningPartition(t *testing.T) *Partition {
+func runningPartition(t testing.TB) *Partition {
 	d := (&kconn.Dialer{}).Init()
 	rec := &ledger.Record{Mirror: "m", Topic: "t", State: epoch.StateMirroring, StateEpoch: 1, Lineage: "l", Log: epoch.Log{
 		Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 1, PEnd: -1}}, Chain: epoch.Chain{{Epoch: 0, Start: 0}}, Bump: 10, LastGen: 1,

@@ -182,6 +182,7 @@ func (p *pipeline) kick() {
 
 // publish makes the confirmed end of the log visible to this instance's readers. mu is held.
 func (p *pipeline) publish() {
+	p.eng.moves.Add(1)
 	t := p.live.Tail()
 	if p.shadowing() {
 		if p.prepared() {

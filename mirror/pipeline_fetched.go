@@ -95,6 +95,9 @@ func (p *pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 		p.mayHaveShown(p.stats.sourceEnd) // no former owner can have shown more
 	}
 	p.hold(a.LastStableOffset, a.HighWatermark)
+	if p.stats.verified != spec.current || spec.windowed { // both matter to group offsets, also without a write
+		p.eng.moves.Add(1)
+	}
 	p.stats.verified = spec.current
 	p.stats.exposure.Told(a.HighWatermark, spec.asked, p.tail.position)
 	if p.setOpen && a.HighWatermark >= 0 {

@@ -84,8 +84,8 @@ func (f *fetcher) run(ctx context.Context) {
 		try = 0
 		switch answers++; {
 		case answers == settled: // by now the round trip is known
-			f.eng.distance(f.broker, conn.RTT() > farAway)
-		case answers == 1 && conn.RTT() > surelyFar:
+			f.eng.distance(f.broker, conn.RTT() > f.eng.Tuning.farAway)
+		case answers == 1 && conn.RTT() > surelyFar*f.eng.Tuning.farAway:
 			f.eng.distance(f.broker, true)
 		}
 		if last >= 0 && mayPause(asked) {
@@ -187,6 +187,7 @@ type fetchSpec struct {
 	id          [16]byte
 	windowed    bool // offset is the end of the partition's window
 	uncommitted bool // the request may be READ_UNCOMMITTED; after levelTurns.pick, it is
+	first       bool // the log has no epoch yet, and the source has never answered
 	urgent      bool // the request must be READ_UNCOMMITTED
 
 	asked time.Time // the request is not sent before
@@ -278,8 +279,8 @@ func (f *fetcher) maxBytes() int32 {
 	return most
 }
 
-// surelyFar is a round trip so long that the first answer marks a broker as far, until the measurement has settled.
-const surelyFar = 4 * farAway
+// A round trip of surelyFar times farAway marks a broker as far at the first answer, until the measurement has settled.
+const surelyFar = 4
 
 // farBytes limits the bytes in flight over all connections to a source broker. farAnswer is one connection's share when
 // all lanes are in use. It is just below a buffer size, so that no memory is wasted.
@@ -335,6 +336,7 @@ func (p *pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.T
 		return fetchSpec{}, 0, fetchFull
 	}
 	spec := fetchSpec{offset: p.walk.position, current: p.src.epoch, lastEpoch: p.walk.epoch, id: p.src.id, asked: now}
+	spec.first = p.walk.epoch < 0 && p.stats.lastFetch.IsZero()
 	full := p.queued >= limit || len(p.queue) >= maxQueue
 	if w := p.runningWindow(); w != nil {
 		// A full window without a spool takes nothing undecided, but must still hear

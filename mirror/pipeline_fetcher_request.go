@@ -82,6 +82,11 @@ func (f *fetcher) encode(conn *kconn.Conn, list []asked, kind fetchKind, wait ti
 			Topic: a.p.topic, TopicID: a.spec.id, Partition: a.p.partition,
 			Offset: a.spec.offset, LeaderEpoch: a.spec.current, LastEpoch: a.spec.lastEpoch, MaxBytes: most,
 		})
+		// A new partition's first batch waits for a ledger write, and holds its answer's memory meanwhile. If one
+		// answer has a little of every partition, these writes share their transactions.
+		if a.spec.first {
+			f.want[i].MaxBytes = min(most, f.maxBytes()/int32(max(len(f.partitions()), 1)))
+		}
 	}
 	v, err := conn.Version(int16(kmsg.Fetch), 4, hi)
 	if err != nil {

@@ -13,6 +13,7 @@ const idleParts = 20
 func idleRig(t *testing.T, prepare func(src *fakeBroker)) *rig {
 	r := newRig(t, idleParts)
 	r.tuning.FetchWaitMax = 10 * time.Millisecond
+	r.tuning.farAway = time.Hour // one fetcher, also on a busy machine
 	prepare(r.src)
 	for p := range int32(idleParts) {
 		r.write(p, rawBatch{base: 0, n: 2})

@@ -1,6 +1,8 @@
 package mirror
 
 import (
+	"time"
+
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -28,9 +30,28 @@ const (
 	mergeSpan = 1 << 20
 )
 
+// roundTrips is the mean time that a writer's requests take beyond moving their bytes.
+type roundTrips struct{ mean time.Duration }
+
+const (
+	// slowTrip is the mean above which a destination counts as slow, because its brokers are busy or wait for replicas.
+	// Round trips then limit a partition's throughput, and copying a batch takes a small part of one.
+	slowTrip = 2 * time.Millisecond
+	// perByte stands for 500 MB/s. Merging saves none of that time.
+	perByte = 2 * time.Nanosecond
+)
+
+// add takes in a request of size bytes. A single pause, such as for a broker's garbage collection, counts for little.
+func (r *roundTrips) add(took time.Duration, size int) {
+	r.mean += (min(max(took-time.Duration(size)*perByte, 0), 5*slowTrip) - r.mean) / 16
+}
+
+func (r *roundTrips) slow() bool { return r.mean > slowTrip }
+
 // mergeRun collects the batches of an answer that will be merged into one.
 type mergeRun struct {
 	on     bool // merging is allowed for this answer
+	eager  bool // the destination is slow, so larger batches are merged too
 	list   []chunk
 	size   int
 	sparse bool // some of list have holes inside, or between them
@@ -90,12 +111,18 @@ func (r *mergeRun) hole(base, count int64) uint8 {
 }
 
 // small reports whether c is worth merging.
-func small(c chunk) bool {
+func small(c chunk) bool { return mergeable(c, mergeSmall) }
+
+// wants is like small, but considers how slow the destination is.
+func (r *mergeRun) wants(c chunk) bool { return small(c) || r.eager && mergeable(c, mergeMax/2) }
+
+// mergeable takes the size limit for an uncompressed batch.
+func mergeable(c chunk, most int) bool {
 	if c.batch == nil || c.batch.HasDeleteHorizon() || c.batch.LogAppendTime() {
 		return false
 	}
 	if c.batch.Codec() == protocol.CodecNone {
-		return c.batch.Size() <= mergeSmall
+		return c.batch.Size() <= most
 	}
 	return c.batch.Size() <= mergeSmallCompressed
 }
@@ -111,7 +138,7 @@ func (p *pipeline) merges() bool {
 // gather queues c, or holds it back to merge it with the following chunks. The caller must call flush after the last
 // one. mu is held.
 func (p *pipeline) gather(c chunk, buf *kconn.Buffer) error {
-	if !p.gathered.on || p.unmerged || !small(c) {
+	if !p.gathered.on || p.unmerged || !p.gathered.wants(c) {
 		if err := p.flush(buf); err != nil {
 			return err
 		}

@@ -19,7 +19,8 @@ import (
 // most one batch for each partition.
 type writer struct {
 	brokerLoop
-	took prometheus.Observer // how long the broker takes for a request
+	took  prometheus.Observer // how long the broker takes for a request
+	trips roundTrips
 }
 
 func newWriter(e *Engine, broker int32, addr string) *writer {
@@ -38,6 +39,7 @@ type sent struct {
 	p    *Partition
 	it   *item
 	at   leader
+	slow bool // the broker's latest round trips were slow
 	done bool // its part of the answer has been handled
 }
 
@@ -120,7 +122,7 @@ func (w *writer) collect(list []sent, turn int) []sent {
 		if !ok {
 			continue
 		}
-		list = append(list, sent{p: p, it: it, at: at})
+		list = append(list, sent{p: p, it: it, at: at, slow: w.trips.slow()})
 		if room -= it.size; room <= 0 || it.alone {
 			break
 		}
@@ -158,8 +160,9 @@ func (w *writer) broken(ctx context.Context, err error, list []sent, try int) {
 
 // produce sends one request and hands the answers out.
 func (w *writer) produce(ctx context.Context, conn *kconn.Conn, enc *produceEncoder, list []sent) error {
-	hi := protocol.MaxVersion(protocol.KeyProduce)
+	hi, size := protocol.MaxVersion(protocol.KeyProduce), 0
 	for i := range list {
+		size += list[i].it.size
 		if list[i].at.id.IsZero() {
 			hi = 12
 		}
@@ -172,7 +175,9 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, enc *produceEnco
 	t := &w.eng.Tuning
 	began := time.Now()
 	buf, err := conn.RoundTripRaw(ctx, int16(kmsg.Produce), v, enc.encode(v, t.Acks, int32(t.ProduceTimeout.Milliseconds()), list), t.ProduceTimeout)
-	w.took.Observe(time.Since(began).Seconds())
+	took := time.Since(began)
+	w.took.Observe(took.Seconds())
+	w.trips.add(took, size)
 	if err != nil {
 		return err
 	}
@@ -209,7 +214,7 @@ func answers(list []sent, v int16, resp *kmsg.ProduceResponse) (due wakeUps, lef
 					continue
 				}
 				s.done = true
-				s.p.settle(s.it, rp, &due)
+				s.p.settle(s, rp, &due)
 				left--
 				break
 			}
@@ -239,10 +244,11 @@ type writing struct {
 }
 
 // settle handles the answer for the batch in flight, and notes in due who has work after it.
-func (p *pipeline) settle(it *item, a *kmsg.ProduceResponseTopicPartition, due *wakeUps) {
+func (p *pipeline) settle(s *sent, a *kmsg.ProduceResponseTopicPartition, due *wakeUps) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	due.dest = p.answer(it, a) || due.dest
+	p.gathered.eager = s.slow
+	due.dest = p.answer(s.it, a) || due.dest
 	if p.refillAt == 0 || p.queued <= p.refillAt {
 		due.fetchers = including(due.fetchers, p.src.broker)
 	}
