@@ -3,6 +3,7 @@ package ownership
 import (
 	"context"
 	"log/slog"
+	"math/rand/v2"
 	"sync"
 	"time"
 )
@@ -47,13 +48,15 @@ func (t *Takes) Begin(ctx context.Context, n int32) {
 	t.wg.Go(func() {
 		defer cancel()
 		for {
+			began := time.Now()
 			err := t.take(ctx, n)
 			if err == nil || ctx.Err() != nil {
 				break
 			}
 			t.log.Warn("ledger partition not acquired yet", "ledger_partition", n, "err", err)
+			// Tries that have timed out together at an overloaded broker must not come back together.
 			select {
-			case <-time.After(takeAgain):
+			case <-time.After(takeAgain + rand.N(time.Since(began)+1)):
 			case <-ctx.Done():
 			}
 		}
