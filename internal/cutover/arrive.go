@@ -198,11 +198,17 @@ func (a *arrival) checkGroups(ctx context.Context) error {
 		return nil
 	}
 	a.groups = a.s.o.Control.GroupsAtStop(ctx, a.taken())
-	behind := map[string]bool{}
+	behind, apart := map[string]bool{}, map[string]bool{}
 	for _, o := range a.groups.Offsets {
-		if o.Owed || o.Error != "" || o.State == "output_behind" {
-			behind[fmt.Sprintf("%q (%s)", o.Group, o.State)] = true
+		switch name := fmt.Sprintf("%q (%s)", o.Group, o.State); o.State {
+		case "moved_here", "garbled_offset", "share_group": // no later attempt would do better, and the gates have named them
+			apart[name] = true
+		default:
+			behind[name] = true
 		}
+	}
+	if len(apart) > 0 {
+		a.Warnings = append(a.Warnings, "the offsets of group "+some(slices.Sorted(maps.Keys(apart)))+" differ between the clusters")
 	}
 	switch {
 	case len(behind) > 0:

@@ -1,0 +1,110 @@
+package e2e_test
+
+import (
+	"context"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/internal/e2e"
+	"github.com/lockstep-kafka/lockstep/internal/testkafka/content"
+	"github.com/lockstep-kafka/lockstep/internal/testkafka/oracle"
+)
+
+// counting writes 0, 1, 2 … to partition 0 of a topic with one idempotent producer, which is never restarted.
+type counting struct {
+	topic string
+	acked atomic.Int64
+	err   atomic.Pointer[error]
+	stop  func()
+}
+
+func startCounting(ctx context.Context, t *testing.T, topic string, seeds ...string) *counting {
+	t.Helper()
+	cl, err := kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(250*time.Millisecond))
+	require.NoError(t, err)
+	c := &counting{topic: topic}
+	var over atomic.Bool
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for ; !over.Load(); time.Sleep(20 * time.Millisecond) {
+			r := &kgo.Record{Topic: topic, Value: strconv.AppendInt(nil, c.acked.Load(), 10)}
+			if err := cl.ProduceSync(ctx, r).FirstErr(); err != nil {
+				c.err.Store(&err)
+				return
+			}
+			c.acked.Add(1)
+		}
+	})
+	c.stop = func() { over.Store(true); wg.Wait() }
+	t.Cleanup(func() { cl.Close(); c.stop() })
+	return c
+}
+
+// goesOn waits for more acknowledgements.
+func (c *counting) goesOn(t *testing.T) {
+	t.Helper()
+	want := c.acked.Load() + 5
+	require.Eventually(t, func() bool { return c.acked.Load() >= want || c.err.Load() != nil }, 2*time.Minute, 20*time.Millisecond, "the producer is stuck")
+	if err := c.err.Load(); err != nil {
+		t.Fatalf("the producer failed: %v", *err)
+	}
+}
+
+// exact ends the producer and checks that an address shows each of its records once, in order.
+func (c *counting) exact(ctx context.Context, t *testing.T, bootstrap string) {
+	t.Helper()
+	c.goesOn(t)
+	c.stop()
+	recs, err := oracle.Dump(ctx, bootstrap, c.topic, 0, oracle.ReadCommitted)
+	require.NoError(t, err)
+	for n, r := range recs {
+		require.Equal(t, strconv.Itoa(n), string(r.Value), "offset %d", r.Offset)
+	}
+	require.EqualValues(t, c.acked.Load(), len(recs))
+}
+
+// W13: a hanging transaction keeps the source's stable offset from moving. W15: another mirror of the same instance,
+// and a mirror of the switched mirror, notice neither an attempt that is given up nor the switch.
+func TestW13W15SwitchBesideOthers(t *testing.T) {
+	const topic, other = "beside-switched", "beside-other"
+	ctx := withTimeout(t, 3*time.Minute)
+	src := kafka.Source(t)
+	for _, name := range []string{topic, other} {
+		require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), name, 1, nil))
+	}
+	b, c := e2e.NewSide(t, &binary, "b", destination(t, 1)), e2e.NewSide(t, &binary, "c", destination(t, 1))
+	b.AddFront("dc1")
+	b.Mirrors("dc1", src.Bootstrap(), []string{topic})
+	b.Mirrors("other", src.Bootstrap(), []string{other})
+	c.Mirrors("chain", b.Bootstrap(), []string{topic})
+	b.Up()
+	c.Up()
+	moved, stays := startCounting(ctx, t, topic, b.Front()), startCounting(ctx, t, other, src.Seeds()...)
+	moved.goesOn(t)
+	c.WaitState(ctx, topic, 1, "MIRRORING")
+	_, _, abort, err := content.HangTransaction(ctx, src.Bootstrap(), topic, 0, "beside-hangs")
+	require.NoError(t, err)
+	defer func() { require.NoError(t, abort(ctx)) }()
+	moved.goesOn(t)
+
+	// Longer and longer limits give the attempt up at later and later steps.
+	var out string
+	for limit, code := 30*time.Millisecond, 1; code != 0; limit *= 2 {
+		require.Less(t, limit, 2*time.Minute)
+		b.WaitSwitchable(ctx)
+		out, code = b.TrySwitch(ctx, "--max-pause", limit.String())
+		moved.goesOn(t)
+	}
+	require.Contains(t, out, "Open transactions that their producers must repeat: 1.")
+	moved.exact(ctx, t, b.Front())
+	c.Same(ctx, c.Bootstrap(), b.Bootstrap(), topic, 0)
+	stays.exact(ctx, t, src.Bootstrap())
+	b.Same(ctx, b.Bootstrap(), src.Bootstrap(), other, 0)
+	require.NotContains(t, c.Log(), "to=FAILED")
+}
