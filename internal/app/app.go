@@ -202,7 +202,7 @@ func build(c *config.Config, p *process) (_ *app, err error) {
 	if c.Admin.Address != "" {
 		if a.admin, err = admin.New(admin.Options{
 			Address: c.Admin.Address, TokenFile: c.Admin.TokenFile, Gatherer: prometheus.Gatherers{a.reg, a.mirrors}, Ready: a.ready, Status: a.status,
-			Routes: admin.API(a.control), Listen: p.sockets.Listen,
+			Routes: admin.API(a.control), Listen: p.sockets.Listen, ReadTokenFile: c.Admin.ReadTokenFile,
 		}); err != nil {
 			a.proxy.Close()
 			first.close()

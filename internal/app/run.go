@@ -131,6 +131,7 @@ func (a *app) run(ctx context.Context, c *config.Config) (*config.Config, error)
 	})
 	inEffect := c
 	if a.relievePredecessor(ctx, c.Admin.Address) {
+		a.startMonitor(watchers, c)
 		a.startBase(base, c)
 		if r := a.process.reload; r != nil {
 			base.run(func(ctx context.Context) error { inEffect = a.reload(ctx, c, *r); return nil })
