@@ -49,9 +49,11 @@ func (m *Monitor) sumUp(l *look) {
 	earlier := slices.DeleteFunc(append(slices.Clone(l.others), m.own, m.former), func(r *verdict.Report) bool { return r == nil })
 	l.own = &verdict.Report{Instance: m.o.ID, At: l.now, Shares: map[string]verdict.Share{}}
 	for i := range l.samples {
-		l.own.Shares[l.samples[i].Mirror] = l.samples[i].Sum(m.o.ID, earlier, l.now)
+		share := l.samples[i].Sum(m.o.ID, earlier, l.now)
+		if l.own.Shares[l.samples[i].Mirror] = share; share.Mirrored > 0 {
+			m.own = l.own
+		}
 	}
-	m.own = l.own
 }
 
 // count takes the census of each mirror that is configured here or has partitions.

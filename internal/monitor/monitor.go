@@ -43,7 +43,8 @@ type Monitor struct {
 	mu      sync.Mutex
 	reports inbox[verdict.Report]
 	details inbox[details]
-	// own is this instance's newest report, and former the last one of an earlier process with its id.
+	// own is this instance's newest report that covered a partition, and former the last one of an earlier process
+	// with its id.
 	own, former *verdict.Report
 	history     history
 	journal     journal

@@ -215,6 +215,9 @@ func (j *joined) decide(troubles []Trouble) {
 		j.Advice, j.Command = "See what topics.include matches:", checkCommand
 	case j.Partitions == 0:
 		j.State, j.Text = FailedOver, failedOver(j.StoppedTopics, c.late)+also(blockers)
+		if c.Front {
+			j.Advice, j.Command = "The fronts still show the source, so their clients have not moved:", failover+" --check"
+		}
 	case c.measured == 0:
 		j.State, j.Text = NotNow, "Failing over: "+listed(blockers)
 	case gone != "":

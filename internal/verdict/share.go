@@ -114,6 +114,14 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 	for i := range s.Partitions {
 		sh.Homes[s.Partitions[i].Entry.Home]++
 	}
+	if sh.Groups == (Groups{}) {
+		sh.Groups.Safe = now
+		for home, n := range sh.Homes {
+			if n > 0 {
+				sh.Groups.Safe = earliest(sh.Groups.Safe, bestOf(earlier, s.Mirror, int32(home), n).Groups.Safe)
+			}
+		}
+	}
 	for i := range s.Partitions {
 		r := &s.Partitions[i]
 		if r.Unselected {
@@ -122,9 +130,6 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 		if r.Safe.IsZero() && caughtUpBefore(r.Entry) {
 			before := bestOf(earlier, s.Mirror, r.Entry.Home, sh.Homes[r.Entry.Home])
 			r.Safe, r.Stored, sh.Heard = before.Stored, before.Stored, latest(sh.Heard, before.Heard)
-			if sh.Mirrored == 0 && sh.Groups == (Groups{}) {
-				sh.Groups.Safe = before.Groups.Safe
-			}
 			sh.Groups.Safe = earliest(sh.Groups.Safe, before.Groups.Safe)
 		}
 		sh.Mirrored++

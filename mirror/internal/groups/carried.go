@@ -36,7 +36,9 @@ func (s *Sync) vouch(before time.Time, cycleErr error) {
 	// After a gap in the feed, and for new partitions, only a whole sweep finds every commit.
 	unread := s.plan.again || s.feed.gap.Load() || len(s.hints) > groupsAtOnce
 	for p := range s.parts {
-		unread = unread || p.reason == 0 && p.began > s.plan.done
+		if p.reason == 0 && p.began > s.plan.done && !ledger.DrillTopic(p.Topic) {
+			unread, c.Safe = true, time.Time{}
+		}
 	}
 	switch {
 	case cycleErr != nil || c.Why != "" || unread:
@@ -48,7 +50,8 @@ func (s *Sync) vouch(before time.Time, cycleErr error) {
 }
 
 // stuck names a group that has a released offset which is not on the destination. A group that has moved there doesn't
-// count, because a failover takes it nowhere. mu is held.
+// count, because a failover takes it nowhere. Nor does a partition that is not mirrored, which the verdict
+// names itself. mu is held.
 func (s *Sync) stuck() (why string) {
 	first := ""
 	for name := range s.open {
@@ -58,8 +61,8 @@ func (s *Sync) stuck() (why string) {
 		}
 		for i := range g.entries {
 			e := &g.entries[i]
-			reason := cmp.Or(e.part.reason, e.reason, NotReady)
-			if e.part.stopped || e.src.At < 0 || e.dst.At == e.src.At || reason == Synced || e.reason == Active || e.reason == Moved || ledger.DrillTopic(e.part.Topic) {
+			reason := cmp.Or(e.reason, NotReady)
+			if e.part.reason != 0 || e.src.At < 0 || e.dst.At == e.src.At || reason == Synced || e.reason == Active || e.reason == Moved || ledger.DrillTopic(e.part.Topic) {
 				continue
 			}
 			first, why = name, strings.TrimSpace(fmt.Sprintf("an offset of group %.255q can't be written here (%s) %s", name, reason, g.err))
