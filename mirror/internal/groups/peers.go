@@ -55,12 +55,15 @@ func (s *Sync) reach() map[Key]Reach {
 }
 
 func (s *Sync) publishReach(ctx context.Context) {
+	var idle rest
+	var reach map[Key]Reach
 	for next := pace; ctx.Err() == nil; s.restPublisher(ctx, next) {
-		if !s.busy.Load() && !s.fenced() {
+		if !s.busy.Load() && !s.fenced() || s.lasts(idle) {
 			continue
 		}
 		own, lowest, shared := reachNote{}, int32(ledger.Partitions), false
-		reach := s.o.Reach()
+		idle = s.newRest(len(reach))
+		reach = s.o.Reach()
 		for k, r := range reach {
 			if !r.Mine {
 				shared = true

@@ -15,8 +15,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Options connect a Sync to its mirror. All but Fenced are required. The Sync holds
-// no lock while it calls Look, Reach, Mine, SourceID and Warn.
+// Options connect a Sync to its mirror. All but Fenced and Moves are required. The
+// Sync holds no lock while it calls Look, Reach, Mine, SourceID and Warn.
 type Options struct {
 	Mirror              string
 	Match               func(group string) bool
@@ -41,6 +41,8 @@ type Options struct {
 	Warn func([]string)
 	// Fenced reports whether a switch keeps clients from committing on a live source.
 	Fenced func() bool
+	// Moves returns a number that changes with the end of any partition here.
+	Moves func() uint64
 }
 
 // Look is a partition's bounds, or the reason why it is not synced now. A
@@ -66,6 +68,7 @@ type Sync struct {
 	cycles  int32 // counts from 1
 	plan    schedule
 	gate    gate
+	rest    rest
 	contact contact
 	here    listing         // the destination's groups
 	open    map[string]bool // groups that may have something to commit
@@ -185,6 +188,13 @@ func mirrored(p *Part) bool { return p.reason == 0 }
 // the gate lets through.
 func (s *Sync) cycle(ctx context.Context, whole bool) error {
 	s.cycles++
+	if !whole && s.resting() {
+		if err := s.readDue(ctx, pass{scope: mirrored}, false); err != nil || len(s.gate.rounds)+len(s.open) == 0 {
+			return err
+		}
+		s.cycles++ // a sweep that has just begun doesn't cover the partitions that the look finds
+	}
+	s.rest = s.newRest(len(s.gate.standings))
 	ready, cut := s.look()
 	s.feed.wanted.Store(ready)
 	if !ready {
