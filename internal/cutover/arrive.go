@@ -282,7 +282,7 @@ func (a *arrival) describe() {
 	default:
 		a.Data += " at the last record. Nothing is missing."
 	}
-	if g := a.groups; g != nil && g.Unknown == 0 {
+	if g := a.groups; g != nil && g.Unknown == 0 && g.InStep+g.NotInStep > 0 {
 		a.Data += fmt.Sprintf(" Groups with their last known offsets: %d of %d.", g.InStep, g.InStep+g.NotInStep)
 	}
 	if len(open) > 0 {

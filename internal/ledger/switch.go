@@ -154,6 +154,19 @@ func (v *View) Held(p *Partition) bool {
 	return p != nil && p.Record != nil && p.Record.State == epoch.StateStopped && !v.Switch(p.Record.Mirror).Writable(p.Mark())
 }
 
+// Provisional reports whether readers of a partition must wait. A switch's stop has appended records that lie behind an
+// open transaction, and they are cut again unless the switch is pointed (W15). It takes no lock.
+func (v *View) Provisional(p *Partition) bool {
+	mark := p.Mark()
+	if mark == 0 || !(epoch.Book{Log: &p.Record.Log}).BeforeCut() {
+		return false
+	}
+	if st := v.Switch(p.Record.Mirror); mark <= st.Keep || st.Side == epoch.SideDestination && st.Seq >= mark {
+		return false
+	}
+	return slices.ContainsFunc(p.Record.Pairs, func(pair Pair) bool { return pair.Cluster == p.Record.SourceCluster && pair.Unsettled != nil })
+}
+
 // markPrefix begins Command.By of a switch's commands. The mark is no field, so that earlier releases can read them.
 const markPrefix = "switch #"
 
