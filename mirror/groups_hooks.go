@@ -62,10 +62,11 @@ func (m *Manager) groupSyncOf(s *source) error {
 		}
 		s.warn("groups", list...)
 	}
+	o.Moves = func() uint64 { return s.engine.moves.Load() }
 	o.Look = func() map[groups.Key]groups.Look {
-		out := map[groups.Key]groups.Look{}
-		mine := m.owned.Mine()
-		for _, p := range s.engine.all() {
+		mine, all := m.owned.Mine(), s.engine.all()
+		out := make(map[groups.Key]groups.Look, len(all))
+		for _, p := range all {
 			if mine[ledger.PartitionOf(p.topic, p.partition)] {
 				b, why := p.groupBounds()
 				out[groups.Key{Topic: p.topic, Partition: p.partition}] = groups.Look{Bounds: b, Why: why}
