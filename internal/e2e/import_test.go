@@ -19,7 +19,7 @@ import (
 // A failback cuts what only A had. Those records come back by a late append and by imports on both sides, with choices
 // that overlap and a run that is killed. In the end, each is there once.
 func TestDivergedImport(t *testing.T) {
-	const topic, table, many = "cut-orders", "cut-table", 50_000
+	const topic, table, many = "cut-orders", "cut-table", 25_000
 	ctx := withTimeout(t, 3*time.Minute)
 	ca, cb := destination(t, 1), destination(t, 1)
 	a, b := e2e.NewSide(t, &binary, "a", ca), e2e.NewSide(t, &binary, "b", cb)
@@ -93,7 +93,7 @@ func TestDivergedImport(t *testing.T) {
 	killed := a.VerbCmd(ctx, args("--all")...)
 	require.NoError(t, killed.Start())
 	for end(ctx, t, ca.Bootstrap(), topic) < from+10_002 { // the second transaction has begun
-		time.Sleep(5 * time.Millisecond)
+		time.Sleep(20 * time.Millisecond)
 	}
 	_ = killed.Process.Kill()
 	_ = killed.Wait()

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -37,9 +38,11 @@ type Writer struct {
 	// Written holds the records of earlier runs, and those added in this one.
 	Written *Written
 
-	cl     *kgo.Client
-	view   *ledger.View
-	limits map[string]int32 // max.message.bytes by topic
+	cl       *kgo.Client
+	closed   sync.Once
+	patience time.Duration
+	view     *ledger.View
+	limits   map[string]int32 // max.message.bytes by topic
 
 	// These fields describe the next transaction.
 	chunk []*kgo.Record
@@ -55,7 +58,7 @@ var ErrCompacted = errors.New("the topic is compacted, so an old record would re
 func New(ctx context.Context, dest []kgo.Opt, view *ledger.View, topics []string, compacted bool) (_ *Writer, err error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	w := &Writer{view: view, limits: map[string]int32{}, Written: NewWritten(view), stops: map[*ledger.Record]bool{}}
+	w := &Writer{view: view, patience: patience, limits: map[string]int32{}, Written: NewWritten(view), stops: map[*ledger.Record]bool{}}
 	if err := w.readConfigs(ctx, dest, topics, compacted); err != nil {
 		return nil, err
 	}
@@ -123,7 +126,7 @@ func (w *Writer) fence(ctx context.Context) error {
 }
 
 // Close closes the connections.
-func (w *Writer) Close() { w.cl.Close() }
+func (w *Writer) Close() { w.closed.Do(w.cl.Close) }
 
 // Add puts a record into the next transaction, with its key, headers and timestamp. r has the offset and leader epoch
 // of its origin, and stop is its partition here. Add reports whether the transaction is full.
@@ -170,8 +173,10 @@ func (w *Writer) Commit(ctx context.Context, notes ...*ledger.Note) error {
 
 func (w *Writer) transact(ctx context.Context, entries []*kgo.Record) error {
 	// An interrupt lets the transaction finish: left open, it would hold readers up.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), w.patience)
 	defer cancel()
+	// An idempotent producer ignores its context while a batch is unanswered, and would wait for a dead broker for ever.
+	defer context.AfterFunc(ctx, w.Close)()
 	if err := w.cl.BeginTransaction(); err != nil {
 		return err
 	}
@@ -180,6 +185,9 @@ func (w *Writer) transact(ctx context.Context, entries []*kgo.Record) error {
 		err := w.writable()
 		if err == nil {
 			err = w.cl.ProduceSync(ctx, records...).FirstErr()
+		}
+		if ctx.Err() != nil {
+			return fmt.Errorf("the destination has not taken the records within %v", w.patience)
 		}
 		if err != nil {
 			_ = w.cl.EndTransaction(ctx, kgo.TryAbort) // otherwise its timeout aborts it
