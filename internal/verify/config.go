@@ -34,7 +34,9 @@ func FromConfig(c *config.Config, name string, w Where) (Options, error) {
 		return Options{}, err
 	}
 	if len(w.Bootstrap) == 0 {
-		w.listener(&c.Listeners[0])
+		// Until its switch, a listener with cutover shows the source.
+		ordinary := slices.IndexFunc(c.Listeners, func(l config.Listener) bool { return l.Cutover == "" })
+		w.listener(&c.Listeners[max(ordinary, 0)])
 	}
 	sec, err := client.NewSecurity("destination "+strings.Join(w.Bootstrap, ","), config.TLS{
 		Enabled: w.TLS || w.CAFile != "" || w.CertFile != "", CAFile: w.CAFile, CertFile: w.CertFile, KeyFile: w.KeyFile, ServerName: w.Name,
