@@ -1,0 +1,53 @@
+package protocol
+
+import "math"
+
+// Runs splits a batch at its holes, and calls f with a batch for each run of consecutive records at or after offset
+// from. Each has its first record's offset as its base. Unlike Densify, this needs no header in the records. A batch
+// that needs no change is passed on itself, and an empty one not at all. f must not use r. Runs fails like Densify.
+func (r *Recoder) Runs(b Batch, from int64, f func(Batch) error) error {
+	switch {
+	case !b.CheckCRC():
+		return ErrCRC
+	case b.NumRecords() == 0:
+		return nil
+	case !b.HasHoles() && from <= b.BaseOffset():
+		return f(b)
+	}
+	var first, count int32
+	var newest int64
+	flush := func() error {
+		out, err := r.close(b)
+		if err != nil {
+			return err
+		}
+		out.putInt64(offBaseOffset, b.BaseOffset()+int64(first))
+		out.putInt32(offLastOffsetDelta, count-1)
+		out.putInt32(offNumRecords, count)
+		out.putInt64(offMaxTimestamp, newest)
+		out.renewCRC()
+		r.records, count = r.records[:0], 0
+		return f(out)
+	}
+	err := r.rebuild(b, func(rec *RecordView) error {
+		if b.BaseOffset()+int64(rec.OffsetDelta) < from {
+			return nil
+		}
+		if count > 0 && rec.OffsetDelta != first+count {
+			if err := flush(); err != nil {
+				return err
+			}
+		}
+		if count == 0 {
+			first, newest = rec.OffsetDelta, math.MinInt64
+		}
+		newest, rec.OffsetDelta = max(newest, b.Timestamp(*rec)), count
+		count++
+		r.appendRecord(rec, rec.Headers, nil)
+		return nil
+	})
+	if err != nil || count == 0 {
+		return err
+	}
+	return flush()
+}
