@@ -47,7 +47,7 @@ func root() *cobra.Command {
 		listCommand(), describeCommand(), statusCommand(), aclsCommand(), setCommand(), instancesCommand(), forgetCommand(),
 		startCommand(), stopCommand(), pauseCommand(), resumeCommand(), recoverCommand(), deleteCommand(),
 		divergedCommand(), lateCommand(), groupsCommand(), verifyCommand(), referenceCommand(),
-		switchCommand(), drillCommand(),
+		switchCommand(), drillCommand(), detachCommand(),
 	)
 	markRuns(cmd)
 	return cmd

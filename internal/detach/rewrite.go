@@ -1,0 +1,191 @@
+package detach
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// Kafka can't rename a topic, and deleting one takes its id and its groups' offsets with it. So a rewrite appends the
+// clean copy to the same partition, and then deletes everything in front of it:
+//
+//	before   │ mirrored, copies, cut │ own │ native │
+//	copied   │ mirrored, copies, cut │ own │ native │ copy │        the copy is stamped, and therefore hidden
+//	stored   │ dead                                 │ copy │ native  one ledger write
+//	trimmed                                         │ copy │ native
+//
+// After every step the partition is an ordinary mirror partition with its old offsets and epochs. That is why a rewrite
+// can be interrupted, and why a detach can be undone after one.
+
+// rewrite takes a closed topic through Rewriting to Detaching. If leaving is set, it does only what an undo needs.
+func (s *Session) rewrite(ctx context.Context, topic string, leaving bool) error {
+	original := s.view.Detachment(topic).Configs
+	if original == nil {
+		now, err := s.configs(ctx, topic)
+		if err != nil {
+			return err
+		}
+		original = originals(now)
+		if err := s.advance(ctx, topic, ledger.Rewriting, original); err != nil {
+			return err
+		}
+		s.say("%s: waiting until every instance holds its producers", topic)
+		if err := s.awaitInstances(ctx); err != nil {
+			return err
+		}
+	}
+	// The cleaner would keep an unfinished copy instead of the records shown (H1), so an undo finishes that copy.
+	if _, compacted := original["cleanup.policy"]; !leaving || compacted {
+		// Each try that fails leaves a hidden copy on the disk, so there are few.
+		err := s.rewriteAll(ctx, topic, original, leaving)
+		for try := 1; errors.Is(err, errDisturbed) && try < 3 && ctx.Err() == nil; try++ {
+			s.say("%s: trying again, because %v", topic, err)
+			err = s.rewriteAll(ctx, topic, original, leaving)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	// An instance with the old record would tell producers wrong offsets.
+	if err := s.awaitInstances(ctx); err != nil {
+		return err
+	}
+	s.say("%s: restoring its configs", topic)
+	if err := s.setConfigs(ctx, topic, original, original); err != nil {
+		return err
+	}
+	return s.advance(ctx, topic, ledger.Detaching, nil)
+}
+
+// rewriteAll rewrites the partitions that still differ.
+func (s *Session) rewriteAll(ctx context.Context, topic string, original map[string]string, leaving bool) error {
+	s.say("%s: switching retention and compaction off", topic)
+	held, parts := heldConfigs(), s.partitionsOf(topic)
+	if err := s.setConfigs(ctx, topic, original, held); err != nil {
+		return err
+	}
+	copiers := make([]*copier, len(parts))
+	err := inParallel(ctx, parts, func(ctx context.Context, i int, p *ledger.Partition) (err error) {
+		copiers[i], err = s.prepare(ctx, topic, p.Partition, leaving)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	held["segment.bytes"] = original["segment.bytes"]
+	if err := s.setConfigs(ctx, topic, original, held); err != nil {
+		return err
+	}
+	failures := make([]error, len(parts)) // one failure must not waste the other copies
+	_ = inParallel(ctx, copiers, func(ctx context.Context, i int, c *copier) error {
+		if c != nil {
+			failures[i] = c.replace(ctx)
+		}
+		return nil
+	})
+	return cmp.Or(failures...)
+}
+
+// prepare readies a partition for its copy. It returns nil if the partition can do without one.
+func (s *Session) prepare(ctx context.Context, topic string, partition int32, leaving bool) (*copier, error) {
+	var l *log
+	err := retry(ctx, func() (err error) {
+		if l, err = s.open(ctx, topic, partition); err == nil && l.stable < l.end {
+			err = passingError{fmt.Errorf("%s has an open transaction: end its producer, and wait for the transaction's timeout", l)}
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	switch found, err := l.survey(ctx, nil); {
+	case err != nil, len(found.differences) == 0, leaving && !found.differsFrom(l.Log.Open().PStart):
+		return nil, err
+	case !found.differsFrom(found.firstLive):
+		return nil, l.trim(ctx, found.firstLive)
+	}
+	// This deletes nothing. It shows that the user may delete, and that the leader has switched its cleaner off.
+	if err := l.trim(ctx, l.start); err != nil {
+		return nil, err
+	}
+	c := l.copier()
+	return c, c.pad(ctx)
+}
+
+// replace appends the copy, compares it, and puts it in the old log's place.
+func (c *copier) replace(ctx context.Context) error {
+	c.s.say("%s: copying", c)
+	if err := c.copy(ctx); err != nil {
+		return err
+	}
+	c.s.say("%s: comparing the copy", c)
+	next, err := c.verified(ctx)
+	if err != nil {
+		return err
+	}
+	if err := c.store(ctx, next); err != nil {
+		return err
+	}
+	c.s.say("%s: deleting the old log", c)
+	return c.trim(ctx, c.span.PStart)
+}
+
+// store replaces the virtual log in the ledger.
+func (l *log) store(ctx context.Context, next *epoch.Log) error {
+	s := l.s
+	if err := s.putNote(ctx, l.Topic, ledger.SubjectRewritten, l.Key(), ledger.Rewrite{Lineage: l.Lineage, Gen: l.Log.LastGen}); err != nil {
+		return err
+	}
+	s.acquiring.Lock()
+	defer s.acquiring.Unlock()
+	return retry(ctx, func() error {
+		if err := s.inCharge(ctx, l.Topic); err != nil {
+			return err
+		}
+		// After a migration no instance may own the partition. One that does takes it back, as after any fencing (M19).
+		if err := s.writer.Acquire(ctx, ledger.PartitionOf(l.Topic, l.Partition)); err != nil {
+			return err
+		}
+		switch p := s.view.Partition(l.Topic, l.Partition); {
+		case stopped(p) && slices.Equal(p.Log.Spans, next.Spans):
+			return nil // an earlier try has landed
+		case !stopped(p) || *p.Log.Open() != *l.Log.Open():
+			return fmt.Errorf("%w: the ledger's record of %s has changed", errDisturbed, l)
+		default:
+			r := p.Record.Next()
+			r.Log = *next
+			if err := s.writer.Put(ctx, r); err != nil {
+				return passingError{err}
+			}
+			return nil
+		}
+	})
+}
+
+// trim deletes the records below a physical offset.
+func (l *log) trim(ctx context.Context, below int64) error {
+	var at kadm.Offsets
+	at.AddOffset(l.Topic, l.Partition, below, -1)
+	err := retry(ctx, func() error {
+		if err := l.s.inCharge(ctx, l.Topic); err != nil {
+			return err
+		}
+		answers, err := l.s.adm.DeleteRecords(ctx, at)
+		if err = errors.Join(err, answers.Error()); errors.Is(err, kerr.PolicyViolation) {
+			return passingError{err} // the leader has not heard of the new cleanup.policy yet
+		}
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("delete records of %s, which needs Delete on the topic: %w", l, err)
+	}
+	return nil
+}

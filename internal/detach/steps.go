@@ -1,0 +1,208 @@
+package detach
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+)
+
+// Detach hands topics over to the brokers, or goes on where an earlier call ended. checked is the result of Check. The
+// topics are detached if the result is Ready. If checked is not, nothing changes.
+func (s *Session) Detach(ctx context.Context, checked []*Report) ([]*Report, error) {
+	due := without(checked, ledger.Detached)
+	if !Ready(checked) || len(due) == 0 {
+		return checked, nil
+	}
+	if err := s.takeCharge(ctx, due, ledger.Detaching); err != nil {
+		return nil, err
+	}
+	err := inParallel(ctx, due, func(ctx context.Context, _ int, r *Report) error {
+		if r.State == ledger.Rewriting || s.o.Rewrite && !*r.Same {
+			return s.rewrite(ctx, r.Topic, false)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	// Groups could commit until the topics were closed, so only now are their offsets final.
+	var topics []string
+	for _, r := range checked {
+		topics = append(topics, r.Topic)
+	}
+	reports, err := s.checkAll(ctx, topics, false)
+	if err != nil || !Ready(reports) {
+		return reports, err
+	}
+	return reports, inParallel(ctx, without(reports, ledger.Detached), func(ctx context.Context, _ int, r *Report) error {
+		if err := s.storeMoves(ctx, r.Topic, r.unstored, true); err != nil {
+			return err
+		}
+		if err := s.commitAll(ctx, r.Topic, r.Groups, false); err != nil {
+			return err
+		}
+		r.State = ledger.Detached
+		return s.advance(ctx, r.Topic, ledger.Detached, nil)
+	})
+}
+
+func without(reports []*Report, state ledger.DetachStep) []*Report {
+	return slices.DeleteFunc(slices.Clone(reports), func(r *Report) bool { return r.State == state })
+}
+
+// CheckUndo returns the obstacles for Undo, and changes nothing.
+func (s *Session) CheckUndo(ctx context.Context, topics ...string) ([]*Report, error) {
+	reports, err := s.reports(ctx, topics, func(r *Report) bool { return r.State == ledger.Detached || len(r.Groups) > 0 })
+	for _, r := range reports {
+		r.checkMembers(r.groups)
+		for _, g := range r.groups {
+			if r.committedAtBrokers(g) {
+				r.object("group %q has committed at the brokers, and Lockstep would take that offset for another record: "+
+					"name it in --skip-group if it stays at the brokers", g.Group)
+			}
+		}
+	}
+	return reports, err
+}
+
+func (r *Report) committedAtBrokers(g group) bool {
+	done := r.State == ledger.Detached
+	i := slices.IndexFunc(r.Groups, func(m Move) bool { return m.Group == g.Group })
+	if i < 0 {
+		return done && !g.share() // otherwise its move is not stored yet, or is deleted already
+	}
+	unchanged := 0
+	for _, o := range r.Groups[i].Offsets {
+		if now, ok := g.offsets[o.Partition]; ok && (now.At == o.New || now.At == o.Old && !done) {
+			unchanged++
+		}
+	}
+	return unchanged < len(g.offsets)
+}
+
+// Undo gives the groups their old offsets back, and lets the proxies serve the topics again. It takes back an
+// unfinished Detach too. checked is the result of CheckUndo, and nothing changes unless that is Ready.
+func (s *Session) Undo(ctx context.Context, checked []*Report) ([]*Report, error) {
+	due := without(checked, Attached)
+	if !Ready(checked) {
+		return checked, nil
+	}
+	if err := s.takeCharge(ctx, due, ledger.Reattaching); err != nil {
+		return nil, err
+	}
+	return checked, inParallel(ctx, due, func(ctx context.Context, _ int, r *Report) error { return s.undo(ctx, r) })
+}
+
+func (s *Session) undo(ctx context.Context, r *Report) (err error) {
+	if r.State == ledger.Rewriting {
+		if err := s.rewrite(ctx, r.Topic, true); err != nil {
+			return err
+		}
+	}
+	// A command that has just lost the topic may have stored more.
+	if r.Groups, err = s.moves(r.Topic); err != nil {
+		return err
+	}
+	if err := s.commitAll(ctx, r.Topic, r.Groups, true); err != nil {
+		return err
+	}
+	if err := s.storeMoves(ctx, r.Topic, r.Groups, false); err != nil {
+		return err
+	}
+	r.State = Attached
+	r.Groups = slices.DeleteFunc(r.Groups, func(m Move) bool { return slices.Contains(s.o.SkipGroups, m.Group) })
+	return s.putNote(ctx, r.Topic, ledger.SubjectDetached, r.Topic, nil)
+}
+
+var (
+	errTakenOver = errors.New("another detach command has taken over the topic")
+	errStale     = errors.New("the ledger can't be read to its end")
+)
+
+// takeCharge makes this session the one that works on the topics, and closes them at the proxies. An unfinished rewrite
+// keeps its step.
+func (s *Session) takeCharge(ctx context.Context, reports []*Report, step ledger.DetachStep) error {
+	err := inParallel(ctx, reports, func(ctx context.Context, _ int, r *Report) error {
+		if s.state(r.Topic) != r.State {
+			return errTakenOver
+		}
+		d := s.view.Detachment(r.Topic)
+		if d.Run, d.TopicID = s.run, s.view.TopicIDs(r.Topic).Own; d.Step != ledger.Rewriting {
+			d.Step = step
+		}
+		ctx, cancel := context.WithTimeout(ctx, patience)
+		defer cancel()
+		return s.writer.PutValue(ctx, ledger.SubjectDetached, r.Topic, d)
+	})
+	if err != nil || len(reports) == 0 {
+		return err
+	}
+	s.say("waiting until every instance has closed %s", plural.Of(len(reports), "topic"))
+	return s.awaitInstances(ctx)
+}
+
+// inCharge fails if a later command has taken the topic. It is asked before every change.
+func (s *Session) inCharge(ctx context.Context, topic string) error {
+	return retry(ctx, func() error {
+		switch {
+		case ctx.Err() != nil:
+			return context.Cause(ctx)
+		case !s.view.Fresh():
+			return passingError{errStale}
+		case s.view.Detachment(topic).Run != s.run:
+			return errTakenOver
+		}
+		return nil
+	})
+}
+
+// putNote writes a note about a topic, or deletes it if value is nil.
+func (s *Session) putNote(ctx context.Context, topic, subject, id string, value any) error {
+	if err := s.inCharge(ctx, topic); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	if value == nil {
+		return s.writer.PutNotes(ctx, &ledger.Note{Subject: subject, ID: id})
+	}
+	return s.writer.PutValue(ctx, subject, id, value)
+}
+
+func (s *Session) advance(ctx context.Context, topic string, step ledger.DetachStep, configs map[string]string) error {
+	d := s.view.Detachment(topic)
+	d.Step, d.Configs = step, configs
+	return s.putNote(ctx, topic, ledger.SubjectDetached, topic, d)
+}
+
+// awaitInstances waits until each instance that may serve clients has read the ledger as far as this session, and has
+// no earlier write in flight (H10).
+func (s *Session) awaitInstances(ctx context.Context) error {
+	var positions [ledger.Partitions]int64
+	for n := range positions {
+		positions[n] = s.view.Position(int32(n))
+	}
+	began := time.Now()
+	return retry(ctx, func() error {
+		if !s.view.Fresh() || !s.view.FreshAt().After(began) { // an instance may have just registered
+			return passingError{errStale}
+		}
+		var behind []string
+		for _, i := range s.view.Instances() {
+			seen := slices.EqualFunc(i.Applied, positions[:], func(applied, position int64) bool { return applied >= position })
+			if !seen && time.Since(i.ServesUntil) < ledger.RequestTimeout {
+				behind = append(behind, i.ID)
+			}
+		}
+		if len(behind) > 0 {
+			return passingError{fmt.Errorf("these instances have not seen the change: %s; look at `lockstep instances`", strings.Join(behind, ", "))}
+		}
+		return nil
+	})
+}

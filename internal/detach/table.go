@@ -1,0 +1,138 @@
+package detach
+
+import (
+	"context"
+	"fmt"
+	"math"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// Row translates the old offsets From to To, both included. A reader at such an offset through Lockstep gets the same
+// next record as a reader at Translate(offset) at the brokers.
+type Row struct {
+	From, To int64
+	New      int64
+	Step     int64 // 1, or 0 where the old offsets have no records and all lead to the next one
+}
+
+// Translate returns the brokers' offset for an old one in the row.
+func (r Row) Translate(old int64) int64 { return r.New + r.Step*(old-r.From) }
+
+// tabulator turns the batches of a log into rows that cover every offset from 0 on. It keeps only one row.
+type tabulator struct {
+	*log
+	recoder *protocol.Recoder
+	emit    func(Row) error
+	row     Row // not emitted yet
+}
+
+func (l *log) tabulator(emit func(Row) error) *tabulator {
+	return &tabulator{log: l, recoder: protocol.NewRecoder(protocol.DefaultMaxOut), emit: emit, row: Row{To: -1}}
+}
+
+// take adds a batch, and returns how many of its offsets the brokers have below the start that Lockstep shows.
+func (t *tabulator) take(b batch) (below int64, err error) {
+	if !b.live() || b.P >= t.Log.Open().PStart {
+		return 0, nil
+	}
+	add := func(v, p, n int64) {
+		gone := min(max(t.start-p, 0), n)
+		skip := min(max(t.Log.Start-v, gone), n)
+		if below += skip - gone; skip < n && err == nil {
+			err = t.add(Row{From: v + skip, To: v + n - 1, New: p + skip, Step: 1})
+		}
+	}
+	if b.flags&epoch.FlagRenumbered == 0 {
+		add(b.V, b.P, b.PEnd-b.P)
+		return below, err
+	}
+	shown, err := b.shown(t.recoder)
+	if err != nil {
+		return 0, err
+	}
+	var deltas [2][]int64
+	for i, each := range [2]protocol.Batch{shown, b.Batch} {
+		if err := t.recoder.Records(each, func(r protocol.RecordView) bool {
+			deltas[i] = append(deltas[i], int64(r.OffsetDelta))
+			return true
+		}); err != nil {
+			return 0, err
+		}
+	}
+	for i, delta := range deltas[0] {
+		add(b.V+delta, b.P+deltas[1][i], 1)
+	}
+	return below, err
+}
+
+func (t *tabulator) add(r Row) error {
+	next := t.row.To + 1
+	if next > 0 {
+		if r.From == next && r.New == t.row.Translate(next) {
+			t.row.To = r.To
+			return nil
+		}
+		if err := t.emit(t.row); err != nil {
+			return err
+		}
+	}
+	if t.row = r; r.From > next {
+		return t.emit(Row{From: next, To: r.From - 1, New: r.New})
+	}
+	return nil
+}
+
+// finish adds the open span, whose row has no end because producers may go on.
+func (t *tabulator) finish() error {
+	p := max(t.Log.Open().PStart, t.start)
+	if err := t.add(Row{From: t.Log.NativeEnd(p), To: math.MaxInt64, New: p, Step: 1}); err != nil {
+		return err
+	}
+	return t.emit(t.row)
+}
+
+func (l *log) table(ctx context.Context, f func(Row) error) error {
+	t := l.tabulator(f)
+	if err := l.each(ctx, l.Log.Open().PStart, false, func(b batch) error { _, err := t.take(b); return err }); err != nil {
+		return err
+	}
+	return t.finish()
+}
+
+// Table calls f with the rows of a detached partition, in order.
+func (s *Session) Table(ctx context.Context, topic string, partition int32, f func(Row) error) error {
+	l, err := s.openDetached(ctx, topic, partition)
+	if err != nil {
+		return err
+	}
+	return l.table(ctx, f)
+}
+
+// Translate returns the brokers' offset for one old offset of a detached partition.
+func (s *Session) Translate(ctx context.Context, topic string, partition int32, old int64) (at int64, err error) {
+	l, err := s.openDetached(ctx, topic, partition)
+	if err != nil {
+		return 0, err
+	}
+	if end := l.Log.NativeEnd(l.end); old < 0 || old > end {
+		return 0, fmt.Errorf("%s has no old offset %d: its old offsets end at %d", l, old, end)
+	}
+	err = l.table(ctx, func(r Row) error {
+		if r.From <= old && old <= r.To {
+			at = r.Translate(old)
+		}
+		return nil
+	})
+	return at, err
+}
+
+// openDetached refuses other topics, because a rewrite may still change their new offsets.
+func (s *Session) openDetached(ctx context.Context, topic string, partition int32) (*log, error) {
+	if s.view.Detachment(topic).Step != ledger.Detached {
+		return nil, fmt.Errorf("topic %s is not detached, so its new offsets are not final: run `lockstep detach --topic %s` first", topic, topic)
+	}
+	return s.open(ctx, topic, partition)
+}
