@@ -31,8 +31,8 @@ import (
 // embedded ones. What would take long, or would run the tests in the tests, is
 // run by make's dry run: then target and recipe exist.
 func TestCommands(t *testing.T) {
-	w := newWorkshop(t)
-	defer w.end()
+	shared := newWorkshop(t)
+	defer shared.end()
 	seen := map[string]bool{}
 	all := pages(t)
 	for _, name := range slices.Sorted(maps.Keys(all)) {
@@ -40,6 +40,10 @@ func TestCommands(t *testing.T) {
 			continue // TestMigrationRunbook in internal/e2e runs these on real Kafka
 		}
 		_, blocks := split(t, name, all[name])
+		w := shared
+		if name == "docs/detach.md" { // it leaves the topic detached
+			w = workshopFor(t, w.bin, page(t, "deploy/lockstep.yaml"))
+		}
 		w.fresh = false
 		for _, b := range blocks {
 			if b.lang != "sh" {
@@ -53,6 +57,9 @@ func TestCommands(t *testing.T) {
 				seen[line] = true
 				t.Run(filepath.Base(name)+"/"+line, func(t *testing.T) { w.run(t, line) })
 			}
+		}
+		if w != shared {
+			w.end()
 		}
 	}
 	require.NotEmpty(t, seen)
@@ -78,30 +85,38 @@ func TestInlineCommands(t *testing.T) {
 
 // workshop is where commands run: a directory with lockstep.yaml.
 type workshop struct {
-	dir, bin string
-	dest     []string // brokers
-	admin    string
-	stop     func() // ends the Lockstep that verbs ask; nil: none runs
-	fresh    bool   // the current page has found the mirror running, whatever the page before it did
+	dir, bin     string
+	source, dest []string // brokers
+	proxy, admin string
+	stop         func() // ends the Lockstep that verbs ask; nil: none runs
+	fresh        bool   // the current page has found the mirror running, whatever the page before it did
 }
 
 func newWorkshop(t *testing.T) *workshop {
-	w := &workshop{dir: t.TempDir()}
-	w.bin = filepath.Join(w.dir, "lockstep")
-	// The recipe of `make build`, with another place for the result.
+	return workshopFor(t, build(t), page(t, "deploy/lockstep.yaml"))
+}
+
+// build runs the recipe of `make build`, with another place for the result.
+func build(t *testing.T) string {
+	w := &workshop{bin: filepath.Join(t.TempDir(), "lockstep")}
 	recipe := w.output(t, exec.CommandContext(t.Context(), "make", "--no-print-directory", "-n", "-C", root, "build"))
 	require.Contains(t, recipe, "-o bin/lockstep")
 	build := exec.CommandContext(t.Context(), "sh", "-c", strings.Replace(recipe, "-o bin/lockstep", "-o "+w.bin, 1))
 	build.Dir = root
 	w.output(t, build)
+	return w.bin
+}
 
+// workshopFor points an example configuration at new embedded clusters.
+func workshopFor(t *testing.T, bin, example string) *workshop {
+	w := &workshop{dir: t.TempDir(), bin: bin}
 	source, dest := cluster(t, "source"), cluster(t, "destination")
-	w.dest = dest.ListenAddrs()
+	w.source, w.dest = source.ListenAddrs(), dest.ListenAddrs()
 	ports := freePorts(t, 5) // bootstrap, three brokers, admin
 	w.admin = fmt.Sprintf("127.0.0.1:%d", ports+4)
-	example := page(t, "deploy/lockstep.yaml")
+	w.proxy = fmt.Sprintf("127.0.0.1:%d", ports)
 	for from, to := range map[string]string{
-		"127.0.0.1:19092": fmt.Sprintf("127.0.0.1:%d", ports), "19100-19149": fmt.Sprintf("%d-%d", ports+1, ports+3),
+		"127.0.0.1:19092": w.proxy, "19100-19149": fmt.Sprintf("%d-%d", ports+1, ports+3),
 		"127.0.0.1:9092": dest.ListenAddrs()[0], "127.0.0.1:9192": source.ListenAddrs()[0], "127.0.0.1:9644": w.admin,
 	} {
 		require.Contains(t, example, from)
@@ -208,11 +223,14 @@ func (w *workshop) begin(t *testing.T) {
 }
 
 // leave registers an instance that is gone.
-func (w *workshop) leave(t *testing.T, id string) {
+func (w *workshop) leave(t *testing.T, id string) { w.register(t, id, time.Unix(2, 0)) }
+
+// register enters an instance that does nothing into the ledger.
+func (w *workshop) register(t *testing.T, id string, lease time.Time) {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(w.dest...), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	require.NoError(t, err)
 	defer cl.Close()
-	gone := &ledger.Instance{ID: id, Started: time.Unix(1, 0), Lease: time.Unix(2, 0)}
+	gone := &ledger.Instance{ID: id, Started: time.Unix(1, 0), Lease: lease}
 	value, err := gone.Encode()
 	require.NoError(t, err)
 	key := ledger.InstanceKey(id)
