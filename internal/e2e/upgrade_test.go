@@ -152,6 +152,8 @@ func (u *upgrade) oldRefusesNewerFormat(ctx context.Context) {
 	defer func() { require.NoError(t, abort(ctx)) }()
 	stop(ctx, t, u.today, upMirroring)
 	want := log(ctx, t, u.today.Bootstrap(), upMirroring)
+	_, code := u.old.CLI(ctx, "diverged", "list")
+	require.Equal(t, 1, code, "the manual's check before going back")
 	u.today.Stop()
 
 	u.old.Launch()
