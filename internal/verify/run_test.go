@@ -361,3 +361,10 @@ func (p *pair) deleteRecords(c *kfake.Cluster, topic string, to int64) {
 	_, err = kadm.NewClient(cl).DeleteRecords(p.t.Context(), os)
 	require.NoError(p.t, err)
 }
+
+func TestAClusterIsNotComparedWithItself(t *testing.T) {
+	p := newPair(t)
+	p.topic("t", 1, nil)
+	_, err := Run(t.Context(), Options{Source: opts(p.src), Destination: opts(p.src)})
+	require.ErrorContains(t, err, "both addresses lead to cluster S")
+}
