@@ -15,11 +15,10 @@ func (m *Model) Compare(pt Point) []Compared {
 		BytesPerS: float64(pt.BusyWrites) / pt.Busy.Seconds * recordBytes, BatchBytes: recordBytes,
 	}
 	d := Today()
-	n, b := float64(pt.Partitions), float64(pt.Brokers)
-	topics := min(float64(pt.Topics), n/b)
+	n := float64(pt.Partitions)
 	each := func(t Traffic, bytes int64) float64 { return float64(bytes) / float64(max(t.Requests, 1)) }
 	idle, busy := pt.Idle, pt.Busy
-	fetch, meta := idle.Source["lockstep Fetch"], idle.Source["lockstep Metadata"]
+	meta := idle.Source["lockstep Metadata"]
 	txn, put, read := busy.Dest["lockstep-ledger EndTxn"], busy.Dest["lockstep-ledger Produce"], busy.Dest["lockstep-ledger Fetch"]
 	// Checkpoints of one instance are written one ledger partition after the
 	// other: where a transaction is slow, as on a busy fake broker, the cycle
@@ -34,8 +33,6 @@ func (m *Model) Compare(pt Point) []Compared {
 	l := m.Predict(s, d)
 	puts := l.LedgerTxns + 1/leaseEvery
 	return []Compared{
-		{"bytes of a Fetch at the source", pt.Partitions, fetchFixedBytes + topics*topicBytes + n/b*m.p.FetchAskBytes, each(fetch, fetch.RequestBytes), 1.2},
-		{"bytes of its answer, idle", pt.Partitions, answerFixedBytes + topics*topicBytes + n/b*m.p.FetchAnswerBytes, each(fetch, fetch.ResponseBytes), 1.3},
 		{"bytes of a metadata answer", pt.Partitions, 140 + m.metadata(s), each(meta, meta.ResponseBytes), 1.3},
 		{"metadata polls at the source, idle", pt.Partitions, idle.Seconds / d.MetadataEvery, float64(meta.Requests), 2},
 		{"checkpoint transactions", pt.Partitions, l.LedgerTxns * busy.Seconds, float64(txn.Requests), 1.4},

@@ -37,7 +37,6 @@ type Design struct {
 	CheckpointsToAll bool    // every instance reads every checkpoint
 	MetadataOfAll    bool    // every instance polls all topics; else each partition's metadata is polled by its owner only
 	RecordsInTxn     float64 // partition records in one ledger transaction, when many are written
-	FetchSessions    bool
 }
 
 // Today is the code as it is.
@@ -61,7 +60,6 @@ const (
 	segmentBytes      = 16 << 20 // of the ledger's topic
 	segmentS          = 24 * 3600
 	ledgerMaxMessage  = 8 << 20
-	fetchFixedBytes   = 66 // of a Fetch, without what is asked
 	answerFixedBytes  = 38 // of its answer
 	topicBytes        = 19 // of a topic in both
 	produceFixedBytes = 98 // of a ledger Produce, without the batch
@@ -175,13 +173,11 @@ func (m *Model) Predict(s Size, d Design) (l Load) {
 	pairs := l.Owners * float64(s.Source)
 	perPair := math.Max(1/ledgerFetchWait, math.Min(batches/pairs, 1/m.a.FetchCycleS))
 	l.FetchRate = perPair * l.Owners
-	asked := parts / pairs
-	if d.FetchSessions {
-		asked = math.Min(asked, batches/pairs/perPair)
-	}
-	l.FetchAsked = l.FetchRate * asked
-	topics := math.Min(float64(s.Topics), asked)
-	l.FetchAnswered = l.FetchRate * (answerFixedBytes + topics*topicBytes + asked*p.FetchAnswerBytes)
+	// A broker reads all partitions of a fetch session, and answers for those with records.
+	l.FetchAsked = l.FetchRate * parts / pairs
+	answered := math.Min(parts/pairs, batches/pairs/perPair)
+	topics := math.Min(float64(s.Topics), answered)
+	l.FetchAnswered = l.FetchRate * (answerFixedBytes + topics*topicBytes + answered*p.FetchAnswerBytes)
 	l.MetadataSource = inst * m.metadata(s) / d.MetadataEvery
 	l.MetadataDest = l.Owners * m.metadata(s) / d.MetadataEvery
 	if !d.MetadataOfAll {

@@ -19,7 +19,6 @@ func steps() []step {
 		{"200 ledger partitions, for new installations", func(d *Design) { d.LedgerPartitions = 200 }},
 		{"checkpoints in a topic that only their owner reads", func(d *Design) { d.CheckpointsToAll = false }},
 		{"metadata of a topic polled by one instance, not by all", func(d *Design) { d.MetadataOfAll = false }},
-		{"fetch sessions at the source (KIP-227)", func(d *Design) { d.FetchSessions = true }},
 	}
 }
 
@@ -90,8 +89,8 @@ factor %.0f, source batches of %s, every partition moves between two checkpoints
 	pr("| size of the ledger | %s | – |\n", size(l.LedgerDisk))
 	pr("| one checkpoint batch | %s | limit: %s (`max.message.bytes` of the ledger) |\n", size(l.CheckpointBatch), size(ledgerMaxMessage))
 	pr("| partitions of the ledger and its cleaner | %.0f; %s a second to clean | – |\n\n", d.LedgerPartitions, size(l.LedgerBytes))
-	pr(`A source broker answers %s fetches a second with %s partitions in them a second, %s without a record, and %s of
-metadata; its brokers send %s each.
+	pr(`A source broker answers %s fetches a second and reads %s partitions for them. It sends %s of headers and %s of
+metadata, and %s in all.
 An instance that starts reads %s of ledger, %s of CPU on one core, before it serves mirror topics.
 Client connections are passed on one to one: C clients of n brokers are C × n connections on both sides of the proxies, as many
 on the brokers as without a proxy, shared by %d instances.
