@@ -56,6 +56,8 @@ linters:
             - {pkg: github.com/lockstep-kafka/lockstep/mirror, desc: "imports go one way"}
         eventloop:
           files: ["**/proxy/internal/eventloop/*.go", "!$test"]
+          list-mode: lax
+          allow: [github.com/lockstep-kafka/lockstep/internal/rawio]
           deny:
             - {pkg: github.com/lockstep-kafka/lockstep, desc: "the event loop knows no Kafka"}
             - {pkg: github.com/twmb/franz-go, desc: "the event loop knows no Kafka"}
