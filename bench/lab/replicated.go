@@ -1,0 +1,43 @@
+package lab
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/lockstep-kafka/lockstep/internal/testkafka"
+)
+
+// Replicated returns a lab with the same programs and two new clusters of three
+// brokers. The caller calls end, and not Close.
+//
+// Eight JVMs share the machine, so they keep the tests' quick compiler: the
+// optimising one would occupy the CPUs for minutes. A broker that has to wait
+// for a CPU is not taken for dead.
+func (l *Lab) Replicated(ctx context.Context, name string) (_ *Lab, end func(), err error) {
+	var clusters []*testkafka.Cluster
+	end = func() {
+		for _, c := range clusters {
+			c.Close()
+			_ = os.RemoveAll(filepath.Join(c.LogDir(1), "..", "..")) // what is left goes with the lab
+		}
+	}
+	for _, side := range []string{"old", "new"} {
+		c, err := testkafka.Up(ctx, l.Dir, testkafka.Options{
+			Name: name + "-" + side, Brokers: 3, Heap: "512m", JVMArgs: []string{"-Xms256m"}, LogRoot: l.logs, Logf: l.Logf,
+			Props: map[string]string{
+				"broker.session.timeout.ms": "30000", "broker.heartbeat.interval.ms": "2000", "controller.quorum.fetch.timeout.ms": "30000",
+				"replica.lag.time.max.ms": "30000", "replica.fetch.wait.max.ms": "500", "log.cleaner.backoff.ms": "15000", "min.insync.replicas": "2",
+			},
+		})
+		if err != nil {
+			end()
+			return nil, nil, fmt.Errorf("start the %s cluster: %w", side, err)
+		}
+		clusters = append(clusters, c)
+	}
+	site := *l
+	site.Source, site.Dest = clusters[0], clusters[1]
+	return &site, end, nil
+}

@@ -1,0 +1,220 @@
+package scenario
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/bench/lab"
+	"github.com/lockstep-kafka/lockstep/bench/peer"
+	"github.com/lockstep-kafka/lockstep/bench/report"
+	"github.com/lockstep-kafka/lockstep/internal/cutover"
+	"github.com/lockstep-kafka/lockstep/internal/e2e/crowd"
+)
+
+const (
+	// switchPause is far above the default, so that a slow switch is measured
+	// instead of given up.
+	switchPause    = 30 * time.Second
+	switchPatience = 3 * time.Minute // bounds each wait
+	switchAttempts = 5
+	crowdTopics    = 5
+)
+
+// switches moves running clients between two clusters.
+func switches(l *lab.Lab, o Options) []*Scenario {
+	if o.Mode == Core {
+		return []*Scenario{switching(l, "switch", 15, 4, true)}
+	}
+	return []*Scenario{switching(l, "switch", 15, 100, true), switching(l, "switch-1000", 1000, 6, false)}
+}
+
+func switching(l *lab.Lab, name string, partitions int, times int64, rival bool) *Scenario {
+	var site *lab.Lab
+	var end func()
+	s := &Scenario{
+		Scenario: report.Scenario{
+			Name: name, Title: "The switch, " + plural(partitions, "partition"), Ratios: []string{"producer_p50_s", "consumer_p50_s"},
+			About: "Ten producers and ten consumers (Java, librdkafka, franz-go, sarama and kafka-python, with default settings) run at 1,000 records/s " +
+				"while `lockstep switch` moves them there and back by turns. Both clusters have three brokers, three replicas and no initial rebalance delay. " +
+				"Each switch counts with the longest wait of any client for any partition. " +
+				"A rejoin notice is franz-go's ErrGroupSession, which asks nothing of the application.",
+			Metrics: []string{
+				"switches", "given_up", "records_s", "fenced_p50_s", "producer_p50_s", "producer_max_s", "consumer_p50_s", "consumer_max_s",
+				"missing", "doubled", "out_of_order", "skipped", "api_errors", "most_aborts", "rejoins", "read_again",
+			},
+		},
+		Rounds:  1,
+		Prepare: func(ctx context.Context) (err error) { site, end, err = l.Replicated(ctx, name); return err },
+		Finish: func() {
+			if end != nil {
+				end()
+			}
+		},
+	}
+	turns := 0
+	add := func(who string, move func(*moving, context.Context) ([]report.Sample, error)) {
+		s.Runs = append(s.Runs, Run{Peer: who, Do: func(ctx context.Context, _ int) ([]report.Sample, error) {
+			turns++
+			m := &moving{l: site, turn: turns, partitions: partitions, times: int(l.Count(times, 2))}
+			return m.run(ctx, move)
+		}})
+	}
+	add(report.Subject, (*moving).byLockstep)
+	if rival {
+		s.About += " With MirrorMaker 2, a script stops all clients, waits for the records and the translated offsets (synced every second), " +
+			"and starts the clients on the new cluster."
+		add("MirrorMaker 2, by hand", (*moving).byHand)
+	}
+	return s
+}
+
+// moving is one peer's turn with a crowd of its own.
+type moving struct {
+	l                       *lab.Lab
+	turn, partitions, times int
+	crowd                   *crowd.Crowd
+	began                   time.Time // is when the clients were warm
+	before                  int       // counts their records until then
+	givenUp                 int
+}
+
+func (m *moving) run(ctx context.Context, move func(*moving, context.Context) ([]report.Sample, error)) ([]report.Sample, error) {
+	dir, err := os.MkdirTemp(m.l.Dir, "crowd")
+	if err != nil {
+		return nil, err
+	}
+	m.crowd, err = crowd.New(ctx, crowd.Options{
+		Clients: crowd.Twenty(), Dir: dir, Prefix: fmt.Sprintf("crowd%d", m.turn), Partitions: m.partitions / crowdTopics,
+		Tick: 100 * time.Millisecond, Burst: 10, Patience: switchPatience,
+	})
+	if err != nil {
+		return nil, err
+	}
+	defer m.crowd.Close()
+	if err := errors.Join(clear(ctx, m.l), m.crowd.CreateTopics(ctx, m.l.Source.Bootstrap())); err != nil {
+		return nil, err
+	}
+	samples, err := move(m, ctx)
+	if err != nil {
+		err = fmt.Errorf("%w\n%s", err, m.crowd.Tail())
+	}
+	return samples, err
+}
+
+// warm starts the clients, and waits until all work and every group has offsets.
+func (m *moving) warm(ctx context.Context, at string) error {
+	if err := m.crowd.Start(at); err != nil {
+		return err
+	}
+	if err := m.crowd.Progress(ctx); err != nil {
+		return err
+	}
+	if err := m.crowd.Committed(ctx, at); err != nil {
+		return err
+	}
+	m.l.Logf("all clients work")
+	m.began, m.before = time.Now(), m.crowd.Acknowledged()
+	return nil
+}
+
+func (m *moving) byLockstep(ctx context.Context) ([]report.Sample, error) {
+	s, err := peer.StartSwitcher(ctx, m.l, m.crowd.Topics())
+	if err != nil {
+		return nil, err
+	}
+	defer s.End()
+	defer m.crowd.Close() // Lockstep would wait for their connections
+	if err := m.warm(ctx, s.New.Front); err != nil {
+		return nil, fmt.Errorf("%w\n%s", err, s.Tail())
+	}
+	var shut []float64
+	for i := range m.times {
+		r, err := m.switchOnce(ctx, s, i%2 == 1)
+		if err != nil {
+			return nil, fmt.Errorf("switch %d: %w\n%s", i+1, err, s.Tail())
+		}
+		shut = append(shut, float64(r.PauseMillis)/1000)
+		m.l.Logf("%3.0f s: switch %d of %d: shut for %.2f s; %v", time.Since(m.began).Seconds(), i+1, m.times, shut[i], m.crowd.Latest())
+	}
+	samples, verdict, err := m.judge(ctx, s.New.Front)
+	if err != nil {
+		return nil, fmt.Errorf("%w\n%s", err, s.Tail())
+	}
+	samples[0].Values["fenced_p50_s"], samples[0].Values["given_up"] = report.SpreadOf(shut).Median, float64(m.givenUp)
+	return samples, verdict.Err()
+}
+
+// switchOnce returns when all clients work on the other side. The waits of an
+// attempt that is given up count towards this switch.
+func (m *moving) switchOnce(ctx context.Context, s *peer.Switcher, back bool) (r cutover.Report, err error) {
+	ctx, cancel := context.WithTimeout(ctx, switchPatience)
+	defer cancel()
+	for attempt := range switchAttempts {
+		if err := s.AwaitReady(ctx, back); err != nil {
+			return r, err
+		}
+		if attempt == 0 {
+			m.crowd.Mark()
+		}
+		if r, err = s.Switch(ctx, back, switchPause); err != nil {
+			return r, err
+		}
+		if r.Outcome == cutover.Switched {
+			return r, m.crowd.Progress(ctx)
+		}
+		if r.Outcome == cutover.GivenUp {
+			m.givenUp++
+		}
+		m.l.Logf("%s: %s", r.Outcome, r.Why)
+	}
+	return r, fmt.Errorf("%d attempts in a row failed", switchAttempts)
+}
+
+func (m *moving) judge(ctx context.Context, at string) ([]report.Sample, crowd.Verdict, error) {
+	rate := float64(m.crowd.Acknowledged()-m.before) / time.Since(m.began).Seconds()
+	v, err := m.crowd.Judge(ctx, at)
+	if err != nil {
+		return nil, v, err
+	}
+	m.l.Logf("%d records were judged. Each client's longest wait in a switch, median and worst:", v.Records)
+	waits := map[string][]float64{}
+	for _, move := range v.Moves {
+		for kind, all := range map[string]crowd.Waits{"producer ": move.Producers, "group ": move.Consumers} {
+			for name, wait := range all {
+				waits[kind+name] = append(waits[kind+name], wait.Seconds())
+			}
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(waits)) {
+		w := report.SpreadOf(waits[name])
+		m.l.Logf("  %-40s %5.2f s %5.2f s", name, w.Median, w.Max)
+	}
+	values := switchFigures(v)
+	values["records_s"] = rate
+	// X makes the page prefer the run with the most switches.
+	return []report.Sample{{X: float64(len(v.Moves)), Values: values}}, v, nil
+}
+
+func switchFigures(v crowd.Verdict) map[string]float64 {
+	var producers, consumers []float64
+	var aborts, rejoins, again int
+	for _, move := range v.Moves {
+		p, _ := move.Producers.Longest()
+		c, _ := move.Consumers.Longest()
+		producers, consumers = append(producers, p.Seconds()), append(consumers, c.Seconds())
+		aborts, rejoins, again = max(aborts, move.MostAborts()), rejoins+move.Rejoins, again+move.ReadAgain
+	}
+	p, c, n := report.SpreadOf(producers), report.SpreadOf(consumers), float64(len(v.Moves))
+	count := func(kind crowd.Fault) float64 { return float64(len(v.Faults[kind])) }
+	return map[string]float64{
+		"switches": n, "producer_p50_s": p.Median, "producer_max_s": p.Max, "consumer_p50_s": c.Median, "consumer_max_s": c.Max,
+		"missing": count(crowd.Lost), "doubled": count(crowd.Doubled) + float64(v.PlainDoubled), "out_of_order": count(crowd.OutOfOrder),
+		"skipped": count(crowd.Skipped), "api_errors": count(crowd.APIError),
+		"most_aborts": float64(aborts), "rejoins": float64(rejoins) / n, "read_again": float64(again) / n,
+	}
+}
