@@ -9,6 +9,8 @@ import (
 
 	"github.com/panjf2000/gnet/v2/pkg/netpoll"
 	"golang.org/x/sys/unix"
+
+	"github.com/lockstep-kafka/lockstep/internal/rawio"
 )
 
 // poller is an epoll set that waits in the Go runtime's poller, where the set is a file that becomes readable.
@@ -28,6 +30,9 @@ type poller struct {
 
 // pollEvents is the most events that one epoll_wait returns.
 const pollEvents = 256
+
+// After busyLooks without a pause, a loop makes ordinary system calls, so that the runtime preempts it ([rawio]).
+const busyLooks = 8
 
 func openPoller() (*poller, error) {
 	set, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
@@ -85,13 +90,20 @@ func (p *poller) Trigger(task func() error) error {
 // Polling hands out events and runs tasks until a task returns an error.
 func (p *poller) Polling(event func(fd int, ev netpoll.IOEvent, flags netpoll.IOFlags) error) error {
 	var events [pollEvents]unix.EpollEvent
-	var n int
+	var n, busy int
 	var failed error
 	// The runtime watches the set edge-triggered. It arms the wait first, and parks the goroutine only if look then
 	// finds no event.
 	look := func(uintptr) bool {
 		for {
-			n, failed = unix.EpollWait(p.set, events[:], 0)
+			if busy++; busy < busyLooks {
+				n, failed = rawio.EpollNow(p.set, events[:])
+			} else {
+				n, failed = unix.EpollWait(p.set, events[:], 0)
+			}
+			if n == 0 {
+				busy = 0
+			}
 			if !errors.Is(failed, unix.EINTR) {
 				return n > 0 || failed != nil
 			}

@@ -11,6 +11,8 @@ import (
 	"github.com/panjf2000/gnet/v2/pkg/netpoll"
 	"github.com/panjf2000/gnet/v2/pkg/socket"
 	"golang.org/x/sys/unix"
+
+	"github.com/lockstep-kafka/lockstep/internal/rawio"
 )
 
 // sockConn is a Conn over a socket that the loop's poller watches.
@@ -137,7 +139,7 @@ func (c *sockConn) read() {
 	if len(target) > 0 {
 		into = target
 	}
-	n, err := unix.Read(c.fd, into)
+	n, err := rawio.Read(c.fd, into)
 	switch {
 	case n > 0:
 		if c.finishing {
@@ -196,7 +198,7 @@ func (c *sockConn) Writev(bufs [][]byte) {
 	if c.out.n == 0 {
 		for len(bufs) > 0 {
 			k := min(len(bufs), 512) // below IOV_MAX
-			n, err := unix.Writev(c.fd, bufs[:k])
+			n, err := rawio.Writev(c.fd, bufs[:k])
 			if n > 0 {
 				c.wrote(n)
 			}
@@ -232,7 +234,7 @@ func (c *sockConn) Writev(bufs [][]byte) {
 // writeSome writes until the socket is full.
 func writeSome(fd int, b []byte) (done int, err error) {
 	for done < len(b) {
-		n, err := unix.Write(fd, b[done:])
+		n, err := rawio.Write(fd, b[done:])
 		if n > 0 {
 			done += n
 		}
@@ -267,7 +269,7 @@ func (c *sockConn) flush() {
 			}
 			iov = append(iov, b)
 		}
-		n, err := unix.Writev(c.fd, iov)
+		n, err := rawio.Writev(c.fd, iov)
 		clear(iov)
 		c.l.iov = iov
 		if n > 0 {
