@@ -115,7 +115,7 @@ func (f *search) judge(q int64, h hit, code int16) {
 		f.guess = h.at.P - (h.at.V - f.v)
 	default:
 		f.chart.add(h.at.V, h.at.P)
-		f.lo, f.loEnd = h.at.P, h.at.PEnd
+		f.lo, f.loEnd = max(h.at.P, f.r.start), h.at.PEnd // DeleteRecords may have cut into the batch
 		f.guess = h.at.P + (f.v - h.at.V)
 		end := h.head.ChainEnd()
 		switch {
