@@ -117,7 +117,7 @@ func (f *Front) Open(side epoch.Side, raise int32) {
 	if to == nil || to.side != side || to.raise != raise {
 		to = f.newRoute(side, raise, to != nil && to.side != side)
 		to.topology.poke()
-		f.p.log.Info("the front shows the "+side.String(), "mirror", f.mirror, "epochs_raised_by", raise)
+		f.p.log.Info("the front is open", "mirror", f.mirror, "shows", side.String(), "epochs_raised_by", raise)
 	} else if was.level == levelOpen {
 		return
 	}

@@ -84,7 +84,7 @@ func (t *topology) run(ctx context.Context) {
 		}
 		pause := t.every
 		if err != nil && (t.unused == nil || !t.unused()) {
-			t.log.Warn("the "+t.side.String()+"'s brokers can't be listed; clients of unknown brokers wait", "err", err, "retry_in", wait)
+			t.log.Warn("the brokers can't be listed; clients of unknown brokers wait", "err", err, "retry_in", wait)
 			pause = wait
 			wait = min(2*wait, topologyMaxWait)
 		} else {

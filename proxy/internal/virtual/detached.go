@@ -32,12 +32,16 @@ func (h *Handlers) detachStep(topic string) ledger.DetachStep {
 func (h *Handlers) rewriting(topic string) bool { return h.detachStep(topic) == ledger.Rewriting }
 
 // partition returns the snapshot of a mirror partition for a request that deals in offsets. It returns nil if snapshot
-// does, or if the topic is not attached.
+// does, if the topic is not attached, or if a switch may still take its newest records back (W15).
 func (h *Handlers) partition(k partKey, id [16]byte) *ledger.Partition {
 	if h.detachStep(k.topic) != "" {
 		return nil
 	}
-	return h.snapshot(k, id)
+	p := h.snapshot(k, id)
+	if h.switches != nil && h.switches.Provisional(p) {
+		return nil
+	}
+	return p
 }
 
 // unserved returns the error for a read for which partition has returned nil. Clients report POLICY_VIOLATION to their

@@ -14,6 +14,7 @@ import (
 type switchView interface {
 	Switch(mirror string) ledger.Switch
 	Held(p *ledger.Partition) bool
+	Provisional(p *ledger.Partition) bool
 }
 
 var _ switchView = (*ledger.View)(nil)
@@ -66,7 +67,7 @@ func (f *produce) awaitSwitch(left time.Duration) {
 	for _, t := range f.q.Topics {
 		name, ok := f.h.mirrorTopic(t.Name, t.ID)
 		for i := 0; ok && i < len(t.Partitions); i++ {
-			p := f.h.partition(partKey{name, t.Partitions[i].Partition}, t.ID)
+			p := f.h.snapshot(partKey{name, t.Partitions[i].Partition}, t.ID)
 			if p == nil || f.h.writable(p) {
 				continue
 			}

@@ -19,13 +19,17 @@ import (
 )
 
 // fakeSwitch is a switch that has stopped all partitions in its first state.
-type fakeSwitch struct{ state epoch.Switch }
+type fakeSwitch struct {
+	state       epoch.Switch
+	provisional bool
+}
 
-func (f fakeSwitch) Switch(string) ledger.Switch { return ledger.Switch{Switch: f.state} }
-func (f fakeSwitch) Held(*ledger.Partition) bool { return !f.state.Writable(1) }
+func (f fakeSwitch) Switch(string) ledger.Switch        { return ledger.Switch{Switch: f.state} }
+func (f fakeSwitch) Held(*ledger.Partition) bool        { return !f.state.Writable(1) }
+func (f fakeSwitch) Provisional(*ledger.Partition) bool { return f.provisional }
 
 func (b *bench) switchIs(side epoch.Side, step epoch.SwitchStep) {
-	b.h.switches = fakeSwitch{epoch.Switch{Seq: 1, Side: side, Step: step}}
+	b.h.switches = fakeSwitch{state: epoch.Switch{Seq: 1, Side: side, Step: step}}
 }
 
 func sequenced(t *testing.T, producer int64, first uint32) protocol.Batch {
@@ -98,6 +102,34 @@ func TestNoBatchOvertakesARefusedOneW8(t *testing.T) {
 		require.Equal(t, next <= 1, r.closed == FaultViewStale)
 		require.Equal(t, next <= 1, h.Part.End() == end)
 	}
+}
+
+func TestProvisionalRecordsAreNotShownW15(t *testing.T) {
+	b, h := chainBench(t)
+	fetch := func() kmsg.FetchResponseTopicPartition {
+		q := proxytest.FetchOne(12, "m", [16]byte{}, 12, 1000)
+		q.MaxWaitMillis, q.MinBytes = 500, 1
+		return respond[*kmsg.FetchResponse](b, q).Topics[0].Partitions[0]
+	}
+	b.onWait = func() {
+		b.onWait = nil
+		h.Append(2, 0)
+		h.Stop(0, 100)
+		h.Show(b.Destination)
+		b.h.switches = fakeSwitch{epoch.Switch{Seq: 1, Step: epoch.SwitchHeld}, true}
+	}
+	for _, when := range []string{"during a long poll", "before the request"} {
+		p := fetch()
+		require.Equal(t, retryLater, p.ErrorCode, when)
+		require.Empty(t, p.RecordBatches, when)
+		require.EqualValues(t, -1, p.HighWatermark, when)
+	}
+	require.Equal(t, retryLater, offsetsOf(b, 7, protocol.TimestampLatest).ErrorCode)
+	require.Equal(t, retryLater, epochEnd(b, 4, 7, -1).ErrorCode)
+
+	b.onWait = func() { b.switchIs(epoch.SideDestination, epoch.SwitchSettled) }
+	require.EqualValues(t, 14, produceOne(b, sequenced(t, 7, 0)).BaseOffset, "a write still waits for the decision")
+	require.NotEmpty(t, fetch().RecordBatches)
 }
 
 type oneStop struct {
