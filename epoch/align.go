@@ -92,6 +92,8 @@ type Alignment struct {
 	Transactions bool
 	Aborted      bool
 	Agreed       *int64
+	// OnlyMarkers says that the log has nothing but transaction markers from Rounded on, so the cut removes no record.
+	OnlyMarkers bool
 }
 
 // Next returns the next step.
@@ -205,7 +207,7 @@ func (a *Alignment) phaseOne() AlignStep {
 	if t <= a.Local.VStart {
 		return empty
 	}
-	s := AlignStep{Do: AlignCut, T: t, Same: same, Live: t < a.Local.VEnd, Pair: pair, Holder: holder}
+	s := AlignStep{Do: AlignCut, T: t, Same: same, Live: t < a.Local.VEnd && (!a.OnlyMarkers || t < *a.Rounded), Pair: pair, Holder: holder}
 	s.Shadow = s.Live && a.Compacted
 	away := a.Away
 	if holder == HeldBySource {

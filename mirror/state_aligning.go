@@ -195,7 +195,7 @@ func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *led
 		p.slog.Info("the topic held records before it was mirrored: taken over as they are")
 		return p.put(ctx, func(r *ledger.Record) { r.Log, r.TopicID = *adopt, dst.id })
 	}
-	al.Local = local
+	al.Local, al.OnlyMarkers = local, false
 	return nil
 }
 
@@ -247,6 +247,9 @@ func liveNative(l *epoch.Log, ph physical) bool {
 func (p *aligning) alignRound(ctx context.Context, al *epoch.Alignment, rec *ledger.Record, dst leader, t int64) error {
 	return p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
 		r, err := p.roundDown(ctx, c, &rec.Log, dst, al.Local.PEnd, al.Local.VEnd, t)
+		if err == nil {
+			al.OnlyMarkers, err = p.onlyMarkers(ctx, c, dst, rec.Log.Open(), r, al.Local.PEnd)
+		}
 		if err == nil {
 			al.Rounded = &r
 		}
@@ -318,6 +321,9 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 		why = "alignment_anew"
 	}
 	cut := ledger.Cut{From: al.Local.VEnd, End: al.Local.VEnd}
+	if !step.Live && al.OnlyMarkers && !anew {
+		cut.From, cut.End = step.T, step.T
+	}
 	if step.Live {
 		cut.From = o.VStart
 		if anew {

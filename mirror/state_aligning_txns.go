@@ -2,11 +2,13 @@ package mirror
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
@@ -131,4 +133,33 @@ func (p *destLog) spanningTxns(ctx context.Context, c *kconn.Conn, dst leader, p
 		at = from
 	}
 	return first, err
+}
+
+// maxMarkers bounds the stretch that onlyMarkers reads.
+const maxMarkers = 10_000
+
+// onlyMarkers reports whether the open span has nothing but markers from the virtual offset v to the physical end.
+// The aborts of left-out transactions leave such a tail, and cutting it is no reason to rebuild a compacted topic.
+func (p *aligning) onlyMarkers(ctx context.Context, c *kconn.Conn, dst leader, open *epoch.Span, v, end int64) (bool, error) {
+	if open == nil || open.Kind != epoch.Native || v < open.VStart {
+		return false, nil
+	}
+	from := open.PStart + v - open.VStart
+	if from >= end || end-from > maxMarkers {
+		return false, nil
+	}
+	errRecord, markers := errors.New("a record"), int64(0)
+	err := conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), from, end, func(b protocol.Batch) error {
+		if !b.IsControl() {
+			return errRecord
+		}
+		if b.BaseOffset() >= from && b.BaseOffset() < end {
+			markers++
+		}
+		return nil
+	})
+	if errors.Is(err, errRecord) || errors.Is(err, kerr.OffsetOutOfRange) {
+		return false, nil
+	}
+	return markers == end-from, err // a gap may be a record that the cleaner has removed
 }

@@ -315,6 +315,26 @@ func TestT5Failback(t *testing.T) {
 	}
 }
 
+func TestT5AbortAloneCutsNoRecord(t *testing.T) {
+	for later, cut := range map[string]int64{"b-": 0, "b- .": 2} {
+		t.Run(later, func(t *testing.T) {
+			a, b, _ := txnSites(t)
+			a.compact, b.compact = true, true
+			a.play(overlap)
+			b.mirrors(a)
+			b.holdsAll()
+			b.stopped()
+			b.write(1)
+			a.play(later)
+			a.mirrors(b)
+			a.follows()
+			require.Equal(t, []int64{0, 1, 3, 7, 9}, a.offsets())
+			require.Equal(t, &ledger.Cut{From: 9, End: 9 + cut}, a.rec().Cut)
+			require.Equal(t, cut > 0, !a.rec().CopyFrom.IsZero(), "whether the topic was copied again")
+		})
+	}
+}
+
 // T5: a drill. The mirror is started again, and the source has committed what was
 // left out.
 func TestT5StartAgain(t *testing.T) {
