@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"cmp"
+	"errors"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
@@ -34,12 +35,26 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 			r := judged.Reading{Entry: e, Unselected: unselected, Records: -1, Bytes: -1, Rate: -1}
 			if p := s.engine.Partition(e.Topic, e.Partition); p != nil {
 				p.measure(&r, now)
+			} else {
+				r.Unlisted, r.SourceError = s.whyIdle(e)
 			}
 			x.Partitions = append(x.Partitions, r)
 		}
 		out = append(out, x)
 	}
 	return out
+}
+
+// whyIdle says why a partition doesn't run although the ledger may call it MIRRORING. Without a checkpoint, its topic
+// may just be newer than this instance's last look at the source.
+func (s *source) whyIdle(e *ledger.Partition) (unlisted bool, why string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	t := s.topics[e.Topic]
+	if t != nil && t.err != nil && !errors.Is(t.err, errPending) {
+		why = t.err.Error()
+	}
+	return t == nil && !s.synced.IsZero() && e.Checkpoint != nil, why
 }
 
 // GroupSums sums up each group's offsets in the partitions of a mirror that this instance owns.

@@ -26,6 +26,8 @@ type Partition struct {
 	// Unselected says that topics.include no longer matches the topic. No instance then mirrors the partition,
 	// regardless of State, and the source's end is unknown.
 	Unselected bool `json:"unselected,omitempty"`
+	// Detach says how far a STOPPED topic is on its way out of Lockstep.
+	Detach ledger.DetachStep `json:"detach,omitempty"`
 	// Pending is the verb of a command that the owner has not handled yet.
 	Pending string `json:"pending,omitempty"`
 	// CatchingUp reports that the pending stop mirrors up to the source's end first.
@@ -155,7 +157,7 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 		d.Desired, d.Error, d.Retries, d.Bump, d.Spans, d.Left = r.Desired, r.Error, r.Retries, r.Log.Bump, len(r.Log.Spans), r.Left
 		d.Lacks = r.Lacks
 		if r.State == epoch.StateStopped {
-			d.Error, d.Refused = "", r.Error
+			d.Error, d.Refused, d.Detach = "", r.Error, s.o.View.Detachment(p.Topic).Step
 		}
 		if sp := r.Log.Open(); sp != nil {
 			d.DestinationEpoch = sp.PEpoch

@@ -41,12 +41,22 @@ func (m *Monitor) Overview() *Overview {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, x := range o.Verdict.Mirrors {
+		withdraw(o.Switches, &x)
 		o.History[x.Name] = slices.Clone(m.history[x.Name])
 		if d := m.o.View.LastDrill(x.Name); d != nil {
 			o.Drills = append(o.Drills, d)
 		}
 	}
 	return o
+}
+
+// withdraw takes back a "yes" that was stored before one of the mirror's clusters fell silent.
+func withdraw(checks []cutover.Check, m *verdict.Mirror) {
+	for i := range checks {
+		if c := &checks[i]; c.Mirror == m.Name && c.Ready && (m.State == verdict.SourceGone || m.State == verdict.Unknown) {
+			c.Ready, c.Gates, c.PauseMillis, c.Verdict = false, []cutover.Gate{}, 0, "Ready to switch: not known until the gates are checked again"
+		}
+	}
 }
 
 // Routes returns the monitor's part of the admin API.

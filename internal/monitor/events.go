@@ -3,6 +3,7 @@ package monitor
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -19,6 +20,8 @@ type Event struct {
 	Text       string    `json:"text"`
 	Partitions int       `json:"partitions,omitempty"`
 	Topics     []string  `json:"topics,omitempty"` // the first few
+
+	counted map[*ledger.Live]bool // its partitions, while more may join
 }
 
 const (
@@ -60,21 +63,23 @@ func (m *Monitor) events() (events []Event, version int) {
 	return append([]Event{}, m.journal.events...), m.journal.version
 }
 
-// add notes an event, which concerns one partition if topic is set.
-func (j *journal) add(e Event, topic string) {
+// add notes an event, which concerns one partition unless p is nil.
+func (j *journal) add(e Event, p *ledger.Partition) {
 	j.version++
 	i := slices.IndexFunc(j.events, func(o Event) bool {
-		return topic != "" && o.Text == e.Text && o.Mirror == e.Mirror && e.At.Sub(o.At).Abs() < eventSpan
+		return p != nil && o.counted != nil && o.Text == e.Text && o.Mirror == e.Mirror && e.At.Sub(o.At).Abs() < eventSpan
 	})
 	if i < 0 {
 		for i = 0; i < len(j.events) && j.events[i].At.After(e.At); {
 			i++
 		}
+		e.counted = map[*ledger.Live]bool{}
 		j.events = slices.Insert(j.events, i, e)
 	}
-	if to := &j.events[i]; topic != "" {
-		if to.Partitions++; len(to.Topics) < 3 && !slices.Contains(to.Topics, topic) {
-			to.Topics = append(slices.Clip(to.Topics), topic)
+	if to := &j.events[i]; p != nil && !to.counted[p.Live] {
+		to.counted[p.Live] = true
+		if to.Partitions++; len(to.Topics) < 3 && !slices.Contains(to.Topics, p.Topic) {
+			to.Topics = append(slices.Clip(to.Topics), p.Topic)
 		}
 	}
 	j.events = j.events[:min(len(j.events), maxEvents)]
@@ -91,9 +96,9 @@ func (j *journal) observe(l *look, view *ledger.View) {
 	}
 	for _, id := range slices.Concat(live, j.live) {
 		if !slices.Contains(j.live, id) {
-			j.add(Event{At: l.At, Kind: "instance", Text: "Instance " + id + " joined"}, "")
+			j.add(Event{At: l.At, Kind: "instance", Text: "Instance " + id + " joined"}, nil)
 		} else if !slices.Contains(live, id) {
-			j.add(Event{At: l.At, Kind: "instance", Text: "Instance " + id + " left"}, "")
+			j.add(Event{At: l.At, Kind: "instance", Text: "Instance " + id + " left"}, nil)
 		}
 	}
 	j.live = live
@@ -106,7 +111,7 @@ func (j *journal) observe(l *look, view *ledger.View) {
 			continue
 		}
 		if text := takers[p.Record.Mirror][p.Home]; text != "" {
-			j.add(Event{At: l.At, Kind: "take-over", Mirror: p.Record.Mirror, Text: text}, p.Topic)
+			j.add(Event{At: l.At, Kind: "take-over", Mirror: p.Record.Mirror, Text: text}, p)
 		}
 		s := j.partitions[p.Live]
 		if s == nil {
@@ -118,9 +123,10 @@ func (j *journal) observe(l *look, view *ledger.View) {
 		}
 		s.look, s.record = j.looks, p.Record
 	}
-	for key, s := range j.partitions {
-		if s.look != j.looks {
-			delete(j.partitions, key)
+	maps.DeleteFunc(j.partitions, func(_ *ledger.Live, s *seen) bool { return s.look != j.looks })
+	for i := range j.events {
+		if e := &j.events[i]; l.At.Sub(e.At) > 2*eventSpan {
+			e.counted = nil
 		}
 	}
 }
@@ -134,7 +140,7 @@ func (j *journal) observeMirror(m *verdict.Mirror, view *ledger.View, now time.T
 	}
 	add := func(at time.Time, kind, text string) {
 		if known {
-			j.add(Event{At: at, Kind: kind, Mirror: m.Name, Text: text}, "")
+			j.add(Event{At: at, Kind: kind, Mirror: m.Name, Text: text}, nil)
 		}
 	}
 	unheard := time.Duration(m.UnheardSeconds * float64(time.Second))
@@ -169,7 +175,7 @@ func (j *journal) observeMirror(m *verdict.Mirror, view *ledger.View, now time.T
 func (j *journal) changed(s *seen, p *ledger.Partition, now time.Time) {
 	was, r := s.record, p.Record
 	add := func(at time.Time, kind, text string) {
-		j.add(Event{At: at, Kind: kind, Mirror: r.Mirror, Text: text}, p.Topic)
+		j.add(Event{At: at, Kind: kind, Mirror: r.Mirror, Text: text}, p)
 	}
 	by := " by " + verdict.Requester(p.Command)
 	stopped := r.Left != nil && (was.Left == nil || !r.Left.At.Equal(was.Left.At))

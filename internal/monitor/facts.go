@@ -89,7 +89,7 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 				})
 			}
 		}
-		e.Unselected = unselected && verdict.Measured(p)
+		e.Unselected, e.Detach = unselected && verdict.Measured(p), view.Detachment(p.Topic).Step
 		if n := late.CountOf(view, r); n != nil {
 			e.Late = n.Offsets
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/cutover"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
@@ -78,4 +79,21 @@ func TestOnlyUnneededReportsAreDeleted(t *testing.T) {
 		others: []*verdict.Report{{Instance: "recent", At: now.Add(-time.Minute)}, {Instance: "not replaced"}, {Instance: "old"}},
 	}
 	require.Equal(t, []*ledger.Note{{Subject: subjectReport, ID: "old"}, {Subject: subjectDetails, ID: "old"}}, outdated(l))
+}
+
+func TestAnEventCountsEachPartitionOnce(t *testing.T) {
+	var j journal
+	a, b := &ledger.Partition{Topic: "a", Live: &ledger.Live{}}, &ledger.Partition{Topic: "b", Live: &ledger.Live{}}
+	for _, p := range []*ledger.Partition{a, b, a} {
+		j.add(Event{Text: "an election"}, p)
+	}
+	require.Len(t, j.events, 1)
+	require.Equal(t, 2, j.events[0].Partitions)
+	require.Equal(t, []string{"a", "b"}, j.events[0].Topics)
+}
+
+func TestAStoredYesEndsWithTheSource(t *testing.T) {
+	checks := []cutover.Check{{Mirror: "dc1", Ready: true}, {Mirror: "dc2", Ready: true}}
+	withdraw(checks, &verdict.Mirror{Name: "dc1", Verdict: verdict.Verdict{State: verdict.SourceGone}})
+	require.Equal(t, []bool{false, true}, []bool{checks[0].Ready, checks[1].Ready})
 }

@@ -85,7 +85,7 @@ func (m *Monitor) Tables() *Tables {
 		}
 		row := PartitionRow{Topic: p.Topic, Partition: p.Partition, State: "UNREADABLE", LossSeconds: -1, LossRecords: -1, BytesPerSecond: -1}
 		if r := p.Record; r != nil {
-			row.Mirror, row.State = r.Mirror, string(r.State)
+			row.Mirror, row.State = r.Mirror, verdict.Label(r.State, m.o.View.Detachment(p.Topic).Step)
 		}
 		if mirrors != nil && verdict.Measured(p) && mirrors.Unselected(p.Record) {
 			row.State = "UNSELECTED"

@@ -19,6 +19,12 @@ func (s *Sample) diagnose(r *Reading, instance string, now time.Time) Trouble {
 	}
 	loss, fetches := now.Sub(r.Safe), now.Sub(r.Fetched) <= s.Quiet
 	switch {
+	case r.Unlisted:
+		return Trouble{
+			Kind: KindTopicFailed, Blocks: true, Title: "missing on the source",
+			Cause:  "the source topic is gone: it was deleted, or Lockstep's user may no longer describe it",
+			Remedy: "Give the right back. If the topic was deleted, stop it, which keeps the copy and opens it for writes.", Command: "lockstep stop --topic " + r.Entry.Topic,
+		}
 	case r.DestinationError != "" && (loss > s.Quiet || !fetches):
 		return Trouble{
 			Kind: KindDestination, Blocks: true, Title: "can't be written to the destination",

@@ -80,7 +80,7 @@ type joined struct {
 }
 
 func join(c *Census, reports []*Report, now time.Time) *joined {
-	j := &joined{census: c, findings: slices.Clone(c.Findings), safe: now, groups: Groups{Safe: now}}
+	j := &joined{census: c, findings: c.findings(), safe: now, groups: Groups{Safe: now}}
 	j.Mirror = Mirror{Name: c.Name, States: c.states, StoppedTopics: c.stoppedTopics.n, Owners: map[int32]string{}}
 	j.Topics, j.Partitions = c.topics.n, c.measured+c.stopping
 	// The newest report on a ledger partition is its owner's. What no report covers is unknown.
@@ -118,7 +118,7 @@ func (j *joined) add(r *Report, s *Share, owns int, now time.Time) {
 		j.safe, j.AtLeast, j.BytesPerSecond = earliest(j.safe, s.Stored), true, -1
 		j.findings.Add("", "", Trouble{
 			Kind: KindInstanceGone, Blocks: true, Title: fmt.Sprintf("instance %s silent for %s", r.Instance, Span(Age(r.At, now))),
-			Cause:  "it mirrored " + plural.Of(owns, "partition") + " and no longer reports: it has ended, is cut off, or its clock is behind",
+			Cause:  "it mirrored " + plural.Of(owns, "partition") + " and no longer reports: it has ended, can't write to the ledger, or its clock is behind",
 			Remedy: "Start it again. Other instances take over after instance.session_timeout.", Command: "lockstep instances",
 		})
 		return
@@ -230,7 +230,7 @@ func (j *joined) decide(troubles []Trouble) {
 		j.State, j.Text = NotNow, "Not now: "+listed(blockers)+"; "+j.costAtLeast()
 	default:
 		j.State, j.Text = Ready, j.ready()
-		j.Advice, j.Command = "The source answers, so a planned failover catches up first:", failover
+		j.Advice, j.Command = "The source still answers. If you want to fail over, this catches up first:", failover
 	}
 }
 

@@ -3,6 +3,7 @@ package verdict
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
@@ -44,6 +45,7 @@ type Entry struct {
 	Held       bool     // it is STOPPED, but a switch keeps clients from writing to it
 	Late       int64    // offsets that the source has beyond the stop
 	WaitingFor []string // instances
+	Detach     ledger.DetachStep
 }
 
 // Count adds a partition that has a record. Partitions must come sorted by topic.
@@ -54,6 +56,12 @@ func (c *Census) Count(e Entry) {
 	}
 	if Measured(e.Partition) {
 		c.homes[e.Home]++
+	}
+	if e.Detach != "" && e.Detach != ledger.Detached {
+		c.Findings.Add("partition", nameOf(e.Partition), Trouble{
+			Kind: KindDetach, Title: "closed to readers", Cause: "a detach is under way, or was interrupted while " + string(e.Detach),
+			Remedy: "If no detach is running, finish it, or take it back with --undo.", Command: "lockstep detach --topic " + e.Topic,
+		})
 	}
 	switch {
 	case e.Unselected:
@@ -69,10 +77,21 @@ func (c *Census) Count(e Entry) {
 		c.topics.add(e.Topic)
 		c.stopping++
 	}
-	c.states[string(r.State)]++
+	c.states[Label(r.State, e.Detach)]++
 	if t := c.diagnose(e); t.Kind != "" {
 		c.Findings.Add("partition", nameOf(e.Partition), t)
 	}
+}
+
+// findings returns a copy of the findings. A resume may select the whole mirror only if all of it is paused.
+func (c *Census) findings() Findings {
+	fs := slices.Clone(c.Findings)
+	for i := range fs {
+		if fs[i].Kind == KindPaused && len(c.states) == 1 {
+			fs[i].Command = "lockstep resume " + c.Flag + " --all"
+		}
+	}
+	return fs
 }
 
 func (c *Census) diagnose(e Entry) Trouble {
@@ -94,7 +113,7 @@ func (c *Census) diagnose(e Entry) Trouble {
 		t.Remedy, t.Command = "Mend the cause, then have them tried again at once.", "lockstep recover "+c.Flag+" --all"
 	case r.State == epoch.StatePaused || r.State == epoch.StatePausing:
 		t.Kind, t.Title, t.Cause = KindPaused, "PAUSED", "nothing is copied since the pause by "+Requester(e.Command)
-		t.Remedy, t.Command = "Resume each topic, unless the pause keeps bad records out.", "lockstep resume --topic "+e.Topic
+		t.Remedy, t.Command = "Resume them, unless the pause keeps bad records out.", "lockstep resume --topic "+e.Topic
 	case r.State == epoch.StateStopping:
 		t.Title, t.Cause = "STOPPING", "the stop by "+Requester(e.Command)+" is under way"
 	case len(e.WaitingFor) > 0:
@@ -104,6 +123,11 @@ func (c *Census) diagnose(e Entry) Trouble {
 		t.Cause, t.Remedy = cmp.Or(r.Error, "their logs are being compared with the source's"), "This ends by itself while both clusters answer."
 	}
 	return t
+}
+
+// Label is a partition's state, or the step of its topic's way out of Lockstep.
+func Label(s ledger.State, step ledger.DetachStep) string {
+	return cmp.Or(strings.ToUpper(string(step)), string(s))
 }
 
 // Requester returns who gave a command.

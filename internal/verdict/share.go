@@ -18,6 +18,7 @@ func Measured(p *ledger.Partition) bool {
 type Reading struct {
 	Entry      *ledger.Partition
 	Unselected bool
+	Unlisted   bool // the source no longer lists its topic
 	// Safe is a time before which the source acknowledged nothing that a stop would lose. Stored is the same without
 	// the records that only this process holds.
 	Safe, Stored time.Time

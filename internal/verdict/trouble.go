@@ -27,6 +27,7 @@ const (
 	KindRetention    = "retention"
 	KindGroups       = "groups"
 	KindConfig       = "config"
+	KindDetach       = "detach"
 	KindDrill        = "drill"
 )
 

@@ -112,6 +112,7 @@ func TestWords(t *testing.T) {
 	check("full disk", NotNow, "Not now: 1 partition can't be written to the destination"+cost+"5.0 s of 2 topics", func(w *world) {
 		w.b.Partitions[0].Safe, w.b.Partitions[0].DestinationError = ago(5), "KAFKA_STORAGE_ERROR"
 	})
+	check("deleted", NotNow, "Not now: 1 partition missing on the source"+cost+"0.4 s of 2 topics", func(w *world) { w.b.Partitions[0].Unlisted = true })
 	check("an older release", NotNow, "Not now: 2 partitions not measured; would lose at least 6 records (1.5 KB) of 2 topics", func(w *world) {
 		w.after = func(f *Facts) { f.Reports = f.Reports[:1] }
 	})
@@ -148,6 +149,16 @@ func TestAFrontIsSwitched(t *testing.T) {
 	w.front = true
 	silence(&w.a, &w.b)
 	require.Equal(t, "lockstep switch --mirror dc1 --source-lost", Judge(w.facts()).Command)
+}
+
+func TestOnlyAnUnfinishedDetachNeedsAttention(t *testing.T) {
+	var c Census
+	for _, step := range []ledger.DetachStep{ledger.Detached, ledger.Rewriting} {
+		c.Count(Entry{Detach: step, Partition: &ledger.Partition{Topic: string(step), Record: &ledger.Record{State: epoch.StateStopped}}})
+	}
+	require.Equal(t, map[string]int{"DETACHED": 1, "REWRITING": 1}, c.states)
+	require.Len(t, c.Findings, 1)
+	require.Equal(t, []string{"rewriting-0"}, c.Findings[0].Where)
 }
 
 func TestSeveralMirrors(t *testing.T) {

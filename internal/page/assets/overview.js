@@ -3,18 +3,19 @@
 import { $, badge, capital, clock, command, count, examples, h, icon, plural, rate, show, span } from './dom.js';
 
 const tones = { ready: 'good', not_now: 'bad', source_gone: 'warn', failed_over: 'done', unknown: 'unknown' };
-const headline = (verdict) => verdict.text.split(':')[0];
 
 export function showVerdict(v, action) {
   const tone = tones[v.state] ?? 'unknown';
-  const head = headline(v);
+  const head = v.text.split(':')[0];
   // Splitting by a group puts the figures at the odd places.
   const rest = v.text.slice(head.length + 1).split(/(\b\d[\d.]* (?:s|min|h|records?)\b)/);
   document.title = `${head} · Lockstep`;
   show($('#announce'), v.state.replace('_', ' '));
   show($('#verdict'), h(`section.card.verdict.${tone}`, { 'data-state': v.state },
     icon(tone),
-    h('h1', h('span.head', head, h('span.unseen', ':')), rest.map((part, i) => (i % 2 ? h('b', part) : part))),
+    h('div',
+      h('p.role', 'Can I fail over, and what would it cost?'),
+      h('h1', h('span.head', head, h('span.unseen', ':')), rest.map((part, i) => (i % 2 ? h('b', part) : part)))),
     v.advice && h('div.advice', h('p', v.advice), command(v.command), action)));
 }
 
@@ -51,10 +52,10 @@ function mirror(o, m, mayAct) {
   return h('article.card.mirror',
     h('div.bar',
       h('h2', h('span.note', 'Mirror '), m.name),
-      badge(tones[m.state], headline(m)),
+      badge(tones[m.state], capital(m.state.replace('_', ' ').replace('gone', 'unheard'))),
       mayAct && h('div.buttons',
         states.MIRRORING && button('pause', m, 'Pause…'),
-        states.PAUSED && button('resume', m, 'Resume…'),
+        states.PAUSED === m.partitions && !m.stopped_topics && button('resume', m, 'Resume…'),
         m.partitions > 0 && button('stop', m, front ? 'Stop…' : 'Fail over…'),
         front && (front.back ? button('back', m, 'Switch back…') : button(m.state === 'source_gone' ? 'lost' : 'switch', m, 'Switch…')))),
     o.verdict.mirrors.length > 1 && h('p.strip', m.text),
@@ -85,9 +86,10 @@ function flow(o, m, over) {
     node('Destination', o.destination, topics.filter(Boolean).join(', ')));
 }
 
-export const gates = (check) => h('ul.gates', (check.gates ?? []).map((g) => h('li',
+const rank = (gate) => ['no', 'warning', 'ok'].indexOf(gate.level);
+export const gates = (check) => h('ul.gates', [...(check.gates ?? [])].sort((a, b) => rank(a) - rank(b)).map((g) => h('li',
   badge({ ok: 'good', warning: 'warn' }[g.level] ?? 'bad', g.level),
-  h('span', h('b', g.name), ' ', g.text, g.remedy && h('span.note', ` ${g.remedy}`)))));
+  h('div', h('b', `${capital(g.name)}: `), g.text, g.remedy && h('p.note', capital(g.remedy))))));
 
 // Draws up to an hour. A time without a figure is a gap in the line, never a zero.
 function chart(points, key, title, value, format) {

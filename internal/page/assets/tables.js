@@ -3,7 +3,7 @@
 import { $, badge, clock, count, h, onClick, rate, show, span } from './dom.js';
 
 const pageSize = 12;
-const tones = { MIRRORING: 'good', synced: 'good', live: 'good', STOPPED: 'done', stopped: 'done', FAILED: 'bad', UNREADABLE: 'bad', gone: 'bad' };
+const tones = { MIRRORING: 'good', synced: 'good', live: 'good', STOPPED: 'done', DETACHED: 'done', stopped: 'done', FAILED: 'bad', UNREADABLE: 'bad', gone: 'bad' };
 const toneOf = (state) => tones[state] ?? 'warn';
 const urgency = (state) => ['bad', 'warn', 'good', 'done'].indexOf(toneOf(state));
 
