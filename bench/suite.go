@@ -164,8 +164,11 @@ func (u *suite) scenarios(ctx context.Context) error {
 			s.LeftOut = append(s.LeftOut, errBudget.Error())
 			continue
 		}
-		began := time.Now()
-		if err := u.scenario(ctx, s, len(list)-i-1); err != nil {
+		began, rest := time.Now(), 0
+		for _, later := range list[i+1:] {
+			rest += 1 + later.Longer
+		}
+		if err := u.scenario(ctx, s, rest); err != nil {
 			return err
 		}
 		s.Text(os.Stdout)
@@ -187,7 +190,7 @@ func (u *suite) left(rest, share int) time.Duration {
 	return u.usable() - time.Since(u.began) - time.Duration(rest)*u.s.budget/time.Duration(share)
 }
 
-// scenario runs one; rest is how many come behind it.
+// scenario runs one; rest is how many ordinary first rounds the later ones need.
 func (u *suite) scenario(ctx context.Context, s *scenario.Scenario, rest int) error {
 	fmt.Printf("\n-- %s\n", s.Title)
 	defer func() {

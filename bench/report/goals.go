@@ -46,6 +46,12 @@ func Goals() []Goal {
 		Goal{"consume", "", "cpu_s_gb", "HAProxy", 1.5},
 		Goal{"proxy", "", "produce_cpu_s_gb", "HAProxy", 1.25},
 		Goal{"proxy", "", "consume_cpu_s_gb", "HAProxy", 1.25},
+		Goal{"switch", "", "producer_p50_s", "", 2},
+		Goal{"switch", "", "producer_max_s", "", 5},
+		Goal{"switch", "", "consumer_p50_s", "", 2},
+		Goal{"switch", "", "consumer_max_s", "", 5},
+		Goal{"switch-1000", "", "producer_p50_s", "", 5},
+		Goal{"switch-1000", "", "consumer_p50_s", "", 5},
 		Goal{"wan", "1 partition", "mb_s", "", 50},
 		Goal{"growth-partitions", "5000", "rss_mb", "", 300},
 	)

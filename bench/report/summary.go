@@ -37,11 +37,15 @@ func figures() []figure {
 		{"idle", "", "cpu_pct", nil},
 		{"wan", "1 partition", "mb_s", []string{copier}},
 		{"consume", "", "mb_s", []string{"HAProxy", "direct"}},
-		{"proxy", "", "produce_mb_s", []string{"HAProxy", "direct"}},
+		{"proxy", "", "produce_mb_s", []string{"front before a switch", "HAProxy", "direct"}},
 		{"interruption", "SIGTERM", "seconds", nil},
 		{"interruption", "kill -9", "seconds", nil},
 		{"failover", "planned", "unwritable_s", nil},
 		{"failover", "source lost", "unwritable_s", nil},
+		{"switch", "", "producer_p50_s", []string{mm2 + ", by hand"}},
+		{"switch", "", "consumer_p50_s", []string{mm2 + ", by hand"}},
+		{"switch-1000", "", "producer_p50_s", nil},
+		{"switch-1000", "", "consumer_p50_s", nil},
 		{"stop", "", "stop_s", nil},
 	}
 }

@@ -131,7 +131,7 @@ func catchUp(l *lab.Lab, o Options, k kind) *Scenario {
 	}
 	add := func(name string, sure int, do func(ctx context.Context, round int) (map[string]float64, error)) {
 		// Enough for the brokers' compilers: they are asked for the same by the tuned copier, and by the relay for nothing.
-		warms := sure == 0 && !k.busy && name != "bare relay" && name != "kgo copier, tuned"
+		warms := sure == 0 && !k.busy && name != "bare relay" && name != "kgo copier, tuned" && (k.mm2 > 0 || name != "direct produce")
 		s.Runs = append(s.Runs, Run{Peer: name, Sure: sure, Warms: warms, Do: func(ctx context.Context, round int) ([]report.Sample, error) {
 			defer tidy(ctx, l, keepSource)
 			if k.busy {
@@ -187,7 +187,7 @@ func catchUp(l *lab.Lab, o Options, k kind) *Scenario {
 	}
 	if k.mm2 > 0 {
 		add("MirrorMaker 2, tuned", k.mm2, mm2(true))
-		if o.Mode != Quick {
+		if o.Mode == Full || o.Mode == Core && !shape.LZ4 {
 			add("MirrorMaker 2", k.mm2, mm2(false))
 		}
 	}

@@ -22,7 +22,7 @@ func idlePartitions(l *lab.Lab, o Options) *Scenario {
 			Name: "idle", Title: fmt.Sprintf("%d idle partitions", n), Metrics: []string{"cpu_pct", "source_cpu_pct", "rss_mb"}, Ratios: []string{"cpu_pct"},
 			About: "A topic with one record in each partition is mirrored to its end. Then nobody writes or reads.",
 		},
-		Rounds: o.rounds(1),
+		Rounds: o.rounds(1), Longer: 2,
 		Prepare: func(ctx context.Context) (err error) {
 			if err = clear(ctx, l); err == nil {
 				data, err = l.Fill(ctx, lab.Shape{Topic: "idle", Partitions: int(n), Bytes: n << 10, Record: 1024, Min: 1, Max: 1})

@@ -14,7 +14,7 @@ import (
 // latency measures from the producer's ack on the source to the arrival at a
 // consumer on the destination.
 func latency(l *lab.Lab, o Options) *Scenario {
-	rates, lasts, rounds, mm2 := []int{1000, 20_000}, 8*time.Second, 2, 1
+	rates, lasts, rounds, mm2 := []int{1000, 20_000}, 6*time.Second, 2, 1
 	switch o.Mode {
 	case Quick, Gate:
 		rates, lasts, mm2 = []int{1000}, 6*time.Second, 0
@@ -39,7 +39,7 @@ func latency(l *lab.Lab, o Options) *Scenario {
 	}
 	n := 0
 	add := func(name string, sure int, start func(ctx context.Context, topic string) (started, error)) {
-		s.Runs = append(s.Runs, Run{Peer: name, Sure: sure, Warms: sure == 0 && name != "source", Do: func(ctx context.Context, round int) (out []report.Sample, err error) {
+		s.Runs = append(s.Runs, Run{Peer: name, Sure: sure, Warms: name == report.Subject || name == "kgo copier", Do: func(ctx context.Context, round int) (out []report.Sample, err error) {
 			lasts := lasts
 			if round < 0 { // the warm-up
 				lasts = time.Second

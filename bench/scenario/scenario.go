@@ -35,6 +35,7 @@ const (
 type Scenario struct {
 	report.Scenario
 	Rounds  int
+	Longer  int                             // by how many ordinary first rounds its own is longer; earlier scenarios leave that time
 	Prepare func(ctx context.Context) error // once, before the first round; may be nil
 	Runs    []Run
 	Derive  func(round []report.Sample) // adds what follows from the samples of a round; may be nil
@@ -112,6 +113,8 @@ func All(l *lab.Lab, o Options) []*Scenario {
 		out = []*Scenario{proxyScenario(l, o)}
 	case Growth:
 		out = growth(l, o)
+	case Switch:
+		out = switches(l, o)
 	case Gate:
 		out = gate(l, o)
 	case Quick:
@@ -120,8 +123,13 @@ func All(l *lab.Lab, o Options) []*Scenario {
 		out = []*Scenario{
 			catchUp(l, o, ordinary()), catchUp(l, o, lz4()), latency(l, o), consume(l, o), wan(l, o), catchUp(l, o, small()), catchUp(l, o, large()),
 			catchUp(l, o, holes()), catchUp(l, o, many()), catchUp(l, o, busy()), transactions(l, o), failover(l, o),
-			interruption(l, o), stopMany(l, o), groupLag(l, o), idlePartitions(l, o),
+			interruption(l, o), stopMany(l, o),
 		}
+		for _, s := range switches(l, o) {
+			s.Longer = 4
+			out = append(out, s)
+		}
+		out = append(out, groupLag(l, o), idlePartitions(l, o))
 		out = append(out, growth(l, o)...)
 	case Full:
 		for _, k := range []kind{ordinary(), lz4(), small(), smallLZ4(), large(), holes(), many(), busy()} {
@@ -129,6 +137,7 @@ func All(l *lab.Lab, o Options) []*Scenario {
 		}
 		out = append(out, latency(l, o), consume(l, o), proxyScenario(l, o), wan(l, o), interruption(l, o), stopMany(l, o))
 		out = append(out, transactions(l, o), failover(l, o), groupLag(l, o), idlePartitions(l, o))
+		out = append(out, switches(l, o)...)
 		out = append(out, growth(l, o)...)
 	}
 	for _, s := range out {
