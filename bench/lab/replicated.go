@@ -29,6 +29,8 @@ func (l *Lab) Replicated(ctx context.Context, name string) (_ *Lab, end func(), 
 			Props: map[string]string{
 				"broker.session.timeout.ms": "30000", "broker.heartbeat.interval.ms": "2000", "controller.quorum.fetch.timeout.ms": "30000",
 				"replica.lag.time.max.ms": "30000", "replica.fetch.wait.max.ms": "500", "log.cleaner.backoff.ms": "15000", "min.insync.replicas": "2",
+				// If markers take over 100 ms, the default refuses the next transaction's first batch, and franz-go then waits up to 5 s.
+				"add.partitions.to.txn.retry.backoff.max.ms": "2000",
 			},
 		})
 		if err != nil {

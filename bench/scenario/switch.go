@@ -39,8 +39,11 @@ func switching(l *lab.Lab, name string, partitions int, times int64, rival bool)
 	s := &Scenario{
 		Scenario: report.Scenario{
 			Name: name, Title: "The switch, " + plural(partitions, "partition"), Ratios: []string{"producer_p50_s", "consumer_p50_s"},
-			About: "Ten producers and ten consumers (Java, librdkafka, franz-go, sarama and kafka-python, with default settings) run at 1,000 records/s " +
+			About: "Ten producers and ten consumers (Java, librdkafka, franz-go, sarama and kafka-python) run at 1,000 records/s, in five bursts a second, " +
 				"while `lockstep switch` moves them there and back by turns. Both clusters have three brokers, three replicas and no initial rebalance delay. " +
+				"Brokers wait up to 2 s for a transaction's markers. Clients have their default timeouts and back-offs, " +
+				"but the pause before franz-go's classic member rejoins stays at 250 ms, and doesn't double with each switch. " +
+				"sarama's consumer pauses for 2 s after any closed connection. " +
 				"Each switch counts with the longest wait of any client for any partition. " +
 				"A rejoin notice is franz-go's ErrGroupSession, which asks nothing of the application.",
 			Metrics: []string{
@@ -90,7 +93,7 @@ func (m *moving) run(ctx context.Context, move func(*moving, context.Context) ([
 	}
 	m.crowd, err = crowd.New(ctx, crowd.Options{
 		Clients: crowd.Twenty(), Dir: dir, Prefix: fmt.Sprintf("crowd%d", m.turn), Partitions: m.partitions / crowdTopics,
-		Tick: 100 * time.Millisecond, Burst: 10, Patience: switchPatience,
+		Tick: 200 * time.Millisecond, Burst: 20, Patience: switchPatience,
 	})
 	if err != nil {
 		return nil, err

@@ -187,6 +187,7 @@ func TestCrowdSourceLost(t *testing.T) {
 	s.move(ctx, "--source-lost")
 	s.worksAt(ctx, s.b)
 	v := s.verdict(ctx)
+	delete(v.Faults, crowd.Rewound) // the source may have died with commits that were not synced yet
 	// sarama gives a request up after three retries, 100 ms apart, so its application notices every outage.
 	v.Faults[crowd.APIError] = slices.DeleteFunc(v.Faults[crowd.APIError], func(e string) bool { return strings.HasPrefix(e, string(crowd.Sarama)) })
 	require.NoError(t, v.Err())

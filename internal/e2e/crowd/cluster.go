@@ -79,31 +79,41 @@ func (c *Crowd) settled(ctx context.Context, adm *kadm.Client) error {
 	})
 }
 
-// Committed waits until every group has committed all that is acknowledged now, which only its members can do.
+// Committed waits until every group has committed all that is acknowledged now, which only its members can do. From
+// then on it is a fault if a group gets one of these records again.
 func (c *Crowd) Committed(ctx context.Context, bootstrap string) error {
 	adm, err := admin(bootstrap)
 	if err != nil {
 		return err
 	}
 	defer adm.Close()
-	last := map[[2]int]int64{} // by topic and partition
+	ends := map[int]map[int32]int64{} // by topic and partition
 	for _, p := range c.history.producers {
+		if ends[p.Topic] == nil {
+			ends[p.Topic] = map[int32]int64{}
+		}
 		for _, a := range p.acks {
-			key := [2]int{p.Topic, int(a.partition)}
-			last[key] = max(last[key], a.offset)
+			ends[p.Topic][a.partition] = max(ends[p.Topic][a.partition], a.offset+1)
 		}
 	}
-	return c.await(ctx, func() (open []string) {
+	err = c.await(ctx, func() (open []string) {
 		all := adm.FetchManyOffsets(ctx, c.Groups()...)
 		for name, g := range c.history.groups {
-			for key, offset := range last {
-				if at, _ := all[c.o.Prefix+"-"+name].Fetched.Lookup(c.topic(g.topic), int32(key[1])); key[0] == g.topic && at.At <= offset {
-					open = append(open, fmt.Sprintf("%s has committed %d of %d in partition %d", g.name, at.At, offset+1, key[1]))
+			for p, end := range ends[g.topic] {
+				if o, _ := all[c.o.Prefix+"-"+name].Fetched.Lookup(c.topic(g.topic), p); o.At < end {
+					open = append(open, fmt.Sprintf("%s has committed %d of %d in partition %d", g.name, o.At, end, p))
 				}
 			}
 		}
 		return open
 	})
+	if err != nil {
+		return err
+	}
+	for _, g := range c.history.groups {
+		g.committed, g.confirmed = ends[g.topic], time.Now().UnixMilli()
+	}
+	return nil
 }
 
 // Judge stops the producers, reads the topics at an address, gives the consumers time to read them too, and compares

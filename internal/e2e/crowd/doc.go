@@ -2,7 +2,9 @@
 // judges what they saw. It uses none of Lockstep's code.
 //
 // The clients have their libraries' default settings, except that consumers begin at the earliest offset and read only
-// what is committed. They run in three processes: drivers/Crowd.java, drivers/crowd.py and ../foreign/golang/crowd.
+// what is committed, and that the pause before franz-go's classic members rejoin doesn't grow.
+//
+// They run in three processes: drivers/Crowd.java, drivers/crowd.py and ../foreign/golang/crowd.
 // Each driver has these arguments:
 //
 //	EVENTS BOOTSTRAP PARTITIONS TICK_MS BURST NAME,LIBRARY,ROLE,TOPIC,GROUP,FIRST...

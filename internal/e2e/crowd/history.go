@@ -33,10 +33,10 @@ type ack struct {
 
 type producer struct {
 	Client
-	acks map[int]ack // by number
-	next int         // is above every number that it has spoken of
-	last int64       // is the time of its last acknowledgement
-	idle bool
+	acks   map[int]ack // by number
+	next   int         // is above every number that it has spoken of
+	rested int64       // is when it was stopped, or 0 if it has had an answer since
+	idle   bool
 }
 
 type group struct {
@@ -45,6 +45,9 @@ type group struct {
 	read  map[id]bool
 	saw   map[record]bool
 	last  int64 // is the time of its last new record
+	// committed holds, by partition, an offset that the cluster had stored at the time confirmed.
+	committed map[int32]int64
+	confirmed int64
 }
 
 // history is all that the clients have said. Its times are Unix milliseconds.
@@ -56,6 +59,7 @@ type history struct {
 	marks      []int64
 	moves      []*Move // begins with the time before the first mark
 	errors     []string
+	rewound    []string
 	complaints []string
 }
 
@@ -124,7 +128,7 @@ func (h *history) hear(line string) error {
 		}
 		return nil
 	case "IDLE":
-		h.producers[name].idle = true
+		h.producers[name].idle, h.producers[name].rested = true, at
 		h.producers[name].next, err = strconv.Atoi(rest)
 		return err
 	}
@@ -145,13 +149,16 @@ func (h *history) hear(line string) error {
 
 func (h *history) acknowledged(a ack) {
 	p := a.producer
-	h.move(a.at).Producers.note(p.name(), a.at, a.sent, p.last)
-	p.acks[a.number], p.next, p.last = a, max(p.next, a.number+1), a.at
+	h.move(a.at).Producers.note(p.name(), a.at, a.sent, p.rested)
+	p.acks[a.number], p.next, p.rested = a, max(p.next, a.number+1), 0
 }
 
 func (h *history) consumed(g *group, r record, at int64) {
 	if g.saw[r] = true; g.read[r.id] {
 		h.move(at).ReadAgain++
+		if at > g.confirmed && r.offset < g.committed[r.partition] {
+			h.rewound = append(h.rewound, fmt.Sprintf("%s got %v", g.name, r))
+		}
 		return
 	}
 	h.move(at).Consumers.note(g.name, at, r.producer.acks[r.number].at, g.last)

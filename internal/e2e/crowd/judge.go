@@ -12,9 +12,9 @@ import (
 
 // Waits holds the longest time that each producer or group went without an answer.
 //
-// For a producer that is the time from sending a record to its acknowledgement, or between two acknowledgements. For a
-// group it is the time from a record's acknowledgement to its arrival, or between two new records. So a single
-// partition that stands still counts too.
+// For a producer that is the time from sending a record to its acknowledgement, over all tries of its transaction. The
+// time for which it was stopped counts too. For a group it is the time from a record's acknowledgement to its arrival,
+// or between two new records. So a single partition that stands still is seen.
 type Waits map[string]time.Duration
 
 // note takes a wait that ended at a time. A beginning of 0 is unknown.
@@ -68,6 +68,7 @@ const (
 	Doubled    Fault = "doubled"
 	OutOfOrder Fault = "out of order"
 	Skipped    Fault = "skipped by a group"
+	Rewound    Fault = "read again although the group had committed it"
 	Partial    Fault = "transactions visible in part or after an abort"
 	Misplaced  Fault = "not at the offset that a client was told"
 	APIError   Fault = "errors at the API"
@@ -99,7 +100,7 @@ func (v Verdict) add(kind Fault, format string, args ...any) {
 
 // judge takes the committed records of all partitions, each partition in its order.
 func (h *history) judge(log []record) Verdict {
-	v := Verdict{Faults: map[Fault][]string{Skipped: h.skipped(log), APIError: slices.Clone(h.errors)}}
+	v := Verdict{Faults: map[Fault][]string{Skipped: h.skipped(log), Rewound: slices.Clone(h.rewound), APIError: slices.Clone(h.errors)}}
 	v.PlainDoubled = judgeOrder(v, log)
 	h.judgeTransactions(v, log)
 	v.Records = h.judgePlaces(v, log)

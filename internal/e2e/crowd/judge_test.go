@@ -14,11 +14,13 @@ func spelled(text string) []string {
 	return strings.FieldsFunc(text, func(r rune) bool { return r == ';' })
 }
 
-// heard returns a history with moves at the times 100 and 200. The consumer $c reads only the producer $r.
+// heard returns a history with moves at the times 100 and 200. The consumer $c reads only the producer $r, and has
+// committed the first record of partition 2.
 func heard(t *testing.T, events string) *history {
 	t.Helper()
 	h := newHistory([]Client{{Java, Idempotent, 0}, {Java, Plain, 0}, {Java, Transactional, 0}, {Franz, Plain, 1}, {Java, Classic, 1}}, 1)
 	h.marks = []int64{100, 200}
+	h.members["java-classic"].committed = map[int32]int64{2: 1}
 	for _, line := range spelled(events) {
 		require.NoError(t, h.hear(line))
 	}
@@ -38,6 +40,7 @@ func TestJudgeFindsEachFault(t *testing.T) {
 		{"partitions have no common order", "", "$i 1 0 0 0;$i 0 0 1 0", nil},
 		{"a producer without an id may double and swap", "", "$p 1 0 0 0;$p 0 0 0 1;$p 0 0 0 2", nil},
 		{"skipped", "$c 3 GOT $r 1 0 0 1", "$r 0 0 0 0;$r 1 0 0 1", []Fault{Skipped}},
+		{"rewound", "$c 3 GOT $r 0 0 2 0;$c 3 GOT $r 1 0 2 1;$c 4 GOT $r 0 0 2 0;$c 4 GOT $r 1 0 2 1", "$r 0 0 2 0;$r 1 0 2 1", []Fault{Rewound}},
 		{"half a transaction", committed, "$t 0 1 0 5", []Fault{Partial, Lost}},
 		{"an aborted transaction", "$t 2 ABORT x", "$t 0 0 0 0;$t 1 0 1 0", []Fault{Partial}},
 		{"acknowledged elsewhere", "$i 2 ACK $i 0 0 0 4 1", "$i 0 0 0 5", []Fault{Misplaced}},
@@ -67,9 +70,9 @@ func TestJudgeFindsEachFault(t *testing.T) {
 	}
 }
 
-// In the first move everything stands still, and in the second only one partition.
+// In the first move the producer is stopped, and in the second one partition stands still.
 func TestWaits(t *testing.T) {
-	moves := heard(t, "$r 90 ACK $r 0 0 0 0 89;$c 91 GOT $r 0 0 0 0;$c 150 GOT $r 0 0 0 0;$r 190 ACK $r 1 0 0 1 189;$c 199 GOT $r 1 0 0 1;"+
+	moves := heard(t, "$r 90 ACK $r 0 0 0 0 89;$r 90 IDLE 1;$c 91 GOT $r 0 0 0 0;$c 150 GOT $r 0 0 0 0;$r 190 ACK $r 1 0 0 1 189;$c 199 GOT $r 1 0 0 1;"+
 		"$r 210 ACK $r 3 0 0 2 209;$r 230 ACK $r 2 0 1 0 201;$c 231 GOT $r 2 0 1 0;$c 260 GOT $r 3 0 0 2").judge(nil).Moves
 	const ms = time.Millisecond
 	require.Equal(t, []Move{
