@@ -21,7 +21,10 @@ func divergedCommand() *cobra.Command {
 const divergedLong = `A failback cuts the records that the other side never had, and an unclean election on the source cuts those that the source
 has lost. Such records stay hidden in the destination's topic until retention removes them. This command reads the
 destination's topic and ledger directly, with the configuration's credentials; no Lockstep has to run. Records of aborted
-transactions are left out.`
+and open transactions are left out.
+
+It also finds the records that somebody has written past the proxy while the topic was mirrored. They have the origin
+"direct", the brokers' own offset, and the epoch -1.`
 
 // each scans the selected partitions in order.
 func (d *partitionFlags) each(ctx context.Context, f func(p *ledger.Partition, s *diverged.Partition) error) error {
@@ -106,7 +109,7 @@ func divergedListCommand() *cobra.Command {
 				return err
 			}
 			if foreign > 0 {
-				fmt.Fprintf(cmd.ErrOrStderr(), "lockstep: the topic also holds %d batches that were written past the proxy; they are not listed, because they never had an offset that clients saw\n", foreign)
+				fmt.Fprintf(cmd.ErrOrStderr(), "lockstep: %d batches have no offset that clients saw; rows with the origin direct were written past the proxy, and show the brokers' offsets\n", foreign)
 			}
 			return nil
 		},
@@ -124,7 +127,7 @@ func divergedExportCommand() *cobra.Command {
 		Long: divergedLong + `
 
 One JSON object for each record: topic, partition, offset and leader epoch as they were shown, timestamp in milliseconds,
-key, value and headers [{key, value}] in base64 (null where they are null), origin (mirrored or native).
+key, value and headers [{key, value}] in base64 (null where they are null), origin (mirrored, native or direct).
 
 ` + exitCodes,
 	}

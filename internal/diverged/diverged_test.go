@@ -171,8 +171,25 @@ func TestCutOfWholeNative(t *testing.T) {
 		Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 1, PEnd: -1}, {Kind: epoch.Mirrored, Gen: 2, VStart: 2, PStart: 7, PEpoch: 3, PEnd: -1}},
 		Chain: epoch.Chain{{Epoch: 0, Start: 0}, {Epoch: 20, Start: 2}}, MaxEpoch: 20, Bump: 11, LastGen: 2,
 	})
-	require.Equal(t, []string{"2(10) n2 native", "4(13) n4 native"}, recs)
+	require.Equal(t, []string{"2(10) n2 native", "4(13) n4 native", "8(-1) direct direct"}, recs)
 	require.Equal(t, 1, unknown)
+}
+
+// A forgotten producer writes to the brokers of a mirrored topic. Only its committed records are listed.
+func TestWritesPastTheProxy(t *testing.T) {
+	x := &phys{t: t}
+	x.native(0, "early") // its offset lies below the epoch chain
+	x.mirrored(0, 50, 1, 0, "a50")
+	x.txn(0, 7, true, "x", "y")
+	x.txn(0, 8, false, "aborted")
+	x.add(0, 1<<4, 9, nil, nil, "undecided")
+	x.mirrored(0, 51, 1, 0, "a51")
+	recs, ranges, unknown := x.list(&epoch.Log{
+		Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 1, VStart: 50, PEnd: -1}}, Chain: epoch.Chain{{Epoch: 0, Start: 50}}, LastGen: 1, Start: 50,
+	})
+	require.Equal(t, []string{"0(-1) early direct", "2(-1) x direct", "3(-1) y direct"}, recs)
+	require.Equal(t, []Range{{First: 0, Last: 3, Epoch: -1, Origin: Direct, Records: 3, MinTime: 1000, MaxTime: 1002}}, ranges)
+	require.Equal(t, 4, unknown)
 }
 
 // After retention has taken the log's beginning the chain can't be followed

@@ -44,7 +44,7 @@ func (f *Found) records(d Dead, b protocol.Batch, met seen, each func(Record) er
 	var err error
 	walkErr := protocol.Records(b, func(r protocol.RecordView) bool {
 		v := d.V + int64(r.OffsetDelta)
-		if f.copied(d.Epoch, v, v+1) || !met.first(d.Epoch, v) {
+		if d.Origin != Direct && f.copied(d.Epoch, v, v+1) || !met.first(d.Epoch, v) {
 			return true
 		}
 		rec := Record{Offset: v, Epoch: d.Epoch, Timestamp: b.Timestamp(r), Key: r.Key, Value: r.Value, Headers: []Header{}, Origin: d.Origin}

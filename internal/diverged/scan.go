@@ -18,6 +18,7 @@ type Origin string
 const (
 	Mirrored Origin = "mirrored" // from the source
 	Native   Origin = "native"   // written here by a client, while STOPPED
+	Direct   Origin = "direct"   // written past the proxy, while mirrored; it has the brokers' offset and epoch -1
 	Late     Origin = "late"     // still on the source, beyond a stop
 )
 
@@ -28,7 +29,7 @@ type Dead struct {
 	Epoch   int32 // as it was shown
 	Origin  Origin
 	Records int32
-	Aborted bool // of a transaction that was aborted
+	Aborted bool // of a transaction that was aborted, or has not ended
 
 	renumbered, logAppend bool
 	pid                   int64 // of a transactional one, else -1
@@ -136,11 +137,14 @@ func (s *Scan) deadBatch(b protocol.Batch, h epoch.Batch, pl epoch.Placed) {
 	case s.zone != nil && h.P >= s.zone.start && !s.behind(h.P):
 		d.V = h.P - s.zone.start + s.zone.o.LMO
 		d.VEnd, d.Epoch, d.Origin = d.V+h.Count, h.PEpoch+s.zone.o.Bump, Native
+	case pl.Span >= 0 && s.log.Spans[pl.Span].Kind == epoch.Mirrored:
+		s.unknown++
+		d.V, d.VEnd, d.Epoch, d.Origin = h.P, h.P+h.Count, -1, Direct
 	default:
 		s.unknown++
 		return
 	}
-	if d.Origin == Native && b.IsTransactional() {
+	if d.Origin != Mirrored && b.IsTransactional() {
 		d.pid = b.ProducerID()
 		s.open[d.pid] = append(s.open[d.pid], len(s.dead))
 	}
@@ -196,8 +200,13 @@ func (s *Scan) End() (*Found, error) {
 		return nil, fmt.Errorf("a batch can't be read: %w", s.err)
 	}
 	f := &Found{below: s.log.Chain, live: s.live, liveEnd: s.liveEnd, Unknown: s.unknown}
+	for _, open := range s.open {
+		for _, i := range open {
+			s.dead[i].Aborted = true // it may still be, and an import could not take it back
+		}
+	}
 	for _, d := range s.dead {
-		if !f.copied(d.Epoch, d.V, d.VEnd) {
+		if d.Origin == Direct || !f.copied(d.Epoch, d.V, d.VEnd) {
 			f.dead = append(f.dead, d)
 		}
 	}

@@ -87,6 +87,17 @@ func TestDivergedImport(t *testing.T) {
 	write(few + few)
 	require.Equal(t, diverged.Imported{Records: 2, Before: 2}, imports(b, "-t", table, "--compacted"))
 
+	s.send(old, topic, 0, "past the proxy", 2)
+	direct, err := a.VerbCmd(ctx, "diverged", "export", "--topic", topic).Output()
+	require.NoError(t, err)
+	write(strings.Join(strings.SplitAfter(string(direct), "\n")[8+many:], ""))
+	require.Equal(t, diverged.Imported{Records: 2}, imports(b, "--all"))
+	require.Equal(t, diverged.Imported{Before: 2}, imports(b, "--all"))
+	bypassed := s.contents(b.Bootstrap(), topic)[10:]
+	require.Len(t, bypassed, 2)
+	require.Contains(t, bypassed[1], "past the proxy1=past the proxy1 ")
+	was = slices.Insert(was, 10, bypassed...)
+
 	a.Verb(ctx, nil, "stop", "--all")
 	write(string(text))
 	from := end(ctx, t, ca.Bootstrap(), topic)
