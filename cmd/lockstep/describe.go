@@ -171,6 +171,11 @@ func notes(p control.Partition) string {
 	if isLate(p) {
 		out = append(out, fmt.Sprintf("the source has %s beyond the stop: `lockstep late list --topic %s`", plural.Of(p.Late.Offsets, "late offset"), p.Topic))
 	}
+	if p.Detach == ledger.Detached {
+		out = append(out, "detached: clients use the brokers")
+	} else if p.Detach != "" {
+		out = append(out, fmt.Sprintf("%s: if that was interrupted, run `lockstep detach --topic %s` again, or with --undo", p.Detach, p.Topic))
+	}
 	if p.Lacks {
 		out = append(out, "values of keys may be missing until it has been mirrored once more, which the next start does")
 	}

@@ -208,6 +208,12 @@ func (w *Writer) writable() error {
 		if p == nil || p.Err != nil || !p.Record.State.Writable() || p.Record.Lineage != was.Lineage || p.Command != nil && p.Command.Seq > p.Record.CommandSeq {
 			return fmt.Errorf("%s-%d is being started, and takes no more writes", was.Topic, was.Partition)
 		}
+		if w.view.Held(p) {
+			return fmt.Errorf("%s-%d takes no writes, because a switch is under way or has left the clients on the source: `lockstep status` shows where they are", was.Topic, was.Partition)
+		}
+		if w.view.Detachment(was.Topic).Step == ledger.Rewriting {
+			return fmt.Errorf("topic %s takes no writes while a detach rewrites it: run the command again afterwards", was.Topic)
+		}
 	}
 	return nil
 }
