@@ -175,7 +175,7 @@ func (l *log) each(ctx context.Context, end int64, committed bool, f func(batch)
 				continue
 			}
 			at = b.NextOffset()
-			if err := b.judge(walker); err != nil {
+			if err := b.judge(&l.Log, walker); err != nil {
 				return fmt.Errorf("%s: %w", l, err)
 			}
 			if err := f(b); err != nil {
@@ -189,12 +189,17 @@ func (l *log) each(ctx context.Context, end int64, committed bool, f func(batch)
 	return nil
 }
 
-func (b *batch) judge(w *epoch.Walker) error {
+func (b *batch) judge(l *epoch.Log, w *epoch.Walker) error {
 	h := epoch.Batch{P: b.BaseOffset(), Count: b.NextOffset() - b.BaseOffset(), PEpoch: b.PartitionLeaderEpoch(), Control: b.IsControl()}
 	if s, ok := b.ReadStamp(); ok {
 		h.Stamped, h.V, h.Hole, h.Flags, h.Gen, h.Epoch = true, s.V, s.Hole, s.Flags, s.Gen, s.Epoch
 	}
 	b.flags = h.Flags
+	if i := l.SpanAtP(h.P); i >= 0 && l.Spans[i].PEnd >= 0 && h.P >= l.Spans[i].PEnd { // the proxy jumps over these (M7)
+		b.Placed, _ = l.Classify(h)
+		b.verdict = epoch.DeadRange
+		return nil
+	}
 	if b.Placed, b.verdict = w.Next(h); b.verdict == epoch.Invalid {
 		return fmt.Errorf("this version can't read the stamp at the brokers' offset %d", b.P)
 	}

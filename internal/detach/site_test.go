@@ -29,6 +29,7 @@ var (
 func TestMain(m *testing.M) {
 	kafka.DestinationOptions.Props = map[string]string{
 		"log.retention.check.interval.ms": "2000", "log.initial.task.delay.ms": "0", "broker.session.timeout.ms": "60000",
+		"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true",
 	}
 	kafka.SourceOptions.Props = kafka.DestinationOptions.Props // a broker that is fenced raises the leader epochs
 	code := kafka.Main(m)

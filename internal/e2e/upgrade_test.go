@@ -130,6 +130,11 @@ func (u *upgrade) sideBySide(ctx context.Context) {
 	sameEverywhere(ctx, t, both, upBusy, upBusyPartitions)
 	require.NotContains(t, u.old.Log(), "newer format")
 
+	// The old release would go on serving a detached topic.
+	said, code := u.today.CLI(ctx, "detach", "--topic", upStopped)
+	require.Equal(t, 1, code)
+	require.Contains(t, said, `instance "old" runs another release`)
+
 	// A failover in the middle of an upgrade reaches the old instance's partitions too.
 	u.today.Verb(ctx, nil, "stop", "--topic", upBusy, "--timeout", "3m")
 	for _, l := range both {
