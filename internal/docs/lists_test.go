@@ -19,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/monitor"
 	"github.com/lockstep-kafka/lockstep/mirror"
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
@@ -85,7 +86,7 @@ func TestReasons(t *testing.T) {
 	require.Equal(t, slices.Compact(topics), keys(rows(t, "docs/errors.md", "A topic can't be mirrored")))
 
 	var closed []string
-	for r := proxy.CloseReason(0); r == 0 || r.String() != "internal" || closed[len(closed)-1] != "internal"; r++ {
+	for r := proxy.CloseReason(0); !slices.Contains(closed, r.String()); r++ { // unknown reasons are "internal"
 		closed = append(closed, r.String())
 	}
 	slices.Sort(closed)
@@ -164,6 +165,7 @@ func TestMetricsList(t *testing.T) {
 	})
 	require.NoError(t, err)
 	defer p.Close()
+	reg.MustRegister(monitor.New(monitor.Options{}).Collector())
 
 	type metric struct{ kind, labels string }
 	have := map[string]metric{}
@@ -197,8 +199,8 @@ func TestMetricsList(t *testing.T) {
 		require.Len(t, cols, 3, name)
 		said[name] = metric{cols[0], cols[1]}
 	}
-	// Of a metric that only a running mirror registers, the name is checked.
-	for _, name := range words(t, "mirror", `Name: +"(lockstep_\w+)",`) {
+	// Of a metric that only a running mirror or front has, the name is checked.
+	for _, name := range append(words(t, "mirror", `Name: +"(lockstep_\w+)",`), words(t, "internal/cutover", `"(lockstep_\w+)"`)...) {
 		if _, ok := have[name]; !ok {
 			have[name] = said[name]
 		}
@@ -208,7 +210,21 @@ func TestMetricsList(t *testing.T) {
 
 // docs/admin-api.md has a row for each route.
 func TestRoutesList(t *testing.T) {
-	for _, route := range words(t, "internal/admin", `"((?:GET|POST) /v1/[\w/]+)"`) {
+	for _, route := range words(t, "internal/*", `"((?:GET|POST) /v1/[\w/]+)"`) {
 		require.Regexp(t, `\| `+route+`[ ?]`, page(t, "docs/admin-api.md"))
 	}
+}
+
+// CONTRIBUTING.md says what each folder below internal is for.
+func TestFoldersList(t *testing.T) {
+	listed := rows(t, "CONTRIBUTING.md", "The folders")
+	folders, err := os.ReadDir(filepath.Join(root, "internal"))
+	require.NoError(t, err)
+	var missing []string
+	for _, f := range folders {
+		if name := "internal/" + f.Name(); listed[name] == nil {
+			missing = append(missing, name)
+		}
+	}
+	require.Empty(t, missing)
 }
