@@ -1,7 +1,14 @@
 package e2e_test
 
 import (
+	"bytes"
 	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -12,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/e2e"
+	"github.com/lockstep-kafka/lockstep/internal/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/testkafka/content"
 	"github.com/lockstep-kafka/lockstep/internal/testkafka/oracle"
 )
@@ -32,7 +40,7 @@ func startCounting(ctx context.Context, t *testing.T, topic string, seeds ...str
 	var over atomic.Bool
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		for ; !over.Load(); time.Sleep(20 * time.Millisecond) {
+		for ; !over.Load(); time.Sleep(50 * time.Millisecond) {
 			r := &kgo.Record{Topic: topic, Value: strconv.AppendInt(nil, c.acked.Load(), 10)}
 			if err := cl.ProduceSync(ctx, r).FirstErr(); err != nil {
 				c.err.Store(&err)
@@ -69,42 +77,66 @@ func (c *counting) exact(ctx context.Context, t *testing.T, bootstrap string) {
 	require.EqualValues(t, c.acked.Load(), len(recs))
 }
 
+// refusingHeldOnce relays to a peer's admin API, and returns its own address. It keeps the first attempt in HELD long
+// enough for other mirrors to react, and then makes it fail.
+func refusingHeldOnce(t *testing.T, peer string) string {
+	t.Helper()
+	to, err := url.Parse(peer)
+	require.NoError(t, err)
+	relay := httputil.NewSingleHostReverseProxy(to)
+	var refused atomic.Bool
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		if bytes.Contains(body, []byte(`"step":3`)) && !refused.Swap(true) {
+			time.Sleep(3 * time.Second)
+			http.Error(w, "not this time", http.StatusBadGateway)
+			return
+		}
+		r.Body = io.NopCloser(bytes.NewReader(body))
+		relay.ServeHTTP(w, r)
+	}))
+	t.Cleanup(server.Close)
+	return server.Listener.Addr().String()
+}
+
 // W13: a hanging transaction keeps the source's stable offset from moving. W15: another mirror of the same instance,
 // and a mirror of the switched mirror, notice neither an attempt that is given up nor the switch.
 func TestW13W15SwitchBesideOthers(t *testing.T) {
 	const topic, other = "beside-switched", "beside-other"
 	ctx := withTimeout(t, 3*time.Minute)
-	src := kafka.Source(t)
+	src := testkafka.Start(t, testkafka.Options{Name: "old"})
 	for _, name := range []string{topic, other} {
 		require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), name, 1, nil))
 	}
 	b, c := e2e.NewSide(t, &binary, "b", destination(t, 1)), e2e.NewSide(t, &binary, "c", destination(t, 1))
 	b.AddFront("dc1")
-	b.Mirrors("dc1", src.Bootstrap(), []string{topic})
-	b.Mirrors("other", src.Bootstrap(), []string{other})
+	a := e2e.NewSide(t, &binary, "a", src)
+	a.Mirrors("dc1", b.Bootstrap(), []string{topic})
+	b.Mirrors("dc1", a.Bootstrap(), []string{topic}, fmt.Sprintf("source_admin: {address: %q}", refusingHeldOnce(t, a.Admin())))
+	b.Mirrors("other", a.Bootstrap(), []string{other})
 	c.Mirrors("chain", b.Bootstrap(), []string{topic})
+	a.Up()
 	b.Up()
 	c.Up()
+	c.WaitState(ctx, topic, 1, "MIRRORING")
 	moved, stays := startCounting(ctx, t, topic, b.Front()), startCounting(ctx, t, other, src.Seeds()...)
 	moved.goesOn(t)
-	c.WaitState(ctx, topic, 1, "MIRRORING")
-	_, _, abort, err := content.HangTransaction(ctx, src.Bootstrap(), topic, 0, "beside-hangs")
+	_, _, _, err := content.HangTransaction(ctx, src.Bootstrap(), topic, 0, "beside-hangs")
 	require.NoError(t, err)
-	defer func() { require.NoError(t, abort(ctx)) }()
 	moved.goesOn(t)
 
-	// Longer and longer limits give the attempt up at later and later steps.
-	var out string
-	for limit, code := 30*time.Millisecond, 1; code != 0; limit *= 2 {
-		require.Less(t, limit, 2*time.Minute)
-		b.WaitSwitchable(ctx)
-		out, code = b.TrySwitch(ctx, "--max-pause", limit.String())
-		moved.goesOn(t)
-	}
+	b.WaitSwitchable(ctx)
+	out, code := b.TrySwitch(ctx)
+	require.Equal(t, 1, code)
+	require.Contains(t, out, "not this time")
+	require.Empty(t, a.Describe(ctx, topic), "the peer has begun a failback")
+	moved.goesOn(t)
+	out = b.Switch(ctx)
 	require.Contains(t, out, "Open transactions that their producers must repeat: 1.")
 	moved.exact(ctx, t, b.Front())
+	require.NotContains(t, c.Log(), "FAILED")
+	a.Same(ctx, a.Bootstrap(), b.Bootstrap(), topic, 0)
 	c.Same(ctx, c.Bootstrap(), b.Bootstrap(), topic, 0)
 	stays.exact(ctx, t, src.Bootstrap())
 	b.Same(ctx, b.Bootstrap(), src.Bootstrap(), other, 0)
-	require.NotContains(t, c.Log(), "to=FAILED")
 }
