@@ -47,6 +47,16 @@ type Offset struct {
 
 var noOffset = Offset{-1, -1}
 
+// like drops the epoch if the client's own commit has none. sarama repeats the epoch
+// that it has fetched in all its commits (offset_manager.go). With one of ours, the
+// next move would take its group back to that epoch's end.
+func (o Offset) like(own Offset) Offset {
+	if own.Epoch < 0 {
+		o.Epoch = -1
+	}
+	return o
+}
+
 // Bounds are what a cycle knows of a partition: looked up once, used for
 // all groups.
 type Bounds struct {
@@ -191,7 +201,7 @@ func Decide(src, dst Offset, last *syncedOffset, b *Bounds, cut int64) Decision 
 	if !ok {
 		return Decision{Reason: EpochUnknown}
 	}
-	to := b.clamp(v)
+	to := b.clamp(v).like(src)
 	if b.Local {
 		return decideLocal(to, dst, last)
 	}
@@ -220,7 +230,7 @@ func (b *Bounds) cutDown(c Offset, cut int64) Offset {
 	if cut >= 0 {
 		v.At = min(v.At, cut)
 	}
-	return b.clamp(v)
+	return b.clamp(v).like(c)
 }
 
 // decideLocal decides for a STOPPED partition, where a commit made here wins.

@@ -47,14 +47,14 @@ func TestGroupDecisions(t *testing.T) {
 		want     Decision
 	}{
 		{"inside the range: offset and epoch stay", Offset{200, 4}, noOffset, nil, at(l, 1040), -1, Decision{true, Offset{200, 4}, Synced}},
-		{"OT-03: offset 0 is an offset", Offset{0, -1}, noOffset, nil, at(l, 1040), -1, Decision{true, Offset{0, 2}, Synced}},
+		{"OT-03: offset 0 is an offset", Offset{0, -1}, noOffset, nil, at(l, 1040), -1, Decision{true, Offset{0, -1}, Synced}},
 		{"OT-01: above the end", Offset{2000, 6}, noOffset, nil, at(l, 1040), -1, Decision{true, Offset{1040, 6}, Synced}},
 		{"OT-25: below the start", Offset{100, 2}, noOffset, nil, at(&started, 1040), -1, Decision{true, Offset{300, 4}, Synced}},
-		{"without epoch: the chain's", Offset{100, -1}, noOffset, nil, at(l, 1040), -1, Decision{true, Offset{100, 2}, Synced}},
+		{"without epoch: none is made up, because sarama would repeat it", Offset{100, -1}, noOffset, nil, at(l, 1040), -1, Decision{true, Offset{100, -1}, Synced}},
 		{"H13 (i): on the lost branch", Offset{1010, 4}, noOffset, nil, at(l, 1040), -1, Decision{true, Offset{995, 4}, Synced}},
 		{"H13 (i): synced before the cut", Offset{1010, 4}, Offset{1010, 4}, synced(Offset{1010, 4}, Offset{1010, 4}), at(l, 1040), -1, Decision{true, Offset{995, 4}, Synced}},
 		{"H13 (ii): moved here without epoch, then cut", Offset{110, 4}, Offset{120, -1}, nil, at(l, 1040), 105, Decision{true, Offset{110, 4}, Synced}},
-		{"H13 (ii): the source has no commit", noOffset, Offset{120, -1}, nil, at(l, 1040), 105, Decision{true, Offset{105, 4}, Synced}},
+		{"H13 (ii): the source has no commit", noOffset, Offset{120, -1}, nil, at(l, 1040), 105, Decision{true, Offset{105, -1}, Synced}},
 		{"H13 (ii): an epoch of here that was cut", noOffset, Offset{600, 6}, nil, at(cutLog, 800), 500, Decision{true, Offset{500, 4}, Synced}},
 		{"epoch not mirrored yet", Offset{1040, 9}, noOffset, nil, at(l, 1040), -1, Decision{Reason: EpochUnknown}},
 		{"OT-09: an epoch without records, position checked under it", Offset{1040, 9}, noOffset, nil, verified, -1, Decision{true, Offset{1040, 6}, Synced}},
@@ -120,7 +120,7 @@ func TestR7GroupsInsideTheRefillStay(t *testing.T) {
 		inside, above := Offset{95, e}, Offset{110, e}
 		require.False(t, Decide(noOffset, inside, nil, b, p.Cut(1, inside)).Commit)
 		require.False(t, Decide(Offset{90, 4}, inside, nil, b, p.Cut(1, inside)).Commit)
-		require.Equal(t, Decision{true, Offset{100, 4}, Synced}, Decide(noOffset, above, nil, b, p.Cut(1, above)))
+		require.Equal(t, Decision{true, Offset{100, e}, Synced}, Decide(noOffset, above, nil, b, p.Cut(1, above)))
 	}
 }
 
