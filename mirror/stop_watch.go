@@ -20,10 +20,11 @@ const (
 type lateWatch struct {
 	s      *source
 	logged map[string]time.Time // by topic
+	aborts abortTails
 }
 
 func (s *source) watchStopped(ctx context.Context) {
-	w := lateWatch{s: s, logged: map[string]time.Time{}}
+	w := lateWatch{s: s, logged: map[string]time.Time{}, aborts: abortTails{}}
 	for s.o.WatchAfterStop > 0 && ctx.Err() == nil {
 		pause(ctx, min(watchEvery, s.o.Refresh))
 		if err := w.look(ctx); err != nil && ctx.Err() == nil {
@@ -39,7 +40,7 @@ func (s *source) watched() (recs []*ledger.Record) {
 	}
 	view, mine := s.m.opts.View, s.m.owned.Mine()
 	view.Each(func(e *ledger.Partition) {
-		if r := e.Record; mine[e.Home] && late.Stopped(r) && r.Mirror == s.o.Name && time.Since(r.Left.At) < s.o.WatchAfterStop {
+		if r := e.Record; mine[e.Home] && late.Stopped(r) && !view.Held(e) && r.Mirror == s.o.Name && time.Since(r.Left.At) < s.o.WatchAfterStop {
 			recs = append(recs, r)
 		}
 	})
@@ -77,6 +78,7 @@ func (w *lateWatch) look(ctx context.Context) error {
 	if err := w.markFailbacks(ctx, recs, moved); err != nil {
 		return err
 	}
+	w.aborts.discount(ctx, s, ends, moved)
 	var notes []*ledger.Note
 	for r, seen := range moved {
 		n, err := seen.Note(r)
