@@ -96,6 +96,12 @@ func (s *Service) SyncGroups(ctx context.Context, r GroupSyncRequest) (*GroupSyn
 	if err != nil {
 		return nil, err
 	}
+	parts = slices.DeleteFunc(parts, func(p *ledger.Partition) bool {
+		return s.o.View.Detachment(p.Topic).Step != "" || s.o.View.Rewritten(p.Topic, p.Partition)
+	})
+	if len(parts) == 0 {
+		return nil, &Error{Kind: Refused, Text: "the selected topics were detached or rewritten, so their groups no longer follow the source", Remedy: "set their offsets with Kafka's own tools"}
+	}
 	if !slices.ContainsFunc(parts, s.syncsGroups) {
 		return nil, &Error{Kind: Refused, Text: "the mirror of the selected topics does not sync groups", Remedy: "set its groups.enabled to true and reload the configuration"}
 	}

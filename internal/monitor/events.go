@@ -87,6 +87,9 @@ func (j *journal) add(e Event, p *ledger.Partition) {
 
 func (j *journal) observe(l *look, view *ledger.View) {
 	live := liveIDs(l.instances, l.now)
+	if !slices.Contains(live, l.own.Instance) { // its renewal has not been read back yet
+		live = append(live, l.own.Instance)
+	}
 	if j.looks++; j.looks == 1 {
 		j.partitions, j.mirrors = map[*ledger.Live]*seen{}, map[string]*seenMirror{}
 		j.live = slices.DeleteFunc(slices.Clone(live), func(id string) bool { return id == l.own.Instance })

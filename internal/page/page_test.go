@@ -83,10 +83,11 @@ func TestFailoverWith5000Partitions(t *testing.T) {
 		o.Shows("tbody td", "^lockstep-1\nlive\n5,000\n")
 		o.Click("[data-tab=Topics]")
 	}
+	o.Type("#search", "shop0")
 	o.Click("[data-sort=bytes_per_second]")
 	o.Shows("tbody tr:first-child", `^shop00\..* KB/s`)
 	if *update {
-		o.Await(`document.querySelector('.line').getAttribute('d').split('L').length > 10`, "true")
+		o.Await(`document.querySelector('.line').getAttribute('d').split('L').length > 6`, "true")
 	}
 	o.ShowsFirst("#verdict h1", fmt.Sprintf(ready, 200))
 	o.picture("ready", true)

@@ -20,7 +20,7 @@ import (
 )
 
 // patience bounds each wait, on a machine that has much else to do.
-const patience = 2 * time.Minute
+const patience = 5 * time.Minute
 
 // Params are the parameters of a DevTools method.
 type Params = map[string]any
@@ -148,7 +148,7 @@ func (b *Browser) Eval(script string) string {
 func (b *Browser) Await(script, pattern string) string {
 	b.t.Helper()
 	re := regexp.MustCompile(pattern)
-	for end := time.Now().Add(patience); ; time.Sleep(100 * time.Millisecond) {
+	for end := time.Now().Add(patience); ; time.Sleep(200 * time.Millisecond) {
 		got := b.Eval(script)
 		if re.MatchString(got) {
 			return got

@@ -7,6 +7,18 @@ import { gates } from './overview.js';
 const by = 'the status page';
 const paragraphs = (...texts) => texts.flat().map((text) => text && h('p', text));
 
+// A busy instance answers 503 while it is behind the ledger. These requests are safe to repeat.
+async function patiently(request) {
+  for (let tries = 1; ; tries++) {
+    try {
+      return await request();
+    } catch (error) {
+      if (error.status !== 503 || tries === 20) throw error;
+      await sleep(1000);
+    }
+  }
+}
+
 // What a stop that is done has to say about records and groups.
 function stopReport(result) {
   const missing = result.partitions.reduce((sum, p) => sum + Math.max(p.report?.missing ?? 0, 0), 0);
@@ -19,12 +31,12 @@ function stopReport(result) {
 const verb = (name, label) => ({
   label,
   async preview(mirror) {
-    const p = await get('v1/preview', { verb: name, mirror });
+    const p = await patiently(() => get('v1/preview', { verb: name, mirror }, 60_000));
     return { allowed: true, command: p.command, body: h('ul', p.effects.map((effect) => h('li', effect))) };
   },
   async run(mirror, progress) {
     for (let poll = false; ; poll = true) {
-      const result = await post('v1/commands', { verb: name, mirror, all: true, wait_ms: 2000, poll, by });
+      const result = await patiently(() => post('v1/commands', { verb: name, mirror, all: true, wait_ms: poll ? 4000 : 1000, poll, by }));
       const all = result.partitions;
       const failed = all.find((p) => p.outcome === 'failed');
       const done = `${count(all.filter((p) => p.outcome === 'done').length)} of ${plural(all.length, 'partition')}`;

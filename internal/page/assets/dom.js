@@ -52,7 +52,9 @@ const shapes = {
 };
 export const icon = (tone) => h(`svg.icon.${tone}`, { viewBox: '0 0 24 24', 'aria-hidden': 'true' }, h('path', { d: shapes[tone] }));
 export const badge = (tone, text) => h(`span.badge.${tone}`, icon(tone), text);
-export const command = (line) => line && h('div.command', h('code', line), h('button', { 'data-copy': '' }, 'Copy'));
+// A line must not break after the dashes of a flag.
+const words = (line) => line.split(/(--[\w-]+)/).map((part, i) => (i % 2 ? h('span', part) : part));
+export const command = (line) => line && h('div.command', h('code', words(line)), h('button', { 'data-copy': '' }, 'Copy'));
 
 onClick('copy', (_, button) => {
   getSelection().selectAllChildren(button.previousSibling);
@@ -78,7 +80,7 @@ export const capital = (s) => s.charAt(0).toUpperCase() + s.slice(1);
 // Times are in UTC, as on the command line. Those of other days have a date.
 export function clock(time) {
   const [day, rest] = new Date(time).toISOString().split('T');
-  return `${new Date().toISOString().startsWith(day) ? '' : `${day} `}${rest.slice(0, 8)} UTC`;
+  return `${new Date().toISOString().startsWith(day) ? '' : `${day} `}${rest.slice(0, 8)}\u00a0UTC`;
 }
 
 export const examples = (names, n) => names.join(', ') + (n > names.length ? ` and ${count(n - names.length)} more` : '');

@@ -24,7 +24,8 @@ async function refresh() {
   const began = Date.now();
   const [overview, rights] = await Promise.all([get('v1/overview'), access ?? get('v1/access')]);
   [asked, access] = [began, rights];
-  $('main').hidden = $('#details').inert = false;
+  $('main').hidden = false;
+  $('#details').classList.remove('stale');
   $('#logout').hidden = !token.get();
   show($('#live'), `${overview.instance} · ${clock(overview.verdict.at)}${access.may_act ? '' : ' · read-only'}`);
   showOverview(overview, access.may_act);
@@ -38,7 +39,7 @@ function expire() {
   const age = Date.now() - asked;
   if (age < lifeMillis || !$('#login').hidden) return;
   $('main').hidden = false;
-  $('#details').inert = true;
+  $('#details').classList.add('stale');
   const verdict = {
     state: 'unknown',
     text: `Not known: this page has not heard from Lockstep for ${span(age / 1000)}`,
