@@ -13,12 +13,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/goleak"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func TestCommitEndsWhenTheBrokerNeverAnswers(t *testing.T) {
+func newWriter(t *testing.T) (*kfake.Cluster, *Writer) {
 	ctx := t.Context()
 	c, err := kfake.NewCluster(kfake.NumBrokers(1))
 	require.NoError(t, err)
@@ -35,13 +36,45 @@ func TestCommitEndsWhenTheBrokerNeverAnswers(t *testing.T) {
 	require.NoError(t, view.WaitReady(ctx))
 	w, err := New(ctx, opts, view, nil, false)
 	require.NoError(t, err)
-	defer w.Close()
+	t.Cleanup(w.Close)
+	return c, w
+}
 
+func TestCommitEndsWhenTheBrokerNeverAnswers(t *testing.T) {
+	c, w := newWriter(t)
 	w.patience = time.Second
 	c.ControlKey(int16(kmsg.Produce), func(kmsg.Request) (kmsg.Response, error, bool) {
 		c.KeepControl()
 		return nil, nil, true
 	})
 	require.NoError(t, w.Written.Add(at(1, 1)))
-	require.ErrorContains(t, w.Commit(ctx), "has not taken the records within 1s")
+	require.ErrorContains(t, w.Commit(t.Context()), "has not taken the records within 1s")
+}
+
+func TestWritesObeyTheProxysRules(t *testing.T) {
+	ctx := t.Context()
+	c, w := newWriter(t)
+	to, err := ledger.NewWriter(ledger.WriterOptions{Client: []kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...)}, View: w.view, Logger: slog.New(slog.DiscardHandler)})
+	require.NoError(t, err)
+	defer to.Close()
+	stop := &ledger.Record{Mirror: "dc1", Topic: "orders", Partition: 1, State: epoch.StateStopped, StateEpoch: 1, CommandSeq: 1}
+	require.NoError(t, to.Acquire(ctx, ledger.PartitionOf("orders", 1)))
+	require.NoError(t, to.Put(ctx, stop))
+	refused := func(why string) {
+		t.Helper()
+		_, err := w.Add(stop, at(1, 1))
+		require.NoError(t, err)
+		require.ErrorContains(t, w.Commit(ctx), why)
+	}
+	command := func(seq int64, by string) {
+		require.NoError(t, to.PutCommands(ctx, ledger.Command{Mirror: "dc1", Topic: "orders", Partition: 1, Seq: seq, By: by}))
+		require.Eventually(t, func() bool { c := w.view.Partition("orders", 1).Command; return c != nil && c.Seq == seq }, time.Minute, 10*time.Millisecond)
+	}
+
+	require.NoError(t, to.PutValue(ctx, ledger.SubjectDetached, "orders", ledger.Detachment{Step: ledger.Rewriting}))
+	refused("while a detach rewrites it")
+	command(1, ledger.Marked(3))
+	refused("because a switch")
+	command(2, "start")
+	refused("is being started")
 }
