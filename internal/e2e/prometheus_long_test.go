@@ -27,10 +27,9 @@ func TestPrometheusInOutages(t *testing.T) {
 	s.shows("Latest drill", "1")
 	require.Empty(t, s.prom.Query(`last_over_time(ALERTS{topic=~"__lockstep.*"}[1h])`), "a stand-in raises no alert")
 
-	s.deleteRecords(s.dst, orders, 10)
 	group := closed(kmsg.ACLResourceTypeGroup, "watched")
 	addRules(s.ctx, t, src, group)
-	s.fire("DestinationDeletedRecords: "+orders, "GroupsDenied")
+	s.fire("GroupsDenied")
 	removeRules(s.ctx, t, src, group)
 
 	txn := s.producer(kgo.TransactionalID("watched"), kgo.TransactionTimeout(10*time.Minute))
@@ -41,9 +40,12 @@ func TestPrometheusInOutages(t *testing.T) {
 	for range 60 {
 		require.NoError(t, plain.ProduceSync(s.ctx, &kgo.Record{Topic: blocked, Value: value}).FirstErr())
 	}
-	commitOffset(s.ctx, t, src.Bootstrap(), "watched", orders, 10, -1)
+	commitOffset(s.ctx, t, src.Bootstrap(), "watched", orders, 8, -1)
 	s.fire("WindowFull: "+blocked, "GroupsHeld", "GroupsBehind")
 	require.NoError(t, txn.EndTransaction(s.ctx, kgo.TryAbort))
+
+	s.deleteRecords(s.dst, orders, 10) // from here on, the verdict's times are unknown
+	s.fire("DestinationDeletedRecords: " + orders)
 
 	addRules(s.ctx, t, src, rule{kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationAll, "ANONYMOUS", true},
 		rule{kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationDescribe, "ANONYMOUS", false})
@@ -52,7 +54,9 @@ func TestPrometheusInOutages(t *testing.T) {
 	s.fire("AclsNotInStep")
 
 	addRules(s.ctx, t, s.dst, group)
-	s.says("stop", "--topic", orders, "--now")
+	until(s.ctx, t, "the rule", func() bool { return rulesOf(s.ctx, t, s.dst)[group] })
+	commitOffset(s.ctx, t, src.Bootstrap(), "watched", orders, 10, -1)
+	s.says("stop", "--topic", orders)
 	s.fire("GroupsOwed")
 
 	require.NoError(t, src.Kill(1))
