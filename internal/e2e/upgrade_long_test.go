@@ -69,14 +69,15 @@ func TestUpgradeInMidStep(t *testing.T) {
 	reader := func(user string) rule {
 		return rule{kmsg.ACLResourceTypeTopic, grouped, kmsg.ACLOperationRead, user, true}
 	}
+	here := admin(t, dst)
 	inStep := func(offset int64, users ...string) {
 		want := map[rule]bool{}
 		for _, user := range users {
 			want[reader(user)] = true
 		}
 		until(ctx, t, "the group and the ACLs are in step", func() bool {
-			at, _ := committedOffset(ctx, t, dst.Bootstrap(), "midstep", grouped)
-			return at == offset && maps.Equal(want, rulesOf(ctx, t, dst))
+			got, err := here.FetchOffsets(ctx, "midstep") // a new cluster has no coordinator at first
+			return err == nil && got[grouped][0].At == offset && maps.Equal(want, rulesOf(ctx, t, dst))
 		})
 	}
 	addRules(ctx, t, src, reader("stays"), reader("leaves"))
