@@ -45,7 +45,7 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 	return out
 }
 
-// whyIdle says why a partition doesn't run although the ledger may call it MIRRORING. Without a checkpoint, its topic
+// whyIdle says why a partition doesn't run although the ledger may call it MIRRORING. If it has never run, its topic
 // may just be newer than this instance's last look at the source.
 func (s *source) whyIdle(e *ledger.Partition) (unlisted bool, why string) {
 	s.mu.Lock()
@@ -54,7 +54,7 @@ func (s *source) whyIdle(e *ledger.Partition) (unlisted bool, why string) {
 	if t != nil && t.err != nil && !errors.Is(t.err, errPending) {
 		why = t.err.Error()
 	}
-	return t == nil && !s.synced.IsZero() && e.Checkpoint != nil, why
+	return t == nil && !s.synced.IsZero() && e.Record.Log.Open() != nil, why
 }
 
 // GroupSums sums up each group's offsets in the partitions of a mirror that this instance owns.

@@ -84,10 +84,8 @@ func (s *troubledSite) addDisk(dir string) {
 	require.NoError(s.t, os.WriteFile(dst.PropsFile(1), fmt.Appendf(props, "\nlog.dirs=%s,%s\n", dst.LogDir(1), dir), 0o644))
 }
 
-func TestTroublesAreNamedWithTheirCause(t *testing.T) {
-	disk := t.TempDir()
+func newTroubledSite(t *testing.T) *troubledSite {
 	s := &troubledSite{groupSite: newGroupSite(t, ""), page: testbrowser.Start(t)}
-	src, dst := s.setup.Source, s.setup.Destination
 	s.topic("t-many", 12, 10)
 	s.topic("t-one", 1, 10)
 	s.topic("t-doomed", 1, 10)
@@ -99,8 +97,13 @@ func TestTroublesAreNamedWithTheirCause(t *testing.T) {
 	if s.well(); s.fleet[0].Owned(s.ctx, "t-one") > 0 { // most troubles then happen on the instance that is not asked
 		s.fleet[0], s.fleet[1] = s.fleet[1], s.fleet[0]
 	}
-	l := s.fleet[0]
-	s.page.Open(l.Admin())
+	s.page.Open(s.fleet[0].Admin())
+	return s
+}
+
+func TestTroublesThatAreMended(t *testing.T) {
+	disk, s := t.TempDir(), newTroubledSite(t)
+	l, src, dst := s.fleet[0], s.setup.Source, s.setup.Destination
 
 	grant := s.acl(reserved().Topics("t-one"))
 	s.named("1 (partition FAILED|topic can't be mirrored)", "TOPIC_AUTHORIZATION_FAILED")
@@ -165,8 +168,13 @@ func TestTroublesAreNamedWithTheirCause(t *testing.T) {
 	require.NoError(t, os.Remove(full))
 	require.NoError(t, dst.StartBroker(s.ctx, 1))
 	s.well()
+}
 
-	_, err = s.there.DeleteTopic(s.ctx, "t-doomed")
+func TestTroublesThatEndInAFailover(t *testing.T) {
+	s := newTroubledSite(t)
+	l, src := s.fleet[0], s.setup.Source
+
+	_, err := s.there.DeleteTopic(s.ctx, "t-doomed")
 	require.NoError(t, err)
 	s.named("1 partition missing on the source", "the source topic is gone")
 	l.Verb(s.ctx, nil, "stop", "--topic", "t-doomed")
@@ -177,9 +185,9 @@ func TestTroublesAreNamedWithTheirCause(t *testing.T) {
 	s.named("source unheard for", "(no answer|time|deadline)")
 	s.page.Click("#verdict [data-action=stop]")
 	s.page.Click("[data-confirm]")
-	s.page.Shows("dialog", "Done: 15 of 15 partitions")
+	s.page.Shows("dialog", "Done: 14 of 14 partitions")
 	s.page.Click("[data-close]")
-	s.page.Shows("#verdict h1", "^Failed over: clients can write to 4 topics here$")
+	s.page.Shows("#verdict h1", "^Failed over: clients can write to 3 topics here$")
 
 	require.NoError(t, src.Continue(1))
 	s.write("t-one", 1, 7)

@@ -10,9 +10,12 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/testbrowser"
 )
 
@@ -48,6 +51,21 @@ func (o operator) act(action, preview, result string) {
 }
 
 const ready = `^Failover now: loses at most [\d.]+ s \(\d+ records?.*\) of %d topics?; groups go back at most [\d.]+ s$`
+
+func TestAFailedDrillAndADeletedTopic(t *testing.T) {
+	o, s := operator{testbrowser.Start(t), t}, newSite(t, 2, false)
+	o.Open(s.url)
+	o.signIn("look")
+	s.storeDrill(t, ledger.DrillResult{ID: "1", Mirror: "dc1", At: time.Unix(1e9, 0), Text: "The stop <b>hung</b>."})
+	o.Shows(".drill", "^Drill failed 2001-09-09 01:46:40.UTC: The stop <b>hung</b>.$")
+	o.ShowsFirst(".trouble h3", "Last drill failed")
+	o.Await(`fetch('metrics', {headers: {Authorization: 'Bearer look'}}).then(r => r.text())`, `(?s)drill_last_ok\S+ 0\n.*drill_last_timestamp_seconds\S+ 1e\+09`)
+	o.Shows("#verdict h1", fmt.Sprintf(ready, 2))
+
+	_, err := kadm.NewClient(s.client).DeleteTopic(t.Context(), s.topics[1])
+	require.NoError(t, err)
+	o.ShowsFirst("#verdict h1, .cause", "(?s)^Not now: 25 partitions .*The source topic is gone")
+}
 
 // An operator looks things up among 5,000 partitions, loses the source and fails over. The page follows without a reload.
 func TestFailoverWith5000Partitions(t *testing.T) {

@@ -18,16 +18,17 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/app"
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/testkafka"
 )
 
 // site is a whole Lockstep between two in-process clusters. Its tokens are "act" and "look".
 type site struct {
-	url    string
-	source *kfake.Cluster
-	client *kgo.Client // of the source
-	topics []string
-	end    func()
+	url, destination string
+	source           *kfake.Cluster
+	client           *kgo.Client // of the source
+	topics           []string
+	end              func()
 }
 
 // newSite mirrors topics of 25 partitions each.
@@ -44,6 +45,7 @@ func newSite(t *testing.T, topics int, front bool) *site {
 		return c
 	}
 	s.source = cluster(kfake.ClusterID("source"), kfake.SeedTopics(25, s.topics...))
+	s.destination = cluster(kfake.ClusterID("destination")).ListenAddrs()[0]
 	ports, err := testkafka.ReservePorts(12)
 	require.NoError(t, err)
 	t.Cleanup(ports.Release)
@@ -55,12 +57,12 @@ func newSite(t *testing.T, topics int, front bool) *site {
 	c, err := config.Parse(fmt.Appendf(nil, `
 listeners: [{address: %q, broker_ports: "%d-%d"%s}]
 destination: {bootstrap: [%q]}
-mirrors: [{name: dc1, source: {bootstrap: [%q]}, topics: {include: ["shop.*"]}}]
+mirrors: [{name: dc1, source: {bootstrap: [%q]}, topics: {include: ["shop.*"]}, metadata_refresh: %ds}]
 admin: {address: %q, token_file: %q, read_token_file: %q}
 instance: {id: lockstep-1}
 limits: {drain_timeout: 100ms}
 `, ports.Addr(0), ports.First+2, ports.First+11, map[bool]string{true: ", cutover: dc1"}[front],
-		cluster(kfake.ClusterID("destination")).ListenAddrs()[0], s.source.ListenAddrs()[0], ports.Addr(1), token("act"), token("look")))
+		s.destination, s.source.ListenAddrs()[0], topics, ports.Addr(1), token("act"), token("look")))
 	require.NoError(t, err)
 	s.client, err = kgo.NewClient(kgo.SeedBrokers(s.source.ListenAddrs()...), kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.DisableIdempotentWrite())
@@ -92,6 +94,19 @@ func (s *site) commit(t *testing.T, group, topic string, partition int32, at int
 	var offsets kadm.Offsets
 	offsets.AddOffset(topic, partition, at, -1)
 	require.NoError(t, kadm.NewClient(s.client).CommitAllOffsets(t.Context(), group, offsets))
+}
+
+func (s *site) storeDrill(t *testing.T, r ledger.DrillResult) {
+	cl, err := kgo.NewClient(kgo.SeedBrokers(s.destination), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	require.NoError(t, err)
+	defer cl.Close()
+	n, err := ledger.NewNote(ledger.SubjectDrillResult, r.Mirror, r)
+	require.NoError(t, err)
+	key, err := ledger.ParseKey([]byte(n.Key()))
+	require.NoError(t, err)
+	value, err := n.Encode()
+	require.NoError(t, err)
+	require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: ledger.Topic, Partition: key.LedgerPartition(), Key: []byte(n.Key()), Value: value}).FirstErr())
 }
 
 // traffic writes to the first topics at a rate that rises and falls, until end is called.

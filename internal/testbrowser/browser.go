@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -100,7 +101,7 @@ func (b *Browser) call(method string, params Params, into any) error {
 		switch {
 		case m.Method == "Runtime.exceptionThrown":
 			b.t.Errorf("the page has thrown: %s", raw)
-		case m.Method == "Network.requestWillBeSent":
+		case m.Method == "Network.requestWillBeSent" && !strings.HasPrefix(m.Params.Request.URL, "data:"): // Chromium's own filters
 			b.Requests = append(b.Requests, m.Params.Request.Method+" "+m.Params.Request.URL)
 		case m.ID != b.calls:
 		case m.Error != nil:
