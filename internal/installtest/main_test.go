@@ -33,7 +33,11 @@ const (
 	patience   = 4 * time.Minute
 )
 
-var kafka = testkafka.Pair{}
+// No test here kills a broker, so a busy machine must not make one look dead.
+var (
+	steady = testkafka.Options{Props: map[string]string{"broker.session.timeout.ms": "120000"}}
+	kafka  = testkafka.Pair{SourceOptions: steady, DestinationOptions: steady}
+)
 
 func TestMain(m *testing.M) {
 	if os.Geteuid() != 0 {
