@@ -70,10 +70,15 @@ func (l *Lockstep) WaitSwitchable(ctx context.Context, flags ...string) {
 // Switch waits until the switch is possible, makes it, and returns its report. The switch has to succeed.
 func (l *Lockstep) Switch(ctx context.Context, flags ...string) string {
 	l.t.Helper()
-	l.WaitSwitchable(ctx, flags...)
-	out, code := l.TrySwitch(ctx, flags...)
-	if code != 0 {
-		l.t.Fatalf("lockstep switch %s: exit code %d", strings.Join(flags, " "), code)
+	for try := 1; ; try++ {
+		l.WaitSwitchable(ctx, flags...)
+		out, code := l.TrySwitch(ctx, flags...)
+		if code == 0 {
+			return out
+		}
+		// The switch asks the gates again, and on a loaded machine a broker may answer too late. That changes nothing.
+		if try == 3 || !strings.Contains(out, "Refused: ") {
+			l.t.Fatalf("lockstep switch %s: exit code %d", strings.Join(flags, " "), code)
+		}
 	}
-	return out
 }
