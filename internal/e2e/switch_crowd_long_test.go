@@ -3,13 +3,19 @@
 package e2e_test
 
 import (
+	"context"
+	"fmt"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/e2e/crowd"
 	"github.com/lockstep-kafka/lockstep/internal/testkafka"
+	"github.com/lockstep-kafka/lockstep/internal/testkafka/content"
+	"github.com/lockstep-kafka/lockstep/internal/testkafka/oracle"
 )
 
 func TestCrowdOfOtherRoles(t *testing.T) {
@@ -31,4 +37,28 @@ func TestCrowdW10FewerBrokersAndALateWayBack(t *testing.T) {
 	s.move(ctx, "--back")
 	s.worksAt(ctx, s.a)
 	require.NoError(t, s.verdict(ctx).Err())
+	s.namesTheLeader(ctx)
+}
+
+// namesTheLeader writes to the wrong one of two brokers. The refusal must lead to the right one, as clients see it.
+func (s crowdSite) namesTheLeader(ctx context.Context) {
+	t, topic := s.t, s.Topics()[0]
+	want, err := oracle.Lookup(ctx, s.b.Front(), topic, 0)
+	require.NoError(t, err)
+	brokers, err := oracle.BrokerIDs(ctx, s.b.Front())
+	require.NoError(t, err)
+	c, err := oracle.Dial(ctx, brokers[3-want.Leader])
+	require.NoError(t, err)
+	defer c.Close()
+	resp, err := c.Do(ctx, &kmsg.ProduceRequest{Acks: -1, TimeoutMillis: 60_000, Topics: []kmsg.ProduceRequestTopic{{
+		Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: content.Batch(time.Now().UnixMilli(), "k", "v")}},
+	}}}, 12)
+	require.NoError(t, err)
+	r := resp.(*kmsg.ProduceResponse)
+	got := r.Topics[0].Partitions[0]
+	require.Equal(t, kerr.NotLeaderForPartition.Code, got.ErrorCode)
+	require.Equal(t, want.Leader, got.CurrentLeader.LeaderID)
+	require.Equal(t, want.Epoch, got.CurrentLeader.LeaderEpoch)
+	require.Len(t, r.Brokers, 1)
+	require.Equal(t, want.Addr, fmt.Sprintf("%s:%d", r.Brokers[0].Host, r.Brokers[0].Port))
 }

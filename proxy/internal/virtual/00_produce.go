@@ -129,7 +129,7 @@ func (f *produce) proceed() {
 	case refused == 0:
 		f.sendOn()
 	case refused == all:
-		f.authorise(func() { f.x.Reply([][]byte{f.q.AppendAnswer(nil)}) })
+		f.authorise(func() { f.nameLeaders(f.q.AppendAnswer(nil), f.advertise) })
 	default:
 		f.authorise(f.sendOn)
 	}
@@ -258,12 +258,21 @@ func (f *produce) reply(r *kmsg.ProduceResponse) {
 		f.x.ReplyNothing()
 		return
 	}
-	to := addresses(f.x)
-	if to == nil {
+	if addresses(f.x) == nil {
 		r.Brokers = nil
 	}
 	body, err := f.q.MergeAnswer(r.AppendTo(nil))
-	if err == nil && to != nil {
+	if err != nil {
+		f.failed(err)
+		return
+	}
+	f.nameLeaders(body, f.advertise)
+}
+
+// advertise sends an answer with the proxy's addresses in place of the brokers'.
+func (f *produce) advertise(body []byte) {
+	var err error
+	if to := addresses(f.x); to != nil {
 		body, err = protocol.RewriteAddresses(protocol.KeyProduce, f.q.Version, body, to)
 	}
 	if err != nil {

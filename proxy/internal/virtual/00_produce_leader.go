@@ -1,0 +1,76 @@
+package virtual
+
+import (
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+const (
+	// produceWithLeader is the first version of Produce whose NOT_LEADER names the leader (KIP-951).
+	produceWithLeader = 10
+	// leadersMetadata is a version of Metadata that has leader epochs, and that all brokers with KIP-951 speak.
+	leadersMetadata = 9
+)
+
+// nameLeaders adds the leaders of the partitions that were refused because another broker leads them, as a broker
+// would. Without that, franz-go waits up to 5 s for its next metadata (MetadataMinAge), and after a switch most
+// partitions have another leader. The addresses in the result are still the brokers'.
+func (f *produce) nameLeaders(body []byte, done func(body []byte)) {
+	var topics []string
+	for _, s := range f.stops {
+		if s.p.Refused() && s.code == retryLater && !slices.Contains(topics, s.key.topic) {
+			topics = append(topics, s.key.topic)
+		}
+	}
+	if len(topics) == 0 || f.q.Version < produceWithLeader || addresses(f.x) == nil || muted(f.x) {
+		done(body)
+		return
+	}
+	r := kmsg.NewPtrProduceResponse()
+	if err := protocol.DecodeBody(f.q.Version, body, r); err != nil {
+		f.failed(err)
+		return
+	}
+	oldest, _, _ := f.x.UpstreamVersion(protocol.KeyMetadata)
+	q := &kmsg.MetadataRequest{Version: max(leadersMetadata, oldest)}
+	for i := range topics {
+		q.Topics = append(q.Topics, kmsg.MetadataRequestTopic{Topic: &topics[i]})
+	}
+	ask(f.x, q, func(m *kmsg.MetadataResponse) {
+		f.addLeaders(r, m)
+		done(r.AppendTo(nil))
+	})
+}
+
+func (f *produce) addLeaders(r *kmsg.ProduceResponse, m *kmsg.MetadataResponse) {
+	elsewhere := map[partKey]*kmsg.MetadataResponseTopicPartition{}
+	for _, t := range m.Topics {
+		for i, p := range t.Partitions {
+			if t.Topic != nil && p.Leader >= 0 && p.LeaderEpoch >= 0 && p.Leader != f.x.BrokerID() {
+				elsewhere[partKey{*t.Topic, p.Partition}] = &t.Partitions[i]
+			}
+		}
+	}
+	unnamed := map[int32]bool{}
+	for _, t := range r.Topics {
+		name, _ := f.h.mirrorTopic(t.Topic, t.TopicID)
+		for i := range t.Partitions {
+			a := &t.Partitions[i]
+			if p := elsewhere[partKey{name, a.Partition}]; p != nil && a.ErrorCode == retryLater {
+				a.CurrentLeader.LeaderID, unnamed[p.Leader] = p.Leader, true
+				a.CurrentLeader.LeaderEpoch = f.h.shownEpoch(name, [16]byte{}, a.Partition, p.LeaderEpoch)
+			}
+		}
+	}
+	for _, b := range r.Brokers {
+		delete(unnamed, b.NodeID)
+	}
+	for _, b := range m.Brokers {
+		if unnamed[b.NodeID] {
+			r.Brokers = append(r.Brokers, kmsg.ProduceResponseBroker{NodeID: b.NodeID, Host: b.Host, Port: b.Port, Rack: b.Rack})
+		}
+	}
+}
