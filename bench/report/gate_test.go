@@ -36,6 +36,7 @@ func TestGate(t *testing.T) {
 		var out strings.Builder
 		err := (&Run{Scenarios: []*Scenario{s}}).Gate(&out, "v1")
 		require.Contains(t, out.String(), c.want, c)
+		require.NotContains(t, out.String(), "(0.00", "an unknown ratio is not 0")
 		if c.want == worse || c.want == undecided {
 			require.ErrorContains(t, err, "Catch-up: "+Metrics()[c.metric].Title, c)
 		} else {
