@@ -22,7 +22,11 @@ func idleRig(t *testing.T, prepare func(src *fakeBroker)) *rig {
 	for p := range int32(idleParts) {
 		r.reached(p, 2)
 	}
-	r.afterFetches(3)
+	// Below Fetch v12, a partition stays out of the requests while its epoch is checked.
+	since := time.Now()
+	for _, p := range r.eng.all() {
+		eventually(t, "an answer at the end", func() bool { return p.Status().LastFetch.After(since) })
+	}
 	return r
 }
 
