@@ -198,11 +198,30 @@ func (w *Writer) begin(ctx context.Context, n int32, p *producer, id int64, epoc
 	if err != nil {
 		return fmt.Errorf("ledger partition %d: acquire: its end: %w", n, err)
 	}
-	if err := w.view.WaitFor(ctx, n, end); err != nil {
+	if err := w.readToEnd(ctx, n, p, end); err != nil {
 		return fmt.Errorf("ledger partition %d: acquire: %w", n, err)
 	}
 	p.acquired = true
 	return nil
+}
+
+// readToEnd waits until the view has reached end, and ends a hanging transaction of an earlier owner on the way. A
+// broker that loses its session during a commit can leave it without a marker, and InitProducerId doesn't make up
+// for that. The abort of an empty transaction does, because it has the same producer id. Nobody has read what it discards.
+func (w *Writer) readToEnd(ctx context.Context, n int32, p *producer, end int64) error {
+	began := time.Now()
+	soon, cancel := context.WithTimeout(ctx, w.acquiring/3)
+	defer cancel()
+	if w.view.WaitFor(soon, n, end) != nil && ctx.Err() == nil && w.view.FreshAt().After(began) {
+		w.log.Warn("an open transaction hides the end of a ledger partition; it is aborted if it is Lockstep's", "ledger_partition", n)
+		if err := w.addPartition(ctx, n, p); err != nil {
+			return err
+		}
+		if err := w.abort(ctx, n, p); err != nil {
+			return err
+		}
+	}
+	return w.view.WaitFor(ctx, n, end)
 }
 
 // Release makes writes to n fail until the next Acquire. It sends nothing.
@@ -400,8 +419,10 @@ func (w *Writer) transact(ctx context.Context, n int32, p *producer, es []entry)
 	if err := w.commit(tctx, n, p); err != nil {
 		return fmt.Errorf("partition %d: commit: %w", n, err)
 	}
-	p.seq += int32(len(es)) // a producer of one partition never reaches 2^31 writes
-	if err := w.view.WaitFor(ctx, n, base+int64(len(es))); err != nil {
+	p.seq += int32(len(es))                                      // a producer of one partition never reaches 2^31 writes
+	read, cancel := context.WithTimeout(ctx, TransactionTimeout) // a marker that never comes must lead to Renew
+	defer cancel()
+	if err := w.view.WaitFor(read, n, base+int64(len(es))); err != nil {
 		return fmt.Errorf("partition %d: written, but not read back: %w", n, errors.Join(ErrUnknownOutcome, err))
 	}
 	p.acquired = true
