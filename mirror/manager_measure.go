@@ -33,9 +33,11 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 				topic, unselected = e.Topic, s.unselected(e.Record)
 			}
 			r := judged.Reading{Entry: e, Unselected: unselected, Records: -1, Bytes: -1, Rate: -1}
-			if p := s.engine.Partition(e.Topic, e.Partition); p != nil {
+			p := s.engine.Partition(e.Topic, e.Partition)
+			if p != nil {
 				p.measure(&r, now)
-			} else {
+			}
+			if p == nil || p.idleOnly {
 				r.Unlisted, r.SourceError = s.whyIdle(e)
 			}
 			x.Partitions = append(x.Partitions, r)
