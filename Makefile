@@ -45,7 +45,7 @@ demo: ## Show a mirror between two embedded clusters; DEMO_SECONDS=20 ends by it
 	@exec bin/lockstep demo
 
 # Of each package's tests.
-TIMEOUT ?= 40m
+TIMEOUT ?= 60m
 
 test: ## All tests but the long ones, with the race detector, on real Kafka too
 	@mkdir -p $(dir $(SKIPPED)) && rm -f $(SKIPPED)

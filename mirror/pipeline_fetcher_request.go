@@ -125,7 +125,8 @@ func (f *fetcher) handOut(session *fetchsession.Session, list []asked, resp *kms
 	f.confirmed = now
 	var same fetchsession.Answer
 	for i := range list {
-		a, ok := &list[i], false
+		a := &list[i]
+		var ok bool
 		if same, ok = session.Unchanged(i); ok {
 			a.p.fetched(a, &same, buf, now, &due)
 		} else if !a.told && last < 0 { // an answer with records may just have been full

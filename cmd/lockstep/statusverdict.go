@@ -136,7 +136,7 @@ func watchStatus(cmd *cobra.Command, c *admin.Client, every time.Duration, asJSO
 		}
 		switch width, height := terminalSize(out); {
 		case cmd.Context().Err() != nil:
-			return nil //nolint:nilerr // an interrupt is the normal end
+			return nil // an interrupt is the normal end
 		case asJSON:
 			err = json.NewEncoder(out).Encode(o.Verdict)
 		case height > 0:

@@ -66,7 +66,8 @@ func writeAll(nc net.Conn, bufs net.Buffers) (sent int64, err error) {
 	if !ok {
 		return bufs.WriteTo(nc)
 	}
-	for n := 0; len(bufs) > 0 && err == nil; {
+	for len(bufs) > 0 && err == nil {
+		var n int
 		n, err = s.call("write", s.raw.Write, func(fd int) (int, error) { return rawio.Writev(fd, bufs[:min(len(bufs), iovMax)]) })
 		for sent += int64(n); len(bufs) > 0 && n >= len(bufs[0]); bufs = bufs[1:] {
 			n -= len(bufs[0])

@@ -152,7 +152,7 @@ func (c *sockConn) read() {
 			c.h.OnData(c, c.l.buf[:n])
 		}
 		return
-	case err == unix.EAGAIN || err == unix.EINTR:
+	case errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EINTR):
 		return
 	case err == nil:
 		err = io.EOF
@@ -202,10 +202,10 @@ func (c *sockConn) Writev(bufs [][]byte) {
 			if n > 0 {
 				c.wrote(n)
 			}
-			if err == unix.EINTR {
+			if errors.Is(err, unix.EINTR) {
 				continue
 			}
-			if err != nil && err != unix.EAGAIN {
+			if err != nil && !errors.Is(err, unix.EAGAIN) {
 				c.setBroken(err)
 				return
 			}
@@ -238,10 +238,10 @@ func writeSome(fd int, b []byte) (done int, err error) {
 		if n > 0 {
 			done += n
 		}
-		if err == unix.EAGAIN {
+		if errors.Is(err, unix.EAGAIN) {
 			return done, nil
 		}
-		if err != nil && err != unix.EINTR {
+		if err != nil && !errors.Is(err, unix.EINTR) {
 			return done, err
 		}
 	}
@@ -277,10 +277,10 @@ func (c *sockConn) flush() {
 			c.out.drop(c.l, n)
 			progress = true
 		}
-		if err == unix.EAGAIN {
+		if errors.Is(err, unix.EAGAIN) {
 			break
 		}
-		if err != nil && err != unix.EINTR {
+		if err != nil && !errors.Is(err, unix.EINTR) {
 			c.setBroken(err)
 			return
 		}
