@@ -46,6 +46,9 @@ func (r *Reader) Partition(ctx context.Context, p *ledger.Partition) (*Partition
 		return nil, fmt.Errorf("%s-%d: %w", p.Topic, p.Partition, err)
 	}
 	s := NewScan(p.Log, at.compacted)
+	if at.start == 0 {
+		s.fromTheBeginning()
+	}
 	if err := r.batches(ctx, at, at.start, at.end, func(b protocol.Batch) error { s.Take(b); return nil }); err != nil {
 		return nil, fmt.Errorf("%s-%d: %w", p.Topic, p.Partition, err)
 	}

@@ -51,6 +51,7 @@ func TestDivergedImport(t *testing.T) {
 	a.Up()
 	a.WaitState(ctx, topic, 1, "MIRRORING")
 	a.WaitState(ctx, table, 1, "MIRRORING")
+	until(ctx, t, "the rebuild, which drops the span of the cut records", func() bool { return strings.Contains(a.Log(), "is shown now") })
 	file := filepath.Join(t.TempDir(), "cut.jsonl")
 	require.NoError(t, a.VerbCmd(ctx, "diverged", "export", "--all", "--output", file).Run())
 	args := func(more ...string) []string { return append([]string{"diverged", "import", "--input", file}, more...) }
@@ -70,7 +71,7 @@ func TestDivergedImport(t *testing.T) {
 	text, err := os.ReadFile(file)
 	require.NoError(t, err)
 	lines := strings.SplitAfter(string(text), "\n")
-	require.Len(t, lines, 2+6+many+2+1)
+	require.Equal(t, 2+6+many+2+1, len(lines))
 	few := strings.Join(slices.Concat(lines[:8], lines[8+many:]), "")
 	write := func(text string) { require.NoError(t, os.WriteFile(file, []byte(text), 0o600)) }
 	write(few[:len(few)-20])
