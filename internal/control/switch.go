@@ -34,6 +34,11 @@ func (s *Service) switchAllows(r Request, found []*ledger.Partition) error {
 				Kind: Refused, Text: fmt.Sprintf("start is refused: the clients of mirror %s were switched here, and it would cut their records", mirror),
 				Remedy: "`lockstep switch --mirror " + mirror + " --back` moves them to the source and starts the mirror",
 			}
+		case r.Verb == Stop && r.All && st.Side == epoch.SideSource && s.hasFront(mirror):
+			return &Error{
+				Kind: Refused, Text: fmt.Sprintf("stop is refused: the front of mirror %s would go on writing to the source", mirror),
+				Remedy: "run `lockstep switch --mirror " + mirror + "`, with --source-lost if the source is gone",
+			}
 		case r.Verb == Stop && s.o.View.Held(p):
 			return &Error{
 				Kind: Refused, Text: fmt.Sprintf("%s is stopped already, but takes no writes while the clients of mirror %s are on the source", name(p), mirror),
@@ -42,4 +47,13 @@ func (s *Service) switchAllows(r Request, found []*ledger.Partition) error {
 		}
 	}
 	return nil
+}
+
+func (s *Service) hasFront(mirror string) bool {
+	for _, m := range s.o.View.Members(mirror) {
+		if m.Front {
+			return true
+		}
+	}
+	return false
 }

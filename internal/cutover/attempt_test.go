@@ -32,6 +32,8 @@ func TestW11ThereAndBackAtOnce(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
 	require.Contains(t, r.other.switches(Request{Back: true}, Refused).Why, "on the source already")
+	r.eventually("a front is known", func() bool { return r.owner.hasFront(testMirror) })
+	require.ErrorContains(t, r.verb(control.Stop), "would go on writing to the source")
 	var seen int32 // the highest epoch that clients know
 	for round := range int64(3) {
 		report := r.other.switches(Request{}, Switched)

@@ -55,6 +55,8 @@ func (p *Peer) ask(ctx context.Context, m *Mirror, o order) (a answer, err error
 		err = client.Post(ctx, PathFollow, o, &a)
 	}
 	switch {
+	case errors.Is(err, context.DeadlineExceeded):
+		return a, fmt.Errorf("the Lockstep at %s did not finish in time: look at `lockstep status` there", p.Address)
 	case errors.Is(err, admin.ErrUnreachable):
 		return a, fmt.Errorf("no Lockstep answers at %s (source_admin)", p.Address)
 	case err != nil:
