@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"os/exec"
 	"strconv"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/testkafka"
@@ -172,6 +174,17 @@ func (ms movers) process(writing context.Context, t *testing.T, wg *sync.WaitGro
 	})
 }
 
+// dialPatiently waits for a closed port. franz-go would give up a commit whose answer was lost, and never learn its outcome.
+func dialPatiently(ctx context.Context, network, addr string) (net.Conn, error) {
+	for {
+		c, err := new(net.Dialer).DialContext(ctx, network, addr)
+		if err == nil || ctx.Err() != nil {
+			return c, err
+		}
+		time.Sleep(50 * time.Millisecond)
+	}
+}
+
 func (m *mover) franz(ctx context.Context, finish <-chan struct{}, bootstrap string) error {
 	opts := []kgo.Opt{kgo.SeedBrokers(bootstrap), kgo.MetadataMinAge(200 * time.Millisecond), kgo.RetryTimeout(5 * time.Minute), kgo.RequestRetries(1000)}
 	switch {
@@ -180,7 +193,7 @@ func (m *mover) franz(ctx context.Context, finish <-chan struct{}, bootstrap str
 	case !m.produces():
 		opts = append(opts, kgo.ConsumerGroup(m.name), kgo.InstanceID(m.name), kgo.ConsumeTopics(m.topic), kgo.AutoCommitInterval(500*time.Millisecond))
 	}
-	cl, err := kgo.NewClient(append(opts, kgo.WithContext(ctx))...)
+	cl, err := kgo.NewClient(append(opts, kgo.WithContext(ctx), kgo.Dialer(dialPatiently))...)
 	if err != nil {
 		return err
 	}
@@ -216,6 +229,9 @@ func (m *mover) franz(ctx context.Context, finish <-chan struct{}, bootstrap str
 		}
 		if err = cl.ProduceSync(ctx, r).FirstErr(); err == nil {
 			err = cl.EndTransaction(ctx, kgo.TryCommit)
+			if _, answered := errors.AsType[*kerr.Error](err); err != nil && !answered {
+				return fmt.Errorf("the commit's outcome is unknown: %w", err)
+			}
 		}
 		if err == nil {
 			acked(r, nil)

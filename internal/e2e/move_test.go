@@ -109,7 +109,7 @@ func (m *mover) written(ctx context.Context, t *testing.T, at string, first int)
 	offsets := map[string]int64{}
 	for i, r := range recs {
 		if offsets[string(r.Value)] = r.Offset; m.role != "plain" {
-			require.Equal(t, strconv.Itoa(first+i), string(r.Value), "%s at offset %d", m.name, r.Offset)
+			require.Equal(t, strconv.Itoa(first+i), string(r.Value), "%s at offset %d, after the aborts %q", m.name, r.Offset, m.aborts)
 		}
 	}
 	return offsets
