@@ -316,7 +316,8 @@ func (u *suite) went(ctx context.Context, s *scenario.Scenario, who string, err 
 		s.LeftOut = append(s.LeftOut, err.Error())
 	default:
 		fmt.Printf("   FAILED %s: %v\n", who, err)
-		s.LeftOut = append(s.LeftOut, who+": failed: "+err.Error())
+		why, _, _ := strings.Cut(err.Error(), "\n") // the logs that follow don't belong on the page
+		s.LeftOut = append(s.LeftOut, who+": failed: "+why)
 		u.failed = append(u.failed, s.Title+", "+who)
 	}
 	return nil

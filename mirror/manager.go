@@ -86,6 +86,8 @@ type Manager struct {
 	wg      sync.WaitGroup
 
 	warnings warnings
+
+	stopNotes [ledger.Partitions]noteQueue // one each, so that a ledger partition that hangs delays no other
 }
 
 // New returns a Manager. It connects nothing yet.

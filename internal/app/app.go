@@ -182,6 +182,12 @@ func build(c *config.Config, p *process) (_ *app, err error) {
 		return nil, err
 	}
 	a.closes = append(a.closes, a.writer.Close)
+	// Clients wait for a switch's decision, so it must not queue behind the writes of partitions that are stopping.
+	urgent, err := ledger.NewWriter(ledger.WriterOptions{Client: opts, View: a.view, Logger: a.log})
+	if err != nil {
+		return nil, err
+	}
+	a.closes = append(a.closes, urgent.Close)
 	if a.proxy, err = newProxy(c, a, opts, sec); err != nil {
 		return nil, err
 	}
@@ -197,7 +203,7 @@ func build(c *config.Config, p *process) (_ *app, err error) {
 		View: a.view, Writer: a.writer, Drain: a.proxy.Drain, Logger: a.log,
 	})
 	a.control = newControl(c, a)
-	a.cutover = a.newCutover(c)
+	a.cutover = a.newCutover(c, urgent)
 	a.cutover.SetMirrors(first.switchable)
 	if c.Admin.Address != "" {
 		if a.admin, err = admin.New(admin.Options{

@@ -6,12 +6,13 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/cutover"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror"
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
 
 // newCutover returns the service that opens, shuts and switches the proxy's fronts.
-func (a *app) newCutover(c *config.Config) *cutover.Service {
+func (a *app) newCutover(c *config.Config, writer *ledger.Writer) *cutover.Service {
 	fronts := map[string]cutover.Front{}
 	for i := range c.Mirrors {
 		if f := a.proxy.Front(c.Mirrors[i].Name); f != nil {
@@ -20,7 +21,7 @@ func (a *app) newCutover(c *config.Config) *cutover.Service {
 		}
 	}
 	s := cutover.New(cutover.Options{
-		ID: a.id, View: a.view, Writer: a.writer, Control: a.control, Fronts: fronts,
+		ID: a.id, View: a.view, Writer: writer, Control: a.control, Fronts: fronts,
 		Drain: a.proxy.Drain, Logger: a.log,
 	})
 	a.reg.MustRegister(s)
