@@ -115,12 +115,9 @@ func (w *Writer) putNamedIn(ctx context.Context, n int32, es ...entry) error {
 			return fmt.Errorf("not overwritten: %w", err)
 		}
 	}
-	if err := w.plain(ctx, n, es...); err != nil {
-		return err
-	}
-	end, err := w.end(ctx, n)
+	end, err := w.plain(ctx, n, es...)
 	if err != nil {
-		return fmt.Errorf("ledger entry %q: its end: %w", es[0].key, err)
+		return err
 	}
 	return w.view.WaitFor(ctx, n, end)
 }

@@ -64,7 +64,7 @@ func (v *View) Run(ctx context.Context) error {
 	for {
 		// Look up the leaders even without an error, because a replaced leader may keep answering with a stale end.
 		wait := v.opts.Lease / 4
-		leaders, err := ledgerLeaders(ctx, cl)
+		leaders, _, err := ledgerLeaders(ctx, cl)
 		var perm *TopicError
 		switch {
 		case ctx.Err() != nil:
@@ -430,7 +430,7 @@ func (v *View) compare(p int32, found map[string]change) {
 // outOfRange handles OFFSET_OUT_OF_RANGE for a fetch at off. Either records were deleted before the view's first read,
 // or the log has lost records that the view has read.
 func (r *reader) outOfRange(ctx context.Context, broker, p int32, off int64) error {
-	start, err := listOffset(ctx, r.cl, broker, p, -2)
+	start, err := listOffset(ctx, r.cl.Broker(int(broker)), p, -2)
 	if err != nil {
 		return fmt.Errorf("log start: %w", err)
 	}

@@ -55,14 +55,33 @@ type commits struct {
 func (c *commits) next() (group []*write) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	group = c.take(nil)
+	c.running = len(group) > 0
+	return group
+}
+
+// latecomers removes and returns the writes that can join a transaction which has begun with in.
+func (c *commits) latecomers(in []*write) []*write {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.take(in)
+}
+
+func (c *commits) take(in []*write) (group []*write) {
 	var (
 		left []*write
 		size int
 		full bool
 		seen = map[string]bool{}
 	)
+	for _, x := range in {
+		size += x.size()
+		for _, e := range x.entries {
+			seen[e.key] = true
+		}
+	}
 	for _, x := range c.waiting {
-		fits := len(group) == 0 || size+x.size() <= groupBytes
+		fits := size == 0 || size+x.size() <= groupBytes
 		full = full || !fits // later writes must not overtake one that doesn't fit
 		if full || slices.ContainsFunc(x.entries, func(e entry) bool { return seen[e.key] }) {
 			left = append(left, x)
@@ -75,7 +94,6 @@ func (c *commits) next() (group []*write) {
 		}
 	}
 	c.waiting = left
-	c.running = len(group) > 0
 	return group
 }
 
@@ -159,39 +177,88 @@ func (w *Writer) work(n int32) {
 
 // commitGroup writes a group in one transaction; the turn on n is held.
 func (w *Writer) commitGroup(n int32, p *producer, group []*write) {
-	var es []entry
-	var in []*write
-	for _, x := range group {
-		switch err := context.Cause(x.ctx); {
-		case err != nil:
-			x.settle(fmt.Errorf("ledger partition %d: waiting for an earlier write: %w", n, err))
-			continue
-		case !p.acquired:
-			x.settle(p.refused(n))
-			continue
-		case x.check != nil:
-			if err := x.check(); err != nil {
-				x.settle(err)
-				continue
-			}
-		}
-		in, es = append(in, x), append(es, x.entries...)
-	}
+	in := p.admit(n, group)
 	if len(in) == 0 {
 		return
 	}
-	ctx, stop := together(w.life, in)
-	err := w.transact(ctx, n, p, es)
-	stop()
+	// Give up before the coordinator's timeout, after which the outcome would be unknown.
+	inTime, cancel := context.WithTimeoutCause(w.life, TransactionTimeout*4/5, errSlow)
+	defer cancel()
+	var end int64
+	err := together(inTime, in, func(ctx context.Context) error { return w.addPartition(ctx, n, p) })
+	if err != nil {
+		err = fmt.Errorf("partition %d: begin: %w", n, err)
+	} else {
+		// Partitions that stop or start together arrive just behind the first one.
+		in = append(in, p.admit(n, p.commits.latecomers(in))...)
+		err = together(inTime, in, func(ctx context.Context) (err error) {
+			end, err = w.store(ctx, n, p, in)
+			return err
+		})
+	}
+	if err == nil {
+		err = together(w.life, in, func(ctx context.Context) error { return w.readBack(ctx, n, end) })
+	}
+	p.acquired, p.fenced = err == nil, errors.Is(err, ErrFenced)
 	for _, x := range in {
 		x.settle(err)
 	}
 }
 
-// together returns a context that ends with life, or when the contexts of all writes have ended. So one caller that
+var errSlow = fmt.Errorf("the destination took longer than %v", TransactionTimeout*4/5)
+
+// admit returns the writes that may be stored, and settles the others.
+func (p *producer) admit(n int32, group []*write) (in []*write) {
+	for _, x := range group {
+		err := context.Cause(x.ctx)
+		switch {
+		case err != nil:
+			err = fmt.Errorf("ledger partition %d: waiting for an earlier write: %w", n, err)
+		case !p.acquired:
+			err = p.refused(n)
+		case x.check != nil:
+			err = x.check()
+		}
+		if err != nil {
+			x.settle(err)
+		} else {
+			in = append(in, x)
+		}
+	}
+	return in
+}
+
+// store appends the writes to the open transaction and commits it. It returns the offset behind them.
+func (w *Writer) store(ctx context.Context, n int32, p *producer, in []*write) (end int64, _ error) {
+	var es []entry
+	for _, x := range in {
+		es = append(es, x.entries...)
+	}
+	base, err := w.produce(ctx, n, transactional(n, p, es))
+	if err != nil {
+		return 0, fmt.Errorf("partition %d: produce: %w", n, err)
+	}
+	if err := w.commit(ctx, n, p); err != nil {
+		return 0, fmt.Errorf("partition %d: commit: %w", n, err)
+	}
+	p.seq += int32(len(es)) // a producer of one partition never reaches 2^31 writes
+	return base + int64(len(es)), nil
+}
+
+func (w *Writer) readBack(ctx context.Context, n int32, end int64) error {
+	ctx, cancel := context.WithTimeout(ctx, TransactionTimeout) // a marker that never comes must lead to Renew
+	defer cancel()
+	if err := w.view.WaitFor(ctx, n, end); err != nil {
+		return fmt.Errorf("partition %d: written, but not read back: %w", n, errors.Join(ErrUnknownOutcome, err))
+	}
+	return nil
+}
+
+// together runs f with a context that ends with life, or when the contexts of all writes have ended. So one caller that
 // gives up doesn't cancel the others.
-func together(life context.Context, in []*write) (_ context.Context, stop func()) {
+func together(life context.Context, in []*write, f func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(life)
+	defer cancel(nil)
 	var here atomic.Int32
 	here.Store(int32(len(in)))
 	stops := make([]func() bool, len(in))
@@ -202,10 +269,9 @@ func together(life context.Context, in []*write) (_ context.Context, stop func()
 			}
 		})
 	}
-	return ctx, func() {
-		for _, s := range stops {
-			s()
-		}
-		cancel(nil)
+	err := f(ctx)
+	for _, stop := range stops {
+		stop()
 	}
+	return err
 }

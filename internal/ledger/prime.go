@@ -33,7 +33,7 @@ func (w *Writer) prime(ctx context.Context) {
 	defer w.mu.Unlock()
 	for _, c := range resp.Coordinators {
 		if n, ok := partitions[c.Key]; ok && c.ErrorCode == 0 {
-			w.coordinators[n] = c.NodeID
+			w.coordinators[n] = w.lanes.to(c.Host, c.Port)
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -128,22 +129,20 @@ func (w *Writer) abort(ctx context.Context, n int32, p *producer) error {
 var errNoAnswer = errors.New("no answer")
 
 // ask sends one request to the coordinator of ledger partition n, and judge turns the answer into an error. It returns
-// errNoAnswer if the outcome is unknown. After any error it looks the coordinator up again, whereas kgo's own Request
+// errNoAnswer if the outcome is unknown. After an error it looks the coordinator up again, whereas kgo's own Request
 // would dial a dead one until its timeout (LA-07).
 func (w *Writer) ask(ctx context.Context, n int32, req kmsg.Request, judge func(kmsg.Response) error) error {
-	id, err := w.coordinator(ctx, n)
+	to, err := w.coordinator(ctx, n)
 	if err != nil {
 		return err
 	}
-	actx, cancel := context.WithTimeout(ctx, attempt)
-	defer cancel()
-	resp, err := w.cl.Broker(int(id)).Request(actx, req)
+	resp, err := to.Request(ctx, req)
 	if err != nil {
 		err = fmt.Errorf("%w: %w", errNoAnswer, err)
 	} else {
 		err = judge(resp)
 	}
-	if err != nil {
+	if err != nil && !errors.Is(err, kerr.ConcurrentTransactions) { // only the coordinator says that
 		w.forgetCoordinator(n)
 	}
 	return err
@@ -187,20 +186,20 @@ func refused(err error) bool {
 }
 
 // coordinator is the broker that keeps the transactions of ledger partition n.
-func (w *Writer) coordinator(ctx context.Context, n int32) (int32, error) {
+func (w *Writer) coordinator(ctx context.Context, n int32) (*broker, error) {
 	w.mu.Lock()
-	id, ok := w.coordinators[n]
+	b, ok := w.coordinators[n]
 	w.mu.Unlock()
 	if ok {
-		return id, nil
+		return b, nil
 	}
-	id, err := w.findCoordinator(ctx, n)
+	b, err := w.findCoordinator(ctx, n)
 	if err == nil {
 		w.mu.Lock()
-		w.coordinators[n] = id
+		w.coordinators[n] = b
 		w.mu.Unlock()
 	}
-	return id, err
+	return b, err
 }
 
 func (w *Writer) forgetCoordinator(n int32) {
@@ -209,18 +208,22 @@ func (w *Writer) forgetCoordinator(n int32) {
 	delete(w.coordinators, n)
 }
 
-func (w *Writer) findCoordinator(ctx context.Context, n int32) (int32, error) {
+func (w *Writer) findCoordinator(ctx context.Context, n int32) (*broker, error) {
 	req := kmsg.NewPtrFindCoordinatorRequest()
 	req.CoordinatorKey, req.CoordinatorType = txnID(n), 1
 	req.CoordinatorKeys = []string{txnID(n)} // version 4 and later
 	resp, err := req.RequestWith(ctx, w.cl)
 	if err != nil {
-		return -1, err
+		return nil, err
 	}
 	if len(resp.Coordinators) == 1 {
-		return resp.Coordinators[0].NodeID, kerr.ErrorForCode(resp.Coordinators[0].ErrorCode)
+		c := resp.Coordinators[0]
+		resp.Host, resp.Port, resp.ErrorCode = c.Host, c.Port, c.ErrorCode
 	}
-	return resp.NodeID, kerr.ErrorForCode(resp.ErrorCode)
+	if err := kerr.ErrorForCode(resp.ErrorCode); err != nil {
+		return nil, err
+	}
+	return w.lanes.to(resp.Host, resp.Port), nil
 }
 
 // produce writes one batch to ledger partition n and returns its base offset. Retrying a transactional batch is safe,
@@ -248,9 +251,7 @@ func (w *Writer) produceOnce(ctx context.Context, n int32, b batch) (int64, erro
 	rp.Partition, rp.Records = n, b.bytes
 	t.Partitions = append(t.Partitions, rp)
 	req.Topics = append(req.Topics, t)
-	actx, cancel := context.WithTimeout(ctx, attempt)
-	defer cancel()
-	kresp, err := w.cl.Broker(int(leader)).Request(actx, req)
+	kresp, err := leader.Request(ctx, req)
 	if err != nil {
 		w.forget(n)
 		return 0, err
@@ -277,9 +278,7 @@ func (w *Writer) end(ctx context.Context, n int32) (end int64, err error) {
 		if err != nil {
 			return err
 		}
-		actx, cancel := context.WithTimeout(ctx, attempt)
-		defer cancel()
-		if end, err = listOffset(actx, w.cl, leader, n, -1); err != nil {
+		if end, err = listOffset(ctx, leader, n, -1); err != nil {
 			w.forget(n)
 		}
 		return err
@@ -293,11 +292,13 @@ func (w *Writer) named(ctx context.Context, e entry) error {
 	if err != nil {
 		return err
 	}
-	return w.plain(ctx, k.LedgerPartition(), e)
+	_, err = w.plain(ctx, k.LedgerPartition(), e)
+	return err
 }
 
-// plain writes entries to ledger partition n without a transaction, in as few batches as possible.
-func (w *Writer) plain(ctx context.Context, n int32, es ...entry) error {
+// plain writes entries to ledger partition n without a transaction, in as few batches as possible. It returns the
+// offset behind the last one.
+func (w *Writer) plain(ctx context.Context, n int32, es ...entry) (end int64, _ error) {
 	for len(es) > 0 {
 		some, size := 1, es[0].size()
 		for some < len(es) && size+es[some].size() <= groupBytes {
@@ -305,38 +306,40 @@ func (w *Writer) plain(ctx context.Context, n int32, es ...entry) error {
 			some++
 		}
 		b := batch{bytes: encodeBatch(-1, -1, -1, false, es[:some])}
-		if _, err := w.produce(ctx, n, b); err != nil {
-			return fmt.Errorf("ledger entries (%d, the first is %q): %w", len(es), es[0].key, err)
+		base, err := w.produce(ctx, n, b)
+		if err != nil {
+			return 0, fmt.Errorf("ledger entries (%d, the first is %q): %w", len(es), es[0].key, err)
 		}
-		es = es[some:]
+		es, end = es[some:], base+int64(some)
 	}
-	return nil
+	return end, nil
 }
 
-func (w *Writer) leader(ctx context.Context, n int32) (int32, error) {
+func (w *Writer) leader(ctx context.Context, n int32) (*broker, error) {
 	w.mu.Lock()
-	id, ok := w.leaders[n]
+	b, ok := w.leaders[n]
 	w.mu.Unlock()
 	if ok {
-		return id, nil
+		return b, nil
 	}
-	all, err := ledgerLeaders(ctx, w.cl)
+	all, brokers, err := ledgerLeaders(ctx, w.cl)
 	if err != nil {
-		return -1, err
+		return nil, err
 	}
+	w.lanes.keepOnly(brokers)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for i, id := range all {
-		if id >= 0 {
-			w.leaders[int32(i)] = id
+		if at := slices.IndexFunc(brokers, func(b kmsg.MetadataResponseBroker) bool { return b.NodeID == id }); at >= 0 {
+			w.leaders[int32(i)] = w.lanes.to(brokers[at].Host, brokers[at].Port)
 		} else {
 			delete(w.leaders, int32(i))
 		}
 	}
-	if id, ok = w.leaders[n]; !ok {
-		return -1, kerr.LeaderNotAvailable
+	if b, ok = w.leaders[n]; !ok {
+		return nil, kerr.LeaderNotAvailable
 	}
-	return id, nil
+	return b, nil
 }
 
 func (w *Writer) forget(n int32) {

@@ -27,39 +27,39 @@ func ledgerVersions() kgo.Opt {
 	return kgo.MaxVersions(v)
 }
 
-// ledgerLeaders returns the leader of each ledger partition, or -1 where there is none.
-func ledgerLeaders(ctx context.Context, cl *kgo.Client) (leaders [Partitions]int32, err error) {
+// ledgerLeaders returns the leader of each ledger partition, or -1 where there is none, and all brokers.
+func ledgerLeaders(ctx context.Context, cl *kgo.Client) (leaders [Partitions]int32, _ []kmsg.MetadataResponseBroker, err error) {
 	req := kmsg.NewPtrMetadataRequest()
 	t := kmsg.NewMetadataRequestTopic()
 	t.Topic = kmsg.StringPtr(Topic)
 	req.Topics = append(req.Topics, t)
 	resp, err := req.RequestWith(ctx, cl)
 	if err != nil {
-		return leaders, err
+		return leaders, nil, err
 	}
 	if len(resp.Topics) != 1 {
-		return leaders, fmt.Errorf("metadata of %d topics, asked for one", len(resp.Topics))
+		return leaders, nil, fmt.Errorf("metadata of %d topics, asked for one", len(resp.Topics))
 	}
 	if err := kerr.ErrorForCode(resp.Topics[0].ErrorCode); err != nil {
-		return leaders, err
+		return leaders, nil, err
 	}
 	if n := len(resp.Topics[0].Partitions); n != Partitions {
-		return leaders, wrongPartitions(n)
+		return leaders, nil, wrongPartitions(n)
 	}
 	for i := range leaders {
 		leaders[i] = -1
 	}
 	for _, p := range resp.Topics[0].Partitions {
 		if p.Partition < 0 || p.Partition >= Partitions {
-			return leaders, fmt.Errorf("metadata names partition %d", p.Partition)
+			return leaders, nil, fmt.Errorf("metadata names partition %d", p.Partition)
 		}
 		leaders[p.Partition] = p.Leader
 	}
-	return leaders, nil
+	return leaders, resp.Brokers, nil
 }
 
 // listOffset returns the log start if at is -2, and the high watermark if it is -1.
-func listOffset(ctx context.Context, cl *kgo.Client, broker, p int32, at int64) (int64, error) {
+func listOffset(ctx context.Context, leader kmsg.Requestor, p int32, at int64) (int64, error) {
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID = -1
 	t := kmsg.NewListOffsetsRequestTopic()
@@ -68,7 +68,7 @@ func listOffset(ctx context.Context, cl *kgo.Client, broker, p int32, at int64) 
 	rp.Partition, rp.Timestamp, rp.CurrentLeaderEpoch = p, at, -1
 	t.Partitions = append(t.Partitions, rp)
 	req.Topics = append(req.Topics, t)
-	kresp, err := cl.Broker(int(broker)).Request(ctx, req)
+	kresp, err := leader.Request(ctx, req)
 	if err != nil {
 		return -1, err
 	}

@@ -60,7 +60,8 @@ type WriterOptions struct {
 type Writer struct {
 	view  *View
 	log   *slog.Logger
-	cl    *kgo.Client
+	cl    *kgo.Client // looks leaders and coordinators up
+	lanes lanes
 	parts [Partitions]producer
 
 	acquiring time.Duration // AcquireTimeout
@@ -71,8 +72,8 @@ type Writer struct {
 	working sync.WaitGroup // goroutines that commit
 
 	mu           sync.Mutex
-	leaders      map[int32]int32
-	coordinators map[int32]int32 // by ledger partition
+	leaders      map[int32]*broker
+	coordinators map[int32]*broker // by ledger partition
 }
 
 // producer is the transactional producer of one ledger partition.
@@ -94,8 +95,8 @@ func NewWriter(o WriterOptions) (*Writer, error) {
 		return nil, fmt.Errorf("ledger: client for the destination: %w", err)
 	}
 	w := &Writer{
-		view: o.View, log: cmp.Or(o.Logger, slog.Default()), cl: cl,
-		leaders: map[int32]int32{}, coordinators: map[int32]int32{}, acquiring: AcquireTimeout,
+		view: o.View, log: cmp.Or(o.Logger, slog.Default()), cl: cl, lanes: lanes{opts: opts, brokers: map[string]*broker{}},
+		leaders: map[int32]*broker{}, coordinators: map[int32]*broker{}, acquiring: AcquireTimeout,
 	}
 	w.life, w.cancel = context.WithCancel(context.Background())
 	for i := range w.parts {
@@ -110,6 +111,7 @@ func (w *Writer) Close() {
 	w.cancel()
 	w.mu.Unlock()
 	w.working.Wait()
+	w.lanes.close()
 	w.cl.Close()
 }
 
@@ -380,7 +382,7 @@ func (w *Writer) PutCommands(ctx context.Context, cs ...Command) error {
 	)
 	for n, es := range by {
 		wg.Go(func() {
-			if err := w.plain(ctx, n, es...); err != nil {
+			if _, err := w.plain(ctx, n, es...); err != nil {
 				mu.Lock()
 				defer mu.Unlock()
 				errs = append(errs, err)
@@ -400,33 +402,3 @@ func (w *Writer) DeleteInstance(ctx context.Context, id string) error {
 	}
 	return nil
 }
-
-// transact writes entries in one transaction and waits until the view has read
-// them; the turn on n is held.
-func (w *Writer) transact(ctx context.Context, n int32, p *producer, es []entry) (err error) {
-	p.acquired = false // stays false unless the write succeeds
-	defer func() { p.fenced = errors.Is(err, ErrFenced) }()
-	// Give up before the coordinator's timeout, after which the outcome would be unknown.
-	tctx, cancel := context.WithTimeoutCause(ctx, TransactionTimeout*4/5, errSlow)
-	defer cancel()
-	if err := w.addPartition(tctx, n, p); err != nil {
-		return fmt.Errorf("partition %d: begin: %w", n, err)
-	}
-	base, err := w.produce(tctx, n, transactional(n, p, es))
-	if err != nil {
-		return fmt.Errorf("partition %d: produce: %w", n, err)
-	}
-	if err := w.commit(tctx, n, p); err != nil {
-		return fmt.Errorf("partition %d: commit: %w", n, err)
-	}
-	p.seq += int32(len(es))                                      // a producer of one partition never reaches 2^31 writes
-	read, cancel := context.WithTimeout(ctx, TransactionTimeout) // a marker that never comes must lead to Renew
-	defer cancel()
-	if err := w.view.WaitFor(read, n, base+int64(len(es))); err != nil {
-		return fmt.Errorf("partition %d: written, but not read back: %w", n, errors.Join(ErrUnknownOutcome, err))
-	}
-	p.acquired = true
-	return nil
-}
-
-var errSlow = fmt.Errorf("the destination took longer than %v", TransactionTimeout*4/5)

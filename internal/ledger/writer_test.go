@@ -214,7 +214,7 @@ func TestProduceIsRetried(t *testing.T) {
 	c.fake.ControlKey(int16(kmsg.Produce), func(kmsg.Request) (kmsg.Response, error, bool) {
 		return nil, errors.New("connection lost"), true
 	})
-	require.NoError(t, c.fake.MoveTopicPartition(Topic, n, (w.leaders[n]+1)%3))
+	require.NoError(t, c.fake.MoveTopicPartition(Topic, n, (c.fake.LeaderFor(Topic, n)+1)%3))
 	require.NoError(t, w.Put(ctx, newRecord(0)))
 	require.NoError(t, w.Put(ctx, newRecord(0).Next()))
 	require.EqualValues(t, 4, v.Position(n), "two records, two markers")
