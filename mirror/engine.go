@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/together"
 )
 
 // Store is what an engine needs of the ledger ([ledger.View] and
@@ -144,6 +145,7 @@ type Engine struct {
 	EngineOptions
 	src, dst *conns.Pool
 	ends     struct{ src, dst *conns.Ends }
+	openings together.Lines[string, *single] // by broker address
 	slow     *slowPool
 	moves    atomic.Uint64 // counts the changes of all partitions' ends
 

@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/together"
 )
 
 // Access says how to reach a cluster. Client serves occasional requests, and Dialer carries the records.
@@ -87,7 +88,7 @@ type Manager struct {
 
 	warnings warnings
 
-	stopNotes [ledger.Partitions]noteQueue // one each, so that a ledger partition that hangs delays no other
+	stopNotes together.Lines[int32, *ledger.Note] // by ledger partition, so that one that hangs delays no other
 }
 
 // New returns a Manager. It connects nothing yet.

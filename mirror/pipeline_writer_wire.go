@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -124,40 +125,65 @@ func oneRecordBatch(key, value []byte, at time.Time) protocol.Batch {
 	return b
 }
 
-// produceOne appends one batch with acks=all. Any error leaves open whether it
-// is there.
+// single is one batch that is appended outside the pipeline, and its outcome.
+type single struct {
+	partKey
+	at    leader
+	batch protocol.Batch
+
+	base int64
+	err  error
+}
+
+// produceOne appends one batch with acks=all. Any error leaves open whether it has landed.
 func produceOne(ctx context.Context, c *kconn.Conn, l leader, topic string, p int32, raw protocol.Batch, timeout time.Duration) (base int64, err error) {
-	hi := protocol.MaxVersion(protocol.KeyProduce)
-	if l.id.IsZero() {
-		hi = 12
+	x := &single{partKey: partKey{topic, p}, at: l, batch: raw}
+	if err := produceEach(ctx, c, timeout, x); err != nil {
+		return 0, err
+	}
+	return x.base, x.err
+}
+
+// produceEach is produceOne for different partitions in one request. It returns the request's error, and stores each
+// partition's outcome in its element.
+func produceEach(ctx context.Context, c *kconn.Conn, timeout time.Duration, all ...*single) error {
+	hi, unanswered := protocol.MaxVersion(protocol.KeyProduce), fmt.Errorf("%w: Produce answer without the partition", kconn.ErrNonsense)
+	list, asked, names := make([]sent, len(all)), map[partKey]*single{}, map[[16]byte]string{}
+	for i, x := range all {
+		if x.at.id.IsZero() {
+			hi = 12
+		}
+		list[i] = sent{p: named(x.topic, x.partition), it: &item{batch: x.batch}, at: x.at}
+		asked[x.partKey], names[x.at.id], x.err = x, x.topic, unanswered
 	}
 	v, err := c.Version(int16(kmsg.Produce), 3, hi)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	var enc produceEncoder
-	part := named(topic, p)
-	bufs := enc.encode(v, -1, int32(timeout.Milliseconds()), []sent{{p: part, it: &item{batch: raw}, at: l}})
-	buf, err := c.RoundTripRaw(ctx, int16(kmsg.Produce), v, bufs, timeout)
+	buf, err := c.RoundTripRaw(ctx, int16(kmsg.Produce), v, enc.encode(v, -1, int32(timeout.Milliseconds()), list), timeout)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	defer buf.Release()
 	resp := kmsg.NewPtrProduceResponse()
 	resp.Version = v
 	if err := resp.ReadFrom(buf.Bytes()); err != nil {
 		c.Close()
-		return 0, fmt.Errorf("%w: Produce v%d: %w", kconn.ErrNonsense, v, err)
+		return fmt.Errorf("%w: Produce v%d: %w", kconn.ErrNonsense, v, err)
 	}
-	if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-		return 0, fmt.Errorf("%w: Produce answer without the partition", kconn.ErrNonsense)
+	for _, t := range resp.Topics {
+		for _, a := range t.Partitions {
+			switch x := asked[partKey{cmp.Or(t.Topic, names[t.TopicID]), a.Partition}]; {
+			case x == nil:
+			case outcomeOf(a.ErrorCode) == produceRejected:
+				x.err = rejection(a.ErrorCode, a.ErrorMessage, len(x.batch))
+			case a.ErrorCode != 0:
+				x.err = fmt.Errorf("produce: %w", kerr.ErrorForCode(a.ErrorCode))
+			default:
+				x.base, x.err = a.BaseOffset, nil
+			}
+		}
 	}
-	a := &resp.Topics[0].Partitions[0]
-	if outcomeOf(a.ErrorCode) == produceRejected {
-		return 0, rejection(a.ErrorCode, a.ErrorMessage, len(raw))
-	}
-	if err := kerr.ErrorForCode(a.ErrorCode); err != nil {
-		return 0, fmt.Errorf("produce: %w", err)
-	}
-	return a.BaseOffset, nil
+	return nil
 }

@@ -52,20 +52,20 @@ func namesLedger(q kmsg.Request) bool {
 	})
 }
 
-// together holds answers to Metadata back until two questions are on their way.
-type together struct {
+// atOneTime holds answers to Metadata back until two questions are on their way.
+type atOneTime struct {
 	n    atomic.Int32
 	sent chan struct{}
 	end  <-chan struct{}
 }
 
-func (h *together) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
+func (h *atOneTime) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
 	if key == int16(kmsg.Metadata) && h.n.Add(1) == 2 {
 		close(h.sent)
 	}
 }
 
-func (h *together) OnBrokerRead(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
+func (h *atOneTime) OnBrokerRead(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
 	if key == int16(kmsg.Metadata) {
 		select {
 		case <-h.sent:
@@ -85,10 +85,10 @@ func TestLookAheadAsksTogether(t *testing.T) {
 		asked.Add(1)
 		return nil, nil, false
 	})
-	together := &together{sent: make(chan struct{})}
-	m := unready(t, src, dst, kgo.WithHooks(together))
+	both := &atOneTime{sent: make(chan struct{})}
+	m := unready(t, src, dst, kgo.WithHooks(both))
 	defer m.Close()
-	together.end = m.life.Done()
+	both.end = m.life.Done()
 	m.LookAhead()
 	r := <-m.sources[0].ahead
 	require.NoError(t, r.err)

@@ -31,6 +31,7 @@ type stopping struct {
 	st         *epoch.Stop // nil until nothing is in flight
 	groupsDone *epoch.Stop // st as it was when the groups were synced
 	noWindow   bool        // the window can't be appended, and the stop goes on without it
+	alone      bool        // see appendOpening
 }
 
 func (p *stopping) next() job { return p.step }
@@ -176,14 +177,14 @@ func (p *stopping) stopOpen(ctx context.Context, st *epoch.Stop, o epoch.Opening
 	if err != nil {
 		return fail(reasonLedger, "span-opening batch: %w", err)
 	}
+	base, err := p.appendOpening(ctx, dst, raw)
+	if err != nil {
+		return err
+	}
 	var found *epoch.StopOpened
 	err = p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
-		base, err := produceOne(ctx, c, dst, p.topic, p.partition, raw, p.eng.Tuning.ProduceTimeout)
-		if err != nil {
-			return err
-		}
 		found = nil
-		err = conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), base, base+1, func(b protocol.Batch) error {
+		err := conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), base, base+1, func(b protocol.Batch) error {
 			if s, ok := b.ReadStamp(); ok && b.BaseOffset() == base && s.Flags&epoch.FlagHidden != 0 && s.V == o.LMO {
 				found = &epoch.StopOpened{PEnd: b.NextOffset(), PEpoch: b.PartitionLeaderEpoch()}
 			}
@@ -208,6 +209,34 @@ func (p *stopping) stopOpen(ctx context.Context, st *epoch.Stop, o epoch.Opening
 	st.Opened, st.Unstable = found, stable < found.PEnd
 	return nil
 }
+
+// appendOpening shares its first request with the partitions that stop at the same time. After a failure the partition
+// writes alone, so that replicas which don't answer hold up the others only once.
+func (p *stopping) appendOpening(ctx context.Context, dst leader, raw protocol.Batch) (base int64, err error) {
+	x := &single{partKey: partKey{p.topic, p.partition}, at: dst, batch: raw}
+	send := func(ctx context.Context, all ...*single) error {
+		if p.alone {
+			return p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error { return produceEach(ctx, c, p.eng.Tuning.ProduceTimeout, all...) })
+		}
+		// The whole line waits for this request, so it must not queue for a connection.
+		return p.eng.dst.Long(ctx, dst.addr, func(c *kconn.Conn) error {
+			return produceEach(ctx, c, min(p.eng.Tuning.ProduceTimeout, sharedWait), all...)
+		})
+	}
+	if p.alone {
+		err = send(ctx, x)
+	} else {
+		err = p.eng.openings.Do(ctx, dst.addr, x, send)
+	}
+	if err == nil {
+		base, err = x.base, x.err
+	}
+	p.alone = err != nil
+	return base, err
+}
+
+// sharedWait is how long a shared request waits for the slowest partition's replicas.
+const sharedWait = 3 * time.Second
 
 // writeStopped makes the partition STOPPED: pair, bump, chain, native span and state
 // in one write.

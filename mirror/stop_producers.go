@@ -51,7 +51,7 @@ func (m *Manager) putStop(ctx context.Context, key string, stop *producers.Stop)
 		n, err = ledger.NewNote(ledger.SubjectProducers, key, stop)
 	}
 	if err == nil {
-		err = m.stopNotes[ledger.PartitionFor(key, ledger.Partitions)].put(ctx, n, m.opts.Writer.PutNotes)
+		err = m.stopNotes.Do(ctx, ledger.PartitionFor(key, ledger.Partitions), n, m.opts.Writer.PutNotes)
 	}
 	if err != nil {
 		return fmt.Errorf("note the source's producers: %w", err)
