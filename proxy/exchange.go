@@ -31,6 +31,7 @@ var _ interface {
 	virtual.Poster
 	virtual.Addresser
 	virtual.Rationer
+	virtual.Fronter
 } = (*exchange)(nil)
 
 func (x *exchange) start() {
@@ -45,6 +46,7 @@ func (x *exchange) Header() protocol.RequestHeader { return x.hdr }
 func (x *exchange) Frame() []byte                  { return x.frame }
 func (x *exchange) State() *virtual.ConnState      { return &x.s.state }
 func (x *exchange) BrokerID() int32                { return x.s.brokerID }
+func (x *exchange) Front() string                  { return x.s.listener.Cutover }
 func (x *exchange) Log() *slog.Logger              { return x.s.log }
 
 func (x *exchange) UpstreamVersion(key int16) (minVersion, maxVersion int16, ok bool) {

@@ -32,6 +32,7 @@ type fetch struct {
 	ruResp   protocol.FetchResponse // of the read_uncommitted side request (H16)
 	held     [][]byte               // their buffers
 	throttle int32
+	surveyed bool // this round has asked for the bounds that its look-ups need
 	hurried  bool // this round gave the broker less time than the client allows
 }
 

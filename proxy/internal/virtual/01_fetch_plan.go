@@ -137,6 +137,7 @@ func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionP
 
 // plan prepares each mirror partition and then asks the broker.
 func (f *fetch) plan() {
+	f.surveyed = false
 	inTurn(len(f.parts), func(i int, next func()) {
 		if p := f.parts[i]; p.mirror {
 			f.planPart(p, next)
@@ -219,7 +220,13 @@ func (f *fetch) seek(p *fetchPart, done func()) {
 		done()
 		return
 	}
+	if !f.surveyed {
+		f.surveyed = true
+		survey(f.adrift(), func() { f.seek(p, done) })
+		return
+	}
 	r := f.reader(p.partKey)
+	r.stillSurveyed(p.log)
 	f.replicaBounds(p, r, func(code int16) {
 		if code != 0 {
 			p.p = 0
@@ -253,6 +260,23 @@ func (f *fetch) seek(p *fetchPart, done func()) {
 			}
 		})
 	})
+}
+
+// adrift returns the readers of the partitions for which the connection knows no physical offset.
+func (f *fetch) adrift() (readers []*reader) {
+	for _, p := range f.parts {
+		if !p.mirror {
+			continue
+		}
+		log, known := f.h.partition(p.partKey, p.id), false
+		if c := f.x.State().cursors[p.partKey]; c != nil && log != nil && c.spans == spansOf(log) {
+			_, known = c.find(p.offset)
+		}
+		if log != nil && !known {
+			readers = append(readers, f.reader(p.partKey))
+		}
+	}
+	return readers
 }
 
 func (f *fetch) locate(p *fetchPart, r *reader, seen int64, done func()) {

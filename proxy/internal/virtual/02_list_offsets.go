@@ -33,6 +33,9 @@ type offsetLookup struct {
 	log       *ledger.Partition
 	raw       kmsg.ListOffsetsResponseTopicPartition
 	out       kmsg.ListOffsetsResponseTopicPartition
+
+	check  nativeCheck
+	reader *reader
 }
 
 func (h *Handlers) handleListOffsets(x Exchange, version int16, body []byte) {
@@ -102,10 +105,26 @@ func (h *Handlers) handleListOffsets(x Exchange, version int16, body []byte) {
 				}
 			}
 			if i == len(questions)-1 {
-				inTurn(len(f.lookups), func(i int, next func()) { f.translate(f.lookups[i], next) }, f.reply)
+				f.prepare(func() { inTurn(len(f.lookups), func(i int, next func()) { f.translate(f.lookups[i], next) }, f.reply) })
 			}
 		})
 	}
+}
+
+// prepare asks the questions that the partitions have in common (survey.go).
+func (f *listOffsets) prepare(done func()) {
+	var checks []*nativeCheck
+	var readers []*reader
+	for _, l := range f.lookups {
+		if raw, ok := f.raw[l.key]; !ok || raw.ErrorCode != 0 || l.log == nil {
+			continue
+		}
+		l.check, l.reader = nativeCheck{key: l.key, log: l.log}, &reader{h: f.h, x: f.x, key: l.key, spent: &f.spent, isolation: l.isolation}
+		if checks = append(checks, &l.check); l.timestamp != protocol.TimestampLatest {
+			readers = append(readers, l.reader)
+		}
+	}
+	f.h.sound(f.x, true, checks, func() { survey(readers, done) })
 }
 
 // translate checks that the broker's answer still fits the ledger, and then translates it.
@@ -142,8 +161,9 @@ func (f *listOffsets) translate(l *offsetLookup, next func()) {
 		return
 	}
 	l.log, l.raw = p, raw
-	rd := &reader{h: f.h, x: f.x, key: l.key, spent: &f.spent, isolation: l.isolation}
-	rd.sound(p, true, func(code int16) {
+	rd := l.reader
+	rd.stillSurveyed(p)
+	rd.stillSound(&l.check, p, func(code int16) {
 		if code != 0 {
 			l.fail(code)
 			next()

@@ -20,6 +20,9 @@ type epochLookup struct {
 	code    int16
 	epoch   int32
 	end     int64
+
+	check  nativeCheck
+	reader *reader
 }
 
 // epochLookups is one OffsetForLeaderEpoch request that names a mirror topic. The
@@ -70,8 +73,24 @@ func (h *Handlers) handleOffsetForLeaderEpoch(x Exchange, version int16, body []
 	ask(x, q, func(r *kmsg.OffsetForLeaderEpochResponse) {
 		f.resp = r
 		f.index()
-		inTurn(len(f.parts), func(i int, next func()) { f.answer(f.parts[i], next) }, f.reply)
+		f.prepare(func() { inTurn(len(f.parts), func(i int, next func()) { f.answer(f.parts[i], next) }, f.reply) })
 	})
+}
+
+// prepare asks the questions that the partitions have in common (survey.go).
+func (f *epochLookups) prepare(done func()) {
+	var checks []*nativeCheck
+	var readers []*reader
+	for _, l := range f.parts {
+		if l.log == nil || l.raw == nil || l.raw.ErrorCode != 0 {
+			continue
+		}
+		l.check, l.reader = nativeCheck{key: l.key, log: l.log}, &reader{h: f.h, x: f.x, key: l.key, spent: &f.spent}
+		if checks = append(checks, &l.check); !l.native {
+			readers = append(readers, l.reader)
+		}
+	}
+	f.h.sound(f.x, true, checks, func() { survey(readers, done) })
 }
 
 // index matches the broker's answers to the look-ups. A partition that the client
@@ -132,11 +151,12 @@ func (f *epochLookups) answer(l *epochLookup, next func()) {
 		return
 	}
 	l.log = now
-	r := &reader{h: f.h, x: f.x, key: l.key, spent: &f.spent}
+	r := l.reader
+	r.stillSurveyed(now)
 	// After any answer the client treats its position as valid under the current
 	// leader epoch. So if the broker has lost records below the native span, even
 	// older epochs get no answer until the owner has repaired the log.
-	r.sound(now, true, func(code int16) {
+	r.stillSound(&l.check, now, func(code int16) {
 		switch {
 		case code != 0:
 			l.code = code

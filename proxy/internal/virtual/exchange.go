@@ -80,6 +80,9 @@ type Addresser interface {
 	Advertise(nodeID int32, host string, port int32) (newHost string, newPort int32, ok bool)
 }
 
+// Fronter is implemented by an exchange that knows its listener. Front names the mirror whose front that is, or is empty.
+type Fronter interface{ Front() string }
+
 // Rationer is implemented by an exchange that knows how much memory is left.
 type Rationer interface{ Ration(most int32) int32 }
 

@@ -24,6 +24,7 @@ type bench struct {
 	onWait     func()
 	onReply    func() // runs whenever an answer is given
 	maxFetch   int16
+	front      string
 	mostBodies int // answers that one exchange held at once, at most
 }
 
@@ -84,6 +85,7 @@ func (x *fakeExchange) Header() protocol.RequestHeader { return x.hdr }
 func (x *fakeExchange) Frame() []byte                  { return x.frame }
 func (x *fakeExchange) State() *ConnState              { return x.b.st }
 func (x *fakeExchange) BrokerID() int32                { return 1 }
+func (x *fakeExchange) Front() string                  { return x.b.front }
 func (x *fakeExchange) Log() *slog.Logger              { return slog.New(slog.DiscardHandler) }
 func (x *fakeExchange) Post(f func())                  { x.posts <- f }
 

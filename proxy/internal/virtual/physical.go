@@ -61,6 +61,7 @@ type reader struct {
 	start, end int64 // physical log start and high watermark, once bounded
 	leader     int32 // the physical leader epoch at that time; -1 from an old broker
 	bounded    bool
+	surveyed   *ledger.Partition // the ledger at the time of a survey, until stillSurveyed
 	// private takes the atlas's place while the bounds are a follower's, so that
 	// a lagging log misleads no other reader.
 	private *chart
@@ -150,6 +151,9 @@ func (r *reader) scan(l *epoch.Log, from, to int64, first int32, visit func(prot
 	r.read(p, first, func(c chunk) {
 		if c.code != 0 && r.private != nil {
 			c.code = retryLater // only the leader can say that an offset is out of range
+		}
+		if c.code == kerr.OffsetOutOfRange.Code && r.bounded {
+			c.code = retryLater // retention has passed the bounds, which says nothing about the client's offset
 		}
 		if c.code != 0 {
 			done(scanEnd{next: p, code: c.code})

@@ -83,6 +83,19 @@ func (f *produce) awaitSwitch(left time.Duration) {
 	f.start()
 }
 
+// aheadOfFence reports whether the request passed the mirror's front just before it was shut for the way back. That
+// fence waits for the answer before the logs' ends are read, so the write is safe. A refusal would cost some clients
+// seconds.
+func (f *produce) aheadOfFence(p *ledger.Partition) bool {
+	s := f.h.switchOf(p)
+	x, ok := f.x.(Fronter)
+	if !ok || x.Front() == "" || x.Front() != p.Record.Mirror || s.Side != epoch.SideDestination || s.Step != epoch.SwitchFenced || s.Lost {
+		return false
+	}
+	s.Step = epoch.SwitchArmed
+	return p.Record.State.Writable() && s.Writable(p.Mark())
+}
+
 // mayOpen is Handlers.mayOpen from the moment at which the request first saw that clients are here.
 func (f *produce) mayOpen(p *ledger.Partition) bool {
 	if f.pointed.IsZero() && f.h.switchOf(p).Side == epoch.SideDestination {

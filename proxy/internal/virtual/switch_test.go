@@ -167,3 +167,23 @@ func TestLogEndAboveTheHighWatermarkW7(t *testing.T) {
 		require.Equal(t, want, respond[*kmsg.ListOffsetsResponse](b, q).Topics[0].Partitions[0].Offset)
 	}
 }
+
+func TestOnlyTheFrontFinishesItsWritesAtTheFenceW7(t *testing.T) {
+	for _, row := range []struct {
+		front string
+		side  epoch.Side
+		step  epoch.SwitchStep
+		code  int16
+	}{
+		{"dc1", epoch.SideDestination, epoch.SwitchFenced, 0},
+		{"dc2", epoch.SideDestination, epoch.SwitchFenced, retryLater},
+		{"", epoch.SideDestination, epoch.SwitchFenced, retryLater},
+		{"dc1", epoch.SideDestination, epoch.SwitchHeld, retryLater},
+		{"dc1", epoch.SideSource, epoch.SwitchFenced, retryLater},
+	} {
+		b, _ := stoppedBench(t)
+		b.View.Partition("m", 0).Record.Mirror, b.front = "dc1", row.front
+		b.switchIs(row.side, row.step)
+		require.Equal(t, row.code, produceOne(b, sequenced(t, 7, 0)).ErrorCode, row)
+	}
+}

@@ -1,0 +1,91 @@
+package virtual
+
+import (
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// Handlers work through a request's partitions one after the other. A consumer that connects names hundreds of them, and
+// would wait for several round trips for each. So the handlers first ask for what most of them need, all at once.
+
+// survey bounds readers of one exchange with two requests. A reader that it leaves unbounded asks by itself later, and
+// then learns the reason. Each reader must call stillSurveyed when its turn comes.
+func survey(readers []*reader, done func()) {
+	if len(readers) < 2 {
+		done()
+		return
+	}
+	h, x, isolation := readers[0].h, readers[0].x, readers[0].isolation
+	_, hi, ok := x.UpstreamVersion(protocol.KeyListOffsets)
+	if !ok || hi < 1 || muted(x) {
+		done()
+		return
+	}
+	under := map[partKey]*ledger.Partition{}
+	readers = slices.DeleteFunc(readers, func(r *reader) bool {
+		if _, twice := under[r.key]; twice || r.isolation != isolation { // a broker refuses a partition that is named twice
+			return true
+		}
+		under[r.key] = h.view.Partition(r.key.topic, r.key.partition)
+		return false
+	})
+	var starts listed
+	listAll(readers, hi, protocol.TimestampEarliest, func(l listed) { starts = l })
+	listAll(readers, hi, protocol.TimestampLatest, func(ends listed) {
+		for _, r := range readers {
+			if start, end, p := starts[r.key], ends[r.key], under[r.key]; start != nil && end != nil && p != nil {
+				r.start, r.end, r.leader = start.Offset, frozen(p, end.Offset), end.LeaderEpoch
+				r.bounded, r.private, r.surveyed = true, nil, p
+			}
+		}
+		done()
+	})
+}
+
+// stillSurveyed drops the bounds from a survey if the partition's record has changed since.
+func (r *reader) stillSurveyed(now *ledger.Partition) {
+	if was := r.surveyed; was != nil && (was.Record != now.Record || was.Log != now.Log) {
+		r.bounded = false
+	}
+	r.surveyed = nil
+}
+
+// listed holds the answers to ListOffsets that have no error.
+type listed map[partKey]*kmsg.ListOffsetsResponseTopicPartition
+
+func listAll(readers []*reader, version int16, timestamp int64, cb func(listed)) {
+	req := kmsg.NewPtrListOffsetsRequest()
+	req.Version, req.ReplicaID, req.IsolationLevel = min(version, firstLocalOffsets), -1, readers[0].isolation
+	for i, r := range readers {
+		if i == 0 || readers[i-1].key.topic != r.key.topic {
+			req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: r.key.topic})
+		}
+		t, part := &req.Topics[len(req.Topics)-1], kmsg.NewListOffsetsRequestTopicPartition()
+		part.Partition, part.Timestamp = r.key.partition, timestamp
+		t.Partitions = append(t.Partitions, part)
+	}
+	ask(readers[0].x, req, func(resp *kmsg.ListOffsetsResponse) {
+		found := listed{}
+		for _, t := range resp.Topics {
+			for i := range t.Partitions {
+				if a := &t.Partitions[i]; a.ErrorCode == 0 {
+					found[partKey{t.Topic, a.Partition}] = a
+				}
+			}
+		}
+		cb(found)
+	})
+}
+
+// stillSound repeats a check that was made for all partitions together, if it is no longer recent.
+func (r *reader) stillSound(c *nativeCheck, now *ledger.Partition, cb func(code int16)) {
+	if c.code != 0 {
+		cb(c.code)
+		return
+	}
+	r.sound(now, false, cb)
+}

@@ -1,0 +1,63 @@
+package virtual
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
+)
+
+// A consumer arrives after a failover. Partition p has p+1 mirrored records and two that were written here.
+func TestManyPartitionsCostFewRoundTrips(t *testing.T) {
+	const partitions, unsound = 200, 7
+	b := newBench(t)
+	epochs, offsets := kmsg.NewPtrOffsetForLeaderEpochRequest(), kmsg.NewPtrListOffsetsRequest()
+	epochs.Version, offsets.Version, offsets.Topics = 4, 7, []kmsg.ListOffsetsRequestTopic{{Topic: "m"}}
+	fetch := proxytest.FetchOne(12, "m", [16]byte{}, 0, 1<<20)
+	read := fetch.Topics[0].Partitions[0]
+	fetch.Topics[0].Partitions = nil
+	for p := range int32(partitions) {
+		h := proxytest.NewHistory(t, b.Broker.Part("m", p))
+		h.Append(int(p)+1, 0)
+		h.Foreign(3)
+		addEpochQuestion(epochs, "m", kmsg.OffsetForLeaderEpochRequestTopicPartition{Partition: p, CurrentLeaderEpoch: -1, LeaderEpoch: h.Log.Chain.Newest()})
+		offsets.Topics[0].Partitions = append(offsets.Topics[0].Partitions,
+			kmsg.ListOffsetsRequestTopicPartition{Partition: p, CurrentLeaderEpoch: -1, Timestamp: protocol.TimestampLatest - int64(p%2)})
+		h.Stop(0, 100)
+		h.Write(2, -1, false)
+		b.Mirror("m", p, h.Log)
+		if p == unsound {
+			h.LoseOnly(2)
+			continue
+		}
+		read.Partition, read.FetchOffset = p, int64(p)+1
+		fetch.Topics[0].Partitions = append(fetch.Topics[0].Partitions, read)
+	}
+	check := func(p int32, code int16, want, got int64) {
+		if p == unsound {
+			require.Equal(t, retryLater, code)
+			return
+		}
+		require.NoError(t, kerr.ErrorForCode(code), p)
+		require.Equal(t, want, got, p)
+	}
+	for _, a := range respond[*kmsg.OffsetForLeaderEpochResponse](b, epochs).Topics[0].Partitions {
+		check(a.Partition, a.ErrorCode, int64(a.Partition)+1, a.EndOffset)
+	}
+	require.Len(t, b.Broker.Asked, 4)
+	for _, a := range respond[*kmsg.ListOffsetsResponse](b, offsets).Topics[0].Partitions {
+		check(a.Partition, a.ErrorCode, [2]int64{int64(a.Partition) + 3, 0}[a.Partition%2], a.Offset)
+	}
+	require.Len(t, b.Broker.Asked, 4+4)
+	got := b.fetch(fetch).Topics[0].Partitions
+	require.Len(t, got, partitions-1)
+	for _, a := range got {
+		_, next := readBatches(t, a.RecordBatches)
+		check(a.Partition, a.ErrorCode, int64(a.Partition)+3, next)
+	}
+	require.Len(t, b.Broker.Asked, 4+4+3)
+}
