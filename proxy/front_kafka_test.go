@@ -95,9 +95,14 @@ func (k twoKafkas) transactions(topic string, produceVersion int16, sameID bool)
 	k.commit(cl, "first")
 	want := [2][]string{{"first"}}
 	var ids [2]int64
+	var had [][2]int64
 	for round := range 8 {
 		require.NoError(t, cl.BeginTransaction())
-		ids[side], _, _ = cl.ProducerID(t.Context())
+		id, e, _ := cl.ProducerID(t.Context())
+		if ids[side] = id; produceVersion < 12 {
+			require.NotContains(t, had, [2]int64{id, int64(e)}, "librdkafka would go on with its old sequences")
+			had = append(had, [2]int64{id, int64(e)})
+		}
 		if round%3 != 0 {
 			require.NoError(t, k.send(cl, "first half"))
 		}

@@ -130,8 +130,9 @@ func (t *Transactions) decide(x virtual.Exchange, q *request) {
 func (t *Transactions) move(x virtual.Exchange, q *request, o producers.Handover) {
 	switch r := q.decoded.(type) {
 	case *kmsg.InitProducerIDRequest:
-		r.ProducerID, r.ProducerEpoch = -1, -1
-		virtual.Ask(x, r, func(a *kmsg.InitProducerIDResponse) { reply(x, a) })
+		fresh := *r
+		fresh.ProducerID, fresh.ProducerEpoch = -1, -1
+		virtual.Ask(x, &fresh, func(a *kmsg.InitProducerIDResponse) { virtual.ReplyWithUnusedID(x, r, a) })
 		return
 	case *kmsg.EndTxnRequest:
 		t.end(x, q, r, o)

@@ -74,7 +74,7 @@ func (f *produce) start() {
 	h.sound(x, false, checks, func() {
 		for _, s := range f.stops { // the ledger may have moved meanwhile
 			if s.code != 0 {
-				f.refuse(s, s.code, fmt.Sprintf("topic %s partition %d: the destination's leader has changed, and what it has is not known yet", s.key.topic, s.key.partition))
+				f.refuse(s, s.code, fmt.Sprintf("topic %s partition %d: this broker doesn't lead it, or has just begun to and may lack records", s.key.topic, s.key.partition))
 			} else if f.allow(s) {
 				if x.State().retries.overtakes(s) { // the client then sends both again, in order
 					x.Close(FaultViewStale, fmt.Errorf("topic %s partition %d became writable between two batches of a producer", s.key.topic, s.key.partition))

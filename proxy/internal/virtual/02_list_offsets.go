@@ -34,8 +34,9 @@ type offsetLookup struct {
 	raw       kmsg.ListOffsetsResponseTopicPartition
 	out       kmsg.ListOffsetsResponseTopicPartition
 
-	check  nativeCheck
-	reader *reader
+	check      nativeCheck
+	reader     *reader
+	fromLedger bool // see untrimmedStart
 }
 
 func (h *Handlers) handleListOffsets(x Exchange, version int16, body []byte) {
@@ -116,12 +117,21 @@ func (f *listOffsets) prepare(done func()) {
 	var checks []*nativeCheck
 	var readers []*reader
 	for _, l := range f.lookups {
-		if raw, ok := f.raw[l.key]; !ok || raw.ErrorCode != 0 || l.log == nil {
+		raw, ok := f.raw[l.key]
+		if !ok || raw.ErrorCode != 0 || l.log == nil {
 			continue
 		}
 		l.check, l.reader = nativeCheck{key: l.key, log: l.log}, &reader{h: f.h, x: f.x, key: l.key, spent: &f.spent, isolation: l.isolation}
-		if checks = append(checks, &l.check); l.timestamp != protocol.TimestampLatest {
-			readers = append(readers, l.reader)
+		_, untrimmed := l.untrimmedStart(raw.Offset)
+		switch s := nativeSpan(l.log.Log); {
+		case l.timestamp == protocol.TimestampEarliest && untrimmed:
+			l.fromLedger = true
+		case l.timestamp != protocol.TimestampLatest:
+			checks, readers = append(checks, &l.check), append(readers, l.reader)
+		case s != nil && raw.LeaderEpoch == s.PEpoch && raw.Offset >= s.PStart: // the leader that opened the span still leads
+			f.x.State().cursor(l.key, l.log).sound = f.h.now()
+		default:
+			checks = append(checks, &l.check)
 		}
 	}
 	f.h.sound(f.x, true, checks, func() { survey(readers, done) })
@@ -161,6 +171,11 @@ func (f *listOffsets) translate(l *offsetLookup, next func()) {
 		return
 	}
 	l.log, l.raw = p, raw
+	if v, ok := l.untrimmedStart(raw.Offset); ok && l.fromLedger {
+		l.answer(v, -1, nativeEpoch(p.Log, raw.Offset, v, raw.LeaderEpoch))
+		next()
+		return
+	}
 	rd := l.reader
 	rd.stillSurveyed(p)
 	rd.stillSound(&l.check, p, func(code int16) {
@@ -246,6 +261,14 @@ func (f *listOffsets) earliest(l *offsetLookup, r *reader, physical int64, next 
 			next()
 		})
 	})
+}
+
+// untrimmedStart returns the log's start if the ledger alone tells it and its epoch. Some clients ask for each
+// partition's start in a request of its own.
+func (l *offsetLookup) untrimmedStart(physical int64) (v int64, ok bool) {
+	first, s := l.log.Log.Spans[0], nativeSpan(l.log.Log)
+	v = max(l.log.Log.Start, first.VStart)
+	return v, physical <= first.PStart && (s == nil || v < s.VStart)
 }
 
 // startInNative answers when the first live offset v lies in the open native span. The broker's epoch belongs to a dead

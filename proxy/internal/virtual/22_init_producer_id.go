@@ -18,7 +18,7 @@ func (h *Handlers) handleInitProducerID(x Exchange, version int16, body []byte) 
 	case q.TransactionalID == nil:
 		markProducerID(x, q)
 	case q.ProducerID >= 0 && h.moves.StoppedWithin(producers.Retention):
-		h.initMoved(x, q, func(r *kmsg.InitProducerIDResponse) { replyKmsg(x, r) })
+		h.initMoved(x, q, func(r *kmsg.InitProducerIDResponse) { ReplyWithUnusedID(x, q, r) })
 	default:
 		x.Forward()
 	}
@@ -66,5 +66,27 @@ func (h *Handlers) initMoved(x Exchange, q *kmsg.InitProducerIDRequest, done fun
 			}
 			done(r)
 		})
+	})
+}
+
+// maxEpochSteps bounds the round trips of ReplyWithUnusedID. librdkafka raises its epoch only after an error.
+const maxEpochSteps = 8
+
+// ReplyWithUnusedID answers a moved producer's request q with r, or with a higher epoch if the producer may have had r's
+// id and epoch on the other cluster (W5). librdkafka restarts a partition's sequence only if they differ from the ones
+// that it last used there (rd_kafka_toppar_producer_serve), and dies of the broker's refusal otherwise.
+func ReplyWithUnusedID(x Exchange, q *kmsg.InitProducerIDRequest, r *kmsg.InitProducerIDResponse) {
+	if behind := q.ProducerEpoch - r.ProducerEpoch; r.ErrorCode != 0 || r.ProducerID != q.ProducerID || behind < 0 || behind >= maxEpochSteps {
+		replyKmsg(x, r)
+		return
+	}
+	next := *q
+	next.ProducerEpoch = r.ProducerEpoch
+	ask(x, &next, func(a *kmsg.InitProducerIDResponse) {
+		if a.ErrorCode != 0 || a.ProducerEpoch <= r.ProducerEpoch {
+			replyKmsg(x, r)
+			return
+		}
+		ReplyWithUnusedID(x, q, a)
 	})
 }

@@ -13,7 +13,7 @@ import (
 
 // A consumer arrives after a failover. Partition p has p+1 mirrored records and two that were written here.
 func TestManyPartitionsCostFewRoundTrips(t *testing.T) {
-	const partitions, unsound = 200, 7
+	const partitions, unsound = 200, 8
 	b := newBench(t)
 	epochs, offsets := kmsg.NewPtrOffsetForLeaderEpochRequest(), kmsg.NewPtrListOffsetsRequest()
 	epochs.Version, offsets.Version, offsets.Topics = 4, 7, []kmsg.ListOffsetsRequestTopic{{Topic: "m"}}
@@ -52,12 +52,12 @@ func TestManyPartitionsCostFewRoundTrips(t *testing.T) {
 	for _, a := range respond[*kmsg.ListOffsetsResponse](b, offsets).Topics[0].Partitions {
 		check(a.Partition, a.ErrorCode, [2]int64{int64(a.Partition) + 3, 0}[a.Partition%2], a.Offset)
 	}
-	require.Len(t, b.Broker.Asked, 4+4)
+	require.Len(t, b.Broker.Asked, 4+2)
 	got := b.fetch(fetch).Topics[0].Partitions
 	require.Len(t, got, partitions-1)
 	for _, a := range got {
 		_, next := readBatches(t, a.RecordBatches)
 		check(a.Partition, a.ErrorCode, int64(a.Partition)+3, next)
 	}
-	require.Len(t, b.Broker.Asked, 4+4+3)
+	require.Len(t, b.Broker.Asked, 4+2+3)
 }
