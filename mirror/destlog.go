@@ -5,7 +5,6 @@ import (
 	"errors"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -39,7 +38,7 @@ func notFound(err error) error {
 func (p *Partition) repair(ctx context.Context, rec *ledger.Record, dst leader, r epoch.Repair) error {
 	l := &rec.Log
 	var vEnd int64
-	err := p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
+	err := p.eng.dst.Share(ctx, dst.addr, func(c conns.Broker) error {
 		ph, err := p.nativeEnds(ctx, c, dst)
 		if err != nil {
 			return err
@@ -68,7 +67,7 @@ func (p *Partition) repair(ctx context.Context, rec *ledger.Record, dst leader, 
 }
 
 // nativeEnds returns the physical start and end of the log, without regard to writes of the mirror.
-func (p *destLog) nativeEnds(ctx context.Context, c *kconn.Conn, dst leader) (ph physical, err error) {
+func (p *destLog) nativeEnds(ctx context.Context, c conns.Broker, dst leader) (ph physical, err error) {
 	if ph.start, err = conns.ListOffset(ctx, c, p.topic, p.partition, dst.epoch, conns.Earliest); err != nil {
 		return ph, err
 	}
@@ -78,7 +77,7 @@ func (p *destLog) nativeEnds(ctx context.Context, c *kconn.Conn, dst leader) (ph
 }
 
 // liveEnd returns the virtual end of the live records below ph.end.
-func (p *Partition) liveEnd(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical) (int64, error) {
+func (p *Partition) liveEnd(ctx context.Context, c conns.Broker, l *epoch.Log, dst leader, ph physical) (int64, error) {
 	if i := l.SpanAtP(ph.end - 1); i >= 0 && l.Spans[i].Kind == epoch.Native {
 		v := l.Spans[i].VStart + ph.end - l.Spans[i].PStart
 		if i+1 < len(l.Spans) {
@@ -92,7 +91,7 @@ func (p *Partition) liveEnd(ctx context.Context, c *kconn.Conn, l *epoch.Log, ds
 
 // brokerChain returns the broker's own epoch chain, starting at physical offset from (M25). It reads a batch, asks
 // where that batch's epoch ends, and repeats from there.
-func (p *destLog) brokerChain(ctx context.Context, c *kconn.Conn, dst leader, from int64, ph physical) (epoch.Chain, error) {
+func (p *destLog) brokerChain(ctx context.Context, c conns.Broker, dst leader, from int64, ph physical) (epoch.Chain, error) {
 	w := epoch.NewChainWalk(max(from, ph.start), ph.end)
 	for !w.Done() {
 		e := int32(-1)
@@ -123,7 +122,7 @@ func (p *destLog) brokerChain(ctx context.Context, c *kconn.Conn, dst leader, fr
 
 // nativeChain returns the part of the broker's epoch chain that the open native span s needs. It starts at the batch
 // before the span, or at the end of the epoch under which the span was opened if that is lower.
-func (p *destLog) nativeChain(ctx context.Context, c *kconn.Conn, s *epoch.Span, dst leader, ph physical) (epoch.Chain, error) {
+func (p *destLog) nativeChain(ctx context.Context, c conns.Broker, s *epoch.Span, dst leader, ph physical) (epoch.Chain, error) {
 	from := max(s.PStart-1, 0)
 	_, end, err := conns.EndOfEpoch(ctx, c, p.topic, p.partition, dst.epoch, s.PEpoch)
 	if err != nil {
@@ -165,7 +164,7 @@ func countV(raw protocolBatch, b *epoch.Batch) error {
 
 // virtualAt returns the virtual offset of the first live record at or after physical offset at. Within a renumbered
 // batch it returns the batch's base.
-func (p *destLog) virtualAt(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, at int64) (int64, error) {
+func (p *destLog) virtualAt(ctx context.Context, c conns.Broker, l *epoch.Log, dst leader, ph physical, at int64) (int64, error) {
 	i := l.SpanAtP(at)
 	if i < 0 {
 		return l.Spans[0].VStart, nil
@@ -196,7 +195,7 @@ func (p *destLog) virtualAt(ctx context.Context, c *kconn.Conn, l *epoch.Log, ds
 
 // roundDown returns the base of the live batch that contains virtual offset t, or t if there is none. pEnd and vEnd are
 // the log's ends.
-func (p *destLog) roundDown(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, pEnd, vEnd, t int64) (int64, error) {
+func (p *destLog) roundDown(ctx context.Context, c conns.Broker, l *epoch.Log, dst leader, pEnd, vEnd, t int64) (int64, error) {
 	i := l.SpanAtV(t)
 	if i < 0 || t == l.Spans[i].VStart || t >= vEnd {
 		return t, nil
@@ -239,7 +238,7 @@ func (p *destLog) roundDown(ctx context.Context, c *kconn.Conn, l *epoch.Log, ds
 
 // bisect finds a physical offset in [lo, hi) of a mirrored span at or in front
 // of the live batch that holds virtual offset t.
-func (p *destLog) bisect(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, lo, hi, t int64) (int64, error) {
+func (p *destLog) bisect(ctx context.Context, c conns.Broker, l *epoch.Log, dst leader, lo, hi, t int64) (int64, error) {
 	for hi-lo > 1000 {
 		mid := lo + (hi-lo)/2
 		v, at := int64(-1), mid
@@ -265,7 +264,7 @@ func (p *destLog) bisect(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst l
 // givenUp adds to r the dead batches that still lack a live copy (H1). It reads between the live end of each closed
 // generation and the start of the next, where writes of unknown outcome land. It skips everything below physical offset
 // from.
-func (p *destLog) givenUp(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, from int64, r *epoch.Recovered) error {
+func (p *destLog) givenUp(ctx context.Context, c conns.Broker, l *epoch.Log, dst leader, ph physical, from int64, r *epoch.Recovered) error {
 	for i := range len(l.Spans) - 1 {
 		s, next := &l.Spans[i], &l.Spans[i+1]
 		if s.Kind != epoch.Mirrored || s.PEnd < 0 {

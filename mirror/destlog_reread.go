@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -58,7 +57,7 @@ func (p *destLog) readEnds(ctx context.Context, dst leader, l *epoch.Log, m memo
 	if dst.epoch < o.PEpoch {
 		return ph, fmt.Errorf("the destination's metadata has leader epoch %d, the ledger %d: waiting for newer metadata (if it stays so the topic was re-created)", dst.epoch, o.PEpoch)
 	}
-	err = p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
+	err = p.eng.dst.Share(ctx, dst.addr, func(c conns.Broker) error {
 		_, end, err := conns.EndOfEpoch(ctx, c, p.topic, p.partition, dst.epoch, o.PEpoch)
 		if err == nil && end >= 0 {
 			ph.bound = min(ph.bound, end)
@@ -69,7 +68,7 @@ func (p *destLog) readEnds(ctx context.Context, dst leader, l *epoch.Log, m memo
 }
 
 // lastBelow returns the tail at the last live batch of log n, whose open generation is still empty.
-func (p *destLog) lastBelow(ctx context.Context, c *kconn.Conn, n *epoch.Log, dst leader, ph physical) (tail, error) {
+func (p *destLog) lastBelow(ctx context.Context, c conns.Broker, n *epoch.Log, dst leader, ph physical) (tail, error) {
 	o := n.Open()
 	t := tail{vEnd: o.VStart, chainEnd: o.VStart, p: min(o.PStart, ph.end), gen: -1}
 	found, err := p.walkBack(ctx, c, n, dst, ph)
@@ -85,7 +84,7 @@ func (p *destLog) lastBelow(ctx context.Context, c *kconn.Conn, n *epoch.Log, ds
 // It uses a tail that was confirmed to this owner, or else the ledger's checkpoint. Failing that it searches backwards
 // from the end. On a compacted topic with neither, the search starts before the open generation, whose batches may
 // never have been inspected (H1).
-func (p *destLog) anchor(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, cp *ledger.Checkpoint, m memory) (*epoch.Checkpoint, error) {
+func (p *destLog) anchor(ctx context.Context, c conns.Broker, l *epoch.Log, dst leader, ph physical, cp *ledger.Checkpoint, m memory) (*epoch.Checkpoint, error) {
 	if m.below > 0 {
 		ph.bound = min(ph.bound, m.below)
 	}
@@ -109,7 +108,7 @@ func (p *destLog) anchor(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst l
 }
 
 // readTail runs epoch's recovery against the log.
-func (p *Partition) readTail(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, in epoch.RecoverInput) (epoch.Recovered, error) {
+func (p *Partition) readTail(ctx context.Context, c conns.Broker, l *epoch.Log, dst leader, in epoch.RecoverInput) (epoch.Recovered, error) {
 	rec := l.Recover(in)
 	var renumbered protocol.Batch // the last renumbered batch that may be live
 	ts := int64(-1)
@@ -156,7 +155,7 @@ func (p *Partition) readTail(ctx context.Context, c *kconn.Conn, l *epoch.Log, d
 // walkBack looks at ever longer stretches before ph.bound until one holds a
 // batch that is live by its header. The chain can't be checked backwards; a
 // recovery that reads from there checks what follows.
-func (p *destLog) walkBack(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical) (*epoch.Checkpoint, error) {
+func (p *destLog) walkBack(ctx context.Context, c conns.Broker, l *epoch.Log, dst leader, ph physical) (*epoch.Checkpoint, error) {
 	var found *epoch.Checkpoint
 	hi := ph.bound
 	for step := int64(1); hi > ph.start && found == nil; step *= 4 {
@@ -206,7 +205,7 @@ func (p *Partition) memory() memory {
 }
 
 // reread finds the last live batch below ph.bound. It also returns the anchor from which it read.
-func (p *Partition) reread(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, cp *ledger.Checkpoint, m memory) (epoch.Recovered, *epoch.Checkpoint, error) {
+func (p *Partition) reread(ctx context.Context, c conns.Broker, l *epoch.Log, dst leader, ph physical, cp *ledger.Checkpoint, m memory) (epoch.Recovered, *epoch.Checkpoint, error) {
 	anchor, err := p.anchor(ctx, c, l, dst, ph, cp, m)
 	if err != nil {
 		return epoch.Recovered{}, nil, err

@@ -206,6 +206,7 @@ func NewEngine(o EngineOptions) *Engine {
 	}
 	e.src, e.dst = conns.NewPool(o.Source), conns.NewPool(o.Dest)
 	e.ends.src, e.ends.dst = conns.NewEnds(e.src), conns.NewEnds(e.dst)
+	e.openings.Linger = stopLinger
 	e.slow = newSlowPool()
 	return e
 }

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
@@ -175,7 +174,7 @@ func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *led
 			return err
 		}
 	}
-	err = p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
+	err = p.eng.dst.Share(ctx, dst.addr, func(c conns.Broker) error {
 		if adopts {
 			chain, err := p.brokerChain(ctx, c, dst, 0, ph)
 			if err != nil {
@@ -199,7 +198,7 @@ func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *led
 	return nil
 }
 
-func (p *destLog) localLog(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, stable int64) (_ *epoch.LocalLog, err error) {
+func (p *destLog) localLog(ctx context.Context, c conns.Broker, l *epoch.Log, dst leader, ph physical, stable int64) (_ *epoch.LocalLog, err error) {
 	out := &epoch.LocalLog{PEnd: ph.end, PEpoch: dst.epoch}
 	o := l.Open()
 	out.LSOBehind = stable < ph.end
@@ -245,7 +244,7 @@ func liveNative(l *epoch.Log, ph physical) bool {
 
 // alignRound rounds the cut at t down to the base of the live batch that contains it.
 func (p *aligning) alignRound(ctx context.Context, al *epoch.Alignment, rec *ledger.Record, dst leader, t int64) error {
-	return p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
+	return p.eng.dst.Share(ctx, dst.addr, func(c conns.Broker) error {
 		r, err := p.roundDown(ctx, c, &rec.Log, dst, al.Local.PEnd, al.Local.VEnd, t)
 		if err == nil {
 			al.OnlyMarkers, err = p.onlyMarkers(ctx, c, dst, rec.Log.Open(), r, al.Local.PEnd)

@@ -12,7 +12,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -49,7 +48,7 @@ func (p *aligning) alignAbort(ctx context.Context, al *epoch.Alignment, leftOut 
 // alignTxns finds up to where the transactions below step.T ended here as they did
 // for the other cluster.
 func (p *aligning) alignTxns(ctx context.Context, al *epoch.Alignment, step epoch.AlignStep, dst leader) error {
-	return p.eng.dst.Long(ctx, dst.addr, func(c *kconn.Conn) error {
+	return p.eng.dst.Share(ctx, dst.addr, func(c conns.Broker) error {
 		ph, err := p.nativeEnds(ctx, c, dst)
 		if err != nil {
 			return err
@@ -87,7 +86,7 @@ func (p *aligning) alignTxns(ctx context.Context, al *epoch.Alignment, step epoc
 
 // abortedHere reports whether the destination lists the producer's transaction that
 // begins at a physical offset as aborted.
-func (p *destLog) abortedHere(ctx context.Context, c *kconn.Conn, dst leader, ph physical, producer, first int64) (bool, error) {
+func (p *destLog) abortedHere(ctx context.Context, c conns.Broker, dst leader, ph physical, producer, first int64) (bool, error) {
 	if first < 0 {
 		return false, nil
 	}
@@ -104,7 +103,7 @@ const longestTxn = time.Hour
 
 // spanningTxns returns the physical first offset, by producer id, of each
 // transaction that has records below physical offset at and its marker behind.
-func (p *destLog) spanningTxns(ctx context.Context, c *kconn.Conn, dst leader, ph physical, at int64) (map[int64]int64, error) {
+func (p *destLog) spanningTxns(ctx context.Context, c conns.Broker, dst leader, ph physical, at int64) (map[int64]int64, error) {
 	sought := map[int64]bool{}
 	err := conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), at, ph.end, func(b protocol.Batch) error {
 		if b.IsControl() {
@@ -140,7 +139,7 @@ const maxMarkers = 10_000
 
 // onlyMarkers reports whether the open span has nothing but markers from the virtual offset v to the physical end.
 // The aborts of left-out transactions leave such a tail, and cutting it is no reason to rebuild a compacted topic.
-func (p *aligning) onlyMarkers(ctx context.Context, c *kconn.Conn, dst leader, open *epoch.Span, v, end int64) (bool, error) {
+func (p *aligning) onlyMarkers(ctx context.Context, c conns.Broker, dst leader, open *epoch.Span, v, end int64) (bool, error) {
 	if open == nil || open.Kind != epoch.Native || v < open.VStart {
 		return false, nil
 	}

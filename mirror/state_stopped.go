@@ -10,8 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
 
 // stopped is the state STOPPED, in which clients write. The partition checks its log after each election on the
@@ -68,7 +68,7 @@ func (p *stopped) watch(ctx context.Context) error {
 		return err
 	}
 	var lost *epoch.Repair
-	err := p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
+	err := p.eng.dst.Share(ctx, dst.addr, func(c conns.Broker) error {
 		ph, err := p.nativeEnds(ctx, c, dst)
 		if err != nil {
 			return err
@@ -171,7 +171,7 @@ func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, e
 
 // holdsNative reports whether records that clients wrote here are in the log.
 func (p *destLog) holdsNative(ctx context.Context, rec *ledger.Record, dst leader) (native bool, err error) {
-	err = p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
+	err = p.eng.dst.Share(ctx, dst.addr, func(c conns.Broker) error {
 		ph, err := p.nativeEnds(ctx, c, dst)
 		native = err == nil && liveNative(&rec.Log, ph)
 		return err

@@ -140,7 +140,7 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 	if err != nil {
 		return err
 	}
-	err = p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) (err error) {
+	err = p.eng.dst.Share(ctx, dst.addr, func(c conns.Broker) (err error) {
 		r := &epoch.StopReading{PEpoch: dst.epoch, PEnd: ph.end}
 		if l.Open().Kind == epoch.Native {
 			if r.Broker, err = p.nativeChain(ctx, c, l.Open(), dst, ph); err != nil {
@@ -182,7 +182,7 @@ func (p *stopping) stopOpen(ctx context.Context, st *epoch.Stop, o epoch.Opening
 		return err
 	}
 	var found *epoch.StopOpened
-	err = p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
+	err = p.eng.dst.Share(ctx, dst.addr, func(c conns.Broker) error {
 		found = nil
 		err := conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), base, base+1, func(b protocol.Batch) error {
 			if s, ok := b.ReadStamp(); ok && b.BaseOffset() == base && s.Flags&epoch.FlagHidden != 0 && s.V == o.LMO {
@@ -234,6 +234,9 @@ func (p *stopping) appendOpening(ctx context.Context, dst leader, raw protocol.B
 	p.alone = err != nil
 	return base, err
 }
+
+// stopLinger lets the writes of partitions that stop together share a request.
+const stopLinger = 5 * time.Millisecond
 
 // sharedWait is how long a shared request waits for the slowest partition's replicas.
 const sharedWait = 3 * time.Second

@@ -349,7 +349,7 @@ func (x *localCopy) append(ctx context.Context, c chunk, gen int16, rec *protoco
 }
 
 // readStable is one READ_COMMITTED read of a destination partition.
-func readStable(ctx context.Context, c *kconn.Conn, l leader, topic string, p int32, from int64) ([]byte, []kmsg.FetchResponseTopicPartitionAbortedTransaction, error) {
+func readStable(ctx context.Context, c conns.Broker, l leader, topic string, p int32, from int64) ([]byte, []kmsg.FetchResponseTopicPartitionAbortedTransaction, error) {
 	a, err := conns.FetchOnce(ctx, c, l.of(topic, p), from, 1<<20, 1)
 	if err != nil {
 		return nil, nil, err

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/together"
 )
 
 // lookupConns limits the concurrent look-ups at one broker, and the idle connections to it. Thousands of partitions
@@ -15,7 +16,8 @@ const lookupConns = 16
 // Pool lends connections for look-ups and re-reads. After a failed dial, all callers get that error for a moment
 // instead of dialling again.
 type Pool struct {
-	d *kconn.Dialer
+	d         *kconn.Dialer
+	questions together.Lines[questionKind, *question]
 
 	mu     sync.Mutex
 	closed bool
@@ -40,7 +42,9 @@ const downFor = 200 * time.Millisecond
 
 // NewPool returns an empty pool that connects through d.
 func NewPool(d *kconn.Dialer) *Pool {
-	return &Pool{d: d, lent: map[string]chan struct{}{}, idle: map[string][]*kconn.Conn{}, down: map[string]downUntil{}, spare: map[string]spareConn{}}
+	p := &Pool{d: d, lent: map[string]chan struct{}{}, idle: map[string][]*kconn.Conn{}, down: map[string]downUntil{}, spare: map[string]spareConn{}}
+	p.questions.Linger = sharedLinger
+	return p
 }
 
 // turn waits until a connection to addr may be lent. done ends the turn.

@@ -19,17 +19,17 @@ const (
 
 // ListOffset asks a partition's leader for its log start ([Earliest]) or its high watermark ([Latest]). cur is the
 // expected leader epoch, or -1 for any.
-func ListOffset(ctx context.Context, c *kconn.Conn, topic string, p, cur int32, ts int64) (int64, error) {
+func ListOffset(ctx context.Context, c Broker, topic string, p, cur int32, ts int64) (int64, error) {
 	return listOffsetAs(ctx, c, topic, p, cur, ts, 0)
 }
 
 // StableOffset asks for the last stable offset. A new leader answers only when its high watermark has reached the start
 // of its epoch (KIP-207), so a transaction that had ended never looks open again.
-func StableOffset(ctx context.Context, c *kconn.Conn, topic string, p, cur int32) (int64, error) {
+func StableOffset(ctx context.Context, c Broker, topic string, p, cur int32) (int64, error) {
 	return listOffsetAs(ctx, c, topic, p, cur, Latest, 1)
 }
 
-func listOffsetAs(ctx context.Context, c *kconn.Conn, topic string, p, cur int32, ts int64, isolation int8) (int64, error) {
+func listOffsetAs(ctx context.Context, c Broker, topic string, p, cur int32, ts int64, isolation int8) (int64, error) {
 	v, err := c.Version(int16(kmsg.ListOffsets), 1+int16(isolation), 7)
 	if err != nil {
 		return 0, err
@@ -59,7 +59,7 @@ func listOffsetAs(ctx context.Context, c *kconn.Conn, topic string, p, cur int32
 
 // EndOfEpoch asks OffsetForLeaderEpoch. It returns the leader's newest epoch at or below epoch, and the offset at which
 // that one ends.
-func EndOfEpoch(ctx context.Context, c *kconn.Conn, topic string, p, cur, epoch int32) (int32, int64, error) {
+func EndOfEpoch(ctx context.Context, c Broker, topic string, p, cur, epoch int32) (int32, int64, error) {
 	v, err := c.Version(int16(kmsg.OffsetForLeaderEpoch), 2, 4)
 	if err != nil {
 		return 0, 0, err
@@ -96,7 +96,7 @@ type Target struct {
 }
 
 // FetchOnce sends one Fetch for one partition, without waiting for new records.
-func FetchOnce(ctx context.Context, c *kconn.Conn, t Target, from int64, most int32, isolation int8) (*kmsg.FetchResponseTopicPartition, error) {
+func FetchOnce(ctx context.Context, c Broker, t Target, from int64, most int32, isolation int8) (*kmsg.FetchResponseTopicPartition, error) {
 	hi := protocol.MaxVersion(protocol.KeyFetch)
 	if t.TopicID == [16]byte{} {
 		hi = 12
@@ -118,7 +118,7 @@ func FetchOnce(ctx context.Context, c *kconn.Conn, t Target, from int64, most in
 
 // ReadBatches calls f in order for each whole batch in [from, to), read with READ_UNCOMMITTED. The first batch may
 // begin below from. It ends early at the high watermark, or when f returns an error.
-func ReadBatches(ctx context.Context, c *kconn.Conn, t Target, from, to int64, f func(protocol.Batch) error) error {
+func ReadBatches(ctx context.Context, c Broker, t Target, from, to int64, f func(protocol.Batch) error) error {
 	for from < to {
 		most := int32(1 << 20)
 		if to-from == 1 {

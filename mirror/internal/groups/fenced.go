@@ -29,6 +29,8 @@ const (
 	// fencedWait bounds the waits for commit markers and for other partitions. The
 	// switch has its own limit, and giving up here would only make it fail.
 	fencedWait = 10 * time.Second
+	// fencedGather is how much longer each partition lets gather wait. A sync for only some of them delays the others.
+	fencedGather = 2 * time.Millisecond
 	// fencedTries allows for a coordinator that has moved, or whose members are just leaving.
 	fencedTries = 4
 )
@@ -48,7 +50,7 @@ func (s *Sync) gather(ctx context.Context, x pass) {
 			expected++
 		}
 	}
-	for limit := time.After(lastGather); ; {
+	for limit := time.After(lastGather + time.Duration(expected)*fencedGather); ; {
 		s.mu.Lock()
 		all := len(s.waiting) >= expected
 		s.mu.Unlock()

@@ -40,7 +40,7 @@ func (s *Sync) listHere(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("destination: %w", err)
 	}
-	if missing != nil {
+	if missing != nil && ctx.Err() == nil {
 		s.log.Warn("not every broker of the destination lists its groups", "err", missing)
 	}
 	s.here = listing{groups, s.now()}

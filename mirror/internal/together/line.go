@@ -5,6 +5,7 @@ package together
 import (
 	"context"
 	"sync"
+	"time"
 )
 
 // maxItems bounds one request.
@@ -12,6 +13,9 @@ const maxItems = 1000
 
 // Lines has one line of waiting items for each key. The zero value is ready.
 type Lines[K comparable, T any] struct {
+	// Linger is how long the first item of a request waits for others at least. Set it before the first use.
+	Linger time.Duration
+
 	mu   sync.Mutex
 	last map[K]*batch[T]
 }
@@ -47,6 +51,12 @@ func (l *Lines[K, T]) Do(ctx context.Context, key K, item T, send func(context.C
 	}
 	l.last[key] = b
 	l.mu.Unlock()
+	if l.Linger > 0 {
+		select {
+		case <-time.After(l.Linger):
+		case <-ctx.Done():
+		}
+	}
 	if before != nil {
 		_ = before.wait(ctx) // its own callers get its error
 	}

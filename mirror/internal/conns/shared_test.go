@@ -1,0 +1,87 @@
+package conns
+
+import (
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// Every partition has another length. Two have a batch that no shared answer holds, and two don't exist.
+func TestSharedLookUpsGetTheirOwnAnswers(t *testing.T) {
+	const n = 40
+	topics := []string{"a", "b"}
+	c, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(n, topics...))
+	require.NoError(t, err)
+	defer c.Close()
+	cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	require.NoError(t, err)
+	var records []*kgo.Record
+	for i := range int32(2 * n) {
+		for range i + 1 {
+			records = append(records, &kgo.Record{Topic: topics[i%2], Partition: i / 2})
+		}
+		if i/2 == 9 {
+			records[len(records)-1].Value = make([]byte, 2*sharedPartitionBytes)
+		}
+	}
+	require.NoError(t, cl.ProduceSync(t.Context(), records...).FirstErr())
+	cl.Close()
+	var requests atomic.Int32
+	c.Control(func(r kmsg.Request) (kmsg.Response, error, bool) {
+		if r.Key() != protocol.KeyApiVersions {
+			requests.Add(1)
+		}
+		return nil, nil, false
+	})
+	pool := NewPool((&kconn.Dialer{RequestTimeout: time.Minute}).Init())
+	defer pool.Close()
+	pool.questions.Linger = 100 * time.Millisecond
+
+	for _, byID := range []bool{false, true} {
+		requests.Store(0)
+		var wg sync.WaitGroup
+		for i := range int32(2*n + 2) {
+			ctx, at := t.Context(), Target{Topic: topics[i%2], Partition: i / 2}
+			if byID {
+				at.TopicID = c.TopicInfo(at.Topic).TopicID
+			}
+			wg.Go(func() {
+				var high, end, read int64
+				err := pool.Share(ctx, c.ListenAddrs()[0], func(b Broker) (err error) {
+					if high, err = ListOffset(ctx, b, at.Topic, at.Partition, 0, Latest); err != nil {
+						return err
+					}
+					if _, end, err = EndOfEpoch(ctx, b, at.Topic, at.Partition, 0, 0); err != nil {
+						return err
+					}
+					return ReadBatches(ctx, b, at, 0, high, func(b protocol.Batch) error { read += int64(b.NumRecords()); return nil })
+				})
+				if want := int64(i) + 1; at.Partition == n {
+					assert.ErrorIs(t, err, kerr.UnknownTopicOrPartition)
+				} else if assert.NoError(t, err) {
+					assert.Equal(t, []int64{want, want, want}, []int64{high, end, read})
+				}
+			})
+		}
+		wg.Wait()
+		require.Less(t, int(requests.Load()), n, "alone they would need six times as many")
+	}
+}
+
+func TestHalfABatchIsNoSharedAnswer(t *testing.T) {
+	parts := []kmsg.FetchResponseTopicPartition{{}, {RecordBatches: []byte{11: 200, 16: 2, 99: 0}}}
+	var good []bool
+	split(&kmsg.FetchResponse{Topics: []kmsg.FetchResponseTopic{{Partitions: parts}}}, func(_ subject, ok bool, _ kmsg.Response) { good = append(good, ok) })
+	require.Equal(t, []bool{false, false}, good)
+}
