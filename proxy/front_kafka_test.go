@@ -46,6 +46,7 @@ func TestFrontBetweenRealClusters(t *testing.T) {
 	run("W5-KIP-890", func(k twoKafkas, topic string) { k.transactions(topic, 12, false) })
 	run("W5", func(k twoKafkas, topic string) { k.transactions(topic, 11, false) })
 	run("W5-zombie", twoKafkas.zombies)
+	run("W17", twoKafkas.overtaking)
 	run("W16", twoKafkas.members)
 }
 
@@ -202,4 +203,22 @@ func (k twoKafkas) members(group string) {
 	k.switchTo(epoch.SideDestination, 0)
 	k.switchTo(epoch.SideSource, 1)
 	require.Equal(t, [2]int16{kerr.UnknownMemberID.Code, kerr.UnknownMemberID.Code}, codes())
+}
+
+// overtaking sends a returning producer's second batch before its first.
+func (k twoKafkas) overtaking(topic string) {
+	k.switchTo(epoch.SideDestination, 0)
+	k.switchTo(epoch.SideSource, 2000)
+	require.NoError(k.t, k.send(k.producer(topic, 11), "new"))
+	c, again := k.broker(1), kerr.NotLeaderForPartition
+	for i, step := range []struct {
+		sequence uint32
+		want     error
+	}{{6, again}, {5, again}, {6, again}, {5, nil}, {7, kerr.OutOfOrderSequenceNumber}, {6, nil}} {
+		b := proxytest.Batch(k.t, 0, 0, proxytest.Record{Time: time.Now().UnixMilli(), Value: fmt.Sprint(step.sequence)})
+		q := proxytest.ProduceReq(-1, map[string][]byte{"m": proxytest.Sequenced(b, 900, step.sequence)})
+		q.Topics[0].Topic = topic
+		require.Equal(k.t, step.want, kerr.ErrorForCode(factAsk[*kmsg.ProduceResponse](c, q).Topics[0].Partitions[0].ErrorCode), i)
+	}
+	k.has(epoch.SideSource, topic, "new", "5", "6")
 }

@@ -42,7 +42,7 @@ func TestMove(t *testing.T) {
 		name string
 		test func(moveSites, context.Context, *testing.T)
 	}{
-		{"M24 W3 producer ids and batches sent again", moveSites.producerIDs},
+		{"M24 W3 W17 producer ids and batches sent again", moveSites.producerIDs},
 		{"W5 commits sent again", moveSites.commits},
 		{"W1 W3 W4 W5 clients go there and back", moveSites.thereAndBack},
 		{"H8 clients send again what was cut", moveSites.deadDuplicates},

@@ -52,13 +52,16 @@ func newProducerID(ctx context.Context, t *testing.T, at string, txnID *string) 
 func (s moveSites) producerIDs(ctx context.Context, t *testing.T) {
 	const topic, bare = "move-ids", "bare"
 	source, broker, here, now := s.a.Cluster.Bootstrap(), s.b.Cluster.Bootstrap(), s.b.Bootstrap(), time.Now().UnixMilli()
-	send := func(at, topic string, id int64, sequence uint32, value string) int64 {
+	batch := func(id int64, sequence uint32, value string) []byte {
 		b := content.Batch(now, "k", value)
 		be.BigEndian.PutUint64(b[43:], uint64(id))
 		be.BigEndian.PutUint16(b[51:], 0)
 		be.BigEndian.PutUint32(b[53:], sequence)
 		be.BigEndian.PutUint32(b[17:], crc32.Checksum(b[21:], crc32.MakeTable(crc32.Castagnoli)))
-		offset, err := content.Produce(ctx, at, topic, 0, b)
+		return b
+	}
+	send := func(at, topic string, id int64, sequence uint32, value string) int64 {
+		offset, err := content.Produce(ctx, at, topic, 0, batch(id, sequence, value))
 		require.NoError(t, err)
 		return offset
 	}
@@ -95,6 +98,13 @@ func (s moveSites) producerIDs(ctx context.Context, t *testing.T) {
 	for i := range uint32(3) {
 		require.EqualValues(t, 2+i, send(here, topic, local, i, fmt.Sprint("l", i)))
 	}
+	overtaking := func(at, topic string, id int64) error { // W17
+		return kerr.ErrorForCode(askBroker[*kmsg.ProduceResponse](ctx, t, at, &kmsg.ProduceRequest{Acks: -1, TimeoutMillis: 30_000, Topics: []kmsg.ProduceRequestTopic{{
+			Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: batch(id, 3, "m3")}},
+		}}}, 11).Topics[0].Partitions[0].ErrorCode)
+	}
+	require.NoError(t, overtaking(broker, bare, number+1), "a broker takes any first sequence")
+	require.ErrorIs(t, overtaking(here, topic, number), kerr.NotLeaderForPartition)
 	for range 2 {
 		require.EqualValues(t, 1, send(here, topic, number, 1, "m1"), "it was mirrored")
 		require.EqualValues(t, 5, send(here, topic, number, 2, "m2"))

@@ -25,12 +25,13 @@ const crowdPartitions = 3
 // crowdSite is a crowd of clients at the front of b, which mirrors from the cluster of a.
 type crowdSite struct {
 	*crowd.Crowd
-	t    *testing.T
-	a, b *e2e.Side
+	t          *testing.T
+	a, b       *e2e.Side
+	partitions int
 }
 
 // newCrowdSite starts the clusters and creates the topics.
-func newCrowdSite(ctx context.Context, t *testing.T, clients []crowd.Client, a, b testkafka.Options) crowdSite {
+func newCrowdSite(ctx context.Context, t *testing.T, clients []crowd.Client, a, b testkafka.Options, changes ...func(*crowd.Options)) crowdSite {
 	t.Helper()
 	testkafka.Require(t, "python3")
 	side := func(name string, o testkafka.Options) *e2e.Side {
@@ -42,10 +43,15 @@ func newCrowdSite(ctx context.Context, t *testing.T, clients []crowd.Client, a, 
 		dir = filepath.Join(keep, t.Name())
 		require.NoError(t, os.MkdirAll(dir, 0o755))
 	}
-	var err error
-	s.Crowd, err = crowd.New(ctx, crowd.Options{
+	o := crowd.Options{
 		Clients: clients, Dir: dir, Prefix: "crowd", Partitions: crowdPartitions, Tick: 400 * time.Millisecond, Burst: 2, Patience: 2 * time.Minute,
-	})
+	}
+	for _, change := range changes {
+		change(&o)
+	}
+	var err error
+	s.partitions = o.Partitions
+	s.Crowd, err = crowd.New(ctx, o)
 	require.NoError(t, err)
 	t.Cleanup(func() {
 		if s.Close(); t.Failed() {
@@ -69,7 +75,7 @@ func (s crowdSite) begin(ctx context.Context, source string, lines ...string) {
 	s.b.Mirrors("dc1", source, s.Topics(), lines...)
 	s.b.Up()
 	for _, topic := range s.Topics() {
-		s.b.WaitState(ctx, topic, crowdPartitions, "MIRRORING")
+		s.b.WaitState(ctx, topic, s.partitions, "MIRRORING")
 	}
 	require.NoError(s.t, s.Start(s.b.Front()))
 	s.worksAt(ctx, s.a)
@@ -102,7 +108,7 @@ func (s crowdSite) verdict(ctx context.Context) crowd.Verdict {
 func (s crowdSite) same(ctx context.Context, follower, leader string) {
 	s.t.Helper()
 	for _, topic := range s.Topics() {
-		for p := range int32(crowdPartitions) {
+		for p := range int32(s.partitions) {
 			s.b.Same(ctx, follower, leader, topic, p)
 		}
 	}
@@ -191,4 +197,15 @@ func TestCrowdSourceLost(t *testing.T) {
 	// sarama gives a request up after three retries, 100 ms apart, so its application notices every outage.
 	v.Faults[crowd.APIError] = slices.DeleteFunc(v.Faults[crowd.APIError], func(e string) bool { return strings.HasPrefix(e, string(crowd.Sarama)) })
 	require.NoError(t, v.Err())
+}
+
+// Producers have several batches of each partition unanswered at every move, and find some leaders elsewhere.
+func TestCrowdW17BusyProducers(t *testing.T) {
+	ctx, two := withTimeout(t, 6*time.Minute), testkafka.Options{Brokers: 2}
+	var clients []crowd.Client
+	for _, l := range []crowd.Library{crowd.Java, crowd.Librdkafka, crowd.Franz, crowd.KafkaPython} {
+		clients = append(clients, crowd.Client{Library: l, Role: crowd.Idempotent})
+	}
+	clients = append(clients, crowd.Client{Library: crowd.Java, Role: crowd.Classic})
+	newCrowdSite(ctx, t, clients, two, two, func(o *crowd.Options) { o.Partitions, o.Tick = 8, 20*time.Millisecond }).thereAndBack(ctx, 4)
 }

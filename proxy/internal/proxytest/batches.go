@@ -100,3 +100,11 @@ func EndMarker(t require.TestingT, abort bool, ts int64) protocol.Batch {
 	require.NoError(t, err)
 	return b
 }
+
+// Sequenced is Idempotent with a first sequence.
+func Sequenced(b protocol.Batch, pid int64, first uint32) protocol.Batch {
+	b = Idempotent(b, pid)
+	binary.BigEndian.PutUint32(b[53:], first)
+	binary.BigEndian.PutUint32(b[17:], crc32.Checksum(b[21:], crc32.MakeTable(crc32.Castagnoli)))
+	return b
+}

@@ -27,6 +27,7 @@ type Handler interface {
 // partition's current epoch in answers, and lowers it in requests. The epochs of records stay as they are. To a client,
 // that looks like a series of elections during which nothing was written.
 type Return struct {
+	order producers.Order
 	raise int32
 	at    time.Time // when the clients came back; zero if that was before this process began
 }
@@ -50,12 +51,6 @@ func (r *Return) Takes(hdr protocol.RequestHeader) bool {
 	return r.raise > 0 && (hdr.Key == protocol.KeyProduce || protocol.HasRequestEpochs(hdr.Key, hdr.Version)) ||
 		moved.Concerns(r, hdr.Key, hdr.Version)
 }
-
-// Concerns is false, because all changes are made in passing.
-func (*Return) Concerns(protocol.RequestHeader, []byte) bool { return false }
-
-// Handle passes a request on.
-func (*Return) Handle(x virtual.Exchange) { x.Forward() }
 
 // TopicsVersion never changes, because the source has no mirror topics of this Lockstep.
 func (*Return) TopicsVersion() uint64 { return 0 }
@@ -120,20 +115,4 @@ func (r *Return) raiseFetch(version int16, body []byte) ([]byte, error) {
 	var parts protocol.Parts
 	a.Encode(&parts)
 	return bytes.Join(parts.Bufs(), nil), nil
-}
-
-// renumber gives idempotent producers an id for this stay. The broker remembers their sequences from before they left,
-// and would refuse the later ones with which they return.
-func (r *Return) renumber(version int16, body []byte) {
-	var q protocol.ProduceRequest
-	if q.Decode(version, body) != nil {
-		return
-	}
-	for _, t := range q.Topics {
-		for _, p := range t.Partitions {
-			if b, _, err := protocol.NextBatch(p.Records); err == nil && b.ProducerID() >= 0 && !b.IsTransactional() {
-				b.SetProducerID(producers.Returning(b.ProducerID(), r.raise))
-			}
-		}
-	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 )
@@ -33,6 +34,8 @@ type stoppedPart struct {
 	id   [16]byte
 	p    *protocol.ProducePartition
 	anon bool // the producer has no id, so the broker detects no duplicates
+
+	arrival producers.Arrival // set by inOrder if the producer has moved
 }
 
 func (h *Handlers) handleProduce(x Exchange, version int16, body []byte) {
@@ -73,6 +76,9 @@ func (f *produce) start() {
 	}
 	h.sound(x, false, checks, func() {
 		for _, s := range f.stops { // the ledger may have moved meanwhile
+			if s.code == retryLater {
+				f.inOrder(s) // this refusal serves as well as its own, and spares the client a retry
+			}
 			if s.code != 0 {
 				f.refuse(s, s.code, fmt.Sprintf("topic %s partition %d: this broker doesn't lead it, or has just begun to and may lack records", s.key.topic, s.key.partition))
 			} else if f.allow(s) {
@@ -318,6 +324,9 @@ func (f *produce) mapAnswer(r *kmsg.ProduceResponse, done func()) {
 			a.LogStartOffset = min(a.LogStartOffset, -1) // keeps moved.NoRetry
 			if a.ErrorCode != 0 || a.BaseOffset < 0 {
 				continue
+			}
+			if s.arrival.ID != 0 {
+				f.h.order.Written(s.arrival)
 			}
 			s.log = f.h.snapshot(s.key, s.id) // the ledger may have changed since the request (H10)
 			if s.log == nil {

@@ -35,11 +35,42 @@ func (f *produce) admit(s *stoppedPart) {
 	if v, ok := stop.Written(b); ok && f.q.Acks != 0 && stillMirrored(s.log.Log, v+int64(b.LastOffsetDelta())) {
 		s.p.Acknowledge(v)
 		f.x.Log().Debug("a batch that the source had written was sent again", "topic", s.key.topic, "partition", s.key.partition, "offset", v)
-	} else if f.h.switchOf(s.log).Side == epoch.SideDestination {
-		b.SetProducerID(stop.Visitor(b.ProducerID()))
-	} else if id := stop.IDFor(b.ProducerID()); id != b.ProducerID() {
+		return
+	}
+	if !f.inOrder(s) {
+		s.p.Refuse(retryLater, SendOldestFirst)
+	} else if id := f.idHere(s, stop, b); id != b.ProducerID() {
 		b.SetProducerID(id)
 	}
+}
+
+// SendOldestFirst is the message for a batch that [producers.Order] refuses.
+const SendOldestFirst = "the producer has moved to this cluster: it must send its oldest unanswered batch first"
+
+func (f *produce) idHere(s *stoppedPart, stop *producers.Stop, b protocol.Batch) int64 {
+	if f.h.switchOf(s.log).Side == epoch.SideDestination {
+		return stop.Visitor(b.ProducerID())
+	}
+	return stop.IDFor(b.ProducerID())
+}
+
+// inOrder reports whether a batch can't have overtaken another one unnoticed by the broker (W17). If it returns false,
+// the batch must be refused with a retriable error.
+func (f *produce) inOrder(s *stoppedPart) bool {
+	b := s.idempotentBatch()
+	if b == nil || f.h.moves == nil || f.q.Acks == 0 {
+		return true
+	}
+	stop, now := f.h.moves.StopOf(s.log.Record), f.h.now()
+	if stop == nil || now.Sub(stop.At) >= producers.Retention {
+		return true
+	}
+	id := f.idHere(s, stop, b)
+	if id == b.ProducerID() { // it has never been elsewhere
+		return true
+	}
+	s.arrival = producers.Arrival{Topic: s.log.Topic, Partition: s.key.partition, ID: id}
+	return f.h.order.Admits(s.arrival, b, stop.Next(b), now)
 }
 
 // stillMirrored reports whether an offset lies in a mirrored span. A destination that

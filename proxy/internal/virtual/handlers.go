@@ -27,6 +27,7 @@ type Handlers struct {
 	log              *slog.Logger
 	work             *workers
 	atlas            atlas
+	order            producers.Order
 	fetchUpstreamMax int32 // most bytes asked of a broker for one Fetch
 	now              func() time.Time
 	count            Counters

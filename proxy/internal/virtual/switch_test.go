@@ -2,8 +2,6 @@ package virtual
 
 import (
 	"context"
-	"encoding/binary"
-	"hash/crc32"
 	"testing"
 	"time"
 
@@ -33,10 +31,7 @@ func (b *bench) switchIs(side epoch.Side, step epoch.SwitchStep) {
 }
 
 func sequenced(t *testing.T, producer int64, first uint32) protocol.Batch {
-	b := proxytest.Idempotent(proxytest.Dense(t, 0, 1, 5), producer)
-	binary.BigEndian.PutUint32(b[53:], first)
-	binary.BigEndian.PutUint32(b[17:], crc32.Checksum(b[21:], crc32.MakeTable(crc32.Castagnoli)))
-	return b
+	return proxytest.Sequenced(proxytest.Dense(t, 0, 1, 5), producer, first)
 }
 
 func TestHeldPartitionTakesNoWritesW8(t *testing.T) {
