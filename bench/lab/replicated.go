@@ -5,17 +5,18 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
 
 	"github.com/lockstep-kafka/lockstep/internal/testkafka"
 )
 
 // Replicated returns a lab with the same programs and two new clusters of three
-// brokers. The caller calls end, and not Close.
+// brokers. New topics get replicas copies, and internal ones three. The caller calls end, and not Close.
 //
 // Eight JVMs share the machine, so they keep the tests' quick compiler: the
 // optimising one would occupy the CPUs for minutes. A broker that has to wait
 // for a CPU is not taken for dead.
-func (l *Lab) Replicated(ctx context.Context, name string) (_ *Lab, end func(), err error) {
+func (l *Lab) Replicated(ctx context.Context, name string, replicas int) (_ *Lab, end func(), err error) {
 	var clusters []*testkafka.Cluster
 	end = func() {
 		for _, c := range clusters {
@@ -28,7 +29,8 @@ func (l *Lab) Replicated(ctx context.Context, name string) (_ *Lab, end func(), 
 			Name: name + "-" + side, Brokers: 3, Heap: "512m", JVMArgs: []string{"-Xms256m"}, LogRoot: l.logs, Logf: l.Logf,
 			Props: map[string]string{
 				"broker.session.timeout.ms": "30000", "broker.heartbeat.interval.ms": "2000", "controller.quorum.fetch.timeout.ms": "30000",
-				"replica.lag.time.max.ms": "30000", "replica.fetch.wait.max.ms": "500", "log.cleaner.backoff.ms": "15000", "min.insync.replicas": "2",
+				"replica.lag.time.max.ms": "30000", "replica.fetch.wait.max.ms": "500", "log.cleaner.backoff.ms": "15000",
+				"default.replication.factor": strconv.Itoa(replicas), "min.insync.replicas": strconv.Itoa(min(replicas, 2)),
 				// If markers take over 100 ms, the default refuses the next transaction's first batch, and franz-go then waits up to 5 s.
 				"add.partitions.to.txn.retry.backoff.max.ms": "2000",
 			},

@@ -28,19 +28,21 @@ const (
 // switches moves running clients between two clusters.
 func switches(l *lab.Lab, o Options) []*Scenario {
 	if o.Mode == Core {
-		return []*Scenario{switching(l, "switch", 15, 4, true)}
+		return []*Scenario{switching(l, "switch", 15, 3, 4, true)}
 	}
-	return []*Scenario{switching(l, "switch", 15, 100, true), switching(l, "switch-1000", 1000, 6, false)}
+	// With three replicas of 1,000 partitions, the brokers alone overload a small machine, and writes take seconds without a switch.
+	return []*Scenario{switching(l, "switch", 15, 3, 100, true), switching(l, "switch-1000", 1000, 1, 6, false)}
 }
 
-func switching(l *lab.Lab, name string, partitions int, times int64, rival bool) *Scenario {
+func switching(l *lab.Lab, name string, partitions, replicas int, times int64, rival bool) *Scenario {
 	var site *lab.Lab
 	var end func()
 	s := &Scenario{
 		Scenario: report.Scenario{
 			Name: name, Title: "The switch, " + plural(partitions, "partition"), Ratios: []string{"producer_p50_s", "consumer_p50_s"},
 			About: "Ten producers and ten consumers (Java, librdkafka, franz-go, sarama and kafka-python) run at 1,000 records/s, in five bursts a second, " +
-				"while `lockstep switch` moves them there and back by turns. Both clusters have three brokers, three replicas and no initial rebalance delay. " +
+				"while `lockstep switch` moves them there and back by turns. Both clusters have three brokers and no initial rebalance delay. " +
+				"The clients' topics have " + plural(replicas, "replica") + ", and the ledger and Kafka's own topics three. `--max-pause` is " + switchPause.String() + ". " +
 				"Brokers wait up to 2 s for a transaction's markers. Clients have their default timeouts and back-offs, " +
 				"but the pause before franz-go's classic member rejoins stays at 250 ms, and doesn't double with each switch. " +
 				"sarama's consumer pauses for 2 s after any closed connection. " +
@@ -52,7 +54,7 @@ func switching(l *lab.Lab, name string, partitions int, times int64, rival bool)
 			},
 		},
 		Rounds:  1,
-		Prepare: func(ctx context.Context) (err error) { site, end, err = l.Replicated(ctx, name); return err },
+		Prepare: func(ctx context.Context) (err error) { site, end, err = l.Replicated(ctx, name, replicas); return err },
 		Finish: func() {
 			if end != nil {
 				end()
@@ -142,7 +144,7 @@ func (m *moving) byLockstep(ctx context.Context) ([]report.Sample, error) {
 			return nil, fmt.Errorf("switch %d: %w\n%s", i+1, err, s.Tail())
 		}
 		shut = append(shut, float64(r.PauseMillis)/1000)
-		m.l.Logf("%3.0f s: switch %d of %d: shut for %.2f s; %v", time.Since(m.began).Seconds(), i+1, m.times, shut[i], m.crowd.Latest())
+		m.l.Logf("%3.0f s: switch %d of %d: shut for %.2f s, steps in ms %v; %v", time.Since(m.began).Seconds(), i+1, m.times, shut[i], r.Steps, m.crowd.Latest())
 	}
 	samples, verdict, err := m.judge(ctx, s.New.Front)
 	if err != nil {
