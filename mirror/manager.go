@@ -93,7 +93,8 @@ type Manager struct {
 
 // New returns a Manager. It connects nothing yet.
 func New(o Options) (*Manager, error) {
-	m := &Manager{stopNotes: together.Lines[int32, *ledger.Note]{Linger: stopLinger}, opts: o, log: o.Logger, learned: make(chan struct{}), owned: ownership.NewStore(o.View, o.Writer), metrics: newManagerMetrics(o.Registerer), groups: newGroupsMetrics(o.Registerer)}
+	m := &Manager{opts: o, log: o.Logger, learned: make(chan struct{}), owned: ownership.NewStore(o.View, o.Writer), metrics: newManagerMetrics(o.Registerer), groups: newGroupsMetrics(o.Registerer)}
+	m.stopNotes.Linger = stopLinger
 	m.life, m.end = context.WithCancel(context.Background())
 	var err error
 	if m.client, err = kgo.NewClient(o.Destination.Client...); err != nil {

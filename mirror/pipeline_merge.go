@@ -30,7 +30,7 @@ const (
 	mergeSpan = 1 << 20
 )
 
-// roundTrips is the mean time that a writer's requests take beyond moving their bytes.
+// roundTrips is the mean time that a writer's requests take for each batch, beyond moving its bytes.
 type roundTrips struct{ mean time.Duration }
 
 const (
