@@ -75,8 +75,8 @@ func (s *Service) judge(r Request, st ledger.Switch, gates []Gate) *Check {
 
 // The first estimate of a pause, rounded from the switches in docs/benchmarks.md.
 const (
-	basePause      = 500 * time.Millisecond
-	partitionPause = 3 * time.Millisecond
+	basePause      = 800 * time.Millisecond
+	partitionPause = 4 * time.Millisecond
 )
 
 func (s *Service) estimate(mirror string) (pause time.Duration, basis string) {

@@ -174,5 +174,3 @@ func (t *Transactions) end(x virtual.Exchange, q *request, r *kmsg.EndTxnRequest
 		})
 	}
 }
-
-func reply(x virtual.Exchange, r kmsg.Response) { x.Reply([][]byte{r.AppendTo(nil)}) }
