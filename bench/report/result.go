@@ -102,6 +102,7 @@ func Metrics() map[string]Metric {
 		"switches":           {"switches", 0, false},
 		"given_up":           {"given up", 0, true},
 		"records_s":          {"records/s", 0, false},
+		"client_p50_s":       {"a client's wait, median, s", 2, true},
 		"fenced_p50_s":       {"front shut, median, s", 2, true},
 		"producer_p50_s":     {"producers' longest wait, median, s", 2, true},
 		"producer_max_s":     {"producers', worst, s", 2, true},

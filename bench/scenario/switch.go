@@ -46,10 +46,10 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 				"Brokers wait up to 2 s for a transaction's markers. Clients have their default timeouts and back-offs, " +
 				"but the pause before franz-go's classic member rejoins stays at 250 ms, and doesn't double with each switch. " +
 				"sarama's consumer pauses for 2 s after any closed connection. " +
-				"Each switch counts with the longest wait of any client for any partition. " +
+				"Each switch counts with the longest wait of any client for any partition; \"a client's wait\" is the median over all clients and switches instead. " +
 				"A rejoin notice is franz-go's ErrGroupSession, which asks nothing of the application.",
 			Metrics: []string{
-				"switches", "given_up", "records_s", "fenced_p50_s", "producer_p50_s", "producer_max_s", "consumer_p50_s", "consumer_max_s",
+				"switches", "given_up", "records_s", "fenced_p50_s", "client_p50_s", "producer_p50_s", "producer_max_s", "consumer_p50_s", "consumer_max_s",
 				"missing", "doubled", "out_of_order", "skipped", "api_errors", "most_aborts", "rejoins", "read_again",
 			},
 		},
@@ -201,6 +201,7 @@ func (m *moving) judge(ctx context.Context, at string) ([]report.Sample, crowd.V
 	}
 	values := switchFigures(v)
 	values["records_s"] = rate
+	values["client_p50_s"] = report.SpreadOf(slices.Concat(slices.Collect(maps.Values(waits))...)).Median
 	// X makes the page prefer the run with the most switches.
 	return []report.Sample{{X: float64(len(v.Moves)), Values: values}}, v, nil
 }

@@ -142,7 +142,10 @@ class KafkaPython(Client):
         return kafka.KafkaProducer(**self.keywords())
 
     def new_consumer(self):
-        return kafka.KafkaConsumer(**self.keywords())
+        consumer = kafka.KafkaConsumer(**self.keywords())
+        # A member that joins before it has the topic's metadata can assign itself nothing, and stays idle.
+        consumer.partitions_for_topic(self.topic)
+        return consumer
 
     def wait(self, seconds):
         time.sleep(seconds)
