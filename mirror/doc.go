@@ -17,7 +17,8 @@
 //     internal/topicrules and internal/topicadmin.
 //   - groups, acls: connect internal/groups and internal/acls to the manager.
 //   - engine: assigns partitions to fetchers and writers, by the leaders that
-//     metadata.go reports. Occasional requests go through internal/conns.
+//     metadata.go reports. Occasional requests go through internal/conns, and
+//     partitions share them through internal/together.
 //   - pipeline: the hot path. A batch passes fetcher, fetched, transform, merge,
 //     queue, slow (if it must be re-encoded) and writer.
 //   - txn: holds records back until their transaction ends, in internal/window or

@@ -42,7 +42,7 @@ func figures() []figure {
 		{"interruption", "kill -9", "seconds", nil},
 		{"failover", "planned", "unwritable_s", nil},
 		{"failover", "source lost", "unwritable_s", nil},
-		{"switch", "", "client_p50_s", []string{mm2 + ", by hand"}},
+		{"switch", "", "client_p50_s", nil},
 		{"switch", "", "producer_p50_s", []string{mm2 + ", by hand"}},
 		{"switch", "", "consumer_p50_s", []string{mm2 + ", by hand"}},
 		{"switch-1000", "", "fenced_p50_s", nil},

@@ -131,7 +131,7 @@ func TestNamesExist(t *testing.T) {
 			}
 		}
 	}
-	internals := []string{"docs/design.md", "docs/hazards.md", "docs/invariants.md", "docs/implementation.md"}
+	internals := []string{"docs/design.md", "docs/hazards.md", "docs/invariants.md", "docs/implementation.md", "docs/implementation-proxy.md", "docs/libraries.md"}
 	test, file := regexp.MustCompile(`^(?:Test|Fuzz|Benchmark)[A-Z]`), regexp.MustCompile(`\.(?:go|txt)$`)
 	for name, text := range pages(t) {
 		for _, m := range regexp.MustCompile("`([A-Za-z]\\w*(?:\\.\\w+)*)`").FindAllStringSubmatch(text, -1) {
