@@ -78,6 +78,9 @@ func (s *simServer) answer(req kmsg.Request) kmsg.Response {
 			}
 		}
 		return resp
+	case *kmsg.DeleteRecordsRequest: // the healthy client expects the log's start to stay
+		part := s.sim.Part("m", 0)
+		defer func(start int64) { part.Start = start }(part.Start)
 	case *kmsg.HeartbeatRequest:
 		return req.ResponseKind()
 	}
