@@ -22,6 +22,8 @@ type feed struct {
 	wanted atomic.Bool // this instance mirrors something
 	live   atomic.Bool
 	gap    atomic.Bool // commits may have been missed, so a sweep is due
+
+	progress progress
 }
 
 // hint says that a group has probably committed an offset.
@@ -91,6 +93,9 @@ func (s *Sync) consume(ctx context.Context) error {
 		return kerr.UnknownTopicOrPartition
 	}
 	cl.AddConsumePartitions(map[string]map[int32]kgo.Offset{grouprights.OffsetsTopic: from})
+	s.mu.Lock()
+	s.feed.progress.next, s.feed.progress.ends = byPartition(ends), nil
+	s.mu.Unlock()
 	s.feed.gap.Store(true)
 	s.feed.live.Store(true)
 	defer s.feed.live.Store(false)
@@ -107,6 +112,11 @@ func (s *Sync) consume(ctx context.Context) error {
 				err = errFeedLags
 			}
 			s.heed(p.Records, open)
+			if n := len(p.Records); n > 0 {
+				s.mu.Lock()
+				s.feed.progress.next[p.Partition] = p.Records[n-1].Offset + 1
+				s.mu.Unlock()
+			}
 		})
 		if fetches.NumRecords() < pollBudget {
 			pause(ctx, feedPause)

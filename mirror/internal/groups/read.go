@@ -101,7 +101,14 @@ func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
 	for _, name := range p.poll(now, fed) {
 		picked[name] = false
 	}
+	if fed {
+		s.askFeedEnds(ctx)
+	}
 	s.mu.Lock()
+	known := s.contact.greeted
+	if fed && !whole {
+		known = slices.MaxFunc([]time.Time{s.feed.progress.advance(), s.contact.heard}, time.Time.Compare)
+	}
 	for name := range s.hints {
 		if len(picked) >= groupsAtOnce {
 			break
@@ -124,7 +131,7 @@ func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
 		s.swept(p.began)
 	}
 	if answered && p.whole {
-		s.contact.heard = slices.MinFunc([]time.Time{s.contact.greeted, p.lastLap}, time.Time.Compare)
+		s.contact.heard = slices.MinFunc([]time.Time{known, p.lastLap}, time.Time.Compare)
 	}
 	return nil
 }

@@ -1,0 +1,58 @@
+package groups
+
+import (
+	"context"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/internal/grouprights"
+)
+
+// progress proves how far the feed has come. A feed that is silent may merely be late, and the verdict must not vouch
+// for the commits that are still on their way. Sync.mu guards it.
+type progress struct {
+	next    map[int32]int64 // what the feed reads next, by partition of the offsets topic
+	ends    map[int32]int64 // that it has yet to reach, or nil
+	asked   time.Time       // the ends are no older than this
+	through time.Time       // all earlier commits have become hints
+}
+
+// advance returns through, after a look at whether the feed has reached the ends.
+func (p *progress) advance() time.Time {
+	for n, end := range p.ends {
+		if p.next[n] < end {
+			return p.through
+		}
+	}
+	if p.ends != nil {
+		p.ends, p.through = nil, p.asked
+	}
+	return p.through
+}
+
+// askFeedEnds gives the feed its next ends to reach, once for each greeting of the source.
+func (s *Sync) askFeedEnds(ctx context.Context) {
+	p := &s.feed.progress
+	s.mu.Lock()
+	p.advance()
+	due := p.ends == nil && p.asked.Before(s.contact.greeted)
+	s.mu.Unlock()
+	if !due {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, lastSource)
+	defer cancel()
+	listed, err := kadm.NewClient(s.src.cl).ListEndOffsets(ctx, grouprights.OffsetsTopic)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if p.asked = s.contact.greeted; err == nil && listed.Error() == nil {
+		p.ends = byPartition(listed)
+	}
+}
+
+func byPartition(listed kadm.ListedOffsets) map[int32]int64 {
+	out := map[int32]int64{}
+	listed.Each(func(o kadm.ListedOffset) { out[o.Partition] = o.Offset })
+	return out
+}
