@@ -183,7 +183,6 @@ func (p *stopping) stopOpen(ctx context.Context, st *epoch.Stop, o epoch.Opening
 	}
 	var found *epoch.StopOpened
 	err = p.eng.dst.Share(ctx, dst.addr, func(c conns.Broker) error {
-		found = nil
 		err := conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), base, base+1, func(b protocol.Batch) error {
 			if s, ok := b.ReadStamp(); ok && b.BaseOffset() == base && s.Flags&epoch.FlagHidden != 0 && s.V == o.LMO {
 				found = &epoch.StopOpened{PEnd: b.NextOffset(), PEpoch: b.PartitionLeaderEpoch()}
@@ -214,19 +213,14 @@ func (p *stopping) stopOpen(ctx context.Context, st *epoch.Stop, o epoch.Opening
 // writes alone, so that replicas which don't answer hold up the others only once.
 func (p *stopping) appendOpening(ctx context.Context, dst leader, raw protocol.Batch) (base int64, err error) {
 	x := &single{partKey: partKey{p.topic, p.partition}, at: dst, batch: raw}
-	send := func(ctx context.Context, all ...*single) error {
-		if p.alone {
-			return p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error { return produceEach(ctx, c, p.eng.Tuning.ProduceTimeout, all...) })
-		}
-		// The whole line waits for this request, so it must not queue for a connection.
-		return p.eng.dst.Long(ctx, dst.addr, func(c *kconn.Conn) error {
-			return produceEach(ctx, c, min(p.eng.Tuning.ProduceTimeout, sharedWait), all...)
-		})
-	}
+	timeout := p.eng.Tuning.ProduceTimeout
 	if p.alone {
-		err = send(ctx, x)
+		err = p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error { return produceEach(ctx, c, timeout, x) })
 	} else {
-		err = p.eng.openings.Do(ctx, dst.addr, x, send)
+		err = p.eng.openings.Do(ctx, dst.addr, x, func(ctx context.Context, all ...*single) error {
+			// The whole line waits for this request, so it must not queue for a connection.
+			return p.eng.dst.Long(ctx, dst.addr, func(c *kconn.Conn) error { return produceEach(ctx, c, min(timeout, sharedWait), all...) })
+		})
 	}
 	if err == nil {
 		base, err = x.base, x.err
