@@ -18,8 +18,8 @@ type cluster struct {
 	listenerTLS map[string]func(addr string) *tls.Config // see Source.ListenerTLS
 }
 
-// route is a cluster together with the handler through which clients see it. A session keeps its route for life. A
-// front makes a new one whenever its clients move.
+// route is a cluster together with the handler through which clients see it. A front makes a new one whenever its
+// clients move.
 type route struct {
 	*cluster
 	handler requestHandler

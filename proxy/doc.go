@@ -9,7 +9,7 @@
 //   - session.go pairs a client with a broker connection. request.go, response.go
 //     and sasl.go parse the two streams, and fifo.go matches answers to requests.
 //   - handler.go and exchange.go hand a request to internal/virtual.
-//   - front.go, front_fence.go and front_move.go switch a listener between two clusters.
+//   - front.go and the front_*.go files switch a listener between two clusters.
 //   - cluster.go, topology.go, versions.go and dial.go know and reach the brokers.
 //   - admission.go, budget.go, stall.go, age.go and drain.go enforce the limits and
 //     end connections.

@@ -42,6 +42,10 @@ func (x *exchange) start() {
 	x.s.route.handler.Handle(x)
 }
 
+func (x *exchange) head() requestHead {
+	return requestHead{key: x.hdr.Key, version: x.hdr.Version, corr: x.hdr.CorrelationID}
+}
+
 func (x *exchange) Header() protocol.RequestHeader { return x.hdr }
 func (x *exchange) Frame() []byte                  { return x.frame }
 func (x *exchange) State() *virtual.ConnState      { return &x.s.state }
@@ -163,7 +167,7 @@ func (x *exchange) Forward() {
 	s := x.s
 	s.enter()
 	defer s.leave()
-	h := requestHead{key: x.hdr.Key, version: x.hdr.Version, corr: x.hdr.CorrelationID}
+	h := x.head()
 	if h.key == protocol.KeyProduce {
 		api, _ := protocol.LookupAPI(h.key)
 		acks, need, err := produceAcks(x.frame, len(x.frame), api.Flexible(h.version), h.version)

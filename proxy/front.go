@@ -31,7 +31,7 @@ type Source struct {
 // FrontSeen describes a front's clients since its last fence began.
 type FrontSeen struct {
 	Connections int           // those that are open, or were when the fence ended
-	Moved       int           // those that were closed to send their clients to the other side
+	Moved       int           // those that were sent to the other side
 	Unread      int           // writes that were passed on, and whose answers no client got
 	LongestWait time.Duration // of a request at the fence
 }
@@ -71,7 +71,7 @@ func (p *Proxy) frontOf(l Listener, sources map[string]Source) (*Front, error) {
 	return f, f.SetSource(sources[l.Cutover])
 }
 
-// SetSource replaces the way to the source. Clients that are on the source get their answers and then connect again.
+// SetSource replaces the way to the source. Clients that are on the source get their answers and then move, as in Open.
 func (f *Front) SetSource(s Source) error {
 	if len(s.Bootstrap) == 0 {
 		return fmt.Errorf("the front of mirror %q needs a bootstrap address of its source", f.mirror)
@@ -103,7 +103,8 @@ func (f *Front) SetSource(s Source) error {
 var errEnded = errors.New("the proxy has ended")
 
 // Open lets requests pass to one side. If the clients are there already, the requests that waited go on. Otherwise
-// their connections close once the answers are out, and the clients send those requests again (W9).
+// each connection gets a broker of the other side once its answers are out. One that has a SASL login, or has agreed on
+// versions that the other side lacks, closes instead, and its client sends those requests again (W9).
 //
 // On the source, raise is added to all current leader epochs (W11). Open is idempotent and does not block.
 func (f *Front) Open(side epoch.Side, raise int32) {

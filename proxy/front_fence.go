@@ -186,13 +186,8 @@ func (s *session) writing() bool {
 
 // unanswered counts the client's open requests of some kinds.
 func (s *session) unanswered(counts func(switched.Kind) bool) (n int) {
-	for _, x := range [...]*exchange{s.x, s.waiting} {
-		if x != nil && counts(switched.KindOf(x.hdr.Key)) {
-			n++
-		}
-	}
-	for a := range s.fifo.all {
-		if a.kind != respAsk && a.kind != respProof && counts(switched.KindOf(a.key)) {
+	for h := range s.openRequests {
+		if counts(switched.KindOf(h.key)) {
 			n++
 		}
 	}

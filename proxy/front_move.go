@@ -12,18 +12,38 @@ import (
 
 // visit is the state that a session has because its listener is a front.
 type visit struct {
-	held    bool      // its next request waits at the gate
-	asked   int64     // its requests other than ApiVersions
-	leaving bool      // the front has another route, and a timer will end the session
+	held     bool      // its next request waits at the gate
+	asked    int64     // its requests other than ApiVersions
+	wanted   int32     // the broker whose address it has dialled
+	loggedIn bool      // it has begun SASL
+	offered  *versions // the answer to its last ApiVersions, or nil
+	departure
+}
+
+// departure is the state of a session whose front has left its route.
+type departure struct {
+	leaving bool      // a timer will move the session
 	due     time.Time // when that timer first ran
 }
 
+// note takes a request that the client has sent.
+func (v *visit) note(key int16) {
+	if key != protocol.KeyApiVersions {
+		v.asked++
+	}
+	if key == protocol.KeySaslHandshake || key == protocol.KeySaslAuthenticate {
+		v.loggedIn = true
+	}
+}
+
 const (
-	// movePace is how much each connection adds to the time over which a move spreads its closings (W9).
+	// movePace is how much each connection adds to the time over which a move spreads its connections (W9).
 	movePace   = 50 * time.Microsecond
 	moveSpread = 500 * time.Millisecond
 	// moveWait is how long a move waits for answers that change nothing.
 	moveWait = 100 * time.Millisecond
+	// carryWait replaces it for a connection that can stay open. It outlasts the usual long poll of 500 ms.
+	carryWait = time.Second
 	movePoll = 5 * time.Millisecond
 )
 
@@ -66,7 +86,7 @@ func (s *session) gateChanged() {
 	}
 }
 
-// move closes a session whose front has left its route, as soon as its answers are out.
+// move carries a session over to the route that its front has now, or else closes it, as soon as its answers are out.
 func (s *session) move() {
 	if s.closed {
 		return
@@ -74,10 +94,17 @@ func (s *session) move() {
 	if s.visit.due.IsZero() {
 		s.visit.due = time.Now()
 	}
-	late := time.Since(s.visit.due)
-	answers := s.resp.left > 0 || s.unanswered(func(k switched.Kind) bool { return k == switched.Harmless }) > 0
+	late, patience := time.Since(s.visit.due), moveWait
+	if s.portable() {
+		if patience = carryWait; s.onlyFetches() {
+			s.warnOfAcks0()
+			s.carryOver()
+			return
+		}
+	}
+	answers := s.resp.midFrame() || s.unanswered(func(k switched.Kind) bool { return k == switched.Harmless }) > 0
 	writes := s.req.midFrame() || s.unanswered(switched.Kind.Changes) > 0
-	if answers && late < moveWait || writes && late < s.p.limits().linger() {
+	if answers && late < patience || writes && late < s.p.limits().linger() {
 		s.l.AfterFunc(movePoll, s.move)
 		return
 	}
@@ -86,15 +113,20 @@ func (s *session) move() {
 
 // closeMoved ends a session so that its client connects again.
 func (s *session) closeMoved() {
-	if s.holdsAcks0() && s.route.warned.CompareAndSwap(false, true) {
-		s.log.Warn("records that this client, and perhaps others, sent with acks=0 during the switch are lost: use acks=1 or acks=all", "mirror", s.listener.Cutover)
-	}
+	s.warnOfAcks0()
 	// franz-go takes an orderly close before its first answer for a missing login, and fails the request. It retries
 	// after a reset (ErrFirstReadEOF in kgo/broker.go). A reset may destroy unread answers, but there are none.
 	if s.visit.asked <= int64(s.unanswered(func(switched.Kind) bool { return true })) {
 		eventloop.Reset(s.client)
 	}
 	s.close(ReasonSwitched, nil)
+}
+
+// warnOfAcks0 also applies to a connection that stays open, because its new broker may not lead the partitions.
+func (s *session) warnOfAcks0() {
+	if s.holdsAcks0() && s.route.warned.CompareAndSwap(false, true) {
+		s.log.Warn("records that this client, and perhaps others, sent with acks=0 during the switch may be lost: use acks=1 or acks=all", "mirror", s.listener.Cutover)
+	}
 }
 
 // holdsAcks0 reports whether the request at the gate is a Produce that its client will never send again.
@@ -151,10 +183,10 @@ func (f *Front) lacks(ctx context.Context, c *cluster, id int32) bool {
 
 // watchStandIn ends a session that another broker serves, once the one that it asked for exists.
 func (s *session) watchStandIn(id int32) {
-	t, before := s.route.topology, s.requests
+	r, t, before := s.route, s.route.topology, s.requests
 	s.l.AfterFunc(t.gap, func() {
 		switch _, exists := t.known(id); {
-		case s.closed:
+		case s.closed || s.route != r:
 		case exists:
 			s.drain()
 		default:

@@ -270,7 +270,7 @@ func TestMoveWarnsOfLostAcks0W9(t *testing.T) {
 	r.holds()
 	r.Open(epoch.SideDestination, 0)
 	require.Empty(t, c.ended())
-	require.Contains(t, r.log.String(), "sent with acks=0 during the switch are lost")
+	require.Contains(t, r.log.String(), "sent with acks=0 during the switch may be lost")
 }
 
 func TestMoveResetsAConnectionWithoutAnswersW9(t *testing.T) {

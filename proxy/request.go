@@ -110,9 +110,7 @@ func (s *session) consume(b []byte) int {
 			s.asked.paid = 0 // the room is not needed: the topic is no mirror's any more
 		}
 		s.requests++
-		if head.key != protocol.KeyApiVersions {
-			s.visit.asked++
-		}
+		s.visit.note(head.key)
 		total := protocol.FrameSizeLen + head.size
 		if head.verdict == reqStream || head.verdict == reqToken {
 			if head.verdict == reqToken {

@@ -23,6 +23,10 @@ type responseParser struct {
 	stash []byte // what was read of an answer that waits for room
 }
 
+func (r *responseParser) midFrame() bool {
+	return r.headN > 0 || r.left > 0 || r.size > 0 || len(r.stash) > 0
+}
+
 func (r *responseParser) release(l *loop) {
 	l.holdFrame(-len(r.frame), r.size)
 	l.Hold(-len(r.stash))

@@ -80,7 +80,7 @@ const prebufferBytes = 64 << 10
 // newSession starts a session on the loop; client is not attached yet.
 func (p *Proxy) newSession(l *loop, client eventloop.NetConn, a arrival) {
 	s := &session{p: p, l: l, client: client, ip: a.ip, listener: a.listener, brokerID: a.brokerID, started: time.Now(), ageShare: randomShare()}
-	s.active = s.started
+	s.active, s.visit.wanted = s.started, a.brokerID
 	s.log = p.log.With("conn", client.Remote())
 	if a.brokerID >= 0 {
 		s.log = s.log.With("broker", a.brokerID)
@@ -390,6 +390,26 @@ func (s *session) close(reason CloseReason, err error) {
 			s.upstream.Finish(s.p.limits().linger())
 		}
 	}
+	s.abandonRequests()
+	s.release()
+}
+
+// openRequests yields the client's requests that have no answer yet, oldest first.
+func (s *session) openRequests(yield func(requestHead) bool) {
+	for a := range s.fifo.all {
+		if a.kind != respAsk && a.kind != respProof && !yield(requestHead{key: a.key, version: a.version, corr: a.corr}) {
+			return
+		}
+	}
+	for _, x := range [...]*exchange{s.x, s.waiting} {
+		if x != nil && !yield(x.head()) {
+			return
+		}
+	}
+}
+
+// abandonRequests ends the exchanges, and stops waiting for the broker's answers.
+func (s *session) abandonRequests() {
 	if s.x != nil {
 		s.x.over = true
 	}
@@ -398,17 +418,16 @@ func (s *session) close(reason CloseReason, err error) {
 			a.cb(nil, virtual.ErrExchangeOver)
 		}
 	}
-	s.release()
-}
-
-// release gives back what the session has buffered.
-func (s *session) release() {
 	for _, x := range []*exchange{s.x, s.waiting} {
 		if x != nil {
 			x.release(false)
 		}
 	}
 	s.x, s.waiting = nil, nil
+}
+
+// release gives back what the session has buffered.
+func (s *session) release() {
 	s.endClaims()
 	s.l.Hold(-len(s.pending))
 	s.pending = nil

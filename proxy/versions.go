@@ -47,6 +47,20 @@ func (v *versions) intersect(o *versions) *versions {
 	return out
 }
 
+// covers reports whether a client that was offered o can go on with a broker that speaks v. Clients choose the newest
+// version that they can. An API that v lacks doesn't count, because a new connection would not bring it back.
+func (v *versions) covers(o *versions) bool {
+	if v == nil {
+		return false
+	}
+	for key, r := range v.ranges {
+		if _, newest, ok := o.get(key); ok && (newest < r[0] || newest > r[1]) {
+			return false
+		}
+	}
+	return true
+}
+
 // rewriteApiVersions limits a broker's answer to the versions that Lockstep supports, and keeps the result for this
 // connection's handlers.
 func (s *session) rewriteApiVersions(version int16, body []byte) ([]byte, error) {
@@ -66,6 +80,7 @@ func (s *session) rewriteApiVersions(version int16, body []byte) ([]byte, error)
 	for _, k := range resp.ApiKeys {
 		s.known.add(k.ApiKey, k.MinVersion, k.MaxVersion)
 	}
+	s.visit.offered = s.known
 	if f := s.listener.front; f != nil && f.clusterOn(s.route.side.Other()).topology.oldTransactions.Load() {
 		if i := slices.IndexFunc(resp.FinalizedFeatures, newTransactions); i >= 0 {
 			resp.FinalizedFeatures[i].MinVersionLevel, resp.FinalizedFeatures[i].MaxVersionLevel = 1, 1
