@@ -47,8 +47,9 @@ type todo struct {
 
 // stats are numbers for lag and describe.
 type stats struct {
-	sourceStart, sourceEnd int64 // the source's log start and last stable offset; -1 if unknown
-	sourceHigh             int64 // the high watermark that was heard last; -1 unknown
+	sourceStart, sourceEnd int64     // the source's log start and last stable offset; -1 if unknown
+	sourceHigh             int64     // the high watermark that was heard last; -1 unknown
+	highMoved              time.Time // when an answer first named that one
 	caughtUp               time.Time
 	lastFetch, lastAppend  time.Time
 	bytes, records         int64 // appended, for the mean record size

@@ -59,8 +59,8 @@ func (p *pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 	if p.tail.position >= p.stats.sourceEnd {
 		p.stats.caughtUp = p.stats.lastFetch // the partition was caught up until this answer
 	}
-	if a.HighWatermark >= 0 {
-		p.stats.sourceHigh = a.HighWatermark
+	if a.HighWatermark >= 0 && a.HighWatermark != p.stats.sourceHigh {
+		p.stats.sourceHigh, p.stats.highMoved = a.HighWatermark, now
 	}
 	if a.LastStableOffset >= 0 {
 		p.stats.sourceEnd = a.LastStableOffset

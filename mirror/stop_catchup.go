@@ -213,8 +213,11 @@ func (p *Partition) sight(refused string) catchup.Sight {
 		Trouble: cmp.Or(p.errOp, p.rec.Error),
 	}
 	x.Position = max(x.Position, p.inHand())
-	if p.inHand() > p.tail.position {
+	switch {
+	case p.inHand() > p.tail.position:
 		x.Appended = time.Now() // records behind an open transaction may be new
+	case p.stats.highMoved.Before(x.Appended): // the mirror has only worked off a backlog since then
+		x.Appended = p.stats.highMoved
 	}
 	if err := p.spoolErr(); err != nil {
 		x.Trouble = err.Error()

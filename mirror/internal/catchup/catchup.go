@@ -29,7 +29,7 @@ type Sight struct {
 	Mine     bool      // this instance has to catch up; the fields below count only then
 	Position int64     // how far the partition is mirrored
 	Agreed   bool      // it runs, and the source has confirmed that both logs agree
-	Appended time.Time // when it last got a record
+	Appended time.Time // the source got its last record no later than this
 	Failed   bool
 	Excused  bool   // the destination is away, so it couldn't stop either
 	Hopeless string // why it can never catch up
