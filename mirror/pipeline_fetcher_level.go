@@ -50,8 +50,9 @@ func (f *fetcher) windowWait(list []asked, wait time.Duration) time.Duration {
 
 // uncommittedPace is the least time between two READ_UNCOMMITTED requests.
 // Such a Fetch returns for every batch, where READ_COMMITTED returns for every
-// commit, and the wake-ups would cost more than the copy (T7).
-const uncommittedPace = 40 * time.Millisecond
+// commit, and the wake-ups would cost more than the copy (T7). A commit waits half
+// of it on average, and a source that dies meanwhile takes that commit with it.
+const uncommittedPace = 20 * time.Millisecond
 
 // answerEnd is how a partition's part of an answer ends.
 type answerEnd struct {
