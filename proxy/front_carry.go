@@ -17,7 +17,7 @@ import (
 // shows now. A login never does, because the proxy keeps no credentials to repeat it with (W14).
 func (s *session) portable() bool {
 	there := s.listener.front.gate.Load().route.topology.snap.Load().common
-	return !s.visit.loggedIn && !s.draining && there.covers(s.visit.offered)
+	return !s.listener.CloseAtSwitch && !s.visit.loggedIn && !s.draining && there.covers(s.visit.offered)
 }
 
 // onlyFetches reports whether the broker owes nothing but answers to Fetch, and no frame is under way.

@@ -114,7 +114,8 @@ func TestMoveClosesWhatCantBeCarriedW14(t *testing.T) {
 			c.send(request(protocol.KeySaslHandshake, 1, 2, nil, nil))
 			c.hears(2, "source")
 		},
-		"a rebalance": func(r *frontRig, c *rawClient) { r.sendSlow(c, request(protocol.KeyJoinGroup, 2, slow, nil, nil)) },
+		"close_at_switch": func(r *frontRig, _ *rawClient) { r.p.listeners[0].CloseAtSwitch = true },
+		"a rebalance":     func(r *frontRig, c *rawClient) { r.sendSlow(c, request(protocol.KeyJoinGroup, 2, slow, nil, nil)) },
 		"a heartbeat that stays unanswered": func(r *frontRig, c *rawClient) {
 			r.sendSlow(c, request(keyHeartbeat, 0, slow, nil, nil))
 		},

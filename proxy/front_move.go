@@ -44,7 +44,7 @@ const (
 	moveWait = 100 * time.Millisecond
 	// carryWait replaces it for a connection that can stay open. It outlasts the usual long poll of 500 ms.
 	carryWait = time.Second
-	movePoll = 5 * time.Millisecond
+	movePoll  = 5 * time.Millisecond
 )
 
 // nextRoute returns the route for a session that wants a broker, or nil while its front is shut. Such a client waits

@@ -29,6 +29,8 @@ type Listener struct {
 
 	// Cutover names the mirror whose [Front] this listener is. If it is empty, the listener shows the destination.
 	Cutover string
+	// CloseAtSwitch makes [Front.Open] close even the connections that could stay open.
+	CloseAtSwitch bool
 }
 
 // listener is a Listener at work. A broker's address depends on its id alone,

@@ -51,7 +51,7 @@ var errOwnCertificate = errors.New("broker_certificate has the subject of Lockst
 func newListener(c *config.Config, a *app, l *config.Listener, own client.Security) (proxy.Listener, error) {
 	out := proxy.Listener{
 		Address: l.Address, AdvertisedHost: l.AdvertisedHost, FirstPort: l.BrokerPorts.First, LastPort: l.BrokerPorts.Last,
-		AdvertisedFirstPort: l.AdvertisedPorts.First, Cutover: l.Cutover,
+		AdvertisedFirstPort: l.AdvertisedPorts.First, Cutover: l.Cutover, CloseAtSwitch: l.CloseAtSwitch,
 		ProxyProtocol: map[config.ProxyProtocol]proxy.ProxyProtocol{
 			config.ProxyAllowed: proxy.ProxyAllowed, config.ProxyRequired: proxy.ProxyRequired,
 		}[l.ProxyProtocol],

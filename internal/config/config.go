@@ -30,6 +30,7 @@ type Listener struct {
 	ProxyProtocol     ProxyProtocol     `yaml:"proxy_protocol" doc:"off, allowed or required: whether a connection begins with a header of the PROXY protocol, v1 or v2, that tells the client's address. Anyone who can connect can claim any address by it: let only the load balancer connect. Default: off."`
 	BrokerCertificate BrokerCertificate `yaml:"broker_certificate" doc:"A certificate for the brokers, presented on the connections of this listener's clients, for a destination that demands one. To the brokers every client of this listener is its subject then, unless it authenticates with SASL: [listeners.md](listeners.md#a-destination-that-demands-client-certificates)."`
 	Cutover           string            `yaml:"cutover" doc:"Name of a mirror. The listener is then its front: it shows the source until lockstep switch moves its clients to the destination. Default: it always shows the destination."`
+	CloseAtSwitch     bool              `yaml:"close_at_switch" doc:"A switch closes all connections of this front, so that clients agree on the other cluster's API versions. They wait longer then. Default: it closes only those that can't stay open, such as the ones with a SASL login."`
 }
 
 // SNI gives each broker a host name instead of a port.

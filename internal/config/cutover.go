@@ -20,6 +20,8 @@ func (c *Config) FrontOf(l *Listener) *Mirror {
 
 func (c *Config) checkCutover(l *Listener, key string, bad report) {
 	switch m := c.FrontOf(l); {
+	case l.Cutover == "" && l.CloseAtSwitch:
+		bad(key+".close_at_switch", "only a front is switched: add cutover with a mirror's name, or remove the key")
 	case l.Cutover == "":
 	case m == nil:
 		bad(key+".cutover", "no mirror is named %q: give the name of one under mirrors, or remove the key if the listener is to show the destination for good", l.Cutover)

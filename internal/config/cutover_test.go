@@ -20,6 +20,8 @@ mirrors:
 		{"cutover: dc1", "old:9092", `address: "old:9644"`, ""},
 		{"cutover: dc1, broker_certificate: {cert_file: a, key_file: b}", "old:9092", `address: "https://old"`, ""},
 		{"cutover: dc1, broker_certificate: {cert_file: own.pem, key_file: b}", "old:9092", "", "is Lockstep's own"},
+		{"cutover: dc1, close_at_switch: true", "old:9092", `address: "old:9644"`, ""},
+		{"close_at_switch: true", "old:9092", "", "listeners[0].close_at_switch: only a front is switched"},
 		{"cutover: dc2", "old:9092", "", `listeners[0].cutover: no mirror is named "dc2"`},
 		{"cutover: dc1", "127.0.0.1:9092", "", "lead to itself"},
 		{"cutover: dc1", "old:9092", "token_file: t", "source_admin.address"},

@@ -14,6 +14,7 @@ import (
 type front struct {
 	mirror string
 	ports  *testkafka.Ports
+	closes bool
 }
 
 // AddFront adds a front for a mirror to the configurations that are written from now on.
@@ -24,14 +25,20 @@ func (l *Lockstep) AddFront(mirror string) {
 		l.t.Fatal(err)
 	}
 	l.t.Cleanup(ports.Release)
-	l.front = &front{mirror, ports}
+	l.front = &front{mirror: mirror, ports: ports}
 }
+
+// CloseAtSwitch makes the front treat every client like one with a SASL login.
+func (l *Lockstep) CloseAtSwitch() { l.front.closes = true }
 
 // listeners returns the configuration's block of that name, without a final newline.
 func (l *Lockstep) listeners() string {
 	text := fmt.Sprintf("listeners:\n  - address: %s\n    broker_ports: %d-%d", l.Bootstrap(), l.ports.First+2, l.ports.First+15)
 	if f := l.front; f != nil {
 		text += fmt.Sprintf("\n  - address: %s\n    broker_ports: %d-%d\n    cutover: %s", l.Front(), f.ports.First+1, f.ports.First+15, f.mirror)
+		if f.closes {
+			text += "\n    close_at_switch: true"
+		}
 	}
 	return text
 }

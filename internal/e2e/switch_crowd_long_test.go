@@ -5,6 +5,7 @@ package e2e_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -21,6 +22,23 @@ import (
 func TestCrowdOfOtherRoles(t *testing.T) {
 	ctx := withTimeout(t, 5*time.Minute)
 	newCrowdSite(ctx, t, crowd.Others(), testkafka.Options{}, testkafka.Options{}).thereAndBack(ctx, 3)
+}
+
+// Clients with a SASL login move like this.
+func TestCrowdW9ClosedConnections(t *testing.T) {
+	ctx := withTimeout(t, 5*time.Minute)
+	s := newCrowdSite(ctx, t, crowd.Twenty(), testkafka.Options{}, testkafka.Options{})
+	s.b.CloseAtSwitch()
+	s.thereAndBack(ctx, 2)
+}
+
+// Connections that stay open go on with the old cluster's API versions, while new ones use the newer.
+func TestCrowdW9ToANewerKafka(t *testing.T) {
+	ctx := withTimeout(t, 5*time.Minute)
+	clients := slices.DeleteFunc(crowd.Twenty(), func(c crowd.Client) bool { // Kafka 3.9 has the new group protocol switched off
+		return c.Role == crowd.Consumer || c.Role == crowd.ConsumerStatic
+	})
+	newCrowdSite(ctx, t, clients, testkafka.Options{Version: "3.9.1"}, testkafka.Options{}).thereAndBack(ctx, 2)
 }
 
 // The new cluster lacks a broker id that clients know, and the way back is set up only after the switch.

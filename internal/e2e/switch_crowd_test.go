@@ -201,11 +201,20 @@ func TestCrowdSourceLost(t *testing.T) {
 
 // Producers have several batches of each partition unanswered at every move, and find some leaders elsewhere.
 func TestCrowdW17BusyProducers(t *testing.T) {
+	t.Run("connections stay", func(t *testing.T) { busyProducers(t, false, 2) })
+	t.Run("connections close", func(t *testing.T) { busyProducers(t, true, 4) })
+}
+
+func busyProducers(t *testing.T, closes bool, roundTrips int) {
 	ctx, two := withTimeout(t, 6*time.Minute), testkafka.Options{Brokers: 2}
 	var clients []crowd.Client
 	for _, l := range []crowd.Library{crowd.Java, crowd.Librdkafka, crowd.Franz, crowd.KafkaPython} {
 		clients = append(clients, crowd.Client{Library: l, Role: crowd.Idempotent})
 	}
 	clients = append(clients, crowd.Client{Library: crowd.Java, Role: crowd.Classic})
-	newCrowdSite(ctx, t, clients, two, two, func(o *crowd.Options) { o.Partitions, o.Tick = 8, 20*time.Millisecond }).thereAndBack(ctx, 4)
+	s := newCrowdSite(ctx, t, clients, two, two, func(o *crowd.Options) { o.Partitions, o.Tick = 8, 20*time.Millisecond })
+	if closes {
+		s.b.CloseAtSwitch()
+	}
+	s.thereAndBack(ctx, roundTrips)
 }
