@@ -33,6 +33,7 @@ type LockstepOptions struct {
 	Extra   string   // lines for the mirror, as "groups: {interval: 5s}"
 	Profile string   // name for a CPU profile, if profiles are wanted
 	Front   bool     // it has a second listener, which is the mirror's front
+	Closes  bool     // that front has close_at_switch
 
 	ports *testkafka.Ports // is reserved ahead if another instance has to name this one
 }
@@ -57,7 +58,7 @@ func StartLockstep(ctx context.Context, l *lab.Lab, o LockstepOptions) (_ *Locks
 	front := ""
 	if o.Front {
 		ls.Front = ports.Addr(8)
-		front = fmt.Sprintf(`, {address: %q, broker_ports: "%d-%d", cutover: bench}`, ls.Front, ports.First+9, ports.First+15)
+		front = fmt.Sprintf(`, {address: %q, broker_ports: "%d-%d", cutover: bench, close_at_switch: %t}`, ls.Front, ports.First+9, ports.First+15, o.Closes)
 	}
 	text := fmt.Sprintf("listeners: [{address: %q, broker_ports: \"%d-%d\"}%s]\ndestination: {bootstrap: [%q]}\nadmin: {address: %q}\nlog: {level: warn}\n",
 		ls.Addr, ports.First+2, ports.First+7, front, cmp.Or(o.Dest, l.Dest.Addr(1)), ls.Admin)

@@ -21,8 +21,8 @@ type Switcher struct {
 	program  string
 }
 
-// StartSwitcher starts both instances, each of which mirrors from the other.
-func StartSwitcher(ctx context.Context, l *lab.Lab, topics []string) (*Switcher, error) {
+// StartSwitcher starts both instances, each of which mirrors from the other. closes sets the front's close_at_switch.
+func StartSwitcher(ctx context.Context, l *lab.Lab, topics []string, closes bool) (*Switcher, error) {
 	ports, err := testkafka.ReservePorts(16)
 	if err != nil {
 		return nil, err
@@ -33,7 +33,8 @@ func StartSwitcher(ctx context.Context, l *lab.Lab, topics []string) (*Switcher,
 		return nil, err
 	}
 	s.New, err = StartLockstep(ctx, l, LockstepOptions{
-		Topics: topics, Source: s.Old.Addr, Front: true, ports: ports, Profile: "switch", Extra: fmt.Sprintf("source_admin: {address: %q}", s.Old.Admin),
+		Topics: topics, Source: s.Old.Addr, Front: true, Closes: closes, ports: ports, Profile: "switch",
+		Extra: fmt.Sprintf("source_admin: {address: %q}", s.Old.Admin),
 	})
 	if err != nil {
 		s.Old.End()

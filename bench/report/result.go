@@ -103,6 +103,7 @@ func Metrics() map[string]Metric {
 		"given_up":           {"given up", 0, true},
 		"records_s":          {"records/s", 0, false},
 		"client_p50_s":       {"a client's wait, median, s", 2, true},
+		"clients_start_s":    {"clients' first start, s", 1, true},
 		"fenced_p50_s":       {"front shut, median, s", 2, true},
 		"producer_p50_s":     {"producers' longest wait, median, s", 2, true},
 		"producer_max_s":     {"producers', worst, s", 2, true},

@@ -23,6 +23,7 @@ const (
 	switchPatience = 3 * time.Minute // bounds each wait
 	switchAttempts = 5
 	crowdTopics    = 5
+	closingShare   = 10 // so many times fewer switches are made with close_at_switch
 )
 
 // switches moves running clients between two clusters.
@@ -45,12 +46,13 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 				"The clients' topics have " + plural(replicas, "replica") + ", and the ledger and Kafka's own topics three. `--max-pause` is " + switchPause.String() + ". " +
 				"Brokers wait up to 2 s for a transaction's markers. Clients have their default timeouts and back-offs, " +
 				"but the pause before franz-go's classic member rejoins stays at 250 ms, and doesn't double with each switch. " +
-				"sarama's consumer pauses for 2 s after any closed connection. " +
+				"sarama's consumer pauses for 2 s after any change of a leader. " +
+				"The clients' first start, on the old cluster and without a switch, shows how slow the machine is under this load. " +
 				"Each switch counts with the longest wait of any client for any partition; \"a client's wait\" is the median over all clients and switches instead. " +
 				"A rejoin notice is franz-go's ErrGroupSession, which asks nothing of the application.",
 			Metrics: []string{
 				"switches", "given_up", "records_s", "fenced_p50_s", "client_p50_s", "producer_p50_s", "producer_max_s", "consumer_p50_s", "consumer_max_s",
-				"missing", "doubled", "out_of_order", "skipped", "api_errors", "most_aborts", "rejoins", "read_again",
+				"missing", "doubled", "out_of_order", "skipped", "api_errors", "most_aborts", "rejoins", "read_again", "clients_start_s",
 			},
 		},
 		Rounds:  1,
@@ -70,6 +72,13 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 		}})
 	}
 	add(report.Subject, (*moving).byLockstep)
+	if rival && times >= 2*closingShare {
+		s.About += " With `close_at_switch`, every connection closes, as those with a SASL login do."
+		add("close_at_switch", func(m *moving, ctx context.Context) ([]report.Sample, error) {
+			m.closes, m.times = true, max(m.times/closingShare, 2)
+			return m.byLockstep(ctx)
+		})
+	}
 	if rival {
 		s.About += " With MirrorMaker 2, a script stops all clients, waits for the records and the translated offsets (synced every second), " +
 			"and starts the clients on the new cluster."
@@ -82,9 +91,11 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 type moving struct {
 	l                       *lab.Lab
 	turn, partitions, times int
+	closes                  bool
 	crowd                   *crowd.Crowd
-	began                   time.Time // is when the clients were warm
-	before                  int       // counts their records until then
+	start                   time.Duration // passed from the clients' first start until all worked
+	began                   time.Time     // is when the clients were warm
+	before                  int           // counts their records until then
 	givenUp                 int
 }
 
@@ -113,12 +124,14 @@ func (m *moving) run(ctx context.Context, move func(*moving, context.Context) ([
 
 // warm starts the clients, and waits until all work and every group has offsets.
 func (m *moving) warm(ctx context.Context, at string) error {
+	began := time.Now()
 	if err := m.crowd.Start(at); err != nil {
 		return err
 	}
 	if err := m.crowd.Progress(ctx); err != nil {
 		return err
 	}
+	m.start = time.Since(began)
 	if err := m.crowd.Committed(ctx, at); err != nil {
 		return err
 	}
@@ -128,7 +141,7 @@ func (m *moving) warm(ctx context.Context, at string) error {
 }
 
 func (m *moving) byLockstep(ctx context.Context) ([]report.Sample, error) {
-	s, err := peer.StartSwitcher(ctx, m.l, m.crowd.Topics())
+	s, err := peer.StartSwitcher(ctx, m.l, m.crowd.Topics(), m.closes)
 	if err != nil {
 		return nil, err
 	}
@@ -200,7 +213,7 @@ func (m *moving) judge(ctx context.Context, at string) ([]report.Sample, crowd.V
 		m.l.Logf("  %-40s %5.2f s %5.2f s", name, w.Median, w.Max)
 	}
 	values := switchFigures(v)
-	values["records_s"] = rate
+	values["records_s"], values["clients_start_s"] = rate, m.start.Seconds()
 	values["client_p50_s"] = report.SpreadOf(slices.Concat(slices.Collect(maps.Values(waits))...)).Median
 	// X makes the page prefer the run with the most switches.
 	return []report.Sample{{X: float64(len(v.Moves)), Values: values}}, v, nil
