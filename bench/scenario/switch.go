@@ -32,7 +32,7 @@ func switches(l *lab.Lab, o Options) []*Scenario {
 		return []*Scenario{switching(l, "switch", 15, 3, 4, true)}
 	}
 	// With three replicas of 1,000 partitions, the brokers alone overload a small machine, and writes take seconds without a switch.
-	return []*Scenario{switching(l, "switch", 15, 3, 100, true), switching(l, "switch-1000", 1000, 1, 6, false)}
+	return []*Scenario{switching(l, "switch", 15, 3, 100, true), switching(l, "switch-1000", 1000, 1, 4, false)}
 }
 
 func switching(l *lab.Lab, name string, partitions, replicas int, times int64, rival bool) *Scenario {

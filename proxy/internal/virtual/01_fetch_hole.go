@@ -24,7 +24,7 @@ func (f *fetch) brokerWait() time.Duration {
 			continue
 		}
 		switch s := nativeSpan(p.log.Log); {
-		case s != nil && (p.offset < s.VStart && p.p >= s.PStart || p.astray(p.p)):
+		case s != nil && (p.offset < s.VStart && p.p >= s.PStart && !f.justSwitched(p) || p.astray(p.p)):
 			if !f.sentOn(f.x.State().cursor(p.partKey, p.log), p) {
 				wait = min(wait, 0)
 			}
@@ -36,6 +36,16 @@ func (f *fetch) brokerWait() time.Duration {
 	return wait
 }
 
+// producersArrive is how long producers may take after a switch's stop to write again.
+const producersArrive = 5 * time.Second
+
+// justSwitched reports whether a record is likely to take the reader over the hole soon. librdkafka doubles its fetch
+// size for each answer that has only empty batches, and reports an error once that has reached 1 GiB
+// (rd_kafka_msgset_reader_run). The stop's time may come from another machine's clock.
+func (f *fetch) justSwitched(p *fetchPart) bool {
+	return p.log.Mark() > 0 && p.log.Record.Left != nil && f.h.now().Sub(p.log.Record.Left.At).Abs() < producersArrive
+}
+
 // hole returns the virtual offset behind the hole that the reader stands in, or -1
 // if it stands in none.
 func (f *fetch) hole(p *fetchPart, c *cursor, raw protocol.FetchPartition, out pick) int64 {
@@ -44,6 +54,9 @@ func (f *fetch) hole(p *fetchPart, c *cursor, raw protocol.FetchPartition, out p
 		return -1
 	}
 	if p.offset < s.VStart {
+		if f.justSwitched(p) {
+			return -1
+		}
 		return s.VStart
 	}
 	end := raw.HighWatermark

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
@@ -76,6 +77,27 @@ func TestH10LeaseAtTheAnswer(t *testing.T) {
 	b.Broker.Base = nil
 	require.Equal(t, kerr.PolicyViolation.Code, produceOne(b, proxytest.Dense(t, 0, 1, 5)).ErrorCode)
 	require.Equal(t, end, h.Part.End())
+}
+
+// librdkafka reports an error after ten answers that have only an empty batch, so a switch gives records time to come.
+func TestH11HoleWaitsForProducersAfterASwitch(t *testing.T) {
+	b, h := chainBench(t)
+	h.Stop(3, 100) // behind v12..14
+	h.Show(b.Destination)
+	p := b.View.Partition("m", 0)
+	p.Record.Left, p.Command = &ledger.Left{At: b.now}, &ledger.Command{Seq: p.Record.CommandSeq, By: ledger.Marked(2)}
+	poll := func() []byte {
+		q := proxytest.FetchOne(12, "m", [16]byte{}, 12, 1000)
+		q.MaxWaitMillis = 500
+		a := respond[*kmsg.FetchResponse](b, q).Topics[0].Partitions[0]
+		require.Zero(t, a.ErrorCode)
+		return a.RecordBatches
+	}
+	require.Empty(t, poll())
+	b.pass(producersArrive)
+	x, _, err := protocol.NextBatch(poll())
+	require.NoError(t, err)
+	require.EqualValues(t, 15, x.NextOffset(), "nobody has written")
 }
 
 // H11, TX-07: the source's log ended in a marker and aborted records, and was
