@@ -23,7 +23,10 @@ const (
 	switchPatience = 3 * time.Minute // bounds each wait
 	switchAttempts = 5
 	crowdTopics    = 5
-	closingShare   = 10 // so many times fewer switches are made with close_at_switch
+	// settleEvery is odd, so that groups commit on both clusters. Switches follow each other as fast as members commit, so
+	// without this wait some never do, and spend ever longer on reading the same records again.
+	settleEvery  = 5
+	closingShare = 10 // so many times fewer switches are made with close_at_switch
 )
 
 // switches moves running clients between two clusters.
@@ -32,7 +35,7 @@ func switches(l *lab.Lab, o Options) []*Scenario {
 		return []*Scenario{switching(l, "switch", 15, 3, 4, true)}
 	}
 	// With three replicas of 1,000 partitions, the brokers alone overload a small machine, and writes take seconds without a switch.
-	return []*Scenario{switching(l, "switch", 15, 3, 100, true), switching(l, "switch-1000", 1000, 1, 4, false)}
+	return []*Scenario{switching(l, "switch", 15, 3, 100, true), switching(l, "switch-1000", 1000, 1, 3, false)}
 }
 
 func switching(l *lab.Lab, name string, partitions, replicas int, times int64, rival bool) *Scenario {
@@ -48,6 +51,7 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 				"but the pause before franz-go's classic member rejoins stays at 250 ms, and doesn't double with each switch. " +
 				"sarama's consumer pauses for 2 s after any change of a leader. " +
 				"The clients' first start, on the old cluster and without a switch, shows how slow the machine is under this load. " +
+				"After every fifth switch, the bench waits until all groups have committed. " +
 				"Each switch counts with the longest wait of any client for any partition; \"a client's wait\" is the median over all clients and switches instead. " +
 				"A rejoin notice is franz-go's ErrGroupSession, which asks nothing of the application.",
 			Metrics: []string{
@@ -158,6 +162,11 @@ func (m *moving) byLockstep(ctx context.Context) ([]report.Sample, error) {
 		}
 		shut = append(shut, float64(r.PauseMillis)/1000)
 		m.l.Logf("%3.0f s: switch %d of %d: shut for %.2f s, steps in ms %v; %v", time.Since(m.began).Seconds(), i+1, m.times, shut[i], r.Steps, m.crowd.Latest())
+		if (i+1)%settleEvery == 0 {
+			if err := m.crowd.Committed(ctx, s.New.Front); err != nil {
+				return nil, fmt.Errorf("after switch %d: %w\n%s", i+1, err, s.Tail())
+			}
+		}
 	}
 	samples, verdict, err := m.judge(ctx, s.New.Front)
 	if err != nil {
