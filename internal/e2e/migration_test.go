@@ -32,6 +32,8 @@ type migration struct {
 
 	producer, consumer *kgo.Client
 	next               int64 // the offset of the next order
+
+	refused string // the last record whose commit failed, which may come once more
 }
 
 func TestMigrationRunbook(t *testing.T) {
@@ -126,17 +128,29 @@ func (m *migration) order() {
 	m.receive(string(r.Value))
 }
 
-// receive reads the next record and commits it. A consumer that has yet to rejoin can't commit, and reads it again.
+// receive reads the next record and commits it. A consumer that has yet to rejoin can't commit. franz-go then reads the
+// record again if a heartbeat told it first, and keeps its position if the commit did.
 func (m *migration) receive(value string) {
 	m.t.Helper()
+	var got *kgo.Record
 	until(m.ctx, m.t, "a commit of "+value, func() bool {
 		ctx, cancel := context.WithTimeout(m.ctx, time.Second)
 		defer cancel()
-		records := m.consumer.PollFetches(ctx).Records()
-		for _, r := range records {
-			require.Equal(m.t, fmt.Sprint(m.next, " ", value), fmt.Sprint(r.Offset, " ", string(r.Value)))
+		for _, r := range m.consumer.PollFetches(ctx).Records() {
+			if seen := fmt.Sprint(r.Offset, " ", string(r.Value)); r.Offset == m.next || seen != m.refused {
+				require.Equal(m.t, fmt.Sprint(m.next, " ", value), seen)
+				got = r
+			}
 		}
-		return len(records) > 0 && m.consumer.CommitRecords(m.ctx, records...) == nil
+		if got == nil {
+			return false
+		}
+		err := m.consumer.CommitRecords(m.ctx, got)
+		if err != nil {
+			m.t.Logf("the commit of offset %d: %v", m.next, err)
+			m.refused = fmt.Sprint(m.next, " ", value)
+		}
+		return err == nil
 	})
 	m.next++
 }
