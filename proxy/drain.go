@@ -124,16 +124,8 @@ func (l *loop) hurry(late bool) {
 // onlyPolls reports whether all open requests are of the kinds that brokers hold
 // for long and that clients repeat without harm.
 func (s *session) onlyPolls() bool {
-	polls := func(key int16) bool {
-		return key == protocol.KeyFetch || key == int16(kmsg.JoinGroup) || key == int16(kmsg.SyncGroup)
-	}
-	for _, x := range [...]*exchange{s.x, s.waiting} {
-		if x != nil && !polls(x.hdr.Key) {
-			return false
-		}
-	}
-	for a := range s.fifo.all {
-		if a.kind != respAsk && !polls(a.key) {
+	for h := range s.openRequests {
+		if h.key != protocol.KeyFetch && h.key != int16(kmsg.JoinGroup) && h.key != int16(kmsg.SyncGroup) {
 			return false
 		}
 	}
