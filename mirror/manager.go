@@ -18,7 +18,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/together"
 )
 
 // Access says how to reach a cluster. Client serves occasional requests, and Dialer carries the records.
@@ -87,14 +86,11 @@ type Manager struct {
 	wg      sync.WaitGroup
 
 	warnings warnings
-
-	stopNotes together.Lines[int32, *ledger.Note] // by ledger partition, so that one that hangs delays no other
 }
 
 // New returns a Manager. It connects nothing yet.
 func New(o Options) (*Manager, error) {
 	m := &Manager{opts: o, log: o.Logger, learned: make(chan struct{}), owned: ownership.NewStore(o.View, o.Writer), metrics: newManagerMetrics(o.Registerer), groups: newGroupsMetrics(o.Registerer)}
-	m.stopNotes.Linger = stopLinger
 	m.life, m.end = context.WithCancel(context.Background())
 	var err error
 	if m.client, err = kgo.NewClient(o.Destination.Client...); err != nil {

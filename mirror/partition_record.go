@@ -62,6 +62,11 @@ var errMoved = errors.New("the ledger has a newer record of the partition")
 // put applies change to a copy of the record, writes it and adopts it. It returns errMoved instead if the ledger has a
 // newer record with another log or state, because the caller computed its change from the old one.
 func (p *Partition) put(ctx context.Context, change func(*ledger.Record)) error {
+	return p.putBy(ctx, p.eng.Store.Put, change)
+}
+
+// putBy is put with another way to store the record.
+func (p *Partition) putBy(ctx context.Context, store func(context.Context, *ledger.Record) error, change func(*ledger.Record)) error {
 	p.mu.Lock()
 	if p.foreign() {
 		p.mu.Unlock()
@@ -82,7 +87,7 @@ func (p *Partition) put(ctx context.Context, change func(*ledger.Record)) error 
 	p.mu.Lock()
 	p.trying(next)
 	p.mu.Unlock()
-	if err := p.eng.Store.Put(ctx, next); err != nil {
+	if err := store(ctx, next); err != nil {
 		return fmt.Errorf("ledger: %w", err)
 	}
 	p.mu.Lock()

@@ -24,7 +24,7 @@ import (
 //  3. Append what has committed in the window (state_stopping_window.go).
 //  4. Append the batch that opens the native span, and end local transactions.
 //  5. Sync the consumer groups once more.
-//  6. Write pair, native span and STOPPED to the ledger at once.
+//  6. Write pair, native span, the source's producers and STOPPED to the ledger at once.
 type stopping struct {
 	*Partition
 	since      time.Time
@@ -32,6 +32,17 @@ type stopping struct {
 	groupsDone *epoch.Stop // st as it was when the groups were synced
 	noWindow   bool        // the window can't be appended, and the stop goes on without it
 	alone      bool        // see appendOpening
+
+	producersNote *ledger.Note // may be nil
+	noteFor       noteBasis
+}
+
+// noteBasis is what a note about the source's producers was made from.
+type noteBasis struct {
+	opened  *epoch.StopOpened
+	lineage string
+	gen     int16
+	end     int64
 }
 
 func (p *stopping) next() job { return p.step }
@@ -78,6 +89,9 @@ func (p *stopping) step(ctx context.Context) error {
 		st.Read, st.Opened, st.Unstable = nil, nil, false
 		return p.endLocalTxns(ctx)
 	case epoch.StopWrite:
+		if err := p.prepareNote(ctx, step, st); err != nil {
+			return err
+		}
 		if !p.lastGroups(ctx, st, step.Book.Log) {
 			return nil
 		}
@@ -235,6 +249,41 @@ const stopLinger = 5 * time.Millisecond
 // sharedWait is how long a shared request waits for the slowest partition's replicas.
 const sharedWait = 3 * time.Second
 
+// stopEnd returns the first source offset that a stop leaves out.
+func stopEnd(step epoch.StopStep) int64 {
+	if step.Pair.LMO < 0 {
+		return step.Book.Log.Open().VStart
+	}
+	return step.Pair.LMO
+}
+
+// prepareNote makes the note about the source's producers. It may have to ask the source, so it comes before the groups'
+// sync. That sync releases all partitions at once, and their last writes then share few transactions.
+func (p *stopping) prepareNote(ctx context.Context, step epoch.StopStep, st *epoch.Stop) error {
+	if st.Opened == nil || p.eng.noteProducers == nil {
+		p.producersNote, p.noteFor = nil, noteBasis{}
+		return nil
+	}
+	basis := noteBasis{st.Opened, step.Book.Self.Lineage, step.Book.Log.LastGen, stopEnd(step)}
+	if basis == p.noteFor {
+		return nil
+	}
+	note, err := p.eng.noteProducers(ctx, partKey{p.topic, p.partition}, &p.producers, step.Book, basis.end)
+	if err != nil {
+		return fmt.Errorf("note the source's producers: %w", err)
+	}
+	p.producersNote, p.noteFor = note, basis
+	return nil
+}
+
+// store writes a record together with the note.
+func (p *stopping) store(ctx context.Context, r *ledger.Record) error {
+	if owned, ok := p.eng.Store.(*ownership.Store); ok {
+		return owned.PutNoted(ctx, r, p.producersNote)
+	}
+	return p.eng.Store.Put(ctx, r) // only a manager's engines make notes
+}
+
 // writeStopped makes the partition STOPPED: pair, bump, chain, native span and state
 // in one write.
 func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *epoch.Stop) error {
@@ -246,22 +295,14 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 		left.SourceEnd = s.Checkpoint.SourceEnd
 	}
 	if st.Opened != nil {
-		left.Offset, left.Epoch = step.Pair.LMO, step.Pair.LME
+		left.Offset, left.Epoch = stopEnd(step), step.Pair.LME
 		left.Open, left.Part = step.Pair.LeftOut(), step.Pair.Part()
-		if left.Offset < 0 {
-			left.Offset = step.Book.Log.Open().VStart
-		}
 		if st.Read.Recovered.Basis == epoch.BasisLog || st.Read.Log != nil {
 			left.Timestamp = ts
 		}
 	}
 	p.tellLeft(left)
-	if st.Opened != nil && p.eng.noteProducers != nil {
-		if err := p.eng.noteProducers(ctx, partKey{p.topic, p.partition}, &p.producers, step.Book, left.Offset); err != nil {
-			return err
-		}
-	}
-	err := p.put(ctx, func(r *ledger.Record) {
+	err := p.putBy(ctx, p.store, func(r *ledger.Record) {
 		setBook(r, step.Book)
 		r.Error, r.Retries = "", 0
 		if st.Opened != nil {

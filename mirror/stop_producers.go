@@ -3,7 +3,6 @@ package mirror
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync"
 	"time"
 
@@ -14,49 +13,43 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 )
 
-// noteProducers stores what a partition's table knows. b is the book that is about
-// to be written as STOPPED, and end is the first source offset that is not here.
-type noteProducers func(ctx context.Context, k partKey, t *producers.Table, b epoch.Book, end int64) error
+// noteProducers makes a note of what a partition's table knows, or returns nil if none is to be stored. b is the book
+// that is about to be written as STOPPED, and end is the first source offset that is not here.
+type noteProducers func(ctx context.Context, k partKey, t *producers.Table, b epoch.Book, end int64) (*ledger.Note, error)
 
 // producerNotes returns the noteProducers of a mirror. s is nil for partitions
 // whose mirror is not configured here.
 func (m *Manager) producerNotes(s *source) noteProducers {
 	txns := &sourceTxns{s: s}
-	return func(ctx context.Context, k partKey, t *producers.Table, b epoch.Book, end int64) error {
+	return func(ctx context.Context, k partKey, t *producers.Table, b epoch.Book, end int64) (*ledger.Note, error) {
 		view := m.opts.View
 		if !ledger.AllServeMoves(view.Instances(), time.Now()) {
 			m.log.Warn("an instance of an earlier version is running, so producers that move here are not recognised: restart them", "topic", k.topic, "partition", k.partition)
-			return nil
+			return nil, nil
 		}
 		next := &ledger.Record{Topic: k.topic, Partition: k.partition, Lineage: b.Self.Lineage, Log: *b.Log}
 		if err := view.Broken()[(&ledger.Note{Subject: ledger.SubjectProducers, ID: next.Key()}).Key()]; err != nil {
 			m.log.Warn("producers that move here are not recognised: restart them", "topic", k.topic, "partition", k.partition, "err", err)
-			return nil // such an entry is never overwritten, and must not hold up a failover
+			return nil, nil // such an entry is never overwritten, and must not hold up a failover
 		}
 		stop := m.withSaved(k, t, end).Stop(producers.HomeOf(b.Self.Cluster), end)
 		if was := view.StopOf(next); was != nil && was.End == end && t.Next() == 0 {
-			return nil // the owner before this one got as far as the note
+			return nil, nil // the owner before this one got as far as the note
 		}
 		stop.Lineage, stop.Generation = next.Lineage, b.Log.LastGen
 		txns.describe(ctx, stop)
-		return m.putStop(ctx, next.Key(), stop)
+		return stopNote(next.Key(), stop)
 	}
 }
 
-// putStop writes a note with as many of the newest producers as fit.
-func (m *Manager) putStop(ctx context.Context, key string, stop *producers.Stop) error {
+// stopNote returns a note with as many of the newest producers as fit.
+func stopNote(key string, stop *producers.Stop) (*ledger.Note, error) {
 	n, err := ledger.NewNote(ledger.SubjectProducers, key, stop)
 	for err == nil && len(n.Value) > ledger.MaxNoteBytes && len(stop.Producers) > 0 {
 		stop.Producers.Keep(len(stop.Producers) * 3 / 4)
 		n, err = ledger.NewNote(ledger.SubjectProducers, key, stop)
 	}
-	if err == nil {
-		err = m.stopNotes.Do(ctx, ledger.PartitionFor(key, ledger.Partitions), n, m.opts.Writer.PutNotes)
-	}
-	if err != nil {
-		return fmt.Errorf("note the source's producers: %w", err)
-	}
-	return nil
+	return n, err
 }
 
 // A stop must not wait long for a source that is gone: the coordinators get
@@ -148,7 +141,7 @@ func (m *Manager) expireStops(ctx context.Context, now time.Time) error {
 			// A new stop's note must not be overwritten.
 		case len(stop.Producers) > 0:
 			stop.Producers = nil
-			err = m.putStop(ctx, n.ID, &stop)
+			err = m.opts.Writer.PutValue(ctx, n.Subject, n.ID, &stop)
 		}
 		if err != nil {
 			return err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -134,6 +135,32 @@ func TestGroupCommit(t *testing.T) {
 	}
 	require.LessOrEqual(t, g.commits.Load(), int32(3))
 	require.NoError(t, g.w.Put(g.ctx(), g.v.Partition("orders", g.ps[0]).Record.Next()), "a conflict leaves it acquired")
+}
+
+func TestNoteSharesItsRecordsTransaction(t *testing.T) {
+	g := newGroupRig(t, 2)
+	r := g.first()[0]
+	note := func(text string) *Note {
+		n, err := NewNote("test", r.Key(), text)
+		require.NoError(t, err)
+		return n
+	}
+	stored := func() (text string) {
+		require.NoError(t, g.v.Note("test", r.Key()).Read(&text))
+		return text
+	}
+	require.NoError(t, g.w.PutNoted(g.ctx(), r, note("first")))
+	require.Equal(t, "first", stored())
+	require.EqualValues(t, 3, g.v.Position(g.n), "a note, a record and one marker")
+
+	require.ErrorIs(t, g.w.PutNoted(g.ctx(), r, note("outdated")), ErrConflict)
+	require.ErrorContains(t, g.w.PutNoted(g.ctx(), g.first()[1], note("another's")), "doesn't belong")
+	require.Equal(t, "first", stored())
+
+	large := strings.Repeat("x", groupBytes)
+	require.NoError(t, g.w.PutNoted(g.ctx(), r.Next(), note(large)))
+	require.Equal(t, large, stored())
+	require.Equal(t, []int64{2, 0}, g.states())
 }
 
 // A record that was made from an older one, or whose caller has gone, is left

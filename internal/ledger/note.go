@@ -13,8 +13,8 @@ import (
 )
 
 // Note is an entry whose value belongs to another package. Any instance may
-// write one, outside of the owners' transactions, and the last write wins. A
-// value that changes its meaning needs a new subject.
+// write one, and the last write wins. A value that changes its meaning needs a new
+// subject.
 //
 // A view hands out the same *Note until the entry is written again, so callers
 // may cache what they decoded by that pointer.

@@ -16,7 +16,7 @@ import (
 type Writer interface {
 	Acquire(ctx context.Context, n int32) error
 	Renew(ctx context.Context, n int32) error
-	Put(ctx context.Context, r *ledger.Record) error
+	PutNoted(ctx context.Context, r *ledger.Record, note *ledger.Note) error
 	PutAll(ctx context.Context, rs []*ledger.Record) []error
 	PutCheckpoints(ctx context.Context, cps []ledger.Checkpoint) error
 }
@@ -172,9 +172,12 @@ func (o *Store) Switch(mirror string) ledger.Switch { return o.view.Switch(mirro
 
 // Put writes a record. After a failed write it first renews the ledger partition, which reveals whether that write has
 // landed. If it has, Put returns [ledger.ErrConflict], and the caller must redo its change on the newest record.
-func (o *Store) Put(ctx context.Context, r *ledger.Record) error {
+func (o *Store) Put(ctx context.Context, r *ledger.Record) error { return o.PutNoted(ctx, r, nil) }
+
+// PutNoted is like Put, and stores a note with the record as [ledger.Writer.PutNoted] does.
+func (o *Store) PutNoted(ctx context.Context, r *ledger.Record, note *ledger.Note) error {
 	n := ledger.PartitionOf(r.Topic, r.Partition)
-	return o.write(ctx, n, func() error { return o.writer.Put(ctx, r) })
+	return o.write(ctx, n, func() error { return o.writer.PutNoted(ctx, r, note) })
 }
 
 // PutAll writes many records together, and returns the error for each.
