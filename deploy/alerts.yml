@@ -232,7 +232,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Something writes to mirrored topic {{ $labels.topic }} past the proxy
-          description: Clients never see those records; `lockstep diverged list` finds them. One or two such batches after a change of instances are late writes of the former owner, and after a switch they are markers of aborted transactions. Those do no harm.
+          description: Clients never see those records; `lockstep diverged list` finds them. One or two such batches after a change of instances are late writes of the former owner, and do no harm.
           runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/security.md#rights-of-locksteps-own-users
       - alert: LockstepAclsNotInStep
         expr: |-

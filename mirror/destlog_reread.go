@@ -111,7 +111,7 @@ func (p *destLog) anchor(ctx context.Context, c conns.Broker, l *epoch.Log, dst 
 func (p *Partition) readTail(ctx context.Context, c conns.Broker, l *epoch.Log, dst leader, in epoch.RecoverInput) (epoch.Recovered, error) {
 	rec := l.Recover(in)
 	var renumbered protocol.Batch // the last renumbered batch that may be live
-	ts := int64(-1)
+	ts, markers := int64(-1), 0
 	for {
 		from, to, more := rec.Next()
 		if !more {
@@ -124,6 +124,8 @@ func (p *Partition) readTail(ctx context.Context, c conns.Broker, l *epoch.Log, 
 				if b.VCount == 0 {
 					renumbered = append(renumbered[:0], raw...)
 				}
+			} else if v == epoch.Foreign && b.Control {
+				markers++
 			}
 			rec.Feed(b)
 			return nil
@@ -146,9 +148,7 @@ func (p *Partition) readTail(ctx context.Context, c conns.Broker, l *epoch.Log, 
 		rec.Feed(b)
 		got = rec.Result()
 	}
-	for _, v := range []epoch.Verdict{epoch.Foreign, epoch.Gap} {
-		p.met.verdict(v, got.Count[v])
-	}
+	p.met.foreign.Add(float64(max(got.Count[epoch.Foreign]-markers, 0))) // see pipeline_intruder.go
 	return got, nil
 }
 

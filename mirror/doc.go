@@ -20,7 +20,8 @@
 //     metadata.go reports. Occasional requests go through internal/conns, and
 //     partitions share them through internal/together.
 //   - pipeline: the hot path. A batch passes fetcher, fetched, transform, merge,
-//     queue, slow (if it must be re-encoded) and writer.
+//     queue, slow (if it must be re-encoded) and writer. intruder counts what others
+//     have written in between.
 //   - txn: holds records back until their transaction ends, in internal/window or
 //     in a spool topic. It also looks up open transactions, and ends local ones.
 //   - partition: a partition's goroutine, its commands and its ledger record.

@@ -395,7 +395,38 @@ func TestForeignWriteIsCounted(t *testing.T) {
 	r.write(0, rawBatch{base: 2, n: 1})
 	r.reached(0, 3)
 	r.same(0)
-	require.EqualValues(t, 1, testutil.ToFloat64(r.eng.Partition("t", 0).met.foreign))
+	eventually(t, "counted", func() bool { return testutil.ToFloat64(r.eng.Partition("t", 0).met.foreign) == 1 })
+}
+
+func TestLateMarkersAreNoForeignWrite(t *testing.T) {
+	r := newRig(t, 1)
+	r.write(0, rawBatch{base: 0, n: 1})
+	r.start()
+	r.reached(0, 1)
+	end := int64(1)
+	mirrorBehind := func(between rawBatch, reread bool) {
+		r.dst.with("t", 0, func(l *fakeLog) {
+			between.base = l.end()
+			l.append(between.bytes())
+		})
+		if reread {
+			r.dst.dropConns()
+		}
+		r.write(0, rawBatch{base: end, n: 1})
+		end++
+		r.reached(0, end)
+	}
+	marker := rawBatch{n: 1, pid: 7, txn: true, control: true, abort: true}
+	mirrorBehind(marker, true)
+	mirrorBehind(marker, false)
+	p := r.eng.Partition("t", 0)
+	eventually(t, "examined", func() bool { p.mu.Lock(); defer p.mu.Unlock(); return p.unexamined == nil })
+	// The partition's goroutine examines this record after the markers.
+	mirrorBehind(rawBatch{n: 1}, false)
+	eventually(t, "counted", func() bool { return testutil.ToFloat64(p.met.foreign) > 0 })
+	r.same(0)
+	r.stop()
+	require.EqualValues(t, 1, testutil.ToFloat64(p.met.foreign))
 }
 
 // The ledger can't be told of a failure: the retry goes back to where the

@@ -109,13 +109,6 @@ func (p *partMetrics) produceError(code string) {
 	p.m.produceErrs.WithLabelValues(p.mirror, code).Inc()
 }
 
-// verdict counts the foreign batches that a re-read of the tail found.
-func (p *partMetrics) verdict(v epoch.Verdict, n int) {
-	if v == epoch.Foreign {
-		p.foreign.Add(float64(n))
-	}
-}
-
 func (m *Metrics) add(p *Partition) { m.mu.Lock(); m.parts[p] = struct{}{}; m.mu.Unlock() }
 
 // remove stops collecting from a partition, and remembers its last lag. p.mu is held.

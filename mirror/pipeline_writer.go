@@ -237,6 +237,7 @@ type writing struct {
 	// mayShow is an offset above which nothing was ever shown. It is -1 until a new
 	// owner has asked the source.
 	mayShow    int64
+	unexamined *stretch      // may hold only markers (pipeline_intruder.go)
 	produceTry int           // refused writes in a row
 	cutOff     cutOff        // a large batch with which connections broke
 	writeWait  time.Time     // no write is sent before
@@ -299,10 +300,9 @@ func (p *pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (stal
 		p.doubt("lost_tail", regen{force: true})
 		return true
 	case base > p.expected:
-		p.met.foreign.Inc()
-		p.slog.Warn("something else was written into the mirrored partition", "from", p.expected, "to", base)
-		if p.compacted {
-			p.suspect = &stretch{p.expected, base, it.base}
+		between := &stretch{p.expected, base, it.base}
+		if p.intruded(between); p.compacted {
+			p.suspect = between
 			p.wake.wake()
 		}
 	}

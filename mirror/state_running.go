@@ -37,6 +37,8 @@ func (p *running) next() job {
 		return p.advanceStart
 	case p.releasable():
 		return p.releaseCleaner
+	case p.unexamined != nil:
+		return p.examine
 	}
 	return nil
 }

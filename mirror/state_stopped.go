@@ -25,7 +25,7 @@ type stopped struct {
 func (p *Partition) enterStopped() {
 	p.state = &stopped{Partition: p}
 	p.everRan, p.unsure, p.suspect, p.awaits = false, -1, nil, 0
-	p.probe = sourceProbe{}
+	p.probe, p.unexamined = sourceProbe{}, nil
 	p.dropWindows()
 	p.live.Retract()
 }
