@@ -49,6 +49,7 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 				"The clients' topics have " + plural(replicas, "replica") + ", and the ledger and Kafka's own topics three. `--max-pause` is " + switchPause.String() + ". " +
 				"Brokers wait up to 2 s for a transaction's markers. Clients have their default timeouts and back-offs, " +
 				"but the pause before franz-go's classic member rejoins stays at 250 ms, and doesn't double with each switch. " +
+				"Java's consumers have an empty rebalance listener. " +
 				"sarama's consumer pauses for 2 s after any change of a leader. " +
 				"The clients' first start, on the old cluster and without a switch, shows how slow the machine is under this load. " +
 				"After every fifth switch, the bench waits until all groups have committed. " +

@@ -2,9 +2,11 @@ import java.io.*;
 import java.time.Duration;
 import java.util.*;
 import java.util.concurrent.ConcurrentLinkedQueue;
+import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.*;
 import org.apache.kafka.common.KafkaException;
+import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.*;
 
 /** Crowd runs the Java clients, one in each thread. ../doc.go explains its arguments and events. */
@@ -129,7 +131,12 @@ public class Crowd extends Thread {
             config.put("group.instance.id", name);
         }
         try (var consumer = new KafkaConsumer<>(config, new StringDeserializer(), new StringDeserializer())) {
-            consumer.subscribe(List.of(topic));
+            // Without a listener, the new protocol's client can take the partitions away in the middle of poll (docs/front.md).
+            consumer.subscribe(List.of(topic), new ConsumerRebalanceListener() {
+                public void onPartitionsAssigned(Collection<TopicPartition> partitions) {}
+
+                public void onPartitionsRevoked(Collection<TopicPartition> partitions) {}
+            });
             while (!closing) {
                 try {
                     consumer.poll(Duration.ofMillis(500)).forEach(r -> say("GOT " + r.value() + " " + r.partition() + " " + r.offset()));
