@@ -38,6 +38,8 @@ func figures() []figure {
 		{"wan", "1 partition", "mb_s", []string{copier}},
 		{"consume", "", "mb_s", []string{"HAProxy", "direct"}},
 		{"proxy", "", "produce_mb_s", []string{"front before a switch", "HAProxy", "direct"}},
+		{"proxy", "", "produce_cpu_s_gb", []string{"front before a switch", "HAProxy"}},
+		{"proxy", "", "consume_cpu_s_gb", []string{"front before a switch", "HAProxy"}},
 		{"interruption", "SIGTERM", "seconds", nil},
 		{"interruption", "kill -9", "seconds", nil},
 		{"failover", "planned", "unwritable_s", nil},
