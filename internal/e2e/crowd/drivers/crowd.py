@@ -135,6 +135,10 @@ class Librdkafka(Client):
 
 
 class KafkaPython(Client):
+    # A new member joins a second time when its metadata has changed. If poll times out meanwhile, version 3.0.12 never
+    # completes that join (join_group_async), and reads on without commits. So the polls are long until a record comes.
+    poll_ms = 10_000
+
     def keywords(self):
         return {key.replace(".", "_"): value for key, value in self.config.items()}
 
@@ -160,7 +164,10 @@ class KafkaPython(Client):
         self.producer.send(self.topic, value, partition=partition).add_callback(lambda m: done(None, m.offset)).add_errback(done)
 
     def poll(self, consumer):
-        return [(m.value, m.partition, m.offset) for ms in consumer.poll(500).values() for m in ms]
+        records = [(m.value, m.partition, m.offset) for ms in consumer.poll(self.poll_ms).values() for m in ms]
+        if records:
+            self.poll_ms = 500
+        return records
 
 
 def main():
