@@ -20,7 +20,7 @@ const (
 )
 
 func (l level) passes(k switched.Kind) bool {
-	return l == levelOpen || k.Passes() || l == levelClosing && k == switched.Finishing
+	return l == levelOpen || k == switched.Harmless || l == levelClosing && k == switched.Finishing
 }
 
 const (
@@ -29,9 +29,6 @@ const (
 	fencePoll  = 2 * time.Millisecond
 	// fenceStall is how long a fence waits for a client that has gone silent in the middle of a request.
 	fenceStall = 500 * time.Millisecond
-	// heartbeatWait is how long a fence delays a connection's heartbeats. Added to the usual 3 s between two of them, it
-	// stays below the shortest session that brokers accept by default (group.min.session.timeout.ms, 6 s).
-	heartbeatWait = 2 * time.Second
 )
 
 // Fence shuts the front until Open. It returns nil once the brokers have handled every write that was passed on (W7).
@@ -204,28 +201,11 @@ func (s *session) fenced(b []byte) bool {
 		return false
 	}
 	g := f.gate.Load()
-	s.visit.held = g.route != s.route || g.level != levelOpen && !g.level.admits(b) || g.level == levelShut && s.delaysHeartbeat(b)
+	s.visit.held = g.route != s.route || g.level != levelOpen && !g.level.admits(b)
 	if s.visit.held && g.level != levelOpen {
 		f.tally.waits()
 	}
 	return s.visit.held
-}
-
-// delaysHeartbeat reports whether the frame at the start of b is a heartbeat that should wait for the move. A member
-// learns from a heartbeat that it has to join again. If the old coordinator answers, the next one comes seconds later.
-func (s *session) delaysHeartbeat(b []byte) bool {
-	if kind, _, _ := peekKind(b); kind != switched.Heartbeat {
-		return false
-	}
-	if s.visit.heartbeatDue.IsZero() {
-		s.visit.heartbeatDue = time.Now().Add(heartbeatWait)
-		s.l.AfterFunc(heartbeatWait, func() {
-			if !s.closed {
-				s.gateChanged()
-			}
-		})
-	}
-	return time.Now().Before(s.visit.heartbeatDue)
 }
 
 // admits reports whether the frame at the start of b may pass. A Fetch waits, so that consumers read no more than they

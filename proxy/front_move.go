@@ -17,8 +17,6 @@ type visit struct {
 	wanted   int32     // the broker whose address it has dialled
 	loggedIn bool      // it has begun SASL
 	offered  *versions // the answer to its last ApiVersions, or nil
-	// heartbeatDue is when its heartbeats pass the present fence. It is zero until the first one comes.
-	heartbeatDue time.Time
 	departure
 }
 
@@ -74,9 +72,6 @@ func (s *session) outdated(r *route) bool {
 func (s *session) gateChanged() {
 	s.enter()
 	defer s.leave()
-	if s.listener.front.gate.Load().level != levelShut {
-		s.visit.heartbeatDue = time.Time{}
-	}
 	switch {
 	case s.visit.held && s.client.HungUp():
 		// The client may have sent these requests elsewhere by now.
@@ -107,7 +102,7 @@ func (s *session) move() {
 			return
 		}
 	}
-	answers := s.resp.midFrame() || s.unanswered(switched.Kind.Passes) > 0
+	answers := s.resp.midFrame() || s.unanswered(func(k switched.Kind) bool { return k == switched.Harmless }) > 0
 	writes := s.req.midFrame() || s.unanswered(switched.Kind.Changes) > 0
 	if answers && late < patience || writes && late < s.p.limits().linger() {
 		s.l.AfterFunc(movePoll, s.move)

@@ -124,8 +124,6 @@ func fetchFrame(corr int32) []byte {
 	return request(protocol.KeyFetch, 11, corr, nil, (&kmsg.FetchRequest{Version: 11, MaxWaitMillis: 500}).AppendTo(nil))
 }
 
-func lookUpFrame(corr int32) []byte { return request(int16(kmsg.ListGroups), 0, corr, nil, nil) }
-
 func TestFrontStartsShutW12(t *testing.T) {
 	r := shutFront(t)
 	require.Nil(t, r.p.Front("other"))
@@ -170,8 +168,8 @@ func TestFenceWaitsForWritesW7(t *testing.T) {
 			if row.answered {
 				c.hears(slow, "source")
 			}
-			if !row.gone { // look-ups go on, and the client sees nothing of the proof
-				c.send(lookUpFrame(3))
+			if !row.gone { // heartbeats go on, and the client sees nothing of the proof
+				c.send(request(keyHeartbeat, 0, 3, nil, nil))
 				c.hears(3, "source")
 			}
 		})
@@ -213,34 +211,11 @@ func TestHeldFetchLetsACommitPass(t *testing.T) {
 	require.Zero(t, binary.BigEndian.Uint32(r.src.body(2)[4:]), "the time for which the Fetch may wait")
 
 	r.fence()
-	c.send(slices.Concat(lookUpFrame(4), request(protocol.KeyOffsetCommit, 2, 5, nil, nil)))
+	c.send(slices.Concat(request(keyHeartbeat, 0, 4, nil, nil), request(protocol.KeyOffsetCommit, 2, 5, nil, nil)))
 	c.hears(4, "source")
 	r.Open(epoch.SideDestination, 0)
 	require.Empty(t, c.ended())
 	require.Nil(t, r.src.body(5))
-}
-
-func TestHeartbeatWaitsForTheMove(t *testing.T) {
-	r, c := carryingFront(t)
-	r.beginFence()
-	c.send(request(keyHeartbeat, 0, 2, nil, nil))
-	c.hears(2, "source") // it must not hold up the last commits
-
-	r.fence()
-	began := time.Now()
-	c.send(slices.Concat(request(keyHeartbeat, 0, 3, nil, nil), request(keyHeartbeat, 0, 4, nil, nil)))
-	c.hears(3, "source") // a long fence must not end the member's session
-	c.hears(4, "source")
-	require.GreaterOrEqual(t, time.Since(began), heartbeatWait)
-	r.Open(epoch.SideSource, 0)
-	c.send(lookUpFrame(5))
-	c.hears(5, "source")
-
-	r.fence()
-	c.send(request(keyHeartbeat, 0, 6, nil, nil))
-	r.holds()
-	r.Open(epoch.SideDestination, 0)
-	c.hears(6, "destination")
 }
 
 func TestGivenUpFenceGoesOnW9(t *testing.T) {

@@ -20,15 +20,11 @@ const (
 	Finishing             // it ends a client's work, so it passes a little longer than other writes
 	Reading               // it is a Fetch, which is held unless it blocks something else
 	Waiting               // it is held, but brokers may keep it for long and nothing that it changes is mirrored
-	Heartbeat             // it passes after a while, unless the clients have moved by then
 	Harmless              // it always passes
 )
 
 // Changes reports whether a fence must wait for the answer.
 func (k Kind) Changes() bool { return k == Writing || k == Finishing }
-
-// Passes reports whether a fence lets the request through in the end.
-func (k Kind) Passes() bool { return k == Heartbeat || k == Harmless }
 
 // KindOf sorts an API. One that is not listed counts as a write.
 func KindOf(key int16) Kind {
@@ -39,9 +35,8 @@ func KindOf(key int16) Kind {
 		return Reading
 	case kmsg.JoinGroup, kmsg.SyncGroup, kmsg.ShareFetch:
 		return Waiting
-	case kmsg.Heartbeat, kmsg.ConsumerGroupHeartbeat, kmsg.ShareGroupHeartbeat, kmsg.StreamsGroupHeartbeat:
-		return Heartbeat
 	case kmsg.ApiVersions, kmsg.SASLHandshake, kmsg.SASLAuthenticate, kmsg.Metadata, kmsg.FindCoordinator,
+		kmsg.Heartbeat, kmsg.ConsumerGroupHeartbeat, kmsg.ShareGroupHeartbeat, kmsg.StreamsGroupHeartbeat,
 		kmsg.ListOffsets, kmsg.OffsetFetch, kmsg.OffsetForLeaderEpoch, kmsg.DescribeCluster, kmsg.DescribeTopicPartitions,
 		kmsg.DescribeConfigs, kmsg.ListGroups, kmsg.DescribeGroups, kmsg.ConsumerGroupDescribe:
 		return Harmless
