@@ -141,7 +141,7 @@ var table = [...]API{
 	{6, "UpdateMetadata", 0, 8, 6, TouchBlocked, "controller to broker (ZooKeeper)", none},
 	{7, "ControlledShutdown", 0, 3, 3, TouchBlocked, "broker to controller; header v0 without client id at v0", none},
 	{8, "OffsetCommit", 0, 10, 8, TouchHandled, "topic ids are translated; a member that has moved here joins anew (W4)", "virtual already, pass; refused for a detached topic"},
-	{9, "OffsetFetch", 0, 10, 6, 0, "topic ids are translated", "virtual already, pass"},
+	{9, "OffsetFetch", 0, 10, 6, 0, "topic ids are translated; a member that has moved here asks again (W4)", "virtual already, pass"},
 	{10, "FindCoordinator", 0, 6, 3, TouchAddresses, "coordinator's address, unless node −1", none},
 	{11, "JoinGroup", 0, 9, 6, 0, "a member that has moved here joins anew (W4)", none},
 	{12, "Heartbeat", 0, 4, 4, 0, "a member that has moved here joins anew (W4)", none},

@@ -192,17 +192,26 @@ func (k twoKafkas) members(group string) {
 	}).RequestWith(t.Context(), cl)
 	require.NoError(t, err)
 	require.Zero(t, joined.ErrorCode)
-	codes := func() [2]int16 {
+	newer := group + "-consumer"
+	eventually(t, "a group of the new protocol exists", func() bool {
+		return factAsk[*kmsg.ConsumerGroupHeartbeatResponse](k.broker(1), &kmsg.ConsumerGroupHeartbeatRequest{
+			Group: newer, RebalanceTimeoutMillis: 300_000, SubscribedTopicNames: []string{"any"}, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{},
+		}).ErrorCode == 0
+	})
+	codes := func() [3]int16 {
 		c := k.broker(1)
-		return [2]int16{
+		return [3]int16{
 			factAsk[*kmsg.HeartbeatResponse](c, &kmsg.HeartbeatRequest{Version: 4, Group: group, Generation: 1, MemberID: "theirs", InstanceID: instance}).ErrorCode,
 			factAsk[*kmsg.ConsumerGroupHeartbeatResponse](c, &kmsg.ConsumerGroupHeartbeatRequest{Group: group, MemberID: "theirs", MemberEpoch: 3, RebalanceTimeoutMillis: -1}).ErrorCode,
+			factAsk[*kmsg.OffsetFetchResponse](c, &kmsg.OffsetFetchRequest{Version: 9, Groups: []kmsg.OffsetFetchRequestGroup{
+				{Group: newer, MemberID: new("theirs"), MemberEpoch: 3},
+			}}).Groups[0].ErrorCode,
 		}
 	}
-	require.Equal(t, [2]int16{kerr.FencedInstanceID.Code, kerr.GroupIDNotFound.Code}, codes(), "the front is transparent before a switch")
+	require.Equal(t, [3]int16{kerr.FencedInstanceID.Code, kerr.GroupIDNotFound.Code, kerr.UnknownMemberID.Code}, codes(), "the front is transparent before a switch")
 	k.switchTo(epoch.SideDestination, 0)
 	k.switchTo(epoch.SideSource, 1)
-	require.Equal(t, [2]int16{kerr.UnknownMemberID.Code, kerr.UnknownMemberID.Code}, codes())
+	require.Equal(t, [3]int16{kerr.UnknownMemberID.Code, kerr.UnknownMemberID.Code, kerr.CoordinatorLoadInProgress.Code}, codes())
 }
 
 // overtaking sends a returning producer's second batch before its first.

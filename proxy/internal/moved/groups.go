@@ -49,6 +49,16 @@ func groupErrors(s Stops, hdr protocol.RequestHeader, r *kbin.Reader) Edit {
 	return leadingCode(func(code int16) int16 { return memberCode(s, epoch, code) })
 }
 
+// retryOffsetFetch is for a member that got partitions just before it moved. Java's poll would throw UNKNOWN_MEMBER_ID
+// (CommitRequestManager.handleGroupLevelError). Now it asks again until a heartbeat has made it join here.
+func retryOffsetFetch(a *kmsg.OffsetFetchResponse) {
+	for i := range a.Groups {
+		if g := &a.Groups[i]; g.ErrorCode == kerr.UnknownMemberID.Code {
+			g.ErrorCode = kerr.CoordinatorLoadInProgress.Code
+		}
+	}
+}
+
 // classicCode is for the requests of a classic member that don't name its session
 // timeout. After the usual one it sends the member to JoinGroup, which names it.
 func classicCode(s Stops, code int16) int16 {

@@ -52,6 +52,8 @@ func Concerns(s Stops, key, version int16) bool {
 		return version >= 3 && s.StoppedWithin(longestSession)
 	case protocol.KeyOffsetCommit:
 		return version >= 7 && s.StoppedWithin(producers.Retention)
+	case protocol.KeyOffsetFetch:
+		return version >= 9 && s.StoppedWithin(usualSession)
 	case protocol.KeyProduce:
 		return version >= 3 && s.StoppedWithin(producers.Retention)
 	case protocol.KeyAddPartitionsToTxn, protocol.KeyAddOffsetsToTxn, protocol.KeyTxnOffsetCommit:
@@ -66,7 +68,10 @@ func Errors(s Stops, hdr protocol.RequestHeader, body []byte) Edit {
 	if !Concerns(s, hdr.Key, hdr.Version) {
 		return nil
 	}
-	// Each of these requests begins with a group id or a transactional id.
+	if hdr.Key == protocol.KeyOffsetFetch {
+		return decoded(hdr, retryOffsetFetch)
+	}
+	// Each of the other requests begins with a group id or a transactional id.
 	r := kbin.Reader{Src: body}
 	var length int
 	if api, _ := protocol.LookupAPI(hdr.Key); api.Flexible(hdr.Version) {

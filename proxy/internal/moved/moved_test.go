@@ -16,8 +16,12 @@ type stoppedAgo time.Duration
 
 func (s stoppedAgo) StoppedWithin(d time.Duration) bool { return time.Duration(s) < d }
 
-// codeOf returns an answer's error code, or that of its first partition, which it adds if need be.
+// codeOf returns an answer's error code, or that of its first group or partition, which it adds if need be.
 func codeOf(r kmsg.Response) reflect.Value {
+	if a, ok := r.(*kmsg.OffsetFetchResponse); ok {
+		a.Groups = append(a.Groups, kmsg.OffsetFetchResponseGroup{})[:1]
+		return reflect.ValueOf(&a.Groups[0].ErrorCode).Elem()
+	}
 	v := reflect.ValueOf(r).Elem()
 	for _, name := range []string{"Topics", "Partitions"} {
 		if list := v.FieldByName(name); list.IsValid() {
@@ -55,6 +59,9 @@ func TestW4W5Errors(t *testing.T) {
 		{soon, "", &kmsg.OffsetCommitRequest{Version: 7, Generation: 2}, fenced, anew},
 		{later, "", &kmsg.OffsetCommitRequest{Version: 9, Generation: 2}, kerr.GroupIDNotFound, anew},
 		{soon, "", &kmsg.OffsetCommitRequest{Version: 9, Generation: -1}, kerr.GroupIDNotFound, kerr.GroupIDNotFound},
+		{soon, "", &kmsg.OffsetFetchRequest{Version: 9}, anew, kerr.CoordinatorLoadInProgress},
+		{soon, "", &kmsg.OffsetFetchRequest{Version: 10}, kerr.StaleMemberEpoch, kerr.StaleMemberEpoch},
+		{later, "", &kmsg.OffsetFetchRequest{Version: 10}, anew, anew},
 		{soon, "", &kmsg.ProduceRequest{Version: 7, TransactionID: new("t")}, mapping, kerr.UnknownProducerID},
 		{soon, "", &kmsg.ProduceRequest{Version: 12, TransactionID: new("t")}, kerr.ProducerFenced, kerr.ProducerFenced},
 		{never, "", &kmsg.ProduceRequest{Version: 12, TransactionID: new("t")}, mapping, mapping},
