@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	kafka "github.com/segmentio/kafka-go"
@@ -15,10 +16,13 @@ func (segmentio) codecs() []string { return []string{"none", "gzip", "snappy", "
 
 func (segmentio) produce(ctx context.Context, topic, codec string, values []string) ([]rec, error) {
 	var out []rec
+	var mu sync.Mutex // Completion runs on a goroutine for each partition
 	w := &kafka.Writer{
 		Addr: kafka.TCP(bootstrap...), Topic: topic, Balancer: &kafka.Hash{}, RequiredAcks: kafka.RequireAll, BatchTimeout: 10 * time.Millisecond,
 		Compression: map[string]kafka.Compression{"gzip": kafka.Gzip, "snappy": kafka.Snappy, "lz4": kafka.Lz4, "zstd": kafka.Zstd}[codec],
 		Completion: func(ms []kafka.Message, err error) {
+			mu.Lock()
+			defer mu.Unlock()
 			for _, m := range ms {
 				if err == nil {
 					out = append(out, rec{int32(m.Partition), m.Offset, m.Key, m.Value})
@@ -30,7 +34,6 @@ func (segmentio) produce(ctx context.Context, topic, codec string, values []stri
 	for i, v := range values {
 		ms = append(ms, kafka.Message{Key: fmt.Appendf(nil, "k%d", i), Value: []byte(v)})
 	}
-	// One partition at a time, as Completion runs on a goroutine for each.
 	err := w.WriteMessages(ctx, ms...)
 	return out, errors.Join(err, w.Close())
 }
