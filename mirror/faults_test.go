@@ -429,6 +429,22 @@ func TestLateMarkersAreNoForeignWrite(t *testing.T) {
 	require.EqualValues(t, 1, testutil.ToFloat64(p.met.foreign))
 }
 
+func TestStopCountsAnUnexaminedStretch(t *testing.T) {
+	r := newRig(t, 1)
+	r.write(0, rawBatch{base: 0, n: 1})
+	r.start()
+	r.reached(0, 1)
+	p := r.eng.Partition("t", 0)
+	r.stop()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.intruded(&stretch{from: 1, to: 2})
+	require.Zero(t, testutil.ToFloat64(p.met.foreign))
+	p.enterStopped()
+	p.enterStopped()
+	require.EqualValues(t, 1, testutil.ToFloat64(p.met.foreign))
+}
+
 // The ledger can't be told of a failure: the retry goes back to where the
 // partition was, not to what the record before had as its previous state.
 func TestFailedCouldNotBeWritten(t *testing.T) {

@@ -32,6 +32,14 @@ func (p *pipeline) countIntruder(s *stretch) {
 	p.slog.Warn("something else was written into the mirrored partition", "from", s.from, "to", s.to)
 }
 
+// countUnexamined counts a stretch that a stop has overtaken. A needless alarm is better than a missed one. mu is held.
+func (p *pipeline) countUnexamined() {
+	if p.unexamined != nil {
+		p.countIntruder(p.unexamined)
+		p.unexamined = nil
+	}
+}
+
 // examine counts the stretch unless it is known to hold only markers.
 func (p *running) examine(ctx context.Context) error {
 	p.mu.Lock()

@@ -25,7 +25,8 @@ type stopped struct {
 func (p *Partition) enterStopped() {
 	p.state = &stopped{Partition: p}
 	p.everRan, p.unsure, p.suspect, p.awaits = false, -1, nil, 0
-	p.probe, p.unexamined = sourceProbe{}, nil
+	p.probe = sourceProbe{}
+	p.countUnexamined()
 	p.dropWindows()
 	p.live.Retract()
 }
