@@ -4,6 +4,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -38,6 +39,8 @@ type settings struct {
 	base     string // a commit that is built and added to builds
 	peers    *regexp.Regexp
 	broken   bool // the run ended before its end
+
+	givenBudget string // as the user wrote it; empty: the mode's own
 }
 
 func main() {
@@ -100,9 +103,12 @@ func parse(args []string, env func(string) string) (s settings, onlyDocs bool, e
 	f.StringVar(&s.results, "results", filepath.Join("bench", "results"), "folder for results")
 	f.StringVar(&s.docs, "docs", "", "folder in which benchmarks.md and its charts are written from the results; empty: not")
 	f.BoolVar(&onlyDocs, "only-docs", false, "measure nothing, write -docs")
-	f.DurationVar(&s.budget, "budget", 0, "time for all; 0: quick 4 minutes, core 20, others none")
+	f.StringVar(&s.givenBudget, "budget", or("BENCH_BUDGET", ""), "time for all; default: quick 4m, core 20m, others none (BENCH_BUDGET)")
 	if err := f.Parse(args); err != nil {
 		return s, false, err
+	}
+	if s.budget, err = time.ParseDuration(cmp.Or(s.givenBudget, "0")); err != nil || s.budget < 0 {
+		return s, false, fmt.Errorf("budget %q: want a time such as 45m", s.givenBudget)
 	}
 	s.mode = scenario.Mode(*mode)
 	switch s.mode {

@@ -38,8 +38,8 @@ func TestParse(t *testing.T) {
 func TestParseSaysWhatIsWrong(t *testing.T) {
 	for want, kv := range map[string][2]string{
 		`mode "long"`: {"BENCH", "long"}, `scale "0"`: {"BENCH_SCALE", "0"}, `rounds "-1"`: {"BENCH_ROUNDS", "-1"}, "only:": {"BENCH_ONLY", "("},
-		"needs a commit": {"BENCH", "gate"},
-		`acks "one"`:     {"BENCH_ACKS", "one"}, `proxy "x"`: {"BENCH_PROXY_ADDR", "x"}, "set BENCH_PROXY_UPSTREAM": {"BENCH_PROXY_ADDR", "a=127.0.0.1:1"},
+		"needs a commit": {"BENCH", "gate"}, `budget "45"`: {"BENCH_BUDGET", "45"},
+		`acks "one"`: {"BENCH_ACKS", "one"}, `proxy "x"`: {"BENCH_PROXY_ADDR", "x"}, "set BENCH_PROXY_UPSTREAM": {"BENCH_PROXY_ADDR", "a=127.0.0.1:1"},
 	} {
 		_, _, err := parse(nil, func(k string) string {
 			if k == kv[0] {

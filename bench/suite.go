@@ -46,7 +46,7 @@ func measureAll(ctx context.Context, s settings) error {
 	defer remove()
 	u := &suite{s: s, began: time.Now()}
 	u.result = &report.Run{
-		Mode: string(s.mode), Started: u.began.UTC().Truncate(time.Second), Machine: measure.ThisMachine(), LoadStart: measure.Load(), Scale: s.scale,
+		Mode: string(s.mode), Budget: s.givenBudget, Started: u.began.UTC().Truncate(time.Second), Machine: measure.ThisMachine(), LoadStart: measure.Load(), Scale: s.scale,
 		Versions: versions(ctx), Settings: map[string]string{
 			"Lockstep":                 "default configuration, acks=" + s.acks,
 			"Brokers":                  "one each, heap and collector as Kafka's scripts set them (1 GiB, G1), replication factor 1, default configuration but for two network and three I/O threads",
@@ -347,6 +347,10 @@ func line(s *scenario.Scenario, x report.Sample) string {
 
 // finish writes results, flame graphs, and the page if wanted.
 func (u *suite) finish(profiles string) error {
+	if lacking := cutShort(u.result); len(lacking) > 0 { // the page would lose their goals, the missed ones too
+		u.s.broken, u.s.docs = true, ""
+		fmt.Printf("\n%s\n", tooSlow(u.result, u.s.budget, lacking))
+	}
 	path := resultFile(u.s, u.s.mode)
 	if err := u.result.Save(path); err != nil {
 		return err

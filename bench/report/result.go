@@ -19,6 +19,7 @@ const Subject = "Lockstep"
 // Run is one run of the bench: what a result file holds.
 type Run struct {
 	Mode      string            `json:"mode"`
+	Budget    string            `json:"budget,omitempty"` // BENCH_BUDGET, if it was set
 	Started   time.Time         `json:"started"`
 	Seconds   float64           `json:"seconds"`
 	Machine   measure.Machine   `json:"machine"`

@@ -99,7 +99,7 @@ These are medians. Brokers, clients and Lockstep shared one machine, so the rati
 
 ` + t.RenderMarkdown() + "\n\n")
 	for _, r := range used {
-		fmt.Fprintf(&b, "- `%s` on %s, Lockstep at %s: %d × %s, %s GB, loopback.\n", r.command(), r.Started.UTC().Format("2006-01-02"),
+		fmt.Fprintf(&b, "- `%s` on %s, Lockstep at %s: %d × %s, %s GB, loopback.\n", r.Command(), r.Started.UTC().Format("2006-01-02"),
 			r.Versions[Subject], r.Machine.CPUs, r.Machine.Processor, number(float64(r.Machine.Memory)/1e9, 0))
 		if note := r.warning(); note != "" {
 			b.WriteString("  **" + note + "**\n")
@@ -112,13 +112,17 @@ These are medians. Brokers, clients and Lockstep shared one machine, so the rati
 	return b.String()
 }
 
-// command returns the command that repeats the run.
-func (r *Run) command() string {
+// Command returns the command that repeats the run.
+func (r *Run) Command() string {
+	budget := ""
+	if r.Budget != "" {
+		budget = "BENCH_BUDGET=" + r.Budget + " "
+	}
 	switch r.Mode {
 	case "core":
-		return "make bench"
+		return budget + "make bench"
 	case "quick":
-		return "BENCH=quick make bench"
+		return budget + "BENCH=quick make bench"
 	}
-	return "make bench-" + r.Mode
+	return budget + "make bench-" + r.Mode
 }
