@@ -30,7 +30,7 @@ const (
 	mergeSpan = 1 << 20
 )
 
-// roundTrips is the mean time that a writer's requests take for each batch, beyond moving its bytes.
+// roundTrips is the mean time that a writer's requests take beyond moving their bytes.
 type roundTrips struct{ mean time.Duration }
 
 const (
@@ -39,11 +39,15 @@ const (
 	slowTrip = 2 * time.Millisecond
 	// perByte stands for 500 MB/s. Merging saves none of that time.
 	perByte = 2 * time.Nanosecond
+	// fewBatches in a request still gain by merging, about a fifth on a busy machine. Each further one makes the round
+	// trip count for less: with 100 partitions, merging takes 1.7 times the CPU and gains nothing.
+	fewBatches = 4
 )
 
 // add takes in a request of size bytes. A single pause, such as for a broker's garbage collection, counts for little.
-func (r *roundTrips) add(took time.Duration, size int) {
-	r.mean += (min(max(took-time.Duration(size)*perByte, 0), 5*slowTrip) - r.mean) / 16
+func (r *roundTrips) add(took time.Duration, size, batches int) {
+	trip := max(took-time.Duration(size)*perByte, 0) / time.Duration(1+max(batches-fewBatches, 0))
+	r.mean += (min(trip, 5*slowTrip) - r.mean) / 16
 }
 
 func (r *roundTrips) slow() bool { return r.mean > slowTrip }

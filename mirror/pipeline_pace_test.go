@@ -14,7 +14,7 @@ func TestWhatMakesADestinationSlow(t *testing.T) {
 	var r roundTrips
 	after := func(n int, took time.Duration, size int) bool {
 		for range n {
-			r.add(took, size)
+			r.add(took, size, 1)
 		}
 		return r.slow()
 	}
@@ -22,6 +22,17 @@ func TestWhatMakesADestinationSlow(t *testing.T) {
 	require.False(t, after(100, 16*time.Millisecond, 8<<20), "large requests")
 	require.True(t, after(20, 5*time.Millisecond, 128<<10))
 	require.False(t, after(20, time.Millisecond, 512<<10))
+}
+
+func TestSharedRoundTripsCountForLess(t *testing.T) {
+	for batches, slow := range map[int]bool{1: true, 4: true, 8: false, 100: false} {
+		var r roundTrips
+		size := batches * 128 << 10
+		for range 100 {
+			r.add(time.Duration(size)*perByte+3*slowTrip, size, batches)
+		}
+		require.Equal(t, slow, r.slow(), "%d batches in a request", batches)
+	}
 }
 
 func TestSlowDestinationGetsLargerBatches(t *testing.T) {

@@ -177,7 +177,7 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, enc *produceEnco
 	buf, err := conn.RoundTripRaw(ctx, int16(kmsg.Produce), v, enc.encode(v, t.Acks, int32(t.ProduceTimeout.Milliseconds()), list), t.ProduceTimeout)
 	took := time.Since(began)
 	w.took.Observe(took.Seconds())
-	w.trips.add(took/time.Duration(len(list)), size/len(list)) // partitions that share a round trip gain little by merging
+	w.trips.add(took, size, len(list))
 	if err != nil {
 		return err
 	}
