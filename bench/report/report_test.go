@@ -221,6 +221,11 @@ func TestSummary(t *testing.T) {
 	require.Contains(t, text, byTests+"kept figures\n")
 	require.NotContains(t, text, "stale figures")
 	require.NotContains(t, text, "p99", "what was not measured has no row")
+	require.NotContains(t, text, "Other virtual machines")
+	r.Budget, r.Scenarios[0].Samples[0].Stolen = "45m", 12
+	text = summary(newest([]*Run{r}), "")
+	require.Contains(t, text, "`BENCH_BUDGET=45m make bench`")
+	require.Contains(t, text, "Other virtual machines took up to 12 % of the CPUs")
 }
 
 // svg checks that a file is well-formed and shows a word.

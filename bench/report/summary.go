@@ -72,6 +72,9 @@ func (f figure) cells(s *Scenario) table.Row {
 	return table.Row{what, m.Title, number(SpreadOf(values).Median, m.Digits), strings.Join(ratios, "; "), len(values)}
 }
 
+// muchStolen is the share of the CPUs, in percent, from which a hypervisor's other guests are mentioned.
+const muchStolen = 5
+
 // summary returns the main figures on one screen. before is the page that it replaces.
 func summary(list []shown, before string) string {
 	t := newTable(true)
@@ -101,6 +104,9 @@ These are medians. Brokers, clients and Lockstep shared one machine, so the rati
 	for _, r := range used {
 		fmt.Fprintf(&b, "- `%s` on %s, Lockstep at %s: %d × %s, %s GB, loopback.\n", r.Command(), r.Started.UTC().Format("2006-01-02"),
 			r.Versions[Subject], r.Machine.CPUs, r.Machine.Processor, number(float64(r.Machine.Memory)/1e9, 0))
+		if most := r.stolen().Max; most >= muchStolen {
+			fmt.Fprintf(&b, "  Other virtual machines took up to %s %% of the CPUs during a measurement.\n", number(most, 0))
+		}
 		if note := r.warning(); note != "" {
 			b.WriteString("  **" + note + "**\n")
 		}
