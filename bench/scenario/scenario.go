@@ -154,7 +154,7 @@ func All(l *lab.Lab, o Options) []*Scenario {
 
 func gate(l *lab.Lab, o Options) []*Scenario {
 	out := []*Scenario{
-		catchUp(l, o, ordinary()), catchUp(l, o, lz4()), catchUp(l, o, small()), catchUp(l, o, many()),
+		catchUp(l, o, ordinary()), catchUp(l, o, lz4()), catchUp(l, o, small()), catchUp(l, o, many()), catchUp(l, o, busy()),
 		latency(l, o), transactions(l, o), failover(l, o), stopMany(l, o),
 	}
 	for _, s := range out {
