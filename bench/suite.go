@@ -97,7 +97,7 @@ func measureAll(ctx context.Context, s settings) error {
 	stopped := u.watched(ctx, u.scenarios)
 	u.result.Seconds = time.Since(u.began).Round(time.Second).Seconds()
 	if stopped != nil { // what there is stands beside an earlier run's results, not in their place
-		u.s.broken, u.s.docs = true, ""
+		u.s.broken = true
 	}
 	if err := errors.Join(stopped, u.finish(profiles)); err != nil {
 		return err
@@ -348,7 +348,7 @@ func line(s *scenario.Scenario, x report.Sample) string {
 // finish writes results, flame graphs, and the page if wanted.
 func (u *suite) finish(profiles string) error {
 	if lacking := cutShort(u.result); len(lacking) > 0 { // the page would lose their goals, the missed ones too
-		u.s.broken, u.s.docs = true, ""
+		u.s.broken = true
 		fmt.Printf("\n%s\n", tooSlow(u.result, u.s.budget, lacking))
 	}
 	path := resultFile(u.s, u.s.mode)
@@ -368,7 +368,7 @@ func (u *suite) finish(profiles string) error {
 		}
 		fmt.Printf("profiles and flame graphs: %s\n", filepath.Join(u.s.results, string(u.s.mode)+"-profiles"))
 	}
-	if u.s.docs == "" {
+	if u.s.docs == "" || u.s.broken {
 		return nil
 	}
 	return writeDocs(u.s)
