@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
@@ -64,19 +62,6 @@ func (s *source) followStops(ctx context.Context) {
 			return
 		}
 	}
-}
-
-// heldStop returns the stop command that waits for p to catch up. p may be nil.
-func (p *Partition) heldStop() *ledger.Command {
-	if p == nil {
-		return nil
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if cmd := p.pendingCommand(); cmd != nil && p.holdsBack(cmd) {
-		return cmd
-	}
-	return nil
 }
 
 // catchUp is this instance's share of one stop.
@@ -210,53 +195,6 @@ func (c *catchUp) sights(recs []*ledger.Record, held map[*Partition]int64, ends 
 		out[k] = x
 	}
 	return out
-}
-
-// sight describes the partition. refused is why its topic can't be mirrored.
-func (p *Partition) sight(refused string) catchup.Sight {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	x := catchup.Sight{
-		Mine: true, Position: p.knownPosition(), Appended: p.stats.lastAppend,
-		Agreed:  p.fetchesAnswered() && !p.shadowing(),
-		Failed:  p.rec.State == epoch.StateFailed,
-		Excused: p.dst.known && p.dst.broker < 0,
-		Trouble: cmp.Or(p.errOp, p.rec.Error),
-	}
-	x.Position = max(x.Position, p.inHand())
-	switch {
-	case p.inHand() > p.tail.position:
-		x.Appended = time.Now() // records behind an open transaction may be new
-	case p.stats.highMoved.Before(x.Appended): // the mirror has only worked off a backlog since then
-		x.Appended = p.stats.highMoved
-	}
-	if err := p.spoolErr(); err != nil {
-		x.Trouble = err.Error()
-	}
-	if len(p.waiting) > 0 {
-		x.Trouble = "it waited for " + strings.Join(p.waiting, ", ")
-	}
-	switch {
-	case p.idleOnly && refused != "":
-		x.Hopeless = refused
-	case is[failed](p.state) && p.rec.Retries < 0:
-		x.Hopeless = "it was FAILED: " + x.Trouble
-	}
-	return x
-}
-
-// decide stores a verdict and lets the partition act on it.
-func (p *Partition) decide(v stopVerdict) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if !v.released && p.probe.stop.seq == v.seq {
-		return
-	}
-	p.probe.stop = v
-	if s, ok := p.state.(*failed); ok {
-		s.retryAt = time.Now() // its next try may be minutes away
-	}
-	p.wake.wake()
 }
 
 // release lets the partitions stop.

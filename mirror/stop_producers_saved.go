@@ -76,14 +76,12 @@ func (v *tableSaver) save(ctx context.Context, due []*Partition) map[*Partition]
 	var notes []*ledger.Note
 	done := map[*Partition]int64{}
 	for _, p := range due {
-		p.mu.Lock()
-		rec, next := p.rec, p.producers.Next()
-		p.mu.Unlock()
+		rec, table, next := p.producerTable()
 		if rec == nil || next == 0 || next == v.saved[p] {
 			continue
 		}
 		s := savedTable{At: time.Now().UTC(), Lineage: rec.Lineage, CutAt: rec.CutAt}
-		s.Saved = v.m.withSaved(partkey.Of(p.topic, p.partition), &p.producers, next).Save()
+		s.Saved = v.m.withSaved(partkey.Of(p.topic, p.partition), table, next).Save()
 		s.Producers.Keep(savedProducers)
 		if n, err := ledger.NewNote(subjectSavedProducers, rec.Key(), s); err == nil && len(s.Producers) > 0 {
 			notes = append(notes, n)

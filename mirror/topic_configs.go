@@ -10,7 +10,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
@@ -221,14 +220,6 @@ func (m *Manager) contested(topic string) bool {
 	return false
 }
 
-// configKeeper is what partitions need of their mirror's sync of configs.
-type configKeeper interface {
-	// unfit says what a topic waits for, unless a sync has given it the configs for mirroring after since.
-	unfit(topic string, since time.Time) []string
-	// syncSoon must not block.
-	syncSoon()
-}
-
 func (s *source) syncSoon() { s.resync.wake() }
 
 func (s *source) unfit(topic string, since time.Time) []string {
@@ -242,23 +233,4 @@ func (s *source) unfit(topic string, since time.Time) []string {
 		why += ": " + err.Error()
 	}
 	return []string{why}
-}
-
-// configured waits until the topic has mirroring's configs. A log that clients could write to has had others.
-func (p *aligning) configured(ctx context.Context, open *epoch.Span) bool {
-	if p.eng.configs == nil || open == nil || open.Kind != epoch.Native {
-		return true
-	}
-	return p.waitFor(ctx, p.eng.configs.unfit(p.topic, p.since), awaitPause)
-}
-
-// restamped handles a batch to which the destination has given its own time. The batch must not count. mu is held.
-func (p *pipeline) restamped(base int64) {
-	p.markUnsure(min(base, p.sentAt))
-	p.doubt("log_append_time", regen{force: true})
-	p.setTodoErr(fail(reasonRejected, "the destination replaces the records' timestamps, because somebody has set message.timestamp.type=LogAppendTime on its topic: "+
-		"Lockstep sets CreateTime again and repeats the batch. If a manager of topics did that, have it leave the topic alone while it is mirrored"))
-	if p.eng.configs != nil {
-		p.eng.configs.syncSoon()
-	}
 }

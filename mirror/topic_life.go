@@ -2,7 +2,6 @@ package mirror
 
 import (
 	"context"
-	"maps"
 	"sync"
 	"time"
 
@@ -185,20 +184,4 @@ func (m *Manager) firstBump(t *topicSync) int32 {
 		return f.Epoch + 1
 	}
 	return 0
-}
-
-// distrust drops the metadata of earlier topics of a name, before a partition begins with these ids.
-func (e *Engine) distrust(topic string, source, dest ledger.ID) {
-	without := func(c *Cluster, id ledger.ID) *Cluster {
-		if c == nil || compare(c.Topics[topic], id, 0) != topics.Other {
-			return c
-		}
-		next := *c
-		next.Topics = maps.Clone(c.Topics)
-		delete(next.Topics, topic)
-		return &next
-	}
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.source, e.dest = without(e.source, source), without(e.dest, dest)
 }

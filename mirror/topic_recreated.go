@@ -67,16 +67,3 @@ func (s *source) continues(ctx context.Context, topic string) (bool, error) {
 		return e.Record.State == epoch.StateFailed || ok && end.Offset < mirrored[e.Partition]
 	}), nil
 }
-
-// failIfRecreated fails the partition, and reports true, if the source's topic is
-// not the mirrored one. New metadata only fails a partition that is copying at that
-// moment. One that is resumed, recovered or restarted must check before it fetches,
-// or it would append the new topic's records to the old ones. The caller holds mu.
-func (p *pipeline) failIfRecreated() bool {
-	mirrored := p.mirroredID()
-	if p.src.id.IsZero() || p.src.id == mirrored {
-		return false
-	}
-	p.setTodoErr(failForGood(reasonRecreated, "the source topic was deleted and created again (its id is %s, and %s was mirrored): %s", p.src.id, mirrored, choices(p.topic)))
-	return true
-}

@@ -80,10 +80,3 @@ func (s *source) roomForDead(ctx context.Context, topic string, partitions int, 
 	dead := int64(float64(most) * float64(bytes) / float64(offsets))
 	return withDead(keep, dead, src.Int("segment.bytes")) - keep, nil
 }
-
-// mean returns how many bytes and offsets this partition has appended.
-func (p *Partition) mean() (bytes, offsets int64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.stats.bytes, p.stats.records
-}

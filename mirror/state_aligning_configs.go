@@ -1,0 +1,24 @@
+package mirror
+
+import (
+	"context"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+)
+
+// configKeeper is what partitions need of their mirror's sync of configs.
+type configKeeper interface {
+	// unfit says what a topic waits for, unless a sync has given it the configs for mirroring after since.
+	unfit(topic string, since time.Time) []string
+	// syncSoon must not block.
+	syncSoon()
+}
+
+// configured waits until the topic has mirroring's configs. A log that clients could write to has had others.
+func (p *aligning) configured(ctx context.Context, open *epoch.Span) bool {
+	if p.eng.configs == nil || open == nil || open.Kind != epoch.Native {
+		return true
+	}
+	return p.waitFor(ctx, p.eng.configs.unfit(p.topic, p.since), awaitPause)
+}
