@@ -2,6 +2,7 @@
 package groupdelete
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // Offsets removes a group's offsets of some partitions. If whole is set and none remain, it removes the group too.
@@ -32,6 +34,34 @@ func Offsets(ctx context.Context, cl *kgo.Client, group string, partitions kadm.
 	}
 	if whole {
 		dropIfEmpty(ctx, adm, group)
+	}
+	return nil
+}
+
+// ShareOffsets is Offsets for a share group. Brokers delete its offsets only for whole topics, on the source too.
+func ShareOffsets(ctx context.Context, cl *kgo.Client, group string, topics []string, whole bool) error {
+	del := &kmsg.DeleteShareGroupOffsetsRequest{GroupID: group}
+	for _, t := range topics {
+		del.Topics = append(del.Topics, kmsg.DeleteShareGroupOffsetsRequestTopic{Topic: t})
+	}
+	deleted, err := del.RequestWith(ctx, cl)
+	if err == nil {
+		err = kerr.ErrorForCode(deleted.ErrorCode)
+		for _, t := range deleted.Topics {
+			err = cmp.Or(err, kerr.ErrorForCode(t.ErrorCode))
+		}
+	}
+	switch {
+	case errors.Is(err, kerr.GroupIDNotFound):
+		return nil
+	case err != nil:
+		return fmt.Errorf("delete the share group's offsets: %w", err)
+	case !whole:
+		return nil
+	}
+	describe := &kmsg.DescribeShareGroupOffsetsRequest{Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: group}}}
+	if left, err := describe.RequestWith(ctx, cl); err == nil && len(left.Groups) == 1 && left.Groups[0].ErrorCode == 0 && len(left.Groups[0].Topics) == 0 {
+		_, _ = kadm.NewClient(cl).DeleteGroups(ctx, group) // an empty group that stays does no harm
 	}
 	return nil
 }

@@ -136,8 +136,8 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 			e.mark(DeniedHere, now)
 			continue
 		}
-		// A group that is used here keeps all its offsets. So does a share group, whose offsets can't be deleted singly.
-		if e.src.At == -1 && !e.untold() && (own || g.members || g.share || e.dst.At < 0) {
+		// A group that is used here keeps all its offsets.
+		if e.src.At == -1 && !e.untold() && (own || g.members || e.dst.At < 0) {
 			e.claim(false)
 		}
 		d := s.decideEntry(g, e, x)

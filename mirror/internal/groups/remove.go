@@ -35,7 +35,11 @@ func (s *Sync) remove(ctx context.Context, j job) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askLimit)
 		defer cancel()
 		w := s.plan.watched[j.g.name]
-		err = groupdelete.Offsets(ctx, s.dst.cl, j.g.name, doomed, w == nil || w.offsets == 0)
+		if whole := w == nil || w.offsets == 0; j.g.share {
+			err = groupdelete.ShareOffsets(ctx, s.dst.cl, j.g.name, doomed.Topics(), whole)
+		} else {
+			err = groupdelete.Offsets(ctx, s.dst.cl, j.g.name, doomed, whole)
+		}
 		why = commitReason(err)
 	}
 	s.mu.Lock()

@@ -68,7 +68,7 @@ func (s *Sync) applyShares(ctx context.Context, names []string, x pass) (jobs []
 		if err != nil {
 			g.each(x.scope, func(e *entry) { e.mark(NotReady, s.now()) })
 			g.err = err.Error()
-		} else if j := s.decide(g, a.topics, x); len(j.list) > 0 {
+		} else if j := s.decide(g, a.topics, x); len(j.list)+len(j.gone) > 0 {
 			jobs = append(jobs, j)
 		}
 		s.mu.Unlock()

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -106,6 +107,15 @@ func TestGroupShareSync(t *testing.T) {
 	r.cycle()
 	require.Equal(t, Synced, r.state("s", "t", 0).Reason)
 	require.EqualValues(t, 175, here("s"))
+
+	deleted, err := kadm.NewClient(src).DeleteGroup(t.Context(), "low")
+	require.NoError(t, errors.Join(err, deleted.Err))
+	for range 2 {
+		r.clock = r.clock.Add(r.s.o.Interval)
+		r.cycle()
+	}
+	require.EqualValues(t, -1, here("low"), "the copy of a deleted group is deleted")
+	require.EqualValues(t, 1100, here("high"))
 
 	// A group of that name that is of another kind here, the other way round too.
 	r.commit(r.b, "other", "t", 0, 1, -1)
