@@ -17,7 +17,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/trimnote"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
@@ -43,6 +45,9 @@ type Options struct {
 	Limits  Limits
 	// View tells which topics are mirrors and how to show them. If it is nil, all requests pass through.
 	View *ledger.View
+	// Writer stores the log start that a client sets with DeleteRecords between two records of a failed-over partition.
+	// If it is nil, the start moves to the next record.
+	Writer *ledger.Writer
 	// FetchUpstreamMaxBytes is the most that is asked of a broker for one client
 	// Fetch that touches mirror topics; 0: 8 MiB.
 	FetchUpstreamMaxBytes int32
@@ -183,7 +188,7 @@ func New(opts Options) (_ *Proxy, err error) {
 	if opts.View != nil && p.destination.handler == nil {
 		p.handlers = virtual.New(virtual.Options{
 			View: opts.View, Logger: p.log, FetchUpstreamMax: opts.FetchUpstreamMaxBytes,
-			Counters: p.m.handlers,
+			Counters: p.m.handlers, PutTrim: p.putTrim(opts.Writer),
 		})
 		p.destination.handler, p.view = p.handlers, opts.View
 	}
@@ -232,6 +237,28 @@ func (p *Proxy) background(work func(context.Context)) bool {
 	}
 	p.wg.Go(func() { work(p.ctx) })
 	return true
+}
+
+// trimWait bounds the ledger write that a DeleteRecords waits for.
+const trimWait = 15 * time.Second
+
+func (p *Proxy) putTrim(w *ledger.Writer) virtual.PutTrim {
+	if w == nil {
+		return nil
+	}
+	return func(k partkey.Key, t trimnote.Trim, done func(error)) {
+		if !p.background(func(ctx context.Context) {
+			ctx, cancel := context.WithTimeout(ctx, trimWait)
+			defer cancel()
+			n, err := trimnote.Note(k.Topic, k.Partition, t)
+			if err == nil {
+				err = w.PutNotes(ctx, n)
+			}
+			done(err)
+		}) {
+			done(context.Canceled)
+		}
+	}
 }
 
 // end cancels all background work.

@@ -40,7 +40,7 @@ func newProxy(c *config.Config, a *app, opts []kgo.Opt, own login.Security) (*pr
 	}
 	return proxy.New(proxy.Options{
 		Listeners: listeners, Listen: a.process.sockets.Listen, Bootstrap: c.Destination.Bootstrap, TLS: bare.TLSFor(), ClientOptions: opts,
-		Sources: sources, View: a.view, FetchUpstreamMaxBytes: int32(c.Limits.FetchUpstreamMaxBytes),
+		Sources: sources, View: a.view, Writer: a.writer, FetchUpstreamMaxBytes: int32(c.Limits.FetchUpstreamMaxBytes),
 		Limits: proxyLimits(&c.Limits),
 		Logger: a.log, Registerer: a.reg,
 	})

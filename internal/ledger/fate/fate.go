@@ -173,7 +173,7 @@ func Leftovers(v *ledger.View, topic string) (out []*ledger.Note) {
 // name, which can equal a topic's.
 func perPartition(subject string) bool {
 	switch subject {
-	case ledger.SubjectProducers, ledger.SubjectRewritten, "producers-saved", "groups", "late", "late-appended":
+	case ledger.SubjectProducers, ledger.SubjectRewritten, "producers-saved", "groups", "late", "late-appended", "trim":
 		return true
 	}
 	return false

@@ -46,6 +46,9 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer: create alpha 1; write alpha 0 5; settle; stop alpha; kill peer; delete alpha; restart peer; restart second; write anchor 0 1; switch",
 		// A peer that came back after it was lost advised a check, which ended nothing.
 		"peer: switch; switch; settle; lose; settle",
+		// DeleteRecords in a hole moved the start to the next record.
+		": create alpha 1; write alpha 0 3; abort alpha 0 1; write alpha 0 4; switch; trim alpha 0 3; trim alpha 0 1",
+		"peer: create alpha 1; abort alpha 0 3; write alpha 0 4; switch; trim alpha 0 2; settle; switch; switch",
 		// The advice for a group that is ahead must work in both directions.
 		"peer: create alpha 1; write alpha 0 9; commit readers alpha 0 2; settle; stray-commit readers alpha 0 5; switch",
 		"peer: create alpha 1; write alpha 0 9; switch; commit readers alpha 0 2; settle; stray-commit readers alpha 0 5; switch",

@@ -15,6 +15,17 @@ type View struct {
 	Topics  map[string]bool
 	IDs     map[[16]byte]string
 	Parts   map[partkey.Key]*ledger.Partition
+	Notes   []*ledger.Note // a later one replaces an earlier one
+}
+
+// Note returns a note, or nil.
+func (v *View) Note(subject, id string) (found *ledger.Note) {
+	for _, n := range v.Notes {
+		if n.Subject == subject && n.ID == id {
+			found = n
+		}
+	}
+	return found
 }
 
 // Fresh returns IsFresh.

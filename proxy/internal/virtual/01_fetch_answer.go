@@ -418,7 +418,7 @@ func (f *fetch) logStart(p *fetchPart, physical int64, done func()) {
 		done()
 		return
 	}
-	if v, ok := f.h.atlas.chart(p.partKey, p.log).startKnown(p.log, physical); ok {
+	if v, ok := f.h.startKnown(p.partKey, p.log, physical); ok {
 		p.answer.LogStartOffset = v
 		done()
 		return

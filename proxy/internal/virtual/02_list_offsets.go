@@ -123,7 +123,7 @@ func (f *listOffsets) prepare(done func()) {
 			continue
 		}
 		l.check, l.reader = nativeCheck{key: l.key, log: l.log}, &reader{h: f.h, x: f.x, key: l.key, spent: &f.spent, isolation: l.isolation}
-		_, untrimmed := l.untrimmedStart(raw.Offset)
+		_, untrimmed := f.untrimmedStart(l, raw.Offset)
 		switch s := nativeSpan(l.log.Log); {
 		case l.timestamp == protocol.TimestampEarliest && untrimmed:
 			l.fromLedger = true
@@ -172,7 +172,7 @@ func (f *listOffsets) translate(l *offsetLookup, next func()) {
 		return
 	}
 	l.log, l.raw = p, raw
-	if v, ok := l.untrimmedStart(raw.Offset); ok && l.fromLedger {
+	if v, ok := f.untrimmedStart(l, raw.Offset); ok && l.fromLedger {
 		l.answer(v, -1, nativeEpoch(p.Log, raw.Offset, v, raw.LeaderEpoch))
 		next()
 		return
@@ -266,9 +266,9 @@ func (f *listOffsets) earliest(l *offsetLookup, r *reader, physical int64, next 
 
 // untrimmedStart returns the log's start if the ledger alone tells it and its epoch. Some clients ask for each
 // partition's start in a request of its own.
-func (l *offsetLookup) untrimmedStart(physical int64) (v int64, ok bool) {
+func (f *listOffsets) untrimmedStart(l *offsetLookup, physical int64) (v int64, ok bool) {
 	first, s := l.log.Log.Spans[0], nativeSpan(l.log.Log)
-	v = max(l.log.Log.Start, first.VStart)
+	v, _ = f.h.startKnown(l.key, l.log, physical)
 	return v, physical <= first.PStart && (s == nil || v < s.VStart)
 }
 

@@ -7,6 +7,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/trimnote"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -17,12 +18,16 @@ type deletion struct {
 	v    int64 // as asked, -1: to the high watermark
 	p    *kmsg.DeleteRecordsRequestTopicPartition
 	code int16 // not 0 if the partition is refused
+
+	physical int64 // to delete up to
+	start    int64 // of the log before
+	inHole   bool  // the first record that stays is not at v, or an earlier trim would hide that it is
 }
 
 // deleteRecords is one DeleteRecords request that names a mirror topic. The source decides where a mirrored log begins,
 // so such a partition is refused (M7). The broker still gets it with offset 0, which authorises the client and deletes
 // nothing. For a STOPPED partition the broker gets the physical offset of the record, or of the next live one. Ordinary
-// topics stay in the request unchanged.
+// topics stay in the request unchanged. A start that the remaining records wouldn't tell goes into the ledger first.
 type deleteRecords struct {
 	h     *Handlers
 	x     Exchange
@@ -63,76 +68,136 @@ func (h *Handlers) handleDeleteRecords(x Exchange, version int16, body []byte) {
 		x.Forward()
 		return
 	}
-	inTurn(len(f.parts), func(i int, next func()) { f.translate(f.parts[i], next) }, f.send)
+	inTurn(len(f.parts), func(i int, next func()) { f.translate(f.parts[i], next) }, f.authorise)
 }
 
 // translate finds the physical offset.
 func (f *deleteRecords) translate(d *deletion, next func()) {
-	if d.code == 0 && d.v < 0 {
-		next()
-		return
-	}
-	d.p.Offset = 0
-	if d.code != 0 {
+	if d.code != 0 || d.v < 0 {
+		d.physical = d.v
 		next()
 		return
 	}
 	r := &reader{h: f.h, x: f.x, key: d.key, spent: &f.spent}
-	f.find(d, r, func(p int64, code int16) {
-		if d.code = code; code == 0 {
-			d.p.Offset = p
+	f.find(d, r, func(p, v int64, code int16) {
+		if d.physical, d.code = p, code; code != 0 {
+			next()
+			return
 		}
-		next()
+		r.virtualStart(d.log, func(start int64, code int16) {
+			if known, ok := r.chart(d.log).startKnown(d.log, p); ok {
+				v = known
+			}
+			v = f.h.trimOf(d.key, r.chart(d.log)).Start(d.log.Record, p, v)
+			d.start, d.code, d.inHole = start, code, code == 0 && d.v > start && v != d.v && f.h.putTrim != nil
+			next()
+		})
 	})
 }
 
-// find looks up the physical offset to delete up to. No live record at or above d.v lies below it.
-func (f *deleteRecords) find(d *deletion, r *reader, cb func(p int64, code int16)) {
+// find looks up the physical offset to delete up to, and the virtual offset of the record there. No live record at or
+// above d.v lies below it.
+func (f *deleteRecords) find(d *deletion, r *reader, cb func(p, v int64, code int16)) {
 	r.bounds(func(code int16) {
 		if code != 0 {
-			cb(0, code)
+			cb(0, 0, code)
 			return
 		}
 		r.tail(d.log, r.end, func(e ends, code int16) {
 			switch {
 			case code != 0:
-				cb(0, code)
+				cb(0, 0, code)
 				return
 			case d.v > e.virtual:
-				cb(0, kerr.OffsetOutOfRange.Code)
+				cb(0, 0, kerr.OffsetOutOfRange.Code)
 				return
 			}
 			r.locate(d.log, d.v, func(at int64, code int16) {
 				if code != 0 {
-					cb(0, code)
+					cb(0, 0, code)
 					return
 				}
-				f.firstAt(d, r, at, cb)
+				f.firstAt(d, r, at, e.virtual, cb)
 			})
 		})
 	})
 }
 
-// firstAt searches from physical offset at for the first batch that reaches d.v.
-func (f *deleteRecords) firstAt(d *deletion, r *reader, at int64, cb func(p int64, code int16)) {
+// firstAt searches from physical offset at for the first batch that reaches d.v. end is the log's virtual end.
+func (f *deleteRecords) firstAt(d *deletion, r *reader, at, end int64, cb func(p, v int64, code int16)) {
 	r.firstLive(d.log, at, r.end, func(h hit, ok bool, code int16) {
 		switch {
 		case code != 0 || !ok:
-			cb(r.end, code)
+			cb(r.end, end, code)
 		case h.at.V >= d.v:
-			cb(h.at.P, 0)
+			cb(h.at.P, h.at.V, 0)
 		case h.head.Flags&epoch.FlagRenumbered != 0 && h.head.Stamped:
 			r.endOf(h, func(v int64, code int16) {
 				if code == 0 && v <= d.v {
-					f.firstAt(d, r, h.at.PEnd, cb)
+					f.firstAt(d, r, h.at.PEnd, end, cb)
 					return
 				}
-				cb(h.at.P, code) // keeping the whole batch only deletes less
+				cb(h.at.P, h.at.V, code) // keeping the whole batch only deletes less
 			})
 		case h.at.VEnd <= d.v:
-			f.firstAt(d, r, h.at.PEnd, cb)
+			f.firstAt(d, r, h.at.PEnd, end, cb)
 		default:
-			cb(h.at.P+d.v-h.at.V, 0)
+			cb(h.at.P+d.v-h.at.V, d.v, 0)
+		}
+	})
+}
+
+// authorise lets the broker judge the deletions that need the ledger, with offset 0, and stores those that it allows.
+func (f *deleteRecords) authorise() {
+	probe := *f.q
+	probe.Topics = nil
+	var asked []*deletion
+	for _, d := range f.parts {
+		if d.inHole {
+			asked = append(asked, d)
+			probe.Topics = append(probe.Topics, kmsg.DeleteRecordsRequestTopic{
+				Topic: d.key.Topic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: d.key.Partition}},
+			})
+		}
+	}
+	poster, ok := f.x.(Poster)
+	if len(asked) == 0 || !ok {
+		f.send()
+		return
+	}
+	ask(f.x, &probe, func(r *kmsg.DeleteRecordsResponse) {
+		allowed := map[partkey.Key]int16{}
+		for _, t := range r.Topics {
+			for _, p := range t.Partitions {
+				allowed[partkey.Of(t.Topic, p.Partition)] = p.ErrorCode
+			}
+		}
+		waiting := len(asked)
+		finish := func() {
+			if waiting--; waiting == 0 {
+				f.send()
+			}
+		}
+		for _, d := range asked {
+			if d.code, ok = allowed[d.key]; !ok {
+				d.code = retryLater
+			}
+			if d.code == kerr.OffsetOutOfRange.Code { // a broker may say so of an offset below its start
+				d.code = 0
+			}
+			if d.code != 0 {
+				finish()
+				continue
+			}
+			f.h.putTrim(d.key, trimnote.Of(d.log.Record, d.v, d.physical), func(err error) {
+				poster.Post(func() {
+					if err != nil {
+						f.x.Log().Warn("DeleteRecords waits until the ledger can be written", "topic", d.key.Topic, "partition", d.key.Partition, "err", err)
+						d.code = retryLater
+					}
+					finish()
+				})
+			})
 		}
 	})
 }
@@ -143,9 +208,12 @@ func (f *deleteRecords) send() {
 		switch {
 		case d.code != 0:
 		case now == nil || spansOf(now) != spansOf(d.log):
-			d.code, d.p.Offset = retryLater, 0
+			d.code = retryLater
 		case !f.h.writable(now):
-			d.code, d.p.Offset = f.h.readOnly(now), 0
+			d.code = f.h.readOnly(now)
+		}
+		if d.p.Offset = 0; d.code == 0 {
+			d.p.Offset = d.physical
 		}
 	}
 	ask(f.x, f.q, func(r *kmsg.DeleteRecordsResponse) {
@@ -180,7 +248,7 @@ func (d *deletion) answer(a *kmsg.DeleteRecordsResponseTopicPartition) {
 		}
 	case a.ErrorCode != 0:
 	case d.v >= 0:
-		a.LowWatermark = d.v
+		a.LowWatermark = max(d.v, d.start)
 	default:
 		if v, ok := nativeOffset(d.log, low); ok {
 			a.LowWatermark = v

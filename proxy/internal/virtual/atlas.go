@@ -6,6 +6,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/trimnote"
 )
 
 // atlas caches what look-ups have learned about the physical logs of mirror
@@ -39,6 +40,10 @@ type chart struct {
 	pe int32 // newest physical epoch in the open native span whose leader was asked
 
 	startP, startV int64 // the first live batch at or above physical log start startP begins at startV
+
+	trimID   string       // of the partition's note, see trimOf
+	trimNote *ledger.Note // from which trim was read
+	trim     *trimnote.Trim
 
 	times *timeline // nil: not needed so far
 }

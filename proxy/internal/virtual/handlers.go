@@ -23,6 +23,8 @@ type Handlers struct {
 	view             View
 	moves            movesView  // the same view; nil if it knows nothing of clients that move
 	switches         switchView // the same view; nil if it knows no switches
+	notes            notesView  // the same view; nil if it has no notes
+	putTrim          PutTrim
 	refusals         refusalLog
 	detach           detachView
 	log              *slog.Logger
@@ -56,15 +58,17 @@ type Options struct {
 	Workers          int   // goroutines for decompression, default 2
 	FetchUpstreamMax int32 // bytes, default 8 MiB
 	Counters         Counters
+	PutTrim          PutTrim // if it is nil, DeleteRecords in a hole moves the start to the next record
 }
 
 // New returns handlers that answer from o.View.
 func New(o Options) *Handlers {
 	h := &Handlers{
-		view: o.View, log: o.Logger, count: o.Counters,
+		view: o.View, log: o.Logger, count: o.Counters, putTrim: o.PutTrim,
 		fetchUpstreamMax: o.FetchUpstreamMax, now: time.Now,
 	}
 	h.moves, _ = o.View.(movesView)
+	h.notes, _ = o.View.(notesView)
 	h.switches, _ = o.View.(switchView)
 	h.detach, _ = o.View.(detachView)
 	if h.log == nil {

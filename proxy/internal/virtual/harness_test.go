@@ -1,6 +1,7 @@
 package virtual
 
 import (
+	"cmp"
 	"errors"
 	"log/slog"
 	"testing"
@@ -9,6 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/trimnote"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
@@ -25,7 +28,8 @@ type bench struct {
 	onReply    func() // runs whenever an answer is given
 	maxFetch   int16
 	front      string
-	mostBodies int // answers that one exchange held at once, at most
+	ledgerErr  error // of each write to the ledger
+	mostBodies int   // answers that one exchange held at once, at most
 }
 
 func newBench(t testing.TB) *bench { return newBenchOn(t, t) }
@@ -47,7 +51,13 @@ func stoppedBench(t *testing.T) (*bench, *proxytest.History) {
 func benchOver(t testing.TB, d *proxytest.Destination) *bench {
 	b := &bench{Destination: d, t: t, st: &ConnState{}, now: time.Unix(1_700_000_000, 0), maxFetch: 18}
 	b.View.ReadAt = b.now
-	b.h = New(Options{View: b.View, Logger: slog.New(slog.DiscardHandler)})
+	b.h = New(Options{View: b.View, Logger: slog.New(slog.DiscardHandler), PutTrim: func(k partkey.Key, t trimnote.Trim, done func(error)) {
+		n, err := trimnote.Note(k.Topic, k.Partition, t)
+		if err = cmp.Or(err, b.ledgerErr); err == nil {
+			b.View.Notes = append(b.View.Notes, n)
+		}
+		done(err)
+	}})
 	b.h.now = func() time.Time { return b.now }
 	return b
 }

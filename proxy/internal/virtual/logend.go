@@ -211,8 +211,15 @@ func (r *reader) endOf(h hit, cb func(v int64, code int16)) {
 }
 
 // virtualStart finds the log start that clients see (M7). It is the source's log start, or the first live offset if the
-// destination's retention has removed more.
+// destination's retention has removed more, or what a client has asked for with DeleteRecords.
 func (r *reader) virtualStart(p *ledger.Partition, cb func(v int64, code int16)) {
+	r.derivedStart(p, func(v int64, code int16) {
+		cb(r.h.trimOf(r.key, r.chart(p)).Start(p.Record, r.start, v), code)
+	})
+}
+
+// derivedStart finds the log start as far as the ledger's record and the broker's log tell it.
+func (r *reader) derivedStart(p *ledger.Partition, cb func(v int64, code int16)) {
 	r.bounds(func(code int16) {
 		if code != 0 {
 			cb(0, code)
@@ -243,8 +250,8 @@ func (r *reader) virtualStart(p *ledger.Partition, cb func(v int64, code int16))
 	})
 }
 
-// startAt is virtualStart for a Fetch at offset v. DeleteRecords at an offset in a hole moves the start to the next
-// record. A reader in that hole has missed nothing, and must not be reset. The first batch's stamp tells the hole.
+// startAt is virtualStart for a Fetch at offset v. Retention moves the start over a hole to the next record. A
+// reader in that hole has missed nothing, and must not be reset. The first batch's stamp tells the hole.
 func (r *reader) startAt(p *ledger.Partition, v int64, cb func(start int64, code int16)) {
 	r.virtualStart(p, func(start int64, code int16) {
 		if code != 0 || v >= start || v < p.Log.Start || start-v > int64(epoch.HoleMore) {

@@ -516,7 +516,7 @@ func TestM7DeleteRecordsWhenStopped(t *testing.T) {
 		if c.code == 0 && c.v > 0 {
 			first := offsetsOf(b, 7, protocol.TimestampEarliest)
 			require.Zero(t, first.ErrorCode)
-			require.GreaterOrEqual(t, first.Offset, c.v)
+			require.Equal(t, c.v, first.Offset)
 			// A group that stands where the records were deleted goes on, also in a hole.
 			require.Zero(t, only(t, b.fetch(proxytest.FetchOne(12, "m", [16]byte{}, c.v, 1<<20))).ErrorCode, "%+v", c)
 			require.Equal(t, kerr.OffsetOutOfRange.Code, only(t, b.fetch(proxytest.FetchOne(12, "m", [16]byte{}, c.v-1, 1<<20))).ErrorCode, "%+v", c)

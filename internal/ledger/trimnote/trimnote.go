@@ -1,0 +1,50 @@
+// Package trimnote keeps the log start that a client has set with DeleteRecords, where the destination's log can't tell it.
+//
+// The proxy derives a failed-over partition's start from its first live record. DeleteRecords at an offset in a hole, such
+// as that of an aborted transaction, would so move the start to the next record. A group that stands in the hole would
+// be out of range, and might be reset to the end.
+package trimnote
+
+import "github.com/lockstep-kafka/lockstep/internal/ledger"
+
+// Subject is that of the notes. Their ids are the partitions' record keys.
+const Subject = "trim"
+
+// Trim says that the log starts at Offset until the broker's log start passes Physical.
+type Trim struct {
+	TopicID  ledger.ID `json:"topicId"`
+	Offset   int64     `json:"offset"`
+	Physical int64     `json:"physical"`
+	// CutAt is the record's at the time. After a later cut, other records may have the offsets below Offset.
+	CutAt int64 `json:"cutAt"`
+}
+
+// Of returns the trim of a partition that deletes up to an offset.
+func Of(r *ledger.Record, offset, physical int64) Trim {
+	return Trim{TopicID: r.TopicID, Offset: offset, Physical: physical, CutAt: int64(r.CutAt)}
+}
+
+// Read decodes a note. It returns nil if there is none, or if it can't be read.
+func Read(n *ledger.Note) *Trim {
+	t := &Trim{}
+	if n == nil || n.Read(t) != nil {
+		return nil
+	}
+	return t
+}
+
+// Note encodes a partition's trim.
+func Note(topic string, partition int32, t Trim) (*ledger.Note, error) {
+	return ledger.NewNote(Subject, ledger.RecordKey(topic, partition), t)
+}
+
+// Start returns the log start that clients see, from the broker's and from the one that the records give. t may be nil.
+func (t *Trim) Start(r *ledger.Record, physical, derived int64) int64 {
+	switch {
+	case t == nil || r == nil || t.TopicID != r.TopicID || physical > t.Physical:
+		return derived
+	case t.CutAt == int64(r.CutAt):
+		return max(r.Log.Start, t.Offset)
+	}
+	return max(r.Log.Start, min(t.Offset, derived))
+}

@@ -1,0 +1,47 @@
+package virtual
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
+)
+
+// DeleteRecords in a hole of any size moves the start to exactly that offset, so a group that stands there goes on.
+func TestDeleteRecordsInAHole(t *testing.T) {
+	b, h := stoppedBench(t)
+	h.StartAgain(12)
+	h.Append(2, 1000) // v1012..1013
+	h.Stop(0, 1)
+	h.Write(2, -1, false)
+	h.Show(b.Destination)
+	startsAt := func(v int64) {
+		t.Helper()
+		require.Equal(t, v, offsetsOf(b, 7, protocol.TimestampEarliest).Offset)
+		b.st = &ConnState{}
+		read := only(t, b.fetch(proxytest.FetchOne(12, "m", [16]byte{}, v, 1<<20)))
+		require.Zero(t, read.ErrorCode)
+		require.Equal(t, v, read.LogStartOffset)
+	}
+
+	b.Broker.Deny["m"] = map[int16]int16{protocol.KeyDeleteRecords: kerr.TopicAuthorizationFailed.Code}
+	require.Equal(t, kerr.TopicAuthorizationFailed.Code, deleteOne(b, 20).ErrorCode)
+	delete(b.Broker.Deny, "m")
+	b.ledgerErr = errors.New("no coordinator")
+	require.EqualValues(t, retryLater, deleteOne(b, 20).ErrorCode)
+	b.ledgerErr = nil
+	require.Zero(t, h.Part.Start)
+	startsAt(0)
+
+	for _, v := range []int64{20, 600, 1012, 1013, 1015} {
+		require.Equal(t, v, deleteOne(b, v).LowWatermark)
+		startsAt(v)
+		require.Equal(t, v, deleteOne(b, 15).LowWatermark, "a start never goes back")
+		startsAt(v)
+	}
+	require.Len(t, b.View.Notes, 3, "the records tell the other starts")
+}
