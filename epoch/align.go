@@ -173,7 +173,7 @@ func (a *Alignment) pair() (Pair, PairHolder) {
 }
 
 func (a *Alignment) foreign(keep string) AlignStep {
-	return AlignStep{Do: AlignFail, Why: fmt.Sprintf("this topic holds records of its own, and nothing says that they are the source's: lockstep start --discard-local drops them (diverged export lists them then)%s (source %s)", keep, a.Cluster)}
+	return AlignStep{Do: AlignFail, Why: fmt.Sprintf("this topic holds records of its own, and nothing says that they are the source's: lockstep failback --discard-local cuts them (lockstep diverged can still export them)%s (source %s)", keep, a.Cluster)}
 }
 
 func (a *Alignment) phaseOne() AlignStep {
@@ -181,7 +181,7 @@ func (a *Alignment) phaseOne() AlignStep {
 	empty := AlignStep{Do: AlignCut, Empty: true, Live: a.Local.VEnd > a.Local.VStart, Pair: pair, Holder: holder}
 	if pair.None() {
 		if a.Local.LiveNative && !a.Discard {
-			return a.foreign("; lockstep stop keeps them")
+			return a.foreign("; lockstep failover keeps them")
 		}
 		return empty
 	}

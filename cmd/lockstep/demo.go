@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"github.com/lockstep-kafka/lockstep/internal/app"
 	"github.com/lockstep-kafka/lockstep/internal/config"
@@ -25,7 +24,7 @@ DEMO_SECONDS seconds. It then compares the records that it has read through the 
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o := demo.Options{
-				Out: cmd.OutOrStdout(), Terminal: term.IsTerminal(int(os.Stdout.Fd())), Port: port,
+				Out: cmd.OutOrStdout(), Terminal: isTerminal(cmd.OutOrStdout()), Port: port,
 				Serve: func(ctx context.Context, c *config.Config, ready chan<- struct{}) error {
 					return app.Run(ctx, c, app.Options{LogTo: os.Stderr, Ready: ready})
 				},

@@ -16,7 +16,7 @@ func groupByTask(root *cobra.Command) {
 		title string
 		verbs []string
 	}{
-		{"Set up and run:", []string{"demo", "check", "serve", "peer", "version"}},
+		{"Set up and run:", []string{"demo", "init", "check", "serve", "peer", "version"}},
 		{"See how the mirrors are doing:", []string{"status", "list", "describe", "verify", "acls", "instances"}},
 		{"Move clients, fail over and come back:", []string{"drill", "switch", "stop", "start"}},
 		{"Tidy up after a failover:", []string{"late", "diverged", "groups", "detach", "delete"}},

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
+	"github.com/lockstep-kafka/lockstep/internal/plain"
 )
 
 // Messages suggest commands in backticks. The server that words them can't know
@@ -62,19 +63,25 @@ func aboutTopic(text, topic string) string {
 	return text
 }
 
-// hintWriter takes all that a verb prints for a person. It completes the hints, each of which must come in one write,
-// and lets nothing through that steers a terminal.
+// forPerson completes the hints in s, words its causes plainly, blanks what would steer a terminal, and wraps it.
+func forPerson(cmd *cobra.Command, s string, width int) string {
+	return fit(printableLines(completeHints(cmd, plain.Cause(s))), width)
+}
+
+// hintWriter passes all that a verb prints for a person through forPerson. Each line must come in one write.
 type hintWriter struct {
 	to  io.Writer
 	cmd *cobra.Command
 }
 
 func (h hintWriter) Write(b []byte) (int, error) {
-	if _, err := io.WriteString(h.to, printableLines(completeHints(h.cmd, string(b)))); err != nil {
+	if _, err := io.WriteString(h.to, forPerson(h.cmd, string(b), terminalWidth(h.to))); err != nil {
 		return 0, err
 	}
 	return len(b), nil
 }
+
+func (h hintWriter) size() (width, height int) { return terminalSize(h.to) }
 
 // commandsIn lists the first few commands that a table suggests, each complete
 // and on a line of its own: nobody can copy one that is wrapped inside a cell.

@@ -23,7 +23,7 @@ func main() {
 	stop()
 	var said *saidError
 	if err != nil && !errors.As(err, &said) {
-		fmt.Fprintln(os.Stderr, "lockstep:", err)
+		fmt.Fprintln(os.Stderr, fit("lockstep: "+err.Error(), terminalWidth(os.Stderr)))
 	}
 	os.Exit(exitCode(err))
 }
@@ -60,7 +60,7 @@ type runError struct {
 	cmd *cobra.Command
 }
 
-func (e *runError) Error() string { return printableLines(completeHints(e.cmd, e.err.Error())) }
+func (e *runError) Error() string { return forPerson(e.cmd, e.err.Error(), 0) }
 func (e *runError) Unwrap() error { return e.err }
 
 func markRuns(cmd *cobra.Command) {

@@ -22,7 +22,7 @@ The command waits until all are MIRRORING, and prints where each was cut and by 
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "only say how much would be cut")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		// Nobody could answer a script's question, or one whose output goes elsewhere.
-		if dryRun || !v.json && isTerminal(cmd.InOrStdin()) && isTerminal(verbatim(cmd.OutOrStdout())) {
+		if dryRun || !v.json && isTerminal(cmd.InOrStdin()) && isTerminal(cmd.OutOrStdout()) {
 			if goOn, err := previewStart(cmd, v, dryRun); !goOn {
 				return err
 			}

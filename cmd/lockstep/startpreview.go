@@ -6,13 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
-	"os"
 	"slices"
 	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
@@ -20,11 +18,6 @@ import (
 
 // cutsShown is how many partitions a start's preview lists. --json has them all.
 const cutsShown = 10
-
-func isTerminal(stream any) bool {
-	f, ok := stream.(*os.File)
-	return ok && term.IsTerminal(int(f.Fd()))
-}
 
 // previewStart says what a start would cut, and reports whether to carry it out. Unless this is a dry run, it asks.
 func previewStart(cmd *cobra.Command, v *verb, dryRun bool) (goOn bool, _ error) {

@@ -7,13 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"strings"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/text"
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"github.com/lockstep-kafka/lockstep/internal/operate/admin"
 	"github.com/lockstep-kafka/lockstep/internal/operate/monitor"
@@ -154,16 +152,6 @@ func lately(o *monitor.Overview) []string {
 		lines = append(lines, printable(line))
 	}
 	return lines
-}
-
-// terminalSize returns zeros if w is not a terminal.
-func terminalSize(w io.Writer) (width, height int) {
-	if f, ok := w.(*os.File); ok {
-		if width, height, err := term.GetSize(int(f.Fd())); err == nil && width > 0 {
-			return width, height
-		}
-	}
-	return 0, 0
 }
 
 // frame redraws a terminal with as many lines as fit, so that the verdict never scrolls away.

@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"io"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -32,9 +31,6 @@ func (p *switchPage) print() error {
 	return err
 }
 
-// unbroken matches a word. A command in backticks counts as one, so that it can be copied.
-var unbroken = regexp.MustCompile("(?:`[^`]*`|\\S)+")
-
 // line adds a line, unless body is empty. On a terminal the body wraps below itself.
 func (p *switchPage) line(head, body string) {
 	words := unbroken.FindAllString(forTerminal(p.cmd, body), -1)
@@ -55,13 +51,6 @@ func (p *switchPage) line(head, body string) {
 
 // forTerminal completes the commands in a server's text, and blanks control characters that came with a client's names.
 func forTerminal(cmd *cobra.Command, s string) string { return completeHints(cmd, printable(s)) }
-
-func withFullStop(s string) string {
-	if s == "" || strings.HasSuffix(s, ".") {
-		return s
-	}
-	return s + "."
-}
 
 func (p *switchPage) gates(gates []cutover.Gate) {
 	width := 0

@@ -3,13 +3,14 @@ package main
 import (
 	"fmt"
 	"io"
-	"os"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/jedib0t/go-pretty/v6/text"
-	"golang.org/x/term"
+
+	"github.com/lockstep-kafka/lockstep/internal/plain"
 )
 
 const (
@@ -17,16 +18,21 @@ const (
 	wideLeast = 24 // its least width; if that doesn't fit, rows are printed as blocks
 )
 
-// printTable prints rows and wraps the columns in wide, which count from 1. To fit a terminal, it wraps the headings
-// and drops empty columns. If that is not enough, it prints each row as a block of lines.
+// printTable prints what tableText returns.
 func printTable(w io.Writer, header table.Row, rows []table.Row, wide ...int) error {
+	_, err := io.WriteString(verbatim(w), tableText(w, header, rows, wide...))
+	return err
+}
+
+// tableText draws rows for w, and wraps the columns in wide, which count from 1. To fit a terminal, it drops the borders
+// and empty columns, and wraps the headings. If that is not enough, it draws each row as a block of lines.
+func tableText(w io.Writer, header table.Row, rows []table.Row, wide ...int) string {
 	rows = asText(rows, wide)
 	s := renderTable(terminalWidth(w), header, rows, wide...) + "\n"
 	if h, ok := w.(hintWriter); ok {
 		s += h.commandsIn(rows)
 	}
-	_, err := io.WriteString(verbatim(w), s)
-	return err
+	return s
 }
 
 // asText makes each cell one printable line. Only the wide columns hold sentences, which may suggest commands.
@@ -36,9 +42,9 @@ func asText(rows []table.Row, wide []int) []table.Row {
 		out[n] = slices.Clone(row)
 		for i, cell := range row {
 			switch s := fmt.Sprint(cell); {
-			case slices.Contains(wide, i+1) && printable(s) != s:
-				out[n][i] = printable(s)
-			case !slices.Contains(wide, i+1) && printableName(s) != s:
+			case slices.Contains(wide, i+1):
+				out[n][i] = plain.Cause(printable(s))
+			case printableName(s) != s:
 				out[n][i] = printableName(s)
 			}
 		}
@@ -46,22 +52,14 @@ func asText(rows []table.Row, wide []int) []table.Row {
 	return out
 }
 
-// terminalWidth returns the width of w, or 0 if w is not a terminal.
-func terminalWidth(w io.Writer) int {
-	if f, ok := verbatim(w).(*os.File); ok && term.IsTerminal(int(f.Fd())) {
-		if n, _, err := term.GetSize(int(f.Fd())); err == nil {
-			return n
-		}
-	}
-	return 0
-}
+var trailingSpace = regexp.MustCompile(`(?m) +$`)
 
 func renderTable(width int, header table.Row, rows []table.Row, wide ...int) string {
 	widths := make([]int, len(header))
 	for _, i := range wide {
 		widths[i-1] = wideMost
 	}
-	s := drawTable(header, rows, widths)
+	s := drawTable(table.StyleLight, header, rows, widths)
 	if width == 0 || text.LongestLineLen(s) <= width {
 		return s
 	}
@@ -75,7 +73,7 @@ func renderTable(width int, header table.Row, rows []table.Row, wide ...int) str
 		}
 	}
 	header, rows = columns(header, keep), columnsOf(rows, keep)
-	left := width - 3*len(keep) - 1
+	left := width - 2*(len(keep)-1)
 	widths = make([]int, len(keep))
 	for i := range keep {
 		for _, word := range strings.Fields(fmt.Sprint(header[i])) {
@@ -104,7 +102,10 @@ func renderTable(width int, header table.Row, rows []table.Row, wide ...int) str
 	if left < 0 {
 		return drawBlocks(width, header, rows)
 	}
-	return drawTable(header, rows, widths)
+	bare := table.StyleLight
+	bare.Options = table.OptionsNoBordersAndSeparators
+	bare.Box.PaddingLeft, bare.Box.PaddingRight = "", "  "
+	return trailingSpace.ReplaceAllString(drawTable(bare, header, rows, widths), "")
 }
 
 func columns(r table.Row, keep []int) table.Row {
@@ -125,9 +126,9 @@ func columnsOf(rows []table.Row, keep []int) []table.Row {
 
 // drawTable draws a table; a column is at most as wide as widths says, 0 for
 // no bound.
-func drawTable(header table.Row, rows []table.Row, widths []int) string {
+func drawTable(style table.Style, header table.Row, rows []table.Row, widths []int) string {
 	t := table.NewWriter()
-	t.SetStyle(table.StyleLight)
+	t.SetStyle(style)
 	t.AppendHeader(header)
 	var cols []table.ColumnConfig
 	for i, n := range widths {

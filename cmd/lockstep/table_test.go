@@ -32,6 +32,6 @@ func TestTablesFitTheTerminal(t *testing.T) {
 	}
 	require.Contains(t, renderTable(0, header, rows, 7), "│ EMPTY │", "what is not a terminal gets the table as it is")
 	require.NotContains(t, renderTable(120, header, rows, 7), "EMPTY")
-	require.Contains(t, renderTable(120, header, rows, 7), "│ DESTINATION")
-	require.Equal(t, "A  b\n", renderTable(3, table.Row{"a", "n"}, []table.Row{{"b", ""}}))
+	require.Regexp(t, `^MIRROR  TOPIC +PARTITION  SOURCE  DESTINATION  `, renderTable(120, header, rows, 7), "borders take room")
+	require.Equal(t, "A  b\nC  d\n", renderTable(3, table.Row{"a", "n", "c"}, []table.Row{{"b", "", "d"}}))
 }

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"regexp"
 	"strings"
 	"time"
@@ -12,7 +11,6 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/schollz/progressbar/v3"
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
@@ -123,7 +121,7 @@ func (v *verifyFlags) run(cmd *cobra.Command) (code int, err error) {
 		return 0, err
 	}
 	bar := &verifyBar{to: verbatim(cmd.ErrOrStderr())}
-	if f, ok := bar.to.(*os.File); ok && !v.quiet && term.IsTerminal(int(f.Fd())) {
+	if !v.quiet && isTerminal(bar.to) {
 		o.Progress = bar.tell
 	}
 	r, err := verify.Run(cmd.Context(), o)

@@ -15,8 +15,8 @@ type Key struct {
 // Of returns the key of a partition.
 func Of(topic string, partition int32) Key { return Key{topic, partition} }
 
-// String returns "topic/partition".
-func (k Key) String() string { return k.Topic + "/" + strconv.Itoa(int(k.Partition)) }
+// String returns "topic-partition", as Kafka writes it.
+func (k Key) String() string { return k.Topic + "-" + strconv.Itoa(int(k.Partition)) }
 
 // Compare orders keys by topic, then by number.
 func Compare(a, b Key) int {

@@ -70,7 +70,7 @@ func TestW18HiddenTransactionIsFound(t *testing.T) {
 		r.src.KeepControl()
 		return q.ResponseKind(), nil, true
 	})
-	require.Contains(t, r.other.switches(Request{MaxPauseMillis: 200}, GivenUp).Why, "a transaction in orders/0 did not end")
+	require.Contains(t, r.other.switches(Request{MaxPauseMillis: 200}, GivenUp).Why, "a transaction in orders-0 did not end")
 }
 
 func TestW18TransactionSlipsThroughBeforeTheFence(t *testing.T) {

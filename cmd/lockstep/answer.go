@@ -1,0 +1,155 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/spf13/cobra"
+)
+
+// These marks begin the entries of an answer.
+const (
+	markBad     = "✗"
+	markWarning = "!"
+	markGood    = "✓"
+)
+
+// Without --wide, an answer has at most this many entries in a list, and rows in a table.
+const (
+	mostEntries = 5
+	mostRows    = 10
+)
+
+// answer is what a verb prints for a person: the result in a sentence, and then only what needs attention. It fits the
+// terminal. With --wide it holds everything.
+type answer struct {
+	cmd  *cobra.Command
+	wide bool
+	text strings.Builder
+}
+
+// wideFlag adds --wide to a verb whose answer leaves something out.
+func wideFlag(cmd *cobra.Command) {
+	cmd.Flags().Bool("wide", false, "print everything, not only what needs attention")
+}
+
+// newAnswer begins an answer with its result.
+func newAnswer(cmd *cobra.Command, format string, args ...any) *answer {
+	a := &answer{cmd: cmd}
+	a.wide, _ = cmd.Flags().GetBool("wide") // false for a verb without the flag
+	a.say(format, args...)
+	return a
+}
+
+// say adds a paragraph, unless it is empty. Spaces at its beginning indent it.
+func (a *answer) say(format string, args ...any) {
+	if s := printable(fmt.Sprintf(format, args...)); strings.TrimSpace(s) != "" {
+		a.text.WriteString(forPerson(a.cmd, s, terminalWidth(a.cmd.OutOrStdout())) + "\n")
+	}
+}
+
+// gap adds an empty line.
+func (a *answer) gap() { a.text.WriteString("\n") }
+
+// command adds a command on a line of its own, unless it is empty.
+func (a *answer) command(line string) {
+	if strings.HasPrefix(line, "lockstep ") {
+		line = completeCommand(a.cmd, line)
+	}
+	if line != "" {
+		a.text.WriteString("  $ " + printable(line) + "\n")
+	}
+}
+
+// entry adds a sentence with a mark, unless it is empty.
+func (a *answer) entry(mark, text string) {
+	if text != "" {
+		a.say("%s %s", mark, withFullStop(text))
+	}
+}
+
+// list adds entries of one kind, of which there may be thousands.
+func (a *answer) list(mark string, texts []string) {
+	shown := a.shown(len(texts), mostEntries)
+	for _, text := range texts[:shown] {
+		a.entry(mark, text)
+	}
+	a.more(len(texts) - shown)
+}
+
+// table adds a table, unless it has no rows. The columns in sentences, which count from 1, are wrapped.
+func (a *answer) table(header table.Row, rows []table.Row, sentences ...int) {
+	shown := a.shown(len(rows), mostRows)
+	a.wholeTable(header, rows[:shown], sentences...)
+	a.more(len(rows) - shown)
+}
+
+// wholeTable is like table, for rows that the user has asked for by name.
+func (a *answer) wholeTable(header table.Row, rows []table.Row, sentences ...int) {
+	if len(rows) > 0 {
+		a.text.WriteString(tableText(a.cmd.OutOrStdout(), header, rows, sentences...))
+	}
+}
+
+// shown returns how many of n things to show. One more takes no more room than the line that would count it.
+func (a *answer) shown(n, most int) int {
+	if a.wide || n <= most+1 {
+		return n
+	}
+	return most
+}
+
+func (a *answer) more(n int) {
+	if n > 0 {
+		a.say("… and %d more, which --wide shows.", n)
+	}
+}
+
+// hint says what --wide would add.
+func (a *answer) hint(what string) {
+	if !a.wide {
+		a.say("--wide shows %s.", what)
+	}
+}
+
+func (a *answer) print() error {
+	_, err := io.WriteString(verbatim(a.cmd.OutOrStdout()), a.text.String())
+	return err
+}
+
+// alike collects sentences about named things, so that things with the same sentence share one entry.
+type alike struct {
+	texts []string
+	names map[string][]string
+}
+
+// add ignores an empty text.
+func (l *alike) add(name, text string) {
+	if l.names == nil {
+		l.names = map[string][]string{}
+	}
+	if text == "" {
+		return
+	}
+	if l.names[text] == nil {
+		l.texts = append(l.texts, text)
+	}
+	l.names[text] = append(l.names[text], name)
+}
+
+// entries returns "names: text" for each text.
+func (l *alike) entries() (out []string) {
+	for _, text := range l.texts {
+		out = append(out, someOf(l.names[text])+": "+text)
+	}
+	return out
+}
+
+func withFullStop(s string) string {
+	if s == "" || strings.HasSuffix(s, ".") {
+		return s
+	}
+	return s + "."
+}
