@@ -103,8 +103,8 @@ func TestRightsAreEnough(t *testing.T) {
 		dst.Bootstrap(), src.Bootstrap()), 0o600))
 	out, err := exec.CommandContext(ctx, binary.Path(t), "check", "--config", conf).CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	require.Equal(t, 2, strings.Count(string(out), "warn"), "%s", out)
-	require.Contains(t, string(out), "the user lacks CREATE on the cluster") // by topic name, as the table says
+	require.Equal(t, 1, strings.Count(string(out), "warn"), "%s", out)
+	require.NotContains(t, string(out), "the user lacks") // Create by topic name is enough, as the table says
 	require.Contains(t, string(out), "1 of 3 replicas")
 
 	// AU-03: without the rights of the ledger, check names them.

@@ -6,13 +6,13 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/verbs/rights"
 )
 
 // need is an API version that Lockstep requires (Fail) or prefers (Warn).
@@ -101,29 +101,31 @@ func (k *checker) groupTimeout(ctx context.Context, s *side) {
 	}
 }
 
-// clusterRights asks which cluster operations Lockstep's user may do.
+// clusterRights looks whether Lockstep's user may describe the cluster and create the mirrors' topics. The other steps
+// try the other rights.
 func (k *checker) clusterRights(ctx context.Context, s *side) {
-	req := kmsg.NewPtrDescribeClusterRequest()
-	req.IncludeClusterAuthorizedOperations = true
-	resp, err := req.RequestWith(ctx, s.cl)
-	if err != nil {
-		k.add(Warn, s.where, "rights", "can't be asked for: %v", err)
-		return
-	}
-	ops := kadm.DecodeACLOperations(resp.ClusterAuthorizedOperations)
-	if len(ops) == 0 {
-		k.add(Warn, s.where, "rights", "the cluster doesn't say what this user may do")
-		return
-	}
-	var lacking []string
-	for _, op := range []kadm.ACLOperation{kmsg.ACLOperationCreate, kmsg.ACLOperationDescribe} {
-		if !slices.Contains(ops, op) {
-			lacking = append(lacking, op.String())
+	var want []rights.Grant
+	for i := range k.c.Mirrors {
+		for _, g := range rights.Destination(&k.c.Mirrors[i]) {
+			if op := map[rights.Kind]string{rights.Topic: "Create", rights.Cluster: "Describe"}[g.Kind]; slices.Contains(g.Operations, op) {
+				g.Operations = []string{op}
+				want = append(want, g)
+			}
 		}
 	}
-	if len(lacking) > 0 {
-		k.add(Warn, s.where, "rights", "the user lacks %s on the cluster: topics must then be created by hand, or Create be given by topic name", strings.Join(lacking, ", "))
-		return
+	missing, err := rights.Missing(ctx, s.cl, want)
+	var lacking []string
+	for _, g := range missing {
+		if !slices.Contains(lacking, g.String()) {
+			lacking = append(lacking, g.String())
+		}
 	}
-	k.add(OK, s.where, "rights", "topics can be created (%d cluster operations allowed)", len(ops))
+	switch {
+	case err != nil:
+		k.add(Warn, s.where, "rights", "can't be asked for: %v", err)
+	case len(lacking) > 0:
+		k.add(Warn, s.where, "rights", "the user lacks %s: add the ACLs, or create the topics by hand", strings.Join(lacking, ", "))
+	case len(want) > 0:
+		k.add(OK, s.where, "rights", "topics can be created")
+	}
 }

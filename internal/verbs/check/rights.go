@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/verbs/rights"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
@@ -22,12 +23,12 @@ func (k *checker) ledgerRights(ctx context.Context, s *side) {
 	bad := false
 	for _, try := range []struct {
 		what  string
-		right string
+		right rights.Grant
 		do    func(context.Context, *side) error
 	}{
-		{"the group " + mirror.Group, "Read and Describe on the group " + mirror.Group, joinGroup},
-		{"the transactions of the ledger", fmt.Sprintf("Write and Describe on transactional ids with the prefix %q", ledger.TransactionalIDPrefix), endTxn},
-		{"the ledger's topic", fmt.Sprintf("Create, Describe, DescribeConfigs, Read and Write on the topic %s", ledger.Topic), k.ledgerTopic},
+		{"the group " + mirror.Group, rights.Instances(), joinGroup},
+		{"the transactions of the ledger", rights.LedgerTransactions(), endTxn},
+		{"the ledger's topic", rights.Ledger(), k.ledgerTopic},
 	} {
 		tctx, cancel := context.WithTimeout(ctx, connectTimeout)
 		err := try.do(tctx, s)
@@ -52,7 +53,8 @@ func (k *checker) ledgerRights(ctx context.Context, s *side) {
 // a user's rights only for a topic that exists. Before there is one, only Create
 // and Describe can be tested without a change to the cluster.
 func (k *checker) spoolRights(ctx context.Context, s *side) {
-	const prefix, sample = "__lockstep_spool", "__lockstep_spool_check"
+	prefix := rights.Spool().Name
+	sample := prefix + "_check"
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	var lacks []string
@@ -74,7 +76,7 @@ func (k *checker) spoolRights(ctx context.Context, s *side) {
 		}
 	}
 	if len(lacks) > 0 {
-		k.add(Warn, s.where, "spool", "the user lacks %s on topics with the prefix %s, so a failover may lose records that wait behind an open transaction: grant Create, Alter, Describe, Read, Write and Delete on that prefix", strings.Join(lacks, ", "), prefix)
+		k.add(Warn, s.where, "spool", "the user lacks %s on topics with the prefix %s, so a failover may lose records that wait behind an open transaction: grant %s", strings.Join(lacks, ", "), prefix, rights.Spool())
 	}
 }
 

@@ -3,6 +3,7 @@
 package peer
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/verbs/rights"
 )
 
 // tokenFile is where the peer looks for its admin token if the first file names none.
@@ -40,7 +42,7 @@ func File(first *config.Config, mirror, address string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("write the peer's file: %w", err)
 	}
-	return heading(c, address) + string(text) + rights(c), nil
+	return heading(c, address) + string(text) + grants(first, c), nil
 }
 
 // derive swaps the sides. All ports keep their distance to the listener's, so two Locksteps can share a machine.
@@ -76,6 +78,9 @@ func derive(first *config.Config, plain config.Listener, m config.Mirror, addres
 	if plain.TLS.Enabled {
 		t := first.Destination.TLS
 		m.Source.TLS = config.TLS{Enabled: true, CAFile: t.CAFile, CertFile: t.CertFile, KeyFile: t.KeyFile, PasswordFile: t.PasswordFile}
+		if selfSigned(plain.TLS) {
+			m.Source.TLS.CAFile = plain.TLS.CertFile
+		}
 	}
 	m.ReplicationFactor = 0 // it was meant for the other cluster
 	c.Mirrors = []config.Mirror{m}
@@ -103,14 +108,48 @@ func heading(c *config.Config, address string) string {
 	}
 	fmt.Fprintf(&b, "# When it runs, change mirror %s in the first Lockstep's file:\n#\n", m.Name)
 	fmt.Fprintf(&b, "#   source:\n#     bootstrap: [%q]\n", address)
-	if on := c.Listeners[0].TLS.Enabled; on != c.Destination.TLS.Enabled {
-		fmt.Fprintf(&b, "#     tls: {enabled: %t}\n", on)
+	if t := c.Listeners[0].TLS; selfSigned(t) {
+		fmt.Fprintf(&b, "#     tls: {enabled: true, ca_file: %q}\n", t.CertFile)
+	} else if t.Enabled != c.Destination.TLS.Enabled {
+		fmt.Fprintf(&b, "#     tls: {enabled: %t}\n", t.Enabled)
 	}
 	fmt.Fprintf(&b, "#   source_admin:\n#     address: %q\n", join(host, adminPort))
 	if c.Admin.TokenFile != "" {
 		fmt.Fprintf(&b, "#     token_file: %q\n", c.Admin.TokenFile)
 	}
 	return b.String() + "\n"
+}
+
+// selfSigned reports whether no authority vouches for a listener's certificate, as for one that `lockstep init` has made.
+func selfSigned(t config.ListenerTLS) bool {
+	s, err := t.Server("")
+	if s == nil || err != nil {
+		return false
+	}
+	leaf := s.Config().Certificates[0].Leaf
+	return bytes.Equal(leaf.RawIssuer, leaf.RawSubject)
+}
+
+// grants returns the commands that give the peer's users their rights, as comments. They name each cluster by its role
+// in the first file, so that they use the same administrators' files as those of `lockstep init`.
+func grants(first, c *config.Config) string {
+	var b strings.Builder
+	m := &c.Mirrors[0]
+	for _, side := range []struct {
+		what, role string
+		cluster    config.Destination
+		grants     []rights.Grant
+	}{
+		{"the cluster behind the peer", "source", c.Destination, rights.Destination(m)},
+		{"the other cluster", "destination", first.Destination, rights.Source(m)},
+	} {
+		fmt.Fprintf(&b, "\n# If %s has an authorizer, give these rights there:\n", side.what)
+		login := config.Source{Bootstrap: side.cluster.Bootstrap, TLS: side.cluster.TLS, SASL: side.cluster.SASL}
+		for _, command := range rights.Commands(side.role, login, side.grants) {
+			fmt.Fprintf(&b, "#   %s\n", command)
+		}
+	}
+	return b.String()
 }
 
 // split returns the port 0 if address has none.

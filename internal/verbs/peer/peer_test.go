@@ -1,8 +1,6 @@
 package peer
 
 import (
-	"os"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -63,42 +61,5 @@ func TestWhatNoPeerCanBeMadeOf(t *testing.T) {
 	} {
 		_, err := File(parse(t, x.file), x.mirror, x.address)
 		require.ErrorContains(t, err, want)
-	}
-}
-
-// The commands grant each right of the manual's tables, but those of a drill, and no other.
-func TestGrantsAreTheManuals(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/security.md")
-	require.NoError(t, err)
-	_, tables, _ := strings.Cut(string(page), "\nDestination:\n")
-	tables, _, _ = strings.Cut(tables, "\n## ")
-	onDestination, onSource, _ := strings.Cut(tables, "\nSource:\n")
-	m := config.Mirror{Topics: config.Topics{Include: []string{"T"}}, Groups: config.Groups{Include: []string{"G"}}, ACLs: config.ACLs{Enabled: true}}
-	destination, source := grants(m)
-	row, name := regexp.MustCompile(`(?m)^\| ((?:all )?(topic|group|transactional|cluster)[^|]*) \| ([^|]+) \|`), regexp.MustCompile("`(.+?)`")
-	for table, grants := range map[string][]grant{onDestination: destination, onSource: source} {
-		want, have := map[string]bool{}, map[string]bool{}
-		for _, r := range row.FindAllStringSubmatch(table, -1) {
-			resource := "--" + strings.Replace(r[2], "transactional", "transactional-id", 1)
-			switch named := name.FindStringSubmatch(r[1]); {
-			case strings.Contains(r[1], "drill"):
-				continue
-			case strings.Contains(r[1], "prefix"):
-				resource += " " + named[1] + prefixed
-			case r[2] == "transactional":
-				resource += " '*'"
-			case named != nil:
-				resource += " " + named[1]
-			}
-			for op := range strings.SplitSeq(r[3], ", ") {
-				want[resource+" "+op] = true
-			}
-		}
-		for _, g := range grants {
-			for op := range strings.FieldsSeq(g.operations) {
-				have[g.resources[0]+" "+op] = true
-			}
-		}
-		require.Equal(t, want, have)
 	}
 }

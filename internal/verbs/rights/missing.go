@@ -1,0 +1,126 @@
+package rights
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+)
+
+// Enforced reports whether a cluster has an authorizer.
+func Enforced(ctx context.Context, cl *kgo.Client) (bool, error) {
+	req := kmsg.NewPtrDescribeACLsRequest()
+	req.ResourceType, req.ResourcePatternType = kmsg.ACLResourceTypeCluster, kmsg.ACLResourcePatternTypeAny
+	req.Operation, req.PermissionType = kmsg.ACLOperationAny, kmsg.ACLPermissionTypeAny
+	resp, err := req.RequestWith(ctx, cl)
+	if err != nil {
+		return false, fmt.Errorf("ask for the ACLs: %w", err)
+	}
+	return resp.ErrorCode != kerr.SecurityDisabled.Code, nil
+}
+
+// Missing returns the part of each grant that the client's user lacks, or of which the brokers don't tell. It asks them
+// what the user may do instead of reading their ACLs, which say nothing of super users. It changes nothing.
+func Missing(ctx context.Context, cl *kgo.Client, grants []Grant) (missing []Grant, _ error) {
+	req := kmsg.NewPtrMetadataRequest()
+	req.Topics, req.AllowAutoTopicCreation = []kmsg.MetadataRequestTopic{}, false
+	req.IncludeTopicAuthorizedOperations, req.IncludeClusterAuthorizedOperations = true, true
+	for _, g := range grants {
+		if g.Kind == Topic {
+			req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: new(g.sample())})
+		}
+	}
+	// Every broker checks a right before it looks whether it is the coordinator, so any of them can be asked.
+	broker := cl.SeedBrokers()[0]
+	if known := cl.DiscoveredBrokers(); len(known) > 0 {
+		broker = known[0]
+	}
+	meta, err := req.RequestWith(ctx, broker)
+	if err != nil {
+		return nil, fmt.Errorf("ask for the rights on topics: %w", err)
+	}
+	onTopic := map[string]operations{}
+	for _, t := range meta.Topics {
+		if t.Topic != nil && t.ErrorCode != kerr.TopicAuthorizationFailed.Code {
+			onTopic[*t.Topic] = operations(t.AuthorizedOperations)
+		}
+	}
+	onCluster := operations(meta.AuthorizedOperations) // only up to Kafka 2.7
+	if resp, err := (&kmsg.DescribeClusterRequest{EndpointType: 1, IncludeClusterAuthorizedOperations: true}).RequestWith(ctx, broker); err == nil {
+		onCluster = operations(resp.ClusterAuthorizedOperations)
+	}
+	for _, g := range grants {
+		has := onCluster.has
+		switch g.Kind {
+		case Topic:
+			has = func(op string) bool { return onTopic[g.sample()].has(op) || op == "Create" && onCluster.has(op) }
+		case Group, Transaction:
+			allowed, err := try(ctx, broker, g)
+			if err != nil {
+				return nil, fmt.Errorf("try %s: %w", g, err)
+			}
+			has = func(string) bool { return allowed }
+		}
+		if g.Operations = slices.DeleteFunc(slices.Clone(g.Operations), has); len(g.Operations) > 0 {
+			missing = append(missing, g)
+		}
+	}
+	return missing, nil
+}
+
+// sample returns a name that the grant covers. It need not exist.
+func (g Grant) sample() string {
+	const unused = "any-name-lockstep-check"
+	switch {
+	case g.Prefix:
+		return g.Name + unused
+	case g.Name == anyName:
+		return unused
+	}
+	return g.Name
+}
+
+// try tries Read on a group or Write on a transactional id, each of which includes Describe.
+func try(ctx context.Context, broker *kgo.Broker, g Grant) (allowed bool, err error) {
+	if g.Kind == Transaction {
+		err = trial.Transaction(ctx, broker, g.sample())
+	} else {
+		err = trial.Group(ctx, broker, g.sample())
+	}
+	if err == nil && g.Kind == Group && g.Prefix && slices.Contains(g.Operations, "All") {
+		var resp *kmsg.DeleteGroupsResponse
+		if resp, err = (&kmsg.DeleteGroupsRequest{Groups: []string{g.sample()}}).RequestWith(ctx, broker); err == nil {
+			return len(resp.Groups) == 1 && resp.Groups[0].ErrorCode != kerr.GroupAuthorizationFailed.Code, nil
+		}
+	}
+	switch {
+	case errors.Is(err, kerr.GroupAuthorizationFailed), errors.Is(err, kerr.TransactionalIDAuthorizationFailed):
+		return false, nil
+	case errors.Is(err, kerr.CoordinatorNotAvailable):
+		return true, nil
+	}
+	return err == nil, err
+}
+
+// operations is the set in which brokers tell what a user may do.
+type operations int32
+
+func (o operations) has(name string) bool {
+	if name == "All" {
+		for _, op := range []string{"Create", "Describe", "DescribeConfigs", "Alter", "AlterConfigs", "Read", "Write", "Delete"} {
+			if !o.has(op) {
+				return false
+			}
+		}
+		return true
+	}
+	op, err := kmsg.ParseACLOperation(name)
+	return err == nil && o != math.MinInt32 && o&(1<<op) != 0
+}

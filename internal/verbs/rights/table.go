@@ -1,0 +1,138 @@
+// Package rights has the one table of what Lockstep's own users need on a cluster with an authorizer. It finds out which
+// of those rights a user lacks (missing.go), and writes the commands that grant them (commands.go).
+package rights
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/grouprights"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror"
+)
+
+// Kind is a type of resource, spelled like its flag of kafka-acls.sh.
+type Kind string
+
+// These are the kinds.
+const (
+	Topic       Kind = "topic"
+	Group       Kind = "group"
+	Transaction Kind = "transactional-id"
+	Cluster     Kind = "cluster"
+)
+
+// anyName is the name by which a rule covers all resources of its kind.
+const anyName = "*"
+
+// Grant allows some operations on a resource, or on all whose names have a prefix.
+type Grant struct {
+	Kind       Kind
+	Name       string
+	Prefix     bool
+	Operations []string
+}
+
+func named(kind Kind, name, operations string) Grant {
+	return Grant{Kind: kind, Name: name, Operations: strings.Fields(operations)}
+}
+
+func prefixed(kind Kind, prefix, operations string) Grant {
+	g := named(kind, prefix, operations)
+	g.Prefix = true
+	return g
+}
+
+// Ledger is the grant on the ledger's topic.
+func Ledger() Grant { return named(Topic, ledger.Topic, "Create Describe DescribeConfigs Read Write") }
+
+// LedgerTransactions is the grant on the transactions in which the ledger is written.
+func LedgerTransactions() Grant {
+	return prefixed(Transaction, ledger.TransactionalIDPrefix, "Write Describe")
+}
+
+// Instances is the grant on the group in which the instances share their work.
+func Instances() Grant { return named(Group, mirror.Group, "Read Describe") }
+
+// Spool is the grant on the topics in which records wait behind an open transaction.
+func Spool() Grant {
+	return prefixed(Topic, "__lockstep_spool", "Create Alter Describe Read Write Delete")
+}
+
+// Destination returns what a mirror's user needs on the destination. A test holds it to the table in docs/security.md.
+func Destination(m *config.Mirror) []Grant {
+	cluster := named(Cluster, "", "Describe DescribeConfigs ClusterAction")
+	if m.ACLs.Enabled {
+		cluster.Operations = append(cluster.Operations, "Alter")
+	}
+	return slices.Concat(
+		matching(Topic, m.Topics.Include, "Create Describe DescribeConfigs Alter AlterConfigs Read Write Delete"),
+		[]Grant{Ledger(), Spool(), named(Topic, "__lockstep_probe", "Create Describe Read Write Delete"), Instances()},
+		groups(m),
+		[]Grant{LedgerTransactions(), named(Transaction, anyName, "Write Describe"), cluster},
+	)
+}
+
+// Source returns what a mirror's user needs on the source.
+func Source(m *config.Mirror) []Grant {
+	return slices.Concat(
+		matching(Topic, m.Topics.Include, "Describe DescribeConfigs Read"),
+		[]Grant{named(Topic, grouprights.OffsetsTopic, "Read"), named(Topic, ledger.Topic, "Describe Read")},
+		groups(m),
+		[]Grant{named(Transaction, anyName, "Write Describe"), named(Cluster, "", "Describe")},
+	)
+}
+
+// Drill returns what `lockstep drill` needs in addition, on both clusters.
+func Drill() []Grant {
+	return []Grant{prefixed(Topic, ledger.DrillPrefix, "All"), prefixed(Group, ledger.DrillPrefix, "All")}
+}
+
+func groups(m *config.Mirror) []Grant {
+	if !m.Groups.Enabled {
+		return nil
+	}
+	return matching(Group, m.Groups.Include, "Read Describe")
+}
+
+// matching returns the narrowest grants that cover some regular expressions.
+func matching(kind Kind, expressions []string, operations string) (out []Grant) {
+	for _, e := range slices.Compact(slices.Sorted(slices.Values(expressions))) {
+		var prefix string
+		var whole bool
+		if re, err := regexp.Compile(strings.TrimSuffix(strings.TrimPrefix(e, "^"), "$")); err == nil {
+			prefix, whole = re.LiteralPrefix()
+		}
+		switch {
+		case prefix == "" || strings.ContainsFunc(prefix, func(r rune) bool { return !unicode.IsPrint(r) }):
+			return []Grant{named(kind, anyName, operations)}
+		case whole:
+			out = append(out, named(kind, prefix, operations))
+		default:
+			out = append(out, prefixed(kind, prefix, operations))
+		}
+	}
+	return out
+}
+
+// String names a grant in a sentence, as in "Read and Describe on the group g".
+func (g Grant) String() string {
+	operations := strings.Join(g.Operations, ", ")
+	if i := strings.LastIndex(operations, ", "); i >= 0 {
+		operations = operations[:i] + " and " + operations[i+2:]
+	}
+	kind := strings.ReplaceAll(string(g.Kind), "-", " ")
+	switch {
+	case g.Kind == Cluster:
+		return operations + " on the cluster"
+	case g.Prefix:
+		return fmt.Sprintf("%s on %ss with the prefix %q", operations, kind, g.Name)
+	case g.Name == anyName:
+		return fmt.Sprintf("%s on all %ss", operations, kind)
+	}
+	return fmt.Sprintf("%s on the %s %s", operations, kind, g.Name)
+}
