@@ -25,6 +25,8 @@ func Allowed() []string {
 		"Unless deletions follow, a topic that was deleted before a switch is back after it, even in place of a new one of its name. The switch warns of that.",
 		// run.arrived
 		"A group that somebody has moved ahead on the other cluster stays ahead. The switch says how to set it back.",
+		// run.refusesCompaction
+		"After a failover, a topic with hidden records between its others can't become compacted until it is rewritten.",
 		// run.lose
 		"A lost source takes its last changes with it, within the bounds of the verdict.",
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -58,7 +59,9 @@ type run struct {
 
 	onNew    bool // the front shows the new cluster
 	switched bool // it has done so at some time
-	over     bool // the clusters have parted for good, as they may when a source is lost
+	// disturbed says that a step may have left hidden records between the others: by a cut, or by a write that came twice.
+	disturbed bool
+	over      bool // the clusters have parted for good, as they may when a source is lost
 
 	past    []moment
 	unseen  map[string]bool // topics that were made, deleted or grown since Lockstep has certainly looked
@@ -111,6 +114,7 @@ func (r *run) play(t testing.TB, steps []Step) (err error) {
 		}
 		r.step++
 		r.note("%d. %v", r.step, s)
+		r.disturbed = r.disturbed || slices.Contains([]string{"stray-write", "kill", "crash-switch", "lose", "stop"}, s.Verb)
 		if err := r.take(ctx, all[s.Verb].do, s); err != nil {
 			return err
 		}
@@ -336,6 +340,9 @@ func (r *run) administer(ctx context.Context, s Step) error {
 	topic := s.Args[0]
 	switch strings.TrimPrefix(s.Verb, "direct-") {
 	case "config":
+		if refused, err := r.refusesCompaction(ctx, s); refused || err != nil {
+			return err
+		}
 		return r.twice(ctx, s, setConfig(topic, s.Args[1]))
 	case "create":
 		a = createTopic(topic, s.number(1))
@@ -348,6 +355,21 @@ func (r *run) administer(ctx context.Context, s Step) error {
 	}
 	r.unseen[topic] = true
 	return r.twice(ctx, s, a)
+}
+
+// refusesCompaction reports whether the front has refused to compact a topic that may have hidden records.
+func (r *run) refusesCompaction(ctx context.Context, s Step) (bool, error) {
+	if !r.disturbed || s.Verb != "config" || !strings.Contains(s.Args[1], "compact") {
+		return false, nil
+	}
+	if err := r.reach(ctx); err != nil {
+		return false, err
+	}
+	if err := setConfig(s.Args[0], s.Args[1])(ctx, r.front); !errors.Is(err, kerr.PolicyViolation) {
+		return false, nil
+	}
+	r.note("the front refuses it")
+	return true, r.same(ctx, "after a refused config")
 }
 
 func (r *run) records(topic string, partition, n int) records {

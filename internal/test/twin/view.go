@@ -177,12 +177,10 @@ func (c *client) offsets(ctx context.Context, counts map[string]int, timestamp i
 
 // read returns the records that a read_committed consumer gets. Each transaction of a history is a single batch.
 func (c *client) read(ctx context.Context, topic string, id [16]byte, partition int32, p partitionView) (all []oracle.Rec, _ error) {
-	for next := p.start; next < p.stable; {
+	for next, lastEpoch := p.start, int32(-1); next < p.stable; {
 		from := kmsg.NewFetchRequestTopicPartition()
 		from.Partition, from.FetchOffset, from.CurrentLeaderEpoch, from.PartitionMaxBytes = partition, next, p.epoch, 1<<20
-		if len(all) > 0 {
-			from.LastFetchedEpoch = all[len(all)-1].LeaderEpoch
-		}
+		from.LastFetchedEpoch = lastEpoch
 		req := kmsg.NewPtrFetchRequest()
 		req.ReplicaID, req.SessionEpoch, req.IsolationLevel, req.MaxWaitMillis, req.MinBytes, req.MaxBytes = -1, -1, 1, 500, 1, 1<<20
 		req.Topics = []kmsg.FetchRequestTopic{{Topic: topic, TopicID: id, Partitions: []kmsg.FetchRequestTopicPartition{from}}}
@@ -217,7 +215,7 @@ func (c *client) read(ctx context.Context, topic string, id [16]byte, partition 
 				}
 				all = append(all, slices.DeleteFunc(recs, func(r oracle.Rec) bool { return r.Offset < next })...)
 			}
-			next = max(next, b.Next())
+			next, lastEpoch = max(next, b.Next()), b.Epoch
 		}
 		if err := ctx.Err(); err != nil {
 			return nil, err
