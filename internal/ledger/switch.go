@@ -173,8 +173,14 @@ const markPrefix = "switch #"
 // Marked returns the [Command.By] of a command that a switch gives in the state seq.
 func Marked(seq int64) string { return markPrefix + strconv.FormatInt(seq, 10) }
 
-// Mark returns the Seq of the switch's state in which the partition got its newest command. It is 0 if that command
-// came from an operator.
+// keptMark follows an operator's name in Command.By.
+const keptMark = " under " + markPrefix
+
+// KeepingMark returns the [Command.By] of an operator's command for a partition that a switch holds. The partition must
+// stay read-only while that command waits, and if it is refused, because the clients write to the other cluster.
+func KeepingMark(by string, mark int64) string { return by + keptMark + strconv.FormatInt(mark, 10) }
+
+// Mark returns the [Command.Mark] of the partition's newest command.
 func (p *Partition) Mark() int64 {
 	if p == nil || p.Command == nil || p.Record == nil || p.Command.Seq < p.Record.CommandSeq {
 		return 0
@@ -182,9 +188,13 @@ func (p *Partition) Mark() int64 {
 	return p.Command.Mark()
 }
 
-// Mark returns the Seq of the state in which a switch gave the command, or 0 if an operator gave it.
+// Mark returns the Seq of the state in which a switch gave the command, or the mark that an operator's command has
+// kept, or 0.
 func (c *Command) Mark() int64 {
 	number, ok := strings.CutPrefix(c.By, markPrefix)
+	if !ok {
+		_, number, ok = strings.Cut(c.By, keptMark)
+	}
 	if !ok {
 		return 0
 	}

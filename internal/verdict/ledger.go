@@ -106,6 +106,8 @@ func (c *Census) diagnose(e Entry) Trouble {
 	}
 	t := Trouble{Kind: KindWaiting, Blocks: true, Title: "in " + string(r.State), Command: "lockstep describe --topic " + e.Topic}
 	switch {
+	case e.Held && r.Error != "":
+		t.Title, t.Cause = "can't follow the other cluster", r.Error
 	case e.Kept:
 		t.Title, t.Cause = "STOPPED since the clients left", "this cluster was lost then, and may have records that the other one lacks"
 		t.Remedy, t.Command = "Append its late records at the other Lockstep, because a start cuts them here. Then start the mirror.", "lockstep start "+c.Flag+" --all"

@@ -257,6 +257,9 @@ func (s *Service) write(ctx context.Context, r Request, found []*ledger.Partitio
 			Seq: now.UnixMilli(), Recover: r.Verb == Recover, DiscardLocal: r.DiscardLocal,
 			CatchUp: r.Verb == Stop && !r.Now, By: r.by(), At: now.UTC(),
 		}
+		if s.o.View.Held(p) && p.Mark() > 0 {
+			c.By = ledger.KeepingMark(c.By, p.Mark())
+		}
 		if p.Record != nil {
 			c.Seq = max(c.Seq, p.Record.CommandSeq+1)
 		}

@@ -505,6 +505,23 @@ func TestSourceAway(t *testing.T) {
 	require.Nil(t, ms[0].SourceAway)
 }
 
+// The clients of a held partition write to the other cluster, so a start that doesn't succeed must not open it.
+func TestARefusedStartKeepsASwitchsHold(t *testing.T) {
+	s := newStand(t)
+	s.partition("a", 0, epoch.StateStopped, func(r *ledger.Record) { r.Desired, r.CommandSeq = epoch.StateStopped, 1 })
+	require.NoError(t, s.svc.store(t.Context(), []ledger.Command{{Mirror: "dc1", Topic: "a", Desired: epoch.StateStopped, Seq: 1, By: ledger.Marked(3)}}))
+	s.owner = func(r *ledger.Record, _ *ledger.Command) {
+		r.Desired, r.Error = epoch.StateStopped, "the source has another topic"
+	}
+	for range 2 {
+		res, err := s.do(Request{Verb: Start})
+		require.NoError(t, err)
+		require.True(t, res.Failed)
+		require.Equal(t, "the source has another topic", res.Partitions[0].Text)
+		require.True(t, s.view.Held(s.view.Partition("a", 0)))
+	}
+}
+
 func TestAStopAfterARefusedStartIsDone(t *testing.T) {
 	s := newStand(t)
 	s.owner = func(r *ledger.Record, _ *ledger.Command) {
