@@ -177,22 +177,10 @@ func moduleDir() (string, error) {
 
 // java compiles the driver against a version's jars. Matrix.java is for all versions, New.java for today's.
 func java(ctx context.Context, version, tmp string, today bool) ([]string, error) {
-	libs, err := testkafka.Once(ctx, "foreign-java-"+version, text("java/pom.xml"), func(ctx context.Context, dir string) error {
-		if err := put(dir, "java/pom.xml"); err != nil {
-			return err
-		}
-		return testkafka.Run(ctx, dir, "mvn", "-q", "-B", "-f", "pom.xml", "dependency:copy-dependencies",
-			"-Dkv="+version, "-DincludeScope=runtime", "-DoutputDirectory="+filepath.Join(dir, "libs"))
-	})
+	cp, err := mavenJars(ctx, "foreign-java-"+version, "java/pom.xml", "-Dkv="+version)
 	if err != nil {
 		return nil, err
 	}
-	jars, err := filepath.Glob(filepath.Join(libs, "libs", "*.jar"))
-	if err != nil || len(jars) == 0 {
-		return nil, fmt.Errorf("foreign: no jars in %s: delete that folder", libs)
-	}
-	sort.Strings(jars)
-	cp := strings.Join(jars, string(os.PathListSeparator))
 	sources := []string{"java/Matrix.java"}
 	if today {
 		sources = append(sources, "java/New.java")
@@ -224,14 +212,39 @@ func java(ctx context.Context, version, tmp string, today bool) ([]string, error
 			return nil, err
 		}
 		args = append(args, a[:len(a)-1]...) // the class-data archive serves any class path that begins with its own
-	} else {
-		temp, err := testkafka.JVMTemp(tmp)
-		if err != nil {
-			return nil, err
-		}
-		args = append(args, temp, "-Xmx300m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp")
+	} else if args, err = smallJVM(tmp); err != nil {
+		return nil, err
 	}
 	return append(args, cp, "Matrix"), nil
+}
+
+// mavenJars fetches the dependencies of an embedded pom into a folder of the cache, and returns their class path.
+func mavenJars(ctx context.Context, folder, pom string, properties ...string) (string, error) {
+	libs, err := testkafka.Once(ctx, folder, text(pom), func(ctx context.Context, dir string) error {
+		if err := put(dir, pom); err != nil {
+			return err
+		}
+		args := []string{"-q", "-B", "-f", filepath.Base(pom), "dependency:copy-dependencies", "-DincludeScope=runtime", "-DoutputDirectory=" + filepath.Join(dir, "libs")}
+		return testkafka.Run(ctx, dir, "mvn", append(args, properties...)...)
+	})
+	if err != nil {
+		return "", err
+	}
+	jars, err := filepath.Glob(filepath.Join(libs, "libs", "*.jar"))
+	if err != nil || len(jars) == 0 {
+		return "", fmt.Errorf("foreign: no jars in %s: delete that folder", libs)
+	}
+	sort.Strings(jars)
+	return strings.Join(jars, string(os.PathListSeparator)), nil
+}
+
+// smallJVM returns the command of a JVM without the brokers' jars. Its class path must follow.
+func smallJVM(tmp string) ([]string, error) {
+	temp, err := testkafka.JVMTemp(tmp)
+	return []string{
+		"java", temp, "-Xmx300m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
+		"-Dorg.slf4j.simpleLogger.showDateTime=true", "-Dorg.slf4j.simpleLogger.dateTimeFormat=HH:mm:ss.SSS", "-cp",
+	}, err
 }
 
 // python makes a virtual environment with the pinned packages.

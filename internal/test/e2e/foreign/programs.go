@@ -35,18 +35,32 @@ func NodeProgram(ctx context.Context, script string) ([]string, error) {
 	return []string{driver[0], "-e", script, filepath.Join(filepath.Dir(driver[1]), "node_modules", "kafkajs")}, nil
 }
 
-// StreamsProgram compiles a class against Java's client and Kafka Streams, and returns the command that runs it.
+// StreamsProgram compiles a class against Java's client, Kafka Streams and Connect with its connectors for files. It
+// returns the command that runs it.
 func StreamsProgram(ctx context.Context, tmp, class, source string) ([]string, error) {
-	driver, err := java(ctx, testkafka.DefaultVersion, tmp, true)
+	const version = testkafka.DefaultVersion
+	driver, err := java(ctx, version, tmp, true)
 	if err != nil {
 		return nil, err
 	}
-	args, cp := driver[:len(driver)-2], driver[len(driver)-2]
+	connectors, err := testkafka.Once(ctx, "connect-file-"+version, version, func(ctx context.Context, dir string) error {
+		return testkafka.Run(ctx, dir, "mvn", "-q", "-B", "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy",
+			"-Dartifact=org.apache.kafka:connect-file:"+version, "-DoutputDirectory="+dir)
+	})
+	if err != nil {
+		return nil, err
+	}
+	cp := driver[len(driver)-2] + string(os.PathListSeparator) + filepath.Join(connectors, "connect-file-"+version+".jar")
+	return compiled(ctx, driver[:len(driver)-2], cp, class, source)
+}
+
+// compiled compiles a class, and completes a command that ends in -cp.
+func compiled(ctx context.Context, args []string, cp, class, source string) ([]string, error) {
 	classes, err := testkafka.Once(ctx, "foreign-java-"+class, cp+source, func(ctx context.Context, dir string) error {
 		if err := os.WriteFile(filepath.Join(dir, class+".java"), []byte(source), 0o644); err != nil {
 			return err
 		}
-		return testkafka.Run(ctx, dir, "javac", "-nowarn", "-cp", cp, "-d", dir, class+".java")
+		return testkafka.Run(ctx, dir, "javac", "-J-XX:TieredStopAtLevel=1", "-nowarn", "-proc:none", "-cp", cp, "-d", dir, class+".java")
 	})
 	return append(args, cp+string(os.PathListSeparator)+classes, class), err
 }
