@@ -77,7 +77,7 @@ func (s *source) followACLs(ctx context.Context) error {
 		if n := s.aclsAsked(); n != asked {
 			asked, due = n, true
 		}
-		if due = due || !maps.Equal(was, now); due && s.m.owned.Has(owner) && !s.deleted() {
+		if due = due || !maps.Equal(was, now); due && s.m.owned.Has(owner) && !s.topics.Deleted() {
 			err := s.syncACLs(ctx, &watch)
 			was, due = now, false // after an error, the next tick tries again
 			switch {
@@ -92,7 +92,7 @@ func (s *source) followACLs(ctx context.Context) error {
 			}
 		}
 		list := watch.warnings()
-		if told != "" && s.m.owned.Has(owner) && !s.deleted() {
+		if told != "" && s.m.owned.Has(owner) && !s.topics.Deleted() {
 			list = append(list, Warning{Text: "ACLs are not in step with the source, so clients may be refused after a failover: " + told + ". `lockstep acls` shows the difference"})
 		}
 		s.warn("acls", list...)
@@ -192,7 +192,7 @@ func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
 	switch {
 	case err == nil:
 		for _, r := range all {
-			if acls.Selects((*acls.ACLOptions)(&s.o.ACLs), r, s.admin.filter.rules()) {
+			if acls.Selects((*acls.ACLOptions)(&s.o.ACLs), r, s.filter.rules()) {
 				want = append(want, r)
 			}
 		}
@@ -209,7 +209,7 @@ func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
 		}
 	}
 	mirrored := s.mirrored()
-	p := acls.NewPlan(want, have, memory, func(r ledger.ACL) bool { return !s.o.ACLs.AtOnce && acls.HeldBack(r, s.admin.filter.rules(), mirrored) })
+	p := acls.NewPlan(want, have, memory, func(r ledger.ACL) bool { return !s.o.ACLs.AtOnce && acls.HeldBack(r, s.filter.rules(), mirrored) })
 	d.InStep = p.InStep()
 	return p, d, nil
 }

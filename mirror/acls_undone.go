@@ -10,6 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/acls"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
 // aclContestedEvery is how often the ACLs are synced while somebody deletes them.
@@ -33,7 +34,7 @@ func (w *aclWatch) see(p acls.Plan) {
 	}
 }
 
-func (w *aclWatch) contested() bool { return time.Since(w.undone) < undoneLife }
+func (w *aclWatch) contested() bool { return time.Since(w.undone) < topics.UndoneLife }
 
 func (w *aclWatch) warnings() []Warning {
 	if !w.contested() {

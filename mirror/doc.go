@@ -13,9 +13,9 @@
 //   - manager: which partitions run on this instance. internal/ownership shares
 //     them out among the instances.
 //   - source: one configured mirror, and what it knows about its source cluster.
-//   - topic: makes the destination's topics match the source's, with internal/topicrules
-//     and internal/topicadmin. internal/topics has the rule for a topic's life (topic_life.go).
-//     topic_configs.go sets its configs for mirroring, and topic_restore.go after a failover.
+//   - topic: connects internal/topics, which makes the destination's topics match the
+//     source's, and has the public types about topics.
+//   - retention: compares where both logs begin, and deletes what the source has deleted.
 //   - groups, acls: connect internal/groups and internal/acls to the manager.
 //   - engine: assigns partitions to fetchers and writers, by the leaders that
 //     metadata.go reports. Occasional requests go through internal/conns, and

@@ -10,6 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/sweep"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
 // withDrills returns a filter that also selects the stand-ins and the group of a mirror's running drills.
@@ -20,16 +21,11 @@ func (m *Manager) withDrills(mirror string, f *TopicFilter) *TopicFilter {
 	}))
 }
 
-// discarded reports whether a topic is the stand-in of a drill that has ended.
-func (m *Manager) discarded(topic string) bool {
-	return ledger.DrillTopic(topic) && m.opts.View.RunningDrill(topic) == nil
-}
-
 // followDrills mirrors the stand-ins of running drills, and removes those of all others.
 func (m *Manager) followDrills(ctx context.Context) {
 	s := sweep.Sweeper{
 		View: m.opts.View, Writer: m.opts.Writer, Destination: m.admin, Logger: m.log,
-		Mirrors: &drillHooks{m: m}, Grace: syncLimit + time.Minute,
+		Mirrors: &drillHooks{m: m}, Grace: topics.SyncLimit + time.Minute,
 	}
 	s.Run(ctx)
 }
@@ -48,16 +44,15 @@ func (h *drillHooks) Follow(d *ledger.Drill) {
 	if s == nil {
 		return
 	}
-	ended := h.m.discarded(d.Group())
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	ended := topics.Discarded(h.m.opts.View, d.Group())
+	st := s.topics.State()
 	differs := slices.ContainsFunc(d.StandIns(), func(topic string) bool {
-		t := s.topics[topic]
-		return ended && t != nil || !ended && (t == nil || t.dest == nil)
+		t := st.Topics[topic]
+		return ended && t != nil || !ended && (t == nil || t.Dest == nil)
 	})
 	// A sync that has failed is tried again anyway, and a sync of many topics is costly.
-	if differs && s.err == nil && time.Since(s.synced) > time.Second {
-		s.resync.wake()
+	if differs && st.Err == nil && time.Since(st.At) > time.Second {
+		s.topics.Soon()
 	}
 }
 
@@ -72,8 +67,8 @@ func (h *drillHooks) Runs(topic string, partition int32) bool {
 }
 
 func (h *drillHooks) Source(mirror string) *kadm.Client {
-	if s := h.m.source(mirror); s != nil && !s.deleted() {
-		return s.admin.src
+	if s := h.m.source(mirror); s != nil && !s.topics.Deleted() {
+		return s.admin
 	}
 	return nil
 }

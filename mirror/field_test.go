@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
 // DU-07: the destination holds an exact prefix of the source, as another mirroring
@@ -34,17 +35,8 @@ func TestDU07ExactPrefix(t *testing.T) {
 	write(src, "d", "e")
 	x := startManaged(t, src, dst, "t", "u")
 	s := x.m.sources[0]
-	refusal := func() *topicError {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if p := s.topics["t"]; p != nil {
-			te, _ := p.err.(*topicError) //nolint:errorlint // stored as it is
-			return te
-		}
-		return nil
-	}
-	eventually(t, "left alone", func() bool { te := refusal(); return te != nil && te.reason == "foreign_topic" })
-	require.ErrorContains(t, refusal(), "--discard-local")
+	eventually(t, "left alone", func() bool { return topics.Reason(s.topics.Err("t")) == "foreign_topic" })
+	require.ErrorContains(t, s.topics.Err("t"), "--discard-local")
 	eventually(t, "the other topic is mirrored", func() bool {
 		e := x.view.Partition("u", 0)
 		return e != nil && e.Record != nil && e.Record.State == epoch.StateMirroring
@@ -65,30 +57,6 @@ func TestDU07ExactPrefix(t *testing.T) {
 		return e != nil && e.Record != nil && e.Record.State == epoch.StateMirroring && e.Live.Tail().VEnd == 5
 	})
 	require.Equal(t, []string{"a", "b", "c", "d", "e"}, virtual(t, dst, x.view, "t", 0))
-}
-
-// A topic is not refused for what was mirrored into it between the look at the
-// ledger and the look at its ends.
-func TestOwnTopicIsNotForeign(t *testing.T) {
-	src, dst := fakeCluster(t, kfake.SeedTopics(1, "t")), fakeCluster(t)
-	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
-	require.NoError(t, fakeClient(t, src).ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("x")}).FirstErr())
-	x := startManaged(t, src, dst, "t")
-	eventually(t, "mirrored", func() bool {
-		e := x.view.Partition("t", 0)
-		return e != nil && e.Record != nil && e.Record.State == epoch.StateMirroring && e.Live.Tail().VEnd == 1
-	})
-	s := x.m.sources[0]
-	have, err := s.admin.destination(t.Context(), "t")
-	require.NoError(t, err)
-	s.mu.Lock()
-	ts := *s.topics["t"]
-	s.mu.Unlock()
-	require.Error(t, s.takeOver(t.Context(), &ts, have, time.Now()))
-	began, err := s.ownOrTaken(t.Context(), &ts, have, time.Now())
-	require.NoError(t, err)
-	require.True(t, began)
-	require.Nil(t, ts.taken)
 }
 
 // UL-05: a destination without leader epochs can't hold a mirror: a tail that it
@@ -251,9 +219,8 @@ func TestSourceIsDestination(t *testing.T) {
 	x := startManaged(t, c, c, "t")
 	s := x.m.sources[0]
 	eventually(t, "refused", func() bool {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		return s.err != nil && strings.Contains(s.err.Error(), "correct source.bootstrap")
+		err := s.topics.State().Err
+		return err != nil && strings.Contains(err.Error(), "correct source.bootstrap")
 	})
 	require.Nil(t, x.view.Partition("t", 0))
 }

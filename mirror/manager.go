@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
 // Access says how to reach a cluster. Client serves occasional requests, and Dialer carries the records.
@@ -79,6 +80,7 @@ type Manager struct {
 	client  *kgo.Client // destination
 	admin   *kadm.Client
 	dest    *poller
+	local   *topics.Local
 	sources []*source
 	keeper  *Engine                // partitions of mirrors that are not configured any more
 	cluster atomic.Pointer[string] // the destination's cluster id
@@ -89,19 +91,18 @@ type Manager struct {
 	wg      sync.WaitGroup
 
 	warnings warnings
-	lives    lives
 }
 
 // New returns a Manager. It connects nothing yet.
 func New(o Options) (*Manager, error) {
 	m := &Manager{opts: o, log: o.Logger, learned: make(chan struct{}), owned: ownership.NewStore(o.View, o.Writer), metrics: newManagerMetrics(o.Registerer), groups: newGroupsMetrics(o.Registerer)}
-	m.lives.wake = make(wakeChan, 1)
 	m.life, m.end = context.WithCancel(context.Background())
 	var err error
 	if m.client, err = kgo.NewClient(o.Destination.Client...); err != nil {
 		return nil, fmt.Errorf("client for the destination: %w", err)
 	}
 	m.admin = kadm.NewClient(m.client)
+	m.local = topics.NewLocal(topics.Destination{Client: m.client, View: o.View, Writer: o.Writer, Owned: m.owned, Instance: topicsInstance{m}, Logger: m.log})
 	m.dest = newPoller(m.client, m.topics, m.setDest, func(err error) {
 		m.log.Warn("destination metadata not refreshed", "err", err)
 	})
@@ -164,19 +165,15 @@ func (m *Manager) newSource(o MirrorOptions, memory *Memory, metrics *Metrics) (
 		o.Groups = new(*o.Groups)
 		o.Groups.Filter = m.withDrills(o.Name, o.Groups.Filter)
 	}
-	rf := int16(-1)
-	if o.ReplicationFactor > 0 {
-		rf = int16(o.ReplicationFactor)
-	}
 	s := &source{
-		o: o, m: m, log: m.log.With("mirror", o.Name), client: client, wake: make(wakeChan, 1), resync: make(wakeChan, 1), gained: make(wakeChan, 1), ahead: make(chan lookResult, 1), led: sourceLedger{turn: make(chan struct{}, 1)},
-		admin:  &topicAdmin{src: kadm.NewClient(client), dst: m.admin, from: client, to: m.client, filter: m.withDrills(o.Name, o.Filter), rf: rf, rules: configRules{filter: o.Configs.rules(), minLag: o.MinCompactionLag}},
-		topics: map[string]*topicSync{},
+		o: o, m: m, log: m.log.With("mirror", o.Name), client: client, wake: make(wakeChan, 1), led: sourceLedger{turn: make(chan struct{}, 1)},
+		admin: kadm.NewClient(client), filter: m.withDrills(o.Name, o.Filter),
 	}
-	s.poll = newPoller(client, s.names, func(c *Cluster) {
+	s.topics = m.newSyncer(s)
+	s.poll = newPoller(client, s.topics.Names, func(c *Cluster) {
 		s.reached(nil)
 		s.engine.SetSource(c)
-		s.noticeDeletions(c)
+		s.topics.Notice(c.shape)
 	}, func(err error) {
 		s.reached(err)
 		s.log.Warn("source metadata not refreshed", "err", err)
@@ -229,7 +226,7 @@ func (m *Manager) LookAhead() {
 	m.ahead.Do(func() {
 		for _, s := range m.sources {
 			s.setLife(m.life)
-			m.wg.Go(func() { s.ahead <- s.looks(m.life) })
+			m.wg.Go(func() { s.topics.LookAhead(m.life) })
 		}
 	})
 }
@@ -274,9 +271,8 @@ func (m *Manager) Run(ctx context.Context) error {
 	g.Go(func() error { return m.follow(ctx) })
 	g.Go(func() error { return m.notice(ctx) })
 	g.Go(func() error { m.followOrders(ctx); return nil })
-	g.Go(func() error { m.followTopics(ctx); return nil })
+	g.Go(func() error { m.local.Run(ctx); return nil })
 	g.Go(func() error { m.followDrills(ctx); return nil })
-	g.Go(func() error { m.restoreConfigs(ctx); return nil })
 	g.Go(func() error { return m.expireProducers(ctx) })
 	g.Go(func() error { return m.checkpoints(ctx) })
 	g.Go(func() error { return m.dest.run(ctx) })
@@ -404,6 +400,5 @@ func (m *Manager) setDest(c *Cluster) {
 	for _, e := range m.engines() {
 		e.SetDest(c)
 	}
-	m.lives.polled.Store(c)
-	m.lives.wake.wake()
+	m.local.Polled(c.shape)
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	judged "github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
 // Measure returns, for each mirror, what a failover would cost those of the entries that this instance owns. It asks no
@@ -34,7 +35,7 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 				continue
 			}
 			if e.Topic != topic {
-				topic, unselected = e.Topic, s.unselected(e.Record) || fate.Orphan(m.opts.View, e.Topic) != nil
+				topic, unselected = e.Topic, s.topics.Unselected(e.Record) || fate.Orphan(m.opts.View, e.Topic) != nil
 			}
 			r := judged.Reading{Entry: e, Unselected: unselected, Records: -1, Bytes: -1, Rate: -1}
 			p := s.engine.Partition(e.Topic, e.Partition)
@@ -56,13 +57,12 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 // whyIdle says why a partition doesn't run although the ledger may call it MIRRORING. If it has never run, its topic
 // may just be newer than this instance's last look at the source.
 func (s *source) whyIdle(e *ledger.Partition) (unlisted bool, why string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	t := s.topics[e.Topic]
-	if t != nil && t.err != nil && !errors.Is(t.err, errPending) {
-		why = t.err.Error()
+	st := s.topics.State()
+	t := st.Topics[e.Topic]
+	if t != nil && t.Err != nil && !errors.Is(t.Err, topics.ErrPending) {
+		why = t.Err.Error()
 	}
-	return t == nil && !s.synced.IsZero() && e.Record.Log.Open() != nil, why
+	return t == nil && !st.At.IsZero() && e.Record.Log.Open() != nil, why
 }
 
 // GroupSums sums up each group's offsets in the partitions of a mirror that this instance owns.
@@ -75,7 +75,7 @@ func (m *Manager) GroupSums(mirror string) []judged.Group {
 
 // findings returns the mirror's failed topics and its warnings.
 func (s *source) findings() (out judged.Findings) {
-	for _, t := range s.failedTopics() {
+	for _, t := range s.topics.Failed() {
 		if t.State == TopicFailed && !ledger.DrillTopic(t.Topic) && fate.Orphan(s.m.opts.View, t.Topic) == nil {
 			out.Add("topic", t.Topic, judged.Trouble{
 				Kind: judged.KindTopicFailed, Blocks: true, Title: "can't be mirrored", Cause: t.Text,

@@ -112,7 +112,7 @@ func (m *Manager) follow(ctx context.Context) error {
 			m.metrics.owned(len(m.owned.List()))
 			for _, s := range m.sources {
 				s.wake.wake()
-				s.gained.wake()
+				s.topics.Gained()
 			}
 		case news && soon == nil:
 			soon = time.After(takenTogether)

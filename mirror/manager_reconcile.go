@@ -10,22 +10,23 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
 // plan is how a partition should run here.
 type plan struct {
-	topic *topicSync // nil: only the ledger knows it
-	idle  bool       // the partition obeys commands but copies nothing
+	topic *topics.Topic // nil: only the ledger knows it
+	idle  bool          // the partition obeys commands but copies nothing
 }
 
 // fits reports whether p runs as planned. A partition restarts when its cleanup
 // policy changes, because it must then examine its log (nowCompacted).
 func (w plan) fits(p *Partition) bool {
-	return w.idle == p.idleOnly && (w.topic == nil || w.topic.dest.compacted == p.compacted)
+	return w.idle == p.idleOnly && (w.topic == nil || w.topic.Dest.Compacted == p.compacted)
 }
 
 // wanted returns a plan for each partition of this mirror that this instance owns.
@@ -39,19 +40,17 @@ func (s *source) wanted() map[partkey.Key]plan {
 
 // each calls f for every wanted partition, in no order, until f returns false.
 func (s *source) each(f func(partkey.Key, plan) bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	mine := s.m.owned.Mine()
-	for name, t := range s.topics {
-		if t.dest == nil || s.bare[name] {
+	st, mine := s.topics.State(), s.m.owned.Mine()
+	for name, t := range st.Topics {
+		if t.Dest == nil || st.Bare[name] {
 			continue
 		}
-		for p := range int32(len(t.source.Partitions)) {
+		for p := range int32(len(t.Source.Partitions)) {
 			e := s.m.opts.View.Partition(name, p)
 			if !mine[home(name, p, e)] {
 				continue
 			}
-			if w, ok := s.plan(name, p, e); ok && !f(partkey.Of(name, p), w) {
+			if w, ok := s.plan(st, name, p, e); ok && !f(partkey.Of(name, p), w) {
 				return
 			}
 		}
@@ -61,7 +60,7 @@ func (s *source) each(f func(partkey.Key, plan) bool) {
 		if !more || !mine[e.Home] {
 			return
 		}
-		if w, ok := s.plan(e.Topic, e.Partition, e); ok && w.topic == nil {
+		if w, ok := s.plan(st, e.Topic, e.Partition, e); ok && w.topic == nil {
 			more = f(partkey.Of(e.Topic, e.Partition), w)
 		}
 	})
@@ -77,25 +76,19 @@ func home(topic string, p int32, e *ledger.Partition) int32 {
 }
 
 // plan decides how an owned partition should run. ok is false if it should not run
-// at all. The caller holds mu.
-func (s *source) plan(topic string, p int32, e *ledger.Partition) (w plan, ok bool) {
-	if e == nil || s.m.leaving(topic) {
+// at all.
+func (s *source) plan(st *topics.State, topic string, p int32, e *ledger.Partition) (w plan, ok bool) {
+	if e == nil || s.m.local.Leaving(topic) {
 		return plan{}, false
 	}
-	if t := s.topics[topic]; t != nil && t.dest != nil && !s.bare[topic] && int(p) < len(t.source.Partitions) &&
-		(e.Record == nil || e.Record.Mirror == s.o.Name) && !s.m.outlived(t, e.Record) {
+	if t := st.Topics[topic]; t != nil && t.Dest != nil && !st.Bare[topic] && int(p) < len(t.Source.Partitions) &&
+		(e.Record == nil || e.Record.Mirror == s.o.Name) && !s.m.local.Outlived(t, e.Record) {
 		return plan{topic: t}, true
 	}
-	if !begunRecord(e) || e.Record.Mirror != s.o.Name {
+	if !topics.Begun(e) || e.Record.Mirror != s.o.Name {
 		return plan{}, false
 	}
 	return plan{idle: true}, true
-}
-
-// begunRecord reports whether a record refers to a destination topic that was
-// created.
-func begunRecord(e *ledger.Partition) bool {
-	return e.Record != nil && (!e.Record.TopicID.IsZero() || len(e.Record.Log.Spans) > 0)
 }
 
 // reconcile starts and stops partitions until they match the plans.
@@ -118,7 +111,7 @@ func (s *source) reconcile(ctx context.Context) error {
 		errs = append(errs, fmt.Errorf("%s: %w", k, err))
 	}
 	look := s.m.compactions(ctx)
-	groups := map[int32]map[partkey.Key]*topicSync{} // by ledger partition, so that a slow one delays no other
+	groups := map[int32]map[partkey.Key]*topics.Topic{} // by ledger partition, so that a slow one delays no other
 	idle := map[partkey.Key]bool{}
 	for k, w := range want {
 		switch n := ledger.PartitionOf(k.Topic, k.Partition); {
@@ -126,7 +119,7 @@ func (s *source) reconcile(ctx context.Context) error {
 		case w.topic == nil:
 			idle[k] = true
 		case groups[n] == nil:
-			groups[n] = map[partkey.Key]*topicSync{k: w.topic}
+			groups[n] = map[partkey.Key]*topics.Topic{k: w.topic}
 		default:
 			groups[n][k] = w.topic
 		}
@@ -149,13 +142,13 @@ func (s *source) reconcile(ctx context.Context) error {
 }
 
 // add starts partitions whose records are in one ledger partition.
-func (s *source) add(ctx context.Context, group map[partkey.Key]*topicSync, failed func(partkey.Key, error)) {
+func (s *source) add(ctx context.Context, group map[partkey.Key]*topics.Topic, failed func(partkey.Key, error)) {
 	start := func(k partkey.Key) {
-		d := group[k].dest
+		d := group[k].Dest
 		if e := s.m.opts.View.Partition(k.Topic, k.Partition); e != nil && e.Record != nil && e.Log.Open() == nil {
 			s.engine.distrust(k.Topic, e.Record.SourceTopicID, e.Record.TopicID)
 		}
-		s.engine.Add(Spec{Topic: k.Topic, Partition: k.Partition, Compacted: d.compacted, KeepsTombs: d.keepsTombs})
+		s.engine.Add(Spec{Topic: k.Topic, Partition: k.Partition, Compacted: d.Compacted, KeepsTombs: d.KeepsTombs})
 	}
 	var adopted []partkey.Key
 	var records []*ledger.Record
@@ -200,8 +193,8 @@ func (m *Manager) compactions(ctx context.Context) compactions {
 		look := looks[topic]
 		if look == nil {
 			look = sync.OnceValues(func() (bool, error) {
-				cs, err := configs(ctx, m.admin, topic)
-				return compacted(cs[topic]), err
+				cs, err := topicadmin.Configs(ctx, m.admin, topic)
+				return cs[topic].Compacted(), err
 			})
 			looks[topic] = look
 		}
@@ -222,7 +215,7 @@ func (m *Manager) names() map[string]bool {
 // kept reports whether a partition belongs to a mirror that is no longer
 // configured.
 func (m *Manager) kept(e *ledger.Partition, names map[string]bool) bool {
-	return begunRecord(e) && !names[e.Record.Mirror] && !ledger.DrillTopic(e.Topic) && !m.leaving(e.Topic)
+	return topics.Begun(e) && !names[e.Record.Mirror] && !ledger.DrillTopic(e.Topic) && !m.local.Leaving(e.Topic)
 }
 
 // keep runs the partitions of mirrors that are no longer configured, so that they
@@ -322,9 +315,7 @@ func (m *Manager) noticed(ctx context.Context, feed *ledger.Feed) {
 // misfit reports whether a partition differs from its plan. p is nil if it is not
 // running.
 func (s *source) misfit(k partkey.Key, e *ledger.Partition, p *Partition, mine [ledger.Partitions]bool) bool {
-	s.mu.Lock()
-	w, ok := s.plan(k.Topic, k.Partition, e)
-	s.mu.Unlock()
+	w, ok := s.plan(s.topics.State(), k.Topic, k.Partition, e)
 	if !ok || !mine[home(k.Topic, k.Partition, e)] {
 		return p != nil
 	}
@@ -378,49 +369,24 @@ func (m *Manager) stopAll(ctx context.Context, e *Engine, lps map[int32]bool) {
 	m.last(ctx, last)
 }
 
-// reconcilers is how many topics are looked at, or partitions stopped, at once.
+// reconcilers is how many partitions are stopped at once.
 const reconcilers = 16
-
-// record builds a partition's first ledger record. Clients see no data until a
-// generation is added to it. A log that already holds records keeps the empty
-// lineage, because other clusters' pairs refer to it by that.
-func (s *source) record(k partkey.Key, t *topicSync) *ledger.Record {
-	id := s.cluster()
-	lineage := newLineage()
-	if t.taken[k.Partition] {
-		lineage = ""
-	}
-	// A command left over from an earlier copy of the topic counts as obeyed.
-	// Otherwise it would stop the new copy at once.
-	cmd := s.m.opts.View.Command(k.Topic, k.Partition)
-	var seq int64
-	if cmd != nil && cmd.Desired != epoch.StateMirroring {
-		seq = cmd.Seq
-	}
-	return &ledger.Record{
-		CommandSeq: seq, Log: epoch.Log{Bump: s.m.firstBump(t)},
-		Mirror: s.o.Name, Topic: k.Topic, Partition: k.Partition,
-		State: epoch.StateLogAlignment, Desired: epoch.StateMirroring, StateEpoch: 1,
-		Lineage: lineage, DiscardLocal: cmd != nil && cmd.DiscardLocal,
-		SourceTopicID: ledger.ID(t.source.ID), SourceCluster: id, Path: []string{id},
-	}
-}
 
 // adopt returns the partition's record with the destination topic's id filled in,
 // or nil if nothing has to be written.
-func (s *source) adopt(k partkey.Key, t *topicSync) (*ledger.Record, error) {
+func (s *source) adopt(k partkey.Key, t *topics.Topic) (*ledger.Record, error) {
 	e := s.m.opts.View.Partition(k.Topic, k.Partition)
 	if e == nil {
-		return nil, errPending
+		return nil, topics.ErrPending
 	}
 	switch {
 	case e.Record == nil: // can't be read: the engine reports it
 		return nil, nil
-	case !e.Record.TopicID.IsZero() || t.dest.id == (kadm.TopicID{}):
+	case !e.Record.TopicID.IsZero() || t.Dest.ID == (kadm.TopicID{}):
 		return nil, nil
 	}
 	r := e.Record.Next()
-	r.TopicID = ledger.ID(t.dest.id)
+	r.TopicID = ledger.ID(t.Dest.ID)
 	return r, nil
 }
 
@@ -440,7 +406,7 @@ func (m *Manager) remove(ctx context.Context, e *Engine, topic string, partition
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTime)
 	defer cancel()
 	cp, ok = e.Remove(ctx, topic, partition)
-	return cp, ok && !m.leaving(topic) && m.owned.Has(ledger.PartitionOf(topic, partition))
+	return cp, ok && !m.local.Leaving(topic) && m.owned.Has(ledger.PartitionOf(topic, partition))
 }
 
 // last writes checkpoints of partitions that have ended.
@@ -453,17 +419,4 @@ func (m *Manager) last(ctx context.Context, cps []ledger.Checkpoint) {
 	if err := m.owned.Checkpoint(ctx, cps); err != nil {
 		m.log.Warn("last checkpoints not written: the next owner re-reads the tails", "partitions", len(cps), "err", err)
 	}
-}
-
-// names returns the topics whose metadata the engine needs.
-func (s *source) names() []string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return sortedKeys(s.topics)
-}
-
-func (s *source) setErr(err error) {
-	s.mu.Lock()
-	s.err = err
-	s.mu.Unlock()
 }

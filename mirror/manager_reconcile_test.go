@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
 // looked is a source whose n partitions (100 in a topic) are in a ledger, all
@@ -31,7 +32,8 @@ func looked(tb testing.TB, n int) *source {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MaxBufferedRecords(n+1))
 	require.NoError(tb, err)
 	defer cl.Close()
-	s := &source{o: MirrorOptions{Name: "m"}, log: quiet, topics: map[string]*topicSync{}, wake: make(wakeChan, 1)}
+	s := &source{o: MirrorOptions{Name: "m"}, log: quiet, wake: make(wakeChan, 1)}
+	synced := map[string]*topics.Topic{}
 	for i := range n {
 		r := &ledger.Record{
 			Mirror: "m", Topic: fmt.Sprintf("orders-%06d", i/100), Partition: int32(i % 100), State: epoch.StateMirroring, Desired: epoch.StateMirroring, StateEpoch: 1,
@@ -40,12 +42,12 @@ func looked(tb testing.TB, n int) *source {
 		value, err := r.Encode()
 		require.NoError(tb, err)
 		cl.Produce(context.Background(), &kgo.Record{Topic: ledger.Topic, Partition: ledger.PartitionOf(r.Topic, r.Partition), Key: []byte(r.Key()), Value: value}, nil)
-		t := s.topics[r.Topic]
+		t := synced[r.Topic]
 		if t == nil {
-			t = &topicSync{source: kadm.TopicDetail{Topic: r.Topic, Partitions: kadm.PartitionDetails{}}, dest: &destTopic{}}
-			s.topics[r.Topic] = t
+			t = &topics.Topic{Source: kadm.TopicDetail{Topic: r.Topic, Partitions: kadm.PartitionDetails{}}, Dest: &topics.Copy{}}
+			synced[r.Topic] = t
 		}
-		t.source.Partitions[r.Partition] = kadm.PartitionDetail{}
+		t.Source.Partitions[r.Partition] = kadm.PartitionDetail{}
 	}
 	require.NoError(tb, cl.Flush(context.Background()))
 	v, err := ledger.ReadOnce(context.Background(), ledger.ViewOptions{Client: []kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...)}, Logger: quiet})
@@ -54,7 +56,9 @@ func looked(tb testing.TB, n int) *source {
 	for n := range int32(ledger.Partitions) {
 		require.NoError(tb, o.Take(tb.Context(), n))
 	}
-	s.m = &Manager{opts: Options{View: v}, log: quiet, owned: o}
+	s.m = &Manager{opts: Options{View: v}, log: quiet, owned: o, local: topics.NewLocal(topics.Destination{View: v, Logger: quiet})}
+	s.topics = s.m.newSyncer(s)
+	s.topics.State().Topics = synced // no sync runs
 	d := (&kconn.Dialer{}).Init()
 	s.engine = NewEngine(EngineOptions{Mirror: "m", Source: d, Dest: d, Store: o, Memory: NewMemory(1 << 20), Metrics: NewMetrics(nil), Logger: quiet})
 	s.m.keeper = NewEngine(EngineOptions{Source: d, Dest: d, Store: o, Memory: NewMemory(1 << 20), Metrics: NewMetrics(nil), Logger: quiet})
@@ -104,14 +108,15 @@ func TestLooksFindWhatDoesNotFit(t *testing.T) {
 	check(false)
 	s.engine.parts[k] = p
 	check(true)
-	gone := s.topics[k.Topic] // the source doesn't have it any more: it rests
-	delete(s.topics, k.Topic)
+	st := s.topics.State()
+	gone := st.Topics[k.Topic] // the source doesn't have it any more: it rests
+	delete(st.Topics, k.Topic)
 	require.Len(t, s.wanted(), 250)
 	check(false)
-	s.topics[k.Topic] = gone
-	s.bare = map[string]bool{k.Topic: true}
+	st.Topics[k.Topic] = gone
+	st.Bare = map[string]bool{k.Topic: true}
 	check(false)
-	s.bare = nil
+	st.Bare = nil
 	s.m.owned.Fence(e.Home) // another instance's now
 	mine = s.m.owned.Mine()
 	check(false)

@@ -60,12 +60,6 @@ func (s *source) unclean(topic string) bool {
 	return s.m.opts.View.MirrorSettings(s.o.Name).Unclean(topic, on)
 }
 
-// deleted reports whether a verb has deleted the mirror: it mirrors nothing.
-func (s *source) deleted() bool {
-	ms := s.m.opts.View.MirrorSettings(s.o.Name)
-	return ms != nil && ms.Deleted
-}
-
 // clusters returns the ids of destination and source, "" while not known.
 func (s *source) clusters() (self, source string) { return s.m.self(), s.cluster() }
 
@@ -97,12 +91,6 @@ func (s *source) setLife(ctx context.Context) {
 	s.led.mu.Lock()
 	s.life = ctx
 	s.led.mu.Unlock()
-}
-
-func (s *source) setBare(bare map[string]bool) {
-	s.mu.Lock()
-	s.bare = bare
-	s.mu.Unlock()
 }
 
 // PartitionStatus is what one instance knows of a partition that runs there.

@@ -18,7 +18,7 @@ import (
 // an expression is spelt right.
 func (s *source) noteIdleIncludes(listed kadm.TopicDetails) {
 	names := slices.AppendSeq(listed.Names(), maps.Keys(s.m.opts.View.Topics()))
-	s.m.warnings.idle.Store(s.o.Name, topicrules.IdleIncludes(s.admin.filter.rules(), slices.DeleteFunc(names, ledger.DrillTopic)))
+	s.m.warnings.idle.Store(s.o.Name, topicrules.IdleIncludes(s.filter.rules(), slices.DeleteFunc(names, ledger.DrillTopic)))
 }
 
 // addUncovered names the reasons why topics may be missing from a sample whose partitions are well.
@@ -46,29 +46,25 @@ func (s *source) addUncovered(x *judged.Sample, now time.Time) {
 			x.Findings.Add("expression", i.Expression, t)
 		}
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.err != nil && now.Sub(s.synced) > 2*s.o.Refresh+x.Quiet {
+	if st := s.topics.State(); st.Err != nil && now.Sub(st.At) > 2*s.o.Refresh+x.Quiet {
 		x.Findings.Add("", "", judged.Trouble{
-			Kind: judged.KindSource, Title: "new topics are not looked for", Cause: s.err.Error(), Command: "lockstep check",
+			Kind: judged.KindSource, Title: "new topics are not looked for", Cause: st.Err.Error(), Command: "lockstep check",
 			Remedy: "The verdict covers only the topics and partitions that are known. Test connections and rights.",
 		})
 	}
 }
 
 // grownSinceStop returns the failed-over topics that have more partitions on the source than here, sorted.
-func (s *source) grownSinceStop(now time.Time) (topics []string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (s *source) grownSinceStop(now time.Time) (grown []string) {
 	view := s.m.opts.View
-	for name, t := range s.topics {
-		if n := int32(len(t.source.Partitions)); n == 0 || view.Partition(name, n-1) != nil || !s.rested(name) {
+	for name, t := range s.topics.State().Topics {
+		if n := int32(len(t.Source.Partitions)); n == 0 || view.Partition(name, n-1) != nil || !s.topics.Rested(name) {
 			continue
 		}
 		if p := view.Partition(name, 0); p != nil && latenote.Stopped(p.Record) && p.Record.Mirror == s.o.Name && now.Sub(p.Record.Left.At) < s.o.WatchAfterStop {
-			topics = append(topics, name)
+			grown = append(grown, name)
 		}
 	}
-	slices.Sort(topics)
-	return topics
+	slices.Sort(grown)
+	return grown
 }

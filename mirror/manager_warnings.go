@@ -52,3 +52,14 @@ func (m *Manager) Warnings() []Warning {
 	})
 	return out
 }
+
+// warnOfTopics is warn for texts by topic.
+func (s *source) warnOfTopics(kind string, byTopic map[string][]string) {
+	var list []Warning
+	for topic, texts := range byTopic {
+		for _, text := range texts {
+			list = append(list, Warning{Topic: topic, Text: text})
+		}
+	}
+	s.warn(kind, list...)
+}

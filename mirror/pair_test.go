@@ -2,7 +2,6 @@ package mirror
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -24,6 +23,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/relay"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -275,22 +275,13 @@ func testSourceWithLedger(t *testing.T, made bool) {
 	}
 	x := startManaged(t, src, dst, "t", "own")
 	s := x.m.sources[0]
-	topicErr := func(topic string) error {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if t := s.topics[topic]; t != nil {
-			return t.err
-		}
-		return nil
-	}
-	eventually(t, "refused", func() bool { err := topicErr("t"); return err != nil && !errors.Is(err, errPending) })
+	eventually(t, "refused", func() bool { return s.topics.Err("t") != nil })
 	eventually(t, "the other one mirrored", func() bool {
 		e := x.view.Partition("own", 0)
 		return e != nil && e.Live.Tail().VEnd == 1
 	})
-	var te *topicError
-	require.ErrorAs(t, topicErr("t"), &te)
-	require.Equal(t, reasonBareMirror, te.reason)
+	te := s.topics.Err("t")
+	require.Equal(t, reasonBareMirror, topics.Reason(te))
 	require.ErrorContains(t, te, "source.bootstrap")
 	require.Nil(t, x.view.Partition("t", 0))
 	ts, err := kadm.NewClient(fakeClient(t, dst)).ListTopics(t.Context(), "t")
@@ -345,18 +336,9 @@ func TestTopicErrorWords(t *testing.T) {
 			tc.prepare(t, src, dst)
 			x := startManaged(t, src, dst, "t", "u", "v", "w")
 			s := x.m.sources[0]
-			var te *topicError
-			eventually(t, "refused", func() bool {
-				s.mu.Lock()
-				defer s.mu.Unlock()
-				p := s.topics["t"]
-				if p == nil || p.err == nil || errors.Is(p.err, errPending) {
-					return false
-				}
-				require.ErrorAs(t, p.err, &te)
-				return true
-			})
-			require.Equal(t, word, te.reason)
+			var te error
+			eventually(t, "refused", func() bool { te = s.topics.Err("t"); return te != nil })
+			require.Equal(t, word, topics.Reason(te))
 			require.ErrorContains(t, te, tc.says)
 			if word != "create_topic" { // which refuses all
 				eventually(t, "the others are mirrored", func() bool {

@@ -255,3 +255,18 @@ func ledgerTopics(ctx context.Context, client []kgo.Opt, log *slog.Logger) (map[
 	}
 	return v.Topics(), nil
 }
+
+// withShownIDs makes a record of the source's ledger comparable with what this
+// side knows (W1). Each side stores its brokers' topic id for itself, and for the
+// other side the id that the other side's Lockstep showed.
+func withShownIDs(r epoch.SourceRecord, theirs ledger.TopicIDs, self string, ours ledger.TopicIDs) epoch.SourceRecord {
+	if r.TopicID != "" && !theirs.Shown.IsZero() {
+		r.OwnTopicID, r.TopicID = r.TopicID, idText(theirs.Shown)
+	}
+	for i := range r.Pairs {
+		if p := &r.Pairs[i]; p.Cluster == self && !ours.Shown.IsZero() && p.TopicID == idText(ours.Shown) {
+			p.TopicID = idText(ours.Own)
+		}
+	}
+	return r
+}

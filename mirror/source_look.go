@@ -10,6 +10,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
 // A source may be far away, so every request that waits for another one delays the
@@ -17,26 +19,11 @@ import (
 // before the destination's ledger has been read. Their result is kept until this
 // instance owns the ledger partitions that it needs in order to use it.
 
-// sourceLook is a snapshot of the source's topics and their configs.
-type sourceLook struct {
-	began, listed time.Time // when the look began, and when the topic list arrived
-	cluster       string
-	meta          *Cluster                    // metadata of the selected topics
-	found         map[string]kadm.TopicDetail // topics that are selected
-	left          map[string]string           // why each included topic that is not selected was left out
-	bare          map[string]bool             // the source's own mirror topics, if its proxy is bypassed
-	configs       map[string]topicConfigs
-}
-
-// lookGood is how long a snapshot is reused by a sync that waits for ledger
-// partitions.
-const lookGood = 15 * time.Second
-
 // look asks the source for its topics and their configs, and finds out whether the
 // source has a ledger of its own. It writes nothing and does not need the
 // destination's ledger.
-func (s *source) look(ctx context.Context) (*sourceLook, error) {
-	l := &sourceLook{began: time.Now()}
+func (s *source) look(ctx context.Context) (*topics.Look, error) {
+	l := &topics.Look{Began: time.Now()}
 	g, gctx := errgroup.WithContext(ctx)
 	parallel := !s.led.known() // a known ledger is read after the topics are listed
 	g.Go(func() (err error) {
@@ -44,7 +31,7 @@ func (s *source) look(ctx context.Context) (*sourceLook, error) {
 			_, err = brokers(gctx, s.client) // fails early, with the address, if the source never answers
 			return err
 		}
-		_, l.bare, err = s.sourceView(gctx, l.began)
+		_, l.Bare, err = s.sourceView(gctx, l.Began)
 		return err
 	})
 	listsLedger := false
@@ -53,23 +40,23 @@ func (s *source) look(ctx context.Context) (*sourceLook, error) {
 		if err != nil {
 			return fmt.Errorf("list the source's topics: %w", err)
 		}
-		l.listed = time.Now()
-		topics := detailsOf(all)
-		s.noteIdleIncludes(topics)
-		_, listsLedger = topics[ledger.Topic]
+		l.Listed = time.Now()
+		listed := topicadmin.DetailsOf(all)
+		s.noteIdleIncludes(listed)
+		_, listsLedger = listed[ledger.Topic]
 		if all.ClusterID != nil {
-			l.cluster = *all.ClusterID
+			l.Cluster = *all.ClusterID
 		}
-		if l.found, l.left = s.admin.selected(topics); s.deleted() {
-			clear(l.found)
-			clear(l.left)
+		if l.Found, l.Left = s.topics.Select(listed); s.topics.Deleted() {
+			clear(l.Found)
+			clear(l.Left)
 		}
-		l.meta = clusterOf(only(all, l.found))
-		for _, addr := range s.engine.unfetched(l.meta) {
+		l.Metadata = only(all, l.Found)
+		for _, addr := range s.engine.unfetched(clusterOf(l.Metadata)) {
 			s.m.wg.Go(func() { s.engine.src.Warm(s.m.life, addr) })
 		}
 		var configErr error
-		if l.configs, configErr = configs(gctx, s.admin.src, sortedKeys(l.found)...); l.configs == nil {
+		if l.Configs, configErr = topicadmin.Configs(gctx, s.admin, sortedKeys(l.Found)...); l.Configs == nil {
 			return configErr // after a partial answer, the sync reports each topic without configs
 		}
 		return nil
@@ -82,11 +69,11 @@ func (s *source) look(ctx context.Context) (*sourceLook, error) {
 	// list. That read is needless if the source has no ledger.
 	if !parallel || listsLedger || s.led.known() {
 		var err error
-		since := l.listed
+		since := l.Listed
 		if parallel && listsLedger && !s.led.known() {
 			since = time.Now() // a lagging broker may have denied the ledger even after the list
 		}
-		if _, l.bare, err = s.sourceView(ctx, since); err != nil {
+		if _, l.Bare, err = s.sourceView(ctx, since); err != nil {
 			return nil, err
 		}
 	}
@@ -106,19 +93,4 @@ func only(all *kmsg.MetadataResponse, topics map[string]kadm.TopicDetail) *kmsg.
 		}
 	}
 	return &some
-}
-
-// lookResult is the outcome of one look at the source.
-type lookResult struct {
-	*sourceLook
-	asked time.Time // when the look began, whether or not it succeeded
-	err   error
-}
-
-func (s *source) looks(ctx context.Context) lookResult {
-	ctx, cancel := context.WithTimeout(ctx, syncLimit)
-	defer cancel()
-	asked := time.Now()
-	l, err := s.look(ctx)
-	return lookResult{l, asked, err}
 }

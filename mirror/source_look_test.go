@@ -20,6 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
 // unready is a Manager with one mirror of "t" whose ledger is never read, and
@@ -88,17 +89,16 @@ func TestLookAheadAsksTogether(t *testing.T) {
 	m := unready(t, src, dst, kgo.WithHooks(both))
 	defer m.Close()
 	both.end = m.life.Done()
-	m.LookAhead()
-	r := <-m.sources[0].ahead
-	require.NoError(t, r.err)
-	require.Contains(t, r.found, "t")
-	require.NotNil(t, r.configs["t"])
-	require.NotEmpty(t, r.cluster)
-	require.Empty(t, r.bare)
-	require.GreaterOrEqual(t, r.meta.leader("t", 0).broker, int32(0), "who leads is known")
+	r, err := m.sources[0].look(t.Context())
+	require.NoError(t, err)
+	require.Contains(t, r.Found, "t")
+	require.NotNil(t, r.Configs["t"])
+	require.NotEmpty(t, r.Cluster)
+	require.Empty(t, r.Bare)
+	require.GreaterOrEqual(t, clusterOf(r.Metadata).leader("t", 0).broker, int32(0), "who leads is known")
 	require.Zero(t, asked.Load())
 	// Connections to who leads lie ready, for a look-up and for the first fetch.
-	pool, addr := m.sources[0].engine.src, r.meta.leader("t", 0).addr
+	pool, addr := m.sources[0].engine.src, clusterOf(r.Metadata).leader("t", 0).addr
 	eventually(t, "connections made ahead", func() bool {
 		idle, spare := pool.Unused(addr)
 		return idle == 1 && spare != nil
@@ -148,13 +148,13 @@ func TestLookServesUntilOwned(t *testing.T) {
 		once.Do(func() {
 			mu.Lock()
 			defer mu.Unlock()
-			before, most = len(looks), 1+int(time.Since(looks[0])/lookGood)
+			before, most = len(looks), 1+int(time.Since(looks[0])/topics.LookGood)
 			close(created)
 		})
 		return nil, nil, false
 	})
 	x := startManagedWith(t, src, dst, func(o *MirrorOptions) { o.Refresh = time.Hour }, "t")
-	eventually(t, "the topic waits for its ledger partition", x.m.sources[0].pending)
+	eventually(t, "the topic waits for its ledger partition", x.m.sources[0].topics.Pending)
 	joined.Store(true)
 	select {
 	case <-created:
@@ -235,29 +235,6 @@ func TestH7StartOfAnotherLog(t *testing.T) {
 	r.same(0)
 }
 
-// Only two looks in a row without a topic mean that it is gone, not two
-// syncs that go by the same look.
-func TestGoneAfterTwoLooks(t *testing.T) {
-	src, dst := fakeCluster(t), fakeCluster(t)
-	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
-	m := unready(t, src, dst)
-	defer m.Close()
-	s := m.sources[0]
-	s.topics = map[string]*topicSync{"t": {source: kadm.TopicDetail{Topic: "t"}}}
-	look := func() *sourceLook {
-		l, err := s.look(t.Context())
-		require.NoError(t, err)
-		return l
-	}
-	l := look()
-	for range 3 {
-		require.NoError(t, s.sync(t.Context(), l))
-		require.Contains(t, s.topics, "t")
-	}
-	require.NoError(t, s.sync(t.Context(), look()))
-	require.NotContains(t, s.topics, "t")
-}
-
 // A source broker that is not there any more, and whose address answers nothing,
 // holds up no look at the endpoint.
 func TestLookGivesUpBrokerThatIsGone(t *testing.T) {
@@ -291,10 +268,10 @@ func TestOldLookIsNoMetadata(t *testing.T) {
 	s := m.sources[0]
 	l, err := s.look(t.Context())
 	require.NoError(t, err)
-	l.began = time.Now().Add(-metadataEvery)
-	require.NoError(t, s.sync(t.Context(), l))
+	l.Began = time.Now().Add(-metadataEvery)
+	topicsHost{s}.Accepted(l)
 	require.Nil(t, s.engine.source)
-	l.began = time.Now().Add(time.Hour) // however long this takes
-	require.NoError(t, s.sync(t.Context(), l))
-	require.Same(t, l.meta, s.engine.source)
+	l.Began = time.Now().Add(time.Hour) // however long this takes
+	topicsHost{s}.Accepted(l)
+	require.Equal(t, clusterOf(l.Metadata), s.engine.source)
 }

@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kerr"
-
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
@@ -200,40 +198,4 @@ func refuseStart(r *ledger.Record, cmd *ledger.Command, why string) {
 		r.CommandSeq = cmd.Seq
 	}
 	r.Desired, r.Error = epoch.StateStopped, why
-}
-
-// unready returns why an idle partition of a topic can't be started. sure means that only an operator can change that.
-// It relies only on a topic sync that began after since.
-func (s *source) unready(topic string, since time.Time) (why string, sure bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	t := s.topics[topic]
-	switch {
-	case !s.synced.After(since):
-		s.resync.wake()
-		if s.err != nil {
-			return s.err.Error(), false
-		}
-		return "the source is being asked for its topics", false
-	case t == nil && s.left[topic] != "":
-		return "the mirror leaves the topic out: " + s.left[topic], true
-	case t == nil:
-		return "the source has no such topic, or the mirror does not select it (topics.include, topics.exclude)", true
-	case t.barred != nil:
-		return t.barred.Error(), true
-	case verdict(t.err):
-		return t.err.Error(), true
-	case t.err != nil && !errors.Is(t.err, errPending):
-		return t.err.Error(), false // the next sync tries again
-	}
-	s.wake.wake()
-	return "the topic is being looked at", false
-}
-
-// verdict reports whether a sync's error is a finding about the topic, rather than a passing fault such as an
-// unreachable broker or a timeout.
-func verdict(err error) bool {
-	var t *topicError
-	var k *kerr.Error
-	return errors.As(err, &t) && (!errors.As(err, &k) || !k.Retriable)
 }

@@ -3,7 +3,6 @@ package mirror
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"strings"
 	"sync/atomic"
@@ -12,7 +11,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -152,30 +150,6 @@ func TestH18StartWhenTheSourceBecameAMirror(t *testing.T) {
 	require.LessOrEqual(t, r.StateEpoch, was+2, "the refusal, and at most a look under a new leader")
 }
 
-// What kept from looking at a topic is no reason to refuse its start: only what was found there is.
-func TestStartIsHeldWhenItsTopicCantBeLookedAt(t *testing.T) {
-	began := time.Now()
-	for _, c := range []struct {
-		err  error
-		sure bool
-	}{
-		{errPending, false},
-		{nil, false},
-		{fmt.Errorf("look up topic t on the destination: %w", context.DeadlineExceeded), false},
-		{fmt.Errorf("look up topic t on the destination: %w", kerr.NotController), false},
-		{topicFailed("source_topic", "topic t can't be used on the source: %w", kerr.LeaderNotAvailable), false},
-		{topicFailed("source_topic", "topic t can't be used on the source: %w", kerr.TopicAuthorizationFailed), true},
-		{topicFailed(reasonBareMirror, "topic t: %w", ErrBareMirror), true},
-	} {
-		s := &source{wake: make(wakeChan, 1), resync: make(wakeChan, 1), topics: map[string]*topicSync{"t": {err: c.err}}, synced: began.Add(1)}
-		why, sure := s.unready("t", began)
-		require.Equal(t, c.sure, sure, "%v", c.err)
-		if c.err != nil && !errors.Is(c.err, errPending) {
-			require.Equal(t, c.err.Error(), why)
-		}
-	}
-}
-
 // A ledger of the source that can't be read (no right, a partition without a
 // leader) is one partition's to wait for: who waits for its turn can be stopped,
 // or neither a sync of topics nor a hand-over would ever end.
@@ -193,7 +167,7 @@ func TestSourceLedgerHoldsNobodyUp(t *testing.T) {
 	cl := fakeClient(t, c)
 	s := &source{
 		o:   MirrorOptions{Source: Access{Client: []kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...)}, Dialer: (&kconn.Dialer{}).Init()}},
-		log: slog.New(slog.DiscardHandler), client: cl, admin: &topicAdmin{src: kadm.NewClient(cl)},
+		log: slog.New(slog.DiscardHandler), client: cl,
 		led: sourceLedger{turn: make(chan struct{}, 1)},
 	}
 	ctx, cancel := context.WithCancel(t.Context())

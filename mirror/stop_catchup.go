@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -13,36 +12,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/catchup"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
 // A stop command with CatchUp stays pending while its partition mirrors up to
 // the source's end. Each instance runs one catchUp for the commands of one stop,
 // which it recognises by their common time, and then releases its partitions.
 
-// keyedJobs runs at most one goroutine for each key.
-type keyedJobs struct {
-	sync.WaitGroup
-	running sync.Map
-}
-
-func (j *keyedJobs) start(key any, f func()) {
-	if _, busy := j.running.LoadOrStore(key, true); !busy {
-		j.Go(func() {
-			defer j.running.Delete(key)
-			f()
-		})
-	}
-}
-
 // followStops starts a catchUp for each stop that a partition holds back.
 func (s *source) followStops(ctx context.Context) {
 	feed := s.m.opts.View.Feed()
 	defer feed.Close()
-	var jobs keyedJobs
-	defer jobs.Wait()
+	var work jobs.Keyed
+	defer work.Wait()
 	look := func(p *Partition) {
 		if cmd := p.heldStop(); cmd != nil {
-			jobs.start(cmd.At.UnixNano(), func() {
+			work.Start(cmd.At.UnixNano(), func() {
 				(&catchUp{s: s, at: cmd.At, plan: catchup.Plan[partkey.Key]{Fenced: cmd.Mark() > 0}}).run(ctx)
 			})
 		}
@@ -81,7 +67,7 @@ const (
 )
 
 func (c *catchUp) run(ctx context.Context) {
-	var telling keyedJobs // a destination that is slow must not hold up the questions
+	var telling jobs.Keyed // a destination that is slow must not hold up the questions
 	defer func() {
 		telling.Wait()
 		if c.note != "" {
@@ -91,7 +77,7 @@ func (c *catchUp) run(ctx context.Context) {
 	carrying, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if c.plan.Fenced { // nothing changes behind a fence, so the comparison can run beside the catching up
-		telling.start(&c.fence, func() { c.carry(carrying) })
+		telling.Start(&c.fence, func() { c.carry(carrying) })
 	}
 	c.gather(ctx)
 	wait, due := c.s.firstPatience(), time.Now().Add(progressEvery/2)
@@ -125,7 +111,7 @@ func (c *catchUp) run(ctx context.Context) {
 			due = time.Now().Add(progressEvery)
 			c.nameWriters(ctx, held)
 			progress, id := c.progress(held)
-			telling.start(id, func() {
+			telling.Start(id, func() {
 				ctx, cancel := context.WithTimeout(ctx, tryMax)
 				defer cancel()
 				_ = c.s.m.opts.Writer.PutValue(ctx, ledger.SubjectStopProgress, id, progress) // the next one replaces it
@@ -178,12 +164,12 @@ func (c *catchUp) sights(recs []*ledger.Record, held map[*Partition]int64, ends 
 		var x catchup.Sight
 		p := c.s.engine.Partition(k.Topic, k.Partition)
 		if _, mine := held[p]; mine {
-			refused := c.s.refusal(k.Topic)
+			refused := c.s.topics.Refusal(k.Topic)
 			x = p.sight(refused)
 			x.Excused = x.Excused || !view.Fresh()
 			// A topic that is STOPPED gets no more partitions, so the known ones wait for the new.
 			if t := ends.meta.Topics[k.Topic]; t != nil && refused == "" && x.Agreed {
-				if e := view.Partition(k.Topic, int32(len(t.Partitions)-1)); e == nil || !begunRecord(e) {
+				if e := view.Partition(k.Topic, int32(len(t.Partitions)-1)); e == nil || !topics.Begun(e) {
 					x.Agreed, x.Trouble = false, "the topic's new partitions were not set up"
 				}
 			}
@@ -249,7 +235,7 @@ func (c *catchUp) nameWriters(ctx context.Context, held map[*Partition]int64) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, progressEvery)
 	defer cancel()
-	found, err := c.s.admin.src.DescribeProducers(ctx, growing)
+	found, err := c.s.admin.DescribeProducers(ctx, growing)
 	if err != nil {
 		return
 	}

@@ -1,7 +1,6 @@
 package mirror
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,7 +12,6 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
 // A planned stop takes over the configs and ACLs that the source has at its end. It compares them with what the last
@@ -41,7 +39,10 @@ func (c *catchUp) carry(ctx context.Context) {
 				missed.ACLs = err.Error()
 			}
 		})
-		c.fence.changed, missed.Topics = c.s.carryConfigs(limit, c.topics())
+		c.fence.changed, missed.Topics = c.s.topics.CarryConfigs(limit, c.topics())
+		for c.fence.changed && c.s.recompacts() && backoff.Sleep(limit, gatherPause) {
+			c.s.wake.wake()
+		}
 		acls.Wait()
 		if ctx.Err() != nil || len(missed.Topics) == 0 && missed.ACLs == "" {
 			return
@@ -74,55 +75,12 @@ func (c *catchUp) topics() []string {
 		set[r.Topic] = true
 	}
 	if c.plan.Fenced {
-		for _, topic := range c.s.names() {
+		for _, topic := range c.s.topics.Names() {
 			set[topic] = true
 		}
 	}
-	maps.DeleteFunc(set, func(topic string, _ bool) bool { return !c.s.follows(topic) })
+	maps.DeleteFunc(set, func(topic string, _ bool) bool { return !c.s.topics.Follows(topic) })
 	return sortedKeys(set)
-}
-
-// follows reports whether a topic's configs are meant to follow the source. A topic that can't be mirrored for another
-// reason is reported for that.
-func (s *source) follows(topic string) bool {
-	if !s.admin.filter.Match(topic) || s.rested(topic) {
-		return false
-	}
-	switch topicReason(s.topicErr(topic)) {
-	case "sync", "alter_configs", "describe_configs":
-		return true
-	}
-	return false
-}
-
-// carryConfigs syncs the topics if the source has changed the configs of any. missed says why some may still differ.
-func (s *source) carryConfigs(ctx context.Context, topics []string) (synced bool, missed map[string]string) {
-	began := time.Now()
-	now, err := configs(ctx, s.admin.src, topics...)
-	missed = map[string]string{}
-	var differ []string
-	for _, topic := range topics {
-		switch note := confignote.Of(s.m.opts.View, topic); {
-		case now == nil:
-			missed[topic] = "the source did not tell them: " + err.Error()
-		case now[topic] == nil && errors.Is(err, kerr.UnknownTopicOrPartition) && !errors.Is(err, kerr.TopicAuthorizationFailed): // it was deleted
-		case note == nil || note.Restored || !maps.Equal(topicrules.Relevant(now[topic]), s.lastFit(topic).source):
-			differ = append(differ, topic)
-		}
-	}
-	if len(differ) == 0 {
-		return false, missed
-	}
-	err = s.syncNow(ctx)
-	for _, topic := range differ {
-		if why := cmp.Or(err, s.topicErr(topic)); why != nil && s.follows(topic) && !s.lastFit(topic).at.After(began) {
-			missed[topic] = why.Error()
-		}
-	}
-	for s.recompacts() && backoff.Sleep(ctx, gatherPause) {
-		s.wake.wake()
-	}
-	return true, missed
 }
 
 // recompacts reports whether a partition has yet to be restarted for its topic's new cleanup policy.
@@ -140,7 +98,7 @@ const aclWait = 10 * time.Second
 
 // carryACLs has the ACLs synced if they differ. Only their owner may change them, so it is asked through the ledger.
 func (s *source) carryACLs(ctx context.Context) error {
-	if !s.o.ACLs.Enabled || s.o.ACLs.DryRun || s.deleted() {
+	if !s.o.ACLs.Enabled || s.o.ACLs.DryRun || s.topics.Deleted() {
 		return nil
 	}
 	var asked time.Time

@@ -12,6 +12,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
 const (
@@ -25,8 +28,8 @@ const (
 // answers each order. All of them sync their topics when it has found something,
 // because each writes the first records of its own partitions.
 func (m *Manager) followOrders(ctx context.Context) {
-	var jobs keyedJobs
-	defer jobs.Wait()
+	var work jobs.Keyed
+	defer work.Wait()
 	view := m.opts.View
 	for ctx.Err() == nil {
 		changed, began := view.Changed(), time.Now()
@@ -36,17 +39,17 @@ func (m *Manager) followOrders(ctx context.Context) {
 				continue
 			}
 			if s := m.source(o.Mirror); s != nil && !a.Done && len(a.New) > 0 {
-				jobs.start(s, func() {
-					_ = s.syncNow(ctx) // the sync logs its own errors
-					backoff.Sleep(ctx, pendingPause)
+				work.Start(s, func() {
+					_ = s.topics.Now(ctx) // the sync logs its own errors
+					backoff.Sleep(ctx, topics.PendingPause)
 				})
 			}
 			switch {
 			case !m.owned.Has(o.Home):
 			case !a.Done:
-				jobs.start(n, func() { m.answerOrder(ctx, n.ID, o, a) })
+				work.Start(n, func() { m.answerOrder(ctx, n.ID, o, a) })
 			case time.Since(o.At) > stopNotesLife:
-				jobs.start(n, func() { m.dropOrder(ctx, n.ID) })
+				work.Start(n, func() { m.dropOrder(ctx, n.ID) })
 			}
 		}
 		// The look walks all notes, so it is rarer in a ledger that has many.
@@ -115,7 +118,7 @@ func (w *orderWork) run(ctx context.Context) error {
 
 // carry takes deletions first, because they free the names of topics that were created again.
 func (w *orderWork) carry(ctx context.Context, all map[string]int32) error {
-	kept, err := w.carryDeletions(ctx)
+	kept, err := w.s.topics.CarryDeletions(ctx, w.order, w.found, newTopicsWait)
 	if err == nil {
 		err = w.bringIn(ctx, all)
 		maps.Copy(w.answer.LeftOut, kept)
@@ -156,7 +159,7 @@ func (w *orderWork) list(ctx context.Context) (map[string]int32, error) {
 	if id := resp.ClusterID; id != nil && (*id == w.m.self() || w.s.cluster() != "" && *id != w.s.cluster()) {
 		return nil, fmt.Errorf("source.bootstrap leads to another cluster, %s", *id)
 	}
-	w.found, _ = w.s.admin.selected(detailsOf(resp))
+	w.found, _ = w.s.topics.Select(topicadmin.DetailsOf(resp))
 	out := map[string]int32{}
 	for name, t := range w.found {
 		if match(name) {
@@ -191,7 +194,7 @@ func (w *orderWork) bringIn(ctx context.Context, all map[string]int32) error {
 	}
 	limit, cancel := context.WithTimeout(ctx, newTopicsWait)
 	defer cancel()
-	syncErr := w.s.syncNow(limit)
+	syncErr := w.s.topics.Now(limit)
 	for open := maps.Clone(a.New); len(open) > 0; backoff.Sleep(ctx, noticePause) {
 		if err := errors.Join(ctx.Err(), w.current()); err != nil {
 			return err
@@ -214,11 +217,11 @@ func (w *orderWork) bringIn(ctx context.Context, all map[string]int32) error {
 
 // leaveOut reports whether it is useless to wait for a topic, and notes why.
 func (w *orderWork) leaveOut(topic string, trouble error) bool {
-	switch err := w.s.topicErr(topic); {
-	case elsewhere(err): // the source has only a copy, or a topic that was deleted here
+	switch err := w.s.topics.Err(topic); {
+	case topics.Elsewhere(err): // the source has only a copy, or a topic that was deleted here
 	case err != nil:
 		w.answer.LeftOut[topic] = err.Error()
-	case w.s.rested(topic):
+	case w.s.topics.Rested(topic):
 		w.answer.LeftOut[topic] = "the source's topic has partitions that the STOPPED topic here lacks"
 	case trouble != nil:
 		w.answer.LeftOut[topic] = "it could not be set up: " + trouble.Error()
@@ -236,7 +239,7 @@ func (w *orderWork) missed(topic string, n int32) (cs []ledger.Command, whole bo
 	whole = n > 0
 	for i := range n {
 		e := w.m.opts.View.Partition(topic, i)
-		if e == nil || !begunRecord(e) {
+		if e == nil || !topics.Begun(e) {
 			whole = false
 			continue
 		}
@@ -253,25 +256,4 @@ func (w *orderWork) missed(topic string, n int32) (cs []ledger.Command, whole bo
 		})
 	}
 	return cs, whole
-}
-
-// topicErr returns why the newest sync refused a topic.
-func (s *source) topicErr(topic string) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if t := s.topics[topic]; t != nil && !errors.Is(t.err, errPending) {
-		return t.err
-	}
-	return nil
-}
-
-// refusal says why a topic can't be mirrored. It is empty if nothing is known against it.
-func (s *source) refusal(topic string) string {
-	if !s.admin.filter.Match(topic) {
-		return "the mirror's configuration no longer selects the topic"
-	}
-	if err := s.topicErr(topic); err != nil {
-		return err.Error()
-	}
-	return ""
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
 // A partition's table of producers lives in its owner's memory, and mirroring refills
@@ -30,7 +31,7 @@ type savedTable struct {
 func (m *Manager) withSaved(k partkey.Key, t *producers.Table, end int64) *producers.Table {
 	var s savedTable
 	n, p := m.opts.View.Note(subjectSavedProducers, ledger.RecordKey(k.Topic, k.Partition)), m.opts.View.Partition(k.Topic, k.Partition)
-	if n == nil || !bound(p) || n.Read(&s) != nil || s.Producers.Check() != nil || s.Lineage != p.Record.Lineage || s.CutAt != p.Record.CutAt {
+	if n == nil || !topics.Bound(p) || n.Read(&s) != nil || s.Producers.Check() != nil || s.Lineage != p.Record.Lineage || s.CutAt != p.Record.CutAt {
 		return t
 	}
 	return t.After(s.Saved, end)

@@ -37,7 +37,7 @@ func (s *source) watchStopped(ctx context.Context) {
 
 // watched returns this instance's STOPPED partitions whose source is still watched.
 func (s *source) watched() (recs []*ledger.Record) {
-	if s.deleted() {
+	if s.topics.Deleted() {
 		return nil
 	}
 	view, mine := s.m.opts.View, s.m.owned.Mine()
@@ -65,7 +65,7 @@ func (w *lateWatch) look(ctx context.Context) error {
 	if len(recs) == 0 {
 		return nil // a silent source is normal after a failover
 	}
-	forks := latenote.Forks(ctx, s.admin.src, recs)
+	forks := latenote.Forks(ctx, s.admin, recs)
 	moved := map[*ledger.Record]latenote.Seen{}
 	for _, r := range recs {
 		was, end := latenote.SeenOf(view, r), ends.high[partkey.Of(r.Topic, r.Partition)]

@@ -23,7 +23,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/acls"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -82,7 +81,7 @@ func (r *configRig) set(cl *kgo.Client, configs ...string) {
 
 func (r *configRig) own(cl *kgo.Client, topic string) map[string]string {
 	r.t.Helper()
-	cs, err := configs(r.t.Context(), kadm.NewClient(cl), topic)
+	cs, err := topicadmin.Configs(r.t.Context(), kadm.NewClient(cl), topic)
 	require.NoError(r.t, err)
 	own, _ := cs[topic].Split()
 	return own
@@ -160,24 +159,6 @@ func TestAPlannedStopCarriesConfigsAndACLs(t *testing.T) {
 	require.True(t, r.m.sources[0].engine.Partition("t", 0).compacted, "it was stopped as a compacted partition")
 }
 
-// A second sync can come before the first record has the new topic's id.
-func TestAnEarlySyncKeepsWhatLockstepHasSet(t *testing.T) {
-	r := newConfigRig(t, 1, 1).start()
-	s := r.m.sources[0]
-	require.NoError(t, s.syncNow(t.Context())) // no other sync is under way afterwards
-	have, err := s.admin.destination(t.Context(), "t")
-	require.NoError(t, err)
-	src, err := configs(t.Context(), s.admin.src, "t")
-	require.NoError(t, err)
-	for _, ms := range []string{"-1", "700000000"} {
-		src["t"]["retention.ms"] = topicrules.Entry{Value: ms} // a default of the source's brokers
-		for range 2 {
-			require.NoError(t, s.fitTopic(t.Context(), &topicSync{source: *have, configs: src["t"]}, have, nil, false))
-		}
-		require.Equal(t, ms, r.own(r.to, "t")["retention.ms"])
-	}
-}
-
 func TestAStopNamesConfigsThatStayBehind(t *testing.T) {
 	r := newConfigRig(t, 1, 1, "compression.type=zstd", "message.timestamp.type=LogAppendTime").start()
 	r.answerAlter(kerr.PolicyViolation.Code, "retention.ms", "compression.type")
@@ -244,7 +225,10 @@ func TestConfigsAndACLsThatAreTakenBack(t *testing.T) {
 		return nil, nil, false
 	})
 	r.start(syncOften, copyACLs)
-	eventually(t, "both were seen in force", func() bool { return lists.Load() > 2 && r.m.sources[0].lastFit("t").found["retention.ms"] != "" })
+	eventually(t, "both were seen in force", func() bool { return lists.Load() > 2 })
+	for range 2 {
+		require.NoError(t, r.m.sources[0].topics.Now(t.Context()))
+	}
 	require.Empty(t, r.m.Warnings())
 	r.set(r.to, "retention.ms")
 	require.NoError(t, acls.Delete(t.Context(), r.to, rule))

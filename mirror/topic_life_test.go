@@ -17,7 +17,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
 // lifeRig mirrors topic t, which has three partitions and one record.
@@ -142,7 +141,7 @@ func (r *lifeRig) grow(at *kadm.Client, partitions int) {
 func (r *lifeRig) sync() {
 	r.t.Helper()
 	for _, x := range r.all {
-		require.NoError(r.t, x.m.sources[0].syncNow(r.t.Context()))
+		require.NoError(r.t, x.m.sources[0].topics.Now(r.t.Context()))
 	}
 }
 
@@ -301,29 +300,6 @@ func TestDeletionsFollow(t *testing.T) {
 		require.Equal(t, r.id(r.src), fate.CopyOf(r.view, "t").Source)
 		r.mirrors(2, "new")
 	})
-}
-
-func TestOnlyAllBrokersProveADeletion(t *testing.T) {
-	has := func(id byte, partitions int) *Cluster {
-		return &Cluster{Topics: map[string]*TopicMeta{"t": {ID: ledger.ID{id}, Partitions: make([]PartitionMeta, partitions)}}}
-	}
-	lacks, denies := &Cluster{}, &Cluster{Unsure: map[string]error{"t": kerr.TopicAuthorizationFailed}}
-	for name, x := range map[string]struct {
-		said witnesses
-		want topics.Side
-	}{
-		"nobody answers":        {nil, topics.Unknown},
-		"all lack it":           {witnesses{lacks, lacks}, topics.Absent},
-		"one lags":              {witnesses{lacks, has(1, 2)}, topics.Same},
-		"one has an older one":  {witnesses{has(2, 2), has(1, 2)}, topics.Same},
-		"one is silent":         {witnesses{lacks, nil}, topics.Unknown},
-		"a right is missing":    {witnesses{denies}, topics.Unknown},
-		"created again":         {witnesses{has(2, 2), lacks}, topics.Other},
-		"one knows of a growth": {witnesses{has(1, 2), has(1, 3), nil}, topics.Grown},
-	} {
-		got, _ := x.said.of("t", ledger.ID{1}, 2)
-		require.Equal(t, x.want, got, name)
-	}
 }
 
 func TestTopicReplacedBeforeItsFirstAlignment(t *testing.T) {

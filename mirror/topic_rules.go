@@ -1,9 +1,6 @@
 package mirror
 
 import (
-	"slices"
-	"time"
-
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
@@ -67,14 +64,6 @@ func (f ConfigFilter) rules() topicrules.ConfigFilter { return topicrules.Config
 
 type topicConfigs = topicrules.Configs
 
-// configRules are a mirror's settings for the configs of its topics.
-type configRules struct {
-	filter topicrules.ConfigFilter
-	minLag time.Duration
-}
-
-func compacted(c topicConfigs) bool { return c.Compacted() }
-
 // ReviewConfigs describes how the copy of a topic would differ from the source
 // in what it keeps or accepts. destination holds the configs that the copy has or
 // would inherit, and is nil if they are unknown.
@@ -89,25 +78,4 @@ func ReviewConfigs(f ConfigFilter, source, destination []kadm.Config) []string {
 		texts = append(texts, text)
 	}
 	return texts
-}
-
-// warnOfConfigs publishes a sync's warnings about configs, and logs the new ones.
-func (s *source) warnOfConfigs(old, next map[string]*topicSync) {
-	var all []Warning
-	for name, t := range next {
-		var before topicSync
-		if old[name] != nil {
-			before = *old[name]
-		}
-		if t.raised != "" && t.raised != before.raised {
-			s.log.Info("a topic config is adjusted for the destination", "topic", name, "detail", t.raised)
-		}
-		for _, text := range t.warnings {
-			all = append(all, Warning{Topic: name, Text: text})
-			if !slices.Contains(before.warnings, text) {
-				s.log.Warn("a topic config does not follow the source", "topic", name, "detail", text)
-			}
-		}
-	}
-	s.warn("configs", all...)
 }

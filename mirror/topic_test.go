@@ -18,6 +18,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 )
 
 // LP-03: what is left out has a reason; what only looks internal is mirrored.
@@ -245,7 +246,7 @@ func TestConfigsFollow(t *testing.T) {
 		require.NoError(t, err)
 	}
 	set := func(key string) (value string, own bool) {
-		cs, err := configs(t.Context(), to, "t")
+		cs, err := topicadmin.Configs(t.Context(), to, "t")
 		require.NoError(t, err)
 		return cs["t"][key].Value, cs["t"][key].Dynamic
 	}

@@ -1,117 +1,105 @@
-// Package topics holds the rule for the life of a topic. It does no I/O and reads no clock.
-//
-// A topic is its id, not its name. [Next] takes what the source has, what the destination has and what the ledger says
-// under one name, and returns the next action. Each action is safe to repeat, and the caller looks again after it.
 package topics
 
-// Side is what a cluster has under a topic's name, compared with the topic that the ledger names there.
-type Side uint8
+import (
+	"context"
 
-// These are the things that a cluster can have.
-const (
-	Unknown  Side = iota // the cluster was not asked, or its answer proves nothing
-	Absent               // no topic
-	Same                 // the topic that the ledger names
-	Grown                // the same, with partitions that the ledger lacks
-	Other                // a topic that the ledger doesn't name
-	Doubtful             // a topic that may or may not be the same
-	Echo                 // a topic that the source mirrors from here
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 )
 
-// Ledger is what the ledger says about a topic.
-type Ledger uint8
+// [Next] decides what happens to a topic. This file gathers its facts, and four others act on its answers:
+//
+//   - sync.go for the topics that the source lists,
+//   - deleted.go for those that the source has deleted,
+//   - original.go for those that it has deleted before the way back could take them over,
+//   - local.go for all that needs no source.
 
-// These are the stages of a topic in the ledger.
-const (
-	None      Ledger = iota
-	Announced        // it has records, but no copy has begun
-	Following        // a copy follows the source
-	Held             // a switch has stopped the copy, and it is to follow the source again
-	Own              // it is failed over, so it belongs to this cluster's clients
-	Dropping         // its copy is to be deleted
-	Ending           // its copy is gone, and its records are being removed
-	Ended            // its records are removed, and the source's topic of that name is wanted
-	Retired          // it was deleted here after a failover, and must not come back
-)
-
-// Action is the next thing to do about a topic.
-type Action uint8
-
-// These are the actions. The zero value is not an action.
-const (
-	Wait     Action = iota + 1 // too little is known
-	Rest                       // change nothing on the destination
-	Mirror                     // create the destination's topic, or make it fit the source's
-	TakeOver                   // mirror into a topic that exists here, if that loses nothing
-	Leave                      // don't mirror the source's topic
-	Adopt                      // record the destination's new partitions as STOPPED
-	Keep                       // keep the copy of a topic that the source has deleted, and warn
-	Hold                       // let nothing more follow, and ask the operator
-	Drop                       // note that the copy is to be deleted
-	Delete                     // delete the copy
-	End                        // note that the ledger describes no topic any more
-	Forget                     // remove the topic's records
-	Clear                      // remove the note about an ended topic
-)
-
-// Facts is all that the rule goes by.
-type Facts struct {
-	Source, Destination Side
-	Ledger              Ledger
-	// Due says that the operator wants the source's deletions to follow, and that the time for this one has come.
-	Due bool
+// life is what the ledger says about a topic.
+type life struct {
+	fate.Copy
+	note  *fate.Fate // may be nil
+	stage Ledger
 }
 
-// Next returns the next action. What the destination alone decides comes first, so a failed-over topic needs no source.
-func Next(f Facts) Action {
-	here := f.Destination
-	switch {
-	case f.Ledger == Ending:
-		return Forget
-	case here == Unknown || here == Doubtful || here == Echo:
-		return Wait
-	case f.Ledger == None || f.Ledger == Announced || f.Ledger == Ended || f.Ledger == Retired:
-		return withoutCopy(f)
-	case here == Absent || here == Other:
-		return End
-	case f.Ledger == Dropping:
-		return Delete
-	case f.Ledger == Own && here == Grown:
-		return Adopt
-	case f.Ledger == Own:
-		return Rest
+func (lc *Local) lifeOf(topic string) life {
+	view := lc.View
+	l := life{Copy: fate.CopyOf(view, topic)}
+	l.note = fate.Of(view, topic) // after the records, because it is written before they are removed
+	switch f := l.note; {
+	case f.Over() && (f.Step == fate.Ending || !l.Here.IsZero() && l.Here == f.Here):
+		l.stage = Ending
+	case f.About(l.Copy) && f.Step == fate.Dropping:
+		l.stage = Dropping
+	case l.Begun && !l.Follows:
+		l.stage = Own
+	case l.Begun && l.Stopped:
+		l.stage = Held
+	case l.Begun:
+		l.stage = Following
+	case l.Records > 0:
+		l.stage = Announced
+	case f.Barred(view):
+		l.stage = Retired
+	case f != nil:
+		l.stage = Ended
 	}
-	switch gone := f.Source == Absent || f.Source == Other; {
-	case f.Source == Unknown:
-		return Wait
-	case gone && f.Due:
-		return Drop
-	case gone:
-		return Keep
-	case f.Ledger == Held:
-		return Rest
-	case f.Source == Doubtful:
-		return Hold
-	}
-	return Mirror
+	return l
 }
 
-func withoutCopy(f Facts) Action {
-	switch {
-	case f.Source == Unknown:
-		return Wait
-	case f.Source == Absent && f.Ledger == None:
-		return Rest
-	case (f.Source == Absent || f.Source == Other) && f.Ledger == Announced:
-		return End
-	case f.Source == Absent, f.Source == Other && f.Ledger == Retired:
-		return Clear
-	case f.Ledger == Retired:
-		return Leave
-	case f.Destination != Absent:
-		return TakeOver
-	case f.Source == Echo:
-		return Leave
+// renote replaces the note that l was made from by next, or removes it if next is nil. It does nothing if the note has
+// changed meanwhile, because the decision may then be out of date.
+func (lc *Local) renote(ctx context.Context, l life, next *fate.Fate) error {
+	turn := &lc.noting[fate.Home(l.Topic)]
+	turn.Lock()
+	defer turn.Unlock()
+	switch now := fate.Of(lc.View, l.Topic); {
+	case (now == nil) != (l.note == nil), now != nil && *now != *l.note:
+		return nil
+	case next == nil:
+		return fate.Clear(ctx, lc.Writer, l.Topic)
 	}
-	return Mirror
+	return next.Put(ctx, lc.Writer)
+}
+
+// noteEnd notes that the records of a topic describe nothing any more.
+func (lc *Local) noteEnd(ctx context.Context, l life) error {
+	f := l.Fate(fate.Ending)
+	f.Epoch = l.Epoch
+	switch {
+	case l.stage == Own:
+		f.Cause, f.Switched = fate.Retired, lc.View.Switch(l.Mirror).Side == epoch.SideDestination
+		lc.Logger.Info("a failed-over topic was deleted, so its name is free for an ordinary topic", "topic", l.Topic)
+	case l.stage == Announced || l.note.About(l.Copy):
+		f.Cause = fate.Dropped
+		lc.Logger.Info("a topic that the source has deleted is gone here too", "topic", l.Topic)
+	default:
+		f.Cause = fate.Lost
+		lc.Logger.Error("a mirrored topic was deleted on the destination, and is copied again if the source still has it", "topic", l.Topic)
+	}
+	return lc.renote(ctx, l, &f)
+}
+
+// Leaving reports whether a topic's partitions must not run, because their records are being removed.
+func (lc *Local) Leaving(topic string) bool {
+	f := fate.Of(lc.View, topic)
+	return Discarded(lc.View, topic) || f != nil && f.Step == fate.Ending
+}
+
+// Outlived reports whether a sync's picture of a topic is of an earlier topic than the one that r is about.
+func (lc *Local) Outlived(t *Topic, r *ledger.Record) bool {
+	if r == nil || !r.TopicID.IsZero() || len(r.Log.Spans) > 0 {
+		return false
+	}
+	f := fate.Of(lc.View, r.Topic)
+	return f.Over() && (!f.Here.IsZero() && f.Here == ledger.ID(t.Dest.ID) || r.SourceTopicID != ledger.ID(t.Source.ID))
+}
+
+// firstBump returns the bump with which a topic's copy begins. A second copy keeps the id that clients know, and they
+// ignore metadata with a lower leader epoch than they have seen under that id.
+func (lc *Local) firstBump(t *Topic) int32 {
+	if f := fate.Of(lc.View, t.Source.Topic); f.Over() && f.Source == ledger.ID(t.Source.ID) {
+		return f.Epoch + 1
+	}
+	return 0
 }

@@ -1,10 +1,9 @@
-package mirror
+package topics
 
 import (
 	"context"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
@@ -15,8 +14,8 @@ import (
 // A topic that exists here keeps the id that its clients know, because franz-go
 // takes another id for another topic. With all set it gets the source's too, at a
 // time when no partition is open for writes.
-func (s *source) chooseID(ctx context.Context, t *topicSync, began, all bool) error {
-	view, name, want := s.m.opts.View, t.source.Topic, ledger.ID(t.source.ID)
+func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error {
+	view, name, want := s.local.View, t.Source.Topic, ledger.ID(t.Source.ID)
 	if began && (!all || !s.copies(name, want)) {
 		return nil
 	}
@@ -48,7 +47,7 @@ func (s *source) chooseID(ctx context.Context, t *topicSync, began, all bool) er
 	if want.IsZero() {
 		n.Value = nil
 	}
-	if err = s.m.opts.Writer.PutNotes(ctx, n); err == nil && began {
+	if err = s.local.Writer.PutNotes(ctx, n); err == nil && began {
 		s.log.Info("clients see the source's topic id from now on", "topic", name, "id", want)
 	}
 	return err
@@ -56,25 +55,10 @@ func (s *source) chooseID(ctx context.Context, t *topicSync, began, all bool) er
 
 // copies reports whether all partitions of a topic are bound to the source topic
 // with the given id.
-func (s *source) copies(topic string, id ledger.ID) bool {
+func (s *Syncer) copies(topic string, id ledger.ID) bool {
 	all := !id.IsZero()
-	s.m.opts.View.EachOf(topic, func(p *ledger.Partition) {
-		all = all && bound(p) && p.Record.SourceTopicID == id
+	s.local.View.EachOf(topic, func(p *ledger.Partition) {
+		all = all && Bound(p) && p.Record.SourceTopicID == id
 	})
 	return all
-}
-
-// withShownIDs makes a record of the source's ledger comparable with what this
-// side knows (W1). Each side stores its brokers' topic id for itself, and for the
-// other side the id that the other side's Lockstep showed.
-func withShownIDs(r epoch.SourceRecord, theirs ledger.TopicIDs, self string, ours ledger.TopicIDs) epoch.SourceRecord {
-	if r.TopicID != "" && !theirs.Shown.IsZero() {
-		r.OwnTopicID, r.TopicID = r.TopicID, idText(theirs.Shown)
-	}
-	for i := range r.Pairs {
-		if p := &r.Pairs[i]; p.Cluster == self && !ours.Shown.IsZero() && p.TopicID == idText(ours.Shown) {
-			p.TopicID = idText(ours.Own)
-		}
-	}
-	return r
 }

@@ -1,9 +1,10 @@
-package mirror
+package topics
 
 import (
 	"context"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
 // Dead batches count for the broker's retention.bytes like live ones, so a
@@ -40,7 +41,7 @@ func withDead(retention, dead, segment int64) int64 {
 // roomForDead returns what retention.bytes needs on top of the source's value while a partition of the topic holds
 // dead batches. It estimates their size from the mean size of mirrored records. Until that is known, the room that the
 // topic has stays.
-func (s *source) roomForDead(ctx context.Context, topic string, partitions int, src, have topicConfigs) (int64, error) {
+func (s *Syncer) roomForDead(ctx context.Context, topic string, partitions int, src, have topicrules.Configs) (int64, error) {
 	keep := src.Int("retention.bytes")
 	if keep <= 0 || have == nil {
 		return 0, nil
@@ -49,17 +50,15 @@ func (s *source) roomForDead(ctx context.Context, topic string, partitions int, 
 	found := false
 	var bytes, offsets int64
 	for p := range int32(partitions) {
-		e := s.m.opts.View.Partition(topic, p)
+		e := s.local.View.Partition(topic, p)
 		if e == nil || e.Log == nil {
 			logs = append(logs, &epoch.Log{})
 			continue
 		}
 		logs = append(logs, e.Log)
 		found = found || deadOffsets(e.Log, 0) > 0
-		if x := s.engine.Partition(topic, p); x != nil {
-			b, n := x.mean()
-			bytes, offsets = bytes+b, offsets+n
-		}
+		b, n := s.host.Appended(topic, p)
+		bytes, offsets = bytes+b, offsets+n
 	}
 	switch {
 	case !found:
@@ -67,9 +66,9 @@ func (s *source) roomForDead(ctx context.Context, topic string, partitions int, 
 	case offsets == 0:
 		return max(have.Int("retention.bytes")-keep, 0), nil
 	}
-	starts, err := s.admin.dst.ListStartOffsets(ctx, topic)
+	starts, err := s.dst.ListStartOffsets(ctx, topic)
 	if err != nil {
-		return 0, topicFailed("authorization", "list start offsets of topic %s on the destination: %w", topic, err)
+		return 0, refuse("authorization", "list start offsets of topic %s on the destination: %w", topic, err)
 	}
 	var most int64
 	for p, l := range logs {

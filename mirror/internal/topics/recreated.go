@@ -1,4 +1,4 @@
-package mirror
+package topics
 
 import (
 	"context"
@@ -14,48 +14,48 @@ import (
 // hold fails a topic whose name the source has given to another one, or may have. The new topic's further partitions
 // would show readers a mixture of two topics, and its retention could delete what is left of the old one, so neither
 // follows. The old partitions stay planned, so that each records its failure in the ledger.
-func (s *source) hold(ctx context.Context, t *topicSync, l life, have *kadm.TopicDetail, sure bool) (err error) {
+func (s *Syncer) hold(ctx context.Context, t *Topic, l life, have *kadm.TopicDetail, sure bool) (err error) {
 	t.onlyRecorded(l)
-	if t.dest == nil {
-		if t.dest, err = s.admin.destinationOnly(ctx, have); err != nil {
+	if t.Dest == nil {
+		if t.Dest, err = s.destinationOnly(ctx, have); err != nil {
 			return err
 		}
 	}
 	if sure {
-		return topicFailed(reasonRecreated, "topic %s was deleted and created again on the source, and the new one is not mirrored. %s", l.Topic, choices(l.Topic))
+		return refuse(ReasonRecreated, "topic %s was deleted and created again on the source, and the new one is not mirrored. %s", l.Topic, Choices(l.Topic))
 	}
-	return topicFailed(reasonRecreated, "topic %s may have been deleted and created again on the source, so its new partitions and configs are not mirrored. "+
+	return refuse(ReasonRecreated, "topic %s may have been deleted and created again on the source, so its new partitions and configs are not mirrored. "+
 		"`lockstep stop --topic %[1]s` keeps the old records; after that, `lockstep start --topic %[1]s --discard-local` follows the source's present topic", l.Topic)
 }
 
-// choices names what an operator can do with the copy of a topic that the source has deleted.
-func choices(topic string) string {
+// Choices names what an operator can do with the copy of a topic that the source has deleted.
+func Choices(topic string) string {
 	return fmt.Sprintf("`lockstep stop --topic %s` keeps the old records; `lockstep delete --topic %[1]s` drops them, and mirrors a new topic of that name", topic)
 }
 
 // onlyRecorded limits the source's partitions to those that the ledger has.
-func (t *topicSync) onlyRecorded(l life) {
+func (t *Topic) onlyRecorded(l life) {
 	planned := kadm.PartitionDetails{}
 	for p := range l.Partitions {
-		planned[p] = t.source.Partitions[p]
+		planned[p] = t.Source.Partitions[p]
 	}
-	t.source.Partitions = planned
+	t.Source.Partitions = planned
 }
 
 // continues reports whether a source topic without an id still continues what was mirrored. Kafka before 2.8 has no
 // topic ids, so that must be shown before partitions are added.
-func (s *source) continues(ctx context.Context, topic string) (bool, error) {
+func (s *Syncer) continues(ctx context.Context, topic string) (bool, error) {
 	var active []*ledger.Partition
 	mirrored := map[int32]int64{} // noted before the source is asked, because they grow
-	s.m.opts.View.EachOf(topic, func(e *ledger.Partition) {
-		if bound(e) {
-			active, mirrored[e.Partition] = append(active, e), mirroredEnd(e)
+	s.local.View.EachOf(topic, func(e *ledger.Partition) {
+		if Bound(e) {
+			active, mirrored[e.Partition] = append(active, e), MirroredEnd(e)
 		}
 	})
 	if len(active) == 0 {
 		return true, nil
 	}
-	ends, err := s.admin.src.ListEndOffsets(ctx, topic)
+	ends, err := s.src.ListEndOffsets(ctx, topic)
 	if err == nil {
 		err = ends.Error()
 	}

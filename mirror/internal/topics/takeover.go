@@ -1,4 +1,4 @@
-package mirror
+package topics
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 )
 
 // This file handles a topic that exists on the destination before the mirror has a record of it.
@@ -20,23 +21,23 @@ import (
 // with the source by a pair (a failback), or have a start with --discard-local. Any other topic is left alone, and its
 // clients notice nothing. Even an empty topic is left alone if the source mirrors it from here, or if the source's
 // ledger, read after since, can't rule that out.
-func (s *source) takeOver(ctx context.Context, t *topicSync, have *kadm.TopicDetail, since time.Time) error {
-	name := t.source.Topic
-	self, source := s.clusters()
+func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail, since time.Time) error {
+	name := t.Source.Topic
+	self, source := s.local.Instance.ClusterID(), s.State().Cluster
 	if self == "" {
-		return errPending // learnCluster is still asking for the id
+		return ErrPending // the destination has not told its id yet
 	}
 	dropped, there := map[int32]bool{}, map[int32]epoch.SourceRecord{}
-	for p := range int32(len(t.source.Partitions)) {
-		if c := s.m.opts.View.Command(name, p); c != nil && c.Mirror == s.o.Name && c.DiscardLocal {
+	for p := range int32(len(t.Source.Partitions)) {
+		if c := s.local.View.Command(name, p); c != nil && c.Mirror == s.o.Name && c.DiscardLocal {
 			dropped[p] = true
 			continue
 		}
-		r := s.sourceRecordSince(ctx, name, p, since)
+		r := s.theirs.Record(ctx, name, p, since)
 		switch r.Reading {
 		case epoch.Absent, epoch.Present:
 		default:
-			return topicFailed(reasonSourceLedger, "topic %s exists here, and the source's ledger can't tell whether it may be mirrored into: %s", name, r.Err)
+			return refuse(reasonSourceLedger, "topic %s exists here, and the source's ledger can't tell whether it may be mirrored into: %s", name, r.Err)
 		}
 		if epoch.CheckLoop(self, true, source, r) != epoch.LoopNone {
 			return echoed()
@@ -44,20 +45,20 @@ func (s *source) takeOver(ctx context.Context, t *topicSync, have *kadm.TopicDet
 		there[p] = r
 	}
 	if len(there) > 0 && s.fronted(name) {
-		return topicFailed(reasonLoop, "a front sends its clients to this cluster: it is an ordinary topic here")
+		return refuse(reasonLoop, "a front sends its clients to this cluster: it is an ordinary topic here")
 	}
-	if n, m := len(t.source.Partitions), len(have.Partitions); m > n {
+	if n, m := len(t.Source.Partitions), len(have.Partitions); m > n {
 		return partitionCount(name, m, n)
 	}
-	full, records, err := s.admin.holding(ctx, name)
+	full, records, err := s.holding(ctx, name)
 	if err != nil {
 		return err
 	}
 	t.taken = map[int32]bool{} // not nil even for an empty topic: chooseID goes by that
 	us := epoch.Identity{Cluster: self, TopicID: idText(ledger.ID(have.ID))}
 	for p := range full {
-		if !dropped[p] && epoch.ValidPair(there[p].PairsNow(idText(ledger.ID(t.source.ID))), us).None() {
-			return topicFailed("foreign_topic", "topic %s exists on the destination with %d offsets of another origin and is left alone: rename or delete it there, exclude it from the mirror, or drop its records with `lockstep start --mirror %[3]s --topic %[1]s --discard-local`", name, records, s.o.Name)
+		if !dropped[p] && epoch.ValidPair(there[p].PairsNow(idText(ledger.ID(t.Source.ID))), us).None() {
+			return refuse("foreign_topic", "topic %s exists on the destination with %d offsets of another origin and is left alone: rename or delete it there, exclude it from the mirror, or drop its records with `lockstep start --mirror %[3]s --topic %[1]s --discard-local`", name, records, s.o.Name)
 		}
 		t.taken[p] = true
 	}
@@ -66,17 +67,15 @@ func (s *source) takeOver(ctx context.Context, t *topicSync, have *kadm.TopicDet
 
 // fronted reports whether a front shows this cluster. Its clients still write here after an operator has stopped a single
 // topic on the other side, so that stop must not begin a failback.
-func (s *source) fronted(topic string) bool {
+func (s *Syncer) fronted(topic string) bool {
 	shows := func(v *ledger.View, mirror string, side epoch.Side) bool {
 		members := slices.Collect(maps.Values(v.Members(mirror)))
 		return v.Switch(mirror).Side == side && slices.ContainsFunc(members, func(m ledger.Member) bool { return m.Front })
 	}
-	if shows(s.m.opts.View, s.o.Name, epoch.SideDestination) {
+	if shows(s.local.View, s.o.Name, epoch.SideDestination) {
 		return true
 	}
-	s.led.mu.Lock()
-	theirs := s.led.view
-	s.led.mu.Unlock()
+	theirs, _ := s.theirs.Followed()
 	if theirs == nil {
 		return false
 	}
@@ -84,40 +83,38 @@ func (s *source) fronted(topic string) bool {
 	if parts[0] == nil { // their copy may just have been deleted, so the other topics tell whose source this cluster is
 		parts = theirs.All()
 	}
-	self := s.m.self()
+	self := s.local.Instance.ClusterID()
 	return slices.ContainsFunc(parts, func(p *ledger.Partition) bool {
 		return p.Record != nil && p.Record.SourceCluster == self && shows(theirs, p.Record.Mirror, epoch.SideSource)
 	})
 }
 
 func echoed() error {
-	return topicFailed(reasonLoop, "the source mirrors it from here, directly or over other clusters: it is an ordinary topic here")
+	return refuse(reasonLoop, "the source mirrors it from here, directly or over other clusters: it is an ordinary topic here")
 }
 
 // echoes reports whether a Lockstep in front of the source mirrors a topic from here. A copy that an operator has
 // stopped there counts too, while a front shows this cluster: its clients may have deleted the topic here.
-func (s *source) echoes(ctx context.Context, topic string, since time.Time) bool {
-	s.led.mu.Lock()
-	proxied := s.led.proxied
-	s.led.mu.Unlock()
+func (s *Syncer) echoes(ctx context.Context, topic string, since time.Time) bool {
+	_, proxied := s.theirs.Followed()
 	if !proxied {
 		return false
 	}
-	r, self := s.sourceRecordSince(ctx, topic, 0, since), s.m.self()
+	r, self := s.theirs.Record(ctx, topic, 0, since), s.local.Instance.ClusterID()
 	return r.Reading == epoch.Present && (r.From == self || slices.Contains(r.Path, self)) && (r.State.Active() || s.fronted(topic))
 }
 
-// elsewhere reports whether a topic is left alone because the source mirrors it from here, or because it was deleted
+// Elsewhere reports whether a topic is left alone because the source mirrors it from here, or because it was deleted
 // here after a failover. That needs no action from an operator.
-func elsewhere(err error) bool {
+func Elsewhere(err error) bool {
 	var te *topicError
 	return errors.As(err, &te) && (te.reason == reasonLoop || te.reason == "destination_topic_deleted")
 }
 
 // ownOrTaken calls takeOver, but ignores its refusal if mirroring has begun meanwhile, because the records that it
 // found are then the mirror's own. began reports that case.
-func (s *source) ownOrTaken(ctx context.Context, t *topicSync, have *kadm.TopicDetail, since time.Time) (began bool, err error) {
-	if err = s.takeOver(ctx, t, have, since); err != nil && s.begun(t.source.Topic) {
+func (s *Syncer) ownOrTaken(ctx context.Context, t *Topic, have *kadm.TopicDetail, since time.Time) (began bool, err error) {
+	if err = s.takeOver(ctx, t, have, since); err != nil && s.begun(t.Source.Topic) {
 		t.taken = nil
 		return true, nil
 	}
@@ -125,15 +122,15 @@ func (s *source) ownOrTaken(ctx context.Context, t *topicSync, have *kadm.TopicD
 }
 
 // holding returns the partitions of a destination topic that hold records, and their total number of offsets.
-func (a *topicAdmin) holding(ctx context.Context, topic string) (full map[int32]bool, n int64, err error) {
-	start, err := a.dst.ListStartOffsets(ctx, topic)
+func (s *Syncer) holding(ctx context.Context, topic string) (full map[int32]bool, n int64, err error) {
+	start, err := s.dst.ListStartOffsets(ctx, topic)
 	if err == nil {
 		err = start.Error()
 	}
 	if err != nil {
 		return nil, 0, fmt.Errorf("list start offsets of topic %s on the destination: %w", topic, err)
 	}
-	end, err := a.dst.ListEndOffsets(ctx, topic)
+	end, err := s.dst.ListEndOffsets(ctx, topic)
 	if err == nil {
 		err = end.Error()
 	}
@@ -150,10 +147,10 @@ func (a *topicAdmin) holding(ctx context.Context, topic string) (full map[int32]
 	return full, n, nil
 }
 
-// rested reports whether all partitions of a topic are STOPPED. The sync doesn't change such a topic.
-func (s *source) rested(topic string) (stopped bool) {
+// Rested reports whether all partitions of a topic are STOPPED. The sync doesn't change such a topic.
+func (s *Syncer) Rested(topic string) (stopped bool) {
 	for p := int32(0); ; p++ {
-		e := s.m.opts.View.Partition(topic, p)
+		e := s.local.View.Partition(topic, p)
 		if e == nil {
 			return p > 0
 		}
@@ -163,21 +160,15 @@ func (s *source) rested(topic string) (stopped bool) {
 	}
 }
 
-// bound reports whether a record ties the topic to the source and the mirror that it names. It doesn't while it is
-// STOPPED, nor before a new start has cut the log.
-func bound(e *ledger.Partition) bool {
-	return e != nil && e.Record != nil && e.Record.State.Active() && !(epoch.Book{Log: &e.Record.Log}).BeforeCut()
-}
-
 // destinationOnly describes the destination's topic without changing it.
-func (a *topicAdmin) destinationOnly(ctx context.Context, have *kadm.TopicDetail) (*destTopic, error) {
-	cs, err := configs(ctx, a.dst, have.Topic)
+func (s *Syncer) destinationOnly(ctx context.Context, have *kadm.TopicDetail) (*Copy, error) {
+	cs, err := topicadmin.Configs(ctx, s.dst, have.Topic)
 	if err != nil {
-		return nil, topicFailed("describe_configs", "%w", err)
+		return nil, refuse("describe_configs", "%w", err)
 	}
-	return &destTopic{id: have.ID, partitions: have.Partitions, compacted: compacted(cs[have.Topic])}, nil
+	return &Copy{ID: have.ID, Compacted: cs[have.Topic].Compacted()}, nil
 }
 
 func partitionCount(topic string, here, there int) error {
-	return topicFailed("partition_count", "topic %s has %d partitions on the destination but %d on the source: partitions can't be taken away; delete the destination's topic, or add partitions on the source", topic, here, there)
+	return refuse("partition_count", "topic %s has %d partitions on the destination but %d on the source: partitions can't be taken away; delete the destination's topic, or add partitions on the source", topic, here, there)
 }

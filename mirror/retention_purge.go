@@ -14,6 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
 // A topic without retention shrinks only by DeleteRecords, as the repartition topics of Kafka Streams do. So its owner
@@ -38,36 +39,34 @@ func (s *source) purgeRecords(ctx context.Context) {
 func purgeKey(r *ledger.Record) frontKey { return frontKey{r.Log.Start, r.Lineage, r.Log.LastGen} }
 
 // due returns the records of this instance's partitions whose start has moved since their last purge.
-func (x *purger) due() (recs []*ledger.Record, topics map[string]bool) {
-	x.s.mu.Lock()
-	synced := x.s.topics // a sync replaces the map and never changes it
-	x.s.mu.Unlock()
+func (x *purger) due() (recs []*ledger.Record, names map[string]bool) {
+	synced := x.s.topics.State().Topics
 	done, mine := map[partkey.Key]frontKey{}, x.s.m.owned.Mine()
-	topics = map[string]bool{}
+	names = map[string]bool{}
 	x.s.m.opts.View.Each(func(e *ledger.Partition) {
 		t, r, k := synced[e.Topic], e.Record, partkey.Of(e.Topic, e.Partition)
 		switch {
-		case !mine[e.Home] || t == nil || t.err != nil || t.dest == nil || !t.dest.configs.Purgeable():
-		case !bound(e) || r.Mirror != x.s.o.Name || r.State != epoch.StateMirroring || r.Shadow != nil || r.Log.Start == 0:
+		case !mine[e.Home] || t == nil || t.Err != nil || t.Dest == nil || !t.Dest.Configs.Purgeable():
+		case !topics.Bound(e) || r.Mirror != x.s.o.Name || r.State != epoch.StateMirroring || r.Shadow != nil || r.Log.Start == 0:
 		case x.done[k] == purgeKey(r):
 			done[k] = x.done[k]
 		default:
-			recs, topics[e.Topic] = append(recs, r), true
+			recs, names[e.Topic] = append(recs, r), true
 		}
 	})
 	x.done = done
-	return recs, topics
+	return recs, names
 }
 
 func (x *purger) round(ctx context.Context) error {
-	recs, topics := x.due()
+	recs, names := x.due()
 	if len(recs) == 0 {
 		x.s.warn("disk")
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, retentionEvery)
 	defer cancel()
-	meta, err := metadata(ctx, x.s.m.client, sortedKeys(topics))
+	meta, err := metadata(ctx, x.s.m.client, sortedKeys(names))
 	if err != nil {
 		return err
 	}

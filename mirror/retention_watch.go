@@ -16,7 +16,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -28,8 +30,8 @@ const retentionEvery = 30 * time.Second
 // instance knows the result for all partitions, also after a restart.
 type retentionWatch struct {
 	s      *source
-	wake   wakeChan
-	rounds syncRounds
+	wake   jobs.Wake
+	rounds jobs.Rounds
 	gauge  *prometheus.GaugeVec
 	fronts map[partkey.Key]logFront
 	losses map[partkey.Key]retentionLoss // an entry stays while a cluster can't be asked
@@ -64,7 +66,7 @@ type topicLoss struct {
 }
 
 func (s *source) watchRetention(ctx context.Context) error {
-	w := &retentionWatch{s: s, wake: make(wakeChan, 1), fronts: map[partkey.Key]logFront{}, losses: map[partkey.Key]retentionLoss{}}
+	w := &retentionWatch{s: s, wake: make(jobs.Wake, 1), fronts: map[partkey.Key]logFront{}, losses: map[partkey.Key]retentionLoss{}}
 	w.gauge = prometheus.NewGaugeVec(prometheus.GaugeOpts{
 		Name:        "lockstep_mirror_retention_deleted_offsets",
 		Help:        "Offsets that the destination has deleted while the source still has them. on_source is kept, or expired if they are past the source's own retention too.",
@@ -80,17 +82,14 @@ func (s *source) watchRetention(ctx context.Context) error {
 	every := min(s.o.Refresh, retentionEvery)
 	for ctx.Err() == nil {
 		// The first sync after a start ends the first pause early.
-		asked, synced, _ := s.rounds.newest()
-		if !asked.IsZero() {
-			synced = nil
-		}
+		synced := s.topics.First()
 		began := time.Now()
 		err := w.compare(ctx)
 		if err != nil && ctx.Err() == nil {
 			s.log.Debug("not all log starts could be compared with the source's", "err", err)
 		}
 		w.publish()
-		w.rounds.finish(began, err)
+		w.rounds.Finish(began, err)
 		select {
 		case <-w.wake:
 		case <-synced:
@@ -110,21 +109,19 @@ func (s *source) refreshRetention(ctx context.Context) {
 	if w := s.retention.Load(); w != nil {
 		ctx, cancel := context.WithTimeout(ctx, retentionWait)
 		defer cancel()
-		_ = w.rounds.another(ctx, w.wake) // the watch logs its errors
+		_ = w.rounds.Another(ctx, w.wake) // the watch logs its errors
 	}
 }
 
 // watched returns the partitions that are being mirrored, and forgets all others.
-func (w *retentionWatch) watched() (parts map[partkey.Key]*ledger.Partition, topics map[string]*topicSync) {
-	w.s.mu.Lock()
-	synced := w.s.topics // a sync replaces the map and never changes it
-	w.s.mu.Unlock()
-	parts, topics = map[partkey.Key]*ledger.Partition{}, map[string]*topicSync{}
+func (w *retentionWatch) watched() (parts map[partkey.Key]*ledger.Partition, synced map[string]*topics.Topic) {
+	all := w.s.topics.State().Topics
+	parts, synced = map[partkey.Key]*ledger.Partition{}, map[string]*topics.Topic{}
 	w.s.m.opts.View.Each(func(e *ledger.Partition) {
-		t := synced[e.Topic]
-		if t != nil && t.dest != nil && t.configs != nil && topicReason(t.err) != reasonRecreated &&
-			bound(e) && e.Record.Mirror == w.s.o.Name && e.Log.Open() != nil {
-			parts[partkey.Of(e.Topic, e.Partition)], topics[e.Topic] = e, t
+		t := all[e.Topic]
+		if t != nil && t.Dest != nil && t.Configs != nil && topics.Reason(t.Err) != topics.ReasonRecreated &&
+			topics.Bound(e) && e.Record.Mirror == w.s.o.Name && e.Log.Open() != nil {
+			parts[partkey.Of(e.Topic, e.Partition)], synced[e.Topic] = e, t
 		}
 	})
 	for k := range w.fronts {
@@ -133,34 +130,34 @@ func (w *retentionWatch) watched() (parts map[partkey.Key]*ledger.Partition, top
 			delete(w.losses, k)
 		}
 	}
-	return parts, topics
+	return parts, synced
 }
 
 // compare looks at the destination first, so that records which both sides
 // delete in the meantime are not counted.
 func (w *retentionWatch) compare(ctx context.Context) error {
-	parts, topics := w.watched()
+	parts, synced := w.watched()
 	if len(parts) == 0 {
 		return nil
 	}
-	ahead, err := w.readFronts(ctx, parts, sortedKeys(topics))
+	ahead, err := w.readFronts(ctx, parts, sortedKeys(synced))
 	// Topics with the same retention share their requests to the source.
 	byAge := map[int64][]string{}
 	for name := range ahead {
-		age := topics[name].configs.Retention().Millis
+		age := synced[name].Configs.Retention().Millis
 		byAge[age] = append(byAge[age], name)
 	}
 	ctx, cancel := context.WithTimeout(ctx, retentionEvery)
 	defer cancel()
 	for age, names := range byAge {
-		starts, startErr := w.s.admin.src.ListStartOffsets(ctx, names...)
+		starts, startErr := w.s.admin.ListStartOffsets(ctx, names...)
 		young, youngErr := starts, error(nil)
 		if since := time.Now().UnixMilli() - age; since > 0 {
-			young, youngErr = w.s.admin.src.ListOffsetsAfterMilli(ctx, since, names...)
+			young, youngErr = w.s.admin.ListOffsetsAfterMilli(ctx, since, names...)
 		}
 		err = errors.Join(err, startErr, youngErr)
 		for _, name := range names {
-			src, dst := topics[name].configs.Retention(), topics[name].dest.configs.Retention()
+			src, dst := synced[name].Configs.Retention(), synced[name].Dest.Configs.Retention()
 			for _, k := range ahead[name] {
 				if start, kept := listedOffset(starts, k), listedOffset(young, k); start >= 0 && kept >= 0 {
 					w.losses[k] = lossOf(w.fronts[k], start, kept, src, dst)
@@ -194,10 +191,10 @@ func lossOf(f logFront, start, young int64, src, dst topicrules.Retention) reten
 
 // readFronts updates w.fronts. It returns, by topic, the partitions that begin
 // above the source's last known log start.
-func (w *retentionWatch) readFronts(ctx context.Context, parts map[partkey.Key]*ledger.Partition, topics []string) (map[string][]partkey.Key, error) {
+func (w *retentionWatch) readFronts(ctx context.Context, parts map[partkey.Key]*ledger.Partition, names []string) (map[string][]partkey.Key, error) {
 	ctx, cancel := context.WithTimeout(ctx, retentionEvery)
 	defer cancel()
-	starts, failed := w.s.m.admin.ListStartOffsets(ctx, topics...)
+	starts, failed := w.s.m.admin.ListStartOffsets(ctx, names...)
 	var meta *Cluster
 	ahead := map[string][]partkey.Key{}
 	for k, e := range parts {
@@ -207,12 +204,12 @@ func (w *retentionWatch) readFronts(ctx context.Context, parts map[partkey.Key]*
 			continue
 		case key.start == 0:
 			w.fronts[k] = logFront{}
-		case mirroredEnd(e) <= e.Log.Start && e.Checkpoint != nil: // the source is empty too
+		case topics.MirroredEnd(e) <= e.Log.Start && e.Checkpoint != nil: // the source is empty too
 			w.fronts[k] = logFront{}
 		case w.fronts[k].of != key:
 			var err error
 			if meta == nil {
-				if meta, err = metadata(ctx, w.s.m.client, topics); err != nil {
+				if meta, err = metadata(ctx, w.s.m.client, names); err != nil {
 					return ahead, err
 				}
 			}
@@ -237,7 +234,7 @@ func (w *retentionWatch) readFront(ctx context.Context, e *ledger.Partition, l l
 	if l.broker < 0 {
 		return logFront{}, errors.New("the partition has no leader")
 	}
-	f := logFront{deleted: mirroredEnd(e), exact: true} // holds if no live batch is left
+	f := logFront{deleted: topics.MirroredEnd(e), exact: true} // holds if no live batch is left
 	err := w.s.engine.dst.With(ctx, l.addr, func(c *kconn.Conn) error {
 		end, err := conns.ListOffset(ctx, c, e.Topic, e.Partition, l.epoch, conns.Latest)
 		for at := e.Log.SkipTo(key.start); err == nil && at < end; {
@@ -270,18 +267,6 @@ func batchFrom(ctx context.Context, c *kconn.Conn, l leader, e *ledger.Partition
 		return epoch.Batch{}, err
 	}
 	return logread.Header(raw), nil
-}
-
-// mirroredEnd returns a source offset up to which a partition has surely been
-// mirrored. On an instance that does not own the partition it lags by seconds.
-func mirroredEnd(e *ledger.Partition) int64 {
-	if t := e.Tail(); t.Known {
-		return t.VEnd
-	}
-	if cp := e.Checkpoint; cp != nil && cp.Lineage == e.Record.Lineage && cp.StateEpoch >= e.Record.CutAt {
-		return cp.V
-	}
-	return 0
 }
 
 // publish shows the losses in the metric, the warnings and the log.

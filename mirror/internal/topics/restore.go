@@ -1,4 +1,4 @@
-package mirror
+package topics
 
 import (
 	"context"
@@ -21,12 +21,14 @@ import (
 // wait for it.
 
 const (
-	restoreEvery = 2 * time.Second // finds the topics of a former owner, and repeats what has failed
+	restoreEvery = 2 * time.Second        // finds the topics of a former owner, and repeats what has failed
+	restorePause = 100 * time.Millisecond // after a failure
+	dropLimit    = 5 * time.Second
 	restoreLimit = 30 * time.Second
 )
 
-func (m *Manager) restoreConfigs(ctx context.Context) {
-	view := m.opts.View
+func (lc *Local) restoreConfigs(ctx context.Context) {
+	view := lc.View
 	feed := view.Feed()
 	defer feed.Close()
 	tick := time.NewTicker(restoreEvery)
@@ -48,11 +50,11 @@ func (m *Manager) restoreConfigs(ctx context.Context) {
 		var stale []*ledger.Note
 		for topic := range topics {
 			switch n := view.Note(confignote.Subject, topic); {
-			case n == nil || !m.owned.Has(ledger.PartitionOf(topic, 0)):
+			case n == nil || !lc.Owned.Has(ledger.PartitionOf(topic, 0)):
 			case view.Partition(topic, 0) == nil:
 				delete(done, topic)
 				stale = append(stale, &ledger.Note{Subject: n.Subject, ID: n.ID})
-			case done[topic] == n || !m.restorable(topic):
+			case done[topic] == n || !lc.restorable(topic):
 			default:
 				if note := confignote.Of(view, topic); note != nil && !note.Restored {
 					due[topic] = note
@@ -61,27 +63,35 @@ func (m *Manager) restoreConfigs(ctx context.Context) {
 				}
 			}
 		}
-		m.dropNotes(ctx, stale...)
-		if err := m.restore(ctx, due); err != nil && ctx.Err() == nil {
-			m.log.Warn("topics that are failed over have not got their source's configs yet", "err", err)
-			backoff.Sleep(ctx, tryMin)
+		lc.dropNotes(ctx, stale)
+		if err := lc.restore(ctx, due); err != nil && ctx.Err() == nil {
+			lc.Logger.Warn("topics that are failed over have not got their source's configs yet", "err", err)
+			backoff.Sleep(ctx, restorePause)
 		}
 	}
 }
 
+func (lc *Local) dropNotes(ctx context.Context, notes []*ledger.Note) {
+	ctx, cancel := context.WithTimeout(ctx, dropLimit)
+	defer cancel()
+	if err := lc.Writer.PutNotes(ctx, notes...); err != nil {
+		lc.Logger.Debug("the notes of deleted topics were not deleted", "err", err)
+	}
+}
+
 // restorable reports whether a topic is failed over, and no partition has yet to let the cleaner go.
-func (m *Manager) restorable(topic string) bool {
-	return confignote.FailedOver(m.opts.View, topic) && len(m.held(topic)) == 0
+func (lc *Local) restorable(topic string) bool {
+	return confignote.FailedOver(lc.View, topic) && !holdsCleaner(lc.View, topic)
 }
 
 // restore serves all topics with the same few requests, because the clients of a switch are waiting.
-func (m *Manager) restore(ctx context.Context, due map[string]*confignote.Topic) error {
+func (lc *Local) restore(ctx context.Context, due map[string]*confignote.Topic) error {
 	if len(due) == 0 {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, restoreLimit)
 	defer cancel()
-	found, err := topicadmin.Describe(ctx, m.client, sortedKeys(due))
+	found, err := topicadmin.Describe(ctx, lc.Client, sortedKeys(due))
 	if err != nil {
 		return err
 	}
@@ -89,20 +99,20 @@ func (m *Manager) restore(ctx context.Context, due map[string]*confignote.Topic)
 	plans := map[string]topicrules.Plan{}
 	for topic, note := range due {
 		switch d, ok := found[topic]; {
-		case !ok || !m.restorable(topic):
+		case !ok || !lc.restorable(topic):
 			delete(due, topic)
-		case errors.Is(d.Err, kerr.UnknownTopicOrPartition), m.opts.View.Detachment(topic).Step != "":
+		case errors.Is(d.Err, kerr.UnknownTopicOrPartition), lc.View.Detachment(topic).Step != "":
 		case d.Err != nil:
 			errs = append(errs, fmt.Errorf("describe configs of topic %s (needs DescribeConfigs on it): %w", topic, d.Err))
 			delete(due, topic)
 		default:
 			plans[topic] = topicrules.Facts{
 				FailedOver: true, Source: topicrules.Join(note.Own, note.Inherited),
-				Destination: topicrules.Destination{Topic: d.Configs, Defaults: d.Inherits, Set: m.opts.View.TopicConfigs(topic)},
+				Destination: topicrules.Destination{Topic: d.Configs, Defaults: d.Inherits, Set: lc.View.TopicConfigs(topic)},
 			}.Plan()
 		}
 	}
-	refused, err := topicadmin.AlterEach(ctx, m.client, plans)
+	refused, err := topicadmin.AlterEach(ctx, lc.Client, plans)
 	if err != nil {
 		return err
 	}
@@ -112,7 +122,7 @@ func (m *Manager) restore(ctx context.Context, due map[string]*confignote.Topic)
 		for _, key := range sortedKeys(refused[topic]) {
 			delete(note.Set, key)
 			text := fmt.Sprintf("topic %s keeps mirroring's %s=%s, because the destination refuses the source's value: %v", topic, key, found[topic].Configs[key].Value, refused[topic][key])
-			m.log.Warn("a topic that is failed over differs from its source", "topic", topic, "detail", text)
+			lc.Logger.Warn("a topic that is failed over differs from its source", "topic", topic, "detail", text)
 			note.Refused = append(note.Refused, text)
 		}
 		n, err := ledger.NewNote(confignote.Subject, topic, note)
@@ -121,5 +131,5 @@ func (m *Manager) restore(ctx context.Context, due map[string]*confignote.Topic)
 		}
 		notes = append(notes, n)
 	}
-	return errors.Join(append(errs, m.opts.Writer.PutNotes(ctx, notes...))...)
+	return errors.Join(append(errs, lc.Writer.PutNotes(ctx, notes...))...)
 }

@@ -1,0 +1,82 @@
+package topics
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
+)
+
+// These reasons are the same for a topic as for a partition that fails.
+const (
+	ReasonRecreated    = "topic_recreated"
+	reasonBareMirror   = "bare_mirror"
+	reasonLoop         = "mirror_loop"
+	reasonSourceLedger = "source_ledger"
+)
+
+var errBareMirror = errors.New("the source is itself a Lockstep mirror and is read without its proxy: set source.bootstrap to the addresses of that proxy")
+
+// topicError fails a topic as a whole. It is reported, and the next sync tries
+// again. It changes nothing in the ledger, so the topic's clients are not
+// affected.
+type topicError struct {
+	reason string // short and stable: a metric label
+	err    error
+}
+
+func (e *topicError) Error() string { return e.err.Error() }
+func (e *topicError) Unwrap() error { return e.err }
+
+func refuse(reason, format string, args ...any) error {
+	return &topicError{reason: reason, err: fmt.Errorf(format, args...)}
+}
+
+// Select returns the source's selected topics, and the reason for each topic
+// that is left out although topics.include matches it.
+func (s *Syncer) Select(all kadm.TopicDetails) (found map[string]kadm.TopicDetail, left map[string]string) {
+	found, left = map[string]kadm.TopicDetail{}, map[string]string{}
+	for name, t := range all {
+		switch ok, why := s.o.Filter.Select(name, t.IsInternal); {
+		case ok:
+			found[name] = t
+		case why != "":
+			left[name] = why
+		}
+	}
+	return found, left
+}
+
+// destination returns the destination's topic, or nil if it does not exist.
+func (s *Syncer) destination(ctx context.Context, topic string) (*kadm.TopicDetail, error) {
+	t, err := topicadmin.New(s.local.Client, s.o.Replicas).Lookup(ctx, topic)
+	return t, asTopicError(err)
+}
+
+// fulfil makes the destination's topic fit a wish. have is nil if it does not exist.
+func (s *Syncer) fulfil(ctx context.Context, w topicadmin.Wish, have *kadm.TopicDetail) (*topicadmin.Topic, error) {
+	if have != nil && len(have.Partitions) > w.Partitions {
+		return nil, partitionCount(w.Topic, len(have.Partitions), w.Partitions)
+	}
+	t, err := topicadmin.New(s.local.Client, s.o.Replicas).Ensure(ctx, w, have)
+	return t, asTopicError(err)
+}
+
+func asTopicError(err error) error {
+	if refused, ok := errors.AsType[*topicadmin.RefusedError](err); ok {
+		return &topicError{reason: refused.Reason, err: err}
+	}
+	return err
+}
+
+// sortedKeys keeps requests and logs in one order. The result is never nil, which would ask for all topics.
+func sortedKeys[V any](m map[string]V) []string {
+	out := slices.AppendSeq(make([]string, 0, len(m)), maps.Keys(m))
+	slices.Sort(out)
+	return out
+}

@@ -1,0 +1,301 @@
+package topics
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
+)
+
+// Instance is what [Local] needs of the instance in which it runs.
+type Instance interface {
+	// ClusterID returns the destination's id, or "" while that is unknown.
+	ClusterID() string
+	// RefreshDestination asks for a call of [Local.Polled] soon. It must not block.
+	RefreshDestination()
+	// End ends a partition, whichever mirror runs it, and writes no checkpoint.
+	End(ctx context.Context, topic string, partition int32)
+	// DropSpool deletes a topic's spool, if it has one.
+	DropSpool(ctx context.Context, topic string)
+}
+
+// Destination is the destination cluster and its ledger. All fields are required.
+type Destination struct {
+	Client   *kgo.Client
+	View     *ledger.View
+	Writer   *ledger.Writer
+	Owned    *ownership.Store
+	Instance Instance
+	Logger   *slog.Logger
+}
+
+// Local does all that needs no source. An instance has one.
+type Local struct {
+	Destination
+	syncers []*Syncer
+	polled  atomic.Pointer[Listing] // the destination's newest metadata, until the loop has taken it
+	wake    jobs.Wake
+	noting  [ledger.Partitions]sync.Mutex // see renote
+}
+
+const (
+	lookPause    = 50 * time.Millisecond // the shortest pause between two looks at the ledger
+	lookPauseMax = 3 * time.Second
+)
+
+// NewLocal returns a Local without mirrors.
+func NewLocal(d Destination) *Local { return &Local{Destination: d, wake: make(jobs.Wake, 1)} }
+
+// Run follows the destination's topics, and restores the configs of those that are failed over, until ctx ends.
+func (lc *Local) Run(ctx context.Context) {
+	var restoring sync.WaitGroup
+	restoring.Go(func() { lc.restoreConfigs(ctx) })
+	lc.followTopics(ctx)
+	restoring.Wait()
+}
+
+// Polled hands over newer metadata of the destination. It must cover the topics that the ledger names.
+func (lc *Local) Polled(l Listing) {
+	lc.polled.Store(&l)
+	lc.wake.Wake()
+}
+
+// followTopics keeps the ledger true to the destination's topics. It asks no source, so it works for a failed-over
+// topic whose source is gone, and for one whose mirror is no longer configured.
+func (lc *Local) followTopics(ctx context.Context) {
+	view := lc.View
+	var told map[string]time.Time
+	for ctx.Err() == nil {
+		changed, began := view.Changed(), time.Now()
+		notes := fate.All(view)
+		work := lc.suspects(notes, lc.polled.Swap(nil))
+		told = lc.wakeForEnded(notes, told)
+		// The look walks all notes, so it is rarer in a ledger that has many.
+		rest := min(max(lookPause, 50*time.Since(began)), lookPauseMax)
+		if err := lc.settle(ctx, work); err != nil && ctx.Err() == nil {
+			lc.Logger.Warn("the ledger does not fit the destination's topics yet", "err", err)
+			rest = time.Second
+		}
+		backoff.Sleep(ctx, rest)
+		select {
+		case <-changed:
+		case <-lc.wake:
+		case <-view.Nudged():
+			lc.Instance.RefreshDestination()
+		case <-ctx.Done():
+		}
+	}
+}
+
+// suspects returns the topics about which something may have to be done. polled may be nil.
+func (lc *Local) suspects(notes []*fate.Fate, polled *Listing) map[string]life {
+	out := map[string]life{}
+	for _, f := range notes {
+		if f.Step == fate.Ended {
+			continue
+		}
+		if l := lc.lifeOf(f.Topic); f.Step != fate.Orphaned || l.stage == Own && lc.Owned.Has(fate.Home(f.Topic)) {
+			out[f.Topic] = l
+		}
+	}
+	if polled == nil {
+		return out
+	}
+	for topic := range lc.View.Topics() {
+		shape, sure := (*polled)(topic)
+		if ledger.DrillTopic(topic) || !sure {
+			continue
+		}
+		l := lc.lifeOf(topic)
+		here := compare(shape, l.Here, l.Records)
+		if next := Next(Facts{Destination: here, Ledger: l.stage}); next != Wait && next != Rest {
+			out[topic] = l
+		}
+	}
+	return out
+}
+
+// wakeForEnded has the mirrors look at their sources once for each topic that may now be mirrored again. told is the
+// result of the previous call.
+func (lc *Local) wakeForEnded(notes []*fate.Fate, told map[string]time.Time) map[string]time.Time {
+	next := map[string]time.Time{}
+	for _, f := range notes {
+		if f.Step != fate.Ended || f.Barred(lc.View) {
+			continue
+		}
+		if next[f.Topic] = f.At; !told[f.Topic].Equal(f.At) {
+			for _, s := range lc.syncers {
+				s.Soon()
+			}
+		}
+	}
+	return next
+}
+
+// settle asks the destination about topics, and takes the next step for each. It asks after the ledger was read, so a
+// topic that the ledger names can't be too new for the answer.
+func (lc *Local) settle(ctx context.Context, work map[string]life) error {
+	if len(work) == 0 || !lc.View.Fresh() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, SyncLimit)
+	defer cancel()
+	said := sync.OnceValue(func() witnesses { return askAll(ctx, lc.Client, sortedKeys(work)) })
+	var g errgroup.Group
+	g.SetLimit(atOnce)
+	for _, l := range work {
+		g.Go(func() error {
+			home := lc.Owned.Has(fate.Home(l.Topic))
+			f := Facts{Ledger: l.stage}
+			var partitions int32
+			if l.stage == Own || home && l.stage != Ending {
+				f.Destination, partitions = said().of(l.Topic, l.Here, l.Records)
+			}
+			var err error
+			switch next := Next(f); {
+			case next == Forget:
+				err = lc.forget(ctx, l)
+			case next == Adopt:
+				err = lc.adoptPartitions(ctx, l, partitions)
+			case next == End && home:
+				err = lc.noteEnd(ctx, l)
+			case next == Delete:
+				err = lc.deleteCopy(ctx, l)
+			case next == Rest && home && l.note != nil:
+				err = lc.renote(ctx, l, nil) // the operator has kept the topic
+			}
+			if err != nil {
+				return fmt.Errorf("topic %s: %w", l.Topic, err)
+			}
+			return nil
+		})
+	}
+	return g.Wait()
+}
+
+// adoptPartitions records this instance's share of the partitions that were added after a failover. Their offsets and
+// epochs are the brokers' own, as in a topic that is taken over.
+func (lc *Local) adoptPartitions(ctx context.Context, l life, partitions int32) error {
+	view := lc.View
+	var added []*ledger.Record
+	for p := range partitions {
+		if view.Partition(l.Topic, p) != nil || !lc.Owned.Has(ledger.PartitionOf(l.Topic, p)) {
+			continue
+		}
+		r := &ledger.Record{
+			Mirror: l.Mirror, Topic: l.Topic, Partition: p, State: epoch.StateStopped, Desired: epoch.StateStopped, StateEpoch: 1,
+			Log: *epoch.Adopt(nil, 0), TopicID: l.Here, SourceTopicID: l.Source, SourceCluster: l.Cluster, Path: []string{l.Cluster},
+		}
+		if c := view.Command(l.Topic, p); c != nil {
+			r.CommandSeq = c.Seq // it was not meant for this partition
+		}
+		added = append(added, r)
+	}
+	if len(added) == 0 {
+		return nil
+	}
+	if err := errors.Join(lc.Owned.PutAll(ctx, added)...); err != nil {
+		return err
+	}
+	lc.Logger.Info("partitions that were added to a failed-over topic take writes", "topic", l.Topic, "partitions", len(added))
+	for _, s := range lc.syncers {
+		if s.o.Name == l.Mirror {
+			s.Soon() // a start now needs as many partitions on the source
+		}
+	}
+	return nil
+}
+
+// deleteCopy takes a request back if it fails, because the operator may then decide to keep the topic.
+func (lc *Local) deleteCopy(ctx context.Context, l life) error {
+	err := lc.deleteByID(ctx, l.Topic, l.Here)
+	if err == nil {
+		lc.Instance.RefreshDestination()
+		return nil
+	}
+	kept := *l.note
+	kept.Step, kept.Error = fate.Orphaned, err.Error()
+	return errors.Join(err, lc.renote(ctx, l, &kept))
+}
+
+// deleteByID can't hit a later topic of that name, unless the destination has no topic ids.
+func (lc *Local) deleteByID(ctx context.Context, topic string, id ledger.ID) error {
+	req := kmsg.NewPtrDeleteTopicsRequest()
+	req.TopicNames, req.Topics = []string{topic}, []kmsg.DeleteTopicsRequestTopic{{TopicID: id}}
+	if id.IsZero() {
+		req.Topics[0].Topic = &topic
+	}
+	resp, err := req.RequestWith(ctx, lc.Client)
+	if err == nil && len(resp.Topics) == 1 {
+		err = kerr.ErrorForCode(resp.Topics[0].ErrorCode)
+	}
+	if err == nil || errors.Is(err, kerr.UnknownTopicID) || errors.Is(err, kerr.UnknownTopicOrPartition) {
+		return nil
+	}
+	return fmt.Errorf("the destination did not delete it (Lockstep's user needs Delete on the topic): %w", err)
+}
+
+// forget removes this instance's share of a topic's records. The first partition's goes last, together with everything
+// else that is stored about the topic, so no instance takes the name for free too early.
+func (lc *Local) forget(ctx context.Context, l life) error {
+	view, f := lc.View, *l.note
+	var old []*ledger.Partition
+	view.EachOf(l.Topic, func(e *ledger.Partition) {
+		// A view that lags may show the note of an earlier topic beside the records of a later one.
+		if e.Record != nil && !f.Here.IsZero() && e.Record.TopicID == f.Here ||
+			f.Step == fate.Ending && (e.Record == nil || e.Record.TopicID.IsZero() || f.Here.IsZero()) {
+			old = append(old, e)
+		}
+	})
+	if now := fate.Of(view, l.Topic); now == nil || *now != f {
+		return nil
+	}
+	last := len(old) == 0 || len(old) == 1 && old[0].Partition == 0
+	finishes := last && f.Step == fate.Ending && lc.Owned.Has(fate.Home(l.Topic))
+	if finishes {
+		if err := lc.dropLeftovers(ctx, l.Topic); err != nil {
+			return err
+		}
+	}
+	var g errgroup.Group
+	g.SetLimit(ledger.Partitions)
+	for _, e := range old {
+		if lc.Owned.Has(e.Home) && (last || e.Partition > 0) {
+			g.Go(func() error {
+				lc.Instance.End(ctx, e.Topic, e.Partition)
+				return lc.Owned.Write(ctx, e.Home, func() error { return lc.Writer.Delete(ctx, e.Topic, e.Partition) })
+			})
+		}
+	}
+	if err := g.Wait(); err != nil || !finishes {
+		return err
+	}
+	f.Step = fate.Ended
+	return lc.renote(ctx, l, &f)
+}
+
+func (lc *Local) dropLeftovers(ctx context.Context, topic string) error {
+	if err := lc.Writer.PutNotes(ctx, fate.Leftovers(lc.View, topic)...); err != nil {
+		return err
+	}
+	// Few topics have a spool, and a later topic ignores the entries of an earlier one.
+	limit, cancel := context.WithTimeout(ctx, witnessWait)
+	defer cancel()
+	lc.Instance.DropSpool(limit, topic)
+	return lc.Writer.DeleteTopicConfigs(ctx, topic)
+}

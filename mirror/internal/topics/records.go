@@ -1,0 +1,114 @@
+package topics
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// records writes the first ledger record of each new partition that this instance
+// owns. It returns ErrPending while another instance's partitions have none.
+func (s *Syncer) records(ctx context.Context, t *Topic) error {
+	name := t.Source.Topic
+	var missing []int32
+	for p := range int32(len(t.Source.Partitions)) {
+		if s.local.View.Partition(name, p) == nil {
+			missing = append(missing, p)
+		}
+	}
+	pending := false
+	var first []*ledger.Record
+	for _, p := range missing {
+		if !s.local.Owned.Has(ledger.PartitionOf(name, p)) {
+			pending = true // this instance still writes its own
+			continue
+		}
+		first = append(first, s.record(partkey.Of(name, p), t))
+	}
+	for _, err := range s.local.Owned.PutAll(ctx, first) {
+		if err != nil {
+			return err
+		}
+	}
+	if pending {
+		return ErrPending
+	}
+	return nil
+}
+
+// record builds a partition's first ledger record. Clients see no data until a
+// generation is added to it. A log that already holds records keeps the empty
+// lineage, because other clusters' pairs refer to it by that.
+func (s *Syncer) record(k partkey.Key, t *Topic) *ledger.Record {
+	id := s.State().Cluster
+	lineage := NewLineage()
+	if t.taken[k.Partition] {
+		lineage = ""
+	}
+	// A command left over from an earlier copy of the topic counts as obeyed.
+	// Otherwise it would stop the new copy at once.
+	cmd := s.local.View.Command(k.Topic, k.Partition)
+	var seq int64
+	if cmd != nil && cmd.Desired != epoch.StateMirroring {
+		seq = cmd.Seq
+	}
+	return &ledger.Record{
+		CommandSeq: seq, Log: epoch.Log{Bump: s.local.firstBump(t)},
+		Mirror: s.o.Name, Topic: k.Topic, Partition: k.Partition,
+		State: epoch.StateLogAlignment, Desired: epoch.StateMirroring, StateEpoch: 1,
+		Lineage: lineage, DiscardLocal: cmd != nil && cmd.DiscardLocal,
+		SourceTopicID: ledger.ID(t.Source.ID), SourceCluster: id, Path: []string{id},
+	}
+}
+
+// Begun reports whether a record refers to a destination topic that was
+// created.
+func Begun(e *ledger.Partition) bool {
+	return e.Record != nil && (!e.Record.TopicID.IsZero() || len(e.Record.Log.Spans) > 0)
+}
+
+// Bound reports whether a record ties the topic to the source and the mirror that it names. It doesn't while it is
+// STOPPED, nor before a new start has cut the log.
+func Bound(e *ledger.Partition) bool {
+	return e != nil && e.Record != nil && e.Record.State.Active() && !(epoch.Book{Log: &e.Record.Log}).BeforeCut()
+}
+
+// MirroredEnd returns a source offset up to which a partition has surely been
+// mirrored. On an instance that does not own the partition it lags by seconds.
+func MirroredEnd(e *ledger.Partition) int64 {
+	if t := e.Tail(); t.Known {
+		return t.VEnd
+	}
+	if cp := e.Checkpoint; cp != nil && cp.Lineage == e.Record.Lineage && cp.StateEpoch >= e.Record.CutAt {
+		return cp.V
+	}
+	return 0
+}
+
+// Discarded reports whether a topic is the stand-in of a drill that has ended.
+func Discarded(view *ledger.View, topic string) bool {
+	return ledger.DrillTopic(topic) && view.RunningDrill(topic) == nil
+}
+
+// NewLineage names a new history of a log.
+func NewLineage() string {
+	b := make([]byte, 16)
+	_, _ = rand.Read(b)
+	return hex.EncodeToString(b)
+}
+
+// idText formats a topic id for package epoch. The zero id becomes "".
+func idText(id ledger.ID) string {
+	b, _ := id.MarshalText()
+	return string(b)
+}
+
+// holdsCleaner reports whether a partition of the topic has suspended compaction.
+func holdsCleaner(view *ledger.View, topic string) (holds bool) {
+	view.EachOf(topic, func(e *ledger.Partition) { holds = holds || e.Record != nil && e.Record.Cleaner != nil })
+	return holds
+}

@@ -1,0 +1,191 @@
+package topics
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+)
+
+// These are the states of a topic that isn't mirrored. Package mirror explains them.
+const (
+	StateFailed        = "FAILED"
+	StateExcluded      = "EXCLUDED"
+	StateUnselected    = "UNSELECTED"
+	StateSourceDeleted = "SOURCE_DELETED"
+)
+
+// Status is a topic that isn't mirrored, and why.
+type Status struct {
+	Mirror, Topic string
+	State         string
+	Reason        string // the short word of a StateFailed
+	Text          string
+}
+
+// Failed returns the topics for which the newest sync had an error, sorted.
+func (s *Syncer) Failed() (rows []Status) {
+	for name, t := range s.State().Topics {
+		if t.Err == nil || errors.Is(t.Err, ErrPending) {
+			continue
+		}
+		row := Status{Mirror: s.o.Name, Topic: name, State: StateFailed, Reason: Reason(t.Err), Text: t.Err.Error()}
+		if Elsewhere(t.Err) {
+			row.State = StateExcluded
+		}
+		rows = append(rows, row)
+	}
+	slices.SortFunc(rows, func(a, b Status) int { return cmp.Compare(a.Topic, b.Topic) })
+	return rows
+}
+
+// Unmirrored returns the topics that are not mirrored as the mirror wants, and why.
+func (s *Syncer) Unmirrored() []Status {
+	rows := s.Failed()
+	add := func(topic, state, text string) {
+		rows = append(rows, Status{Mirror: s.o.Name, Topic: topic, State: state, Text: text})
+	}
+	left := maps.Clone(s.State().left)
+	seen := ""
+	for _, e := range s.local.View.All() {
+		if e.Topic == seen || !s.Unselected(e.Record) {
+			continue
+		}
+		seen = e.Topic
+		delete(left, e.Topic)
+		why := "no expression of topics.include matches it any more"
+		if s.o.Filter.Excluded(e.Topic) {
+			why = "topics.exclude matches it and topics.on_exclude is hold"
+		}
+		add(e.Topic, StateUnselected, fmt.Sprintf("%s: it is not mirrored and not writable. Select it again, or fail it over with `lockstep stop --topic %s`", why, e.Topic))
+	}
+	for _, f := range fate.All(s.local.View) {
+		if f.Mirror == s.o.Name && !f.Again && fate.Orphan(s.local.View, f.Topic) != nil {
+			add(f.Topic, StateSourceDeleted, "the source has deleted it: "+Choices(f.Topic))
+		}
+	}
+	for name, why := range left {
+		add(name, StateExcluded, why)
+	}
+	return rows
+}
+
+// Unselected reports whether a partition stands still because its topic is no
+// longer selected.
+func (s *Syncer) Unselected(r *ledger.Record) bool {
+	return r != nil && r.Mirror == s.o.Name && r.State != epoch.StateStopped && !ledger.DrillTopic(r.Topic) &&
+		!s.o.Filter.Match(r.Topic) && !s.o.Filter.Stops(r.Topic)
+}
+
+// Reason returns the metric label for a topic's error.
+func Reason(err error) string {
+	var te *topicError
+	if errors.As(err, &te) {
+		return te.reason
+	}
+	return "sync"
+}
+
+// StopExcluded stops the mirrored topics that topics.exclude now matches, unless
+// topics.on_exclude is hold. As after an operator's stop, clients may then write
+// to them, and only `lockstep start` mirrors them again.
+func (s *Syncer) StopExcluded(ctx context.Context) error {
+	var cs []ledger.Command
+	told := ""
+	var excluded []*ledger.Partition
+	mine := s.local.Owned.Mine()
+	s.local.View.Each(func(e *ledger.Partition) {
+		if e.Record != nil && e.Record.Mirror == s.o.Name && mine[e.Home] && s.o.Filter.Stops(e.Topic) {
+			excluded = append(excluded, e)
+		}
+	})
+	slices.SortFunc(excluded, func(a, b *ledger.Partition) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	})
+	for _, e := range excluded {
+		r := e.Record
+		desired := cmp.Or(r.Desired, r.State)
+		if c := e.Command; c != nil && c.Seq > r.CommandSeq {
+			desired = cmp.Or(c.Desired, desired)
+		}
+		if desired == epoch.StateStopped {
+			continue
+		}
+		if told != e.Topic {
+			told = e.Topic
+			s.log.Warn("topics.exclude matches a mirrored topic, so it is stopped and opened for writes (topics.on_exclude: hold would keep it read-only)", "topic", e.Topic)
+		}
+		now := time.Now()
+		c := ledger.Command{
+			Mirror: r.Mirror, Topic: e.Topic, Partition: e.Partition, Desired: epoch.StateStopped,
+			Seq: max(now.UnixMilli(), r.CommandSeq+1), By: "stop by topics.exclude", At: now.UTC(),
+		}
+		if e.Command != nil {
+			c.Seq = max(c.Seq, e.Command.Seq+1)
+		}
+		cs = append(cs, c)
+	}
+	return s.local.Writer.PutCommands(ctx, cs...)
+}
+
+// Err returns why the newest sync refused a topic.
+func (s *Syncer) Err(topic string) error {
+	if t := s.State().Topics[topic]; t != nil && !errors.Is(t.Err, ErrPending) {
+		return t.Err
+	}
+	return nil
+}
+
+// Refusal says why a topic can't be mirrored. It is empty if nothing is known against it.
+func (s *Syncer) Refusal(topic string) string {
+	if !s.o.Filter.Match(topic) {
+		return "the mirror's configuration no longer selects the topic"
+	}
+	if err := s.Err(topic); err != nil {
+		return err.Error()
+	}
+	return ""
+}
+
+// Unready returns why an idle partition of a topic can't be started. sure means that only an operator can change that.
+// It relies only on a sync that began after since. why is empty if nothing speaks against the start.
+func (s *Syncer) Unready(topic string, since time.Time) (why string, sure bool) {
+	st := s.State()
+	t := st.Topics[topic]
+	switch {
+	case !st.At.After(since):
+		s.Soon()
+		if st.Err != nil {
+			return st.Err.Error(), false
+		}
+		return "the source is being asked for its topics", false
+	case t == nil && st.left[topic] != "":
+		return "the mirror leaves the topic out: " + st.left[topic], true
+	case t == nil:
+		return "the source has no such topic, or the mirror does not select it (topics.include, topics.exclude)", true
+	case t.barred != nil:
+		return t.barred.Error(), true
+	case finding(t.Err):
+		return t.Err.Error(), true
+	case t.Err != nil && !errors.Is(t.Err, ErrPending):
+		return t.Err.Error(), false // the next sync tries again
+	}
+	return "", false
+}
+
+// finding reports whether a sync's error is a finding about the topic, rather than a passing fault such as an
+// unreachable broker or a timeout.
+func finding(err error) bool {
+	var t *topicError
+	var k *kerr.Error
+	return errors.As(err, &t) && (!errors.As(err, &k) || !k.Retriable)
+}

@@ -1,0 +1,292 @@
+package topics
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
+)
+
+// SyncLimit bounds a look at the source, and separately the sync that follows it.
+const SyncLimit = 2 * time.Minute
+
+// PendingPause is how soon a topic that waits for other instances' records is
+// looked at again.
+const PendingPause = 500 * time.Millisecond
+
+// Pending reports whether a topic waits for ledger records.
+func (s *Syncer) Pending() bool {
+	for _, t := range s.State().Topics {
+		if errors.Is(t.Err, ErrPending) {
+			return true
+		}
+	}
+	return false
+}
+
+// sync makes the destination's topics fit a snapshot of the source. A topic that
+// can't be mirrored keeps its error, and does not hold up the others.
+func (s *Syncer) sync(ctx context.Context, l *Look) error {
+	ctx, cancel := context.WithTimeout(ctx, SyncLimit)
+	defer cancel()
+	found, left := maps.Clone(l.Found), maps.Clone(l.Left)
+	maps.DeleteFunc(found, func(name string, _ kadm.TopicDetail) bool { return Discarded(s.local.View, name) }) // the look may be older than a drill's end
+	if s.Deleted() {
+		clear(found)
+		clear(left)
+	}
+	was := s.State()
+	if was.Cluster != "" && was.Cluster != l.Cluster {
+		return fmt.Errorf("the source's cluster id changed from %s to %s: is source.bootstrap right? Nothing is mirrored until it is %s again", was.Cluster, l.Cluster, was.Cluster)
+	}
+	if self := s.local.Instance.ClusterID(); self == l.Cluster && self != "" {
+		return fmt.Errorf("source and destination are the same cluster (%s): correct source.bootstrap; nothing is mirrored until then", self)
+	}
+	old, bare, src := was.Topics, l.Bare, l.Configs
+	s.publish(func(st *State) { st.Cluster, st.Bare = l.Cluster, bare })
+	s.host.Accepted(l)
+	names := sortedKeys(found)
+	known, err := topicadmin.Defaults(ctx, s.local.Client, ledger.Topic)
+	if err != nil {
+		return err
+	}
+	s.followDeletions(ctx, l)
+	next := make(map[string]*Topic, len(found))
+	var g errgroup.Group
+	g.SetLimit(atOnce)
+	for _, name := range names {
+		t := &Topic{Source: found[name], Configs: src[name]}
+		next[name] = t
+		if prev := old[name]; prev != nil && prev.Err == nil && prev.Dest != nil {
+			t.Dest = prev.Dest // its partitions keep running if this sync fails for it
+		}
+		g.Go(func() error {
+			t.Err = s.ensure(ctx, t, src[name], known, bare, l.Listed)
+			s.report(name, old[name], t)
+			return nil
+		})
+	}
+	_ = g.Wait()
+	// A topic can be missing from the list because the user may no longer describe it,
+	// or because a broker's metadata is stale. It counts as gone only after two looks
+	// in a row.
+	if err := s.missing(ctx, old, next); err != nil {
+		return err
+	}
+	for name, t := range old {
+		if next[name] == nil && (t.missed.IsZero() || t.missed.Equal(l.Began)) && !s.Deleted() && s.o.Filter.Match(name) {
+			gone := *t
+			gone.missed = l.Began
+			next[name] = &gone
+		}
+	}
+	for name, t := range old {
+		if next[name] == nil && t.Err != nil {
+			s.host.Failed(name, "", false)
+		}
+	}
+	s.publish(func(st *State) { st.Topics, st.left, st.At = next, left, l.Began })
+	s.warnOfConfigs(old, next)
+	return nil
+}
+
+// missing asks by name for the topics that the source no longer lists. A topic
+// that the user may not describe is reported as such, and its partitions keep
+// running.
+func (s *Syncer) missing(ctx context.Context, old, next map[string]*Topic) error {
+	var names []string
+	for name := range old {
+		if next[name] == nil && !s.Deleted() && s.o.Filter.Match(name) {
+			names = append(names, name)
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	ts, err := topicadmin.Details(ctx, s.o.Client, names)
+	if err != nil {
+		return fmt.Errorf("look up topics of the source that it does not list any more: %w", err)
+	}
+	for _, name := range names {
+		if !errors.Is(ts[name].Err, kerr.TopicAuthorizationFailed) {
+			continue
+		}
+		now := *old[name]
+		now.missed = time.Time{}
+		now.Err = refuse("authorization", "topic %s can't be looked up on the source any more (needs Describe and Read on it): %w", name, ts[name].Err)
+		next[name] = &now
+		s.report(name, old[name], &now)
+	}
+	return nil
+}
+
+func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Configs, bare map[string]bool, listed time.Time) error {
+	name := t.Source.Topic
+	switch {
+	case s.local.View.Lost(name): // it may have failed over, and then the source's configs could delete its records
+		t.Dest = nil
+		return refuse("ledger_lost", "topic %s is refused, because %w", name, &ledger.LostError{})
+	case t.Source.Err != nil:
+		return refuse("source_topic", "topic %s can't be used on the source: %w", name, t.Source.Err)
+	case bare[name]:
+		return refuse(reasonBareMirror, "topic %s: %w", name, errBareMirror)
+	case src == nil:
+		return refuse("describe_configs", "the configs of topic %s can't be read on the source: grant DescribeConfigs on it", name)
+	}
+	if was := s.recordedSource(name); was != "" && s.State().Cluster != was {
+		return refuse("source_cluster_changed", "topic %s was mirrored from cluster %s, but source.bootstrap leads to cluster %s: correct it, or follow \"Start a topic anew\" in docs/troubleshooting.md", name, was, s.State().Cluster)
+	}
+	if by := s.mirroredBy(name); by != "" && by != s.o.Name {
+		return refuse("two_mirrors", "topic %s is mirrored by %q already: exclude it from mirror %q", name, by, s.o.Name)
+	}
+	have, err := s.destination(ctx, name)
+	if err != nil {
+		return err
+	}
+	l := s.local.lifeOf(name)
+	f, err := s.factsOf(ctx, t, l, have, listed)
+	if err != nil {
+		return err
+	}
+	next, began := Next(f), l.Begun
+	switch next {
+	case Mirror:
+	case TakeOver:
+		if began, err = s.ownOrTaken(ctx, t, have, listed); err != nil {
+			return err
+		}
+	case Rest, Adopt:
+		return s.rest(ctx, t, l, f, have)
+	case Keep, Hold:
+		return s.hold(ctx, t, l, have, next == Keep)
+	case Leave:
+		t.Dest = nil
+		if f.Ledger != Retired {
+			return echoed()
+		}
+		return refuse("destination_topic_deleted", "it was deleted here after its failover: `lockstep start --mirror %s --topic %s` mirrors the source's topic again", s.o.Name, name)
+	default: // followTopics or followDeletions acts first
+		t.Dest = nil
+		s.local.Instance.RefreshDestination()
+		return ErrPending
+	}
+	if err := s.closeNote(ctx, l); err != nil {
+		return err
+	}
+	if err := s.chooseID(ctx, t, began, s.o.Filter.AllSourceIDs()); err != nil {
+		return err
+	}
+	// The ledger knows each partition before the topic is created: no client
+	// may ever take the topic for an ordinary one and see physical offsets.
+	if err := s.records(ctx, t); err != nil {
+		return err
+	}
+	return s.fitTopic(ctx, t, have, known, began)
+}
+
+// factsOf gathers the facts about a topic that the source lists. have is nil if the destination lacks it.
+func (s *Syncer) factsOf(ctx context.Context, t *Topic, l life, have *kadm.TopicDetail, listed time.Time) (Facts, error) {
+	f := Facts{Source: s.sourceSide(ctx, l, t.Source, listed), Destination: Absent, Ledger: l.stage}
+	if have != nil {
+		f.Destination = compare(&Shape{ID: ledger.ID(have.ID)}, l.Here, 0)
+	}
+	switch {
+	case l.note != nil && f.Source == Same && listed.Before(l.note.At) && l.stage != Retired:
+		f.Source = Unknown // the list may be older than the deletion
+	case l.stage == Retired && l.note.Mirror != s.o.Name && f.Source == Other:
+		f.Ledger = Ended // the note bars only the topic of another source
+	case !l.Begun && have == nil && l.stage != Retired && s.echoes(ctx, l.Topic, listed):
+		f.Source = Echo
+	case l.stage == Following && f.Source == Same && t.Source.ID == (kadm.TopicID{}) && len(t.Source.Partitions) > int(l.Partitions):
+		same, err := s.continues(ctx, l.Topic)
+		if err != nil {
+			t.onlyRecorded(l)
+			return f, err
+		}
+		if !same {
+			f.Source = Doubtful
+		}
+	}
+	return f, nil
+}
+
+// rest plans a topic that is STOPPED, and changes nothing on the destination.
+func (s *Syncer) rest(ctx context.Context, t *Topic, l life, f Facts, have *kadm.TopicDetail) (err error) {
+	if f.Source == Same {
+		err = s.closeNote(ctx, l)
+	}
+	if here, there := len(have.Partitions), len(t.Source.Partitions); here > there {
+		t.Dest, t.barred = nil, partitionCount(l.Topic, here, there)
+	} else if err == nil {
+		t.Dest, err = s.destinationOnly(ctx, have)
+	}
+	return err
+}
+
+// closeNote removes the note about a deletion, once every partition belongs to a copy of the source's present topic.
+func (s *Syncer) closeNote(ctx context.Context, l life) error {
+	whole := l.note != nil && l.Begun && s.local.Owned.Has(fate.Home(l.Topic))
+	if whole {
+		s.local.View.EachOf(l.Topic, func(e *ledger.Partition) { whole = whole && Begun(e) })
+	}
+	if !whole {
+		return nil
+	}
+	return s.local.renote(ctx, l, nil)
+}
+
+// ErrPending means that a topic must wait briefly, usually for another instance to
+// write the first ledger records of its partitions.
+var ErrPending = errors.New("waiting for the ledger records of all partitions")
+
+// begun reports whether the mirror has created or taken over the destination's
+// topic.
+func (s *Syncer) begun(topic string) bool { return fate.CopyOf(s.local.View, topic).Begun }
+
+// mirroredBy is the mirror that the ledger names for a topic.
+func (s *Syncer) mirroredBy(topic string) string {
+	if p := s.local.View.Partition(topic, 0); Bound(p) {
+		return p.Record.Mirror
+	}
+	return ""
+}
+
+// recordedSource is the source cluster that the ledger names for a topic.
+func (s *Syncer) recordedSource(topic string) string {
+	if p := s.local.View.Partition(topic, 0); Bound(p) {
+		return p.Record.SourceCluster
+	}
+	return ""
+}
+
+// report logs each change of a topic's error and updates the metric.
+func (s *Syncer) report(name string, old, now *Topic) {
+	if errors.Is(now.Err, ErrPending) {
+		return
+	}
+	var before error
+	if old != nil {
+		before = old.Err
+	}
+	reason := Reason(now.Err)
+	switch {
+	case now.Err != nil && before != nil && before.Error() == now.Err.Error():
+	case Elsewhere(now.Err):
+		s.log.Info("topic is not mirrored", "topic", name, "why", now.Err)
+	case now.Err != nil:
+		s.log.Error("topic can't be mirrored", "topic", name, "reason", reason, "err", now.Err)
+	case now.Err == nil && before != nil:
+		s.log.Info("topic can be mirrored", "topic", name)
+	}
+	s.host.Failed(name, reason, now.Err != nil && !Elsewhere(now.Err))
+}

@@ -1,0 +1,130 @@
+package mirror
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
+)
+
+// This file connects internal/topics to the manager and its mirrors.
+
+// topicsInstance implements [topics.Instance].
+type topicsInstance struct{ m *Manager }
+
+func (h topicsInstance) ClusterID() string   { return h.m.self() }
+func (h topicsInstance) RefreshDestination() { h.m.dest.refresh() }
+
+func (h topicsInstance) End(ctx context.Context, topic string, partition int32) {
+	for _, e := range h.m.engines() {
+		h.m.remove(ctx, e, topic, partition)
+	}
+}
+
+func (h topicsInstance) DropSpool(ctx context.Context, topic string) {
+	_, _ = h.m.admin.DeleteTopics(ctx, spoolTopic(topic))
+}
+
+func (m *Manager) newSyncer(s *source) *topics.Syncer {
+	o := topics.Options{
+		Name: s.o.Name, Client: s.client, Filter: s.filter.rules(), Replicas: -1,
+		Rules:   topicrules.Rules{Filter: s.o.Configs.rules(), MinLag: s.o.MinCompactionLag},
+		Refresh: s.o.Refresh, RetryMin: s.o.RetryMin, DeleteAfter: s.o.DeleteAfter,
+	}
+	if s.o.ReplicationFactor > 0 {
+		o.Replicas = int16(s.o.ReplicationFactor)
+	}
+	return m.local.NewSyncer(o, topicsHost{s}, topicsHost{s})
+}
+
+// topicsHost implements [topics.Host] and [topics.SourceLedger].
+type topicsHost struct{ s *source }
+
+func (h topicsHost) Look(ctx context.Context) (*topics.Look, error) { return h.s.look(ctx) }
+
+func (h topicsHost) Accepted(l *topics.Look) {
+	if time.Since(l.Began) < metadataEvery { // older metadata could hide that a topic was created again
+		h.s.engine.firstSource(clusterOf(l.Metadata))
+	}
+}
+
+func (h topicsHost) Synced(err error, retry time.Duration) {
+	s := h.s
+	s.wake.wake()
+	s.reached(err)
+	if err == nil {
+		s.findLoops()
+		s.poll.refresh()
+		return
+	}
+	s.m.metrics.syncFailed(s.o.Name)
+	if cause := kconn.Name(err); cause != "other" {
+		s.engine.Metrics.dials.WithLabelValues(s.o.Name, "source", cause).Inc()
+	}
+	s.log.Warn("sync of topics failed", "err", err, "cause", errorCode(err), "in", retry)
+}
+
+func (h topicsHost) Failed(topic, reason string, failed bool) {
+	h.s.m.metrics.topicFailed(h.s.o.Name, topic, reason, failed)
+}
+
+func (h topicsHost) Warn(byTopic map[string][]string) { h.s.warnOfTopics("configs", byTopic) }
+
+func (h topicsHost) Appended(topic string, partition int32) (bytes, offsets int64) {
+	if p := h.s.engine.Partition(topic, partition); p != nil {
+		return p.mean()
+	}
+	return 0, 0
+}
+
+func (h topicsHost) Followed() (*ledger.View, bool) {
+	h.s.led.mu.Lock()
+	defer h.s.led.mu.Unlock()
+	return h.s.led.view, h.s.led.proxied
+}
+
+func (h topicsHost) Await(ctx context.Context, view *ledger.View, since time.Time) error {
+	return h.s.readSince(ctx, view, since)
+}
+
+func (h topicsHost) Record(ctx context.Context, topic string, partition int32, since time.Time) epoch.SourceRecord {
+	return h.s.sourceRecordSince(ctx, topic, partition, since)
+}
+
+// shape implements [topics.Listing].
+func (c *Cluster) shape(topic string) (_ *topics.Shape, sure bool) {
+	if t := c.Topics[topic]; t != nil {
+		return &topics.Shape{ID: t.ID, Partitions: int32(len(t.Partitions))}, c.sure(topic)
+	}
+	return nil, c.sure(topic)
+}
+
+func (s *source) syncSoon() { s.topics.Soon() }
+
+func (s *source) unfit(topic string, since time.Time) []string { return s.topics.Unfit(topic, since) }
+
+// unready is [EngineOptions].Unready.
+func (s *source) unready(topic string, since time.Time) (why string, sure bool) {
+	if why, sure = s.topics.Unready(topic, since); why == "" {
+		s.wake.wake()
+		why = "the topic is being looked at"
+	}
+	return why, sure
+}
+
+// contested reports whether somebody has lately taken back configs that Lockstep had set on a topic.
+func (m *Manager) contested(topic string) bool {
+	return slices.ContainsFunc(m.sources, func(s *source) bool { return s.topics.Contested(topic) })
+}
+
+const (
+	spreadTime = topics.SpreadTime
+	guardEvery = topics.GuardEvery
+)
+
+func choices(topic string) string { return topics.Choices(topic) }
