@@ -11,8 +11,8 @@
 //   - Mirroring: state.go has the states, recovery.go finds the place to continue,
 //     fencing.go raises the epoch shown, ule.go judges a source that has lost
 //     records, and shadow.go rebuilds a compacted topic.
-//   - Failover and failback: stop.go and align.go are their steps. pairs.go and
-//     txn.go say what two logs share.
+//   - Failover and failback: stop.go and align.go are their steps, and native.go
+//     opens the span that clients write to. pairs.go and txn.go say what two logs share.
 //   - Moving clients: switch.go has the states of a switch.
 //
 // The files in testdata are readable scenarios for the rules, and for the hazards

@@ -241,7 +241,7 @@ func (s *scenario) alignTable(t *testing.T, d *datadriven.TestData) string {
 }
 
 func (s *scenario) stopTable(t *testing.T, d *datadriven.TestData) string {
-	st := &Stop{Book: Book{State: StateStopping, Log: s.l, Source: Identity{Cluster: "S", TopicID: "t", Lineage: "l"}}, BumpStep: int32(num(d, "step", 1))}
+	st := &Stop{Book: Book{State: StateStopping, Log: s.l, Source: Identity{Cluster: "S", TopicID: "t", Lineage: "l"}}, BumpStep: int32(num(d, "step", 1)), Bare: d.HasArg("bare")}
 	var out []string
 	for _, line := range lines(d.Input) {
 		w := parseWords(line)
@@ -259,23 +259,23 @@ func (s *scenario) stopTable(t *testing.T, d *datadriven.TestData) string {
 			st.Opened = nil
 			st.Leader = int32(w.n("pe", 0))
 			st.Read = &StopReading{PEpoch: st.Leader, PEnd: w.n("pend", 0), Broker: w.chain(t, "broker"), Recovered: Recovered{
-				Position: w.n("position", 0), Open: w.has("open"), ClosedV: w.n("closed", -1),
+				Position: w.n("position", 0), Open: w.has("open"), ClosedV: w.n("closed", -1), LivePEnd: w.n("live", -1),
 			}}
 			if w.has("dead") {
 				st.Read.Recovered.Dead.Foreign = 1
 			}
-		case "opened":
-			st.Opened = &StopOpened{PEnd: w.n("pend", 0), PEpoch: int32(w.n("pe", 0))}
+		case "opened", "looked":
+			st.Opened = &StopOpened{PEnd: w.n("pend", 0), PEpoch: int32(w.n("pe", 0)), Last: int32(w.n("last", -1))}
 			st.Unstable = w.has("unstable")
 		case "compacted":
 			st.Compacted = true
 		case "crash":
-			st = &Stop{Book: st.Book, BumpStep: st.BumpStep}
+			st = &Stop{Book: st.Book, BumpStep: st.BumpStep, Bare: st.Bare}
 		}
 		step := st.Next()
 		o := map[StopAction]string{
 			StopQuiesce: "stop fetching and writing", StopRead: "read the log again", StopClosed: "look further back for a closed batch", StopRebuild: "copy what is shown behind what is dead", StopCopy: "copy on",
-			StopOpen: "append the span-opening batch", StopWaitTxns: "wait for open transactions", StopWrite: "STOPPED",
+			StopOpen: "append the span-opening batch", StopWaitTxns: "wait for open transactions", StopWrite: "STOPPED", StopLook: "ask how the log ends",
 		}[step.Do]
 		switch step.Do {
 		case StopOpen:
@@ -289,6 +289,10 @@ func (s *scenario) stopTable(t *testing.T, d *datadriven.TestData) string {
 		}
 		if step.Again {
 			o += ", all of it"
+		}
+		if step.Landing {
+			o += ", for what is landing"
+			st.Waited++
 		}
 		out = append(out, line+" → "+o)
 	}

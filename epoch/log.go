@@ -79,7 +79,7 @@ func (l *Log) validateSpan(i int) error {
 		switch {
 		case s.VStart <= q.VStart:
 			return fmt.Errorf("virtual start %d does not rise above %d (hazard H5)", s.VStart, q.VStart)
-		case s.PStart <= q.PStart:
+		case s.PStart < q.PStart, s.PStart == q.PStart && (i > 1 || !s.Unmarked):
 			return fmt.Errorf("physical start %d does not rise above %d (hazard H5)", s.PStart, q.PStart)
 		case s.PEpoch < q.PEpoch:
 			return fmt.Errorf("physical epoch %d falls below %d: stale metadata, or the destination topic was re-created", s.PEpoch, q.PEpoch)
@@ -185,12 +185,17 @@ func (l *Log) Joined(broker Chain) Chain {
 	if s == nil || s.Kind != Native {
 		return l.Chain
 	}
-	out := l.Chain
-	if e := broker.At(s.PStart); e >= 0 {
-		out = out.Assign(e+s.Bump, s.VStart)
+	out, least, first := l.Chain, l.NativeEpoch(), broker.At(s.PStart)
+	stale := first >= s.PEpoch && first < least // the span begins with dead batches
+	if first >= 0 && !stale {
+		out = out.Assign(first+s.Bump, s.VStart)
 	}
 	for _, e := range broker {
-		if e.Start > s.PStart {
+		switch {
+		case e.Start <= s.PStart, stale && e.Epoch < least:
+		case stale:
+			out, stale = out.Assign(e.Epoch+s.Bump, s.VStart), false
+		default:
 			out = out.Assign(e.Epoch+s.Bump, e.Start-s.PStart+s.VStart)
 		}
 	}

@@ -162,6 +162,9 @@ func dumpLog(l *Log) string {
 		if s.PEnd >= 0 {
 			fmt.Fprintf(&b, " pend=%d", s.PEnd)
 		}
+		if s.Unmarked {
+			b.WriteString(" unmarked")
+		}
 		b.WriteByte('\n')
 	}
 	fmt.Fprintf(&b, "chain %s, start %d, bump %d, maxepoch %d", dumpChain(l.Chain), l.Start, l.Bump, l.MaxEpoch)

@@ -49,7 +49,7 @@ func TestScenariosCoverHazards(t *testing.T) {
 		"F2", "F3", "F4a", "F4b", "F4c", "F4d", "F6", "F7", "F8", "F9", "F12", "F13",
 		"H15-shadow", "H15-loss", "H1-keep", "E1", "E2", "E3", "E4", "E5", "E6", "alignment", "stopping", "ule", "flip", "fencing", "H4", "H7", "H9", "H10", "H15", "H17",
 		"H3-opening", "H5-stop", "H6-history", "M4", "M5", "M10", "M11-stop", "M14", "M18", "M18-both", "M25", "M26",
-		"F1", "F1-stop", "F2-history", "F4d-ule", "F5", "F5-tail", "F6-stop", "F10", "F11", "F13-retry", "stop-below-start", "native-whole", "native-before",
+		"F1", "F1-stop", "F2-history", "F4d-ule", "F5", "F5-tail", "F6-stop", "F10", "F11", "F13-retry", "stop-below-start", "native-whole", "native-before", "bare-stop", "bare-empty-generation",
 	} {
 		require.True(t, have[id], "no scenario for %s in testdata", id)
 	}

@@ -20,6 +20,7 @@ type side struct {
 	why            string // of FAILED
 	discard        bool
 	support        bool
+	former         bool // the next owner stops as earlier releases did, with a span-opening batch
 	step, headroom int32
 	zombies        []kbatch // writes given up that may still land
 	own            *owner
@@ -412,7 +413,7 @@ func (s *side) stopStep(stale bool) bool {
 	}
 	st := s.own.st
 	if st == nil {
-		st = &Stop{BumpStep: s.step, Leader: s.k.pe}
+		st = &Stop{BumpStep: s.step, Leader: s.k.pe, Bare: !s.former}
 		s.own.st = st
 	}
 	st.Book = s.book
@@ -425,6 +426,9 @@ func (s *side) stopStep(stale bool) bool {
 		s.zombies = append(s.zombies, s.own.inflight...)
 		s.own.inflight, st.Quiet = nil, true
 	case StopRead:
+		if d.Landing {
+			st.Waited++
+		}
 		st.Leader, st.Opened, s.own.readLoss = s.k.pe, nil, s.k.losses
 		st.Read = &StopReading{PEpoch: s.k.pe, PEnd: s.k.hw(), Broker: s.k.leader().epochs, Recovered: s.recovered(s.k.hw())}
 	case StopOpen:
@@ -433,7 +437,19 @@ func (s *side) stopStep(stale bool) bool {
 		if s.k.hw() >= x.PEnd() {
 			st.Opened = &StopOpened{PEnd: x.PEnd(), PEpoch: x.PEpoch}
 		}
+	case StopLook:
+		if st.Leader != s.k.pe { // the broker refuses the question
+			st.Leader = s.k.pe
+			break
+		}
+		st.Opened = &StopOpened{PEnd: s.k.leader().end(), PEpoch: s.k.pe, Last: -1}
+		if st.Read.PEnd > s.k.pStart {
+			st.Opened.Last = s.k.leader().epochs.At(st.Read.PEnd - 1)
+		}
 	case StopWrite:
+		if st.Bare && st.Opened != nil {
+			s.checkBare(st, d.Book.Log)
+		}
 		if !s.book.BeforeCut() {
 			s.pairLoss[s.book.Source.Cluster] = s.baseLoss
 			s.pairLoss["own"+s.book.Source.Cluster] = s.own.readLoss
@@ -446,4 +462,21 @@ func (s *side) stopStep(stale bool) bool {
 		s.w.that(false, "stop: %d?", d.Do)
 	}
 	return true
+}
+
+// checkBare holds the log of a stop without a batch against the reading, whatever has landed or been elected since.
+func (s *side) checkBare(st *Stop, l *Log) {
+	o, r := l.Open(), st.Read
+	s.w.stat["bare stop"]++
+	if o.PEpoch < l.NativeEpoch() {
+		s.w.stat["bare stop after an election"]++
+	}
+	if s.k.leader().end() > r.PEnd {
+		s.w.stat["bare stop under a late write"]++
+	}
+	s.w.that(o.PStart == r.PEnd, "%s: the span begins at p%d, and the reading ends at p%d", s.name, o.PStart, r.PEnd)
+	if s.k.losses == 0 {
+		s.w.that(o.VStart >= r.Recovered.Position, "%s: the span begins at v%d, below the position %d", s.name, o.VStart, r.Recovered.Position)
+		s.w.that(l.NativeLost(s.k.leader().epochs, s.k.leader().end()) == nil, "%s: span %v counts as lost without a loss", s.name, *o)
+	}
 }

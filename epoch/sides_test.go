@@ -107,6 +107,7 @@ func (w *sides) check() {
 		w.that(s.lead() >= s.shown, "%s: epoch shown falls from %d to %d", s.name, s.shown, s.lead())
 		s.shown = s.lead()
 		if s.book.BeforeCut() && s.book.Log.NativeLost(s.k.leader().epochs, s.k.leader().end()) != nil {
+			w.that(s.k.losses > 0, "%s: span %v counts as lost without a loss", s.name, s.book.Log.Open())
 			continue // not shown before the owner has looked (F5)
 		}
 		end, epoch, chain := int64(-1), int32(-1), s.chain()
@@ -287,6 +288,7 @@ func (h *hist) op(name string, c *side) {
 	case "stop":
 		c.stop()
 	case "stopstep":
+		c.former = h.yes(4, "earlier release")
 		c.stopStep(h.yes(3, "stale"))
 	case "recover":
 		c.recover()

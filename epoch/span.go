@@ -12,17 +12,21 @@ const (
 
 // Span is a stretch of the virtual log that one rule maps to the physical log.
 // VStart and PStart both rise strictly from span to span (checked by
-// Log.Validate).
+// Log.Validate). Only a first span without batches may share its PStart with an Unmarked one.
 type Span struct {
 	Kind   Kind  `json:"kind"`
 	Gen    int16 `json:"gen"`            // mirrored: the generation its batches are stamped with
 	VStart int64 `json:"vs"`             // first virtual offset
 	PStart int64 `json:"ps"`             // first physical offset
-	PEpoch int32 `json:"pe"`             // the destination's leader epoch it was opened under
+	PEpoch int32 `json:"pe"`             // the destination's leader epoch it was opened under; but see Log.OpenAtEnd
 	Bump   int32 `json:"bump,omitempty"` // native: epoch shown = physical epoch + Bump, for the span's whole life
 	// PEnd is the physical end of the span's live batches, or -1 if that is unknown. It is set when the next span
 	// closes this one (M7).
 	PEnd int64 `json:"pend"`
+	// Unmarked says that no batch opens this native span, and is set only where earlier releases would be misled by that.
+	// They take the cleaner's removal of the batch before the span for a loss (H4), and one dead record there for the
+	// span-opening batch (M17). They also know no first span without an offset of its own.
+	Unmarked bool `json:"unmarked,omitempty" since:"6"`
 }
 
 // These are the flags and limits of a stamp.

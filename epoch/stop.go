@@ -26,7 +26,7 @@ type Repair struct {
 // Two Kafka logs with the same epoch at one offset are equal up to that offset. So the span is whole exactly if the log
 // still has the span's PEpoch at PStart-1 or, for a span that Repair opened, if that epoch begins at PStart. The log
 // end alone proves nothing, because a replica that was long out of sync may have its own tail there. The new span
-// starts with the first epoch above PEpoch, so it includes writes that landed before this check.
+// starts with the first epoch above NativeEpoch, so it includes writes that landed before this check.
 func (l *Log) NativeLost(broker Chain, pEnd int64) *Repair {
 	s := l.Open()
 	if s == nil || s.Kind != Native {
@@ -37,12 +37,13 @@ func (l *Log) NativeLost(broker Chain, pEnd int64) *Repair {
 	if pEnd >= s.PStart && (!seen || same) {
 		return nil
 	}
+	least := l.NativeEpoch()
 	for i, e := range broker {
-		if e.Epoch > s.PEpoch {
+		if e.Epoch > least {
 			return &Repair{P: e.Start, PEpoch: e.Epoch, Partial: i == 0 && e.Start > 0}
 		}
 	}
-	return &Repair{P: pEnd, PEpoch: s.PEpoch}
+	return &Repair{P: pEnd, PEpoch: least}
 }
 
 // NativeEnd returns the virtual end of a log with the physical end pEnd. The open span must be native, and NativeLost
@@ -67,7 +68,7 @@ func (b Book) Repair(r Repair, vEnd int64) (Book, error) {
 }
 
 // Opening is the content of the span-opening batch, which holds one hidden, stamped record with a key. It suffices to
-// find the native span again if the ledger is lost (H3).
+// find the native span again if the ledger is lost (H3). Only a Stop without Bare asks for one, as earlier releases did.
 type Opening struct {
 	V       int    `json:"v"` // format, 1
 	LMO     int64  `json:"lmo"`
@@ -107,6 +108,7 @@ const (
 	StopWaitTxns                       // end the transaction that is open below the span, and check again (H9)
 	StopWrite                          // write Book: pair, bump, chain, native span and STOPPED at once
 	StopWindow                         // append the committed records beyond the log's end, and extend Stop.Read (R5)
+	StopLook                           // with Stop.Bare: ask the leader how its log ends, into Stop.Opened
 )
 
 // StopStep is an action with its arguments. A field's comment names the actions that use it.
@@ -114,6 +116,7 @@ type StopStep struct {
 	Do      StopAction
 	Why     string
 	Again   bool // StopRead: the last reading was made under an older leader epoch (F6)
+	Landing bool // StopRead: writes have landed since the last reading, or wait for their replicas
 	Opening Opening
 	From    int64 // StopRebuild: copy the live records from here on; with Keep, earlier ones stay
 	Keep    bool
@@ -136,10 +139,13 @@ type StopReading struct {
 	LeftOut    []Txn // the transactions that were open, oldest first
 }
 
-// StopOpened holds the end of the span-opening batch and the physical epoch that the broker wrote into it.
+// StopOpened answers StopOpen with the end of the span-opening batch, and the physical epoch that the broker wrote into
+// it. It answers StopLook with the leader's log end, which counts writes that are not committed yet, and the epoch under
+// which the leader has told it.
 type StopOpened struct {
 	PEnd   int64
 	PEpoch int32
+	Last   int32 // StopLook: the physical epoch of the batch that ends at Read.PEnd, or -1 if the log begins there
 }
 
 // Stop decides the steps from STOPPING to STOPPED. The caller fills it in like an Alignment, and it holds no lasting
@@ -156,7 +162,17 @@ type Stop struct {
 	Unstable  bool // the log's LSO lies below the span's start
 	Compacted bool
 	Window    bool // the caller answers StopWindow
+
+	// Bare makes the stop append no batch of its own: the caller answers StopLook instead of StopOpen, and the native span
+	// begins where the reading ends. A write that lands later leaves a hole in that span, and shifts nothing (F11).
+	Bare bool
+	// Waited counts the readings that were made again with StopStep.Landing. The caller raises it.
+	Waited int
 }
+
+// patience is how often a stop reads the log again for writes that are landing. Somebody who writes past the proxy must
+// not hold a failover up for ever.
+const patience = 3
 
 // Next returns the next step.
 func (s *Stop) Next() StopStep {
@@ -188,6 +204,9 @@ func (s *Stop) Next() StopStep {
 		l = s.Read.Log
 	}
 	lme := l.Chain.Truncate(lmo).Newest()
+	if s.Bare {
+		return s.atEnd(l, lmo, lme)
+	}
 	if s.Opened == nil {
 		bump := nativeBump(l, s.Read.PEpoch, s.BumpStep)
 		return StopStep{Do: StopOpen, Opening: Opening{
@@ -201,7 +220,31 @@ func (s *Stop) Next() StopStep {
 	case s.Unstable:
 		return StopStep{Do: StopWaitTxns}
 	}
-	return s.write(l, lmo, lme)
+	n, err := l.OpenNative(lmo, s.Opened.PEnd, s.Opened.PEpoch, s.BumpStep)
+	return s.write(l, n, lme, err)
+}
+
+// atEnd takes the last steps of a bare stop.
+func (s *Stop) atEnd(l *Log, lmo int64, lme int32) StopStep {
+	r, o := s.Read, s.Opened
+	switch {
+	case o == nil:
+		return StopStep{Do: StopLook}
+	case o.PEpoch != r.PEpoch || o.PEnd < r.PEnd:
+		return StopStep{Do: StopRead, Again: true}
+	case o.PEnd > r.PEnd && (s.Compacted || s.Waited < patience && r.Log == nil):
+		// What lands may still count, and on a compacted topic it must be inspected (H1). Otherwise it isn't worth appending
+		// the window again.
+		return StopStep{Do: StopRead, Landing: true}
+	case s.Unstable:
+		return StopStep{Do: StopWaitTxns}
+	}
+	e := End{V: lmo, P: r.PEnd, LivePEnd: r.Recovered.LivePEnd, Leader: r.PEpoch, Last: o.Last, Compacted: s.Compacted}
+	if s.Book.BeforeCut() {
+		e.LivePEnd = r.PEnd
+	}
+	n, err := l.OpenAtEnd(e, s.BumpStep)
+	return s.write(l, n, lme, err)
 }
 
 // lmo returns the LMO, or false and a step that must come first. The LMO is the position of the re-read log, but at
@@ -240,10 +283,10 @@ func (s *Stop) unchanged(l *Log) StopStep {
 	return StopStep{Do: StopWrite, Book: b, Pair: ValidPair(b.Pairs, s.Book.Source)}
 }
 
-func (s *Stop) write(l *Log, lmo int64, lme int32) StopStep {
+// write returns the last step. n is l with the native span, unless err says why that can't open.
+func (s *Stop) write(l, n *Log, lme int32, err error) StopStep {
 	b := s.Book
 	before := b.BeforeCut()
-	n, err := l.OpenNative(lmo, s.Opened.PEnd, s.Opened.PEpoch, s.BumpStep)
 	if err != nil {
 		// The new span would break an invariant, so the reading no longer matches the log.
 		return StopStep{Do: StopRead, Again: true, Why: err.Error()}

@@ -11,7 +11,7 @@ const (
 	DeadRange              // p or v lies outside of every span, or outside of its span
 	Foreign                // unstamped in a mirrored span: a direct write
 	Late                   // stamped in a native span
-	Hidden                 // span-opening batch
+	Hidden                 // a rewrite's padding, or the batch with which earlier releases opened a native span
 	Duplicate              // lower v than the chain has reached
 	Gap                    // follows a lost batch of its generation, so it does not chain
 	Invalid                // has flags or numbers that this version doesn't know; readers refuse it with a reason
@@ -80,7 +80,11 @@ func (l *Log) classifyNative(i int, s *Span, b *Batch, pl Placed) (Placed, Verdi
 		}
 		return pl, Late
 	}
-	if b.PEpoch >= 0 && b.PEpoch < s.PEpoch || i+1 < len(l.Spans) && b.PEpoch > l.Spans[i+1].PEpoch {
+	least := s.PEpoch
+	if i+1 == len(l.Spans) {
+		least = l.NativeEpoch()
+	}
+	if b.PEpoch >= 0 && b.PEpoch < least || i+1 < len(l.Spans) && b.PEpoch > l.Spans[i+1].PEpoch {
 		return pl, DeadEpoch
 	}
 	pl.V = b.P - s.PStart + s.VStart

@@ -10,11 +10,27 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Stop opens a native span; tail source offsets behind the virtual end were
-// skipped.
-func (h *History) Stop(tail int64, step int32) {
+// StopBare opens a native span at the log's end; tail source offsets behind the virtual end were skipped.
+func (h *History) StopBare(tail int64, step int32) {
+	h.leave(tail)
+	e := epoch.End{V: h.VEnd + tail, P: h.Part.End(), LivePEnd: h.PEnd, Leader: h.Part.Epoch, Last: -1}
+	if n := len(h.Part.Batches); n > 0 {
+		e.Last = h.Part.Batches[n-1].PartitionLeaderEpoch()
+	}
+	l, err := h.Log.OpenAtEnd(e, step)
+	require.NoError(h.t, err)
+	h.Log, h.Native = l, true
+	h.Sync()
+}
+
+func (h *History) leave(tail int64) {
 	h.saved = h.Checkpoint()
 	h.Next[h.Gen()] = protocol.Stamp{V: h.VEnd + tail, Hole: uint8(min(h.VEnd+tail-h.Chain, 255)), Gen: h.Gen(), Epoch: h.Src}
+}
+
+// Stop is StopBare as earlier releases did it, with a span-opening batch.
+func (h *History) Stop(tail int64, step int32) {
+	h.leave(tail)
 	opening := Stamp(h.t, Dense(h.t, h.VEnd+tail, 1, h.Time), protocol.Stamp{V: h.VEnd + tail, Flags: epoch.FlagHidden, Gen: h.Gen(), Epoch: max(h.Src, 0)})
 	h.Part.Put(opening)
 	l, err := h.Log.OpenNative(h.VEnd+tail, h.Part.End(), h.Part.Epoch, step)

@@ -5,8 +5,6 @@ import (
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
-
-	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
 // AlterConfigs and IncrementalAlterConfigs refuse the changes that would break a mirror (M17) and pass on the rest. The
@@ -28,7 +26,7 @@ var guarded = map[string]bool{
 const maxMessageBytes = "max.message.bytes"
 
 // deadInFront reports whether compaction could keep a dead record of a topic and drop a live one (H1, M17). That is so
-// if more than the span-opening batch follows the live end of a closed span that clients still see. A partition that
+// if dead records follow the live end of a closed span that clients still see. A partition that
 // has always been compacted is safe, because its owner has written the live records again after any dead ones.
 func (h *Handlers) deadInFront(topic string) bool {
 	for _, p := range h.mirrored(topic) {
@@ -36,12 +34,7 @@ func (h *Handlers) deadInFront(topic string) bool {
 			return true
 		}
 		for i := 0; p.Record.Plain && i+1 < len(p.Log.Spans); i++ {
-			s, next := p.Log.Spans[i], p.Log.Spans[i+1]
-			end := s.PStart + next.VStart - s.VStart // exact for a native span, and a bound for a mirrored one
-			if s.Kind == epoch.Mirrored {
-				end = min(end, s.PEnd)
-			}
-			if next.VStart > p.Log.Start && (end < 0 || next.PStart-end > 1) {
+			if p.Log.Spans[i+1].VStart > p.Log.Start && p.Log.DeadAfter(i) {
 				return true
 			}
 		}

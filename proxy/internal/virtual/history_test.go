@@ -100,7 +100,11 @@ func drawStep(t *rapid.T, h *proxytest.History) {
 	case 12:
 		h.Lose(rapid.IntRange(1, 5).Draw(t, "lost"))
 	case 13:
-		h.Stop(rapid.Int64Range(0, 2).Draw(t, "tail"), rapid.Int32Range(1, 1000).Draw(t, "bump"))
+		stop := h.StopBare
+		if rapid.IntRange(0, 2).Draw(t, "release") == 2 {
+			stop = h.Stop
+		}
+		stop(rapid.Int64Range(0, 2).Draw(t, "tail"), rapid.Int32Range(1, 1000).Draw(t, "bump"))
 	}
 }
 

@@ -189,7 +189,11 @@ func TestReadersOfAMovingLog(t *testing.T) {
 			}
 			switch rapid.IntRange(0, 14).Draw(rt, "op") {
 			case 14:
-				h.Stop(rapid.Int64Range(0, 2).Draw(rt, "tail"), rapid.Int32Range(1, 50).Draw(rt, "bump"))
+				stop := h.StopBare
+				if rapid.IntRange(0, 2).Draw(rt, "release") == 2 {
+					stop = h.Stop
+				}
+				stop(rapid.Int64Range(0, 2).Draw(rt, "tail"), rapid.Int32Range(1, 50).Draw(rt, "bump"))
 				shown = h.VEnd
 				branches = append(publish(), branches...)
 			case 0, 1, 2:

@@ -15,8 +15,8 @@ import (
 // In the open native span of a STOPPED partition, virtual and physical offsets differ by a constant, and epochs by the
 // span's bump. So the proxy only shifts the broker's answers. This is right as long as the span is sound, which means
 // that the broker still has everything below its start. After an unclean election, new records could take the offsets
-// of lost ones (H4, F5). The span is sound while the broker says that the epoch in which it was opened ends at or after
-// its start.
+// of lost ones (H4, F5). The span is sound while the broker says that the epoch of the batch in front of it ends at or
+// after its start.
 
 // nativeSpan returns the open span if it is native, or nil.
 func nativeSpan(l *epoch.Log) *epoch.Span {
@@ -94,7 +94,7 @@ func (h *Handlers) sound(x Exchange, anew bool, parts []*nativeCheck, done func(
 	})
 }
 
-// judgeSound sets c.code from the end of the epoch in which the native span was opened.
+// judgeSound sets c.code from the end of the epoch that anchors the native span.
 func (h *Handlers) judgeSound(x Exchange, c *nativeCheck, a *kmsg.OffsetForLeaderEpochResponseTopicPartition, now time.Time) {
 	switch s := nativeSpan(c.log.Log); {
 	case a.ErrorCode != 0:
@@ -152,7 +152,7 @@ func joined(l *epoch.Log, s *epoch.Span, e int32, end int64) (int32, int64) {
 		return -1, -1
 	}
 	if e += s.Bump; e < l.Chain.Newest() { // an epoch from before the span ends no later than the span's start
-		e = l.Chain.Newest()
+		return l.Chain.Newest(), s.VStart
 	}
 	return e, max(end, s.PStart) - s.PStart + s.VStart
 }
