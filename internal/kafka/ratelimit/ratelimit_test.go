@@ -1,0 +1,106 @@
+package ratelimit
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+const mb = 1 << 20
+
+// source is a broker whose partitions have an endless backlog, live traffic, or both.
+type source struct {
+	Reader
+	batch, liveRate int // the least size of a backlog's answer; bytes per second
+	waiting         int // live bytes
+	live, backlog   int // fetched
+	mostWaiting     int
+}
+
+// run lets each source ask every 10 ms.
+func run(l *Limiter, now *time.Time, d time.Duration, all ...*source) {
+	for end := now.Add(d); now.Before(end); *now = now.Add(10 * time.Millisecond) {
+		for _, s := range all {
+			s.Limiter, s.waiting = l, s.waiting+s.liveRate/100
+			s.mostWaiting = max(s.mostWaiting, s.waiting)
+			p := s.Permit(*now, s.batch > 0, 16*mb)
+			var live, backlog int
+			if p.Live {
+				live = min(s.waiting, int(p.MaxBytes))
+			}
+			if p.Backlog && s.batch > 0 {
+				backlog = max(int(p.MaxBytes)-live, s.batch)
+			}
+			s.Done(*now, p, live, backlog)
+			s.waiting, s.live, s.backlog = s.waiting-live, s.live+live, s.backlog+backlog
+		}
+	}
+}
+
+func limited(rate int64) (*Limiter, *time.Time) {
+	l, now := &Limiter{}, time.Unix(1e9, 0)
+	l.Set(Rates{rate, rate}, now)
+	return l, &now
+}
+
+func TestBacklogsShareWhatLiveTrafficLeaves(t *testing.T) {
+	l, now := limited(10 * mb)
+	a, b, c := &source{batch: 1}, &source{batch: 1, liveRate: 2 * mb}, &source{liveRate: 4 * mb}
+	run(l, now, 100*time.Second, a, b, c)
+	require.InEpsilon(t, 1000*mb, a.backlog+b.backlog+b.live+c.live, 0.02)
+	require.InEpsilon(t, a.backlog, b.backlog, 0.05)
+	require.Less(t, c.mostWaiting, mb/4, "live traffic does not wait")
+	bytes, held := l.Use()
+	require.EqualValues(t, b.live+c.live, bytes)
+	require.WithinDuration(t, *now, held, time.Second)
+}
+
+func TestABatchAboveTheLimitHoldsUpNoLiveTraffic(t *testing.T) {
+	l, now := limited(100 << 10)
+	a, b := &source{batch: mb}, &source{liveRate: 10 << 10}
+	run(l, now, 1000*time.Second, a, b)
+	require.InEpsilon(t, 1000*100<<10, a.backlog+b.live, 0.03)
+	require.Less(t, b.mostWaiting, 1<<10)
+}
+
+func TestLiveTrafficIsLimitedToo(t *testing.T) {
+	l, now := limited(mb)
+	a := &source{liveRate: 5 * mb}
+	run(l, now, 100*time.Second, a)
+	require.InEpsilon(t, 100*mb, a.live, 0.02)
+}
+
+func TestANewRateCountsAtOnce(t *testing.T) {
+	l, now := limited(1 << 10)
+	a := &source{batch: mb}
+	run(l, now, time.Second, a)
+	require.Equal(t, mb, a.backlog)
+	l.Set(Rates{10 * mb, 10 * mb}, *now)
+	run(l, now, 10*time.Second, a)
+	require.InEpsilon(t, 100*mb, a.backlog, 0.05)
+
+	l.Set(Rates{}, *now)
+	require.Equal(t, Permit{Live: true, Backlog: true, MaxBytes: mb}, a.Permit(*now, true, mb))
+	_, held := l.Use()
+	require.Zero(t, held)
+}
+
+func TestWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var l *Limiter
+		require.NoError(t, l.Wait(t.Context(), mb))
+		l = &Limiter{}
+		l.Set(Rates{mb, mb}, time.Now())
+		began := time.Now()
+		for range 11 {
+			require.NoError(t, l.Wait(t.Context(), mb))
+		}
+		require.InDelta(t, 10, time.Since(began).Seconds(), 0.1) // on the bubble's clock
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		require.ErrorIs(t, l.Wait(ctx, mb), context.Canceled)
+	})
+}
