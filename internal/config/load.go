@@ -23,7 +23,7 @@ func Load(path string) (*Config, error) {
 	b, err := ReadFile(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return nil, fmt.Errorf("config file %s does not exist: name one with --config (docs/config.md has every key)", path)
+		return nil, fmt.Errorf("config file %s does not exist: name one with --config, or write one with `lockstep init`", path)
 	case err != nil:
 		return nil, fmt.Errorf("read config file %s: %w", path, err)
 	}
@@ -173,6 +173,7 @@ func (c *Config) problems() (ps []problem) {
 		bad("instance.session_timeout", "%s is below 1s", s)
 	}
 	c.Limits.check(bad)
+	c.Log.Level, c.Log.Format = strings.Replace(strings.ToLower(c.Log.Level), "warning", "warn", 1), strings.ToLower(c.Log.Format)
 	if !oneOf(c.Log.Level, "debug", "info", "warn", "error") {
 		bad("log.level", "%q: write debug, info, warn or error", c.Log.Level)
 	}

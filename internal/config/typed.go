@@ -24,7 +24,7 @@ var (
 )
 
 var errProperties = errors.New("this is a properties file of a Kafka client, and Lockstep's file is YAML: " +
-	"copy deploy/lockstep.yaml, and put the value of bootstrap.servers into its key bootstrap")
+	"`lockstep init` makes one from it")
 
 func expand(text string) (_ string, err error) {
 	return variableRE.ReplaceAllStringFunc(text, func(v string) string {

@@ -85,3 +85,14 @@ func TestManyTopicsFit(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, c.Mirrors[0].Topics.Include, 5000)
 }
+
+func TestWordsInAnyCase(t *testing.T) {
+	c, err := Parse([]byte(`listeners: [{address: "h:1", broker_ports: 2-3, proxy_protocol: Allowed}]
+destination: {bootstrap: "a:1", tls: {enabled: true, min_version: TLSv1.3}}
+mirrors: [{name: m, source: {bootstrap: "b:1"}, acks: 1, topics: {include: [x], on_exclude: HOLD}}]
+log: {level: WARNING, format: JSON}
+`))
+	require.NoError(t, err)
+	require.Equal(t, []any{ProxyAllowed, TLS13, AcksLeader, OnExcludeHold, Log{Level: "warn", Format: "json"}},
+		[]any{c.Listeners[0].ProxyProtocol, c.Destination.TLS.MinVersion, c.Mirrors[0].Acks, c.Mirrors[0].Topics.OnExclude, c.Log})
+}

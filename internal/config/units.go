@@ -131,12 +131,15 @@ func (p PortRange) String() string {
 
 func (a *Acks) parse(t string) error {
 	t = strings.TrimSpace(t)
-	switch Acks(t) {
-	case AcksAll, AcksLeader:
-		*a = Acks(t)
-		return nil
+	switch strings.ToLower(t) {
+	case "all", "-1":
+		*a = AcksAll
+	case "leader", "1":
+		*a = AcksLeader
+	default:
+		return fmt.Errorf("%q is not a setting of acks: write all or leader", t)
 	}
-	return fmt.Errorf("%q is not a setting of acks: write all or leader", t)
+	return nil
 }
 
 // ProxyProtocol is whether clients' connections begin with a PROXY header.
@@ -171,16 +174,16 @@ func (a *ClientAuth) parse(t string) error {
 }
 
 func (v *TLSVersion) parse(t string) error {
-	return word(t, v, TLS12, TLS13)
+	return word(strings.TrimPrefix(strings.TrimSpace(t), "TLSv"), v, TLS12, TLS13)
 }
 
-// word stores text if it is one of the allowed words.
+// word stores text if it is one of the allowed words, in any case.
 func word[T ~string](text string, to *T, all ...T) error {
-	text = strings.TrimSpace(text)
-	if !slices.Contains(all, T(text)) {
-		return fmt.Errorf("%q is none of %v", text, all)
+	i := slices.IndexFunc(all, func(w T) bool { return strings.EqualFold(string(w), strings.TrimSpace(text)) })
+	if i < 0 {
+		return fmt.Errorf("%q is none of %v", strings.TrimSpace(text), all)
 	}
-	*to = T(text)
+	*to = all[i]
 	return nil
 }
 

@@ -1,16 +1,70 @@
 package config
 
 import (
+	"bytes"
+	"cmp"
 	"fmt"
 	"reflect"
+	"regexp"
 
 	"github.com/goccy/go-yaml"
 )
 
 // YAML returns a file that gives c again. It has only the keys that differ from their defaults.
-func (c *Config) YAML() ([]byte, error) {
-	return yaml.MarshalWithOptions(changed(reflect.ValueOf(*c), reflect.ValueOf(Default())), yaml.IndentSequence(true))
+func (c *Config) YAML() ([]byte, error) { return c.CommentedYAML(nil) }
+
+// CommentedYAML is like YAML, with a line of comment above some keys, such as mirrors[0].source.
+func (c *Config) CommentedYAML(comments map[string]string) ([]byte, error) {
+	w := writer{comments: comments}
+	w.keys(changed(reflect.ValueOf(*c), reflect.ValueOf(Default())), "", "", "")
+	return w.text, w.err
 }
+
+// writer lays out the keys itself, because the library can't keep a list of values on one line without all the rest.
+type writer struct {
+	comments map[string]string
+	text     []byte
+	err      error
+}
+
+func (w *writer) comment(path, indent string) {
+	if text := w.comments[path]; text != "" {
+		w.text = fmt.Appendf(w.text, "%s# %s\n", indent, text)
+	}
+}
+
+// keys writes a mapping. Its first line begins with lead, and the others with indent.
+func (w *writer) keys(keys yaml.MapSlice, path, lead, indent string) {
+	for _, item := range keys {
+		key := path + item.Key.(string)
+		if path == "" {
+			w.text = append(w.text, '\n')
+		}
+		w.comment(key, indent)
+		w.text, lead = fmt.Appendf(w.text, "%s%s:", lead, item.Key), indent
+		switch v := item.Value.(type) {
+		case yaml.MapSlice:
+			w.text = append(w.text, '\n')
+			w.keys(v, key+".", indent+"  ", indent+"  ")
+		case []yaml.MapSlice:
+			w.text = append(w.text, '\n')
+			for i, entry := range v {
+				at := fmt.Sprintf("%s[%d]", key, i)
+				w.comment(at, indent+"  ")
+				w.keys(entry, at+".", indent+"  - ", indent+"    ")
+			}
+		default:
+			style := yaml.JSON() // all in quotes, which is right for any text
+			if s, ok := v.(string); ok && plainRE.MatchString(s) {
+				style = yaml.Flow(true)
+			}
+			value, err := yaml.MarshalWithOptions(v, style)
+			w.text, w.err = fmt.Appendf(w.text, " %s\n", bytes.TrimSpace(value)), cmp.Or(w.err, err)
+		}
+	}
+}
+
+var plainRE = regexp.MustCompile(`^[\w/][\w/.-]*$`)
 
 // changed returns the keys of the struct v whose values differ from those in def.
 func changed(v, def reflect.Value) yaml.MapSlice {

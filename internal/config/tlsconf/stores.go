@@ -102,7 +102,12 @@ func fromPKCS12(file []byte, passwords []string, own bool) ([]byte, error) {
 
 func fromJKS(file []byte, passwords []string, own bool) ([]byte, error) {
 	store := keystore.New(keystore.WithOrderedAliases())
-	if !slices.ContainsFunc(passwords, func(p string) bool { return store.Load(bytes.NewReader(file), []byte(p)) == nil }) {
+	opens := func(password string) bool {
+		err := store.Load(bytes.NewReader(file), []byte(password))
+		// Authorities are not encrypted. Like Java, Lockstep skips their checksum if it was given no password at all.
+		return err == nil || !own && len(passwords) == 1 && strings.Contains(err.Error(), "invalid digest")
+	}
+	if !slices.ContainsFunc(passwords, opens) {
 		return nil, fmt.Errorf("the JKS store is damaged, or %w", errPassword)
 	}
 	var out []byte

@@ -117,7 +117,7 @@ func heading(c *config.Config, address string) string {
 	if c.Admin.TokenFile != "" {
 		fmt.Fprintf(&b, "#     token_file: %q\n", c.Admin.TokenFile)
 	}
-	return b.String() + "\n"
+	return b.String()
 }
 
 // selfSigned reports whether no authority vouches for a listener's certificate, as for one that `lockstep init` has made.

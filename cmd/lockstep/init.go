@@ -1,0 +1,119 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/verbs/rights"
+	"github.com/lockstep-kafka/lockstep/internal/verbs/setup"
+)
+
+func initCommand() *cobra.Command {
+	var o setup.Options
+	cmd := &cobra.Command{
+		Use:   "init",
+		Short: "Write a first configuration from addresses or client files",
+		Long: `Connect to two clusters and write a configuration for a migration or, with --standby, for disaster recovery.
+
+Describe each cluster with a broker's host:port, or with a file that you already have: a client.properties, a kcat
+configuration or a JAAS file. Repeat the flag to combine them. Or give MirrorMaker 2's file with --mm2; if it has
+several flows, --source and --destination choose one by its aliases. Each file may have at most 1 MiB.
+
+Passwords and keys that stand in those files go into a folder beside the configuration, which only you can read.
+The command prints the kafka-acls.sh commands for the rights that are missing, and names each setting that it can't
+carry over. It changes nothing on the clusters, and replaces no file without --force.`,
+		Example: `  lockstep init --source old:9092 --destination new:9092
+  lockstep init --source old.properties --destination new.properties
+  lockstep init --source old:9093 --source login.conf --destination new.conf
+  lockstep init --mm2 mm2.properties --standby --address kafka.example:9092`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			switch {
+			case o.MirrorMaker == "" && (len(o.Source) == 0 || len(o.Destination) == 0):
+				return &usageError{errors.New("give --source and --destination, each as host:port or as a client's file; or give --mm2")}
+			case o.MirrorMaker != "" && max(len(o.Source), len(o.Destination)) > 1:
+				return &usageError{errors.New("with --mm2, --source and --destination each take one alias")}
+			}
+			o.KeyFile = cmp.Or(o.KeyFile, o.CertFile)
+			if o.CertFile == "" && o.KeyFile != "" {
+				return &usageError{errors.New("--key-file needs --cert-file")}
+			}
+			r, err := setup.Run(cmd.Context(), o)
+			if err != nil {
+				return err
+			}
+			return printSetup(cmd, o, r)
+		},
+	}
+	configFlag(cmd, &o.Path)
+	f := cmd.Flags()
+	f.StringArrayVar(&o.Source, "source", nil, "the cluster that clients use now: host:port, or a client's file")
+	f.StringArrayVar(&o.Destination, "destination", nil, "the cluster to mirror into: host:port, or a client's file")
+	f.StringVar(&o.MirrorMaker, "mm2", "", "the properties of MirrorMaker 2, or a MirrorSourceConnector's as properties or JSON")
+	f.BoolVar(&o.Standby, "standby", false, "write the file for disaster recovery, and ask for the rights of a drill too")
+	f.StringArrayVar(&o.Topics, "topics", nil, "a regular expression for the topics to mirror; may be repeated (default: all, or those of --mm2)")
+	f.StringVar(&o.Address, "address", "127.0.0.1:19092", "host:port under which clients will reach Lockstep; ports above it are used too")
+	f.StringVar(&o.Admin, "admin-address", config.Default().Admin.Address, "host:port of the status page and the admin API")
+	f.StringVar(&o.CertFile, "cert-file", "", "PEM certificate for Lockstep's listeners (default: a self-signed one, if a cluster uses TLS)")
+	f.StringVar(&o.KeyFile, "key-file", "", "its key, unless that is in the same file")
+	f.BoolVar(&o.Offline, "offline", false, "connect to no cluster, and print the commands for all rights")
+	f.BoolVar(&o.Force, "force", false, "replace the configuration and its secrets")
+	return cmd
+}
+
+func printSetup(cmd *cobra.Command, o setup.Options, r *setup.Result) error {
+	purpose, page := "a migration", "docs/migration.md"
+	if o.Standby {
+		purpose, page = "disaster recovery", "docs/standby.md"
+	}
+	a := newAnswer(cmd, "Wrote %s for %s.", printableName(o.Path), purpose)
+	if r.Secrets != "" {
+		a.say("Its secrets are in %s, which only you can read.", printableName(r.Secrets))
+	}
+	for _, c := range r.Clusters {
+		if c.Brokers != nil && len(c.Commands) == 0 {
+			a.entry(markGood, fmt.Sprintf("The %s answers, with %s", c.Role, plural.Of(len(c.Brokers), "broker")))
+		}
+	}
+	for _, note := range r.Notes {
+		a.entry(markWarning, note)
+	}
+	granting := false
+	for _, c := range r.Clusters {
+		if len(c.Commands) == 0 {
+			continue
+		}
+		granting = true
+		a.gap()
+		how := "Grant them"
+		if file := rights.AdminFile(c.Role); slices.Contains(strings.Fields(c.Commands[0]), file) {
+			how += ", with an administrator's login in " + file
+		}
+		if c.User == rights.UnknownUser {
+			how += ", and the login's principal in place of " + c.User
+		}
+		if o.Offline {
+			a.say("If the %s has an authorizer, Lockstep needs rights there. %s:", c.Role, how)
+		} else {
+			a.entry(markBad, fmt.Sprintf("The %s answers, but Lockstep lacks rights there. %s", c.Role, how))
+		}
+		// They have no prompt in front, so that all of them can be pasted at once.
+		a.text.WriteString("  " + strings.Join(c.Commands, "\n  ") + "\n")
+	}
+	a.gap()
+	if granting {
+		a.say("If the brokers have allow.everyone.if.no.acl.found=true, the first rule for a name shuts all other users out of it.")
+		a.gap()
+	}
+	a.say("Next, start Lockstep and ask for its verdict. Clients can then move to %s, as %s describes.", r.Front, page)
+	a.command("lockstep serve")
+	a.command("lockstep status")
+	return a.print()
+}

@@ -1,0 +1,143 @@
+package clientfile
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode"
+
+	"github.com/lockstep-kafka/lockstep/internal/config"
+)
+
+// Cluster is the way to a cluster, in Lockstep's terms.
+type Cluster struct {
+	// Login names the user's own files by absolute paths, and Secrets by their names. [Cluster.With] completes it.
+	Login config.Source
+	// Secrets holds what stood in the user's files themselves, and needs files of its own now.
+	Secrets map[string][]byte
+	// AnyHost says that the user's clients don't compare the brokers' certificates with their names.
+	AnyHost bool
+	// Notes name what is not carried over.
+	Notes []string
+}
+
+// With returns the login for secrets that are stored at prefix, followed by their names.
+func (c *Cluster) With(prefix string) config.Source {
+	s := c.Login
+	for _, path := range []*string{
+		&s.TLS.CAFile, &s.TLS.CertFile, &s.TLS.KeyFile, &s.TLS.PasswordFile, &s.SASL.PasswordFile, &s.SASL.OAuth.ClientSecretFile,
+	} {
+		if c.Secrets[*path] != nil {
+			*path = prefix + *path
+		}
+	}
+	return s
+}
+
+// keep stores a secret and returns its name, or "" if there is none.
+func (c *Cluster) keep(name, content string) string {
+	if content == "" {
+		return ""
+	}
+	c.Secrets[name] = []byte(content + "\n")
+	return name
+}
+
+func (c *Cluster) note(format string, args ...any) {
+	c.Notes = append(c.Notes, fmt.Sprintf(format, args...))
+}
+
+// Read translates arguments that together describe one cluster. Each is a file or a list of addresses, and an address
+// wins over those in a file.
+func Read(arguments []string) (*Cluster, error) {
+	s := settings{}
+	var addresses []string
+	for _, a := range arguments {
+		if !isFile(a) {
+			addresses = append(addresses, a)
+			continue
+		}
+		more, err := load(a)
+		if err != nil {
+			return nil, err
+		}
+		if ofMirrorMaker(more) {
+			return nil, fmt.Errorf("%s is a file of MirrorMaker 2: give it with --mm2", a)
+		}
+		maps.Copy(s, more)
+	}
+	if len(addresses) > 0 {
+		s["bootstrap.servers"] = &property{key: "address", value: strings.Join(addresses, ","), file: "the command line"}
+	}
+	c, err := translate(newReader(s, s))
+	if errors.Is(err, errNoAddress) {
+		return nil, fmt.Errorf("%s: %w: give the flag once more, with a broker's host:port", strings.Join(arguments, ", "), err)
+	} else if err != nil {
+		return nil, err
+	}
+	c.Notes = append(c.Notes, s.unused()...)
+	return c, nil
+}
+
+// isFile also recognises the name of a file that is missing, so that nobody looks that up as a host.
+func isFile(argument string) bool {
+	named := strings.Contains(argument, "/") || slices.Contains([]string{".properties", ".props", ".conf", ".config", ".cfg", ".json", ".txt"}, filepath.Ext(argument))
+	return named && !strings.Contains(argument, "://") || exists(argument)
+}
+
+var errNoAddress = errors.New("bootstrap.servers is missing")
+
+func translate(r *reader) (*Cluster, error) {
+	c := &Cluster{Secrets: map[string][]byte{}}
+	servers := r.find("bootstrap.servers", "metadata.broker.list")
+	if servers == nil {
+		return nil, errNoAddress
+	}
+	protocol := c.addresses(r, servers)
+	protocol = strings.ToUpper(cmp.Or(r.get("security.protocol"), protocol, "PLAINTEXT"))
+	if !slices.Contains(protocols, protocol) {
+		r.fail(r.find("security.protocol").bad("it is none of %s", strings.Join(protocols, ", ")))
+	}
+	if strings.HasSuffix(protocol, "SSL") {
+		c.tls(r)
+	}
+	if strings.HasPrefix(protocol, "SASL") {
+		c.sasl(r, cmp.Or(r.find("security.protocol"), servers))
+	}
+	return c, r.err
+}
+
+var (
+	protocols = []string{"PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"}
+	hostRE    = regexp.MustCompile(`^[\w.-]+$`)
+)
+
+// addresses reads a list of brokers, and returns the protocol in front of them if there is one.
+func (c *Cluster) addresses(r *reader, p *property) (protocol string) {
+	for a := range strings.FieldsFuncSeq(r.resolve(p, p.value), func(r rune) bool { return r == ',' || unicode.IsSpace(r) }) {
+		if scheme, rest, ok := strings.Cut(a, "://"); ok && !strings.HasPrefix(strings.ToLower(scheme), "http") {
+			if a = strings.TrimSuffix(rest, "/"); slices.Contains(protocols, strings.ToUpper(scheme)) {
+				protocol = scheme
+			}
+		}
+		if hostRE.MatchString(a) { // as in librdkafka
+			a += ":9092"
+		}
+		host, port, _ := net.SplitHostPort(a)
+		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 || !hostRE.MatchString(host) && net.ParseIP(host) == nil {
+			r.fail(p.bad("%.80q is not host:port", a))
+		}
+		c.Login.Bootstrap = append(c.Login.Bootstrap, a)
+	}
+	if len(c.Login.Bootstrap) == 0 {
+		r.fail(errNoAddress)
+	}
+	return protocol
+}

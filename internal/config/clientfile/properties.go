@@ -1,0 +1,173 @@
+package clientfile
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"unicode/utf16"
+
+	"golang.org/x/text/encoding/charmap"
+
+	"github.com/lockstep-kafka/lockstep/internal/config/textfile"
+)
+
+// property is one key of a file. No error quotes a value that may be a secret.
+type property struct {
+	key, value string
+	file       string
+	line       int // 0 in JSON
+	used       bool
+}
+
+func (p *property) bad(format string, args ...any) error {
+	return fmt.Errorf("%s: %s: %s", p.place(), p.key, fmt.Sprintf(format, args...))
+}
+
+func (p *property) place() string {
+	if p.line == 0 {
+		return p.file
+	}
+	return fmt.Sprintf("%s, line %d", p.file, p.line)
+}
+
+// parse tells a file's kind by its content, and returns its properties in order.
+func parse(b []byte) ([]*property, error) {
+	text := string(textfile.UTF8(b))
+	marked := len(text) != len(b) // by a byte order mark or by UTF-16, so the encoding is known
+	text = strings.TrimSuffix(text, "\x1a")
+	switch {
+	case strings.ContainsRune(text, 0):
+		return nil, errors.New("it is not a text file: give the properties file that names a store, not the store")
+	case strings.HasPrefix(strings.TrimSpace(text), "{"):
+		return connectorJSON(text)
+	}
+	if entry, ok := kafkaClientSection(text); ok {
+		return []*property{{key: "sasl.jaas.config", value: entry}}, nil
+	}
+	if props := librdkafkaProperties(text); ofLibrdkafka(props) {
+		return props, nil
+	}
+	if !marked { // Kafka's tools read ISO 8859-1, so a password that works with them is the one read that way
+		text, _ = charmap.ISO8859_1.NewDecoder().String(text) // every byte has a character
+	}
+	return javaProperties(text)
+}
+
+func lines(text string) []string {
+	return strings.Split(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text), "\n")
+}
+
+const javaSpace = " \t\f"
+
+// javaProperties follows java.util.Properties.load.
+func javaProperties(text string) (out []*property, _ error) {
+	all := lines(text)
+	for i := 0; i < len(all); i++ {
+		first := i + 1
+		var logical []byte
+		for ; i < len(all); i++ {
+			line := strings.TrimLeft(all[i], javaSpace)
+			if len(logical) == 0 && (line == "" || line[0] == '#' || line[0] == '!') {
+				break
+			}
+			if logical = append(logical, line...); (len(line)-len(strings.TrimRight(line, `\`)))%2 == 0 {
+				break
+			}
+			logical = logical[:len(logical)-1]
+		}
+		if len(logical) == 0 {
+			continue
+		}
+		end := 0
+		for ; end < len(logical) && !strings.ContainsRune("=:"+javaSpace, rune(logical[end])); end++ {
+			if logical[end] == '\\' && end+1 < len(logical) {
+				end++
+			}
+		}
+		rest := bytes.TrimLeft(logical[end:], javaSpace)
+		if len(rest) > 0 && (rest[0] == '=' || rest[0] == ':') {
+			rest = bytes.TrimLeft(rest[1:], javaSpace)
+		}
+		key, keyOK := unescape(string(logical[:end]))
+		value, valueOK := unescape(string(rest))
+		if !keyOK || !valueOK {
+			return nil, fmt.Errorf(`line %d: \u is not followed by four hexadecimal digits: write a backslash as \\`, first)
+		}
+		out = append(out, &property{key: key, value: value, line: first})
+	}
+	return out, nil
+}
+
+func unescape(s string) (_ string, ok bool) {
+	var units []uint16 // two \u may be the halves of one character
+	for in := []rune(s); len(in) > 0; in = in[1:] {
+		r := in[0]
+		if r == '\\' && len(in) > 1 {
+			in = in[1:]
+			if r = in[0]; r == 'u' {
+				unit, err := strconv.ParseUint(string(in[1:min(5, len(in))]), 16, 16)
+				if err != nil || len(in) < 5 {
+					return "", false
+				}
+				units, in = append(units, uint16(unit)), in[4:]
+				continue
+			}
+			if i := strings.IndexRune("tnrf", r); i >= 0 {
+				r = rune("\t\n\r\f"[i])
+			}
+		}
+		units = utf16.AppendRune(units, r)
+	}
+	return string(utf16.Decode(units)), true
+}
+
+// librdkafkaProperties reads a file as kcat does, which knows neither escapes nor continued lines.
+func librdkafkaProperties(text string) (out []*property) {
+	for i, line := range lines(text) {
+		if line = strings.TrimSpace(line); line != "" && line[0] != '#' {
+			key, value, _ := strings.Cut(line, "=")
+			out = append(out, &property{key: strings.TrimSpace(key), value: value, line: i + 1})
+		}
+	}
+	return out
+}
+
+// ofLibrdkafka reports whether there is a key that only librdkafka has, and none that only Java has.
+func ofLibrdkafka(props []*property) (found bool) {
+	for _, p := range props {
+		switch p.key {
+		case "sasl.jaas.config", "ssl.truststore.location", "clusters":
+			return false
+		case "metadata.broker.list", "sasl.mechanisms", "sasl.username", "sasl.password", "sasl.oauthbearer.method", "sasl.kerberos.principal",
+			"sasl.kerberos.keytab", "ssl.ca.location", "ssl.ca.pem", "ssl.certificate.location", "ssl.certificate.pem", "enable.ssl.certificate.verification":
+			found = true
+		}
+	}
+	return found
+}
+
+// connectorJSON reads a connector as Connect's REST API takes and shows it.
+func connectorJSON(text string) (out []*property, _ error) {
+	var all map[string]json.RawMessage
+	err := json.Unmarshal([]byte(text), &all)
+	if config := all["config"]; err == nil && config != nil {
+		all = nil
+		err = json.Unmarshal(config, &all)
+	}
+	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
+		return nil, fmt.Errorf("line %d: this is not valid JSON", 1+strings.Count(text[:min(int(syntax.Offset), len(text))], "\n"))
+	} else if err != nil {
+		return nil, errors.New("its config is not a JSON object")
+	}
+	for key, raw := range all {
+		value := string(raw) // a number or a boolean
+		_ = json.Unmarshal(raw, &value)
+		if string(raw) != "null" {
+			out = append(out, &property{key: key, value: value})
+		}
+	}
+	return out, nil
+}

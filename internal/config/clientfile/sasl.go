@@ -1,0 +1,157 @@
+package clientfile
+
+import (
+	"cmp"
+	"maps"
+	"net/url"
+	"slices"
+	"strings"
+)
+
+// credentials joins the options of a JAAS entry with the properties that librdkafka and newer Java clients have instead.
+type credentials struct {
+	*reader
+	jaas
+	entry *property // sasl.jaas.config, or nil
+}
+
+func newCredentials(r *reader) *credentials {
+	c := &credentials{reader: r, entry: r.find("sasl.jaas.config")}
+	if c.entry == nil {
+		return c
+	}
+	var err error
+	if c.jaas, err = parseJAAS(c.entry.value); err != nil { // a variable may stand for more than one value
+		c.jaas, err = parseJAAS(r.resolve(c.entry, c.entry.value))
+	}
+	if err != nil {
+		r.fail(c.entry.bad("%v", err))
+	}
+	return c
+}
+
+// take returns the first of some names that is a property or an option, with the property that holds it.
+func (c *credentials) take(names ...string) (raw string, from *property) {
+	for _, name := range slices.Backward(names) {
+		if value, ok := c.options[name]; ok {
+			raw, from = value, c.entry
+			delete(c.options, name)
+		}
+		if p := c.settings[name]; p != nil && strings.HasPrefix(name, "sasl.") {
+			raw, from, p.used = p.value, p, true
+		}
+	}
+	return raw, from
+}
+
+func (c *credentials) text(names ...string) string {
+	raw, from := c.take(names...)
+	return c.resolve(from, raw)
+}
+
+func (c *credentials) file(names ...string) string {
+	raw, from := c.take(names...)
+	return c.absolute(from, c.resolve(from, raw))
+}
+
+// secret returns the name of a new secret, or that of the environment variable in which the user keeps it.
+func (c *Cluster) secret(from *credentials, name string, names ...string) (file, env string) {
+	raw, p := from.take(names...)
+	if env = from.envName(raw); env != "" {
+		return "", env
+	}
+	value := from.resolve(p, raw)
+	if value != strings.TrimSpace(value) {
+		from.fail(p.bad("the %s begins or ends with white space, which Lockstep drops from a file: change it, or refer to it as ${env:NAME} with Kafka's EnvVarConfigProvider", name))
+	}
+	return c.keep(name, value), ""
+}
+
+// sasl translates the login that the property protocol asks for.
+func (c *Cluster) sasl(r *reader, protocol *property) {
+	from, s := newCredentials(r), &c.Login.SASL
+	handler := r.get("sasl.login.callback.handler.class", "sasl.client.callback.handler.class")
+	s.Mechanism = strings.ToUpper(r.get("sasl.mechanism", "sasl.mechanisms"))
+	switch {
+	case strings.HasPrefix(handler, "software.amazon.msk."): // its OAUTHBEARER is the same login at the same port
+		s.Mechanism = "AWS_MSK_IAM"
+	case s.Mechanism == "" && (strings.HasSuffix(from.module, "Krb5LoginModule") || r.settings["sasl.kerberos.principal"] != nil):
+		s.Mechanism = "GSSAPI"
+	}
+	switch s.Mechanism {
+	case "PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512":
+		s.Username = from.text("username", "sasl.username")
+		s.PasswordFile, s.PasswordEnv = c.secret(from, "password", "password", "sasl.password")
+		if s.Username == "" || s.PasswordFile+s.PasswordEnv == "" {
+			r.fail(protocol.bad("%s needs a user and a password: add sasl.jaas.config, or give the flag once more, with your JAAS file", s.Mechanism))
+		}
+		if strings.EqualFold(from.text("tokenauth"), "true") {
+			r.fail(from.entry.bad("Lockstep can't log in with a delegation token, which would also expire: give it a user"))
+		}
+	case "OAUTHBEARER":
+		c.oauth(from, protocol)
+	case "AWS_MSK_IAM":
+		c.aws(from)
+	case "GSSAPI":
+		c.kerberos(from, protocol)
+	case "":
+		r.fail(protocol.bad("it asks for a login, but sasl.mechanism is missing: give a file that has it"))
+	default:
+		r.fail(r.find("sasl.mechanism", "sasl.mechanisms").bad("Lockstep has no mechanism %.40q", s.Mechanism))
+	}
+	if len(from.options) > 0 {
+		c.note("These options of sasl.jaas.config are not carried over: %s", strings.Join(slices.Sorted(maps.Keys(from.options)), ", "))
+	}
+}
+
+// oauth knows the names of Apache Kafka, Strimzi and librdkafka.
+func (c *Cluster) oauth(from *credentials, protocol *property) {
+	const own = "sasl.oauthbearer."
+	o := &c.Login.SASL.OAuth
+	from.find(own + "method")
+	o.TokenURL = from.text(own+"token.endpoint.url", "oauth.token.endpoint.uri")
+	o.TokenFile = from.file("oauth.access.token.location")
+	if u, err := url.Parse(o.TokenURL); err == nil && u.Scheme == "file" {
+		o.TokenURL, o.TokenFile = "", from.absolute(protocol, cmp.Or(u.Path, u.Opaque))
+	}
+	o.Extensions = extensions(from)
+	switch {
+	case o.TokenFile != "":
+		o.TokenURL = ""
+		return
+	case o.TokenURL == "":
+		from.fail(protocol.bad("OAUTHBEARER needs %stoken.endpoint.url, because Lockstep can't run a Java class that makes tokens: name an endpoint, or a token's file as file:PATH", own))
+	}
+	o.ClientID = from.text(own+"client.credentials.client.id", "clientId", "oauth.client.id", own+"client.id")
+	o.ClientSecretFile, o.ClientSecretEnv = c.secret(from, "client-secret", own+"client.credentials.client.secret", "clientSecret", "oauth.client.secret", own+"client.secret")
+	o.Scope, o.Audience = from.text(own+"scope", "scope", "oauth.scope"), from.text("oauth.audience")
+	if o.CAFile = from.path("https.ca.location"); strings.EqualFold(from.options["ssl.truststore.type"], "PEM") {
+		from.take("ssl.truststore.type")
+		o.CAFile = from.file("ssl.truststore.location")
+	}
+}
+
+func extensions(from *credentials) map[string]string {
+	out := map[string]string{}
+	for _, option := range slices.Collect(maps.Keys(from.options)) {
+		for _, prefix := range []string{"extension_", "oauth.sasl.extension."} {
+			if name, ok := strings.CutPrefix(option, prefix); ok {
+				out[name] = from.text(option)
+			}
+		}
+	}
+	for _, pair := range list(from.get("sasl.oauthbearer.extensions")) {
+		name, value, _ := strings.Cut(pair, "=")
+		out[name] = value
+	}
+	if len(out) == 0 {
+		return nil
+	}
+	return out
+}
+
+func (c *Cluster) aws(*credentials) {}
+
+func (c *Cluster) kerberos(from *credentials, protocol *property) {
+	from.fail(protocol.bad("Lockstep has no mechanism GSSAPI"))
+}

@@ -1,0 +1,227 @@
+// Package clientfile reads the files with which people already reach their clusters: the properties of Java clients and
+// of kcat, JAAS files, and the files of MirrorMaker 2. It translates them into Lockstep's settings, and names what it
+// can't translate. Each file may have at most 1 MiB.
+//
+// properties.go and jaas.go have the syntax, and settings.go looks values up. cluster.go, tls.go and sasl.go translate
+// one cluster's login, and mirrormaker.go a flow.
+package clientfile
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/lockstep-kafka/lockstep/internal/config"
+)
+
+// settings are properties by key. Several may share a property under different keys.
+type settings map[string]*property
+
+func load(path string) (settings, error) {
+	b, err := config.ReadFile(path)
+	if perr, ok := errors.AsType[*fs.PathError](err); ok {
+		err = perr.Err
+	}
+	var props []*property
+	if err == nil {
+		props, err = parse(b)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	s := settings{}
+	for _, p := range props {
+		// Kafka trims each value, and the last of two equal keys counts.
+		p.file, p.value, s[p.key] = path, strings.TrimFunc(p.value, func(r rune) bool { return r <= ' ' }), p
+	}
+	return s, nil
+}
+
+// under returns the properties that have one of the prefixes, without it. A later prefix wins.
+func (s settings) under(prefixes ...string) settings {
+	out := settings{}
+	for _, prefix := range prefixes {
+		for key, p := range s {
+			if rest, ok := strings.CutPrefix(key, prefix); ok {
+				out[rest] = p
+			}
+		}
+	}
+	return out
+}
+
+// find returns the property of the first key that is there, or nil. All of the keys count as used.
+func (s settings) find(keys ...string) (first *property) {
+	for _, key := range keys {
+		if p := s[key]; p != nil {
+			p.used, first = true, cmp.Or(first, p)
+		}
+	}
+	return first
+}
+
+// list splits a value as Kafka splits a list.
+func list(value string) (out []string) {
+	for item := range strings.SplitSeq(value, ",") {
+		if item = strings.TrimSpace(item); item != "" {
+			out = append(out, item)
+		}
+	}
+	return out
+}
+
+var keyRE = regexp.MustCompile(`^[A-Za-z][\w>-]*(?:\.[\w>-]+)*$`)
+
+// unused returns a sentence that names the properties that nobody has asked for, if there are any.
+func (s settings) unused() []string {
+	var names []string
+	for _, p := range slices.SortedFunc(maps.Values(s), func(a, b *property) int { return cmp.Or(a.line-b.line, cmp.Compare(a.key, b.key)) }) {
+		switch {
+		case p.used:
+		case keyRE.MatchString(p.key) && len(p.key) < 100 && p.value != "" && p.value[0] != '=':
+			names = append(names, p.key)
+		default: // it may be a piece of a password or a key that has lost its backslash
+			names = append(names, p.place())
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	const most = 40
+	if len(names) > most {
+		names = append(names[:most], fmt.Sprintf("and %d more", len(names)-most))
+	}
+	return []string{"These settings are not carried over: " + strings.Join(names, ", ")}
+}
+
+// reader reads values until the first error, which it keeps.
+type reader struct {
+	settings
+	providers map[string]string // the class of each config provider
+	err       error
+}
+
+func newReader(s, whole settings) *reader {
+	r := &reader{settings: s, providers: map[string]string{}}
+	if p := whole.find("config.providers"); p != nil {
+		for _, name := range list(p.value) {
+			r.providers[name] = name // Connect keeps the classes in the worker's file
+			if class := whole.find("config.providers." + name + ".class"); class != nil {
+				r.providers[name] = class.value
+			}
+		}
+	} else if whole.find("connector.class") != nil {
+		r.providers = map[string]string{"file": "file", "dir": "dir", "directory": "dir", "env": "env"}
+	}
+	return r
+}
+
+func (r *reader) fail(err error) { r.err = cmp.Or(r.err, err) }
+
+// get returns the value of the first key that is there, or "".
+func (r *reader) get(keys ...string) string {
+	p := r.find(keys...)
+	if p == nil {
+		return ""
+	}
+	return r.resolve(p, p.value)
+}
+
+// variableRE matches ${provider:path:key} and ${provider:key} (KIP-297).
+var variableRE = regexp.MustCompile(`\$\{([^}:]*):(?:([^}:]*):)?([^}]*)\}`)
+
+// maxVariables bounds the files that one value makes Lockstep read.
+const maxVariables = 16
+
+// resolve replaces the variables in a part of p's value. As in Kafka, one without a provider stays text.
+func (r *reader) resolve(p *property, text string) string {
+	count := 0
+	return variableRE.ReplaceAllStringFunc(text, func(variable string) string {
+		m := variableRE.FindStringSubmatch(variable)
+		class, known := r.providers[m[1]]
+		if !known || r.err != nil {
+			return variable
+		}
+		value, err := "", fmt.Errorf("one value may have at most %d variables", maxVariables)
+		if count++; count <= maxVariables {
+			value, err = provide(class, m[2], m[3])
+		}
+		if err != nil {
+			r.fail(p.bad("%s: %v", variable, err))
+		}
+		return value
+	})
+}
+
+func providerKind(class string) string {
+	return strings.ToLower(strings.TrimSuffix(class[strings.LastIndex(class, ".")+1:], "ConfigProvider"))
+}
+
+func provide(class, path, key string) (string, error) {
+	switch providerKind(class) {
+	case "env", "envvar":
+		if value, ok := os.LookupEnv(key); ok {
+			return value, nil
+		}
+		return "", errors.New("the environment variable is not set")
+	case "dir", "directory":
+		b, err := config.ReadFile(filepath.Join(path, key))
+		return strings.TrimRight(string(b), "\r\n"), err
+	case "file":
+		b, err := config.ReadFile(path)
+		if err != nil {
+			return "", err
+		}
+		props, err := javaProperties(string(b)) // this provider reads UTF-8
+		for _, p := range slices.Backward(props) {
+			if p.key == key {
+				return p.value, nil
+			}
+		}
+		return "", cmp.Or(err, errors.New("the file has no such key"))
+	}
+	return "", fmt.Errorf("only Kafka's own providers for files, directories and the environment can be read, not %s: give a copy of the file with the value in it", class)
+}
+
+// envName returns the name of an environment variable if text is nothing but a reference to it.
+func (r *reader) envName(text string) string {
+	if m := variableRE.FindStringSubmatch(text); m != nil && m[0] == text && strings.HasPrefix(providerKind(r.providers[m[1]]), "env") {
+		return m[3]
+	}
+	return ""
+}
+
+// path returns the absolute path that the first of some keys names, or "".
+func (r *reader) path(keys ...string) string {
+	if p := r.find(keys...); p != nil {
+		return r.absolute(p, r.resolve(p, p.value))
+	}
+	return ""
+}
+
+// absolute looks for a file in the working directory, as Kafka's clients do, and then beside the file that names it.
+func (r *reader) absolute(p *property, path string) string {
+	if path == "" {
+		return ""
+	}
+	if beside := filepath.Join(filepath.Dir(p.file), path); !filepath.IsAbs(path) && !exists(path) && exists(beside) {
+		path = beside
+	}
+	path, err := filepath.Abs(path)
+	if err != nil {
+		r.fail(p.bad("%v", err))
+	}
+	return path
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}

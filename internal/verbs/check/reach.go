@@ -1,0 +1,26 @@
+package check
+
+import (
+	"context"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
+)
+
+// Reach returns a client of a cluster that has answered, with the cluster's id and brokers. Its errors have a remedy.
+func Reach(ctx context.Context, opts []kgo.Opt) (*kgo.Client, kadm.Metadata, error) {
+	cl, err := kgo.NewClient(append(opts, kgo.RetryTimeout(connectTimeout), kgo.DialTimeout(connectTimeout/2))...)
+	if err != nil {
+		return nil, kadm.Metadata{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	meta, err := kadm.NewClient(cl).BrokerMetadata(ctx)
+	if err != nil {
+		defer cl.Close()
+		return nil, meta, explain(kconn.OfClient(cl, err))
+	}
+	return cl, meta, nil
+}
