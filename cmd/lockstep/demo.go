@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"io"
 	"os"
 	"strconv"
 	"time"
@@ -18,15 +19,21 @@ func demoCommand() *cobra.Command {
 	var port int
 	cmd := &cobra.Command{
 		Use:   "demo",
-		Short: "Mirror between two embedded clusters, and check the result",
-		Long: `Start two embedded Kafka clusters, write to one of them, and mirror it into the other. The demo ends on Ctrl-C or after
-DEMO_SECONDS seconds. It then compares the records that it has read through the proxy with the source's.`,
+		Short: "Watch a switch, the way back and a failover on embedded clusters",
+		Long: `Start two embedded Kafka clusters, Lockstep, a producer and a consumer, and tell a story in a minute: the mirror
+catches up, the running clients move to the destination and back, the source dies, and they fail over. The clients
+count the records that were lost or doubled. The status page shows the same.
+
+Lockstep then serves until Ctrl-C. With DEMO_SECONDS set, the story is spread over that time, and the demo ends with it.
+The exit code is 1 if a record has changed or moved, or if one was lost or doubled while the source lived.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			width, height := terminalSize(cmd.OutOrStdout())
 			o := demo.Options{
-				Out: cmd.OutOrStdout(), Terminal: isTerminal(cmd.OutOrStdout()), Port: port,
-				Serve: func(ctx context.Context, c *config.Config, ready chan<- struct{}) error {
-					return app.Run(ctx, c, app.Options{LogTo: os.Stderr, Ready: ready})
+				Out: cmd.OutOrStdout(), Port: port, Colour: os.Getenv("NO_COLOR") == "",
+				Screen: width >= demo.Width && height >= demo.Height && os.Getenv("TERM") != "dumb",
+				Serve: func(ctx context.Context, c *config.Config, log io.Writer, ready chan<- struct{}) error {
+					return app.Run(ctx, c, app.Options{LogTo: log, Ready: ready})
 				},
 			}
 			if s := os.Getenv("DEMO_SECONDS"); s != "" {
@@ -39,6 +46,6 @@ DEMO_SECONDS seconds. It then compares the records that it has read through the 
 			return demo.Run(cmd.Context(), o)
 		},
 	}
-	cmd.Flags().IntVar(&port, "port", 19092, "port of the proxy's bootstrap address; the ports around it are used too")
+	cmd.Flags().IntVar(&port, "port", 19092, "port for clients; the one below it and the 13 above it are used too")
 	return cmd
 }

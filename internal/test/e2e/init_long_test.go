@@ -209,6 +209,8 @@ func TestFirstHour(t *testing.T) {
 	t.Log(peer)
 	h.save("peer.yaml", peer)
 	h.grant(peer)
+	require.NotContains(t, h.run("lockstep init --config back.yaml --source destination-mirror.properties --destination source-mirror.properties"),
+		"kafka-acls.sh", "the peer's rights are complete before it has copied any ACL")
 	h.serve("lockstep serve --config peer.yaml")
 	// These are the changes that the peer's comments ask for.
 	trust := regexp.MustCompile(`(?m)^# +(tls: .*)`).FindStringSubmatch(peer)[1]

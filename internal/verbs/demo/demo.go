@@ -1,134 +1,96 @@
-// Package demo is Lockstep's main job on an embedded default: two in-process
-// Kafka clusters (kfake), live traffic on the source, a mirror, the proxy, a
-// reader behind it, and at the end a comparison record by record.
+// Package demo tells Lockstep's story with everything in one process: two Kafka clusters (kfake), a Lockstep with a
+// front, its peer, a producer and a consumer. Nothing is staged but the order of events.
+//
+// site.go starts clusters and Locksteps, clients.go runs the clients, and count.go measures what they have lost.
+// story.go has the acts, and screen.go and page.go show them.
 package demo
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"sync"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kfake"
-	"golang.org/x/sync/errgroup"
-
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+)
+
+// The screen needs a terminal of this size.
+const (
+	Width  = 80
+	Height = 24
 )
 
 // Options of Run.
 type Options struct {
-	Out      io.Writer
-	Terminal bool          // Out is a terminal: the table is drawn over itself
-	Duration time.Duration // 0: until ctx ends
-	Port     int           // of the bootstrap address; broker n is at Port+8+n
-	// Serve runs Lockstep until ctx ends and closes ready when it can serve.
-	Serve func(ctx context.Context, c *config.Config, ready chan<- struct{}) error
-}
-
-const (
-	brokers    = 3
-	portOffset = 8 // first broker port behind the bootstrap port
-)
-
-// topics of the demo and their partition counts.
-var topics = map[string]int32{"orders": 3, "payments": 1}
-
-// Run ends with an error when what was read through the proxy differs from the
-// source. A cancelled ctx is a normal end: the comparison is made all the same.
-func Run(ctx context.Context, o Options) error {
-	logger := kfake.WithLogger(kfake.BasicLogger(io.Discard, kfake.LogLevelNone))
-	source, err := kfake.NewCluster(logger, kfake.NumBrokers(brokers), kfake.ClusterID("demo-source"))
-	if err != nil {
-		return fmt.Errorf("start the source cluster: %w", err)
-	}
-	defer source.Close()
-	dest, err := kfake.NewCluster(logger, kfake.NumBrokers(brokers), kfake.ClusterID("demo-destination"))
-	if err != nil {
-		return fmt.Errorf("start the destination cluster: %w", err)
-	}
-	defer dest.Close()
-
-	traffic, err := newTraffic(ctx, source)
-	if err != nil {
-		return err
-	}
-	defer traffic.close()
-
-	// Lockstep lives longer than ctx: the comparison at the end reads through it.
-	life, end := context.WithCancel(context.WithoutCancel(ctx))
-	defer end()
-	proxyAddr := net.JoinHostPort("127.0.0.1", fmt.Sprint(o.Port))
-	ready := make(chan struct{})
-	served := make(chan error, 1)
-	go func() { served <- o.Serve(life, demoConfig(source, dest, proxyAddr, o.Port), ready) }()
-	select {
-	case <-ready:
-	case err := <-served:
-		return fmt.Errorf("lockstep ended at its start: %w", err)
-	}
-	d := &demo{o: o, source: source, traffic: traffic, proxy: proxyAddr}
-	err = d.show(ctx)
-	end()
-	return errors.Join(err, <-served)
+	Out io.Writer
+	// Screen draws one screen over and over. Otherwise each event gets a plain line.
+	Screen, Colour bool
+	// Duration is the time that the story is spread over, after which Run returns. If it is 0, the story takes a minute,
+	// and Lockstep then serves until ctx ends.
+	Duration time.Duration
+	// Port is that of the front. The one below it and the 13 above it are used too.
+	Port int
+	// Serve runs a Lockstep until ctx ends, and closes ready when it can serve.
+	Serve func(ctx context.Context, c *config.Config, log io.Writer, ready chan<- struct{}) error
 }
 
 type demo struct {
 	o       Options
-	source  *kfake.Cluster
-	traffic *traffic
-	proxy   string
+	site    *site
+	clients *clients
+	began   time.Time
+
+	mu    sync.Mutex
+	scene scene
 }
 
-// show runs traffic, reader and table until ctx or the time ends, then stops
-// the traffic and compares.
-func (d *demo) show(ctx context.Context) error {
-	live := ctx
-	if d.o.Duration > 0 {
-		var cancel context.CancelFunc
-		live, cancel = context.WithTimeout(ctx, d.o.Duration)
-		defer cancel()
-	}
-	reader, err := newReader(d.proxy)
+// Run returns an error if a record has changed or moved, or if one was lost or doubled while the source lived. When ctx
+// ends, it finishes the step that is under way and counts all the same.
+func Run(ctx context.Context, o Options) (err error) {
+	life, end := context.WithCancel(context.WithoutCancel(ctx))
+	defer end()
+	d := &demo{o: o}
+	d.scene = d.firstScene()
+	ln, err := net.Listen("tcp", address(o.Port+pagePort))
 	if err != nil {
+		return fmt.Errorf("%w: give another port with --port", err)
+	}
+	defer ln.Close()
+	d.site = &site{port: o.Port, serve: o.Serve}
+	defer func() { err = errors.Join(err, d.site.close(err != nil)) }()
+	if err := d.site.start(life); err != nil {
 		return err
 	}
-	defer reader.close()
-	view, err := newView(d, reader)
-	if err != nil {
+	if d.clients, err = newClients(d.scene.Front); err != nil {
 		return err
 	}
-	defer view.close()
-	_, _ = io.WriteString(d.o.Out, view.intro())
-	g, gctx := errgroup.WithContext(live)
-	g.Go(func() error { return d.traffic.run(gctx) })
-	g.Go(func() error { return reader.run(gctx) })
-	g.Go(func() error { return view.run(gctx) })
-	if err := g.Wait(); err != nil && live.Err() == nil {
-		return err
+	defer d.clients.close()
+
+	d.began = time.Now()
+	defer d.servePage(ln)()
+	var wg sync.WaitGroup
+	showing, hide := context.WithCancel(life)
+	wg.Go(func() { d.watchVerdict(showing) })
+	for side := range d.scene.Ends {
+		wg.Go(func() { d.watchEnd(showing, side) })
 	}
-	check, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
-	defer cancel()
-	return d.compare(check, view)
+	wg.Go(func() { d.show(showing) })
+	if err = d.tell(ctx); err == nil && o.Duration == 0 {
+		<-ctx.Done()
+	}
+	hide()
+	wg.Wait()
+	return err
 }
 
-// demoConfig is a config file's content for the two clusters.
-func demoConfig(source, dest *kfake.Cluster, proxy string, port int) *config.Config {
-	c := config.Default()
-	c.Listeners = []config.Listener{{
-		Address: proxy, AdvertisedHost: "127.0.0.1",
-		BrokerPorts: config.PortRange{First: port + portOffset, Last: port + portOffset + brokers - 1},
-	}}
-	c.Destination.Bootstrap = dest.ListenAddrs()
-	m := config.DefaultMirror()
-	m.Name = "demo"
-	m.Source.Bootstrap = source.ListenAddrs()
-	m.Topics.Include = []string{".*"}
-	m.MetadataRefresh = config.Duration(2 * time.Second)
-	c.Mirrors = []config.Mirror{m}
-	c.Admin.Address = net.JoinHostPort("127.0.0.1", fmt.Sprint(port-1))
-	c.Limits.DrainTimeout = config.Duration(500 * time.Millisecond)
-	c.Log.Level = "error"
-	return &c
+// until waits until a share of the story's time is over. It reports whether the story goes on.
+func (d *demo) until(ctx context.Context, share float64) bool {
+	whole := cmp.Or(d.o.Duration, time.Minute)
+	backoff.Sleep(ctx, time.Until(d.began.Add(time.Duration(share*float64(whole)))))
+	return ctx.Err() == nil
 }

@@ -31,6 +31,23 @@ func TestEqualFindsDifferences(t *testing.T) {
 	} {
 		require.ErrorContains(t, equal(record(same), record(change)), name)
 	}
-	require.ErrorContains(t, equal(record(same), nil), "0 records, the source has 1")
-	require.ErrorContains(t, equal(nil, record(same)), "1 records, the source has 0")
+	require.ErrorContains(t, equal(record(same), nil), "0 records, the log has 1")
+	require.ErrorContains(t, equal(nil, record(same)), "1 records, the log has 0")
+}
+
+func TestTally(t *testing.T) {
+	log := func(numbers ...string) (l logs) {
+		for i, n := range numbers {
+			l[0] = append(l[0], &kgo.Record{Offset: int64(i), Headers: []kgo.RecordHeader{{Key: numberHeader, Value: []byte(n)}}})
+		}
+		return l
+	}
+	receipts := []receipt{{1, 0, 0}, {2, 0, 1}, {3, 0, 2}, {4, 0, 3}}
+	lost, doubled, err := tally(receipts, log("1", "2", "2", "5"))
+	require.NoError(t, err)
+	require.Equal(t, []int{2, 1}, []int{lost, doubled})
+	_, _, err = tally(receipts, log("1", "3"))
+	require.ErrorContains(t, err, "record 3 was written at offset 2, and is at 1")
+	_, _, err = tally(nil, logs{{{Value: []byte(aborted)}}})
+	require.ErrorContains(t, err, "aborted transaction")
 }

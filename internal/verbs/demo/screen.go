@@ -1,0 +1,168 @@
+package demo
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/text"
+
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
+)
+
+// Home begins each screen.
+const Home = "\x1b[H"
+
+// These are the screen's styles, as the parameters of ANSI's "select graphic rendition".
+const (
+	bold   = "1"
+	faint  = "2"
+	red    = "31"
+	green  = "32"
+	yellow = "33"
+	cyan   = "36"
+)
+
+var styleRE = regexp.MustCompile("\x1b\\[\\d+m")
+
+func styled(style, s string) string { return "\x1b[" + style + "m" + s + "\x1b[0m" }
+
+func width(s string) int { return len([]rune(styleRE.ReplaceAllString(s, ""))) }
+
+// spread puts left and right at the two ends of n columns.
+func spread(n int, left, right string) string {
+	return left + strings.Repeat(" ", max(n-width(left)-width(right), 0)) + right
+}
+
+func centred(n int, s string) string {
+	return spread(n, strings.Repeat(" ", max(n-width(s), 0)/2)+s, "")
+}
+
+// show prints until ctx ends, and then once more.
+func (d *demo) show(ctx context.Context) {
+	var shown []string
+	draw := func(context.Context) {
+		s := d.now()
+		if !d.o.Screen {
+			lines := s.plain()
+			for _, line := range lines[len(shown):] {
+				fmt.Fprintln(d.o.Out, line)
+			}
+			shown = lines
+			return
+		}
+		lines := s.screen(d.o.Duration == 0)
+		frame := Home + strings.Join(lines, "\x1b[K\n") + "\x1b[K\n\x1b[J"
+		if shown == nil {
+			frame = "\x1b[2J" + frame
+		}
+		if !d.o.Colour {
+			frame = styleRE.ReplaceAllString(frame, "")
+		}
+		if !slices.Equal(lines, shown) {
+			_, _ = io.WriteString(d.o.Out, frame)
+		}
+		shown = lines
+	}
+	often(ctx, draw)
+	draw(ctx)
+}
+
+// plain returns the story so far. Later scenes only add lines.
+func (s *scene) plain() []string {
+	out := []string{
+		"Two Kafka clusters, Lockstep, a producer and a consumer run in this process.",
+		fmt.Sprintf("Any Kafka client can connect to %s. The status page is at %s", s.Front, s.Page),
+	}
+	for i, a := range s.Acts {
+		if a.Begun {
+			out = append(out, fmt.Sprintf("%d. %s (%s)", i+1, a.Title, a.Command))
+		}
+		if a.Result != "" {
+			out = append(out, "   "+a.Result)
+		}
+	}
+	if s.End != "" {
+		out = append(out, styleRE.ReplaceAllString(s.figures(), ""), s.End)
+	}
+	return out
+}
+
+func (s *scene) figures() string {
+	figure := func(name string, n int, style string) string { return name + " " + styled(style, digits(n)) }
+	harm := func(n int) string { return map[bool]string{true: green, false: yellow}[n == 0] }
+	return strings.Join([]string{
+		figure("Written", s.Written, bold), figure("read", s.Read, bold), figure("read twice", s.Again, bold),
+		figure("lost", s.Lost, harm(s.Lost)), figure("doubled", s.Doubled, harm(s.Doubled)),
+	}, ", ") + "."
+}
+
+// screen returns one line less than the terminal has, because the cursor needs one.
+func (s *scene) screen(stays bool) []string {
+	const columns = Width - 1 // some terminals wrap a full line
+	out := slices.Concat([]string{spread(columns, styled(bold, "Lockstep")+" moves running Kafka clients, and keeps their offsets.", styled(faint, fmt.Sprint(s.Seconds, " s"))), ""}, s.diagram())
+
+	tone := map[verdict.State]string{verdict.Ready: green, verdict.FailedOver: cyan}[s.Verdict.State]
+	if tone == "" {
+		tone = yellow
+	}
+	out = append(out, styled(tone, text.Snip(s.Verdict.Text, columns, "…")), "")
+	for _, a := range s.Acts {
+		switch {
+		case a.Result != "":
+			out = append(out, spread(columns, styled(green, "✓ ")+a.Title, styled(cyan, a.Command)), "  "+styled(faint, a.Result))
+		case a.Begun:
+			out = append(out, spread(columns, styled(yellow, "▶ ")+styled(bold, a.Title), styled(cyan, a.Command)), "")
+		default:
+			out = append(out, "  "+styled(faint, a.Title), "")
+		}
+	}
+	foot := "The status page is at " + s.Page
+	if stays && s.End != "" {
+		foot += ", until you press Ctrl-C."
+	}
+	return append(out, "", s.figures(), s.End, styled(faint, foot))
+}
+
+// diagram draws the clients above the two clusters, in five lines.
+func (s *scene) diagram() []string {
+	const box, gap = 28, 23
+	line := func(n int) string { return strings.Repeat("─", n) }
+	arm := box/2 + gap/2
+	way, link := strings.Repeat(" ", box/2)+"┌"+line(arm-1)+"┘", styled(green, line(5)+" mirror "+line(5)+"▶")
+	if s.OnDestination {
+		way, link = strings.Repeat(" ", box+gap/2)+"└"+line(arm)+"┐", styled(green, "◀"+line(5)+" mirror "+line(5))
+	}
+	switch {
+	case s.SourceDead:
+		link = ""
+	case s.Paused:
+		link = styled(yellow, "mirror paused")
+	}
+	rows := make([]string, 3)
+	for side, name := range []string{"source", "destination"} {
+		style, content := faint, spread(box-4, topic+"-0 ends at", digits(s.Ends[side]))
+		if s.OnDestination == (side == 1) {
+			style = green
+		}
+		if side == 0 && s.SourceDead {
+			style, content = red, styled(red, centred(box-4, "dead"))
+		}
+		rows[0] += styled(style, "┌─ ") + styled(bold, name) + styled(style, " "+line(box-5-len(name))+"┐")
+		rows[1] += styled(style, "│ ") + content + styled(style, " │")
+		rows[2] += styled(style, "└"+line(box-2)+"┘")
+		for i, between := range []string{"", link, ""} {
+			if side == 0 {
+				rows[i] += centred(gap, between)
+			}
+		}
+	}
+	tone := green
+	if s.SourceDead && !s.OnDestination {
+		tone = red
+	}
+	return append([]string{centred(2*box+gap, "a producer and a consumer at "+s.Front), styled(tone, way)}, rows...)
+}
