@@ -69,7 +69,7 @@ long.crowd := TestCrowdW11FromABareSource TestCrowdSourceLost TestCrowdW17BusyPr
 long.status := TestDrill TestDrillInTrouble TestPrometheus TestPrometheusInOutages TestTroublesThatAreMended \
 	TestTroublesThatEndInAFailover TestWhatPeopleDoBesideTheVerbs
 long.logins := TestSASLOverTLS TestSecureListener TestOwnMechanismsRenew TestClientsBySASL TestRightsLostAndBack \
-	TestACLsOnRealBrokers TestRightsAreEnough TestSASLOverKafka TestBrokersWithRules
+	TestACLsOnRealBrokers TestRightsAreEnough TestFirstHour TestSASLOverKafka TestBrokersWithRules
 long.clients := TestClients TestClientsLong
 long.detach := TestRefusals TestEveryOffset TestCrashAtEveryStep TestDisturbedRewrite TestManyPartitions \
 	TestGroupsOutOfReach TestStreamsAndConnectGoOn TestRewriteDestroysNothing
