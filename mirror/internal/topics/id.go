@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
@@ -13,9 +14,13 @@ import (
 // A new topic gets its source's id, so that clients which move here recognise it.
 // A topic that exists here keeps the id that its clients know, because franz-go
 // takes another id for another topic. With all set it gets the source's too, at a
-// time when no partition is open for writes.
+// time when no partition is open for writes. So does a topic whose clients a switch
+// has taken to the source, because they may know a newer topic of that name there.
 func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error {
 	view, name, want := s.local.View, t.Source.Topic, ledger.ID(t.Source.ID)
+	if st := view.Switch(s.o.Name); st.Attempt > 0 && st.Side == epoch.SideSource {
+		all = true
+	}
 	if began && (!all || !s.copies(name, want)) {
 		return nil
 	}
