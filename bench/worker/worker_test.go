@@ -10,10 +10,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 )
 
-func TestMain(m *testing.M) { leaktest.Main(m) }
+func TestMain(m *testing.M) {
+	awstest.Isolate()
+	leaktest.Main(m)
+}
 
 // pass sends data through a relay to an echo and returns what came back.
 func pass(t *testing.T, data []byte, delay time.Duration) (got []byte, took time.Duration) {

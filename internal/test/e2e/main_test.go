@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
@@ -18,6 +19,7 @@ var (
 )
 
 func TestMain(m *testing.M) {
+	awstest.Isolate()
 	code := kafka.Main(m)
 	binary.Remove()
 	os.Exit(code)

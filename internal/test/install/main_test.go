@@ -21,6 +21,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
@@ -40,6 +41,7 @@ var (
 )
 
 func TestMain(m *testing.M) {
+	awstest.Isolate()
 	if os.Geteuid() != 0 {
 		fmt.Fprintln(os.Stderr, "These tests make namespaces, so they need root. Run .ci/install-tools and make test-install as root.")
 		os.Exit(1)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/twin"
@@ -20,6 +21,7 @@ import (
 var today e2e.Binary
 
 func TestMain(m *testing.M) {
+	awstest.Isolate()
 	code := m.Run()
 	today.Remove()
 	os.Exit(code)

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
+	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
@@ -28,6 +29,7 @@ var (
 )
 
 func TestMain(m *testing.M) {
+	awstest.Isolate()
 	kafka.DestinationOptions.Props = map[string]string{
 		"log.retention.check.interval.ms": "2000", "log.initial.task.delay.ms": "0", "broker.session.timeout.ms": "60000",
 		"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true",

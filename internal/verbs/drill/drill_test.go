@@ -12,11 +12,16 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/goleak"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 )
 
 // A working Lockstep passes every drill (internal/test/e2e). These tests give the drill sides that are behind or wrong.
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	awstest.Isolate()
+	goleak.VerifyTestMain(m)
+}
 
 // side is a cluster whose topic "orders" holds n records with one value.
 func side(t *testing.T, n int, value string) (*kfake.Cluster, []kgo.Opt, *kgo.Client) {

@@ -15,10 +15,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 )
 
-func TestMain(m *testing.M) { leaktest.Main(m) }
+func TestMain(m *testing.M) {
+	awstest.Isolate()
+	leaktest.Main(m)
+}
 
 // pair is two clusters; what a mirror would make equal, the tests write twice.
 type pair struct {

@@ -4,6 +4,7 @@ import (
 	"os"
 	"testing"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
@@ -14,6 +15,7 @@ var (
 )
 
 func TestMain(m *testing.M) {
+	awstest.Isolate()
 	code := kafka.Main(m)
 	binary.Remove()
 	os.Exit(code)
