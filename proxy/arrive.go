@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -19,9 +20,10 @@ import (
 // arrival is a client on its way from the listener to a session.
 type arrival struct {
 	listener *listener
-	brokerID int32      // bootstrap: any
-	name     string     // its address in logs; behind a load balancer that of the PROXY header
-	ip       netip.Addr // the client's address, once admitIP has counted it
+	brokerID int32             // bootstrap: any
+	name     string            // its address in logs; behind a load balancer that of the PROXY header
+	ip       netip.Addr        // the client's address, once admitIP has counted it
+	cert     *x509.Certificate // see listener.verified
 }
 
 // accept counts a new connection and hands it to a loop. If the listener expects a PROXY header or TLS, a goroutine
@@ -122,6 +124,7 @@ func (p *Proxy) meet(c net.Conn, a *arrival) (eventloop.NetConn, CloseReason, er
 	if f.names != nil {
 		a.brokerID, _ = f.names.brokerID(tc.ConnectionState().ServerName) // checked in the handshake
 	}
+	a.cert = f.verified(tc)
 	client, err := eventloop.AdoptTLS(tc, pipe, a.name)
 	if err != nil {
 		return nil, ReasonInternal, err

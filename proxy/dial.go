@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"slices"
@@ -16,10 +17,14 @@ const dialTimeout = 3 * time.Second
 
 // dialBroker connects to broker id at its current address. For id -1 it tries every bootstrap address and then every
 // known broker. If a broker is down, it fails after one refresh of the topology rather than at the end of ctx.
-func (p *Proxy) dialBroker(ctx context.Context, to *cluster, f *listener, id int32) (eventloop.NetConn, error) {
+func (p *Proxy) dialBroker(ctx context.Context, to *cluster, f *listener, client *x509.Certificate, id int32) (eventloop.NetConn, error) {
+	settings, err := f.brokerTLS(to, client)
+	if err != nil {
+		return nil, err
+	}
 	var errs error
 	try := func(addr string) eventloop.NetConn {
-		c, err := p.dialAddr(ctx, to, f, addr)
+		c, err := p.dialAddr(ctx, settings, addr)
 		if err != nil {
 			p.m.dialFailures.Inc()
 			errs = errors.Join(errs, err)
@@ -65,14 +70,13 @@ func (p *Proxy) dialBroker(ctx context.Context, to *cluster, f *listener, id int
 	}
 }
 
-func (p *Proxy) dialAddr(ctx context.Context, to *cluster, f *listener, addr string) (eventloop.NetConn, error) {
+func (p *Proxy) dialAddr(ctx context.Context, settings func(addr string) *tls.Config, addr string) (eventloop.NetConn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	c, err := p.dial(ctx, "tcp", addr)
 	if err != nil {
 		return nil, err
 	}
-	settings := to.tlsFor(f)
 	if settings == nil {
 		return eventloop.Adopt(c, addr, nil)
 	}
@@ -98,7 +102,7 @@ func (s *session) dial() {
 		if f := s.listener.front; f != nil && f.lacks(ctx, to, id) {
 			id = bootstrap
 		}
-		up, err := s.p.dialBroker(ctx, to, s.listener, id)
+		up, err := s.p.dialBroker(ctx, to, s.listener, s.cert, id)
 		if !s.l.Post(func() { s.dialled(up, id, err) }) && up != nil {
 			up.Discard()
 		}

@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -28,6 +29,9 @@ type Listener struct {
 
 	// BrokerTLS replaces Options.TLS for the clients of this listener.
 	BrokerTLS func(addr string) *tls.Config
+	// Identity returns the certificate that the brokers of either cluster see for a client whose own certificate TLS has
+	// verified. It is called for each connection to a broker, and may block. An error closes the client's connection.
+	Identity func(client *x509.Certificate) (*tls.Certificate, error)
 
 	// Cutover names the mirror whose [Front] this listener is. If it is empty, the listener shows the destination.
 	Cutover string

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -31,8 +32,9 @@ type session struct {
 	listener *listener
 	route    *route // nil until it dials
 	visit    visit
-	brokerID int32      // -1: bootstrap
-	ip       netip.Addr // of the client, for limits
+	brokerID int32             // -1: bootstrap
+	ip       netip.Addr        // of the client, for limits
+	cert     *x509.Certificate // see listener.verified; it never changes, so dials may read it
 
 	client   eventloop.Conn
 	upstream eventloop.Conn // nil until it is connected
@@ -79,7 +81,7 @@ const prebufferBytes = 64 << 10
 
 // newSession starts a session on the loop; client is not attached yet.
 func (p *Proxy) newSession(l *loop, client eventloop.NetConn, a arrival) {
-	s := &session{p: p, l: l, client: client, ip: a.ip, listener: a.listener, brokerID: a.brokerID, started: time.Now(), ageShare: randomShare()}
+	s := &session{p: p, l: l, client: client, ip: a.ip, cert: a.cert, listener: a.listener, brokerID: a.brokerID, started: time.Now(), ageShare: randomShare()}
 	s.active, s.visit.wanted = s.started, a.brokerID
 	s.log = p.log.With("conn", client.Remote())
 	if a.brokerID >= 0 {

@@ -68,6 +68,7 @@ type app struct {
 	proxy     *proxy.Proxy
 	admin     *admin.Server // nil: no address
 	tls       []tlsconf.Reloader
+	own       tlsconf.Own // filled only if a listener has a client_identity
 	closes    []func()
 	process   *process
 	client    *kgo.Client // behind adm

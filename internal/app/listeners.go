@@ -3,6 +3,7 @@ package app
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -26,6 +27,10 @@ func newProxy(c *config.Config, a *app, opts []kgo.Opt, own login.Security) (*pr
 		return nil, err
 	}
 	a.follow(bare)
+	if err := a.noteOwnNames(c); err != nil {
+		return nil, err
+	}
+	a.tls = append(a.tls, &a.own)
 	var listeners []proxy.Listener
 	for i := range c.Listeners {
 		l, err := newListener(c, a, &c.Listeners[i], own)
@@ -46,6 +51,14 @@ func newProxy(c *config.Config, a *app, opts []kgo.Opt, own login.Security) (*pr
 	})
 }
 
+// noteOwnNames keeps clients from getting a certificate with the name of one of the configuration's logins.
+func (a *app) noteOwnNames(c *config.Config) error {
+	if !slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.ClientIdentity.CACertFile != "" }) {
+		return nil
+	}
+	return c.AddOwnNames(&a.own)
+}
+
 var errOwnCertificate = errors.New("broker_certificate has the subject of Lockstep's own certificate (destination.tls, or source.tls for a front): its clients would have Lockstep's rights; give them one of another subject")
 
 func newListener(c *config.Config, a *app, l *config.Listener, own login.Security) (proxy.Listener, error) {
@@ -59,7 +72,15 @@ func newListener(c *config.Config, a *app, l *config.Listener, own login.Securit
 	if l.SNI != (config.SNI{}) {
 		out.SNI = &proxy.SNI{BootstrapHost: l.SNI.BootstrapHost, BrokerHost: l.SNI.BrokerHost, AdvertisedPort: l.SNI.AdvertisedPort}
 	}
-	server, err := l.TLS.Server("listener " + l.Address)
+	issuer, err := l.Issuer(&a.own)
+	if err != nil {
+		return out, err
+	}
+	if issuer != nil {
+		out.Identity = issuer.Issue
+		a.tls = append(a.tls, issuer)
+	}
+	server, err := l.TLS.ServerWith("listener "+l.Address, issuer)
 	if err != nil {
 		return out, err
 	}

@@ -119,7 +119,10 @@ func (a *app) take(running, next *config.Config) *config.Config {
 	if ofMirrors {
 		set, err := a.newMirrors(now)
 		if err == nil {
-			if err = a.reloadFronts(now); err != nil {
+			if err = a.noteOwnNames(now); err == nil {
+				err = a.reloadFronts(now)
+			}
+			if err != nil {
 				set.close()
 			}
 		}

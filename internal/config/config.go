@@ -28,7 +28,8 @@ type Listener struct {
 	SNI               SNI               `yaml:"sni" doc:"A name for each broker instead of a port: all on the port of address, told apart by the server name in the TLS hello. Needs tls."`
 	TLS               ListenerTLS       `yaml:"tls" doc:"TLS of the clients. It ends in Lockstep."`
 	ProxyProtocol     ProxyProtocol     `yaml:"proxy_protocol" doc:"off, allowed or required: whether a connection begins with a header of the PROXY protocol, v1 or v2, that tells the client's address. Anyone who can connect can claim any address by it: let only the load balancer connect. Default: off."`
-	BrokerCertificate BrokerCertificate `yaml:"broker_certificate" doc:"A certificate for the brokers, presented on the connections of this listener's clients, for a destination that demands one. To the brokers every client of this listener is its subject then, unless it authenticates with SASL: [listeners.md](listeners.md#a-destination-that-demands-client-certificates)."`
+	BrokerCertificate BrokerCertificate `yaml:"broker_certificate" doc:"A certificate for the brokers, presented on the connections of this listener's clients, for a destination that demands one. To the brokers every client of this listener is its subject then, unless it authenticates with SASL or has its client_identity: [listeners.md](listeners.md#a-destination-that-demands-client-certificates)."`
+	ClientIdentity    ClientIdentity    `yaml:"client_identity" doc:"An authority with which Lockstep shows the brokers the subject of each client's verified certificate, so that ACLs hold as without it: [listeners.md](listeners.md#keep-each-clients-identity)."`
 	Cutover           string            `yaml:"cutover" doc:"Name of a mirror. The listener is then its front: it shows the source until lockstep switch moves its clients to the destination. Default: it always shows the destination."`
 	CloseAtSwitch     bool              `yaml:"close_at_switch" doc:"A switch closes all connections of this front, so that clients agree on the other cluster's API versions. They wait longer then. Default: it closes only those that can't stay open, such as the ones with a SASL login."`
 }
@@ -47,7 +48,7 @@ type ListenerTLS struct {
 	KeyFile      string     `yaml:"key_file" doc:"PEM file with its key."`
 	PasswordFile string     `yaml:"password_file" doc:"File with the passwords of these files, one on each line, if they are [stores or encrypted](listeners.md#java-stores-and-encrypted-keys)."`
 	ClientCAFile string     `yaml:"client_ca_file" doc:"PEM file with the authorities that sign clients' certificates."`
-	ClientAuth   ClientAuth `yaml:"client_auth" doc:"none, optional or required: whether clients must show a certificate of client_ca_file. It decides who may connect; the brokers don't learn of it. Default: none."`
+	ClientAuth   ClientAuth `yaml:"client_auth" doc:"none, optional or required: whether clients must show a certificate of client_ca_file. The brokers learn of it only with client_identity. Default: none."`
 	MinVersion   TLSVersion `yaml:"min_version" doc:"Least TLS version, 1.2 or 1.3. Default: 1.2."`
 	CipherSuites []string   `yaml:"cipher_suites" doc:"Cipher suites of TLS 1.2, by their standard names. Default: Go's choice of secure ones. Those of TLS 1.3 can't be chosen."`
 }
@@ -95,12 +96,13 @@ type TLS struct {
 
 // SASL says where to find credentials. The configuration itself never holds a secret.
 type SASL struct {
-	Mechanism    string `yaml:"mechanism" doc:"PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER or AWS_MSK_IAM; examples: [security.md](security.md#credentials-of-locksteps-own). Empty: no SASL."`
-	Username     string `yaml:"username" doc:"User name, for PLAIN and SCRAM."`
-	PasswordFile string `yaml:"password_file" doc:"File that holds the password; surrounding white space is dropped. It is read again at each login. One of password_file and password_env."`
-	PasswordEnv  string `yaml:"password_env" doc:"Environment variable that holds the password."`
-	OAuth        OAuth  `yaml:"oauth" doc:"Where the token of OAUTHBEARER comes from: a file, or a token endpoint (client credentials)."`
-	AWS          AWS    `yaml:"aws" doc:"Where the keys of AWS_MSK_IAM come from. Without a file: the environment variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN."`
+	Mechanism    string   `yaml:"mechanism" doc:"PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, GSSAPI or AWS_MSK_IAM; examples: [security.md](security.md#credentials-of-locksteps-own). Empty: no SASL."`
+	Username     string   `yaml:"username" doc:"User name for PLAIN and SCRAM, or the principal for GSSAPI."`
+	PasswordFile string   `yaml:"password_file" doc:"File that holds the password; surrounding white space is dropped. It is read again at each login. One of password_file and password_env."`
+	PasswordEnv  string   `yaml:"password_env" doc:"Environment variable that holds the password."`
+	OAuth        OAuth    `yaml:"oauth" doc:"Where the token of OAUTHBEARER comes from: a file, or a token endpoint (client credentials)."`
+	AWS          AWS      `yaml:"aws" doc:"Where the keys of AWS_MSK_IAM come from. Without a file: the AWS SDK's chain, which has the environment, the shared files, and the roles of pods, containers and instances."`
+	Kerberos     Kerberos `yaml:"kerberos" doc:"Where the tickets of GSSAPI come from."`
 }
 
 // OAuth is where a token comes from.
@@ -119,7 +121,7 @@ type OAuth struct {
 // AWS is where AWS keys come from.
 type AWS struct {
 	CredentialsFile string `yaml:"credentials_file" doc:"File in the format of AWS's shared credentials (aws_access_key_id, aws_secret_access_key, aws_session_token). It is read again at each login."`
-	Profile         string `yaml:"profile" doc:"Its section. Empty: default."`
+	Profile         string `yaml:"profile" doc:"Its section. Without the file, a profile of the SDK's shared files, which may assume a role. Empty: the default one."`
 }
 
 // Mirror is a named source with its filters.

@@ -19,6 +19,7 @@ func (c *Config) checkListeners(bad report) {
 		if l.BrokerCertificate != (BrokerCertificate{}) {
 			c.checkBrokerCertificate(l, key+".broker_certificate", bad)
 		}
+		c.checkClientIdentity(l, key+".client_identity", bad)
 		c.checkCutover(l, key, bad)
 		for j := range i {
 			l.against(&c.Listeners[j], key, fmt.Sprintf("listeners[%d]", j), bad)

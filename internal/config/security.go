@@ -8,7 +8,7 @@ import (
 )
 
 // mechanisms lists the SASL mechanisms that Lockstep's own connections can use.
-var mechanisms = []string{"PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER", "AWS_MSK_IAM"}
+var mechanisms = []string{"PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER", "GSSAPI", "AWS_MSK_IAM"}
 
 var (
 	envName      = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
@@ -29,25 +29,29 @@ func (s SASL) check(key string, bad report) {
 		bad(key+".mechanism", "%q is not supported: write %s", s.Mechanism, all)
 		return
 	}
-	password := s.Mechanism != "OAUTHBEARER" && s.Mechanism != "AWS_MSK_IAM"
-	if password {
+	switch s.Mechanism {
+	case "GSSAPI":
+		s.checkKerberos(key, bad)
+	case "OAUTHBEARER", "AWS_MSK_IAM":
+		if s.Username+s.PasswordFile+s.PasswordEnv != "" {
+			bad(key, "username and password are not for %s: remove them", s.Mechanism)
+		}
+	default:
 		if s.Username == "" {
 			bad(key+".username", "is missing")
 		}
 		secret(key, "password", s.PasswordFile, s.PasswordEnv, bad)
-	} else if s.Username+s.PasswordFile+s.PasswordEnv != "" {
-		bad(key, "username and password are not for %s: remove them", s.Mechanism)
 	}
 	if s.Mechanism == "OAUTHBEARER" {
 		s.OAuth.check(key+".oauth", bad)
 	} else if !reflect.ValueOf(s.OAuth).IsZero() {
 		bad(key+".oauth", "is only for OAUTHBEARER: remove it, or change mechanism")
 	}
-	switch {
-	case s.Mechanism != "AWS_MSK_IAM" && s.AWS != AWS{}:
+	if s.Mechanism != "AWS_MSK_IAM" && s.AWS != (AWS{}) {
 		bad(key+".aws", "is only for AWS_MSK_IAM: remove it, or change mechanism")
-	case s.AWS.Profile != "" && s.AWS.CredentialsFile == "":
-		bad(key+".aws.profile", "needs credentials_file")
+	}
+	if s.Mechanism != "GSSAPI" && s.Kerberos != (Kerberos{}) {
+		bad(key+".kerberos", "is only for GSSAPI: remove it, or change mechanism")
 	}
 }
 

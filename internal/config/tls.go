@@ -27,7 +27,10 @@ func (t TLS) Client(what string) (*tlsconf.Client, error) {
 }
 
 // Server loads the TLS settings of a listener, nil when TLS is off.
-func (t ListenerTLS) Server(what string) (*tlsconf.Server, error) {
+func (t ListenerTLS) Server(what string) (*tlsconf.Server, error) { return t.ServerWith(what, nil) }
+
+// ServerWith is Server for a listener that may have a client_identity.
+func (t ListenerTLS) ServerWith(what string, issuer *tlsconf.Issuer) (*tlsconf.Server, error) {
 	if !t.Enabled {
 		return nil, nil
 	}
@@ -43,6 +46,7 @@ func (t ListenerTLS) Server(what string) (*tlsconf.Server, error) {
 		ClientAuth: map[ClientAuth]tlsconf.ClientAuth{
 			ClientAuthOptional: tlsconf.OptionalClientCert, ClientAuthRequired: tlsconf.RequireClientCert,
 		}[t.ClientAuth],
+		Issuer: issuer,
 	})
 }
 

@@ -68,7 +68,7 @@ long.crowd := TestCrowdW11FromABareSource TestCrowdSourceLost TestCrowdW17BusyPr
 	TestApplicationsW5W18ThroughSwitches TestConnectWorkerW19KeepsItsCoordinator
 long.status := TestDrill TestDrillInTrouble TestPrometheus TestPrometheusInOutages TestTroublesThatAreMended \
 	TestTroublesThatEndInAFailover TestWhatPeopleDoBesideTheVerbs
-long.logins := TestSASLOverTLS TestSecureListener TestOwnMechanismsRenew TestClientsBySASL TestRightsLostAndBack \
+long.logins := TestSASLOverTLS TestSecureListener TestOwnMechanismsRenew TestClientsBySASL TestRightsLostAndBack TestClientsKeepTheirIdentity \
 	TestACLsOnRealBrokers TestRightsAreEnough TestFirstHour TestSASLOverKafka TestBrokersWithRules
 long.clients := TestClients TestClientsLong
 long.detach := TestRefusals TestEveryOffset TestCrashAtEveryStep TestDisturbedRewrite TestManyPartitions \

@@ -50,6 +50,9 @@ const (
 type ServerOptions struct {
 	Common
 	ClientAuth ClientAuth
+	// Issuer, if it is set, decides which verified clients get in. A refusal in the handshake tells a client that its
+	// certificate is to blame.
+	Issuer *Issuer
 }
 
 // files are settings made of files. The first load must succeed; later, what
@@ -272,6 +275,14 @@ func NewServer(what string, o ServerOptions) (*Server, error) {
 		}
 		if o.ClientAuth != NoClientCert && cfg.ClientCAs == nil {
 			return nil, errors.New("clients' certificates can't be verified without a file of authorities")
+		}
+		if o.Issuer != nil {
+			cfg.VerifyConnection = func(s tls.ConnectionState) error {
+				if len(s.VerifiedChains) == 0 {
+					return nil
+				}
+				return o.Issuer.Admit(s.VerifiedChains[0][0])
+			}
 		}
 		return cfg, nil
 	})

@@ -3,7 +3,6 @@ package login
 import (
 	"cmp"
 	"fmt"
-	"os"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/sasl/aws"
@@ -11,16 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 )
 
-// awsKeys reads AWS keys from a shared credentials file, or else from the
-// environment.
+// awsKeys reads the keys in the file that the configuration names.
 func awsKeys(c config.AWS) (a aws.Auth, err error) {
-	if c.CredentialsFile == "" {
-		a.AccessKey, a.SecretKey, a.SessionToken = os.Getenv("AWS_ACCESS_KEY_ID"), os.Getenv("AWS_SECRET_ACCESS_KEY"), os.Getenv("AWS_SESSION_TOKEN")
-		if a.AccessKey == "" || a.SecretKey == "" {
-			return aws.Auth{}, fmt.Errorf("AWS_MSK_IAM: the environment variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not set: set them, or sasl.aws.credentials_file")
-		}
-		return a, nil
-	}
 	text, err := readSecret("sasl.aws.credentials_file", c.CredentialsFile)
 	if err != nil {
 		return aws.Auth{}, err

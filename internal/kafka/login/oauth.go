@@ -16,34 +16,15 @@ import (
 	"golang.org/x/oauth2/clientcredentials"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-const (
-	endpointTimeout = 10 * time.Second
-	endpointMinWait = time.Second
-	endpointMaxWait = 30 * time.Second
-	// unknownLife is how long a token is used if the endpoint gives no expiry.
-	unknownLife = time.Minute
-	// minRest is the least remaining lifetime with which a token should start a session. A shorter session can't be
-	// renewed, because brokers require a second between two authentications.
-	minRest = 5 * time.Second
-)
-
-// endpoint gets OAuth tokens with client credentials. All connections to a cluster share one token. It is renewed after
-// four fifths of its lifetime, in time for the sessions that end with it. After a failure the endpoint is not asked
-// again for a while, however many connections need a token.
+// endpoint gets OAuth tokens with client credentials.
 type endpoint struct {
-	o    config.OAuth
-	turn chan struct{} // a lock that guards the fields below
-	have string
-	ends time.Time // when the token in have expires
-	next time.Time // when to renew the token, or to retry after a failure
-	wait time.Duration
-	err  error // of the last try
+	o config.OAuth
+	*renewed[string]
 }
 
-func newEndpoint(o config.OAuth) *endpoint { return &endpoint{o: o, turn: make(chan struct{}, 1)} }
+func newEndpoint(o config.OAuth) *endpoint { return &endpoint{o: o, renewed: newRenewed[string](0)} }
 
 // try checks that the configured secrets and files are readable, without contacting the endpoint.
 func (e *endpoint) try() error {
@@ -51,48 +32,22 @@ func (e *endpoint) try() error {
 	return err
 }
 
-// token returns a valid token, and renews it first if that is due.
-func (e *endpoint) token(ctx context.Context) (string, error) {
-	select {
-	case e.turn <- struct{}{}:
-		defer func() { <-e.turn }()
-	case <-ctx.Done():
-		return "", fmt.Errorf("wait for a token: %w", ctx.Err())
-	}
-	if time.Now().After(e.next) {
-		e.renew(ctx)
-	}
-	if e.have != "" && time.Now().Before(e.ends) {
-		return e.have, nil // also when it could not be renewed yet
-	}
-	return "", e.err
-}
+// token returns a valid token.
+func (e *endpoint) token(ctx context.Context) (string, error) { return e.get(ctx, e.issue) }
 
-// renew asks the endpoint for a token. The caller holds turn.
-func (e *endpoint) renew(ctx context.Context) {
+func (e *endpoint) issue(ctx context.Context) (string, time.Time, error) {
 	asked := time.Now()
 	t, err := e.ask(ctx)
 	switch {
-	case err == nil && !isToken(t.AccessToken):
+	case err != nil:
+	case !isToken(t.AccessToken):
 		err = fmt.Errorf("sasl.oauth.token_url: what %s answered %w", e.host(), errToken)
-	case err == nil && !t.Expiry.IsZero() && !t.Expiry.After(asked):
+	case !t.Expiry.IsZero() && !t.Expiry.After(asked):
 		err = fmt.Errorf("sasl.oauth.token_url: the token that %s answered has expired: compare the clocks", e.host())
+	default:
+		return t.AccessToken, t.Expiry, nil
 	}
-	if err != nil {
-		if ctx.Err() != nil && e.err != nil {
-			return // a cancellation is not the endpoint's fault
-		}
-		e.wait = backoff.After(e.wait, endpointMinWait, endpointMaxWait)
-		e.next = time.Now().Add(backoff.Spread(e.wait, 2))
-		e.err = err
-		return
-	}
-	life := unknownLife
-	if !t.Expiry.IsZero() {
-		life = t.Expiry.Sub(asked)
-	}
-	e.have, e.ends, e.next = t.AccessToken, asked.Add(life), asked.Add(min(life*4/5, life-minRest))
-	e.wait, e.err = 0, nil
+	return "", time.Time{}, err
 }
 
 // host returns the endpoint's host for messages. The path and query may hold secrets.
@@ -110,8 +65,6 @@ func (e *endpoint) ask(ctx context.Context) (*oauth2.Token, error) {
 		return nil, err
 	}
 	defer hc.CloseIdleConnections()
-	ctx, cancel := context.WithTimeout(ctx, endpointTimeout)
-	defer cancel()
 	t, err := c.Token(context.WithValue(ctx, oauth2.HTTPClient, hc))
 	if err != nil {
 		return nil, fmt.Errorf("token endpoint %s: %w", e.host(), explain(err))

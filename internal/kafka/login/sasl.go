@@ -20,7 +20,7 @@ import (
 )
 
 // Mechanism returns the configured SASL mechanism, or nil. It reads the secrets once, so that a mistake fails the
-// start. It keeps none of them, and each login reads them again, so new ones take effect without a restart (AU-01).
+// start. Each login, or each renewal of what expires, reads them again, so new ones take effect without a restart (AU-01).
 func Mechanism(s config.SASL) (sasl.Mechanism, error) {
 	var m sasl.Mechanism
 	var try func() error
@@ -55,8 +55,16 @@ func Mechanism(s config.SASL) (sasl.Mechanism, error) {
 			return oauth.Auth{Token: t, Extensions: s.OAuth.Extensions}, err
 		})
 	case "AWS_MSK_IAM":
+		if s.AWS.CredentialsFile == "" {
+			c := newAWSChain(s.AWS.Profile)
+			m, try = c, c.try
+			break
+		}
 		m = aws.ManagedStreamingIAM(func(context.Context) (aws.Auth, error) { return awsKeys(s.AWS) })
 		try = func() error { _, err := awsKeys(s.AWS); return err }
+	case "GSSAPI":
+		k := newKerberos(s)
+		m, try = k, k.try
 	default:
 		return nil, fmt.Errorf("sasl.mechanism %q is not supported", s.Mechanism)
 	}

@@ -25,10 +25,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 )
 
-func TestMain(m *testing.M) { leaktest.Main(m) }
+func TestMain(m *testing.M) {
+	awstest.Isolate()
+	// A later SDK may have an endpoint that Isolate doesn't know. Its requests then end at the port that refuses them.
+	refusing := os.Getenv("AWS_ENDPOINT_URL")
+	for name, value := range map[string]string{"HTTP_PROXY": refusing, "HTTPS_PROXY": refusing, "NO_PROXY": "127.0.0.1"} {
+		if err := os.Setenv(name, value); err != nil {
+			panic(err)
+		}
+	}
+	leaktest.Main(m)
+}
 
 const canary = "c4nary-S3cret"
 
@@ -92,11 +103,6 @@ func TestEnvironment(t *testing.T) {
 	require.Equal(t, "SCRAM-SHA-256", m.Name())
 	_, err = Mechanism(config.SASL{Mechanism: "PLAIN", Username: "u", PasswordEnv: "LOCKSTEP_TEST_NO_SUCH"})
 	require.ErrorContains(t, err, "sasl.password_env: the environment variable LOCKSTEP_TEST_NO_SUCH is not set")
-	for _, k := range []string{"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"} {
-		t.Setenv(k, "")
-	}
-	_, err = Mechanism(config.SASL{Mechanism: "AWS_MSK_IAM"})
-	require.ErrorContains(t, err, "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not set")
 	t.Setenv("AWS_ACCESS_KEY_ID", "id")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", canary)
 	m, err = Mechanism(config.SASL{Mechanism: "AWS_MSK_IAM"})

@@ -143,7 +143,7 @@ func explain(err error) error {
 	case "certificate":
 		return fmt.Errorf("%w: set tls.ca_file to what signed the broker's certificate, or tls.server_name to a name in it", err)
 	case "credentials":
-		return fmt.Errorf("%w: correct sasl.username and the password", err)
+		return fmt.Errorf("%w: correct the credentials under sasl", err)
 	case "refused":
 		return fmt.Errorf("%w: nothing listens there", err)
 	}
@@ -165,6 +165,7 @@ func (k *checker) destination(ctx context.Context) *side {
 	defer cancel()
 	k.versions(ctx, s, destinationNeeds)
 	k.brokerPorts(s)
+	k.identities(ctx, s, nil)
 	k.groupTimeout(ctx, s)
 	k.clusterRights(ctx, s)
 	k.probe(ctx, s, sec)
@@ -193,6 +194,7 @@ func (k *checker) mirror(ctx context.Context, m *config.Mirror, dst *side) {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	k.versions(ctx, src, sourceNeeds)
+	k.identities(ctx, src, m)
 	if dst != nil && dst.meta.Cluster == src.meta.Cluster {
 		k.add(Fail, m.Name, "loop", "source and destination are the same cluster (%s): correct source.bootstrap", src.meta.Cluster)
 		return

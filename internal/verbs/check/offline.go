@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
@@ -22,6 +23,8 @@ func Offline(c *config.Config) []Finding {
 	for i := range c.Listeners {
 		where := fmt.Sprintf("listeners[%d]", i)
 		_, err := c.Listeners[i].TLS.Server(where)
+		loaded(where, err)
+		_, err = c.Listeners[i].Issuer(&tlsconf.Own{})
 		loaded(where, err)
 	}
 	_, _, err := login.Destination(c.Destination)

@@ -8,11 +8,13 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
+	"encoding/asn1"
 	"encoding/pem"
 	"math/big"
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -57,10 +59,43 @@ func serial(t testing.TB) *big.Int {
 // (PKCS #8 key, as Kafka takes it too).
 func (ca *CA) Issue(t testing.TB, subject string, hosts ...string) (certPEM, keyPEM []byte) {
 	t.Helper()
+	raw, err := asn1.Marshal(pkix.Name{CommonName: subject}.ToRDNSequence())
+	require.NoError(t, err)
+	return ca.IssueRaw(t, raw, hosts...)
+}
+
+// Subject encodes a subject. Its arguments are pairs of an attribute (CN, O or OU) and a value, which is a string or an
+// asn1.RawValue. Kafka prints them from last to first.
+func Subject(t testing.TB, pairs ...any) []byte {
+	t.Helper()
+	var name pkix.RDNSequence
+	for pair := range slices.Chunk(pairs, 2) {
+		oid := asn1.ObjectIdentifier{2, 5, 4, map[any]int{"CN": 3, "O": 10, "OU": 11}[pair[0]]}
+		name = append(name, pkix.RelativeDistinguishedNameSET{{Type: oid, Value: pair[1]}})
+	}
+	raw, err := asn1.Marshal(name)
+	require.NoError(t, err)
+	return raw
+}
+
+// OwnFiles writes the authority's certificate and key to dir/name.crt and dir/name.key.
+func (ca *CA) OwnFiles(t testing.TB, dir, name string) (cert, key string) {
+	t.Helper()
+	der, err := x509.MarshalPKCS8PrivateKey(ca.key)
+	require.NoError(t, err)
+	cert, key = filepath.Join(dir, name+".crt"), filepath.Join(dir, name+".key")
+	Write(t, cert, ca.PEM)
+	Write(t, key, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}))
+	return cert, key
+}
+
+// IssueRaw is Issue for an encoded subject.
+func (ca *CA) IssueRaw(t testing.TB, subject []byte, hosts ...string) (certPEM, keyPEM []byte) {
+	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
 	tmpl := &x509.Certificate{
-		SerialNumber: serial(t), Subject: pkix.Name{CommonName: subject},
+		SerialNumber: serial(t), RawSubject: subject,
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
 		KeyUsage:    x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},

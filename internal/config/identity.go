@@ -1,0 +1,80 @@
+package config
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
+)
+
+// ClientIdentity is the authority with which a listener vouches for its clients at the brokers.
+type ClientIdentity struct {
+	CACertFile string   `yaml:"ca_cert_file" doc:"PEM file with the certificate of an authority that the brokers trust for clients, followed by its chain. Loaded again when it changes, as the key."`
+	CAKeyFile  string   `yaml:"ca_key_file" doc:"PEM file with its key. The listener's tls.password_file has its password."`
+	Exclude    []string `yaml:"exclude" doc:"Subjects that are refused, such as those of super.users. CN=admin refuses every subject that has this attribute, in any case or encoding. Lockstep's own names are always refused."`
+}
+
+func (id ClientIdentity) set() bool { return id.CACertFile+id.CAKeyFile != "" || len(id.Exclude) > 0 }
+
+func (c *Config) checkClientIdentity(l *Listener, key string, bad report) {
+	id, m := l.ClientIdentity, c.FrontOf(l)
+	if !id.set() {
+		return
+	}
+	if id.CACertFile == "" || id.CAKeyFile == "" {
+		bad(key, "needs ca_cert_file and ca_key_file")
+	}
+	if l.TLS.ClientAuth != ClientAuthRequired && l.TLS.ClientAuth != ClientAuthOptional {
+		bad(key, "is for clients with verified certificates: set the listener's tls.client_auth and tls.client_ca_file")
+	}
+	if !c.Destination.TLS.Enabled && (m == nil || !m.Source.TLS.Enabled) {
+		bad(key, "is for brokers with TLS: set destination.tls, or remove it")
+	}
+	for i, text := range id.Exclude {
+		if _, err := tlsconf.ParseName(text); err != nil {
+			bad(fmt.Sprintf("%s.exclude[%d]", key, i), "%v", err)
+		}
+	}
+}
+
+// Issuer loads the listener's client_identity, or returns nil if it has none. It never issues a name that is in own.
+func (l *Listener) Issuer(own *tlsconf.Own) (*tlsconf.Issuer, error) {
+	id := l.ClientIdentity
+	if !id.set() {
+		return nil, nil
+	}
+	o := tlsconf.IssuerOptions{CertFile: id.CACertFile, KeyFile: id.CAKeyFile, PasswordFile: l.TLS.PasswordFile, Own: own}
+	for _, text := range id.Exclude {
+		n, err := tlsconf.ParseName(text)
+		if err != nil {
+			return nil, err
+		}
+		o.Exclude = append(o.Exclude, n)
+	}
+	return tlsconf.NewIssuer("client_identity of "+l.Address, o)
+}
+
+// AddOwnNames adds the names of all of Lockstep's own logins to own.
+func (c *Config) AddOwnNames(own *tlsconf.Own) error {
+	clusters := []Source{{TLS: c.Destination.TLS, SASL: c.Destination.SASL}}
+	for i := range c.Mirrors {
+		clusters = append(clusters, c.Mirrors[i].Source)
+	}
+	for _, s := range clusters {
+		own.AddUser(s.SASL.Username)
+		own.AddUser(s.SASL.OAuth.ClientID)
+		// Brokers know the Kerberos principal name/host@REALM by its first part.
+		if end := strings.IndexAny(s.SASL.Username, "/@"); end > 0 && s.SASL.Mechanism == "GSSAPI" {
+			own.AddUser(s.SASL.Username[:end])
+		}
+		if !s.TLS.Enabled || s.TLS.CertFile == "" {
+			continue
+		}
+		files, err := s.TLS.Client("Lockstep's own login")
+		if err != nil {
+			return err
+		}
+		own.AddCertificate(s.TLS.CertFile, files)
+	}
+	return nil
+}

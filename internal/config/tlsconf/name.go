@@ -1,0 +1,161 @@
+package tlsconf
+
+import (
+	"crypto/x509"
+	"encoding/asn1"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf16"
+
+	"golang.org/x/text/cases"
+	"golang.org/x/text/unicode/norm"
+)
+
+// Name is a set of attributes of a certificate's subject. It ignores their order, case, spacing and encoding, because
+// a broker's rules for principals may ignore those too.
+type Name []attribute
+
+type attribute struct {
+	oid      string
+	readings []string // the texts that a broker may take the value for, folded
+}
+
+const commonName = "2.5.4.3"
+
+// keywords are the attributes' names in RFC 4514, in Java and in OpenSSL.
+var keywords = map[string]string{
+	"CN": commonName, "SN": "2.5.4.4", "SURNAME": "2.5.4.4", "SERIALNUMBER": "2.5.4.5", "C": "2.5.4.6", "L": "2.5.4.7", "ST": "2.5.4.8", "S": "2.5.4.8",
+	"STREET": "2.5.4.9", "O": "2.5.4.10", "OU": "2.5.4.11", "T": "2.5.4.12", "TITLE": "2.5.4.12", "GN": "2.5.4.42", "GIVENNAME": "2.5.4.42",
+	"UID": "0.9.2342.19200300.100.1.1", "DC": "0.9.2342.19200300.100.1.25", "E": "1.2.840.113549.1.9.1", "EMAILADDRESS": "1.2.840.113549.1.9.1",
+}
+
+// fold returns the form in which values are compared.
+func fold(s string) string {
+	s = strings.Map(func(r rune) rune {
+		if !unicode.IsSpace(r) && unicode.In(r, unicode.Cc, unicode.Cf) {
+			return -1
+		}
+		return r
+	}, norm.NFKC.String(s))
+	// Folding alone keeps the dotless i apart from the I that Java makes of it.
+	return strings.Join(strings.Fields(cases.Fold().String(strings.ToUpper(s))), " ")
+}
+
+// readings returns a value as its type defines it, and as UTF-8, which is how Java 17 reads every type of string.
+func readings(v asn1.RawValue) []string {
+	var runes []rune
+	switch v.Tag {
+	case asn1.TagBMPString:
+		var units []uint16
+		for b := v.Bytes; len(b) > 1; b = b[2:] {
+			units = append(units, uint16(b[0])<<8|uint16(b[1]))
+		}
+		runes = utf16.Decode(units)
+	case asn1.TagT61String:
+		for _, b := range v.Bytes {
+			runes = append(runes, rune(b))
+		}
+	default:
+		return []string{fold(string(v.Bytes))}
+	}
+	return []string{fold(string(v.Bytes)), fold(string(runes))}
+}
+
+// attributeSET is one level of a subject. encoding/asn1 knows a set by the name of its type.
+type attributeSET []struct {
+	Type  asn1.ObjectIdentifier
+	Value asn1.RawValue
+}
+
+func subjectOf(c *x509.Certificate) (Name, error) {
+	var levels []attributeSET
+	if rest, err := asn1.Unmarshal(c.RawSubject, &levels); err != nil || len(rest) > 0 {
+		return nil, errors.New("the certificate's subject can't be read")
+	}
+	var n Name
+	for _, a := range slices.Concat(levels...) {
+		n = append(n, attribute{a.Type.String(), readings(a.Value)})
+	}
+	if len(n) == 0 {
+		return nil, errors.New("the certificate has no subject")
+	}
+	return n, nil
+}
+
+// within reports whether subject has all the attributes of n.
+func (n Name) within(subject Name) bool {
+	for _, want := range n {
+		if !slices.ContainsFunc(subject, func(a attribute) bool {
+			return a.oid == want.oid && slices.ContainsFunc(a.readings, func(r string) bool { return slices.Contains(want.readings, r) })
+		}) {
+			return false
+		}
+	}
+	return true
+}
+
+var (
+	attributeRE = regexp.MustCompile(`(?s)^\s*([\w.]+)\s*=\s*(?:"((?:\\.|[^"\\])*)"\s*|((?:\\.|[^,;+"\\])*))(?:[,;+]|$)`)
+	escapeRE    = regexp.MustCompile(`(?s)\\(?:[[:xdigit:]]{2}|.)`)
+	oidRE       = regexp.MustCompile(`^(?:0|[1-9]\d*)(?:\.(?:0|[1-9]\d*))+$`)
+)
+
+// ParseName reads a name as Kafka's ACLs have it, with or without "User:" in front. Text without "=" is a common name.
+func ParseName(text string) (Name, error) {
+	text = strings.TrimPrefix(strings.TrimSpace(text), "User:")
+	if !strings.Contains(text, "=") {
+		text = `CN="` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(text) + `"`
+	}
+	var n Name
+	for rest := text; rest != ""; {
+		m := attributeRE.FindStringSubmatch(rest)
+		if m == nil {
+			return nil, fmt.Errorf("%q is no subject: write it as in CN=admin,O=Example", text)
+		}
+		rest = rest[len(m[0]):]
+		a, err := parseAttribute(m[1], m[2], m[3])
+		if err != nil {
+			return nil, fmt.Errorf("%q: %w", text, err)
+		}
+		n = append(n, a)
+	}
+	return n, nil
+}
+
+// parseAttribute takes a value that is either quoted or plain (RFC 2253, 4).
+func parseAttribute(keyword, quoted, plain string) (attribute, error) {
+	a := attribute{oid: strings.TrimPrefix(strings.ToUpper(keyword), "OID.")}
+	if oid, ok := keywords[a.oid]; ok {
+		a.oid = oid
+	} else if !oidRE.MatchString(a.oid) {
+		return a, fmt.Errorf("the attribute %s is unknown: write CN, O, OU or another usual one, or its number, such as 2.5.4.17", keyword)
+	}
+	if digits, ok := strings.CutPrefix(strings.TrimSpace(plain), "#"); ok {
+		var v asn1.RawValue
+		der, err := hex.DecodeString(digits)
+		if err == nil {
+			_, err = asn1.Unmarshal(der, &v)
+		}
+		if err != nil {
+			return a, fmt.Errorf("the value of %s begins with # and is no encoded string: write \\# for that sign", keyword)
+		}
+		a.readings = readings(v)
+		return a, nil
+	}
+	value := fold(escapeRE.ReplaceAllStringFunc(quoted+plain, func(escape string) string {
+		if b, err := hex.DecodeString(escape[1:]); err == nil {
+			return string(b)
+		}
+		return escape[1:]
+	}))
+	if value == "" || strings.Contains(value, "*") && !strings.Contains(plain, `\*`) {
+		return a, fmt.Errorf("the value of %s is empty or has a *, which is no wildcard here: leave the attribute out to match every value, or write \\* for that sign", keyword)
+	}
+	a.readings = []string{value}
+	return a, nil
+}

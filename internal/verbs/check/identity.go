@@ -1,0 +1,87 @@
+package check
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
+	"fmt"
+	"net"
+	"strconv"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
+)
+
+// expiryNotice is how long before its end an authority is warned of.
+const expiryNotice = 14 * 24 * time.Hour
+
+// identities tries the client_identity of each listener that leads to a cluster: the source of m, or the destination if
+// m is nil.
+func (k *checker) identities(ctx context.Context, s *side, m *config.Mirror) {
+	settings := k.c.Destination.TLS
+	if m != nil {
+		settings = m.Source.TLS
+	}
+	for i := range k.c.Listeners {
+		l, key := &k.c.Listeners[i], fmt.Sprintf("listeners[%d].client_identity", i)
+		if m != nil && l.Cutover != m.Name {
+			continue
+		}
+		switch issuer, err := l.Issuer(&tlsconf.Own{}); {
+		case err != nil:
+			k.add(Fail, s.where, "identity", "%v", err)
+		case issuer == nil:
+		case !settings.Enabled:
+			k.add(Warn, s.where, "identity", "%s has no effect at these brokers, because they are reached without TLS", key)
+		default:
+			level, text := tryIdentity(ctx, s, settings, issuer)
+			k.add(level, s.where, "identity", "%s: %s", key, text)
+		}
+	}
+}
+
+// tryIdentity shows each broker a certificate for a name that nobody has.
+func tryIdentity(ctx context.Context, s *side, settings config.TLS, issuer *tlsconf.Issuer) (Level, string) {
+	files, err := settings.WithCertificate(config.BrokerCertificate{}).Client(s.where)
+	if err != nil {
+		return Fail, err.Error()
+	}
+	nobody := pkix.Name{CommonName: "lockstep-check-" + rand.Text()[:8]}
+	subject, err := asn1.Marshal(nobody.ToRDNSequence())
+	if err != nil {
+		return Fail, err.Error()
+	}
+	cert, err := issuer.Issue(&x509.Certificate{Subject: nobody, RawSubject: subject, NotAfter: time.Now().Add(time.Hour)})
+	if err != nil {
+		return Fail, err.Error()
+	}
+	for _, b := range s.meta.Brokers {
+		asked := false
+		dialer := &kconn.Dialer{ClientID: login.ID, TLS: func(addr string) *tls.Config {
+			cfg := files.Config(addr).Clone()
+			cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { asked = true; return cert, nil }
+			return cfg
+		}}
+		c, err := dialer.Init().Dial(ctx, net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port))))
+		switch {
+		case err != nil && asked:
+			return Fail, fmt.Sprintf("broker %d does not accept its certificates: add ca_cert_file to the brokers' truststore, and compare the clocks (%v)", b.NodeID, err)
+		case err != nil:
+			return Fail, fmt.Sprintf("it could not be tried at broker %d: %v", b.NodeID, explain(err))
+		}
+		_ = c.Close() // it has answered
+		if !asked {
+			return Warn, fmt.Sprintf("broker %d asks for no certificate, so clients without SASL are anonymous there: set its ssl.client.auth to required", b.NodeID)
+		}
+	}
+	if ends := issuer.Expires(); time.Until(ends) < expiryNotice {
+		return Warn, fmt.Sprintf("the brokers accept its certificates, but its authority expires at %s: replace ca_cert_file", ends.Format(time.RFC3339))
+	}
+	return OK, "the brokers accept its certificates"
+}

@@ -1,0 +1,38 @@
+package proxy
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+)
+
+// verified returns the certificate of a client, if the handshake has verified one and the listener will need it.
+func (f *listener) verified(tc *tls.Conn) *x509.Certificate {
+	if f.Identity == nil {
+		return nil
+	}
+	if chains := tc.ConnectionState().VerifiedChains; len(chains) > 0 {
+		return chains[0][0]
+	}
+	return nil
+}
+
+// brokerTLS returns the settings for a client's connections to a cluster, or nil for plaintext. It may sign a
+// certificate, so it must not run on a loop.
+func (f *listener) brokerTLS(to *cluster, client *x509.Certificate) (func(addr string) *tls.Config, error) {
+	settings := to.tlsFor(f)
+	if settings == nil || client == nil {
+		return settings, nil
+	}
+	cert, err := f.Identity(client)
+	if err != nil {
+		return nil, err
+	}
+	return func(addr string) *tls.Config {
+		cfg := settings(addr).Clone()
+		// crypto/tls leaves out one of Certificates whose authority the broker doesn't list, and the client would be
+		// anonymous. A resumed session would be that of another client.
+		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return cert, nil }
+		cfg.ClientSessionCache = nil
+		return cfg
+	}, nil
+}
