@@ -1,0 +1,120 @@
+package fill
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// A log without holes is filled to the base of its first batch, and then has the source's offsets for all its records.
+// Holes are not copied, so a log that has them falls behind with each one. It is filled to the source's end, which covers
+// all that it has, and further by the room for those to come.
+
+// Rule decides which topics get room.
+type Rule struct {
+	Room   int64
+	always []*regexp.Regexp
+}
+
+// NewRule returns a rule under which the topics that match one of the expressions as a whole get room in any case.
+func NewRule(room int64, always []string) (Rule, error) {
+	r := Rule{Room: room}
+	for _, x := range always {
+		re, err := regexp.Compile("^(?:" + x + ")$")
+		if err != nil {
+			return r, fmt.Errorf("same_offsets.room_for: %w", err)
+		}
+		r.always = append(r.always, re)
+	}
+	return r, nil
+}
+
+// Holes reports whether a source topic has holes or is likely to get them. It asks for transactional producers, and reads
+// samples of the logs, so it can miss transactions that ended long ago.
+func (r Rule) Holes(ctx context.Context, source *kgo.Client, topic string, compacted bool) (bool, error) {
+	if compacted || slices.ContainsFunc(r.always, func(re *regexp.Regexp) bool { return re.MatchString(topic) }) {
+		return true, nil
+	}
+	adm := kadm.NewClient(source)
+	starts, err := adm.ListStartOffsets(ctx, topic)
+	if err = errors.Join(err, starts.Error()); err != nil {
+		return false, err
+	}
+	ends, err := adm.ListEndOffsets(ctx, topic)
+	if err = errors.Join(err, ends.Error()); err != nil {
+		return false, err
+	}
+	// Brokers before 2.8 don't know this request, and the samples must do.
+	producers, _ := adm.DescribeProducers(ctx, ends.Offsets().TopicsSet())
+	if slices.ContainsFunc(producers.SortedProducers(), func(p kadm.DescribedProducer) bool { return p.CoordinatorEpoch >= 0 || p.CurrentTxnStartOffset >= 0 }) {
+		return true, nil
+	}
+	filled := slices.DeleteFunc(ends.Offsets().Sorted(), func(end kadm.Offset) bool { return starts[topic][end.Partition].Offset >= end.At })
+	for i := 0; i < samples && len(filled) > 0; i++ {
+		end := filled[i%len(filled)]
+		start := starts[topic][end.Partition].Offset
+		if holes, err := sample(ctx, source, topic, end.Partition, start+(end.At-1-start)*int64(i)/(samples-1)); holes || err != nil {
+			return holes, err
+		}
+	}
+	return false, nil
+}
+
+// samples is how many places of a topic are read. They go round its partitions, and from the logs' starts to their ends.
+const samples = 16
+
+func sample(ctx context.Context, source *kgo.Client, topic string, partition int32, at int64) (holes bool, _ error) {
+	records, err := fetch(ctx, source, topic, partition, at, 32<<10)
+	if errors.Is(err, kerr.OffsetOutOfRange) { // retention has just passed it
+		return false, nil
+	}
+	for err == nil && !holes {
+		b, rest, partial := protocol.NextBatch(records)
+		if partial != nil {
+			break
+		}
+		holes, at, records = b.IsTransactional() || b.HasHoles() || b.BaseOffset() > at, b.NextOffset(), rest
+	}
+	return holes, err
+}
+
+func fetch(ctx context.Context, source *kgo.Client, topic string, partition int32, at int64, size int32) ([]byte, error) {
+	broker, target, err := logread.Leader(ctx, source, topic, partition)
+	if err != nil {
+		return nil, err
+	}
+	a, err := logread.Fetch(ctx, broker, logread.Query{Target: target, MaxBytes: size}, at)
+	if err != nil {
+		return nil, err
+	}
+	return a.RecordBatches, nil
+}
+
+// Base returns where the source's batch that holds an offset begins, because batches are mirrored whole.
+func Base(ctx context.Context, source *kgo.Client, topic string, partition int32, offset int64) (int64, error) {
+	if offset == 0 {
+		return 0, nil
+	}
+	records, err := fetch(ctx, source, topic, partition, offset, 1)
+	if b, _, none := protocol.NextBatch(records); none == nil {
+		offset = min(offset, b.BaseOffset())
+	}
+	return offset, err
+}
+
+// Cost returns about how many bytes each replica takes for some offsets, and how long their leaders' CPUs work. It was
+// measured on Kafka 4.3.
+func Cost(offsets int64) (bytes int64, cpu time.Duration) {
+	const bytesEach, perSecond = 0.85, 9e6
+	return int64(float64(offsets) * bytesEach), time.Duration(float64(offsets) / perSecond * float64(time.Second))
+}
