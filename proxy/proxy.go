@@ -188,7 +188,7 @@ func New(opts Options) (_ *Proxy, err error) {
 	if opts.View != nil && p.destination.handler == nil {
 		p.handlers = virtual.New(virtual.Options{
 			View: opts.View, Logger: p.log, FetchUpstreamMax: opts.FetchUpstreamMaxBytes,
-			Counters: p.m.handlers, PutTrim: p.putTrim(opts.Writer),
+			Counters: p.m.handlers, PutTrim: p.putTrim(opts.Writer), Translator: p.translator(),
 		})
 		p.destination.handler, p.view = p.handlers, opts.View
 	}

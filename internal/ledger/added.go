@@ -141,6 +141,7 @@ func (v *View) applyNamed(c change) {
 	case *Note:
 		v.notes.Store(noteKeyOf(c.key), x)
 		v.noted(noteKeyOf(c.key), x)
+		v.awaitDetachment(c)
 		v.switches.apply(noteKeyOf(c.key), x, c.offset)
 	default:
 		if c.err != nil {

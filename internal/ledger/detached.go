@@ -1,8 +1,10 @@
 package ledger
 
 import (
+	"net/url"
 	"sync"
 	"sync/atomic"
+	"time"
 )
 
 // These notes belong to topics that leave Lockstep (package detach).
@@ -11,14 +13,17 @@ const (
 	SubjectDetached = "detached"
 	// SubjectRewritten notes hold a [Rewrite]. Their id is the [RecordKey].
 	SubjectRewritten = "rewritten"
+	// SubjectMoves notes hold a [Move]. Their id is the [View.MoveID].
+	SubjectMoves = "detached-group"
 )
 
-// DetachStep says how far a topic is on its way out. In every step the proxy refuses reads and commits, because a
-// request doesn't show whether its offset is the source's or the brokers'.
+// DetachStep says how far a topic is on its way out. Unless the topic keeps its offsets, the proxy refuses reads and
+// commits in every step, because a request doesn't show whether its offset is the source's or the brokers'.
 type DetachStep string
 
 // These are the steps. A topic that is attached has none.
 const (
+	Levelling   DetachStep = "levelling"   // the offsets are being made the same; those of groups are still the old ones
 	Detaching   DetachStep = "detaching"   // the groups' offsets are being translated
 	Rewriting   DetachStep = "rewriting"   // the log is being copied, so writes wait too
 	Detached    DetachStep = "detached"    // the groups have the brokers' offsets
@@ -32,6 +37,55 @@ type Detachment struct {
 	Run     string     `json:"run"`     // the command at work; one that reads another's name here gives up
 	// Configs holds the original values of the topic configs that a rewrite changes. "" stands for one that was not set.
 	Configs map[string]string `json:"configs,omitempty"`
+	// Same holds, by partition, the offset from which Lockstep and the brokers have the same offsets. It is set if the
+	// topic is detached and keeps its offsets. Groups then store the brokers' offsets, without a leader epoch.
+	Same []int64 `json:"same,omitempty"`
+	// Hold asks the proxies to let groups wait while the command changes what their offsets mean. With HoldWrites,
+	// producers wait too. Each hold has a new value.
+	Hold       string `json:"hold,omitempty"`
+	HoldWrites bool   `json:"holdWrites,omitempty"`
+
+	seen time.Time // when this process first read Hold
+}
+
+// HoldFor is how long a proxy obeys a hold, so that a command that is killed stops nobody for good. The command has half
+// of that time, counted from before its write. The other half covers an instance that reads the ledger late.
+const HoldFor = 30 * time.Second
+
+// Keeps reports whether the topic leaves with its offsets, so that the proxy goes on serving it.
+func (d Detachment) Keeps() bool { return d.Step == Levelling || d.Step == Detached && d.Same != nil }
+
+// Unfinished reports whether a command is at work on the topic, or has been interrupted.
+func (d Detachment) Unfinished() bool { return d.Step != "" && d.Step != Detached || d.Hold != "" }
+
+// Holds reports whether clients must wait now.
+func (d Detachment) Holds(now time.Time) bool { return d.Hold != "" && now.Sub(d.seen) < HoldFor }
+
+// SameFrom returns a partition's entry of Same. A partition that was added later has never had other offsets.
+func (d Detachment) SameFrom(partition int32) int64 {
+	if partition < 0 || int(partition) >= len(d.Same) {
+		return 0
+	}
+	return d.Same[partition]
+}
+
+// Move is the translation of one group's offsets in one topic.
+type Move struct {
+	Group   string         `json:"group"`
+	Offsets []*MovedOffset `json:"offsets"`
+}
+
+// MovedOffset is a group's offset in one partition, through Lockstep and at the brokers.
+type MovedOffset struct {
+	Partition int32 `json:"partition"`
+	Old       int64 `json:"old"`
+	OldEpoch  int32 `json:"old_epoch"`
+	New       int64 `json:"new"`
+}
+
+// MoveID returns the id of the note with a group's [Move] in a topic.
+func (v *View) MoveID(topic, group string) string {
+	return v.TopicIDs(topic).Own.String() + "/" + url.PathEscape(group)
 }
 
 // Rewrite names a log whose mirrored span may hold records that clients wrote here. It lapses with the next start,
@@ -43,12 +97,14 @@ type Rewrite struct {
 
 // detachments holds those notes decoded, so that the proxy's event loops parse nothing.
 type detachments struct {
-	topics sync.Map // topic → *Detachment
-	count  atomic.Int64
+	topics  sync.Map // topic → *Detachment
+	count   atomic.Int64
+	version atomic.Uint64
 }
 
 // noted applies a note, or its removal if n is nil. A note that can't be read closes its topic to all clients.
 func (ds *detachments) noted(topic string, n *Note) error {
+	defer ds.version.Add(1)
 	if n == nil {
 		if _, had := ds.topics.LoadAndDelete(topic); had {
 			ds.count.Add(-1)
@@ -60,11 +116,52 @@ func (ds *detachments) noted(topic string, n *Note) error {
 	if err != nil {
 		d = &Detachment{Step: Rewriting}
 	}
+	d.seen = time.Now()
+	if was, had := ds.topics.Load(topic); had && was.(*Detachment).Hold == d.Hold {
+		d.seen = was.(*Detachment).seen
+	}
 	if _, had := ds.topics.Swap(topic, d); !had {
 		ds.count.Add(1)
 	}
 	return err
 }
+
+// awaitDetachment has this instance acknowledge a detachment at once, because clients may be waiting. v.mu is held.
+func (v *View) awaitDetachment(c change) {
+	if noteKeyOf(c.key).subject == SubjectDetached {
+		st := &v.parts[c.key.LedgerPartition()]
+		st.awaited = max(st.awaited, c.offset)
+	}
+}
+
+// Unaware returns the instances that may serve clients and have not acknowledged a topic's newest [Detachment], or a
+// record that was written while that holds the topic's writes. One that has done so has no earlier write in flight (H10).
+func (v *View) Unaware(topic string) (ids []string) {
+	k, err := ParseKey([]byte((&Note{Subject: SubjectDetached, ID: topic}).Key()))
+	if err != nil {
+		return []string{err.Error()}
+	}
+	awaited := map[int32]int64{k.LedgerPartition(): -1}
+	v.EachOf(topic, func(p *Partition) { awaited[p.Home] = -1 })
+	v.mu.Lock()
+	for n := range awaited {
+		awaited[n] = v.parts[n].awaited
+	}
+	v.mu.Unlock()
+	for _, i := range v.Instances() {
+		seen := len(i.Applied) == Partitions
+		for n, offset := range awaited {
+			seen = seen && i.Applied[n] > offset
+		}
+		if !seen && time.Since(i.ServesUntil) < RequestTimeout {
+			ids = append(ids, i.ID)
+		}
+	}
+	return ids
+}
+
+// DetachVersion returns a number that changes with any [Detachment].
+func (v *View) DetachVersion() uint64 { return v.index.moves.detached.version.Load() }
 
 // AnyDetached reports whether any topic may have a [Detachment].
 func (v *View) AnyDetached() bool { return v.index.moves.detached.count.Load() > 0 }

@@ -22,6 +22,7 @@ type moves struct {
 	stops    sync.Map     // record key → *producers.Stop
 	lastStop atomic.Int64 // in ms
 	detached detachments
+	fills    fills
 }
 
 // noted applies a note, or its removal if n is nil. If the note is unreadable, the previous one stays in use. v.mu is
@@ -33,6 +34,8 @@ func (v *View) noted(k noteKey, n *Note) {
 		err = v.index.show(k.id, n)
 	case SubjectDetached:
 		err = v.index.moves.detached.noted(k.id, n)
+	case SubjectFill:
+		err = v.index.moves.fills.noted(k.id, n)
 	case SubjectProducers:
 		err = v.index.moves.stopped(k.id, n)
 	}

@@ -329,7 +329,7 @@ func (v *View) apply(changes []change) {
 		case *Record:
 			sl.setRecord(val, c.err)
 			sl.recordAt = c.offset
-			if val.State == epoch.StateLogAlignment || val.State == epoch.StateULERecovery {
+			if val.State == epoch.StateLogAlignment || val.State == epoch.StateULERecovery || v.Detachment(val.Topic).HoldWrites {
 				st := &v.parts[c.key.LedgerPartition()]
 				st.awaited = max(st.awaited, c.offset)
 			}

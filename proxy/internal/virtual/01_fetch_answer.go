@@ -389,23 +389,28 @@ func (p *fetchPart) marks(raw protocol.FetchPartition, out pick, end, seen int64
 	a := &p.answer
 	a.HighWatermark, a.LastStableOffset = hw, hw
 	if open.Kind == epoch.Native && raw.HighWatermark >= open.PStart {
-		shift := open.VStart - open.PStart
-		a.HighWatermark = raw.HighWatermark + shift
-		a.LastStableOffset = max(raw.LastStableOffset, open.PStart) + shift
+		a.HighWatermark, a.LastStableOffset = l.NativeAt(raw.HighWatermark), l.NativeAt(raw.LastStableOffset)
 	}
 	if len(out.batches) > 0 {
 		if s := l.Spans[out.batches[0].at.Span]; s.Kind == epoch.Native {
 			// No transaction is open where a span begins or ends (H9), so a transaction of another span has its marker
 			// there too. A client that was told of it would drop the same producer's records in this span (M10).
+			// Only a span that continues another one inherits its transactions.
 			limit := maxOffset
 			if i := out.batches[0].at.Span; i+1 < len(l.Spans) {
 				limit = l.Spans[i+1].PStart
+			} else if before := l.Continued(); before != nil {
+				s = *before
 			}
 			for _, t := range raw.Aborted {
 				if t.FirstOffset < s.PStart || t.FirstOffset >= limit {
 					continue
 				}
-				t.FirstOffset += s.VStart - s.PStart
+				if limit == maxOffset {
+					t.FirstOffset = l.NativeAt(t.FirstOffset)
+				} else {
+					t.FirstOffset += s.VStart - s.PStart
+				}
 				a.Aborted = append(a.Aborted, t)
 			}
 		}

@@ -163,6 +163,7 @@ func (f *fetch) planPart(p *fetchPart, done func()) {
 		return
 	}
 	f.blind(p)
+	f.straggling(p)
 	if _, ok := physicalEpoch(p.log, p.currentEpoch); !ok {
 		p.refuse(kerr.FencedLeaderEpoch.Code)
 		done()

@@ -225,6 +225,12 @@ func (l *offsetLookup) answer(v, timestamp int64, epoch int32) {
 // so both isolation levels get the same end there. A client that reads up to it never waits at a hole in the tail
 // (H11).
 func (f *listOffsets) latest(l *offsetLookup, r *reader, hw int64, next func()) {
+	if s := l.log.Log.Continued(); s != nil && l.isolation != 0 && s.PStart <= hw && hw < s.PEnd {
+		v := l.log.Log.NativeAt(hw) // a transaction is open since before the log was levelled
+		l.answer(v, -1, l.log.Log.Chain.At(v))
+		next()
+		return
+	}
 	r.tail(l.log, hw, func(e ends, code int16) {
 		if code != 0 {
 			l.fail(code)

@@ -2,71 +2,99 @@ package virtual
 
 import (
 	"math"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// commit is an OffsetCommit or a TxnOffsetCommit while some topic is detached. It gives that topic's partitions numbers
-// that no topic has. The broker then authorises the whole request and stores only the other topics' offsets.
+// commit is an OffsetCommit or a TxnOffsetCommit while topics leave Lockstep. It gives the partitions that it refuses
+// numbers that no topic has. The broker then authorises the whole request and stores only the other offsets.
 type commit struct {
-	h    *Handlers
-	code int16 // for the refused partitions; 0 if there are none
+	groupOffsets
+	x       Exchange
+	refused map[partkey.Key]int16
 }
 
 // noPartition lies above every partition's number.
 const noPartition = math.MaxInt32/2 + 1
 
-func (c *commit) hide(name string, id [16]byte, partition *int32) {
+func (c *commit) add(name string, id [16]byte, partition *int32, offset *int64, epoch *int32) {
 	topic, ok := c.h.mirrorTopic(name, id)
-	if !ok || *partition < 0 {
+	if !ok {
 		return
 	}
-	switch c.h.detachStep(topic) {
-	case "":
-		return
-	case ledger.Detached:
-		c.code = kerr.PolicyViolation.Code
-	default:
-		c.code = kerr.CoordinatorLoadInProgress.Code
-	}
-	*partition |= noPartition
+	key := partkey.Of(topic, *partition)
+	c.groupOffsets.add(name, id, groupOffset{partition: *partition, offset: offset, epoch: epoch, refuse: func(code int16) {
+		if c.refused == nil {
+			c.refused = map[partkey.Key]int16{}
+		}
+		c.refused[key] = code
+		*partition |= noPartition
+	}})
 }
 
-func (c *commit) restore(partition *int32, code *int16) {
-	if *partition < noPartition {
+// prepare calls send when the request is ready for the broker. It forwards one that names no topic that is leaving.
+func (c *commit) prepare(left time.Duration, send func()) {
+	if left > 0 && c.unsure() {
+		c.x.After(arrivalPoll, func() { c.prepare(left-arrivalPoll, send) })
+		return
+	}
+	c.x.OnEnd(c.h.writes.begin()) // before the view is looked at
+	var open []*groupOffset
+	for _, o := range c.all {
+		switch step := c.h.detachStep(o.topic); {
+		case step == ledger.Detached:
+			o.refuse(kerr.PolicyViolation.Code)
+		case step != "", c.h.unsure(o.topic):
+			o.refuse(groupWaits)
+		case c.h.detach.Prepared(o.topic), c.h.detachment(o.topic).Keeps():
+			open = append(open, o)
+		}
+	}
+	if c.all = open; len(open)+len(c.refused) == 0 {
+		c.x.Forward()
+		return
+	}
+	c.convert(c.x, true, send)
+}
+
+func (c *commit) restore(name string, id [16]byte, partition *int32, code *int16) {
+	topic, _ := c.h.mirrorTopic(name, id)
+	refusal, ok := c.refused[partkey.Of(topic, *partition-noPartition)]
+	if !ok {
 		return
 	}
 	*partition -= noPartition
 	if *code == 0 || *code == kerr.UnknownTopicOrPartition.Code {
-		*code = c.code
+		*code = refusal
 	}
 }
 
 func (h *Handlers) handleOffsetCommit(x Exchange, version int16, body []byte) {
-	q, c := kmsg.NewPtrOffsetCommitRequest(), commit{h: h}
+	q, c := kmsg.NewPtrOffsetCommitRequest(), &commit{groupOffsets: groupOffsets{h: h}, x: x}
 	if err := protocol.DecodeBody(version, body, q); err != nil {
 		badRequest(x, err)
 		return
 	}
 	for _, t := range q.Topics {
 		for i := range t.Partitions {
-			c.hide(t.Topic, t.TopicID, &t.Partitions[i].Partition)
+			p := &t.Partitions[i]
+			c.add(t.Topic, t.TopicID, &p.Partition, &p.Offset, &p.LeaderEpoch)
 		}
 	}
-	if c.code == 0 {
-		x.Forward()
-		return
-	}
-	ask(x, q, func(r *kmsg.OffsetCommitResponse) {
-		for _, t := range r.Topics {
-			for i := range t.Partitions {
-				c.restore(&t.Partitions[i].Partition, &t.Partitions[i].ErrorCode)
+	c.prepare(arrivalWait, func() {
+		ask(x, q, func(r *kmsg.OffsetCommitResponse) {
+			for _, t := range r.Topics {
+				for i := range t.Partitions {
+					c.restore(t.Topic, t.TopicID, &t.Partitions[i].Partition, &t.Partitions[i].ErrorCode)
+				}
 			}
-		}
-		replyKmsg(x, r)
+			replyKmsg(x, r)
+		})
 	})
 }

@@ -77,6 +77,9 @@ type cursor struct {
 	// startAgain is when a failed look-up of the log start may be repeated.
 	startAgain time.Time
 
+	// level is set once the client has asked for an offset that is the same at the brokers (levelled.go).
+	level bool
+
 	referral referral
 }
 

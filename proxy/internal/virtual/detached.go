@@ -9,31 +9,43 @@ import (
 
 // A detached topic's groups have the brokers' offsets, while a consumer that still runs has the source's. The proxy
 // can't tell the two apart, and serving either kind would let the other skip records. So it serves no reads and takes
-// no commits. Writes name no offset, and go on.
+// no commits. Writes name no offset, and go on. None of this concerns a topic that keeps its offsets (levelled.go).
 
 // detachView is what the handlers need of ledger.View for topics that leave.
 type detachView interface {
 	AnyDetached() bool
 	Detachment(topic string) ledger.Detachment
+	DetachVersion() uint64
+	AnyFilled() bool
+	Prepared(topic string) bool
+	MoveID(topic, group string) string
+	Note(subject, id string) *ledger.Note
 }
 
 var _ detachView = (*ledger.View)(nil)
 
 func (h *Handlers) anyDetached() bool { return h.detach != nil && h.detach.AnyDetached() }
 
-// detachStep returns "" for a topic that is attached.
-func (h *Handlers) detachStep(topic string) ledger.DetachStep {
+func (h *Handlers) detachment(topic string) ledger.Detachment {
 	if !h.anyDetached() {
-		return ""
+		return ledger.Detachment{}
 	}
-	return h.detach.Detachment(topic).Step
+	return h.detach.Detachment(topic)
+}
+
+// detachStep returns the step that has closed a topic, or "" if it is open.
+func (h *Handlers) detachStep(topic string) ledger.DetachStep {
+	if d := h.detachment(topic); !d.Keeps() {
+		return d.Step
+	}
+	return ""
 }
 
 // rewriting reports whether writes must wait for a copy of the log.
 func (h *Handlers) rewriting(topic string) bool { return h.detachStep(topic) == ledger.Rewriting }
 
 // partition returns the snapshot of a mirror partition for a request that deals in offsets. It returns nil if snapshot
-// does, if the topic is not attached, or if a switch may still take its newest records back (W15).
+// does, if a detach has closed the topic, or if a switch may still take its newest records back (W15).
 func (h *Handlers) partition(k partkey.Key, id [16]byte) *ledger.Partition {
 	if h.detachStep(k.Topic) != "" {
 		return nil

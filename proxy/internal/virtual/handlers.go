@@ -27,6 +27,8 @@ type Handlers struct {
 	putTrim          PutTrim
 	refusals         refusalLog
 	detach           detachView
+	translator       Translator
+	stragglers       stragglers
 	log              *slog.Logger
 	work             *workers
 	atlas            atlas
@@ -58,14 +60,15 @@ type Options struct {
 	Workers          int   // goroutines for decompression, default 2
 	FetchUpstreamMax int32 // bytes, default 8 MiB
 	Counters         Counters
-	PutTrim          PutTrim // if it is nil, DeleteRecords in a hole moves the start to the next record
+	Translator       Translator // if it is nil, a levelled topic's groups can't stand below its level
+	PutTrim          PutTrim    // if it is nil, DeleteRecords in a hole moves the start to the next record
 }
 
 // New returns handlers that answer from o.View.
 func New(o Options) *Handlers {
 	h := &Handlers{
 		view: o.View, log: o.Logger, count: o.Counters, putTrim: o.PutTrim,
-		fetchUpstreamMax: o.FetchUpstreamMax, now: time.Now,
+		fetchUpstreamMax: o.FetchUpstreamMax, now: time.Now, translator: o.Translator,
 	}
 	h.moves, _ = o.View.(movesView)
 	h.notes, _ = o.View.(notesView)
@@ -121,11 +124,15 @@ func (h *Handlers) handlerOf(key int16) func(x Exchange, version int16, body []b
 	case protocol.KeyAlterShareOffsets:
 		return h.handleAlterShareOffsets
 	case protocol.KeyOffsetCommit:
-		if h.anyDetached() {
+		if h.anyLeaving() {
 			return h.handleOffsetCommit
 		}
+	case protocol.KeyOffsetFetch:
+		if h.anyLeaving() {
+			return h.handleOffsetFetch
+		}
 	case protocol.KeyTxnOffsetCommit:
-		if h.anyDetached() {
+		if h.anyLeaving() {
 			return h.handleTxnOffsetCommit
 		}
 	case protocol.KeyInitProducerID:

@@ -254,6 +254,9 @@ func (r *reader) derivedStart(p *ledger.Partition, cb func(v int64, code int16))
 // reader in that hole has missed nothing, and must not be reset. The first batch's stamp tells the hole.
 func (r *reader) startAt(p *ledger.Partition, v int64, cb func(start int64, code int16)) {
 	r.virtualStart(p, func(start int64, code int16) {
+		if code == 0 && v < start && start == p.Log.Open().VStart && v >= max(p.Log.Skipped(), p.Log.Start) {
+			start = v // the hole of a levelling
+		}
 		if code != 0 || v >= start || v < p.Log.Start || start-v > int64(epoch.HoleMore) {
 			cb(start, code)
 			return

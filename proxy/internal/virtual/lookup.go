@@ -77,7 +77,11 @@ func (r *reader) locate(p *ledger.Partition, v int64, cb func(at int64, code int
 		}
 		lo := max(s.PStart, r.start)
 		if s.Kind == epoch.Native {
-			cb(max(lo, s.PStart+v-s.VStart), 0)
+			at := s.PStart + v - s.VStart
+			if i+1 < len(l.Spans) { // v may lie in the hole before the next span
+				at = min(at, l.Spans[i+1].PStart)
+			}
+			cb(max(lo, at), 0)
 			return
 		}
 		f := &search{r: r, log: p, chart: r.chart(p), v: v, lo: lo, loEnd: lo, hi: hi, cb: cb}

@@ -55,7 +55,7 @@ func (h *Handlers) readOnly(p *ledger.Partition) int16 {
 	return kerr.PolicyViolation.Code
 }
 
-// A Produce waits for a switch for at most arrivalWait, and is then refused with a retriable error.
+// A Produce waits for a switch or a levelling for at most arrivalWait, and is then refused with a retriable error.
 const (
 	arrivalWait = 3 * time.Second
 	arrivalPoll = 5 * time.Millisecond
@@ -69,7 +69,7 @@ func (f *produce) awaitSwitch(left time.Duration) {
 		name, ok := f.h.mirrorTopic(t.Name, t.ID)
 		for i := 0; ok && i < len(t.Partitions); i++ {
 			p := f.h.snapshot(partkey.Of(name, t.Partitions[i].Partition), t.ID)
-			if p == nil || f.h.writable(p) {
+			if waits = waits || p != nil && f.h.levelling(p); p == nil || f.h.writable(p) {
 				continue
 			}
 			s := f.h.switchOf(p)

@@ -1,0 +1,142 @@
+// Package clientnote tells who still comes through Lockstep after topics have been detached. Each instance notes its own
+// clients, and `lockstep status` and `lockstep detach --check` read the notes of all.
+package clientnote
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"log/slog"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// Subject notes hold a [Census]. Their id is the instance's.
+const Subject = "clients"
+
+const (
+	// Quiet is how long nobody must have come before Lockstep can be switched off. Idle clients ask for metadata every
+	// five minutes.
+	Quiet = 10 * time.Minute
+	// Most bounds each list of one instance, because clients choose their names.
+	Most = 1000
+
+	pace  = time.Second
+	renew = 20 * time.Second
+	life  = 3 * renew
+)
+
+// Client stands for the open connections of one client id from one address.
+type Client struct {
+	ID   string `json:"id"`
+	Host string `json:"host"`
+}
+
+// Straggler is a client that reads offsets of a partition that the brokers number differently.
+type Straggler struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	Client    string `json:"client"`
+}
+
+// Census is what one instance, or all together, know of their clients.
+type Census struct {
+	At      time.Time `json:"at"`
+	Clients []Client  `json:"clients"`
+	// Left is when the last client left, or the instance started. It is zero while Clients has any.
+	Left       time.Time   `json:"left,omitzero"`
+	Stragglers []Straggler `json:"stragglers,omitempty"`
+	// Silent lists the instances that may serve clients and have not told of them.
+	Silent []string `json:"silent,omitempty"`
+}
+
+func (c *Census) sort() {
+	slices.SortFunc(c.Clients, func(a, b Client) int { return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(a.Host, b.Host)) })
+	slices.SortFunc(c.Stragglers, func(a, b Straggler) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.Client, b.Client))
+	})
+	c.Clients, c.Stragglers = slices.Compact(c.Clients), slices.Compact(c.Stragglers)
+}
+
+// read allows unknown fields, so that a later release can add some.
+func read(n *ledger.Note) (c Census, ok bool) {
+	ok = n != nil && json.Unmarshal(n.Value, &c) == nil
+	return c, ok
+}
+
+// All joins the notes of all instances. The clients of one that has ended count as having left then.
+func All(v *ledger.View, now time.Time) Census {
+	all, told := Census{At: now, Clients: []Client{}}, map[string]bool{}
+	for _, i := range v.Instances() {
+		c, ok := read(v.Note(Subject, i.ID))
+		switch {
+		case now.After(i.ServesUntil):
+		case !ok || now.Sub(c.At) > life || c.At.Before(i.Started):
+			all.Silent = append(all.Silent, i.ID)
+		default:
+			all.Clients, all.Stragglers, told[i.ID] = append(all.Clients, c.Clients...), append(all.Stragglers, c.Stragglers...), true
+		}
+	}
+	for _, n := range v.Notes(Subject) {
+		c, _ := read(n)
+		if !told[n.ID] && len(c.Clients) > 0 {
+			c.Left = c.At
+		}
+		if c.Left.After(all.Left) {
+			all.Left = c.Left
+		}
+	}
+	if all.sort(); len(all.Clients) > 0 {
+		all.Left = time.Time{}
+	}
+	return all
+}
+
+// Publish keeps an instance's note current while any topic is detached, until ctx ends.
+func Publish(ctx context.Context, v *ledger.View, w *ledger.Writer, id string, take func() Census, log *slog.Logger) {
+	var last Census
+	for backoff.Sleep(ctx, pace) {
+		if !v.Fresh() || !v.AnyDetached() || !v.AnyFilled() {
+			continue
+		}
+		c, now := take(), time.Now()
+		c.sort()
+		c.Clients = c.Clients[:min(len(c.Clients), Most)]
+		if c.At = last.At; reflect.DeepEqual(c, last) && now.Sub(last.At) < renew {
+			continue
+		}
+		c.At = now
+		if err := put(ctx, v, w, id, c); err != nil {
+			log.Debug("this instance's clients are not noted", "err", err)
+			continue
+		}
+		last = c
+	}
+}
+
+// put also deletes the notes of instances that ended long ago, because ids may change with every start.
+func put(ctx context.Context, v *ledger.View, w *ledger.Writer, id string, c Census) error {
+	own, err := ledger.NewNote(Subject, id, c)
+	if err != nil {
+		return err
+	}
+	notes := []*ledger.Note{own}
+	for _, n := range v.Notes(Subject) {
+		if old, _ := read(n); n.ID != id && c.At.Sub(old.At) > Quiet {
+			notes = append(notes, &ledger.Note{Subject: Subject, ID: n.ID})
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, renew)
+	defer cancel()
+	return w.PutNotes(ctx, notes...)
+}
+
+// Name returns a copy of a client id that is short enough to keep.
+func Name[S string | []byte](id S) string {
+	return strings.Clone(strings.ToValidUTF8(string(id[:min(len(id), 128)]), "?"))
+}
