@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -14,14 +15,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/verbs/detach"
 )
 
-const detachLong = `Hand STOPPED topics over to the destination's brokers, so that their clients need no proxy. The brokers have other
-offsets than Lockstep shows, so this translates the offsets of all consumer groups. Stop the consumers first, and start
-them at the brokers afterwards: Lockstep then refuses their reads and commits. Producers can move at any time.
+const detachLong = `Hand topics that are failed over to the destination's brokers, so that their clients need no proxy.
+
+A topic that was mirrored with same_offsets keeps its offsets, and no client has to stop. Both addresses work
+afterwards, so restart the clients with the brokers' address one by one. --check then names the partitions in which an
+offset that is stored outside of groups would not hold yet.
+
+Any other topic has other offsets at the brokers, so this translates those of all consumer groups. Stop its consumers
+first, and start them at the brokers afterwards: Lockstep then refuses their reads and commits.
 
 The command reads the brokers and the ledger directly, with the configuration's credentials. It finishes the topics
 that are ready, and names the others. If it is interrupted, run it again or undo it.
 
 Exit codes: 0 done or ready, 1 failed or not ready, 2 wrong usage.`
+
+// detachQuiet is the least time between two lines of progress without --wide.
+const detachQuiet = 2 * time.Second
 
 type detachFlags struct {
 	partitionFlags
@@ -32,16 +41,21 @@ type detachFlags struct {
 func detachCommand() *cobra.Command {
 	var d detachFlags
 	cmd := &cobra.Command{
-		Use: "detach", Short: "Hand stopped topics over to the brokers, and translate their groups' offsets", Long: detachLong, Args: cobra.NoArgs,
+		Use: "detach", Short: "Hand topics over to the brokers, so that clients need no proxy", Long: detachLong, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !d.check && !d.named() {
 				return &usageError{errors.New("name the topics with --topic, --regex or --all, or look at all of them with --check")}
 			}
 			var mu sync.Mutex
+			wide, _ := cmd.Flags().GetBool("wide")
+			next := time.Now().Add(detachQuiet)
 			d.options.Progress = func(step string) {
 				mu.Lock()
 				defer mu.Unlock()
-				fmt.Fprintln(cmd.ErrOrStderr(), step)
+				if wide || time.Now().After(next) {
+					fmt.Fprintln(cmd.ErrOrStderr(), step)
+					next = time.Now().Add(detachQuiet)
+				}
 			}
 			return d.session(cmd, d.run)
 		},
@@ -49,16 +63,19 @@ func detachCommand() *cobra.Command {
 	configFlag(cmd, &d.config)
 	d.sel.flags(cmd, true)
 	jsonFlag(cmd, &d.asJSON)
+	wideFlag(cmd)
 	f := cmd.Flags()
-	f.BoolVar(&d.check, "check", false, "change nothing: show what readers at the brokers would get, and what is in the way")
+	f.BoolVar(&d.check, "check", false, "change nothing: say what is in the way, and after a detach what clients must wait for")
 	f.BoolVar(&d.undo, "undo", false, "restore the old offsets and serve the topics again; possible until a group commits at the brokers")
-	f.BoolVar(&d.options.Rewrite, "rewrite", false, "first write each topic once more, without what Lockstep hides; producers wait meanwhile")
+	f.BoolVar(&d.options.Translate, "translate", false, "give the brokers' offsets even to topics that were mirrored with same_offsets; their consumers must stop")
+	f.BoolVar(&d.options.Rewrite, "rewrite", false, "first write each topic once more, without what Lockstep hides; implies --translate, and producers wait meanwhile")
 	f.BoolVar(&d.options.DiscardHidden, "discard-hidden", false, "let --rewrite delete hidden records of which there is no copy")
 	f.BoolVar(&d.options.AsIs, "as-is", false, "accept that readers get what Lockstep has hidden; an unfinished rewrite then accepts a copy that lacks records")
 	f.BoolVar(&d.options.IgnoreEpochs, "ignore-epochs", false, "translate offsets that don't fit the leader epoch committed with them")
 	f.StringArrayVar(&d.options.SkipGroups, "skip-group", nil, "leave this group's offsets as they are; repeat it for several")
 	cmd.MarkFlagsMutuallyExclusive("topic", "regex", "all")
 	cmd.MarkFlagsMutuallyExclusive("undo", "rewrite", "as-is")
+	cmd.MarkFlagsMutuallyExclusive("undo", "translate")
 	cmd.AddCommand(detachTableCommand())
 	return cmd
 }
@@ -99,7 +116,7 @@ func (d *detachFlags) run(ctx context.Context, cmd *cobra.Command, s *detach.Ses
 		}
 	}
 	ready := detach.Ready(reports)
-	if err := d.print(cmd.OutOrStdout(), reports, ready); err != nil || ready {
+	if err := d.print(cmd, reports, ready); err != nil || ready {
 		return err
 	}
 	return &saidError{exitFailed}
@@ -107,9 +124,9 @@ func (d *detachFlags) run(ctx context.Context, cmd *cobra.Command, s *detach.Ses
 
 func (d *detachFlags) unfinished() string {
 	if d.undo {
-		return fmt.Sprintf("The undo is not finished, so start no consumers. Run `lockstep detach --undo %s` again.", d)
+		return fmt.Sprintf("The undo is not finished, so move no consumers. Run `lockstep detach --undo %s` again.", d)
 	}
-	return fmt.Sprintf("The detach is not finished, so start no consumers. Run it again, or take it back with `lockstep detach --undo %s`.", d)
+	return fmt.Sprintf("The detach is not finished, so start no consumers at the brokers. Run it again, or take it back with `lockstep detach --undo %s`.", d)
 }
 
 func detachTableCommand() *cobra.Command {

@@ -2,11 +2,12 @@ package main
 
 import (
 	"fmt"
-	"io"
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/spf13/cobra"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
@@ -14,107 +15,189 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-func (d *detachFlags) print(w io.Writer, reports []*detach.Report, ready bool) error {
-	if d.asJSON {
-		return printJSON(w, map[string]any{"ready": ready, "topics": reports})
-	}
+// detachSummary sorts the reports of one command.
+type detachSummary struct {
+	kept, translated, left []string // topics
+	waits                  int      // partitions
+	detached, unfinished   bool     // all topics are, and any is
+}
+
+func summariseDetach(reports []*detach.Report) detachSummary {
+	s := detachSummary{detached: true}
 	for _, r := range reports {
-		if err := d.printTopic(w, r); err != nil {
-			return err
+		switch {
+		case len(r.Obstacles) > 0:
+			s.left = append(s.left, r.Topic)
+		case r.Keeps:
+			s.kept = append(s.kept, r.Topic)
+		default:
+			s.translated = append(s.translated, r.Topic)
+		}
+		s.waits += len(r.Waits)
+		s.detached, s.unfinished = s.detached && r.State == ledger.Detached && !r.Unfinished, s.unfinished || r.Unfinished
+	}
+	return s
+}
+
+func (d *detachFlags) print(cmd *cobra.Command, reports []*detach.Report, ready bool) error {
+	if d.asJSON {
+		return printJSON(cmd.OutOrStdout(), map[string]any{"ready": ready, "topics": reports})
+	}
+	s := summariseDetach(reports)
+	a := newAnswer(cmd, "%s", d.result(s))
+	var obstacles, warnings alike
+	for _, r := range reports {
+		for _, text := range r.Obstacles {
+			obstacles.add(r.Topic, text)
+		}
+		for _, text := range r.Warnings {
+			warnings.add(r.Topic, text)
+		}
+		for _, w := range r.Waits {
+			warnings.add(fmt.Sprintf("%s-%d", r.Topic, w.Partition), waitText(w))
+		}
+		if !d.undo {
+			warnings.add(r.Topic, differenceText(r))
 		}
 	}
-	verb := "detach"
+	a.list(markBad, obstacles.entries())
+	a.list(markWarning, warnings.entries())
+	d.nextSteps(a, s)
+	if !a.wide {
+		a.hint("each partition and group")
+		return a.print()
+	}
+	for _, r := range reports {
+		d.printTopic(a, r)
+	}
+	return a.print()
+}
+
+func (d *detachFlags) result(s detachSummary) string {
+	verb, done := "detach", len(s.kept)+len(s.translated)
 	if d.undo {
 		verb = "undo"
 	}
-	var done, left []string
-	for _, r := range reports {
-		if len(r.Obstacles) == 0 {
-			done = append(done, r.Topic)
-		} else {
-			left = append(left, r.Topic)
-		}
-	}
-	var last string
 	switch {
-	case !ready && !d.check && len(done) > 0:
-		last = fmt.Sprintf("The %s is done for %s, and not for %s.\nRemove what is in the way there, and run the command again.",
-			verb, plural.Of(len(done), "topic"), strings.Join(left, ", "))
-	case !ready:
-		last = "Ready to " + verb + ": no"
-	case d.check:
-		last = "Ready to " + verb + ": yes"
+	case len(s.left) > 0 && !d.check && done > 0:
+		return fmt.Sprintf("The %s is done for %s, and not for %s. Remove what is in the way, and run the command again.", verb, plural.Of(done, "topic"), someOf(s.left))
+	case len(s.left) > 0:
+		return "Ready to " + verb + ": no."
+	case d.undo && d.check:
+		return "Ready to undo: yes."
 	case d.undo:
-		last = "Undone. The groups have their old offsets, so start their consumers at Lockstep's address."
-	default:
-		last = fmt.Sprintf("Detached. Start the consumers at the brokers' own addresses.\n"+
-			"Before that, delete the state directories of Kafka Streams applications, which hold old offsets.\n"+
-			"Translate offsets that are stored outside of groups with `lockstep detach table %s`.\n"+
-			"Until a group commits at the brokers, `lockstep detach --undo %s` takes this back.", d, d)
+		return "Undone: consumers must use Lockstep's address for " + plural.Of(done, "topic") + " again."
+	case s.detached && len(s.translated) > 0:
+		return "Detached: " + plural.Of(done, "topic") + "."
+	case s.detached && s.waits > 0:
+		return fmt.Sprintf("Detached: %s. Offsets that are stored outside of groups may not hold yet in %s.", plural.Of(done, "topic"), plural.Of(s.waits, "partition"))
+	case s.detached:
+		return "Detached: " + plural.Of(done, "topic") + ", with the same offsets at the brokers."
+	case len(s.translated) == 0:
+		return "Ready to detach: yes. The offsets of " + plural.Of(done, "topic") + " stay the same, and no client has to stop."
 	}
-	if ready && !d.check && d.options.Rewrite {
-		last += "\nLook-ups by time find nothing until the brokers have removed the old segments, by default within 5 minutes."
-	}
-	_, err := fmt.Fprintln(w, last)
-	return err
+	return "Ready to detach: yes. The offsets of " + someOf(s.translated) + " change, so keep their consumers stopped."
 }
 
-func (d *detachFlags) printTopic(w io.Writer, r *detach.Report) error {
-	fmt.Fprintf(w, "Topic %s is %s.\n", r.Topic, r.State)
+func (d *detachFlags) nextSteps(a *answer, s detachSummary) {
+	switch {
+	case s.unfinished:
+		a.say("%s", d.unfinished())
+		return
+	case d.undo, d.check && !s.detached:
+		return
+	case len(s.kept) > 0 && s.waits > 0:
+		a.say("Producers and groups can move to the brokers' address now, one restart at a time. Move Kafka Streams, Flink and others that store offsets when this names no partition of theirs:")
+		a.command("lockstep detach --check " + d.String())
+	case len(s.kept) > 0:
+		a.say("Restart the clients with the brokers' address, one by one. Let one that stores offsets itself take a checkpoint first. This shows who is left:")
+		a.command("lockstep status")
+	}
+	if len(s.translated) == 0 {
+		return
+	}
+	a.say("The offsets of %s have changed. Start the consumers at the brokers' address. Before that, delete the state directories of Kafka Streams, and translate offsets that are stored outside of groups:", someOf(s.translated))
+	a.command("lockstep detach table " + d.String())
+	if d.options.Rewrite && !d.check {
+		a.say("Look-ups by time find nothing until the brokers have removed the old segments, by default within 5 minutes.")
+	}
+}
+
+func waitText(w detach.Wait) string {
+	switch {
+	case len(w.Readers) > 0:
+		quoted := make([]string, len(w.Readers))
+		for i, id := range w.Readers {
+			quoted[i] = strings.ReplaceAll(strconv.Quote(id), "`", `\x60`)
+		}
+		return "wait until " + someOf(quoted) + " has read the records from before the detach"
+	case w.Record:
+		return "wait for a record, because none has been written since the detach"
+	}
+	return "wait until instance " + someOf(w.Instances) + " has told who reads through it"
+}
+
+func meaningOf(kind detach.Kind) string {
+	return map[detach.Kind]string{
+		detach.Own:     "Lockstep's JSON, key lockstep.span.N",
+		detach.Copies:  "records a second time",
+		detach.Cut:     "records that were cut or bypassed the proxy",
+		detach.Deleted: "records that the source has deleted",
+		detach.Header:  "an extra header, " + protocol.DeltaHeader,
+	}[kind]
+}
+
+// differenceText is the same for topics with the same kinds of differences.
+func differenceText(r *detach.Report) string {
+	var kinds []string
+	for _, d := range r.Differences {
+		kinds = append(kinds, meaningOf(d.Kind))
+	}
+	if slices.Sort(kinds); len(kinds) == 0 {
+		return ""
+	}
+	return "a reader that begins at the start at the brokers also gets " + strings.Join(slices.Compact(kinds), "; ")
+}
+
+func (d *detachFlags) printTopic(a *answer, r *detach.Report) {
+	a.gap()
+	a.say("Topic %s is %s.", r.Topic, r.State)
+	var rows []table.Row
+	for p, from := range r.SameFrom {
+		rows = append(rows, table.Row{p, from})
+	}
+	a.table(table.Row{"partition", "same offsets from"}, rows)
 	switch {
 	case r.Same == nil:
 	case *r.Same:
-		fmt.Fprintln(w, "Readers at the brokers get exactly the records that Lockstep shows.")
+		a.say("Readers at the brokers get exactly the records that Lockstep shows.")
 	default:
-		if err := printDifferences(w, r); err != nil {
-			return err
-		}
+		printDifferences(a, r)
 	}
-	var rows []table.Row
+	rows = nil
 	for _, m := range r.Groups {
 		for _, o := range m.Offsets {
 			rows = append(rows, table.Row{strings.Trim(strconv.Quote(m.Group), `"`), o.Partition, o.Old, o.New})
 		}
 	}
 	// A rewrite that is still to come changes the new offsets.
-	if len(rows) > 0 && (!d.options.Rewrite || len(r.Differences) == 0) {
-		if err := printTable(w, table.Row{"group", "partition", "through Lockstep", "at the brokers"}, rows); err != nil {
-			return err
-		}
+	if !d.options.Rewrite || len(r.Differences) == 0 {
+		a.table(table.Row{"group", "partition", "through Lockstep", "at the brokers"}, rows)
 	}
-	for _, text := range r.Warnings {
-		fmt.Fprintf(w, "warning: %s\n", text)
-	}
-	for _, text := range r.Obstacles {
-		fmt.Fprintf(w, "no: %s\n", text)
-	}
-	if r.State != detach.Attached && r.State != ledger.Detached {
-		fmt.Fprintln(w, d.unfinished())
-	}
-	_, err := fmt.Fprintln(w)
-	return err
 }
 
-func printDifferences(w io.Writer, r *detach.Report) error {
-	meaning := map[detach.Kind]string{
-		detach.Own:     "Lockstep's JSON, key lockstep.span.N",
-		detach.Copies:  "records a second time",
-		detach.Cut:     "records that were cut or bypassed the proxy",
-		detach.Deleted: "records that the source has deleted",
-		detach.Header:  "an extra header, " + protocol.DeltaHeader,
-	}
+func printDifferences(a *answer, r *detach.Report) {
 	var rows []table.Row
 	for _, d := range r.Differences {
 		until := "no time limit"
 		if d.Until != nil {
 			until = d.Until.Format("2006-01-02 15:04 MST")
 		}
-		rows = append(rows, table.Row{d.Partition, d.Kind, meaning[d.Kind], d.Records, fmt.Sprintf("%d-%d", d.First, d.Last), until})
+		rows = append(rows, table.Row{d.Partition, d.Kind, meaningOf(d.Kind), d.Records, fmt.Sprintf("%d-%d", d.First, d.Last), until})
 	}
-	fmt.Fprintln(w, "Readers at the brokers get more than Lockstep shows:")
-	err := printTable(w, table.Row{"partition", "kind", "what", "records", "brokers' offsets", "until about"}, rows)
+	a.say("Readers at the brokers get more than Lockstep shows:")
+	a.table(table.Row{"partition", "kind", "what", "records", "brokers' offsets", "until about"}, rows)
 	if r.State == detach.Attached {
-		fmt.Fprintf(w, "`lockstep detach --rewrite --topic %s` removes that now, and copies up to %d MiB.\n", r.Topic, (r.RewriteBytes+1<<20-1)>>20)
+		a.say("`lockstep detach --rewrite --topic %s` removes that now, and copies up to %d MiB.", r.Topic, (r.RewriteBytes+1<<20-1)>>20)
 	}
-	return err
 }

@@ -24,6 +24,15 @@ const Attached ledger.DetachStep = "attached"
 type Report struct {
 	Topic string            `json:"topic"`
 	State ledger.DetachStep `json:"state"`
+	// Keeps says that the topic leaves with its offsets, so that no client has to stop.
+	Keeps bool `json:"keeps_offsets"`
+	// Unfinished says that a command is at work on the topic, or has been interrupted.
+	Unfinished bool `json:"unfinished,omitempty"`
+	// SameFrom holds, by partition, the offset from which a detached topic that keeps its offsets has the same ones at
+	// the brokers. It is 0 if all are the same.
+	SameFrom []int64 `json:"same_from,omitempty"`
+	// Waits name the partitions of such a topic in which an offset that is stored outside of groups may not hold yet.
+	Waits []Wait `json:"waits,omitempty"`
 	// Same says whether readers at the brokers get exactly the records that Lockstep shows. It is nil if the log was
 	// not read.
 	Same        *bool        `json:"same"`
@@ -68,7 +77,9 @@ func unhindered(reports []*Report) []*Report {
 // reports reads the topics' states, and the groups of those for which wanted returns true.
 func (s *Session) reports(ctx context.Context, topics []string, wanted func(*Report) bool) (out []*Report, err error) {
 	for _, topic := range topics {
-		out = append(out, &Report{Topic: topic, State: s.state(topic), Differences: []Difference{}, Groups: []Move{}, Obstacles: []string{}})
+		r := &Report{Topic: topic, Differences: []Difference{}, Groups: []Move{}, Obstacles: []string{}}
+		s.look(r)
+		out = append(out, r)
 	}
 	if err := eachTopic(ctx, out, s.find); err != nil {
 		return nil, err
@@ -111,6 +122,13 @@ func (s *Session) find(ctx context.Context, r *Report) error {
 	return err
 }
 
+// look notes where a topic stands in the ledger.
+func (s *Session) look(r *Report) {
+	d := s.view.Detachment(r.Topic)
+	r.State, r.Unfinished, r.SameFrom = s.state(r.Topic), d.Unfinished(), d.Same
+	r.Keeps = d.Keeps() || d.Step == "" && s.view.Prepared(r.Topic) && !s.o.Translate && !s.o.Rewrite
+}
+
 func (s *Session) state(topic string) ledger.DetachStep {
 	return cmp.Or(s.view.Detachment(topic).Step, Attached)
 }
@@ -136,9 +154,15 @@ func (s *Session) check(ctx context.Context, r *Report, rewrite bool) error {
 	if len(r.Obstacles) > 0 {
 		return nil
 	}
+	if r.Keeps && r.State == ledger.Detached {
+		return s.checkMoved(ctx, r)
+	}
 	conf, err := s.configs(ctx, topic)
 	if err != nil {
 		return err
+	}
+	if r.Keeps {
+		return s.checkLevel(ctx, r, parts, conf)
 	}
 	begun := len(r.Groups) > 0 || r.State == ledger.Detached
 	offsets := r.plan(groups)

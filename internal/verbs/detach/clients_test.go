@@ -97,8 +97,8 @@ func TestRefusals(t *testing.T) {
 
 	s.commit(ctx, group, topic, 1009, 0)
 	s.refused(ctx, "has not passed the differences", "--topic", topic)
-	said, _ := s.l.CLI(ctx, "detach", "--check", "--topic", topic)
-	require.Regexp(t, `(?s)lockstep\.span\.N\W+1\W+10-10 .*refusals\W+0\W+1009\W+9\b.*Ready to detach: no\n$`, said)
+	said, _ := s.l.CLI(ctx, "detach", "--check", "--wide", "--topic", topic)
+	require.Regexp(t, `(?s)^Ready to detach: no.*lockstep\.span\.N\W+1\W+10-10 .*refusals\W+0\W+1009\W+9\b`, said)
 	s.commit(ctx, group, topic, 1016, -1)
 	s.refused(ctx, "above the end at 1015", "--topic", topic)
 	s.detach(ctx, 0, "--check", "--topic", topic, "--skip-group", group)

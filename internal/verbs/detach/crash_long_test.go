@@ -82,7 +82,7 @@ func TestCrashAtEveryStep(t *testing.T) {
 	// H1: a compacted topic's last record at the brokers is the one that Lockstep shows last, and no hidden copy.
 	for _, topic := range undone[:steps] {
 		bare := s.dump(ctx, s.broker, topic)
-		last, _ := s.l.CLI(ctx, "detach", "--check", "--topic", topic)
+		last, _ := s.l.CLI(ctx, "detach", "--check", "--wide", "--topic", topic)
 		require.NotContains(t, last, fmt.Sprintf("-%d ", bare[len(bare)-1].Offset), topic)
 	}
 }

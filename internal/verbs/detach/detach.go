@@ -28,6 +28,7 @@ const (
 type Options struct {
 	Destination []kgo.Opt // reaches the brokers, not a proxy
 
+	Translate     bool     // give a topic other offsets, although it could keep them
 	Rewrite       bool     // write a topic once more if the brokers show other records than Lockstep
 	DiscardHidden bool     // a rewrite may delete hidden records of which there is no copy
 	AsIs          bool     // readers may meet what Lockstep has hidden

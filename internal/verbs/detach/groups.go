@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/url"
 	"slices"
 	"strings"
 
@@ -16,22 +15,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// subjectMoves notes hold a Move. Their id is the topic's id and the group.
-const subjectMoves = "detached-group"
-
 // Move is the translation of one group's offsets in one topic.
-type Move struct {
-	Group   string    `json:"group"`
-	Offsets []*Offset `json:"offsets"`
-}
+type Move = ledger.Move
 
 // Offset is a group's offset in one partition, through Lockstep and at the brokers.
-type Offset struct {
-	Partition int32 `json:"partition"`
-	Old       int64 `json:"old"`
-	OldEpoch  int32 `json:"old_epoch"`
-	New       int64 `json:"new"`
-}
+type Offset = ledger.MovedOffset
 
 // group is a group that has offsets in a topic now.
 type group struct {
@@ -153,14 +141,10 @@ func (s *Session) fetchOffsets(ctx context.Context, name string, topics []string
 	return kerr.ErrorForCode(resp.Groups[0].ErrorCode)
 }
 
-func (s *Session) moveID(topic, group string) string {
-	return s.view.TopicIDs(topic).Own.String() + "/" + url.PathEscape(group)
-}
-
 // moves returns the moves that are stored for a topic.
 func (s *Session) moves(topic string) ([]Move, error) {
-	out, prefix := []Move{}, s.moveID(topic, "")
-	for _, n := range s.view.Notes(subjectMoves) {
+	out, prefix := []Move{}, s.view.MoveID(topic, "")
+	for _, n := range s.view.Notes(ledger.SubjectMoves) {
 		if strings.HasPrefix(n.ID, prefix) {
 			var m Move
 			if err := n.Read(&m); err != nil {
@@ -179,7 +163,7 @@ func (s *Session) storeMoves(ctx context.Context, topic string, moves []Move, ke
 		if keep {
 			value = m
 		}
-		return s.putNote(ctx, topic, subjectMoves, s.moveID(topic, m.Group), value)
+		return s.putNote(ctx, topic, ledger.SubjectMoves, s.view.MoveID(topic, m.Group), value)
 	})
 }
 

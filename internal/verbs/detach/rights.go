@@ -40,7 +40,7 @@ func (s *Session) checkRights(ctx context.Context, r *Report, rewrite bool) erro
 			return err
 		}
 	}
-	if !rewrite {
+	if !rewrite && !r.Keeps {
 		return nil
 	}
 	err = trial.Transaction(ctx, s.cl, ledger.TransactionalIDPrefix+"check")

@@ -15,7 +15,11 @@ import (
 // Detach hands topics over to the brokers, or goes on where an earlier call ended. checked is the result of Check. A
 // topic with an obstacle there is left as it is. Every topic without an obstacle in the result is detached.
 func (s *Session) Detach(ctx context.Context, checked []*Report) ([]*Report, error) {
-	due := without(unhindered(checked), ledger.Detached)
+	kept, due := byWay(unhindered(checked))
+	if err := s.levelAll(ctx, kept); err != nil {
+		return nil, err
+	}
+	due = without(due, ledger.Detached)
 	if err := s.takeCharge(ctx, due, ledger.Detaching); err != nil {
 		return nil, err
 	}
@@ -59,7 +63,7 @@ func (s *Session) Detach(ctx context.Context, checked []*Report) ([]*Report, err
 func (s *Session) conclude(reports []*Report) {
 	behind := map[string]string{}
 	for _, r := range reports {
-		if r.State = s.state(r.Topic); len(r.Obstacles) > 0 {
+		if s.look(r); len(r.Obstacles) > 0 {
 			for _, g := range r.groups {
 				behind[g.Group] = r.Topic
 			}
@@ -67,11 +71,25 @@ func (s *Session) conclude(reports []*Report) {
 	}
 	for _, r := range unhindered(reports) {
 		for _, m := range r.Groups {
-			if topic, ok := behind[m.Group]; ok {
+			if topic, ok := behind[m.Group]; ok && r.Keeps {
+				r.Warnings = append(r.Warnings, fmt.Sprintf("group %q also reads topic %s, which is not done: move its consumers only after that", m.Group, topic))
+			} else if ok {
 				r.Warnings = append(r.Warnings, fmt.Sprintf("group %q also reads topic %s, which is not done: start its consumers only after that", m.Group, topic))
 			}
 		}
 	}
+}
+
+// byWay parts the topics that keep their offsets from those that get others.
+func byWay(reports []*Report) (kept, translated []*Report) {
+	for _, r := range reports {
+		if r.Keeps {
+			kept = append(kept, r)
+		} else {
+			translated = append(translated, r)
+		}
+	}
+	return kept, translated
 }
 
 func without(reports []*Report, state ledger.DetachStep) []*Report {
@@ -85,6 +103,10 @@ func (s *Session) CheckUndo(ctx context.Context, topics ...string) ([]*Report, e
 		return nil, err
 	}
 	for _, r := range reports {
+		if r.Keeps {
+			s.checkUnlevel(r)
+			continue
+		}
 		r.checkMembers(r.groups)
 		for _, g := range r.groups {
 			if r.committedAtBrokers(g) {
@@ -116,7 +138,12 @@ func (r *Report) committedAtBrokers(g group) bool {
 // Undo gives the groups their old offsets back, and lets the proxies serve the topics again. It takes back an
 // unfinished Detach too. checked is the result of CheckUndo, and a topic with an obstacle there is left as it is.
 func (s *Session) Undo(ctx context.Context, checked []*Report) ([]*Report, error) {
-	due := without(unhindered(checked), Attached)
+	kept, due := byWay(without(unhindered(checked), Attached))
+	for _, r := range kept {
+		if err := s.unlevel(ctx, r); err != nil {
+			r.object("%v", err)
+		}
+	}
 	if err := s.takeCharge(ctx, due, ledger.Reattaching); err != nil {
 		return nil, err
 	}

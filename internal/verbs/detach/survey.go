@@ -42,6 +42,7 @@ type survey struct {
 	differences []Difference
 	bytes       int64 // of the live batches
 	firstLive   int64 // physical offset of the first record that Lockstep shows, or the end
+	shifted     bool  // a record has another offset at the brokers
 }
 
 // survey reads the whole log, and sets New in the given offsets.
@@ -52,6 +53,7 @@ func (l *log) survey(ctx context.Context, offsets []*Offset) (*survey, error) {
 		if out.firstLive < 0 {
 			out.firstLive = r.New
 		}
+		out.shifted = out.shifted || r.Step != 0 && r.New != r.From
 		for ; len(offsets) > 0 && offsets[0].Old <= r.To; offsets = offsets[1:] {
 			offsets[0].New = r.Translate(offsets[0].Old)
 		}

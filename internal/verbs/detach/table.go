@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"math"
 
-	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/translate"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -38,32 +38,13 @@ func (t *tabulator) take(b batch) (below int64, err error) {
 	if !b.live() || b.P >= t.Log.Open().PStart {
 		return 0, nil
 	}
-	add := func(v, p, n int64) {
-		gone := min(max(t.start-p, 0), n)
-		skip := min(max(t.Log.Start-v, gone), n)
-		if below += skip - gone; skip < n && err == nil {
-			err = t.add(Row{From: v + skip, To: v + n - 1, New: p + skip, Step: 1})
+	runs, err := translate.Runs(t.recoder, b.Batch, b.Placed, b.flags)
+	for _, r := range runs {
+		gone := min(max(t.start-r.P, 0), r.N)
+		skip := min(max(t.Log.Start-r.V, gone), r.N)
+		if below += skip - gone; skip < r.N && err == nil {
+			err = t.add(Row{From: r.V + skip, To: r.V + r.N - 1, New: r.P + skip, Step: 1})
 		}
-	}
-	if b.flags&epoch.FlagRenumbered == 0 {
-		add(b.V, b.P, b.PEnd-b.P)
-		return below, err
-	}
-	shown, err := b.shown(t.recoder)
-	if err != nil {
-		return 0, err
-	}
-	var deltas [2][]int64
-	for i, each := range [2]protocol.Batch{shown, b.Batch} {
-		if err := t.recoder.Records(each, func(r protocol.RecordView) bool {
-			deltas[i] = append(deltas[i], int64(r.OffsetDelta))
-			return true
-		}); err != nil {
-			return 0, err
-		}
-	}
-	for i, delta := range deltas[0] {
-		add(b.V+delta, b.P+deltas[1][i], 1)
 	}
 	return below, err
 }

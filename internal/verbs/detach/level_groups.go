@@ -1,0 +1,223 @@
+package detach
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/translate"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// pendingCommit holds the offsets that one group is to get.
+type pendingCommit struct {
+	group   group
+	offsets kadm.Offsets
+}
+
+// planCommits reads the groups' offsets, and stores the old and the new one of each that has to change. For a topic that is
+// detached already, only the stored old offsets are still to change, because any other has been committed since.
+func (h *hold) planCommits(ctx context.Context, same map[string][]int64) ([]pendingCommit, error) {
+	s := h.s
+	groups, err := s.groups(ctx, slices.Sorted(maps.Keys(same)))
+	if err != nil {
+		return nil, err
+	}
+	commits, notes := map[string]pendingCommit{}, map[string]*ledger.Note{}
+	for _, r := range h.reports {
+		stored, err := s.moves(r.Topic)
+		if err != nil {
+			return nil, err
+		}
+		if r.Groups = stored; r.State != ledger.Detached {
+			if r.Groups, err = s.translated(ctx, r.Topic, groups[r.Topic], ledger.Detachment{Same: same[r.Topic]}); err != nil {
+				return nil, err
+			}
+			for _, m := range stored { // of a command that was interrupted
+				id := s.view.MoveID(r.Topic, m.Group)
+				notes[id] = &ledger.Note{Subject: ledger.SubjectMoves, ID: id}
+			}
+			for _, m := range r.Groups {
+				id := s.view.MoveID(r.Topic, m.Group)
+				if notes[id], err = ledger.NewNote(ledger.SubjectMoves, id, m); err != nil {
+					return nil, err
+				}
+			}
+		}
+		moves := map[string][]*Offset{}
+		for _, m := range r.Groups {
+			moves[m.Group] = m.Offsets
+		}
+		for _, g := range groups[r.Topic] {
+			for _, o := range moves[g.Group] {
+				if now, ok := g.offsets[o.Partition]; ok && now.At == o.Old && (o.New != o.Old || now.LeaderEpoch >= 0 && now.LeaderEpoch == o.OldEpoch) {
+					c := commits[g.Group]
+					now.At, now.LeaderEpoch, c.group = o.New, -1, g
+					c.offsets.Add(now)
+					commits[g.Group] = c
+				}
+			}
+		}
+	}
+	return slices.Collect(maps.Values(commits)), h.put(ctx, slices.Collect(maps.Values(notes)))
+}
+
+// translated returns each group's move in a topic whose logs are level.
+func (s *Session) translated(ctx context.Context, topic string, groups []group, d ledger.Detachment) ([]Move, error) {
+	plan := Report{Groups: []Move{}}
+	var all []*Offset
+	for _, offsets := range plan.plan(groups) {
+		all = append(all, offsets...)
+	}
+	return plan.Groups, inParallel(ctx, all, func(ctx context.Context, _ int, o *Offset) error {
+		if o.New = o.Old; o.Old >= d.SameFrom(o.Partition) {
+			return nil
+		}
+		return retry(ctx, func() (err error) {
+			t := translate.Partition{Client: s.cl, Topic: topic, Partition: o.Partition, Log: s.view.Partition(topic, o.Partition).Log}
+			if o.New, err = t.ToBrokers(ctx, o.Old); err != nil {
+				return passingError{fmt.Errorf("translate offset %d of %s-%d: %w", o.Old, topic, o.Partition, err)}
+			}
+			return nil
+		})
+	})
+}
+
+// forgetMoves deletes the stored moves of the hold's topics.
+func (h *hold) forgetMoves(ctx context.Context) error {
+	var notes []*ledger.Note
+	for _, r := range h.reports {
+		stored, err := h.s.moves(r.Topic)
+		if err != nil {
+			return err
+		}
+		for _, m := range stored {
+			notes = append(notes, &ledger.Note{Subject: ledger.SubjectMoves, ID: h.s.view.MoveID(r.Topic, m.Group)})
+		}
+	}
+	return h.put(ctx, notes)
+}
+
+// perTransaction bounds the groups in one transaction, so that a command that runs out of time has done a part.
+const perTransaction = 50
+
+// commitLevelled commits the new offsets, and waits until they are in force. The groups' members may be running. They
+// would never replace the offset of a partition that gets no records, and its leader epoch would stall them at the brokers.
+func (s *Session) commitLevelled(ctx context.Context, commits []pendingCommit) error {
+	busy := make([]bool, len(commits))
+	err := inParallel(ctx, commits, func(ctx context.Context, i int, c pendingCommit) error {
+		if busy[i] = c.group.active(); busy[i] {
+			return nil
+		}
+		err := retry(ctx, func() error { return s.adm.CommitAllOffsets(ctx, c.group.Group, c.offsets) })
+		if busy[i] = errors.Is(err, kerr.UnknownMemberID) || errors.Is(err, kerr.RebalanceInProgress); err != nil && !busy[i] {
+			return fmt.Errorf("commit for group %q: %w", c.group.Group, err)
+		}
+		return nil
+	})
+	var running []pendingCommit
+	for i, c := range commits {
+		if busy[i] {
+			running = append(running, c)
+		}
+	}
+	if err != nil || len(running) == 0 {
+		return err
+	}
+	// Later versions of these requests belong to a protocol in which each transaction gets a new epoch (KIP-890).
+	cl, err := kgo.NewClient(append(slices.Clone(s.o.Destination), kgo.MaxVersions(kversion.V3_6_0()))...)
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	for some := range slices.Chunk(running, perTransaction) {
+		if err := commitInTransaction(ctx, cl, some); err != nil {
+			return fmt.Errorf("commit for groups that have members: %w", err)
+		}
+	}
+	return inParallel(ctx, running, func(ctx context.Context, _ int, c pendingCommit) error {
+		_, err := s.offsetsOf(ctx, c.group, slices.Collect(maps.Keys(c.offsets))...) // it waits for the transaction's end
+		return err
+	})
+}
+
+// commitInTransaction commits for groups that have members. A coordinator takes that from a transactional producer that
+// names no member, as those before KIP-447 do.
+func commitInTransaction(ctx context.Context, cl *kgo.Client, commits []pendingCommit) error {
+	const id = ledger.TransactionalIDPrefix + "detach"
+	var producer *kmsg.InitProducerIDResponse
+	err := retry(ctx, func() (err error) {
+		req := kmsg.NewPtrInitProducerIDRequest()
+		req.TransactionalID, req.TransactionTimeoutMillis = new(id), int32(ledger.HoldFor.Milliseconds()/2)
+		if producer, err = req.RequestWith(ctx, cl); err != nil {
+			return err
+		}
+		return transactionError(producer.ErrorCode)
+	})
+	for _, c := range commits {
+		if err != nil {
+			return err
+		}
+		err = retry(ctx, func() error {
+			add := &kmsg.AddOffsetsToTxnRequest{TransactionalID: id, ProducerID: producer.ProducerID, ProducerEpoch: producer.ProducerEpoch, Group: c.group.Group}
+			added, err := add.RequestWith(ctx, cl)
+			if err != nil {
+				return err
+			}
+			if err := transactionError(added.ErrorCode); err != nil {
+				return err
+			}
+			return c.commitAs(ctx, cl, add)
+		})
+	}
+	if err != nil {
+		return err
+	}
+	return retry(ctx, func() error {
+		end := &kmsg.EndTxnRequest{TransactionalID: id, ProducerID: producer.ProducerID, ProducerEpoch: producer.ProducerEpoch, Commit: true}
+		ended, err := end.RequestWith(ctx, cl)
+		if err != nil {
+			return err
+		}
+		return transactionError(ended.ErrorCode)
+	})
+}
+
+func (c pendingCommit) commitAs(ctx context.Context, cl *kgo.Client, txn *kmsg.AddOffsetsToTxnRequest) error {
+	req := kmsg.NewPtrTxnOffsetCommitRequest()
+	req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Group = txn.TransactionalID, txn.ProducerID, txn.ProducerEpoch, txn.Group
+	for topic, offsets := range c.offsets {
+		t := kmsg.TxnOffsetCommitRequestTopic{Topic: topic}
+		for _, o := range offsets {
+			t.Partitions = append(t.Partitions, kmsg.TxnOffsetCommitRequestTopicPartition{Partition: o.Partition, Offset: o.At, LeaderEpoch: -1, Metadata: &o.Metadata})
+		}
+		req.Topics = append(req.Topics, t)
+	}
+	resp, err := req.RequestWith(ctx, cl)
+	if err != nil {
+		return err
+	}
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			if err := transactionError(p.ErrorCode); err != nil {
+				return fmt.Errorf("group %q in %s-%d: %w", req.Group, t.Topic, p.Partition, err)
+			}
+		}
+	}
+	return nil
+}
+
+func transactionError(code int16) error {
+	if code == kerr.ConcurrentTransactions.Code {
+		return passingError{kerr.ConcurrentTransactions}
+	}
+	return kerr.ErrorForCode(code)
+}
