@@ -200,7 +200,7 @@ func answeredEpoch(version int16, a *kmsg.OffsetForLeaderEpochResponseTopicParti
 // nativeEpoch returns the epoch that ListOffsets shows for physical offset p. In the open native span it is the
 // broker's epoch plus the bump. Elsewhere it comes from the chain.
 func nativeEpoch(l *epoch.Log, p, v int64, pe int32) int32 {
-	if s := nativeSpan(l); s != nil && p >= s.PStart && pe >= 0 {
+	if s := nativeSpan(l); s != nil && p >= s.PStart && v >= s.VStart && pe >= 0 {
 		return max(pe+s.Bump, l.Chain.Newest())
 	}
 	return l.Chain.At(v)
