@@ -121,11 +121,12 @@ type Proxy struct {
 	m           *metrics
 	logged      [numReasons]closeLog
 
-	ctx    context.Context // of dials; ends after the drain
-	cancel context.CancelFunc
-	wg     sync.WaitGroup // all goroutines except the loops
-	spawn  sync.Mutex     // orders background and end
-	open   atomic.Int64   // client connections
+	ctx      context.Context // of dials; ends after the drain
+	cancel   context.CancelFunc
+	wg       sync.WaitGroup // all goroutines except the loops
+	spawn    sync.Mutex     // orders background and end
+	open     atomic.Int64   // client connections
+	visitors visitors
 	admission
 	sleep    func(time.Duration)
 	running  atomic.Bool // the loops have started

@@ -111,6 +111,7 @@ func (s *session) consume(b []byte) int {
 		}
 		s.requests++
 		s.visit.note(head.key)
+		s.introduce(head, start)
 		total := protocol.FrameSizeLen + head.size
 		if head.verdict == reqStream || head.verdict == reqToken {
 			if head.verdict == reqToken {

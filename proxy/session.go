@@ -11,6 +11,7 @@ import (
 	"runtime/debug"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
@@ -32,9 +33,10 @@ type session struct {
 	listener *listener
 	route    *route // nil until it dials
 	visit    visit
-	brokerID int32             // -1: bootstrap
-	ip       netip.Addr        // of the client, for limits
-	cert     *x509.Certificate // see listener.verified; it never changes, so dials may read it
+	visitor  *clientnote.Client // nil until it is counted
+	brokerID int32              // -1: bootstrap
+	ip       netip.Addr         // of the client, for limits
+	cert     *x509.Certificate  // see listener.verified; it never changes, so dials may read it
 
 	client   eventloop.Conn
 	upstream eventloop.Conn // nil until it is connected
@@ -368,6 +370,7 @@ func (s *session) close(reason CloseReason, err error) {
 	}
 	delete(s.l.sessions, s)
 	s.leaveFront()
+	s.p.visitors.gone(s.visitor)
 	s.p.sessionClosed(reason)
 	attrs := []slog.Attr{slog.String("reason", reason.String()), slog.Int64("requests", s.requests)}
 	if err != nil {

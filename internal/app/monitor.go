@@ -1,9 +1,11 @@
 package app
 
 import (
+	"context"
 	"strings"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
 	"github.com/lockstep-kafka/lockstep/internal/operate/monitor"
 	"github.com/lockstep-kafka/lockstep/internal/operate/page"
 )
@@ -29,4 +31,8 @@ func (a *app) startMonitor(in *stage, c *config.Config) {
 		page.Mount(a.admin.Public)
 	}
 	in.run(m.Run)
+	in.run(func(ctx context.Context) error {
+		clientnote.Publish(ctx, a.view, a.writer, a.id, a.proxy.Census, a.log)
+		return nil
+	})
 }

@@ -1,0 +1,70 @@
+package proxy
+
+import (
+	"encoding/binary"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// visitors counts the open connections of each client.
+type visitors struct {
+	mu   sync.Mutex
+	open map[clientnote.Client]int
+	left time.Time // when a connection last closed, or else when the proxy was first asked
+}
+
+// introduce counts a session at its first request that does more than ask for versions, which health checks do too.
+// start is the beginning of the request, with its size.
+func (s *session) introduce(head requestHead, start []byte) {
+	if s.visitor != nil || head.key == protocol.KeyApiVersions || head.verdict == reqToken {
+		return
+	}
+	s.visitor = &clientnote.Client{Host: s.ip.String()}
+	const at = protocol.FrameSizeLen + minRequest + 2
+	if len(start) >= at { // otherwise the header came in pieces, and the address must do
+		length := max(int(int16(binary.BigEndian.Uint16(start[at-2:]))), 0)
+		s.visitor.ID = clientnote.Name(start[at:min(at+length, len(start))])
+	}
+	v := &s.p.visitors
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.open == nil {
+		v.open = map[clientnote.Client]int{}
+	}
+	v.open[*s.visitor]++
+}
+
+// gone takes a closed connection out. c is nil if it was never counted.
+func (v *visitors) gone(c *clientnote.Client) {
+	if c == nil {
+		return
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.open[*c]--; v.open[*c] == 0 {
+		delete(v.open, *c)
+	}
+	v.left = time.Now()
+}
+
+// Census returns who comes through the proxy now.
+func (p *Proxy) Census() (c clientnote.Census) {
+	if p.handlers != nil {
+		c.Stragglers = p.handlers.Stragglers()
+	}
+	v := &p.visitors
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.left.IsZero() {
+		v.left = time.Now()
+	}
+	if c.Clients = slices.Collect(maps.Keys(v.open)); len(c.Clients) == 0 {
+		c.Left = v.left
+	}
+	return c
+}
