@@ -21,6 +21,9 @@ type Fill struct {
 	Room int64 `json:"room,omitempty"`
 }
 
+// Tight reports whether less than a tenth of the room is left at the given [Partition.Lead]. f may be nil.
+func (f *Fill) Tight(lead int64) bool { return f != nil && lead < f.Room/10 }
+
 // fills holds those notes decoded, so that the proxy's event loops parse nothing.
 type fills struct {
 	topics sync.Map // topic → *sync.Map of record key → *Fill

@@ -26,8 +26,8 @@ import (
 )
 
 const (
-	// producerID marks filler. Neither a broker nor Lockstep gives it to a client.
-	producerID = math.MaxInt64
+	// firstProducer and the ids above it mark filler. Neither a broker nor Lockstep gives them to a client.
+	firstProducer = math.MaxInt64 - math.MaxInt16
 	// perBatch is the size at which brokers take the most offsets a second.
 	perBatch = 100_000
 	timeout  = 30 * time.Second
@@ -42,6 +42,9 @@ type Partition struct {
 	Topic     string
 	Partition int32
 	Limit     *ratelimit.Limiter // may be nil
+	// Round is 0 for a new partition. A log that begins anew needs another value, which all its owners must agree on, and
+	// whatever it holds is then deleted.
+	Round int16
 }
 
 // leader is the partition under one leader epoch.
@@ -70,10 +73,14 @@ func (p Partition) clear(ctx context.Context) (l leader, end int64, err error) {
 	if at[2] > end {
 		return l, 0, fmt.Errorf("a write waits for the replicas: %w", kerr.OffsetNotAvailable)
 	}
-	err = logread.Each(start, end, func(from int64) (logread.Chunk, error) {
+	unknown := start
+	if p.Round != 0 {
+		unknown = end
+	}
+	err = logread.Each(unknown, end, func(from int64) (logread.Chunk, error) {
 		return logread.Read(ctx, l.Requestor, logread.Query{Target: l.Target, MaxBytes: 4 << 20}, from, end)
 	}, func(b protocol.Batch, _ bool) error {
-		if b.ProducerID() != producerID {
+		if b.ProducerID() < firstProducer {
 			return ErrForeign
 		}
 		return nil
@@ -103,7 +110,7 @@ func (p Partition) Advance(ctx context.Context, target int64, within time.Durati
 		if err := b.resize(int32(n)); err != nil {
 			return 0, err
 		}
-		raw := b.at(at)
+		raw := b.at(at, p.Round)
 		if p.Limit.Wait(turn, len(raw)) != nil {
 			break
 		}
@@ -184,16 +191,16 @@ func (b *batch) resize(n int32) error {
 		return err
 	}
 	b.RecordBatch = kmsg.RecordBatch{
-		PartitionLeaderEpoch: -1, Magic: 2, Attributes: int16(protocol.CodecZstd), LastOffsetDelta: n - 1, ProducerID: producerID,
+		PartitionLeaderEpoch: -1, Magic: 2, Attributes: int16(protocol.CodecZstd), LastOffsetDelta: n - 1,
 		NumRecords: n, Records: enc.EncodeAll(plain, nil),
 	}
 	return enc.Close()
 }
 
 // at returns the batch for an offset.
-func (b *batch) at(offset int64) []byte {
+func (b *batch) at(offset int64, round int16) []byte {
 	const lengthAt, crcAt, checked = 8, 17, 21
-	b.FirstSequence = int32(offset & math.MaxInt32)
+	b.ProducerID, b.FirstSequence = firstProducer+int64(round), int32(offset&math.MaxInt32)
 	raw := b.AppendTo(nil)
 	binary.BigEndian.PutUint32(raw[lengthAt:], uint32(len(raw)-lengthAt-4))
 	binary.BigEndian.PutUint32(raw[crcAt:], crc32.Checksum(raw[checked:], crc32.MakeTable(crc32.Castagnoli)))

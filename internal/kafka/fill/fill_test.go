@@ -68,16 +68,16 @@ func TestAFormerOwnerCannotOvershoot(t *testing.T) {
 	require.NoError(t, err)
 	var b batch
 	require.NoError(t, b.resize(70))
-	require.NoError(t, former.append(t.Context(), b.at(0), 0)) // it is killed before it deletes this
+	require.NoError(t, former.append(t.Context(), b.at(0, 0), 0)) // it is killed before it deletes this
 	r.holds(0, 70)
 	require.EqualValues(t, 100, r.advance(100, time.Minute))
 
-	require.NoError(t, former.append(t.Context(), b.at(0), 0), "a retry")
-	require.ErrorIs(t, former.append(t.Context(), b.at(70), 70), kerr.OutOfOrderSequenceNumber)
+	require.NoError(t, former.append(t.Context(), b.at(0, 0), 0), "a retry")
+	require.ErrorIs(t, former.append(t.Context(), b.at(70, 0), 70), kerr.OutOfOrderSequenceNumber)
 	r.holds(100, 100)
 }
 
-func TestOtherRecordsAreNeverDeleted(t *testing.T) {
+func TestOtherRecordsAreNotDeleted(t *testing.T) {
 	r := newRig(t, nil)
 	r.advance(10, time.Minute)
 	require.NoError(t, r.client().ProduceSync(t.Context(), kgo.StringRecord("mine")).FirstErr())
@@ -86,6 +86,9 @@ func TestOtherRecordsAreNeverDeleted(t *testing.T) {
 	_, err = r.Clear(t.Context())
 	require.ErrorIs(t, err, ErrForeign)
 	r.holds(10, 11)
+
+	r.Round = 1 // unless the log begins anew
+	require.EqualValues(t, 100, r.advance(100, time.Minute))
 }
 
 func TestNoFillerWithoutTheRightToDeleteIt(t *testing.T) {
@@ -111,7 +114,7 @@ func TestCostIsThatOfTheBatches(t *testing.T) {
 	var b batch
 	require.NoError(t, b.resize(perBatch))
 	bytes, _ := Cost(perBatch)
-	require.InEpsilon(t, len(b.at(0)), bytes, 0.1, "%d bytes", len(b.at(0)))
+	require.InEpsilon(t, len(b.at(0, 0)), bytes, 0.1, "%d bytes", len(b.at(0, 0)))
 }
 
 func TestHolesAndBase(t *testing.T) {

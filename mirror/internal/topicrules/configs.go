@@ -79,6 +79,7 @@ func (f ConfigFilter) selects(key string) bool {
 type Rules struct {
 	Filter ConfigFilter
 	MinLag time.Duration // hazard H1
+	Fills  bool          // new partitions are filled before they are mirrored
 }
 
 // Wanted is what the destination's topic must have while it is

@@ -17,6 +17,8 @@ type Facts struct {
 	Room int64
 	// Held says that a partition keeps the cleaner off. It restores the [HoldKeys] itself.
 	Held bool
+	// Filling says that a partition has yet to delete its filler.
+	Filling bool
 	// FailedOver says that nothing is mirrored into the topic any more. The rules, the replicas and the room don't count
 	// then, because a failover must work with nothing but the ledger.
 	FailedOver bool
@@ -33,6 +35,7 @@ func (f Facts) Plan() Plan {
 		want["retention.bytes"] = strconv.FormatInt(keep+f.Room, 10)
 	}
 	f.Trim(want, f.Source)
+	f.allowFill(want)
 	if n := f.minInSync(); n > 0 {
 		want[minInSync] = strconv.FormatInt(n, 10)
 	}
@@ -44,12 +47,48 @@ func (f Facts) Plan() Plan {
 		}
 	}
 	p := PlanChanges(f.Topic, want, set)
+	f.together(p, want)
 	for _, k := range HoldKeys() {
 		if v, ours := f.Set[k]; ours && f.Held {
 			p.Set[k] = v
 		}
 	}
 	return p
+}
+
+// fillPolicy lets a compacted topic take DeleteRecords.
+const fillPolicy = "delete,compact"
+
+// ForFill reports whether the topic has the policy that only its fill needs.
+func (f Facts) ForFill() bool {
+	return f.Source.Compacted() && !f.Source.deletes() && f.Set["cleanup.policy"] == fillPolicy && f.Topic["cleanup.policy"].Value == fillPolicy
+}
+
+// allowFill adds delete to the policy of a compacted topic while it is filled. Retention would then take records of its
+// other partitions. So that is switched off one change earlier, and comes back one change later.
+func (f Facts) allowFill(want map[string]string) {
+	if !f.Source.Compacted() || f.Source.deletes() || !f.Filling && !f.ForFill() {
+		return
+	}
+	want["retention.ms"], want["retention.bytes"] = "-1", "-1"
+	if f.Filling && f.Topic["retention.ms"].Value == "-1" && f.Topic["retention.bytes"].Value == "-1" {
+		want["cleanup.policy"] = fillPolicy
+	}
+}
+
+// together makes a change of a filled topic's policy or retention name both. Two instances that change one each could
+// otherwise leave it with delete and a limit.
+func (f Facts) together(p Plan, want map[string]string) {
+	if !f.Rules.Fills || !f.Source.Compacted() || f.Source.deletes() {
+		return
+	}
+	changes := func(key string) bool { _, alters := p.Alter[key]; return alters || slices.Contains(p.Drop, key) }
+	if changes("retention.ms") || changes("retention.bytes") {
+		p.Alter["cleanup.policy"] = want["cleanup.policy"]
+	}
+	if p.Alter["cleanup.policy"] == fillPolicy {
+		p.Alter["retention.ms"], p.Alter["retention.bytes"] = "-1", "-1"
+	}
 }
 
 // Optional returns the keys without which the topic can still be mirrored. A destination whose policy forbids the
@@ -92,7 +131,7 @@ func (f Facts) afterFailover(key string, have Entry) (Entry, bool) {
 	src, ok := f.Source[key]
 	switch key {
 	case "cleanup.policy":
-		if src.Value != have.Value { // only a mirrored partition can prepare its log for compaction (hazard H1)
+		if src.Value != have.Value && !f.ForFill() { // only a mirrored partition can prepare its log for compaction (hazard H1)
 			return have, true
 		}
 	case "retention.bytes":

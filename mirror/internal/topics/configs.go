@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
@@ -90,6 +91,10 @@ func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 		if facts.Room, err = s.roomForDead(ctx, name, len(t.Source.Partitions), src, now); err != nil {
 			return topicrules.Plan{}, err
 		}
+		facts.Filling = s.filling(name)
+		if facts.ForFill() && !facts.Filling {
+			s.Soon() // for the retention
+		}
 		p := facts.Plan()
 		fit.compare(last, now, p, note != nil && !note.Restored)
 		// The ledger knows what is about to be set, and what a failover must restore, before the topic changes.
@@ -127,6 +132,15 @@ func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 			"have it leave the topic alone while it is mirrored, in Strimzi by the KafkaTopic's annotation strimzi.io/managed: \"false\"")
 	}
 	return nil
+}
+
+// filling reports whether a partition of a topic is being filled, or is about to be.
+func (s *Syncer) filling(topic string) (found bool) {
+	view := s.local.View
+	view.EachOf(topic, func(p *ledger.Partition) {
+		found = found || p.Record != nil && p.Log.Open() == nil && (s.o.Rules.Fills || view.Fill(topic, p.Partition) != nil)
+	})
+	return found
 }
 
 // outdated reports whether a look has configs that the source has changed since. Another instance may have applied the

@@ -1,0 +1,40 @@
+package gates
+
+import (
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/operate/cutover"
+)
+
+// SameOffsets says whether the topics of a mirror with same_offsets can later be detached with their offsets. Until the
+// switch, one that can't may still be mirrored anew.
+func SameOffsets(view *ledger.View, mirror string) cutover.Gate {
+	var unfilled, behind, tight []string
+	for _, p := range view.All() {
+		if p.Record == nil || p.Record.Mirror != mirror || ledger.DrillTopic(p.Topic) {
+			continue
+		}
+		switch lead, known := p.Lead(); {
+		case !known:
+		case !view.Prepared(p.Topic):
+			unfilled = append(unfilled, p.Topic)
+		case lead < 0:
+			behind = append(behind, p.Topic)
+		case view.Fill(p.Topic, p.Partition).Tight(lead):
+			tight = append(tight, p.Topic)
+		}
+	}
+	const anew = "mirror it anew, as docs/detach.md says"
+	var f findings
+	if len(behind) > 0 {
+		f.no(some("topic", behind)+" had more holes than there was room for, so a detach would change the offsets",
+			"add it to same_offsets.room_for or raise same_offsets.room, and "+anew)
+	}
+	if len(unfilled) > 0 {
+		f.warn(some("topic", unfilled)+" was mirrored without same_offsets, so a detach would change the offsets", anew)
+	}
+	if len(tight) > 0 {
+		f.warn(some("topic", tight)+" has little room for holes left", "switch soon, because it uses none up afterwards")
+	}
+	f.well = "all topics can be detached with their offsets"
+	return f.gate("same offsets")
+}
