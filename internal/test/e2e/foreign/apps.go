@@ -22,7 +22,8 @@ type Framework string
 // These are the frameworks. SIGTERM ends each of them in order.
 const (
 	// KafkaStreams counts with exactly_once_v2. It creates the topics ID-digits-repartition and ID-counts-changelog. It
-	// prints "streams DIED".
+	// prints "streams DIED", and "streams RESTORED" when it reads its changelog. Its store is on disk if its Client has
+	// default.dsl.store=rocksDB.
 	KafkaStreams Framework = "streams"
 	// Connect has two workers in one JVM. A sink connector writes the input to a file, at least once, and a source connector
 	// writes that file to the output, exactly once. It creates the topics ID-config, ID-offset and ID-status, and also uses

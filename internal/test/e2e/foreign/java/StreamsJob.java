@@ -1,11 +1,13 @@
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Properties;
+import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.Serdes;
 import org.apache.kafka.streams.CloseOptions;
 import org.apache.kafka.streams.KafkaStreams;
 import org.apache.kafka.streams.StreamsBuilder;
 import org.apache.kafka.streams.kstream.Repartitioned;
+import org.apache.kafka.streams.processor.StateRestoreListener;
 import org.apache.kafka.streams.processor.api.ContextualProcessor;
 import org.apache.kafka.streams.processor.api.Record;
 import org.apache.kafka.streams.state.KeyValueStore;
@@ -26,7 +28,8 @@ public class StreamsJob {
         p.load(Files.newBufferedReader(Path.of(dir, "client.properties")));
 
         StreamsBuilder builder = new StreamsBuilder();
-        builder.addStateStore(Stores.keyValueStoreBuilder(Stores.inMemoryKeyValueStore("counts"), Serdes.String(), Serdes.Long()));
+        var store = "rocksDB".equals(p.get("default.dsl.store")) ? Stores.persistentKeyValueStore("counts") : Stores.inMemoryKeyValueStore("counts");
+        builder.addStateStore(Stores.keyValueStoreBuilder(store, Serdes.String(), Serdes.Long()));
         builder.<String, String>stream(in)
             .selectKey((key, number) -> number.substring(number.length() - 1))
             .repartition(Repartitioned.<String, String>as("digits").withNumberOfPartitions(2))
@@ -45,6 +48,15 @@ public class StreamsJob {
         KafkaStreams streams = new KafkaStreams(builder.build(), p);
         streams.setStateListener((now, was) -> {
             if (now == KafkaStreams.State.PENDING_ERROR) System.out.println("streams DIED");
+        });
+        streams.setGlobalStateRestoreListener(new StateRestoreListener() {
+            public void onRestoreStart(TopicPartition partition, String store, long from, long end) {}
+
+            public void onBatchRestored(TopicPartition partition, String store, long last, long records) {
+                if (records > 0) System.out.println("streams RESTORED " + records + " of " + partition);
+            }
+
+            public void onRestoreEnd(TopicPartition partition, String store, long records) {}
         });
         Runtime.getRuntime().addShutdownHook(new Thread(() ->
             streams.close(CloseOptions.groupMembershipOperation(CloseOptions.GroupMembershipOperation.LEAVE_GROUP))));
