@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"reflect"
 	"regexp"
+	"unicode/utf8"
 
 	"github.com/goccy/go-yaml"
 )
@@ -54,6 +55,9 @@ func (w *writer) keys(keys yaml.MapSlice, path, lead, indent string) {
 				w.keys(entry, at+".", indent+"  - ", indent+"    ")
 			}
 		default:
+			if !utf8.ValidString(fmt.Sprint(v)) { // YAML's \x is a character, not a byte
+				w.err = fmt.Errorf("%s is not valid UTF-8", key)
+			}
 			style := yaml.JSON() // all in quotes, which is right for any text
 			if s, ok := v.(string); ok && plainRE.MatchString(s) {
 				style = yaml.Flow(true)

@@ -89,6 +89,14 @@ func TestJavaClient(t *testing.T) {
 	require.Equal(t, []string{"These settings are not carried over: acks"}, c.Notes)
 }
 
+func TestUTF8InAJavaFileIsNamed(t *testing.T) {
+	for password, doubtful := range map[string]bool{"ä": true, "\xe4": false, `\u00e4`: false} {
+		c, err := Read([]string{write(t, "file", strings.Replace(scram, "c4nary-store", password, 1))})
+		require.NoError(t, err)
+		require.Equal(t, doubtful, strings.Contains(c.Doubt, "line 8: ssl.truststore.password"), c.Doubt)
+	}
+}
+
 func TestOtherLogins(t *testing.T) {
 	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	const (
@@ -257,9 +265,10 @@ func FuzzFiles(f *testing.F) {
 		if strings.Contains(text, "${") {
 			return // a provider would read this machine's files
 		}
-		path := write(t, "file", text)
-		_, _ = ReadMirrorMaker(path, "", "")
-		if c, err := Read([]string{path}); err == nil {
+		props, _ := parse([]byte(text))
+		s := index("file", props)
+		_, _ = flowOf(s, "file", "", "")
+		if c, err := translate(newReader(s, s)); err == nil {
 			require.NotEmpty(t, c.Login.Bootstrap)
 			require.Contains(t, []string{"", "password"}, c.Login.SASL.PasswordFile)
 		}

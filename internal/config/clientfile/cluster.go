@@ -26,6 +26,8 @@ type Cluster struct {
 	AnyHost bool
 	// Notes name what is not carried over.
 	Notes []string
+	// Doubt names a value that may not be read as it was meant, or is empty.
+	Doubt string
 }
 
 // With returns the login for secrets that are stored at prefix, followed by their names.
@@ -111,6 +113,11 @@ func translate(r *reader) (*Cluster, error) {
 	if strings.HasPrefix(protocol, "SASL") {
 		c.sasl(r, cmp.Or(r.find("security.protocol"), servers))
 	}
+	for _, key := range slices.Sorted(maps.Keys(r.settings)) {
+		if p := r.settings[key]; p.used && p.doubtful {
+			c.Doubt = p.bad(`its characters outside ASCII are read as ISO 8859-1, as Kafka's tools do. If they are meant as UTF-8, write each as \uXXXX`).Error()
+		}
+	}
 	return c, r.err
 }
 
@@ -132,7 +139,11 @@ func (c *Cluster) addresses(r *reader, p *property) (protocol string) {
 		}
 		host, port, _ := net.SplitHostPort(a)
 		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 || !hostRE.MatchString(host) && net.ParseIP(host) == nil {
-			r.fail(p.bad("%.80q is not host:port", a))
+			hint := ""
+			if strings.ContainsAny(a, `"'#`) {
+				hint = ": as in Kafka, quotation marks and a comment behind a value are part of it"
+			}
+			r.fail(p.bad("%.80q is not host:port%s", a, hint))
 		}
 		c.Login.Bootstrap = append(c.Login.Bootstrap, a)
 	}

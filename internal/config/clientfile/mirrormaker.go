@@ -33,7 +33,11 @@ func ReadMirrorMaker(path, source, target string) (*Flow, error) {
 	if err != nil {
 		return nil, err
 	}
-	f := &Flow{Mirror: config.DefaultMirror()}
+	return flowOf(s, path, source, target)
+}
+
+func flowOf(s settings, path, source, target string) (f *Flow, err error) {
+	f = &Flow{Mirror: config.DefaultMirror()}
 	var from, to, own settings
 	switch {
 	case s["clusters"] != nil:
@@ -97,9 +101,12 @@ func (f *Flow) choose(s settings, source, target string) (_, _ string, _ error) 
 			}
 		}
 	}
+	if len(fitting) == 0 && len(enabled) == 0 {
+		return "", "", clusters.bad("no flow between %.40q is enabled: choose one with --source ALIAS --destination ALIAS", aliases)
+	}
 	if len(fitting) != 1 {
 		return "", "", fmt.Errorf("%s enables %s, and a Lockstep file has one destination: choose a flow with --source ALIAS --destination ALIAS",
-			clusters.file, cmp.Or(strings.Join(enabled, ", "), "no flow"))
+			clusters.file, strings.Join(enabled, ", "))
 	}
 	source, target = fitting[0][0], fitting[0][1]
 	chosen := source + "->" + target

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"unicode/utf16"
+	"unicode/utf8"
 
 	"golang.org/x/text/encoding/charmap"
 
@@ -20,6 +21,7 @@ type property struct {
 	file       string
 	line       int // 0 in JSON
 	used       bool
+	doubtful   bool // its characters would be others in UTF-8
 }
 
 func (p *property) bad(format string, args ...any) error {
@@ -50,10 +52,18 @@ func parse(b []byte) ([]*property, error) {
 	if props := librdkafkaProperties(text); ofLibrdkafka(props) {
 		return props, nil
 	}
-	if !marked { // Kafka's tools read ISO 8859-1, so a password that works with them is the one read that way
-		text, _ = charmap.ISO8859_1.NewDecoder().String(text) // every byte has a character
+	if marked {
+		return javaProperties(text)
 	}
-	return javaProperties(text)
+	// Kafka's tools read ISO 8859-1, so a password that works with them is the one read that way.
+	latin, _ := charmap.ISO8859_1.NewDecoder().String(text) // every byte has a character
+	props, err := javaProperties(latin)
+	if other, _ := javaProperties(text); utf8.ValidString(text) && len(other) == len(props) {
+		for i, p := range props {
+			p.doubtful = p.value != other[i].value
+		}
+	}
+	return props, err
 }
 
 func lines(text string) []string {

@@ -36,12 +36,16 @@ func load(path string) (settings, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
+	return index(path, props), nil
+}
+
+func index(path string, props []*property) settings {
 	s := settings{}
 	for _, p := range props {
 		// Kafka trims each value, and the last of two equal keys counts.
 		p.file, p.value, s[p.key] = path, strings.TrimFunc(p.value, func(r rune) bool { return r <= ' ' }), p
 	}
-	return s, nil
+	return s
 }
 
 // under returns the properties that have one of the prefixes, without it. A later prefix wins.

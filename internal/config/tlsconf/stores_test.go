@@ -40,6 +40,16 @@ func TestStores(t *testing.T) {
 	require.ErrorContains(t, err, "the store has 0 keys")
 }
 
+func TestJKSAuthoritiesNeedNoPassword(t *testing.T) {
+	store, err := os.ReadFile("testdata/truststore.jks")
+	require.NoError(t, err)
+	certs, err := asPEM(store, passwordsIn(nil), false)
+	require.NoError(t, err)
+	require.Contains(t, string(certs), "BEGIN CERTIFICATE")
+	_, err = asPEM(store, passwordsIn([]byte("wrong")), false)
+	require.ErrorIs(t, err, errPassword)
+}
+
 // A store that was copied only in part is an error.
 func TestCutStores(t *testing.T) {
 	for _, name := range []string{"keystore.jks", "keystore.p12"} {

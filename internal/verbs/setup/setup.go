@@ -107,6 +107,9 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 	}
 	r.Notes = slices.Concat(p.notes, p.listenerNotes(c))
 	for _, s := range p.sides() {
+		if s.Doubt != "" {
+			r.Notes = append(r.Notes, s.Doubt)
+		}
 		for _, note := range s.Notes {
 			r.Notes = append(r.Notes, fmt.Sprintf("%s%s: %s", strings.ToUpper(s.role[:1]), s.role[1:], note))
 		}

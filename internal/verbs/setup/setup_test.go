@@ -141,7 +141,7 @@ func TestSecuredClusters(t *testing.T) {
 
 // A name or an expression is refused, or it is in the file as it was given.
 func FuzzTextStaysText(f *testing.F) {
-	for _, seed := range []string{"007", "null", "~", "a: b # c", `orders\.[a-z]{1,3}`, "it's \"x\"", "- a", "ä&*!", "a\nadmin: {}", "1e3", "yes"} {
+	for _, seed := range []string{"007", "null", "~", "a: b # c", `orders\.[a-z]{1,3}`, "it's \"x\"", "- a", "ä&*!", "a\nadmin: {}", "1e3", "yes", "\xe0"} {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, text string) {

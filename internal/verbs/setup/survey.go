@@ -62,6 +62,9 @@ func (p *plan) survey(ctx context.Context) error {
 			s.Notes = append(s.Notes, fmt.Sprintf("Lockstep can't skip the check of host names, so every broker's certificate must hold %s (tls.server_name)", s.Login.TLS.ServerName))
 			err = p.ask(ctx, s, look)
 		}
+		if err != nil && s.Doubt != "" {
+			err = fmt.Errorf("%w. See %s", err, s.Doubt)
+		}
 		if err != nil {
 			return fmt.Errorf("the %s at %s can't be used: %w. Nothing was written; --offline writes the file without connecting", s.role, strings.Join(s.Login.Bootstrap, ","), err)
 		}
