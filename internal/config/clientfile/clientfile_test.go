@@ -105,6 +105,7 @@ func TestOtherLogins(t *testing.T) {
 	)
 	provided := write(t, "secrets.properties", "user=u\npassword=c4nary\n")
 	plain := config.SASL{Mechanism: "PLAIN", Username: "u", PasswordFile: "password"}
+	kerberos := config.SASL{Mechanism: "GSSAPI", Username: "m@R", Kerberos: config.Kerberos{KeytabFile: "/k", Service: "broker"}}
 	endpoint := config.SASL{Mechanism: "OAUTHBEARER", OAuth: config.OAuth{
 		TokenURL: "https://idp/t", ClientID: "id", ClientSecretFile: "client-secret", Scope: "kafka", Extensions: map[string]string{"pool": "p-1"},
 	}}
@@ -128,8 +129,12 @@ KafkaClient {
 			`oauth.client.secret="c4nary" oauth.scope="kafka" oauth.sasl.extension.pool="p-1";`}, endpoint},
 		"OAuth of kcat": {[]string{oauth + "sasl.oauthbearer.method=oidc\nsasl.oauthbearer.token.endpoint.url=https://idp/t\nsasl.oauthbearer.client.id=id\n" +
 			"sasl.oauthbearer.client.secret=c4nary\nsasl.oauthbearer.scope=kafka\nsasl.oauthbearer.extensions=pool=p-1"}, endpoint},
-		"a token's file": {[]string{oauth + "sasl.oauthbearer.token.endpoint.url=file:/run/token"}, config.SASL{Mechanism: "OAUTHBEARER", OAuth: config.OAuth{TokenFile: "/run/token"}}},
-		"MSK":            {[]string{oauth + "sasl.login.callback.handler.class=software.amazon.msk.auth.iam.IAMOAuthBearerLoginCallbackHandler"}, config.SASL{Mechanism: "AWS_MSK_IAM"}},
+		"Kerberos": {[]string{secure + `sasl.jaas.config=com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true storeKey=true keyTab="/k" principal="m@R";` +
+			"\nsasl.kerberos.service.name=broker"}, kerberos},
+		"Kerberos of kcat": {[]string{secure + "sasl.kerberos.principal=m@R\nsasl.kerberos.keytab=/k\nsasl.kerberos.service.name=broker"}, kerberos},
+		"an AWS profile":   {[]string{secure + "sasl.mechanism=AWS_MSK_IAM\n" + `sasl.jaas.config=M required awsProfileName="p";`}, config.SASL{Mechanism: "AWS_MSK_IAM", AWS: config.AWS{Profile: "p"}}},
+		"a token's file":   {[]string{oauth + "sasl.oauthbearer.token.endpoint.url=file:/run/token"}, config.SASL{Mechanism: "OAUTHBEARER", OAuth: config.OAuth{TokenFile: "/run/token"}}},
+		"MSK":              {[]string{oauth + "sasl.login.callback.handler.class=software.amazon.msk.auth.iam.IAMOAuthBearerLoginCallbackHandler"}, config.SASL{Mechanism: "AWS_MSK_IAM"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var paths []string

@@ -2,8 +2,10 @@ package clientfile
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"net/url"
+	"os"
 	"slices"
 	"strings"
 )
@@ -150,8 +152,27 @@ func extensions(from *credentials) map[string]string {
 	return out
 }
 
-func (c *Cluster) aws(*credentials) {}
+func (c *Cluster) aws(from *credentials) {
+	c.Login.SASL.AWS.Profile = from.text("awsProfileName")
+	if from.text("awsRoleArn") != "" {
+		c.note("awsRoleArn is not carried over, so Lockstep logs in with this machine's own AWS identity. To assume the role, name a profile that has it in sasl.aws.profile")
+	}
+}
 
 func (c *Cluster) kerberos(from *credentials, protocol *property) {
-	from.fail(protocol.bad("Lockstep has no mechanism GSSAPI"))
+	s := &c.Login.SASL
+	from.take("useKeyTab", "storeKey", "useTicketCache", "doNotPrompt", "renewTGT", "renewTicket")
+	s.Username = from.text("principal", "sasl.kerberos.principal")
+	if service := from.text("serviceName", "sasl.kerberos.service.name"); service != "kafka" {
+		s.Kerberos.Service = service
+	}
+	cache := from.text("ticketCache")
+	if s.Kerberos.KeytabFile = from.file("keyTab", "sasl.kerberos.keytab"); s.Kerberos.KeytabFile == "" {
+		cache = strings.TrimPrefix(cmp.Or(cache, os.Getenv("KRB5CCNAME"), fmt.Sprint("/tmp/krb5cc_", os.Getuid())), "FILE:")
+		s.Kerberos.TicketCacheFile = from.absolute(protocol, cache)
+		c.note("Lockstep logs in with the tickets in %s, so something must renew them. A keytab needs no such care", cache)
+	}
+	if s.Username == "" {
+		from.fail(protocol.bad(`GSSAPI needs a principal: add principal="NAME@REALM" to sasl.jaas.config, or give the flag once more, with your JAAS file`))
+	}
 }

@@ -19,6 +19,8 @@ const UnknownUser = "PRINCIPAL"
 func User(s config.Source) string {
 	name := s.SASL.Username
 	switch {
+	case s.SASL.Mechanism == "GSSAPI":
+		name = name[:strings.IndexAny(name+"@", "/@")]
 	case s.SASL.Mechanism != "":
 	case s.TLS.CertFile == "":
 		name = "ANONYMOUS"

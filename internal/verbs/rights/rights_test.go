@@ -88,7 +88,8 @@ func TestNamesStayText(t *testing.T) {
 	require.Equal(t, UnknownUser, User(s))
 }
 
-func TestUserOfACertificate(t *testing.T) {
+func TestUserAsBrokersNameIt(t *testing.T) {
+	require.Equal(t, "mirror", User(config.Source{SASL: config.SASL{Mechanism: "GSSAPI", Username: "mirror/host@REALM"}}))
 	cert, key := tlstest.NewCA(t).Files(t, t.TempDir(), "own", "mirror")
 	require.Equal(t, "CN=mirror", User(config.Source{TLS: config.TLS{Enabled: true, CertFile: cert, KeyFile: key}}))
 }

@@ -167,7 +167,7 @@ func (p *plan) listenerNotes(c *config.Config) (notes []string) {
 		notes = append(notes, "The two logins are of different kinds. Clients keep theirs at a switch, so the destination must accept those of the source")
 	}
 	if p.src.Login.TLS.CertFile+p.dst.Login.TLS.CertFile != "" {
-		notes = append(notes, "Clients' certificates end at Lockstep. If the brokers demand one, give the listeners a broker_certificate (docs/listeners.md)")
+		notes = append(notes, "Clients' certificates end at Lockstep. If the brokers demand one, give the listeners client_identity or broker_certificate (docs/listeners.md)")
 	}
 	if last := c.Listeners[1].BrokerPorts.Last; last >= firstEphemeral {
 		notes = append(notes, fmt.Sprintf("The ports go up to %d, where an outgoing connection may take one first. Reserve them in net.ipv4.ip_local_reserved_ports", last))
