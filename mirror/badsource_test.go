@@ -8,6 +8,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
 // A source batch above limits.max_frame_bytes fails its partition, by name; the
@@ -159,7 +161,7 @@ func TestSourceLeavesAPartitionOut(t *testing.T) {
 	r.reached(0, 2)
 	eventually(t, "tries", func() bool { return len(asked()) > 3 })
 	// In front of the first wait one may be asked for that could have been left out for want of room.
-	require.GreaterOrEqual(t, time.Since(began), (tryMin+2*tryMin)*4/5)
+	require.GreaterOrEqual(t, time.Since(began), (fault.PauseMin+2*fault.PauseMin)*4/5)
 	require.Contains(t, r.eng.Partition("t", 1).Status().Error, "leaves the partition out")
 	r.write(0, rawBatch{base: 2, n: 1})
 	r.reached(0, 3)

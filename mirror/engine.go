@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/together"
 )
 
@@ -142,7 +143,7 @@ type Engine struct {
 	store    wholeStore
 	src, dst *conns.Pool
 	ends     struct{ src, dst *conns.Ends }
-	openings together.Lines[string, *single] // by broker address
+	openings together.Lines[string, *produce.Append] // by broker address
 	slow     *slowPool
 	moves    atomic.Uint64 // counts the changes of all partitions' ends
 
@@ -311,7 +312,7 @@ func (e *Engine) Add(s Spec) *Partition {
 	p.setSource(e.source.leader(s.Topic, s.Partition), e.source.sure(s.Topic))
 	d := e.dest.leader(s.Topic, s.Partition)
 	p.setDest(d)
-	if !d.known { // its topic is new
+	if !d.Known { // its topic is new
 		e.RefreshDest()
 	}
 	e.routeSoon()

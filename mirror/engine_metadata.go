@@ -18,8 +18,8 @@ func (e *Engine) unfetched(c *Cluster) (addrs []string) {
 	set := map[string]bool{}
 	for topic, t := range c.Topics {
 		for p := range t.Partitions {
-			if l := c.leader(topic, int32(p)); l.broker >= 0 {
-				set[l.addr] = true
+			if l := c.leader(topic, int32(p)); l.Broker >= 0 {
+				set[l.Addr] = true
 			}
 		}
 	}

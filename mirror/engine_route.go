@@ -47,20 +47,20 @@ func (e *Engine) route() {
 	led := map[laneKey]int{}                           // the number of partitions, under the key of lane 0
 	for _, p := range sortParts(slices.Collect(maps.Values(e.parts))) {
 		s, d := p.leaders()
-		if s.broker >= 0 {
-			first := laneKey{broker: s.broker, windows: p.windowed()}
+		if s.Broker >= 0 {
+			first := laneKey{broker: s.Broker, windows: p.windowed()}
 			k := first
-			if e.far[s.broker] {
+			if e.far[s.Broker] {
 				k.lane = led[first] % farLanes
 			}
 			led[first]++
 			fetch[k] = append(fetch[k], p)
-			from[s.broker] = cmp.Or(e.source.Brokers[s.broker], s.addr)
+			from[s.Broker] = cmp.Or(e.source.Brokers[s.Broker], s.Addr)
 		}
-		if d.broker >= 0 {
-			k := e.writerKey(p, d.broker)
+		if d.Broker >= 0 {
+			k := e.writerKey(p, d.Broker)
 			write[k] = append(write[k], p)
-			to[d.broker] = cmp.Or(e.dest.Brokers[d.broker], d.addr)
+			to[d.Broker] = cmp.Or(e.dest.Brokers[d.Broker], d.Addr)
 		}
 	}
 	assign(e, e.fetchers, fetch, from, newFetcher)

@@ -4,9 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
-	"math"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -19,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/batchtest"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -39,68 +38,18 @@ type rawBatch struct {
 }
 
 func (r rawBatch) bytes() protocol.Batch {
-	if r.pid == 0 {
-		r.pid = -1
+	return batchtest.Batch{
+		Base: r.base, N: r.n, Epoch: r.epoch, PID: r.pid, Txn: r.txn, Control: r.control, Abort: r.abort, Empty: r.empty,
+		Holes: r.holes, LogTime: r.logTime, MaxTS: r.maxTS, LastHole: r.lastHole,
+	}.Bytes()
+}
+
+type abortedList = []kmsg.FetchResponseTopicPartitionAbortedTransaction
+
+func aborted(pidFirst ...int64) (out abortedList) {
+	for i := 0; i < len(pidFirst); i += 2 {
+		out = append(out, kmsg.FetchResponseTopicPartitionAbortedTransaction{ProducerID: pidFirst[i], FirstOffset: pidFirst[i+1]})
 	}
-	if r.maxTS == 0 {
-		r.maxTS = 1000
-	}
-	var recs []byte
-	step := 1
-	if r.holes {
-		step = 2
-	}
-	n := r.n
-	if r.empty {
-		n = 0
-	}
-	for i := range n {
-		var b []byte
-		b = append(b, 0)
-		b = binary.AppendVarint(b, 0)
-		b = binary.AppendVarint(b, int64(i*step))
-		key, val := []byte(fmt.Sprintf("k%d", i)), []byte(fmt.Sprintf("v%d", r.base+int64(i*step)))
-		if r.control {
-			typ := byte(1)
-			if r.abort {
-				typ = 0
-			}
-			key, val = []byte{0, 0, 0, typ}, []byte{0, 0, 0, 0, 0, 0}
-		}
-		b = binary.AppendVarint(b, int64(len(key)))
-		b = append(b, key...)
-		b = binary.AppendVarint(b, int64(len(val)))
-		b = append(b, val...)
-		b = binary.AppendVarint(b, 0)
-		recs = append(binary.AppendVarint(recs, int64(len(b))), b...)
-	}
-	h := make([]byte, 61)
-	binary.BigEndian.PutUint64(h, uint64(r.base))
-	binary.BigEndian.PutUint32(h[8:], uint32(49+len(recs)))
-	binary.BigEndian.PutUint32(h[12:], uint32(r.epoch))
-	h[16] = 2
-	var attr uint16
-	if r.logTime {
-		attr |= 8
-	}
-	if r.txn || r.control {
-		attr |= 16
-	}
-	if r.control {
-		attr |= 32
-	}
-	binary.BigEndian.PutUint16(h[21:], attr)
-	binary.BigEndian.PutUint32(h[23:], uint32((r.n-1)*step+r.lastHole))
-	binary.BigEndian.PutUint64(h[27:], uint64(r.maxTS))
-	binary.BigEndian.PutUint64(h[35:], uint64(r.maxTS))
-	binary.BigEndian.PutUint64(h[43:], uint64(r.pid))
-	if r.pid == -1 {
-		binary.BigEndian.PutUint16(h[51:], math.MaxUint16)
-		binary.BigEndian.PutUint32(h[53:], math.MaxUint32)
-	}
-	binary.BigEndian.PutUint32(h[57:], uint32(n))
-	out := append(h, recs...)
-	binary.BigEndian.PutUint32(out[17:], crc32.Checksum(out[21:], crc32.MakeTable(crc32.Castagnoli)))
 	return out
 }
 

@@ -19,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -365,7 +366,7 @@ func TestM21NothingBehindUnanswered(t *testing.T) {
 		defer p.mu.Unlock()
 		return len(p.queue) > 1
 	})
-	_, _, ok := p.take(p.dst.broker, roomForOne, time.Now())
+	_, _, ok := p.take(p.dst.Broker, roomForOne, time.Now())
 	require.False(t, ok)
 	close(hold)
 	r.reached(0, 10)
@@ -518,7 +519,7 @@ func TestEpochIsAskedForAgain(t *testing.T) {
 	close(fail)
 	// The partition's goroutine looks at what is to be done while the batch is
 	// in flight; should it be slower than this, the test only sees less.
-	time.Sleep(3 * tryMin)
+	time.Sleep(3 * fault.PauseMin)
 	close(answer)
 	r.reached(0, 3)
 	r.same(0)

@@ -117,7 +117,7 @@ func (s *source) sourceNotes(ctx context.Context) (groupreport.Notes, error) {
 
 // replaced reports whether the source has another topic under the name than the one that was mirrored. mu is held.
 func (p *pipeline) replaced() bool {
-	return p.src.known && !p.src.id.IsZero() && p.src.id != p.mirroredID()
+	return p.src.Known && !p.src.ID.IsZero() && p.src.ID != p.mirroredID()
 }
 
 // behindFence reports whether a switch keeps clients from a source that lives.
@@ -177,7 +177,7 @@ func (p *Partition) groupBounds() (groups.Bounds, groups.Reason) {
 		return groups.Bounds{}, groups.NotReady
 	}
 	refill := p.refill()
-	if p.tail.position < refill.To && (p.stats.sourceEnd < 0 || p.tail.position < p.stats.sourceEnd) {
+	if p.tail.Position < refill.To && (p.stats.sourceEnd < 0 || p.tail.Position < p.stats.sourceEnd) {
 		return groups.Bounds{}, groups.NotReady // no group may be clamped to an end that is about to come back
 	}
 	if p.shadowing() { // groups follow the shown log until the switch (H15)
@@ -191,9 +191,9 @@ func (p *Partition) groupBounds() (groups.Bounds, groups.Reason) {
 			NextStart: p.heldStart(p.log), TopicID: p.rec.SourceTopicID, Replaced: p.replaced(),
 		}, 0
 	}
-	v := max(p.tail.vEnd, min(p.log.Start, p.tail.position))
+	v := max(p.tail.VEnd, min(p.log.Start, p.tail.Position))
 	return groups.Bounds{
-		Log: p.log, Start: p.log.Start, End: v, Position: max(p.tail.position, v), Verified: p.stats.verified, Rebuild: p.anew.rebuild(), Refill: refill,
+		Log: p.log, Start: p.log.Start, End: v, Position: max(p.tail.Position, v), Verified: p.stats.verified, Rebuild: p.anew.rebuild(), Refill: refill,
 		NextStart: p.heldStart(p.log), TopicID: p.rec.SourceTopicID, Replaced: p.replaced(),
 	}, 0
 }
@@ -241,7 +241,7 @@ func (p *pipeline) kept(fenced bool) int64 {
 	if fenced && is[stopping](p.state) {
 		return p.inHand()
 	}
-	return max(p.tail.position, min(p.txns.window.SpooledEnd(), p.inHand()))
+	return max(p.tail.Position, min(p.txns.window.SpooledEnd(), p.inHand()))
 }
 
 // storedReach is what the ledger says about a partition's progress.

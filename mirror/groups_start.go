@@ -48,7 +48,7 @@ func (p *pipeline) heldStart(l *epoch.Log) int64 {
 
 // followStart has the partition's goroutine move the log start as far as it may. mu is held.
 func (p *pipeline) followStart() {
-	if to := p.allowedStart(); min(to, p.tail.position) > p.log.Start {
+	if to := p.allowedStart(); min(to, p.tail.Position) > p.log.Start {
 		p.todo.advance, p.advanced = to, time.Now()
 		p.wake.wake()
 	}

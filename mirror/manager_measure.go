@@ -108,7 +108,7 @@ func (p *Partition) measure(r *judged.Reading, now time.Time) {
 	if h := p.probe.high; h.at.After(r.Heard) {
 		r.Heard, high = h.at, h.offset
 		// Only a fetch shows that a new leader has the same records at these offsets.
-		if p.stats.verified == p.src.epoch {
+		if p.stats.verified == p.src.Epoch {
 			meter.Told(h.offset, h.at, position)
 		}
 	}
@@ -138,11 +138,11 @@ func (p *Partition) blame() (source, destination string) {
 	switch refusal := p.stats.exposure.Refusal; {
 	case refusal != nil:
 		return "", refusal.Error()
-	case p.dst.known && p.dst.broker < 0:
+	case p.dst.Known && p.dst.Broker < 0:
 		return "", "they have no leader there: a broker is down, or its disk is full or broken"
-	case p.src.known && p.src.broker < 0:
+	case p.src.Known && p.src.Broker < 0:
 		return cmp.Or(p.errOp, "they have no leader there"), ""
-	case is[recovering](p.state) && p.src.known && !p.probe.high.stale && p.errOp != p.rec.Error:
+	case is[recovering](p.state) && p.src.Known && !p.probe.high.stale && p.errOp != p.rec.Error:
 		return "", p.errOp // a recovery reads the destination's log
 	}
 	return p.errOp, ""

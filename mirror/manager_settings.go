@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
 // uncleanRule turns the following of unclean elections on or off for some topics. The last matching rule wins.
@@ -80,7 +81,7 @@ func (m *Manager) learnCluster(ctx context.Context) error {
 			return nil
 		}
 		if err != nil && ctx.Err() == nil {
-			m.log.Warn("the destination can't be asked for its cluster id", "err", err, "cause", errorCode(err))
+			m.log.Warn("the destination can't be asked for its cluster id", "err", err, "cause", fault.Code(err))
 		}
 		backoff.Sleep(ctx, time.Second)
 	}

@@ -55,22 +55,8 @@ type PartitionMeta struct {
 	Epoch  int32
 }
 
-// leader is a partition's leader according to one cluster's metadata.
-type leader struct {
-	known  bool // the topic is in the metadata
-	broker int32
-	addr   string
-	epoch  int32
-	id     ledger.ID
-}
-
-// of names partition p of a topic for a request to this leader.
-func (l leader) of(topic string, p int32) conns.Target {
-	return conns.Target{Topic: topic, TopicID: l.id, Partition: p, Epoch: l.epoch}
-}
-
-func (c *Cluster) leader(topic string, p int32) leader {
-	l := leader{broker: -1, epoch: -1}
+func (c *Cluster) leader(topic string, p int32) conns.Leader {
+	l := conns.Leader{Broker: -1, Epoch: -1}
 	if c == nil {
 		return l
 	}
@@ -79,10 +65,10 @@ func (c *Cluster) leader(topic string, p int32) leader {
 		return l
 	}
 	m := t.Partitions[p]
-	l.known, l.id, l.broker, l.epoch = true, t.ID, m.Leader, m.Epoch
-	l.addr = c.Brokers[m.Leader]
-	if l.addr == "" {
-		l.broker = -1
+	l.Known, l.ID, l.Broker, l.Epoch = true, t.ID, m.Leader, m.Epoch
+	l.Addr = c.Brokers[m.Leader]
+	if l.Addr == "" {
+		l.Broker = -1
 	}
 	return l
 }

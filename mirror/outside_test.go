@@ -43,20 +43,6 @@ func TestAuthorizationRecoversByItself(t *testing.T) {
 	require.Equal(t, 12, failed)
 }
 
-func TestOutsideFailures(t *testing.T) {
-	is := func(err error) bool {
-		var f *failure
-		require.ErrorAs(t, err, &f)
-		return f.outside()
-	}
-	require.True(t, is(fail(reasonAuth, "%w", kerr.TopicAuthorizationFailed)))
-	require.True(t, is(fail(reasonDestination, "read: %w", kconn.ErrRefused)))
-	require.True(t, is(fail(reasonSourceLedger, "unreadable")))
-	require.False(t, is(failForGood(reasonSourceLedger, "garbled")))
-	require.False(t, is(fail(reasonRejected, "%w", kerr.MessageTooLarge)))
-	require.False(t, is(fail(reasonSourceData, "%w", kerr.CorruptMessage)))
-}
-
 // A cluster that takes connections and never answers is named.
 func TestNoAnswer(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")

@@ -12,6 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
 
 // The source may change its leader between a question and what is made of the
@@ -20,10 +21,10 @@ func TestAnswerOvertakenByALeader(t *testing.T) {
 	p := runningPartition(t)
 	a := &ask{kind: askEpoch}
 	p.mu.Lock()
-	p.walk.epoch = 0
+	p.walk.Epoch = 0
 	p.question(a)
 	p.mu.Unlock()
-	p.setSource(leader{broker: 1, epoch: 1, known: true}, true)
+	p.setSource(conns.Leader{Broker: 1, Epoch: 1, Known: true}, true)
 	p.state.(*running).answered(a, 0)
 	_, _, st := p.fetchSpec(1, false, 1<<20, time.Now())
 	require.Equal(t, fetchNot, st, "the new leader is read without having been asked")

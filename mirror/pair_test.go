@@ -23,6 +23,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/relay"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -115,7 +116,7 @@ func virtual(t *testing.T, c *kfake.Cluster, v *ledger.View, topic string, p int
 	meta, err := cluster(t.Context(), fakeClient(t, c), []string{topic})
 	require.NoError(t, err)
 	l := meta.leader(topic, p)
-	conn, err := (&kconn.Dialer{}).Init().Dial(t.Context(), l.addr)
+	conn, err := (&kconn.Dialer{}).Init().Dial(t.Context(), l.Addr)
 	require.NoError(t, err)
 	defer conn.Close()
 	lg := v.Partition(topic, p).Log
@@ -123,7 +124,7 @@ func virtual(t *testing.T, c *kfake.Cluster, v *ledger.View, topic string, p int
 	w := lg.Walk(lg.Spans[0].VStart, true)
 	end, err := conns.ListOffset(t.Context(), conn, topic, p, -1, conns.Latest)
 	require.NoError(t, err)
-	require.NoError(t, conns.ReadBatches(t.Context(), conn, l.of(topic, p), 0, end, func(b protocol.Batch) error {
+	require.NoError(t, conns.ReadBatches(t.Context(), conn, l.Of(topic, p), 0, end, func(b protocol.Batch) error {
 		pl, verdict := w.Next(logread.Header(b))
 		if verdict != epoch.Live {
 			return nil
@@ -281,7 +282,7 @@ func testSourceWithLedger(t *testing.T, made bool) {
 		return e != nil && e.Live.Tail().VEnd == 1
 	})
 	te := s.topics.Err("t")
-	require.Equal(t, reasonBareMirror, topics.Reason(te))
+	require.Equal(t, fault.BareMirror, topics.Reason(te))
 	require.ErrorContains(t, te, "source.bootstrap")
 	require.Nil(t, x.view.Partition("t", 0))
 	ts, err := kadm.NewClient(fakeClient(t, dst)).ListTopics(t.Context(), "t")

@@ -10,8 +10,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
 // Partition is one mirrored partition: a pipeline that fetchers and writers drive
@@ -37,18 +38,18 @@ type Partition struct {
 
 // named is a partition that has nothing but its name, for requests that take a list.
 func named(topic string, partition int32) *Partition {
-	return &Partition{pipeline: pipeline{destLog: destLog{topic: topic, partition: partition}}}
+	return &Partition{pipeline: pipeline{topic: topic, partition: partition}}
 }
 
 func newPartition(e *Engine, s Spec) *Partition {
 	p := &Partition{idleOnly: s.Idle, stop: func() {}, lastTS: -1, saved: ledger.Checkpoint{Position: -1}}
 	p.pipeline = pipeline{
-		destLog: destLog{eng: e, topic: s.Topic, partition: s.Partition, compacted: s.Compacted},
-		slog:    e.Logger.With("mirror", e.Mirror, "topic", s.Topic, "partition", s.Partition),
-		met:     e.Metrics.partition(e.Mirror, s.Topic),
-		of:      p, wake: make(wakeChan, 1), state: &idle{}, todo: todo{advance: -1},
-		reading:    reading{src: leader{broker: -1, epoch: -1}, asked: -1, held: heldBack{offset: -1}},
-		writing:    writing{dst: leader{broker: -1, epoch: -1}, unsure: -1, mayShow: -1},
+		eng: e, topic: s.Topic, partition: s.Partition, compacted: s.Compacted, dest: e.reader(s.Topic, s.Partition, s.Compacted),
+		slog: e.Logger.With("mirror", e.Mirror, "topic", s.Topic, "partition", s.Partition),
+		met:  e.Metrics.partition(e.Mirror, s.Topic),
+		of:   p, wake: make(wakeChan, 1), state: &idle{}, todo: todo{advance: -1},
+		reading:    reading{src: conns.Leader{Broker: -1, Epoch: -1}, asked: -1, held: heldBack{offset: -1}},
+		writing:    writing{dst: conns.Leader{Broker: -1, Epoch: -1}, unsure: -1, mayShow: -1},
 		compaction: compaction{keepTombs: s.KeepsTombs},
 		stats:      stats{sourceStart: -1, sourceEnd: -1, sourceHigh: -1, verified: -1, caughtUp: time.Now()},
 	}
@@ -57,18 +58,6 @@ func newPartition(e *Engine, s Spec) *Partition {
 	}
 	e.Metrics.add(p)
 	return p
-}
-
-// These bound the pause after an error that doesn't make the partition FAILED, such as an unreachable broker or a
-// missing leader.
-const (
-	tryMin = 100 * time.Millisecond
-	tryMax = 5 * time.Second
-)
-
-// retryPause is the pause after n earlier failures in a row.
-func retryPause(n int, first, most time.Duration) time.Duration {
-	return backoff.Spread(backoff.Doubled(n, first, most), 5)
 }
 
 // tries counts the failures since the last success, separately for each cause. A new cause, as at the end of an outage,
@@ -123,9 +112,9 @@ func (p *Partition) run(ctx context.Context) {
 			return
 		default:
 			p.note(err)
-			var f *failure
+			var f *fault.Failure
 			if errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.ClusterAuthorizationFailed) {
-				err = &failure{reason: reasonAuth, err: fmt.Errorf("the user of Lockstep lacks a right (source: READ and DESCRIBE on the topic; destination: READ, WRITE and DESCRIBE): %w", err)}
+				err = &fault.Failure{Reason: fault.Auth, Err: fmt.Errorf("the user of Lockstep lacks a right (source: READ and DESCRIBE on the topic; destination: READ, WRITE and DESCRIBE): %w", err)}
 			}
 			if errors.As(err, &f) {
 				p.mu.Lock()
@@ -140,13 +129,13 @@ func (p *Partition) run(ctx context.Context) {
 				}
 				// STOPPED never becomes FAILED.
 			}
-			try := failed.failed(errorCode(err))
-			d := retryPause(try, tryMin, tryMax)
+			try := failed.failed(fault.Code(err))
+			d := fault.Pause(try, fault.PauseMin, fault.PauseMax)
 			level := slog.LevelDebug
 			if try%10 == 5 { // warn late, because a new topic briefly has no leader
 				level = slog.LevelWarn
 			}
-			p.slog.Log(ctx, level, "will try again", "err", err, "cause", errorCode(err), "in", d)
+			p.slog.Log(ctx, level, "will try again", "err", err, "cause", fault.Code(err), "in", d)
 			p.eng.RefreshSource()
 			p.eng.RefreshDest()
 			p.rest(ctx, d)
@@ -220,14 +209,14 @@ func (p *Partition) checkpoint(final, clean bool) (cp ledger.Checkpoint, ok bool
 		return cp, false
 	}
 	paused := is[idle](p.state) && p.everRan && p.rec.State == epoch.StatePaused
-	if !is[running](p.state) && !paused && (!final || !is[closed](p.state) || !clean) || p.suspect != nil || p.awaits > p.tail.position && !p.shadowing() {
+	if !is[running](p.state) && !paused && (!final || !is[closed](p.state) || !clean) || p.suspect != nil || p.awaits > p.tail.Position && !p.shadowing() {
 		return cp, false
 	}
 	cp = ledger.Checkpoint{
-		Topic: p.topic, Partition: p.partition, Lineage: p.rec.Lineage, Gen: p.tail.gen, Under: p.tail.under,
-		V: p.tail.vEnd, ChainEnd: p.tail.chainEnd, P: p.tail.p,
-		Position: p.tail.position, LastEpoch: p.tail.epoch,
-		EndShown: p.live.Tail().EverShown, SourceEnd: p.stats.sourceEnd, Open: p.tail.openAt,
+		Topic: p.topic, Partition: p.partition, Lineage: p.rec.Lineage, Gen: p.tail.Gen, Under: p.tail.Under,
+		V: p.tail.VEnd, ChainEnd: p.tail.ChainEnd, P: p.tail.P,
+		Position: p.tail.Position, LastEpoch: p.tail.Epoch,
+		EndShown: p.live.Tail().EverShown, SourceEnd: p.stats.sourceEnd, Open: p.tail.OpenAt,
 		Released: final && clean, StateEpoch: p.rec.StateEpoch,
 	}
 	if p.shadowing() {
@@ -325,9 +314,9 @@ func (p *Partition) Status() Status {
 	defer p.mu.Unlock()
 	s := Status{
 		State: epoch.StateUnknown, Failed: is[failed](p.state), Error: p.errOp,
-		Position: p.tail.position, VirtualEnd: p.tail.vEnd,
+		Position: p.tail.Position, VirtualEnd: p.tail.VEnd,
 		SourceStart: p.stats.sourceStart, SourceEnd: p.stats.sourceEnd,
-		SourceEpoch: p.src.epoch, DestEpoch: p.dst.epoch,
+		SourceEpoch: p.src.Epoch, DestEpoch: p.dst.Epoch,
 		LastFetch: p.stats.lastFetch, LastAppend: p.stats.lastAppend,
 	}
 	s.Waiting = p.waiting

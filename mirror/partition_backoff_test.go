@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
 // tried is when a partition's own goroutine asked the destination, and with which error it came back.
@@ -80,12 +81,12 @@ func TestBackoffStartsAnewWithTheCause(t *testing.T) {
 	}
 	require.Greater(t, first, 10)
 	gap := func(i int) time.Duration { return all[i].at.Sub(all[i-1].at) }
-	require.GreaterOrEqual(t, gap(first-1), tryMax*4/5, "a long outage")
+	require.GreaterOrEqual(t, gap(first-1), fault.PauseMax*4/5, "a long outage")
 	require.Less(t, len(all), 60, "the waits do grow")
 	// Tries, of which the pool of connections lets some through only.
 	require.Less(t, all[first+1].at.Sub(all[first].at), 500*time.Millisecond)
 	require.Less(t, all[first+3].at.Sub(all[first].at), 2*time.Second)
-	require.GreaterOrEqual(t, gap(len(all)-1), tryMax*4/5)
+	require.GreaterOrEqual(t, gap(len(all)-1), fault.PauseMax*4/5)
 }
 
 // Causes that take turns don't keep each other's waits short.
@@ -98,5 +99,5 @@ func TestBackoffOfTwoCauses(t *testing.T) {
 		return kerr.UnknownLeaderEpoch
 	})
 	require.Less(t, len(all), 100)
-	require.GreaterOrEqual(t, all[len(all)-1].at.Sub(all[len(all)-2].at), tryMax*4/5)
+	require.GreaterOrEqual(t, all[len(all)-1].at.Sub(all[len(all)-2].at), fault.PauseMax*4/5)
 }

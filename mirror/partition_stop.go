@@ -56,7 +56,7 @@ const measureLife = 1500 * time.Millisecond
 // fetchesAnswered reports whether the source's present leader answers the
 // partition's fetches. mu is held.
 func (p *Partition) fetchesAnswered() bool {
-	return is[running](p.state) && p.errOp == "" && p.todo.ask == nil && p.stats.verified == p.src.epoch &&
+	return is[running](p.state) && p.errOp == "" && p.todo.ask == nil && p.stats.verified == p.src.Epoch &&
 		time.Since(p.stats.lastFetch) < p.eng.Tuning.FetchWaitMax+measureLife
 }
 
@@ -74,7 +74,7 @@ func (p *Partition) measuredEnd() (end int64, current bool) {
 // An owner that found it paused has only the checkpoint. mu is held.
 func (p *Partition) knownPosition() int64 {
 	if p.everRan {
-		return p.tail.position
+		return p.tail.Position
 	}
 	if e := p.eng.Store.Partition(p.topic, p.partition); e != nil && e.Checkpoint != nil {
 		return e.Checkpoint.Position
@@ -143,12 +143,12 @@ func (p *Partition) sight(refused string) catchup.Sight {
 		Mine: true, Position: p.knownPosition(), Appended: p.stats.lastAppend,
 		Agreed:  p.fetchesAnswered() && !p.shadowing(),
 		Failed:  p.rec.State == epoch.StateFailed,
-		Excused: p.dst.known && p.dst.broker < 0,
+		Excused: p.dst.Known && p.dst.Broker < 0,
 		Trouble: cmp.Or(p.errOp, p.rec.Error),
 	}
 	x.Position = max(x.Position, p.inHand())
 	switch {
-	case p.inHand() > p.tail.position:
+	case p.inHand() > p.tail.Position:
 		x.Appended = time.Now() // records behind an open transaction may be new
 	case p.stats.highMoved.Before(x.Appended): // the mirror has only worked off a backlog since then
 		x.Appended = p.stats.highMoved

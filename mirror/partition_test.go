@@ -14,6 +14,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
 )
 
@@ -31,9 +34,9 @@ func runningPartition(t testing.TB) *Partition {
 	})
 	p := newPartition(e, Spec{Topic: "t"})
 	require.True(t, p.begin())
-	p.src, p.dst = leader{broker: 1, known: true}, leader{broker: 1, known: true}
+	p.src, p.dst = conns.Leader{Broker: 1, Known: true}, conns.Leader{Broker: 1, Known: true}
 	p.state = &recovering{Partition: p}
-	p.resume(p.dst, true, tail{gen: -1, epoch: -1}, nil)
+	p.resume(p.dst, true, destlog.Tail{Gen: -1, Epoch: -1}, nil)
 	require.IsType(t, &running{}, p.state)
 	p.mu.Lock()
 	p.todo.bump = false
@@ -101,7 +104,7 @@ func TestQuestionOvertakenByALeader(t *testing.T) {
 	p.mu.Unlock()
 	job := p.nextJob()
 	require.NotNil(t, job)
-	p.setDest(leader{broker: 2, epoch: 1, known: true})
+	p.setDest(conns.Leader{Broker: 2, Epoch: 1, Known: true})
 	require.NoError(t, job(t.Context()))
 	require.IsType(t, &recovering{}, p.state)
 }
@@ -124,7 +127,7 @@ func TestEachProduceIsAnsweredOnce(t *testing.T) {
 	_, left := answers(list, 9, &resp)
 	require.Equal(t, 1, left)
 	require.Nil(t, list[0].p.inflight)
-	require.Equal(t, int64(1), list[0].p.tail.position)
+	require.Equal(t, int64(1), list[0].p.tail.Position)
 	require.NotNil(t, list[1].p.inflight) // the connection counts as broken: nothing is known of it
 }
 
@@ -134,7 +137,7 @@ func TestFailedIsToldInTheEnd(t *testing.T) {
 	p := runningPartition(t)
 	store := p.eng.Store.(*fakeStore)
 	p.mu.Lock()
-	p.setTodoErr(failForGood(reasonTruncation, "records are gone"))
+	p.setTodoErr(fault.ForGood(fault.Truncation, "records are gone"))
 	p.mu.Unlock()
 	store.err = errors.New("the ledger is away")
 	require.NoError(t, p.nextJob()(t.Context()))
@@ -210,8 +213,8 @@ func TestEntryWithoutALog(t *testing.T) {
 		require.False(t, n.begin(), st)
 		require.True(t, n.Status().Failed)
 		require.Contains(t, n.Status().Error, "has no log")
-		n.setSource(leader{known: true, broker: 1, epoch: 1}, true)
-		n.setDest(leader{known: true, broker: 1, epoch: 1})
+		n.setSource(conns.Leader{Known: true, Broker: 1, Epoch: 1}, true)
+		n.setDest(conns.Leader{Known: true, Broker: 1, Epoch: 1})
 		n.poke()
 		n.shutdown()
 	}
@@ -223,10 +226,10 @@ func TestInspectWakesTheWriter(t *testing.T) {
 	p := runningPartition(t)
 	b := newFakeBroker(t)
 	b.with("t", 0, func(l *fakeLog) { l.append(rawBatch{n: 1, txn: true, control: true}.bytes()) })
-	p.dst.addr = b.ln.Addr().String()
+	p.dst.Addr = b.ln.Addr().String()
 	p.suspect = &stretch{0, 1, 0}
 	p.queue = []*item{{batch: rawBatch{n: 1}.bytes(), ready: true, vEnd: 1, next: 1, count: 1, size: 1}}
-	w := newWriter(p.eng, 1, p.dst.addr) // doesn't run
+	w := newWriter(p.eng, 1, p.dst.Addr) // doesn't run
 	p.eng.writers[laneKey{broker: 1, lane: 0}] = w
 	defer p.eng.dst.Close()
 	_, _, ok := p.take(1, roomForOne, time.Now())

@@ -7,18 +7,25 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
 // pipeline is the hot path of one partition: fetch, stamp, queue, write. Fetchers
 // and writers call it, and it never makes them wait for the ledger. It leaves such
 // work in todo for the partition's goroutine.
 type pipeline struct {
-	destLog
-	of   *Partition
-	slog *slog.Logger
-	met  partMetrics
-	wake wakeChan // wakes the partition's goroutine
+	eng       *Engine
+	topic     string
+	partition int32
+	compacted bool
+	dest      *destlog.Reader
+	of        *Partition
+	slog      *slog.Logger
+	met       partMetrics
+	wake      wakeChan // wakes the partition's goroutine
 
 	mu    sync.Mutex
 	state state
@@ -60,42 +67,42 @@ type stats struct {
 }
 
 // leaders returns the partition's leaders on the source and on the destination.
-func (p *pipeline) leaders() (src, dst leader) {
+func (p *pipeline) leaders() (src, dst conns.Leader) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.src, p.dst
 }
 
 // setSource applies new metadata of the source. It does nothing unless known is set.
-func (p *pipeline) setSource(l leader, known bool) {
+func (p *pipeline) setSource(l conns.Leader, known bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !known {
 		return
 	}
-	if l.known && p.src.known && l.id == p.src.id && l.epoch < p.src.epoch {
+	if l.Known && p.src.Known && l.ID == p.src.ID && l.Epoch < p.src.Epoch {
 		return // the metadata came from a broker that lags
 	}
 	switch {
-	case l.known:
+	case l.Known:
 		p.goneSince = time.Time{}
-		if mirrored := p.mirroredID(); p.copying() && !l.id.IsZero() && !mirrored.IsZero() && l.id != mirrored {
-			p.setTodoErr(failForGood(reasonRecreated, "the source topic was deleted and created again (id %s, mirrored was %s): %s", l.id, mirrored, choices(p.topic)))
+		if mirrored := p.mirroredID(); p.copying() && !l.ID.IsZero() && !mirrored.IsZero() && l.ID != mirrored {
+			p.setTodoErr(fault.ForGood(fault.Recreated, "the source topic was deleted and created again (id %s, mirrored was %s): %s", l.ID, mirrored, choices(p.topic)))
 		}
 	case p.goneSince.IsZero():
 		p.goneSince = time.Now()
 	case time.Since(p.goneSince) >= p.eng.Tuning.GoneAfter && p.copying():
-		p.setTodoErr(failForGood(reasonDeleted, "the source topic is gone from the source cluster: %s", choices(p.topic)))
+		p.setTodoErr(fault.ForGood(fault.Deleted, "the source topic is gone from the source cluster: %s", choices(p.topic)))
 	}
 	if l == p.src {
 		return
 	}
-	if l.broker != p.src.broker || l.epoch != p.src.epoch {
+	if l.Broker != p.src.Broker || l.Epoch != p.src.Epoch {
 		p.token++ // an answer of the old leader doesn't count
 		p.sourceWait, p.sourceTry = time.Time{}, 0
 	}
 	p.src = l
-	if is[running](p.state) && p.near(l.epoch, p.log, p.dst.epoch) {
+	if is[running](p.state) && p.near(l.Epoch, p.log, p.dst.Epoch) {
 		p.todo.bump = true
 	}
 	p.wake.wake()
@@ -107,7 +114,7 @@ func (p *pipeline) mirroredID() ledger.ID {
 	if p.rec != nil && !p.rec.SourceTopicID.IsZero() {
 		return p.rec.SourceTopicID
 	}
-	return p.src.id
+	return p.src.ID
 }
 
 // copying reports whether the current state depends on the source. mu is held.
@@ -122,22 +129,22 @@ func (p *pipeline) near(sle int32, l *epoch.Log, pe int32) bool {
 }
 
 // setDest applies new metadata of the destination.
-func (p *pipeline) setDest(l leader) {
+func (p *pipeline) setDest(l conns.Leader) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if l.known && p.dst.known && l.id == p.dst.id && l.epoch < p.dst.epoch {
+	if l.Known && p.dst.Known && l.ID == p.dst.ID && l.Epoch < p.dst.Epoch {
 		return
 	}
 	if l == p.dst {
 		return
 	}
-	again := p.dst.known && l.known && l.id != p.dst.id
+	again := p.dst.Known && l.Known && l.ID != p.dst.ID
 	p.dst = l
 	switch {
 	case !is[running](p.state):
-	case l.broker < 0: // the queue must not hold memory while there is no leader
+	case l.Broker < 0: // the queue must not hold memory while there is no leader
 		p.doubt("no_leader", regen{})
-	case again || l.epoch != p.log.Open().PEpoch:
+	case again || l.Epoch != p.log.Open().PEpoch:
 		p.doubt("leader_epoch", regen{})
 	}
 	p.wake.wake()
@@ -177,8 +184,8 @@ func (p *pipeline) markUnsure(at int64) {
 // kick lets fetchers and writers look at the partition again.
 func (p *pipeline) kick() {
 	src, dst := p.leaders()
-	p.eng.kickFetcher(src.broker)
-	p.eng.kickWriter(p.of, dst.broker)
+	p.eng.kickFetcher(src.Broker)
+	p.eng.kickWriter(p.of, dst.Broker)
 }
 
 // publish makes the confirmed end of the log visible to this instance's readers. mu is held.
@@ -193,12 +200,12 @@ func (p *pipeline) publish() {
 		}
 		return
 	}
-	v := max(p.tail.vEnd, min(p.log.Start, p.tail.position))
+	v := max(p.tail.VEnd, min(p.log.Start, p.tail.Position))
 	p.live.Publish(ledger.Tail{
-		VEnd: v, Position: max(p.tail.position, v), PEnd: p.tail.p,
-		PEpoch: p.log.Open().PEpoch, EverShown: max(t.EverShown, v, p.tail.position, p.mayShow), Sure: p.mayShow >= 0, Gen: p.log.Open().Gen, Newest: p.log.Chain.Newest(),
+		VEnd: v, Position: max(p.tail.Position, v), PEnd: p.tail.P,
+		PEpoch: p.log.Open().PEpoch, EverShown: max(t.EverShown, v, p.tail.Position, p.mayShow), Sure: p.mayShow >= 0, Gen: p.log.Open().Gen, Newest: p.log.Chain.Newest(),
 	})
-	if p.tail.position >= p.stats.sourceEnd {
+	if p.tail.Position >= p.stats.sourceEnd {
 		p.stats.caughtUp = time.Now()
 	}
 }
@@ -209,7 +216,7 @@ func (p *pipeline) report() {
 		return
 	}
 	p.live.SetStatus(ledger.Status{
-		SourceStart: p.stats.sourceStart, SourceEnd: p.stats.sourceEnd, SourceEpoch: p.src.epoch, Position: p.tail.position,
+		SourceStart: p.stats.sourceStart, SourceEnd: p.stats.sourceEnd, SourceEpoch: p.src.Epoch, Position: p.tail.Position,
 		LastFetch: p.stats.lastFetch, LastAppend: p.stats.lastAppend, Error: p.errOp,
 		Held: p.heldStatus(),
 	})

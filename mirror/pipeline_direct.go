@@ -55,7 +55,7 @@ func (e *Engine) findDirect(ctx context.Context, since time.Time, read map[*Part
 	for _, p := range e.all() {
 		p.mu.Lock()
 		dst, end := p.dst, p.expected
-		quiet := is[running](p.state) && dst.known && dst.broker >= 0 && p.inflight == nil && p.stats.lastAppend.Before(since)
+		quiet := is[running](p.state) && dst.Known && dst.Broker >= 0 && p.inflight == nil && p.stats.lastAppend.Before(since)
 		p.mu.Unlock()
 		if s := p.met.past.unread.Swap(nil); s != nil && !p.readForeign(ctx, dst, s.from, s.to) {
 			p.met.past.direct.Store(new(time.Now())) // a needless alarm is better than a missed one
@@ -66,7 +66,7 @@ func (e *Engine) findDirect(ctx context.Context, since time.Time, read map[*Part
 		if next[p] = read[p]; read[p].from != end {
 			next[p] = stretch{from: end, to: end}
 		}
-		by[dst.addr] = idle{append(by[dst.addr].parts, p), append(by[dst.addr].targets, dst.of(p.topic, p.partition))}
+		by[dst.Addr] = idle{append(by[dst.Addr].parts, p), append(by[dst.Addr].targets, dst.Of(p.topic, p.partition))}
 	}
 	for addr, at := range by {
 		for i, end := range e.dst.HighWatermarks(ctx, addr, at.targets) {
@@ -82,10 +82,10 @@ func (e *Engine) findDirect(ctx context.Context, since time.Time, read map[*Part
 var errDirect = errors.New("a record was written past the proxy")
 
 // readForeign notes whether a stretch holds a client's record. It returns false if that is still unknown.
-func (p *Partition) readForeign(ctx context.Context, dst leader, from, to int64) bool {
+func (p *Partition) readForeign(ctx context.Context, dst conns.Leader, from, to int64) bool {
 	found := false
-	err := p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
-		err := conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), from, to, func(b protocol.Batch) error {
+	err := p.eng.dst.With(ctx, dst.Addr, func(c *kconn.Conn) error {
+		err := conns.ReadBatches(ctx, c, dst.Of(p.topic, p.partition), from, to, func(b protocol.Batch) error {
 			if _, stamped := b.ReadStamp(); !stamped && !b.IsControl() {
 				return errDirect
 			}

@@ -10,12 +10,15 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
 // reading is the pipeline's side towards the source.
 type reading struct {
-	src       leader
+	src       conns.Leader
 	goneSince time.Time // since when the source's metadata lacks the topic
 	token     uint64    // changes with the fetch offset, so that late answers are ignored
 	// drain says that the source has cast doubt on the end of the log. The next fetch
@@ -42,7 +45,7 @@ func (p *pipeline) fetched(q *asked, a *kmsg.FetchResponseTopicPartition, buf *k
 	defer p.mu.Unlock()
 	due.source = p.took(q.token, q.spec, a, buf, now) || due.source
 	if len(p.queue) > 0 || p.txns.window != nil {
-		due.writers = including(due.writers, p.eng.writerKey(p.of, p.dst.broker))
+		due.writers = including(due.writers, p.eng.writerKey(p.of, p.dst.Broker))
 	}
 }
 
@@ -57,7 +60,7 @@ func (p *pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 	if p.holdDue() {
 		p.wake.wake()
 	}
-	if p.tail.position >= p.stats.sourceEnd {
+	if p.tail.Position >= p.stats.sourceEnd {
 		p.stats.caughtUp = p.stats.lastFetch // the partition was caught up until this answer
 	}
 	if a.HighWatermark >= 0 && a.HighWatermark != p.stats.sourceHigh {
@@ -68,7 +71,7 @@ func (p *pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 	} else if a.HighWatermark >= 0 {
 		p.stats.sourceEnd = a.HighWatermark
 	}
-	if p.tail.position >= p.stats.sourceEnd && a.DivergingEpoch.EndOffset < 0 {
+	if p.tail.Position >= p.stats.sourceEnd && a.DivergingEpoch.EndOffset < 0 {
 		p.lateCopy()
 		p.caught = p.stats.lastFetch
 		if p.switchDue() {
@@ -85,7 +88,7 @@ func (p *pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 	case d.EndOffset >= 0 || d.Epoch >= 0:
 		p.doubtEnd(&ask{kind: askDiverging, epoch: d.Epoch, end: d.EndOffset})
 		return false
-	case a.LastStableOffset >= 0 && a.LastStableOffset < p.walk.position && a.HighWatermark >= spec.offset:
+	case a.LastStableOffset >= 0 && a.LastStableOffset < p.walk.Position && a.HighWatermark >= spec.offset:
 		// A high watermark below the position would mean a new leader that has not caught up. If only the last stable
 		// offset is below it, a transaction that had ended is open again.
 		p.question(&ask{kind: askStable, end: a.LastStableOffset})
@@ -99,9 +102,9 @@ func (p *pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 		p.eng.moves.Add(1)
 	}
 	p.stats.verified = spec.current
-	p.stats.exposure.Told(a.HighWatermark, spec.asked, p.tail.position)
+	p.stats.exposure.Told(a.HighWatermark, spec.asked, p.tail.Position)
 	if p.setOpen && a.HighWatermark >= 0 {
-		p.walk.open.until, p.setOpen = max(a.HighWatermark, a.LastStableOffset), false
+		p.walk.Open.Until, p.setOpen = max(a.HighWatermark, a.LastStableOffset), false
 	}
 	p.errOp = ""
 	bad := p.badTries
@@ -114,9 +117,9 @@ func (p *pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 		p.badTries, p.badText = 0, ""
 	}
 	p.advance()
-	if p.tail.position == a.HighWatermark && a.LastStableOffset == a.HighWatermark {
-		p.tail.openAt = false // every transaction has ended, whether its marker was seen or not
-		clear(p.walk.open.pids)
+	if p.tail.Position == a.HighWatermark && a.LastStableOffset == a.HighWatermark {
+		p.tail.OpenAt = false // every transaction has ended, whether its marker was seen or not
+		p.walk.Open.Clear()
 	}
 	if p.spoolJob() != nil {
 		p.wake.wake()
@@ -130,15 +133,15 @@ func (p *pipeline) fetchOffset() int64 {
 	if w := p.txns.window; w != nil {
 		return w.End()
 	}
-	return p.walk.position
+	return p.walk.Position
 }
 
-// queueRecords queues committed batches that lie in buf; see [walkRecords]. seen,
+// queueRecords queues committed batches that lie in buf; see [chunks.Walk]. seen,
 // which may be nil, is shown their headers. mu is held.
-func (p *pipeline) queueRecords(records []byte, aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction, known int32, seen *producers.Table, buf *kconn.Buffer) walkStop {
+func (p *pipeline) queueRecords(records []byte, aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction, known int32, seen *producers.Table, buf *kconn.Buffer) chunks.Stop {
 	var failed error
-	p.gathered.on, p.gathered.chainEnd, p.walk.producers = p.merges(), p.walk.chainEnd, seen
-	stop := walkRecords(&p.walk, known, records, aborted, func(c chunk) {
+	p.merging, p.gathered.ChainEnd, p.walk.Producers = p.merges(), p.walk.ChainEnd, seen
+	stop := chunks.Walk(&p.walk, known, records, aborted, func(c chunks.Chunk) {
 		if failed == nil {
 			failed = p.gather(c, buf)
 		}
@@ -146,32 +149,32 @@ func (p *pipeline) queueRecords(records []byte, aborted []kmsg.FetchResponseTopi
 	if failed == nil {
 		failed = p.flush(buf)
 	}
-	p.walk.chainEnd = p.gathered.chainEnd // joined batches may end before the walk's count
+	p.walk.ChainEnd = p.gathered.ChainEnd // joined batches may end before the walk's count
 	if failed != nil {
 		// The walk has passed the batches behind it already.
-		p.setTodoErr(failForGood(reasonSourceData, "the source's batch at offset %d can't be stamped: %w", stop.base, failed))
-		return walkStop{}
+		p.setTodoErr(fault.ForGood(fault.SourceData, "the source's batch at offset %d can't be stamped: %w", stop.Base, failed))
+		return chunks.Stop{}
 	}
 	return stop
 }
 
 // walkEnded acts on the reason why a walk ended early, and reports whether the
 // source's metadata is out of date. mu is held.
-func (p *pipeline) walkEnded(stop walkStop) (stale bool) {
+func (p *pipeline) walkEnded(stop chunks.Stop) (stale bool) {
 	switch {
-	case stop.kind == stopNewerEpoch:
+	case stop.Kind == chunks.StopNewerEpoch:
 		stale = true
 		p.backOff()
-	case stop.kind == stopRebase:
-		p.drainThen(func() { p.doubt("rebase", regen{force: true, hasCut: true, cut: stop.base}) })
-	case stop.kind == stopBareMirror:
-		p.badAnswer(failForGood(reasonBareMirror, "%w", stop.err))
-	case stop.kind == stopOldFormat:
-		p.badAnswer(failForGood(reasonSourceData, "the source has records of message format v0 or v1 at offset %d, which Lockstep does not convert: %w; let the source rewrite or expire them", stop.base, stop.err))
-	case errors.Is(stop.err, protocol.ErrPartialBatch):
-		p.badAnswer(fail(reasonSourceData, "the source's data at offset %d: %w", stop.base, stop.err))
-	case stop.kind != stopNone:
-		p.badAnswer(failForGood(reasonSourceData, "the source's data at offset %d: %w", stop.base, stop.err))
+	case stop.Kind == chunks.StopRebase:
+		p.drainThen(func() { p.doubt("rebase", regen{force: true, hasCut: true, cut: stop.Base}) })
+	case stop.Kind == chunks.StopBareMirror:
+		p.badAnswer(fault.ForGood(fault.BareMirror, "%w", stop.Err))
+	case stop.Kind == chunks.StopOldFormat:
+		p.badAnswer(fault.ForGood(fault.SourceData, "the source has records of message format v0 or v1 at offset %d, which Lockstep does not convert: %w; let the source rewrite or expire them", stop.Base, stop.Err))
+	case errors.Is(stop.Err, protocol.ErrPartialBatch):
+		p.badAnswer(fault.New(fault.SourceData, "the source's data at offset %d: %w", stop.Base, stop.Err))
+	case stop.Kind != chunks.StopNone:
+		p.badAnswer(fault.ForGood(fault.SourceData, "the source's data at offset %d: %w", stop.Base, stop.Err))
 	}
 	return stale
 }
@@ -208,7 +211,7 @@ func (p *pipeline) badAnswer(err error) {
 		return
 	}
 	p.errOp = fmt.Sprintf("fetch from the source (answer %d of %d before it FAILS): %v", p.badTries, badAnswers, err)
-	d := retryPause(p.badTries-1, tryMin, tryMax)
+	d := fault.Pause(p.badTries-1, fault.PauseMin, fault.PauseMax)
 	p.slog.Warn("the source's answer can't be mirrored; it is asked again", "err", err, "in", d)
 	p.sourceWait = time.Now().Add(d)
 }
@@ -250,12 +253,12 @@ func (p *pipeline) drainThen(f func()) {
 
 // backOff delays the next fetch after an error. mu is held.
 func (p *pipeline) backOff() {
-	p.sourceWait = time.Now().Add(retryPause(p.sourceTry, tryMin, tryMax))
+	p.sourceWait = time.Now().Add(fault.Pause(p.sourceTry, fault.PauseMin, fault.PauseMax))
 	p.sourceTry++
 }
 
 // holdFetch delays the next fetch briefly, because it may get the same answer. mu is held.
-func (p *pipeline) holdFetch() { p.sourceWait = time.Now().Add(tryMin) }
+func (p *pipeline) holdFetch() { p.sourceWait = time.Now().Add(fault.PauseMin) }
 
 // leftOut backs off after an answer that omits the partition although it had room. An immediate retry would get the
 // same answer.
@@ -265,7 +268,7 @@ func (p *pipeline) leftOut(token uint64) {
 	if p.token != token || !is[running](p.state) {
 		return
 	}
-	p.met.fetchError(errorCode(kconn.ErrNonsense))
+	p.met.fetchError(fault.Code(kconn.ErrNonsense))
 	p.errOp = "fetch from the source: its broker's answer leaves the partition out"
 	p.report()
 	p.backOff()
@@ -279,7 +282,7 @@ func (p *pipeline) fetchFailed(token uint64, code int16) (stale bool) {
 		return false
 	}
 	err := kerr.ErrorForCode(code)
-	p.met.fetchError(errorCode(err))
+	p.met.fetchError(fault.Code(err))
 	p.errOp = fmt.Sprintf("fetch from the source: %v", err)
 	p.report()
 	switch {
@@ -293,9 +296,9 @@ func (p *pipeline) fetchFailed(token uint64, code int16) (stale bool) {
 		p.backOff()
 		return true
 	case code == kerr.TopicAuthorizationFailed.Code:
-		p.setTodoErr(fail(reasonAuth, "Lockstep's user may not read the source topic: give it READ and DESCRIBE there: %w", err))
+		p.setTodoErr(fault.New(fault.Auth, "Lockstep's user may not read the source topic: give it READ and DESCRIBE there: %w", err))
 	case code == kerr.CorruptMessage.Code:
-		p.setTodoErr(fail(reasonSourceData, "the source says that its log is corrupt: %w", err))
+		p.setTodoErr(fault.New(fault.SourceData, "the source says that its log is corrupt: %w", err))
 	default:
 		p.backOff()
 		return true

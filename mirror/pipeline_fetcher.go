@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
 // fetcher reads from one source broker for all partitions led there.
@@ -95,7 +96,7 @@ func (f *fetcher) run(ctx context.Context) {
 		if last >= 0 || time.Since(sent) >= wait {
 			idle = 0
 		} else if idle++; idle > hasty { // the broker doesn't wait for records, so the loop would spin
-			f.sleep(ctx, min(wait, tryMin))
+			f.sleep(ctx, min(wait, fault.PauseMin))
 		}
 	}
 }
@@ -140,7 +141,7 @@ func (p *pipeline) tooLarge(token uint64, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.token == token && is[running](p.state) {
-		p.setTodoErr(fail(reasonSourceData, "the source's batch at offset %d is too large: raise limits.max_frame_bytes above its size: %w", p.walk.position, err))
+		p.setTodoErr(fault.New(fault.SourceData, "the source's batch at offset %d is too large: raise limits.max_frame_bytes above its size: %w", p.walk.Position, err))
 	}
 }
 
@@ -149,9 +150,9 @@ func (f *fetcher) broken(ctx context.Context, err error, try int, concerned []*P
 	if canceled(ctx) {
 		return
 	}
-	d := retryPause(try, tryMin, tryMax)
+	d := fault.Pause(try, fault.PauseMin, fault.PauseMax)
 	f.eng.Logger.Warn("source broker: will try again", "mirror", f.eng.Mirror, "conn", f.addr, "err", err, "cause", kconn.Name(err), "in", d)
-	f.eng.Metrics.fetchErrs.WithLabelValues(f.eng.Mirror, errorCode(err)).Inc()
+	f.eng.Metrics.fetchErrs.WithLabelValues(f.eng.Mirror, fault.Code(err)).Inc()
 	for _, p := range concerned {
 		p.note(err)
 	}
@@ -263,8 +264,8 @@ func (f *fetcher) ready(list []asked, ps []*Partition, turn int, truncates bool,
 		case fetchFull:
 			wait = min(wait, busyWait)
 		case fetchWaits:
-			wait = min(wait, 2*tryMin)
-			again = min(again, tryMin)
+			wait = min(wait, 2*fault.PauseMin)
+			again = min(again, fault.PauseMin)
 		}
 	}
 	return list, wait, again
@@ -327,7 +328,7 @@ func (p *pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.T
 	defer p.mu.Unlock()
 	p.refillAt = 0
 	switch {
-	case !is[running](p.state) || p.src.broker != broker || p.todo.ask != nil || p.todo.err != nil:
+	case !is[running](p.state) || p.src.Broker != broker || p.todo.ask != nil || p.todo.err != nil:
 		return fetchSpec{}, 0, fetchNot
 	case p.failIfRecreated(), p.shadowing() && !p.prepared():
 		return fetchSpec{}, 0, fetchNot
@@ -336,15 +337,15 @@ func (p *pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.T
 	case p.drain && (len(p.queue) > 0 || p.inflight != nil):
 		return fetchSpec{}, 0, fetchFull
 	}
-	spec := fetchSpec{offset: p.walk.position, current: p.src.epoch, lastEpoch: p.walk.epoch, id: p.src.id, asked: now}
-	spec.first = p.walk.epoch < 0 && p.stats.lastFetch.IsZero()
+	spec := fetchSpec{offset: p.walk.Position, current: p.src.Epoch, lastEpoch: p.walk.Epoch, id: p.src.ID, asked: now}
+	spec.first = p.walk.Epoch < 0 && p.stats.lastFetch.IsZero()
 	full := p.queued >= limit || len(p.queue) >= maxQueue
 	if w := p.runningWindow(); w != nil {
 		// A full window without a spool takes nothing undecided, but must still hear
 		// when the last stable offset moves.
 		spec.offset, spec.lastEpoch, spec.windowed, spec.uncommitted = w.End(), w.Epoch(), true, w.Unstable() && !w.Full()
 		spec.urgent = spec.uncommitted && w.Urgent(now)
-		full = w.Backlogged(p.walk.position, limit)
+		full = w.Backlogged(p.walk.Position, limit)
 		if w.Full() && p.spoolErr() == nil {
 			full = true
 			p.wake.wake()
@@ -356,7 +357,7 @@ func (p *pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.T
 		}
 		return fetchSpec{}, 0, fetchFull
 	}
-	if !truncates && spec.lastEpoch >= 0 && p.asked != p.src.epoch {
+	if !truncates && spec.lastEpoch >= 0 && p.asked != p.src.Epoch {
 		if len(p.queue) > 0 || p.inflight != nil {
 			p.drain = true
 			return fetchSpec{}, 0, fetchFull

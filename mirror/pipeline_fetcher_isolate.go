@@ -3,6 +3,8 @@ package mirror
 import (
 	"slices"
 	"time"
+
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
 // isolation finds the partitions that break the connection whenever they are in a Fetch, so that the others can go on.
@@ -70,7 +72,7 @@ func (x *isolation) broke(list []asked, kind fetchKind, now bool) (found *Partit
 	switch kind {
 	case fetchAlone:
 		l := x.alone[list[0].p]
-		l.next = time.Now().Add(retryPause(l.fails, tryMin, tryMax))
+		l.next = time.Now().Add(fault.Pause(l.fails, fault.PauseMin, fault.PauseMax))
 		l.fails++
 		return nil
 	case fetchGroup:
@@ -86,7 +88,7 @@ func (x *isolation) broke(list []asked, kind fetchKind, now bool) (found *Partit
 		if x.alone == nil {
 			x.alone = map[*Partition]*loner{}
 		}
-		x.alone[list[0].p] = &loner{fails: 1, next: time.Now().Add(tryMin)}
+		x.alone[list[0].p] = &loner{fails: 1, next: time.Now().Add(fault.PauseMin)}
 		return list[0].p
 	}
 	var ps []*Partition

@@ -50,9 +50,9 @@ func (p *running) examine(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, examineWait)
 	defer cancel()
 	var markers int64
-	err := p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
+	err := p.eng.dst.With(ctx, dst.Addr, func(c *kconn.Conn) error {
 		markers = 0
-		return conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), s.from, s.to, func(b protocol.Batch) error {
+		return conns.ReadBatches(ctx, c, dst.Of(p.topic, p.partition), s.from, s.to, func(b protocol.Batch) error {
 			if b.IsControl() {
 				markers++
 			}

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -118,11 +119,11 @@ func TestMergeHoles(t *testing.T) {
 func TestMergeSpanIsBounded(t *testing.T) {
 	r := mergingRig(t, 0)
 	r.specs[0].Compacted = true
-	for _, base := range []int64{0, 1000, mergeSpan - 1, mergeSpan, 5 * mergeSpan} {
+	for _, base := range []int64{0, 1000, chunks.MergeSpan - 1, chunks.MergeSpan, 5 * chunks.MergeSpan} {
 		r.write(0, rawBatch{base: base, n: 1})
 	}
 	r.start()
-	r.reached(0, 5*mergeSpan+1)
+	r.reached(0, 5*chunks.MergeSpan+1)
 	r.same(0)
 	require.Equal(t, []int32{3, 1, 1}, r.produced(0))
 }

@@ -6,18 +6,22 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
 // queuing holds the batches between the fetch and the write.
 type queuing struct {
 	queue    []*item
-	queued   int       // bytes
-	refillAt int       // if above 0, the queue was full, and writes wake the fetcher only once it is down to this size
-	walk     walkState // where the queue ends
-	setOpen  bool      // walk.open.until waits for a first high watermark
-	gathered mergeRun  // empty except while an answer is taken in
-	unmerged bool      // merging has failed here, and stays off
+	queued   int           // bytes
+	refillAt int           // if above 0, the queue was full, and writes wake the fetcher only once it is down to this size
+	walk     chunks.Cursor // where the queue ends
+	setOpen  bool          // walk.open.until waits for a first high watermark
+	gathered chunks.Run    // empty except while an answer is taken in
+	merging  bool          // merging is allowed for that answer
+	unmerged bool          // merging has failed here, and stays off
 }
 
 // item is an entry of a partition's queue. It is a batch to write or, if batch is nil, a range of source offsets that
@@ -48,31 +52,17 @@ func (it *item) free() {
 	}
 }
 
-// tail is the end of the log as the destination has confirmed it.
-type tail struct {
-	vEnd     int64 // the end of the last live batch, or the open span's virtual start if there is none
-	chainEnd int64 // its chain end; the next batch's hole counts from it in the same generation
-	p        int64 // physical end of the last live batch
-	position int64 // first source offset not yet mirrored
-	epoch    int32 // of the last source batch seen, skipped ones included; -1: none
-	open     bool  // a source transaction is open at vEnd
-	openAt   bool  // the same at position
-	gen      int16 // of the last live batch, -1: none
-	under    int16 // the generation that is open
-	at       int64 // when the write was confirmed, in Unix ms
-}
-
 // recents is a sample of the most recently confirmed tails. If the destination loses the newest batches, recovery reads
 // forward from one of them.
-type recents struct{ l []tail }
+type recents struct{ l []destlog.Tail }
 
 const (
 	recentMax   = 64
 	recentEvery = 250 // ms
 )
 
-func (r *recents) add(t tail) {
-	if n := len(r.l); n > 0 && t.at-r.l[n-1].at < recentEvery && t.at >= r.l[n-1].at {
+func (r *recents) add(t destlog.Tail) {
+	if n := len(r.l); n > 0 && t.At-r.l[n-1].At < recentEvery && t.At >= r.l[n-1].At {
 		return
 	}
 	if len(r.l) == recentMax {
@@ -84,12 +74,12 @@ func (r *recents) add(t tail) {
 
 // dropFrom forgets the tails above physical offset p.
 func (r *recents) dropFrom(p int64) {
-	for len(r.l) > 0 && r.l[len(r.l)-1].p > p {
+	for len(r.l) > 0 && r.l[len(r.l)-1].P > p {
 		r.l = r.l[:len(r.l)-1]
 	}
 }
 
-func (r *recents) list() []tail { return append([]tail(nil), r.l...) }
+func (r *recents) list() []destlog.Tail { return append([]destlog.Tail(nil), r.l...) }
 
 // dropQueue empties the queue. The next fetch begins at the confirmed position, or after the batch in flight. mu is
 // held.
@@ -102,17 +92,16 @@ func (p *pipeline) dropQueue() {
 	p.queue, p.queued, p.todo.told = p.queue[:0], 0, nil
 	p.token++
 	if it := p.inflight; it == nil {
-		p.walk.position, p.walk.epoch, p.walk.chainEnd = p.tail.position, p.tail.epoch, p.tail.chainEnd
-		if p.tail.gen != p.gen { // this generation has no live batch yet
-			p.walk.chainEnd = p.vStart()
+		p.walk.Position, p.walk.Epoch, p.walk.ChainEnd = p.tail.Position, p.tail.Epoch, p.tail.ChainEnd
+		if p.tail.Gen != p.gen { // this generation has no live batch yet
+			p.walk.ChainEnd = p.vStart()
 		}
-		p.walk.floor = max(p.tail.vEnd, p.vStart())
+		p.walk.Floor = max(p.tail.VEnd, p.vStart())
 	} else {
-		p.walk.position, p.walk.epoch, p.walk.chainEnd, p.walk.floor = it.next, it.epoch, it.base+it.count, it.vEnd
+		p.walk.Position, p.walk.Epoch, p.walk.ChainEnd, p.walk.Floor = it.next, it.epoch, it.base+it.count, it.vEnd
 	}
 	// The next fetch shows again which transactions begin in the dropped batches.
-	if len(p.walk.open.pids) > 0 {
-		clear(p.walk.open.pids)
+	if p.walk.Open.Clear() {
 		p.forgetOpen()
 	}
 }
@@ -121,7 +110,7 @@ func (p *pipeline) dropQueue() {
 // transaction, up to the source's end in the next answer. That is enough, because took accepts no answer whose last
 // stable offset is below the position. All earlier transactions thus have their markers below that end.
 func (p *pipeline) forgetOpen() {
-	p.walk.open.until, p.setOpen = math.MaxInt64, true
+	p.walk.Open.Until, p.setOpen = math.MaxInt64, true
 }
 
 func (p *pipeline) vStart() int64 {
@@ -132,34 +121,34 @@ func (p *pipeline) vStart() int64 {
 }
 
 // enqueue stamps and queues a fetched chunk, and retains buf for its batch. mu is held.
-func (p *pipeline) enqueue(c chunk, buf *kconn.Buffer) error {
-	it := &item{base: c.base, vEnd: c.next, next: c.next, count: c.count, epoch: c.epoch, maxTS: c.maxTS, ready: true}
-	if c.batch == nil {
+func (p *pipeline) enqueue(c chunks.Chunk, buf *kconn.Buffer) error {
+	it := &item{base: c.Base, vEnd: c.Next, next: c.Next, count: c.Count, epoch: c.Epoch, maxTS: c.MaxTS, ready: true}
+	if c.Batch == nil {
 		// The chunk only moves the position, so it extends the previous item of the same epoch.
-		if n := len(p.queue); n > 0 && p.queue[n-1].epoch == c.epoch {
-			p.queue[n-1].next, p.queue[n-1].openAt = c.next, c.open
+		if n := len(p.queue); n > 0 && p.queue[n-1].epoch == c.Epoch {
+			p.queue[n-1].next, p.queue[n-1].openAt = c.Next, c.Open
 			return nil
 		}
-		it.openAt = c.open
+		it.openAt = c.Open
 		p.queue = append(p.queue, it)
 		return nil
 	}
-	c.stamp.Gen, c.stamp.Hole = p.gen, p.gathered.hole(c.base, c.count)
-	it.batch, it.size = c.batch, c.batch.Size()
-	it.open = c.stamp.Flags&epoch.FlagOpen != 0
+	c.Stamp.Gen, c.Stamp.Hole = p.gen, p.gathered.Hole(c.Base, c.Count)
+	it.batch, it.size = c.Batch, c.Batch.Size()
+	it.open = c.Stamp.Flags&epoch.FlagOpen != 0
 	it.openAt = it.open
-	if c.slow {
+	if c.Slow {
 		it.ready = false
-	} else if err := c.batch.WriteStamp(c.stamp); err != nil {
+	} else if err := c.Batch.WriteStamp(c.Stamp); err != nil {
 		return err
 	}
 	buf.Retain()
 	it.buf = buf
 	p.queue = append(p.queue, it)
 	p.queued += it.size
-	if c.slow {
+	if c.Slow {
 		p.met.slow.Inc()
-		p.eng.slow.submit(slowJob{p: p.of, it: it, batch: c.batch, stamp: c.stamp, buf: buf})
+		p.eng.slow.submit(slowJob{p: p.of, it: it, batch: c.Batch, stamp: c.Stamp, buf: buf})
 	}
 	return nil
 }
@@ -173,7 +162,7 @@ func (p *pipeline) advance() {
 		if !p.knownEpoch(it) {
 			break
 		}
-		p.tail.position, p.tail.epoch, p.tail.openAt = it.next, it.epoch, it.openAt
+		p.tail.Position, p.tail.Epoch, p.tail.OpenAt = it.next, it.epoch, it.openAt
 		p.pop()
 		moved = true
 	}
@@ -216,33 +205,33 @@ func (p *pipeline) assignDue() bool {
 
 // take hands the next batch to the writer for broker, if one may be sent now. It hands out nothing once the partition
 // is about to fail, because an earlier batch may be missing. It locks mu.
-func (p *pipeline) take(broker int32, room int, now time.Time) (*item, leader, bool) {
+func (p *pipeline) take(broker int32, room int, now time.Time) (*item, conns.Leader, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !is[running](p.state) || p.todo.err != nil || p.inflight != nil || p.switches || p.suspect != nil || p.dst.broker != broker || now.Before(p.writeWait) || p.switchDue() {
-		return nil, leader{}, false
+	if !is[running](p.state) || p.todo.err != nil || p.inflight != nil || p.switches || p.suspect != nil || p.dst.Broker != broker || now.Before(p.writeWait) || p.switchDue() {
+		return nil, conns.Leader{}, false
 	}
 	p.advance()
 	if p.txns.window != nil {
 		if p.queueReleased(); !is[running](p.state) || p.todo.err != nil {
-			return nil, leader{}, false
+			return nil, conns.Leader{}, false
 		}
 		p.advance()
 	}
 	if len(p.queue) == 0 {
-		return nil, leader{}, false
+		return nil, conns.Leader{}, false
 	}
 	it := p.queue[0]
 	if it.err != nil {
 		p.setTodoErr(it.err)
-		return nil, leader{}, false
+		return nil, conns.Leader{}, false
 	}
 	it.alone = p.cutOff.times > 0 && p.cutOff.base == it.base
 	if it.alone && room < roomForOne {
-		return nil, leader{}, false // it waits until it can be the first batch of a request
+		return nil, conns.Leader{}, false // it waits until it can be the first batch of a request
 	}
 	if !it.ready || it.size > room || !p.knownEpoch(it) {
-		return nil, leader{}, false
+		return nil, conns.Leader{}, false
 	}
 	p.pop()
 	if p.mayShow >= 0 && it.vEnd > p.mayShow {

@@ -5,8 +5,9 @@ import (
 	"errors"
 	"sync"
 
-	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -79,7 +80,7 @@ func (j slowJob) run(rec *protocol.Recoder) {
 	out, buf, err := j.encode(rec)
 	p.mu.Lock()
 	p.reencoded(j.it, out, buf, err)
-	src, dst := p.src.broker, p.dst.broker
+	src, dst := p.src.Broker, p.dst.Broker
 	p.mu.Unlock()
 	if err != nil {
 		p.eng.kickFetcher(src)
@@ -99,7 +100,7 @@ func (j slowJob) encode(rec *protocol.Recoder) (out protocol.Batch, buf *kconn.B
 			buf.Release()
 		}
 	}()
-	out, err = recode(rec, j.batch, j.merge, j.stamp)
+	out, err = chunks.Recode(rec, j.batch, j.merge, j.stamp)
 	if err == nil && (buf == nil || !buf.Holds(out)) { // the batch has outgrown the estimate
 		if buf != nil {
 			buf.Release()
@@ -108,22 +109,6 @@ func (j slowJob) encode(rec *protocol.Recoder) (out protocol.Batch, buf *kconn.B
 		out = append(buf.Empty(), out...)
 	}
 	return out, buf, err
-}
-
-// recode makes one stamped batch of parts, or of single if there are none.
-func recode(rec *protocol.Recoder, single protocol.Batch, parts []protocol.Batch, stamp protocol.Stamp) (out protocol.Batch, err error) {
-	switch {
-	case parts == nil:
-		out, err = rec.Densify(single, single.LogAppendTime())
-	case stamp.Flags&epoch.FlagRenumbered != 0:
-		out, err = rec.MergeSparse(parts)
-	default:
-		out, err = rec.Merge(parts)
-	}
-	if err == nil {
-		err = out.WriteStamp(stamp)
-	}
-	return out, err
 }
 
 // reencoded stores the slow path's result in its item. mu is held.
@@ -143,7 +128,7 @@ func (p *pipeline) reencoded(it *item, out protocol.Batch, buf *kconn.Buffer, er
 		if errors.Is(err, protocol.ErrTooLarge) {
 			advice = "it decompresses to more than Lockstep allows one batch"
 		}
-		it.err = failForGood(reasonSourceData, "the source's batch at offset %d can't be re-encoded: %w; %s", it.base, err, advice)
+		it.err = fault.ForGood(fault.SourceData, "the source's batch at offset %d can't be re-encoded: %w; %s", it.base, err, advice)
 		return
 	}
 	p.queued += out.Size() - it.size

@@ -1,10 +1,12 @@
 package mirror
 
+import "github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+
 // restamped handles a batch to which the destination has given its own time. The batch must not count. mu is held.
 func (p *pipeline) restamped(base int64) {
 	p.markUnsure(min(base, p.sentAt))
 	p.doubt("log_append_time", regen{force: true})
-	p.setTodoErr(fail(reasonRejected, "the destination replaces the records' timestamps, because somebody has set message.timestamp.type=LogAppendTime on its topic: "+
+	p.setTodoErr(fault.New(fault.Rejected, "the destination replaces the records' timestamps, because somebody has set message.timestamp.type=LogAppendTime on its topic: "+
 		"Lockstep sets CreateTime again and repeats the batch. If a manager of topics did that, have it leave the topic alone while it is mirrored"))
 	if p.eng.configs != nil {
 		p.eng.configs.syncSoon()
@@ -17,10 +19,10 @@ func (p *pipeline) restamped(base int64) {
 // or it would append the new topic's records to the old ones. The caller holds mu.
 func (p *pipeline) failIfRecreated() bool {
 	mirrored := p.mirroredID()
-	if p.src.id.IsZero() || p.src.id == mirrored {
+	if p.src.ID.IsZero() || p.src.ID == mirrored {
 		return false
 	}
-	p.setTodoErr(failForGood(reasonRecreated, "the source topic was deleted and created again (its id is %s, and %s was mirrored): %s", p.src.id, mirrored, choices(p.topic)))
+	p.setTodoErr(fault.ForGood(fault.Recreated, "the source topic was deleted and created again (its id is %s, and %s was mirrored): %s", p.src.ID, mirrored, choices(p.topic)))
 	return true
 }
 

@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -12,7 +15,12 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -22,6 +30,9 @@ type writer struct {
 	brokerLoop
 	took  prometheus.Observer // how long the broker takes for a request
 	trips roundTrips
+
+	enc     produce.Encoder
+	appends []produce.Append // only saves allocations
 }
 
 func newWriter(e *Engine, broker int32, addr string) *writer {
@@ -39,7 +50,7 @@ const idleLimit = 4 * time.Minute
 type sent struct {
 	p    *Partition
 	it   *item
-	at   leader
+	at   conns.Leader
 	slow bool // the broker's latest round trips were slow
 	done bool // its part of the answer has been handled
 }
@@ -50,7 +61,6 @@ func (w *writer) run(ctx context.Context) {
 	var (
 		conn *kconn.Conn
 		used time.Time
-		enc  produceEncoder
 		list []sent
 	)
 	defer func() {
@@ -75,7 +85,7 @@ func (w *writer) run(ctx context.Context) {
 			conn, err = w.dial(ctx)
 		}
 		if err == nil {
-			err = w.produce(ctx, conn, &enc, list)
+			err = w.produce(ctx, conn, list)
 			used = time.Now()
 		}
 		if err != nil {
@@ -89,7 +99,7 @@ func (w *writer) run(ctx context.Context) {
 			list[i] = sent{}
 		}
 		if err != nil && ctx.Err() == nil {
-			backoff.Sleep(ctx, retryPause(try-1, tryMin, tryMax))
+			backoff.Sleep(ctx, fault.Pause(try-1, fault.PauseMin, fault.PauseMax))
 		}
 	}
 }
@@ -148,7 +158,7 @@ func (w *writer) broken(ctx context.Context, err error, list []sent, try int) {
 	sure := errors.Is(err, kconn.ErrNotSent)
 	if !canceled(ctx) {
 		w.eng.Logger.Warn("destination broker: will try again", "mirror", w.eng.Mirror, "conn", w.addr, "err", err, "cause", kconn.Name(err), "try", try)
-		w.eng.Metrics.produceErrs.WithLabelValues(w.eng.Mirror, errorCode(err)).Inc()
+		w.eng.Metrics.produceErrs.WithLabelValues(w.eng.Mirror, fault.Code(err)).Inc()
 	}
 	for i := range list {
 		list[i].p.unsent(list[i].it, sure, err)
@@ -160,11 +170,11 @@ func (w *writer) broken(ctx context.Context, err error, list []sent, try int) {
 }
 
 // produce sends one request and hands the answers out.
-func (w *writer) produce(ctx context.Context, conn *kconn.Conn, enc *produceEncoder, list []sent) error {
+func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []sent) error {
 	hi, size := protocol.MaxVersion(protocol.KeyProduce), 0
 	for i := range list {
 		size += list[i].it.size
-		if list[i].at.id.IsZero() {
+		if list[i].at.ID.IsZero() {
 			hi = 12
 		}
 	}
@@ -175,7 +185,8 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, enc *produceEnco
 	}
 	t := &w.eng.Tuning
 	began := time.Now()
-	buf, err := conn.RoundTripRaw(ctx, int16(kmsg.Produce), v, enc.encode(v, t.Acks, int32(t.ProduceTimeout.Milliseconds()), list), t.ProduceTimeout)
+	buf, err := conn.RoundTripRaw(ctx, int16(kmsg.Produce), v, w.encode(v, list), t.ProduceTimeout)
+	clear(w.appends) // it must not keep batches alive
 	took := time.Since(began)
 	w.took.Observe(took.Seconds())
 	w.trips.add(took, size, len(list))
@@ -199,6 +210,18 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, enc *produceEnco
 	return nil
 }
 
+// encode sorts the list by topic, and lays its request out.
+func (w *writer) encode(version int16, list []sent) net.Buffers {
+	slices.SortStableFunc(list, func(a, b sent) int { return strings.Compare(a.p.topic, b.p.topic) })
+	w.appends = w.appends[:0]
+	for i := range list {
+		s := &list[i]
+		w.appends = append(w.appends, produce.Append{Key: partkey.Of(s.p.topic, s.p.partition), At: s.at, Batch: s.it.batch})
+	}
+	t := &w.eng.Tuning
+	return w.enc.Encode(version, t.Acks, int32(t.ProduceTimeout.Milliseconds()), w.appends)
+}
+
 // answers hands each sent batch its part of the answer. left counts the batches that got none. A partition that is
 // named twice counts once, or the batch that is missing instead would wait for ever.
 func answers(list []sent, v int16, resp *kmsg.ProduceResponse) (due wakeUps, left int) {
@@ -211,7 +234,7 @@ func answers(list []sent, v int16, resp *kmsg.ProduceResponse) (due wakeUps, lef
 			for range list { // brokers mostly answer in the order of the request
 				s := &list[at]
 				at = (at + 1) % len(list)
-				if s.done || s.p.partition != rp.Partition || v >= 13 && rt.TopicID != s.at.id || v < 13 && rt.Topic != s.p.topic {
+				if s.done || s.p.partition != rp.Partition || v >= 13 && rt.TopicID != s.at.ID || v < 13 && rt.Topic != s.p.topic {
 					continue
 				}
 				s.done = true
@@ -226,10 +249,10 @@ func answers(list []sent, v int16, resp *kmsg.ProduceResponse) (due wakeUps, lef
 
 // writing is the pipeline's side towards the destination.
 type writing struct {
-	dst      leader
+	dst      conns.Leader
 	gen      int16 // of the open span
 	everRan  bool  // the destination has confirmed tail to this owner
-	tail     tail
+	tail     destlog.Tail
 	recent   recents
 	inflight *item
 	expected int64 // the physical base offset that the next batch should get
@@ -249,10 +272,10 @@ type writing struct {
 func (p *pipeline) settle(s *sent, a *kmsg.ProduceResponseTopicPartition, due *wakeUps) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.gathered.eager = s.slow
+	p.gathered.Eager = s.slow
 	due.dest = p.answer(s.it, a) || due.dest
 	if p.refillAt == 0 || p.queued <= p.refillAt {
-		due.fetchers = including(due.fetchers, p.src.broker)
+		due.fetchers = including(due.fetchers, p.src.Broker)
 	}
 }
 
@@ -263,33 +286,33 @@ func (p *pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (stal
 	}
 	p.inflight = nil
 	defer p.settled()
-	outcome := outcomeOf(a.ErrorCode)
-	if outcome != produceOK {
+	outcome := produce.OutcomeOf(a.ErrorCode)
+	if outcome != produce.OK {
 		err := kerr.ErrorForCode(a.ErrorCode)
-		p.met.produceError(errorCode(err))
+		p.met.produceError(fault.Code(err))
 		p.stats.exposure.Wrote(err)
 		p.errOp = fmt.Sprintf("produce to the destination: %v", err)
 	}
 	switch outcome {
-	case produceRefused:
+	case produce.Refused:
 		// No other write was in flight, so the same generation can continue at the same offset.
 		p.dropQueue()
-		p.writeWait = time.Now().Add(retryPause(p.produceTry, tryMin, tryMax))
+		p.writeWait = time.Now().Add(fault.Pause(p.produceTry, fault.PauseMin, fault.PauseMax))
 		p.sourceWait = p.writeWait
 		p.produceTry++
 		return true
-	case produceRejected:
+	case produce.Rejected:
 		if it.merged > 0 { // separately they may be accepted, or the error names the right batch
 			p.keepBatches(kerr.ErrorForCode(a.ErrorCode))
 			return false
 		}
 		// The queued batches would chain to a batch that is not in the log.
 		p.dropQueue()
-		p.setTodoErr(rejection(a.ErrorCode, a.ErrorMessage, it.size))
+		p.setTodoErr(produce.Rejection(a.ErrorCode, a.ErrorMessage, it.size))
 		return false
-	case produceDoubt:
+	case produce.Unknown:
 		p.markUnsure(p.sentAt)
-		p.doubt(errorCode(kerr.ErrorForCode(a.ErrorCode)), regen{})
+		p.doubt(fault.Code(kerr.ErrorForCode(a.ErrorCode)), regen{})
 		return true
 	}
 	base := a.BaseOffset
@@ -317,9 +340,9 @@ func (p *pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (stal
 // confirm advances the tail over a batch that was appended at physical offset base. mu is held.
 func (p *pipeline) confirm(it *item, base int64) {
 	now := time.Now()
-	p.tail = tail{vEnd: it.vEnd, chainEnd: it.base + it.count, p: base + it.count, position: it.next, epoch: it.epoch, open: it.open, openAt: it.openAt, gen: p.gen, under: p.gen, at: now.UnixMilli()}
+	p.tail = destlog.Tail{VEnd: it.vEnd, ChainEnd: it.base + it.count, P: base + it.count, Position: it.next, Epoch: it.epoch, Open: it.open, OpenAt: it.openAt, Gen: p.gen, Under: p.gen, At: now.UnixMilli()}
 	p.recent.add(p.tail)
-	p.expected = p.tail.p
+	p.expected = p.tail.P
 	p.produceTry, p.cutOff = 0, cutOff{}
 	p.stats.lastAppend = now
 	p.stats.exposure.Wrote(nil)
@@ -385,7 +408,7 @@ func (p *pipeline) brokeOff(it *item, err error) {
 		p.cutOff = cutOff{base: it.base}
 	}
 	if p.cutOff.times++; p.cutOff.times >= cutOffTimes {
-		p.setTodoErr(fail(reasonRejected, "the destination broker closed the connection %d times in a row when the batch of %d bytes at source offset %d was sent: raise socket.request.max.bytes of the destination's brokers well above that size (see the broker's log: \"InvalidReceiveException\"): %w", p.cutOff.times, it.size, it.base, err))
+		p.setTodoErr(fault.New(fault.Rejected, "the destination broker closed the connection %d times in a row when the batch of %d bytes at source offset %d was sent: raise socket.request.max.bytes of the destination's brokers well above that size (see the broker's log: \"InvalidReceiveException\"): %w", p.cutOff.times, it.size, it.base, err))
 	}
 }
 
@@ -394,7 +417,7 @@ func (p *pipeline) brokeOff(it *item, err error) {
 func (p *pipeline) disconnected(broker int32) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if is[running](p.state) && p.dst.broker == broker && p.inflight == nil {
+	if is[running](p.state) && p.dst.Broker == broker && p.inflight == nil {
 		p.doubt("connection", regen{})
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
@@ -73,19 +74,19 @@ func (x *purger) round(ctx context.Context) error {
 	var upTo kadm.Offsets
 	var errs []error
 	for _, r := range recs {
-		log, dst := &destLog{eng: x.s.engine, topic: r.Topic, partition: r.Partition}, meta.leader(r.Topic, r.Partition)
-		if log.reachable(r, dst) != nil {
+		log, dst := x.s.engine.reader(r.Topic, r.Partition, false), meta.leader(r.Topic, r.Partition)
+		if destlog.Reachable(r, dst) != nil {
 			continue
 		}
-		errs = append(errs, x.s.engine.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
-			ph, err := log.nativeEnds(ctx, c, dst)
+		errs = append(errs, x.s.engine.dst.With(ctx, dst.Addr, func(c *kconn.Conn) error {
+			ph, err := log.NativeEnds(ctx, c, dst)
 			if err != nil {
 				return err
 			}
-			to, final, err := log.purgeEnd(ctx, c, r, dst, ph)
+			to, final, err := log.PurgeEnd(ctx, c, r, dst, ph)
 			switch {
 			case err != nil:
-			case to > ph.start: // the next round confirms it
+			case to > ph.Start: // the next round confirms it
 				upTo.AddOffset(r.Topic, r.Partition, to, -1)
 			case final:
 				x.done[partkey.Of(r.Topic, r.Partition)] = purgeKey(r)

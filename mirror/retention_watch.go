@@ -230,13 +230,13 @@ func (w *retentionWatch) readFronts(ctx context.Context, parts map[partkey.Key]*
 }
 
 // readFront finds the first live batch of a destination log.
-func (w *retentionWatch) readFront(ctx context.Context, e *ledger.Partition, l leader, key frontKey) (logFront, error) {
-	if l.broker < 0 {
+func (w *retentionWatch) readFront(ctx context.Context, e *ledger.Partition, l conns.Leader, key frontKey) (logFront, error) {
+	if l.Broker < 0 {
 		return logFront{}, errors.New("the partition has no leader")
 	}
 	f := logFront{deleted: topics.MirroredEnd(e), exact: true} // holds if no live batch is left
-	err := w.s.engine.dst.With(ctx, l.addr, func(c *kconn.Conn) error {
-		end, err := conns.ListOffset(ctx, c, e.Topic, e.Partition, l.epoch, conns.Latest)
+	err := w.s.engine.dst.With(ctx, l.Addr, func(c *kconn.Conn) error {
+		end, err := conns.ListOffset(ctx, c, e.Topic, e.Partition, l.Epoch, conns.Latest)
 		for at := e.Log.SkipTo(key.start); err == nil && at < end; {
 			var b epoch.Batch
 			if b, err = batchFrom(ctx, c, l, e, at); err != nil {
@@ -257,8 +257,8 @@ func (w *retentionWatch) readFront(ctx context.Context, e *ledger.Partition, l l
 }
 
 // batchFrom returns the header of the batch that holds or follows a physical offset.
-func batchFrom(ctx context.Context, c *kconn.Conn, l leader, e *ledger.Partition, at int64) (epoch.Batch, error) {
-	a, err := conns.FetchOnce(ctx, c, l.of(e.Topic, e.Partition), at, 1, 0)
+func batchFrom(ctx context.Context, c *kconn.Conn, l conns.Leader, e *ledger.Partition, at int64) (epoch.Batch, error) {
+	a, err := conns.FetchOnce(ctx, c, l.Of(e.Topic, e.Partition), at, 1, 0)
 	if err != nil {
 		return epoch.Batch{}, err
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -304,9 +305,9 @@ func (r *rig) same(p int32) {
 			gone = append(gone, a)
 		}
 	}
-	walkRecords(&walkState{epoch: -1}, -1, all, gone, func(c chunk) {
-		if c.batch != nil {
-			want = append(want, text(r.t, c.batch))
+	chunks.Walk(&chunks.Cursor{Epoch: -1}, -1, all, gone, func(c chunks.Chunk) {
+		if c.Batch != nil {
+			want = append(want, text(r.t, c.Batch))
 		}
 	})
 	r.src.mu.Unlock()

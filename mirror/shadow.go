@@ -9,6 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -58,38 +60,38 @@ func (r *rebuild) merge(o *rebuild) *rebuild {
 
 // beside adds a new shadow to b, the book that recovery is about to write. If b already has a shadow, the new one
 // replaces it.
-func (p *recovering) beside(ctx context.Context, c *kconn.Conn, r *regen, b epoch.Book, dst leader, ph physical) (epoch.Book, tail, error) {
-	s := epoch.ShadowStart{From: r.rebuild.from, Keep: r.rebuild.keep, Target: b.Log.Open().VStart, PEnd: ph.end, PEpoch: dst.epoch}
+func (p *recovering) beside(ctx context.Context, c *kconn.Conn, r *regen, b epoch.Book, dst conns.Leader, ph destlog.Ends) (epoch.Book, destlog.Tail, error) {
+	s := epoch.ShadowStart{From: r.rebuild.from, Keep: r.rebuild.keep, Target: b.Log.Open().VStart, PEnd: ph.End, PEpoch: dst.Epoch}
 	if b.Shadow != nil {
 		s.Target = max(s.Target, b.Shadow.Target)
 	}
 	if !s.Keep {
 		src, _ := p.leaders()
-		err := p.eng.src.With(ctx, src.addr, func(c *kconn.Conn) (err error) {
-			s.From, err = conns.ListOffset(ctx, c, p.topic, p.partition, src.epoch, conns.Earliest)
+		err := p.eng.src.With(ctx, src.Addr, func(c *kconn.Conn) (err error) {
+			s.From, err = conns.ListOffset(ctx, c, p.topic, p.partition, src.Epoch, conns.Earliest)
 			return err
 		})
 		if err != nil {
-			return b, tail{}, err
+			return b, destlog.Tail{}, err
 		}
 	}
 	return p.besideAt(ctx, c, b, s, dst, ph)
 }
 
-func (p *Partition) besideAt(ctx context.Context, c *kconn.Conn, b epoch.Book, s epoch.ShadowStart, dst leader, ph physical) (_ epoch.Book, t tail, err error) {
+func (p *Partition) besideAt(ctx context.Context, c *kconn.Conn, b epoch.Book, s epoch.ShadowStart, dst conns.Leader, ph destlog.Ends) (_ epoch.Book, t destlog.Tail, err error) {
 	if s.Gen, err = b.NextGeneration(-1); err != nil {
-		return b, t, failForGood(reasonLedger, "%w", err)
+		return b, t, fault.ForGood(fault.Ledger, "%w", err)
 	}
 	if b, err = b.Beside(s); err != nil {
-		return b, t, fail(reasonLedger, "%w", err)
+		return b, t, fault.New(fault.Ledger, "%w", err)
 	}
 	o := b.Work().Open()
-	t = tail{vEnd: o.VStart, chainEnd: o.VStart, p: ph.end, position: o.VStart, epoch: -1, gen: -1}
+	t = destlog.Tail{VEnd: o.VStart, ChainEnd: o.VStart, P: ph.End, Position: o.VStart, Epoch: -1, Gen: -1}
 	if s.Keep {
-		if t, err = p.lastBelow(ctx, c, b.Work(), dst, ph); err != nil {
+		if t, err = p.dest.LastBelow(ctx, c, b.Work(), dst, ph); err != nil {
 			return b, t, err
 		}
-		t.position, t.epoch = max(o.VStart, b.Work().Start), b.Work().Chain.Newest()
+		t.Position, t.Epoch = max(o.VStart, b.Work().Start), b.Work().Chain.Newest()
 	}
 	p.met.generation("shadow")
 	p.slog.Warn("the compacted topic is written once more, behind what is dead; what is shown stays until then",
@@ -99,33 +101,33 @@ func (p *Partition) besideAt(ctx context.Context, c *kconn.Conn, b epoch.Book, s
 
 // viewLost checks whether the destination has lost records of the shown log while the shadow was being built. If so, it
 // cuts the shown log there and returns true.
-func (p *Partition) viewLost(ctx context.Context, c *kconn.Conn, b epoch.Book, dst leader, ph physical) (epoch.Book, bool, error) {
+func (p *Partition) viewLost(ctx context.Context, c *kconn.Conn, b epoch.Book, dst conns.Leader, ph destlog.Ends) (epoch.Book, bool, error) {
 	l := b.Log
 	o := l.Open()
-	v := physical{start: ph.start, end: ph.end, bound: ph.end}
-	if o.PEpoch != dst.epoch {
-		_, end, err := conns.EndOfEpoch(ctx, c, p.topic, p.partition, dst.epoch, o.PEpoch)
+	v := destlog.Ends{Start: ph.Start, End: ph.End, Bound: ph.End}
+	if o.PEpoch != dst.Epoch {
+		_, end, err := conns.EndOfEpoch(ctx, c, p.topic, p.partition, dst.Epoch, o.PEpoch)
 		if err != nil {
 			return b, false, err
 		}
 		if end >= 0 {
-			v.bound = min(v.bound, end)
+			v.Bound = min(v.Bound, end)
 		}
 	}
-	if v.bound >= o.PStart {
+	if v.Bound >= o.PStart {
 		return b, false, nil
 	}
-	v.end = v.bound
-	got, _, err := p.reread(ctx, c, l, dst, v, nil, memory{unsure: -1})
+	v.End = v.Bound
+	got, _, err := p.reread(ctx, c, l, dst, v, nil, destlog.Written{Unsure: -1})
 	if err != nil {
 		return b, false, err
 	}
 	gen, err := b.NextGeneration(-1)
 	if err == nil {
-		b, err = b.ViewLost(epoch.CutTo{T: min(got.Position, o.VStart), PEnd: ph.end, PEpoch: dst.epoch, Gen: gen})
+		b, err = b.ViewLost(epoch.CutTo{T: min(got.Position, o.VStart), PEnd: ph.End, PEpoch: dst.Epoch, Gen: gen})
 	}
 	if err != nil {
-		return b, false, fail(reasonLedger, "%w", err)
+		return b, false, fault.New(fault.Ledger, "%w", err)
 	}
 	p.slog.Warn("the destination lost visible records while the compacted topic was being rebuilt", "from", b.Log.Open().VStart, "was", o.VStart)
 	return b, true, nil
@@ -148,7 +150,7 @@ func (p *running) prepare(ctx context.Context) error {
 	p.mu.Lock()
 	rec, dst := p.rec, p.dst
 	p.mu.Unlock()
-	t, err := p.viewTail(ctx, rec, dst)
+	t, err := p.dest.ViewTail(ctx, rec, dst)
 	if err != nil {
 		return err
 	}
@@ -162,32 +164,10 @@ func (p *running) prepare(ctx context.Context) error {
 	return nil
 }
 
-// viewTail returns the end of the shown log of a record that has a shadow.
-func (p *destLog) viewTail(ctx context.Context, rec *ledger.Record, dst leader) (ledger.Tail, error) {
-	l := &rec.Log
-	o := l.Open()
-	t := ledger.Tail{Known: true, VEnd: o.VStart, Position: o.VStart, PEnd: o.PStart, PEpoch: o.PEpoch, EverShown: rec.Shadow.Target, Gen: o.Gen, Newest: l.Chain.Newest()}
-	if n := len(l.Spans); n > 1 && l.Spans[n-2].Kind == epoch.Native {
-		return t, nil
-	}
-	err := p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
-		start, err := conns.ListOffset(ctx, c, p.topic, p.partition, dst.epoch, conns.Earliest)
-		if err != nil {
-			return err
-		}
-		found, err := p.walkBack(ctx, c, l, dst, physical{start: start, end: o.PStart, bound: o.PStart})
-		if err == nil && found != nil {
-			t.VEnd = min(found.V, o.VStart)
-		}
-		return err
-	})
-	return t, err
-}
-
 // switchDue reports whether the shadow is far enough to replace the shown log. mu is held.
 func (p *pipeline) switchDue() bool {
-	return p.shadowing() && p.prepared() && p.rec.Shadow.Due(p.tail.position, p.stats.sourceEnd) &&
-		(p.tail.position >= p.rec.Shadow.Target || time.Since(p.compared) >= time.Second)
+	return p.shadowing() && p.prepared() && p.rec.Shadow.Due(p.tail.Position, p.stats.sourceEnd) &&
+		(p.tail.Position >= p.rec.Shadow.Target || time.Since(p.compared) >= time.Second)
 }
 
 // switchOver replaces the shown log with the shadow. No write is in flight. It first asks the source how much of the
@@ -210,7 +190,7 @@ func (p *running) switchOver(ctx context.Context) error {
 	}
 	x.Ask()
 	var step epoch.TruncStep
-	err := p.eng.src.With(ctx, src.addr, func(c *kconn.Conn) (err error) {
+	err := p.eng.src.With(ctx, src.Addr, func(c *kconn.Conn) (err error) {
 		step, err = p.truncation(ctx, c, x, src)
 		return err
 	})
@@ -224,7 +204,7 @@ func (p *running) switchOver(ctx context.Context) error {
 	case epoch.TruncGoOn:
 		p.mu.Lock()
 		p.compared = time.Now()
-		early := p.tail.position < rec.Shadow.Target
+		early := p.tail.Position < rec.Shadow.Target
 		p.mu.Unlock()
 		if early {
 			p.kick()
@@ -246,7 +226,7 @@ func (p *running) switchOver(ctx context.Context) error {
 	}
 	live := step.Do == epoch.TruncULE || step.Do == epoch.TruncShadow
 	if b, err = b.Switch(t); err != nil {
-		return fail(reasonLedger, "%w", err)
+		return fault.New(fault.Ledger, "%w", err)
 	}
 	p.mu.Lock()
 	if !is[running](p.state) || p.inflight != nil {
@@ -272,11 +252,11 @@ func (p *running) switchOver(ctx context.Context) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.slog.Info("what was written once more is shown now", "v", p.tail.vEnd, "was", end, "cut", t, "gen", b.Log.Open().Gen)
+	p.slog.Info("what was written once more is shown now", "v", p.tail.VEnd, "was", end, "cut", t, "gen", b.Log.Open().Gen)
 	p.live.Forget(0)
 	p.anew = writtenAnew{done: true, gen: b.Log.Open().Gen, at: t}
 	if t < end {
-		p.mayShow = p.tail.position
+		p.mayShow = p.tail.Position
 	}
 	if !is[running](p.state) { // recovery reads the tail again, and finds the state in the ledger
 		return nil
@@ -346,7 +326,7 @@ func (p *pipeline) lateCopy() {
 // givenUpBefore runs givenUp for a new owner. It starts at the checkpoint, because the former owner wrote that only
 // when all earlier dead batches had live copies. This doesn't hold within a shadow. There it starts at the shadow's
 // first own span, because the shadow is itself the copy of the batches before it.
-func (p *recovering) givenUpBefore(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst leader, ph physical, cp *ledger.Checkpoint, r *epoch.Recovered) error {
+func (p *recovering) givenUpBefore(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst conns.Leader, ph destlog.Ends, cp *ledger.Checkpoint, r *epoch.Recovered) error {
 	p.mu.Lock()
 	from := int64(0)
 	switch {
@@ -356,7 +336,7 @@ func (p *recovering) givenUpBefore(ctx context.Context, c *kconn.Conn, l *epoch.
 		from = cp.P
 	}
 	p.mu.Unlock()
-	return p.givenUp(ctx, c, l, dst, ph, from, r)
+	return p.dest.GivenUp(ctx, c, l, dst, ph, from, r)
 }
 
 // stretch is the physical range [from, to) that another writer filled. The mirrored batch after it begins at virtual
@@ -371,10 +351,10 @@ func (p *running) inspect(ctx context.Context) error {
 	p.mu.Unlock()
 	var dead *rebuild
 	awaits := int64(0)
-	err := p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
-		return conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), s.from, s.to, func(raw protocol.Batch) error {
+	err := p.eng.dst.With(ctx, dst.Addr, func(c *kconn.Conn) error {
+		return conns.ReadBatches(ctx, c, dst.Of(p.topic, p.partition), s.from, s.to, func(raw protocol.Batch) error {
 			b := logread.Header(raw)
-			if err := countV(raw, &b); err != nil {
+			if err := destlog.CountV(raw, &b); err != nil {
 				return err
 			}
 			d := deadBehind(chain, b, s.from, s.v)

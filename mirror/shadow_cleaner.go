@@ -14,6 +14,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
@@ -140,7 +141,7 @@ func (t topicCleaner) brokers(ctx context.Context, topic string) (ids []int32, _
 		}
 	}
 	if len(ids) == 0 {
-		return nil, errNoLeader
+		return nil, destlog.ErrNoLeader
 	}
 	return ids, nil
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
 // reach tracks whether a mirror's source answers.
@@ -107,7 +108,7 @@ const (
 // dead source well before the metadata poller's retries run out.
 func (s *source) probeLags(ctx context.Context) {
 	for failures := 0; ctx.Err() == nil; {
-		backoff.Sleep(ctx, retryPause(failures, probeEvery, tryMax))
+		backoff.Sleep(ctx, fault.Pause(failures, probeEvery, fault.PauseMax))
 		var parts []*Partition
 		var recs []*ledger.Record
 		for _, p := range s.engine.all() {

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 )
 
 // A source that goes away is noticed, with the time and the reason, which stays the same time while it lasts.
@@ -22,7 +23,7 @@ func TestSourceAwaySince(t *testing.T) {
 	eventually(t, "away", func() bool { at, _ := x.m.SourceAway("m"); return !at.IsZero() })
 	since, why = x.m.SourceAway("m")
 	require.NotEmpty(t, why)
-	errs := []error{errNoLeader, errNoTopic, nil}
+	errs := []error{destlog.ErrNoLeader, destlog.ErrNoTopic, nil}
 	for i, err := range errs {
 		x.m.sources[0].reached(err)
 		at, why := x.m.SourceAway("m")

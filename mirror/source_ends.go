@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
 // sourcePatience says when a source counts as not answering.
@@ -72,7 +73,7 @@ func (s *source) askHigh(ctx context.Context, recs []*ledger.Record, wait source
 			return e
 		}
 		recs = slices.DeleteFunc(slices.Clone(recs), func(r *ledger.Record) bool { return e.silent[partkey.Of(r.Topic, r.Partition)] == nil })
-		backoff.Sleep(ctx, tryMin)
+		backoff.Sleep(ctx, fault.PauseMin)
 	}
 }
 
@@ -89,14 +90,14 @@ func (e *sourceEnds) route(resp *kmsg.MetadataResponse, recs []*ledger.Record) m
 			e.absent[k] = errors.New("the source's user may not describe the topic")
 		case unsure != nil:
 			e.silent[k] = unsure
-		case !l.known:
+		case !l.Known:
 			e.absent[k] = errors.New("the source no longer has the partition")
-		case !l.id.IsZero() && !r.SourceTopicID.IsZero() && l.id != r.SourceTopicID:
+		case !l.ID.IsZero() && !r.SourceTopicID.IsZero() && l.ID != r.SourceTopicID:
 			e.absent[k] = errors.New("the source's topic was deleted and created again")
-		case l.broker < 0:
+		case l.Broker < 0:
 			e.silent[k] = errors.New("the partition has no leader")
 		default:
-			by[l.addr] = append(by[l.addr], l.of(r.Topic, r.Partition))
+			by[l.Addr] = append(by[l.Addr], l.Of(r.Topic, r.Partition))
 		}
 	}
 	return by
@@ -149,7 +150,7 @@ func (s *source) metadataNow(ctx context.Context, topics []string, knock time.Du
 		case !errors.As(err, &broken):
 			return resp, err
 		}
-		backoff.Sleep(ctx, tryMin) // the next try goes to another broker
+		backoff.Sleep(ctx, fault.PauseMin) // the next try goes to another broker
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
 // sourceLedger gives access to the source's own ledger, if the source is a Lockstep. It follows that ledger from the
@@ -164,7 +165,7 @@ func (s *source) findLoops() {
 		if epoch.CheckLoop(self, false, source, sourceRecord(v.Partition(p.topic, p.partition))) == epoch.LoopFail {
 			p.mu.Lock()
 			if p.copying() {
-				p.setTodoErr(failForGood(reasonLoop, "mirror loop: the source %s mirrors this topic from here over other clusters. Stop one of them", source))
+				p.setTodoErr(fault.ForGood(fault.Loop, "mirror loop: the source %s mirrors this topic from here over other clusters. Stop one of them", source))
 			}
 			p.mu.Unlock()
 		}

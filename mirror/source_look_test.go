@@ -95,10 +95,10 @@ func TestLookAheadAsksTogether(t *testing.T) {
 	require.NotNil(t, r.Configs["t"])
 	require.NotEmpty(t, r.Cluster)
 	require.Empty(t, r.Bare)
-	require.GreaterOrEqual(t, clusterOf(r.Metadata).leader("t", 0).broker, int32(0), "who leads is known")
+	require.GreaterOrEqual(t, clusterOf(r.Metadata).leader("t", 0).Broker, int32(0), "who leads is known")
 	require.Zero(t, asked.Load())
 	// Connections to who leads lie ready, for a look-up and for the first fetch.
-	pool, addr := m.sources[0].engine.src, clusterOf(r.Metadata).leader("t", 0).addr
+	pool, addr := m.sources[0].engine.src, clusterOf(r.Metadata).leader("t", 0).Addr
 	eventually(t, "connections made ahead", func() bool {
 		idle, spare := pool.Unused(addr)
 		return idle == 1 && spare != nil

@@ -9,6 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
 // aligning is the state LOG_ALIGNMENT of a first start or a failback. It closes the
@@ -29,7 +31,7 @@ func (p *aligning) step(ctx context.Context) error {
 	p.mu.Lock()
 	p.reload()
 	rec, src, dst := p.rec, p.src, p.dst
-	if p.al != nil && p.al.Local != nil && p.al.Local.PEpoch != dst.epoch {
+	if p.al != nil && p.al.Local != nil && p.al.Local.PEpoch != dst.Epoch {
 		p.al = nil // the log was read under another leader
 	}
 	if p.al == nil {
@@ -38,15 +40,15 @@ func (p *aligning) step(ctx context.Context) error {
 	al, early := p.al, p.early
 	p.early = nil // only the step that follows may use it
 	p.mu.Unlock()
-	if err := p.reachable(rec, dst); err != nil {
+	if err := destlog.Reachable(rec, dst); err != nil {
 		return err
 	}
 	self, source := p.eng.Clusters()
-	if self == "" || source == "" || !src.known {
+	if self == "" || source == "" || !src.Known {
 		return errNotKnown
 	}
-	al.Book, al.Cluster, al.TopicID, al.Discard = bookOf(rec, self), source, idText(src.id), rec.DiscardLocal
-	al.Book.Self.TopicID = idText(dst.id)
+	al.Book, al.Cluster, al.TopicID, al.Discard = bookOf(rec, self), source, idText(src.ID), rec.DiscardLocal
+	al.Book.Self.TopicID = idText(dst.ID)
 	al.Transactions = true
 	step := al.Next()
 	switch step.Do {
@@ -72,8 +74,8 @@ func (p *aligning) step(ctx context.Context) error {
 		p.waitFor(ctx, []string{step.Why}, 10*awaitPause)
 		return nil
 	case epoch.AlignCut:
-		if step.Pair.None() && !al.Discard && replaced(rec, source, src.id) {
-			return failForGood(reasonRecreated, "the source topic was deleted and created again: %s", choices(p.topic))
+		if step.Pair.None() && !al.Discard && replaced(rec, source, src.ID) {
+			return fault.ForGood(fault.Recreated, "the source topic was deleted and created again: %s", choices(p.topic))
 		}
 		return p.alignCut(ctx, al, step, src, dst, early)
 	case epoch.AlignEndTxns:
@@ -91,12 +93,12 @@ func (p *aligning) step(ctx context.Context) error {
 	case epoch.AlignFail:
 		return p.alignFailed(al, step)
 	}
-	return fail(reasonLedger, "LOG_ALIGNMENT can't go on: step %d, %s", step.Do, step.Why)
+	return fault.New(fault.Ledger, "LOG_ALIGNMENT can't go on: step %d, %s", step.Do, step.Why)
 }
 
 // sourceStart is where the source's log starts, as its leader said.
 type sourceStart struct {
-	from leader
+	from conns.Leader
 	at   int64
 	err  error
 }
@@ -104,7 +106,7 @@ type sourceStart struct {
 var errNotAsked = errors.New("the source's leader was not asked")
 
 // of returns the log start, provided that src is the leader that was asked.
-func (s *sourceStart) of(src leader) (int64, error) {
+func (s *sourceStart) of(src conns.Leader) (int64, error) {
 	if s == nil || s.from != src {
 		return 0, errNotAsked
 	}
@@ -114,12 +116,12 @@ func (s *sourceStart) of(src leader) (int64, error) {
 // askAhead reads the partition's record in the source's ledger. In parallel it asks for the source's log start, because
 // the cut needs it and usually comes next. It keeps that answer only if the source has no record: a Lockstep there
 // could have replaced the log between the two answers (H7).
-func (p *aligning) askAhead(ctx context.Context, al *epoch.Alignment, src leader) {
+func (p *aligning) askAhead(ctx context.Context, al *epoch.Alignment, src conns.Leader) {
 	early := &sourceStart{from: src, err: errNotAsked}
 	var asking sync.WaitGroup
-	if src.broker >= 0 {
+	if src.Broker >= 0 {
 		asking.Go(func() {
-			early.at, early.err = p.eng.ends.src.Look(ctx, src.addr, p.topic, p.partition, src.epoch, conns.Earliest)
+			early.at, early.err = p.eng.ends.src.Look(ctx, src.Addr, p.topic, p.partition, src.Epoch, conns.Earliest)
 		})
 	}
 	r := p.eng.SourceLedger(ctx, p.topic, p.partition)
@@ -147,51 +149,51 @@ func (p *aligning) away(al *epoch.Alignment, rec *ledger.Record) {
 func (p *aligning) alignFailed(al *epoch.Alignment, step epoch.AlignStep) error {
 	switch {
 	case step.Retry:
-		return fail(reasonSourceLedger, "%s", step.Why)
+		return fault.New(fault.SourceLedger, "%s", step.Why)
 	case al.Record != nil && al.Record.Reading == epoch.Garbled:
-		return failForGood(reasonSourceLedger, "%s", step.Why)
+		return fault.ForGood(fault.SourceLedger, "%s", step.Why)
 	case al.Record != nil && al.Record.Reading == epoch.Present && al.Record.State.Active():
-		return failForGood(reasonLoop, "%s", step.Why)
+		return fault.ForGood(fault.Loop, "%s", step.Why)
 	}
-	return failForGood(reasonForeign, "%s", step.Why)
+	return fault.ForGood(fault.Foreign, "%s", step.Why)
 }
 
 // alignLocal reads the destination's log, which clients can no longer write to.
-func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *ledger.Record, dst leader) error {
+func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *ledger.Record, dst conns.Leader) error {
 	if rec.Log.Open() == nil {
-		switch end, err := p.eng.ends.dst.Look(ctx, dst.addr, p.topic, p.partition, dst.epoch, conns.Latest); {
+		switch end, err := p.eng.ends.dst.Look(ctx, dst.Addr, p.topic, p.partition, dst.Epoch, conns.Latest); {
 		case err != nil:
 			return err
 		case end == 0: // nothing has ever been written
-			al.Local = &epoch.LocalLog{PEpoch: dst.epoch}
+			al.Local = &epoch.LocalLog{PEpoch: dst.Epoch}
 			return nil
 		}
 	}
 	var local *epoch.LocalLog
 	var adopt *epoch.Log
 	l := &rec.Log
-	ph, err := p.readEnds(ctx, dst, l, memory{unsure: -1}, nil)
+	ph, err := p.dest.ReadEnds(ctx, dst, l, destlog.Written{Unsure: -1}, nil)
 	if err != nil {
 		return err
 	}
-	adopts := l.Open() == nil && ph.end > 0 // the topic existed before the mirror, so all of it is native
+	adopts := l.Open() == nil && ph.End > 0 // the topic existed before the mirror, so all of it is native
 	stable := int64(-1)
 	if !adopts {
-		if stable, err = p.eng.ends.dst.Stable(ctx, dst.addr, p.topic, p.partition, dst.epoch); err != nil {
+		if stable, err = p.eng.ends.dst.Stable(ctx, dst.Addr, p.topic, p.partition, dst.Epoch); err != nil {
 			return err
 		}
 	}
-	err = p.eng.dst.Share(ctx, dst.addr, func(c conns.Broker) error {
+	err = p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) error {
 		if adopts {
-			chain, err := p.brokerChain(ctx, c, dst, 0, ph)
+			chain, err := p.dest.BrokerChain(ctx, c, dst, 0, ph)
 			if err != nil {
 				return err
 			}
-			adopt = epoch.Adopt(chain, ph.start)
+			adopt = epoch.Adopt(chain, ph.Start)
 			return nil
 		}
 		var err error
-		local, err = p.localLog(ctx, c, l, dst, ph, stable)
+		local, err = p.dest.LocalLog(ctx, c, l, dst, ph, stable)
 		return err
 	})
 	if err != nil {
@@ -199,63 +201,18 @@ func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *led
 	}
 	if adopt != nil {
 		p.slog.Info("the topic held records before it was mirrored: taken over as they are")
-		return p.put(ctx, func(r *ledger.Record) { r.Log, r.TopicID = *adopt, dst.id })
+		return p.put(ctx, func(r *ledger.Record) { r.Log, r.TopicID = *adopt, dst.ID })
 	}
 	al.Local, al.OnlyMarkers = local, false
 	return nil
 }
 
-func (p *destLog) localLog(ctx context.Context, c conns.Broker, l *epoch.Log, dst leader, ph physical, stable int64) (_ *epoch.LocalLog, err error) {
-	out := &epoch.LocalLog{PEnd: ph.end, PEpoch: dst.epoch}
-	o := l.Open()
-	out.LSOBehind = stable < ph.end
-	if o == nil {
-		return out, nil
-	}
-	out.VStart = max(l.Start, l.Spans[0].VStart)
-	if o.Kind != epoch.Native {
-		return out, nil // the cut is made
-	}
-	if s := l.Spans[0]; s.Kind == epoch.Native && ph.start > s.PStart {
-		out.VStart = max(out.VStart, s.VStart+ph.start-s.PStart)
-	}
-	if out.Broker, err = p.nativeChain(ctx, c, o, dst, ph); err != nil {
-		return nil, err
-	}
-	out.VEnd = l.NativeEnd(ph.end)
-	out.LSO, out.LiveNative = out.VEnd, liveNative(l, ph)
-	if out.LSOBehind {
-		out.LSO, err = p.virtualAt(ctx, c, l, dst, ph, stable)
-	}
-	return out, err
-}
-
-// liveNative reports whether a native span still holds records. Those below the log start don't count, although the
-// broker may still have them.
-func liveNative(l *epoch.Log, ph physical) bool {
-	for i := range l.Spans {
-		s := &l.Spans[i]
-		if s.Kind != epoch.Native {
-			continue
-		}
-		to, room := ph.end, ph.end
-		if i+1 < len(l.Spans) {
-			to = l.Spans[i+1].PStart
-			room = s.PStart + l.Spans[i+1].VStart - s.VStart
-		}
-		if min(to, room, ph.end) > max(s.PStart, ph.start, s.PStart+l.Start-s.VStart) {
-			return true
-		}
-	}
-	return false
-}
-
 // alignRound rounds the cut at t down to the base of the live batch that contains it.
-func (p *aligning) alignRound(ctx context.Context, al *epoch.Alignment, rec *ledger.Record, dst leader, t int64) error {
-	return p.eng.dst.Share(ctx, dst.addr, func(c conns.Broker) error {
-		r, err := p.roundDown(ctx, c, &rec.Log, dst, al.Local.PEnd, al.Local.VEnd, t)
+func (p *aligning) alignRound(ctx context.Context, al *epoch.Alignment, rec *ledger.Record, dst conns.Leader, t int64) error {
+	return p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) error {
+		r, err := p.dest.RoundDown(ctx, c, &rec.Log, dst, al.Local.PEnd, al.Local.VEnd, t)
 		if err == nil {
-			al.OnlyMarkers, err = p.onlyMarkers(ctx, c, dst, rec.Log.Open(), r, al.Local.PEnd)
+			al.OnlyMarkers, err = p.dest.OnlyMarkers(ctx, c, dst, rec.Log.Open(), r, al.Local.PEnd)
 		}
 		if err == nil {
 			al.Rounded = &r
@@ -266,18 +223,18 @@ func (p *aligning) alignRound(ctx context.Context, al *epoch.Alignment, rec *led
 
 // alignCut cuts the log, in one ledger write. Unless the log has always been empty, the state stays LOG_ALIGNMENT until
 // the instances have read the cut.
-func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch.AlignStep, src, dst leader, early *sourceStart) error {
-	if src.broker < 0 {
+func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch.AlignStep, src, dst conns.Leader, early *sourceStart) error {
+	if src.Broker < 0 {
 		return errors.New("the source partition has no leader")
 	}
 	start, err := early.of(src)
 	if err != nil {
-		start, err = p.eng.ends.src.Look(ctx, src.addr, p.topic, p.partition, src.epoch, conns.Earliest)
+		start, err = p.eng.ends.src.Look(ctx, src.Addr, p.topic, p.partition, src.Epoch, conns.Earliest)
 	}
 	if err != nil {
 		return err
 	}
-	end, err := p.eng.ends.dst.Look(ctx, dst.addr, p.topic, p.partition, dst.epoch, conns.Latest)
+	end, err := p.eng.ends.dst.Look(ctx, dst.Addr, p.topic, p.partition, dst.Epoch, conns.Latest)
 	if err != nil {
 		return err
 	}
@@ -289,21 +246,21 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 	}
 	gen, err := al.Book.Log.NextGeneration(nil)
 	if err != nil {
-		return failForGood(reasonLedger, "%w", err)
+		return fault.ForGood(fault.Ledger, "%w", err)
 	}
 	anew := step.Empty
 	b, err := al.Cut(step, start, gen, newLineage())
 	if first := al.Book.Log.Open() == nil; err == nil && first {
-		b.Log, err = al.Book.Log.Restart(start, end, dst.epoch, gen)
+		b.Log, err = al.Book.Log.Restart(start, end, dst.Epoch, gen)
 		b.Self = al.Book.Self
 	}
 	if err != nil {
-		return fail(reasonLedger, "%w", err)
+		return fault.New(fault.Ledger, "%w", err)
 	}
 	if !anew {
 		b.Log = b.Log.AdvanceStart(min(start, b.Log.Open().VStart))
 	}
-	b.Log = p.raised(b.Log, src.epoch, dst.epoch)
+	b.Log = p.raised(b.Log, src.Epoch, dst.Epoch)
 	// If nothing was ever written, the cut takes nothing from any reader, so there is no need to wait for the other
 	// instances.
 	b.State = epoch.StateLogAlignment
@@ -312,14 +269,14 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 		b.State = epoch.StateMirroring
 	}
 	o := b.Log.Open()
-	t := tail{vEnd: min(al.Local.VEnd, o.VStart), chainEnd: o.VStart, p: o.PStart, position: max(o.VStart, b.Log.Start), epoch: b.Log.Chain.Newest(), gen: -1}
+	t := destlog.Tail{VEnd: min(al.Local.VEnd, o.VStart), ChainEnd: o.VStart, P: o.PStart, Position: max(o.VStart, b.Log.Start), Epoch: b.Log.Chain.Newest(), Gen: -1}
 	if anew {
-		t.vEnd = o.VStart
+		t.VEnd = o.VStart
 	}
-	t.openAt = !anew && (step.Same > step.T && len(step.Pair.LeftOut()) > 0 || step.Pair.Part() && step.Holder == epoch.HeldByUs)
+	t.OpenAt = !anew && (step.Same > step.T && len(step.Pair.LeftOut()) > 0 || step.Pair.Part() && step.Holder == epoch.HeldByUs)
 	if step.Shadow {
-		s := epoch.ShadowStart{From: start, Target: o.VStart, PEnd: end, PEpoch: dst.epoch}
-		if b, t, err = p.besideAt(ctx, nil, b, s, dst, physical{end: end}); err != nil {
+		s := epoch.ShadowStart{From: start, Target: o.VStart, PEnd: end, PEpoch: dst.Epoch}
+		if b, t, err = p.besideAt(ctx, nil, b, s, dst, destlog.Ends{End: end}); err != nil {
 			return err
 		}
 	}
@@ -351,8 +308,8 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 	p.slog.Info("aligned", said...)
 	err = p.put(ctx, func(r *ledger.Record) {
 		setBook(r, b)
-		r.TopicID = dst.id
-		r.SourceCluster, r.SourceTopicID = al.Cluster, src.id
+		r.TopicID = dst.ID
+		r.SourceCluster, r.SourceTopicID = al.Cluster, src.ID
 		r.SourceLineage, r.SourcePast = b.Source.Lineage, b.Source.Before
 		r.Path = al.Record.PathOf(al.Cluster)
 		r.Error, r.Checked, r.Cut, r.CutAt = "", 0, &cut, r.StateEpoch
@@ -367,7 +324,7 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 		p.slog.Warn("records here that the source does not have are cut: lockstep diverged lists and exports them", "from", cut.From, "end", cut.End)
 	}
 	p.mu.Lock()
-	p.unsure, p.mayShow, p.caught = -1, t.position, time.Time{}
+	p.unsure, p.mayShow, p.caught = -1, t.Position, time.Time{}
 	p.dropWindows()
 	p.live.Forget(0)
 	p.pending = &resumption{dst: dst, t: t}

@@ -2,19 +2,12 @@ package mirror
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"maps"
 	"slices"
-	"time"
-
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
-	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
 // At a failback the old source looks at the transactions that the failover left
@@ -48,9 +41,9 @@ func (p *aligning) alignAbort(ctx context.Context, al *epoch.Alignment, leftOut 
 
 // alignTxns finds up to where the transactions below step.T ended here as they did
 // for the other cluster.
-func (p *aligning) alignTxns(ctx context.Context, al *epoch.Alignment, step epoch.AlignStep, dst leader) error {
-	return p.eng.dst.Share(ctx, dst.addr, func(c conns.Broker) error {
-		ph, err := p.nativeEnds(ctx, c, dst)
+func (p *aligning) alignTxns(ctx context.Context, al *epoch.Alignment, step epoch.AlignStep, dst conns.Leader) error {
+	return p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) error {
+		ph, err := p.dest.NativeEnds(ctx, c, dst)
 		if err != nil {
 			return err
 		}
@@ -59,7 +52,7 @@ func (p *aligning) alignTxns(ctx context.Context, al *epoch.Alignment, step epoc
 			if t.First >= agreed {
 				break
 			}
-			aborted, err := p.abortedHere(ctx, c, dst, ph, t.Producer, nativeAt(l, t.First))
+			aborted, err := p.dest.AbortedHere(ctx, c, dst, ph, t.Producer, nativeAt(l, t.First))
 			if err != nil {
 				return err
 			}
@@ -67,10 +60,10 @@ func (p *aligning) alignTxns(ctx context.Context, al *epoch.Alignment, step epoc
 				agreed = t.First
 			}
 		}
-		if last := nativeAt(l, step.T-1); step.Spanning && last >= ph.start {
+		if last := nativeAt(l, step.T-1); step.Spanning && last >= ph.Start {
 			span := &l.Spans[l.SpanAtP(last)]
-			ph.start = max(ph.start, span.PStart)
-			spanning, err := p.spanningTxns(ctx, c, dst, ph, last+1)
+			ph.Start = max(ph.Start, span.PStart)
+			spanning, err := p.dest.SpanningTxns(ctx, c, dst, ph, last+1)
 			if err != nil {
 				return err
 			}
@@ -83,83 +76,4 @@ func (p *aligning) alignTxns(ctx context.Context, al *epoch.Alignment, step epoc
 		al.Agreed = &agreed
 		return nil
 	})
-}
-
-// abortedHere reports whether the destination lists the producer's transaction that
-// begins at a physical offset as aborted.
-func (p *destLog) abortedHere(ctx context.Context, c conns.Broker, dst leader, ph physical, producer, first int64) (bool, error) {
-	if first < 0 {
-		return false, nil
-	}
-	_, aborted, err := readStable(ctx, c, dst, p.topic, p.partition, max(first, ph.start))
-	return slices.ContainsFunc(aborted, func(a kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
-		return a.ProducerID == producer && a.FirstOffset == first
-	}), err
-}
-
-// longestTxn is how far back the first record of a transaction is looked for. It
-// is four times the brokers' default of transaction.max.timeout.ms, and the timeout
-// that Flink's Kafka sink asks for.
-const longestTxn = time.Hour
-
-// spanningTxns returns the physical first offset, by producer id, of each
-// transaction that has records below physical offset at and its marker behind.
-func (p *destLog) spanningTxns(ctx context.Context, c conns.Broker, dst leader, ph physical, at int64) (map[int64]int64, error) {
-	sought := map[int64]bool{}
-	err := conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), at, ph.end, func(b protocol.Batch) error {
-		if b.IsControl() {
-			sought[b.ProducerID()] = true
-		}
-		return nil
-	})
-	first := map[int64]int64{}
-	// Only markers tell the time: producers choose the timestamps of their records.
-	oldest, newest := time.Now().UnixMilli(), int64(0)
-	for step := int64(64); err == nil && at > ph.start && len(sought) > 0 && newest-oldest < longestTxn.Milliseconds(); step *= 2 {
-		from := max(ph.start, at-step)
-		open, ended := map[int64]int64{}, map[int64]bool{}
-		err = conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), from, at, func(b protocol.Batch) error {
-			id := b.ProducerID()
-			if b.IsControl() {
-				oldest, newest, ended[id] = min(oldest, b.MaxTimestamp()), max(newest, b.MaxTimestamp()), true
-				delete(open, id)
-			} else if _, begun := open[id]; !begun && b.IsTransactional() && sought[id] {
-				open[id] = b.BaseOffset()
-			}
-			return nil
-		})
-		maps.Copy(first, open)
-		maps.DeleteFunc(sought, func(id int64, _ bool) bool { return ended[id] })
-		at = from
-	}
-	return first, err
-}
-
-// maxMarkers bounds the stretch that onlyMarkers reads.
-const maxMarkers = 10_000
-
-// onlyMarkers reports whether the open span has nothing but markers from the virtual offset v to the physical end.
-// The aborts of left-out transactions leave such a tail, and cutting it is no reason to rebuild a compacted topic.
-func (p *aligning) onlyMarkers(ctx context.Context, c conns.Broker, dst leader, open *epoch.Span, v, end int64) (bool, error) {
-	if open == nil || open.Kind != epoch.Native || v < open.VStart {
-		return false, nil
-	}
-	from := open.PStart + v - open.VStart
-	if from >= end || end-from > maxMarkers {
-		return false, nil
-	}
-	errRecord, markers := errors.New("a record"), int64(0)
-	err := conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), from, end, func(b protocol.Batch) error {
-		if !b.IsControl() {
-			return errRecord
-		}
-		if b.BaseOffset() >= from && b.BaseOffset() < end {
-			markers++
-		}
-		return nil
-	})
-	if errors.Is(err, errRecord) || errors.Is(err, kerr.OffsetOutOfRange) {
-		return false, nil
-	}
-	return markers == end-from, err // a gap may be a record that the cleaner has removed
 }

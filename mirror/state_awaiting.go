@@ -5,6 +5,8 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 )
 
 // awaiting is the state ULE_RECOVERY. The log is cut, and nothing is appended until
@@ -23,8 +25,8 @@ func (p *awaiting) await(ctx context.Context) error {
 
 // resumption says where the pipeline continues once the state is MIRRORING.
 type resumption struct {
-	dst leader
-	t   tail
+	dst conns.Leader
+	t   destlog.Tail
 	cp  *ledger.Checkpoint
 }
 

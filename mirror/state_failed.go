@@ -7,6 +7,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
 // failed is the state FAILED. After a pause the partition returns to its previous state. If trying again can't help, it
@@ -40,9 +41,9 @@ func (p *failed) next() job {
 func (p *Partition) enterFailed(ctx context.Context) error {
 	p.mu.Lock()
 	err := p.todo.err
-	var f *failure
+	var f *fault.Failure
 	if !errors.As(err, &f) {
-		f = &failure{reason: reasonSource, err: err}
+		f = &fault.Failure{Reason: fault.Source, Err: err}
 	}
 	if p.inflight != nil {
 		p.markUnsure(p.sentAt)
@@ -60,9 +61,9 @@ func (p *Partition) enterFailed(ctx context.Context) error {
 		retries = 1
 	}
 	switch {
-	case f.permanent:
+	case f.Permanent:
 		retries = -1
-	case f.outside():
+	case f.Outside():
 		// A missing right or an unreachable broker may take any time to mend. The partition therefore never runs out of
 		// tries, and only its pauses grow.
 		p.outside = min(p.outside+1, 30)
@@ -75,8 +76,8 @@ func (p *Partition) enterFailed(ctx context.Context) error {
 		prev = p.rec.Previous
 	}
 	p.mu.Unlock()
-	p.met.failures(f.reason)
-	p.slog.Error("FAILED", "reason", f.reason, "err", f.err, "retries", retries)
+	p.met.failures(f.Reason)
+	p.slog.Error("FAILED", "reason", f.Reason, "err", f.Err, "retries", retries)
 	err = p.putAnyway(ctx, func(r *ledger.Record) {
 		r.State, r.Previous, r.Error, r.Retries = epoch.StateFailed, prev, f.Error(), retries
 	})
@@ -127,7 +128,7 @@ func (p *failed) retry(ctx context.Context) error {
 		prev = p.rec.State
 	}
 	if p.retryAt.IsZero() {
-		p.retryAt = time.Now().Add(retryPause(n-1, p.eng.Tuning.RetryMin, p.eng.Tuning.RetryMax))
+		p.retryAt = time.Now().Add(fault.Pause(n-1, p.eng.Tuning.RetryMin, p.eng.Tuning.RetryMax))
 	}
 	wait := time.Until(p.retryAt)
 	p.mu.Unlock()

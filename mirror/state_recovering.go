@@ -7,6 +7,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 )
 
@@ -66,19 +70,19 @@ func (p *recovering) step(ctx context.Context) error {
 	dst, rec, l := p.dst, p.rec, p.log
 	m, suspect := p.memory(), p.suspect
 	p.mu.Unlock()
-	if err := p.reachable(rec, dst); err != nil {
+	if err := destlog.Reachable(rec, dst); err != nil {
 		return err
 	}
 	cp := p.usable(rec)
 	var next *epoch.Log
 	var b epoch.Book
-	var t tail
+	var t destlog.Tail
 	lost := false
-	ph, err := p.readEnds(ctx, dst, l, m, cp)
+	ph, err := p.dest.ReadEnds(ctx, dst, l, m, cp)
 	if err != nil {
 		return err
 	}
-	err = p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) (err error) {
+	err = p.eng.dst.With(ctx, dst.Addr, func(c *kconn.Conn) (err error) {
 		p.missedTombstones(r, rec, cp)
 		p.nowCompacted(r, rec)
 		if next, t, err = p.continued(ctx, c, r, l, dst, ph, cp, m); err != nil {
@@ -138,7 +142,7 @@ func (p *recovering) step(ctx context.Context) error {
 	}
 	p.mu.Lock()
 	if fresh && (r.hasCut || r.hasRestart) {
-		p.mayShow = t.position
+		p.mayShow = t.Position
 	}
 	if fresh && r.hasRestart || r.rebuild != nil && !r.rebuild.keep {
 		p.awaits = 0 // no live record precedes the dead batches any more
@@ -153,8 +157,8 @@ func (p *recovering) step(ctx context.Context) error {
 		}
 	}
 	p.mu.Unlock()
-	if !m.known && b.Shadow == nil && !r.hasCut && !r.hasRestart {
-		if err := p.restoreWindow(ctx, rec, window.Start{Offset: t.position, Floor: t.vEnd, Epoch: t.epoch}); err != nil && !canceled(ctx) {
+	if !m.Known && b.Shadow == nil && !r.hasCut && !r.hasRestart {
+		if err := p.restoreWindow(ctx, rec, window.Start{Offset: t.Position, Floor: t.VEnd, Epoch: t.Epoch}); err != nil && !canceled(ctx) {
 			p.slog.Warn("the spool can't be read: its records are fetched from the source again", "err", err)
 		}
 	}
@@ -162,7 +166,7 @@ func (p *recovering) step(ctx context.Context) error {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if is[recovering](p.state) {
-			p.slog.Info("state", "to", state, "v", t.vEnd)
+			p.slog.Info("state", "to", state, "v", t.VEnd)
 			// The checkpoint is left out, because its end was cut. A reader above the new end is now out of range, and
 			// must not be told to wait (H12).
 			p.state = &awaiting{afterCut{p.Partition, &resumption{dst: dst, t: t}}}
@@ -178,13 +182,13 @@ func (p *recovering) step(ctx context.Context) error {
 
 // takenOn returns the record's book with next in place of l, and the pairs lowered to match. It also returns next, with
 // its shown epoch raised if necessary.
-func (p *recovering) takenOn(rec *ledger.Record, l, next *epoch.Log, dst leader) (epoch.Book, *epoch.Log) {
+func (p *recovering) takenOn(rec *ledger.Record, l, next *epoch.Log, dst conns.Leader) (epoch.Book, *epoch.Log) {
 	b := bookOf(rec, "")
 	if genOf(next) == genOf(l) {
 		return b, next
 	}
 	src, _ := p.leaders()
-	next = p.raised(next, src.epoch, dst.epoch)
+	next = p.raised(next, src.Epoch, dst.Epoch)
 	if rec.Shadow != nil {
 		return b.WithWork(next), next
 	}
@@ -192,7 +196,7 @@ func (p *recovering) takenOn(rec *ledger.Record, l, next *epoch.Log, dst leader)
 }
 
 // resume puts the partition to work at t.
-func (p *Partition) resume(dst leader, fresh bool, t tail, cp *ledger.Checkpoint) {
+func (p *Partition) resume(dst conns.Leader, fresh bool, t destlog.Tail, cp *ledger.Checkpoint) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !is[recovering](p.state) {
@@ -201,20 +205,20 @@ func (p *Partition) resume(dst leader, fresh bool, t tail, cp *ledger.Checkpoint
 	o := p.log.Open()
 	p.everRan = true
 	p.gen, p.tail = o.Gen, t
-	p.tail.under = o.Gen
-	p.recent.dropFrom(t.p)
-	p.expected = max(t.p, o.PStart)
+	p.tail.Under = o.Gen
+	p.recent.dropFrom(t.P)
+	p.expected = max(t.P, o.PStart)
 	if fresh {
 		p.unsure = -1
-		p.live.Forget(t.p)
+		p.live.Forget(t.P)
 	}
 	p.errOp = ""
 	p.produceTry, p.writeWait = 0, time.Time{}
 	p.drain = false
 	p.todo.ask = nil
-	p.walk.open = openTxns{}
+	p.walk.Open = chunks.OpenTxns{}
 	p.dropQueue()
-	if t.openAt {
+	if t.OpenAt {
 		p.forgetOpen()
 	}
 	if cp != nil {
@@ -223,7 +227,7 @@ func (p *Partition) resume(dst leader, fresh bool, t tail, cp *ledger.Checkpoint
 			p.live.Publish(last)
 		}
 	}
-	if p.dst.epoch != dst.epoch || p.dst.broker != dst.broker {
+	if p.dst.Epoch != dst.Epoch || p.dst.Broker != dst.Broker {
 		// The destination's leader has changed again.
 		p.state = &recovering{Partition: p, regen: &regen{why: "leader_epoch"}}
 		return
@@ -231,33 +235,33 @@ func (p *Partition) resume(dst leader, fresh bool, t tail, cp *ledger.Checkpoint
 	p.state = &running{p}
 	p.failIfRecreated()
 	p.publish()
-	if p.near(p.src.epoch, p.log, dst.epoch) {
+	if p.near(p.src.Epoch, p.log, dst.Epoch) {
 		p.todo.bump = true
 	}
 }
 
 // continued finds the last live batch and makes a new generation behind it, if
 // one is needed; else it returns l itself.
-func (p *recovering) continued(ctx context.Context, c *kconn.Conn, r *regen, l *epoch.Log, dst leader, ph physical, cp *ledger.Checkpoint, m memory) (*epoch.Log, tail, error) {
+func (p *recovering) continued(ctx context.Context, c *kconn.Conn, r *regen, l *epoch.Log, dst conns.Leader, ph destlog.Ends, cp *ledger.Checkpoint, m destlog.Written) (*epoch.Log, destlog.Tail, error) {
 	got, anchor, err := p.reread(ctx, c, l, dst, ph, cp, m)
 	if err != nil {
-		return nil, tail{}, err
+		return nil, destlog.Tail{}, err
 	}
-	if p.compacted && !m.known && !r.hasRestart {
+	if p.compacted && !m.Known && !r.hasRestart {
 		if err := p.givenUpBefore(ctx, c, l, dst, ph, cp, &got); err != nil {
-			return nil, tail{}, err
+			return nil, destlog.Tail{}, err
 		}
 	}
-	t := tail{vEnd: got.VEnd, chainEnd: got.LastChainEnd, p: max(got.LivePEnd, 0), position: got.Position, epoch: got.LastEpoch, open: got.Open, openAt: got.Open, gen: -1}
+	t := destlog.Tail{VEnd: got.VEnd, ChainEnd: got.LastChainEnd, P: max(got.LivePEnd, 0), Position: got.Position, Epoch: got.LastEpoch, Open: got.Open, OpenAt: got.Open, Gen: -1}
 	switch got.Basis {
 	case epoch.BasisLog:
 		if s := &l.Spans[got.Last.Span]; s.Kind == epoch.Mirrored {
-			t.gen = s.Gen
+			t.Gen = s.Gen
 		}
 	case epoch.BasisCheckpoint:
-		t.gen, t.p = anchor.Gen, anchor.P
+		t.Gen, t.P = anchor.Gen, anchor.P
 	default:
-		t.p = min(l.Open().PStart, ph.end)
+		t.P = min(l.Open().PStart, ph.End)
 	}
 	if p.compacted {
 		p.mu.Lock()
@@ -270,12 +274,12 @@ func (p *recovering) continued(ctx context.Context, c *kconn.Conn, r *regen, l *
 		r.rebuild = r.rebuild.merge(&rebuild{keep: got.Dead.Foreign == 0 && got.Dead.LowestV >= 0, from: got.Dead.LowestV})
 	}
 	if r.rebuild != nil && r.rebuild.keep {
-		if r.rebuild.from, err = p.roundDown(ctx, c, l, dst, ph.end, got.VEnd, r.rebuild.from); err != nil {
+		if r.rebuild.from, err = p.dest.RoundDown(ctx, c, l, dst, ph.End, got.VEnd, r.rebuild.from); err != nil {
 			return nil, t, err
 		}
 	}
 	if !got.NewGeneration && !r.force {
-		t.position = max(t.position, l.Start)
+		t.Position = max(t.Position, l.Start)
 		return l, t, nil
 	}
 	if r.why == "" || r.why == "take-over" || r.why == "connection" {
@@ -283,46 +287,46 @@ func (p *recovering) continued(ctx context.Context, c *kconn.Conn, r *regen, l *
 	}
 	gen, err := l.NextGeneration(nil)
 	if err != nil {
-		return nil, t, failForGood(reasonLedger, "%w", err)
+		return nil, t, fault.ForGood(fault.Ledger, "%w", err)
 	}
-	l = l.DropBelow(ph.start)
+	l = l.DropBelow(ph.Start)
 	if r.hasRestart {
-		n, err := l.Restart(r.restart, ph.end, dst.epoch, gen)
+		n, err := l.Restart(r.restart, ph.End, dst.Epoch, gen)
 		if err != nil {
-			return nil, t, fail(reasonLedger, "%w", err)
+			return nil, t, fault.New(fault.Ledger, "%w", err)
 		}
-		return n, tail{vEnd: r.restart, chainEnd: r.restart, p: ph.end, position: r.restart, epoch: -1, gen: -1}, nil
+		return n, destlog.Tail{VEnd: r.restart, ChainEnd: r.restart, P: ph.End, Position: r.restart, Epoch: -1, Gen: -1}, nil
 	}
-	cut := t.position
+	cut := t.Position
 	if r.hasCut {
 		if cut = min(cut, r.cut); cut < got.VEnd {
-			if cut, err = p.roundDown(ctx, c, l, dst, ph.end, got.VEnd, cut); err != nil {
+			if cut, err = p.dest.RoundDown(ctx, c, l, dst, ph.End, got.VEnd, cut); err != nil {
 				return nil, t, err
 			}
 		}
 	}
-	n, err := l.Cut(cut, ph.end, dst.epoch, gen)
-	if err == nil && n.Open().VStart < t.vEnd {
-		n, err = l.CutLive(cut, ph.end, dst.epoch, gen)
+	n, err := l.Cut(cut, ph.End, dst.Epoch, gen)
+	if err == nil && n.Open().VStart < t.VEnd {
+		n, err = l.CutLive(cut, ph.End, dst.Epoch, gen)
 	}
 	if err != nil {
-		return nil, t, fail(reasonLedger, "%w", err)
+		return nil, t, fault.New(fault.Ledger, "%w", err)
 	}
-	n = n.WithLiveEnd(t.p)
+	n = n.WithLiveEnd(t.P)
 	vs := n.Open().VStart // at most cut, and lower where H5 requires it
 	if r.truncated && vs < n.Start {
 		c := *n
 		c.Start = vs
 		n = &c
 	}
-	if t.vEnd > vs { // live records were cut: the last live batch is another one
-		if t, err = p.lastBelow(ctx, c, n, dst, ph); err != nil {
+	if t.VEnd > vs { // live records were cut: the last live batch is another one
+		if t, err = p.dest.LastBelow(ctx, c, n, dst, ph); err != nil {
 			return nil, t, err
 		}
 	}
-	t.epoch = n.Chain.Newest()
+	t.Epoch = n.Chain.Newest()
 	// The position never lies below the source's log start. A fetch at the start also returns a batch that begins below
 	// it (F8).
-	t.position = max(vs, n.Start)
+	t.Position = max(vs, n.Start)
 	return n, t, nil
 }

@@ -51,16 +51,16 @@ func (p *running) assign(ctx context.Context) error {
 		p.mu.Unlock()
 		return nil
 	}
-	if p.compacted && p.tail.vEnd < p.awaits {
+	if p.compacted && p.tail.VEnd < p.awaits {
 		// The dead batches that await their copies are from an epoch that the source has since lost. That also holds
 		// where the source now has only a transaction marker.
-		p.slog.Warn("on this compacted topic dead batches hold records that the source has lost, and compaction would keep them instead of mirrored ones", "from", p.tail.vEnd, "to", p.awaits)
+		p.slog.Warn("on this compacted topic dead batches hold records that the source has lost, and compaction would keep them instead of mirrored ones", "from", p.tail.VEnd, "to", p.awaits)
 		p.doubt("dead_behind", regen{force: true, rebuild: &rebuild{}})
 		p.mu.Unlock()
 		return nil
 	}
-	it, l, sle := p.queue[0], p.log, max(p.src.epoch, p.queue[0].epoch)
-	pe := max(p.dst.epoch, l.Open().PEpoch)
+	it, l, sle := p.queue[0], p.log, max(p.src.Epoch, p.queue[0].epoch)
+	pe := max(p.dst.Epoch, l.Open().PEpoch)
 	p.mu.Unlock()
 	l = l.WithEpoch(it.epoch, it.base)
 	state := epoch.StateMirroring
@@ -98,7 +98,7 @@ func (p *Partition) raised(l *epoch.Log, sle, pe int32) *epoch.Log {
 // raise raises the shown epoch for a source epoch that no batch carries yet.
 func (p *running) raise(ctx context.Context) error {
 	p.mu.Lock()
-	l, sle, pe := p.log, p.src.epoch, max(p.dst.epoch, p.log.Open().PEpoch)
+	l, sle, pe := p.log, p.src.Epoch, max(p.dst.Epoch, p.log.Open().PEpoch)
 	p.todo.bump = false
 	p.mu.Unlock()
 	n := p.raised(l, sle, pe)
@@ -118,7 +118,7 @@ func (p *running) raise(ctx context.Context) error {
 // DeleteRecords there move the virtual start here).
 func (p *running) advanceStart(ctx context.Context) error {
 	p.mu.Lock()
-	l, to := p.log, min(p.todo.advance, p.tail.position)
+	l, to := p.log, min(p.todo.advance, p.tail.Position)
 	p.todo.advance = -1
 	p.mu.Unlock()
 	n := l.AdvanceStart(to)

@@ -8,6 +8,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
 // ask is a doubt about whether the source has the end of the mirrored log. askSource resolves it when nothing is queued
@@ -31,7 +33,7 @@ const (
 func (p *running) askSource(ctx context.Context) error {
 	p.mu.Lock()
 	a, t, l, src := p.todo.ask, p.tail, p.log, p.src
-	deleted := min(p.stats.sourceStart, t.position) // the source knows nothing of records that are only kept for groups
+	deleted := min(p.stats.sourceStart, t.Position) // the source knows nothing of records that are only kept for groups
 	p.mu.Unlock()
 	if a == nil { // the destination changed its leader since the job was taken (setDest): recovery comes first
 		return nil
@@ -39,7 +41,7 @@ func (p *running) askSource(ctx context.Context) error {
 	deleted = max(deleted, l.Start)
 	start := max(deleted, l.Spans[0].VStart)
 	x := &epoch.Truncation{
-		Chain: l.Chain.AdvanceStart(deleted), Position: t.position, VEnd: t.vEnd, RereadEnd: t.position, Start: start,
+		Chain: l.Chain.AdvanceStart(deleted), Position: t.Position, VEnd: t.VEnd, RereadEnd: t.Position, Start: start,
 		Support: p.eng.Unclean(p.topic), Compacted: p.compacted,
 	}
 	switch a.kind {
@@ -53,7 +55,7 @@ func (p *running) askSource(ctx context.Context) error {
 		x.Ask()
 	}
 	var step epoch.TruncStep
-	err := p.eng.src.With(ctx, src.addr, func(c *kconn.Conn) (err error) {
+	err := p.eng.src.With(ctx, src.Addr, func(c *kconn.Conn) (err error) {
 		step, err = p.truncation(ctx, c, x, src)
 		if err == nil && a.kind == askEpoch {
 			err = p.checkWindowEnd(ctx, c, src)
@@ -63,32 +65,32 @@ func (p *running) askSource(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return p.truncate(ctx, a, step, t, src.epoch)
+	return p.truncate(ctx, a, step, t, src.Epoch)
 }
 
 // truncation asks the source what x wants to know.
-func (p *running) truncation(ctx context.Context, c *kconn.Conn, x *epoch.Truncation, src leader) (epoch.TruncStep, error) {
+func (p *running) truncation(ctx context.Context, c *kconn.Conn, x *epoch.Truncation, src conns.Leader) (epoch.TruncStep, error) {
 	for {
 		step := x.Next()
 		switch step.Do {
 		case epoch.TruncAskEnd:
-			e, end, err := conns.EndOfEpoch(ctx, c, p.topic, p.partition, src.epoch, step.Epoch)
+			e, end, err := conns.EndOfEpoch(ctx, c, p.topic, p.partition, src.Epoch, step.Epoch)
 			if err != nil {
 				return step, err
 			}
 			x.Diverging(e, end)
 		case epoch.TruncAskLSO:
-			lso, err := conns.StableOffset(ctx, c, p.topic, p.partition, src.epoch)
+			lso, err := conns.StableOffset(ctx, c, p.topic, p.partition, src.Epoch)
 			if err != nil {
 				return step, err
 			}
 			x.Stable(lso)
 		case epoch.TruncAskEnds:
-			start, err := conns.ListOffset(ctx, c, p.topic, p.partition, src.epoch, conns.Earliest)
+			start, err := conns.ListOffset(ctx, c, p.topic, p.partition, src.Epoch, conns.Earliest)
 			if err != nil {
 				return step, err
 			}
-			end, err := conns.ListOffset(ctx, c, p.topic, p.partition, src.epoch, conns.Latest)
+			end, err := conns.ListOffset(ctx, c, p.topic, p.partition, src.Epoch, conns.Latest)
 			if err != nil {
 				return step, err
 			}
@@ -100,7 +102,7 @@ func (p *running) truncation(ctx context.Context, c *kconn.Conn, x *epoch.Trunca
 }
 
 // truncate carries out a decision. under is the epoch of the source's leader that answered.
-func (p *running) truncate(ctx context.Context, a *ask, step epoch.TruncStep, t tail, under int32) error {
+func (p *running) truncate(ctx context.Context, a *ask, step epoch.TruncStep, t destlog.Tail, under int32) error {
 	if step.Do != epoch.TruncGoOn {
 		p.mu.Lock()
 		p.setWindow(nil)
@@ -113,46 +115,46 @@ func (p *running) truncate(ctx context.Context, a *ask, step epoch.TruncStep, t 
 	case epoch.TruncCut:
 		// The cut removes no live record, so it doesn't count as an unclean election. Compaction of whole epochs can
 		// cause it.
-		p.slog.Info("cut without a live record", "to", step.T, "position", t.position)
+		p.slog.Info("cut without a live record", "to", step.T, "position", t.Position)
 		return p.regenerate(a, regen{why: "source_cut", force: true, truncated: true, hasCut: true, cut: step.T})
 	case epoch.TruncULE:
-		p.slog.Warn("the source lost records that are mirrored already (an unclean leader election there): they are cut off here too", "from", step.T, "end", t.vEnd)
+		p.slog.Warn("the source lost records that are mirrored already (an unclean leader election there): they are cut off here too", "from", step.T, "end", t.VEnd)
 		return p.regenerate(a, regen{why: "unclean_election", force: true, ule: true, truncated: true, hasCut: true, cut: step.T})
 	case epoch.TruncShadow:
-		p.slog.Warn("the source lost records that are mirrored already (an unclean leader election there): they are cut off here too, and the compacted topic is rebuilt", "from", step.T, "end", t.vEnd)
+		p.slog.Warn("the source lost records that are mirrored already (an unclean leader election there): they are cut off here too, and the compacted topic is rebuilt", "from", step.T, "end", t.VEnd)
 		if p.shadowing() {
 			return p.restartAtSource(ctx, a, regen{why: "unclean_election", force: true}) // restarts only the shadow; switchOver checks the shown log
 		}
 		return p.regenerate(a, regen{why: "unclean_election", force: true, ule: true, truncated: true, hasCut: true, cut: step.T, rebuild: &rebuild{}})
 	case epoch.TruncRestart:
-		if step.T <= t.position { // the source shares no history with this log
+		if step.T <= t.Position { // the source shares no history with this log
 			return p.restartAtSource(ctx, a, regen{why: "source_unknown", force: true})
 		}
 		if !p.mayJump(a, step.T) {
 			p.kick()
 			return nil
 		}
-		p.gap(t.position, step.T)
+		p.gap(t.Position, step.T)
 		return p.regenerate(a, regen{why: "source_retention", force: true, hasRestart: true, restart: step.T})
 	case epoch.TruncFail:
 		return p.truncated(step)
 	}
-	return fail(reasonLedger, "the source's answer can't be judged: step %d, %s", step.Do, step.Why)
+	return fault.New(fault.Ledger, "the source's answer can't be judged: step %d, %s", step.Do, step.Why)
 }
 
 // truncated returns the failure, with advice, for records that the source has lost and that may not be cut here.
 func (p *running) truncated(step epoch.TruncStep) error {
 	if !strings.Contains(step.Why, epoch.SettingULE) {
-		return failForGood(reasonTruncation, "%s", step.Why)
+		return fault.ForGood(fault.Truncation, "%s", step.Why)
 	}
-	return failForGood(reasonTruncation, "%s: `lockstep set --mirror %s --unclean-leader-election true`, then `lockstep recover`", step.Why, p.eng.Mirror)
+	return fault.ForGood(fault.Truncation, "%s: `lockstep set --mirror %s --unclean-leader-election true`, then `lockstep recover`", step.Why, p.eng.Mirror)
 }
 
 // restartAtSource starts over with an empty log at the source's log start.
 func (p *running) restartAtSource(ctx context.Context, a *ask, r regen) error {
 	src, _ := p.leaders()
-	return p.eng.src.With(ctx, src.addr, func(c *kconn.Conn) error {
-		start, err := conns.ListOffset(ctx, c, p.topic, p.partition, src.epoch, conns.Earliest)
+	return p.eng.src.With(ctx, src.Addr, func(c *kconn.Conn) error {
+		start, err := conns.ListOffset(ctx, c, p.topic, p.partition, src.Epoch, conns.Earliest)
 		if err != nil {
 			return err
 		}

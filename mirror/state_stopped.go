@@ -10,6 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
 // stopped is the state STOPPED, in which clients write. The partition checks its log after each election on the
@@ -63,20 +65,20 @@ func (p *stopped) watch(ctx context.Context) error {
 	p.reload()
 	rec, dst := p.rec, p.dst
 	p.mu.Unlock()
-	if err := p.reachable(rec, dst); err != nil {
+	if err := destlog.Reachable(rec, dst); err != nil {
 		return err
 	}
 	var lost *epoch.Repair
-	err := p.eng.dst.Share(ctx, dst.addr, func(c conns.Broker) error {
-		ph, err := p.nativeEnds(ctx, c, dst)
+	err := p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) error {
+		ph, err := p.dest.NativeEnds(ctx, c, dst)
 		if err != nil {
 			return err
 		}
-		chain, err := p.nativeChain(ctx, c, rec.Log.Open(), dst, ph)
+		chain, err := p.dest.NativeChain(ctx, c, rec.Log.Open(), dst, ph)
 		if err != nil {
 			return err
 		}
-		lost = rec.Log.NativeLost(chain, ph.end)
+		lost = rec.Log.NativeLost(chain, ph.End)
 		return nil
 	})
 	if err != nil {
@@ -85,12 +87,12 @@ func (p *stopped) watch(ctx context.Context) error {
 	if lost != nil {
 		return p.repair(ctx, rec, dst, *lost)
 	}
-	return p.put(ctx, func(r *ledger.Record) { r.Checked = dst.epoch })
+	return p.put(ctx, func(r *ledger.Record) { r.Checked = dst.Epoch })
 }
 
 // watchDue reports whether the destination has a leader epoch that watch has not checked. mu is held.
 func (p *Partition) watchDue() bool {
-	return p.dst.known && p.dst.broker >= 0 && p.dst.epoch > p.rec.Checked && p.rec.Log.Open() != nil
+	return p.dst.Known && p.dst.Broker >= 0 && p.dst.Epoch > p.rec.Checked && p.rec.Log.Open() != nil
 }
 
 // A start first closes the topic to clients' writes, and after a failed start it stays closed until an operator stops
@@ -128,29 +130,29 @@ func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, e
 		}
 		return "", held(errors.New(why))
 	}
-	var f *failure
-	switch err := p.reachable(rec, dst); {
-	case errors.As(err, &f) && f.permanent:
+	var f *fault.Failure
+	switch err := destlog.Reachable(rec, dst); {
+	case errors.As(err, &f) && f.Permanent:
 		return f.Error(), nil
 	case err != nil:
 		return "", held(err)
 	}
 	self, source := p.eng.Clusters()
-	if self == "" || source == "" || !src.known {
+	if self == "" || source == "" || !src.Known {
 		return "", held(errNotKnown)
 	}
-	al := epoch.Alignment{Book: bookOf(rec, self), Cluster: source, TopicID: idText(src.id), Discard: discard}
-	al.Book.Self.TopicID = idText(dst.id)
+	al := epoch.Alignment{Book: bookOf(rec, self), Cluster: source, TopicID: idText(src.ID), Discard: discard}
+	al.Book.Self.TopicID = idText(dst.ID)
 	for {
 		switch step := al.Rehearse(); step.Do {
 		case epoch.AlignReadPair:
 			r := p.eng.SourceLedger(ctx, p.topic, p.partition)
 			al.Record = &r
 		case epoch.AlignReadLocal: // no pair says that the logs share anything
-			if replaced(rec, source, src.id) {
+			if replaced(rec, source, src.ID) {
 				return fmt.Sprintf("the source has deleted this topic and created it again, so the old records exist only here: `lockstep start --topic %s --discard-local` drops them", p.topic), nil
 			}
-			native, err := p.holdsNative(ctx, rec, dst)
+			native, err := p.dest.HoldsNative(ctx, rec, dst)
 			if err != nil {
 				return "", held(err)
 			}
@@ -174,16 +176,6 @@ func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, e
 // replaced reports whether the source has another topic than the one that a record names.
 func replaced(rec *ledger.Record, source string, id ledger.ID) bool {
 	return rec.SourceCluster == source && !rec.SourceTopicID.IsZero() && !id.IsZero() && id != rec.SourceTopicID
-}
-
-// holdsNative reports whether records that clients wrote here are in the log.
-func (p *destLog) holdsNative(ctx context.Context, rec *ledger.Record, dst leader) (native bool, err error) {
-	err = p.eng.dst.Share(ctx, dst.addr, func(c conns.Broker) error {
-		ph, err := p.nativeEnds(ctx, c, dst)
-		native = err == nil && liveNative(&rec.Log, ph)
-		return err
-	})
-	return native, err
 }
 
 var errNotKnown = errors.New("the clusters, or the source's partition, are not known yet")

@@ -11,6 +11,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -66,10 +69,10 @@ func (p *stopping) step(ctx context.Context) error {
 	st := p.st
 	p.mu.Unlock()
 	self, _ := p.eng.Clusters()
-	st.Book, st.Leader = bookOf(rec, self), dst.epoch
+	st.Book, st.Leader = bookOf(rec, self), dst.Epoch
 	step := st.Next()
 	if step.Do != epoch.StopWrite {
-		if err := p.reachable(rec, dst); err != nil {
+		if err := destlog.Reachable(rec, dst); err != nil {
 			return err
 		}
 	}
@@ -97,7 +100,7 @@ func (p *stopping) step(ctx context.Context) error {
 		}
 		return p.writeStopped(ctx, step, st)
 	}
-	return fail(reasonLedger, "STOPPING can't go on: step %d, %s", step.Do, step.Why)
+	return fault.New(fault.Ledger, "STOPPING can't go on: step %d, %s", step.Do, step.Why)
 }
 
 // bumpStep returns by how much the stop raises the epoch shown. A front may have shown clients the source's epochs
@@ -105,8 +108,8 @@ func (p *stopping) step(ctx context.Context) error {
 func (p *stopping) bumpStep() int32 {
 	step := p.eng.Tuning.BumpStep
 	if st := p.eng.store.Switch(p.rec.Mirror); st.Seq > 0 {
-		seen := max(p.src.epoch, p.rec.Log.Chain.Newest()) + st.Raise
-		step += max(seen-p.rec.Log.Shown(p.dst.epoch), 0)
+		seen := max(p.src.Epoch, p.rec.Log.Chain.Newest()) + st.Raise
+		step += max(seen-p.rec.Log.Shown(p.dst.Epoch), 0)
 	}
 	return step
 }
@@ -120,53 +123,38 @@ func (p *Partition) endLocalTxns(ctx context.Context) error {
 	return nil
 }
 
-// reachable returns an error if the destination's partition can't be used now.
-func (p *destLog) reachable(rec *ledger.Record, dst leader) error {
-	switch {
-	case !dst.known:
-		return errNoTopic
-	case dst.broker < 0:
-		return errNoLeader
-	case dst.epoch < 0:
-		return fail(reasonDestination, "the destination tells no leader epochs, so the mirror can't detect lost records: use Kafka 2.8 or later, or a compatible broker")
-	case !dst.id.IsZero() && !rec.TopicID.IsZero() && dst.id != rec.TopicID:
-		return failForGood(reasonRecreated, "the destination topic was deleted and created again (id %s, mirrored into was %s): Lockstep forgets the old one as soon as every broker confirms that", dst.id, rec.TopicID)
-	}
-	return nil
-}
-
 // stopRead reads the log again under the leader epoch known now.
-func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Record, dst leader) error {
+func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Record, dst conns.Leader) error {
 	l := &rec.Log
 	p.mu.Lock()
 	m, awaits := p.memory(), p.awaits
 	p.mu.Unlock()
-	if m.unsure >= m.tail.p {
+	if m.Unsure >= m.Tail.P {
 		// Readers have seen a write that landed without an answer, and the source may
 		// not be there to send it again (T1). A new owner would count it too.
-		m.unsure = -1
+		m.Unsure = -1
 	}
 	cp := p.usable(rec)
 	var lost *epoch.Repair
-	ph, err := p.readEnds(ctx, dst, l, m, cp)
+	ph, err := p.dest.ReadEnds(ctx, dst, l, m, cp)
 	if err != nil {
 		return err
 	}
-	err = p.eng.dst.Share(ctx, dst.addr, func(c conns.Broker) (err error) {
-		r := &epoch.StopReading{PEpoch: dst.epoch, PEnd: ph.end}
+	err = p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) (err error) {
+		r := &epoch.StopReading{PEpoch: dst.Epoch, PEnd: ph.End}
 		if l.Open().Kind == epoch.Native {
-			if r.Broker, err = p.nativeChain(ctx, c, l.Open(), dst, ph); err != nil {
+			if r.Broker, err = p.dest.NativeChain(ctx, c, l.Open(), dst, ph); err != nil {
 				return err
 			}
-			if lost = l.NativeLost(r.Broker, ph.end); lost != nil {
+			if lost = l.NativeLost(r.Broker, ph.End); lost != nil {
 				return nil
 			}
-			v := l.NativeEnd(ph.end)
+			v := l.NativeEnd(ph.End)
 			r.Recovered = epoch.Recovered{VEnd: v, Position: v}
 		} else if r.Recovered, _, err = p.reread(ctx, c, l, dst, ph, cp, m); err != nil {
 			return err
 		} else if p.compacted {
-			if err = p.givenUp(ctx, c, l, dst, ph, 0, &r.Recovered); err != nil {
+			if err = p.dest.GivenUp(ctx, c, l, dst, ph, 0, &r.Recovered); err != nil {
 				return err
 			}
 			if awaits > r.Recovered.Position {
@@ -174,7 +162,7 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 			}
 		}
 		if l.Open().Kind == epoch.Mirrored {
-			m.passed(l, ph, &r.Recovered)
+			m.Passed(l, ph, &r.Recovered)
 		}
 		st.Read = r
 		return nil
@@ -187,18 +175,18 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 
 // stopOpen appends the span-opening batch (H3) and reads it back: the broker
 // has written into it the leader epoch it was appended under.
-func (p *stopping) stopOpen(ctx context.Context, st *epoch.Stop, o epoch.Opening, dst leader) error {
+func (p *stopping) stopOpen(ctx context.Context, st *epoch.Stop, o epoch.Opening, dst conns.Leader) error {
 	raw, err := openingBatch(o, genOf(st.Book.Log), time.Now())
 	if err != nil {
-		return fail(reasonLedger, "span-opening batch: %w", err)
+		return fault.New(fault.Ledger, "span-opening batch: %w", err)
 	}
 	base, err := p.appendOpening(ctx, dst, raw)
 	if err != nil {
 		return err
 	}
 	var found *epoch.StopOpened
-	err = p.eng.dst.Share(ctx, dst.addr, func(c conns.Broker) error {
-		err := conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), base, base+1, func(b protocol.Batch) error {
+	err = p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) error {
+		err := conns.ReadBatches(ctx, c, dst.Of(p.topic, p.partition), base, base+1, func(b protocol.Batch) error {
 			if s, ok := b.ReadStamp(); ok && b.BaseOffset() == base && s.Flags&epoch.FlagHidden != 0 && s.V == o.LMO {
 				found = &epoch.StopOpened{PEnd: b.NextOffset(), PEpoch: b.PartitionLeaderEpoch()}
 			}
@@ -216,7 +204,7 @@ func (p *stopping) stopOpen(ctx context.Context, st *epoch.Stop, o epoch.Opening
 		st.Read = nil
 		return nil
 	}
-	stable, err := p.eng.ends.dst.Stable(ctx, dst.addr, p.topic, p.partition, dst.epoch)
+	stable, err := p.eng.ends.dst.Stable(ctx, dst.Addr, p.topic, p.partition, dst.Epoch)
 	if err != nil {
 		return err
 	}
@@ -226,19 +214,19 @@ func (p *stopping) stopOpen(ctx context.Context, st *epoch.Stop, o epoch.Opening
 
 // appendOpening shares its first request with the partitions that stop at the same time. After a failure the partition
 // writes alone, so that replicas which don't answer hold up the others only once.
-func (p *stopping) appendOpening(ctx context.Context, dst leader, raw protocol.Batch) (base int64, err error) {
-	x := &single{Key: partkey.Of(p.topic, p.partition), at: dst, batch: raw}
+func (p *stopping) appendOpening(ctx context.Context, dst conns.Leader, raw protocol.Batch) (base int64, err error) {
+	x := &produce.Append{Key: partkey.Of(p.topic, p.partition), At: dst, Batch: raw}
 	timeout := p.eng.Tuning.ProduceTimeout
 	if p.alone {
-		err = p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error { return produceEach(ctx, c, timeout, x) })
+		err = p.eng.dst.With(ctx, dst.Addr, func(c *kconn.Conn) error { return produce.Each(ctx, c, timeout, x) })
 	} else {
-		err = p.eng.openings.Do(ctx, dst.addr, x, func(ctx context.Context, all ...*single) error {
+		err = p.eng.openings.Do(ctx, dst.Addr, x, func(ctx context.Context, all ...*produce.Append) error {
 			// The whole line waits for this request, so it must not queue for a connection.
-			return p.eng.dst.Long(ctx, dst.addr, func(c *kconn.Conn) error { return produceEach(ctx, c, min(timeout, sharedWait), all...) })
+			return p.eng.dst.Long(ctx, dst.Addr, func(c *kconn.Conn) error { return produce.Each(ctx, c, min(timeout, sharedWait), all...) })
 		})
 	}
 	if err == nil {
-		base, err = x.base, x.err
+		base, err = x.Base, x.Err
 	}
 	p.alone = err != nil
 	return base, err
@@ -314,7 +302,7 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.slog.Info("state", "from", epoch.StateStopping, "to", epoch.StateStopped,
-		"pair", step.Pair, "transactions_left_out", len(left.Open), "transaction_in_part", left.Part, "end", left.Offset, "sourceEnd", left.SourceEnd, "epoch", step.Book.Log.Shown(p.dst.epoch))
+		"pair", step.Pair, "transactions_left_out", len(left.Open), "transaction_in_part", left.Part, "end", left.Offset, "sourceEnd", left.SourceEnd, "epoch", step.Book.Log.Shown(p.dst.Epoch))
 	p.errOp = ""
 	p.producers.Reset()
 	p.live.Forget(0)
@@ -328,7 +316,7 @@ func openingBatch(o epoch.Opening, gen int16, at time.Time) (protocol.Batch, err
 	if err != nil {
 		return nil, err
 	}
-	b := oneRecordBatch([]byte(o.Key()), value, at)
+	b := produce.OneRecordBatch([]byte(o.Key()), value, at)
 	err = b.WriteStamp(protocol.Stamp{V: o.LMO, Flags: epoch.FlagHidden, Gen: max(gen, 0), Epoch: max(o.LME, 0)})
 	return b, err
 }

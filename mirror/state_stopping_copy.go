@@ -12,7 +12,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -21,37 +25,37 @@ import (
 // the live records, with their offsets and epochs, to the end of the physical log.
 
 // stopRebuild begins that shadow with one ledger write. The state stays STOPPING.
-func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.StopStep, rec *ledger.Record, dst leader) error {
+func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.StopStep, rec *ledger.Record, dst conns.Leader) error {
 	read := st.Read
 	st.Read = nil
 	self, _ := p.eng.Clusters()
 	b := bookOf(rec, self)
-	err := p.eng.dst.With(ctx, dst.addr, func(c *kconn.Conn) error {
-		ph, err := p.nativeEnds(ctx, c, dst)
+	err := p.eng.dst.With(ctx, dst.Addr, func(c *kconn.Conn) error {
+		ph, err := p.dest.NativeEnds(ctx, c, dst)
 		if err != nil {
 			return err
 		}
-		if ph.end != read.PEnd {
+		if ph.End != read.PEnd {
 			return errMoved
 		}
 		from := step.From
 		if step.Keep {
-			if from, err = p.roundDown(ctx, c, b.Log, dst, ph.end, read.Recovered.VEnd, from); err != nil {
+			if from, err = p.dest.RoundDown(ctx, c, b.Log, dst, ph.End, read.Recovered.VEnd, from); err != nil {
 				return err
 			}
 		}
 		if b.Shadow == nil {
 			gen, err := b.NextGeneration(-1)
 			if err == nil {
-				b, err = b.Cut(epoch.CutTo{T: step.T, VEnd: read.Recovered.VEnd, PEnd: ph.end, PEpoch: dst.epoch, Gen: gen})
+				b, err = b.Cut(epoch.CutTo{T: step.T, VEnd: read.Recovered.VEnd, PEnd: ph.End, PEpoch: dst.Epoch, Gen: gen})
 			}
 			if err != nil {
-				return fail(reasonLedger, "%w", err)
+				return fault.New(fault.Ledger, "%w", err)
 			}
 		}
 		p.slog.Warn("the stop must first copy the compacted partition", "why", step.Why)
 		b, _, err = p.besideAt(ctx, c, b, epoch.ShadowStart{
-			From: from, Keep: step.Keep, Local: true, Target: b.Log.Open().VStart, PEnd: ph.end, PEpoch: dst.epoch,
+			From: from, Keep: step.Keep, Local: true, Target: b.Log.Open().VStart, PEnd: ph.End, PEpoch: dst.Epoch,
 		}, dst, ph)
 		p.slog.Warn("compaction may have removed values in favour of records that are now dead: they stay missing until the mirror is started again")
 		return err
@@ -64,7 +68,7 @@ func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.S
 
 // stopCopy copies the shown log and then switches to the copy. After a crash, the next owner continues at the end of
 // the copy in a new generation.
-func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst leader) error {
+func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst conns.Leader) error {
 	unheld, err := p.holdForCopy(ctx)
 	if err != nil {
 		return err
@@ -73,7 +77,7 @@ func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst leader) err
 	self, _ := p.eng.Clusters()
 	var done *epoch.Recovered
 	var end int64
-	err = p.eng.dst.Long(ctx, dst.addr, func(c *kconn.Conn) (err error) {
+	err = p.eng.dst.Long(ctx, dst.Addr, func(c *kconn.Conn) (err error) {
 		p.mu.Lock()
 		rec := p.rec // on a retry it has the previous try's generation, whose last write may still land
 		p.mu.Unlock()
@@ -93,7 +97,7 @@ func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst leader) err
 	p.mu.Unlock()
 	b, err := bookOf(rec, self).Switch(rec.Log.Open().VStart)
 	if err != nil {
-		return fail(reasonLedger, "%w", err)
+		return fault.New(fault.Ledger, "%w", err)
 	}
 	if err := p.put(ctx, func(r *ledger.Record) { setBook(r, b) }); err != nil {
 		return err
@@ -105,7 +109,7 @@ func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst leader) err
 	p.live.Forget(0)
 	p.mu.Unlock()
 	// This replaces a re-read, which could not tell how far the source was mirrored.
-	st.Read = &epoch.StopReading{PEpoch: dst.epoch, PEnd: end, Recovered: *done}
+	st.Read = &epoch.StopReading{PEpoch: dst.Epoch, PEnd: end, Recovered: *done}
 	p.slog.Info("the copy is shown now", "v", done.Position, "p", end)
 	return nil
 }
@@ -113,19 +117,19 @@ func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst leader) err
 // copyOn opens a new generation at the end of the copy, because a write of an earlier try may still land. If such a
 // write has already landed after the record that it duplicates, the copy starts over. No live record would supersede
 // the dead one otherwise.
-func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.Record, dst leader, x *localCopy) (*ledger.Record, error) {
+func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.Record, dst conns.Leader, x *localCopy) (*ledger.Record, error) {
 	b := bookOf(rec, "")
 	work := b.Work()
-	ph, err := p.readEnds(ctx, dst, work, memory{unsure: -1}, nil)
+	ph, err := p.dest.ReadEnds(ctx, dst, work, destlog.Written{Unsure: -1}, nil)
 	if err != nil {
 		return nil, err
 	}
-	got, _, err := p.reread(ctx, c, work, dst, ph, nil, memory{unsure: -1})
+	got, _, err := p.reread(ctx, c, work, dst, ph, nil, destlog.Written{Unsure: -1})
 	if err != nil {
 		return nil, err
 	}
 	own := ownSpan(b)
-	clean, shared, err := p.copyClean(ctx, c, b, own, dst, ph)
+	clean, shared, err := p.dest.CopyClean(ctx, c, b, own, dst, ph)
 	if err != nil {
 		return nil, err
 	}
@@ -134,19 +138,19 @@ func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.Record
 	case err != nil:
 	case clean:
 		var n *epoch.Log
-		if n, err = work.Cut(got.Position, ph.end, dst.epoch, gen); err == nil {
+		if n, err = work.Cut(got.Position, ph.End, dst.Epoch, gen); err == nil {
 			b = b.WithWork(n)
 		}
 	default:
 		p.slog.Warn("the local copy starts over, because another write landed after it", "from", own.VStart)
-		s := epoch.ShadowStart{From: own.VStart, Keep: true, Local: true, Target: b.Shadow.Target, PEnd: ph.end, PEpoch: dst.epoch, Gen: gen}
+		s := epoch.ShadowStart{From: own.VStart, Keep: true, Local: true, Target: b.Shadow.Target, PEnd: ph.End, PEpoch: dst.Epoch, Gen: gen}
 		if !shared || own == work.Spans[0] {
 			s.From, s.Keep = b.Log.Spans[0].VStart, false
 		}
 		b, err = b.Beside(s)
 	}
 	if err != nil {
-		return nil, fail(reasonLedger, "%w", err)
+		return nil, fault.New(fault.Ledger, "%w", err)
 	}
 	b, _, err = p.viewLost(ctx, c, b, dst, ph)
 	if err != nil {
@@ -156,8 +160,8 @@ func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.Record
 		return nil, err
 	}
 	v := b.Work().Open().VStart
-	x.at = ph.end
-	x.st = walkState{position: v, floor: v, chainEnd: v, epoch: -1}
+	x.at = ph.End
+	x.st = chunks.Cursor{Position: v, Floor: v, ChainEnd: v, Epoch: -1}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.rec, nil
@@ -174,44 +178,18 @@ func ownSpan(b epoch.Book) epoch.Span {
 	return *w.Open()
 }
 
-// copyClean reads the copy from span own on. clean is false if it finds a dead batch that no live copy will follow
-// (H1). shared is true if such batches concern only the copy's own records, so that the part shared with the shown log
-// can be kept.
-func (p *destLog) copyClean(ctx context.Context, c *kconn.Conn, b epoch.Book, own epoch.Span, dst leader, ph physical) (clean, shared bool, err error) {
-	w := b.Work().Walk(own.VStart, true)
-	clean, shared = true, true
-	err = conns.ReadBatches(ctx, c, dst.of(p.topic, p.partition), own.PStart, ph.end, func(raw protocol.Batch) error {
-		x := logread.Header(raw)
-		if err := countV(raw, &x); err != nil {
-			return err
-		}
-		// A batch above the end of the shown log gets no copy. It is a late write of records that would have been
-		// mirrored next without the stop.
-		same := x.Stamped && b.Log.Chain.At(x.V) == x.Epoch && x.V+max(x.Count, x.VCount, 1) <= b.Shadow.Target
-		switch _, v := w.Next(x); {
-		case v == epoch.Live || v == epoch.Hidden || x.Control || x.P < own.PStart:
-		case same && x.V >= w.V(): // its live copy will follow
-		default:
-			clean = false
-			shared = shared && same && x.V >= own.VStart
-		}
-		return nil
-	})
-	return clean, shared, err
-}
-
 // localCopy appends a copy of a log's live batches to the same partition.
 type localCopy struct {
 	p   *Partition
 	c   *kconn.Conn
-	dst leader
+	dst conns.Leader
 	rec *ledger.Record
 	at  int64 // physical end
-	st  walkState
+	st  chunks.Cursor
 
 	out  epoch.Recovered // of the copy so far
 	open map[int64]bool  // bases of batches that leave a source transaction open
-	todo []chunk
+	todo []chunks.Chunk
 
 	unheld bool      // the cleaner may run, so only the latest record of each key is copied
 	heldAt time.Time // when the hold was last renewed
@@ -223,13 +201,13 @@ type localCopy struct {
 func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
 	view, work := &x.rec.Log, &x.rec.Shadow.Log
 	end := view.Open()
-	x.out = epoch.Recovered{Basis: epoch.BasisLog, VEnd: x.st.position, ClosedV: -1}
+	x.out = epoch.Recovered{Basis: epoch.BasisLog, VEnd: x.st.Position, ClosedV: -1}
 	rec := protocol.NewRecoder(protocol.DefaultMaxOut)
 	for from := x.from(view); from < end.PStart; {
 		if err := x.outrunCleaner(ctx, view, from); err != nil {
 			return nil, err
 		}
-		records, aborted, err := readStable(ctx, x.c, x.dst, x.p.topic, x.p.partition, from)
+		records, aborted, err := x.p.dest.ReadStable(ctx, x.c, x.dst, from)
 		if err != nil {
 			return nil, err
 		}
@@ -247,7 +225,7 @@ func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
 			}
 		}
 	}
-	if now, err := conns.ListOffset(ctx, x.c, x.p.topic, x.p.partition, x.dst.epoch, conns.Latest); err != nil || now != x.at {
+	if now, err := conns.ListOffset(ctx, x.c, x.p.topic, x.p.partition, x.dst.Epoch, conns.Latest); err != nil || now != x.at {
 		return nil, errors.Join(err, fmt.Errorf("the destination's log ends at offset %d, the copy at %d: looking again", now, x.at))
 	}
 	x.out.Position = max(x.out.VEnd, end.VStart)
@@ -257,10 +235,10 @@ func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
 
 // from returns a physical offset in the shown log at or before the first record that is not yet copied.
 func (x *localCopy) from(view *epoch.Log) int64 {
-	i := max(view.SpanAtV(x.st.position), 0)
+	i := max(view.SpanAtV(x.st.Position), 0)
 	s := &view.Spans[i]
 	if s.Kind == epoch.Native {
-		return s.PStart + max(x.st.position-s.VStart, 0)
+		return s.PStart + max(x.st.Position-s.VStart, 0)
 	}
 	return s.PStart
 }
@@ -290,7 +268,7 @@ func (x *localCopy) take(records []byte, aborted []kmsg.FetchResponseTopicPartit
 			source = append(source, c...)
 		case b.Flags&epoch.FlagRenumbered != 0:
 			if c, err = protocol.Undensify(c, pl.V, pl.Epoch, b.Flags&epoch.FlagLogAppend != 0); err != nil {
-				return next, fail(reasonDestination, "the destination's batch at offset %d can't be read: %w", b.P, err)
+				return next, fault.New(fault.Destination, "the destination's batch at offset %d can't be read: %w", b.P, err)
 			}
 			source = append(source, c...)
 		default:
@@ -304,7 +282,7 @@ func (x *localCopy) take(records []byte, aborted []kmsg.FetchResponseTopicPartit
 		x.open[pl.V] = b.Flags&epoch.FlagOpen != 0
 	}
 	if source, err = x.latest.thin(source); err != nil {
-		return next, fail(reasonDestination, "the destination's records from offset %d on can't be read: %w", from, err)
+		return next, fault.New(fault.Destination, "the destination's records from offset %d on can't be read: %w", from, err)
 	}
 	if len(source) == 0 {
 		return next, nil
@@ -316,56 +294,47 @@ func (x *localCopy) take(records []byte, aborted []kmsg.FetchResponseTopicPartit
 			mapped = append(mapped, a)
 		}
 	}
-	stop := walkRecords(&x.st, -1, source, mapped, func(c chunk) {
-		if c.batch != nil {
+	stop := chunks.Walk(&x.st, -1, source, mapped, func(c chunks.Chunk) {
+		if c.Batch != nil {
 			x.todo = append(x.todo, c)
 		}
 	})
-	if stop.kind != stopNone {
-		return next, fail(reasonDestination, "the destination's own records at offset %d can't be copied: %w", stop.base, errors.Join(stop.err, errors.New("they don't follow one another")))
+	if stop.Kind != chunks.StopNone {
+		return next, fault.New(fault.Destination, "the destination's own records at offset %d can't be copied: %w", stop.Base, errors.Join(stop.Err, errors.New("they don't follow one another")))
 	}
 	return next, nil
 }
 
-func (x *localCopy) append(ctx context.Context, c chunk, gen int16, rec *protocol.Recoder) error {
-	raw := append(protocol.Batch(nil), c.batch...)
+func (x *localCopy) append(ctx context.Context, c chunks.Chunk, gen int16, rec *protocol.Recoder) error {
+	raw := append(protocol.Batch(nil), c.Batch...)
 	var err error
-	if c.slow {
+	if c.Slow {
 		if raw, err = rec.Densify(raw, raw.LogAppendTime()); err != nil {
-			return fail(reasonDestination, "the destination's batch at virtual offset %d can't be re-encoded: %w", c.base, err)
+			return fault.New(fault.Destination, "the destination's batch at virtual offset %d can't be re-encoded: %w", c.Base, err)
 		}
 	}
-	c.stamp.Gen = gen
-	c.stamp.Flags &^= epoch.FlagOpen
-	if x.open[c.base] {
-		c.stamp.Flags |= epoch.FlagOpen
+	c.Stamp.Gen = gen
+	c.Stamp.Flags &^= epoch.FlagOpen
+	if x.open[c.Base] {
+		c.Stamp.Flags |= epoch.FlagOpen
 	}
-	if err := raw.WriteStamp(c.stamp); err != nil {
-		return fail(reasonDestination, "the destination's batch at virtual offset %d can't be stamped: %w", c.base, err)
+	if err := raw.WriteStamp(c.Stamp); err != nil {
+		return fault.New(fault.Destination, "the destination's batch at virtual offset %d can't be stamped: %w", c.Base, err)
 	}
-	base, err := produceOne(ctx, x.c, x.dst, x.p.topic, x.p.partition, raw, x.p.eng.Tuning.ProduceTimeout)
+	base, err := produce.One(ctx, x.c, x.dst, x.p.topic, x.p.partition, raw, x.p.eng.Tuning.ProduceTimeout)
 	if err != nil {
 		return err
 	}
 	if base != x.at {
 		return fmt.Errorf("the copy was appended at offset %d, not %d: somebody else writes, or the destination lost its end", base, x.at)
 	}
-	x.at = base + c.count
-	x.out.VEnd, x.out.LivePEnd = c.next, x.at
-	x.out.Open = x.open[c.base]
-	if t := c.maxTS; t >= 0 {
+	x.at = base + c.Count
+	x.out.VEnd, x.out.LivePEnd = c.Next, x.at
+	x.out.Open = x.open[c.Base]
+	if t := c.MaxTS; t >= 0 {
 		x.p.mu.Lock()
 		x.p.lastTS = t
 		x.p.mu.Unlock()
 	}
 	return nil
-}
-
-// readStable is one READ_COMMITTED read of a destination partition.
-func readStable(ctx context.Context, c conns.Broker, l leader, topic string, p int32, from int64) ([]byte, []kmsg.FetchResponseTopicPartitionAbortedTransaction, error) {
-	a, err := conns.FetchOnce(ctx, c, l.of(topic, p), from, 1<<20, 1)
-	if err != nil {
-		return nil, nil, err
-	}
-	return a.RecordBatches, a.AbortedTransactions, nil
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -35,10 +37,10 @@ func (x *localCopy) outrunCleaner(ctx context.Context, view *epoch.Log, from int
 	if !x.unheld || x.latest != nil {
 		return nil
 	}
-	ahead, latest := &localCopy{st: walkState{position: x.st.position, floor: x.st.floor, epoch: x.st.epoch}}, latestOffsets{}
+	ahead, latest := &localCopy{st: chunks.Cursor{Position: x.st.Position, Floor: x.st.Floor, Epoch: x.st.Epoch}}, latestOffsets{}
 	rec := protocol.NewRecoder(protocol.DefaultMaxOut)
 	for end := view.Open().PStart; from < end; {
-		records, aborted, err := readStable(ctx, x.c, x.dst, x.p.topic, x.p.partition, from)
+		records, aborted, err := x.p.dest.ReadStable(ctx, x.c, x.dst, from)
 		if err != nil {
 			return err
 		}
@@ -50,11 +52,11 @@ func (x *localCopy) outrunCleaner(ctx context.Context, view *epoch.Log, from int
 			return fmt.Errorf("the destination returns no records at offset %d, but the local copy must reach %d: is a client's transaction open?", from, end)
 		}
 		for _, c := range ahead.todo {
-			if err := rec.Records(c.batch, func(r protocol.RecordView) bool {
-				latest[keyDigest(r.Key)] = c.base + int64(r.OffsetDelta)
+			if err := rec.Records(c.Batch, func(r protocol.RecordView) bool {
+				latest[keyDigest(r.Key)] = c.Base + int64(r.OffsetDelta)
 				return true
 			}); err != nil {
-				return fail(reasonDestination, "the destination's batch at virtual offset %d can't be read: %w", c.base, err)
+				return fault.New(fault.Destination, "the destination's batch at virtual offset %d can't be read: %w", c.Base, err)
 			}
 		}
 		from = next

@@ -199,7 +199,7 @@ func TestM11EndedTransactions(t *testing.T) {
 				b.eng.mu.Unlock()
 				p.mu.Lock()
 				defer p.mu.Unlock()
-				return p.tail.position, p.tail.openAt
+				return p.tail.Position, p.tail.OpenAt
 			}
 			if owner == "another" {
 				b.run()

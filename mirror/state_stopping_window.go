@@ -9,6 +9,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -19,7 +23,7 @@ import (
 
 // stopWindow appends the window and extends st.Read by it. If it fails, the log
 // has to be read again.
-func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.Record, dst leader) error {
+func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.Record, dst conns.Leader) error {
 	read := *st.Read
 	st.Read, read.WindowDone = nil, true
 	from := max(read.Recovered.Position, rec.Log.Start)
@@ -33,7 +37,7 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.R
 	}
 	// The span can't open behind a local transaction (H9), and each further try
 	// would append the window again.
-	stable, err := p.eng.ends.dst.Stable(ctx, dst.addr, p.topic, p.partition, dst.epoch)
+	stable, err := p.eng.ends.dst.Stable(ctx, dst.Addr, p.topic, p.partition, dst.Epoch)
 	if err != nil {
 		return err
 	}
@@ -90,8 +94,8 @@ func (p *Partition) spoolBlocks(err error) error {
 
 // unwritable reports whether a batch can't be appended however often it is tried.
 func unwritable(err error) bool {
-	var f *failure
-	return errors.As(err, &f) && (f.reason == reasonRejected || f.reason == reasonSourceData)
+	var f *fault.Failure
+	return errors.As(err, &f) && (f.Reason == fault.Rejected || f.Reason == fault.SourceData)
 }
 
 // windowFailed decides how the stop goes on after an error that won't pass: with
@@ -114,15 +118,15 @@ func (p *stopping) windowFailed(x *windowCopy, err error) error {
 type windowCopy struct {
 	p      *Partition
 	w      *window.Window
-	dst    leader
+	dst    conns.Leader
 	open   []epoch.Txn // left out
 	end    int64       // of the window
 	merges bool
 
 	log      *epoch.Log // as it will be, with the window in its open span
 	at       int64      // the physical end
-	walk     walkState
-	gathered mergeRun
+	walk     chunks.Cursor
+	gathered chunks.Run
 	recoder  *protocol.Recoder
 }
 
@@ -134,23 +138,23 @@ func (x *windowCopy) begin(ctx context.Context, rec *ledger.Record, read *epoch.
 		x.log, err = rec.Log.Cut(from, read.PEnd, read.PEpoch, gen)
 	}
 	if err != nil {
-		return fail(reasonLedger, "%w", err)
+		return fault.New(fault.Ledger, "%w", err)
 	}
 	// The span begins lower where it replaces an empty one; the epochs of the markers
 	// in between still count.
 	x.log.Chain = rec.Log.Chain.Truncate(from)
 	vStart := x.log.Open().VStart
-	x.walk = walkState{position: from, floor: max(vStart, read.Recovered.VEnd), epoch: x.log.Chain.Newest()}
-	x.gathered.chainEnd, x.recoder = vStart, protocol.NewRecoder(protocol.DefaultMaxOut)
+	x.walk = chunks.Cursor{Position: from, Floor: max(vStart, read.Recovered.VEnd), Epoch: x.log.Chain.Newest()}
+	x.gathered.ChainEnd, x.recoder = vStart, protocol.NewRecoder(protocol.DefaultMaxOut)
 	x.p.waitFor(ctx, []string{"the records that were committed behind open transactions to be appended"}, 0)
 	return x.p.put(ctx, func(r *ledger.Record) { r.Log.LastGen = gen })
 }
 
 func (x *windowCopy) run(ctx context.Context) error {
 	var records []byte
-	for x.walk.position < x.end {
+	for x.walk.Position < x.end {
 		x.p.mu.Lock()
-		batches, _, missing := x.w.Read(x.walk.position, x.end, 2*mergeMax)
+		batches, _, missing := x.w.Read(x.walk.Position, x.end, 2*chunks.MergeMax)
 		records = joinBatches(records[:0], batches)
 		x.p.mu.Unlock()
 		if missing != nil {
@@ -159,11 +163,11 @@ func (x *windowCopy) run(ctx context.Context) error {
 			}
 			continue
 		}
-		var chunks []chunk
-		if stop := walkRecords(&x.walk, -1, records, nil, func(c chunk) { chunks = append(chunks, c) }); stop.kind != stopNone || len(chunks) == 0 {
-			return fail(reasonSourceData, "the fetched batches don't join the log at offset %d", x.walk.position)
+		var list []chunks.Chunk
+		if stop := chunks.Walk(&x.walk, -1, records, nil, func(c chunks.Chunk) { list = append(list, c) }); stop.Kind != chunks.StopNone || len(list) == 0 {
+			return fault.New(fault.SourceData, "the fetched batches don't join the log at offset %d", x.walk.Position)
 		}
-		for _, c := range chunks {
+		for _, c := range list {
 			if err := x.gather(ctx, c); err != nil {
 				return err
 			}
@@ -177,27 +181,27 @@ func (x *windowCopy) run(ctx context.Context) error {
 
 // gather joins small batches, also across markers: every batch costs a round trip
 // while clients wait for the failover.
-func (x *windowCopy) gather(ctx context.Context, c chunk) error {
-	if c.epoch != x.log.Chain.Newest() {
-		x.log = x.log.WithEpoch(c.epoch, c.base)
+func (x *windowCopy) gather(ctx context.Context, c chunks.Chunk) error {
+	if c.Epoch != x.log.Chain.Newest() {
+		x.log = x.log.WithEpoch(c.Epoch, c.Base)
 	}
-	if c.batch == nil {
+	if c.Batch == nil {
 		// A failback may cut where a transaction that is left out begins.
-		if slices.ContainsFunc(x.open, func(t epoch.Txn) bool { return c.base <= t.First && t.First < c.next }) {
+		if slices.ContainsFunc(x.open, func(t epoch.Txn) bool { return c.Base <= t.First && t.First < c.Next }) {
 			return x.flush(ctx)
 		}
 		return nil
 	}
-	c.stamp.Flags &^= epoch.FlagOpen // the span is shown whole or not at all
-	r, alone := &x.gathered, !x.merges || !small(c)
-	joins, sparse := r.joins(c, true)
+	c.Stamp.Flags &^= epoch.FlagOpen // the span is shown whole or not at all
+	r, alone := &x.gathered, !x.merges || !chunks.Small(c)
+	joins, sparse := r.Joins(c, true)
 	if alone || !joins {
 		if err := x.flush(ctx); err != nil {
 			return err
 		}
-		sparse = holed(c)
+		sparse = chunks.Holed(c)
 	}
-	if r.add(c, sparse); alone {
+	if r.Add(c, sparse); alone {
 		return x.flush(ctx)
 	}
 	return nil
@@ -205,27 +209,27 @@ func (x *windowCopy) gather(ctx context.Context, c chunk) error {
 
 // flush appends what is gathered as one batch.
 func (x *windowCopy) flush(ctx context.Context) error {
-	if len(x.gathered.list) == 0 {
+	if x.gathered.Size() == 0 {
 		return nil
 	}
-	c, parts := x.gathered.take()
-	c.stamp.Gen, c.stamp.Hole = x.log.Open().Gen, x.gathered.hole(c.base, c.count)
-	raw := c.batch
+	c, parts := x.gathered.Take()
+	c.Stamp.Gen, c.Stamp.Hole = x.log.Open().Gen, x.gathered.Hole(c.Base, c.Count)
+	raw := c.Batch
 	var err error
-	if c.slow || parts != nil {
-		raw, err = recode(x.recoder, c.batch, parts, c.stamp)
+	if c.Slow || parts != nil {
+		raw, err = chunks.Recode(x.recoder, c.Batch, parts, c.Stamp)
 	} else {
-		err = raw.WriteStamp(c.stamp)
+		err = raw.WriteStamp(c.Stamp)
 	}
 	if err != nil {
-		return fail(reasonSourceData, "the source's batch at offset %d can't be stamped: %w", c.base, err)
+		return fault.New(fault.SourceData, "the source's batch at offset %d can't be stamped: %w", c.Base, err)
 	}
 	p := x.p
 	var base int64
 	var unsure error
-	err = p.eng.dst.With(ctx, x.dst.addr, func(conn *kconn.Conn) error {
+	err = p.eng.dst.With(ctx, x.dst.Addr, func(conn *kconn.Conn) error {
 		if unsure == nil { // the pool tries again, but a generation must not get a batch twice (H2)
-			base, unsure = produceOne(ctx, conn, x.dst, p.topic, p.partition, raw, p.eng.Tuning.ProduceTimeout)
+			base, unsure = produce.One(ctx, conn, x.dst, p.topic, p.partition, raw, p.eng.Tuning.ProduceTimeout)
 		}
 		return unsure
 	})
@@ -236,10 +240,10 @@ func (x *windowCopy) flush(ctx context.Context) error {
 	if base < x.at || base > x.at && p.compacted {
 		return fmt.Errorf("a batch was appended at offset %d, not %d: another writer is at work, or the destination lost its end", base, x.at)
 	}
-	x.at = base + c.count
+	x.at = base + c.Count
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.lastTS = c.maxTS
+	p.lastTS = c.MaxTS
 	return nil
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/catchup"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
@@ -112,13 +113,13 @@ func (c *catchUp) run(ctx context.Context) {
 			c.nameWriters(ctx, held)
 			progress, id := c.progress(held)
 			telling.Start(id, func() {
-				ctx, cancel := context.WithTimeout(ctx, tryMax)
+				ctx, cancel := context.WithTimeout(ctx, fault.PauseMax)
 				defer cancel()
 				_ = c.s.m.opts.Writer.PutValue(ctx, ledger.SubjectStopProgress, id, progress) // the next one replaces it
 			})
 		}
 		// A source that has answered gets time for a leader election.
-		wait = sourcePatience{silence: 10 * time.Second, errors: tryMax, knock: time.Second}
+		wait = sourcePatience{silence: 10 * time.Second, errors: fault.PauseMax, knock: time.Second}
 		if c.plan.Fenced {
 			backoff.Sleep(ctx, gatherPause)
 		} else {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
 // A planned stop takes over the configs and ACLs that the source has at its end. It compares them with what the last
@@ -51,7 +52,7 @@ func (c *catchUp) carry(ctx context.Context) {
 		for _, topic := range sortedKeys(missed.Topics)[min(len(missed.Topics), maxTopicRows):] {
 			delete(missed.Topics, topic) // the note must fit into the ledger
 		}
-		ctx, cancel := context.WithTimeout(ctx, tryMax)
+		ctx, cancel := context.WithTimeout(ctx, fault.PauseMax)
 		defer cancel()
 		if err := c.s.m.opts.Writer.PutValue(ctx, confignote.SubjectFence, c.s.o.Name, missed); err != nil {
 			c.s.log.Warn("the stop's report will not name those configs and ACLs", "err", err)

@@ -12,6 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
@@ -75,7 +76,7 @@ func (m *Manager) dropOrder(ctx context.Context, id string) {
 }
 
 func (m *Manager) dropNotes(ctx context.Context, notes ...*ledger.Note) {
-	ctx, cancel := context.WithTimeout(ctx, tryMax)
+	ctx, cancel := context.WithTimeout(ctx, fault.PauseMax)
 	defer cancel()
 	if err := m.opts.Writer.PutNotes(ctx, notes...); err != nil {
 		m.log.Debug("the notes of a finished stop were not deleted", "err", err)

@@ -8,6 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/latenote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -26,7 +27,7 @@ func (known abortTails) discount(ctx context.Context, s *source, ends *sourceEnd
 	defer cancel()
 	for r, seen := range moved {
 		was := latenote.SeenOf(s.m.opts.View, r)
-		if seen.From != was.From || was.End > was.From || seen.End <= seen.From || seen.End-seen.From > maxMarkers {
+		if seen.From != was.From || was.End > was.From || seen.End <= seen.From || seen.End-seen.From > destlog.MaxMarkers {
 			continue
 		}
 		tail := latenote.Seen{Stop: seen.Stop, From: seen.From, End: seen.End}
@@ -37,10 +38,10 @@ func (known abortTails) discount(ctx context.Context, s *source, ends *sourceEnd
 	}
 }
 
-func (s *source) onlyAborts(ctx context.Context, l leader, r *ledger.Record, tail latenote.Seen) bool {
+func (s *source) onlyAborts(ctx context.Context, l conns.Leader, r *ledger.Record, tail latenote.Seen) bool {
 	next := tail.From
-	err := s.engine.src.With(ctx, l.addr, func(c *kconn.Conn) error {
-		return conns.ReadBatches(ctx, c, l.of(r.Topic, r.Partition), next, tail.End, func(b protocol.Batch) error {
+	err := s.engine.src.With(ctx, l.Addr, func(c *kconn.Conn) error {
+		return conns.ReadBatches(ctx, c, l.Of(r.Topic, r.Partition), next, tail.End, func(b protocol.Batch) error {
 			if b.BaseOffset() != next || !b.IsControl() || b.NumRecords() != 1 || b.IsCommitMarker() {
 				return errors.New("no abort marker")
 			}

@@ -8,6 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
@@ -66,7 +67,7 @@ func (h topicsHost) Synced(err error, retry time.Duration) {
 	if cause := kconn.Name(err); cause != "other" {
 		s.engine.Metrics.dials.WithLabelValues(s.o.Name, "source", cause).Inc()
 	}
-	s.log.Warn("sync of topics failed", "err", err, "cause", errorCode(err), "in", retry)
+	s.log.Warn("sync of topics failed", "err", err, "cause", fault.Code(err), "in", retry)
 }
 
 func (h topicsHost) Failed(topic, reason string, failed bool) {

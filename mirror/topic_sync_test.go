@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
@@ -44,6 +45,6 @@ func TestRecreatedWithoutTopicIDs(t *testing.T) {
 	require.NoError(t, s.topics.Now(t.Context()))
 	rows, _ := x.m.Topics()
 	require.Len(t, rows, 1)
-	require.Equal(t, reasonRecreated, rows[0].Reason)
+	require.Equal(t, fault.Recreated, rows[0].Reason)
 	require.Nil(t, x.view.Partition("t", 2))
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
 // An open transaction on the source holds back its own partition: readers here see nothing beyond the last stable
@@ -97,7 +98,7 @@ func (s *source) followTxns(ctx context.Context) error {
 		if err != nil && ctx.Err() == nil {
 			rest, text = heldRest, err.Error()
 			if text != told {
-				s.log.Warn("the source doesn't say which transactions are open", "err", err, "cause", errorCode(err))
+				s.log.Warn("the source doesn't say which transactions are open", "err", err, "cause", fault.Code(err))
 			}
 		}
 		told = text

@@ -13,6 +13,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -151,8 +152,8 @@ func (s *site) cutOff() (mend func()) {
 // fakeSpool keeps the spool on a broker of its own.
 type fakeSpool struct{ *fakeBroker }
 
-func (s fakeSpool) leader(context.Context, string, int32, bool) (leader, error) {
-	return leader{known: true, broker: 1, addr: s.ln.Addr().String(), epoch: -1}, nil
+func (s fakeSpool) leader(context.Context, string, int32, bool) (conns.Leader, error) {
+	return conns.Leader{Known: true, Broker: 1, Addr: s.ln.Addr().String(), Epoch: -1}, nil
 }
 
 func (s fakeSpool) entries() (n int64) {

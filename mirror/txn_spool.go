@@ -14,6 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -108,14 +110,14 @@ func (p *pipeline) spoolDone(err error) {
 }
 
 // withSpool lends f a connection to the leader of the partition's spool.
-func (p *pipeline) withSpool(ctx context.Context, create bool, f func(ctx context.Context, c *kconn.Conn, l leader, topic string) error) error {
+func (p *pipeline) withSpool(ctx context.Context, create bool, f func(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string) error) error {
 	ctx, cancel := context.WithTimeout(ctx, spoolWait)
 	defer cancel()
 	topic := spoolTopic(p.topic)
 	for try := 0; ; try++ {
 		l, err := p.eng.spools.leader(ctx, p.topic, p.partition, create)
 		if err == nil {
-			err = p.eng.dst.Long(ctx, l.addr, func(c *kconn.Conn) error { return f(ctx, c, l, topic) })
+			err = p.eng.dst.Long(ctx, l.Addr, func(c *kconn.Conn) error { return f(ctx, c, l, topic) })
 		}
 		switch {
 		case err == nil:
@@ -126,7 +128,7 @@ func (p *pipeline) withSpool(ctx context.Context, create bool, f func(ctx contex
 		case !kerr.IsRetriable(err) || ctx.Err() != nil:
 			return fmt.Errorf("spool %s-%d: %w", topic, p.partition, err)
 		}
-		backoff.Sleep(ctx, retryPause(try, tryMin, time.Second)) // the topic is new, or its leader moves
+		backoff.Sleep(ctx, fault.Pause(try, fault.PauseMin, time.Second)) // the topic is new, or its leader moves
 	}
 }
 
@@ -144,10 +146,10 @@ func (p *pipeline) spill(ctx context.Context) bool {
 		return false
 	}
 	var at int64
-	err := p.withSpool(ctx, true, func(ctx context.Context, c *kconn.Conn, l leader, topic string) error {
+	err := p.withSpool(ctx, true, func(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string) error {
 		text, err := json.Marshal(key)
 		if err == nil {
-			at, err = produceOne(ctx, c, l, topic, p.partition, oneRecordBatch(text, key.Batches, time.Now()), spoolWait)
+			at, err = produce.One(ctx, c, l, topic, p.partition, produce.OneRecordBatch(text, key.Batches, time.Now()), spoolWait)
 		}
 		return err
 	})
@@ -176,7 +178,7 @@ func (p *pipeline) handOverWindow(ctx context.Context) {
 	if p.shadowing() {
 		p.unpark()
 	}
-	more := p.inHand() > p.tail.position && p.spoolErr() == nil
+	more := p.inHand() > p.tail.Position && p.spoolErr() == nil
 	p.mu.Unlock()
 	for more {
 		more = p.spill(ctx)
@@ -194,7 +196,7 @@ func (p *pipeline) trimSpool(ctx context.Context) error {
 	p.mu.Unlock()
 	var err error
 	if to > from {
-		err = p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, _ leader, topic string) error {
+		err = p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, _ conns.Leader, topic string) error {
 			return conns.DeleteRecords(ctx, c, topic, p.partition, to)
 		})
 	}
@@ -216,8 +218,8 @@ func spoolGone(err error) bool {
 // readSpool reads the entries at the offsets [from, to). It passes over records
 // that this release doesn't understand.
 func (p *pipeline) readSpool(ctx context.Context, from, to int64, f func(key spoolKey, at int64)) error {
-	return p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, l leader, topic string) error {
-		return conns.ReadBatches(ctx, c, l.of(topic, p.partition), from, to, func(b protocol.Batch) error {
+	return p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string) error {
+		return conns.ReadBatches(ctx, c, l.Of(topic, p.partition), from, to, func(b protocol.Batch) error {
 			from = b.NextOffset() // a second try goes on here
 			return protocol.Records(b, func(r protocol.RecordView) bool {
 				var key spoolKey
@@ -264,7 +266,7 @@ func (p *pipeline) loadWanted(ctx context.Context) error {
 	if err != nil && !spoolGone(err) {
 		asking, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
-		if _, away := p.eng.ends.src.Look(asking, src.addr, p.topic, p.partition, src.epoch, conns.Latest); away != nil {
+		if _, away := p.eng.ends.src.Look(asking, src.Addr, p.topic, p.partition, src.Epoch, conns.Latest); away != nil {
 			return err
 		}
 	}
@@ -285,9 +287,9 @@ func (p *pipeline) restoreWindow(ctx context.Context, rec *ledger.Record, at win
 		return nil
 	}
 	var start, end int64
-	err := p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, l leader, topic string) (err error) {
-		if start, err = conns.ListOffset(ctx, c, topic, p.partition, l.epoch, conns.Earliest); err == nil {
-			end, err = conns.ListOffset(ctx, c, topic, p.partition, l.epoch, conns.Latest)
+	err := p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string) (err error) {
+		if start, err = conns.ListOffset(ctx, c, topic, p.partition, l.Epoch, conns.Earliest); err == nil {
+			end, err = conns.ListOffset(ctx, c, topic, p.partition, l.Epoch, conns.Latest)
 		}
 		return err
 	})

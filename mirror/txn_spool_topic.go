@@ -14,6 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/singleflight"
 
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 )
 
@@ -34,7 +36,7 @@ func spoolTopic(topic string) string {
 type spoolFinder interface {
 	// leader returns the leader of a mirrored partition's spool. If there is no
 	// spool, it creates one or returns errSpoolGone.
-	leader(ctx context.Context, topic string, partition int32, create bool) (leader, error)
+	leader(ctx context.Context, topic string, partition int32, create bool) (conns.Leader, error)
 }
 
 // spoolTopics is the spoolFinder of a real cluster. Partitions of a topic that ask
@@ -53,23 +55,23 @@ type spoolLook struct {
 // spoolLookGood is how long a spool's metadata is used.
 const spoolLookGood = 500 * time.Millisecond
 
-func (s *spoolTopics) leader(ctx context.Context, topic string, partition int32, create bool) (leader, error) {
+func (s *spoolTopics) leader(ctx context.Context, topic string, partition int32, create bool) (conns.Leader, error) {
 	name := spoolTopic(topic)
 	if k, ok := s.known.Load(topic); ok && time.Since(k.(spoolLook).at) < spoolLookGood {
-		if l := k.(spoolLook).cluster.leader(name, partition); l.broker >= 0 {
+		if l := k.(spoolLook).cluster.leader(name, partition); l.Broker >= 0 {
 			return l, nil
 		}
 	}
 	found, err, _ := s.asking.Do(topic, func() (any, error) { return metadata(ctx, s.client, []string{name}) })
 	if err != nil {
-		return leader{}, err
+		return conns.Leader{}, err
 	}
 	c := found.(*Cluster)
 	switch l, unsure := c.leader(name, partition), c.Unsure[name]; {
-	case l.broker >= 0:
+	case l.Broker >= 0:
 		s.known.Store(topic, spoolLook{c, time.Now()})
 		return l, nil
-	case l.known:
+	case l.Known:
 		return l, kerr.LeaderNotAvailable
 	case !create && (unsure == nil || errors.Is(unsure, kerr.TopicAuthorizationFailed)):
 		return l, errSpoolGone // a user that may not describe it has never written one
@@ -80,7 +82,7 @@ func (s *spoolTopics) leader(ctx context.Context, topic string, partition int32,
 	if err == nil {
 		err = kerr.LeaderNotAvailable // the caller asks again
 	}
-	return leader{}, err
+	return conns.Leader{}, err
 }
 
 // create gives a topic's spool as many partitions and replicas as the topic has.
@@ -90,7 +92,7 @@ func (s *spoolTopics) create(ctx context.Context, topic string, exists bool) err
 		return err
 	}
 	if len(m.Topics) != 1 || len(m.Topics[0].Partitions) == 0 {
-		return errNoTopic
+		return destlog.ErrNoTopic
 	}
 	admin, name, parts := kadm.NewClient(s.client), spoolTopic(topic), m.Topics[0].Partitions
 	if exists {

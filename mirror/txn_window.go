@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -33,10 +34,10 @@ const windowIdle = 30 * time.Second
 // inHand is the source offset below which a stop would keep everything that has
 // committed, without asking the source. mu is held.
 func (p *pipeline) inHand() int64 {
-	if w := p.txns.window; w.Covers(p.tail.position) {
+	if w := p.txns.window; w.Covers(p.tail.Position) {
 		return w.End()
 	}
-	return p.tail.position
+	return p.tail.Position
 }
 
 // setWindow replaces the window. mu is held.
@@ -74,10 +75,10 @@ func (p *pipeline) runningWindow() *window.Window {
 	}
 	switch w := p.txns.window; {
 	case w == nil:
-	case !w.Covers(p.walk.position): // the destination lost records in front of it
+	case !w.Covers(p.walk.Position): // the destination lost records in front of it
 		p.setWindow(nil)
 	default:
-		w.Trim(window.Start{Offset: p.tail.position, Floor: p.tail.vEnd, Epoch: p.tail.epoch})
+		w.Trim(window.Start{Offset: p.tail.Position, Floor: p.tail.VEnd, Epoch: p.tail.Epoch})
 	}
 	return p.txns.window
 }
@@ -103,16 +104,16 @@ func hasTxns(a *kmsg.FetchResponseTopicPartition, offset int64) bool {
 
 // intoWindow takes an answer into the window, which it begins if there is none. It
 // returns why the answer's batches ended early. mu is held.
-func (p *pipeline) intoWindow(spec fetchSpec, a *kmsg.FetchResponseTopicPartition) walkStop {
+func (p *pipeline) intoWindow(spec fetchSpec, a *kmsg.FetchResponseTopicPartition) chunks.Stop {
 	if p.txns.window == nil {
-		start := window.Start{Offset: p.walk.position, Floor: p.walk.floor, Epoch: p.walk.epoch}
-		p.setWindow(window.New(p.eng.Source.Pool, &p.eng.Memory.windows, start, !p.walk.open.any(start.Offset)))
+		start := window.Start{Offset: p.walk.Position, Floor: p.walk.Floor, Epoch: p.walk.Epoch}
+		p.setWindow(window.New(p.eng.Source.Pool, &p.eng.Memory.windows, start, !p.walk.Open.Any(start.Offset)))
 	}
 	w, now := p.txns.window, p.stats.lastFetch
-	checked := walkState{position: w.End(), epoch: w.Epoch(), producers: &p.producers}
-	stop := walkRecords(&checked, spec.current, a.RecordBatches, nil, func(chunk) {})
+	checked := chunks.Cursor{Position: w.End(), Epoch: w.Epoch(), Producers: &p.producers}
+	stop := chunks.Walk(&checked, spec.current, a.RecordBatches, nil, func(chunks.Chunk) {})
 	ok := w.Add(window.Answer{
-		Records: a.RecordBatches, End: checked.position, Committed: !spec.uncommitted, Aborted: a.AbortedTransactions,
+		Records: a.RecordBatches, End: checked.Position, Committed: !spec.uncommitted, Aborted: a.AbortedTransactions,
 		Stable: p.stats.sourceEnd, High: a.HighWatermark,
 	}, now)
 	if err := p.spoolErr(); ok && err != nil && w.Full() {
@@ -120,12 +121,12 @@ func (p *pipeline) intoWindow(spec fetchSpec, a *kmsg.FetchResponseTopicPartitio
 		p.errOp = "a failover now would lose what was committed behind an open transaction: " + err.Error()
 	}
 	if !ok {
-		p.slog.Info("a transaction has ended and its marker was not fetched: its records are fetched again", "from", p.walk.position, "to", w.End())
+		p.slog.Info("a transaction has ended and its marker was not fetched: its records are fetched again", "from", p.walk.Position, "to", w.End())
 		p.setWindow(nil)
-		return walkStop{}
+		return chunks.Stop{}
 	}
 	p.queueReleased()
-	if p.walk.position == w.End() && w.Idle(now.Add(-windowIdle)) {
+	if p.walk.Position == w.End() && w.Idle(now.Add(-windowIdle)) {
 		p.setWindow(nil)
 	}
 	return stop
@@ -139,7 +140,7 @@ func (p *pipeline) queueReleased() {
 		if p.drain || p.todo.ask != nil || p.todo.err != nil || p.shadowing() && !p.prepared() || p.queued > 0 && p.eng.Memory.exhausted() {
 			return
 		}
-		batches, size, missing := w.Read(p.walk.position, w.Limit(), room)
+		batches, size, missing := w.Read(p.walk.Position, w.Limit(), room)
 		if missing != nil && p.txns.wanted == nil {
 			p.txns.wanted = missing
 			p.wake.wake()
@@ -152,7 +153,7 @@ func (p *pipeline) queueReleased() {
 		buf := p.eng.Memory.take(p.eng.Source.Pool, size)
 		stop := p.queueRecords(joinBatches(buf.Empty(), batches), nil, -1, nil, buf)
 		buf.Release()
-		if stop.kind != stopNone {
+		if stop.Kind != chunks.StopNone {
 			p.setWindow(nil)
 			p.walkEnded(stop)
 			return
@@ -169,7 +170,7 @@ func joinBatches(to []byte, batches []protocol.Batch) []byte {
 
 // checkWindowEnd drops the window if the source no longer has its end. Fetch tells
 // that by itself from version 12 on.
-func (p *running) checkWindowEnd(ctx context.Context, c *kconn.Conn, src leader) error {
+func (p *running) checkWindowEnd(ctx context.Context, c *kconn.Conn, src conns.Leader) error {
 	p.mu.Lock()
 	w := p.txns.window
 	if w == nil || w.Epoch() < 0 {
@@ -178,7 +179,7 @@ func (p *running) checkWindowEnd(ctx context.Context, c *kconn.Conn, src leader)
 	}
 	last, end := w.Epoch(), w.End()
 	p.mu.Unlock()
-	known, reaches, err := conns.EndOfEpoch(ctx, c, p.topic, p.partition, src.epoch, last)
+	known, reaches, err := conns.EndOfEpoch(ctx, c, p.topic, p.partition, src.Epoch, last)
 	if err == nil && (known != last || reaches < end) {
 		p.mu.Lock()
 		p.setWindow(nil)

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 )
 
 // A former source has offsets 0 to 3, two records that the failback cuts, and then the mirrored offsets 4 to 7.
@@ -16,7 +17,7 @@ func TestAPurgeKeepsWhatIsShownAndRecentCuts(t *testing.T) {
 		want map[int64]int64
 	}{
 		"a recent cut": {time.Hour, map[int64]int64{1: 0, 2: 2, 3: 2, 4: 4, 6: 4, 8: 4}},
-		"an old cut":   {cutsKept + time.Hour, map[int64]int64{1: 0, 2: 2, 3: 2, 4: 6, 5: 6, 6: 8, 8: 8}},
+		"an old cut":   {destlog.CutsKept + time.Hour, map[int64]int64{1: 0, 2: 2, 3: 2, 4: 6, 5: 6, 6: 8, 8: 8}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a, b := newSite(t, "A"), newSite(t, "B")
@@ -33,12 +34,12 @@ func TestAPurgeKeepsWhatIsShownAndRecentCuts(t *testing.T) {
 			b.write(2)
 			a.mirrors(b)
 			eventually(t, "the failback", func() bool { return a.end() == 10 })
-			log, dst := &destLog{eng: a.eng, topic: "t"}, a.phys.cluster().leader("t", 0)
+			log, dst := a.eng.reader("t", 0, false), a.phys.cluster().leader("t", 0)
 			for start, want := range x.want {
 				r := a.rec().Next()
 				r.Log.Start = start
-				require.NoError(t, a.eng.dst.With(t.Context(), dst.addr, func(c *kconn.Conn) error {
-					got, _, err := log.purgeEnd(t.Context(), c, r, dst, physical{end: 10})
+				require.NoError(t, a.eng.dst.With(t.Context(), dst.Addr, func(c *kconn.Conn) error {
+					got, _, err := log.PurgeEnd(t.Context(), c, r, dst, destlog.Ends{End: 10})
 					require.Equal(t, want, got, "start %d", start)
 					return err
 				}))
@@ -58,12 +59,12 @@ func TestAPurgeKeepsTheBatchBeforeAHole(t *testing.T) {
 	})
 	b.mirrors(a)
 	eventually(t, "the copy", func() bool { return b.end() == 6 })
-	log, dst := &destLog{eng: b.eng, topic: "t"}, b.phys.cluster().leader("t", 0)
+	log, dst := b.eng.reader("t", 0, false), b.phys.cluster().leader("t", 0)
 	for start, want := range map[int64]int64{2: 2, 4: 2, 6: 2, 7: 4} {
 		r := b.rec().Next()
 		r.Log.Start = start
-		require.NoError(t, b.eng.dst.With(t.Context(), dst.addr, func(c *kconn.Conn) error {
-			got, _, err := log.purgeEnd(t.Context(), c, r, dst, physical{end: 6})
+		require.NoError(t, b.eng.dst.With(t.Context(), dst.Addr, func(c *kconn.Conn) error {
+			got, _, err := log.PurgeEnd(t.Context(), c, r, dst, destlog.Ends{End: 6})
 			require.Equal(t, want, got, "start %d", start)
 			return err
 		}))

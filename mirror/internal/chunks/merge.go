@@ -1,0 +1,125 @@
+package chunks
+
+import (
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// Small adjacent batches of one answer are written as one batch (protocol.Recoder.Merge). A partition has only one
+// unacknowledged batch (M21), so each small one would cost a round trip. When the mirror has caught up, an answer
+// brings one batch, and nothing is merged.
+//
+// Batches are merged only if one stamp can describe them: they have the same leader epoch and flags, and no hole
+// between them. A later cut goes down to the base of the merged batch, and the records from there on are fetched again.
+//
+// Batches with holes inside must be re-encoded anyway, so they are also merged across the holes between them
+// (protocol.Recoder.MergeSparse). On compacted topics, where holes are common, that applies to all small batches.
+const (
+	// mergeSmall is the size above which copying a batch costs more than its round trip.
+	mergeSmall = 64 << 10
+	// mergeSmallCompressed is lower, because the records must be compressed again.
+	mergeSmallCompressed = 16 << 10
+	// MergeMax is how large a merged batch may get, before compression; below
+	// the 1 MiB that topics take by default.
+	MergeMax = 512 << 10
+	// MergeSpan is how many source offsets a merged batch may span. A reader of any one of them has to fetch the whole
+	// batch.
+	MergeSpan = 1 << 20
+)
+
+// Run collects the batches of an answer that will be merged into one.
+type Run struct {
+	Eager  bool // the destination is slow, so larger batches are merged too
+	list   []Chunk
+	size   int
+	sparse bool // some of list have holes inside, or between them
+	// ChainEnd is the base of the newest queued batch plus its number of records. The next batch's hole counts from
+	// there.
+	ChainEnd int64
+}
+
+// Joins reports whether c can be merged with the gathered batches, and whether the result has holes. compacted allows
+// holes between batches that have none inside.
+func (r *Run) Joins(c Chunk, compacted bool) (ok, sparse bool) {
+	n := len(r.list)
+	if n == 0 {
+		return true, Holed(c)
+	}
+	first, last := r.list[0], r.list[n-1]
+	switch {
+	case r.size+c.Batch.Size() > MergeMax || last.Epoch != c.Epoch || (last.Stamp.Flags^c.Stamp.Flags)&^epoch.FlagRenumbered != 0:
+		return false, false
+	case !r.sparse && last.Batch.MergesWith(c.Batch):
+		return true, false
+	}
+	return (r.sparse || Holed(c) || compacted) && c.Next-first.Base <= MergeSpan && last.Batch.JoinsWith(c.Batch), true
+}
+
+// Size returns the bytes that are gathered. It is 0 only if the run is empty.
+func (r *Run) Size() int { return r.size }
+
+// Add gathers c. sparse is what Joins has said.
+func (r *Run) Add(c Chunk, sparse bool) {
+	r.list, r.size, r.sparse = append(r.list, c), r.size+c.Batch.Size(), sparse
+}
+
+// Take empties the run and returns it as one chunk. parts are the batches that have
+// to be merged for that, or nil if there is only one.
+func (r *Run) Take() (all Chunk, parts []protocol.Batch) {
+	if all = r.list[0]; len(r.list) > 1 {
+		parts = append(make([]protocol.Batch, 0, len(r.list)), all.Batch)
+	}
+	for _, c := range r.list[1:] {
+		parts = append(parts, c.Batch)
+		all.Next, all.Count, all.MaxTS = c.Next, all.Count+c.Count, max(all.MaxTS, c.MaxTS)
+	}
+	if r.sparse {
+		all.Stamp.Flags |= epoch.FlagRenumbered
+	}
+	clear(r.list)
+	r.list, r.size, r.sparse = r.list[:0], 0, false
+	return all, parts
+}
+
+// Holed reports whether records are missing inside c.
+func Holed(c Chunk) bool { return c.Stamp.Flags&epoch.FlagRenumbered != 0 }
+
+// Hole returns the stamp's hole field for the next batch, which has count records at base, and advances ChainEnd.
+func (r *Run) Hole(base, count int64) uint8 {
+	h := hole(base - r.ChainEnd)
+	r.ChainEnd = base + count
+	return h
+}
+
+// Small reports whether c is worth merging.
+func Small(c Chunk) bool { return mergeable(c, mergeSmall) }
+
+// Wants is like Small, but considers how slow the destination is.
+func (r *Run) Wants(c Chunk) bool { return Small(c) || r.Eager && mergeable(c, MergeMax/2) }
+
+// mergeable takes the size limit for an uncompressed batch.
+func mergeable(c Chunk, most int) bool {
+	if c.Batch == nil || c.Batch.HasDeleteHorizon() || c.Batch.LogAppendTime() {
+		return false
+	}
+	if c.Batch.Codec() == protocol.CodecNone {
+		return c.Batch.Size() <= most
+	}
+	return c.Batch.Size() <= mergeSmallCompressed
+}
+
+// Recode makes one stamped batch of parts, or of single if there are none.
+func Recode(rec *protocol.Recoder, single protocol.Batch, parts []protocol.Batch, stamp protocol.Stamp) (out protocol.Batch, err error) {
+	switch {
+	case parts == nil:
+		out, err = rec.Densify(single, single.LogAppendTime())
+	case stamp.Flags&epoch.FlagRenumbered != 0:
+		out, err = rec.MergeSparse(parts)
+	default:
+		out, err = rec.Merge(parts)
+	}
+	if err == nil {
+		err = out.WriteStamp(stamp)
+	}
+	return out, err
+}

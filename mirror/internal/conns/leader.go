@@ -1,0 +1,17 @@
+package conns
+
+import "github.com/lockstep-kafka/lockstep/internal/ledger"
+
+// Leader is a partition's leader according to one cluster's metadata.
+type Leader struct {
+	Known  bool  // the topic is in the metadata
+	Broker int32 // -1 if there is no leader
+	Addr   string
+	Epoch  int32
+	ID     ledger.ID // of the topic; zero if the cluster has no topic ids
+}
+
+// Of names partition p of a topic for a request to this leader.
+func (l Leader) Of(topic string, p int32) Target {
+	return Target{Topic: topic, TopicID: l.ID, Partition: p, Epoch: l.Epoch}
+}

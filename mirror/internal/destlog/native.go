@@ -1,0 +1,111 @@
+package destlog
+
+import (
+	"context"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// BrokerChain returns the broker's own epoch chain, starting at physical offset from (M25). It reads a batch, asks
+// where that batch's epoch ends, and repeats from there.
+func (d *Reader) BrokerChain(ctx context.Context, c conns.Broker, dst conns.Leader, from int64, ph Ends) (epoch.Chain, error) {
+	w := epoch.NewChainWalk(max(from, ph.Start), ph.End)
+	for !w.Done() {
+		e := int32(-1)
+		err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), w.Read(), ph.End, func(raw protocol.Batch) error {
+			e = raw.PartitionLeaderEpoch()
+			return errFound
+		})
+		if err := notFound(err); err != nil {
+			return nil, err
+		}
+		ask := w.Batch(e)
+		if w.Done() {
+			break
+		}
+		_, end, err := conns.EndOfEpoch(ctx, c, d.Topic, d.Partition, dst.Epoch, ask)
+		if err != nil {
+			return nil, err
+		}
+		w.Answer(end)
+	}
+	chain := w.Chain()
+	if dst.Epoch > chain.Newest() {
+		// The current epoch has no batch yet, so it begins at the end of the log, as it does for the broker.
+		chain = chain.Assign(dst.Epoch, ph.End)
+	}
+	return chain, nil
+}
+
+// NativeChain returns the part of the broker's epoch chain that the open native span s needs. It starts at the batch
+// before the span, or at the end of the epoch under which the span was opened if that is lower.
+func (d *Reader) NativeChain(ctx context.Context, c conns.Broker, s *epoch.Span, dst conns.Leader, ph Ends) (epoch.Chain, error) {
+	from := max(s.PStart-1, 0)
+	_, end, err := conns.EndOfEpoch(ctx, c, d.Topic, d.Partition, dst.Epoch, s.PEpoch)
+	if err != nil {
+		return nil, err
+	}
+	if end >= 0 {
+		from = min(from, end)
+	}
+	return d.BrokerChain(ctx, c, dst, from, ph)
+}
+
+// LocalLog describes the log for an alignment. stable is its physical last stable offset.
+func (d *Reader) LocalLog(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, ph Ends, stable int64) (_ *epoch.LocalLog, err error) {
+	out := &epoch.LocalLog{PEnd: ph.End, PEpoch: dst.Epoch}
+	o := l.Open()
+	out.LSOBehind = stable < ph.End
+	if o == nil {
+		return out, nil
+	}
+	out.VStart = max(l.Start, l.Spans[0].VStart)
+	if o.Kind != epoch.Native {
+		return out, nil // the cut is made
+	}
+	if s := l.Spans[0]; s.Kind == epoch.Native && ph.Start > s.PStart {
+		out.VStart = max(out.VStart, s.VStart+ph.Start-s.PStart)
+	}
+	if out.Broker, err = d.NativeChain(ctx, c, o, dst, ph); err != nil {
+		return nil, err
+	}
+	out.VEnd = l.NativeEnd(ph.End)
+	out.LSO, out.LiveNative = out.VEnd, liveNative(l, ph)
+	if out.LSOBehind {
+		out.LSO, err = d.VirtualAt(ctx, c, l, dst, ph, stable)
+	}
+	return out, err
+}
+
+// liveNative reports whether a native span still holds records. Those below the log start don't count, although the
+// broker may still have them.
+func liveNative(l *epoch.Log, ph Ends) bool {
+	for i := range l.Spans {
+		s := &l.Spans[i]
+		if s.Kind != epoch.Native {
+			continue
+		}
+		to, room := ph.End, ph.End
+		if i+1 < len(l.Spans) {
+			to = l.Spans[i+1].PStart
+			room = s.PStart + l.Spans[i+1].VStart - s.VStart
+		}
+		if min(to, room, ph.End) > max(s.PStart, ph.Start, s.PStart+l.Start-s.VStart) {
+			return true
+		}
+	}
+	return false
+}
+
+// HoldsNative reports whether records that clients wrote here are in the log.
+func (d *Reader) HoldsNative(ctx context.Context, rec *ledger.Record, dst conns.Leader) (native bool, err error) {
+	err = d.Pool.Share(ctx, dst.Addr, func(c conns.Broker) error {
+		ph, err := d.NativeEnds(ctx, c, dst)
+		native = err == nil && liveNative(&rec.Log, ph)
+		return err
+	})
+	return native, err
+}

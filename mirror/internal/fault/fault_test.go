@@ -1,0 +1,24 @@
+package fault
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
+)
+
+func TestOutsideFailures(t *testing.T) {
+	is := func(err error) bool {
+		var f *Failure
+		require.ErrorAs(t, err, &f)
+		return f.Outside()
+	}
+	require.True(t, is(New(Auth, "%w", kerr.TopicAuthorizationFailed)))
+	require.True(t, is(New(Destination, "read: %w", kconn.ErrRefused)))
+	require.True(t, is(New(SourceLedger, "unreadable")))
+	require.False(t, is(ForGood(SourceLedger, "garbled")))
+	require.False(t, is(New(Rejected, "%w", kerr.MessageTooLarge)))
+	require.False(t, is(New(SourceData, "%w", kerr.CorruptMessage)))
+}

@@ -1,0 +1,114 @@
+package produce
+
+import (
+	"encoding/binary"
+	"hash/crc32"
+	"net"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// Encoder builds the body of a Produce request without copying the record batches. The next call reuses its
+// buffers.
+type Encoder struct {
+	head []byte
+	cuts []int // ends in head of the pieces before each batch
+	bufs net.Buffers
+}
+
+// Encode lays a request out (Produce v3 to v13) for a vectored write: pieces of
+// header and batches in turn. Neighbours of one topic share its entry.
+func (e *Encoder) Encode(version, acks int16, timeoutMs int32, list []Append) net.Buffers {
+	flexible := version >= 9
+	h := e.head[:0]
+	count := func(n int) { // of an array
+		if flexible {
+			h = binary.AppendUvarint(h, uint64(n)+1)
+		} else {
+			h = binary.BigEndian.AppendUint32(h, uint32(n))
+		}
+	}
+	if flexible {
+		h = append(h, 0) // null transactional id
+	} else {
+		h = append(h, 0xff, 0xff)
+	}
+	h = binary.BigEndian.AppendUint16(h, uint16(acks))
+	h = binary.BigEndian.AppendUint32(h, uint32(timeoutMs))
+	topics := 0
+	for i := range list {
+		if i == 0 || list[i].Topic != list[i-1].Topic {
+			topics++
+		}
+	}
+	count(topics)
+	e.cuts = e.cuts[:0]
+	for i := 0; i < len(list); {
+		n := 1
+		for i+n < len(list) && list[i+n].Topic == list[i].Topic {
+			n++
+		}
+		name := list[i].Topic
+		switch {
+		case version >= 13:
+			h = append(h, list[i].At.ID[:]...)
+		case flexible:
+			h = append(binary.AppendUvarint(h, uint64(len(name))+1), name...)
+		default:
+			h = append(binary.BigEndian.AppendUint16(h, uint16(len(name))), name...)
+		}
+		count(n)
+		for range n {
+			s := &list[i]
+			h = binary.BigEndian.AppendUint32(h, uint32(s.Partition))
+			if flexible {
+				h = binary.AppendUvarint(h, uint64(len(s.Batch))+1)
+			} else {
+				h = binary.BigEndian.AppendUint32(h, uint32(len(s.Batch)))
+			}
+			e.cuts = append(e.cuts, len(h))
+			if flexible {
+				h = append(h, 0) // partition tags
+			}
+			i++
+		}
+		if flexible {
+			h = append(h, 0) // topic tags
+		}
+	}
+	if flexible {
+		h = append(h, 0) // request tags
+	}
+	e.head = h
+	out, from := e.bufs[:0], 0
+	for i, cut := range e.cuts {
+		out = append(out, h[from:cut], list[i].Batch)
+		from = cut
+	}
+	if from < len(h) {
+		out = append(out, h[from:])
+	}
+	e.bufs = out
+	return out
+}
+
+// OneRecordBatch builds a batch with one record.
+func OneRecordBatch(key, value []byte, at time.Time) protocol.Batch {
+	rec := make([]byte, 3, len(key)+len(value)+24) // attributes, timestamp and offset delta
+	rec = append(binary.AppendVarint(rec, int64(len(key))), key...)
+	rec = append(binary.AppendVarint(rec, int64(len(value))), value...)
+	rec = append(rec, 0) // no headers
+	rb := kmsg.NewRecordBatch()
+	rb.Magic, rb.PartitionLeaderEpoch = 2, -1
+	rb.ProducerID, rb.ProducerEpoch, rb.FirstSequence = -1, -1, -1
+	rb.FirstTimestamp, rb.MaxTimestamp = at.UnixMilli(), at.UnixMilli()
+	rb.NumRecords = 1
+	rb.Records = append(binary.AppendVarint(nil, int64(len(rec))), rec...)
+	rb.Length = int32(49 + len(rb.Records))
+	b := protocol.Batch(rb.AppendTo(nil))
+	binary.BigEndian.PutUint32(b[17:], crc32.Checksum(b[21:], crc32.MakeTable(crc32.Castagnoli)))
+	return b
+}

@@ -1,0 +1,86 @@
+// Package produce appends record batches to the destination as they are, without a producer id.
+//
+// The pipeline's writers use an [Encoder] on their own connections. Stops and the spool append with [One] and [Each].
+// [OutcomeOf] says what an error code means for the batch.
+package produce
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// Append is one batch for one partition. [Each] stores its outcome in Base and Err.
+type Append struct {
+	partkey.Key
+	At    conns.Leader
+	Batch protocol.Batch
+
+	Base int64
+	Err  error
+}
+
+// One appends one batch with acks=all. Any error leaves open whether it has landed.
+func One(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string, p int32, raw protocol.Batch, timeout time.Duration) (base int64, err error) {
+	x := &Append{Key: partkey.Of(topic, p), At: l, Batch: raw}
+	if err := Each(ctx, c, timeout, x); err != nil {
+		return 0, err
+	}
+	return x.Base, x.Err
+}
+
+// Each is One for different partitions in one request. It returns the request's error, and stores each
+// partition's outcome in its element.
+func Each(ctx context.Context, c *kconn.Conn, timeout time.Duration, all ...*Append) error {
+	hi, unanswered := protocol.MaxVersion(protocol.KeyProduce), fmt.Errorf("%w: Produce answer without the partition", kconn.ErrNonsense)
+	list, asked, names := make([]Append, len(all)), map[partkey.Key]*Append{}, map[[16]byte]string{}
+	for i, x := range all {
+		if x.At.ID.IsZero() {
+			hi = 12
+		}
+		list[i] = *x
+		asked[x.Key], names[x.At.ID], x.Err = x, x.Topic, unanswered
+	}
+	v, err := c.Version(int16(kmsg.Produce), 3, hi)
+	if err != nil {
+		return err
+	}
+	slices.SortStableFunc(list, func(a, b Append) int { return strings.Compare(a.Topic, b.Topic) })
+	var enc Encoder
+	buf, err := c.RoundTripRaw(ctx, int16(kmsg.Produce), v, enc.Encode(v, -1, int32(timeout.Milliseconds()), list), timeout)
+	if err != nil {
+		return err
+	}
+	defer buf.Release()
+	resp := kmsg.NewPtrProduceResponse()
+	resp.Version = v
+	if err := resp.ReadFrom(buf.Bytes()); err != nil {
+		c.Close()
+		return fmt.Errorf("%w: Produce v%d: %w", kconn.ErrNonsense, v, err)
+	}
+	for _, t := range resp.Topics {
+		for _, a := range t.Partitions {
+			switch x := asked[partkey.Of(cmp.Or(t.Topic, names[t.TopicID]), a.Partition)]; {
+			case x == nil:
+			case OutcomeOf(a.ErrorCode) == Rejected:
+				x.Err = Rejection(a.ErrorCode, a.ErrorMessage, len(x.Batch))
+			case a.ErrorCode != 0:
+				x.Err = fmt.Errorf("produce: %w", kerr.ErrorForCode(a.ErrorCode))
+			default:
+				x.Base, x.Err = a.BaseOffset, nil
+			}
+		}
+	}
+	return nil
+}
