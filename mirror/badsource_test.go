@@ -186,6 +186,7 @@ func TestSourceDoesNotWait(t *testing.T) {
 	r.reached(0, 2)
 	began := time.Now()
 	n := len(asked())
+	const hasty = 3 // so many early answers the fetcher takes without a pause
 	eventually(t, "tries", func() bool { return len(asked()) > n+hasty+5 })
 	require.GreaterOrEqual(t, time.Since(began), 3*r.tuning.FetchWaitMax/2)
 	r.write(0, rawBatch{base: 2, n: 1})
@@ -238,7 +239,7 @@ func TestGarbageStays(t *testing.T) {
 		require.False(t, strings.Contains(text, "answer 1 of"), text)
 		eventually(t, "for good", func() bool { return r.store.Partition("t", 0).Record.Retries == -1 })
 		r.src.mu.Lock()
-		require.Equal(t, badAnswers, asked)
+		require.Equal(t, 5, asked)
 		r.src.mu.Unlock()
 		r.stop()
 	}

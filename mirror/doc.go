@@ -44,9 +44,7 @@
 //
 // # Locks
 //
-// The order is Engine.mu, Partition.mu, and then Metrics.mu or the locks of
-// [ledger.Live]. None is held across I/O, a ledger write or a channel send that may
-// block. Partition.mu is taken for each fetch answer and each produced batch, never
-// for a record. Every reset of the position changes the partition's token, and a
-// fetch answer counts only if the token has not changed since the request.
+// The order is Engine.mu, Partition.mu, Workers.mu, Pipeline.mu, and then Metrics.mu or
+// the locks of [ledger.Live]. None is held across I/O, a ledger write or a channel send
+// that may block.
 package mirror

@@ -59,7 +59,7 @@ func (h *drillHooks) Follow(d *ledger.Drill) {
 func (h *drillHooks) Runs(topic string, partition int32) bool {
 	for _, s := range h.m.sources {
 		if s.engine.Partition(topic, partition) != nil {
-			s.wake.wake()
+			s.wake.Wake()
 			return true
 		}
 	}

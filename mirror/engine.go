@@ -16,7 +16,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/together"
 )
@@ -73,7 +72,7 @@ func (t *Tuning) defaults() {
 	def(&t.Lanes, 1)
 	def(&t.SpoolMaxBytes, 64<<30)
 	def(&t.spoolAfter, 5*time.Second)
-	def(&t.farAway, farAway)
+	def(&t.farAway, FarAway)
 	def(&t.SlowWorkers, 2)
 	def(&t.RetryMin, 100*time.Millisecond)
 	def(&t.RetryMax, 300*time.Second)
@@ -130,7 +129,7 @@ type EngineOptions struct {
 
 	noteProducers noteProducers // nil: nothing is noted
 	configs       configKeeper  // nil: the topics are taken as they are
-	spools        spoolFinder   // nil: windows stay in memory
+	spools        Spools        // nil: windows stay in memory
 	// abortTxns aborts the listed transactions in a destination partition, and reports whether any was open. Their
 	// offsets are physical.
 	abortTxns func(ctx context.Context, k partkey.Key, txns []epoch.Txn) (bool, error)
@@ -144,23 +143,16 @@ type Engine struct {
 	src, dst *conns.Pool
 	ends     struct{ src, dst *conns.Ends }
 	openings together.Lines[string, *produce.Append] // by broker address
-	slow     *slowPool
-	moves    atomic.Uint64 // counts the changes of all partitions' ends
+	workers  *Workers
 
-	mu       sync.Mutex
-	group    *errgroup.Group
-	ctx      context.Context // of Run; nil before
-	stopped  bool            // Run is ending: no more goroutines
-	waiting  []func()        // goroutines to start in Run
-	parts    map[partkey.Key]*Partition
-	source   *Cluster
-	dest     *Cluster
-	fetchers map[laneKey]*fetcher
-	far      map[int32]bool // source brokers a long way off
-	routing  bool           // routeSoon has scheduled a call of route
-	writers  map[laneKey]*writer
-
-	quotas struct{ source, dest exposure.Quota }
+	mu      sync.Mutex
+	group   *errgroup.Group
+	ctx     context.Context // of Run; nil before
+	stopped bool            // Run is ending: no more goroutines
+	waiting []func()        // goroutines to start in Run
+	parts   map[partkey.Key]*Partition
+	source  *Cluster
+	dest    *Cluster
 }
 
 // NewEngine makes an engine without partitions.
@@ -199,15 +191,38 @@ func NewEngine(o EngineOptions) *Engine {
 		store:         wholeOf(o.Store),
 		EngineOptions: o,
 		parts:         map[partkey.Key]*Partition{},
-		fetchers:      map[laneKey]*fetcher{},
-		far:           map[int32]bool{},
-		writers:       map[laneKey]*writer{},
 	}
 	e.src, e.dst = conns.NewPool(o.Source), conns.NewPool(o.Dest)
 	e.ends.src, e.ends.dst = conns.NewEnds(e.src), conns.NewEnds(e.dst)
 	e.openings.Linger = stopLinger
-	e.slow = newSlowPool()
+	e.workers = NewWorkers(e.workersConfig())
 	return e
+}
+
+func (e *Engine) workersConfig() Config {
+	t := &e.Tuning
+	c := Config{
+		Mirror: e.Mirror, Source: e.Source, Dest: e.Dest, SourcePool: e.src, DestPool: e.dst, SourceEnds: e.ends.src,
+		Spools: e.spools, Logger: e.Logger, HoldsStart: e.LastGroups != nil,
+		RefreshSource: e.RefreshSource, RefreshDest: e.RefreshDest, SyncConfigs: func() {}, Unclean: e.Unclean,
+		Tuning: pipeTuning{
+			Acks: t.Acks, FetchMaxBytes: t.FetchMaxBytes, FetchPartitionMaxBytes: t.FetchPartitionMaxBytes,
+			ProduceMaxBytes: t.ProduceMaxBytes, Lanes: t.Lanes, SlowWorkers: t.SlowWorkers,
+			FetchWaitMax: t.FetchWaitMax, ProduceTimeout: t.ProduceTimeout, FarAway: t.farAway, SpoolAfter: t.spoolAfter,
+			SpoolMaxBytes: t.SpoolMaxBytes, KeepBatches: t.KeepBatches,
+		},
+	}
+	if e.configs != nil {
+		c.SyncConfigs = e.configs.syncSoon
+	}
+	// An engine that never gets a partition may do without these two.
+	if e.Memory != nil {
+		c.Memory = &e.Memory.held
+	}
+	if e.Metrics != nil {
+		c.Metrics = e.Metrics.workers(e.Mirror)
+	}
+	return c
 }
 
 // Run runs everything until ctx ends, and returns when every goroutine has.
@@ -220,9 +235,7 @@ func (e *Engine) Run(ctx context.Context) error {
 	}
 	g, ctx := errgroup.WithContext(ctx)
 	e.group, e.ctx = g, ctx
-	for range e.Tuning.SlowWorkers {
-		g.Go(func() error { e.slow.work(ctx); return nil })
-	}
+	g.Go(func() error { e.workers.Run(ctx); return nil })
 	for _, f := range e.waiting {
 		f()
 	}
@@ -315,7 +328,6 @@ func (e *Engine) Add(s Spec) *Partition {
 	if !d.Known { // its topic is new
 		e.RefreshDest()
 	}
-	e.routeSoon()
 	return p
 }
 
@@ -333,12 +345,9 @@ func (e *Engine) Remove(ctx context.Context, topic string, partition int32) (cp 
 	}
 	clean := p.quiesce(ctx)
 	p.stop()
-	p.handOverWindow(ctx)
+	p.pipe.HandOver(ctx)
 	cp, ok = p.checkpoint(true, clean)
 	p.shutdown()
-	e.mu.Lock()
-	e.routeSoon()
-	e.mu.Unlock()
 	return cp, ok
 }
 
@@ -420,15 +429,5 @@ func (e *Engine) SetDest(c *Cluster) {
 	}
 	if !same {
 		e.route()
-	}
-}
-
-// wakeChan is a channel that remembers one wake-up.
-type wakeChan chan struct{}
-
-func (w wakeChan) wake() {
-	select {
-	case w <- struct{}{}:
-	default:
 	}
 }

@@ -58,3 +58,15 @@ func (e *Engine) distrust(topic string, source, dest ledger.ID) {
 	defer e.mu.Unlock()
 	e.source, e.dest = without(e.source, source), without(e.dest, dest)
 }
+
+// route has the workers follow the newest metadata. mu is held.
+func (e *Engine) route() {
+	var source, dest map[int32]string
+	if e.source != nil {
+		source = e.source.Brokers
+	}
+	if e.dest != nil {
+		dest = e.dest.Brokers
+	}
+	e.workers.SetBrokers(source, dest)
+}

@@ -8,24 +8,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Over several connections each answer is a part, of what is under way and so of
-// what is held.
-func TestAnswersOverSeveralConnections(t *testing.T) {
-	r := newRig(t, 1)
-	r.start()
-	r.stop() // what is looked at is a fetcher of our own
-	f := newFetcher(r.eng, 1, "")
-	most := func(lanes int32) int32 { f.lanes.Store(lanes); return f.maxBytes() }
-	require.EqualValues(t, 16<<20, most(0))
-	require.EqualValues(t, 16<<20, most(1))
-	require.EqualValues(t, 2*farAnswer, most(farLanes/2))
-	require.EqualValues(t, farAnswer, most(farLanes))
-	r.eng.Tuning.FetchMaxBytes = 1000
-	require.EqualValues(t, 1000, most(farLanes))
-	r.eng.Source.MaxFrame = 800
-	require.EqualValues(t, 700, most(farLanes))
-}
-
 // Whose turn it is moves on behind those that an answer was full of.
 func TestFetchesTakeTurns(t *testing.T) {
 	const parts = 8

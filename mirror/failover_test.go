@@ -156,9 +156,7 @@ func TestH12CutByFailback(t *testing.T) {
 	b.write(10)
 	a.write(1)
 	p := b.eng.Partition("t", 0)
-	p.mu.Lock()
-	p.mayShow = 1000 // so far ahead the source was
-	p.mu.Unlock()
+	p.pipe.Advance(Done{Cut: new(int64(1000))}) // so far ahead the source was
 	b.want(epoch.StateMirroring)
 	b.shows("0(0) 1(1) 2(1)")
 	tail := func() ledger.Tail { return b.part().Tail() }

@@ -238,16 +238,10 @@ func TestLedgerWriteIsMadeAgain(t *testing.T) {
 	r.meta()
 	eventually(t, "bump", func() bool { return r.store.Partition("t", 0).Log.Shown(0) == 50 })
 	fails.Store(2)
-	// The source stays as it is: nothing else would bring it up again.
-	p := r.eng.Partition("t", 0)
-	p.mu.Lock()
-	p.advanced = time.Now().Add(-time.Hour)
-	p.mu.Unlock()
 	r.src.with("t", 0, func(l *fakeLog) { l.start, l.batches = 2, l.batches[2:] })
 	eventually(t, "asked once", func() bool { return fails.Load() < 2 })
-	p.mu.Lock()
-	p.advanced = time.Now().Add(time.Hour)
-	p.mu.Unlock()
+	// The source falls silent, so that no later answer brings the start up again.
+	r.src.with("t", 0, func(*fakeLog) { r.src.breakFetch = func(*kmsg.FetchRequest) bool { return true } })
 	eventually(t, "start", func() bool { return r.store.Partition("t", 0).Log.Start == 2 })
 }
 
@@ -263,11 +257,7 @@ func TestUnknownLedgerWriteLanded(t *testing.T) {
 	r.store.hook(func(*ledger.Record) error {
 		if done.CompareAndSwap(false, true) { // the start; an epoch waits behind it
 			r.write(0, rawBatch{base: 3, n: 1, epoch: 6})
-			eventually(t, "epoch", func() bool {
-				p.mu.Lock()
-				defer p.mu.Unlock()
-				return p.assignDue()
-			})
+			eventually(t, "epoch", func() bool { return p.pipe.Needs().Epoch != nil })
 			return fmt.Errorf("put: %w", ledger.ErrUnknownOutcome)
 		}
 		return nil
@@ -325,6 +315,7 @@ func TestRequestTooLarge(t *testing.T) {
 	r.write(0, rawBatch{base: 0, n: 1}, rawBatch{base: 1, n: 100_000}, rawBatch{base: 100_001, n: 1})
 	r.start()
 	// A small batch is no reason, however often.
+	const cutOffTimes = 3 // a large one fails the partition after so many
 	eventually(t, "generations", func() bool { return r.store.Partition("t", 0).Log.LastGen > cutOffTimes+1 })
 	require.False(t, r.eng.Partition("t", 0).Status().Failed)
 	small.Store(false)
@@ -361,13 +352,10 @@ func TestM21NothingBehindUnanswered(t *testing.T) {
 	r.start()
 	<-in
 	p := r.eng.Partition("t", 0)
-	eventually(t, "queued", func() bool {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		return len(p.queue) > 1
-	})
-	_, _, ok := p.take(p.dst.Broker, roomForOne, time.Now())
-	require.False(t, ok)
+	eventually(t, "queued", func() bool { return p.pipe.Snapshot().Queued > rawBatch{n: 1}.bytes().Size() })
+	s := p.pipe.Snapshot()
+	require.True(t, s.InFlight)
+	require.Zero(t, s.Tail.Position)
 	close(hold)
 	r.reached(0, 10)
 	r.same(0)
@@ -398,7 +386,7 @@ func TestForeignWriteIsCounted(t *testing.T) {
 	r.write(0, rawBatch{base: 2, n: 1})
 	r.reached(0, 3)
 	r.same(0)
-	eventually(t, "counted", func() bool { return testutil.ToFloat64(r.eng.Partition("t", 0).met.foreign) == 1 })
+	eventually(t, "counted", func() bool { return testutil.ToFloat64(r.eng.Partition("t", 0).met.Foreign) == 1 })
 }
 
 func TestLateMarkersAreNoForeignWrite(t *testing.T) {
@@ -423,29 +411,13 @@ func TestLateMarkersAreNoForeignWrite(t *testing.T) {
 	mirrorBehind(marker, true)
 	mirrorBehind(marker, false)
 	p := r.eng.Partition("t", 0)
-	eventually(t, "examined", func() bool { p.mu.Lock(); defer p.mu.Unlock(); return p.unexamined == nil })
+	eventually(t, "examined", func() bool { return p.pipe.Needs().Chore == nil })
 	// The partition's goroutine examines this record after the markers.
 	mirrorBehind(rawBatch{n: 1}, false)
-	eventually(t, "counted", func() bool { return testutil.ToFloat64(p.met.foreign) > 0 })
+	eventually(t, "counted", func() bool { return testutil.ToFloat64(p.met.Foreign) > 0 })
 	r.same(0)
 	r.stop()
-	require.EqualValues(t, 1, testutil.ToFloat64(p.met.foreign))
-}
-
-func TestStopCountsAnUnexaminedStretch(t *testing.T) {
-	r := newRig(t, 1)
-	r.write(0, rawBatch{base: 0, n: 1})
-	r.start()
-	r.reached(0, 1)
-	p := r.eng.Partition("t", 0)
-	r.stop()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.intruded(&stretch{from: 1, to: 2})
-	require.Zero(t, testutil.ToFloat64(p.met.foreign))
-	p.enterStopped()
-	p.enterStopped()
-	require.EqualValues(t, 1, testutil.ToFloat64(p.met.foreign))
+	require.EqualValues(t, 1, testutil.ToFloat64(p.met.Foreign))
 }
 
 // The ledger can't be told of a failure: the retry goes back to where the
@@ -481,7 +453,6 @@ func TestEpochIsAskedForAgain(t *testing.T) {
 	r.write(0, rawBatch{base: 0, n: 1})
 	r.start()
 	r.reached(0, 1)
-	p := r.eng.Partition("t", 0)
 	began, fail := make(chan struct{}), make(chan struct{})
 	var puts atomic.Int32
 	r.store.mu.Lock()
@@ -504,16 +475,12 @@ func TestEpochIsAskedForAgain(t *testing.T) {
 			return 0, false
 		}
 	})
-	r.src.with("t", 0, func(l *fakeLog) { // another leader has other records
+	r.src.with("t", 0, func(l *fakeLog) { // another leader has other records, which empties the queue
 		l.truncate(1)
 		l.append(rawBatch{base: 1, n: 1}.bytes())
 		l.append(rawBatch{base: 2, n: 1, epoch: 2}.bytes())
 		l.epoch = 2
 	})
-	p.mu.Lock()
-	p.dropQueue()
-
-	p.mu.Unlock()
 	r.meta()
 	<-sent
 	close(fail)

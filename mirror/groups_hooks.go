@@ -70,7 +70,7 @@ func (m *Manager) groupSyncOf(s *source) error {
 			p.passStart(start)
 		}
 	}
-	o.Moves = func() uint64 { return s.engine.moves.Load() }
+	o.Moves = func() uint64 { return s.engine.workers.Moves() }
 	o.Look = func() map[partkey.Key]groups.Look {
 		mine, all := m.owned.Mine(), s.engine.all()
 		out := make(map[partkey.Key]groups.Look, len(all))
@@ -116,7 +116,7 @@ func (s *source) sourceNotes(ctx context.Context) (groupreport.Notes, error) {
 }
 
 // replaced reports whether the source has another topic under the name than the one that was mirrored. mu is held.
-func (p *pipeline) replaced() bool {
+func (p *Partition) replaced() bool {
 	return p.src.Known && !p.src.ID.IsZero() && p.src.ID != p.mirroredID()
 }
 
@@ -134,18 +134,17 @@ func (p *stopping) lastGroups(ctx context.Context, st *epoch.Stop, l *epoch.Log)
 	if was := st.Book.Log.Open(); was == nil || was.Kind == epoch.Native || l.Open() == nil {
 		return true // nothing was mirrored since clients last wrote here, so their commits stand
 	}
-	if !p.gated() || p.groupsDone != nil && p.groupsDone.Opened == st.Opened {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		*l = *l.AdvanceStart(min(p.allowedStart(), l.Open().VStart))
+	if p.eng.LastGroups == nil || p.groupsDone != nil && p.groupsDone.Opened == st.Opened {
+		*l = *l.AdvanceStart(min(p.pipe.Snapshot().AllowedStart, l.Open().VStart))
 		return true
 	}
 	p.groupsDone = new(*st) // a copy, so that a span that is opened again gets another sync
 	final := groups.Final(l)
 	p.mu.Lock()
+	s := p.look()
 	final.Refill, final.TopicID, final.Replaced = p.refill(), p.rec.SourceTopicID, p.replaced()
-	final.Following = p.since.Sub(p.stats.lastFetch) < p.eng.Tuning.FetchWaitMax+measureLife
-	final.NextStart = p.heldStart(l)
+	final.Following = p.since.Sub(s.LastFetch) < p.eng.Tuning.FetchWaitMax+measureLife
+	final.NextStart = heldStart(s, l)
 	p.mu.Unlock()
 	if err := p.eng.LastGroups(ctx, partKey{partkey.Of(p.topic, p.partition)}, groupBounds{final}); err != nil && ctx.Err() == nil {
 		p.slog.Warn("group offsets are not synced up to the stop: the offsets of the last sync remain", "err", err)
@@ -158,7 +157,8 @@ func (p *stopping) lastGroups(ctx context.Context, st *epoch.Stop, l *epoch.Log)
 func (p *Partition) groupBounds() (groups.Bounds, groups.Reason) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.rec == nil || p.log == nil || p.log.Open() == nil {
+	s := p.look()
+	if p.rec == nil || p.rec.Work().Open() == nil {
 		return groups.Bounds{}, groups.NotReady
 	}
 	switch p.rec.State {
@@ -173,28 +173,28 @@ func (p *Partition) groupBounds() (groups.Bounds, groups.Reason) {
 		return groups.Bounds{}, groups.Stopped
 	}
 	resting := p.everRan && (is[failed](p.state) || is[idle](p.state) && p.rec.State == epoch.StatePaused)
-	if !is[running](p.state) && !resting || p.log.Open().Kind != epoch.Mirrored {
+	if !s.Flowing && !resting || p.rec.Work().Open().Kind != epoch.Mirrored {
 		return groups.Bounds{}, groups.NotReady
 	}
 	refill := p.refill()
-	if p.tail.Position < refill.To && (p.stats.sourceEnd < 0 || p.tail.Position < p.stats.sourceEnd) {
+	if s.Tail.Position < refill.To && (s.SourceEnd < 0 || s.Tail.Position < s.SourceEnd) {
 		return groups.Bounds{}, groups.NotReady // no group may be clamped to an end that is about to come back
 	}
 	if p.shadowing() { // groups follow the shown log until the switch (H15)
-		if !p.prepared() {
+		if !s.Shown.Known {
 			return groups.Bounds{}, groups.NotReady
 		}
 		l := &p.rec.Log
-		v := max(p.shown.VEnd, min(l.Start, p.shown.Position))
+		v := max(s.Shown.VEnd, min(l.Start, s.Shown.Position))
 		return groups.Bounds{
-			Log: l, Start: l.Start, End: v, Position: max(p.shown.Position, v), Verified: -1, Rebuild: p.anew.rebuild(), Refill: refill,
-			NextStart: p.heldStart(p.log), TopicID: p.rec.SourceTopicID, Replaced: p.replaced(),
+			Log: l, Start: l.Start, End: v, Position: max(s.Shown.Position, v), Verified: -1, Rebuild: p.anew.rebuild(), Refill: refill,
+			NextStart: heldStart(s, p.rec.Work()), TopicID: p.rec.SourceTopicID, Replaced: p.replaced(),
 		}, 0
 	}
-	v := max(p.tail.VEnd, min(p.log.Start, p.tail.Position))
+	v := max(s.Tail.VEnd, min(p.rec.Work().Start, s.Tail.Position))
 	return groups.Bounds{
-		Log: p.log, Start: p.log.Start, End: v, Position: max(p.tail.Position, v), Verified: p.stats.verified, Rebuild: p.anew.rebuild(), Refill: refill,
-		NextStart: p.heldStart(p.log), TopicID: p.rec.SourceTopicID, Replaced: p.replaced(),
+		Log: p.rec.Work(), Start: p.rec.Work().Start, End: v, Position: max(s.Tail.Position, v), Verified: s.Verified, Rebuild: p.anew.rebuild(), Refill: refill,
+		NextStart: heldStart(s, p.rec.Work()), TopicID: p.rec.SourceTopicID, Replaced: p.replaced(),
 	}, 0
 }
 
@@ -237,11 +237,12 @@ func (s *source) groupReach() map[partkey.Key]groups.Reach {
 // kept is the source offset below which all committed records would outlive this process, because they are written or
 // spooled. The last sync of a switch also counts the window that the stop appends: the source lives, and the switch
 // compares the ends before it lets clients in. mu is held.
-func (p *pipeline) kept(fenced bool) int64 {
+func (p *Partition) kept(fenced bool) int64 {
+	s := p.look()
 	if fenced && is[stopping](p.state) {
-		return p.inHand()
+		return s.InHand
 	}
-	return max(p.tail.Position, min(p.txns.window.SpooledEnd(), p.inHand()))
+	return s.Kept
 }
 
 // storedReach is what the ledger says about a partition's progress.

@@ -7,7 +7,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
 // A last sync lowers commits to the start of the native span. That is right only
@@ -18,8 +17,7 @@ func TestLastGroupsOnlyForANewSpan(t *testing.T) {
 	native, err := mirrored.OpenNative(10, 11, 0, 1000)
 	require.NoError(t, err)
 	syncs := 0
-	p := &stopping{Partition: named("t", 0)}
-	p.eng, p.rec = &Engine{}, &ledger.Record{}
+	p := &stopping{Partition: runningPartition(t)}
 	p.eng.LastGroups = func(context.Context, partKey, groupBounds) error { syncs++; return nil }
 	require.True(t, p.lastGroups(t.Context(), &epoch.Stop{Book: epoch.Book{Log: native}}, native))
 	require.Zero(t, syncs)

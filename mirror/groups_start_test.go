@@ -85,7 +85,7 @@ func TestR9OutOfRangeWaitsForTheGate(t *testing.T) {
 		"it takes too long": func(p *Partition) {
 			p.mu.Lock()
 			defer p.mu.Unlock()
-			p.start.overtaken = time.Now().Add(-groups.StuckLimit)
+			p.overtaken = time.Now().Add(-groups.StuckLimit)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -111,7 +111,7 @@ func TestR9CountsNothingThatIsOnlyInMemory(t *testing.T) {
 		eventually(t, "the reach", func() bool { return b.partition(func(p *Partition) bool { return p.kept(true) == want }) })
 	}
 	kept(1)
-	require.True(t, b.eng.Partition("t", 0).spill(t.Context()))
+	b.eng.Partition("t", 0).pipe.HandOver(t.Context())
 	kept(4)
 	a.cutOff()
 	b.run()

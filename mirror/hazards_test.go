@@ -3,11 +3,9 @@ package mirror
 import (
 	"fmt"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
@@ -81,29 +79,18 @@ func TestH12WhatMayHaveBeenShown(t *testing.T) {
 // H12: what the source says of its end counts only as far as it can: not of a new leader's, whose high watermark is
 // still below the position. Until then the checkpoint doesn't say that it knows.
 func TestH12SourceThatLags(t *testing.T) {
-	r := newRig(t, 1)
-	r.write(0, rawBatch{base: 0, n: 5})
-	r.start()
-	r.reached(0, 5)
-	p := r.eng.Partition("t", 0)
-	r.stop()
-	p.state, p.mayShow, p.saved = &running{p}, -1, ledger.Checkpoint{}
-	answer := func(end int64) (ledger.Tail, ledger.Checkpoint) {
-		a := kmsg.NewFetchResponseTopicPartition()
-		a.HighWatermark, a.LastStableOffset, a.LogStartOffset = end, end, 0
-		require.False(t, p.took(p.token, fetchSpec{offset: 5, current: -1}, &a, nil, time.Now()))
-		cp, ok := p.checkpoint(false, false)
-		require.True(t, ok)
-		return p.live.Tail(), cp
-	}
-	tail, cp := answer(3)
-	require.False(t, tail.Sure)
+	p := runningPartition(t)
+	s := p.pipe.Snapshot()
+	s.SourceEnd = 3 // see TestH12ALaggingSourceMakesNothingSure of the pipeline
+	cp, ok := p.checkpointOf(s, false, false)
+	require.True(t, ok)
 	require.EqualValues(t, -1, cp.SourceEnd)
-	tail, cp = answer(8)
-	require.True(t, tail.Sure)
-	require.EqualValues(t, 8, tail.EverShown)
+	p.pipe.Advance(Done{Cut: new(int64(8)), Switched: true}) // publishes, as the source's answer does
+	s = p.pipe.Snapshot()
+	s.SourceEnd = 8
+	cp, ok = p.checkpointOf(s, false, false)
+	require.True(t, ok)
 	require.Equal(t, []int64{8, 8}, []int64{cp.EndShown, cp.SourceEnd})
-	p.state = &closed{}
 }
 
 // H2: a produce timed out, and lands in front of the first batch of the new

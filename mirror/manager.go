@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
@@ -166,7 +167,7 @@ func (m *Manager) newSource(o MirrorOptions, memory *Memory, metrics *Metrics) (
 		o.Groups.Filter = m.withDrills(o.Name, o.Groups.Filter)
 	}
 	s := &source{
-		o: o, m: m, log: m.log.With("mirror", o.Name), client: client, wake: make(wakeChan, 1), led: sourceLedger{turn: make(chan struct{}, 1)},
+		o: o, m: m, log: m.log.With("mirror", o.Name), client: client, wake: make(jobs.Wake, 1), led: sourceLedger{turn: make(chan struct{}, 1)},
 		admin: kadm.NewClient(client), filter: m.withDrills(o.Name, o.Filter),
 	}
 	s.topics = m.newSyncer(s)

@@ -1,7 +1,6 @@
 package mirror
 
 import (
-	"cmp"
 	"errors"
 	"time"
 
@@ -19,7 +18,7 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 	for _, s := range m.sources {
 		x := judged.Sample{
 			Mirror: s.o.Name, Quiet: probeSilence + 2*s.engine.Tuning.FetchWaitMax, Groups: judged.Groups{Off: true},
-			SourceQuota: s.engine.quotas.source.Throttles(now), DestinationQuota: s.engine.quotas.dest.Throttles(now),
+			SourceQuota: s.engine.workers.SourceQuota.Throttles(now), DestinationQuota: s.engine.workers.DestQuota.Throttles(now),
 			Partitions: make([]judged.Reading, 0, len(entries)/len(m.sources)), Findings: s.findings(),
 		}
 		x.Away, x.Alive = s.reach.cause()
@@ -98,52 +97,4 @@ func (s *source) findings() (out judged.Findings) {
 		}
 	}
 	return out
-}
-
-func (p *Partition) measure(r *judged.Reading, now time.Time) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	meter, high, position := &p.stats.exposure, p.stats.sourceHigh, p.knownPosition()
-	r.Heard, r.Fetched, r.Rate = p.stats.lastFetch, p.stats.lastFetch, meter.Rate(p.stats.bytes, now)
-	if h := p.probe.high; h.at.After(r.Heard) {
-		r.Heard, high = h.at, h.offset
-		// Only a fetch shows that a new leader has the same records at these offsets.
-		if p.stats.verified == p.src.Epoch {
-			meter.Told(h.offset, h.at, position)
-		}
-	}
-	r.SourceError, r.DestinationError = p.blame()
-	if position < 0 || is[aligning](p.state) {
-		return
-	}
-	inHand := position
-	if p.everRan {
-		inHand = p.inHand()
-	}
-	r.Safe, r.Stored = meter.Safe(inHand), meter.Safe(position)
-	r.Queued, r.Held = len(p.queue) > 0 || p.inflight != nil, p.heldStatus()
-	if high >= 0 {
-		r.Records = max(high-max(inHand, p.stats.sourceStart), 0)
-	}
-	if r.Records >= 0 && p.stats.records > 0 {
-		r.Bytes = int64(float64(r.Records) * float64(p.stats.bytes) / float64(p.stats.records))
-	}
-	if r.Records == 0 && !r.Queued {
-		meter.Wrote(nil) // a recovery may have found the batch whose answer was an error
-	}
-}
-
-// blame says which cluster keeps the partition from mirroring, if one does. mu is held.
-func (p *Partition) blame() (source, destination string) {
-	switch refusal := p.stats.exposure.Refusal; {
-	case refusal != nil:
-		return "", refusal.Error()
-	case p.dst.Known && p.dst.Broker < 0:
-		return "", "they have no leader there: a broker is down, or its disk is full or broken"
-	case p.src.Known && p.src.Broker < 0:
-		return cmp.Or(p.errOp, "they have no leader there"), ""
-	case is[recovering](p.state) && p.src.Known && !p.probe.high.stale && p.errOp != p.rec.Error:
-		return "", p.errOp // a recovery reads the destination's log
-	}
-	return p.errOp, ""
 }

@@ -111,7 +111,7 @@ func (m *Manager) follow(ctx context.Context) error {
 			news, soon = false, nil
 			m.metrics.owned(len(m.owned.List()))
 			for _, s := range m.sources {
-				s.wake.wake()
+				s.wake.Wake()
 				s.topics.Gained()
 			}
 		case news && soon == nil:

@@ -268,7 +268,7 @@ func (m *Manager) notice(ctx context.Context) error {
 			m.keep(ctx)
 			for _, s := range m.sources {
 				if s.stale() {
-					s.wake.wake()
+					s.wake.Wake()
 				}
 			}
 		} else {
@@ -298,7 +298,7 @@ func (m *Manager) noticed(ctx context.Context, feed *ledger.Feed) {
 				p.poke()
 			}
 			if s.misfit(k, e, p, mine) {
-				s.wake.wake()
+				s.wake.Wake()
 			}
 		}
 		p := m.keeper.Partition(topic, partition)

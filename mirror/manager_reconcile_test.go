@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
@@ -32,7 +33,7 @@ func looked(tb testing.TB, n int) *source {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MaxBufferedRecords(n+1))
 	require.NoError(tb, err)
 	defer cl.Close()
-	s := &source{o: MirrorOptions{Name: "m"}, log: quiet, wake: make(wakeChan, 1)}
+	s := &source{o: MirrorOptions{Name: "m"}, log: quiet, wake: make(jobs.Wake, 1)}
 	synced := map[string]*topics.Topic{}
 	for i := range n {
 		r := &ledger.Record{

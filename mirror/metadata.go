@@ -20,6 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 )
 
@@ -56,7 +57,7 @@ type PartitionMeta struct {
 }
 
 func (c *Cluster) leader(topic string, p int32) conns.Leader {
-	l := conns.Leader{Broker: -1, Epoch: -1}
+	l := conns.NoLeader()
 	if c == nil {
 		return l
 	}
@@ -78,16 +79,16 @@ type poller struct {
 	cl     *kgo.Client
 	topics func() []string
 	set    func(*Cluster)
-	wake   wakeChan
+	wake   jobs.Wake
 	failed func(error)
 }
 
 func newPoller(cl *kgo.Client, topics func() []string, set func(*Cluster), failed func(error)) *poller {
-	return &poller{cl: cl, topics: topics, set: set, wake: make(wakeChan, 1), failed: failed}
+	return &poller{cl: cl, topics: topics, set: set, wake: make(jobs.Wake, 1), failed: failed}
 }
 
 // refresh asks for newer metadata soon; it doesn't block.
-func (p *poller) refresh() { p.wake.wake() }
+func (p *poller) refresh() { p.wake.Wake() }
 
 func (p *poller) run(ctx context.Context) error {
 	told := ""

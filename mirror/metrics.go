@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"math"
+	"strconv"
 	"sync"
 	"time"
 
@@ -75,24 +76,33 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 
 // partMetrics are the counters of one partition, bound to their labels once.
 type partMetrics struct {
-	m                              *Metrics
-	mirror, topic                  string
-	bytes, batches                 prometheus.Counter
-	records, slow, merged, foreign prometheus.Counter
-	gaps, gapOffsets, lateCopies   prometheus.Counter
-	past                           *incidents
+	Counters
+	m                *Metrics
+	mirror, topic    string
+	gaps, gapOffsets prometheus.Counter
+	past             *incidents
 }
 
 func (m *Metrics) partition(mirror, topic string) partMetrics {
 	if ledger.DrillTopic(topic) {
 		topic = ledger.DrillPrefix // each drill has new names, whose series would pile up
 	}
+	of := func(v *prometheus.CounterVec) prometheus.Counter { return v.WithLabelValues(mirror, topic) }
 	return partMetrics{
-		m: m, mirror: mirror, topic: topic, past: &incidents{},
-		bytes: m.bytes.WithLabelValues(mirror, topic), batches: m.batches.WithLabelValues(mirror, topic),
-		records: m.records.WithLabelValues(mirror, topic), slow: m.slow.WithLabelValues(mirror, topic), merged: m.merged.WithLabelValues(mirror, topic),
-		foreign: m.foreign.WithLabelValues(mirror, topic),
-		gaps:    m.gaps.WithLabelValues(mirror, topic), gapOffsets: m.gapOffsets.WithLabelValues(mirror, topic), lateCopies: m.lateCopies.WithLabelValues(mirror, topic),
+		m: m, mirror: mirror, topic: topic, past: &incidents{}, gaps: of(m.gaps), gapOffsets: of(m.gapOffsets),
+		Counters: Counters{
+			Bytes: of(m.bytes), Batches: of(m.batches), Records: of(m.records), Slow: of(m.slow), Merged: of(m.merged),
+			Foreign: of(m.foreign), LateCopies: of(m.lateCopies),
+		},
+	}
+}
+
+// workers returns the metrics of one mirror's fetchers and writers.
+func (m *Metrics) workers(mirror string) pipeMetrics {
+	labels := prometheus.Labels{"mirror": mirror}
+	return pipeMetrics{
+		FetchErrors: m.fetchErrs.MustCurryWith(labels), ProduceErrors: m.produceErrs.MustCurryWith(labels),
+		Dials: m.dials.MustCurryWith(labels), Produced: m.produced.MustCurryWith(labels),
 	}
 }
 
@@ -102,12 +112,6 @@ func (p *partMetrics) generation(cause string) {
 
 func (p *partMetrics) failures(reason string) {
 	p.m.fails.WithLabelValues(p.mirror, p.topic, reason).Inc()
-}
-
-func (p *partMetrics) fetchError(code string) { p.m.fetchErrs.WithLabelValues(p.mirror, code).Inc() }
-
-func (p *partMetrics) produceError(code string) {
-	p.m.produceErrs.WithLabelValues(p.mirror, code).Inc()
 }
 
 func (m *Metrics) add(p *Partition) { m.mu.Lock(); m.parts[p] = struct{}{}; m.mu.Unlock() }
@@ -152,17 +156,18 @@ func (p *Partition) lag() Lag {
 	if p.rec != nil && (p.rec.State == epoch.StateStopped || p.rec.State == epoch.StateStopping) {
 		return l
 	}
-	end, current := p.measuredEnd()
-	position := p.knownPosition()
+	s := p.look()
+	end, current := p.measuredEnd(s)
+	position := p.knownPosition(s)
 	l.Unknown = !current || position < 0
-	if l.Unknown || time.Since(p.stats.lastFetch) > staleAfter {
-		l.Time = time.Since(p.stats.caughtUp)
+	if l.Unknown || time.Since(s.LastFetch) > staleAfter {
+		l.Time = time.Since(s.CaughtUp)
 	}
 	if position >= 0 && end > position {
 		l.Offsets = end - position
-		l.Time = time.Since(p.stats.caughtUp)
-		if p.stats.records > 0 {
-			l.Bytes = int64(float64(l.Offsets) * float64(p.stats.bytes) / float64(p.stats.records))
+		l.Time = time.Since(s.CaughtUp)
+		if s.Records > 0 {
+			l.Bytes = int64(float64(l.Offsets) * float64(s.Bytes) / float64(s.Records))
 		}
 	}
 	return l
@@ -237,15 +242,10 @@ func collectLag(ch chan<- prometheus.Metric, k absentKey, l Lag, failed bool) {
 
 // collectWindow reports on a partition that holds records behind an open transaction.
 func (p *Partition) collectWindow(ch chan<- prometheus.Metric) {
-	p.mu.Lock()
-	w := p.txns.window
-	_, size := w.Spooled()
-	full := w != nil && w.Full() && p.spoolErr() != nil
-	p.mu.Unlock()
-	if w != nil {
+	if w := p.pipe.Snapshot().Window; w.Open {
 		labels := []string{p.eng.Mirror, p.topic, itoa(p.partition)}
-		ch <- prometheus.MustNewConstMetric(descSpool, prometheus.GaugeValue, float64(size), labels...)
-		ch <- prometheus.MustNewConstMetric(descFull, prometheus.GaugeValue, oneIf(full), labels...)
+		ch <- prometheus.MustNewConstMetric(descSpool, prometheus.GaugeValue, float64(w.Spooled), labels...)
+		ch <- prometheus.MustNewConstMetric(descFull, prometheus.GaugeValue, oneIf(w.Full && w.SpoolErr != nil), labels...)
 	}
 }
 
@@ -310,3 +310,5 @@ func (m *managerMetrics) topicFailed(mirror, topic, reason string, failed bool) 
 }
 
 func (m *managerMetrics) aclsFailed(mirror string) { m.aclFailures.WithLabelValues(mirror).Inc() }
+
+func itoa(n int32) string { return strconv.Itoa(int(n)) }

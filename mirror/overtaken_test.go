@@ -12,27 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
-
-// The source may change its leader between a question and what is made of the
-// answer: the new one is asked for itself.
-func TestAnswerOvertakenByALeader(t *testing.T) {
-	p := runningPartition(t)
-	a := &ask{kind: askEpoch}
-	p.mu.Lock()
-	p.walk.Epoch = 0
-	p.question(a)
-	p.mu.Unlock()
-	p.setSource(conns.Leader{Broker: 1, Epoch: 1, Known: true}, true)
-	p.state.(*running).answered(a, 0)
-	_, _, st := p.fetchSpec(1, false, 1<<20, time.Now())
-	require.Equal(t, fetchNot, st, "the new leader is read without having been asked")
-	require.NotNil(t, p.todo.ask)
-	p.state.(*running).answered(p.todo.ask, 1)
-	_, _, st = p.fetchSpec(1, false, 1<<20, time.Now())
-	require.Equal(t, fetchReady, st)
-}
 
 // A ledger that refuses what a command asks for is not asked again and again,
 // although the failure to be written waits behind the command.

@@ -5,57 +5,77 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 )
 
-// Partition is one mirrored partition: a pipeline that fetchers and writers drive
-// (pipeline.go), and a goroutine that takes it from state to state (state.go). The
-// pipeline's lock guards the fields here too.
+// Partition is one mirrored partition. Its goroutine takes it from state to state (state.go), and owns the pipeline
+// that copies its batches.
 type Partition struct {
-	pipeline
-	waits
-	idleOnly bool   // the mirror doesn't select the topic: it can be stopped, and is not mirrored
-	stop     func() // ends run and waits for it
+	eng       *Engine
+	topic     string
+	partition int32
+	compacted bool
+	keepTombs time.Duration // the source's delete.retention.ms
+	idleOnly  bool          // the mirror doesn't select the topic: it can be stopped, and is not mirrored
+	pipe      *Pipeline
+	dest      *destlog.Reader
+	producers producers.Table // the newest batches of each producer on the source
+	slog      *slog.Logger
+	met       partMetrics
+	wake      jobs.Wake // wakes the goroutine
+	stop      func()    // ends run and waits for it
 
+	mu    sync.Mutex // guards all that follows
+	state state      // may still be running after the pipeline has halted, until look is called
+	waits
+	rec   *ledger.Record // the pipeline has the same one; see setRecord
+	live  *ledger.Live
 	tries []*ledger.Record // the ledger writes since rec that failed, and may have landed
 	// stepping is the ledger state that a transition began in. rec is ahead of it
 	// when a write of unknown outcome has landed.
 	stepping ledger.State
+	saved    ledger.Checkpoint // the checkpoint that was handed out last
 
-	probe   sourceProbe       // what a stop or a lag check heard from the source
-	lastTS  int64             // the largest timestamp of the last live batch in ms, or -1
-	outside int               // failures in a row for reasons outside of the data (failure.outside)
-	saved   ledger.Checkpoint // the checkpoint that was handed out last
-	closed  bool              // shutdown was called
-}
+	src, dst  conns.Leader // the pipeline has the same ones
+	goneSince time.Time    // since when the source's metadata lacks the topic
+	overtaken time.Time    // since when the source's log start lies above the position
+	probe     sourceProbe  // what a stop or a lag check heard from the source
 
-// named is a partition that has nothing but its name, for requests that take a list.
-func named(topic string, partition int32) *Partition {
-	return &Partition{pipeline: pipeline{topic: topic, partition: partition}}
+	everRan    bool  // the pipeline's tail is the end of the log
+	lastTS     int64 // the largest timestamp of the last live batch in ms, or -1
+	outside    int   // failures in a row for reasons outside of the data ([fault.Failure.Outside])
+	appended   int64 // the bytes that the pipeline had appended at the last failure
+	closed     bool  // shutdown was called
+	compaction       // shadow.go
 }
 
 func newPartition(e *Engine, s Spec) *Partition {
-	p := &Partition{idleOnly: s.Idle, stop: func() {}, lastTS: -1, saved: ledger.Checkpoint{Position: -1}}
-	p.pipeline = pipeline{
-		eng: e, topic: s.Topic, partition: s.Partition, compacted: s.Compacted, dest: e.reader(s.Topic, s.Partition, s.Compacted),
+	p := &Partition{
+		eng: e, topic: s.Topic, partition: s.Partition, compacted: s.Compacted, keepTombs: s.KeepsTombs, idleOnly: s.Idle,
+		dest: e.reader(s.Topic, s.Partition, s.Compacted),
 		slog: e.Logger.With("mirror", e.Mirror, "topic", s.Topic, "partition", s.Partition),
 		met:  e.Metrics.partition(e.Mirror, s.Topic),
-		of:   p, wake: make(wakeChan, 1), state: &idle{}, todo: todo{advance: -1},
-		reading:    reading{src: conns.Leader{Broker: -1, Epoch: -1}, asked: -1, held: heldBack{offset: -1}},
-		writing:    writing{dst: conns.Leader{Broker: -1, Epoch: -1}, unsure: -1, mayShow: -1},
-		compaction: compaction{keepTombs: s.KeepsTombs},
-		stats:      stats{sourceStart: -1, sourceEnd: -1, sourceHigh: -1, verified: -1, caughtUp: time.Now()},
+		wake: make(jobs.Wake, 1), stop: func() {}, state: &idle{},
+		src: conns.NoLeader(), dst: conns.NoLeader(), lastTS: -1, saved: ledger.Checkpoint{Position: -1},
 	}
 	if p.keepTombs <= 0 {
 		p.keepTombs = 24 * time.Hour // Kafka's default
 	}
+	p.pipe = newPipeline(e.workers, pipeOptions{
+		Topic: s.Topic, Partition: s.Partition, Compacted: s.Compacted, KeepTombs: p.keepTombs,
+		Logger: p.slog, Counters: p.met.Counters, Producers: &p.producers, Wake: p.wake.Wake,
+	})
 	e.Metrics.add(p)
 	return p
 }
@@ -71,14 +91,20 @@ func (t tries) failed(cause string) int {
 	return n
 }
 
-// setTodoErr makes the partition fail. mu is held.
-func (p *pipeline) setTodoErr(err error) {
+// mayFail reports whether an error can make the partition FAILED now. mu is held.
+func (p *Partition) mayFail() bool {
 	switch p.state.(type) {
 	case *closed, *failed, *stopped, *idle:
-		return
+		return false
 	}
-	p.todo.err = err
-	p.wake.wake()
+	return true
+}
+
+// fail makes the partition fail if it may. mu is held.
+func (p *Partition) fail(err error) {
+	if p.mayFail() {
+		p.pipe.Fail(err)
+	}
 }
 
 // run is the partition's own goroutine.
@@ -105,23 +131,23 @@ func (p *Partition) run(ctx context.Context) {
 			p.slog.Info("another instance owns the partition now")
 			p.mu.Lock()
 			p.state = &closed{}
-			p.dropQueue()
+			p.pipe.Halt()
 			p.live.Retract()
 			p.mu.Unlock()
 			p.eng.Fenced(p.topic, p.partition)
 			return
 		default:
-			p.note(err)
+			p.pipe.Note(err)
 			var f *fault.Failure
 			if errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.ClusterAuthorizationFailed) {
 				err = &fault.Failure{Reason: fault.Auth, Err: fmt.Errorf("the user of Lockstep lacks a right (source: READ and DESCRIBE on the topic; destination: READ, WRITE and DESCRIBE): %w", err)}
 			}
 			if errors.As(err, &f) {
 				p.mu.Lock()
-				failing := false
-				if p.todo.err == nil { // otherwise a failing command keeps coming first, and needs the pause below
-					p.setTodoErr(f)
-					failing = p.todo.err != nil
+				// If a failure waits already, a failing command keeps coming first, and needs the pause below.
+				failing := p.mayFail() && p.pipe.Needs().Err == nil
+				if failing {
+					p.pipe.Fail(f)
 				}
 				p.mu.Unlock()
 				if failing {
@@ -171,32 +197,22 @@ func (p *Partition) begin() bool {
 	if err != nil {
 		// The partition writes nothing. It reads a repaired entry at its next start.
 		p.state = &failed{Partition: p}
-		p.errOp = err.Error()
-		p.report()
+		p.pipe.SetRecord(nil, p.live)
+		p.pipe.SetError(err.Error(), true)
 		p.slog.Error("the ledger's entry can't be used", "err", err)
 		return false
 	}
-	p.rec, p.log = snap.Record, snap.Record.Work()
+	p.setRecord(snap.Record)
 	p.enter("take-over")
 	return true
-}
-
-// note remembers an error for describe and metrics.
-func (p *Partition) note(err error) {
-	p.mu.Lock()
-	if !is[failed](p.state) { // the reason for FAILED is more useful
-		p.errOp = err.Error()
-	}
-	p.report()
-	p.mu.Unlock()
 }
 
 // poke lets the partition look at the ledger again.
 func (p *Partition) poke() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.rec != nil && (p.command() != nil || p.superseded() || p.holdDue() || p.spoolJob() != nil) {
-		p.wake.wake()
+	if p.rec != nil && (p.command() != nil || p.superseded() || p.holdDue() || p.pipe.Needs().Chore != nil) {
+		p.wake.Wake()
 	}
 }
 
@@ -205,40 +221,46 @@ func (p *Partition) poke() {
 func (p *Partition) checkpoint(final, clean bool) (cp ledger.Checkpoint, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.rec == nil || p.log == nil || p.log.Open() == nil || p.live == nil {
+	return p.checkpointOf(p.look(), final, clean)
+}
+
+// checkpointOf is checkpoint for one moment of the pipeline. mu is held.
+func (p *Partition) checkpointOf(s Snapshot, final, clean bool) (cp ledger.Checkpoint, ok bool) {
+	if p.rec == nil || p.rec.Work().Open() == nil || p.live == nil {
 		return cp, false
 	}
 	paused := is[idle](p.state) && p.everRan && p.rec.State == epoch.StatePaused
-	if !is[running](p.state) && !paused && (!final || !is[closed](p.state) || !clean) || p.suspect != nil || p.awaits > p.tail.Position && !p.shadowing() {
+	if !s.Flowing && !paused && (!final || !is[closed](p.state) || !clean) || s.Suspect != nil || p.awaits > s.Tail.Position && !p.shadowing() {
 		return cp, false
 	}
 	cp = ledger.Checkpoint{
-		Topic: p.topic, Partition: p.partition, Lineage: p.rec.Lineage, Gen: p.tail.Gen, Under: p.tail.Under,
-		V: p.tail.VEnd, ChainEnd: p.tail.ChainEnd, P: p.tail.P,
-		Position: p.tail.Position, LastEpoch: p.tail.Epoch,
-		EndShown: p.live.Tail().EverShown, SourceEnd: p.stats.sourceEnd, Open: p.tail.OpenAt,
+		Topic: p.topic, Partition: p.partition, Lineage: p.rec.Lineage, Gen: s.Tail.Gen, Under: s.Tail.Under,
+		V: s.Tail.VEnd, ChainEnd: s.Tail.ChainEnd, P: s.Tail.P,
+		Position: s.Tail.Position, LastEpoch: s.Tail.Epoch,
+		EndShown: p.live.Tail().EverShown, SourceEnd: s.SourceEnd, Open: s.Tail.OpenAt,
 		Released: final && clean, StateEpoch: p.rec.StateEpoch,
 	}
 	if p.shadowing() {
 		cp.EndShown = max(cp.EndShown, p.rec.Shadow.Target)
 	}
-	if p.mayShow < 0 {
+	if s.MayShow < 0 {
 		cp.SourceEnd = -1 // readers may have seen more than the end that the source reported
 	}
-	// On a compacted topic the time counts even if nothing else is new (M26).
-	if p.compacted && (p.caught.IsZero() || p.caught.Sub(p.saved.CaughtUp) < p.keepTombs/24 && !p.saved.CaughtUp.IsZero()) {
+	// On a compacted topic the time counts even if nothing else is new, because a mirror that was away for
+	// long may have missed tombstones (M26).
+	if p.compacted && (s.Caught.IsZero() || s.Caught.Sub(p.saved.CaughtUp) < p.keepTombs/24 && !p.saved.CaughtUp.IsZero()) {
 		cp.CaughtUp = p.saved.CaughtUp
 	} else if p.compacted {
-		cp.CaughtUp = p.caught
+		cp.CaughtUp = s.Caught
 	}
 	if cp == p.saved {
 		return cp, false
 	}
 	if p.compacted {
-		cp.CaughtUp = p.caught
+		cp.CaughtUp = s.Caught
 	}
 	p.saved = cp
-	cp.CaughtUp = p.caught // tells an owner that never reaches the source when it was last heard
+	cp.CaughtUp = s.Caught // tells an owner that never reaches the source when it was last heard
 	cp.At = time.Now()
 	return cp, true
 }
@@ -247,28 +269,10 @@ func (p *Partition) checkpoint(final, clean bool) (cp ledger.Checkpoint, ok bool
 // is known.
 func (p *Partition) quiesce(ctx context.Context) bool {
 	p.mu.Lock()
-	was := p.state
+	sure := p.pipe.Halt() || is[idle](p.state) && p.everRan
 	p.state = &closed{}
-	p.dropQueue()
-	var settled chan struct{}
-	if p.inflight != nil {
-		settled = make(chan struct{})
-		p.idle = settled
-	}
 	p.mu.Unlock()
-	if !is[running](was) && (!is[idle](was) || !p.everRan) {
-		return false
-	}
-	if settled != nil {
-		select {
-		case <-settled:
-		case <-ctx.Done():
-			return false
-		}
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.unsure < 0
+	return sure && p.pipe.Drain(ctx)
 }
 
 // shutdown forgets everything; the partition is not used again.
@@ -280,13 +284,7 @@ func (p *Partition) shutdown() {
 	}
 	p.closed = true
 	p.state = &closed{}
-	p.inflight = nil
-	p.dropQueue()
-	p.dropWindows()
-	p.settled()
-	if p.live != nil {
-		p.live.Retract()
-	}
+	p.pipe.Close()
 	p.eng.Metrics.remove(p)
 }
 
@@ -312,12 +310,13 @@ type Status struct {
 func (p *Partition) Status() Status {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	now := p.look()
 	s := Status{
-		State: epoch.StateUnknown, Failed: is[failed](p.state), Error: p.errOp,
-		Position: p.tail.Position, VirtualEnd: p.tail.VEnd,
-		SourceStart: p.stats.sourceStart, SourceEnd: p.stats.sourceEnd,
+		State: epoch.StateUnknown, Failed: is[failed](p.state), Error: now.Error,
+		Position: now.Tail.Position, VirtualEnd: now.Tail.VEnd,
+		SourceStart: now.SourceStart, SourceEnd: now.SourceEnd,
 		SourceEpoch: p.src.Epoch, DestEpoch: p.dst.Epoch,
-		LastFetch: p.stats.lastFetch, LastAppend: p.stats.lastAppend,
+		LastFetch: now.LastFetch, LastAppend: now.LastAppend,
 	}
 	s.Waiting = p.waiting
 	if p.rec != nil {
@@ -327,4 +326,10 @@ func (p *Partition) Status() Status {
 		s.State = epoch.StateFailed
 	}
 	return s
+}
+
+// mean returns how many bytes and offsets this partition has appended.
+func (p *Partition) mean() (bytes, offsets int64) {
+	s := p.pipe.Snapshot()
+	return s.Bytes, s.Records
 }

@@ -141,8 +141,7 @@ func (p *Partition) obey(ctx context.Context) error {
 	now := p.rec.State
 	st.rehearsed = time.Time{}
 	if now == epoch.StateStopped {
-		p.errOp = "" // clears the reason why a start was held
-		p.report()
+		p.pipe.SetError("", false) // clears the reason why a start was held
 	}
 	switch {
 	case refused != "":
@@ -156,10 +155,7 @@ func (p *Partition) obey(ctx context.Context) error {
 	if now == was {
 		return nil
 	}
-	if now == epoch.StateStopping || now == epoch.StatePausing {
-		p.dropQueue() // the new state waits for the write in flight
-	}
-	p.errOp = ""
+	p.pipe.SetError("", false)
 	p.enter("resume")
 	return nil
 }

@@ -26,18 +26,16 @@ func (p *Partition) reread(ctx context.Context, c conns.Broker, l *epoch.Log, ds
 	p.lastTS = got.LastTS
 	p.mu.Unlock()
 	if got.Foreign > 0 {
-		p.met.foreign.Add(float64(got.Foreign))
+		p.met.Foreign.Add(float64(got.Foreign))
 		p.met.past.direct.Store(new(time.Now()))
 	}
 	return got.Recovered, got.Anchor, nil
 }
 
-// memory is what this owner remembers. mu is held.
-func (p *Partition) memory() destlog.Written {
-	m := destlog.Written{Known: p.everRan, Tail: p.tail, Recent: p.recent.list(), Unsure: p.unsure}
-	if p.suspect != nil {
-		m.Below = p.suspect.from
-	}
+// written is what this owner knows about its own writes. mu is held.
+func (p *Partition) written() destlog.Written {
+	m := p.pipe.Written()
+	m.Known = p.everRan
 	return m
 }
 

@@ -92,8 +92,15 @@ func (p *Partition) putBy(ctx context.Context, store func(context.Context, *ledg
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.rec, p.log, p.tries = next, next.Work(), nil
+	p.setRecord(next)
+	p.tries = nil
 	return nil
+}
+
+// setRecord adopts a record. mu is held.
+func (p *Partition) setRecord(rec *ledger.Record) {
+	p.rec = rec
+	p.pipe.SetRecord(rec, p.live)
 }
 
 // putAnyway is like put, for a change that depends on neither the log nor the state.
@@ -115,7 +122,11 @@ func (p *Partition) reload() (moved bool) {
 		return false
 	}
 	was := p.rec
-	p.rec, p.log = s.Record, s.Record.Work()
+	p.rec = s.Record
+	defer p.setRecord(s.Record) // last, because the pipeline must not go on in a log that has moved
+	if is[running](p.state) {
+		p.failIfRecreated()
+	}
 	if was.State == s.Record.State && was.Lineage == s.Record.Lineage && reflect.DeepEqual(&was.Log, s.Log) && reflect.DeepEqual(was.Shadow, s.Record.Shadow) && slices.Equal(was.Pairs, s.Record.Pairs) {
 		return false
 	}
@@ -124,7 +135,7 @@ func (p *Partition) reload() (moved bool) {
 	}
 	if is[running](p.state) || is[recovering](p.state) {
 		p.slog.Warn("the partition's record in the ledger has changed: the log is read again")
-		p.doubt("ledger", regen{force: true})
+		p.doubt(regen{why: "ledger", force: true})
 	}
 	return true
 }

@@ -55,26 +55,26 @@ const measureLife = 1500 * time.Millisecond
 
 // fetchesAnswered reports whether the source's present leader answers the
 // partition's fetches. mu is held.
-func (p *Partition) fetchesAnswered() bool {
-	return is[running](p.state) && p.errOp == "" && p.todo.ask == nil && p.stats.verified == p.src.Epoch &&
-		time.Since(p.stats.lastFetch) < p.eng.Tuning.FetchWaitMax+measureLife
+func (p *Partition) fetchesAnswered(s Snapshot) bool {
+	return s.Flowing && s.Error == "" && !s.Asking && s.Verified == p.src.Epoch &&
+		time.Since(s.LastFetch) < p.eng.Tuning.FetchWaitMax+measureLife
 }
 
 // measuredEnd returns the source's last known end, -1 if there is none, and
 // reports whether it is current. mu is held.
-func (p *Partition) measuredEnd() (end int64, current bool) {
-	answered := p.fetchesAnswered()
-	if h := p.probe.high; !answered && h.at.After(p.stats.lastFetch) {
+func (p *Partition) measuredEnd(s Snapshot) (end int64, current bool) {
+	answered := p.fetchesAnswered(s)
+	if h := p.probe.high; !answered && h.at.After(s.LastFetch) {
 		return h.offset, !h.stale && time.Since(h.at) < probeEvery+measureLife
 	}
-	return p.stats.sourceEnd, answered
+	return s.SourceEnd, answered
 }
 
 // knownPosition is how far the partition is mirrored, -1 if that is not known.
 // An owner that found it paused has only the checkpoint. mu is held.
-func (p *Partition) knownPosition() int64 {
+func (p *Partition) knownPosition(s Snapshot) int64 {
 	if p.everRan {
-		return p.tail.Position
+		return s.Tail.Position
 	}
 	if e := p.eng.Store.Partition(p.topic, p.partition); e != nil && e.Checkpoint != nil {
 		return e.Checkpoint.Position
@@ -102,8 +102,9 @@ func (p *Partition) holdsBack(cmd *ledger.Command) bool {
 func (p *Partition) tellLeft(left *ledger.Left) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	heard := p.stats.lastFetch
-	left.SourceEnd = max(left.SourceEnd, p.stats.sourceHigh)
+	s := p.look()
+	heard := s.LastFetch
+	left.SourceEnd = max(left.SourceEnd, s.SourceHigh)
 	if h := p.probe.high; h.at.After(heard) {
 		heard, left.SourceEnd = h.at, max(left.SourceEnd, h.offset)
 	}
@@ -139,21 +140,22 @@ func (p *Partition) heldStop() *ledger.Command {
 func (p *Partition) sight(refused string) catchup.Sight {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	s := p.look()
 	x := catchup.Sight{
-		Mine: true, Position: p.knownPosition(), Appended: p.stats.lastAppend,
-		Agreed:  p.fetchesAnswered() && !p.shadowing(),
+		Mine: true, Position: p.knownPosition(s), Appended: s.LastAppend,
+		Agreed:  p.fetchesAnswered(s) && !p.shadowing(),
 		Failed:  p.rec.State == epoch.StateFailed,
 		Excused: p.dst.Known && p.dst.Broker < 0,
-		Trouble: cmp.Or(p.errOp, p.rec.Error),
+		Trouble: cmp.Or(s.Error, p.rec.Error),
 	}
-	x.Position = max(x.Position, p.inHand())
+	x.Position = max(x.Position, s.InHand)
 	switch {
-	case p.inHand() > p.tail.Position:
+	case s.InHand > s.Tail.Position:
 		x.Appended = time.Now() // records behind an open transaction may be new
-	case p.stats.highMoved.Before(x.Appended): // the mirror has only worked off a backlog since then
-		x.Appended = p.stats.highMoved
+	case s.HighMoved.Before(x.Appended): // the mirror has only worked off a backlog since then
+		x.Appended = s.HighMoved
 	}
-	if err := p.spoolErr(); err != nil {
+	if err := s.Window.SpoolErr; err != nil {
 		x.Trouble = err.Error()
 	}
 	if len(p.waiting) > 0 {
@@ -179,7 +181,7 @@ func (p *Partition) decide(v stopVerdict) {
 	if s, ok := p.state.(*failed); ok {
 		s.retryAt = time.Now() // its next try may be minutes away
 	}
-	p.wake.wake()
+	p.wake.Wake()
 }
 
 // producerTable returns the partition's record, its table of producers, and the offset up to which that is filled.

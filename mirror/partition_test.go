@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
 )
 
@@ -34,13 +35,12 @@ func runningPartition(t testing.TB) *Partition {
 	})
 	p := newPartition(e, Spec{Topic: "t"})
 	require.True(t, p.begin())
-	p.src, p.dst = conns.Leader{Broker: 1, Known: true}, conns.Leader{Broker: 1, Known: true}
-	p.state = &recovering{Partition: p}
-	p.resume(p.dst, true, destlog.Tail{Gen: -1, Epoch: -1}, nil)
+	l := conns.Leader{Broker: 1, Known: true}
+	p.setSource(l, true)
+	p.setDest(l)
+	p.resume(l, true, destlog.Tail{Gen: -1, Epoch: -1}, nil)
 	require.IsType(t, &running{}, p.state)
-	p.mu.Lock()
-	p.todo.bump = false
-	p.mu.Unlock()
+	p.state.(*running).bump = false
 	woken(p)
 	return p
 }
@@ -54,81 +54,14 @@ func woken(p *Partition) bool {
 	}
 }
 
-// A writer that looks for a batch while its epoch is on the way into the ledger
-// must not make the partition deaf for the next epoch: it stood still until
-// something else woke it.
-func TestNextEpochIsAskedFor(t *testing.T) {
-	p := runningPartition(t)
-	one := &item{batch: rawBatch{n: 1}.bytes(), ready: true, vEnd: 1, next: 1, count: 1, epoch: 1, size: 1}
-	two := &item{batch: rawBatch{n: 1}.bytes(), ready: true, base: 1, vEnd: 2, next: 2, count: 1, epoch: 2, size: 1}
-	p.queue, p.queued = []*item{one, two}, 2
-	take := func() bool { _, _, ok := p.take(1, roomForOne, time.Now()); return ok }
-
-	require.False(t, take())
-	require.True(t, woken(p))
-	require.NotNil(t, p.nextJob())
-	require.False(t, take())      // while the ledger's answer is awaited
-	p.log = p.log.WithEpoch(1, 0) // it is there
-	require.True(t, take())       // by a writer that is quicker than the goroutine
-	require.Nil(t, p.todo.told, "it holds memory that is no longer counted")
-	woken(p)                          // whatever it was woken for:
-	require.Nil(t, p.nextJob())       // there is nothing to do while a batch is under way
-	require.Equal(t, one, p.inflight) // and it sleeps
-	p.mu.Lock()                       // the answer
-	p.inflight = nil                  //
-	p.confirm(one, 0)                 //
-	p.mu.Unlock()                     //
-	require.True(t, woken(p), "nobody adds the next epoch")
-	require.NotNil(t, p.nextJob())
-
-	// Not woken again for the same head: after a write that failed it rests.
-	require.False(t, take())
-	require.False(t, woken(p))
-	// A head that comes anew is another one.
-	p.mu.Lock()
-	p.dropQueue()
-	again := *two
-	again.dropped = false
-	p.queue, p.queued = []*item{&again}, 1
-	p.mu.Unlock()
-	require.False(t, take())
-	require.True(t, woken(p))
-}
-
 // The destination may change its leader between the moment that a question to
 // the source is taken up and the moment that it is asked.
 func TestQuestionOvertakenByALeader(t *testing.T) {
 	p := runningPartition(t)
-	p.mu.Lock()
-	p.question(&ask{kind: askRange})
-	p.mu.Unlock()
-	job := p.nextJob()
-	require.NotNil(t, job)
+	job := p.state.(*running).askSource
 	p.setDest(conns.Leader{Broker: 2, Epoch: 1, Known: true})
 	require.NoError(t, job(t.Context()))
 	require.IsType(t, &recovering{}, p.state)
-}
-
-// A destination that answers for one partition twice and for another not at all:
-// the latter would count as in flight for ever.
-func TestEachProduceIsAnsweredOnce(t *testing.T) {
-	var list []sent
-	var resp kmsg.ProduceResponse
-	rt := kmsg.ProduceResponseTopic{Topic: "t"}
-	for i := range int32(2) {
-		p := runningPartition(t)
-		p.partition = i
-		it := &item{batch: rawBatch{n: 1}.bytes(), ready: true, vEnd: 1, next: 1, count: 1}
-		p.inflight = it
-		list = append(list, sent{p: p, it: it, at: p.dst})
-		rt.Partitions = append(rt.Partitions, kmsg.ProduceResponseTopicPartition{Partition: 0})
-	}
-	resp.Topics = append(resp.Topics, rt)
-	_, left := answers(list, 9, &resp)
-	require.Equal(t, 1, left)
-	require.Nil(t, list[0].p.inflight)
-	require.Equal(t, int64(1), list[0].p.tail.Position)
-	require.NotNil(t, list[1].p.inflight) // the connection counts as broken: nothing is known of it
 }
 
 // A permanent failure that the ledger could not be told of: what only memory
@@ -136,13 +69,11 @@ func TestEachProduceIsAnsweredOnce(t *testing.T) {
 func TestFailedIsToldInTheEnd(t *testing.T) {
 	p := runningPartition(t)
 	store := p.eng.Store.(*fakeStore)
-	p.mu.Lock()
-	p.setTodoErr(fault.ForGood(fault.Truncation, "records are gone"))
-	p.mu.Unlock()
+	p.pipe.Fail(fault.ForGood(fault.Truncation, "records are gone"))
 	store.err = errors.New("the ledger is away")
 	require.NoError(t, p.nextJob()(t.Context()))
 	require.IsType(t, &failed{}, p.state)
-	require.Same(t, &p.rec.Log, p.log) // no shadow
+	require.Same(t, &p.rec.Log, p.rec.Work()) // no shadow
 	store.err = errors.New("the ledger is away still")
 	job := p.nextJob()
 	require.NotNil(t, job)
@@ -220,26 +151,6 @@ func TestEntryWithoutALog(t *testing.T) {
 	}
 }
 
-// H1: what is queued while a look at a foreign write is under way goes on at
-// once, and not when the writer looks by itself.
-func TestInspectWakesTheWriter(t *testing.T) {
-	p := runningPartition(t)
-	b := newFakeBroker(t)
-	b.with("t", 0, func(l *fakeLog) { l.append(rawBatch{n: 1, txn: true, control: true}.bytes()) })
-	p.dst.Addr = b.ln.Addr().String()
-	p.suspect = &stretch{0, 1, 0}
-	p.queue = []*item{{batch: rawBatch{n: 1}.bytes(), ready: true, vEnd: 1, next: 1, count: 1, size: 1}}
-	w := newWriter(p.eng, 1, p.dst.Addr) // doesn't run
-	p.eng.writers[laneKey{broker: 1, lane: 0}] = w
-	defer p.eng.dst.Close()
-	_, _, ok := p.take(1, roomForOne, time.Now())
-	require.False(t, ok)
-	require.NoError(t, p.nextJob()(t.Context()))
-	require.Len(t, w.wake, 1)
-	_, _, ok = p.take(1, roomForOne, time.Now())
-	require.True(t, ok)
-}
-
 // H1: that the cleaner is kept off is looked after while the source is silent,
 // too.
 func TestHoldIsLookedAfterWithoutTheSource(t *testing.T) {
@@ -281,37 +192,24 @@ func TestCheckpointComesAgain(t *testing.T) {
 	require.Empty(t, p.eng.Checkpoints())
 }
 
-// H12: after an unclean election was cut off, nothing above the cut counts as shown, before something that was sent may
-// have been: not what the source has there, of an epoch that is not in the chain yet. For OffsetForLeaderEpoch would
-// give it to the epoch before, and readers that stood above the cut would go on behind it.
-func TestH12NothingIsShownBeforeItIsSent(t *testing.T) {
-	p := runningPartition(t)
-	p.mayShow, p.unmerged = 0, true // cut to 0
-	a := kmsg.NewFetchResponseTopicPartition()
-	a.HighWatermark, a.LastStableOffset, a.LogStartOffset = 5, 5, 0
-	for _, b := range []rawBatch{{base: 0, n: 2, epoch: 2}, {base: 2, n: 1, epoch: 2}, {base: 3, n: 2, epoch: 4}} {
-		a.RecordBatches = append(a.RecordBatches, b.bytes()...)
+// The pipeline halts under its own lock, and the state follows later. In between, the partition must not count as one
+// that runs.
+func TestADoubtCountsBeforeTheStateFollows(t *testing.T) {
+	doubting := func() *Partition {
+		p := runningPartition(t)
+		p.pipe.SetLeaders(p.src, conns.NoLeader())
+		require.IsType(t, &running{}, p.state)
+		return p
 	}
-	buf := (&kconn.Pool{}).Get(len(a.RecordBatches))
-	require.False(t, p.took(p.token, fetchSpec{offset: 0, current: 4}, &a, buf, time.Now()))
-	shown := func() int64 { return p.live.Tail().EverShown }
-	take := func() *item {
-		it, _, _ := p.take(1, roomForOne, time.Now())
-		return it
-	}
-	require.Nil(t, take())
-	require.Zero(t, shown(), "epoch 2 is not in the chain")
-	p.log = p.log.WithEpoch(2, 0)
-	it := take()
-	require.NotNil(t, it)
-	require.EqualValues(t, 3, shown(), "it may be read from now on, and what follows of its epoch")
-	p.inflight = nil
-	p.mu.Lock()
-	p.confirm(it, 0)
-	p.mu.Unlock()
-	require.EqualValues(t, 3, shown())
-	p.mu.Lock()
-	p.dropQueue()
-	p.mu.Unlock()
-	it.free()
+	_, ok := runningPartition(t).checkpoint(false, false)
+	require.True(t, ok)
+	_, ok = doubting().checkpoint(false, false)
+	require.False(t, ok, "the end of the log is in doubt")
+	_, why := doubting().groupBounds()
+	require.Equal(t, groups.NotReady, why)
+	require.False(t, doubting().quiesce(t.Context()), "no clean hand-over")
+
+	p := doubting()
+	p.doubt(regen{force: true})
+	require.Equal(t, &regen{why: "no_leader", force: true}, p.state.(*recovering).regen)
 }

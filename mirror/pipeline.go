@@ -1,196 +1,262 @@
 package mirror
 
 import (
+	"context"
 	"log/slog"
 	"sync"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
-// pipeline is the hot path of one partition: fetch, stamp, queue, write. Fetchers
-// and writers call it, and it never makes them wait for the ledger. It leaves such
-// work in todo for the partition's goroutine.
-type pipeline struct {
-	eng       *Engine
+// Options describe one partition.
+type pipeOptions struct {
+	Topic     string
+	Partition int32
+	Compacted bool          // the destination's topic is compacted
+	KeepTombs time.Duration // the source's delete.retention.ms
+	Logger    *slog.Logger
+	Counters  Counters
+	Producers *producers.Table // is shown every batch of the source
+	// Wake tells the owner to ask for the [Needs]. It must neither block nor take a lock.
+	Wake func()
+}
+
+// Counters are the metrics of one partition.
+type Counters struct {
+	Bytes, Batches, Records, Slow, Merged, Foreign, LateCopies prometheus.Counter
+}
+
+// Pipeline holds what is under way for one partition. Any goroutine may call its methods.
+type Pipeline struct {
+	ws        *Workers
 	topic     string
 	partition int32
 	compacted bool
-	dest      *destlog.Reader
-	of        *Partition
 	slog      *slog.Logger
-	met       partMetrics
-	wake      wakeChan // wakes the partition's goroutine
+	met       Counters
+	producers *producers.Table
+	wake      func()
 
-	mu    sync.Mutex
-	state state
-	todo  todo
-	rec   *ledger.Record
-	log   *epoch.Log // the log in rec that is written to: the shadow, if there is one
-	live  *ledger.Live
-	errOp string // the last error, for status
-	stats stats
+	mu sync.Mutex // guards all that follows
+	// flowing is set by Start alone. While it is false, the queue is empty and todo holds at most an error.
+	flowing bool
+	doubted Doubt // why it has halted by itself since the last Start
+	todo    todo  // needs.go
 
-	reading             // pipeline_fetched.go
-	queuing             // pipeline_queue.go
-	writing             // pipeline_writer.go
-	compaction          // shadow.go
-	txns       txnState // txn_window.go
-}
+	rec  *ledger.Record // only the owner replaces it, and nobody changes it; not nil while flowing
+	log  *epoch.Log     // the log in rec that is written to: the shadow, if there is one
+	live *ledger.Live   // through which this instance's readers learn of the tail
 
-// todo is what the pipeline asks of the partition's goroutine.
-type todo struct {
-	told    *item // the goroutine was woken to add this item's epoch to the chain
-	bump    bool  // raise the epoch shown, because the source's comes near it
-	advance int64 // move the log start up to here, or -1
-	ask     *ask  // ask the source about the end of the log
-	err     error // fail the partition with this error
-}
-
-// stats are numbers for lag and describe.
-type stats struct {
-	sourceStart, sourceEnd int64     // the source's log start and last stable offset; -1 if unknown
-	sourceHigh             int64     // the high watermark that was heard last; -1 unknown
-	highMoved              time.Time // when an answer first named that one
-	caughtUp               time.Time
-	lastFetch, lastAppend  time.Time
-	bytes, records         int64 // appended, for the mean record size
-	verified               int32 // the leader epoch under which the source last accepted the fetch offset, or -1
-	progressed             bool  // something was appended since the partition left FAILED
-
+	lastErr  string // for status; an answer of the source clears it
+	pinned   bool   // Note leaves lastErr alone
+	stats    Stats
 	exposure exposure.Meter // what a failover would lose
+
+	reading             // fetched.go
+	queuing             // queue.go
+	writing             // written.go
+	compacting          // compacted.go
+	txns       txnState // window.go
 }
 
-// leaders returns the partition's leaders on the source and on the destination.
-func (p *pipeline) leaders() (src, dst conns.Leader) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.src, p.dst
+// New returns a halted pipeline, which ws drives until it is closed.
+func newPipeline(ws *Workers, o pipeOptions) *Pipeline {
+	p := &Pipeline{
+		ws: ws, topic: o.Topic, partition: o.Partition, compacted: o.Compacted,
+		slog: o.Logger, met: o.Counters, producers: o.Producers, wake: o.Wake,
+		reading:    reading{src: conns.NoLeader(), asked: -1, held: heldBack{offset: -1}},
+		writing:    writing{dst: conns.NoLeader(), unsure: -1, mayShow: -1},
+		compacting: compacting{keepTombs: o.KeepTombs},
+		stats:      Stats{SourceStart: -1, SourceEnd: -1, SourceHigh: -1, Verified: -1, CaughtUp: time.Now()},
+	}
+	ws.add(p)
+	return p
 }
 
-// setSource applies new metadata of the source. It does nothing unless known is set.
-func (p *pipeline) setSource(l conns.Leader, known bool) {
+// SetRecord hands over the partition's newest record, and the place where its readers look for the tail.
+func (p *Pipeline) SetRecord(rec *ledger.Record, live *ledger.Live) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !known {
-		return
+	if p.rec, p.live = rec, live; rec != nil {
+		p.log = rec.Work()
 	}
-	if l.Known && p.src.Known && l.ID == p.src.ID && l.Epoch < p.src.Epoch {
-		return // the metadata came from a broker that lags
+}
+
+// SetLeaders hands over newer metadata. A new leader on the destination halts the pipeline, because that leader may
+// lack the end of the log.
+func (p *Pipeline) SetLeaders(src, dst conns.Leader) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if src.Broker != p.src.Broker || dst.Broker != p.dst.Broker {
+		p.ws.routeSoon()
 	}
-	switch {
-	case l.Known:
-		p.goneSince = time.Time{}
-		if mirrored := p.mirroredID(); p.copying() && !l.ID.IsZero() && !mirrored.IsZero() && l.ID != mirrored {
-			p.setTodoErr(fault.ForGood(fault.Recreated, "the source topic was deleted and created again (id %s, mirrored was %s): %s", l.ID, mirrored, choices(p.topic)))
-		}
-	case p.goneSince.IsZero():
-		p.goneSince = time.Now()
-	case time.Since(p.goneSince) >= p.eng.Tuning.GoneAfter && p.copying():
-		p.setTodoErr(fault.ForGood(fault.Deleted, "the source topic is gone from the source cluster: %s", choices(p.topic)))
-	}
-	if l == p.src {
-		return
-	}
-	if l.Broker != p.src.Broker || l.Epoch != p.src.Epoch {
+	if src.Broker != p.src.Broker || src.Epoch != p.src.Epoch {
 		p.token++ // an answer of the old leader doesn't count
 		p.sourceWait, p.sourceTry = time.Time{}, 0
 	}
-	p.src = l
-	if is[running](p.state) && p.near(l.Epoch, p.log, p.dst.Epoch) {
-		p.todo.bump = true
+	was := p.dst
+	p.src, p.dst = src, dst
+	switch {
+	case !p.flowing || dst == was:
+	case dst.Broker < 0: // the queue must not hold memory while there is no leader
+		p.doubt(Doubt{Why: "no_leader"})
+	case was.Known && dst.Known && dst.ID != was.ID, dst.Epoch != p.log.Open().PEpoch:
+		p.doubt(Doubt{Why: "leader_epoch"})
 	}
-	p.wake.wake()
 }
 
-// mirroredID is the source topic's id as it was when mirroring began, zero if
-// not known. mu is held.
-func (p *pipeline) mirroredID() ledger.ID {
-	if p.rec != nil && !p.rec.SourceTopicID.IsZero() {
-		return p.rec.SourceTopicID
-	}
-	return p.src.ID
+// From says where a pipeline goes on.
+type From struct {
+	Tail   destlog.Tail
+	Leader conns.Leader // of the destination, when the owner read the tail
+	// Fresh says that the record has a new generation, in which all earlier writes of unknown outcome are dead.
+	Fresh bool
+	// CaughtUp is when this or a former owner had last caught up with the source, or zero.
+	CaughtUp time.Time
 }
 
-// copying reports whether the current state depends on the source. mu is held.
-func (p *pipeline) copying() bool {
-	return is[running](p.state) || is[recovering](p.state) || is[awaiting](p.state)
-}
-
-// near reports whether the source's leader epoch sle is so close to the epoch shown to clients that the latter must be
-// raised. pe is the destination's leader epoch.
-func (p *pipeline) near(sle int32, l *epoch.Log, pe int32) bool {
-	return sle > l.Shown(pe)-p.eng.Tuning.fencingMargin
-}
-
-// setDest applies new metadata of the destination.
-func (p *pipeline) setDest(l conns.Leader) {
+// Start makes a halted pipeline flow in the record's open generation. No write may be in flight. If the destination has
+// changed its leader since the tail was read, the pipeline halts again at once, with a [Doubt].
+func (p *Pipeline) Start(from From) {
+	defer p.kick()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if l.Known && p.dst.Known && l.ID == p.dst.ID && l.Epoch < p.dst.Epoch {
-		return
+	o, t := p.log.Open(), from.Tail
+	t.Under = o.Gen
+	p.gen, p.tail, p.expected, p.caughtOnce = o.Gen, t, max(t.P, o.PStart), from.CaughtUp
+	p.recent.dropFrom(t.P)
+	if from.Fresh {
+		p.unsure = -1
 	}
-	if l == p.dst {
-		return
-	}
-	again := p.dst.Known && l.Known && l.ID != p.dst.ID
-	p.dst = l
-	switch {
-	case !is[running](p.state):
-	case l.Broker < 0: // the queue must not hold memory while there is no leader
-		p.doubt("no_leader", regen{})
-	case again || l.Epoch != p.log.Open().PEpoch:
-		p.doubt("leader_epoch", regen{})
-	}
-	p.wake.wake()
-}
-
-// doubt empties the queue and sends the partition into recovery. The outcome of a write in flight counts as unknown. mu
-// is held.
-func (p *pipeline) doubt(why string, r regen) {
-	if !is[running](p.state) && !is[recovering](p.state) {
-		p.wake.wake()
-		return
-	}
-	if p.inflight != nil {
-		p.markUnsure(p.sentAt)
-		p.inflight = nil
-	}
+	p.lastErr, p.doubted, p.drain = "", Doubt{}, false
+	p.produceTry, p.writeWait = 0, time.Time{}
+	p.walk.Open = chunks.OpenTxns{}
 	p.dropQueue()
-	if r.why == "" {
-		r.why = why
+	if t.OpenAt {
+		p.forgetOpen()
 	}
-	if s, ok := p.state.(*recovering); ok {
-		s.regen = s.regen.merge(r)
-	} else {
-		p.state = &recovering{Partition: p.of, regen: &r}
+	if p.dst.Epoch != from.Leader.Epoch || p.dst.Broker != from.Leader.Broker {
+		p.doubted = Doubt{Why: "leader_epoch"}
+		return
 	}
-	p.todo = todo{advance: -1, err: p.todo.err}
-	p.settled()
-	p.wake.wake()
+	p.flowing = true
+	p.publish()
 }
 
-func (p *pipeline) markUnsure(at int64) {
+// Halt stops fetching and writing, and drops the queue and all needs but an error. A write in flight goes on, and the
+// owner is woken when it has ended. Halt reports whether the pipeline flowed until now.
+func (p *Pipeline) Halt() (flowed bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	flowed, p.pinned = p.flowing, false
+	p.halt()
+	p.report()
+	return flowed
+}
+
+// halt is the only way to stop flowing. mu is held.
+func (p *Pipeline) halt() {
+	p.flowing, p.todo = false, todo{err: p.todo.err}
+	p.dropQueue()
+}
+
+// Abandon halts the pipeline and gives up the write in flight, whose outcome then counts as unknown.
+func (p *Pipeline) Abandon() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.abandon()
+}
+
+func (p *Pipeline) abandon() {
+	busy := p.inflight != nil
+	p.inflight = nil
+	p.halt()
+	if busy {
+		p.markUnsure(p.sentAt)
+		p.settled()
+	}
+}
+
+// doubt halts the pipeline until the owner has read the log again. Both happen under one lock, so nothing is sent and
+// no checkpoint is taken in between. mu is held.
+func (p *Pipeline) doubt(d Doubt) {
+	if p.flowing {
+		p.abandon()
+		p.doubted = d
+	}
+	p.wake()
+}
+
+// Drain waits until a halted pipeline has no write in flight. It reports whether the outcome of every write is known.
+// Only one goroutine may call it at a time.
+func (p *Pipeline) Drain(ctx context.Context) bool {
+	idle := make(chan struct{})
+	p.mu.Lock()
+	busy := p.inflight != nil
+	if busy {
+		p.idle = idle
+	}
+	p.mu.Unlock()
+	if busy {
+		select {
+		case <-idle:
+		case <-ctx.Done():
+			return false
+		}
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.unsure < 0
+}
+
+// Close frees all that the pipeline holds, and withdraws its tail from the readers. It must not be started again.
+func (p *Pipeline) Close() {
+	defer p.ws.remove(p)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.abandon()
+	p.dropWindows()
+	if p.live != nil {
+		p.live.Retract()
+	}
+}
+
+func (p *Pipeline) markUnsure(at int64) {
 	if p.unsure < 0 || at < p.unsure {
 		p.unsure = at
 	}
 }
 
-// kick lets fetchers and writers look at the partition again.
-func (p *pipeline) kick() {
-	src, dst := p.leaders()
-	p.eng.kickFetcher(src.Broker)
-	p.eng.kickWriter(p.of, dst.Broker)
+// leaders returns the partition's leaders on the source and on the destination.
+func (p *Pipeline) leaders() (src, dst conns.Leader) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.src, p.dst
+}
+
+// kick lets fetchers and writers look at a flowing pipeline again. mu is not held.
+func (p *Pipeline) kick() {
+	p.mu.Lock()
+	flowing, src, dst := p.flowing, p.src.Broker, p.dst.Broker
+	p.mu.Unlock()
+	if flowing {
+		p.ws.kickFetcher(src)
+		p.ws.kickWriter(p, dst)
+	}
 }
 
 // publish makes the confirmed end of the log visible to this instance's readers. mu is held.
-func (p *pipeline) publish() {
-	p.eng.moves.Add(1)
+func (p *Pipeline) publish() {
+	p.ws.moves.Add(1)
 	t := p.live.Tail()
 	if p.shadowing() {
 		if p.prepared() {
@@ -205,25 +271,13 @@ func (p *pipeline) publish() {
 		VEnd: v, Position: max(p.tail.Position, v), PEnd: p.tail.P,
 		PEpoch: p.log.Open().PEpoch, EverShown: max(t.EverShown, v, p.tail.Position, p.mayShow), Sure: p.mayShow >= 0, Gen: p.log.Open().Gen, Newest: p.log.Chain.Newest(),
 	})
-	if p.tail.Position >= p.stats.sourceEnd {
-		p.stats.caughtUp = time.Now()
+	if p.tail.Position >= p.stats.SourceEnd {
+		p.stats.CaughtUp = time.Now()
 	}
 }
 
-// report publishes the numbers that describe shows. mu is held.
-func (p *pipeline) report() {
-	if p.live == nil {
-		return
-	}
-	p.live.SetStatus(ledger.Status{
-		SourceStart: p.stats.sourceStart, SourceEnd: p.stats.sourceEnd, SourceEpoch: p.src.Epoch, Position: p.tail.Position,
-		LastFetch: p.stats.lastFetch, LastAppend: p.stats.lastAppend, Error: p.errOp,
-		Held: p.heldStatus(),
-	})
-}
-
-// settled wakes a hand-over or a job that waits until no write is in flight. mu is held.
-func (p *pipeline) settled() {
+// settled wakes whoever waits until no write is in flight. mu is held.
+func (p *Pipeline) settled() {
 	if p.inflight != nil {
 		return
 	}
@@ -231,10 +285,7 @@ func (p *pipeline) settled() {
 		close(p.idle)
 		p.idle = nil
 	}
-	switch {
-	case is[stopping](p.state) || is[pausing](p.state):
-		p.wake.wake()
-	case is[running](p.state) && (p.todo.ask != nil || p.suspect != nil || p.switchDue()):
-		p.wake.wake()
+	if !p.flowing || p.todo.question != nil || p.suspect != nil || p.switchDue() {
+		p.wake()
 	}
 }

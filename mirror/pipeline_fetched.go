@@ -18,9 +18,8 @@ import (
 
 // reading is the pipeline's side towards the source.
 type reading struct {
-	src       conns.Leader
-	goneSince time.Time // since when the source's metadata lacks the topic
-	token     uint64    // changes with the fetch offset, so that late answers are ignored
+	src   conns.Leader
+	token uint64 // changes whenever the fetch offset is reset or the leader changes, so that late answers are ignored
 	// drain says that the source has cast doubt on the end of the log. The next fetch
 	// waits until nothing is queued or in flight.
 	drain      bool
@@ -29,14 +28,13 @@ type reading struct {
 	sourceTry  int       // failed fetches in a row
 	badTries   int       // answers in a row that could not be mirrored, all because of badText
 	badText    string
-	advanced   time.Time       // when the source's log start was last taken over
-	start      startGate       // groups_start.go
-	held       heldBack        // the open transaction on the source that holds the partition back
-	producers  producers.Table // the newest batches of each producer on the source
+	advanced   time.Time // when the source's log start was last taken over
+	start      logStart
+	held       heldBack // the open transaction on the source that holds the partition back
 }
 
 // fetched handles one partition's part of a Fetch answer that arrived at now, and notes in due who has work after it.
-func (p *pipeline) fetched(q *asked, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer, now time.Time, due *wakeUps) {
+func (p *Pipeline) fetched(q *asked, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer, now time.Time, due *wakeUps) {
 	if a.ErrorCode != 0 {
 		due.source = p.fetchFailed(q.token, a.ErrorCode) || due.source
 		return
@@ -45,73 +43,70 @@ func (p *pipeline) fetched(q *asked, a *kmsg.FetchResponseTopicPartition, buf *k
 	defer p.mu.Unlock()
 	due.source = p.took(q.token, q.spec, a, buf, now) || due.source
 	if len(p.queue) > 0 || p.txns.window != nil {
-		due.writers = including(due.writers, p.eng.writerKey(p.of, p.dst.Broker))
+		due.writers = including(due.writers, p.ws.writerKey(p, p.dst.Broker))
 	}
 }
 
 // took takes in an answer without an error, unless the position has been reset since the request. It reports whether
 // the source's metadata is out of date. mu is held.
-func (p *pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer, now time.Time) (stale bool) {
-	if p.token != token || !is[running](p.state) || p.todo.ask != nil || p.fetchOffset() != spec.offset {
+func (p *Pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer, now time.Time) (stale bool) {
+	if p.token != token || !p.flowing || p.todo.question != nil || p.fetchOffset() != spec.offset {
 		return false
 	}
 	p.sourceTry = 0
-	p.stats.lastFetch = now
-	if p.holdDue() {
-		p.wake.wake()
+	p.stats.LastFetch = now
+	if p.tail.Position >= p.stats.SourceEnd {
+		p.stats.CaughtUp = p.stats.LastFetch // the partition was caught up until this answer
 	}
-	if p.tail.Position >= p.stats.sourceEnd {
-		p.stats.caughtUp = p.stats.lastFetch // the partition was caught up until this answer
-	}
-	if a.HighWatermark >= 0 && a.HighWatermark != p.stats.sourceHigh {
-		p.stats.sourceHigh, p.stats.highMoved = a.HighWatermark, now
+	if a.HighWatermark >= 0 && a.HighWatermark != p.stats.SourceHigh {
+		p.stats.SourceHigh, p.stats.HighMoved = a.HighWatermark, now
 	}
 	if a.LastStableOffset >= 0 {
-		p.stats.sourceEnd = a.LastStableOffset
+		p.stats.SourceEnd = a.LastStableOffset
 	} else if a.HighWatermark >= 0 {
-		p.stats.sourceEnd = a.HighWatermark
+		p.stats.SourceEnd = a.HighWatermark
 	}
-	if p.tail.Position >= p.stats.sourceEnd && a.DivergingEpoch.EndOffset < 0 {
+	if p.tail.Position >= p.stats.SourceEnd && a.DivergingEpoch.EndOffset < 0 {
 		p.lateCopy()
-		p.caught = p.stats.lastFetch
+		p.caught = p.stats.LastFetch
 		if p.switchDue() {
-			p.wake.wake()
+			p.wake()
 		}
 	}
 	if a.LogStartOffset >= 0 {
 		p.heardStart(a.LogStartOffset)
-		if p.start.overtaken = (time.Time{}); time.Since(p.advanced) >= advanceEvery {
+		if p.start.overtaken = false; time.Since(p.advanced) >= advanceEvery {
 			p.followStart()
 		}
 	}
 	switch d := a.DivergingEpoch; {
 	case d.EndOffset >= 0 || d.Epoch >= 0:
-		p.doubtEnd(&ask{kind: askDiverging, epoch: d.Epoch, end: d.EndOffset})
+		p.doubtEnd(&Question{Kind: Diverging, Epoch: d.Epoch, End: d.EndOffset})
 		return false
 	case a.LastStableOffset >= 0 && a.LastStableOffset < p.walk.Position && a.HighWatermark >= spec.offset:
 		// A high watermark below the position would mean a new leader that has not caught up. If only the last stable
 		// offset is below it, a transaction that had ended is open again.
-		p.question(&ask{kind: askStable, end: a.LastStableOffset})
+		p.ask(&Question{Kind: Unstable, End: a.LastStableOffset})
 		return false
 	}
 	if p.mayShow < 0 && a.HighWatermark >= spec.offset { // a lower one comes from a new leader that has not caught up
-		p.mayHaveShown(p.stats.sourceEnd) // no former owner can have shown more
+		p.mayHaveShown(p.stats.SourceEnd) // no former owner can have shown more
 	}
 	p.hold(a.LastStableOffset, a.HighWatermark)
-	if p.stats.verified != spec.current || spec.windowed { // both matter to group offsets, also without a write
-		p.eng.moves.Add(1)
+	if p.stats.Verified != spec.current || spec.windowed { // both matter to group offsets, also without a write
+		p.ws.moves.Add(1)
 	}
-	p.stats.verified = spec.current
-	p.stats.exposure.Told(a.HighWatermark, spec.asked, p.tail.Position)
+	p.stats.Verified = spec.current
+	p.exposure.Told(a.HighWatermark, spec.asked, p.tail.Position)
 	if p.setOpen && a.HighWatermark >= 0 {
 		p.walk.Open.Until, p.setOpen = max(a.HighWatermark, a.LastStableOffset), false
 	}
-	p.errOp = ""
+	p.lastErr = ""
 	bad := p.badTries
 	if spec.windowed || hasTxns(a, spec.offset) {
 		stale = p.walkEnded(p.intoWindow(spec, a))
 	} else if len(a.RecordBatches) > 0 {
-		stale = p.walkEnded(p.queueRecords(a.RecordBatches, a.AbortedTransactions, spec.current, &p.producers, buf))
+		stale = p.walkEnded(p.queueRecords(a.RecordBatches, a.AbortedTransactions, spec.current, p.producers, buf))
 	}
 	if p.badTries == bad {
 		p.badTries, p.badText = 0, ""
@@ -122,14 +117,14 @@ func (p *pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 		p.walk.Open.Clear()
 	}
 	if p.spoolJob() != nil {
-		p.wake.wake()
+		p.wake()
 	}
 	p.report()
 	return stale
 }
 
 // fetchOffset is where the next fetch begins. mu is held.
-func (p *pipeline) fetchOffset() int64 {
+func (p *Pipeline) fetchOffset() int64 {
 	if w := p.txns.window; w != nil {
 		return w.End()
 	}
@@ -138,7 +133,7 @@ func (p *pipeline) fetchOffset() int64 {
 
 // queueRecords queues committed batches that lie in buf; see [chunks.Walk]. seen,
 // which may be nil, is shown their headers. mu is held.
-func (p *pipeline) queueRecords(records []byte, aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction, known int32, seen *producers.Table, buf *kconn.Buffer) chunks.Stop {
+func (p *Pipeline) queueRecords(records []byte, aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction, known int32, seen *producers.Table, buf *kconn.Buffer) chunks.Stop {
 	var failed error
 	p.merging, p.gathered.ChainEnd, p.walk.Producers = p.merges(), p.walk.ChainEnd, seen
 	stop := chunks.Walk(&p.walk, known, records, aborted, func(c chunks.Chunk) {
@@ -152,7 +147,7 @@ func (p *pipeline) queueRecords(records []byte, aborted []kmsg.FetchResponseTopi
 	p.walk.ChainEnd = p.gathered.ChainEnd // joined batches may end before the walk's count
 	if failed != nil {
 		// The walk has passed the batches behind it already.
-		p.setTodoErr(fault.ForGood(fault.SourceData, "the source's batch at offset %d can't be stamped: %w", stop.Base, failed))
+		p.fail(fault.ForGood(fault.SourceData, "the source's batch at offset %d can't be stamped: %w", stop.Base, failed))
 		return chunks.Stop{}
 	}
 	return stop
@@ -160,13 +155,13 @@ func (p *pipeline) queueRecords(records []byte, aborted []kmsg.FetchResponseTopi
 
 // walkEnded acts on the reason why a walk ended early, and reports whether the
 // source's metadata is out of date. mu is held.
-func (p *pipeline) walkEnded(stop chunks.Stop) (stale bool) {
+func (p *Pipeline) walkEnded(stop chunks.Stop) (stale bool) {
 	switch {
 	case stop.Kind == chunks.StopNewerEpoch:
 		stale = true
 		p.backOff()
 	case stop.Kind == chunks.StopRebase:
-		p.drainThen(func() { p.doubt("rebase", regen{force: true, hasCut: true, cut: stop.Base}) })
+		p.drainThen(func() { p.doubt(Doubt{Why: "rebase", Force: true, HasCut: true, Cut: stop.Base}) })
 	case stop.Kind == chunks.StopBareMirror:
 		p.badAnswer(fault.ForGood(fault.BareMirror, "%w", stop.Err))
 	case stop.Kind == chunks.StopOldFormat:
@@ -186,7 +181,7 @@ func (p *pipeline) walkEnded(stop chunks.Stop) (stale bool) {
 // The offset must not be higher than necessary. OffsetForLeaderEpoch reports it as the end of the chain's newest epoch,
 // and a reader above it continues there after an unclean election. With the source's end, that reader would skip the
 // records of an epoch that is fetched but not yet in the chain. mu is held.
-func (p *pipeline) mayHaveShown(end int64) {
+func (p *Pipeline) mayHaveShown(end int64) {
 	if end > p.mayShow {
 		p.mayShow = end
 		p.publish()
@@ -199,18 +194,18 @@ const badAnswers = 5
 
 // badAnswer handles data that can't be mirrored. The partition fetches it again, and fails if the error stays the same.
 // mu is held.
-func (p *pipeline) badAnswer(err error) {
+func (p *Pipeline) badAnswer(err error) {
 	if text := err.Error(); text != p.badText {
 		p.badTries, p.badText = 0, text
 	}
 	p.badTries++
-	p.met.fetchError("bad_data")
+	p.ws.Metrics.FetchErrors.WithLabelValues("bad_data").Inc()
 	if p.badTries >= badAnswers {
 		p.badTries, p.badText = 0, ""
-		p.setTodoErr(err)
+		p.fail(err)
 		return
 	}
-	p.errOp = fmt.Sprintf("fetch from the source (answer %d of %d before it FAILS): %v", p.badTries, badAnswers, err)
+	p.lastErr = fmt.Sprintf("fetch from the source (answer %d of %d before it FAILS): %v", p.badTries, badAnswers, err)
 	d := fault.Pause(p.badTries-1, fault.PauseMin, fault.PauseMax)
 	p.slog.Warn("the source's answer can't be mirrored; it is asked again", "err", err, "in", d)
 	p.sourceWait = time.Now().Add(d)
@@ -222,27 +217,27 @@ const advanceEvery = time.Second
 
 // doubtEnd handles an answer that says the source doesn't have the fetch offset. If that was the end of a window, the
 // next fetch tries the end of the log. mu is held.
-func (p *pipeline) doubtEnd(a *ask) {
+func (p *Pipeline) doubtEnd(a *Question) {
 	if p.txns.window != nil {
 		p.setWindow(nil)
 		p.drainThen(func() {}) // queued records may belong to a transaction that has lost its marker
 		return
 	}
-	p.question(a)
+	p.ask(a)
 }
 
-// question has the partition's goroutine examine the source's objection to the end of the log. Queued batches might be
+// ask has the owner examine the source's objection to the end of the log. Queued batches might be
 // cut, so they are dropped first. mu is held.
-func (p *pipeline) question(a *ask) {
+func (p *Pipeline) ask(a *Question) {
 	p.drainThen(func() {
-		p.todo.ask = a
-		p.wake.wake()
+		p.todo.question = a
+		p.wake()
 	})
 }
 
 // drainThen runs f if nothing is queued or in flight. Otherwise it only drops the queue. The next fetch then waits for
 // the write in flight, and gets the same answer again. mu is held.
-func (p *pipeline) drainThen(f func()) {
+func (p *Pipeline) drainThen(f func()) {
 	if len(p.queue) == 0 && p.inflight == nil {
 		f()
 		return
@@ -252,55 +247,75 @@ func (p *pipeline) drainThen(f func()) {
 }
 
 // backOff delays the next fetch after an error. mu is held.
-func (p *pipeline) backOff() {
+func (p *Pipeline) backOff() {
 	p.sourceWait = time.Now().Add(fault.Pause(p.sourceTry, fault.PauseMin, fault.PauseMax))
 	p.sourceTry++
 }
 
-// holdFetch delays the next fetch briefly, because it may get the same answer. mu is held.
-func (p *pipeline) holdFetch() { p.sourceWait = time.Now().Add(fault.PauseMin) }
-
 // leftOut backs off after an answer that omits the partition although it had room. An immediate retry would get the
 // same answer.
-func (p *pipeline) leftOut(token uint64) {
+func (p *Pipeline) leftOut(token uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.token != token || !is[running](p.state) {
+	if p.token != token || !p.flowing {
 		return
 	}
-	p.met.fetchError(fault.Code(kconn.ErrNonsense))
-	p.errOp = "fetch from the source: its broker's answer leaves the partition out"
+	p.ws.Metrics.FetchErrors.WithLabelValues(fault.Code(kconn.ErrNonsense)).Inc()
+	p.lastErr = "fetch from the source: its broker's answer leaves the partition out"
 	p.report()
 	p.backOff()
 }
 
 // fetchFailed handles a partition's error code, and reports whether the source's metadata is out of date.
-func (p *pipeline) fetchFailed(token uint64, code int16) (stale bool) {
+func (p *Pipeline) fetchFailed(token uint64, code int16) (stale bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.token != token || !is[running](p.state) {
+	if p.token != token || !p.flowing {
 		return false
 	}
 	err := kerr.ErrorForCode(code)
-	p.met.fetchError(fault.Code(err))
-	p.errOp = fmt.Sprintf("fetch from the source: %v", err)
+	p.ws.Metrics.FetchErrors.WithLabelValues(fault.Code(err)).Inc()
+	p.lastErr = fmt.Sprintf("fetch from the source: %v", err)
 	p.report()
 	switch {
 	case code == kerr.OffsetOutOfRange.Code:
-		p.doubtEnd(&ask{kind: askRange})
+		p.doubtEnd(&Question{Kind: OutOfRange})
 	case staleMetadata(code):
 		p.backOff()
 		return true
 	case unknownTopic(code):
-		// The next metadata tells setSource whether the topic was deleted or created again.
+		// The next metadata tells the owner whether the topic was deleted or created again.
 		p.backOff()
 		return true
 	case code == kerr.TopicAuthorizationFailed.Code:
-		p.setTodoErr(fault.New(fault.Auth, "Lockstep's user may not read the source topic: give it READ and DESCRIBE there: %w", err))
+		p.fail(fault.New(fault.Auth, "Lockstep's user may not read the source topic: give it READ and DESCRIBE there: %w", err))
 	case code == kerr.CorruptMessage.Code:
-		p.setTodoErr(fault.New(fault.SourceData, "the source says that its log is corrupt: %w", err))
+		p.fail(fault.New(fault.SourceData, "the source says that its log is corrupt: %w", err))
 	default:
 		p.backOff()
+		return true
+	}
+	return false
+}
+
+// staleMetadata reports whether a request should be repeated with fresh metadata,
+// because it went to the wrong broker, had the wrong leader epoch or came too
+// early.
+func staleMetadata(code int16) bool {
+	switch code {
+	case kerr.NotLeaderForPartition.Code, kerr.FencedLeaderEpoch.Code, kerr.UnknownLeaderEpoch.Code,
+		kerr.LeaderNotAvailable.Code, kerr.ReplicaNotAvailable.Code, kerr.KafkaStorageError.Code,
+		kerr.OffsetNotAvailable.Code, kerr.ListenerNotFound.Code:
+		return true
+	}
+	return false
+}
+
+// unknownTopic reports whether a code says that the topic is unknown. The topic
+// may have been deleted, created again, or created only a moment ago.
+func unknownTopic(code int16) bool {
+	switch code {
+	case kerr.UnknownTopicOrPartition.Code, kerr.UnknownTopicID.Code, kerr.InconsistentTopicID.Code:
 		return true
 	}
 	return false

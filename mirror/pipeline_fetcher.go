@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -23,10 +22,10 @@ type fetcher struct {
 	windows atomic.Bool  // it serves the partitions that have a window
 }
 
-func newFetcher(e *Engine, broker int32, addr string) *fetcher {
+func newFetcher(ws *Workers, broker int32, addr string) *fetcher {
 	f := &fetcher{}
 	f.aside.Off = true
-	f.init(e, broker, addr)
+	f.init(ws, broker, addr)
 	return f
 }
 
@@ -75,7 +74,7 @@ func (f *fetcher) run(ctx context.Context) {
 		if err != nil {
 			f.blame(&iso, asked, kind, err)
 			if kind == fetchAlone { // the partition has its own back-off
-				f.broken(ctx, err, 0, []*Partition{asked[0].p})
+				f.broken(ctx, err, 0, []*Pipeline{asked[0].p})
 				continue
 			}
 			f.broken(ctx, err, try, f.partitions())
@@ -86,9 +85,9 @@ func (f *fetcher) run(ctx context.Context) {
 		try = 0
 		switch answers++; {
 		case answers == settled: // by now the round trip is known
-			f.eng.distance(f.broker, conn.RTT() > f.eng.Tuning.farAway)
-		case answers == 1 && conn.RTT() > surelyFar*f.eng.Tuning.farAway:
-			f.eng.distance(f.broker, true)
+			f.ws.SetFar(f.broker, conn.RTT() > f.ws.Tuning.FarAway)
+		case answers == 1 && conn.RTT() > surelyFar*f.ws.Tuning.FarAway:
+			f.ws.SetFar(f.broker, true)
 		}
 		if last >= 0 && mayPause(asked) {
 			backoff.Sleep(ctx, uncommittedPace-time.Since(sent))
@@ -106,18 +105,18 @@ func (f *fetcher) run(ctx context.Context) {
 const hasty = 3
 
 func (f *fetcher) dial(ctx context.Context) (*kconn.Conn, error) {
-	c := f.eng.src.TakeSpare(f.addr)
+	c := f.ws.SourcePool.TakeSpare(f.addr)
 	if c == nil {
 		var err error
-		if c, err = f.eng.Source.Dial(ctx, f.addr); err != nil {
-			if !canceled(ctx) {
-				f.eng.Metrics.dials.WithLabelValues(f.eng.Mirror, "source", kconn.Name(err)).Inc()
+		if c, err = f.ws.Source.Dial(ctx, f.addr); err != nil {
+			if ctx.Err() == nil {
+				f.ws.Metrics.Dials.WithLabelValues("source", kconn.Name(err)).Inc()
 			}
 			return nil, err
 		}
 	}
 	c.Alloc = func(ctx context.Context, n int) (*kconn.Buffer, error) {
-		return f.eng.Memory.get(ctx, f.eng.Source.Pool, n)
+		return f.ws.Memory.get(ctx, f.ws.Source.Pool, n)
 	}
 	return c, nil
 }
@@ -137,26 +136,26 @@ func (f *fetcher) blame(iso *isolation, list []asked, kind fetchKind, err error)
 }
 
 // tooLarge fails the partition because its next batch alone exceeds the frame limit.
-func (p *pipeline) tooLarge(token uint64, err error) {
+func (p *Pipeline) tooLarge(token uint64, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.token == token && is[running](p.state) {
-		p.setTodoErr(fault.New(fault.SourceData, "the source's batch at offset %d is too large: raise limits.max_frame_bytes above its size: %w", p.walk.Position, err))
+	if p.token == token && p.flowing {
+		p.fail(fault.New(fault.SourceData, "the source's batch at offset %d is too large: raise limits.max_frame_bytes above its size: %w", p.walk.Position, err))
 	}
 }
 
 // broken reports a connection error and waits.
-func (f *fetcher) broken(ctx context.Context, err error, try int, concerned []*Partition) {
-	if canceled(ctx) {
+func (f *fetcher) broken(ctx context.Context, err error, try int, concerned []*Pipeline) {
+	if ctx.Err() != nil {
 		return
 	}
 	d := fault.Pause(try, fault.PauseMin, fault.PauseMax)
-	f.eng.Logger.Warn("source broker: will try again", "mirror", f.eng.Mirror, "conn", f.addr, "err", err, "cause", kconn.Name(err), "in", d)
-	f.eng.Metrics.fetchErrs.WithLabelValues(f.eng.Mirror, fault.Code(err)).Inc()
+	f.ws.Logger.Warn("source broker: will try again", "mirror", f.ws.Mirror, "conn", f.addr, "err", err, "cause", kconn.Name(err), "in", d)
+	f.ws.Metrics.FetchErrors.WithLabelValues(fault.Code(err)).Inc()
 	for _, p := range concerned {
-		p.note(err)
+		p.Note(err)
 	}
-	f.eng.RefreshSource()
+	f.ws.RefreshSource()
 	backoff.Sleep(ctx, d)
 }
 
@@ -173,7 +172,7 @@ func (f *fetcher) sleep(ctx context.Context, d time.Duration) {
 
 // asked is one partition's part of a request.
 type asked struct {
-	p     *Partition
+	p     *Pipeline
 	at    int // its index among the fetcher's partitions
 	token uint64
 	spec  fetchSpec
@@ -225,7 +224,7 @@ func (f *fetcher) collect(turn int, conn *kconn.Conn, iso *isolation) (list []as
 	ps := f.partitions()
 	r, _ := conn.Versions(int16(kmsg.Fetch))
 	now := time.Now()
-	limit := func(ps []*Partition) int { return 2 * int(f.partitionBytes(conn, len(ps))) }
+	limit := func(ps []*Pipeline) int { return 2 * int(f.partitionBytes(conn, len(ps))) }
 	iso.prune(ps)
 	for ; len(iso.groups) > 0; iso.groups = iso.groups[1:] {
 		if list, _, _ = f.ready(nil, iso.groups[0], 0, r.Max >= 12, limit(iso.groups[0]), now); len(list) > 0 {
@@ -244,7 +243,7 @@ func (f *fetcher) collect(turn int, conn *kconn.Conn, iso *isolation) (list []as
 	for p, l := range iso.alone {
 		if left := l.next.Sub(now); left > 0 {
 			again = min(again, left)
-		} else if one, _, _ := f.ready(nil, []*Partition{p}, 0, r.Max >= 12, limit(ps), now); len(one) > 0 {
+		} else if one, _, _ := f.ready(nil, []*Pipeline{p}, 0, r.Max >= 12, limit(ps), now); len(one) > 0 {
 			return one, fetchAlone, busyWait, 0
 		}
 	}
@@ -252,8 +251,8 @@ func (f *fetcher) collect(turn int, conn *kconn.Conn, iso *isolation) (list []as
 }
 
 // ready appends to list those of ps that can be fetched now and have less than limit bytes queued.
-func (f *fetcher) ready(list []asked, ps []*Partition, turn int, truncates bool, limit int, now time.Time) (_ []asked, wait, again time.Duration) {
-	wait, again = f.eng.Tuning.FetchWaitMax, time.Second
+func (f *fetcher) ready(list []asked, ps []*Pipeline, turn int, truncates bool, limit int, now time.Time) (_ []asked, wait, again time.Duration) {
+	wait, again = f.ws.Tuning.FetchWaitMax, time.Second
 	for i := range ps {
 		at := (i + turn) % len(ps)
 		p := ps[at]
@@ -274,14 +273,14 @@ func (f *fetcher) ready(list []asked, ps []*Partition, turn int, truncates bool,
 // maxBytes returns the size limit of one answer. The answer must fit into a frame, and a broker's connections share
 // farBytes, because a single unwritten batch keeps its whole answer in memory.
 func (f *fetcher) maxBytes() int32 {
-	most := min(f.eng.Tuning.FetchMaxBytes, farBytes/max(f.lanes.Load(), 1))
-	if limit := f.eng.Source.MaxFrame; limit > 0 {
+	most := min(f.ws.Tuning.FetchMaxBytes, farBytes/max(f.lanes.Load(), 1))
+	if limit := f.ws.Source.MaxFrame; limit > 0 {
 		most = min(most, limit-limit/8)
 	}
 	return most
 }
 
-// A round trip of surelyFar times farAway marks a broker as far at the first answer, until the measurement has settled.
+// A round trip of surelyFar times FarAway marks a broker as far at the first answer, until the measurement has settled.
 const surelyFar = 4
 
 // farBytes limits the bytes in flight over all connections to a source broker. farAnswer is one connection's share when
@@ -291,9 +290,9 @@ const (
 	farAnswer = 4<<20 - 64<<10
 )
 
-// farAway is the round trip above which fetches may exceed FetchPartitionMaxBytes, because a partition gets only one
+// FarAway is the round trip above which fetches may exceed FetchPartitionMaxBytes, because a partition gets only one
 // answer in each round trip.
-const farAway = 5 * time.Millisecond
+const FarAway = 5 * time.Millisecond
 
 // settled is the number of answers after which the measured round trip is trusted. A busy broker may have delayed the
 // first ones.
@@ -301,14 +300,14 @@ const settled = 5
 
 // partitionBytes returns the size limit for each of n partitions in a request.
 func (f *fetcher) partitionBytes(conn *kconn.Conn, n int) int32 {
-	return stretched(f.eng.Tuning.FetchPartitionMaxBytes, f.maxBytes(), n, conn.RTT())
+	return stretched(f.ws.Tuning.FetchPartitionMaxBytes, f.maxBytes(), n, conn.RTT())
 }
 
 // stretched scales a partition's limit, own, with a long round trip. It stops where n partitions would exceed the
 // answer's limit, all.
 func stretched(own, all int32, n int, rtt time.Duration) int32 {
-	if rtt > farAway {
-		own = int32(min(int64(own)*int64(1+rtt/farAway), max(int64(all)/int64(max(n, 1)), int64(own))))
+	if rtt > FarAway {
+		own = int32(min(int64(own)*int64(1+rtt/FarAway), max(int64(all)/int64(max(n, 1)), int64(own))))
 	}
 	return min(own, all)
 }
@@ -323,14 +322,14 @@ const (
 )
 
 // fetchSpec says what to ask the source for.
-func (p *pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.Time) (fetchSpec, uint64, fetchState) {
+func (p *Pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.Time) (fetchSpec, uint64, fetchState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.refillAt = 0
 	switch {
-	case !is[running](p.state) || p.src.Broker != broker || p.todo.ask != nil || p.todo.err != nil:
+	case !p.flowing || p.src.Broker != broker || p.todo.question != nil || p.todo.err != nil:
 		return fetchSpec{}, 0, fetchNot
-	case p.failIfRecreated(), p.shadowing() && !p.prepared():
+	case p.shadowing() && !p.prepared():
 		return fetchSpec{}, 0, fetchNot
 	case now.Before(p.sourceWait):
 		return fetchSpec{}, 0, fetchWaits
@@ -338,7 +337,7 @@ func (p *pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.T
 		return fetchSpec{}, 0, fetchFull
 	}
 	spec := fetchSpec{offset: p.walk.Position, current: p.src.Epoch, lastEpoch: p.walk.Epoch, id: p.src.ID, asked: now}
-	spec.first = p.walk.Epoch < 0 && p.stats.lastFetch.IsZero()
+	spec.first = p.walk.Epoch < 0 && p.stats.LastFetch.IsZero()
 	full := p.queued >= limit || len(p.queue) >= maxQueue
 	if w := p.runningWindow(); w != nil {
 		// A full window without a spool takes nothing undecided, but must still hear
@@ -348,7 +347,7 @@ func (p *pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.T
 		full = w.Backlogged(p.walk.Position, limit)
 		if w.Full() && p.spoolErr() == nil {
 			full = true
-			p.wake.wake()
+			p.wake()
 		}
 	}
 	if full {
@@ -362,8 +361,8 @@ func (p *pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.T
 			p.drain = true
 			return fetchSpec{}, 0, fetchFull
 		}
-		p.todo.ask = &ask{kind: askEpoch}
-		p.wake.wake()
+		p.todo.question = &Question{Kind: NewLeader}
+		p.wake()
 		return fetchSpec{}, 0, fetchNot
 	}
 	return spec, p.token, fetchReady
@@ -371,5 +370,3 @@ func (p *pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.T
 
 // maxQueue bounds a queue of many tiny batches.
 const maxQueue = 4096
-
-func itoa(n int32) string { return strconv.Itoa(int(n)) }

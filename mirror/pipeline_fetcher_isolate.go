@@ -13,9 +13,9 @@ import (
 // After sentErrors broken requests in a row, it splits the partitions into halves and fetches each half separately,
 // down to single partitions. Such a partition is then fetched alone, with a back-off, until it gets an answer.
 type isolation struct {
-	errors int            // broken common requests in a row
-	groups [][]*Partition // halves that are still to be tried, once each
-	alone  map[*Partition]*loner
+	errors int           // broken common requests in a row
+	groups [][]*Pipeline // halves that are still to be tried, once each
+	alone  map[*Pipeline]*loner
 	others bool // the common request goes next
 }
 
@@ -28,7 +28,7 @@ type loner struct {
 const sentErrors = 2
 
 // prune forgets partitions that are not the fetcher's any more.
-func (x *isolation) prune(ps []*Partition) {
+func (x *isolation) prune(ps []*Pipeline) {
 	for p := range x.alone {
 		if !slices.Contains(ps, p) {
 			delete(x.alone, p)
@@ -36,13 +36,13 @@ func (x *isolation) prune(ps []*Partition) {
 	}
 	if len(x.groups) > 0 {
 		for i := range x.groups {
-			x.groups[i] = slices.DeleteFunc(x.groups[i], func(p *Partition) bool { return !slices.Contains(ps, p) })
+			x.groups[i] = slices.DeleteFunc(x.groups[i], func(p *Pipeline) bool { return !slices.Contains(ps, p) })
 		}
 	}
 }
 
 // apart reports whether a partition is left out of the common request.
-func (x *isolation) apart(p *Partition) bool {
+func (x *isolation) apart(p *Pipeline) bool {
 	if x.alone[p] != nil {
 		return true
 	}
@@ -68,7 +68,7 @@ func (x *isolation) answered(list []asked, kind fetchKind) {
 
 // broke records that a request broke the connection. If now is set, the error points to the request's content, and the
 // search begins at once. found is the partition that has just been identified as the cause, or nil.
-func (x *isolation) broke(list []asked, kind fetchKind, now bool) (found *Partition) {
+func (x *isolation) broke(list []asked, kind fetchKind, now bool) (found *Pipeline) {
 	switch kind {
 	case fetchAlone:
 		l := x.alone[list[0].p]
@@ -86,12 +86,12 @@ func (x *isolation) broke(list []asked, kind fetchKind, now bool) (found *Partit
 	}
 	if len(list) == 1 {
 		if x.alone == nil {
-			x.alone = map[*Partition]*loner{}
+			x.alone = map[*Pipeline]*loner{}
 		}
 		x.alone[list[0].p] = &loner{fails: 1, next: time.Now().Add(fault.PauseMin)}
 		return list[0].p
 	}
-	var ps []*Partition
+	var ps []*Pipeline
 	for i := range list {
 		ps = append(ps, list[i].p)
 	}

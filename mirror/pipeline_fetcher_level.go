@@ -33,13 +33,11 @@ func (t *levelTurns) pick(list []asked, wait time.Duration) ([]asked, time.Durat
 }
 
 // windowWait returns how long a broker may hold the request. If a partition has
-// begun or ended a window, it has the engine give it to the other fetcher.
+// begun or ended a window, it is given to the other fetcher.
 func (f *fetcher) windowWait(list []asked, wait time.Duration) time.Duration {
 	windows := f.windows.Load()
 	if slices.ContainsFunc(list, func(a asked) bool { return a.spec.windowed != windows }) {
-		f.eng.mu.Lock()
-		defer f.eng.mu.Unlock()
-		f.eng.routeSoon()
+		f.ws.routeSoon()
 		return min(wait, busyWait)
 	}
 	if windows {

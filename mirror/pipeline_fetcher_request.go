@@ -56,7 +56,7 @@ func (f *fetcher) fetch(ctx context.Context, conn *kconn.Conn, list []asked, kin
 	case resp.ErrorCode != 0:
 		return -1, fmt.Errorf("fetch: %w", kerr.ErrorForCode(resp.ErrorCode))
 	default:
-		f.eng.quotas.source.Note(resp.ThrottleMillis)
+		f.ws.SourceQuota.Note(resp.ThrottleMillis)
 		last, err = f.handOut(session, list, resp, buf)
 	}
 	if err != nil {
@@ -107,7 +107,7 @@ func (f *fetcher) encode(conn *kconn.Conn, list []asked, kind fetchKind, wait ti
 // carry all of it.
 func (f *fetcher) handOut(session *fetchsession.Session, list []asked, resp *kmsg.FetchResponse, buf *kconn.Buffer) (last int, err error) {
 	var due wakeUps
-	defer due.send(f.eng)
+	defer due.send(f.ws)
 	last, now := -1, time.Now()
 	err = session.Read(resp, func(i int, rp *fetchsession.Answer) {
 		if len(rp.RecordBatches) > 0 {

@@ -1,46 +1,22 @@
 package mirror
 
 import (
-	"time"
-
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 )
 
-// roundTrips is the mean time that a writer's requests take beyond moving their bytes.
-type roundTrips struct{ mean time.Duration }
-
-const (
-	// slowTrip is the mean above which a destination counts as slow, because its brokers are busy or wait for replicas.
-	// Round trips then limit a partition's throughput, and copying a batch takes a small part of one.
-	slowTrip = 2 * time.Millisecond
-	// perByte stands for 500 MB/s. Merging saves none of that time.
-	perByte = 2 * time.Nanosecond
-	// fewBatches in a request still gain by merging, about a fifth on a busy machine. Each further one makes the round
-	// trip count for less: with 100 partitions, merging takes 1.7 times the CPU and gains nothing.
-	fewBatches = 4
-)
-
-// add takes in a request of size bytes. A single pause, such as for a broker's garbage collection, counts for little.
-func (r *roundTrips) add(took time.Duration, size, batches int) {
-	trip := max(took-time.Duration(size)*perByte, 0) / time.Duration(1+max(batches-fewBatches, 0))
-	r.mean += (min(trip, 5*slowTrip) - r.mean) / 16
-}
-
-func (r *roundTrips) slow() bool { return r.mean > slowTrip }
-
 // merges reports whether batches may be merged. There are two exceptions apart from KeepBatches. After an unclean
 // election on the source, a cut inside a merged batch would hide its earlier records until they are mirrored again. And
 // in a shadow, a downstream mirror that stands between two merged batches would have to go back to the first (F8). mu
 // is held.
-func (p *pipeline) merges() bool {
-	return !p.eng.Tuning.KeepBatches && !p.eng.Unclean(p.topic) && !p.shadowing()
+func (p *Pipeline) merges() bool {
+	return !p.ws.Tuning.KeepBatches && !p.ws.Unclean(p.topic) && !p.shadowing()
 }
 
 // gather queues c, or holds it back to merge it with the following chunks. The caller must call flush after the last
 // one. mu is held.
-func (p *pipeline) gather(c chunks.Chunk, buf *kconn.Buffer) error {
+func (p *Pipeline) gather(c chunks.Chunk, buf *kconn.Buffer) error {
 	if !p.merging || p.unmerged || !p.gathered.Wants(c) {
 		if err := p.flush(buf); err != nil {
 			return err
@@ -59,7 +35,7 @@ func (p *pipeline) gather(c chunks.Chunk, buf *kconn.Buffer) error {
 }
 
 // flush queues what is gathered. mu is held.
-func (p *pipeline) flush(buf *kconn.Buffer) error {
+func (p *Pipeline) flush(buf *kconn.Buffer) error {
 	if p.gathered.Size() == 0 {
 		return nil
 	}
@@ -78,14 +54,14 @@ func (p *pipeline) flush(buf *kconn.Buffer) error {
 	buf.Retain()
 	p.queue = append(p.queue, it)
 	p.queued += size
-	p.met.merged.Add(float64(len(batches)))
-	p.eng.slow.submit(slowJob{p: p.of, it: it, merge: batches, stamp: c.Stamp, buf: buf})
+	p.met.Merged.Add(float64(len(batches)))
+	p.ws.slow.submit(slowJob{p: p, it: it, merge: batches, stamp: c.Stamp, buf: buf})
 	return nil
 }
 
 // keepBatches turns merging off after an error, which one batch or their combined size may have caused. They are then
 // written one by one, so that an error names the right batch. No queued batch has been appended. mu is held.
-func (p *pipeline) keepBatches(err error) {
+func (p *Pipeline) keepBatches(err error) {
 	p.unmerged = true
 	p.slog.Warn("small batches of this partition are no longer merged", "err", err)
 	p.dropQueue()

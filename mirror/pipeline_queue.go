@@ -14,6 +14,7 @@ import (
 
 // queuing holds the batches between the fetch and the write.
 type queuing struct {
+	// queue covers the source offsets from the end of the batch in flight, or else from the tail, up to walk.Position.
 	queue    []*item
 	queued   int           // bytes
 	refillAt int           // if above 0, the queue was full, and writes wake the fetcher only once it is down to this size
@@ -83,7 +84,7 @@ func (r *recents) list() []destlog.Tail { return append([]destlog.Tail(nil), r.l
 
 // dropQueue empties the queue. The next fetch begins at the confirmed position, or after the batch in flight. mu is
 // held.
-func (p *pipeline) dropQueue() {
+func (p *Pipeline) dropQueue() {
 	for _, it := range p.queue {
 		it.dropped = true
 		it.free()
@@ -109,11 +110,11 @@ func (p *pipeline) dropQueue() {
 // forgetOpen treats the transactions before the walk's position as unknown. Every batch then counts as inside a
 // transaction, up to the source's end in the next answer. That is enough, because took accepts no answer whose last
 // stable offset is below the position. All earlier transactions thus have their markers below that end.
-func (p *pipeline) forgetOpen() {
+func (p *Pipeline) forgetOpen() {
 	p.walk.Open.Until, p.setOpen = math.MaxInt64, true
 }
 
-func (p *pipeline) vStart() int64 {
+func (p *Pipeline) vStart() int64 {
 	if p.log == nil || p.log.Open() == nil {
 		return 0
 	}
@@ -121,7 +122,7 @@ func (p *pipeline) vStart() int64 {
 }
 
 // enqueue stamps and queues a fetched chunk, and retains buf for its batch. mu is held.
-func (p *pipeline) enqueue(c chunks.Chunk, buf *kconn.Buffer) error {
+func (p *Pipeline) enqueue(c chunks.Chunk, buf *kconn.Buffer) error {
 	it := &item{base: c.Base, vEnd: c.Next, next: c.Next, count: c.Count, epoch: c.Epoch, maxTS: c.MaxTS, ready: true}
 	if c.Batch == nil {
 		// The chunk only moves the position, so it extends the previous item of the same epoch.
@@ -147,15 +148,15 @@ func (p *pipeline) enqueue(c chunks.Chunk, buf *kconn.Buffer) error {
 	p.queue = append(p.queue, it)
 	p.queued += it.size
 	if c.Slow {
-		p.met.slow.Inc()
-		p.eng.slow.submit(slowJob{p: p.of, it: it, batch: c.Batch, stamp: c.Stamp, buf: buf})
+		p.met.Slow.Inc()
+		p.ws.slow.submit(slowJob{p: p, it: it, batch: c.Batch, stamp: c.Stamp, buf: buf})
 	}
 	return nil
 }
 
 // advance moves the position over the items at the head of the queue that need no write. It never passes a batch that
 // was given up. mu is held.
-func (p *pipeline) advance() {
+func (p *Pipeline) advance() {
 	moved := false
 	for p.todo.err == nil && len(p.queue) > 0 && p.inflight == nil && p.queue[0].batch == nil {
 		it := p.queue[0]
@@ -169,7 +170,7 @@ func (p *pipeline) advance() {
 	if moved {
 		p.publish()
 		if p.switchDue() {
-			p.wake.wake()
+			p.wake()
 		}
 	}
 	if len(p.queue) == 0 && p.inflight == nil && p.drain {
@@ -177,43 +178,37 @@ func (p *pipeline) advance() {
 	}
 }
 
-func (p *pipeline) pop() {
+func (p *Pipeline) pop() {
 	p.queued -= p.queue[0].size
 	p.queue[0] = nil
 	p.queue = p.queue[1:]
 }
 
-// knownEpoch reports whether head's epoch is the newest in the ledger's chain. If not, it wakes the partition's
-// goroutine to add it. It does so only once for each head, so that the goroutine can pause after a failed ledger write.
-func (p *pipeline) knownEpoch(head *item) bool {
+// knownEpoch reports whether head's epoch is the newest in the ledger's chain. If not, it wakes the owner to add
+// it. It does so only once for each head, so that the owner can pause after a failed ledger write.
+func (p *Pipeline) knownEpoch(head *item) bool {
 	if p.log.Chain.Newest() == head.epoch {
 		p.todo.told = nil // the pointer would keep the batch's memory alive
 		return true
 	}
 	if p.todo.told != head {
 		p.todo.told = head
-		p.wake.wake()
+		p.wake()
 	}
 	return false
 }
 
-// assignDue reports whether the queue's head waits for its epoch to be added to the chain. A stored flag would go stale
-// when the head is dropped or the epoch arrives. mu is held.
-func (p *pipeline) assignDue() bool {
-	return p.inflight == nil && len(p.queue) > 0 && p.queue[0].epoch != p.log.Chain.Newest()
-}
-
 // take hands the next batch to the writer for broker, if one may be sent now. It hands out nothing once the partition
 // is about to fail, because an earlier batch may be missing. It locks mu.
-func (p *pipeline) take(broker int32, room int, now time.Time) (*item, conns.Leader, bool) {
+func (p *Pipeline) take(broker int32, room int, now time.Time) (*item, conns.Leader, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !is[running](p.state) || p.todo.err != nil || p.inflight != nil || p.switches || p.suspect != nil || p.dst.Broker != broker || now.Before(p.writeWait) || p.switchDue() {
+	if !p.flowing || p.todo.err != nil || p.inflight != nil || p.switches || p.suspect != nil || p.dst.Broker != broker || now.Before(p.writeWait) || p.switchDue() {
 		return nil, conns.Leader{}, false
 	}
 	p.advance()
 	if p.txns.window != nil {
-		if p.queueReleased(); !is[running](p.state) || p.todo.err != nil {
+		if p.queueReleased(); !p.flowing || p.todo.err != nil {
 			return nil, conns.Leader{}, false
 		}
 		p.advance()
@@ -223,7 +218,7 @@ func (p *pipeline) take(broker int32, room int, now time.Time) (*item, conns.Lea
 	}
 	it := p.queue[0]
 	if it.err != nil {
-		p.setTodoErr(it.err)
+		p.fail(it.err)
 		return nil, conns.Leader{}, false
 	}
 	it.alone = p.cutOff.times > 0 && p.cutOff.base == it.base
@@ -243,7 +238,7 @@ func (p *pipeline) take(broker int32, room int, now time.Time) (*item, conns.Lea
 
 // epochsEnd returns the end of the queued batches that follow the item in the same epoch, so that take publishes once
 // for all of them. mu is held.
-func (p *pipeline) epochsEnd(it *item) int64 {
+func (p *Pipeline) epochsEnd(it *item) int64 {
 	end := it.vEnd
 	for _, next := range p.queue {
 		if next.epoch != it.epoch {

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -16,11 +18,12 @@ import (
 type slowPool struct {
 	mu   sync.Mutex
 	jobs []slowJob
-	wake wakeChan
+	wake jobs.Wake
+	busy atomic.Int32 // the jobs that wait or run
 }
 
 type slowJob struct {
-	p     *Partition
+	p     *Pipeline
 	it    *item
 	batch protocol.Batch
 	merge []protocol.Batch // the batches to merge, if batch is nil
@@ -28,14 +31,15 @@ type slowJob struct {
 	buf   *kconn.Buffer // retained while the job lives
 }
 
-func newSlowPool() *slowPool { return &slowPool{wake: make(wakeChan, 1)} }
+func newSlowPool() *slowPool { return &slowPool{wake: make(jobs.Wake, 1)} }
 
 func (s *slowPool) submit(j slowJob) {
 	j.buf.Retain()
+	s.busy.Add(1)
 	s.mu.Lock()
 	s.jobs = append(s.jobs, j)
 	s.mu.Unlock()
-	s.wake.wake()
+	s.wake.Wake()
 }
 
 func (s *slowPool) next() (slowJob, bool) {
@@ -48,7 +52,7 @@ func (s *slowPool) next() (slowJob, bool) {
 	s.jobs[0] = slowJob{}
 	s.jobs = s.jobs[1:]
 	if len(s.jobs) > 0 {
-		s.wake.wake() // another worker may help
+		s.wake.Wake() // another worker may help
 	}
 	return j, true
 }
@@ -61,8 +65,10 @@ func (s *slowPool) work(ctx context.Context) {
 		switch {
 		case ok && ctx.Err() != nil:
 			j.buf.Release()
+			s.busy.Add(-1)
 		case ok:
 			j.run(rec)
+			s.busy.Add(-1)
 		case ctx.Err() != nil:
 			return
 		default:
@@ -83,14 +89,14 @@ func (j slowJob) run(rec *protocol.Recoder) {
 	src, dst := p.src.Broker, p.dst.Broker
 	p.mu.Unlock()
 	if err != nil {
-		p.eng.kickFetcher(src)
+		p.ws.kickFetcher(src)
 	}
-	p.eng.kickWriter(p, dst)
+	p.ws.kickWriter(p, dst)
 }
 
 // encode builds the batch to write, in a buffer that counts against Memory.
 func (j slowJob) encode(rec *protocol.Recoder) (out protocol.Batch, buf *kconn.Buffer, err error) {
-	e := j.p.eng
+	e := j.p.ws
 	rec.Alloc = func(n int) []byte {
 		buf = e.Memory.take(e.Source.Pool, n)
 		return buf.Empty()
@@ -112,7 +118,7 @@ func (j slowJob) encode(rec *protocol.Recoder) (out protocol.Batch, buf *kconn.B
 }
 
 // reencoded stores the slow path's result in its item. mu is held.
-func (p *pipeline) reencoded(it *item, out protocol.Batch, buf *kconn.Buffer, err error) {
+func (p *Pipeline) reencoded(it *item, out protocol.Batch, buf *kconn.Buffer, err error) {
 	if it.dropped {
 		if err == nil {
 			buf.Release()

@@ -6,19 +6,17 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -35,9 +33,9 @@ type writer struct {
 	appends []produce.Append // only saves allocations
 }
 
-func newWriter(e *Engine, broker int32, addr string) *writer {
-	w := &writer{took: e.Metrics.produced.WithLabelValues(e.Mirror, itoa(broker))}
-	w.init(e, broker, addr)
+func newWriter(ws *Workers, broker int32, addr string) *writer {
+	w := &writer{took: ws.Metrics.Produced.WithLabelValues(strconv.Itoa(int(broker)))}
+	w.init(ws, broker, addr)
 	return w
 }
 
@@ -48,7 +46,7 @@ const idleLimit = 4 * time.Minute
 
 // sent is one partition's part of a request.
 type sent struct {
-	p    *Partition
+	p    *Pipeline
 	it   *item
 	at   conns.Leader
 	slow bool // the broker's latest round trips were slow
@@ -121,7 +119,7 @@ const roomForOne = 1 << 30
 // fairness.
 func (w *writer) collect(list []sent, turn int) []sent {
 	ps := w.partitions()
-	room := w.eng.Tuning.ProduceMaxBytes
+	room := w.ws.Tuning.ProduceMaxBytes
 	now := time.Now()
 	for i := range ps {
 		p := ps[(i+turn)%len(ps)]
@@ -142,10 +140,10 @@ func (w *writer) collect(list []sent, turn int) []sent {
 }
 
 func (w *writer) dial(ctx context.Context) (*kconn.Conn, error) {
-	c, err := w.eng.Dest.Dial(ctx, w.addr)
+	c, err := w.ws.Dest.Dial(ctx, w.addr)
 	if err != nil {
-		if !canceled(ctx) {
-			w.eng.Metrics.dials.WithLabelValues(w.eng.Mirror, "destination", kconn.Name(err)).Inc()
+		if ctx.Err() == nil {
+			w.ws.Metrics.Dials.WithLabelValues("destination", kconn.Name(err)).Inc()
 		}
 		return nil, errors.Join(kconn.ErrNotSent, err)
 	}
@@ -156,9 +154,9 @@ func (w *writer) dial(ctx context.Context) (*kconn.Conn, error) {
 // writer's partitions reads its tail again before the next write (F4b).
 func (w *writer) broken(ctx context.Context, err error, list []sent, try int) {
 	sure := errors.Is(err, kconn.ErrNotSent)
-	if !canceled(ctx) {
-		w.eng.Logger.Warn("destination broker: will try again", "mirror", w.eng.Mirror, "conn", w.addr, "err", err, "cause", kconn.Name(err), "try", try)
-		w.eng.Metrics.produceErrs.WithLabelValues(w.eng.Mirror, fault.Code(err)).Inc()
+	if ctx.Err() == nil {
+		w.ws.Logger.Warn("destination broker: will try again", "mirror", w.ws.Mirror, "conn", w.addr, "err", err, "cause", kconn.Name(err), "try", try)
+		w.ws.Metrics.ProduceErrors.WithLabelValues(fault.Code(err)).Inc()
 	}
 	for i := range list {
 		list[i].p.unsent(list[i].it, sure, err)
@@ -166,7 +164,7 @@ func (w *writer) broken(ctx context.Context, err error, list []sent, try int) {
 	for _, p := range w.partitions() {
 		p.disconnected(w.broker)
 	}
-	w.eng.RefreshDest()
+	w.ws.RefreshDest()
 }
 
 // produce sends one request and hands the answers out.
@@ -183,7 +181,7 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []sent) err
 		conn.Close()
 		return errors.Join(kconn.ErrNotSent, err)
 	}
-	t := &w.eng.Tuning
+	t := &w.ws.Tuning
 	began := time.Now()
 	buf, err := conn.RoundTripRaw(ctx, int16(kmsg.Produce), v, w.encode(v, list), t.ProduceTimeout)
 	clear(w.appends) // it must not keep batches alive
@@ -200,9 +198,9 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []sent) err
 		conn.Close()
 		return fmt.Errorf("%w: Produce v%d: %w", kconn.ErrNonsense, v, err)
 	}
-	w.eng.quotas.dest.Note(resp.ThrottleMillis)
+	w.ws.DestQuota.Note(resp.ThrottleMillis)
 	due, left := answers(list, v, resp)
-	due.send(w.eng)
+	due.send(w.ws)
 	if left != 0 {
 		conn.Close()
 		return fmt.Errorf("%w: Produce answer names %d partitions, sent were %d", kconn.ErrNonsense, len(list)-left, len(list))
@@ -218,7 +216,7 @@ func (w *writer) encode(version int16, list []sent) net.Buffers {
 		s := &list[i]
 		w.appends = append(w.appends, produce.Append{Key: partkey.Of(s.p.topic, s.p.partition), At: s.at, Batch: s.it.batch})
 	}
-	t := &w.eng.Tuning
+	t := &w.ws.Tuning
 	return w.enc.Encode(version, t.Acks, int32(t.ProduceTimeout.Milliseconds()), w.appends)
 }
 
@@ -247,186 +245,24 @@ func answers(list []sent, v int16, resp *kmsg.ProduceResponse) (due wakeUps, lef
 	return due, left
 }
 
-// writing is the pipeline's side towards the destination.
-type writing struct {
-	dst      conns.Leader
-	gen      int16 // of the open span
-	everRan  bool  // the destination has confirmed tail to this owner
-	tail     destlog.Tail
-	recent   recents
-	inflight *item
-	expected int64 // the physical base offset that the next batch should get
-	sentAt   int64 // what expected was when inflight was sent
-	unsure   int64 // sentAt of the first write with an unknown outcome, or -1
-	// mayShow is an offset above which nothing was ever shown. It is -1 until a new
-	// owner has asked the source.
-	mayShow    int64
-	unexamined *stretch      // may hold only markers (pipeline_intruder.go)
-	produceTry int           // refused writes in a row
-	cutOff     cutOff        // a large batch with which connections broke
-	writeWait  time.Time     // no write is sent before
-	idle       chan struct{} // a hand-over waits for it to be closed when nothing is in flight
-}
+// roundTrips is the mean time that a writer's requests take beyond moving their bytes.
+type roundTrips struct{ mean time.Duration }
 
-// settle handles the answer for the batch in flight, and notes in due who has work after it.
-func (p *pipeline) settle(s *sent, a *kmsg.ProduceResponseTopicPartition, due *wakeUps) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.gathered.Eager = s.slow
-	due.dest = p.answer(s.it, a) || due.dest
-	if p.refillAt == 0 || p.queued <= p.refillAt {
-		due.fetchers = including(due.fetchers, p.src.Broker)
-	}
-}
-
-// answer reports whether the destination's metadata may be out of date. mu is held.
-func (p *pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (stale bool) {
-	if p.inflight != it {
-		return false // given up meanwhile
-	}
-	p.inflight = nil
-	defer p.settled()
-	outcome := produce.OutcomeOf(a.ErrorCode)
-	if outcome != produce.OK {
-		err := kerr.ErrorForCode(a.ErrorCode)
-		p.met.produceError(fault.Code(err))
-		p.stats.exposure.Wrote(err)
-		p.errOp = fmt.Sprintf("produce to the destination: %v", err)
-	}
-	switch outcome {
-	case produce.Refused:
-		// No other write was in flight, so the same generation can continue at the same offset.
-		p.dropQueue()
-		p.writeWait = time.Now().Add(fault.Pause(p.produceTry, fault.PauseMin, fault.PauseMax))
-		p.sourceWait = p.writeWait
-		p.produceTry++
-		return true
-	case produce.Rejected:
-		if it.merged > 0 { // separately they may be accepted, or the error names the right batch
-			p.keepBatches(kerr.ErrorForCode(a.ErrorCode))
-			return false
-		}
-		// The queued batches would chain to a batch that is not in the log.
-		p.dropQueue()
-		p.setTodoErr(produce.Rejection(a.ErrorCode, a.ErrorMessage, it.size))
-		return false
-	case produce.Unknown:
-		p.markUnsure(p.sentAt)
-		p.doubt(fault.Code(kerr.ErrorForCode(a.ErrorCode)), regen{})
-		return true
-	}
-	base := a.BaseOffset
-	switch {
-	case a.LogAppendTime > 0:
-		p.restamped(base)
-		return false
-	case base < p.expected:
-		// The leader has lost acknowledged batches, so this batch lacks its predecessors (H2, F3).
-		p.slog.Warn("the destination lost the end of its log", "base", base, "expected", p.expected)
-		p.markUnsure(base)
-		p.doubt("lost_tail", regen{force: true})
-		return true
-	case base > p.expected:
-		between := &stretch{p.expected, base, it.base}
-		if p.intruded(between); p.compacted {
-			p.suspect = between
-			p.wake.wake()
-		}
-	}
-	p.confirm(it, base)
-	return false
-}
-
-// confirm advances the tail over a batch that was appended at physical offset base. mu is held.
-func (p *pipeline) confirm(it *item, base int64) {
-	now := time.Now()
-	p.tail = destlog.Tail{VEnd: it.vEnd, ChainEnd: it.base + it.count, P: base + it.count, Position: it.next, Epoch: it.epoch, Open: it.open, OpenAt: it.openAt, Gen: p.gen, Under: p.gen, At: now.UnixMilli()}
-	p.recent.add(p.tail)
-	p.expected = p.tail.P
-	p.produceTry, p.cutOff = 0, cutOff{}
-	p.stats.lastAppend = now
-	p.stats.exposure.Wrote(nil)
-	p.stats.bytes += int64(it.size)
-	p.stats.records += it.vEnd - it.base
-	p.stats.progressed = true
-	p.met.bytes.Add(float64(it.size))
-	p.met.batches.Inc()
-	p.met.records.Add(float64(it.vEnd - it.base))
-	p.sample(it.base, base, it.maxTS)
-	if is[running](p.state) || is[closed](p.state) || is[pausing](p.state) {
-		p.publish()
-	}
-	p.advance()
-	switch {
-	case len(p.queue) == 0:
-		p.report()
-	case p.queue[0].batch != nil:
-		p.knownEpoch(p.queue[0])
-	}
-}
-
-// unsent handles a batch whose request failed as a whole. sure means that no byte of it was sent.
-func (p *pipeline) unsent(it *item, sure bool, err error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.inflight != it {
-		return
-	}
-	p.inflight = nil
-	p.errOp = err.Error()
-	p.stats.exposure.Wrote(err)
-	if !sure {
-		p.markUnsure(p.sentAt)
-		p.brokeOff(it, err)
-	}
-	if is[running](p.state) {
-		p.doubt("connection", regen{})
-	}
-	p.settled()
-}
-
-// cutOff counts connections in a row that broke with one batch under way.
-type cutOff struct {
-	base  int64
-	times int
-}
-
-// A broker closes the connection, without an error code, when a request exceeds its socket.request.max.bytes. Each
-// retry would open another generation. A batch above cutOffSize is therefore retried in a request of its own, and the
-// partition fails when the batch has broken cutOffTimes connections in a row.
 const (
-	cutOffSize  = 1 << 20
-	cutOffTimes = 3
+	// slowTrip is the mean above which a destination counts as slow, because its brokers are busy or wait for replicas.
+	// Round trips then limit a partition's throughput, and copying a batch takes a small part of one.
+	slowTrip = 2 * time.Millisecond
+	// perByte stands for 500 MB/s. Merging saves none of that time.
+	perByte = 2 * time.Nanosecond
+	// fewBatches in a request still gain by merging, about a fifth on a busy machine. Each further one makes the round
+	// trip count for less: with 100 partitions, merging takes 1.7 times the CPU and gains nothing.
+	fewBatches = 4
 )
 
-// brokeOff counts a connection that broke while the item was in flight. mu is held.
-func (p *pipeline) brokeOff(it *item, err error) {
-	if it.size <= cutOffSize || errors.Is(err, kconn.ErrTimeout) || errors.Is(err, context.Canceled) {
-		return
-	}
-	if p.cutOff.base != it.base || p.cutOff.times == 0 {
-		p.cutOff = cutOff{base: it.base}
-	}
-	if p.cutOff.times++; p.cutOff.times >= cutOffTimes {
-		p.setTodoErr(fault.New(fault.Rejected, "the destination broker closed the connection %d times in a row when the batch of %d bytes at source offset %d was sent: raise socket.request.max.bytes of the destination's brokers well above that size (see the broker's log: \"InvalidReceiveException\"): %w", p.cutOff.times, it.size, it.base, err))
-	}
+// add takes in a request of size bytes. A single pause, such as for a broker's garbage collection, counts for little.
+func (r *roundTrips) add(took time.Duration, size, batches int) {
+	trip := max(took-time.Duration(size)*perByte, 0) / time.Duration(1+max(batches-fewBatches, 0))
+	r.mean += (min(trip, 5*slowTrip) - r.mean) / 16
 }
 
-// disconnected sends the partition into recovery after the connection to its leader broke, because the log may no
-// longer end at the known tail.
-func (p *pipeline) disconnected(broker int32) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if is[running](p.state) && p.dst.Broker == broker && p.inflight == nil {
-		p.doubt("connection", regen{})
-	}
-}
-
-// sample tells this instance's readers where a confirmed batch lies, which saves them round trips. mu is held.
-func (p *pipeline) sample(v, at, maxTS int64) {
-	if p.shadowing() {
-		return // readers see another log
-	}
-	p.live.Sample(v, at)
-	p.live.Times(func(t *epoch.TimeIndex) { t.Add(at, maxTS) })
-}
+func (r *roundTrips) slow() bool { return r.mean > slowTrip }

@@ -235,9 +235,7 @@ func (r *rig) reached(p int32, pos int64) {
 }
 
 func (p *Partition) running() bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return is[running](p.state)
+	return p.pipe.Snapshot().Flowing
 }
 
 // failedWith waits for FAILED with a text in its error.

@@ -16,27 +16,18 @@ import (
 
 // When the log cleaner could keep a dead record instead of a live one, a compacted partition is rebuilt (H1, H15). The
 // mirror writes a second log, the shadow ([epoch.Shadow]), while readers go on seeing the old one, the shown log.
-// During that time p.log is the shadow, and the pipeline treats it like any other log. This file begins a shadow, keeps
+// During that time the pipeline writes the shadow like any other log. This file begins a shadow, keeps
 // serving the shown log, and switches over.
 
-// compaction is the part of the pipeline's state that only compacted topics need.
+// compaction is the part of a partition's state that only compacted topics need.
 type compaction struct {
-	keepTombs  time.Duration // the source's delete.retention.ms
-	caught     time.Time     // when this log had last caught up with the source (M26)
-	caughtOnce time.Time     // the same at the last recovery, counting the checkpoint too
-	// suspect is a foreign write that has not been inspected. No batch and no
-	// checkpoint is written behind it.
-	suspect *stretch
+	caughtOnce time.Time // when the log had last caught up, as of the last recovery and counting the checkpoint
 	// awaits is the end of the dead batches whose live copies are still to come (H1).
 	// Until then no checkpoint is written, and a stop makes a local copy. If a later
 	// leader epoch begins below it, the copies won't come.
 	awaits int64
-
-	shown    ledger.Tail // the end of the log that readers see while a shadow is built
-	heldAt   time.Time   // when the cleaner was last found held back
-	compared time.Time   // when the source was last asked about the log that readers see
-	switches bool        // the switch to the shadow is under way, so nothing is sent
-	anew     writtenAnew // the last switch to a shadow
+	heldAt time.Time   // when the cleaner was last found held back
+	anew   writtenAnew // the last switch to a shadow
 }
 
 // rebuild asks for a shadow.
@@ -134,13 +125,7 @@ func (p *Partition) viewLost(ctx context.Context, c *kconn.Conn, b epoch.Book, d
 }
 
 // shadowing reports whether a shadow is being built. mu is held.
-func (p *pipeline) shadowing() bool { return p.rec != nil && p.rec.Shadow != nil }
-
-// prepared reports whether prepare has run since the shown log was last cut. mu is held.
-func (p *pipeline) prepared() bool {
-	o := p.rec.Log.Open()
-	return p.shown.Known && p.shown.Gen == o.Gen && p.shown.Position == o.VStart
-}
+func (p *Partition) shadowing() bool { return p.rec != nil && p.rec.Shadow != nil }
 
 // prepare suspends compaction and finds the end of the shown log. Nothing is fetched for a shadow before that.
 func (p *running) prepare(ctx context.Context) error {
@@ -155,27 +140,19 @@ func (p *running) prepare(ctx context.Context) error {
 		return err
 	}
 	p.mu.Lock()
+	defer p.mu.Unlock()
 	if p.rec == rec {
-		p.shown = t
-		p.publish()
+		p.pipe.Advance(Done{Prepared: &t})
 	}
-	p.mu.Unlock()
-	p.kick()
 	return nil
-}
-
-// switchDue reports whether the shadow is far enough to replace the shown log. mu is held.
-func (p *pipeline) switchDue() bool {
-	return p.shadowing() && p.prepared() && p.rec.Shadow.Due(p.tail.Position, p.stats.sourceEnd) &&
-		(p.tail.Position >= p.rec.Shadow.Target || time.Since(p.compared) >= time.Second)
 }
 
 // switchOver replaces the shown log with the shadow. No write is in flight. It first asks the source how much of the
 // shown log it still has, because the epoch chain is kept up to there.
 func (p *running) switchOver(ctx context.Context) error {
 	p.mu.Lock()
-	rec, src, shown := p.rec, p.src, p.shown
-	due := is[running](p.state) && p.switchDue()
+	rec, src, shown := p.rec, p.src, p.look().Shown
+	due := p.pipe.Needs().Switch
 	p.mu.Unlock()
 	if !due { // the destination has changed its leader meanwhile
 		return nil
@@ -202,12 +179,7 @@ func (p *running) switchOver(ctx context.Context) error {
 	case epoch.TruncFail:
 		return p.truncated(step)
 	case epoch.TruncGoOn:
-		p.mu.Lock()
-		p.compared = time.Now()
-		early := p.tail.Position < rec.Shadow.Target
-		p.mu.Unlock()
-		if early {
-			p.kick()
+		if p.pipe.Advance(Done{Compared: true}); p.pipe.Snapshot().Tail.Position < rec.Shadow.Target {
 			return nil
 		}
 	case epoch.TruncRestart:
@@ -218,9 +190,9 @@ func (p *running) switchOver(ctx context.Context) error {
 	if b.WantsAnew(t) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if p.rec == rec && is[running](p.state) {
+		if p.rec == rec && p.look().Flowing {
 			p.slog.Warn("the source lost records that are shown here: the compacted topic is rebuilt", "from", t, "was", end)
-			p.doubt("source_cut", regen{force: true, rebuild: &rebuild{}})
+			p.doubt(regen{why: "source_cut", force: true, rebuild: &rebuild{}})
 		}
 		return nil
 	}
@@ -228,19 +200,15 @@ func (p *running) switchOver(ctx context.Context) error {
 	if b, err = b.Switch(t); err != nil {
 		return fault.New(fault.Ledger, "%w", err)
 	}
-	p.mu.Lock()
-	if !is[running](p.state) || p.inflight != nil {
-		// The destination has changed its leader, or a new batch from the source is in flight.
-		p.mu.Unlock()
-		return nil
+	release := p.pipe.HoldWrites()
+	if release == nil {
+		return nil // the destination has changed its leader, or a new batch from the source is in flight
 	}
-	p.switches = true
+	defer release()
 	if live {
 		p.live.Retract()
 		b.State = epoch.StateULERecovery
 	}
-	p.mu.Unlock()
-	defer p.switched()
 	err = p.put(ctx, func(r *ledger.Record) {
 		setBook(r, b)
 		if t < end {
@@ -252,41 +220,30 @@ func (p *running) switchOver(ctx context.Context) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.slog.Info("what was written once more is shown now", "v", p.tail.VEnd, "was", end, "cut", t, "gen", b.Log.Open().Gen)
+	// After a doubt, recovery reads the tail again and finds the state in the ledger.
+	awaits := live && p.pipe.Halt()
+	tail := p.pipe.Snapshot().Tail
+	p.slog.Info("what was written once more is shown now", "v", tail.VEnd, "was", end, "cut", t, "gen", b.Log.Open().Gen)
 	p.live.Forget(0)
 	p.anew = writtenAnew{done: true, gen: b.Log.Open().Gen, at: t}
+	done := Done{Switched: true}
 	if t < end {
-		p.mayShow = p.tail.Position
+		done.Cut = &tail.Position
 	}
-	if !is[running](p.state) { // recovery reads the tail again, and finds the state in the ledger
-		return nil
+	p.pipe.Advance(done)
+	if awaits {
+		p.become(&awaiting{afterCut{p.Partition, &resumption{dst: p.dst, t: tail}}})
 	}
-	if live {
-		p.dropQueue()
-		p.become(&awaiting{afterCut{p.Partition, &resumption{dst: p.dst, t: p.tail}}})
-		p.wake.wake()
-		return nil
-	}
-	p.publish()
-	p.advance()
-	p.wake.wake()
+	p.wake.Wake()
 	return nil
-}
-
-// switched lets writers go on.
-func (p *running) switched() {
-	p.mu.Lock()
-	p.switches = false
-	p.mu.Unlock()
-	p.kick()
 }
 
 // missedTombstones asks for a shadow if the mirror has not caught up with a compacted source for longer than the source
 // keeps tombstones. Keys that were deleted there would otherwise live on here (M26). A log that has never caught up is
-// still the first copy, for which lateCopy can only warn.
+// still the first copy, for which the pipeline can only warn.
 func (p *recovering) missedTombstones(r *regen, rec *ledger.Record, cp *ledger.Checkpoint) {
 	p.mu.Lock()
-	last := p.caught
+	last := p.look().Caught
 	if cp != nil && cp.CaughtUp.After(last) {
 		last = cp.CaughtUp
 	}
@@ -310,19 +267,6 @@ func (p *recovering) nowCompacted(r *regen, rec *ledger.Record) {
 	}
 }
 
-// lateCopy warns if a compacted partition took longer to catch up for the first time than the source keeps tombstones.
-// A record that was copied early may have had a tombstone that the mirror never saw (M26). mu is held.
-func (p *pipeline) lateCopy() {
-	began := p.rec.CopyFrom
-	if !p.compacted || began.IsZero() || p.caught.After(began) || p.caughtOnce.After(began) {
-		return
-	}
-	if took := time.Since(began); epoch.TombstonesMissed(true, took.Milliseconds(), p.keepTombs.Milliseconds()) {
-		p.met.lateCopies.Inc()
-		p.slog.Warn("the compacted topic was copied for longer than the source keeps tombstones: records that were deleted there meanwhile may be left here; raise delete.retention.ms of the source's topic and start the copy again", "took", took, "delete.retention.ms", p.keepTombs.Milliseconds())
-	}
-}
-
 // givenUpBefore runs givenUp for a new owner. It starts at the checkpoint, because the former owner wrote that only
 // when all earlier dead batches had live copies. This doesn't hold within a shadow. There it starts at the shadow's
 // first own span, because the shadow is itself the copy of the batches before it.
@@ -339,26 +283,22 @@ func (p *recovering) givenUpBefore(ctx context.Context, c *kconn.Conn, l *epoch.
 	return p.dest.GivenUp(ctx, c, l, dst, ph, from, r)
 }
 
-// stretch is the physical range [from, to) that another writer filled. The mirrored batch after it begins at virtual
-// offset v.
-type stretch struct{ from, to, v int64 }
-
 // inspect reads another writer's batches in a compacted partition, and asks for a shadow if they could displace live
 // records (H1).
 func (p *running) inspect(ctx context.Context) error {
 	p.mu.Lock()
-	s, dst, chain := p.suspect, p.dst, p.log.Chain
+	s, dst, chain := p.look().Suspect, p.dst, p.rec.Work().Chain
 	p.mu.Unlock()
 	var dead *rebuild
 	awaits := int64(0)
 	err := p.eng.dst.With(ctx, dst.Addr, func(c *kconn.Conn) error {
-		return conns.ReadBatches(ctx, c, dst.Of(p.topic, p.partition), s.from, s.to, func(raw protocol.Batch) error {
+		return conns.ReadBatches(ctx, c, dst.Of(p.topic, p.partition), s.From, s.To, func(raw protocol.Batch) error {
 			b := logread.Header(raw)
 			if err := destlog.CountV(raw, &b); err != nil {
 				return err
 			}
-			d := deadBehind(chain, b, s.from, s.v)
-			if dead = dead.merge(d); d == nil && b.P >= s.from && b.Stamped && !b.Control && b.Flags&epoch.FlagHidden == 0 {
+			d := deadBehind(chain, b, s.From, s.V)
+			if dead = dead.merge(d); d == nil && b.P >= s.From && b.Stamped && !b.Control && b.Flags&epoch.FlagHidden == 0 {
 				awaits = max(awaits, b.V+max(b.Count, b.VCount, 1))
 			}
 			return nil
@@ -367,16 +307,15 @@ func (p *running) inspect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer p.kick() // the writer took no batch during the inspection
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.suspect == s {
+	if p.look().Suspect == s {
 		p.awaits = max(p.awaits, awaits)
 		if dead == nil {
-			p.suspect = nil
+			p.pipe.Advance(Done{Inspected: s})
 		} else { // suspect stays until the shadow is in the ledger: an earlier stop must find it too
-			p.slog.Warn("another writer appended to this compacted topic, and compaction would keep its records instead of mirrored ones", "from", s.from, "to", s.to)
-			p.doubt("dead_behind", regen{force: true, rebuild: dead})
+			p.slog.Warn("another writer appended to this compacted topic, and compaction would keep its records instead of mirrored ones", "from", s.From, "to", s.To)
+			p.doubt(regen{why: "dead_behind", force: true, rebuild: dead})
 		}
 	}
 	return nil

@@ -248,12 +248,13 @@ func (p *Partition) tryHold(ctx context.Context) error {
 		p.mu.Lock()
 		p.heldAt = time.Now()
 		p.mu.Unlock()
+		time.AfterFunc(holdAgain, p.wake.Wake)
 	}
 	return err
 }
 
 // holdDue reports whether the hold must be renewed. The caller holds mu.
-func (p *pipeline) holdDue() bool { return p.shadowing() && time.Since(p.heldAt) >= holdAgain }
+func (p *Partition) holdDue() bool { return p.shadowing() && time.Since(p.heldAt) >= holdAgain }
 
 // releasable reports whether compaction may resume, which is once the switch to
 // the shadow log has been read back from the ledger. The caller holds mu.

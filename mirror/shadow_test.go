@@ -309,10 +309,7 @@ func TestH15SwitchOvertakenByALeader(t *testing.T) {
 	p, eng := b.eng.Partition("t", 0), b.eng
 	var once sync.Once
 	overtake := func() {
-		p.mu.Lock()
-		due := is[running](p.state) && p.switchDue()
-		p.mu.Unlock()
-		if !due {
+		if !p.pipe.Needs().Switch {
 			return
 		}
 		once.Do(func() {

@@ -135,7 +135,7 @@ func TestH1DeadAheadOfALostBranch(t *testing.T) {
 			eventually(t, "it was looked at", func() bool {
 				p.mu.Lock()
 				defer p.mu.Unlock()
-				return p.suspect == nil && p.tail.Position == 2 && p.awaits == 3
+				return p.look().Suspect == nil && p.look().Tail.Position == 2 && p.awaits == 3
 			})
 			uncleanElection(a, 2, 5)
 			want := "0(0) 1(0) 2(5)"

@@ -32,7 +32,7 @@ type site struct {
 	phys  *fakeBroker
 	proxy *fakeBroker
 	store *fakeStore
-	spool spoolFinder
+	spool Spools
 
 	lastGroups func(context.Context, partKey, groupBounds) error // nil: groups are not synced
 	memory     int64
@@ -144,7 +144,7 @@ func (s *site) run() {
 			cancel()
 			wg.Wait()
 			require.Zero(s.t, memory.Used(), "memory not given back")
-			require.Zero(s.t, memory.windows.Used(), "the windows' memory not given back")
+			require.Zero(s.t, memory.held.Windows.Used(), "the windows' memory not given back")
 		})
 	}
 	s.t.Cleanup(s.stop)

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
@@ -27,7 +28,7 @@ type source struct {
 	engine *Engine
 	groups *groupSync // nil: off
 	poll   *poller
-	wake   wakeChan        // reconcile soon
+	wake   jobs.Wake       // reconcile soon
 	life   context.Context // of Manager.Run; nil before
 	led    sourceLedger
 	reach  reach

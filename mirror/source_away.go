@@ -94,7 +94,7 @@ func (m *Manager) SourceEnd(r *ledger.Record) (end int64, current, here bool) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	end, current = p.measuredEnd()
+	end, current = p.measuredEnd(p.look())
 	return end, current, true
 }
 
@@ -113,7 +113,7 @@ func (s *source) probeLags(ctx context.Context) {
 		var recs []*ledger.Record
 		for _, p := range s.engine.all() {
 			p.mu.Lock()
-			if r := p.rec; r != nil && r.State != epoch.StateStopped && r.State != epoch.StateStopping && !p.fetchesAnswered() {
+			if r := p.rec; r != nil && r.State != epoch.StateStopped && r.State != epoch.StateStopping && !p.fetchesAnswered(p.look()) {
 				parts, recs = append(parts, p), append(recs, r)
 			}
 			p.mu.Unlock()

@@ -24,6 +24,8 @@ import (
 // A stop command (partition_command.go) leads from any state to stopping, and a hand-over to
 // closed. The ledger is written before a state acts, so a new owner enters the same
 // state and repeats its work.
+//
+// The pipeline flows only in running. Every other state has halted it.
 
 type state interface {
 	// next returns what the partition's goroutine has to do now, or nil. mu is held.
@@ -55,16 +57,42 @@ func (*closed) next() job { return nil }
 
 // become changes the state. A closed partition stays closed, whatever its goroutine
 // was about to do. mu is held.
-func (p *pipeline) become(s state) {
+func (p *Partition) become(s state) {
 	if !is[closed](p.state) {
 		p.state = s
 	}
+}
+
+// look returns the pipeline as it is now, and brings the state in line with it. A pipeline that has a doubt halts under
+// its own lock, and the state follows here. So ask the snapshot whether the partition runs, not the state. mu is held.
+func (p *Partition) look() Snapshot {
+	s := p.pipe.Snapshot()
+	if is[running](p.state) && !s.Flowing {
+		d := p.pipe.Needs().Doubt
+		p.state = &recovering{Partition: p, regen: &regen{why: d.Why, force: d.Force, hasCut: d.HasCut, cut: d.Cut}}
+	}
+	return s
+}
+
+// doubt sends a running partition into recovery, or adds r to the recovery that is under way. The outcome of a write in
+// flight counts as unknown. mu is held.
+func (p *Partition) doubt(r regen) {
+	if is[running](p.state) {
+		p.pipe.Abandon()
+		p.look()
+	}
+	if s, ok := p.state.(*recovering); ok {
+		s.regen = s.regen.merge(r)
+	}
+	p.wake.Wake()
 }
 
 // nextJob returns the most urgent thing to do, or nil.
 func (p *Partition) nextJob() job {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.look()
+	needs := p.pipe.Needs()
 	switch {
 	case is[closed](p.state):
 		return nil
@@ -75,13 +103,13 @@ func (p *Partition) nextJob() job {
 		return func(ctx context.Context) error { p.rest(ctx, wait); return ctx.Err() }
 	case p.command() != nil || p.stepDue():
 		return p.obey
-	case p.todo.err != nil && !is[failed](p.state):
+	case needs.Err != nil && p.mayFail():
 		return p.enterFailed
 	}
 	if j := p.state.next(); j != nil {
 		return j
 	}
-	return p.spoolJob()
+	return needs.Chore
 }
 
 // enter enters the state that the ledger's record names. why is the cause to count a
@@ -90,18 +118,19 @@ func (p *Partition) enter(why string) {
 	if is[closed](p.state) {
 		return // the next owner acts on the record
 	}
-	err := p.todo.err
-	p.todo, p.waiting, p.stepping, p.state = todo{advance: -1}, nil, "", &idle{}
-	if p.rec.Mirror != p.eng.Mirror && p.eng.Mirror != "" {
-		return // the partition belongs to another mirror now
-	}
+	p.pipe.Halt() // stopping and pausing wait for the write in flight
+	copies := true
 	switch p.rec.State {
 	case epoch.StateStopped, epoch.StateStopping, epoch.StateFailed, epoch.StatePausing, epoch.StatePaused:
-	default:
-		if p.idleOnly {
-			return
-		}
-		p.todo.err = err
+		copies = false
+	}
+	// The partition may belong to another mirror now.
+	rests := p.rec.Mirror != p.eng.Mirror && p.eng.Mirror != "" || copies && p.idleOnly
+	if rests || !copies || !p.mayFail() {
+		p.pipe.Fail(nil) // a failure that waits concerns only a state that goes on copying
+	}
+	if p.waiting, p.stepping, p.state = nil, "", (&idle{}); rests {
+		return
 	}
 	switch p.rec.State {
 	case epoch.StateLogAlignment:
@@ -115,10 +144,10 @@ func (p *Partition) enter(why string) {
 	case epoch.StateStopped:
 		p.enterStopped()
 	case epoch.StateFailed:
-		p.state, p.errOp = &failed{Partition: p}, p.rec.Error
+		p.state = &failed{Partition: p}
+		p.pipe.SetError(p.rec.Error, true)
 	}
-	p.report()
-	p.wake.wake()
+	p.wake.Wake()
 }
 
 // waits is what a state is waiting for, for status and the log.

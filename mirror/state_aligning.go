@@ -324,8 +324,7 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 		p.slog.Warn("records here that the source does not have are cut: lockstep diverged lists and exports them", "from", cut.From, "end", cut.End)
 	}
 	p.mu.Lock()
-	p.unsure, p.mayShow, p.caught = -1, t.Position, time.Time{}
-	p.dropWindows()
+	p.pipe.Advance(Done{Cut: &t.Position, Settled: true, Recopy: true, Window: DropWindows})
 	p.live.Forget(0)
 	p.pending = &resumption{dst: dst, t: t}
 	p.mu.Unlock()

@@ -56,6 +56,5 @@ func (p *afterCut) goOn() {
 	p.mu.Unlock()
 	if next != nil {
 		p.resume(next.dst, true, next.t, next.cp)
-		p.kick()
 	}
 }

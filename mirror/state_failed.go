@@ -40,25 +40,19 @@ func (p *failed) next() job {
 // enterFailed makes the partition FAILED, in the ledger too.
 func (p *Partition) enterFailed(ctx context.Context) error {
 	p.mu.Lock()
-	err := p.todo.err
+	p.pipe.Abandon()
+	err := p.pipe.Needs().Err
 	var f *fault.Failure
 	if !errors.As(err, &f) {
 		f = &fault.Failure{Reason: fault.Source, Err: err}
 	}
-	if p.inflight != nil {
-		p.markUnsure(p.sentAt)
-		p.inflight = nil
-	}
-	p.dropQueue()
-	p.settled()
 	p.become(&failed{Partition: p, since: time.Now()})
 	p.waiting = nil
-	p.errOp = f.Error()
-	p.report()
-	p.todo = todo{advance: -1}
+	p.pipe.Fail(nil)
+	p.pipe.SetError(f.Error(), true) // the reason for FAILED is more useful than any later error
 	retries := p.rec.Retries + 1
-	if p.produced() {
-		retries = 1
+	if bytes := p.pipe.Snapshot().Bytes; bytes > p.appended { // the last try got somewhere
+		retries, p.outside, p.appended = 1, 0, bytes
 	}
 	switch {
 	case f.Permanent:
@@ -85,10 +79,10 @@ func (p *Partition) enterFailed(ctx context.Context) error {
 		// The partition is FAILED in memory only. A new owner would meet the error itself.
 		p.slog.Warn("FAILED could not be written to the ledger", "err", err)
 		p.mu.Lock()
-		p.rec = p.rec.Next()
-		p.rec.StateEpoch--
-		p.rec.Retries = retries
-		p.log = p.rec.Work()
+		r := p.rec.Next()
+		r.StateEpoch--
+		r.Retries = retries
+		p.setRecord(r)
 		p.mu.Unlock()
 		return nil
 	}
@@ -99,7 +93,7 @@ func (p *Partition) enterFailed(ctx context.Context) error {
 // the failure, and `lockstep recover` would find nothing to recover.
 func (p *failed) tellFailed(ctx context.Context) error {
 	p.mu.Lock()
-	text, retries := p.errOp, p.rec.Retries
+	text, retries := p.pipe.Snapshot().Error, p.rec.Retries
 	p.mu.Unlock()
 	return p.putAnyway(ctx, func(r *ledger.Record) {
 		if r.State != epoch.StateFailed {
@@ -107,15 +101,6 @@ func (p *failed) tellFailed(ctx context.Context) error {
 		}
 		r.Error, r.Retries = text, retries
 	})
-}
-
-// produced reports whether a batch was appended since the last failure, and resets that mark. mu is held.
-func (p *Partition) produced() bool {
-	was := p.stats.progressed
-	if p.stats.progressed = false; was {
-		p.outside = 0
-	}
-	return was
 }
 
 // retry waits for the next try of a FAILED partition and takes it back to where
@@ -144,11 +129,11 @@ func (p *failed) retry(ctx context.Context) error {
 		if p.idleOnly {
 			r := *p.rec // a copy, because the ledger's view shares the record
 			r.Retries = -1
-			p.rec, p.log = &r, r.Work()
+			p.setRecord(&r)
 			return nil
 		}
 		p.become(&recovering{Partition: p.Partition, regen: &regen{why: "retry"}})
-		p.todo = todo{advance: -1}
+		p.pipe.Halt() // lets the status show newer errors again
 		return nil
 	}
 	if written {

@@ -34,16 +34,12 @@ func (p *pausing) step(ctx context.Context) error {
 // quiet reports whether no write is in flight, and pauses briefly if one is. After quietTime it gives the write up, and
 // the outcome counts as unknown.
 func (p *Partition) quiet(ctx context.Context, since time.Time) bool {
-	p.mu.Lock()
-	busy := p.inflight != nil
+	busy := p.pipe.Snapshot().InFlight
 	if busy && time.Since(since) >= quietTime {
 		p.slog.Warn("gave up waiting for a write in flight; its outcome is unknown")
-		p.markUnsure(p.sentAt)
-		p.inflight = nil
-		p.settled()
+		p.pipe.Abandon()
 		busy = false
 	}
-	p.mu.Unlock()
 	if busy {
 		p.rest(ctx, 20*time.Millisecond)
 	}

@@ -7,7 +7,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
@@ -67,8 +66,8 @@ func (p *recovering) step(ctx context.Context) error {
 	p.mu.Lock()
 	p.reload()
 	r := p.regen.merge(regen{}) // a copy, because the steps below add to it
-	dst, rec, l := p.dst, p.rec, p.log
-	m, suspect := p.memory(), p.suspect
+	dst, rec, l := p.dst, p.rec, p.rec.Work()
+	m, suspect := p.written(), p.pipe.Snapshot().Suspect
 	p.mu.Unlock()
 	if err := destlog.Reachable(rec, dst); err != nil {
 		return err
@@ -140,25 +139,21 @@ func (p *recovering) step(ctx context.Context) error {
 		p.live.Retract()
 		cp = nil
 	}
-	p.mu.Lock()
+	done := Done{Inspected: suspect, Recopy: r.rebuild != nil} // the re-read has covered the suspect
 	if fresh && (r.hasCut || r.hasRestart) {
-		p.mayShow = t.Position
+		done.Cut = &t.Position
 	}
+	if r.rebuild != nil && rec.Shadow == nil {
+		done.Window = ParkWindow
+	}
+	p.mu.Lock()
 	if fresh && r.hasRestart || r.rebuild != nil && !r.rebuild.keep {
 		p.awaits = 0 // no live record precedes the dead batches any more
 	}
-	if p.suspect == suspect {
-		p.suspect = nil // the re-read has covered it
-	}
-	if r.rebuild != nil {
-		p.caught = time.Time{}
-		if rec.Shadow == nil {
-			p.park()
-		}
-	}
+	p.pipe.Advance(done)
 	p.mu.Unlock()
 	if !m.Known && b.Shadow == nil && !r.hasCut && !r.hasRestart {
-		if err := p.restoreWindow(ctx, rec, window.Start{Offset: t.Position, Floor: t.VEnd, Epoch: t.Epoch}); err != nil && !canceled(ctx) {
+		if err := p.pipe.RestoreWindow(ctx, window.Start{Offset: t.Position, Floor: t.VEnd, Epoch: t.Epoch}); err != nil && !canceled(ctx) {
 			p.slog.Warn("the spool can't be read: its records are fetched from the source again", "err", err)
 		}
 	}
@@ -170,13 +165,11 @@ func (p *recovering) step(ctx context.Context) error {
 			// The checkpoint is left out, because its end was cut. A reader above the new end is now out of range, and
 			// must not be told to wait (H12).
 			p.state = &awaiting{afterCut{p.Partition, &resumption{dst: dst, t: t}}}
-			p.todo = todo{advance: -1, err: p.todo.err}
 			p.live.Retract()
 		}
 		return nil
 	}
 	p.resume(dst, fresh, t, cp)
-	p.kick()
 	return nil
 }
 
@@ -202,24 +195,9 @@ func (p *Partition) resume(dst conns.Leader, fresh bool, t destlog.Tail, cp *led
 	if !is[recovering](p.state) {
 		return
 	}
-	o := p.log.Open()
 	p.everRan = true
-	p.gen, p.tail = o.Gen, t
-	p.tail.Under = o.Gen
-	p.recent.dropFrom(t.P)
-	p.expected = max(t.P, o.PStart)
 	if fresh {
-		p.unsure = -1
 		p.live.Forget(t.P)
-	}
-	p.errOp = ""
-	p.produceTry, p.writeWait = 0, time.Time{}
-	p.drain = false
-	p.todo.ask = nil
-	p.walk.Open = chunks.OpenTxns{}
-	p.dropQueue()
-	if t.OpenAt {
-		p.forgetOpen()
 	}
 	if cp != nil {
 		if last, shown := p.live.Tail(), cp.Shown(p.rec); shown > last.EverShown {
@@ -227,17 +205,10 @@ func (p *Partition) resume(dst conns.Leader, fresh bool, t destlog.Tail, cp *led
 			p.live.Publish(last)
 		}
 	}
-	if p.dst.Epoch != dst.Epoch || p.dst.Broker != dst.Broker {
-		// The destination's leader has changed again.
-		p.state = &recovering{Partition: p, regen: &regen{why: "leader_epoch"}}
-		return
-	}
-	p.state = &running{p}
 	p.failIfRecreated()
-	p.publish()
-	if p.near(p.src.Epoch, p.log, dst.Epoch) {
-		p.todo.bump = true
-	}
+	p.pipe.Start(From{Tail: t, Leader: dst, Fresh: fresh, CaughtUp: p.caughtOnce})
+	p.state = &running{Partition: p, bump: p.near(p.src.Epoch, p.rec.Work(), dst.Epoch)}
+	p.look() // the destination's leader may have changed again
 }
 
 // continued finds the last live batch and makes a new generation behind it, if

@@ -10,35 +10,36 @@ import (
 // running is the state in which fetchers and writers drive the pipeline. The
 // partition's goroutine does what they can't wait for: ledger writes, and questions
 // to the source (state_running_truncation.go). Any doubt leads to [recovering].
-type running struct{ *Partition }
+type running struct {
+	*Partition
+	bump bool // the epoch shown must be raised, because the source's comes near it
+}
 
 // next returns the most urgent job of a running partition, or nil. mu is held.
 func (p *running) next() job {
-	switch {
-	case p.suspect != nil:
+	switch needs := p.pipe.Needs(); {
+	case needs.Inspect != nil:
 		return p.inspect
 	case p.rec.State == epoch.StateEpochFencing: // assign has written the raised epoch, but its second write failed
 		return func(ctx context.Context) error {
 			return p.put(ctx, func(r *ledger.Record) { r.State = epoch.StateMirroring })
 		}
-	case p.shadowing() && !p.prepared():
+	case needs.Prepare:
 		return p.prepare
 	case p.holdDue():
 		return p.holdCleaner
-	case p.switchDue() && p.inflight == nil:
+	case needs.Switch:
 		return p.switchOver
-	case p.todo.ask != nil && len(p.queue) == 0 && p.inflight == nil:
+	case needs.Question != nil:
 		return p.askSource
-	case p.assignDue():
+	case needs.Epoch != nil:
 		return p.assign
-	case p.todo.bump:
+	case p.bump:
 		return p.raise
-	case p.todo.advance >= 0:
+	case needs.LogStart > 0:
 		return p.advanceStart
 	case p.releasable():
 		return p.releaseCleaner
-	case p.unexamined != nil:
-		return p.examine
 	}
 	return nil
 }
@@ -47,26 +48,27 @@ func (p *running) next() job {
 // keeps the epoch shown to clients at or above it.
 func (p *running) assign(ctx context.Context) error {
 	p.mu.Lock()
-	if !is[running](p.state) || !p.assignDue() {
+	next := p.pipe.Needs().Epoch
+	if next == nil {
 		p.mu.Unlock()
 		return nil
 	}
-	if p.compacted && p.tail.VEnd < p.awaits {
+	if end := p.pipe.Snapshot().Tail.VEnd; p.compacted && end < p.awaits {
 		// The dead batches that await their copies are from an epoch that the source has since lost. That also holds
 		// where the source now has only a transaction marker.
-		p.slog.Warn("on this compacted topic dead batches hold records that the source has lost, and compaction would keep them instead of mirrored ones", "from", p.tail.VEnd, "to", p.awaits)
-		p.doubt("dead_behind", regen{force: true, rebuild: &rebuild{}})
+		p.slog.Warn("on this compacted topic dead batches hold records that the source has lost, and compaction would keep them instead of mirrored ones", "from", end, "to", p.awaits)
+		p.doubt(regen{why: "dead_behind", force: true, rebuild: &rebuild{}})
 		p.mu.Unlock()
 		return nil
 	}
-	it, l, sle := p.queue[0], p.log, max(p.src.Epoch, p.queue[0].epoch)
+	l, sle := p.rec.Work(), max(p.src.Epoch, next.Epoch)
 	pe := max(p.dst.Epoch, l.Open().PEpoch)
 	p.mu.Unlock()
-	l = l.WithEpoch(it.epoch, it.base)
+	l = l.WithEpoch(next.Epoch, next.Start)
 	state := epoch.StateMirroring
-	if it.epoch > l.Shown(pe) {
+	if next.Epoch > l.Shown(pe) {
 		// No batch of this epoch is appended before the raise is in the ledger.
-		p.slog.Info("state", "to", epoch.StateEpochFencing, "epoch", it.epoch, "shown", l.Shown(pe))
+		p.slog.Info("state", "to", epoch.StateEpochFencing, "epoch", next.Epoch, "shown", l.Shown(pe))
 		state = epoch.StateEpochFencing
 	}
 	l = p.raised(l, sle, pe)
@@ -77,10 +79,7 @@ func (p *running) assign(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	p.mu.Lock()
-	p.advance()
-	p.mu.Unlock()
-	p.kick()
+	p.pipe.Advance(Done{})
 	return nil
 }
 
@@ -98,8 +97,9 @@ func (p *Partition) raised(l *epoch.Log, sle, pe int32) *epoch.Log {
 // raise raises the shown epoch for a source epoch that no batch carries yet.
 func (p *running) raise(ctx context.Context) error {
 	p.mu.Lock()
-	l, sle, pe := p.log, p.src.Epoch, max(p.dst.Epoch, p.log.Open().PEpoch)
-	p.todo.bump = false
+	l := p.rec.Work()
+	sle, pe := p.src.Epoch, max(p.dst.Epoch, l.Open().PEpoch)
+	p.bump = false
 	p.mu.Unlock()
 	n := p.raised(l, sle, pe)
 	if n == l {
@@ -108,7 +108,7 @@ func (p *running) raise(ctx context.Context) error {
 	err := p.put(ctx, func(r *ledger.Record) { setWork(r, n) })
 	if err != nil {
 		p.mu.Lock()
-		p.todo.bump = true
+		p.bump = true
 		p.mu.Unlock()
 	}
 	return err
@@ -118,18 +118,11 @@ func (p *running) raise(ctx context.Context) error {
 // DeleteRecords there move the virtual start here).
 func (p *running) advanceStart(ctx context.Context) error {
 	p.mu.Lock()
-	l, to := p.log, min(p.todo.advance, p.tail.Position)
-	p.todo.advance = -1
+	l := p.rec.Work()
 	p.mu.Unlock()
-	n := l.AdvanceStart(to)
+	n := l.AdvanceStart(p.pipe.Needs().LogStart)
 	if n == l {
 		return nil
 	}
-	err := p.put(ctx, func(r *ledger.Record) { setWork(r, n) })
-	if err != nil {
-		p.mu.Lock()
-		p.todo.advance = max(p.todo.advance, to)
-		p.mu.Unlock()
-	}
-	return err
+	return p.put(ctx, func(r *ledger.Record) { setWork(r, n) })
 }

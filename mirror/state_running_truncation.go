@@ -12,28 +12,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
-// ask is a doubt about whether the source has the end of the mirrored log. askSource resolves it when nothing is queued
-// or in flight.
-type ask struct {
-	kind  askKind
-	epoch int32 // askDiverging
-	end   int64 // askDiverging, askStable
-}
-
-type askKind uint8
-
-const (
-	askDiverging askKind = iota + 1 // Fetch said DIVERGING (epoch, end)
-	askRange                        // OFFSET_OUT_OF_RANGE
-	askStable                       // the last stable offset fell below our position (H17)
-	askEpoch                        // below Fetch v12, a new leader must confirm the last epoch and its end
-)
-
 // askSource finds out whether the mirrored log must be cut, and acts on the result.
 func (p *running) askSource(ctx context.Context) error {
 	p.mu.Lock()
-	a, t, l, src := p.todo.ask, p.tail, p.log, p.src
-	deleted := min(p.stats.sourceStart, t.Position) // the source knows nothing of records that are only kept for groups
+	a, now := p.pipe.Needs().Question, p.look()
+	t, l, src := now.Tail, p.rec.Work(), p.src
+	deleted := min(now.SourceStart, t.Position) // the source knows nothing of records that are only kept for groups
 	p.mu.Unlock()
 	if a == nil { // the destination changed its leader since the job was taken (setDest): recovery comes first
 		return nil
@@ -44,21 +28,21 @@ func (p *running) askSource(ctx context.Context) error {
 		Chain: l.Chain.AdvanceStart(deleted), Position: t.Position, VEnd: t.VEnd, RereadEnd: t.Position, Start: start,
 		Support: p.eng.Unclean(p.topic), Compacted: p.compacted,
 	}
-	switch a.kind {
-	case askDiverging:
-		x.Diverging(a.epoch, a.end)
-	case askStable:
+	switch a.Kind {
+	case Diverging:
+		x.Diverging(a.Epoch, a.End)
+	case Unstable:
 		x.Unstable()
-	case askRange:
+	case OutOfRange:
 		x.OutOfRange()
-	case askEpoch:
+	case NewLeader:
 		x.Ask()
 	}
 	var step epoch.TruncStep
 	err := p.eng.src.With(ctx, src.Addr, func(c *kconn.Conn) (err error) {
 		step, err = p.truncation(ctx, c, x, src)
-		if err == nil && a.kind == askEpoch {
-			err = p.checkWindowEnd(ctx, c, src)
+		if err == nil && a.Kind == NewLeader {
+			err = p.pipe.CheckWindow(ctx, c, src)
 		}
 		return err
 	})
@@ -102,15 +86,13 @@ func (p *running) truncation(ctx context.Context, c *kconn.Conn, x *epoch.Trunca
 }
 
 // truncate carries out a decision. under is the epoch of the source's leader that answered.
-func (p *running) truncate(ctx context.Context, a *ask, step epoch.TruncStep, t destlog.Tail, under int32) error {
+func (p *running) truncate(ctx context.Context, a *Question, step epoch.TruncStep, t destlog.Tail, under int32) error {
 	if step.Do != epoch.TruncGoOn {
-		p.mu.Lock()
-		p.setWindow(nil)
-		p.mu.Unlock()
+		p.pipe.Advance(Done{Window: DropWindow})
 	}
 	switch step.Do {
 	case epoch.TruncGoOn:
-		p.answered(a, under)
+		p.pipe.Advance(Done{Answered: a, Under: under})
 		return nil
 	case epoch.TruncCut:
 		// The cut removes no live record, so it doesn't count as an unclean election. Compaction of whole epochs can
@@ -131,7 +113,6 @@ func (p *running) truncate(ctx context.Context, a *ask, step epoch.TruncStep, t 
 			return p.restartAtSource(ctx, a, regen{why: "source_unknown", force: true})
 		}
 		if !p.mayJump(a, step.T) {
-			p.kick()
 			return nil
 		}
 		p.gap(t.Position, step.T)
@@ -151,7 +132,7 @@ func (p *running) truncated(step epoch.TruncStep) error {
 }
 
 // restartAtSource starts over with an empty log at the source's log start.
-func (p *running) restartAtSource(ctx context.Context, a *ask, r regen) error {
+func (p *running) restartAtSource(ctx context.Context, a *Question, r regen) error {
 	src, _ := p.leaders()
 	return p.eng.src.With(ctx, src.Addr, func(c *kconn.Conn) error {
 		start, err := conns.ListOffset(ctx, c, p.topic, p.partition, src.Epoch, conns.Earliest)
@@ -164,29 +145,13 @@ func (p *running) restartAtSource(ctx context.Context, a *ask, r regen) error {
 }
 
 // regenerate sends the partition into recovery, unless a is no longer the pending question.
-func (p *running) regenerate(a *ask, r regen) error {
+func (p *running) regenerate(a *Question, r regen) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.todo.ask == a {
-		p.doubt(r.why, r)
+	if p.pipe.Needs().Question == a {
+		p.doubt(r)
 	}
 	return nil
-}
-
-// answered resumes fetching at the same position. The answer holds only for leader epoch under, so a newer leader is
-// asked again.
-func (p *running) answered(a *ask, under int32) {
-	p.mu.Lock()
-	if p.todo.ask == a {
-		p.todo.ask = nil
-		if a.kind == askEpoch {
-			p.asked = under
-		} else {
-			p.holdFetch()
-		}
-	}
-	p.mu.Unlock()
-	p.kick()
 }
 
 // gap counts and reports source offsets that retention removed before they were

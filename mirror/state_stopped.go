@@ -24,10 +24,9 @@ type stopped struct {
 // enterStopped forgets what was known of the source. mu is held.
 func (p *Partition) enterStopped() {
 	p.state = &stopped{Partition: p}
-	p.everRan, p.unsure, p.suspect, p.awaits = false, -1, nil, 0
+	p.everRan, p.awaits = false, 0
 	p.probe = sourceProbe{}
-	p.countUnexamined()
-	p.dropWindows()
+	p.pipe.Advance(Done{Stopped: true})
 	p.live.Retract()
 }
 

@@ -34,6 +34,7 @@ type stopping struct {
 	st         *epoch.Stop // nil until nothing is in flight
 	groupsDone *epoch.Stop // st as it was when the groups were synced
 	noWindow   bool        // the window can't be appended, and the stop goes on without it
+	unmerged   bool        // the window's batches are appended one by one, because merged ones have failed
 	alone      bool        // see appendOpening
 
 	producersNote *ledger.Note // may be nil
@@ -62,7 +63,7 @@ func (p *stopping) step(ctx context.Context) error {
 	if p.st == nil {
 		p.st = &epoch.Stop{BumpStep: p.bumpStep(), Quiet: true, Compacted: p.compacted, Window: true}
 		if rec.Shadow != nil && !rec.Shadow.Local {
-			p.setWindow(nil) // it belongs to the shadow, which the stop gives up
+			p.pipe.Advance(Done{Window: DropWindow}) // it belongs to the shadow, which the stop gives up
 		}
 		p.live.Retract()
 	}
@@ -127,7 +128,7 @@ func (p *Partition) endLocalTxns(ctx context.Context) error {
 func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Record, dst conns.Leader) error {
 	l := &rec.Log
 	p.mu.Lock()
-	m, awaits := p.memory(), p.awaits
+	m, awaits := p.written(), p.awaits
 	p.mu.Unlock()
 	if m.Unsure >= m.Tail.P {
 		// Readers have seen a write that landed without an answer, and the source may
@@ -274,7 +275,7 @@ func (p *stopping) store(ctx context.Context, r *ledger.Record) error {
 // in one write.
 func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *epoch.Stop) error {
 	p.mu.Lock()
-	left := &ledger.Left{Offset: -1, Epoch: -1, Timestamp: -1, SourceEnd: p.stats.sourceEnd, At: time.Now().UTC()}
+	left := &ledger.Left{Offset: -1, Epoch: -1, Timestamp: -1, SourceEnd: p.look().SourceEnd, At: time.Now().UTC()}
 	ts := p.lastTS
 	p.mu.Unlock()
 	if s := p.eng.Store.Partition(p.topic, p.partition); left.SourceEnd < 0 && s != nil && s.Checkpoint != nil {
@@ -303,7 +304,7 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 	defer p.mu.Unlock()
 	p.slog.Info("state", "from", epoch.StateStopping, "to", epoch.StateStopped,
 		"pair", step.Pair, "transactions_left_out", len(left.Open), "transaction_in_part", left.Part, "end", left.Offset, "sourceEnd", left.SourceEnd, "epoch", step.Book.Log.Shown(p.dst.Epoch))
-	p.errOp = ""
+	p.pipe.SetError("", false)
 	p.producers.Reset()
 	p.live.Forget(0)
 	p.enter("")

@@ -103,7 +103,8 @@ func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst conns.Leade
 		return err
 	}
 	p.mu.Lock()
-	p.everRan, p.unsure, p.awaits = false, -1, 0
+	p.everRan, p.awaits = false, 0
+	p.pipe.Advance(Done{Settled: true})
 	p.anew = writtenAnew{done: true, gen: b.Log.Open().Gen, at: rec.Log.Open().VStart}
 	p.waiting = nil
 	p.live.Forget(0)

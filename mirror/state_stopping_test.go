@@ -199,7 +199,7 @@ func TestM11EndedTransactions(t *testing.T) {
 				b.eng.mu.Unlock()
 				p.mu.Lock()
 				defer p.mu.Unlock()
-				return p.tail.Position, p.tail.OpenAt
+				return p.look().Tail.Position, p.look().Tail.OpenAt
 			}
 			if owner == "another" {
 				b.run()

@@ -27,7 +27,7 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.R
 	read := *st.Read
 	st.Read, read.WindowDone = nil, true
 	from := max(read.Recovered.Position, rec.Log.Start)
-	w, err := p.windowAt(ctx, rec, window.Start{Offset: from, Floor: from, Epoch: rec.Log.Chain.Truncate(from).Newest()})
+	w, err := p.pipe.Leftover(ctx, window.Start{Offset: from, Floor: from, Epoch: rec.Log.Chain.Truncate(from).Newest()}, !p.noWindow)
 	if err != nil {
 		return p.spoolBlocks(err)
 	}
@@ -44,17 +44,14 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.R
 	if stable < read.PEnd {
 		return p.endLocalTxns(ctx)
 	}
-	p.mu.Lock()
-	x := &windowCopy{p: p.Partition, w: w, dst: dst, open: w.Open(), end: w.End(), at: read.PEnd, merges: p.merges() && !p.unmerged}
-	whole := w.Whole()
-	p.mu.Unlock()
+	x := &windowCopy{p: p.Partition, dst: dst, open: w.Open, end: w.End, at: read.PEnd, merges: w.Merges && !p.unmerged}
 	if x.end > from {
 		if err := x.begin(ctx, rec, &read, from); err != nil {
 			return err
 		}
 		switch err := x.run(ctx); {
 		case err == nil:
-		case spoolGone(err), unwritable(err):
+		case SpoolGone(err), unwritable(err):
 			return p.windowFailed(x, err)
 		default:
 			return err
@@ -62,34 +59,13 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.R
 		read.Log, read.PEnd, read.Recovered.Position = withLiveEnd(x.log, read.Recovered.LivePEnd), x.at, x.end
 		read.Recovered.LivePEnd = x.at
 	}
-	read.LeftOut, read.Recovered.Open = x.open, read.Recovered.Open && !whole
+	read.LeftOut, read.Recovered.Open = x.open, read.Recovered.Open && !w.Whole
 	st.Read = &read
 	return nil
 }
 
-// windowAt returns the window that goes on at the end of the log, from memory or
-// from the spool, or nil.
-func (p *stopping) windowAt(ctx context.Context, rec *ledger.Record, at window.Start) (*window.Window, error) {
-	p.mu.Lock()
-	if p.txns.parked != nil {
-		p.unpark()
-	}
-	if !p.txns.window.Covers(at.Offset) {
-		p.setWindow(nil)
-	}
-	w, givenUp := p.txns.window, p.noWindow
-	p.mu.Unlock()
-	if w != nil || givenUp {
-		return w, nil
-	}
-	err := p.restoreWindow(ctx, rec, at)
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.txns.window, err
-}
-
 func (p *Partition) spoolBlocks(err error) error {
-	return fmt.Errorf("the stop waits for committed records that may be in the spool (to stop without them, delete the topic %s on the destination): %w", spoolTopic(p.topic), err)
+	return fmt.Errorf("the stop waits for committed records that may be in the spool (to stop without them, delete the topic %s on the destination): %w", SpoolTopic(p.topic), err)
 }
 
 // unwritable reports whether a batch can't be appended however often it is tried.
@@ -102,14 +78,12 @@ func unwritable(err error) bool {
 // the batches one by one, or else without the window. A failover must stay
 // possible, and its report counts the window as missing.
 func (p *stopping) windowFailed(x *windowCopy, err error) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if x.merges && !spoolGone(err) {
+	if x.merges && !SpoolGone(err) {
 		p.unmerged = true
 		return nil
 	}
 	p.slog.Error("records that were fetched can't be appended, and the partition stops without them", "from", x.log.Open().VStart, "to", x.end, "err", err)
-	p.setWindow(nil)
+	p.pipe.Advance(Done{Window: DropWindow})
 	p.noWindow = true
 	return nil
 }
@@ -117,7 +91,6 @@ func (p *stopping) windowFailed(x *windowCopy, err error) error {
 // windowCopy appends one window.
 type windowCopy struct {
 	p      *Partition
-	w      *window.Window
 	dst    conns.Leader
 	open   []epoch.Txn // left out
 	end    int64       // of the window
@@ -153,15 +126,9 @@ func (x *windowCopy) begin(ctx context.Context, rec *ledger.Record, read *epoch.
 func (x *windowCopy) run(ctx context.Context) error {
 	var records []byte
 	for x.walk.Position < x.end {
-		x.p.mu.Lock()
-		batches, _, missing := x.w.Read(x.walk.Position, x.end, 2*chunks.MergeMax)
-		records = joinBatches(records[:0], batches)
-		x.p.mu.Unlock()
-		if missing != nil {
-			if err := x.p.load(ctx, x.w, *missing); err != nil {
-				return x.p.spoolBlocks(err)
-			}
-			continue
+		var err error
+		if records, err = x.p.pipe.ReadLeftover(ctx, records[:0], x.walk.Position, x.end); err != nil {
+			return x.p.spoolBlocks(err)
 		}
 		var list []chunks.Chunk
 		if stop := chunks.Walk(&x.walk, -1, records, nil, func(c chunks.Chunk) { list = append(list, c) }); stop.Kind != chunks.StopNone || len(list) == 0 {

@@ -42,7 +42,7 @@ func (c *catchUp) carry(ctx context.Context) {
 		})
 		c.fence.changed, missed.Topics = c.s.topics.CarryConfigs(limit, c.topics())
 		for c.fence.changed && c.s.recompacts() && backoff.Sleep(limit, gatherPause) {
-			c.s.wake.wake()
+			c.s.wake.Wake()
 		}
 		acls.Wait()
 		if ctx.Err() != nil || len(missed.Topics) == 0 && missed.ACLs == "" {

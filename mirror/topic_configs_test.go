@@ -411,11 +411,11 @@ func TestASpoolDoesWithoutWhatAPolicyForbids(t *testing.T) {
 	cl := fakeClient(t, c)
 	spools := &spoolTopics{client: cl}
 	eventually(t, "the spool", func() bool {
-		_, err := spools.leader(t.Context(), "t", 0, true)
+		_, err := spools.Leader(t.Context(), "t", 0, true)
 		require.False(t, errors.Is(err, kerr.PolicyViolation))
 		return err == nil
 	})
 	require.Equal(t, map[string]string{
 		"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1", "max.message.bytes": "8388608", "compression.type": "producer",
-	}, (&configRig{t: t}).own(cl, spoolTopic("t")))
+	}, (&configRig{t: t}).own(cl, SpoolTopic("t")))
 }

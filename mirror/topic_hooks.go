@@ -28,7 +28,7 @@ func (h topicsInstance) End(ctx context.Context, topic string, partition int32) 
 }
 
 func (h topicsInstance) DropSpool(ctx context.Context, topic string) {
-	_, _ = h.m.admin.DeleteTopics(ctx, spoolTopic(topic))
+	_, _ = h.m.admin.DeleteTopics(ctx, SpoolTopic(topic))
 }
 
 func (m *Manager) newSyncer(s *source) *topics.Syncer {
@@ -56,7 +56,7 @@ func (h topicsHost) Accepted(l *topics.Look) {
 
 func (h topicsHost) Synced(err error, retry time.Duration) {
 	s := h.s
-	s.wake.wake()
+	s.wake.Wake()
 	s.reached(err)
 	if err == nil {
 		s.findLoops()
@@ -112,7 +112,7 @@ func (s *source) unfit(topic string, since time.Time) []string { return s.topics
 // unready is [EngineOptions].Unready.
 func (s *source) unready(topic string, since time.Time) (why string, sure bool) {
 	if why, sure = s.topics.Unready(topic, since); why == "" {
-		s.wake.wake()
+		s.wake.Wake()
 		why = "the topic is being looked at"
 	}
 	return why, sure

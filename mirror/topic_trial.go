@@ -52,7 +52,7 @@ func TrySpool(ctx context.Context, dst *kadm.Client) error {
 			least[c.Key] = c.Values[len(c.Values)-1]
 		}
 	}
-	return tryCreation(ctx, dst, spoolTopic("check"), -1, least)
+	return tryCreation(ctx, dst, SpoolTopic("check"), -1, least)
 }
 
 func tryCreation(ctx context.Context, dst *kadm.Client, topic string, rf int16, configs map[string]string) error {

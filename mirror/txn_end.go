@@ -95,7 +95,7 @@ func (m *Manager) listsTxns(ctx context.Context) bool {
 // openTxns returns the producers whose transactions are open in a partition of the
 // destination.
 func (m *Manager) openTxns(ctx context.Context, k partkey.Key) ([]openProducer, error) {
-	open, failed := describeOpen(ctx, m.client, []*Partition{named(k.Topic, k.Partition)})
+	open, failed := describeOpen(ctx, m.client, []partkey.Key{k})
 	if err := failed[k]; err != nil {
 		return nil, fmt.Errorf("%s-%d on the destination: %w", k.Topic, k.Partition, err)
 	}

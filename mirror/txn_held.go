@@ -1,9 +1,11 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -22,61 +24,31 @@ import (
 // An open transaction on the source holds back its own partition: readers here see nothing beyond the last stable
 // offset. If it stays open, the mirror asks the source about it, for describe and status.
 const (
-	heldAfter = 3 * time.Second  // how long a last stable offset must stand still
 	heldEvery = 3 * time.Second  // between two looks
 	heldRest  = time.Minute      // the pause after a look that failed
 	heldWait  = 10 * time.Second // for an answer
 	heldMost  = 200              // partitions in one look
 )
 
-// heldBack is a last stable offset below the high watermark.
-type heldBack struct {
-	offset, high int64     // offset -1: nothing is held back
-	since        time.Time // when the offset was first seen
-	found        []ledger.SourceTxn
-	err          string // why the look-up failed
-}
+// txnsFound takes the open transactions of one partition, or the reason why they are not known.
+type txnsFound = func([]ledger.SourceTxn, error)
 
-// hold records the last stable offset and the high watermark of an answer. mu is held.
-func (p *pipeline) hold(stable, high int64) {
-	switch {
-	case stable < 0 || high <= stable:
-		p.held = heldBack{offset: -1}
-	case p.held.offset != stable:
-		p.held = heldBack{offset: stable, high: high, since: time.Now()}
-	default:
-		p.held.high = high
-	}
-}
-
-// heldStatus returns nil unless the partition has been held back for heldAfter. mu is held.
-func (p *pipeline) heldStatus() *ledger.Held {
-	h := &p.held
-	if h.offset < 0 || time.Since(h.since) < heldAfter {
-		return nil
-	}
-	return &ledger.Held{Offset: h.offset, HighWatermark: h.high, Since: h.since, Transactions: h.found, Error: h.err}
-}
-
-// heldBack returns the partitions to look up, those held for the longest time
-// first.
-func (e *Engine) heldBack() []*Partition {
+// heldBack returns the partitions to look up. It prefers those held for the longest time.
+func (e *Engine) heldBack() map[partkey.Key]txnsFound {
 	type at struct {
 		p     *Partition
 		since time.Time
 	}
 	var all []at
 	for _, p := range e.all() {
-		p.mu.Lock()
-		if p.heldStatus() != nil && is[running](p.state) {
-			all = append(all, at{p, p.held.since})
+		if s := p.pipe.Snapshot(); s.Held != nil && s.Flowing {
+			all = append(all, at{p, s.Held.Since})
 		}
-		p.mu.Unlock()
 	}
 	slices.SortFunc(all, func(a, b at) int { return a.since.Compare(b.since) })
-	var out []*Partition
+	out := map[partkey.Key]txnsFound{}
 	for _, x := range all[:min(len(all), heldMost)] {
-		out = append(out, x.p)
+		out[partkey.Of(x.p.topic, x.p.partition)] = x.p.pipe.HeldBy
 	}
 	return out
 }
@@ -106,12 +78,15 @@ func (s *source) followTxns(ctx context.Context) error {
 	return nil
 }
 
-// lookUpTxns asks the source for the partitions' open transactions, and stores the result in each partition. It returns
+// lookUpTxns asks the source for the partitions' open transactions, and hands each partition its result. It returns
 // the first error.
-func lookUpTxns(ctx context.Context, cl *kgo.Client, held []*Partition) error {
+func lookUpTxns(ctx context.Context, cl *kgo.Client, held map[partkey.Key]txnsFound) error {
 	ctx, cancel := context.WithTimeout(ctx, heldWait)
 	defer cancel()
-	open, failed := describeOpen(ctx, cl, held)
+	keys := slices.SortedFunc(maps.Keys(held), func(a, b partkey.Key) int {
+		return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	})
+	open, failed := describeOpen(ctx, cl, keys)
 	ids := map[int64]bool{}
 	for _, xs := range open {
 		for _, x := range xs {
@@ -120,8 +95,7 @@ func lookUpTxns(ctx context.Context, cl *kgo.Client, held []*Partition) error {
 	}
 	txns, listErr := coordinated(ctx, kadm.NewClient(cl), ids)
 	var first error
-	for _, p := range held {
-		k := partkey.Of(p.topic, p.partition)
+	for _, k := range keys {
 		err := failed[k]
 		if err == nil {
 			err = listErr
@@ -129,7 +103,7 @@ func lookUpTxns(ctx context.Context, cl *kgo.Client, held []*Partition) error {
 		if first == nil {
 			first = err
 		}
-		p.heldBy(openTxnsOf(open[k], txns, listErr == nil), err)
+		held[k](openTxnsOf(open[k], txns, listErr == nil), err)
 	}
 	return first
 }
@@ -142,12 +116,12 @@ type openProducer struct {
 
 // describeOpen asks the partitions' leaders for their open transactions. It avoids kadm, which fails the whole call if
 // one topic may not be read.
-func describeOpen(ctx context.Context, cl *kgo.Client, held []*Partition) (open map[partkey.Key][]openProducer, failed map[partkey.Key]error) {
+func describeOpen(ctx context.Context, cl *kgo.Client, keys []partkey.Key) (open map[partkey.Key][]openProducer, failed map[partkey.Key]error) {
 	open, failed = map[partkey.Key][]openProducer{}, map[partkey.Key]error{}
 	topics := map[string][]int32{}
-	for _, p := range held {
-		topics[p.topic] = append(topics[p.topic], p.partition)
-		failed[partkey.Of(p.topic, p.partition)] = errors.New("describe its producers: no answer")
+	for _, k := range keys {
+		topics[k.Topic] = append(topics[k.Topic], k.Partition)
+		failed[k] = errors.New("describe its producers: no answer")
 	}
 	req := kmsg.NewPtrDescribeProducersRequest()
 	for _, t := range sortedKeys(topics) {
@@ -255,18 +229,4 @@ func inTxn(d kadm.DescribedTransaction, x openProducer) bool {
 	}
 	_, in := d.Topics[x.Topic][x.Partition]
 	return in
-}
-
-// heldBy stores the result of a look-up.
-func (p *Partition) heldBy(found []ledger.SourceTxn, err error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.held.offset < 0 {
-		return
-	}
-	p.held.found, p.held.err = found, ""
-	if err != nil {
-		p.held.err = err.Error()
-	}
-	p.report()
 }

@@ -14,24 +14,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// TX-03: what is shown of a last stable offset that stands still.
-func TestHeldBack(t *testing.T) {
-	p := named("t", 0)
-	p.held.offset = -1
-	p.hold(10, 10)
-	require.Nil(t, p.heldStatus())
-	p.hold(10, 12)
-	require.Nil(t, p.heldStatus(), "every transaction does this for a moment")
-	p.held.since = p.held.since.Add(-heldAfter)
-	p.hold(10, 15)
-	require.Equal(t, [2]int64{10, 15}, [2]int64{p.heldStatus().Offset, p.heldStatus().HighWatermark})
-	p.hold(11, 15)
-	require.Nil(t, p.heldStatus(), "it went on")
-	p.held.since = p.held.since.Add(-heldAfter)
-	p.hold(-1, 15)
-	require.Nil(t, p.heldStatus(), "a source without last stable offsets")
-}
-
 // TX-03: open transactions are told from hanging ones by what the coordinators
 // know.
 func TestOpenTxnsOf(t *testing.T) {
@@ -88,13 +70,14 @@ func TestLookUpTxnsRefused(t *testing.T) {
 				resp.Topics = append(resp.Topics, rt)
 				return resp, nil, true
 			})
-			p := named("t", 0)
-			p.held = heldBack{offset: 3, since: time.Now().Add(-time.Hour)}
-			ctx := t.Context()
-			err = lookUpTxns(ctx, fakeClient(t, c), []*Partition{p})
+			var found []ledger.SourceTxn
+			var told error
+			err = lookUpTxns(t.Context(), fakeClient(t, c), map[partkey.Key]txnsFound{
+				partkey.Of("t", 0): func(txns []ledger.SourceTxn, err error) { found, told = txns, err },
+			})
 			require.ErrorContains(t, err, "describe its producers")
-			require.Contains(t, p.heldStatus().Error, x.want)
-			require.Empty(t, p.heldStatus().Transactions)
+			require.ErrorContains(t, told, x.want)
+			require.Empty(t, found)
 		})
 	}
 }

@@ -119,8 +119,8 @@ func (s *site) holdsAll() {
 	eventually(s.t, "everything in hand", func() bool {
 		s.meta()
 		return s.partition(func(p *Partition) bool {
-			w := p.txns.window
-			return is[running](p.state) && !p.shadowing() && p.inHand() == end && p.stats.verified == newest && (w == nil || w.Whole())
+			now := p.look()
+			return now.Flowing && !p.shadowing() && now.InHand == end && now.Verified == newest && (!now.Window.Open || now.Window.Whole)
 		})
 	})
 }
@@ -152,12 +152,12 @@ func (s *site) cutOff() (mend func()) {
 // fakeSpool keeps the spool on a broker of its own.
 type fakeSpool struct{ *fakeBroker }
 
-func (s fakeSpool) leader(context.Context, string, int32, bool) (conns.Leader, error) {
+func (s fakeSpool) Leader(context.Context, string, int32, bool) (conns.Leader, error) {
 	return conns.Leader{Known: true, Broker: 1, Addr: s.ln.Addr().String(), Epoch: -1}, nil
 }
 
 func (s fakeSpool) entries() (n int64) {
-	s.with(spoolTopic("t"), 0, func(l *fakeLog) { n = l.end() - l.start })
+	s.with(SpoolTopic("t"), 0, func(l *fakeLog) { n = l.end() - l.start })
 	return n
 }
 
@@ -165,7 +165,7 @@ func (s fakeSpool) entries() (n int64) {
 func (s *site) spooledAll() {
 	s.t.Helper()
 	s.holdsAll()
-	eventually(s.t, "spooled", func() bool { return s.eng.Memory.windows.Used() == 0 })
+	eventually(s.t, "spooled", func() bool { return s.eng.Memory.held.Windows.Used() == 0 })
 }
 
 // txnSites are a source A that ends its transactions when asked, and a site B with

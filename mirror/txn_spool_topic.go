@@ -2,9 +2,7 @@ package mirror
 
 import (
 	"context"
-	"crypto/sha256"
 	"errors"
-	"fmt"
 	"strconv"
 	"sync"
 	"time"
@@ -19,27 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 )
 
-const spoolTopicPrefix = "__lockstep_spool"
-
-// spoolTopic is the name of a mirrored topic's spool. Partition n of the spool
-// serves partition n of the topic.
-func spoolTopic(topic string) string {
-	const longest = 249 // org.apache.kafka.common.internals.Topic
-	name := spoolTopicPrefix + "_" + topic
-	if len(name) > longest {
-		name = fmt.Sprintf("%s-%x", name[:longest-1-2*sha256.Size], sha256.Sum256([]byte(topic)))
-	}
-	return name
-}
-
-// spoolFinder finds the spools on the destination.
-type spoolFinder interface {
-	// leader returns the leader of a mirrored partition's spool. If there is no
-	// spool, it creates one or returns errSpoolGone.
-	leader(ctx context.Context, topic string, partition int32, create bool) (conns.Leader, error)
-}
-
-// spoolTopics is the spoolFinder of a real cluster. Partitions of a topic that ask
+// spoolTopics is the [pipeline.Spools] of a real cluster. Partitions of a topic that ask
 // together share one request.
 type spoolTopics struct {
 	client *kgo.Client
@@ -55,8 +33,8 @@ type spoolLook struct {
 // spoolLookGood is how long a spool's metadata is used.
 const spoolLookGood = 500 * time.Millisecond
 
-func (s *spoolTopics) leader(ctx context.Context, topic string, partition int32, create bool) (conns.Leader, error) {
-	name := spoolTopic(topic)
+func (s *spoolTopics) Leader(ctx context.Context, topic string, partition int32, create bool) (conns.Leader, error) {
+	name := SpoolTopic(topic)
 	if k, ok := s.known.Load(topic); ok && time.Since(k.(spoolLook).at) < spoolLookGood {
 		if l := k.(spoolLook).cluster.leader(name, partition); l.Broker >= 0 {
 			return l, nil
@@ -74,7 +52,7 @@ func (s *spoolTopics) leader(ctx context.Context, topic string, partition int32,
 	case l.Known:
 		return l, kerr.LeaderNotAvailable
 	case !create && (unsure == nil || errors.Is(unsure, kerr.TopicAuthorizationFailed)):
-		return l, errSpoolGone // a user that may not describe it has never written one
+		return l, ErrSpoolGone // a user that may not describe it has never written one
 	case unsure != nil:
 		return l, unsure
 	}
@@ -94,7 +72,7 @@ func (s *spoolTopics) create(ctx context.Context, topic string, exists bool) err
 	if len(m.Topics) != 1 || len(m.Topics[0].Partitions) == 0 {
 		return destlog.ErrNoTopic
 	}
-	admin, name, parts := kadm.NewClient(s.client), spoolTopic(topic), m.Topics[0].Partitions
+	admin, name, parts := kadm.NewClient(s.client), SpoolTopic(topic), m.Topics[0].Partitions
 	if exists {
 		grown, err := admin.UpdatePartitions(ctx, len(parts), name)
 		if err != nil || errors.Is(grown.Error(), kerr.InvalidPartitions) { // another instance was first

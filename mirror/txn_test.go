@@ -56,7 +56,7 @@ func TestM11HalfATransaction(t *testing.T) {
 		a.phys.breakFetch = func(r *kmsg.FetchRequest) bool { return r.Topics[0].Partitions[0].FetchOffset >= 3 }
 	})
 	b.mirrors(a)
-	eventually(t, "half in hand", func() bool { return b.partition(func(p *Partition) bool { return p.inHand() == 3 }) })
+	eventually(t, "half in hand", func() bool { return b.partition(func(p *Partition) bool { return p.look().InHand == 3 }) })
 	require.Equal(t, []int64{0}, b.offsets())
 	r := b.stopped()
 	require.Equal(t, []int64{0, 2}, b.offsets())
@@ -97,7 +97,7 @@ func TestT3BehindAnOpenTransaction(t *testing.T) {
 				b.holdsAll()
 				require.Positive(t, spool.entries())
 			}
-			require.LessOrEqual(t, b.eng.Memory.windows.Used(), 3*b.memory)
+			require.LessOrEqual(t, b.eng.Memory.held.Windows.Used(), 3*b.memory)
 			b.reads(0)
 			switch then {
 			case "stop":
@@ -108,7 +108,7 @@ func TestT3BehindAnOpenTransaction(t *testing.T) {
 				eventually(t, "an empty spool", func() bool { return spool.entries() == 0 })
 				return
 			case "commit, spool lost":
-				spool.with(spoolTopic("t"), 0, func(l *fakeLog) { l.start = l.end() })
+				spool.with(SpoolTopic("t"), 0, func(l *fakeLog) { l.start = l.end() })
 			}
 			a.play("h+")
 			b.follows()

@@ -15,3 +15,11 @@ type Leader struct {
 func (l Leader) Of(topic string, p int32) Target {
 	return Target{Topic: topic, TopicID: l.ID, Partition: p, Epoch: l.Epoch}
 }
+
+// NoLeader is what is known of a partition that the metadata lacks.
+func NoLeader() Leader { return Leader{Broker: -1, Epoch: -1} }
+
+// Older reports whether l comes from a broker whose metadata lags behind that of the other.
+func (l Leader) Older(other Leader) bool {
+	return l.Known && other.Known && l.ID == other.ID && l.Epoch < other.Epoch
+}

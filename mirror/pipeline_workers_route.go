@@ -7,12 +7,9 @@ import (
 	"slices"
 	"sort"
 	"sync"
-	"time"
 
-	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 )
-
-// Routing gives each partition to the fetcher and the writer of its two leaders.
 
 type laneKey struct {
 	broker int32
@@ -22,63 +19,48 @@ type laneKey struct {
 	windows bool
 }
 
-// routeSoon routes once for the many calls that come together when thousands of
-// partitions are added or removed. mu is held.
-func (e *Engine) routeSoon() {
-	if e.routing {
+// route tells fetchers and writers which partitions are theirs. mu is held.
+func (ws *Workers) route() {
+	if ws.ctx == nil {
 		return
 	}
-	e.routing = true
-	e.spawn(func(ctx context.Context) {
-		backoff.Sleep(ctx, 2*time.Millisecond)
-		e.mu.Lock()
-		defer e.mu.Unlock()
-		e.routing = false
-		if ctx.Err() == nil {
-			e.route()
-		}
-	})
-}
-
-// route tells fetchers and writers which partitions are theirs. mu is held.
-func (e *Engine) route() {
-	fetch, write := map[laneKey][]*Partition{}, map[laneKey][]*Partition{}
+	fetch, write := map[laneKey][]*Pipeline{}, map[laneKey][]*Pipeline{}
 	from, to := map[int32]string{}, map[int32]string{} // broker addresses, from the newest metadata if it has them
 	led := map[laneKey]int{}                           // the number of partitions, under the key of lane 0
-	for _, p := range sortParts(slices.Collect(maps.Values(e.parts))) {
+	for _, p := range sortParts(slices.Collect(maps.Keys(ws.parts))) {
 		s, d := p.leaders()
 		if s.Broker >= 0 {
 			first := laneKey{broker: s.Broker, windows: p.windowed()}
 			k := first
-			if e.far[s.Broker] {
+			if ws.far[s.Broker] {
 				k.lane = led[first] % farLanes
 			}
 			led[first]++
 			fetch[k] = append(fetch[k], p)
-			from[s.Broker] = cmp.Or(e.source.Brokers[s.Broker], s.Addr)
+			from[s.Broker] = cmp.Or(ws.source[s.Broker], s.Addr)
 		}
 		if d.Broker >= 0 {
-			k := e.writerKey(p, d.Broker)
+			k := ws.writerKey(p, d.Broker)
 			write[k] = append(write[k], p)
-			to[d.Broker] = cmp.Or(e.dest.Brokers[d.Broker], d.Addr)
+			to[d.Broker] = cmp.Or(ws.dest[d.Broker], d.Addr)
 		}
 	}
-	assign(e, e.fetchers, fetch, from, newFetcher)
-	e.share(led)
-	assign(e, e.writers, write, to, newWriter)
+	assign(ws, ws.fetchers, fetch, from, newFetcher)
+	ws.share(led)
+	assign(ws, ws.writers, write, to, newWriter)
 }
 
 // worker is a fetcher or a writer.
 type worker interface {
 	comparable
 	run(ctx context.Context)
-	setParts(ps []*Partition)
+	setParts(ps []*Pipeline)
 	retire()
 	address() string
 }
 
 // assign starts, updates and retires workers until they match want. mu is held.
-func assign[W worker](e *Engine, have map[laneKey]W, want map[laneKey][]*Partition, addrs map[int32]string, start func(e *Engine, broker int32, addr string) W) {
+func assign[W worker](ws *Workers, have map[laneKey]W, want map[laneKey][]*Pipeline, addrs map[int32]string, start func(ws *Workers, broker int32, addr string) W) {
 	var none W
 	for k, ps := range want {
 		w := have[k]
@@ -86,9 +68,10 @@ func assign[W worker](e *Engine, have map[laneKey]W, want map[laneKey][]*Partiti
 			if w != none {
 				w.retire()
 			}
-			w = start(e, k.broker, addr)
+			w = start(ws, k.broker, addr)
 			have[k] = w
-			e.spawn(w.run)
+			ctx := ws.ctx
+			ws.loops.Go(func() { w.run(ctx) })
 		}
 		w.setParts(ps)
 	}
@@ -100,7 +83,7 @@ func assign[W worker](e *Engine, have map[laneKey]W, want map[laneKey][]*Partiti
 	}
 }
 
-func sortParts(ps []*Partition) []*Partition {
+func sortParts(ps []*Pipeline) []*Pipeline {
 	sort.Slice(ps, func(i, j int) bool {
 		if ps[i].topic != ps[j].topic {
 			return ps[i].topic < ps[j].topic
@@ -117,18 +100,18 @@ type wakeUps struct {
 	source, dest bool // that cluster's metadata is out of date
 }
 
-func (w *wakeUps) send(e *Engine) {
+func (w *wakeUps) send(ws *Workers) {
 	for _, broker := range w.fetchers {
-		e.kickFetcher(broker)
+		ws.kickFetcher(broker)
 	}
 	for _, k := range w.writers {
-		e.kickLane(k)
+		ws.kickLane(k)
 	}
 	if w.source {
-		e.RefreshSource()
+		ws.RefreshSource()
 	}
 	if w.dest {
-		e.RefreshDest()
+		ws.RefreshDest()
 	}
 }
 
@@ -139,29 +122,29 @@ func including[T comparable](set []T, x T) []T {
 	return append(set, x)
 }
 
-func (e *Engine) writerKey(p *Partition, broker int32) laneKey {
-	return laneKey{broker: broker, lane: int(p.partition) % e.Tuning.Lanes}
+func (ws *Workers) writerKey(p *Pipeline, broker int32) laneKey {
+	return laneKey{broker: broker, lane: int(p.partition) % ws.Tuning.Lanes}
 }
 
 // kickWriter wakes the writer of a partition.
-func (e *Engine) kickWriter(p *Partition, broker int32) { e.kickLane(e.writerKey(p, broker)) }
+func (ws *Workers) kickWriter(p *Pipeline, broker int32) { ws.kickLane(ws.writerKey(p, broker)) }
 
-func (e *Engine) kickLane(k laneKey) {
-	e.mu.Lock()
-	w := e.writers[k]
-	e.mu.Unlock()
+func (ws *Workers) kickLane(k laneKey) {
+	ws.mu.Lock()
+	w := ws.writers[k]
+	ws.mu.Unlock()
 	if w != nil {
-		w.wake.wake()
+		w.wake.Wake()
 	}
 }
 
 // kickFetcher wakes the fetchers of a source broker.
-func (e *Engine) kickFetcher(broker int32) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
+func (ws *Workers) kickFetcher(broker int32) {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
 	for _, windows := range [...]bool{false, true} {
-		for k := (laneKey{broker: broker, windows: windows}); e.fetchers[k] != nil; k.lane++ {
-			e.fetchers[k].wake.wake()
+		for k := (laneKey{broker: broker, windows: windows}); ws.fetchers[k] != nil; k.lane++ {
+			ws.fetchers[k].wake.Wake()
 		}
 	}
 }
@@ -170,22 +153,11 @@ func (e *Engine) kickFetcher(broker int32) {
 // several small answers are written and freed sooner than one large one.
 const farLanes = 16
 
-// distance records whether a source broker is far away, and reroutes if that has changed.
-func (e *Engine) distance(broker int32, far bool) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if e.far[broker] == far || e.source == nil || e.dest == nil {
-		return
-	}
-	e.far[broker] = far
-	e.route()
-}
-
 // share tells each fetcher how many connections read from its broker. led counts the broker's partitions. mu is held.
-func (e *Engine) share(led map[laneKey]int) {
-	for k, f := range e.fetchers {
+func (ws *Workers) share(led map[laneKey]int) {
+	for k, f := range ws.fetchers {
 		lanes := 1
-		if e.far[k.broker] {
+		if ws.far[k.broker] {
 			lanes = min(led[laneKey{broker: k.broker, windows: k.windows}], farLanes)
 		}
 		f.windows.Store(k.windows)
@@ -196,31 +168,31 @@ func (e *Engine) share(led map[laneKey]int) {
 // brokerLoop is the common part of fetchers and writers. It holds the partitions that one broker's goroutine serves,
 // and can end that goroutine.
 type brokerLoop struct {
-	eng    *Engine
+	ws     *Workers
 	broker int32
 	addr   string
-	wake   wakeChan
+	wake   jobs.Wake
 
 	mu      sync.Mutex
-	parts   []*Partition
+	parts   []*Pipeline
 	retired bool
 	cancel  context.CancelFunc
 }
 
-func (l *brokerLoop) init(e *Engine, broker int32, addr string) {
-	l.eng, l.broker, l.addr, l.wake = e, broker, addr, make(wakeChan, 1)
+func (l *brokerLoop) init(ws *Workers, broker int32, addr string) {
+	l.ws, l.broker, l.addr, l.wake = ws, broker, addr, make(jobs.Wake, 1)
 }
 
-func (l *brokerLoop) setParts(ps []*Partition) {
+func (l *brokerLoop) setParts(ps []*Pipeline) {
 	l.mu.Lock()
 	l.parts = ps
 	l.mu.Unlock()
-	l.wake.wake()
+	l.wake.Wake()
 }
 
 func (l *brokerLoop) address() string { return l.addr }
 
-func (l *brokerLoop) partitions() []*Partition {
+func (l *brokerLoop) partitions() []*Pipeline {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.parts
@@ -238,7 +210,7 @@ func (l *brokerLoop) begin(ctx context.Context) (context.Context, context.Cancel
 	return ctx, cancel
 }
 
-// retire ends the loop; its goroutine is waited for by Engine.Run.
+// retire ends the loop; its goroutine is waited for by Workers.Run.
 func (l *brokerLoop) retire() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

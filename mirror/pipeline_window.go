@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
@@ -16,8 +17,7 @@ import (
 // A partition without transactions queues an answer's batches without copying them. From the first transaction on,
 // answers go into a [window.Window] instead, and the queue is filled from there.
 
-// txnState is what a partition keeps for the source's transactions. Partition.mu
-// guards it.
+// txnState is what a partition keeps for the source's transactions.
 type txnState struct {
 	window *window.Window // nil while the source has no transactions
 	// parked is the window at the end of the log that is shown while a shadow is
@@ -33,7 +33,7 @@ const windowIdle = 30 * time.Second
 
 // inHand is the source offset below which a stop would keep everything that has
 // committed, without asking the source. mu is held.
-func (p *pipeline) inHand() int64 {
+func (p *Pipeline) inHand() int64 {
 	if w := p.txns.window; w.Covers(p.tail.Position) {
 		return w.End()
 	}
@@ -41,41 +41,41 @@ func (p *pipeline) inHand() int64 {
 }
 
 // setWindow replaces the window. mu is held.
-func (p *pipeline) setWindow(w *window.Window) {
+func (p *Pipeline) setWindow(w *window.Window) {
 	p.txns.window.Close()
 	p.txns.window, p.txns.wanted = w, nil
 	p.token++ // a fetch that is under way asked at the old one's end
 }
 
 // dropWindows forgets all that was fetched beyond the queue. mu is held.
-func (p *pipeline) dropWindows() {
+func (p *Pipeline) dropWindows() {
 	p.unpark()
 	p.txns.spool.trimAt = time.Time{}
 	p.setWindow(nil)
 }
 
 // park sets the window aside when a shadow begins. mu is held.
-func (p *pipeline) park() {
+func (p *Pipeline) park() {
 	p.txns.window, p.txns.parked = p.txns.parked, p.txns.window
 	p.setWindow(nil)
 }
 
 // unpark drops a shadow's window and takes up the parked one. mu is held.
-func (p *pipeline) unpark() {
+func (p *Pipeline) unpark() {
 	p.setWindow(p.txns.parked)
 	p.txns.parked = nil
 }
 
 // runningWindow is the window that the queue goes on with, or nil. mu is held, and
-// the partition runs.
-func (p *pipeline) runningWindow() *window.Window {
+// the pipeline flows.
+func (p *Pipeline) runningWindow() *window.Window {
 	if p.txns.parked != nil && !p.shadowing() {
 		p.txns.parked.Close()
 		p.txns.parked = nil
 	}
 	switch w := p.txns.window; {
 	case w == nil:
-	case !w.Covers(p.walk.Position): // the destination lost records in front of it
+	case !w.Covers(p.walk.Position): // the destination lost records before it
 		p.setWindow(nil)
 	default:
 		w.Trim(window.Start{Offset: p.tail.Position, Floor: p.tail.VEnd, Epoch: p.tail.Epoch})
@@ -84,7 +84,7 @@ func (p *pipeline) runningWindow() *window.Window {
 }
 
 // windowed reports whether the partition has a window.
-func (p *pipeline) windowed() bool {
+func (p *Pipeline) windowed() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.txns.window != nil
@@ -104,21 +104,21 @@ func hasTxns(a *kmsg.FetchResponseTopicPartition, offset int64) bool {
 
 // intoWindow takes an answer into the window, which it begins if there is none. It
 // returns why the answer's batches ended early. mu is held.
-func (p *pipeline) intoWindow(spec fetchSpec, a *kmsg.FetchResponseTopicPartition) chunks.Stop {
+func (p *Pipeline) intoWindow(spec fetchSpec, a *kmsg.FetchResponseTopicPartition) chunks.Stop {
 	if p.txns.window == nil {
 		start := window.Start{Offset: p.walk.Position, Floor: p.walk.Floor, Epoch: p.walk.Epoch}
-		p.setWindow(window.New(p.eng.Source.Pool, &p.eng.Memory.windows, start, !p.walk.Open.Any(start.Offset)))
+		p.setWindow(window.New(p.ws.Source.Pool, &p.ws.Memory.Windows, start, !p.walk.Open.Any(start.Offset)))
 	}
-	w, now := p.txns.window, p.stats.lastFetch
-	checked := chunks.Cursor{Position: w.End(), Epoch: w.Epoch(), Producers: &p.producers}
+	w, now := p.txns.window, p.stats.LastFetch
+	checked := chunks.Cursor{Position: w.End(), Epoch: w.Epoch(), Producers: p.producers}
 	stop := chunks.Walk(&checked, spec.current, a.RecordBatches, nil, func(chunks.Chunk) {})
 	ok := w.Add(window.Answer{
 		Records: a.RecordBatches, End: checked.Position, Committed: !spec.uncommitted, Aborted: a.AbortedTransactions,
-		Stable: p.stats.sourceEnd, High: a.HighWatermark,
+		Stable: p.stats.SourceEnd, High: a.HighWatermark,
 	}, now)
 	if err := p.spoolErr(); ok && err != nil && w.Full() {
 		ok = w.Force()
-		p.errOp = "a failover now would lose what was committed behind an open transaction: " + err.Error()
+		p.lastErr = "a failover now would lose what was committed behind an open transaction: " + err.Error()
 	}
 	if !ok {
 		p.slog.Info("a transaction has ended and its marker was not fetched: its records are fetched again", "from", p.walk.Position, "to", w.End())
@@ -133,24 +133,24 @@ func (p *pipeline) intoWindow(spec fetchSpec, a *kmsg.FetchResponseTopicPartitio
 }
 
 // queueReleased queues what the window has released, as far as the queue has room. mu is
-// held, and the partition runs.
-func (p *pipeline) queueReleased() {
-	room := int(p.eng.Tuning.FetchPartitionMaxBytes)
+// held, and the pipeline flows.
+func (p *Pipeline) queueReleased() {
+	room := int(p.ws.Tuning.FetchPartitionMaxBytes)
 	for w := p.runningWindow(); w != nil && p.queued < room && len(p.queue) < maxQueue; {
-		if p.drain || p.todo.ask != nil || p.todo.err != nil || p.shadowing() && !p.prepared() || p.queued > 0 && p.eng.Memory.exhausted() {
+		if p.drain || p.todo.question != nil || p.todo.err != nil || p.shadowing() && !p.prepared() || p.queued > 0 && p.ws.Memory.exhausted() {
 			return
 		}
 		batches, size, missing := w.Read(p.walk.Position, w.Limit(), room)
 		if missing != nil && p.txns.wanted == nil {
 			p.txns.wanted = missing
-			p.wake.wake()
+			p.wake()
 		}
 		if size == 0 {
 			return
 		}
 		// The queue stamps batches in place, and the window needs them as they were
 		// until their copies are confirmed.
-		buf := p.eng.Memory.take(p.eng.Source.Pool, size)
+		buf := p.ws.Memory.take(p.ws.Source.Pool, size)
 		stop := p.queueRecords(joinBatches(buf.Empty(), batches), nil, -1, nil, buf)
 		buf.Release()
 		if stop.Kind != chunks.StopNone {
@@ -168,9 +168,9 @@ func joinBatches(to []byte, batches []protocol.Batch) []byte {
 	return to
 }
 
-// checkWindowEnd drops the window if the source no longer has its end. Fetch tells
+// CheckWindow drops the window if the source no longer has its end. Fetch tells
 // that by itself from version 12 on.
-func (p *running) checkWindowEnd(ctx context.Context, c *kconn.Conn, src conns.Leader) error {
+func (p *Pipeline) CheckWindow(ctx context.Context, c *kconn.Conn, src conns.Leader) error {
 	p.mu.Lock()
 	w := p.txns.window
 	if w == nil || w.Epoch() < 0 {
@@ -186,4 +186,55 @@ func (p *running) checkWindowEnd(ctx context.Context, c *kconn.Conn, src conns.L
 		p.mu.Unlock()
 	}
 	return err
+}
+
+// Leftover is the window of a halted pipeline. A stop appends what has committed in it.
+type Leftover struct {
+	End    int64       // the source offset after it
+	Open   []epoch.Txn // the transactions that have not ended
+	Whole  bool        // Open names every such transaction, from its first record on
+	Merges bool        // small batches may be merged
+}
+
+// Leftover returns the window that goes on at the end of the log, or nil. If memory has none and restore is set, it
+// looks in the spool. The pipeline must stay halted for as long as the window is used.
+func (p *Pipeline) Leftover(ctx context.Context, at window.Start, restore bool) (*Leftover, error) {
+	p.mu.Lock()
+	if p.txns.parked != nil {
+		p.unpark()
+	}
+	if !p.txns.window.Covers(at.Offset) {
+		p.setWindow(nil)
+	}
+	restore = restore && p.txns.window == nil
+	p.mu.Unlock()
+	if restore {
+		if err := p.RestoreWindow(ctx, at); err != nil {
+			return nil, err
+		}
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	w := p.txns.window
+	if w == nil {
+		return nil, nil
+	}
+	return &Leftover{End: w.End(), Open: w.Open(), Whole: w.Whole(), Merges: p.merges() && !p.unmerged}, nil
+}
+
+// ReadLeftover appends to buf the first batches of the [Leftover] that lie in [from, to). Its errors come from the spool.
+func (p *Pipeline) ReadLeftover(ctx context.Context, buf []byte, from, to int64) ([]byte, error) {
+	for {
+		p.mu.Lock()
+		w := p.txns.window
+		batches, _, missing := w.Read(from, to, 2*chunks.MergeMax)
+		out := joinBatches(buf, batches)
+		p.mu.Unlock()
+		if missing == nil {
+			return out, nil
+		}
+		if err := p.load(ctx, w, *missing); err != nil {
+			return nil, err
+		}
+	}
 }

@@ -22,7 +22,7 @@ const directEvery = 5 * time.Second
 // incidents holds what the verdict says about a partition's past. It needs no lock.
 type incidents struct {
 	direct, removed atomic.Pointer[time.Time]
-	unread          atomic.Pointer[stretch] // the newest one that this owner has not written
+	read            atomic.Pointer[Stretch] // the newest one of another writer that findDirect has seen
 }
 
 func (i *incidents) times() (direct, removed time.Time) {
@@ -37,42 +37,42 @@ func (i *incidents) times() (direct, removed time.Time) {
 
 func (s *source) watchDirect(ctx context.Context) {
 	every := min(directEvery, max(s.o.Refresh, time.Second))
-	for read := map[*Partition]stretch{}; backoff.Sleep(ctx, every); {
+	for read := map[*Partition]Stretch{}; backoff.Sleep(ctx, every); {
 		read = s.engine.findDirect(ctx, time.Now().Add(-every), read)
 	}
 }
 
 // findDirect reads what lies behind the last mirrored batch of each partition that has been idle since then. It takes
 // and returns the stretches that are read already.
-func (e *Engine) findDirect(ctx context.Context, since time.Time, read map[*Partition]stretch) map[*Partition]stretch {
+func (e *Engine) findDirect(ctx context.Context, since time.Time, read map[*Partition]Stretch) map[*Partition]Stretch {
 	ctx, cancel := context.WithTimeout(ctx, directEvery)
 	defer cancel()
 	type idle struct {
 		parts   []*Partition
 		targets []conns.Target
 	}
-	by, next := map[string]idle{}, map[*Partition]stretch{}
+	by, next := map[string]idle{}, map[*Partition]Stretch{}
 	for _, p := range e.all() {
-		p.mu.Lock()
-		dst, end := p.dst, p.expected
-		quiet := is[running](p.state) && dst.Known && dst.Broker >= 0 && p.inflight == nil && p.stats.lastAppend.Before(since)
-		p.mu.Unlock()
-		if s := p.met.past.unread.Swap(nil); s != nil && !p.readForeign(ctx, dst, s.from, s.to) {
+		_, dst := p.leaders()
+		now := p.pipe.Snapshot()
+		end := now.Expected
+		quiet := now.Flowing && dst.Known && dst.Broker >= 0 && !now.InFlight && now.LastAppend.Before(since)
+		if s := now.Foreign; p.met.past.read.Swap(s) != s && !p.readForeign(ctx, dst, s.From, s.To) {
 			p.met.past.direct.Store(new(time.Now())) // a needless alarm is better than a missed one
 		}
 		if !quiet {
 			continue
 		}
-		if next[p] = read[p]; read[p].from != end {
-			next[p] = stretch{from: end, to: end}
+		if next[p] = read[p]; read[p].From != end {
+			next[p] = Stretch{From: end, To: end}
 		}
 		by[dst.Addr] = idle{append(by[dst.Addr].parts, p), append(by[dst.Addr].targets, dst.Of(p.topic, p.partition))}
 	}
 	for addr, at := range by {
 		for i, end := range e.dst.HighWatermarks(ctx, addr, at.targets) {
 			p := at.parts[i]
-			if _, dst := p.leaders(); end.Err == nil && end.Offset > next[p].to && p.readForeign(ctx, dst, next[p].to, end.Offset) {
-				next[p] = stretch{from: next[p].from, to: end.Offset}
+			if _, dst := p.leaders(); end.Err == nil && end.Offset > next[p].To && p.readForeign(ctx, dst, next[p].To, end.Offset) {
+				next[p] = Stretch{From: next[p].From, To: end.Offset}
 			}
 		}
 	}

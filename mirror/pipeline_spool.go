@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -12,7 +13,6 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
-	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
@@ -30,7 +30,7 @@ const (
 	spoolWait = 10 * time.Second
 	// spoolRest is the pause after a failure.
 	spoolRest = 5 * time.Second
-	// spoolTrimEvery is well above checkpointEvery, so that the spool still has the
+	// spoolTrimEvery is well above the time between two checkpoints, so that the spool still has the
 	// entry in which a new owner's position lies.
 	spoolTrimEvery = 30 * time.Second
 	// handOverWait is how long the spool may hold up a hand-over.
@@ -54,23 +54,26 @@ type spoolState struct {
 	retryAt    time.Time
 }
 
-var errSpoolGone = errors.New("the spool no longer has the batches")
+// ErrSpoolGone says that the spool, or an entry of it, does not exist.
+var ErrSpoolGone = errors.New("the spool no longer has the batches")
+
+var errNoSpool = errors.New("this engine has no spool")
 
 // spoolErr says why the spool takes nothing now, or is nil. mu is held.
-func (p *pipeline) spoolErr() error {
+func (p *Pipeline) spoolErr() error {
 	switch _, size := p.txns.window.Spooled(); {
-	case p.eng.spools == nil:
-		return errors.New("this engine has no spool")
-	case size >= p.eng.Tuning.SpoolMaxBytes:
+	case p.ws.Spools == nil:
+		return errNoSpool
+	case size >= p.ws.Tuning.SpoolMaxBytes:
 		return fmt.Errorf("the spool holds %d bytes of the partition, which is its limit: end the transaction on the source, or raise spool_max_bytes of the mirror", size)
 	}
 	return p.txns.spool.err
 }
 
 // spoolJob is what has to be done about the spool now, or nil. mu is held.
-func (p *pipeline) spoolJob() job {
+func (p *Pipeline) spoolJob() func(context.Context) error {
 	t := &p.txns
-	if p.eng.spools == nil || t.window == nil && t.spool.start >= t.spool.end {
+	if p.ws.Spools == nil || t.window == nil && t.spool.start >= t.spool.end {
 		return nil
 	}
 	_, size := t.window.Spooled()
@@ -78,10 +81,10 @@ func (p *pipeline) spoolJob() job {
 	case now.Before(t.spool.retryAt):
 	case t.spool.start < p.spoolUnused() && now.After(t.spool.trimAt) && !p.shadowing():
 		return p.trimSpool // comes first, so that a spool which can't be trimmed doesn't grow
-	case t.window != nil && size < p.eng.Tuning.SpoolMaxBytes && (t.window.Full() || t.window.Overdue(now.Add(-p.eng.Tuning.spoolAfter))):
+	case t.window != nil && size < p.ws.Tuning.SpoolMaxBytes && (t.window.Full() || t.window.Overdue(now.Add(-p.ws.Tuning.SpoolAfter))):
 		return func(ctx context.Context) error { p.spill(ctx); return nil }
 	}
-	if t.wanted != nil && is[running](p.state) {
+	if t.wanted != nil && p.flowing {
 		return p.loadWanted
 	}
 	return nil
@@ -89,7 +92,7 @@ func (p *pipeline) spoolJob() job {
 
 // spoolUnused is the offset in the spool below which the window needs nothing. mu
 // is held.
-func (p *pipeline) spoolUnused() int64 {
+func (p *Pipeline) spoolUnused() int64 {
 	if oldest, size := p.txns.window.Spooled(); size > 0 {
 		return oldest
 	}
@@ -98,7 +101,7 @@ func (p *pipeline) spoolUnused() int64 {
 
 // spoolDone notes the outcome of a write or a trim. A failure doesn't stop the
 // mirror, which goes on as far as its memory reaches. mu is held.
-func (p *pipeline) spoolDone(err error) {
+func (p *Pipeline) spoolDone(err error) {
 	s := &p.txns.spool
 	if err != nil {
 		if s.err == nil && !errors.Is(err, context.Canceled) {
@@ -110,14 +113,14 @@ func (p *pipeline) spoolDone(err error) {
 }
 
 // withSpool lends f a connection to the leader of the partition's spool.
-func (p *pipeline) withSpool(ctx context.Context, create bool, f func(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string) error) error {
+func (p *Pipeline) withSpool(ctx context.Context, create bool, f func(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string) error) error {
 	ctx, cancel := context.WithTimeout(ctx, spoolWait)
 	defer cancel()
-	topic := spoolTopic(p.topic)
+	topic := SpoolTopic(p.topic)
 	for try := 0; ; try++ {
-		l, err := p.eng.spools.leader(ctx, p.topic, p.partition, create)
+		l, err := p.ws.Spools.Leader(ctx, p.topic, p.partition, create)
 		if err == nil {
-			err = p.eng.dst.Long(ctx, l.Addr, func(c *kconn.Conn) error { return f(ctx, c, l, topic) })
+			err = p.ws.DestPool.Long(ctx, l.Addr, func(c *kconn.Conn) error { return f(ctx, c, l, topic) })
 		}
 		switch {
 		case err == nil:
@@ -133,7 +136,7 @@ func (p *pipeline) withSpool(ctx context.Context, create bool, f func(ctx contex
 }
 
 // spill moves the window's oldest batches to the spool, and reports whether it did.
-func (p *pipeline) spill(ctx context.Context) bool {
+func (p *Pipeline) spill(ctx context.Context) bool {
 	p.mu.Lock()
 	w, ok := p.txns.window, false
 	var key spoolKey
@@ -169,9 +172,9 @@ func (p *pipeline) spill(ctx context.Context) bool {
 	return true
 }
 
-// handOverWindow leaves the window in the spool, because the next owner may find
-// the source gone. The partition's goroutine has ended.
-func (p *pipeline) handOverWindow(ctx context.Context) {
+// HandOver leaves the window of a halted pipeline in the spool, because the next owner may find the source gone. No
+// chore may be running.
+func (p *Pipeline) HandOver(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, handOverWait)
 	defer cancel()
 	p.mu.Lock()
@@ -186,13 +189,10 @@ func (p *pipeline) handOverWindow(ctx context.Context) {
 }
 
 // trimSpool deletes the entries that were unused already when it was called last.
-func (p *pipeline) trimSpool(ctx context.Context) error {
+func (p *Pipeline) trimSpool(ctx context.Context) error {
 	p.mu.Lock()
 	s := &p.txns.spool
 	from, to := s.start, min(s.unused, p.spoolUnused())
-	if is[stopped](p.state) {
-		to = s.end
-	}
 	p.mu.Unlock()
 	var err error
 	if to > from {
@@ -202,7 +202,7 @@ func (p *pipeline) trimSpool(ctx context.Context) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if spoolGone(err) {
+	if SpoolGone(err) {
 		err = nil
 	}
 	if p.spoolDone(err); err == nil {
@@ -211,13 +211,14 @@ func (p *pipeline) trimSpool(ctx context.Context) error {
 	return nil
 }
 
-func spoolGone(err error) bool {
-	return errors.Is(err, errSpoolGone) || errors.Is(err, kerr.OffsetOutOfRange)
+// SpoolGone reports whether err says that the spool has lost what was asked for.
+func SpoolGone(err error) bool {
+	return errors.Is(err, ErrSpoolGone) || errors.Is(err, kerr.OffsetOutOfRange)
 }
 
 // readSpool reads the entries at the offsets [from, to). It passes over records
 // that this release doesn't understand.
-func (p *pipeline) readSpool(ctx context.Context, from, to int64, f func(key spoolKey, at int64)) error {
+func (p *Pipeline) readSpool(ctx context.Context, from, to int64, f func(key spoolKey, at int64)) error {
 	return p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string) error {
 		return conns.ReadBatches(ctx, c, l.Of(topic, p.partition), from, to, func(b protocol.Batch) error {
 			from = b.NextOffset() // a second try goes on here
@@ -234,7 +235,7 @@ func (p *pipeline) readSpool(ctx context.Context, from, to int64, f func(key spo
 }
 
 // load reads a stretch of a window back from the spool.
-func (p *pipeline) load(ctx context.Context, w *window.Window, s window.Stretch) error {
+func (p *Pipeline) load(ctx context.Context, w *window.Window, s window.Stretch) error {
 	var batches []byte
 	err := p.readSpool(ctx, s.At, s.At+1, func(key spoolKey, _ int64) {
 		if key.From == s.From && key.Next == s.Next {
@@ -245,7 +246,7 @@ func (p *pipeline) load(ctx context.Context, w *window.Window, s window.Stretch)
 		return err
 	}
 	if batches == nil {
-		return errSpoolGone
+		return ErrSpoolGone
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -255,7 +256,7 @@ func (p *pipeline) load(ctx context.Context, w *window.Window, s window.Stretch)
 
 // loadWanted reads the stretch that the queue waits for. If that fails and the
 // source answers, the records are fetched from there again.
-func (p *pipeline) loadWanted(ctx context.Context) error {
+func (p *Pipeline) loadWanted(ctx context.Context) error {
 	p.mu.Lock()
 	w, s, src := p.txns.window, p.txns.wanted, p.src
 	p.mu.Unlock()
@@ -263,10 +264,10 @@ func (p *pipeline) loadWanted(ctx context.Context) error {
 		return nil
 	}
 	err := p.load(ctx, w, *s)
-	if err != nil && !spoolGone(err) {
+	if err != nil && !SpoolGone(err) {
 		asking, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
-		if _, away := p.eng.ends.src.Look(asking, src.Addr, p.topic, p.partition, src.Epoch, conns.Latest); away != nil {
+		if _, away := p.ws.SourceEnds.Look(asking, src.Addr, p.topic, p.partition, src.Epoch, conns.Latest); away != nil {
 			return err
 		}
 	}
@@ -280,12 +281,15 @@ func (p *pipeline) loadWanted(ctx context.Context) error {
 	return nil
 }
 
-// restoreWindow takes up what earlier owners left in the spool behind the end of
+// RestoreWindow takes up what earlier owners left in the spool behind the end of
 // the destination's log.
-func (p *pipeline) restoreWindow(ctx context.Context, rec *ledger.Record, at window.Start) error {
-	if p.eng.spools == nil {
+func (p *Pipeline) RestoreWindow(ctx context.Context, at window.Start) error {
+	if p.ws.Spools == nil {
 		return nil
 	}
+	p.mu.Lock()
+	rec := p.rec
+	p.mu.Unlock()
 	var start, end int64
 	err := p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string) (err error) {
 		if start, err = conns.ListOffset(ctx, c, topic, p.partition, l.Epoch, conns.Earliest); err == nil {
@@ -294,7 +298,7 @@ func (p *pipeline) restoreWindow(ctx context.Context, rec *ledger.Record, at win
 		return err
 	})
 	const step = 32 // entries that are read within one spoolWait
-	replay, owner := window.Replay{Pool: p.eng.Source.Pool, Budget: &p.eng.Memory.windows, Start: at}, rec.CutAt
+	replay, owner := window.Replay{Pool: p.ws.Source.Pool, Budget: &p.ws.Memory.Windows, Start: at}, rec.CutAt
 	for from := start; from < end && err == nil; from += step {
 		err = p.readSpool(ctx, from, min(from+step, end), func(key spoolKey, at int64) {
 			// An entry from before a cut doesn't count, nor a former owner's late one.
@@ -306,7 +310,7 @@ func (p *pipeline) restoreWindow(ctx context.Context, rec *ledger.Record, at win
 			}
 		})
 	}
-	if errors.Is(err, errSpoolGone) {
+	if errors.Is(err, ErrSpoolGone) {
 		return nil
 	}
 	if err != nil {
@@ -320,4 +324,24 @@ func (p *pipeline) restoreWindow(ctx context.Context, rec *ledger.Record, at win
 		p.setWindow(w)
 	}
 	return nil
+}
+
+const spoolTopicPrefix = "__lockstep_spool"
+
+// SpoolTopic is the name of a mirrored topic's spool. Partition n of the spool
+// serves partition n of the topic.
+func SpoolTopic(topic string) string {
+	const longest = 249 // org.apache.kafka.common.internals.Topic
+	name := spoolTopicPrefix + "_" + topic
+	if len(name) > longest {
+		name = fmt.Sprintf("%s-%x", name[:longest-1-2*sha256.Size], sha256.Sum256([]byte(topic)))
+	}
+	return name
+}
+
+// Spools finds the spools on the destination.
+type Spools interface {
+	// Leader returns the leader of a mirrored partition's spool. If there is no
+	// spool, it creates one or returns ErrSpoolGone.
+	Leader(ctx context.Context, topic string, partition int32, create bool) (conns.Leader, error)
 }

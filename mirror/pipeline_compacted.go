@@ -1,0 +1,69 @@
+package mirror
+
+import (
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// A compacted partition is sometimes written once more, so that Kafka's cleaner keeps no dead record in place of a live
+// one (H1). The record then has a second log, the shadow. The pipeline fills it like any other, but shows readers the
+// end of the old log until the owner switches over.
+
+// compaction is what only compacted topics need.
+type compacting struct {
+	keepTombs  time.Duration // the source's delete.retention.ms
+	caught     time.Time     // when this log had last caught up, and so had seen every tombstone (M26)
+	caughtOnce time.Time     // the same at the last Start, counting former owners too
+	suspect    *Stretch      // a write of another that the owner has not inspected; no batch is sent behind it
+
+	shown    ledger.Tail // the end of the log that readers see while a shadow is built
+	compared time.Time   // when the source was last asked about that log
+	switches bool        // the switch to the shadow is under way, so nothing is sent
+}
+
+// shadowing reports whether a shadow is being built. mu is held.
+func (p *Pipeline) shadowing() bool { return p.rec != nil && p.rec.Shadow != nil }
+
+// prepared reports whether the owner has told the end of the shown log since that was last cut. mu is held.
+func (p *Pipeline) prepared() bool {
+	o := p.rec.Log.Open()
+	return p.shown.Known && p.shown.Gen == o.Gen && p.shown.Position == o.VStart
+}
+
+// switchDue reports whether the shadow is far enough to replace the shown log. mu is held.
+func (p *Pipeline) switchDue() bool {
+	return p.shadowing() && p.prepared() && p.rec.Shadow.Due(p.tail.Position, p.stats.SourceEnd) &&
+		(p.tail.Position >= p.rec.Shadow.Target || time.Since(p.compared) >= time.Second)
+}
+
+// HoldWrites keeps a flowing pipeline from sending until release is called, for the switch to a shadow. It returns nil
+// if the pipeline is halted, or has a write in flight.
+func (p *Pipeline) HoldWrites() (release func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.flowing || p.inflight != nil {
+		return nil
+	}
+	p.switches = true
+	return func() {
+		p.mu.Lock()
+		p.switches = false
+		p.mu.Unlock()
+		p.kick()
+	}
+}
+
+// lateCopy warns if a compacted partition took longer to catch up for the first time than the source keeps tombstones.
+// A record that was copied early may have had a tombstone that the mirror never saw (M26). mu is held.
+func (p *Pipeline) lateCopy() {
+	began := p.rec.CopyFrom
+	if !p.compacted || began.IsZero() || p.caught.After(began) || p.caughtOnce.After(began) {
+		return
+	}
+	if took := time.Since(began); epoch.TombstonesMissed(true, took.Milliseconds(), p.keepTombs.Milliseconds()) {
+		p.met.LateCopies.Inc()
+		p.slog.Warn("the compacted topic was copied for longer than the source keeps tombstones: records that were deleted there meanwhile may be left here; raise delete.retention.ms of the source's topic and start the copy again", "took", took, "delete.retention.ms", p.keepTombs.Milliseconds())
+	}
+}

@@ -1,0 +1,136 @@
+package mirror
+
+import (
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
+)
+
+// Snapshot is a pipeline at one moment.
+type Snapshot struct {
+	Stats
+	Flowing  bool
+	Queued   int  // the bytes that wait to be written
+	Busy     bool // something is queued or in flight
+	InFlight bool
+	Asking   bool   // the source has objected to the end of the log
+	Error    string // the last one; empty after a success
+
+	Expected int64        // the physical offset that the next batch should get
+	Tail     destlog.Tail // as the destination has confirmed it; zero before the first Start
+	// InHand is the source offset below which a stop would keep everything that has committed, without asking the source.
+	InHand int64
+	// Kept is the source offset below which all that has committed is written or spooled, and so outlives the process.
+	Kept int64
+	// MayShow is an offset above which no reader has seen a record. It is -1 until the source was asked.
+	MayShow int64
+	// Shown is the end of the log that readers see while a shadow is built. It is not Known before [Done].Prepared.
+	Shown   ledger.Tail
+	Caught  time.Time // when the source last had nothing more for this log, or zero
+	Suspect *Stretch  // see [Needs].Inspect
+	Foreign *Stretch  // the newest stretch that another writer has filled, or nil
+
+	// PassedStart is the highest log start that [Pipeline.PassStart] has let through, and AllowedStart the offset up to
+	// which the log start may move now.
+	PassedStart, AllowedStart int64
+
+	Held   *ledger.Held // nil unless a transaction on the source has been open for long
+	Window WindowState
+}
+
+// WindowState describes the batches that wait for their transactions' markers.
+type WindowState struct {
+	Open     bool  // there is a window
+	Whole    bool  // it knows every open transaction from its first record on
+	Full     bool  // it has no more memory
+	Spooled  int64 // bytes
+	SpoolErr error // why the spool takes nothing now
+}
+
+// Stats are what a pipeline has heard and done.
+type Stats struct {
+	SourceStart, SourceEnd int64     // the source's log start and last stable offset; -1 if unknown
+	SourceHigh             int64     // the high watermark that was heard last; -1 if unknown
+	HighMoved              time.Time // when an answer first named that one
+	CaughtUp               time.Time // when the lag was last 0; it begins with the pipeline's creation
+	LastFetch, LastAppend  time.Time
+	Bytes, Records         int64 // appended
+	Verified               int32 // the leader epoch under which the source last accepted the fetch offset, or -1
+}
+
+// Snapshot describes the pipeline.
+func (p *Pipeline) Snapshot() Snapshot {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.snapshot()
+}
+
+func (p *Pipeline) snapshot() Snapshot {
+	w := p.txns.window
+	s := Snapshot{
+		Stats: p.stats, Flowing: p.flowing, Queued: p.queued, Busy: len(p.queue) > 0 || p.inflight != nil, InFlight: p.inflight != nil,
+		Asking: p.todo.question != nil, Error: p.lastErr,
+		Expected: p.expected, Tail: p.tail, InHand: p.inHand(), Kept: max(p.tail.Position, min(w.SpooledEnd(), p.inHand())), MayShow: p.mayShow,
+		Caught: p.caught, Suspect: p.suspect, Foreign: p.foreign, PassedStart: p.start.passed, AllowedStart: p.allowedStart(),
+		Held: p.heldStatus(), Window: WindowState{SpoolErr: p.spoolErr()},
+	}
+	if p.shadowing() && p.prepared() {
+		s.Shown = p.shown
+	}
+	if w != nil {
+		s.Window.Open, s.Window.Whole, s.Window.Full = true, w.Whole(), w.Full()
+		_, s.Window.Spooled = w.Spooled()
+	}
+	return s
+}
+
+// Measure calls f with a snapshot, and the meter of what a failover would lose. f must not call the pipeline.
+func (p *Pipeline) Measure(f func(Snapshot, *exposure.Meter)) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	f(p.snapshot(), &p.exposure)
+}
+
+// Written returns what the pipeline knows of its writes, for reading the log again. It leaves Known to the owner, who
+// may have written the log itself since the last Start.
+func (p *Pipeline) Written() destlog.Written {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	m := destlog.Written{Tail: p.tail, Recent: p.recent.list(), Unsure: p.unsure}
+	if p.suspect != nil {
+		m.Below = p.suspect.From
+	}
+	return m
+}
+
+// SetError replaces the error that status shows. A pinned one outlasts every [Pipeline.Note] until the next Halt.
+func (p *Pipeline) SetError(text string, pinned bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.lastErr, p.pinned = text, pinned
+	p.report()
+}
+
+// Note shows a passing error in the status.
+func (p *Pipeline) Note(err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.pinned {
+		p.lastErr = err.Error()
+	}
+	p.report()
+}
+
+// report publishes the numbers that describe shows. mu is held.
+func (p *Pipeline) report() {
+	if p.live == nil {
+		return
+	}
+	p.live.SetStatus(ledger.Status{
+		SourceStart: p.stats.SourceStart, SourceEnd: p.stats.SourceEnd, SourceEpoch: p.src.Epoch, Position: p.tail.Position,
+		LastFetch: p.stats.LastFetch, LastAppend: p.stats.LastAppend, Error: p.lastErr,
+		Held: p.heldStatus(),
+	})
+}

@@ -1,0 +1,339 @@
+package mirror
+
+import (
+	"io"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/batchtest"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// With one batch unanswered, a second one could land in its place (M21).
+func TestOneBatchIsInFlightAndTheTailFollowsItsAnswer(t *testing.T) {
+	p := queued(t)
+	for i := range int64(3) {
+		it := p.sends()
+		stamp, _ := it.batch.ReadStamp()
+		require.Equal(t, protocol.Stamp{V: i, Gen: 1}, stamp)
+		require.Nil(t, p.sends())
+		require.Equal(t, i, p.live.Tail().VEnd)
+		p.lands(it, i)
+		require.Equal(t, i+1, p.live.Tail().VEnd)
+	}
+	require.Zero(t, p.ws.Memory.Used())
+	require.False(t, p.woken(), "the owner has no part in this")
+}
+
+func TestEveryDoubtHaltsAtOnce(t *testing.T) {
+	type answer = kmsg.ProduceResponseTopicPartition
+	for name, x := range map[string]struct {
+		cause  func(p pipeRig, it *item)
+		doubt  Doubt
+		unsure int64
+	}{
+		"an unknown outcome": {func(p pipeRig, it *item) { p.answers(it, answer{ErrorCode: kerr.RequestTimedOut.Code}) }, Doubt{Why: "REQUEST_TIMED_OUT"}, 1},
+		"a lost tail":        {func(p pipeRig, it *item) { p.lands(it, 0) }, Doubt{Why: "lost_tail", Force: true}, 0},
+		"another timestamp":  {func(p pipeRig, it *item) { p.answers(it, answer{BaseOffset: 1, LogAppendTime: 5}) }, Doubt{Why: "log_append_time", Force: true}, 1},
+		"a broken request":   {func(p pipeRig, it *item) { p.unsent(it, false, io.EOF) }, Doubt{Why: "connection"}, 1},
+		"an unsent request":  {func(p pipeRig, it *item) { p.unsent(it, true, io.EOF) }, Doubt{Why: "connection"}, -1},
+		"no leader":          {func(p pipeRig, _ *item) { p.SetLeaders(broker1, conns.NoLeader()) }, Doubt{Why: "no_leader"}, 1},
+		"a new leader":       {func(p pipeRig, _ *item) { p.SetLeaders(broker1, conns.Leader{Known: true, Broker: 1, Epoch: 1}) }, Doubt{Why: "leader_epoch"}, 1},
+		"the owner":          {func(p pipeRig, _ *item) { p.Abandon() }, Doubt{}, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := queued(t)
+			p.lands(p.sends(), 0)
+			it, late := p.sends(), p.asks(t)
+			x.cause(p, it)
+			require.True(t, p.woken())
+			require.Equal(t, x.doubt, p.Needs().Doubt)
+			require.Equal(t, x.unsure, p.Written().Unsure)
+
+			p.lands(it, 1)
+			p.gets(late, answerOf(4, 4, batchtest.Batch{Base: 3, N: 1}))
+			s := p.Snapshot()
+			require.False(t, s.Flowing || s.Busy)
+			require.EqualValues(t, 1, s.Tail.Position, "late answers don't count")
+			require.Nil(t, p.sends())
+			require.Zero(t, p.ws.Memory.Used())
+		})
+	}
+}
+
+func TestAnAnswerFromBeforeAHaltDoesNotCountAfterAStart(t *testing.T) {
+	p := flowing(t)
+	late := p.asks(t)
+	require.True(t, p.Halt())
+	require.False(t, p.Halt())
+	p.Start(From{Tail: p.Snapshot().Tail, Leader: broker1})
+	p.gets(late, answerOf(1, 1, batchtest.Batch{N: 1}))
+	require.Nil(t, p.sends())
+	p.hears(t, 1, 1, batchtest.Batch{N: 1})
+	require.NotNil(t, p.sends())
+}
+
+func TestAStartUnderAFormerLeaderIsADoubt(t *testing.T) {
+	p := flowing(t)
+	p.Halt()
+	p.SetLeaders(broker1, conns.Leader{Known: true, Broker: 2, Epoch: 1})
+	p.Start(From{Leader: broker1})
+	require.False(t, p.Snapshot().Flowing)
+	require.Equal(t, Doubt{Why: "leader_epoch"}, p.Needs().Doubt)
+}
+
+func TestAHaltLetsTheWriteInFlightEnd(t *testing.T) {
+	for code, sure := range map[int16]bool{0: true, kerr.RequestTimedOut.Code: false} {
+		synctest.Test(t, func(t *testing.T) {
+			p := queued(t)
+			it := p.sends()
+			p.Halt()
+			drained := make(chan bool, 1)
+			go func() { drained <- p.Drain(t.Context()) }()
+			synctest.Wait()
+			require.Empty(t, drained)
+			p.answers(it, kmsg.ProduceResponseTopicPartition{ErrorCode: code})
+			require.Equal(t, sure, <-drained)
+			require.True(t, p.woken())
+			require.Equal(t, sure, p.Snapshot().Tail.Position == 1)
+			require.Nil(t, p.sends())
+		})
+	}
+}
+
+func TestABatchThatIsNotAppendedTakesTheQueueWithIt(t *testing.T) {
+	p := queued(t)
+	p.answers(p.sends(), kmsg.ProduceResponseTopicPartition{ErrorCode: kerr.NotEnoughReplicas.Code})
+	require.Nil(t, p.sends())
+	require.Zero(t, p.asks(t).spec.offset)
+
+	p = queued(t)
+	p.answers(p.sends(), kmsg.ProduceResponseTopicPartition{ErrorCode: kerr.MessageTooLarge.Code})
+	require.ErrorIs(t, p.Needs().Err, kerr.MessageTooLarge)
+	_, _, state := p.fetchSpec(1, true, 1<<20, time.Now())
+	require.Equal(t, fetchNot, state)
+	p.Halt()
+	require.Error(t, p.Needs().Err, "only the owner clears it")
+}
+
+// A writer that looks for a batch while its epoch is on the way into the ledger must not make the owner deaf for the
+// next epoch.
+func TestNextEpochIsAskedFor(t *testing.T) {
+	p := flowing(t)
+	second := batchtest.Batch{Base: 1, N: 1, Epoch: 2}
+	p.hears(t, 2, 2, batchtest.Batch{N: 1, Epoch: 1}, second)
+	require.Nil(t, p.sends())
+	require.True(t, p.woken())
+	require.Equal(t, &Epoch{Epoch: 1}, p.Needs().Epoch)
+	require.Nil(t, p.sends()) // while the ledger's answer is awaited
+	p.changeLog(p.log.WithEpoch(1, 0))
+	one := p.sends() // by a writer that is quicker than the owner
+	require.NotNil(t, one)
+	require.Nil(t, p.todo.told, "it holds memory that is no longer counted")
+	p.woken()
+	require.Zero(t, p.Needs(), "there is nothing to do while a batch is under way")
+	p.lands(one, 0)
+	require.True(t, p.woken(), "nobody adds the next epoch")
+	require.Equal(t, &Epoch{Epoch: 2, Start: 1}, p.Needs().Epoch)
+
+	// The owner is not woken again for the same head, so that it can rest after a failed write.
+	require.Nil(t, p.sends())
+	require.False(t, p.woken())
+	// A head that comes anew is another one.
+	p.dropQueue()
+	p.hears(t, 2, 2, second)
+	require.Nil(t, p.sends())
+	require.True(t, p.woken())
+}
+
+func TestAQuestionWaitsForTheQueueAndEndsWithAHalt(t *testing.T) {
+	p := queued(t)
+	it := p.sends()
+	outOfRange := &kmsg.FetchResponseTopicPartition{ErrorCode: kerr.OffsetOutOfRange.Code}
+	p.gets(p.asks(t), outOfRange)
+	require.Nil(t, p.Needs().Question, "a write is in flight")
+	p.lands(it, 0)
+	p.gets(p.asks(t), outOfRange)
+	require.Equal(t, &Question{Kind: OutOfRange}, p.Needs().Question)
+	require.EqualValues(t, 1, p.Snapshot().Tail.Position, "what was queued might be cut")
+	p.SetLeaders(broker1, conns.Leader{Known: true, Broker: 2, Epoch: 1})
+	require.Nil(t, p.Needs().Question)
+}
+
+// The source may change its leader between a question and what is made of the
+// answer: the new one is asked for itself.
+func TestAnswerOvertakenByALeader(t *testing.T) {
+	p := flowing(t)
+	p.walk.Epoch = 0
+	state := func() fetchState { _, _, st := p.fetchSpec(1, false, 1<<20, time.Now()); return st }
+	require.Equal(t, fetchNot, state())
+	q := p.Needs().Question
+	require.Equal(t, NewLeader, q.Kind)
+	p.SetLeaders(conns.Leader{Known: true, Broker: 1, Epoch: 1}, broker1)
+	p.Advance(Done{Answered: q, Under: 0})
+	require.Equal(t, fetchNot, state(), "the new leader is read without having been asked")
+	require.NotNil(t, p.Needs().Question)
+	p.Advance(Done{Answered: p.Needs().Question, Under: 1})
+	require.Equal(t, fetchReady, state())
+}
+
+// What is queued while the owner inspects a foreign write goes on at once, and not when the writer looks by itself.
+func TestInspectWakesTheWriter(t *testing.T) {
+	p := queued(t)
+	p.compacted = true
+	w := newWriter(p.ws, 1, "") // doesn't run
+	p.ws.writers[laneKey{broker: 1}] = w
+	p.lands(p.sends(), 1)
+	require.Equal(t, &Stretch{From: 0, To: 1}, p.Needs().Inspect)
+	require.Nil(t, p.sends())
+	p.Advance(Done{Inspected: p.Needs().Inspect})
+	require.Len(t, w.wake, 1)
+	require.NotNil(t, p.sends())
+}
+
+func TestStopCountsAnUnexaminedStretch(t *testing.T) {
+	p := queued(t)
+	p.lands(p.sends(), 1)
+	require.Zero(t, testutil.ToFloat64(p.met.Foreign))
+	p.Halt()
+	p.Advance(Done{Stopped: true})
+	p.Advance(Done{Stopped: true})
+	require.EqualValues(t, 1, testutil.ToFloat64(p.met.Foreign))
+}
+
+func TestALogStartIsNeededUntilTheRecordHasIt(t *testing.T) {
+	p := queued(t)
+	p.ws.HoldsStart = true
+	for i := range int64(3) {
+		p.lands(p.sends(), i)
+	}
+	a := answerOf(3, 3)
+	a.LogStartOffset = 2
+	p.gets(p.asks(t), a)
+	require.Zero(t, p.Needs().LogStart)
+	p.PassStart(2, false)
+	for range 2 { // the first write of the ledger may fail
+		require.EqualValues(t, 2, p.Needs().LogStart)
+	}
+	p.changeLog(p.log.AdvanceStart(2))
+	require.Zero(t, p.Needs().LogStart)
+}
+
+func TestHoldWrites(t *testing.T) {
+	p := queued(t)
+	release := p.HoldWrites()
+	require.Nil(t, p.sends())
+	release()
+	require.NotNil(t, p.sends())
+	require.Nil(t, p.HoldWrites(), "a write is in flight")
+}
+
+func TestAPinnedErrorStaysUntilTheNextHalt(t *testing.T) {
+	p := flowing(t)
+	shown := func() string { s, _ := p.live.Status(); return s.Error }
+	p.SetError("why it failed", true)
+	p.Note(io.EOF)
+	require.Equal(t, "why it failed", shown())
+	p.Halt()
+	p.Note(io.EOF)
+	require.Equal(t, "EOF", shown())
+}
+
+// A new leader of the source may have a high watermark below the position. That says nothing about what readers have
+// seen under a former owner (H12).
+func TestH12ALaggingSourceMakesNothingSure(t *testing.T) {
+	p := flowing(t)
+	p.Halt()
+	p.Start(From{Tail: destlog.Tail{VEnd: 5, Position: 5}, Leader: broker1})
+	p.hears(t, 3, 3)
+	require.False(t, p.live.Tail().Sure)
+	require.EqualValues(t, -1, p.Snapshot().MayShow)
+	p.hears(t, 8, 8)
+	require.True(t, p.live.Tail().Sure)
+	require.Equal(t, []int64{8, 8}, []int64{p.live.Tail().EverShown, p.Snapshot().MayShow})
+}
+
+// A destination that answers for one partition twice and for another not at all:
+// the latter would count as in flight for ever.
+func TestEachProduceIsAnsweredOnce(t *testing.T) {
+	var list []sent
+	var resp kmsg.ProduceResponse
+	rt := kmsg.ProduceResponseTopic{Topic: "t"}
+	for i := range int32(2) {
+		p := flowing(t)
+		p.partition = i
+		it := &item{batch: batchtest.Batch{N: 1}.Bytes(), ready: true, vEnd: 1, next: 1, count: 1}
+		p.inflight = it
+		list = append(list, sent{p: p.Pipeline, it: it, at: p.dst})
+		rt.Partitions = append(rt.Partitions, kmsg.ProduceResponseTopicPartition{Partition: 0})
+	}
+	resp.Topics = append(resp.Topics, rt)
+	_, left := answers(list, 9, &resp)
+	require.Equal(t, 1, left)
+	require.Nil(t, list[0].p.inflight)
+	require.Equal(t, int64(1), list[0].p.tail.Position)
+	require.NotNil(t, list[1].p.inflight) // the connection counts as broken: nothing is known of it
+}
+
+// H12: after an unclean election was cut off, nothing above the cut counts as shown, before something that was sent may
+// have been: not what the source has there, of an epoch that is not in the chain yet. For OffsetForLeaderEpoch would
+// give it to the epoch before, and readers that stood above the cut would go on behind it.
+func TestH12NothingIsShownBeforeItIsSent(t *testing.T) {
+	p := flowing(t)
+	p.mayShow, p.unmerged = 0, true // cut to 0
+	a := kmsg.NewFetchResponseTopicPartition()
+	a.HighWatermark, a.LastStableOffset, a.LogStartOffset = 5, 5, 0
+	for _, b := range []batchtest.Batch{{Base: 0, N: 2, Epoch: 2}, {Base: 2, N: 1, Epoch: 2}, {Base: 3, N: 2, Epoch: 4}} {
+		a.RecordBatches = append(a.RecordBatches, b.Bytes()...)
+	}
+	buf := (&kconn.Pool{}).Get(len(a.RecordBatches))
+	require.False(t, p.took(p.token, fetchSpec{offset: 0, current: 4}, &a, buf, time.Now()))
+	shown := func() int64 { return p.live.Tail().EverShown }
+	take := func() *item {
+		it, _, _ := p.take(1, roomForOne, time.Now())
+		return it
+	}
+	require.Nil(t, take())
+	require.Zero(t, shown(), "epoch 2 is not in the chain")
+	p.log = p.log.WithEpoch(2, 0)
+	it := take()
+	require.NotNil(t, it)
+	require.EqualValues(t, 3, shown(), "it may be read from now on, and what follows of its epoch")
+	p.inflight = nil
+	p.mu.Lock()
+	p.confirm(it, 0)
+	p.mu.Unlock()
+	require.EqualValues(t, 3, shown())
+	p.mu.Lock()
+	p.dropQueue()
+	p.mu.Unlock()
+	it.free()
+}
+
+func TestFullQueueWakesItsFetcherWhenHalfEmpty(t *testing.T) {
+	p := flowing(t)
+	p.unmerged = true
+	a := kmsg.NewFetchResponseTopicPartition()
+	a.HighWatermark, a.LastStableOffset = 4, 4
+	for i := range int64(4) {
+		a.RecordBatches = append(a.RecordBatches, batchtest.Batch{Base: i, N: 1}.Bytes()...)
+	}
+	p.took(p.token, fetchSpec{}, &a, p.ws.Source.Pool.Get(1), time.Now())
+	_, _, state := p.fetchSpec(1, true, len(a.RecordBatches), time.Now())
+	require.Equal(t, fetchFull, state)
+	for i, want := range [][]int32{nil, {1}, {1}, {1}} {
+		var due wakeUps
+		it, _, _ := p.take(1, roomForOne, time.Now())
+		p.settle(&sent{it: it}, &kmsg.ProduceResponseTopicPartition{BaseOffset: int64(i)}, &due)
+		require.Equal(t, want, due.fetchers)
+	}
+}

@@ -1,0 +1,83 @@
+package mirror
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/batchtest"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
+)
+
+// BenchmarkWindow takes an answer of twelve batches of 25 KB into the queue: directly, and as overlapping transactions
+// through the window, which copies them twice.
+func BenchmarkWindow(b *testing.B) {
+	const writers, records = 12, 1300
+	for _, txn := range []bool{false, true} {
+		b.Run(fmt.Sprint("transactions=", txn), func(b *testing.B) {
+			var source []byte
+			var end int64
+			for i := range int64(writers) {
+				source, end = append(source, batchtest.Batch{Base: end, N: records, PID: i + 1, Txn: txn}.Bytes()...), end+records
+			}
+			for i := int64(0); txn && i < writers; i++ {
+				source, end = append(source, batchtest.Batch{Base: end, N: 1, PID: i + 1, Control: true}.Bytes()...), end+1
+			}
+			p := flowing(b)
+			p.unmerged = true
+			buf, a := p.ws.Source.Pool.Get(len(source)), kmsg.NewFetchResponseTopicPartition()
+			a.HighWatermark, a.LastStableOffset = end, end
+			b.SetBytes(int64(len(source)))
+			for b.Loop() {
+				a.RecordBatches = append(buf.Empty(), source...)
+				if p.took(p.token, fetchSpec{}, &a, buf, time.Now()); p.walk.Position != end {
+					b.Fatalf("the queue ends at %d, not at %d", p.walk.Position, end)
+				}
+				p.dropQueue()
+				p.setWindow(nil)
+			}
+		})
+	}
+}
+
+// TX-03: what is shown of a last stable offset that stands still.
+func TestHeldBack(t *testing.T) {
+	p := flowing(t)
+	p.hold(10, 10)
+	require.Nil(t, p.heldStatus())
+	p.hold(10, 12)
+	require.Nil(t, p.heldStatus(), "every transaction does this for a moment")
+	p.held.since = p.held.since.Add(-heldAfter)
+	p.hold(10, 15)
+	require.Equal(t, [2]int64{10, 15}, [2]int64{p.heldStatus().Offset, p.heldStatus().HighWatermark})
+	p.HeldBy(nil, errors.New("no right"))
+	require.Equal(t, "no right", p.Snapshot().Held.Error)
+	p.hold(11, 15)
+	require.Nil(t, p.heldStatus(), "it went on")
+	p.held.since = p.held.since.Add(-heldAfter)
+	p.hold(-1, 15)
+	require.Nil(t, p.heldStatus(), "a source without last stable offsets")
+}
+
+func TestAnOpenTransactionWaitsInTheWindow(t *testing.T) {
+	p := flowing(t)
+	p.hears(t, 3, 1, batchtest.Batch{N: 1})
+	p.hears(t, 3, 1, batchtest.Batch{Base: 1, N: 1, PID: 7, Txn: true}, batchtest.Batch{Base: 2, N: 1})
+	p.lands(p.sends(), 0)
+	require.Nil(t, p.sends(), "nothing is sent from the transaction's first record on")
+	s := p.Snapshot()
+	require.Equal(t, []int64{1, 1, 3}, []int64{s.Tail.Position, s.Kept, s.InHand})
+
+	p.Halt()
+	left, err := p.Leftover(t.Context(), window.Start{Offset: 1, Floor: 1}, true)
+	require.NoError(t, err)
+	require.Equal(t, &Leftover{End: 3, Open: []epoch.Txn{{Producer: 7, First: 1}}, Whole: true}, left)
+	p.Advance(Done{Stopped: true})
+	require.False(t, p.Snapshot().Window.Open)
+	require.Zero(t, p.ws.Memory.Windows.Used())
+}

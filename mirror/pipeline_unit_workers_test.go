@@ -1,0 +1,144 @@
+package mirror
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kfake"
+
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+)
+
+func TestFetchesGrowWithTheRoundTrip(t *testing.T) {
+	const own, all = 1 << 20, 16 << 20
+	for _, c := range []struct {
+		n    int
+		rtt  time.Duration
+		want int32
+	}{
+		{1, 0, own},
+		{1, 3 * time.Millisecond, own},
+		{1, 20 * time.Millisecond, 5 << 20},
+		{1, 100 * time.Millisecond, all}, // what 50 MB/s on one partition need is 5 MB
+		{1, time.Hour, all},
+		{4, 100 * time.Millisecond, 4 << 20},
+		{16, 100 * time.Millisecond, own},
+		{1000, 100 * time.Millisecond, own}, // the answer is cut at its own limit
+	} {
+		require.Equal(t, c.want, stretched(own, all, c.n, c.rtt), "%d partitions, %v", c.n, c.rtt)
+	}
+	require.EqualValues(t, 100, stretched(own, 100, 1, time.Second), "never more than an answer has")
+}
+
+// While partitions join, a fetch without data is not held for long: it would keep out those that come meanwhile. Each
+// arrival makes the waits short anew, and nothing else does.
+func TestFetchesWaitLittleForNewcomers(t *testing.T) {
+	const most = 500 * time.Millisecond
+	var c newcomers
+	got := func(n int) time.Duration { return c.wait(n, most) }
+	require.Equal(t, busyWait, got(1))
+	require.Equal(t, 2*busyWait, got(1))
+	require.Equal(t, busyWait, got(500), "499 have joined")
+	for w := 2 * busyWait; w < most; w *= 2 {
+		require.Equal(t, w, got(500))
+	}
+	require.Equal(t, most, got(500))
+	require.Equal(t, most, got(499), "one that leaves")
+	require.Equal(t, busyWait, c.wait(500, busyWait), "never above what others ask for")
+	require.Equal(t, busyWait, c.wait(499, busyWait))
+	require.Equal(t, 2*busyWait, got(498))
+}
+
+func TestWhatMakesADestinationSlow(t *testing.T) {
+	var r roundTrips
+	after := func(n int, took time.Duration, size int) bool {
+		for range n {
+			r.add(took, size, 1)
+		}
+		return r.slow()
+	}
+	require.False(t, after(1, time.Second, 1000), "one pause")
+	require.False(t, after(100, 16*time.Millisecond, 8<<20), "large requests")
+	require.True(t, after(20, 5*time.Millisecond, 128<<10))
+	require.False(t, after(20, time.Millisecond, 512<<10))
+}
+
+func TestSharedRoundTripsCountForLess(t *testing.T) {
+	for batches, slow := range map[int]bool{1: true, 4: true, 8: false, 100: false} {
+		var r roundTrips
+		size := batches * 128 << 10
+		for range 100 {
+			r.add(time.Duration(size)*perByte+3*slowTrip, size, batches)
+		}
+		require.Equal(t, slow, r.slow(), "%d batches in a request", batches)
+	}
+}
+
+// Over several connections each answer is a part, of what is under way and so of
+// what is held.
+func TestAnswersOverSeveralConnections(t *testing.T) {
+	ws := testWorkers()
+	f := newFetcher(ws, 1, "")
+	most := func(lanes int32) int32 { f.lanes.Store(lanes); return f.maxBytes() }
+	require.EqualValues(t, 16<<20, most(0))
+	require.EqualValues(t, 16<<20, most(1))
+	require.EqualValues(t, 2*farAnswer, most(farLanes/2))
+	require.EqualValues(t, farAnswer, most(farLanes))
+	ws.Tuning.FetchMaxBytes = 1000
+	require.EqualValues(t, 1000, most(farLanes))
+	ws.Source.MaxFrame = 800
+	require.EqualValues(t, 700, most(farLanes))
+}
+
+func TestWorkersFollowThePipelines(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := flowing(t)
+		fetchers := func() int {
+			time.Sleep(2 * routePause)
+			n, _ := p.ws.Load()
+			return n
+		}
+		require.Zero(t, fetchers(), "nothing runs before Run")
+		ctx, cancel := context.WithCancel(t.Context())
+		var run sync.WaitGroup
+		run.Go(func() { p.ws.Run(ctx) })
+		require.Equal(t, 1, fetchers())
+		require.Contains(t, p.Snapshot().Error, "no network")
+		p.SetLeaders(conns.NoLeader(), broker1)
+		require.Zero(t, fetchers())
+		p.SetLeaders(broker1, broker1)
+		require.Equal(t, 1, fetchers())
+		p.Close()
+		require.Zero(t, fetchers())
+		cancel()
+		run.Wait()
+	})
+}
+
+func TestAFetcherTakesTheConnectionThatWasMadeAhead(t *testing.T) {
+	cluster, err := kfake.NewCluster(kfake.NumBrokers(1))
+	require.NoError(t, err)
+	defer cluster.Close()
+	ws, addr := testWorkers(), cluster.ListenAddrs()[0]
+	ws.Source = (&kconn.Dialer{}).Init()
+	pool := conns.NewPool(ws.Source)
+	defer pool.Close()
+	ws.SourcePool = pool
+	pool.Warm(t.Context(), addr)
+	f := newFetcher(ws, 0, addr)
+	_, ahead := pool.Unused(addr)
+	c, err := f.dial(t.Context())
+	require.NoError(t, err)
+	require.Same(t, ahead, c)
+	require.NotNil(t, c.Alloc, "its answers count against the memory")
+	c.Close()
+	other, err := f.dial(t.Context())
+	require.NoError(t, err)
+	require.NotSame(t, c, other, "there was one")
+	other.Close()
+}

@@ -1,0 +1,162 @@
+package mirror
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
+)
+
+// Config is what the pipelines of one mirror share. All fields but Spools are required.
+type Config struct {
+	Mirror       string
+	Source, Dest *kconn.Dialer
+	// These serve occasional requests. Fetchers and writers have connections of their own.
+	SourcePool, DestPool *conns.Pool
+	SourceEnds           *conns.Ends
+	Spools               Spools // nil: windows stay in memory
+	Memory               *pipeMemory
+	Metrics              pipeMetrics
+	Logger               *slog.Logger
+	Tuning               pipeTuning
+	// HoldsStart says that a log start of the source takes effect only after [Pipeline.PassStart].
+	HoldsStart bool
+
+	// RefreshSource and RefreshDest ask for newer metadata soon, and SyncConfigs for a sync of the topics' configs.
+	// They must not block.
+	RefreshSource, RefreshDest, SyncConfigs func()
+	// Unclean reports whether a topic follows unclean leader elections on the source.
+	Unclean func(topic string) bool
+}
+
+// Tuning holds the settings that mirror.Tuning explains. There are no defaults here.
+type pipeTuning struct {
+	Acks                                  int16
+	FetchMaxBytes, FetchPartitionMaxBytes int32
+	ProduceMaxBytes, Lanes, SlowWorkers   int
+	FetchWaitMax, ProduceTimeout          time.Duration
+	FarAway, SpoolAfter                   time.Duration
+	SpoolMaxBytes                         int64
+	KeepBatches                           bool
+}
+
+// Metrics are the metrics of one mirror's workers.
+type pipeMetrics struct {
+	FetchErrors, ProduceErrors *prometheus.CounterVec // by code
+	Dials                      *prometheus.CounterVec // the failed ones, by side and cause
+	Produced                   prometheus.ObserverVec // seconds, by broker
+}
+
+// Workers are the goroutines that drive the pipelines of one mirror. Their methods may be called before Run too.
+type Workers struct {
+	Config
+	SourceQuota, DestQuota exposure.Quota // whether that cluster throttles the mirror
+
+	moves   atomic.Uint64
+	slow    *slowPool
+	reroute jobs.Wake
+	loops   sync.WaitGroup // fetchers and writers
+
+	mu           sync.Mutex
+	ctx          context.Context // of Run; nil before and after, when no goroutine may be started
+	parts        map[*Pipeline]struct{}
+	source, dest map[int32]string // the brokers' addresses
+	far          map[int32]bool   // source brokers a long way off
+	fetchers     map[laneKey]*fetcher
+	writers      map[laneKey]*writer
+}
+
+// NewWorkers returns workers without pipelines.
+func NewWorkers(c Config) *Workers {
+	return &Workers{
+		Config: c, slow: newSlowPool(), reroute: make(jobs.Wake, 1),
+		parts: map[*Pipeline]struct{}{}, far: map[int32]bool{}, fetchers: map[laneKey]*fetcher{}, writers: map[laneKey]*writer{},
+	}
+}
+
+// routePause lets one routing serve the thousands of partitions that are added or removed together.
+const routePause = 2 * time.Millisecond
+
+// Run drives the pipelines until ctx ends, and returns when every goroutine has.
+func (ws *Workers) Run(ctx context.Context) {
+	// The slow pool ends last, because it must free what the fetchers and writers have left to it.
+	slowCtx, endSlow := context.WithCancel(context.WithoutCancel(ctx))
+	var slow sync.WaitGroup
+	for range ws.Tuning.SlowWorkers {
+		slow.Go(func() { ws.slow.work(slowCtx) })
+	}
+	for ctx.Err() == nil {
+		ws.mu.Lock()
+		ws.ctx = ctx
+		ws.route()
+		ws.mu.Unlock()
+		select {
+		case <-ws.reroute:
+			backoff.Sleep(ctx, routePause)
+		case <-ctx.Done():
+		}
+		select {
+		case <-ws.reroute: // the next routing covers it
+		default:
+		}
+	}
+	ws.mu.Lock()
+	ws.ctx = nil
+	ws.mu.Unlock()
+	ws.loops.Wait()
+	endSlow()
+	slow.Wait()
+}
+
+// routeSoon takes no lock.
+func (ws *Workers) routeSoon() { ws.reroute.Wake() }
+
+func (ws *Workers) add(p *Pipeline) {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	ws.parts[p] = struct{}{}
+}
+
+func (ws *Workers) remove(p *Pipeline) {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	delete(ws.parts, p)
+	ws.routeSoon()
+}
+
+// SetBrokers hands over the addresses of both clusters' brokers, by node id. Nobody may change the maps afterwards.
+func (ws *Workers) SetBrokers(source, dest map[int32]string) {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	ws.source, ws.dest = source, dest
+	ws.route()
+}
+
+// SetFar records whether a source broker is far away. Such a broker is read over several connections.
+func (ws *Workers) SetFar(broker int32, far bool) {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	if ws.far[broker] != far {
+		ws.far[broker] = far
+		ws.route()
+	}
+}
+
+// Moves counts the changes of all pipelines' ends, so that a watcher can tell whether to look again.
+func (ws *Workers) Moves() uint64 { return ws.moves.Load() }
+
+// Load returns the number of fetchers, and that of the batches that wait to be re-encoded.
+func (ws *Workers) Load() (fetchers, recoding int) {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	return len(ws.fetchers), int(ws.slow.busy.Load())
+}
