@@ -17,34 +17,38 @@
 //     source's, and has the public types about topics.
 //   - retention: compares where both logs begin, and deletes what the source has deleted.
 //   - groups, acls: connect internal/groups and internal/acls to the manager.
-//   - engine: assigns partitions to fetchers and writers, by the leaders that
+//   - engine: runs the partitions of one mirror, and tells them the leaders that
 //     metadata.go reports. Occasional requests go through internal/conns, and
 //     partitions share them through internal/together.
-//   - pipeline: the hot path. A batch passes fetcher, fetched, transform, merge,
-//     queue, slow (if it must be re-encoded) and writer. intruder counts what others
-//     have written in between.
-//   - txn: holds records back until their transaction ends, in internal/window or
-//     in a spool topic. It also looks up open transactions, and ends local ones.
-//   - partition: a partition's goroutine, its commands and its ledger record.
+//   - txn: looks up open transactions, ends local ones, and creates the spool topics.
+//   - partition: a partition's goroutine, its commands, leaders and ledger record.
 //   - state: one type for each state of a partition; state.go lists them. A failover
 //     is state_stopping.go, and a first start or a failback is state_aligning.go.
 //   - stop: the work around STOPPING. It catches up before (with internal/catchup),
 //     stores the source's producers, and watches the source afterwards.
 //   - drill: mirrors a drill's stand-in topics, which internal/sweep removes afterwards.
-//   - destlog: reads a partition's log back from the destination.
 //   - shadow: rebuilds a compacted partition while readers still see the old log.
+//
+// A partition has two parts that are packages of their own, and know nothing of its
+// states. internal/pipeline is the hot path, which copies batches while the partition
+// runs. internal/destlog reads the partition's log back from the destination.
 //
 // # Goroutines
 //
 // [Engine.Run] starts and waits for an engine's goroutines: one for each partition,
-// the fetchers of each source broker, the writers of each destination broker, and
-// the slow pool's workers. Only a partition's own goroutine changes its log, its
-// generation and its state in the ledger, and it may block to do so. Fetchers fill
-// the partition's queue, and writers drain it.
+// and the workers that drive the pipelines. Only a partition's own goroutine changes
+// its log, its generation and its state in the ledger, and it may block to do so.
 //
 // # Locks
 //
-// The order is Engine.mu, Partition.mu, Workers.mu, Pipeline.mu, and then Metrics.mu or
-// the locks of [ledger.Live]. None is held across I/O, a ledger write or a channel send
-// that may block.
+// The order is:
+//
+//  1. Engine.mu
+//  2. Partition.mu
+//  3. the lock of the pipelines' workers
+//  4. the lock of one pipeline
+//  5. those of Memory, Metrics, [ledger.Live] and the ledger's view
+//
+// None is held across I/O, a ledger write or a channel send that may block. Fetchers and
+// writers never take the first two: a pipeline only wakes its partition's goroutine.
 package mirror

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/together"
 )
@@ -72,7 +73,7 @@ func (t *Tuning) defaults() {
 	def(&t.Lanes, 1)
 	def(&t.SpoolMaxBytes, 64<<30)
 	def(&t.spoolAfter, 5*time.Second)
-	def(&t.farAway, FarAway)
+	def(&t.farAway, pipeline.FarAway)
 	def(&t.SlowWorkers, 2)
 	def(&t.RetryMin, 100*time.Millisecond)
 	def(&t.RetryMax, 300*time.Second)
@@ -127,9 +128,9 @@ type EngineOptions struct {
 	// from another goroutine.
 	Fenced func(topic string, partition int32)
 
-	noteProducers noteProducers // nil: nothing is noted
-	configs       configKeeper  // nil: the topics are taken as they are
-	spools        Spools        // nil: windows stay in memory
+	noteProducers noteProducers   // nil: nothing is noted
+	configs       configKeeper    // nil: the topics are taken as they are
+	spools        pipeline.Spools // nil: windows stay in memory
 	// abortTxns aborts the listed transactions in a destination partition, and reports whether any was open. Their
 	// offsets are physical.
 	abortTxns func(ctx context.Context, k partkey.Key, txns []epoch.Txn) (bool, error)
@@ -143,7 +144,7 @@ type Engine struct {
 	src, dst *conns.Pool
 	ends     struct{ src, dst *conns.Ends }
 	openings together.Lines[string, *produce.Append] // by broker address
-	workers  *Workers
+	workers  *pipeline.Workers
 
 	mu      sync.Mutex
 	group   *errgroup.Group
@@ -195,17 +196,17 @@ func NewEngine(o EngineOptions) *Engine {
 	e.src, e.dst = conns.NewPool(o.Source), conns.NewPool(o.Dest)
 	e.ends.src, e.ends.dst = conns.NewEnds(e.src), conns.NewEnds(e.dst)
 	e.openings.Linger = stopLinger
-	e.workers = NewWorkers(e.workersConfig())
+	e.workers = pipeline.NewWorkers(e.workersConfig())
 	return e
 }
 
-func (e *Engine) workersConfig() Config {
+func (e *Engine) workersConfig() pipeline.Config {
 	t := &e.Tuning
-	c := Config{
+	c := pipeline.Config{
 		Mirror: e.Mirror, Source: e.Source, Dest: e.Dest, SourcePool: e.src, DestPool: e.dst, SourceEnds: e.ends.src,
 		Spools: e.spools, Logger: e.Logger, HoldsStart: e.LastGroups != nil,
 		RefreshSource: e.RefreshSource, RefreshDest: e.RefreshDest, SyncConfigs: func() {}, Unclean: e.Unclean,
-		Tuning: pipeTuning{
+		Tuning: pipeline.Tuning{
 			Acks: t.Acks, FetchMaxBytes: t.FetchMaxBytes, FetchPartitionMaxBytes: t.FetchPartitionMaxBytes,
 			ProduceMaxBytes: t.ProduceMaxBytes, Lanes: t.Lanes, SlowWorkers: t.SlowWorkers,
 			FetchWaitMax: t.FetchWaitMax, ProduceTimeout: t.ProduceTimeout, FarAway: t.farAway, SpoolAfter: t.spoolAfter,

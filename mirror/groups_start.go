@@ -6,6 +6,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
 // Kafka Streams deletes the records of a repartition topic as soon as it has committed them. Here its group stands
@@ -13,7 +14,7 @@ import (
 // effect only when it has passed the gate that holds the groups' offsets (R9).
 
 // heldStart is the source's log start if it lies above that of l and waits for the gate, or else 0.
-func heldStart(s Snapshot, l *epoch.Log) int64 {
+func heldStart(s pipeline.Snapshot, l *epoch.Log) int64 {
 	if s.SourceStart > max(s.PassedStart, l.Start) {
 		return s.SourceStart
 	}
@@ -30,7 +31,7 @@ func (p *Partition) passStart(start int64) {
 // mayJump reports whether the log may begin anew at the source's start, which has overtaken the position. That drops all
 // records here, so it waits for the gate too. It waits no longer than the gate does for a stuck partition, because
 // nothing is mirrored meanwhile.
-func (p *running) mayJump(a *Question, start int64) bool {
+func (p *running) mayJump(a *pipeline.Question, start int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	first, passed := p.pipe.Overtaken(start)
@@ -41,6 +42,6 @@ func (p *running) mayJump(a *Question, start int64) bool {
 		return true
 	}
 	p.pipe.SetError(fmt.Sprintf("the source has deleted the records below offset %d; mirroring goes on there when the output that groups made of them has arrived", start), false)
-	p.pipe.Advance(Done{Postponed: a})
+	p.pipe.Advance(pipeline.Done{Postponed: a})
 	return false
 }

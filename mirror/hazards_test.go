@@ -10,6 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -85,7 +86,7 @@ func TestH12SourceThatLags(t *testing.T) {
 	cp, ok := p.checkpointOf(s, false, false)
 	require.True(t, ok)
 	require.EqualValues(t, -1, cp.SourceEnd)
-	p.pipe.Advance(Done{Cut: new(int64(8)), Switched: true}) // publishes, as the source's answer does
+	p.pipe.Advance(pipeline.Done{Cut: new(int64(8)), Switched: true}) // publishes, as the source's answer does
 	s = p.pipe.Snapshot()
 	s.SourceEnd = 8
 	cp, ok = p.checkpointOf(s, false, false)

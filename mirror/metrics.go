@@ -10,6 +10,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
 // Metrics are the mirror's Prometheus collectors, one set for a process.
@@ -76,7 +77,7 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 
 // partMetrics are the counters of one partition, bound to their labels once.
 type partMetrics struct {
-	Counters
+	pipeline.Counters
 	m                *Metrics
 	mirror, topic    string
 	gaps, gapOffsets prometheus.Counter
@@ -90,7 +91,7 @@ func (m *Metrics) partition(mirror, topic string) partMetrics {
 	of := func(v *prometheus.CounterVec) prometheus.Counter { return v.WithLabelValues(mirror, topic) }
 	return partMetrics{
 		m: m, mirror: mirror, topic: topic, past: &incidents{}, gaps: of(m.gaps), gapOffsets: of(m.gapOffsets),
-		Counters: Counters{
+		Counters: pipeline.Counters{
 			Bytes: of(m.bytes), Batches: of(m.batches), Records: of(m.records), Slow: of(m.slow), Merged: of(m.merged),
 			Foreign: of(m.foreign), LateCopies: of(m.lateCopies),
 		},
@@ -98,9 +99,9 @@ func (m *Metrics) partition(mirror, topic string) partMetrics {
 }
 
 // workers returns the metrics of one mirror's fetchers and writers.
-func (m *Metrics) workers(mirror string) pipeMetrics {
+func (m *Metrics) workers(mirror string) pipeline.Metrics {
 	labels := prometheus.Labels{"mirror": mirror}
-	return pipeMetrics{
+	return pipeline.Metrics{
 		FetchErrors: m.fetchErrs.MustCurryWith(labels), ProduceErrors: m.produceErrs.MustCurryWith(labels),
 		Dials: m.dials.MustCurryWith(labels), Produced: m.produced.MustCurryWith(labels),
 	}

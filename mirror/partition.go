@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
 // Partition is one mirrored partition. Its goroutine takes it from state to state (state.go), and owns the pipeline
@@ -28,7 +29,7 @@ type Partition struct {
 	compacted bool
 	keepTombs time.Duration // the source's delete.retention.ms
 	idleOnly  bool          // the mirror doesn't select the topic: it can be stopped, and is not mirrored
-	pipe      *Pipeline
+	pipe      *pipeline.Pipeline
 	dest      *destlog.Reader
 	producers producers.Table // the newest batches of each producer on the source
 	slog      *slog.Logger
@@ -72,7 +73,7 @@ func newPartition(e *Engine, s Spec) *Partition {
 	if p.keepTombs <= 0 {
 		p.keepTombs = 24 * time.Hour // Kafka's default
 	}
-	p.pipe = newPipeline(e.workers, pipeOptions{
+	p.pipe = pipeline.New(e.workers, pipeline.Options{
 		Topic: s.Topic, Partition: s.Partition, Compacted: s.Compacted, KeepTombs: p.keepTombs,
 		Logger: p.slog, Counters: p.met.Counters, Producers: &p.producers, Wake: p.wake.Wake,
 	})
@@ -225,7 +226,7 @@ func (p *Partition) checkpoint(final, clean bool) (cp ledger.Checkpoint, ok bool
 }
 
 // checkpointOf is checkpoint for one moment of the pipeline. mu is held.
-func (p *Partition) checkpointOf(s Snapshot, final, clean bool) (cp ledger.Checkpoint, ok bool) {
+func (p *Partition) checkpointOf(s pipeline.Snapshot, final, clean bool) (cp ledger.Checkpoint, ok bool) {
 	if p.rec == nil || p.rec.Work().Open() == nil || p.live == nil {
 		return cp, false
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -22,7 +23,7 @@ const directEvery = 5 * time.Second
 // incidents holds what the verdict says about a partition's past. It needs no lock.
 type incidents struct {
 	direct, removed atomic.Pointer[time.Time]
-	read            atomic.Pointer[Stretch] // the newest one of another writer that findDirect has seen
+	read            atomic.Pointer[pipeline.Stretch] // the newest one of another writer that findDirect has seen
 }
 
 func (i *incidents) times() (direct, removed time.Time) {
@@ -37,21 +38,21 @@ func (i *incidents) times() (direct, removed time.Time) {
 
 func (s *source) watchDirect(ctx context.Context) {
 	every := min(directEvery, max(s.o.Refresh, time.Second))
-	for read := map[*Partition]Stretch{}; backoff.Sleep(ctx, every); {
+	for read := map[*Partition]pipeline.Stretch{}; backoff.Sleep(ctx, every); {
 		read = s.engine.findDirect(ctx, time.Now().Add(-every), read)
 	}
 }
 
 // findDirect reads what lies behind the last mirrored batch of each partition that has been idle since then. It takes
 // and returns the stretches that are read already.
-func (e *Engine) findDirect(ctx context.Context, since time.Time, read map[*Partition]Stretch) map[*Partition]Stretch {
+func (e *Engine) findDirect(ctx context.Context, since time.Time, read map[*Partition]pipeline.Stretch) map[*Partition]pipeline.Stretch {
 	ctx, cancel := context.WithTimeout(ctx, directEvery)
 	defer cancel()
 	type idle struct {
 		parts   []*Partition
 		targets []conns.Target
 	}
-	by, next := map[string]idle{}, map[*Partition]Stretch{}
+	by, next := map[string]idle{}, map[*Partition]pipeline.Stretch{}
 	for _, p := range e.all() {
 		_, dst := p.leaders()
 		now := p.pipe.Snapshot()
@@ -64,7 +65,7 @@ func (e *Engine) findDirect(ctx context.Context, since time.Time, read map[*Part
 			continue
 		}
 		if next[p] = read[p]; read[p].From != end {
-			next[p] = Stretch{From: end, To: end}
+			next[p] = pipeline.Stretch{From: end, To: end}
 		}
 		by[dst.Addr] = idle{append(by[dst.Addr].parts, p), append(by[dst.Addr].targets, dst.Of(p.topic, p.partition))}
 	}
@@ -72,7 +73,7 @@ func (e *Engine) findDirect(ctx context.Context, since time.Time, read map[*Part
 		for i, end := range e.dst.HighWatermarks(ctx, addr, at.targets) {
 			p := at.parts[i]
 			if _, dst := p.leaders(); end.Err == nil && end.Offset > next[p].To && p.readForeign(ctx, dst, next[p].To, end.Offset) {
-				next[p] = Stretch{From: next[p].From, To: end.Offset}
+				next[p] = pipeline.Stretch{From: next[p].From, To: end.Offset}
 			}
 		}
 	}

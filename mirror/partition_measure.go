@@ -6,6 +6,7 @@ import (
 
 	judged "github.com/lockstep-kafka/lockstep/internal/verdict"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
 // measure says what a failover would cost the partition.
@@ -13,11 +14,11 @@ func (p *Partition) measure(r *judged.Reading, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.look() // blame depends on the state
-	p.pipe.Measure(func(s Snapshot, meter *exposure.Meter) { p.measureAt(r, s, meter, now) })
+	p.pipe.Measure(func(s pipeline.Snapshot, meter *exposure.Meter) { p.measureAt(r, s, meter, now) })
 }
 
 // measureAt runs under the locks of the partition and its pipeline.
-func (p *Partition) measureAt(r *judged.Reading, s Snapshot, meter *exposure.Meter, now time.Time) {
+func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exposure.Meter, now time.Time) {
 	high, position := s.SourceHigh, p.knownPosition(s)
 	r.Heard, r.Fetched, r.Rate = s.LastFetch, s.LastFetch, meter.Rate(s.Bytes, now)
 	if h := p.probe.high; h.at.After(r.Heard) {
@@ -49,7 +50,7 @@ func (p *Partition) measureAt(r *judged.Reading, s Snapshot, meter *exposure.Met
 }
 
 // blame says which cluster keeps the partition from mirroring, if one does. mu is held.
-func (p *Partition) blame(s Snapshot, refusal error) (source, destination string) {
+func (p *Partition) blame(s pipeline.Snapshot, refusal error) (source, destination string) {
 	switch {
 	case refusal != nil:
 		return "", refusal.Error()

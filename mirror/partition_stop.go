@@ -10,6 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/catchup"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
 // sourceProbe is what a partition was told about its source outside of its own
@@ -55,14 +56,14 @@ const measureLife = 1500 * time.Millisecond
 
 // fetchesAnswered reports whether the source's present leader answers the
 // partition's fetches. mu is held.
-func (p *Partition) fetchesAnswered(s Snapshot) bool {
+func (p *Partition) fetchesAnswered(s pipeline.Snapshot) bool {
 	return s.Flowing && s.Error == "" && !s.Asking && s.Verified == p.src.Epoch &&
 		time.Since(s.LastFetch) < p.eng.Tuning.FetchWaitMax+measureLife
 }
 
 // measuredEnd returns the source's last known end, -1 if there is none, and
 // reports whether it is current. mu is held.
-func (p *Partition) measuredEnd(s Snapshot) (end int64, current bool) {
+func (p *Partition) measuredEnd(s pipeline.Snapshot) (end int64, current bool) {
 	answered := p.fetchesAnswered(s)
 	if h := p.probe.high; !answered && h.at.After(s.LastFetch) {
 		return h.offset, !h.stale && time.Since(h.at) < probeEvery+measureLife
@@ -72,7 +73,7 @@ func (p *Partition) measuredEnd(s Snapshot) (end int64, current bool) {
 
 // knownPosition is how far the partition is mirrored, -1 if that is not known.
 // An owner that found it paused has only the checkpoint. mu is held.
-func (p *Partition) knownPosition(s Snapshot) int64 {
+func (p *Partition) knownPosition(s pipeline.Snapshot) int64 {
 	if p.everRan {
 		return s.Tail.Position
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -142,7 +143,7 @@ func (p *running) prepare(ctx context.Context) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.rec == rec {
-		p.pipe.Advance(Done{Prepared: &t})
+		p.pipe.Advance(pipeline.Done{Prepared: &t})
 	}
 	return nil
 }
@@ -179,7 +180,7 @@ func (p *running) switchOver(ctx context.Context) error {
 	case epoch.TruncFail:
 		return p.truncated(step)
 	case epoch.TruncGoOn:
-		if p.pipe.Advance(Done{Compared: true}); p.pipe.Snapshot().Tail.Position < rec.Shadow.Target {
+		if p.pipe.Advance(pipeline.Done{Compared: true}); p.pipe.Snapshot().Tail.Position < rec.Shadow.Target {
 			return nil
 		}
 	case epoch.TruncRestart:
@@ -226,7 +227,7 @@ func (p *running) switchOver(ctx context.Context) error {
 	p.slog.Info("what was written once more is shown now", "v", tail.VEnd, "was", end, "cut", t, "gen", b.Log.Open().Gen)
 	p.live.Forget(0)
 	p.anew = writtenAnew{done: true, gen: b.Log.Open().Gen, at: t}
-	done := Done{Switched: true}
+	done := pipeline.Done{Switched: true}
 	if t < end {
 		done.Cut = &tail.Position
 	}
@@ -312,7 +313,7 @@ func (p *running) inspect(ctx context.Context) error {
 	if p.look().Suspect == s {
 		p.awaits = max(p.awaits, awaits)
 		if dead == nil {
-			p.pipe.Advance(Done{Inspected: s})
+			p.pipe.Advance(pipeline.Done{Inspected: s})
 		} else { // suspect stays until the shadow is in the ledger: an earlier stop must find it too
 			p.slog.Warn("another writer appended to this compacted topic, and compaction would keep its records instead of mirrored ones", "from", s.From, "to", s.To)
 			p.doubt(regen{why: "dead_behind", force: true, rebuild: dead})

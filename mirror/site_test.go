@@ -20,6 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -32,7 +33,7 @@ type site struct {
 	phys  *fakeBroker
 	proxy *fakeBroker
 	store *fakeStore
-	spool Spools
+	spool pipeline.Spools
 
 	lastGroups func(context.Context, partKey, groupBounds) error // nil: groups are not synced
 	memory     int64

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
 // A partition is in one state at a time. Each state is a type in a file
@@ -65,7 +66,7 @@ func (p *Partition) become(s state) {
 
 // look returns the pipeline as it is now, and brings the state in line with it. A pipeline that has a doubt halts under
 // its own lock, and the state follows here. So ask the snapshot whether the partition runs, not the state. mu is held.
-func (p *Partition) look() Snapshot {
+func (p *Partition) look() pipeline.Snapshot {
 	s := p.pipe.Snapshot()
 	if is[running](p.state) && !s.Flowing {
 		d := p.pipe.Needs().Doubt

@@ -11,6 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
 // aligning is the state LOG_ALIGNMENT of a first start or a failback. It closes the
@@ -324,7 +325,7 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 		p.slog.Warn("records here that the source does not have are cut: lockstep diverged lists and exports them", "from", cut.From, "end", cut.End)
 	}
 	p.mu.Lock()
-	p.pipe.Advance(Done{Cut: &t.Position, Settled: true, Recopy: true, Window: DropWindows})
+	p.pipe.Advance(pipeline.Done{Cut: &t.Position, Settled: true, Recopy: true, Window: pipeline.DropWindows})
 	p.live.Forget(0)
 	p.pending = &resumption{dst: dst, t: t}
 	p.mu.Unlock()

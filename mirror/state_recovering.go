@@ -10,6 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 )
 
@@ -139,12 +140,12 @@ func (p *recovering) step(ctx context.Context) error {
 		p.live.Retract()
 		cp = nil
 	}
-	done := Done{Inspected: suspect, Recopy: r.rebuild != nil} // the re-read has covered the suspect
+	done := pipeline.Done{Inspected: suspect, Recopy: r.rebuild != nil} // the re-read has covered the suspect
 	if fresh && (r.hasCut || r.hasRestart) {
 		done.Cut = &t.Position
 	}
 	if r.rebuild != nil && rec.Shadow == nil {
-		done.Window = ParkWindow
+		done.Window = pipeline.ParkWindow
 	}
 	p.mu.Lock()
 	if fresh && r.hasRestart || r.rebuild != nil && !r.rebuild.keep {
@@ -206,7 +207,7 @@ func (p *Partition) resume(dst conns.Leader, fresh bool, t destlog.Tail, cp *led
 		}
 	}
 	p.failIfRecreated()
-	p.pipe.Start(From{Tail: t, Leader: dst, Fresh: fresh, CaughtUp: p.caughtOnce})
+	p.pipe.Start(pipeline.From{Tail: t, Leader: dst, Fresh: fresh, CaughtUp: p.caughtOnce})
 	p.state = &running{Partition: p, bump: p.near(p.src.Epoch, p.rec.Work(), dst.Epoch)}
 	p.look() // the destination's leader may have changed again
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
 // running is the state in which fetchers and writers drive the pipeline. The
@@ -79,7 +80,7 @@ func (p *running) assign(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	p.pipe.Advance(Done{})
+	p.pipe.Advance(pipeline.Done{})
 	return nil
 }
 

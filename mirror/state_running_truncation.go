@@ -10,6 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
 // askSource finds out whether the mirrored log must be cut, and acts on the result.
@@ -29,19 +30,19 @@ func (p *running) askSource(ctx context.Context) error {
 		Support: p.eng.Unclean(p.topic), Compacted: p.compacted,
 	}
 	switch a.Kind {
-	case Diverging:
+	case pipeline.Diverging:
 		x.Diverging(a.Epoch, a.End)
-	case Unstable:
+	case pipeline.Unstable:
 		x.Unstable()
-	case OutOfRange:
+	case pipeline.OutOfRange:
 		x.OutOfRange()
-	case NewLeader:
+	case pipeline.NewLeader:
 		x.Ask()
 	}
 	var step epoch.TruncStep
 	err := p.eng.src.With(ctx, src.Addr, func(c *kconn.Conn) (err error) {
 		step, err = p.truncation(ctx, c, x, src)
-		if err == nil && a.Kind == NewLeader {
+		if err == nil && a.Kind == pipeline.NewLeader {
 			err = p.pipe.CheckWindow(ctx, c, src)
 		}
 		return err
@@ -86,13 +87,13 @@ func (p *running) truncation(ctx context.Context, c *kconn.Conn, x *epoch.Trunca
 }
 
 // truncate carries out a decision. under is the epoch of the source's leader that answered.
-func (p *running) truncate(ctx context.Context, a *Question, step epoch.TruncStep, t destlog.Tail, under int32) error {
+func (p *running) truncate(ctx context.Context, a *pipeline.Question, step epoch.TruncStep, t destlog.Tail, under int32) error {
 	if step.Do != epoch.TruncGoOn {
-		p.pipe.Advance(Done{Window: DropWindow})
+		p.pipe.Advance(pipeline.Done{Window: pipeline.DropWindow})
 	}
 	switch step.Do {
 	case epoch.TruncGoOn:
-		p.pipe.Advance(Done{Answered: a, Under: under})
+		p.pipe.Advance(pipeline.Done{Answered: a, Under: under})
 		return nil
 	case epoch.TruncCut:
 		// The cut removes no live record, so it doesn't count as an unclean election. Compaction of whole epochs can
@@ -132,7 +133,7 @@ func (p *running) truncated(step epoch.TruncStep) error {
 }
 
 // restartAtSource starts over with an empty log at the source's log start.
-func (p *running) restartAtSource(ctx context.Context, a *Question, r regen) error {
+func (p *running) restartAtSource(ctx context.Context, a *pipeline.Question, r regen) error {
 	src, _ := p.leaders()
 	return p.eng.src.With(ctx, src.Addr, func(c *kconn.Conn) error {
 		start, err := conns.ListOffset(ctx, c, p.topic, p.partition, src.Epoch, conns.Earliest)
@@ -145,7 +146,7 @@ func (p *running) restartAtSource(ctx context.Context, a *Question, r regen) err
 }
 
 // regenerate sends the partition into recovery, unless a is no longer the pending question.
-func (p *running) regenerate(a *Question, r regen) error {
+func (p *running) regenerate(a *pipeline.Question, r regen) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.pipe.Needs().Question == a {

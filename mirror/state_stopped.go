@@ -12,6 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
 // stopped is the state STOPPED, in which clients write. The partition checks its log after each election on the
@@ -26,7 +27,7 @@ func (p *Partition) enterStopped() {
 	p.state = &stopped{Partition: p}
 	p.everRan, p.awaits = false, 0
 	p.probe = sourceProbe{}
-	p.pipe.Advance(Done{Stopped: true})
+	p.pipe.Advance(pipeline.Done{Stopped: true})
 	p.live.Retract()
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -63,7 +64,7 @@ func (p *stopping) step(ctx context.Context) error {
 	if p.st == nil {
 		p.st = &epoch.Stop{BumpStep: p.bumpStep(), Quiet: true, Compacted: p.compacted, Window: true}
 		if rec.Shadow != nil && !rec.Shadow.Local {
-			p.pipe.Advance(Done{Window: DropWindow}) // it belongs to the shadow, which the stop gives up
+			p.pipe.Advance(pipeline.Done{Window: pipeline.DropWindow}) // it belongs to the shadow, which the stop gives up
 		}
 		p.live.Retract()
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -104,7 +105,7 @@ func (p *stopping) stopCopy(ctx context.Context, st *epoch.Stop, dst conns.Leade
 	}
 	p.mu.Lock()
 	p.everRan, p.awaits = false, 0
-	p.pipe.Advance(Done{Settled: true})
+	p.pipe.Advance(pipeline.Done{Settled: true})
 	p.anew = writtenAnew{done: true, gen: b.Log.Open().Gen, at: rec.Log.Open().VStart}
 	p.waiting = nil
 	p.live.Forget(0)

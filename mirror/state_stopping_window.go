@@ -12,6 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -51,7 +52,7 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.R
 		}
 		switch err := x.run(ctx); {
 		case err == nil:
-		case SpoolGone(err), unwritable(err):
+		case pipeline.SpoolGone(err), unwritable(err):
 			return p.windowFailed(x, err)
 		default:
 			return err
@@ -65,7 +66,7 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.R
 }
 
 func (p *Partition) spoolBlocks(err error) error {
-	return fmt.Errorf("the stop waits for committed records that may be in the spool (to stop without them, delete the topic %s on the destination): %w", SpoolTopic(p.topic), err)
+	return fmt.Errorf("the stop waits for committed records that may be in the spool (to stop without them, delete the topic %s on the destination): %w", pipeline.SpoolTopic(p.topic), err)
 }
 
 // unwritable reports whether a batch can't be appended however often it is tried.
@@ -78,12 +79,12 @@ func unwritable(err error) bool {
 // the batches one by one, or else without the window. A failover must stay
 // possible, and its report counts the window as missing.
 func (p *stopping) windowFailed(x *windowCopy, err error) error {
-	if x.merges && !SpoolGone(err) {
+	if x.merges && !pipeline.SpoolGone(err) {
 		p.unmerged = true
 		return nil
 	}
 	p.slog.Error("records that were fetched can't be appended, and the partition stops without them", "from", x.log.Open().VStart, "to", x.end, "err", err)
-	p.pipe.Advance(Done{Window: DropWindow})
+	p.pipe.Advance(pipeline.Done{Window: pipeline.DropWindow})
 	p.noWindow = true
 	return nil
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/acls"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -417,5 +418,5 @@ func TestASpoolDoesWithoutWhatAPolicyForbids(t *testing.T) {
 	})
 	require.Equal(t, map[string]string{
 		"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1", "max.message.bytes": "8388608", "compression.type": "producer",
-	}, (&configRig{t: t}).own(cl, SpoolTopic("t")))
+	}, (&configRig{t: t}).own(cl, pipeline.SpoolTopic("t")))
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
@@ -28,7 +29,7 @@ func (h topicsInstance) End(ctx context.Context, topic string, partition int32) 
 }
 
 func (h topicsInstance) DropSpool(ctx context.Context, topic string) {
-	_, _ = h.m.admin.DeleteTopics(ctx, SpoolTopic(topic))
+	_, _ = h.m.admin.DeleteTopics(ctx, pipeline.SpoolTopic(topic))
 }
 
 func (m *Manager) newSyncer(s *source) *topics.Syncer {

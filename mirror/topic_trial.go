@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
@@ -52,7 +53,7 @@ func TrySpool(ctx context.Context, dst *kadm.Client) error {
 			least[c.Key] = c.Values[len(c.Values)-1]
 		}
 	}
-	return tryCreation(ctx, dst, SpoolTopic("check"), -1, least)
+	return tryCreation(ctx, dst, pipeline.SpoolTopic("check"), -1, least)
 }
 
 func tryCreation(ctx context.Context, dst *kadm.Client, topic string, rf int16, configs map[string]string) error {

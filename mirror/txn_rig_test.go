@@ -14,6 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -157,7 +158,7 @@ func (s fakeSpool) Leader(context.Context, string, int32, bool) (conns.Leader, e
 }
 
 func (s fakeSpool) entries() (n int64) {
-	s.with(SpoolTopic("t"), 0, func(l *fakeLog) { n = l.end() - l.start })
+	s.with(pipeline.SpoolTopic("t"), 0, func(l *fakeLog) { n = l.end() - l.start })
 	return n
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 )
 
@@ -34,7 +35,7 @@ type spoolLook struct {
 const spoolLookGood = 500 * time.Millisecond
 
 func (s *spoolTopics) Leader(ctx context.Context, topic string, partition int32, create bool) (conns.Leader, error) {
-	name := SpoolTopic(topic)
+	name := pipeline.SpoolTopic(topic)
 	if k, ok := s.known.Load(topic); ok && time.Since(k.(spoolLook).at) < spoolLookGood {
 		if l := k.(spoolLook).cluster.leader(name, partition); l.Broker >= 0 {
 			return l, nil
@@ -52,7 +53,7 @@ func (s *spoolTopics) Leader(ctx context.Context, topic string, partition int32,
 	case l.Known:
 		return l, kerr.LeaderNotAvailable
 	case !create && (unsure == nil || errors.Is(unsure, kerr.TopicAuthorizationFailed)):
-		return l, ErrSpoolGone // a user that may not describe it has never written one
+		return l, pipeline.ErrSpoolGone // a user that may not describe it has never written one
 	case unsure != nil:
 		return l, unsure
 	}
@@ -72,7 +73,7 @@ func (s *spoolTopics) create(ctx context.Context, topic string, exists bool) err
 	if len(m.Topics) != 1 || len(m.Topics[0].Partitions) == 0 {
 		return destlog.ErrNoTopic
 	}
-	admin, name, parts := kadm.NewClient(s.client), SpoolTopic(topic), m.Topics[0].Partitions
+	admin, name, parts := kadm.NewClient(s.client), pipeline.SpoolTopic(topic), m.Topics[0].Partitions
 	if exists {
 		grown, err := admin.UpdatePartitions(ctx, len(parts), name)
 		if err != nil || errors.Is(grown.Error(), kerr.InvalidPartitions) { // another instance was first

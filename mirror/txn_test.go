@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -108,7 +109,7 @@ func TestT3BehindAnOpenTransaction(t *testing.T) {
 				eventually(t, "an empty spool", func() bool { return spool.entries() == 0 })
 				return
 			case "commit, spool lost":
-				spool.with(SpoolTopic("t"), 0, func(l *fakeLog) { l.start = l.end() })
+				spool.with(pipeline.SpoolTopic("t"), 0, func(l *fakeLog) { l.start = l.end() })
 			}
 			a.play("h+")
 			b.follows()

@@ -78,7 +78,7 @@ func keys(m map[string][]string) []string { return slices.Sorted(maps.Keys(m)) }
 // Each reason for which a partition, a topic or a connection ends has its line
 // in the runbooks.
 func TestReasons(t *testing.T) {
-	require.Equal(t, words(t, "mirror", `(?m)^\treason\w+\s*= "(\w+)"`), keys(rows(t, "docs/errors.md", "A partition is FAILED")))
+	require.Equal(t, words(t, "mirror/internal/fault", `(?m)^\t\w+\s*= "(\w+)"`), keys(rows(t, "docs/errors.md", "A partition is FAILED")))
 
 	topics := append(words(t, "mirror/internal/topics", `refuse\("(\w+)"`), "bare_mirror", "source_ledger", "topic_recreated", "sync")
 	topics = append(topics, words(t, "mirror/internal/topicadmin", `refusal\("(\w+)"`)...)

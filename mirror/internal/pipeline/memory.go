@@ -1,4 +1,4 @@
-package mirror
+package pipeline
 
 import (
 	"context"
@@ -11,7 +11,7 @@ import (
 
 // Memory bounds the source data that a process holds (limits.mirror_memory). It counts the buffer of an answer until
 // all its batches are written, and the output of the slow path. All mirrors share one.
-type pipeMemory struct {
+type Memory struct {
 	Limit int64 // a single answer may be larger, and is then let in alone
 	// Windows is a second budget of the same size. Batches wait there for markers,
 	// which could never be fetched if they took the room of answers.
@@ -28,11 +28,11 @@ type roomWait struct {
 	done chan struct{} // closed when the bytes are reserved
 }
 
-func (m *pipeMemory) exhausted() bool { return m.Used() >= m.Limit }
+func (m *Memory) exhausted() bool { return m.Used() >= m.Limit }
 
 // get waits for room and returns a buffer for an answer of n bytes. The buffer's whole capacity counts against the
 // limit.
-func (m *pipeMemory) get(ctx context.Context, pool *kconn.Pool, n int) (*kconn.Buffer, error) {
+func (m *Memory) get(ctx context.Context, pool *kconn.Pool, n int) (*kconn.Buffer, error) {
 	room := int64(kconn.Room(n))
 	if err := m.acquire(ctx, room); err != nil {
 		return nil, err
@@ -44,7 +44,7 @@ func (m *pipeMemory) get(ctx context.Context, pool *kconn.Pool, n int) (*kconn.B
 
 // take is like get, but never waits. It is for copies of data that is already counted: a waiting caller would keep that
 // data in memory, and might wait for ever.
-func (m *pipeMemory) take(pool *kconn.Pool, n int) *kconn.Buffer {
+func (m *Memory) take(pool *kconn.Pool, n int) *kconn.Buffer {
 	b := pool.Get(n)
 	c := int64(b.Cap()) // a reused buffer may be larger than n
 	m.add(c)
@@ -53,7 +53,7 @@ func (m *pipeMemory) take(pool *kconn.Pool, n int) *kconn.Buffer {
 }
 
 // acquire waits until n bytes are free.
-func (m *pipeMemory) acquire(ctx context.Context, n int64) error {
+func (m *Memory) acquire(ctx context.Context, n int64) error {
 	m.mu.Lock()
 	if len(m.waiting) == 0 && m.fits(n) {
 		m.used += n
@@ -80,7 +80,7 @@ func (m *pipeMemory) acquire(ctx context.Context, n int64) error {
 }
 
 // add counts n more bytes without waiting. A negative n frees bytes.
-func (m *pipeMemory) add(n int64) {
+func (m *Memory) add(n int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.used += n
@@ -88,10 +88,10 @@ func (m *pipeMemory) add(n int64) {
 }
 
 // fits reports whether n bytes are free. mu is held.
-func (m *pipeMemory) fits(n int64) bool { return m.used <= 0 || m.used+n <= m.Limit }
+func (m *Memory) fits(n int64) bool { return m.used <= 0 || m.used+n <= m.Limit }
 
 // wake admits waiting answers in order, as long as they fit. mu is held.
-func (m *pipeMemory) wake() {
+func (m *Memory) wake() {
 	for len(m.waiting) > 0 && m.fits(m.waiting[0].n) {
 		w := m.waiting[0]
 		m.waiting = slices.Delete(m.waiting, 0, 1)
@@ -101,14 +101,14 @@ func (m *pipeMemory) wake() {
 }
 
 // Used returns the number of bytes held now.
-func (m *pipeMemory) Used() int64 {
+func (m *Memory) Used() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.used
 }
 
 // Waiting returns the number of answers that wait for room.
-func (m *pipeMemory) Waiting() int {
+func (m *Memory) Waiting() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return len(m.waiting)

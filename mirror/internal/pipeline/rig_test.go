@@ -1,4 +1,4 @@
-package mirror
+package pipeline
 
 import (
 	"context"
@@ -16,12 +16,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/batchtest"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 )
+
+func TestMain(m *testing.M) { leaktest.Main(m) }
 
 var broker1 = conns.Leader{Known: true, Broker: 1, Addr: "broker:1"}
 
@@ -32,28 +35,28 @@ func testWorkers() *Workers {
 	}
 	return NewWorkers(Config{
 		Source: d, Dest: d, SourcePool: conns.NewPool(d), Logger: slog.New(slog.DiscardHandler),
-		Memory: &pipeMemory{Limit: 1 << 20, Windows: window.Budget{Limit: 1 << 20}},
-		Metrics: pipeMetrics{
+		Memory: &Memory{Limit: 1 << 20, Windows: window.Budget{Limit: 1 << 20}},
+		Metrics: Metrics{
 			FetchErrors: vec("code"), ProduceErrors: vec("code"), Dials: vec("side", "cause"),
 			Produced: prometheus.NewHistogramVec(prometheus.HistogramOpts{Name: "h"}, []string{"broker"}),
 		},
-		Tuning:        pipeTuning{FetchMaxBytes: 16 << 20, FetchPartitionMaxBytes: 1 << 20, Lanes: 1, SlowWorkers: 1, KeepBatches: true},
+		Tuning:        Tuning{FetchMaxBytes: 16 << 20, FetchPartitionMaxBytes: 1 << 20, Lanes: 1, SlowWorkers: 1, KeepBatches: true},
 		RefreshSource: func() {}, RefreshDest: func() {}, SyncConfigs: func() {}, Unclean: func(string) bool { return false },
 	})
 }
 
 // rig is a pipeline whose owner, fetcher and writer are the test, so that the order of their steps is certain.
-type pipeRig struct {
+type rig struct {
 	*Pipeline
 	wakes jobs.Wake
 }
 
 // flowing returns a pipeline that has just been started on an empty log, whose chain has epoch 0.
-func flowing(t testing.TB) pipeRig {
+func flowing(t testing.TB) rig {
 	t.Helper()
 	c := func() prometheus.Counter { return prometheus.NewCounter(prometheus.CounterOpts{Name: "n"}) }
 	ws, wakes := testWorkers(), make(jobs.Wake, 1)
-	p := pipeRig{wakes: wakes, Pipeline: newPipeline(ws, pipeOptions{
+	p := rig{wakes: wakes, Pipeline: New(ws, Options{
 		Topic: "t", Logger: ws.Logger, Producers: &producers.Table{}, Wake: wakes.Wake,
 		Counters: Counters{c(), c(), c(), c(), c(), c(), c()},
 	})}
@@ -67,7 +70,7 @@ func flowing(t testing.TB) pipeRig {
 }
 
 // woken reports whether the owner was woken since the last call.
-func (p pipeRig) woken() bool {
+func (p rig) woken() bool {
 	select {
 	case <-p.wakes:
 		return true
@@ -77,14 +80,14 @@ func (p pipeRig) woken() bool {
 }
 
 // changeLog plays a write of the ledger.
-func (p pipeRig) changeLog(l *epoch.Log) {
+func (p rig) changeLog(l *epoch.Log) {
 	rec := *p.rec
 	rec.Log = *l
 	p.SetRecord(&rec, p.live)
 }
 
 // asks returns the next request to the source.
-func (p pipeRig) asks(t testing.TB) *asked {
+func (p rig) asks(t testing.TB) *asked {
 	t.Helper()
 	spec, token, state := p.fetchSpec(1, true, 1<<20, time.Now().Add(time.Hour))
 	require.Equal(t, fetchReady, state)
@@ -103,36 +106,36 @@ func answerOf(high, stable int64, batches ...batchtest.Batch) *kmsg.FetchRespons
 }
 
 // gets hands over the answer to q, in a buffer that counts against the memory.
-func (p pipeRig) gets(q *asked, a *kmsg.FetchResponseTopicPartition) {
+func (p rig) gets(q *asked, a *kmsg.FetchResponseTopicPartition) {
 	buf := p.ws.Memory.take(p.ws.Source.Pool, len(a.RecordBatches))
 	defer buf.Release()
 	p.fetched(q, a, buf, time.Now(), &wakeUps{})
 }
 
 // hears is a whole round trip to the source.
-func (p pipeRig) hears(t testing.TB, high, stable int64, batches ...batchtest.Batch) {
+func (p rig) hears(t testing.TB, high, stable int64, batches ...batchtest.Batch) {
 	t.Helper()
 	p.gets(p.asks(t), answerOf(high, stable, batches...))
 }
 
 // sends returns the batch that a writer gets now, or nil.
-func (p pipeRig) sends() *item {
+func (p rig) sends() *item {
 	it, _, _ := p.take(1, roomForOne, time.Now().Add(time.Hour))
 	return it
 }
 
 // lands confirms a batch at a physical offset.
-func (p pipeRig) lands(it *item, base int64) {
+func (p rig) lands(it *item, base int64) {
 	p.answers(it, kmsg.ProduceResponseTopicPartition{BaseOffset: base})
 }
 
-func (p pipeRig) answers(it *item, a kmsg.ProduceResponseTopicPartition) {
+func (p rig) answers(it *item, a kmsg.ProduceResponseTopicPartition) {
 	p.settle(&sent{it: it}, &a, &wakeUps{})
 	it.free()
 }
 
 // queued returns a pipeline that has fetched three batches of one record.
-func queued(t testing.TB) pipeRig {
+func queued(t testing.TB) rig {
 	t.Helper()
 	p := flowing(t)
 	p.hears(t, 3, 3, batchtest.Batch{N: 1}, batchtest.Batch{Base: 1, N: 1}, batchtest.Batch{Base: 2, N: 1})

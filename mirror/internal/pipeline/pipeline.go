@@ -1,4 +1,4 @@
-package mirror
+package pipeline
 
 import (
 	"context"
@@ -18,7 +18,7 @@ import (
 )
 
 // Options describe one partition.
-type pipeOptions struct {
+type Options struct {
 	Topic     string
 	Partition int32
 	Compacted bool          // the destination's topic is compacted
@@ -64,18 +64,18 @@ type Pipeline struct {
 	reading             // fetched.go
 	queuing             // queue.go
 	writing             // written.go
-	compacting          // compacted.go
+	compaction          // compacted.go
 	txns       txnState // window.go
 }
 
 // New returns a halted pipeline, which ws drives until it is closed.
-func newPipeline(ws *Workers, o pipeOptions) *Pipeline {
+func New(ws *Workers, o Options) *Pipeline {
 	p := &Pipeline{
 		ws: ws, topic: o.Topic, partition: o.Partition, compacted: o.Compacted,
 		slog: o.Logger, met: o.Counters, producers: o.Producers, wake: o.Wake,
 		reading:    reading{src: conns.NoLeader(), asked: -1, held: heldBack{offset: -1}},
 		writing:    writing{dst: conns.NoLeader(), unsure: -1, mayShow: -1},
-		compacting: compacting{keepTombs: o.KeepTombs},
+		compaction: compaction{keepTombs: o.KeepTombs},
 		stats:      Stats{SourceStart: -1, SourceEnd: -1, SourceHigh: -1, Verified: -1, CaughtUp: time.Now()},
 	}
 	ws.add(p)

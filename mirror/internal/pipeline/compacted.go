@@ -1,4 +1,4 @@
-package mirror
+package pipeline
 
 import (
 	"time"
@@ -12,7 +12,7 @@ import (
 // end of the old log until the owner switches over.
 
 // compaction is what only compacted topics need.
-type compacting struct {
+type compaction struct {
 	keepTombs  time.Duration // the source's delete.retention.ms
 	caught     time.Time     // when this log had last caught up, and so had seen every tombstone (M26)
 	caughtOnce time.Time     // the same at the last Start, counting former owners too

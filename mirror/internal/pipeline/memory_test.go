@@ -1,4 +1,4 @@
-package mirror
+package pipeline
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 
 func TestMemoryBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := &pipeMemory{Limit: 1000}
+		m := &Memory{Limit: 1000}
 		require.NoError(t, m.acquire(t.Context(), 5000)) // larger than all: let in alone
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -65,7 +65,7 @@ func TestMemoryBounded(t *testing.T) {
 
 // A buffer counts with what it pins, also when it is an idle one that is larger.
 func TestMemoryCountsWhatIsPinned(t *testing.T) {
-	m, pool := &pipeMemory{Limit: 64 << 20}, &kconn.Pool{}
+	m, pool := &Memory{Limit: 64 << 20}, &kconn.Pool{}
 	b, err := m.get(t.Context(), pool, 190<<10)
 	require.NoError(t, err)
 	require.Equal(t, int64(b.Cap()), m.Used())

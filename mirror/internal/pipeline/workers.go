@@ -1,4 +1,4 @@
-package mirror
+package pipeline
 
 import (
 	"context"
@@ -24,10 +24,10 @@ type Config struct {
 	SourcePool, DestPool *conns.Pool
 	SourceEnds           *conns.Ends
 	Spools               Spools // nil: windows stay in memory
-	Memory               *pipeMemory
-	Metrics              pipeMetrics
+	Memory               *Memory
+	Metrics              Metrics
 	Logger               *slog.Logger
-	Tuning               pipeTuning
+	Tuning               Tuning
 	// HoldsStart says that a log start of the source takes effect only after [Pipeline.PassStart].
 	HoldsStart bool
 
@@ -39,7 +39,7 @@ type Config struct {
 }
 
 // Tuning holds the settings that mirror.Tuning explains. There are no defaults here.
-type pipeTuning struct {
+type Tuning struct {
 	Acks                                  int16
 	FetchMaxBytes, FetchPartitionMaxBytes int32
 	ProduceMaxBytes, Lanes, SlowWorkers   int
@@ -50,7 +50,7 @@ type pipeTuning struct {
 }
 
 // Metrics are the metrics of one mirror's workers.
-type pipeMetrics struct {
+type Metrics struct {
 	FetchErrors, ProduceErrors *prometheus.CounterVec // by code
 	Dials                      *prometheus.CounterVec // the failed ones, by side and cause
 	Produced                   prometheus.ObserverVec // seconds, by broker

@@ -1,0 +1,56 @@
+// Package pipeline is the mirror's hot path. It fetches a partition's batches from the source, stamps them, and appends
+// them to the destination. It knows no state of a partition, never writes the ledger, and never waits for its owner.
+//
+// A [Pipeline] holds what is under way for one partition. It has no goroutine. The [Workers] of a mirror drive all its
+// pipelines: fetchers for each source broker, writers for each destination broker, and a few goroutines that re-encode.
+//
+//	source ─▶ fetcher ─▶ fetched ─▶ queue ─▶ take ─▶ writer ─▶ destination
+//	                       │        ▲   ▲                         │
+//	                       ▼        │   └─ slow pool              ▼
+//	                     window ────┘              answer ─▶ tail ─▶ readers (ledger.Live)
+//	                       ↕
+//	                     spool
+//
+// The window is used only while the source has transactions. It keeps their batches until the markers have come, and
+// moves what waits too long to the spool, a topic on the destination.
+//
+// # The owner
+//
+// A pipeline flows or is halted. Only its owner can make it flow, and either of them can halt it. The owner is one
+// goroutine for each partition. It does whatever may block, in a loop like that around etcd-io/raft's Ready and Advance:
+//
+//  1. It reads the end of the destination's log, hands over the ledger's record with [Pipeline.SetRecord], and calls
+//     [Pipeline.Start].
+//  2. When it is woken, it asks for the [Needs]. One may be a leader epoch that the ledger must name before its batches
+//     are written.
+//  3. It does that, hands over the new record, and calls [Pipeline.Advance] with what it has [Done].
+//  4. If the pipeline can't be sure where the destination's log ends, it halts with a [Doubt]. That follows a lost
+//     answer or a new leader. The owner begins again at step 1.
+//
+// To pause, stop or hand over, the owner calls [Pipeline.Halt] and waits for the write in flight. Anybody may look at a
+// [Snapshot].
+//
+// # What always holds
+//
+//   - At most one batch is in flight, and the queue continues it without a gap. A batch that is not appended takes the
+//     whole queue with it, and all of that is fetched again.
+//   - The tail moves only over what the destination has confirmed, and over offsets without a record to write.
+//   - No batch is sent before the record has its leader epoch.
+//   - A halted pipeline has an empty queue, takes no answer of the source, and sends nothing. The answer to a write in
+//     flight still counts, unless the write was abandoned.
+//   - An answer of the source counts only if the pipeline's token is the same as when the request was made.
+//   - Fetched bytes count against [Memory] until their last batch is written or dropped.
+//
+// The lock of a pipeline is taken once for each answer and each batch, never for a record. The comment of package
+// mirror gives the order of all locks.
+//
+// # Files
+//
+//   - pipeline.go, needs.go and snapshot.go are the owner's side.
+//   - fetched.go, merge.go, queue.go, slow.go and written.go follow a batch, in this order.
+//   - window.go, spool.go and held.go deal with the source's transactions.
+//   - logstart.go follows the source's log start, compacted.go serves compacted topics, and intruder.go notices other
+//     writers.
+//   - workers.go gives each pipeline to a fetcher and a writer (fetcher*.go, writer.go), and memory.go bounds what they
+//     hold.
+package pipeline
