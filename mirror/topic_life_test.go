@@ -201,7 +201,7 @@ func TestTopicDeletedAfterFailoverStaysDeleted(t *testing.T) {
 	rows, _ := r.m.Topics()
 	require.Len(t, rows, 1)
 	require.Equal(t, TopicExcluded, rows[0].State)
-	require.Contains(t, rows[0].Text, "`lockstep start --mirror m --topic t`")
+	require.Contains(t, rows[0].Text, "`lockstep failback --mirror m --topic t`")
 
 	r.create(r.here, 3)
 	r.sync()

@@ -2,13 +2,13 @@ package main
 
 import (
 	"errors"
-	"fmt"
 	"net/url"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/spf13/cobra"
 
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
 func aclsCommand() *cobra.Command {
@@ -17,7 +17,7 @@ func aclsCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "acls",
-		Short: "Show the ACLs that a mirror would add or remove, and change nothing",
+		Short: "Show the ACLs that a mirror would add or remove",
 		Long: `Compare the source's ACLs that mirrors[].acls selects with the destination's. The command lists the rules that Lockstep
 would add, remove, or hold back until a failover. It changes nothing, and also works while acls.enabled is false.
 
@@ -47,29 +47,30 @@ would add, remove, or hold back until a failover. It changes nothing, and also w
 					rows = append(rows, table.Row{x.what, r})
 				}
 			}
-			if len(rows) > 0 {
-				if err := printTable(cmd.OutOrStdout(), table.Row{"", "rule"}, rows, 2); err != nil {
-					return err
-				}
+			result := "The destination's ACLs differ from the source's"
+			if len(rows) == 0 {
+				result = "The destination has the ACLs that the mirror selects"
 			}
-			fmt.Fprintf(cmd.OutOrStdout(), "%d to add, %d to remove, %d held back, %d in step.\n", len(got.Add), len(got.Remove), len(got.HeldBack), got.InStep)
+			a := newAnswer(cmd, "%s: %d to add, %d to remove, %d held back, %d in step.", result, len(got.Add), len(got.Remove), len(got.HeldBack), got.InStep)
+			a.table(table.Row{"", "rule"}, rows, 2)
 			switch {
 			case !got.Enabled:
-				fmt.Fprintln(cmd.OutOrStdout(), "Lockstep does not apply these changes, because acls.enabled is false.")
+				a.say("Lockstep changes no ACLs, because acls.enabled is false.")
 			case got.DryRun:
-				fmt.Fprintln(cmd.OutOrStdout(), "Lockstep does not apply these changes, because acls.dry_run is true.")
+				a.say("Lockstep changes no ACLs, because acls.dry_run is true.")
 			}
 			if got.NotUnderstood > 0 {
-				fmt.Fprintf(cmd.ErrOrStderr(), "lockstep: %d rules were skipped, because this release doesn't know their kind\n", got.NotUnderstood)
+				a.entry(markWarning, "This release doesn't know the kind of "+plural.Of(got.NotUnderstood, "rule")+", and skips that")
 			}
 			if got.SourceError != "" {
-				fmt.Fprintf(cmd.ErrOrStderr(), "lockstep: the source's ACLs can't be read now, so the last known ones were compared: %s\n", got.SourceError)
+				a.entry(markWarning, "The source's ACLs can't be read now, so the last known ones were compared: "+got.SourceError)
 			}
-			return nil
+			return a.print()
 		},
 	}
 	to.flags(cmd)
 	cmd.Flags().StringVarP(&mirror, "mirror", "m", "", "the mirror")
 	jsonFlag(cmd, &asJSON)
+	wideFlag(cmd)
 	return cmd
 }

@@ -16,11 +16,8 @@ const (
 	markGood    = "✓"
 )
 
-// Without --wide, an answer has at most this many entries in a list, and rows in a table.
-const (
-	mostEntries = 5
-	mostRows    = 10
-)
+// mostEntries is how many entries of a list, or rows of a table, an answer has without --wide.
+const mostEntries = 5
 
 // answer is what a verb prints for a person: the result in a sentence, and then only what needs attention. It fits the
 // terminal. With --wide it holds everything.
@@ -81,7 +78,7 @@ func (a *answer) list(mark string, texts []string) {
 
 // table adds a table, unless it has no rows. The columns in sentences, which count from 1, are wrapped.
 func (a *answer) table(header table.Row, rows []table.Row, sentences ...int) {
-	shown := a.shown(len(rows), mostRows)
+	shown := a.shown(len(rows), mostEntries)
 	a.wholeTable(header, rows[:shown], sentences...)
 	a.more(len(rows) - shown)
 }
@@ -125,7 +122,7 @@ type alike struct {
 	names map[string][]string
 }
 
-// add ignores an empty text.
+// add ignores an empty text, and a name that it has just got for the same text.
 func (l *alike) add(name, text string) {
 	if l.names == nil {
 		l.names = map[string][]string{}
@@ -136,7 +133,9 @@ func (l *alike) add(name, text string) {
 	if l.names[text] == nil {
 		l.texts = append(l.texts, text)
 	}
-	l.names[text] = append(l.names[text], name)
+	if names := l.names[text]; len(names) == 0 || names[len(names)-1] != name {
+		l.names[text] = append(names, name)
+	}
 }
 
 // entries returns "names: text" for each text.

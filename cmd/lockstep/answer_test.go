@@ -49,6 +49,6 @@ func TestAnAnswerCountsWhatItLeavesOut(t *testing.T) {
 		require.NoError(t, a.print())
 		return out.String()
 	}
-	require.Regexp(t, `(?s)^It has failed\.\n✗ t0, t1: cause 0: no answer in time\.\n.*t9: [^\n]*\n… and 13 more, .* 9 │\n└[^\n]*\n… and 26 more, .*the rest\.\n$`, printed())
+	require.Regexp(t, `(?s)^It has failed\.\n✗ t0, t1: cause 0: no answer in time\.\n.*t9: [^\n]*\n… and 13 more, .* 4 │\n└[^\n]*\n… and 31 more, .*the rest\.\n$`, printed())
 	require.Regexp(t, `(?s)✗ t34, t35: .* 35 │\n└[^\n]*\n$`, printed("--wide"))
 }

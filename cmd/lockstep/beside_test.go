@@ -22,7 +22,7 @@ func TestAVerbWaitsForTheOthersAfterAFailure(t *testing.T) {
 	out, code := runCLI(t, "stop", "--all", "--admin", url)
 	require.Equal(t, exitFailed, code)
 	require.Len(t, *got, 3)
-	require.Regexp(t, `(?s)no way.*1 partition is STOPPED.*Not stopped, and so not writable: bad-0\. Not here: at least 3 .*done for 1 of 2 partitions, but not for topic bad\.`, out)
+	require.Regexp(t, `(?s)^The failover is done for 1 of 2 partitions, but not for topic bad\.\nNot failed over, and so not writable: bad-0\. Not here: at least 3 .*\n✗ bad-0: no way \(FAILED\)`, out)
 }
 
 func TestStartAndVerifyBesideADeletedTopic(t *testing.T) {
@@ -34,9 +34,9 @@ func TestStartAndVerifyBesideADeletedTopic(t *testing.T) {
 	s.says("stop --all", 0, "Nothing is missing")
 	_, err := s.src.adm.DeleteTopic(t.Context(), "t-gone")
 	require.NoError(t, err)
-	s.says("start --all", exitFailed, `t-plain +│ +0 │ MIRRORING +│ done.*done for 1 of 2 partitions, but not for topic t-gone\.`)
-	s.says("stop --topic t-gone", 0, "1 partition is STOPPED")
-	s.says("verify --topic t-gone --topic t-plain", exitNotCompared, `t-gone .*the source: .*t-plain +│ 0 +│ equal`)
+	s.says("start --all --wide", exitFailed, `done for 1 of 2 partitions, but not for topic t-gone\..*t-plain +│ +0 │ MIRRORING +│ done`)
+	s.says("stop --topic t-gone", 0, "Failed over: clients can write to 1 partition")
+	s.says("verify --topic t-gone --topic t-plain --wide", exitNotCompared, `t-gone .*the source: .*t-plain +│ 0 +│ equal`)
 }
 
 func TestSwitchWhileTopicsAreMade(t *testing.T) {
@@ -73,7 +73,7 @@ func TestSwitchBesideABadTopic(t *testing.T) {
 	})
 	s.src.write("t-bad", 0, 2)
 	s.comesTo("switch --mirror dc1 --check", exitFailed, `partition t-bad-0 is FAILED.*--force`)
-	s.says("switch --mirror dc1 --max-pause 60s --force", 0, `t-bad-0 may lack records.*Switched`)
+	s.says("switch --mirror dc1 --max-pause 60s --force", 0, `Switched.*t-bad-0 may lack records`)
 	s.says("verify --caught-up --topic t-plain", 0, "equal: 3 records")
 	s.says("describe --topic t-plain", 0, "STOPPED")
 }

@@ -1,10 +1,15 @@
 package main
 
 import (
+	"fmt"
+	"regexp"
+	"strings"
+
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/spf13/cobra"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/check"
 )
 
@@ -13,10 +18,11 @@ func checkCommand() *cobra.Command {
 	var asJSON, offline bool
 	cmd := &cobra.Command{
 		Use:   "check",
-		Short: "Validate a configuration, connect to both clusters, and say what is missing",
-		Long: `Validate a configuration, connect to both clusters, and say what was found and what is missing:
-reachability, credentials, rights, versions, limits that would reject records, and whether the destination
-keeps a stamp (one probe batch in a topic of its own). Exit code 1 when something must be changed first.
+		Short: "Test a configuration against both clusters",
+		Long: `Validate a configuration, connect to both clusters, and say what is missing: reachability, credentials, rights,
+versions, limits that would reject records, and whether the destination keeps a batch as Lockstep writes it (one batch in a
+topic of its own). --wide adds what has passed, and the disk, CPU and memory that the mirrors will need. Exit code 1 when
+something must be changed first.
 
 It also names each mirrored topic that the file would open for writes. A running Lockstep reads its file as soon as it
 is saved, so check a copy first.
@@ -35,19 +41,13 @@ are missing on this machine are then warnings.`,
 			} else {
 				findings = check.Run(cmd.Context(), c)
 			}
-			out := cmd.OutOrStdout()
 			if asJSON {
-				if err := printJSON(out, findings); err != nil {
-					return err
-				}
+				err = printJSON(cmd.OutOrStdout(), findings)
 			} else {
-				rows := make([]table.Row, 0, len(findings))
-				for _, f := range findings {
-					rows = append(rows, table.Row{f.Level, f.Where, f.What, f.Detail})
-				}
-				if err := printTable(out, table.Row{"", "where", "what", "found"}, rows, 4); err != nil {
-					return err
-				}
+				err = printFindings(cmd, findings, offline)
+			}
+			if err != nil {
+				return err
 			}
 			if check.Failed(findings) {
 				return &saidError{code: 1}
@@ -56,7 +56,43 @@ are missing on this machine are then warnings.`,
 		},
 	}
 	configFlag(cmd, &path)
-	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	jsonFlag(cmd, &asJSON)
+	wideFlag(cmd)
 	cmd.Flags().BoolVar(&offline, "offline", false, "validate the file without connecting to a cluster")
 	return cmd
+}
+
+// nameList matches the names that a finding lists in brackets.
+var nameList = regexp.MustCompile(`\[[-\w.]+(?: [-\w.]+){5,}\]`)
+
+func printFindings(cmd *cobra.Command, findings []check.Finding, offline bool) error {
+	var rows []table.Row
+	texts := map[check.Level][]string{}
+	for _, f := range findings {
+		f.What = strings.Replace(f.What, "stamp", "test batch", 1) // JSON keeps the released name
+		rows = append(rows, table.Row{f.Level, f.Where, f.What, f.Detail})
+		short := nameList.ReplaceAllStringFunc(f.Detail, func(list string) string { return "[" + someOf(strings.Fields(strings.Trim(list, "[]"))) + "]" })
+		texts[f.Level] = append(texts[f.Level], fmt.Sprintf("%s, %s: %s", f.Where, f.What, short))
+	}
+	result := "Ready to serve: the configuration fits the clusters"
+	switch failed := len(texts[check.Fail]); {
+	case failed > 0:
+		result = "Not ready to serve: " + plural.Of(failed, "thing") + " must be changed first"
+	case offline:
+		result = "The file is valid; no cluster was asked"
+	}
+	if n := len(texts[check.Warn]); n > 0 {
+		result += "; see " + plural.Of(n, "warning")
+	}
+	a := newAnswer(cmd, "%s.", result)
+	if a.wide {
+		a.table(table.Row{"", "where", "what", "found"}, rows, 4)
+		return a.print()
+	}
+	a.list(markBad, texts[check.Fail])
+	a.list(markWarning, texts[check.Warn])
+	if !offline {
+		a.hint("what has passed, and the disk, CPU and memory needed")
+	}
+	return a.print()
 }

@@ -1,15 +1,19 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/spf13/cobra"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
@@ -22,13 +26,15 @@ func describeCommand() *cobra.Command {
 	var groups groupFlags
 	cmd := &cobra.Command{
 		Use:   "describe",
-		Short: "Describe mirrored partitions: offsets, lag, state, epochs, what they wait for",
-		Long: `Describe the mirrored partitions, and say why other topics are not mirrored. Without --topic or --regex, it shows all topics.
+		Short: "Show the state and lag of partitions, or of groups",
+		Long: `Sum up the mirrored partitions, list those that lag or need attention, and say why other topics are not mirrored. With
+--topic or --regex, it lists all partitions of those topics.
 
-Only the instance that mirrors a partition knows its source offset, lag and source epoch; other instances show "-".
-While the source doesn't answer, the lag is "unknown" and the source offset is the last one heard.
-LME and LMO are the leader epoch and the offset up to which the latest stop had mirrored. The column epochs shows the
-source's leader epoch, the destination's, and the one that clients see.
+Only the instance that mirrors a partition knows its source offset and lag; other instances show "-". While the source
+doesn't answer, the lag is "unknown" and the source offset is the last one heard.
+
+--wide lists every partition. It adds the leader epoch and the offset up to which the latest failover had mirrored, and three
+leader epochs: the source's, the destination's, and the one that clients see.
 
 With --groups, it describes the consumer groups' offsets in the partitions that the answering instance mirrors. The state is
 "synced", or the reason why an offset isn't carried over (docs/groups.md). The lag counts the offsets that the group has yet
@@ -77,99 +83,165 @@ to read on the destination. The age is the time since the offset was last in ste
 			if asJSON {
 				return printJSON(cmd.OutOrStdout(), got)
 			}
-			switch {
-			case len(got.Partitions) > 0:
-				err = printPartitions(cmd, got.Partitions)
-			case len(got.Topics) == 0:
-				_, err = fmt.Fprintln(cmd.OutOrStdout(), "Nothing is mirrored.")
+			a := newAnswer(cmd, "%s", partitionsDescribed(got.Partitions))
+			named := len(sel.Topics) > 0 || sel.Regex != ""
+			addPartitions(a, got.Partitions, named)
+			addTopics(a, got.Topics, got.LeftOut, named || len(got.Partitions) == 0)
+			addWarnings(a, got.Warnings)
+			if !named && len(got.Partitions) > 0 {
+				a.hint("every partition, and the topics that are excluded")
 			}
-			if err != nil {
-				return err
-			}
-			if err := printTopics(cmd, got.Topics, got.LeftOut); err != nil {
-				return err
-			}
-			return printWarnings(cmd, got.Warnings)
+			return a.print()
 		},
 	}
 	to.flags(cmd)
 	sel.flags(cmd, false)
 	groups.flags(cmd)
 	jsonFlag(cmd, &asJSON)
+	wideFlag(cmd)
 	return cmd
 }
 
-// printTopics prints the topics that are not mirrored, nothing if there is none.
-func printTopics(cmd *cobra.Command, ts []control.Topic, left int) error {
-	if len(ts) == 0 {
-		return nil
+// partitionsDescribed sums up the states and the lag.
+func partitionsDescribed(ps []control.Partition) string {
+	if len(ps) == 0 {
+		return "Nothing is mirrored."
 	}
-	rows := make([]table.Row, 0, len(ts))
-	for _, t := range ts {
-		rows = append(rows, table.Row{t.Mirror, t.Topic, t.State, t.Reason, aboutTopic(t.Text, t.Topic)})
+	var topics []string
+	var lag int64
+	count, known, unmeasured := map[ledger.State]int{}, 0, 0
+	for _, p := range ps {
+		topics = append(topics, p.Topic)
+		switch count[p.State]++; {
+		case p.State == epoch.StateStopped:
+		case p.Lag < 0:
+			unmeasured++
+		default:
+			known, lag = known+1, lag+p.Lag
+		}
 	}
-	if err := printTable(cmd.OutOrStdout(), table.Row{"mirror", "topic not mirrored", "state", "reason", "why"}, rows, 5); err != nil {
-		return err
+	s := fmt.Sprintf("%s: %s.", partitionsOf(topics), states(count))
+	switch {
+	case len(ps) == 1:
+		s = fmt.Sprintf("Partition %s is %s.", nameOf(ps[0]), ps[0].State)
+	case len(count) == 1:
+		s = fmt.Sprintf("%s are %s.", partitionsOf(topics), ps[0].State)
 	}
-	if left > 0 {
-		_, err := fmt.Fprintf(cmd.OutOrStdout(), "%d more are not listed.\n", left)
-		return err
+	switch {
+	case known == 0 && unmeasured > 0:
+		s += " This instance does not know the lag."
+	case unmeasured > 0:
+		s += fmt.Sprintf(" The lag is at least %s; this instance does not know that of %s.", plural.Of(lag, "offset"), plural.Of(unmeasured, "partition"))
+	case known > 0:
+		s += " The lag is " + plural.Of(lag, "offset") + "."
 	}
-	return nil
+	return s
 }
 
-// printWarnings prints one line for each warning.
-func printWarnings(cmd *cobra.Command, ws []control.Warning) error {
+// addTopics adds the topics that are not mirrored. Those that are excluded are no trouble, so they are only added if
+// they were asked for.
+func addTopics(a *answer, ts []control.Topic, unlisted int, asked bool) {
+	var rows []table.Row
+	var failed, excluded alike
+	for _, t := range ts {
+		why := aboutTopic(t.Text, t.Topic)
+		rows = append(rows, table.Row{t.Mirror, t.Topic, t.State, t.Reason, why})
+		if why = fmt.Sprintf("%s (%s, %s)", why, t.State, t.Reason); t.State != stateExcluded {
+			failed.add("topic "+t.Topic, why)
+		} else if asked {
+			excluded.add("topic "+t.Topic, why)
+		}
+	}
+	if a.wide {
+		a.table(table.Row{"mirror", "topic not mirrored", "state", "reason", "why"}, rows, 5)
+	} else {
+		a.list(markBad, failed.entries())
+		a.list(markWarning, excluded.entries())
+	}
+	if unlisted > 0 {
+		a.say("%d more topics are not mirrored.", unlisted)
+	}
+}
+
+// stateExcluded is the state of a topic that is left out on purpose.
+const stateExcluded = "EXCLUDED"
+
+func addWarnings(a *answer, ws []control.Warning) {
+	var all alike
 	for _, w := range ws {
-		about := ""
 		switch {
 		case w.Topic != "":
-			about = "topic " + w.Topic + ": "
+			all.add("topic "+w.Topic, w.Text)
 		case w.Mirror != "":
-			about = "mirror " + w.Mirror + ": "
-		}
-		if _, err := fmt.Fprintf(cmd.OutOrStdout(), "WARNING: %s%s\n", about, w.Text); err != nil {
-			return err
+			all.add("mirror "+w.Mirror, w.Text)
+		default:
+			a.entry(markWarning, w.Text)
 		}
 	}
-	return nil
+	a.list(markWarning, all.entries())
 }
 
-func printPartitions(cmd *cobra.Command, ps []control.Partition) error {
+// addPartitions adds the partitions that need attention or lag, the worst first. If they were named, it adds all.
+func addPartitions(a *answer, ps []control.Partition, named bool) {
+	unusual := func(p control.Partition) bool {
+		return needsAttention(p) || p.State != epoch.StateMirroring && p.State != epoch.StateStopped
+	}
+	var remarks alike
+	for _, p := range ps {
+		remarks.add(nameOf(p), notes(p))
+	}
+	if !named && !a.wide {
+		rank := func(p control.Partition) int64 {
+			if unusual(p) {
+				return math.MaxInt64
+			}
+			return p.Lag
+		}
+		ps = slices.DeleteFunc(slices.Clone(ps), func(p control.Partition) bool { return rank(p) <= 0 })
+		slices.SortStableFunc(ps, func(a, b control.Partition) int { return cmp.Compare(rank(b), rank(a)) })
+	}
+	header := table.Row{"mirror", "topic", "partition", "source offset", "offset here", "lag", "state", "failover epoch", "failover offset", "epochs", "notes"}
 	rows := make([]table.Row, 0, len(ps))
 	for _, p := range ps {
 		rows = append(rows, table.Row{
 			p.Mirror, p.Topic, p.Partition, num(p.SourceOffset), num(p.DestinationOffset), lagOf(p), p.State,
-			num(p.LME), num(p.LMO), num(p.SourceEpoch) + " / " + num(p.DestinationEpoch) + " / " + num(p.ShownEpoch), num(p.Generation), notes(p),
+			num(p.LME), num(p.LMO), num(p.SourceEpoch) + " / " + num(p.DestinationEpoch) + " / " + num(p.ShownEpoch), notes(p),
 		})
 	}
-	return printTable(cmd.OutOrStdout(), table.Row{
-		"mirror", "topic", "partition", "source offset", "destination offset", "lag", "state", "LME", "LMO", "epochs", "generation", "notes",
-	}, rows, 12)
+	switch short := []int{1, 2, 3, 4, 5, 6}; {
+	case a.wide:
+		a.table(header, rows, 11)
+		return
+	case named:
+		a.wholeTable(columns(header, short), columnsOf(rows, short))
+	default:
+		a.table(columns(header, short), columnsOf(rows, short))
+	}
+	a.list(markWarning, remarks.entries())
 }
 
 // notes describes a partition's pending change, the reasons for its waiting, and its error.
 func notes(p control.Partition) string {
 	var out []string
 	if p.Unselected {
-		out = append(out, "UNSELECTED: nobody mirrors it")
+		out = append(out, "the configuration no longer selects it, so it stands still")
 	}
 	switch {
 	case p.CatchingUp:
-		out = append(out, "stops when its owner has caught up with the source")
+		out = append(out, "fails over when it has caught up with the source")
 	case p.Pending != "":
-		out = append(out, p.Pending+" is waiting for the partition's owner")
-	case p.Desired != "" && p.Desired != p.State:
+		out = append(out, "the instance that mirrors it has yet to begin the "+control.Verb(p.Pending).Name())
+	case p.Desired != "" && p.Desired != p.State && p.State != epoch.StateFailed:
 		out = append(out, "on the way to "+string(p.Desired))
 	}
 	if len(p.WaitingFor) > 0 {
 		out = append(out, "waits for instance "+strings.Join(p.WaitingFor, ", "))
 	}
 	if c := p.Cut; c != nil && c.End > c.From {
-		out = append(out, fmt.Sprintf("its start cut %s from %d on (`lockstep diverged`)", plural.Of(c.End-c.From, "offset"), c.From))
+		out = append(out, fmt.Sprintf("its failback cut %s from %d on (`lockstep diverged`)", plural.Of(c.End-c.From, "offset"), c.From))
 	}
 	if isLate(p) {
-		out = append(out, fmt.Sprintf("the source has %s beyond the stop: `lockstep late list --topic %s`", plural.Of(p.Late.Offsets, "late offset"), p.Topic))
+		out = append(out, fmt.Sprintf("the source has %s beyond the failover: `lockstep late list --topic %s`", plural.Of(p.Late.Offsets, "late offset"), p.Topic))
 	}
 	if p.Detach == ledger.Detached {
 		out = append(out, "detached: clients use the brokers")
@@ -177,7 +249,7 @@ func notes(p control.Partition) string {
 		out = append(out, fmt.Sprintf("%s: if that was interrupted, run `lockstep detach --topic %s` again, or with --undo", p.Detach, p.Topic))
 	}
 	if p.Lacks {
-		out = append(out, "values of keys may be missing until it has been mirrored once more, which the next start does")
+		out = append(out, "values of keys may be missing until it has been mirrored once more, which a failback does")
 	}
 	if p.Held != nil {
 		out = append(out, heldNotes(p.Held))
@@ -189,7 +261,7 @@ func notes(p control.Partition) string {
 		out = append(out, p.Error)
 	}
 	if p.Refused != "" {
-		out = append(out, "start was refused: "+p.Refused)
+		out = append(out, "the failback was refused: "+p.Refused)
 	}
 	return aboutTopic(strings.Join(out, "; "), p.Topic)
 }
@@ -227,7 +299,7 @@ func heldNotes(h *ledger.Held) string {
 		}
 		txns = append(txns, fmt.Sprintf("%s from offset %d", who, t.FirstOffset))
 	}
-	s := fmt.Sprintf("held back for %s at the source's offset %d by an open transaction, %s behind it", time.Since(h.Since).Round(time.Second), h.Offset, plural.Of(h.HighWatermark-h.Offset, "offset"))
+	s := fmt.Sprintf("held back for %s at the source's offset %d by an open transaction, with %s after it", time.Since(h.Since).Round(time.Second), h.Offset, plural.Of(h.HighWatermark-h.Offset, "offset"))
 	if len(txns) > 0 {
 		s += ": " + strings.Join(txns, ", ")
 	}

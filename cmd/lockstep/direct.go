@@ -2,10 +2,12 @@ package main
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"regexp"
@@ -19,6 +21,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
 // This file holds the code that diverged, late and drill share. They read the clusters directly instead of asking a running
@@ -152,9 +155,24 @@ func (d *partitionFlags) exporting(cmd *cobra.Command, write func(context.Contex
 			to = f
 		}
 		out := bufio.NewWriterSize(to, 1<<16)
-		e := json.NewEncoder(out)
+		lines := &lineCounter{to: out}
+		e := json.NewEncoder(lines)
 		e.SetEscapeHTML(false)
-		return errors.Join(write(cmd.Context(), e), out.Flush())
+		if err := errors.Join(write(cmd.Context(), e), out.Flush()); err != nil || *output == "" {
+			return err
+		}
+		return newAnswer(cmd, "Exported %s to %s.", plural.Of(lines.n, "record"), *output).print()
 	}
 	return cmd
+}
+
+// lineCounter counts the lines that pass it.
+type lineCounter struct {
+	to io.Writer
+	n  int
+}
+
+func (c *lineCounter) Write(b []byte) (int, error) {
+	c.n += bytes.Count(b, []byte("\n"))
+	return c.to.Write(b)
 }

@@ -11,11 +11,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/diverged"
 )
 
 func divergedCommand() *cobra.Command {
-	return withDefault(divergedListCommand, "diverged", "List, export or import the records that cuts have left behind", divergedExportCommand(), divergedImportCommand())
+	return withDefault(divergedListCommand, "diverged", "List, export or import the records that were cut", divergedExportCommand(), divergedImportCommand())
 }
 
 const divergedLong = `A failback cuts the records that the other side never had, and an unclean election on the source cuts those that the source
@@ -73,7 +74,7 @@ func divergedListCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "list",
-		Short: "List the ranges of records that cuts have left behind",
+		Short: "List the records that were cut, by ranges",
 		Long:  divergedLong + "\n\nOne row for each leader epoch; holes inside a range are possible.\n\n" + exitCodes,
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -98,24 +99,30 @@ func divergedListCommand() *cobra.Command {
 				return printJSON(cmd.OutOrStdout(), map[string]any{"ranges": rows, "unknown_batches": foreign})
 			}
 			if len(rows) == 0 && foreign == 0 {
-				_, err := fmt.Fprintln(cmd.OutOrStdout(), "No cut has left records behind.")
-				return err
+				return newAnswer(cmd, "No cut has left records behind.").print()
 			}
-			trs := make([]table.Row, 0, len(rows))
+			header := table.Row{"topic", "partition", "first offset", "last offset", "epoch", "records", "origin", "earliest", "latest"}
+			var trs []table.Row
+			var records int64
 			for _, r := range rows {
+				records += r.Records
 				trs = append(trs, table.Row{r.Topic, r.Partition, r.First, r.Last, r.Epoch, r.Records, r.Origin, timestamp(r.MinTime), timestamp(r.MaxTime)})
 			}
-			if err := printTable(cmd.OutOrStdout(), table.Row{"topic", "partition", "first offset", "last offset", "epoch", "records", "origin", "earliest", "latest"}, trs); err != nil {
-				return err
+			a := newAnswer(cmd, "Lockstep hides %s from clients.", plural.Of(records, "diverged record"))
+			if short := []int{0, 1, 2, 3, 5, 6}; !a.wide {
+				header, trs = columns(header, short), columnsOf(trs, short)
 			}
+			a.table(header, trs)
 			if foreign > 0 {
-				fmt.Fprintf(cmd.ErrOrStderr(), "lockstep: %d batches have no offset that clients saw; rows with the origin direct were written past the proxy, and show the brokers' offsets\n", foreign)
+				a.entry(markWarning, fmt.Sprintf("Clients never saw the offsets of some batches (%d). Rows with the origin direct were written past the proxy, and show the brokers' offsets", foreign))
 			}
-			return nil
+			a.say("To save them, run `lockstep diverged export %s --output cut.jsonl`.", &d)
+			return a.print()
 		},
 	}
 	d.flags(cmd)
 	jsonFlag(cmd, &asJSON)
+	wideFlag(cmd)
 	return cmd
 }
 
@@ -123,11 +130,12 @@ func divergedExportCommand() *cobra.Command {
 	var d partitionFlags
 	cmd := &cobra.Command{
 		Use:   "export",
-		Short: "Export the records that cuts have left behind, as JSON lines",
+		Short: "Export the records that were cut, as JSON lines",
 		Long: divergedLong + `
 
 One JSON object for each record: topic, partition, offset and leader epoch as they were shown, timestamp in milliseconds,
-key, value and headers [{key, value}] in base64 (null where they are null), origin (mirrored, native or direct).
+key, value and headers [{key, value}] in base64 (null where they are null), and origin: mirrored from the source, native
+if a client wrote it here, or direct.
 
 ` + exitCodes,
 	}

@@ -5,7 +5,6 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"slices"
 	"time"
@@ -137,8 +136,7 @@ func (d *importFlags) run(cmd *cobra.Command) error {
 	case d.json:
 		return printJSON(cmd.OutOrStdout(), n)
 	}
-	printImported(cmd.OutOrStdout(), n, d.im.DryRun)
-	return nil
+	return printImported(cmd, n, d.im.DryRun)
 }
 
 func sourceLedger(ctx context.Context, conf *config.Config, mirror string) (*ledger.View, error) {
@@ -153,18 +151,19 @@ func sourceLedger(ctx context.Context, conf *config.Config, mirror string) (*led
 	return late.SourceLedger(ctx, opts)
 }
 
-func printImported(to io.Writer, n diverged.Imported, dry bool) {
+func printImported(cmd *cobra.Command, n diverged.Imported, dry bool) error {
+	verb := "Imported"
+	if dry {
+		verb = "Would import"
+	}
+	a := newAnswer(cmd, "%s %s.", verb, plural.Of(n.Records, "record"))
 	skipped := func(count int64, why string) {
 		if count > 0 {
-			fmt.Fprintf(to, "Skipped %s that %s.\n", plural.Of(count, "record"), why)
+			a.say("Skipped %s that %s.", plural.Of(count, "record"), why)
 		}
 	}
 	skipped(n.NotChosen, "the flags don't choose")
 	skipped(n.Before, "an import or append has already written here")
 	skipped(n.OnSource, "an import or append has already written to the mirror's source")
-	verb := "Imported"
-	if dry {
-		verb = "Would import"
-	}
-	fmt.Fprintf(to, "%s %s.\n", verb, plural.Of(n.Records, "record"))
+	return a.print()
 }

@@ -32,8 +32,8 @@ func drillCommand() *cobra.Command {
 	var d drillFlags
 	cmd := &cobra.Command{
 		Use: "drill", Short: "Rehearse a failover and a failback while clients go on", Args: cobra.NoArgs,
-		Long: `The drill creates a stand-in topic on the source and has the running Lockstep mirror it. It then stops the stand-in, writes to
-it through the proxy, reads it back, fails back and compares both sides. It prints each step's time and what a loss of the
+		Long: `The drill creates a stand-in topic on the source and has the running Lockstep mirror it. It then fails that over, writes to
+it through the proxy, reads it back, fails back and compares both sides. Its steps go to standard error. The result says what a loss of the
 source would have cost. The status page and the metrics show the latest result.
 
 Topics that you name are only read: the drill measures what they would lose, and compares their newest records. Each gets a
@@ -82,7 +82,8 @@ func (d *drillFlags) run(cmd *cobra.Command) error {
 	o.By, o.Command = whoAmI(), drillVerbs(api)
 	o.Progress = func(s ledger.DrillStep) {
 		if !d.json {
-			fmt.Fprintf(out, "%-6s %-9s %5.1f s  %s\n", map[bool]string{true: "ok", false: "FAILED"}[s.Passed], s.Name, s.Seconds, s.Text)
+			head := fmt.Sprintf("%-6s %-9s %5.1f s  ", map[bool]string{true: "ok", false: "FAILED"}[s.Passed], control.Verb(s.Name).Name(), s.Seconds)
+			fmt.Fprintln(verbatim(cmd.ErrOrStderr()), wrap(head, forPerson(cmd, printable(s.Text), 0), terminalWidth(cmd.ErrOrStderr())))
 		}
 	}
 	var res *ledger.DrillResult
@@ -104,7 +105,7 @@ func (d *drillFlags) run(cmd *cobra.Command) error {
 	case d.json:
 		err = errors.Join(err, printJSON(out, res))
 	default:
-		fmt.Fprintln(out, res.Text)
+		err = errors.Join(err, newAnswer(cmd, "%s", res.Text).print())
 	}
 	if err == nil && !res.Passed {
 		return &saidError{code: exitFailed}

@@ -1,8 +1,6 @@
 package main
 
 import (
-	"fmt"
-
 	"github.com/spf13/cobra"
 
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
@@ -14,8 +12,8 @@ func forgetCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "forget INSTANCE",
-		Short: "Remove an instance that is gone for good, so that nothing waits for it",
-		Long: `Remove the registration of an instance that will not come back. If unclean leader elections are supported, each start and
+		Short: "Remove an instance that is gone for good",
+		Long: `Remove the registration of an instance that will not come back. If unclean leader elections are supported, each failback and
 each recovery from such an election waits for all registered instances. The command is refused until 30 s after the
 instance's lease has ended. If the instance does come back, it registers again and reads the ledger before it serves clients.
 
@@ -33,8 +31,7 @@ instance's lease has ended. If the instance does come back, it registers again a
 			if asJSON {
 				return printJSON(cmd.OutOrStdout(), got)
 			}
-			_, err = fmt.Fprintf(cmd.OutOrStdout(), "instance %s is forgotten; %s waited for it\n", got.ID, plural.Of(got.AwaitedCount, "partition"))
-			return err
+			return newAnswer(cmd, "Instance %s is forgotten; %s waited for it.", got.ID, plural.Of(got.AwaitedCount, "partition")).print()
 		},
 	}
 	to.flags(cmd)

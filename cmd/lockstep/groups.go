@@ -1,10 +1,10 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -36,10 +36,10 @@ type groupSync struct {
 func (g *groupSync) command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "sync",
-		Short: "Carry the groups' offsets over now, also for STOPPED topics",
+		Short: "Carry the groups' offsets over now, also after a failover",
 		Long: `Read the groups' offsets from the source now, commit them here, and list the groups that are not in step. If the source
 does not answer, its newest known offsets count. On a STOPPED partition no group moves beyond what was mirrored, and a group
-that has committed here since the stop stays where it is. A group with members here gets its offsets when they are gone.
+that has committed here since the failover stays where it is. A group with members here gets its offsets when they are gone.
 The command fails if a group remains behind the source or would skip records, or if nothing is known about a partition's groups.
 
 ` + exitCodes,
@@ -54,6 +54,7 @@ The command fails if a group remains behind the source or would skip records, or
 	f.BoolVar(&g.req.Rewind, "rewind", false, "set groups that would skip records back to the source's offset, unless they have members here")
 	f.DurationVar(&g.timeout, "timeout", 2*time.Minute, "how long to wait")
 	jsonFlag(cmd, &g.json)
+	wideFlag(cmd)
 	cmd.MarkFlagsMutuallyExclusive("topic", "regex", "all")
 	return cmd
 }
@@ -78,7 +79,9 @@ func (g *groupSync) run(cmd *cobra.Command) error {
 	if g.json {
 		err = printJSON(cmd.OutOrStdout(), res)
 	} else {
-		err = printGroupReport(cmd, res.Groups)
+		a := newAnswer(cmd, "%s", cmp.Or(groupsStanding(res.Groups), "It is not known whether the groups are in step with the source."))
+		addGroups(a, res.Groups)
+		err = a.print()
 	}
 	failed := func(o control.GroupOffset) bool {
 		return o.State != mirror.GroupMoved.String() || o.DestinationOffset < o.SourceOffset || o.Skips > 0
@@ -87,7 +90,7 @@ func (g *groupSync) run(cmd *cobra.Command) error {
 	case err != nil:
 		return err
 	case !res.Done:
-		fmt.Fprintf(cmd.ErrOrStderr(), "lockstep: not done after %s: some partitions have no owner, or are neither mirrored nor STOPPED.\n", g.timeout)
+		fmt.Fprintf(cmd.ErrOrStderr(), "lockstep: not done after %s: no instance runs some of the partitions, or they are neither MIRRORING nor STOPPED.\n", g.timeout)
 		return &saidError{code: exitTimedOut}
 	case res.Groups.Unknown > 0 || res.Groups.Unlisted > 0 || slices.ContainsFunc(res.Groups.Offsets, failed):
 		return &saidError{code: exitFailed}
@@ -95,61 +98,67 @@ func (g *groupSync) run(cmd *cobra.Command) error {
 	return nil
 }
 
-// groupRowsShown keeps the report of a stop readable.
-const groupRowsShown = 40
-
-func printGroupReport(cmd *cobra.Command, r *control.GroupReport) error {
-	if r == nil {
-		return nil
-	}
-	out := cmd.OutOrStdout()
+// inStep says how many groups are in step with the source. It has no full stop.
+func inStep(in, out int) string {
 	switch {
-	case r.Asked:
-		fmt.Fprintf(out, "Groups: %d in step with the source, %d not.\n", r.InStep, r.NotInStep)
-	case !r.Heard.IsZero():
-		fmt.Fprintf(out, "Groups: %d in step with the source as of %s, %d not. What they committed there later is not known, and is read again.\n", r.InStep, utc(r.Heard), r.NotInStep)
+	case out == 1:
+		return fmt.Sprintf("1 of %s is not in step with the source", plural.Of(in+out, "group"))
+	case out > 1:
+		return fmt.Sprintf("%d of %d groups are not in step with the source", out, in+out)
+	case in == 1:
+		return "1 group is in step with the source"
+	}
+	return fmt.Sprintf("%d groups are in step with the source", in)
+}
+
+// groupsStanding sums a report up. It is empty if the source has never told its groups.
+func groupsStanding(r *control.GroupReport) string {
+	switch {
+	case r == nil, !r.Asked && r.Heard.IsZero():
+		return ""
+	case !r.Asked:
+		return fmt.Sprintf("%s as of %s. Consumers read again what they committed there later.", inStep(r.InStep, r.NotInStep), utc(r.Heard))
+	case r.InStep+r.NotInStep == 0:
+		return "No group with offsets was found on the source."
+	}
+	return inStep(r.InStep, r.NotInStep) + "."
+}
+
+// addGroups adds the offsets that are not in step, and what to do about them.
+func addGroups(a *answer, r *control.GroupReport) {
+	if r == nil {
+		return
 	}
 	var rows []table.Row
-	var notes []string
+	var advice []string
+	var failures alike
 	advised := map[string]bool{}
-	if note := skipAdvice(r.Offsets); note != "" {
-		notes = append(notes, note)
-	}
 	for _, o := range r.Offsets {
-		if len(rows) < groupRowsShown {
-			behind := "-"
-			if o.SourceOffset >= 0 && o.DestinationOffset >= 0 {
-				behind = fmt.Sprint(o.SourceOffset - o.DestinationOffset)
-			}
-			rows = append(rows, table.Row{o.Group, o.Topic, o.Partition, num(o.SourceOffset), num(o.DestinationOffset), behind, o.State, o.Error})
+		behind := "-"
+		if o.SourceOffset >= 0 && o.DestinationOffset >= 0 {
+			behind = fmt.Sprint(o.SourceOffset - o.DestinationOffset)
 		}
+		rows = append(rows, table.Row{o.Group, o.Topic, o.Partition, num(o.SourceOffset), num(o.DestinationOffset), behind, o.State})
+		failures.add(fmt.Sprintf("group %q", o.Group), o.Error)
 		if note := groupAdvice(o, r.Waiting); note != "" && !advised[o.State] {
 			advised[o.State] = true
-			notes = append(notes, o.State+": "+note)
+			advice = append(advice, o.State+": "+note)
 		}
 	}
-	if len(rows) > 0 {
-		if err := printTable(out, table.Row{"group", "topic", "partition", "source offset", "offset here", "behind", "why", "notes"}, rows, 8); err != nil {
-			return err
-		}
-	}
-	if more := len(r.Offsets) - len(rows); more > 0 {
-		notes = append(notes, fmt.Sprintf("--json lists %s.", plural.Of(more, "more offset")))
-	}
+	a.table(table.Row{"group", "topic", "partition", "source offset", "offset here", "behind", "why"}, rows)
+	a.entry(markBad, skipAdvice(r.Offsets))
+	a.list(markWarning, advice)
+	a.list(markWarning, failures.entries())
 	if r.Unlisted > 0 {
-		notes = append(notes, fmt.Sprintf("The report has no room for %s out of step, so fewer groups may be in step than it counts.", plural.Of(r.Unlisted, "further offset")))
+		a.entry(markWarning, fmt.Sprintf("The report has no room for %s out of step, so fewer groups may be in step than it counts", plural.Of(r.Unlisted, "further offset")))
 	}
 	if r.Unknown > 0 {
-		notes = append(notes, fmt.Sprintf("It is not known whether the groups of %s are in step. They keep the offsets that were synced before. When the source answers, run `lockstep groups sync --all`.", plural.Of(r.Unknown, "partition")))
+		a.entry(markWarning, fmt.Sprintf("It is not known whether the groups of %s are in step. They keep the offsets that were synced before. When the source answers, run `lockstep groups sync --all`", plural.Of(r.Unknown, "partition")))
 	}
 	if r.Off > 0 {
-		notes = append(notes, fmt.Sprintf("The groups of %s are not carried over, because groups.enabled is false.", plural.Of(r.Off, "partition")))
+		a.say("The groups of %s are not carried over, because groups.enabled is false.", plural.Of(r.Off, "partition"))
 	}
-	for _, w := range r.Warnings {
-		notes = append(notes, "WARNING: "+w+".")
-	}
-	_, err := fmt.Fprint(out, strings.Join(append(notes, ""), "\n"))
-	return err
+	a.list(markWarning, r.Warnings)
 }
 
 // skipAdvice names what groups would skip, and the command that prevents it.
@@ -164,7 +173,7 @@ func skipAdvice(offsets []control.GroupOffset) string {
 	if groups = slices.Compact(groups); len(groups) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("WARNING: %s %s, because clients have committed here beyond the source's offset. Unless they have read those records, run `%s` before the consumers start.",
+	return fmt.Sprintf("%s %s, because clients have committed here beyond the source's offset. Unless they have read those records, run `%s` before the consumers start.",
 		plural.Of(len(groups), "group"), groupreport.WouldSkip(records), groupreport.RewindCommand("", groups))
 }
 
@@ -187,7 +196,7 @@ func groupAdvice(o control.GroupOffset, waiting bool) string {
 	case o.State == mirror.GroupOutputBehind.String():
 		return "records that the group wrote before this commit may be missing here, so it stays at an earlier commit and reads some records again. " + force
 	case o.State == mirror.GroupMoved.String() && o.DestinationOffset < o.SourceOffset:
-		return "the group has committed here since the stop, so it is left alone. " + force
+		return "the group has committed here since the failover, so it is left alone. " + force
 	case o.State == mirror.GroupMoved.String():
 		return "the group has read further here than on the source, and stays there."
 	}

@@ -55,9 +55,9 @@ func completeCommand(cmd *cobra.Command, line string) string {
 	return line
 }
 
-// aboutTopic selects a topic in the suggested commands that select nothing.
+// aboutTopic selects a topic in the suggested commands that select nothing. Older instances suggest stop and start.
 func aboutTopic(text, topic string) string {
-	for _, verb := range []string{"stop", "start", "start --discard-local", "resume", "recover", "diverged"} {
+	for _, verb := range []string{"failover", "failback", "failback --discard-local", "stop", "start", "start --discard-local", "resume", "recover", "diverged"} {
 		text = strings.ReplaceAll(text, "`lockstep "+verb+"`", "`lockstep "+verb+" --topic "+topic+"`")
 	}
 	return text

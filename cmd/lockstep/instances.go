@@ -16,8 +16,8 @@ func instancesCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "instances",
-		Short: "List the instances in front of the destination, and the partitions that wait for them",
-		Long:  "List the registered instances. Each row shows the instance's lease, how many ledger records it has yet to acknowledge,\nand the partitions that wait for it.\n\n" + exitCodes,
+		Short: "List the Lockstep processes of this destination",
+		Long:  "List the instances, and the partitions that wait for one. --wide adds until when each counts as live, and how many records\nof the ledger it has yet to read.\n\n" + exitCodes,
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := to.client(cmd)
@@ -33,24 +33,48 @@ func instancesCommand() *cobra.Command {
 			if asJSON {
 				return printJSON(cmd.OutOrStdout(), got)
 			}
-			rows := make([]table.Row, 0, len(got.Instances))
+			gone := 0
 			for _, i := range got.Instances {
-				lease := "until " + utc(i.Lease)
 				if !i.Live {
-					lease = "over since " + utc(i.Lease)
+					gone++
 				}
-				awaited := strings.Join(i.Awaited, ", ")
-				if more := i.AwaitedCount - len(i.Awaited); more > 0 {
-					awaited += fmt.Sprintf(" and %d more", more)
-				}
-				rows = append(rows, table.Row{i.ID, i.Version, i.Address, lease, behind(i.Behind), awaited})
 			}
-			return printTable(cmd.OutOrStdout(), table.Row{"instance", "version", "admin address", "lease", "not taken in", "waited for by"}, rows, 2, 6)
+			a := newAnswer(cmd, "Lockstep has %s: %d live, %d gone.", plural.Of(len(got.Instances), "instance"), len(got.Instances)-gone, gone)
+			addInstances(a, got.Instances)
+			return a.print()
 		},
 	}
 	to.flags(cmd)
 	jsonFlag(cmd, &asJSON)
+	wideFlag(cmd)
 	return cmd
+}
+
+func addInstances(a *answer, is []control.Instance) {
+	var rows []table.Row
+	var waits []string
+	for _, i := range is {
+		name, state := i.ID, "live"
+		if !i.Live {
+			state = "gone"
+		}
+		if i.Self {
+			name += " (answers this)"
+		}
+		rows = append(rows, table.Row{name, state, i.Address, i.Version, utc(i.Lease), behind(i.Behind)})
+		if awaited := strings.Join(i.Awaited, ", "); i.AwaitedCount > 0 {
+			if more := i.AwaitedCount - len(i.Awaited); more > 0 {
+				awaited += fmt.Sprintf(" and %d more", more)
+			}
+			waits = append(waits, fmt.Sprintf("Instance %s holds up %s", i.ID, awaited))
+		}
+	}
+	header := table.Row{"instance", "state", "admin address", "version", "live until", "unread in the ledger"}
+	if short := []int{0, 1, 2, 3}; !a.wide {
+		header, rows = columns(header, short), columnsOf(rows, short)
+	}
+	a.wholeTable(header, rows, 4)
+	a.list(markWarning, waits)
 }
 
 // behind formats the number of ledger records that an instance has not acknowledged.

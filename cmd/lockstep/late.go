@@ -15,6 +15,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/latenote"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
@@ -23,14 +24,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-const lateLong = `Late records are the committed records that a source has and a STOPPED partition lacks: those that the stop left behind,
-those written to the source afterwards, and those of transactions that were open at the stop and committed later. So are
+const lateLong = `Late records are the committed records that a source has and a STOPPED partition lacks: those that the failover left behind,
+those written to the source afterwards, and those of transactions that were open at the failover and committed later. So are
 the records of partitions and selected topics that the source has and that were never mirrored. Records that were appended
 here no longer count. This reads both clusters directly, with the configuration's credentials, so the source must answer and
 no Lockstep has to run. If a partition can't be read or written, the command finishes the others, names it, and fails.`
 
 func lateCommand() *cobra.Command {
-	return withDefault(lateListCommand, "late", "List, export or append what the source has beyond a stop", lateExportCommand(), lateAppendCommand())
+	return withDefault(lateListCommand, "late", "List, export or append what only the source has", lateExportCommand(), lateAppendCommand())
 }
 
 // lateRun holds the selection and a live view of the destination's ledger.
@@ -43,11 +44,13 @@ type lateRun struct {
 
 	rows     []lateRow
 	troubles []error // of partitions and of whole mirrors
+	brief    bool    // the troubles must fit a screen
 }
 
 // withLate calls f for the source of each selected mirror. A trouble of one doesn't keep f from the others.
-func (d *partitionFlags) withLate(ctx context.Context, f func(*lateRun, *late.Source) ([]late.Range, error)) (rows []lateRow, err error) {
-	l := lateRun{partitionFlags: d, rows: []lateRow{}}
+func (d *partitionFlags) withLate(cmd *cobra.Command, f func(*lateRun, *late.Source) ([]late.Range, error)) (rows []lateRow, err error) {
+	ctx := cmd.Context()
+	l := lateRun{partitionFlags: d, rows: []lateRow{}, brief: isTerminal(cmd.ErrOrStderr())}
 	if l.conf, l.dest, err = d.load(); err != nil {
 		return nil, err
 	}
@@ -69,7 +72,7 @@ func (d *partitionFlags) withLate(ctx context.Context, f func(*lateRun, *late.So
 				bad, err = f(&l, src)
 			}
 			for _, g := range bad {
-				l.troubles = append(l.troubles, fmt.Errorf("%s-%d: %w", g.Topic, g.Partition, g.Err))
+				l.troubles = append(l.troubles, fmt.Errorf("%s: %w", partkey.Of(g.Topic, g.Partition), g.Err))
 			}
 			if err != nil {
 				l.troubles = append(l.troubles, fmt.Errorf("mirror %s: %w", name, err))
@@ -86,7 +89,7 @@ func (l *lateRun) mirrors() []string {
 	for _, p := range l.view.All() {
 		switch r := p.Record; {
 		case p.Err != nil && l.takesTopic(p.Topic) && l.takesPartition(p.Partition):
-			l.troubles = append(l.troubles, fmt.Errorf("%s-%d: %w", p.Topic, p.Partition, p.Err))
+			l.troubles = append(l.troubles, fmt.Errorf("%s: %w", partkey.Of(p.Topic, p.Partition), p.Err))
 		case !latenote.Stopped(r) || ledger.DrillTopic(p.Topic) || l.sel.Mirror != "" && r.Mirror != l.sel.Mirror:
 		case l.takesTopic(p.Topic):
 			chosen = append(chosen, r.Mirror)
@@ -121,7 +124,10 @@ func (l *lateRun) source(name string) (*late.Source, error) {
 
 // failure names all that was selected and not finished.
 func (l *lateRun) failure() error {
-	const most = 20
+	most := 20
+	if l.brief {
+		most = mostEntries
+	}
 	if len(l.troubles) == 0 {
 		for _, t := range l.sel.Topics {
 			if !l.view.Topic(t) && !slices.ContainsFunc(l.rows, func(r lateRow) bool { return r.Topic == t }) {
@@ -131,7 +137,7 @@ func (l *lateRun) failure() error {
 	}
 	switch n := len(l.troubles); {
 	case n == 0 && len(l.rows) == 0:
-		return errors.New("no selected partition is STOPPED after mirroring, so none has late records: `lockstep describe` shows their states")
+		return errors.New("no selected partition is failed over, so none has late records: `lockstep describe` shows their states")
 	case n > most:
 		return errors.Join(append(l.troubles[:most], fmt.Errorf("and %d more; --topic shows those of one topic", n-most))...)
 	}
@@ -191,7 +197,7 @@ func (r *lateRow) count(rec *kgo.Record) {
 func (r lateRow) warning() string {
 	var out []string
 	if r.FailedBack {
-		out = append(out, "the source has mirrored it from here since, which cut its late records; the verb diverged finds them on that side")
+		out = append(out, "the source has mirrored it from here since, which cut its late records; lockstep diverged finds them on that side")
 	}
 	if r.Deleted {
 		out = append(out, "the topic was deleted on the source, with any late records that it had")
@@ -202,22 +208,27 @@ func (r lateRow) warning() string {
 	if r.Gone > 0 {
 		out = append(out, "the source has already deleted "+plural.Of(r.Gone, "late offset"))
 	}
-	if len(out) == 0 {
-		return ""
-	}
-	return fmt.Sprintf("WARNING: %s-%d: %s.\n", r.Topic, r.Partition, strings.Join(out, "; "))
+	return strings.Join(out, "; ")
 }
 
-// lateTotals adds rows up.
-func lateTotals(rows []lateRow) (records int64, remarks string) {
+func lateRecords(rows []lateRow) (n int64) {
+	for _, r := range rows {
+		n += r.Records
+	}
+	return n
+}
+
+func addLateRemarks(a *answer, rows []lateRow) {
+	var warnings alike
 	var before int64
 	for _, r := range rows {
-		records, before, remarks = records+r.Records, before+r.Appended, remarks+r.warning()
+		before += r.Appended
+		warnings.add(partkey.Of(r.Topic, r.Partition).String(), r.warning())
 	}
+	a.list(markWarning, warnings.entries())
 	if before > 0 {
-		remarks += "Earlier runs have appended " + plural.Of(before, "record") + ".\n"
+		a.say("Earlier runs have appended %s.", plural.Of(before, "record"))
 	}
-	return records, remarks
 }
 
 func lateListCommand() *cobra.Command {
@@ -226,7 +237,7 @@ func lateListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Short: "Count the late records of each partition", Long: lateLong + "\n\n" + exitCodes, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			rows, err := d.withLate(cmd.Context(), func(l *lateRun, src *late.Source) ([]late.Range, error) {
+			rows, err := d.withLate(cmd, func(l *lateRun, src *late.Source) ([]late.Range, error) {
 				return l.read(cmd.Context(), src, func(*kgo.Record) error { return nil })
 			})
 			switch {
@@ -240,28 +251,33 @@ func lateListCommand() *cobra.Command {
 	}
 	d.flags(cmd)
 	jsonFlag(cmd, &asJSON)
+	wideFlag(cmd)
 	return cmd
 }
 
 func printLate(cmd *cobra.Command, d *partitionFlags, rows []lateRow) error {
-	out := cmd.OutOrStdout()
-	records, remarks := lateTotals(rows)
+	records := lateRecords(rows)
 	if records == 0 {
-		_, err := fmt.Fprintf(out, "%sThe source has no late records to read for %s.\n", remarks, plural.Of(len(rows), "STOPPED partition"))
-		return err
+		a := newAnswer(cmd, "The source has no late records to read for %s.", plural.Of(len(rows), "partition"))
+		addLateRemarks(a, rows)
+		return a.print()
 	}
+	a := newAnswer(cmd, "The source has %s that this cluster lacks.", plural.Of(records, "record"))
+	header := table.Row{"topic", "partition", "records", "first offset", "last offset", "earliest", "latest"}
 	var trs []table.Row
 	for _, r := range rows {
 		if r.Records > 0 {
 			trs = append(trs, table.Row{r.Topic, r.Partition, r.Records, r.First, r.Last, timestamp(r.MinTime), timestamp(r.MaxTime)})
 		}
 	}
-	if err := printTable(out, table.Row{"topic", "partition", "records", "first offset", "last offset", "earliest", "latest"}, trs); err != nil {
-		return err
+	if short := []int{0, 1, 2, 3, 4}; !a.wide {
+		header, trs = columns(header, short), columnsOf(trs, short)
 	}
-	_, err := fmt.Fprintf(out, "%sThe source has %s that this cluster lacks.\nTo save them, run `lockstep late export %s --output late.jsonl`.\nTo append them here, run `lockstep late append %[3]s`.\n",
-		remarks, plural.Of(records, "record"), d)
-	return err
+	a.table(header, trs)
+	addLateRemarks(a, rows)
+	a.say("To save them, run `lockstep late export %s --output late.jsonl`.", d)
+	a.say("To append them here, run `lockstep late append %s`.", d)
+	return a.print()
 }
 
 func lateExportCommand() *cobra.Command {
@@ -271,11 +287,13 @@ func lateExportCommand() *cobra.Command {
 		Long: lateLong + "\n\nThe lines are those of lockstep diverged export, with the source's offsets and the origin \"late\".\n\n" + exitCodes,
 	}
 	return d.exporting(cmd, func(ctx context.Context, to *json.Encoder) error {
-		rows, err := d.withLate(ctx, func(l *lateRun, src *late.Source) ([]late.Range, error) {
+		rows, err := d.withLate(cmd, func(l *lateRun, src *late.Source) ([]late.Range, error) {
 			return l.read(ctx, src, func(r *kgo.Record) error { return to.Encode(lateLine(r)) })
 		})
 		for _, r := range rows {
-			fmt.Fprint(cmd.ErrOrStderr(), r.warning())
+			if w := r.warning(); w != "" {
+				fmt.Fprintf(cmd.ErrOrStderr(), "%s %s: %s.\n", markWarning, partkey.Of(r.Topic, r.Partition), w)
+			}
 		}
 		return err
 	})
@@ -298,8 +316,8 @@ func lateAppendCommand() *cobra.Command {
 		Use: "append", Short: "Append the late records here, each of them once", Args: cobra.NoArgs,
 		Long: lateLong + `
 
-The records keep their partition, order, key, headers and timestamp. They get new offsets, behind what clients have written
-here since the stop. They are written in transactions together with a ledger entry that says how far they go, so the command
+The records keep their partition, order, key, headers and timestamp. They get new offsets, after what clients have written
+here since the failover. They are written in transactions together with a ledger entry that says how far they go, so the command
 may be interrupted and repeated. Consumers with read_uncommitted also see a transaction that was aborted.
 
 ` + exitCodes,
@@ -307,7 +325,7 @@ may be interrupted and repeated. Consumers with read_uncommitted also see a tran
 			if !d.named() {
 				return &usageError{errors.New("name what to append: --topic, --regex or --all")}
 			}
-			rows, err := d.withLate(cmd.Context(), func(l *lateRun, src *late.Source) ([]late.Range, error) {
+			rows, err := d.withLate(cmd, func(l *lateRun, src *late.Source) ([]late.Range, error) {
 				return src.Append(cmd.Context(), late.Appender{Destination: l.dest, Compacted: compacted, Named: d.sel.Topics, Done: func(g late.Range, n int64) {
 					l.rows = append(l.rows, lateRowOf(g))
 					l.rows[len(l.rows)-1].Records = n
@@ -322,13 +340,14 @@ may be interrupted and repeated. Consumers with read_uncommitted also see a tran
 			if asJSON {
 				return errors.Join(err, printJSON(cmd.OutOrStdout(), map[string]any{"partitions": rows}))
 			}
-			records, remarks := lateTotals(rows)
-			_, printErr := fmt.Fprintf(cmd.OutOrStdout(), "%sAppended %s.\n", remarks, plural.Of(records, "record"))
-			return errors.Join(err, printErr)
+			a := newAnswer(cmd, "Appended %s.", plural.Of(lateRecords(rows), "record"))
+			addLateRemarks(a, rows)
+			return errors.Join(err, a.print())
 		},
 	}
 	d.flags(cmd)
 	cmd.Flags().BoolVar(&compacted, "compacted", false, "append to compacted topics too, where a late record replaces a newer one with its key")
 	jsonFlag(cmd, &asJSON)
+	wideFlag(cmd)
 	return cmd
 }

@@ -31,7 +31,7 @@ func TestLateBesideTopicsThatChange(t *testing.T) {
 	s.src.write("t-wide", 1, 9)
 	s.src.create("t-new", 5)
 	s.src.create("unselected", 100)
-	s.says("late list", 0, `t-new +│ +0 │ +5 .*t-plain +│ +0 │ +7 .*t-wide +│ +1 │ +9 .*t-gone-0: the topic was deleted on the source.*has 21 records`)
+	s.says("late list", 0, `has 21 records.*t-new +│ +0 │ +5 .*t-plain +│ +0 │ +7 .*t-wide +│ +1 │ +9 .*t-gone-0: the topic was deleted on the source`)
 	s.says("late list --topic t-new", 0, "has 5 records")
 	s.says("late list --topic t-wide --partition 1", 0, "has 9 records")
 	s.says("late list --topic t-typo", 1, "^the ledger has no topic t-typo")
@@ -42,7 +42,7 @@ func TestLateBesideTopicsThatChange(t *testing.T) {
 	s.dst.create("t-new", 0)
 	s.says("late append --all", 1, `Appended 9 records.*t-new-0: the topic was never mirrored`)
 	s.says(s.advice(out, "t-new-0"), 0, "Appended 5 records")
-	s.says("late append --all", 0, "Earlier runs have appended 21 records.\nAppended 0 records")
+	s.says("late append --all", 0, "Appended 0 records.*Earlier runs have appended 21 records")
 	require.EqualValues(t, 9+1, s.dst.PartitionInfo("t-wide", 1).HighWatermark, "the records and their marker")
 
 	_, err = s.src.adm.DeleteTopic(t.Context(), "t-again")
@@ -94,7 +94,7 @@ func TestATopicDeletedHereIsNotLate(t *testing.T) {
 	_, err := s.dst.adm.DeleteTopic(t.Context(), "t-deleted")
 	require.NoError(t, err)
 	s.comesTo("status --check", exitFailedOver, "can write to 1 topic here")
-	s.says("late list", 0, "no late records to read for 1 STOPPED partition")
+	s.says("late list", 0, "no late records to read for 1 partition")
 
 	s.src.grow("t-wide")
 	s.src.write("t-wide", 1, 9)

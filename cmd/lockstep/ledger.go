@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -16,8 +17,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
 func ledgerCommand() *cobra.Command {
@@ -30,7 +33,7 @@ func ledgerExportCommand() *cobra.Command {
 	var t target
 	var output string
 	cmd := &cobra.Command{
-		Use: "export", Short: "Write a copy of the ledger, also of one that was deleted under a running instance", Args: cobra.NoArgs,
+		Use: "export", Short: "Save a copy of the ledger, also of one that was just deleted", Args: cobra.NoArgs,
 		Long: `Write a copy of the ledger as JSON. The command reads the brokers, with the configuration's credentials. If the ledger
 is lost there, it asks a running instance for what that has read before.
 
@@ -56,7 +59,10 @@ Exit codes: 0 done, 1 failed, 2 wrong usage.`,
 			if err != nil {
 				return fmt.Errorf("--output: %w", err)
 			}
-			return errors.Join(json.NewEncoder(f).Encode(x), f.Sync(), f.Close())
+			if err := errors.Join(json.NewEncoder(f).Encode(x), f.Sync(), f.Close()); err != nil {
+				return err
+			}
+			return newAnswer(cmd, "Exported the ledger to %s.", output).print()
 		},
 	}
 	t.flags(cmd)
@@ -77,7 +83,7 @@ func (t *target) ledgerEntries(cmd *cobra.Command, cl *kgo.Client, dest []kgo.Op
 		if err := withView(ctx, dest, func(v *ledger.View) (err error) {
 			for _, p := range v.All() {
 				if lost = lost || p.Lost() != nil; p.Err != nil {
-					unreadable = append(unreadable, ledger.RecordKey(p.Topic, p.Partition))
+					unreadable = append(unreadable, partkey.Of(p.Topic, p.Partition).String())
 				}
 			}
 			entries, err = v.Entries()
@@ -111,7 +117,7 @@ func ledgerImportCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "import", Short: "Bring lost partitions back from an export", Args: cobra.NoArgs,
 		Long: `Bring back the partitions that the ledger lacks, from an export. Each log is read from where it ended at the export.
-A partition that was stopped, started or taken over by another instance since is named and stays refused, and lockstep
+A partition that was failed over, failed back or taken over by another instance since is named and stays refused, and lockstep
 ledger rebuild may still bring it back. Nothing readable is overwritten, and instances may run.
 
 Exit codes: 0 done, 1 failed or some partitions are left, 2 wrong usage.`,
@@ -138,12 +144,13 @@ Exit codes: 0 done, 1 failed or some partitions are left, 2 wrong usage.`,
 						outcomes = append(outcomes, rescue.Outcome{Topic: p.Topic, Partition: p.Partition, Problem: "the export has no record of it"})
 					}
 				}
-				return printRescued(cmd, asJSON, outcomes, "", "Keep their topics. `lockstep ledger rebuild` tries to bring them back from their logs.")
+				return printRescued(cmd, asJSON, outcomes, nil, "Keep their topics. `lockstep ledger rebuild` tries to bring them back from their logs.")
 			})
 		},
 	}
 	configFlag(cmd, &path)
 	jsonFlag(cmd, &asJSON)
+	wideFlag(cmd)
 	cmd.Flags().StringVarP(&input, "input", "i", "", "the export")
 	cmd.Flags().BoolVar(&trust, "trust", false, "accept a partition of which retention has removed batches that are newer than the export")
 	return cmd
@@ -179,37 +186,35 @@ func withSite(ctx context.Context, d *partitionFlags, f func(*config.Config, res
 	})
 }
 
-// printRescued adds the text done if some partitions are back, and the text left if some are not.
-func printRescued(cmd *cobra.Command, asJSON bool, outcomes []rescue.Outcome, done, left string) (err error) {
-	w := cmd.OutOrStdout()
+// printRescued adds the sentences in done if some partitions are back, and the text left if some are not.
+func printRescued(cmd *cobra.Command, asJSON bool, outcomes []rescue.Outcome, done []string, left string) (err error) {
 	var rows []table.Row
-	var problems []rescue.Outcome
+	var problems []string
 	for _, o := range outcomes {
-		switch {
-		case o.Problem != "":
-			problems = append(problems, o)
-		case o.State == "":
-			rows = append(rows, table.Row{o.Topic, o.Partition, "ordinary"})
-		default:
-			rows = append(rows, table.Row{o.Topic, o.Partition, o.State})
+		if o.Problem != "" {
+			problems = append(problems, fmt.Sprintf("%s is not back, because %s", partkey.Of(o.Topic, o.Partition), o.Problem))
+		} else {
+			rows = append(rows, table.Row{o.Topic, o.Partition, cmp.Or(string(o.State), "ordinary")})
 		}
 	}
 	switch {
 	case asJSON:
-		err = printJSON(w, map[string]any{"partitions": outcomes})
+		err = printJSON(cmd.OutOrStdout(), map[string]any{"partitions": outcomes})
 	case len(outcomes) == 0:
-		fmt.Fprintln(w, "No partition is lost, so nothing was changed.")
+		err = newAnswer(cmd, "No partition is lost, so nothing was changed.").print()
 	default:
+		a := newAnswer(cmd, "Brought back %d of %s.", len(rows), plural.Of(len(outcomes), "lost partition"))
+		if a.list(markBad, problems); len(problems) > 0 {
+			a.say("%s", left)
+		}
+		if a.wide {
+			a.table(table.Row{"topic", "partition", "is back as"}, rows)
+		}
 		if len(rows) > 0 {
-			err = printTable(w, table.Row{"topic", "partition", "is back as"}, rows)
-			fmt.Fprint(w, done)
+			a.list(markWarning, done)
+			a.hint("the state in which each is back")
 		}
-		for _, o := range problems {
-			fmt.Fprintf(w, "no: %s-%d is not back, because %s\n", o.Topic, o.Partition, o.Problem)
-		}
-		if len(problems) > 0 {
-			fmt.Fprintln(w, left)
-		}
+		err = a.print()
 	}
 	if err == nil && len(problems) > 0 {
 		return &saidError{exitFailed}

@@ -19,25 +19,20 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-const rebuildLong = `Bring lost partitions back from their logs, which it reads whole. The stamps of mirrored batches and the description
-that each stop has appended tell the offsets and leader epochs. Where they prove nothing, the partition is named and stays
+const rebuildLong = `Bring lost partitions back from their logs, which it reads whole. The headers of mirrored batches, and what each
+failover has left in the log, tell the offsets and leader epochs. Where they prove nothing, the partition is named and stays
 refused. Without a selection it takes all lost topics, and --mirror says to which mirror they belong. Instances may run.
 
-Prefer lockstep ledger import, because a log doesn't say what a stopped topic shares with its source, which topic id its
+Prefer lockstep ledger import, because a log doesn't say what a failed-over topic shares with its source, which topic id its
 clients saw, or that it was detached.
 
 Exit codes: 0 done, 1 failed or some partitions are left, 2 wrong usage.`
-
-const rebuilt = `Restart the clients of these topics, because the topic id that they see may have changed.
-Compare PAUSED topics with their source by lockstep verify, and then let them go on by lockstep resume.
-A failback of STOPPED topics needs --discard-local, and copies them whole.
-`
 
 func ledgerRebuildCommand() *cobra.Command {
 	var d partitionFlags
 	var asIs, asJSON bool
 	var clientsOn string
-	cmd := &cobra.Command{Use: "rebuild", Short: "Bring lost partitions back from the stamps in their logs", Long: rebuildLong, Args: cobra.NoArgs}
+	cmd := &cobra.Command{Use: "rebuild", Short: "Bring lost partitions back from their logs", Long: rebuildLong, Args: cobra.NoArgs}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if asIs && !d.named() {
 			return &usageError{errors.New("--as-is needs --topic, --regex or --all")}
@@ -62,9 +57,13 @@ func ledgerRebuildCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			done := rebuilt
+			done := []string{
+				"Restart the clients of these topics, because the topic id that they see may have changed",
+				"Compare PAUSED topics with their source by lockstep verify, and then let them go on by lockstep resume",
+				"A failback of STOPPED topics needs --discard-local, and copies them whole",
+			}
 			if asIs {
-				done = "Their clients now get the brokers' offsets.\n"
+				done = []string{"Their clients now get the brokers' offsets"}
 			}
 			return printRescued(cmd, asJSON, result.Outcomes, done, "Keep their topics, which may hold the only copy. Import an export if there is one. "+
 				"Otherwise --as-is serves them with the brokers' offsets, and their consumers must be set anew.")
@@ -73,6 +72,7 @@ func ledgerRebuildCommand() *cobra.Command {
 	configFlag(cmd, &d.config)
 	d.sel.flags(cmd, true)
 	jsonFlag(cmd, &asJSON)
+	wideFlag(cmd)
 	cmd.Flags().BoolVar(&asIs, "as-is", false, "read nothing, and serve the lost partitions with the brokers' offsets; right for topics that were detached")
 	cmd.Flags().StringVar(&clientsOn, "clients-on", "", "source or destination: the cluster that the fronts showed; needed if a mirror with a front may have been switched")
 	cmd.MarkFlagsMutuallyExclusive("topic", "regex", "all")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
 func listCommand() *cobra.Command {
@@ -35,15 +36,23 @@ func listCommand() *cobra.Command {
 			if asJSON {
 				return printJSON(cmd.OutOrStdout(), got)
 			}
-			return printMirrors(cmd, got.Mirrors)
+			topics, partitions := 0, 0
+			for i := range got.Mirrors {
+				topics, partitions = topics+got.Mirrors[i].Topics, partitions+got.Mirrors[i].Partitions
+			}
+			a := newAnswer(cmd, "Lockstep has %s, with %s of %s.", plural.Of(len(got.Mirrors), "mirror"), plural.Of(partitions, "partition"), plural.Of(topics, "topic"))
+			addMirrors(a, got.Mirrors)
+			return a.print()
 		},
 	}
 	to.flags(cmd)
 	jsonFlag(cmd, &asJSON)
+	wideFlag(cmd)
 	return cmd
 }
 
-func printMirrors(cmd *cobra.Command, ms []control.MirrorStatus) error {
+func addMirrors(a *answer, ms []control.MirrorStatus) {
+	var remarks alike
 	rows := make([]table.Row, 0, len(ms))
 	for _, m := range ms {
 		source := m.Source
@@ -52,7 +61,7 @@ func printMirrors(cmd *cobra.Command, ms []control.MirrorStatus) error {
 		}
 		var notes []string
 		if m.SourceAway != nil {
-			notes = append(notes, "the source is away since "+utc(*m.SourceAway)+": "+m.SourceError)
+			notes = append(notes, "the source has been unreachable since "+utc(*m.SourceAway)+": "+m.SourceError)
 		}
 		if m.Deleted {
 			notes = append(notes, "deleted")
@@ -60,15 +69,23 @@ func printMirrors(cmd *cobra.Command, ms []control.MirrorStatus) error {
 		if !m.Declared {
 			notes = append(notes, "not in this instance's configuration")
 		}
-		if m.UncleanLeaderElection {
+		if m.UncleanLeaderElection && a.wide {
 			notes = append(notes, "unclean elections supported")
 		}
 		for _, id := range slices.Sorted(maps.Keys(m.ConfiguredDifferently)) {
 			notes = append(notes, fmt.Sprintf("instance %s has other settings: %s", id, strings.Join(m.ConfiguredDifferently[id], ", ")))
 		}
+		remarks.add("mirror "+m.Name, strings.Join(notes, "; "))
 		rows = append(rows, table.Row{m.Name, source, m.Topics, m.Partitions, states(m.States), mirrorLag(m), strings.Join(notes, "; ")})
 	}
-	return printTable(cmd.OutOrStdout(), table.Row{"mirror", "source", "topics", "partitions", "states", "lag", "notes"}, rows, 2, 7)
+	header := table.Row{"mirror", "source", "topics", "partitions", "states", "lag", "notes"}
+	if a.wide {
+		a.table(header, rows, 2, 7)
+		return
+	}
+	short := []int{0, 1, 2, 4, 5}
+	a.wholeTable(columns(header, short), columnsOf(rows, short), 2, 4)
+	a.list(markWarning, remarks.entries())
 }
 
 // mirrorLag formats a mirror's lag, and says if it is unknown for some partitions.

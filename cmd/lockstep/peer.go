@@ -14,7 +14,7 @@ func peerCommand() *cobra.Command {
 	var path, mirror, address string
 	cmd := &cobra.Command{
 		Use:   "peer",
-		Short: "Print the file for the Lockstep in front of the source, which clients need to go back",
+		Short: "Print the file for the Lockstep that mirrors back",
 		Long: `Print the configuration of a mirror's peer: the Lockstep in front of the source that mirrors in the opposite direction.
 Its comments say what to change in this file, and have the kafka-acls.sh commands for the peer's rights. It asks no cluster.`,
 		Args: cobra.NoArgs,

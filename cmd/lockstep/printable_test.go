@@ -31,7 +31,7 @@ func TestNamesStayText(t *testing.T) {
 			url, _ := answers(t, answer)
 			out, _ := runCLI(t, strings.Fields(args+" --admin "+url)...)
 			require.NotContains(t, out, "a\nb", args)
-			require.NotRegexp(t, "(?m)(^  lockstep (status|start)|(marker|local|all) --admin)", out, args)
+			require.NotRegexp(t, "(?m)(^  lockstep (status|start|failback)|(marker|local|all) --admin)", out, args)
 			require.Contains(t, out, "lockstep describe --groups --admin "+url, "%s: Lockstep's own command is completed", args)
 			require.Negative(t, strings.IndexFunc(out, func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) }), "%s: %q", args, out)
 		}
@@ -54,7 +54,7 @@ func TestOnlyPlainCommandsAreSuggested(t *testing.T) {
 		"lockstep status 'open":                               false,
 	} {
 		url, _ := answers(t, map[string]any{"groups": []control.Group{{Group: "g", Error: "see `" + hint + "`"}}})
-		out, _ := runCLI(t, "describe", "--groups", "--admin", url)
+		out, _ := runCLI(t, "describe", "--groups", "--wide", "--admin", url)
 		require.Equal(t, want, strings.Contains(out, "in full:\n  "+hint+" --admin"), out)
 	}
 }

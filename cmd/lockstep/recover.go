@@ -7,6 +7,6 @@ import (
 )
 
 func recoverCommand() *cobra.Command {
-	return (&verb{}).command(control.Recover, "Try FAILED partitions again",
+	return (&verb{done: "Recovered: nothing is FAILED in %s."}).command(control.Recover, "Try FAILED partitions again",
 		"Try FAILED partitions again after you have removed the cause. Each returns to its previous state, and its count of retries\nbegins at 0.\nPartitions that are not FAILED are left alone.")
 }

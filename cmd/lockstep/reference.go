@@ -28,10 +28,12 @@ Generated from the code by ` + "`make docs`" + `; a test fails when it differs.
 
 ` + exitCodes + `
 
-Verbs that look or change something ask the admin address of a running Lockstep: any instance, whether it mirrors the
-partitions or not. Verbs that change something are stored in the ledger as what is wanted; the instance that owns a
-partition does it, also when the command line, or the instance that was asked, is gone. Running the same verb again
-waits for the same goal.
+Each command begins with its result, and then lists what needs attention: ✗ marks what is serious, and ! a warning.
+` + "`--wide`" + ` prints everything, and scripts should use ` + "`--json`" + `. Progress goes to standard error. On a terminal, text is
+wrapped to its width, but a command to copy stays on one line.
+
+Most commands ask the admin address of any running instance. A change is stored in the ledger, so it goes on when the command
+line or that instance is gone. Running the same command again waits for it.
 
 | command | what it does |
 |---|---|

@@ -19,7 +19,7 @@ func serveCommand() *cobra.Command {
 	o := app.Options{LogTo: os.Stderr}
 	cmd := &cobra.Command{
 		Use:   "serve",
-		Short: "Run the proxy and the mirrors of a configuration file, until SIGTERM",
+		Short: "Run the proxy and the mirrors, until SIGTERM",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := config.Load(path)

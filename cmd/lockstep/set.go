@@ -1,7 +1,6 @@
 package main
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 
@@ -16,7 +15,7 @@ func setCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "set",
-		Short: "Turn the support for the source's unclean leader elections on or off",
+		Short: "Turn the support for unclean leader elections on or off",
 		Long: `Turn the support for the source's unclean leader elections on or off, for a mirror or for some of its topics. The setting
 takes effect on all instances at once, and overrides the configuration until you set it to config. If a partition is FAILED
 because the support was off, run lockstep recover afterwards.
@@ -37,15 +36,14 @@ because the support was off, run lockstep recover afterwards.
 			if asJSON {
 				return printJSON(out, got)
 			}
-			if _, err := fmt.Fprintf(out, "mirror %s: unclean_leader_election %t\n", got.Mirror, got.UncleanLeaderElection); err != nil {
-				return err
-			}
+			word := map[bool]string{true: "on", false: "off"}
+			a := newAnswer(cmd, "The support for unclean leader elections is %s for mirror %s.", word[got.UncleanLeaderElection], got.Mirror)
+			var topics alike
 			for _, t := range slices.Sorted(maps.Keys(got.Topics)) {
-				if _, err := fmt.Fprintf(out, "topic %s: unclean_leader_election %t\n", t, got.Topics[t]); err != nil {
-					return err
-				}
+				topics.add("topic "+t, "set to "+word[got.Topics[t]]+" apart from the mirror")
 			}
-			return nil
+			a.list(markWarning, topics.entries())
+			return a.print()
 		},
 	}
 	to.flags(cmd)

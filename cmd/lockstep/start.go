@@ -1,7 +1,7 @@
 package main
 
 import (
-	"fmt"
+	"cmp"
 	"slices"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -12,12 +12,15 @@ import (
 )
 
 func startCommand() *cobra.Command {
-	v := &verb{}
-	v.print = printCut
-	cmd := v.command(control.Start, "Fail back: mirror STOPPED partitions from their source again",
-		`Mirror STOPPED partitions from their source. From then on, Lockstep refuses clients' writes to them. It keeps the records
-that both sides share and cuts the others, which lockstep diverged can still export. At a terminal it asks before it cuts.
-The command waits until all are MIRRORING, and prints where each was cut and by how many offsets.`)
+	v := &verb{done: "Mirroring again: Lockstep copies %s from the source, and refuses clients' writes.", details: addCut}
+	cmd := v.command(control.Start, "Mirror from the source again, and cut what it lacks",
+		`Make this cluster follow its source again. Run it on the side that is to follow, not on the side where clients write.
+
+From then on, Lockstep refuses clients' writes to the selected partitions, which must be STOPPED. It keeps the records that
+both sides share and cuts the others, which lockstep diverged can still export. At a terminal it asks before it cuts. The
+command waits until all are MIRRORING, and prints where it has cut.`)
+	cmd.Example = `  lockstep failback --mirror dc1 --all --dry-run
+  lockstep failback --mirror dc1 --all`
 	var dryRun bool
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "only say how much would be cut")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -29,67 +32,58 @@ The command waits until all are MIRRORING, and prints where each was cut and by 
 		}
 		return v.run(cmd)
 	}
-	cmd.Aliases = []string{"failback"}
-	cmd.Flags().BoolVar(&v.req.DiscardLocal, "discard-local", false, "drop the local records of a topic that has no known history in common with the source")
+	cmd.Aliases = []string{"start"}
+	cmd.Flags().BoolVar(&v.req.DiscardLocal, "discard-local", false, "cut all records of a topic that has nothing in common with the source")
 	return cmd
 }
 
-func printCut(cmd *cobra.Command, r *control.Result) error {
-	rows := make([]table.Row, 0, len(r.Partitions))
-	for _, o := range r.Partitions {
-		row := table.Row{o.Mirror, o.Topic, o.Partition.Partition, o.State, o.Outcome, "-", "-", outcomeNotes(o)}
-		if c := o.Cut; c != nil && o.Outcome == control.OutcomeDone {
-			if row[6] = num(c.End - c.From); c.End > c.From {
-				row[5] = num(c.From)
-			}
-		}
-		rows = append(rows, row)
-	}
-	err := printTable(cmd.OutOrStdout(), table.Row{"mirror", "topic", "partition", "state", "start", "cut from", "offsets cut", "notes"}, rows, 8)
-	if err != nil || !r.Done {
-		return err
-	}
-	_, err = fmt.Fprintln(cmd.OutOrStdout(), cutAway(r))
-	return err
-}
-
-// cutAway summarises the offsets that a finished start has cut.
-func cutAway(r *control.Result) string {
+// addCut adds what a failback has cut.
+func addCut(a *answer, r *control.Result) {
+	var all []table.Row
+	var cuts []control.Cut
 	var offsets int64
-	var topics []string
 	untold := 0
 	for _, o := range r.Partitions {
+		row := table.Row{o.Mirror, o.Topic, o.Partition.Partition, o.State, o.Outcome, "-", "-"}
 		switch c := o.Cut; {
+		case o.Outcome != control.OutcomeDone:
 		case c == nil:
 			untold++
 		case c.End > c.From:
-			offsets += c.End - c.From
-			if !slices.Contains(topics, o.Topic) {
-				topics = append(topics, o.Topic)
-			}
+			row[5], row[6], offsets = num(c.From), num(c.End-c.From), offsets+c.End-c.From
+			cuts = append(cuts, control.Cut{Topic: o.Topic, Partition: o.Partition.Partition, From: c.From, Offsets: c.End - c.From})
+		default:
+			row[6] = "0"
 		}
+		all = append(all, row)
 	}
-	s := "Nothing that was shown here was cut."
 	switch {
-	case offsets > 0:
-		was := "were"
-		if offsets == 1 {
-			was = "was"
-		}
-		s = fmt.Sprintf("%s that the source does not have %s cut. They stay hidden in the topic until retention removes them:\n", plural.Of(offsets, "offset"), was)
-		for i, t := range topics {
-			if i == 5 {
-				s += fmt.Sprintf("  … and %s more\n", plural.Of(len(topics)-i, "topic"))
-				break
-			}
-			s += "  `lockstep diverged list --topic " + t + "`\n"
-		}
-		s += "`lockstep diverged export --all` writes them out."
-	case untold == len(r.Partitions):
-		return "An older release made this start, so the ledger does not say whether it cut records: `lockstep diverged list` shows them."
+	case offsets == 1:
+		a.say("1 offset that the source does not have was cut.")
+	case offsets > 1:
+		a.say("%d offsets that the source does not have were cut.", offsets)
+	case r.Done && untold == 0:
+		a.say("Nothing was cut.")
+	}
+	if a.wide {
+		a.table(table.Row{"mirror", "topic", "partition", "state", "failback", "cut from", "offsets cut"}, all)
+	} else {
+		addCuts(a, cuts)
+	}
+	if offsets > 0 {
+		a.say("Their records stay hidden until retention removes them. To save them, run `lockstep diverged export --all --output cut.jsonl`.")
 	}
 	if untold > 0 {
-		s += fmt.Sprintf(" An older release started %s and did not note the cut: `lockstep diverged list` shows it.", plural.Of(untold, "partition"))
+		a.entry(markWarning, "An older release did this for "+plural.Of(untold, "partition")+", and did not note whether it cut records: `lockstep diverged list` shows that")
 	}
-	return s
+}
+
+// addCuts adds a table with the largest cuts first.
+func addCuts(a *answer, cuts []control.Cut) {
+	slices.SortStableFunc(cuts, func(a, b control.Cut) int { return cmp.Compare(b.Offsets, a.Offsets) })
+	var rows []table.Row
+	for _, c := range cuts {
+		rows = append(rows, table.Row{c.Topic, c.Partition, num(c.From), num(c.Offsets)})
+	}
+	a.table(table.Row{"topic", "partition", "cut from", "offsets cut"}, rows)
 }

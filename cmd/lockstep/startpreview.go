@@ -2,22 +2,15 @@ package main
 
 import (
 	"bufio"
-	"cmp"
 	"errors"
 	"fmt"
 	"net/url"
-	"slices"
 	"strings"
 
-	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/spf13/cobra"
 
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
-	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
-
-// cutsShown is how many partitions a start's preview lists. --json has them all.
-const cutsShown = 10
 
 // previewStart says what a start would cut, and reports whether to carry it out. Unless this is a dry run, it asks.
 func previewStart(cmd *cobra.Command, v *verb, dryRun bool) (goOn bool, _ error) {
@@ -62,21 +55,14 @@ func previewStart(cmd *cobra.Command, v *verb, dryRun bool) (goOn bool, _ error)
 }
 
 func printStartPreview(cmd *cobra.Command, p *control.Preview) error {
-	w := cmd.OutOrStdout()
-	fmt.Fprintln(w, strings.Join(p.Effects, "\n"))
-	if len(p.Cuts) == 0 {
-		return nil
+	a := newAnswer(cmd, "")
+	for i, effect := range p.Effects {
+		if strings.HasPrefix(effect, "lockstep ") {
+			effect = "  $ " + effect // it is for the other side, so this side's flags must not be added
+		}
+		if a.say("%s", effect); i == 0 {
+			addCuts(a, p.Cuts)
+		}
 	}
-	slices.SortStableFunc(p.Cuts, func(a, b control.Cut) int { return cmp.Compare(b.Offsets, a.Offsets) })
-	var rows []table.Row
-	for _, c := range p.Cuts[:min(len(p.Cuts), cutsShown)] {
-		rows = append(rows, table.Row{c.Topic, c.Partition, num(c.From), num(c.Offsets)})
-	}
-	if err := printTable(w, table.Row{"topic", "partition", "cut from", "offsets cut"}, rows); err != nil {
-		return err
-	}
-	if more := len(p.Cuts) - cutsShown; more > 0 {
-		fmt.Fprintf(w, "… and %s more.\n", plural.Of(more, "partition"))
-	}
-	return nil
+	return a.print()
 }

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/spf13/cobra"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
@@ -23,15 +22,14 @@ func statusCommand() *cobra.Command {
 	var every time.Duration
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "Say whether you can fail over now, what it would cost, and what needs attention",
+		Short: "Say whether you can fail over, and what needs attention",
 		Long: `The first line is the verdict on all instances: whether you can fail over now, and what it would lose. What needs
 attention follows, each with its cause and a command.
 
-With --full, or if the output is no terminal, the switch's gates and tables follow: the registered instances, the mirrors,
-the topics that can't be mirrored, and the partitions that are FAILED, that wait for an instance, that a transaction
-open on the source holds back, whose lag is unknown, whose source has late records, or that are not where they are wanted.
+With --wide, or if the output is no terminal, the checks of a switch and tables follow: the instances, the mirrors, the
+topics that can't be mirrored, and the partitions that need attention.
 
-Exit codes: 0 shown, 1 failed, 2 wrong usage. With --check: 0 ready for a failover, 4 not now, 5 the source is unheard,
+Exit codes: 0 shown, 1 failed, 2 wrong usage. With --check: 0 ready for a failover, 4 not ready, 5 the source is unreachable,
 6 failed over, 7 not known.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -49,8 +47,10 @@ Exit codes: 0 shown, 1 failed, 2 wrong usage. With --check: 0 ready for a failov
 			if err != nil {
 				return err
 			}
+			wide, _ := cmd.Flags().GetBool("wide")
+			wide = wide || full || !isTerminal(cmd.OutOrStdout())
 			if !asJSON {
-				err = printLines(cmd, firstScreen(cmd, o))
+				err = firstScreen(cmd, o, wide).print()
 			} else if check {
 				err = printJSON(cmd.OutOrStdout(), map[string]any{"verdict": o.Verdict})
 			}
@@ -59,9 +59,9 @@ Exit codes: 0 shown, 1 failed, 2 wrong usage. With --check: 0 ready for a failov
 				return err
 			case check:
 				return verdictError(o.Verdict.State)
-			case !asJSON && !full && o.Verdict.State != verdict.Unknown && terminalWidth(cmd.OutOrStdout()) > 0:
+			case !asJSON && !wide && !older(o):
 				// A table of 5,000 partitions would push the verdict off the screen.
-				_, err = fmt.Fprintln(cmd.OutOrStdout(), "\n`lockstep status --full` adds instances, mirrors, partitions and gates.")
+				_, err = fmt.Fprintln(cmd.OutOrStdout(), "\n--wide shows instances, mirrors and partitions.")
 				return err
 			}
 			return printFullStatus(cmd, c, o, asJSON)
@@ -69,11 +69,12 @@ Exit codes: 0 shown, 1 failed, 2 wrong usage. With --check: 0 ready for a failov
 	}
 	to.flags(cmd)
 	jsonFlag(cmd, &asJSON)
+	wideFlag(cmd)
 	f := cmd.Flags()
 	f.BoolVar(&check, "check", false, "print no tables, and tell the verdict by the exit code")
 	f.BoolVarP(&watch, "watch", "w", false, "keep the verdict current until Ctrl-C; a pipe gets one line each time")
 	f.DurationVar(&every, "interval", time.Second, "time between two verdicts of --watch")
-	f.BoolVar(&full, "full", false, "print the gates and tables on a terminal too")
+	f.BoolVar(&full, "full", false, "the same as --wide")
 	cmd.MarkFlagsMutuallyExclusive("check", "watch", "full")
 	return cmd
 }
@@ -102,27 +103,32 @@ func printFullStatus(cmd *cobra.Command, c *admin.Client, o *monitor.Overview, a
 		}
 	}
 	partitions := len(got.Partitions)
-	got.Topics = slices.DeleteFunc(got.Topics, func(t control.Topic) bool { return t.State == "EXCLUDED" })
+	got.Topics = slices.DeleteFunc(got.Topics, func(t control.Topic) bool { return t.State == stateExcluded })
 	got.Partitions = slices.DeleteFunc(got.Partitions, func(p control.Partition) bool { return !needsAttention(p) })
 	if asJSON {
 		return printJSON(cmd.OutOrStdout(), got)
 	}
-	errs := []error{printLines(cmd, nil)}
+	a := newAnswer(cmd, "")
+	a.wide = true
+	a.gap()
 	for i := range got.Switches {
-		errs = append(errs, printSwitchCheck(cmd, &got.Switches[i]))
+		a.say("Checks for a switch of %s, which is %s:", got.Switches[i].Mirror, got.Switches[i].State)
+		addGates(a, got.Switches[i].Gates)
 	}
-	errs = append(errs, printInstances(cmd, got.Instances), printMirrors(cmd, got.Mirrors), printTopics(cmd, got.Topics, 0))
+	addInstances(a, got.Instances)
+	addMirrors(a, got.Mirrors)
+	addTopics(a, got.Topics, 0, false)
 	// The table lacks the troubles that only other instances see, so an empty one alone doesn't mean that all is well.
 	elsewhere := slices.ContainsFunc(o.Verdict.Troubles, func(t verdict.Trouble) bool {
 		return t.Kind == verdict.KindSource || t.Kind == verdict.KindSourceGone || t.Kind == verdict.KindDestination
 	})
 	if len(got.Partitions) > 0 {
-		errs = append(errs, printPartitions(cmd, got.Partitions))
+		addPartitions(a, got.Partitions, true)
 	} else if !elsewhere || partitions == 0 {
-		_, err := fmt.Fprintln(cmd.OutOrStdout(), allWell(len(got.Topics), partitions))
-		errs = append(errs, err)
+		a.say("%s", allWell(len(got.Topics), partitions))
 	}
-	return errors.Join(append(errs, printWarnings(cmd, got.Warnings))...)
+	addWarnings(a, got.Warnings)
+	return a.print()
 }
 
 // allWell returns the last line for the case that no partition needs attention. It still mentions selected topics that
@@ -132,25 +138,9 @@ func allWell(topics, partitions int) string {
 	case topics > 0:
 		return "The topics above are not mirrored; no partition of the others needs attention."
 	case partitions == 1:
-		return "The partition is where it is wanted."
+		return "The partition needs no attention."
 	case partitions == 0:
 		return "No partition is mirrored: `lockstep describe` shows the topics that are left out, and `lockstep check` what topics.include matches."
 	}
-	return fmt.Sprintf("All %d partitions are where they are wanted.", partitions)
-}
-
-func printInstances(cmd *cobra.Command, is []control.Instance) error {
-	rows := make([]table.Row, 0, len(is))
-	for _, i := range is {
-		state := "live"
-		if !i.Live {
-			state = "away"
-		}
-		name := i.ID
-		if i.Self {
-			name += " (answers this)"
-		}
-		rows = append(rows, table.Row{name, state, utc(i.Lease), i.Version, i.Address})
-	}
-	return printTable(cmd.OutOrStdout(), table.Row{"instance", "state", "lease until", "version", "admin address"}, rows, 4)
+	return fmt.Sprintf("None of the %d partitions needs attention.", partitions)
 }

@@ -44,7 +44,7 @@ func TestStatusOfAnOlderRelease(t *testing.T) {
 	defer srv.Close()
 	out, code := runCLI(t, "status", "--admin", srv.URL)
 	require.Zero(t, code)
-	require.Regexp(t, `(?s)^Not known: .*older release.*All 2 partitions`, out)
+	require.Regexp(t, `(?s)^Not known: .*older release.*None of the 2 partitions`, out)
 }
 
 func TestStatusNamesCauseAndCommand(t *testing.T) {

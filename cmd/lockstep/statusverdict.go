@@ -27,6 +27,12 @@ const (
 	exitNotKnown   = 7
 )
 
+const (
+	noVerdict = "this instance runs an older release, which gives no verdict"
+	// mostTroubles is how many troubles fit one screen. The most urgent come first.
+	mostTroubles = 3
+)
+
 func verdictError(s verdict.State) error {
 	if s == verdict.Ready {
 		return nil
@@ -45,34 +51,30 @@ func getOverview(ctx context.Context, c *admin.Client) (*monitor.Overview, error
 		return nil, err
 	}
 	if o.Verdict == nil {
-		return notKnown("this instance runs an older release, which gives no verdict"), nil
+		return notKnown(noVerdict), nil
 	}
 	return &o, nil
 }
 
+// older reports whether the instance has given no verdict, so that only its tables can tell how it is.
+func older(o *monitor.Overview) bool { return strings.HasSuffix(o.Verdict.Text, noVerdict) }
+
 // firstScreen returns the verdict, what to do, and what needs attention.
-func firstScreen(cmd *cobra.Command, o *monitor.Overview) (lines []string) {
-	add := func(indent, s string) {
-		if s != "" {
-			lines = append(lines, indent+printable(s))
-		}
-	}
-	command := func(s string) string {
-		if strings.HasPrefix(s, "lockstep ") {
-			return completeCommand(cmd, s)
-		}
-		return s
-	}
+func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 	v := o.Verdict
-	add("", v.Text)
-	add("", v.Advice)
-	add("  $ ", command(v.Command))
+	a := newAnswer(cmd, "%s", v.Text)
+	a.wide = wide
+	if v.State != verdict.Ready || wide { // below good news, a command would read as an order
+		a.say("%s", v.Advice)
+		a.command(v.Command)
+	}
 	for _, m := range v.Mirrors {
 		if len(v.Mirrors) > 1 {
-			add("  ", m.Name+": "+m.Text)
+			a.say("  %s: %s", m.Name, m.Text)
 		}
 	}
-	for _, t := range v.Troubles {
+	shown := a.shown(len(v.Troubles), mostTroubles)
+	for _, t := range v.Troubles[:shown] {
 		title := t.Title
 		if len(v.Mirrors) > 1 && t.Mirror != "" {
 			title = t.Mirror + ": " + title
@@ -82,27 +84,25 @@ func firstScreen(cmd *cobra.Command, o *monitor.Overview) (lines []string) {
 		} else if where != "" {
 			title += " (" + where + ")"
 		}
-		lines = append(lines, "")
-		add(map[bool]string{true: "✗ ", false: "! "}[t.Blocks], title)
-		add("  Cause: ", completeHints(cmd, t.Cause))
-		add("  ", t.Remedy)
-		add("  $ ", command(t.Command))
+		a.gap()
+		a.say("%s %s", map[bool]string{true: markBad, false: markWarning}[t.Blocks], title)
+		if t.Cause != "" {
+			a.say("  Cause: %s", t.Cause)
+		}
+		a.say("  %s", t.Remedy)
+		a.command(t.Command)
 	}
+	a.more(len(v.Troubles) - shown)
 	if len(o.Switches)+len(o.Drills) > 0 {
-		lines = append(lines, "")
+		a.gap()
 	}
 	for _, c := range o.Switches {
-		add("", fmt.Sprintf("Front of %s (%s): %s", c.Mirror, c.State, c.Verdict))
+		a.say("Front of %s: %s", c.Mirror, c.Verdict)
 	}
 	for _, d := range o.Drills {
-		add("", fmt.Sprintf("Last drill of %s, %s: %s", d.Mirror, utc(d.At), d.Text))
+		a.say("Last drill of %s, %s: %s", d.Mirror, utc(d.At), d.Text)
 	}
-	return lines
-}
-
-func printLines(cmd *cobra.Command, lines []string) error {
-	_, err := io.WriteString(verbatim(cmd.OutOrStdout()), strings.Join(lines, "\n")+"\n")
-	return err
+	return a
 }
 
 // watchStatus shows the verdict until it is interrupted. It outlasts a restart of the instance, and never leaves an old
@@ -127,9 +127,10 @@ func watchStatus(cmd *cobra.Command, c *admin.Client, every time.Duration, asJSO
 		case asJSON:
 			err = json.NewEncoder(jsonWriter{out}).Encode(o.Verdict)
 		case height > 0:
-			_, err = io.WriteString(out, frame(append(firstScreen(cmd, o), lately(o)...), width, height))
+			lines := strings.Split(strings.TrimSuffix(firstScreen(cmd, o, true).text.String(), "\n"), "\n")
+			_, err = io.WriteString(out, frame(append(lines, lately(o)...), width, height))
 		default:
-			err = printLines(cmd, []string{utc(o.Verdict.At) + " " + printable(o.Verdict.Text)})
+			_, err = fmt.Fprintln(out, utc(o.Verdict.At), printable(o.Verdict.Text))
 		}
 		if err != nil {
 			return err

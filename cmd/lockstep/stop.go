@@ -16,22 +16,24 @@ import (
 )
 
 func stopCommand() *cobra.Command {
-	v := &verb{}
-	v.print = func(cmd *cobra.Command, r *control.Result) error { return printLeft(cmd, v.sel.Selection, r) }
+	v := &verb{done: "Failed over: clients can write to %s through Lockstep."}
+	v.details = func(a *answer, r *control.Result) { addLeft(a, v.sel.Selection, r) }
 	p := &stopProgress{named: map[string]bool{}}
 	v.progress = func(w io.Writer, r *control.Result) { p.print(w, v.req, r) }
-	cmd := v.command(control.Stop, "Stop mirroring and let clients write here: failover",
-		`Stop mirroring and let clients write here. Offsets and epochs go on where the source's ended.
+	cmd := v.command(control.Stop, "End mirroring and let clients write here",
+		`End mirroring and let clients write here. Offsets and leader epochs go on where the source's ended, and the partitions
+are STOPPED afterwards.
 
-If the source answers, stop asks it for its topics and ends and mirrors up to them first, new topics and paused partitions
-included. Producers that still write to the source are named, and get 5 seconds to end after the mirror has caught up.
-If the source doesn't answer, or answers only for some partitions, or with --now, the partitions stop at once.
+If the source answers, Lockstep first mirrors all that it has, new topics and paused partitions included. Producers that
+still write to the source are named, and get 5 seconds to end after the mirror has caught up. If the source doesn't answer,
+or answers only for some partitions, or with --now, the partitions fail over at once.
 
-The report says for each partition how far it is mirrored, when the source was last heard, and what is known to be missing.
-Its last line says "Nothing is missing" only if the source was asked and all that it had is here; with --json that is
-"complete". The exit code says only whether the partitions are STOPPED. lockstep late fetches what was left behind.`)
-	cmd.Aliases = []string{"failover", "promote"}
-	cmd.Flags().BoolVar(&v.req.Now, "now", false, "stop at once, without catching up; also ends the wait of an earlier stop")
+The second line of the output says "Nothing is missing" only if the source was asked and all that it had is here; with --json
+that is "complete". The exit code says only whether clients can write. lockstep late fetches what was left behind.`)
+	cmd.Aliases = []string{"stop", "promote"}
+	cmd.Example = `  lockstep failover --mirror dc1 --all
+  lockstep failover --topic orders --now`
+	cmd.Flags().BoolVar(&v.req.Now, "now", false, "don't catch up first; also ends the wait of an earlier failover")
 	return cmd
 }
 
@@ -43,8 +45,12 @@ type stopProgress struct {
 	named  map[string]bool // topics whose writers were named
 }
 
-// repeatProgress is how often a line that hasn't changed is printed again.
-const repeatProgress = 10 * time.Second
+const (
+	// repeatProgress is how often a line that hasn't changed is printed again.
+	repeatProgress = 10 * time.Second
+	// writersNamed is how many topics with writers the progress names. The answer has the others.
+	writersNamed = 3
+)
 
 func (p *stopProgress) print(w io.Writer, req control.Request, r *control.Result) {
 	if r.StopReport == nil { // an older release
@@ -59,20 +65,20 @@ func (p *stopProgress) print(w io.Writer, req control.Request, r *control.Result
 			catching++
 		}
 		if trouble == "" && o.CatchingUp && o.Error != "" {
-			trouble = fmt.Sprintf(" (%s-%d: %s)", o.Topic, o.Partition.Partition, o.Error)
+			trouble = fmt.Sprintf(" (%s: %s)", nameOf(o.Partition), o.Error)
 		}
 	}
 	if catching > 0 && !p.hinted {
 		p.hinted = true
-		fmt.Fprintf(w, "Mirroring up to the source's end first. To stop at once instead, run `lockstep stop %s --now`.\n", req.Selection)
+		fmt.Fprintf(w, "Mirroring up to the source's end first. To fail over at once instead, run `lockstep failover %s --now`.\n", req.Selection)
 	}
 	for _, topic := range slices.Sorted(maps.Keys(r.Writers)) {
-		if !p.named[topic] {
+		if !p.named[topic] && len(p.named) < writersNamed {
 			p.named[topic] = true
 			fmt.Fprintf(w, "Topic %s is still being written to on the source, %s.\n", topic, writing(r.Writers[topic]))
 		}
 	}
-	line := fmt.Sprintf("%d of %s STOPPED; %s%s", done, plural.Of(len(r.Partitions), "partition"), stopActivity(r, done, catching), trouble)
+	line := fmt.Sprintf("%d of %s failed over; %s%s", done, plural.Of(len(r.Partitions), "partition"), stopActivity(r, done, catching), trouble)
 	if line != p.last || time.Since(p.at) >= repeatProgress {
 		p.last, p.at = line, time.Now()
 		fmt.Fprintln(w, line)
@@ -86,9 +92,9 @@ func stopActivity(r *control.Result, done, catching int) string {
 	case done == len(r.Partitions):
 		return "asking the source for its topics"
 	case catching == 0:
-		return "stopping"
+		return "finishing"
 	case r.Behind < 0:
-		return "waiting for the partitions' owners to hear from the source"
+		return "waiting for the source's answer"
 	case r.Behind > 0:
 		return plural.Of(r.Behind, "offset") + " to go"
 	case len(r.Writers) > 0:

@@ -13,7 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 )
 
-// Whatever keeps a partition from being complete is named in the last line.
+// Whatever keeps a partition from being complete is named in the verdict.
 func TestLeftBehind(t *testing.T) {
 	for want, change := range map[string]func(*control.Partition){
 		"Nothing is missing: the source was asked at 2023-11-14T22:13:20Z":             func(*control.Partition) {},
@@ -25,7 +25,7 @@ func TestLeftBehind(t *testing.T) {
 		"This may be missing: parts of the last transactions in 1 partition.":          func(p *control.Partition) { p.Left.Part = true },
 		"This may be missing: values of keys in 1 compacted partition.":                func(p *control.Partition) { p.Lacks = true },
 		"This may be missing: records of 1 partition that could not be compared":       func(p *control.Partition) { p.Left.Why = "FAILED" },
-		`This may be missing: anything behind "mirrored up to" in 1 partition`:         func(p *control.Partition) { p.Left = nil },
+		"This may be missing: the newest records of 1 partition,":                      func(p *control.Partition) { p.Left = nil },
 	} {
 		r := result(true, false)
 		o := &r.Partitions[0]
@@ -48,14 +48,16 @@ func TestStopShowsProgress(t *testing.T) {
 	url, got := answers(t, behind(3000), behind(12), result(true, false))
 	out, code := runCLI(t, "failover", "--regex", "o.*", "--admin", url)
 	require.Zero(t, code, out)
-	require.Contains(t, out, "run `lockstep stop --regex 'o.*' --now --admin "+url+"`.\n"+
+	require.Contains(t, out, "run `lockstep failover --regex 'o.*' --now --admin "+url+"`.\n"+
 		"Topic orders is still being written to on the source, at about 250 records a second, by producer id 7.\n"+
-		"0 of 1 partition STOPPED; 3000 offsets to go\n0 of 1 partition STOPPED; 12 offsets to go\n")
+		"0 of 1 partition failed over; 3000 offsets to go\n0 of 1 partition failed over; 12 offsets to go\n")
 	require.False(t, (*got)[0].Now)
 }
 
 func TestWhatPeopleType(t *testing.T) {
-	for typed, verb := range map[string]control.Verb{"failover": control.Stop, "promote": control.Stop, "failback": control.Start} {
+	for typed, verb := range map[string]control.Verb{
+		"failover": control.Stop, "stop": control.Stop, "promote": control.Stop, "failback": control.Start, "start": control.Start,
+	} {
 		url, got := answers(t, result(true, false))
 		out, code := runCLI(t, typed, "--all", "--admin", url)
 		require.Zero(t, code, out)
@@ -98,7 +100,7 @@ func TestHintsAreCompleteCommands(t *testing.T) {
 	require.Contains(t, out, "`lockstep list --admin "+url+"`")
 }
 
-func TestLastLineMindsTheGroups(t *testing.T) {
+func TestVerdictMindsTheGroups(t *testing.T) {
 	r := result(true, false)
 	r.StopReport, r.Groups = &control.StopReport{Complete: true}, &control.GroupReport{NotInStep: 1}
 	require.Regexp(t, "^No record is missing: .* Some groups may read records again", sumUp(r).verdict())

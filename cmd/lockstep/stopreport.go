@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
-	"github.com/spf13/cobra"
 
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
@@ -17,37 +16,41 @@ import (
 
 const unknown = "unknown"
 
-func printLeft(cmd *cobra.Command, sel control.Selection, r *control.Result) error {
-	out := cmd.OutOrStdout()
-	rows := make([]table.Row, 0, len(r.Partitions))
+// addLeft adds what a failover has left behind, and where the groups stand.
+func addLeft(a *answer, sel control.Selection, r *control.Result) {
+	var all, lacking []table.Row
+	var remarks alike
 	for _, o := range r.Partitions {
-		rows = append(rows, leftRow(o))
+		row := leftRow(o)
+		all = append(all, row)
+		if o.Left != nil && o.Outcome == control.OutcomeDone {
+			remarks.add(nameOf(o.Partition), leftNotes(o.Partition))
+			if o.Report().Missing > 0 {
+				lacking = append(lacking, columns(row, []int{1, 2, 4, 7, 9}))
+			}
+		}
 	}
-	err := printTable(out, table.Row{
-		"mirror", "topic", "partition", "state", "mirrored up to", "epoch", "timestamp", "source's end", "last heard", "left behind", "notes",
-	}, rows, 11)
-	if err != nil || !r.Over() {
-		return err
+	header := table.Row{"mirror", "topic", "partition", "state", "mirrored up to", "epoch", "timestamp", "source's end", "last heard", "left behind"}
+	if a.wide {
+		a.table(header, all)
+	} else {
+		a.table(columns(header, []int{1, 2, 4, 7, 9}), lacking)
 	}
-	sum := sumUp(r)
-	if sum.partitions == 0 {
-		return nil
+	a.list(markWarning, remarks.entries())
+	if sum := sumUp(r); r.Over() && sum.partitions > 0 {
+		sum.addDetails(a, sel)
+		if r.Groups != nil {
+			a.say("%s", groupsStanding(r.Groups))
+			addGroups(a, r.Groups)
+		}
 	}
-	if _, err := fmt.Fprintln(out, strings.Join(sum.details(sel), "\n")); err != nil {
-		return err
-	}
-	if err := printGroupReport(cmd, r.Groups); err != nil {
-		return err
-	}
-	_, err = fmt.Fprintln(out, sum.verdict())
-	return err
 }
 
 func leftRow(o control.Outcome) table.Row {
 	row := table.Row{o.Mirror, o.Topic, o.Partition.Partition, o.State}
 	l, rep := o.Left, o.Report()
 	if l == nil || o.Outcome != control.OutcomeDone {
-		return append(row, "-", "-", "-", "-", "-", "-", outcomeNotes(o))
+		return append(row, "-", "-", "-", "-", "-", "-")
 	}
 	end, heard, left := unknown, unknown, unknown
 	if rep.SourceEnd >= 0 {
@@ -64,7 +67,7 @@ func leftRow(o control.Outcome) table.Row {
 	case len(l.Open) > 0:
 		left = plural.Of(len(l.Open), "transaction")
 	}
-	return append(row, num(l.Offset), num(l.Epoch), withoutToday(timestamp(l.Timestamp)), end, heard, left, leftNotes(o.Partition))
+	return append(row, num(l.Offset), num(l.Epoch), withoutToday(timestamp(l.Timestamp)), end, heard, left)
 }
 
 // withoutToday drops today's date from a time, so that the table fits a terminal.
@@ -72,7 +75,7 @@ func withoutToday(at string) string {
 	return strings.TrimPrefix(at, time.Now().UTC().Format(time.DateOnly)+"T")
 }
 
-// leftNotes returns a stopped partition's notes, without those that the lines below the table summarise.
+// leftNotes returns a stopped partition's notes, without those that the verdict sums up.
 func leftNotes(p control.Partition) string {
 	var out, txns []string
 	add := func(when bool, text string) {
@@ -84,7 +87,7 @@ func leftNotes(p control.Partition) string {
 	for _, t := range l.Open {
 		txns = append(txns, fmt.Sprintf("producer id %d from offset %d", t.Producer, t.First))
 	}
-	add(len(txns) > 0, "open and left out: "+someOf(txns))
+	add(len(txns) > 0, "open transactions were left out: "+someOf(txns))
 	add(l.Part, "the last transactions may be here only in part")
 	add(l.Trimmed, "old records of the topic were deleted here")
 	add(p.Lacks, "values of keys may be missing")
@@ -116,7 +119,7 @@ func sumUp(r *control.Result) stopSum {
 	}
 	for _, o := range r.Partitions {
 		if o.Outcome == control.OutcomeFailed {
-			s.failed = append(s.failed, fmt.Sprintf("%s-%d", o.Topic, o.Partition.Partition))
+			s.failed = append(s.failed, nameOf(o.Partition))
 			continue
 		}
 		s.partitions++
@@ -125,7 +128,7 @@ func sumUp(r *control.Result) stopSum {
 		count(&s.lacking, o.Lacks)
 		if l := o.Left; l != nil {
 			if why := aboutTopic(l.Why, o.Topic); why != "" {
-				s.reasons[why] = append(s.reasons[why], fmt.Sprintf("%s-%d", o.Topic, o.Partition.Partition))
+				s.reasons[why] = append(s.reasons[why], nameOf(o.Partition))
 			}
 			for _, t := range l.Open {
 				s.txns[t.Producer] = true
@@ -154,55 +157,52 @@ func earlier(sofar, t time.Time) time.Time {
 	return sofar
 }
 
-// details are the lines between the table and the verdict.
-func (s stopSum) details(sel control.Selection) []string {
-	lines := []string{fmt.Sprintf("%d partitions are STOPPED: clients may write to them through Lockstep.", s.partitions)}
-	if s.partitions == 1 {
-		lines[0] = "1 partition is STOPPED: clients may write to it through Lockstep."
-	}
+func (s stopSum) addDetails(a *answer, sel control.Selection) {
+	var reasons, leftOut, writers []string
 	for _, why := range slices.Sorted(maps.Keys(s.reasons)) {
-		lines = append(lines, fmt.Sprintf("%s could not catch up, because %s.", someOf(s.reasons[why]), why))
+		reasons = append(reasons, fmt.Sprintf("%s could not catch up, because %s", someOf(s.reasons[why]), why))
 	}
 	if s.OlderRelease {
-		lines = append(lines, "A stop can't catch up with the source while an instance of an older release runs: `lockstep instances` shows them.")
-	}
-	if len(s.NewTopics) > 0 {
-		lines = append(lines, "This stop found new topics or partitions on the source: "+someOf(s.NewTopics)+".")
+		reasons = append(reasons, "A failover can't catch up with the source while an instance of an older release runs: `lockstep instances` shows them")
 	}
 	for _, t := range slices.Sorted(maps.Keys(s.LeftOut)) {
-		lines = append(lines, fmt.Sprintf("Topic %s was left out: %s.", t, aboutTopic(s.LeftOut[t], t)))
+		leftOut = append(leftOut, fmt.Sprintf("Topic %s was left out: %s", t, aboutTopic(s.LeftOut[t], t)))
 	}
 	for _, m := range slices.Sorted(maps.Keys(s.Unlisted)) {
 		if s.unasked+s.unheard == 0 { // otherwise the reason has been given
-			lines = append(lines, fmt.Sprintf("The source of mirror %s did not list its topics: %s.", m, s.Unlisted[m]))
+			reasons = append(reasons, fmt.Sprintf("The source of mirror %s did not list its topics: %s", m, s.Unlisted[m]))
 		}
 	}
 	for _, t := range slices.Sorted(maps.Keys(s.Writers)) {
-		lines = append(lines, fmt.Sprintf("Topic %s was still being written to on the source, %s. Move its producers here.", t, writing(s.Writers[t])))
+		writers = append(writers, fmt.Sprintf("Topic %s was still being written to on the source, %s. Move its producers here", t, writing(s.Writers[t])))
 	}
-	for _, text := range s.Configs {
-		lines = append(lines, "WARNING: "+text+".")
+	for _, texts := range [][]string{leftOut, reasons, writers, s.Configs} {
+		a.list(markWarning, texts)
 	}
 	if len(s.txns) > 0 {
-		lines = append(lines, "Lockstep had not seen the end of some transactions, and left their records out. Such a transaction may have committed on the source, and its records in other partitions may be here.")
+		a.say("An open transaction may still commit on the source, and its records in other partitions may be here.")
 	}
 	if s.lacking > 0 {
-		lines = append(lines, "The cleaner may have removed values of compacted topics in favour of records that were cut. The next start brings back those that the source still has.")
+		a.say("Compaction may have removed values in favour of records that were cut. A failback brings back those that the source still has.")
+	}
+	if len(s.NewTopics) > 0 {
+		a.say("The failover found new topics or partitions on the source: %s.", someOf(s.NewTopics))
 	}
 	if s.missing > 0 || len(s.txns)+s.unasked+s.unheard+s.doubtful+len(s.Writers) > 0 {
 		sel.All = false
-		lines = append(lines, "While the source answers, `"+strings.TrimSpace("lockstep late list "+sel.String())+"` shows the records that are not here.")
+		a.say("When the source answers, `%s` shows the records that are not here.", strings.TrimSpace("lockstep late list "+sel.String()))
 	}
-	return lines
 }
 
-// verdict is the report's last line.
+// verdict is the answer's second sentence. It is empty if no partition has failed over.
 func (s stopSum) verdict() string {
 	switch g := s.groups; {
+	case s.partitions == 0:
+		return ""
 	case s.Complete && g != nil && (g.NotInStep > 0 || g.Unknown > 0):
-		return fmt.Sprintf("No record is missing: the source was asked at %s. Some groups may read records again: see above.", utc(s.heard))
+		return fmt.Sprintf("No record is missing: the source was asked at %s. Some groups may read records again: see below.", utc(s.heard))
 	case s.Complete && len(s.Configs) > 0:
-		return fmt.Sprintf("No record is missing: the source was asked at %s. Some configs or ACLs differ from the source's: see above.", utc(s.heard))
+		return fmt.Sprintf("No record is missing: the source was asked at %s. Some configs or ACLs differ from the source's: see below.", utc(s.heard))
 	case s.Complete:
 		return fmt.Sprintf("Nothing is missing: the source was asked at %s, and all that it had is here.", utc(s.heard))
 	}
@@ -218,13 +218,13 @@ func (s stopSum) verdict() string {
 	add(&sure, len(s.LeftOut) > 0, "topic %s", someOf(slices.Sorted(maps.Keys(s.LeftOut))))
 	add(&sure, len(s.Writers) > 0, "what was written to %s on the source after %s", someOf(slices.Sorted(maps.Keys(s.Writers))), utc(s.heard))
 	add(&maybe, s.unasked > 0, "what the source acknowledged after %s, when it was last heard (%s)", utc(s.heardUnasked), plural.Of(s.unasked, "partition"))
-	add(&maybe, s.unheard > 0, "anything behind \"mirrored up to\" in %s, for which it is unknown when the source was last heard", plural.Of(s.unheard, "partition"))
+	add(&maybe, s.unheard > 0, "the newest records of %s, for which it is not known when the source was last heard", plural.Of(s.unheard, "partition"))
 	add(&maybe, s.doubtful > 0, "records of %s that could not be compared with the source", plural.Of(s.doubtful, "partition"))
 	add(&maybe, s.part > 0, "parts of the last transactions in %s", plural.Of(s.part, "partition"))
 	add(&maybe, s.lacking > 0, "values of keys in %s", plural.Of(s.lacking, "compacted partition"))
 	add(&maybe, len(s.Unlisted) > 0, "topics and partitions that are new on the source")
 	var out []string
-	add(&out, len(s.failed) > 0, "Not stopped, and so not writable: %s.", someOf(s.failed))
+	add(&out, len(s.failed) > 0, "Not failed over, and so not writable: %s.", someOf(s.failed))
 	add(&out, len(sure) > 0, "Not here: %s.", strings.Join(sure, "; "))
 	add(&out, len(maybe) > 0, "This may be missing: %s.", strings.Join(maybe, "; "))
 	return strings.Join(out, " ")

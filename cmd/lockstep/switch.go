@@ -33,7 +33,10 @@ func switchCommand() *cobra.Command {
 	v := &switchVerb{}
 	cmd := &cobra.Command{
 		Use:   "switch",
-		Short: "Move the clients of a mirror's front to the destination, or back",
+		Short: "Move running clients to the destination, or back",
+		Example: `  lockstep switch --mirror dc1 --check
+  lockstep switch --mirror dc1
+  lockstep switch --mirror dc1 --source-lost`,
 		Long: `Move the clients of a mirror's front from the source to the destination. A front is a listener with the key cutover.
 Its clients keep their address and need no restart. They wait while Lockstep mirrors the last records and group offsets.
 
@@ -53,12 +56,13 @@ Exit codes: 0 switched or ready, 1 refused, given up or not ready, 2 wrong usage
 	f.BoolVar(&v.req.Back, "back", false, "move the clients back to the source")
 	f.BoolVar(&v.req.SourceLost, "source-lost", false, "fail over without the source, and without the records that were not mirrored")
 	f.BoolVar(&v.req.DestinationLost, "destination-lost", false, "open the front to the source on an instance that has started while the destination is down")
-	f.BoolVar(&v.req.Force, "force", false, "go on despite writers past the front, groups that are not in step, and most gates that say no")
+	f.BoolVar(&v.req.Force, "force", false, "go on despite writers past the front, groups that are not in step, and most checks that say no")
 	f.BoolVar(&v.req.AbortTransactions, "abort-transactions", false, "go on without the transactions that are still open after 5 s, or after a shorter --max-pause")
 	f.BoolVar(&v.req.DiscardLocal, "discard-local", false, "with --back: go back without the records that were written on the destination")
 	f.DurationVar(&v.maxPause, "max-pause", cutover.DefaultMaxPause, "give up when clients have waited this long; --source-lost ignores it")
 	f.DurationVar(&v.timeout, "timeout", 10*time.Minute, "how long to wait for the outcome; the attempt goes on afterwards")
 	jsonFlag(cmd, &v.json)
+	wideFlag(cmd)
 	return cmd
 }
 
@@ -162,7 +166,7 @@ func (a *switchAttempt) follow(ctx context.Context) error {
 	for heard := time.Now(); a.report.Outcome == cutover.Running; {
 		a.showProgress()
 		if !backoff.Sleep(ctx, switchPoll) {
-			return a.unknown(fmt.Errorf("it was %s when --timeout ran out", a.report.State))
+			return a.unknown(errors.New("it was still under way when --timeout ran out"))
 		}
 		switch next, err := a.ask(ctx); {
 		case err == nil && next.Attempt == a.report.Attempt:
@@ -194,23 +198,21 @@ func (a *switchAttempt) ask(ctx context.Context) (r cutover.Report, err error) {
 }
 
 func (a *switchAttempt) showProgress() {
-	line := a.report.State
-	for _, more := range []string{a.report.Doing, a.report.Why} {
-		if more != "" {
-			line += ": " + more
-		}
+	line := switchStep(a.report.Doing)
+	if a.report.Why != "" {
+		line += ": " + a.report.Why
 	}
 	if a.cmd.Context().Err() != nil {
 		line += " (interrupted, giving up)"
 	}
 	if line != a.shown {
 		a.shown = line
-		fmt.Fprintln(a.cmd.ErrOrStderr(), forTerminal(a.cmd, line))
+		fmt.Fprintln(a.cmd.ErrOrStderr(), printable(line))
 	}
 }
 
 func (a *switchAttempt) unknown(why error) error {
 	text := fmt.Sprintf("lockstep: the outcome of the switch is not known: %v. `lockstep status` at any instance tells where the clients are.", why)
-	fmt.Fprintln(a.cmd.ErrOrStderr(), forTerminal(a.cmd, text))
+	fmt.Fprintln(a.cmd.ErrOrStderr(), printable(text))
 	return &saidError{code: exitTimedOut}
 }

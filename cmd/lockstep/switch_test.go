@@ -66,9 +66,9 @@ func TestSwitchCheck(t *testing.T) {
 	r := runSwitch(t, "--check --back --discard-local", false, check)
 	require.Equal(t, exitFailed, r.code)
 	require.Equal(t, []string{"GET /v1/switch/check?back=true&discard_local=true&mirror=dc1 "}, r.requests)
-	require.Equal(t, "ok       source      it answers.\n"+
-		"no       partitions  it is paused. To do: run `lockstep resume --all --admin URL`.\n"+
-		"Ready to switch: no, because it is paused.\n", r.out)
+	const objection = "Ready to switch: no, because it is paused.\n✗ partitions: it is paused. To do: run `lockstep resume --all --admin URL`.\n"
+	require.Equal(t, objection+"--wide shows the checks that have passed.\n", r.out)
+	require.Equal(t, objection+"✓ source: it  answers.\n", runSwitch(t, "--check --wide", false, check).out)
 	require.Equal(t, exitFailed, runSwitch(t, "--check --json", false, check).code)
 	require.Zero(t, runSwitch(t, "--check", false, cutover.Check{Ready: true}).code)
 }
@@ -82,12 +82,12 @@ func TestSwitchReport(t *testing.T) {
 	r := runSwitch(t, "--back --max-pause 2s", false, fenced, nil, nil, fenced, done)
 	require.Zero(t, r.code)
 	require.Contains(t, r.requests[0], `POST /v1/switch {"mirror":"dc1","back":true,"max_pause_ms":2000,`)
-	require.Equal(t, "FENCED: stop\n", r.progress)
-	require.Equal(t, `Steps:    fence 200ms, stop 1s
-Clients:  The front was shut for 1.2s. 8 of 9 connections moved, the longest wait was 1.1s, and 0 answers went unread.
-Watched:  The ends are watched.
-Switched: the clients of dc1 are on the source.
+	require.Equal(t, "Opening the topics for writes\n", r.progress)
+	require.Equal(t, `Switched: the clients of dc1 are on the source.
+The front was shut for 1.2s. 8 of 9 connections moved, and the longest wait was 1.1s.
+The ends are watched.
 `, r.out)
+	require.Equal(t, r.out+"Steps: fence 200ms, stop 1s.\n", runSwitch(t, "--wide", false, done).out)
 
 	var decoded cutover.Report
 	require.NoError(t, json.Unmarshal([]byte(runSwitch(t, "--json", false, fenced, done).out), &decoded))
@@ -107,7 +107,7 @@ func TestSwitchOutcomes(t *testing.T) {
 	}{
 		{"", []any{done}, 0, "Not every instance has told"},
 		{"", []any{attemptIn("FREE", cutover.Refused, "it lags")}, exitFailed, "Refused: it lags. Nothing was changed."},
-		{"", []any{running, writer}, exitFailed, "Topic orders grew by 3 offsets (30.0 a second) past the front.\nGiven up: somebody writes. The clients of dc1 stay on the source."},
+		{"", []any{running, writer}, exitFailed, "Given up: somebody writes. The clients of dc1 stay on the source.\n✗ Topic orders grew by 3 offsets (30.0 a second) past the front."},
 		{"", []any{nil}, exitTimedOut, "not known"},
 		{"", []any{running, later}, exitTimedOut, "another attempt has begun"},
 		{"--timeout 200ms", []any{running}, exitTimedOut, "not known"},
@@ -133,10 +133,4 @@ func TestSwitchInterrupted(t *testing.T) {
 	r = runSwitch(t, "", true, running, attemptIn("POINTED", cutover.Switched, ""))
 	require.Zero(t, r.code)
 	require.Contains(t, r.progress, "too late")
-}
-
-func TestSwitchPageKeepsCommandsWhole(t *testing.T) {
-	p := &switchPage{cmd: root(), width: 20}
-	p.line("no  ", "it is paused, so run `lockstep resume --all` now")
-	require.Equal(t, "no  it is paused, so\n    run\n    `lockstep resume --all`\n    now\n", p.String())
 }

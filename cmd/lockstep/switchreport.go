@@ -1,13 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
-	"io"
-	"slices"
 	"strings"
 	"time"
 
-	"github.com/jedib0t/go-pretty/v6/text"
 	"github.com/spf13/cobra"
 
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
@@ -15,90 +13,82 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
-// switchPage collects the lines of a check or a report.
-type switchPage struct {
-	cmd   *cobra.Command
-	width int // 0 unless the output is a terminal
-	strings.Builder
-}
-
-func newSwitchPage(cmd *cobra.Command) *switchPage {
-	return &switchPage{cmd: cmd, width: terminalWidth(cmd.OutOrStdout())}
-}
-
-func (p *switchPage) print() error {
-	_, err := io.WriteString(verbatim(p.cmd.OutOrStdout()), p.String())
-	return err
-}
-
-// line adds a line, unless body is empty. On a terminal the body wraps below itself.
-func (p *switchPage) line(head, body string) {
-	words := unbroken.FindAllString(forTerminal(p.cmd, body), -1)
-	if len(words) == 0 {
-		return
-	}
-	row := head + words[0]
-	for _, word := range words[1:] {
-		if p.width > 0 && text.StringWidth(row+" "+word) > p.width {
-			fmt.Fprintln(p, row)
-			row = strings.Repeat(" ", len(head)) + word
-		} else {
-			row += " " + word
+// addGates adds the checks of a switch that say no or warn, and with --wide the others too.
+func addGates(a *answer, gates []cutover.Gate) {
+	for _, mark := range []string{markBad, markWarning, markGood} {
+		for _, g := range gates {
+			if markOf(g.Level) != mark || mark == markGood && !a.wide {
+				continue
+			}
+			text := g.Name + ": " + withFullStop(g.Text)
+			if g.Remedy != "" {
+				text += " To do: " + g.Remedy
+			}
+			a.entry(mark, text)
 		}
 	}
-	fmt.Fprintln(p, row)
 }
 
-// forTerminal completes the commands in a server's text, and blanks control characters that came with a client's names.
-func forTerminal(cmd *cobra.Command, s string) string { return completeHints(cmd, printable(s)) }
-
-func (p *switchPage) gates(gates []cutover.Gate) {
-	width := 0
-	for _, g := range gates {
-		width = max(width, len(g.Name))
-	}
-	for _, g := range gates {
-		body := withFullStop(g.Text)
-		if g.Remedy != "" {
-			body += " To do: " + withFullStop(g.Remedy)
-		}
-		p.line(fmt.Sprintf("%-7s  %-*s  ", g.Level, width, g.Name), body)
+func markOf(l cutover.Level) string {
+	switch l {
+	case cutover.OK:
+		return markGood
+	case cutover.No:
+		return markBad
+	default:
+		return markWarning
 	}
 }
 
-// printSwitchCheck prints a line for each gate, and then the verdict.
 func printSwitchCheck(cmd *cobra.Command, c *cutover.Check) error {
-	p := newSwitchPage(cmd)
-	p.gates(c.Gates)
-	p.line("", c.Verdict)
-	return p.print()
+	a := newAnswer(cmd, "%s", c.Verdict)
+	addGates(a, c.Gates)
+	a.hint("the checks that have passed")
+	return a.print()
 }
 
-// printSwitchReport prints the report of an attempt that has ended. The outcome comes last, where the eye is.
+// printSwitchReport prints the report of an attempt that has ended.
 func printSwitchReport(cmd *cobra.Command, r *cutover.Report) error {
-	p := newSwitchPage(cmd)
+	a := newAnswer(cmd, "%s", switchOutcome(r))
+	a.say("%s", withFullStop(r.Data))
+	a.say("%s", whatClientsSaw(r))
+	var writers, steps []string
+	for _, w := range r.Writers {
+		writers = append(writers, writerPastFront(w))
+	}
+	a.list(markBad, writers)
+	a.list(markWarning, r.Warnings)
 	if r.Check != nil {
-		p.gates(slices.DeleteFunc(slices.Clone(r.Check.Gates), func(g cutover.Gate) bool { return g.Level == cutover.OK }))
+		addGates(a, r.Check.Gates)
 	}
-	if p.Len() > 0 {
-		fmt.Fprintln(p)
+	a.say("%s", withFullStop(r.Watch))
+	if r.Outcome == cutover.Switched && !r.Back {
+		a.say("`lockstep switch --mirror %s --check --back` says whether the clients can go back.", control.Quote(r.Mirror))
 	}
-	var steps []string
 	for _, s := range r.Steps {
 		steps = append(steps, s.Name+" "+inMillis(s.Millis))
 	}
-	p.line("Steps:    ", strings.Join(steps, ", "))
-	p.line("Clients:  ", whatClientsSaw(r))
-	for _, w := range r.Writers {
-		p.line("Writer:   ", writerPastFront(w))
+	if a.wide && len(steps) > 0 {
+		a.say("Steps: %s.", strings.Join(steps, ", "))
 	}
-	p.line("Data:     ", withFullStop(r.Data))
-	p.line("Watched:  ", withFullStop(r.Watch))
-	for _, w := range r.Warnings {
-		p.line("WARNING:  ", withFullStop(w))
-	}
-	p.line("", switchOutcome(r))
-	return p.print()
+	return a.print()
+}
+
+// switchStep says what a step of a switch does.
+func switchStep(name string) string {
+	return cmp.Or(map[string]string{
+		"":             "Switching",
+		"arm":          "Preparing all instances",
+		"transactions": "Waiting for open transactions to end",
+		"fence":        "Holding the clients back",
+		"ends":         "Looking for writers past the front",
+		"catch up":     "Mirroring the last records",
+		"stop":         "Opening the topics for writes",
+		"groups":       "Carrying the groups' offsets over",
+		"compare":      "Comparing both clusters",
+		"configs":      "Comparing configs and ACLs",
+		"point":        "Moving the clients",
+	}[name], name)
 }
 
 func inMillis(ms int64) string {
@@ -119,10 +109,9 @@ func whatClientsSaw(r *cutover.Report) (s string) {
 	case c == nil:
 		return s + "Not every instance has told what its clients saw."
 	}
-	s += fmt.Sprintf("%d of %s moved, the longest wait was %s, and %s went unread.",
-		c.Moved, plural.Of(c.Connections, "connection"), inMillis(c.LongestWaitMillis), plural.Of(c.Unread, "answer"))
+	s += fmt.Sprintf("%d of %s moved, and the longest wait was %s.", c.Moved, plural.Of(c.Connections, "connection"), inMillis(c.LongestWaitMillis))
 	if c.Unread > 0 {
-		s += " A producer that is not idempotent may write such a request's records twice."
+		s += fmt.Sprintf(" Clients did not read %s, so a producer that is not idempotent may write those records twice.", plural.Of(c.Unread, "answer"))
 	}
 	return s
 }
@@ -142,11 +131,7 @@ func switchOutcome(r *cutover.Report) string {
 	}
 	switch r.Outcome {
 	case cutover.Switched:
-		s := fmt.Sprintf("Switched: the clients of %s are on the %s.", r.Mirror, to)
-		if !r.Back {
-			s += fmt.Sprintf(" `lockstep switch --mirror %s --check --back` says whether they can go back.", control.Quote(r.Mirror))
-		}
-		return s
+		return fmt.Sprintf("Switched: the clients of %s are on the %s.", r.Mirror, to)
 	case cutover.GivenUp:
 		return fmt.Sprintf("Given up: %s The clients of %s stay on the %s.", withFullStop(r.Why), r.Mirror, from)
 	case cutover.Refused:

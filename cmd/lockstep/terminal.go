@@ -39,7 +39,7 @@ var (
 	// unbroken matches a word. A command in backticks counts as one, so that it can be copied.
 	unbroken = regexp.MustCompile("(?:`[^`]*`|\\S)+")
 	// commandLine matches a line that is one command.
-	commandLine = regexp.MustCompile(`^ *(?:\$ |lockstep [a-z]|kafka-[-a-z]+\.sh )`)
+	commandLine = regexp.MustCompile(`^ *\$ |^ *kafka-[-a-z]+\.sh |^ +lockstep [a-z]`)
 	// lead matches what the further lines of a paragraph are indented by.
 	lead = regexp.MustCompile(`^ *(?:[` + markBad + markWarning + markGood + `] )?`)
 )

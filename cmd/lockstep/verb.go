@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -12,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/operate/admin"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
@@ -26,8 +28,10 @@ type verb struct {
 	noWait  bool
 	timeout time.Duration
 	json    bool
-	// print prints a result for a person. If it is nil, the verb prints one row per partition.
-	print func(cmd *cobra.Command, r *control.Result) error
+	// done words the result of a verb that is done. %s stands for its partitions.
+	done string
+	// details adds to the answer's first sentence. If it is nil, --wide adds one row per partition.
+	details func(a *answer, r *control.Result)
 	// progress prints an intermediate result. If it is nil, the verb waits silently.
 	progress func(w io.Writer, r *control.Result)
 }
@@ -38,16 +42,17 @@ const progressEvery = time.Second
 func (v *verb) command(name control.Verb, short, long string) *cobra.Command {
 	v.req.Verb = name
 	cmd := &cobra.Command{
-		Use: string(name), Short: short, Long: long + "\n\n" + exitCodes, Args: cobra.NoArgs,
+		Use: name.Name(), Short: short, Long: long + "\n\n" + exitCodes, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return v.run(cmd) },
 	}
 	v.to.flags(cmd)
 	v.sel.flags(cmd, true)
 	f := cmd.Flags()
 	f.BoolVar(&v.wait, "wait", true, "wait until it is done")
-	f.BoolVar(&v.noWait, "no-wait", false, "only store what is wanted; the Locksteps do it")
+	f.BoolVar(&v.noWait, "no-wait", false, "return at once; Lockstep goes on with it")
 	f.DurationVar(&v.timeout, "timeout", 2*time.Minute, "how long to wait")
 	jsonFlag(cmd, &v.json)
+	wideFlag(cmd)
 	cmd.MarkFlagsMutuallyExclusive("wait", "no-wait")
 	cmd.MarkFlagsMutuallyExclusive("topic", "regex", "all")
 	return cmd
@@ -66,36 +71,30 @@ func (v *verb) run(cmd *cobra.Command) error {
 	res, err := v.until(cmd, c, waiting)
 	if err != nil {
 		if v.req.Poll && cmd.Context().Err() != nil {
-			return fmt.Errorf("interrupted, but the Locksteps go on with it: `lockstep %s %s` waits for it again", v.req.Verb, v.req.Selection)
+			return fmt.Errorf("interrupted, but Lockstep goes on with it: `lockstep %s %s` waits for it again", v.req.Verb.Name(), v.req.Selection)
 		}
 		return err
 	}
-	switch {
-	case v.json:
+	if v.json {
 		err = printJSON(cmd.OutOrStdout(), res)
-	case v.print != nil:
-		err = v.print(cmd, res)
-	default:
-		err = printOutcomes(cmd, res)
+	} else {
+		err = v.print(cmd, res, waiting)
 	}
+	code := 0
 	switch {
 	case err != nil:
 		return err
 	case res.Failed:
-		if !v.json {
-			fmt.Fprintln(cmd.ErrOrStderr(), "lockstep:", unfinished(res))
-		}
-		return &saidError{code: exitFailed}
+		code = exitFailed
 	case !res.Done && waiting:
-		if !v.json {
-			fmt.Fprintf(cmd.ErrOrStderr(), "lockstep: not done after %s; the Locksteps go on with it. Run it again to wait for it.\n", v.timeout)
-			if v.req.Verb == control.Stop && !v.req.Now {
-				fmt.Fprintf(cmd.ErrOrStderr(), "To stop without catching up, run `lockstep stop %s --now`.\n", v.req.Selection)
-			}
-		}
-		return &saidError{code: exitTimedOut}
+		code = exitTimedOut
+	default:
+		return nil
 	}
-	return nil
+	if !v.json && !isTerminal(cmd.OutOrStdout()) { // a script may keep the answer from its user
+		fmt.Fprintln(cmd.ErrOrStderr(), "lockstep:", v.headline(res, waiting))
+	}
+	return &saidError{code: code}
 }
 
 // until polls until each partition is done or has failed, or the verb has timed out.
@@ -141,35 +140,64 @@ func (v *verb) until(cmd *cobra.Command, c *admin.Client, waiting bool) (*contro
 	}
 }
 
-// unfinished names the topics for which a verb has not reached its goal.
-func unfinished(r *control.Result) string {
-	var topics []string
-	done := 0
+// headline is a verb's result in a sentence.
+func (v *verb) headline(r *control.Result, waiting bool) string {
+	var all, left []string
 	for _, o := range r.Partitions {
-		if o.Outcome == control.OutcomeDone {
-			done++
-		} else {
-			topics = append(topics, o.Topic)
+		if all = append(all, o.Topic); o.Outcome != control.OutcomeDone {
+			left = append(left, o.Topic)
 		}
 	}
-	return fmt.Sprintf("%s is done for %d of %s, but not for topic %s. The notes in the table say why.",
-		r.Verb, done, plural.Of(len(r.Partitions), "partition"), someOf(slices.Compact(topics)))
+	what := "The " + v.req.Verb.Name()
+	if v.req.Verb != control.Stop && v.req.Verb != control.Start {
+		what += " command"
+	}
+	part := fmt.Sprintf("done for %d of %s", len(all)-len(left), plural.Of(len(all), "partition"))
+	switch {
+	case r.Failed && r.Over() && len(left) == len(all):
+		return what + " has failed for all selected partitions."
+	case r.Failed:
+		return fmt.Sprintf("%s is %s, but not for topic %s.", what, part, someOf(slices.Compact(left)))
+	case r.Done:
+		return strings.ReplaceAll(v.done, "%s", partitionsOf(all))
+	case waiting:
+		return fmt.Sprintf("%s is not finished after %s: it is %s. Lockstep goes on with it. Run it again to wait for it.", what, v.timeout, part)
+	}
+	return fmt.Sprintf("%s has begun, and is %s. Lockstep goes on with it.", what, part)
 }
 
-func printOutcomes(cmd *cobra.Command, r *control.Result) error {
-	rows := make([]table.Row, 0, len(r.Partitions))
+// partitionsOf counts partitions, given the topic of each in order.
+func partitionsOf(topics []string) string {
+	return plural.Of(len(topics), "partition") + " of " + plural.Of(len(slices.Compact(slices.Clone(topics))), "topic")
+}
+
+func (v *verb) print(cmd *cobra.Command, r *control.Result, waiting bool) error {
+	a := newAnswer(cmd, "%s", v.headline(r, waiting))
+	if v.req.Verb == control.Stop && r.Over() {
+		a.say("%s", sumUp(r).verdict())
+	} else if v.req.Verb == control.Stop && waiting && !v.req.Now {
+		a.say("To fail over without catching up, run `lockstep failover %s --now`.", v.req.Selection)
+	}
+	var failed, late alike
+	var rows []table.Row
 	for _, o := range r.Partitions {
-		rows = append(rows, table.Row{o.Mirror, o.Topic, o.Partition.Partition, o.State, o.Outcome, outcomeNotes(o)})
+		rows = append(rows, table.Row{o.Mirror, o.Topic, o.Partition.Partition, o.State, o.Outcome})
+		why := cmp.Or(aboutTopic(o.Text, o.Topic), notes(o.Partition), "under way") + " (" + string(o.State) + ")"
+		switch {
+		case o.Outcome == control.OutcomeFailed:
+			failed.add(nameOf(o.Partition), why)
+		case o.Outcome != control.OutcomeDone && waiting:
+			late.add(nameOf(o.Partition), why)
+		}
 	}
-	return printTable(cmd.OutOrStdout(), table.Row{"mirror", "topic", "partition", "state", string(r.Verb), "notes"}, rows, 6)
+	a.list(markBad, failed.entries())
+	a.list(markWarning, late.entries())
+	if v.details != nil {
+		v.details(a, r)
+	} else if a.wide {
+		a.table(table.Row{"mirror", "topic", "partition", "state", v.req.Verb.Name()}, rows)
+	}
+	return a.print()
 }
 
-func outcomeNotes(o control.Outcome) string {
-	if o.Outcome == control.OutcomeDone {
-		return ""
-	}
-	if o.Text != "" {
-		return aboutTopic(o.Text, o.Topic)
-	}
-	return notes(o.Partition)
-}
+func nameOf(p control.Partition) string { return partkey.Of(p.Topic, p.Partition).String() }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"testing"
 	"time"
 
@@ -63,13 +64,12 @@ func result(done, failed bool) *control.Result {
 // writing anything again.
 func TestExitCodes(t *testing.T) {
 	url, got := answers(t, result(false, false), result(false, false), result(true, false))
-	out, code := runCLI(t, "stop", "--topic", "orders", "--admin", url)
+	out, code := runCLI(t, "stop", "--topic", "orders", "--wide", "--admin", url)
 	require.Zero(t, code, out)
 	for _, want := range []string{"41", "7", "2023-11-14T22:13:20.000Z", "44", "3"} {
 		require.Contains(t, out, want, "what was left behind")
 	}
-	require.Contains(t, out, "1 partition is STOPPED: clients may write to it through Lockstep.\n")
-	require.Contains(t, out, "\nNot here: at least 3 offsets of the source.")
+	require.Contains(t, out, "Failed over: clients can write to 1 partition of 1 topic through Lockstep.\nNot here: at least 3 offsets of the source.")
 	require.Len(t, *got, 3)
 	require.Equal(t, []bool{false, true, true}, []bool{(*got)[0].Poll, (*got)[1].Poll, (*got)[2].Poll})
 	require.Equal(t, []string{"orders"}, (*got)[0].Topics)
@@ -122,13 +122,14 @@ func TestSmallThings(t *testing.T) {
 	}))
 	t.Cleanup(srv.Close)
 	for _, verb := range []string{"status", "instances"} {
-		out, code := runCLI(t, verb, "--admin", srv.URL)
+		out, code := runCLI(t, verb, "--wide", "--admin", srv.URL)
 		require.Zero(t, code, out)
 		require.Contains(t, out, "2030-01-02T02:04:05Z", verb)
 	}
 	var b bytes.Buffer
-	cmd := root()
+	cmd := verifyCommand()
 	cmd.SetOut(&b)
+	require.NoError(t, cmd.Flags().Set("wide", "true"))
 	require.NoError(t, printVerify(cmd, &verify.Report{Partitions: []verify.PartitionReport{{Topic: "gone", Partition: -1}}}))
 	require.NotContains(t, b.String(), "-1")
 }
@@ -136,7 +137,7 @@ func TestSmallThings(t *testing.T) {
 // The last line of status doesn't say that all is well where topics are not
 // mirrored, or nothing is.
 func TestStatusLastLine(t *testing.T) {
-	require.Equal(t, "All 3 partitions are where they are wanted.", allWell(0, 3))
+	require.Equal(t, "None of the 3 partitions needs attention.", allWell(0, 3))
 	require.Contains(t, allWell(2, 3), "not mirrored")
 	require.Contains(t, allWell(0, 0), "No partition is mirrored")
 }
@@ -155,22 +156,25 @@ func TestStartSaysWhatWasCut(t *testing.T) {
 	}
 	none, some := &ledger.Cut{From: 4, End: 4}, &ledger.Cut{From: 40, End: 52}
 	url, _ := answers(t, of(none, some, nil))
-	out, code := runCLI(t, "start", "--all", "--admin", url)
+	out, code := runCLI(t, "start", "--all", "--wide", "--admin", url)
 	require.Zero(t, code, out)
 	require.Regexp(t, `ta .* done +│ - +│ 0 `, out)
 	require.Regexp(t, `tb .* done +│ 40 +│ 12 `, out)
 	require.Regexp(t, `tc .* done +│ - +│ - `, out)
 	require.Contains(t, out, "12 offsets that the source does not have were cut.")
-	require.Contains(t, out, "  `lockstep diverged list --topic tb --config FILE`\n`lockstep diverged export --all --config FILE`")
-	require.Contains(t, out, "An older release started 1 partition and did not note the cut")
-	require.NotContains(t, out, "--topic ta")
+	require.Contains(t, out, "`lockstep diverged export --all --output cut.jsonl --config FILE`")
+	require.Contains(t, out, "An older release did this for 1 partition, and did not note whether it cut records")
 
-	require.Equal(t, "Nothing that was shown here was cut.", cutAway(of(none, none)))
-	require.Contains(t, cutAway(of(nil)), "the ledger does not say")
-	many := cutAway(of(some, some, some, some, some, some, some))
-	require.Contains(t, many, "84 offsets")
-	require.Contains(t, many, "… and 2 topics more")
-	require.NotContains(t, many, "--topic tf")
+	says := func(cuts ...*ledger.Cut) string {
+		url, _ := answers(t, of(cuts...))
+		out, _ := runCLI(t, "failback", "--all", "--admin", url)
+		return out
+	}
+	require.Regexp(t, `^Mirroring again: .* 2 partitions of 2 topics .*\nNothing was cut\.\n$`, says(none, none))
+	require.NotContains(t, says(none, nil), "Nothing was cut")
+	many := says(append(slices.Repeat([]*ledger.Cut{some}, 12), none)...)
+	require.Regexp(t, `(?s)144 offsets.* te .*… and 7 more`, many)
+	require.NotContains(t, many, " tm ")
 }
 
 // After a take-over while the source is away an instance knows no groups: that
@@ -187,7 +191,7 @@ func TestDescribeGroupsWhileTheSourceIsAway(t *testing.T) {
 		}
 	}))
 	t.Cleanup(srv.Close)
-	const away = "The source of mirror dc1 is away since 2023-11-14T22:13:20Z."
+	const away = "The source of mirror dc1 has been unreachable since 2023-11-14T22:13:20Z."
 	out, code := runCLI(t, "describe", "--groups", "--admin", srv.URL)
 	require.Zero(t, code, out)
 	require.Contains(t, out, away)
@@ -197,6 +201,6 @@ func TestDescribeGroupsWhileTheSourceIsAway(t *testing.T) {
 	require.Contains(t, out, "No offsets of groups are known here")
 	groups = []control.Group{{Mirror: "dc1", Group: "g", Topic: "t", State: "synced"}}
 	out, _ = runCLI(t, "describe", "--groups", "--admin", srv.URL)
-	require.Contains(t, out, "synced")
+	require.Contains(t, out, "When the source was last heard, 1 of 1 group")
 	require.Contains(t, out, away)
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/verify"
 )
@@ -78,6 +80,7 @@ Exit codes: 0 equal, 1 different, 2 not (all) compared, or wrong usage. Both clu
 	f.DurationVar(&v.opts.Patience, "patience", 30*time.Second, "how long to retry a partition that can't be read")
 	f.BoolVarP(&v.quiet, "quiet", "q", false, "no progress bar; it is only shown on a terminal")
 	jsonFlag(cmd, &v.json)
+	wideFlag(cmd)
 	cmd.MarkFlagsMutuallyExclusive("topic", "regex")
 	return cmd
 }
@@ -152,7 +155,7 @@ type verifyBar struct {
 func (b *verifyBar) tell(p verify.Progress) {
 	if b.bar == nil {
 		b.bar = progressbar.NewOptions64(max(p.Total, 1), progressbar.OptionSetWriter(b.to), progressbar.OptionSetDescription("comparing"),
-			progressbar.OptionShowCount(), progressbar.OptionShowIts(), progressbar.OptionSetItsString("offsets"),
+			progressbar.OptionSetWidth(10), progressbar.OptionShowCount(), progressbar.OptionShowIts(), progressbar.OptionSetItsString("offsets"),
 			progressbar.OptionThrottle(200*time.Millisecond), progressbar.OptionClearOnFinish())
 	}
 	b.bar.Describe(fmt.Sprintf("%d MiB", p.Bytes>>20))
@@ -173,36 +176,58 @@ func partitionNumber(n int32) string {
 	return num(int64(n))
 }
 
+// mostDifferences is how many differences fit one screen.
+const mostDifferences = 1
+
 func printVerify(cmd *cobra.Command, r *verify.Report) error {
-	out := cmd.OutOrStdout()
-	rows := make([]table.Row, 0, len(r.Partitions))
+	var rows []table.Row
+	var differences []*verify.Difference
+	var different []string
+	var failures, remarks alike
 	for i := range r.Partitions {
 		p := &r.Partitions[i]
-		notes := append([]string{}, p.Notes...)
+		name := "topic " + p.Topic
+		if p.Partition >= 0 {
+			name = partkey.Of(p.Topic, p.Partition).String()
+		}
+		if p.Difference != nil {
+			differences, different = append(differences, p.Difference), append(different, name)
+		}
+		failures.add(name, p.Error)
+		notes := slices.Clone(p.Notes)
+		if p.DestinationAborted > 0 {
+			notes = append(notes, fmt.Sprintf("%d batches of transactions aborted on the destination", p.DestinationAborted))
+		}
+		remarks.add(name, strings.Join(notes, "; "))
 		if p.Error != "" {
 			notes = append(notes, p.Error)
 		}
 		if p.Compacted {
 			notes = append(notes, fmt.Sprintf("compacted: compared by last value per key, %s on one side only", plural.Of(p.OneSided, "record")))
 		}
-		if p.DestinationAborted > 0 {
-			notes = append(notes, fmt.Sprintf("%d batches of transactions aborted on the destination", p.DestinationAborted))
-		}
 		rows = append(rows, table.Row{
 			p.Topic, partitionNumber(p.Partition), p.Outcome, p.From, p.To, p.Records, fmt.Sprintf("%d / %d", p.ByBatch, p.ByRecord), p.Epochs, strings.Join(notes, "; "),
 		})
 	}
-	err := printTable(out, table.Row{"topic", "partition", "outcome", "from", "to", "records", "batches whole / by records", "epochs", "notes"}, rows, 9)
-	if err != nil {
-		return err
+	result := "Not everything could be compared"
+	if r.Outcome == verify.Equal {
+		result = "Both sides are equal"
+	} else if r.Outcome == verify.Different {
+		result = "The two sides differ in " + someOf(different)
 	}
-	for i := range r.Partitions {
-		d := r.Partitions[i].Difference
-		if d == nil {
-			continue
+	a := newAnswer(cmd, "%s: %s of %s compared, %d MiB read in %.1f s.", result, plural.Of(r.Records, "record"), plural.Of(len(r.Partitions), "partition"), r.Bytes>>20, r.Seconds)
+	shown := a.shown(len(differences), mostDifferences)
+	for _, d := range differences[:shown] {
+		for line := range strings.SplitSeq(markBad+" "+d.String(), "\n") {
+			a.say("%s", line)
 		}
-		fmt.Fprintf(out, "\n%s\n", d)
 	}
-	_, err = fmt.Fprintf(out, "%s: %s of %s compared, %d MiB read, %.1f s\n", r.Outcome, plural.Of(r.Records, "record"), plural.Of(len(r.Partitions), "partition"), r.Bytes>>20, r.Seconds)
-	return err
+	a.more(len(differences) - shown)
+	if a.wide {
+		a.table(table.Row{"topic", "partition", "outcome", "from", "to", "records", "batches whole / by records", "epochs", "notes"}, rows, 9)
+	} else {
+		a.list(markBad, failures.entries())
+		a.list(markWarning, remarks.entries())
+	}
+	return a.print()
 }

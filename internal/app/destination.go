@@ -55,7 +55,7 @@ func (e *replacedError) Error() string {
 		how = fmt.Sprintf("its id is still %s, but the ledger and all mirror topics were gone", e.now.cluster)
 	}
 	return fmt.Sprintf("the destination became another cluster at %s (%s). Lockstep goes on with that cluster and needs no restart. "+
-		"It mirrors the topics that are missing there from their beginning, also those that were stopped or paused. "+
+		"It mirrors the topics that are missing there from their beginning, also those that were failed over or paused. "+
 		"What clients wrote to the old cluster is not copied. If this is not intended, check where destination.bootstrap leads",
 		e.at.UTC().Format(time.RFC3339), how)
 }

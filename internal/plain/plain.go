@@ -13,17 +13,22 @@ var (
 	explained = regexp.MustCompile(`((?:no answer|not done|within|timed out)[^:\n]*): ` + deadline)
 	// request matches it after the name of a Kafka request.
 	request = regexp.MustCompile(`\b((?:[A-Z][a-z]+)+): ` + deadline)
+	// dialled matches a connection that was not made.
+	dialled = regexp.MustCompile(`(?:unable to dial: )?dial tcp (\S+): (?:connect: )?`)
 )
 
-// Cause returns a message with plain words for a timeout or a cancellation. Causes come wrapped from every layer, and
-// from the ledger as text, so each place that shows one to a person calls this.
+// Cause returns a message with plain words for a timeout, a cancellation or a failed connection. Causes come wrapped from
+// every layer, and from the ledger as text, so each place that shows one to a person calls this.
 func Cause(text string) string {
-	if !strings.Contains(text, "context ") {
-		return text
+	if strings.Contains(text, "dial tcp ") {
+		text = dialled.ReplaceAllString(text, "can't connect to $1: ")
 	}
-	text = explained.ReplaceAllString(text, "$1")
-	text = request.ReplaceAllString(text, "no answer to a $1 request in time")
-	return strings.NewReplacer(
-		" (Client.Timeout exceeded while awaiting headers)", "", deadline, "no answer in time", "context canceled", "interrupted",
-	).Replace(text)
+	if strings.Contains(text, "context ") {
+		text = explained.ReplaceAllString(text, "$1")
+		text = request.ReplaceAllString(text, "no answer to a $1 request in time")
+		text = strings.NewReplacer(
+			" (Client.Timeout exceeded while awaiting headers)", "", deadline, "no answer in time", "context canceled", "interrupted",
+		).Replace(text)
+	}
+	return text
 }

@@ -23,7 +23,7 @@ func (s *Sample) diagnose(r *Reading, instance string, now time.Time) Trouble {
 		return Trouble{
 			Kind: KindTopicFailed, Blocks: true, Title: "missing on the source",
 			Cause:  "the source topic is gone: it was deleted, or Lockstep's user may no longer describe it",
-			Remedy: "Give the right back. If the topic was deleted, stop it, which keeps the copy and opens it for writes.", Command: "lockstep stop --topic " + r.Entry.Topic,
+			Remedy: "Give the right back. If the topic was deleted, fail it over, which keeps the copy and opens it for writes.", Command: "lockstep failover --topic " + r.Entry.Topic,
 		}
 	case r.DestinationError != "" && (loss > s.Quiet || !fetches):
 		return Trouble{

@@ -7,7 +7,7 @@ const KindTopicDeleted = "topic_deleted"
 
 // Orphaned describes a topic that the source has deleted. It blocks nothing, because the other topics can fail over.
 func Orphaned(f *fate.Fate) Trouble {
-	keep, drop := "lockstep stop --topic "+f.Topic, "`lockstep delete --topic "+f.Topic+"`"
+	keep, drop := "lockstep failover --topic "+f.Topic, "`lockstep delete --topic "+f.Topic+"`"
 	t := Trouble{
 		Kind: KindTopicDeleted, Title: "deleted on the source", Cause: "its records stay here, read-only, and it would be back after a failover",
 		Remedy: "Drop it with " + drop + ", or keep it and open it for writes.", Command: keep,

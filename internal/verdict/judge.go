@@ -62,12 +62,12 @@ func NotKnown(why string) Verdict {
 
 // withoutLedger leaves all other troubles out, because the leases and reports in an old view only seem to have expired.
 func withoutLedger(res *Result, f *Facts) *Result {
-	title := "destination not heard yet"
+	title := "destination not reached yet"
 	if !f.LedgerRead.IsZero() {
-		title = "destination unheard for " + Span(Age(f.LedgerRead, f.Now))
+		title = "destination unreachable for " + Span(Age(f.LedgerRead, f.Now))
 	}
 	if f.Now.Sub(f.LedgerRead) <= ReportLife {
-		title = "destination doesn't take this instance's lease"
+		title = "destination takes no writes to the ledger"
 	}
 	if f.LedgerGone {
 		title = "the ledger was deleted"
@@ -161,7 +161,7 @@ func (j *joined) uncovered(left []int) {
 	j.safe, j.AtLeast, j.BytesPerSecond = time.Time{}, true, -1
 	j.findings.join(Finding{Noun: "partition", Trouble: Trouble{
 		Kind: KindUnmeasured, Blocks: true, Count: n, Title: "not measured",
-		Cause:  "no instance reports on them: they are changing hands, or their owner lacks this mirror or runs an older release",
+		Cause:  "no instance reports on them: they are moving to another instance, or theirs lacks this mirror or runs an older release",
 		Remedy: "If this lasts, give all instances the same mirrors and release.", Command: "lockstep instances",
 	}})
 }
@@ -204,7 +204,7 @@ func (j *joined) figures(now time.Time) {
 func (j *joined) sourceAway() {
 	j.findings = slices.DeleteFunc(j.findings, func(f Finding) bool { return f.Kind == KindSource })
 	t := Trouble{
-		Kind: KindSourceGone, Blocks: true, Title: "source unheard", Cause: j.away, Command: checkCommand,
+		Kind: KindSourceGone, Blocks: true, Title: "source unreachable", Cause: j.away, Command: checkCommand,
 		Remedy: "If only the link is down, mend that: mirroring then goes on by itself.",
 	}
 	if j.UnheardSeconds >= 0 {
@@ -233,7 +233,7 @@ func (j *joined) decide(findings Findings) {
 		}
 	}
 	c := j.census
-	failover := "lockstep stop " + c.Flag + " --all"
+	failover := "lockstep failover " + c.Flag + " --all"
 	if c.Front {
 		failover = "lockstep switch " + c.Flag
 	}
@@ -255,7 +255,7 @@ func (j *joined) decide(findings Findings) {
 		j.State, j.Text = SourceGone, strings.ToUpper(gone[:1])+gone[1:]+": "+j.costInSilence()+also(blockers)
 		j.Advice, j.Command = "If the source is down for its clients too, fail over now:", failover
 	case len(blockers) > 0:
-		j.State, j.Text = NotNow, "Not now: "+listed(blockers)+"; "+j.costAtLeast()
+		j.State, j.Text = NotNow, "Not ready to fail over: "+listed(blockers)+"; "+j.costAtLeast()
 	default:
 		j.State, j.Text = Ready, j.ready()
 		j.Advice, j.Command = "The source still answers. If you want to fail over, this catches up first:", failover

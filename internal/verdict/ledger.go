@@ -110,12 +110,12 @@ func (c *Census) diagnose(e Entry) Trouble {
 		t.Title, t.Cause = "can't follow the other cluster", r.Error
 	case e.Kept:
 		t.Title, t.Cause = "STOPPED since the clients left", "this cluster was lost then, and may have records that the other one lacks"
-		t.Remedy, t.Command = "Append its late records at the other Lockstep, because a start cuts them here. Then start the mirror.", "lockstep start "+c.Flag+" --all"
+		t.Remedy, t.Command = "Append its late records at the other Lockstep, because a failback cuts them here. Then fail back.", "lockstep failback "+c.Flag+" --all"
 	case e.Held:
 		t.Title, t.Cause, t.Command = "held by a switch", "clients can't write to them until the switch is decided", "lockstep switch --check "+c.Flag
 	case r.State == epoch.StateStopped:
 		t = Trouble{
-			Kind: KindLate, Title: "with late records on the source", Cause: "the stop left them behind, or somebody still writes to the old cluster",
+			Kind: KindLate, Title: "with late records on the source", Cause: "the failover left them behind, or somebody still writes to the old cluster",
 			Remedy: "Move that producer here, then export or append its records.", Command: "lockstep late list " + c.Flag,
 		}
 	case r.State == epoch.StateFailed:
@@ -125,7 +125,7 @@ func (c *Census) diagnose(e Entry) Trouble {
 		t.Kind, t.Title, t.Cause = KindPaused, "PAUSED", "nothing is copied since the pause by "+Requester(e.Command)
 		t.Remedy, t.Command = "Resume them, unless the pause keeps bad records out.", "lockstep resume --topic "+e.Topic
 	case r.State == epoch.StateStopping:
-		t.Title, t.Cause = "STOPPING", "the stop by "+Requester(e.Command)+" is under way"
+		t.Title, t.Cause = "STOPPING", "the failover by "+Requester(e.Command)+" is under way"
 	case len(e.WaitingFor) > 0:
 		t.Cause = fmt.Sprintf("they wait until instance %s has seen their cut", strings.Join(e.WaitingFor, ", "))
 		t.Remedy, t.Command = "Start that instance, or forget it if it is gone for good.", "lockstep instances"

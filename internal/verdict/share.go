@@ -1,10 +1,10 @@
 package verdict
 
 import (
-	"fmt"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
@@ -176,7 +176,7 @@ func bestOf(reports []*Report, mirror string, home int32, n int) (best Share) {
 	return best
 }
 
-func nameOf(p *ledger.Partition) string { return fmt.Sprintf("%s-%d", p.Topic, p.Partition) }
+func nameOf(p *ledger.Partition) string { return partkey.Of(p.Topic, p.Partition).String() }
 
 // Add adds two figures. The sum is unknown if either is.
 func Add[N int64 | float64](a, b N) N {

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"unicode"
 
+	"github.com/lockstep-kafka/lockstep/internal/plain"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
@@ -81,7 +82,7 @@ func (fs *Findings) Add(noun, name string, t Trouble) {
 	if noun != "" {
 		t.Count, t.Where = 1, []string{name}
 	}
-	t.Cause = strings.ReplaceAll(t.Cause, "context deadline exceeded", "no answer in time")
+	t.Cause = plain.Cause(t.Cause)
 	if len(t.Cause) > maxText {
 		t.Cause = strings.ToValidUTF8(t.Cause[:maxText], "") + "…"
 	}

@@ -83,9 +83,10 @@ func (w *world) restart() {
 func TestWords(t *testing.T) {
 	const (
 		well = "Ready to fail over: loses at most 0.4 s (12 records, 3 KB) of 2 topics; groups "
-		cost = "; would lose at least 12 records (3 KB) and at most "
-		gone = "Source unheard for 12 s: a failover loses what the source has taken since, and %s before that in the worst of 2 topics; %s"
-		back = "groups go back at most %s before the silence"
+		cost = "; a failover would lose at least 12 records (3 KB), and at most the last "
+		gone = "Source unreachable for 12 s: a failover loses what was not mirrored by then, and any later writes. At its last answer, %s; %s"
+		slow = "the slowest of 2 topics was at most %s behind"
+		back = "group offsets were at most %s behind"
 	)
 	check := func(name string, state State, text string, change func(*world)) {
 		t.Run(name, func(t *testing.T) {
@@ -99,38 +100,38 @@ func TestWords(t *testing.T) {
 	}
 	check("well", Ready, well+"go back at most 0.9 s", func(*world) {})
 	check("groups off", Ready, well+"are not mirrored", func(w *world) { w.a.Groups, w.b.Groups = Groups{Off: true}, Groups{Off: true} })
-	check("groups unknown", NotNow, "Not now: group offsets not in step"+cost+"0.4 s of 2 topics", func(w *world) { w.b.Groups = Groups{} })
-	check("failed", NotNow, "Not now: 4 partitions FAILED"+cost+"0.4 s of 2 topics", func(w *world) {
+	check("groups unknown", NotNow, "Not ready to fail over: group offsets not in step"+cost+"0.4 s of writes", func(w *world) { w.b.Groups = Groups{} })
+	check("failed", NotNow, "Not ready to fail over: 4 partitions FAILED"+cost+"0.4 s of writes", func(w *world) {
 		w.each(func(r *Reading) {
 			r.Entry.Record.State, r.Entry.Record.Error = epoch.StateFailed, fmt.Sprint("offset ", r.Entry.Home)
 		})
 	})
-	check("two causes", NotNow, "Not now: 2 partitions FAILED"+cost+"0.4 s of 2 topics", func(w *world) {
+	check("two causes", NotNow, "Not ready to fail over: 2 partitions FAILED"+cost+"0.4 s of writes", func(w *world) {
 		for i, cause := range []string{"one cause", "another"} {
 			w.a.Partitions[i].Entry.Record.State, w.a.Partitions[i].Entry.Record.Error = epoch.StateFailed, cause
 		}
 	})
-	check("a writer past the proxy", NotNow, "Not now: 1 partition written to past the proxy"+cost+"0.4 s of 2 topics", func(w *world) { w.b.Partitions[0].Direct = ago(9) })
+	check("a writer past the proxy", NotNow, "Not ready to fail over: 1 partition written to past the proxy"+cost+"0.4 s of writes", func(w *world) { w.b.Partitions[0].Direct = ago(9) })
 	check("one that has ended", Ready, well+"go back at most 0.9 s; see 1 warning", func(w *world) { w.b.Partitions[0].Direct = ago(301) })
 	check("one of long ago", Ready, well+"go back at most 0.9 s", func(w *world) { w.b.Partitions[0].Direct = ago(3601) })
 	check("the source's retention was faster", Ready, well+"go back at most 0.9 s; see 1 warning", func(w *world) { w.b.Partitions[0].Removed = ago(9) })
-	check("another instance's own trouble", NotNow, "Not now: 1 instance with a broken file"+cost+"0.4 s of 2 topics", func(w *world) {
+	check("another instance's own trouble", NotNow, "Not ready to fail over: 1 instance with a broken file"+cost+"0.4 s of writes", func(w *world) {
 		w.after = func(f *Facts) {
 			f.Reports[1].Findings.Add("instance", "b", Trouble{Blocks: true, Title: "with a broken file"})
 		}
 	})
-	check("far behind", NotNow, "Not now: 1 partition behind"+cost+"31 s of 2 topics", func(w *world) { w.b.Partitions[1].Safe = ago(30.1) })
-	check("first copy", NotNow, "Not now: 1 partition behind; would lose at least 12 records (3 KB) of 2 topics", func(w *world) {
+	check("far behind", NotNow, "Not ready to fail over: 1 partition behind"+cost+"31 s of writes", func(w *world) { w.b.Partitions[1].Safe = ago(30.1) })
+	check("first copy", NotNow, "Not ready to fail over: 1 partition behind; a failover would lose at least 12 records (3 KB)", func(w *world) {
 		w.b.Partitions[1].Safe = time.Time{}
 	})
-	check("full disk", NotNow, "Not now: 1 partition can't be written to the destination"+cost+"5.0 s of 2 topics", func(w *world) {
+	check("full disk", NotNow, "Not ready to fail over: 1 partition can't be written to the destination"+cost+"5.0 s of writes", func(w *world) {
 		w.b.Partitions[0].Safe, w.b.Partitions[0].DestinationError = ago(5), "KAFKA_STORAGE_ERROR"
 	})
-	check("deleted", NotNow, "Not now: 1 partition missing on the source"+cost+"0.4 s of 2 topics", func(w *world) { w.b.Partitions[0].Unlisted = true })
-	check("an older release", NotNow, "Not now: 2 partitions not measured; would lose at least 6 records (1.5 KB) of 2 topics", func(w *world) {
+	check("deleted", NotNow, "Not ready to fail over: 1 partition missing on the source"+cost+"0.4 s of writes", func(w *world) { w.b.Partitions[0].Unlisted = true })
+	check("an older release", NotNow, "Not ready to fail over: 2 partitions not measured; a failover would lose at least 6 records (1.5 KB)", func(w *world) {
 		w.after = func(f *Facts) { f.Reports = f.Reports[:1] }
 	})
-	check("a silent instance", NotNow, "Not now: instance b silent for 6.0 s; would lose at least 6 records (1.5 KB) and at most 9.0 s of 2 topics", func(w *world) {
+	check("a silent instance", NotNow, "Not ready to fail over: instance b silent for 6.0 s; a failover would lose at least 6 records (1.5 KB), and at most the last 9.0 s of writes", func(w *world) {
 		w.b.Partitions[0].Stored = ago(9)
 		w.after = func(f *Facts) { f.Reports[1].At = ago(6) }
 	})
@@ -139,12 +140,12 @@ func TestWords(t *testing.T) {
 			f.Reports = append(f.Reports, &Report{Instance: "old", At: ago(9), Shares: f.Reports[0].Shares})
 		}
 	})
-	check("one instance is cut off", NotNow, "Not now: 2 partitions can't be read from the source; would lose at least 6 records (1.5 KB) and at most 13 s of 2 topics",
+	check("one instance is cut off", NotNow, "Not ready to fail over: 2 partitions can't be read from the source; a failover would lose at least 6 records (1.5 KB), and at most the last 13 s of writes",
 		func(w *world) { silence(&w.a) })
-	check("source gone", SourceGone, fmt.Sprintf(gone, "at most 0.4 s", fmt.Sprintf(back, "1.0 s")), func(w *world) { silence(&w.a, &w.b) })
-	check("wrong password", NotNow, "Not now: source can't be used; would lose at most 13 s of 2 topics", func(w *world) { silence(&w.a, &w.b); w.a.Alive = true })
-	check("restarted", SourceGone, fmt.Sprintf(gone, "at most 2.0 s", fmt.Sprintf(back, "2.0 s")), (*world).restart)
-	check("a new partition inherits nothing", SourceGone, fmt.Sprintf(gone, "an unknown time", "how far groups go back is unknown"), func(w *world) {
+	check("source gone", SourceGone, fmt.Sprintf(gone, fmt.Sprintf(slow, "0.4 s"), fmt.Sprintf(back, "1.0 s")), func(w *world) { silence(&w.a, &w.b) })
+	check("wrong password", NotNow, "Not ready to fail over: source can't be used; a failover would lose at most the last 13 s of writes", func(w *world) { silence(&w.a, &w.b); w.a.Alive = true })
+	check("restarted", SourceGone, fmt.Sprintf(gone, fmt.Sprintf(slow, "2.0 s"), fmt.Sprintf(back, "2.0 s")), (*world).restart)
+	check("a new partition inherits nothing", SourceGone, fmt.Sprintf(gone, "it is not known how far the slowest of 2 topics was behind", "how far groups go back is unknown"), func(w *world) {
 		w.restart()
 		w.a.Partitions[1].Entry.Checkpoint = nil
 	})
@@ -153,7 +154,7 @@ func TestWords(t *testing.T) {
 		w.each(func(r *Reading) { r.Entry.Record.State = epoch.StateStopped })
 	})
 	check("nothing", Unknown, "Not known: no partition is mirrored", func(w *world) { w.a.Partitions, w.b.Partitions = nil, nil })
-	check("old ledger", Unknown, "Not known: destination unheard for 7.0 s; this instance can't fail over", func(w *world) {
+	check("old ledger", Unknown, "Not known: destination unreachable for 7.0 s; this instance can't fail over", func(w *world) {
 		w.after = func(f *Facts) { f.LedgerRead = ago(7) }
 	})
 }
@@ -180,7 +181,7 @@ func TestSeveralMirrors(t *testing.T) {
 	second := *f.Mirrors[0]
 	second.Name = "dc2"
 	f.Mirrors = append(f.Mirrors, &second)
-	require.Equal(t, "Not now: 4 partitions not measured; the loss is unknown (mirror dc2)", Judge(f).Text)
+	require.Equal(t, "Not ready to fail over: 4 partitions not measured; the loss is unknown (mirror dc2)", Judge(f).Text)
 	for _, r := range f.Reports {
 		r.Shares["dc2"] = r.Shares["dc1"]
 	}

@@ -62,18 +62,18 @@ func (v *Verdict) amount() string {
 	return " (" + s + ")"
 }
 
-func (v *Verdict) groupsBack(seconds float64, from string) string {
+func (v *Verdict) groupsBack(seconds float64, format string) string {
 	switch {
 	case v.GroupsOff:
 		return "groups are not mirrored"
 	case seconds < 0:
 		return "how far groups go back is unknown"
 	}
-	return "groups go back at most " + Span(seconds) + from
+	return fmt.Sprintf(format, Span(seconds))
 }
 
 func (v *Verdict) ready() string {
-	return fmt.Sprintf("Ready to fail over: loses at most %s%s of %s; %s", Span(v.LossSeconds), v.amount(), plural.Of(v.Topics, "topic"), v.groupsBack(v.GroupsBackSeconds, ""))
+	return fmt.Sprintf("Ready to fail over: loses at most %s%s of %s; %s", Span(v.LossSeconds), v.amount(), plural.Of(v.Topics, "topic"), v.groupsBack(v.GroupsBackSeconds, "groups go back at most %s"))
 }
 
 func (v *Verdict) costAtLeast() string {
@@ -86,25 +86,26 @@ func (v *Verdict) costAtLeast() string {
 		bounds = append(bounds, s)
 	}
 	if v.LossSeconds >= 0 {
-		bounds = append(bounds, "at most "+Span(v.LossSeconds))
+		bounds = append(bounds, "at most the last "+Span(v.LossSeconds)+" of writes")
 	}
 	if len(bounds) == 0 {
 		return "the loss is unknown"
 	}
-	return "would lose " + strings.Join(bounds, " and ") + " of " + plural.Of(v.Topics, "topic")
+	return "a failover would lose " + strings.Join(bounds, ", and ")
 }
 
 // costInSilence counts back from the source's last answer, because a dead source takes no more records.
 func (j *joined) costInSilence() string {
-	loss, where := "an unknown time", plural.Of(j.Topics, "topic")
-	if s := Age(j.safe, j.heard); s >= 0 {
-		loss = "at most " + Span(s)
-	}
+	who := "the topic"
 	if j.Topics > 1 {
-		where = "the worst of " + where
+		who = "the slowest of " + plural.Of(j.Topics, "topic")
 	}
-	return fmt.Sprintf("a failover loses what the source has taken since, and %s before that in %s%s; %s",
-		loss, where, j.amount(), j.groupsBack(Age(j.groups.Safe, j.heard), " before the silence"))
+	lag := "it is not known how far " + who + " was behind"
+	if s := Age(j.safe, j.heard); s >= 0 {
+		lag = who + " was at most " + Span(s) + " behind"
+	}
+	return fmt.Sprintf("a failover loses what was not mirrored by then%s, and any later writes. At its last answer, %s; %s",
+		j.amount(), lag, j.groupsBack(Age(j.groups.Safe, j.heard), "group offsets were at most %s behind"))
 }
 
 func failedOver(topics int, late int64) string {

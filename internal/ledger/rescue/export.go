@@ -196,10 +196,10 @@ func (p *imported) judge(ctx context.Context, x *Export, logs []*physical, trust
 	err := at.each(ctx, max(from, at.start), at.end, readBytes, func(b protocol.Batch) error {
 		switch h := logread.Header(b); {
 		case h.Flags&epoch.FlagHidden != 0, !h.Stamped && !h.Control && open.Kind == epoch.Mirrored:
-			return fmt.Errorf("it was stopped, rewritten or written to directly after the export, at the brokers' offset %d", h.P)
+			return fmt.Errorf("it was failed over, rewritten or written to directly after the export, at the brokers' offset %d", h.P)
 		case !h.Stamped:
 		case later(h.Gen, l.LastGen):
-			return fmt.Errorf("it has begun a new generation after the export, at the brokers' offset %d", h.P)
+			return fmt.Errorf("its mirroring was restarted or cut after the export, at the brokers' offset %d", h.P)
 		case open.Kind == epoch.Mirrored && h.Gen == open.Gen:
 			if unseen = false; h.Epoch > l.Chain.Newest() { // the generation has lasted through whatever is gone
 				*l = *l.WithEpoch(h.Epoch, h.V).Raised(h.Epoch, at.Epoch, epoch.FenceHeadroom)
@@ -208,7 +208,7 @@ func (p *imported) judge(ctx context.Context, x *Export, logs []*physical, trust
 		return nil
 	})
 	if err == nil && unseen && !trust {
-		return errors.New("retention has removed batches that were written after the export: add --trust if it was neither stopped nor started since")
+		return errors.New("retention has removed batches that were written after the export: add --trust if it has had no failover or failback since")
 	}
 	if r := p.record; r.Shadow != nil {
 		r.Log.Bump, r.Log.MaxEpoch = l.Bump, l.MaxEpoch

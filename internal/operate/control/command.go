@@ -191,13 +191,13 @@ func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 	switch r.Verb {
 	case Start:
 		fits = func(st ledger.State) bool { return epoch.CanStart(st) }
-		remedy = "start needs every selected partition STOPPED: select less, or run `lockstep stop " + r.String() + "` first; PAUSED ones go on with `lockstep resume " + r.String() + "`"
+		remedy = "a failback needs every selected partition STOPPED: select less, or run `lockstep failover " + r.String() + "` first; PAUSED ones go on with `lockstep resume " + r.String() + "`"
 	case Pause:
 		fits = func(st ledger.State) bool { return epoch.CanPause(st) }
 		remedy = "pause needs every selected partition MIRRORING: wait for those on the way, run `lockstep recover " + r.String() + "` for FAILED ones, or select less"
 	case Resume:
 		fits = func(st ledger.State) bool { return epoch.CanResume(st) }
-		remedy = "resume needs every selected partition PAUSED: STOPPED ones take `lockstep start " + r.String() + "`"
+		remedy = "resume needs every selected partition PAUSED: STOPPED ones take `lockstep failback " + r.String() + "`"
 	case Stop:
 		fits = func(st ledger.State) bool { return st != stateUnreadable && st != epoch.StateUnknown }
 		remedy = "the ledger entries of these can't be read: see docs/troubleshooting.md, \"The ledger topic is lost or unreadable\""
@@ -215,7 +215,7 @@ func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 		}
 	}
 	if len(bad) > aside || aside > 0 && aside == len(found) {
-		return &Error{Kind: Refused, Text: fmt.Sprintf("%s is refused: of %d selected partitions %d are in a state that does not allow it", r.Verb, len(found), len(bad)), Remedy: remedy, Partitions: bad}
+		return &Error{Kind: Refused, Text: fmt.Sprintf("%s is refused: of %d selected partitions %d are in a state that does not allow it", r.Verb.Name(), len(found), len(bad)), Remedy: remedy, Partitions: bad}
 	}
 	return nil
 }
@@ -314,7 +314,7 @@ func (s *Service) await(ctx context.Context, r Request, found []*ledger.Partitio
 			now = append(now, cur)
 			o, text := outcome(r.Verb, cur, seqs[name(p)])
 			if o == OutcomeWaiting && goals[r.Verb] == epoch.StateMirroring && fate.Orphan(s.o.View, p.Topic) != nil {
-				o, text = OutcomeFailed, "the source has deleted the topic: `lockstep stop` keeps its copy and opens it for writes"
+				o, text = OutcomeFailed, "the source has deleted the topic: `lockstep failover` keeps its copy and opens it for writes"
 			}
 			outs[i] = Outcome{Outcome: o, Text: text}
 			failed = failed || o == OutcomeFailed
@@ -359,7 +359,7 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 		if catchesUp(p) {
 			return OutcomeWaiting, "" // its description says so
 		}
-		return OutcomeWaiting, "the instance that owns it has not handled the command yet"
+		return OutcomeWaiting, "the instance that mirrors it has not handled the command yet"
 	}
 	c := p.Command
 	if seq == 0 && r.State == epoch.StateFailed { // it got no command
@@ -404,7 +404,7 @@ func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 		}
 	}
 	if len(bad) > 0 {
-		return nil, &Error{Kind: Refused, Text: fmt.Sprintf("mirror %s has %s not STOPPED", r.Mirror, plural.Of(len(bad), "partition")), Remedy: "`lockstep stop --mirror " + r.Mirror + " --all` first", Partitions: bad}
+		return nil, &Error{Kind: Refused, Text: fmt.Sprintf("mirror %s has %s not STOPPED", r.Mirror, plural.Of(len(bad), "partition")), Remedy: "`lockstep failover --mirror " + r.Mirror + " --all` first", Partitions: bad}
 	}
 	if old := s.o.View.MirrorSettings(r.Mirror); !r.Poll && (old == nil || !old.Deleted) {
 		if err := s.change(ctx, r.Mirror, r.By, func(m *ledger.MirrorSettings) { m.Deleted = true }); err != nil {
@@ -430,7 +430,7 @@ func (s *Service) revive(ctx context.Context, r Request, found []*ledger.Partiti
 	for m := range mirrors {
 		if old := s.o.View.MirrorSettings(m); old != nil && old.Deleted {
 			if !slices.ContainsFunc(s.Declared(), func(x Mirror) bool { return x.Name == m }) {
-				return &Error{Kind: Refused, Text: fmt.Sprintf("mirror %s was deleted, and this instance's configuration does not declare it", m), Remedy: "declare it under mirrors and restart, then start it"}
+				return &Error{Kind: Refused, Text: fmt.Sprintf("mirror %s was deleted, and this instance's configuration does not declare it", m), Remedy: "declare it under mirrors and restart, then run this again"}
 			}
 			if err := s.change(ctx, m, r.By, func(x *ledger.MirrorSettings) { x.Deleted = false }); err != nil {
 				return err

@@ -78,7 +78,7 @@ func (s *Service) drop(ctx context.Context, f fate.Fate) error {
 
 // notDeleted refuses a request that names any other topics than those in found.
 func notDeleted(r Request, found []*fate.Fate) error {
-	const remedy = "to end mirroring of a topic, stop it and exclude it in the configuration; a STOPPED topic is deleted with Kafka's own tools"
+	const remedy = "to end mirroring of a topic, fail it over and exclude it in the configuration; a STOPPED topic is deleted with Kafka's own tools"
 	for _, topic := range r.Topics {
 		if !slices.ContainsFunc(found, func(f *fate.Fate) bool { return f.Topic == topic }) {
 			return &Error{Kind: BadRequest, Text: fmt.Sprintf("delete is for a mirror as a whole, or for mirrored topics that the source has deleted, and %s is not known to be one", Quote(topic)), Remedy: remedy}

@@ -30,7 +30,7 @@ func (s *Service) Preview(ctx context.Context, r Request) (*Preview, error) {
 	if err := s.allowed(r, found); err != nil {
 		return nil, err
 	}
-	out, topics := &Preview{Command: "lockstep " + string(r.Verb) + " " + r.String()}, map[string]bool{}
+	out, topics := &Preview{Command: "lockstep " + r.Verb.Name() + " " + r.String()}, map[string]bool{}
 	for _, p := range found {
 		if stateOf(p) != goals[r.Verb] {
 			topics[p.Topic] = true
@@ -40,7 +40,7 @@ func (s *Service) Preview(ctx context.Context, r Request) (*Preview, error) {
 	out.Topics = len(topics)
 	which := plural.Of(out.Partitions, "partition") + " of " + plural.Of(out.Topics, "topic")
 	if r.Verb == Start {
-		s.previewStart(ctx, found, which, out)
+		s.previewStart(ctx, r.Selection, found, which, out)
 		return out, nil
 	}
 	out.Effects = map[Verb][]string{
@@ -48,9 +48,9 @@ func (s *Service) Preview(ctx context.Context, r Request) (*Preview, error) {
 		Resume: {"Lockstep goes on copying " + which + " from where it paused."},
 		Stop: {
 			"Mirroring ends for " + which + ", and clients may then write here.",
-			"If the source answers, Lockstep first copies all that it has, new topics included. If not, Lockstep stops with what is here.",
-			"No client is moved. What the source takes afterwards stays there.",
-			"Once clients have written here, only a failback undoes this without loss.",
+			"If the source answers, Lockstep first copies all that it has, new topics included. If not, it fails over with what is here.",
+			"No client is moved. What is written to the source afterwards stays there.",
+			"Once clients have written here, going back without loss needs a mirror in the other direction.",
 		},
 	}[r.Verb]
 	return out, nil

@@ -24,8 +24,7 @@ const sharedPatience = 5 * time.Second
 
 // previewStart says how much a start would cut. Where the source can't say what it has, everything that was written
 // here counts.
-func (s *Service) previewStart(ctx context.Context, found []*ledger.Partition, which string, out *Preview) {
-	out.Effects = []string{"Lockstep mirrors " + which + " again, and refuses clients' writes to them."}
+func (s *Service) previewStart(ctx context.Context, sel Selection, found []*ledger.Partition, which string, out *Preview) {
 	found = slices.DeleteFunc(slices.Clone(found), func(p *ledger.Partition) bool {
 		return p.Record != nil && p.Record.State != epoch.StateStopped
 	})
@@ -58,21 +57,22 @@ func (s *Service) previewStart(ctx context.Context, found []*ledger.Partition, w
 	}
 	switch amount := plural.Of(offsets, "offset"); {
 	case len(out.Cuts) == 0 && refused == 0:
-		out.Effects = append(out.Effects, "It cuts nothing, because the source has all that is here.")
+		out.Effects = append(out.Effects, "A failback here cuts nothing, because the source has all that is here.")
 	case offsets > 0 && err != nil:
-		out.Effects = append(out.Effects, fmt.Sprintf("It cuts up to %s that clients have written here. The source can't say which of them it has: %v.", amount, err))
+		out.Effects = append(out.Effects, fmt.Sprintf("A failback here cuts up to %s that clients have written. The source can't say which of them it has: %v.", amount, err))
 	case offsets > 0:
-		out.Effects = append(out.Effects, "It cuts "+amount+" that the source does not have.")
+		out.Effects = append(out.Effects, "A failback here cuts "+amount+" that the source does not have.")
 	}
 	if unknown > 0 {
-		out.Effects = append(out.Effects, "It is not known how much it cuts from "+plural.Of(unknown, "partition")+".")
+		out.Effects = append(out.Effects, "It is not known how much a failback cuts from "+plural.Of(unknown, "partition")+".")
 	}
 	if refused > 0 {
-		out.Effects = append(out.Effects, "It is refused for "+plural.Of(refused, "partition")+", because the source mirrors from here or is read past its proxy.")
+		out.Effects = append(out.Effects, "A failback is refused for "+plural.Of(refused, "partition")+", because the source mirrors from here or is read past its proxy.")
 	}
+	out.Effects = append(out.Effects, "Lockstep then mirrors "+which+" again, and refuses clients' writes to them.")
 	if len(out.Cuts) > 0 {
-		out.Effects = append(out.Effects, "To take these records back to the source, leave this side as it is. Let a Lockstep in front of the source mirror "+
-			"from here, and run lockstep failover there when it has caught up (docs/failback.md).")
+		out.Effects = append(out.Effects, "If clients are to take these records back to the source, change nothing here. Let a Lockstep in front of the source "+
+			"mirror from here (docs/failback.md). When it has caught up, run this there:", "lockstep failover "+sel.String())
 	}
 }
 

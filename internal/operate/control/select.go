@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
@@ -69,8 +70,12 @@ const (
 
 func (e *Error) Error() string {
 	s := e.Text
+	const most = 5
 	if len(e.Partitions) > 0 {
-		s += ":\n  " + strings.Join(e.Partitions, "\n  ")
+		s += ":\n  " + strings.Join(e.Partitions[:min(len(e.Partitions), most)], "\n  ")
+	}
+	if more := len(e.Partitions) - most; more > 0 {
+		s += fmt.Sprintf("\n  … and %d more", more)
 	}
 	if e.Remedy != "" {
 		s += "\n" + e.Remedy
@@ -191,4 +196,4 @@ func stateOf(p *ledger.Partition) ledger.State {
 // be read.
 const stateUnreadable ledger.State = "UNREADABLE"
 
-func name(p *ledger.Partition) string { return fmt.Sprintf("%s-%d", p.Topic, p.Partition) }
+func name(p *ledger.Partition) string { return partkey.Of(p.Topic, p.Partition).String() }

@@ -193,7 +193,7 @@ func (rep *StopReport) takeOutNewcomers(found []*ledger.Partition, answers map[s
 	}
 	for _, p := range newcomers {
 		if rep.LeftOut[p.Topic] == "" {
-			rep.LeftOut[p.Topic] = "it has partitions that appeared during the stop and are not stopped: run the stop again"
+			rep.LeftOut[p.Topic] = "it has partitions that appeared meanwhile and take no writes yet: run the failover again"
 		}
 	}
 	for _, a := range answers {

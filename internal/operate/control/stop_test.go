@@ -52,7 +52,7 @@ func TestStopWaitsForTheSourcesTopics(t *testing.T) {
 	require.Equal(t, [2]bool{false, false}, after(ledger.StopTopics{New: map[string]int32{"b": 1}}), "the view doesn't have b yet")
 	s.partition("later", 0, epoch.StateMirroring)
 	require.Equal(t, [2]bool{true, false}, after(ledger.StopTopics{}))
-	require.Contains(t, res.LeftOut["later"], "appeared during the stop")
+	require.Contains(t, res.LeftOut["later"], "appeared meanwhile")
 }
 
 // Beside an instance of an older release, a stop writes only what that can read.

@@ -26,23 +26,23 @@ func (s *Service) switchAllows(r Request, found []*ledger.Partition) error {
 		case r.Poll || r.Verb == Recover || ledger.DrillTopic(p.Topic):
 		case !st.Settled():
 			return &Error{
-				Kind: Refused, Text: fmt.Sprintf("%s is refused: the switch of mirror %s is %s", r.Verb, mirror, st.State()),
+				Kind: Refused, Text: fmt.Sprintf("%s is refused: the switch of mirror %s is under way", r.Verb.Name(), mirror),
 				Remedy: "wait for its end; if the source is lost, run `lockstep switch --mirror " + mirror + " --source-lost`",
 			}
 		case r.Verb == Start && st.Side == epoch.SideDestination:
 			return &Error{
-				Kind: Refused, Text: fmt.Sprintf("start is refused: the clients of mirror %s were switched here, and it would cut their records", mirror),
-				Remedy: "`lockstep switch --mirror " + mirror + " --back` moves them to the source and starts the mirror",
+				Kind: Refused, Text: fmt.Sprintf("failback is refused: the clients of mirror %s were switched here, and it would cut their records", mirror),
+				Remedy: "`lockstep switch --mirror " + mirror + " --back` moves them to the source, and mirrors that again",
 			}
 		case r.Verb == Stop && r.All && st.Side == epoch.SideSource && s.hasFront(mirror):
 			return &Error{
-				Kind: Refused, Text: fmt.Sprintf("stop is refused: the front of mirror %s would go on writing to the source", mirror),
+				Kind: Refused, Text: fmt.Sprintf("failover is refused: the front of mirror %s would go on writing to the source", mirror),
 				Remedy: "run `lockstep switch --mirror " + mirror + "`, with --source-lost if the source is gone",
 			}
 		case r.Verb == Stop && s.o.View.Held(p):
 			return &Error{
-				Kind: Refused, Text: fmt.Sprintf("%s is stopped already, but takes no writes while the clients of mirror %s are on the source", name(p), mirror),
-				Remedy: "`lockstep start --mirror " + mirror + " --all` mirrors the source again, so that a switch can bring them here",
+				Kind: Refused, Text: fmt.Sprintf("%s is STOPPED already, but takes no writes while the clients of mirror %s are on the source", name(p), mirror),
+				Remedy: "`lockstep failback --mirror " + mirror + " --all` mirrors the source again, so that a switch can bring them here",
 			}
 		}
 	}

@@ -172,14 +172,14 @@ func (a *arrival) catchUp(ctx context.Context) error {
 		}
 	}
 	if err := a.s.o.Writer.PutCommands(ctx, a.commands...); err != nil {
-		return fmt.Errorf("store the stop in the ledger: %w", err)
+		return fmt.Errorf("store the failover in the ledger: %w", err)
 	}
 	return a.await(ctx, "has not caught up", func(*ledger.Partition) bool { return true })
 }
 
 func (a *arrival) awaitStop(ctx context.Context) error {
 	// One broken partition must not keep the clients of all others on a lost source.
-	return a.await(ctx, "has not stopped", func(p *ledger.Partition) bool {
+	return a.await(ctx, "has not failed over", func(p *ledger.Partition) bool {
 		failed := p.Record.State == epoch.StateFailed
 		if failed && a.force && !a.st.Lost {
 			a.goWithout(keyOf(p))
@@ -313,12 +313,12 @@ func (a *arrival) describe() {
 			open[t.Producer] = true
 		}
 	}
-	a.Data = plural.Of(len(parts), "partition") + " stopped"
+	a.Data = plural.Of(len(parts), "partition") + " failed over"
 	switch {
 	case a.st.Lost:
 		a.Data += ". " + loss(parts)
 		if n := len(a.commands) - len(parts); n > 0 {
-			a.Warnings = append(a.Warnings, plural.Of(n, "partition")+" could not be stopped or had mirrored nothing; `lockstep describe` shows which")
+			a.Warnings = append(a.Warnings, plural.Of(n, "partition")+" could not fail over or had mirrored nothing; `lockstep describe` shows which")
 		}
 	case len(a.Warnings) > 0:
 		a.Data += "; the warnings say what stays behind."

@@ -204,7 +204,7 @@ func (s *Service) acknowledged(ctx context.Context, mirror string, st ledger.Swi
 		case st.Step == epoch.SwitchArmed:
 			err = fmt.Errorf("instance %s did not answer: upgrade it if it runs an earlier release, or run `%s` if it is gone for good", some(silent), forget(silent[0]))
 		default:
-			err = fmt.Errorf("instance %s did not finish its fence: it is cut off, or a broker has not answered its clients", some(silent))
+			err = fmt.Errorf("instance %s could not hold its clients back: it is cut off, or a broker has not answered its clients", some(silent))
 		}
 		return err == nil
 	})

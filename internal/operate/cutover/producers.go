@@ -48,7 +48,7 @@ func (a *attempt) handOver(ctx context.Context) (h handover, err error) {
 			return h, fmt.Errorf("it is not known which transactions are open: %w", err)
 		}
 		if len(h.aborted) > 0 && !a.req.AbortTransactions {
-			return h, fmt.Errorf("%s began just before the fence: try again, or abort it with --abort-transactions", some(h.aborted))
+			return h, fmt.Errorf("%s began just before the clients were held back: try again, or abort it with --abort-transactions", some(h.aborted))
 		}
 	}
 	// Nothing may keep clients on a lost source.

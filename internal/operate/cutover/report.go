@@ -9,6 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
 // reportSubject is the subject of the note with the last [Report]. Its id is the mirror.
@@ -119,7 +120,12 @@ func (a *attempt) watch() string {
 	case a.m.Watch <= 0:
 		return "Nothing watches the source, because watch_after_stop is off; `lockstep late list` finds records that are still written there."
 	}
-	return fmt.Sprintf("For %v, Lockstep counts the records that are still written to the source; `lockstep late list` shows them.", a.m.Watch)
+	const day = 24 * time.Hour
+	long := a.m.Watch.String()
+	if a.m.Watch%day == 0 {
+		long = plural.Of(int64(a.m.Watch/day), "day")
+	}
+	return fmt.Sprintf("For %s, Lockstep counts the records that are still written to the source; `lockstep late list` shows them.", long)
 }
 
 func command(mirror, flags string) string {

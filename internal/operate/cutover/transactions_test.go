@@ -80,7 +80,7 @@ func TestW18TransactionSlipsThroughBeforeTheFence(t *testing.T) {
 	require.NoError(t, late.EndTransaction(t.Context(), kgo.TryCommit))
 	require.NoError(t, late.BeginTransaction())
 	r.other.onFence(func(context.Context) error { r.write(late); return nil })
-	require.Contains(t, r.other.switches(Request{}, GivenUp).Why, `transaction "late" began just before the fence`)
+	require.Contains(t, r.other.switches(Request{}, GivenUp).Why, `transaction "late" began just before the clients were held back`)
 	r.other.onFence(nil)
 	r.settled(epoch.SideSource)
 }

@@ -1,7 +1,6 @@
 package cutover
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 
@@ -13,7 +12,7 @@ import (
 type without []string
 
 func (w without) has(k partkey.Key) bool {
-	_, found := slices.BinarySearch(w, fmt.Sprintf("%s-%d", k.Topic, k.Partition))
+	_, found := slices.BinarySearch(w, k.String())
 	return found
 }
 
@@ -34,7 +33,7 @@ func (a *attempt) without() (w without) {
 
 // goWithout adds a partition whose stop has failed, and names it in the report.
 func (a *arrival) goWithout(k partkey.Key) {
-	one := without{fmt.Sprintf("%s-%d", k.Topic, k.Partition)}
+	one := without{k.String()}
 	a.without = slices.Sorted(slices.Values(slices.Concat(a.without, one)))
 	a.Warnings = append(a.Warnings, one.warnings()...)
 }

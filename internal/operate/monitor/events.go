@@ -149,7 +149,7 @@ func (j *journal) observeMirror(m *verdict.Mirror, view *ledger.View, now time.T
 	unheard := time.Duration(m.UnheardSeconds * float64(time.Second))
 	if m.State == verdict.SourceGone && !s.gone {
 		s.gone = true
-		add(now.Add(-max(unheard, 0)), "source", "The source fell silent")
+		add(now.Add(-max(unheard, 0)), "source", "The source became unreachable")
 	} else if s.gone && unheard >= 0 && unheard < 2*time.Second {
 		s.gone = false
 		add(now, "source", "The source answers again")
@@ -188,7 +188,7 @@ func (j *journal) changed(s *seen, p *ledger.Partition, now time.Time) {
 	started := (stopped || was.State == epoch.StateStopped) && r.State != epoch.StateStopped && r.State != epoch.StateStopping
 	switch {
 	case started:
-		add(now, "start", "Mirroring was started"+by)
+		add(now, "start", "Mirroring began again after a failback"+by)
 	case r.State == epoch.StateFailed:
 		if now.Sub(s.failed) > failureSpan {
 			add(now, "failure", "Mirroring failed")

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/latenote"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
@@ -71,7 +72,7 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 			continue
 		}
 		if p.Lost() != nil {
-			f.Findings.Add("partition", fmt.Sprintf("%s-%d", p.Topic, p.Partition), verdict.Trouble{
+			f.Findings.Add("partition", partkey.Of(p.Topic, p.Partition).String(), verdict.Trouble{
 				Kind: verdict.KindLedger, Blocks: true, Title: "lost with the ledger", Cause: "the ledger was deleted, and only it knew their offsets, so clients are refused",
 				Remedy:  "Keep the topics, which may hold the only copy. Import an export of the ledger if there is one. Otherwise rebuild it.",
 				Command: "lockstep ledger rebuild",
@@ -79,7 +80,7 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 			continue
 		}
 		if r == nil {
-			f.Findings.Add("partition", fmt.Sprintf("%s-%d", p.Topic, p.Partition), verdict.Trouble{
+			f.Findings.Add("partition", partkey.Of(p.Topic, p.Partition).String(), verdict.Trouble{
 				Kind: verdict.KindFailed, Blocks: true, Title: "with an unreadable ledger entry", Cause: fmt.Sprint(p.Err),
 				Remedy: `See "The ledger topic is lost or unreadable" in docs/troubleshooting.md.`, Command: "lockstep describe --topic " + p.Topic,
 			})
@@ -96,7 +97,7 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 			if topic, unselected = p.Topic, mirrors != nil && mirrors.Unselected(r); unselected {
 				c.Findings.Add("topic", topic, verdict.Trouble{
 					Kind: verdict.KindConfig, Title: "no longer selected", Cause: "topics.include or topics.exclude leaves it out, so it is neither mirrored nor writable",
-					Remedy: "The verdict doesn't cover it. Select it again, or fail it over.", Command: "lockstep stop --topic " + topic,
+					Remedy: "The verdict doesn't cover it. Select it again, or fail it over.", Command: "lockstep failover --topic " + topic,
 				})
 			}
 		}

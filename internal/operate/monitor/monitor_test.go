@@ -69,7 +69,7 @@ func TestEventsOfAPartition(t *testing.T) {
 	step(func(r *ledger.Record) { r.Retries++ })
 	step(func(r *ledger.Record) { r.State, r.Left = epoch.StateStopped, &ledger.Left{At: time.Now()} }, "Failed over by ann@host")
 	step(func(r *ledger.Record) { r.State, r.Cut = epoch.StateMirroring, &ledger.Cut{From: 3, End: 9} },
-		"Mirroring was started by ann@host", "Records that the source lacks were cut")
+		"Mirroring began again after a failback by ann@host", "Records that the source lacks were cut")
 }
 
 func TestOnlyUnneededReportsAreDeleted(t *testing.T) {

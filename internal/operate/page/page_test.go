@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/testbrowser"
@@ -93,7 +94,7 @@ func TestOnlyTheRightTokenActs(t *testing.T) {
 	o.signIn("act")
 	o.act("pause", "stops copying 25 partitions of 1 topic", "Done: 25 of 25")
 	require.NoError(t, s.write(t.Context(), s.topics[0], 3, 12))
-	o.Shows("#verdict h1", `^Not now: 25 partitions PAUSED; would lose at least 12 records and at most [\d.]+ s of 1 topic$`)
+	o.Shows("#verdict h1", `^Not ready to fail over: 25 partitions PAUSED; a failover would lose at least 12 records, and at most the last [\d.]+ s of writes$`)
 	o.Shows(".trouble code", "^lockstep resume --mirror dc1 --all$")
 	o.picture("not-now", false)
 	o.act("resume", "goes on copying 25 partitions", "Done: 25 of 25")
@@ -101,12 +102,39 @@ func TestOnlyTheRightTokenActs(t *testing.T) {
 	o.Shows("#events", "Resumed by the status page.*Paused by the status page")
 }
 
+func TestAFailbackAsksBeforeItCuts(t *testing.T) {
+	o, s := operator{testbrowser.Start(t), t}, newSite(t, 1, false)
+	require.NoError(t, s.write(t.Context(), s.topics[0], 3, 5))
+	o.Open(s.url)
+	o.signIn("act")
+	o.Shows("#verdict h1", fmt.Sprintf(ready, 1))
+	o.act("stop", "clients may then write here", "Done: 25 of 25")
+	o.Shows("[data-action]", "^Fail back…$")
+	o.Click("[data-action=start]")
+	o.Shows("dialog", "A failback here cuts nothing")
+
+	// A client writes while the operator thinks.
+	client, err := kgo.NewClient(kgo.SeedBrokers(s.proxy), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.DisableIdempotentWrite())
+	require.NoError(t, err)
+	defer client.Close()
+	require.NoError(t, client.ProduceSync(t.Context(), &kgo.Record{Topic: s.topics[0], Partition: 3}, &kgo.Record{Topic: s.topics[0], Partition: 3}).FirstErr())
+	o.Click("[data-confirm]")
+	o.Shows("dialog", "(?s)cuts 2 offsets that the source does not have.*shop00.orders-3: 2.*run this there:.*lockstep failover --mirror dc1 --all")
+	o.Shows("[data-confirm]", "^Cut 2 offsets and fail back$")
+	o.Shows("#verdict h1", "^Failed over")
+	o.picture("failback", false)
+	o.Click("[data-confirm]")
+	o.Shows("dialog", "(?s)Done: 25 of 25.*has cut 2 offsets")
+}
+
 func TestSwitchAfterItsGates(t *testing.T) {
 	o, s := operator{testbrowser.Start(t), t}, newSite(t, 1, true)
 	o.Open(s.url)
 	o.signIn("act")
 	o.Shows("figcaption strong", "^0 B/s")
-	o.Shows("#verdict code", "^lockstep switch --mirror dc1$")
+	o.Shows(".values span", `^1 KB/s\n500 B/s\n0\n.* s\n.* s\n0$`)
+	o.Shows("th", "Records behind")
+	require.Equal(t, "0", o.Eval("document.querySelectorAll('#verdict code').length"), "good news orders nothing")
 	// On a busy machine a gate may close for a moment, or the switch is given up. An operator would try again.
 	for result, tries := "", 0; !strings.Contains(result, "Done: the clients are switched"); tries++ {
 		require.Less(t, tries, 10, result)

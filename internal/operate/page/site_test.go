@@ -24,11 +24,11 @@ import (
 
 // site is a whole Lockstep between two in-process clusters. Its tokens are "act" and "look".
 type site struct {
-	url, destination string
-	source           *kfake.Cluster
-	client           *kgo.Client // of the source
-	topics           []string
-	end              func()
+	url, proxy, destination string
+	source                  *kfake.Cluster
+	client                  *kgo.Client // of the source
+	topics                  []string
+	end                     func()
 }
 
 // newSite mirrors topics of 25 partitions each.
@@ -77,6 +77,7 @@ limits: {drain_timeout: 100ms}
 	case err := <-done:
 		t.Fatal(err)
 	}
+	s.proxy = ports.Addr(0)
 	s.url, s.end = "http://"+ports.Addr(1)+"/", sync.OnceFunc(func() { cancel(); require.NoError(t, <-done) })
 	t.Cleanup(s.end)
 	return s

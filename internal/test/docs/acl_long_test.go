@@ -103,7 +103,7 @@ func TestRightsAreEnough(t *testing.T) {
 		dst.Bootstrap(), src.Bootstrap()), 0o600))
 	out, err := exec.CommandContext(ctx, binary.Path(t), "check", "--config", conf).CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	require.Equal(t, 1, strings.Count(string(out), "warn"), "%s", out)
+	require.Equal(t, 1, strings.Count(string(out), "\n! "), "%s", out)
 	require.NotContains(t, string(out), "the user lacks") // Create by topic name is enough, as the table says
 	require.Contains(t, string(out), "1 of 3 replicas")
 

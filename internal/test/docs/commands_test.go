@@ -72,6 +72,11 @@ func TestInlineCommands(t *testing.T) {
 	for _, m := range regexp.MustCompile("(?m)^## lockstep ([a-z]+)").FindAllStringSubmatch(page(t, "docs/cli.md"), -1) {
 		verbs = append(verbs, m[1])
 	}
+	for _, names := range otherNames(page(t, "docs/cli.md")) {
+		for _, name := range names {
+			verbs = append(verbs, strings.TrimPrefix(name, "lockstep "))
+		}
+	}
 	for name, text := range pages(t) {
 		prose, _ := split(t, name, text)
 		for _, m := range regexp.MustCompile("`(?:DEMO_SECONDS=\\d+ )?make ([a-z-]+)`").FindAllStringSubmatch(prose, -1) {

@@ -88,7 +88,12 @@ func (s *surfaces) declared() {
 		}
 	}
 	reference, _ := s.lockstep("reference")
-	each(reference, func(verb string, c []string) { s.add("flag %s %s %s", verb, c[0], c[1]) })
+	others := otherNames(reference)
+	each(reference, func(verb string, c []string) {
+		for _, name := range append([]string{verb}, others[verb]...) {
+			s.add("flag %s %s %s", name, c[0], c[1])
+		}
+	})
 	each(page("docs/config.md"), func(_ string, c []string) { s.add("key %s %s", c[0], c[1]) })
 	each(page("docs/metrics.md"), func(_ string, c []string) {
 		if strings.HasPrefix(c[0], "`lockstep_") {
@@ -101,6 +106,20 @@ func (s *surfaces) declared() {
 	for _, tag := range strings.Fields(tags) {
 		s.add("field %s", strings.TrimPrefix(tag, `json:"`))
 	}
+}
+
+// otherNames returns the aliases of each command in the reference, as whole commands.
+func otherNames(reference string) map[string][]string {
+	out := map[string][]string{}
+	for _, section := range strings.Split(reference, "\n## ") {
+		command, _, _ := strings.Cut(section, "\n")
+		if m := regexp.MustCompile("\nOther names: `(.*)`").FindStringSubmatch(section); m != nil {
+			for name := range strings.SplitSeq(m[1], "`, `") {
+				out[command] = append(out[command], "lockstep "+name)
+			}
+		}
+	}
+	return out
 }
 
 // observed takes a mirror through its life, and adds each exit code, status and JSON path.

@@ -49,7 +49,7 @@ func TestWhatPeopleDoBesideTheVerbs(t *testing.T) {
 	}
 
 	s.Reconfigure(func(c *e2e.Setup) { c.Include = []string{"s-.*", "paymnets-.*"} })
-	judged("^Not now: 1 expression of topics.include that may be misspelt.*payments-eu")
+	judged("^Not ready to fail over: 1 expression of topics.include that may be misspelt.*payments-eu")
 	s.Reconfigure(func(c *e2e.Setup) { c.Include, c.Mirror = []string{"s-.*"}, []string{"no_such_key: 1"} })
 	until(s.ctx, t, "the broken file is named", func() bool {
 		_, body, _ := s.Get(s.ctx, "/v1/verdict")
@@ -67,7 +67,7 @@ func TestWhatPeopleDoBesideTheVerbs(t *testing.T) {
 	judged("^Ready to fail over.*has set that back")
 
 	s.send(groupClient(t, s.dst.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner())), "s-direct", 0, "direct", 2)
-	judged("^Not now: 1 partition written to past the proxy.*lockstep diverged list --topic s-direct")
+	judged("^Not ready to fail over: 1 partition written to past the proxy.*lockstep diverged list --topic s-direct")
 	comesTo("2 │ direct", "diverged", "list", "--topic", "s-direct")
 
 	s.WaitSwitchable(s.ctx)
@@ -91,7 +91,7 @@ func TestWhatPeopleDoBesideTheVerbs(t *testing.T) {
 	s.send(s.producer(), "s-plain", 0, "late", 7)
 	s.send(s.producer(), "s-compacted", 0, "late", 1)
 	all, _ := s.says("late", "list")
-	require.Regexp(t, "(?s)s-gone-0: the topic was deleted.*The source has 22 records", all)
+	require.Regexp(t, "(?s)^The source has 22 records.*s-gone-0: the topic was deleted", all)
 	_, err = here.CreatePartitions(s.ctx, 1, "s-wide")
 	require.NoError(t, err)
 	until(s.ctx, t, "the new partition", func() bool {

@@ -35,7 +35,7 @@ func TestDrillInTrouble(t *testing.T) {
 
 	t.Log("a drill creates nothing that it may not delete")
 	grant(kadm.OpCreate, kadm.OpRead, kadm.OpWrite, kadm.OpDescribeConfigs)
-	out, code := s.CLI(ctx, "drill", "--topic", topic, "--timeout", "30s")
+	out, code := s.CLI(ctx, "drill", "--topic", topic, "--timeout", "30s", "--json")
 	require.Equal(t, 1, code)
 	require.Contains(t, out, "both sides agree on the newest 40 records")
 	require.Contains(t, out, "on the source, Lockstep's user lacks DELETE on")

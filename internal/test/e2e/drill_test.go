@@ -171,14 +171,14 @@ func TestDrill(t *testing.T) {
 		said[step.Name] = step.Text
 	}
 	require.Len(t, said, 11)
-	require.Equal(t, "losing the source now would cost at most 7 records (7 in or behind open transactions); 1 group would read nothing again", said["measure"])
+	require.Equal(t, "losing the source now would cost at most 7 records (7 in or after open transactions); 1 group would read nothing again", said["measure"])
 	require.Equal(t, "both sides agree on the newest 45 records", said["compare"])
 	require.Contains(t, said["fail back"], "cut the 5 records written here")
 	s.undone("passed for 2 topics")
 	require.NoError(t, txn.EndTransaction(ctx, kgo.TryAbort))
 
 	t.Log("a drill that is killed while its stand-ins are STOPPED")
-	p, rest := s.begin("stop", "--all", "--undo-after", "10s")
+	p, rest := s.begin("failover", "--all", "--undo-after", "10s")
 	require.NoError(t, p.Kill())
 	rest()
 	require.NotEmpty(t, s.leftovers(s.src))

@@ -210,7 +210,7 @@ func (s *groupSite) lingering() {
 	s.arrives("linger-none", 1, 742)
 
 	out, _ := l.CLI(s.ctx, "stop", "--topic", topic)
-	require.Regexp(t, `Groups: 1 in step with the source.*, 2 not\.`, out)
+	require.Regexp(t, `2 of 3 groups are not in step with the source`, out)
 	require.Regexp(t, `linger-dead\W+linger\W+0\W+742\W+399\W+343\W+active_here`, out)
 	require.NoError(t, members[1].CommitUncommittedOffsets(s.ctx))
 	members[1].Close()
@@ -314,7 +314,7 @@ func (s *groupSite) rights() {
 	l := e2e.Start(t, &binary, s.mirror(topic, "1s"))
 	out, code := l.CLI(s.ctx, "check")
 	require.Equal(t, 1, code)
-	require.Regexp(t, "FAIL.*"+text, out)
+	require.Regexp(t, "✗ .*"+text, out)
 	s.shows(l, "/metrics", `lockstep_groups_source_denied{mirror="dc1"} 1`)
 	s.shows(l, "/v1/status", text)
 	out, _ = l.CLI(s.ctx, "status")
@@ -328,7 +328,7 @@ func (s *groupSite) rights() {
 	s.acl(reserved().Groups("hidden-g"))
 	s.shows(l, "/metrics", `lockstep_groups_source_denied{mirror="dc1"} 1`)
 	out, _ = l.CLI(s.ctx, "stop", "--topic", topic)
-	require.Regexp(t, `Groups: 0 in step.*, 1 not\.`, out)
+	require.Regexp(t, `1 of 1 group is not in step`, out)
 	require.Regexp(t, `│ - +│ 5 +│ - +│ denied_source`, out)
 	require.Contains(t, out, text+` "hidden-g"`)
 }

@@ -86,7 +86,7 @@ func (s *groupSite) whileMirrored() {
 
 	ahead := func() verdict.Result {
 		commitOffset(s.ctx, t, l.Bootstrap(), "life-ahead", topic, 1000, -1)
-		return s.judges(l, `^Not now: .*group "life-ahead" would skip 9[78]0 records`)
+		return s.judges(l, `^Not ready to fail over: .*group "life-ahead" would skip 9[78]0 records`)
 	}
 	v := ahead()
 	trouble := v.Troubles[slices.IndexFunc(v.Troubles, func(t verdict.Trouble) bool { return t.Kind == verdict.KindGroups })]

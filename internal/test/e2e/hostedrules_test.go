@@ -60,7 +60,7 @@ func TestBrokersWithRules(t *testing.T) {
 	setRules("cleanup.policy refused")
 	says(1, "have a topic of that name created with 50 partitions and cleanup.policy=compact")
 	setRules("max.message.bytes max 2000000\nretention.bytes refused\nmax.compaction.lag.ms fixed")
-	says(1, "[hosted-orders] can't be created: POLICY_VIOLATION", "refuse to create a spool", "don't let their cleaner be switched off")
+	says(1, "[hosted-orders] can't be created: POLICY_VIOLATION", "refuse to create the spool topic", "don't let their cleaner be switched off")
 	setRules(confluentRules)
 	says(0, "the brokers refuse segment.bytes for the topic "+ledger.Topic)
 	setRules(mskRules)

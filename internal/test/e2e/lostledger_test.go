@@ -155,11 +155,11 @@ func TestLostLedger(t *testing.T) {
 	require.Len(t, recordsAt(ctx, t, proxy, ordinary), 3)
 	require.Contains(t, l.Log(), "the front stays shut until the ledger is imported")
 
-	says(1, []string{"ledger", "import", "--input", old}, "lostl-stopped-0 is not back, because it was stopped", "lostl-running-0 is not back, because it has begun a new generation")
+	says(1, []string{"ledger", "import", "--input", old, "--wide"}, "lostl-stopped-0 is not back, because it was failed over", "lostl-running-0 is not back, because its mirroring was restarted or cut")
 	refused(running, stopped, twice, aged)
 	says(1, []string{"ledger", "rebuild"}) // it must be told where the front's clients are
 	refused(stopped)
-	says(1, []string{"ledger", "rebuild", "--clients-on", "source"}, "lostl-aged-0 is not back, because clients have written to it")
+	says(1, []string{"ledger", "rebuild", "--clients-on", "source", "--wide"}, "lostl-aged-0 is not back, because clients have written to it")
 	same(running, stopped, twice, compacted)
 	refused(aged)
 	require.EqualValues(t, 115, appendNumbers(ctx, t, proxy, stopped, 505, 506))

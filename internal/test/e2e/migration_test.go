@@ -111,7 +111,7 @@ func (m *migration) await(command, pattern string) {
 
 func (m *migration) switchOver() {
 	m.t.Helper()
-	m.await("switch --mirror dc1 --check", `Ready to switch: yes.*\n$`)
+	m.await("switch --mirror dc1 --check", `^Ready to switch: yes`)
 	m.run("switch --mirror dc1", "Switched: the clients of dc1 are on the destination.")
 }
 
@@ -157,7 +157,7 @@ func (m *migration) addMirror() {
 	}
 	m.new.AddFront("dc1")
 	m.new.Mirrors("dc1", m.old.Cluster.Bootstrap(), []string{".*"}, "acls: {enabled: true}", "# way back")
-	m.run("check", "dc1")
+	m.run("check", "Ready to serve")
 	m.run("serve", "")
 }
 
@@ -169,7 +169,7 @@ func (m *migration) moveClients() {
 	m.order()
 	m.new.WaitState(m.ctx, "audit", 1, "MIRRORING")
 	m.new.WaitGroup(m.ctx, "orders", "shop", "synced", 2)
-	m.run("verify --mirror dc1", "orders")
+	m.run("verify --mirror dc1", "Both sides are equal: 2 records of 2 partitions")
 }
 
 // passGates has the check find a missing user and a right that is held back, and follows its advice.
@@ -182,7 +182,7 @@ func (m *migration) passGates() {
 	addUser(m.old)
 	_, err := admin(m.t, m.old.Cluster).CreateACLs(m.ctx, kadm.NewACLs().Topics("orders").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:shop").Operations(kadm.OpWrite))
 	require.NoError(m.t, err)
-	m.await("switch --mirror dc1 --check", `(?s)no +rights .*acls.writes_at_once.*no +users .*"shop".*Ready to switch: no`)
+	m.await("switch --mirror dc1 --check", `(?s)^Ready to switch: no.*✗ rights: .*acls.writes_at_once.*✗ users: .*"shop"`)
 	out, code := m.try("switch --mirror dc1")
 	require.Equal(m.t, 1, code)
 	require.Contains(m.t, out, "Nothing was changed.")
@@ -190,7 +190,7 @@ func (m *migration) passGates() {
 	addUser(m.new)
 	m.new.ReplaceConfig("{enabled: true}", "{enabled: true, writes_at_once: true}")
 	m.new.Reload()
-	m.await("switch --mirror dc1 --check", `^(ok .*\n)+warning +way back .*\nReady to switch: yes`)
+	m.await("switch --mirror dc1 --check", `^Ready to switch: yes.*\n! way back: .*\n--wide`)
 }
 
 // findWriter has a forgotten producer write to the old cluster during a switch.
@@ -202,7 +202,7 @@ func (m *migration) findWriter() {
 	out, code := m.try("switch --mirror dc1")
 	stop()
 	require.Equal(m.t, 1, code)
-	require.Regexp(m.t, `(?s)Topic audit grew by .* past the front.*Given up: .*stay on the source`, out)
+	require.Regexp(m.t, `(?s)^Given up: .*stay on the source.*Topic audit grew by .* past the front`, out)
 	m.order()
 	require.Equal(m.t, m.next, end(m.ctx, m.t, m.old.Cluster.Bootstrap(), "orders"))
 }

@@ -90,7 +90,7 @@ func (s moveSites) producerIDs(ctx context.Context, t *testing.T) {
 	for range 3 {
 		require.ErrorIs(t, early.ProduceSync(ctx, &kgo.Record{Topic: topic}).FirstErr(), kerr.PolicyViolation)
 	}
-	require.Regexp(t, `write was refused.*client_id=early error=POLICY_VIOLATION.*read-only until the mirror is stopped`, s.b.Log())
+	require.Regexp(t, `write was refused.*client_id=early error=POLICY_VIOLATION.*read-only until it is failed over`, s.b.Log())
 	require.Equal(t, 1, strings.Count(s.b.Log(), "client_id=early error=POLICY_VIOLATION"))
 	moveVerb(ctx, s.b, "stop", topic)
 	send(source, topic, number, 2, "m2") // too late to be mirrored

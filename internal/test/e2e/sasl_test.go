@@ -315,7 +315,7 @@ func (s *secured) noSecrets(ctx context.Context) {
 		require.NoError(s.t, err)
 		all[path] = body
 	}
-	for _, args := range [][]string{{"describe"}, {"describe", "--json"}, {"describe", "--groups"}, {"list", "--json"}, {"status"}, {"check"}} {
+	for _, args := range [][]string{{"describe", "--wide"}, {"describe", "--json"}, {"describe", "--groups", "--wide"}, {"list", "--json"}, {"status"}, {"check", "--wide"}} {
 		out, _ := s.l.CLI(ctx, args...)
 		all[strings.Join(args, " ")] = out
 	}

@@ -153,7 +153,7 @@ func TestTroublesThatAreMended(t *testing.T) {
 	s.well()
 
 	require.NoError(t, dst.Kill(1))
-	s.named("destination unheard", "brokers of the destination are down")
+	s.named("destination unreachable", "brokers of the destination are down")
 	s.addDisk(disk)
 	require.NoError(t, dst.StartBroker(s.ctx, 1))
 	s.topic("t-disk", 1, 10)
@@ -185,7 +185,7 @@ func TestTroublesThatEndInAFailover(t *testing.T) {
 
 	// A frozen source refuses nothing, so it takes longest to notice.
 	require.NoError(t, src.Pause(1))
-	s.named("source unheard for", "(no answer|time|deadline)")
+	s.named("source unreachable for", "(no answer|time|deadline)")
 	s.page.Click("#verdict [data-action=stop]")
 	s.page.Click("[data-confirm]")
 	s.page.Shows("dialog", "Done: 14 of 14 partitions")

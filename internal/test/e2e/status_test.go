@@ -83,7 +83,7 @@ func TestVerdictOfTwoInstances(t *testing.T) {
 	s.write(topic, parts, 5)
 	acked := time.Now()
 	for _, l := range fleet {
-		const paused = `^Not now: 12 partitions PAUSED; would lose at least 60 records.* and at most [\d.]+ s of 1 topic\n`
+		const paused = `^Not ready to fail over: 12 partitions PAUSED; a failover would lose at least 60 records.* and at most the last [\d.]+ s of writes\n`
 		v := s.judges(l, paused)
 		require.WithinRange(t, before(&v, v.LossSeconds), whole.Add(-time.Second), acked)
 		require.Contains(t, v.Text, verdict.Span(v.LossSeconds))
@@ -99,15 +99,15 @@ func TestVerdictOfTwoInstances(t *testing.T) {
 	require.NoError(t, s.setup.Source.Kill(1))
 	died := time.Now()
 	b.Kill9()
-	s.checks(a, 5, "^Source unheard")
+	s.checks(a, 5, "^Source unreachable")
 	t.Logf("MEASURED: status advised a failover %v after the source died", time.Since(died).Round(100*time.Millisecond))
-	const gone = `^Source unheard for .*: a failover loses .* at most [\d.]+ s before that in 1 topic.*at most [\d.]+ s before the silence\n`
+	const gone = `^Source unreachable for .*: a failover loses .* the topic was at most [\d.]+ s behind; group offsets were at most [\d.]+ s behind\n`
 	s.shows(a, monitor.PathOverview, fmt.Sprintf("Instance %s took over from %s", a.ID(), b.ID()))
 	s.judges(a, gone)
 	a.Restart()
 	v := s.judges(a, gone)
 	require.WithinRange(t, before(&v, v.LossSeconds), whole.Add(-time.Second), died)
-	require.Equal(t, "lockstep stop --mirror dc1 --all", v.Command)
+	require.Equal(t, "lockstep failover --mirror dc1 --all", v.Command)
 	s.shows(a, "/metrics", `lockstep_failover_loss_records{mirror="dc1"} NaN`)
 	s.shows(a, monitor.PathOverview, "Paused by ")
 

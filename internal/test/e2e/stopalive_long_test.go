@@ -75,7 +75,7 @@ func TestStopWithTroubledSource(t *testing.T) {
 		began := time.Now()
 		s.waitGauge("lag_records", "s-frozen", "NaN")
 		noticed := time.Now()
-		_, last := s.says("stop", "--topic", "s-frozen")
+		_, last := s.failsOver("stop", "--topic", "s-frozen")
 		t.Logf("MEASURED: the lag was unknown after %v, and the stop took %v", noticed.Sub(began), time.Since(noticed))
 		require.Regexp(t, "^This may be missing: what the source acknowledged after", last)
 	})
@@ -86,7 +86,7 @@ func TestStopWithTroubledSource(t *testing.T) {
 		dies, err := oracle.Lookup(s.ctx, src.Bootstrap(), "s-half", 1)
 		require.NoError(t, err)
 		require.NoError(t, src.Kill(int(dies.Leader)))
-		_, last := s.says("stop", "--topic", "s-half")
+		_, last := s.failsOver("stop", "--topic", "s-half")
 		require.Regexp(t, `This may be missing: .* last heard \(1 partition\)`, last)
 		r := s.report("--topic", "s-half")
 		require.EqualValues(t, 4-len(s.dump(s.Bootstrap(), "s-half", 0)), r.Partitions[0].Verdict.Missing)
@@ -114,9 +114,9 @@ func TestLateEndsWithFailback(t *testing.T) {
 	a.Mirrors("dc1", b.Bootstrap(), []string{topic})
 	a.Restart()
 	a.WaitState(s.ctx, topic, 1, "MIRRORING")
-	all, last := s.says("late", "append", "--all")
+	all, _ := s.says("late", "append", "--all")
 	require.Contains(t, all, "the source has mirrored it from here since")
-	require.Equal(t, "Appended 0 records.", last)
+	require.Regexp(t, `^Appended 0 records\.\n`, all)
 	s.waitGauge("late_records", topic, "")
 
 	// On the way back, the other side's record of its earlier stop is no failback.
@@ -124,8 +124,8 @@ func TestLateEndsWithFailback(t *testing.T) {
 	require.True(t, s.report("--all").Complete)
 	put(s.ctx, t, b.Bootstrap(), topic, 5, "b5")
 	s.waitGauge("late_records", topic, 1)
-	_, last = s.says("late", "append", "--all")
-	require.Equal(t, "Appended 1 record.", last)
+	all, _ = s.says("late", "append", "--all")
+	require.Regexp(t, `^Appended 1 record\.\n`, all)
 }
 
 // TestLateBelowTheStop: a source that lost the end of its log gives old offsets

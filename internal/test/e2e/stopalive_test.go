@@ -17,7 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// The last line speaks only of records if the groups could not be checked in time.
+// The verdict speaks only of records if the groups could not be checked in time.
 const nothingMissing = "^(Nothing|No record) is missing: the source was asked at "
 
 // TestStopTellsTheTruth: a stop takes along all that a living source has, and
@@ -54,7 +54,7 @@ func stopAfterOutage(t *testing.T, s stopSite) {
 		}
 		return len(ps) > 0
 	})
-	_, last := s.says("stop", "--topic", topic)
+	_, last := s.failsOver("stop", "--topic", topic)
 	require.Regexp(t, nothingMissing, last)
 	s.equal(topic, 0, 3100)
 }
@@ -66,7 +66,7 @@ func stopPaused(t *testing.T, s stopSite) {
 	s.send(s.producer(), topic, 0, "new", 299)
 	s.waitGauge("lag_records", topic, 299)
 	until(s.ctx, t, "describe shows the lag", func() bool { ps := s.Describe(s.ctx, topic); return len(ps) == 1 && ps[0].Lag == 299 })
-	_, last := s.says("failover", "--topic", topic)
+	_, last := s.failsOver("failover", "--topic", topic)
 	require.Regexp(t, nothingMissing, last)
 	s.equal(topic, 0, 399)
 	require.True(t, s.report("--topic", topic).Complete, "run again")
@@ -78,9 +78,9 @@ func stopNewTopic(t *testing.T, s stopSite) {
 	_, err := admin(t, s.src).UpdatePartitions(s.ctx, 2, "s-new-grown")
 	require.NoError(t, err)
 	s.send(s.producer(), "s-new-grown", 1, "new", 7)
-	all, last := s.says("stop", "--mirror", "dc1", "--regex", "s-new-.*")
+	all, last := s.failsOver("stop", "--mirror", "dc1", "--regex", "s-new-.*")
 	require.Regexp(t, nothingMissing, last)
-	require.Contains(t, all, "3 partitions are STOPPED")
+	require.Contains(t, all, "clients can write to 3 partitions of 2 topics")
 	s.equal("s-new-topic", 0, 150)
 	s.equal("s-new-grown", 1, 7)
 
@@ -100,7 +100,7 @@ func stopOpenTransaction(t *testing.T, s stopSite) {
 	require.NoError(t, txn.BeginTransaction())
 	s.send(txn, topic, 0, "open", 3)
 	s.send(s.producer(), topic, 0, "behind", 20)
-	_, last := s.says("stop", "--topic", topic)
+	_, last := s.failsOver("stop", "--topic", topic)
 	require.Equal(t, "Not here: 1 open transaction.", last)
 	here := s.dump(s.Bootstrap(), topic, 0)
 	require.Len(t, here, 120)
@@ -109,14 +109,14 @@ func stopOpenTransaction(t *testing.T, s stopSite) {
 	// It commits after all, and another one aborts.
 	s.send(txn, topic, 0, "more", 2)
 	all, _ := s.says("late", "append", "--topic", topic)
-	require.Contains(t, all, "holds back 2 more offsets.\nAppended 0 records.")
+	require.Contains(t, all, "Appended 0 records.\n! s-txn-0: a transaction that is open on the source holds back 2 more offsets.")
 	require.NoError(t, txn.EndTransaction(s.ctx, kgo.TryCommit))
 	require.NoError(t, txn.BeginTransaction())
 	s.send(txn, topic, 0, "aborted", 4)
 	require.NoError(t, txn.EndTransaction(s.ctx, kgo.TryAbort))
 	s.waitGauge("late_records", topic, 2+1+4+1)
-	_, last = s.says("late", "append", "--topic", topic)
-	require.Equal(t, "Appended 5 records.", last)
+	all, _ = s.says("late", "append", "--topic", topic)
+	require.Equal(t, "Appended 5 records.\n", all)
 	s.waitGauge("late_records", topic, 0)
 	until(s.ctx, t, "the append is stable", func() bool { return len(s.contents(s.Bootstrap(), topic)) >= 125 })
 	require.ElementsMatch(t, s.contents(s.src.Bootstrap(), topic), s.contents(s.Bootstrap(), topic))
@@ -127,7 +127,7 @@ func stopUnderWriter(t *testing.T, s stopSite) {
 	s.mirrored(topic, 1, 100)
 	id, endWriter := s.keepWriting(topic)
 	before := end(s.ctx, t, s.src.Bootstrap(), topic)
-	all, last := s.says("stop", "--topic", topic)
+	all, last := s.failsOver("stop", "--topic", topic)
 	require.Regexp(t, fmt.Sprintf(`Topic s-writer was still being written to on the source, at about [\d.]+ records a second, by producer id %d\.`, id), all)
 	require.Regexp(t, "^Not here: .*what was written to s-writer on the source after", last)
 	endWriter()
@@ -141,7 +141,7 @@ func stopUnderWriter(t *testing.T, s stopSite) {
 	s.waitGauge("late_records", topic, n)
 	all, _ = s.says("describe", "--topic", topic)
 	require.Contains(t, all, fmt.Sprintf("the source has %d late offsets", n))
-	require.Regexp(t, `\n  lockstep late list --topic s-writer --config /\S*lockstep.yaml\n`, all)
+	require.Regexp(t, "`lockstep late list --topic s-writer --config /\\S*lockstep.yaml`", all)
 	require.Regexp(t, `the source was written to after the stop.*topic=s-writer`, s.Log())
 	all, _ = s.says("late", "--topic", topic)
 	require.Contains(t, all, fmt.Sprintf("The source has %d records that this cluster lacks.", n))
@@ -155,7 +155,7 @@ func stopUnderWriter(t *testing.T, s stopSite) {
 	wg.Wait()
 	s.says("late", "append", "--topic", topic)
 	all, _ = s.says("late", "append", "--topic", topic)
-	require.Equal(t, fmt.Sprintf("Earlier runs have appended %d records.\nAppended 0 records.\n", n), all)
+	require.Equal(t, fmt.Sprintf("Appended 0 records.\nEarlier runs have appended %d records.\n", n), all)
 	require.True(t, slices.Equal(s.contents(s.src.Bootstrap(), topic), s.contents(s.Bootstrap(), topic)), "each record once, in order")
 	s.waitGauge("late_records", topic, 0)
 }
@@ -166,7 +166,7 @@ func stopNow(t *testing.T, s stopSite) {
 	s.says("pause", "--topic", topic)
 	s.send(s.producer(), topic, 0, "new", 2)
 	s.waitGauge("lag_records", topic, 2)
-	_, last := s.says("stop", "--topic", topic, "--now")
+	_, last := s.failsOver("stop", "--topic", topic, "--now")
 	require.Regexp(t, `^Not here: at least 2 offsets of the source\. This may be missing: what the source acknowledged after \S+, when it was last heard`, last)
 	require.Len(t, s.dump(s.Bootstrap(), topic, 0), 100)
 	all, _ := s.says("late", "export", "--topic", topic)
@@ -185,7 +185,7 @@ func stopNow(t *testing.T, s stopSite) {
 
 	// What was counted for one stop says nothing about the next.
 	s.says("failback", "--topic", topic)
-	_, last = s.says("promote", "--topic", topic)
+	_, last = s.failsOver("promote", "--topic", topic)
 	require.Regexp(t, nothingMissing, last)
 	s.equal(topic, 0, 102)
 }
@@ -248,7 +248,7 @@ func stopDeadSource(t *testing.T, s stopSite) {
 	require.Regexp(t, `s-dead .*│ unknown +│ MIRRORING`, all)
 
 	began := time.Now()
-	_, last := s.says("stop", "--topic", topic)
+	_, last := s.failsOver("stop", "--topic", topic)
 	t.Logf("MEASURED: the stop took %v", time.Since(began))
 	require.Regexp(t, `^This may be missing: what the source acknowledged after \S+, when it was last heard`, last)
 	v := s.report("--topic", topic).Partitions[0].Verdict

@@ -174,7 +174,7 @@ func TestStopWithoutSourceAndBroker(t *testing.T) {
 		require.NoError(t, err)
 		require.Empty(t, oracle.Diff(want[p.Partition], recs))
 	}
-	text, code := l.CLI(ctx, "stop", "--topic", topic)
+	text, code := l.CLI(ctx, "stop", "--topic", topic, "--wide")
 	require.Zero(t, code)
 	for p := range 3 {
 		require.Regexp(t, fmt.Sprintf(`left\s+│\s+%d\s+│ STOPPED`, p), text)

@@ -113,6 +113,15 @@ func (s stopSite) says(args ...string) (all, last string) {
 	return all, lines[len(lines)-1]
 }
 
+// failsOver is like says, but returns the second line, which says what is missing.
+func (s stopSite) failsOver(args ...string) (all, missing string) {
+	s.t.Helper()
+	all, _ = s.says(args...)
+	lines := strings.Split(all, "\n")
+	require.Regexp(s.t, "^Failed over: ", lines[0])
+	return all, lines[1]
+}
+
 func (s stopSite) report(args ...string) (r control.Result) {
 	s.t.Helper()
 	s.Verb(s.ctx, &r, append([]string{"stop"}, args...)...)

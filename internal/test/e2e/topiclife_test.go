@@ -333,7 +333,7 @@ func (c *lifeCase) switchAlone() {
 
 	// The mirror can't start on the two topics again, and both choices still work.
 	c.ready(2)
-	c.follow("lockstep stop --topic " + c.topic("gone"))
+	c.follow("lockstep failover --topic " + c.topic("gone"))
 	require.EqualValues(c.t, 1, c.write(c.b.Bootstrap(), "gone", 0, "more"))
 	c.follow(c.ready(1)[0].Remedy)
 	c.b.WaitState(c.ctx, c.topic("again"), 2, "MIRRORING")

@@ -150,7 +150,7 @@ func (c *ruleCase) inherited(ctx context.Context) {
 	c.write(ctx, "inherited-expired", 0, 7, lastMonth, "v")
 	c.shows(ctx, "/metrics", `lockstep_mirror_retention_deleted_offsets{mirror="inherited",on_source="expired",topic="inherited-expired"} 7`+"\n")
 	out, _ := c.CLI(ctx, "status")
-	require.NotContains(t, out, "WARNING: topic")
+	require.NotContains(t, out, "! topic ")
 
 	require.Len(t, c.Same(ctx, c.Bootstrap(), c.src, topic, 0), 100)
 	require.Len(t, c.Same(ctx, c.Bootstrap(), c.src, "inherited-existing", 0), 5)

@@ -104,7 +104,7 @@ func TestWayBackAfterAnOutage(t *testing.T) {
 	require.Contains(t, out, "both clusters would take writes")
 	until(ctx, t, "the peer's verdict advises the start", func() bool {
 		out, _ := a.CLI(ctx, "status")
-		return strings.Contains(out, "lockstep start --mirror dc1 --all")
+		return strings.Contains(out, "lockstep failback --mirror dc1 --all")
 	})
 
 	out, code = a.CLI(ctx, "start", "--mirror", "dc1", "--all")

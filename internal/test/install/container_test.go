@@ -85,7 +85,7 @@ func (c *container) works(t *testing.T, example string) {
 	files := func() string { return shell{dir: c.root}.run(t, "find . -path ./run -prune -o -print | sort") }
 	topic, before := sourceTopic(t), files()
 	require.Contains(t, c.lockstep(t, "--version"), "lockstep v"+newVersion+" (")
-	require.Contains(t, c.lockstep(t, "check"), "one instance")
+	require.Contains(t, c.lockstep(t, "check", "--json"), "one instance")
 	cmd, done, err := c.start(t, logFile(t, "lockstep"))
 	require.NoError(t, err)
 	mirrors(t, topic, "127.0.0.1:19092", c.network.dial)

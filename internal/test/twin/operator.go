@@ -103,7 +103,7 @@ func (c complaint) commands() (lines []string) {
 		lines = append(lines, deleteAtBrokers+m[1])
 	}
 	// Where a message offers to keep a topic or to follow the source, the operator follows.
-	keeps := func(line string) bool { return strings.HasPrefix(line, "lockstep stop ") }
+	keeps := regexp.MustCompile(`^lockstep (failover|stop) `).MatchString // the releases say stop
 	if !c.blocks || slices.ContainsFunc(lines, func(line string) bool { return !keeps(line) && !looks(line) }) {
 		lines = slices.DeleteFunc(lines, keeps)
 	}

@@ -24,8 +24,8 @@ type need struct {
 }
 
 var destinationNeeds = []need{
-	{key: int16(kmsg.Produce), version: 3, level: Fail, why: "record batches of format 2 carry the stamp"},
-	{key: int16(kmsg.Fetch), version: 4, level: Fail, why: "record batches of format 2 carry the stamp"},
+	{key: int16(kmsg.Produce), version: 3, level: Fail, why: "Lockstep needs record batches of format 2"},
+	{key: int16(kmsg.Fetch), version: 4, level: Fail, why: "Lockstep needs record batches of format 2"},
 	{key: int16(kmsg.EndTxn), version: 0, level: Fail, why: "the ledger is written in transactions"},
 	{key: int16(kmsg.Metadata), version: 10, level: Fail, why: "topic ids: Kafka 2.8 or later"},
 }

@@ -66,7 +66,7 @@ func (k *checker) withRecords(ctx context.Context, m *config.Mirror, src, dst *s
 		k.add(OK, m.Name, "destination topics", what, shared)
 		return
 	}
-	k.add(Warn, m.Name, "destination topics", what+"; cut then: %s that only this side has (lockstep diverged lists and exports them)", shared, plural.Of(cut, "offset"))
+	k.add(Warn, m.Name, "destination topics", what+". That cuts %s that only this side has; lockstep diverged can still export them", shared, plural.Of(cut, "offset"))
 }
 
 // sharedUpTo returns the offset below which the source's partition equals the destination's, according to the source's

@@ -71,7 +71,7 @@ func (k *checker) policies(ctx context.Context, m *config.Mirror, filter mirror.
 	}
 	if slices.Sort(compacted); len(compacted) > 0 && trial.Refused(k.noHold) {
 		k.add(Warn, m.Name, "cleaner", "%v are compacted, and can't be rebuilt after a cut while they are mirrored, because the brokers don't let their cleaner be switched off. "+
-			"A stop still works: %v", compacted, k.noHold)
+			"A failover still works: %v", compacted, k.noHold)
 	}
 }
 

@@ -29,7 +29,7 @@ func (k *checker) probe(ctx context.Context, s *side, _ login.Security) {
 		k.add(Fail, s.where, "stamp", "%v", err)
 		return
 	}
-	k.add(OK, s.where, "stamp", "a stamped batch comes back as it was written (topic %s, deleted again)", probeTopic)
+	k.add(OK, s.where, "stamp", "a mirrored batch comes back as it was written (topic %s, deleted again)", probeTopic)
 }
 
 func (k *checker) probeStamp(ctx context.Context, s *side) (err error) {
@@ -50,7 +50,7 @@ func (k *checker) probeStamp(ctx context.Context, s *side) (err error) {
 	want := protocol.Stamp{V: 1<<50 - 2, Hole: 7, Flags: 4, Gen: 321, Epoch: 654}
 	batch := oneRecord()
 	if err := batch.WriteStamp(want); err != nil {
-		return fmt.Errorf("stamp the probe batch: %w", err)
+		return fmt.Errorf("prepare the probe batch: %w", err)
 	}
 	preq := kmsg.NewPtrProduceRequest()
 	preq.Acks, preq.TimeoutMillis = -1, 10000
@@ -70,7 +70,7 @@ func (k *checker) probeStamp(ctx context.Context, s *side) (err error) {
 		if p.ErrorMessage != nil {
 			msg = *p.ErrorMessage
 		}
-		return fmt.Errorf("the destination refuses a stamped batch: %w (%s)", err, msg)
+		return fmt.Errorf("the destination refuses a mirrored batch: %w (%s)", err, msg)
 	}
 	got, err := readBack(ctx, s, t, p.BaseOffset)
 	if err != nil {
@@ -78,7 +78,7 @@ func (k *checker) probeStamp(ctx context.Context, s *side) (err error) {
 	}
 	stamp, ok := got.ReadStamp()
 	if !ok || stamp != want || !got.CheckCRC() {
-		return fmt.Errorf("the destination changes stamps (wrote %+v, read %+v): it can't hold a mirror", want, stamp)
+		return fmt.Errorf("the destination changes the headers of batches (wrote %+v, read %+v): it can't hold a mirror", want, stamp)
 	}
 	return nil
 }

@@ -62,7 +62,7 @@ func (k *checker) spoolRights(ctx context.Context, s *side) {
 	case errors.Is(err, kerr.TopicAuthorizationFailed):
 		lacks = append(lacks, "CREATE")
 	case trial.Refused(err):
-		k.add(Warn, s.where, "spool", "the brokers refuse to create a spool, so a failover may lose records that wait behind an open transaction: %v", err)
+		k.add(Warn, s.where, "spool", "the brokers refuse to create the spool topic, so a failover may lose records that wait for an open transaction: %v", err)
 	}
 	if _, err := s.adm.ListTopics(kadm.WithAuthorizedOps(ctx), sample); errors.Is(err, kerr.TopicAuthorizationFailed) {
 		lacks = append(lacks, "DESCRIBE")
@@ -76,7 +76,7 @@ func (k *checker) spoolRights(ctx context.Context, s *side) {
 		}
 	}
 	if len(lacks) > 0 {
-		k.add(Warn, s.where, "spool", "the user lacks %s on topics with the prefix %s, so a failover may lose records that wait behind an open transaction: grant %s", strings.Join(lacks, ", "), prefix, rights.Spool())
+		k.add(Warn, s.where, "spool", "the user lacks %s on topics with the prefix %s, so a failover may lose records that wait for an open transaction: grant %s", strings.Join(lacks, ", "), prefix, rights.Spool())
 	}
 }
 

@@ -47,7 +47,7 @@ func stopped(p *ledger.Partition) bool {
 func (s *Session) open(ctx context.Context, topic string, partition int32) (*log, error) {
 	p := s.view.Partition(topic, partition)
 	if !stopped(p) {
-		return nil, fmt.Errorf("%s-%d is not STOPPED: run `lockstep stop --topic %s` first", topic, partition, topic)
+		return nil, fmt.Errorf("%s-%d is not STOPPED: run `lockstep failover --topic %s` first", topic, partition, topic)
 	}
 	l := &log{s: s, Record: p.Record}
 	err := retry(ctx, func() error {
@@ -110,7 +110,7 @@ func (l *log) whole(ctx context.Context) error {
 		kept = end.EndOffset
 	}
 	if kept < span.PStart {
-		return errors.New("the destination has lost records since the stop: let an instance with a mirror run until it serves the topic again")
+		return errors.New("the destination has lost records since the failover: let an instance with a mirror run until it serves the topic again")
 	}
 	return nil
 }
@@ -171,7 +171,7 @@ func (b *batch) judge(l *epoch.Log, w *epoch.Walker) error {
 		return nil
 	}
 	if b.Placed, b.verdict = w.Next(h); b.verdict == epoch.Invalid {
-		return fmt.Errorf("this version can't read the stamp at the brokers' offset %d", b.P)
+		return fmt.Errorf("this version can't read the batch at the brokers' offset %d", b.P)
 	}
 	return nil
 }

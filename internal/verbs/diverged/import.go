@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/writeback"
 )
@@ -119,7 +120,7 @@ func (im *Import) stopped(l *Line) (*ledger.Record, error) {
 	case p.Err != nil:
 		return nil, p.Err
 	case !p.Record.State.Writable():
-		return nil, fmt.Errorf("%s-%d is %s, and takes no writes: import with the configuration of the side where clients write, or wait until they have moved here", l.Topic, l.Partition, p.Record.State)
+		return nil, fmt.Errorf("%s is %s, and takes no writes: import with the configuration of the side where clients write, or wait until they have moved here", partkey.Of(l.Topic, l.Partition), p.Record.State)
 	}
 	return p.Record, nil
 }

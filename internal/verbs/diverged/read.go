@@ -14,6 +14,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -39,22 +40,22 @@ type part struct {
 // Partition scans one mirror partition.
 func (r *Reader) Partition(ctx context.Context, p *ledger.Partition) (*Partition, error) {
 	if p.Err != nil {
-		return nil, fmt.Errorf("%s-%d: %w", p.Topic, p.Partition, p.Err)
+		return nil, fmt.Errorf("%s: %w", partkey.Of(p.Topic, p.Partition), p.Err)
 	}
 	at, err := r.look(ctx, p.Topic, p.Partition)
 	if err != nil {
-		return nil, fmt.Errorf("%s-%d: %w", p.Topic, p.Partition, err)
+		return nil, fmt.Errorf("%s: %w", partkey.Of(p.Topic, p.Partition), err)
 	}
 	s := NewScan(p.Log, at.compacted)
 	if at.start == 0 {
 		s.fromTheBeginning()
 	}
 	if err := r.batches(ctx, at, at.start, at.end, func(b protocol.Batch) error { s.Take(b); return nil }); err != nil {
-		return nil, fmt.Errorf("%s-%d: %w", p.Topic, p.Partition, err)
+		return nil, fmt.Errorf("%s: %w", partkey.Of(p.Topic, p.Partition), err)
 	}
 	f, err := s.End()
 	if err != nil {
-		return nil, fmt.Errorf("%s-%d: %w", p.Topic, p.Partition, err)
+		return nil, fmt.Errorf("%s: %w", partkey.Of(p.Topic, p.Partition), err)
 	}
 	return &Partition{r: r, at: at, found: f}, nil
 }
@@ -95,7 +96,7 @@ func (p *Partition) Each(ctx context.Context, f func(Record) error) error {
 			return nil
 		})
 		if err != nil && !errors.Is(err, errFar) {
-			return fmt.Errorf("%s-%d: %w", p.at.topic, p.at.partition, err)
+			return fmt.Errorf("%s: %w", partkey.Of(p.at.topic, p.at.partition), err)
 		}
 		i = max(next, i+1)
 	}
@@ -171,7 +172,7 @@ func (r *Reader) batches(ctx context.Context, at part, from, to int64, f func(pr
 			case err == nil:
 				return c, nil
 			case !kerr.IsRetriable(err) || time.Since(began) > patience:
-				return c, fmt.Errorf("read the destination at physical offset %d: %w", from, err)
+				return c, fmt.Errorf("read the destination at the brokers' offset %d: %w", from, err)
 			case !backoff.Sleep(ctx, 200*time.Millisecond):
 				return c, ctx.Err()
 			}

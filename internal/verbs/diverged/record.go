@@ -34,7 +34,7 @@ func (f *Found) records(d Dead, b protocol.Batch, met seen, each func(Record) er
 	case d.renumbered:
 		var err error
 		if b, err = protocol.Undensify(b, d.V, d.Epoch, d.logAppend); err != nil {
-			return fmt.Errorf("physical offset %d: %w", d.P, err)
+			return fmt.Errorf("the brokers' offset %d: %w", d.P, err)
 		}
 	case d.Origin == Mirrored && d.logAppend:
 		b.RestoreLogAppend(d.V, d.Epoch)
@@ -60,7 +60,7 @@ func (f *Found) records(d Dead, b protocol.Batch, met seen, each func(Record) er
 		err = walkErr
 	}
 	if err != nil {
-		return fmt.Errorf("physical offset %d: %w", d.P, err)
+		return fmt.Errorf("the brokers' offset %d: %w", d.P, err)
 	}
 	return nil
 }

@@ -20,8 +20,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
+	"github.com/lockstep-kafka/lockstep/internal/plain"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
@@ -133,7 +135,7 @@ func (d *drill) do(ctx context.Context, s step) {
 			err = context.Cause(ctx)
 		}
 		text = strings.TrimSuffix(strings.ReplaceAll(err.Error(), "\n", "; "), ".")
-		d.result.Passed, d.result.Text = false, cmp.Or(d.result.Text, fmt.Sprintf("The drill failed at the step %q: %s.", s.name, text))
+		d.result.Passed, d.result.Text = false, cmp.Or(d.result.Text, fmt.Sprintf("The drill failed at the step %q: %s.", control.Verb(s.name).Name(), plain.Cause(text)))
 	}
 	done := ledger.DrillStep{Name: s.name, Seconds: time.Since(began).Round(time.Millisecond).Seconds(), Passed: err == nil, Text: text}
 	d.result.Steps = append(d.result.Steps, done)
@@ -175,7 +177,7 @@ func (d *drill) finish(ctx context.Context) error {
 		if len(d.Topics) > 0 {
 			on = plural.Of(len(d.Topics), "topic")
 		}
-		d.result.Text = fmt.Sprintf("The drill passed for %s: the stop took %.1f s, the failback %.1f s, and losing the source would have cost %s.",
+		d.result.Text = fmt.Sprintf("The drill passed for %s: the failover took %.1f s, the failback %.1f s, and losing the source would have cost %s.",
 			on, d.seconds(stepStop), d.seconds(stepBack), atMost(d.result.LostRecords))
 	}
 	ctx, cancel := context.WithTimeout(ctx, d.StepTimeout)
@@ -250,7 +252,7 @@ func (d *drill) arrived(ctx context.Context, want kadm.Offsets) error {
 		ends, err := offsets(ctx, kadm.NewClient(d.proxy).ListEndOffsets, want.TopicsSet().Topics())
 		for _, o := range want.Sorted() {
 			if end := ends[o.Topic][o.Partition].Offset; err == nil && end < o.At {
-				err = fmt.Errorf("%s-%d is mirrored up to offset %d of %d: `lockstep status` names what holds the mirror back", o.Topic, o.Partition, end, o.At)
+				err = fmt.Errorf("%s is mirrored up to offset %d of %d: `lockstep status` names what holds the mirror back", partkey.Of(o.Topic, o.Partition), end, o.At)
 			}
 		}
 		return err

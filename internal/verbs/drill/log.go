@@ -5,6 +5,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
 // log is the drill's own account of a stand-in partition, against which it judges what Lockstep shows.
@@ -22,7 +24,7 @@ type log struct {
 	epoch int32 // of the record before it
 }
 
-func (l *log) String() string { return fmt.Sprintf("%s-%d", l.topic, l.partition) }
+func (l *log) String() string { return partkey.Of(l.topic, l.partition).String() }
 
 // record returns a record with a key of its own, which no cleaner removes.
 func (l *log) record(side string) *kgo.Record {
@@ -45,7 +47,7 @@ func (l *log) read(r *kgo.Record) error {
 	case known && string(r.Value) != want:
 		return fmt.Errorf("%s: offset %d does not hold the record that was written there", l, r.Offset)
 	case r.Offset == l.stop && r.LeaderEpoch <= l.epoch:
-		return fmt.Errorf("%s: the first record after the stop has leader epoch %d, which is not above the source's %d", l, r.LeaderEpoch, l.epoch)
+		return fmt.Errorf("%s: the first record after the failover has leader epoch %d, which is not above the source's %d", l, r.LeaderEpoch, l.epoch)
 	}
 	l.next, l.epoch = r.Offset+1, r.LeaderEpoch
 	return nil

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/late"
@@ -57,9 +58,9 @@ func mirroring(parts []*ledger.Partition) error {
 			return p.Err
 		case p.Record.State == epoch.StateMirroring:
 		case p.Record.Error != "":
-			return fmt.Errorf("%s-%d is %s (%s)", p.Topic, p.Partition, p.Record.State, p.Record.Error)
+			return fmt.Errorf("%s is %s (%s)", partkey.Of(p.Topic, p.Partition), p.Record.State, p.Record.Error)
 		default:
-			return fmt.Errorf("%s-%d is %s", p.Topic, p.Partition, p.Record.State)
+			return fmt.Errorf("%s is %s", partkey.Of(p.Topic, p.Partition), p.Record.State)
 		}
 	}
 	return nil
@@ -113,7 +114,7 @@ func (d *drill) measure(ctx context.Context, topics []string) (string, error) {
 	d.result.LostRecords = lost + undecided
 	text := "losing the source now would cost " + atMost(d.result.LostRecords)
 	if undecided > 0 {
-		text += fmt.Sprintf(" (%d in or behind open transactions)", undecided)
+		text += fmt.Sprintf(" (%d in or after open transactions)", undecided)
 	}
 	if err := d.arrived(ctx, want); err != nil {
 		return "", fmt.Errorf("%s, and the mirror does not catch up: %w", text, err)
@@ -215,7 +216,7 @@ func (d *drill) compare(ctx context.Context, o verify.Options) (int64, error) {
 		case p.Difference != nil: // its text quotes records, which belong neither in the ledger nor on the status page
 			return 0, fmt.Errorf("%s-%d differs from the source at offset %d (%s): `lockstep verify --mirror %s --topic %[1]s` shows how", p.Topic, p.Partition, p.Difference.Offset, p.Difference.Kind, d.Mirror)
 		case p.Outcome != verify.Equal:
-			return 0, fmt.Errorf("%s-%d could not be compared: %s", p.Topic, p.Partition, p.Error)
+			return 0, fmt.Errorf("%s could not be compared: %s", partkey.Of(p.Topic, p.Partition), p.Error)
 		}
 	}
 	return report.Records, nil

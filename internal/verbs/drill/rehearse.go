@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
@@ -75,7 +76,7 @@ func (d *drill) mirror(ctx context.Context) (string, error) {
 	err := until(ctx, func() error {
 		parts := d.partitions(d.standIns)
 		if len(parts) < len(d.logs) {
-			return fmt.Errorf("%d of %d partitions have no owner that mirrors them: `lockstep instances` shows whether all instances run this release", len(d.logs)-len(parts), len(d.logs))
+			return fmt.Errorf("%d of %d partitions have no instance that mirrors them: `lockstep instances` shows whether all instances run this release", len(d.logs)-len(parts), len(d.logs))
 		}
 		if err := mirroring(parts); err != nil {
 			return fmt.Errorf("%w: Lockstep's log says why", err)
@@ -129,11 +130,11 @@ func (d *drill) command(ctx context.Context, r control.Request) (*control.Result
 	}
 	for _, o := range res.Partitions {
 		if o.Outcome != control.OutcomeDone {
-			return nil, fmt.Errorf("%s-%d is still %s: %s", o.Topic, o.Partition.Partition, o.State, cmp.Or(o.Text, o.Error, "Lockstep's log says why"))
+			return nil, fmt.Errorf("%s is still %s: %s", partkey.Of(o.Topic, o.Partition.Partition), o.State, cmp.Or(o.Text, o.Error, "Lockstep's log says why"))
 		}
 	}
 	if !res.Done || len(res.Partitions) != len(d.logs) {
-		return nil, fmt.Errorf("the %s has not finished for all %d partitions", r.Verb, len(d.logs))
+		return nil, fmt.Errorf("the %s has not finished for all %d partitions", r.Verb.Name(), len(d.logs))
 	}
 	return res, nil
 }
@@ -151,7 +152,7 @@ func (d *drill) stop(ctx context.Context) (string, error) {
 	for _, o := range res.Partitions {
 		l := d.logs.of(o.Topic, o.Partition.Partition)
 		if o.Left == nil || o.Left.Offset < l.shown {
-			return "", fmt.Errorf("%s: the stop has not kept the %d records that readers were shown", l, l.shown)
+			return "", fmt.Errorf("%s: the failover has not kept the %d records that readers were shown", l, l.shown)
 		}
 		l.stop = o.Left.Offset
 	}
@@ -172,7 +173,7 @@ func (d *drill) write(ctx context.Context) (string, error) {
 			case err != nil:
 				return fmt.Errorf("write to %s through the proxy: %w", l, err)
 			case r.Offset != l.stop:
-				return fmt.Errorf("%s: the first write after the stop got offset %d instead of %d; does --destination lead past the proxy?", l, r.Offset, l.stop)
+				return fmt.Errorf("%s: the first write after the failover got offset %d instead of %d; does --destination lead past the proxy?", l, r.Offset, l.stop)
 			}
 			l.local = string(r.Value)
 			return nil
@@ -220,10 +221,10 @@ func (d *drill) failBack(ctx context.Context) (string, error) {
 	}
 	for _, o := range res.Partitions {
 		if l := d.logs.of(o.Topic, o.Partition.Partition); o.Cut == nil || o.Cut.From != l.stop || o.Cut.End != l.stop+1 {
-			return "", fmt.Errorf("%s: the start should have cut offset %d and nothing else, but its cut is %+v", l, l.stop, o.Cut)
+			return "", fmt.Errorf("%s: the failback should have cut offset %d and nothing else, but its cut is %+v", l, l.stop, o.Cut)
 		}
 	}
-	return fmt.Sprintf("the start cut the %s written here, and the mirror caught up", plural.Of(len(d.logs), "record")), d.caughtUp(ctx)
+	return fmt.Sprintf("the failback cut the %s written here, and the mirror caught up", plural.Of(len(d.logs), "record")), d.caughtUp(ctx)
 }
 
 func (d *drill) verify(ctx context.Context) (string, error) {

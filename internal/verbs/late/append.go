@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/writeback"
 )
 
@@ -156,7 +157,7 @@ func (s *Source) append(ctx context.Context, w *writeback.Writer, g Range) (n in
 			err = w.Commit(ctx, note)
 		}
 		if err != nil {
-			return fmt.Errorf("append to %s-%d: %w", g.Topic, g.Partition, err)
+			return fmt.Errorf("append to %s: %w", partkey.Of(g.Topic, g.Partition), err)
 		}
 		n = total
 		return nil

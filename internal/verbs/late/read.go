@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
@@ -117,7 +118,7 @@ func ReadCommitted(ctx context.Context, source []kgo.Opt, topic string, partitio
 		got := cl.PollFetches(limit)
 		cancel()
 		if err := got.Err(); err != nil {
-			return fmt.Errorf("read %s-%d from the source at offset %d: %w", topic, partition, next, err)
+			return fmt.Errorf("read %s from the source at offset %d: %w", partkey.Of(topic, partition), next, err)
 		}
 		for r := range got.RecordsAll() {
 			if next = r.Offset + 1; r.Offset < to && !r.Attrs.IsControl() {

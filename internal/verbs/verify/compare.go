@@ -129,7 +129,7 @@ func (c *comparison) done(next int64) {
 }
 
 func (c *comparison) missing(s, t *rec) *Difference {
-	detail := "the destination has no record behind it either"
+	detail := "the destination has no later record either"
 	if t != nil {
 		detail = fmt.Sprintf("the destination goes on at offset %d", t.offset)
 	}
@@ -137,7 +137,7 @@ func (c *comparison) missing(s, t *rec) *Difference {
 }
 
 func (c *comparison) extra(s, t *rec) *Difference {
-	detail := "the source has no record behind it either"
+	detail := "the source has no later record either"
 	if s != nil {
 		detail = fmt.Sprintf("the source goes on at offset %d", s.offset)
 	}

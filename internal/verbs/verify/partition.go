@@ -246,7 +246,7 @@ func (p *partition) epochChain(ctx context.Context, seen epochsSeen) (*Differenc
 			gotEpoch, end, err := h.c.endOfEpoch(ctx, p.at, e.Epoch)
 			switch {
 			case errors.Is(err, kerr.UnsupportedVersion), errors.Is(err, kerr.TopicAuthorizationFailed):
-				p.note("the epoch chain can't be compared: %s: %v", h.c.what, err)
+				p.note("the leader epochs can't be compared: %s: %v", h.c.what, err)
 				return nil, nil
 			case err != nil:
 				return nil, fmt.Errorf("OffsetForLeaderEpoch of the %s: %w", h.c.what, err)

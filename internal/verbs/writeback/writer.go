@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
@@ -221,10 +222,10 @@ func (w *Writer) writable() error {
 		// Every start that cuts begins a new lineage.
 		p := w.view.Partition(was.Topic, was.Partition)
 		if p == nil || p.Err != nil || !p.Record.State.Writable() || p.Record.Lineage != was.Lineage || p.Command != nil && p.Command.Seq > p.Record.CommandSeq {
-			return fmt.Errorf("%s-%d is being started, and takes no more writes", was.Topic, was.Partition)
+			return fmt.Errorf("%s is failing back, and takes no more writes", partkey.Of(was.Topic, was.Partition))
 		}
 		if w.view.Held(p) {
-			return fmt.Errorf("%s-%d takes no writes, because a switch is under way or has left the clients on the source: `lockstep status` shows where they are", was.Topic, was.Partition)
+			return fmt.Errorf("%s takes no writes, because a switch is under way or has left the clients on the source: `lockstep status` shows where they are", partkey.Of(was.Topic, was.Partition))
 		}
 		if w.view.Detachment(was.Topic).Step == ledger.Rewriting {
 			return fmt.Errorf("topic %s takes no writes while a detach rewrites it: run the command again afterwards", was.Topic)

@@ -76,5 +76,5 @@ func TestWritesObeyTheProxysRules(t *testing.T) {
 	command(1, ledger.Marked(3))
 	refused("because a switch")
 	command(2, "start")
-	refused("is being started")
+	refused("is failing back")
 }

@@ -155,7 +155,7 @@ func quote(name string) string { return strings.ReplaceAll(fmt.Sprintf("%.255q",
 func someKeys(keys []partkey.Key) string {
 	names := make([]string, len(keys))
 	for i, k := range keys {
-		names[i] = fmt.Sprintf("%s-%d", k.Topic, k.Partition)
+		names[i] = k.String()
 	}
 	return some(names)
 }

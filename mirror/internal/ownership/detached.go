@@ -9,7 +9,7 @@ func (o *Store) Unstartable(topic string, partition int32, discard bool) string 
 	case o.view.Detachment(topic).Step != "":
 		return fmt.Sprintf("the topic is detached, so its clients work at the brokers: run `lockstep detach --undo --topic %s` first", topic)
 	case !discard && o.view.Rewritten(topic, partition):
-		return fmt.Sprintf("the topic was rewritten for a detach, so Lockstep can't tell which records were written here: `lockstep start --topic %s --discard-local` drops those that the source lacks", topic)
+		return fmt.Sprintf("the topic was rewritten for a detach, so Lockstep can't tell which records were written here: `lockstep failback --topic %s --discard-local` drops those that the source lacks", topic)
 	}
 	return ""
 }

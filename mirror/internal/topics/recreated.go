@@ -25,12 +25,12 @@ func (s *Syncer) hold(ctx context.Context, t *Topic, l life, have *kadm.TopicDet
 		return refuse(ReasonRecreated, "topic %s was deleted and created again on the source, and the new one is not mirrored. %s", l.Topic, Choices(l.Topic))
 	}
 	return refuse(ReasonRecreated, "topic %s may have been deleted and created again on the source, so its new partitions and configs are not mirrored. "+
-		"`lockstep stop --topic %[1]s` keeps the old records; after that, `lockstep start --topic %[1]s --discard-local` follows the source's present topic", l.Topic)
+		"`lockstep failover --topic %[1]s` keeps the old records; after that, `lockstep failback --topic %[1]s --discard-local` follows the source's present topic", l.Topic)
 }
 
 // Choices names what an operator can do with the copy of a topic that the source has deleted.
 func Choices(topic string) string {
-	return fmt.Sprintf("`lockstep stop --topic %s` keeps the old records; `lockstep delete --topic %[1]s` drops them, and mirrors a new topic of that name", topic)
+	return fmt.Sprintf("`lockstep failover --topic %s` keeps the old records; `lockstep delete --topic %[1]s` drops them, and mirrors a new topic of that name", topic)
 }
 
 // onlyRecorded limits the source's partitions to those that the ledger has.

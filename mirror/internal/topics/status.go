@@ -66,7 +66,7 @@ func (s *Syncer) Unmirrored() []Status {
 		if s.o.Filter.Excluded(e.Topic) {
 			why = "topics.exclude matches it and topics.on_exclude is hold"
 		}
-		add(e.Topic, StateUnselected, fmt.Sprintf("%s: it is not mirrored and not writable. Select it again, or fail it over with `lockstep stop --topic %s`", why, e.Topic))
+		add(e.Topic, StateUnselected, fmt.Sprintf("%s: it is not mirrored and not writable. Select it again, or fail it over with `lockstep failover --topic %s`", why, e.Topic))
 	}
 	for _, f := range fate.All(s.local.View) {
 		if f.Mirror == s.o.Name && !f.Again && fate.Orphan(s.local.View, f.Topic) != nil {
@@ -97,7 +97,7 @@ func Reason(err error) string {
 
 // StopExcluded stops the mirrored topics that topics.exclude now matches, unless
 // topics.on_exclude is hold. As after an operator's stop, clients may then write
-// to them, and only `lockstep start` mirrors them again.
+// to them, and only `lockstep failback` mirrors them again.
 func (s *Syncer) StopExcluded(ctx context.Context) error {
 	var cs []ledger.Command
 	told := ""

@@ -174,7 +174,7 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 		if f.Ledger != Retired {
 			return echoed()
 		}
-		return refuse("destination_topic_deleted", "it was deleted here after its failover: `lockstep start --mirror %s --topic %s` mirrors the source's topic again", s.o.Name, name)
+		return refuse("destination_topic_deleted", "it was deleted here after its failover: `lockstep failback --mirror %s --topic %s` mirrors the source's topic again", s.o.Name, name)
 	default: // followTopics or followDeletions acts first
 		t.Dest = nil
 		s.local.Instance.RefreshDestination()

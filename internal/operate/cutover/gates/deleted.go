@@ -38,7 +38,7 @@ func (s *survey) deletedTopics(f *findings) {
 			return
 		}
 		first := slices.Min(topics)
-		keep := "`lockstep stop --topic " + first + "` keeps it"
+		keep := "`lockstep failover --topic " + first + "` keeps it"
 		if s.Config.Topics.DeleteAfter > 0 {
 			f.warn(some("topic", topics)+what+follows, keep)
 		} else {

@@ -19,11 +19,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 	"github.com/lockstep-kafka/lockstep/internal/operate/cutover"
+	"github.com/lockstep-kafka/lockstep/internal/plain"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
@@ -161,7 +163,7 @@ func (f *findings) gate(name string) cutover.Gate {
 	for _, x := range slices.Concat(f.noes, f.warnings) {
 		texts, remedies = append(texts, x.text), append(remedies, x.remedy)
 	}
-	return cutover.Gate{Name: name, Level: level, Firm: f.firm, Broken: f.bad, Text: strings.Join(texts, "; "), Remedy: strings.Join(slices.Compact(remedies), "; ")}
+	return cutover.Gate{Name: name, Level: level, Firm: f.firm, Broken: f.bad, Text: plain.Cause(strings.Join(texts, "; ")), Remedy: strings.Join(slices.Compact(remedies), "; ")}
 }
 
 // some names the first few of a list, as in `topic a` or `5 topics (a, b, c, …)`.
@@ -182,7 +184,7 @@ func some(noun string, names []string) string {
 func quoted(name string) string { return strings.ReplaceAll(fmt.Sprintf("%.200q", name), "`", `\x60`) }
 
 func partitionName(topic string, partition int32) string {
-	return fmt.Sprintf("%s-%d", topic, partition)
+	return partkey.Of(topic, partition).String()
 }
 
 // command suggests a verb for this mirror.

@@ -199,7 +199,7 @@ func TestGates(t *testing.T) {
 		{"partitions", ok, "takes in 1 new partition", func(r *rig) { r.create("orders2") }},
 		{"partitions", ok, "takes in 1 new partition;", func(r *rig) { r.parts[1].Record.State, r.parts[1].Record.Lineage = epoch.StateLogAlignment, "l" }},
 		{"partitions", no, "in LOG_ALIGNMENT", func(r *rig) { r.parts[1].Record.State = epoch.StateLogAlignment }},
-		{"partitions", no, "`lockstep start --topic orders --mirror dc1`", func(r *rig) { r.parts[1].Record.State = epoch.StateStopped }},
+		{"partitions", no, "`lockstep failback --topic orders --mirror dc1`", func(r *rig) { r.parts[1].Record.State = epoch.StateStopped }},
 		{"lag", no, "has yet to catch up on partition orders-0", func(r *rig) { r.src.produce(nearOffsets + 1); r.parts = r.parts[1:] }},
 		{"lag", no, "10050 offsets behind", lagging(nil)},
 		{"lag", no, "10040 offsets behind", lagging(&ledger.Checkpoint{Position: 10, SourceEnd: 12, At: time.Unix(1, 0)})},

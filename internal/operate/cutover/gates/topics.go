@@ -122,7 +122,7 @@ func (s *survey) trouble(p *ledger.Partition) trouble {
 	case r.State == epoch.StateStopped && !s.src.meta.Topics.Has(p.Topic):
 		return trouble{} // the source has deleted it, so nothing is left to mirror
 	case r.State == epoch.StateStopped:
-		return trouble{state: "STOPPED", verb: "start"}
+		return trouble{state: "STOPPED", verb: "failback"}
 	case s.refused[p.Topic] != "":
 		return trouble{state: refusedState, bad: true}
 	case r.State == epoch.StatePaused:

@@ -2,6 +2,7 @@
 
 import { $, badge, capital, clock, command, count, examples, h, icon, plural, rate, show, span } from './dom.js';
 
+const names = { ready: 'Ready', not_now: 'Not ready', source_gone: 'Source unreachable', failed_over: 'Failed over', unknown: 'Not known' };
 const tones = { ready: 'good', not_now: 'bad', source_gone: 'warn', failed_over: 'done', unknown: 'unknown' };
 
 export function showVerdict(v, action) {
@@ -10,13 +11,14 @@ export function showVerdict(v, action) {
   // Splitting by a group puts the figures at the odd places.
   const rest = v.text.slice(head.length + 1).split(/(\b\d[\d.]* (?:s|min|h|records?)\b)/);
   document.title = `${head} · Lockstep`;
-  show($('#announce'), v.state.replace('_', ' '));
+  show($('#announce'), names[v.state] ?? v.state);
   show($('#verdict'), h(`section.card.verdict.${tone}`, { 'data-state': v.state },
     icon(tone),
     h('div',
       h('p.role', 'Can I fail over, and what would it cost?'),
       h('h1', h('span.head', head, h('span.unseen', ':')), rest.map((part, i) => (i % 2 ? h('b', part) : part)))),
-    v.advice && h('div.advice', h('p', v.advice), command(v.command), action)));
+    // Below good news, a command would read as an order.
+    v.advice && v.state !== 'ready' && h('div.advice', h('p', v.advice), command(v.command), action)));
 }
 
 export function showOverview(o, mayAct) {
@@ -48,20 +50,21 @@ function mirror(o, m, mayAct) {
   const front = frontOf(o, m);
   const drill = o.drills.find((d) => d.mirror === m.name);
   const over = m.state === 'failed_over';
-  const chartOf = (key, title, now, format) => chart(o.history[m.name] ?? [], key, title, over ? 'stopped' : format(now), format);
+  const chartOf = (key, title, now, scale) => chart(o.history[m.name] ?? [], key, title, over ? 'failed over' : scale.format(now), scale);
   return h('article.card.mirror',
     h('div.bar',
       h('h2', h('span.note', 'Mirror '), m.name),
-      badge(tones[m.state], capital(m.state.replace('_', ' ').replace('gone', 'unheard'))),
+      badge(tones[m.state], names[m.state] ?? m.state),
       mayAct && h('div.buttons',
         states.MIRRORING && button('pause', m, 'Pause…'),
         states.PAUSED === m.partitions && !m.stopped_topics && button('resume', m, 'Resume…'),
-        m.partitions > 0 && button('stop', m, front ? 'Stop…' : 'Fail over…'),
+        m.partitions > 0 && button('stop', m, 'Fail over…'),
+        states.STOPPED && !front?.back && button('start', m, 'Fail back…'),
         front && (front.back ? button('back', m, 'Switch back…') : button(m.state === 'source_gone' ? 'lost' : 'switch', m, 'Switch…')))),
     o.verdict.mirrors.length > 1 && h('p.strip', m.text),
     flow(o, m, over),
-    h('div.charts', chartOf('rate', 'Throughput', m.bytes_per_second, rate), chartOf('loss', 'Lag: what a failover loses at most', m.loss_seconds, span)),
-    front && h('div.strip', h('h3', front.verdict), h('p.note', `The switch is ${front.state}. Its gates were checked at ${clock(front.at)}.`), gates(front)),
+    h('div.charts', chartOf('rate', 'Throughput', m.bytes_per_second, rates), chartOf('loss', 'Lag: what a failover loses at most', m.loss_seconds, times)),
+    front && h('div.strip', h('h3', front.verdict), h('p.note', `Checked at ${clock(front.at)}.`), gates(front)),
     h('p.strip.drill', drill
       ? [badge(drill.passed ? 'good' : 'warn', drill.passed ? 'Drill passed' : 'Drill failed'), ` ${clock(drill.at)}: ${drill.text}`]
       : h('span.note', 'This failover has never been rehearsed. ', h('code', `lockstep drill --mirror ${m.name}`), ' does that while clients go on.')));
@@ -71,7 +74,7 @@ function flow(o, m, over) {
   const has = (...kinds) => o.verdict.troubles.some((t) => (t.mirror ?? m.name) === m.name && kinds.includes(t.kind));
   const node = (role, name, note) => h('div.node', h('span.role', role), h('strong', { title: name }, name), h('span.note', note));
   const link = (broken, text) => {
-    if (over) return h('div.link.off', h('span', 'stopped'));
+    if (over) return h('div.link.off', h('span', 'failed over'));
     return broken ? h('div.link.off.bad', h('span', icon('bad'), broken)) : h('div.link', h('span', text));
   };
   const heard = m.source_unheard_seconds < 0 ? 'last answer unknown' : `heard ${span(m.source_unheard_seconds)} ago`;
@@ -91,14 +94,19 @@ export const gates = (check) => h('ul.gates', [...(check.gates ?? [])].sort((a, 
   badge({ ok: 'good', warning: 'warn' }[g.level] ?? 'bad', g.level),
   h('div', h('b', `${capital(g.name)}: `), g.text, g.remedy && h('p.note', capital(g.remedy))))));
 
+// A scale ends at the first of its round values that holds the peak. Half of each is a round value too.
+const rates = { format: rate, tops: [3, 4, 5, 6, 7, 8, 9, 10, 11].flatMap((power) => [1, 2, 4].map((n) => n * 10 ** power)) };
+const times = { format: span, tops: [1, 2, 4, 10, 20, 60, 120, 240, 600, 1200, 3600, 7200, 21_600, 86_400] };
+
 // Draws up to an hour. A time without a figure is a gap in the line, never a zero.
-function chart(points, key, title, value, format) {
+function chart(points, key, title, value, { format, tops }) {
   const step = 10;
   const end = points.at(-1)?.t ?? 0;
-  const minutes = [1, 2, 5, 15, 30].find((n) => end - (points[0]?.t ?? 0) <= 60 * n) ?? 60;
+  const minutes = [1, 2, 4, 10, 30].find((n) => end - (points[0]?.t ?? 0) <= 60 * n) ?? 60;
   const peak = Math.max(-1, ...points.map((p) => p[key]));
+  const top = tops.find((n) => n >= peak) ?? peak;
   const x = (p) => (600 - ((end - p.t) * 10) / minutes).toFixed(1);
-  const y = (p) => (99 - (peak > 0 ? (94 * p[key]) / peak : 0)).toFixed(1);
+  const y = (p) => (100 - (100 * p[key]) / top).toFixed(1);
   const runs = [];
   for (const p of points.filter((q) => q[key] >= 0)) {
     if (runs.at(-1)?.at(-1).t === p.t - step) runs.at(-1).push(p);
@@ -107,9 +115,10 @@ function chart(points, key, title, value, format) {
   const line = (run) => `M${run.map((p) => `${x(p)} ${y(p)}`).join('L')}h0`;
   return h('figure',
     h('figcaption', h('span.role', title), h('strong', value), h('span.note', `peak ${format(peak)}`)),
+    h('div.axis.values.note', [format(top), format(top / 2), '0'].map((label) => h('span', label))),
     h('svg', { viewBox: '0 0 600 100', preserveAspectRatio: 'none', role: 'img', 'aria-label': `${title}, last ${minutes} min` },
-      h('path.grid', { d: 'M0 5H600M0 52H600M0 99H600' }),
-      h('path.area', { d: runs.map((run) => `${line(run)}V99H${x(run[0])}z`).join('') }),
+      h('path.grid', { d: 'M0 0H600M0 50H600M0 100H600' }),
+      h('path.area', { d: runs.map((run) => `${line(run)}V100H${x(run[0])}z`).join('') }),
       h('path.line', { d: runs.map(line).join('') })),
-    h('div.axis.note', h('span', `${minutes} min ago`), h('span', 'now')));
+    h('div.axis.times.note', [`${minutes} min ago`, `${minutes > 1 ? `${minutes / 2} min` : '30 s'} ago`, 'now'].map((label) => h('span', label))));
 }

@@ -13,7 +13,7 @@ const number = (key, title, format = count) => ({ key, title, format, numeric: t
 const figure = (key, title, format = count) => number(key, title, (n, row) => (toneOf(row.state) === 'done' ? '–' : format(n)));
 const state = text('state', 'State', (s) => badge(toneOf(s), s));
 const mirror = text('mirror', 'Mirror');
-const loss = [figure('loss_seconds', 'Loses at most', span), figure('loss_records', 'Records'), figure('bytes_per_second', 'Throughput', rate)];
+const loss = [figure('loss_seconds', 'Loses at most', span), figure('loss_records', 'Records behind'), figure('bytes_per_second', 'Throughput', rate)];
 const columns = {
   Topics: [text('name', 'Topic', (name) => h('button.name', { 'data-topic': name }, name)), state, ...loss, number('partitions', 'Partitions'), mirror],
   Partitions: [text('name', 'Partition'), state, ...loss, text('instance', 'Instance')],
