@@ -417,6 +417,6 @@ func (m *Manager) last(ctx context.Context, cps []ledger.Checkpoint) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTime)
 	defer cancel()
 	if err := m.owned.Checkpoint(ctx, cps); err != nil {
-		m.log.Warn("last checkpoints not written: the next owner re-reads the tails", "partitions", len(cps), "err", err)
+		m.log.Warn("the last positions were not stored, so the next instance reads the logs' ends again", "partitions", len(cps), "err", err)
 	}
 }

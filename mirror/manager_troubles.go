@@ -25,7 +25,7 @@ func (s *source) noteIdleIncludes(listed kadm.TopicDetails) {
 func (s *source) addUncovered(x *judged.Sample, now time.Time) {
 	for _, topic := range s.grownSinceStop(now) {
 		x.Findings.Add("topic", topic, judged.Trouble{
-			Kind: judged.KindLate, Title: "with new partitions on the source", Cause: "somebody has added them on the old cluster since the stop, and may write to them",
+			Kind: judged.KindLate, Title: "with new partitions on the source", Cause: "somebody has added them on the old cluster since the failover, and may write to them",
 			Remedy: "Move that client here. Then add the partitions here too, and append their records.", Command: "lockstep late list --topic " + topic,
 		})
 	}

@@ -52,7 +52,7 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 		slow:        vec("slow_batches_total", "Batches re-encoded: holes inside, or timestamp type LogAppendTime.", "mirror", "topic"),
 		merged:      vec("merged_batches_total", "Small source batches that were written together with their neighbours.", "mirror", "topic"),
 		gens:        vec("generations_total", "New generations by cause.", "mirror", "topic", "cause"),
-		foreign:     vec("foreign_batches_total", "Times that something not written by this owner was found in front of a batch.", "mirror", "topic"),
+		foreign:     vec("foreign_batches_total", "Times that something that this instance had not written was found before a batch.", "mirror", "topic"),
 		lateCopies:  vec("late_copies_total", "Copies of compacted topics that took longer than the source keeps tombstones.", "mirror", "topic"),
 		gaps:        vec("gaps_total", "Times that the source's retention passed the mirror.", "mirror", "topic"),
 		gapOffsets:  vec("gap_offsets_total", "Source offsets that were removed before they were mirrored.", "mirror", "topic"),

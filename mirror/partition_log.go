@@ -63,7 +63,7 @@ func (p *Partition) repair(ctx context.Context, rec *ledger.Record, dst conns.Le
 		return fault.New(fault.Ledger, "%w", err)
 	}
 	p.met.generation("native_lost")
-	p.slog.Warn("the destination lost records that were written here: a new native span begins",
+	p.slog.Warn("the destination lost records that were written here, so the leader epoch is raised",
 		"was", *l.Open(), "now", *b.Log.Open(), "epoch", dst.Epoch)
 	return p.put(ctx, func(n *ledger.Record) {
 		setBook(n, b)

@@ -86,7 +86,7 @@ func (p *Partition) besideAt(ctx context.Context, c *kconn.Conn, b epoch.Book, s
 		t.Position, t.Epoch = max(o.VStart, b.Work().Start), b.Work().Chain.Newest()
 	}
 	p.met.generation("shadow")
-	p.slog.Warn("the compacted topic is written once more, behind what is dead; what is shown stays until then",
+	p.slog.Warn("the compacted topic is rebuilt, and clients read the old copy until that is done",
 		"from", o.VStart, "until", s.Target, "local", s.Local, "gen", o.Gen, "p", o.PStart)
 	return b, t, nil
 }
@@ -224,7 +224,7 @@ func (p *running) switchOver(ctx context.Context) error {
 	// After a doubt, recovery reads the tail again and finds the state in the ledger.
 	awaits := live && p.pipe.Halt()
 	tail := p.pipe.Snapshot().Tail
-	p.slog.Info("what was written once more is shown now", "v", tail.VEnd, "was", end, "cut", t, "gen", b.Log.Open().Gen)
+	p.slog.Info("the compacted topic is rebuilt, and clients read the new copy", "v", tail.VEnd, "was", end, "cut", t, "gen", b.Log.Open().Gen)
 	p.live.Forget(0)
 	p.anew = writtenAnew{done: true, gen: b.Log.Open().Gen, at: t}
 	done := pipeline.Done{Switched: true}
@@ -263,7 +263,7 @@ func (p *recovering) missedTombstones(r *regen, rec *ledger.Record, cp *ledger.C
 // follow live records (M17, H1).
 func (p *recovering) nowCompacted(r *regen, rec *ledger.Record) {
 	if p.compacted && bookOf(rec, "").Unlooked() && !r.hasRestart {
-		p.slog.Warn("the topic is compacted now, and dead records may follow live ones: it is rebuilt")
+		p.slog.Warn("the topic is compacted now, and may hold hidden records that compaction would keep: it is rebuilt")
 		r.force, r.rebuild = true, &rebuild{}
 	}
 }

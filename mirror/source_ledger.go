@@ -165,7 +165,7 @@ func (s *source) findLoops() {
 		if epoch.CheckLoop(self, false, source, sourceRecord(v.Partition(p.topic, p.partition))) == epoch.LoopFail {
 			p.mu.Lock()
 			if p.copying() {
-				p.fail(fault.ForGood(fault.Loop, "mirror loop: the source %s mirrors this topic from here over other clusters. Stop one of them", source))
+				p.fail(fault.ForGood(fault.Loop, "mirror loop: the source %s mirrors this topic from here over other clusters. Fail one of them over", source))
 			}
 			p.mu.Unlock()
 		}

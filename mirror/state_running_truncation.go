@@ -98,7 +98,7 @@ func (p *running) truncate(ctx context.Context, a *pipeline.Question, step epoch
 	case epoch.TruncCut:
 		// The cut removes no live record, so it doesn't count as an unclean election. Compaction of whole epochs can
 		// cause it.
-		p.slog.Info("cut without a live record", "to", step.T, "position", t.Position)
+		p.slog.Info("cut without a record that clients saw", "to", step.T, "position", t.Position)
 		return p.regenerate(a, regen{why: "source_cut", force: true, truncated: true, hasCut: true, cut: step.T})
 	case epoch.TruncULE:
 		p.slog.Warn("the source lost records that are mirrored already (an unclean leader election there): they are cut off here too", "from", step.T, "end", t.VEnd)

@@ -150,7 +150,7 @@ func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, e
 			al.Record = &r
 		case epoch.AlignReadLocal: // no pair says that the logs share anything
 			if replaced(rec, source, src.ID) {
-				return fmt.Sprintf("the source has deleted this topic and created it again, so the old records exist only here: `lockstep start --topic %s --discard-local` drops them", p.topic), nil
+				return fmt.Sprintf("the source has deleted this topic and created it again, so the old records exist only here: `lockstep failback --topic %s --discard-local` drops them", p.topic), nil
 			}
 			native, err := p.dest.HoldsNative(ctx, rec, dst)
 			if err != nil {
@@ -181,7 +181,7 @@ func replaced(rec *ledger.Record, source string, id ledger.ID) bool {
 var errNotKnown = errors.New("the clusters, or the source's partition, are not known yet")
 
 func held(err error) error {
-	return fmt.Errorf("the start waits, and the topic stays STOPPED and writable: %w", err)
+	return fmt.Errorf("the failback waits, and the topic stays STOPPED and writable: %w", err)
 }
 
 // refuseStart records why a start was refused. cmd is the start's command, and may be nil.

@@ -66,7 +66,7 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.R
 }
 
 func (p *Partition) spoolBlocks(err error) error {
-	return fmt.Errorf("the stop waits for committed records that may be in the spool (to stop without them, delete the topic %s on the destination): %w", pipeline.SpoolTopic(p.topic), err)
+	return fmt.Errorf("the failover waits for committed records that may be in the spool (to go on without them, delete the topic %s on the destination): %w", pipeline.SpoolTopic(p.topic), err)
 }
 
 // unwritable reports whether a batch can't be appended however often it is tried.
@@ -83,7 +83,7 @@ func (p *stopping) windowFailed(x *windowCopy, err error) error {
 		p.unmerged = true
 		return nil
 	}
-	p.slog.Error("records that were fetched can't be appended, and the partition stops without them", "from", x.log.Open().VStart, "to", x.end, "err", err)
+	p.slog.Error("records that were fetched can't be appended, and the partition fails over without them", "from", x.log.Open().VStart, "to", x.end, "err", err)
 	p.pipe.Advance(pipeline.Done{Window: pipeline.DropWindow})
 	p.noWindow = true
 	return nil
@@ -190,7 +190,7 @@ func (x *windowCopy) flush(ctx context.Context) error {
 		err = raw.WriteStamp(c.Stamp)
 	}
 	if err != nil {
-		return fault.New(fault.SourceData, "the source's batch at offset %d can't be stamped: %w", c.Base, err)
+		return fault.New(fault.SourceData, "the source's batch at offset %d can't be prepared for the destination: %w", c.Base, err)
 	}
 	p := x.p
 	var base int64

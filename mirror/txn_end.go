@@ -49,7 +49,7 @@ func (m *Manager) endOpen(ctx context.Context, k partkey.Key, open []openProduce
 	// Kafka 2.8 can't name a transaction's id, so each one gets an abort marker. That
 	// takes nothing from readers: the records are dead here, or about to be cut.
 	if err != nil && m.listsTxns(ctx) {
-		return fmt.Errorf("%s-%d on the destination: %w (needs Describe on transactional ids)", topic, partition, err)
+		return fmt.Errorf("%s on the destination: %w (needs Describe on transactional ids)", partkey.Of(topic, partition), err)
 	}
 	var still []openProducer // a second look, because a transaction that has just ended seems to hang
 	var errs []error
@@ -97,7 +97,7 @@ func (m *Manager) listsTxns(ctx context.Context) bool {
 func (m *Manager) openTxns(ctx context.Context, k partkey.Key) ([]openProducer, error) {
 	open, failed := describeOpen(ctx, m.client, []partkey.Key{k})
 	if err := failed[k]; err != nil {
-		return nil, fmt.Errorf("%s-%d on the destination: %w", k.Topic, k.Partition, err)
+		return nil, fmt.Errorf("%s on the destination: %w", k, err)
 	}
 	return open[k], nil
 }

@@ -44,11 +44,11 @@ func newMetrics(reg prometheus.Registerer, p *Proxy) (*metrics, error) {
 	})
 	hidden := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "lockstep_hidden_batches_total",
-		Help: "Batches of mirror topics that were read for clients and not shown: dead, foreign or duplicate ones.",
+		Help: "Batches of mirror topics that were read for clients and not shown: cut, foreign or duplicate ones.",
 	}, []string{"topic"})
 	alarms := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "lockstep_direct_writer_alarms_total",
-		Help: "Fetches that met an open transaction in a mirrored span: someone writes to a mirror topic past the proxy.",
+		Help: "Fetches that met an open transaction among mirrored records: someone writes to a mirror topic past the proxy.",
 	}, []string{"topic"})
 	refused := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "lockstep_refused_requests_total",

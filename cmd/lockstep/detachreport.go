@@ -9,6 +9,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/spf13/cobra"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/detach"
@@ -54,7 +55,7 @@ func (d *detachFlags) print(cmd *cobra.Command, reports []*detach.Report, ready 
 			warnings.add(r.Topic, text)
 		}
 		for _, w := range r.Waits {
-			warnings.add(fmt.Sprintf("%s-%d", r.Topic, w.Partition), waitText(w))
+			warnings.add(partkey.Of(r.Topic, w.Partition).String(), waitText(w))
 		}
 		if !d.undo {
 			warnings.add(r.Topic, differenceText(r))

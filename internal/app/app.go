@@ -344,7 +344,7 @@ func warnNameless(log *slog.Logger, c *config.Config, unclean func(mirror string
 	}
 	for i := range c.Mirrors {
 		if m := c.Mirrors[i].Name; unclean(m) {
-			log.Warn("instance.id is not set, and unclean elections are supported: once this process was killed, starts and recoveries wait for it under its old name until `lockstep forget`; set instance.id to a name that outlives a restart", "mirror", m)
+			log.Warn("instance.id is not set, and unclean elections are supported: once this process was killed, failbacks and recoveries wait for it under its old name until `lockstep forget`; set instance.id to a name that outlives a restart", "mirror", m)
 		}
 	}
 }
@@ -362,7 +362,7 @@ func instanceID(c *config.Config) string {
 }
 
 func newLogger(c config.Log, level slog.Leveler, to io.Writer) *slog.Logger {
-	o := &slog.HandlerOptions{Level: level}
+	o := &slog.HandlerOptions{Level: level, ReplaceAttr: plainCauses}
 	if c.Format == "json" {
 		return slog.New(quiet(slog.NewJSONHandler(to, o)))
 	}

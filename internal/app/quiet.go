@@ -11,10 +11,21 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/plain"
 )
 
 // quietEvery is how often a lasting cause is logged for one broker or mirror.
 const quietEvery = time.Minute
+
+// plainCauses words the errors in a log as the command line does.
+func plainCauses(_ []string, a slog.Attr) slog.Attr {
+	if a.Value.Kind() == slog.KindAny {
+		if err, ok := a.Value.Any().(error); ok {
+			a.Value = slog.StringValue(plain.Cause(err.Error()))
+		}
+	}
+	return a
+}
 
 // quietHandler keeps the log readable while a password or certificate is wrong or a cluster is down. Every retry loop
 // in Lockstep would otherwise warn at each try.

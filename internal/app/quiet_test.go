@@ -2,6 +2,7 @@ package app
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -12,9 +13,16 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 )
+
+func TestTheLogWordsCausesPlainly(t *testing.T) {
+	var out bytes.Buffer
+	newLogger(config.Log{}, slog.LevelInfo, &out).Warn("no luck", "err", fmt.Errorf("Metadata: %w", context.DeadlineExceeded))
+	require.Contains(t, out.String(), `err="no answer to a Metadata request in time"`)
+}
 
 // A wrong password is noticed by every loop for itself: one warning for each
 // cause and broker, once a minute, with the number of the others. Other causes are

@@ -98,7 +98,7 @@ func TestPrometheus(t *testing.T) {
 	s.send(groupClient(t, s.dst.Bootstrap()), bypassed, 0, "past the proxy", 1)
 	s.send(source, bypassed, 0, "next", 1)
 	s.fire("Lag: Topic watched-paused of mirror dc1", "FailoverLoss: mirror dc1", "DrillFailed", "DrillOverdue", "LateWrites: "+stopped, "DirectWriter: "+bypassed, "NeedsAttention: late")
-	s.shows("Written to the source after a stop", "3")
+	s.shows("Written to the source after a failover", "3")
 	s.shows("Latest drill", "0")
 
 	s.deleteRecords(s.src, paused, 12)

@@ -315,7 +315,7 @@ func (c *ruleCase) onExclude(ctx context.Context) {
 	require.Contains(t, c.findings(ctx, 0), "warn topic onexclude would be failed over and opened for writes")
 	c.Up()
 	c.WaitState(ctx, topic, 1, "STOPPED")
-	require.Regexp(t, `stopped and opened for writes.* topic=onexclude`, c.Log())
+	require.Regexp(t, `failed over and opened for writes.* topic=onexclude`, c.Log())
 	offset, err := produce()
 	require.NoError(t, err)
 	require.EqualValues(t, 5, offset)

@@ -41,7 +41,7 @@ func Offline(c *config.Config) []Finding {
 func (k *checker) settings() {
 	for i := range k.c.Mirrors {
 		if m := &k.c.Mirrors[i]; k.c.Instance.ID == "" && m.UncleanLeaderElection {
-			k.add(Warn, m.Name, "instance.id", "it is not set, and unclean_leader_election is on: after an instance is killed, starts and recoveries wait for its old name until you run `lockstep forget`. Set a name that outlives a restart")
+			k.add(Warn, m.Name, "instance.id", "it is not set, and unclean_leader_election is on: after an instance is killed, failbacks and recoveries wait for its old name until you run `lockstep forget`. Set a name that outlives a restart")
 		}
 	}
 	if len(k.c.Mirrors) == 0 {

@@ -149,7 +149,7 @@ func (s *Session) checkAll(ctx context.Context, topics []string, rewrite bool) (
 func (s *Session) check(ctx context.Context, r *Report, rewrite bool) error {
 	topic, groups, parts := r.Topic, r.groups, s.partitionsOf(r.Topic)
 	if i := slices.IndexFunc(parts, func(p *ledger.Partition) bool { return !stopped(p) }); i >= 0 {
-		r.object("partition %d is not STOPPED: run `lockstep stop --topic %s` first", parts[i].Partition, topic)
+		r.object("partition %d is not STOPPED: run `lockstep failover --topic %s` first", parts[i].Partition, topic)
 	}
 	if len(r.Obstacles) > 0 {
 		return nil

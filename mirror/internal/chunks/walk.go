@@ -115,7 +115,7 @@ func Walk(st *Cursor, known int32, records []byte, aborted []kmsg.FetchResponseT
 			stop.Err = fmt.Errorf("batch at offset %d has leader epoch %d, the one before it %d", base, e, st.Epoch)
 		case base < 0 || next > epoch.MaxVirtualOffset:
 			stop.Kind = StopOffsetRange
-			stop.Err = fmt.Errorf("batch at offset %d is beyond the %d that a stamp can hold", base, epoch.MaxVirtualOffset)
+			stop.Err = fmt.Errorf("batch at offset %d is beyond the %d that Lockstep can mirror", base, epoch.MaxVirtualOffset)
 		}
 		if stop.Kind != StopNone {
 			flush()

@@ -19,7 +19,7 @@ type health struct {
 	hidden grouprights.Hidden
 	denied bool          // missing rights keep groups from being carried over
 	held   time.Duration // how long the oldest offsets have waited at the gate
-	owed   int           // groups with offsets that are still to be written after a stop
+	owed   int           // groups with offsets that are still to be written after a failover
 
 	blind bool // the destination doesn't list its groups
 

@@ -147,7 +147,7 @@ func (p *Pipeline) queueRecords(records []byte, aborted []kmsg.FetchResponseTopi
 	p.walk.ChainEnd = p.gathered.ChainEnd // joined batches may end before the walk's count
 	if failed != nil {
 		// The walk has passed the batches behind it already.
-		p.fail(fault.ForGood(fault.SourceData, "the source's batch at offset %d can't be stamped: %w", stop.Base, failed))
+		p.fail(fault.ForGood(fault.SourceData, "the source's batch at offset %d can't be prepared for the destination: %w", stop.Base, failed))
 		return chunks.Stop{}
 	}
 	return stop

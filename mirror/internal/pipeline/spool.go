@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
@@ -129,7 +130,7 @@ func (p *Pipeline) withSpool(ctx context.Context, create bool, f func(ctx contex
 			// Not wrapped: a missing right on the spool must not fail the partition.
 			return fmt.Errorf("the destination refuses Lockstep the topic %s: grant its user Create, Alter, Describe, Read, Write and Delete on topics with the prefix %s", topic, spoolTopicPrefix)
 		case !kerr.IsRetriable(err) || ctx.Err() != nil:
-			return fmt.Errorf("spool %s-%d: %w", topic, p.partition, err)
+			return fmt.Errorf("spool %s: %w", partkey.Of(topic, p.partition), err)
 		}
 		backoff.Sleep(ctx, fault.Pause(try, fault.PauseMin, time.Second)) // the topic is new, or its leader moves
 	}

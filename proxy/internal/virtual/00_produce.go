@@ -160,7 +160,7 @@ func (f *produce) mayProduce(topic string, id [16]byte, p *protocol.ProduceParti
 	case lp.Record.State.Writable():
 		return kerr.PolicyViolation.Code, fmt.Sprintf("topic %s partition %d is read-only, because the clients of mirror %q are on its source", topic, p.Partition, lp.Record.Mirror)
 	default:
-		return kerr.PolicyViolation.Code, fmt.Sprintf("topic %s partition %d is mirrored by mirror %q and is %s: read-only until the mirror is stopped",
+		return kerr.PolicyViolation.Code, fmt.Sprintf("topic %s partition %d is mirrored by mirror %q and is %s: read-only until it is failed over",
 			topic, p.Partition, lp.Record.Mirror, lp.Record.State)
 	}
 	for rest := p.Records; len(rest) > 0; {
