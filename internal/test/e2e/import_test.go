@@ -51,7 +51,7 @@ func TestDivergedImport(t *testing.T) {
 	a.Up()
 	a.WaitState(ctx, topic, 1, "MIRRORING")
 	a.WaitState(ctx, table, 1, "MIRRORING")
-	until(ctx, t, "the rebuild, which drops the span of the cut records", func() bool { return strings.Contains(a.Log(), "is shown now") })
+	until(ctx, t, "the rebuild, which drops the span of the cut records", func() bool { return strings.Contains(a.Log(), "clients read the new copy") })
 	file := filepath.Join(t.TempDir(), "cut.jsonl")
 	require.NoError(t, a.VerbCmd(ctx, "diverged", "export", "--all", "--output", file).Run())
 	args := func(more ...string) []string { return append([]string{"diverged", "import", "--input", file}, more...) }
