@@ -18,7 +18,7 @@ export GOFLAGS := $(filter-out -trimpath,$(shell go env GOFLAGS)) -trimpath
 
 include internal/test/tiers.mk
 
-.PHONY: help build packages release manifests demo test test-unit test-area test-stories test-upgrade test-long area-packages $(NAMED_PARTS:%=long-%) long-rest long-histories long-fuzz long-install test-install histories test-foreign fuzz bench bench-full bench-growth bench-proxy bench-switch bench-docs bench-micro bench-gate model haproxy fmt fmt-check lint docs docs-check api-check check tools clean
+.PHONY: help build packages release manifests demo demo-picture test test-unit test-area test-stories test-upgrade test-long area-packages $(NAMED_PARTS:%=long-%) long-rest long-histories long-fuzz long-install test-install histories test-foreign fuzz bench bench-full bench-growth bench-proxy bench-switch bench-docs bench-micro bench-gate model haproxy fmt fmt-check lint docs docs-check api-check check tools clean
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -42,9 +42,12 @@ with_kubernetes = PATH="$(or $(LOCKSTEP_CACHE),$(CURDIR)/.cache)/kubernetes-1.34
 manifests: ## Write deploy/kubernetes/lockstep.yaml from the Helm chart
 	text=$$($(with_kubernetes) deploy/kubernetes/render) && printf '%s\n' "$$text" > deploy/kubernetes/lockstep.yaml
 
-demo: ## Show a mirror between two embedded clusters; DEMO_SECONDS=20 ends by itself with a check
+demo: ## Watch a switch, the way back and a failover on embedded clusters; DEMO_SECONDS=20 is faster, and ends by itself
 	@$(MAKE) --no-print-directory -s build
 	@exec bin/lockstep demo
+
+demo-picture: ## Write docs/demo.svg, the README's picture, from a run of the demo
+	go run ./internal/gen/demopicture
 
 # Of each package's tests.
 TIMEOUT ?= 60m

@@ -109,21 +109,12 @@ func (s *side) ledger(ctx context.Context) (*ledger.View, error) {
 
 // connect connects to a cluster and reports its id and brokers. It returns nil if that fails.
 func (k *checker) connect(ctx context.Context, where string, bootstrap []string, opts []kgo.Opt) *side {
-	cl, err := kgo.NewClient(append(opts, kgo.RetryTimeout(connectTimeout), kgo.DialTimeout(connectTimeout/2))...)
+	cl, meta, err := Reach(ctx, opts)
 	if err != nil {
-		k.add(Fail, where, "client", "%v", err)
+		k.add(Fail, where, "reach", "%v can't be used: %v", bootstrap, err)
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
-	defer cancel()
-	adm := kadm.NewClient(cl)
-	meta, err := adm.BrokerMetadata(ctx)
-	if err != nil {
-		k.add(Fail, where, "reach", "%v can't be used: %v", bootstrap, explain(kconn.OfClient(cl, err)))
-		cl.Close()
-		return nil
-	}
-	s := &side{cl: cl, adm: adm, meta: meta, where: where, opts: opts}
+	s := &side{cl: cl, adm: kadm.NewClient(cl), meta: meta, where: where, opts: opts}
 	k.add(OK, where, "reach", "cluster id %s, brokers %v", meta.Cluster, meta.Brokers.NodeIDs())
 	return s
 }

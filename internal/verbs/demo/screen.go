@@ -113,7 +113,7 @@ func (s *scene) screen(stays bool) []string {
 	for _, a := range s.Acts {
 		switch {
 		case a.Result != "":
-			out = append(out, spread(columns, styled(green, "✓ ")+a.Title, styled(cyan, a.Command)), "  "+styled(faint, a.Result))
+			out = append(out, spread(columns, styled(green, "✓ ")+a.Title, styled(cyan, a.Command)), "  "+styled(faint, text.Snip(a.Result, columns-2, "…")))
 		case a.Begun:
 			out = append(out, spread(columns, styled(yellow, "▶ ")+styled(bold, a.Title), styled(cyan, a.Command)), "")
 		default:

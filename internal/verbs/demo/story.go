@@ -34,7 +34,7 @@ func (d *demo) acts() []act {
 		{"They move back, with all that they wrote there.", "switch --back", 0.62, func(ctx, _ context.Context) (string, error) {
 			return d.move(ctx, cutover.Request{Back: true})
 		}},
-		{"The source dies, and they fail over.", "switch --source-lost", 0.95, d.failOver},
+		{"The source dies. A bit later, they fail over.", "switch --source-lost", 0.95, d.failOver},
 	}
 }
 
@@ -127,7 +127,7 @@ func (d *demo) failOver(ctx, pace context.Context) (string, error) {
 		return "", err
 	}
 	d.site.loseSource()
-	d.change(func(s *scene) { s.SourceDead = true })
+	d.change(func(s *scene) { s.SourceDead, s.Lost, s.Doubled = true, -1, -1 })
 	d.until(pace, 0.80)
 	return d.move(ctx, cutover.Request{SourceLost: true})
 }
@@ -184,6 +184,6 @@ func (d *demo) move(ctx context.Context, r cutover.Request) (string, error) {
 		return "", err
 	}
 	s := d.now()
-	return fmt.Sprintf("Offset %s is followed by %s. Lost %s, doubled %s, waited %.1f s.",
+	return fmt.Sprintf("Offsets go on: %s there, %s here. Lost %s, doubled %s, waited %.1f s.",
 		digits(last.Offset), digits(next.Offset), digits(s.Lost), digits(s.Doubled), d.clients.longestWait().Seconds()), nil
 }
