@@ -266,6 +266,10 @@ func (w *workshop) run(t *testing.T, line string) {
 			w.serve(t, args)
 			return
 		}
+		if args[0] == "init" {
+			w.init(t, args)
+			return
+		}
 		if slices.Contains(asking, args[0]) && !slices.Contains(args, "--help") {
 			w.begin(t)
 		}
@@ -294,6 +298,20 @@ func (w *workshop) run(t *testing.T, line string) {
 		cmd.Env = env("DEMO_SECONDS=2")
 		require.Contains(t, w.output(t, cmd), "Equal: offset, leader epoch, timestamp, key, value and headers of every record.")
 	}
+}
+
+// init gives the command the client files that it names, in a folder that has no configuration yet.
+func (w *workshop) init(t *testing.T, args []string) {
+	cmd := exec.CommandContext(t.Context(), w.bin, args...)
+	cmd.Dir = t.TempDir()
+	for flag, brokers := range map[string][]string{"--source": w.source, "--destination": w.dest} {
+		file := filepath.Join(cmd.Dir, args[slices.Index(args, flag)+1])
+		require.NoError(t, os.WriteFile(file, []byte("bootstrap.servers="+brokers[0]), 0o600))
+	}
+	w.output(t, cmd)
+	c, err := config.Load(filepath.Join(cmd.Dir, "lockstep.yaml"))
+	require.NoError(t, err)
+	require.Equal(t, "dc1", c.Mirrors[0].Name, "the pages call it so")
 }
 
 // serve runs Lockstep until it is ready, looks at its HTTP endpoints, and ends

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -155,10 +156,29 @@ func (m *migration) addMirror() {
 	for _, topic := range []string{"orders", "audit"} {
 		require.NoError(m.t, content.CreateTopic(m.ctx, m.old.Cluster.Bootstrap(), topic, 1, nil))
 	}
+	m.writeFile()
 	m.new.AddFront("dc1")
 	m.new.Mirrors("dc1", m.old.Cluster.Bootstrap(), []string{".*"}, "acls: {enabled: true}", "# way back")
 	m.run("check", "Ready to serve")
 	m.run("serve", "")
+}
+
+// writeFile only looks at the file of init, because the rig has its own ports. TestFirstHour goes on with such a file.
+func (m *migration) writeFile() {
+	const command = "init --source old.properties --destination new.properties --address lockstep.example:9092"
+	require.Contains(m.t, m.ran, command)
+	m.ran[command] = true
+	cmd := exec.CommandContext(m.ctx, binary.Path(m.t), strings.Fields(command)...)
+	cmd.Dir = m.t.TempDir()
+	for name, side := range map[string]*e2e.Side{"old.properties": m.old, "new.properties": m.new} {
+		require.NoError(m.t, os.WriteFile(filepath.Join(cmd.Dir, name), []byte("bootstrap.servers="+side.Cluster.Bootstrap()), 0o600))
+	}
+	out, err := cmd.CombinedOutput()
+	require.NoError(m.t, err, "%s", out)
+	c, err := config.Load(filepath.Join(cmd.Dir, "lockstep.yaml"))
+	require.NoError(m.t, err)
+	require.Equal(m.t, "dc1", c.Listeners[0].Cutover)
+	require.True(m.t, c.Mirrors[0].ACLs.WritesAtOnce)
 }
 
 func (m *migration) moveClients() {
