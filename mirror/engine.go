@@ -131,6 +131,7 @@ type EngineOptions struct {
 	noteProducers noteProducers   // nil: nothing is noted
 	configs       configKeeper    // nil: the topics are taken as they are
 	spools        pipeline.Spools // nil: windows stay in memory
+	filler        *filler         // nil: no log is filled
 	// abortTxns aborts the listed transactions in a destination partition, and reports whether any was open. Their
 	// offsets are physical.
 	abortTxns func(ctx context.Context, k partkey.Key, txns []epoch.Txn) (bool, error)

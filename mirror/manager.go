@@ -48,6 +48,7 @@ type MirrorOptions struct {
 	// DeleteAfter is how long the copy of a topic that the source has deleted is kept. A switch or a planned stop deletes
 	// it at once. With 0, only an operator deletes it.
 	DeleteAfter time.Duration
+	SameOffsets *SameOffsets // nil: logs are not filled
 	Tuning
 }
 
@@ -215,6 +216,7 @@ func (m *Manager) newEngine(s *source, o MirrorOptions, memory *Memory, metrics 
 		eo.configs = s
 	}
 	eo.noteProducers = m.producerNotes(s)
+	eo.filler = m.newFiller(s)
 	return NewEngine(eo)
 }
 

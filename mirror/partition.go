@@ -36,6 +36,7 @@ type Partition struct {
 	met       partMetrics
 	wake      jobs.Wake // wakes the goroutine
 	stop      func()    // ends run and waits for it
+	filling   fillState // only the goroutine uses it
 
 	mu    sync.Mutex // guards all that follows
 	state state      // may still be running after the pipeline has halted, until look is called

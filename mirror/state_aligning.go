@@ -161,6 +161,12 @@ func (p *aligning) alignFailed(al *epoch.Alignment, step epoch.AlignStep) error 
 
 // alignLocal reads the destination's log, which clients can no longer write to.
 func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *ledger.Record, dst conns.Leader) error {
+	if end, ok, err := p.onlyFiller(ctx, rec); ok || err != nil {
+		if ok {
+			al.Local = &epoch.LocalLog{PEnd: end, PEpoch: dst.Epoch}
+		}
+		return err
+	}
 	if rec.Log.Open() == nil {
 		switch end, err := p.eng.ends.dst.Look(ctx, dst.Addr, p.topic, p.partition, dst.Epoch, conns.Latest); {
 		case err != nil:
@@ -222,7 +228,7 @@ func (p *aligning) alignRound(ctx context.Context, al *epoch.Alignment, rec *led
 	})
 }
 
-// alignCut cuts the log, in one ledger write. Unless the log has always been empty, the state stays LOG_ALIGNMENT until
+// alignCut cuts the log, in one ledger write. Unless the log has never had a record, the state stays LOG_ALIGNMENT until
 // the instances have read the cut.
 func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch.AlignStep, src, dst conns.Leader, early *sourceStart) error {
 	if src.Broker < 0 {
@@ -233,6 +239,9 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 		start, err = p.eng.ends.src.Look(ctx, src.Addr, p.topic, p.partition, src.Epoch, conns.Earliest)
 	}
 	if err != nil {
+		return err
+	}
+	if done, err := p.filled(ctx, al, start, dst.ID); !done {
 		return err
 	}
 	end, err := p.eng.ends.dst.Look(ctx, dst.Addr, p.topic, p.partition, dst.Epoch, conns.Latest)
@@ -262,10 +271,10 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 		b.Log = b.Log.AdvanceStart(min(start, b.Log.Open().VStart))
 	}
 	b.Log = p.raised(b.Log, src.Epoch, dst.Epoch)
-	// If nothing was ever written, the cut takes nothing from any reader, so there is no need to wait for the other
-	// instances.
+	// If nothing but filler was ever written, the cut takes nothing from any reader, so there is no need to wait
+	// for the other instances.
 	b.State = epoch.StateLogAlignment
-	untouched := al.Book.Log.Open() == nil && end == 0 && !step.Shadow
+	untouched := al.Book.Log.Open() == nil && !step.Shadow
 	if untouched {
 		b.State = epoch.StateMirroring
 	}
@@ -329,6 +338,9 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 	p.live.Forget(0)
 	p.pending = &resumption{dst: dst, t: t}
 	p.mu.Unlock()
+	if untouched && p.compacted && end > 0 && p.eng.configs != nil {
+		p.eng.configs.syncSoon() // it may get its own policy back
+	}
 	if untouched {
 		p.goOn()
 	}

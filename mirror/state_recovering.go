@@ -73,6 +73,11 @@ func (p *recovering) step(ctx context.Context) error {
 	if err := destlog.Reachable(rec, dst); err != nil {
 		return err
 	}
+	if r.hasRestart {
+		if done, err := p.refilled(ctx, rec, r.restart); !done {
+			return err
+		}
+	}
 	cp := p.usable(rec)
 	var next *epoch.Log
 	var b epoch.Book

@@ -70,6 +70,9 @@ func (p *stopping) step(ctx context.Context) error {
 	}
 	st := p.st
 	p.mu.Unlock()
+	if _, _, err := p.onlyFiller(ctx, rec); err != nil { // or clients would read it
+		return err
+	}
 	self, _ := p.eng.Clusters()
 	st.Book, st.Leader = bookOf(rec, self), dst.Epoch
 	step := st.Next()

@@ -35,7 +35,7 @@ func (h topicsInstance) DropSpool(ctx context.Context, topic string) {
 func (m *Manager) newSyncer(s *source) *topics.Syncer {
 	o := topics.Options{
 		Name: s.o.Name, Client: s.client, Filter: s.filter.rules(), Replicas: -1,
-		Rules:   topicrules.Rules{Filter: s.o.Configs.rules(), MinLag: s.o.MinCompactionLag},
+		Rules:   topicrules.Rules{Filter: s.o.Configs.rules(), MinLag: s.o.MinCompactionLag, Fills: s.o.SameOffsets != nil},
 		Refresh: s.o.Refresh, RetryMin: s.o.RetryMin, DeleteAfter: s.o.DeleteAfter,
 	}
 	if s.o.ReplicationFactor > 0 {

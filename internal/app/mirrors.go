@@ -238,9 +238,17 @@ func (a *app) newMirrors(c *config.Config) (*mirrors, error) {
 		if err != nil {
 			return nil, fmt.Errorf("mirror %s: %w", m.Name, err)
 		}
+		var same *mirror.SameOffsets
+		if m.SameOffsets.Enabled {
+			same = &mirror.SameOffsets{Room: int64(m.SameOffsets.Room)}
+			if same.RoomFor, err = mirror.NewTopicFilter(m.SameOffsets.RoomFor, nil); err != nil {
+				return nil, fmt.Errorf("mirror %s: %w", m.Name, err)
+			}
+		}
 		o.Mirrors = append(o.Mirrors, mirror.MirrorOptions{
 			Name: m.Name, Source: mirror.Access{Client: srcOpts, Dialer: dialer(srcSec)}, Filter: filter,
 			Groups:            groups,
+			SameOffsets:       same,
 			UncleanElections:  m.UncleanLeaderElection,
 			DeleteAfter:       m.Topics.DeleteAfter.Std(),
 			WatchAfterStop:    m.WatchAfterStop.Std(),

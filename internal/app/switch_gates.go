@@ -15,10 +15,14 @@ func (a *app) switchGates(ctx context.Context, running *config.Config, c cutover
 	for i := range running.Mirrors {
 		if m := &running.Mirrors[i]; m.Name == c.Mirror {
 			topics, _ := a.topics()
-			return gates.Run(ctx, gates.Options{
+			all := gates.Run(ctx, gates.Options{
 				Orphan:   func(topic string) *fate.Fate { return fate.Orphan(a.view, topic) },
 				Clusters: c, Config: m, Listeners: running.Listeners, Ledger: a.view, ACLs: a.acls, Groups: a.groups, Topics: topics,
 			})
+			if m.SameOffsets.Enabled {
+				all = append(all, gates.SameOffsets(a.view, m.Name))
+			}
+			return all
 		}
 	}
 	return []cutover.Gate{{

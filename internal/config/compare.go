@@ -107,6 +107,10 @@ func (m *Mirror) Fingerprint() map[string]string {
 	if m.Topics.SourceIDs == SourceIDsAll {
 		out["topics.source_ids"] = string(SourceIDsAll)
 	}
+	if m.SameOffsets.Enabled {
+		sum := sha256.Sum256(fmt.Append(nil, m.SameOffsets))
+		out["same_offsets"] = hex.EncodeToString(sum[:4])
+	}
 	if m.Topics.DeleteAfter > 0 {
 		out["topics.delete_after"] = m.Topics.DeleteAfter.Std().String()
 	}

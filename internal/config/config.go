@@ -133,6 +133,7 @@ type Mirror struct {
 	Configs                Configs     `yaml:"configs" doc:"Which topic configs follow the source."`
 	ACLs                   ACLs        `yaml:"acls" doc:"Which of the source's ACLs are added to the destination."`
 	Groups                 Groups      `yaml:"groups" doc:"Which consumer groups' offsets follow the source."`
+	SameOffsets            SameOffsets `yaml:"same_offsets" doc:"Prepare the topics to leave Lockstep with their offsets, and without stopping any client. Set it before they are first mirrored."`
 	ReplicationFactor      int         `yaml:"replication_factor" doc:"Of topics created on the destination. 0: the source's, as far as there are brokers, and at least the destination's default."`
 	UncleanLeaderElection  bool        `yaml:"unclean_leader_election" also:"mirror.unclean.leader.election.enable mirror.support.unclean.leader.election" doc:"Support for unclean leader elections on the source. true: what the source lost is cut here too, then mirroring goes on. false: such a partition is FAILED. Also accepted as mirror.unclean.leader.election.enable and mirror.support.unclean.leader.election. Takes effect without a restart."`
 	BumpStep               int32       `yaml:"bump_step" doc:"By how much the leader epoch shown rises at least when a partition is STOPPED, so that writers here never reach the source's epochs (hazard M1)."`
@@ -249,6 +250,7 @@ func DefaultMirror() Mirror {
 		Configs:                Configs{Include: []string{".*"}},
 		ACLs:                   ACLs{Include: []string{"topic:.*", "group:.*", "transactional_id:.*"}, Exclude: []string{"topic:__.*"}},
 		Groups:                 Groups{Enabled: true, Include: []string{".*"}, Interval: Duration(time.Minute)},
+		SameOffsets:            SameOffsets{Room: 50_000_000},
 		BumpStep:               1000,
 		Acks:                   AcksAll,
 		FetchMaxBytes:          16 << 20,

@@ -227,6 +227,7 @@ func (m *Mirror) check(key string, bad report) {
 	for name, list := range map[string][]string{
 		"topics.include": m.Topics.Include, "topics.exclude": m.Topics.Exclude, "configs.include": m.Configs.Include, "configs.exclude": m.Configs.Exclude,
 		"acls.include": m.ACLs.Include, "acls.exclude": m.ACLs.Exclude, "acls.exclude_principals": m.ACLs.ExcludePrincipals,
+		"same_offsets.room_for": m.SameOffsets.RoomFor,
 	} {
 		for i, x := range list {
 			if _, err := regexp.Compile(x); err != nil {
@@ -243,6 +244,9 @@ func (m *Mirror) check(key string, bad report) {
 				bad(fmt.Sprintf("%s.groups.%s[%d]", key, name, i), "%v", err)
 			}
 		}
+	}
+	if room := m.SameOffsets.Room; room < 1 || room > 1e12 {
+		bad(key+".same_offsets.room", "%d is not between 1 and 1000000000000", room)
 	}
 	if m.Groups.Enabled && len(m.Groups.Include) == 0 {
 		bad(key+".groups.include", "is empty: no group would be carried over; write [\".*\"] for all groups, or enabled: false")

@@ -119,16 +119,12 @@ func TestCostIsThatOfTheBatches(t *testing.T) {
 
 func TestHolesAndBase(t *testing.T) {
 	r, ctx := newRig(t, nil), t.Context()
-	rule, err := NewRule(5, []string{".*-repartition"})
-	require.NoError(t, err)
-	holes := func(topic string, compacted bool) bool {
-		found, err := rule.Holes(ctx, r.Client, topic, compacted)
+	holes := func() bool {
+		found, err := Holes(ctx, r.Client, "t")
 		require.NoError(t, err)
 		return found
 	}
-	require.True(t, holes("t", true))
-	require.True(t, holes("app-repartition", false))
-	require.False(t, holes("t", false))
+	require.False(t, holes())
 
 	plain := r.client(kgo.ManualFlushing())
 	for range 2 {
@@ -137,7 +133,7 @@ func TestHolesAndBase(t *testing.T) {
 		}
 		require.NoError(t, plain.Flush(ctx))
 	}
-	require.False(t, holes("t", false))
+	require.False(t, holes())
 	for offset, want := range map[int64]int64{0: 0, 10: 10, 15: 10, 20: 20} {
 		base, err := Base(ctx, r.Client, "t", 0, offset)
 		require.NoError(t, err)
@@ -148,5 +144,5 @@ func TestHolesAndBase(t *testing.T) {
 	require.NoError(t, txn.BeginTransaction())
 	require.NoError(t, txn.ProduceSync(ctx, kgo.StringRecord("x")).FirstErr())
 	require.NoError(t, txn.EndTransaction(ctx, kgo.TryCommit))
-	require.True(t, holes("t", false))
+	require.True(t, holes())
 }

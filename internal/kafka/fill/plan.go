@@ -3,8 +3,6 @@ package fill
 import (
 	"context"
 	"errors"
-	"fmt"
-	"regexp"
 	"slices"
 	"time"
 
@@ -20,31 +18,9 @@ import (
 // Holes are not copied, so a log that has them falls behind with each one. It is filled to the source's end, which covers
 // all that it has, and further by the room for those to come.
 
-// Rule decides which topics get room.
-type Rule struct {
-	Room   int64
-	always []*regexp.Regexp
-}
-
-// NewRule returns a rule under which the topics that match one of the expressions as a whole get room in any case.
-func NewRule(room int64, always []string) (Rule, error) {
-	r := Rule{Room: room}
-	for _, x := range always {
-		re, err := regexp.Compile("^(?:" + x + ")$")
-		if err != nil {
-			return r, fmt.Errorf("same_offsets.room_for: %w", err)
-		}
-		r.always = append(r.always, re)
-	}
-	return r, nil
-}
-
-// Holes reports whether a source topic has holes or is likely to get them. It asks for transactional producers, and reads
+// Holes reports whether a source topic that is not compacted has holes. It asks for transactional producers, and reads
 // samples of the logs, so it can miss transactions that ended long ago.
-func (r Rule) Holes(ctx context.Context, source *kgo.Client, topic string, compacted bool) (bool, error) {
-	if compacted || slices.ContainsFunc(r.always, func(re *regexp.Regexp) bool { return re.MatchString(topic) }) {
-		return true, nil
-	}
+func Holes(ctx context.Context, source *kgo.Client, topic string) (bool, error) {
 	adm := kadm.NewClient(source)
 	starts, err := adm.ListStartOffsets(ctx, topic)
 	if err = errors.Join(err, starts.Error()); err != nil {
@@ -111,6 +87,9 @@ func Base(ctx context.Context, source *kgo.Client, topic string, partition int32
 	}
 	return offset, err
 }
+
+// AtOnce is how many partitions one mirror of an instance fills at a time. Each keeps one thread of a broker busy.
+const AtOnce = 4
 
 // Cost returns about how many bytes each replica takes for some offsets, and how long their leaders' CPUs work. It was
 // measured on Kafka 4.3.

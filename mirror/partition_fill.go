@@ -1,0 +1,209 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/fill"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// With same_offsets, a log is advanced by package fill before it gets its first span, and again if it begins anew because
+// the source's retention has overtaken it. A fill goes in short turns, so that commands are obeyed meanwhile.
+
+// SameOffsets prepares new topics for a detach that keeps their offsets.
+type SameOffsets struct {
+	// Room is how many holes a partition may get while it is mirrored, if its topic has some already or matches RoomFor.
+	Room    int64
+	RoomFor *TopicFilter // may be nil
+}
+
+const (
+	fillTurn  = time.Second
+	fillNotes = 3 * time.Second // between two notes of the progress
+	// holesKnown is how long the partitions of a topic share one look at the source.
+	holesKnown = time.Minute
+)
+
+// filler is what the partitions of one engine need for their fills. Without a source it only deletes filler.
+type filler struct {
+	m     *Manager
+	s     *source
+	turns chan struct{} // has room for fill.AtOnce
+	holes sync.Map      // topic → *holesLook
+}
+
+func (m *Manager) newFiller(s *source) *filler {
+	return &filler{m: m, s: s, turns: make(chan struct{}, fill.AtOnce)}
+}
+
+type holesLook struct {
+	mu    sync.Mutex
+	at    time.Time
+	found bool
+}
+
+// fillState is what a partition remembers between two turns.
+type fillState struct {
+	start, base int64 // the source's batch that holds start begins at base
+	noted       time.Time
+}
+
+// wanted reports whether new partitions of a topic are filled.
+func (f *filler) wanted(topic string) bool {
+	return f != nil && f.s != nil && f.s.o.SameOffsets != nil && !ledger.DrillTopic(topic)
+}
+
+func (f *filler) noteOf(p *Partition) *ledger.Fill {
+	if f == nil {
+		return nil
+	}
+	return f.m.opts.View.Fill(p.topic, p.partition)
+}
+
+// room returns the room that a partition gets.
+func (f *filler) room(ctx context.Context, p *Partition) (int64, error) {
+	o := f.s.o.SameOffsets
+	if p.compacted || o.RoomFor != nil && o.RoomFor.Match(p.topic) {
+		return o.Room, nil
+	}
+	shared, _ := f.holes.LoadOrStore(p.topic, &holesLook{})
+	look := shared.(*holesLook)
+	look.mu.Lock()
+	defer look.mu.Unlock()
+	if time.Since(look.at) > holesKnown {
+		found, err := fill.Holes(ctx, f.s.client, p.topic)
+		if err != nil {
+			return 0, fmt.Errorf("look for holes in the source's log: %w", err)
+		}
+		look.at, look.found = time.Now(), found
+	}
+	if look.found {
+		return o.Room, nil
+	}
+	return 0, nil
+}
+
+// plan returns the note for a log that is to begin at a source offset.
+func (f *filler) plan(ctx context.Context, p *Partition, start int64) (note ledger.Fill, err error) {
+	if was := f.noteOf(p); was != nil {
+		note = *was
+	} else if note.Room, err = f.room(ctx, p); err != nil {
+		return note, err
+	}
+	if note.Room > 0 && note.Target > start {
+		return note, nil
+	}
+	if note.Room > 0 {
+		broker, target, err := logread.Leader(ctx, f.s.client, p.topic, p.partition)
+		if err != nil {
+			return note, err
+		}
+		end, err := logread.OffsetOf(ctx, broker, logread.HighWatermark, target)
+		note.Target = end + note.Room
+		return note, err
+	}
+	if p.filling.start != start {
+		base, err := fill.Base(ctx, f.s.client, p.topic, p.partition, start)
+		if err != nil && !errors.Is(err, kerr.OffsetOutOfRange) { // the mirror will find that out too
+			return note, fmt.Errorf("read the source's first batch: %w", err)
+		}
+		p.filling.start, p.filling.base = start, base
+	}
+	note.Target = p.filling.base
+	return note, nil
+}
+
+// advance takes one turn of the fill for a log that ends at end, and returns its new end.
+func (f *filler) advance(ctx context.Context, p *Partition, id ledger.ID, start, end int64, round int16) (_ int64, done bool, _ error) {
+	note, err := f.plan(ctx, p, start)
+	if err != nil {
+		return end, false, err
+	}
+	note.TopicID, note.At = id, min(end, note.Target)
+	if was := f.noteOf(p); was == nil || *was != note && (was.Target != note.Target || time.Since(p.filling.noted) > fillNotes) {
+		if err := f.m.opts.Writer.PutValue(ctx, ledger.SubjectFill, ledger.RecordKey(p.topic, p.partition), note); err != nil {
+			return end, false, err
+		}
+		if p.filling.noted = time.Now(); end < note.Target && (was == nil || was.Target != note.Target) {
+			p.slog.Info("filling", "from", end, "to", note.Target, "room", note.Room)
+		}
+	}
+	if end >= note.Target {
+		return end, true, nil
+	}
+	wait := time.NewTimer(fillTurn)
+	defer wait.Stop()
+	select {
+	case f.turns <- struct{}{}:
+		defer func() { <-f.turns }()
+	case <-wait.C:
+		return end, false, nil
+	case <-ctx.Done():
+		return end, false, ctx.Err()
+	}
+	log := fill.Partition{Client: f.m.client, Topic: p.topic, Partition: p.partition, Round: round}
+	if end, err = log.Advance(ctx, note.Target, fillTurn); errors.Is(err, kerr.PolicyViolation) {
+		f.s.syncSoon() // a compacted topic has yet to get the policy for this
+	}
+	return end, err == nil && end >= note.Target, err
+}
+
+// onlyFiller deletes what an interrupted fill has left in a log without spans. It returns the log's end, and false if the
+// log has had no fill or holds other records.
+func (p *Partition) onlyFiller(ctx context.Context, rec *ledger.Record) (end int64, ok bool, err error) {
+	f := p.eng.filler
+	if rec.Log.Open() != nil || f.noteOf(p) == nil {
+		return 0, false, nil
+	}
+	end, err = fill.Partition{Client: f.m.client, Topic: p.topic, Partition: p.partition}.Clear(ctx)
+	if errors.Is(err, fill.ErrForeign) {
+		return 0, false, nil
+	}
+	return end, err == nil, err
+}
+
+// filled takes a turn of a new log's fill, and reports whether the log can begin at the source offset start.
+func (p *aligning) filled(ctx context.Context, al *epoch.Alignment, start int64, id ledger.ID) (done bool, err error) {
+	f := p.eng.filler
+	if al.Book.Log.Open() != nil || !f.wanted(p.topic) {
+		return true, nil
+	}
+	p.mu.Lock()
+	known := p.rec.TopicID
+	p.mu.Unlock()
+	if known != id { // or the topics' sync would take the filler for somebody's records
+		return false, p.put(ctx, func(r *ledger.Record) { r.TopicID = id })
+	}
+	if al.Local.PEnd, done, err = f.advance(ctx, p.Partition, id, start, al.Local.PEnd, 0); err != nil {
+		al.Local = nil
+	}
+	return done, err
+}
+
+// refilled takes a turn of the fill for a log that is to begin anew at a source offset, and reports whether it can. The
+// source has deleted all that the log holds. Records that a failback has cut are kept for an export, at the cost of the
+// offsets.
+func (p *recovering) refilled(ctx context.Context, rec *ledger.Record, start int64) (done bool, err error) {
+	f := p.eng.filler
+	if !f.wanted(p.topic) || f.noteOf(p.Partition) == nil || p.compacted || rec.Cut != nil && rec.Cut.End > rec.Cut.From {
+		return true, nil
+	}
+	broker, target, err := logread.Leader(ctx, f.m.client, p.topic, p.partition)
+	if err != nil {
+		return false, err
+	}
+	end, err := logread.OffsetOf(ctx, broker, logread.HighWatermark, target)
+	if err != nil {
+		return false, err
+	}
+	_, done, err = f.advance(ctx, p.Partition, rec.TopicID, start, end, max(rec.Log.LastGen, 1))
+	return done, err
+}
