@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
@@ -20,6 +21,8 @@ type Facts struct {
 	Mirrors     []*Census // sorted by name
 	Reports     []*Report // of all instances
 	Findings    Findings  // about no single mirror; one that blocks does so for all
+	// Clients is nil unless a topic that keeps its offsets is detached.
+	Clients *clientnote.Census
 }
 
 // Judge returns the verdict.
@@ -47,6 +50,7 @@ func Judge(f *Facts) *Result {
 	if res.Verdict = overall(res.Mirrors); res.State == Ready && len(res.Troubles) > 0 {
 		res.Text += "; see " + plural.Of(len(res.Troubles), "warning") // the first line alone must not say that all is well
 	}
+	res.leave(f)
 	return res
 }
 

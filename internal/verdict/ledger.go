@@ -24,6 +24,7 @@ type Census struct {
 	measured, stopping    int
 	topics, stoppedTopics tally
 	late                  int64
+	filling               filling
 }
 
 // tally counts the different names in a sorted list.
@@ -48,6 +49,8 @@ type Entry struct {
 	Late       int64    // offsets that the source has beyond the stop
 	WaitingFor []string // instances
 	Detach     ledger.DetachStep
+	Levelling  bool // a detach that keeps the offsets is unfinished
+	Fill       *ledger.Fill
 }
 
 // Count adds a partition that has a record. Partitions must come sorted by topic.
@@ -59,7 +62,12 @@ func (c *Census) Count(e Entry) {
 	if Measured(e.Partition) {
 		c.homes[e.Home]++
 	}
-	if e.Detach != "" && e.Detach != ledger.Detached {
+	if e.Levelling {
+		c.Findings.Add("partition", nameOf(e.Partition), Trouble{
+			Kind: KindDetach, Title: "not ready for clients at the brokers", Cause: "a detach is under way, or was interrupted",
+			Remedy: "If no detach is running, finish it.", Command: "lockstep detach --topic " + e.Topic,
+		})
+	} else if e.Detach != "" && e.Detach != ledger.Detached {
 		c.Findings.Add("partition", nameOf(e.Partition), Trouble{
 			Kind: KindDetach, Title: "closed to readers", Cause: "a detach is under way, or was interrupted while " + string(e.Detach),
 			Remedy: "If no detach is running, finish it, or take it back with --undo.", Command: "lockstep detach --topic " + e.Topic,
@@ -83,6 +91,7 @@ func (c *Census) Count(e Entry) {
 		c.stopping++
 	}
 	c.states[Label(r.State, e.Detach)]++
+	c.countRoom(e)
 	if t := c.diagnose(e); t.Kind != "" {
 		c.Findings.Add("partition", nameOf(e.Partition), t)
 	}
@@ -91,6 +100,7 @@ func (c *Census) Count(e Entry) {
 // findings returns a copy of the findings. A resume may select the whole mirror only if all of it is paused.
 func (c *Census) findings() Findings {
 	fs := slices.Clone(c.Findings)
+	c.filling.withProgress(fs)
 	for i := range fs {
 		if fs[i].Kind == KindPaused && len(c.states) == 1 {
 			fs[i].Command = "lockstep resume " + c.Flag + " --all"
@@ -126,6 +136,9 @@ func (c *Census) diagnose(e Entry) Trouble {
 		t.Remedy, t.Command = "Resume them, unless the pause keeps bad records out.", "lockstep resume --topic "+e.Topic
 	case r.State == epoch.StateStopping:
 		t.Title, t.Cause = "STOPPING", "the failover by "+Requester(e.Command)+" is under way"
+	case e.Fill != nil && e.Log.Open() == nil:
+		t.Kind, t.Title, t.Remedy = KindFill, "being filled", "Each is mirrored as soon as its own fill is done."
+		c.filling = filling{c.filling.at + e.Fill.At, c.filling.target + e.Fill.Target}
 	case len(e.WaitingFor) > 0:
 		t.Cause = fmt.Sprintf("they wait until instance %s has seen their cut", strings.Join(e.WaitingFor, ", "))
 		t.Remedy, t.Command = "Start that instance, or forget it if it is gone for good.", "lockstep instances"

@@ -5,7 +5,11 @@
 // The command line, the API, the metrics and the page all show that result as it is.
 package verdict
 
-import "time"
+import (
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
+)
 
 // State is a verdict in one word.
 type State string
@@ -76,4 +80,7 @@ type Result struct {
 	Verdict
 	Mirrors  []Mirror  `json:"mirrors"`
 	Troubles []Trouble `json:"troubles"` // the most urgent first
+	// Clients still come through Lockstep although every topic is detached. Dispensable says that none has for a while.
+	Clients     []clientnote.Client `json:"clients,omitempty"`
+	Dispensable bool                `json:"can_be_switched_off,omitempty"`
 }

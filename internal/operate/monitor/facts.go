@@ -10,6 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/latenote"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
@@ -101,7 +102,11 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 				})
 			}
 		}
-		e.Unselected, e.Detach = unselected && verdict.Measured(p), view.Detachment(p.Topic).Step
+		d := view.Detachment(p.Topic)
+		e.Unselected, e.Detach, e.Levelling, e.Fill = unselected && verdict.Measured(p), d.Step, d.Keeps() && d.Unfinished(), view.Fill(p.Topic, p.Partition)
+		if d.Keeps() && f.Clients == nil {
+			f.Clients = new(clientnote.All(view, l.now))
+		}
 		if n := latenote.CountOf(view, r); n != nil {
 			e.Late = n.Offsets
 		}

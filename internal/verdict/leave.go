@@ -1,0 +1,104 @@
+package verdict
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+)
+
+// This file follows topics that are to leave Lockstep with their offsets, from their fill to their last client.
+
+// These are the kinds of their troubles.
+const (
+	KindFill    = "fill"
+	KindRoom    = "room"
+	KindClients = "clients"
+)
+
+// filling sums up the partitions that are being filled.
+type filling struct{ at, target int64 }
+
+// countRoom looks at the room that a fill has left.
+func (c *Census) countRoom(e Entry) {
+	if e.Fill == nil || e.Detach != "" {
+		return
+	}
+	t := Trouble{Kind: KindRoom, Command: "lockstep detach --check --topic " + e.Topic}
+	switch lead, known := e.Lead(); {
+	case known && lead < 0:
+		t.Title, t.Cause = "without room for holes", "the source's log had more holes than same_offsets left room for, so a detach would have to change them"
+		t.Remedy = "Before the failover, add the topic to same_offsets.room_for or raise same_offsets.room, and mirror it anew (docs/detach.md)."
+	case known && e.Fill.Tight(lead) && Measured(e.Partition):
+		t.Title, t.Cause = "with little room for holes left", "there is room for "+plural.Of(lead, "more transaction marker")+"; after that a detach would have to change the offsets"
+		t.Remedy = "Switch soon, or raise same_offsets.room and mirror the topic anew (docs/detach.md)."
+	default:
+		return
+	}
+	if Measured(e.Partition) {
+		t.Command = "lockstep describe --topic " + e.Topic
+	}
+	c.Findings.Add("partition", nameOf(e.Partition), t)
+}
+
+// withProgress gives the fill's trouble its cause, when all partitions are counted.
+func (f filling) withProgress(fs Findings) {
+	for i := range fs {
+		if fs[i].Kind == KindFill {
+			fs[i].Cause = fmt.Sprintf("same_offsets advances their logs to the source's offsets: %d%% done, %s to go",
+				int(100*float64(f.at)/float64(max(f.target, 1))), plural.Of(max(f.target-f.at, 0), "offset"))
+		}
+	}
+}
+
+// leave replaces the verdict once every topic is detached.
+func (res *Result) leave(f *Facts) {
+	if f.Clients == nil || res.State != FailedOver {
+		return
+	}
+	detached := Label("", ledger.Detached)
+	for _, m := range res.Mirrors {
+		for state, n := range m.States {
+			if state != detached && n > 0 {
+				return
+			}
+		}
+	}
+	if slices.ContainsFunc(res.Troubles, func(t Trouble) bool { return t.Kind == KindDetach || t.Blocks }) {
+		return
+	}
+	c := f.Clients
+	res.Clients, res.Advice, res.Command = c.Clients, "", ""
+	switch quiet := f.Now.Sub(c.Left); {
+	case len(c.Clients) > 0:
+		res.Text = "Detached: Lockstep still has " + plural.Of(len(c.Clients), "client")
+		res.Troubles = append(res.Troubles, Trouble{
+			Kind: KindClients, Title: plural.Of(len(c.Clients), "client") + " still here", Cause: clientList(c.Clients), Count: len(c.Clients),
+			Remedy: "Restart them with the brokers' address. This names what those that store offsets must wait for:", Command: "lockstep detach --check",
+		})
+	case len(c.Silent) > 0 || c.Left.IsZero():
+		res.Text = "Detached: it is not known yet who comes through Lockstep"
+	case quiet < clientnote.Quiet:
+		res.Text = fmt.Sprintf("Detached: no client for %s; after %s without one, Lockstep can be switched off",
+			Span(Age(c.Left, f.Now)), Span(clientnote.Quiet.Seconds()))
+	default:
+		res.Text, res.Dispensable = "Detached: Lockstep can be switched off, because it has had no client for "+Span(quiet.Round(time.Second).Seconds()), true
+	}
+}
+
+// clientList quotes the ids, which clients choose. A backtick could pass one off as a suggested command.
+func clientList(clients []clientnote.Client) string {
+	const most = 8
+	var names []string
+	for _, c := range clients[:min(len(clients), most)] {
+		names = append(names, strings.ReplaceAll(fmt.Sprintf("%.60q at %s", c.ID, c.Host), "`", `\x60`))
+	}
+	if len(clients) > most {
+		names = append(names, fmt.Sprintf("and %d more, which --json lists", len(clients)-most))
+	}
+	return strings.Join(names, ", ")
+}
