@@ -76,7 +76,7 @@ func (s *Session) level(ctx context.Context, reports []*Report) error {
 			return err
 		}
 		s.say("committing for %s", plural.Of(len(commits), "group"))
-		if err := s.commitLevelled(ctx, commits); err != nil {
+		if err := s.commitLevelled(ctx, reports[0].Topic, commits); err != nil {
 			return err
 		}
 		s.say("letting the groups go on")

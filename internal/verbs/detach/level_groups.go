@@ -111,7 +111,8 @@ const perTransaction = 50
 
 // commitLevelled commits the new offsets, and waits until they are in force. The groups' members may be running. They
 // would never replace the offset of a partition that gets no records, and its leader epoch would stall them at the brokers.
-func (s *Session) commitLevelled(ctx context.Context, commits []pendingCommit) error {
+// Commands that work on other topics at the same time must give other names.
+func (s *Session) commitLevelled(ctx context.Context, name string, commits []pendingCommit) error {
 	busy := make([]bool, len(commits))
 	err := inParallel(ctx, commits, func(ctx context.Context, i int, c pendingCommit) error {
 		if busy[i] = c.group.active(); busy[i] {
@@ -139,7 +140,7 @@ func (s *Session) commitLevelled(ctx context.Context, commits []pendingCommit) e
 	}
 	defer cl.Close()
 	for some := range slices.Chunk(running, perTransaction) {
-		if err := commitInTransaction(ctx, cl, some); err != nil {
+		if err := commitInTransaction(ctx, cl, ledger.TransactionalIDPrefix+"detach-"+name, some); err != nil {
 			return fmt.Errorf("commit for groups that have members: %w", err)
 		}
 	}
@@ -151,12 +152,11 @@ func (s *Session) commitLevelled(ctx context.Context, commits []pendingCommit) e
 
 // commitInTransaction commits for groups that have members. A coordinator takes that from a transactional producer that
 // names no member, as those before KIP-447 do.
-func commitInTransaction(ctx context.Context, cl *kgo.Client, commits []pendingCommit) error {
-	const id = ledger.TransactionalIDPrefix + "detach"
+func commitInTransaction(ctx context.Context, cl *kgo.Client, id string, commits []pendingCommit) error {
 	var producer *kmsg.InitProducerIDResponse
 	err := retry(ctx, func() (err error) {
 		req := kmsg.NewPtrInitProducerIDRequest()
-		req.TransactionalID, req.TransactionTimeoutMillis = new(id), int32(ledger.HoldFor.Milliseconds()/2)
+		req.TransactionalID, req.TransactionTimeoutMillis = new(id), int32(ledger.HoldFor.Milliseconds()/3)
 		if producer, err = req.RequestWith(ctx, cl); err != nil {
 			return err
 		}
