@@ -164,16 +164,22 @@ func begun(v Verb, p *ledger.Partition) bool {
 	return v == Recover || p.Record.Desired == goals[v]
 }
 
-// concerned leaves out of a start the partitions that mirror already, such as those of a topic that was created on the
-// other cluster during an outage. Topics that are given by name stay, and so does a selection with nothing to start.
+// concerned leaves out of a start or a resume the partitions that mirror already, if others of their topic don't: they
+// were added meanwhile. A start that names no topics also leaves out whole topics, such as one that was created on the
+// other cluster during an outage. A selection with nothing to do stays whole.
 func (r Request) concerned(found []*ledger.Partition) []*ledger.Partition {
-	if r.Verb != Start || len(r.Topics) > 0 {
+	if r.Verb != Start && r.Verb != Resume {
 		return found
 	}
-	rest := slices.DeleteFunc(slices.Clone(found), func(p *ledger.Partition) bool {
+	mirrors := func(p *ledger.Partition) bool {
 		st := stateOf(p)
-		return !begun(Start, p) && (st == epoch.StateMirroring || st == epoch.StateLogAlignment || st == epoch.StateEpochFencing)
-	})
+		return !begun(r.Verb, p) && (st == epoch.StateMirroring || st == epoch.StateLogAlignment || st == epoch.StateEpochFencing)
+	}
+	meant := map[string]bool{}
+	for _, p := range found {
+		meant[p.Topic] = meant[p.Topic] || !mirrors(p) || r.Verb == Start && len(r.Topics) == 0
+	}
+	rest := slices.DeleteFunc(slices.Clone(found), func(p *ledger.Partition) bool { return meant[p.Topic] && mirrors(p) })
 	if len(rest) == 0 {
 		return found
 	}

@@ -51,6 +51,8 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer: create alpha 1; abort alpha 0 3; write alpha 0 4; switch; trim alpha 0 2; settle; switch; switch",
 		// A start that was refused made a held partition writable, and the new topic kept the old one's id.
 		"peer follow: create alpha 1; write alpha 0 8; switch; switch; settle; lose; delete alpha; create alpha 1; write alpha 0 1; switch",
+		// A topic that had grown during its pause could not be resumed.
+		"peer: create gamma 1; settle; pause gamma; grow gamma; write gamma 1 2; switch",
 		// The advice for a group that is ahead must work in both directions.
 		"peer: create alpha 1; write alpha 0 9; commit readers alpha 0 2; settle; stray-commit readers alpha 0 5; switch",
 		"peer: create alpha 1; write alpha 0 9; switch; commit readers alpha 0 2; settle; stray-commit readers alpha 0 5; switch",
