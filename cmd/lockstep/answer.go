@@ -32,10 +32,15 @@ func wideFlag(cmd *cobra.Command) {
 	cmd.Flags().Bool("wide", false, "print everything, not only what needs attention")
 }
 
+// isWide is false for a verb without the flag.
+func isWide(cmd *cobra.Command) bool {
+	wide, err := cmd.Flags().GetBool("wide")
+	return err == nil && wide
+}
+
 // newAnswer begins an answer with its result.
 func newAnswer(cmd *cobra.Command, format string, args ...any) *answer {
-	a := &answer{cmd: cmd}
-	a.wide, _ = cmd.Flags().GetBool("wide") // false for a verb without the flag
+	a := &answer{cmd: cmd, wide: isWide(cmd)}
 	a.say(format, args...)
 	return a
 }

@@ -47,8 +47,7 @@ Exit codes: 0 shown, 1 failed, 2 wrong usage. With --check: 0 ready for a failov
 			if err != nil {
 				return err
 			}
-			wide, _ := cmd.Flags().GetBool("wide")
-			wide = wide || full || !isTerminal(cmd.OutOrStdout())
+			wide := isWide(cmd) || full || !isTerminal(cmd.OutOrStdout())
 			if !asJSON {
 				err = firstScreen(cmd, o, wide).print()
 			} else if check {
@@ -59,7 +58,7 @@ Exit codes: 0 shown, 1 failed, 2 wrong usage. With --check: 0 ready for a failov
 				return err
 			case check:
 				return verdictError(o.Verdict.State)
-			case !asJSON && !wide && !older(o):
+			case !asJSON && !wide && o.Verdict.State != verdict.Unknown:
 				// A table of 5,000 partitions would push the verdict off the screen.
 				_, err = fmt.Fprintln(cmd.OutOrStdout(), "\n--wide shows instances, mirrors and partitions.")
 				return err

@@ -27,11 +27,8 @@ const (
 	exitNotKnown   = 7
 )
 
-const (
-	noVerdict = "this instance runs an older release, which gives no verdict"
-	// mostTroubles is how many troubles fit one screen. The most urgent come first.
-	mostTroubles = 3
-)
+// mostTroubles is how many troubles fit one screen. The most urgent come first.
+const mostTroubles = 3
 
 func verdictError(s verdict.State) error {
 	if s == verdict.Ready {
@@ -51,13 +48,10 @@ func getOverview(ctx context.Context, c *admin.Client) (*monitor.Overview, error
 		return nil, err
 	}
 	if o.Verdict == nil {
-		return notKnown(noVerdict), nil
+		return notKnown("this instance runs an older release, which gives no verdict"), nil
 	}
 	return &o, nil
 }
-
-// older reports whether the instance has given no verdict, so that only its tables can tell how it is.
-func older(o *monitor.Overview) bool { return strings.HasSuffix(o.Verdict.Text, noVerdict) }
 
 // firstScreen returns the verdict, what to do, and what needs attention.
 func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
@@ -127,7 +121,7 @@ func watchStatus(cmd *cobra.Command, c *admin.Client, every time.Duration, asJSO
 		case asJSON:
 			err = json.NewEncoder(jsonWriter{out}).Encode(o.Verdict)
 		case height > 0:
-			lines := strings.Split(strings.TrimSuffix(firstScreen(cmd, o, true).text.String(), "\n"), "\n")
+			lines := strings.Split(strings.TrimSuffix(firstScreen(cmd, o, isWide(cmd)).text.String(), "\n"), "\n")
 			_, err = io.WriteString(out, frame(append(lines, lately(o)...), width, height))
 		default:
 			_, err = fmt.Fprintln(out, utc(o.Verdict.At), printable(o.Verdict.Text))

@@ -44,7 +44,7 @@ func asPEM(file []byte, passwords []string, own bool) ([]byte, error) {
 		}
 		return fromPKCS12(file, passwords, own)
 	}
-	// Files that were joined may have a byte order mark in front of each part.
+	// Files that were joined may have a byte order mark before each part.
 	text := bytes.ReplaceAll(textfile.UTF8(file), []byte("\ufeff"), nil)
 	if !own {
 		return text, nil

@@ -38,7 +38,7 @@ type Bytes struct {
 
 const (
 	shownBytes   = 48 // of each byte string
-	shownBefore  = 16 // of them in front of the first difference
+	shownBefore  = 16 // of them before the first difference
 	shownHeaders = 20
 )
 
