@@ -393,3 +393,16 @@ func (r *Recovery) verdict(o Recovered) Recovered {
 	o.NewGeneration = o.Why != ""
 	return o
 }
+
+// Skip raises the position to where the owner has got without writing a batch. Markers and aborted records leave
+// nothing in the log, and a checkpoint can describe them only after a mirrored batch. After a failback the last live
+// batch may be one that a client wrote, or lie below the cut.
+//
+// own is what the owner remembers, with a Gen of -1 if it knows no mirrored batch. It counts only in the generation in
+// which it was noted, and only if the log is certain up to that one's start: bound is the physical offset below which
+// it is. Count the dead batches first, because those among the skipped offsets get no live copy.
+func (r *Recovered) Skip(l *Log, bound int64, own Checkpoint) {
+	if o := l.Open(); own.Gen < 0 && own.Under == o.Gen && bound >= o.PStart && !r.Lost && own.Position > r.Position {
+		r.Position, r.Open, r.LastEpoch = own.Position, own.Open, l.Chain.Truncate(own.Position).Newest()
+	}
+}

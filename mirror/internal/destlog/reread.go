@@ -201,13 +201,9 @@ func (d *Reader) ViewTail(ctx context.Context, rec *ledger.Record, dst conns.Lea
 	return t, err
 }
 
-// Passed raises a reading's position to where this owner has got without writing a batch. Markers and aborted records
-// leave nothing in the log, and a checkpoint can describe them only after a mirrored batch. After a failback the last
-// live batch may be one that a client wrote, or lie below the cut. The owner's memory counts only if the destination
-// has lost nothing below the open generation.
+// Passed adds to a reading the offsets that this owner has passed without writing a batch.
 func (m Written) Passed(l *epoch.Log, ph Ends, got *epoch.Recovered) {
-	t, o := m.Tail, l.Open()
-	if m.Known && t.Gen < 0 && t.Under == o.Gen && ph.Bound >= o.PStart && !got.Lost && t.Position > got.Position {
-		got.Position, got.Open, got.LastEpoch = t.Position, t.OpenAt, l.Chain.Truncate(t.Position).Newest()
+	if t := m.Tail; m.Known {
+		got.Skip(l, ph.Bound, epoch.Checkpoint{Gen: t.Gen, Under: t.Under, Position: t.Position, Open: t.OpenAt})
 	}
 }

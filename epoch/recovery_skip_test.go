@@ -1,0 +1,31 @@
+package epoch
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestSkippedOffsetsCountOnlyInAWholeLog(t *testing.T) {
+	l := &Log{Spans: []Span{{Kind: Mirrored, Gen: 2, PStart: 5, VStart: 10, PEnd: -1}}, Chain: Chain{{Epoch: 1}, {Epoch: 3, Start: 11}}}
+	own := Checkpoint{Gen: -1, Under: 2, Position: 12, Open: true}
+	got := Recovered{Position: 10, LastEpoch: 1}
+	got.Skip(l, 5, own)
+	require.Equal(t, Recovered{Position: 12, LastEpoch: 3, Open: true}, got)
+
+	for name, x := range map[string]struct {
+		read  Recovered
+		bound int64
+		own   Checkpoint
+	}{
+		"the log is uncertain below the span": {Recovered{Position: 10}, 4, own},
+		"the destination has lost its end":    {Recovered{Position: 10, Lost: true}, 5, own},
+		"the log is further":                  {Recovered{Position: 13}, 5, own},
+		"another generation":                  {Recovered{Position: 10}, 5, Checkpoint{Gen: -1, Under: 1, Position: 12}},
+		"a mirrored batch anchors the rest":   {Recovered{Position: 10}, 5, Checkpoint{Gen: 2, Under: 2, Position: 12}},
+	} {
+		got := x.read
+		got.Skip(l, x.bound, x.own)
+		require.Equal(t, x.read, got, name)
+	}
+}
