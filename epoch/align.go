@@ -15,7 +15,7 @@ type LocalLog struct {
 	LSO        int64
 	LSOBehind  bool // a transaction is open anywhere in the log
 	LiveNative bool // the log holds live native records
-	// EpochEnd answers AlignAskEpoch, when Broker is not known (M25).
+	// EpochEnd answers AlignAskEpoch, when Broker is not known. No API lists a broker's epochs (M25).
 	EpochEnd *Entry
 	NoChain  bool // Broker is not known
 }
@@ -33,7 +33,7 @@ const (
 	AlignRound                            // set Alignment.Rounded to the base of the live batch that holds T, or to T
 	AlignWait                             // try again later, for the reason in Why
 	AlignCut                              // store phase one's cut, which Alignment.Cut returns, in one ledger write
-	AlignEndTxns                          // end the open transactions, then re-read the local log (H9)
+	AlignEndTxns                          // end the open transactions, which would hold readers back (H9), then re-read the local log
 	AlignInstances                        // wait until the instances have the new generation
 	AlignMirror                           // go to MIRRORING, whose ordinary fetch is phase two
 	AlignFail                             // go to FAILED, for the reason in Why
@@ -260,7 +260,8 @@ func (a *Alignment) Cut(s AlignStep, sourceStart int64, gen int16, lineage strin
 }
 
 // PhaseOne returns the offset at which phase one cuts l. The cut keeps only records that have both an epoch <= LME and
-// an offset < LMO (E3, E4). l must be a result of Join, and end is the end of its last live batch.
+// an offset < LMO. The epoch alone would keep records that only one side wrote under it (E3, E4). l must be a result of
+// Join, and end is the end of its last live batch.
 func (l *Log) PhaseOne(p Pair, end int64) int64 {
 	e, at := l.EndOffsetFor(p.LME, max(end, p.LMO))
 	return PhaseOneAnswer(p, Entry{Epoch: e, Start: at}, end)

@@ -65,7 +65,8 @@ func (l *Log) Join(broker Chain) *Log {
 	return &n
 }
 
-// CutTo describes a cut. Its values must come from a fresh read of the log, never from memory (F4d).
+// CutTo describes a cut. Its values must come from a fresh read of the log, never from memory, because the destination
+// may have lost its end unnoticed (F4d).
 type CutTo struct {
 	T      int64 // where to cut, rounded down to a batch; the log end only opens a new generation
 	VEnd   int64 // end of the last live batch; if it is above T, the cut removes live records
@@ -73,12 +74,13 @@ type CutTo struct {
 	PEpoch int32 // the destination's leader epoch
 	Gen    int16 // from NextGeneration
 	// MoveStart lowers the virtual start to the cut if the cut lies below it. A truncation sets it, because the source
-	// has records there. A cut to the base of a batch (F8) does not.
+	// has records there. A cut to the base of the batch that holds the start (F8) does not.
 	MoveStart bool
 }
 
 // Cut opens a new generation at c.T, and cuts the chain and the pairs with it. If it removes live records, it also
-// raises the epoch shown (M2). If the open span is native, b.Log must be a result of Join.
+// raises the epoch shown, so that consumers validate their positions (M2). If the open span is native, b.Log must be a
+// result of Join.
 func (b Book) Cut(c CutTo) (Book, error) {
 	cut := b.Log.Cut
 	if c.T < c.VEnd {
@@ -88,7 +90,7 @@ func (b Book) Cut(c CutTo) (Book, error) {
 	if err != nil {
 		return b, err
 	}
-	t := n.Open().VStart // not above c.T (H5)
+	t := n.Open().VStart // below c.T if the cut has removed a span that began lower (H5)
 	if t < c.VEnd && c.T >= c.VEnd {
 		n.Bump++
 	}

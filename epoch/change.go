@@ -36,8 +36,8 @@ func (l *Log) CutLive(t, pEnd int64, pe int32, gen int16) (*Log, error) {
 }
 
 // OpenNative opens a native span at virtual offset t (the LMO) and physical offset pEnd (the end of the span-opening
-// batch). It raises Bump by at least step, and far enough to lift the epoch shown above MaxEpoch (F2, M1). The span
-// keeps that bump for good.
+// batch). It raises Bump by at least step, and far enough to lift the epoch shown above MaxEpoch, so that no epoch ever
+// names two different records (F2, M1). The span keeps that bump for good.
 func (l *Log) OpenNative(t, pEnd int64, pe, step int32) (*Log, error) {
 	if step < 0 {
 		return nil, fmt.Errorf("epoch: bump step %d is negative", step)
@@ -114,8 +114,8 @@ func (l *Log) Restart(start, pEnd int64, pe int32, gen int16) (*Log, error) {
 	return n, nil
 }
 
-// WithLiveEnd records p as the physical end of the live batches in the span that a Cut has just closed (M7). It clamps
-// p to that span's range, and does nothing if no span is closed.
+// WithLiveEnd records p as the physical end of the live batches in the span that a Cut has just closed, so that readers
+// can skip the dead rest (M7). It clamps p to that span's range, and does nothing if no span is closed.
 func (l *Log) WithLiveEnd(p int64) *Log {
 	i := len(l.Spans) - 2
 	if i < 0 {

@@ -37,7 +37,7 @@ func (a FetchAnswer) String() string {
 }
 
 // Destructive reports whether the answer makes a client discard its position or records. The proxy must re-read ledger
-// and tail before it gives such an answer (H12).
+// and tail before it gives such an answer, because it may only be lagging (H12).
 func (a FetchAnswer) Destructive() bool { return a == FetchOutOfRange || a == FetchDiverging }
 
 // CheckFetch applies a broker's checks, in their order, to the virtual log. The Entry

@@ -177,9 +177,10 @@ func (l *Log) SkipTo(p int64) int64 {
 	return p
 }
 
-// TimeIndex is a sparse running maximum of the timestamps, in ms, of the live batches in consecutive spans (M8). A
-// running maximum never falls, so only the sparseness limits the precision of a look-up. It must hold no dead batches.
-// After a cut, call DropFrom with the first batch that was cut, or start a new index.
+// TimeIndex is a sparse running maximum of the timestamps, in ms, of the live batches in consecutive spans. The
+// broker's own index would answer with dead records too (M8). A running maximum never falls, so only the sparseness
+// limits the precision of a look-up. It must hold no dead batches. After a cut, call DropFrom with the first batch that
+// was cut, or start a new index.
 //
 // A TimeIndex is not safe for concurrent use. Create it with NewTimeIndex.
 type TimeIndex struct {

@@ -23,7 +23,7 @@ type Log struct {
 	// Bump is added to the physical leader epoch to get the epoch shown.
 	Bump int32 `json:"bump"`
 	// MaxEpoch is the highest epoch that ever was in the chain or was shown
-	// for a native span, cut ones included; it never falls (hazard F2).
+	// for a native span, cut ones included; it never falls, so that no epoch is used twice (F2).
 	MaxEpoch int32 `json:"maxEpoch"`
 	// LastGen is the latest generation given out. It outlives its span, so that no new span gets the same number and
 	// makes late writes live.
@@ -172,8 +172,8 @@ func (c Chain) endOffsetFrom(e int32, start, end int64) (int32, int64) {
 }
 
 // EpochAhead reports whether l lacks epoch e although a newer ledger record may have it. A client that asks for such an
-// epoch must get the retriable UNKNOWN_LEADER_EPOCH, not (-1, -1) (H12). Missing epochs up to MaxEpoch don't count,
-// because they have been cut.
+// epoch must get the retriable UNKNOWN_LEADER_EPOCH, not (-1, -1), which would make it reset (H12). Missing epochs up
+// to MaxEpoch don't count, because they have been cut.
 func (l *Log) EpochAhead(e, shown int32) bool {
 	return e > l.MaxEpoch && e > l.Chain.Newest() && e <= shown
 }

@@ -5,8 +5,9 @@ import (
 	"slices"
 )
 
-// Identity names one unbroken history of a partition's log (H7). Its ids are opaque and are only compared for equality,
-// except that CheckLoop orders cluster ids. TopicID is "" on a cluster without topic ids.
+// Identity names one unbroken history of a partition's log, so that a pair can't outlive the log that it describes
+// (H7). Its ids are opaque and are only compared for equality, except that CheckLoop orders cluster ids. TopicID is ""
+// on a cluster without topic ids.
 //
 // Lineage is "" for a log that Lockstep has never emptied. The first ledger record of an existing topic keeps that
 // value, so that pairs written before it stay valid.
@@ -53,7 +54,8 @@ func lowerPast(past []Past, t int64) []Past {
 
 // Pair proves that a log shares the records with epoch <= LME and offset < LMO with another cluster's log (E3, E4).
 // Cluster, TopicID and Lineage identify the other log as it was then. A pair changes only in the ledger write of a cut,
-// or in a stop that follows phase one's cut (F1).
+// or in a stop that follows phase one's cut. An earlier stop would store a pair for records that were never compared
+// (F1).
 type Pair struct {
 	Cluster string
 	TopicID string
@@ -135,7 +137,7 @@ func ChoosePair(sources []Pair, us Identity, own []Pair, source Identity) (Pair,
 
 // LowerPairs returns the pairs after a cut to t. A pair above t becomes (epoch at t-1, t), and all pairs become void if
 // the log was emptied. chain is the joined chain of the log before the cut. The result must be stored in the same
-// ledger write as the cut (H7, F1).
+// ledger write as the cut, or a pair would vouch for records that are gone (H7, F1).
 func LowerPairs(pairs []Pair, chain Chain, t int64, emptied bool) []Pair {
 	out := slices.Clone(pairs)
 	for i := range out {
@@ -234,9 +236,10 @@ const (
 // phase one's cut is still to come. Call it after LOG_ALIGNMENT is in the ledger, so that at least one of two
 // simultaneous starts sees the other. Repeat it while mirroring, because paths can grow upstream.
 //
-// A FAILED source counts as mirroring (F13). If only one side has cut, it continues and the other fails. Otherwise the
-// cluster with the largest id in the loop fails, and the others wait for that. Once it is FAILED and has not cut, it
-// may be mirrored, because it must check again before it cuts and will then find the loop.
+// A FAILED source counts as mirroring, because a retry takes it back there (F13). If only one side has cut, it
+// continues and the other fails. Otherwise the cluster with the largest id in the loop fails, and the others wait for
+// that. Once it is FAILED and has not cut, it may be mirrored, because it must check again before it cuts and will then
+// find the loop.
 func CheckLoop(us string, before bool, cluster string, s SourceRecord) LoopVerdict {
 	if s.Reading != Present || !s.State.Active() {
 		return LoopNone

@@ -22,7 +22,7 @@ type RecoverInput struct {
 	// LeaderEpoch is the destination's leader epoch now.
 	LeaderEpoch int32
 	// Unsure says that the outcome of a produce is unknown. UnsureBase is the physical offset that was expected for the
-	// first such produce. Batches at or after it don't count (H2).
+	// first such produce. Batches at or after it don't count, because one of them may lack its predecessor (H2).
 	Unsure     bool
 	UnsureBase int64
 	// MayLand says that a produce of this or an earlier owner may still land. It is false only after a clean hand-over
@@ -283,7 +283,8 @@ func (r *Recovery) live(b Batch) {
 	}
 }
 
-// dead counts b in DeadBehind (H1). end is the virtual end of the live batches before b.
+// dead counts b in DeadBehind if the cleaner could keep it in place of a live record (H1). end is the virtual end of
+// the live batches before b.
 func (r *Recovery) dead(b Batch, end int64) {
 	if b.Control || b.Flags&FlagHidden != 0 || r.span == 0 && !r.found {
 		return // b can't displace a live record
@@ -384,7 +385,7 @@ func (r *Recovery) verdict(o Recovered) Recovered {
 	case s.VStart > o.Position:
 		o.Why = "the open generation begins above the last live batch"
 	case o.Gap:
-		o.Why = "a batch was lost in front of one that landed"
+		o.Why = "a batch was lost before one that landed"
 	case r.in.Unsure:
 		o.Why = "the outcome of a produce is unknown"
 	case r.in.MayLand:

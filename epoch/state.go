@@ -30,7 +30,8 @@ func (s State) Valid() bool {
 // Writable reports whether clients may write in this state.
 func (s State) Writable() bool { return s == StateStopped }
 
-// Active reports whether the loop check counts the partition as mirroring its source. A FAILED partition counts (F13).
+// Active reports whether the loop check counts the partition as mirroring its source. A FAILED partition counts,
+// because a retry takes it back to mirroring (F13).
 func (s State) Active() bool {
 	return s.Valid() && s != StateUnknown && s != StateStopped
 }
@@ -69,7 +70,7 @@ func Allowed(from, to State) bool {
 }
 
 // AllowedBack is like Allowed, but also lets a retry or `recover` return from FAILED to the previous state. Neither
-// returns to an earlier one (F13).
+// returns to an earlier one, because a second alignment could cut mirrored records (F13).
 func AllowedBack(from, previous, to State) bool {
 	if from == StateFailed && to == previous && previous.Valid() && previous != StateStopped {
 		return true

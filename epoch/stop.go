@@ -233,8 +233,8 @@ func (s *Stop) atEnd(l *Log, lmo int64, lme int32) StopStep {
 	case o.PEpoch != r.PEpoch || o.PEnd < r.PEnd:
 		return StopStep{Do: StopRead, Again: true}
 	case o.PEnd > r.PEnd && (s.Compacted || s.Waited < patience && r.Log == nil):
-		// What lands may still count, and on a compacted topic it must be inspected (H1). Otherwise it isn't worth appending
-		// the window again.
+		// What lands may still count, and on a compacted topic it must be inspected, because the cleaner could keep it
+		// in place of a live record (H1). Otherwise it isn't worth appending the window again.
 		return StopStep{Do: StopRead, Landing: true}
 	case s.Unstable:
 		return StopStep{Do: StopWaitTxns}
@@ -275,8 +275,8 @@ func (s *Stop) rebuild(keep bool, t int64, why string) StopStep {
 	return step
 }
 
-// unchanged finishes a stop that came before phase one's cut. The native log continues, and the pairs stay as they are
-// (F1).
+// unchanged finishes a stop that came before phase one's cut. The native log continues, and the pairs stay as they are:
+// a new one would vouch for records that were never compared (F1).
 func (s *Stop) unchanged(l *Log) StopStep {
 	b := s.Book
 	b.Log, b.State = l, StateStopped

@@ -69,7 +69,7 @@ func (s Switch) State() string {
 func (s Switch) Settled() bool { return s.Step == SwitchSettled }
 
 // Next returns the next state on the way to the other side. Every instance must have acknowledged ARMED and FENCED
-// before the state after it is written (W6).
+// before the state after it is written, or one that has missed the switch would keep its clients on the source (W6).
 func (s Switch) Next() Switch {
 	s.Seq++
 	switch s.Step {

@@ -30,9 +30,10 @@ type TruncStep struct {
 	Why   string
 }
 
-// Truncation decides whether an answer of the source requires a cut of a MIRRORING partition (H17). Begin with
-// Diverging, Ranged or Stable, and then follow Next. A Truncation changes nothing itself. The caller must discard it if
-// the partition leaves Position, or if the leader epoch changes under which it asked.
+// Truncation decides whether an answer of the source requires a cut of a MIRRORING partition, as after an unclean
+// election there (H17). Begin with Diverging, Ranged or Stable, and then follow Next. A Truncation changes nothing
+// itself. The caller must discard it if the partition leaves Position, or if the leader epoch changes under which it
+// asked.
 type Truncation struct {
 	Chain    Chain // the local chain, collapsed at the virtual start
 	Position int64

@@ -105,8 +105,7 @@ func TestRejectedBatchStopsWhatFollows(t *testing.T) {
 	r.same(0)
 }
 
-// A batch that can't be re-encoded in the middle of a queue: what lies in front
-// of it is mirrored, nothing behind it.
+// A batch that can't be re-encoded in the middle of a queue: what lies before it is mirrored, nothing behind it.
 func TestBadDataStopsWhatFollows(t *testing.T) {
 	r := newRig(t, 1)
 	broken := rawBatch{base: 3, n: 2, holes: true}.bytes()

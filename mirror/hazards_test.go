@@ -32,7 +32,7 @@ func lateWrite(t *testing.T, compacted bool) {
 		case 2: // timed out; lands later
 			late = append(late, b)
 			return kerr.RequestTimedOut.Code, true
-		case 3: // the late one lands in front of the first of the new generation
+		case 3: // the late one lands before the first of the new generation
 			late[0].SetBase(l.end(), l.epoch)
 			l.append(late[0])
 		case 5: // appended, but the connection breaks
@@ -94,9 +94,8 @@ func TestH12SourceThatLags(t *testing.T) {
 	require.Equal(t, []int64{8, 8}, []int64{cp.EndShown, cp.SourceEnd})
 }
 
-// H2: a produce timed out, and lands in front of the first batch of the new
-// generation. It must be dead there: were it sent again in the same generation,
-// the second copy would be the dead one, behind a live one.
+// H2: a produce timed out, and lands before the first batch of the new generation. It must be dead there: were it sent
+// again in the same generation, the second copy would be the dead one, behind a live one.
 func TestH2TimedOutIsANewGeneration(t *testing.T) {
 	for _, landed := range []bool{false, true} {
 		t.Run(fmt.Sprint(landed), func(t *testing.T) {

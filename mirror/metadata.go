@@ -25,7 +25,7 @@ import (
 )
 
 const (
-	metadataEvery = 3 * time.Second        // the regular interval; new leader epochs must be noticed soon (F4b)
+	metadataEvery = 3 * time.Second        // the regular interval; a new leader may have lost the end of an idle log (F4b)
 	metadataPause = 100 * time.Millisecond // the shortest time between two requests
 )
 

@@ -176,7 +176,7 @@ func setWork(r *ledger.Record, l *epoch.Log) {
 }
 
 // lowered returns b after a cut from log was to log next. It lowers the pairs and the earlier lineages too, which must
-// be written together with the cut (H7, F1).
+// be written together with the cut, or a pair would vouch for records that are gone (H7, F1).
 func lowered(b epoch.Book, was, next *epoch.Log) epoch.Book {
 	t := next.Open().VStart
 	b.Pairs = epoch.LowerPairs(b.Pairs, was.Chain, t, len(next.Chain) == 0)

@@ -55,7 +55,7 @@ func TestMergeKeepsApart(t *testing.T) {
 		{base: 3, n: 1, epoch: 1},
 		{base: 4, n: 1, epoch: 1}, // another leader epoch
 		{base: 6, n: 1, epoch: 1},
-		{base: 7, n: 1, epoch: 1}, // a hole in front
+		{base: 7, n: 1, epoch: 1}, // a hole before it
 		{base: 8, n: 1, epoch: 1, pid: 7, txn: true},
 		{base: 9, n: 1, epoch: 1}, // inside a transaction (M11)
 		{base: 10, n: 1, epoch: 1, pid: 7, control: true},
@@ -119,11 +119,11 @@ func TestMergeHoles(t *testing.T) {
 func TestMergeSpanIsBounded(t *testing.T) {
 	r := mergingRig(t, 0)
 	r.specs[0].Compacted = true
-	for _, base := range []int64{0, 1000, chunks.MergeSpan - 1, chunks.MergeSpan, 5 * chunks.MergeSpan} {
+	for _, base := range []int64{0, 1000, chunks.MergeOffsets - 1, chunks.MergeOffsets, 5 * chunks.MergeOffsets} {
 		r.write(0, rawBatch{base: base, n: 1})
 	}
 	r.start()
-	r.reached(0, 5*chunks.MergeSpan+1)
+	r.reached(0, 5*chunks.MergeOffsets+1)
 	r.same(0)
 	require.Equal(t, []int32{3, 1, 1}, r.produced(0))
 }
@@ -144,8 +144,7 @@ func TestMergeRefusedByDestination(t *testing.T) {
 	require.Len(t, r.produced(0), 20)
 }
 
-// A corrupt batch among them is found and named, what lies in front of it is
-// mirrored.
+// A corrupt batch among them is found and named, what lies before it is mirrored.
 func TestMergeCorruptSource(t *testing.T) {
 	r := mergingRig(t, 5)
 	bad := rawBatch{base: 5, n: 1}.bytes()

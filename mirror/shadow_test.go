@@ -107,7 +107,7 @@ func offsets(from, to int, e int) string {
 
 // H15: while a compacted topic is mirrored anew readers see the old log up to
 // the cut, whose end does not fall; then one ledger write switches. Everything
-// dead lies in front.
+// dead lies before it.
 func TestH15ShadowKeepsWhatIsShown(t *testing.T) {
 	a, b := shadowed(t, 6, 4)
 	gate, first := make(chan struct{}), true

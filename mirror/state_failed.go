@@ -103,8 +103,8 @@ func (p *failed) tellFailed(ctx context.Context) error {
 	})
 }
 
-// retry waits for the next try of a FAILED partition and takes it back to where
-// it was (F13).
+// retry waits for the next try of a FAILED partition and takes it back to where it was. It never goes back further,
+// because a second alignment could cut mirrored records (F13).
 func (p *failed) retry(ctx context.Context) error {
 	p.mu.Lock()
 	n := max(p.rec.Retries, p.outside, 1)

@@ -110,7 +110,8 @@ var errEnded = errors.New("the proxy has ended")
 // each connection gets a broker of the other side once its answers are out. One that has a SASL login, or has agreed on
 // versions that the other side lacks, closes instead, and its client sends those requests again (W9).
 //
-// On the source, raise is added to all current leader epochs (W11). Open is idempotent and does not block.
+// On the source, raise is added to all current leader epochs, because clients ignore lower ones than they have seen
+// (W11). Open is idempotent and does not block.
 func (f *Front) Open(side epoch.Side, raise int32) {
 	if side == epoch.SideDestination {
 		raise = 0

@@ -161,7 +161,7 @@ type lateRow struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
 	Records   int64  `json:"records"`
-	*lateSpan
+	*lateRange
 	Appended   int64 `json:"appended_before"`
 	Undecided  int64 `json:"undecided"`
 	Gone       int64 `json:"gone"`
@@ -170,8 +170,8 @@ type lateRow struct {
 	Gained     bool  `json:"gained,omitempty"`  // it was never mirrored
 }
 
-// lateSpan is where the records lie on the source.
-type lateSpan struct {
+// lateRange is where the records lie on the source.
+type lateRange struct {
 	First   int64 `json:"first"`
 	Last    int64 `json:"last"`
 	MinTime int64 `json:"min_time"`
@@ -187,8 +187,8 @@ func lateRowOf(g late.Range) lateRow {
 
 func (r *lateRow) count(rec *kgo.Record) {
 	ts := rec.Timestamp.UnixMilli()
-	if r.Records++; r.lateSpan == nil {
-		r.lateSpan = &lateSpan{First: rec.Offset, MinTime: ts, MaxTime: ts}
+	if r.Records++; r.lateRange == nil {
+		r.lateRange = &lateRange{First: rec.Offset, MinTime: ts, MaxTime: ts}
 	}
 	r.Last, r.MinTime, r.MaxTime = rec.Offset, min(r.MinTime, ts), max(r.MaxTime, ts)
 }

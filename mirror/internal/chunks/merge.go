@@ -22,9 +22,9 @@ const (
 	// MergeMax is how large a merged batch may get, before compression; below
 	// the 1 MiB that topics take by default.
 	MergeMax = 512 << 10
-	// MergeSpan is how many source offsets a merged batch may span. A reader of any one of them has to fetch the whole
+	// MergeOffsets is how many source offsets a merged batch may cover. A reader of any one of them has to fetch the whole
 	// batch.
-	MergeSpan = 1 << 20
+	MergeOffsets = 1 << 20
 )
 
 // Run collects the batches of an answer that will be merged into one.
@@ -52,7 +52,7 @@ func (r *Run) Joins(c Chunk, compacted bool) (ok, sparse bool) {
 	case !r.sparse && last.Batch.MergesWith(c.Batch):
 		return true, false
 	}
-	return (r.sparse || Holed(c) || compacted) && c.Next-first.Base <= MergeSpan && last.Batch.JoinsWith(c.Batch), true
+	return (r.sparse || Holed(c) || compacted) && c.Next-first.Base <= MergeOffsets && last.Batch.JoinsWith(c.Batch), true
 }
 
 // Size returns the bytes that are gathered. It is 0 only if the run is empty.

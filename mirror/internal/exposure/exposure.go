@@ -82,14 +82,14 @@ func (m *Meter) Safe(offset int64) time.Time {
 // Wrote notes the result of a write to the destination.
 func (m *Meter) Wrote(err error) { m.Refusal = err }
 
-// rateSpan is the least time over which a rate is averaged.
-const rateSpan = 2 * time.Second
+// ratePeriod is the least time over which a rate is averaged.
+const ratePeriod = 2 * time.Second
 
 // Rate takes the bytes that were mirrored so far, and returns the recent bytes a second, or -1 at first.
 func (m *Meter) Rate(bytes int64, now time.Time) float64 {
 	if d := now.Sub(m.rateAt); m.rateAt.IsZero() {
 		m.rate, m.rateBytes, m.rateAt = -1, bytes, now
-	} else if d >= rateSpan {
+	} else if d >= ratePeriod {
 		m.rate, m.rateBytes, m.rateAt = float64(bytes-m.rateBytes)/d.Seconds(), bytes, now
 	}
 	return m.rate

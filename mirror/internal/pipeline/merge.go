@@ -8,8 +8,8 @@ import (
 
 // merges reports whether batches may be merged. There are two exceptions apart from KeepBatches. After an unclean
 // election on the source, a cut inside a merged batch would hide its earlier records until they are mirrored again. And
-// in a shadow, a downstream mirror that stands between two merged batches would have to go back to the first (F8). mu
-// is held.
+// in a shadow, a downstream mirror that stands between two merged batches would have to go back to the first, because a
+// batch can only be appended whole (F8). mu is held.
 func (p *Pipeline) merges() bool {
 	return !p.ws.Tuning.KeepBatches && !p.ws.Unclean(p.topic) && !p.shadowing()
 }

@@ -151,7 +151,8 @@ func (w *writer) dial(ctx context.Context) (*kconn.Conn, error) {
 }
 
 // broken handles a connection error. The request's outcome is unknown unless no byte of it was sent. Each of the
-// writer's partitions reads its tail again before the next write (F4b).
+// writer's partitions reads its tail again before the next write, because the broker may have lost the end of the log
+// (F4b).
 func (w *writer) broken(ctx context.Context, err error, list []sent, try int) {
 	sure := errors.Is(err, kconn.ErrNotSent)
 	if ctx.Err() == nil {

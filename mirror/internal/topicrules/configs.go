@@ -78,7 +78,7 @@ func (f ConfigFilter) selects(key string) bool {
 // Rules are a mirror's settings for the configs of its topics.
 type Rules struct {
 	Filter ConfigFilter
-	MinLag time.Duration // hazard H1
+	MinLag time.Duration // gives a rebuild time before the cleaner can prefer a dead record (H1)
 	Fills  bool          // new partitions are filled before they are mirrored
 }
 
@@ -89,7 +89,7 @@ type Rules struct {
 //   - CreateTime with open bounds, or the broker overwrites or rejects the
 //     source's timestamps;
 //   - max.message.bytes no lower than the source's effective one;
-//   - on compacted topics a floor for min.compaction.lag.ms (hazard H1), and
+//   - on compacted topics a floor for min.compaction.lag.ms, which gives time to supersede dead records (H1), and
 //     max.compaction.lag.ms no lower than that.
 //
 // known has the keys the destination knows (its version decides which

@@ -46,7 +46,7 @@ const (
 // segment is the batches of the source offsets [from, next), in memory.
 type segment struct {
 	from, next int64
-	before     int32 // the leader epoch of the batch in front of it
+	before     int32 // the leader epoch of the batch before it
 	data       []byte
 	buf        *kconn.Buffer
 	began      time.Time
@@ -165,7 +165,7 @@ func (w *Window) note(b protocol.Batch, committed bool) {
 }
 
 // settle ends the transactions whose markers will never come. A source that is a
-// Lockstep itself has such ones in front of a failback's cut.
+// Lockstep itself has such ones before a failback's cut.
 func (w *Window) settle(a Answer) bool {
 	c := &w.check
 	if c.stable >= 0 && c.high < 0 {
@@ -256,7 +256,8 @@ func (w *Window) Urgent(now time.Time) bool {
 	return now.Sub(w.crossed) < overlapLasts || w.end < w.high && now.Sub(w.grew) >= Patience
 }
 
-// Limit is the offset below which batches may be shown (R2).
+// Limit is the offset below which batches may be shown: the first record of a transaction whose marker is missing stays
+// hidden, with all that follows (R2).
 func (w *Window) Limit() int64 { return w.txns.firstHeld(min(w.end, w.stable)) }
 
 // Whole reports whether the window holds the marker of every transaction that

@@ -70,8 +70,8 @@ func Mirroring(t *testing.T) (*Destination, *History) {
 }
 
 // Stopped is like Mirroring, but stopped at virtual offset 12: physically there are
-// a foreign batch and the span-opening one in front, so the native span begins
-// at p 15. Physical epoch 5, bump 10 + 100.
+// a foreign batch and the span-opening one before it, so the native span begins at p 15. Physical epoch 5, bump 10 +
+// 100.
 func Stopped(t *testing.T) (*Destination, *History) {
 	b, h := Mirroring(t)
 	h.Foreign(2)

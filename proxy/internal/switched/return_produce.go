@@ -54,7 +54,8 @@ func (r *Return) renumber(version int16, body []byte) {
 	}
 }
 
-// arriving returns a Produce request if the broker may not know one of its producers under the new id yet (W17).
+// arriving returns a Produce request if the broker may not know one of its producers under the new id yet. It then
+// can't notice that one batch has overtaken another (W17).
 func (r *Return) arriving(hdr protocol.RequestHeader, frame []byte) *protocol.ProduceRequest {
 	if hdr.Key != protocol.KeyProduce || r.raise == 0 || !r.StoppedWithin(producers.Retention) {
 		return nil

@@ -30,7 +30,7 @@ type fetch struct {
 	rounds   int   // rounds that brought nothing to show
 
 	resp     protocol.FetchResponse // newest answer of the broker
-	ruResp   protocol.FetchResponse // of the read_uncommitted side request (H16)
+	ruResp   protocol.FetchResponse // of the read_uncommitted side request, needed because a Fetch has one isolation level (H16)
 	held     [][]byte               // their buffers
 	throttle int32
 	surveyed bool // this round has asked for the bounds that its look-ups need

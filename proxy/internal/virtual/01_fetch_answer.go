@@ -245,7 +245,7 @@ func (p *fetchPart) choose(records []byte) pick {
 			if n == 1 && out.batches[0].at.VEnd <= p.offset && at.V <= p.offset {
 				out.batches = out.batches[:0] // the renumbered first batch ends below the requested offset
 			} else if at.Span != out.batches[0].at.Span {
-				return out // an answer holds batches of one span only (M10)
+				return out // an answer holds batches of one span only, or one span's abort would hide another's records (M10)
 			}
 		}
 		if at.Span == len(l.Spans)-1 && !e.Stamped {
@@ -384,7 +384,7 @@ func (p *fetchPart) marks(raw protocol.FetchPartition, out pick, end, seen int64
 	known := endBelow(p.log, raw.HighWatermark)
 	hw := max(end, seen, l.Start, l.Spans[0].VStart)
 	if known.ok {
-		hw = max(hw, known.v) // the distance to the broker's high watermark would be wrong (H14)
+		hw = max(hw, known.v) // the distance to the broker's high watermark would count dead batches (H14)
 	}
 	a := &p.answer
 	a.HighWatermark, a.LastStableOffset = hw, hw

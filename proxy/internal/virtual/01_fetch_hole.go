@@ -15,7 +15,7 @@ import (
 
 // brokerWait returns how long the broker may hold this round's Fetch. The broker
 // knows nothing of holes and would wait for records, so it gets no time while a
-// reader stands in front of a hole, and little while a stop may open one.
+// reader stands before a hole, and little while a stop may open one.
 func (f *fetch) brokerWait() time.Duration {
 	left := f.deadline.Sub(f.h.now())
 	wait := left
@@ -85,7 +85,7 @@ func (f *fetch) passedOver(p *fetchPart, c *cursor, at int64) outcome {
 	case !p.astray(at):
 		return outMoved
 	case f.spent <= maxFetchRead:
-		return outAgain // the next request would begin in front of them again
+		return outAgain // the next request would begin before them again
 	}
 	c.far = at // one request can't read them all, so the next one begins here
 	return outMoved

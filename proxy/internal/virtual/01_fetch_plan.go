@@ -31,7 +31,8 @@ type fetchPart struct {
 	unfenced bool
 	// tried is set once outOfRange has checked a refusal by the broker.
 	tried bool
-	// sided is set if the partition goes into the read_uncommitted side request (H16).
+	// sided is set if the partition goes into the read_uncommitted side request. A Fetch has one isolation level for
+	// all its partitions (H16).
 	sided bool
 	// passed is set if the answer is an error from the broker.
 	passed bool

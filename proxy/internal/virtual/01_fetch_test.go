@@ -409,7 +409,7 @@ func TestM16OldFetch(t *testing.T) {
 	}
 }
 
-// H2, F3: readers stop in front of a gap until the owner has ruled.
+// H2, F3: readers stop before a gap until the owner has ruled.
 func TestH2GapStopsReaders(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))

@@ -245,7 +245,8 @@ func (f *listOffsets) latest(l *offsetLookup, r *reader, hw int64, next func()) 
 	})
 }
 
-// earliest answers with the virtual offset of the log start, or of the local log start for timestamp -4 (M7).
+// earliest answers with the virtual offset of the log start, or of the local log start for timestamp -4. The first
+// physical record may be dead (M7).
 func (f *listOffsets) earliest(l *offsetLookup, r *reader, physical int64, next func()) {
 	r.bounds(func(code int16) {
 		if code != 0 {
@@ -356,7 +357,7 @@ func (f *listOffsets) atTime(l *offsetLookup, r *reader, p, ts int64, indexed bo
 					case code != 0:
 						l.fail(code)
 						next()
-					case !ok: // behind a gap (H2)
+					case !ok: // the batch landed after its predecessor was lost, so readers never reach it (H2)
 						l.answer(-1, -1, -1)
 						next()
 					default:

@@ -134,7 +134,7 @@ func TestH11CheckpointOfBeforeACut(t *testing.T) {
 	require.EqualValues(t, 1, endBelow(lp, maxOffset).position)
 }
 
-// H2, H11: "latest" stops in front of a gap, as readers do.
+// H2, H11: "latest" stops before a gap, as readers do.
 func TestH2LatestStopsAtGap(t *testing.T) {
 	histories.Check(t, func(rt *rapid.T) {
 		b := newBenchOn(t, rt)

@@ -8,8 +8,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// handleInitProducerID marks the ids of producers without transactions as this
-// cluster's (M24), and lets a transactional producer come back after a failback.
+// handleInitProducerID marks the ids of producers without transactions as this cluster's, so that they can't collide
+// with ids that producers bring from the source (M24). It also lets a transactional producer come back after a
+// failback.
 func (h *Handlers) handleInitProducerID(x Exchange, version int16, body []byte) {
 	q := kmsg.NewPtrInitProducerIDRequest()
 	switch err := protocol.DecodeBody(version, body, q); {

@@ -118,9 +118,9 @@ func TestH12EndEverShown(t *testing.T) {
 		respond[*kmsg.FetchResponse](b, proxytest.FetchOne(12, "m", [16]byte{}, 10, 1000)).Topics[0].Partitions[0].ErrorCode)
 }
 
-// H12: a batch was shown, its answer was lost, and the owner, this one or the next, began a generation in front of it.
-// Who has read it isn't out of range and finds no truncation: its records come again. How far that can be is known when
-// the owner has asked the source for its end; until then nobody is sent away. (TestSoak, seed 101.)
+// H12: a batch was shown, its answer was lost, and the owner, this one or the next, began a generation before it. Who
+// has read it isn't out of range and finds no truncation: its records come again. How far that can be is known when the
+// owner has asked the source for its end; until then nobody is sent away. (TestSoak, seed 101.)
 func TestH12ShownInFrontOfANewGeneration(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))

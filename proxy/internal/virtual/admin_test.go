@@ -152,7 +152,7 @@ func TestM17Configs(t *testing.T) {
 	require.True(t, b.run(whole).forwarded)
 	require.True(t, b.run(incrementalReq("m", proxytest.SetConfig("cleanup.policy", "compact"))).forwarded)
 
-	// With a dead zone in front of live records compaction stays refused.
+	// With a dead zone before live records compaction stays refused.
 	h.Cut(4)
 	h.Src = 9
 	h.Append(2, 0)

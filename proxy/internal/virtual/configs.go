@@ -10,8 +10,8 @@ import (
 // AlterConfigs and IncrementalAlterConfigs refuse the changes that would break a mirror (M17) and pass on the rest. The
 // broker first checks a refused change with validate_only, and its error takes precedence.
 
-// guarded are the configs that a mirror sets, or relies on, while it runs
-// (H1).
+// guarded are the configs that a mirror sets, or relies on, while it runs. Some keep the cleaner from preferring dead
+// records to live ones (H1).
 var guarded = map[string]bool{
 	"cleanup.policy":                      true,
 	"compression.type":                    true,
@@ -25,10 +25,10 @@ var guarded = map[string]bool{
 
 const maxMessageBytes = "max.message.bytes"
 
-// deadInFront reports whether compaction could keep a dead record of a topic and drop a live one (H1, M17). That is so
+// deadBehindLive reports whether compaction could keep a dead record of a topic and drop a live one (H1, M17). That is so
 // if dead records follow the live end of a closed span that clients still see. A partition that
 // has always been compacted is safe, because its owner has written the live records again after any dead ones.
-func (h *Handlers) deadInFront(topic string) bool {
+func (h *Handlers) deadBehindLive(topic string) bool {
 	for _, p := range h.mirrored(topic) {
 		if p.Log == nil || p.Err != nil {
 			return true
@@ -50,7 +50,7 @@ func (h *Handlers) refuseConfig(topic, name, value string, lowers bool) (code in
 			return code, message
 		}
 	}
-	if name == "cleanup.policy" && strings.Contains(value, "compact") && h.view.Topic(topic) && h.deadInFront(topic) {
+	if name == "cleanup.policy" && strings.Contains(value, "compact") && h.view.Topic(topic) && h.deadBehindLive(topic) {
 		return kerr.PolicyViolation.Code, fmt.Sprintf("topic %s has hidden records between its others, such as those that a failback has cut, and compaction would keep the wrong ones: "+
 			"`lockstep detach --topic %s --rewrite` removes them", topic, topic)
 	}

@@ -13,8 +13,7 @@ import (
 )
 
 // scriptedExchange answers what a handler asks with the next of the answers,
-// each with two bytes of length in front; behind the last one the connection
-// ends.
+// each with two bytes of length before it; behind the last one the connection ends.
 type scriptedExchange struct {
 	*fakeExchange
 	answers []byte

@@ -195,8 +195,8 @@ func (h *Handlers) mirrorTopic(name string, id [16]byte) (string, bool) {
 	return h.aliased(id)
 }
 
-// snapshot returns the ledger entry of a mirror partition. It returns nil if the view is stale (H10), if the snapshot is
-// not usable, or if id belongs to another topic.
+// snapshot returns the ledger entry of a mirror partition. It returns nil if the view is stale and might miss a cut
+// (H10), if the snapshot is not usable, or if id belongs to another topic.
 func (h *Handlers) snapshot(k partkey.Key, id [16]byte) *ledger.Partition {
 	if !h.view.Fresh() {
 		return nil
@@ -213,8 +213,8 @@ func (h *Handlers) snapshot(k partkey.Key, id [16]byte) *ledger.Partition {
 	return p
 }
 
-// The ledger must be read again before an answer that makes a client reset (H12). The view follows the ledger all the
-// time, so reread only waits until it next reaches the end.
+// The ledger must be read again before an answer that makes a client reset, because this instance may only be lagging
+// (H12). The view follows the ledger all the time, so reread only waits until it next reaches the end.
 const (
 	rereadPoll = 20 * time.Millisecond
 	rereadMax  = 3 * time.Second

@@ -8,8 +8,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// ends are the two ends of a mirror partition (H11), both in virtual
-// offsets.
+// ends are the two ends of a mirror partition, both in virtual offsets. They differ if markers or aborted records
+// follow the last record (H11).
 type ends struct {
 	virtual  int64 // end of the last live batch: what "latest" and the high watermark say
 	position int64 // >= virtual: up to here offsets are in range
@@ -92,9 +92,9 @@ func emptyEnds(p *ledger.Partition, start int64) ends {
 	return ends{v, v, v}
 }
 
-// lastChained is like lastLive, but skips a batch that landed after its predecessor was lost (H2). Readers stop in
-// front of such a batch, so the log must end there too. It checks only batches above the checkpoint, because the owner
-// has judged the rest.
+// lastChained is like lastLive, but skips a batch that landed after its predecessor was lost (H2). Readers stop before
+// such a batch, so the log must end there too. It checks only batches above the checkpoint, because the owner has
+// judged the rest.
 func (r *reader) lastChained(p *ledger.Partition, low, hi int64, cb func(h hit, ok bool, code int16)) {
 	l := p.Log
 	r.lastLive(p, low, hi, 1, func(h hit, ok bool, code int16) {

@@ -72,7 +72,8 @@ func (t topicIDs) Shown(own [16]byte) [16]byte {
 	if !ok {
 		return own
 	}
-	// A topic that was recreated without Lockstep must show a different id (M22).
+	// A topic that was recreated without Lockstep must show a different id, or clients would take it for the old one
+	// (M22).
 	if ids := t.h.moves.TopicIDs(name); !ids.Shown.IsZero() && (ids.Own == own || ids.Own.IsZero()) {
 		return ids.Shown
 	}

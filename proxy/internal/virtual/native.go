@@ -15,8 +15,8 @@ import (
 // In the open native span of a STOPPED partition, virtual and physical offsets differ by a constant, and epochs by the
 // span's bump. So the proxy only shifts the broker's answers. This is right as long as the span is sound, which means
 // that the broker still has everything below its start. After an unclean election, new records could take the offsets
-// of lost ones (H4, F5). The span is sound while the broker says that the epoch of the batch in front of it ends at or
-// after its start.
+// of lost ones (H4, F5). The span is sound while the broker says that the epoch of the batch before it ends at or after
+// its start.
 
 // nativeSpan returns the open span if it is native, or nil.
 func nativeSpan(l *epoch.Log) *epoch.Span {

@@ -80,9 +80,9 @@ type knownEnd struct {
 	ok       bool
 }
 
-// endBelow returns the newest virtual end below the broker's high watermark hw that this instance knows without a read
-// (H14). It uses the owner's tail if this instance is the owner and the tail matches the view. Otherwise it uses the
-// checkpoint.
+// endBelow returns the newest virtual end below the broker's high watermark hw that this instance knows without a read.
+// The distance to hw can't serve, because it counts dead batches (H14). It uses the owner's tail if this instance is
+// the owner and the tail matches the view. Otherwise it uses the checkpoint.
 func endBelow(p *ledger.Partition, hw int64) knownEnd {
 	if t := p.Tail(); t.Known && t.PEnd <= hw {
 		return knownEnd{v: t.VEnd, p: t.PEnd, position: max(t.Position, t.VEnd), shown: max(t.EverShown, t.VEnd), ok: true}

@@ -11,15 +11,15 @@ import (
 // ends with the broker's answer or with the connection. A partition that leaves STOPPED waits for them (H10). The zero
 // value is ready and safe for concurrent use.
 type writes struct {
-	mu    sync.Mutex
-	gates []*gate // new writes join the last gate; the others are closed
+	mu     sync.Mutex
+	groups []*writeGroup // new writes join the last group; the others are closed
 }
 
-// gate holds the writes that began between two drains.
-type gate struct {
+// writeGroup holds the writes that began between two drains.
+type writeGroup struct {
 	open   int
 	closed bool
-	empty  chan struct{} // closed once the gate is closed and its last write has ended
+	empty  chan struct{} // closed once the group is closed and its last write has ended
 }
 
 // begin registers a write. Call it before reading the view. Then either a drain waits for the write, or the write sees
@@ -40,18 +40,18 @@ func (w *writes) begin() (end func()) {
 	}
 }
 
-func (w *writes) last() *gate {
-	if len(w.gates) == 0 {
-		w.gates = []*gate{{empty: make(chan struct{})}}
+func (w *writes) last() *writeGroup {
+	if len(w.groups) == 0 {
+		w.groups = []*writeGroup{{empty: make(chan struct{})}}
 	}
-	return w.gates[len(w.gates)-1]
+	return w.groups[len(w.groups)-1]
 }
 
 // settle removes a gate that is closed and empty. The caller holds w.mu.
-func (w *writes) settle(g *gate) {
+func (w *writes) settle(g *writeGroup) {
 	if g.closed && g.open == 0 {
 		close(g.empty)
-		w.gates = slices.DeleteFunc(w.gates, func(o *gate) bool { return o == g })
+		w.groups = slices.DeleteFunc(w.groups, func(o *writeGroup) bool { return o == g })
 	}
 }
 
@@ -60,9 +60,9 @@ func (w *writes) drain(ctx context.Context) error {
 	w.mu.Lock()
 	g := w.last()
 	g.closed = true
-	w.gates = append(w.gates, &gate{empty: make(chan struct{})})
+	w.groups = append(w.groups, &writeGroup{empty: make(chan struct{})})
 	w.settle(g)
-	wait := slices.Clone(w.gates[:len(w.gates)-1])
+	wait := slices.Clone(w.groups[:len(w.groups)-1])
 	w.mu.Unlock()
 	for _, g := range wait {
 		select {

@@ -27,7 +27,7 @@ func TestWritesDrain(t *testing.T) {
 	require.NoError(t, <-done)
 	require.NoError(t, <-done)
 	after := w.begin() // began after the drains
-	require.Len(t, w.gates, 1)
+	require.Len(t, w.groups, 1)
 	after()
 	require.NoError(t, w.drain(t.Context()))
 }
