@@ -80,7 +80,8 @@ func Run(ctx context.Context, o Options) (err error) {
 		wg.Go(func() { d.watchEnd(showing, side) })
 	}
 	wg.Go(func() { d.show(showing) })
-	if err = d.tell(ctx); err == nil && o.Duration == 0 {
+	if err = d.tell(ctx); err == nil && o.Duration == 0 && ctx.Err() == nil {
+		d.change(func(s *scene) { s.Stays = true })
 		<-ctx.Done()
 	}
 	hide()

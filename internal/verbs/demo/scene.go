@@ -20,6 +20,7 @@ type scene struct {
 	Front   string `json:"front"`
 	Page    string `json:"-"`
 	Seconds int    `json:"-"`
+	Stays   bool   `json:"-"` // the story is over, and Lockstep serves on
 
 	Paused        bool            `json:"-"`
 	OnDestination bool            `json:"-"`
@@ -63,7 +64,10 @@ func (d *demo) now() (s scene) {
 	d.change(func(own *scene) { s = *own; s.Acts = slices.Clone(own.Acts) })
 	d.clients.mu.Lock()
 	defer d.clients.mu.Unlock()
-	s.Seconds, s.Written, s.Read, s.Again = int(time.Since(d.began).Seconds()), len(d.clients.receipts), len(d.clients.readings), d.clients.again
+	if s.End == "" {
+		s.Seconds = int(time.Since(d.began).Seconds())
+	}
+	s.Written, s.Read, s.Again = len(d.clients.receipts), len(d.clients.readings), d.clients.again
 	return s
 }
 

@@ -54,7 +54,7 @@ func (d *demo) show(ctx context.Context) {
 			shown = lines
 			return
 		}
-		lines := s.screen(d.o.Duration == 0)
+		lines := s.screen()
 		frame := Home + strings.Join(lines, "\x1b[K\n") + "\x1b[K\n\x1b[J"
 		if shown == nil {
 			frame = "\x1b[2J" + frame
@@ -101,7 +101,7 @@ func (s *scene) figures() string {
 }
 
 // screen returns one line less than the terminal has, because the cursor needs one.
-func (s *scene) screen(stays bool) []string {
+func (s *scene) screen() []string {
 	const columns = Width - 1 // some terminals wrap a full line
 	out := slices.Concat([]string{spread(columns, styled(bold, "Lockstep")+" moves running Kafka clients, and keeps their offsets.", styled(faint, fmt.Sprint(s.Seconds, " s"))), ""}, s.diagram())
 
@@ -121,7 +121,7 @@ func (s *scene) screen(stays bool) []string {
 		}
 	}
 	foot := "The status page is at " + s.Page
-	if stays && s.End != "" {
+	if s.Stays {
 		foot += ", until you press Ctrl-C."
 	}
 	return append(out, "", s.figures(), s.End, styled(faint, foot))

@@ -63,6 +63,7 @@ func (d *demo) tell(pace context.Context) error {
 			return fmt.Errorf("the demo's last count: %w", err)
 		}
 		d.change(func(s *scene) {
+			s.Seconds = int(time.Since(d.began).Seconds())
 			s.End = "Equal: offset, leader epoch, timestamp, key, value and headers of every record."
 		})
 		return nil

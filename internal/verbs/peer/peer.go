@@ -82,7 +82,7 @@ func derive(first *config.Config, plain config.Listener, m config.Mirror, addres
 			m.Source.TLS.CAFile = plain.TLS.CertFile
 		}
 	}
-	m.ReplicationFactor = 0 // it was meant for the other cluster
+	m.ReplicationFactor, m.SameOffsets = 0, config.DefaultMirror().SameOffsets // they were meant for the other cluster
 	c.Mirrors = []config.Mirror{m}
 
 	_, adminPort := split(cmp.Or(first.Admin.Address, c.Admin.Address))

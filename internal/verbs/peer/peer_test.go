@@ -24,6 +24,7 @@ mirrors:
       sasl: {mechanism: PLAIN, username: "007", password_env: OLD}
     topics: {include: ["orders\\..*", "audit"], exclude: []}
     groups: {interval: 5s}
+    same_offsets: {enabled: true}
     fetch_max_bytes: 4MiB
 `
 
@@ -41,6 +42,7 @@ func TestPeerSwapsTheSides(t *testing.T) {
 	got, was := parse(t, text), c.Mirrors[0]
 	require.Equal(t, config.Destination{Bootstrap: []string{"old-1:9092"}, SASL: was.Source.SASL}, got.Destination)
 	was.Source = config.Source{Bootstrap: []string{"new.example:9192"}, TLS: c.Destination.TLS, SASL: c.Destination.SASL}
+	was.SameOffsets.Enabled = false
 	require.Equal(t, []config.Mirror{was}, got.Mirrors)
 	require.Equal(t, []config.Listener{{
 		Address: "0.0.0.0:9192", AdvertisedHost: "old.example", BrokerPorts: c.Listeners[1].BrokerPorts, TLS: c.Listeners[1].TLS,

@@ -163,6 +163,9 @@ func (p *plan) listenerNotes(c *config.Config) (notes []string) {
 	if front.TLS.Enabled && !p.src.Login.TLS.Enabled {
 		notes = append(notes, "The listeners use TLS, although the source doesn't. Give clients that security.protocol together with the new address")
 	}
+	if !slices.Contains(p.mirror.Topics.Include, ".*") {
+		notes = append(notes, "Only some topics are mirrored. After a switch, the front's clients no longer see the others")
+	}
 	if from, to := p.src.Login.SASL.Mechanism, p.dst.Login.SASL.Mechanism; from != to {
 		notes = append(notes, "The two logins are of different kinds. Clients keep theirs at a switch, so the destination must accept those of the source")
 	}

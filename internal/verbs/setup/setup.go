@@ -175,6 +175,7 @@ func (p *plan) render() (*config.Config, string, error) {
 	m := &p.mirror
 	m.Source = p.src.With(filepath.Join(p.files.dir, "source-"))
 	m.Topics.OnExclude = config.OnExcludeHold
+	m.SameOffsets.Enabled = !p.Standby                 // a migration ends without Lockstep, and this can't be switched on later
 	if p.src.enforced && p.dst.enforced && !p.noACLs { // a switch is refused while the destination lacks the clients' rules
 		m.ACLs.Enabled, m.ACLs.WritesAtOnce = true, true
 	}

@@ -64,6 +64,7 @@ func TestPortsFitTheBrokers(t *testing.T) {
 		{Address: "0.0.0.0:9092", AdvertisedHost: "kafka.example", BrokerPorts: config.PortRange{First: 9100, Last: 10149}, Cutover: "dc1"},
 		{Address: "0.0.0.0:10192", AdvertisedHost: "kafka.example", BrokerPorts: config.PortRange{First: 10200, Last: 11249}},
 	}, c.Listeners)
+	require.True(t, c.Mirrors[0].SameOffsets.Enabled)
 	require.Empty(t, r.Secrets)
 	require.Empty(t, r.Notes)
 	require.Len(t, tree(t, o), 2)
@@ -133,7 +134,8 @@ func TestSecuredClusters(t *testing.T) {
 	})
 	t.Run("missing rights", func(t *testing.T) {
 		o.Standby, o.Source = true, []string{secured(t, "S", `sasl.jaas.config=M required username="nobody" password="c4nary";`)}
-		r, _ := run(t, o)
+		r, c := run(t, o)
+		require.False(t, c.Mirrors[0].SameOffsets.Enabled)
 		require.Regexp(t, `(?s)User:nobody --topic '\*' .*--cluster .*__lockstep_drill_`, strings.Join(r.Clusters[0].Commands, "\n"))
 		require.Empty(t, r.Clusters[1].Commands)
 	})
