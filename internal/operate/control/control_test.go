@@ -524,14 +524,16 @@ func TestARefusedStartKeepsASwitchsHold(t *testing.T) {
 
 func TestAPartitionThatWasAddedMeanwhileRefusesNothing(t *testing.T) {
 	for verb, state := range map[Verb]ledger.State{Resume: epoch.StatePaused, Start: epoch.StateStopped} {
-		s := newStand(t)
-		s.owner = obey
-		s.partition("a", 0, state, func(r *ledger.Record) { r.Desired = state })
-		s.partition("a", 1, epoch.StateMirroring)
-		res, err := s.do(Request{Verb: verb, Selection: Selection{Topics: []string{"a"}}})
-		require.NoError(t, err, verb)
-		require.True(t, res.Done, verb)
-		require.Equal(t, epoch.StateMirroring, s.view.Partition("a", 0).Record.State, verb)
+		t.Run(string(verb), func(t *testing.T) {
+			s := newStand(t)
+			s.owner = obey
+			s.partition("a", 0, state, func(r *ledger.Record) { r.Desired = state })
+			s.partition("a", 1, epoch.StateMirroring)
+			res, err := s.do(Request{Verb: verb, Selection: Selection{Topics: []string{"a"}}})
+			require.NoError(t, err, verb)
+			require.True(t, res.Done, verb)
+			require.Equal(t, epoch.StateMirroring, s.view.Partition("a", 0).Record.State, verb)
+		})
 	}
 }
 
