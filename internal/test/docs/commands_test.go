@@ -41,7 +41,7 @@ func TestCommands(t *testing.T) {
 		}
 		_, blocks := split(t, name, all[name])
 		w := shared
-		if name == "docs/detach.md" { // it leaves the topic detached
+		if strings.HasPrefix(name, "docs/detach") { // it leaves the topic detached
 			w = workshopFor(t, w.bin, page(t, "deploy/lockstep.yaml"))
 		}
 		w.fresh = false
