@@ -48,6 +48,7 @@ func TestMigrationRunbook(t *testing.T) {
 	m.collectLateRecords()
 	m.goBackAfterWrites()
 	m.switchOldClusterOff()
+	m.takeLockstepOut()
 	for command, ran := range m.ran {
 		require.True(t, ran, "no step has run `lockstep %s`", command)
 	}
@@ -158,7 +159,7 @@ func (m *migration) addMirror() {
 	}
 	m.writeFile()
 	m.new.AddFront("dc1")
-	m.new.Mirrors("dc1", m.old.Cluster.Bootstrap(), []string{".*"}, "acls: {enabled: true}", "# way back")
+	m.new.Mirrors("dc1", m.old.Cluster.Bootstrap(), []string{".*"}, "acls: {enabled: true}", "same_offsets: {enabled: true}", "# way back")
 	m.run("check", "Ready to serve")
 	m.run("serve", "")
 }
@@ -181,10 +182,14 @@ func (m *migration) writeFile() {
 	require.True(m.t, c.Mirrors[0].ACLs.WritesAtOnce)
 }
 
-func (m *migration) moveClients() {
-	m.producer = groupClient(m.t, m.new.Front())
-	m.consumer = groupClient(m.t, m.new.Front(), kgo.ConsumeTopics("orders"), kgo.ConsumerGroup("shop"), kgo.DisableAutoCommit(),
+func (m *migration) connect(address string) {
+	m.producer = groupClient(m.t, address)
+	m.consumer = groupClient(m.t, address, kgo.ConsumeTopics("orders"), kgo.ConsumerGroup("shop"), kgo.DisableAutoCommit(),
 		kgo.HeartbeatInterval(300*time.Millisecond), kgo.FetchMaxWait(500*time.Millisecond))
+}
+
+func (m *migration) moveClients() {
+	m.connect(m.new.Front())
 	m.order()
 	m.order()
 	m.new.WaitState(m.ctx, "audit", 1, "MIRRORING")
@@ -298,5 +303,19 @@ func (m *migration) switchOldClusterOff() {
 		return regexp.MustCompile(`(?m)^ +cutover: .*\n|^mirrors:\n( .*\n)+`).ReplaceAllString(text, "")
 	})
 	m.new.Launch()
+	m.order()
+}
+
+// takeLockstepOut has the two clients go on at the brokers. TestMigrationEndsWithoutLockstep does so with real applications.
+func (m *migration) takeLockstepOut() {
+	m.run("detach --all", "Detached: 2 topics")
+	m.order()
+	m.await("detach --check", `^Detached: 2 topics`)
+	m.await("status", `^Detached: Lockstep still has`)
+	m.producer.Close()
+	m.consumer.Close()
+	m.connect(m.new.Cluster.Bootstrap())
+	m.await("status", `^Detached: no client for`)
+	m.new.Stop()
 	m.order()
 }
