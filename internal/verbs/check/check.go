@@ -194,5 +194,6 @@ func (k *checker) mirror(ctx context.Context, m *config.Mirror, dst *side) {
 	k.groups(ctx, m, src, dst)
 	if selected != nil {
 		k.traffic(ctx, src, selected)
+		k.sameOffsets(ctx, m, src, dst, selected, nil)
 	}
 }
