@@ -21,6 +21,7 @@ import (
 // failover without the source, and taken away; a lost right stops nothing else
 // and is over when it is back.
 func TestACLsFollow(t *testing.T) {
+	t.Parallel()
 	src, dst := fakeCluster(t, kfake.SeedTopics(1, "t")), fakeCluster(t)
 	from, to := fakeClient(t, src), fakeClient(t, dst)
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(to), 0))

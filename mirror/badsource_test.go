@@ -15,6 +15,7 @@ import (
 // A source batch above limits.max_frame_bytes fails its partition, by name; the
 // others of its broker go on.
 func TestFrameTooLarge(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 5)
 	r.maxFrame = 8 << 10
 	for p := range int32(5) {
@@ -60,6 +61,7 @@ func TestFrameLimitBelowFetchSize(t *testing.T) {
 // Partitions that break their source broker's connection whenever they are
 // asked for are found; the others go on, and they too once it is over.
 func TestIsolatesBreakingPartitions(t *testing.T) {
+	t.Parallel()
 	const parts = 20
 	bad := map[int32]bool{3: true, 17: true}
 	r := newRig(t, parts)
@@ -149,6 +151,7 @@ func (r *rig) fetchesOf(p int32) (times func() []time.Time) {
 // without a pause, and status says what is wrong. The others go on, and so does
 // it in the end.
 func TestSourceLeavesAPartitionOut(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 2)
 	r.write(0, rawBatch{base: 0, n: 2})
 	r.write(1, rawBatch{base: 0, n: 2})
@@ -176,6 +179,7 @@ func TestSourceLeavesAPartitionOut(t *testing.T) {
 // A source broker that answers at once though there is nothing isn't asked
 // without a pause.
 func TestSourceDoesNotWait(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.write(0, rawBatch{base: 0, n: 2})
 	asked := r.fetchesOf(0)
@@ -195,6 +199,7 @@ func TestSourceDoesNotWait(t *testing.T) {
 
 // One garbled answer is asked for again.
 func TestOneGarbledAnswer(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.write(0, rawBatch{base: 0, n: 2}, rawBatch{base: 2, n: 2})
 	n := 0
@@ -222,6 +227,7 @@ func TestOneGarbledAnswer(t *testing.T) {
 
 // The same garbage again and again is the log's: FAILED for good.
 func TestGarbageStays(t *testing.T) {
+	t.Parallel()
 	for name, magic := range map[string]byte{"format v0 or v1": 1, "magic 9": 9} {
 		r := newRig(t, 1)
 		r.write(0, rawBatch{base: 0, n: 2})

@@ -118,6 +118,7 @@ func TestTakeOverWithoutCheckpoint(t *testing.T) {
 
 // A produce that the broker surely refused needs no new generation.
 func TestRefusedKeepsGeneration(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.write(0, rawBatch{base: 0, n: 1}, rawBatch{base: 1, n: 1})
 	n := 0
@@ -153,6 +154,7 @@ func TestOldSourceAsksForEpoch(t *testing.T) {
 }
 
 func TestRejectedNamesSetting(t *testing.T) {
+	t.Parallel()
 	for _, tc := range []struct {
 		code int16
 		want string
@@ -239,6 +241,7 @@ func TestForeignTopic(t *testing.T) {
 }
 
 func TestLedgerDownThenUp(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.write(0, rawBatch{base: 0, n: 1}, rawBatch{base: 1, n: 1, epoch: 1})
 	fails := 3
@@ -416,6 +419,7 @@ func TestDestTopicRecreated(t *testing.T) {
 // The source is away at the start, comes, and goes again: the partition waits
 // and goes on by itself.
 func TestSourceAway(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.write(0, rawBatch{base: 0, n: 1})
 	addr := r.src.ln.Addr().String()

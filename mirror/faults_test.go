@@ -221,6 +221,7 @@ func TestCheckpointAfterCut(t *testing.T) {
 // A ledger write that fails is made again: the bump for a source epoch that no
 // batch has yet, and the log start.
 func TestLedgerWriteIsMadeAgain(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.write(0, rawBatch{base: 0, n: 1}, rawBatch{base: 1, n: 1}, rawBatch{base: 2, n: 1})
 	r.start()
@@ -299,6 +300,7 @@ func TestEpochFencingEndsAfterFailedWrite(t *testing.T) {
 // A request above the destination's socket.request.max.bytes is answered by
 // nothing but a closed connection.
 func TestRequestTooLarge(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.tuning.RetryMin, r.tuning.RetryMax = time.Hour, time.Hour
 	r.tuning.FetchPartitionMaxBytes = 4 << 20
@@ -448,6 +450,7 @@ func TestFailedCouldNotBeWritten(t *testing.T) {
 // no longer the next one when that turns out: the one behind it asks anew. It
 // was left waiting for good when another batch was in flight at that moment.
 func TestEpochIsAskedForAgain(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.write(0, rawBatch{base: 0, n: 1})
 	r.start()

@@ -21,6 +21,7 @@ import (
 // be checked against it. It is left alone with advice; told so, the mirror copies
 // anew behind it, and each record is shown once.
 func TestDU07ExactPrefix(t *testing.T) {
+	t.Parallel()
 	src, dst := fakeCluster(t, kfake.SeedTopics(1, "t", "u")), fakeCluster(t, kfake.SeedTopics(1, "t"))
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
 	write := func(c *kfake.Cluster, values ...string) {
@@ -139,6 +140,7 @@ func TestF7OldNativeRecordsKeepTheirEpoch(t *testing.T) {
 // opened. The next one begins there too, and with it the other must go: else what
 // the cut has taken would come alive again between the two.
 func TestH5EndBelowAnOlderSpan(t *testing.T) {
+	t.Parallel()
 	for _, owner := range []string{"the same", "another"} {
 		t.Run(owner, func(t *testing.T) {
 			a, b := newSite(t, "A"), newSite(t, "B")

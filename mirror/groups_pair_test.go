@@ -16,6 +16,7 @@ import (
 // Two instances: each offset of a group is carried over by exactly one of them, the owner of its partition. One that
 // is cut off and comes back late writes nothing of what is not its own any more (M20), and what it had synced goes on.
 func TestGroupsOfTwoInstances(t *testing.T) {
+	t.Parallel()
 	const parts = 6
 	src, dst := fakeCluster(t, kfake.SeedTopics(parts, "t")), fakeCluster(t)
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))

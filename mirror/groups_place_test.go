@@ -14,6 +14,7 @@ import (
 // Where share groups stand in the destination's own log, and back: in the middle of batches, over batches that are dead
 // (answers were lost), over several generations, at the end and beyond the start.
 func TestPlacesInTheOwnLog(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	var bs []rawBatch
 	for v := int64(0); v < 40; v += 4 {

@@ -80,6 +80,7 @@ func TestLogStartThatPassesAtTheStop(t *testing.T) {
 }
 
 func TestR9OutOfRangeWaitsForTheGate(t *testing.T) {
+	t.Parallel()
 	for name, open := range map[string]func(*Partition){
 		"it passes": func(p *Partition) { p.passStart(8) },
 		"it takes too long": func(p *Partition) {
@@ -101,6 +102,7 @@ func TestR9OutOfRangeWaitsForTheGate(t *testing.T) {
 
 // What waits behind an open transaction counts as output only when the next owner would find it.
 func TestR9CountsNothingThatIsOnlyInMemory(t *testing.T) {
+	t.Parallel()
 	a, b, _ := txnSites(t)
 	a.play(". a . .")
 	b.mirrors(a)

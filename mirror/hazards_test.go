@@ -16,6 +16,7 @@ import (
 
 // H2: the outcome of a produce is unknown and it lands after all.
 func TestH2LateWrite(t *testing.T) {
+	t.Parallel()
 	for _, compacted := range []bool{false, true} {
 		t.Run(fmt.Sprint(compacted), func(t *testing.T) { lateWrite(t, compacted) })
 	}
@@ -275,6 +276,7 @@ func TestF4aRegrownLooksLikeOurs(t *testing.T) {
 // F4b: the leader epoch changed and the tail was lost while nothing was in
 // flight: a new generation at the re-read end before the next write.
 func TestF4bIdleLoss(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.write(0, rawBatch{base: 0, n: 2}, rawBatch{base: 2, n: 2})
 	r.start()
@@ -299,6 +301,7 @@ func TestF4bIdleLoss(t *testing.T) {
 // F4d: a cut never lands above what the destination really has. The position
 // is 7 in memory, the destination lost all but v0, the source diverges at 5.
 func TestF4dCutAboveReread(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.write(0, rawBatch{base: 0, n: 1}, rawBatch{base: 1, n: 1}, rawBatch{base: 5, n: 1, pid: 3, control: true, epoch: 2}, rawBatch{base: 6, n: 1, pid: 3, control: true, epoch: 2})
 	r.start()
@@ -346,6 +349,7 @@ func TestF8StartInsideBatch(t *testing.T) {
 // F9: the newest span is still empty and its place is above the log's end:
 // neither its start nor the checkpoint counts.
 func TestF9EmptySpanLost(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.write(0, rawBatch{base: 0, n: 3}, rawBatch{base: 3, n: 2})
 	r.start()
@@ -390,6 +394,7 @@ func TestM22EmptiedOrRecreated(t *testing.T) {
 
 // H18: stamped batches on the source.
 func TestH18BareMirror(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 2)
 	b := rawBatch{base: 0, n: 1}.bytes()
 	require.NoError(t, b.WriteStamp(protocol.Stamp{V: 10}))

@@ -20,6 +20,7 @@ import (
 // TestKfakePlumbing runs an engine between two clusters of three brokers with
 // real clients' batches: routing by leaders, topic ids, compression.
 func TestKfakePlumbing(t *testing.T) {
+	t.Parallel()
 	const parts = 6
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

@@ -59,6 +59,7 @@ func hang(c *kfake.Cluster, n int32) (on *atomic.Bool) {
 // neither from taking others that the group gives to it later, nor from handing
 // over what the group takes away, that one included.
 func TestHangingLedgerPartition(t *testing.T) {
+	t.Parallel()
 	const n = 7
 	src, dst := fakeCluster(t, kfake.SeedTopics(1, "t")), fakeCluster(t)
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))

@@ -19,6 +19,7 @@ import (
 // A stop is what one needs when the source is dead: it works with a process
 // that was started since, and for a mirror that is not configured any more.
 func TestStopWithoutSource(t *testing.T) {
+	t.Parallel()
 	for name, configured := range map[string]bool{"configured": true, "not configured any more": false} {
 		t.Run(name, func(t *testing.T) {
 			src, err := kfake.NewCluster(kfake.ClusterID("S"), kfake.NumBrokers(1), kfake.SeedTopics(2, "t"))

@@ -20,6 +20,7 @@ import (
 // A missing right has no limit of tries: once it is granted, the partition goes
 // on by itself.
 func TestAuthorizationRecoversByItself(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.tuning.RetryAttempts = 3
 	var refused atomic.Int32
@@ -45,6 +46,7 @@ func TestAuthorizationRecoversByItself(t *testing.T) {
 
 // A cluster that takes connections and never answers is named.
 func TestNoAnswer(t *testing.T) {
+	t.Parallel()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer ln.Close()

@@ -141,6 +141,7 @@ func virtual(t *testing.T, c *kfake.Cluster, v *ledger.View, topic string, p int
 // M20: an instance that was cut off for longer than its session comes back with
 // all it had in memory. Nothing that its successor wrote is overwritten.
 func TestM20PausedInstanceComesBack(t *testing.T) {
+	t.Parallel()
 	const parts = 4
 	src, dst := fakeCluster(t, kfake.SeedTopics(parts, "t")), fakeCluster(t)
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
@@ -237,6 +238,7 @@ func TestM20PausedInstanceComesBack(t *testing.T) {
 // past its proxy. Topics that it mirrors are refused before anything is made of
 // them, its others are mirrored.
 func TestH18SourceWithLedger(t *testing.T) {
+	t.Parallel()
 	t.Run("there before", func(t *testing.T) { testSourceWithLedger(t, false) })
 	// The question for a ledger may be answered before there is one, and that for
 	// the topics after.
@@ -292,6 +294,7 @@ func testSourceWithLedger(t *testing.T, made bool) {
 
 // What a topic as a whole is refused for is said in one word that stays.
 func TestTopicErrorWords(t *testing.T) {
+	t.Parallel()
 	for word, tc := range map[string]struct {
 		prepare func(t *testing.T, src, dst *kfake.Cluster)
 		says    string

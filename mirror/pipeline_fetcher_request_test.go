@@ -44,6 +44,7 @@ func (r *rig) afterFetches(n int) (now fakeSessions) {
 }
 
 func TestIdlePartitionsAreConfirmedWithoutBeingNamed(t *testing.T) {
+	t.Parallel()
 	for _, version := range []int16{7, 12, 18} {
 		r := idleRig(t, func(b *fakeBroker) { b.maxFetch = version })
 		before, since := r.afterFetches(0), time.Now()

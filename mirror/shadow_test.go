@@ -158,6 +158,7 @@ func TestH15ShadowKeepsWhatIsShown(t *testing.T) {
 // H15: a crash at any ledger write or any append of the rebuild, or an owner
 // change, and the next one goes on. What is shown is always a prefix.
 func TestH15ShadowSurvivesCrashes(t *testing.T) {
+	t.Parallel()
 	for _, at := range []string{"put", "put landed", "append", "append landed"} {
 		for k := 1; k <= 6; k++ {
 			t.Run(fmt.Sprint(at, k), func(t *testing.T) {
@@ -254,6 +255,7 @@ func TestH15SecondElectionMeanwhile(t *testing.T) {
 // H15: the destination loses what is shown, or what is written anew, in the
 // middle: what is left is shown, and the end comes back with the switch.
 func TestH15DestinationLossMeanwhile(t *testing.T) {
+	t.Parallel()
 	for _, left := range []int64{2, 7, 9} {
 		t.Run(fmt.Sprint(left), func(t *testing.T) {
 			a, b := shadowed(t, 6, 5)
@@ -288,6 +290,7 @@ func TestH15DestinationLossMeanwhile(t *testing.T) {
 // anew, while the source is asked whether that may be shown: the answer is one
 // about the log of before.
 func TestH15SwitchOvertakenByALeader(t *testing.T) {
+	t.Parallel()
 	a, b := shadowed(t, 8, 6)
 	b.tuning.FetchPartitionMaxBytes = 1 // so that little is queued of what the source loses
 	b.run()

@@ -13,6 +13,7 @@ import (
 
 // A source that goes away is noticed, with the time and the reason, which stays the same time while it lasts.
 func TestSourceAwaySince(t *testing.T) {
+	t.Parallel()
 	src, dst := fakeCluster(t, kfake.SeedTopics(1, "t")), fakeCluster(t)
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
 	x := startManaged(t, src, dst, "t")

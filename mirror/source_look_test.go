@@ -109,6 +109,7 @@ func TestLookAheadAsksTogether(t *testing.T) {
 // An instance that waits for its ledger partitions does not ask the source again
 // and again, nor once more when they are there.
 func TestLookServesUntilOwned(t *testing.T) {
+	t.Parallel()
 	src, dst := fakeCluster(t, kfake.SeedTopics(1, "t")), fakeCluster(t)
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
 	var mu sync.Mutex

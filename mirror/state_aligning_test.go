@@ -325,6 +325,7 @@ func TestEpochFencingState(t *testing.T) {
 // A start is in the ledger though its answer was lost, and the next write fails: the partition follows all the same
 // (found by TestH1H15RandomShadows: it stood in LOG_ALIGNMENT for ever).
 func TestStartWhoseAnswerIsLost(t *testing.T) {
+	t.Parallel()
 	a, b := newSite(t, "A"), newSite(t, "B")
 	a.write(2)
 	b.mirrors(a)

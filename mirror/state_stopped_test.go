@@ -111,6 +111,7 @@ func TestStartOfWhatIsNotMirrored(t *testing.T) {
 // H18, the whole way: a mirror that was stopped is started while its source is a mirror by now and reached at its brokers.
 // Nothing of that is in the ledger but the refusal.
 func TestH18StartWhenTheSourceBecameAMirror(t *testing.T) {
+	t.Parallel()
 	src, dst := fakeCluster(t, kfake.SeedTopics(1, "t")), fakeCluster(t)
 	for _, c := range []*kfake.Cluster{src, dst} {
 		require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, c)), 0))

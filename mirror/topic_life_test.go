@@ -158,6 +158,7 @@ func (r *lifeRig) ended(cause fate.Cause) {
 }
 
 func TestFailedOverTopicNeedsNoSource(t *testing.T) {
+	t.Parallel()
 	r := newLifeRig(t, 2, 0)
 	r.failOver()
 	r.src.Close()
@@ -174,6 +175,7 @@ func TestFailedOverTopicNeedsNoSource(t *testing.T) {
 }
 
 func TestGrownTopicStartsWhenTheSourceHasGrown(t *testing.T) {
+	t.Parallel()
 	r := newLifeRig(t, 1, 0)
 	r.failOver()
 	r.grow(r.here, 4)
@@ -192,6 +194,7 @@ func TestGrownTopicStartsWhenTheSourceHasGrown(t *testing.T) {
 }
 
 func TestTopicDeletedAfterFailoverStaysDeleted(t *testing.T) {
+	t.Parallel()
 	r := newLifeRig(t, 1, 0)
 	r.failOver()
 	r.remove(r.here)
@@ -213,6 +216,7 @@ func TestTopicDeletedAfterFailoverStaysDeleted(t *testing.T) {
 }
 
 func TestCopyDeletedHereIsMirroredAgain(t *testing.T) {
+	t.Parallel()
 	r := newLifeRig(t, 2, 0)
 	was := fate.CopyOf(r.view, "t")
 	r.remove(r.here)
@@ -229,6 +233,7 @@ func TestCopyDeletedHereIsMirroredAgain(t *testing.T) {
 }
 
 func TestTopicDeletedOnTheSourceIsKeptUntilDropped(t *testing.T) {
+	t.Parallel()
 	r := newLifeRig(t, 2, 0)
 	r.remove(r.there)
 	r.orphan(false)
@@ -257,6 +262,7 @@ func TestTopicDeletedOnTheSourceIsKeptUntilDropped(t *testing.T) {
 }
 
 func TestKeptTopicIsNotCutByAStart(t *testing.T) {
+	t.Parallel()
 	r := newLifeRig(t, 1, time.Hour)
 	r.remove(r.there)
 	r.create(r.there, 3)
@@ -281,6 +287,7 @@ func (r *lifeRig) order(o ledger.StopOrder) {
 }
 
 func TestDeletionsFollow(t *testing.T) {
+	t.Parallel()
 	t.Run("after the delay", func(t *testing.T) {
 		r := newLifeRig(t, 1, time.Millisecond)
 		r.remove(r.there)
@@ -317,6 +324,7 @@ func TestTopicReplacedBeforeItsFirstAlignment(t *testing.T) {
 }
 
 func TestTopicDeletedBeforeItsCopyBeganLeavesNothing(t *testing.T) {
+	t.Parallel()
 	r := newLifeRig(t, 1, 0)
 	r.end()
 	r.remove(r.there)
@@ -336,6 +344,7 @@ func TestTopicDeletedBeforeItsCopyBeganLeavesNothing(t *testing.T) {
 }
 
 func TestTopicDeletedAfterASwitchBarsItsName(t *testing.T) {
+	t.Parallel()
 	r := newLifeRig(t, 1, 0)
 	r.failOver()
 	require.NoError(t, r.writer.Propose(t.Context(), "m", ledger.Switch{Switch: epoch.Switch{Seq: 1, Side: epoch.SideDestination}}))

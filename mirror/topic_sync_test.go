@@ -27,6 +27,7 @@ func syncedByHand(t *testing.T, src, dst *kfake.Cluster) (*managed, *source) {
 
 // A source without topic ids may add partitions, but not to a topic that it has created again.
 func TestRecreatedWithoutTopicIDs(t *testing.T) {
+	t.Parallel()
 	src, dst := fakeCluster(t, kfake.SeedTopics(1, "t"), kfake.MaxVersions(kversion.V2_7_0())), fakeCluster(t)
 	cl := fakeClient(t, src)
 	there := kadm.NewClient(cl)

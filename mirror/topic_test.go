@@ -105,6 +105,7 @@ func TestPA03OneTopicRefused(t *testing.T) {
 // What the destination refuses of a topic that is mirrored already, configs or more partitions, is named with the
 // broker's words; what is mirrored goes on, other topics too, and all is well when the destination takes it.
 func TestPA03RefusedLater(t *testing.T) {
+	t.Parallel()
 	src, dst := fakeCluster(t, kfake.SeedTopics(1, "t", "u")), fakeCluster(t)
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
 	there := kadm.NewClient(fakeClient(t, src))
@@ -183,6 +184,7 @@ func TestPA03RefusedLater(t *testing.T) {
 // operator, and stays so when it is included again; one that is only not
 // included any more keeps its state, and is listed.
 func TestExcludedIsStopped(t *testing.T) {
+	t.Parallel()
 	src, dst := fakeCluster(t, kfake.SeedTopics(2, "t", "u", "w")), fakeCluster(t)
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
 	cl := fakeClient(t, src)
@@ -236,6 +238,7 @@ func TestExcludedIsStopped(t *testing.T) {
 // Configs on their way: in CreateTopics itself (CF-01), then what changes; what
 // the source sets back goes, what the operator has set here stays (CF-03).
 func TestConfigsFollow(t *testing.T) {
+	t.Parallel()
 	src, dst := fakeCluster(t, kfake.SeedTopics(1, "t")), fakeCluster(t)
 	from, to := kadm.NewClient(fakeClient(t, src)), kadm.NewClient(fakeClient(t, dst))
 	require.NoError(t, ledger.EnsureTopic(t.Context(), to, 0))
@@ -312,6 +315,7 @@ func TestConfigsFollow(t *testing.T) {
 // it counts on, and the metadata of the others is taken in; it isn't taken for
 // deleted, and is mirrored on when the right is back.
 func TestDescribeLostOnOneTopic(t *testing.T) {
+	t.Parallel()
 	src, dst := fakeCluster(t, kfake.SeedTopics(1, "t", "u")), fakeCluster(t)
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
 	cl := fakeClient(t, src)

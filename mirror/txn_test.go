@@ -25,6 +25,7 @@ const overlap = ". a b a a+ c c- . b"
 
 // M11, T1, T2, T4: no offset has only whole transactions below it.
 func TestM11OverlapWithoutABreak(t *testing.T) {
+	t.Parallel()
 	for _, compacted := range []bool{false, true} {
 		t.Run(fmt.Sprint("compacted ", compacted), func(t *testing.T) {
 			a, b, _ := txnSites(t)
@@ -83,6 +84,7 @@ func TestT1UnansweredWriteStays(t *testing.T) {
 
 // T3, R4: far more is committed behind an open transaction than fits into memory.
 func TestT3BehindAnOpenTransaction(t *testing.T) {
+	t.Parallel()
 	for _, then := range []string{"stop", "commit", "commit, spool lost", "commit, no spool"} {
 		t.Run(then, func(t *testing.T) {
 			a, b, spool := txnSites(t)
@@ -120,6 +122,7 @@ func TestT3BehindAnOpenTransaction(t *testing.T) {
 
 // T6: the owner goes, and the next one never reaches the source.
 func TestT6NextOwnerWithoutTheSource(t *testing.T) {
+	t.Parallel()
 	for _, how := range []string{"killed", "killed after spooling", "handed over"} {
 		t.Run(how, func(t *testing.T) {
 			a, b, _ := txnSites(t)
@@ -151,6 +154,7 @@ func TestT6NextOwnerWithoutTheSource(t *testing.T) {
 
 // R5: the window is appended, and the owner dies before STOPPED is written.
 func TestR5KilledWhileStopping(t *testing.T) {
+	t.Parallel()
 	for _, compacted := range []bool{false, true} {
 		t.Run(fmt.Sprint("compacted ", compacted), func(t *testing.T) {
 			a, b, _ := txnSites(t)
@@ -186,6 +190,7 @@ func TestR5KilledWhileStopping(t *testing.T) {
 
 // R5, H2: the connection breaks after a batch of the window has landed.
 func TestR5LostAnswerIsANewGeneration(t *testing.T) {
+	t.Parallel()
 	a, b, _ := txnSites(t)
 	a.play(overlap)
 	var gens []int16
@@ -207,6 +212,7 @@ func TestR5LostAnswerIsANewGeneration(t *testing.T) {
 
 // A batch that the destination never takes must not make a failover impossible.
 func TestStopWithAWindowThatIsRefused(t *testing.T) {
+	t.Parallel()
 	a, b, _ := txnSites(t)
 	a.play(overlap)
 	b.phys.hook(func(_ partkey.Key, _ *fakeLog, x protocol.Batch) (int16, bool) {
@@ -226,6 +232,7 @@ func TestStopWithAWindowThatIsRefused(t *testing.T) {
 
 // T8: a compacted topic is being mirrored again when the source goes.
 func TestT8StopDuringARebuild(t *testing.T) {
+	t.Parallel()
 	a, b, _ := txnSites(t)
 	b.compact = true
 	a.play(overlap)
@@ -244,6 +251,7 @@ func TestT8StopDuringARebuild(t *testing.T) {
 // T8: an unclean election takes records that were only in the window. It cuts
 // nothing here, so it needs no support.
 func TestT8ElectionInsideTheWindow(t *testing.T) {
+	t.Parallel()
 	for _, version := range []int16{11, 18} {
 		t.Run(fmt.Sprint("Fetch v", version), func(t *testing.T) {
 			a, b, _ := txnSites(t)
@@ -262,6 +270,7 @@ func TestT8ElectionInsideTheWindow(t *testing.T) {
 
 // R2: the source's last stable offset passes a transaction that has no marker.
 func TestR2MarkerThatNeverComes(t *testing.T) {
+	t.Parallel()
 	for outcome, want := range map[string][]int64{"committed": {0, 1, 2}, "aborted": {0, 2}, "aborted and cleaned": {0, 2, 4}} {
 		t.Run(outcome, func(t *testing.T) {
 			a, b, _ := txnSites(t)
@@ -285,6 +294,7 @@ func TestR2MarkerThatNeverComes(t *testing.T) {
 
 // T5, R7: the cut of a failback depends on what became of the transactions.
 func TestT5Failback(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		keeps int64 // of the old source's log, after an unclean election
 		later string
@@ -318,6 +328,7 @@ func TestT5Failback(t *testing.T) {
 }
 
 func TestT5AbortAloneCutsNoRecord(t *testing.T) {
+	t.Parallel()
 	for later, cut := range map[string]int64{"b-": 0, "b- .": 2} {
 		t.Run(later, func(t *testing.T) {
 			a, b, _ := txnSites(t)
@@ -340,6 +351,7 @@ func TestT5AbortAloneCutsNoRecord(t *testing.T) {
 // T5: a drill. The mirror is started again, and the source has committed what was
 // left out.
 func TestT5StartAgain(t *testing.T) {
+	t.Parallel()
 	a, b, _ := txnSites(t)
 	a.play(overlap)
 	b.mirrors(a)

@@ -22,6 +22,7 @@ func both(t *testing.T, f func(t *testing.T, maxFetch int16)) {
 
 // E5: an unclean election while mirroring.
 func TestE5UncleanElection(t *testing.T) {
+	t.Parallel()
 	both(t, func(t *testing.T, maxFetch int16) {
 		a, b := newSite(t, "A"), newSite(t, "B")
 		a.phys.maxFetch = maxFetch
@@ -193,6 +194,7 @@ func TestULELowersPairs(t *testing.T) {
 // A source that is upgraded or downgraded while mirroring changes path by
 // itself, on its next connection.
 func TestSourceChangesItsVersions(t *testing.T) {
+	t.Parallel()
 	a, b := newSite(t, "A"), newSite(t, "B")
 	b.unclean.Store(true)
 	want := []string{}
