@@ -239,7 +239,21 @@ func (s *Session) unlevel(ctx context.Context, r *Report) error {
 		if s.checkUnlevel(r); len(r.Obstacles) > 0 {
 			return nil
 		}
-		if err := h.forgetMoves(ctx); err != nil {
+		// Members at the brokers have committed their leader epochs, which would look like a truncation here.
+		var commits []pendingCommit
+		for _, g := range r.groups {
+			c := pendingCommit{group: g}
+			for _, o := range g.offsets {
+				if o.LeaderEpoch >= 0 && r.State == ledger.Detached {
+					o.LeaderEpoch = -1
+					c.offsets.Add(o)
+				}
+			}
+			if len(c.offsets) > 0 {
+				commits = append(commits, c)
+			}
+		}
+		if err := errors.Join(s.commitLevelled(ctx, r.Topic, commits), h.forgetMoves(ctx)); err != nil {
 			return err
 		}
 		h.doubt = true
