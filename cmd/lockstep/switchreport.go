@@ -62,7 +62,7 @@ func printSwitchReport(cmd *cobra.Command, r *cutover.Report) error {
 		addGates(a, r.Check.Gates)
 	}
 	a.say("%s", withFullStop(r.Watch))
-	if r.Outcome == cutover.Switched && !r.Back {
+	if r.Outcome == cutover.Switched && !r.Back && !strings.Contains(r.Watch, "--check --back") {
 		a.say("`lockstep switch --mirror %s --check --back` says whether the clients can go back.", control.Quote(r.Mirror))
 	}
 	for _, s := range r.Steps {
