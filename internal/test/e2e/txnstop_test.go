@@ -140,7 +140,11 @@ func TestTransactionsAtAFailover(t *testing.T) {
 	}
 	topics := append(slices.Sorted(maps.Keys(loads)), hanging)
 	for _, topic := range topics {
-		require.NoError(t, content.CreateTopic(ctx, a.Cluster.Bootstrap(), topic, 1, loads[topic].configs))
+		configs := loads[topic].configs
+		if topic == hanging { // its first batch is years old, and a broker applies retention 30 s after its start
+			configs = map[string]string{"retention.ms": "-1"}
+		}
+		require.NoError(t, content.CreateTopic(ctx, a.Cluster.Bootstrap(), topic, 1, configs))
 	}
 	a.Up()
 	b.Mirrors("a", a.Bootstrap(), topics)
