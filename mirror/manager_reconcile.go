@@ -219,7 +219,7 @@ func (m *Manager) kept(e *ledger.Partition, names map[string]bool) bool {
 }
 
 // keep runs the partitions of mirrors that are no longer configured, so that they
-// can be stopped and their STOPPED logs are still watched (H4).
+// can be stopped and their STOPPED logs are still checked for lost records after an election (H4).
 func (m *Manager) keep(ctx context.Context) {
 	names := m.names()
 	want := map[partkey.Key]bool{}

@@ -36,7 +36,7 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.R
 		st.Read = &read
 		return nil
 	}
-	// The span can't open behind a local transaction (H9), and each further try
+	// The span can't open behind a local transaction, which would hold its readers back (H9), and each further try
 	// would append the window again.
 	stable, err := p.eng.ends.dst.Stable(ctx, dst.Addr, p.topic, p.partition, dst.Epoch)
 	if err != nil {
@@ -204,7 +204,8 @@ func (x *windowCopy) flush(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// A batch that lands in between is dead, which matters only on a compacted topic (H1).
+	// A batch that lands in between is dead, which matters only on a compacted topic, whose cleaner could keep it in
+	// place of a live one (H1).
 	if base < x.at || base > x.at && p.compacted {
 		return fmt.Errorf("a batch was appended at offset %d, not %d: another writer is at work, or the destination lost its end", base, x.at)
 	}

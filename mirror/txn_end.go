@@ -15,9 +15,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 )
 
-// endTxns ends the open transactions of a destination partition (H9). If a coordinator knows the transaction,
-// InitProducerId on its transactional id fences the producer, as a restart would. A hanging transaction gets an abort
-// marker. It is one that no coordinator counts as open in this partition, even if the producer id is known.
+// endTxns ends the open transactions of a destination partition, which would hold back read_committed readers after a
+// cut (H9). If a coordinator knows the transaction, InitProducerId on its transactional id fences the producer, as a
+// restart would. A hanging transaction gets an abort marker. It is one that no coordinator counts as open in this
+// partition, even if the producer id is known.
 func (m *Manager) endTxns(ctx context.Context, topic string, partition int32) error {
 	k := partkey.Of(topic, partition)
 	open, err := m.openTxns(ctx, k)

@@ -168,7 +168,7 @@ func (f *produce) mayProduce(topic string, id [16]byte, p *protocol.ProduceParti
 		if err != nil {
 			break // the broker says what is wrong with it
 		}
-		if b.ProducerID() < -1 { // looks like a stamp (M14)
+		if b.ProducerID() < -1 { // readers would take the producer id for a stamp (M14)
 			return kerr.InvalidRecord.Code, fmt.Sprintf("topic %s partition %d: producer id %d is reserved for mirroring", topic, p.Partition, b.ProducerID())
 		}
 		rest = after
