@@ -165,7 +165,7 @@ func TestCancelAndSourceLost(t *testing.T) {
 	attempt := r.owner.begin(Request{}).Attempt
 	r.eventually("the fence begins", fenced)
 	require.Contains(t, r.other.switches(Request{}, Refused).Why, "is under way")
-	require.ErrorContains(t, r.verb(control.Stop), "is FENCED")
+	require.ErrorContains(t, r.verb(control.Stop), "the switch of mirror dc1 is under way")
 	_, err := r.other.Cancel(t.Context(), Cancel{Mirror: testMirror, Attempt: attempt, By: "operator"})
 	require.NoError(t, err)
 	require.Equal(t, "it was cancelled by operator", r.owner.ended(GivenUp).Why)
