@@ -1,0 +1,130 @@
+package testkafka
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+// Realm is the Kerberos realm of a KDC.
+const Realm = "LOCKSTEP.TEST"
+
+// krb5Package is conda-forge's build of MIT Kerberos. Debian's would set up services and /etc/krb5.conf on the machine.
+const krb5Package = "krb5=1.21.3"
+
+// KDC is MIT's key distribution center on 127.0.0.1. Nothing in its settings needs DNS or a file of the machine.
+type KDC struct {
+	// Config is the krb5.conf of its clients.
+	Config string
+
+	t           testing.TB
+	dir, prefix string
+}
+
+// StartKDC starts a KDC that ends with the test.
+func StartKDC(t testing.TB) *KDC {
+	t.Helper()
+	RequirePrograms(t, "micromamba")
+	k := &KDC{t: t, dir: t.TempDir()}
+	k.Config = filepath.Join(k.dir, "krb5.conf")
+	cache, err := Once(t.Context(), "krb5", krb5Package, func(ctx context.Context, dir string) error {
+		return Run(ctx, dir, "micromamba", "create", "-q", "-y", "-p", filepath.Join(dir, "env"), "-c", "conda-forge", krb5Package)
+	})
+	k.must(err)
+	k.prefix = filepath.Join(cache, "env")
+	ports, err := ReservePorts(1)
+	k.must(err)
+	t.Cleanup(ports.Release)
+	fill := strings.NewReplacer("REALM", Realm, "ADDRESS", ports.Addr(0), "DIR", k.dir).Replace
+	k.must(os.WriteFile(k.Config, []byte(fill(`[libdefaults]
+  default_realm = REALM
+  dns_lookup_kdc = false
+  dns_lookup_realm = false
+  dns_canonicalize_hostname = false
+  rdns = false
+  udp_preference_limit = 1
+[realms]
+  REALM = {
+    kdc = ADDRESS
+  }
+`)), 0o644))
+	k.must(os.WriteFile(filepath.Join(k.dir, "kdc.conf"), []byte(fill(`[kdcdefaults]
+  kdc_listen = ADDRESS
+  kdc_tcp_listen = ADDRESS
+[realms]
+  REALM = {
+    database_name = DIR/principals
+    key_stash_file = DIR/stash
+    default_principal_flags = +preauth
+  }
+[logging]
+  default = FILE:DIR/kdc.log
+`)), 0o644))
+	k.run("sbin/kdb5_util", "create", "-s", "-P", "master")
+	p, err := StartProcess(k.command("sbin/krb5kdc", "-n"), filepath.Join(k.dir, "out.log"))
+	k.must(err)
+	t.Cleanup(func() { _ = p.Kill() })
+	for !strings.Contains(k.Log(), "commencing operation") {
+		select {
+		case <-p.Done():
+			k.must(errors.Join(errDied, p.Err()))
+		case <-time.After(20 * time.Millisecond):
+		}
+	}
+	return k
+}
+
+func (k *KDC) must(err error) {
+	k.t.Helper()
+	if err != nil {
+		k.t.Fatalf("KDC: %v\n%s", err, tail(k.Log(), 20))
+	}
+}
+
+func (k *KDC) command(program string, args ...string) *exec.Cmd {
+	cmd := exec.Command(filepath.Join(k.prefix, program), args...)
+	cmd.Env = append(os.Environ(), "KRB5_CONFIG="+k.Config, "KRB5_KDC_PROFILE="+filepath.Join(k.dir, "kdc.conf"), "KRB5CCNAME=MEMORY:")
+	return cmd
+}
+
+func (k *KDC) run(program string, args ...string) {
+	k.t.Helper()
+	if out, err := k.command(program, args...).CombinedOutput(); err != nil {
+		k.must(fmt.Errorf("%s: %w: %s", program, err, out))
+	}
+}
+
+// Add creates a principal, with options of kadmin's addprinc, and returns its keytab.
+func (k *KDC) Add(principal string, options ...string) (keytab string) {
+	k.t.Helper()
+	k.run("sbin/kadmin.local", append(append([]string{"addprinc", "-randkey"}, options...), principal)...)
+	return k.NewKeys(principal)
+}
+
+// NewKeys gives a principal new keys, and returns a new keytab with them.
+func (k *KDC) NewKeys(principal string) (keytab string) {
+	k.t.Helper()
+	keytab = filepath.Join(k.t.TempDir(), "keytab")
+	k.run("sbin/kadmin.local", "ktadd", "-k", keytab, principal)
+	return keytab
+}
+
+// Kinit returns a ticket cache with a ticket of the principal.
+func (k *KDC) Kinit(principal, keytab string) (cache string) {
+	k.t.Helper()
+	cache = filepath.Join(k.t.TempDir(), "cache")
+	k.run("bin/kinit", "-k", "-t", keytab, "-c", "FILE:"+cache, principal)
+	return cache
+}
+
+// Log has a line for each request.
+func (k *KDC) Log() string {
+	b, _ := os.ReadFile(filepath.Join(k.dir, "kdc.log")) // it doesn't exist at first
+	return string(b)
+}
