@@ -127,7 +127,7 @@ const (
 )
 
 // table is read-only and indexed by key. The ranges come from kmsg and were checked against the message definitions of
-// Kafka 4.3.1. Newer versions (DeleteGroups v3, TxnOffsetCommit v6, Streams v1) were checked against kmsg alone.
+// Kafka 4.4.0. Of its clients' versions only ApiVersions v5 is hidden, which TestNewestKafka checks on a broker.
 //
 // If kmsg gains a key or version, a test fails until this table has it. Before adding one, check whether it carries
 // addresses, offsets or leader epochs in a new place.
@@ -150,7 +150,7 @@ var table = [...]API{
 	{15, "DescribeGroups", 0, 6, 5, 0, "", none},
 	{16, "ListGroups", 0, 5, 3, 0, "", none},
 	{17, "SaslHandshake", 0, 1, never, 0, "bare tokens without a header follow v0: passed by mechanism (proxy/sasl.go)", none},
-	{18, "ApiVersions", 0, 4, 3, TouchHandled, "answer cut down to this table. v5 (KIP-1242) not advertised: it carries cluster and node id", none},
+	{18, "ApiVersions", 0, 4, 3, TouchHandled, "answer cut down to this table. v5 (KIP-1242) not advertised: brokers would refuse the cluster and node id that a client knows from before a failover", none},
 	{19, "CreateTopics", 0, 7, 5, 0, "", none},
 	{20, "DeleteTopics", 0, 6, 4, TouchHandled | TouchRefused, "refused on mirror topics unless STOPPED; topic ids are translated", none},
 	{21, "DeleteRecords", 0, 2, 2, TouchHandled | TouchOffsets | TouchRefused, "refused unless STOPPED (M7)", "STOPPED: offset v→p, low watermark p→v"},
@@ -225,6 +225,6 @@ var table = [...]API{
 	{90, "DescribeShareGroupOffsets", 0, 1, 0, TouchOffsets, "answer changed: an error for mirror topics; topic ids are translated", "share offsets are physical: not shown (M12)"},
 	{91, "AlterShareGroupOffsets", 0, 0, 0, TouchHandled | TouchRefused, "refused on mirror topics; topic ids are translated", "share offsets are physical: refused (M12)"},
 	{92, "DeleteShareGroupOffsets", 0, 0, 0, 0, "topic ids are translated", none},
-	{93, "StreamsGroupTopologyDescriptionUpdate", 0, 0, 0, 0, "newer than Kafka 4.3; no addresses", none},
-	{94, "UnregisterController", 0, 0, 0, 0, "newer than Kafka 4.3; no addresses", none},
+	{93, "StreamsGroupTopologyDescriptionUpdate", 0, 0, 0, 0, "names topics, but has no offsets or addresses", none},
+	{94, "UnregisterController", 0, 0, 0, 0, "names a controller by its id, like UnregisterBroker", none},
 }

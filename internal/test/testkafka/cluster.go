@@ -151,7 +151,8 @@ func (c *Cluster) prepare(id, controller int, clusterID string, k kit) error {
 		return err
 	}
 	if id == controller {
-		if err := os.WriteFile(filepath.Join(logs, "bootstrap.checkpoint"), k.checkpoint, 0o644); err != nil {
+		file := filepath.Join(logs, checkpointFile(c.opts.Version))
+		if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, k.checkpoint, 0o644)); err != nil {
 			return fmt.Errorf("bootstrap checkpoint: %w", err)
 		}
 	}

@@ -18,6 +18,15 @@ type kit struct {
 	checkpoint []byte
 }
 
+// checkpointFile is where a version keeps the checkpoint among a controller's logs. Kafka 4.4 has made it the first
+// snapshot of the metadata log.
+func checkpointFile(version string) string {
+	if major, minor := versionOf(version); major > 4 || major == 4 && minor >= 4 {
+		return "__cluster_metadata-0/00000000000000000000-0000000000.checkpoint"
+	}
+	return "bootstrap.checkpoint"
+}
+
 func kitFor(ctx context.Context, version string, logf func(string, ...any)) (kit, error) {
 	cp, err := Libs(ctx, version)
 	if err != nil {
@@ -107,9 +116,9 @@ func makeKit(ctx context.Context, dir, version, cp string) error {
 	if err := Run(ctx, tmp, "java", format...); err != nil {
 		return err
 	}
-	k.checkpoint, err = os.ReadFile(findFile(logs, "bootstrap.checkpoint"))
+	k.checkpoint, err = os.ReadFile(filepath.Join(logs, checkpointFile(version)))
 	if err != nil {
-		return fmt.Errorf("StorageTool left no bootstrap.checkpoint: %w", err)
+		return fmt.Errorf("StorageTool left no checkpoint: %w", err)
 	}
 	if err := os.WriteFile(filepath.Join(dir, "bootstrap.checkpoint"), k.checkpoint, 0o644); err != nil {
 		return err
@@ -133,15 +142,4 @@ func makeKit(ctx context.Context, dir, version, cp string) error {
 		return err
 	}
 	return nil
-}
-
-func findFile(dir, name string) string {
-	found := ""
-	_ = filepath.WalkDir(dir, func(p string, d fs.DirEntry, err error) error {
-		if err == nil && d.Name() == name {
-			found = p
-		}
-		return nil
-	})
-	return found
 }

@@ -13,6 +13,9 @@ import (
 // DefaultVersion is the Kafka version that clusters run when Options.Version is empty.
 const DefaultVersion = "4.3.1"
 
+// NewestVersion is the newest Kafka that is tested, as source and as destination.
+const NewestVersion = "4.4.0"
+
 // ControllerID is the node id of the separate controller of clusters with more than one broker. With one broker
 // that node (id 1) is the controller too.
 const ControllerID = 1000
