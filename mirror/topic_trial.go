@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -26,17 +24,18 @@ func TryTopics(ctx context.Context, dst *kadm.Client, f ConfigFilter, minCompact
 	if len(sources) == 0 {
 		return refused
 	}
-	// A trial creation returns the configs that would be in force (KIP-525).
-	bare, _ := dst.ValidateCreateTopics(ctx, 1, -1, nil, sources[0].Name)
-	defaults := topicadmin.ConfigsOf(slices.Collect(maps.Values(bare[sources[0].Name].Configs)))
+	defaults := topicadmin.Inherits(ctx, dst, sources[0].Name)
 	tried := map[string]error{} // by configs, which most topics share
 	for _, src := range sources {
 		facts := topicrules.Facts{Source: topicadmin.ConfigsOf(src.Configs), Rules: topicrules.Rules{Filter: f.rules(), MinLag: minCompactionLag}}
 		facts.Defaults = defaults
-		required := facts.Plan().Without(facts.Optional()...).Alter
-		key := fmt.Sprint(required)
+		required := facts.Plan().Without(facts.Optional()...)
+		key := fmt.Sprint(required.Alter)
 		if _, ok := tried[key]; !ok {
-			tried[key] = tryCreation(ctx, dst, src.Name, cmp.Or(rf, -1), required)
+			tried[key] = tryCreation(ctx, dst, src.Name, cmp.Or(rf, -1), required.Alter)
+			if trial.Refused(tried[key]) {
+				tried[key] = tryCreation(ctx, dst, src.Name, cmp.Or(rf, -1), required.Beyond(defaults).Alter)
+			}
 		}
 		if trial.Refused(tried[key]) {
 			refused[src.Name] = tried[key]

@@ -109,10 +109,16 @@ func (a *Admin) ensureNew(ctx context.Context, w Wish) (*Topic, error) {
 		return nil, err
 	}
 	cs, err := a.create(ctx, w, rf, plan.Alter)
-	required := plan.Without(w.Optional...).Alter
-	partial := RefusedConfig(err) && len(required) < len(plan.Alter)
+	required := plan.Without(w.Optional...)
+	partial := RefusedConfig(err) && len(required.Alter) < len(plan.Alter)
 	if partial {
-		cs, err = a.create(ctx, w, rf, required)
+		cs, err = a.create(ctx, w, rf, required.Alter)
+	}
+	if trial.Refused(err) {
+		if least := required.Beyond(Inherits(ctx, a.dst, w.Topic)); len(least.Alter) < len(required.Alter) {
+			partial = true
+			cs, err = a.create(ctx, w, rf, least.Alter)
+		}
 	}
 	if err != nil {
 		return nil, err
@@ -129,6 +135,13 @@ func (a *Admin) ensureNew(ctx context.Context, w Wish) (*Topic, error) {
 		return a.configure(ctx, w, d)
 	}
 	return d, nil
+}
+
+// Inherits returns the configs that a new topic would have if none were set (KIP-525). It returns none if the brokers
+// don't tell.
+func Inherits(ctx context.Context, dst *kadm.Client, topic string) topicrules.Configs {
+	bare, _ := dst.ValidateCreateTopics(ctx, 1, -1, nil, topic)
+	return ConfigsOf(slices.Collect(maps.Values(bare[topic].Configs)))
 }
 
 // apply alters the topic's configs, and returns a warning for each optional one
