@@ -10,8 +10,9 @@ import (
 // A stopped partition can end in offsets that hold no record. The source's log may
 // have ended in a transaction marker or in aborted records, which leaves a hole in
 // front of the open native span. A late write of an old owner leaves one inside
-// that span. A reader that polls until it reaches the end offset must get over
-// both, so the proxy sends it an empty batch that covers the hole.
+// that span. After a failback the first hole lies in front of a mirrored span that
+// may still be empty. A reader that polls until it reaches the end offset must get
+// over all these, so the proxy sends it an empty batch that covers the hole.
 
 // brokerWait returns how long the broker may hold this round's Fetch. The broker
 // knows nothing of holes and would wait for records, so it gets no time while a
@@ -49,8 +50,14 @@ func (f *fetch) justSwitched(p *fetchPart) bool {
 // hole returns the virtual offset behind the hole that the reader stands in, or -1
 // if it stands in none.
 func (f *fetch) hole(p *fetchPart, c *cursor, raw protocol.FetchPartition, out pick) int64 {
-	s := nativeSpan(p.log.Log)
-	if s == nil || out.held || out.next < s.PStart || raw.HighWatermark < s.PStart {
+	s := p.log.Log.Open()
+	if out.held || out.next < s.PStart || raw.HighWatermark < s.PStart {
+		return -1
+	}
+	if s.Kind == epoch.Mirrored {
+		if end := endBelow(p.log, raw.HighWatermark); p.offset < s.VStart && end.ok && end.v == s.VStart && p.log.Record.Shadow == nil {
+			return s.VStart
+		}
 		return -1
 	}
 	if p.offset < s.VStart {
@@ -116,7 +123,7 @@ func (f *fetch) sentOn(c *cursor, p *fetchPart) bool {
 // once per holeAgain, because one that ignores empty batches would ask in a tight loop.
 func (f *fetch) sendOver(c *cursor, p *fetchPart, out pick, v int64) protocol.Batch {
 	l := p.log.Log
-	s := nativeSpan(l)
+	s := l.Open()
 	e := l.Chain.At(v - 1)
 	switch {
 	case v > s.VStart: // inside the span it has the broker's epoch, like clients' records

@@ -100,6 +100,27 @@ func TestH11HoleWaitsForProducersAfterASwitch(t *testing.T) {
 	require.EqualValues(t, 15, x.NextOffset(), "nobody has written")
 }
 
+// Nobody has written since the stop, and the topic is mirrored again. Its end is still the stop's, so readers must reach that.
+func TestH11HoleAfterAFailback(t *testing.T) {
+	b, h := chainBench(t)
+	h.StopBare(3, 100) // behind v12..14
+	h.StartAgain(15)
+	h.Show(b.Destination)
+	aligned := h.Checkpoint()
+	aligned.Gen, aligned.Under, aligned.V, aligned.Position, aligned.P = h.Gen(), h.Gen(), 15, 15, h.Part.End()
+	b.View.Partition("m", 0).Checkpoint = aligned
+	require.EqualValues(t, 15, offsetsOf(b, 7, protocol.TimestampLatest).Offset)
+	p := only(t, b.fetch(proxytest.FetchOne(12, "m", [16]byte{}, 12, 1000)))
+	x, _, err := protocol.NextBatch(p.RecordBatches)
+	require.NoError(t, err)
+	require.Equal(t, []int64{12, 15, 0, 15}, []int64{x.BaseOffset(), x.NextOffset(), int64(x.NumRecords()), p.HighWatermark})
+
+	h.Append(2, 0)
+	h.Show(b.Destination)
+	_, next := readBatches(t, only(t, b.fetch(proxytest.FetchOne(12, "m", [16]byte{}, 15, 1000))).RecordBatches)
+	require.EqualValues(t, 17, next)
+}
+
 // H11, TX-07: the source's log ended in a marker and aborted records, and was
 // stopped there: the end is LMO, and whoever stands before it is sent on to it by a batch without records, once.
 func TestH11HoleInFrontOfTheNativeSpan(t *testing.T) {
