@@ -16,10 +16,20 @@ import (
 )
 
 // Move is the translation of one group's offsets in one topic.
-type Move = ledger.Move
+type Move struct {
+	Group   string    `json:"group"`
+	Offsets []*Offset `json:"offsets"`
+}
 
 // Offset is a group's offset in one partition, through Lockstep and at the brokers.
-type Offset = ledger.MovedOffset
+type Offset struct {
+	Partition int32 `json:"partition"`
+	Old       int64 `json:"old"`
+	OldEpoch  int32 `json:"old_epoch"`
+	New       int64 `json:"new"`
+}
+
+var _ = ledger.MovedOffset(Offset{}) // the proxies read a stored Move as a ledger.Move
 
 // group is a group that has offsets in a topic now.
 type group struct {
