@@ -268,7 +268,7 @@ func (p *recovering) nowCompacted(r *regen, rec *ledger.Record) {
 	}
 }
 
-// givenUpBefore runs givenUp for a new owner. It starts at the checkpoint, because the former owner wrote that only
+// givenUpBefore runs GivenUp for a new owner. It starts at the checkpoint, because the former owner wrote that only
 // when all earlier dead batches had live copies. This doesn't hold within a shadow. There it starts at the shadow's
 // first own span, because the shadow is itself the copy of the batches before it.
 func (p *recovering) givenUpBefore(ctx context.Context, c *kconn.Conn, l *epoch.Log, dst conns.Leader, ph destlog.Ends, cp *ledger.Checkpoint, r *epoch.Recovered) error {

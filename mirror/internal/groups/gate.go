@@ -136,8 +136,8 @@ func (st *standing) track(r Reach, end int64, now time.Time) {
 	}
 }
 
-// heldOffsets holds offsets back until their output is here.
-type heldOffsets struct {
+// offsetGate holds offsets back until their output is here. Comments call it the gate.
+type offsetGate struct {
 	rounds     []*round // oldest first
 	standings  map[partkey.Key]*standing
 	observed   time.Time
@@ -150,7 +150,7 @@ type heldOffsets struct {
 }
 
 // hold adds a group's unreleased offsets to the newest round.
-func (t *heldOffsets) hold(g *group, x pass, now time.Time) {
+func (t *offsetGate) hold(g *group, x pass, now time.Time) {
 	var held []heldOffset
 	for i := range g.entries {
 		if e := &g.entries[i]; e.held && x.follows(e.part) {
@@ -163,7 +163,7 @@ func (t *heldOffsets) hold(g *group, x pass, now time.Time) {
 }
 
 // newest returns a round whose ends have not been asked for.
-func (t *heldOffsets) newest(now time.Time) *round {
+func (t *offsetGate) newest(now time.Time) *round {
 	n := len(t.rounds)
 	if n == 0 || !t.rounds[n-1].asked.IsZero() && n < maxRounds && t.rounds[n-1].holds() {
 		t.rounds = append(t.rounds, &round{offsets: map[*group][]heldOffset{}, starts: map[*Part]int64{}, since: now})
@@ -175,7 +175,7 @@ func (t *heldOffsets) newest(now time.Time) *round {
 
 // observe notes which partitions are excused. It reports whether the source's ends
 // could change that: an excused one is moving, or another one is stalled.
-func (t *heldOffsets) observe(reach map[partkey.Key]Reach, now time.Time) (recovering bool) {
+func (t *offsetGate) observe(reach map[partkey.Key]Reach, now time.Time) (recovering bool) {
 	first := t.standings == nil
 	if first {
 		t.standings = map[partkey.Key]*standing{}

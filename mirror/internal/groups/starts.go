@@ -84,7 +84,7 @@ func (s *Sync) findOvertaken(ctx context.Context, need needs) {
 
 // onlyOvertaken reports whether all partitions that a round needs stand still for the gate themselves, in whichever
 // instance. They would wait for each other.
-func (t *heldOffsets) onlyOvertaken(n needs, reach map[partkey.Key]Reach) bool {
+func (t *offsetGate) onlyOvertaken(n needs, reach map[partkey.Key]Reach) bool {
 	for k := range n {
 		if start, told := t.sourceStarts[k]; !told || reach[k].InHand >= start.offset {
 			return false

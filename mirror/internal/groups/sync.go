@@ -72,7 +72,7 @@ type Sync struct {
 	// These belong to the goroutine that runs the cycles.
 	cycles  int32 // counts from 1
 	plan    schedule
-	gate    heldOffsets
+	gate    offsetGate
 	rest    rest
 	contact contact
 	here    listing         // the destination's groups
