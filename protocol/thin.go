@@ -1,5 +1,7 @@
 package protocol
 
+import "fmt"
+
 // Thin returns b without the records that keep refuses, as Kafka's cleaner would leave it: the others have their
 // offsets and timestamps, and the batch covers the same offsets. It returns b itself if all records stay, and nil if
 // none does. The errors are those of [Densify].
@@ -29,6 +31,41 @@ func (r *Recoder) Thin(b Batch, keep func(RecordView) bool) (Batch, error) {
 		return nil, err
 	}
 	out.putInt32(offNumRecords, count)
+	out.renewCRC()
+	return out, nil
+}
+
+// Slice returns the part of b that covers the offsets from up to to, which b must cover too. The records keep their
+// offsets and timestamps. It returns nil if there is no record. The errors are those of [Densify].
+func (r *Recoder) Slice(b Batch, from, to int64) (Batch, error) {
+	base := b.BaseOffset()
+	switch {
+	case b.IsControl():
+		return nil, ErrControlBatch
+	case !b.CheckCRC():
+		return nil, ErrCRC
+	case from < base || to > b.NextOffset():
+		return nil, fmt.Errorf("%w: the batch at offset %d does not cover %d to %d", ErrCorruptBatch, base, from, to-1)
+	}
+	count, latest := int32(0), int64(-1)
+	err := r.rebuild(b, func(rec *RecordView) error {
+		if at := base + int64(rec.OffsetDelta); from <= at && at < to {
+			count, latest, rec.OffsetDelta = count+1, max(latest, b.Timestamp(*rec)), int32(at-from)
+			r.appendRecord(rec, rec.Headers, nil)
+		}
+		return nil
+	})
+	if err != nil || count == 0 {
+		return nil, err
+	}
+	out, err := r.close(b)
+	if err != nil {
+		return nil, err
+	}
+	out.SetBase(from, b.PartitionLeaderEpoch())
+	out.putInt32(offLastOffsetDelta, int32(to-from-1))
+	out.putInt32(offNumRecords, count)
+	out.putInt64(offMaxTimestamp, latest)
 	out.renewCRC()
 	return out, nil
 }
