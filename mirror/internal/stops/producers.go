@@ -1,0 +1,154 @@
+package stops
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/producers"
+)
+
+// NoteProducers makes a note of what a partition's table knows, or returns nil if none is to be stored. b is the book
+// that is about to be written as STOPPED, and end is the first source offset that is not here.
+type NoteProducers func(ctx context.Context, k partkey.Key, t *producers.Table, b epoch.Book, end int64) (*ledger.Note, error)
+
+// ProducerNotes returns the function for a mirror, which need not be configured here.
+func (co *Coordinator) ProducerNotes(mirror string) NoteProducers {
+	txns := &sourceTxns{s: co.mirror(mirror)}
+	return func(ctx context.Context, k partkey.Key, t *producers.Table, b epoch.Book, end int64) (*ledger.Note, error) {
+		view := co.View
+		if !ledger.AllServeMoves(view.Instances(), time.Now()) {
+			co.Logger.Warn("an instance of an earlier version is running, so producers that move here are not recognised: restart them", "topic", k.Topic, "partition", k.Partition)
+			return nil, nil
+		}
+		next := &ledger.Record{Topic: k.Topic, Partition: k.Partition, Lineage: b.Self.Lineage, Log: *b.Log}
+		if err := view.Broken()[(&ledger.Note{Subject: ledger.SubjectProducers, ID: next.Key()}).Key()]; err != nil {
+			co.Logger.Warn("producers that move here are not recognised: restart them", "topic", k.Topic, "partition", k.Partition, "err", err)
+			return nil, nil // such an entry is never overwritten, and must not hold up a failover
+		}
+		stop := co.withSaved(k, t, end).Stop(producers.HomeOf(b.Self.Cluster), end)
+		if was := view.StopOf(next); was != nil && was.End == end && t.Next() == 0 {
+			return nil, nil // the owner before this one got as far as the note
+		}
+		stop.Lineage, stop.Generation = next.Lineage, b.Log.LastGen
+		txns.describe(ctx, stop)
+		return stopNote(next.Key(), stop)
+	}
+}
+
+// stopNote returns a note with as many of the newest producers as fit.
+func stopNote(key string, stop *producers.Stop) (*ledger.Note, error) {
+	n, err := ledger.NewNote(ledger.SubjectProducers, key, stop)
+	for err == nil && len(n.Value) > ledger.MaxNoteBytes && len(stop.Producers) > 0 {
+		stop.Producers.Keep(len(stop.Producers) * 3 / 4)
+		n, err = ledger.NewNote(ledger.SubjectProducers, key, stop)
+	}
+	return n, err
+}
+
+// A stop must not wait long for a source that is gone: the coordinators get
+// coordinatorWait to answer, and after a failure they are left alone for
+// coordinatorPause.
+const (
+	coordinatorWait  = 2 * time.Second
+	coordinatorPause = 30 * time.Second
+)
+
+// sourceTxns asks the source's transaction coordinators, once for all partitions
+// that stop together.
+type sourceTxns struct {
+	s *Mirror
+
+	mu    sync.Mutex // held while they are asked
+	good  time.Time  // found serves the stops up to this time
+	found map[int64]*producers.Coordinator
+}
+
+func (c *sourceTxns) describe(ctx context.Context, stop *producers.Stop) {
+	for id, p := range stop.Producers {
+		if c.s != nil && p.InTransactions() {
+			p.Coordinator = c.since(ctx, stop.At)[id]
+		}
+	}
+}
+
+func (c *sourceTxns) since(ctx context.Context, at time.Time) map[int64]*producers.Coordinator {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !at.After(c.good) {
+		return c.found
+	}
+	c.good, c.found = time.Now(), map[int64]*producers.Coordinator{}
+	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
+	defer cancel()
+	all, err := c.s.admin.DescribeTransactions(ctx)
+	if err != nil {
+		c.good = c.good.Add(coordinatorPause)
+		c.s.log.Info("the source did not describe its transactions: a commit that is sent again is judged by the mirrored markers alone", "err", err)
+		return c.found
+	}
+	for _, t := range all {
+		if t.Err == nil {
+			c.found[t.ProducerID] = &producers.Coordinator{
+				TransactionalID: t.TxnID, TimeoutMillis: t.TimeoutMillis, StartMillis: t.StartTimestamp,
+				Committed: t.State == "CompleteCommit" || t.State == "PrepareCommit",
+			}
+		}
+	}
+	return c.found
+}
+
+// expireProducers saves and expires the notes about producers until ctx ends.
+func (co *Coordinator) expireProducers(ctx context.Context) {
+	tick := time.NewTicker(time.Hour)
+	defer tick.Stop()
+	saver, look := tableSaver{co: co}, time.NewTicker(time.Second)
+	defer look.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			saver.look(ctx, true)
+			return
+		case <-look.C:
+			saver.look(ctx, false)
+		case now := <-tick.C:
+			if err := co.Expire(ctx, now); err != nil && ctx.Err() == nil {
+				co.Logger.Warn("old notes about producers stay in the ledger for another hour", "err", err)
+			}
+		}
+	}
+}
+
+// Expire removes what the notes say about producers that are older than their retention.
+func (co *Coordinator) Expire(ctx context.Context, now time.Time) error {
+	return errors.Join(co.expireStops(ctx, now), co.expireSaved(ctx, now))
+}
+
+// expireStops takes the producers out of the notes that are older than their
+// retention, and deletes the notes of partitions that are gone.
+func (co *Coordinator) expireStops(ctx context.Context, now time.Time) error {
+	for _, n := range co.View.Notes(ledger.SubjectProducers) {
+		var stop producers.Stop
+		k, err := ledger.ParseKey([]byte(n.ID))
+		if err != nil || !co.Owned.Has(k.LedgerPartition()) || n.Read(&stop) != nil || now.Sub(stop.At) < producers.Retention {
+			continue
+		}
+		switch p := co.View.Partition(k.Topic, k.Partition); {
+		case p == nil:
+			err = co.Writer.PutNotes(ctx, &ledger.Note{Subject: n.Subject, ID: n.ID})
+		case p.Record == nil || p.Record.State == epoch.StateStopping || co.View.Note(n.Subject, n.ID) != n:
+			// A new stop's note must not be overwritten.
+		case len(stop.Producers) > 0:
+			stop.Producers = nil
+			err = co.Writer.PutValue(ctx, n.Subject, n.ID, &stop)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

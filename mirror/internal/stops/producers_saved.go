@@ -1,0 +1,111 @@
+package stops
+
+import (
+	"context"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
+)
+
+// A partition's table of producers lives in its owner's memory, and mirroring refills
+// it within moments. It is saved only when a stop may come before that: when the source
+// is away, and when the manager ends for a restart or a reload.
+const (
+	SubjectSavedProducers = "producers-saved"
+	savedProducers        = 256 // the newest of each partition
+	saveProducersWait     = 2 * time.Second
+)
+
+// savedTable is the value of such a note. It is valid until the log is cut.
+type savedTable struct {
+	At      time.Time `json:"at"`
+	Lineage string    `json:"lineage"`
+	CutAt   int64     `json:"cutAt"`
+	producers.Saved
+}
+
+// withSaved returns a table together with what the partition's earlier owner saved.
+func (co *Coordinator) withSaved(k partkey.Key, t *producers.Table, end int64) *producers.Table {
+	var s savedTable
+	n, p := co.View.Note(SubjectSavedProducers, ledger.RecordKey(k.Topic, k.Partition)), co.View.Partition(k.Topic, k.Partition)
+	if n == nil || !topics.Bound(p) || n.Read(&s) != nil || s.Producers.Check() != nil || s.Lineage != p.Record.Lineage || s.CutAt != p.Record.CutAt {
+		return t
+	}
+	return t.After(s.Saved, end)
+}
+
+// tableSaver remembers the partitions that run here, with the position at which each
+// one's table was last saved. At the manager's end they may have left their engines.
+type tableSaver struct {
+	co    *Coordinator
+	saved map[Partition]int64
+}
+
+// look saves the tables of sources that are away, and of partitions that have gone to
+// another instance.
+func (v *tableSaver) look(ctx context.Context, ending bool) {
+	running := make(map[Partition]int64, len(v.saved))
+	var due []Partition
+	for _, s := range v.co.mirrors {
+		away := s.Source.Away()
+		for _, p := range s.Host.Partitions() {
+			if running[p] = v.saved[p]; ending || away {
+				due = append(due, p)
+			}
+		}
+	}
+	for p := range v.saved {
+		if _, ok := running[p]; !ok {
+			due = append(due, p)
+		}
+	}
+	if len(due) > 0 && ledger.AllServeMoves(v.co.View.Instances(), time.Now()) {
+		for p, next := range v.save(ctx, due) {
+			if _, ok := running[p]; ok {
+				running[p] = next
+			}
+		}
+	}
+	v.saved = running
+}
+
+// save returns the positions of the tables that it has saved.
+func (v *tableSaver) save(ctx context.Context, due []Partition) map[Partition]int64 {
+	var notes []*ledger.Note
+	done := map[Partition]int64{}
+	for _, p := range due {
+		rec, table, next := p.Producers()
+		if rec == nil || next == 0 || next == v.saved[p] {
+			continue
+		}
+		s := savedTable{At: time.Now().UTC(), Lineage: rec.Lineage, CutAt: rec.CutAt}
+		s.Saved = v.co.withSaved(p.Key(), table, next).Save()
+		s.Producers.Keep(savedProducers)
+		if n, err := ledger.NewNote(SubjectSavedProducers, rec.Key(), s); err == nil && len(s.Producers) > 0 {
+			notes = append(notes, n)
+		}
+		done[p] = next
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), saveProducersWait)
+	defer cancel()
+	if err := v.co.Writer.PutNotes(ctx, notes...); err != nil {
+		v.co.Logger.Info("the source's producers were not saved: the next owner may not recognise batches that are sent again", "err", err)
+		return nil
+	}
+	return done
+}
+
+// expireSaved deletes the saved tables that are older than their retention.
+func (co *Coordinator) expireSaved(ctx context.Context, now time.Time) error {
+	var gone []*ledger.Note
+	for _, n := range co.View.Notes(SubjectSavedProducers) {
+		var s savedTable
+		if co.Owned.Has(ledger.PartitionFor(n.ID, ledger.Partitions)) && n.Read(&s) == nil && now.Sub(s.At) >= producers.Retention {
+			gone = append(gone, &ledger.Note{Subject: n.Subject, ID: n.ID})
+		}
+	}
+	return co.Writer.PutNotes(ctx, gone...)
+}
