@@ -24,8 +24,8 @@
 //   - partition: a partition's goroutine, its commands, leaders and ledger record.
 //   - state: one type for each state of a partition; state.go lists them. A failover
 //     is state_stopping.go, and a first start or a failback is state_aligning.go.
-//   - stop: the work around STOPPING. It catches up before (with internal/catchup),
-//     stores the source's producers, and watches the source afterwards.
+//   - stop: connects internal/stops, which catches up before STOPPING, stores the
+//     source's producers, and watches the source afterwards.
 //   - drill: mirrors a drill's stand-in topics, which internal/sweep removes afterwards.
 //   - shadow: rebuilds a compacted partition while readers still see the old log.
 //

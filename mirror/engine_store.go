@@ -14,6 +14,8 @@ type wholeStore interface {
 	PutNoted(ctx context.Context, r *ledger.Record, note *ledger.Note) error
 	// OlderInstance reports whether an instance runs that can't read the newest format.
 	OlderInstance() bool
+	// Note returns a note, or nil.
+	Note(subject, id string) *ledger.Note
 	// Switch returns the state of a mirror's switch.
 	Switch(mirror string) ledger.Switch
 }
@@ -35,5 +37,7 @@ func (s bareStore) PutNoted(ctx context.Context, r *ledger.Record, _ *ledger.Not
 }
 
 func (bareStore) OlderInstance() bool { return false }
+
+func (bareStore) Note(_, _ string) *ledger.Note { return nil }
 
 func (bareStore) Switch(string) ledger.Switch { return ledger.Switch{} }

@@ -144,7 +144,7 @@ func (p *stopping) lastGroups(ctx context.Context, st *epoch.Stop, l *epoch.Log)
 	s := p.look()
 	final.Refill, final.TopicID, final.Replaced = p.refill(), p.rec.SourceTopicID, p.replaced()
 	final.Following = p.since.Sub(s.LastFetch) < p.eng.Tuning.FetchWaitMax+measureLife
-	final.NextStart = heldStart(s, l)
+	final.NextStart, final.Omitted = heldStart(s, l), omitted(s, l)
 	p.mu.Unlock()
 	if err := p.eng.LastGroups(ctx, partKey{partkey.Of(p.topic, p.partition)}, groupBounds{final}); err != nil && ctx.Err() == nil {
 		p.slog.Warn("group offsets are not synced up to the stop: the offsets of the last sync remain", "err", err)
@@ -165,7 +165,7 @@ func (p *Partition) groupBounds() (groups.Bounds, groups.Reason) {
 	case epoch.StateStopped:
 		if left := p.rec.Left; left != nil && left.Offset >= 0 {
 			b := groups.Local(&p.rec.Log, left.Offset)
-			b.Replaced = p.replaced()
+			b.Replaced, b.Omitted = p.replaced(), omitted(s, &p.rec.Log)
 			return b, groups.Stopped
 		}
 		return groups.Bounds{}, groups.Stopped
@@ -194,7 +194,7 @@ func (p *Partition) groupBounds() (groups.Bounds, groups.Reason) {
 	v := max(s.Tail.VEnd, min(p.rec.Work().Start, s.Tail.Position))
 	return groups.Bounds{
 		Log: p.rec.Work(), Start: p.rec.Work().Start, End: v, Position: max(s.Tail.Position, v), Verified: s.Verified, Rebuild: p.anew.rebuild(), Refill: refill,
-		NextStart: heldStart(s, p.rec.Work()), TopicID: p.rec.SourceTopicID, Replaced: p.replaced(),
+		NextStart: heldStart(s, p.rec.Work()), Omitted: omitted(s, p.rec.Work()), TopicID: p.rec.SourceTopicID, Replaced: p.replaced(),
 	}, 0
 }
 

@@ -36,6 +36,7 @@ const (
 	GroupRefused      = GroupReason(groups.Refused)      // the destination refuses the commit; the error says why
 	GroupShare        = GroupReason(groups.Share)        // a cluster can't list or set this share group's offsets
 	GroupOutputBehind = GroupReason(groups.OutputBehind) // the offset waits for records that the source had when it was read
+	GroupBeforeBegin  = GroupReason(groups.BeforeBegin)  // the offset lies before the copy's start, which is committed instead
 )
 
 func (r GroupReason) String() string { return groups.Reason(r).String() }

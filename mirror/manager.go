@@ -19,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
@@ -48,6 +49,8 @@ type MirrorOptions struct {
 	// DeleteAfter is how long the copy of a topic that the source has deleted is kept. A switch or a planned stop deletes
 	// it at once. With 0, only an operator deletes it.
 	DeleteAfter time.Duration
+	// Begin makes copies begin above the source's log start. It may be nil.
+	Begin       *BeginOptions
 	SameOffsets *SameOffsets // nil: logs are not filled
 	Tuning
 }
@@ -66,6 +69,9 @@ type Options struct {
 	// Unclean reports whether a topic of a mirror follows unclean leader elections on its source. If it is nil,
 	// MirrorOptions and the ledger's settings decide.
 	Unclean func(mirror, topic string) bool
+	// MaxBytesPerSecond returns the configured limit on what all instances together fetch for a mirror, or 0 for none. The
+	// answer may change at any time, and a verb can override it. It may be nil.
+	MaxBytesPerSecond func(mirror string) int64
 }
 
 // Manager runs the mirrors of one instance. It shares the ledger's partitions with other instances, follows the
@@ -83,6 +89,7 @@ type Manager struct {
 	admin   *kadm.Client
 	dest    *poller
 	local   *topics.Local
+	stops   *stops.Coordinator
 	sources []*source
 	keeper  *Engine                // partitions of mirrors that are not configured any more
 	cluster atomic.Pointer[string] // the destination's cluster id
@@ -105,6 +112,7 @@ func New(o Options) (*Manager, error) {
 	}
 	m.admin = kadm.NewClient(m.client)
 	m.local = topics.NewLocal(topics.Destination{Client: m.client, View: o.View, Writer: o.Writer, Owned: m.owned, Instance: topicsInstance{m}, Logger: m.log})
+	m.stops = stops.New(stops.Options{View: o.View, Writer: o.Writer, Owned: m.owned, ClusterID: m.self, Logger: m.log})
 	m.dest = newPoller(m.client, m.topics, m.setDest, func(err error) {
 		m.log.Warn("destination metadata not refreshed", "err", err)
 	})
@@ -134,7 +142,7 @@ func New(o Options) (*Manager, error) {
 	}
 	metrics.absent = m.absent
 	if o.Registerer != nil {
-		o.Registerer.MustRegister(newLateCollector(m))
+		o.Registerer.MustRegister(m.stops.Collector())
 	}
 	return m, nil
 }
@@ -172,6 +180,7 @@ func (m *Manager) newSource(o MirrorOptions, memory *Memory, metrics *Metrics) (
 		admin: kadm.NewClient(client), filter: m.withDrills(o.Name, o.Filter),
 	}
 	s.topics = m.newSyncer(s)
+	m.addToStops(s)
 	s.poll = newPoller(client, s.topics.Names, func(c *Cluster) {
 		s.reached(nil)
 		s.engine.SetSource(c)
@@ -215,7 +224,7 @@ func (m *Manager) newEngine(s *source, o MirrorOptions, memory *Memory, metrics 
 		eo.RefreshSource, eo.Clusters, eo.SourceLedger, eo.Unclean, eo.Unready = s.poll.refresh, s.clusters, s.sourceRecord, s.unclean, s.unready
 		eo.configs = s
 	}
-	eo.noteProducers = m.producerNotes(s)
+	eo.noteProducers = m.stops.ProducerNotes(o.Name)
 	eo.filler = m.newFiller(s)
 	return NewEngine(eo)
 }
@@ -273,18 +282,16 @@ func (m *Manager) Run(ctx context.Context) error {
 	g.Go(func() error { return m.learnCluster(ctx) })
 	g.Go(func() error { return m.follow(ctx) })
 	g.Go(func() error { return m.notice(ctx) })
-	g.Go(func() error { m.followOrders(ctx); return nil })
+	g.Go(func() error { m.stops.Run(ctx); return nil })
 	g.Go(func() error { m.local.Run(ctx); return nil })
 	g.Go(func() error { m.followDrills(ctx); return nil })
-	g.Go(func() error { return m.expireProducers(ctx) })
 	g.Go(func() error { return m.checkpoints(ctx) })
 	g.Go(func() error { return m.dest.run(ctx) })
 	for _, s := range m.sources {
 		g.Go(func() error { return s.run(ctx) })
 		g.Go(func() error { return s.poll.run(ctx) })
-		g.Go(func() error { s.followStops(ctx); return nil })
+		g.Go(func() error { s.shareLimit(ctx); return nil })
 		g.Go(func() error { s.probeLags(ctx); return nil })
-		g.Go(func() error { s.watchStopped(ctx); return nil })
 		g.Go(func() error { return s.followTxns(ctx) })
 		if s.o.ACLs.Enabled {
 			g.Go(func() error { return s.followACLs(ctx) })

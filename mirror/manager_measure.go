@@ -41,6 +41,7 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 			if p != nil {
 				p.measure(&r, now)
 				r.Direct, r.Removed = p.met.past.times()
+				s.addOmitted(&x, p, e)
 			}
 			if p == nil || p.idleOnly {
 				r.Unlisted, r.SourceError = s.whyIdle(e)

@@ -64,7 +64,7 @@ func (p *Partition) command() *ledger.Command {
 	switch {
 	case cmd == nil || !p.holdsBack(cmd):
 		return cmd
-	case p.rec.State == epoch.StatePaused && p.probe.stop.seq == cmd.Seq:
+	case p.rec.State == epoch.StatePaused && p.probe.stop.Seq == cmd.Seq:
 		return &ledger.Command{Mirror: cmd.Mirror, Desired: epoch.StateMirroring, Seq: p.rec.CommandSeq, By: cmd.By}
 	}
 	return nil

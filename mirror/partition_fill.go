@@ -150,6 +150,9 @@ func (f *filler) advance(ctx context.Context, p *Partition, id ledger.ID, start,
 		return end, false, ctx.Err()
 	}
 	log := fill.Partition{Client: f.m.client, Topic: p.topic, Partition: p.partition, Round: round}
+	if p.heldStop() == nil {
+		log.Limit = &p.eng.workers.Limit
+	}
 	if end, err = log.Advance(ctx, note.Target, fillTurn); errors.Is(err, kerr.PolicyViolation) {
 		f.s.syncSoon() // a compacted topic has yet to get the policy for this
 	}

@@ -28,6 +28,7 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 			meter.Told(h.offset, h.at, position)
 		}
 	}
+	r.Limited = s.Limited
 	r.SourceError, r.DestinationError = p.blame(s, meter.Refusal)
 	if position < 0 || is[aligning](p.state) {
 		return

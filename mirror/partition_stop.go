@@ -11,13 +11,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/catchup"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
 )
 
 // sourceProbe is what a partition was told about its source outside of its own
 // fetches. Partition.mu guards it.
 type sourceProbe struct {
 	high heardEnd
-	stop stopVerdict
+	stop stops.Verdict
 }
 
 // heardEnd is the high watermark of the source's log. The zero value means that none is known.
@@ -27,25 +28,15 @@ type heardEnd struct {
 	stale  bool      // a later question got no answer
 }
 
-// stopVerdict is the decision about a stop command that catches up first.
-type stopVerdict struct {
-	seq      int64 // of the command
-	released bool  // the partition may stop; until then it mirrors, even if it was paused
-	asked    bool
-	trimmed  bool
-	why      string
-	writing  *ledger.Writing
-}
-
 // heard stores the partition's high watermark from an answer.
-func (p *Partition) heard(e *sourceEnds) {
+func (p *Partition) heard(e *stops.Ends) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if e.at.Before(p.probe.high.at) {
+	if e.At.Before(p.probe.high.at) {
 		return
 	}
-	if end, ok := e.high[partkey.Of(p.topic, p.partition)]; ok {
-		p.probe.high = heardEnd{offset: end, at: e.at}
+	if end, ok := e.High[partkey.Of(p.topic, p.partition)]; ok {
+		p.probe.high = heardEnd{offset: end, at: e.At}
 	} else {
 		p.probe.high.stale = true
 	}
@@ -96,7 +87,7 @@ func (p *Partition) holdsBack(cmd *ledger.Command) bool {
 			return false
 		}
 	}
-	return p.probe.stop.seq != cmd.Seq || !p.probe.stop.released
+	return p.probe.stop.Seq != cmd.Seq || !p.probe.stop.Released
 }
 
 // tellLeft adds to left what is known about the source. It takes mu.
@@ -116,19 +107,16 @@ func (p *Partition) tellLeft(left *ledger.Left) {
 		return // it could not read the fields below, and would refuse to serve the partition
 	}
 	left.Heard = heard.UTC()
-	if v := p.probe.stop; v.released && v.seq == p.rec.CommandSeq {
-		left.Asked, left.Why, left.Writing, left.Trimmed = v.asked, v.why, v.writing, v.trimmed
-		if v.asked {
+	if v := p.probe.stop; v.Released && v.Seq == p.rec.CommandSeq {
+		left.Asked, left.Why, left.Writing, left.Trimmed = v.Asked, v.Why, v.Writing, v.Trimmed
+		if v.Asked {
 			left.SourceEnd = max(left.SourceEnd, p.probe.high.offset)
 		}
 	}
 }
 
-// heldStop returns the stop command that waits for p to catch up. p may be nil.
+// heldStop returns the stop command that waits for p to catch up.
 func (p *Partition) heldStop() *ledger.Command {
-	if p == nil {
-		return nil
-	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if cmd := p.pendingCommand(); cmd != nil && p.holdsBack(cmd) {
@@ -172,10 +160,10 @@ func (p *Partition) sight(refused string) catchup.Sight {
 }
 
 // decide stores a verdict and lets the partition act on it.
-func (p *Partition) decide(v stopVerdict) {
+func (p *Partition) decide(v stops.Verdict) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !v.released && p.probe.stop.seq == v.seq {
+	if !v.Released && p.probe.stop.Seq == v.Seq {
 		return
 	}
 	p.probe.stop = v

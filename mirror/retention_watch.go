@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
@@ -119,7 +120,7 @@ func (w *retentionWatch) watched() (parts map[partkey.Key]*ledger.Partition, syn
 	parts, synced = map[partkey.Key]*ledger.Partition{}, map[string]*topics.Topic{}
 	w.s.m.opts.View.Each(func(e *ledger.Partition) {
 		t := all[e.Topic]
-		if t != nil && t.Dest != nil && t.Configs != nil && topics.Reason(t.Err) != topics.ReasonRecreated &&
+		if t != nil && t.Dest != nil && t.Configs != nil && topics.Reason(t.Err) != fault.Recreated &&
 			topics.Bound(e) && e.Record.Mirror == w.s.o.Name && e.Log.Open() != nil {
 			parts[partkey.Of(e.Topic, e.Partition)], synced[e.Topic] = e, t
 		}

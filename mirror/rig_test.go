@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -63,6 +64,15 @@ func (s *fakeStore) OlderInstance() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.older
+}
+
+func (s *fakeStore) Note(subject, id string) *ledger.Note {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if i := slices.IndexFunc(s.notes, func(n *ledger.Note) bool { return n != nil && n.Subject == subject && n.ID == id }); i >= 0 {
+		return s.notes[i]
+	}
+	return nil
 }
 
 func (s *fakeStore) Switch(string) ledger.Switch {

@@ -73,4 +73,4 @@ func (s *source) run(ctx context.Context) error {
 }
 
 // cluster returns the source's id, or "" while that is unknown.
-func (s *source) cluster() string { return s.topics.State().Cluster }
+func (s *source) cluster() string { return s.topics.Cluster() }

@@ -14,6 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
 )
 
 // reach tracks whether a mirror's source answers.
@@ -122,18 +123,18 @@ func (s *source) probeLags(ctx context.Context) {
 			failures = 0
 			continue
 		}
-		ends := s.askHigh(ctx, recs, sourcePatience{silence: probeSilence, knock: probeEvery / 2})
+		ends := s.askHigh(ctx, recs, stops.Patience{Silence: probeSilence, Knock: probeEvery / 2})
 		for _, p := range parts {
 			p.heard(ends)
 		}
-		if ends.err == nil {
+		if ends.Err == nil {
 			failures = 0
 			continue
 		}
 		failures++
 		// An earlier error has had more time, and names the cause better.
 		if since, _ := s.reach.away(); since.IsZero() && ctx.Err() == nil {
-			s.reached(ends.err)
+			s.reached(ends.Err)
 		}
 	}
 }

@@ -19,91 +19,71 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
 )
 
-// sourcePatience says when a source counts as not answering.
-type sourcePatience struct {
-	silence time.Duration // the limit for all questions together
-	errors  time.Duration // how long an error is retried, such as a leader election
-	knock   time.Duration // after this long without metadata, the brokers are dialled
-}
-
-// firstPatience is for a stop's first question. Every moment of it delays the
-// failover from a dead source.
-func (s *source) firstPatience() sourcePatience {
-	p := sourcePatience{silence: 3 * time.Second, errors: time.Second, knock: 20 * time.Millisecond}
-	if since, _ := s.reach.away(); !since.IsZero() {
-		p.silence = time.Second
-	}
-	return p
-}
-
-// sourceEnds is the source's answer to one round of questions. Each partition
-// is in exactly one of the three maps.
-type sourceEnds struct {
-	at     time.Time // when the round began
-	meta   *Cluster  // nil if err is set
-	err    error     // why the source gave no metadata
-	high   map[partkey.Key]int64
-	absent map[partkey.Key]error // the source says that it doesn't have the partition for us
-	silent map[partkey.Key]error
-}
-
 // askHigh asks the source for the high watermarks of some partitions.
-func (s *source) askHigh(ctx context.Context, recs []*ledger.Record, wait sourcePatience) *sourceEnds {
-	ctx, cancel := context.WithTimeoutCause(ctx, wait.silence, fmt.Errorf("no answer within %v", wait.silence))
+func (s *source) askHigh(ctx context.Context, recs []*ledger.Record, wait stops.Patience) *stops.Ends {
+	ctx, cancel := context.WithTimeoutCause(ctx, wait.Silence, fmt.Errorf("no answer within %v", wait.Silence))
 	defer cancel()
 	topics := map[string]bool{}
 	for _, r := range recs {
 		topics[r.Topic] = true
 	}
-	e := &sourceEnds{at: time.Now(), high: map[partkey.Key]int64{}, absent: map[partkey.Key]error{}, silent: map[partkey.Key]error{}}
+	e := &stops.Ends{
+		At: time.Now(), High: map[partkey.Key]int64{}, Absent: map[partkey.Key]error{}, Silent: map[partkey.Key]error{},
+		Leaders: map[partkey.Key]conns.Leader{}, Partitions: map[string]int32{},
+	}
 	for {
-		resp, err := s.metadataNow(ctx, sortedKeys(topics), wait.knock)
+		resp, err := s.metadataNow(ctx, sortedKeys(topics), wait.Knock)
 		if err != nil {
-			e.meta, e.err = nil, err
+			e.Err = err
 			for _, r := range recs {
-				e.silent[partkey.Of(r.Topic, r.Partition)] = err
+				e.Silent[partkey.Of(r.Topic, r.Partition)] = err
 			}
 			return e
 		}
-		clear(e.silent)
-		e.ask(ctx, s.engine.src, e.route(resp, recs))
-		if len(e.silent) == 0 || time.Since(e.at) >= wait.errors || ctx.Err() != nil {
+		clear(e.Silent)
+		askLeaders(ctx, e, s.engine.src, routeEnds(e, resp, recs))
+		if len(e.Silent) == 0 || time.Since(e.At) >= wait.Errors || ctx.Err() != nil {
 			return e
 		}
-		recs = slices.DeleteFunc(slices.Clone(recs), func(r *ledger.Record) bool { return e.silent[partkey.Of(r.Topic, r.Partition)] == nil })
+		recs = slices.DeleteFunc(slices.Clone(recs), func(r *ledger.Record) bool { return e.Silent[partkey.Of(r.Topic, r.Partition)] == nil })
 		backoff.Sleep(ctx, fault.PauseMin)
 	}
 }
 
-// route sorts the partitions by their leader's address, and notes those without one.
-func (e *sourceEnds) route(resp *kmsg.MetadataResponse, recs []*ledger.Record) map[string][]conns.Target {
-	e.meta = clusterOf(resp)
+// routeEnds sorts the partitions by their leader's address, and notes those without one.
+func routeEnds(e *stops.Ends, resp *kmsg.MetadataResponse, recs []*ledger.Record) map[string][]conns.Target {
+	meta := clusterOf(resp)
+	for name, t := range meta.Topics {
+		e.Partitions[name] = int32(len(t.Partitions))
+	}
 	by := map[string][]conns.Target{}
 	for _, r := range recs {
-		k, l, unsure := partkey.Of(r.Topic, r.Partition), e.meta.leader(r.Topic, r.Partition), e.meta.Unsure[r.Topic]
+		k, l, unsure := partkey.Of(r.Topic, r.Partition), meta.leader(r.Topic, r.Partition), meta.Unsure[r.Topic]
 		switch {
 		case resp.ClusterID != nil && r.SourceCluster != "" && *resp.ClusterID != r.SourceCluster:
-			e.absent[k] = fmt.Errorf("source.bootstrap leads to cluster %s, not to %s", *resp.ClusterID, r.SourceCluster)
+			e.Absent[k] = fmt.Errorf("source.bootstrap leads to cluster %s, not to %s", *resp.ClusterID, r.SourceCluster)
 		case errors.Is(unsure, kerr.TopicAuthorizationFailed):
-			e.absent[k] = errors.New("the source's user may not describe the topic")
+			e.Absent[k] = errors.New("the source's user may not describe the topic")
 		case unsure != nil:
-			e.silent[k] = unsure
+			e.Silent[k] = unsure
 		case !l.Known:
-			e.absent[k] = errors.New("the source no longer has the partition")
+			e.Absent[k] = errors.New("the source no longer has the partition")
 		case !l.ID.IsZero() && !r.SourceTopicID.IsZero() && l.ID != r.SourceTopicID:
-			e.absent[k] = errors.New("the source's topic was deleted and created again")
+			e.Absent[k] = errors.New("the source's topic was deleted and created again")
 		case l.Broker < 0:
-			e.silent[k] = errors.New("the partition has no leader")
+			e.Silent[k] = errors.New("the partition has no leader")
 		default:
+			e.Leaders[k] = l
 			by[l.Addr] = append(by[l.Addr], l.Of(r.Topic, r.Partition))
 		}
 	}
 	return by
 }
 
-func (e *sourceEnds) ask(ctx context.Context, pool *conns.Pool, by map[string][]conns.Target) {
+func askLeaders(ctx context.Context, e *stops.Ends, pool *conns.Pool, by map[string][]conns.Target) {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	for addr, parts := range by {
@@ -114,11 +94,11 @@ func (e *sourceEnds) ask(ctx context.Context, pool *conns.Pool, by map[string][]
 			for i, end := range ends {
 				switch k := partkey.Of(parts[i].Topic, parts[i].Partition); {
 				case end.Err != nil:
-					e.silent[k] = end.Err
+					e.Silent[k] = end.Err
 				case end.Offset < 0:
-					e.silent[k] = kerr.OffsetNotAvailable
+					e.Silent[k] = kerr.OffsetNotAvailable
 				default:
-					e.high[k] = end.Offset
+					e.High[k] = end.Offset
 				}
 			}
 		})
@@ -128,7 +108,7 @@ func (e *sourceEnds) ask(ctx context.Context, pool *conns.Pool, by map[string][]
 
 // metadataNow asks for topics, nil for all. The client library retries a dead
 // cluster until ctx ends, so the brokers are dialled if the answer takes longer
-// than knock: if none takes a connection, there is nothing to wait for.
+// than Knock: if none takes a connection, there is nothing to wait for.
 func (s *source) metadataNow(ctx context.Context, topics []string, knock time.Duration) (*kmsg.MetadataResponse, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var wg sync.WaitGroup

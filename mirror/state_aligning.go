@@ -241,6 +241,9 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 	if err != nil {
 		return err
 	}
+	if al.Book.Log.Open() == nil {
+		start = p.firstOffset(start)
+	}
 	if done, err := p.filled(ctx, al, start, dst.ID); !done {
 		return err
 	}
@@ -267,7 +270,7 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 	if err != nil {
 		return fault.New(fault.Ledger, "%w", err)
 	}
-	if !anew {
+	if !anew && start != p.begunThere() {
 		b.Log = b.Log.AdvanceStart(min(start, b.Log.Open().VStart))
 	}
 	b.Log = p.raised(b.Log, src.Epoch, dst.Epoch)

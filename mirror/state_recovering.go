@@ -212,6 +212,7 @@ func (p *Partition) resume(dst conns.Leader, fresh bool, t destlog.Tail, cp *led
 		}
 	}
 	p.failIfRecreated()
+	p.pipe.KeepBelow(p.begunThere())
 	p.pipe.Start(pipeline.From{Tail: t, Leader: dst, Fresh: fresh, CaughtUp: p.caughtOnce})
 	p.state = &running{Partition: p, bump: p.near(p.src.Epoch, p.rec.Work(), dst.Epoch)}
 	p.look() // the destination's leader may have changed again

@@ -1,15 +1,13 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
@@ -18,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/spares"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -45,14 +44,17 @@ func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.S
 				return err
 			}
 		}
-		if b.Shadow == nil {
-			gen, err := b.NextGeneration(-1)
-			if err == nil {
-				b, err = b.Cut(epoch.CutTo{T: step.T, VEnd: read.Recovered.VEnd, PEnd: ph.End, PEpoch: dst.Epoch, Gen: gen})
-			}
-			if err != nil {
-				return fault.New(fault.Ledger, "%w", err)
-			}
+		gen, err := b.NextGeneration(-1)
+		switch cut := (epoch.CutTo{T: step.T, VEnd: read.Recovered.VEnd, PEnd: ph.End, PEpoch: dst.Epoch, Gen: gen}); {
+		case err != nil:
+		case b.Shadow == nil:
+			b, err = b.Cut(cut)
+		default: // the batches of a shadow from the source must not pass for spares, because they may hold deleted keys
+			cut.T = b.Log.Open().VStart
+			b, err = b.ViewLost(cut)
+		}
+		if err != nil {
+			return fault.New(fault.Ledger, "%w", err)
 		}
 		p.slog.Warn("the stop must first copy the compacted partition", "why", step.Why)
 		b, _, err = p.besideAt(ctx, c, b, epoch.ShadowStart{
@@ -189,9 +191,8 @@ type localCopy struct {
 	at  int64 // physical end
 	st  chunks.Cursor
 
-	out  epoch.Recovered // of the copy so far
-	open map[int64]bool  // bases of batches that leave a source transaction open
-	todo []chunks.Chunk
+	out    epoch.Recovered // of the copy so far
+	spares []spares.Place
 
 	unheld bool      // the cleaner may run, so only the latest record of each key is copied
 	heldAt time.Time // when the hold was last renewed
@@ -201,113 +202,36 @@ type localCopy struct {
 // run copies the rest of the shown log. It returns what a re-read of the copy would find, except that the position is
 // that of the shown log.
 func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
-	view, work := &x.rec.Log, &x.rec.Shadow.Log
-	end := view.Open()
+	view, gen := &x.rec.Log, x.rec.Shadow.Log.Open().Gen
 	x.out = epoch.Recovered{Basis: epoch.BasisLog, VEnd: x.st.Position, ClosedV: -1}
+	if err := x.findSpares(ctx); err != nil {
+		return nil, err
+	}
 	rec := protocol.NewRecoder(protocol.DefaultMaxOut)
-	for from := x.from(view); from < end.PStart; {
-		if err := x.outrunCleaner(ctx, view, from); err != nil {
-			return nil, err
-		}
-		records, aborted, err := x.p.dest.ReadStable(ctx, x.c, x.dst, from)
+	err := x.each(ctx, x.st.Position, func(b protocol.Batch, open bool) error {
+		err := x.outrunCleaner(ctx)
 		if err != nil {
-			return nil, err
+			return err
 		}
-		next, err := x.take(records, aborted, view, from, end.PStart)
-		if err != nil {
-			return nil, err
+		base := b.BaseOffset()
+		if b, err = x.latest.thin(rec, b); err != nil {
+			return fault.New(fault.Destination, "the destination's batch at virtual offset %d can't be read: %w", base, err)
 		}
-		if next == from {
-			return nil, fmt.Errorf("the destination returns no records at offset %d, but the local copy must reach %d: is a client's transaction open?", from, end.PStart)
-		}
-		from = next
-		for _, ch := range x.todo {
-			if err := x.append(ctx, ch, work.Open().Gen, rec); err != nil {
-				return nil, err
-			}
-		}
+		stop := chunks.Walk(&x.st, -1, b, nil, func(c chunks.Chunk) { err = x.append(ctx, c, open, gen, rec) })
+		return cmp.Or(err, uncopied(stop))
+	})
+	if err != nil {
+		return nil, err
 	}
 	if now, err := conns.ListOffset(ctx, x.c, x.p.topic, x.p.partition, x.dst.Epoch, conns.Latest); err != nil || now != x.at {
 		return nil, errors.Join(err, fmt.Errorf("the destination's log ends at offset %d, the copy at %d: looking again", now, x.at))
 	}
-	x.out.Position = max(x.out.VEnd, end.VStart)
+	x.out.Position = max(x.out.VEnd, view.Open().VStart)
 	x.out.LastEpoch = view.Chain.Newest()
 	return &x.out, nil
 }
 
-// from returns a physical offset in the shown log at or before the first record that is not yet copied.
-func (x *localCopy) from(view *epoch.Log) int64 {
-	i := max(view.SpanAtV(x.st.Position), 0)
-	s := &view.Spans[i]
-	if s.Kind == epoch.Native {
-		return s.PStart + max(x.st.Position-s.VStart, 0)
-	}
-	return s.PStart
-}
-
-// take puts the live batches of one answer into x.todo, and returns the physical offset to read next.
-func (x *localCopy) take(records []byte, aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction, view *epoch.Log, from, to int64) (next int64, err error) {
-	next = from
-	x.todo, x.open = x.todo[:0], map[int64]bool{}
-	var source []byte // the batches as the source would send them
-	for rest := records; len(rest) > 0 && next < to; {
-		var raw protocol.Batch
-		if raw, rest, err = protocol.NextBatch(rest); err != nil {
-			break // the partial batch behind the last whole one
-		}
-		if raw.NextOffset() <= next {
-			continue
-		}
-		next = raw.NextOffset()
-		b := logread.Header(raw)
-		pl, verdict := view.Classify(b)
-		if verdict != epoch.Live || raw.BaseOffset() >= to {
-			continue
-		}
-		switch c := append(protocol.Batch(nil), raw...); {
-		case !b.Stamped:
-			c.SetBase(pl.V, pl.Epoch)
-			source = append(source, c...)
-		case b.Flags&epoch.FlagRenumbered != 0:
-			if c, err = protocol.Undensify(c, pl.V, pl.Epoch, b.Flags&epoch.FlagLogAppend != 0); err != nil {
-				return next, fault.New(fault.Destination, "the destination's batch at offset %d can't be read: %w", b.P, err)
-			}
-			source = append(source, c...)
-		default:
-			if b.Flags&epoch.FlagLogAppend != 0 {
-				c.RestoreLogAppend(pl.V, pl.Epoch)
-			} else {
-				c.Restore(pl.V, pl.Epoch)
-			}
-			source = append(source, c...)
-		}
-		x.open[pl.V] = b.Flags&epoch.FlagOpen != 0
-	}
-	if source, err = x.latest.thin(source); err != nil {
-		return next, fault.New(fault.Destination, "the destination's records from offset %d on can't be read: %w", from, err)
-	}
-	if len(source) == 0 {
-		return next, nil
-	}
-	var mapped []kmsg.FetchResponseTopicPartitionAbortedTransaction
-	for _, a := range aborted {
-		if i := view.SpanAtP(a.FirstOffset); i >= 0 && view.Spans[i].Kind == epoch.Native {
-			a.FirstOffset += view.Spans[i].VStart - view.Spans[i].PStart
-			mapped = append(mapped, a)
-		}
-	}
-	stop := chunks.Walk(&x.st, -1, source, mapped, func(c chunks.Chunk) {
-		if c.Batch != nil {
-			x.todo = append(x.todo, c)
-		}
-	})
-	if stop.Kind != chunks.StopNone {
-		return next, fault.New(fault.Destination, "the destination's own records at offset %d can't be copied: %w", stop.Base, errors.Join(stop.Err, errors.New("they don't follow one another")))
-	}
-	return next, nil
-}
-
-func (x *localCopy) append(ctx context.Context, c chunks.Chunk, gen int16, rec *protocol.Recoder) error {
+func (x *localCopy) append(ctx context.Context, c chunks.Chunk, open bool, gen int16, rec *protocol.Recoder) error {
 	raw := append(protocol.Batch(nil), c.Batch...)
 	var err error
 	if c.Slow {
@@ -317,7 +241,7 @@ func (x *localCopy) append(ctx context.Context, c chunks.Chunk, gen int16, rec *
 	}
 	c.Stamp.Gen = gen
 	c.Stamp.Flags &^= epoch.FlagOpen
-	if x.open[c.Base] {
+	if open {
 		c.Stamp.Flags |= epoch.FlagOpen
 	}
 	if err := raw.WriteStamp(c.Stamp); err != nil {
@@ -332,7 +256,7 @@ func (x *localCopy) append(ctx context.Context, c chunks.Chunk, gen int16, rec *
 	}
 	x.at = base + c.Count
 	x.out.VEnd, x.out.LivePEnd = c.Next, x.at
-	x.out.Open = x.open[c.Base]
+	x.out.Open = open
 	if t := c.MaxTS; t >= 0 {
 		x.p.mu.Lock()
 		x.p.lastTS = t

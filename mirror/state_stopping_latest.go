@@ -4,11 +4,8 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
-	"fmt"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -26,8 +23,8 @@ func (p *Partition) holdForCopy(ctx context.Context) (unheld bool, err error) {
 	return false, err
 }
 
-// outrunCleaner renews the hold, or else finds the latest records from physical offset from on.
-func (x *localCopy) outrunCleaner(ctx context.Context, view *epoch.Log, from int64) (err error) {
+// outrunCleaner renews the hold, or else finds the latest records among those that are not copied yet.
+func (x *localCopy) outrunCleaner(ctx context.Context) (err error) {
 	if !x.unheld && time.Since(x.heldAt) >= guardEvery {
 		if x.unheld, err = x.p.holdForCopy(ctx); err != nil {
 			return err
@@ -37,32 +34,17 @@ func (x *localCopy) outrunCleaner(ctx context.Context, view *epoch.Log, from int
 	if !x.unheld || x.latest != nil {
 		return nil
 	}
-	ahead, latest := &localCopy{st: chunks.Cursor{Position: x.st.Position, Floor: x.st.Floor, Epoch: x.st.Epoch}}, latestOffsets{}
+	x.latest = latestOffsets{}
 	rec := protocol.NewRecoder(protocol.DefaultMaxOut)
-	for end := view.Open().PStart; from < end; {
-		records, aborted, err := x.p.dest.ReadStable(ctx, x.c, x.dst, from)
-		if err != nil {
-			return err
+	return x.each(ctx, x.st.Position, func(b protocol.Batch, _ bool) error {
+		if err := rec.Records(b, func(r protocol.RecordView) bool {
+			x.latest[keyDigest(r.Key)] = b.BaseOffset() + int64(r.OffsetDelta)
+			return true
+		}); err != nil {
+			return fault.New(fault.Destination, "the destination's batch at virtual offset %d can't be read: %w", b.BaseOffset(), err)
 		}
-		next, err := ahead.take(records, aborted, view, from, end)
-		if err != nil {
-			return err
-		}
-		if next == from {
-			return fmt.Errorf("the destination returns no records at offset %d, but the local copy must reach %d: is a client's transaction open?", from, end)
-		}
-		for _, c := range ahead.todo {
-			if err := rec.Records(c.Batch, func(r protocol.RecordView) bool {
-				latest[keyDigest(r.Key)] = c.Base + int64(r.OffsetDelta)
-				return true
-			}); err != nil {
-				return fault.New(fault.Destination, "the destination's batch at virtual offset %d can't be read: %w", c.Base, err)
-			}
-		}
-		from = next
-	}
-	x.latest = latest
-	return nil
+		return nil
+	})
 }
 
 // latestOffsets holds the offset of each key's latest committed record, by a digest of the key.
@@ -73,25 +55,12 @@ func keyDigest(key []byte) [16]byte {
 	return [16]byte(sum[:16])
 }
 
-// thin returns the batches without the records that later ones replace. A nil map keeps all.
-func (l latestOffsets) thin(batches []byte) (out []byte, err error) {
+// thin returns a batch without the records that later ones replace, or nil if none is left. A nil map keeps all.
+func (l latestOffsets) thin(rec *protocol.Recoder, b protocol.Batch) (protocol.Batch, error) {
 	if l == nil {
-		return batches, nil
+		return b, nil
 	}
-	rec := protocol.NewRecoder(protocol.DefaultMaxOut)
-	for len(batches) > 0 {
-		var b protocol.Batch
-		if b, batches, err = protocol.NextBatch(batches); err != nil {
-			return nil, err
-		}
-		if base := b.BaseOffset(); !b.IsControl() {
-			if b, err = rec.Thin(b, func(r protocol.RecordView) bool {
-				return r.Key == nil || l[keyDigest(r.Key)] <= base+int64(r.OffsetDelta)
-			}); err != nil {
-				return nil, err
-			}
-		}
-		out = append(out, b...)
-	}
-	return out, nil
+	return rec.Thin(b, func(r protocol.RecordView) bool {
+		return r.Key == nil || l[keyDigest(r.Key)] <= b.BaseOffset()+int64(r.OffsetDelta)
+	})
 }

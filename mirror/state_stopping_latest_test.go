@@ -2,7 +2,9 @@ package mirror
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -85,4 +87,66 @@ func TestAStopNotesWhereTheLiveRecordsEnd(t *testing.T) {
 	require.EqualValues(t, 3, spans[0].PEnd)
 	require.EqualValues(t, 6, spans[1].PStart)
 	require.Equal(t, offsets(0, 3, 0), b.dump())
+}
+
+// clean does what Kafka's cleaner may do at any moment: of each key it keeps the physically last record.
+func (l *fakeLog) clean(t *testing.T) {
+	rec, seen := protocol.NewRecoder(protocol.DefaultMaxOut), map[string]bool{}
+	for i, b := range slices.Backward(l.batches) {
+		thin, err := rec.Thin(b, func(r protocol.RecordView) bool { return !seen[string(r.Key)] })
+		err = errors.Join(err, rec.Records(b, func(r protocol.RecordView) bool { seen[string(r.Key)] = true; return true }))
+		if err != nil {
+			t.Error(err)
+		}
+		l.batches[i] = thin
+	}
+	l.batches = slices.DeleteFunc(l.batches, func(b protocol.Batch) bool { return b == nil })
+}
+
+// The cleaner can't be held, and has removed the originals of all that was copied when a late write starts the copy over.
+func TestH1ACopyThatStartsOverLosesNoKey(t *testing.T) {
+	for name, late := range map[string]func(first protocol.Batch) protocol.Batch{
+		"the copy's own write":     slices.Clone[protocol.Batch],
+		"a write of another shape": func(protocol.Batch) protocol.Batch { return ofAnOwnerBefore(0, 4) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			a, b := newSite(t, "A"), newSite(t, "B")
+			b.compact, b.cleaner = true, unholdable{err: errNoHold}
+			b.unclean.Store(true) // batches stay apart
+			for _, n := range []int{4, 2, 3, 1} {
+				a.write(n)
+			}
+			b.mirrors(a)
+			eventually(t, "all of it", func() bool { return b.part().Tail().Position == 10 })
+			b.phys.with("t", 0, func(l *fakeLog) { l.land(ofAnOwnerBefore(10, 1)) })
+			a.phys.close()
+			var copied []protocol.Batch
+			b.phys.hook(func(_ partkey.Key, l *fakeLog, x protocol.Batch) (int16, bool) {
+				if s, _ := x.ReadStamp(); s.Flags&epoch.FlagHidden != 0 {
+					return 0, false
+				}
+				if copied = append(copied, slices.Clone(x)); len(copied) == 3 {
+					l.land(slices.Clone(x))
+					l.clean(t)
+					l.land(late(copied[0]))
+					return kerr.RequestTimedOut.Code, true
+				}
+				if len(copied) > 3 && name == "the copy's own write" {
+					l.clean(t)
+				}
+				return 0, false
+			})
+			b.stopped()
+			var got []string
+			shown, _ := b.visible()
+			for _, x := range shown {
+				require.NoError(t, protocol.Records(x, func(r protocol.RecordView) bool {
+					got = append(got, fmt.Sprintf("%s=%s@%d", r.Key, r.Value, x.BaseOffset()+int64(r.OffsetDelta)))
+					return true
+				}))
+			}
+			require.Equal(t, []string{"k3=v3@3", "k1=v7@7", "k2=v8@8", "k0=v9@9"}, got)
+			require.EqualValues(t, 10, b.rec().Log.Open().VStart)
+		})
+	}
 }

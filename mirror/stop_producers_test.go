@@ -12,6 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
 )
 
 func (x *managed) reaches(t *testing.T, topic string, state epoch.State) *ledger.Record {
@@ -34,20 +35,19 @@ func TestW3ProducersOutliveTheirOwner(t *testing.T) {
 	eventually(t, "mirrored", func() bool { return a.view.Partition("t", 0).Live.Tail().VEnd == 1 })
 	gone := fakeCluster(t)
 	src.Close()
-	eventually(t, "saved", func() bool { return len(a.view.Notes(subjectSavedProducers)) == 1 })
+	eventually(t, "saved", func() bool { return len(a.view.Notes(stops.SubjectSavedProducers)) == 1 })
 	a.end()
 
 	b := startManaged(t, gone, dst, "none")
 	b.reaches(t, "t", epoch.StateMirroring)
 	require.NoError(t, b.writer.PutCommands(t.Context(), ledger.Command{Mirror: "m", Topic: "t", Desired: epoch.StateStopped, Seq: 1, At: time.Now()}))
 	rec := b.reaches(t, "t", epoch.StateStopped)
-	require.NoError(t, b.m.expireStops(t.Context(), time.Now()))
+	require.NoError(t, b.m.stops.Expire(t.Context(), time.Now()))
 	require.Contains(t, b.view.StopOf(rec).Producers, r.ProducerID&(1<<53-1)) // kfake uses all bits
 
 	id, later := b.view.StopOf(rec).IDFor(r.ProducerID), time.Now().Add(producers.Retention)
-	require.NoError(t, b.m.expireStops(t.Context(), later))
-	require.NoError(t, b.m.expireSaved(t.Context(), later))
-	require.Empty(t, b.view.Notes(subjectSavedProducers))
+	require.NoError(t, b.m.stops.Expire(t.Context(), later))
+	require.Empty(t, b.view.Notes(stops.SubjectSavedProducers))
 	require.Empty(t, b.view.StopOf(rec).Producers)
 	require.Equal(t, id, b.view.StopOf(rec).IDFor(r.ProducerID))
 }

@@ -41,6 +41,9 @@ func (m *Manager) newSyncer(s *source) *topics.Syncer {
 	if s.o.ReplicationFactor > 0 {
 		o.Replicas = int16(s.o.ReplicationFactor)
 	}
+	if b := s.o.Begin; b != nil {
+		o.Begin = &topics.Begin{At: b.At, Topics: b.Topics.rules()}
+	}
 	return m.local.NewSyncer(o, topicsHost{s}, topicsHost{s})
 }
 

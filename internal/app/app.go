@@ -235,7 +235,7 @@ func proxyLimits(l *config.Limits) proxy.Limits {
 
 // newControl returns the service that the admin API calls.
 func newControl(c *config.Config, a *app) *control.Service {
-	o := control.Options{View: a.view, Writer: a.writer, ID: a.id, UncleanElections: a.uncleanElections, Ends: a.ends, PartitionCount: a.partitionCount, Topics: a.topics, ACLs: a.acls, Groups: a.groups, SourceAway: a.sourceAway, Unselected: a.unselected}
+	o := control.Options{View: a.view, Writer: a.writer, ID: a.id, UncleanElections: a.uncleanElections, MaxBytesPerSecond: a.switches.maxBytesPerSecond, Ends: a.ends, PartitionCount: a.partitionCount, Topics: a.topics, ACLs: a.acls, Groups: a.groups, SourceAway: a.sourceAway, Unselected: a.unselected}
 	o.Mirrors = declared(c)
 	return control.New(a.withReplacement(a.withMirrors(o)))
 }

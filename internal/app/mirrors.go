@@ -200,7 +200,7 @@ func (a *app) newMirrors(c *config.Config) (*mirrors, error) {
 	o := mirror.Options{
 		Destination: mirror.Access{Client: a.opts, Dialer: dialer(a.sec)},
 		View:        a.view, Writer: a.writer, MemoryLimit: int64(c.Limits.MirrorMemory),
-		Unclean:    a.uncleanElections,
+		Unclean: a.uncleanElections, MaxBytesPerSecond: a.switches.maxBytesPerSecond,
 		InstanceID: c.Instance.ID, SessionTimeout: c.Instance.SessionTimeout.Std(), Logger: a.log, Registerer: set.reg,
 	}
 	for _, m := range c.Mirrors {
@@ -245,8 +245,16 @@ func (a *app) newMirrors(c *config.Config) (*mirrors, error) {
 				return nil, fmt.Errorf("mirror %s: %w", m.Name, err)
 			}
 		}
+		var begin *mirror.BeginOptions
+		if m.Topics.BeginAt.Late() {
+			begin = &mirror.BeginOptions{At: m.Topics.BeginAt.Time()}
+			if begin.Topics, err = mirror.NewTopicFilter(m.Topics.BeginFor, nil); err != nil {
+				return nil, fmt.Errorf("mirror %s: %w", m.Name, err)
+			}
+		}
 		o.Mirrors = append(o.Mirrors, mirror.MirrorOptions{
 			Name: m.Name, Source: mirror.Access{Client: srcOpts, Dialer: dialer(srcSec)}, Filter: filter,
+			Begin:             begin,
 			Groups:            groups,
 			SameOffsets:       same,
 			UncleanElections:  m.UncleanLeaderElection,

@@ -31,7 +31,8 @@ const lookEvery = 2 * time.Second
 // switches are the settings that change without a restart.
 type switches struct {
 	level   slog.LevelVar
-	unclean atomic.Pointer[map[string]bool] // unclean_leader_election, by mirror
+	unclean atomic.Pointer[map[string]bool]  // unclean_leader_election, by mirror
+	rates   atomic.Pointer[map[string]int64] // max_bytes_per_second, by mirror
 }
 
 func newSwitches(c *config.Config) *switches {
@@ -44,12 +45,15 @@ func (s *switches) set(c *config.Config) {
 	var level slog.Level
 	_ = level.UnmarshalText([]byte(c.Log.Level)) // checked with the config
 	s.level.Set(level)
-	unclean := map[string]bool{}
+	unclean, rates := map[string]bool{}, map[string]int64{}
 	for _, m := range c.Mirrors {
-		unclean[m.Name] = m.UncleanLeaderElection
+		unclean[m.Name], rates[m.Name] = m.UncleanLeaderElection, int64(m.MaxBytesPerSecond)
 	}
 	s.unclean.Store(&unclean)
+	s.rates.Store(&rates)
 }
+
+func (s *switches) maxBytesPerSecond(mirror string) int64 { return (*s.rates.Load())[mirror] }
 
 // uncleanElections reports whether a topic is mirrored with support for unclean leader elections. A setting made with a
 // verb overrides the configuration.

@@ -21,7 +21,7 @@ func OfMirrors(key string) bool {
 	case "limits.max_frame_bytes", "limits.mirror_memory":
 		return true
 	}
-	return strings.HasPrefix(key, "mirrors[") && !strings.HasSuffix(key, "].unclean_leader_election")
+	return strings.HasPrefix(key, "mirrors[") && !strings.HasSuffix(key, "].unclean_leader_election") && !strings.HasSuffix(key, "].max_bytes_per_second")
 }
 
 // Take returns next, with the settings that are not [Reloadable] kept from c.
@@ -110,6 +110,10 @@ func (m *Mirror) Fingerprint() map[string]string {
 	if m.SameOffsets.Enabled {
 		sum := sha256.Sum256(fmt.Append(nil, m.SameOffsets))
 		out["same_offsets"] = hex.EncodeToString(sum[:4])
+	}
+	if m.Topics.BeginAt.Late() {
+		sum := sha256.Sum256(fmt.Appendf(nil, "%q", m.Topics.BeginFor))
+		out["topics.begin_at"], out["topics.begin_for"] = string(m.Topics.BeginAt), hex.EncodeToString(sum[:4])
 	}
 	if m.Topics.DeleteAfter > 0 {
 		out["topics.delete_after"] = m.Topics.DeleteAfter.Std().String()

@@ -3,9 +3,7 @@
 // tags.
 package config
 
-import (
-	"time"
-)
+import "time"
 
 // Config is the whole file. A field's tag "yaml" is its key, "also" lists other names for that key, and "doc" is its
 // text in the reference. Default returns the defaults.
@@ -138,6 +136,7 @@ type Mirror struct {
 	UncleanLeaderElection  bool        `yaml:"unclean_leader_election" also:"mirror.unclean.leader.election.enable mirror.support.unclean.leader.election" doc:"Support for unclean leader elections on the source. true: what the source lost is cut here too, then mirroring goes on. false: such a partition is FAILED. Also accepted as mirror.unclean.leader.election.enable and mirror.support.unclean.leader.election. Takes effect without a restart."`
 	BumpStep               int32       `yaml:"bump_step" doc:"By how much the leader epoch shown rises at least when a partition is STOPPED, so that writers here never reach the source's epochs (hazard M1)."`
 	Acks                   Acks        `yaml:"acks" doc:"all: a record counts as mirrored when every in-sync replica has it. leader: when the leader has it; offsets shown still come only from below the high watermark."`
+	MaxBytesPerSecond      Bytes       `yaml:"max_bytes_per_second" doc:"Most bytes that all instances together fetch from the source in a second. Partitions that are caught up go first, and a failover or switch catches up without the limit. Takes effect without a restart; lockstep set overrides it. 0: no limit."`
 	FetchMaxBytes          Bytes       `yaml:"fetch_max_bytes" doc:"Most bytes of one fetch answer from a source broker."`
 	FetchPartitionMaxBytes Bytes       `yaml:"fetch_partition_max_bytes" doc:"Most bytes of one partition in it; a larger batch comes alone. Over a round trip of more than 5 ms in proportion more, where few partitions share an answer."`
 	FetchWaitMax           Duration    `yaml:"fetch_wait_max" doc:"How long a source broker may hold a fetch that has no data."`
@@ -158,6 +157,8 @@ type Topics struct {
 	OnExclude   OnExclude `yaml:"on_exclude" doc:"What happens to a mirrored topic when exclude begins to match it. stop: it is failed over and opened for writes as soon as the file is read. hold: it stands still and stays read-only, like a topic that include no longer matches."`
 	DeleteAfter Duration  `yaml:"delete_after" doc:"How long the copy of a topic that the source has deleted is kept. A switch or a planned stop deletes it at once. Lockstep's user then needs Delete on the topics. 0: the copy stays until you decide."`
 	SourceIDs   SourceIDs `yaml:"source_ids" doc:"Which topics clients see under the source's topic id. new: a topic that existed here before (mirrored by an earlier version, or taken over) keeps the id that its clients know. all: it changes to the source's id while it is mirrored, which franz-go producers need in order to move here without a restart. See docs/migration.md."`
+	BeginAt     BeginAt   `yaml:"begin_at" doc:"Where the copies begin: start, end, or a time such as 2026-01-31T08:00:00Z. Offsets stay the source's. It applies once, to the topics that exist when the mirror first selects them, and never to compacted ones. See docs/first-copy.md."`
+	BeginFor    []string  `yaml:"begin_for" doc:"RE2 expressions; begin_at applies to a topic when one matches its whole name."`
 }
 
 // Configs selects topic configs by regular expressions.
@@ -246,7 +247,7 @@ func Default() Config {
 // DefaultMirror has the defaults of one entry of mirrors.
 func DefaultMirror() Mirror {
 	return Mirror{
-		Topics:                 Topics{Exclude: []string{"__.*"}, OnExclude: OnExcludeStop, SourceIDs: SourceIDsNew},
+		Topics:                 Topics{Exclude: []string{"__.*"}, OnExclude: OnExcludeStop, SourceIDs: SourceIDsNew, BeginAt: BeginAtStart, BeginFor: []string{".*"}},
 		Configs:                Configs{Include: []string{".*"}},
 		ACLs:                   ACLs{Include: []string{"topic:.*", "group:.*", "transactional_id:.*"}, Exclude: []string{"topic:__.*"}},
 		Groups:                 Groups{Enabled: true, Include: []string{".*"}, Interval: Duration(time.Minute)},

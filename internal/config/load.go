@@ -225,7 +225,8 @@ func (m *Mirror) check(key string, bad report) {
 		bad(key+".topics.include", "is missing: nothing would be mirrored; write [\".*\"] for all topics")
 	}
 	for name, list := range map[string][]string{
-		"topics.include": m.Topics.Include, "topics.exclude": m.Topics.Exclude, "configs.include": m.Configs.Include, "configs.exclude": m.Configs.Exclude,
+		"topics.include": m.Topics.Include, "topics.exclude": m.Topics.Exclude, "topics.begin_for": m.Topics.BeginFor,
+		"configs.include": m.Configs.Include, "configs.exclude": m.Configs.Exclude,
 		"acls.include": m.ACLs.Include, "acls.exclude": m.ACLs.Exclude, "acls.exclude_principals": m.ACLs.ExcludePrincipals,
 		"same_offsets.room_for": m.SameOffsets.RoomFor,
 	} {

@@ -10,13 +10,13 @@ STORIES := TestEveryKindOfTopic TestGroupsAtFailover TestTransactionsAtAFailover
 # An area is its packages (area.NAME), and the tests on real Kafka that KAFKA=1 adds (kafka.NAME).
 AREAS := mirror groups transactions failover proxy switch ledger detach verbs config docs
 
-area.mirror        := ./mirror ./mirror/internal/pipeline ./mirror/internal/destlog ./mirror/internal/chunks ./mirror/internal/produce ./mirror/internal/fault ./mirror/internal/conns ./mirror/internal/fetchsession ./mirror/internal/topics ./mirror/internal/topicadmin ./mirror/internal/topicrules ./mirror/internal/acls
+area.mirror        := ./mirror ./mirror/internal/pipeline ./mirror/internal/destlog ./mirror/internal/chunks ./mirror/internal/produce ./mirror/internal/fault ./mirror/internal/conns ./mirror/internal/fetchsession ./mirror/internal/topics ./mirror/internal/topicadmin ./mirror/internal/topicrules ./mirror/internal/acls ./internal/kafka/ratelimit
 kafka.mirror       := TestEveryKindOfTopic TestNewRecordsAndEpochs TestTopicsFollowTheSource TestTopicRules TestTopicLife TestConfigsThroughFailovers
 area.groups        := ./mirror/internal/groups ./internal/ledger/groupreport ./internal/kafka/grouprights ./internal/kafka/groupdelete
 kafka.groups       := TestGroupsFollow TestGroupsAtFailover TestLifeOfAGroup TestPositionsAndGroups
 area.transactions  := ./mirror/internal/window ./internal/producers ./proxy/internal/moved
 kafka.transactions := TestTransactionsAtAFailover TestOpenTransaction TestAnAbortAfterTheStopIsNotLate
-area.failover      := ./epoch ./internal/operate/control ./internal/operate/monitor ./internal/verdict ./mirror/internal/catchup
+area.failover      := ./epoch ./internal/operate/control ./internal/operate/monitor ./internal/verdict ./mirror/internal/catchup ./mirror/internal/stops ./mirror/internal/spares
 kafka.failover     := TestStopTellsTheTruth TestFailback TestFailbackLMO TestUncleanElection
 area.proxy         := ./proxy/... ./protocol
 kafka.proxy        := TestBrokerFactsOfHandlers TestMirrorOverKafka TestStoppedOverKafka TestListOffsets TestWritesRefusedOnMirrorTopics

@@ -69,6 +69,9 @@ func (s *Sample) behind(r *Reading, loss time.Duration) Trouble {
 	switch {
 	case r.SourceError != "":
 		t.Cause = r.SourceError
+	case r.Limited:
+		t.Cause, t.Command = "the mirror is at its limit, max_bytes_per_second", "lockstep set --mirror "+s.Mirror+" --max-bytes-per-second 0"
+		t.Remedy = "Wait, raise the limit, or lift it. A failover catches up without it."
 	case s.SourceQuota:
 		t.Cause, t.Command = "the source throttles Lockstep, which is over its quota there", fmt.Sprintf(quotas, "SOURCE")
 		t.Remedy = "Raise consumer_byte_rate or request_percentage for Lockstep's user or client id."

@@ -33,6 +33,7 @@ const (
 	KindDirectWrite  = "direct_write"
 	KindRemoved      = "source_removed"
 	KindSelection    = "selection"
+	KindBegin        = "begin"
 	KindLedgerConfig = "ledger_config"
 )
 

@@ -112,6 +112,7 @@ type Reader struct {
 
 // Permit says which partitions the next request may ask for.
 type Permit struct {
+	Limited       bool // there is a limit
 	Live, Backlog bool
 	MaxBytes      int32         // of the answer
 	Again         time.Duration // when to ask again for what is not permitted
@@ -134,6 +135,7 @@ func (r *Reader) permit(now time.Time, backlog bool, least, most int) Permit {
 		r.booked = 0
 		return p
 	}
+	p.Limited = true
 	size := func(rate int64) int { return int(min(max(rate/turns, int64(least)), int64(most))) }
 	if backlog && r.booked == 0 {
 		r.booked, r.turn = size(l.rates.All), l.all.taken

@@ -11,6 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
 )
 
 // The note's id is the key of the topic's first record, so both lie in one ledger partition. A view that lacks the
@@ -162,7 +163,7 @@ func Drop(ctx context.Context, v *ledger.View, w *ledger.Writer, f Fate) error {
 func Leftovers(v *ledger.View, topic string) (out []*ledger.Note) {
 	for n := range v.EachNote {
 		name, _, ofPartition := strings.Cut(n.ID, "/")
-		if name == topic && (ofPartition && perPartition(n.Subject) || n.Subject == ledger.SubjectTopicID || n.Subject == ledger.SubjectDetached) {
+		if name == topic && (ofPartition && perPartition(n.Subject) || perTopic(n.Subject)) {
 			out = append(out, &ledger.Note{Subject: n.Subject, ID: n.ID})
 		}
 	}
@@ -173,7 +174,15 @@ func Leftovers(v *ledger.View, topic string) (out []*ledger.Note) {
 // name, which can equal a topic's.
 func perPartition(subject string) bool {
 	switch subject {
-	case ledger.SubjectProducers, ledger.SubjectRewritten, "producers-saved", "groups", "late", "late-appended", "trim":
+	case ledger.SubjectProducers, ledger.SubjectRewritten, ledger.SubjectFill, "producers-saved", "groups", "late", "late-appended", "trim":
+		return true
+	}
+	return false
+}
+
+func perTopic(subject string) bool {
+	switch subject {
+	case ledger.SubjectTopicID, ledger.SubjectDetached, beginnote.Subject, beginnote.SubjectThere:
 		return true
 	}
 	return false

@@ -24,6 +24,8 @@ type Options struct {
 	// UncleanElections reports whether a topic is mirrored with support for unclean leader elections. By default none
 	// is.
 	UncleanElections func(mirror, topic string) bool
+	// MaxBytesPerSecond returns a mirror's configured limit. By default there is none.
+	MaxBytesPerSecond func(mirror string) int64
 	// Ends returns the physical high watermarks of destination topics, by topic and partition. The service needs them
 	// for partitions that clients write to.
 	Ends func(ctx context.Context, topics []string) map[string]map[int32]int64
@@ -79,6 +81,9 @@ func New(o Options) *Service {
 	}
 	if o.Groups == nil {
 		o.Groups = func(func(mirror, group, topic string) bool) []Group { return nil }
+	}
+	if o.MaxBytesPerSecond == nil {
+		o.MaxBytesPerSecond = func(string) int64 { return 0 }
 	}
 	if o.UncleanElections == nil {
 		o.UncleanElections = func(string, string) bool { return false }

@@ -6,26 +6,30 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/ratenote"
 )
 
-// SettingsRequest switches support for unclean leader elections of the source,
-// of a mirror as a whole or of some of its topics. It takes effect on all
-// instances at once, without a restart.
+// SettingsRequest changes one or both of a mirror's settings. It takes effect on all instances at once, without a
+// restart. Topics limits the support for unclean leader elections to some topics.
 type SettingsRequest struct {
 	Mirror string   `json:"mirror"`
 	Topics []string `json:"topics,omitempty"`
 	// UncleanLeaderElection is "true", "false" or "config". With "config", a mirror follows the configuration again,
 	// and a topic follows its mirror.
 	UncleanLeaderElection string `json:"unclean_leader_election"`
-	By                    string `json:"by,omitempty"`
+	// MaxBytesPerSecond is a size, "0" for no limit, or "config".
+	MaxBytesPerSecond string `json:"max_bytes_per_second,omitempty"`
+	By                string `json:"by,omitempty"`
 }
 
 // Settings holds a mirror's current settings.
 type Settings struct {
 	Mirror                string          `json:"mirror"`
 	UncleanLeaderElection bool            `json:"unclean_leader_election"`
-	Topics                map[string]bool `json:"topics,omitempty"` // the topics that a verb has set individually
+	Topics                map[string]bool `json:"topics,omitempty"`               // the topics that a verb has set individually
+	MaxBytesPerSecond     int64           `json:"max_bytes_per_second,omitempty"` // 0 means no limit
 }
 
 // Set changes a mirror's settings and returns them.
@@ -42,6 +46,41 @@ func (s *Service) Set(ctx context.Context, r SettingsRequest) (*Settings, error)
 	if len(r.Topics) > maxTopics {
 		return nil, &Error{Kind: BadRequest, Text: "too many topics", Remedy: "switch the mirror as a whole"}
 	}
+	limit, err := r.limit()
+	if err == nil && (r.UncleanLeaderElection != "" || r.MaxBytesPerSecond == "") {
+		err = s.setUnclean(ctx, r)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if r.MaxBytesPerSecond != "" {
+		if err := ratenote.Set(ctx, s.o.Writer, r.Mirror, limit); err != nil {
+			return nil, &Error{Kind: Unavailable, Text: fmt.Sprintf("the ledger could not be written: %v", err), Remedy: "run it again"}
+		}
+	}
+	out := &Settings{Mirror: r.Mirror, UncleanLeaderElection: s.o.UncleanElections(r.Mirror, "")}
+	out.MaxBytesPerSecond = ratenote.Limit(s.o.View, r.Mirror, s.o.MaxBytesPerSecond(r.Mirror))
+	if m := s.o.View.MirrorSettings(r.Mirror); m != nil {
+		out.Topics = maps.Clone(m.TopicUncleanElections)
+	}
+	return out, nil
+}
+
+// limit returns nil unless the request sets a number.
+func (r SettingsRequest) limit() (*int64, error) {
+	var size config.Bytes
+	switch {
+	case r.MaxBytesPerSecond != "" && len(r.Topics) > 0:
+		return nil, &Error{Kind: BadRequest, Text: "max_bytes_per_second applies to a whole mirror", Remedy: "leave out --topic"}
+	case r.MaxBytesPerSecond == "" || r.MaxBytesPerSecond == "config":
+		return nil, nil
+	case size.Set(r.MaxBytesPerSecond) != nil:
+		return nil, &Error{Kind: BadRequest, Text: fmt.Sprintf("max_bytes_per_second can't be %q", r.MaxBytesPerSecond), Remedy: "write a size such as 50MiB, 0 for no limit, or config"}
+	}
+	return new(int64(size)), nil
+}
+
+func (s *Service) setUnclean(ctx context.Context, r SettingsRequest) error {
 	var on *bool
 	switch r.UncleanLeaderElection {
 	case "true", "false":
@@ -49,9 +88,9 @@ func (s *Service) Set(ctx context.Context, r SettingsRequest) (*Settings, error)
 		on = &v
 	case "config":
 	default:
-		return nil, &Error{Kind: BadRequest, Text: fmt.Sprintf("unclean_leader_election can't be %q", r.UncleanLeaderElection), Remedy: "write true, false or config"}
+		return &Error{Kind: BadRequest, Text: fmt.Sprintf("unclean_leader_election can't be %q", r.UncleanLeaderElection), Remedy: "write true, false or config"}
 	}
-	err := s.change(ctx, r.Mirror, r.By, func(m *ledger.MirrorSettings) {
+	return s.change(ctx, r.Mirror, r.By, func(m *ledger.MirrorSettings) {
 		if len(r.Topics) == 0 {
 			m.UncleanElections = on
 			return
@@ -67,14 +106,6 @@ func (s *Service) Set(ctx context.Context, r SettingsRequest) (*Settings, error)
 			}
 		}
 	})
-	if err != nil {
-		return nil, err
-	}
-	out := &Settings{Mirror: r.Mirror, UncleanLeaderElection: s.o.UncleanElections(r.Mirror, "")}
-	if m := s.o.View.MirrorSettings(r.Mirror); m != nil {
-		out.Topics = maps.Clone(m.TopicUncleanElections)
-	}
-	return out, nil
 }
 
 // differing maps other live instances to the keys in which their settings for a mirror differ from this instance's.

@@ -193,7 +193,8 @@ func (k *checker) mirror(ctx context.Context, m *config.Mirror, dst *side) {
 	selected := k.topics(ctx, m, filter, src, dst)
 	k.groups(ctx, m, src, dst)
 	if selected != nil {
-		k.traffic(ctx, src, selected)
-		k.sameOffsets(ctx, m, src, dst, selected, nil)
+		omitted := k.omitted(ctx, m, src, dst, selected)
+		k.traffic(ctx, src, selected, omitted)
+		k.sameOffsets(ctx, m, src, dst, selected, omitted)
 	}
 }

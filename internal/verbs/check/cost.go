@@ -22,7 +22,7 @@ type load struct {
 
 // traffic reports the size and the rate of a mirror's topics. A mirror needs neither, so it is no fault if the source
 // doesn't tell.
-func (k *checker) traffic(ctx context.Context, src *side, topics kadm.TopicDetails) {
+func (k *checker) traffic(ctx context.Context, src *side, topics kadm.TopicDetails, omitted map[partkey.Key]float64) {
 	set := topics.TopicsSet()
 	k.load.counted++
 	set.Each(func(string, int32) { k.load.partitions++ })
@@ -37,9 +37,12 @@ func (k *checker) traffic(ctx context.Context, src *side, topics kadm.TopicDetai
 		k.add(OK, src.where, "disk", "each replica on the destination needs as much as one on the source. That size is unknown (asking needs Describe on the source cluster): %v", err)
 		return
 	}
-	var total float64
-	for _, size := range sizes {
-		total += size
+	var total, less float64
+	for key, size := range sizes {
+		total, less = total+size, less+size*omitted[key]
+	}
+	if less > 0 {
+		k.add(OK, src.where, "first copy", "about %s, because topics.begin_at leaves out about %s", cost.Size(total-less), cost.Size(less))
 	}
 	k.add(OK, src.where, "disk", "each replica on the destination needs about %s, as on the source", cost.Size(total))
 	mbs, err := recentRate(ctx, src.adm, set.Topics(), sizes)

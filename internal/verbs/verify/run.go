@@ -88,6 +88,7 @@ func (r *run) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	r.omit(ctx, parts)
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(r.o.Parallel)
 	for _, p := range parts {

@@ -30,7 +30,7 @@ func (s *Sync) vouch(before time.Time, cycleErr error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c := &s.health.carried
-	s.health.skips = s.findSkips()
+	s.health.skips = append(s.findSkips(), s.findMisses()...)
 	why, lost := s.stuck()
 	if lost {
 		c.Safe = time.Time{}

@@ -10,7 +10,7 @@ import (
 // whole group: word in the log, metric label, and in describe.
 type Reason uint8
 
-// The reasons; all but Synced mean that nothing is committed.
+// The reasons; all but Synced and BeforeBegin mean that nothing is committed.
 const (
 	Synced       Reason = iota + 1
 	Active              // it has members on the destination
@@ -28,12 +28,14 @@ const (
 	Refused             // the destination refuses the commit; the error says why
 	Share               // a share group whose offsets one side doesn't tell, or doesn't let be set
 	OutputBehind        // the offset waits for records that the source had when it was read (R9)
+	BeforeBegin         // the source's offset lies before the copy's start, which is committed in its place
 	reasonEnd
 )
 
 var reasonWords = [reasonEnd]string{
 	"", "synced", "active_here", "moved_here", "stopped", "not_mirroring", "epoch_unknown", "end_behind", "no_offset", "garbled_offset",
 	"denied_source", "denied_destination", "no_coordinator_source", "no_coordinator_destination", "refused", "share_group", "output_behind",
+	"before_begin",
 }
 
 func (r Reason) String() string { return reasonWords[r] }
@@ -70,6 +72,7 @@ type Bounds struct {
 	Rebuild  Rebuild
 	Refill   Refill
 
+	Omitted   int64    // how many offsets below Start the source still has
 	NextStart int64    // the source's log start, if it has yet to pass the gate; else 0
 	TopicID   [16]byte // of the source's topic that was mirrored; zero if it has none
 	Replaced  bool     // the source has another topic of that name now, whose offsets mean nothing here

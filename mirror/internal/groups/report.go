@@ -124,6 +124,8 @@ func (s *Sync) row(g *group, e *entry) (groupreport.Offset, bool) {
 			reason, row.Stale = g.reason, true
 		case e.unread != 0:
 			reason, row.Stale = e.unread, true
+		case e.missed() > 0:
+			reason, row.Error = BeforeBegin, wouldMiss(e.missed())
 		default:
 			return row, false
 		}

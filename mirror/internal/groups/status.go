@@ -63,6 +63,9 @@ func (s *Sync) Status(mirror string, keep func(mirror, group, topic string) bool
 			if e.skips > 0 && r.Error == "" && !e.part.stopped {
 				r.Error = groupreport.WouldSkip(e.skips)
 			}
+			if r.Reason == BeforeBegin {
+				r.Error = wouldMiss(e.missed())
+			}
 			if g.reason != 0 && !e.part.stopped {
 				r.Reason, r.Since = g.reason, time.Unix(g.since, 0)
 			}
@@ -85,6 +88,8 @@ func (s *Sync) shown(e *entry) Reason {
 		return NoAnswerHere
 	case e.held && (e.src.At == -1 || e.reason == Synced && s.health.held >= heldShown):
 		return OutputBehind
+	case e.reason == Synced && e.missed() > 0:
+		return BeforeBegin
 	}
 	return cmp.Or(e.reason, NotReady)
 }

@@ -242,3 +242,6 @@ func (o *Store) write(ctx context.Context, n int32, put func() error) error {
 	}
 	return err
 }
+
+// Note returns a note, or nil.
+func (o *Store) Note(subject, id string) *ledger.Note { return o.view.Note(subject, id) }

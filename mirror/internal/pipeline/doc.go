@@ -52,5 +52,5 @@
 //   - logstart.go follows the source's log start, compacted.go serves compacted topics, and intruder.go notices other
 //     writers.
 //   - workers.go gives each pipeline to a fetcher and a writer (fetcher*.go, writer.go), and memory.go bounds what they
-//     hold.
+//     hold. fetcher_limit.go keeps them to a limit in bytes per second.
 package pipeline

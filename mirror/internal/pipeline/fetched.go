@@ -111,6 +111,9 @@ func (p *Pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 	if p.badTries == bad {
 		p.badTries, p.badText = 0, ""
 	}
+	if p.fetchOffset() >= p.stats.SourceEnd {
+		p.reached = now
+	}
 	p.advance()
 	if p.tail.Position == a.HighWatermark && a.LastStableOffset == a.HighWatermark {
 		p.tail.OpenAt = false // every transaction has ended, whether its marker was seen or not

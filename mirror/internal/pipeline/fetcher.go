@@ -18,13 +18,14 @@ import (
 type fetcher struct {
 	brokerLoop
 	requests
+	pace    pacer
 	lanes   atomic.Int32 // how many connections read from the broker; 0 means one
 	windows atomic.Bool  // it serves the partitions that have a window
 }
 
 func newFetcher(ws *Workers, broker int32, addr string) *fetcher {
 	f := &fetcher{}
-	f.aside.Off = true
+	f.aside.Off, f.pace.reader.Limiter = true, &ws.Limit
 	f.init(ws, broker, addr)
 	return f
 }
@@ -60,15 +61,20 @@ func (f *fetcher) run(ctx context.Context) {
 			f.sleep(ctx, again)
 			continue
 		}
-		if kind == fetchAll {
+		if asked, wait = f.pace.admit(asked, wait, f.maxBytes(), time.Now()); len(asked) == 0 {
+			f.sleep(ctx, wait)
+			continue
+		}
+		if kind == fetchAll && !f.pace.forBacklog() {
 			wait = fresh.wait(len(asked), wait)
 		}
 		wait = f.windowWait(asked, wait)
 		asked, wait = levels.pick(asked, wait)
 		sent := time.Now()
 		last, err := f.fetch(ctx, conn, asked, kind, wait)
+		f.pace.done(asked, last, time.Now())
 		turn++
-		if kind == fetchAll && last >= 0 && !levels.uncommitted { // the answer may have been full, so the following partitions go first next time
+		if kind == fetchAll && last >= 0 && !levels.uncommitted && !f.pace.forBacklog() { // the answer may have been full, so the following partitions go first next time
 			turn = asked[last].at + 1
 		}
 		if err != nil {
@@ -190,6 +196,7 @@ type fetchSpec struct {
 	uncommitted bool // the request may be READ_UNCOMMITTED; after levelTurns.pick, it is
 	first       bool // the log has no epoch yet, and the source has never answered
 	urgent      bool // the request must be READ_UNCOMMITTED
+	rank        rank
 
 	asked time.Time // the request is not sent before
 }
@@ -365,6 +372,7 @@ func (p *Pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.T
 		p.wake()
 		return fetchSpec{}, 0, fetchNot
 	}
+	spec.rank = p.rank(spec.offset, now)
 	return spec, p.token, fetchReady
 }
 

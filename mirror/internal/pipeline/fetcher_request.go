@@ -17,7 +17,7 @@ import (
 // requests is what a fetcher's goroutine keeps from one request to the next.
 type requests struct {
 	session fetchsession.Session
-	// aside sends the requests that have no session: those for suspects, and those for windows, which must hear of
+	// aside sends the requests that have no session: those for suspects and for a limited backlog, and those for windows, which must hear of
 	// every move of the last stable offset.
 	aside     fetchsession.Session
 	confirmed time.Time // when the omitted partitions last heard that nothing has changed
@@ -75,7 +75,7 @@ func (f *fetcher) encode(conn *kconn.Conn, list []asked, kind fetchKind, wait ti
 		if a.spec.id == [16]byte{} {
 			hi = 12
 		}
-		if a.spec.windowed || kind != fetchAll {
+		if a.spec.windowed || kind != fetchAll || f.pace.forBacklog() {
 			session = &f.aside
 		}
 		f.want = append(f.want, fetchsession.Partition{
@@ -94,7 +94,7 @@ func (f *fetcher) encode(conn *kconn.Conn, list []asked, kind fetchKind, wait ti
 	}
 	req := kmsg.NewFetchRequest()
 	req.Version, req.ReplicaID, req.MaxWaitMillis, req.MinBytes = v, -1, int32(wait.Milliseconds()), 1
-	req.MaxBytes, req.IsolationLevel = f.maxBytes(), 1
+	req.MaxBytes, req.IsolationLevel = f.pace.permit.MaxBytes, 1
 	if list[0].spec.uncommitted {
 		req.IsolationLevel = 0
 	}
@@ -114,6 +114,7 @@ func (f *fetcher) handOut(session *fetchsession.Session, list []asked, resp *kms
 			last = max(last, i)
 		}
 		a := &list[i]
+		f.pace.bytes[a.spec.rank] += len(rp.RecordBatches)
 		if a.told = true; a.spec.uncommitted {
 			a.end = endOf(rp, a.spec.offset)
 		}

@@ -7,7 +7,16 @@ import "time"
 // source's with its first fetch.
 type logStart struct {
 	passed    int64 // the start may move up to here
+	begun     int64 // see KeepBelow
 	overtaken bool  // the source's start lies above the position
+}
+
+// KeepBelow says that the source is a copy of this log that has begun at an offset. While its log starts there, it has
+// deleted nothing, and the records below stay.
+func (p *Pipeline) KeepBelow(offset int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.start.begun = offset
 }
 
 // heardStart notes the source's log start. mu is held.
@@ -20,7 +29,10 @@ func (p *Pipeline) heardStart(start int64) {
 
 // allowedStart is the offset up to which the log start may move. mu is held.
 func (p *Pipeline) allowedStart() int64 {
-	if p.ws.HoldsStart {
+	switch {
+	case p.start.begun > 0 && p.start.begun == p.stats.SourceStart:
+		return 0
+	case p.ws.HoldsStart:
 		return min(p.stats.SourceStart, p.start.passed)
 	}
 	return p.stats.SourceStart

@@ -62,6 +62,7 @@ type Pipeline struct {
 	exposure exposure.Meter // what a failover would lose
 
 	reading             // fetched.go
+	ranking             // fetcher_limit.go
 	queuing             // queue.go
 	writing             // written.go
 	compaction          // compacted.go
@@ -134,6 +135,9 @@ func (p *Pipeline) Start(from From) {
 	t.Under = o.Gen
 	p.gen, p.tail, p.expected, p.caughtOnce = o.Gen, t, max(t.P, o.PStart), from.CaughtUp
 	p.recent.dropFrom(t.P)
+	if p.reached.IsZero() && !from.CaughtUp.IsZero() { // it keeps its rank over a change of the owner
+		p.reached = time.Now()
+	}
 	if from.Fresh {
 		p.unsure = -1
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ratelimit"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
@@ -59,7 +60,8 @@ type Metrics struct {
 // Workers are the goroutines that drive the pipelines of one mirror. Their methods may be called before Run too.
 type Workers struct {
 	Config
-	SourceQuota, DestQuota exposure.Quota // whether that cluster throttles the mirror
+	SourceQuota, DestQuota exposure.Quota    // whether that cluster throttles the mirror
+	Limit                  ratelimit.Limiter // on the fetched bytes
 
 	moves   atomic.Uint64
 	slow    *slowPool

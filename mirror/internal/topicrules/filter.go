@@ -13,6 +13,7 @@ import (
 // exclude wins (KIP-1279: topics.include, topics.exclude).
 type TopicFilter struct {
 	include, exclude []*regexp.Regexp
+	written          [2][]string            // the expressions of both, as they were given
 	named            map[string]bool        // included by an expression that is one name
 	hold             bool                   // see Holding
 	allIDs           bool                   // see WithAllSourceIDs
@@ -21,7 +22,7 @@ type TopicFilter struct {
 
 // NewTopicFilter compiles the expressions.
 func NewTopicFilter(include, exclude []string) (*TopicFilter, error) {
-	f := &TopicFilter{named: map[string]bool{}}
+	f := &TopicFilter{named: map[string]bool{}, written: [2][]string{include, exclude}}
 	var err error
 	if f.include, err = WholeNames("topic", include); err != nil {
 		return nil, err
@@ -59,6 +60,9 @@ func (f *TopicFilter) Match(topic string) bool {
 	}
 	return Matches(f.include, topic) && !Matches(f.exclude, topic) && !ownTopic(topic)
 }
+
+// Expressions returns what the filter was made from. The caller must not change them.
+func (f *TopicFilter) Expressions() (include, exclude []string) { return f.written[0], f.written[1] }
 
 // Excluded reports whether an expression of topics.exclude matches.
 func (f *TopicFilter) Excluded(topic string) bool {

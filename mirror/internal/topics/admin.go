@@ -12,16 +12,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 )
 
-// These reasons are the same for a topic as for a partition that fails.
-const (
-	ReasonRecreated    = "topic_recreated"
-	reasonBareMirror   = "bare_mirror"
-	reasonLoop         = "mirror_loop"
-	reasonSourceLedger = "source_ledger"
-)
-
-var errBareMirror = errors.New("the source is itself a Lockstep mirror and is read without its proxy: set source.bootstrap to the addresses of that proxy")
-
 // topicError fails a topic as a whole. It is reported, and the next sync tries
 // again. It changes nothing in the ledger, so the topic's clients are not
 // affected.

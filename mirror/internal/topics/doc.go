@@ -10,6 +10,7 @@
 //   - rule.go: [Next], the pure rule for a topic's life. life.go and listing.go gather its facts.
 //   - syncer.go, sync.go: the loop, and one sync of the topics that the source lists. admin.go sends its requests.
 //   - records.go, id.go: a partition's first ledger record, and the topic id that clients see.
+//   - begin.go: copies that begin at the end or at a time.
 //   - takeover.go: a topic that exists here before it is mirrored.
 //   - deleted.go, original.go, recreated.go: topics that the source has deleted, or created again.
 //   - configs.go, room.go: the configs while a topic is mirrored. Package topicrules decides them.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
 // hold fails a topic whose name the source has given to another one, or may have. The new topic's further partitions
@@ -22,9 +23,9 @@ func (s *Syncer) hold(ctx context.Context, t *Topic, l life, have *kadm.TopicDet
 		}
 	}
 	if sure {
-		return refuse(ReasonRecreated, "topic %s was deleted and created again on the source, and the new one is not mirrored. %s", l.Topic, Choices(l.Topic))
+		return refuse(fault.Recreated, "topic %s was deleted and created again on the source, and the new one is not mirrored. %s", l.Topic, Choices(l.Topic))
 	}
-	return refuse(ReasonRecreated, "topic %s may have been deleted and created again on the source, so its new partitions and configs are not mirrored. "+
+	return refuse(fault.Recreated, "topic %s may have been deleted and created again on the source, so its new partitions and configs are not mirrored. "+
 		"`lockstep failover --topic %[1]s` keeps the old records; after that, `lockstep failback --topic %[1]s --discard-local` follows the source's present topic", l.Topic)
 }
 

@@ -13,6 +13,8 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
@@ -61,6 +63,7 @@ func (s *Syncer) sync(ctx context.Context, l *Look) error {
 		return err
 	}
 	s.followDeletions(ctx, l)
+	s.begin.err = s.decideBeginnings(ctx, l)
 	next := make(map[string]*Topic, len(found))
 	var g errgroup.Group
 	g.SetLimit(atOnce)
@@ -139,7 +142,7 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 	case t.Source.Err != nil:
 		return refuse("source_topic", "topic %s can't be used on the source: %w", name, t.Source.Err)
 	case bare[name]:
-		return refuse(reasonBareMirror, "topic %s: %w", name, errBareMirror)
+		return refuse(fault.BareMirror, "topic %s: %w", name, chunks.ErrBareMirror)
 	case src == nil:
 		return refuse("describe_configs", "the configs of topic %s can't be read on the source: grant DescribeConfigs on it", name)
 	}
@@ -179,6 +182,9 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 		t.Dest = nil
 		s.local.Instance.RefreshDestination()
 		return ErrPending
+	}
+	if err := s.placeBeginning(ctx, t, began); err != nil {
+		return err
 	}
 	if err := s.closeNote(ctx, l); err != nil {
 		return err

@@ -20,6 +20,8 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
@@ -186,7 +188,7 @@ func TestStartIsHeldWhenItsTopicCantBeLookedAt(t *testing.T) {
 		{fmt.Errorf("look up topic t on the destination: %w", kerr.NotController), false},
 		{refuse("source_topic", "topic t can't be used on the source: %w", kerr.LeaderNotAvailable), false},
 		{refuse("source_topic", "topic t can't be used on the source: %w", kerr.TopicAuthorizationFailed), true},
-		{refuse(reasonBareMirror, "topic t: %w", errBareMirror), true},
+		{refuse(fault.BareMirror, "topic t: %w", chunks.ErrBareMirror), true},
 	} {
 		var s Syncer
 		s.state.Store(&State{Topics: map[string]*Topic{"t": {Err: c.err}}, At: began.Add(1)})

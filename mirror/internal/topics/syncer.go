@@ -18,7 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// Options are one mirror's settings. All but DeleteAfter are required.
+// Options are one mirror's settings. All but DeleteAfter and Begin are required.
 type Options struct {
 	Name        string
 	Client      *kgo.Client // of the source
@@ -28,6 +28,7 @@ type Options struct {
 	Refresh     time.Duration // between two syncs
 	RetryMin    time.Duration // the first pause after a sync that has failed
 	DeleteAfter time.Duration // 0: the source's deletions don't follow
+	Begin       *Begin        // nil: at the source's log start
 }
 
 // Host is what a [Syncer] needs of its mirror. Only Look may block.
@@ -114,6 +115,7 @@ type Syncer struct {
 	log      *slog.Logger
 
 	state  atomic.Pointer[State] // only Run's goroutine replaces it
+	begin  beginning             // only a sync uses it
 	rounds jobs.Rounds
 	resync jobs.Wake
 	gained jobs.Wake
@@ -244,3 +246,6 @@ func (s *Syncer) Run(ctx context.Context) {
 		}
 	}
 }
+
+// Cluster returns the source's id, or "" while that is unknown.
+func (s *Syncer) Cluster() string { return s.State().Cluster }

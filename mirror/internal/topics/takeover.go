@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 )
 
@@ -37,7 +38,7 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 		switch r.Reading {
 		case epoch.Absent, epoch.Present:
 		default:
-			return refuse(reasonSourceLedger, "topic %s exists here, and the source's ledger can't tell whether it may be mirrored into: %s", name, r.Err)
+			return refuse(fault.SourceLedger, "topic %s exists here, and the source's ledger can't tell whether it may be mirrored into: %s", name, r.Err)
 		}
 		if epoch.CheckLoop(self, true, source, r) != epoch.LoopNone {
 			return echoed()
@@ -45,7 +46,7 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 		there[p] = r
 	}
 	if len(there) > 0 && s.fronted(name) {
-		return refuse(reasonLoop, "a front sends its clients to this cluster: it is an ordinary topic here")
+		return refuse(fault.Loop, "a front sends its clients to this cluster: it is an ordinary topic here")
 	}
 	if n, m := len(t.Source.Partitions), len(have.Partitions); m > n {
 		return partitionCount(name, m, n)
@@ -90,7 +91,7 @@ func (s *Syncer) fronted(topic string) bool {
 }
 
 func echoed() error {
-	return refuse(reasonLoop, "the source mirrors it from here, directly or over other clusters: it is an ordinary topic here")
+	return refuse(fault.Loop, "the source mirrors it from here, directly or over other clusters: it is an ordinary topic here")
 }
 
 // echoes reports whether a Lockstep in front of the source mirrors a topic from here. A copy that an operator has
@@ -108,7 +109,7 @@ func (s *Syncer) echoes(ctx context.Context, topic string, since time.Time) bool
 // here after a failover. That needs no action from an operator.
 func Elsewhere(err error) bool {
 	var te *topicError
-	return errors.As(err, &te) && (te.reason == reasonLoop || te.reason == "destination_topic_deleted")
+	return errors.As(err, &te) && (te.reason == fault.Loop || te.reason == "destination_topic_deleted")
 }
 
 // ownOrTaken calls takeOver, but ignores its refusal if mirroring has begun meanwhile, because the records that it

@@ -19,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 	"github.com/lockstep-kafka/lockstep/internal/operate/cutover"
@@ -36,6 +37,7 @@ type rig struct {
 	stale    bool
 	acls     control.ACLs
 	synced   []control.Group
+	begun    []int64  // where the copy of each partition has begun
 	copies   []string // the groups whose offsets Lockstep has written
 }
 
@@ -44,6 +46,10 @@ func (r *rig) All() []*ledger.Partition        { return r.parts }
 func (r *rig) TopicIDs(string) ledger.TopicIDs { return r.ids }
 
 func (r *rig) Note(subject, id string) *ledger.Note {
+	if subject == beginnote.Subject && r.begun != nil {
+		n, _ := ledger.NewNote(subject, id, beginnote.Point{Offsets: r.begun})
+		return n
+	}
 	groups := map[groupreport.Hash]int64{}
 	for _, name := range r.copies {
 		groups[groupreport.HashOf(name)] = -1
@@ -214,6 +220,11 @@ func TestGates(t *testing.T) {
 		{"groups", warning, "have read them", func(r *rig) { r.src.commit(0); r.dst.commit(6); r.dst.produce(6); r.dst.join(g) }},
 		{"groups", no, "would skip 6 records", func(r *rig) { r.src.commit(0); r.dst.commit(6); r.src.join(g) }},
 		{"groups", ok, "1 group", func(r *rig) { r.src.commit(5); r.dst.commit(6); r.parts[0].Record.Log.Start = 6 }},
+		{"groups", no, "would skip 1 record before topics.begin_at", func(r *rig) {
+			r.src.commit(5)
+			r.dst.commit(6)
+			r.parts[0].Record.Log.Start, r.begun = 6, []int64{6}
+		}},
 		{"groups", no, "groups.enabled", func(r *rig) { r.Group = nil; r.src.join(g) }},
 		{"groups", warning, `group "\x60a\n" would lose`, func(r *rig) { r.src.join(kgo.ConsumerGroup("`a\n")) }},
 		{"groups", no, "refuses the offsets", func(r *rig) { r.synced = []control.Group{{Group: "g", State: "denied_destination"}} }},

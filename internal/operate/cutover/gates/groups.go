@@ -11,6 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/grouprights"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
 	"github.com/lockstep-kafka/lockstep/internal/operate/cutover/regroup"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
@@ -126,10 +127,17 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 	moved, _ := s.occupied(ctx, s.dst) // the gate about members reports the error
 	copies := map[partkey.Key]*groupreport.Copies{}
 	var absent []string
-	var skipping, ahead skips
+	var skipping, ahead, early skips
+	points := map[string]*beginnote.Point{}
 	for name, offsets := range there {
-		lacks, skipped := false, int64(0)
+		lacks, skipped, missed := false, int64(0), int64(0)
 		offsets.Each(func(o kadm.Offset) {
+			if _, read := points[o.Topic]; !read {
+				points[o.Topic] = beginnote.Read(s.Ledger, beginnote.Subject, o.Topic)
+			}
+			if start := starts[o.Topic][o.Partition].At; 0 <= o.At && o.At < start && start == points[o.Topic].Offset(o.Partition) {
+				missed += start - o.At
+			}
 			h, ok := here[name].Lookup(o.Topic, o.Partition)
 			n, k := h.At-max(o.At, starts[o.Topic][o.Partition].At), partkey.Of(o.Topic, o.Partition)
 			if lacks = lacks || !ok; !ok || n <= 0 {
@@ -142,6 +150,9 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 				skipped += n
 			}
 		})
+		if missed > 0 {
+			early.add(name, missed)
+		}
 		switch {
 		case skipped > 0 && among(moved, name) && !among(reading, name):
 			ahead.add(name, skipped)
@@ -155,6 +166,9 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 	if skipping.records > 0 {
 		f.no(skipping.String()+", since a client has committed further on the destination",
 			"run `"+groupreport.RewindCommand(s.Mirror, skipping.groups)+"`, or list groups that have moved for good in groups.exclude")
+	}
+	if early.records > 0 {
+		f.no(early.String()+" before topics.begin_at", "wait until it has read them, or list it in groups.exclude")
 	}
 	if ahead.records > 0 {
 		f.warn(ahead.String()+", but its members on the destination have read them", "list groups that have moved for good in groups.exclude")

@@ -1,0 +1,62 @@
+// Package beginnote keeps the offsets at which the copy of a topic begins, if that is not the source's log start
+// (topics.begin_at).
+package beginnote
+
+import "github.com/lockstep-kafka/lockstep/internal/ledger"
+
+// These are the subjects of the notes.
+const (
+	// Subject is that of a [Point] at which this cluster's copy begins. The id is the topic.
+	Subject = "begin"
+	// SubjectThere is that of a Point at which the source's copy of a topic of this cluster has begun. The id is the topic.
+	SubjectThere = "begin-there"
+	// SubjectDecided is that of a [Selection]. The id is the mirror.
+	SubjectDecided = "begin-decided"
+)
+
+// Point is where the copy of a topic begins.
+type Point struct {
+	Cluster string    `json:"cluster"` // of the original
+	TopicID ledger.ID `json:"topicId"` // of the original
+	Offsets []int64   `json:"offsets"` // by partition
+}
+
+// Selection is a mirror's choice of topics when its points were decided. A topic that it matches and that has no point
+// has appeared since, and is copied whole.
+type Selection struct {
+	Include []string `json:"include"`
+	Exclude []string `json:"exclude,omitempty"`
+}
+
+// Notes looks up notes, as a [ledger.View] does.
+type Notes interface {
+	Note(subject, id string) *ledger.Note
+}
+
+// Read returns a topic's point of one of the first two subjects, or nil. v may be nil.
+func Read(v Notes, subject, topic string) *Point {
+	if v == nil {
+		return nil
+	}
+	p := &Point{}
+	if n := v.Note(subject, topic); n == nil || n.Read(p) != nil {
+		return nil
+	}
+	return p
+}
+
+// Offset returns where a partition begins. It is 0 if p is nil, and for a partition that was added later.
+func (p *Point) Offset(partition int32) int64 {
+	if p == nil || partition < 0 || int(partition) >= len(p.Offsets) {
+		return 0
+	}
+	return p.Offsets[partition]
+}
+
+// Of returns the offset below which a partition's records were left out on purpose, or 0.
+func Of(v Notes, r *ledger.Record) int64 {
+	if p := Read(v, Subject, r.Topic); p != nil && p.Cluster == r.SourceCluster && p.TopicID == r.SourceTopicID {
+		return p.Offset(r.Partition)
+	}
+	return 0
+}

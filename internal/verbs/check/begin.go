@@ -1,0 +1,72 @@
+package check
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/mirror"
+)
+
+// omitted returns for each partition the share of its offsets that topics.begin_at would leave out, and reports what the
+// key does. It counts the topics that the destination lacks, because the key changes nothing for a copy that has begun.
+func (k *checker) omitted(ctx context.Context, m *config.Mirror, src, dst *side, selected kadm.TopicDetails) map[partkey.Key]float64 {
+	const what = "topics.begin_at"
+	filter, err := mirror.NewTopicFilter(m.Topics.BeginFor, nil)
+	if err != nil || !m.Topics.BeginAt.Late() || dst == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	names := slices.DeleteFunc(selected.Names(), func(name string) bool { return !filter.Match(name) })
+	if len(names) == 0 {
+		k.add(Warn, m.Name, what, "topics.begin_for matches none of the mirror's topics, so all are copied whole")
+		return nil
+	}
+	configs, err := src.adm.DescribeTopicConfigs(ctx, names...)
+	listed := func(l kadm.ListedOffsets, failure error) kadm.ListedOffsets {
+		err = cmp.Or(err, failure)
+		return l
+	}
+	starts, ends := listed(src.adm.ListStartOffsets(ctx, names...)), listed(src.adm.ListCommittedOffsets(ctx, names...))
+	first := ends
+	if at := m.Topics.BeginAt.Time(); !at.IsZero() {
+		first = listed(src.adm.ListOffsetsAfterMilli(ctx, at.UnixMilli(), names...))
+	}
+	here, hereErr := dst.adm.ListTopics(ctx, names...)
+	if err = cmp.Or(err, hereErr); err != nil {
+		k.add(Warn, m.Name, what, "what it leaves out is unknown: %v", err)
+		return nil
+	}
+	var whole []string
+	late, offsets, shares := 0, int64(0), map[partkey.Key]float64{}
+	for _, rc := range configs {
+		switch {
+		case slices.ContainsFunc(rc.Configs, func(c kadm.Config) bool {
+			return c.Key == "cleanup.policy" && strings.Contains(c.MaybeValue(), "compact")
+		}):
+			whole = append(whole, rc.Name)
+		case rc.Err == nil && here[rc.Name].Err != nil:
+			late++
+			for n, o := range first[rc.Name] {
+				start, end := starts[rc.Name][n].Offset, ends[rc.Name][n].Offset
+				if left := min(o.Offset, end-1) - start; start >= 0 && left > 0 {
+					offsets, shares[partkey.Of(rc.Name, n)] = offsets+left, float64(left)/float64(end-start)
+				}
+			}
+		}
+	}
+	if late > 0 {
+		k.add(Warn, m.Name, what, "the copy of %s will lack about %s that the source has", plural.Of(late, "new topic"), plural.Of(offsets, "record"))
+	}
+	if slices.Sort(whole); len(whole) > 0 {
+		k.add(OK, m.Name, what, "it does not apply to %s, such as %s, which would lack keys", plural.Of(len(whole), "compacted topic"), whole[0])
+	}
+	return shares
+}

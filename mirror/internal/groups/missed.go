@@ -1,0 +1,51 @@
+package groups
+
+import (
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
+)
+
+// A copy may begin above the source's log start (topics.begin_at). A group that stands in between gets the copy's start
+// as its offset, and would never read the records up to there. That must not happen unseen.
+
+// missed returns how many offsets the group has yet to read on the source that are not here.
+func (e *entry) missed() int64 {
+	if b := &e.part.bounds; e.src.At >= 0 {
+		return max(min(b.Start-e.src.At, b.Omitted), 0)
+	}
+	return 0
+}
+
+// findMisses returns a trouble if groups stand below the start of partitions that are mirrored. mu is held.
+func (s *Sync) findMisses() []verdict.Trouble {
+	omits := false
+	for p := range s.parts {
+		omits = omits || p.bounds.Omitted > 0 && !p.stopped
+	}
+	if !omits {
+		return nil
+	}
+	sum := skipped{groups: map[string]bool{}, parts: map[partkey.Key]bool{}}
+	for name, g := range s.groups {
+		for i := range g.entries {
+			if e := &g.entries[i]; !e.part.stopped && !e.part.gone && e.missed() > 0 {
+				sum.groups[name], sum.parts[e.part.Key], sum.records = true, true, sum.records+e.missed()
+			}
+		}
+	}
+	if sum.records == 0 {
+		return nil
+	}
+	return []verdict.Trouble{{
+		Kind: verdict.KindGroups, Blocks: true, Title: sum.title(),
+		Cause:   "the copy begins at topics.begin_at, which is beyond where the source has " + sum.names(),
+		Remedy:  "Wait until the consumers have read that far. If a group is no longer used, delete it on the source or list it in groups.exclude.",
+		Command: "lockstep describe --groups",
+	}}
+}
+
+// wouldMiss differs from [groupreport.WouldSkip], which stands for an offset that can be set back.
+func wouldMiss(n int64) string {
+	return "has not read " + plural.Of(n, "record") + " that the copy lacks"
+}

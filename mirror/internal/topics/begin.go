@@ -1,0 +1,202 @@
+package topics
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
+)
+
+// A mirror may begin at the source's end or at a time. The offsets are decided once, by one instance, for the topics that
+// exist when the mirror first selects them. Everything that appears later is copied whole, and so is every topic about
+// which there is a doubt.
+
+// Begin says where a mirror's copies begin.
+type Begin struct {
+	At     time.Time               // zero means at the end
+	Topics *topicrules.TopicFilter // those that it applies to
+}
+
+// beginning is how far this instance knows the decision.
+type beginning struct {
+	seen time.Time // when the ledger first showed a decision for the present selection
+	err  error     // why new topics can't be set up yet
+}
+
+// mayBeginLate reports whether a topic could get a point. A compacted topic would lack keys.
+func (s *Syncer) mayBeginLate(name string, configs topicrules.Configs) bool {
+	return s.o.Begin != nil && !ledger.DrillTopic(name) && s.o.Begin.Topics.Match(name) && configs != nil && !configs.Compacted()
+}
+
+// decideBeginnings returns nil once this instance has all points of the mirror.
+func (s *Syncer) decideBeginnings(ctx context.Context, l *Look) error {
+	if s.o.Begin == nil || s.Deleted() {
+		return nil
+	}
+	view := s.local.View
+	var was, now beginnote.Selection
+	now.Include, now.Exclude = s.o.Filter.Expressions()
+	if n := view.Note(beginnote.SubjectDecided, s.o.Name); n != nil {
+		if err := n.Read(&was); err != nil {
+			return err
+		}
+	}
+	if slices.Equal(was.Include, now.Include) && slices.Equal(was.Exclude, now.Exclude) {
+		if s.begin.seen.IsZero() {
+			s.begin.seen = time.Now()
+		}
+		if !view.FreshAt().After(s.begin.seen) { // the points lie in other ledger partitions
+			return ErrPending
+		}
+		return nil
+	}
+	if s.begin.seen = (time.Time{}); !s.local.Owned.Has(ledger.PartitionFor(s.o.Name, ledger.Partitions)) {
+		return ErrPending
+	}
+	names, err := s.newlySelected(ctx, l, was)
+	if err == nil {
+		err = s.notePoints(ctx, l, names)
+	}
+	if err != nil {
+		return fmt.Errorf("find the offsets for topics.begin_at: %w", err)
+	}
+	if err := s.local.Writer.PutValue(ctx, beginnote.SubjectDecided, s.o.Name, now); err != nil {
+		return err
+	}
+	return ErrPending
+}
+
+// newlySelected returns the topics that get a point.
+func (s *Syncer) newlySelected(ctx context.Context, l *Look, was beginnote.Selection) (names []string, _ error) {
+	before, err := topicrules.NewTopicFilter(was.Include, was.Exclude)
+	if err != nil {
+		return nil, err
+	}
+	view, self := s.local.View, s.local.Instance.ClusterID()
+	returned, failedOver := map[string]bool{}, false
+	if theirs, _ := s.theirs.Followed(); theirs != nil {
+		if err := s.theirs.Await(ctx, theirs, l.Listed); err != nil {
+			return nil, err
+		}
+		theirs.Each(func(e *ledger.Partition) {
+			if r := e.Record; r != nil && r.SourceCluster == self {
+				returned[e.Topic], failedOver = true, failedOver || r.State == epoch.StateStopped && !ledger.DrillTopic(e.Topic)
+			}
+		})
+	}
+	if failedOver { // its new topics hold what clients have written since
+		s.log.Info("topics.begin_at does not apply, because this mirror is the way back after a failover")
+		return nil, nil
+	}
+	for _, name := range sortedKeys(l.Found) {
+		t := l.Found[name]
+		if p := beginnote.Read(view, beginnote.Subject, name); p != nil && p.Cluster == l.Cluster && p.TopicID == ledger.ID(t.ID) {
+			continue // an earlier try has got this far
+		}
+		if t.Err == nil && s.mayBeginLate(name, l.Configs[name]) && !before.Match(name) && !view.Topic(name) && !returned[name] && !l.Bare[name] {
+			names = append(names, name)
+		}
+	}
+	return names, nil
+}
+
+// notePoints asks the source where the copies of some topics begin, and stores that.
+//
+// A point lies below the last stable offset, so a transaction that is open is copied whole. It lies at least one offset
+// below, because a log without any leader epoch could not prove to a failback that it continues the source's.
+func (s *Syncer) notePoints(ctx context.Context, l *Look, names []string) error {
+	if len(names) == 0 {
+		return nil
+	}
+	var err error
+	listed := func(all kadm.ListedOffsets, failure error) kadm.ListedOffsets {
+		err = cmp.Or(err, failure)
+		return all
+	}
+	starts, stable := listed(s.src.ListStartOffsets(ctx, names...)), listed(s.src.ListCommittedOffsets(ctx, names...))
+	first := stable
+	if at := s.o.Begin.At; !at.IsZero() {
+		first = listed(s.src.ListOffsetsAfterMilli(ctx, at.UnixMilli(), names...))
+	}
+	var notes []*ledger.Note
+	for _, name := range names {
+		p := beginnote.Point{Cluster: l.Cluster, TopicID: ledger.ID(l.Found[name].ID), Offsets: make([]int64, len(l.Found[name].Partitions))}
+		for i := range p.Offsets {
+			of := func(all kadm.ListedOffsets) int64 {
+				o, ok := all.Lookup(name, int32(i))
+				if err == nil && (!ok || o.Err != nil || o.Offset < 0) {
+					err = fmt.Errorf("%s: %w", partkey.Of(name, int32(i)), cmp.Or(o.Err, error(kerr.OffsetNotAvailable)))
+				}
+				return o.Offset
+			}
+			if at := min(of(first), of(stable)-1); at > of(starts) {
+				p.Offsets[i] = at
+			}
+		}
+		if err != nil {
+			return err
+		}
+		if !slices.ContainsFunc(p.Offsets, func(at int64) bool { return at > 0 }) {
+			continue
+		}
+		n, err := ledger.NewNote(beginnote.Subject, name, p)
+		if err != nil {
+			return err
+		}
+		notes = append(notes, n)
+	}
+	if err := s.local.Writer.PutNotes(ctx, notes...); err != nil {
+		return err
+	}
+	s.log.Info("topics.begin_at leaves out the older records of topics", "topics", len(notes))
+	return nil
+}
+
+// placeBeginning has the ledger say where a topic's logs begin, before a partition is cut or copied.
+func (s *Syncer) placeBeginning(ctx context.Context, t *Topic, began bool) error {
+	name, view := t.Source.Topic, s.local.View
+	if !began && len(t.taken) == 0 && s.begin.err != nil && s.mayBeginLate(name, t.Configs) {
+		return s.begin.err
+	}
+	// A failback must know where the source's copy has begun, or it would take that for a deletion and follow it.
+	returns := t.taken != nil
+	view.EachOf(name, func(e *ledger.Partition) {
+		returns = returns || e.Record != nil && e.Record.State.Active() && !Bound(e)
+	})
+	theirs, _ := s.theirs.Followed()
+	if !returns || theirs == nil {
+		return nil
+	}
+	if err := s.theirs.Await(ctx, theirs, time.Time{}); err != nil {
+		return err
+	}
+	p := beginnote.Read(theirs, beginnote.Subject, name)
+	if p == nil || p.Cluster != s.local.Instance.ClusterID() || reflect.DeepEqual(p, beginnote.Read(view, beginnote.SubjectThere, name)) {
+		return nil
+	}
+	return s.local.Writer.PutValue(ctx, beginnote.SubjectThere, name, p)
+}
+
+// lacksKeys warns of a topic that has become compacted after its copy has left out records.
+func (s *Syncer) lacksKeys(t *Topic) (warnings []string) {
+	if !t.Configs.Compacted() || s.local.View.Note(beginnote.Subject, t.Source.Topic) == nil {
+		return nil
+	}
+	s.local.View.EachOf(t.Source.Topic, func(e *ledger.Partition) {
+		if warnings == nil && Bound(e) && e.Log.Start > 0 && e.Log.Start == beginnote.Of(s.local.View, e.Record) {
+			warnings = []string{`the topic is compacted now, and its copy lacks the keys that were last written before topics.begin_at: see "Start a topic anew" in docs/troubleshooting.md`}
+		}
+	})
+	return warnings
+}

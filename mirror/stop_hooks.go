@@ -1,0 +1,147 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
+	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/catchup"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
+)
+
+// This file connects internal/stops to the manager and its mirrors.
+
+type noteProducers = stops.NoteProducers
+
+func (m *Manager) addToStops(s *source) {
+	m.stops.Add(stops.Mirror{
+		Name: s.o.Name, Refresh: s.o.Refresh, WatchAfterStop: s.o.WatchAfterStop, Client: s.client,
+		Source: stopsHost{s}, Topics: s.topics, Host: stopsHost{s},
+	})
+}
+
+// stopsHost implements [stops.Source] and [stops.Host].
+type stopsHost struct{ s *source }
+
+func (h stopsHost) Ends(ctx context.Context, recs []*ledger.Record, wait stops.Patience) *stops.Ends {
+	return h.s.askHigh(ctx, recs, wait)
+}
+
+func (h stopsHost) Metadata(ctx context.Context, knock time.Duration) (*kmsg.MetadataResponse, error) {
+	return h.s.metadataNow(ctx, nil, knock)
+}
+
+func (h stopsHost) Ledger(ctx context.Context, since time.Time) (*ledger.View, map[string]bool, error) {
+	view, bare, err := h.s.sourceView(ctx, since)
+	if err == nil && view != nil {
+		err = h.s.readSince(ctx, view, since)
+	}
+	return view, bare, err
+}
+
+func (h stopsHost) Away() bool {
+	since, _ := h.s.reach.away()
+	return !since.IsZero()
+}
+
+func (h stopsHost) Failed(err error)                     { h.s.reached(err) }
+func (h stopsHost) Pool() *conns.Pool                    { return h.s.engine.src }
+func (h stopsHost) CarryACLs(ctx context.Context) error  { return h.s.carryACLs(ctx) }
+func (h stopsHost) CompareRetention(ctx context.Context) { h.s.refreshRetention(ctx) }
+
+func (h stopsHost) Partition(topic string, partition int32) stops.Partition {
+	if p := h.s.engine.Partition(topic, partition); p != nil {
+		return stopsPartition{p}
+	}
+	return nil
+}
+
+func (h stopsHost) Partitions() []stops.Partition {
+	all := h.s.engine.all()
+	out := make([]stops.Partition, len(all))
+	for i, p := range all {
+		out[i] = stopsPartition{p}
+	}
+	return out
+}
+
+func (h stopsHost) Recompacts() bool {
+	for k, w := range h.s.wanted() {
+		if p := h.s.engine.Partition(k.Topic, k.Partition); p != nil && !w.fits(p) {
+			h.s.wake.Wake()
+			return true
+		}
+	}
+	return false
+}
+
+func (h stopsHost) Trimmed() map[string]bool {
+	trimmed := map[string]bool{}
+	for _, w := range h.s.m.Warnings() {
+		trimmed[w.Topic] = trimmed[w.Topic] || w.Kind == "retention"
+	}
+	return trimmed
+}
+
+// stopsPartition implements [stops.Partition].
+type stopsPartition struct{ p *Partition }
+
+func (h stopsPartition) Key() partkey.Key                   { return partkey.Of(h.p.topic, h.p.partition) }
+func (h stopsPartition) HeldStop() *ledger.Command          { return h.p.heldStop() }
+func (h stopsPartition) Hurry()                             { h.p.pipe.Hurry() }
+func (h stopsPartition) Heard(e *stops.Ends)                { h.p.heard(e) }
+func (h stopsPartition) Sight(refused string) catchup.Sight { return h.p.sight(refused) }
+func (h stopsPartition) Decide(v stops.Verdict)             { h.p.decide(v) }
+
+func (h stopsPartition) Producers() (*ledger.Record, *producers.Table, int64) {
+	return h.p.producerTable()
+}
+
+// aclWait is how long a stop waits for the instance that keeps the ACLs.
+const aclWait = 10 * time.Second
+
+// aclPoll is the first pause between two comparisons meanwhile.
+const aclPoll = 25 * time.Millisecond
+
+// carryACLs has the ACLs synced if they differ. Only their owner may change them, so it is asked through the ledger.
+func (s *source) carryACLs(ctx context.Context) error {
+	if !s.o.ACLs.Enabled || s.o.ACLs.DryRun || s.topics.Deleted() {
+		return nil
+	}
+	var asked time.Time
+	for pauses := backoff.New(aclPoll, time.Second); ; {
+		p, d, err := s.planACLs(ctx)
+		switch {
+		case errors.Is(err, kerr.SecurityDisabled): // no attempt could do better, and the log says so at each sync
+			return nil
+		case err != nil:
+			return err
+		case d.SourceError != "":
+			return errors.New(d.SourceError)
+		}
+		// Rules that are held back count as carried once the ledger has them.
+		memory, err := s.m.opts.View.ACLs(s.o.Name)
+		if err != nil || p.Settled(memory) {
+			return err
+		}
+		if asked.IsZero() {
+			asked = time.Now()
+			if err := s.m.opts.Writer.PutValue(ctx, confignote.SubjectACLs, s.o.Name, asked); err != nil {
+				return err
+			}
+		}
+		if time.Since(asked) > aclWait || !pauses.Sleep(ctx) {
+			return fmt.Errorf("they were not in step within %v; `lockstep acls` lists the differences", aclWait)
+		}
+	}
+}
