@@ -56,11 +56,11 @@ func (p *stopping) stopRebuild(ctx context.Context, st *epoch.Stop, step epoch.S
 		if err != nil {
 			return fault.New(fault.Ledger, "%w", err)
 		}
-		p.slog.Warn("the stop must first copy the compacted partition", "why", step.Why)
+		p.slog.Warn("the failover must first copy the compacted partition", "why", step.Why)
 		b, _, err = p.besideAt(ctx, c, b, epoch.ShadowStart{
 			From: from, Keep: step.Keep, Local: true, Target: b.Log.Open().VStart, PEnd: ph.End, PEpoch: dst.Epoch,
 		}, dst, ph)
-		p.slog.Warn("compaction may have removed values in favour of records that are now dead: they stay missing until the mirror is started again")
+		p.slog.Warn("compaction may have removed values in favour of records that are now hidden: they stay missing until a failback")
 		return err
 	})
 	if err != nil {
@@ -215,7 +215,7 @@ func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
 		}
 		base := b.BaseOffset()
 		if b, err = x.latest.thin(rec, b); err != nil {
-			return fault.New(fault.Destination, "the destination's batch at virtual offset %d can't be read: %w", base, err)
+			return fault.New(fault.Destination, "the destination's batch with offset %d can't be read: %w", base, err)
 		}
 		stop := chunks.Walk(&x.st, -1, b, nil, func(c chunks.Chunk) { err = x.append(ctx, c, open, gen, rec) })
 		return cmp.Or(err, uncopied(stop))
@@ -236,7 +236,7 @@ func (x *localCopy) append(ctx context.Context, c chunks.Chunk, open bool, gen i
 	var err error
 	if c.Slow {
 		if raw, err = rec.Densify(raw, raw.LogAppendTime()); err != nil {
-			return fault.New(fault.Destination, "the destination's batch at virtual offset %d can't be re-encoded: %w", c.Base, err)
+			return fault.New(fault.Destination, "the destination's batch with offset %d can't be re-encoded: %w", c.Base, err)
 		}
 	}
 	c.Stamp.Gen = gen
@@ -245,7 +245,7 @@ func (x *localCopy) append(ctx context.Context, c chunks.Chunk, open bool, gen i
 		c.Stamp.Flags |= epoch.FlagOpen
 	}
 	if err := raw.WriteStamp(c.Stamp); err != nil {
-		return fault.New(fault.Destination, "the destination's batch at virtual offset %d can't be stamped: %w", c.Base, err)
+		return fault.New(fault.Destination, "the destination's batch with offset %d can't be prepared for the destination: %w", c.Base, err)
 	}
 	base, err := produce.One(ctx, x.c, x.dst, x.p.topic, x.p.partition, raw, x.p.eng.Tuning.ProduceTimeout)
 	if err != nil {

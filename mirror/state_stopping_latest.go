@@ -17,7 +17,7 @@ import (
 // holdForCopy suspends compaction. unheld reports that the copy can't rely on that.
 func (p *Partition) holdForCopy(ctx context.Context) (unheld bool, err error) {
 	if err = p.tryHold(ctx); errors.Is(err, errNoHold) || errors.Is(err, errHoldContested) {
-		p.slog.Warn("the stop copies only the latest record of each key, because the cleaner may run meanwhile", "why", err)
+		p.slog.Warn("the failover copies only the latest record of each key, because the cleaner may run meanwhile", "why", err)
 		return true, nil
 	}
 	return false, err
@@ -41,7 +41,7 @@ func (x *localCopy) outrunCleaner(ctx context.Context) (err error) {
 			x.latest[keyDigest(r.Key)] = b.BaseOffset() + int64(r.OffsetDelta)
 			return true
 		}); err != nil {
-			return fault.New(fault.Destination, "the destination's batch at virtual offset %d can't be read: %w", b.BaseOffset(), err)
+			return fault.New(fault.Destination, "the destination's batch with offset %d can't be read: %w", b.BaseOffset(), err)
 		}
 		return nil
 	})

@@ -187,7 +187,7 @@ var (
 	descAge    = prometheus.NewDesc("lockstep_groups_sync_age_seconds", "Time since the newest whole sync of group offsets.", []string{"mirror"}, nil)
 	descDenied = prometheus.NewDesc("lockstep_groups_source_denied", "1 while the source's user may not describe groups that should be carried over.", []string{"mirror"}, nil)
 	descHeld   = prometheus.NewDesc("lockstep_groups_held_seconds", "How long the oldest group offsets have waited for partitions to catch up.", []string{"mirror"}, nil)
-	descOwed   = prometheus.NewDesc("lockstep_groups_owed", "Groups whose last offsets from the source are still to be written after a stop.", []string{"mirror"}, nil)
+	descOwed   = prometheus.NewDesc("lockstep_groups_owed", "Groups whose last offsets from the source are still to be written after a failover.", []string{"mirror"}, nil)
 	descFeed   = prometheus.NewDesc("lockstep_groups_following", "1 while the source's offsets topic is followed, 0 while groups are polled.", []string{"mirror"}, nil)
 )
 

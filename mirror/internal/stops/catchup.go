@@ -226,7 +226,7 @@ func (c *catchUp) release(held map[Partition]int64, ends *Ends) {
 		p.Decide(v)
 	}
 	if len(ends.Silent) > 0 {
-		c.s.log.Warn("stopping without catching up: the source does not answer", "partitions", len(held), "unanswered", len(ends.Silent))
+		c.s.log.Warn("failing over without catching up: the source does not answer", "partitions", len(held), "unanswered", len(ends.Silent))
 	}
 }
 

@@ -48,14 +48,14 @@ func (c *catchUp) carry(ctx context.Context) {
 		if ctx.Err() != nil || len(missed.Topics) == 0 && missed.ACLs == "" {
 			return
 		}
-		c.s.log.Warn("a stop could not take over all of the source's configs and ACLs", "topics", missed.Topics, "acls", missed.ACLs)
+		c.s.log.Warn("a failover could not take over all of the source's configs and ACLs", "topics", missed.Topics, "acls", missed.ACLs)
 		for _, topic := range slices.Sorted(maps.Keys(missed.Topics))[min(len(missed.Topics), maxMissed):] {
 			delete(missed.Topics, topic) // the note must fit into the ledger
 		}
 		ctx, cancel := context.WithTimeout(ctx, fault.PauseMax)
 		defer cancel()
 		if err := c.s.co.Writer.PutValue(ctx, confignote.SubjectFence, c.s.Name, missed); err != nil {
-			c.s.log.Warn("the stop's report will not name those configs and ACLs", "err", err)
+			c.s.log.Warn("the failover's report will not name those configs and ACLs", "err", err)
 		}
 	})
 }

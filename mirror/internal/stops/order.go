@@ -79,7 +79,7 @@ func (co *Coordinator) dropNotes(ctx context.Context, notes ...*ledger.Note) {
 	ctx, cancel := context.WithTimeout(ctx, fault.PauseMax)
 	defer cancel()
 	if err := co.Writer.PutNotes(ctx, notes...); err != nil {
-		co.Logger.Debug("the notes of a finished stop were not deleted", "err", err)
+		co.Logger.Debug("the notes of a finished failover were not deleted", "err", err)
 	}
 }
 
@@ -89,7 +89,7 @@ func (co *Coordinator) answerOrder(ctx context.Context, id string, o *ledger.Sto
 	defer cancel()
 	w := &orderWork{co: co, s: co.mirror(o.Mirror), id: id, order: o, answer: a}
 	if err := w.run(ctx); err != nil && !errors.Is(err, errOrderReplaced) && ctx.Err() == nil {
-		co.Logger.Warn("a stop could not take in the source's new topics, and tries again", "mirror", o.Mirror, "err", err)
+		co.Logger.Warn("a failover could not take in the source's new topics, and tries again", "mirror", o.Mirror, "err", err)
 		backoff.Sleep(ctx, time.Second)
 	}
 }

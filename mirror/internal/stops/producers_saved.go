@@ -92,7 +92,7 @@ func (v *tableSaver) save(ctx context.Context, due []Partition) map[Partition]in
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), saveProducersWait)
 	defer cancel()
 	if err := v.co.Writer.PutNotes(ctx, notes...); err != nil {
-		v.co.Logger.Info("the source's producers were not saved: the next owner may not recognise batches that are sent again", "err", err)
+		v.co.Logger.Info("the source's producers were not saved: the next instance may not recognise batches that are sent again", "err", err)
 		return nil
 	}
 	return done

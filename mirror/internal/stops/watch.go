@@ -33,7 +33,7 @@ func (s *Mirror) watchStopped(ctx context.Context) {
 	for s.WatchAfterStop > 0 && ctx.Err() == nil {
 		backoff.Sleep(ctx, min(watchEvery, s.Refresh))
 		if err := w.look(ctx); err != nil && ctx.Err() == nil {
-			s.log.Warn("writes to the source after the stop could not be counted", "err", err)
+			s.log.Warn("writes to the source after the failover could not be counted", "err", err)
 		}
 	}
 }
@@ -127,7 +127,7 @@ func (w *lateWatch) log(recs []*ledger.Record, moved map[*ledger.Record]latenote
 	for r := range moved {
 		if offsets[r.Topic] > 0 && time.Since(w.logged[r.Topic]) >= lateLogGap {
 			w.logged[r.Topic] = time.Now()
-			w.s.log.Warn("the source was written to after the stop, and those records are not here: move its producers",
+			w.s.log.Warn("the source was written to after the failover, and those records are not here: move its producers",
 				"topic", r.Topic, "offsets", offsets[r.Topic], "see", "lockstep late list --topic "+r.Topic)
 		}
 	}
