@@ -3,9 +3,11 @@ package mirror
 import (
 	"context"
 	"errors"
+	"flag"
 	"io"
 	"log/slog"
 	"os"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -26,7 +28,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-func TestMain(m *testing.M) { leaktest.Main(m) }
+// Most tests wait for leases and timers, and need little CPU. So those that call t.Parallel run more at a time than the
+// machine may have cores, unless -parallel says otherwise. Tests that depend on round-trip times must not call it.
+func TestMain(m *testing.M) {
+	if err := flag.Set("test.parallel", strconv.Itoa(max(6, runtime.GOMAXPROCS(0)))); err != nil {
+		panic(err)
+	}
+	leaktest.Main(m)
+}
 
 // fakeStore is a ledger in memory.
 type fakeStore struct {

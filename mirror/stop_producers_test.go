@@ -26,6 +26,7 @@ func (x *managed) reaches(t *testing.T, topic string, state epoch.State) *ledger
 
 // The source dies, Lockstep is restarted, and only then is the mirror stopped.
 func TestW3ProducersOutliveTheirOwner(t *testing.T) {
+	t.Parallel()
 	src, dst := fakeCluster(t, kfake.SeedTopics(1, "t")), fakeCluster(t)
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
 	r := &kgo.Record{Topic: "t"}
@@ -53,6 +54,7 @@ func TestW3ProducersOutliveTheirOwner(t *testing.T) {
 }
 
 func TestW2OnlyNewTopicsGetTheSourcesID(t *testing.T) {
+	t.Parallel()
 	src, dst := fakeCluster(t, kfake.SeedTopics(1, "new", "existing")), fakeCluster(t, kfake.SeedTopics(1, "existing"))
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
 	x := startManaged(t, src, dst, ".*")

@@ -139,6 +139,7 @@ func (r *configRig) answerAlter(code int16, keys ...string) {
 }
 
 func TestAPlannedStopCarriesConfigsAndACLs(t *testing.T) {
+	t.Parallel()
 	r := newConfigRig(t, 1, 1, "retention.ms=3600000", "segment.ms=5000000")
 	old, fresh := topicRule("t", "old", "READ"), topicRule("t", "new", "READ")
 	require.NoError(t, acls.Create(t.Context(), r.from, []ledger.ACL{old}))
@@ -184,6 +185,7 @@ func TestConfigsAfterALostSource(t *testing.T) {
 }
 
 func TestAStartSetsMirroringsConfigsBeforeItWrites(t *testing.T) {
+	t.Parallel()
 	r := newConfigRig(t, 1, 1, "message.timestamp.type=LogAppendTime").start()
 	r.write(1)
 	require.Empty(t, r.stop(true))
@@ -216,6 +218,7 @@ func TestAStartSetsMirroringsConfigsBeforeItWrites(t *testing.T) {
 }
 
 func TestConfigsAndACLsThatAreTakenBack(t *testing.T) {
+	t.Parallel()
 	r := newConfigRig(t, 1, 1, "retention.ms=-1")
 	rule := []ledger.ACL{topicRule("t", "a", "READ")}
 	require.NoError(t, acls.Create(t.Context(), r.from, rule))
@@ -265,6 +268,7 @@ func TestABatchWithTheDestinationsTimeDoesNotCount(t *testing.T) {
 }
 
 func TestReplicasFollowTheSource(t *testing.T) {
+	t.Parallel()
 	for name, x := range map[string]struct {
 		brokers, key, want int
 		inSync, warns      string
@@ -294,6 +298,7 @@ func TestReplicasFollowTheSource(t *testing.T) {
 }
 
 func TestDeletedRecordsLeaveTheDisk(t *testing.T) {
+	t.Parallel()
 	r := newConfigRig(t, 1, 1, "retention.ms=-1")
 	var refuse atomic.Bool
 	r.dst.ControlKey(int16(kmsg.DeleteRecords), func(q kmsg.Request) (kmsg.Response, error, bool) {
@@ -334,6 +339,7 @@ func TestDeletedRecordsLeaveTheDisk(t *testing.T) {
 }
 
 func TestTheCleanerIsHeldAnotherWay(t *testing.T) {
+	t.Parallel()
 	const ratio, lag = "min.cleanable.dirty.ratio", "min.compaction.lag.ms"
 	for name, x := range map[string]struct {
 		code int16
