@@ -206,7 +206,8 @@ func (p *Partition) refill() groups.Refill {
 	return groups.Refill{}
 }
 
-// groupReach returns how far each partition of the mirror is (R9).
+// groupReach returns how far each partition of the mirror is. Group offsets wait for that, so that no group runs ahead
+// of its own output (R9).
 func (s *source) groupReach() map[partkey.Key]groups.Reach {
 	out, mine := map[partkey.Key]groups.Reach{}, s.m.owned.Mine()
 	selected, fenced := map[string]bool{}, s.behindFence()

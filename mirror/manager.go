@@ -36,7 +36,7 @@ type MirrorOptions struct {
 	Filter            *TopicFilter
 	ReplicationFactor int           // 0: the source's, or the destination's default if that is higher
 	Configs           ConfigFilter  // which topic configs follow the source
-	MinCompactionLag  time.Duration // hazard H1
+	MinCompactionLag  time.Duration // gives a rebuild time before the cleaner can prefer a dead record (H1)
 	Refresh           time.Duration // of topics and configs
 	ACLs              ACLOptions
 	Groups            *GroupOptions // nil: group offsets are not synced
@@ -319,7 +319,8 @@ func (m *Manager) Run(ctx context.Context) error {
 	return err
 }
 
-// checkpointEvery is below the 10 s of hazard M22.
+// checkpointEvery keeps checkpoints younger than 10 s. Only they tell the position once retention has emptied a log
+// (M22).
 const checkpointEvery = 5 * time.Second
 
 func (m *Manager) checkpoints(ctx context.Context) error {

@@ -136,8 +136,8 @@ func (p *aligning) askAhead(ctx context.Context, al *epoch.Alignment, src conns.
 	p.mu.Unlock()
 }
 
-// away finds out for how long this log has not followed the source (M26). It uses the local checkpoint, and the time at
-// which the source stopped mirroring from here.
+// away finds out for how long this log has not followed the source, because it may have missed tombstones meanwhile
+// (M26). It uses the local checkpoint, and the time at which the source stopped mirroring from here.
 func (p *aligning) away(al *epoch.Alignment, rec *ledger.Record) {
 	if cp := p.usable(rec); cp != nil && !cp.CaughtUp.IsZero() {
 		al.Away = max(time.Since(cp.CaughtUp).Milliseconds(), 0)

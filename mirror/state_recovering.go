@@ -291,7 +291,7 @@ func (p *recovering) continued(ctx context.Context, c *kconn.Conn, r *regen, l *
 		return nil, t, fault.New(fault.Ledger, "%w", err)
 	}
 	n = n.WithLiveEnd(t.P)
-	vs := n.Open().VStart // at most cut, and lower where H5 requires it
+	vs := n.Open().VStart // at most cut, and no higher than any span that the cut removes (H5)
 	if r.truncated && vs < n.Start {
 		c := *n
 		c.Start = vs

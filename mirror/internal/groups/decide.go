@@ -83,7 +83,7 @@ type Bounds struct {
 // mirrored again at the same offsets, so groups inside it keep theirs (R7).
 type Refill struct{ From, To int64 }
 
-// Rebuild is the newest switch to a rebuilt log (H15). Offsets below At kept their
+// Rebuild is the newest switch to a compacted log that was written once more (H15). Offsets below At kept their
 // records, and Gen was the open generation then.
 type Rebuild struct {
 	Done bool
@@ -261,7 +261,8 @@ func (b *Bounds) here(src, to, dst Offset, cut int64) here {
 	return ahead
 }
 
-// place is where the source's group continues: at to, unless only the end that is known here has lowered that (M23).
+// place is where the source's group continues: at to, unless only the end that is known here has lowered that. Such an
+// end may be out of date (M23).
 func (b *Bounds) place(src, to Offset) int64 {
 	if to.At >= b.End && !b.Exact {
 		return max(src.At, to.At)
@@ -278,8 +279,8 @@ func (b *Bounds) skips(src, dst Offset) int64 {
 	return max(dst.At-b.place(src, to), 0)
 }
 
-// cutDown is where a commit above a cut goes when the source has none: to the
-// cut (H13).
+// cutDown is where a commit above a cut goes when the source has none: to the cut, so that the group skips none of the
+// records that replace the lost ones (H13).
 func (b *Bounds) cutDown(c Offset, cut int64) Offset {
 	v, ok := b.valid(c)
 	if !ok || c.Epoch < 0 {
