@@ -31,7 +31,7 @@ import (
 // Most tests wait for leases and timers, and need little CPU. So those that call t.Parallel run more at a time than the
 // machine may have cores, unless -parallel says otherwise. Tests that depend on round-trip times must not call it.
 func TestMain(m *testing.M) {
-	if err := flag.Set("test.parallel", strconv.Itoa(max(6, runtime.GOMAXPROCS(0)))); err != nil {
+	if err := flag.Set("test.parallel", strconv.Itoa(max(10, runtime.GOMAXPROCS(0)))); err != nil {
 		panic(err)
 	}
 	leaktest.Main(m)
