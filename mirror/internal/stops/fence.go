@@ -14,7 +14,7 @@ import (
 
 // A planned stop takes over the configs and ACLs that the source has at its end. It compares them with what the last
 // syncs applied, and only a difference costs another sync. That happens while the partitions are still mirrored,
-// because a topic that has become compacted must first prepare its logs (H1).
+// because a topic that has become compacted must first write its live records again behind any dead ones (H1).
 
 // fenceLimit bounds the comparison and the syncs that follow it.
 const fenceLimit = 30 * time.Second
