@@ -94,7 +94,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} can't read the ledger"
-          description: Clients of mirrored topics get retriable errors from this instance until it has read __mirror_state to its end again. Other topics are served.
+          description: Clients of mirrored topics get retriable errors from this instance until it has read the ledger to its end again. Other topics are served.
           runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/troubleshooting.md#readyz-is-red
       - alert: LockstepSharesWithoutOwner
         expr: sum by (job) (lockstep_ledger_partitions_owned{job="lockstep"}) < 50 and on (job) count by (job) (lockstep_mirror_source_up{job="lockstep"}) > 0

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
@@ -97,7 +98,7 @@ func (s *source) readSince(ctx context.Context, v *ledger.View, since time.Time)
 			return fmt.Errorf("the source's ledger can't be followed: %w", errors.Join(err, errors.New("it ended")))
 		case <-time.After(20 * time.Millisecond):
 		case <-ctx.Done():
-			return fmt.Errorf("the source's ledger (topic %s there) could not be read to its end within %v: grant Read and Describe on it", ledger.Topic, ledgerWait)
+			return fmt.Errorf("the source's ledger (topic %s there) could not be read to its end within %v: grant Read and Describe on it", v.Name(), ledgerWait)
 		}
 	}
 }
@@ -207,9 +208,13 @@ func (s *source) endpoint(ctx context.Context, before []string) (e endpoint, err
 		dialling.Go(func() { conn, _ = s.o.Source.Dialer.Dial(dctx, addr) })
 	}
 	var c *Cluster
+	var md *kmsg.MetadataResponse
 	err = answered(ctx, s.client, func(ctx context.Context) (err error) {
-		c, err = metadata(ctx, s.client, []string{ledger.Topic})
-		return err
+		if md, err = askMetadata(ctx, s.client, ledger.Names()); err != nil {
+			return fmt.Errorf("metadata: %w", err)
+		}
+		c = clusterOf(md)
+		return nil
 	})
 	if err == nil && len(c.Brokers) == 0 {
 		err = errors.New("it lists no broker")
@@ -236,11 +241,11 @@ func (s *source) endpoint(ctx context.Context, before []string) (e endpoint, err
 		return endpoint{addrs: e.addrs}, fmt.Errorf("reach the source: %w", err)
 	}
 	e.bare = map[string]bool{}
-	err = c.Unsure[ledger.Topic]
+	name, err := ledger.NameIn(ctx, s.client, md)
 	switch {
 	case err != nil: // unreadable is not absent (hazard M5)
-		return e, fmt.Errorf("look for a ledger on the source (needs Describe and Read on topic %s there, to tell mirrors from topics): %w", ledger.Topic, err)
-	case e.proxied || c.Topics[ledger.Topic] == nil:
+		return e, fmt.Errorf("look for a ledger on the source (needs Describe and Read on the topics %s and %s there, to tell mirrors from topics): %w", ledger.Topic, ledger.FormerTopic, err)
+	case e.proxied || name == "":
 		return e, nil
 	}
 	e.there = true
@@ -252,7 +257,7 @@ func (s *source) endpoint(ctx context.Context, before []string) (e endpoint, err
 func ledgerTopics(ctx context.Context, client []kgo.Opt, log *slog.Logger) (map[string]bool, error) {
 	v, err := ledger.ReadOnce(ctx, ledger.ViewOptions{Client: client, Logger: log})
 	if err != nil {
-		return nil, fmt.Errorf("the source has a ledger (%s) that can't be read, so it can't be told which of its topics are mirrors: %w", ledger.Topic, err)
+		return nil, fmt.Errorf("the source has a ledger that can't be read, so it can't be told which of its topics are mirrors: %w", err)
 	}
 	return v.Topics(), nil
 }

@@ -44,6 +44,9 @@ func (s *source) look(ctx context.Context) (*topics.Look, error) {
 		listed := topicadmin.DetailsOf(all)
 		s.noteIdleIncludes(listed)
 		_, listsLedger = listed[ledger.Topic]
+		if former, ok := listed[ledger.FormerTopic]; ok && !former.IsInternal {
+			listsLedger = true
+		}
 		if all.ClusterID != nil {
 			l.Cluster = *all.ClusterID
 		}

@@ -13,7 +13,6 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
@@ -24,8 +23,8 @@ import (
 )
 
 func ledgerCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "ledger", Short: "Save the ledger, or bring a lost one back"}
-	cmd.AddCommand(ledgerExportCommand(), ledgerImportCommand(), ledgerRebuildCommand())
+	cmd := &cobra.Command{Use: "ledger", Short: "Save the ledger, bring a lost one back, or rename it"}
+	cmd.AddCommand(ledgerExportCommand(), ledgerImportCommand(), ledgerRebuildCommand(), ledgerMoveCommand())
 	return cmd
 }
 
@@ -73,12 +72,12 @@ Exit codes: 0 done, 1 failed, 2 wrong usage.`,
 // ledgerEntries returns the entries of the brokers' ledger, or those that an instance remembers if that one is lost.
 func (t *target) ledgerEntries(cmd *cobra.Command, cl *kgo.Client, dest []kgo.Opt) (entries []ledger.Entry, remembered bool, err error) {
 	ctx := cmd.Context()
-	topics, err := kadm.NewClient(cl).ListTopics(ctx, ledger.Topic)
+	name, err := ledger.Locate(ctx, cl)
 	if err != nil {
 		return nil, false, fmt.Errorf("look up the destination's ledger: %w", err)
 	}
 	var unreadable []string
-	lost := errors.Is(topics[ledger.Topic].Err, kerr.UnknownTopicOrPartition)
+	lost := name == ""
 	if !lost {
 		if err := withView(ctx, dest, func(v *ledger.View) (err error) {
 			for _, p := range v.All() {

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,7 +49,7 @@ type replacedError struct {
 
 func (e *replacedError) Error() string {
 	if e.onlyLedger {
-		return "the ledger's topic was deleted and created again"
+		return "the ledger's topic was replaced"
 	}
 	how := fmt.Sprintf("its id was %s and is %s", e.was.cluster, e.now.cluster)
 	if e.was.cluster == e.now.cluster {
@@ -75,6 +76,9 @@ func (a *app) watchDestination(ctx context.Context) error {
 		case now == known:
 			looks = 0
 			topics.follow(a.view)
+		case now.cluster == known.cluster && now.hasLedger && a.view.Moved():
+			a.log.Info("starting over, because the ledger has moved", "to", ledger.Topic)
+			return &replacedError{was: known, now: now, at: time.Now(), onlyLedger: true}
 		case now.cluster == known.cluster && a.mirrorTopicRemains(ctx, now, topics.ids):
 			if looks = 0; now.hasLedger && a.view.Gone() {
 				a.log.Error("starting over, because the ledger's topic was deleted and created again")
@@ -96,7 +100,11 @@ func (a *app) watchDestination(ctx context.Context) error {
 }
 
 func (a *app) identify(ctx context.Context) (identity, error) {
-	md, err := a.metadata(ctx, ledger.Topic)
+	name, err := a.ledgerName(ctx)
+	if err != nil {
+		return identity{}, err
+	}
+	md, err := a.metadata(ctx, name)
 	if err != nil {
 		return identity{}, err
 	}
@@ -111,18 +119,29 @@ func (a *app) identify(ctx context.Context) (identity, error) {
 	return id, nil
 }
 
+// ledgerName returns the name of the destination's ledger, which the view may not know yet or any more.
+func (a *app) ledgerName(ctx context.Context) (string, error) {
+	if a.view.Fresh() && !a.view.Gone() {
+		return a.view.Name(), nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, destinationTimeout)
+	defer cancel()
+	name, err := ledger.Locate(ctx, a.client)
+	return cmp.Or(name, a.view.Name()), err
+}
+
 // mirrorTopicRemains reports whether the cluster may still have one of the known
 // mirror topics. Then only the ledger was lost, and Lockstep must not forget what
 // it knows: it would show that topic's physical offsets to clients.
 func (a *app) mirrorTopicRemains(ctx context.Context, now identity, ids map[string]ledger.ID) bool {
-	md, err := a.metadata(ctx, append(slices.Collect(maps.Keys(a.view.Topics())), ledger.Topic)...)
+	md, err := a.metadata(ctx, append(slices.Collect(maps.Keys(a.view.Topics())), a.view.Name())...)
 	return err != nil || slices.ContainsFunc(md.Topics, func(t kmsg.MetadataResponseTopic) bool {
 		switch {
 		case t.ErrorCode == kerr.UnknownTopicOrPartition.Code:
 			return false
 		case t.ErrorCode != 0 || t.Topic == nil:
 			return true
-		case *t.Topic == ledger.Topic:
+		case *t.Topic == a.view.Name():
 			return false
 		}
 		was, ok := ids[*t.Topic]

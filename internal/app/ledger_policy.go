@@ -18,6 +18,7 @@ import (
 type ledgerPolicy struct{ found atomic.Pointer[wrongPolicy] }
 
 type wrongPolicy struct {
+	topic      string
 	has, needs []string // as key=value
 	at         time.Time
 	// err says why the configs were not set back. It is nil if they were.
@@ -31,11 +32,15 @@ var errTrimmed = errors.New("the destination has already deleted entries")
 func (a *app) tendPolicy(ctx context.Context) *wrongPolicy {
 	ctx, cancel := context.WithTimeout(ctx, destinationTimeout)
 	defer cancel()
-	described, err := a.adm.DescribeTopicConfigs(ctx, ledger.Topic)
+	name, err := a.ledgerName(ctx)
+	if err != nil {
+		return nil
+	}
+	described, err := a.adm.DescribeTopicConfigs(ctx, name)
 	if err != nil || len(described) != 1 || described[0].Err != nil {
 		return nil
 	}
-	w := &wrongPolicy{at: time.Now()}
+	w := &wrongPolicy{topic: name, at: time.Now()}
 	var changes []kadm.AlterConfig
 	needed := map[string]string{"cleanup.policy": "compact", "unclean.leader.election.enable": "false"}
 	for _, c := range described[0].Configs {
@@ -51,7 +56,7 @@ func (a *app) tendPolicy(ctx context.Context) *wrongPolicy {
 		}
 		return nil
 	}
-	w.err = a.setPolicy(ctx, changes)
+	w.err = a.setPolicy(ctx, name, changes)
 	if a.policy.found.Store(w); w.err == nil {
 		a.log.Warn("the ledger's topic had configs under which it loses entries, and Lockstep has set them back", "had", w.has)
 	} else if before == nil || before.err == nil {
@@ -60,20 +65,20 @@ func (a *app) tendPolicy(ctx context.Context) *wrongPolicy {
 	return w
 }
 
-func (a *app) setPolicy(ctx context.Context, changes []kadm.AlterConfig) error {
-	starts, err := a.adm.ListStartOffsets(ctx, ledger.Topic)
+func (a *app) setPolicy(ctx context.Context, name string, changes []kadm.AlterConfig) error {
+	starts, err := a.adm.ListStartOffsets(ctx, name)
 	if err := errors.Join(err, starts.Error()); err != nil {
 		return err
 	}
-	if len(starts[ledger.Topic]) != ledger.Partitions {
+	if len(starts[name]) != ledger.Partitions {
 		return errors.New("the topic is no ledger")
 	}
-	for _, start := range starts[ledger.Topic] {
+	for _, start := range starts[name] {
 		if start.Offset > 0 { // compaction leaves the start where it is
 			return errTrimmed
 		}
 	}
-	altered, err := a.adm.AlterTopicConfigs(ctx, changes, ledger.Topic)
+	altered, err := a.adm.AlterTopicConfigs(ctx, changes, name)
 	if err == nil && len(altered) == 1 {
 		err = altered[0].Err
 	}
@@ -94,7 +99,7 @@ func (a *app) despitePolicy(ctx context.Context, refusal error) error {
 		defer cancel()
 		return ledger.EnsureTopic(ctx, a.adm, a.rf)
 	case errors.Is(w.err, errTrimmed):
-		return fmt.Errorf("ledger topic %s has %s, and %w: %s", ledger.Topic, strings.Join(w.has, ", "), w.err, lostLedger)
+		return fmt.Errorf("ledger topic %s has %s, and %w: %s", w.topic, strings.Join(w.has, ", "), w.err, lostLedger)
 	case (w.err == nil || errors.Is(w.err, errNotAltered)) && strings.Contains(refusal.Error(), w.has[0]):
 		return nil
 	}
@@ -110,17 +115,17 @@ func (p *ledgerPolicy) trouble() *verdict.Trouble {
 	}
 	const tool = "kafka-configs.sh --bootstrap-server DESTINATION:9092 --topic "
 	t := &verdict.Trouble{
-		Kind: verdict.KindLedgerConfig, Title: "ledger's configs were changed", Command: tool + ledger.Topic + " --describe",
-		Cause:  fmt.Sprintf("somebody set %s on topic %s, under which it loses entries", strings.Join(w.has, ", "), ledger.Topic),
+		Kind: verdict.KindLedgerConfig, Title: "ledger's configs were changed", Command: tool + w.topic + " --describe",
+		Cause:  fmt.Sprintf("somebody set %s on topic %s, under which it loses entries", strings.Join(w.has, ", "), w.topic),
 		Remedy: "Lockstep has set that back. Keep the tool or the person that did it away from this topic.",
 	}
 	if w.err != nil {
 		t.Blocks, t.Title, t.Cause = true, "ledger may lose entries", t.Cause+". Lockstep has not set that back: "+w.err.Error()
 		t.Remedy = "Set it back, or grant Lockstep's user AlterConfigs on the topic."
-		t.Command = tool + ledger.Topic + " --alter --add-config " + strings.Join(w.needs, ",")
+		t.Command = tool + w.topic + " --alter --add-config " + strings.Join(w.needs, ",")
 	}
 	if errors.Is(w.err, errTrimmed) {
-		t.Remedy, t.Command = "Keep this instance running, because it still knows them, and "+lostLedger+".", tool+ledger.Topic+" --describe"
+		t.Remedy, t.Command = "Keep this instance running, because it still knows them, and "+lostLedger+".", tool+w.topic+" --describe"
 	}
 	return t
 }

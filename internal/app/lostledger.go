@@ -13,7 +13,7 @@ import (
 )
 
 // surveyLedger lets the view become ready once it is known that the ledger doesn't stand in for a lost one, or once the
-// topics of that one are marked.
+// topics of that one are marked. It then keeps the descriptions from which the next loss can be mended.
 func (a *app) surveyLedger(ctx context.Context, vouch func()) {
 	site := rescue.Site{Client: a.client, View: a.view, Writer: a.writer}
 	for pauses := backoff.New(100*time.Millisecond, 5*time.Second); ; {
@@ -22,7 +22,10 @@ func (a *app) surveyLedger(ctx context.Context, vouch func()) {
 			a.log.Error("the ledger was lost: these topics are refused until `lockstep ledger import` or `lockstep ledger rebuild` has brought them back. "+
 				"Keep them, because they may hold the only copy of their records", "topics", lost)
 		}
-		if err == nil || ctx.Err() != nil {
+		if err == nil {
+			site.Keep(ctx, a.rf, a.log)
+		}
+		if ctx.Err() != nil {
 			return
 		}
 		wait := pauses.Next()

@@ -13,7 +13,6 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/check"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
@@ -122,7 +121,7 @@ func unloadable(c *config.Config) string {
 
 // checkPorts looks for brokers that clients could not reach after a failover.
 func (s *selfCheck) checkPorts(ctx context.Context) {
-	md, err := s.a.metadata(ctx, ledger.Topic)
+	md, err := s.a.metadata(ctx, s.a.view.Name())
 	if err != nil {
 		return // the verdict names a destination that is away
 	}

@@ -62,7 +62,7 @@ type Destination struct {
 	Bootstrap               []string `yaml:"bootstrap" doc:"host:port of some of its brokers; all are tried."`
 	TLS                     TLS      `yaml:"tls" doc:"TLS of all connections to it."`
 	SASL                    SASL     `yaml:"sasl" doc:"Credentials of Lockstep's own connections. Clients' credentials pass through untouched."`
-	LedgerReplicationFactor int      `yaml:"ledger_replication_factor" doc:"Replicas of the topic __mirror_state. 0: three, or as many as there are brokers."`
+	LedgerReplicationFactor int      `yaml:"ledger_replication_factor" doc:"Replicas of the ledger's topics. 0: three, or as many as there are brokers."`
 }
 
 // Source is the cluster that a mirror reads.

@@ -16,7 +16,8 @@
 //
 //   - Entries: record.go, left.go, checkpoint.go, command.go, instance.go, mirrorsettings.go, added.go and note.go.
 //     moves.go and stopnotes.go define notes.
-//   - Storage: key.go, codec.go and format.go. topic.go creates the topic, and lost.go deals with its loss.
+//   - Storage: key.go, codec.go and format.go. name.go finds the topic, topic.go creates it, and lost.go deals with
+//     its loss.
 //   - Reading: follow.go fetches into view.go, snapshot.go and index.go, and feed.go reports changes. live.go and
 //     lookup.go add facts that only this instance knows.
 //   - Writing: writer.go, with txn.go for transactions and group.go for writes that share one. registrar.go renews this

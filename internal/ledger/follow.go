@@ -68,16 +68,21 @@ func (v *View) Run(ctx context.Context) error {
 	for {
 		// Look up the leaders even without an error, because a replaced leader may keep answering with a stale end.
 		wait := v.opts.Lease / 4
-		leaders, md, err := ledgerLeaders(ctx, cl)
-		v.sawTopic(md, err)
+		var leaders [Partitions]int32
+		t, err := r.look(ctx)
+		if err == nil {
+			leaders, err = leadersOf(t)
+		}
 		var perm *TopicError
 		switch {
 		case ctx.Err() != nil:
 			return nil
 		case errors.As(err, &perm):
-			return fmt.Errorf("ledger topic %s: %w", Topic, err)
+			return fmt.Errorf("ledger topic %s: %w", v.Name(), err)
+		case v.twice.Load():
+			wait = retryPause
 		case err != nil:
-			v.log.Warn("ledger: can't look up the topic's leaders", "topic", Topic, "err", kconn.OfClient(cl, err))
+			v.log.Warn("ledger: can't look up the topic's leaders", "topic", v.Name(), "err", kconn.OfClient(cl, err))
 			wait = retryPause
 		default:
 			if !r.assign(ctx, leaders) {
@@ -102,6 +107,7 @@ type reader struct {
 	cl     *kgo.Client
 	decomp kgo.Decompressor
 	kick   chan struct{} // look up the leaders again
+	skip   int           // so many more look-ups ask only for the view's own topic
 
 	wg      sync.WaitGroup
 	running map[int32]bool // brokers with a fetcher; under View.mu
@@ -237,7 +243,7 @@ func (r *reader) request(broker int32, soon bool) (*kmsg.FetchRequest, int) {
 	req.IsolationLevel = 1 // read_committed
 	req.SessionEpoch = -1
 	t := kmsg.NewFetchRequestTopic()
-	t.Topic = Topic
+	t.Topic = r.v.name
 	r.v.mu.Lock()
 	defer r.v.mu.Unlock()
 	for i := range r.v.parts {
@@ -274,8 +280,8 @@ func (r *reader) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest
 	if err != nil {
 		return false, err
 	}
-	if r.v.Gone() {
-		return false, errGone
+	if err := r.v.halted(); err != nil {
+		return false, err
 	}
 	resp := kresp.(*kmsg.FetchResponse)
 	if err := kerr.ErrorForCode(resp.ErrorCode); err != nil {
@@ -287,7 +293,7 @@ func (r *reader) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest
 	var first error
 	some := false
 	for ti := range resp.Topics {
-		if resp.Topics[ti].Topic != Topic {
+		if resp.Topics[ti].Topic != r.v.name {
 			continue
 		}
 		for pi := range resp.Topics[ti].Partitions {
@@ -325,7 +331,7 @@ func (r *reader) take(ctx context.Context, broker int32, rp *kmsg.FetchResponseT
 		return false, nil
 	}
 	fp, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
-		Offset: off, IsolationLevel: kgo.ReadCommitted(), Topic: Topic, Partition: rp.Partition,
+		Offset: off, IsolationLevel: kgo.ReadCommitted(), Topic: r.v.name, Partition: rp.Partition,
 	}, rp, r.decomp, nil)
 	if fp.Err != nil {
 		return false, fmt.Errorf("batch at or after offset %d: %w", off, fp.Err)
@@ -343,7 +349,7 @@ func (r *reader) take(ctx context.Context, broker int32, rp *kmsg.FetchResponseT
 		}
 		if err != nil {
 			r.v.log.Error("ledger: foreign record", "ledgerPartition", rp.Partition, "offset", rec.Offset, "err", err)
-			foreign = append(foreign, fmt.Errorf("at %s-%d offset %d: %w", Topic, rp.Partition, rec.Offset, err))
+			foreign = append(foreign, fmt.Errorf("at %s-%d offset %d: %w", r.v.name, rp.Partition, rec.Offset, err))
 			continue
 		}
 		changes = append(changes, c)
@@ -357,7 +363,7 @@ func (r *reader) take(ctx context.Context, broker int32, rp *kmsg.FetchResponseT
 		return false, nil // the answer is stale
 	}
 	for _, err := range foreign {
-		v.broken[fmt.Sprintf("%s-%d", Topic, rp.Partition)] = err
+		v.broken[fmt.Sprintf("%s-%d", v.name, rp.Partition)] = err
 	}
 	if next > off {
 		st.position, st.started = next, true
@@ -438,7 +444,7 @@ func (v *View) compare(p int32, found map[string]change) {
 // outOfRange handles OFFSET_OUT_OF_RANGE for a fetch at off. Either records were deleted before the view's first read,
 // or the log has lost records that the view has read.
 func (r *reader) outOfRange(ctx context.Context, broker, p int32, off int64) error {
-	start, err := listOffset(ctx, r.cl.Broker(int(broker)), p, -2)
+	start, err := listOffset(ctx, r.cl.Broker(int(broker)), r.v.name, p, -2)
 	if err != nil {
 		return fmt.Errorf("log start: %w", err)
 	}
@@ -464,7 +470,7 @@ func (r *reader) lost(p, broker int32, off, start int64, why string) {
 		return
 	}
 	v.log.Error("ledger: the topic lost records that were read; mirror topics are not served until it has been read again",
-		"topic", Topic, "ledgerPartition", p, "offset", off, "why", why)
+		"topic", v.name, "ledgerPartition", p, "offset", off, "why", why)
 	st.reset(start)
 	st.reload = true
 	v.fresh.Store(nil)

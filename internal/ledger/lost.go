@@ -11,7 +11,6 @@ import (
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // This file holds what the ledger needs on the day on which its topic is deleted. Package rescue does the rest.
@@ -74,24 +73,25 @@ func (v *View) Gone() bool { return v.gone.Load() }
 // errGone is retriable, because a broker that has just started may know no topics.
 var errGone = fmt.Errorf("the ledger's topic was deleted: %w", kerr.UnknownTopicOrPartition)
 
-// sawTopic takes in the result of a look-up of the ledger's topic.
-func (v *View) sawTopic(md *kmsg.MetadataResponse, err error) {
-	missing := errors.Is(err, kerr.UnknownTopicOrPartition)
-	if v.opts.Guard == nil || err != nil && !missing {
+// sawTopic takes in the result of a look-up. id is nil if the view's topic is missing, or if a topic with the other name
+// has replaced it.
+func (v *View) sawTopic(id *ID, replaced bool) {
+	if v.opts.Guard == nil {
 		return
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.topicID == nil && !missing {
-		v.topicID = new(ID(md.Topics[0].TopicID))
-	}
-	gone := v.topicID != nil && (missing || md.Topics[0].TopicID != *v.topicID)
-	if gone && !missing {
+	v.topicID = cmp.Or(v.topicID, id)
+	gone := v.topicID != nil && (id == nil || *id != *v.topicID)
+	if gone && (id != nil || replaced) {
 		v.fresh.Store(nil)
 	}
-	if !v.gone.Swap(gone) && gone {
+	if !v.gone.Swap(gone) && gone && !v.twice.Load() {
 		v.log.Error("the ledger's topic is gone, so mirror topics are refused. If it was deleted, this instance may hold its last copy: "+
-			"before you end the instance, save that with `lockstep ledger export --output ledger.json`", "topic", Topic)
+			"before you end the instance, save that with `lockstep ledger export --output ledger.json`", "topic", v.name)
+	}
+	if !gone {
+		v.twice.Store(false)
 	}
 }
 
@@ -186,6 +186,24 @@ func (w *Writer) PutEntries(ctx context.Context, entries ...Entry) error {
 		}
 	}
 	return w.view.WaitForAll(ctx, ends)
+}
+
+// PutOwned writes entries as they are and in their order, in transactions of ledger partition n, which must have been
+// acquired.
+func (w *Writer) PutOwned(ctx context.Context, n int32, entries []Entry) error {
+	var some []entry
+	size := 0
+	for i, e := range entries {
+		some = append(some, entry{key: e.Key, value: e.Value})
+		if size += some[len(some)-1].size(); i+1 < len(entries) && size+len(entries[i+1].Value) < groupBytes {
+			continue
+		}
+		if err := w.submit(ctx, n, nil, some...); err != nil {
+			return err
+		}
+		some, size = nil, 0
+	}
+	return nil
 }
 
 // WaitForAll is [View.WaitFor] for every ledger partition. With zeros it waits for the first read.

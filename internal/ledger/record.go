@@ -9,9 +9,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// Topic is the ledger's topic in the destination cluster.
-const Topic = "__mirror_state"
-
 // Partitions is how many partitions the topic has. The key decides the
 // partition, so the number never changes ([EnsureTopic] and [View] check it).
 const Partitions = 50

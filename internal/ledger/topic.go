@@ -56,63 +56,162 @@ func topicConfigs(rf int) map[string]string {
 // is the replication factor, and 0 means the lower of 3 and the number of brokers. It retries temporary errors, such as
 // a broker that is down, until ctx ends. It returns a [*TopicError] for an unusable topic.
 func EnsureTopic(ctx context.Context, adm *kadm.Client, rf int) error {
+	return persist(ctx, func() (name string, done bool, err error) {
+		at, err := Find(ctx, adm, rf)
+		if err == nil && at.unheld {
+			if held, err := HoldFormerName(ctx, adm, at.Replicas); held || err != nil {
+				return at.Name, false, err // an earlier release may have been faster
+			}
+		}
+		if err == nil {
+			done, err = at.ensure(ctx, adm)
+		}
+		return at.Name, done, err
+	})
+}
+
+// EnsureNamed is [EnsureTopic] for [Topic] or [StopsTopic], whatever else the cluster has.
+func EnsureNamed(ctx context.Context, adm *kadm.Client, name string, rf int) error {
+	return persist(ctx, func() (string, bool, error) {
+		at := Look(ctx, adm, name, rf)
+		if at.Err != nil && !at.sight().absent() {
+			return name, false, at.Err
+		}
+		done, err := at.ensure(ctx, adm)
+		return name, done, err
+	})
+}
+
+// persist repeats try until that is done, or fails for good.
+func persist(ctx context.Context, try func() (name string, done bool, err error)) error {
 	var last error
 	for pauses := backoff.New(10*time.Millisecond, 2*time.Second); ; { // a new topic appears within milliseconds
-		done, err := ensureTopic(ctx, adm, rf)
+		name, done, err := try()
 		switch {
 		case err == nil && done:
 			return nil
-		case errors.Is(err, kerr.TopicAuthorizationFailed), errors.Is(err, kerr.ClusterAuthorizationFailed):
-			return fmt.Errorf("ledger topic %s: grant Create, Describe, DescribeConfigs, Read and Write on it: %w", Topic, err)
+		case denied(err):
+			return fmt.Errorf("ledger topic %s: grant Create, Describe, DescribeConfigs, Read and Write on it: %w", name, err)
 		case permanent(err):
-			return fmt.Errorf("ledger topic %s: %w", Topic, err)
+			return fmt.Errorf("ledger topic %s: %w", name, err)
 		case err != nil && ctx.Err() == nil:
 			last = err
 		}
 		if !pauses.Sleep(ctx) {
 			if last == nil {
-				return fmt.Errorf("ledger topic %s: %w", Topic, context.Cause(ctx))
+				return fmt.Errorf("ledger topic %s: %w", name, context.Cause(ctx))
 			}
-			return fmt.Errorf("ledger topic %s: %w (last: %w)", Topic, context.Cause(ctx), last)
+			return fmt.Errorf("ledger topic %s: %w (last: %w)", name, context.Cause(ctx), last)
 		}
 	}
+}
+
+func denied(err error) bool {
+	return errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.ClusterAuthorizationFailed)
 }
 
 func permanent(err error) bool {
 	var te *TopicError
 	var ae *kadm.AuthError
-	return errors.As(err, &te) || errors.As(err, &ae) ||
-		errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.ClusterAuthorizationFailed) ||
+	return errors.As(err, &te) || errors.As(err, &ae) || denied(err) ||
 		errors.Is(err, kerr.SaslAuthenticationFailed) || errors.Is(err, kerr.PolicyViolation) || errors.Is(err, kerr.InvalidConfig)
 }
 
-// ensureTopic is one try; done is false when there is more to wait for.
-func ensureTopic(ctx context.Context, adm *kadm.Client, rf int) (done bool, err error) {
+// Place is one of the ledger's topics on a cluster. Its Err is nil if it exists.
+type Place struct {
+	kadm.TopicDetail
+	Name     string
+	Replicas int // with which it would be created
+
+	unheld bool // nothing holds the former name yet
+}
+
+func (p Place) sight() sight { return sight{p.Err, len(p.Partitions), p.IsInternal} }
+
+// Look asks for one topic, with the user's rights on it. rf is as for [EnsureTopic].
+func Look(ctx context.Context, adm *kadm.Client, name string, rf int) Place {
 	// Asking for the authorised operations bypasses kadm's cache, which can be 5 s old.
-	md, err := adm.Metadata(kadm.WithAuthorizedOps(ctx), Topic)
-	if err != nil {
-		return false, fmt.Errorf("metadata: %w", err)
+	md, err := adm.Metadata(kadm.WithAuthorizedOps(ctx), name)
+	p := Place{TopicDetail: md.Topics[name], Name: name, Replicas: Replicas(rf, len(md.Brokers))}
+	if p.Err = cmp.Or(err, p.Err); p.Err == nil && len(p.Partitions) == 0 {
+		p.Err = kerr.UnknownTopicOrPartition
 	}
-	t, ok := md.Topics[Topic]
-	if ok && t.Err == nil && len(t.Partitions) > 0 {
-		for _, p := range t.Partitions.Sorted() {
-			if p.Leader < 0 && len(t.Partitions) == Partitions {
-				return false, fmt.Errorf("partition %d has no leader; are its brokers up?", p.Partition)
+	return p
+}
+
+// Find returns the destination's ledger, or the one that [EnsureTopic] would create. That has the former name if the
+// user's rights cover only that one. The result has a Name even after an error.
+func Find(ctx context.Context, adm *kadm.Client, rf int) (Place, error) {
+	former := Look(ctx, adm, FormerTopic, rf) // first, because a move deletes it last
+	own := Look(ctx, adm, Topic, rf)
+	f, o := former.sight(), own.sight()
+	name, err := choose(ctx, adm, f, o)
+	free := f.absent() && !f.internal
+	switch {
+	case f.denied() && o.absent(): // the brokers may still tell whether the hidden topic exists
+		if all, _ := adm.ValidateCreateTopics(ctx, 1, int16(own.Replicas), nil, FormerTopic); errors.Is(all[FormerTopic].Err, kerr.TopicAlreadyExists) {
+			return former, err
+		}
+		return own, nil
+	case err != nil:
+		return own, err
+	case name == FormerTopic, free && o.denied():
+		return former, nil
+	case free && o.absent():
+		if _, _, err := own.Try(ctx, adm); denied(err) {
+			if _, _, err := former.Try(ctx, adm); !denied(err) {
+				return former, nil
+			}
+			return own, nil
+		}
+		own.unheld = true
+	case free: // the operator may delete the topic that holds the name, and then it stays away
+		own.unheld, _ = isEmpty(ctx, adm, Topic)
+	}
+	return own, nil
+}
+
+// HoldFormerName creates the empty topic that keeps earlier releases from making a ledger of their own. held is false if
+// the brokers refuse that, as they would then refuse those releases.
+func HoldFormerName(ctx context.Context, adm *kadm.Client, rf int) (held bool, err error) {
+	_, err = adm.CreateTopic(ctx, 1, int16(rf), nil, FormerTopic)
+	switch {
+	case err == nil, errors.Is(err, kerr.TopicAlreadyExists):
+		return true, nil
+	case denied(err), trial.Refused(err), errors.Is(err, kerr.InvalidReplicationFactor):
+		return false, nil
+	}
+	return false, fmt.Errorf("create topic %s: %w", FormerTopic, err)
+}
+
+func (p Place) partitions() int32 {
+	if p.Name == StopsTopic {
+		return 1
+	}
+	return Partitions
+}
+
+// ensure is one try; done is false when there is more to wait for.
+func (p Place) ensure(ctx context.Context, adm *kadm.Client) (done bool, err error) {
+	if p.Err == nil {
+		for _, x := range p.Partitions.Sorted() {
+			if x.Leader < 0 && len(p.Partitions) == int(p.partitions()) {
+				return false, fmt.Errorf("partition %d has no leader; are its brokers up?", x.Partition)
 			}
 		}
-		return true, CheckTopic(ctx, adm, t)
+		if p.Name == StopsTopic { // its descriptions are worth writing under any configs
+			return true, nil
+		}
+		return true, CheckTopic(ctx, adm, p.TopicDetail)
 	}
-	if ok && t.Err != nil && !errors.Is(t.Err, kerr.UnknownTopicOrPartition) {
-		return false, fmt.Errorf("metadata: %w", t.Err)
-	}
-	rf = Replicas(rf, len(md.Brokers))
+	rf := p.Replicas
 	create := func(configs map[string]string) error {
-		resp, err := adm.CreateTopic(ctx, Partitions, int16(rf), pointers(configs), Topic)
+		resp, err := adm.CreateTopic(ctx, p.partitions(), int16(rf), pointers(configs), p.Name)
 		return trial.Explained(err, resp.ErrMessage)
 	}
 	if err = create(topicConfigs(rf)); trial.Refused(err) {
 		var granted map[string]string
-		if granted, _, err = TryTopic(ctx, adm, rf); err == nil {
+		if granted, _, err = p.Try(ctx, adm); err == nil {
 			err = create(granted)
 		}
 	}
@@ -134,29 +233,29 @@ func Replicas(configured, brokers int) int {
 	return min(3, max(1, brokers))
 }
 
-// TryTopic has the brokers validate the creation of the ledger's topic. It returns the configs with which
+// Try has the brokers validate the topic's creation. It returns the configs with which
 // [EnsureTopic] would create it, and the keys that it would do without.
-func TryTopic(ctx context.Context, adm *kadm.Client, rf int) (granted map[string]string, refused []string, err error) {
+func (p Place) Try(ctx context.Context, adm *kadm.Client) (granted map[string]string, refused []string, err error) {
 	const needed = "cleanup.policy"
-	wanted := topicConfigs(rf)
+	wanted := topicConfigs(p.Replicas)
 	policy := map[string]string{needed: wanted[needed]}
 	delete(wanted, needed)
 	var outcome map[string]kadm.Config // with the brokers' defaults
 	granted, refused, err = trial.Configs(policy, wanted, func(configs map[string]string) error {
-		all, err := adm.ValidateCreateTopics(ctx, Partitions, int16(rf), pointers(configs), Topic)
-		resp := all[Topic]
+		all, err := adm.ValidateCreateTopics(ctx, p.partitions(), int16(p.Replicas), pointers(configs), p.Name)
+		resp := all[p.Name]
 		if err = cmp.Or(err, trial.Explained(resp.Err, resp.ErrMessage)); err == nil {
 			outcome = resp.Configs
 		}
 		return err
 	})
 	if trial.Refused(err) {
-		err = fmt.Errorf("%w: have a topic of that name created with %d partitions and cleanup.policy=compact", err, Partitions)
+		err = fmt.Errorf("%w: have a topic of that name created with %d partitions and cleanup.policy=compact", err, p.partitions())
 	}
 	if err != nil {
 		return nil, nil, err
 	}
-	return granted, refused, judgeConfigs(slices.Collect(maps.Values(outcome)))
+	return granted, refused, judgeConfigs(p.Name, slices.Collect(maps.Values(outcome)))
 }
 
 func pointers(configs map[string]string) map[string]*string {
@@ -172,27 +271,27 @@ func CheckTopic(ctx context.Context, adm *kadm.Client, t kadm.TopicDetail) error
 	if n := len(t.Partitions); n != Partitions {
 		return wrongPartitions(n)
 	}
-	return checkConfigs(ctx, adm)
+	return checkConfigs(ctx, adm, t.Topic)
 }
 
 // checkConfigs refuses a topic whose policy would delete entries or let a
 // stale replica lead.
-func checkConfigs(ctx context.Context, adm *kadm.Client) error {
-	rcs, err := adm.DescribeTopicConfigs(ctx, Topic)
+func checkConfigs(ctx context.Context, adm *kadm.Client, topic string) error {
+	rcs, err := adm.DescribeTopicConfigs(ctx, topic)
 	if err != nil {
 		return fmt.Errorf("describe configs: %w", err)
 	}
-	rc, err := rcs.On(Topic, nil)
+	rc, err := rcs.On(topic, nil)
 	if err != nil {
 		return fmt.Errorf("describe configs: %w", err)
 	}
 	if rc.Err != nil {
 		return fmt.Errorf("describe configs: %w", rc.Err)
 	}
-	return judgeConfigs(rc.Configs)
+	return judgeConfigs(topic, rc.Configs)
 }
 
-func judgeConfigs(configs []kadm.Config) error {
+func judgeConfigs(topic string, configs []kadm.Config) error {
 	have := map[string]string{}
 	for _, c := range configs {
 		have[c.Key] = c.MaybeValue()
@@ -208,7 +307,7 @@ func judgeConfigs(configs []kadm.Config) error {
 	if len(wrong) > 0 {
 		return &TopicError{
 			Reason: "it has " + strings.Join(wrong, ", "),
-			Remedy: "set " + strings.Join(fix, ", ") + " (kafka-configs.sh --alter --topic " + Topic + ")",
+			Remedy: "set " + strings.Join(fix, ", ") + " (kafka-configs.sh --alter --topic " + topic + ")",
 		}
 	}
 	return nil

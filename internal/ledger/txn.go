@@ -41,7 +41,7 @@ func outcome(err error) (retry bool, _ error) {
 	case errors.Is(err, kerr.TransactionalIDAuthorizationFailed):
 		return false, fmt.Errorf("%w: grant Write and Describe on transactional ids with the prefix %q", err, TransactionalIDPrefix)
 	case errors.Is(err, kerr.TopicAuthorizationFailed):
-		return false, fmt.Errorf("%w: grant Read, Write and Describe on topic %s", err, Topic)
+		return false, fmt.Errorf("%w: grant Read, Write and Describe on the ledger's topic", err)
 	}
 	return kerr.IsRetriable(err), err
 }
@@ -96,7 +96,7 @@ func (w *Writer) addPartition(ctx context.Context, n int32, p *producer) error {
 		req.TransactionalID = txnID(n)
 		req.ProducerID, req.ProducerEpoch = p.id, p.epoch
 		t := kmsg.NewAddPartitionsToTxnRequestTopic()
-		t.Topic, t.Partitions = Topic, []int32{n}
+		t.Topic, t.Partitions = w.view.Name(), []int32{n}
 		req.Topics = append(req.Topics, t)
 		return w.ask(ctx, n, req, func(r kmsg.Response) error {
 			resp := r.(*kmsg.AddPartitionsToTxnResponse)
@@ -239,8 +239,8 @@ func (w *Writer) produce(ctx context.Context, n int32, b batch) (base int64, err
 }
 
 func (w *Writer) produceOnce(ctx context.Context, n int32, b batch) (int64, error) {
-	if w.view.Gone() { // the write must not land in a new ledger, from which the view can't read it back
-		return 0, errGone
+	if err := w.view.halted(); err != nil { // the write must not land in a new ledger, or in one that is being copied
+		return 0, err
 	}
 	leader, err := w.leader(ctx, n)
 	if err != nil {
@@ -251,7 +251,7 @@ func (w *Writer) produceOnce(ctx context.Context, n int32, b batch) (int64, erro
 	req.Acks = -1
 	req.TimeoutMillis = int32(attempt.Milliseconds())
 	t := kmsg.NewProduceRequestTopic()
-	t.Topic = Topic
+	t.Topic = w.view.Name()
 	rp := kmsg.NewProduceRequestTopicPartition()
 	rp.Partition, rp.Records = n, b.bytes
 	t.Partitions = append(t.Partitions, rp)
@@ -283,7 +283,7 @@ func (w *Writer) end(ctx context.Context, n int32) (end int64, err error) {
 		if err != nil {
 			return err
 		}
-		if end, err = listOffset(ctx, leader, n, -1); err != nil {
+		if end, err = listOffset(ctx, leader, w.view.Name(), n, -1); err != nil {
 			w.forget(n)
 		}
 		return err
@@ -327,7 +327,15 @@ func (w *Writer) leader(ctx context.Context, n int32) (*broker, error) {
 	if ok {
 		return b, nil
 	}
-	all, md, err := ledgerLeaders(ctx, w.cl)
+	name, err := w.view.settled(ctx)
+	if err != nil {
+		return nil, err
+	}
+	md, err := askFor(ctx, w.cl, name)
+	if err != nil {
+		return nil, err
+	}
+	all, err := leadersOf(topicIn(md, name))
 	if err != nil {
 		return nil, err
 	}

@@ -25,6 +25,8 @@ type ViewOptions struct {
 	// Client says how the destination is reached: seed brokers, TLS, SASL.
 	Client []kgo.Opt
 	Logger *slog.Logger
+	// Topic makes the view read that topic, whether or not it is the cluster's ledger. Only a move needs that.
+	Topic string
 	// Lease is how long the view counts as fresh after the ledger was read to
 	// its end; default [DefaultLease].
 	Lease time.Duration
@@ -50,6 +52,9 @@ type View struct {
 	until   atomic.Pointer[time.Time] // not fresh from then on; nil: no bound
 	ready   chan struct{}             // closed after the first full read
 	gone    atomic.Bool
+	twice   atomic.Bool // the other name holds a ledger too
+	name    string      // of the topic; set once, before located is closed
+	located chan struct{}
 
 	mu        sync.Mutex // guards the fields below, and writes to those above
 	changed   chan struct{}
@@ -73,13 +78,16 @@ func NewView(o ViewOptions) *View {
 	o.FetchWait = cmp.Or(o.FetchWait, 500*time.Millisecond)
 	v := &View{
 		opts: o, log: o.Logger,
-		index: newIndex(), ready: make(chan struct{}), changed: make(chan struct{}), moved: make(chan struct{}),
+		index: newIndex(), located: make(chan struct{}), ready: make(chan struct{}), changed: make(chan struct{}), moved: make(chan struct{}),
 		instances: map[string]*Instance{}, settings: map[string]*MirrorSettings{},
 		configs: map[string]*TopicConfigs{}, acls: map[string]*ACLs{}, broken: map[string]error{}, feeds: map[*Feed]bool{},
 		switches: switches{proposals: map[noteKey]int64{}, members: map[string]map[string]Member{}, changed: make(chan struct{})},
 	}
 	for i := range v.parts {
 		v.parts[i].reset(0)
+	}
+	if o.Topic != "" {
+		v.settle(o.Topic)
 	}
 	return v
 }
@@ -397,7 +405,7 @@ func (v *View) markFresh() {
 			oldest = at
 		}
 	}
-	if oldest.IsZero() || v.opts.Guard != nil && !v.vouched || v.Gone() {
+	if oldest.IsZero() || v.opts.Guard != nil && !v.vouched || v.halted() != nil {
 		v.fresh.Store(nil) // the zero time means that a partition is still loading
 		return
 	}

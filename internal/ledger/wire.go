@@ -27,43 +27,35 @@ func ledgerVersions() kgo.Opt {
 	return kgo.MaxVersions(v)
 }
 
-// ledgerLeaders returns the leader of each ledger partition, or -1 where there is none, and the whole answer.
-func ledgerLeaders(ctx context.Context, cl *kgo.Client) (leaders [Partitions]int32, _ *kmsg.MetadataResponse, err error) {
-	req := kmsg.NewPtrMetadataRequest()
-	t := kmsg.NewMetadataRequestTopic()
-	t.Topic = kmsg.StringPtr(Topic)
-	req.Topics = append(req.Topics, t)
-	resp, err := req.RequestWith(ctx, cl)
-	if err != nil {
-		return leaders, nil, err
+// leadersOf returns the leader of each ledger partition, or -1 where there is none.
+func leadersOf(t *kmsg.MetadataResponseTopic) (leaders [Partitions]int32, err error) {
+	if t == nil {
+		return leaders, errNonsense
 	}
-	if len(resp.Topics) != 1 {
-		return leaders, nil, fmt.Errorf("metadata of %d topics, asked for one", len(resp.Topics))
+	if err := kerr.ErrorForCode(t.ErrorCode); err != nil {
+		return leaders, err
 	}
-	if err := kerr.ErrorForCode(resp.Topics[0].ErrorCode); err != nil {
-		return leaders, nil, err
-	}
-	if n := len(resp.Topics[0].Partitions); n != Partitions {
-		return leaders, nil, wrongPartitions(n)
+	if n := len(t.Partitions); n != Partitions {
+		return leaders, wrongPartitions(n)
 	}
 	for i := range leaders {
 		leaders[i] = -1
 	}
-	for _, p := range resp.Topics[0].Partitions {
+	for _, p := range t.Partitions {
 		if p.Partition < 0 || p.Partition >= Partitions {
-			return leaders, nil, fmt.Errorf("metadata names partition %d", p.Partition)
+			return leaders, fmt.Errorf("metadata names partition %d", p.Partition)
 		}
 		leaders[p.Partition] = p.Leader
 	}
-	return leaders, resp, nil
+	return leaders, nil
 }
 
 // listOffset returns the log start if at is -2, and the high watermark if it is -1.
-func listOffset(ctx context.Context, leader kmsg.Requestor, p int32, at int64) (int64, error) {
+func listOffset(ctx context.Context, leader kmsg.Requestor, topic string, p int32, at int64) (int64, error) {
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID = -1
 	t := kmsg.NewListOffsetsRequestTopic()
-	t.Topic = Topic
+	t.Topic = topic
 	rp := kmsg.NewListOffsetsRequestTopicPartition()
 	rp.Partition, rp.Timestamp, rp.CurrentLeaderEpoch = p, at, -1
 	t.Partitions = append(t.Partitions, rp)

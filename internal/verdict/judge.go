@@ -79,7 +79,7 @@ func withoutLedger(res *Result, f *Facts) *Result {
 	res.Verdict = NotKnown(title + "; this instance can't fail over")
 	res.Troubles = []Trouble{{
 		Kind: KindLedger, Blocks: true, Title: title,
-		Cause:  "the ledger (topic __mirror_state) can't be read or written: brokers of the destination are down or cut off, a disk is full, or a right is missing",
+		Cause:  "the ledger can't be read or written: brokers of the destination are down or cut off, a disk is full, or a right is missing",
 		Remedy: "Ask another instance, and test connections and rights on this one.", Command: checkCommand,
 	}}
 	if t := &res.Troubles[0]; f.LedgerGone {

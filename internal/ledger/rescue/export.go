@@ -2,6 +2,7 @@ package rescue
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -81,9 +82,13 @@ func (s Site) Import(ctx context.Context, x *Export, trust bool) ([]Outcome, err
 	if err != nil {
 		return nil, err
 	}
+	stops, err := ReadStops(ctx, s.Client)
+	if err != nil {
+		return nil, err
+	}
 	logs := logsOf(ctx, s.Client, md.Topics)
 	if err := inParallel(ctx, parts, func(ctx context.Context, _ int, p *imported) error {
-		if err := p.judge(ctx, x, logs[p.Topic], trust); err != nil {
+		if err := cmp.Or(p.judge(ctx, x, logs[p.Topic], trust), stops.outdate(p.record)); err != nil {
 			p.Problem = err.Error()
 		}
 		return ctx.Err()
@@ -154,7 +159,7 @@ func (s Site) lacking(x *Export) (parts []*imported, others []ledger.Entry, swit
 			switch topic, _, _ := strings.Cut(c.ID, "/"); {
 			case c.OfSwitch() && s.View.Switch(c.ID).Seq == 0:
 				switches[c.ID] = e
-			case c.OfSwitch(), s.View.Topic(topic) && !s.View.Lost(topic): // the ledger knows better
+			case c.OfSwitch(), c.Subject == subjectMove, s.View.Topic(topic) && !s.View.Lost(topic): // the ledger knows better
 			default:
 				others = append(others, e)
 			}

@@ -28,10 +28,12 @@ type Rebuilt struct {
 	Records  []*ledger.Record
 
 	released []ledger.Entry
+	void     []*Stop // of partitions that get the brokers' offsets
 }
 
-// Rebuild reads the whole log of each lost partition in the topics, and makes the records that it can prove. A partition
-// that was still mirrored comes back PAUSED, because only a comparison shows that the source's topic is still the same.
+// Rebuild reads the log of each lost partition in the topics, from its last described stop on, and makes the records
+// that it can prove. A partition that was still mirrored comes back PAUSED, because only a comparison shows that the
+// source's topic is still the same.
 //
 // With asIs it reads nothing, and gives the lost partitions the brokers' offsets. A topic of which nothing else is known
 // becomes an ordinary one.
@@ -44,6 +46,10 @@ func (s Site) Rebuild(ctx context.Context, topics map[string]Origin, asIs bool) 
 	if err != nil {
 		return nil, err
 	}
+	stops, err := ReadStops(ctx, s.Client)
+	if err != nil {
+		return nil, err
+	}
 	logs := logsOf(ctx, s.Client, details)
 	by := make([][]*part, len(names))
 	for i, name := range names {
@@ -53,7 +59,7 @@ func (s Site) Rebuild(ctx context.Context, topics map[string]Origin, asIs bool) 
 			}
 			x := &part{Outcome: Outcome{Topic: name, Partition: p.Partition}}
 			if by[i] = append(by[i], x); int(p.Partition) < len(logs[name]) && ledger.ID(details[name].ID) == p.Lost().TopicID {
-				x.at = logs[name][p.Partition]
+				x.at, x.stops = logs[name][p.Partition], stops.Of(p.Lost().TopicID, p.Partition)
 			}
 		})
 	}
@@ -74,9 +80,10 @@ func (s Site) Rebuild(ctx context.Context, topics map[string]Origin, asIs bool) 
 // part is a lost partition.
 type part struct {
 	Outcome
-	at   *physical  // nil if the brokers no longer have it
-	log  *epoch.Log // nil if the brokers' offsets are the right ones
-	stop *epoch.Opening
+	at    *physical  // nil if the brokers no longer have it
+	log   *epoch.Log // nil if the brokers' offsets are the right ones
+	stop  *epoch.Opening
+	stops []*Stop // its descriptions, oldest first
 }
 
 func (x *part) read(ctx context.Context) (err error) {
@@ -84,7 +91,10 @@ func (x *part) read(ctx context.Context) (err error) {
 		return errors.New("the brokers no longer have the topic that was lost")
 	}
 	r, recoder := newReplay(), protocol.NewRecoder(protocol.DefaultMaxOut)
-	err = x.at.each(ctx, x.at.start, x.at.end, readBytes, func(b protocol.Batch) (err error) {
+	if n := len(x.stops); n > 0 {
+		r.resume(x.stops[n-1])
+	}
+	err = x.at.each(ctx, max(x.at.start, r.next), x.at.end, readBytes, func(b protocol.Batch) (err error) {
 		h := logread.Header(b)
 		var stop *epoch.Opening
 		switch {
@@ -144,6 +154,9 @@ func (out *Rebuilt) add(view *ledger.View, parts []*part, from Origin, asIs bool
 			r := x.record(from, stopped)
 			out.Records, x.State = append(out.Records, r), r.State
 		}
+		if asIs && x.Problem == "" {
+			out.void = append(out.void, x.stops...)
+		}
 		out.Outcomes = append(out.Outcomes, x.Outcome)
 	}
 }
@@ -178,6 +191,13 @@ func (s Site) Store(ctx context.Context, r *Rebuilt, clients map[string]epoch.Si
 		if err := s.Writer.Propose(ctx, mirror, ledger.Switch{Switch: epoch.Switch{Seq: 1, Side: side}, By: "ledger rebuild"}); err != nil {
 			return fmt.Errorf("mirror %q: %w", mirror, err)
 		}
+	}
+	void := changes{}
+	for _, stop := range r.void {
+		void[stop.key()] = nil
+	}
+	if err := void.write(ctx, s.Client, 0); err != nil {
+		return err
 	}
 	entries := slices.Clone(r.released)
 	for _, rec := range r.Records {

@@ -18,6 +18,7 @@ type replay struct {
 	spans  []epoch.Span
 	pieces []piece        // the live records so far
 	stop   *epoch.Opening // the latest
+	base   *epoch.Log     // the log that stop stands for, if its description has one
 	gen    int16          // the latest, or -1
 
 	next     int64 // physical offset after the last batch
@@ -42,11 +43,33 @@ type piece struct {
 }
 
 var (
-	errNoDescription = errors.New("clients have written to it, and the description of the stop before that is gone, through retention or a rewrite")
+	errNoDescription = errors.New("clients have written to it, and the description of the stop before that is missing")
 	errNoBatches     = errors.New("retention has removed all its batches")
 )
 
 func newReplay() *replay { return &replay{gen: -1, deadAt: -1} }
+
+// resume begins where the log of a description ends. What lies before needs no evidence, because the ledger has said it.
+func (r *replay) resume(d *Stop) {
+	l := &d.Log
+	s := l.Open()
+	r.spans, r.base, r.gen, r.high = slices.Clone(l.Spans), l, l.LastGen, s.VStart
+	r.stop = &epoch.Opening{Bump: l.Bump, Start: l.Start, Lineage: d.Lineage}
+	r.next, r.livePEnd, r.chainEnd = s.PStart, s.PStart, s.VStart
+	if s.Kind == epoch.Mirrored {
+		r.gen = s.Gen
+	}
+	chain := l.Chain.Truncate(s.VStart)
+	for i, e := range chain {
+		p := piece{max(e.Start, l.Spans[0].VStart), s.VStart, e.Epoch}
+		if i+1 < len(chain) {
+			p.end = chain[i+1].Start
+		}
+		if p.v < p.end {
+			r.pieces = append(r.pieces, p)
+		}
+	}
+}
 
 func (r *replay) open() *epoch.Span { return (&epoch.Log{Spans: r.spans}).Open() }
 
@@ -71,6 +94,9 @@ func (r *replay) add(b epoch.Batch, stop *epoch.Opening) error {
 		r.assumed, r.spans = r.removed, epoch.Adopt(nil, 0).Spans
 		r.live(b, b.P, b.PEpoch)
 	case !b.Stamped && s != nil && s.Kind == epoch.Native:
+		if r.base != nil && b.PEpoch < r.base.NativeEpoch() {
+			break // a replica's stale tail
+		}
 		r.live(b, b.P-s.PStart+s.VStart, b.PEpoch+s.Bump)
 	case !b.Stamped:
 		r.stray = r.stray || !b.Control
@@ -82,6 +108,9 @@ func (r *replay) add(b epoch.Batch, stop *epoch.Opening) error {
 		return fmt.Errorf("a rewrite or a newer release has written the batch at the brokers' offset %d", b.P)
 	case r.gen < 0 || later(b.Gen, r.gen):
 		return r.generation(b)
+	case s.Kind == epoch.Native && r.removed && b.Gen == r.gen && r.end() == s.VStart:
+		// An earlier release may have copied the log, deleted what was in front and opened another span.
+		return errNoDescription
 	default:
 		r.continued(b)
 	}
@@ -144,7 +173,7 @@ func (r *replay) stopped(b epoch.Batch, o *epoch.Opening) error {
 	if err := r.begin(o.Log(b.PEnd(), b.PEpoch).Spans[0]); err != nil {
 		return err
 	}
-	r.stop, r.gen, r.high, r.doubt = o, o.Gen, o.LMO, ""
+	r.stop, r.base, r.gen, r.high, r.doubt = o, nil, o.Gen, o.LMO, ""
 	r.removed, r.stray, r.deadAt = false, false, -1
 	r.pieces = slices.DeleteFunc(r.pieces, func(p piece) bool { return p.end <= o.Start })
 	for _, p := range r.pieces {
@@ -191,6 +220,10 @@ func (r *replay) result(pEnd int64, pe int32) (*epoch.Log, error) {
 		return nil, errors.New(r.doubt)
 	case r.gen < 0:
 		return nil, nil //nolint:nilnil // the brokers' offsets are right, and need no log
+	case s.Kind == epoch.Native && r.base != nil:
+		return r.base, nil
+	case s.Kind == epoch.Mirrored && r.base != nil && r.livePEnd == s.PStart && r.next < pEnd:
+		return nil, errNoBatches
 	case s.Kind == epoch.Native:
 		l := r.stop.Log(s.PStart, s.PEpoch)
 		l.Spans = r.spans
@@ -202,7 +235,10 @@ func (r *replay) result(pEnd int64, pe int32) (*epoch.Log, error) {
 	for _, p := range r.pieces {
 		l.Chain = l.Chain.Assign(p.epoch, p.v)
 	}
-	if l.Chain[0].Start = min(l.Chain[0].Start, l.Start); r.stop != nil {
+	if len(l.Chain) > 0 {
+		l.Chain[0].Start = min(l.Chain[0].Start, l.Start)
+	}
+	if r.stop != nil {
 		l.Start, l.Bump = max(l.Start, min(r.stop.Start, s.VStart)), r.stop.Bump
 		l.MaxEpoch = pe + r.stop.Bump
 	}

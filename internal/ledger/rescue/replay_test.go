@@ -15,6 +15,7 @@ type history struct {
 	p       int64
 	batches []epoch.Batch
 	stops   map[int64]*epoch.Opening
+	last    *Stop // the newest description, or nil
 }
 
 func (h *history) put(b epoch.Batch, count int64) {
@@ -33,7 +34,7 @@ func (h *history) client() { h.put(epoch.Batch{}, 10) }
 // removed skips a batch that retention or the cleaner has taken.
 func (h *history) removed() { h.p += 10 }
 
-// stop takes the chain as pairs of epoch and start.
+// stop is that of an earlier release. It takes the chain as pairs of epoch and start.
 func (h *history) stop(gen int16, lmo int64, chain ...int64) {
 	o := &epoch.Opening{V: 1, LMO: lmo, Gen: gen, Bump: 1000 * int32(len(h.stops)+1), Start: chain[1]}
 	for i := 0; i < len(chain); i += 2 {
@@ -46,7 +47,13 @@ func (h *history) stop(gen int16, lmo int64, chain ...int64) {
 // shown replays the log, and lists the batches that a reader then gets as physical>virtual offsets.
 func (h *history) shown() (string, error) {
 	r := newReplay()
+	if h.last != nil {
+		r.resume(h.last)
+	}
 	for _, b := range h.batches {
+		if b.P < r.next {
+			continue
+		}
 		if err := r.add(b, h.stops[b.P]); err != nil {
 			return "", err
 		}

@@ -2,14 +2,19 @@
 //
 // An empty ledger looks like a new installation, so [Site.Survey] looks for topics that an earlier ledger has described
 // (survey.go). It marks their partitions as lost, and the proxy refuses those. Their records come back from an export
-// (export.go), or from the stamps and the descriptions of stops in their logs (rebuild.go, replay.go). Neither writes a
-// record that the log doesn't bear out.
+// (export.go), or from the stamps in their logs and the descriptions of their stops (rebuild.go, replay.go). Neither
+// writes a record that the log doesn't bear out. The descriptions lie in a topic of their own (stops.go, keeper.go).
+//
+// move.go gives a ledger of an earlier release today's name.
 package rescue
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -104,6 +109,44 @@ func (l *physical) each(ctx context.Context, from, to int64, size int32, f func(
 	q := logread.Query{Target: l.Target, MaxBytes: size, MaxWait: 500 * time.Millisecond}
 	read := func(at int64) (logread.Chunk, error) { return logread.Read(ctx, l.leader, q, at, to) }
 	return logread.Each(from, to, read, func(b protocol.Batch, _ bool) error { return f(b) })
+}
+
+// latest returns the newest committed value of each key in a compacted topic, by partition and in the order of the log.
+func latest(ctx context.Context, cl *kgo.Client, topic string) (all [][]ledger.Entry, err error) {
+	topics, err := describe(ctx, cl, topic)
+	if err = cmp.Or(err, topics[topic].Err); err != nil {
+		return nil, err
+	}
+	logs := logsOf(ctx, cl, topics)[topic]
+	all = make([][]ledger.Entry, len(logs))
+	err = inParallel(ctx, logs, func(ctx context.Context, n int, l *physical) error {
+		if l.err != nil {
+			return l.err
+		}
+		q := logread.Query{Target: l.Target, MaxBytes: readBytes, MaxWait: 500 * time.Millisecond, Committed: true}
+		read := func(at int64) (logread.Chunk, error) { return logread.Read(ctx, l.leader, q, at, l.end) }
+		recoder, values, offsets := protocol.NewRecoder(protocol.DefaultMaxOut), map[string][]byte{}, map[string]int64{}
+		err := logread.Each(l.start, l.end, read, func(b protocol.Batch, aborted bool) error {
+			if aborted || b.IsControl() {
+				return nil
+			}
+			return recoder.Records(b, func(r protocol.RecordView) bool {
+				values[string(r.Key)], offsets[string(r.Key)] = bytes.Clone(r.Value), b.BaseOffset()+int64(r.OffsetDelta)
+				return true
+			})
+		})
+		for key, value := range values {
+			if value != nil {
+				all[n] = append(all[n], ledger.Entry{Key: key, Value: value})
+			}
+		}
+		slices.SortFunc(all[n], func(a, b ledger.Entry) int { return cmp.Compare(offsets[a.Key], offsets[b.Key]) })
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("read topic %s: %w", topic, err)
+	}
+	return all, nil
 }
 
 // readBytes is the size of a fetch when a whole log is read.

@@ -50,7 +50,7 @@ func (s Site) Survey(ctx context.Context, remembered []ledger.Entry, safe func()
 			safe()
 		}
 		return nil, err
-	case inUse && deleted == 0:
+	case inUse && deleted == 0 && s.View.Note(subjectMove, surveyID) == nil:
 		safe() // an earlier release has made this ledger, and an upgrade must not keep its clients waiting
 	}
 	found, err := find(ctx, s.Client, s.View, remembered)
@@ -78,17 +78,18 @@ func surveyOf(v *ledger.View) (s survey, ok bool) {
 
 // ledgerEnds returns the ends of the ledger's partitions, and the sum of their starts.
 func (s Site) ledgerEnds(ctx context.Context) (ends [ledger.Partitions]int64, deleted int64, err error) {
-	topics, err := describe(ctx, s.Client, ledger.Topic)
+	name := s.View.Name()
+	topics, err := describe(ctx, s.Client, name)
 	if err != nil {
 		return ends, 0, err
 	}
-	logs := logsOf(ctx, s.Client, topics)[ledger.Topic]
+	logs := logsOf(ctx, s.Client, topics)[name]
 	if len(logs) != len(ends) {
-		return ends, 0, fmt.Errorf("look up topic %s: %w", ledger.Topic, kerr.UnknownTopicOrPartition)
+		return ends, 0, fmt.Errorf("look up topic %s: %w", name, kerr.UnknownTopicOrPartition)
 	}
 	for n, l := range logs {
 		if l.err != nil {
-			return ends, 0, fmt.Errorf("list the offsets of topic %s: %w", ledger.Topic, l.err)
+			return ends, 0, fmt.Errorf("list the offsets of topic %s: %w", name, l.err)
 		}
 		ends[n], deleted = l.end, deleted+l.start
 	}
@@ -149,7 +150,7 @@ func find(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []l
 	maps.DeleteFunc(topics, func(name string, t kadm.TopicDetail) bool {
 		known := 0
 		view.EachOf(name, func(*ledger.Partition) { known++ })
-		return t.IsInternal || name == ledger.Topic || strings.HasPrefix(name, "__lockstep") || known >= len(t.Partitions)
+		return t.IsInternal || ledger.Owns(name) || strings.HasPrefix(name, "__lockstep") || known >= len(t.Partitions)
 	})
 	if len(topics) == 0 {
 		return nil, nil
@@ -157,6 +158,15 @@ func find(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []l
 	was, err := raisedEpochs(ctx, cl, topics)
 	if err != nil {
 		return nil, err
+	}
+	stops, err := ReadStops(ctx, cl)
+	if err != nil {
+		return nil, err
+	}
+	for _, of := range stops {
+		if t := of[0]; t.TopicID == ledger.ID(topics[t.Topic].ID) {
+			was[t.Topic] = true
+		}
 	}
 	for _, e := range remembered {
 		x, _ := ledger.Decode([]byte(e.Key), e.Value)
@@ -170,7 +180,7 @@ func find(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []l
 	for _, places := range []int64{fewPlaces, manyPlaces} {
 		err := inParallel(ctx, names, func(ctx context.Context, i int, name string) (err error) {
 			if by[i] == nil {
-				by[i], err = lostOf(ctx, view, logs[name], was[name], places)
+				by[i], err = lostOf(ctx, view, stops, logs[name], was[name], places)
 			}
 			return err
 		})
@@ -183,7 +193,7 @@ func find(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []l
 
 // lostOf returns a topic's partitions that lack their entries. One sign is enough for a topic of which the ledger knows
 // nothing. Otherwise each partition needs its own, because partitions may have been added after a failover.
-func lostOf(ctx context.Context, view *ledger.View, logs []*physical, sign bool, places int64) (lost []*physical, unread error) {
+func lostOf(ctx context.Context, view *ledger.View, stops Stops, logs []*physical, sign bool, places int64) (lost []*physical, unread error) {
 	whole := true
 	view.EachOf(logs[0].Topic, func(p *ledger.Partition) { whole = whole && p.Lost() != nil })
 	if whole && (sign || view.Topic(logs[0].Topic)) {
@@ -194,6 +204,8 @@ func lostOf(ctx context.Context, view *ledger.View, logs []*physical, sign bool,
 			continue
 		}
 		switch stamped, err := l.stamped(ctx, places); {
+		case stops.Of(l.TopicID, l.Partition) != nil:
+			lost = append(lost, l)
 		case errors.Is(err, kerr.TopicAuthorizationFailed):
 			return nil, nil // Lockstep may read the topics that it has mirrored
 		case err != nil:
@@ -226,7 +238,7 @@ func (l *physical) stamped(ctx context.Context, places int64) (stamped bool, _ e
 var errEnough = errors.New("enough is read")
 
 // raisedEpochs returns the topics in which a group has committed a leader epoch that only a stop explains. That is the
-// last sign when retention has removed everything that Lockstep wrote.
+// last sign when no stamp and no description is left.
 func raisedEpochs(ctx context.Context, cl *kgo.Client, topics kadm.TopicDetails) (map[string]bool, error) {
 	adm, out := kadm.NewClient(cl), map[string]bool{}
 	groups, _ := adm.ListGroups(ctx) // a group that can't be read gives no sign, and must not keep Lockstep from starting

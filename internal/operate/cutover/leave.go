@@ -3,14 +3,10 @@ package cutover
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"time"
-
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
@@ -150,13 +146,10 @@ func (s *Service) raise(here, there ends) (by int32) {
 // takesWrites fails if a Lockstep in front of the source mirrors into the mirror's topics, or has done so and would be
 // bypassed. Records that clients wrote there would be refused or hidden.
 func (s *Service) takesWrites(ctx context.Context, m *Mirror) error {
-	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = []kmsg.MetadataRequestTopic{{Topic: new(ledger.Topic)}}
-	meta, err := req.RequestWith(ctx, m.Source)
-	if err != nil {
-		return fmt.Errorf("the source does not answer: %w", err)
-	}
-	if len(meta.Topics) == 1 && errors.Is(kerr.ErrorForCode(meta.Topics[0].ErrorCode), kerr.UnknownTopicOrPartition) {
+	switch name, err := ledger.Locate(ctx, m.Source); {
+	case err != nil:
+		return fmt.Errorf("look for a ledger on the source: %w", err)
+	case name == "":
 		return nil
 	}
 	theirs, err := ledger.ReadOnce(ctx, ledger.ViewOptions{Client: m.SourceOptions, Logger: s.o.Logger})

@@ -111,7 +111,7 @@ func TestRightsAreEnough(t *testing.T) {
 	for what, words := range map[kmsg.ACLResourceType]string{
 		kmsg.ACLResourceTypeGroup:           "the user needs Read and Describe on the group __lockstep",
 		kmsg.ACLResourceTypeTransactionalId: "the user needs Write and Describe on transactional ids with the prefix",
-		kmsg.ACLResourceTypeTopic:           "the user needs Create, Describe, DescribeConfigs, Read and Write on the topic __mirror_state",
+		kmsg.ACLResourceTypeTopic:           "the user needs Create, Describe, DescribeConfigs, Read and Write on the topic __lockstep_ledger",
 	} {
 		ungrant(ctx, t, dst, what)
 		out, err := exec.CommandContext(ctx, binary.Path(t), "check", "--config", conf, "--json").CombinedOutput()

@@ -265,7 +265,7 @@ func (s *secured) authorisation(ctx context.Context) {
 		}
 		direct, through := dial(s.dstAddr), dial(s.l.BrokerAddr(1))
 		for _, q := range questions() {
-			for _, topic := range []string{"moving", "stopped", "else", "nowhere", "__mirror_state"} {
+			for _, topic := range []string{"moving", "stopped", "else", "nowhere", "__lockstep_ledger"} {
 				if user == "other" && topic == "else" {
 					continue // may do it
 				}

@@ -184,7 +184,7 @@ func TestLinkFlaps(t *testing.T) {
 	wait(ctx, 6*time.Second) // checkpoints
 	adm := admin(t, dst)
 	written := func() (n int64) {
-		os, err := adm.ListEndOffsets(ctx, "__mirror_state")
+		os, err := adm.ListEndOffsets(ctx, "__lockstep_ledger")
 		require.NoError(t, err)
 		os.Each(func(o kadm.ListedOffset) { n += o.Offset })
 		return n

@@ -107,7 +107,7 @@ func TestLostLedger(t *testing.T) {
 	l.Verb(ctx, nil, "stop", "--topic", twice)
 	appendNumbers(ctx, t, proxy, twice, 600, 602)
 	appendNumbers(ctx, t, proxy, aged, 505, 510)
-	require.NoError(t, content.DeleteRecords(ctx, proxy, aged, 0, 115)) // only a group's leader epoch now tells of the stop
+	require.NoError(t, content.DeleteRecords(ctx, proxy, aged, 0, 115)) // no stamp is left
 	shown := map[string][]oracle.Rec{}
 	for _, topic := range all {
 		shown[topic] = recordsAt(ctx, t, proxy, topic)
@@ -159,9 +159,8 @@ func TestLostLedger(t *testing.T) {
 	refused(running, stopped, twice, aged)
 	says(1, []string{"ledger", "rebuild"}) // it must be told where the front's clients are
 	refused(stopped)
-	says(1, []string{"ledger", "rebuild", "--clients-on", "source", "--wide"}, "lostl-aged-0 is not back, because clients have written to it")
-	same(running, stopped, twice, compacted)
-	refused(aged)
+	says(0, []string{"ledger", "rebuild", "--clients-on", "source"})
+	same(all...)
 	require.EqualValues(t, 115, appendNumbers(ctx, t, proxy, stopped, 505, 506))
 	l.WaitState(ctx, running, 1, "PAUSED")
 	l.Verb(ctx, nil, "resume", "--topic", running)
@@ -169,6 +168,15 @@ func TestLostLedger(t *testing.T) {
 	require.Len(t, l.Same(ctx, proxy, src.Bootstrap(), running, 0), 20)
 	require.Len(t, recordsAt(ctx, t, l.Front(), stopped), 10, "the front shows the source")
 
+	// Without the descriptions, only a group's leader epoch tells of the stop.
+	l.Stop()
+	deleteLedger()
+	_, err = adm.DeleteTopic(ctx, ledger.StopsTopic)
+	require.NoError(t, err)
+	l.Launch()
+	status("lost with the ledger")
+	says(1, []string{"ledger", "rebuild", "--clients-on", "source", "--wide"}, "lostl-aged-0 is not back, because clients have written to it")
+	refused(aged, stopped)
 	says(0, []string{"ledger", "rebuild", "--as-is", "--topic", aged})
 	shown[aged] = recordsAt(ctx, t, dst.Bootstrap(), aged)
 	same(aged)

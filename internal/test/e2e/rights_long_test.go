@@ -190,8 +190,8 @@ func TestRightsLostAndBack(t *testing.T) {
 
 	// The ledger, and the group that shares the work.
 	for _, r := range []rule{
-		{topic, "__mirror_state", kmsg.ACLOperationWrite, "ANONYMOUS", false},
-		{topic, "__mirror_state", kmsg.ACLOperationRead, "ANONYMOUS", false},
+		{topic, "__lockstep_ledger", kmsg.ACLOperationWrite, "ANONYMOUS", false},
+		{topic, "__lockstep_ledger", kmsg.ACLOperationRead, "ANONYMOUS", false},
 		{kmsg.ACLResourceTypeGroup, "__lockstep", kmsg.ACLOperationRead, "ANONYMOUS", false},
 	} {
 		t.Run(fmt.Sprint(r.name, " ", r.op), func(t *testing.T) {

@@ -156,13 +156,13 @@ destination:
 	require.NoError(t, consumer.CommitUncommittedOffsets(ctx))
 
 	// Not one right of Lockstep's own.
-	_, err = kadm.NewClient(producer).ListStartOffsets(ctx, "__mirror_state")
+	_, err = kadm.NewClient(producer).ListStartOffsets(ctx, "__lockstep_ledger")
 	if err == nil {
 		listed, lerr := kadm.NewClient(producer).ListTopics(ctx)
 		require.NoError(t, lerr)
-		require.False(t, listed.Has("__mirror_state"))
+		require.False(t, listed.Has("__lockstep_ledger"))
 	}
-	err = producer.ProduceSync(ctx, &kgo.Record{Topic: "__mirror_state", Value: []byte("x")}).FirstErr()
+	err = producer.ProduceSync(ctx, &kgo.Record{Topic: "__lockstep_ledger", Value: []byte("x")}).FirstErr()
 	require.ErrorIs(t, err, kerr.TopicAuthorizationFailed)
 
 	// Kafka's own console consumer, by the same names.

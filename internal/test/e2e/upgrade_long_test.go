@@ -39,7 +39,7 @@ func upgradeRecord(ctx context.Context, t *testing.T, dst *testkafka.Cluster, to
 func holdStarts(ctx context.Context, t *testing.T, dst *testkafka.Cluster) (release func()) {
 	silent := &ledger.Instance{ID: "silent", Started: time.Now(), Lease: time.Now().Add(time.Hour)}
 	write := func(value []byte) {
-		r := &kgo.Record{Topic: ledger.Topic, Partition: ledger.PartitionFor(silent.Key(), ledger.Partitions), Key: []byte(silent.Key()), Value: value}
+		r := &kgo.Record{Topic: ledger.FormerTopic, Partition: ledger.PartitionFor(silent.Key(), ledger.Partitions), Key: []byte(silent.Key()), Value: value}
 		require.NoError(t, manual(t, dst.Bootstrap()).ProduceSync(ctx, r).FirstErr())
 	}
 	value, err := silent.Encode()

@@ -179,12 +179,18 @@ func (r *run) spoilFile(ctx context.Context, s Step) error {
 
 // spoilLedger lets retention loose on the new cluster's ledger.
 func (r *run) spoilLedger(ctx context.Context, s Step) error {
-	const ledger, key = "__mirror_state", "cleanup.policy"
+	const key = "cleanup.policy"
 	if err := r.settle(ctx, s); err != nil {
 		return err
 	}
 	c := &client{address: r.New}
 	defer c.close()
+	ledger := "__mirror_state" // an earlier release's, and otherwise a topic that only holds the name
+	if configs, err := c.configs(ctx, []string{ledger}); err != nil {
+		return err
+	} else if configs[ledger][key].value != "compact" {
+		ledger = "__lockstep_ledger"
+	}
 	// Lockstep may put it right before this client has seen its own change.
 	brief, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()

@@ -2,13 +2,11 @@ package check
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"maps"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
@@ -28,8 +26,8 @@ func (k *checker) withRecords(ctx context.Context, m *config.Mirror, src, dst *s
 		v, err = src.ledger(ctx)
 	}
 	if err != nil {
-		k.add(Fail, m.Name, "destination topics", "%v hold records, and the source's ledger (topic %s there) can't be read, so it can't be told whether they are the source's (needs Read and Describe on it): %v",
-			names, ledger.Topic, err)
+		k.add(Fail, m.Name, "destination topics", "%v hold records, and the source's ledger can't be read, so it can't be told whether they are the source's (needs Read and Describe on it): %v",
+			names, err)
 		return
 	}
 	var foreign, shared []string
@@ -86,14 +84,7 @@ func sharedUpTo(p *ledger.Partition, source ledger.ID, cluster string, topic led
 
 // readLedger reads a cluster's ledger. It returns nil if there is none.
 func readLedger(ctx context.Context, s *side) (*ledger.View, error) {
-	ts, err := s.adm.ListTopics(ctx, ledger.Topic)
-	if err == nil {
-		err = ts[ledger.Topic].Err
-	}
-	if errors.Is(err, kerr.UnknownTopicOrPartition) {
-		return nil, nil
-	}
-	if err != nil {
+	if name, err := ledger.Locate(ctx, s.cl); err != nil || name == "" {
 		return nil, err
 	}
 	return ledger.ReadOnce(ctx, ledger.ViewOptions{Client: s.opts, Logger: slog.New(slog.DiscardHandler)})

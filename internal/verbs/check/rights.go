@@ -88,17 +88,17 @@ func endTxn(ctx context.Context, s *side) error {
 
 // ledgerTopic checks the rights on the ledger's topic, or validates its creation.
 func (k *checker) ledgerTopic(ctx context.Context, s *side) error {
-	md, err := s.adm.Metadata(kadm.WithAuthorizedOps(ctx), ledger.Topic)
+	at, err := ledger.Find(ctx, s.adm, k.c.Destination.LedgerReplicationFactor)
 	if err != nil {
-		return err
+		return fmt.Errorf("topic %s: %w", at.Name, err)
 	}
-	t := md.Topics[ledger.Topic]
+	k.ledgerName(ctx, s, at)
+	t, rf := at.TopicDetail, at.Replicas
 	switch {
 	case errors.Is(t.Err, kerr.UnknownTopicOrPartition):
-		rf := ledger.Replicas(k.c.Destination.LedgerReplicationFactor, len(s.meta.Brokers))
-		_, refused, err := ledger.TryTopic(ctx, s.adm, rf)
+		_, refused, err := at.Try(ctx, s.adm)
 		if len(refused) > 0 && err == nil {
-			k.add(Warn, s.where, "ledger", "the brokers refuse %s for the topic %s, which will do with their defaults", strings.Join(refused, ", "), ledger.Topic)
+			k.add(Warn, s.where, "ledger", "the brokers refuse %s for the topic %s, which will do with their defaults", strings.Join(refused, ", "), at.Name)
 		}
 		switch {
 		case errors.Is(err, kerr.TopicAlreadyExists):
@@ -107,7 +107,7 @@ func (k *checker) ledgerTopic(ctx context.Context, s *side) error {
 		case err != nil:
 			return fmt.Errorf("create it: %w", err)
 		case rf < 3:
-			k.add(Warn, s.where, "ledger", "the topic %s, without which mirrors are lost, will be created with %d of 3 replicas: no more brokers are up, or destination.ledger_replication_factor says so", ledger.Topic, rf)
+			k.add(Warn, s.where, "ledger", "the topic %s, without which mirrors are lost, will be created with %d of 3 replicas: no more brokers are up, or destination.ledger_replication_factor says so", at.Name, rf)
 		}
 		return nil
 	case t.Err != nil:
@@ -115,12 +115,12 @@ func (k *checker) ledgerTopic(ctx context.Context, s *side) error {
 	}
 	for _, p := range t.Partitions.Sorted() {
 		if n := len(p.Replicas); n < 3 {
-			k.add(Warn, s.where, "ledger", "the topic %s, without which mirrors are lost, has %d of 3 replicas: raise them with kafka-reassign-partitions.sh", ledger.Topic, n)
+			k.add(Warn, s.where, "ledger", "the topic %s, without which mirrors are lost, has %d of 3 replicas: raise them with kafka-reassign-partitions.sh", at.Name, n)
 			break
 		}
 	}
 	if lack := trial.Lacking(t, kmsg.ACLOperationDescribe, kmsg.ACLOperationDescribeConfigs, kmsg.ACLOperationRead, kmsg.ACLOperationWrite); lack != "" {
-		return fmt.Errorf("%w: it lacks %s", kerr.TopicAuthorizationFailed, lack)
+		return fmt.Errorf("%w: it lacks %s on topic %s", kerr.TopicAuthorizationFailed, lack, at.Name)
 	}
 	return ledger.CheckTopic(ctx, s.adm, t)
 }

@@ -3,6 +3,7 @@ package check
 import (
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -30,7 +31,7 @@ func TestLedgerRights(t *testing.T) {
 			r.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code
 			return r
 		}, Fail, "rights", `transactional ids with the prefix "lockstep-ledger-"`},
-		"topic":    {kmsg.CreateTopics, creation(kerr.TopicAuthorizationFailed.Code), Fail, "rights", "Create, Describe, DescribeConfigs, Read and Write on the topic __mirror_state"},
+		"topic":    {kmsg.CreateTopics, creation(kerr.TopicAuthorizationFailed.Code), Fail, "rights", "Create, Describe, DescribeConfigs, Read and Write on the topic __lockstep_ledger"},
 		"replicas": {kmsg.CreateTopics, creation(kerr.InvalidReplicationFactor.Code), Fail, "ledger", "set destination.ledger_replication_factor"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -44,6 +45,19 @@ func TestLedgerRights(t *testing.T) {
 			find(t, Run(t.Context(), parse(t, src, dst, "19100-19149")), tc.level, "destination", tc.what, tc.text)
 		})
 	}
+	t.Run("the former name", func(t *testing.T) {
+		src, dst := cluster(t, "S"), cluster(t, "D")
+		create(t, src, "orders", 1)
+		require.NoError(t, dst.CreateTopic(ledger.FormerTopic, ledger.Partitions, map[string]string{"cleanup.policy": "compact"}))
+		dst.ControlKey(int16(kmsg.CreateTopics), func(q kmsg.Request) (kmsg.Response, error, bool) {
+			dst.KeepControl()
+			resp := creation(kerr.TopicAuthorizationFailed.Code)(q)
+			return resp, nil, resp != nil
+		})
+		found := Run(t.Context(), parse(t, src, dst, "19100-19149"))
+		find(t, found, Warn, "destination", "ledger's name", "run `lockstep ledger move` before you upgrade")
+		find(t, found, Warn, "destination", "rights", "on the topic __lockstep_stops")
+	})
 	t.Run("one broker", func(t *testing.T) {
 		src, dst := cluster(t, "S"), cluster(t, "D", kfake.NumBrokers(1))
 		create(t, src, "orders", 1)
@@ -57,12 +71,12 @@ func TestLedgerRights(t *testing.T) {
 func creation(code int16) func(kmsg.Request) kmsg.Response {
 	return func(q kmsg.Request) kmsg.Response {
 		req := q.(*kmsg.CreateTopicsRequest)
-		if !req.ValidateOnly || req.Topics[0].Topic != ledger.Topic {
+		if !req.ValidateOnly || !ledger.Owns(req.Topics[0].Topic) {
 			return nil
 		}
 		r := q.ResponseKind().(*kmsg.CreateTopicsResponse)
 		rt := kmsg.NewCreateTopicsResponseTopic()
-		rt.Topic, rt.ErrorCode = ledger.Topic, code
+		rt.Topic, rt.ErrorCode = req.Topics[0].Topic, code
 		r.Topics = append(r.Topics, rt)
 		return r
 	}

@@ -12,7 +12,6 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
@@ -23,7 +22,7 @@ func (k *checker) deselected(ctx context.Context, m *config.Mirror, filter *mirr
 	defer cancel()
 	v, err := dst.ledger(ctx)
 	if err != nil {
-		k.add(Warn, m.Name, "selection", "it is unknown which topics this file would open for writes, because topic %s can't be read: %v", ledger.Topic, err)
+		k.add(Warn, m.Name, "selection", "it is unknown which topics this file would open for writes, because the ledger can't be read: %v", err)
 	}
 	if err != nil || v == nil {
 		return

@@ -58,7 +58,7 @@ func (k *checker) topics(ctx context.Context, m *config.Mirror, filter *mirror.T
 		return selected
 	}
 	k.requestSize(ctx, m, dst, largest)
-	have, err := dst.adm.ListTopics(kadm.WithAuthorizedOps(ctx), append(names, ledger.Topic)...)
+	have, err := dst.adm.ListTopics(kadm.WithAuthorizedOps(ctx), names...)
 	if err != nil {
 		k.add(Fail, m.Name, "destination topics", "can't be listed (needs Describe on each of them): %v", err)
 		return selected
@@ -116,8 +116,8 @@ func (k *checker) requestSize(ctx context.Context, m *config.Mirror, dst *side, 
 // existing finds topics on the destination that hold records of another
 // origin.
 func (k *checker) existing(ctx context.Context, m *config.Mirror, src, dst *side, have kadm.TopicDetails, names []string) {
-	_, mirrored := have[ledger.Topic]
-	mirrored = mirrored && have[ledger.Topic].Err == nil
+	at, err := ledger.Locate(ctx, dst.cl)
+	mirrored := at != "" || err != nil
 	var found []string
 	for _, name := range names {
 		t, ok := have[name]
@@ -154,7 +154,7 @@ func (k *checker) existing(ctx context.Context, m *config.Mirror, src, dst *side
 func (k *checker) inLedger(ctx context.Context, m *config.Mirror, dst *side, found []string, of int) (foreign []string) {
 	owners, err := mirrorsInLedger(ctx, dst)
 	if err != nil {
-		k.add(Fail, m.Name, "ledger", "topic %s can't be read (needs Read and Describe on it): %v", ledger.Topic, err)
+		k.add(Fail, m.Name, "ledger", "it can't be read (needs Read and Describe on its topic): %v", err)
 		return nil
 	}
 	var ours, other []string

@@ -64,8 +64,8 @@ func With(ctx context.Context, o Options, f func(context.Context, *Session) erro
 		return err
 	}
 	defer s.writer.Close()
-	if _, err := s.describe(ctx, ledger.Topic); err != nil {
-		return fmt.Errorf("read the destination's ledger: %w", err)
+	if at, err := ledger.Find(ctx, s.adm, 0); err != nil || at.Err != nil {
+		return fmt.Errorf("read the destination's ledger, topic %s: %w", at.Name, errors.Join(err, at.Err))
 	}
 	g, ctx := errgroup.WithContext(ctx)
 	following, stop := context.WithCancel(ctx)

@@ -16,11 +16,11 @@ import (
 // checkRights objects to each right that the run will need and the user lacks. Consumers are down during a run, so it
 // must not find that out half-way. The rights to read have been tried by reading.
 func (s *Session) checkRights(ctx context.Context, r *Report, rewrite bool) error {
-	needs := map[string][]kadm.ACLOperation{ledger.Topic: {kmsg.ACLOperationWrite}, r.Topic: {kmsg.ACLOperationRead}}
+	needs := map[string][]kadm.ACLOperation{s.view.Name(): {kmsg.ACLOperationWrite}, r.Topic: {kmsg.ACLOperationRead}}
 	if rewrite {
 		needs[r.Topic] = append(needs[r.Topic], kmsg.ACLOperationWrite, kmsg.ACLOperationDelete, kmsg.ACLOperationAlterConfigs)
 	}
-	md, err := s.adm.Metadata(kadm.WithAuthorizedOps(ctx), ledger.Topic, r.Topic)
+	md, err := s.adm.Metadata(kadm.WithAuthorizedOps(ctx), s.view.Name(), r.Topic)
 	if err != nil {
 		return err
 	}

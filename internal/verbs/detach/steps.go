@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
@@ -56,7 +57,21 @@ func (s *Session) Detach(ctx context.Context, checked []*Report) ([]*Report, err
 		return s.advance(ctx, r.Topic, ledger.Detached, nil)
 	})
 	s.conclude(checked)
+	s.dropStops(ctx, unhindered(due))
 	return checked, err
+}
+
+// dropStops keeps a rebuild of the ledger from bringing the old offsets back. Instances do the same, if any runs.
+func (s *Session) dropStops(ctx context.Context, detached []*Report) {
+	var topics []string
+	for _, r := range detached {
+		topics = append(topics, r.Topic)
+	}
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	if err := rescue.DropStops(ctx, s.cl, topics...); err != nil {
+		s.say("topic %s still describes the old offsets, until an instance runs: %v", ledger.StopsTopic, err)
+	}
 }
 
 // conclude notes the states after a run, and warns of groups that read both a finished topic and another one.

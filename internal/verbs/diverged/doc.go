@@ -4,7 +4,7 @@
 //
 // The stamps and the ledger suffice to tell dead batches from live ones (package epoch). If the live log has the same
 // offsets under the same leader epochs, a dead batch is merely a copy from a retried write. Batches that clients wrote
-// while the partition was STOPPED have no stamps. Their offsets follow from the preceding span-opening batch, even if
+// while the partition was STOPPED have no stamps. Their offsets follow from the description of that stop, even if
 // the ledger no longer has that span.
 //
 // [Import] writes the records of an export back as new ones.

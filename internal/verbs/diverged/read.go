@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -16,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -23,6 +25,9 @@ import (
 type Reader struct {
 	cl  *kgo.Client
 	adm *kadm.Client
+
+	mu    sync.Mutex
+	stops rescue.Stops // nil until they are read
 }
 
 // NewReader returns a reader that uses cl, which must connect to the destination's brokers and not to a proxy.
@@ -47,6 +52,9 @@ func (r *Reader) Partition(ctx context.Context, p *ledger.Partition) (*Partition
 		return nil, fmt.Errorf("%s: %w", partkey.Of(p.Topic, p.Partition), err)
 	}
 	s := NewScan(p.Log, at.compacted)
+	if s.stops, err = r.stopsOf(ctx, at); err != nil {
+		return nil, err
+	}
 	if at.start == 0 {
 		s.fromTheBeginning()
 	}
@@ -58,6 +66,15 @@ func (r *Reader) Partition(ctx context.Context, p *ledger.Partition) (*Partition
 		return nil, fmt.Errorf("%s: %w", partkey.Of(p.Topic, p.Partition), err)
 	}
 	return &Partition{r: r, at: at, found: f}, nil
+}
+
+func (r *Reader) stopsOf(ctx context.Context, at part) (_ []*rescue.Stop, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.stops == nil {
+		r.stops, err = rescue.ReadStops(ctx, r.cl)
+	}
+	return r.stops.Of(ledger.ID(at.id), at.partition), err
 }
 
 // Partition is the result of scanning a mirror partition.

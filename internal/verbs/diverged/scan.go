@@ -9,6 +9,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -47,7 +48,8 @@ type Scan struct {
 	liveEnd int64
 	dead    []Dead
 	zone    *zone
-	unknown int // batches whose virtual offsets are unknown
+	stops   []*rescue.Stop // that begin after the batches so far, oldest first
+	unknown int            // batches whose virtual offsets are unknown
 
 	open map[int64][]int // transactional dead batches not decided yet, by producer id
 	err  error
@@ -57,6 +59,7 @@ type Scan struct {
 type zone struct {
 	start int64 // physical
 	o     epoch.Opening
+	end   int64 // physical, or 0 if only the ledger's spans tell it
 }
 
 // NewScan returns a scan that begins at a partition's physical log start. If compacted is set, it tolerates gaps,
@@ -65,7 +68,7 @@ func NewScan(l *epoch.Log, compacted bool) *Scan {
 	return &Scan{log: l, lenient: compacted, open: map[int64][]int{}}
 }
 
-// fromTheBeginning says that retention has removed no opening batch. Unstamped batches in front of all spans then
+// fromTheBeginning says that retention has removed nothing. Unstamped batches in front of all spans then
 // belong to the topic as it was before Lockstep took it over, and had the brokers' offsets. A rebuild drops that span.
 func (s *Scan) fromTheBeginning() {
 	if len(s.log.Spans) > 0 && s.log.Spans[0].PStart > 0 {
@@ -85,6 +88,7 @@ func header(b protocol.Batch) epoch.Batch {
 // Take classifies the next batch.
 func (s *Scan) Take(b protocol.Batch) {
 	h := header(b)
+	s.described(h.P)
 	if h.Control && !h.Stamped {
 		s.marker(b)
 		return
@@ -101,7 +105,9 @@ func (s *Scan) Take(b protocol.Batch) {
 	}
 	switch v {
 	case epoch.Live, epoch.Below:
-		s.zone = nil
+		if s.zone != nil && s.zone.end == 0 {
+			s.zone = nil
+		}
 		s.live = s.live.Assign(pl.Epoch, pl.V)
 		s.liveEnd = max(s.liveEnd, pl.VEnd)
 	case epoch.Hidden:
@@ -113,7 +119,18 @@ func (s *Scan) Take(b protocol.Batch) {
 	}
 }
 
-// opening remembers where a native stretch began.
+// described begins the zone of the newest stop at or below physical offset p.
+func (s *Scan) described(p int64) {
+	for i, d := range slices.Backward(s.stops) {
+		if d.Span.PStart <= p {
+			s.zone = &zone{start: d.Span.PStart, end: max(d.End, 0), o: epoch.Opening{LMO: d.Span.VStart, Bump: d.Span.Bump, Gen: d.Log.LastGen}}
+			s.stops = s.stops[i+1:]
+			return
+		}
+	}
+}
+
+// opening remembers where a native stretch began, from the batch with which an earlier release has opened it.
 func (s *Scan) opening(b protocol.Batch) {
 	err := protocol.Records(b, func(r protocol.RecordView) bool {
 		var o epoch.Opening
@@ -158,6 +175,9 @@ func (s *Scan) deadBatch(b protocol.Batch, h epoch.Batch, pl epoch.Placed) {
 
 // behind reports whether p lies beyond the zone, because a span of the ledger begins between the zone's start and p.
 func (s *Scan) behind(p int64) bool {
+	if s.zone.end > 0 {
+		return p >= s.zone.end
+	}
 	i := s.log.SpanAtP(p)
 	return i >= 0 && s.log.Spans[i].PStart > s.zone.start
 }
@@ -194,7 +214,7 @@ type Found struct {
 	liveEnd int64
 	dead    []Dead
 	// Unknown counts the unstamped batches in mirrored spans. They were written past the proxy, or belong to a native
-	// span whose opening batch is gone.
+	// span whose description is gone.
 	Unknown int
 }
 

@@ -4,14 +4,11 @@ package late
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
@@ -74,13 +71,13 @@ type Source struct {
 func SourceLedger(ctx context.Context, source []kgo.Opt) (v *ledger.View, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	adm, err := kadm.NewOptClient(source...)
+	cl, err := kgo.NewClient(source...)
 	if err != nil {
 		return nil, err
 	}
-	defer adm.Close()
-	meta, err := adm.Metadata(ctx, ledger.Topic)
-	if err == nil && !errors.Is(meta.Topics[ledger.Topic].Err, kerr.UnknownTopicOrPartition) {
+	defer cl.Close()
+	name, err := ledger.Locate(ctx, cl)
+	if err == nil && name != "" {
 		v, err = ledger.ReadOnce(ctx, ledger.ViewOptions{Client: source, Logger: slog.New(slog.DiscardHandler)})
 	}
 	if err != nil {

@@ -50,6 +50,9 @@ func prefixed(kind Kind, prefix, operations string) Grant {
 // Ledger is the grant on the ledger's topic.
 func Ledger() Grant { return named(Topic, ledger.Topic, "Create Describe DescribeConfigs Read Write") }
 
+// Stops is the grant on the topic that describes failovers once more, for the day on which the ledger is lost.
+func Stops() Grant { return named(Topic, ledger.StopsTopic, "Create Describe Read Write") }
+
 // LedgerTransactions is the grant on the transactions in which the ledger is written.
 func LedgerTransactions() Grant {
 	return prefixed(Transaction, ledger.TransactionalIDPrefix, "Write Describe")
@@ -71,7 +74,8 @@ func Destination(m *config.Mirror) []Grant {
 	}
 	return slices.Concat(
 		matching(Topic, m.Topics.Include, "Create Describe DescribeConfigs Alter AlterConfigs Read Write Delete"),
-		[]Grant{Ledger(), Spool(), named(Topic, "__lockstep_probe", "Create Describe Read Write Delete"), Instances()},
+		[]Grant{Ledger(), named(Topic, ledger.FormerTopic, "Create Describe"), Stops()},
+		[]Grant{Spool(), named(Topic, "__lockstep_probe", "Create Describe Read Write Delete"), Instances()},
 		groups(m),
 		[]Grant{LedgerTransactions(), named(Transaction, anyName, "Write Describe"), cluster},
 	)
@@ -81,7 +85,7 @@ func Destination(m *config.Mirror) []Grant {
 func Source(m *config.Mirror) []Grant {
 	return slices.Concat(
 		matching(Topic, m.Topics.Include, "Describe DescribeConfigs Read"),
-		[]Grant{named(Topic, grouprights.OffsetsTopic, "Read"), named(Topic, ledger.Topic, "Describe Read")},
+		[]Grant{named(Topic, grouprights.OffsetsTopic, "Read"), named(Topic, ledger.Topic, "Describe Read"), named(Topic, ledger.FormerTopic, "Describe Read")},
 		groups(m),
 		[]Grant{named(Transaction, anyName, "Write Describe"), named(Cluster, "", "Describe")},
 	)

@@ -34,7 +34,9 @@ func (r *run) omit(ctx context.Context, parts []*partition) {
 func (r *run) ledger(ctx context.Context) (beginnote.Notes, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.o.Patience)
 	defer cancel()
-	if listed, err := r.dst.adm.ListTopicsWithInternal(ctx); err != nil || !listed.Has(ledger.Topic) {
+	listed, err := r.dst.adm.ListTopicsWithInternal(ctx)
+	former := listed[ledger.FormerTopic]
+	if err != nil || !listed.Has(ledger.Topic) && (former.IsInternal || len(former.Partitions) != ledger.Partitions) {
 		return nil, err
 	}
 	return ledger.ReadOnce(ctx, ledger.ViewOptions{Client: r.o.Destination, Logger: slog.New(slog.DiscardHandler)})

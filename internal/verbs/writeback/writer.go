@@ -118,11 +118,11 @@ func (w *Writer) fence(ctx context.Context) error {
 	if _, _, err := w.cl.ProducerID(ctx); err != nil {
 		return err
 	}
-	ends, err := kadm.NewClient(w.cl).ListEndOffsets(ctx, ledger.Topic)
+	ends, err := kadm.NewClient(w.cl).ListEndOffsets(ctx, w.view.Name())
 	if err := errors.Join(err, ends.Error()); err != nil {
 		return err
 	}
-	for n, end := range ends[ledger.Topic] {
+	for n, end := range ends[w.view.Name()] {
 		if err := w.view.WaitFor(ctx, n, end.Offset); err != nil {
 			return err
 		}
@@ -164,7 +164,7 @@ func (w *Writer) Commit(ctx context.Context, notes ...*ledger.Note) error {
 	}
 	var entries []*kgo.Record
 	for _, n := range append(changed, notes...) {
-		e, err := entryOf(n)
+		e, err := entryOf(w.view.Name(), n)
 		if err != nil {
 			return err
 		}
@@ -234,11 +234,11 @@ func (w *Writer) writable() error {
 	return nil
 }
 
-func entryOf(note *ledger.Note) (*kgo.Record, error) {
+func entryOf(topic string, note *ledger.Note) (*kgo.Record, error) {
 	key, err := ledger.ParseKey([]byte(note.Key()))
 	if err != nil {
 		return nil, err
 	}
 	value, err := note.Encode()
-	return &kgo.Record{Topic: ledger.Topic, Partition: key.LedgerPartition(), Key: []byte(note.Key()), Value: value}, err
+	return &kgo.Record{Topic: topic, Partition: key.LedgerPartition(), Key: []byte(note.Key()), Value: value}, err
 }

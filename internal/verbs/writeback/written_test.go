@@ -24,7 +24,7 @@ func (n notes) run(t *testing.T, records ...*kgo.Record) {
 	changed, err := w.changes()
 	require.NoError(t, err)
 	for _, note := range changed {
-		_, err := entryOf(note)
+		_, err := entryOf(ledger.Topic, note)
 		require.NoError(t, err)
 		n[note.ID] = note
 	}

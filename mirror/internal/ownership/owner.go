@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
@@ -187,13 +188,31 @@ func (w *Owner) Run(ctx context.Context) error {
 	}
 }
 
+// topic waits for the ledger's name. It returns "" if ctx ends first.
+func (w *Owner) topic(ctx context.Context) (string, error) {
+	cl, err := kgo.NewClient(append(slices.Clone(w.o.Client), kgo.ClientID("lockstep-owner"))...)
+	if err != nil {
+		return "", fmt.Errorf("client for group %s: %w", w.o.group, err)
+	}
+	defer cl.Close()
+	for pauses := backoff.New(20*time.Millisecond, time.Second); ; { // the ledger's view says what is wrong
+		if name, _ := ledger.Locate(ctx, cl); name != "" || !pauses.Sleep(ctx) {
+			return name, nil
+		}
+	}
+}
+
 // membership runs one client in the group. again reports that the coordinator replaced it and that another should join.
 func (w *Owner) membership(ctx context.Context) (again bool, err error) {
+	topic, err := w.topic(ctx)
+	if topic == "" {
+		return false, err
+	}
 	opts := append(
 		slices.Clone(w.o.Client),
 		kgo.ClientID("lockstep-owner"),
 		kgo.ConsumerGroup(w.o.group),
-		kgo.ConsumeTopics(ledger.Topic),
+		kgo.ConsumeTopics(topic),
 		kgo.Balancers(kgo.CooperativeStickyBalancer()),
 		kgo.SessionTimeout(w.o.SessionTimeout),
 		kgo.HeartbeatInterval(w.o.SessionTimeout/3),
@@ -204,9 +223,9 @@ func (w *Owner) membership(ctx context.Context) (again bool, err error) {
 		kgo.RetryTimeout(w.o.SessionTimeout),
 		kgo.DisableAutoCommit(),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()),
-		kgo.OnPartitionsAssigned(func(_ context.Context, _ *kgo.Client, m map[string][]int32) { w.assign(m[ledger.Topic]) }),
-		kgo.OnPartitionsRevoked(func(_ context.Context, _ *kgo.Client, m map[string][]int32) { w.revoke(ctx, m[ledger.Topic]) }),
-		kgo.OnPartitionsLost(func(_ context.Context, _ *kgo.Client, m map[string][]int32) { w.lose(m[ledger.Topic]) }),
+		kgo.OnPartitionsAssigned(func(_ context.Context, _ *kgo.Client, m map[string][]int32) { w.assign(m[topic]) }),
+		kgo.OnPartitionsRevoked(func(_ context.Context, _ *kgo.Client, m map[string][]int32) { w.revoke(ctx, m[topic]) }),
+		kgo.OnPartitionsLost(func(_ context.Context, _ *kgo.Client, m map[string][]int32) { w.lose(m[topic]) }),
 		kgo.WithHooks(manageErrors(w.manageError)),
 	)
 	if w.o.InstanceID != "" {
@@ -217,7 +236,7 @@ func (w *Owner) membership(ctx context.Context) (again bool, err error) {
 		return false, fmt.Errorf("client for group %s: %w", w.o.group, err)
 	}
 	// This client only takes part in the group. The ledger's view reads the topic.
-	cl.PauseFetchTopics(ledger.Topic)
+	cl.PauseFetchTopics(topic)
 
 	var wg sync.WaitGroup
 	loop, stop := context.WithCancel(context.WithoutCancel(ctx))

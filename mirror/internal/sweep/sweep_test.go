@@ -75,7 +75,9 @@ func TestASilentDrillIsRemovedAndForgotten(t *testing.T) {
 	for _, adm := range []*kadm.Client{source, destination} {
 		topics, err := adm.ListTopics(ctx)
 		require.NoError(t, err)
-		delete(topics, ledger.Topic)
+		for _, name := range ledger.Names() {
+			delete(topics, name)
+		}
 		require.ElementsMatch(t, []string{"orders", kept}, topics.Names())
 	}
 	require.Len(t, view.Notes(ledger.SubjectDrill), 1)

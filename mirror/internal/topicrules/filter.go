@@ -128,7 +128,7 @@ func (f *TopicFilter) Select(topic string, internal bool) (ok bool, why string) 
 
 // ownTopic reports whether a Lockstep keeps its own data in a topic.
 func ownTopic(topic string) bool {
-	return topic == ledger.Topic || topic == "__lockstep_probe" || strings.HasPrefix(topic, "__lockstep_spool")
+	return ledger.Owns(topic) || topic == "__lockstep_probe" || strings.HasPrefix(topic, "__lockstep_spool")
 }
 
 // Matches reports whether any of the expressions matches s.

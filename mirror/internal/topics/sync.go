@@ -58,7 +58,7 @@ func (s *Syncer) sync(ctx context.Context, l *Look) error {
 	s.publish(func(st *State) { st.Cluster, st.Bare = l.Cluster, bare })
 	s.host.Accepted(l)
 	names := sortedKeys(found)
-	known, err := topicadmin.Defaults(ctx, s.local.Client, ledger.Topic)
+	known, err := topicadmin.Defaults(ctx, s.local.Client, s.local.View.Name())
 	if err != nil {
 		return err
 	}
