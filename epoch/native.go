@@ -128,7 +128,7 @@ func (l *Log) DeadAfter(i int) bool {
 // between come from a replica's stale tail, and are dead.
 func (l *Log) NativeEpoch() int32 {
 	s := l.Open()
-	if n := len(l.Chain); n > 0 && s.Bump > 0 && l.Chain[n-1].Start == s.VStart {
+	if n := len(l.Chain); n > 0 && s.Bump > 0 && l.Chain[n-1].Start <= s.VStart {
 		return max(s.PEpoch, l.Chain[n-1].Epoch-s.Bump)
 	}
 	return s.PEpoch

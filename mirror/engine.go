@@ -17,8 +17,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/together"
 )
 
 // Store is what an engine needs of the ledger ([ledger.View] and
@@ -144,7 +142,6 @@ type Engine struct {
 	store    wholeStore
 	src, dst *conns.Pool
 	ends     struct{ src, dst *conns.Ends }
-	openings together.Lines[string, *produce.Append] // by broker address
 	workers  *pipeline.Workers
 
 	mu      sync.Mutex
@@ -196,7 +193,6 @@ func NewEngine(o EngineOptions) *Engine {
 	}
 	e.src, e.dst = conns.NewPool(o.Source), conns.NewPool(o.Dest)
 	e.ends.src, e.ends.dst = conns.NewEnds(e.src), conns.NewEnds(e.dst)
-	e.openings.Linger = stopLinger
 	e.workers = pipeline.NewWorkers(e.workersConfig())
 	return e
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
@@ -149,24 +150,29 @@ func TestH1LateWriteOfTheStopsCopy(t *testing.T) {
 	for range 4 {
 		a.write(2)
 	}
+	var late protocol.Batch
+	sent, landed := false, false
+	b.phys.onList = func(*kmsg.ListOffsetsRequest) error {
+		p := b.store.Partition("t", 0)
+		b.phys.with("t", 0, func(l *fakeLog) {
+			if late != nil && p.Record.Shadow == nil { // the copy is done
+				l.land(late)
+				late, landed = nil, true
+			}
+		})
+		return nil
+	}
 	b.mirrors(a)
 	b.shows(offsets(0, 8, 0))
 	before := b.content()
-	var late protocol.Batch
-	sent, landed := false, false
 	b.phys.with("t", 0, func(l *fakeLog) {
 		x := rawBatch{base: 0, n: 1}.bytes() // a direct write: the stop makes a copy
 		l.land(x)
 	})
 	b.phys.hook(func(_ partkey.Key, l *fakeLog, x protocol.Batch) (int16, bool) {
-		s, _ := x.ReadStamp()
-		switch {
-		case s.Flags&epoch.FlagHidden == 0 && s.V == 2 && !sent:
+		if s, _ := x.ReadStamp(); s.V == 2 && !sent {
 			sent, late = true, x
 			return -1, true
-		case s.Flags&epoch.FlagHidden != 0 && late != nil:
-			l.land(late)
-			late, landed = nil, true
 		}
 		return 0, false
 	})

@@ -1,21 +1,21 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
-	"encoding/json"
+	"errors"
 	"fmt"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
+
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
-	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
 // stopping is the state STOPPING: the way from `lockstep stop` to STOPPED. Before it,
@@ -26,7 +26,7 @@ import (
 //  2. On a compacted topic, if dead batches follow live ones, append the live ones again so that the cleaner keeps them
 //     (state_stopping_copy.go).
 //  3. Append what has committed in the window (state_stopping_window.go).
-//  4. Append the batch that opens the native span, and end local transactions.
+//  4. Ask the leader how the log ends, because the native span begins there, and end local transactions.
 //  5. Sync the consumer groups once more.
 //  6. Write pair, native span, the source's producers and STOPPED to the ledger at once.
 type stopping struct {
@@ -36,7 +36,7 @@ type stopping struct {
 	groupsDone *epoch.Stop // st as it was when the groups were synced
 	noWindow   bool        // the window can't be appended, and the stop goes on without it
 	unmerged   bool        // the window's batches are appended one by one, because merged ones have failed
-	alone      bool        // see appendOpening
+	start      int64       // of the physical log, when it was last read
 
 	producersNote *ledger.Note // may be nil
 	noteFor       noteBasis
@@ -52,8 +52,8 @@ type noteBasis struct {
 
 func (p *stopping) next() job { return p.step }
 
-// step takes one step of STOPPING. After a crash the next owner starts over from the ledger, which may leave one more
-// hidden batch in the log. No step depends on an answer from the source.
+// step takes one step of STOPPING. After a crash the next owner starts over from the ledger. No step
+// depends on an answer from the source.
 func (p *stopping) step(ctx context.Context) error {
 	if !p.quiet(ctx, p.since) {
 		return nil
@@ -62,7 +62,7 @@ func (p *stopping) step(ctx context.Context) error {
 	p.reload()
 	rec, dst := p.rec, p.dst
 	if p.st == nil {
-		p.st = &epoch.Stop{BumpStep: p.bumpStep(), Quiet: true, Compacted: p.compacted, Window: true}
+		p.st = &epoch.Stop{BumpStep: p.bumpStep(), Quiet: true, Compacted: p.compacted, Window: true, Bare: true}
 		if rec.Shadow != nil && !rec.Shadow.Local {
 			p.pipe.Advance(pipeline.Done{Window: pipeline.DropWindow}) // it belongs to the shadow, which the stop gives up
 		}
@@ -83,7 +83,10 @@ func (p *stopping) step(ctx context.Context) error {
 	}
 	switch step.Do {
 	case epoch.StopRead:
-		st.Opened = nil
+		if st.Opened = nil; step.Landing {
+			st.Waited++
+			p.waitFor(ctx, []string{"writes that have reached the destination's leader"}, awaitPause)
+		}
 		return p.stopRead(ctx, st, rec, dst)
 	case epoch.StopWindow:
 		return p.stopWindow(ctx, st, rec, dst)
@@ -91,8 +94,8 @@ func (p *stopping) step(ctx context.Context) error {
 		return p.stopRebuild(ctx, st, step, rec, dst)
 	case epoch.StopCopy:
 		return p.stopCopy(ctx, st, dst)
-	case epoch.StopOpen:
-		return p.stopOpen(ctx, st, step.Opening, dst)
+	case epoch.StopLook:
+		return p.stopLook(ctx, st, dst)
 	case epoch.StopWaitTxns:
 		st.Read, st.Opened, st.Unstable = nil, nil, false
 		return p.endLocalTxns(ctx)
@@ -169,7 +172,7 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 		if l.Open().Kind == epoch.Mirrored {
 			m.Passed(l, ph, &r.Recovered)
 		}
-		st.Read = r
+		st.Read, p.start = r, ph.Start
 		return nil
 	})
 	if err != nil || lost == nil {
@@ -178,70 +181,27 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 	return p.repair(ctx, rec, dst, *lost) // H4; the next step reads the log again
 }
 
-// stopOpen appends the span-opening batch (H3) and reads it back: the broker
-// has written into it the leader epoch it was appended under.
-func (p *stopping) stopOpen(ctx context.Context, st *epoch.Stop, o epoch.Opening, dst conns.Leader) error {
-	raw, err := openingBatch(o, genOf(st.Book.Log), time.Now())
-	if err != nil {
-		return fault.New(fault.Ledger, "span-opening batch: %w", err)
-	}
-	base, err := p.appendOpening(ctx, dst, raw)
-	if err != nil {
-		return err
-	}
-	var found *epoch.StopOpened
-	err = p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) error {
-		err := conns.ReadBatches(ctx, c, dst.Of(p.topic, p.partition), base, base+1, func(b protocol.Batch) error {
-			if s, ok := b.ReadStamp(); ok && b.BaseOffset() == base && s.Flags&epoch.FlagHidden != 0 && s.V == o.LMO {
-				found = &epoch.StopOpened{PEnd: b.NextOffset(), PEpoch: b.PartitionLeaderEpoch()}
-			}
-			return nil
-		})
-		if p.compacted && base != st.Read.PEnd {
-			found = nil // a batch that was not inspected has landed before it (H1)
-		}
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	if found == nil { // the batch can't be relied on, so the log is read again
-		st.Read = nil
-		return nil
-	}
+// stopLook finds out whether the log still ends as it was read.
+func (p *stopping) stopLook(ctx context.Context, st *epoch.Stop, dst conns.Leader) error {
+	read := st.Read
 	stable, err := p.eng.ends.dst.Stable(ctx, dst.Addr, p.topic, p.partition, dst.Epoch)
 	if err != nil {
 		return err
 	}
-	st.Opened, st.Unstable = found, stable < found.PEnd
+	var found *epoch.StopOpened
+	err = p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) (err error) {
+		found, err = p.dest.Look(ctx, c, cmp.Or(read.Log, st.Book.Log), dst, read, p.start)
+		return err
+	})
+	if errors.Is(err, kerr.OffsetOutOfRange) { // retention has taken the last batch meanwhile
+		st.Read = nil
+	}
+	if err != nil {
+		return err
+	}
+	st.Opened, st.Unstable = found, stable < read.PEnd
 	return nil
 }
-
-// appendOpening shares its first request with the partitions that stop at the same time. After a failure the partition
-// writes alone, so that replicas which don't answer hold up the others only once.
-func (p *stopping) appendOpening(ctx context.Context, dst conns.Leader, raw protocol.Batch) (base int64, err error) {
-	x := &produce.Append{Key: partkey.Of(p.topic, p.partition), At: dst, Batch: raw}
-	timeout := p.eng.Tuning.ProduceTimeout
-	if p.alone {
-		err = p.eng.dst.With(ctx, dst.Addr, func(c *kconn.Conn) error { return produce.Each(ctx, c, timeout, x) })
-	} else {
-		err = p.eng.openings.Do(ctx, dst.Addr, x, func(ctx context.Context, all ...*produce.Append) error {
-			// The whole line waits for this request, so it must not queue for a connection.
-			return p.eng.dst.Long(ctx, dst.Addr, func(c *kconn.Conn) error { return produce.Each(ctx, c, min(timeout, sharedWait), all...) })
-		})
-	}
-	if err == nil {
-		base, err = x.Base, x.Err
-	}
-	p.alone = err != nil
-	return base, err
-}
-
-// stopLinger lets the writes of partitions that stop together share a request.
-const stopLinger = 5 * time.Millisecond
-
-// sharedWait is how long a shared request waits for the slowest partition's replicas.
-const sharedWait = 3 * time.Second
 
 // stopEnd returns the first source offset that a stop leaves out.
 func stopEnd(step epoch.StopStep) int64 {
@@ -298,7 +258,6 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 		r.Error, r.Retries = "", 0
 		if st.Opened != nil {
 			r.Left, r.Checked = left, st.Opened.PEpoch
-			r.Log = *withLiveEnd(&r.Log, st.Read.Recovered.LivePEnd)
 		}
 	})
 	if err != nil {
@@ -313,15 +272,4 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 	p.live.Forget(0)
 	p.enter("")
 	return nil
-}
-
-// openingBatch is the span-opening batch: one keyed record, stamped and hidden.
-func openingBatch(o epoch.Opening, gen int16, at time.Time) (protocol.Batch, error) {
-	value, err := json.Marshal(o)
-	if err != nil {
-		return nil, err
-	}
-	b := produce.OneRecordBatch([]byte(o.Key()), value, at)
-	err = b.WriteStamp(protocol.Stamp{V: o.LMO, Flags: epoch.FlagHidden, Gen: max(gen, 0), Epoch: max(o.LME, 0)})
-	return b, err
 }

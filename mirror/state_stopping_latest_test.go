@@ -85,7 +85,7 @@ func TestAStopNotesWhereTheLiveRecordsEnd(t *testing.T) {
 	b.phys.with("t", 0, func(l *fakeLog) { l.land(ofAnOwnerBefore(3, 2)) })
 	spans := b.stopped().Log.Spans
 	require.EqualValues(t, 3, spans[0].PEnd)
-	require.EqualValues(t, 6, spans[1].PStart)
+	require.EqualValues(t, 5, spans[1].PStart)
 	require.Equal(t, offsets(0, 3, 0), b.dump())
 }
 

@@ -3,7 +3,9 @@ package mirror
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -18,23 +20,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
-
-func hidden(b protocol.Batch) bool {
-	s, ok := b.ReadStamp()
-	return ok && s.Flags&epoch.FlagHidden != 0
-}
-
-// openings are the span-opening batches in a site's log.
-func (s *site) openings() (out []protocol.Batch) {
-	s.phys.with("t", 0, func(l *fakeLog) {
-		for _, b := range l.batches {
-			if hidden(b) {
-				out = append(out, b)
-			}
-		}
-	})
-	return out
-}
 
 // F10: killed between any two steps of STOPPING, and with the
 // source dead, the next owner ends it the same way.
@@ -54,19 +39,14 @@ func TestStoppingSurvivesKills(t *testing.T) {
 			})
 		}},
 		{"after STOPPING is written", func(b *site, die func()) {
-			b.phys.hook(func(_ partkey.Key, _ *fakeLog, x protocol.Batch) (int16, bool) {
-				die()
-				return -1, true
+			b.store.hook(func(r *ledger.Record) error {
+				if r.State == epoch.StateStopping {
+					die()
+				}
+				return nil
 			})
 		}},
-		{"after the opening batch, before its answer", func(b *site, die func()) {
-			b.phys.hook(func(_ partkey.Key, l *fakeLog, x protocol.Batch) (int16, bool) {
-				x.SetBase(l.end(), l.epoch)
-				l.append(append(protocol.Batch(nil), x...))
-				die()
-				return -1, true
-			})
-		}},
+		{"after the look at the log's end", func(b *site, die func()) { b.phys.asked.Store(&die) }},
 		{"before STOPPED is written", func(b *site, die func()) {
 			b.store.hook(func(r *ledger.Record) error {
 				if r.State == epoch.StateStopped {
@@ -104,24 +84,33 @@ func TestStoppingSurvivesKills(t *testing.T) {
 			b.write(1)
 			require.Equal(t, "0(0) 1(1) 2(2)", b.dump(), "the first local record has offset LMO")
 			require.Equal(t, b.end()-1, r.Log.Open().PStart)
-			os := b.openings()
-			require.Equal(t, r.Log.Open().PStart, os[len(os)-1].NextOffset())
+			require.Equal(t, int64(2), r.Log.Open().PStart, "no try has left a batch")
 		})
 	}
 }
 
-// H3: the span-opening batch says enough to find the native span again.
-func TestH3SpanOpeningBatch(t *testing.T) {
+// A stop leaves the log as it is, so one without holes keeps its offsets.
+func TestH3StopAppendsNothing(t *testing.T) {
 	_, b := examples(t)
-	r := b.stopped()
-	os := b.openings()
-	require.Len(t, os, 1)
-	require.NoError(t, protocol.Records(os[0], func(rv protocol.RecordView) bool {
-		require.Equal(t, "lockstep.span.1", string(rv.Key))
-		require.JSONEq(t, fmt.Sprintf(`{"v":1,"lmo":2,"lme":1,"bump":2,"chain":[{"e":0,"s":0},{"e":1,"s":1}],"start":0,"gen":1,"cluster":"B","topicId":%q,"lineage":"first-B"}`, b.phys.id), string(rv.Value))
-		return true
-	}))
-	require.Equal(t, os[0].NextOffset(), r.Log.Open().PStart)
+	b.elect()
+	span := b.stopped().Log.Open()
+	require.Equal(t, int64(2), b.end())
+	require.Equal(t, epoch.Span{Kind: epoch.Native, VStart: 2, PStart: 2, Bump: span.Bump, PEnd: -1}, *span, "it has the last batch's epoch")
+	b.elect()
+	require.Equal(t, span, b.rec().Log.Open())
+}
+
+// H4: the cleaner removes the batch in front of the native span, and all others of its epoch. That is no loss.
+func TestH4CleanerTakesTheAnchor(t *testing.T) {
+	_, b := examples(t)
+	span := b.stopped().Log.Open()
+	b.elect()
+	b.write(2)
+	b.phys.with("t", 0, func(l *fakeLog) {
+		l.batches = slices.DeleteFunc(l.batches, func(x protocol.Batch) bool { return x.PartitionLeaderEpoch() == 0 })
+	})
+	b.elect()
+	require.Equal(t, span, b.rec().Log.Open())
 }
 
 // H4, F5: STOPPED, and the destination loses its tail below the native span.
@@ -277,18 +266,10 @@ func TestF2EpochsNeverReused(t *testing.T) {
 func TestF6EpochChangesWhileStopping(t *testing.T) {
 	a, b := examples(t)
 	_ = a
-	n := 0
-	b.phys.hook(func(_ partkey.Key, l *fakeLog, x protocol.Batch) (int16, bool) {
-		if n++; n == 1 && hidden(x) {
-			l.truncate(1)
-			l.epoch++
-			x.SetBase(l.end(), l.epoch)
-			l.append(append(protocol.Batch(nil), x...))
-			go b.meta()
-			return kerr.NotLeaderForPartition.Code, true
-		}
-		return 0, false
+	lose := sync.OnceFunc(func() { // after the log was read
+		b.phys.with("t", 0, func(l *fakeLog) { l.truncate(1); l.epoch++ })
 	})
+	b.phys.asked.Store(&lose)
 	b.want(epoch.StateStopped)
 	eventually(t, "metadata", func() bool { b.meta(); return b.rec().State == epoch.StateStopped })
 	r := b.rec()
@@ -305,7 +286,7 @@ func TestStoppingGivesUpAWrite(t *testing.T) {
 	var late protocol.Batch
 	hold := make(chan struct{})
 	b.phys.hook(func(_ partkey.Key, l *fakeLog, x protocol.Batch) (int16, bool) {
-		if !hidden(x) && late == nil {
+		if late == nil {
 			late = append(protocol.Batch(nil), x...)
 			close(hold)
 			return -1, true // the connection breaks: outcome unknown

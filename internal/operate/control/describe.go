@@ -163,6 +163,8 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 			d.DestinationEpoch = sp.PEpoch
 			if sp.Kind == epoch.Mirrored {
 				d.Generation = sp.Gen
+			} else {
+				d.DestinationEpoch = max(r.Log.NativeEpoch(), r.Checked)
 			}
 		}
 		for _, pair := range r.Pairs {

@@ -2,12 +2,14 @@ package e2e_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
@@ -17,6 +19,7 @@ import (
 const (
 	upMirroring, upCompacted = "upgrade-mirroring", "upgrade-compacted"
 	upPaused, upStopped      = "upgrade-paused", "upgrade-stopped"
+	upBack, upLeft           = "upgrade-back", "upgrade-left"
 	upBusy, upBusyPartitions = "upgrade-busy", 8
 )
 
@@ -41,7 +44,7 @@ func TestUpgrade(t *testing.T) {
 			setup.Instance = "today"
 			u.today = e2e.Prepare(t, &binary, setup)
 
-			ctx := withTimeout(t, 3*time.Minute)
+			ctx := withTimeout(t, 5*time.Minute)
 			u.oldWritesLedger(ctx)
 			u.todayOpensLedger(ctx)
 			u.sideBySide(ctx)
@@ -50,13 +53,16 @@ func TestUpgrade(t *testing.T) {
 			} else {
 				u.oldOpensTodaysStop(ctx)
 			}
+			u.oldRefusesCompactedStop(ctx)
+			u.ledgerMoves(ctx)
+			u.oldStopsStillServe(ctx)
 		})
 	}
 }
 
 func (u *upgrade) oldWritesLedger(ctx context.Context) {
 	t, src := u.t, u.src.Bootstrap()
-	topics := map[string]string{upMirroring: "delete", upCompacted: "compact", upPaused: "delete", upStopped: "delete"}
+	topics := map[string]string{upMirroring: "delete", upCompacted: "compact", upPaused: "delete", upStopped: "delete", upBack: "delete", upLeft: "delete"}
 	for topic, policy := range topics {
 		require.NoError(t, content.CreateTopic(ctx, src, topic, 1, map[string]string{"cleanup.policy": policy, "retention.ms": "-1"}))
 		for i := range int64(5) {
@@ -72,8 +78,10 @@ func (u *upgrade) oldWritesLedger(ctx context.Context) {
 	}
 	u.old.Verb(ctx, nil, "pause", "--topic", upPaused)
 	put(ctx, t, src, upPaused, 5, "while paused")
-	stop(ctx, t, u.old, upStopped)
-	put(ctx, t, u.old.Bootstrap(), upStopped, 5, "local")
+	for _, topic := range []string{upStopped, upBack, upLeft} {
+		stop(ctx, t, u.old, topic)
+		put(ctx, t, u.old.Bootstrap(), topic, 5, "local")
+	}
 }
 
 // look describes what clients and operators see of each topic at an instance.
@@ -179,6 +187,71 @@ func (u *upgrade) oldOpensTodaysStop(ctx context.Context) {
 	put(ctx, u.t, u.src.Bootstrap(), upCompacted, 6, "other topics go on")
 	sameEverywhere(ctx, u.t, e2e.Fleet{u.old}, upCompacted, 1)
 	require.NotContains(u.t, u.old.Log(), "newer format")
+
+	// The old owner takes a span without a record of its own for whole, also after elections.
+	require.NoError(u.t, content.BumpEpoch(ctx, u.dst, upMirroring))
+	at := end(ctx, u.t, u.old.Bootstrap(), upMirroring)
+	put(ctx, u.t, u.old.Bootstrap(), upMirroring, at, "after an election")
+	require.NotContains(u.t, u.old.Log(), "the destination lost records")
+	u.old.Stop()
+	u.today.Launch()
+}
+
+// oldRefusesCompactedStop stops a topic whose cleaner would mislead the old release.
+func (u *upgrade) oldRefusesCompactedStop(ctx context.Context) {
+	stop(ctx, u.t, u.today, upCompacted)
+	u.old.Launch()
+	said, _ := u.old.CLI(ctx, "describe", "--topic", upCompacted, "--json")
+	require.Contains(u.t, said, "written in a newer format")
+	u.old.Stop()
+}
+
+// ledgerMoves renames the ledger under a running instance. The old release then makes no ledger of its own.
+func (u *upgrade) ledgerMoves(ctx context.Context) {
+	t := u.t
+	said, _ := u.today.CLI(ctx, "check", "--json")
+	require.Contains(t, said, "lockstep ledger move")
+	want := log(ctx, t, u.today.Bootstrap(), upStopped)
+	u.today.Verb(ctx, nil, "ledger", "move")
+	until(ctx, t, "the instance has the new ledger", func() bool {
+		_, err := oracle.LiveEnd(ctx, u.today.Bootstrap(), upStopped, 0)
+		return err == nil
+	})
+	require.Equal(t, want, log(ctx, t, u.today.Bootstrap(), upStopped))
+	put(ctx, t, u.src.Bootstrap(), upPaused, 6, "after the move")
+	sameEverywhere(ctx, t, e2e.Fleet{u.today}, upPaused, 1)
+	require.NotRegexp(t, "ledger was lost|topic is gone|new destination", u.today.Log())
+	said, _ = u.today.CLI(ctx, "check", "--json")
+	require.NotContains(t, said, "lockstep ledger move")
+
+	_, code := u.old.CLI(ctx, "serve")
+	require.Equal(t, 1, code)
+	known, err := adminAt(t, u.dst.Bootstrap()).ListTopics(ctx, ledger.FormerTopic)
+	require.NoError(t, err)
+	require.Len(t, known[ledger.FormerTopic].Partitions, 1)
+}
+
+// oldStopsStillServe rebuilds the old release's stops from their own records, fails one back and detaches another.
+func (u *upgrade) oldStopsStillServe(ctx context.Context) {
+	t := u.t
+	put(ctx, t, u.src.Bootstrap(), upBack, 5, "on the source")
+	u.today.Verb(ctx, nil, "start", "--topic", upBack)
+	sameEverywhere(ctx, t, e2e.Fleet{u.today}, upBack, 1)
+
+	want := log(ctx, t, u.today.Bootstrap(), upLeft)
+	u.today.Stop()
+	deleted, err := adminAt(t, u.dst.Bootstrap()).DeleteTopics(ctx, ledger.Topic, ledger.StopsTopic)
+	require.NoError(t, errors.Join(err, deleted.Error()))
+	u.today.Verb(ctx, nil, "ledger", "rebuild", "--topic", upLeft)
+	u.today.Launch()
+	require.Equal(t, want, log(ctx, t, u.today.Bootstrap(), upLeft))
+
+	u.today.Verb(ctx, nil, "detach", "--topic", upLeft, "--rewrite")
+	var values []string
+	for _, r := range recordsAt(ctx, t, u.dst.Bootstrap(), upLeft) {
+		values = append(values, string(r.Value))
+	}
+	require.Equal(t, []string{"r2", "r3", "r4", "local"}, values)
 }
 
 func (u *upgrade) oldRefusesNewerFormat(ctx context.Context) {

@@ -49,7 +49,7 @@ func TestClientsGoOn(t *testing.T) {
 	const topic = "clients"
 	ctx, s := newSite(t, topic)
 	s.create(ctx, topic)
-	s.migrate(ctx, topic)
+	s.migrateAsBefore(ctx, topic)
 	s.write(ctx, s.proxy, topic, 1010, 1015)
 	for _, c := range clients.Readers() {
 		s.commit(ctx, c.Name, topic, 1003, -1)
@@ -91,7 +91,7 @@ func TestRefusals(t *testing.T) {
 	const topic, group = "refusals", "refusals"
 	ctx, s := newSite(t, topic)
 	s.create(ctx, topic)
-	s.migrate(ctx, topic)
+	s.migrateAsBefore(ctx, topic)
 	s.write(ctx, s.proxy, topic, 1010, 1015)
 	shown := s.dump(ctx, s.proxy, topic)
 

@@ -34,7 +34,7 @@ func TestEveryOffset(t *testing.T) {
 			require.NoError(t, k.Fill(ctx, kafka.Source(t), "kind-"+k.Name))
 		}
 	}
-	s.migrate(ctx, topics...)
+	s.migrateAsBefore(ctx, topics...)
 	s.cutRecords(ctx, cut)
 	require.NoError(t, content.DeleteRecords(ctx, s.proxy, trimmed, 0, 1004)) // inside a batch
 	s.transact(ctx, slices.DeleteFunc(slices.Clone(topics), func(topic string) bool { return topic == empty }))
@@ -50,7 +50,7 @@ func TestEveryOffset(t *testing.T) {
 			differences[r.Topic] += fmt.Sprintf("%d %s at %d-%d; ", d.Records, d.Kind, d.First, d.Last)
 		}
 	}
-	assert.Equal(t, "2 own at 10-19; 3 cut at 11-13; ", differences[cut])
+	assert.Equal(t, "1 own at 10-10; 3 cut at 11-13; ", differences[cut])
 	assert.Contains(t, differences["kind-compacted"], "header")
 	s.sameNextRecords(ctx, shown)
 	s.refused(ctx, "--undo", "--topic", trimmed, "--rewrite")

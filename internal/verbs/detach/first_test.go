@@ -119,7 +119,7 @@ func TestRewriteDestroysNothing(t *testing.T) {
 	for _, topic := range []string{forever, denied, fine} {
 		all.create(ctx, topic)
 	}
-	all.migrate(ctx, resumed, lost, during, forever, denied, fine)
+	all.migrateAsBefore(ctx, resumed, lost, during, forever, denied, fine)
 	all.l.Stop()
 	run := func(name string, f func(*testing.T, *site)) {
 		t.Run(name, func(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -39,9 +40,13 @@ func TestManyPartitions(t *testing.T) {
 	}
 	s.l.Launch()
 	s.l.WaitCaughtUp(ctx, topic, partitions)
+	for p := range int32(partitions) { // a write past the proxy makes each partition need a rewrite
+		_, err := content.Produce(ctx, s.broker, topic, p, content.Batch(time.Now().UnixMilli(), "direct", "hidden"))
+		require.NoError(t, err)
+	}
 	s.l.Verb(ctx, nil, "stop", "--topic", topic)
 	require.NoError(t, s.adm.CommitAllOffsets(ctx, group, commits))
-	s.detach(ctx, 0, "--topic", topic, "--rewrite")
+	s.detach(ctx, 0, "--topic", topic, "--rewrite", "--discard-hidden")
 	translated, err := s.adm.FetchOffsets(ctx, group)
 	require.NoError(t, err)
 	fill(other)
@@ -61,7 +66,7 @@ func TestGroupsOutOfReach(t *testing.T) {
 	const topic = "reach"
 	ctx, s := newSite(t, topic)
 	s.create(ctx, topic)
-	s.migrate(ctx, topic)
+	s.migrateAsBefore(ctx, topic)
 	s.l.Stop()
 	s.commit(ctx, "secret", topic, 1004, 0)
 	s.until(ctx, "the share group has an offset", func() bool {

@@ -41,17 +41,45 @@ func (d *Reader) BrokerChain(ctx context.Context, c conns.Broker, dst conns.Lead
 }
 
 // NativeChain returns the part of the broker's epoch chain that the open native span s needs. It starts at the batch
-// before the span, or at the end of the epoch under which the span was opened if that is lower.
+// before the span, or at the end of that batch's epoch if that is lower.
 func (d *Reader) NativeChain(ctx context.Context, c conns.Broker, s *epoch.Span, dst conns.Leader, ph Ends) (epoch.Chain, error) {
 	from := max(s.PStart-1, 0)
-	_, end, err := conns.EndOfEpoch(ctx, c, d.Topic, d.Partition, dst.Epoch, s.PEpoch)
+	e, end, err := conns.EndOfEpoch(ctx, c, d.Topic, d.Partition, dst.Epoch, s.PEpoch)
 	if err != nil {
 		return nil, err
+	}
+	if e == s.PEpoch && end >= s.PStart {
+		// Nothing is lost. The cleaner may have removed every batch of that epoch, so none is read to prove it (H4).
+		rest, err := d.BrokerChain(ctx, c, dst, end, ph)
+		chain := epoch.Chain{{Epoch: e, Start: min(max(from, ph.Start), ph.End)}}
+		for _, x := range rest {
+			chain = chain.Assign(x.Epoch, x.Start)
+		}
+		return chain, err
 	}
 	if end >= 0 {
 		from = min(from, end)
 	}
 	return d.BrokerChain(ctx, c, dst, from, ph)
+}
+
+// Look answers [epoch.StopLook] for a reading of the log l.
+func (d *Reader) Look(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, read *epoch.StopReading, start int64) (*epoch.StopOpened, error) {
+	o := &epoch.StopOpened{PEpoch: dst.Epoch, Last: -1}
+	if i := l.SpanAtP(read.PEnd - 1); i >= 0 && l.Spans[i].Kind == epoch.Mirrored && read.Recovered.LivePEnd == read.PEnd {
+		o.Last = l.Spans[i].PEpoch // the last batch is live
+	} else if err := conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), max(read.PEnd-1, start), read.PEnd, func(b protocol.Batch) error {
+		o.Last = b.PartitionLeaderEpoch()
+		return nil
+	}); err != nil {
+		return nil, err
+	}
+	// The leader's own epoch ends at its log end, above the high watermark. Only the leader of that epoch answers.
+	_, end, err := conns.EndOfEpoch(ctx, c, d.Topic, d.Partition, dst.Epoch, dst.Epoch)
+	if o.PEnd = end; end < 0 { // the epoch has no batch
+		o.PEnd = read.PEnd
+	}
+	return o, err
 }
 
 // LocalLog describes the log for an alignment. stable is its physical last stable offset.

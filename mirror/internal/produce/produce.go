@@ -1,6 +1,6 @@
 // Package produce appends record batches to the destination as they are, without a producer id.
 //
-// The pipeline's writers use an [Encoder] on their own connections. Stops and the spool append with [One] and [Each].
+// The pipeline's writers use an [Encoder] on their own connections. Stops and the spool append with [One].
 // [OutcomeOf] says what an error code means for the batch.
 package produce
 

@@ -129,7 +129,7 @@ func (f *listOffsets) prepare(done func()) {
 			l.fromLedger = true
 		case l.timestamp != protocol.TimestampLatest:
 			checks, readers = append(checks, &l.check), append(readers, l.reader)
-		case s != nil && raw.LeaderEpoch == s.PEpoch && raw.Offset >= s.PStart: // the leader that opened the span still leads
+		case s != nil && raw.LeaderEpoch == l.log.Log.NativeEpoch() && raw.Offset >= s.PStart: // the leader that opened the span still leads
 			f.x.State().cursor(l.key, l.log).sound = f.h.now()
 		default:
 			checks = append(checks, &l.check)
