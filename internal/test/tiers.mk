@@ -49,7 +49,7 @@ long.brokers := TestReadersOutlastTheBroker TestReadersOfAFollower TestReadersOf
 long.versions := TestOldSource TestOldSourceEveryKind TestOldSourceUncleanElection TestOldSourceUpgraded \
 	TestSourceChangesItsVersion TestUpgradeInMidStep TestUpgradeRollingAndBack TestZooKeeperUpgrade
 long.incidents := TestIncidents TestSourceGone TestIncidentsLong TestDestinationBrokerGone TestKilledInDiscovery \
-	TestLinkFlaps TestM19HangingLedgerTransaction TestLostLedger
+	TestLinkFlaps TestM19HangingLedgerTransaction TestLostLedger TestH3H4StopLeavesNoRecord
 long.instances := TestTwoInstances TestInstances TestInstancesConfiguredDifferently TestCleanRestart TestRollingRestart \
 	TestVerdictOfTwoInstances
 long.groups := TestGroupsFollow TestGroupsWhileCopying TestFourThousandGroups TestGroupsAndBrokers TestGroupsCost \
@@ -72,7 +72,7 @@ long.logins := TestSASLOverTLS TestSecureListener TestOwnMechanismsRenew TestCli
 	TestACLsOnRealBrokers TestRightsAreEnough TestFirstHour TestSASLOverKafka TestBrokersWithRules
 long.clients := TestClients TestClientsLong
 long.detach := TestRefusals TestEveryOffset TestCrashAtEveryStep TestDisturbedRewrite TestManyPartitions \
-	TestGroupsOutOfReach TestStreamsAndConnectGoOn TestRewriteDestroysNothing
+	TestGroupsOutOfReach TestStreamsAndConnectGoOn TestRewriteDestroysNothing TestRewriteOfSmallBatches
 long.soak := TestSoak TestSourceKilledAtRandom
 long.twin := TestFreshHistories TestFreshHistoriesOnKafka TestHistoriesThatFoundFaults TestFindsTheFaultsOfARelease \
 	TestThoseFaultsAreMended

@@ -6,13 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"slices"
 	"strconv"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -28,20 +27,30 @@ type copier struct {
 	v       int64 // the virtual end of the copy
 	read    tally // of the records that were read
 
+	limit     int              // max.message.bytes
+	compacted bool             // before and after the rewrite
+	gathered  []protocol.Batch // neighbours that become one batch
+	size      int              // of those
+	stamp     protocol.Stamp   // of those, without their offsets
+
 	first    *firstTry
 	earlier  []int64 // the earlier copies that are read too
 	expected tally   // of the records below first.End
 }
 
-func (l *log) copier() *copier {
-	c := &copier{log: l, recoder: protocol.NewRecoder(protocol.DefaultMaxOut), chain: l.Log.Chain}
+func (l *log) copier(job rewriting) (c *copier, err error) {
+	c = &copier{log: l, recoder: protocol.NewRecoder(protocol.DefaultMaxOut), chain: l.Log.Chain}
+	_, c.compacted = job.original["cleanup.policy"]
+	if c.limit, err = strconv.Atoi(job.conf.get("max.message.bytes")); err != nil {
+		return nil, fmt.Errorf("max.message.bytes of topic %s: %w", c.Topic, err)
+	}
 	// The generation stays, because the notes about producers refer to it. Its late writes can't become live, as each
 	// batch must land exactly where it is expected.
 	c.span = epoch.Span{Kind: epoch.Mirrored, Gen: l.Log.LastGen, VStart: -1, PStart: l.end, PEnd: l.end, PEpoch: l.leader.LeaderEpoch}
 	if first := l.Log.Spans[0]; l.start <= first.PStart {
 		c.begin(first.VStart)
 	}
-	return c
+	return c, nil
 }
 
 // smallSegment is the least segment.bytes that Kafka 4 accepts.
@@ -52,21 +61,19 @@ const smallSegment = 1 << 20
 // A segment keeps the highest timestamp of its deleted records. If the copy began in the old log's last segment, a
 // look-up by time would search only that one and find nothing (UnifiedLog.searchOffsetInLocalLog), and retention would
 // stop at it.
-func (c *copier) pad(ctx context.Context, conf configs) error {
-	limit, err := strconv.Atoi(conf.get("max.message.bytes"))
-	if err != nil {
-		return fmt.Errorf("max.message.bytes of topic %s: %w", c.Topic, err)
-	}
-	noise := make([]byte, min(limit, smallSegment)*2/3+1)
+func (c *copier) pad(ctx context.Context) error {
+	noise := make([]byte, min(c.limit, smallSegment)*2/3+1)
 	_, _ = rand.Read(noise) // a broker that compresses must not shrink it
-	b := paddingBatch(noise)
-	for size := 0; size <= smallSegment; size += len(noise) {
-		if err := c.write(ctx, b, protocol.Stamp{Flags: epoch.FlagHidden, Gen: c.span.Gen}); err != nil {
-			return err
+	err := c.appending(ctx, func(a *appender) error {
+		for size := 0; size <= smallSegment; size += len(noise) {
+			if err := c.write(ctx, a, paddingBatch(noise), protocol.Stamp{Flags: epoch.FlagHidden, Gen: c.span.Gen}); err != nil {
+				return err
+			}
 		}
-	}
+		return nil
+	})
 	c.span.PStart = c.span.PEnd
-	return nil
+	return err
 }
 
 func paddingBatch(value []byte) protocol.Batch {
@@ -79,7 +86,7 @@ func paddingBatch(value []byte) protocol.Batch {
 	return b.AppendTo(raw[:0])
 }
 
-func (c *copier) copy(ctx context.Context) error {
+func (c *copier) copy(ctx context.Context, a *appender) error {
 	splitter := protocol.NewRecoder(protocol.DefaultMaxOut)
 	early, all, err := c.digest(ctx, c.earlier, c.first.End, func(b batch, shown protocol.Batch, from int64) error {
 		c.begin(from)
@@ -89,12 +96,15 @@ func (c *copier) copy(ctx context.Context) error {
 		if shown == nil {
 			return nil
 		}
-		return splitter.Runs(shown, from, func(run protocol.Batch) error { return c.append(ctx, run, b.Epoch) })
+		return splitter.Runs(shown, from, func(run protocol.Batch) error { return c.gather(ctx, a, run, b.Epoch) })
 	})
-	if c.read = all; err == nil && early != c.expected {
-		err = fmt.Errorf("%w: the brokers have removed records of %s while they were copied", errDisturbed, c)
+	switch c.read = all; {
+	case err != nil:
+		return err
+	case early != c.expected:
+		return fmt.Errorf("%w: the brokers have removed records of %s while they were copied", errDisturbed, c)
 	}
-	return err
+	return c.flush(ctx, a)
 }
 
 // begin keeps the start that clients were shown, so that no group's offset falls out of range.
@@ -121,46 +131,60 @@ func (l *log) firstKept(b batch, recoder *protocol.Recoder) (int64, error) {
 	return from, err
 }
 
-func (c *copier) append(ctx context.Context, b protocol.Batch, leaderEpoch int32) (err error) {
-	v, count := b.BaseOffset(), int64(b.NumRecords())
-	stamp := protocol.Stamp{V: v, Hole: uint8(min(v-c.v, int64(epoch.HoleMore))), Gen: c.span.Gen, Epoch: leaderEpoch}
-	if b.LogAppendTime() {
-		stamp.Flags = epoch.FlagLogAppend
-		if b, err = c.recoder.Densify(b, true); err != nil {
+// mergedBytes is how large neighbours grow together.
+const mergedBytes = 128 << 10
+
+// gather takes a batch without holes, and writes what it can't be merged with.
+func (c *copier) gather(ctx context.Context, a *appender, b protocol.Batch, leaderEpoch int32) error {
+	n := len(c.gathered)
+	if n > 0 && (c.stamp.Epoch != leaderEpoch || c.size+len(b) > min(mergedBytes, c.limit/2) || !c.gathered[n-1].MergesWith(b)) {
+		if err := c.flush(ctx, a); err != nil {
 			return err
 		}
 	}
-	c.v = v + count
-	return c.write(ctx, b, stamp)
+	c.gathered, c.size = append(c.gathered, slices.Clone(b)), c.size+len(b)
+	c.stamp = protocol.Stamp{Gen: c.span.Gen, Epoch: leaderEpoch}
+	return nil
 }
 
-// write appends one batch, which must land right after the one before.
-func (c *copier) write(ctx context.Context, b protocol.Batch, stamp protocol.Stamp) error {
-	if err := errors.Join(b.WriteStamp(stamp), c.s.inCharge(ctx, c.Topic)); err != nil {
+// flush writes the gathered batches, as one if that fits.
+func (c *copier) flush(ctx context.Context, a *appender) (err error) {
+	list := c.gathered
+	if c.gathered, c.size = nil, 0; len(list) > 1 {
+		switch merged, err := c.recoder.Merge(list); {
+		case err == nil && len(merged) <= c.limit:
+			list = []protocol.Batch{slices.Clone(merged)}
+		case err != nil && !errors.Is(err, protocol.ErrTooLarge):
+			return err
+		}
+	}
+	for _, b := range list {
+		stamp := c.stamp
+		stamp.V = b.BaseOffset()
+		stamp.Hole = uint8(min(stamp.V-c.v, int64(epoch.HoleMore)))
+		if c.v = stamp.V + int64(b.NumRecords()); b.LogAppendTime() {
+			stamp.Flags = epoch.FlagLogAppend
+			if b, err = c.recoder.Densify(b, true); err != nil {
+				return err
+			}
+			b = slices.Clone(b)
+		}
+		if err := c.write(ctx, a, b, stamp); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// write stamps a batch and appends it to the copy.
+func (c *copier) write(ctx context.Context, a *appender, b protocol.Batch, stamp protocol.Stamp) error {
+	if err := b.WriteStamp(stamp); err != nil {
 		return err
 	}
 	b.SetBase(0, -1)
-	req := kmsg.NewPtrProduceRequest()
-	req.Acks, req.TimeoutMillis = -1, 30_000
-	req.Topics = []kmsg.ProduceRequestTopic{{Topic: c.Topic, TopicID: c.TopicID, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: c.Partition, Records: b}}}}
-	resp, err := req.RequestWith(ctx, c.broker())
-	if err != nil {
-		return fmt.Errorf("%w: write to %s: %w", errDisturbed, c, err)
-	}
-	if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-		return kconn.ErrNonsense
-	}
-	a := resp.Topics[0].Partitions[0]
-	switch err := kerr.ErrorForCode(a.ErrorCode); {
-	case kerr.IsRetriable(err):
-		return fmt.Errorf("%w: write to %s: %w", errDisturbed, c, err)
-	case err != nil:
-		return fmt.Errorf("write %d bytes to %s: %w", len(b), c, err)
-	case a.BaseOffset != c.span.PEnd:
-		return fmt.Errorf("%w: somebody writes to %s at the brokers, and has to stop for a rewrite", errDisturbed, c)
-	}
+	at := c.span.PEnd
 	c.span.PEnd += int64(b.NumRecords())
-	return nil
+	return a.add(ctx, b, at)
 }
 
 // verified returns the virtual log that consists of the copy, after reading the copy through it.
@@ -173,7 +197,8 @@ func (c *copier) verified(ctx context.Context) (*epoch.Log, error) {
 	if c.span.PEnd == c.span.PStart {
 		only.Spans = nil
 	}
-	next, err := only.OpenNative(end, c.span.PEnd, c.span.PEpoch, 1)
+	at := epoch.End{V: end, P: c.span.PEnd, LivePEnd: c.span.PEnd, Leader: c.span.PEpoch, Last: c.span.PEpoch, Compacted: c.compacted}
+	next, err := only.OpenAtEnd(at, 1)
 	if err != nil {
 		return nil, err
 	}

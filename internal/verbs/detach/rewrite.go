@@ -11,16 +11,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
 // Kafka can't rename a topic, and deleting one takes its id and its groups' offsets with it. So a rewrite appends the
 // clean copy to the same partition, and then deletes everything in front of it:
 //
-//	before   │ mirrored, copies, cut │ own │ native │
-//	copied   │ mirrored, copies, cut │ own │ native │ copy │        the copy is stamped, and therefore hidden
-//	stored   │ dead                                 │ copy │ native  one ledger write
-//	trimmed                                         │ copy │ native
+//	before   │ mirrored, copies, cut │ native │
+//	copied   │ mirrored, copies, cut │ native │ copy │        the copy is stamped, and therefore hidden
+//	stored   │ dead                           │ copy │ native  one ledger write
+//	trimmed                                   │ copy │ native
 //
 // After every step the partition is an ordinary mirror partition with its old offsets and epochs. That is why a rewrite
 // can be interrupted, and why a detach can be undone after one.
@@ -113,10 +114,19 @@ func (s *Session) rewriteAll(ctx context.Context, job rewriting) error {
 func (s *Session) prepare(ctx context.Context, job rewriting, partition int32) (*copier, error) {
 	var l *log
 	err := retry(ctx, func() (err error) {
-		if l, err = s.open(ctx, job.topic, partition); err == nil && l.stable < l.end {
-			err = passingError{fmt.Errorf("%s has an open transaction: end its producer, and wait for the transaction's timeout", l)}
+		var written int64
+		if l, err = s.open(ctx, job.topic, partition); err == nil {
+			err = l.listOffset(ctx, logread.LogEnd, &written)
 		}
-		return err
+		switch {
+		case err != nil:
+			return err
+		case l.stable < l.end:
+			return passingError{fmt.Errorf("%s has an open transaction: end its producer, and wait for the transaction's timeout", l)}
+		case written > l.end: // such as those of an earlier try
+			return passingError{fmt.Errorf("%s has writes that its replicas lack: look at the brokers, and end whoever writes there", l)}
+		}
+		return nil
 	})
 	if err != nil {
 		return nil, err
@@ -142,17 +152,20 @@ func (s *Session) prepare(ctx context.Context, job rewriting, partition int32) (
 	if err := l.trim(ctx, l.start); err != nil {
 		return nil, err
 	}
-	c := l.copier()
+	c, err := l.copier(job)
+	if err != nil {
+		return nil, err
+	}
 	if err := c.choose(ctx, first, found, job.unheld); err != nil || !job.conf.pads(job.original) {
 		return c, err
 	}
-	return c, c.pad(ctx, job.conf)
+	return c, c.pad(ctx)
 }
 
 // replace appends the copy, compares it, and puts it in the old log's place.
 func (c *copier) replace(ctx context.Context) error {
 	c.s.say("%s: copying", c)
-	if err := c.copy(ctx); err != nil {
+	if err := c.appending(ctx, func(a *appender) error { return c.copy(ctx, a) }); err != nil {
 		return err
 	}
 	c.s.say("%s: comparing the copy", c)
