@@ -194,5 +194,15 @@ func aBadDay(t *testing.T, n int) {
 	s.shows("status", 0, linesInTrouble, "Source unreachable")
 	s.shows("describe --groups", 0, linesInTrouble, `When the source was last heard, \d+ .*in step`)
 	s.shows("check", exitFailed, linesInTrouble, "Not ready to serve")
+	s.dst.ControlKey(int16(kmsg.OffsetForLeaderEpoch), func(r kmsg.Request) (kmsg.Response, error, bool) { // a failover writes nothing, but it asks
+		s.dst.KeepControl()
+		resp := r.ResponseKind().(*kmsg.OffsetForLeaderEpochResponse)
+		for _, topic := range r.(*kmsg.OffsetForLeaderEpochRequest).Topics {
+			resp.Topics = append(resp.Topics, kmsg.OffsetForLeaderEpochResponseTopic{
+				Topic: topic.Topic, Partitions: []kmsg.OffsetForLeaderEpochResponseTopicPartition{{ErrorCode: kerr.TopicAuthorizationFailed.Code}},
+			})
+		}
+		return resp, nil, true
+	})
 	s.shows("failover --all", exitFailed, linesInTrouble, "The failover has failed for all selected partitions")
 }
