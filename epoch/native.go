@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// End is the place in the physical log at which a native span begins without a batch of Lockstep's in front of it.
+// End is the place in the physical log at which a native span begins without a batch of Lockstep's before it.
 type End struct {
 	V        int64 // the span's virtual start
-	P        int64 // its physical start: the end of a batch, and not above the last stable offset (H9)
+	P        int64 // its physical start: the end of a batch, and not above the last stable offset, so no transaction is open there (H9)
 	LivePEnd int64 // where the live batches below P end, or -1 if none is left
 	Leader   int32 // the destination's leader epoch, under which all this was read
 	Last     int32 // the physical epoch of the batch that ends at P, or -1 if the log begins there
@@ -18,9 +18,9 @@ type End struct {
 
 // OpenAtEnd is OpenNative for a span that no batch opens, so that it shifts no offset.
 //
-// The batch in front of the span anchors it. Two Kafka logs with the same epoch at one offset are equal up to that
-// offset, so the span takes that batch's epoch as its PEpoch, and NativeLost can tell whether the log below is whole
-// (H4). The chain gets the leader's epoch, which no client's batch can be older than.
+// The batch before the span anchors it. Two Kafka logs with the same epoch at one offset are equal up to that offset,
+// so the span takes that batch's epoch as its PEpoch, and NativeLost can tell whether the log below is whole (H4). The
+// chain gets the leader's epoch, which no client's batch can be older than.
 func (l *Log) OpenAtEnd(e End, step int32) (*Log, error) {
 	anchor := e.Last
 	switch {
@@ -58,7 +58,7 @@ func (l *Log) OpenAtEnd(e End, step int32) (*Log, error) {
 	return n.WithEpoch(e.Leader+bump, n.Open().VStart), nil
 }
 
-// below returns l with only the spans that can stay in front of a native span at e, and that span's virtual start.
+// below returns l with only the spans that can stay before a native span at e, and that span's virtual start.
 func (l *Log) below(e End, anchor int32) (_ *Log, t int64, _ error) {
 	// These spans have no batch in the log, either because none was written or because the destination has lost them.
 	empty := slices.IndexFunc(l.Spans, func(s Span) bool { return s.PStart >= e.P || s.PEpoch > anchor })
@@ -67,7 +67,7 @@ func (l *Log) below(e End, anchor int32) (_ *Log, t int64, _ error) {
 	}
 	t = e.V
 	if lost := slices.IndexFunc(l.Spans, func(s Span) bool { return s.PStart > e.P }); lost >= 0 {
-		t = min(t, l.Spans[lost].VStart) // H5
+		t = min(t, l.Spans[lost].VStart) // a new span must not begin above one that it replaces (H5)
 	}
 	if empty == 0 || t <= l.Spans[empty].VStart {
 		return l.clone(empty), t, nil
@@ -124,7 +124,7 @@ func (l *Log) DeadAfter(i int) bool {
 }
 
 // NativeEpoch returns the lowest physical epoch that a client's batch in the open native span can have. It lies above
-// the span's PEpoch if the destination has had an election since the batch in front of the span. Batches of the epochs in
+// the span's PEpoch if the destination has had an election since the batch before the span. Batches of the epochs in
 // between come from a replica's stale tail, and are dead.
 func (l *Log) NativeEpoch() int32 {
 	s := l.Open()

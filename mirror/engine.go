@@ -115,7 +115,8 @@ type EngineOptions struct {
 	// Unready returns why an idle partition ([Spec]) of a topic can't be started. sure means that waiting won't help.
 	// It must not rely on answers of the source from before since. It is nil if the mirror is not configured here.
 	Unready func(topic string, since time.Time) (why string, sure bool)
-	// EndTxns ends the transactions open in a destination partition (H9).
+	// EndTxns ends the transactions open in a destination partition. One that stayed open across a cut would hold back
+	// read_committed readers (H9).
 	EndTxns func(ctx context.Context, topic string, partition int32) error
 	// LastGroups syncs a partition's group offsets within these bounds before it becomes STOPPED. It must return in a
 	// bounded time, and may be nil.
@@ -300,8 +301,9 @@ func (e *Engine) spawn(f func(ctx context.Context)) (stop func()) {
 type Spec struct {
 	Topic     string
 	Partition int32
-	Compacted bool // the destination topic's cleanup.policy contains compact (hazard H1)
-	// KeepsTombs is the source topic's delete.retention.ms (M26); 0: not known.
+	Compacted bool // the destination topic's cleanup.policy contains compact, so its cleaner could prefer dead records (H1)
+	// KeepsTombs is the source topic's delete.retention.ms, or 0 if that is not known. A mirror that lags for longer
+	// may miss tombstones (M26).
 	KeepsTombs time.Duration
 	// Idle means that the mirror doesn't select the topic now. The partition can be stopped and is then watched, but it
 	// copies nothing and can't leave STOPPED.
@@ -364,7 +366,7 @@ func (e *Engine) Poke() {
 }
 
 // Checkpoints returns the checkpoints that have changed since the last call. The caller must write them at least every
-// 10 s (M22).
+// 10 s, because only a checkpoint tells the position once retention has emptied the log (M22).
 func (e *Engine) Checkpoints() []ledger.Checkpoint {
 	var out []ledger.Checkpoint
 	for _, p := range e.all() {

@@ -20,6 +20,7 @@ import (
 // H1, TD-03: a compacted topic whose end is not clean can be stopped without
 // its source: what is shown is copied behind what is dead.
 func TestH1StopRepairsWithoutTheSource(t *testing.T) {
+	t.Parallel()
 	for name, dirt := range map[string]func(l *fakeLog) protocol.Batch{
 		"late copy": func(l *fakeLog) protocol.Batch {
 			x := append(protocol.Batch(nil), l.batches[2]...)
@@ -90,6 +91,7 @@ func TestH1StopRepairsWithoutTheSource(t *testing.T) {
 // recovery reads any more once the next one has begun. A stop looks there: if their
 // copy never came, what is shown is copied behind them; else nothing is.
 func TestH1StopLooksBetweenGenerations(t *testing.T) {
+	t.Parallel()
 	const v = 4 // of the write
 	for name, c := range map[string]struct {
 		land   int  // so many times it lands, and the answer is lost

@@ -122,7 +122,8 @@ func (p *stopping) bumpStep() int32 {
 	return step
 }
 
-// endLocalTxns ends the transactions that are open in the destination's log (H9).
+// endLocalTxns ends the transactions that are open in the destination's log. One that stayed open across a span's start
+// would hold back read_committed readers (H9).
 func (p *Partition) endLocalTxns(ctx context.Context) error {
 	p.waitFor(ctx, []string{"open transactions in the destination's log"}, awaitPause)
 	if err := p.eng.EndTxns(ctx, p.topic, p.partition); err != nil {
@@ -178,7 +179,7 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 	if err != nil || lost == nil {
 		return err
 	}
-	return p.repair(ctx, rec, dst, *lost) // H4; the next step reads the log again
+	return p.repair(ctx, rec, dst, *lost) // records below the native span are lost (H4); the next step reads the log again
 }
 
 // stopLook finds out whether the log still ends as it was read.

@@ -227,7 +227,7 @@ func TestF1StopBeforeTheCut(t *testing.T) {
 
 // F1, H4: a stop before phase one's cut that has to open a span of its own, as the
 // epoch shown is above the native span's, when the destination has lost that
-// span's beginning meanwhile: nothing is left out in front of the new one.
+// span's beginning meanwhile: nothing is left out before the new one.
 func TestH4StopBeforeTheCutAfterALoss(t *testing.T) {
 	_, b := examples(t)
 	pairs := b.stopped().Pairs
@@ -370,6 +370,7 @@ func TestF13RecoverGoesBack(t *testing.T) {
 // A transition whose ledger write landed although its answer was lost is acted
 // on, also where the write after it, made to find out, fails.
 func TestUnknownTransitionLanded(t *testing.T) {
+	t.Parallel()
 	for fails := range 3 {
 		t.Run(fmt.Sprint(fails), func(t *testing.T) { unknownTransitionLanded(t, fails) })
 	}

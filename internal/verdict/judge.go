@@ -68,7 +68,7 @@ func NotKnown(why string) Verdict {
 func withoutLedger(res *Result, f *Facts) *Result {
 	title := "destination not reached yet"
 	if !f.LedgerRead.IsZero() {
-		title = "destination unreachable for " + Span(Age(f.LedgerRead, f.Now))
+		title = "destination unreachable for " + Duration(Age(f.LedgerRead, f.Now))
 	}
 	if f.Now.Sub(f.LedgerRead) <= ReportLife {
 		title = "destination takes no writes to the ledger"
@@ -143,7 +143,7 @@ func (j *joined) add(r *Report, s *Share, owns int, now time.Time) {
 	if now.Sub(r.At) > ReportLife {
 		j.safe, j.AtLeast, j.BytesPerSecond = earliest(j.safe, s.Stored), true, -1
 		j.findings.Add("", "", Trouble{
-			Kind: KindInstanceGone, Blocks: true, Title: fmt.Sprintf("instance %s silent for %s", r.Instance, Span(Age(r.At, now))),
+			Kind: KindInstanceGone, Blocks: true, Title: fmt.Sprintf("instance %s silent for %s", r.Instance, Duration(Age(r.At, now))),
 			Cause:  "it mirrored " + plural.Of(owns, "partition") + " and no longer reports: it has ended, can't write to the ledger, or its clock is behind",
 			Remedy: "Start it again. Other instances take over after instance.session_timeout.", Command: "lockstep instances",
 		})
@@ -193,7 +193,7 @@ func (j *joined) figures(now time.Time) {
 	if now.Sub(j.safe) > MaxLoss {
 		j.findings.Add("", "", Trouble{
 			Kind: KindBehind, Blocks: true, Title: "copy not confirmed", Command: describe,
-			Cause: "some partitions have not been seen at the source's end within the last " + Span(MaxLoss.Seconds()),
+			Cause: "some partitions have not been seen at the source's end within the last " + Duration(MaxLoss.Seconds()),
 		})
 	} else if back := now.Sub(j.groups.Safe); !j.GroupsOff && back > groupsWarned {
 		j.findings = slices.DeleteFunc(j.findings, func(f Finding) bool { return f.Cause == j.groups.Why })
@@ -212,7 +212,7 @@ func (j *joined) sourceAway() {
 		Remedy: "If only the link is down, mend that: mirroring then goes on by itself.",
 	}
 	if j.UnheardSeconds >= 0 {
-		t.Title += " for " + Span(j.UnheardSeconds)
+		t.Title += " for " + Duration(j.UnheardSeconds)
 	}
 	if j.alive {
 		t.Kind, t.Title, t.Remedy = KindSource, "source can't be used", "The source answers, so its clients may be well. Mend the login, the certificate or the address."

@@ -84,9 +84,9 @@ func (res *Result) leave(f *Facts) {
 		res.Text = "Detached: it is not known yet who comes through Lockstep"
 	case quiet < clientnote.Quiet:
 		res.Text = fmt.Sprintf("Detached: no client for %s; after %s without one, Lockstep can be switched off",
-			Span(Age(c.Left, f.Now)), Span(clientnote.Quiet.Seconds()))
+			Duration(Age(c.Left, f.Now)), Duration(clientnote.Quiet.Seconds()))
 	default:
-		res.Text, res.Dispensable = "Detached: Lockstep can be switched off, because it has had no client for "+Span(quiet.Round(time.Second).Seconds()), true
+		res.Text, res.Dispensable = "Detached: Lockstep can be switched off, because it has had no client for "+Duration(quiet.Round(time.Second).Seconds()), true
 	}
 }
 

@@ -23,8 +23,8 @@ func Age(t, now time.Time) float64 {
 	return s
 }
 
-// Span words the seconds that [Age] returns.
-func Span(seconds float64) string {
+// Duration words the seconds that [Age] returns.
+func Duration(seconds float64) string {
 	switch {
 	case seconds < 10:
 		return fmt.Sprintf("%.1f s", seconds)
@@ -69,11 +69,11 @@ func (v *Verdict) groupsBack(seconds float64, format string) string {
 	case seconds < 0:
 		return "how far groups go back is unknown"
 	}
-	return fmt.Sprintf(format, Span(seconds))
+	return fmt.Sprintf(format, Duration(seconds))
 }
 
 func (v *Verdict) ready() string {
-	return fmt.Sprintf("Ready to fail over: loses at most %s%s of %s; %s", Span(v.LossSeconds), v.amount(), plural.Of(v.Topics, "topic"), v.groupsBack(v.GroupsBackSeconds, "groups go back at most %s"))
+	return fmt.Sprintf("Ready to fail over: loses at most %s%s of %s; %s", Duration(v.LossSeconds), v.amount(), plural.Of(v.Topics, "topic"), v.groupsBack(v.GroupsBackSeconds, "groups go back at most %s"))
 }
 
 func (v *Verdict) costAtLeast() string {
@@ -86,7 +86,7 @@ func (v *Verdict) costAtLeast() string {
 		bounds = append(bounds, s)
 	}
 	if v.LossSeconds >= 0 {
-		bounds = append(bounds, "at most the last "+Span(v.LossSeconds)+" of writes")
+		bounds = append(bounds, "at most the last "+Duration(v.LossSeconds)+" of writes")
 	}
 	if len(bounds) == 0 {
 		return "the loss is unknown"
@@ -102,7 +102,7 @@ func (j *joined) costInSilence() string {
 	}
 	lag := "it is not known how far " + who + " was behind"
 	if s := Age(j.safe, j.heard); s >= 0 {
-		lag = who + " was at most " + Span(s) + " behind"
+		lag = who + " was at most " + Duration(s) + " behind"
 	}
 	return fmt.Sprintf("a failover loses what was not mirrored by then%s, and any later writes. At its last answer, %s; %s",
 		j.amount(), lag, j.groupsBack(Age(j.groups.Safe, j.heard), "group offsets were at most %s behind"))

@@ -86,7 +86,7 @@ func TestVerdictOfTwoInstances(t *testing.T) {
 		const paused = `^Not ready to fail over: 12 partitions PAUSED; a failover would lose at least 60 records.* and at most the last [\d.]+ s of writes\n`
 		v := s.judges(l, paused)
 		require.WithinRange(t, before(&v, v.LossSeconds), whole.Add(-time.Second), acked)
-		require.Contains(t, v.Text, verdict.Span(v.LossSeconds))
+		require.Contains(t, v.Text, verdict.Duration(v.LossSeconds))
 		s.checks(l, 4, paused)
 		s.shows(l, "/metrics", "lockstep_failover_loss_records{mirror=\"dc1\"} 60\n")
 	}

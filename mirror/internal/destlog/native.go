@@ -9,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// BrokerChain returns the broker's own epoch chain, starting at physical offset from (M25). It reads a batch, asks
-// where that batch's epoch ends, and repeats from there.
+// BrokerChain returns the broker's own epoch chain, starting at physical offset from. No API lists it (M25). It reads a
+// batch, asks where that batch's epoch ends, and repeats from there.
 func (d *Reader) BrokerChain(ctx context.Context, c conns.Broker, dst conns.Leader, from int64, ph Ends) (epoch.Chain, error) {
 	w := epoch.NewChainWalk(max(from, ph.Start), ph.End)
 	for !w.Done() {

@@ -121,7 +121,7 @@ func TestH12EndEverShown(t *testing.T) {
 // H12: a batch was shown, its answer was lost, and the owner, this one or the next, began a generation before it. Who
 // has read it isn't out of range and finds no truncation: its records come again. How far that can be is known when the
 // owner has asked the source for its end; until then nobody is sent away. (TestSoak, seed 101.)
-func TestH12ShownInFrontOfANewGeneration(t *testing.T) {
+func TestH12ShownBeforeANewGeneration(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(5, 0)

@@ -123,7 +123,7 @@ func TestH11HoleAfterAFailback(t *testing.T) {
 
 // H11, TX-07: the source's log ended in a marker and aborted records, and was
 // stopped there: the end is LMO, and whoever stands before it is sent on to it by a batch without records, once.
-func TestH11HoleInFrontOfTheNativeSpan(t *testing.T) {
+func TestH11HoleBeforeTheNativeSpan(t *testing.T) {
 	b, h := chainBench(t)
 	h.Foreign(2)
 	h.Stop(3, 100) // behind v12..14
