@@ -72,6 +72,7 @@ func (r *beginRig) begins(topic string, partition int32, want int64) {
 }
 
 func TestBeginAtTheEndIsDecidedOnce(t *testing.T) {
+	t.Parallel()
 	r := newBeginRig(t)
 	for topic, policy := range map[string]string{"late": "delete", "late-table": "compact", "whole": "delete", "late-unselected": "delete"} {
 		r.create(topic, policy)
@@ -105,6 +106,7 @@ func TestBeginAtTheEndIsDecidedOnce(t *testing.T) {
 }
 
 func TestBeginAtATimeKeepsAnOpenTransactionWhole(t *testing.T) {
+	t.Parallel()
 	r := newBeginRig(t)
 	r.create("late", "delete")
 	_, err := kadm.NewClient(r.cl).CreateTopic(t.Context(), 1, 1, nil, "late-open")
@@ -133,6 +135,7 @@ func (s *site) notes(subject string, p beginnote.Point) {
 
 // The copy's later start is no deletion, until it moves.
 func TestAFailbackKeepsWhatTheCopyLeftOut(t *testing.T) {
+	t.Parallel()
 	a, b := newSite(t, "A"), newSite(t, "B")
 	a.write(2)
 	a.write(2)

@@ -19,6 +19,7 @@ import (
 
 // The limit is so low that the backlogs would take half an hour.
 func TestALimitHoldsBackOnlyTheBacklog(t *testing.T) {
+	t.Parallel()
 	const records = 1000
 	src, dst := fakeCluster(t, kfake.SeedTopics(1, "live")), fakeCluster(t)
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
