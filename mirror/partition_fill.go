@@ -52,8 +52,9 @@ type holesLook struct {
 
 // fillState is what a partition remembers between two turns.
 type fillState struct {
-	start, base int64 // the source's batch that holds start begins at base
-	noted       time.Time
+	first *fill.First // the source's batch at start
+	start int64
+	noted time.Time
 }
 
 // wanted reports whether new partitions of a topic are filled.
@@ -98,6 +99,13 @@ func (f *filler) plan(ctx context.Context, p *Partition, start int64) (note ledg
 	} else if note.Room, err = f.room(ctx, p); err != nil {
 		return note, err
 	}
+	if p.filling.first == nil || p.filling.start != start {
+		first, err := fill.FirstAt(ctx, f.s.client, p.topic, p.partition, start)
+		if err != nil && !errors.Is(err, kerr.OffsetOutOfRange) { // the mirror will find that out too
+			return note, fmt.Errorf("read the source's first batch: %w", err)
+		}
+		p.filling.first, p.filling.start = &first, start
+	}
 	if note.Room > 0 && note.Target > start {
 		return note, nil
 	}
@@ -110,14 +118,7 @@ func (f *filler) plan(ctx context.Context, p *Partition, start int64) (note ledg
 		note.Target = end + note.Room
 		return note, err
 	}
-	if p.filling.start != start {
-		base, err := fill.Base(ctx, f.s.client, p.topic, p.partition, start)
-		if err != nil && !errors.Is(err, kerr.OffsetOutOfRange) { // the mirror will find that out too
-			return note, fmt.Errorf("read the source's first batch: %w", err)
-		}
-		p.filling.start, p.filling.base = start, base
-	}
-	note.Target = p.filling.base
+	note.Target = p.filling.first.Base
 	return note, nil
 }
 
@@ -149,7 +150,7 @@ func (f *filler) advance(ctx context.Context, p *Partition, id ledger.ID, start,
 	case <-ctx.Done():
 		return end, false, ctx.Err()
 	}
-	log := fill.Partition{Client: f.m.client, Topic: p.topic, Partition: p.partition, Round: round}
+	log := fill.Partition{Client: f.m.client, Topic: p.topic, Partition: p.partition, Round: round, Timeless: p.filling.first.Timeless}
 	if p.heldStop() == nil {
 		log.Limit = &p.eng.workers.Limit
 	}

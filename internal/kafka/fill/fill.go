@@ -45,6 +45,8 @@ type Partition struct {
 	// Round is 0 for a new partition. A log that begins anew needs another value, which all its owners must agree on, and
 	// whatever it holds is then deleted.
 	Round int16
+	// Timeless says that the records to come have no timestamp. Retention would give them that of the filler.
+	Timeless bool
 }
 
 // leader is the partition under one leader epoch.
@@ -105,6 +107,9 @@ func (p Partition) Advance(ctx context.Context, target int64, within time.Durati
 	turn, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
 	var b batch
+	if p.Timeless {
+		b.time = -1
+	}
 	for most := int64(perBatch); at < target; {
 		n := min(target-at, most)
 		if err := b.resize(int32(n)); err != nil {
@@ -172,10 +177,14 @@ func (l leader) delete(ctx context.Context, below int64) error {
 }
 
 // batch is filler whose records are compressed once.
-type batch struct{ kmsg.RecordBatch }
+type batch struct {
+	kmsg.RecordBatch
+	// time is 0 if it can be. A later one would catch look-ups by time, and this one makes the first mirrored batch begin
+	// a segment of its own, so that the brokers free the filler's space.
+	time int64
+}
 
-// resize gives the batch n records. They have an empty key, because a compacted topic refuses records without one. Their
-// time is 0: a later one would catch look-ups by time, and the first mirrored batch now begins a segment of its own.
+// resize gives the batch n records. They have an empty key, because a compacted topic refuses records without one.
 func (b *batch) resize(n int32) error {
 	if b.NumRecords == n {
 		return nil
@@ -192,7 +201,7 @@ func (b *batch) resize(n int32) error {
 	}
 	b.RecordBatch = kmsg.RecordBatch{
 		PartitionLeaderEpoch: -1, Magic: 2, Attributes: int16(protocol.CodecZstd), LastOffsetDelta: n - 1,
-		NumRecords: n, Records: enc.EncodeAll(plain, nil),
+		FirstTimestamp: b.time, MaxTimestamp: b.time, NumRecords: n, Records: enc.EncodeAll(plain, nil),
 	}
 	return enc.Close()
 }

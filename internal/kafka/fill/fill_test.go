@@ -117,7 +117,7 @@ func TestCostIsThatOfTheBatches(t *testing.T) {
 	require.InEpsilon(t, len(b.at(0, 0)), bytes, 0.1, "%d bytes", len(b.at(0, 0)))
 }
 
-func TestHolesAndBase(t *testing.T) {
+func TestHolesAndFirst(t *testing.T) {
 	r, ctx := newRig(t, nil), t.Context()
 	holes := func() bool {
 		found, err := Holes(ctx, r.Client, "t")
@@ -135,9 +135,9 @@ func TestHolesAndBase(t *testing.T) {
 	}
 	require.False(t, holes())
 	for offset, want := range map[int64]int64{0: 0, 10: 10, 15: 10, 20: 20} {
-		base, err := Base(ctx, r.Client, "t", 0, offset)
+		first, err := FirstAt(ctx, r.Client, "t", 0, offset)
 		require.NoError(t, err)
-		require.Equal(t, want, base)
+		require.Equal(t, First{Base: want}, first)
 	}
 
 	txn := r.client(kgo.TransactionalID("x"))

@@ -76,16 +76,19 @@ func fetch(ctx context.Context, source *kgo.Client, topic string, partition int3
 	return a.RecordBatches, nil
 }
 
-// Base returns where the source's batch that holds an offset begins, because batches are mirrored whole.
-func Base(ctx context.Context, source *kgo.Client, topic string, partition int32, offset int64) (int64, error) {
-	if offset == 0 {
-		return 0, nil
-	}
+// First describes the first batch that will be mirrored.
+type First struct {
+	Base     int64 // it may lie below the offset asked for, because batches are mirrored whole
+	Timeless bool
+}
+
+// FirstAt reads the source's batch that holds an offset.
+func FirstAt(ctx context.Context, source *kgo.Client, topic string, partition int32, offset int64) (First, error) {
 	records, err := fetch(ctx, source, topic, partition, offset, 1)
 	if b, _, none := protocol.NextBatch(records); none == nil {
-		offset = min(offset, b.BaseOffset())
+		return First{Base: min(offset, b.BaseOffset()), Timeless: b.MaxTimestamp() < 0}, nil
 	}
-	return offset, err
+	return First{Base: offset}, err
 }
 
 // AtOnce is how many partitions one mirror of an instance fills at a time. Each keeps one thread of a broker busy.
