@@ -227,6 +227,9 @@ func (w *Writer) writable() error {
 		if w.view.Held(p) {
 			return fmt.Errorf("%s takes no writes, because a switch is under way or has left the clients on the source: `lockstep status` shows where they are", partkey.Of(was.Topic, was.Partition))
 		}
+		if w.view.Detachment(was.Topic).Step == ledger.Levelling {
+			return fmt.Errorf("topic %s takes no writes past the proxy while a detach levels it: run the command again afterwards", was.Topic)
+		}
 		if w.view.Detachment(was.Topic).Step == ledger.Rewriting {
 			return fmt.Errorf("topic %s takes no writes while a detach rewrites it: run the command again afterwards", was.Topic)
 		}

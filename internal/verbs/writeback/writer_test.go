@@ -73,6 +73,8 @@ func TestWritesObeyTheProxysRules(t *testing.T) {
 
 	require.NoError(t, to.PutValue(ctx, ledger.SubjectDetached, "orders", ledger.Detachment{Step: ledger.Rewriting}))
 	refused("while a detach rewrites it")
+	require.NoError(t, to.PutValue(ctx, ledger.SubjectDetached, "orders", ledger.Detachment{Step: ledger.Levelling}))
+	refused("while a detach levels it")
 	command(1, ledger.Marked(3))
 	refused("because a switch")
 	command(2, "start")
