@@ -47,7 +47,7 @@ long.brokers := TestReadersOutlastTheBroker TestReadersOfAFollower TestReadersOf
 	TestDestinationComesBackEmpty TestStaticMembersGetTheirFirstRecords TestUncleanElectionOff TestAllReplicas \
 	TestE6SupportSwitchedOn TestRebootstrap
 long.versions := TestOldSource TestOldSourceEveryKind TestOldSourceUncleanElection TestOldSourceUpgraded \
-	TestSourceChangesItsVersion TestUpgradeInMidStep TestUpgradeRollingAndBack TestZooKeeperUpgrade
+	TestSourceChangesItsVersion TestUpgradeInMidStep TestUpgradeRollingAndBack TestZooKeeperUpgrade TestNewestKafka
 long.incidents := TestIncidents TestSourceGone TestIncidentsLong TestDestinationBrokerGone TestKilledInDiscovery \
 	TestLinkFlaps TestM19HangingLedgerTransaction TestLostLedger TestH3H4StopLeavesNoRecord
 long.instances := TestTwoInstances TestInstances TestInstancesConfiguredDifferently TestCleanRestart TestRollingRestart \
@@ -69,7 +69,7 @@ long.crowd := TestCrowdW11FromABareSource TestCrowdSourceLost TestCrowdW17BusyPr
 long.status := TestDrill TestDrillInTrouble TestPrometheus TestPrometheusInOutages TestTroublesThatAreMended \
 	TestTroublesThatEndInAFailover TestWhatPeopleDoBesideTheVerbs
 long.logins := TestSASLOverTLS TestSecureListener TestOwnMechanismsRenew TestClientsBySASL TestRightsLostAndBack TestClientsKeepTheirIdentity \
-	TestACLsOnRealBrokers TestRightsAreEnough TestFirstHour TestSASLOverKafka TestBrokersWithRules
+	TestACLsOnRealBrokers TestRightsAreEnough TestFirstHour TestSASLOverKafka TestBrokersWithRules TestKerberos
 long.clients := TestClients TestClientsLong
 long.detach := TestRefusals TestEveryOffset TestCrashAtEveryStep TestDisturbedRewrite TestManyPartitions \
 	TestGroupsOutOfReach TestStreamsAndConnectGoOn TestRewriteDestroysNothing TestRewriteOfSmallBatches
