@@ -133,7 +133,7 @@ func TestManualShowsTheExample(t *testing.T) {
 
 // The examples of these pages are configurations.
 func TestExamplesLoad(t *testing.T) {
-	for name, want := range map[string]int{"docs/listeners.md": 7, "docs/security.md": 1, "docs/logins.md": 2, "docs/front.md": 1} {
+	for name, want := range map[string]int{"docs/listeners.md": 7, "docs/security.md": 1, "docs/logins.md": 2, "docs/services.md": 6, "docs/front.md": 1} {
 		_, blocks := split(t, name, page(t, name))
 		n := 0
 		for _, b := range blocks {

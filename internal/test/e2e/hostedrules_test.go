@@ -41,8 +41,11 @@ func hostedDestination(ctx context.Context, t *testing.T) (_ *testkafka.Cluster,
 // What check says of brokers with rules is what serve, stop and detach then meet.
 func TestBrokersWithRules(t *testing.T) {
 	const topic = "hosted-orders"
-	ctx := withTimeout(t, 2*time.Minute)
 	src := kafka.Source(t)
+	for _, s := range services() {
+		t.Run(s.mirror, func(t *testing.T) { s.asDestination(withTimeout(t, time.Minute), t, src) })
+	}
+	ctx := withTimeout(t, 2*time.Minute)
 	dst, setRules := hostedDestination(ctx, t)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, map[string]string{"cleanup.policy": "compact"}))
 	appendNumbers(ctx, t, src.Bootstrap(), topic, 0, 10)
