@@ -213,7 +213,7 @@ func (m *migration) passGates() {
 	require.Contains(m.t, out, "Nothing was changed.")
 
 	addUser(m.new)
-	m.new.ReplaceConfig("{enabled: true}", "{enabled: true, writes_at_once: true}")
+	m.new.ReplaceConfig("acls: {enabled: true}", "acls: {enabled: true, writes_at_once: true}")
 	m.new.Reload()
 	m.await("switch --mirror dc1 --check", `^Ready to switch: yes.*\n! way back: .*\n--wide`)
 }
