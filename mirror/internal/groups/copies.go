@@ -97,6 +97,25 @@ func (s *Sync) adopt(noted map[*Part][]*groupreport.Copies) {
 	s.plan.sort()
 }
 
+// announce names new copies in the ledger before they are committed. After a crash in between, the next owner would
+// take them for clients' own, and keep them when the source's group is deleted. A stop has no time for that.
+func (s *Sync) announce(ctx context.Context, jobs []job) {
+	fresh := false
+	s.mu.Lock()
+	for _, j := range jobs {
+		for _, i := range j.places {
+			if e := &j.g.entries[i]; e.dst.At < 0 && mirrored(e.part) && !e.part.stopped {
+				e.claim(true)
+				fresh = fresh || e.part.unsaved
+			}
+		}
+	}
+	s.mu.Unlock()
+	if fresh {
+		s.saveCopies(ctx, nil)
+	}
+}
+
 // saveCopies writes the notes that have changed. Those of the stopping partitions can't wait, because a failback may
 // read them right after the stop. The stop's offsets are added later, because clients wait for it.
 func (s *Sync) saveCopies(ctx context.Context, stopping partSet) {

@@ -2,6 +2,7 @@ package groups
 
 import (
 	"context"
+	"sync"
 	"testing"
 	"time"
 
@@ -50,6 +51,26 @@ func TestSourceWinsAfterDeletion(t *testing.T) {
 	require.Empty(t, groupreport.ReadCopies(r, "in", 0).Names)
 	r.commit(r.a, "g", "in", 0, 2, 0)
 	r.after(time.Second, 2)
+}
+
+// A crash right after a commit must not make the copy look like a client's own offset.
+func TestCopyIsNotedBeforeItIsCommitted(t *testing.T) {
+	r := newPipeline(t)
+	var noted []bool
+	var mu sync.Mutex
+	r.dst.ControlKey(int16(kmsg.OffsetCommit), func(kmsg.Request) (kmsg.Response, error, bool) {
+		mu.Lock()
+		defer mu.Unlock()
+		noted = append(noted, groupreport.ReadCopies(r, "in", 0).Has("new"))
+		return nil, nil, false
+	})
+	r.commit(r.a, "new", "in", 0, 3, 0)
+	for range 3 {
+		r.after(r.s.o.Interval, 10)
+	}
+	mu.Lock()
+	defer mu.Unlock()
+	require.Equal(t, []bool{true}, noted)
 }
 
 func TestSourceWinsAfterAnAbsence(t *testing.T) {
