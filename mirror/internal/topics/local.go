@@ -79,7 +79,7 @@ func (lc *Local) Polled(l Listing) {
 // topic whose source is gone, and for one whose mirror is no longer configured.
 func (lc *Local) followTopics(ctx context.Context) {
 	view := lc.View
-	var told map[string]time.Time
+	var told map[string]ending
 	for ctx.Err() == nil {
 		changed, began := view.Changed(), time.Now()
 		notes := fate.All(view)
@@ -130,15 +130,21 @@ func (lc *Local) suspects(notes []*fate.Fate, polled *Listing) map[string]life {
 	return out
 }
 
-// wakeForEnded has the mirrors look at their sources once for each topic that may now be mirrored again. told is the
-// result of the previous call.
-func (lc *Local) wakeForEnded(notes []*fate.Fate, told map[string]time.Time) map[string]time.Time {
-	next := map[string]time.Time{}
+// ending is what the mirrors have been woken for.
+type ending struct {
+	at     int64
+	barred bool
+}
+
+// wakeForEnded has the mirrors look at their sources once for each topic that has ended, so that they stop
+// reporting on it, and once more when it may be mirrored again. told is the result of the previous call.
+func (lc *Local) wakeForEnded(notes []*fate.Fate, told map[string]ending) map[string]ending {
+	next := map[string]ending{}
 	for _, f := range notes {
-		if f.Step != fate.Ended || f.Barred(lc.View) {
+		if f.Step != fate.Ended {
 			continue
 		}
-		if next[f.Topic] = f.At; !told[f.Topic].Equal(f.At) {
+		if next[f.Topic] = (ending{f.At.UnixNano(), f.Barred(lc.View)}); told[f.Topic] != next[f.Topic] {
 			for _, s := range lc.syncers {
 				s.Soon()
 			}
