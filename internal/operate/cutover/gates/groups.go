@@ -140,7 +140,7 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 			}
 			h, ok := here[name].Lookup(o.Topic, o.Partition)
 			n, k := h.At-max(o.At, starts[o.Topic][o.Partition].At), partkey.Of(o.Topic, o.Partition)
-			if lacks = lacks || !ok; !ok || n <= 0 {
+			if lacks = lacks || !ok && !s.arriving(o.Topic, o.Partition); !ok || n <= 0 {
 				return
 			}
 			if _, read := copies[k]; !read {
