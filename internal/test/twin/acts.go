@@ -117,7 +117,7 @@ func deleteRecords(topic string, partition int32, before int64) act {
 	}
 }
 
-// commitOffset commits as a consumer does, with the leader epoch of the last record that it has read, or as a tool does.
+// commitOffset commits as a consumer does, with the leader epoch of the last batch that it has read, or as a tool does.
 func commitOffset(k groupKey, offset int64, asConsumer bool) act {
 	return func(ctx context.Context, c *client) error {
 		p := kmsg.NewOffsetCommitRequestTopicPartition()
@@ -130,9 +130,9 @@ func commitOffset(k groupKey, offset int64, asConsumer bool) act {
 			if err != nil {
 				return err
 			}
-			for _, r := range v.partition(k.topic, k.partition).records {
-				if r.Offset < offset {
-					p.LeaderEpoch = r.LeaderEpoch
+			for _, b := range v.partition(k.topic, k.partition).batches {
+				if b.Base < offset && offset <= b.Next() {
+					p.LeaderEpoch = b.Epoch
 				}
 			}
 		}

@@ -53,6 +53,10 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer follow: create alpha 1; write alpha 0 8; switch; switch; settle; lose; delete alpha; create alpha 1; write alpha 0 1; switch",
 		// A topic that had grown during its pause could not be resumed.
 		"peer: create gamma 1; settle; pause gamma; grow gamma; write gamma 1 2; switch",
+		// A gate waited for offsets in a topic that only the switch would take in.
+		"slow: create alpha 2; write alpha 0 9; commit billing alpha 0 7; check",
+		// A trouble outlived its topic.
+		"peer slow: create gamma 2; write gamma 0 9; switch; delete gamma; create gamma 2; write gamma 1 2; switch; settle",
 		// The advice for a group that is ahead must work in both directions.
 		"peer: create alpha 1; write alpha 0 9; commit readers alpha 0 2; settle; stray-commit readers alpha 0 5; switch",
 		"peer: create alpha 1; write alpha 0 9; switch; commit readers alpha 0 2; settle; stray-commit readers alpha 0 5; switch",

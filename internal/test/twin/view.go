@@ -40,6 +40,7 @@ type partitionView struct {
 	epoch              int32
 	start, stable, end int64
 	records            []oracle.Rec // the committed ones
+	batches            []oracle.Batch
 }
 
 type groupKey struct {
@@ -117,7 +118,7 @@ func (c *client) look(ctx context.Context) (view, error) {
 		for _, m := range t.Partitions {
 			i := m.Partition
 			p := partitionView{epoch: m.LeaderEpoch, start: start[name][i], stable: stable[name][i], end: end[name][i]}
-			if p.records, err = c.read(ctx, name, t.TopicID, i, p); err != nil {
+			if p.records, err = c.read(ctx, name, t.TopicID, i, &p); err != nil {
 				return v, fmt.Errorf("the records of %s-%d: %w", name, i, err)
 			}
 			partitions[i] = p
@@ -175,8 +176,9 @@ func (c *client) offsets(ctx context.Context, counts map[string]int, timestamp i
 	return all, err
 }
 
-// read returns the records that a read_committed consumer gets. Each transaction of a history is a single batch.
-func (c *client) read(ctx context.Context, topic string, id [16]byte, partition int32, p partitionView) (all []oracle.Rec, _ error) {
+// read returns the records that a read_committed consumer gets, and notes their batches in p. Each transaction of a
+// history is a single batch.
+func (c *client) read(ctx context.Context, topic string, id [16]byte, partition int32, p *partitionView) (all []oracle.Rec, _ error) {
 	for next, lastEpoch := p.start, int32(-1); next < p.stable; {
 		from := kmsg.NewFetchRequestTopicPartition()
 		from.Partition, from.FetchOffset, from.CurrentLeaderEpoch, from.PartitionMaxBytes = partition, next, p.epoch, 1<<20
@@ -204,6 +206,7 @@ func (c *client) read(ctx context.Context, topic string, id [16]byte, partition 
 		if len(batches) == 0 {
 			return all, nil // the comparison tells whether records are missing
 		}
+		p.batches = append(p.batches, batches...)
 		for _, b := range batches {
 			aborted := slices.ContainsFunc(answer.AbortedTransactions, func(a kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
 				return b.Transactional() && a.ProducerID == b.ProducerID && a.FirstOffset <= b.Base
