@@ -1,6 +1,7 @@
 package docs_test
 
 import (
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -18,18 +19,27 @@ const root = "../../.."
 // pages returns the Markdown pages by their path from the root.
 func pages(t *testing.T) map[string]string {
 	t.Helper()
-	paths, err := filepath.Glob(root + "/docs/*.md")
-	require.NoError(t, err)
-	require.NotEmpty(t, paths)
+	names := []string{"README.md", "CONTRIBUTING.md", "internal/test/e2e/CASES.md"}
+	require.NoError(t, fs.WalkDir(os.DirFS(root), "docs", func(name string, _ fs.DirEntry, err error) error {
+		if filepath.Ext(name) == ".md" {
+			names = append(names, name)
+		}
+		return err
+	}))
 	out := map[string]string{}
-	for _, p := range append(paths, root+"/README.md", root+"/CONTRIBUTING.md", root+"/docs/benchmarks/details.md", root+"/internal/test/e2e/CASES.md") {
-		b, err := os.ReadFile(p)
-		require.NoError(t, err)
-		rel, err := filepath.Rel(root, p)
-		require.NoError(t, err)
-		out[rel] = string(b)
+	for _, name := range names {
+		out[name] = page(t, name)
 	}
 	return out
+}
+
+// place returns the path of the page with that file name. One in a folder wins over its pointer in docs itself.
+func place(t *testing.T, file string) string {
+	t.Helper()
+	found, err := fs.Glob(os.DirFS(root), "docs/*/"+file)
+	require.NoError(t, err)
+	require.Less(t, len(found), 2, "two pages are called %s", file)
+	return append(found, "docs/"+file)[0]
 }
 
 func page(t *testing.T, name string) string {
@@ -149,16 +159,16 @@ func TestExamplesLoad(t *testing.T) {
 
 var fileRE = regexp.MustCompile("`([^`\\s]+)`")
 
-// Where docs/design.md says in which file something is, it is there; files that
+// Where design.md says in which file something is, it is there; files that
 // pages name by path exist.
 func TestPlaces(t *testing.T) {
-	design := page(t, "docs/design.md")
+	design := page(t, place(t, "design.md"))
 	places := regexp.MustCompile("`([\\w.]+)`\\s+\\(`((?:[\\w-]+/)+\\w+\\.go)`").FindAllStringSubmatch(design, -1)
 	require.NotEmpty(t, places)
 	for _, m := range places {
 		name := m[1][strings.LastIndexByte(m[1], '.')+1:]
 		if !regexp.MustCompile(`\b` + name + `\b`).MatchString(page(t, m[2])) {
-			t.Errorf("docs/design.md: %s is not in %s", m[1], m[2])
+			t.Errorf("design.md: %s is not in %s", m[1], m[2])
 		}
 	}
 	for name, text := range pages(t) {

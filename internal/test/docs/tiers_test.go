@@ -1,9 +1,7 @@
 package docs_test
 
 import (
-	"maps"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -47,7 +45,7 @@ func TestTiers(t *testing.T) {
 	for _, part := range lists["NAMED_PARTS"] {
 		require.NotEmpty(t, lists["long."+part], part)
 	}
-	documented := func(section string) []string { return slices.Collect(maps.Keys(rows(t, "docs/testing.md", section))) }
+	documented := func(section string) []string { return keys(rows(t, place(t, "testing.md"), section)) }
 	require.ElementsMatch(t, lists["AREAS"], documented("One area"))
 	require.ElementsMatch(t, append(lists["NAMED_PARTS"], "rest", "histories", "fuzz", "install"), documented("The long tests"))
 }

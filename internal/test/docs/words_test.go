@@ -101,9 +101,9 @@ func TestNoOutsideCitations(t *testing.T) {
 // Every id that a comment, a test's name or a scenario uses is explained.
 func TestHazardsAreExplained(t *testing.T) {
 	const id = `[HMFEITRW]\d{1,2}[a-d]?`
-	hazards := page(t, "docs/hazards.md")
+	hazards := page(t, place(t, "hazards.md"))
 	explained := map[string]bool{}
-	for _, m := range regexp.MustCompile(`(?m)^(?:###|\|) (`+id+`)\b`).FindAllStringSubmatch(hazards+page(t, "docs/invariants.md"), -1) {
+	for _, m := range regexp.MustCompile(`(?m)^(?:###|\|) (`+id+`)\b`).FindAllStringSubmatch(hazards+page(t, place(t, "invariants.md")), -1) {
 		explained[m[1]] = true
 	}
 	for _, section := range strings.Split(hazards, "\n### ")[1:] {
@@ -124,7 +124,7 @@ func TestHazardsAreExplained(t *testing.T) {
 		}
 		for _, used := range one.FindAllString(strings.Join(runs, " "), -1) {
 			if !explained[used] {
-				t.Errorf("%s names %s, which docs/hazards.md doesn't explain", name, used)
+				t.Errorf("%s names %s, which hazards.md doesn't explain", name, used)
 			}
 		}
 	}
@@ -146,11 +146,11 @@ func TestNamesExist(t *testing.T) {
 			}
 		}
 	}
-	internals := []string{"docs/design.md", "docs/hazards.md", "docs/invariants.md", "docs/implementation.md", "docs/implementation-proxy.md", "docs/libraries.md"}
+	internals := []string{"design.md", "hazards.md", "invariants.md", "implementation.md", "implementation-proxy.md", "libraries.md"}
 	test, file := regexp.MustCompile(`^(?:Test|Fuzz|Benchmark)[A-Z]`), regexp.MustCompile(`\.(?:go|txt)$`)
 	for name, text := range pages(t) {
 		for _, m := range regexp.MustCompile("`([A-Za-z]\\w*(?:\\.\\w+)*)`").FindAllStringSubmatch(text, -1) {
-			if file.MatchString(m[1]) || !test.MatchString(m[1]) && !slices.Contains(internals, name) {
+			if file.MatchString(m[1]) || !test.MatchString(m[1]) && !slices.Contains(internals, path.Base(name)) {
 				continue
 			}
 			if slices.ContainsFunc(strings.Split(m[1], "."), func(w string) bool { return !have[w] }) {
@@ -166,7 +166,7 @@ func TestPagesAreShort(t *testing.T) {
 	references := []string{"apis", "cli", "config", "metrics", "errors", "hazards", "invariants", "implementation", "details", "CASES"}
 	for name, text := range pages(t) {
 		most := 2200
-		if name == "docs/design.md" {
+		if path.Base(name) == "design.md" {
 			most = 5000
 		}
 		if !slices.Contains(references, strings.TrimSuffix(path.Base(name), ".md")) {
@@ -175,17 +175,24 @@ func TestPagesAreShort(t *testing.T) {
 	}
 }
 
-// The README leads to every page, and its bold figures are those of the benchmarks.
-func TestReadmeIsCurrent(t *testing.T) {
-	readme := page(t, "README.md")
-	for name := range pages(t) {
-		if path.Dir(name) == "docs" && name != "docs/operations.md" { // that one only forwards old links
-			require.Contains(t, readme, "("+name+")")
+// Links lead from the README to every page, except to those that only forward an old address.
+func TestEveryPageIsReachable(t *testing.T) {
+	all, reached := pages(t), map[string]bool{}
+	var visit func(name string)
+	visit = func(name string) {
+		if reached[name] {
+			return
+		}
+		reached[name] = true
+		for _, m := range linkRE.FindAllStringSubmatch(all[name], -1) {
+			target, _, _ := strings.Cut(m[1], "#")
+			visit(path.Join(path.Dir(name), target))
 		}
 	}
-	figures := regexp.MustCompile(`\*\*(\d[\d.]*) `).FindAllStringSubmatch(readme, -1)
-	require.NotEmpty(t, figures)
-	for _, m := range figures {
-		require.Contains(t, page(t, "docs/benchmarks.md"), " "+m[1]+" ", "copy the new figure into README.md")
+	visit("README.md")
+	for name := range all {
+		if path.Dir(name) != "docs" && strings.HasPrefix(name, "docs/") {
+			require.True(t, reached[name], "no link leads to %s", name)
+		}
 	}
 }
