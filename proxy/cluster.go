@@ -3,6 +3,7 @@ package proxy
 import (
 	"crypto/tls"
 	"sync/atomic"
+	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
@@ -24,6 +25,7 @@ type route struct {
 	*cluster
 	handler requestHandler
 	raise   int32       // see Front.Open
+	moved   time.Time   // when clients were sent here from the other side, or zero
 	warned  atomic.Bool // about records with acks=0 that were lost when clients left
 }
 

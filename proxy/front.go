@@ -138,6 +138,9 @@ func (f *Front) Open(side epoch.Side, raise int32) {
 // newRoute chooses the handler for a side. Until its clients have been away, the source needs none.
 func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 	r := &route{cluster: f.clusterOn(side), handler: f.p.destination.handler, raise: raise}
+	if moving {
+		r.moved = time.Now()
+	}
 	if side == epoch.SideSource {
 		if r.handler = (noHandler{}); moving || raise > 0 {
 			r.handler = switched.NewReturn(raise, moving)

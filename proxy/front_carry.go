@@ -56,8 +56,12 @@ func (s *session) carryOver() {
 func endOfFetch(h requestHead) []byte {
 	var body protocol.Parts
 	(&protocol.FetchResponse{Version: h.version, ErrorCode: kerr.InvalidFetchSessionEpoch.Code}).Encode(&body)
+	return framed(h, bytes.Join(body.Bufs(), nil))
+}
+
+func framed(h requestHead, body []byte) []byte {
 	frame := protocol.AppendResponseHeader(make([]byte, protocol.FrameSizeLen, 32), h.key, h.version, h.corr)
-	frame = append(frame, bytes.Join(body.Bufs(), nil)...)
+	frame = append(frame, body...)
 	protocol.AppendFrameSize(frame[:0], len(frame)-protocol.FrameSizeLen)
 	return frame
 }

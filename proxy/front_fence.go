@@ -195,11 +195,15 @@ func (s *session) fenced(b []byte) bool {
 		return false
 	}
 	g := f.gate.Load()
-	s.visit.held = g.route != s.route || g.level != levelOpen && !g.level.admits(b) || g.hold != nil && s.wouldBegin(g.hold, b)
-	if s.visit.held && g.level != levelOpen {
+	s.visit.held = g.route != s.route || g.level != levelOpen && !g.level.admits(b) || g.hold != nil && s.wouldBegin(g.hold, b) || s.gathers(b)
+	if !s.visit.held {
+		return false
+	}
+	if g.level != levelOpen {
 		f.tally.waits()
 	}
-	return s.visit.held
+	s.watchHeartbeat(b)
+	return true
 }
 
 // admits reports whether the frame at the start of b may pass. A Fetch waits, so that consumers read no more than they

@@ -11,7 +11,7 @@ import (
 
 // hold is one period in which a front lets no transaction begin.
 type hold struct {
-	of  switched.Coordinators
+	of  *switched.Hold
 	ctx context.Context // ends with the period
 	end context.CancelFunc
 }
@@ -31,7 +31,7 @@ func (f *Front) HoldTransactions(ctx context.Context) {
 	f.mu.Lock()
 	g := f.gate.Load()
 	if g.level == levelOpen && g.hold == nil {
-		h := &hold{of: f.coordinators(g.route.side)}
+		h := &hold{of: &switched.Hold{Coordinators: f.coordinators(g.route.side)}}
 		h.ctx, h.end = context.WithCancel(f.p.ctx)
 		g = &gate{route: g.route, level: levelOpen, hold: h}
 		f.set(g)
@@ -94,7 +94,7 @@ func (s *session) wouldBegin(h *hold, b []byte) bool {
 		q.asked = number
 		l := s.l
 		h.of.Go(func(context.Context) {
-			if h.of.AwaitOpen(h.ctx, id) {
+			if h.of.Await(h.ctx, id) {
 				l.Post(func() { s.clear(h, number) })
 			}
 		})
@@ -105,7 +105,7 @@ func (s *session) wouldBegin(h *hold, b []byte) bool {
 // clear lets a request of an open transaction pass.
 func (s *session) clear(h *hold, number int64) {
 	if !s.closed && s.visit.inquiry.during == h {
-		s.visit.inquiry.cleared = number
+		s.visit.inquiry.cleared = max(s.visit.inquiry.cleared, number) // makeWay may have answered that one
 		s.gateChanged()
 	}
 }

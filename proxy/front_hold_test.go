@@ -1,12 +1,15 @@
 package proxy
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
@@ -80,4 +83,57 @@ func TestNewConnectionFindsItsCoordinatorBehindTheFenceW19(t *testing.T) {
 	r.Open(epoch.SideDestination, 0)
 	require.Empty(t, c.ended())
 	require.Nil(t, r.src.body(2))
+}
+
+// A checkpoint needs the transaction of a subtask whose first record comes after the hold, and not that of the next one.
+func TestHoldLetsACheckpointCompleteW18(t *testing.T) {
+	proxytest.LeakCheck(t)
+	src := fakeCluster(t, "old", 1, kfake.SeedTopics(1, "a"))
+	k := twoKafkas{frontRig: frontBetween(t, src.ListenAddrs(), fakeCluster(t, "new", 1).ListenAddrs(), nil)}
+	begin := func(id string) *kgo.Client {
+		cl := k.kgo(k.p.Addr().String(), kgo.TransactionalID(id), kgo.DefaultProduceTopic("a"))
+		require.NoError(t, cl.BeginTransaction())
+		return cl
+	}
+	require.NoError(t, k.send(begin("job-0-7"), "busy"))
+	k.HoldTransactions(t.Context())
+	sent := make(chan error, 1)
+	begin("job-0-8").Produce(t.Context(), kgo.StringRecord("next"), func(_ *kgo.Record, err error) { sent <- err })
+	require.NoError(t, k.send(begin("job-1-7"), "quiet"))
+	require.Empty(t, sent)
+	k.Open(epoch.SideSource, 0)
+	require.NoError(t, <-sent)
+}
+
+func TestHeldRequestsMakeWayForAHeartbeatW19(t *testing.T) {
+	r, c := openFront(t)
+	r.fence()
+	commit := &kmsg.OffsetCommitRequest{Version: 7, Group: "g", Topics: []kmsg.OffsetCommitRequestTopic{{Topic: "a", Partitions: make([]kmsg.OffsetCommitRequestTopicPartition, 1)}}}
+	end := &kmsg.EndTxnRequest{Version: 2, TransactionalID: "t"}
+	var formatter kmsg.RequestFormatter
+	c.send(slices.Concat(formatter.AppendRequest(nil, commit, 2), formatter.AppendRequest(nil, end, 3), request(protocol.KeyHeartbeat, 1, 4, nil, nil)))
+	committed, ended := kmsg.OffsetCommitResponse{Version: 7}, kmsg.EndTxnResponse{Version: 2}
+	for i, answer := range []kmsg.Response{&committed, &ended} {
+		corr, body := c.answer()
+		require.EqualValues(t, 2+i, corr)
+		require.NoError(t, answer.ReadFrom(body))
+		require.Nil(t, r.src.body(corr))
+	}
+	require.Equal(t, kerr.CoordinatorLoadInProgress.Code, committed.Topics[0].Partitions[0].ErrorCode)
+	require.Equal(t, kerr.CoordinatorLoadInProgress.Code, ended.ErrorCode)
+	c.hears(4, "source")
+}
+
+func TestWorkersGatherBeforeTheirAssignmentCountsW19(t *testing.T) {
+	r, _ := openFront(t)
+	r.switchTo(epoch.SideDestination, 0)
+	sync := func(kind string, corr int32) *rawClient {
+		c := r.client("destination")
+		c.send(new(kmsg.RequestFormatter).AppendRequest(nil, &kmsg.SyncGroupRequest{Version: 5, Group: "g", MemberID: "m", ProtocolType: &kind}, corr))
+		return c
+	}
+	worker := sync("connect", 2)
+	sync("consumer", 3).hears(3, "destination")
+	require.Nil(t, r.dst.body(2))
+	worker.hears(2, "destination")
 }

@@ -12,12 +12,14 @@ import (
 
 // visit is the state that a session has because its listener is a front.
 type visit struct {
-	held     bool      // its next request waits at the gate
-	asked    int64     // its requests other than ApiVersions
-	wanted   int32     // the broker whose address it has dialled
-	loggedIn bool      // it has begun SASL
-	offered  *versions // the answer to its last ApiVersions, or nil
-	inquiry  inquiry
+	held      bool      // its next request waits at the gate
+	asked     int64     // its requests other than ApiVersions
+	wanted    int32     // the broker whose address it has dialled
+	loggedIn  bool      // it has begun SASL
+	offered   *versions // the answer to its last ApiVersions, or nil
+	urgent    bool      // a heartbeat waits behind the held request, and the timer of makeWay runs
+	inquiry   inquiry
+	gathering bool // the timer of gathers runs
 	// beats says that it has sent a classic member's heartbeat, and works that it has done more than be a member.
 	beats, works bool
 	// restless says that a timer runs, and impatient that it has run out. See nextRoute.

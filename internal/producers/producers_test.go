@@ -3,6 +3,7 @@ package producers
 import (
 	"encoding/json"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -126,6 +127,8 @@ func TestW5Recall(t *testing.T) {
 		"zombie":                      {true, [][]Batch{{commit(6), data(6)}}, nil, Unknown},
 		"never seen":                  {true, nil, nil, Unknown},
 		"another source's producer":   {true, [][]Batch{{data(5), commit(6)}}, &Coordinator{TransactionalID: "u"}, Unknown},
+		"resumed: committed":          {false, [][]Batch{{data(5), commit(6)}}, nil, Committed},
+		"resumed: half of it":         {false, [][]Batch{{data(5)}, {data(5), commit(6)}}, nil, Unknown},
 		"shared: confirmed":           {false, [][]Batch{{data(5), commit(5)}}, said(true, 40), Committed},
 		"shared: the source is gone":  {false, [][]Batch{{data(5), commit(5)}}, nil, Unknown},
 		"shared: a later one is done": {false, [][]Batch{{data(5), commit(5)}}, said(true, 60), Unknown},
@@ -145,6 +148,9 @@ func TestW5Recall(t *testing.T) {
 		}
 		h := Recall(slices.Values(stops), Txn{"t", 1, 5, c.own})
 		require.Equal(t, c.want, h.Outcome, name)
+		if h.Outcome == Unknown && !h.Fenced {
+			require.Equal(t, strings.HasSuffix(name, "half of it"), h.Lacking, name)
+		}
 		require.Equal(t, name == "zombie", h.Fenced, name)
 	}
 }

@@ -40,6 +40,8 @@ const (
 // History is what the stops know about a transactional producer (W5).
 type History struct {
 	Outcome Outcome
+	// Lacking says that some partition has records of the transaction without their commit.
+	Lacking bool
 	// Fenced says that a later epoch of the producer wrote to the source.
 	Fenced bool
 	// TimeoutMillis is the producer's transaction timeout, or 0 if it is not known.
@@ -64,6 +66,7 @@ func (h History) Succeeds(startMillis int64, timeoutMillis int32) bool {
 // Recall puts together what the stops of all partitions know about a transaction.
 func Recall(stops iter.Seq[*Stop], t Txn) History {
 	var h History
+	t.OwnEpoch = t.OwnEpoch || t.raisedByItsCommit(stops)
 	var seen, here, missing, confirmed, denied bool
 	for s := range stops {
 		p := s.Producers[ofClient(t.ProducerID)]
@@ -97,6 +100,7 @@ func Recall(stops iter.Seq[*Stop], t Txn) History {
 			missing = true
 		}
 	}
+	h.Lacking = missing
 	switch {
 	case !seen || h.Fenced:
 		h.Outcome = Unknown
@@ -110,6 +114,20 @@ func Recall(stops iter.Seq[*Stop], t Txn) History {
 		h.Outcome = Committed
 	}
 	return h
+}
+
+// raisedByItsCommit tells whether a log proves that the transaction had an epoch of its
+// own. A sink that commits it once more after a restore does so without KIP-890.
+func (t Txn) raisedByItsCommit(stops iter.Seq[*Stop]) bool {
+	for s := range stops {
+		if p := s.Producers[ofClient(t.ProducerID)]; p != nil && len(p.Batches) > 1 {
+			data, marker := p.Batches[len(p.Batches)-2], p.last()
+			if data.Kind == Transactional && data.Epoch == t.Epoch && marker.Kind == Commit && marker.Epoch == t.Epoch+1 {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // endedBy tells whether b is a marker with the epoch that the transaction's has.

@@ -47,13 +47,8 @@ func (b Book) PutStay(ctx context.Context, side epoch.Side, s *Stay) (dropped in
 
 // trim keeps the ids that were used last.
 func (s *Stay) trim(room int) (dropped int, err error) {
-	used := func(id string) int64 {
-		if h := s.IDs[id].There; h != nil {
-			return h.StartMillis
-		}
-		return -2
-	}
-	for _, id := range slices.SortedFunc(maps.Keys(s.IDs), func(a, b string) int { return cmp.Compare(used(b), used(a)) }) {
+	used := s.lastUses()
+	for _, id := range slices.SortedFunc(maps.Keys(s.IDs), func(a, b string) int { return cmp.Compare(used[b], used[a]) }) {
 		text, err := json.Marshal(map[string]Passage{id: s.IDs[id]})
 		if err != nil {
 			return 0, err
@@ -66,6 +61,22 @@ func (s *Stay) trim(room int) (dropped int, err error) {
 		}
 	}
 	return dropped, nil
+}
+
+// lastUses returns when each id was last used on the cluster that clients leave. Coordinators tell that only of an id that
+// has begun a transaction. But a sink has just taken the one that it will use next, among thousands that it never uses
+// again. Brokers give producer ids in ascending blocks, so such an id counts as a little newer than the one before it.
+func (s *Stay) lastUses() map[string]int64 {
+	ids := slices.DeleteFunc(slices.Collect(maps.Keys(s.IDs)), func(id string) bool { return s.IDs[id].There == nil })
+	slices.SortFunc(ids, func(a, b string) int { return cmp.Compare(s.IDs[a].There.ProducerID, s.IDs[b].There.ProducerID) })
+	used, last := map[string]int64{}, int64(0)
+	for _, id := range ids {
+		if last++; s.IDs[id].There.StartMillis > 0 {
+			last = s.IDs[id].There.StartMillis
+		}
+		used[id] = last
+	}
+	return used
 }
 
 // Adoption returns a transactional id's adoption during a stay, or nil. It takes no lock.
@@ -82,11 +93,65 @@ func (b Book) PutAdoption(ctx context.Context, s *Stay, id string, a Adoption) e
 	return b.Writer.PutValue(ctx, adoptionSubject(s.Attempt, id), b.Mirror, a)
 }
 
-// Forget removes the adoptions of some ids during a stay that has ended.
+// firstSubject is that of the notes with an adopted producer's first sequences. Each partition has its own, because
+// several instances may write them at once.
+func (b Book) firstSubject(attempt int64, id string) string {
+	return adoptionSubject(attempt, b.Mirror+"/"+id) + ".first"
+}
+
+type first struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	Sequence  int32  `json:"sequence"`
+}
+
+// First returns the sequence of an adopted producer's first batch to a partition, if it was stored. It takes no lock.
+func (b Book) First(s *Stay, id, topic string, partition int32) (sequence int32, ok bool) {
+	var f first
+	n := b.View.Note(b.firstSubject(s.Attempt, id), ledger.RecordKey(topic, partition))
+	ok = n != nil && n.Read(&f) == nil
+	return f.Sequence, ok
+}
+
+// AllFirst returns [Book.First] of all partitions.
+func (b Book) AllFirst(s *Stay, id string) Sequences {
+	all := Sequences{}
+	for _, n := range b.View.Notes(b.firstSubject(s.Attempt, id)) {
+		var f first
+		if n.Read(&f) == nil {
+			all.Add(f.Topic, f.Partition, f.Sequence)
+		}
+	}
+	return all
+}
+
+// PutFirst returns when the view shows the sequences.
+func (b Book) PutFirst(ctx context.Context, s *Stay, id string, all Sequences) error {
+	var notes []*ledger.Note
+	for topic, partitions := range all {
+		for partition, sequence := range partitions {
+			n, err := ledger.NewNote(b.firstSubject(s.Attempt, id), ledger.RecordKey(topic, partition), first{topic, partition, sequence})
+			if err != nil {
+				return err
+			}
+			notes = append(notes, n)
+		}
+	}
+	return b.Writer.PutNotes(ctx, notes...)
+}
+
+// Forget removes the notes about some ids' adoptions during a stay that has ended.
 func (b Book) Forget(ctx context.Context, s *Stay, ids []string) error {
 	var gone []*ledger.Note
+	firsts := map[string]bool{}
 	for _, id := range ids {
 		gone = append(gone, &ledger.Note{Subject: adoptionSubject(s.Attempt, id), ID: b.Mirror})
+		firsts[b.firstSubject(s.Attempt, id)] = true
+	}
+	for n := range b.View.EachNote {
+		if firsts[n.Subject] {
+			gone = append(gone, &ledger.Note{Subject: n.Subject, ID: n.ID})
+		}
 	}
 	return b.Writer.PutNotes(ctx, gone...)
 }

@@ -56,6 +56,8 @@ type Passage struct {
 	Client *Identity `json:"client,omitempty"`
 	// Next has the producer's next sequences. The broker here expects 0 in their place.
 	Next Sequences `json:"next,omitempty"`
+	// Partial says that a partition which Next lacks may not be at 0. The producer's first batch to it tells.
+	Partial bool `json:"partial,omitempty"`
 	// Broken says that the producer's transaction was left open, or may have been. It must abort.
 	Broken bool `json:"broken,omitempty"`
 	// Replaced says that the producer is a later one than Here.
@@ -66,6 +68,16 @@ type Passage struct {
 type Adoption struct {
 	Client Identity `json:"client"`
 	Broker Identity `json:"broker"`
+	// Aborted says that the producer has had to abort. Clients differ in how they count the batches that fail.
+	Aborted bool `json:"aborted,omitempty"`
+}
+
+// After returns the passage of a producer that has been adopted.
+func (p Passage) After(a Adoption) Passage {
+	if p.Client = &a.Client; a.Aborted {
+		p.Next, p.Partial = nil, true
+	}
+	return p
 }
 
 // claimed reports whether the producer that has come, or one of its predecessors, may call itself so.
@@ -99,6 +111,7 @@ type Leaving struct {
 	Written  Sequences // how many records the holder has written under its epoch
 	Before   Passage   // from the switch that brought the clients there
 	Adoption *Adoption
+	First    Sequences // those that were learned from the adopted producer's first batches
 }
 
 // Arrive returns the id's passage to a cluster on which here holds it.
@@ -113,9 +126,12 @@ func (l Leaving) Arrive(here *producers.Holder) Passage {
 	case l.Lost:
 		return Passage{Here: here}
 	case !(producers.Handover{Here: was.Here}).Taken(h): // no producer has used the id during the stay
-		p.There, p.Client, p.Next, p.Broken, p.Replaced = was.There, was.Client, was.Next, was.Broken, false
+		p.There, p.Client, p.Broken, p.Replaced = was.There, was.Client, was.Broken, false
+		p.Next, p.Partial = was.Next, was.Partial
 	case l.Adoption != nil && l.Adoption.Broker == Of(h):
-		p.Client, p.Next, p.Broken, p.Replaced = &l.Adoption.Client, sum(was.Next, l.Written), h.Open(), true
+		was = was.After(*l.Adoption)
+		p.Client, p.Broken, p.Replaced = was.Client, h.Open(), true
+		p.Next, p.Partial = sum(was.Next, l.First, l.Written), was.Partial
 	default:
 		p.Client, p.Next, p.Broken = new(was.Shown(Of(h))), l.Written, h.Open()
 	}
@@ -129,7 +145,7 @@ func (l Leaving) Arrive(here *producers.Holder) Passage {
 		p.Replaced = here.StartMillis < p.There.StartMillis
 	}
 	if p.Broken {
-		p.Next = nil // clients differ in how they count the batches that fail
+		p.Next, p.Partial = nil, false // see Adoption.Aborted
 	}
 	return p
 }

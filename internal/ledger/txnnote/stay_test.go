@@ -2,7 +2,9 @@ package txnnote
 
 import (
 	"encoding/json"
+	"maps"
 	"math"
+	"slices"
 	"testing"
 	"time"
 
@@ -21,7 +23,7 @@ func TestOneProducerOverThreeSwitchesW5(t *testing.T) {
 	require.Equal(t, &client, first.Client)
 
 	back := Leaving{
-		Holder: done(0, 0, 200), Written: Sequences{"t": {0: math.MaxInt32}}, Before: first, Adoption: &Adoption{client, Identity{0, 0}},
+		Holder: done(0, 0, 200), Written: Sequences{"t": {0: math.MaxInt32}}, Before: first, Adoption: &Adoption{Client: client, Broker: Identity{0, 0}},
 	}.Arrive(done(7, 3, 100))
 	require.Equal(t, &client, back.Client)
 	require.Equal(t, Sequences{"t": {0: 9, 1: 5}}, back.Next)
@@ -30,13 +32,13 @@ func TestOneProducerOverThreeSwitchesW5(t *testing.T) {
 	require.Equal(t, &client, asleep.Client)
 	require.Equal(t, back.Next, asleep.Next)
 
-	successor := Leaving{Holder: done(7, 5, 300), Before: back, Adoption: &Adoption{client, Identity{7, 4}}}.Arrive(done(0, 0, 200))
+	successor := Leaving{Holder: done(7, 5, 300), Before: back, Adoption: &Adoption{Client: client, Broker: Identity{7, 4}}}.Arrive(done(0, 0, 200))
 	require.Equal(t, &Identity{7, 5}, successor.Client)
 	require.Empty(t, successor.Next)
 	require.True(t, successor.Outdated(client))
 	require.True(t, successor.Outdated(Identity{0, 0}), "the coordinator here would accept it")
 
-	lost := Leaving{Lost: true, Before: back, Adoption: &Adoption{client, Identity{7, 4}}}.Arrive(done(0, 0, 200))
+	lost := Leaving{Lost: true, Before: back, Adoption: &Adoption{Client: client, Broker: Identity{7, 4}}}.Arrive(done(0, 0, 200))
 	require.True(t, lost.Broken)
 	require.Equal(t, Identity{7, 4}, Of(lost.There))
 }
@@ -66,18 +68,42 @@ func TestTrimKeepsWhatWasUsedLast(t *testing.T) {
 	require.Contains(t, s.IDs, "new")
 }
 
+func TestTrimKeepsTheIDThatASinkUsesNext(t *testing.T) {
+	taken := func(id int64) Passage {
+		return Passage{There: &producers.Holder{ProducerID: id, State: "Empty", StartMillis: -1}}
+	}
+	s := Stay{IDs: map[string]Passage{"s-0-1": {There: done(1, 1, 100)}, "s-0-2": taken(2), "s-0-3": {There: done(3, 1, 200)}, "s-0-4": taken(4)}}
+	_, err := s.trim(250)
+	require.NoError(t, err)
+	require.ElementsMatch(t, []string{"s-0-3", "s-0-4"}, slices.Collect(maps.Keys(s.IDs)))
+}
+
+func TestLearnedSequencesGoOnToTheNextClusterW5(t *testing.T) {
+	adoption := &Adoption{Client: Identity{7, 3}, Broker: Identity{0, 0}, Aborted: true}
+	next := Leaving{
+		Holder: done(0, 0, 200), Before: Passage{Next: Sequences{"void": {0: 1}}}, Adoption: adoption,
+		First: Sequences{"t": {0: 40}}, Written: Sequences{"t": {0: 2}},
+	}.Arrive(done(7, 3, 100))
+	require.Equal(t, Sequences{"t": {0: 42}}, next.Next)
+	require.True(t, next.Partial, "the other partitions are still to be learned")
+	require.True(t, Leaving{Holder: done(7, 3, 100), Before: next}.Arrive(done(0, 0, 200)).Partial)
+	require.False(t, Leaving{Holder: done(7, 9, 300), Before: next}.Arrive(done(0, 0, 200)).Partial, "a successor counts from 0")
+}
+
 // Other releases read these notes.
 func TestNotesArePinned(t *testing.T) {
 	text, err := json.Marshal([]any{
 		Stay{Attempt: 2, At: time.Unix(0, 0).UTC(), Blind: true, IDs: map[string]Passage{"x": {
-			Here: done(1, 2, 3), There: done(4, 5, 6), Client: &Identity{7, 8}, Next: Sequences{"t": {0: 9}}, Broken: true, Replaced: true,
+			Here: done(1, 2, 3), There: done(4, 5, 6), Client: &Identity{7, 8}, Next: Sequences{"t": {0: 9}}, Partial: true, Broken: true, Replaced: true,
 		}}},
-		Adoption{Identity{1, 2}, Identity{3, 4}},
+		Adoption{Identity{1, 2}, Identity{3, 4}, true},
+		first{"t", 1, 2},
 	})
 	require.NoError(t, err)
 	require.JSONEq(t, `[{"attempt":2,"at":"1970-01-01T00:00:00Z","blind":true,"ids":{"x":{
 		"here":{"ProducerID":1,"Epoch":2,"State":"CompleteCommit","StartMillis":3,"TimeoutMillis":60000},
 		"there":{"ProducerID":4,"Epoch":5,"State":"CompleteCommit","StartMillis":6,"TimeoutMillis":60000},
-		"client":{"id":7,"epoch":8},"next":{"t":{"0":9}},"broken":true,"replaced":true}}},
-		{"client":{"id":1,"epoch":2},"broker":{"id":3,"epoch":4}}]`, string(text))
+		"client":{"id":7,"epoch":8},"next":{"t":{"0":9}},"partial":true,"broken":true,"replaced":true}}},
+		{"client":{"id":1,"epoch":2},"broker":{"id":3,"epoch":4},"aborted":true},
+		{"topic":"t","partition":1,"sequence":2}]`, string(text))
 }

@@ -101,6 +101,9 @@ func (a *attempt) passages(ctx context.Context, h *handover, here, there kadm.De
 		l := txnnote.Leaving{Holder: holder(there, id), Lost: lost, Before: h.ending.IDs[id], Adoption: book.Adoption(h.ending, id)}
 		if l.Adoption != nil {
 			h.adopted = append(h.adopted, id)
+			if l.Before.After(*l.Adoption).Partial {
+				l.First = book.AllFirst(h.ending, id)
+			}
 		}
 		if l.Holder != nil {
 			l.Written = written[txnnote.Of(l.Holder)]

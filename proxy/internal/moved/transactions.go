@@ -25,13 +25,16 @@ func AbortBatch(p *kmsg.ProduceResponseTopicPartition) {
 // ReplacesProducer tells whether a client can go on only with a new producer, and so
 // needs the fatal INVALID_PRODUCER_ID_MAPPING. Kafka Streams then makes one, while an
 // abortable error from a commit ends its thread (StreamsProducer.commitTransaction).
-// kafka-python 3.0 keeps its id after an abort, so it would hang or abort for ever
-// (AddPartitionsToTxnHandler in transaction_manager.py).
+// kafka-python 3.0 keeps its id if a transaction fails at its first request, so it would
+// fail for ever (AddPartitionsToTxnHandler in transaction_manager.py). A front lets
+// that request succeed instead, whoever sends it.
 func ReplacesProducer(hdr protocol.RequestHeader) bool {
-	return isStreams(hdr) || bytes.HasPrefix(hdr.ClientID, []byte("kafka-python"))
+	first := hdr.Key == protocol.KeyAddPartitionsToTxn || hdr.Key == protocol.KeyAddOffsetsToTxn
+	return IsStreams(hdr) || first && bytes.HasPrefix(hdr.ClientID, []byte("kafka-python"))
 }
 
-func isStreams(hdr protocol.RequestHeader) bool {
+// IsStreams tells whether a client belongs to Kafka Streams, which adds this word to any client id that it is given.
+func IsStreams(hdr protocol.RequestHeader) bool {
 	return bytes.Contains(hdr.ClientID, []byte("-StreamThread-"))
 }
 
@@ -40,7 +43,7 @@ func isStreams(hdr protocol.RequestHeader) bool {
 // an error that only ends the transaction (W5).
 func TransactionErrors(hdr protocol.RequestHeader) Edit {
 	// Java has no case for the code in the answer to TxnOffsetCommit, so even Streams would die of it.
-	streamsCommits := isStreams(hdr) && hdr.Key == protocol.KeyTxnOffsetCommit
+	streamsCommits := IsStreams(hdr) && hdr.Key == protocol.KeyTxnOffsetCommit
 	if ReplacesProducer(hdr) && !streamsCommits {
 		return nil
 	}

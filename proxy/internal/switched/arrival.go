@@ -69,17 +69,18 @@ func (a *arrival) look() {
 	a.off(func(ctx context.Context) func() {
 		all, err := a.here.of.describe(ctx, id)
 		now, hidden := all[id], errors.Is(err, kerr.TransactionalIDAuthorizationFailed)
+		taken := producers.Handover{Here: a.p.Here}.Taken(now)
 		return func() {
 			switch {
 			case err != nil && !hidden:
 				a.x.After(arrivalPoll, a.look)
 			case a.adopted():
-			case a.stranger && (hidden || now != nil && txnnote.Of(now) == *a.p.Client):
+			case a.stranger && (hidden || taken && txnnote.Of(now) == a.p.Client.Real()):
 				a.pass()
-			case producers.Handover{Here: a.p.Here}.Taken(now):
+			case taken:
 				a.awaitAdoption(now)
 			case a.p.Broken:
-				a.abort(now == nil && !hidden)
+				a.abort(!hidden)
 			case a.repeatsItsEnd():
 				a.q.answer(a.x, 0)
 			default:
@@ -100,7 +101,7 @@ func (a *arrival) adopted() bool {
 
 func (a *arrival) pass() {
 	a.taken.Store(a.q.TransactionalID, true)
-	a.Handler.Handle(a.x)
+	a.serve(a.x, a.q)
 }
 
 // awaitAdoption finds out whether the id was taken for this producer or by a successor. An adoption is stored before the
@@ -140,31 +141,34 @@ func (a *arrival) repeatsItsEnd() bool {
 	return state == "PrepareAbort" || state == "CompleteAbort"
 }
 
-// abort makes the producer give its transaction up. Most clients then ask for a new identity. kafkajs and aiokafka never
-// do, so the id is taken for them when they abort. That needs a producer id that is new to all partitions (fresh),
-// because nobody knows how they count the batches that fail.
-func (a *arrival) abort(fresh bool) {
-	x := a.x
-	fresh = fresh && !moved.ReplacesProducer(x.Header())
-	switch r := a.q.decoded.(type) {
-	case *kmsg.AddPartitionsToTxnRequest:
-		if fresh { // its Produce fails instead, because a client that has added nothing sends no abort
-			a.q.answer(x, 0)
-			return
-		}
-	case *kmsg.EndTxnRequest:
-		if fresh && !r.Commit && !a.q.OwnEpoch {
-			x = &aborting{Exchange: x, Poster: x.(virtual.Poster), a: a}
-		}
+// abort makes the producer give its transaction up. Without KIP-890, clients differ in the errors after which they ask
+// for a new identity, and some never do. So if the front can adopt the producer, it does that when the producer aborts.
+func (a *arrival) abort(adopt bool) {
+	x, key := a.x, a.x.Header().Key
+	adopt = adopt && !moved.IsStreams(x.Header())
+	switch end, _ := a.q.decoded.(*kmsg.EndTxnRequest); {
+	case !adopt:
+	case key == protocol.KeyAddPartitionsToTxn, key == protocol.KeyAddOffsetsToTxn:
+		a.q.answer(x, 0) // what follows fails instead, because a client that has added nothing sends no abort
+		return
+	case key == protocol.KeyProduce && x.Header().Version < addsItsPartitions:
+		a.q.answer(x, kerr.TransactionAbortable.Code) // clients that don't know this code abort too
+		return
+	case end != nil && !end.Commit && !a.q.OwnEpoch:
+		x = &aborting{Exchange: x, Poster: x.(virtual.Poster), a: a}
+	}
+	there := a.p.Client.Real()
+	if !a.stranger && !a.behind {
+		there = txnnote.Of(a.p.There)
 	}
 	switch {
-	case a.stranger && a.q.decoded != nil: // the mirror may know more of it
-		a.Handler.Handle(x)
-	case a.stranger:
-		a.q.answer(x, kerr.InvalidProducerIDMapping.Code)
-	case a.behind && !a.q.become(x, a.p.Client.Real(), nil), !a.behind && !a.q.become(x, txnnote.Of(a.p.There), nil):
-	default:
+	case !a.q.become(x, there, nil):
+	case !a.stranger, a.p.Here != nil && a.p.Here.ProducerID == there.ID: // the coordinator might take it for its own
 		a.move(x, a.q, a.handover(a.q.TransactionalID))
+	case key == protocol.KeyProduce:
+		a.q.answer(x, kerr.InvalidProducerIDMapping.Code)
+	default: // the mirror may know more of it
+		a.Handler.Handle(x)
 	}
 }
 
@@ -182,7 +186,7 @@ func (w *aborting) Reply(body [][]byte) {
 		reply()
 		return
 	}
-	w.a.take(nil, reply, reply)
+	w.a.again(reply, reply)()
 }
 
 // take gets the producer an identity here and stores it. The request names the present holder, or an id that nobody has,
@@ -251,28 +255,46 @@ func (a *arrival) init(expected txnnote.Identity, done, refused func()) {
 
 // again returns the next try. The coordinator may have raised the epoch to end a transaction that was left behind.
 func (a *arrival) again(done, refused func()) func() {
-	if a.p.Broken {
-		return func() { a.take(nil, done, refused) }
+	if !a.p.Broken {
+		return a.look
 	}
-	return a.look
+	return func() {
+		id := a.q.TransactionalID
+		a.off(func(ctx context.Context) func() {
+			all, err := a.here.of.describe(ctx, id)
+			return func() {
+				switch {
+				case err != nil:
+					a.x.After(arrivalPoll, a.again(done, refused))
+				case producers.Handover{Here: a.p.Here}.Taken(all[id]):
+					refused()
+				default:
+					a.take(all[id], done, refused)
+				}
+			}
+		})
+	}
 }
 
 // store outlasts the request, because without the note the producer would count as fenced.
 func (a *arrival) store(ctx context.Context, r *kmsg.InitProducerIDResponse) {
-	id, log := a.q.TransactionalID, a.here.of.Log
+	id := a.q.TransactionalID
 	a.storing.Store(id, true)
 	defer a.storing.Delete(id)
-	note := txnnote.Adoption{Client: *a.p.Client, Broker: txnnote.Identity{ID: r.ProducerID, Epoch: r.ProducerEpoch}}
+	note := txnnote.Adoption{Client: *a.p.Client, Broker: txnnote.Identity{ID: r.ProducerID, Epoch: r.ProducerEpoch}, Aborted: a.p.Broken}
+	if a.persist(ctx, id, func() error { return a.book.PutAdoption(ctx, a.stay, id, note) }) {
+		a.here.of.Log.Info("a transactional producer goes on here", "transactional_id", id, "producer_id", r.ProducerID, "epoch", r.ProducerEpoch)
+	}
+}
+
+// persist tries a write to the ledger until it succeeds, and returns false if ctx ends first.
+func (c *Carried) persist(ctx context.Context, id string, write func() error) bool {
 	for {
-		err := a.book.PutAdoption(ctx, a.stay, id, note)
-		if err == nil {
-			log.Info("a transactional producer goes on here", "transactional_id", id, "producer_id", r.ProducerID, "epoch", r.ProducerEpoch)
-			return
+		err := write()
+		if err == nil || !backoff.Sleep(ctx, time.Second) {
+			return err == nil
 		}
-		if !backoff.Sleep(ctx, time.Second) {
-			return
-		}
-		log.Warn("a transactional producer waits until the ledger can be written", "transactional_id", id, "err", err)
+		c.here.of.Log.Warn("a transactional producer waits until the ledger can be written", "transactional_id", id, "err", err)
 	}
 }
 

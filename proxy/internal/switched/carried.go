@@ -1,7 +1,6 @@
 package switched
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"sync"
@@ -21,7 +20,7 @@ type Carried struct {
 	*Transactions
 	book txnnote.Book
 	stay *txnnote.Stay
-	// These hold the ids that this instance is taking, and those whose adoption it is storing.
+	// These hold the ids that this instance is taking, and those about which it is storing a note.
 	taking, storing sync.Map
 }
 
@@ -77,7 +76,7 @@ func (c *Carried) carries(hdr protocol.RequestHeader, frame []byte) bool {
 // expectsStranger reports whether a producer of whom nothing is known may come from a lost cluster with this id.
 func (c *Carried) expectsStranger(hdr protocol.RequestHeader, id string) bool {
 	_, taken := c.taken.Load(id)
-	return c.stay.Blind && !taken && c.stay.IDs[id].Here == nil && c.watches(hdr)
+	return c.stay.Blind && !taken && c.watches(hdr)
 }
 
 // Handle serves one request.
@@ -103,7 +102,7 @@ func (c *Carried) Handle(x virtual.Exchange) {
 func (c *Carried) passage(id string) (txnnote.Passage, *txnnote.Adoption) {
 	p, a := c.stay.IDs[id], c.book.Adoption(c.stay, id)
 	if a != nil {
-		p.Client = &a.Client
+		p = p.After(*a)
 	}
 	return p, a
 }
@@ -115,12 +114,20 @@ func (c *Carried) serve(x virtual.Exchange, q *request) {
 	case who.ID < 0:
 		c.Handler.Handle(x)
 	case adopted != nil && who == adopted.Client:
-		if q.become(x, adopted.Broker, c.lowering(p)) {
+		lower := func(topic string, id [16]byte, partition int32) int32 {
+			by, _ := c.lowering(q.TransactionalID, p, c.topicOf(topic, id), partition)
+			return by
+		}
+		if len(c.firstBatches(q, p)) > 0 {
+			c.learn(x, q, p)
+		} else if q.become(x, adopted.Broker, lower) {
 			c.Handler.Handle(x)
 		}
-	case p.Client == nil:
+	case adopted == nil && (p.Client == nil || who != *p.Client) && !p.Outdated(who) && c.expectsStranger(x.Header(), q.TransactionalID):
 		p.Client, p.Broken = &who, true
 		c.arrive(&arrival{Carried: c, x: x, q: q, p: p, stranger: true})
+	case p.Client == nil:
+		c.Handler.Handle(x)
 	case who == *p.Client:
 		c.arrive(&arrival{Carried: c, x: x, q: q, p: p})
 	case !p.Outdated(who):
@@ -132,18 +139,6 @@ func (c *Carried) serve(x virtual.Exchange, q *request) {
 		c.arrive(&arrival{Carried: c, x: x, q: q, p: p, behind: true})
 	default:
 		c.fence(x, q)
-	}
-}
-
-// lowering returns by how much a producer's sequences are lowered in each partition.
-func (c *Carried) lowering(p txnnote.Passage) func(string, [16]byte, int32) int32 {
-	return func(topic string, id [16]byte, partition int32) int32 {
-		if topic == "" {
-			own, _ := c.book.View.TopicByID(id)
-			alias, _ := c.book.View.TopicByAlias(id)
-			topic = cmp.Or(own, alias)
-		}
-		return p.Next[topic][partition]
 	}
 }
 

@@ -3,12 +3,15 @@ package switched
 import (
 	"context"
 	"errors"
+	"sync"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -41,17 +44,55 @@ func PeekID(start []byte) (id string, ok bool) {
 	return id, r.Ok()
 }
 
-// AwaitOpen returns true when a request with this transactional id would begin nothing, because a transaction is open.
-// Only the coordinator knows that, as the producer's other connections may lead through other instances. If it doesn't
-// tell, the request may pass too. AwaitOpen returns false when ctx ends.
-func (c Coordinators) AwaitOpen(ctx context.Context, id string) bool {
+// Hold tells which requests may pass while a front lets no transaction begin. It is safe for concurrent use.
+type Hold struct {
+	Coordinators
+
+	mu     sync.Mutex
+	open   []string // the ids with an open transaction
+	listed time.Time
+}
+
+const (
+	// listLife is how long all waiting requests share one list of the open transactions.
+	listLife = 100 * time.Millisecond
+	// commitSkew is how far apart the subtasks of a sink are taken to commit one checkpoint.
+	commitSkew = time.Second
+)
+
+// Await returns true when a request with this transactional id may pass, because its transaction is open, or an open one
+// can't end without it. Only the coordinators know that, as the producer's other connections may lead through other
+// instances. If they don't tell, the request may pass too. Await returns false when ctx ends.
+func (h *Hold) Await(ctx context.Context, id string) bool {
+	sink, isSink := producers.SinkOf(id)
+	unneeded := time.Now()
 	for pauses := backoff.New(10*time.Millisecond, 500*time.Millisecond); ; {
-		now, err := c.describe(ctx, id)
-		if refused, ok := errors.AsType[*kerr.Error](err); now[id].Open() || err != nil && (!ok || !refused.Retriable) {
+		all, err := h.describe(ctx, id)
+		now, need := all[id], producers.Unneeded
+		if isSink && now != nil && now.State == "Empty" {
+			need = sink.NeededBy(h.openIDs(ctx), now.Epoch)
+		}
+		if need == producers.Unneeded {
+			unneeded = time.Now()
+		}
+		refused, ok := errors.AsType[*kerr.Error](err)
+		if now.Open() || need == producers.Needed || time.Since(unneeded) > commitSkew || err != nil && (!ok || !refused.Retriable) {
 			return ctx.Err() == nil
 		}
 		if !pauses.Sleep(ctx) {
 			return false
 		}
 	}
+}
+
+func (h *Hold) openIDs(ctx context.Context) []string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if time.Since(h.listed) > listLife {
+		ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
+		defer cancel()
+		listed, _ := kadm.NewClient(h.Client()).ListTransactions(ctx, nil, []string{"Ongoing"}) // the next round asks again
+		h.open, h.listed = listed.TransactionalIDs(), time.Now()
+	}
+	return h.open
 }

@@ -4,7 +4,8 @@
 //   - return.go shows the source to clients that have been on the destination.
 //   - hold.go tells the requests that begin a transaction from those that go on with one.
 //   - carried.go translates the producers that have come with a switch. arrival.go takes their ids for them, and
-//     identity.go changes their requests.
+//     identity.go changes their requests. sequences.go learns how far they have counted, if the switch could not.
+//   - members.go has what keeps members in their groups: answers for a request in a heartbeat's way, and Connect's requests.
 //   - transactions.go makes a producer abort whose transaction was left open. census.go tells it who holds each id.
 package switched
 

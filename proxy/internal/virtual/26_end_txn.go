@@ -29,12 +29,20 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 		there := producers.Recall(h.moves.Stops, producers.Txn{
 			TransactionalID: q.TransactionalID, ProducerID: q.ProducerID, Epoch: q.ProducerEpoch, OwnEpoch: version >= endTxnWithID,
 		})
+		_, sink := producers.SinkOf(q.TransactionalID)
 		switch {
 		case q.Commit && there.Outcome == producers.Committed:
 			// This is the source's answer. The next transaction is the one to be aborted.
 			r.ErrorCode, r.ProducerID, r.ProducerEpoch = 0, producers.Owned(q.ProducerID), q.ProducerEpoch+1
 		case there.Fenced, moved.ReplacesProducer(x.Header()):
+		case q.Commit && sink:
+			// After an abortable error, Flink would drop the transaction and go on (KafkaCommitter.commit).
+			x.Log().Warn("a sink commits a transaction whose records may not be here, and is refused so that it skips no input: restore its job from a checkpoint before the loss of the source",
+				"transactional_id", q.TransactionalID)
 		case q.Commit && there.Outcome == producers.Absent:
+			r.ErrorCode = kerr.UnknownProducerID.Code
+		case q.Commit && there.Lacking:
+			x.Log().Warn("a producer must repeat a transaction that began at the source; its records may be here already in some partitions", "transactional_id", q.TransactionalID)
 			r.ErrorCode = kerr.UnknownProducerID.Code
 		case q.Commit:
 			x.Log().Warn("a producer commits a transaction that began at the source, and it is not known whether all of its records are here: look for them before it sends them again",

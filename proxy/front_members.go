@@ -1,0 +1,101 @@
+package proxy
+
+import (
+	"encoding/binary"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
+)
+
+// Answers come in the order of their requests, so a heartbeat can't overtake a request that the front holds. If the wait
+// lasted, the member would lose its group (W19). The front then answers the held request itself, and the client repeats it.
+
+// heartbeatWait is how long a heartbeat may wait. Most switches are over by then, and the shortest stock session has 10 s.
+const heartbeatWait = 2 * time.Second
+
+// holdsUpHeartbeat reports whether a heartbeat follows the frame at the start of b.
+func holdsUpHeartbeat(b []byte) bool {
+	for {
+		_, size, _ := peekKind(b)
+		if size == 0 || len(b) < size+protocol.FrameSizeLen+minRequest {
+			return false
+		}
+		if b = b[size:]; switched.IsHeartbeat(int16(binary.BigEndian.Uint16(b[protocol.FrameSizeLen:]))) {
+			return true
+		}
+	}
+}
+
+// watchHeartbeat sees the bytes of a client whose next request is held.
+func (s *session) watchHeartbeat(b []byte) {
+	if !s.visit.urgent && holdsUpHeartbeat(b) {
+		s.visit.urgent = true
+		s.l.AfterFunc(heartbeatWait, s.makeWay)
+	}
+}
+
+// makeWay answers the held requests in front of a heartbeat, as far as they have an answer that means "later".
+func (s *session) makeWay() {
+	s.enter()
+	defer s.leave()
+	defer func() { s.visit.urgent = false }()
+	if s.closed || s.blocked() || s.fifo.len() > 0 || s.req.midFrame() || s.resp.midFrame() || s.outdated(s.route) {
+		return
+	}
+	for holdsUpHeartbeat(s.pending) && s.fenced(s.pending) {
+		_, size, _ := peekKind(s.pending)
+		answer := answerLater(s.pending[protocol.FrameSizeLen:size])
+		if answer == nil {
+			return
+		}
+		s.client.Write(answer)
+		s.requests++
+		s.l.Hold(-size)
+		s.pending = s.pending[:copy(s.pending, s.pending[size:])]
+	}
+}
+
+// fetchWithError is the first version of Fetch whose answer has an error code of its own.
+const fetchWithError = 7
+
+func answerLater(request []byte) []byte {
+	hdr, err := protocol.ParseRequestHeader(request)
+	if api, _ := protocol.LookupAPI(hdr.Key); err != nil || hdr.Version < api.Min || hdr.Version > api.Max {
+		return nil
+	}
+	head := requestHead{key: hdr.Key, version: hdr.Version, corr: hdr.CorrelationID}
+	if hdr.Key == protocol.KeyFetch && hdr.Version >= fetchWithError {
+		return endOfFetch(head)
+	}
+	if body := switched.Later(hdr, request); body != nil {
+		return framed(head, body)
+	}
+	return nil
+}
+
+// gatherWait is how long after a move Connect's workers get to join their group: a connection closes after memberLag, the
+// login takes up to a second, and a heartbeat 3 s later tells a worker that it must join.
+const gatherWait = memberLag + 4*time.Second
+
+// gathers reports whether the frame at the start of b must wait for the other workers of its Connect cluster (W19). They
+// run their tasks while they join again, so a worker that formed the group alone would start them all a second time. An
+// assignment counts only with its SyncGroup, which the broker refuses once another member has joined.
+func (s *session) gathers(b []byte) bool {
+	if len(b) < protocol.FrameSizeLen+minRequest || int16(binary.BigEndian.Uint16(b[protocol.FrameSizeLen:])) != protocol.KeySyncGroup {
+		return false
+	}
+	left := gatherWait - time.Since(s.route.moved)
+	if left <= 0 || !switched.SyncsWorkers(b[protocol.FrameSizeLen:]) {
+		return false
+	}
+	if !s.visit.gathering {
+		s.visit.gathering = true
+		s.l.AfterFunc(left, func() {
+			if s.visit.gathering = false; !s.closed {
+				s.gateChanged()
+			}
+		})
+	}
+	return true
+}
