@@ -237,7 +237,7 @@ func notes(p control.Partition) string {
 	if len(p.WaitingFor) > 0 {
 		out = append(out, "waits for instance "+strings.Join(p.WaitingFor, ", "))
 	}
-	if c := p.Cut; c != nil && c.End > c.From {
+	if c := p.Cut; c != nil && c.End > max(c.From, c.Same) {
 		out = append(out, fmt.Sprintf("its failback cut %s from %d on (`lockstep diverged`)", plural.Of(c.End-c.From, "offset"), c.From))
 	}
 	if isLate(p) {

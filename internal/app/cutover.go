@@ -3,6 +3,8 @@ package app
 import (
 	"cmp"
 	"context"
+	"os"
+	"strings"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
@@ -21,9 +23,11 @@ func (a *app) newCutover(c *config.Config, writer *ledger.Writer) *cutover.Servi
 			a.switched = append(a.switched, f)
 		}
 	}
+	dir, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":") // systemd's name, which may hold a list
 	s := cutover.New(cutover.Options{
 		ID: a.id, View: a.view, Writer: writer, Control: a.control, Fronts: fronts,
 		Drain: a.proxy.Drain, Logger: a.log,
+		Dir: dir, StayRegistered: func() { a.registrar.Stay() },
 	})
 	a.reg.MustRegister(s)
 	a.closes = append(a.closes, func() { s.SetMirrors(nil) })

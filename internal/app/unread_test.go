@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -25,6 +26,8 @@ import (
 // A front that starts without the destination opens to the source on an operator's word. The other listeners stay shut,
 // and the ledger has the last word when it is back.
 func TestFrontStartsWithoutTheDestination(t *testing.T) {
+	dir := t.TempDir()
+	t.Setenv("STATE_DIRECTORY", dir)
 	src, dst := cluster(t, "S"), cluster(t, "D")
 	var down atomic.Bool
 	dst.Control(func(kmsg.Request) (kmsg.Response, error, bool) {
@@ -79,8 +82,11 @@ limits: {drain_timeout: 100ms}
 	stop := run()
 	await("S")
 	require.ErrorContains(t, ask(cutover.Request{DestinationLost: true}), "has read the ledger")
+	proofs := func() []string { found, _ := filepath.Glob(filepath.Join(dir, "front-*")); return found }
+	require.Eventually(t, func() bool { return len(proofs()) > 0 }, time.Minute, 20*time.Millisecond)
 	require.NoError(t, ask(cutover.Request{SourceLost: true}))
 	await("D")
+	require.Empty(t, proofs(), "nothing says any more that the clients are on the source")
 	stop()
 
 	down.Store(true)

@@ -57,7 +57,11 @@ type Registrar struct {
 	o       RegistrarOptions
 	self    Instance
 	mirrors atomic.Pointer[map[string]map[string]string]
+	stay    atomic.Bool
 }
+
+// Stay makes Run leave the instance's entries in the ledger at its end, so that switches go on waiting for it.
+func (r *Registrar) Stay() { r.stay.Store(true) }
 
 // SetMirrors sets [Instance.Mirrors] for the next renewals.
 func (r *Registrar) SetMirrors(m map[string]map[string]string) { r.mirrors.Store(&m) }
@@ -171,7 +175,9 @@ func (r *Registrar) renew(ctx context.Context) error {
 }
 
 func (r *Registrar) deregister(ctx context.Context) {
-	r.o.View.ServeUntil(time.Now())
+	if r.o.View.ServeUntil(time.Now()); r.stay.Load() {
+		return
+	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
 	defer cancel()
 	if err := r.o.Writer.DeleteInstance(ctx, r.o.ID); err != nil {

@@ -1,6 +1,7 @@
 package grouprights
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
@@ -12,6 +13,12 @@ import (
 // HidesTransactions reports whether the user may lack the right to describe some
 // transactional ids. ListTransactions silently leaves those out.
 func HidesTransactions(ctx context.Context, cl *kgo.Client) bool {
+	hidden, err := ProbeTransactions(ctx, cl)
+	return hidden || err != nil
+}
+
+// ProbeTransactions is [HidesTransactions] with an error if no broker tells.
+func ProbeTransactions(ctx context.Context, cl *kgo.Client) (hidden bool, err error) {
 	brokers := cl.DiscoveredBrokers()
 	if len(brokers) == 0 {
 		brokers = cl.SeedBrokers()
@@ -20,9 +27,10 @@ func HidesTransactions(ctx context.Context, cl *kgo.Client) bool {
 	req := kmsg.NewPtrDescribeTransactionsRequest()
 	req.TransactionalIDs = []string{"lockstep-probe"}
 	for _, b := range brokers {
-		if resp, err := req.RequestWith(ctx, b); err == nil && len(resp.TransactionStates) == 1 {
-			return errors.Is(kerr.ErrorForCode(resp.TransactionStates[0].ErrorCode), kerr.TransactionalIDAuthorizationFailed)
+		var resp *kmsg.DescribeTransactionsResponse
+		if resp, err = req.RequestWith(ctx, b); err == nil && len(resp.TransactionStates) == 1 {
+			return errors.Is(kerr.ErrorForCode(resp.TransactionStates[0].ErrorCode), kerr.TransactionalIDAuthorizationFailed), nil
 		}
 	}
-	return true
+	return false, cmp.Or(err, errors.New("no broker describes a transactional id"))
 }

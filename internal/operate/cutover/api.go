@@ -65,6 +65,7 @@ type Gate struct {
 	Firm   bool   `json:"firm,omitempty"` // Force doesn't pass this No
 	// Broken are the partitions without which a forced switch goes on.
 	Broken []string `json:"broken,omitempty"`
+	Measures
 }
 
 // Check says whether a switch would work now.
@@ -77,7 +78,8 @@ type Check struct {
 	Ready  bool      `json:"ready"`
 	// PauseMillis estimates how long the fronts would be shut. It is absent unless Ready is set.
 	PauseMillis int64  `json:"pause_ms,omitempty"`
-	Verdict     string `json:"verdict"` // "Ready to switch: yes. …" or "Ready to switch: no, because …"
+	Waits       Waits  `json:"waits,omitzero"` // absent unless Ready is set
+	Verdict     string `json:"verdict"`        // "Ready to switch: yes. …" or "Ready to switch: no, because …"
 }
 
 // Outcome says how an attempt has ended.

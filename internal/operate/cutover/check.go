@@ -54,43 +54,26 @@ func (s *Service) plan(ctx context.Context, r Request) (*plan, error) {
 			gates = append(gates, s.undoneGates(ctx, m, p.peer != nil)...)
 		}
 	}
-	p.check = s.judge(r, p.st, gates)
+	p.check = s.judge(r, m, p.st, gates)
 	return p, nil
 }
 
-func (s *Service) judge(r Request, st ledger.Switch, gates []Gate) *Check {
+// judge needs m only if no gate says no.
+func (s *Service) judge(r Request, m *Mirror, st ledger.Switch, gates []Gate) *Check {
 	c := &Check{Mirror: r.Mirror, State: st.State(), Back: r.Back, At: time.Now().UTC(), Gates: gates}
 	if g := obstacle(gates, false); g != nil {
 		c.Verdict = "Ready to switch: no, because " + g.Text
 		return c
 	}
-	pause, basis := s.estimate(r.Mirror)
-	c.Ready, c.PauseMillis = true, pause.Milliseconds()
-	c.Verdict = fmt.Sprintf("Ready to switch: yes. The front would be shut for about %.1f s, %s. %s", pause.Seconds(), basis, clientsWait)
-	if pause > DefaultMaxPause && !r.SourceLost {
+	e := s.estimate(m, gates)
+	c.Ready, c.PauseMillis, c.Waits, c.Verdict = true, e.pause.Milliseconds(), e.Waits, "Ready to switch: yes. "+e.String()
+	if e.pause > DefaultMaxPause && !r.SourceLost {
 		c.Gates = append(c.Gates, Gate{
 			Name: "pause", Level: Warning, Text: "the switch may take longer than the default of --max-pause",
-			Remedy: fmt.Sprintf("add --max-pause %v if your clients can wait that long", (2 * pause).Round(time.Second)),
+			Remedy: fmt.Sprintf("add --max-pause %v if your clients can wait that long", (2 * e.pause).Round(time.Second)),
 		})
 	}
 	return c
-}
-
-// clientsWait is what docs/benchmarks.md has measured. It depends on clients' settings, which Lockstep can't see.
-const clientsWait = "Clients wait 1 to 3 s longer than that, and more if they must log in again."
-
-// The first estimate of a pause, rounded from the switches in docs/benchmarks.md.
-const (
-	basePause      = 800 * time.Millisecond
-	partitionPause = 4 * time.Millisecond
-)
-
-func (s *Service) estimate(mirror string) (pause time.Duration, basis string) {
-	if r := s.lastReport(mirror); r.Outcome == Switched && r.PauseMillis > 0 {
-		return time.Duration(r.PauseMillis) * time.Millisecond, "as in the last switch"
-	}
-	n := len(s.partitions(mirror))
-	return basePause + time.Duration(n)*partitionPause, "as estimated for " + plural.Of(n, "partition")
 }
 
 // obstacle returns the first gate that keeps a switch from beginning, or nil.

@@ -49,8 +49,21 @@ func (m *member) run(ctx context.Context) {
 		} else {
 			m.s.o.Logger.Info("switch", "mirror", m.mirror, "state", st.State(), "attempt", st.Attempt, "clients_on", st.Side.String())
 		}
+		provable, renewed := m.s.provable(m.mirror, st), time.Time{}
+		for !provable && ctx.Err() == nil {
+			err := m.s.dropProof(m.mirror)
+			if err == nil {
+				break
+			}
+			m.s.o.Logger.Error("this instance takes no part in the switch until a file can be removed", "mirror", m.mirror, "err", err)
+			backoff.Sleep(ctx, askLimit)
+		}
 		ack := m.enter(ctx, st)
 		for open := st.Passes(true); ctx.Err() == nil; backoff.Sleep(ctx, retryPause) {
+			if provable && time.Since(renewed) > proofRenewal {
+				m.s.renewProof(m.mirror, st.Raise)
+				renewed = time.Now()
+			}
 			// Comparing with the ledger also mends a note that a late write has replaced.
 			if st.Step != epoch.SwitchHeld && m.s.o.View.Members(m.mirror)[m.s.o.ID] != ack {
 				_ = m.store(ctx, ack) // the next round tries again

@@ -15,7 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 )
 
-// Options configures a [Service]. All fields are required, but Fronts may be empty.
+// Options configures a [Service]. All fields but the last two are required, and Fronts may be empty.
 type Options struct {
 	ID      string // of this instance
 	View    *ledger.View
@@ -25,6 +25,10 @@ type Options struct {
 	// Drain returns when the writes to mirror topics that began before the call have ended.
 	Drain  func(context.Context) error
 	Logger *slog.Logger
+	// Dir is a folder that outlasts the process; see proof.go. With it, StayRegistered must keep the instance from
+	// deregistering at its end.
+	Dir            string
+	StayRegistered func()
 }
 
 // Mirror is a mirror of this instance's configuration.
@@ -82,6 +86,7 @@ func (s *Service) mirror(name string) (_ *Mirror, err error) {
 
 // Run takes part in the switches until ctx ends. The view must be ready.
 func (s *Service) Run(ctx context.Context) {
+	defer s.leaveProofs()
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	inherited := map[string]int64{}

@@ -49,7 +49,7 @@ func (s *Service) lastCheck(mirror string) (_ Check, known bool) {
 	r := Request{Mirror: mirror, Back: st.Side == epoch.SideDestination}
 	state := s.stateGate(r, st)
 	if state.Level == No {
-		return *s.judge(r, st, []Gate{state}), true
+		return *s.judge(r, nil, st, []Gate{state}), true
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -2,33 +2,57 @@ package cutover
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 )
 
-// An instance that starts while the destination is down can't know where the clients are. Nothing at the source proves
-// it either, not even a peer, which a switch from a lost source doesn't wait for. So only an operator opens its fronts.
+// An instance that starts while the destination is down can't read where the clients are. Nothing at the source proves
+// it either, not even a peer, which a switch from a lost source doesn't wait for. So its fronts open by its predecessor's
+// word (proof.go), or else by an operator's.
 
-// unreadWarning is how long a front stays shut without a word about the way out.
-const unreadWarning = 5 * time.Second
+// unreadWait is how long the ledger gets before a front does without it.
+const unreadWait = 5 * time.Second
 
-// AwaitLedger waits until the ledger has been read, and reports whether it has. Meanwhile it says how to open the fronts.
+// AwaitLedger waits until the ledger has been read, and reports whether it has. Meanwhile it opens the fronts that are
+// proven to show the source, and says how to open the others.
 func (s *Service) AwaitLedger(ctx context.Context) bool {
-	soon, cancel := context.WithTimeout(ctx, unreadWarning)
-	defer cancel()
-	if s.o.View.WaitReady(soon) != nil && ctx.Err() == nil {
-		for mirror := range s.o.Fronts {
-			s.o.Logger.Warn("the front is shut until the ledger on the destination is read; if its clients are on the source, a command opens it",
-				"mirror", mirror, "command", command(mirror, "--destination-lost"))
+	proven := map[string]proof{}
+	for mirror := range s.o.Fronts {
+		if p, ok := s.readProof(mirror); ok {
+			proven[mirror] = p
 		}
 	}
-	if s.o.View.WaitReady(ctx) != nil {
-		return false
+	for first := true; ; first = false {
+		soon, cancel := context.WithTimeout(ctx, unreadWait)
+		err := s.o.View.WaitReady(soon)
+		cancel()
+		switch {
+		case err == nil:
+			s.takeOverFronts(ctx)
+			return true
+		case !errors.Is(soon.Err(), context.DeadlineExceeded), ctx.Err() != nil:
+			return false
+		}
+		for mirror, front := range s.o.Fronts {
+			p, ok := proven[mirror]
+			if ok {
+				s.renewProof(mirror, p.Raise)
+			}
+			switch {
+			case !first:
+			case ok:
+				front.Open(epoch.SideSource, p.Raise)
+				s.setOpen(mirror, true)
+				s.o.Logger.Warn("the front shows the source without the ledger, because no switch can have been made without this instance", "mirror", mirror)
+			default:
+				s.o.Logger.Warn("the front is shut until the ledger on the destination is read; if its clients are on the source, a command opens it",
+					"mirror", mirror, "command", command(mirror, "--destination-lost"))
+			}
+		}
 	}
-	s.takeOverFronts(ctx)
-	return true
 }
 
 // openUnread opens this instance's front to the source, on the operator's word that the clients are there.
@@ -48,7 +72,9 @@ func (s *Service) openUnread(ctx context.Context, r Request) (*Report, error) {
 		return refuse("this instance has read the ledger, so it knows where the clients are",
 			"look at `lockstep status`; if a switch was under way, see docs/switch.md, \"The front stays shut\"")
 	}
-	front.Open(epoch.SideSource, 0)
+	if !s.open[r.Mirror] {
+		front.Open(epoch.SideSource, 0)
+	}
 	s.open[r.Mirror] = true
 	s.o.Logger.Warn("the front shows the source without the ledger's word, until that is read", "mirror", r.Mirror, "by", r.By)
 	return &Report{

@@ -54,6 +54,7 @@ func (m *Monitor) Overview() *Overview {
 func withdraw(checks []cutover.Check, m *verdict.Mirror) {
 	for i := range checks {
 		if c := &checks[i]; c.Mirror == m.Name && c.Ready && (m.State == verdict.SourceGone || m.State == verdict.Unknown) {
+			c.Waits = cutover.Waits{}
 			c.Ready, c.Gates, c.PauseMillis, c.Verdict = false, []cutover.Gate{}, 0, "Ready to switch: not known until it is checked again"
 		}
 	}

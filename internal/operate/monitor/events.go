@@ -199,7 +199,7 @@ func (j *journal) changed(s *seen, p *ledger.Partition, now time.Time) {
 	case r.State == epoch.StateMirroring && was.State == epoch.StatePaused:
 		add(now, "resume", "Resumed"+by)
 	}
-	if c := r.Cut; c != nil && c.End > c.From && (was.Cut == nil || *was.Cut != *c) {
+	if c := r.Cut; c != nil && c.End > max(c.From, c.Same) && (was.Cut == nil || *was.Cut != *c) {
 		add(now, "cut", "Records that the source lacks were cut")
 	}
 	a, b := was.Log.Open(), r.Log.Open()

@@ -105,6 +105,7 @@ func (s *survey) greet(ctx context.Context, c *cluster, f *findings) (err error)
 	if len(c.apis) == 0 {
 		return fmt.Errorf("the %s does not answer at the addresses that it advertises", c.name)
 	}
+	f.RoundTripMicros = c.roundTrip(ctx).Microseconds()
 	if len(silent) > 0 {
 		f.no("there is no answer from "+some("broker", silent)+" of the "+c.name, askCheck)
 	}
@@ -118,6 +119,16 @@ func (s *survey) greet(ctx context.Context, c *cluster, f *findings) (err error)
 		f.bad = leaderless
 	}
 	return nil
+}
+
+// roundTrip measures a request on a connection that is open by now. It is 0 if that fails.
+func (c *cluster) roundTrip(ctx context.Context) time.Duration {
+	req, began := kmsg.NewPtrMetadataRequest(), time.Now()
+	req.Topics = []kmsg.MetadataRequestTopic{}
+	if _, err := req.RequestWith(ctx, c.cl); err != nil {
+		return 0
+	}
+	return time.Since(began)
 }
 
 // offers reports whether every broker has an API.
@@ -222,7 +233,7 @@ func (s *survey) rebalance(ctx context.Context, f *findings) {
 		}
 		longest = max(longest, ms)
 	}
-	if longest > 0 {
+	if f.RebalanceMillis = int64(longest); longest > 0 {
 		f.warn(fmt.Sprintf("consumers of classic groups will wait at least %v longer than producers", time.Duration(longest)*time.Millisecond), remedy)
 	}
 }

@@ -113,7 +113,7 @@ func together(ctx context.Context, gates []gate) []cutover.Gate {
 	var wg sync.WaitGroup
 	for i, g := range gates {
 		wg.Go(func() {
-			var f findings
+			f := findings{late: func() bool { return ctx.Err() != nil }}
 			g.look(ctx, &f)
 			out[i] = f.gate(g.name)
 		})
@@ -124,7 +124,9 @@ func together(ctx context.Context, gates []gate) []cutover.Gate {
 
 // findings collects what one gate finds.
 type findings struct {
-	well           string // what the gate says if it finds nothing
+	cutover.Measures
+	late           func() bool // whether the time for questions is over
+	well           string      // what the gate says if it finds nothing
 	noes, warnings []finding
 	firm           bool
 	bad            []string // the partitions without which a forced switch goes on
@@ -144,9 +146,12 @@ func (f *findings) warn(text, remedy string) { f.warnings = append(f.warnings, f
 
 // unknown warns of a question that got no answer. Its remedy is for a refusal: a right can't mend a timeout.
 func (f *findings) unknown(what string, err error, remedy string) {
-	if kconn.Name(err) == "timeout" || errors.Is(err, kerr.RequestTimedOut) {
+	if f.late() || kconn.Name(err) == "timeout" || errors.Is(err, kerr.RequestTimedOut) {
 		f.warn(fmt.Sprintf("it is not known %s, because the brokers did not answer within %v", what, askLimit), "check again when they are less busy")
 		return
+	}
+	if kconn.Name(err) != "other" { // a connection has failed
+		remedy = askCheck
 	}
 	f.warn(fmt.Sprintf("it is not known %s (%v)", what, err), remedy)
 }
@@ -157,13 +162,13 @@ func (f *findings) gate(name string) cutover.Gate {
 	if len(f.noes) > 0 {
 		level = cutover.No
 	} else if len(f.warnings) == 0 {
-		return cutover.Gate{Name: name, Level: cutover.OK, Text: f.well}
+		return cutover.Gate{Name: name, Level: cutover.OK, Text: f.well, Measures: f.Measures}
 	}
 	var texts, remedies []string
 	for _, x := range slices.Concat(f.noes, f.warnings) {
 		texts, remedies = append(texts, x.text), append(remedies, x.remedy)
 	}
-	return cutover.Gate{Name: name, Level: level, Firm: f.firm, Broken: f.bad, Text: plain.Cause(strings.Join(texts, "; ")), Remedy: strings.Join(slices.Compact(remedies), "; ")}
+	return cutover.Gate{Name: name, Level: level, Firm: f.firm, Broken: f.bad, Measures: f.Measures, Text: plain.Cause(strings.Join(texts, "; ")), Remedy: strings.Join(slices.Compact(remedies), "; ")}
 }
 
 // some names the first few of a list, as in `topic a` or `5 topics (a, b, c, …)`.

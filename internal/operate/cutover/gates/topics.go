@@ -191,6 +191,7 @@ func (s *survey) lag(ctx context.Context, f *findings) {
 			}
 		}
 	})
+	f.Behind = total
 	f.well = "the mirror is " + plural.Of(total, "offset") + " behind" + basis
 	remedy := "wait until " + s.command("describe") + " shows little lag"
 	if !keepsUp {

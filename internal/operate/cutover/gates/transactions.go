@@ -4,13 +4,16 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/grouprights"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
 // longOpen is the age from which a transaction is worth a warning. A switch waits for every open one.
@@ -24,12 +27,19 @@ func (s *survey) transactions(ctx context.Context, f *findings) {
 		return
 	}
 	for _, c := range []*cluster{s.src, s.dst} {
-		if grouprights.HidesTransactions(ctx, c.cl) {
+		switch hidden, err := grouprights.ProbeTransactions(ctx, c.cl); {
+		case err != nil:
+			f.unknown("whether the "+c.name+" hides transactions", err, askCheck)
+		case hidden:
 			f.warn("the "+c.name+" may hide transactions from Lockstep, so transactional producers may need a restart", "grant Lockstep's users Describe on all transactional ids")
 		}
 	}
 	listed, err := s.src.adm.ListTransactions(ctx, nil, nil)
 	if err == nil {
+		maps.DeleteFunc(listed, func(id string, _ kadm.ListedTransaction) bool {
+			return strings.HasPrefix(id, ledger.TransactionalIDPrefix)
+		})
+		f.TransactionalIDs = int64(len(listed))
 		err = cmp.Or(s.longTransactions(ctx, f, listed), s.hangingTransactions(ctx, f, listed))
 	}
 	if err != nil {
@@ -57,7 +67,11 @@ func (s *survey) longTransactions(ctx context.Context, f *findings, listed kadm.
 	var long []string
 	for id, t := range described {
 		err = cmp.Or(err, t.Err)
-		if age := time.Since(time.UnixMilli(t.StartTimestamp)); t.State == ongoing && age >= longOpen && slices.ContainsFunc(t.Topics.Topics(), s.Topic) {
+		if t.State != ongoing || !slices.ContainsFunc(t.Topics.Topics(), s.Topic) {
+			continue
+		}
+		age := time.Since(time.UnixMilli(t.StartTimestamp))
+		if f.OpenMillis = max(f.OpenMillis, age.Milliseconds()); age >= longOpen {
 			long = append(long, fmt.Sprintf("%s, open for %v", quoted(id), age.Round(time.Second)))
 		}
 	}

@@ -1,0 +1,106 @@
+package cutover
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/txnnote"
+)
+
+// No switch gets past ARMED without the acknowledgement of every registered front (W6). So an instance knows without the
+// ledger that the clients are on the source, if it is still registered and has acknowledged nothing since they were. A file
+// carries that knowledge over a restart. It is removed before an acknowledgement, and before the instance deregisters.
+//
+// `lockstep forget` ends a registration too, once the operator has made sure that the instance has ended. So the file
+// counts only for a process that follows the last one within proofLife.
+
+const (
+	proofLife    = time.Minute
+	proofRenewal = 5 * time.Second
+)
+
+type proof struct {
+	Raise int32     `json:"raise"` // see epoch.Switch
+	At    time.Time `json:"at"`
+}
+
+// proofFile is "" if the instance keeps none. An instance without a fixed id never finds its predecessor's.
+func (s *Service) proofFile(mirror string) string {
+	if s.o.Dir == "" || s.o.Fronts[mirror] == nil {
+		return ""
+	}
+	return filepath.Join(s.o.Dir, fmt.Sprintf("front-%.16x", sha256.Sum256([]byte(s.o.ID+"/"+mirror))))
+}
+
+// provable reports whether a front could serve st without the ledger. Producers that have come back need its notes.
+func (s *Service) provable(mirror string, st ledger.Switch) bool {
+	if st.Err != nil || !st.Settled() || st.Side != epoch.SideSource || s.proofFile(mirror) == "" {
+		return false
+	}
+	if stay := (txnnote.Book{View: s.o.View, Mirror: mirror}).Stay(epoch.SideSource); stay != nil {
+		for _, p := range stay.IDs {
+			if p.Client != nil {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// renewProof needs no sync, because a file that is lost only keeps the front shut.
+func (s *Service) renewProof(mirror string, raise int32) {
+	file := s.proofFile(mirror)
+	text, err := json.Marshal(proof{raise, time.Now()})
+	if err == nil {
+		err = os.WriteFile(file+".new", text, 0o600)
+	}
+	if err == nil {
+		err = os.Rename(file+".new", file)
+	}
+	if err != nil {
+		s.o.Logger.Warn("the front would stay shut after a restart without the destination", "mirror", mirror, "err", err)
+	}
+}
+
+func (s *Service) readProof(mirror string) (p proof, ok bool) {
+	text, err := os.ReadFile(s.proofFile(mirror))
+	if err != nil || json.Unmarshal(text, &p) != nil {
+		return p, false
+	}
+	age := time.Since(p.At)
+	return p, age >= 0 && age < proofLife
+}
+
+// dropProof returns nil when no later process can find the file.
+func (s *Service) dropProof(mirror string) error {
+	file := s.proofFile(mirror)
+	if _, err := os.Lstat(file); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err := os.Remove(file); err != nil {
+		return err
+	}
+	dir, err := os.Open(s.o.Dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
+}
+
+// leaveProofs runs at the instance's end. Without the ledger it keeps them, and the registration that they rest on.
+func (s *Service) leaveProofs() {
+	keep := !s.o.View.Fresh()
+	for mirror := range s.o.Fronts {
+		if _, ok := s.readProof(mirror); ok && (keep || s.dropProof(mirror) != nil) {
+			s.o.StayRegistered()
+		}
+	}
+}
