@@ -37,7 +37,7 @@ kafka.docs         := TestMigrationRunbook
 UPGRADE := TestUpgrade
 
 # The parts of `make test-long` that run tests by name (long.NAME). Split a part that takes more than 20 minutes.
-NAMED_PARTS := mirror brokers versions incidents instances groups transactions failover switch crowd status logins clients detach soak twin
+NAMED_PARTS := mirror brokers versions incidents instances groups transactions failover switch crowd apps status logins clients detach soak twin
 
 long.mirror := TestNewRecordsAndEpochs TestPositionsAndGroups TestListOffsets TestTopicsFollowTheSource TestTopicRules \
 	TestWritesRefusedOnMirrorTopics TestForeignWritesAreHidden TestOpenTransaction TestBothCleaners \
@@ -62,10 +62,10 @@ long.failover := TestFailbackLMO TestCompactedFailback TestFailbackUnderTraffic 
 	TestStopWithoutSourceAndBroker TestMove TestW5MoveFromKafka3 TestW2TopicIDsChangeOnlyWhenAsked
 long.switch := TestMigrationRunbook TestW16DismissMembersOfEveryKind TestSwitchTakesTheLastCommits \
 	TestW13W15SwitchBesideOthers TestW12W13SwitchWithFaults TestSwitchWithIdleMarkers TestWayBackAfterAnOutage \
-	TestW5W16ProducersGoOnAndZombiesDont
+	TestW5W16ProducersGoOnAndZombiesDont TestFrontRestartsWhileTheStandbyIsDown
 long.crowd := TestCrowdW11FromABareSource TestCrowdSourceLost TestCrowdW17BusyProducers TestCrowdOfOtherRoles \
-	TestCrowdW9ClosedConnections TestCrowdW9ToANewerKafka TestCrowdW10FewerBrokersAndALateWayBack \
-	TestApplicationsW5W18ThroughSwitches TestConnectWorkerW19KeepsItsCoordinator
+	TestCrowdW9ClosedConnections TestCrowdW9ToANewerKafka TestCrowdW10FewerBrokersAndALateWayBack
+long.apps := TestApplicationsW5W18W19ThroughSwitches TestApplicationsW5ThroughLostSources TestAppsAtABroker
 long.status := TestDrill TestDrillInTrouble TestPrometheus TestPrometheusInOutages TestTroublesThatAreMended \
 	TestTroublesThatEndInAFailover TestWhatPeopleDoBesideTheVerbs
 long.logins := TestSASLOverTLS TestSecureListener TestOwnMechanismsRenew TestClientsBySASL TestRightsLostAndBack TestClientsKeepTheirIdentity \

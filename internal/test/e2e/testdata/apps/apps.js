@@ -1,4 +1,4 @@
-// A transactional producer of kafkajs. ../../switch_apps_long_test.go explains what it says.
+// A transactional producer of kafkajs. ../../switch_apps_rig_long_test.go explains what it says.
 const [library, bootstrap, dir, password] = process.argv.slice(1)
 const fs = require('fs')
 const { Kafka, Partitioners } = require(library)

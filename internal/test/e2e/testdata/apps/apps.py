@@ -1,6 +1,7 @@
-"""Transactional producers of three libraries. ../../switch_apps_long_test.go explains what they say."""
+"""Transactional producers of three libraries. ../../switch_apps_rig_long_test.go explains what they say."""
 
 import asyncio
+import concurrent.futures
 import os
 import pathlib
 import sys
@@ -37,10 +38,15 @@ class KafkaPython:
     def __init__(self, id):
         self.p = kafka.KafkaProducer(**LOGIN, ssl_cafile=CA, transactional_id=id)
         self.p.init_transactions()
-        self.begin, self.commit, self.abort = self.p.begin_transaction, self.p.commit_transaction, self.p.abort_transaction
+        # It loses a request if its coordinator can't be reached at that moment, and then waits for ever
+        # (Sender._maybe_send_pending_request).
+        self.calls = concurrent.futures.ThreadPoolExecutor(1)
+        self.begin = self.p.begin_transaction
+        self.commit = lambda: self.calls.submit(self.p.commit_transaction).result(16)
+        self.abort = lambda: self.calls.submit(self.p.abort_transaction).result(5)
 
     def send(self, topic, partition, value):
-        self.p.send(topic, value, partition=partition).get()
+        self.calls.submit(lambda: self.p.send(topic, value, partition=partition).get()).result(16)
 
 
 class Aiokafka:
