@@ -100,7 +100,7 @@ func TestH3StopAppendsNothing(t *testing.T) {
 	require.Equal(t, span, b.rec().Log.Open())
 }
 
-// H4: the cleaner removes the batch in front of the native span, and all others of its epoch. That is no loss.
+// H4: the cleaner removes the batch before the native span, and all others of its epoch. That is no loss.
 func TestH4CleanerTakesTheAnchor(t *testing.T) {
 	_, b := examples(t)
 	span := b.stopped().Log.Open()

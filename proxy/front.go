@@ -41,21 +41,21 @@ type FrontSeen struct {
 // Front controls the listeners whose Cutover names one mirror. They show either that mirror's source or the
 // destination. A front starts shut: it accepts connections, and they wait for Open. It is safe for concurrent use.
 type Front struct {
-	p      *Proxy
-	mirror string
-	gate   atomic.Pointer[gate]
-	source atomic.Pointer[cluster]
-	tally  tally
+	p       *Proxy
+	mirror  string
+	routing atomic.Pointer[routing]
+	source  atomic.Pointer[cluster]
+	tally   tally
 
-	mu        sync.Mutex // serialises changes of gate and source; event loops never take it
+	mu        sync.Mutex // serialises changes of routing and source; event loops never take it
 	endSource context.CancelFunc
 	ahead     *switched.Census // of the other side, as the last fence began
 	dropped   bool             // Drop was called since the last Open
 	writer    *ledger.Writer   // see UseLedger
 }
 
-// gate says where a front's clients go, and which of their requests pass. It is immutable.
-type gate struct {
+// routing says where a front's clients go, and which of their requests pass. It is immutable.
+type routing struct {
 	route *route // nil until the first Open
 	level level
 	hold  *hold // not nil: no transaction may begin
@@ -70,7 +70,7 @@ func (p *Proxy) frontOf(l Listener, sources map[string]Source) (*Front, error) {
 		return f, nil
 	}
 	f := &Front{p: p, mirror: l.Cutover}
-	f.gate.Store(&gate{level: levelShut})
+	f.routing.Store(&routing{level: levelShut})
 	p.fronts[l.Cutover] = f
 	return f, f.SetSource(sources[l.Cutover])
 }
@@ -98,8 +98,8 @@ func (f *Front) SetSource(s Source) error {
 		c.topology.client.Close()
 		return errEnded
 	}
-	if g := f.gate.Load(); g.route != nil && g.route.side == epoch.SideSource {
-		f.set(&gate{route: &route{cluster: c, handler: g.route.handler, raise: g.route.raise}, level: g.level})
+	if g := f.routing.Load(); g.route != nil && g.route.side == epoch.SideSource {
+		f.set(&routing{route: &route{cluster: c, handler: g.route.handler, raise: g.route.raise}, level: g.level})
 	}
 	return nil
 }
@@ -118,7 +118,7 @@ func (f *Front) Open(side epoch.Side, raise int32) {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	was := f.gate.Load()
+	was := f.routing.Load()
 	to := was.route
 	if to == nil || to.side != side || to.raise != raise {
 		to = f.newRoute(side, raise, to != nil && to.side != side)
@@ -126,13 +126,13 @@ func (f *Front) Open(side epoch.Side, raise int32) {
 		f.p.log.Info("the front is open", "mirror", f.mirror, "shows", side.String(), "epochs_raised_by", raise)
 	} else if was.level == levelOpen {
 		if was.hold != nil {
-			f.set(&gate{route: to, level: levelOpen})
+			f.set(&routing{route: to, level: levelOpen})
 		}
 		return
 	}
 	f.ahead, f.dropped = nil, false
 	f.tally.end(to != was.route)
-	f.set(&gate{route: to, level: levelOpen})
+	f.set(&routing{route: to, level: levelOpen})
 }
 
 // newRoute chooses the handler for a side. Until its clients have been away, the source needs none.
@@ -201,19 +201,19 @@ func (f *Front) clusterOn(side epoch.Side) *cluster {
 }
 
 func (f *Front) showsDestination() bool {
-	r := f.gate.Load().route
+	r := f.routing.Load().route
 	return r != nil && r.side == epoch.SideDestination
 }
 
 // ServesSource reports whether the front is open to a source whose brokers it knows. It then needs no destination.
 func (f *Front) ServesSource() bool {
-	g := f.gate.Load()
+	g := f.routing.Load()
 	return g.level == levelOpen && g.route.side == epoch.SideSource && len(g.route.topology.snap.Load().brokers) > 0
 }
 
 // set puts a gate into effect and wakes the sessions. The caller holds f.mu.
-func (f *Front) set(g *gate) {
-	if was := f.gate.Swap(g); was.hold != nil {
+func (f *Front) set(g *routing) {
+	if was := f.routing.Swap(g); was.hold != nil {
 		was.hold.end()
 	}
 	for _, l := range f.p.engine.loops {

@@ -16,7 +16,7 @@ import (
 // portable reports whether what the client has agreed on this connection also holds at the cluster that its front
 // shows now. A login never does, because the proxy keeps no credentials to repeat it with (W14).
 func (s *session) portable() bool {
-	there := s.listener.front.gate.Load().route.topology.snap.Load().common
+	there := s.listener.front.routing.Load().route.topology.snap.Load().common
 	return !s.listener.CloseAtSwitch && !s.visit.loggedIn && !s.draining && there.covers(s.visit.offered)
 }
 

@@ -44,8 +44,8 @@ func (f *Front) Fence(ctx context.Context) error {
 			backoff.Sleep(ctx, fenceGrace)
 		}
 		f.mu.Lock()
-		if now := f.gate.Load(); now.level == levelClosing {
-			f.set(&gate{route: now.route, level: levelShut})
+		if now := f.routing.Load(); now.level == levelClosing {
+			f.set(&routing{route: now.route, level: levelShut})
 		}
 		f.mu.Unlock()
 	}
@@ -54,7 +54,7 @@ func (f *Front) Fence(ctx context.Context) error {
 		switch {
 		case err != nil:
 			return err
-		case f.gate.Load().level != levelShut:
+		case f.routing.Load().level != levelShut:
 			return fmt.Errorf("the front of mirror %q was opened during its fence", f.mirror)
 		case busy == 0:
 			return nil
@@ -65,17 +65,17 @@ func (f *Front) Fence(ctx context.Context) error {
 	}
 }
 
-func (f *Front) beginFence() *gate {
+func (f *Front) beginFence() *routing {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if g := f.gate.Load(); g.level == levelOpen {
+	if g := f.routing.Load(); g.level == levelOpen {
 		other := g.route.side.Other()
 		f.tally.begin()
-		f.set(&gate{route: g.route, level: levelClosing})
+		f.set(&routing{route: g.route, level: levelClosing})
 		f.clusterOn(other).topology.poke()
 		f.ahead = switched.TakeCensus(f.coordinators(other))
 	}
-	return f.gate.Load()
+	return f.routing.Load()
 }
 
 // Drop closes the connections to brokers that have not answered a Fence, and discards what was still to be sent to
@@ -194,7 +194,7 @@ func (s *session) fenced(b []byte) bool {
 	if f == nil {
 		return false
 	}
-	g := f.gate.Load()
+	g := f.routing.Load()
 	s.visit.held = g.route != s.route || g.level != levelOpen && !g.level.admits(b) || g.hold != nil && s.wouldBegin(g.hold, b) || s.gathers(b)
 	if !s.visit.held {
 		return false

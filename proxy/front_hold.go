@@ -29,11 +29,11 @@ type inquiry struct {
 // does nothing unless the front is open.
 func (f *Front) HoldTransactions(ctx context.Context) {
 	f.mu.Lock()
-	g := f.gate.Load()
+	g := f.routing.Load()
 	if g.level == levelOpen && g.hold == nil {
 		h := &hold{of: &switched.Hold{Coordinators: f.coordinators(g.route.side)}}
 		h.ctx, h.end = context.WithCancel(f.p.ctx)
-		g = &gate{route: g.route, level: levelOpen, hold: h}
+		g = &routing{route: g.route, level: levelOpen, hold: h}
 		f.set(g)
 	}
 	f.mu.Unlock()

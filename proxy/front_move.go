@@ -12,7 +12,7 @@ import (
 
 // visit is the state that a session has because its listener is a front.
 type visit struct {
-	held      bool      // its next request waits at the gate
+	held      bool      // its next request waits until the front lets it pass
 	asked     int64     // its requests other than ApiVersions
 	wanted    int32     // the broker whose address it has dialled
 	loggedIn  bool      // it has begun SASL
@@ -50,7 +50,8 @@ func (v *visit) note(key int16) {
 }
 
 const (
-	// movePace is how much each connection adds to the time over which a move spreads its connections (W9).
+	// movePace is how much each connection adds to the time over which a move spreads its connections, so that they
+	// don't flood the brokers (W9).
 	movePace   = 50 * time.Microsecond
 	moveSpread = 500 * time.Millisecond
 	// moveWait is how long a move waits for answers that change nothing.
@@ -74,7 +75,7 @@ func (s *session) nextRoute() *route {
 	if f == nil {
 		return s.p.destination
 	}
-	g := f.gate.Load()
+	g := f.routing.Load()
 	kind, _, known := peekKind(s.pending)
 	asks := g.route != nil && known && kind == switched.Harmless
 	if s.visit.held = g.level != levelOpen && (!asks || !s.visit.impatient); !s.visit.held {
@@ -95,7 +96,7 @@ func (s *session) nextRoute() *route {
 // outdated reports whether the session's front has left a route.
 func (s *session) outdated(r *route) bool {
 	f := s.listener.front
-	return f != nil && f.gate.Load().route != r
+	return f != nil && f.routing.Load().route != r
 }
 
 // gateChanged makes a session follow its front.
@@ -191,7 +192,7 @@ func (s *session) leaveFront() {
 		return
 	}
 	f.tally.routed.Add(-1)
-	if f.gate.Load().level != levelOpen {
+	if f.routing.Load().level != levelOpen {
 		f.tally.unread.Add(int64(s.unanswered(switched.Kind.Changes)))
 	}
 	if s.writing() {

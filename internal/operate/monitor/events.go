@@ -26,10 +26,10 @@ type Event struct {
 
 const (
 	maxEvents = 50
-	// eventSpan is the time within which the same thing in several partitions is one event.
-	eventSpan = 30 * time.Second
-	// failureSpan keeps the retries of a FAILED partition from pushing all other events out.
-	failureSpan = 10 * time.Minute
+	// eventPeriod is the time within which the same thing in several partitions is one event.
+	eventPeriod = 30 * time.Second
+	// failurePeriod keeps the retries of a FAILED partition from pushing all other events out.
+	failurePeriod = 10 * time.Minute
 )
 
 // journal finds events by comparing each look with the one before. Every instance sees the same ledger, and so keeps
@@ -67,7 +67,7 @@ func (m *Monitor) events() (events []Event, version int) {
 func (j *journal) add(e Event, p *ledger.Partition) {
 	j.version++
 	i := slices.IndexFunc(j.events, func(o Event) bool {
-		return p != nil && o.counted != nil && o.Text == e.Text && o.Mirror == e.Mirror && e.At.Sub(o.At).Abs() < eventSpan
+		return p != nil && o.counted != nil && o.Text == e.Text && o.Mirror == e.Mirror && e.At.Sub(o.At).Abs() < eventPeriod
 	})
 	if i < 0 {
 		for i = 0; i < len(j.events) && j.events[i].At.After(e.At); {
@@ -128,7 +128,7 @@ func (j *journal) observe(l *look, view *ledger.View) {
 	}
 	maps.DeleteFunc(j.partitions, func(_ *ledger.Live, s *seen) bool { return s.look != j.looks })
 	for i := range j.events {
-		if e := &j.events[i]; l.At.Sub(e.At) > 2*eventSpan {
+		if e := &j.events[i]; l.At.Sub(e.At) > 2*eventPeriod {
 			e.counted = nil
 		}
 	}
@@ -190,7 +190,7 @@ func (j *journal) changed(s *seen, p *ledger.Partition, now time.Time) {
 	case started:
 		add(now, "start", "Mirroring began again after a failback"+by)
 	case r.State == epoch.StateFailed:
-		if now.Sub(s.failed) > failureSpan {
+		if now.Sub(s.failed) > failurePeriod {
 			add(now, "failure", "Mirroring failed")
 		}
 		s.failed = now

@@ -81,11 +81,11 @@ func Run(ctx context.Context, o Options) []cutover.Gate {
 		}
 	}
 	s.index()
-	first := together(ctx, []gate{{"source", s.source}, {"destination", s.destination}})
+	first := together(ctx, []check{{"source", s.source}, {"destination", s.destination}})
 	if slices.ContainsFunc(first, func(g cutover.Gate) bool { return g.Firm }) {
 		return first
 	}
-	return append(first, together(ctx, []gate{
+	return append(first, together(ctx, []check{
 		{"versions", s.versions},
 		{"partitions", s.partitions},
 		{"lag", s.lag},
@@ -101,12 +101,12 @@ func Run(ctx context.Context, o Options) []cutover.Gate {
 	})...)
 }
 
-type gate struct {
+type check struct {
 	name string
 	look func(context.Context, *findings)
 }
 
-func together(ctx context.Context, gates []gate) []cutover.Gate {
+func together(ctx context.Context, gates []check) []cutover.Gate {
 	ctx, cancel := context.WithTimeout(ctx, askLimit)
 	defer cancel()
 	out := make([]cutover.Gate, len(gates))
