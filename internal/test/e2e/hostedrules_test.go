@@ -10,10 +10,12 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
+	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
 // These are the limits of two services that Lockstep's own configs meet, in the words of testdata/HostedRules.java.
@@ -83,6 +85,10 @@ func TestBrokersWithRules(t *testing.T) {
 	}, own)
 	l.WaitState(ctx, topic, 1, "MIRRORING")
 	l.Verb(ctx, nil, "stop", "--topic", topic)
+	span := protocol.Batch(content.Batch(time.Now().UnixMilli(), "lockstep.span.1", "{}")) // an earlier release's record needs a rewrite
+	require.NoError(t, span.WriteStamp(protocol.Stamp{Flags: epoch.FlagHidden}))
+	_, err = content.Produce(ctx, dst.Bootstrap(), topic, 0, span)
+	require.NoError(t, err)
 
 	verb = []string{"detach", "--rewrite", "--topic", topic, "--check"}
 	setRules(mskRules + "\ncleanup.policy fixed")
