@@ -220,7 +220,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Groups of mirror {{ $labels.mirror }} have not got their last offsets after a stop
+          summary: Groups of mirror {{ $labels.mirror }} have not got their last offsets after a failover
           description: lockstep describe --groups says why.
           runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/groups.md#at-a-failover
       - alert: LockstepDirectWriter

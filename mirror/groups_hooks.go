@@ -147,7 +147,7 @@ func (p *stopping) lastGroups(ctx context.Context, st *epoch.Stop, l *epoch.Log)
 	final.NextStart, final.Omitted = heldStart(s, l), omitted(s, l)
 	p.mu.Unlock()
 	if err := p.eng.LastGroups(ctx, partKey{partkey.Of(p.topic, p.partition)}, groupBounds{final}); err != nil && ctx.Err() == nil {
-		p.slog.Warn("group offsets are not synced up to the stop: the offsets of the last sync remain", "err", err)
+		p.slog.Warn("group offsets are not synced up to the failover: the offsets of the last sync remain", "err", err)
 	}
 	return false
 }

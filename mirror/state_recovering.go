@@ -247,7 +247,7 @@ func (p *recovering) continued(ctx context.Context, c *kconn.Conn, r *regen, l *
 		p.mu.Unlock()
 	}
 	if p.compacted && got.Dead.Any() && !r.hasRestart {
-		p.slog.Warn("on this compacted topic dead batches lie behind mirrored records, and the cleaner would keep them instead", "copies", got.Dead.SameBelow, "other", got.Dead.Foreign)
+		p.slog.Warn("on this compacted topic hidden batches follow mirrored records, and compaction would keep them instead", "copies", got.Dead.SameBelow, "other", got.Dead.Foreign)
 		r.force = true
 		r.rebuild = r.rebuild.merge(&rebuild{keep: got.Dead.Foreign == 0 && got.Dead.LowestV >= 0, from: got.Dead.LowestV})
 	}

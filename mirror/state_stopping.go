@@ -18,7 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// stopping is the state STOPPING: the way from `lockstep stop` to STOPPED. Before it,
+// stopping is the state STOPPING: the way from `lockstep failover` to STOPPED. Before it,
 // the command has waited for the mirror to catch up (stop_catchup.go). [epoch.Stop]
 // decides the steps:
 //

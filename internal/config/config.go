@@ -147,7 +147,7 @@ type Mirror struct {
 	RetryBackoffMax        Duration    `yaml:"retry_backoff_max" doc:"Longest such pause."`
 	RetryAttempts          int         `yaml:"retry_attempts" doc:"Tries before a FAILED partition waits for the operator."`
 	SpoolMaxBytes          Bytes       `yaml:"spool_max_bytes" doc:"How much of one partition may wait in the spool topic behind a transaction that is open on the source. At least 1MiB."`
-	WatchAfterStop         Duration    `yaml:"watch_after_stop" doc:"How long after a stop Lockstep goes on watching the source's ends, and counts the records that are still written there. 0: it does not watch."`
+	WatchAfterStop         Duration    `yaml:"watch_after_stop" doc:"How long after a failover Lockstep goes on watching the source's ends, and counts the records that are still written there. 0: it does not watch."`
 }
 
 // Topics selects topics by regular expressions.

@@ -96,7 +96,7 @@ func shape(message string) string {
 	return ""
 }
 
-// keyOf is the key in front of the token an error points at.
+// keyOf is the key before the token an error points at.
 func keyOf(e yaml.Error) string {
 	for t := e.GetToken(); t != nil; t = t.Prev {
 		if t.Next != nil && t.Next.Value == ":" {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -202,7 +203,7 @@ func (s Site) Store(ctx context.Context, r *Rebuilt, clients map[string]epoch.Si
 	entries := slices.Clone(r.released)
 	for _, rec := range r.Records {
 		if s.View.Partition(rec.Topic, rec.Partition).Lost() == nil {
-			return fmt.Errorf("another command has brought %s-%d back meanwhile", rec.Topic, rec.Partition)
+			return fmt.Errorf("another command has brought %s back meanwhile", partkey.Of(rec.Topic, rec.Partition))
 		}
 		e, err := ledger.EntryOf(rec)
 		if err != nil {

@@ -43,7 +43,7 @@ type piece struct {
 }
 
 var (
-	errNoDescription = errors.New("clients have written to it, and the description of the stop before that is missing")
+	errNoDescription = errors.New("clients have written to it, and the description of the failover before that is missing")
 	errNoBatches     = errors.New("retention has removed all its batches")
 )
 
@@ -101,7 +101,7 @@ func (r *replay) add(b epoch.Batch, stop *epoch.Opening) error {
 	case !b.Stamped:
 		r.stray = r.stray || !b.Control
 	case b.Flags&^epoch.KnownFlags != 0 || b.Gen < 0 || b.Epoch < 0:
-		return fmt.Errorf("this release can't read the stamp at the brokers' offset %d", b.P)
+		return fmt.Errorf("this release can't read the batch at the brokers' offset %d", b.P)
 	case stop != nil:
 		return r.stopped(b, stop)
 	case b.Flags&epoch.FlagHidden != 0:
@@ -158,7 +158,7 @@ func (r *replay) generation(b epoch.Batch) error {
 		return fmt.Errorf("its records from offset %d on were written again, and the batch that tells from where is gone", v)
 	case v == end, r.pieces[n-1].epoch == b.Epoch, v > end && exact && next:
 	default:
-		r.doubt = fmt.Sprintf("it was cut at or below offset %d, and no later stop says which records before that count", v)
+		r.doubt = fmt.Sprintf("it was cut at or below offset %d, and no later failover says which records before that count", v)
 	}
 	r.gen = b.Gen
 	r.live(b, b.V, b.Epoch)
@@ -168,7 +168,7 @@ func (r *replay) generation(b epoch.Batch) error {
 // stopped takes a stop's description, and holds all live records against its chain.
 func (r *replay) stopped(b epoch.Batch, o *epoch.Opening) error {
 	if r.deadAt >= 0 && r.deadAt < o.LMO && r.end() < o.LMO {
-		return fmt.Errorf("its stop at offset %d covers the batch at offset %d, which fits no generation", o.LMO, r.deadAt)
+		return fmt.Errorf("its failover at offset %d covers the batch at offset %d, which does not fit the batches around it", o.LMO, r.deadAt)
 	}
 	if err := r.begin(o.Log(b.PEnd(), b.PEpoch).Spans[0]); err != nil {
 		return err
@@ -178,7 +178,7 @@ func (r *replay) stopped(b epoch.Batch, o *epoch.Opening) error {
 	r.pieces = slices.DeleteFunc(r.pieces, func(p piece) bool { return p.end <= o.Start })
 	for _, p := range r.pieces {
 		if first := max(p.v, o.Start); o.Chain.At(first) != p.epoch || o.Chain.At(p.end-1) != p.epoch {
-			r.doubt = fmt.Sprintf("its records from offset %d on have another leader epoch than its stop describes", first)
+			r.doubt = fmt.Sprintf("its records from offset %d on have another leader epoch than its failover describes", first)
 		}
 	}
 	return nil

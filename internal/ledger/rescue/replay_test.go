@@ -111,15 +111,15 @@ func TestReplay(t *testing.T) {
 		},
 
 		"all is gone":             {write: func(h *history) { h.removed() }, fail: "removed all its batches"},
-		"the stop is gone":        {write: func(h *history) { h.removed(); h.client() }, fail: "description of the stop"},
-		"that, then a failback":   {write: func(h *history) { h.removed(); h.client(); h.mirror(2, 1, 520); h.stop(2, 530, 0, 0, 1, 520) }, fail: "description of the stop"},
-		"rewritten":               {write: func(h *history) { h.removed(); h.mirror(1, 0, 0); h.client() }, fail: "description of the stop"},
-		"a cut without a stop":    {write: func(h *history) { h.mirror(1, 0, 0, 10); h.mirror(2, 1, 10) }, fail: "no later stop"},
+		"the stop is gone":        {write: func(h *history) { h.removed(); h.client() }, fail: "description of the failover"},
+		"that, then a failback":   {write: func(h *history) { h.removed(); h.client(); h.mirror(2, 1, 520); h.stop(2, 530, 0, 0, 1, 520) }, fail: "description of the failover"},
+		"rewritten":               {write: func(h *history) { h.removed(); h.mirror(1, 0, 0); h.client() }, fail: "description of the failover"},
+		"a cut without a stop":    {write: func(h *history) { h.mirror(1, 0, 0, 10); h.mirror(2, 1, 10) }, fail: "no later failover"},
 		"a cut that wrote little": {write: func(h *history) { h.mirror(1, 0, 0, 10); h.stop(2, 20, 0, 0, 1, 10) }, fail: "another leader epoch"},
 		"another topic's records": {write: func(h *history) { h.mirror(1, 5, 0); h.mirror(2, 0, 10) }, fail: "epochs fall"},
 		"an unfinished copy":      {write: func(h *history) { h.mirror(1, 0, 0, 10, 20); h.mirror(3, 0, 0) }, fail: "offset 10 of 30"},
 		"a copy without its head": {write: func(h *history) { h.mirror(1, 0, 0, 10); h.removed(); h.mirror(3, 0, 10) }, fail: "written again"},
-		"a stop over dead ones":   {write: func(h *history) { h.mirror(1, 0, 0, 20); h.stop(1, 30, 0, 0) }, fail: "fits no generation"},
+		"a stop over dead ones":   {write: func(h *history) { h.mirror(1, 0, 0, 20); h.stop(1, 30, 0, 0) }, fail: "does not fit the batches around it"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := &history{stops: map[int64]*epoch.Opening{}}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -209,7 +210,7 @@ func lostOf(ctx context.Context, view *ledger.View, stops Stops, logs []*physica
 		case errors.Is(err, kerr.TopicAuthorizationFailed):
 			return nil, nil // Lockstep may read the topics that it has mirrored
 		case err != nil:
-			unread = fmt.Errorf("read %s-%d, to tell whether an earlier ledger has described it: %w", l.Topic, l.Partition, err)
+			unread = fmt.Errorf("read %s, to tell whether an earlier ledger has described it: %w", partkey.Of(l.Topic, l.Partition), err)
 		case stamped && whole:
 			return logs, nil
 		case stamped:

@@ -53,7 +53,7 @@ func committedOffset(ctx context.Context, t *testing.T, bootstrap, group, topic 
 func lastSynced(ctx context.Context, t *testing.T, l *e2e.Lockstep, dst *testkafka.Cluster, group, topic string, want int64) {
 	t.Helper()
 	at, _ := committedOffset(ctx, t, dst.Bootstrap(), group, topic)
-	if at != want && strings.Contains(l.Log(), "group offsets are not synced up to the stop") {
+	if at != want && strings.Contains(l.Log(), "group offsets are not synced up to the failover") {
 		t.Logf("NOT CHECKED: the last sync took too long; %s is at %d", group, at)
 		commitOffset(ctx, t, dst.Bootstrap(), group, topic, want, -1)
 		return

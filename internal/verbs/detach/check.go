@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
 	"github.com/lockstep-kafka/lockstep/internal/version"
@@ -217,7 +218,7 @@ func (s *Session) surveyAll(ctx context.Context, r *Report, parts []*ledger.Part
 	r.surveys = make([]*survey, len(parts))
 	err := inParallel(ctx, parts, func(ctx context.Context, i int, p *ledger.Partition) error {
 		if int(p.Partition) != i {
-			return fmt.Errorf("the ledger has no record of %s-%d", p.Topic, i)
+			return fmt.Errorf("the ledger has no record of %s", partkey.Of(p.Topic, int32(i)))
 		}
 		l, err := s.open(ctx, p.Topic, p.Partition)
 		if err == nil {

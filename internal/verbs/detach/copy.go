@@ -122,7 +122,7 @@ func (l *log) firstKept(b batch, recoder *protocol.Recoder) (int64, error) {
 		return from, nil
 	}
 	t := &tabulator{log: l, recoder: recoder, row: Row{To: -1}, emit: func(r Row) error {
-		if r.From == 0 { // the offsets in front of the first record
+		if r.From == 0 { // the offsets before the first record
 			from = r.To + 1
 		}
 		return nil

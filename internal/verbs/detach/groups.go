@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
@@ -114,7 +115,9 @@ type offsetError struct {
 	err       error
 }
 
-func (e *offsetError) Error() string { return fmt.Sprintf("%s-%d: %v", e.topic, e.partition, e.err) }
+func (e *offsetError) Error() string {
+	return fmt.Sprintf("%s: %v", partkey.Of(e.topic, e.partition), e.err)
+}
 func (e *offsetError) Unwrap() error { return e.err }
 
 // fetchOffsets fails while an open transaction may still commit an old offset. It names each partition, because a

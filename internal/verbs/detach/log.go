@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -32,7 +33,7 @@ type log struct {
 	start, stable, end int64
 }
 
-func (l *log) String() string { return fmt.Sprintf("%s-%d", l.Topic, l.Partition) }
+func (l *log) String() string { return partkey.Of(l.Topic, l.Partition).String() }
 
 // stopped reports whether a partition is STOPPED and has no command to leave that state.
 func stopped(p *ledger.Partition) bool {
@@ -47,7 +48,7 @@ func stopped(p *ledger.Partition) bool {
 func (s *Session) open(ctx context.Context, topic string, partition int32) (*log, error) {
 	p := s.view.Partition(topic, partition)
 	if !stopped(p) {
-		return nil, fmt.Errorf("%s-%d is not STOPPED: run `lockstep failover --topic %s` first", topic, partition, topic)
+		return nil, fmt.Errorf("%s is not STOPPED: run `lockstep failover --topic %s` first", partkey.Of(topic, partition), topic)
 	}
 	l := &log{s: s, Record: p.Record}
 	err := retry(ctx, func() error {

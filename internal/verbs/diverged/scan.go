@@ -68,7 +68,7 @@ func NewScan(l *epoch.Log, compacted bool) *Scan {
 	return &Scan{log: l, lenient: compacted, open: map[int64][]int{}}
 }
 
-// fromTheBeginning says that retention has removed nothing. Unstamped batches in front of all spans then
+// fromTheBeginning says that retention has removed nothing. Unstamped batches before all spans then
 // belong to the topic as it was before Lockstep took it over, and had the brokers' offsets. A rebuild drops that span.
 func (s *Scan) fromTheBeginning() {
 	if len(s.log.Spans) > 0 && s.log.Spans[0].PStart > 0 {
