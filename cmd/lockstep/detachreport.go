@@ -108,7 +108,7 @@ func (d *detachFlags) nextSteps(a *answer, s detachSummary) {
 	case d.undo, d.check && !s.detached:
 		return
 	case len(s.kept) > 0 && s.waits > 0:
-		a.say("Producers and groups can move to the brokers' address now, one restart at a time. Move Kafka Streams, Flink and others that store offsets when this names no partition of theirs:")
+		a.say("Producers and groups can move to the brokers' address now, one restart at a time. Move Kafka Streams, Connect, Flink and others that store offsets when this names no partition of theirs:")
 		a.command("lockstep detach --check " + d.String())
 	case len(s.kept) > 0:
 		a.say("Restart the clients with the brokers' address, one by one. Let one that stores offsets itself take a checkpoint first. This shows who is left:")

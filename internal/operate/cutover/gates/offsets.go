@@ -8,12 +8,14 @@ import (
 // SameOffsets says whether the topics of a mirror with same_offsets can later be detached with their offsets. Until the
 // switch, one that can't may still be mirrored anew.
 func SameOffsets(view *ledger.View, mirror string) cutover.Gate {
-	var unfilled, behind, tight []string
+	var filling, unfilled, behind, tight []string
 	for _, p := range view.All() {
 		if p.Record == nil || p.Record.Mirror != mirror || ledger.DrillTopic(p.Topic) {
 			continue
 		}
 		switch lead, known := p.Lead(); {
+		case p.Log.Open() == nil && view.Fill(p.Topic, p.Partition) != nil:
+			filling = append(filling, p.Topic)
 		case !known:
 		case !view.Prepared(p.Topic):
 			unfilled = append(unfilled, p.Topic)
@@ -25,6 +27,9 @@ func SameOffsets(view *ledger.View, mirror string) cutover.Gate {
 	}
 	const anew = "mirror it anew, as docs/detach.md says"
 	var f findings
+	if len(filling) > 0 {
+		f.no(some("topic", filling)+" is still being filled", "wait; `lockstep status` shows the progress")
+	}
 	if len(behind) > 0 {
 		f.no(some("topic", behind)+" had more holes than there was room for, so a detach would change the offsets",
 			"add it to same_offsets.room_for or raise same_offsets.room, and "+anew)

@@ -7,7 +7,9 @@ import org.apache.kafka.streams.CloseOptions;
 import org.apache.kafka.streams.KafkaStreams;
 import org.apache.kafka.streams.StreamsBuilder;
 import org.apache.kafka.streams.kstream.Repartitioned;
+import org.apache.kafka.streams.processor.StandbyUpdateListener;
 import org.apache.kafka.streams.processor.StateRestoreListener;
+import org.apache.kafka.streams.processor.TaskId;
 import org.apache.kafka.streams.processor.api.ContextualProcessor;
 import org.apache.kafka.streams.processor.api.Record;
 import org.apache.kafka.streams.state.KeyValueStore;
@@ -57,6 +59,15 @@ public class StreamsJob {
             }
 
             public void onRestoreEnd(TopicPartition partition, String store, long records) {}
+        });
+        streams.setStandbyUpdateListener(new StandbyUpdateListener() {
+            public void onUpdateStart(TopicPartition partition, String store, long from) {}
+
+            public void onBatchLoaded(TopicPartition partition, String store, TaskId task, long last, long records, long end) {
+                if (records > 0) System.out.println("streams RESTORED " + records + " of " + partition);
+            }
+
+            public void onUpdateSuspended(TopicPartition partition, String store, long offset, long end, SuspendReason why) {}
         });
         Runtime.getRuntime().addShutdownHook(new Thread(() ->
             streams.close(CloseOptions.groupMembershipOperation(CloseOptions.GroupMembershipOperation.LEAVE_GROUP))));
