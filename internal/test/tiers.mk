@@ -25,7 +25,7 @@ kafka.switch       := TestCrowdW3W4W5W16ThereAndBack TestSwitchTakesTheLastCommi
 area.ledger        := ./internal/ledger/... ./mirror/internal/ownership
 kafka.ledger       := TestTwoInstances TestM19HangingLedgerTransaction
 area.detach        := ./internal/verbs/detach
-kafka.detach       := TestClientsGoOn TestRefusals TestEveryOffset
+kafka.detach       := TestSameOffsetsOnKafka TestClientsGoOn TestRefusals TestEveryOffset
 area.verbs         := ./cmd/lockstep ./internal/verbs/... ./internal/operate/admin
 kafka.verbs        := TestDrill TestDivergedImport
 area.config        := ./internal/config/... ./internal/kafka/... ./internal/kconn/... ./internal/app/...
@@ -71,7 +71,8 @@ long.status := TestDrill TestDrillInTrouble TestPrometheus TestPrometheusInOutag
 long.logins := TestSASLOverTLS TestSecureListener TestOwnMechanismsRenew TestClientsBySASL TestRightsLostAndBack TestClientsKeepTheirIdentity \
 	TestACLsOnRealBrokers TestRightsAreEnough TestFirstHour TestSASLOverKafka TestBrokersWithRules TestKerberos
 long.clients := TestClients TestClientsLong
-long.detach := TestRefusals TestEveryOffset TestCrashAtEveryStep TestDisturbedRewrite TestManyPartitions \
+long.detach := TestSameOffsetsOnKafka TestALevellingIsKilled TestMigrationEndsWithoutLockstep \
+	TestRefusals TestEveryOffset TestCrashAtEveryStep TestDisturbedRewrite TestManyPartitions \
 	TestGroupsOutOfReach TestStreamsAndConnectGoOn TestRewriteDestroysNothing TestRewriteOfSmallBatches
 long.soak := TestSoak TestSourceKilledAtRandom
 long.twin := TestFreshHistories TestFreshHistoriesOnKafka TestHistoriesThatFoundFaults TestFindsTheFaultsOfARelease \

@@ -79,7 +79,8 @@ func (s *site) killAt(ctx context.Context, step, topic string, ending *sync.Wait
 // The command dies before each of its steps. Clients go on when its hold has run out, and a second run finishes the work.
 func TestALevellingIsKilled(t *testing.T) {
 	steps := []string{"reading the ends", "levelling", "waiting until every", "reading the groups", "detaching", "committing", "letting the groups"}
-	ctx, s, fleet := newFilledSite(t, fakeClusters(t), "killed-.*", 2)
+	setup, _ := fakeClusters(t)
+	ctx, s, fleet := newFilledSite(t, setup, "killed-.*", 2)
 	var topics []string
 	for n := range 2 * len(steps) {
 		topics = append(topics, fmt.Sprint("killed-", n))

@@ -26,14 +26,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
-func fakeClusters(t *testing.T) e2e.Setup {
+// fakeClusters also returns the destination.
+func fakeClusters(t *testing.T) (_ e2e.Setup, destination *kfake.Cluster) {
 	s := e2e.Setup{Source: &testkafka.Cluster{}, Destination: &testkafka.Cluster{}}
 	for id, address := range map[string]*string{"old": &s.SourceBootstrap, "new": &s.DestinationBootstrap} {
 		c := kfake.MustCluster(kfake.NumBrokers(1), kfake.ClusterID(id))
 		t.Cleanup(c.Close)
-		*address = c.ListenAddrs()[0]
+		if *address = c.ListenAddrs()[0]; id == "new" {
+			destination = c
+		}
 	}
-	return s
+	return s, destination
 }
 
 // realClusters are not the shared ones, because status speaks of all topics in the ledger.

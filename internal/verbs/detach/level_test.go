@@ -20,17 +20,20 @@ import (
 
 func TestSameOffsets(t *testing.T) {
 	t.Parallel()
-	sameOffsets(t, fakeClusters(t))
+	setup, destination := fakeClusters(t)
+	sameOffsets(t, setup, func(topic string) error { return destination.MoveTopicPartition(topic, 0, 0) })
 }
 
 func TestSameOffsetsOnKafka(t *testing.T) {
 	setup := realClusters(t)
-	t.Run("clients", func(t *testing.T) { sameOffsets(t, setup) })
+	t.Run("clients", func(t *testing.T) {
+		sameOffsets(t, setup, func(string) error { return nil }) // a single broker has no election without an outage
+	})
 	t.Run("records without a time", func(t *testing.T) { withoutATime(t, setup) })
 }
 
-// Two instances, and clients that run through the detach and then move one by one.
-func sameOffsets(t *testing.T, setup e2e.Setup) {
+// Two instances, and clients that run through the detach and then move one by one. elect raises a leader epoch.
+func sameOffsets(t *testing.T, setup e2e.Setup, elect func(topic string) error) {
 	const plain, txn, compacted, start = "same-plain", "same-txn", "same-compacted", 250_000
 	ctx, s, fleet := newFilledSite(t, setup, "same-.*", 2)
 	ctx, cancel := context.WithTimeout(ctx, 100*time.Second) // TMP
@@ -85,6 +88,8 @@ func sameOffsets(t *testing.T, setup e2e.Setup) {
 		all, _ := s.adm.FetchOffsets(ctx, "same-live")
 		return all[compacted][0].At > 0 && all[plain][1].At > 0
 	})
+	require.NoError(t, elect(txn))
+	s.goesOn(ctx, writers[txn], member)
 	mirrored := s.dump(ctx, s.proxy, txn)
 	s.commit(ctx, "same-late", txn, mirrored[12].Offset, mirrored[11].LeaderEpoch)
 	// These stay open across the level, and keep the member below it.
@@ -110,6 +115,7 @@ func sameOffsets(t *testing.T, setup e2e.Setup) {
 	})
 	require.Empty(t, waits(plain))
 	require.True(t, waits(compacted)[0].Record)
+	require.NoError(t, elect(txn)) // the member validates its position below the level
 	abort(kgo.TryAbort)
 	commit(kgo.TryCommit)
 	s.until(ctx, "only the partition without records is left", func() bool { w := waits(txn); return len(w) == 1 && w[0].Partition == 1 && w[0].Record })
@@ -184,7 +190,7 @@ func (s *site) takeTurn(ctx context.Context, at, group, topic string, n int) (va
 func TestAFillIsInterrupted(t *testing.T) {
 	t.Parallel()
 	const killed, stopped, start = "fill-killed", "fill-stopped", 1_000_003
-	setup := fakeClusters(t)
+	setup, _ := fakeClusters(t)
 	// TMP setup.Mirror = []string{"max_bytes_per_second: 200KiB"}
 	ctx, s, _ := newFilledSite(t, setup, "fill-.*", 1)
 	s.createAt(ctx, killed, 1, start)
