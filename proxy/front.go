@@ -211,7 +211,7 @@ func (f *Front) ServesSource() bool {
 	return g.level == levelOpen && g.route.side == epoch.SideSource && len(g.route.topology.snap.Load().brokers) > 0
 }
 
-// set puts a gate into effect and wakes the sessions. The caller holds f.mu.
+// set puts a routing into effect and wakes the sessions. The caller holds f.mu.
 func (f *Front) set(g *routing) {
 	if was := f.routing.Swap(g); was.hold != nil {
 		was.hold.end()

@@ -188,7 +188,7 @@ func (s *session) unanswered(counts func(switched.Kind) bool) (n int) {
 	return n
 }
 
-// fenced reports whether the frame at the start of b must wait at the front's gate.
+// fenced reports whether the frame at the start of b must wait until the front lets it pass.
 func (s *session) fenced(b []byte) bool {
 	f := s.listener.front
 	if f == nil {

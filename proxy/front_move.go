@@ -164,7 +164,7 @@ func (s *session) warnOfAcks0() {
 	}
 }
 
-// holdsAcks0 reports whether the request at the gate is a Produce that its client will never send again.
+// holdsAcks0 reports whether the request that waits is a Produce that its client will never send again.
 func (s *session) holdsAcks0() bool {
 	_, size, _ := peekKind(s.pending)
 	if !s.visit.held || size == 0 {

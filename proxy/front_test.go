@@ -131,7 +131,7 @@ func TestFrontStartsShutW12(t *testing.T) {
 	c.send(produceFrame(2, 1))
 	r.holds()
 	r.fence()
-	// Waiting at the gate is neither idleness nor a missing handshake.
+	// Waiting at a shut front is neither idleness nor a missing handshake.
 	_, err := r.onLoops(func(l *loop) int {
 		r.sessionsOn(l, func(s *session) { s.started, s.active = time.Time{}, time.Time{}; s.look() })
 		return 0

@@ -47,7 +47,7 @@ func (w *writes) last() *writeGroup {
 	return w.groups[len(w.groups)-1]
 }
 
-// settle removes a gate that is closed and empty. The caller holds w.mu.
+// settle removes a group that is closed and empty. The caller holds w.mu.
 func (w *writes) settle(g *writeGroup) {
 	if g.closed && g.open == 0 {
 		close(g.empty)
