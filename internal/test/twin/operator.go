@@ -182,7 +182,7 @@ func (o *operator) obey(ctx context.Context, p *process, line string) error {
 	}
 	before := o.doublyWritable(ctx)
 	const wrongUsage = 2
-	if out := o.operate(ctx, p, line); out.code == wrongUsage && !strings.HasPrefix(line, "lockstep verify") {
+	if out := o.operate(ctx, p, line); out.code == wrongUsage && !strings.HasPrefix(line, "lockstep verify") && !o.outdated(ctx, line) {
 		return faultf("advice can't be run as printed", "`%s`:\n%v", line, out)
 	}
 	for _, topic := range o.doublyWritable(ctx) {
@@ -191,6 +191,15 @@ func (o *operator) obey(ctx context.Context, p *process, line string) error {
 		}
 	}
 	return nil
+}
+
+// outdated reports whether a deletion has followed by itself while the operator typed the command for it.
+func (o *operator) outdated(ctx context.Context, line string) bool {
+	if !o.Follow || !strings.HasPrefix(line, "lockstep delete ") {
+		return false
+	}
+	now, err := o.troubles(ctx)
+	return err == nil && !slices.ContainsFunc(now, func(c complaint) bool { return slices.Contains(c.commands(), line) })
 }
 
 // doublyWritable returns the topics that take writes both at the front and at the Lockstep that should follow.

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -44,7 +45,7 @@ func HangTransaction(ctx context.Context, bootstrap, topic string, partition int
 	if err != nil {
 		return 0, 0, nil, fmt.Errorf("content: producer id: %w", err)
 	}
-	b := Batch(baseTime, "hanging", "never decided")
+	b := Batch(time.Now().UnixMilli(), "hanging", "never decided") // retention would end an old one
 	be := binary.BigEndian
 	be.PutUint16(b[21:], be.Uint16(b[21:])|1<<4)
 	be.PutUint64(b[43:], uint64(id.ProducerID))
