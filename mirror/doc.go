@@ -21,7 +21,7 @@
 //     metadata.go reports. Occasional requests go through internal/conns, and
 //     partitions share them through internal/together.
 //   - txn: looks up open transactions, ends local ones, and creates the spool topics.
-//   - partition: a partition's goroutine, its commands, leaders and ledger record.
+//   - partition: a partition's goroutine, its commands, leaders, ledger record and fill.
 //   - state: one type for each state of a partition; state.go lists them. A failover
 //     is state_stopping.go, and a first start or a failback is state_aligning.go.
 //   - stop: connects internal/stops, which catches up before STOPPING, stores the

@@ -53,6 +53,10 @@ func (k *checker) sameOffsets(ctx context.Context, m *config.Mirror, src, dst *s
 		}
 		total, most = total+target, max(most, target)
 	}
+	if total == 0 {
+		k.add(OK, m.Name, what, "it costs nothing, because the source's logs begin at 0 and have no holes")
+		return
+	}
 	bytes, cpu := fill.Cost(total)
 	_, longest := fill.Cost(most)
 	takes := max(longest, cpu/time.Duration(min(len(dst.meta.Brokers), fill.AtOnce)))

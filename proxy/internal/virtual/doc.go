@@ -14,6 +14,7 @@
 //   - topics.go, configs.go, share.go, authorise.go and refusals.go refuse requests
 //     that would harm a mirror.
 //   - moves.go applies package moved to clients that come over from the source.
+//   - detached.go and levelled.go serve topics that leave Lockstep, with other offsets or the same.
 //   - writes.go tracks the clients' writes that a failback has to wait for.
 //   - offload.go and inturn.go run long work without blocking the event loop.
 package virtual

@@ -24,7 +24,7 @@ import (
 // Translator converts offsets below a partition's level. That may need the log, which the group's coordinator lacks, so
 // it uses Lockstep's own login.
 type Translator interface {
-	// Go runs work on another goroutine. It returns false if there is none to spare.
+	// Go runs work on another goroutine. It returns false if the proxy is ending.
 	Go(work func(context.Context)) bool
 	Translate(ctx context.Context, k partkey.Key, l *epoch.Log, offset int64, toBrokers bool) (int64, error)
 }
@@ -125,7 +125,7 @@ func (g *groupOffsets) convert(x Exchange, toBrokers bool, done func()) {
 	})
 }
 
-var errNoTranslator = errors.New("too many offsets are being translated")
+var errNoTranslator = errors.New("the proxy is ending, or has no translator")
 
 func (h *Handlers) translate(x Exchange, due []*groupOffset, toBrokers bool, done func()) {
 	failures := make([]error, len(due))
