@@ -136,35 +136,35 @@ fuzz: ## Each fuzz test for FUZZTIME (10s); what they find is written to testdat
 	printf '%s %s\n' "$$dir" "$$f"; go test -run '^$$' -fuzz "^$$f\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 5s ./$$dir; done; done
 
 # BENCH=quick measures less; PROFILE=1 adds CPU profiles and flame graphs; BENCH_ONLY=REGEXP picks scenarios. A quick run
-# leaves docs/benchmarks.md alone.
+# leaves docs/internals/benchmarks.md alone.
 bench: ## Lockstep beside what people would use instead, on real brokers: at most 20 minutes; BENCH=quick: 4
-	go run ./bench $(if $(filter-out core,$(BENCH)),,-docs docs)
+	go run ./bench $(if $(filter-out core,$(BENCH)),,-docs docs/internals)
 	go run ./bench/costgen
 
 bench-full: ## All of the bench, each part for longer: hours
-	BENCH=full go run ./bench -docs docs
+	BENCH=full go run ./bench -docs docs/internals
 	go run ./bench/costgen
 
 bench-growth: ## How time and memory go with partitions, batch size, failovers, connections and groups: 5 minutes
-	BENCH=growth go run ./bench -docs docs
+	BENCH=growth go run ./bench -docs docs/internals
 	go run ./bench/costgen
 
 bench-proxy: haproxy ## The proxy alone beside HAProxy, direct, and the proxies of BENCH_PROXY_ADDR=name=host:port,…
-	BENCH=proxy go run ./bench -docs docs
+	BENCH=proxy go run ./bench -docs docs/internals
 
 bench-switch: ## 100 switches under twenty real clients, MirrorMaker 2 by hand beside them, and 1,000 partitions
-	BENCH=switch go run ./bench -docs docs
+	BENCH=switch go run ./bench -docs docs/internals
 
 # A peer of bench-proxy. Without it, and without the rights to install it, the bench names it as left out.
 haproxy:
 	@[ -x /usr/sbin/haproxy ] || command -v haproxy >/dev/null || [ "$$(id -u)" != 0 ] || ! command -v apt-get >/dev/null || \
 	{ apt-get update -q && DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends haproxy; } || true
 
-bench-docs: ## Write docs/benchmarks.md, its charts, and the cost in the README and in lockstep check, from bench/results
-	go run ./bench -only-docs -docs docs
+bench-docs: ## Write docs/internals/benchmarks.md, its charts, and the cost in the README and in lockstep check, from bench/results
+	go run ./bench -only-docs -docs docs/internals
 	go run ./bench/costgen
 
-model: ## Write docs/scaling.md and its charts from bench/model/measured.json; MEASURE=1 measures anew first (10 minutes)
+model: ## Write docs/internals/scaling.md and its charts from bench/model/measured.json; MEASURE=1 measures anew first (10 minutes)
 	go run ./bench/model $(if $(MEASURE),-measure)
 
 bench-micro: ## Go benchmarks of the hot paths

@@ -191,7 +191,7 @@ func parseOthers(list string) (out []scenario.Other, err error) {
 // of a quick run only when there is nothing better.
 func writeDocs(s settings) error {
 	if s.docs == "" {
-		s.docs = "docs"
+		s.docs = "docs/internals"
 	}
 	var runs []*report.Run
 	for _, mode := range []scenario.Mode{scenario.Full, scenario.Core, scenario.Proxy, scenario.Growth, scenario.Switch, scenario.Quick} {

@@ -98,7 +98,7 @@ func TestNextRound(t *testing.T) {
 // The generated parts of the benchmark pages are what the results say.
 func TestPageIsOfTheResults(t *testing.T) {
 	docs := t.TempDir()
-	before, err := os.ReadFile("../docs/benchmarks.md") // its last section is not generated
+	before, err := os.ReadFile("../docs/internals/benchmarks.md") // its last section is not generated
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(docs, "benchmarks.md"), before, 0o644))
 	require.NoError(t, writeDocs(settings{results: "results", docs: docs}))
@@ -108,7 +108,7 @@ func TestPageIsOfTheResults(t *testing.T) {
 		if want.IsDir() {
 			made, err := os.ReadDir(filepath.Join(docs, name))
 			require.NoError(t, err)
-			have, err := os.ReadDir(filepath.Join("..", "docs", name))
+			have, err := os.ReadDir(filepath.Join("..", "docs", "internals", name))
 			require.NoError(t, err)
 			require.Len(t, have, len(made))
 			for i := range made {
@@ -118,7 +118,7 @@ func TestPageIsOfTheResults(t *testing.T) {
 		}
 		made, err := os.ReadFile(filepath.Join(docs, name))
 		require.NoError(t, err)
-		have, err := os.ReadFile(filepath.Join("..", "docs", name))
+		have, err := os.ReadFile(filepath.Join("..", "docs", "internals", name))
 		require.NoError(t, err)
 		require.Equal(t, string(made), string(have), "run make bench-docs")
 	}

@@ -16,5 +16,5 @@
 //   - Moving clients: switch.go has the states of a switch.
 //
 // The files in testdata are readable scenarios for the rules, and for the hazards
-// of docs/hazards.md.
+// of docs/internals/hazards.md.
 package epoch

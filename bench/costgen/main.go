@@ -58,7 +58,7 @@ func generate(root string) (map[string]string, error) {
 
 func headlines(r *results) string {
 	const rival = "MirrorMaker 2, tuned"
-	return fmt.Sprintf(`On %d cores that also ran both brokers ([benchmarks](docs/benchmarks.md)):
+	return fmt.Sprintf(`On %d cores that also ran both brokers ([benchmarks](docs/internals/benchmarks.md)):
 
 - It catches up at **%.2f times** the speed of a tuned MirrorMaker 2.
 - It uses **%.2f times** that MirrorMaker's CPU per GB.

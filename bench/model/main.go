@@ -1,7 +1,7 @@
 // Command model says how Lockstep goes with size beyond one machine: it reads
 // the measured points in bench/model/measured.json, derives from them and from
 // the mechanisms of the code what a large installation costs, and writes
-// docs/scaling.md with its charts. With -measure it makes the points anew.
+// docs/internals/scaling.md with its charts. With -measure it makes the points anew.
 package main
 
 import (
@@ -17,7 +17,7 @@ import (
 
 func main() {
 	measured := flag.String("points", "bench/model/measured.json", "measured points")
-	docs := flag.String("docs", "docs", "folder of the page")
+	docs := flag.String("docs", "docs/internals", "folder of the page")
 	measure := flag.Bool("measure", false, "measure the points anew (minutes) before the page is written")
 	sizes := flag.String("sizes", "10,100,1000,5000", "partitions to measure with")
 	keep := flag.Bool("keep-parts", false, "with -measure: keep the constants of single parts, measure the whole only")

@@ -69,7 +69,7 @@ func TestPageIsCurrent(t *testing.T) {
 	for _, f := range []string{"scaling.md", "scaling/check.svg", "scaling/ledger.svg", "scaling/cpu.svg", "scaling/times.svg"} {
 		want, err := os.ReadFile(filepath.Join(dir, f))
 		require.NoError(t, err)
-		got, err := os.ReadFile(filepath.Join("../../docs", f))
+		got, err := os.ReadFile(filepath.Join("../../docs/internals", f))
 		require.NoError(t, err)
 		require.Truef(t, bytes.Equal(want, got), "%s: run make model", f)
 	}

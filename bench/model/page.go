@@ -22,7 +22,7 @@ func steps() []step {
 	}
 }
 
-// write makes docs/scaling.md and its charts.
+// write makes docs/internals/scaling.md and its charts.
 func write(m *Measured, docs string) error {
 	mod := NewModel(m, Assumptions())
 	for _, c := range charts(mod, m.Points) {

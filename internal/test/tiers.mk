@@ -1,4 +1,4 @@
-# Which tests run in which tier. docs/testing.md has the commands and their times, and TestTiers holds both files to the code.
+# Which tests run in which tier. docs/internals/testing.md has the commands and their times, and TestTiers holds both files to the code.
 #
 # A test that needs no Java is in `make test-unit` without being named here. One that needs Java and is named nowhere
 # runs in the part `rest` of `make test-long`, so no test can be forgotten.

@@ -1,7 +1,7 @@
 // Package virtual decides what each Kafka request becomes on a mirror topic. Clients
 // see the virtual log, which has the source's offsets and epochs. The broker stores
 // the physical log. The package has no sockets: it reaches the client and the broker
-// through an Exchange. docs/hazards.md explains ids such as H12 and M3.
+// through an Exchange. docs/internals/hazards.md explains ids such as H12 and M3.
 //
 // The file of an API begins with the API's key, as in package protocol. A Fetch
 // starts in 01_fetch.go, 01_fetch_plan.go decides what to ask the broker, and
