@@ -11,7 +11,7 @@ STORIES := TestEveryKindOfTopic TestGroupsAtFailover TestTransactionsAtAFailover
 AREAS := mirror groups transactions failover proxy switch ledger detach verbs config docs
 
 area.mirror        := ./mirror ./mirror/internal/pipeline ./mirror/internal/destlog ./mirror/internal/chunks ./mirror/internal/produce ./mirror/internal/fault ./mirror/internal/conns ./mirror/internal/fetchsession ./mirror/internal/topics ./mirror/internal/topicadmin ./mirror/internal/topicrules ./mirror/internal/acls ./internal/kafka/ratelimit
-kafka.mirror       := TestEveryKindOfTopic TestNewRecordsAndEpochs TestTopicsFollowTheSource TestTopicRules TestTopicLife TestConfigsThroughFailovers
+kafka.mirror       := TestEveryKindOfTopic TestNewRecordsAndEpochs TestTopicsFollowTheSource TestTopicRules TestTopicLife TestConfigsThroughFailovers TestFirstCopy
 area.groups        := ./mirror/internal/groups ./internal/ledger/groupreport ./internal/kafka/grouprights ./internal/kafka/groupdelete
 kafka.groups       := TestGroupsFollow TestGroupsAtFailover TestLifeOfAGroup TestPositionsAndGroups
 area.transactions  := ./mirror/internal/window ./internal/producers ./proxy/internal/moved
@@ -42,7 +42,7 @@ NAMED_PARTS := mirror brokers versions incidents instances groups transactions f
 long.mirror := TestNewRecordsAndEpochs TestPositionsAndGroups TestListOffsets TestTopicsFollowTheSource TestTopicRules \
 	TestWritesRefusedOnMirrorTopics TestForeignWritesAreHidden TestOpenTransaction TestBothCleaners \
 	TestRetentionAndPosition TestSO07LogStartFarUp TestSchemaRegistryTopic TestHU01HugeRecord TestTwoThousandPartitions \
-	TestOneFailingPartitionOfHundreds TestRO01NewSourceBroker TestTopicLife TestConfigsThroughFailovers
+	TestOneFailingPartitionOfHundreds TestRO01NewSourceBroker TestTopicLife TestConfigsThroughFailovers TestFirstCopy
 long.brokers := TestReadersOutlastTheBroker TestReadersOfAFollower TestReadersOfATieredTopic \
 	TestDestinationComesBackEmpty TestStaticMembersGetTheirFirstRecords TestUncleanElectionOff TestAllReplicas \
 	TestE6SupportSwitchedOn TestRebootstrap

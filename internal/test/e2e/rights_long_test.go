@@ -276,6 +276,14 @@ func TestACLsOnRealBrokers(t *testing.T) {
 	removeRules(ctx, t, src, reader)
 	here(append([]rule{all, own, read}, parts...)...)
 
+	// Strimzi's User Operator deletes the rules of users that it doesn't manage.
+	removeRules(ctx, t, dst, read)
+	until(ctx, t, "a warning that names the cause", func() bool {
+		out, _ := l.CLI(ctx, "describe")
+		return strings.Contains(out, "Strimzi's User Operator")
+	})
+	here(append([]rule{all, own, read}, parts...)...)
+
 	require.NoError(t, src.Kill(1))
 	l.Verb(ctx, nil, "stop", "--topic", "acl", "--timeout", "1m")
 	here(all, own, read, write, full)
