@@ -55,7 +55,7 @@ func (f *Front) Fence(ctx context.Context) error {
 		case err != nil:
 			return err
 		case f.routing.Load().level != levelShut:
-			return fmt.Errorf("the front of mirror %q was opened during its fence", f.mirror)
+			return fmt.Errorf("the front of mirror %q was opened while it held clients back", f.mirror)
 		case busy == 0:
 			return nil
 		case ctx.Err() != nil:

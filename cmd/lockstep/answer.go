@@ -143,12 +143,17 @@ func (l *alike) add(name, text string) {
 	}
 }
 
-// entries returns "names: text" for each text.
-func (l *alike) entries() (out []string) {
+// listAlike adds the entry "names: text" for each text.
+func (a *answer) listAlike(mark string, l alike) {
+	var entries []string
 	for _, text := range l.texts {
-		out = append(out, someOf(l.names[text])+": "+text)
+		names := someOf(l.names[text])
+		if a.wide {
+			names = strings.Join(l.names[text], ", ")
+		}
+		entries = append(entries, names+": "+text)
 	}
-	return out
+	a.list(mark, entries)
 }
 
 func withFullStop(s string) string {

@@ -43,7 +43,7 @@ func TestAnAnswerCountsWhatItLeavesOut(t *testing.T) {
 			troubles.add(fmt.Sprint("t", i), fmt.Sprintf("cause %d: context deadline exceeded", i/2))
 		}
 		a := newAnswer(cmd, "It has failed.")
-		a.list(markBad, troubles.entries())
+		a.listAlike(markBad, troubles)
 		a.table(table.Row{"n"}, rows)
 		a.hint("the rest")
 		require.NoError(t, a.print())

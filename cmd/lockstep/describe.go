@@ -155,8 +155,8 @@ func addTopics(a *answer, ts []control.Topic, unlisted int, asked bool) {
 	if a.wide {
 		a.table(table.Row{"mirror", "topic not mirrored", "state", "reason", "why"}, rows, 5)
 	} else {
-		a.list(markBad, failed.entries())
-		a.list(markWarning, excluded.entries())
+		a.listAlike(markBad, failed)
+		a.listAlike(markWarning, excluded)
 	}
 	if unlisted > 0 {
 		a.say("%d more topics are not mirrored.", unlisted)
@@ -178,7 +178,7 @@ func addWarnings(a *answer, ws []control.Warning) {
 			a.entry(markWarning, w.Text)
 		}
 	}
-	a.list(markWarning, all.entries())
+	a.listAlike(markWarning, all)
 }
 
 // addPartitions adds the partitions that need attention or lag, the worst first. If they were named, it adds all.
@@ -217,7 +217,7 @@ func addPartitions(a *answer, ps []control.Partition, named bool) {
 	default:
 		a.table(columns(header, short), columnsOf(rows, short))
 	}
-	a.list(markWarning, remarks.entries())
+	a.listAlike(markWarning, remarks)
 }
 
 // notes describes a partition's pending change, the reasons for its waiting, and its error.

@@ -70,7 +70,7 @@ func describeGroups(cmd *cobra.Command, c *admin.Client, q url.Values, g groupFl
 		a.table(columns(header, short), columnsOf(rows, short))
 	}
 	if !a.wide {
-		a.list(markWarning, failures.entries())
+		a.listAlike(markWarning, failures)
 	}
 	a.list(markWarning, away)
 	if len(rows) < len(got.Groups) {

@@ -61,8 +61,8 @@ func (d *detachFlags) print(cmd *cobra.Command, reports []*detach.Report, ready 
 			warnings.add(r.Topic, differenceText(r))
 		}
 	}
-	a.list(markBad, obstacles.entries())
-	a.list(markWarning, warnings.entries())
+	a.listAlike(markBad, obstacles)
+	a.listAlike(markWarning, warnings)
 	d.nextSteps(a, s)
 	if !a.wide {
 		a.hint("each partition and group")

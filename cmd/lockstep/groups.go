@@ -148,7 +148,7 @@ func addGroups(a *answer, r *control.GroupReport) {
 	a.table(table.Row{"group", "topic", "partition", "source offset", "offset here", "behind", "why"}, rows)
 	a.entry(markBad, skipAdvice(r.Offsets))
 	a.list(markWarning, advice)
-	a.list(markWarning, failures.entries())
+	a.listAlike(markWarning, failures)
 	if r.Unlisted > 0 {
 		a.entry(markWarning, fmt.Sprintf("The report has no room for %s out of step, so fewer groups may be in step than it counts", plural.Of(r.Unlisted, "further offset")))
 	}

@@ -50,7 +50,7 @@ type lateRun struct {
 // withLate calls f for the source of each selected mirror. A trouble of one doesn't keep f from the others.
 func (d *partitionFlags) withLate(cmd *cobra.Command, f func(*lateRun, *late.Source) ([]late.Range, error)) (rows []lateRow, err error) {
 	ctx := cmd.Context()
-	l := lateRun{partitionFlags: d, rows: []lateRow{}, brief: isTerminal(cmd.ErrOrStderr())}
+	l := lateRun{partitionFlags: d, rows: []lateRow{}, brief: isTerminal(cmd.ErrOrStderr()) && !isWide(cmd)}
 	if l.conf, l.dest, err = d.load(); err != nil {
 		return nil, err
 	}
@@ -225,7 +225,7 @@ func addLateRemarks(a *answer, rows []lateRow) {
 		before += r.Appended
 		warnings.add(partkey.Of(r.Topic, r.Partition).String(), r.warning())
 	}
-	a.list(markWarning, warnings.entries())
+	a.listAlike(markWarning, warnings)
 	if before > 0 {
 		a.say("Earlier runs have appended %s.", plural.Of(before, "record"))
 	}

@@ -85,7 +85,7 @@ func addMirrors(a *answer, ms []control.MirrorStatus) {
 	}
 	short := []int{0, 1, 2, 4, 5}
 	a.wholeTable(columns(header, short), columnsOf(rows, short), 2, 4)
-	a.list(markWarning, remarks.entries())
+	a.listAlike(markWarning, remarks)
 }
 
 // mirrorLag formats a mirror's lag, and says if it is unknown for some partitions.

@@ -57,7 +57,7 @@ you set it to config. If a partition is FAILED because the support was off, run 
 			for _, t := range slices.Sorted(maps.Keys(got.Topics)) {
 				topics.add("topic "+t, "set to "+word[got.Topics[t]]+" apart from the mirror")
 			}
-			a.list(markWarning, topics.entries())
+			a.listAlike(markWarning, topics)
 			return a.print()
 		},
 	}

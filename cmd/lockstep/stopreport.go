@@ -36,7 +36,7 @@ func addLeft(a *answer, sel control.Selection, r *control.Result) {
 	} else {
 		a.table(columns(header, []int{1, 2, 4, 7, 9}), lacking)
 	}
-	a.list(markWarning, remarks.entries())
+	a.listAlike(markWarning, remarks)
 	if sum := sumUp(r); r.Over() && sum.partitions > 0 {
 		sum.addDetails(a, sel)
 		if r.Groups != nil {

@@ -190,8 +190,8 @@ func (v *verb) print(cmd *cobra.Command, r *control.Result, waiting bool) error 
 			late.add(nameOf(o.Partition), why)
 		}
 	}
-	a.list(markBad, failed.entries())
-	a.list(markWarning, late.entries())
+	a.listAlike(markBad, failed)
+	a.listAlike(markWarning, late)
 	if v.details != nil {
 		v.details(a, r)
 	} else if a.wide {

@@ -226,8 +226,8 @@ func printVerify(cmd *cobra.Command, r *verify.Report) error {
 	if a.wide {
 		a.table(table.Row{"topic", "partition", "outcome", "from", "to", "records", "batches whole / by records", "epochs", "notes"}, rows, 9)
 	} else {
-		a.list(markBad, failures.entries())
-		a.list(markWarning, remarks.entries())
+		a.listAlike(markBad, failures)
+		a.listAlike(markWarning, remarks)
 	}
 	return a.print()
 }
