@@ -56,7 +56,7 @@ type Partition struct {
 
 	everRan    bool  // the pipeline's tail is the end of the log
 	lastTS     int64 // the largest timestamp of the last live batch in ms, or -1
-	outside    int   // failures in a row for reasons outside of the data ([fault.Failure.Outside])
+	outside    int   // failures in a row for reasons outside of the data ([fault.Error.Outside])
 	appended   int64 // the bytes that the pipeline had appended at the last failure
 	closed     bool  // shutdown was called
 	compaction       // shadow.go
@@ -140,9 +140,9 @@ func (p *Partition) run(ctx context.Context) {
 			return
 		default:
 			p.pipe.Note(err)
-			var f *fault.Failure
+			var f *fault.Error
 			if errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.ClusterAuthorizationFailed) {
-				err = &fault.Failure{Reason: fault.Auth, Err: fmt.Errorf("the user of Lockstep lacks a right (source: READ and DESCRIBE on the topic; destination: READ, WRITE and DESCRIBE): %w", err)}
+				err = &fault.Error{Reason: fault.Auth, Err: fmt.Errorf("the user of Lockstep lacks a right (source: READ and DESCRIBE on the topic; destination: READ, WRITE and DESCRIBE): %w", err)}
 			}
 			if errors.As(err, &f) {
 				p.mu.Lock()

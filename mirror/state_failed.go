@@ -42,9 +42,9 @@ func (p *Partition) enterFailed(ctx context.Context) error {
 	p.mu.Lock()
 	p.pipe.Abandon()
 	err := p.pipe.Needs().Err
-	var f *fault.Failure
+	var f *fault.Error
 	if !errors.As(err, &f) {
-		f = &fault.Failure{Reason: fault.Source, Err: err}
+		f = &fault.Error{Reason: fault.Source, Err: err}
 	}
 	p.become(&failed{Partition: p, since: time.Now()})
 	p.waiting = nil

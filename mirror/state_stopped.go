@@ -130,7 +130,7 @@ func (p *stopped) rehearse(ctx context.Context, discard bool) (refused string, e
 		}
 		return "", held(errors.New(why))
 	}
-	var f *fault.Failure
+	var f *fault.Error
 	switch err := destlog.Reachable(rec, dst); {
 	case errors.As(err, &f) && f.Permanent:
 		return f.Error(), nil

@@ -18,12 +18,6 @@ const (
 	wideLeast = 24 // its least width; if that doesn't fit, rows are printed as blocks
 )
 
-// printTable prints what tableText returns.
-func printTable(w io.Writer, header table.Row, rows []table.Row, wide ...int) error {
-	_, err := io.WriteString(verbatim(w), tableText(w, header, rows, wide...))
-	return err
-}
-
 // tableText draws rows for w, and wraps the columns in wide, which count from 1. To fit a terminal, it drops the borders
 // and empty columns, and wraps the headings. If that is not enough, it draws each row as a block of lines.
 func tableText(w io.Writer, header table.Row, rows []table.Row, wide ...int) string {

@@ -80,7 +80,7 @@ func (v *verb) run(cmd *cobra.Command) error {
 	} else {
 		err = v.print(cmd, res, waiting)
 	}
-	code := 0
+	var code int
 	switch {
 	case err != nil:
 		return err

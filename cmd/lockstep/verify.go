@@ -210,9 +210,10 @@ func printVerify(cmd *cobra.Command, r *verify.Report) error {
 		})
 	}
 	result := "Not everything could be compared"
-	if r.Outcome == verify.Equal {
+	switch r.Outcome {
+	case verify.Equal:
 		result = "Both sides are equal"
-	} else if r.Outcome == verify.Different {
+	case verify.Different:
 		result = "The two sides differ in " + someOf(different)
 	}
 	a := newAnswer(cmd, "%s: %s of %s compared, %d MiB read in %.1f s.", result, plural.Of(r.Records, "record"), plural.Of(len(r.Partitions), "partition"), r.Bytes>>20, r.Seconds)

@@ -21,7 +21,7 @@ type Trim struct {
 
 // Of returns the trim of a partition that deletes up to an offset.
 func Of(r *ledger.Record, offset, physical int64) Trim {
-	return Trim{TopicID: r.TopicID, Offset: offset, Physical: physical, CutAt: int64(r.CutAt)}
+	return Trim{TopicID: r.TopicID, Offset: offset, Physical: physical, CutAt: r.CutAt}
 }
 
 // Read decodes a note. It returns nil if there is none, or if it can't be read.
@@ -43,7 +43,7 @@ func (t *Trim) Start(r *ledger.Record, physical, derived int64) int64 {
 	switch {
 	case t == nil || r == nil || t.TopicID != r.TopicID || physical > t.Physical:
 		return derived
-	case t.CutAt == int64(r.CutAt):
+	case t.CutAt == r.CutAt:
 		return max(r.Log.Start, t.Offset)
 	}
 	return max(r.Log.Start, min(t.Offset, derived))

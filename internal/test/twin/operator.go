@@ -193,9 +193,9 @@ func (o *operator) obey(ctx context.Context, p *process, line string) error {
 	return nil
 }
 
-// outdated reports whether a deletion has followed by itself while the operator typed the command for it.
+// outdated reports whether a deleted topic's trouble has ended by itself while the operator typed its command.
 func (o *operator) outdated(ctx context.Context, line string) bool {
-	if !o.Follow || !strings.HasPrefix(line, "lockstep delete ") {
+	if !strings.HasPrefix(line, "lockstep delete ") {
 		return false
 	}
 	now, err := o.troubles(ctx)

@@ -1,4 +1,4 @@
-// Package fault sorts the mirror's errors. A [Failure] makes a partition FAILED. After any other error the work is
+// Package fault sorts the mirror's errors. A [Error] makes a partition FAILED. After any other error the work is
 // tried again after a [Pause].
 package fault
 
@@ -31,20 +31,20 @@ const (
 	SourceLedger = "source_ledger"
 )
 
-// Failure is an error that puts a partition into FAILED.
-type Failure struct {
+// Error puts a partition into FAILED.
+type Error struct {
 	Reason    string
 	Permanent bool // only `recover` or a new start helps: no retry by itself
 	Err       error
 }
 
-func (f *Failure) Error() string { return f.Err.Error() }
+func (f *Error) Error() string { return f.Err.Error() }
 
-func (f *Failure) Unwrap() error { return f.Err }
+func (f *Error) Unwrap() error { return f.Err }
 
 // Outside reports whether a failure concerns rights or connections rather than the
 // data. Such failures are retried without limit.
-func (f *Failure) Outside() bool {
+func (f *Error) Outside() bool {
 	if f.Permanent {
 		return false
 	}
@@ -56,14 +56,14 @@ func (f *Failure) Outside() bool {
 	return !errors.As(f.Err, &ke) && kconn.IsConnection(f.Err)
 }
 
-// New returns a Failure after which the partition tries again by itself.
+// New returns a Error after which the partition tries again by itself.
 func New(reason, format string, a ...any) error {
-	return &Failure{Reason: reason, Err: fmt.Errorf(format, a...)}
+	return &Error{Reason: reason, Err: fmt.Errorf(format, a...)}
 }
 
-// ForGood returns a permanent Failure.
+// ForGood returns a permanent Error.
 func ForGood(reason, format string, a ...any) error {
-	return &Failure{Reason: reason, Permanent: true, Err: fmt.Errorf(format, a...)}
+	return &Error{Reason: reason, Permanent: true, Err: fmt.Errorf(format, a...)}
 }
 
 // Code is the metric label of a broker's error code or of a connection's

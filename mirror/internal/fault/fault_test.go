@@ -11,7 +11,7 @@ import (
 
 func TestOutsideFailures(t *testing.T) {
 	is := func(err error) bool {
-		var f *Failure
+		var f *Error
 		require.ErrorAs(t, err, &f)
 		return f.Outside()
 	}
