@@ -12,12 +12,25 @@
 //	                     spool
 //
 // The window is used only while the source has transactions. It keeps their batches until the markers have come, and
-// moves what waits too long to the spool, a topic on the destination.
+// moves what waits too long to the spool, a topic on the destination. Batches pass through memory rather than through
+// splice, which would rule out TLS and merging.
+//
+// # Terms
+//
+//   - The destination numbers batches by itself, with physical offsets. The stamp in a batch's header keeps the source's
+//     offset and leader epoch, and names a generation.
+//   - The ledger's record of a partition says which generation counts in which part of the log. Batches of any other are
+//     dead, and readers never see them. Its chain lists the source's leader epochs.
+//   - The tail is the confirmed end of the log. Its position is the next source offset to mirror, which lies above the
+//     last record if markers or aborted batches follow that.
+//   - A shadow is a second copy of a compacted partition, which readers see only when it is complete.
+//   - A stop is a failover.
 //
 // # The owner
 //
 // A pipeline flows or is halted. Only its owner can make it flow, and either of them can halt it. The owner is one
-// goroutine for each partition. It does whatever may block, in a loop like that around etcd-io/raft's Ready and Advance:
+// goroutine for each partition; a former or a new owner is that goroutine in another process, or before a restart. It
+// does whatever may block, in a loop like that around etcd-io/raft's Ready and Advance:
 //
 //  1. It reads the end of the destination's log, hands over the ledger's record with [Pipeline.SetRecord], and calls
 //     [Pipeline.Start].
@@ -25,7 +38,8 @@
 //     are written.
 //  3. It does that, hands over the new record, and calls [Pipeline.Advance] with what it has [Done].
 //  4. If the pipeline can't be sure where the destination's log ends, it halts with a [Doubt]. That follows a lost
-//     answer or a new leader. The owner begins again at step 1.
+//     answer or a new leader. The owner begins again at step 1. It opens a new generation, unless the log is unchanged
+//     and no write can still land.
 //
 // To pause, stop or hand over, the owner calls [Pipeline.Halt] and waits for the write in flight. Anybody may look at a
 // [Snapshot].
@@ -33,7 +47,8 @@
 // # What always holds
 //
 //   - At most one batch is in flight, and the queue continues it without a gap. A batch that is not appended takes the
-//     whole queue with it, and all of that is fetched again.
+//     whole queue with it, and all of that is fetched again. A second batch could land behind a refused one, and a
+//     new owner that reads the log backwards would take it for the end (M21).
 //   - The tail moves only over what the destination has confirmed, and over offsets without a record to write.
 //   - No batch is sent before the record has its leader epoch.
 //   - A halted pipeline has an empty queue, takes no answer of the source, and sends nothing. The answer to a write in
@@ -52,5 +67,6 @@
 //   - logstart.go follows the source's log start, compacted.go serves compacted topics, and intruder.go notices other
 //     writers.
 //   - workers.go gives each pipeline to a fetcher and a writer (fetcher*.go, writer.go), and memory.go bounds what they
-//     hold. fetcher_limit.go keeps them to a limit in bytes per second.
+//     hold. fetcher_level.go chooses a request's isolation level, fetcher_isolate.go finds a partition that breaks the
+//     connection, and fetcher_limit.go keeps to a limit in bytes per second.
 package pipeline

@@ -14,7 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
-// fetcher reads from one source broker for all partitions led there.
+// fetcher reads partitions from one source broker, over one connection. Partitions with a window have fetchers of their
+// own, and those of a distant broker are shared out among several ([Workers.route]).
 type fetcher struct {
 	brokerLoop
 	requests

@@ -22,8 +22,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// writer produces to one destination broker, for the partitions of one lane. It sends one request at a time, with at
-// most one batch for each partition.
+// writer produces to one destination broker, over one connection. It sends one request at a time, with at most one
+// batch for each partition. A broker has [Tuning].Lanes writers, by default one: splitting requests over two connections
+// costs more CPU than it gains in throughput.
 type writer struct {
 	brokerLoop
 	took  prometheus.Observer // how long the broker takes for a request
