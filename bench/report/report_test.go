@@ -228,6 +228,24 @@ func TestSummary(t *testing.T) {
 	require.Contains(t, text, "Other virtual machines took up to 12 % of the CPUs")
 }
 
+// A row says what each of its figures rests on.
+func TestSummaryNamesRoundsAndCommit(t *testing.T) {
+	r := &Run{Scale: 1, Versions: map[string]string{Subject: "commit abc1234"}, Scenarios: []*Scenario{{Name: "catchup", Ratios: []string{"mb_s"}}}}
+	add := func(peer string, rounds int, mbs float64) {
+		for round := range rounds {
+			r.Scenarios[0].Samples = append(r.Scenarios[0].Samples, Sample{Round: round, Peer: peer, Values: map[string]float64{"mb_s": mbs}})
+		}
+	}
+	add(Subject, 3, 400)
+	add("kgo copier", 3, 200)
+	add("MirrorMaker 2, tuned", 1, 100)
+	text := summary(newest([]*Run{r}), "")
+	require.Contains(t, text, "| 2.00 × kgo copier; 4.00 × MirrorMaker 2, tuned (1 round) | 3 | abc1234 |")
+	require.Contains(t, text, "predate today's code: abc1234.")
+	r.Started = time.Date(2100, time.January, 1, 0, 0, 0, 0, time.UTC)
+	require.NotContains(t, summary(newest([]*Run{r}), ""), "predate")
+}
+
 // svg checks that a file is well-formed and shows a word.
 func svg(t *testing.T, path, word string) {
 	t.Helper()

@@ -4,8 +4,11 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
+
+	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
 // byTests is the heading of the summary's last section. Its figures come from
@@ -20,7 +23,7 @@ type figure struct {
 
 func figures() []figure {
 	const mm2, copier = "MirrorMaker 2", "kgo copier"
-	tuned := []string{mm2 + ", tuned", copier + ", tuned"}
+	tuned := []string{mm2 + ", tuned", copier, copier + ", tuned"} // either copier may be the faster one
 	return []figure{
 		{"catchup", "", "mb_s", tuned},
 		{"catchup", "", "cpu_s_gb", tuned},
@@ -36,6 +39,7 @@ func figures() []figure {
 		{"groups", "100 commits/s", "p99_ms", nil},
 		{"idle", "", "cpu_pct", nil},
 		{"wan", "1 partition", "mb_s", []string{copier}},
+		{"wan", "100 partitions", "mb_s", []string{copier}},
 		{"consume", "", "mb_s", []string{"HAProxy", "direct"}},
 		{"proxy", "", "produce_mb_s", []string{"front before a switch", "HAProxy", "direct"}},
 		{"proxy", "", "produce_cpu_s_gb", []string{"front before a switch", "HAProxy"}},
@@ -55,8 +59,9 @@ func figures() []figure {
 	}
 }
 
-// cells returns the figure's row, or nil if the scenario didn't measure it.
-func (f figure) cells(s *Scenario) table.Row {
+// cells returns the figure's row, or nil if the scenario didn't measure it. A ratio that rests on fewer rounds than
+// Lockstep's own figure says so.
+func (f figure) cells(s shown) table.Row {
 	values := s.values(row{Subject, f.kase}, f.metric)
 	if len(values) == 0 {
 		return nil
@@ -64,12 +69,32 @@ func (f figure) cells(s *Scenario) table.Row {
 	var ratios []string
 	for _, r := range s.RatiosOf() {
 		if r.Case == f.kase && r.Metric == f.metric && slices.Contains(f.against, r.Peer) {
-			ratios = append(ratios, number(r.Median, 2)+" × "+r.Peer)
+			text := number(r.Median, 2) + " × " + r.Peer
+			if r.N != len(values) {
+				text += " (" + plural.Of(r.N, "round") + ")"
+			}
+			ratios = append(ratios, text)
 		}
 	}
 	m := Metrics()[f.metric]
 	what := strings.TrimSuffix(s.Title+", "+f.kase, ", ")
-	return table.Row{what, m.Title, number(SpreadOf(values).Median, m.Digits), strings.Join(ratios, "; "), len(values)}
+	return table.Row{what, m.Title, number(SpreadOf(values).Median, m.Digits), strings.Join(ratios, "; "), len(values), s.run.commit()}
+}
+
+// outdated returns a paragraph that warns of runs from before the last large change to the measured code, or "".
+func outdated(runs []*Run) string {
+	changed := time.Date(2026, time.December, 26, 12, 0, 0, 0, time.UTC)
+	var old []string
+	for _, r := range runs {
+		if r.Started.Before(changed) {
+			old = append(old, r.commit())
+		}
+	}
+	if len(old) == 0 {
+		return ""
+	}
+	return "**The runs at these commits predate today's code: " + strings.Join(old, ", ") + ".**\n" +
+		"The pipeline, the failover and the switch have changed since, and have not been measured again.\n\n"
 }
 
 // muchStolen is the share of the CPUs, in percent, from which a hypervisor's other guests are mentioned.
@@ -78,14 +103,14 @@ const muchStolen = 5
 // summary returns the main figures on one screen. before is the page that it replaces.
 func summary(list []shown, before string) string {
 	t := newTable(true)
-	t.AppendHeader(table.Row{"scenario", "measure", Subject, "compared", "rounds"})
+	t.AppendHeader(table.Row{"scenario", "measure", Subject, "compared", "rounds", "commit"})
 	var used []*Run
 	for _, f := range figures() {
 		i := slices.IndexFunc(list, func(s shown) bool { return s.Name == f.scenario })
 		if i < 0 {
 			continue
 		}
-		if cells := f.cells(list[i].Scenario); cells != nil {
+		if cells := f.cells(list[i]); cells != nil {
 			t.AppendRow(cells)
 			if !slices.Contains(used, list[i].run) {
 				used = append(used, list[i].run)
@@ -95,10 +120,11 @@ func summary(list []shown, before string) string {
 	var b strings.Builder
 	b.WriteString(`# Benchmarks
 
-These are medians. Brokers, clients and Lockstep shared one machine, so the ratios say more than the absolute figures.
+` + outdated(used) + `These are medians over the rounds. A figure of one round has no spread, so take it for an order of magnitude.
+Brokers, clients and Lockstep shared one machine, so the ratios say more than the absolute figures.
 "kgo copier" is a plain consumer and producer in Go, and "direct" is a client without a proxy. See also
 [all tables and charts](benchmarks/details.md), [where Lockstep loses](benchmarks/details.md#where-lockstep-loses),
-[how to measure](benchmarking.md) and [a model of large installations](scaling.md).
+[how to measure](benchmarking.md) and [what limits a large installation](scaling.md).
 
 ` + t.RenderMarkdown() + "\n\n")
 	for _, r := range used {
@@ -132,3 +158,5 @@ func (r *Run) Command() string {
 	}
 	return budget + "make bench-" + r.Mode
 }
+
+func (r *Run) commit() string { return strings.TrimPrefix(r.Versions[Subject], "commit ") }

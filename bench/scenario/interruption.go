@@ -149,7 +149,7 @@ func stopMany(l *lab.Lab, o Options) *Scenario {
 		Scenario: report.Scenario{
 			Name: "stop", Title: fmt.Sprintf("Failover of %d partitions", n), Metrics: []string{"stop_s", "start_s", "rss_mb"},
 			About: "`lockstep failover` and `lockstep failback` of a topic with so many partitions that is mirrored to its end, until every partition is there. " +
-				"A stop appends one batch to each partition; \"direct produce\" does nothing else, on the same destination.",
+				"\"direct produce\" appends one batch to each partition, on the same destination.",
 			Ratios: []string{"stop_s"}, Limits: []string{"direct produce"},
 		},
 		Rounds: map[Mode]int{Core: 1, Full: 5}[o.Mode],
