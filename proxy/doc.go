@@ -21,4 +21,8 @@
 //   - internal/switched has the rules for clients that a front moves.
 //   - internal/eventloop has the loops, timers, sockets and TLS.
 //   - internal/proxytest simulates a destination for the tests.
+//
+// A session belongs to one event loop, which needs no lock for it and never blocks. Whatever may block runs on a
+// goroutine that [Proxy.Run] waits for, and posts its result to the loop: a dial, a client's PROXY header and TLS
+// handshake, a look at the brokers, and decompression.
 package proxy

@@ -11,6 +11,11 @@
 //   - An unreadable entry appears as a [Partition] with Err set, never as an absent one (M5).
 //   - A view is fresh only if it has reached the ledger's end within the lease. An instance without a fresh view serves
 //     no mirror topic (H10).
+//   - A checkpoint's generation and ends are those of one batch, the last live one, even while the open generation is
+//     empty. With acks=leader it can lie above the high watermark, so readers use it only below what they have seen.
+//
+// The lock of a group of commits comes before that of the Writer. Only a producer's turn is held across I/O, for one
+// transaction.
 //
 // # Files
 //

@@ -98,16 +98,20 @@ func TestNoOutsideCitations(t *testing.T) {
 	}
 }
 
-// Every id that a comment, a test's name or a scenario uses is explained.
+// Every id that a comment, a test's name or a scenario uses is explained once, and has a test.
 func TestHazardsAreExplained(t *testing.T) {
 	const id = `[HMFEITRW]\d{1,2}[a-d]?`
-	hazards := page(t, place(t, "hazards.md"))
 	explained := map[string]bool{}
-	for _, m := range regexp.MustCompile(`(?m)^(?:###|\|) (`+id+`)\b`).FindAllStringSubmatch(hazards+page(t, place(t, "invariants.md")), -1) {
-		explained[m[1]] = true
-	}
-	for _, section := range strings.Split(hazards, "\n### ")[1:] {
-		require.Regexp(t, "(?s)Steps\\..*Harm\\..*Guard\\..*Tests\\.\\*\\* `Test", section)
+	for _, m := range regexp.MustCompile(`(?m)^\| (`+id+`(?:, `+id+`)*) \|(.*)$`).FindAllStringSubmatch(page(t, place(t, "hazards.md")), -1) {
+		cells := 1 // a rule or an example
+		if strings.ContainsAny(m[1], "HMFW") {
+			cells = 2 // a story and its guard
+		}
+		require.Regexp(t, "^"+strings.Repeat(` [^|]+\. \|`, cells)+" `Test[^|]+\\|$", m[2], m[1])
+		for name := range strings.SplitSeq(m[1], ", ") {
+			require.False(t, explained[name], "%s stands twice", name)
+			explained[name] = true
+		}
 	}
 	places := regexp.MustCompile(`(?m)(?://|^#|^scenario ).*|^func Test(?:` + id + `)+`)
 	run, one := regexp.MustCompile(`\b(?:Test)?(?:`+id+`)+\b`), regexp.MustCompile(id)
@@ -146,7 +150,7 @@ func TestNamesExist(t *testing.T) {
 			}
 		}
 	}
-	internals := []string{"design.md", "hazards.md", "invariants.md", "implementation.md", "implementation-proxy.md", "libraries.md"}
+	internals := []string{"design.md", "hazards.md", "libraries.md"}
 	test, file := regexp.MustCompile(`^(?:Test|Fuzz|Benchmark)[A-Z]`), regexp.MustCompile(`\.(?:go|txt)$`)
 	for name, text := range pages(t) {
 		for _, m := range regexp.MustCompile("`([A-Za-z]\\w*(?:\\.\\w+)*)`").FindAllStringSubmatch(text, -1) {
@@ -163,7 +167,7 @@ func TestNamesExist(t *testing.T) {
 // A page that is read from top to bottom stays short. References are searched,
 // and may grow.
 func TestPagesAreShort(t *testing.T) {
-	references := []string{"apis", "cli", "config", "metrics", "errors", "hazards", "invariants", "implementation", "details", "CASES"}
+	references := []string{"apis", "cli", "config", "metrics", "errors", "hazards", "details", "CASES"}
 	for name, text := range pages(t) {
 		most := 2200
 		if path.Base(name) == "design.md" {

@@ -5,4 +5,6 @@
 //   - takes.go acquires the assigned ones, which fences their former owners.
 //   - store.go writes the acquired ones, until it is fenced or the group stops
 //     confirming the instance.
+//
+// The lock of Takes comes before that of Owner.
 package ownership
