@@ -117,10 +117,11 @@ func printFullStatus(cmd *cobra.Command, c *admin.Client, o *monitor.Overview, a
 	addInstances(a, got.Instances)
 	addMirrors(a, got.Mirrors)
 	addTopics(a, got.Topics, 0, false)
-	// The table lacks the troubles that only other instances see, so an empty one alone doesn't mean that all is well.
-	elsewhere := slices.ContainsFunc(o.Verdict.Troubles, func(t verdict.Trouble) bool {
-		return t.Kind == verdict.KindSource || t.Kind == verdict.KindSourceGone || t.Kind == verdict.KindDestination
-	})
+	// The table lacks lags and what only other instances see, so an empty one alone doesn't mean that all is well.
+	elsewhere := len(got.Topics) == 0 && slices.ContainsFunc(o.Verdict.Troubles, func(t verdict.Trouble) bool { return t.Blocks }) ||
+		slices.ContainsFunc(o.Verdict.Troubles, func(t verdict.Trouble) bool {
+			return t.Kind == verdict.KindSource || t.Kind == verdict.KindSourceGone || t.Kind == verdict.KindDestination
+		})
 	if len(got.Partitions) > 0 {
 		addPartitions(a, got.Partitions, true)
 	} else if !elsewhere || partitions == 0 {

@@ -96,9 +96,11 @@ func (ws *Workers) Run(ctx context.Context) {
 	for range ws.Tuning.SlowWorkers {
 		slow.Go(func() { ws.slow.work(slowCtx) })
 	}
+	ws.mu.Lock()
+	ws.ctx = ctx
+	ws.mu.Unlock()
 	for ctx.Err() == nil {
 		ws.mu.Lock()
-		ws.ctx = ctx
 		ws.route()
 		ws.mu.Unlock()
 		select {
