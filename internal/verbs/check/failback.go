@@ -17,7 +17,8 @@ import (
 )
 
 // withRecords reports on destination topics with records that this mirror didn't write. The mirror will take over those
-// that the source has mirrored from here (failback), and leave the others alone.
+// that the source has mirrored from here (failback), and leave the others alone. That is as it should be for those that the
+// source still mirrors from here, as a peer finds them.
 func (k *checker) withRecords(ctx context.Context, m *config.Mirror, src, dst *side, have kadm.TopicDetails, full map[string]map[int32]int64) {
 	names := slices.Sorted(maps.Keys(full))
 	there, err := src.adm.ListTopics(ctx, names...)
@@ -30,9 +31,13 @@ func (k *checker) withRecords(ctx context.Context, m *config.Mirror, src, dst *s
 			names, err)
 		return
 	}
-	var foreign, shared []string
+	var foreign, shared, echoed []string
 	var cut int64
 	for _, t := range names {
+		if v != nil && mirrorsFrom(v.Partition(t, 0), dst.meta.Cluster) {
+			echoed = append(echoed, t)
+			continue
+		}
 		only, ok := int64(0), v != nil
 		for p, end := range full[t] {
 			up := int64(-1)
@@ -52,11 +57,18 @@ func (k *checker) withRecords(ctx context.Context, m *config.Mirror, src, dst *s
 	if len(foreign) > 0 {
 		k.add(Fail, m.Name, "destination topics", "%v hold records of another origin: they will be left alone; rename or delete them, or exclude them", foreign)
 	}
-	if len(shared) == 0 {
+	if len(shared)+len(echoed) == 0 {
 		return
 	}
 	if !proxied(ctx, src) {
-		k.add(Fail, m.Name, "destination topics", "%v were mirrored by the source from here, and it is read without its Lockstep: set source.bootstrap to the addresses of that proxy", shared)
+		k.add(Fail, m.Name, "destination topics", "%v were mirrored by the source from here, and it is read without its Lockstep: set source.bootstrap to the addresses of that proxy",
+			slices.Concat(shared, echoed))
+		return
+	}
+	if len(echoed) > 0 {
+		k.add(OK, m.Name, "destination topics", "%v are mirrored by the source from here: they stay ordinary topics until the clients move there", echoed)
+	}
+	if len(shared) == 0 {
 		return
 	}
 	const what = "%v were mirrored by the source from here: they are taken over when the mirror starts, with what both sides share"
@@ -65,6 +77,11 @@ func (k *checker) withRecords(ctx context.Context, m *config.Mirror, src, dst *s
 		return
 	}
 	k.add(Warn, m.Name, "destination topics", what+". That cuts %s that only this side has; lockstep diverged can still export them", shared, plural.Of(cut, "offset"))
+}
+
+// mirrorsFrom reports whether a partition of the source follows that cluster now.
+func mirrorsFrom(p *ledger.Partition, cluster string) bool {
+	return p != nil && p.Record != nil && p.Record.SourceCluster == cluster && p.Record.State.Active()
 }
 
 // sharedUpTo returns the offset below which the source's partition equals the destination's, according to the source's

@@ -52,6 +52,29 @@ func TestFailback(t *testing.T) {
 	find(t, Run(t.Context(), parse(t, src, dst, "19100-19149")), Fail, "dc1", "destination topics", "[orders] hold records of another origin")
 }
 
+// A peer stands in front of the cluster that clients use, so its check must not advise to delete their topics.
+func TestPeerBeforeTheFirstSwitch(t *testing.T) {
+	src, dst := cluster(t, "S"), cluster(t, "D")
+	create(t, src, "orders", 3)
+	create(t, dst, "orders", 5)
+	rec := &ledger.Record{
+		Mirror: "there", Topic: "orders", TopicID: topicID(t, src), SourceCluster: "D",
+		State: epoch.StateLogAlignment, Desired: epoch.StateMirroring, StateEpoch: 1, Lineage: "l",
+	}
+	putRecord(t, src, rec)
+	find(t, Run(t.Context(), parse(t, src, dst, "19100-19149")), Fail, "dc1", "destination topics", "read without its Lockstep")
+
+	asLockstep(t, src)
+	fs := Run(t.Context(), parse(t, src, dst, "19100-19149"))
+	require.False(t, Failed(fs), "%v", fs)
+	find(t, fs, OK, "dc1", "destination topics", "[orders] are mirrored by the source from here")
+
+	rec.SourceCluster = "another"
+	rec.StateEpoch++
+	putRecord(t, src, rec)
+	find(t, Run(t.Context(), parse(t, src, dst, "19100-19149")), Fail, "dc1", "destination topics", "[orders] hold records of another origin")
+}
+
 // asLockstep lets a cluster say that it is a Lockstep.
 func asLockstep(t *testing.T, c *kfake.Cluster) {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...))
