@@ -160,7 +160,7 @@ haproxy:
 	@[ -x /usr/sbin/haproxy ] || command -v haproxy >/dev/null || [ "$$(id -u)" != 0 ] || ! command -v apt-get >/dev/null || \
 	{ apt-get update -q && DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends haproxy; } || true
 
-bench-docs: ## Write docs/internals/benchmarks.md, its charts, and the cost in the README and in lockstep check, from bench/results
+bench-docs: ## Write docs/internals/benchmarks.md, its charts, and the cost in the reference and in lockstep check, from bench/results
 	go run ./bench -only-docs -docs docs/internals
 	go run ./bench/costgen
 
@@ -208,12 +208,12 @@ lint: $(BIN)/golangci-lint-$(GOLANGCI_VERSION) ## Run the linters
 
 docs: ## Write the generated pages of docs/
 	go run ./internal/gen/docgen
-	go run ./cmd/lockstep reference > docs/cli.md.tmp && mv docs/cli.md.tmp docs/cli.md
+	go run ./cmd/lockstep reference > docs/reference/cli.md.tmp && mv docs/reference/cli.md.tmp docs/reference/cli.md
 
 docs-check:
-	@tmp=$$(mktemp -d) && trap 'rm -rf "$$tmp"' EXIT && mkdir "$$tmp/docs" && go build -o "$$tmp/docgen" ./internal/gen/docgen && \
-	(cd "$$tmp" && ./docgen) && go run ./cmd/lockstep reference > "$$tmp/docs/cli.md" && for f in "$$tmp"/docs/*; do \
-	diff -u "docs/$$(basename "$$f")" "$$f" || { echo "docs/$$(basename "$$f") differs from the code: run make docs"; exit 1; }; done
+	@tmp=$$(mktemp -d) && trap 'rm -rf "$$tmp"' EXIT && mkdir -p "$$tmp/docs/reference" && go build -o "$$tmp/docgen" ./internal/gen/docgen && \
+	(cd "$$tmp" && ./docgen) && go run ./cmd/lockstep reference > "$$tmp/docs/reference/cli.md" && for f in "$$tmp"/docs/reference/*; do \
+	diff -u "docs/reference/$$(basename "$$f")" "$$f" || { echo "docs/reference/$$(basename "$$f") differs from the code: run make docs"; exit 1; }; done
 
 check: fmt-check lint docs-check api-check ## Check format, lint, generated docs and the public API, as CI does
 

@@ -1,7 +1,7 @@
 # Alerting rules for Prometheus, made for a scrape job named lockstep (deploy/prometheus.yml). Load it with rule_files.
 # A job holds all instances in front of one destination. For a second destination, copy this file with its job's name.
 # increase() misses an event from before a counter's first scrape, so `> 0 unless … offset` finds such counters.
-# docs/alerts.md lists the alerts, and `promtool test rules alerts_test.yml` tests them.
+# docs/reference/alerts.md lists the alerts, and `promtool test rules alerts_test.yml` tests them.
 groups:
   - name: lockstep
     rules:
@@ -21,7 +21,7 @@ groups:
         annotations:
           summary: Mirror {{ $labels.mirror }} is not ready for a failover
           description: The status page and `lockstep status` name each cause, with the command that mends it.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/status.md#what-needs-attention
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/reference/status.md#what-needs-attention
       - alert: LockstepFailoverLoss
         expr: max by (job, mirror) (lockstep_failover_loss_seconds{job="lockstep"}) > 10
         for: 5m
@@ -37,7 +37,7 @@ groups:
         annotations:
           summary: After a failover, groups of mirror {{ $labels.mirror }} would go back by up to {{ $value | humanizeDuration }}
           description: Their consumers would read those records again. `lockstep describe --groups` says what holds the offsets back.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/groups.md#states
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/reference/groups.md#states
       - alert: LockstepNeedsAttention
         expr: max by (job, mirror, kind) (lockstep_failover_troubles{job="lockstep", severity="warns"}) > 0
         for: 30m
@@ -45,7 +45,7 @@ groups:
         annotations:
           summary: Lockstep has had a warning of the kind {{ $labels.kind }} for half an hour
           description: It does not block a failover. The status page and `lockstep status` show its cause and remedy.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/status.md#what-needs-attention
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/reference/status.md#what-needs-attention
       - alert: LockstepDrillFailed
         expr: |-
           max by (job, mirror) (lockstep_drill_last_ok{job="lockstep"}) == 0
@@ -54,7 +54,7 @@ groups:
         annotations:
           summary: The latest drill of mirror {{ $labels.mirror }} has failed
           description: A real failover may fail in the same way. The status page shows the step and the reason.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/drill.md#when-a-drill-fails
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/how-to/drill.md#when-a-drill-fails
       - alert: LockstepDrillOverdue
         expr: |-
           time() - max by (job, mirror) (lockstep_drill_last_timestamp_seconds{job="lockstep"}) > 8 * 86400
@@ -63,7 +63,7 @@ groups:
         annotations:
           summary: Mirror {{ $labels.mirror }} has had no drill for more than eight days
           description: Check the timer that runs `lockstep drill`.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/drill.md#run-it-every-week
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/how-to/drill.md#run-it-every-week
       - alert: LockstepFrontShut
         expr: lockstep_front_open{job="lockstep"} == 0
         for: 30s
@@ -71,7 +71,7 @@ groups:
         annotations:
           summary: The front of mirror {{ $labels.mirror }} on {{ $labels.instance }} passes no requests on
           description: Its clients wait. A switch shuts the front only for a moment.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/switch.md#the-front-stays-shut
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/how-to/switch.md#the-front-stays-shut
       - alert: LockstepDown
         expr: absent(up{job="lockstep"} == 1)
         for: 1m
@@ -111,7 +111,7 @@ groups:
         annotations:
           summary: Topic {{ $labels.topic }} of mirror {{ $labels.mirror }} has FAILED partitions ({{ $value }})
           description: They are not mirrored. `lockstep status` shows their errors. Lockstep tries again if a retry can help.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/errors.md#a-partition-is-failed
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/reference/errors.md#a-partition-is-failed
       - alert: LockstepTopicFailed
         expr: max by (job, mirror, topic, reason) (lockstep_topic_failed{job="lockstep"}) == 1
         for: 5m
@@ -119,7 +119,7 @@ groups:
         annotations:
           summary: Topic {{ $labels.topic }} of mirror {{ $labels.mirror }} can't be mirrored ({{ $labels.reason }})
           description: It will not be there at a failover. `lockstep describe` says why.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/errors.md#a-topic-cant-be-mirrored
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/reference/errors.md#a-topic-cant-be-mirrored
       - alert: LockstepLag
         expr: max by (job, mirror, topic) (lockstep_mirror_lag_seconds{job="lockstep"}) > 60
         for: 5m
@@ -166,7 +166,7 @@ groups:
         annotations:
           summary: Group offsets of mirror {{ $labels.mirror }} were synced {{ $value | humanizeDuration }} ago
           description: Consumers that move here now read again what they have read since. The limit fits groups.interval up to some minutes.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/groups.md#states
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/reference/groups.md#states
       - alert: LockstepLagUnknown
         expr: min by (job, mirror, topic) (lockstep_mirror_lag_known{job="lockstep"}) == 0
         for: 2m
@@ -182,7 +182,7 @@ groups:
         annotations:
           summary: The source has records of the stopped topic {{ $labels.topic }} that are not here
           description: Move its producers, then run lockstep late list.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/failover.md#late-records
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/how-to/failover.md#late-records
       - alert: LockstepWindowFull
         expr: max by (job, mirror, topic) (lockstep_mirror_window_full{job="lockstep"}) > 0
         for: 2m
@@ -190,7 +190,7 @@ groups:
         annotations:
           summary: A failover would lose committed records of {{ $labels.topic }}
           description: A transaction is open on the source, and the records after it fit neither into memory nor into the spool. lockstep describe says why.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/transactions.md#the-window-and-the-spool
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/reference/transactions.md#the-spool
       - alert: LockstepDestinationDeletedRecords
         expr: max by (job, mirror, topic) (lockstep_mirror_retention_deleted_offsets{job="lockstep",on_source="kept"}) > 0
         for: 1m
@@ -206,7 +206,7 @@ groups:
         annotations:
           summary: The source's user of mirror {{ $labels.mirror }} may not describe consumer groups
           description: Their offsets are not carried over, so their consumers start over after a failover.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/groups.md#groups-that-lockstep-may-not-see
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/reference/groups.md#groups-that-lockstep-may-not-see
       - alert: LockstepGroupsHeld
         expr: lockstep_groups_held_seconds{job="lockstep"} > 60
         for: 5m
@@ -214,7 +214,7 @@ groups:
         annotations:
           summary: Group offsets of mirror {{ $labels.mirror }} wait for partitions that lag
           description: lockstep status names the partitions.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/groups.md#offsets-wait-for-output
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/reference/groups.md#offsets-wait-for-output
       - alert: LockstepGroupsOwed
         expr: lockstep_groups_owed{job="lockstep"} > 0
         for: 5m
@@ -222,7 +222,7 @@ groups:
         annotations:
           summary: Groups of mirror {{ $labels.mirror }} have not got their last offsets after a failover
           description: lockstep describe --groups says why.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/groups.md#at-a-failover
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/reference/groups.md#at-a-failover
       - alert: LockstepDirectWriter
         expr: |-
           sum by (job, topic) (increase(lockstep_direct_writer_alarms_total{job="lockstep"}[1h])) > 0
@@ -233,7 +233,7 @@ groups:
         annotations:
           summary: Something writes to mirrored topic {{ $labels.topic }} past the proxy
           description: Clients never see those records; `lockstep diverged list` finds them. One or two such batches after a change of instances are late writes of the former owner, and do no harm.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/security.md#rights-of-locksteps-own-users
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/reference/rights.md#rights-of-locksteps-own-users
       - alert: LockstepAclsNotInStep
         expr: |-
           lockstep_acl_sync_failures_total{job="lockstep"} > 0 unless lockstep_acl_sync_failures_total{job="lockstep"} offset 1h
@@ -242,7 +242,7 @@ groups:
         annotations:
           summary: ACLs of mirror {{ $labels.mirror }} can't be copied
           description: Clients that move here may lack rights, or keep some that they lost. The log says why.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/security.md#acls
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/how-to/security.md#acls
       - alert: LockstepInternalFault
         expr: |-
           lockstep_closed_connections_total{job="lockstep", reason="internal"} > 0 unless lockstep_closed_connections_total{job="lockstep", reason="internal"} offset 1h
@@ -251,4 +251,4 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} closed a client's connection because of a fault of its own"
           description: The log has the details; please report it.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/errors.md#why-a-client-was-disconnected
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/reference/errors.md#why-a-client-was-disconnected

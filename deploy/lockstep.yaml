@@ -1,4 +1,4 @@
-# An example to start from. Every key: docs/config.md.
+# An example to start from. Every key: docs/reference/config.md.
 listeners:
   - address: 127.0.0.1:19092
     broker_ports: 19100-19149      # broker id n of the destination is shown at port 19100+n

@@ -169,7 +169,7 @@ func TestCloseReasons(t *testing.T) {
 			}
 		}, broker: hugeAnswers(16<<20, 0)},
 	}
-	docs, err := os.ReadFile("../docs/errors.md")
+	docs, err := os.ReadFile("../docs/reference/errors.md")
 	require.NoError(t, err)
 	words := map[string]bool{}
 	for reason, row := range rows {
@@ -178,7 +178,7 @@ func TestCloseReasons(t *testing.T) {
 		words[r.String()] = true
 		t.Run(r.String(), func(t *testing.T) {
 			require.NotNil(t, row.run, "no test brings this reason about")
-			require.Contains(t, string(docs), "`"+r.String()+"`", "docs/errors.md")
+			require.Contains(t, string(docs), "`"+r.String()+"`", "docs/reference/errors.md")
 			var log syncBuffer
 			broker := row.broker
 			if broker == nil {

@@ -1,4 +1,4 @@
-// Command costgen carries the newest results of the bench into the README, docs/cost.md and the figures that
+// Command costgen carries the newest results of the bench into docs/reference/cost.md and the figures that
 // `lockstep check` computes with. The Makefile runs it after each bench, in the repository's root.
 package main
 
@@ -30,7 +30,7 @@ func generate(root string) (map[string]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	f, speed := r.figures(), headlines(r)
+	f := r.figures()
 	if r.missing != nil {
 		return nil, fmt.Errorf("bench/results is incomplete, so run make bench: %w", r.missing)
 	}
@@ -40,45 +40,18 @@ func generate(root string) (map[string]string, error) {
 	}
 	files := map[string]string{filepath.Join(root, "internal/verbs/check/cost/figures.json"): string(stored) + "\n"}
 	const begin, end = "<!-- make bench-docs writes from here -->\n", "<!-- to here -->\n"
-	for name, part := range map[string]string{"README.md": speed + costTable(f), "docs/cost.md": measuredTable(f)} {
-		name = filepath.Join(root, name)
-		page, err := os.ReadFile(name)
-		if err != nil {
-			return nil, err
-		}
-		before, rest, _ := strings.Cut(string(page), begin)
-		_, after, ok := strings.Cut(rest, end)
-		if !ok {
-			return nil, fmt.Errorf("%s needs the lines %q and %q", name, begin, end)
-		}
-		files[name] = before + begin + "\n" + part + "\n" + end + after
+	name := filepath.Join(root, "docs/reference/cost.md")
+	page, err := os.ReadFile(name)
+	if err != nil {
+		return nil, err
 	}
+	before, rest, _ := strings.Cut(string(page), begin)
+	_, after, ok := strings.Cut(rest, end)
+	if !ok {
+		return nil, fmt.Errorf("%s needs the lines %q and %q", name, begin, end)
+	}
+	files[name] = before + begin + "\n" + measuredTable(f) + "\n" + end + after
 	return files, nil
-}
-
-func headlines(r *results) string {
-	const rival = "MirrorMaker 2, tuned"
-	return fmt.Sprintf(`On %d cores that also ran both brokers ([benchmarks](docs/internals/benchmarks.md)):
-
-- It catches up at **%.2f times** the speed of a tuned MirrorMaker 2.
-- It uses **%.2f times** that MirrorMaker's CPU per GB.
-- At 1,000 records/s, 99 %% of the records are readable on the mirror within **%.2f ms**.
-
-`, r.run("catchup").Machine.CPUs, r.ratio("catchup", rival, "mb_s"), r.ratio("catchup", rival, "cpu_s_gb"), r.median("latency", "1000 records/s", "p99_ms"))
-}
-
-func costTable(f cost.Figures) string {
-	var b strings.Builder
-	b.WriteString(`One instance that mirrors and serves one reader needs about this much:
-
-| traffic | CPU | latency, p99 | basis | peak memory, 1,000 partitions | destination disk per day and replica |
-|---:|---:|---:|---|---:|---:|
-`)
-	for _, mbs := range []float64{10, 100, 1000} {
-		e := f.Estimate(mbs, 1000)
-		fmt.Fprintf(&b, "| %.0f MB/s | %s | %s | %s | %s | %s |\n", mbs, e.CPU(), e.Latency(), e.Basis, e.Memory(), cost.PerDay(mbs))
-	}
-	return b.String()
 }
 
 func measuredTable(f cost.Figures) string {

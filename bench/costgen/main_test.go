@@ -15,7 +15,7 @@ import (
 func TestCostIsCurrent(t *testing.T) {
 	files, err := generate("../..")
 	require.NoError(t, err)
-	require.Len(t, files, 3)
+	require.Len(t, files, 2)
 	for name, want := range files {
 		have, err := os.ReadFile(name)
 		require.NoError(t, err)

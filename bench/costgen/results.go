@@ -68,17 +68,6 @@ func (r *results) median(scenario, kase, metric string) float64 {
 	return report.SpreadOf(values).Median
 }
 
-func (r *results) ratio(scenario, peer, metric string) float64 {
-	_, s := r.find(scenario)
-	for _, x := range s.RatiosOf() {
-		if x.Peer == peer && x.Metric == metric {
-			return x.Median
-		}
-	}
-	r.lacks(scenario, metric+" of "+peer)
-	return 0
-}
-
 // cases returns the sorted numbers in the names of those cases that have the given format.
 func (r *results) cases(scenario, format string) (numbers []int) {
 	_, s := r.find(scenario)

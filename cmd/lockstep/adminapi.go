@@ -15,7 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 )
 
-// These are the exit codes of every verb. docs/cli.md lists them.
+// These are the exit codes of every verb. docs/reference/cli.md lists them.
 const (
 	exitFailed   = 1
 	exitUsage    = 2

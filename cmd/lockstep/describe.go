@@ -37,7 +37,7 @@ doesn't answer, the lag is "unknown" and the source offset is the last one heard
 leader epochs: the source's, the destination's, and the one that clients see.
 
 With --groups, it describes the consumer groups' offsets in the partitions that the answering instance mirrors. The state is
-"synced", or the reason why an offset isn't carried over (docs/groups.md). The lag counts the offsets that the group has yet
+"synced", or the reason why an offset isn't carried over (docs/reference/groups.md). The lag counts the offsets that the group has yet
 to read on the destination. The age is the time since the offset was last in step.
 
 ` + exitCodes,

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// referenceCommand prints docs/cli.md (make docs).
+// referenceCommand prints docs/reference/cli.md (make docs).
 func referenceCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "reference", Short: "Print the command-line reference as Markdown", Hidden: true, Args: cobra.NoArgs,

@@ -8,7 +8,7 @@ import (
 )
 
 func TestReferenceIsCurrent(t *testing.T) {
-	have, err := os.ReadFile("../../docs/cli.md")
+	have, err := os.ReadFile("../../docs/reference/cli.md")
 	require.NoError(t, err, "run: make docs")
-	require.Equal(t, reference(root()), string(have), "docs/cli.md differs from the code: run make docs")
+	require.Equal(t, reference(root()), string(have), "docs/reference/cli.md differs from the code: run make docs")
 }

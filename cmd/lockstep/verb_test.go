@@ -60,7 +60,7 @@ func result(done, failed bool) *control.Result {
 	}}}
 }
 
-// The exit codes that docs/cli.md promises; a verb that waits asks on without
+// The exit codes that docs/reference/cli.md promises; a verb that waits asks on without
 // writing anything again.
 func TestExitCodes(t *testing.T) {
 	url, got := answers(t, result(false, false), result(false, false), result(true, false))

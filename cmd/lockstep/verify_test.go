@@ -16,7 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/verbs/verify"
 )
 
-// The exit codes that docs/cli.md promises.
+// The exit codes that docs/reference/cli.md promises.
 func TestVerify(t *testing.T) {
 	var clusters [2]*kfake.Cluster
 	for i, values := range [][]string{{"a", "b"}, {"a", "c"}} {

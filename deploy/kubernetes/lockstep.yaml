@@ -1,4 +1,4 @@
-# Enter your image and your two clusters where it says .example, and follow docs/kubernetes.md.
+# Enter your image and your two clusters where it says .example, and follow docs/how-to/kubernetes.md.
 # In another namespace than lockstep, change advertised_host too. `make manifests` writes this file from the chart.
 ---
 apiVersion: networking.k8s.io/v1

@@ -60,7 +60,7 @@ func (r *release) companions(ctx context.Context, binaries []*binary) ([]file, e
 		files = append(files, file{name, unitDir + "/" + name, 0o644, read(unit)})
 	}
 	// Error messages and the example configuration name pages of the manual.
-	for _, page := range glob("docs/*.md") {
+	for _, page := range slices.Concat(glob("docs/*.md"), glob("docs/*.svg"), glob("docs/*/*.md")) {
 		files = append(files, file{page, docDir + "/" + page, 0o644, read(page)})
 	}
 	return files, errors.Join(errs...)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/goreleaser/nfpm/v2"
@@ -57,7 +58,13 @@ func (r *release) pack(format, arch string, payload []file) ([]byte, error) {
 		info.Scripts = nfpm.Scripts{PostInstall: script("installed"), PreRemove: script("removing"), PostRemove: script("purged")}
 		info.APK.Scripts.PostUpgrade = script("upgraded")
 	}
-	for _, dir := range []string{filepath.Dir(configPath), docDir, docDir + "/docs", shareDir} { // rpm removes only folders that it owns
+	dirs := []string{filepath.Dir(configPath), docDir, shareDir} // rpm removes only folders that it owns
+	for _, f := range payload {
+		if dir := filepath.Dir(f.installed); strings.HasPrefix(dir, docDir) && !slices.Contains(dirs, dir) {
+			dirs = append(dirs, dir)
+		}
+	}
+	for _, dir := range dirs {
 		info.Contents = append(info.Contents, &files.Content{Destination: dir, Type: files.TypeDir, FileInfo: &files.ContentFileInfo{Mode: 0o755, MTime: r.time}})
 	}
 	for _, f := range payload {

@@ -1,5 +1,5 @@
 // Package config reads Lockstep's configuration from one strict YAML file. config.go has the types, the defaults and
-// the texts of the reference. load.go reads and checks a file, and reference.go generates docs/config.md from the field
+// the texts of the reference. load.go reads and checks a file, and reference.go generates docs/reference/config.md from the field
 // tags.
 package config
 
@@ -8,7 +8,7 @@ import "time"
 // Config is the whole file. A field's tag "yaml" is its key, "also" lists other names for that key, and "doc" is its
 // text in the reference. Default returns the defaults.
 type Config struct {
-	Listeners   []Listener  `yaml:"listeners" doc:"Where clients connect: one or more addresses; [listeners.md](listeners.md) has examples."`
+	Listeners   []Listener  `yaml:"listeners" doc:"Where clients connect: one or more addresses; [listeners.md](../how-to/listeners.md) has examples."`
 	Destination Destination `yaml:"destination" doc:"The cluster behind the proxy: clients are passed through to it, mirrors are written into it."`
 	Mirrors     []Mirror    `yaml:"mirrors" doc:"What is mirrored into the destination. May be empty: then this instance mirrors nothing, and serves what others mirror."`
 	Admin       Admin       `yaml:"admin" doc:"Health, metrics and status over HTTP."`
@@ -26,8 +26,8 @@ type Listener struct {
 	SNI               SNI               `yaml:"sni" doc:"A name for each broker instead of a port: all on the port of address, told apart by the server name in the TLS hello. Needs tls."`
 	TLS               ListenerTLS       `yaml:"tls" doc:"TLS of the clients. It ends in Lockstep."`
 	ProxyProtocol     ProxyProtocol     `yaml:"proxy_protocol" doc:"off, allowed or required: whether a connection begins with a header of the PROXY protocol, v1 or v2, that tells the client's address. Anyone who can connect can claim any address by it: let only the load balancer connect. Default: off."`
-	BrokerCertificate BrokerCertificate `yaml:"broker_certificate" doc:"A certificate for the brokers, presented on the connections of this listener's clients, for a destination that demands one. To the brokers every client of this listener is its subject then, unless it authenticates with SASL or has its client_identity: [listeners.md](listeners.md#a-destination-that-demands-client-certificates)."`
-	ClientIdentity    ClientIdentity    `yaml:"client_identity" doc:"An authority with which Lockstep shows the brokers the subject of each client's verified certificate, so that ACLs hold as without it: [listeners.md](listeners.md#keep-each-clients-identity)."`
+	BrokerCertificate BrokerCertificate `yaml:"broker_certificate" doc:"A certificate for the brokers, presented on the connections of this listener's clients, for a destination that demands one. To the brokers every client of this listener is its subject then, unless it authenticates with SASL or has its client_identity: [listeners.md](../how-to/listeners.md#a-destination-that-demands-client-certificates)."`
+	ClientIdentity    ClientIdentity    `yaml:"client_identity" doc:"An authority with which Lockstep shows the brokers the subject of each client's verified certificate, so that ACLs hold as without it: [listeners.md](../how-to/listeners.md#keep-each-clients-identity)."`
 	Cutover           string            `yaml:"cutover" doc:"Name of a mirror. The listener is then its front: it shows the source until lockstep switch moves its clients to the destination. Default: it always shows the destination."`
 	CloseAtSwitch     bool              `yaml:"close_at_switch" doc:"A switch closes all connections of this front, so that clients agree on the other cluster's API versions. They wait longer then. Default: it closes only those that can't stay open, such as the ones with a SASL login."`
 }
@@ -44,7 +44,7 @@ type ListenerTLS struct {
 	Enabled      bool       `yaml:"enabled" doc:"Accept TLS, and nothing else."`
 	CertFile     string     `yaml:"cert_file" doc:"PEM file with the certificate, followed by its chain. All files here are loaded again when they change; open connections stay."`
 	KeyFile      string     `yaml:"key_file" doc:"PEM file with its key."`
-	PasswordFile string     `yaml:"password_file" doc:"File with the passwords of these files, one on each line, if they are [stores or encrypted](listeners.md#java-stores-and-encrypted-keys)."`
+	PasswordFile string     `yaml:"password_file" doc:"File with the passwords of these files, one on each line, if they are [stores or encrypted](../how-to/listeners.md#java-stores-and-encrypted-keys)."`
 	ClientCAFile string     `yaml:"client_ca_file" doc:"PEM file with the authorities that sign clients' certificates."`
 	ClientAuth   ClientAuth `yaml:"client_auth" doc:"none, optional or required: whether clients must show a certificate of client_ca_file. The brokers learn of it only with client_identity. Default: none."`
 	MinVersion   TLSVersion `yaml:"min_version" doc:"Least TLS version, 1.2 or 1.3. Default: 1.2."`
@@ -85,7 +85,7 @@ type TLS struct {
 	CAFile             string     `yaml:"ca_file" doc:"PEM file with the authorities to trust. Default: the system's. This and the next two are loaded again when they change; open connections stay."`
 	CertFile           string     `yaml:"cert_file" doc:"PEM file with the client certificate; needs key_file."`
 	KeyFile            string     `yaml:"key_file" doc:"PEM file with the client key; needs cert_file."`
-	PasswordFile       string     `yaml:"password_file" doc:"File with the passwords of these files and of a listener's broker_certificate, one on each line, if they are [stores or encrypted](listeners.md#java-stores-and-encrypted-keys)."`
+	PasswordFile       string     `yaml:"password_file" doc:"File with the passwords of these files and of a listener's broker_certificate, one on each line, if they are [stores or encrypted](../how-to/listeners.md#java-stores-and-encrypted-keys)."`
 	ServerName         string     `yaml:"server_name" doc:"Name to ask for (SNI), and to verify in the broker's certificate. Default: the host dialled."`
 	InsecureSkipVerify bool       `yaml:"insecure_skip_verify" doc:"Accept any certificate. For tests only."`
 	MinVersion         TLSVersion `yaml:"min_version" doc:"Least TLS version, 1.2 or 1.3. Default: 1.2."`
@@ -94,7 +94,7 @@ type TLS struct {
 
 // SASL says where to find credentials. The configuration itself never holds a secret.
 type SASL struct {
-	Mechanism    string   `yaml:"mechanism" doc:"PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, GSSAPI or AWS_MSK_IAM; examples: [security.md](security.md#credentials-of-locksteps-own). Empty: no SASL."`
+	Mechanism    string   `yaml:"mechanism" doc:"PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, GSSAPI or AWS_MSK_IAM; examples: [security.md](../how-to/security.md#locksteps-login). Empty: no SASL."`
 	Username     string   `yaml:"username" doc:"User name for PLAIN and SCRAM, or the principal for GSSAPI."`
 	PasswordFile string   `yaml:"password_file" doc:"File that holds the password; surrounding white space is dropped. It is read again at each login. One of password_file and password_env."`
 	PasswordEnv  string   `yaml:"password_env" doc:"Environment variable that holds the password."`
@@ -156,14 +156,14 @@ type Topics struct {
 	Exclude     []string  `yaml:"exclude" doc:"RE2 expressions; exclude wins over include."`
 	OnExclude   OnExclude `yaml:"on_exclude" doc:"What happens to a mirrored topic when exclude begins to match it. stop: it is failed over and opened for writes as soon as the file is read. hold: it stands still and stays read-only, like a topic that include no longer matches."`
 	DeleteAfter Duration  `yaml:"delete_after" doc:"How long the copy of a topic that the source has deleted is kept. A switch or a planned stop deletes it at once. Lockstep's user then needs Delete on the topics. 0: the copy stays until you decide."`
-	SourceIDs   SourceIDs `yaml:"source_ids" doc:"Which topics clients see under the source's topic id. new: a topic that existed here before (mirrored by an earlier version, or taken over) keeps the id that its clients know. all: it changes to the source's id while it is mirrored, which franz-go producers need in order to move here without a restart. See docs/migration.md."`
-	BeginAt     BeginAt   `yaml:"begin_at" doc:"Where the copies begin: start, end, or a time such as 2026-01-31T08:00:00Z. Offsets stay the source's. It applies once, to the topics that exist when the mirror first selects them, and never to compacted ones. See docs/first-copy.md."`
+	SourceIDs   SourceIDs `yaml:"source_ids" doc:"Which topics clients see under the source's topic id. new: a topic that existed here before (mirrored by an earlier version, or taken over) keeps the id that its clients know. all: it changes to the source's id while it is mirrored, which franz-go producers need in order to move here without a restart. See docs/reference/clients.md."`
+	BeginAt     BeginAt   `yaml:"begin_at" doc:"Where the copies begin: start, end, or a time such as 2026-01-31T08:00:00Z. Offsets stay the source's. It applies once, to the topics that exist when the mirror first selects them, and never to compacted ones. See docs/how-to/mirroring.md."`
 	BeginFor    []string  `yaml:"begin_for" doc:"RE2 expressions; begin_at applies to a topic when one matches its whole name."`
 }
 
 // Configs selects topic configs by regular expressions.
 type Configs struct {
-	Include []string `yaml:"include" doc:"RE2 expressions; a config follows the source when one matches its whole key. This covers the configs set on the source's topic, and the retention and segment settings that it inherits from its broker. The configs that a mirror needs in order to work (docs/mirroring.md) are set in any case."`
+	Include []string `yaml:"include" doc:"RE2 expressions; a config follows the source when one matches its whole key. This covers the configs set on the source's topic, and the retention and segment settings that it inherits from its broker. The configs that a mirror needs in order to work (docs/reference/topics.md) are set in any case."`
 	Exclude []string `yaml:"exclude" doc:"RE2 expressions; exclude wins over include."`
 }
 

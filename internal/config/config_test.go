@@ -252,9 +252,9 @@ func TestSASL(t *testing.T) {
 }
 
 func TestReferenceIsCurrent(t *testing.T) {
-	have, err := os.ReadFile("../../docs/config.md")
+	have, err := os.ReadFile("../../docs/reference/config.md")
 	require.NoError(t, err, "run: make docs")
-	require.Equal(t, Reference(), string(have), "docs/config.md differs from the code: run make docs")
+	require.Equal(t, Reference(), string(have), "docs/reference/config.md differs from the code: run make docs")
 }
 
 func TestExampleLoads(t *testing.T) {

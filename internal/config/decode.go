@@ -265,7 +265,7 @@ func unknownKey(e entry, t reflect.Type) error {
 	case usual == "password":
 		return e.bad("unknown key: name a file that holds the password with password_file, below sasl")
 	}
-	return e.bad("unknown key: remove it or correct its spelling (docs/config.md has every key)")
+	return e.bad("unknown key: remove it or correct its spelling (docs/reference/config.md has every key)")
 }
 
 func setScalar(text string, v reflect.Value) error {

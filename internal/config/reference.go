@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Reference is docs/config.md: every key, its default and what it does, made
+// Reference is docs/reference/config.md: every key, its default and what it does, made
 // from the types so that it can't differ from the code.
 func Reference() string {
 	var b strings.Builder

@@ -31,7 +31,7 @@ kafka.verbs        := TestDrill TestDivergedImport
 area.config        := ./internal/config/... ./internal/kafka/... ./internal/kconn/... ./internal/app/...
 kafka.config       := TestSecureListener TestSASLOverTLS
 area.docs          := ./internal/test/docs ./internal/gen/...
-kafka.docs         := TestMigrationRunbook
+kafka.docs         := TestMigrationRunbook TestStandbyRunbook
 
 # `.ci/run` adds these.
 UPGRADE := TestUpgrade
@@ -60,7 +60,7 @@ long.transactions := TestAnAbortAfterTheStopIsNotLate TestLargeTransaction TestT
 long.failover := TestFailbackLMO TestCompactedFailback TestFailbackUnderTraffic TestDivergedImport \
 	TestStopWithTroubledSource TestLateEndsWithFailback TestLateBelowTheStop TestKilledWhileStopping \
 	TestStopWithoutSourceAndBroker TestMove TestW5MoveFromKafka3 TestW2TopicIDsChangeOnlyWhenAsked
-long.switch := TestMigrationRunbook TestW16DismissMembersOfEveryKind TestSwitchTakesTheLastCommits \
+long.switch := TestMigrationRunbook TestStandbyRunbook TestW16DismissMembersOfEveryKind TestSwitchTakesTheLastCommits \
 	TestW13W15SwitchBesideOthers TestW12W13SwitchWithFaults TestSwitchWithIdleMarkers TestWayBackAfterAnOutage \
 	TestW5W16ProducersGoOnAndZombiesDont TestFrontRestartsWhileTheStandbyIsDown
 long.crowd := TestCrowdW11FromABareSource TestCrowdSourceLost TestCrowdW17BusyProducers TestCrowdOfOtherRoles \

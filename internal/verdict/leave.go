@@ -32,10 +32,10 @@ func (c *Census) countRoom(e Entry) {
 	switch lead, known := e.Lead(); {
 	case known && lead < 0:
 		t.Title, t.Cause = "without room for holes", "the source's log had more holes than same_offsets left room for, so a detach would have to change them"
-		t.Remedy = "Before the failover, add the topic to same_offsets.room_for or raise same_offsets.room, and mirror it anew (docs/detach.md)."
+		t.Remedy = "Before the failover, add the topic to same_offsets.room_for or raise same_offsets.room, and mirror it anew (docs/how-to/detach.md)."
 	case known && e.Fill.Tight(lead) && Measured(e.Partition):
 		t.Title, t.Cause = "with little room for holes left", "there is room for "+plural.Of(lead, "more transaction marker")+"; after that a detach would have to change the offsets"
-		t.Remedy = "Switch soon, or raise same_offsets.room and mirror the topic anew (docs/detach.md)."
+		t.Remedy = "Switch soon, or raise same_offsets.room and mirror the topic anew (docs/how-to/detach.md)."
 	default:
 		return
 	}

@@ -8,7 +8,7 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Lockstep's configuration file (docs/config.md). The chart derives the ports of pods, Service and NetworkPolicy from
+# Lockstep's configuration file (docs/reference/config.md). The chart derives the ports of pods, Service and NetworkPolicy from
 # the listeners, and sets admin, instance.id, limits.drain_delay and limits.drain_timeout itself.
 config:
   listeners:
@@ -51,7 +51,7 @@ shutdown:
   drainSeconds: 30
 minReadySeconds: 5
 
-# These fit 100 MB/s and 1,000 partitions per pod (docs/cost.md), with room for a failed pod's share. The memory also
+# These fit 100 MB/s and 1,000 partitions per pod (docs/reference/cost.md), with room for a failed pod's share. The memory also
 # covers slow clients that fill limits.proxy_memory. GOMEMLIMIT is nine tenths of the limit.
 resources:
   requests:

@@ -146,7 +146,7 @@ func (f *Flow) selection(r *reader, source, target string) {
 
 	switch policy := r.get("replication.policy.class"); {
 	case strings.HasSuffix(policy, ".IdentityReplicationPolicy"), strings.HasSuffix(policy, ".LegacyReplicationPolicy"):
-		f.Notes = append(f.Notes, "Lockstep leaves the topics alone that MirrorMaker has filled on the destination. End MirrorMaker, and then delete them or see docs/migration.md")
+		f.Notes = append(f.Notes, "Lockstep leaves the topics alone that MirrorMaker has filled on the destination. End MirrorMaker, and then delete them or see docs/how-to/init.md")
 	case policy == "" || strings.HasSuffix(policy, ".DefaultReplicationPolicy"):
 		separator := cmp.Or(r.get("replication.policy.separator"), ".")
 		m.Topics.Exclude = append(m.Topics.Exclude, regexp.QuoteMeta(target+separator)+".*") // these came from the destination

@@ -7,7 +7,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// apis is docs/apis.md: protocol's table.
+// apis is docs/reference/apis.md: protocol's table.
 func apis() string {
 	var b strings.Builder
 	b.WriteString(`# APIs

@@ -9,7 +9,7 @@ import (
 )
 
 func main() {
-	for name, text := range map[string]string{"docs/config.md": config.Reference(), "docs/apis.md": apis()} {
+	for name, text := range map[string]string{"docs/reference/config.md": config.Reference(), "docs/reference/apis.md": apis()} {
 		if err := os.WriteFile(name, []byte(text), 0o644); err != nil {
 			fmt.Fprintln(os.Stderr, "docgen:", err)
 			os.Exit(1)

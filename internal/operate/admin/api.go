@@ -114,7 +114,7 @@ func read(w http.ResponseWriter, r *http.Request, into any) error {
 		if errors.As(err, &large) {
 			return badRequest(fmt.Sprintf("the request's body is larger than %d bytes", maxBody), "select topics by a regular expression")
 		}
-		return badRequest(fmt.Sprintf("the request's body can't be read: %v", err), "send one JSON object with the documented fields (docs/admin-api.md)")
+		return badRequest(fmt.Sprintf("the request's body can't be read: %v", err), "send one JSON object with the documented fields (docs/reference/admin-api.md)")
 	}
 	if d.More() {
 		return badRequest("something follows the request's JSON object", "send one JSON object")

@@ -151,7 +151,7 @@ func (s *Service) wayGates(ctx context.Context, r Request, p *plan) []Gate {
 	case p.peer == nil:
 		return append(p.m.Gates(ctx, p.m.Clusters), Gate{
 			Name: "way back", Level: Warning, Text: "--back works only until the first write to the destination",
-			Remedy: "to go back later, put a Lockstep in front of the source and set source_admin (docs/switch.md)",
+			Remedy: "to go back later, put a Lockstep in front of the source and set source_admin (docs/how-to/switch.md)",
 		})
 	}
 	gates := s.peerGates(ctx, r, p)
@@ -167,7 +167,11 @@ func lostGate(ctx context.Context, m *Mirror, st ledger.Switch) Gate {
 	ctx, cancel := context.WithTimeout(ctx, lostAnswers)
 	defer cancel()
 	if _, err := clusterID(ctx, m.Source); err != nil {
-		return Gate{Name: "source", Level: Warning, Text: "records that are not mirrored yet stay on the source", Remedy: "when it is back, `lockstep late list` shows them"}
+		remedy := "when it is back, `lockstep late list` shows them"
+		if m.Peer != nil { // the source is read through the peer, which cuts them when it follows again
+			remedy = "when the Lockstep in front of it mirrors back, run `lockstep diverged list` there"
+		}
+		return Gate{Name: "source", Level: Warning, Text: "records that are not mirrored yet stay on the source", Remedy: remedy}
 	}
 	if st.Leader != "" && st.Side == epoch.SideSource {
 		return Gate{
@@ -226,7 +230,7 @@ func (s *Service) atOnceGates(ctx context.Context, r Request, m *Mirror) []Gate 
 	defer cancel()
 	l, err := s.localWrites(ctx, m)
 	if len(l.written) > 0 && !r.DiscardLocal {
-		return []Gate{never(name, "topic "+some(l.written)+" was written here, and nothing keeps the source in step", "put a Lockstep in front of the source and set source_admin (docs/switch.md)")}
+		return []Gate{never(name, "topic "+some(l.written)+" was written here, and nothing keeps the source in step", "put a Lockstep in front of the source and set source_admin (docs/how-to/switch.md)")}
 	}
 	if err == nil {
 		err = s.takesWrites(ctx, m)

@@ -1,5 +1,5 @@
 // Package cutover moves the clients of a mirror's fronts from one cluster to the other. [epoch.Switch] has the states,
-// and docs/switch.md explains them.
+// and the design explains them.
 //
 //   - member.go runs on every instance. It opens and shuts the fronts as the ledger says, and acknowledges.
 //   - attempt.go runs on the instance that took the command, and goes through the states.

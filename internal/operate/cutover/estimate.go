@@ -28,7 +28,7 @@ type Waits struct {
 	TransactionalMillis int64 `json:"transactional_ms,omitempty"` // absent if no transactional id is known
 }
 
-// These parts of a pause are rounded from the switches in docs/internals/benchmarks.md and docs/clients.md.
+// These parts of a pause are rounded from the switches in docs/internals/benchmarks.md and docs/reference/clients.md.
 const (
 	basePause      = 800 * time.Millisecond
 	partitionPause = 4 * time.Millisecond

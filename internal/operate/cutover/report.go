@@ -117,6 +117,8 @@ func (a *attempt) watch() string {
 		return "The mirror starts again by itself; `" + command(a.m.Mirror, "--check") + "` says when it has caught up."
 	case a.peer != nil && !a.req.SourceLost:
 		return "The Lockstep in front of the source refuses writes and mirrors back; `" + command(a.m.Mirror, "--check --back") + "` says when it has caught up."
+	case a.m.Peer != nil && a.req.SourceLost:
+		return "When the source is back, start the Lockstep in front of it, which mirrors back and cuts what only the source has."
 	case a.m.Watch <= 0:
 		return "Nothing watches the source, because watch_after_stop is off; `lockstep late list` finds records that are still written there."
 	}

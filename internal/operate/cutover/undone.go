@@ -48,7 +48,7 @@ func (s *Service) changesGate(ctx context.Context, m *Mirror) Gate {
 	for _, what := range slices.Sorted(maps.Keys(undone)) {
 		texts = append(texts, "topic "+some(slices.Sorted(slices.Values(undone[what])))+" "+what)
 	}
-	return Gate{Name: name, Level: Warning, Text: strings.Join(texts, "; "), Remedy: "make the same changes on the source, or put a Lockstep in front of it (docs/switch.md)"}
+	return Gate{Name: name, Level: Warning, Text: strings.Join(texts, "; "), Remedy: "make the same changes on the source, or put a Lockstep in front of it (docs/how-to/switch.md)"}
 }
 
 // startsAbove reports whether a stopped log with a certain physical start may begin above an offset. It counts back from

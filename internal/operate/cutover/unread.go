@@ -70,7 +70,7 @@ func (s *Service) openUnread(ctx context.Context, r Request) (*Report, error) {
 	defer cancel()
 	if s.o.View.WaitReady(ctx) == nil { // asked under the lock, so takeOverFronts misses no front
 		return refuse("this instance has read the ledger, so it knows where the clients are",
-			"look at `lockstep status`; if a switch was under way, see docs/switch.md, \"The front stays shut\"")
+			"look at `lockstep status`; if a switch was under way, see docs/how-to/switch.md, \"The front stays shut\"")
 	}
 	if !s.open[r.Mirror] {
 		front.Open(epoch.SideSource, 0)

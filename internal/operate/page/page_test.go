@@ -18,7 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testbrowser"
 )
 
-var update = flag.Bool("update", false, "write the pictures in docs/status")
+var update = flag.Bool("update", false, "write the pictures in docs/reference/status")
 
 type operator struct {
 	*testbrowser.Browser
@@ -33,7 +33,7 @@ func (o operator) signIn(token string) {
 func (o operator) picture(name string, whole bool) {
 	dir := o.t.TempDir()
 	if *update {
-		dir = "../../../docs/status"
+		dir = "../../../docs/reference/status"
 	}
 	require.Equal(o.t, "0", o.Eval("document.documentElement.scrollWidth - document.documentElement.clientWidth"), "%s scrolls sideways", name)
 	o.Picture(filepath.Join(dir, name+".png"), whole)

@@ -36,12 +36,12 @@ func TestCommands(t *testing.T) {
 	seen := map[string]bool{}
 	all := pages(t)
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		if name == "docs/migration.md" {
-			continue // TestMigrationRunbook in internal/test/e2e runs these on real Kafka
+		if name == "docs/migration.md" || name == "docs/standby.md" {
+			continue // TestMigrationRunbook and TestStandbyRunbook in internal/test/e2e runs these on real Kafka
 		}
 		_, blocks := split(t, name, all[name])
 		w := shared
-		if strings.HasPrefix(name, "docs/detach") { // it leaves the topic detached
+		if name == "docs/how-to/detach.md" { // it leaves the topic detached
 			w = workshopFor(t, w.bin, page(t, "deploy/lockstep.yaml"))
 		}
 		w.fresh = false
@@ -68,11 +68,11 @@ func TestCommands(t *testing.T) {
 // Commands in running text, in backticks, name targets and verbs that exist.
 func TestInlineCommands(t *testing.T) {
 	makefile := page(t, "Makefile")
-	var verbs []string // docs/cli.md is held to the code by a test of its own
-	for _, m := range regexp.MustCompile("(?m)^## lockstep ([a-z]+)").FindAllStringSubmatch(page(t, "docs/cli.md"), -1) {
+	var verbs []string // docs/reference/cli.md is held to the code by a test of its own
+	for _, m := range regexp.MustCompile("(?m)^## lockstep ([a-z]+)").FindAllStringSubmatch(page(t, "docs/reference/cli.md"), -1) {
 		verbs = append(verbs, m[1])
 	}
-	for _, names := range otherNames(page(t, "docs/cli.md")) {
+	for _, names := range otherNames(page(t, "docs/reference/cli.md")) {
 		for _, name := range names {
 			verbs = append(verbs, strings.TrimPrefix(name, "lockstep "))
 		}

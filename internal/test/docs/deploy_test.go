@@ -2,6 +2,7 @@ package docs_test
 
 import (
 	"encoding/json"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -25,7 +26,7 @@ type query struct {
 	labels  []string // what its result can carry
 }
 
-// look checks the metrics and labels of an expression against docs/metrics.md,
+// look checks the metrics and labels of an expression against docs/reference/metrics.md,
 // which another test checks against what is registered.
 func look(t *testing.T, list map[string][]string, expr string) (q query) {
 	t.Helper()
@@ -50,7 +51,7 @@ func look(t *testing.T, list map[string][]string, expr string) (q query) {
 			for _, s := range selectorRE.FindAllStringSubmatch(m[2], -1) {
 				require.Contains(t, labels, s[1], expr)
 				if !slices.Contains([]string{"job", "instance", "mirror"}, s[1]) { // words of ours
-					words := row[2] + " " + strings.Join(keys(rows(t, "docs/errors.md", "Why a client was disconnected")), " ")
+					words := row[2] + " " + strings.Join(keys(rows(t, "docs/reference/errors.md", "Why a client was disconnected")), " ")
 					require.Regexp(t, `\b`+s[2]+`\b`, words, expr)
 				}
 			}
@@ -91,7 +92,7 @@ func TestDeployAlerts(t *testing.T) {
 	}
 	require.NoError(t, yaml.UnmarshalWithOptions([]byte(page(t, "deploy/alerts.yml")), &file, yaml.Strict()))
 	require.Len(t, file.Groups, 1)
-	list, told := rows(t, "docs/metrics.md", ""), rows(t, "docs/alerts.md", "Alerts")
+	list, told := rows(t, "docs/reference/metrics.md", ""), rows(t, "docs/reference/alerts.md", "Alerts")
 	have := map[string]bool{}
 	for _, r := range file.Groups[0].Rules {
 		have[r.Alert] = true
@@ -108,7 +109,9 @@ func TestDeployAlerts(t *testing.T) {
 		require.Equal(t, row[0], r.Labels["severity"], r.Alert)
 		url, ok := strings.CutPrefix(r.Annotations["runbook_url"], "https://github.com/lockstep-kafka/lockstep/blob/main/docs/")
 		require.True(t, ok, r.Alert)
-		require.Contains(t, row[2], "("+url+")", r.Alert) // TestLinksResolve follows it
+		link := linkRE.FindStringSubmatch(row[2]) // TestLinksResolve follows it
+		require.NotNil(t, link, r.Alert)
+		require.Equal(t, url, path.Join("reference", link[1]), r.Alert)
 	}
 	require.Len(t, have, len(told), "a row without an alert")
 }
@@ -127,7 +130,7 @@ func TestDeployDashboard(t *testing.T) {
 		}
 	}
 	require.NoError(t, json.Unmarshal([]byte(page(t, "deploy/grafana.json")), &d))
-	list := rows(t, "docs/metrics.md", "")
+	list := rows(t, "docs/reference/metrics.md", "")
 	taken, ids := map[[2]int]string{}, map[int]bool{}
 	for _, p := range d.Panels {
 		require.False(t, ids[p.ID], p.Title)

@@ -78,24 +78,24 @@ func keys(m map[string][]string) []string { return slices.Sorted(maps.Keys(m)) }
 // Each reason for which a partition, a topic or a connection ends has its line
 // in the runbooks.
 func TestReasons(t *testing.T) {
-	require.Equal(t, words(t, "mirror/internal/fault", `(?m)^\t\w+\s*= "(\w+)"`), keys(rows(t, "docs/errors.md", "A partition is FAILED")))
+	require.Equal(t, words(t, "mirror/internal/fault", `(?m)^\t\w+\s*= "(\w+)"`), keys(rows(t, "docs/reference/errors.md", "A partition is FAILED")))
 
 	topics := append(words(t, "mirror/internal/topics", `refuse\("(\w+)"`), "bare_mirror", "source_ledger", "topic_recreated", "sync")
 	topics = append(topics, words(t, "mirror/internal/topicadmin", `refusal\("(\w+)"`)...)
 	slices.Sort(topics)
-	require.Equal(t, slices.Compact(topics), keys(rows(t, "docs/errors.md", "A topic can't be mirrored")))
+	require.Equal(t, slices.Compact(topics), keys(rows(t, "docs/reference/errors.md", "A topic can't be mirrored")))
 
 	var closed []string
 	for r := proxy.CloseReason(0); !slices.Contains(closed, r.String()); r++ { // unknown reasons are "internal"
 		closed = append(closed, r.String())
 	}
 	slices.Sort(closed)
-	require.Equal(t, closed, keys(rows(t, "docs/errors.md", "Why a client was disconnected")))
+	require.Equal(t, closed, keys(rows(t, "docs/reference/errors.md", "Why a client was disconnected")))
 }
 
-// The words that labels can take stand in docs/metrics.md.
+// The words that labels can take stand in docs/reference/metrics.md.
 func TestLabelWords(t *testing.T) {
-	list := rows(t, "docs/metrics.md", "Mirror")
+	list := rows(t, "docs/reference/metrics.md", "Mirror")
 	for _, w := range words(t, "mirror", `(?:why: |doubt\()"([\w-]+)"`) {
 		require.Contains(t, list["lockstep_mirror_generations_total"][2], w)
 	}
@@ -143,7 +143,7 @@ func (c *catcher) Unregister(prometheus.Collector) bool { return false }
 
 var descRE = regexp.MustCompile(`fqName: "([^"]+)".*variableLabels: \{([^}]*)\}`)
 
-// docs/metrics.md lists what the real components register: names, types and
+// docs/reference/metrics.md lists what the real components register: names, types and
 // labels.
 func TestMetricsList(t *testing.T) {
 	reg := &catcher{}
@@ -195,7 +195,7 @@ func TestMetricsList(t *testing.T) {
 		}
 	}
 	said := map[string]metric{}
-	for name, cols := range rows(t, "docs/metrics.md", "") {
+	for name, cols := range rows(t, "docs/reference/metrics.md", "") {
 		require.Len(t, cols, 3, name)
 		said[name] = metric{cols[0], cols[1]}
 	}
@@ -208,10 +208,10 @@ func TestMetricsList(t *testing.T) {
 	require.Equal(t, have, said)
 }
 
-// docs/admin-api.md has a row for each route.
+// docs/reference/admin-api.md has a row for each route.
 func TestRoutesList(t *testing.T) {
 	for _, route := range words(t, "internal/*/*", `"((?:GET|POST) /v1/[\w/]+)"`) {
-		require.Regexp(t, `\| `+route+`[ ?]`, page(t, "docs/admin-api.md"))
+		require.Regexp(t, `\| `+route+`[ ?]`, page(t, "docs/reference/admin-api.md"))
 	}
 }
 

@@ -80,11 +80,15 @@ var (
 	linkRE    = regexp.MustCompile(`\]\(([^)\s]+)\)`)
 	headingRE = regexp.MustCompile(`(?m)^#+ +(.+?) *$`)
 	slugRE    = regexp.MustCompile(`[^\p{L}\p{N}\- _]`)
+	idRE      = regexp.MustCompile(`<a id="([\w-]+)">`)
 )
 
-// anchors are the headings of a page as GitHub links to them.
+// anchors are the ids and the headings of a page as GitHub links to them.
 func anchors(prose string) map[string]bool {
 	out := map[string]bool{}
+	for _, m := range idRE.FindAllStringSubmatch(prose, -1) {
+		out[m[1]] = true
+	}
 	for _, m := range headingRE.FindAllStringSubmatch(prose, -1) {
 		out[strings.ReplaceAll(slugRE.ReplaceAllString(strings.ToLower(m[1]), ""), " ", "-")] = true
 	}
@@ -131,7 +135,7 @@ func TestNothingOfOneMachine(t *testing.T) {
 
 // The manual shows the example configuration as it is.
 func TestManualShowsTheExample(t *testing.T) {
-	_, blocks := split(t, "docs/mirroring.md", page(t, "docs/mirroring.md"))
+	_, blocks := split(t, "docs/how-to/mirroring.md", page(t, "docs/how-to/mirroring.md"))
 	var shown []string
 	for _, b := range blocks {
 		if b.lang == "yaml" {
@@ -141,20 +145,24 @@ func TestManualShowsTheExample(t *testing.T) {
 	require.Equal(t, []string{page(t, "deploy/lockstep.yaml")}, shown)
 }
 
-// The examples of these pages are configurations.
+// Each YAML block of the manual is a configuration, though it may leave the listeners out.
 func TestExamplesLoad(t *testing.T) {
-	for name, want := range map[string]int{"docs/listeners.md": 7, "docs/security.md": 1, "docs/logins.md": 2, "docs/services.md": 6, "docs/front.md": 1} {
-		_, blocks := split(t, name, page(t, name))
-		n := 0
+	n := 0
+	for name, text := range pages(t) {
+		_, blocks := split(t, name, text)
 		for _, b := range blocks {
-			if b.lang == "yaml" {
-				n++
-				_, err := config.Parse([]byte(b.text))
-				require.NoError(t, err, b.text)
+			if b.lang != "yaml" {
+				continue
 			}
+			n++
+			if !strings.Contains(b.text, "listeners:") {
+				b.text += "listeners: [{address: 127.0.0.1:19092, broker_ports: 19100-19149}]\n"
+			}
+			_, err := config.Parse([]byte(b.text))
+			require.NoError(t, err, "%s:\n%s", name, b.text)
 		}
-		require.Equal(t, want, n, name)
 	}
+	require.Positive(t, n)
 }
 
 var fileRE = regexp.MustCompile("`([^`\\s]+)`")

@@ -73,9 +73,9 @@ func (s *surfaces) declared() {
 	commit := strings.Fields(s.release)
 	page := func(name string) string {
 		if s.release == "" {
-			return page(s.t, name)
+			return page(s.t, "docs/reference/"+name)
 		}
-		return git(s.t, "show", s.release+":"+name)
+		return git(s.t, "show", s.release+":docs/"+name)
 	}
 	each := func(text string, f func(heading string, columns []string)) {
 		heading := ""
@@ -94,8 +94,8 @@ func (s *surfaces) declared() {
 			s.add("flag %s %s %s", name, c[0], c[1])
 		}
 	})
-	each(page("docs/config.md"), func(_ string, c []string) { s.add("key %s %s", c[0], c[1]) })
-	each(page("docs/metrics.md"), func(_ string, c []string) {
+	each(page("config.md"), func(_ string, c []string) { s.add("key %s %s", c[0], c[1]) })
+	each(page("metrics.md"), func(_ string, c []string) {
 		if strings.HasPrefix(c[0], "`lockstep_") {
 			s.add("metric %s %s {%s}", c[0], c[1], c[2])
 		}

@@ -194,8 +194,8 @@ func TestEveryPageIsReachable(t *testing.T) {
 		}
 	}
 	visit("README.md")
-	for name := range all {
-		if path.Dir(name) != "docs" && strings.HasPrefix(name, "docs/") {
+	for name, text := range all {
+		if strings.HasPrefix(name, "docs/") && !strings.HasPrefix(text, "Moved") {
 			require.True(t, reached[name], "no link leads to %s", name)
 		}
 	}

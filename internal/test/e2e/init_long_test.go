@@ -44,14 +44,20 @@ type firstHour struct {
 	dir, host string
 }
 
-func newFirstHour(t *testing.T) *firstHour {
+// newFolder has only lockstep in it.
+func newFolder(t *testing.T) *firstHour {
 	h := &firstHour{T: t, ctx: withTimeout(t, 8*time.Minute), dir: t.TempDir()}
 	// The file has more ports than a block, so the block only stands for a loopback address that no other test has.
 	ports, err := testkafka.ReservePorts(1)
 	require.NoError(t, err)
 	t.Cleanup(ports.Release)
 	h.host = fmt.Sprintf("127.%d.%d.1", ports.First>>8, ports.First&255)
+	require.NoError(t, os.Symlink(binary.Path(t), filepath.Join(h.dir, "lockstep")))
+	return h
+}
 
+func newFirstHour(t *testing.T) *firstHour {
+	h := newFolder(t)
 	ca := tlstest.NewCA(t)
 	block, _ := pem.Decode(ca.PEM)
 	authority, err := x509.ParseCertificate(block.Bytes)
@@ -97,7 +103,6 @@ sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule require
 		java[i] = control.Quote(java[i])
 	}
 	h.save("kafka-acls.sh", "#!/bin/sh\nexec java "+strings.Join(java, " ")+" org.apache.kafka.tools.AclCommand \"$@\"\n")
-	require.NoError(t, os.Symlink(binary.Path(t), filepath.Join(h.dir, "lockstep")))
 	return h
 }
 
@@ -136,7 +141,7 @@ func (h *firstHour) await(line string) (out []byte) {
 	return out
 }
 
-func (h *firstHour) serve(line string) {
+func (h *firstHour) serve(line string) *testkafka.Process {
 	log := filepath.Join(h.TempDir(), "log")
 	p, err := testkafka.StartProcess(h.shell(line), log)
 	require.NoError(h, err)
@@ -146,6 +151,7 @@ func (h *firstHour) serve(line string) {
 			h.Logf("%s:\n%s", line, b[max(len(b)-6000, 0):])
 		}
 	})
+	return p
 }
 
 // grant runs the commands that an output has, as they stand.

@@ -2,7 +2,6 @@ package e2e_test
 
 import (
 	"context"
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -24,18 +23,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
 
-// migration follows docs/migration.md with a producer and a consumer that are never restarted.
+// migration follows docs/migration.md.
 type migration struct {
-	t        *testing.T
-	ctx      context.Context
+	*guide
 	old, new *e2e.Side
-	ran      map[string]bool // has a key for each command on the page
 	export   string
-
-	producer, consumer *kgo.Client
-	next               int64 // the offset of the next order
-
-	refused string // the last record whose commit failed, which may come once more
 }
 
 func TestMigrationRunbook(t *testing.T) {
@@ -49,25 +41,11 @@ func TestMigrationRunbook(t *testing.T) {
 	m.goBackAfterWrites()
 	m.switchOldClusterOff()
 	m.takeLockstepOut()
-	for command, ran := range m.ran {
-		require.True(t, ran, "no step has run `lockstep %s`", command)
-	}
+	m.finish()
 }
 
 func newMigration(t *testing.T) *migration {
-	m := &migration{t: t, ran: map[string]bool{}, export: filepath.Join(t.TempDir(), "late.jsonl")}
-	page, err := os.ReadFile("../../../docs/migration.md")
-	require.NoError(t, err)
-	for _, block := range regexp.MustCompile("(?s)```(sh|yaml)\n(.*?)```").FindAllStringSubmatch(string(page), -1) {
-		if block[1] == "yaml" {
-			_, err := config.Parse([]byte(block[2]))
-			require.NoError(t, err)
-			continue
-		}
-		for line := range strings.Lines(block[2]) {
-			m.ran[strings.TrimPrefix(strings.TrimSpace(line), "lockstep ")] = false
-		}
-	}
+	m := &migration{guide: newGuide(t, "migration.md"), export: filepath.Join(t.TempDir(), "late.jsonl")}
 	side := func(name string) *e2e.Side {
 		return e2e.NewSide(t, &binary, name, testkafka.Start(t, testkafka.Options{Name: name, Props: map[string]string{
 			"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS",
@@ -82,9 +60,8 @@ func newMigration(t *testing.T) *migration {
 // try runs a command that must be on the page.
 func (m *migration) try(command string) (out string, code int) {
 	m.t.Helper()
-	require.Contains(m.t, m.ran, command)
-	m.ran[command] = true
-	args := strings.Fields(strings.Replace(command, "late.jsonl", m.export, 1))
+	m.tick(command)
+	args := strings.Fields(strings.NewReplacer("late.jsonl", m.export, "old.example:9192", m.old.Bootstrap()).Replace(command))
 	switch args[0] {
 	case "serve":
 		m.new.Up()
@@ -117,42 +94,6 @@ func (m *migration) switchOver() {
 	m.run("switch --mirror dc1", "Switched: the clients of dc1 are on the destination.")
 }
 
-// order sends one record from the producer to the consumer, which must get nothing else.
-func (m *migration) order() {
-	m.t.Helper()
-	r, err := m.producer.ProduceSync(m.ctx, &kgo.Record{Topic: "orders", Value: fmt.Append(nil, m.next)}).First()
-	require.NoError(m.t, err)
-	require.Equal(m.t, m.next, r.Offset)
-	m.receive(string(r.Value))
-}
-
-// receive reads the next record and commits it. A consumer that has yet to rejoin can't commit. franz-go then reads the
-// record again if a heartbeat told it first, and keeps its position if the commit did.
-func (m *migration) receive(value string) {
-	m.t.Helper()
-	var got *kgo.Record
-	until(m.ctx, m.t, "a commit of "+value, func() bool {
-		ctx, cancel := context.WithTimeout(m.ctx, time.Second)
-		defer cancel()
-		for _, r := range m.consumer.PollFetches(ctx).Records() {
-			if seen := fmt.Sprint(r.Offset, " ", string(r.Value)); r.Offset == m.next || seen != m.refused {
-				require.Equal(m.t, fmt.Sprint(m.next, " ", value), seen)
-				got = r
-			}
-		}
-		if got == nil {
-			return false
-		}
-		err := m.consumer.CommitRecords(m.ctx, got)
-		if err != nil {
-			m.t.Logf("the commit of offset %d: %v", m.next, err)
-			m.refused = fmt.Sprint(m.next, " ", value)
-		}
-		return err == nil
-	})
-	m.next++
-}
-
 func (m *migration) addMirror() {
 	for _, topic := range []string{"orders", "audit"} {
 		require.NoError(m.t, content.CreateTopic(m.ctx, m.old.Cluster.Bootstrap(), topic, 1, nil))
@@ -167,8 +108,7 @@ func (m *migration) addMirror() {
 // writeFile only looks at the file of init, because the rig has its own ports. TestFirstHour goes on with such a file.
 func (m *migration) writeFile() {
 	const command = "init --source old.properties --destination new.properties --address lockstep.example:9092"
-	require.Contains(m.t, m.ran, command)
-	m.ran[command] = true
+	m.tick(command)
 	cmd := exec.CommandContext(m.ctx, binary.Path(m.t), strings.Fields(command)...)
 	cmd.Dir = m.t.TempDir()
 	for name, side := range map[string]*e2e.Side{"old.properties": m.old, "new.properties": m.new} {
@@ -180,12 +120,7 @@ func (m *migration) writeFile() {
 	require.NoError(m.t, err)
 	require.Equal(m.t, "dc1", c.Listeners[0].Cutover)
 	require.True(m.t, c.Mirrors[0].ACLs.WritesAtOnce)
-}
-
-func (m *migration) connect(address string) {
-	m.producer = groupClient(m.t, address)
-	m.consumer = groupClient(m.t, address, kgo.ConsumeTopics("orders"), kgo.ConsumerGroup("shop"), kgo.DisableAutoCommit(),
-		kgo.HeartbeatInterval(300*time.Millisecond), kgo.FetchMaxWait(500*time.Millisecond))
+	require.True(m.t, c.Mirrors[0].SameOffsets.Enabled)
 }
 
 func (m *migration) moveClients() {
@@ -279,8 +214,11 @@ func (m *migration) collectLateRecords() {
 
 func (m *migration) goBackAfterWrites() {
 	m.await("switch --mirror dc1 --check --back", "Ready to switch: no, because .*orders.* was written here")
-	m.old.Mirrors("dc1", m.new.Bootstrap(), []string{".*"})
-	m.old.Up()
+	peer, code := m.try("peer --mirror dc1 --address old.example:9192")
+	require.Zero(m.t, code)
+	m.old.WriteConfig()
+	m.old.EditFile(func(string) string { return peer })
+	m.old.Launch()
 	m.new.ReplaceConfig(m.old.Cluster.Bootstrap(), m.old.Bootstrap())
 	m.new.ReplaceConfig("# way back", m.old.SourceAdmin())
 	m.new.Reload()

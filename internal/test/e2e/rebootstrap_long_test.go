@@ -18,7 +18,7 @@ import (
 // clients are ends for good. Java and librdkafka begin anew from their bootstrap list, which names the other instance,
 // with metadata.recovery.strategy=rebootstrap, which is what today's do by themselves. With "none", and before there was
 // that setting, a client that was connected knows dead addresses only, until that instance is there again: what
-// docs/clients.md says of it.
+// docs/reference/clients.md says of it.
 func TestRebootstrap(t *testing.T) {
 	ctx := withTimeout(t, 6*time.Minute)
 	src, dst := kafka.Source(t), destination(t, 1)
@@ -77,7 +77,7 @@ func TestRebootstrap(t *testing.T) {
 	}
 	for _, r := range readers {
 		if !r.comes {
-			require.Empty(t, r.done, "%s has found another instance: docs/clients.md says that it can't", r.name)
+			require.Empty(t, r.done, "%s has found another instance: docs/reference/clients.md says that it can't", r.name)
 		}
 	}
 	f[0].Launch()

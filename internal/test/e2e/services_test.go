@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -15,7 +16,7 @@ import (
 
 // service has the documented rules of a managed service, in the words of testdata/HostedRules.java.
 type service struct {
-	mirror    string // the name of its example in docs/services.md
+	mirror    string // after "to-" comes the end of its name in docs/how-to/services.md
 	rules     string
 	compacted bool              // it takes compacted mirror topics
 	refuses   map[string]string // the configs of a source topic that it can't take
@@ -49,11 +50,11 @@ func services() []service {
 	}
 }
 
-// asDestination follows the service's example in docs/services.md, from the check to the first write after a failover.
+// asDestination follows the service's example in docs/how-to/services.md, from the check to the first write after a failover.
 func (s service) asDestination(ctx context.Context, t *testing.T, src *testkafka.Cluster) {
-	page, err := os.ReadFile("../../../docs/services.md")
+	page, err := os.ReadFile("../../../docs/how-to/services.md")
 	require.NoError(t, err)
-	example := regexp.MustCompile(`(?s)name: ` + s.mirror + `\n.*?(configs: [^\n]*)`).FindSubmatch(page)
+	example := regexp.MustCompile(`(?im)^\|[^|]*` + strings.TrimPrefix(s.mirror, "to-") + "[^|]*\\| `(configs: [^`]*)`").FindSubmatch(page)
 	require.NotNil(t, example)
 	dst, setRules := hostedDestination(ctx, t)
 	setRules(s.rules)

@@ -153,7 +153,7 @@ func TestApplicationsW5ThroughLostSources(t *testing.T) {
 	s.tallies(ctx)
 }
 
-// restoreFlinkIfTold does what docs/clients.md asks of an operator whose job's last checkpoint is ahead of the mirror.
+// restoreFlinkIfTold does what docs/reference/clients.md asks of an operator whose job's last checkpoint is ahead of the mirror.
 func (s *appsSite) restoreFlinkIfTold(ctx context.Context, report string) {
 	const told = "restore its job from a checkpoint"
 	lost, err := time.Parse("2006-01-02 15:04:05.000 MST", regexp.MustCompile(`[\d-]+ [\d:.]+ UTC`).FindString(report))

@@ -123,7 +123,7 @@ func TestArchive(t *testing.T) {
 	page := shell{dir: root}.run(t, "LC_ALL=C MANWIDTH=100 man --warnings -l lockstep.1.gz")
 	require.NotContains(t, page, "troff:")
 	require.Regexp(t, `\n +--offline\n+ +validate the file`, page)
-	for _, verb := range regexp.MustCompile(`(?m)^## (lockstep .*)`).FindAllStringSubmatch(read(t, root, "docs/cli.md"), -1) {
+	for _, verb := range regexp.MustCompile(`(?m)^## (lockstep .*)`).FindAllStringSubmatch(read(t, root, "docs/reference/cli.md"), -1) {
 		require.Contains(t, page, " "+verb[1]+"\n")
 	}
 	bare(t, root).works(t, read(t, root, "lockstep.yaml"))

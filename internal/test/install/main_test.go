@@ -100,7 +100,7 @@ func eventually(t *testing.T, holds func(*assert.CollectT)) {
 // documented returns the command after it has found it in a page of the manual.
 func documented(t *testing.T, page, command string) string {
 	t.Helper()
-	require.Contains(t, read(t, repository, "docs", page), command)
+	require.Contains(t, read(t, repository, "docs/how-to", page), command)
 	return command
 }
 

@@ -10,7 +10,7 @@ import (
 )
 
 // Allowed returns the differences that a client may find between a front and a plain cluster. They are the list in
-// docs/limits.md, word for word. The comments say where the comparison lets each one pass.
+// docs/reference/limits.md, word for word. The comments say where the comparison lets each one pass.
 func Allowed() []string {
 	return []string{
 		// A view leaves these out. comparison.record ignores epochs, and run.steady checks that they never fall.

@@ -64,7 +64,7 @@ func TestShrinkKeepsOnlyWhatTheFaultNeeds(t *testing.T) {
 }
 
 func TestAllowedDifferencesAreThoseOfTheManual(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/limits.md")
+	page, err := os.ReadFile("../../../docs/reference/limits.md")
 	require.NoError(t, err)
 	_, section, found := strings.Cut(string(page), "## What a client can tell\n")
 	require.True(t, found)

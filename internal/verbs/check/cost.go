@@ -109,7 +109,7 @@ func (k *checker) cost(f cost.Figures) {
 		l.mbs, traffic = 10, "an assumed 10 MB/s (the real traffic is unknown)"
 	}
 	e := f.Estimate(l.mbs, l.partitions)
-	k.add(OK, where, "CPU", "about %s to mirror %s and serve one reader (%s; benchmark on %s, see docs/cost.md)", e.CPU(), traffic, e.Basis, f.Machine)
+	k.add(OK, where, "CPU", "about %s to mirror %s and serve one reader (%s; benchmark on %s, see docs/reference/cost.md)", e.CPU(), traffic, e.Basis, f.Machine)
 	k.add(OK, where, "memory", "about %s at the peak, for %s and default limits; slow clients can add up to %s (limits.proxy_memory)", e.Memory(), plural.Of(l.partitions, "partition"), k.c.Limits.ProxyMemory)
 	k.add(OK, where, "latency", "p99 from source to mirror at that traffic, without network and replication: %s", e.Latency())
 }

@@ -34,7 +34,7 @@ func (k *checker) sameOffsets(ctx context.Context, m *config.Mirror, src, dst *s
 	view, err := dst.ledger(ctx)
 	due, unfilled := fillsDue(view, selected)
 	if len(unfilled) > 0 {
-		k.add(Warn, m.Name, what, "it can't apply to %s that had begun without it, such as %s: mirror such a topic anew, as docs/detach.md says", plural.Of(len(unfilled), "topic"), unfilled[0])
+		k.add(Warn, m.Name, what, "it can't apply to %s that had begun without it, such as %s: mirror such a topic anew, as docs/how-to/detach.md says", plural.Of(len(unfilled), "topic"), unfilled[0])
 	}
 	if err == nil && len(due) == 0 {
 		k.add(OK, m.Name, what, "no partition is left to fill")

@@ -25,7 +25,7 @@ func mirrorOf(topics, groups []string) *config.Mirror {
 
 // The table has each right of the manual's tables, and no other.
 func TestGrantsAreTheManuals(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/security.md")
+	page, err := os.ReadFile("../../../docs/reference/rights.md")
 	require.NoError(t, err)
 	_, tables, _ := strings.Cut(string(page), "\nDestination:\n")
 	tables, _, _ = strings.Cut(tables, "\n## ")

@@ -66,7 +66,7 @@ func Spool() Grant {
 	return prefixed(Topic, "__lockstep_spool", "Create Alter Describe Read Write Delete")
 }
 
-// Destination returns what a mirror's user needs on the destination. A test holds it to the table in docs/security.md.
+// Destination returns what a mirror's user needs on the destination. A test holds it to the table in docs/reference/rights.md.
 func Destination(m *config.Mirror) []Grant {
 	cluster := named(Cluster, "", "Describe DescribeConfigs ClusterAction")
 	if m.ACLs.Enabled {

@@ -54,7 +54,7 @@ func (p *plan) listeners() ([]config.Listener, error) {
 	stride := roundUp(firstBrokerPort+count, 100)
 	if port+stride+firstBrokerPort+count-1 > 65535 {
 		return nil, fmt.Errorf("broker id n gets the port %d+n, so the ids up to %d don't fit twice: give --address a lower port, "+
-			"or use --offline and replace broker_ports with a name for each broker (sni in docs/listeners.md)", port+firstBrokerPort, highest)
+			"or use --offline and replace broker_ports with a name for each broker (sni in docs/how-to/listeners.md)", port+firstBrokerPort, highest)
 	}
 	secure, err := p.listenerTLS(host)
 	if err != nil {
@@ -170,7 +170,7 @@ func (p *plan) listenerNotes(c *config.Config) (notes []string) {
 		notes = append(notes, "The two logins are of different kinds. Clients keep theirs at a switch, so the destination must accept those of the source")
 	}
 	if p.src.Login.TLS.CertFile+p.dst.Login.TLS.CertFile != "" {
-		notes = append(notes, "Clients' certificates end at Lockstep. If the brokers demand one, give the listeners client_identity or broker_certificate (docs/listeners.md)")
+		notes = append(notes, "Clients' certificates end at Lockstep. If the brokers demand one, give the listeners client_identity or broker_certificate (docs/how-to/listeners.md)")
 	}
 	if last := c.Listeners[1].BrokerPorts.Last; last >= firstEphemeral {
 		notes = append(notes, fmt.Sprintf("The ports go up to %d, where an outgoing connection may take one first. Reserve them in net.ipv4.ip_local_reserved_ports", last))

@@ -13,11 +13,11 @@ var lineRE = regexp.MustCompile(`(?m)^line \d+(?:, column \d+)?: `)
 
 // text writes the keys that differ from their defaults, with a comment on those that a reader may wonder about.
 func (p *plan) text(c *config.Config) (string, error) {
-	heading := "# A migration. docs/migration.md has the steps, and docs/config.md every key.\n"
+	heading := "# A migration. docs/migration.md has the steps, and docs/reference/config.md every key.\n"
 	front := "The front, for clients. It shows the old cluster until `lockstep switch`."
 	plain := "This one always shows the new cluster, so that you can look at the copy."
 	if p.Standby {
-		heading = "# Disaster recovery. Run this at the standby site. docs/standby.md has the steps, and docs/config.md every key.\n"
+		heading = "# Disaster recovery. Run this at the standby site. docs/standby.md has the steps, and docs/reference/config.md every key.\n"
 		front = "The front, for clients. It shows the primary until `lockstep switch`."
 		plain = "This one always shows the standby. The peer for the way back reads here."
 	}
@@ -32,7 +32,7 @@ func (p *plan) text(c *config.Config) (string, error) {
 		"mirrors[0].acls":              "Clients need their rights on both clusters, so the source's ACLs are copied.",
 		"mirrors[0].same_offsets":      "So that clients can leave Lockstep in the end. It delays the first copy; `lockstep check` says how long.",
 		"admin":                        "The status page, the metrics and the commands.",
-		"instance":                     "Each further Lockstep needs another id (docs/instances.md).",
+		"instance":                     "Each further Lockstep needs another id (docs/how-to/instances.md).",
 	}
 	if p.CertFile == "" {
 		comments["listeners[0].tls"] = "This certificate is self-signed and lasts two years. Clients must trust it."

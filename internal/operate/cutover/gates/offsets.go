@@ -25,7 +25,7 @@ func SameOffsets(view *ledger.View, mirror string) cutover.Gate {
 			tight = append(tight, p.Topic)
 		}
 	}
-	const anew = "mirror it anew, as docs/detach.md says"
+	const anew = "mirror it anew, as docs/how-to/detach.md says"
 	var f findings
 	if len(filling) > 0 {
 		f.no(some("topic", filling)+" is still being filled", "wait; `lockstep status` shows the progress")

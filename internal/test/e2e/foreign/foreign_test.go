@@ -151,9 +151,9 @@ func run(ctx context.Context, t *testing.T, j *job) {
 	}
 }
 
-// The table of docs/clients.md is the list of clients, and its versions are those that are pinned.
+// The table of docs/reference/clients.md is the list of clients, and its versions are those that are pinned.
 func TestClientsPage(t *testing.T) {
-	page, err := os.ReadFile("../../../../docs/clients.md")
+	page, err := os.ReadFile("../../../../docs/reference/clients.md")
 	require.NoError(t, err)
 	for _, c := range foreign.Clients() {
 		row := "| " + c.Library + " |"

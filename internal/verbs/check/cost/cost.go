@@ -1,5 +1,5 @@
 // Package cost estimates what one instance needs for a given load. Its figures come from the newest benchmarks:
-// `make bench-docs` writes figures.json. docs/cost.md explains the arithmetic.
+// `make bench-docs` writes figures.json. docs/reference/cost.md explains the arithmetic.
 package cost
 
 import (

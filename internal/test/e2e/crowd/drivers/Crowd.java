@@ -142,7 +142,7 @@ public class Crowd extends Thread {
             config.put("group.instance.id", name);
         }
         try (var consumer = new KafkaConsumer<>(config, new StringDeserializer(), new StringDeserializer())) {
-            // Without a listener, the new protocol's client can take the partitions away in the middle of poll (docs/front.md).
+            // Without a listener, the new protocol's client can take the partitions away in the middle of poll (docs/reference/clients.md).
             consumer.subscribe(List.of(topic), new ConsumerRebalanceListener() {
                 public void onPartitionsAssigned(Collection<TopicPartition> partitions) {}
 
