@@ -118,10 +118,10 @@ func printFullStatus(cmd *cobra.Command, c *admin.Client, o *monitor.Overview, a
 	addMirrors(a, got.Mirrors)
 	addTopics(a, got.Topics, 0, false)
 	// The table lacks lags and what only other instances see, so an empty one alone doesn't mean that all is well.
-	elsewhere := len(got.Topics) == 0 && slices.ContainsFunc(o.Verdict.Troubles, func(t verdict.Trouble) bool { return t.Blocks }) ||
-		slices.ContainsFunc(o.Verdict.Troubles, func(t verdict.Trouble) bool {
-			return t.Kind == verdict.KindSource || t.Kind == verdict.KindSourceGone || t.Kind == verdict.KindDestination
-		})
+	elsewhere := slices.ContainsFunc(o.Verdict.Troubles, func(t verdict.Trouble) bool {
+		return t.Blocks && len(got.Topics) == 0 ||
+			slices.Contains([]string{verdict.KindBehind, verdict.KindSource, verdict.KindSourceGone, verdict.KindDestination}, t.Kind)
+	})
 	if len(got.Partitions) > 0 {
 		addPartitions(a, got.Partitions, true)
 	} else if !elsewhere || partitions == 0 {
