@@ -18,7 +18,7 @@ export GOFLAGS := $(filter-out -trimpath,$(shell go env GOFLAGS)) -trimpath
 
 include internal/test/tiers.mk
 
-.PHONY: help build packages release manifests demo demo-picture test test-unit test-area test-stories test-upgrade test-long area-packages $(NAMED_PARTS:%=long-%) long-rest long-histories long-fuzz long-install test-install histories test-foreign fuzz bench bench-full bench-growth bench-proxy bench-switch bench-docs bench-micro bench-gate model haproxy fmt fmt-check lint docs docs-check api-check check tools clean
+.PHONY: help build packages release manifests demo demo-picture test test-unit test-area test-stories test-upgrade test-long area-packages $(NAMED_PARTS:%=long-%) long-rest long-histories long-fuzz long-install test-install histories test-foreign fuzz bench bench-full bench-growth bench-proxy bench-switch bench-docs bench-micro bench-gate haproxy fmt fmt-check lint docs docs-check api-check check tools clean
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -163,9 +163,6 @@ haproxy:
 bench-docs: ## Write docs/internals/benchmarks.md, its charts, and the cost in the reference and in lockstep check, from bench/results
 	go run ./bench -only-docs -docs docs/internals
 	go run ./bench/costgen
-
-model: ## Write docs/internals/scaling.md and its charts from bench/model/measured.json; MEASURE=1 measures anew first (10 minutes)
-	go run ./bench/model $(if $(MEASURE),-measure)
 
 bench-micro: ## Go benchmarks of the hot paths
 	go test -run '^$$' -bench . -benchmem ./protocol/... ./epoch/...
