@@ -77,7 +77,7 @@ func (d *Dialer) Dial(ctx context.Context, addr string) (*Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", addr, err)
 	}
-	v := int16(3)
+	v := int16(3) // not the newest version, because a broker that lacks it would be asked twice
 	err = c.apiVersions(ctx, v)
 	if errors.Is(err, ErrClosed) && ctx.Err() == nil {
 		// Some brokers close the connection on a version they don't know.

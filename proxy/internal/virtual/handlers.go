@@ -263,7 +263,8 @@ func physicalEpoch(p *ledger.Partition, shown int32) (pe int32, ok bool) {
 }
 
 // fencedBy returns the leader epoch to send in a request that can't recover from a wrong refusal. It returns -1 for the
-// chain's newest epoch, which clients see even while the broker's own is still lower (see shownEpoch).
+// chain's newest epoch, which clients see even while the broker's own is still lower (see shownEpoch). Metadata and
+// fencing must move together, or franz-go stalls.
 func fencedBy(p *ledger.Partition, shown int32) int32 {
 	pe, ok := physicalEpoch(p, shown)
 	if !ok || shown == p.Log.Chain.Newest() {
