@@ -271,6 +271,9 @@ func (a *arrival) compare(ctx context.Context) error {
 		there, was := last.of[k], a.still.of[k]
 		switch {
 		case there == nil: // the source has deleted the topic
+		case a.force && left.Offset < there.log && strings.HasPrefix(left.Why, wasFailed):
+			a.goWithout(k)
+			continue
 		case was == nil || left.Offset < min(was.log, there.log) || left.Offset > there.log:
 			why := "`lockstep describe --topic " + p.Topic + "` shows its state"
 			if was == nil || was.epoch != there.epoch {
