@@ -61,7 +61,6 @@ func TestFrameLimitBelowFetchSize(t *testing.T) {
 // Partitions that break their source broker's connection whenever they are
 // asked for are found; the others go on, and they too once it is over.
 func TestIsolatesBreakingPartitions(t *testing.T) {
-	t.Parallel()
 	const parts = 20
 	bad := map[int32]bool{3: true, 17: true}
 	r := newRig(t, parts)

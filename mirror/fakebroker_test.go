@@ -106,7 +106,8 @@ type fakeBroker struct {
 	listed func(*kmsg.ListOffsetsRequest)       // called without mu, when the answer is made and not sent yet
 	// asked is called, without mu, when an OffsetForLeaderEpoch is answered and the
 	// answer is not sent yet.
-	asked atomic.Pointer[func()]
+	asked  atomic.Pointer[func()]
+	stable atomic.Pointer[func()] // runs after an answer about the last stable offset is made
 	// onProduce may answer for a partition itself: code -1 closes the
 	// connection instead of answering. It is called with mu held, before the
 	// append; appended says what it did itself.
@@ -283,6 +284,9 @@ func (b *fakeBroker) handle(req kmsg.Request) (kmsg.Response, error) {
 		resp := b.listOffsets(r)
 		if b.listed != nil {
 			b.listed(r)
+		}
+		if f := b.stable.Load(); f != nil && r.IsolationLevel == 1 {
+			(*f)()
 		}
 		return resp, nil
 	case *kmsg.OffsetForLeaderEpochRequest:

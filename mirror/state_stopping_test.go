@@ -261,23 +261,35 @@ func TestF2EpochsNeverReused(t *testing.T) {
 	_ = a
 }
 
-// F6: the physical epoch changes between the re-read and STOPPED, and with it a
-// tail is lost: again from the start.
+// F6: the physical epoch changes between the re-read and STOPPED, and with it a tail is lost. The stop begins again if
+// its last look finds that. After that look, the check of the stopped log does (H4).
 func TestF6EpochChangesWhileStopping(t *testing.T) {
-	a, b := examples(t)
-	_ = a
-	lose := sync.OnceFunc(func() { // after the log was read
-		b.phys.with("t", 0, func(l *fakeLog) { l.truncate(1); l.epoch++ })
-	})
-	b.phys.asked.Store(&lose)
-	b.want(epoch.StateStopped)
-	eventually(t, "metadata", func() bool { b.meta(); return b.rec().State == epoch.StateStopped })
-	r := b.rec()
-	require.Equal(t, int64(1), r.Pairs[0].LMO, "only what is there")
-	require.Equal(t, int32(0), r.Pairs[0].LME)
-	b.write(1)
-	require.Equal(t, fmt.Sprintf("0(0) 1(%d)", b.shownEpoch()), b.dump())
-	require.NoError(t, r.Log.Validate())
+	for _, when := range []string{"before the last look", "after it"} {
+		t.Run(when, func(t *testing.T) {
+			_, b := examples(t)
+			lose := sync.OnceFunc(func() { b.phys.with("t", 0, func(l *fakeLog) { l.truncate(1); l.epoch++ }) })
+			late := when == "after it"
+			if late {
+				b.phys.asked.Store(&lose)
+			} else {
+				b.phys.stable.Store(&lose)
+			}
+			b.want(epoch.StateStopped)
+			eventually(t, "metadata", func() bool {
+				b.meta()
+				r := b.rec()
+				return r.State == epoch.StateStopped && (!late || r.Log.Open().VStart < 2)
+			})
+			r := b.rec()
+			if !late { // a repair leaves the pair, and a failback finds the loss by its epochs
+				require.Equal(t, int64(1), r.Pairs[0].LMO, "only what is there")
+				require.Equal(t, int32(0), r.Pairs[0].LME)
+			}
+			b.write(1)
+			require.Equal(t, fmt.Sprintf("0(0) 1(%d)", b.shownEpoch()), b.dump())
+			require.NoError(t, r.Log.Validate())
+		})
+	}
 }
 
 // A write in flight that lands after the stop is dead.

@@ -84,7 +84,6 @@ func TestT1UnansweredWriteStays(t *testing.T) {
 
 // T3, R4: far more is committed behind an open transaction than fits into memory.
 func TestT3BehindAnOpenTransaction(t *testing.T) {
-	t.Parallel()
 	for _, then := range []string{"stop", "commit", "commit, spool lost", "commit, no spool"} {
 		t.Run(then, func(t *testing.T) {
 			a, b, spool := txnSites(t)

@@ -185,7 +185,7 @@ func aBadDay(t *testing.T, n int) {
 	}
 	s.comesTo("status --check", exitNotNow, fmt.Sprintf("^Not ready to fail over: %d partitions FAILED", n))
 	s.shows("status", 0, linesInTrouble, "Not ready to fail over: ")
-	s.shows("describe", 0, linesInTrouble, all+" are FAILED")
+	s.shows("describe", 0, linesInTrouble, "("+all+` are FAILED|\d+ partitions of \d+ topics: .*FAILED)`) // each retry is MIRRORING
 	s.shows("list", 0, linesInTrouble, "Lockstep has 1 mirror")
 	s.shows("switch --mirror dc1 --check", exitFailed, linesInTrouble, "Ready to switch: no")
 

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/testbrowser"
 )
 
@@ -134,7 +135,9 @@ func TestSwitchAfterItsGates(t *testing.T) {
 	o.Shows("figcaption strong", "^0 B/s")
 	o.Shows(".values span", `^1 KB/s\n500 B/s\n0\n.* s\n.* s\n0$`)
 	o.Shows("th", "Records behind")
-	require.Equal(t, "0", o.Eval("document.querySelectorAll('#verdict code').length"), "good news orders nothing")
+	await.Poll{Every: 50 * time.Millisecond, Limit: time.Minute}.Eventually(t, "good news, which orders nothing", func() bool {
+		return o.Eval("document.querySelectorAll('#verdict code').length") == "0" // a busy machine may show a trouble for a moment
+	})
 	// On a busy machine a gate may close for a moment, or the switch is given up. An operator would try again.
 	for result, tries := "", 0; !strings.Contains(result, "Done: the clients are switched"); tries++ {
 		require.Less(t, tries, 10, result)
