@@ -188,7 +188,15 @@ func addPartitions(a *answer, ps []control.Partition, named bool) {
 	}
 	var remarks alike
 	for _, p := range ps {
-		remarks.add(nameOf(p), notes(p))
+		if len(ps) == 1 {
+			remarks.add(nameOf(p), notes(p))
+			continue
+		}
+		// Partitions with one cause share an entry, so it leaves out what differs only by count or topic.
+		if p.Retries = 0; p.Error != "" {
+			p.Cut = nil
+		}
+		remarks.add(nameOf(p), strings.Replace(notes(p), "`lockstep diverged --topic "+p.Topic+"`", "`lockstep diverged list`", 1))
 	}
 	if !named && !a.wide {
 		rank := func(p control.Partition) int64 {

@@ -42,7 +42,7 @@ func onScreen(t *testing.T, width int, args ...string) (out string, code int) {
 
 var (
 	// loneCommand matches a line that has nothing but a command, which may be of any length.
-	loneCommand = regexp.MustCompile("^ *(\\$ .*|`[^`]*`\\S*)$")
+	loneCommand = regexp.MustCompile("^ *(\\$ .*|\\(?`[^`]*`\\S*)$")
 	// privateWords are for Lockstep's code, and mean nothing to an operator.
 	privateWords = regexp.MustCompile(`(?i)\b(spans?|generations?|shadows?|pairs?|LM[EO]|stamp(s|ed)?|bump|gates?|context deadline|lockstep (stop|start))\b`)
 )
