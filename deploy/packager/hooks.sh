@@ -56,6 +56,7 @@ removing() {
 purged() {
 	systemd daemon-reload
 	rm -f /var/log/lockstep.log /var/lib/systemd/timers/stamp-lockstep-drill.timer
+	rm -rf /var/lib/lockstep /var/lib/private/lockstep # the StateDirectory of lockstep.service
 	if [ -d /etc/lockstep ] && ! rmdir /etc/lockstep 2>/dev/null; then
 		echo "/etc/lockstep still holds files of yours, so it stays, and so does the user lockstep."
 	elif grep -q '^lockstep:.*:/nonexistent:' /etc/passwd; then
