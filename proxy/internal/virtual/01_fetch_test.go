@@ -498,6 +498,11 @@ func TestM22StrangeTopicID(t *testing.T) {
 	p := only(t, b.fetch(proxytest.FetchOne(13, "", again, 0, 1000)))
 	require.Equal(t, retryLater, p.ErrorCode)
 	require.Empty(t, p.RecordBatches)
+	byName := proxytest.FetchOne(12, "m", [16]byte{}, 0, 1000)
+	require.Equal(t, retryLater, only(t, b.fetch(byName)).ErrorCode, "its name is the new topic's too")
+	require.Equal(t, retryLater, offsetsOf(b, 7, protocol.TimestampEarliest).ErrorCode)
+	b.h.shownEpoch("m", known, 0, 5)
+	require.Zero(t, only(t, b.fetch(byName)).ErrorCode, "one lagging answer closes no topic for good")
 	// An id that nobody knows is the broker's business.
 	require.True(t, b.run(proxytest.FetchOne(13, "", [16]byte{15: 9}, 0, 1000)).forwarded)
 }

@@ -15,9 +15,12 @@ func (h *Handlers) shownEpoch(topic string, id [16]byte, partition, pe int32) in
 	if p == nil || p.Err != nil || p.Log == nil {
 		return pe
 	}
-	// A later topic of that name must not begin with a raised epoch, because clients ignore one that falls.
-	if _, alias := h.aliased(id); id != [16]byte{} && !p.Record.TopicID.IsZero() && id != [16]byte(p.Record.TopicID) && !alias {
-		return pe
+	if id != [16]byte{} && !p.Record.TopicID.IsZero() {
+		if _, alias := h.aliased(id); id != [16]byte(p.Record.TopicID) && !alias {
+			h.replaced.Store(name, p.Record.TopicID)
+			return pe // a later topic of that name must not begin with a raised epoch, because clients ignore one that falls
+		}
+		h.replaced.Delete(name) // the other id came from a broker that was lagging
 	}
 	return max(p.Log.Shown(pe), p.Log.Chain.Newest())
 }

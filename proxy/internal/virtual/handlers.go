@@ -41,6 +41,9 @@ type Handlers struct {
 	// strangers holds the ids of topics that have a mirror topic's name but another id, as after somebody recreated the
 	// topic (M22). Without it, a Fetch by such an id would pass as one for an ordinary topic.
 	strangers sync.Map // [16]byte → topic name
+	// replaced holds the topics for which the newest Metadata had such an id. A request by name can't tell the two topics
+	// apart, and would read the new log by the old one's offsets until the ledger has followed.
+	replaced sync.Map // topic name → the ledger.ID that its records had then
 }
 
 // Counters feed the metrics. They run on event loops, and any of them may be nil.
@@ -196,7 +199,7 @@ func (h *Handlers) mirrorTopic(name string, id [16]byte) (string, bool) {
 }
 
 // snapshot returns the ledger entry of a mirror partition. It returns nil if the view is stale and might miss a cut
-// (H10), if the snapshot is not usable, or if id belongs to another topic.
+// (H10), if the snapshot is not usable, or if the id or the name belongs to another topic.
 func (h *Handlers) snapshot(k partkey.Key, id [16]byte) *ledger.Partition {
 	if !h.view.Fresh() {
 		return nil
@@ -207,6 +210,11 @@ func (h *Handlers) snapshot(k partkey.Key, id [16]byte) *ledger.Partition {
 	}
 	if id != [16]byte{} && !p.Record.TopicID.IsZero() && id != [16]byte(p.Record.TopicID) {
 		if name, _ := h.aliased(id); name != k.Topic {
+			return nil
+		}
+	}
+	if id == [16]byte{} {
+		if was, ok := h.replaced.Load(k.Topic); ok && was == p.Record.TopicID {
 			return nil
 		}
 	}
