@@ -55,6 +55,11 @@ func (f *fetch) hole(p *fetchPart, c *cursor, raw protocol.FetchPartition, out p
 		return -1
 	}
 	if s.Kind == epoch.Mirrored {
+		// Under a later leader, records below the span may have been lost and written again in a generation that this
+		// view lacks. The broker has checked the client's leader epoch, so that rules it out.
+		if pe, _ := physicalEpoch(p.log, p.currentEpoch); pe != s.PEpoch || p.unfenced {
+			return -1
+		}
 		if end := endBelow(p.log, raw.HighWatermark); p.offset < s.VStart && end.ok && end.v == s.VStart && p.log.Record.Shadow == nil {
 			return s.VStart
 		}

@@ -110,7 +110,9 @@ func TestH11HoleAfterAFailback(t *testing.T) {
 	aligned.Gen, aligned.Under, aligned.V, aligned.Position, aligned.P = h.Gen(), h.Gen(), 15, 15, h.Part.End()
 	b.View.Partition("m", 0).Checkpoint = aligned
 	require.EqualValues(t, 15, offsetsOf(b, 7, protocol.TimestampLatest).Offset)
-	p := only(t, b.fetch(proxytest.FetchOne(12, "m", [16]byte{}, 12, 1000)))
+	q := proxytest.FetchOne(12, "m", [16]byte{}, 12, 1000)
+	q.Topics[0].Partitions[0].CurrentLeaderEpoch = b.h.shownEpoch("m", [16]byte{}, 0, h.Part.Epoch)
+	p := only(t, b.fetch(q))
 	x, _, err := protocol.NextBatch(p.RecordBatches)
 	require.NoError(t, err)
 	require.Equal(t, []int64{12, 15, 0, 15}, []int64{x.BaseOffset(), x.NextOffset(), int64(x.NumRecords()), p.HighWatermark})
@@ -119,6 +121,27 @@ func TestH11HoleAfterAFailback(t *testing.T) {
 	h.Show(b.Destination)
 	_, next := readBatches(t, only(t, b.fetch(proxytest.FetchOne(12, "m", [16]byte{}, 15, 1000))).RecordBatches)
 	require.EqualValues(t, 17, next)
+}
+
+// A view that lags takes records for dead that were lost and mirrored again. Their offsets are no hole.
+func TestH11NoHoleWhereRecordsWereMirroredAgain(t *testing.T) {
+	for _, withEpoch := range []bool{true, false} {
+		b := newBench(t)
+		h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
+		h.Append(1, 0)
+		h.Foreign(1)
+		h.LoseAndMirrorAgain(1)
+		b.Mirror("m", 0, h.Log).Checkpoint = h.Checkpoint()
+		h.Append(1, 0)
+		h.LoseAndMirrorAgain(2)
+		for range 3 {
+			q := proxytest.FetchOne(12, "m", [16]byte{}, 0, 1000)
+			if withEpoch {
+				q.Topics[0].Partitions[0].CurrentLeaderEpoch = b.h.shownEpoch("m", [16]byte{}, 0, h.Part.Epoch)
+			}
+			require.Empty(t, only(t, b.fetch(q)).RecordBatches)
+		}
+	}
 }
 
 // H11, TX-07: the source's log ended in a marker and aborted records, and was
