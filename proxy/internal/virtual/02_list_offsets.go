@@ -125,7 +125,7 @@ func (f *listOffsets) prepare(done func()) {
 		l.check, l.reader = nativeCheck{key: l.key, log: l.log}, &reader{h: f.h, x: f.x, key: l.key, spent: &f.spent, isolation: l.isolation}
 		_, untrimmed := f.untrimmedStart(l, raw.Offset)
 		switch s := nativeSpan(l.log.Log); {
-		case l.timestamp == protocol.TimestampEarliest && untrimmed:
+		case untrimmed:
 			l.fromLedger = true
 		case l.timestamp != protocol.TimestampLatest:
 			checks, readers = append(checks, &l.check), append(readers, l.reader)
@@ -271,9 +271,12 @@ func (f *listOffsets) earliest(l *offsetLookup, r *reader, physical int64, next 
 	})
 }
 
-// untrimmedStart returns the log's start if the ledger alone tells it and its epoch. Some clients ask for each
-// partition's start in a request of its own.
+// untrimmedStart returns the log's start if that is asked for, and the ledger alone tells it and its epoch. Some clients
+// ask for each partition's start in a request of its own.
 func (f *listOffsets) untrimmedStart(l *offsetLookup, physical int64) (v int64, ok bool) {
+	if l.timestamp != protocol.TimestampEarliest {
+		return 0, false
+	}
 	first, s := l.log.Log.Spans[0], nativeSpan(l.log.Log)
 	v, _ = f.h.startKnown(l.key, l.log, physical)
 	return v, physical <= first.PStart && (s == nil || v < s.VStart)
