@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
@@ -172,15 +173,7 @@ func (p *Partition) run(ctx context.Context) {
 }
 
 // rest waits for d or until ctx ends. A wake-up, such as for a new leader, ends the wait early.
-func (p *Partition) rest(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-p.wake:
-	case <-ctx.Done():
-	}
-}
+func (p *Partition) rest(ctx context.Context, d time.Duration) { backoff.SleepOrWake(ctx, d, p.wake) }
 
 // begin enters the state that the ledger names. It returns false if the partition has no usable record.
 func (p *Partition) begin() bool {

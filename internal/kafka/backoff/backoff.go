@@ -8,11 +8,15 @@ import (
 )
 
 // Sleep waits for d, or until ctx ends. It reports whether ctx is still alive.
-func Sleep(ctx context.Context, d time.Duration) bool {
+func Sleep(ctx context.Context, d time.Duration) bool { return SleepOrWake(ctx, d, nil) }
+
+// SleepOrWake is Sleep, which a value from wake ends early.
+func SleepOrWake(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
 	case <-t.C:
+	case <-wake:
 	case <-ctx.Done():
 	}
 	return ctx.Err() == nil

@@ -59,11 +59,11 @@ func (f *fetcher) run(ctx context.Context) {
 		}
 		asked, kind, wait, again := f.collect(turn, conn, &iso)
 		if len(asked) == 0 {
-			f.sleep(ctx, again)
+			backoff.SleepOrWake(ctx, again, f.wake)
 			continue
 		}
 		if asked, wait = f.pace.admit(asked, wait, f.maxBytes(), time.Now()); len(asked) == 0 {
-			f.sleep(ctx, wait)
+			backoff.SleepOrWake(ctx, wait, f.wake)
 			continue
 		}
 		if kind == fetchAll && !f.pace.forBacklog() {
@@ -102,7 +102,7 @@ func (f *fetcher) run(ctx context.Context) {
 		if last >= 0 || time.Since(sent) >= wait {
 			idle = 0
 		} else if idle++; idle > hasty { // the broker doesn't wait for records, so the loop would spin
-			f.sleep(ctx, min(wait, fault.PauseMin))
+			backoff.SleepOrWake(ctx, min(wait, fault.PauseMin), f.wake)
 		}
 	}
 }
@@ -164,17 +164,6 @@ func (f *fetcher) broken(ctx context.Context, err error, try int, concerned []*P
 	}
 	f.ws.RefreshSource()
 	backoff.Sleep(ctx, d)
-}
-
-// sleep waits for a change, or until a partition's back-off is over.
-func (f *fetcher) sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-f.wake:
-	case <-t.C:
-	case <-ctx.Done():
-	}
 }
 
 // asked is one partition's part of a request.

@@ -73,7 +73,7 @@ func (w *writer) run(ctx context.Context) {
 		}
 		list = w.collect(list[:0], turn)
 		if len(list) == 0 {
-			w.sleep(ctx)
+			backoff.SleepOrWake(ctx, time.Second, w.wake) // refused produces are tried again
 			continue
 		}
 		if conn != nil && time.Since(used) > idleLimit {
@@ -100,16 +100,6 @@ func (w *writer) run(ctx context.Context) {
 		if err != nil && ctx.Err() == nil {
 			backoff.Sleep(ctx, fault.Pause(try-1, fault.PauseMin, fault.PauseMax))
 		}
-	}
-}
-
-func (w *writer) sleep(ctx context.Context) {
-	t := time.NewTimer(time.Second) // refused produces are tried again
-	defer t.Stop()
-	select {
-	case <-w.wake:
-	case <-t.C:
-	case <-ctx.Done():
 	}
 }
 
@@ -194,11 +184,9 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []sent) err
 		return err
 	}
 	defer buf.Release()
-	resp := kmsg.NewPtrProduceResponse()
-	resp.Version = v
-	if err := resp.ReadFrom(buf.Bytes()); err != nil {
-		conn.Close()
-		return fmt.Errorf("%w: Produce v%d: %w", kconn.ErrNonsense, v, err)
+	resp, err := produce.Decode(conn, v, buf.Bytes())
+	if err != nil {
+		return err
 	}
 	w.ws.DestQuota.Note(resp.ThrottleMillis)
 	due, left := answers(list, v, resp)

@@ -40,6 +40,17 @@ func One(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string, p int
 	return x.Base, x.Err
 }
 
+// Decode reads the answer to a Produce. It closes a connection whose answer makes no sense.
+func Decode(c *kconn.Conn, version int16, body []byte) (*kmsg.ProduceResponse, error) {
+	resp := kmsg.NewPtrProduceResponse()
+	resp.Version = version
+	if err := resp.ReadFrom(body); err != nil {
+		c.Close()
+		return nil, fmt.Errorf("%w: Produce v%d: %w", kconn.ErrNonsense, version, err)
+	}
+	return resp, nil
+}
+
 // Each is One for different partitions in one request. It returns the request's error, and stores each
 // partition's outcome in its element.
 func Each(ctx context.Context, c *kconn.Conn, timeout time.Duration, all ...*Append) error {
@@ -63,11 +74,9 @@ func Each(ctx context.Context, c *kconn.Conn, timeout time.Duration, all ...*App
 		return err
 	}
 	defer buf.Release()
-	resp := kmsg.NewPtrProduceResponse()
-	resp.Version = v
-	if err := resp.ReadFrom(buf.Bytes()); err != nil {
-		c.Close()
-		return fmt.Errorf("%w: Produce v%d: %w", kconn.ErrNonsense, v, err)
+	resp, err := Decode(c, v, buf.Bytes())
+	if err != nil {
+		return err
 	}
 	for _, t := range resp.Topics {
 		for _, a := range t.Partitions {
