@@ -125,7 +125,12 @@ func Libs(ctx context.Context, version string) (string, error) {
 		return "", fmt.Errorf("testkafka: Kafka version %q: want three numbers, as 4.3.1", version)
 	}
 	file, props := jarSource(version)
-	dir, err := Once(ctx, "kafka-"+version, string(file), func(ctx context.Context, dir string) error {
+	return MavenJars(ctx, "kafka-"+version, file, props...)
+}
+
+// MavenJars fetches the dependencies of a pom into a folder of the cache, and returns their class path.
+func MavenJars(ctx context.Context, folder string, file []byte, props ...string) (string, error) {
+	dir, err := Once(ctx, folder, string(file), func(ctx context.Context, dir string) error {
 		if err := os.WriteFile(filepath.Join(dir, "pom.xml"), file, 0o644); err != nil {
 			return err
 		}

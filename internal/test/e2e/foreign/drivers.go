@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"sort"
 	"strings"
 
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
@@ -220,22 +219,7 @@ func java(ctx context.Context, version, tmp string, today bool) ([]string, error
 
 // mavenJars fetches the dependencies of an embedded pom into a folder of the cache, and returns their class path.
 func mavenJars(ctx context.Context, folder, pom string, properties ...string) (string, error) {
-	libs, err := testkafka.Once(ctx, folder, text(pom), func(ctx context.Context, dir string) error {
-		if err := put(dir, pom); err != nil {
-			return err
-		}
-		args := []string{"-q", "-B", "-f", filepath.Base(pom), "dependency:copy-dependencies", "-DincludeScope=runtime", "-DoutputDirectory=" + filepath.Join(dir, "libs")}
-		return testkafka.Run(ctx, dir, "mvn", append(args, properties...)...)
-	})
-	if err != nil {
-		return "", err
-	}
-	jars, err := filepath.Glob(filepath.Join(libs, "libs", "*.jar"))
-	if err != nil || len(jars) == 0 {
-		return "", fmt.Errorf("foreign: no jars in %s: delete that folder", libs)
-	}
-	sort.Strings(jars)
-	return strings.Join(jars, string(os.PathListSeparator)), nil
+	return testkafka.MavenJars(ctx, folder, []byte(text(pom)), properties...)
 }
 
 // smallJVM returns the command of a JVM without the brokers' jars. Its class path must follow.
