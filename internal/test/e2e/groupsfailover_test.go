@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
+	"github.com/lockstep-kafka/lockstep/internal/test/relay"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
@@ -26,7 +27,7 @@ type groupSite struct {
 	t           *testing.T
 	ctx         context.Context
 	setup       e2e.Setup
-	relay       *e2e.Relay
+	relay       *relay.Broker
 	writer      *kgo.Client
 	there, here *kadm.Client
 }
@@ -42,7 +43,7 @@ func newGroupSite(t *testing.T, heap string) *groupSite {
 	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Heap: heap})
 	writer := groupClient(t, src.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	return &groupSite{
-		t: t, ctx: withTimeout(t, 10*time.Minute), relay: e2e.StartRelay(t, ports.Addr(1), ports.Addr(0)), writer: writer,
+		t: t, ctx: withTimeout(t, 10*time.Minute), relay: relay.ToBroker(t, ports.Addr(1), ports.Addr(0)), writer: writer,
 		setup: e2e.Setup{Source: src, Destination: dst, SourceBootstrap: ports.Addr(1)},
 		there: kadm.NewClient(writer), here: kadm.NewClient(groupClient(t, dst.Bootstrap())),
 	}

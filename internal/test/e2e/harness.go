@@ -61,7 +61,7 @@ func (b *Binary) Remove() {
 // Setup is what one Lockstep runs with.
 type Setup struct {
 	Source, Destination *testkafka.Cluster
-	// SourceBootstrap and DestinationBootstrap, if given, are where Lockstep reaches them: through a Relay.
+	// SourceBootstrap and DestinationBootstrap, if given, are where Lockstep reaches them: through a relay.
 	SourceBootstrap, DestinationBootstrap string
 	// Include are the topic expressions of the one mirror, "dc1".
 	Include []string

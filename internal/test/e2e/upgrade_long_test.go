@@ -22,6 +22,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
+	"github.com/lockstep-kafka/lockstep/internal/test/relay"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
@@ -61,7 +62,7 @@ func TestUpgradeInMidStep(t *testing.T) {
 	t.Cleanup(ports.Release)
 	src := testkafka.Start(t, testkafka.Options{Name: "source", Props: props})
 	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Props: props, Listeners: []testkafka.Listener{{Name: "RELAY", Listen: ports.Addr(0), Advertised: ports.Addr(1)}}})
-	relay := e2e.StartRelay(t, ports.Addr(1), ports.Addr(0))
+	way := relay.ToBroker(t, ports.Addr(1), ports.Addr(0))
 	topics := map[string]string{aligning: "delete", shadow: "compact", grouped: "delete"}
 	for topic, policy := range topics {
 		require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, map[string]string{"cleanup.policy": policy, "retention.ms": "-1"}))
@@ -96,7 +97,7 @@ func TestUpgradeInMidStep(t *testing.T) {
 		stop(ctx, t, l, topic)
 		putKeyed(ctx, t, l.Bootstrap(), topic, 5, "to be cut")
 	}
-	relay.OnRequest(func(key int16, frame []byte) bool {
+	way.OnRequest(func(key int16, frame []byte) bool {
 		return key != int16(kmsg.Produce) || !bytes.Contains(frame, []byte("compact-record-"))
 	})
 	l.Verb(ctx, nil, "start", "--topic", shadow, "--no-wait")
@@ -124,7 +125,7 @@ func TestUpgradeInMidStep(t *testing.T) {
 	}
 	require.NotNil(t, upgradeRecord(ctx, t, dst, shadow).Shadow)
 	require.Equal(t, epoch.StateLogAlignment, upgradeRecord(ctx, t, dst, aligning).State)
-	relay.OnRequest(nil)
+	way.OnRequest(nil)
 	release()
 	physical[shadow] += 5 // the rebuild
 	for topic := range topics {

@@ -12,19 +12,20 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
+	"github.com/lockstep-kafka/lockstep/internal/test/relay"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
 // relayed is a cluster of one broker behind a relay.
-func relayed(t *testing.T, name string) (*testkafka.Cluster, *e2e.Relay, string) {
+func relayed(t *testing.T, name string) (*testkafka.Cluster, *relay.Broker, string) {
 	t.Helper()
 	ports, err := testkafka.ReservePorts(2)
 	require.NoError(t, err)
 	t.Cleanup(ports.Release)
 	c := testkafka.Start(t, testkafka.Options{Name: name, Listeners: []testkafka.Listener{{Name: "RELAY", Listen: ports.Addr(0), Advertised: ports.Addr(1)}}})
-	return c, e2e.StartRelay(t, ports.Addr(1), ports.Addr(0)), ports.Addr(1)
+	return c, relay.ToBroker(t, ports.Addr(1), ports.Addr(0)), ports.Addr(1)
 }
 
 // saved copies partition 0 of topics as they are now; the result puts them back, with the broker killed and started: a
@@ -53,8 +54,8 @@ func saved(ctx context.Context, t *testing.T, c *testkafka.Cluster, topics ...st
 // changes by itself, with the same results, also for a partition that was empty when it was fetched first.
 func TestSourceChangesItsVersion(t *testing.T) {
 	ctx := withTimeout(t, 6*time.Minute)
-	src, relay, addr := relayed(t, "source")
-	relay.MaxFetch(11)
+	src, way, addr := relayed(t, "source")
+	way.MaxFetch(11)
 	dst := destination(t, 1)
 	const topic, empty = "versions", "versions-empty"
 	for _, x := range []string{topic, empty} {
@@ -86,11 +87,11 @@ func TestSourceChangesItsVersion(t *testing.T) {
 	restore()
 	put(ctx, t, src.Bootstrap(), topic, 5, "c")
 	same(6, topic)
-	for v := range relay.Fetches() {
+	for v := range way.Fetches() {
 		require.EqualValues(t, 11, v)
 	}
 
-	relay.MaxFetch(16)
+	way.MaxFetch(16)
 	put(ctx, t, src.Bootstrap(), topic, 6, "d")
 	for i := range int64(7) {
 		put(ctx, t, src.Bootstrap(), empty, i, "first")
@@ -107,11 +108,11 @@ func TestSourceChangesItsVersion(t *testing.T) {
 		put(ctx, t, src.Bootstrap(), x, 7, "f")
 	}
 	same(8, topic, empty)
-	for v := range relay.Fetches() {
+	for v := range way.Fetches() {
 		require.EqualValues(t, 16, v)
 	}
 
-	relay.MaxFetch(11)
+	way.MaxFetch(11)
 	restore = saved(ctx, t, src, topic, empty)
 	for _, x := range []string{topic, empty} {
 		put(ctx, t, src.Bootstrap(), x, 8, "g")
@@ -123,7 +124,7 @@ func TestSourceChangesItsVersion(t *testing.T) {
 		put(ctx, t, src.Bootstrap(), x, 8, "h")
 	}
 	same(9, topic, empty)
-	for v := range relay.Fetches() {
+	for v := range way.Fetches() {
 		require.EqualValues(t, 11, v)
 	}
 	for _, x := range []string{topic, empty} {

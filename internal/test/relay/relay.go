@@ -1,4 +1,4 @@
-// Package relay gives a test connections that it can cut, deafen and move.
+// Package relay gives a test connections that it can cut, deafen and move, and whose frames it can change.
 package relay
 
 import (
@@ -184,7 +184,8 @@ func (r *Relay) carry(client, server net.Conn) {
 		r.Carry(client, server)
 	default:
 		r.wg.Go(func() {
-			_, _ = io.Copy(server, client)
+			// Between bare sockets io.Copy uses pipes that only a garbage collection closes, so a leak check would wait for one.
+			_, _ = io.Copy(struct{ io.Writer }{server}, struct{ io.Reader }{client})
 			if half, ok := server.(interface{ CloseWrite() error }); !ok || half.CloseWrite() != nil {
 				_ = server.Close()
 			}

@@ -3,7 +3,6 @@ package twin
 import (
 	"bytes"
 	"encoding/binary"
-	"io"
 	"net"
 	"net/netip"
 	"sync"
@@ -69,39 +68,18 @@ func (l *link) mend() {
 }
 
 func (l *link) carry(near, far net.Conn) {
-	frame, err := readFrame(near)
-	if err != nil {
-		return
-	}
-	ofClient := bytes.Contains(frame, []byte(clientID))
+	var first sync.Once
+	var ofClient bool
 	shown, own := onWire(l.shown), onWire(near.LocalAddr().String())
-	pump := func(from, to net.Conn, frame []byte) {
-		defer func() { _, _ = near.Close(), far.Close() }()
-		for err := error(nil); err == nil; frame, err = readFrame(from) {
-			l.mu.Lock()
-			flowing := l.flowing
-			l.mu.Unlock()
-			if !ofClient {
-				<-flowing
-			}
-			if _, err := to.Write(bytes.ReplaceAll(frame, shown, own)); err != nil {
-				return
-			}
+	pass := func(frame []byte) []byte {
+		first.Do(func() { ofClient = bytes.Contains(frame, []byte(clientID)) })
+		l.mu.Lock()
+		flowing := l.flowing
+		l.mu.Unlock()
+		if !ofClient {
+			<-flowing
 		}
+		return bytes.ReplaceAll(frame, shown, own)
 	}
-	var wg sync.WaitGroup
-	wg.Go(func() { pump(far, near, nil) })
-	pump(near, far, frame)
-	wg.Wait()
-}
-
-// readFrame returns a frame with its length in front.
-func readFrame(r io.Reader) ([]byte, error) {
-	var size [4]byte
-	if _, err := io.ReadFull(r, size[:]); err != nil {
-		return nil, err
-	}
-	frame := append(size[:], make([]byte, binary.BigEndian.Uint32(size[:]))...)
-	_, err := io.ReadFull(r, frame[4:])
-	return frame, err
+	relay.Frames(near, far, pass, pass)
 }
