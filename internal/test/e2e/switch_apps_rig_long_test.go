@@ -34,6 +34,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e/foreign"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
+	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/rights"
 )
 
@@ -191,7 +192,7 @@ func (s *appsSite) start(ctx context.Context, workers map[string]string) {
 	}
 	run(foreign.GoProgram(ctx, "./apps", filepath.Join(s.dir, "sarama")))
 	run(foreign.StreamsProgram(ctx, s.dir, "Apps", javaApps))
-	run(foreign.PythonProgram(ctx, pythonApps))
+	run(clients.PythonProgram(ctx, pythonApps))
 	run(foreign.NodeProgram(ctx, nodeApps))
 	for _, name := range appFrameworks() {
 		app := foreign.App{Framework: foreign.Framework(name), ID: "app." + name, In: appsInput, Out: "app." + name, Dir: t.TempDir(), Client: map[string]string{

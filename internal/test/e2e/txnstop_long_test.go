@@ -15,6 +15,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
+	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
@@ -22,16 +23,11 @@ import (
 // startStreams runs testdata/Streams.java.
 func startStreams(ctx context.Context, t *testing.T, bootstrap, from, to string, more ...string) *testkafka.Process {
 	t.Helper()
-	const version = testkafka.DefaultVersion
-	jars, err := testkafka.Once(ctx, "kafka-streams-"+version, version, func(ctx context.Context, dir string) error {
-		return testkafka.Run(ctx, dir, "mvn", "-q", "-B", "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy",
-			"-Dartifact=org.apache.kafka:kafka-streams:"+version, "-DoutputDirectory="+dir)
-	})
+	libs, err := testkafka.Libs(ctx, testkafka.DefaultVersion)
 	require.NoError(t, err)
-	libs, err := testkafka.Libs(ctx, version)
+	classPath, err := clients.WithJars(ctx, libs, "kafka-streams")
 	require.NoError(t, err)
 	dir := t.TempDir()
-	classPath := libs + ":" + filepath.Join(jars, "kafka-streams-"+version+".jar")
 	args := append([]string{"-XX:TieredStopAtLevel=1", "-cp", classPath, "testdata/Streams.java", bootstrap, from, to, dir}, more...)
 	p, err := testkafka.StartProcess(exec.Command("java", args...), filepath.Join(dir, "streams.log"))
 	require.NoError(t, err)

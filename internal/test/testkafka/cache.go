@@ -148,19 +148,26 @@ func MavenJars(ctx context.Context, folder string, file []byte, props ...string)
 	return strings.Join(jars, string(os.PathListSeparator)), nil
 }
 
+// Command returns a child that the context's end kills, and that dies with this process.
+func Command(ctx context.Context, name string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, name, args...)
+	cmd.WaitDelay, cmd.SysProcAttr = 5*time.Second, ChildAttr()
+	return cmd
+}
+
 // Run runs a command in dir and returns an error that holds the end of its output.
 func Run(ctx context.Context, dir, name string, args ...string) error {
-	cmd := exec.CommandContext(ctx, name, args...)
-	cmd.Dir, cmd.WaitDelay = dir, 5*time.Second
-	cmd.SysProcAttr = ChildAttr()
+	cmd := Command(ctx, name, args...)
+	cmd.Dir = dir
 	out, err := cmd.CombinedOutput()
 	if err != nil {
-		return fmt.Errorf("%s %s: %w: %s", name, args[0], err, tail(string(out), 30))
+		return fmt.Errorf("%s %s: %w: %s", name, args[0], err, Tail(string(out), 30))
 	}
 	return nil
 }
 
-func tail(s string, lines int) string {
+// Tail returns the last lines of a text.
+func Tail(s string, lines int) string {
 	l := strings.Split(strings.TrimRight(s, "\n"), "\n")
 	return strings.Join(l[max(0, len(l)-lines):], "\n")
 }

@@ -383,7 +383,7 @@ func (c *Cluster) Logs(id int) string {
 func (c *Cluster) LogTail(lines int) string {
 	var b strings.Builder
 	for _, id := range c.nodeIDs() {
-		fmt.Fprintf(&b, "--- %s node %d, last log lines:\n%s\n", c.opts.Name, id, tail(withoutFrames(c.Logs(id)), lines))
+		fmt.Fprintf(&b, "--- %s node %d, last log lines:\n%s\n", c.opts.Name, id, Tail(withoutFrames(c.Logs(id)), lines))
 	}
 	return b.String()
 }

@@ -83,7 +83,7 @@ func StartKDC(t testing.TB) *KDC {
 func (k *KDC) must(err error) {
 	k.t.Helper()
 	if err != nil {
-		k.t.Fatalf("KDC: %v\n%s", err, tail(k.Log(), 20))
+		k.t.Fatalf("KDC: %v\n%s", err, Tail(k.Log(), 20))
 	}
 }
 

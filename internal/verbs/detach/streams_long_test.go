@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
+	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
@@ -60,21 +61,14 @@ func TestStreamsAndConnectGoOn(t *testing.T) {
 }
 
 func newApps(ctx context.Context, s *site) *apps {
-	const version = testkafka.DefaultVersion
 	ports, err := testkafka.ReservePorts(1)
 	require.NoError(s, err)
 	s.Cleanup(ports.Release)
 	a := &apps{site: s, dir: s.TempDir(), rest: "http://" + ports.Addr(0)}
-	a.classPath, err = testkafka.Libs(ctx, version)
+	libs, err := testkafka.Libs(ctx, testkafka.DefaultVersion)
 	require.NoError(s, err)
-	for _, name := range []string{"kafka-streams", "connect-file"} {
-		dir, err := testkafka.Once(ctx, name+"-"+version, version, func(ctx context.Context, dir string) error {
-			return testkafka.Run(ctx, dir, "mvn", "-q", "-B", "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy",
-				"-Dartifact=org.apache.kafka:"+name+":"+version, "-DoutputDirectory="+dir)
-		})
-		require.NoError(s, err)
-		a.classPath += ":" + filepath.Join(dir, name+"-"+version+".jar")
-	}
+	a.classPath, err = clients.WithJars(ctx, libs, "kafka-streams", "connect-file")
+	require.NoError(s, err)
 	return a
 }
 

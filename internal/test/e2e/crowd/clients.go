@@ -8,7 +8,7 @@ import (
 // Library is a Kafka client library.
 type Library string
 
-// The libraries, in the versions that package foreign pins.
+// The libraries, in the versions that the packages clients and foreign pin.
 const (
 	Java        Library = "java"
 	Librdkafka  Library = "librdkafka"

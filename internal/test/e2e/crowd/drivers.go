@@ -65,7 +65,7 @@ type Spec struct {
 // NewDrivers builds the drivers in dir and starts nothing.
 func NewDrivers(ctx context.Context, dir string) (*Drivers, error) {
 	java, javaErr := clients.JavaProgram(ctx, dir, "Crowd", javaDriver)
-	python, pythonErr := foreign.PythonProgram(ctx, pythonDriver)
+	python, pythonErr := clients.PythonProgram(ctx, pythonDriver)
 	golang, goErr := foreign.GoProgram(ctx, "./crowd", filepath.Join(dir, "crowd"))
 	if err := errors.Join(javaErr, pythonErr, goErr); err != nil {
 		return nil, err

@@ -8,9 +8,9 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
+	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
@@ -96,9 +96,9 @@ func (d Driver) command(ctx context.Context, tmp string) ([]string, error) {
 	case Java28:
 		return java(ctx, "2.8.2", tmp, false)
 	case Python:
-		return python(ctx, "requirements.txt")
+		return python(ctx, clients.Requirements)
 	case PythonOld:
-		return python(ctx, "requirements-old.txt")
+		return python(ctx, text("python/requirements-old.txt"))
 	case Node:
 		return node(ctx)
 	}
@@ -116,26 +116,20 @@ func (d Driver) Install(ctx context.Context) error {
 	return err
 }
 
-func text(names ...string) string {
-	var b strings.Builder
-	for _, n := range names {
-		c, err := files.ReadFile(n)
-		if err != nil {
-			panic(err) // they are embedded
-		}
-		b.Write(c)
+func text(name string) string {
+	b, err := files.ReadFile(name)
+	if err != nil {
+		panic(err) // it is embedded
 	}
-	return b.String()
+	return string(b)
 }
 
-// put writes embedded files into a folder, without their own folders.
-func put(dir string, names ...string) error {
+func texts(names ...string) map[string]string {
+	all := map[string]string{}
 	for _, n := range names {
-		if err := os.WriteFile(filepath.Join(dir, filepath.Base(n)), []byte(text(n)), 0o644); err != nil {
-			return err
-		}
+		all[n] = text(n)
 	}
-	return nil
+	return all
 }
 
 // golang builds the nested module. The build cache knows when there is nothing to do.
@@ -144,15 +138,7 @@ func golang(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	src, err := moduleDir()
-	if err != nil {
-		return nil, err
-	}
-	bin := filepath.Join(cache, "foreign-go", "driver")
-	if err := testkafka.Run(ctx, src, "go", "build", "-o", bin, "."); err != nil {
-		return nil, err
-	}
-	return []string{bin}, nil
+	return GoProgram(ctx, ".", filepath.Join(cache, "foreign-go", "driver"))
 }
 
 // moduleDir finds internal/test/e2e/foreign/golang above the working directory: a nested module can't be embedded.
@@ -190,16 +176,7 @@ func java(ctx context.Context, version, tmp string, today bool) ([]string, error
 		}
 		cp = kafka + string(os.PathListSeparator) + cp
 	}
-	classes, err := testkafka.Once(ctx, "foreign-java-classes-"+version, cp+text(sources...), func(ctx context.Context, dir string) error {
-		if err := put(dir, sources...); err != nil {
-			return err
-		}
-		args := []string{"-nowarn", "-cp", cp, "-d", dir}
-		for _, s := range sources {
-			args = append(args, filepath.Join(dir, filepath.Base(s)))
-		}
-		return testkafka.Run(ctx, dir, "javac", args...)
-	})
+	classes, err := clients.Compile(ctx, cp, texts(sources...))
 	if err != nil {
 		return nil, err
 	}
@@ -231,36 +208,19 @@ func smallJVM(tmp string) ([]string, error) {
 	}, err
 }
 
-// python makes a virtual environment with the pinned packages.
+// python returns the driver's command in a virtual environment with these requirements.
 func python(ctx context.Context, requirements string) ([]string, error) {
-	req := text("python/" + requirements)
-	name := "foreign-python-" + strings.TrimSuffix(requirements, ".txt")
-	venv, err := testkafka.Once(ctx, name, req, func(ctx context.Context, dir string) error {
-		if err := put(dir, "python/"+requirements); err != nil {
-			return err
-		}
-		if err := testkafka.Run(ctx, dir, "python3", "-m", "venv", "venv"); err != nil {
-			return err
-		}
-		return testkafka.Run(ctx, dir, filepath.Join(dir, "venv", "bin", "pip"), "install", "-q", "-r", requirements)
-	})
+	interpreter, err := clients.Interpreter(ctx, requirements)
 	if err != nil {
 		return nil, err
 	}
-	names := []string{"python/matrix.py", "python/rdkafka.py", "python/pure.py", "python/aio.py"}
-	dir, err := testkafka.Once(ctx, "foreign-python-driver", text(names...), func(_ context.Context, dir string) error {
-		return put(dir, names...)
-	})
-	return []string{filepath.Join(venv, "venv", "bin", "python"), filepath.Join(dir, "matrix.py")}, err
+	dir, err := clients.Built(ctx, "scripts", "", texts("python/matrix.py", "python/rdkafka.py", "python/pure.py", "python/aio.py"), nil)
+	return []string{interpreter, filepath.Join(dir, "matrix.py")}, err
 }
 
 // node installs the locked packages.
 func node(ctx context.Context) ([]string, error) {
-	names := []string{"node/package.json", "node/package-lock.json", "node/matrix.js"}
-	dir, err := testkafka.Once(ctx, "foreign-node", text(names...), func(ctx context.Context, dir string) error {
-		if err := put(dir, names...); err != nil {
-			return err
-		}
+	dir, err := clients.Built(ctx, "node", "", texts("node/package.json", "node/package-lock.json", "node/matrix.js"), func(ctx context.Context, dir string) error {
 		return testkafka.Run(ctx, dir, "npm", "ci", "--no-audit", "--no-fund", "--ignore-scripts")
 	})
 	return []string{"node", filepath.Join(dir, "matrix.js")}, err

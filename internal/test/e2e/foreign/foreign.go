@@ -10,9 +10,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
-	"os/exec"
 	"strings"
-	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
@@ -156,8 +154,7 @@ func Run(ctx context.Context, d Driver, j Job) ([]Line, error) {
 	if j.SASL != "" {
 		args = append(args, "sasl="+j.SASL)
 	}
-	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-	cmd.WaitDelay, cmd.SysProcAttr = 5*time.Second, testkafka.ChildAttr()
+	cmd := testkafka.Command(ctx, args[0], args[1:]...)
 	cmd.Env = append(os.Environ(), "TMPDIR="+tmp)
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
@@ -176,12 +173,7 @@ func Run(ctx context.Context, d Driver, j Job) ([]Line, error) {
 		lines = append(lines, l)
 	}
 	if runErr != nil {
-		return lines, fmt.Errorf("foreign: %s: %w: %s", d, runErr, lastLines(stderr.String(), 40))
+		return lines, fmt.Errorf("foreign: %s: %w: %s", d, runErr, testkafka.Tail(stderr.String(), 40))
 	}
 	return lines, in.Err()
-}
-
-func lastLines(s string, n int) string {
-	l := strings.Split(strings.TrimSpace(s), "\n")
-	return strings.Join(l[max(0, len(l)-n):], "\n")
 }

@@ -80,8 +80,8 @@ var outcomeRE = regexp.MustCompile(`^--- (PASS|FAIL|SKIP): (\S+) `)
 // Run runs the tests whose names match. What they print goes to log. A test that was running when the process ended has
 // failed.
 func (s *Suite) Run(ctx context.Context, seeds, match string, timeout time.Duration, log io.Writer, env ...string) (Outcomes, error) {
-	cmd := exec.CommandContext(ctx, s.binary, "-test.v", "-test.run", match, "-test.timeout", timeout.String())
-	cmd.Dir, cmd.WaitDelay, cmd.SysProcAttr = s.dir, 5*time.Second, testkafka.ChildAttr()
+	cmd := testkafka.Command(ctx, s.binary, "-test.v", "-test.run", match, "-test.timeout", timeout.String())
+	cmd.Dir = s.dir
 	cmd.Env = append(os.Environ(), append([]string{"KGO_SEEDS=" + seeds, "KGO_LOG_LEVEL=none"}, env...)...)
 	r, w := io.Pipe()
 	cmd.Stdout, cmd.Stderr = w, w

@@ -1,18 +1,16 @@
 // Package clients reads and writes with real Kafka clients as black boxes: Java's kafka-clients, librdkafka (through
-// confluent-kafka for Python) and franz-go. All give the same form of result.
+// confluent-kafka for Python) and franz-go. All give the same form of result. It also builds the programs in Java and
+// Python of all other tests (programs.go).
 package clients
 
 import (
 	"bufio"
 	"bytes"
 	"context"
-	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"io"
-	"os/exec"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
@@ -177,26 +175,12 @@ func (r Read) timeout() time.Duration {
 	return r.Timeout
 }
 
-// run runs a program and returns its standard output. The context's end kills it.
-func run(ctx context.Context, name string, args ...string) (*bytes.Buffer, error) {
-	cmd := exec.CommandContext(ctx, name, args...)
-	cmd.WaitDelay = 5 * time.Second
-	cmd.SysProcAttr = testkafka.ChildAttr()
-	var stdout, stderr bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	if err := cmd.Run(); err != nil {
-		return &stdout, fmt.Errorf("clients: %s: %w: %s", name, err, lastLines(stderr.String(), 25))
-	}
-	return &stdout, nil
-}
-
 // runClient runs a client and reads its lines; each is told of records, and ends it by true.
-func runClient(ctx context.Context, each func(oracle.Rec) bool, name string, args ...string) (res Result, err error) {
+func runClient(ctx context.Context, each func(oracle.Rec) bool, command []string) (res Result, err error) {
+	name := command[0]
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, name, args...)
-	cmd.WaitDelay = 5 * time.Second
-	cmd.SysProcAttr = testkafka.ChildAttr()
+	cmd := testkafka.Command(ctx, name, command[1:]...)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	out, err := cmd.StdoutPipe()
@@ -214,7 +198,7 @@ func runClient(ctx context.Context, each func(oracle.Rec) bool, name string, arg
 		err = ended
 	}
 	if err != nil {
-		return res, fmt.Errorf("clients: %s: %w: %s", name, err, lastLines(stderr.String(), 25))
+		return res, fmt.Errorf("clients: %s: %w: %s", name, err, testkafka.Tail(stderr.String(), 25))
 	}
 	return res, nil
 }
@@ -240,15 +224,4 @@ func readLines(out io.Reader, res *Result, each func(oracle.Rec) bool) (done boo
 		res.Meta = append(res.Meta, m)
 	}
 	return false, in.Err()
-}
-
-// versioned is a folder name for what is made of a source: trees with other sources, tested at the same time on one
-// machine, must not take it away from one another.
-func versioned(name, key string) string {
-	return fmt.Sprintf("%s-%x", name, sha256.Sum256([]byte(key)))[:len(name)+13]
-}
-
-func lastLines(s string, n int) string {
-	l := strings.Split(strings.TrimSpace(s), "\n")
-	return strings.Join(l[max(0, len(l)-n):], "\n")
 }

@@ -4,9 +4,8 @@ import (
 	"context"
 	_ "embed"
 	"fmt"
-	"os"
-	"path/filepath"
 	"strconv"
+	"strings"
 
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
@@ -14,29 +13,6 @@ import (
 
 //go:embed java/Client.java
 var javaSource []byte
-
-// javaClass compiles a class once and returns the arguments that run it. Its temporary files are in tmp.
-func javaClass(ctx context.Context, tmp, class string, source []byte) ([]string, error) {
-	cp, err := testkafka.Libs(ctx, testkafka.DefaultVersion)
-	if err != nil {
-		return nil, err
-	}
-	classes, err := testkafka.Once(ctx, versioned("java-client", cp+string(source)), cp+string(source), func(ctx context.Context, dir string) error {
-		src := filepath.Join(dir, class+".java")
-		if err := os.WriteFile(src, source, 0o644); err != nil {
-			return err
-		}
-		return testkafka.Run(ctx, dir, "javac", "-nowarn", "-cp", cp, "-d", dir, src)
-	})
-	if err != nil {
-		return nil, err
-	}
-	args, err := testkafka.Java(ctx, testkafka.DefaultVersion, tmp, classes)
-	if err != nil {
-		return nil, err
-	}
-	return append(args, class), nil
-}
 
 // Java runs one verb of the Java client (kafka-clients of testkafka.DefaultVersion): see java/Client.java.
 func Java(ctx context.Context, args ...string) (Result, error) {
@@ -49,11 +25,11 @@ func javaEach(ctx context.Context, each func(oracle.Rec) bool, args ...string) (
 		return Result{}, err
 	}
 	defer remove()
-	a, err := javaClass(ctx, tmp, "Client", javaSource)
+	a, err := JavaProgram(ctx, tmp, "Client", javaSource)
 	if err != nil {
 		return Result{}, err
 	}
-	return runClient(ctx, each, "java", append(a, args...)...)
+	return runClient(ctx, each, append(a, args...))
 }
 
 // JavaRead reads with a Java consumer.
@@ -90,6 +66,12 @@ func JavaTool(ctx context.Context, class string, args ...string) (string, error)
 	if err != nil {
 		return "", err
 	}
-	out, err := run(ctx, "java", append(append(a, class), args...)...)
-	return out.String(), err
+	var stderr strings.Builder
+	cmd := testkafka.Command(ctx, "java", append(append(a, class), args...)...)
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		err = fmt.Errorf("clients: java: %w: %s", err, testkafka.Tail(stderr.String(), 25))
+	}
+	return string(out), err
 }

@@ -40,18 +40,18 @@ type Ack struct {
 
 // StartLoad starts the clients, with their files in dir.
 func StartLoad(ctx context.Context, dir, bootstrap, topic string, partitions int, javaRoles, rdkafkaRoles []string) (*Load, error) {
-	jvm, err := javaClass(ctx, dir, "Load", javaLoad)
+	jvm, err := JavaProgram(ctx, dir, "Load", javaLoad)
 	if err != nil {
 		return nil, err
 	}
-	interpreter, _, err := python(ctx)
+	python, err := PythonProgram(ctx, pythonLoad)
 	if err != nil {
 		return nil, err
 	}
 	l, n := &Load{}, strconv.Itoa(partitions)
 	for name, cmd := range map[string]*exec.Cmd{
-		"java":    exec.Command("java", append(append(jvm, bootstrap, topic, n), javaRoles...)...),
-		"rdkafka": exec.Command(interpreter, append([]string{"-c", pythonLoad, bootstrap, topic, n}, rdkafkaRoles...)...),
+		"java":    exec.Command(jvm[0], append(append(jvm[1:], bootstrap, topic, n), javaRoles...)...),
+		"rdkafka": exec.Command(python[0], append(append(python[1:], bootstrap, topic, n), rdkafkaRoles...)...),
 	} {
 		log := filepath.Join(dir, name+".log")
 		p, err := testkafka.StartProcess(cmd, log)
@@ -92,5 +92,5 @@ func (l *Load) Acks() (acks []Ack, other string, err error) {
 			acks = append(acks, a)
 		}
 	}
-	return acks, lastLines(rest.String(), 40), nil
+	return acks, testkafka.Tail(rest.String(), 40), nil
 }

@@ -1,0 +1,93 @@
+package clients
+
+import (
+	"context"
+	"crypto/sha256"
+	_ "embed"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
+)
+
+// Requirements pins the clients for Python.
+//
+//go:embed python/requirements.txt
+var Requirements string
+
+// Built returns a folder of the cache that has some files, by their base names, and what build has made of them. The
+// folder's name follows from the files and the key, so that clones with other sources don't take it from one another.
+func Built(ctx context.Context, kind, key string, files map[string]string, build func(ctx context.Context, dir string) error) (string, error) {
+	key += fmt.Sprint(files)
+	sum := sha256.Sum256([]byte(key))
+	return testkafka.Once(ctx, fmt.Sprintf("%s-%x", kind, sum[:6]), key, func(ctx context.Context, dir string) error {
+		for name, text := range files {
+			if err := os.WriteFile(filepath.Join(dir, filepath.Base(name)), []byte(text), 0o644); err != nil {
+				return err
+			}
+		}
+		if build == nil {
+			return nil
+		}
+		return build(ctx, dir)
+	})
+}
+
+// Compile compiles Java's source files against a class path, and returns the folder of their classes.
+func Compile(ctx context.Context, cp string, files map[string]string) (string, error) {
+	return Built(ctx, "classes", cp, files, func(ctx context.Context, dir string) error {
+		args := []string{"-J-XX:TieredStopAtLevel=1", "-nowarn", "-proc:none", "-cp", cp, "-d", dir}
+		for name := range files {
+			args = append(args, filepath.Base(name))
+		}
+		return testkafka.Run(ctx, dir, "javac", args...)
+	})
+}
+
+// WithJars adds artifacts of Kafka, such as kafka-streams, to a class path, without their dependencies.
+func WithJars(ctx context.Context, cp string, artifacts ...string) (string, error) {
+	const version = testkafka.DefaultVersion
+	for _, name := range artifacts {
+		dir, err := testkafka.Once(ctx, name+"-"+version, version, func(ctx context.Context, dir string) error {
+			return testkafka.Run(ctx, dir, "mvn", "-q", "-B", "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy",
+				"-Dartifact=org.apache.kafka:"+name+":"+version, "-DoutputDirectory="+dir)
+		})
+		if err != nil {
+			return "", err
+		}
+		cp += string(os.PathListSeparator) + filepath.Join(dir, name+"-"+version+".jar")
+	}
+	return cp, nil
+}
+
+// JavaProgram compiles a class against kafka-clients and returns the command that runs it, with its temporary files in tmp.
+func JavaProgram(ctx context.Context, tmp, class string, source []byte) ([]string, error) {
+	cp, err := testkafka.Libs(ctx, testkafka.DefaultVersion)
+	if err != nil {
+		return nil, err
+	}
+	classes, err := Compile(ctx, cp, map[string]string{class + ".java": string(source)})
+	if err != nil {
+		return nil, err
+	}
+	args, err := testkafka.Java(ctx, testkafka.DefaultVersion, tmp, classes)
+	return append(append([]string{"java"}, args...), class), err
+}
+
+// Interpreter returns the Python of a virtual environment with these requirements.
+func Interpreter(ctx context.Context, requirements string) (string, error) {
+	dir, err := Built(ctx, "python", "", map[string]string{"requirements.txt": requirements}, func(ctx context.Context, dir string) error {
+		if err := testkafka.Run(ctx, dir, "python3", "-m", "venv", "venv"); err != nil {
+			return err
+		}
+		return testkafka.Run(ctx, dir, filepath.Join(dir, "venv", "bin", "pip"), "install", "-q", "-r", "requirements.txt")
+	})
+	return filepath.Join(dir, "venv", "bin", "python"), err
+}
+
+// PythonProgram returns the command that runs a script with the pinned clients.
+func PythonProgram(ctx context.Context, script string) ([]string, error) {
+	python, err := Interpreter(ctx, Requirements)
+	return []string{python, "-c", script}, err
+}
