@@ -18,7 +18,7 @@ import (
 func TestH3H4StopLeavesNoRecord(t *testing.T) {
 	const plain, elected, empty, compacted, markers = "bare-plain", "bare-elected", "bare-empty", "bare-compacted", "bare-markers"
 	ctx := withTimeout(t, 3*time.Minute)
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := kafka.Source(t), sharedDestination(t)
 	dense := []string{plain, elected, empty, compacted}
 	for _, topic := range dense {
 		configs := map[string]string{}

@@ -20,7 +20,7 @@ import (
 
 // OT-01: kill -9 in the middle of copying, five times; a group's offset here is never above the end here.
 func TestGroupsWhileCopying(t *testing.T) {
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := kafka.Source(t), sharedDestination(t)
 	ctx := withTimeout(t, 5*time.Minute)
 	const topic, records, at = "copying", 1000, 500
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, map[string]string{"retention.ms": "-1"}))

@@ -66,7 +66,7 @@ func lastSynced(ctx context.Context, t *testing.T, l *e2e.Lockstep, dst *testkaf
 // OT-23, OT-29), with what was committed just before the stop (final sync). OT-03, OT-05, OT-09, GR-05, OT-11 aside.
 func TestGroupsFollow(t *testing.T) {
 	testkafka.Require(t, "python3")
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := kafka.Source(t), sharedDestination(t)
 	ctx := withTimeout(t, 4*time.Minute)
 	const topic = "followed"
 	k, err := content.Get("log-start")

@@ -2,6 +2,7 @@ package e2e_test
 
 import (
 	"context"
+	"crypto/rand"
 	"testing"
 	"time"
 
@@ -25,6 +26,7 @@ type stage struct {
 	ctx      context.Context
 	l        *e2e.Lockstep
 	src, dst *testkafka.Cluster
+	topic    string
 }
 
 // goOn lets traffic and mirror run for a while, so that an incident hits them in full swing. Nothing is asserted
@@ -53,7 +55,7 @@ func (s *stage) restart(c *testkafka.Cluster, kill bool) {
 // incident may happen to a mirror and must change nothing in what its readers see.
 type incident struct {
 	name                 string
-	source, destinations int  // brokers; 0 means 1
+	source, destinations int  // the brokers of a cluster of its own; 0 means the shared one, which must keep running
 	early                bool // it happens while Lockstep still begins
 	happen               func(s *stage)
 }
@@ -71,10 +73,10 @@ func incidents() []incident {
 			s.goOn(500 * time.Millisecond)
 			s.l.Launch()
 		}},
-		{name: "source broker killed", happen: func(s *stage) { s.restart(s.src, true) }},
-		{name: "destination broker killed early", early: true, happen: func(s *stage) { s.goOn(1500 * time.Millisecond); s.restart(s.dst, true) }},
-		{name: "destination broker killed", happen: func(s *stage) { s.restart(s.dst, true) }},
-		{name: "destination broker and lockstep restarted", happen: func(s *stage) {
+		{name: "source broker killed", source: 1, happen: func(s *stage) { s.restart(s.src, true) }},
+		{name: "destination broker killed early", destinations: 1, early: true, happen: func(s *stage) { s.goOn(1500 * time.Millisecond); s.restart(s.dst, true) }},
+		{name: "destination broker killed", destinations: 1, happen: func(s *stage) { s.restart(s.dst, true) }},
+		{name: "destination broker and lockstep restarted", destinations: 1, happen: func(s *stage) {
 			s.ok(s.dst.Stop(1))
 			s.l.Kill9()
 			s.ok(s.dst.StartBroker(s.ctx, 1))
@@ -82,8 +84,8 @@ func incidents() []incident {
 		}},
 		{name: "leaders move on both sides", source: 2, destinations: 2, happen: func(s *stage) {
 			for range 2 {
-				s.ok(content.BumpEpoch(s.ctx, s.src, incidentTopic))
-				s.ok(content.BumpEpoch(s.ctx, s.dst, incidentTopic))
+				s.ok(content.BumpEpoch(s.ctx, s.src, s.topic))
+				s.ok(content.BumpEpoch(s.ctx, s.dst, s.topic))
 				s.goOn(500 * time.Millisecond)
 			}
 		}},
@@ -106,39 +108,49 @@ func TestIncidents(t *testing.T) {
 func runIncident(t *testing.T, in incident, acks string) {
 	t.Helper()
 	ctx := withTimeout(t, 5*time.Minute)
-	src := testkafka.Start(t, testkafka.Options{Name: "source", Brokers: in.source})
-	dst := destination(t, in.destinations)
-	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), incidentTopic, incidentPartitions, nil))
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{incidentTopic}, Acks: acks})
-	traffic := e2e.StartTraffic(t, src, incidentTopic, incidentPartitions)
-	s := &stage{T: t, ctx: ctx, l: l, src: src, dst: dst}
+	var src, dst *testkafka.Cluster
+	if in.source == 0 {
+		src = kafka.Source(t)
+	} else {
+		src = testkafka.Start(t, testkafka.Options{Name: "source", Brokers: in.source})
+	}
+	if in.destinations == 0 {
+		dst = sharedDestination(t)
+	} else {
+		dst = destination(t, in.destinations)
+	}
+	topic := incidentTopic + "-" + rand.Text()
+	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, incidentPartitions, nil))
+	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, Acks: acks})
+	traffic := e2e.StartTraffic(t, src, topic, incidentPartitions)
+	s := &stage{T: t, ctx: ctx, l: l, src: src, dst: dst, topic: topic}
 	if !in.early {
-		l.WaitMirroring(ctx, incidentTopic, incidentPartitions)
+		l.WaitMirroring(ctx, topic, incidentPartitions)
 		s.goOn(500 * time.Millisecond)
 	}
 	in.happen(s)
 	s.goOn(1500 * time.Millisecond)
 	n := traffic.Stop(t)
-	l.WaitCaughtUp(ctx, incidentTopic, incidentPartitions)
+	l.WaitCaughtUp(ctx, topic, incidentPartitions)
 	shown := 0
 	for p := range int32(incidentPartitions) {
-		shown += len(l.CompareRaw(ctx, incidentTopic, p))
+		shown += len(l.CompareRaw(ctx, topic, p))
 	}
 	t.Logf("%d records acknowledged, %d shown (aborted ones are not)", n, shown)
 	require.Positive(t, shown)
 
 	// And once more by a Lockstep that knows nothing but what it finds in the destination.
 	l.Restart()
-	l.WaitCaughtUp(ctx, incidentTopic, incidentPartitions)
+	l.WaitCaughtUp(ctx, topic, incidentPartitions)
 	for p := range int32(incidentPartitions) {
-		l.CompareRaw(ctx, incidentTopic, p)
+		l.CompareRaw(ctx, topic, p)
 	}
 }
 
 // A source that is gone takes nothing away from the readers, and mirroring goes on when it is back.
 func TestSourceGone(t *testing.T) {
 	ctx := withTimeout(t, 4*time.Minute)
-	src, dst := testkafka.Start(t, testkafka.Options{Name: "source"}), destination(t, 1)
+	src, dst := testkafka.Start(t, testkafka.Options{Name: "source"}), sharedDestination(t)
 	k, err := content.Get("codecs")
 	require.NoError(t, err)
 	require.NoError(t, k.Fill(ctx, src, "gone"))

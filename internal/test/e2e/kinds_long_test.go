@@ -188,7 +188,7 @@ func TestRetentionAndPosition(t *testing.T) {
 func TestSO07LogStartFarUp(t *testing.T) {
 	const far = int64(5_000_000_000)
 	ctx := withTimeout(t, 4*time.Minute)
-	src, dst := testkafka.Start(t, testkafka.Options{Name: "source"}), destination(t, 1)
+	src, dst := testkafka.Start(t, testkafka.Options{Name: "source"}), sharedDestination(t)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), "far", 1, nil))
 	require.NoError(t, src.Stop(1))
 	dir := filepath.Join(src.LogDir(1), "far-0")
@@ -222,7 +222,7 @@ func TestSO07LogStartFarUp(t *testing.T) {
 func TestSchemaRegistryTopic(t *testing.T) {
 	testkafka.Require(t, "python3")
 	ctx := withTimeout(t, 4*time.Minute)
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := kafka.Source(t), sharedDestination(t)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), "_schemas", 1, cleaned("compact")))
 	put := func(ts int64, key, value any) {
 		k, err := json.Marshal(key)

@@ -48,7 +48,7 @@ func TestEveryKindOfTopic(t *testing.T) {
 // Records that come while the mirror runs, with leader changes of the source between them.
 func TestNewRecordsAndEpochs(t *testing.T) {
 	testkafka.Require(t, "python3")
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := kafka.Source(t), sharedDestination(t)
 	ctx := withTimeout(t, 4*time.Minute)
 	k, err := content.Get("epochs")
 	require.NoError(t, err)
@@ -132,7 +132,7 @@ func endOffsetFor(chain []epochStart, e int32, end int64) (int32, int64) {
 // From the middle of a batch, from a timestamp, in a group that commits and resumes; and the lag tool agrees.
 func TestPositionsAndGroups(t *testing.T) {
 	testkafka.Require(t, "python3")
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := kafka.Source(t), sharedDestination(t)
 	ctx := withTimeout(t, 5*time.Minute)
 	const topic = "positions"
 	k, err := content.Get("log-start")
@@ -189,7 +189,7 @@ func lagColumns(t *testing.T, out, topic string) (current, end, lag string) {
 // All kinds of ListOffsets, by Java's Admin, at both isolation levels: the first *shown* record of a time, the
 // largest timestamp shown, virtual start and end.
 func TestListOffsets(t *testing.T) {
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := kafka.Source(t), sharedDestination(t)
 	ctx := withTimeout(t, 4*time.Minute)
 	kinds := []string{"timestamps", "transactions", "log-start", "log-append", "all-deleted"}
 	for _, name := range kinds {
