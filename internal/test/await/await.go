@@ -24,6 +24,14 @@ func (e hopelessError) Unwrap() error { return e.error }
 // Hopeless marks an error of a check after which For doesn't look again.
 func Hopeless(err error) error { return hopelessError{err} }
 
+// Unless returns nil if ok, and else an error that tells what a check has found.
+func Unless(ok bool, format string, args ...any) error {
+	if ok {
+		return nil
+	}
+	return fmt.Errorf(format, args...)
+}
+
 // For calls check until it returns nil. When the time is over, the error tells what check found last. check's context
 // ends with the wait.
 func (p Poll) For(ctx context.Context, check func(context.Context) error) error {
@@ -46,13 +54,7 @@ func (p Poll) For(ctx context.Context, check func(context.Context) error) error 
 // Until waits for ok, and fails the test when the time is over.
 func (p Poll) Until(ctx context.Context, t testing.TB, what string, ok func() bool) {
 	t.Helper()
-	pending := errors.New(what)
-	err := p.For(ctx, func(context.Context) error {
-		if ok() {
-			return nil
-		}
-		return pending
-	})
+	err := p.For(ctx, func(context.Context) error { return Unless(ok(), "%s", what) })
 	if err != nil {
 		t.Fatalf("waited in vain: %v", err)
 	}

@@ -2,6 +2,7 @@ package docs_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -24,6 +25,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 )
 
 // TestCommands runs every command in the sh blocks of README.md and docs/: with
@@ -209,22 +211,17 @@ func (w *workshop) begin(t *testing.T) {
 	w.fresh = true
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	for {
+	err := await.Poll{Every: 50 * time.Millisecond}.For(ctx, func(ctx context.Context) error {
 		_, body := get(ctx, "http://"+w.admin+"/v1/partitions?topic=orders")
-		if strings.Count(body, `"state": "MIRRORING"`) == 2 {
-			return
-		}
 		if strings.Count(body, `"state": "STOPPED"`) == 2 {
 			start := exec.CommandContext(ctx, w.bin, "start", "--mirror", "dc1", "--all")
 			start.Dir = w.dir
 			w.output(t, start)
 		}
-		if ctx.Err() != nil {
-			b, _ := os.ReadFile(filepath.Join(w.dir, "log"))
-			t.Fatalf("not mirroring: %s\n%s", body, b)
-		}
-		time.Sleep(50 * time.Millisecond)
-	}
+		return await.Unless(strings.Count(body, `"state": "MIRRORING"`) == 2, "not mirroring: %s", body)
+	})
+	log, _ := os.ReadFile(filepath.Join(w.dir, "log"))
+	require.NoError(t, err, "%s", log)
 }
 
 // leave registers an instance that is gone.
@@ -329,21 +326,15 @@ func (w *workshop) serve(t *testing.T, args []string) {
 	require.NoError(t, cmd.Start())
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
-	for {
+	unready := await.Poll{Every: 50 * time.Millisecond}.For(ctx, func(ctx context.Context) error {
 		code, body := get(ctx, "http://"+w.admin+"/readyz")
-		if code == http.StatusOK {
-			break
+		if code != http.StatusOK && len(ended) > 0 {
+			return await.Hopeless(errors.Join(errors.New("ended before it was ready"), <-ended))
 		}
-		select {
-		case err := <-ended:
-			b, _ := os.ReadFile(log.Name())
-			t.Fatalf("ended before it was ready: %v\n%s", err, b)
-		case <-ctx.Done():
-			b, _ := os.ReadFile(log.Name())
-			t.Fatalf("not ready: %d %s\n%s", code, body, b)
-		case <-time.After(50 * time.Millisecond):
-		}
-	}
+		return await.Unless(code == http.StatusOK, "not ready: %d %s", code, body)
+	})
+	said, _ := os.ReadFile(log.Name())
+	require.NoError(t, unready, "%s", said)
 	for path, want := range map[string]string{"/livez": "ok", "/metrics": "lockstep_ledger_partitions_owned", "/v1/status": "partitions"} {
 		code, body := get(ctx, "http://"+w.admin+path)
 		require.Equal(t, http.StatusOK, code, path)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/app"
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 )
 
 // TestStartATopicAnew follows the runbook of that name: a mirror topic that was
@@ -82,15 +83,10 @@ func client(t *testing.T, seeds ...string) *kgo.Client {
 func readAll(ctx context.Context, t *testing.T, addr string, n int) []string {
 	t.Helper()
 	// A new client while there is no topic: it would look for one only now and then.
-	for {
-		adm := client(t, addr)
-		ts, err := kadm.NewClient(adm).ListTopics(ctx, "orders")
-		if err == nil && ts.Error() == nil {
-			break
-		}
-		require.NoError(t, ctx.Err(), errors.Join(err, ts.Error()))
-		time.Sleep(50 * time.Millisecond)
-	}
+	require.NoError(t, await.Poll{Every: 50 * time.Millisecond}.For(ctx, func(ctx context.Context) error {
+		ts, err := kadm.NewClient(client(t, addr)).ListTopics(ctx, "orders")
+		return errors.Join(err, ts.Error())
+	}))
 	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ConsumeTopics("orders"), kgo.MetadataMinAge(50*time.Millisecond))
 	require.NoError(t, err)
 	defer cl.Close()

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
@@ -86,12 +87,12 @@ func allReplicas(t *testing.T, serveOnly bool) {
 		answers <- shown(t, resp, err)
 	}
 	go ask(polling, 10)
-	wait(ctx, time.Second)
+	backoff.Sleep(ctx, time.Second)
 	b.Pause()
 	go ask(later, 5)
 	lose(ctx, t, src)
 	waitsFor(ctx, t, a, uleTopic, "ULE_RECOVERY", b.ID())
-	wait(ctx, 45*time.Second) // its lease, and the time of a request
+	backoff.Sleep(ctx, 45*time.Second) // its lease, and the time of a request
 	waitsFor(ctx, t, a, uleTopic, "ULE_RECOVERY", b.ID())
 	b.Continue()
 	seen := append(<-answers, <-answers...)
@@ -105,7 +106,7 @@ func allReplicas(t *testing.T, serveOnly bool) {
 		if len(seen) > 0 && strings.HasPrefix(seen[len(seen)-1], "c") {
 			break
 		}
-		wait(ctx, 20*time.Millisecond)
+		backoff.Sleep(ctx, 20*time.Millisecond)
 	}
 	for _, v := range seen {
 		require.False(t, strings.HasPrefix(v, "b"), "%s was cut; answers: %v", v, seen)
@@ -127,7 +128,7 @@ func allReplicas(t *testing.T, serveOnly bool) {
 	_, code := a.CLI(ctx, "start", "--topic", uleTopic, "--timeout", "2s")
 	require.NotZero(t, code)
 	waitsFor(ctx, t, a, uleTopic, "LOG_ALIGNMENT", b.ID())
-	wait(ctx, 45*time.Second)
+	backoff.Sleep(ctx, 45*time.Second)
 	waitsFor(ctx, t, a, uleTopic, "LOG_ALIGNMENT", b.ID())
 	b.Continue()
 	require.Error(t, <-written)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
@@ -32,13 +33,10 @@ func TestWhatPeopleDoBesideTheVerbs(t *testing.T) {
 	// comesTo repeats a command until its output matches.
 	comesTo := func(pattern string, args ...string) {
 		t.Helper()
-		for re := regexp.MustCompile("(?s)" + pattern); ; {
-			out, _ := s.VerbCmd(s.ctx, args...).CombinedOutput()
-			if re.Match(out) {
-				return
-			}
-			require.True(t, backoff.Sleep(s.ctx, time.Second), "%v never matched %s; it said:\n%s", args, pattern, out)
-		}
+		require.NoError(t, await.Poll{Every: time.Second}.For(s.ctx, func(ctx context.Context) error {
+			out, _ := s.VerbCmd(ctx, args...).CombinedOutput()
+			return await.Unless(regexp.MustCompile("(?s)"+pattern).Match(out), "%v never matched %s; it said:\n%s", args, pattern, out)
+		}))
 	}
 	judged := func(pattern string) { t.Helper(); comesTo(pattern, "status", "--check", "--admin", s.Admin()) }
 	judged("^Ready to fail over: [^\n]* s\n")

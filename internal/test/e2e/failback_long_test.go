@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
@@ -72,7 +73,7 @@ func (w *writers) plain(ctx context.Context, cl *kgo.Client, name string) error 
 			w.acked[fmt.Sprintf("%d/%d", r.Record.Partition, r.Record.Offset)] = string(r.Record.Value)
 			w.mu.Unlock()
 		}
-		wait(ctx, 10*time.Millisecond)
+		backoff.Sleep(ctx, 10*time.Millisecond)
 	}
 	return nil
 }
@@ -96,7 +97,7 @@ func (w *writers) transactions(ctx context.Context, cl *kgo.Client, name string)
 		if err := cl.EndTransaction(live, how); err != nil {
 			return fmt.Errorf("%s: end of transaction %d: %w", name, i, err)
 		}
-		wait(ctx, 50*time.Millisecond)
+		backoff.Sleep(ctx, 50*time.Millisecond)
 	}
 	return nil
 }
@@ -183,7 +184,7 @@ func TestFailbackUnderTraffic(t *testing.T) {
 	standby.WaitState(ctx, lifeTopic, lifePartitions, "MIRRORING")
 	for round := 1; round <= 4; round++ {
 		t.Logf("round %d: %s is active", round, active.Bootstrap())
-		wait(ctx, 3*time.Second)
+		backoff.Sleep(ctx, 3*time.Second)
 		g.read(ctx, standby.Bootstrap())
 		before := shownEpochs(ctx, t, standby.Bootstrap())
 
@@ -196,14 +197,14 @@ func TestFailbackUnderTraffic(t *testing.T) {
 		for _, p := range stopped.Partitions {
 			lmo[p.Partition] = p.Left.Offset
 		}
-		wait(ctx, 500*time.Millisecond)
+		backoff.Sleep(ctx, 500*time.Millisecond)
 		acked := w.stop(t)
 		after := shownEpochs(ctx, t, standby.Bootstrap())
 		for p := range before {
 			require.Greater(t, after[p], before[p], "epochs grow at every stop")
 		}
 		w = write(ctx, t, standby.Bootstrap(), fmt.Sprint(round))
-		wait(ctx, 2*time.Second)
+		backoff.Sleep(ctx, 2*time.Second)
 		g.read(ctx, standby.Bootstrap())
 
 		// Failback: the old side mirrors the new one, and loses exactly what was not shared.

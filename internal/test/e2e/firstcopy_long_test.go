@@ -12,7 +12,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
-	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/verify"
@@ -20,23 +19,11 @@ import (
 
 // TestFirstCopy leaves old records out of a first copy, and limits its speed.
 func TestFirstCopy(t *testing.T) {
-	src := testkafka.Start(t, testkafka.Options{Name: "source", Props: steady})
-	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Props: steady})
-	for _, x := range []struct {
-		name string
-		run  func(*lifeCase)
-	}{
+	runLives(t, "first", 80*time.Second, []life{
 		{"time", (*lifeCase).beginsAtATime},
 		{"end", (*lifeCase).beginsAtTheEnd},
 		{"limit", (*lifeCase).holdsToALimit},
-	} {
-		t.Run(x.name, func(t *testing.T) {
-			x.run(&lifeCase{
-				t: t, ctx: withTimeout(t, 80*time.Second), mirror: x.name, src: src.Bootstrap(), dst: dst.Bootstrap(),
-				a: e2e.NewSide(t, &binary, "first-a", src), b: e2e.NewSide(t, &binary, "first-b", dst),
-			})
-		})
-	}
+	})
 }
 
 func beginAt(side *e2e.Side, at string) {

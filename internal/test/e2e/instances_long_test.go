@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/relay"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
@@ -41,7 +42,7 @@ func TestInstances(t *testing.T) {
 	ends := f[0].WatchEnds(topic)
 	ends.Moved(ctx, time.Now())
 	calm := ends.Stalls(ctx)
-	wait(ctx, 3*time.Second)
+	backoff.Sleep(ctx, 3*time.Second)
 	t.Logf("MEASURED nothing happens: %v", calm())
 	phase := func(what string, limit time.Duration, happen func()) {
 		t.Helper()
@@ -74,7 +75,7 @@ func TestInstances(t *testing.T) {
 	})
 	phase("SIGSTOP of one of three", session+5*time.Second, func() {
 		f[2].Pause()
-		wait(ctx, session) // its own status can't be asked
+		backoff.Sleep(ctx, session) // its own status can't be asked
 		e2e.Fleet{f[0], f[1]}.WaitSpread(ctx, topic, partitions)
 	})
 	begun := len(f[2].Log())
@@ -95,7 +96,7 @@ func TestInstances(t *testing.T) {
 	phase("DU-01 killed and started ten times", session+5*time.Second, func() {
 		for i := range 10 {
 			f[1+i%2].Restart()
-			wait(ctx, time.Second)
+			backoff.Sleep(ctx, time.Second)
 		}
 	})
 	f.WaitSpread(ctx, topic, partitions)
@@ -124,7 +125,7 @@ func TestDestinationBrokerGone(t *testing.T) {
 			require.NoError(t, content.WaitLeader(ctx, dst.Bootstrap(), topic, p, func(q oracle.Partition) bool { return q.Leader != int32(id) && q.Addr != "" }))
 		}
 		elected = time.Since(killed)
-		wait(ctx, 30*time.Second)
+		backoff.Sleep(ctx, 30*time.Second)
 		ends.Moved(ctx, time.Now())
 		took := stalled()
 		t.Logf("MEASURED broker %d: leaders elected after %.1fs", id, elected.Seconds())
@@ -139,7 +140,7 @@ func TestDestinationBrokerGone(t *testing.T) {
 // RO-03: instances are killed in turn while topics are discovered: all of them are created and mirrored.
 func TestKilledInDiscovery(t *testing.T) {
 	ctx := withTimeout(t, 6*time.Minute)
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := kafka.Source(t), sharedDestination(t)
 	f := e2e.StartFleet(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"found-.*"}}, 2)
 	var names []string
 	for round := range 8 {
@@ -150,7 +151,7 @@ func TestKilledInDiscovery(t *testing.T) {
 			_, err := content.Produce(ctx, src.Bootstrap(), name, 1, content.Batch(time.Now().UnixMilli(), "k", name))
 			require.NoError(t, err)
 		}
-		wait(ctx, time.Duration(round)*150*time.Millisecond) // at different moments of a sync
+		backoff.Sleep(ctx, time.Duration(round)*150*time.Millisecond) // at different moments of a sync
 		f[round%2].Restart()
 	}
 	for _, name := range names {
@@ -169,7 +170,7 @@ func TestLinkFlaps(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(ports.Release)
 	src := testkafka.Start(t, testkafka.Options{Name: "source", Listeners: []testkafka.Listener{{Name: "FAR", Listen: ports.Addr(1), Advertised: ports.Addr(0)}}})
-	dst := destination(t, 1)
+	dst := sharedDestination(t)
 	var way relay.Relay
 	_, err = way.Listen(t, ports.Addr(0), ports.Addr(1))
 	require.NoError(t, err)
@@ -181,7 +182,7 @@ func TestLinkFlaps(t *testing.T) {
 			bootstrap, portRange(port), dst.Bootstrap(), ports.Addr(0), topic)
 	}})
 	l.WaitState(ctx, topic, partitions, "MIRRORING")
-	wait(ctx, 6*time.Second) // checkpoints
+	backoff.Sleep(ctx, 6*time.Second) // checkpoints
 	adm := admin(t, dst)
 	written := func() (n int64) {
 		os, err := adm.ListEndOffsets(ctx, "__lockstep_ledger")
@@ -193,9 +194,9 @@ func TestLinkFlaps(t *testing.T) {
 	said := len(l.Log())
 	for range 5 {
 		way.SetDown(true)
-		wait(ctx, 2500*time.Millisecond)
+		backoff.Sleep(ctx, 2500*time.Millisecond)
 		way.SetDown(false)
-		wait(ctx, 2500*time.Millisecond)
+		backoff.Sleep(ctx, 2500*time.Millisecond)
 	}
 	for p := range int32(20) {
 		_, err := content.Produce(ctx, src.Bootstrap(), topic, p*50, content.Batch(time.Now().UnixMilli(), "k", "after"))

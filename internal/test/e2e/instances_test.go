@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
@@ -93,11 +94,11 @@ func secondSignalOnce(ctx context.Context, t *testing.T, l *e2e.Lockstep, topic 
 		defer close(asked)
 		_, _ = longPoll(ctx, c, topic, end.Offset, time.Minute)
 	}()
-	wait(ctx, delay) // so that the request is under way
+	backoff.Sleep(ctx, delay) // so that the request is under way
 	begun := len(l.Log())
 	l.Terminate()
 	until(ctx, t, "the drain", func() bool { return strings.Contains(l.Log()[begun:], "draining") || !l.Process().Alive() })
-	wait(ctx, time.Second)
+	backoff.Sleep(ctx, time.Second)
 	if !l.Process().Alive() {
 		<-asked
 		require.NoError(t, l.Process().Err(), "it ended in order")

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
@@ -62,7 +63,7 @@ func TestOneFailingPartitionOfHundreds(t *testing.T) {
 		require.NoError(t, content.SetConfig(ctx, dst.Bootstrap(), topic, "max.message.bytes", "10000"))
 		write(50_000, bad)
 		for range 20 {
-			wait(ctx, 100*time.Millisecond)
+			backoff.Sleep(ctx, 100*time.Millisecond)
 			if p := l.Describe(ctx, topic)[bad]; p.State == "FAILED" || p.DestinationOffset == int64(tries)+1 {
 				failed = p.State == "FAILED" && strings.Contains(p.Error, "max.message.bytes")
 				break
@@ -91,7 +92,7 @@ func TestOneFailingPartitionOfHundreds(t *testing.T) {
 func TestRO01NewSourceBroker(t *testing.T) {
 	const topic = "moved-away"
 	ctx := withTimeout(t, 4*time.Minute)
-	src, dst := testkafka.Start(t, testkafka.Options{Name: "source", Brokers: 2}), destination(t, 1)
+	src, dst := testkafka.Start(t, testkafka.Options{Name: "source", Brokers: 2}), sharedDestination(t)
 	require.NoError(t, src.Stop(2))
 	cl := groupClient(t, src.Bootstrap())
 	adm := kadm.NewClient(cl)

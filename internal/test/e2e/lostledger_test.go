@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
@@ -82,9 +83,7 @@ func TestLostLedger(t *testing.T) {
 	}
 	soon := func(what string, ok func() bool) {
 		t.Helper()
-		for ; !ok(); time.Sleep(200 * time.Millisecond) {
-			require.NoError(t, ctx.Err(), "waiting until %s", what)
-		}
+		await.Poll{Every: 200 * time.Millisecond}.Until(ctx, t, what, ok)
 	}
 	status := func(text string) (out string) {
 		t.Helper()

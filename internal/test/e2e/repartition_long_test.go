@@ -3,6 +3,7 @@
 package e2e_test
 
 import (
+	"context"
 	"strconv"
 	"strings"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
@@ -72,13 +74,13 @@ func TestStreamsPurgesAheadOfItsOutput(t *testing.T) {
 
 	startStreams(s.ctx, t, l.Bootstrap(), in, out, "repartition")
 	seen, outputs := map[string]bool{}, 0
-	for ; len(seen) < inputs; time.Sleep(2 * time.Second) {
-		require.NoError(t, s.ctx.Err(), "%d of %d inputs have an output", len(seen), inputs)
+	require.NoError(t, await.Poll{Every: 2 * time.Second}.For(s.ctx, func(context.Context) error {
 		all := values(s.ctx, t, l.Bootstrap(), out, oracle.ReadCommitted)
 		for _, v := range all {
 			seen[strings.TrimSpace(v)] = true
 		}
 		outputs = len(all)
-	}
+		return await.Unless(len(seen) >= inputs, "%d of %d inputs have an output", len(seen), inputs)
+	}))
 	t.Logf("the group was held at %d and the source purged up to %d; %d inputs gave %d outputs", held, purged, inputs, outputs)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
@@ -75,10 +76,10 @@ func TestRollingRestart(t *testing.T) {
 			began := time.Now()
 			l.Stop()
 			t.Logf("%s: drained and ended in %v", l.ID(), time.Since(began).Round(10*time.Millisecond))
-			wait(ctx, time.Second)
+			backoff.Sleep(ctx, time.Second)
 			l.Launch()
 			f.WaitSpread(ctx, "rolled-mirror", 4)
-			wait(ctx, 2*time.Second)
+			backoff.Sleep(ctx, 2*time.Second)
 		}
 		rounds++
 		for _, l := range f { // a reload that hands all mirrors over

@@ -21,6 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
@@ -154,7 +155,7 @@ type soak struct {
 
 // sleep waits for a random time.
 func sleep(ctx context.Context, rnd *rand.Rand, from, to time.Duration) {
-	wait(ctx, from+time.Duration(rnd.Int64N(int64(to-from))))
+	backoff.Sleep(ctx, from+time.Duration(rnd.Int64N(int64(to-from))))
 }
 
 // breakLocksteps harms instances until ctx ends, and leaves all of them running. The sequence is the seed's.
@@ -360,7 +361,7 @@ func (w *soakLoad) run(ctx context.Context, topic string, partitions int32, ever
 				return
 			}
 			for err == nil && ctx.Err() == nil {
-				wait(ctx, every)
+				backoff.Sleep(ctx, every)
 				err = w.round(cl, topic, partitions, transactional, i, kind)
 				i++
 			}
@@ -510,7 +511,7 @@ func (r *strictReader) check(ctx context.Context, t *testing.T, src *testkafka.C
 				if len(got) >= len(want) || wctx.Err() != nil {
 					break
 				}
-				wait(wctx, 100*time.Millisecond)
+				backoff.Sleep(wctx, 100*time.Millisecond)
 			}
 			cancel()
 			for i := range min(len(want), len(got)) {

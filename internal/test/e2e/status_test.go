@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/operate/monitor"
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
@@ -18,9 +19,8 @@ import (
 // judges waits until an instance's verdict, followed by a line "title: cause" for each trouble, matches a pattern.
 func (s *groupSite) judges(l *e2e.Lockstep, pattern string) (v verdict.Result) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.ctx, 150*time.Second)
-	defer cancel()
-	for re, text := regexp.MustCompile(pattern), ""; ; time.Sleep(200 * time.Millisecond) {
+	re, text := regexp.MustCompile(pattern), ""
+	require.NoError(s.t, await.Poll{Every: 200 * time.Millisecond, Limit: 150 * time.Second}.For(s.ctx, func(ctx context.Context) error {
 		_, body, err := l.Get(ctx, "/v1/verdict")
 		require.NoError(s.t, err, "waiting for %s, after:\n%s", pattern, text)
 		v = verdict.Result{}
@@ -29,10 +29,9 @@ func (s *groupSite) judges(l *e2e.Lockstep, pattern string) (v verdict.Result) {
 		for _, t := range v.Troubles {
 			text += "\n" + t.Title + ": " + t.Cause
 		}
-		if re.MatchString(text) {
-			return v
-		}
-	}
+		return await.Unless(re.MatchString(text), "waiting for %s, after:\n%s", pattern, text)
+	}))
+	return v
 }
 
 // checks waits until status --check gives an exit code and an output that matches a pattern.

@@ -23,12 +23,7 @@ import (
 
 // TestTopicLife deletes, creates and grows topics on both clusters, before and after a failover.
 func TestTopicLife(t *testing.T) {
-	src := testkafka.Start(t, testkafka.Options{Name: "source", Props: steady})
-	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Props: steady})
-	for _, x := range []struct {
-		name string
-		run  func(*lifeCase)
-	}{
+	runLives(t, "life", 40*time.Second, []life{
 		{"source", (*lifeCase).deletedOnTheSource},
 		{"here", (*lifeCase).copyDeletedHere},
 		{"stop", (*lifeCase).plannedStop},
@@ -36,11 +31,23 @@ func TestTopicLife(t *testing.T) {
 		{"alone", (*lifeCase).switchAlone},
 		{"switch", (*lifeCase).switchAndBack},
 		{"early", (*lifeCase).deletedBeforeTheTakeOver},
-	} {
+	})
+}
+
+type life struct {
+	name string
+	run  func(*lifeCase)
+}
+
+// runLives runs each life as a mirror of its own, between the same two clusters.
+func runLives(t *testing.T, instance string, limit time.Duration, lives []life) {
+	src := testkafka.Start(t, testkafka.Options{Name: "source", Props: steady})
+	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Props: steady})
+	for _, x := range lives {
 		t.Run(x.name, func(t *testing.T) {
 			x.run(&lifeCase{
-				t: t, ctx: withTimeout(t, 40*time.Second), mirror: x.name, src: src.Bootstrap(), dst: dst.Bootstrap(),
-				a: e2e.NewSide(t, &binary, "life-a", src), b: e2e.NewSide(t, &binary, "life-b", dst),
+				t: t, ctx: withTimeout(t, limit), mirror: x.name, src: src.Bootstrap(), dst: dst.Bootstrap(),
+				a: e2e.NewSide(t, &binary, instance+"-a", src), b: e2e.NewSide(t, &binary, instance+"-b", dst),
 			})
 		})
 	}

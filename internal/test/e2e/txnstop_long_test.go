@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
@@ -74,12 +75,13 @@ func TestStreamsOverAFailover(t *testing.T) {
 	inputs := len(missing)
 	startStreams(ctx, t, l.Bootstrap(), in, out)
 	var outputs []string
-	for ; len(missing) > 0; time.Sleep(time.Second) {
+	await.Poll{Every: time.Second}.Until(ctx, t, "each input has an output", func() bool {
 		outputs = values(ctx, t, l.Bootstrap(), out, oracle.ReadCommitted)
 		for _, v := range outputs {
 			delete(missing, v)
 		}
-	}
+		return len(missing) == 0
+	})
 	t.Logf("%d records were shown and %d kept; %d inputs gave %d outputs", len(shown), len(kept), inputs, len(outputs))
 
 	require.NoError(t, src.StartBroker(ctx, 1))

@@ -89,13 +89,9 @@ func lose(ctx context.Context, t *testing.T, c *testkafka.Cluster) {
 func unclean(ctx context.Context, t *testing.T, c *testkafka.Cluster, leader, next int) {
 	t.Helper()
 	require.NoError(t, c.Kill(leader))
-	wait(ctx, 3500*time.Millisecond) // the leader's session ends: then two leader epochs more, always
+	backoff.Sleep(ctx, 3500*time.Millisecond) // the leader's session ends: then two leader epochs more, always
 	require.NoError(t, c.StartBroker(ctx, next))
 	require.NoError(t, content.WaitLeader(ctx, c.Bootstrap(), uleTopic, 0, func(p oracle.Partition) bool { return p.Leader == int32(next) }))
-}
-
-func wait(ctx context.Context, d time.Duration) {
-	backoff.Sleep(ctx, d)
 }
 
 // TestUncleanElection: with support on the destination cuts to the common prefix, passes through ULE_RECOVERY and
@@ -191,7 +187,7 @@ func TestUncleanElectionOff(t *testing.T) {
 	lose(ctx, t, src)
 	p := l.WaitState(ctx, uleTopic, 1, "FAILED")[0]
 	require.Contains(t, p.Error, "unclean.leader.election.enable=true")
-	wait(ctx, 3*time.Second)
+	backoff.Sleep(ctx, 3*time.Second)
 	l.WaitState(ctx, uleTopic, 1, "FAILED")
 	require.NotContains(t, l.Log(), "ULE_RECOVERY", "not tried again by itself")
 	have, err := oracle.Dump(ctx, l.Bootstrap(), uleTopic, 0, oracle.ReadCommitted)

@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/relay"
@@ -235,7 +236,7 @@ func upgradeTraffic(ctx context.Context, t *testing.T, src *testkafka.Cluster, t
 				records = append(records, &kgo.Record{Topic: topic, Partition: p, Value: fmt.Append(nil, n)})
 			}
 			assert.NoError(t, cl.ProduceSync(ctx, records...).FirstErr())
-			wait(writing, 200*time.Millisecond)
+			backoff.Sleep(writing, 200*time.Millisecond)
 		}
 	})
 	return func() { cancel(); wg.Wait() }

@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
@@ -11,18 +10,7 @@ import (
 // wait fails the test unless check returns nil in time, and before the process ends.
 func (l *Lockstep) wait(ctx context.Context, check func(context.Context) error) {
 	l.t.Helper()
-	l.must(await.Poll{Every: 100 * time.Millisecond, Limit: patience}.For(ctx, l.whileAlive(check)))
-}
-
-// whileAlive makes a check hopeless once the process has ended.
-func (l *Lockstep) whileAlive(check func(context.Context) error) func(context.Context) error {
-	return func(ctx context.Context) error {
-		err := check(ctx)
-		if err != nil && !l.proc.Alive() {
-			return await.Hopeless(errors.Join(err, errors.New("lockstep has ended"), l.proc.Err()))
-		}
-		return err
-	}
+	l.must(await.Poll{Every: 100 * time.Millisecond, Limit: patience}.For(ctx, l.proc.WhileAlive(check)))
 }
 
 // must fails the test with the end of the log if there is an error.

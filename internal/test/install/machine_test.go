@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
@@ -47,17 +48,19 @@ func boot(t *testing.T, init string) *machine {
 	// No command may run before the first process has changed its root, or it would act on the host.
 	root, err := os.Stat(m.root)
 	require.NoError(t, err)
-	for ; ; time.Sleep(100 * time.Millisecond) {
+	await.Poll{Every: 100 * time.Millisecond}.Until(t.Context(), t, "the first process has changed its root", func() bool {
 		require.True(t, nspawn.Alive(), "systemd-nspawn has ended")
 		children, _ := shell{}.try(t, fmt.Sprint("pgrep -P ", nspawn.Pid()))
 		for pid := range strings.FieldsSeq(children) {
 			status, _ := os.ReadFile("/proc/" + pid + "/status")
 			if its, err := os.Stat("/proc/" + pid + "/root"); err == nil && os.SameFile(root, its) && regexp.MustCompile(`NSpid:.*\t1\n`).Match(status) {
 				m.prefix = []string{"nsenter", "--target", pid, "--all", "--root", "--wd", "env", "-i", "HOME=/root", "PATH=/usr/local/bin:/usr/sbin:/usr/bin"}
-				return m
+				return true
 			}
 		}
-	}
+		return false
+	})
+	return m
 }
 
 // controlGroups makes empty groups below the test's own, for the container's systemd to manage.

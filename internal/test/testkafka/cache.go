@@ -14,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 )
 
 //go:embed pom.xml
@@ -98,24 +100,18 @@ func lockFile(ctx context.Context, path string) (unlock func(), err error) {
 	if err != nil {
 		return nil, fmt.Errorf("testkafka: lock: %w", err)
 	}
-	tick := time.NewTicker(200 * time.Millisecond)
-	defer tick.Stop()
-	for {
+	err = await.Poll{Every: 200 * time.Millisecond}.For(ctx, func(context.Context) error {
 		err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
-		if err == nil {
-			return func() { _ = f.Close() }, nil
+		if err != nil && !errors.Is(err, syscall.EWOULDBLOCK) && !errors.Is(err, syscall.EINTR) {
+			return await.Hopeless(err)
 		}
-		if !errors.Is(err, syscall.EWOULDBLOCK) && !errors.Is(err, syscall.EINTR) {
-			_ = f.Close()
-			return nil, fmt.Errorf("testkafka: lock %s: %w", path, err)
-		}
-		select {
-		case <-ctx.Done():
-			_ = f.Close()
-			return nil, fmt.Errorf("testkafka: waiting for lock %s: %w", path, ctx.Err())
-		case <-tick.C:
-		}
+		return err
+	})
+	if err != nil {
+		_ = f.Close()
+		return nil, fmt.Errorf("testkafka: lock %s: %w", path, err)
 	}
+	return func() { _ = f.Close() }, nil
 }
 
 // Libs is the class path of a Kafka version: its jars in a fixed order (the class-data archive depends on it).

@@ -18,6 +18,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
@@ -190,34 +191,31 @@ func (c *Cluster) waitServing(ctx context.Context, id int, want []int) error {
 	if id == ControllerID {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.opts.StartTimeout)
-	defer cancel()
 	n, err := c.node(id)
 	if err != nil {
 		return err
 	}
-	proc := c.proc(id)
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	var last error
-	for {
+	return c.waitStarted(ctx, id, func(ctx context.Context) error {
 		seen, err := oracle.BrokerIDs(ctx, n.addr)
-		switch missing := missing(want, seen); {
-		case err != nil:
-			last = err
-		case len(missing) > 0:
-			last = fmt.Errorf("brokers %v are not in its metadata", missing)
-		default:
-			return nil
+		if err != nil {
+			return err
 		}
-		select {
-		case <-proc.done:
-			return fmt.Errorf("node %d died at its start: %w", id, errors.Join(proc.err, errDied))
-		case <-ctx.Done():
-			return fmt.Errorf("node %d does not serve: %w: %w", id, ctx.Err(), last)
-		case <-tick.C:
-		}
+		missing := missing(want, seen)
+		return await.Unless(len(missing) == 0, "brokers %v are not in its metadata", missing)
+	})
+}
+
+// waitStarted waits for a check of a node that is starting.
+func (c *Cluster) waitStarted(ctx context.Context, id int, check func(context.Context) error) error {
+	proc := c.proc(id)
+	err := await.Poll{Every: 50 * time.Millisecond, Limit: c.opts.StartTimeout}.For(ctx, proc.WhileAlive(check))
+	switch {
+	case err == nil:
+		return nil
+	case !proc.Alive():
+		return fmt.Errorf("node %d died at its start: %w", id, errors.Join(proc.err, errDied))
 	}
+	return fmt.Errorf("node %d does not serve: %w", id, err)
 }
 
 var errDied = errors.New("see its log")

@@ -2,7 +2,6 @@ package testkafka
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -10,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 )
 
 // Realm is the Kerberos realm of a KDC.
@@ -70,13 +71,9 @@ func StartKDC(t testing.TB) *KDC {
 	p, err := StartProcess(k.command("sbin/krb5kdc", "-n"), filepath.Join(k.dir, "out.log"))
 	k.must(err)
 	t.Cleanup(func() { _ = p.Kill() })
-	for !strings.Contains(k.Log(), "commencing operation") {
-		select {
-		case <-p.Done():
-			k.must(errors.Join(errDied, p.Err()))
-		case <-time.After(20 * time.Millisecond):
-		}
-	}
+	k.must(await.Poll{Every: 20 * time.Millisecond}.For(t.Context(), p.WhileAlive(func(context.Context) error {
+		return await.Unless(strings.Contains(k.Log(), "commencing operation"), "it has not started")
+	})))
 	return k
 }
 

@@ -1,13 +1,17 @@
 package testkafka
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"runtime"
 	"syscall"
 	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 )
 
 // Process is a child that dies with this process. Its owner goroutine is bound to the OS thread that forked it:
@@ -66,6 +70,17 @@ func (p *Process) Alive() bool {
 		return false
 	default:
 		return true
+	}
+}
+
+// WhileAlive makes a check hopeless once the child has ended.
+func (p *Process) WhileAlive(check func(context.Context) error) func(context.Context) error {
+	return func(ctx context.Context) error {
+		err := check(ctx)
+		if err != nil && !p.Alive() {
+			return await.Hopeless(errors.Join(err, fmt.Errorf("%s has ended: see its log", filepath.Base(p.cmd.Path)), p.err))
+		}
+		return err
 	}
 }
 

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 )
 
 //go:embed pom-zookeeper.xml
@@ -132,25 +131,13 @@ func (c *Cluster) beginZooKeeper(ctx context.Context) error {
 
 // waitPort waits until a node listens.
 func (c *Cluster) waitPort(ctx context.Context, id int) error {
-	ctx, cancel := context.WithTimeout(ctx, c.opts.StartTimeout)
-	defer cancel()
-	proc := c.proc(id)
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		var d net.Dialer
-		nc, err := d.DialContext(ctx, "tcp", c.nodes[id].addr)
-		if err == nil {
-			return nc.Close()
+	return c.waitStarted(ctx, id, func(ctx context.Context) error {
+		nc, err := new(net.Dialer).DialContext(ctx, "tcp", c.nodes[id].addr)
+		if err != nil {
+			return err
 		}
-		select {
-		case <-proc.done:
-			return fmt.Errorf("node %d died at its start: %w", id, errDied)
-		case <-ctx.Done():
-			return fmt.Errorf("node %d does not listen: %w", id, err)
-		case <-tick.C:
-		}
-	}
+		return nc.Close()
+	})
 }
 
 // Upgrade ends a broker in order and starts it again, on its data, as another version that runs in the same mode.

@@ -2,6 +2,7 @@
 package testprometheus
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
@@ -58,11 +60,11 @@ func Start(t testing.TB, target string) *Prometheus {
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = process.Kill() })
 	p := &Prometheus{t, "http://" + ports.Addr(0), time.Now()}
-	for p.get("alerts", nil, new(any)) != nil {
-		text, _ := os.ReadFile(log)
-		require.True(t, process.Alive() && time.Since(p.began) < 2*time.Minute, "Prometheus does not start:\n%s", text)
-		time.Sleep(100 * time.Millisecond)
-	}
+	err = await.Poll{Every: 100 * time.Millisecond, Limit: 2 * time.Minute}.For(t.Context(), process.WhileAlive(func(context.Context) error {
+		return p.get("alerts", nil, new(any))
+	}))
+	text, _ := os.ReadFile(log)
+	require.NoError(t, err, "Prometheus does not start:\n%s", text)
 	return p
 }
 
