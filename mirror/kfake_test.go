@@ -15,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 // TestKfakePlumbing runs an engine between two clusters of three brokers with
@@ -27,9 +28,7 @@ func TestKfakePlumbing(t *testing.T) {
 	var clients []*kgo.Client
 	var clusters []*kfake.Cluster
 	for range 2 {
-		c, err := kfake.NewCluster(kfake.NumBrokers(3), kfake.SeedTopics(parts, "t"))
-		require.NoError(t, err)
-		defer c.Close()
+		c := fakekafka.Start(t, kfake.NumBrokers(3), kfake.SeedTopics(parts, "t"))
 		cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(10*time.Millisecond), kgo.DefaultProduceTopic("t"), kgo.ProducerBatchCompression(kgo.ZstdCompression()))
 		require.NoError(t, err)
 		defer cl.Close()

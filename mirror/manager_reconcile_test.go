@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
@@ -27,9 +28,7 @@ import (
 func looked(tb testing.TB, n int) *source {
 	tb.Helper()
 	quiet := slog.New(slog.DiscardHandler)
-	c, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(ledger.Partitions, ledger.Topic), kfake.WithLogger(kfake.BasicLogger(io.Discard, kfake.LogLevelNone)))
-	require.NoError(tb, err)
-	tb.Cleanup(c.Close)
+	c := fakekafka.Start(tb, kfake.NumBrokers(1), kfake.SeedTopics(ledger.Partitions, ledger.Topic), kfake.WithLogger(kfake.BasicLogger(io.Discard, kfake.LogLevelNone)))
 	cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MaxBufferedRecords(n+1))
 	require.NoError(tb, err)
 	defer cl.Close()

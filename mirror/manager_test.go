@@ -14,6 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 // A stop is what one needs when the source is dead: it works with a process
@@ -22,12 +23,8 @@ func TestStopWithoutSource(t *testing.T) {
 	t.Parallel()
 	for name, configured := range map[string]bool{"configured": true, "not configured any more": false} {
 		t.Run(name, func(t *testing.T) {
-			src, err := kfake.NewCluster(kfake.ClusterID("S"), kfake.NumBrokers(1), kfake.SeedTopics(2, "t"))
-			require.NoError(t, err)
-			defer src.Close()
-			dst, err := kfake.NewCluster(kfake.ClusterID("D"), kfake.NumBrokers(1))
-			require.NoError(t, err)
-			defer dst.Close()
+			src := fakekafka.Start(t, kfake.ClusterID("S"), kfake.NumBrokers(1), kfake.SeedTopics(2, "t"))
+			dst := fakekafka.Start(t, kfake.ClusterID("D"), kfake.NumBrokers(1))
 			from := []kgo.Opt{kgo.SeedBrokers(src.ListenAddrs()...), kgo.MetadataMinAge(10 * time.Millisecond)}
 			to := []kgo.Opt{kgo.SeedBrokers(dst.ListenAddrs()...), kgo.MetadataMinAge(10 * time.Millisecond)}
 			cl, err := kgo.NewClient(append(from, kgo.DefaultProduceTopic("t"))...)

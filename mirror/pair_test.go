@@ -21,6 +21,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/relay"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
@@ -94,12 +95,9 @@ func startManagedWith(t *testing.T, src, dst *kfake.Cluster, change func(*Mirror
 func fakeCluster(t *testing.T, o ...kfake.Opt) *kfake.Cluster {
 	t.Helper()
 	own := kfake.ClusterID(fmt.Sprintf("cluster-%d", rand.Int64())) // two of one id are one cluster
-	c, err := kfake.NewCluster(append([]kfake.Opt{own, kfake.NumBrokers(1), kfake.BrokerConfigs(map[string]string{
+	return fakekafka.Start(t, append([]kfake.Opt{own, kfake.NumBrokers(1), kfake.BrokerConfigs(map[string]string{
 		"group.min.session.timeout.ms": "1000", "group.initial.rebalance.delay.ms": "0",
 	})}, o...)...)
-	require.NoError(t, err)
-	t.Cleanup(c.Close)
-	return c
 }
 
 func fakeClient(t *testing.T, c *kfake.Cluster, o ...kgo.Opt) *kgo.Client {

@@ -10,6 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 // H9, TX-09: a transaction that a coordinator will end is ended by taking its
@@ -40,9 +42,7 @@ func TestH9EndTransactions(t *testing.T) {
 		"coordinators can't be asked": {open: []int64{1}, later: []int64{1}, code: kerr.ClusterAuthorizationFailed.Code, fails: "list its transactions"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
-			require.NoError(t, err)
-			defer c.Close()
+			c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 			looks := 0
 			c.ControlKey(int16(kmsg.DescribeProducers), func(req kmsg.Request) (kmsg.Response, error, bool) {
 				c.KeepControl()
@@ -115,7 +115,7 @@ func TestH9EndTransactions(t *testing.T) {
 			})
 			cl := fakeClient(t, c)
 			m := &Manager{client: cl, admin: kadm.NewClient(cl), log: slog.New(slog.DiscardHandler)}
-			err = m.endTxns(t.Context(), "t", 0)
+			err := m.endTxns(t.Context(), "t", 0)
 			if x.fails == "" {
 				require.NoError(t, err)
 			} else {

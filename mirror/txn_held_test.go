@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 // TX-03: open transactions are told from hanging ones by what the coordinators
@@ -53,9 +54,7 @@ func TestLookUpTxnsRefused(t *testing.T) {
 		want string
 	}{{"no right", kerr.TopicAuthorizationFailed.Code, "needs Read on the topic"}, {"too old", -1, "Kafka 2.8"}} {
 		t.Run(x.name, func(t *testing.T) {
-			c, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
-			require.NoError(t, err)
-			defer c.Close()
+			c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 			c.ControlKey(int16(kmsg.DescribeProducers), func(req kmsg.Request) (kmsg.Response, error, bool) {
 				c.KeepControl()
 				resp := req.ResponseKind().(*kmsg.DescribeProducersResponse)
@@ -72,7 +71,7 @@ func TestLookUpTxnsRefused(t *testing.T) {
 			})
 			var found []ledger.SourceTxn
 			var told error
-			err = lookUpTxns(t.Context(), fakeClient(t, c), map[partkey.Key]txnsFound{
+			err := lookUpTxns(t.Context(), fakeClient(t, c), map[partkey.Key]txnsFound{
 				partkey.Of("t", 0): func(txns []ledger.SourceTxn, err error) { found, told = txns, err },
 			})
 			require.ErrorContains(t, err, "describe its producers")

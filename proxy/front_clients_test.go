@@ -17,14 +17,12 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 func fakeCluster(t *testing.T, id string, brokers int, opts ...kfake.Opt) *kfake.Cluster {
-	c, err := kfake.NewCluster(append(opts, kfake.ClusterID(id), kfake.NumBrokers(brokers))...)
-	require.NoError(t, err)
-	t.Cleanup(c.Close)
-	return c
+	return fakekafka.Start(t, append(opts, kfake.ClusterID(id), kfake.NumBrokers(brokers))...)
 }
 
 // frontBetween returns an open front that knows the brokers of two clusters.

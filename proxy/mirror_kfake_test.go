@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
@@ -76,9 +77,7 @@ func mirrorOver(t *testing.T, seeds []string, fill func(h *proxytest.History)) (
 }
 
 func TestMirrorOverKfake(t *testing.T) {
-	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "m", "other"))
-	require.NoError(t, err)
-	t.Cleanup(cluster.Close)
+	cluster := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "m", "other"))
 	readMirrorWithFranz(t, cluster.ListenAddrs())
 }
 

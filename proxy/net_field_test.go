@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
@@ -274,9 +275,7 @@ func TestClusterIDIsTheDestinations(t *testing.T) {
 	first := freePorts(t, 3)
 	address := net.JoinHostPort("127.0.0.1", strconv.Itoa(first))
 	start := func(id string) (stop func()) {
-		cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.ClusterID(id))
-		require.NoError(t, err)
-		t.Cleanup(cluster.Close)
+		cluster := fakekafka.Start(t, kfake.NumBrokers(1), kfake.ClusterID(id))
 		opts := testOptions("")
 		opts.Dial = nil
 		opts.Bootstrap = cluster.ListenAddrs()

@@ -17,15 +17,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
 // kfakeProxy is a proxy in front of an in-process cluster of three.
 func kfakeProxy(t *testing.T) (*Proxy, *kfake.Cluster) {
 	t.Helper()
-	cluster, err := kfake.NewCluster(kfake.NumBrokers(3), kfake.SeedTopics(6, "t"))
-	require.NoError(t, err)
-	t.Cleanup(cluster.Close)
+	cluster := fakekafka.Start(t, kfake.NumBrokers(3), kfake.SeedTopics(6, "t"))
 	first := freePorts(t, 5)
 	p := testProxy(t, "", func(o *Options) {
 		o.Dial = nil
@@ -150,9 +149,7 @@ func TestKfakeBrokersMove(t *testing.T) {
 // for it.
 func TestBrokerDown(t *testing.T) {
 	proxytest.LeakCheck(t)
-	cluster, err := kfake.NewCluster(kfake.NumBrokers(3))
-	require.NoError(t, err)
-	defer cluster.Close()
+	cluster := fakekafka.Start(t, kfake.NumBrokers(3))
 	first := freePorts(t, 5)
 	var refused atomic.Pointer[string] // an address
 	start := func(t *testing.T, gap time.Duration) *Proxy {

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/relay"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
@@ -22,9 +23,7 @@ import (
 // lost, nothing twice in the log.
 func TestRollingRestart(t *testing.T) {
 	proxytest.LeakCheck(t)
-	cluster, err := kfake.NewCluster(kfake.NumBrokers(3), kfake.SeedTopics(6, "t"))
-	require.NoError(t, err)
-	defer cluster.Close()
+	cluster := fakekafka.Start(t, kfake.NumBrokers(3), kfake.SeedTopics(6, "t"))
 	first := freePorts(t, 12)
 	addr := func(i int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(first+6*i)) }
 	start := func(i int) (stop func()) {
@@ -116,9 +115,7 @@ func TestRollingRestart(t *testing.T) {
 // address goes on when its instance ends for good.
 func TestOneAddressOfTwoInstances(t *testing.T) {
 	proxytest.LeakCheck(t)
-	cluster, err := kfake.NewCluster(kfake.NumBrokers(3), kfake.SeedTopics(6, "t"))
-	require.NoError(t, err)
-	defer cluster.Close()
+	cluster := fakekafka.Start(t, kfake.NumBrokers(3), kfake.SeedTopics(6, "t"))
 	const brokers = 3
 	first := freePorts(t, 3*brokers)
 	addr := func(i int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(first+i)) }

@@ -19,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
@@ -62,9 +63,7 @@ func TestSNINeedsTLS(t *testing.T) {
 // address but those that the proxy shows.
 func TestTwoListeners(t *testing.T) {
 	proxytest.LeakCheck(t)
-	cluster, err := kfake.NewCluster(kfake.NumBrokers(3), kfake.SeedTopics(6, "t"))
-	require.NoError(t, err)
-	defer cluster.Close()
+	cluster := fakekafka.Start(t, kfake.NumBrokers(3), kfake.SeedTopics(6, "t"))
 	ca := tlstest.NewCA(t)
 	server := &tls.Config{Certificates: []tls.Certificate{ca.Certificate(t, "lockstep", "kafka.test", "*.kafka.test")}}
 	first := freePorts(t, 3)
@@ -151,9 +150,7 @@ func TestTwoListeners(t *testing.T) {
 // served as soon as it does.
 func TestBrokerPortBeforeTopology(t *testing.T) {
 	proxytest.LeakCheck(t)
-	cluster, err := kfake.NewCluster(kfake.NumBrokers(1))
-	require.NoError(t, err)
-	defer cluster.Close()
+	cluster := fakekafka.Start(t, kfake.NumBrokers(1))
 	var up atomic.Bool
 	first := freePorts(t, 1)
 	p := testProxy(t, "", func(o *Options) {
@@ -168,7 +165,7 @@ func TestBrokerPortBeforeTopology(t *testing.T) {
 		})}
 	})
 	c := dialTCP(t, fmt.Sprintf("127.0.0.1:%d", first))
-	_, err = c.Write(request(18, 0, 9, nil, nil))
+	_, err := c.Write(request(18, 0, 9, nil, nil))
 	require.NoError(t, err)
 	eventually(t, "it waits", func() bool { return p.open.Load() == 1 })
 	require.Error(t, p.Ready())

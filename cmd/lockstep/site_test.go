@@ -19,6 +19,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/app"
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
@@ -39,11 +40,8 @@ type side struct {
 }
 
 func newSide(t *testing.T, id string) *side {
-	c := kfake.MustCluster(kfake.ClusterID(id), kfake.NumBrokers(1))
-	t.Cleanup(c.Close)
-	cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...), kgo.MetadataMinAge(10*time.Millisecond), kgo.RecordPartitioner(kgo.ManualPartitioner()))
-	require.NoError(t, err)
-	t.Cleanup(cl.Close)
+	c := fakekafka.Start(t, kfake.ClusterID(id), kfake.NumBrokers(1))
+	cl := fakekafka.Client(t, c, kgo.MetadataMinAge(10*time.Millisecond), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	return &side{c, t, cl, kadm.NewClient(cl)}
 }
 

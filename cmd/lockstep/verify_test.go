@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/verify"
 )
 
@@ -20,9 +21,7 @@ import (
 func TestVerify(t *testing.T) {
 	var clusters [2]*kfake.Cluster
 	for i, values := range [][]string{{"a", "b"}, {"a", "c"}} {
-		c, err := kfake.NewCluster(kfake.ClusterID(fmt.Sprint("c", i)))
-		require.NoError(t, err)
-		t.Cleanup(c.Close)
+		c := fakekafka.Start(t, kfake.ClusterID(fmt.Sprint("c", i)))
 		clusters[i] = c
 		cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...))
 		require.NoError(t, err)

@@ -22,6 +22,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 )
 
@@ -85,10 +86,7 @@ log: {level: error}
 
 func cluster(t *testing.T, id string) *kfake.Cluster {
 	t.Helper()
-	c, err := kfake.NewCluster(kfake.ClusterID(id))
-	require.NoError(t, err)
-	t.Cleanup(c.Close)
-	return c
+	return fakekafka.Start(t, kfake.ClusterID(id))
 }
 
 // H10: before the ledger has been read to its end nobody knows what is a

@@ -11,21 +11,16 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 func TestReplacedDestination(t *testing.T) {
 	src, port := cluster(t, "S"), ports(t, 1)
 	destination := func(id string) *kfake.Cluster {
-		c, err := kfake.NewCluster(kfake.ClusterID(id), kfake.Ports(port))
-		require.NoError(t, err)
-		t.Cleanup(c.Close)
-		return c
+		return fakekafka.Start(t, kfake.ClusterID(id), kfake.Ports(port))
 	}
 	client := func(c *kfake.Cluster) *kgo.Client {
-		cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...), kgo.MetadataMinAge(50*time.Millisecond))
-		require.NoError(t, err)
-		t.Cleanup(cl.Close)
-		return cl
+		return fakekafka.Client(t, c, kgo.MetadataMinAge(50*time.Millisecond))
 	}
 	mirrored := func(c *kfake.Cluster) {
 		adm := kadm.NewClient(client(c))

@@ -18,8 +18,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
-	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
@@ -27,6 +25,10 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
+
+	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
+	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 )
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
@@ -42,9 +44,7 @@ func dial(t *testing.T, d *Dialer, addr string) (*Conn, error) {
 
 func fake(t *testing.T, opts ...kfake.Opt) string {
 	t.Helper()
-	c, err := kfake.NewCluster(append([]kfake.Opt{kfake.NumBrokers(1), kfake.SeedTopics(1, "t")}, opts...)...)
-	require.NoError(t, err)
-	t.Cleanup(c.Close)
+	c := fakekafka.Start(t, append([]kfake.Opt{kfake.NumBrokers(1), kfake.SeedTopics(1, "t")}, opts...)...)
 	return c.ListenAddrs()[0]
 }
 
@@ -108,9 +108,7 @@ func TestSASL(t *testing.T) {
 
 // A login that takes too long is a timeout, whether the broker or the mechanism is slow.
 func TestSlowLoginIsNoRefusal(t *testing.T) {
-	c, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.EnableSASL(), kfake.Superuser("PLAIN", "p", "secret"))
-	require.NoError(t, err)
-	defer c.Close()
+	c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.EnableSASL(), kfake.Superuser("PLAIN", "p", "secret"))
 	c.ControlKey(int16(kmsg.SASLAuthenticate), func(kmsg.Request) (kmsg.Response, error, bool) {
 		c.KeepControl()
 		return nil, nil, true

@@ -9,6 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 func TestRawThrottleOfEveryVersion(t *testing.T) {
@@ -26,9 +28,7 @@ func TestRawThrottleOfEveryVersion(t *testing.T) {
 }
 
 func TestNothingIsSentWhileThrottled(t *testing.T) {
-	cluster, err := kfake.NewCluster(kfake.NumBrokers(1))
-	require.NoError(t, err)
-	defer cluster.Close()
+	cluster := fakekafka.Start(t, kfake.NumBrokers(1))
 	req := &kmsg.FetchRequest{Version: 12}
 	for _, send := range []func(context.Context, *Conn) error{
 		func(ctx context.Context, c *Conn) error { _, err := c.Request(ctx, req); return err },

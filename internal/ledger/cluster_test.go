@@ -18,6 +18,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 )
 
@@ -43,9 +44,7 @@ func clusterAt(t *testing.T, bootstrap string) *cluster {
 	if bootstrap != "" {
 		c.seed = strings.Split(bootstrap, ",")
 	} else {
-		fake, err := kfake.NewCluster(kfake.NumBrokers(3))
-		require.NoError(t, err)
-		t.Cleanup(fake.Close)
+		fake := fakekafka.Start(t, kfake.NumBrokers(3))
 		c.fake, c.seed = fake, fake.ListenAddrs()
 	}
 	cl, err := kgo.NewClient(c.opts()...)

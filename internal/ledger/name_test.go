@@ -14,6 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 // namedCluster has the given topics with so many partitions. Its user may do everything on the names in rights.
@@ -22,9 +24,7 @@ func namedCluster(t *testing.T, topics map[string]int32, rights ...string) (*kfa
 	for _, name := range rights {
 		acls = append(acls, kfake.ACL{Resource: kmsg.ACLResourceTypeTopic, Name: name, Pattern: kmsg.ACLResourcePatternTypeLiteral, Operation: kmsg.ACLOperationAll, Allow: true})
 	}
-	fake, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.EnableSASL(), kfake.EnableACLs(), kfake.Superuser("PLAIN", "admin", "admin"), kfake.User("PLAIN", "u", "p", acls...))
-	require.NoError(t, err)
-	t.Cleanup(fake.Close)
+	fake := fakekafka.Start(t, kfake.NumBrokers(1), kfake.EnableSASL(), kfake.EnableACLs(), kfake.Superuser("PLAIN", "admin", "admin"), kfake.User("PLAIN", "u", "p", acls...))
 	for name, n := range topics {
 		configs := map[string]string{"cleanup.policy": "compact"}
 		if n < 0 {

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ratelimit"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 type rig struct {
@@ -22,8 +23,7 @@ type rig struct {
 }
 
 func newRig(t *testing.T, configs map[string]*string) *rig {
-	c := kfake.MustCluster(kfake.NumBrokers(1))
-	t.Cleanup(c.Close)
+	c := fakekafka.Start(t, kfake.NumBrokers(1))
 	r := &rig{Cluster: c, t: t}
 	r.Partition = Partition{Client: r.client(), Topic: "t"}
 	_, err := kadm.NewClient(r.Client).CreateTopic(t.Context(), 1, 1, configs, "t")

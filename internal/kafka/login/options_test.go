@@ -8,14 +8,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 // A broker is asked for its versions once on each connection, also one that does
 // not know the newest version of that question: a source may be far away.
 func TestVersionsAreAskedOnce(t *testing.T) {
-	c, err := kfake.NewCluster(kfake.NumBrokers(1))
-	require.NoError(t, err)
-	defer c.Close()
+	c := fakekafka.Start(t, kfake.NumBrokers(1))
 	var mu sync.Mutex
 	var asked []int16
 	c.ControlKey(int16(kmsg.ApiVersions), func(r kmsg.Request) (kmsg.Response, error, bool) {

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -18,8 +19,7 @@ import (
 // The log has holes between batches and inside them, dead batches, a closed native span and a level. At every offset, a
 // reader must get the same next record on both sides.
 func TestEveryOffsetNamesTheSameRecord(t *testing.T) {
-	c := kfake.MustCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
-	defer c.Close()
+	c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 	cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...))
 	require.NoError(t, err)
 	defer cl.Close()

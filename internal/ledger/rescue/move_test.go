@@ -14,13 +14,12 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 // A move is refused, then interrupted before each step, and then finished.
 func TestMoveLedger(t *testing.T) {
-	fake, err := kfake.NewCluster(kfake.NumBrokers(1))
-	require.NoError(t, err)
-	defer fake.Close()
+	fake := fakekafka.Start(t, kfake.NumBrokers(1))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	compact := map[string]string{"cleanup.policy": "compact"}

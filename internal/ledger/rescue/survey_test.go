@@ -14,6 +14,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 )
 
@@ -21,12 +22,11 @@ func TestMain(m *testing.M) { leaktest.Main(m) }
 
 // agedSite has an empty ledger, and a topic with ten records of clients, of which retention has left five.
 func agedSite(t *testing.T) (context.Context, Site, *ledger.Record) {
-	fake, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "aged"))
-	require.NoError(t, err)
-	t.Cleanup(fake.Close)
+	fake := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "aged"))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	opts, quiet := []kgo.Opt{kgo.SeedBrokers(fake.ListenAddrs()...)}, slog.New(slog.DiscardHandler)
 	s := Site{View: ledger.NewView(ledger.ViewOptions{Client: opts, Logger: quiet})}
+	var err error
 	s.Client, err = kgo.NewClient(opts...)
 	require.NoError(t, err)
 	s.Writer, err = ledger.NewWriter(ledger.WriterOptions{Client: opts, View: s.View, Logger: quiet})

@@ -23,6 +23,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
@@ -49,10 +50,8 @@ type rig struct {
 func newRig(t *testing.T) *rig {
 	t.Helper()
 	r := &rig{t: t, shows: map[*instance]epoch.Side{}}
-	r.src = kfake.MustCluster(kfake.ClusterID("S"), kfake.NumBrokers(2), kfake.SeedTopics(1, testTopic))
-	r.dst = kfake.MustCluster(kfake.ClusterID("D"), kfake.NumBrokers(1))
-	t.Cleanup(r.src.Close)
-	t.Cleanup(r.dst.Close)
+	r.src = fakekafka.Start(t, kfake.ClusterID("S"), kfake.NumBrokers(2), kfake.SeedTopics(1, testTopic))
+	r.dst = fakekafka.Start(t, kfake.ClusterID("D"), kfake.NumBrokers(1))
 	r.source = r.client(r.src)
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(r.client(r.dst)), 1))
 	r.write(r.source)
@@ -62,10 +61,7 @@ func newRig(t *testing.T) *rig {
 }
 
 func (r *rig) client(c *kfake.Cluster) *kgo.Client {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...), kgo.MetadataMinAge(10*time.Millisecond))
-	require.NoError(r.t, err)
-	r.t.Cleanup(cl.Close)
-	return cl
+	return fakekafka.Client(r.t, c, kgo.MetadataMinAge(10*time.Millisecond))
 }
 
 func (r *rig) write(cl *kgo.Client) {

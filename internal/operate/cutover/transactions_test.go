@@ -12,13 +12,12 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/txnnote"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 // flushed returns a producer whose transaction waits for its commit.
 func (r *rig) flushed(c *kfake.Cluster, id string) *kgo.Client {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...), kgo.TransactionalID(id), kgo.TransactionTimeout(5*time.Minute))
-	require.NoError(r.t, err)
-	r.t.Cleanup(cl.Close)
+	cl := fakekafka.Client(r.t, c, kgo.TransactionalID(id), kgo.TransactionTimeout(5*time.Minute))
 	require.NoError(r.t, cl.BeginTransaction())
 	r.write(cl)
 	return cl

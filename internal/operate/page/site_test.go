@@ -19,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/app"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
@@ -39,10 +40,7 @@ func newSite(t *testing.T, topics int, front bool) *site {
 		s.topics = append(s.topics, fmt.Sprintf("shop%02d.%s", i/len(kinds), kinds[i%len(kinds)]))
 	}
 	cluster := func(opts ...kfake.Opt) *kfake.Cluster {
-		c, err := kfake.NewCluster(append(opts, kfake.NumBrokers(1))...)
-		require.NoError(t, err)
-		t.Cleanup(c.Close)
-		return c
+		return fakekafka.Start(t, append(opts, kfake.NumBrokers(1))...)
 	}
 	s.source = cluster(kfake.ClusterID("source"), kfake.SeedTopics(25, s.topics...))
 	s.destination = cluster(kfake.ClusterID("destination")).ListenAddrs()[0]

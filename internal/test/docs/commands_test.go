@@ -26,6 +26,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 // TestCommands runs every command in the sh blocks of README.md and docs/: with
@@ -138,10 +139,7 @@ func workshopFor(t *testing.T, bin, example string) *workshop {
 
 func cluster(t *testing.T, id string) *kfake.Cluster {
 	t.Helper()
-	c, err := kfake.NewCluster(kfake.NumBrokers(3), kfake.ClusterID(id), kfake.SeedTopics(2, "orders"))
-	require.NoError(t, err)
-	t.Cleanup(c.Close)
-	return c
+	return fakekafka.Start(t, kfake.NumBrokers(3), kfake.ClusterID(id), kfake.SeedTopics(2, "orders"))
 }
 
 // freePorts finds n ports in a row that are free now, below the range from which

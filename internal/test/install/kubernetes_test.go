@@ -25,6 +25,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
@@ -90,10 +91,8 @@ func (k *cluster) testLockedDown(t *testing.T) {
 	values, ca, token := example(t, "locked-down"), tlstest.NewCA(t), rand.Text()
 	var reachable []string
 	for _, side := range []string{"source", "destination"} {
-		c, err := kfake.NewCluster(kfake.Ports(reserve(t, 1).First), kfake.ClusterID(side), kfake.EnableSASL(), kfake.Superuser("SCRAM-SHA-512", "lockstep", side+"-password"),
+		c := fakekafka.Start(t, kfake.Ports(reserve(t, 1).First), kfake.ClusterID(side), kfake.EnableSASL(), kfake.Superuser("SCRAM-SHA-512", "lockstep", side+"-password"),
 			kfake.TLS(&tls.Config{Certificates: []tls.Certificate{ca.Certificate(t, side, "127.0.0.1")}}), kfake.SeedTopics(1, "orders"))
-		require.NoError(t, err)
-		t.Cleanup(c.Close)
 		reachable, values = append(reachable, c.ListenAddrs()...), strings.Replace(values, side+".example:9093", c.ListenAddrs()[0], 1)
 	}
 	n := k.startNode(t, reachable)

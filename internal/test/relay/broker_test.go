@@ -9,11 +9,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 func TestABrokerLooksOlderAndMissesRequests(t *testing.T) {
-	c := kfake.MustCluster(kfake.NumBrokers(1))
-	t.Cleanup(c.Close)
+	c := fakekafka.Start(t, kfake.NumBrokers(1))
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	require.NoError(t, l.Close())

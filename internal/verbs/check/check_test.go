@@ -17,15 +17,13 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 )
 
 func cluster(t *testing.T, id string, opts ...kfake.Opt) *kfake.Cluster {
 	t.Helper()
-	c, err := kfake.NewCluster(append(opts, kfake.ClusterID(id))...)
-	require.NoError(t, err)
-	t.Cleanup(c.Close)
-	return c
+	return fakekafka.Start(t, append(opts, kfake.ClusterID(id))...)
 }
 
 func parse(t *testing.T, src, dst *kfake.Cluster, ports string) *config.Config {

@@ -20,6 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/fill"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
@@ -30,8 +31,7 @@ import (
 func fakeClusters(t *testing.T) (_ e2e.Setup, destination *kfake.Cluster) {
 	s := e2e.Setup{Source: &testkafka.Cluster{}, Destination: &testkafka.Cluster{}}
 	for id, address := range map[string]*string{"old": &s.SourceBootstrap, "new": &s.DestinationBootstrap} {
-		c := kfake.MustCluster(kfake.NumBrokers(1), kfake.ClusterID(id))
-		t.Cleanup(c.Close)
+		c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.ClusterID(id))
 		if *address = c.ListenAddrs()[0]; id == "new" {
 			destination = c
 		}

@@ -14,6 +14,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 // A working Lockstep passes every drill (internal/test/e2e). These tests give the drill sides that are behind or wrong.
@@ -25,9 +26,7 @@ func TestMain(m *testing.M) {
 
 // side is a cluster whose topic "orders" holds n records with one value.
 func side(t *testing.T, n int, value string) (*kfake.Cluster, []kgo.Opt, *kgo.Client) {
-	c, err := kfake.NewCluster(kfake.ClusterID(rand.Text()), kfake.NumBrokers(1), kfake.SeedTopics(1, "orders"))
-	require.NoError(t, err)
-	t.Cleanup(c.Close)
+	c := fakekafka.Start(t, kfake.ClusterID(rand.Text()), kfake.NumBrokers(1), kfake.SeedTopics(1, "orders"))
 	opts := []kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...)}
 	cl, err := kgo.NewClient(opts...)
 	require.NoError(t, err)

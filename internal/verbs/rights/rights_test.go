@@ -17,6 +17,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 func mirrorOf(topics, groups []string) *config.Mirror {
@@ -98,10 +99,8 @@ func TestMissing(t *testing.T) {
 	allow := func(kind kmsg.ACLResourceType, name string, op kmsg.ACLOperation) kfake.ACL {
 		return kfake.ACL{Resource: kind, Name: name, Pattern: kmsg.ACLResourcePatternTypeLiteral, Operation: op, Allow: true}
 	}
-	c, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.EnableSASL(), kfake.EnableACLs(), kfake.Superuser("PLAIN", "admin", "p"),
+	c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.EnableSASL(), kfake.EnableACLs(), kfake.Superuser("PLAIN", "admin", "p"),
 		kfake.User("PLAIN", "some", "p", allow(kmsg.ACLResourceTypeTopic, "*", kmsg.ACLOperationRead), allow(kmsg.ACLResourceTypeGroup, "shop", kmsg.ACLOperationRead)))
-	require.NoError(t, err)
-	defer c.Close()
 	// The fake checks no right for a heartbeat of an unknown group.
 	c.ControlKey(int16(kmsg.Heartbeat), func(q kmsg.Request) (kmsg.Response, error, bool) {
 		c.KeepControl()
@@ -116,9 +115,7 @@ func TestMissing(t *testing.T) {
 			`All on topics with the prefix "__lockstep_drill_"`, `All on groups with the prefix "__lockstep_drill_"`,
 		},
 	} {
-		cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...), kgo.SASL(plain.Auth{User: user, Pass: "p"}.AsMechanism()))
-		require.NoError(t, err)
-		t.Cleanup(cl.Close)
+		cl := fakekafka.Client(t, c, kgo.SASL(plain.Auth{User: user, Pass: "p"}.AsMechanism()))
 		missing, err := Missing(t.Context(), cl, slices.Concat(Source(mirrorOf([]string{"orders"}, []string{"shop", "audit"})), Drill()))
 		require.NoError(t, err)
 		var got []string

@@ -14,15 +14,13 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/check"
 )
 
 func cluster(t *testing.T, id string, opts ...kfake.Opt) *kfake.Cluster {
 	t.Helper()
-	c, err := kfake.NewCluster(append(opts, kfake.NumBrokers(1), kfake.ClusterID(id))...)
-	require.NoError(t, err)
-	t.Cleanup(c.Close)
-	return c
+	return fakekafka.Start(t, append(opts, kfake.NumBrokers(1), kfake.ClusterID(id))...)
 }
 
 func options(t *testing.T, source, destination string) Options {

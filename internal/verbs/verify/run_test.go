@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 )
 
@@ -37,9 +38,7 @@ func newPair(t *testing.T) *pair {
 		c  **kfake.Cluster
 		id string
 	}{{&p.src, "S"}, {&p.dst, "D"}} {
-		c, err := kfake.NewCluster(kfake.ClusterID(x.id), kfake.NumBrokers(2))
-		require.NoError(t, err)
-		t.Cleanup(c.Close)
+		c := fakekafka.Start(t, kfake.ClusterID(x.id), kfake.NumBrokers(2))
 		*x.c = c
 	}
 	return p

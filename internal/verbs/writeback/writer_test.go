@@ -15,15 +15,14 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func newWriter(t *testing.T) (*kfake.Cluster, *Writer) {
 	ctx := t.Context()
-	c, err := kfake.NewCluster(kfake.NumBrokers(1))
-	require.NoError(t, err)
-	t.Cleanup(c.Close)
+	c := fakekafka.Start(t, kfake.NumBrokers(1))
 	opts := []kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...), kgo.MetadataMinAge(10 * time.Millisecond)}
 	adm, err := kadm.NewOptClient(opts...)
 	require.NoError(t, err)

@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 )
 
@@ -25,9 +26,7 @@ func TestMain(m *testing.M) { leaktest.Main(m) }
 // looks starts a broker with n partitions at leader epoch 0. Partition p ends at
 // p and is stable up to half of that. An error of onList closes the connection.
 func looks(t *testing.T, n int32, onList func(*kmsg.ListOffsetsRequest) error) (*Ends, string) {
-	c, err := kfake.NewCluster(kfake.NumBrokers(1))
-	require.NoError(t, err)
-	t.Cleanup(c.Close)
+	c := fakekafka.Start(t, kfake.NumBrokers(1))
 	c.ControlKey(int16(kmsg.ListOffsets), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		c.KeepControl()
 		r := req.(*kmsg.ListOffsetsRequest)

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -21,9 +22,7 @@ import (
 func TestSharedLookUpsGetTheirOwnAnswers(t *testing.T) {
 	const n = 40
 	topics := []string{"a", "b"}
-	c, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(n, topics...))
-	require.NoError(t, err)
-	defer c.Close()
+	c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(n, topics...))
 	cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
 	require.NoError(t, err)
 	var records []*kgo.Record

@@ -23,6 +23,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 )
 
@@ -48,9 +49,7 @@ func newGroupRig(t *testing.T, partitions int32, topics ...string) *groupRig {
 	r := &groupRig{t: t, looks: map[partkey.Key]Look{}, clock: time.Unix(1_800_000_000, 0)}
 	var opts [2][]kgo.Opt
 	for i := range 2 {
-		c, err := kfake.NewCluster(kfake.NumBrokers(2), kfake.SeedTopics(partitions, topics...))
-		require.NoError(t, err)
-		t.Cleanup(c.Close)
+		c := fakekafka.Start(t, kfake.NumBrokers(2), kfake.SeedTopics(partitions, topics...))
 		c.Control(func(req kmsg.Request) (kmsg.Response, error, bool) {
 			c.KeepControl()
 			r.requests[i][req.Key()].Add(1)

@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 	"github.com/lockstep-kafka/lockstep/internal/test/relay"
 )
@@ -32,11 +33,9 @@ func ownerCluster(t *testing.T) []string {
 	if b := os.Getenv("LOCKSTEP_TEST_BOOTSTRAP"); b != "" {
 		seed = strings.Split(b, ",")
 	} else {
-		fake, err := kfake.NewCluster(kfake.NumBrokers(3), kfake.BrokerConfigs(map[string]string{
+		fake := fakekafka.Start(t, kfake.NumBrokers(3), kfake.BrokerConfigs(map[string]string{
 			"group.min.session.timeout.ms": "1000", "group.initial.rebalance.delay.ms": "0",
 		}))
-		require.NoError(t, err)
-		t.Cleanup(fake.Close)
 		seed = fake.ListenAddrs()
 	}
 	cl, err := kgo.NewClient(kgo.SeedBrokers(seed...))

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
 
@@ -121,9 +122,7 @@ func TestWorkersFollowThePipelines(t *testing.T) {
 }
 
 func TestAFetcherTakesTheConnectionThatWasMadeAhead(t *testing.T) {
-	cluster, err := kfake.NewCluster(kfake.NumBrokers(1))
-	require.NoError(t, err)
-	defer cluster.Close()
+	cluster := fakekafka.Start(t, kfake.NumBrokers(1))
 	ws, addr := testWorkers(), cluster.ListenAddrs()[0]
 	ws.Source = (&kconn.Dialer{}).Init()
 	pool := conns.NewPool(ws.Source)

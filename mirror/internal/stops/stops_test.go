@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/catchup"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
@@ -50,9 +51,7 @@ type part struct {
 }
 
 func newRig(t *testing.T) *rig {
-	c, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(ledger.Partitions, ledger.Topic))
-	require.NoError(t, err)
-	t.Cleanup(c.Close)
+	c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(ledger.Partitions, ledger.Topic))
 	opts, quiet := []kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...)}, slog.New(slog.DiscardHandler)
 	cl, err := kgo.NewClient(opts...)
 	require.NoError(t, err)

@@ -14,6 +14,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -29,9 +30,7 @@ func (alone) Warn(map[string][]string)                    {}
 func (a alone) Source(string) *kadm.Client                { return a.source }
 
 func cluster(t *testing.T, topics ...string) ([]kgo.Opt, *kadm.Client) {
-	c, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, topics...))
-	require.NoError(t, err)
-	t.Cleanup(c.Close)
+	c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(1, topics...))
 	opts := []kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...), kgo.MetadataMinAge(10 * time.Millisecond)}
 	adm, err := kadm.NewOptClient(opts...)
 	require.NoError(t, err)

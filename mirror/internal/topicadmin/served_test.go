@@ -10,15 +10,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 // A new topic's partitions begin together: a leader that metadata names may not have come to some of them. It is asked
 // again for those only, until it serves them all; one that can't be asked, or refuses for another reason, holds nobody
 // up, and nobody waits for longer than the context.
 func TestNewTopicIsServed(t *testing.T) {
-	c, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(4, "t"))
-	require.NoError(t, err)
-	defer c.Close()
+	c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(4, "t"))
 	cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...))
 	require.NoError(t, err)
 	defer cl.Close()

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
@@ -41,9 +42,7 @@ type rig struct {
 func newRig(t *testing.T, o ...kfake.Opt) *rig {
 	r, quiet := &rig{t: t}, slog.New(slog.DiscardHandler)
 	start := func(o ...kfake.Opt) (*kfake.Cluster, *kgo.Client, []kgo.Opt) {
-		c, err := kfake.NewCluster(append(o, kfake.NumBrokers(1))...)
-		require.NoError(t, err)
-		t.Cleanup(c.Close)
+		c := fakekafka.Start(t, append(o, kfake.NumBrokers(1))...)
 		opts := []kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...), kgo.MetadataMinAge(10 * time.Millisecond)}
 		cl, err := kgo.NewClient(opts...)
 		require.NoError(t, err)

@@ -23,6 +23,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 	"github.com/lockstep-kafka/lockstep/internal/operate/cutover"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -68,10 +69,8 @@ type fake struct {
 }
 
 func newFake(t *testing.T, id string, partitions int32) *fake {
-	c, err := kfake.NewCluster(kfake.NumBrokers(2), kfake.ClusterID(id), kfake.SeedTopics(partitions, "orders"),
+	c := fakekafka.Start(t, kfake.NumBrokers(2), kfake.ClusterID(id), kfake.SeedTopics(partitions, "orders"),
 		kfake.BrokerConfigs(map[string]string{"group.initial.rebalance.delay.ms": "0", "transaction.partition.verification.enable": "true"}))
-	require.NoError(t, err)
-	t.Cleanup(c.Close)
 	f := &fake{Cluster: c, t: t}
 	f.adm = kadm.NewClient(f.client())
 	return f

@@ -9,16 +9,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 // tenRecords returns a client of a new cluster whose topic orders ends at 10.
 func tenRecords(t *testing.T) *kgo.Client {
-	c, err := kfake.NewCluster(kfake.SeedTopics(1, "orders", "other"))
-	require.NoError(t, err)
-	t.Cleanup(c.Close)
-	cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...))
-	require.NoError(t, err)
-	t.Cleanup(cl.Close)
+	c := fakekafka.Start(t, kfake.SeedTopics(1, "orders", "other"))
+	cl := fakekafka.Client(t, c)
 	for range 10 {
 		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "orders"}).FirstErr())
 	}

@@ -9,12 +9,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
 
 func TestWipe(t *testing.T) {
-	c := kfake.MustCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "orders", ledger.Topic))
-	defer c.Close()
+	c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "orders", ledger.Topic))
 	adm, err := kadm.NewOptClient(kgo.SeedBrokers(c.ListenAddrs()...))
 	require.NoError(t, err)
 	defer adm.Close()
