@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 )
 
@@ -444,7 +445,7 @@ func (v *View) compare(p int32, found map[string]change) {
 // outOfRange handles OFFSET_OUT_OF_RANGE for a fetch at off. Either records were deleted before the view's first read,
 // or the log has lost records that the view has read.
 func (r *reader) outOfRange(ctx context.Context, broker, p int32, off int64) error {
-	start, err := listOffset(ctx, r.cl.Broker(int(broker)), r.v.name, p, -2)
+	start, err := logread.OffsetOf(ctx, r.cl.Broker(int(broker)), logread.Start, logread.Target{Topic: r.v.name, Partition: p, Epoch: -1})
 	if err != nil {
 		return fmt.Errorf("log start: %w", err)
 	}

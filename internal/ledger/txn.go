@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 )
 
 // attempt is the timeout of one request. After it the writer looks the broker up again, because a hanging one may have
@@ -283,7 +284,8 @@ func (w *Writer) end(ctx context.Context, n int32) (end int64, err error) {
 		if err != nil {
 			return err
 		}
-		if end, err = listOffset(ctx, leader, w.view.Name(), n, -1); err != nil {
+		target := logread.Target{Topic: w.view.Name(), Partition: n, Epoch: -1}
+		if end, err = logread.OffsetOf(ctx, leader, logread.HighWatermark, target); err != nil {
 			w.forget(n)
 		}
 		return err

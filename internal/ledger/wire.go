@@ -1,9 +1,7 @@
 package ledger
 
 import (
-	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -48,31 +46,6 @@ func leadersOf(t *kmsg.MetadataResponseTopic) (leaders [Partitions]int32, err er
 		leaders[p.Partition] = p.Leader
 	}
 	return leaders, nil
-}
-
-// listOffset returns the log start if at is -2, and the high watermark if it is -1.
-func listOffset(ctx context.Context, leader kmsg.Requestor, topic string, p int32, at int64) (int64, error) {
-	req := kmsg.NewPtrListOffsetsRequest()
-	req.ReplicaID = -1
-	t := kmsg.NewListOffsetsRequestTopic()
-	t.Topic = topic
-	rp := kmsg.NewListOffsetsRequestTopicPartition()
-	rp.Partition, rp.Timestamp, rp.CurrentLeaderEpoch = p, at, -1
-	t.Partitions = append(t.Partitions, rp)
-	req.Topics = append(req.Topics, t)
-	kresp, err := leader.Request(ctx, req)
-	if err != nil {
-		return -1, err
-	}
-	resp := kresp.(*kmsg.ListOffsetsResponse)
-	if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-		return -1, errors.New("ListOffsets: no answer for the partition asked about")
-	}
-	a := resp.Topics[0].Partitions[0]
-	if err := kerr.ErrorForCode(a.ErrorCode); err != nil {
-		return -1, err
-	}
-	return a.Offset, nil
 }
 
 // lastBatch returns the end offset and leader epoch of the last whole batch in b, or (-1, -1). It counts emptied
