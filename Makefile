@@ -91,8 +91,9 @@ test-area: $(gotestsum) ## One area, such as A=groups, without the race detector
 	@LOCKSTEP_JAVA=no $(MAKE) --no-print-directory area-packages
 	$(if $(KAFKA),$(call tests,$A-kafka,$(call on_kafka,$(kafka.$A))))
 
+# Without the race detector the parallel tests need little CPU, so more of them can wait at once.
 area-packages:
-	$(call tests,$A,$(area.$A))
+	$(call tests,$A,-parallel 24 $(area.$A))
 
 PARTS := $(NAMED_PARTS) rest histories fuzz install
 

@@ -3,11 +3,9 @@ package mirror
 import (
 	"context"
 	"errors"
-	"flag"
 	"io"
 	"log/slog"
 	"os"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,12 +26,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Most tests wait for leases and timers, and need little CPU. So those that call t.Parallel run more at a time than the
-// machine may have cores, unless -parallel says otherwise. Tests that depend on round-trip times must not call it.
+// Tests that depend on round-trip times must not call t.Parallel.
 func TestMain(m *testing.M) {
-	if err := flag.Set("test.parallel", strconv.Itoa(max(10, runtime.GOMAXPROCS(0)))); err != nil {
-		panic(err)
-	}
+	await.Overlap()
 	leaktest.Main(m)
 }
 

@@ -20,6 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -300,12 +301,16 @@ func (s *site) want(d ledger.State) { s.t.Helper(); s.command(ledger.Command{Des
 // is waits for a state.
 func (s *site) is(st ledger.State) {
 	s.t.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(2 * time.Millisecond) {
-		if s.rec().State == st {
-			return
-		}
-	}
-	s.t.Fatalf("%s: timed out waiting for %s: %s, %s", s.name, st, s.rec().State, s.rec().Error)
+	s.comesTo(func() error {
+		r := s.rec()
+		return await.Unless(r.State == st, "%s: waiting for %s: %s, %s", s.name, st, r.State, r.Error)
+	})
+}
+
+// comesTo waits until check finds nothing wrong.
+func (s *site) comesTo(check func() error) {
+	s.t.Helper()
+	require.NoError(s.t, await.Poll{Every: 2 * time.Millisecond, Limit: patience}.For(s.t.Context(), func(context.Context) error { return check() }))
 }
 
 // refuses waits until a start has come to nothing, for a reason with this text.
@@ -331,12 +336,10 @@ func (s *site) gated(r epoch.SourceRecord) func() epoch.SourceRecord {
 // shows waits until the virtual log is this, mirroring.
 func (s *site) shows(want string) {
 	s.t.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(2 * time.Millisecond) {
-		if s.dump() == want && s.rec().State == epoch.StateMirroring {
-			return
-		}
-	}
-	s.t.Fatalf("%s shows %q (%s %s), want %q", s.name, s.dump(), s.rec().State, s.rec().Error, want)
+	s.comesTo(func() error {
+		got, r := s.dump(), s.rec()
+		return await.Unless(got == want && r.State == epoch.StateMirroring, "%s shows %q (%s %s), want %q", s.name, got, r.State, r.Error, want)
+	})
 }
 
 func (s *site) stopped() *ledger.Record {

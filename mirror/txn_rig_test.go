@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -135,12 +136,12 @@ func (s *site) reads(offsets ...int64) {
 // follows waits until the site mirrors, and shows what its source shows.
 func (s *site) follows() {
 	s.t.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(2 * time.Millisecond) {
+	s.comesTo(func() error {
 		if s.meta(); s.rec().State == epoch.StateMirroring && s.rec().Shadow == nil && slices.Equal(s.records(), s.src.records()) {
-			return
+			return nil
 		}
-	}
-	s.t.Fatalf("%s is %s (%s) and shows\n%v, its source\n%v", s.name, s.rec().State, s.rec().Error, s.records(), s.src.records())
+		return fmt.Errorf("%s is %s (%s) and shows\n%v, its source\n%v", s.name, s.rec().State, s.rec().Error, s.records(), s.src.records())
+	})
 }
 
 // cutOff makes every Fetch from the site fail until the returned function is called.

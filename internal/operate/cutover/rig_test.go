@@ -27,7 +27,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	await.Overlap()
+	goleak.VerifyTestMain(m)
+}
 
 const (
 	testMirror = "dc1"

@@ -4,7 +4,10 @@ package await
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
+	"runtime"
+	"strconv"
 	"testing"
 	"time"
 
@@ -15,6 +18,14 @@ import (
 type Poll struct {
 	Every time.Duration // the pause between two looks
 	Limit time.Duration // 0: only the context ends the wait
+}
+
+// Overlap is for the TestMain of tests that mostly wait for leases and timers. More of those that call t.Parallel then
+// run at a time than the machine may have cores, unless -parallel says otherwise.
+func Overlap() {
+	if err := flag.Set("test.parallel", strconv.Itoa(max(10, runtime.GOMAXPROCS(0)))); err != nil {
+		panic(err)
+	}
 }
 
 type hopelessError struct{ error }
