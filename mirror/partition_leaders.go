@@ -43,7 +43,11 @@ func (p *Partition) setSource(l conns.Leader, known bool) {
 func (p *Partition) setDest(l conns.Leader) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if l == p.dst || l.Older(p.dst) {
+	if l == p.dst {
+		p.pipe.LeaderStays()
+		return
+	}
+	if l.Older(p.dst) {
 		return
 	}
 	p.dst = l

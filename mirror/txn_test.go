@@ -362,6 +362,31 @@ func TestT5StartAgain(t *testing.T) {
 	require.Nil(t, b.rec().Pairs[0].Unsettled)
 }
 
+// R3: the destination's broker is elected again and confirms a transaction's batches, which are dead. The source is
+// lost before the owner has heard of the election.
+func TestR3ElectionThatNobodyHasSeen(t *testing.T) {
+	a, b, _ := txnSites(t)
+	b.tuning.spoolAfter = time.Hour
+	a.play(". a")
+	b.mirrors(a)
+	b.holdsAll()
+	b.phys.with("t", 0, func(l *fakeLog) { l.epoch++ })
+	a.play("a a+ b")
+	eventually(t, "the transaction to be confirmed", func() bool {
+		return b.partition(func(p *Partition) bool { return p.look().Tail.Position == 4 })
+	})
+	a.play("b") // the fetch after this one trims the window
+	eventually(t, "the next fetch", func() bool {
+		return b.partition(func(p *Partition) bool { return p.look().InHand == 6 })
+	})
+	a.cutOff()
+	b.meta()
+	b.want(epoch.StateStopped)
+	b.is(epoch.StateStopped)
+	require.Equal(t, []int64{0, 1, 2}, b.offsets())
+	require.False(t, b.rec().Left.Part)
+}
+
 // T1 to T6 and T8 in random histories.
 func TestRandomTransactions(t *testing.T) {
 	for seed := range uint64(32) {

@@ -15,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
 )
 
 // Options describe one partition.
@@ -135,6 +136,7 @@ func (p *Pipeline) Start(from From) {
 	t.Under = o.Gen
 	p.gen, p.tail, p.expected, p.caughtOnce = o.Gen, t, max(t.P, o.PStart), from.CaughtUp
 	p.recent.dropFrom(t.P)
+	p.txns.written, p.txns.safe = window.Start{}, window.Start{}
 	if p.reached.IsZero() && !from.CaughtUp.IsZero() { // it keeps its rank over a change of the owner
 		p.reached = time.Now()
 	}

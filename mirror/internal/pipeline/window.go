@@ -25,6 +25,9 @@ type txnState struct {
 	parked *window.Window
 	wanted *window.Stretch // the queue waits for it to be read from the spool
 	spool  spoolState
+	// written is where the log ended at the last [Pipeline.LeaderStays], and safe where it ended at the one before. The
+	// window keeps what lies above safe. Both are zero in a new window and after a Start.
+	written, safe window.Start
 }
 
 // windowIdle is how long after the last transaction a partition does without its
@@ -44,6 +47,7 @@ func (p *Pipeline) inHand() int64 {
 func (p *Pipeline) setWindow(w *window.Window) {
 	p.txns.window.Close()
 	p.txns.window, p.txns.wanted = w, nil
+	p.txns.written, p.txns.safe = window.Start{}, window.Start{}
 	p.token++ // a fetch that is under way asked at the old one's end
 }
 
@@ -77,10 +81,33 @@ func (p *Pipeline) runningWindow() *window.Window {
 	case w == nil:
 	case !w.Covers(p.walk.Position): // the destination lost records before it
 		p.setWindow(nil)
+	case p.ws.Memory.Windows.Used() > p.ws.Memory.Windows.Limit/unsafeShare:
+		w.Trim(p.logEnd())
 	default:
-		w.Trim(window.Start{Offset: p.tail.Position, Floor: p.tail.VEnd, Epoch: p.tail.Epoch})
+		w.Trim(p.txns.safe)
 	}
 	return p.txns.window
+}
+
+// Windows keep confirmed batches only while they use less than one in unsafeShare of their memory.
+const unsafeShare = 8
+
+// logEnd is the confirmed end of the log. mu is held.
+func (p *Pipeline) logEnd() window.Start {
+	return window.Start{Offset: p.tail.Position, Floor: p.tail.VEnd, Epoch: p.tail.Epoch}
+}
+
+// LeaderStays says that the destination's newest metadata has the same leader epoch as the one before.
+//
+// A Produce names no leader epoch, so a broker that was elected again confirms batches which turn out to be dead. If
+// the source is lost just then, only the window can complete their transactions. So it keeps a confirmed batch until
+// metadata that was requested afterwards shows no election (R3).
+func (p *Pipeline) LeaderStays() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.flowing && p.txns.window != nil {
+		p.txns.safe, p.txns.written = p.txns.written, p.logEnd()
+	}
 }
 
 // windowed reports whether the partition has a window.
