@@ -27,6 +27,8 @@ type follower struct {
 	last    int32
 	session int32
 	epoch   int32
+	// inHole has the records that were lost where the log got a hole. See told.
+	inHole map[proxytest.LiveRecord]bool
 
 	// old: Fetch below v12. The position is validated by OffsetForLeaderEpoch
 	// whenever the leader epoch in metadata rises.
@@ -137,14 +139,18 @@ func (c *follower) step(h *proxytest.History, branches [][]proxytest.LiveRecord,
 
 // told are the records that the reader has, but for those that were lost where the
 // log has a hole now: as with Kafka itself, who has no epochs of its own for all
-// that it read is sent to the hole's end, or told nothing.
+// that it read is sent to the hole's end, or told nothing. Such a record stays exempt if
+// the chain forgets the hole's epoch, as a follower's does that copies the log again.
 func (c *follower) told(h *proxytest.History) (out []proxytest.LiveRecord) {
 	live, chain := map[int64]bool{}, h.Joined()
 	for _, r := range h.Live {
 		live[r.V] = true
 	}
 	for _, r := range c.has {
-		if live[r.V] || chain.At(r.V) == r.Epoch {
+		if !live[r.V] && chain.At(r.V) != r.Epoch {
+			c.inHole[r] = true
+		}
+		if live[r.V] || !c.inHole[r] {
 			out = append(out, r)
 		}
 	}
@@ -174,10 +180,11 @@ func TestReadersOfAMovingLog(t *testing.T) {
 			return [][]proxytest.LiveRecord{slices.Clone(h.Live)}
 		}
 		branches := publish()
-		c := &follower{b: b, t: rt, last: -1, old: rapid.Bool().Draw(rt, "old")}
+		c := &follower{b: b, t: rt, last: -1, inHole: map[proxytest.LiveRecord]bool{}, old: rapid.Bool().Draw(rt, "old")}
 		c.refresh(h)
 		steps := rapid.IntRange(1, 60).Draw(rt, "steps")
 		for range steps {
+			c.told(h)
 			if h.Native {
 				if drawMoving(rt, h) {
 					c.step(h, branches, rapid.Int32Range(1, 400).Draw(rt, "max"))
