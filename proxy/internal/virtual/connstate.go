@@ -19,6 +19,7 @@ type ConnState struct {
 
 	cursors  map[partkey.Key]*cursor
 	patience patience
+	checks   checkRate
 
 	// shares maps each member to the view's TopicsVersion at the start of its share session.
 	shares map[string]uint64

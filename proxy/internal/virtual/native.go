@@ -30,6 +30,40 @@ func nativeSpan(l *epoch.Log) *epoch.Span {
 // which ends its connections, or if it follows another leader, which takes longer than this.
 const soundFor = time.Second
 
+// recent reports whether less than soundFor has passed since at.
+func recent(at, now time.Time) bool { return now.Sub(at) < soundFor && now.Sub(at) >= 0 }
+
+// roundTripWorth is about how many partitions a broker checks in the time that one more request would take.
+const roundTripWorth = 32
+
+// checkRate counts the checks that a connection has needed since a recent time.
+type checkRate struct {
+	since time.Time
+	n     int32
+}
+
+// neighbours returns the other partitions of a topic if it pays to check them too. Some producers send one partition in
+// each request. Without this, each of their requests to a large topic would wait for a check.
+func (h *Handlers) neighbours(x Exchange, k partkey.Key, now time.Time) (out []*nativeCheck) {
+	r := &x.State().checks
+	if !recent(r.since, now) {
+		*r = checkRate{since: now}
+	}
+	if r.n++; h.view.Partition(k.Topic, r.n*roundTripWorth) != nil {
+		return nil
+	}
+	for i := range r.n * roundTripWorth {
+		p := h.view.Partition(k.Topic, i)
+		if p == nil {
+			break
+		}
+		if i != k.Partition && usable(p) {
+			out = append(out, &nativeCheck{key: partkey.Of(k.Topic, i), log: p})
+		}
+	}
+	return out
+}
+
 // nativeCheck is one partition for sound to check. Afterwards, code is 0 or says why its native span can't be served
 // now.
 type nativeCheck struct {
@@ -45,26 +79,31 @@ func (h *Handlers) sound(x Exchange, anew bool, parts []*nativeCheck, done func(
 	q := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	q.ReplicaID = -1
 	asked := map[partkey.Key][]*nativeCheck{} // a client may name a partition twice
-	for _, c := range parts {
+	add := func(c *nativeCheck) {
 		c.code = 0
 		s := nativeSpan(c.log.Log)
-		if s == nil || s.PStart == 0 {
-			continue
-		}
-		if at := x.State().cursor(c.key, c.log).sound; !anew && !at.IsZero() && now.Sub(at) < soundFor && now.Sub(at) >= 0 {
-			continue
+		if s == nil || s.PStart == 0 || !anew && recent(x.State().cursor(c.key, c.log).sound, now) {
+			return
 		}
 		c.code = kerr.UnknownServerError.Code
 		if asked[c.key] = append(asked[c.key], c); len(asked[c.key]) > 1 {
-			continue
+			return
 		}
 		p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
 		p.Partition, p.CurrentLeaderEpoch, p.LeaderEpoch = c.key.Partition, -1, s.PEpoch
 		addEpochQuestion(q, c.key.Topic, p)
 	}
+	for _, c := range parts {
+		add(c)
+	}
 	if len(asked) == 0 {
 		done()
 		return
+	}
+	if last := q.Topics[len(q.Topics)-1]; !anew {
+		for _, c := range h.neighbours(x, partkey.Of(last.Topic, last.Partitions[0].Partition), now) {
+			add(c)
+		}
 	}
 	_, hi, ok := x.UpstreamVersion(q.Key())
 	if !ok || muted(x) {

@@ -609,6 +609,34 @@ func TestNativeBatchesAreUntouched(t *testing.T) {
 	require.EqualValues(t, 15, marker.BaseOffset())
 }
 
+// A producer that sends one partition in each request doesn't wait for a check before each of them.
+func TestOneCheckServesManyPartitions(t *testing.T) {
+	const partitions = 200
+	b, h := stoppedBench(t)
+	for p := range int32(partitions) {
+		if p > 0 {
+			part := b.Broker.Part("m", p)
+			part.Epoch = h.Part.Epoch
+			for _, batch := range h.Part.Batches {
+				part.Put(slices.Clone(batch))
+			}
+		}
+		b.Mirror("m", p, h.Log).Record.State = epoch.StateStopped
+	}
+	write := func(p int32) int16 {
+		q := proxytest.ProduceReq(-1, map[string][]byte{"m": proxytest.Dense(t, 0, 1, 5)})
+		q.Topics[0].Partitions[0].Partition = p
+		return respond[*kmsg.ProduceResponse](b, q).Topics[0].Partitions[0].ErrorCode
+	}
+	h.LoseOnly(3)
+	require.True(t, h.Lost)
+	for p := int32(partitions - 1); p > 0; p-- {
+		require.Zero(t, write(p))
+	}
+	require.Equal(t, 1+partitions/roundTripWorth, b.Broker.AskedFor(23))
+	require.Equal(t, retryLater, write(0), "a neighbour that has lost records stays refused")
+}
+
 // H4, H8: a Produce that names a partition twice, which no broker minds: each
 // part of the answer is mapped once, and the second is not let through where the
 // first is refused.
