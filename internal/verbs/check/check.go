@@ -93,6 +93,8 @@ type side struct {
 	where string
 	opts  []kgo.Opt
 	view  *ledger.View // see ledger
+	// newest says that a broker speaks like Kafka 4.4 or later. versions sets it.
+	newest bool
 }
 
 // ledger reads the cluster's ledger once. It returns nil if there is none.

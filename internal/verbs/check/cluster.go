@@ -51,6 +51,9 @@ func (k *checker) versions(ctx context.Context, s *side, needs []need) {
 		}
 		v := kversion.FromApiVersionsResponse(resp)
 		guesses[v.VersionGuess()] = append(guesses[v.VersionGuess()], b.NodeID)
+		if top, _ := v.LookupMaxKeyVersion(int16(kmsg.ApiVersions)); top >= 5 {
+			s.newest = true
+		}
 		for _, n := range needs {
 			if top, ok := v.LookupMaxKeyVersion(n.key); !ok || top < n.version {
 				k.add(n.level, s.where, "version", "broker %d has %s only up to v%d, v%d is wanted: %s", b.NodeID, kmsg.NameForKey(n.key), top, n.version, n.why)

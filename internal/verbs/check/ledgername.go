@@ -12,11 +12,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/verbs/rights"
 )
 
-// ledgerName warns of a ledger under its former name, and of failovers that only the ledger would describe.
+// ledgerName warns of a topic with the ledger's former name, and of failovers that only the ledger would describe.
 func (k *checker) ledgerName(ctx context.Context, s *side, at ledger.Place) {
 	const why = "which Kafka plans to take for a topic of its own (KIP-1279)"
 	switch {
 	case at.Name != ledger.FormerTopic:
+		if former := ledger.Look(ctx, s.adm, ledger.FormerTopic, at.Replicas); s.newest && former.Err == nil && !former.IsInternal {
+			k.add(Warn, s.where, "ledger's name", "an empty topic keeps earlier releases of Lockstep away from the name %s, %s: delete that topic just before you upgrade the brokers beyond Kafka 4.4", former.Name, why)
+		}
 	case at.Err == nil:
 		k.add(Warn, s.where, "ledger's name", "it is %s, %s: run `lockstep ledger move` before you upgrade the brokers beyond Kafka 4.4", at.Name, why)
 	default:

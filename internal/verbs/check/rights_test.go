@@ -1,12 +1,15 @@
 package check
 
 import (
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
@@ -57,6 +60,18 @@ func TestLedgerRights(t *testing.T) {
 		found := Run(t.Context(), parse(t, src, dst, "19100-19149"))
 		find(t, found, Warn, "destination", "ledger's name", "run `lockstep ledger move` before you upgrade")
 		find(t, found, Warn, "destination", "rights", "on the topic __lockstep_stops")
+	})
+	t.Run("the topic that holds the former name", func(t *testing.T) {
+		for versions, warns := range map[*kversion.Versions]bool{kversion.V4_3_0(): false, kversion.V4_4_0(): true} {
+			src, dst := cluster(t, "S"), cluster(t, "D", kfake.MaxVersions(versions))
+			create(t, src, "orders", 1)
+			create(t, dst, ledger.FormerTopic, 1)
+			create(t, dst, ledger.Topic, ledger.Partitions)
+			found := Run(t.Context(), parse(t, src, dst, "19100-19149"))
+			require.Equal(t, warns, slices.ContainsFunc(found, func(f Finding) bool {
+				return f.Level == Warn && strings.Contains(f.Detail, "delete that topic just before you upgrade")
+			}), found)
+		}
 	})
 	t.Run("one broker", func(t *testing.T) {
 		src, dst := cluster(t, "S"), cluster(t, "D", kfake.NumBrokers(1))
