@@ -138,11 +138,11 @@ type Mirror struct {
 	Acks                   Acks        `yaml:"acks" doc:"all: a record counts as mirrored when every in-sync replica has it. leader: when the leader has it; offsets shown still come only from below the high watermark."`
 	MaxBytesPerSecond      Bytes       `yaml:"max_bytes_per_second" doc:"Most bytes that all instances together fetch from the source in a second. Partitions that are caught up go first, and a failover or switch catches up without the limit. Takes effect without a restart; lockstep set overrides it. 0: no limit."`
 	FetchMaxBytes          Bytes       `yaml:"fetch_max_bytes" doc:"Most bytes of one fetch answer from a source broker."`
-	FetchPartitionMaxBytes Bytes       `yaml:"fetch_partition_max_bytes" doc:"Most bytes of one partition in it; a larger batch comes alone. Over a round trip of more than 5 ms in proportion more, where few partitions share an answer."`
+	FetchPartitionMaxBytes Bytes       `yaml:"fetch_partition_max_bytes" doc:"Most bytes of one partition in it; a larger batch comes alone. Where few partitions share an answer, each gets up to four times as much, and more from a distant source."`
 	FetchWaitMax           Duration    `yaml:"fetch_wait_max" doc:"How long a source broker may hold a fetch that has no data."`
 	MetadataRefresh        Duration    `yaml:"metadata_refresh" doc:"How often topics, partitions, configs and leaders are looked at without a reason."`
 	MinCompactionLag       Duration    `yaml:"min_compaction_lag" doc:"Floor for min.compaction.lag.ms of compacted topics on the destination while they are mirrored (hazard H1)."`
-	MergeSmallBatches      bool        `yaml:"merge_small_batches" doc:"While behind, write neighbouring batches of up to 64 KiB (16 KiB compressed; 256 KiB uncompressed while the destination answers slowly) as one. Records, offsets, epochs and timestamps stay as they are; where one batch ends and the next begins doesn't. false: every batch stays one."`
+	MergeSmallBatches      bool        `yaml:"merge_small_batches" doc:"While behind, write neighbouring batches of up to 64 KiB (16 KiB compressed; 256 KiB, except with gzip, while the destination answers slowly) as one. Records, offsets, epochs and timestamps stay as they are; where one batch ends and the next begins doesn't. false: every batch stays one."`
 	RetryBackoffMin        Duration    `yaml:"retry_backoff_min" doc:"First pause before a FAILED partition is tried again; doubles, with jitter."`
 	RetryBackoffMax        Duration    `yaml:"retry_backoff_max" doc:"Longest such pause."`
 	RetryAttempts          int         `yaml:"retry_attempts" doc:"Tries before a FAILED partition waits for the operator."`

@@ -27,9 +27,19 @@ const (
 	MergeOffsets = 1 << 20
 )
 
+// Eagerness says which batches are worth merging. It rises with the time that the destination takes for a request.
+type Eagerness uint8
+
+// Each level includes those before it.
+const (
+	OnlySmall    Eagerness = iota
+	Uncompressed           // up to half of MergeMax
+	Compressed             // the same, unless the codec is gzip, which takes longer than a round trip
+)
+
 // Run collects the batches of an answer that will be merged into one.
 type Run struct {
-	Eager  bool // the destination is slow, so larger batches are merged too
+	Eager  Eagerness
 	list   []Chunk
 	size   int
 	sparse bool // some of list have holes inside, or between them
@@ -92,20 +102,23 @@ func (r *Run) Hole(base, count int64) uint8 {
 }
 
 // Small reports whether c is worth merging.
-func Small(c Chunk) bool { return mergeable(c, mergeSmall) }
+func Small(c Chunk) bool { return mergeable(c, OnlySmall) }
 
 // Wants is like Small, but considers how slow the destination is.
-func (r *Run) Wants(c Chunk) bool { return Small(c) || r.Eager && mergeable(c, MergeMax/2) }
+func (r *Run) Wants(c Chunk) bool { return mergeable(c, r.Eager) }
 
-// mergeable takes the size limit for an uncompressed batch.
-func mergeable(c Chunk, most int) bool {
+func mergeable(c Chunk, e Eagerness) bool {
 	if c.Batch == nil || c.Batch.HasDeleteHorizon() || c.Batch.LogAppendTime() {
 		return false
 	}
-	if c.Batch.Codec() == protocol.CodecNone {
-		return c.Batch.Size() <= most
+	switch codec, size := c.Batch.Codec(), c.Batch.Size(); {
+	case codec == protocol.CodecNone && e >= Uncompressed, codec != protocol.CodecGzip && e >= Compressed:
+		return size <= MergeMax/2
+	case codec == protocol.CodecNone:
+		return size <= mergeSmall
+	default:
+		return size <= mergeSmallCompressed
 	}
-	return c.Batch.Size() <= mergeSmallCompressed
 }
 
 // Recode makes one stamped batch of parts, or of single if there are none.

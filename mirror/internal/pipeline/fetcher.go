@@ -98,6 +98,8 @@ func (f *fetcher) run(ctx context.Context) {
 		}
 		if last >= 0 && mayPause(asked) {
 			backoff.Sleep(ctx, uncommittedPace-time.Since(sent))
+		} else if last >= 0 && f.trickles && !f.windows.Load() {
+			backoff.Sleep(ctx, tricklePace-time.Since(sent))
 		}
 		if last >= 0 || time.Since(sent) >= wait {
 			idle = 0
@@ -106,6 +108,14 @@ func (f *fetcher) run(ctx context.Context) {
 		}
 	}
 }
+
+// A source that gets a record every millisecond would answer a Fetch for each, and each would take a Produce and wake
+// every reader. So after an answer below trickleBytes, the next request waits until tricklePace has passed since the
+// last. A record that comes after a pause is not delayed.
+const (
+	tricklePace  = 3 * time.Millisecond
+	trickleBytes = 256 << 10
+)
 
 // hasty is how many empty answers in a row may come early before the fetcher pauses between requests. A broker answers
 // early when a partition has an error.
@@ -287,8 +297,7 @@ const (
 	farAnswer = 4<<20 - 64<<10
 )
 
-// FarAway is the round trip above which fetches may exceed FetchPartitionMaxBytes, because a partition gets only one
-// answer in each round trip.
+// FarAway is the round trip above which fetches grow with it, because a partition gets only one answer in each.
 const FarAway = 5 * time.Millisecond
 
 // settled is the number of answers after which the measured round trip is trusted. A busy broker may have delayed the
@@ -300,13 +309,14 @@ func (f *fetcher) partitionBytes(conn *kconn.Conn, n int) int32 {
 	return stretched(f.ws.Tuning.FetchPartitionMaxBytes, f.maxBytes(), n, conn.RTT())
 }
 
-// stretched scales a partition's limit, own, with a long round trip. It stops where n partitions would exceed the
-// answer's limit, all.
+// nearStretch saves the source's broker requests, which cost it more than the bytes do.
+const nearStretch = 4
+
+// stretched multiplies a partition's limit, own, by nearStretch, or by more for a long round trip. It stops where n
+// partitions would exceed the answer's limit, all.
 func stretched(own, all int32, n int, rtt time.Duration) int32 {
-	if rtt > FarAway {
-		own = int32(min(int64(own)*int64(1+rtt/FarAway), max(int64(all)/int64(max(n, 1)), int64(own))))
-	}
-	return min(own, all)
+	wanted := int64(own) * max(nearStretch, int64(1+rtt/FarAway))
+	return min(int32(min(wanted, max(int64(all)/int64(max(n, 1)), int64(own)))), all)
 }
 
 type fetchState uint8

@@ -21,6 +21,7 @@ type requests struct {
 	// every move of the last stable offset.
 	aside     fetchsession.Session
 	confirmed time.Time // when the omitted partitions last heard that nothing has changed
+	trickles  bool      // the last answer was small, and left no records behind
 
 	list []asked // this and the following only save allocations
 	want []fetchsession.Partition
@@ -109,6 +110,7 @@ func (f *fetcher) handOut(session *fetchsession.Session, list []asked, resp *kms
 	var due wakeUps
 	defer due.send(f.ws)
 	last, now := -1, time.Now()
+	f.trickles = len(buf.Bytes()) < trickleBytes
 	err = session.Read(resp, func(i int, rp *fetchsession.Answer) {
 		if len(rp.RecordBatches) > 0 {
 			last = max(last, i)
@@ -118,6 +120,7 @@ func (f *fetcher) handOut(session *fetchsession.Session, list []asked, resp *kms
 		if a.told = true; a.spec.uncommitted {
 			a.end = endOf(rp, a.spec.offset)
 		}
+		f.trickles = f.trickles && endOf(rp, a.spec.offset).atHigh
 		a.p.fetched(a, rp, buf, now, &due)
 	})
 	if err != nil || kconn.Throttled(resp) || last >= 0 && now.Sub(f.confirmed) < confirmEvery {

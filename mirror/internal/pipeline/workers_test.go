@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
 
@@ -22,8 +23,10 @@ func TestFetchesGrowWithTheRoundTrip(t *testing.T) {
 		rtt  time.Duration
 		want int32
 	}{
-		{1, 0, own},
-		{1, 3 * time.Millisecond, own},
+		{1, 0, 4 * own},
+		{1, 3 * time.Millisecond, 4 * own},
+		{8, 0, 2 * own},
+		{100, 0, own},
 		{1, 20 * time.Millisecond, 5 << 20},
 		{1, 100 * time.Millisecond, all}, // what 50 MB/s on one partition need is 5 MB
 		{1, time.Hour, all},
@@ -61,7 +64,7 @@ func TestWhatMakesADestinationSlow(t *testing.T) {
 		for range n {
 			r.add(took, size, 1)
 		}
-		return r.slow()
+		return r.eagerness() > chunks.OnlySmall
 	}
 	require.False(t, after(1, time.Second, 1000), "one pause")
 	require.False(t, after(100, 16*time.Millisecond, 8<<20), "large requests")
@@ -70,13 +73,13 @@ func TestWhatMakesADestinationSlow(t *testing.T) {
 }
 
 func TestSharedRoundTripsCountForLess(t *testing.T) {
-	for batches, slow := range map[int]bool{1: true, 4: true, 8: false, 100: false} {
+	for batches, want := range map[int]chunks.Eagerness{1: chunks.Compressed, 4: chunks.Uncompressed, 8: chunks.OnlySmall, 100: chunks.OnlySmall} {
 		var r roundTrips
 		size := batches * 128 << 10
 		for range 100 {
 			r.add(time.Duration(size)*perByte+3*slowTrip, size, batches)
 		}
-		require.Equal(t, slow, r.slow(), "%d batches in a request", batches)
+		require.Equal(t, want, r.eagerness(), "%d batches in a request", batches)
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
@@ -47,11 +48,11 @@ const idleLimit = 4 * time.Minute
 
 // sent is one partition's part of a request.
 type sent struct {
-	p    *Pipeline
-	it   *item
-	at   conns.Leader
-	slow bool // the broker's latest round trips were slow
-	done bool // its part of the answer has been handled
+	p     *Pipeline
+	it    *item
+	at    conns.Leader
+	eager chunks.Eagerness // by the broker's latest round trips
+	done  bool             // its part of the answer has been handled
 }
 
 func (w *writer) run(ctx context.Context) {
@@ -122,7 +123,7 @@ func (w *writer) collect(list []sent, turn int) []sent {
 		if !ok {
 			continue
 		}
-		list = append(list, sent{p: p, it: it, at: at, slow: w.trips.slow()})
+		list = append(list, sent{p: p, it: it, at: at, eager: w.trips.eagerness()})
 		if room -= it.size; room <= 0 || it.alone {
 			break
 		}
@@ -236,7 +237,10 @@ func answers(list []sent, v int16, resp *kmsg.ProduceResponse) (due wakeUps, lef
 }
 
 // roundTrips is the mean time that a writer's requests take beyond moving their bytes.
-type roundTrips struct{ mean time.Duration }
+type roundTrips struct {
+	mean     time.Duration
+	perBatch time.Duration // compressing again costs as much for each batch of a request
+}
 
 const (
 	// slowTrip is the mean above which a destination counts as slow, because its brokers are busy or wait for replicas.
@@ -251,8 +255,17 @@ const (
 
 // add takes in a request of size bytes. A single pause, such as for a broker's garbage collection, counts for little.
 func (r *roundTrips) add(took time.Duration, size, batches int) {
-	trip := max(took-time.Duration(size)*perByte, 0) / time.Duration(1+max(batches-fewBatches, 0))
-	r.mean += (min(trip, 5*slowTrip) - r.mean) / 16
+	trip := max(took-time.Duration(size)*perByte, 0)
+	r.mean += (min(trip/time.Duration(1+max(batches-fewBatches, 0)), 5*slowTrip) - r.mean) / 16
+	r.perBatch += (min(trip/time.Duration(batches), 5*slowTrip) - r.perBatch) / 16
 }
 
-func (r *roundTrips) slow() bool { return r.mean > slowTrip }
+func (r *roundTrips) eagerness() chunks.Eagerness {
+	switch {
+	case r.perBatch > slowTrip:
+		return chunks.Compressed
+	case r.mean > slowTrip:
+		return chunks.Uncompressed
+	}
+	return chunks.OnlySmall
+}

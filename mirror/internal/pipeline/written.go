@@ -42,7 +42,7 @@ type writing struct {
 func (p *Pipeline) settle(s *sent, a *kmsg.ProduceResponseTopicPartition, due *wakeUps) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.gathered.Eager = s.slow
+	p.gathered.Eager = s.eager
 	due.dest = p.answer(s.it, a) || due.dest
 	if p.refillAt == 0 || p.queued <= p.refillAt {
 		due.fetchers = including(due.fetchers, p.src.Broker)
