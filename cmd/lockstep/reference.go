@@ -28,7 +28,7 @@ Generated from the code by ` + "`make docs`" + `; a test fails when it differs.
 
 ` + exitCodes + `
 
-Each command begins with its result, and then lists what needs attention: ✗ marks what is serious, and ! a warning.
+Each command begins with its result, and then lists what needs attention: a cross marks what is serious, and ! a warning.
 ` + "`--wide`" + ` prints everything, and scripts should use ` + "`--json`" + `. Progress goes to standard error. On a terminal, text is
 wrapped to its width, but a command to copy stays on one line.
 
