@@ -9,12 +9,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/bench/report"
 )
 
-// cutShort returns the titles of the scenarios that the end of the time has interrupted or prevented. Those about
-// growth don't count: they fill the time that is left, and make bench-growth measures them.
+// cutShort returns the titles of the scenarios that the end of the time has interrupted or prevented.
 func cutShort(run *report.Run) (titles []string) {
 	byTime := func(why string) bool { return strings.HasSuffix(why, errBudget.Error()) }
 	for _, s := range run.Scenarios {
-		if !strings.HasPrefix(s.Name, "growth-") && slices.ContainsFunc(s.LeftOut, byTime) {
+		if slices.ContainsFunc(s.LeftOut, byTime) {
 			titles = append(titles, s.Title)
 		}
 	}

@@ -18,8 +18,6 @@ func TestRunThatLacksScenariosReplacesNothing(t *testing.T) {
 	}{
 		"never begun":     {"idle", errBudget.Error(), false},
 		"interrupted":     {"idle", "Lockstep: " + errBudget.Error(), false},
-		"fewer rounds":    {"idle", "round 2, for want of time", true},
-		"no growth":       {"growth-groups", errBudget.Error(), true},
 		"a missing rival": {"consume", "HAProxy: not installed", true},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -51,7 +51,7 @@ func measureAll(ctx context.Context, s settings) error {
 			"Lockstep":                 "default configuration, acks=" + s.acks,
 			"Brokers":                  "one each, heap and collector as Kafka's scripts set them (1 GiB, G1), replication factor 1, default configuration but for two network and three I/O threads",
 			"Brokers' logs":            where,
-			"kgo copier":               "franz-go's defaults; tuned: fetches of 32 MiB (4 MiB for a partition), batches of 1 MB, linger 5 ms, acks=1, not idempotent",
+			"kgo copier":               "franz-go's defaults; tuned: fetches of 32 MiB (4 MiB for a partition), batches of 1 MB, linger 5 ms, and, without replicas, acks=1",
 			"MirrorMaker 2":            "heap 2 GiB, defaults but for replication factors of 1; tuned: " + peer.MM2Settings,
 			"Bare relay":               "reads a socket into a buffer of 256 KiB and writes it to another; the bytes are the topic's, from the source broker's files",
 			"Direct produce":           "the topic's batches, from the source broker's files, over two connections",
@@ -155,7 +155,7 @@ func (u *suite) scenarios(ctx context.Context) error {
 	if len(list) == 0 {
 		return fmt.Errorf("no scenario of mode %s is called like %q", u.s.mode, u.s.only)
 	}
-	for i, s := range list {
+	for _, s := range list {
 		u.result.Scenarios = append(u.result.Scenarios, &s.Scenario)
 		if ctx.Err() != nil {
 			if !errors.Is(context.Cause(ctx), errBudget) {
@@ -164,11 +164,8 @@ func (u *suite) scenarios(ctx context.Context) error {
 			s.LeftOut = append(s.LeftOut, errBudget.Error())
 			continue
 		}
-		began, rest := time.Now(), 0
-		for _, later := range list[i+1:] {
-			rest += 1 + later.Longer
-		}
-		if err := u.scenario(ctx, s, rest); err != nil {
+		began := time.Now()
+		if err := u.scenario(ctx, s); err != nil {
 			return err
 		}
 		s.Text(os.Stdout)
@@ -177,21 +174,8 @@ func (u *suite) scenarios(ctx context.Context) error {
 	return nil
 }
 
-// The scenarios behind one must have their first round too: so much of the
-// budget is kept for each of them, and more before what is only run when time is
-// left. (First rounds took 24 s on average behind "latency", with logs on a disk;
-// at one 36th, 33 s, a run of 20 minutes left rounds out and ended after 14.)
-const (
-	keepForEach  = 48
-	keepForSpare = 28
-)
-
-func (u *suite) left(rest, share int) time.Duration {
-	return u.usable() - time.Since(u.began) - time.Duration(rest)*u.s.budget/time.Duration(share)
-}
-
-// scenario runs one; rest is how many ordinary first rounds the later ones need.
-func (u *suite) scenario(ctx context.Context, s *scenario.Scenario, rest int) error {
+// scenario runs all rounds of one.
+func (u *suite) scenario(ctx context.Context, s *scenario.Scenario) error {
 	fmt.Printf("\n-- %s\n", s.Title)
 	defer func() {
 		if s.Finish != nil {
@@ -203,9 +187,8 @@ func (u *suite) scenario(ctx context.Context, s *scenario.Scenario, rest int) er
 			return u.went(ctx, s, "its preparation", err)
 		}
 	}
-	gone, spent := map[string]bool{}, map[string]time.Duration{}
+	gone := map[string]bool{}
 	for round := s.FirstRound(); round < s.Rounds; round++ {
-		turn := map[string]time.Duration{}
 		for _, r := range s.Order(round) {
 			if gone[r.Peer] {
 				continue
@@ -217,14 +200,7 @@ func (u *suite) scenario(ctx context.Context, s *scenario.Scenario, rest int) er
 				}
 				continue
 			}
-			if r.Spare(round) && nextRound(s, round, spent)+spent[r.Peer] > u.left(rest, keepForSpare) {
-				s.Spared(r, round)
-				continue
-			}
-			began := time.Now()
 			samples, err := u.turn(ctx, s, r, round)
-			turn[r.Peer] += time.Since(began)
-			spent[r.Peer] = turn[r.Peer]
 			if round >= 0 {
 				s.Samples = append(s.Samples, samples...)
 			}
@@ -238,10 +214,6 @@ func (u *suite) scenario(ctx context.Context, s *scenario.Scenario, rest int) er
 		}
 		if s.Derive != nil {
 			s.Derive(ofRound(s.Samples, round+1))
-		}
-		if next := round + 1; 0 < next && next < s.Rounds && nextRound(s, next, spent) > u.left(rest, keepForEach) {
-			s.LeftOut = append(s.LeftOut, fmt.Sprintf("%s, for want of time", scenario.Rounds(next, s.Rounds)))
-			return nil
 		}
 	}
 	return nil
@@ -280,19 +252,6 @@ func ofRound(all []report.Sample, round int) []report.Sample {
 		}
 	}
 	return nil
-}
-
-// nextRound is how long a round will take, by what its peers took before; what
-// is only run when time is left doesn't count.
-func nextRound(s *scenario.Scenario, round int, spent map[string]time.Duration) (d time.Duration) {
-	counted := map[string]bool{}
-	for _, r := range s.Order(round) {
-		if !counted[r.Peer] && !r.Spare(round) {
-			counted[r.Peer] = true
-			d += spent[r.Peer]
-		}
-	}
-	return d
 }
 
 // usable is the time for measuring: some is kept for compiling before, and for

@@ -29,7 +29,7 @@ func dying(t *testing.T, u *suite, kill func(), runs func(first scenario.Run, di
 		<-ctx.Done() // as who waits for records that don't come
 	})}
 	s.Title = "Title"
-	return s, u.watched(t.Context(), func(ctx context.Context) error { return u.scenario(ctx, s, 0) })
+	return s, u.watched(t.Context(), func(ctx context.Context) error { return u.scenario(ctx, s) })
 }
 
 func found() []report.Sample { return []report.Sample{{Values: map[string]float64{"mb_s": 1}}} }
@@ -132,25 +132,16 @@ func TestResultsOfABrokenRun(t *testing.T) {
 	require.NoFileExists(t, filepath.Join(dir, "core.json"))
 }
 
-// A round that is only for when time is left isn't run, and named, when there
-// is none; the others are.
-func TestSpareRoundsTakeTimeThatIsLeft(t *testing.T) {
-	for budget, want := range map[time.Duration]int{time.Hour: 3, time.Nanosecond: 1} {
-		count := map[string]int{}
-		do := func(name string) scenario.Run {
-			return scenario.Run{Peer: name, Do: func(context.Context, int) ([]report.Sample, error) {
-				count[name]++
-				return []report.Sample{{Values: map[string]float64{}}}, nil
-			}}
-		}
-		slow, warm := do("slow"), do("warm")
-		slow.Sure, warm.Warms = 1, true
-		s := &scenario.Scenario{Rounds: 3, Runs: []scenario.Run{slow, warm}}
-		u := &suite{s: settings{budget: budget}, began: time.Now(), broken: func() error { return nil }}
-		require.NoError(t, u.scenario(t.Context(), s, 2))
-		require.Equal(t, want, count["slow"])
-		require.Equal(t, want+1, count["warm"], "and the warm-up")
-		require.Len(t, s.Samples, 2*want, "which doesn't count")
-		require.Equal(t, want == 1, len(s.LeftOut) > 0)
+func TestTheWarmUpDoesNotCount(t *testing.T) {
+	count := map[string]int{}
+	do := func(name string, warms bool) scenario.Run {
+		return scenario.Run{Peer: name, Warms: warms, Do: func(context.Context, int) ([]report.Sample, error) {
+			count[name]++
+			return found(), nil
+		}}
 	}
+	s := &scenario.Scenario{Rounds: 3, Runs: []scenario.Run{do("cold", false), do("warm", true)}}
+	require.NoError(t, (&suite{}).scenario(t.Context(), s))
+	require.Equal(t, map[string]int{"cold": 3, "warm": 4}, count)
+	require.Len(t, s.Samples, 6)
 }

@@ -29,15 +29,15 @@ func TestNewestRunCounts(t *testing.T) {
 		s := &report.Scenario{Name: "latency"}
 		for _, cpu := range []float64{10, 90, 20} {
 			s.Samples = append(s.Samples,
-				report.Sample{Peer: report.Subject, Case: "2000 records/s", Values: map[string]float64{"cpu_pct": cpu + float64(i), "p99_ms": 3}},
-				report.Sample{Peer: "rival", Case: "2000 records/s", Values: map[string]float64{"cpu_pct": 500, "p99_ms": 50}})
+				report.Sample{Peer: report.Subject, Case: "1000 records/s", Values: map[string]float64{"cpu_pct": cpu + float64(i), "p99_ms": 3}},
+				report.Sample{Peer: "rival", Case: "1000 records/s", Values: map[string]float64{"cpu_pct": 500, "p99_ms": 50}})
 		}
 		run := report.Run{Started: time.Unix(int64(i), 0), Scenarios: []*report.Scenario{s}}
 		require.NoError(t, run.Save(filepath.Join(dir, name)))
 	}
 	r, err := load(dir)
 	require.NoError(t, err)
-	require.Equal(t, []cost.Point{{MBs: 2.048, Cores: 0.21, P99Ms: 3}}, r.figures().Steady)
+	require.Equal(t, cost.Point{MBs: 1.024, Cores: 0.21, P99Ms: 3}, r.figures().Steady)
 }
 
 func TestMissingResultsAreNoZeros(t *testing.T) {

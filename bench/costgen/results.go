@@ -93,11 +93,8 @@ func (r *results) figures() cost.Figures {
 		CatchUpMBs: of("catchup", "mb_s"), MirrorCPU: of("catchup", "cpu_s_gb"), MirrorMB: of("catchup", "rss_mb"),
 		ReadCPU: of("consume", "cpu_s_gb"), ReadMB: of("consume", "rss_mb"),
 	}
-	const rate, recordMB = "%d records/s", 1024 / 1e6
-	for _, n := range r.cases("latency", rate) {
-		at := func(metric string) float64 { return r.median("latency", fmt.Sprintf(rate, n), metric) }
-		f.Steady = append(f.Steady, cost.Point{MBs: round(float64(n) * recordMB), Cores: round(at("cpu_pct") / 100), P99Ms: round(at("p99_ms"))})
-	}
+	at := func(metric string) float64 { return r.median("latency", "1000 records/s", metric) }
+	f.Steady = cost.Point{MBs: 1.024, Cores: round(at("cpu_pct") / 100), P99Ms: round(at("p99_ms"))}
 	if sizes := r.cases("growth-partitions", "%d"); len(sizes) > 1 {
 		rss := func(n int) float64 { return r.median("growth-partitions", fmt.Sprint(n), "rss_mb") }
 		least, most := sizes[0], sizes[len(sizes)-1]

@@ -26,6 +26,8 @@ type Lab struct {
 	// are: clients dial and are told Outer, the relay dials Inner. Near is the
 	// same for a plain relay in front of the destination.
 	FarSource, Near Relayed
+	SecureSource    string  // the source's listener with TLS and SCRAM
+	LogsIn          bool    // peers use TLS and SCRAM on both sides
 	Acks            string  // how Lockstep writes
 	Scale           float64 // of amounts of data and counts
 	ProfileDir      string  // for Lockstep's CPU profiles; empty: none
@@ -74,13 +76,19 @@ func Open(ctx context.Context, o Options) (_ *Lab, err error) {
 			return nil, fmt.Errorf("go build %s (run the bench from the repository's root): %w\n%s", pkg, err, out)
 		}
 	}
-	if l.ports, err = testkafka.ReservePorts(4); err != nil {
+	if l.ports, err = testkafka.ReservePorts(5); err != nil {
 		return nil, err
 	}
 	l.FarSource = Relayed{Outer: l.ports.Addr(0), Inner: l.ports.Addr(1)}
 	l.Near = Relayed{Outer: l.ports.Addr(2), Inner: l.ports.Addr(3)}
 	far := testkafka.Listener{Name: "FAR", Listen: l.FarSource.Inner, Advertised: l.FarSource.Outer}
-	if l.Source, err = testkafka.Up(ctx, dir, l.broker("source", far)); err != nil {
+	if err := l.writeCertificate(); err != nil {
+		return nil, fmt.Errorf("make the brokers' certificate: %w", err)
+	}
+	source := l.broker("source", far)
+	l.SecureSource = l.ports.Addr(4)
+	l.secure(&source, 1, Relayed{Outer: l.SecureSource, Inner: l.SecureSource})
+	if l.Source, err = testkafka.Up(ctx, dir, source); err != nil {
 		return nil, fmt.Errorf("start the source broker: %w", err)
 	}
 	near := []testkafka.Listener{{Name: "NEAR", Listen: l.Near.Inner, Advertised: l.Near.Outer}}
@@ -178,7 +186,7 @@ func Create(ctx context.Context, c *testkafka.Cluster, topic string, partitions 
 	for k, v := range configs {
 		set[k] = kadm.StringPtr(v)
 	}
-	if _, err := adm.CreateTopic(ctx, int32(partitions), 1, set, topic); err != nil {
+	if _, err := adm.CreateTopic(ctx, int32(partitions), -1, set, topic); err != nil {
 		return fmt.Errorf("create topic %s: %w", topic, err)
 	}
 	for {

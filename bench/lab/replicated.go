@@ -20,20 +20,13 @@ func (l *Lab) Replicated(ctx context.Context, name string, replicas int) (_ *Lab
 	var clusters []*testkafka.Cluster
 	end = func() {
 		for _, c := range clusters {
-			c.Close()
-			_ = os.RemoveAll(filepath.Join(c.LogDir(1), "..", "..")) // what is left goes with the lab
+			remove(c)
 		}
 	}
 	for _, side := range []string{"old", "new"} {
 		c, err := testkafka.Up(ctx, l.Dir, testkafka.Options{
 			Name: name + "-" + side, Brokers: 3, Heap: "512m", JVMArgs: []string{"-Xms256m"}, LogRoot: l.logs, Logf: l.Logf,
-			Props: map[string]string{
-				"broker.session.timeout.ms": "30000", "broker.heartbeat.interval.ms": "2000", "controller.quorum.fetch.timeout.ms": "30000",
-				"replica.lag.time.max.ms": "30000", "replica.fetch.wait.max.ms": "500", "log.cleaner.backoff.ms": "15000",
-				"default.replication.factor": strconv.Itoa(replicas), "min.insync.replicas": strconv.Itoa(min(replicas, 2)),
-				// If markers take over 100 ms, the default refuses the next transaction's first batch, and franz-go then waits up to 5 s.
-				"add.partitions.to.txn.retry.backoff.max.ms": "2000",
-			},
+			Props: patientReplicas(replicas),
 		})
 		if err != nil {
 			end()
@@ -44,4 +37,21 @@ func (l *Lab) Replicated(ctx context.Context, name string, replicas int) (_ *Lab
 	site := *l
 	site.Source, site.Dest = clusters[0], clusters[1]
 	return &site, end, nil
+}
+
+// patientReplicas are the settings of brokers that share few CPUs, and whose new topics get so many replicas.
+func patientReplicas(replicas int) map[string]string {
+	return map[string]string{
+		"broker.session.timeout.ms": "30000", "broker.heartbeat.interval.ms": "2000", "controller.quorum.fetch.timeout.ms": "30000",
+		"replica.lag.time.max.ms": "30000", "replica.fetch.wait.max.ms": "500", "log.cleaner.backoff.ms": "15000",
+		"default.replication.factor": strconv.Itoa(replicas), "min.insync.replicas": strconv.Itoa(min(replicas, 2)),
+		// If markers take over 100 ms, the default refuses the next transaction's first batch, and franz-go then waits up to 5 s.
+		"add.partitions.to.txn.retry.backoff.max.ms": "2000",
+	}
+}
+
+// remove ends a cluster and deletes its logs.
+func remove(c *testkafka.Cluster) {
+	c.Close()
+	_ = os.RemoveAll(filepath.Join(c.LogDir(1), "..", "..")) // what is left goes with the lab
 }

@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/lockstep-kafka/lockstep/bench/lab"
@@ -8,23 +9,26 @@ import (
 
 // CopierOptions of the plain copier.
 type CopierOptions struct {
-	Source     string // where the source is reached; empty: directly
-	Topic, Dst string
-	Partitions int
-	LZ4, Tuned bool
-	Committed  bool              // it reads only committed records
-	Configs    map[string]string // of the destination's topic
+	Source, Dest string // where the clusters are reached; empty: directly
+	Topic, Dst   string
+	Partitions   int
+	LZ4, Tuned   bool
+	Committed    bool              // it reads only committed records
+	Configs      map[string]string // of the destination's topic
 }
 
 // StartCopier makes the destination's topic and starts the copier.
 func StartCopier(ctx context.Context, l *lab.Lab, o CopierOptions) (*Process, error) {
-	if o.Source == "" {
-		o.Source = l.Source.Addr(1)
-	}
 	if err := lab.Create(ctx, l.Dest, o.Dst, o.Partitions, o.Configs); err != nil {
 		return nil, err
 	}
-	args := []string{"copy", "-from", o.Source, "-to", l.Dest.Addr(1), "-src", o.Topic, "-dst", o.Dst}
+	args := []string{"copy", "-from", cmp.Or(o.Source, l.Source.Addr(1)), "-to", cmp.Or(o.Dest, l.Dest.Addr(1)), "-src", o.Topic, "-dst", o.Dst}
+	if l.LogsIn {
+		args = append(args, "-ca", l.Certificate(), "-user", lab.User, "-password", lab.Password)
+	}
+	if l.Dest.Brokers() > 1 {
+		args = append(args, "-replicated")
+	}
 	if o.LZ4 {
 		args = append(args, "-compression", "lz4")
 	}

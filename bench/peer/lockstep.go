@@ -60,15 +60,23 @@ func StartLockstep(ctx context.Context, l *lab.Lab, o LockstepOptions) (_ *Locks
 		ls.Front = ports.Addr(8)
 		front = fmt.Sprintf(`, {address: %q, broker_ports: "%d-%d", cutover: bench, close_at_switch: %t}`, ls.Front, ports.First+9, ports.First+15, o.Closes)
 	}
-	text := fmt.Sprintf("listeners: [{address: %q, broker_ports: \"%d-%d\"}%s]\ndestination: {bootstrap: [%q]}\nadmin: {address: %q}\nlog: {level: warn}\n",
-		ls.Addr, ports.First+2, ports.First+7, front, cmp.Or(o.Dest, l.Dest.Addr(1)), ls.Admin)
+	login := ""
+	if l.LogsIn {
+		password, err := tempFile(l, "password-*", lab.Password)
+		if err != nil {
+			return nil, err
+		}
+		login = fmt.Sprintf(", tls: {enabled: true, ca_file: %q}, sasl: {mechanism: SCRAM-SHA-512, username: %s, password_file: %q}", l.Certificate(), lab.User, password)
+	}
+	text := fmt.Sprintf("listeners: [{address: %q, broker_ports: \"%d-%d\"}%s]\ndestination: {bootstrap: [%q]%s}\nadmin: {address: %q}\nlog: {level: warn}\n",
+		ls.Addr, ports.First+2, ports.First+7, front, cmp.Or(o.Dest, l.Dest.Addr(1)), login, ls.Admin)
 	if len(o.Topics) > 0 {
 		var include []string
 		for _, t := range o.Topics {
 			include = append(include, fmt.Sprintf("%q", regexp.QuoteMeta(t)))
 		}
-		text += fmt.Sprintf("mirrors:\n  - name: bench\n    acks: %s\n    source: {bootstrap: [%q]}\n    topics: {include: [%s]}\n",
-			l.Acks, o.Source, strings.Join(include, ", "))
+		text += fmt.Sprintf("mirrors:\n  - name: bench\n    acks: %s\n    source: {bootstrap: [%q]%s}\n    topics: {include: [%s]}\n",
+			l.Acks, o.Source, login, strings.Join(include, ", "))
 		if o.Extra != "" {
 			text += "    " + o.Extra + "\n"
 		}

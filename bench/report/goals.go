@@ -18,43 +18,33 @@ type Goal struct {
 
 // Goals are all of them.
 func Goals() []Goal {
-	var g []Goal
-	for _, s := range []string{"catchup", "catchup-lz4", "catchup-large"} {
-		g = append(g,
-			Goal{s, "", "mb_s", "kgo copier", 1.2},
-			Goal{s, "", "cpu_s_gb", "kgo copier", 1. / 3},
-			Goal{s, "", "cpu_s_gb", "MirrorMaker 2, tuned", 0.05},
-			Goal{s, "", "cpu_s_gb", "bare relay", 1.3},
-			Goal{s, "", "rss_mb", "", 150},
-		)
+	const copier, tuned, steady = "kgo copier", "kgo copier, tuned", "1000 records/s"
+	return []Goal{
+		{"catchup", "", "mb_s", copier, 1},
+		{"catchup", "", "cpu_s_gb", copier, 0.4},
+		{"catchup", "", "source_cpu_s_gb", tuned, 1},
+		{"catchup", "", "rss_mb", "", 150},
+		{"catchup-lz4", "", "mb_s", copier, 2.5},
+		{"catchup-lz4", "", "cpu_s_gb", copier, 0.1},
+		{"catchup-small", "", "mb_s", copier, 1},
+		{"catchup-small-lz4", "", "mb_s", copier, 1},
+		{"near", "", "mb_s", copier, 1.2},
+		{"wan", "1 partition", "mb_s", "", 50},
+		{"latency", steady, "p99_ms", copier, 0.5},
+		{"latency", steady, "cpu_pct", copier, 1},
+		{"idle", "", "cpu_pct", "", 1},
+		{"idle", "", "source_cpu_pct", "idle consumer", 1},
+		{"idle", "", "rss_mb", "", 150},
+		{"writes", "", "seconds", "ordinary topic", 1.1},
+		{"consume", "", "cpu_s_gb", "HAProxy", 1.5},
+		{"proxy", "", "produce_cpu_s_gb", "HAProxy", 1.25},
+		{"proxy", "", "consume_cpu_s_gb", "HAProxy", 1.25},
+		{"switch", "", "producer_p50_s", "", 2},
+		{"switch", "", "producer_max_s", "", 5},
+		{"switch", "", "consumer_p50_s", "", 2},
+		{"switch", "", "consumer_max_s", "", 5},
+		{"switch-1000", "", "fenced_p50_s", "", 2},
 	}
-	return append(g,
-		Goal{"catchup", "", "mb_s", "direct produce", 0.8},
-		Goal{"catchup-busy", "", "mb_s", "kgo copier", 1.2},
-		Goal{"catchup-500", "", "seconds", "kgo copier", 0.8},
-		Goal{"latency", "1000 records/s", "cpu_pct", "kgo copier", 0.5},
-		Goal{"idle", "", "cpu_pct", "", 1},
-		Goal{"catchup-small", "", "mb_s", "kgo copier", 1},
-		Goal{"catchup-small", "", "rss_mb", "", 150},
-		Goal{"catchup-small-lz4", "", "mb_s", "kgo copier", 1},
-		Goal{"catchup-small-lz4", "", "rss_mb", "", 150},
-		Goal{"catchup-compacted", "", "rss_mb", "", 150},
-		Goal{"catchup-500", "", "rss_mb", "", 150},
-		Goal{"latency", "", "p50_ms", "kgo copier", 1},
-		Goal{"latency", "", "p99_ms", "kgo copier", 1},
-		Goal{"latency", "", "p99_ms", "MirrorMaker 2", 0.1},
-		Goal{"consume", "", "cpu_s_gb", "HAProxy", 1.5},
-		Goal{"proxy", "", "produce_cpu_s_gb", "HAProxy", 1.25},
-		Goal{"proxy", "", "consume_cpu_s_gb", "HAProxy", 1.25},
-		Goal{"switch", "", "producer_p50_s", "", 2},
-		Goal{"switch", "", "producer_max_s", "", 5},
-		Goal{"switch", "", "consumer_p50_s", "", 2},
-		Goal{"switch", "", "consumer_max_s", "", 5},
-		Goal{"switch-1000", "", "producer_p50_s", "", 5},
-		Goal{"switch-1000", "", "consumer_p50_s", "", 5},
-		Goal{"wan", "1 partition", "mb_s", "", 50},
-		Goal{"growth-partitions", "5000", "rss_mb", "", 300},
-	)
 }
 
 // outcome of a goal in one case.
@@ -96,6 +86,9 @@ func goals(b *strings.Builder, list []shown) {
 			continue
 		}
 		for _, o := range g.outcomes(list[i].Scenario) {
+			if g.Against != "" && o.found.N < PublishedRounds {
+				continue
+			}
 			what := list[i].Title
 			if o.kase != "" {
 				what += ", " + o.kase

@@ -178,13 +178,18 @@ func TestPage(t *testing.T) {
 	docs := filepath.Join(t.TempDir(), "docs")
 	older := results()
 	older.Mode, older.Started = "full", time.Unix(1e8, 0)
-	require.NoError(t, Page(docs, []*Run{results(), older}))
+	newer := results()
+	for round := 4; round <= 6; round++ {
+		newer.Scenarios[0].Samples = append(newer.Scenarios[0].Samples, sample(round, Subject, 120, 1), sample(round, "kgo copier", 100, 2))
+	}
+	require.NoError(t, Page(docs, []*Run{newer, older}))
 	b, err := os.ReadFile(filepath.Join(docs, "benchmarks", "details.md"))
 	require.NoError(t, err)
 	text := string(b)
 	require.Contains(t, text, "load average 3.0 on 2 CPUs")
 	require.Contains(t, text, "scaled by 0.5")
-	require.Contains(t, text, "| X: MB/s | kgo copier | 2 | **1.20** (0.90–1.50) | above 1 |")
+	require.Contains(t, text, "| X: MB/s | kgo copier | 5 | **1.20** (0.90–1.50) | above 1 |")
+	require.NotContains(t, text, "| X: MB/s | bare relay", "two rounds are too few for a ratio")
 	require.Contains(t, text, "![X](x.svg)")
 	require.Contains(t, text, "- Nothing in these runs.")
 	require.NotContains(t, text, `Run "full"`, "a newer run has the same scenario")
@@ -210,13 +215,8 @@ func TestPage(t *testing.T) {
 func TestSummary(t *testing.T) {
 	r := results()
 	r.Scenarios[0].Name = "catchup"
-	for i, s := range r.Scenarios[0].Samples {
-		if s.Peer == "kgo copier" {
-			r.Scenarios[0].Samples[i].Peer += ", tuned"
-		}
-	}
 	text := summary(newest([]*Run{r}), "stale figures"+byTests+"kept figures\n")
-	require.Contains(t, text, "| 1.20 × kgo copier, tuned |")
+	require.Contains(t, text, "| X | MB/s | 165 |  | 2 |", "two rounds are too few for a ratio")
 	require.Contains(t, text, "the machine was busy")
 	require.Contains(t, text, byTests+"kept figures\n")
 	require.NotContains(t, text, "stale figures")
@@ -228,7 +228,7 @@ func TestSummary(t *testing.T) {
 	require.Contains(t, text, "Other virtual machines took up to 12 % of the CPUs")
 }
 
-// A row says what each of its figures rests on.
+// A row compares with the best rival, and says what it rests on.
 func TestSummaryNamesRoundsAndCommit(t *testing.T) {
 	r := &Run{Scale: 1, Versions: map[string]string{Subject: "commit abc1234"}, Scenarios: []*Scenario{{Name: "catchup", Ratios: []string{"mb_s"}}}}
 	add := func(peer string, rounds int, mbs float64) {
@@ -236,11 +236,14 @@ func TestSummaryNamesRoundsAndCommit(t *testing.T) {
 			r.Scenarios[0].Samples = append(r.Scenarios[0].Samples, Sample{Round: round, Peer: peer, Values: map[string]float64{"mb_s": mbs}})
 		}
 	}
-	add(Subject, 3, 400)
-	add("kgo copier", 3, 200)
-	add("MirrorMaker 2, tuned", 1, 100)
+	r.Scenarios[0].Limits = []string{"bare relay"}
+	add(Subject, 5, 400)
+	add("bare relay", 5, 900)
+	add("kgo copier", 5, 100)
+	add("kgo copier, tuned", 5, 200)
+	add("MirrorMaker 2", 5, 50)
 	text := summary(newest([]*Run{r}), "")
-	require.Contains(t, text, "| 2.00 × kgo copier; 4.00 × MirrorMaker 2, tuned (1 round) | 3 | abc1234 |")
+	require.Contains(t, text, "| 2.00 (2.00–2.00) × kgo copier, tuned | 5 | abc1234 |")
 	require.Contains(t, text, "predate today's code: abc1234.")
 	r.Started = time.Date(2100, time.January, 1, 0, 0, 0, 0, time.UTC)
 	require.NotContains(t, summary(newest([]*Run{r}), ""), "predate")

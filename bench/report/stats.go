@@ -59,6 +59,28 @@ func (s *Scenario) RatiosOf() (out []Ratio) {
 	return out
 }
 
+// PublishedRounds is the least number of rounds that a ratio on the pages rests on.
+const PublishedRounds = 5
+
+// published returns the ratios that rest on enough rounds.
+func (s *Scenario) published() []Ratio {
+	return slices.DeleteFunc(s.RatiosOf(), func(r Ratio) bool { return r.N < PublishedRounds })
+}
+
+// againstBest returns the published ratio that is the least kind to Lockstep. Limits count only if there is no rival.
+func (s *Scenario) againstBest(kase, metric string) (best Ratio, ok bool) {
+	for _, r := range s.published() {
+		if r.Case != kase || r.Metric != metric {
+			continue
+		}
+		harder := r.Median > best.Median == Metrics()[metric].Smaller
+		if !ok || best.Limit && !r.Limit || best.Limit == r.Limit && harder {
+			best, ok = r, true
+		}
+	}
+	return best, ok
+}
+
 func (s *Scenario) find(peer, kase string, round int) (Sample, bool) {
 	for _, x := range s.Samples {
 		if x.Peer == peer && x.Case == kase && x.Round == round {

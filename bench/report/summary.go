@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
-
-	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
 // byTests is the heading of the summary's last section. Its figures come from
@@ -16,69 +14,53 @@ import (
 const byTests = "\n## Measured by tests\n"
 
 // figure selects one row of the summary.
-type figure struct {
-	scenario, kase, metric string
-	against                []string
-}
+type figure struct{ scenario, kase, metric string }
 
 func figures() []figure {
-	const mm2, copier = "MirrorMaker 2", "kgo copier"
-	tuned := []string{mm2 + ", tuned", copier, copier + ", tuned"} // either copier may be the faster one
+	const steady = "1000 records/s"
 	return []figure{
-		{"catchup", "", "mb_s", tuned},
-		{"catchup", "", "cpu_s_gb", tuned},
-		{"catchup", "", "rss_mb", nil},
-		{"catchup-lz4", "", "mb_s", tuned},
-		{"catchup-lz4", "", "cpu_s_gb", tuned},
-		{"catchup-busy", "", "mb_s", []string{copier}},
-		{"catchup-500", "", "seconds", []string{copier}},
-		{"latency", "1000 records/s", "p50_ms", []string{mm2, copier}},
-		{"latency", "1000 records/s", "p99_ms", []string{mm2, copier}},
-		{"transactions", "", "p99_ms", []string{copier}},
-		{"transactions", "", "cpu_pct", []string{copier}},
-		{"groups", "100 commits/s", "p99_ms", nil},
-		{"idle", "", "cpu_pct", nil},
-		{"wan", "1 partition", "mb_s", []string{copier}},
-		{"wan", "100 partitions", "mb_s", []string{copier}},
-		{"consume", "", "mb_s", []string{"HAProxy", "direct"}},
-		{"proxy", "", "produce_mb_s", []string{"front before a switch", "HAProxy", "direct"}},
-		{"proxy", "", "produce_cpu_s_gb", []string{"front before a switch", "HAProxy"}},
-		{"proxy", "", "consume_cpu_s_gb", []string{"front before a switch", "HAProxy"}},
-		{"interruption", "SIGTERM", "seconds", nil},
-		{"interruption", "kill -9", "seconds", nil},
-		{"failover", "planned", "unwritable_s", nil},
-		{"failover", "source lost", "unwritable_s", nil},
-		{"switch", "", "client_p50_s", nil},
-		{"switch", "", "producer_p50_s", []string{"close_at_switch", mm2 + ", by hand"}},
-		{"switch", "", "consumer_p50_s", []string{"close_at_switch", mm2 + ", by hand"}},
-		{"switch-1000", "", "fenced_p50_s", nil},
-		{"switch-1000", "", "api_errors", nil},
-		{"switch-1000", "", "producer_p50_s", nil},
-		{"switch-1000", "", "consumer_p50_s", nil},
-		{"stop", "", "stop_s", nil},
+		{"usual", "12 partitions", "mb_s"},
+		{"usual", "12 partitions", "cpu_s_gb"},
+		{"catchup", "", "mb_s"},
+		{"catchup", "", "cpu_s_gb"},
+		{"catchup", "", "source_cpu_s_gb"},
+		{"catchup", "", "rss_mb"},
+		{"catchup-lz4", "", "mb_s"},
+		{"catchup-lz4", "", "cpu_s_gb"},
+		{"near", "1 partition", "mb_s"},
+		{"wan", "1 partition", "mb_s"},
+		{"wan", "100 partitions", "mb_s"},
+		{"latency", steady, "p50_ms"},
+		{"latency", steady, "p99_ms"},
+		{"latency", steady, "cpu_pct"},
+		{"idle", "", "cpu_pct"},
+		{"idle", "", "source_cpu_pct"},
+		{"idle", "", "rss_mb"},
+		{"consume", "", "mb_s"},
+		{"consume", "", "cpu_s_gb"},
+		{"writes", "", "seconds"},
+		{"switch", "", "client_p50_s"},
+		{"switch", "", "producer_p50_s"},
+		{"switch", "", "consumer_p50_s"},
+		{"switch-1000", "", "fenced_p50_s"},
+		{"switch-1000", "", "producer_p50_s"},
+		{"switch-1000", "", "consumer_p50_s"},
 	}
 }
 
-// cells returns the figure's row, or nil if the scenario didn't measure it. A ratio that rests on fewer rounds than
-// Lockstep's own figure says so.
+// cells returns the figure's row, or nil if the scenario didn't measure it.
 func (f figure) cells(s shown) table.Row {
 	values := s.values(row{Subject, f.kase}, f.metric)
 	if len(values) == 0 {
 		return nil
 	}
-	var ratios []string
-	for _, r := range s.RatiosOf() {
-		if r.Case == f.kase && r.Metric == f.metric && slices.Contains(f.against, r.Peer) {
-			text := number(r.Median, 2) + " × " + r.Peer
-			if r.N != len(values) {
-				text += " (" + plural.Of(r.N, "round") + ")"
-			}
-			ratios = append(ratios, text)
-		}
+	ratio := ""
+	if r, ok := s.againstBest(f.kase, f.metric); ok {
+		ratio = fmt.Sprintf("%s (%s–%s) × %s", number(r.Median, 2), number(r.Min, 2), number(r.Max, 2), r.Peer)
 	}
 	m := Metrics()[f.metric]
 	what := strings.TrimSuffix(s.Title+", "+f.kase, ", ")
-	return table.Row{what, m.Title, number(SpreadOf(values).Median, m.Digits), strings.Join(ratios, "; "), len(values), s.run.commit()}
+	return table.Row{what, m.Title, number(SpreadOf(values).Median, m.Digits), ratio, len(values), s.run.commit()}
 }
 
 // outdated returns a paragraph that warns of runs from before the last large change to the measured code, or "".
@@ -103,7 +85,7 @@ const muchStolen = 5
 // summary returns the main figures on one screen. before is the page that it replaces.
 func summary(list []shown, before string) string {
 	t := newTable(true)
-	t.AppendHeader(table.Row{"scenario", "measure", Subject, "compared", "rounds", "commit"})
+	t.AppendHeader(table.Row{"scenario", "measure", Subject, "against the best peer", "rounds", "commit"})
 	var used []*Run
 	for _, f := range figures() {
 		i := slices.IndexFunc(list, func(s shown) bool { return s.Name == f.scenario })
@@ -120,9 +102,9 @@ func summary(list []shown, before string) string {
 	var b strings.Builder
 	b.WriteString(`# Benchmarks
 
-` + outdated(used) + `These are medians over the rounds. A figure of one round has no spread, so take it for an order of magnitude.
+` + outdated(used) + `A ratio is the median of at least five interleaved rounds, with their range, against the peer that did best in that measure.
 Brokers, clients and Lockstep shared one machine, so the ratios say more than the absolute figures.
-"kgo copier" is a plain consumer and producer in Go, and "direct" is a client without a proxy. See also
+"kgo copier" is a plain consumer and producer in Go. See also
 [all tables and charts](benchmarks/details.md), [where Lockstep loses](benchmarks/details.md#where-lockstep-loses),
 [how to measure](benchmarking.md) and [what limits a large installation](scaling.md).
 

@@ -13,9 +13,6 @@ import (
 type kind struct {
 	name, title, about string
 	shape              lab.Shape
-	rounds             int // in the core
-	mm2                int // sure rounds with MirrorMaker 2 in the core; 0: without it
-	tunedCopier        bool
 	busy               bool // other work keeps every CPU busy
 	whole              bool // the time from the start counts: there is too little data to measure a rate
 }
@@ -23,16 +20,15 @@ type kind struct {
 func ordinary() kind {
 	return kind{
 		name: "catchup", title: "Catch-up, uncompressed",
-		about:  "2 GiB of 1 KiB records, 4 partitions, batches of about 128 KiB, are mirrored from the beginning.",
-		shape:  lab.Shape{Topic: "catchup", Partitions: 4, Bytes: 2 << 30, Record: 1024, Min: 100, Max: 150},
-		rounds: 3, mm2: 1, tunedCopier: true,
+		about: "1 GiB of 1 KiB records, 4 partitions, batches of about 128 KiB, are mirrored from the beginning.",
+		shape: lab.Shape{Topic: "catchup", Partitions: 4, Bytes: 1 << 30, Record: 1024, Min: 100, Max: 150},
 	}
 }
 
 func lz4() kind {
 	k := ordinary()
 	k.name, k.title = "catchup-lz4", "Catch-up, lz4"
-	k.about = "The same, compressed by the producers with lz4. The copier and MirrorMaker 2 (tuned) compress anew; MirrorMaker 2 with default settings stores it uncompressed."
+	k.about = "The same, compressed by the producers with lz4. The peers compress it again, except for MirrorMaker 2 with default settings."
 	k.shape.Topic, k.shape.LZ4 = "catchup-lz4", true
 	return k
 }
@@ -40,18 +36,16 @@ func lz4() kind {
 func busy() kind {
 	k := ordinary()
 	k.name, k.title = "catchup-busy", "Catch-up, busy machine"
-	k.about = "1 GiB of the uncompressed catch-up, while another process of the same priority computes on one thread for each CPU."
-	k.shape.Topic, k.shape.Bytes = k.name, 1<<30
-	k.busy, k.mm2, k.tunedCopier = true, 0, false
+	k.about = "The uncompressed catch-up, while another process of the same priority computes on one thread for each CPU."
+	k.shape.Topic, k.busy = k.name, true
 	return k
 }
 
 func small() kind {
 	return kind{
 		name: "catchup-small", title: "Catch-up, small batches",
-		about:  "Batches of 1 to 10 records of 1 KiB, 4 partitions. The copier and MirrorMaker 2 make larger batches of them; Lockstep keeps what it can't merge.",
-		shape:  lab.Shape{Topic: "catchup-small", Partitions: 4, Bytes: 1 << 30, Record: 1024, Min: 1, Max: 10},
-		rounds: 2,
+		about: "Batches of 1 to 10 records of 1 KiB, 4 partitions. The copier and MirrorMaker 2 make larger batches of them; Lockstep keeps what it can't merge.",
+		shape: lab.Shape{Topic: "catchup-small", Partitions: 4, Bytes: 1 << 30, Record: 1024, Min: 1, Max: 10},
 	}
 }
 
@@ -66,9 +60,8 @@ func smallLZ4() kind {
 func large() kind {
 	return kind{
 		name: "catchup-large", title: "Catch-up, batches of 1 MiB",
-		about:  "Batches as large as Kafka's default limit allows, 1 KiB records, 4 partitions.",
-		shape:  lab.Shape{Topic: "catchup-large", Partitions: 4, Bytes: 2 << 30, Record: 1024, Min: 1000, Max: 1010},
-		rounds: 2,
+		about: "Batches as large as Kafka's default limit allows, 1 KiB records, 4 partitions.",
+		shape: lab.Shape{Topic: "catchup-large", Partitions: 4, Bytes: 2 << 30, Record: 1024, Min: 1000, Max: 1010},
 	}
 }
 
@@ -77,17 +70,16 @@ func holes() kind {
 		name: "catchup-compacted", title: "Catch-up, compacted topic",
 		about: "A compacted topic after the cleaner, which left about half of 1 GiB: batches with holes, 256 B records, 600,000 keys in each of 4 partitions. A broker takes no batch with holes, so Lockstep writes those anew; the peers lose the offsets. " +
 			"A direct produce of the same batches isn't possible.",
-		shape:  lab.Shape{Topic: "catchup-compacted", Partitions: 4, Bytes: 1 << 30, Record: 256, Min: 50, Max: 100, Keys: 600_000},
-		rounds: 2,
+		shape: lab.Shape{Topic: "catchup-compacted", Partitions: 4, Bytes: 1 << 30, Record: 256, Min: 50, Max: 100, Keys: 600_000},
 	}
 }
 
 func many() kind {
 	return kind{
 		name: "catchup-500", title: "Catch-up, 500 partitions",
-		about:  "500 partitions with 256 KiB each, batches of 8 to 16 records of 1 KiB, from the start of the peer until all is there; making the topic on the destination included.",
-		shape:  lab.Shape{Topic: "catchup-500", Partitions: 500, Bytes: 128 << 20, Record: 1024, Min: 8, Max: 16},
-		rounds: 2, whole: true,
+		about: "500 partitions with 256 KiB each, batches of 8 to 16 records of 1 KiB, from the start of the peer until all is there; making the topic on the destination included.",
+		shape: lab.Shape{Topic: "catchup-500", Partitions: 500, Bytes: 128 << 20, Record: 1024, Min: 8, Max: 16},
+		whole: true,
 	}
 }
 
@@ -102,18 +94,14 @@ func catchUp(l *lab.Lab, o Options, k kind) *Scenario {
 	}
 	if o.Mode == Quick {
 		shape.Bytes /= 4
-		k.rounds, k.tunedCopier = 2, false
 		k.about += " In this quick run a quarter of it."
-	}
-	if o.Mode == Full {
-		k.rounds, k.mm2, k.tunedCopier = 5, 5, true
 	}
 	s := &Scenario{
 		Scenario: report.Scenario{
-			Name: k.name, Title: k.title, About: k.about, Chart: "mb_s", Ratios: []string{"mb_s", "cpu_s_gb"}, Limits: []string{"bare relay", "direct produce"},
+			Name: k.name, Title: k.title, About: k.about, Chart: "mb_s", Ratios: []string{"mb_s", "cpu_s_gb", "source_cpu_s_gb"}, Limits: []string{"bare relay", "direct produce"},
 			Metrics: []string{"mb_s", "cpu_s_gb", "source_cpu_s_gb", "dest_cpu_s_gb", "rss_mb", "startup_s", "startup_cpu_s"},
 		},
-		Rounds: k.rounds,
+		Rounds: o.rounds(),
 		Prepare: func(ctx context.Context) error {
 			if err := clear(ctx, l); err != nil {
 				return err
@@ -129,10 +117,8 @@ func catchUp(l *lab.Lab, o Options, k kind) *Scenario {
 	watch := func(ctx context.Context, p *peer.Process, dst string, began time.Time, start time.Duration) (map[string]float64, error) {
 		return (&copying{l: l, proc: p, data: data, dst: dst, began: began, start: start, whole: k.whole}).watch(ctx)
 	}
-	add := func(name string, sure int, do func(ctx context.Context, round int) (map[string]float64, error)) {
-		// Enough for the brokers' compilers: they are asked for the same by the tuned copier, and by the relay for nothing.
-		warms := sure == 0 && !k.busy && name != "bare relay" && name != "kgo copier, tuned" && (k.mm2 > 0 || name != "direct produce")
-		s.Runs = append(s.Runs, Run{Peer: name, Sure: sure, Warms: warms, Do: func(ctx context.Context, round int) ([]report.Sample, error) {
+	add := func(name string, do func(ctx context.Context, round int) (map[string]float64, error)) {
+		s.Runs = append(s.Runs, Run{Peer: name, Warms: name == report.Subject || name == copier, Do: func(ctx context.Context, round int) ([]report.Sample, error) {
 			defer tidy(ctx, l, keepSource)
 			if k.busy {
 				other, err := peer.StartSpin(l)
@@ -144,7 +130,7 @@ func catchUp(l *lab.Lab, o Options, k kind) *Scenario {
 			return one(do(ctx, round))
 		}})
 	}
-	add(report.Subject, 0, func(ctx context.Context, _ int) (map[string]float64, error) {
+	add(report.Subject, func(ctx context.Context, _ int) (map[string]float64, error) {
 		began := time.Now()
 		p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{shape.Topic}, Profile: k.name})
 		if err != nil {
@@ -153,7 +139,7 @@ func catchUp(l *lab.Lab, o Options, k kind) *Scenario {
 		defer p.End()
 		return watch(ctx, p.Process, shape.Topic, began, 0)
 	})
-	copier := func(tuned bool) func(context.Context, int) (map[string]float64, error) {
+	plain := func(tuned bool) func(context.Context, int) (map[string]float64, error) {
 		return func(ctx context.Context, _ int) (map[string]float64, error) {
 			began := time.Now()
 			o := peer.CopierOptions{Topic: shape.Topic, Dst: "copied", Partitions: shape.Partitions, LZ4: shape.LZ4, Tuned: tuned}
@@ -168,9 +154,10 @@ func catchUp(l *lab.Lab, o Options, k kind) *Scenario {
 			return watch(ctx, p, "copied", began, 0)
 		}
 	}
-	add("kgo copier", 0, copier(false))
-	if k.tunedCopier {
-		add("kgo copier, tuned", 0, copier(true))
+	add(copier, plain(false))
+	add(tunedCopier, plain(true))
+	if o.Mode != Full { // MirrorMaker 2 is never the best peer here, and the others are only limits
+		return s
 	}
 	mm2 := func(tuned bool) func(context.Context, int) (map[string]float64, error) {
 		return func(ctx context.Context, _ int) (map[string]float64, error) {
@@ -185,17 +172,13 @@ func catchUp(l *lab.Lab, o Options, k kind) *Scenario {
 			return watch(ctx, p, mo.Remote(), began, peer.MM2Start)
 		}
 	}
-	if k.mm2 > 0 {
-		add("MirrorMaker 2, tuned", k.mm2, mm2(true))
-		if o.Mode == Full || o.Mode == Core && !shape.LZ4 {
-			add("MirrorMaker 2", k.mm2, mm2(false))
-		}
-	}
+	add("MirrorMaker 2, tuned", mm2(true))
+	add("MirrorMaker 2", mm2(false))
 	if !k.whole && !k.busy {
-		add("bare relay", 0, func(ctx context.Context, _ int) (map[string]float64, error) { return relayed(ctx, l, data) })
+		add("bare relay", func(ctx context.Context, _ int) (map[string]float64, error) { return relayed(ctx, l, data) })
 	}
 	if shape.Keys == 0 && !k.busy {
-		add("direct produce", 0, func(ctx context.Context, _ int) (map[string]float64, error) {
+		add("direct produce", func(ctx context.Context, _ int) (map[string]float64, error) {
 			began := time.Now()
 			p, err := peer.StartProduce(ctx, l, shape.Topic, "produced", shape.Partitions)
 			if err != nil {

@@ -20,10 +20,10 @@ import (
 // it.
 func consume(l *lab.Lab, o Options) *Scenario {
 	shape := lab.Shape{Topic: "consume", Partitions: 4, Bytes: l.Count(1<<30, 4<<20), Record: 1024, Min: 100, Max: 150}
-	rounds := 3
+	rounds := o.rounds()
 	switch o.Mode {
 	case Quick:
-		shape.Bytes, rounds = shape.Bytes/2, 2
+		shape.Bytes /= 2
 	case Full:
 		shape.Bytes, rounds = shape.Bytes*4, 10
 	}
@@ -36,7 +36,7 @@ func consume(l *lab.Lab, o Options) *Scenario {
 	s := &Scenario{
 		Scenario: report.Scenario{
 			Name: "consume", Title: "Consuming a mirrored topic", Chart: "mb_s", Ratios: []string{"mb_s", "cpu_s_gb"}, Limits: []string{"direct"},
-			About: "Two connections read 4 GiB of a mirrored topic, which they go through several times, 1 KiB records in batches of about 128 KiB, and throw it away. Through Lockstep offsets and leader epochs are the source's; " +
+			About: "Two connections read 2 GiB of a mirrored topic, which they go through several times, 1 KiB records in batches of about 128 KiB, and throw it away. Through Lockstep offsets and leader epochs are the source's; " +
 				"direct and through HAProxy the same bytes come with the destination's offsets and the stamps in them. CPU is the proxy's.",
 			Metrics: []string{"mb_s", "cpu_s_gb", "dest_cpu_s_gb", "rss_mb"},
 		},
@@ -80,7 +80,7 @@ func consume(l *lab.Lab, o Options) *Scenario {
 			if p != nil {
 				pid = p.Pid()
 			}
-			return one(through(l, pid, func() (int64, error) { return readTimes(ctx, addr, data, l.Count(4<<30, 1)) }))
+			return one(through(l, pid, func() (int64, error) { return readTimes(ctx, addr, data, l.Count(2<<30, 1)) }))
 		}})
 	}
 	add(report.Subject, func() (string, *peer.Process, error) { return ls.Addr, ls.Process, nil })

@@ -24,7 +24,7 @@ func failover(l *lab.Lab, o Options) *Scenario {
 				"The time runs from the last acknowledgement on the source until each partition has acknowledged a write on the destination; nobody's time to decide is in it. " +
 				"In the second case, Lockstep loses all connections to the source with that last acknowledgement, and new ones are refused.",
 		},
-		Rounds: o.rounds(2),
+		Rounds: o.rounds(),
 		Runs: []Run{{Peer: report.Subject, Do: func(ctx context.Context, _ int) ([]report.Sample, error) {
 			planned, err := failOver(ctx, l, false)
 			if err != nil {

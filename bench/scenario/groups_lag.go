@@ -29,7 +29,7 @@ func groupLag(l *lab.Lab, o Options) *Scenario {
 				"The lag runs from a commit's answer on the source until the destination shows the offset, which is asked every 20 ms. " +
 				"The requests are all that Lockstep sends, with default settings.",
 		},
-		Rounds: o.rounds(1),
+		Rounds: o.rounds(),
 		Runs: []Run{{Peer: report.Subject, Do: func(ctx context.Context, _ int) (out []report.Sample, err error) {
 			defer tidy(ctx, l)
 			ctx, cancel := context.WithTimeout(ctx, turnLimit+2*o.lasts())

@@ -17,13 +17,6 @@ import (
 
 // growth are the scenarios that show how time and memory go with a quantity.
 func growth(l *lab.Lab, o Options) []*Scenario {
-	full := o.Mode == Full || o.Mode == Growth
-	pick := func(core, all []int) []int {
-		if full {
-			return all
-		}
-		return core
-	}
 	failovers := []int{1, 4, 16, 64, 256}
 	if o.Mode == Growth {
 		failovers = failovers[:4] // the last one takes as long as all the rest
@@ -33,27 +26,27 @@ func growth(l *lab.Lab, o Options) []*Scenario {
 		{
 			name: "growth-partitions", title: "Growth: partitions", axis: "partitions", chart: "seconds", metrics: []string{"seconds", "cpu_s", "rss_mb"},
 			about: "A topic with so many partitions and one batch of 16 KiB in each, from the start of Lockstep until all is mirrored; making the topic on the destination included.",
-			xs:    pick([]int{10, 100, 1000}, []int{10, 100, 500, 1000, 2000, 5000}), do: manyPartitions,
+			xs:    []int{10, 100, 500, 1000, 2000, 5000}, do: manyPartitions,
 		},
 		{
 			name: "growth-batch", title: "Growth: records in a batch", axis: "records in a batch", chart: "mb_s", metrics: []string{"mb_s", "cpu_s_gb", "rss_mb"},
 			about: "Catch-up of 1 KiB records in batches of so many, 4 partitions.",
-			xs:    pick([]int{1, 16, 256}, []int{1, 4, 16, 64, 256, 1000}), fixed: true, do: batchSize,
+			xs:    []int{1, 4, 16, 64, 256, 1000}, fixed: true, do: batchSize,
 		},
 		{
 			name: "growth-spans", title: "Growth: spans and generations", axis: "failovers before", chart: "stop_s", metrics: []string{"stop_s", "start_s", "consume_mb_s", "rss_mb"},
 			about: "A topic that was stopped and started so many times, with some records mirrored in between: each time adds a native span and a generation. Then `stop`, `start`, and reading all of it through the proxy.",
-			xs:    pick([]int{1, 8}, failovers), do: spans,
+			xs:    failovers, do: spans,
 		},
 		{
 			name: "growth-connections", title: "Growth: connections", axis: "connections", chart: "idle_rss_mb", metrics: []string{"seconds", "idle_rss_mb", "cpu_s"},
 			about: "So many clients connect through the proxy one after the other, ask for its versions, and stay.",
-			xs:    pick([]int{1, 10, 100, 1000}, []int{1, 10, 100, 500, 1000, 2000}), do: connections,
+			xs:    []int{1, 10, 100, 500, 1000, 2000}, do: connections,
 		},
 		{
 			name: "growth-groups", title: "Growth: consumer groups", axis: "groups", chart: "seconds", metrics: []string{"seconds", "cpu_s", "rss_mb"},
 			about: "So many consumer groups with committed offsets in 4 partitions, from the start of Lockstep until all of them are on the destination (`groups.interval` 1 s).",
-			xs:    pick([]int{10, 100, 1000}, []int{10, 100, 1000, 10_000}), do: manyGroups,
+			xs:    []int{10, 100, 1000, 10_000}, do: manyGroups,
 		},
 	} {
 		out = append(out, grows(l, o, q))
@@ -74,7 +67,7 @@ type quantity struct {
 func grows(l *lab.Lab, o Options, q quantity) *Scenario {
 	return &Scenario{
 		Scenario: report.Scenario{Name: q.name, Title: q.title, About: q.about, Metrics: q.metrics, Axis: q.axis, Chart: q.chart},
-		Rounds:   map[Mode]int{Core: 1, Growth: 1, Full: 3}[o.Mode],
+		Rounds:   map[Mode]int{Growth: 1, Full: 3}[o.Mode],
 		Runs: []Run{{Peer: report.Subject, Do: func(ctx context.Context, _ int) (out []report.Sample, err error) {
 			for _, x := range q.xs {
 				if !q.fixed {

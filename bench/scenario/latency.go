@@ -3,7 +3,6 @@ package scenario
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/bench/lab"
@@ -14,12 +13,9 @@ import (
 // latency measures from the producer's ack on the source to the arrival at a
 // consumer on the destination.
 func latency(l *lab.Lab, o Options) *Scenario {
-	rates, lasts, rounds, mm2 := []int{1000, 20_000}, 6*time.Second, 2, 1
-	switch o.Mode {
-	case Quick, Gate:
-		rates, lasts, mm2 = []int{1000}, 6*time.Second, 0
-	case Full:
-		lasts, rounds, mm2 = time.Minute, 5, 5
+	rates := []int{1000}
+	if o.Mode == Full {
+		rates = append(rates, 20_000)
 	}
 	s := &Scenario{
 		Scenario: report.Scenario{
@@ -30,7 +26,7 @@ func latency(l *lab.Lab, o Options) *Scenario {
 				"\"source\" is a consumer on the source: no mirror at all.",
 			Metrics: []string{"p50_ms", "p99_ms", "p999_ms", "max_ms", "due_p50_ms", "due_p99_ms", "cpu_pct", "rss_mb"},
 		},
-		Rounds: rounds,
+		Rounds: o.rounds(),
 	}
 	type started struct {
 		p        *peer.Process
@@ -38,11 +34,11 @@ func latency(l *lab.Lab, o Options) *Scenario {
 		end      func()
 	}
 	n := 0
-	add := func(name string, sure int, start func(ctx context.Context, topic string) (started, error)) {
-		s.Runs = append(s.Runs, Run{Peer: name, Sure: sure, Warms: name == report.Subject || name == "kgo copier", Do: func(ctx context.Context, round int) (out []report.Sample, err error) {
-			lasts := lasts
-			if round < 0 { // the warm-up
-				lasts = time.Second
+	add := func(name string, warm time.Duration, start func(ctx context.Context, topic string) (started, error)) {
+		s.Runs = append(s.Runs, Run{Peer: name, Warms: name == report.Subject || name == copier, Do: func(ctx context.Context, round int) (out []report.Sample, err error) {
+			warm, lasts := warm, o.lasts()
+			if round < 0 { // the brokers' warm-up
+				warm, lasts = peerWarm, time.Second
 			}
 			defer tidy(ctx, l)
 			n++
@@ -55,13 +51,6 @@ func latency(l *lab.Lab, o Options) *Scenario {
 				return nil, err
 			}
 			defer st.end()
-			warm, rates := peerWarm, rates
-			if round >= 0 && sure == 0 {
-				warm = goWarm
-			}
-			if round == 0 && name == report.Subject && l.Build == "" && len(rates) > 1 {
-				rates = slices.Concat(rates, []int{10_000, 100_000}) // for the cost of 10 and 100 MB/s
-			}
 			for i, rate := range rates {
 				f := flow{
 					from: l.Source.Addr(1), to: st.to, topic: topic, dst: st.name, partitions: 4, record: 1024,
@@ -79,22 +68,24 @@ func latency(l *lab.Lab, o Options) *Scenario {
 			return out, nil
 		}})
 	}
-	add(report.Subject, 0, func(ctx context.Context, topic string) (started, error) {
+	add(report.Subject, goWarm, func(ctx context.Context, topic string) (started, error) {
 		p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{topic}, Profile: "latency"})
 		if err != nil {
 			return started{}, err
 		}
 		return started{p.Process, p.Addr, topic, p.End}, nil
 	})
-	add("kgo copier", 0, func(ctx context.Context, topic string) (started, error) {
-		p, err := peer.StartCopier(ctx, l, peer.CopierOptions{Topic: topic, Dst: topic, Partitions: 4})
-		if err != nil {
-			return started{}, err
-		}
-		return started{p, l.Dest.Addr(1), topic, p.End}, nil
-	})
-	if mm2 > 0 {
-		add("MirrorMaker 2", mm2, func(ctx context.Context, topic string) (started, error) {
+	for _, name := range []string{copier, tunedCopier} {
+		add(name, goWarm, func(ctx context.Context, topic string) (started, error) {
+			p, err := peer.StartCopier(ctx, l, peer.CopierOptions{Topic: topic, Dst: topic, Partitions: 4, Tuned: name == tunedCopier})
+			if err != nil {
+				return started{}, err
+			}
+			return started{p, l.Dest.Addr(1), topic, p.End}, nil
+		})
+	}
+	if o.Mode != Quick {
+		add("MirrorMaker 2", peerWarm, func(ctx context.Context, topic string) (started, error) {
 			mo := peer.MM2Options{Topic: topic, N: int(time.Now().UnixMilli() % 1e9)}
 			p, err := peer.StartMM2(ctx, l, mo)
 			if err != nil {
@@ -103,14 +94,17 @@ func latency(l *lab.Lab, o Options) *Scenario {
 			return started{p, l.Dest.Addr(1), mo.Remote(), p.End}, nil
 		})
 	}
-	add("bare pass", 0, func(ctx context.Context, topic string) (started, error) {
+	if o.Mode != Full {
+		return s
+	}
+	add("bare pass", goWarm, func(ctx context.Context, topic string) (started, error) {
 		p, err := peer.StartPass(ctx, l, topic, 4)
 		if err != nil {
 			return started{}, err
 		}
 		return started{p, l.Dest.Addr(1), topic, p.End}, nil
 	})
-	add("source", 0, func(_ context.Context, topic string) (started, error) {
+	add("source", goWarm, func(_ context.Context, topic string) (started, error) {
 		return started{nil, l.Source.Addr(1), topic, func() {}}, nil
 	})
 	return s

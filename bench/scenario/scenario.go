@@ -3,7 +3,6 @@ package scenario
 
 import (
 	"context"
-	"fmt"
 	"regexp"
 	"slices"
 	"strconv"
@@ -35,7 +34,6 @@ const (
 type Scenario struct {
 	report.Scenario
 	Rounds  int
-	Longer  int                             // by how many ordinary first rounds its own is longer; earlier scenarios leave that time
 	Prepare func(ctx context.Context) error // once, before the first round; may be nil
 	Runs    []Run
 	Derive  func(round []report.Sample) // adds what follows from the samples of a round; may be nil
@@ -45,25 +43,8 @@ type Scenario struct {
 // Run is one peer's turn in a round. Several samples: one for each case.
 type Run struct {
 	Peer  string
-	Sure  int  // rounds behind so many only when time is left; 0: all are sure
 	Warms bool // takes part in a round before the first, -1, which doesn't count: the brokers' compilers find out what to do
 	Do    func(ctx context.Context, round int) ([]report.Sample, error)
-}
-
-// Spare says that a round of this peer is only for when time is left.
-func (r Run) Spare(round int) bool { return r.Sure > 0 && round >= r.Sure }
-
-// Spared notes that there was no time for it.
-func (s *Scenario) Spared(r Run, round int) {
-	s.LeftOut = append(s.LeftOut, fmt.Sprintf("%s: %s, for want of time", r.Peer, Rounds(round, round+1)))
-}
-
-// Rounds names the rounds from one on up to another.
-func Rounds(from, to int) string {
-	if to == from+1 {
-		return fmt.Sprintf("round %d", to)
-	}
-	return fmt.Sprintf("rounds %d to %d", from+1, to)
 }
 
 // FirstRound is -1 for a scenario that is to be warmed up, else 0.
@@ -114,30 +95,23 @@ func All(l *lab.Lab, o Options) []*Scenario {
 	case Growth:
 		out = growth(l, o)
 	case Switch:
-		out = switches(l, o)
+		out = switches(l)
 	case Gate:
 		out = gate(l, o)
 	case Quick:
 		out = []*Scenario{catchUp(l, o, ordinary()), latency(l, o), consume(l, o), wan(l, o)}
 	case Core:
 		out = []*Scenario{
-			catchUp(l, o, ordinary()), catchUp(l, o, lz4()), latency(l, o), consume(l, o), wan(l, o), catchUp(l, o, small()), catchUp(l, o, large()),
-			catchUp(l, o, holes()), catchUp(l, o, many()), catchUp(l, o, busy()), transactions(l, o), failover(l, o),
-			interruption(l, o), stopMany(l, o),
+			catchUp(l, o, ordinary()), catchUp(l, o, lz4()), latency(l, o), consume(l, o), sparseWrites(l, o), wan(l, o), near(l, o), usual(l, o),
+			idlePartitions(l, o),
 		}
-		for _, s := range switches(l, o) {
-			s.Longer = 4
-			out = append(out, s)
-		}
-		out = append(out, groupLag(l, o), idlePartitions(l, o))
-		out = append(out, growth(l, o)...)
 	case Full:
 		for _, k := range []kind{ordinary(), lz4(), small(), smallLZ4(), large(), holes(), many(), busy()} {
 			out = append(out, catchUp(l, o, k))
 		}
-		out = append(out, latency(l, o), consume(l, o), proxyScenario(l, o), wan(l, o), interruption(l, o), stopMany(l, o))
+		out = append(out, latency(l, o), consume(l, o), proxyScenario(l, o), sparseWrites(l, o), wan(l, o), near(l, o), usual(l, o), interruption(l, o), stopMany(l, o))
 		out = append(out, transactions(l, o), failover(l, o), groupLag(l, o), idlePartitions(l, o))
-		out = append(out, switches(l, o)...)
+		out = append(out, switches(l)...)
 		out = append(out, growth(l, o)...)
 	}
 	for _, s := range out {
@@ -167,7 +141,7 @@ func gate(l *lab.Lab, o Options) []*Scenario {
 // addBuilds lets other builds of Lockstep take part where each turn starts an
 // instance of its own.
 func (s *Scenario) addBuilds(l *lab.Lab, builds []Other) {
-	if !slices.Contains([]string{"latency", "wan", "stop", "transactions", "failover", "idle"}, s.Name) && !strings.HasPrefix(s.Name, "catchup") {
+	if !slices.Contains([]string{"latency", "wan", "near", "stop", "transactions", "failover"}, s.Name) && !strings.HasPrefix(s.Name, "catchup") {
 		return
 	}
 	at := slices.IndexFunc(s.Runs, func(r Run) bool { return r.Peer == report.Subject })

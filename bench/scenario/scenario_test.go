@@ -14,7 +14,7 @@ import (
 
 // Nobody is always first, and nobody always runs behind the same neighbour.
 func TestOrderTurns(t *testing.T) {
-	s := &Scenario{Runs: []Run{{Peer: "a", Warms: true}, {Peer: "b", Warms: true}, {Peer: "c", Sure: 1}}}
+	s := &Scenario{Runs: []Run{{Peer: "a", Warms: true}, {Peer: "b", Warms: true}, {Peer: "c"}}}
 	names := func(round int) (out string) {
 		for _, r := range s.Order(round) {
 			out += r.Peer
@@ -29,16 +29,12 @@ func TestOrderTurns(t *testing.T) {
 	require.Zero(t, (&Scenario{Runs: []Run{{Peer: "a"}}}).FirstRound())
 }
 
-// What is only run when time is left is named when it wasn't.
-func TestSpareRounds(t *testing.T) {
-	r := Run{Peer: "slow", Sure: 1}
-	require.False(t, r.Spare(0))
-	require.True(t, r.Spare(1))
-	require.False(t, Run{}.Spare(9))
-	s := &Scenario{}
-	s.Spared(r, 1)
-	require.Equal(t, []string{"slow: round 2, for want of time"}, s.LeftOut)
-	require.Equal(t, "rounds 2 to 3", Rounds(1, 3))
+// What make bench publishes has enough rounds, with every peer in each.
+func TestCoreHasFiveRounds(t *testing.T) {
+	for _, s := range All(&lab.Lab{Scale: 1}, Options{Mode: Core}) {
+		require.GreaterOrEqual(t, s.Rounds, report.PublishedRounds, s.Name)
+		require.Greater(t, len(s.Runs), 1, s.Name)
+	}
 }
 
 // Every scenario of every mode says what it shows, with columns that exist.

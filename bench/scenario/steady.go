@@ -9,7 +9,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/bench/lab"
+	"github.com/lockstep-kafka/lockstep/bench/measure"
 	"github.com/lockstep-kafka/lockstep/bench/peer"
+	"github.com/lockstep-kafka/lockstep/bench/report"
 )
 
 // This file holds what the scenarios with a steady load share.
@@ -25,12 +27,18 @@ func (o Options) lasts() time.Duration {
 	return 6 * time.Second
 }
 
-func (o Options) rounds(core int) int {
-	if o.Mode == Full {
-		return 5
+func (o Options) rounds() int {
+	if o.Mode == Quick {
+		return 2
 	}
-	return core
+	return report.PublishedRounds
 }
+
+// The names of the plain consumer and producer in Go.
+const (
+	copier      = "kgo copier"
+	tunedCopier = "kgo copier, tuned"
+)
 
 // until waits for a condition as long as the peer runs.
 func until(ctx context.Context, p *peer.Process, what string, holds func() bool) error {
@@ -61,6 +69,17 @@ func usageDuring(l *lab.Lab, p *peer.Process, work func() error) (map[string]flo
 		"cpu_pct": percent(after.proc.CPU - before.proc.CPU), "source_cpu_pct": percent(after.source.CPU - before.source.CPU),
 		"rss_mb": float64(after.proc.Peak) / 1e6,
 	}, nil
+}
+
+// cpuPercent returns how much of one core a process needs while work runs.
+func cpuPercent(pid int, work func() error) (float64, error) {
+	began := time.Now()
+	before, err := measure.Process(pid)
+	if err = errors.Join(err, work()); err != nil {
+		return 0, err
+	}
+	after, err := measure.Process(pid)
+	return 100 * (after.CPU - before.CPU).Seconds() / time.Since(began).Seconds(), err
 }
 
 // plainProducer neither waits nor compresses, and its records name their partition.

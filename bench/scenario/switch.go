@@ -30,10 +30,7 @@ const (
 )
 
 // switches moves running clients between two clusters.
-func switches(l *lab.Lab, o Options) []*Scenario {
-	if o.Mode == Core {
-		return []*Scenario{switching(l, "switch", 15, 3, 4, true)}
-	}
+func switches(l *lab.Lab) []*Scenario {
 	// With three replicas of 1,000 partitions, the brokers alone overload a small machine, and writes take seconds without a switch.
 	return []*Scenario{switching(l, "switch", 15, 3, 100, true), switching(l, "switch-1000", 1000, 1, 3, false)}
 }

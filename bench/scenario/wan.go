@@ -10,89 +10,167 @@ import (
 	"github.com/lockstep-kafka/lockstep/bench/report"
 )
 
-// wanRoundTrip is how far the source is away.
-const wanRoundTrip = 100 * time.Millisecond
+const (
+	wanRoundTrip  = 100 * time.Millisecond // to a source in another region
+	nearRoundTrip = 4 * time.Millisecond   // to a destination in another zone
+)
+
+// distance is a catch-up over relays that delay every byte.
+type distance struct {
+	name, title, about string
+	shapes             []lab.Shape // one for each case
+	// lay starts what lies between the peers and the clusters.
+	lay func(ctx context.Context, w *way) error
+}
+
+// way is how the peers reach both clusters.
+type way struct {
+	*lab.Lab
+	source, dest string // empty: directly
+	ends         []func()
+}
+
+func (w *way) relay(ctx context.Context, at lab.Relayed, roundTrip time.Duration) error {
+	p, err := peer.StartRelay(ctx, w.Lab, at.Outer, at.Inner, roundTrip/2)
+	if err == nil {
+		w.ends = append(w.ends, p.End)
+	}
+	return err
+}
 
 // wan mirrors from a source that is far away.
 func wan(l *lab.Lab, o Options) *Scenario {
-	partitions, lasts, rounds := []int{1, 100}, 8*time.Second, 2
-	bytes := l.Count(1<<30, 8<<20)
-	switch o.Mode {
-	case Quick:
-		partitions, lasts, rounds, bytes = []int{1}, 5*time.Second, 1, bytes/2
-	case Full:
-		lasts, rounds = time.Minute, 5
-		bytes *= 4
+	shape := func(partitions int) lab.Shape {
+		return lab.Shape{Partitions: partitions, Bytes: 1 << 30, Record: 1024, Min: 100, Max: 150}
 	}
-	var relay *peer.Process
-	data := map[int]lab.Data{}
-	s := &Scenario{
-		Scenario: report.Scenario{
-			Name: "wan", Title: "Wide area: a source 100 ms away", Chart: "mb_s", Ratios: []string{"mb_s", "cpu_s_gb"},
-			About: "Between source and peer is a relay that delivers each byte 50 ms later, in both directions, without a limit on bandwidth or window. " +
-				"1 KiB records in batches of about 128 KiB; what arrives within some seconds after the first record counts.",
-			Metrics: []string{"mb_s", "cpu_s_gb", "rss_mb", "startup_s"},
+	d := distance{
+		name: "wan", title: "A source 100 ms away", shapes: []lab.Shape{shape(1), shape(100)},
+		about: "Between source and peer is a relay that delivers each byte 50 ms later, in both directions, without a limit on bandwidth or window. " +
+			"The records have 1 KiB, in batches of about 128 KiB.",
+		lay: func(ctx context.Context, w *way) error {
+			w.source = l.FarSource.Outer
+			return w.relay(ctx, l.FarSource, wanRoundTrip)
 		},
-		Rounds: rounds,
-		Prepare: func(ctx context.Context) (err error) {
-			if err = clear(ctx, l); err != nil {
+	}
+	if o.Mode == Quick {
+		d.shapes = d.shapes[:1]
+	}
+	return d.scenario(l, o)
+}
+
+// smallLZ4Batches are what a busy producer with a short linger writes.
+func smallLZ4Batches(partitions int) []lab.Shape {
+	return []lab.Shape{{Partitions: partitions, Bytes: 512 << 20, Record: 1024, Min: 64, Max: 64, LZ4: true}}
+}
+
+// near mirrors one partition, which gets one batch to the destination in each round trip.
+func near(l *lab.Lab, o Options) *Scenario {
+	return distance{
+		name: "near", title: "A destination 4 ms away", shapes: smallLZ4Batches(1),
+		about: "Between peer and destination is a relay that delivers each byte 2 ms later, in both directions. " +
+			"The batches have 64 records of 1 KiB, and are compressed with lz4.",
+		lay: func(ctx context.Context, w *way) error {
+			w.dest = l.Near.Outer
+			return w.relay(ctx, l.Near, nearRoundTrip)
+		},
+	}.scenario(l, o)
+}
+
+// usual is the shape that people run.
+func usual(l *lab.Lab, o Options) *Scenario {
+	return distance{
+		name: "usual", title: "TLS, SCRAM, three replicas, lz4, a destination 4 ms away", shapes: smallLZ4Batches(12),
+		about: "The peers log in to both clusters with SCRAM-SHA-512 over TLS. The destination has three brokers, each behind a relay that adds 4 ms to a round trip. " +
+			"Its topics have three replicas, and every peer waits for all of them. The batches have 64 records of 1 KiB, and are compressed with lz4.",
+		lay: func(ctx context.Context, w *way) error {
+			site, relays, end, err := l.Secured(ctx)
+			if err != nil {
 				return err
 			}
-			for _, n := range partitions {
-				data[n], err = l.Fill(ctx, lab.Shape{Topic: fmt.Sprintf("wan-%d", n), Partitions: n, Bytes: bytes, Record: 1024, Min: 100, Max: 150})
-				if err != nil {
+			w.Lab, w.source, w.dest, w.ends = site, l.SecureSource, relays[0].Outer, append(w.ends, end)
+			for _, at := range relays {
+				if err := w.relay(ctx, at, nearRoundTrip); err != nil {
 					return err
 				}
 			}
-			relay, err = peer.StartRelay(ctx, l, l.FarSource.Outer, l.FarSource.Inner, wanRoundTrip/2)
-			return err
+			return nil
+		},
+	}.scenario(l, o)
+}
+
+func (d distance) scenario(l *lab.Lab, o Options) *Scenario {
+	lasts, times := 3*time.Second, int64(1)
+	if o.Mode == Full {
+		lasts, times = time.Minute, 4
+	}
+	w := &way{Lab: l}
+	var data []lab.Data
+	s := &Scenario{
+		Scenario: report.Scenario{
+			Name: d.name, Title: d.title, Chart: "mb_s", Ratios: []string{"mb_s", "cpu_s_gb"}, Metrics: []string{"mb_s", "cpu_s_gb", "rss_mb", "startup_s"},
+			About: fmt.Sprintf("%s What arrives within %v after the first record counts.", d.about, lasts),
+		},
+		Rounds: o.rounds(),
+		Prepare: func(ctx context.Context) error {
+			if err := clear(ctx, l); err != nil {
+				return err
+			}
+			for _, shape := range d.shapes {
+				shape.Topic, shape.Bytes = fmt.Sprint(d.name, "-", shape.Partitions), times*l.Count(shape.Bytes, 8<<20)
+				filled, err := l.Fill(ctx, shape)
+				if err != nil {
+					return err
+				}
+				data = append(data, filled)
+			}
+			return d.lay(ctx, w)
 		},
 		Finish: func() {
-			if relay != nil {
-				relay.End()
+			for _, end := range w.ends {
+				end()
 			}
 		},
 	}
-	add := func(name string, start func(ctx context.Context, d lab.Data) (p *peer.Process, dst string, end func(), err error)) {
-		s.Runs = append(s.Runs, Run{Peer: name, Do: func(ctx context.Context, _ int) (out []report.Sample, err error) {
-			for _, n := range partitions {
-				v, err := func() (map[string]float64, error) {
-					defer tidy(ctx, l, keepSource)
-					began := time.Now()
-					p, dst, end, err := start(ctx, data[n])
-					if err != nil {
-						return nil, err
-					}
-					defer end()
-					return (&copying{l: l, proc: p, data: data[n], dst: dst, began: began, most: lasts}).watch(ctx)
-				}()
+	type start func(ctx context.Context, d lab.Data) (p *peer.Process, dst string, end func(), err error)
+	turn := func(ctx context.Context, d lab.Data, start start) (map[string]float64, error) {
+		defer tidy(ctx, w.Lab, keepSource)
+		began := time.Now()
+		p, dst, end, err := start(ctx, d)
+		if err != nil {
+			return nil, err
+		}
+		defer end()
+		return (&copying{l: w.Lab, proc: p, data: d, dst: dst, began: began, most: lasts}).watch(ctx)
+	}
+	add := func(name string, start start) {
+		s.Runs = append(s.Runs, Run{Peer: name, Warms: d.name == "usual", Do: func(ctx context.Context, _ int) (out []report.Sample, err error) {
+			for _, d := range data {
+				v, err := turn(ctx, d, start)
 				if err != nil {
 					return out, err
 				}
-				out = append(out, report.Sample{Case: plural(n, "partition"), Values: v})
+				out = append(out, report.Sample{Case: plural(d.Partitions, "partition"), Values: v})
 			}
 			return out, nil
 		}})
 	}
-	add(report.Subject, func(ctx context.Context, d lab.Data) (*peer.Process, string, func(), error) {
-		p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{d.Topic}, Source: l.FarSource.Outer, Profile: "wan"})
+	add(report.Subject, func(ctx context.Context, data lab.Data) (*peer.Process, string, func(), error) {
+		p, err := peer.StartLockstep(ctx, w.Lab, peer.LockstepOptions{Topics: []string{data.Topic}, Source: w.source, Dest: w.dest, Profile: d.name})
 		if err != nil {
 			return nil, "", nil, err
 		}
-		return p.Process, d.Topic, p.End, nil
+		return p.Process, data.Topic, p.End, nil
 	})
-	copier := func(tuned bool) func(context.Context, lab.Data) (*peer.Process, string, func(), error) {
-		return func(ctx context.Context, d lab.Data) (*peer.Process, string, func(), error) {
-			p, err := peer.StartCopier(ctx, l, peer.CopierOptions{Source: l.FarSource.Outer, Topic: d.Topic, Dst: "copied", Partitions: d.Partitions, Tuned: tuned})
+	for _, name := range []string{copier, tunedCopier} {
+		add(name, func(ctx context.Context, d lab.Data) (*peer.Process, string, func(), error) {
+			p, err := peer.StartCopier(ctx, w.Lab, peer.CopierOptions{
+				Source: w.source, Dest: w.dest, Topic: d.Topic, Dst: "copied", Partitions: d.Partitions, LZ4: d.LZ4, Tuned: name == tunedCopier,
+			})
 			if err != nil {
 				return nil, "", nil, err
 			}
 			return p, "copied", p.End, nil
-		}
-	}
-	add("kgo copier", copier(false))
-	if o.Mode == Full {
-		add("kgo copier, tuned", copier(true))
+		})
 	}
 	return s
 }

@@ -2,12 +2,16 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"flag"
+	"os"
 	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
 
 // copyTopic is the plain consumer-to-producer copier: what a Go user would
@@ -21,6 +25,9 @@ func copyTopic(ctx context.Context, args []string) error {
 	compression := f.String("compression", "none", "none or lz4")
 	tuned := f.Bool("tuned", false, "bigger fetches, 1 MB batches, 5 ms linger, acks=1")
 	committed := f.Bool("committed", false, "read only committed records")
+	replicated := f.Bool("replicated", false, "wait for all replicas, also when tuned")
+	ca := f.String("ca", "", "file with the brokers' authority: both sides take TLS and SCRAM-SHA-512")
+	user, password := f.String("user", "", "for SCRAM"), f.String("password", "", "for SCRAM")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
@@ -36,8 +43,20 @@ func copyTopic(ctx context.Context, args []string) error {
 	}
 	if *tuned {
 		in = append(in, kgo.FetchMaxPartitionBytes(4<<20), kgo.FetchMaxBytes(32<<20))
-		out = append(out, kgo.ProducerBatchMaxBytes(1_000_000), kgo.ProducerLinger(5*time.Millisecond), kgo.MaxBufferedRecords(50_000),
-			kgo.RequiredAcks(kgo.LeaderAck()), kgo.DisableIdempotentWrite())
+		out = append(out, kgo.ProducerBatchMaxBytes(1_000_000), kgo.ProducerLinger(5*time.Millisecond), kgo.MaxBufferedRecords(50_000))
+	}
+	if *tuned && !*replicated {
+		out = append(out, kgo.RequiredAcks(kgo.LeaderAck()), kgo.DisableIdempotentWrite())
+	}
+	if *ca != "" {
+		text, err := os.ReadFile(*ca)
+		if err != nil {
+			return err
+		}
+		trusted := x509.NewCertPool()
+		trusted.AppendCertsFromPEM(text)
+		login := []kgo.Opt{kgo.DialTLSConfig(&tls.Config{RootCAs: trusted}), kgo.SASL(scram.Auth{User: *user, Pass: *password}.AsSha512Mechanism())}
+		in, out = append(in, login...), append(out, login...)
 	}
 	consumer, err := kgo.NewClient(in...)
 	if err != nil {

@@ -132,8 +132,8 @@ func (c *Cluster) prepare(id, controller int, clusterID string, k kit) error {
 		roles, listeners = append(roles, "broker"), append(listeners, "PLAINTEXT://"+broker)
 		p["advertised.listeners"], p["inter.broker.listener.name"] = "PLAINTEXT://"+broker, "PLAINTEXT"
 	}
-	if id == 1 {
-		for _, l := range c.opts.Listeners {
+	for _, l := range c.opts.Listeners {
+		if id == cmp.Or(l.Broker, 1) {
 			listeners = append(listeners, l.Name+"://"+l.Listen)
 			p["advertised.listeners"] += "," + l.Name + "://" + l.Advertised
 			p["listener.security.protocol.map"] += "," + l.Name + ":" + cmp.Or(l.Protocol, "PLAINTEXT")

@@ -31,7 +31,7 @@ type Options struct {
 	Version string
 	// Props are added to every node's server.properties, over the harness's own.
 	Props map[string]string
-	// Listeners are further listeners of broker 1, each with an advertised address of its own: for relays that clients
+	// Listeners are further listeners, each with an advertised address of its own: for relays that clients
 	// reach the broker through, and for TLS and SASL.
 	Listeners []Listener
 	// LogRoot is a folder for the nodes' logs (see LogRoot). Empty: with the cluster's other files.
@@ -53,6 +53,7 @@ type Options struct {
 // Listener is a listener besides the broker's own, which is plaintext.
 type Listener struct {
 	Name       string // upper case, other than PLAINTEXT and CONTROLLER
+	Broker     int    // that has it; default 1
 	Protocol   string // PLAINTEXT (also when empty), SSL, SASL_PLAINTEXT or SASL_SSL; its settings go into Props
 	Listen     string // host:port
 	Advertised string // host:port that clients who came this way are told

@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"math"
-	"slices"
 )
 
 //go:embed figures.json
@@ -17,7 +16,7 @@ var figures []byte
 type Figures struct {
 	Machine     string  `json:"machine"`
 	Date        string  `json:"date"`
-	Steady      []Point `json:"steady"` // by rising rate
+	Steady      Point   `json:"steady"` // a low rate, at which requests cost more than bytes
 	CatchUpMBs  float64 `json:"catch_up_mb_s"`
 	MirrorCPU   float64 `json:"mirror_cpu_s_gb"`
 	ReadCPU     float64 `json:"read_cpu_s_gb"`
@@ -42,7 +41,7 @@ func Measured() Figures {
 	return f
 }
 
-// Estimate is what one instance needs. P99Ms is NaN above the measured rates, because latency can't be extrapolated.
+// Estimate is what one instance needs. P99Ms is NaN above the measured rate, because latency can't be extrapolated.
 type Estimate struct {
 	Cores, MemoryMB, P99Ms float64
 	Basis                  string // how Cores and P99Ms follow from the measurements
@@ -52,22 +51,13 @@ type Estimate struct {
 func (f Figures) Estimate(mbs float64, partitions int) Estimate {
 	// The rate doesn't matter for memory, because every mirror has to catch up at full speed at times.
 	e := Estimate{MemoryMB: f.MirrorMB + f.ReadMB + float64(partitions)*f.PartitionMB}
-	near := slices.IndexFunc(f.Steady, func(p Point) bool { return math.Abs(p.MBs-mbs) <= p.MBs/20 })
-	switch above := slices.IndexFunc(f.Steady, func(p Point) bool { return p.MBs > mbs }); {
-	case near >= 0:
-		e.Cores, e.P99Ms, e.Basis = f.Steady[near].Cores, f.Steady[near].P99Ms, "measured"
-	case above == 0:
-		e.Cores, e.P99Ms, e.Basis = f.Steady[0].Cores, f.Steady[0].P99Ms, fmt.Sprintf("as measured at %.0f MB/s", f.Steady[0].MBs)
-	case above > 0:
-		a, b := f.Steady[above-1], f.Steady[above]
-		share := (mbs - a.MBs) / (b.MBs - a.MBs)
-		e.Cores, e.P99Ms, e.Basis = a.Cores+share*(b.Cores-a.Cores), a.P99Ms+share*(b.P99Ms-a.P99Ms), "interpolated"
-	default:
-		last := f.Steady[len(f.Steady)-1]
-		e.Cores, e.P99Ms, e.Basis = last.Cores+(mbs-last.MBs)/1000*(f.MirrorCPU+f.ReadCPU), math.NaN(), "extrapolated"
-		if mbs > f.CatchUpMBs {
-			e.Basis += fmt.Sprintf(" beyond the %.0f MB/s reached", f.CatchUpMBs)
-		}
+	// At higher rates the batches grow and the requests don't, so the rest costs what it does at full speed.
+	e.Cores, e.P99Ms, e.Basis = f.Steady.Cores, f.Steady.P99Ms, fmt.Sprintf("as measured at %.0f MB/s", f.Steady.MBs)
+	if mbs > f.Steady.MBs {
+		e.Cores, e.P99Ms, e.Basis = e.Cores+(mbs-f.Steady.MBs)/1000*(f.MirrorCPU+f.ReadCPU), math.NaN(), "calculated from the cost for each GB"
+	}
+	if mbs > f.CatchUpMBs {
+		e.Basis += fmt.Sprintf(", beyond the %.0f MB/s reached", f.CatchUpMBs)
 	}
 	return e
 }

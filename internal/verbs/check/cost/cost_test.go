@@ -8,15 +8,14 @@ import (
 
 func TestEstimate(t *testing.T) {
 	f := Figures{
-		Steady:     []Point{{MBs: 1, Cores: 0.15, P99Ms: 2}, {MBs: 21, Cores: 0.55, P99Ms: 4}},
+		Steady:     Point{MBs: 1, Cores: 0.15, P99Ms: 2},
 		CatchUpMBs: 600, MirrorCPU: 0.6, ReadCPU: 0.4, MirrorMB: 60, ReadMB: 121, PartitionMB: 0.05,
 	}
 	for mbs, want := range map[float64][]string{
 		0:    {"0.2 cores", "2.0 ms", "as measured at 1 MB/s"},
-		11:   {"0.4 cores", "3.0 ms", "interpolated"},
-		20.5: {"0.6 cores", "4.0 ms", "measured"},
-		121:  {"0.7 cores", "not measured", "extrapolated"},
-		1021: {"1.6 cores", "not measured", "extrapolated beyond the 600 MB/s reached"},
+		11:   {"0.2 cores", "not measured", "calculated from the cost for each GB"},
+		121:  {"0.3 cores", "not measured", "calculated from the cost for each GB"},
+		1021: {"1.2 cores", "not measured", "calculated from the cost for each GB, beyond the 600 MB/s reached"},
 	} {
 		e := f.Estimate(mbs, 2000)
 		require.Equal(t, want, []string{e.CPU(), e.Latency(), e.Basis}, mbs)

@@ -1,0 +1,113 @@
+package lab
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
+)
+
+// The user and the password with which peers log in by SCRAM-SHA-512.
+const (
+	User     = "bench"
+	Password = "bench-password"
+)
+
+const secureListener = "SECURE"
+
+// Certificate is the file with the brokers' certificate, which is its own authority.
+func (l *Lab) Certificate() string { return filepath.Join(l.Dir, "brokers.crt") }
+
+func (l *Lab) keystore() string { return filepath.Join(l.Dir, "brokers.pem") }
+
+func (l *Lab) writeCertificate() error {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return err
+	}
+	self := &x509.Certificate{
+		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(48 * time.Hour), IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
+		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature,
+	}
+	self.Subject.CommonName = "broker"
+	cert, err := x509.CreateCertificate(rand.Reader, self, self, key.Public(), key)
+	if err != nil {
+		return err
+	}
+	private, err := x509.MarshalPKCS8PrivateKey(key)
+	if err != nil {
+		return err
+	}
+	public := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert})
+	both := append(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}), public...)
+	return errors.Join(os.WriteFile(l.Certificate(), public, 0o600), os.WriteFile(l.keystore(), both, 0o600))
+}
+
+// secure gives a broker a listener with TLS and SCRAM.
+func (l *Lab) secure(o *testkafka.Options, broker int, at Relayed) {
+	o.Listeners = append(o.Listeners, testkafka.Listener{Name: secureListener, Broker: broker, Protocol: "SASL_SSL", Listen: at.Inner, Advertised: at.Outer})
+	maps.Copy(o.Props, map[string]string{
+		"listener.name.secure.ssl.keystore.type": "PEM", "listener.name.secure.ssl.keystore.location": l.keystore(),
+		"listener.name.secure.sasl.enabled.mechanisms":        "SCRAM-SHA-512",
+		"listener.name.secure.scram-sha-512.sasl.jaas.config": "org.apache.kafka.common.security.scram.ScramLoginModule required;",
+	})
+}
+
+func addUser(ctx context.Context, c *testkafka.Cluster) error {
+	adm, err := Admin(c)
+	if err != nil {
+		return err
+	}
+	defer adm.Close()
+	done, err := adm.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{{User: User, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: Password}})
+	if err = errors.Join(err, done.Error()); err != nil {
+		return fmt.Errorf("add the user %s: %w", User, err)
+	}
+	return nil
+}
+
+// Secured returns a lab with the same source and a new destination of three brokers, whose topics have three replicas.
+// Its peers log in on both sides. They reach the destination through relays, which the caller starts. The caller calls
+// end, and not Close.
+func (l *Lab) Secured(ctx context.Context) (_ *Lab, relays []Relayed, end func(), err error) {
+	const brokers = 3
+	ports, err := testkafka.ReservePorts(2 * brokers)
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	o := l.broker("secured")
+	o.Brokers = brokers
+	maps.Copy(o.Props, patientReplicas(brokers))
+	for i := range brokers {
+		relays = append(relays, Relayed{Outer: ports.Addr(2 * i), Inner: ports.Addr(2*i + 1)})
+		l.secure(&o, i+1, relays[i])
+	}
+	site := *l
+	site.LogsIn = true
+	if site.Dest, err = testkafka.Up(ctx, l.Dir, o); err != nil {
+		ports.Release()
+		return nil, nil, nil, fmt.Errorf("start the destination of three brokers: %w", err)
+	}
+	end = func() {
+		remove(site.Dest)
+		ports.Release()
+	}
+	if err := errors.Join(addUser(ctx, site.Source), addUser(ctx, site.Dest)); err != nil {
+		end()
+		return nil, nil, nil, err
+	}
+	return &site, relays, end, nil
+}
