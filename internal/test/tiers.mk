@@ -37,19 +37,20 @@ kafka.docs         := TestMigrationRunbook TestStandbyRunbook
 UPGRADE := TestUpgrade
 
 # The parts of `make test-long` that run tests by name (long.NAME). Split a part that takes more than 20 minutes.
-NAMED_PARTS := mirror brokers versions incidents instances groups transactions failover switch crowd apps status logins clients detach soak twin
+NAMED_PARTS := mirror brokers versions incidents incidents-again instances groups transactions failover switch crowd apps status logins clients detach soak twin
 
 long.mirror := TestNewRecordsAndEpochs TestPositionsAndGroups TestListOffsets TestTopicsFollowTheSource TestTopicRules \
 	TestWritesRefusedOnMirrorTopics TestForeignWritesAreHidden TestOpenTransaction TestBothCleaners \
-	TestRetentionAndPosition TestSO07LogStartFarUp TestSchemaRegistryTopic TestHU01HugeRecord TestTwoThousandPartitions \
+	TestRetentionAndPosition TestSO07LogStartFarUp TestSchemaRegistryTopic TestKarapace TestHU01HugeRecord TestTwoThousandPartitions \
 	TestOneFailingPartitionOfHundreds TestRO01NewSourceBroker TestTopicLife TestConfigsThroughFailovers TestFirstCopy
 long.brokers := TestReadersOutlastTheBroker TestReadersOfAFollower TestReadersOfATieredTopic \
 	TestDestinationComesBackEmpty TestStaticMembersGetTheirFirstRecords TestUncleanElectionOff TestAllReplicas \
 	TestE6SupportSwitchedOn TestRebootstrap
 long.versions := TestOldSource TestOldSourceEveryKind TestOldSourceUncleanElection TestOldSourceUpgraded \
 	TestSourceChangesItsVersion TestUpgradeInMidStep TestUpgradeRollingAndBack TestZooKeeperUpgrade TestNewestKafka
-long.incidents := TestIncidents TestSourceGone TestIncidentsLong TestDestinationBrokerGone TestKilledInDiscovery \
+long.incidents := TestIncidents TestSourceGone TestDestinationBrokerGone TestKilledInDiscovery \
 	TestLinkFlaps TestM19HangingLedgerTransaction TestLostLedger TestH3H4StopLeavesNoRecord
+long.incidents-again := TestIncidentsLong
 long.instances := TestTwoInstances TestInstances TestInstancesConfiguredDifferently TestCleanRestart TestRollingRestart \
 	TestVerdictOfTwoInstances
 long.groups := TestGroupsFollow TestGroupsWhileCopying TestFourThousandGroups TestGroupsAndBrokers TestGroupsCost \

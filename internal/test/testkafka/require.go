@@ -18,8 +18,7 @@ func Require(t testing.TB, programs ...string) {
 	RequirePrograms(t, append([]string{"java", "javac", "mvn"}, programs...)...)
 }
 
-// RequirePrograms skips a test on a machine that lacks one of the programs. It says so on stderr and in the file that
-// LOCKSTEP_SKIPPED names, which make prints at its end. With CI=true the test fails instead.
+// RequirePrograms leaves a test out on a machine that lacks one of the programs. With CI=true the test fails instead.
 func RequirePrograms(t testing.TB, programs ...string) {
 	t.Helper()
 	var lacking []string
@@ -31,10 +30,18 @@ func RequirePrograms(t testing.TB, programs ...string) {
 	if len(lacking) == 0 {
 		return
 	}
-	msg := fmt.Sprintf("NOT TESTED: %s needs %s. On Debian or Ubuntu, run: sudo .ci/install-tools tests", t.Name(), strings.Join(lacking, ", "))
+	needs := strings.Join(lacking, ", ") + ". On Debian or Ubuntu, run: sudo .ci/install-tools tests"
 	if os.Getenv("CI") == "true" {
-		t.Fatal(msg)
+		t.Fatalf("NOT TESTED: %s needs %s", t.Name(), needs)
 	}
+	LeaveOut(t, needs)
+}
+
+// LeaveOut skips a test, and says what it needs. It does so on stderr and in the file that LOCKSTEP_SKIPPED names, which
+// make prints at its end.
+func LeaveOut(t testing.TB, needs string) {
+	t.Helper()
+	msg := fmt.Sprintf("NOT TESTED: %s needs %s", t.Name(), needs)
 	fmt.Fprintln(os.Stderr, "\n*** "+msg+"\n")
 	if path := os.Getenv("LOCKSTEP_SKIPPED"); path != "" {
 		f, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)

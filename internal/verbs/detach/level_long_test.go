@@ -156,6 +156,7 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 		"streams": {Framework: foreign.KafkaStreams, In: plain, Client: map[string]string{"default.dsl.store": "rocksDB"}},
 		"connect": {Framework: foreign.Connect, In: txn, Client: map[string]string{"scheduled.rebalance.max.delay.ms": "0", "isolation.level": "read_committed"}},
 		"flink":   {Framework: foreign.Flink, In: txn},
+		"spark":   {Framework: foreign.Spark, In: txn},
 	}
 	for name, app := range apps {
 		app.ID, app.Out, app.Dir = "leave-"+name, "leave-"+name+"-out", t.TempDir()
@@ -198,7 +199,7 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 			t.Log(time.Now().Format(time.TimeOnly), name, "has put out", len(written))
 		}
 	}
-	all := []string{"streams", "connect", "flink"}
+	all := []string{"streams", "connect", "flink", "spark"}
 
 	// The applications run on the old cluster, and Lockstep mirrors it.
 	for _, topic := range inputs {
@@ -260,7 +261,7 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 	flows(front, all...)
 	s.trouble(ctx, verdict.KindClients, `" at 127.0.0.1`)
 
-	// Streams and Connect get their new instance before an old one ends. Flink has one job, which takes a savepoint.
+	// Streams and Connect get their new instance before an old one ends. Flink and Spark have one job each.
 	second := apps["streams"]
 	second.Dir = t.TempDir()
 	helper := launch(second, s.broker, "streams-second")
@@ -279,6 +280,7 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 		require.NoError(t, old[name].Stop(2*time.Minute), name)
 	}
 	launch(apps["flink"], s.broker, "flink-moved")
+	launch(apps["spark"], s.broker, "spark-moved")
 	launch(apps["streams"], s.broker, "streams-moved")
 	for _, topic := range inputs {
 		last(writers, topic).stop()
@@ -309,7 +311,7 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 		}
 		assert.Zero(t, tally, name)
 	}
-	for _, name := range []string{"streams", "streams-second", "streams-moved", "connect-moved", "flink-moved"} {
+	for _, name := range []string{"streams", "streams-second", "streams-moved", "connect-moved", "flink-moved", "spark", "spark-moved"} {
 		assert.NotRegexp(t, "DIED|RESTARTED|OffsetOutOfRange|out of range", logOf(name), name)
 	}
 	// The state directory has counted: the moved instance read only what the other one had added.

@@ -32,10 +32,13 @@ const (
 	// Flink counts in two subtasks, with a checkpoint every 2 s and a savepoint at its end. It prints "flink RESTARTED"
 	// when it goes back to a checkpoint by itself, and "flink DIED".
 	Flink Framework = "flink"
+	// Spark copies with Structured Streaming, in a batch every 3 s. It ends only while its input gets records. It prints
+	// "spark DIED".
+	Spark Framework = "spark"
 )
 
 // App is an application that reads decimal numbers from one topic, and writes a record for each to another. Streams and
-// Flink write the number, a space, and how many numbers with that last digit they have seen. Connect writes the number.
+// Flink write the number, a space, and how many numbers with that last digit they have seen. The others write the number.
 type App struct {
 	Framework Framework
 	// ID begins the names of its groups, transactional ids and own topics.
@@ -94,17 +97,24 @@ func (f Framework) command(ctx context.Context, tmp string) ([]string, error) {
 	case Connect:
 		return StreamsProgram(ctx, tmp, "ConnectJob", text("java/ConnectJob.java"))
 	case Flink:
-		jars, err := mavenJars(ctx, "foreign-flink", "java/pom-flink.xml")
-		if err != nil {
-			return nil, err
-		}
-		args, err := smallJVM(tmp)
-		if err != nil {
-			return nil, err
-		}
-		return compiled(ctx, args, jars, "FlinkJob", text("java/FlinkJob.java"))
+		return f.withOwnJars(ctx, tmp, "FlinkJob")
+	case Spark:
+		return f.withOwnJars(ctx, tmp, "SparkJob", "-Xmx600m", "--add-opens=java.base/sun.nio.ch=ALL-UNNAMED", "--add-opens=java.base/sun.util.calendar=ALL-UNNAMED")
 	}
 	return nil, fmt.Errorf("foreign: no framework %q", f)
+}
+
+// withOwnJars returns the command of a framework that brings its own version of Kafka's client.
+func (f Framework) withOwnJars(ctx context.Context, tmp, class string, flags ...string) ([]string, error) {
+	jars, err := mavenJars(ctx, "foreign-"+string(f), "java/pom-"+string(f)+".xml")
+	if err != nil {
+		return nil, err
+	}
+	args, err := smallJVM(tmp)
+	if err != nil {
+		return nil, err
+	}
+	return compiled(ctx, slices.Insert(args, len(args)-1, flags...), jars, class, text("java/"+class+".java"))
 }
 
 // Tally compares an application's output with its input. The output is exact if all lists are empty.
@@ -126,7 +136,7 @@ func TallyOf(inputs, outputs []string) (t Tally) {
 	counted := map[[2]int]bool{}
 	for _, out := range outputs {
 		var n, count int
-		fields, _ := fmt.Sscan(out, &n, &count) // Connect writes no count
+		fields, _ := fmt.Sscan(out, &n, &count) // not all write a count
 		_, known := seen[n]
 		if known = known && fields > 0; known {
 			seen[n]++
