@@ -211,3 +211,21 @@ func (p *recovering) refilled(ctx context.Context, rec *ledger.Record, start int
 	_, done, err = f.advance(ctx, p.Partition, rec.TopicID, start, end, max(rec.Log.LastGen, 1))
 	return done, err
 }
+
+// prime writes and deletes one filler record if the source has deleted all its records before any was copied. From Kafka 4.5
+// on, a log that never had a record takes only the sequence number 0 from a producer that it doesn't know (KAFKA-15591), and librdkafka dies
+// of the refusal. A stop tries once, and goes on in any case. prime reports whether the log must be read again.
+func (p *stopping) prime(ctx context.Context, st *epoch.Stop) bool {
+	f := p.eng.filler
+	if f == nil || p.primed || p.compacted || st.Read == nil || st.Read.PEnd > 0 || st.Book.BeforeCut() {
+		return false
+	}
+	if start := st.Book.Log.Start; start == 0 || start < st.Read.Recovered.Position { // the deletion would move the start shown
+		return false
+	}
+	p.primed, st.Read = true, nil
+	if _, err := (fill.Partition{Client: f.m.client, Topic: p.topic, Partition: p.partition}).Advance(ctx, 1, fillTurn); err != nil {
+		p.slog.Info("the log has never had a record, so Kafka 4.5 and later will refuse the first batch of a producer that moves here", "err", err)
+	}
+	return true
+}

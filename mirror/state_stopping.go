@@ -36,6 +36,7 @@ type stopping struct {
 	groupsDone *epoch.Stop // st as it was when the groups were synced
 	noWindow   bool        // the window can't be appended, and the stop goes on without it
 	unmerged   bool        // the window's batches are appended one by one, because merged ones have failed
+	primed     bool        // see prime
 	start      int64       // of the physical log, when it was last read
 
 	producersNote *ledger.Note // may be nil
@@ -80,6 +81,9 @@ func (p *stopping) step(ctx context.Context) error {
 		if err := destlog.Reachable(rec, dst); err != nil {
 			return err
 		}
+	}
+	if p.prime(ctx, st) {
+		return nil
 	}
 	switch step.Do {
 	case epoch.StopRead:

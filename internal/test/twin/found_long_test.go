@@ -21,6 +21,9 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		// A way back that began before the peer had taken the topics over hung behind its fence.
 		"peer slow: create alpha 2; write alpha 0 4; switch; write alpha 0 1; switch; write alpha 0 1",
 		"peer: create alpha 2; write alpha 0 4; switch; switch; switch",
+		// A log that never had a record refused the sequence number of a producer that had moved.
+		"peer: create beta 1; settle; stall; write beta 0 4; trim beta 0 4; mend; settle; restart first; switch; write beta 0 4; switch; write beta 0 1",
+		": create beta 1; settle; stall; abort beta 0 4; mend; settle; switch; write beta 0 4",
 		// A way back without a peer undid changes that no gate had named.
 		": create alpha 1; write alpha 0 3; switch; delete alpha; switch",
 		": create alpha 1; write alpha 0 3; switch; trim alpha 0 1; switch",
