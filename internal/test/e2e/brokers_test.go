@@ -171,7 +171,7 @@ func TestReadersOutlastTheBroker(t *testing.T) {
 		l.Verb(ctx, nil, "pause", "--mirror", "dc1", "--topic", topic)
 		_, err := content.Produce(ctx, dst.Bootstrap(), topic, 0, content.Batch(want[0].Timestamp, "foreign", "1"))
 		require.NoError(t, err)
-		l.Verb(ctx, nil, "stop", "--mirror", "dc1", "--topic", topic)
+		l.Verb(ctx, nil, "stop", "--mirror", "dc1", "--topic", topic, "--now") // a catch-up would copy from the source
 		require.EqualValues(t, 4, l.WaitState(ctx, topic, 1, "STOPPED")[0].LMO)
 		wantOffsets(ctx, t, franzAt(t, l.Bootstrap(), startingAt(topic, 0)), 3, 4)
 	})
