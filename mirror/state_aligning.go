@@ -341,8 +341,9 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 	p.live.Forget(0)
 	p.pending = &resumption{dst: dst, t: t}
 	p.mu.Unlock()
-	if untouched && p.compacted && end > 0 && p.eng.configs != nil {
-		p.eng.configs.syncSoon() // it may get its own policy back
+	// A topic that was filled may get its own policy back, and one that begins anew may get another id.
+	if p.eng.configs != nil && (untouched && p.compacted && end > 0 || !untouched && anew) {
+		p.eng.configs.syncSoon()
 	}
 	if untouched {
 		p.goOn()

@@ -34,6 +34,11 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer: create alpha 1; write alpha 0 4; switch; switch; delete alpha; switch; settle",
 		"peer follow: create alpha 1; write alpha 0 3; switch; switch; switch; delete alpha; settle",
 		"peer follow: create alpha 1; write alpha 0 3; switch; delete alpha; switch",
+		"peer: create alpha 2; write alpha 0 3; restart first; switch; delete alpha; settle",
+		"peer: create alpha 2; write alpha 0 3; restart first; switch; delete alpha; switch; settle",
+		"peer: create alpha 2; write alpha 0 3; restart first; switch; delete alpha; create alpha 1; write alpha 0 1; settle; switch",
+		// A topic that began anew after a lost source kept its old id until the next regular sync.
+		"peer slow: create gamma 2; write gamma 0 3; switch; switch; settle; lose; delete gamma; create gamma 2; write gamma 0 7; switch",
 		"peer follow: create alpha 1; write alpha 0 5; switch; delete alpha; create alpha 1; write alpha 0 7; switch",
 		"peer follow: create alpha 1; write alpha 0 2; settle; lose; delete alpha; create alpha 1; write alpha 0 4; settle",
 		// A switch brought back a topic without a word, because it noticed the deletion only behind the fence.

@@ -192,6 +192,7 @@ func (s *Syncer) restarting(topic string, present ledger.ID) bool {
 // followDeletions is the part of a sync that concerns deleted topics. Each topic's note has one owner.
 func (s *Syncer) followDeletions(ctx context.Context, l *Look) {
 	r := review{found: l.Found, listed: l.Listed, means: func(topic string) bool { return s.local.Owned.Has(fate.Home(topic)) }}
+	s.keepOriginals(ctx)
 	s.dropOriginals(ctx, r)
 	drop, err := s.review(ctx, r)
 	for _, f := range drop {
@@ -235,6 +236,7 @@ func (s *Syncer) CarryDeletions(ctx context.Context, o *ledger.StopOrder, found 
 	if !o.LookOnly && len(o.Topics) == 0 {
 		r.now, r.stop = true, o.At
 	}
+	s.keepOriginals(ctx)
 	drop, err := s.review(ctx, r)
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()

@@ -2,25 +2,66 @@ package topics
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 )
 
-// dropOriginals lets those deletions follow that came too soon after a switch for this mirror to take the topic over.
-// The ledger here doesn't know such a topic, but the source's names its id. It returns why topics are still here.
+// Clients may delete a topic so soon after a switch that this mirror has not yet taken its original over. The ledger here
+// doesn't know such a topic, but the source's names its id.
+
+// originals returns the source's notes about those deletions.
+func (s *Syncer) originals(theirs *ledger.View) []*fate.Fate {
+	return slices.DeleteFunc(fate.All(theirs), func(f *fate.Fate) bool {
+		// Only a switch proves that no client uses the topic here any more.
+		return !f.Switched || !f.Barred(theirs) || theirs.Switch(f.Mirror).Side != epoch.SideDestination || f.Source.IsZero() || !s.o.Filter.Match(f.Topic)
+	})
+}
+
+// keepOriginals gives the originals the records of a take-over if deletions don't follow. From then on they are like any
+// copy whose source has deleted its topic, and the operator is warned.
+func (s *Syncer) keepOriginals(ctx context.Context) {
+	theirs, _ := s.theirs.Followed()
+	if theirs == nil || s.o.DeleteAfter > 0 || s.Deleted() || !theirs.Fresh() {
+		return
+	}
+	for _, f := range s.originals(theirs) {
+		if l := s.local.lifeOf(f.Topic); l.stage != None && l.stage != Ended && (l.stage != Following || l.Here != f.Source) {
+			continue
+		}
+		have, err := s.destination(ctx, f.Topic)
+		if err != nil || have == nil || ledger.ID(have.ID) != f.Source {
+			continue // the next sync looks again
+		}
+		var first []*ledger.Record
+		for p := range have.Partitions {
+			if s.local.View.Partition(f.Topic, p) == nil && s.local.Owned.Has(ledger.PartitionOf(f.Topic, p)) {
+				r := s.record(partkey.Of(f.Topic, p), &Topic{Source: *have, taken: map[int32]bool{p: true}})
+				r.TopicID, r.Log = f.Source, *epoch.Adopt(nil, 0)
+				first = append(first, r)
+			}
+		}
+		if err := errors.Join(s.local.Owned.PutAll(ctx, first)...); err != nil {
+			s.log.Warn("a topic that clients have deleted since their switch is not noted yet", "topic", f.Topic, "err", err)
+		}
+	}
+}
+
+// dropOriginals lets the deletions follow, if the mirror is configured so. It returns why topics are still here.
 func (s *Syncer) dropOriginals(ctx context.Context, r review) map[string]string {
 	theirs, _ := s.theirs.Followed()
 	if theirs == nil || s.o.DeleteAfter <= 0 || s.Deleted() || r.now && s.theirs.Await(ctx, theirs, r.listed) != nil || !theirs.Fresh() {
 		return nil
 	}
 	kept := map[string]string{}
-	for _, f := range fate.All(theirs) {
-		// Only a switch proves that no client uses the topic here any more.
-		if !f.Switched || !f.Barred(theirs) || theirs.Switch(f.Mirror).Side != epoch.SideDestination || f.Source.IsZero() ||
-			!r.means(f.Topic) || !s.o.Filter.Match(f.Topic) || s.local.View.Topic(f.Topic) {
+	for _, f := range s.originals(theirs) {
+		if !r.means(f.Topic) || s.local.View.Topic(f.Topic) {
 			continue
 		}
 		here := func() Side {
