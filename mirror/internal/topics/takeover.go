@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -69,11 +70,7 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 // fronted reports whether a front shows this cluster. Its clients still write here after an operator has stopped a single
 // topic on the other side, so that stop must not begin a failback.
 func (s *Syncer) fronted(topic string) bool {
-	shows := func(v *ledger.View, mirror string, side epoch.Side) bool {
-		members := slices.Collect(maps.Values(v.Members(mirror)))
-		return v.Switch(mirror).Side == side && slices.ContainsFunc(members, func(m ledger.Member) bool { return m.Front })
-	}
-	if shows(s.local.View, s.o.Name, epoch.SideDestination) {
+	if v := s.local.View; v.Switch(s.o.Name).Side == epoch.SideDestination && hasFront(v, s.o.Name) {
 		return true
 	}
 	theirs, _ := s.theirs.Followed()
@@ -86,8 +83,42 @@ func (s *Syncer) fronted(topic string) bool {
 	}
 	self := s.local.Instance.ClusterID()
 	return slices.ContainsFunc(parts, func(p *ledger.Partition) bool {
-		return p.Record != nil && p.Record.SourceCluster == self && shows(theirs, p.Record.Mirror, epoch.SideSource)
+		return p.Record != nil && p.Record.SourceCluster == self && theirs.Switch(p.Record.Mirror).Side == epoch.SideSource &&
+			s.fronts.has(p.Record.Mirror, hasFront(theirs, p.Record.Mirror), time.Now())
 	})
+}
+
+func hasFront(v *ledger.View, mirror string) bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(v.Members(mirror))), func(m ledger.Member) bool { return m.Front })
+}
+
+// frontReturns is how long a front counts after it was first missed. An instance that restarts answers for its ledger a
+// moment before it has registered its front again.
+const frontReturns = 30 * time.Second
+
+// knownFronts remembers which of the source's mirrors have had a front.
+type knownFronts struct {
+	mu     sync.Mutex
+	missed map[string]time.Time // by mirror; zero while the front is there
+}
+
+// has reports whether a mirror counts as having a front, given what the source's ledger says now.
+func (k *knownFronts) has(mirror string, registered bool, now time.Time) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	since, had := k.missed[mirror]
+	switch {
+	case registered:
+		if k.missed == nil {
+			k.missed = map[string]time.Time{}
+		}
+		k.missed[mirror] = time.Time{}
+	case had && since.IsZero():
+		k.missed[mirror] = now
+	default:
+		return had && now.Sub(since) < frontReturns
+	}
+	return true
 }
 
 func echoed() error {
