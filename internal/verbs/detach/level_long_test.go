@@ -239,7 +239,7 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 
 	for _, r := range s.detach(ctx, 0, "--regex", "leave-.*") {
 		require.True(t, r.Keeps, r.Topic)
-		assert.Equal(t, r.Topic == plain, slices.Max(r.SameFrom) == 0, r.Topic)
+		assert.Equal(t, r.Topic == plain || r.Topic == apps["spark"].Out, slices.Max(r.SameFrom) == 0, r.Topic)
 	}
 	// Connect's workers compare their offsets in the config topic, so that needs a record.
 	require.True(t, s.detach(ctx, 0, "--check", "--topic", "leave-connect-config")[0].Waits[0].Record)

@@ -69,7 +69,9 @@ func (a App) Start(ctx context.Context, bootstrap, log string) (*testkafka.Proce
 	if from := a.checkpoint(); from != "" {
 		args = append(args, from)
 	}
-	return testkafka.StartProcess(exec.Command(args[0], args[1:]...), log)
+	cmd := exec.Command(args[0], args[1:]...)
+	cmd.Env = append(os.Environ(), "SPARK_LOCAL_IP=127.0.0.1") // or Spark looks for another interface
+	return testkafka.StartProcess(cmd, log)
 }
 
 // checkpoint returns the checkpoint or savepoint from which Flink begins, or "".
