@@ -38,6 +38,23 @@ func NewCopies(groups map[Hash]int64, stop *Stop) *Copies {
 	return c
 }
 
+// With returns the note with further groups, of which the stop knew nothing. It accepts nil.
+func (c *Copies) With(groups []string) *Copies {
+	all := map[Hash]int64{}
+	for _, name := range groups {
+		all[HashOf(name)] = -1
+	}
+	if c == nil {
+		return NewCopies(all, nil)
+	}
+	for i, h := range slices.Collect(c.All()) {
+		if all[h] = -1; i < len(c.At) {
+			all[h] = c.At[i]
+		}
+	}
+	return NewCopies(all, c.Stop)
+}
+
 // ReadCopies returns a partition's note, or nil if it has no readable one.
 func ReadCopies(v Notes, topic string, partition int32) *Copies {
 	var c Copies

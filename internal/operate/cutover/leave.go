@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
+
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
@@ -109,12 +111,44 @@ func (a *attempt) returnAtOnce(ctx context.Context) (got arrived, err error) {
 		// Members that can't be dismissed only matter if they keep an offset from being committed.
 		_, stay := regroup.Dismiss(ctx, a.m.Source, a.m.Group, mirrored)
 		shared := func(topic string) bool { return mirrored(topic) && !slices.Contains(l.written, topic) }
-		if err := regroup.CarryBack(ctx, a.m.Destination, a.m.Source, a.m.Group, shared, a.s.offsetsAtStop()); err != nil {
+		carried, err := regroup.CarryBack(ctx, a.m.Destination, a.m.Source, a.m.Group, shared, a.s.offsetsAtStop())
+		if err == nil {
+			err = a.s.noteCopies(ctx, carried)
+		}
+		if err != nil {
 			return got.unlessForced(a.req.Force, fmt.Sprintf("the groups' offsets were not carried back, so consumers read again: %v", cmp.Or(stay, err)))
 		}
 		return nil
 	})
 	return got, err
+}
+
+// noteCopies notes that the source has the last word on offsets that were carried back. They would otherwise count as
+// clients' own here, and outlive a group that is deleted on the source before the next sync.
+func (s *Service) noteCopies(ctx context.Context, carried regroup.Offsets) error {
+	groups := map[partkey.Key][]string{}
+	for name, offsets := range carried {
+		offsets.Each(func(o kadm.Offset) {
+			k := partkey.Of(o.Topic, o.Partition)
+			groups[k] = append(groups[k], name)
+		})
+	}
+	var notes []*ledger.Note
+	for k, names := range groups {
+		had := groupreport.ReadCopies(s.o.View, k.Topic, k.Partition)
+		if names = slices.DeleteFunc(names, had.Has); len(names) == 0 {
+			continue
+		}
+		n, err := ledger.NewNote(groupreport.CopiesSubject, ledger.RecordKey(k.Topic, k.Partition), had.With(names))
+		if err != nil {
+			return err
+		}
+		notes = append(notes, n)
+	}
+	if len(notes) == 0 {
+		return nil
+	}
+	return s.o.Writer.PutNotes(ctx, notes...)
 }
 
 // offsetsAtStop returns a function that tells where both clusters had a group when its partition was stopped, or -1.

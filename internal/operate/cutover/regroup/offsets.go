@@ -54,13 +54,15 @@ func Committed(ctx context.Context, cl *kgo.Client, group, topic func(string) bo
 // -1. If to still has that one, the group follows whatever has happened in from: it may
 // have been set back or deleted. Other groups move only forward. One that stands further
 // in to has gone on reading there, and its offset in from is merely an old copy.
-func CarryBack(ctx context.Context, from, to *kgo.Client, group, topic func(string) bool, atStop func(group, topic string, partition int32) int64) error {
+//
+// It returns the offsets that it has committed.
+func CarryBack(ctx context.Context, from, to *kgo.Client, group, topic func(string) bool, atStop func(group, topic string, partition int32) int64) (Offsets, error) {
 	var ours, theirs Offsets
 	var read errgroup.Group
 	read.Go(func() (err error) { ours, err = Committed(ctx, from, group, topic); return err })
 	read.Go(func() (err error) { theirs, err = Committed(ctx, to, group, topic); return err })
 	if err := read.Wait(); err != nil {
-		return err
+		return nil, err
 	}
 	untouched := func(name string, o kadm.Offset) bool { return o.At == atStop(name, o.Topic, o.Partition) }
 	gone := map[string]kadm.TopicsSet{}
@@ -79,7 +81,7 @@ func CarryBack(ctx context.Context, from, to *kgo.Client, group, topic func(stri
 			return !ok || there.At < o.At || there.At > o.At && untouched(name, there)
 		})
 	}
-	return errors.Join(commitAll(ctx, to, ours), deleteAll(ctx, from, to, gone))
+	return ours, errors.Join(commitAll(ctx, to, ours), deleteAll(ctx, from, to, gone))
 }
 
 func commitAll(ctx context.Context, cl *kgo.Client, groups Offsets) error {

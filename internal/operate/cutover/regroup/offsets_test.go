@@ -43,7 +43,8 @@ func TestCarryBack(t *testing.T) {
 	}
 	commit(from, "reset", "orders", 2, 0)
 	selected, all := func(name string) bool { return name != "other" }, func(string) bool { return true }
-	require.NoError(t, CarryBack(t.Context(), from, to, selected, selected, func(group, _ string, _ int32) int64 { return cmp.Or(atStop[group], -1) }))
+	_, err := CarryBack(t.Context(), from, to, selected, selected, func(group, _ string, _ int32) int64 { return cmp.Or(atStop[group], -1) })
+	require.NoError(t, err)
 
 	committed, err := Committed(t.Context(), to, all, all)
 	require.NoError(t, err)
