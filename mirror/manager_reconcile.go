@@ -300,6 +300,9 @@ func (m *Manager) noticed(ctx context.Context, feed *ledger.Feed) {
 			if s.misfit(k, e, p, mine) {
 				s.wake.Wake()
 			}
+			if e != nil && !mine[e.Home] && s.newElsewhere(e) {
+				s.topics.Soon()
+			}
 		}
 		p := m.keeper.Partition(topic, partition)
 		if p != nil {
@@ -310,6 +313,16 @@ func (m *Manager) noticed(ctx context.Context, feed *ledger.Feed) {
 	if keep {
 		m.keep(ctx)
 	}
+}
+
+// newElsewhere reports whether another instance has found a partition on the source that this one has not seen yet. Its
+// topic waits until every instance has written its records.
+func (s *source) newElsewhere(e *ledger.Partition) bool {
+	if e.Record == nil || e.Record.Mirror != s.o.Name || topics.Begun(e) {
+		return false
+	}
+	t := s.topics.State().Topics[e.Topic]
+	return t == nil || int(e.Partition) >= len(t.Source.Partitions)
 }
 
 // misfit reports whether a partition differs from its plan. p is nil if it is not

@@ -41,6 +41,8 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer: create alpha 1; write alpha 0 4; stop alpha; settle; restart first; restart first; restart first; write alpha 0 1; switch",
 		// An offset that was carried back outlived its group.
 		"slow: create alpha 1; write alpha 0 8; switch; reset readers alpha 0 5; switch; delete-group readers; switch",
+		// A new topic waited for the next regular sync of an instance that had not seen it.
+		"slow: settle; create alpha 2; second; settle",
 		// A topic that began anew after a lost source kept its old id until the next regular sync.
 		"peer slow: create gamma 2; write gamma 0 3; switch; switch; settle; lose; delete gamma; create gamma 2; write gamma 0 7; switch",
 		"peer follow: create alpha 1; write alpha 0 5; switch; delete alpha; create alpha 1; write alpha 0 7; switch",
