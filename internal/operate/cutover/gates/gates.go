@@ -64,6 +64,7 @@ type survey struct {
 	orphans  map[string]*fate.Fate
 	entries  map[string]*ledger.Partition // the same, by name
 	refused  map[string]string            // why the mirror refuses a topic
+	retired  map[string]bool              // those among them that were deleted here after a failover
 }
 
 // Run returns the gates in a fixed order. If a cluster does not answer, it returns

@@ -17,13 +17,16 @@ import (
 )
 
 func (s *survey) index() {
-	s.entries, s.refused = map[string]*ledger.Partition{}, map[string]string{}
+	s.entries, s.refused, s.retired = map[string]*ledger.Partition{}, map[string]string{}, map[string]bool{}
 	for _, p := range s.parts {
 		s.entries[partitionName(p.Topic, p.Partition)] = p
 	}
 	for _, t := range s.Topics {
 		if t.Mirror == s.Mirror && t.State == string(epoch.StateFailed) {
 			s.refused[t.Topic] = t.Text
+		}
+		if t.Mirror == s.Mirror && t.Reason == "destination_topic_deleted" {
+			s.refused[t.Topic], s.retired[t.Topic] = t.Text, true
 		}
 	}
 }
@@ -59,7 +62,11 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 	s.src.meta.Topics.EachPartition(func(p kadm.PartitionDetail) {
 		if s.entries[partitionName(p.Topic, p.Partition)] == nil && !s.src.meta.Topics[p.Topic].IsInternal && s.Topic(p.Topic) {
 			all++
-			note(p.Topic, p.Partition, trouble{state: refusedState, bad: true})
+			t := trouble{state: refusedState, bad: true}
+			if s.retired[p.Topic] {
+				t = trouble{state: "not mirrored since the failed-over copy was deleted", verb: "failback", bad: true}
+			}
+			note(p.Topic, p.Partition, t)
 		}
 	})
 	if f.well = fmt.Sprintf("every partition is MIRRORING (%d in all)", all); arriving > 0 {
@@ -72,13 +79,16 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 		}
 		remedy := "wait"
 		switch {
-		case t.bad:
-			f.bad, remedy = append(f.bad, troubled[t]...), "ask "+s.command("describe")+" why, or "+withoutThem
-		case t.verb != "" && len(troubled[t]) == len(s.parts):
+		case t.bad && t.verb == "":
+			remedy = "ask " + s.command("describe") + " why"
+		case t.verb != "" && !t.bad && len(troubled[t]) == len(s.parts):
 			remedy = "run " + s.command(t.verb+" --all")
 		case t.verb != "": // --all is refused while other topics are in another state
 			names := slices.Compact(topics[t])
 			remedy = "run " + s.command(t.verb+" --topic "+strings.Join(names[:min(len(names), 10)], " --topic "))
+		}
+		if t.bad {
+			f.bad, remedy = append(f.bad, troubled[t]...), remedy+", or "+withoutThem
 		}
 		f.no(some("partition", troubled[t])+verb+t.state, remedy)
 	}
