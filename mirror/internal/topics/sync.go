@@ -228,7 +228,7 @@ func (s *Syncer) factsOf(ctx context.Context, t *Topic, l life, have *kadm.Topic
 
 // rest plans a topic that is STOPPED, and changes nothing on the destination.
 func (s *Syncer) rest(ctx context.Context, t *Topic, l life, f Facts, have *kadm.TopicDetail) (err error) {
-	if f.Source == Same {
+	if t.rested = true; f.Source == Same {
 		err = s.closeNote(ctx, l)
 	}
 	if here, there := len(have.Partitions), len(t.Source.Partitions); here > there {

@@ -89,6 +89,7 @@ type Topic struct {
 	Dest    *Copy              // nil: not ready
 	Err     error
 
+	rested   bool           // the topic was STOPPED, so a record that has not begun is about a later one
 	barred   error          // why a STOPPED topic can't be started
 	missed   time.Time      // when a look first lacked the topic; zero while it is listed
 	taken    map[int32]bool // partitions that held records before they had a ledger record
