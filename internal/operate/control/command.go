@@ -42,7 +42,7 @@ type Request struct {
 	Now bool `json:"now,omitempty"`
 	// WaitMillis is how long to wait for the verb to finish. With 0, the request only stores the commands.
 	WaitMillis int `json:"wait_ms,omitempty"`
-	// Poll continues to wait for an earlier request, and writes nothing.
+	// Poll continues to wait for an earlier request, and gives no new command.
 	Poll bool   `json:"poll,omitempty"`
 	By   string `json:"by,omitempty"` // the requester, which is stored in the ledger
 }
@@ -99,6 +99,7 @@ func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 	case Delete:
 		return s.delete(ctx, r)
 	}
+	s.awaitEndings(ctx, r)
 	found, err := s.find(r.Selection, true, s.unknown(ctx, r))
 	if err != nil {
 		return nil, err
@@ -115,9 +116,10 @@ func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 		if seqs, err = s.write(ctx, r, r.withoutBroken(found), s.o.Now()); err != nil {
 			return nil, err
 		}
-		if err := s.recall(ctx, r); err != nil {
-			return nil, err
-		}
+	}
+	// A poll does this too, because a deletion that was noticed meanwhile has removed the commands.
+	if err := s.recall(ctx, r); err != nil {
+		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, r.wait())
 	defer cancel()

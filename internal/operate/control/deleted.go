@@ -104,6 +104,23 @@ func (s *Service) retired(sel Selection) (out []*ledger.Partition) {
 	return out
 }
 
+// awaitEndings lets a start wait a moment for topics whose records are just being removed, because its commands would go
+// with them.
+func (s *Service) awaitEndings(ctx context.Context, r Request) {
+	ctx, cancel := context.WithTimeout(ctx, MaxWait/5)
+	defer cancel()
+	for r.Verb == Start && ctx.Err() == nil {
+		changed := s.o.View.Changed()
+		if !slices.ContainsFunc(s.fates(r.Selection), func(f *fate.Fate) bool { return f.Step == fate.Ending }) {
+			return
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
 // recall extends a start to the selected topics that were deleted here. The start doesn't wait for them, because the
 // source may lack them too.
 func (s *Service) recall(ctx context.Context, r Request) error {

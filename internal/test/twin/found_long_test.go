@@ -47,6 +47,8 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer: create alpha 1; write alpha 0 2; settle; switch; settle; stop alpha; stray-delete alpha; restart peer; switch",
 		// The copy of a new topic began with the id of the stopped one that had just been deleted.
 		"peer slow: create beta 1; write beta 0 9; settle; delete beta; create beta 2; stop beta; write beta 0 8; switch",
+		// A failback never ended if it came while the records of its deleted topic were being removed.
+		"peer: create gamma 2; write gamma 0 8; stop gamma; stray-delete gamma; kill first; switch",
 		// A topic that began anew after a lost source kept its old id until the next regular sync.
 		"peer slow: create gamma 2; write gamma 0 3; switch; switch; settle; lose; delete gamma; create gamma 2; write gamma 0 7; switch",
 		"peer follow: create alpha 1; write alpha 0 5; switch; delete alpha; create alpha 1; write alpha 0 7; switch",
