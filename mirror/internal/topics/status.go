@@ -14,6 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
 // These are the states of a topic that isn't mirrored. Package mirror explains them.
@@ -39,6 +40,9 @@ func (s *Syncer) Failed() (rows []Status) {
 			continue
 		}
 		row := Status{Mirror: s.o.Name, Topic: name, State: StateFailed, Reason: Reason(t.Err), Text: t.Err.Error()}
+		if row.Reason == fault.Recreated && fate.Of(s.local.View, name).Over() {
+			continue // the old copy has gone since that sync, so the advice no longer applies
+		}
 		if Elsewhere(t.Err) {
 			row.State = StateExcluded
 		}
