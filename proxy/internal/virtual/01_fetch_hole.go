@@ -3,6 +3,8 @@ package virtual
 import (
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -51,15 +53,10 @@ func (f *fetch) justSwitched(p *fetchPart) bool {
 // if it stands in none.
 func (f *fetch) hole(p *fetchPart, c *cursor, raw protocol.FetchPartition, out pick) int64 {
 	s := p.log.Log.Open()
-	if out.held || out.next < s.PStart || raw.HighWatermark < s.PStart {
+	if p.otherLeader || out.held || out.next < s.PStart || raw.HighWatermark < s.PStart {
 		return -1
 	}
 	if s.Kind == epoch.Mirrored {
-		// Under a later leader, records below the span may have been lost and written again in a generation that this
-		// view lacks. The broker has checked the client's leader epoch, so that rules it out.
-		if pe, _ := physicalEpoch(p.log, p.currentEpoch); pe != s.PEpoch || p.unfenced {
-			return -1
-		}
 		if end := endBelow(p.log, raw.HighWatermark); p.offset < s.VStart && end.ok && end.v == s.VStart && p.log.Record.Shadow == nil {
 			return s.VStart
 		}
@@ -106,6 +103,7 @@ func (f *fetch) passedOver(p *fetchPart, c *cursor, at int64) outcome {
 // overHole checks, before a reader is sent over a hole, that the broker still has
 // everything below the span (H4). Otherwise records may later fill the hole.
 func (f *fetch) overHole(p *fetchPart, raw protocol.FetchPartition, out pick, done func(code int16)) {
+	p.otherLeader = false
 	for i := range out.batches {
 		if out.batches[i].at.VEnd > p.offset {
 			done(0)
@@ -116,7 +114,34 @@ func (f *fetch) overHole(p *fetchPart, raw protocol.FetchPartition, out pick, do
 		done(0)
 		return
 	}
+	if p.log.Log.Open().Kind == epoch.Mirrored {
+		f.checkLeader(p, func() { done(0) })
+		return
+	}
 	f.reader(p.partKey).sound(p.log, true, done)
+}
+
+// checkLeader sets p.otherLeader unless the broker still leads in the epoch of the open mirrored span. Under a later
+// leader, records below the span may have been lost and written again in a generation that this view lacks.
+func (f *fetch) checkLeader(p *fetchPart, done func()) {
+	s := p.log.Log.Open()
+	if pe, _ := physicalEpoch(p.log, p.currentEpoch); pe == s.PEpoch && !p.unfenced { // the broker has checked that
+		done()
+		return
+	}
+	p.otherLeader = true
+	_, hi, ok := f.x.UpstreamVersion(protocol.KeyOffsetForLeaderEpoch)
+	if !ok || hi < 2 || muted(f.x) {
+		done()
+		return
+	}
+	q := kmsg.NewPtrOffsetForLeaderEpochRequest()
+	q.Version, q.ReplicaID = min(hi, 4), -1
+	addEpochQuestion(q, p.partKey.Topic, kmsg.OffsetForLeaderEpochRequestTopicPartition{Partition: p.partKey.Partition, CurrentLeaderEpoch: s.PEpoch, LeaderEpoch: s.PEpoch})
+	ask(f.x, q, func(r *kmsg.OffsetForLeaderEpochResponse) {
+		p.otherLeader = len(r.Topics) != 1 || len(r.Topics[0].Partitions) != 1 || r.Topics[0].Partitions[0].ErrorCode != 0
+		done()
+	})
 }
 
 // sentOn reports whether the client recently got the empty batch for this offset.

@@ -29,6 +29,8 @@ type fetchPart struct {
 	// unfenced is set if the broker must not check the client's leader epoch, because the epoch shown is ahead of the
 	// broker's plus the bump (see shownEpoch).
 	unfenced bool
+	// otherLeader is set if this round's answer proves no hole (see checkLeader).
+	otherLeader bool
 	// tried is set once outOfRange has checked a refusal by the broker.
 	tried bool
 	// sided is set if the partition goes into the read_uncommitted side request. A Fetch has one isolation level for

@@ -110,12 +110,15 @@ func TestH11HoleAfterAFailback(t *testing.T) {
 	aligned.Gen, aligned.Under, aligned.V, aligned.Position, aligned.P = h.Gen(), h.Gen(), 15, 15, h.Part.End()
 	b.View.Partition("m", 0).Checkpoint = aligned
 	require.EqualValues(t, 15, offsetsOf(b, 7, protocol.TimestampLatest).Offset)
-	q := proxytest.FetchOne(12, "m", [16]byte{}, 12, 1000)
-	q.Topics[0].Partitions[0].CurrentLeaderEpoch = b.h.shownEpoch("m", [16]byte{}, 0, h.Part.Epoch)
-	p := only(t, b.fetch(q))
-	x, _, err := protocol.NextBatch(p.RecordBatches)
-	require.NoError(t, err)
-	require.Equal(t, []int64{12, 15, 0, 15}, []int64{x.BaseOffset(), x.NextOffset(), int64(x.NumRecords()), p.HighWatermark})
+	for _, clients := range []int32{-1, b.h.shownEpoch("m", [16]byte{}, 0, h.Part.Epoch)} { // without and with a leader epoch
+		b.st = &ConnState{}
+		q := proxytest.FetchOne(12, "m", [16]byte{}, 12, 1000)
+		q.Topics[0].Partitions[0].CurrentLeaderEpoch = clients
+		p := only(t, b.fetch(q))
+		x, _, err := protocol.NextBatch(p.RecordBatches)
+		require.NoError(t, err)
+		require.Equal(t, []int64{12, 15, 0, 15}, []int64{x.BaseOffset(), x.NextOffset(), int64(x.NumRecords()), p.HighWatermark})
+	}
 
 	h.Append(2, 0)
 	h.Show(b.Destination)
