@@ -37,7 +37,7 @@ kafka.docs         := TestMigrationRunbook TestStandbyRunbook
 UPGRADE := TestUpgrade
 
 # The parts of `make test-long` that run tests by name (long.NAME). Split a part that takes more than 20 minutes.
-NAMED_PARTS := mirror brokers versions incidents incidents-again instances groups transactions failover switch crowd apps status logins clients detach soak twin
+NAMED_PARTS := mirror brokers versions incidents incidents-again instances groups transactions failover switch switch-faults crowd apps status logins clients detach soak twin
 
 long.mirror := TestNewRecordsAndEpochs TestPositionsAndGroups TestListOffsets TestTopicsFollowTheSource TestTopicRules \
 	TestWritesRefusedOnMirrorTopics TestForeignWritesAreHidden TestOpenTransaction TestBothCleaners \
@@ -62,8 +62,9 @@ long.failover := TestFailbackLMO TestCompactedFailback TestFailbackUnderTraffic 
 	TestStopWithTroubledSource TestLateEndsWithFailback TestLateBelowTheStop TestKilledWhileStopping \
 	TestStopWithoutSourceAndBroker TestMove TestW5MoveFromKafka3 TestW2TopicIDsChangeOnlyWhenAsked
 long.switch := TestMigrationRunbook TestStandbyRunbook TestW16DismissMembersOfEveryKind TestSwitchTakesTheLastCommits \
-	TestW13W15SwitchBesideOthers TestW12W13SwitchWithFaults TestSwitchWithIdleMarkers TestWayBackAfterAnOutage \
+	TestW13W15SwitchBesideOthers TestSwitchWithIdleMarkers TestWayBackAfterAnOutage \
 	TestW5W16ProducersGoOnAndZombiesDont TestFrontRestartsWhileTheStandbyIsDown
+long.switch-faults := TestW12W13SwitchWithFaults
 long.crowd := TestCrowdW11FromABareSource TestCrowdSourceLost TestCrowdW17BusyProducers TestCrowdOfOtherRoles \
 	TestCrowdW9ClosedConnections TestCrowdW9ToANewerKafka TestCrowdW10FewerBrokersAndALateWayBack
 long.apps := TestApplicationsW5W18W19ThroughSwitches TestApplicationsW5ThroughLostSources TestAppsAtABroker
