@@ -120,6 +120,12 @@ func (s *Service) undoneGates(ctx context.Context, m *Mirror, peer bool) (gates 
 			deleted = append(deleted, f.Topic)
 		}
 	}
+	for name := range there {
+		// The mirror may not have noticed a deletion at the brokers yet.
+		if _, ok := here[name]; !peer && !ok && s.o.View.Topic(name) && !slices.Contains(deleted, name) {
+			deleted = append(deleted, name)
+		}
+	}
 	for name, t := range here {
 		switch old, ok := there[name]; {
 		case !ok:

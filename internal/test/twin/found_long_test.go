@@ -26,6 +26,7 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		": create beta 1; settle; stall; abort beta 0 4; mend; settle; switch; write beta 0 4",
 		// A way back without a peer undid changes that no gate had named.
 		": create alpha 1; write alpha 0 3; switch; delete alpha; switch",
+		"slow: create alpha 1; write alpha 0 3; switch; direct-delete alpha; switch",
 		": create alpha 1; write alpha 0 3; switch; trim alpha 0 1; switch",
 		": create alpha 1; switch; config alpha retention.ms=-1; switch",
 		// A group came back that clients had used on both clusters.
