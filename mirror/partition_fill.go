@@ -213,7 +213,7 @@ func (p *recovering) refilled(ctx context.Context, rec *ledger.Record, start int
 }
 
 // prime writes and deletes one filler record if the source has deleted all its records before any was copied. From Kafka 4.5
-// on, a log that never had a record takes only the sequence number 0 from a producer that it doesn't know (KAFKA-15591), and librdkafka dies
+// on, a log that never had a record takes only the sequence number 0 from a producer that it doesn't know (KAFKA-15591, W20), and librdkafka dies
 // of the refusal. A stop tries once, and goes on in any case. prime reports whether the log must be read again.
 func (p *stopping) prime(ctx context.Context, st *epoch.Stop) bool {
 	f := p.eng.filler

@@ -11,9 +11,9 @@
 //	                       ↕
 //	                     spool
 //
-// The window is used only while the source has transactions. It keeps their batches until the markers have come, and
-// moves what waits too long to the spool, a topic on the destination. Batches pass through memory rather than through
-// splice, which would rule out TLS and merging.
+// The window is used only while the source has transactions. It keeps their batches until the markers have come and the
+// copies are safe, and moves what waits too long to the spool, a topic on the destination. Batches pass through memory
+// rather than through splice, which would rule out TLS and merging.
 //
 // # Terms
 //
