@@ -40,7 +40,9 @@ def consume(topic, group, n, _):
     out, done, end = [], {}, time.time() + 40
     try:
         while len(out) < n and time.time() < end:
-            for tp, ms in c.poll(timeout_ms=300, max_records=n - len(out)).items():
+            # If a poll times out while the member joins again for new metadata, kafka-python 3.0.12 never completes that
+            # join (join_group_async in coordinator/base.py). A poll returns with the first records anyway.
+            for tp, ms in c.poll(timeout_ms=40000, max_records=n - len(out)).items():
                 for m in ms:
                     out.append((m.partition, m.offset, m.key, m.value))
                     done[tp] = OffsetAndMetadata(m.offset + 1, "", -1)
