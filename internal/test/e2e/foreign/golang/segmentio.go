@@ -44,17 +44,15 @@ func (segmentio) consume(ctx context.Context, topic, group string, n int, _ bool
 		IsolationLevel: kafka.ReadCommitted,
 	})
 	var out []rec
+	var read []kafka.Message
 	for len(out) < n {
 		m, err := r.FetchMessage(ctx)
 		if err != nil {
 			return out, errors.Join(err, r.Close())
 		}
-		out = append(out, rec{int32(m.Partition), m.Offset, m.Key, m.Value})
-		if err := r.CommitMessages(ctx, m); err != nil {
-			return out, errors.Join(err, r.Close())
-		}
+		out, read = append(out, rec{int32(m.Partition), m.Offset, m.Key, m.Value}), append(read, m)
 	}
-	return out, r.Close()
+	return out, errors.Join(r.CommitMessages(ctx, read...), r.Close())
 }
 
 func (segmentio) admin(ctx context.Context, create, mirrored string) (adminView, error) {
