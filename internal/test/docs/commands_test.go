@@ -233,9 +233,11 @@ func (w *workshop) register(t *testing.T, id string, lease time.Time) {
 	gone := &ledger.Instance{ID: id, Started: time.Unix(1, 0), Lease: lease}
 	value, err := gone.Encode()
 	require.NoError(t, err)
+	topic, err := ledger.Locate(t.Context(), cl) // earlier releases have another name for it
+	require.NoError(t, err)
 	key := ledger.InstanceKey(id)
 	require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{
-		Topic: ledger.Topic, Partition: ledger.PartitionFor(key, ledger.Partitions), Key: []byte(key), Value: value,
+		Topic: topic, Partition: ledger.PartitionFor(key, ledger.Partitions), Key: []byte(key), Value: value,
 	}).FirstErr())
 	require.Eventually(t, func() bool {
 		_, body := get(t.Context(), "http://"+w.admin+"/v1/instances")

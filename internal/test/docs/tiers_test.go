@@ -20,7 +20,7 @@ func TestTiers(t *testing.T) {
 		}
 	}
 	lists := map[string][]string{}
-	for _, m := range regexp.MustCompile(`(?m)^([\w.]+) *:= (.*)$`).FindAllStringSubmatch(strings.ReplaceAll(page(t, "internal/test/tiers.mk"), "\\\n", ""), -1) {
+	for _, m := range regexp.MustCompile(`(?m)^([\w.-]+) *:= (.*)$`).FindAllStringSubmatch(strings.ReplaceAll(page(t, "internal/test/tiers.mk"), "\\\n", ""), -1) {
 		lists[m[1]] = strings.Fields(m[2])
 	}
 	tier := map[string]string{}
