@@ -37,7 +37,7 @@ kafka.docs         := TestMigrationRunbook TestStandbyRunbook
 UPGRADE := TestUpgrade
 
 # The parts of `make test-long` that run tests by name (long.NAME). Split a part that takes more than 20 minutes.
-NAMED_PARTS := mirror brokers versions incidents incidents-again instances groups transactions failover switch switch-faults crowd apps status logins clients detach soak twin
+NAMED_PARTS := mirror brokers versions incidents incidents-again instances groups transactions failover switch switch-faults crowd apps status logins clients detach soak source-killed twin
 
 long.mirror := TestNewRecordsAndEpochs TestPositionsAndGroups TestListOffsets TestTopicsFollowTheSource TestTopicRules \
 	TestWritesRefusedOnMirrorTopics TestForeignWritesAreHidden TestOpenTransaction TestBothCleaners \
@@ -76,6 +76,7 @@ long.clients := TestClients TestClientsLong
 long.detach := TestSameOffsetsOnKafka TestALevellingIsKilled TestMigrationEndsWithoutLockstep \
 	TestRefusals TestEveryOffset TestCrashAtEveryStep TestDisturbedRewrite TestManyPartitions \
 	TestGroupsOutOfReach TestStreamsAndConnectGoOn TestRewriteDestroysNothing TestRewriteOfSmallBatches
-long.soak := TestSoak TestSourceKilledAtRandom
+long.soak := TestSoak
+long.source-killed := TestSourceKilledAtRandom
 long.twin := TestFreshHistories TestFreshHistoriesOnKafka TestHistoriesThatFoundFaults TestFindsTheFaultsOfARelease \
 	TestThoseFaultsAreMended
