@@ -37,7 +37,7 @@ kafka.docs         := TestMigrationRunbook TestStandbyRunbook
 UPGRADE := TestUpgrade
 
 # The parts of `make test-long` that run tests by name (long.NAME). Split a part that takes more than 20 minutes.
-NAMED_PARTS := mirror brokers versions incidents incidents-again instances groups transactions failover switch switch-faults crowd apps status logins clients detach soak source-killed twin
+NAMED_PARTS := mirror brokers versions incidents incidents-again instances groups transactions failover switch switch-faults crowd apps status logins clients detach soak source-killed twin twin-kafka twin-found scale
 
 long.mirror := TestNewRecordsAndEpochs TestPositionsAndGroups TestListOffsets TestTopicsFollowTheSource TestTopicRules \
 	TestWritesRefusedOnMirrorTopics TestForeignWritesAreHidden TestOpenTransaction TestBothCleaners \
@@ -78,5 +78,7 @@ long.detach := TestSameOffsetsOnKafka TestALevellingIsKilled TestMigrationEndsWi
 	TestGroupsOutOfReach TestStreamsAndConnectGoOn TestRewriteDestroysNothing TestRewriteOfSmallBatches
 long.soak := TestSoak
 long.source-killed := TestSourceKilledAtRandom
-long.twin := TestFreshHistories TestFreshHistoriesOnKafka TestHistoriesThatFoundFaults TestFindsTheFaultsOfARelease \
-	TestThoseFaultsAreMended
+long.twin := TestFreshHistories
+long.twin-kafka := TestFreshHistoriesOnKafka
+long.twin-found := TestHistoriesThatFoundFaults TestFindsTheFaultsOfARelease TestThoseFaultsAreMended
+long.scale := TestSiegeLong TestFailoverWith5000Partitions TestRandomSeedsLong TestTenThousandGroups
