@@ -341,9 +341,9 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 	p.live.Forget(0)
 	p.pending = &resumption{dst: dst, t: t}
 	p.mu.Unlock()
-	// A topic that was filled may get its own policy back, and one that begins anew may get another id.
-	if p.eng.configs != nil && (untouched && p.compacted && end > 0 || !untouched && anew) {
-		p.eng.configs.syncSoon()
+	// A topic that was filled may get its own policy back, and one that is now bound to its source may get that one's id.
+	if c := p.eng.configs; c != nil && (untouched && p.compacted && end > 0 || !untouched && anew || c.showsOtherID(p.topic, src.ID)) {
+		c.syncSoon()
 	}
 	if untouched {
 		p.goOn()

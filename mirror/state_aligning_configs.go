@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
 // configKeeper is what partitions need of their mirror's sync of configs.
@@ -13,6 +14,8 @@ type configKeeper interface {
 	unfit(topic string, since time.Time) []string
 	// syncSoon must not block.
 	syncSoon()
+	// showsOtherID reports whether clients see another id for a topic than its source's.
+	showsOtherID(topic string, source ledger.ID) bool
 }
 
 // configured waits until the topic has mirroring's configs. A log that clients could write to has had others.

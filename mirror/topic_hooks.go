@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -110,6 +111,11 @@ func (c *Cluster) shape(topic string) (_ *topics.Shape, sure bool) {
 }
 
 func (s *source) syncSoon() { s.topics.Soon() }
+
+func (s *source) showsOtherID(topic string, source ledger.ID) bool {
+	ids := s.m.opts.View.TopicIDs(topic)
+	return !source.IsZero() && cmp.Or(ids.Shown, ids.Own) != source
+}
 
 func (s *source) unfit(topic string, since time.Time) []string { return s.topics.Unfit(topic, since) }
 

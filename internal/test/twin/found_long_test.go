@@ -54,6 +54,8 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer slow: create gamma 2; write gamma 0 3; switch; switch; settle; lose; delete gamma; create gamma 2; write gamma 0 7; switch",
 		"peer follow: create alpha 1; write alpha 0 5; switch; delete alpha; create alpha 1; write alpha 0 7; switch",
 		"peer follow: create alpha 1; write alpha 0 2; settle; lose; delete alpha; create alpha 1; write alpha 0 4; settle",
+		// So did an empty topic that was taken over.
+		"peer follow slow: create gamma 2; switch; restart peer; delete gamma; create gamma 2; write gamma 0 6; settle; switch",
 		// A switch brought back a topic without a word, because it noticed the deletion only behind the fence.
 		"peer slow: create alpha 1; restart first; settle; write alpha 0 1; delete alpha; switch",
 		// The peer's one look at its source failed, and it mirrored nothing until the next refresh.
