@@ -92,7 +92,7 @@ func (lc *Local) Outlived(t *Topic, r *ledger.Record) bool {
 		return false
 	}
 	f := fate.Of(lc.View, r.Topic)
-	return t.rested || f.Over() && (!f.Here.IsZero() && f.Here == ledger.ID(t.Dest.ID) || r.SourceTopicID != ledger.ID(t.Source.ID))
+	return t.rested || r.SourceTopicID != ledger.ID(t.Source.ID) || f.Over() && !f.Here.IsZero() && f.Here == ledger.ID(t.Dest.ID)
 }
 
 // firstBump returns the bump with which a topic's copy begins. A second copy keeps the id that clients know, and they

@@ -70,7 +70,7 @@ func (s *Syncer) sync(ctx context.Context, l *Look) error {
 	for _, name := range names {
 		t := &Topic{Source: found[name], Configs: src[name]}
 		next[name] = t
-		if prev := old[name]; prev != nil && prev.Err == nil && prev.Dest != nil {
+		if prev := old[name]; prev != nil && prev.Err == nil && prev.Dest != nil && (prev.Source.ID == t.Source.ID || s.begun(name)) {
 			t.Dest = prev.Dest // its partitions keep running if this sync fails for it
 		}
 		g.Go(func() error {
