@@ -56,6 +56,10 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer follow: create alpha 1; write alpha 0 2; settle; lose; delete alpha; create alpha 1; write alpha 0 4; settle",
 		// So did an empty topic that was taken over.
 		"peer follow slow: create gamma 2; switch; restart peer; delete gamma; create gamma 2; write gamma 0 6; settle; switch",
+		// A new topic's records got the id of the deleted one from the previous sync.
+		"peer follow slow: create gamma 1; write gamma 0 9; stop gamma; delete gamma; create gamma 2; write gamma 0 4; switch",
+		// A group that was deleted just after a switch stayed in the partitions that were aligned late.
+		"peer slow: create beta 2; write beta 0 3; commit odd beta 0 9; settle; grow beta; write beta 2 4; switch; delete-group odd; settle",
 		// A switch brought back a topic without a word, because it noticed the deletion only behind the fence.
 		"peer slow: create alpha 1; restart first; settle; write alpha 0 1; delete alpha; switch",
 		// The peer's one look at its source failed, and it mirrored nothing until the next refresh.

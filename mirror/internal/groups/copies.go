@@ -18,8 +18,11 @@ import (
 // copiesRate bounds the bytes a second that these notes add to the ledger.
 const copiesRate = 100 << 10
 
-// inheritTries bounds the sweeps that wait for the source's ledger. Without it, the offsets here count as clients' own.
+// inheritTries bounds the tries to read the source's ledger. Without it, the offsets here count as clients' own.
 const inheritTries = 3
+
+// recallPause is the time between two tries of a recall.
+const recallPause = 5 * time.Second
 
 // claim notes whether the source has the last word on an offset.
 func (e *entry) claim(sources bool) {
@@ -30,8 +33,9 @@ func (e *entry) claim(sources bool) {
 }
 
 // recall takes up what the ledger says about the partitions that are new to this process. It watches the groups that it
-// names, because the source may no longer list them. What fails is tried again with the next sweep.
+// names, because the source may no longer list them.
 func (s *Sync) recall(ctx context.Context, x pass, limit time.Duration) {
+	s.recallDue = time.Time{}
 	var theirs groupreport.Notes
 	var theirErr error
 	asked, noted := false, map[*Part][]*groupreport.Copies{}
@@ -54,6 +58,7 @@ func (s *Sync) recall(ctx context.Context, x pass, limit time.Duration) {
 				}
 			}
 			if asked = true; theirErr != nil && s.inheritFailed < inheritTries {
+				s.recallDue = s.now().Add(recallPause)
 				continue
 			}
 			if theirErr == nil && theirs != nil {
@@ -67,8 +72,12 @@ func (s *Sync) recall(ctx context.Context, x pass, limit time.Duration) {
 			p.recalled = true
 		}
 	}
-	if len(noted) > 0 && s.listHere(ctx) == nil && s.here.whole {
+	switch {
+	case len(noted) == 0:
+	case s.listHere(ctx) == nil && s.here.whole:
 		s.adopt(noted)
+	default:
+		s.recallDue = s.now().Add(recallPause)
 	}
 }
 
@@ -81,6 +90,7 @@ func (s *Sync) adopt(noted map[*Part][]*groupreport.Copies) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	adopted := map[string]bool{}
 	for _, p := range slices.SortedFunc(maps.Keys(noted), func(a, b *Part) int { return cmp.Compare(a.id, b.id) }) {
 		p.recalled, p.inherits, p.unsaved = true, true, true
 		for _, c := range noted[p] {
@@ -89,12 +99,13 @@ func (s *Sync) adopt(noted map[*Part][]*groupreport.Copies) {
 					g := s.group(name)
 					g.share = s.plan.watch(name).share
 					e := g.add(p, s.cycles, s.now())
-					e.follows, e.compared = true, false
+					e.follows, e.compared, adopted[name] = true, false, true
 				}
 			}
 		}
 	}
 	s.plan.sort()
+	s.plan.sweep = slices.Concat(slices.Sorted(maps.Keys(adopted)), s.plan.sweep)
 }
 
 // announce names new copies in the ledger before they are committed. After a crash in between, the next owner would

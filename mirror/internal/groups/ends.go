@@ -169,10 +169,14 @@ func sameTopics(ctx context.Context, broker kmsg.Requestor, parts []*Part) (map[
 	}
 	same := map[string]bool{}
 	for _, t := range resp.Topics {
-		if t.Topic != nil && t.ErrorCode == 0 {
+		switch unsure := kerr.ErrorForCode(t.ErrorCode); {
+		case t.Topic == nil, t.ErrorCode == kerr.UnknownTopicOrPartition.Code:
+		case unsure == nil:
 			id := ids[*t.Topic]
 			same[*t.Topic] = id == t.TopicID || id == [16]byte{} || t.TopicID == [16]byte{}
+		case kerr.IsRetriable(unsure):
+			err = unsure
 		}
 	}
-	return same, nil
+	return same, err
 }

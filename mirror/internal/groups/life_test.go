@@ -268,6 +268,25 @@ func TestFailbackCarriesADeletion(t *testing.T) {
 	r.after(time.Second, 30)
 }
 
+// A failback aligns its partitions one after the other, and the source's ledger may not answer at first.
+func TestLatePartitionCarriesADeletion(t *testing.T) {
+	r, other := newGroupRig(t, 2, "in"), newGroupRig(t, 1, "in")
+	other.reach = map[partkey.Key]Reach{}
+	other.commit(other.a, "g", "in", 0, 10, 0)
+	other.switchOver(10)
+	r.commit(r.b, "g", "in", 0, 10, 0)
+	var away error
+	r.s.o.SourceNotes = func(context.Context) (groupreport.Notes, error) { return other, away }
+	late := partkey.Of("in", 0)
+	aligned := r.looks[late]
+	r.looks[late] = Look{Why: NotReady}
+	r.after(time.Second, 10)
+	r.looks[late], away = aligned, context.DeadlineExceeded
+	r.after(time.Second, 10)
+	away = nil
+	r.after(recallPause, -1)
+}
+
 func TestRequestGoesOnWithoutAnUnreadyPartition(t *testing.T) {
 	r := newPipeline(t)
 	r.looks[output] = Look{Why: NotReady}

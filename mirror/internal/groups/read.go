@@ -89,13 +89,15 @@ func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
 	p.again = s.feed.gap.Swap(false) || p.again
 	begin := whole || len(p.sweep) == 0 && (p.again || now.Sub(p.began) >= s.o.Interval)
 	picked := map[string]bool{} // true for the sweep's groups
+	if !s.recallDue.IsZero() && !now.Before(s.recallDue) {
+		s.recall(ctx, x, askLimit)
+	}
 	if begin || !fed && p.stale(now) {
 		added, err := s.listSource(ctx, askLimit)
 		if err != nil {
 			return err
 		}
 		if begin {
-			s.recall(ctx, x, askLimit)
 			p.sweep, p.began, p.cycle, p.again = p.names, now, s.cycles, false
 			s.src.forgetVersions()
 			s.dst.forgetVersions()

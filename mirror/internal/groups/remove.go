@@ -26,7 +26,7 @@ func (s *Sync) remove(ctx context.Context, j job) {
 	same, err := s.stillMirrored(ctx, j.g.name, parts)
 	why, doomed := NoAnswer, kadm.TopicsSet{}
 	for _, p := range parts {
-		if same[p.Topic] {
+		if err == nil && same[p.Topic] {
 			doomed.Add(p.Topic, p.Partition)
 		}
 	}

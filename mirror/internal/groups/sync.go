@@ -82,6 +82,7 @@ type Sync struct {
 
 	rechecked     time.Time // see recheck
 	copiesDue     time.Time // see saveCopies
+	recallDue     time.Time // zero unless a mirrored partition waits for its recall
 	inheritFailed int       // see inheritTries
 
 	// That goroutine changes these under mu, and others read them under mu.
@@ -273,6 +274,9 @@ func (s *Sync) look() (ready, cut bool) {
 		if l.Why == 0 {
 			ready, cut = true, cut || p.cutNow()
 			s.plan.again = s.plan.again || p.began > s.plan.cycle
+			if !p.recalled && s.recallDue.IsZero() {
+				s.recallDue = s.now()
+			}
 		}
 	}
 	if !lost && !cut {
