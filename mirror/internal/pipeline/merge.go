@@ -14,6 +14,23 @@ func (p *Pipeline) merges() bool {
 	return !p.ws.Tuning.KeepBatches && !p.ws.Unclean(p.topic) && !p.shadowing()
 }
 
+// longQueue is the number of batches whose round trips take longer than fetching them again.
+const longQueue = 64
+
+// mergeFor takes in how slow the destination is. Batches are merged as they are fetched, so those of the first answers
+// are not. A long queue of them is fetched again. That happens only once, because the source's traffic may cost money.
+// mu is held.
+func (p *Pipeline) mergeFor(eager chunks.Eagerness) {
+	p.gathered.Eager = eager
+	if eager < chunks.Compressed || p.refetched || len(p.queue) < longQueue || !p.merging || p.unmerged || p.txns.window != nil {
+		return
+	}
+	if it := p.queue[0]; it.ready && it.merged == 0 && p.gathered.Wants(chunks.Chunk{Batch: it.batch}) {
+		p.refetched = true
+		p.dropQueue()
+	}
+}
+
 // gather queues c, or holds it back to merge it with the following chunks. The caller must call flush after the last
 // one. mu is held.
 func (p *Pipeline) gather(c chunks.Chunk, buf *kconn.Buffer) error {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/batchtest"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -277,7 +278,7 @@ func TestEachProduceIsAnsweredOnce(t *testing.T) {
 		rt.Partitions = append(rt.Partitions, kmsg.ProduceResponseTopicPartition{Partition: 0})
 	}
 	resp.Topics = append(resp.Topics, rt)
-	_, left := answers(list, 9, &resp)
+	_, left := answers(list, 9, &resp, chunks.OnlySmall)
 	require.Equal(t, 1, left)
 	require.Nil(t, list[0].p.inflight)
 	require.Equal(t, int64(1), list[0].p.tail.Position)
@@ -333,7 +334,7 @@ func TestFullQueueWakesItsFetcherWhenHalfEmpty(t *testing.T) {
 	for i, want := range [][]int32{nil, {1}, {1}, {1}} {
 		var due wakeUps
 		it, _, _ := p.take(1, roomForOne, time.Now())
-		p.settle(&sent{it: it}, &kmsg.ProduceResponseTopicPartition{BaseOffset: int64(i)}, &due)
+		p.settle(it, &kmsg.ProduceResponseTopicPartition{BaseOffset: int64(i)}, chunks.OnlySmall, &due)
 		require.Equal(t, want, due.fetchers)
 	}
 }

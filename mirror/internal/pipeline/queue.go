@@ -15,14 +15,15 @@ import (
 // queuing holds the batches between the fetch and the write.
 type queuing struct {
 	// queue covers the source offsets from the end of the batch in flight, or else from the tail, up to walk.Position.
-	queue    []*item
-	queued   int           // bytes
-	refillAt int           // if above 0, the queue was full, and writes wake the fetcher only once it is down to this size
-	walk     chunks.Cursor // where the queue ends
-	setOpen  bool          // walk.open.until waits for a first high watermark
-	gathered chunks.Run    // empty except while an answer is taken in
-	merging  bool          // merging is allowed for that answer
-	unmerged bool          // merging has failed here, and stays off
+	queue     []*item
+	queued    int           // bytes
+	refillAt  int           // if above 0, the queue was full, and writes wake the fetcher only once it is down to this size
+	walk      chunks.Cursor // where the queue ends
+	setOpen   bool          // walk.open.until waits for a first high watermark
+	gathered  chunks.Run    // empty except while an answer is taken in
+	merging   bool          // merging is allowed for that answer
+	unmerged  bool          // merging has failed here, and stays off
+	refetched bool          // see mergeFor
 }
 
 // item is an entry of a partition's queue. It is a batch to write or, if batch is nil, a range of source offsets that

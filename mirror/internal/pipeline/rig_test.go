@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/batchtest"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
@@ -130,7 +131,7 @@ func (p rig) lands(it *item, base int64) {
 }
 
 func (p rig) answers(it *item, a kmsg.ProduceResponseTopicPartition) {
-	p.settle(&sent{it: it}, &a, &wakeUps{})
+	p.settle(it, &a, chunks.OnlySmall, &wakeUps{})
 	it.free()
 }
 

@@ -62,7 +62,7 @@ func TestWhatMakesADestinationSlow(t *testing.T) {
 	var r roundTrips
 	after := func(n int, took time.Duration, size int) bool {
 		for range n {
-			r.add(took, size, 1)
+			r.add(took, 0, size, 1)
 		}
 		return r.eagerness() > chunks.OnlySmall
 	}
@@ -77,8 +77,16 @@ func TestSharedRoundTripsCountForLess(t *testing.T) {
 		var r roundTrips
 		size := batches * 128 << 10
 		for range 100 {
-			r.add(time.Duration(size)*perByte+3*slowTrip, size, batches)
+			r.add(time.Duration(size)*perByte+3*slowTrip, 0, size, batches)
 		}
+		require.Equal(t, want, r.eagerness(), "%d batches in a request", batches)
+	}
+}
+
+func TestDistanceCountsFromTheFirstRequest(t *testing.T) {
+	for batches, want := range map[int]chunks.Eagerness{1: chunks.Compressed, 12: chunks.Compressed, 100: chunks.OnlySmall} {
+		var r roundTrips
+		r.add(5*time.Millisecond, 4*time.Millisecond, batches*20<<10, batches)
 		require.Equal(t, want, r.eagerness(), "%d batches in a request", batches)
 	}
 }

@@ -48,11 +48,10 @@ const idleLimit = 4 * time.Minute
 
 // sent is one partition's part of a request.
 type sent struct {
-	p     *Pipeline
-	it    *item
-	at    conns.Leader
-	eager chunks.Eagerness // by the broker's latest round trips
-	done  bool             // its part of the answer has been handled
+	p    *Pipeline
+	it   *item
+	at   conns.Leader
+	done bool // its part of the answer has been handled
 }
 
 func (w *writer) run(ctx context.Context) {
@@ -123,7 +122,7 @@ func (w *writer) collect(list []sent, turn int) []sent {
 		if !ok {
 			continue
 		}
-		list = append(list, sent{p: p, it: it, at: at, eager: w.trips.eagerness()})
+		list = append(list, sent{p: p, it: it, at: at})
 		if room -= it.size; room <= 0 || it.alone {
 			break
 		}
@@ -133,6 +132,12 @@ func (w *writer) collect(list []sent, turn int) []sent {
 
 func (w *writer) dial(ctx context.Context) (*kconn.Conn, error) {
 	c, err := w.ws.Dest.Dial(ctx, w.addr)
+	// A busy broker may have delayed its first answers, and no write is small enough to correct that.
+	for i := 0; err == nil && i < settled && c.RTT() > slowTrip; i++ {
+		if _, err = c.Request(ctx, kmsg.NewPtrApiVersionsRequest()); err != nil {
+			c.Close()
+		}
+	}
 	if err != nil {
 		if ctx.Err() == nil {
 			w.ws.Metrics.Dials.WithLabelValues("destination", kconn.Name(err)).Inc()
@@ -180,7 +185,7 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []sent) err
 	clear(w.appends) // it must not keep batches alive
 	took := time.Since(began)
 	w.took.Observe(took.Seconds())
-	w.trips.add(took, size, len(list))
+	w.trips.add(took, conn.RTT(), size, len(list))
 	if err != nil {
 		return err
 	}
@@ -190,7 +195,7 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []sent) err
 		return err
 	}
 	w.ws.DestQuota.Note(resp.ThrottleMillis)
-	due, left := answers(list, v, resp)
+	due, left := answers(list, v, resp, w.trips.eagerness())
 	due.send(w.ws)
 	if left != 0 {
 		conn.Close()
@@ -213,7 +218,7 @@ func (w *writer) encode(version int16, list []sent) net.Buffers {
 
 // answers hands each sent batch its part of the answer. left counts the batches that got none. A partition that is
 // named twice counts once, or the batch that is missing instead would wait for ever.
-func answers(list []sent, v int16, resp *kmsg.ProduceResponse) (due wakeUps, left int) {
+func answers(list []sent, v int16, resp *kmsg.ProduceResponse, eager chunks.Eagerness) (due wakeUps, left int) {
 	left = len(list)
 	at := 0
 	for i := range resp.Topics {
@@ -227,7 +232,7 @@ func answers(list []sent, v int16, resp *kmsg.ProduceResponse) (due wakeUps, lef
 					continue
 				}
 				s.done = true
-				s.p.settle(s, rp, &due)
+				s.p.settle(s.it, rp, eager, &due)
 				left--
 				break
 			}
@@ -240,6 +245,7 @@ func answers(list []sent, v int16, resp *kmsg.ProduceResponse) (due wakeUps, lef
 type roundTrips struct {
 	mean     time.Duration
 	perBatch time.Duration // compressing again costs as much for each batch of a request
+	far      bool          // the way alone takes longer than compressing the last request's batches
 }
 
 const (
@@ -251,10 +257,14 @@ const (
 	// fewBatches in a request still gain by merging, about a fifth on a busy machine. Each further one makes the round
 	// trip count for less: with 100 partitions, merging takes 1.7 times the CPU and gains nothing.
 	fewBatches = 4
+	// recompress is about how long a batch of 64 KiB takes to be decompressed and compressed again.
+	recompress = 250 * time.Microsecond
 )
 
 // add takes in a request of size bytes. A single pause, such as for a broker's garbage collection, counts for little.
-func (r *roundTrips) add(took time.Duration, size, batches int) {
+// way is the shortest round trip to the broker.
+func (r *roundTrips) add(took, way time.Duration, size, batches int) {
+	r.far = way > max(slowTrip, recompress*time.Duration(batches))
 	trip := max(took-time.Duration(size)*perByte, 0)
 	r.mean += (min(trip/time.Duration(1+max(batches-fewBatches, 0)), 5*slowTrip) - r.mean) / 16
 	r.perBatch += (min(trip/time.Duration(batches), 5*slowTrip) - r.perBatch) / 16
@@ -262,7 +272,7 @@ func (r *roundTrips) add(took time.Duration, size, batches int) {
 
 func (r *roundTrips) eagerness() chunks.Eagerness {
 	switch {
-	case r.perBatch > slowTrip:
+	case r.far, r.perBatch > slowTrip:
 		return chunks.Compressed
 	case r.mean > slowTrip:
 		return chunks.Uncompressed

@@ -11,6 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
@@ -39,11 +40,11 @@ type writing struct {
 }
 
 // settle handles the answer for the batch in flight, and notes in due who has work after it.
-func (p *Pipeline) settle(s *sent, a *kmsg.ProduceResponseTopicPartition, due *wakeUps) {
+func (p *Pipeline) settle(it *item, a *kmsg.ProduceResponseTopicPartition, eager chunks.Eagerness, due *wakeUps) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.gathered.Eager = s.eager
-	due.dest = p.answer(s.it, a) || due.dest
+	due.dest = p.answer(it, a) || due.dest
+	p.mergeFor(eager)
 	if p.refillAt == 0 || p.queued <= p.refillAt {
 		due.fetchers = including(due.fetchers, p.src.Broker)
 	}
