@@ -112,9 +112,10 @@ func (s *source) probeLags(ctx context.Context) {
 		backoff.Sleep(ctx, fault.Pause(failures, probeEvery, fault.PauseMax))
 		var parts []*Partition
 		var recs []*ledger.Record
+		now := time.Now()
 		for _, p := range s.engine.all() {
 			p.mu.Lock()
-			if r := p.rec; r != nil && r.State != epoch.StateStopped && r.State != epoch.StateStopping && !p.fetchesAnswered(p.look()) {
+			if r := p.rec; r != nil && r.State != epoch.StateStopped && r.State != epoch.StateStopping && !p.justFetched(now) && !p.fetchesAnswered(p.look()) {
 				parts, recs = append(parts, p), append(recs, r)
 			}
 			p.mu.Unlock()
@@ -137,4 +138,10 @@ func (s *source) probeLags(ctx context.Context) {
 			s.reached(ends.Err)
 		}
 	}
+}
+
+// justFetched spares most partitions a snapshot, which would be a sixth of an idle mirror's work. mu is held.
+func (p *Partition) justFetched(now time.Time) bool {
+	s, _ := p.live.Status()
+	return s.Error == "" && now.Sub(s.LastFetch) < p.eng.Tuning.FetchWaitMax+probeEvery/4
 }

@@ -30,13 +30,5 @@ func (s *Sync) lasts(r rest) bool {
 
 // resting reports whether a cycle can do without a look at the partitions.
 func (s *Sync) resting() bool {
-	if len(s.gate.rounds) > 0 || len(s.open) > 0 || !s.feed.wanted.Load() || !s.lasts(s.rest) {
-		return false
-	}
-	for p := range s.parts {
-		if !mirrored(p) || p.stopped {
-			return false
-		}
-	}
-	return true
+	return len(s.gate.rounds) == 0 && len(s.open) == 0 && s.feed.wanted.Load() && s.lasts(s.rest)
 }

@@ -198,16 +198,19 @@ func mirrored(p *Part) bool { return p.reason == 0 }
 // the gate lets through.
 func (s *Sync) cycle(ctx context.Context, whole bool) error {
 	s.cycles++
-	defer s.saveCopies(ctx, nil)
 	x := pass{scope: mirrored}
 	if !whole && s.resting() {
 		if err := s.readDue(ctx, x, false); err != nil || len(s.gate.rounds)+len(s.open) == 0 {
 			todo, errHere := s.recheck(ctx)
-			s.apply(ctx, todo, x)
+			if len(todo) > 0 {
+				s.apply(ctx, todo, x)
+				s.saveCopies(ctx, nil)
+			}
 			return errors.Join(err, errHere)
 		}
 		s.cycles++ // a sweep that has just begun doesn't cover the partitions that the look finds
 	}
+	defer s.saveCopies(ctx, nil)
 	s.rest = s.newRest(len(s.gate.standings))
 	ready, cut := s.look()
 	s.feed.wanted.Store(ready)
@@ -270,7 +273,9 @@ func (s *Sync) look() (ready, cut bool) {
 		if p.reason != l.Why {
 			p.since = s.now().Unix()
 		}
-		p.Look(l.Bounds, l.Why, s.cycles)
+		if p.Look(l.Bounds, l.Why, s.cycles); !mirrored(p) || p.stopped {
+			s.rest = rest{}
+		}
 		if l.Why == 0 {
 			ready, cut = true, cut || p.cutNow()
 			s.plan.again = s.plan.again || p.began > s.plan.cycle
