@@ -44,6 +44,7 @@ func Goals() []Goal {
 		{"switch", "", "consumer_p50_s", "", 2},
 		{"switch", "", "consumer_max_s", "", 5},
 		{"switch-1000", "", "fenced_p50_s", "", 2},
+		{"switch-1000", "", "producer_p50_s", "an election, without Lockstep", 1.5},
 	}
 }
 

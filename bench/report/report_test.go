@@ -244,9 +244,6 @@ func TestSummaryNamesRoundsAndCommit(t *testing.T) {
 	add("MirrorMaker 2", 5, 50)
 	text := summary(newest([]*Run{r}), "")
 	require.Contains(t, text, "| 2.00 (2.00–2.00) × kgo copier, tuned | 5 | abc1234 |")
-	require.Contains(t, text, "predate today's code: abc1234.")
-	r.Started = time.Date(2100, time.January, 1, 0, 0, 0, 0, time.UTC)
-	require.NotContains(t, summary(newest([]*Run{r}), ""), "predate")
 }
 
 // svg checks that a file is well-formed and shows a word.

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 )
@@ -63,22 +62,6 @@ func (f figure) cells(s shown) table.Row {
 	return table.Row{what, m.Title, number(SpreadOf(values).Median, m.Digits), ratio, len(values), s.run.commit()}
 }
 
-// outdated returns a paragraph that warns of runs from before the last large change to the measured code, or "".
-func outdated(runs []*Run) string {
-	changed := time.Date(2026, time.December, 26, 12, 0, 0, 0, time.UTC)
-	var old []string
-	for _, r := range runs {
-		if r.Started.Before(changed) {
-			old = append(old, r.commit())
-		}
-	}
-	if len(old) == 0 {
-		return ""
-	}
-	return "**The runs at these commits predate today's code: " + strings.Join(old, ", ") + ".**\n" +
-		"The pipeline, the failover and the switch have changed since, and have not been measured again.\n\n"
-}
-
 // muchStolen is the share of the CPUs, in percent, from which a hypervisor's other guests are mentioned.
 const muchStolen = 5
 
@@ -102,7 +85,7 @@ func summary(list []shown, before string) string {
 	var b strings.Builder
 	b.WriteString(`# Benchmarks
 
-` + outdated(used) + `A ratio is the median of at least five interleaved rounds, with their range, against the peer that did best in that measure.
+A ratio is the median of at least five interleaved rounds, with their range, against the peer that did best in that measure.
 Brokers, clients and Lockstep shared one machine, so the ratios say more than the absolute figures.
 "kgo copier" is a plain consumer and producer in Go. See also
 [all tables and charts](benchmarks/details.md), [where Lockstep loses](benchmarks/details.md#where-lockstep-loses),

@@ -47,10 +47,7 @@ func idlePartitions(l *lab.Lab, o Options) *Scenario {
 			if bare, err = cpuPercent(l.Source.Pid(1), func() error { return lab.Sleep(ctx, o.lasts()) }); err != nil {
 				return err
 			}
-			if ls, err = peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{data.Topic}, Profile: "idle"}); err != nil {
-				return err
-			}
-			if _, err = (&copying{l: l, proc: ls.Process, data: data, dst: data.Topic, began: time.Now(), whole: true}).watch(ctx); err != nil {
+			if ls, err = startMirrored(ctx, l, data, "idle"); err != nil {
 				return err
 			}
 			return lab.Sleep(ctx, idleSettles)

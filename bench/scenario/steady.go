@@ -50,6 +50,19 @@ func until(ctx context.Context, p *peer.Process, what string, holds func() bool)
 	return nil
 }
 
+// startMirrored starts a Lockstep, and returns when it has mirrored all of data.
+func startMirrored(ctx context.Context, l *lab.Lab, data lab.Data, profile string) (*peer.Lockstep, error) {
+	ls, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{data.Topic}, Profile: profile})
+	if err != nil {
+		return nil, err
+	}
+	if _, err = (&copying{l: l, proc: ls.Process, data: data, dst: data.Topic, began: time.Now(), whole: true}).watch(ctx); err != nil {
+		ls.End()
+		return nil, err
+	}
+	return ls, nil
+}
+
 // usageDuring measures a peer and the source's broker while work runs.
 func usageDuring(l *lab.Lab, p *peer.Process, work func() error) (map[string]float64, error) {
 	c := copying{l: l, proc: p}

@@ -32,7 +32,9 @@ const (
 // switches moves running clients between two clusters.
 func switches(l *lab.Lab) []*Scenario {
 	// With three replicas of 1,000 partitions, the brokers alone overload a small machine, and writes take seconds without a switch.
-	return []*Scenario{switching(l, "switch", 15, 3, 100, true), switching(l, "switch-1000", 1000, 1, 3, false)}
+	large := switching(l, "switch-1000", 1000, 1, 1, false)
+	large.Rounds = report.PublishedRounds
+	return []*Scenario{switching(l, "switch", 15, 3, 100, true), large}
 }
 
 func switching(l *lab.Lab, name string, partitions, replicas int, times int64, rival bool) *Scenario {
@@ -69,7 +71,7 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 	add := func(who string, move func(*moving, context.Context) ([]report.Sample, error)) {
 		s.Runs = append(s.Runs, Run{Peer: who, Do: func(ctx context.Context, _ int) ([]report.Sample, error) {
 			turns++
-			m := &moving{l: site, turn: turns, partitions: partitions, times: int(l.Count(times, 2))}
+			m := &moving{l: site, turn: turns, partitions: partitions, times: int(l.Count(times, min(times, 2)))}
 			return m.run(ctx, move)
 		}})
 	}
@@ -85,6 +87,10 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 		s.About += " With MirrorMaker 2, a script stops all clients, waits for the records and the translated offsets (synced every second), " +
 			"and starts the clients on the new cluster."
 		add("MirrorMaker 2, by hand", (*moving).byHand)
+	} else {
+		s.About += " Each round has new clients and one switch. In the election, the clients talk to the brokers directly, and each partition has a second replica that becomes its leader."
+		s.Limits = []string{election}
+		add(election, (*moving).byElection)
 	}
 	return s
 }

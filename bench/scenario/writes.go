@@ -34,10 +34,7 @@ func sparseWrites(l *lab.Lab, o Options) *Scenario {
 			if err != nil {
 				return err
 			}
-			if ls, err = peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{failedOver}, Profile: "writes"}); err != nil {
-				return err
-			}
-			if _, err = (&copying{l: l, proc: ls.Process, data: data, dst: failedOver, began: time.Now(), whole: true}).watch(ctx); err != nil {
+			if ls, err = startMirrored(ctx, l, data, "writes"); err != nil {
 				return err
 			}
 			if _, err = verb(ctx, l, ls, "stop", failedOver); err != nil {
