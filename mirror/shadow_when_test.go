@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"errors"
 	"fmt"
 	"sync"
 	"testing"
@@ -273,4 +274,29 @@ func TestStartOnCompactedTopicWithoutCut(t *testing.T) {
 		require.Nil(t, r.Shadow)
 	}
 	require.Equal(t, int64(3), a.end(), "nothing was written twice")
+}
+
+// A former source that became compacted while it was taken over has no dead records, so its stop copies nothing.
+func TestM17CompactedDuringATakeOver(t *testing.T) {
+	a, b := newSite(t, "A"), newSite(t, "B")
+	a.write(2)
+	b.mirrors(a)
+	b.shows("0(0) 1(0)")
+	b.stopped()
+	b.write(1)
+	a.store.hook(func(r *ledger.Record) error {
+		if len(r.Log.Spans) > 1 {
+			return errors.New("ledger down")
+		}
+		return nil
+	})
+	a.mirrors(b)
+	eventually(t, "taken over", func() bool { return a.rec().Plain && len(a.rec().Log.Spans) == 1 })
+	a.stop()
+	a.store.hook(nil)
+	a.compact = true
+	a.run()
+	a.shows("0(0) 1(0) 2(1)")
+	require.False(t, a.stopped().Lacks)
+	require.EqualValues(t, 3, a.end(), "nothing was written twice")
 }

@@ -322,6 +322,7 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 	err = p.put(ctx, func(r *ledger.Record) {
 		setBook(r, b)
 		r.TopicID = dst.ID
+		r.Plain = r.Plain && step.Shadow // on a compacted topic, the alignment has looked for dead records
 		r.SourceCluster, r.SourceTopicID = al.Cluster, src.ID
 		r.SourceLineage, r.SourcePast = b.Source.Lineage, b.Source.Before
 		r.Path = al.Record.PathOf(al.Cluster)

@@ -164,7 +164,7 @@ func (p *stopping) copyOn(ctx context.Context, c *kconn.Conn, rec *ledger.Record
 		return nil, err
 	}
 	v := b.Work().Open().VStart
-	x.at = ph.End
+	x.start, x.at = ph.Start, ph.End
 	x.st = chunks.Cursor{Position: v, Floor: v, ChainEnd: v, Epoch: -1}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -184,12 +184,12 @@ func ownSpan(b epoch.Book) epoch.Span {
 
 // localCopy appends a copy of a log's live batches to the same partition.
 type localCopy struct {
-	p   *Partition
-	c   *kconn.Conn
-	dst conns.Leader
-	rec *ledger.Record
-	at  int64 // physical end
-	st  chunks.Cursor
+	p         *Partition
+	c         *kconn.Conn
+	dst       conns.Leader
+	rec       *ledger.Record
+	start, at int64 // the physical log's start and end
+	st        chunks.Cursor
 
 	out    epoch.Recovered // of the copy so far
 	spares []spares.Place

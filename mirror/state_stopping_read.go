@@ -35,7 +35,7 @@ func (x *localCopy) spare(raw protocol.Batch) (at spares.Place, ok bool, _ error
 }
 
 func (x *localCopy) findSpares(ctx context.Context) error {
-	return conns.ReadBatches(ctx, x.c, x.dst.Of(x.p.topic, x.p.partition), x.rec.Log.Open().PStart, x.at, func(raw protocol.Batch) error {
+	return conns.ReadBatches(ctx, x.c, x.dst.Of(x.p.topic, x.p.partition), max(x.rec.Log.Open().PStart, x.start), x.at, func(raw protocol.Batch) error {
 		at, ok, err := x.spare(raw)
 		if ok && at.VEnd > x.st.Position {
 			x.spares = append(x.spares, at)
@@ -94,6 +94,7 @@ func (x *localCopy) each(ctx context.Context, v int64, f func(b protocol.Batch, 
 	if first.Kind == epoch.Native {
 		from += max(v-first.VStart, 0)
 	}
+	from = max(from, x.start) // retention or DeleteRecords may have taken the span's first batches
 	weaver, committed := spares.New(x.spares, v, x.readSpares), chunks.Cursor{Position: v, Floor: -1, Epoch: -1}
 	openAt := map[int64]bool{} // by the end of a batch
 	emit := func(b protocol.Batch) error { return f(b, openAt[b.NextOffset()]) }

@@ -60,6 +60,8 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer follow slow: create gamma 1; write gamma 0 9; stop gamma; delete gamma; create gamma 2; write gamma 0 4; switch",
 		// A group that was deleted just after a switch stayed in the partitions that were aligned late.
 		"peer slow: create beta 2; write beta 0 3; commit odd beta 0 9; settle; grow beta; write beta 2 4; switch; delete-group odd; settle",
+		// A stop's copy of a compacted topic began below the log's start, and never ended.
+		"peer: create beta 1; write beta 0 4; write beta 0 3; trim beta 0 4; switch; config beta cleanup.policy=compact; switch",
 		// A switch brought back a topic without a word, because it noticed the deletion only behind the fence.
 		"peer slow: create alpha 1; restart first; settle; write alpha 0 1; delete alpha; switch",
 		// The peer's one look at its source failed, and it mirrored nothing until the next refresh.

@@ -44,7 +44,7 @@ func (d *Reader) GivenUp(ctx context.Context, c conns.Broker, l *epoch.Log, dst 
 func (d *Reader) CopyClean(ctx context.Context, c conns.Broker, b epoch.Book, own epoch.Span, dst conns.Leader, ph Ends) (clean, shared bool, err error) {
 	w := b.Work().Walk(own.VStart, true)
 	clean, shared = true, true
-	err = conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), own.PStart, ph.End, func(raw protocol.Batch) error {
+	err = conns.ReadBatches(ctx, c, dst.Of(d.Topic, d.Partition), max(own.PStart, ph.Start), ph.End, func(raw protocol.Batch) error {
 		x := logread.Header(raw)
 		if err := CountV(raw, &x); err != nil {
 			return err
