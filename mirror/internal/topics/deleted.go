@@ -68,22 +68,33 @@ func (s *Syncer) review(ctx context.Context, r review) (drop []fate.Fate, _ erro
 // endUnborn ends a topic that the source has deleted before its copy began. The empty topic that Lockstep has created
 // for it goes too, or it would pass for an ordinary one. Only such a topic is shown under the source's id.
 func (s *Syncer) endUnborn(ctx context.Context, l life) error {
-	if shown := s.local.View.TopicIDs(l.Topic).Shown; !shown.IsZero() && shown == l.Source {
-		have, err := s.destination(ctx, l.Topic)
-		var full map[int32]bool
-		if err == nil && have != nil {
-			full, _, err = s.holding(ctx, l.Topic)
-		}
-		if err != nil || s.begun(l.Topic) {
-			return err
-		}
-		if have != nil && len(full) == 0 {
-			if err := s.local.deleteByID(ctx, l.Topic, ledger.ID(have.ID)); err != nil {
-				s.log.Warn("an empty topic stays, although the source has deleted it", "topic", l.Topic, "err", err)
-			}
-		}
+	if shown := s.local.View.TopicIDs(l.Topic).Shown; shown.IsZero() || shown != l.Source {
+		return s.local.noteEnd(ctx, l)
 	}
-	return s.local.noteEnd(ctx, l)
+	if err := s.dropUnborn(ctx, l.Topic, l.Source); err != nil || s.begun(l.Topic) {
+		return err
+	}
+	if err := s.local.noteEnd(ctx, l); err != nil {
+		return err
+	}
+	// A sync may have created the topic meanwhile. If it does so later, it finds the note.
+	return s.dropUnborn(ctx, l.Topic, l.Source)
+}
+
+// dropUnborn deletes the empty topic that was created for the source's topic with the given id.
+func (s *Syncer) dropUnborn(ctx context.Context, topic string, source ledger.ID) error {
+	have, err := s.destination(ctx, topic)
+	if err != nil || have == nil {
+		return err
+	}
+	full, _, err := s.holding(ctx, topic)
+	if c := fate.CopyOf(s.local.View, topic); err != nil || len(full) > 0 || c.Begun || c.Records > 0 && c.Source != source {
+		return err
+	}
+	if err := s.local.deleteByID(ctx, topic, ledger.ID(have.ID)); err != nil {
+		s.log.Warn("an empty topic stays, although the source has deleted it", "topic", topic, "err", err)
+	}
+	return nil
 }
 
 // deletions returns the topics for which the ledger must change if the source's list is true.
@@ -209,7 +220,8 @@ func (s *Syncer) followDeletions(ctx context.Context, l *Look) {
 
 const stillHere = "the source has deleted it, but it is still here: "
 
-// Notice asks for a sync if the source's metadata shows a deletion that the last sync has not seen.
+// Notice asks for a sync if the source's metadata shows a deletion or new partitions that the last sync has not seen.
+// Another instance may have seen those partitions, and wait for this one's records.
 func (s *Syncer) Notice(source Listing) {
 	st := s.State()
 	if time.Since(st.At) < time.Second {
@@ -217,7 +229,8 @@ func (s *Syncer) Notice(source Listing) {
 	}
 	for name, t := range st.Topics {
 		shape, sure := source(name)
-		if side := compare(shape, ledger.ID(t.Source.ID), 0); sure && (side == Absent || side == Other) {
+		side := compare(shape, ledger.ID(t.Source.ID), int32(len(t.Source.Partitions)))
+		if sure && (side == Absent || side == Other || side == Grown && t.Err == nil) {
 			s.Soon()
 			return
 		}

@@ -40,7 +40,7 @@ func (s *Syncer) Failed() (rows []Status) {
 			continue
 		}
 		row := Status{Mirror: s.o.Name, Topic: name, State: StateFailed, Reason: Reason(t.Err), Text: t.Err.Error()}
-		if row.Reason == fault.Recreated && fate.Of(s.local.View, name).Over() {
+		if row.Reason == fault.Recreated && (fate.Of(s.local.View, name).Over() || !s.local.View.Topic(name)) {
 			continue // the old copy has gone since that sync, so the advice no longer applies
 		}
 		if Elsewhere(t.Err) {

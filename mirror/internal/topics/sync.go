@@ -1,6 +1,7 @@
 package topics
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -197,7 +198,12 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 	if err := s.records(ctx, t); err != nil {
 		return err
 	}
-	return s.fitTopic(ctx, t, have, known, began)
+	err = s.fitTopic(ctx, t, have, known, began)
+	if have == nil && (s.local.Leaving(name) || !s.local.View.Topic(name)) { // it has ended while it was being created
+		t.Dest = nil
+		return cmp.Or(s.dropUnborn(ctx, name, ledger.ID(t.Source.ID)), ErrPending)
+	}
+	return err
 }
 
 // factsOf gathers the facts about a topic that the source lists. have is nil if the destination lacks it.

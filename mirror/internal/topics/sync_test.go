@@ -45,6 +45,22 @@ func TestRecordsComeBeforeTheTopic(t *testing.T) {
 	require.Nil(t, r.First())
 }
 
+// An empty topic that stayed would pass for an ordinary one, and a Lockstep in front of the source would mirror it back.
+func TestATopicThatEndsWhileItIsCreatedGoesAgain(t *testing.T) {
+	r := newRig(t, kfake.SeedTopics(2, "t"))
+	r.here.ControlKey(int16(kmsg.CreateTopics), func(kmsg.Request) (kmsg.Response, error, bool) {
+		r.here.DropControl()
+		r.here.SleepControl(func() {
+			if err := r.endUnborn(t.Context(), r.local.lifeOf("t")); err != nil {
+				t.Error(err)
+			}
+		})
+		return nil, nil, false
+	})
+	require.ErrorIs(t, r.synced().Err, ErrPending)
+	require.Nil(t, r.here.TopicInfo("t"))
+}
+
 func TestATopicWaitsForAnotherInstancesRecords(t *testing.T) {
 	r := newRig(t, kfake.SeedTopics(2, "t"))
 	r.local.Owned.Fence(ledger.PartitionOf("t", 1))
@@ -53,6 +69,17 @@ func TestATopicWaitsForAnotherInstancesRecords(t *testing.T) {
 	require.NotNil(t, r.view.Partition("t", 0))
 	require.Nil(t, r.here.TopicInfo("t"))
 	require.Empty(t, r.Unmirrored(), "waiting is no failure")
+}
+
+// The instance that has seen new partitions first may be waiting for this one's records.
+func TestNewPartitionsAskForASync(t *testing.T) {
+	r := newRig(t, kfake.SeedTopics(2, "t"))
+	id := ledger.ID(r.begun().Source.ID)
+	r.publish(func(st *State) { st.At = st.At.Add(-time.Minute) })
+	for syncs, partitions := range []int32{2, 3} {
+		r.Notice(func(string) (*Shape, bool) { return &Shape{ID: id, Partitions: partitions}, true })
+		require.Len(t, r.resync, syncs)
+	}
 }
 
 // Only two looks in a row without a topic mean that it is gone, not two syncs that go by the same look.
