@@ -87,6 +87,9 @@ func (a *arrived) unlessForced(force bool, problem string) error {
 
 func (a *arrival) sourceEnds(ctx context.Context) (ends, error) {
 	e, err := a.without.readEnds(ctx, a.m.Source, a.s.concerns(a.m))
+	if err == nil {
+		err = a.s.withoutEchoes(ctx, a.m, e)
+	}
 	if err != nil {
 		return e, fmt.Errorf("the ends of the cluster that clients leave can't be read: %w", err)
 	}

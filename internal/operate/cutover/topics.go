@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 )
@@ -61,6 +62,30 @@ func (a *arrival) carryTopics(ctx context.Context) error {
 		}
 	}
 	return ctx.Err()
+}
+
+// withoutEchoes removes the source's copies of this cluster's own topics from a reading of its ends, because clients will
+// find the originals here. A Lockstep in front of the source shows such a copy under the original's id.
+func (s *Service) withoutEchoes(ctx context.Context, m *Mirror, e ends) error {
+	others := map[string]bool{}
+	for k := range e.of {
+		if !s.o.View.Topic(k.Topic) {
+			others[k.Topic] = true
+		}
+	}
+	if len(others) == 0 {
+		return nil
+	}
+	there, err := listTopics(ctx, m.Source, m)
+	if err != nil {
+		return err
+	}
+	here, err := listTopics(ctx, m.Destination, m)
+	maps.DeleteFunc(e.of, func(k partkey.Key, _ *end) bool {
+		id := here[k.Topic].id
+		return others[k.Topic] && !id.IsZero() && id == there[k.Topic].id
+	})
+	return err
 }
 
 // withoutOrphans removes the topics that the source has deleted and created again from a reading of its ends. Their

@@ -62,6 +62,10 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer slow: create beta 2; write beta 0 3; commit odd beta 0 9; settle; grow beta; write beta 2 4; switch; delete-group odd; settle",
 		// A stop's copy of a compacted topic began below the log's start, and never ended.
 		"peer: create beta 1; write beta 0 4; write beta 0 3; trim beta 0 4; switch; config beta cleanup.policy=compact; switch",
+		// Every switch was given up over a topic that the peer mirrored from the new cluster.
+		"peer: create alpha 1; stray-create; write own 0 2; switch; switch",
+		// One instance had seen a new partition, and waited until the other's next regular sync.
+		"peer slow: create beta 2; settle; second; write beta 0 9; grow beta; write beta 2 1; settle",
 		// A switch brought back a topic without a word, because it noticed the deletion only behind the fence.
 		"peer slow: create alpha 1; restart first; settle; write alpha 0 1; delete alpha; switch",
 		// The peer's one look at its source failed, and it mirrored nothing until the next refresh.

@@ -169,6 +169,6 @@ func (a *author) event() {
 		{2 * stray, func() { a.add(a.oneOf("stray-delete", "stray-delete", "stray-grow"), topic) }},
 		{2 * stray, func() { group, topic, p := a.offset(); a.add("stray-commit", group, topic, p, a.rnd.IntN(12)) }},
 		{1 * stray, func() { group, _, _ := a.offset(); a.add("stray-delete-group", group) }},
-		{1 * stray, func() { a.add(a.oneOf("break-file", "misspell", "spoil-ledger")) }},
+		{1 * stray, func() { a.add(a.oneOf("break-file", "misspell", "spoil-ledger", "stray-create")) }},
 	})
 }

@@ -198,6 +198,7 @@ func verbs() map[string]verb {
 		// Somebody does these at the brokers of the cluster that the clients don't use.
 		"stray-write":        {place, (*run).strayWrite},
 		"stray-delete":       {"TOPIC", (*run).strayChange},
+		"stray-create":       {"", (*run).strayCreate},
 		"stray-grow":         {"TOPIC", (*run).strayChange},
 		"stray-commit":       {"GROUP " + place + " N", (*run).strayCommit},
 		"stray-delete-group": {"GROUP", (*run).strayDeleteGroup},

@@ -3,6 +3,7 @@ package twin
 import (
 	"context"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -65,6 +66,30 @@ func (r *run) findsLate(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// strayCreate makes a topic on the new cluster, which the peer mirrors to the old one. That must not keep clients there.
+func (r *run) strayCreate(ctx context.Context, s Step) error {
+	const topic = "own"
+	if !r.Peer || r.onNew || r.now().has(topic, 0) {
+		return nil
+	}
+	if err := r.settle(ctx, s); err != nil || !r.stray(ctx, createTopic(topic, 1)) {
+		return err
+	}
+	if err := errors.Join(createTopic(topic, 1)(ctx, r.plain), r.remember(ctx)); err != nil {
+		return err
+	}
+	if err := poll(ctx, func() error {
+		got, err := r.lookAtFront(ctx, "after "+s.Verb)
+		if err == nil && !got.has(topic, 0) {
+			return faultf("the peer does not mirror a topic", "the front lacks %s", topic)
+		}
+		return err
+	}); err != nil {
+		return err
+	}
+	return r.switchOver(ctx, s)
 }
 
 func (r *run) strayChange(ctx context.Context, s Step) error {
