@@ -66,6 +66,8 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer: create alpha 1; stray-create; write own 0 2; switch; switch",
 		// One instance had seen a new partition, and waited until the other's next regular sync.
 		"peer slow: create beta 2; settle; second; write beta 0 9; grow beta; write beta 2 1; settle",
+		// A deleted group came back if its copy had been raised to the log start.
+		"slow: create beta 1; write beta 0 9; commit billing beta 0 0; settle; trim beta 0 5; settle; switch; delete-group billing; switch",
 		// A switch brought back a topic without a word, because it noticed the deletion only behind the fence.
 		"peer slow: create alpha 1; restart first; settle; write alpha 0 1; delete alpha; switch",
 		// The peer's one look at its source failed, and it mirrored nothing until the next refresh.

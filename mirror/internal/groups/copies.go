@@ -128,7 +128,7 @@ func (s *Sync) announce(ctx context.Context, jobs []job) {
 }
 
 // saveCopies writes the notes that have changed. Those of the stopping partitions can't wait, because a failback may
-// read them right after the stop. The stop's offsets are added later, because clients wait for it.
+// read them right after the stop.
 func (s *Sync) saveCopies(ctx context.Context, stopping partSet) {
 	groups := map[*Part]map[groupreport.Hash]int64{}
 	for p := range s.parts {
@@ -144,7 +144,8 @@ func (s *Sync) saveCopies(ctx context.Context, stopping partSet) {
 		h := groupreport.HashOf(name)
 		for i := range g.entries {
 			if e := &g.entries[i]; e.follows && groups[e.part] != nil {
-				if groups[e.part][h] = -1; e.dst.At == e.read.At {
+				raised := e.read.At < e.dst.At && e.dst.At <= e.part.bounds.Start // both read from the log start
+				if groups[e.part][h] = -1; e.dst.At == e.read.At || raised {
 					groups[e.part][h] = e.read.At
 				}
 			}
@@ -154,7 +155,7 @@ func (s *Sync) saveCopies(ctx context.Context, stopping partSet) {
 	saved, size := map[*Part]*groupreport.Copies{}, 0
 	for p, of := range groups {
 		var stop *groupreport.Stop
-		if p.local() {
+		if p.local() || stopping[p] {
 			stop = groupreport.StopOf(p.bounds.Log)
 		}
 		c := groupreport.NewCopies(of, stop)

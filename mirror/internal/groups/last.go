@@ -84,10 +84,10 @@ func (s *Sync) finish(ctx context.Context) {
 		backoff.Sleep(ctx, time.Duration(try)*fencedPace)
 		s.syncNow(ctx, parts, last, true)
 	}
-	s.saveCopies(ctx, parts)
 	for p := range parts {
 		p.unsaved = true
 	}
+	s.saveCopies(ctx, parts)
 	err := s.save(ctx)
 	for _, x := range all {
 		x.done <- err
