@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"sync"
 	"time"
 
@@ -240,8 +241,14 @@ func (a *attempt) prepare(ctx context.Context) (got arrived, err error) {
 	a.note(func(r *Report) { r.Doing = "catch up" })
 	answer, err := a.tell(ctx, order{Arrive: true, Force: a.req.Force, Without: a.without()})
 	a.note(func(r *Report) { r.Steps = append(r.Steps, answer.Steps...) })
+	for i, w := range answer.Arrived.Warnings { // the operator talks to this Lockstep
+		answer.Arrived.Warnings[i] = suggested.ReplaceAllString(w, "$1 --admin "+control.Quote(a.peer.Address)+"`")
+	}
 	return answer.Arrived, err
 }
+
+// suggested matches a command in a message.
+var suggested = regexp.MustCompile("(`lockstep [^`]+)`")
 
 // advance stores the next state.
 func (a *attempt) advance(ctx context.Context) error {

@@ -68,6 +68,8 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer slow: create beta 2; settle; second; write beta 0 9; grow beta; write beta 2 1; settle",
 		// A deleted group came back if its copy had been raised to the log start.
 		"slow: create beta 1; write beta 0 9; commit billing beta 0 0; settle; trim beta 0 5; settle; switch; delete-group billing; switch",
+		// The way back suggested a command for the peer without its address, and that command then waited for ever.
+		"peer follow: create gamma 2; write gamma 0 6; settle; switch; write gamma 0 6; settle; commit readers gamma 0 7; settle; lose; reset readers gamma 1 1; write gamma 0 7; stray-commit readers gamma 0 8; switch",
 		// A switch brought back a topic without a word, because it noticed the deletion only behind the fence.
 		"peer slow: create alpha 1; restart first; settle; write alpha 0 1; delete alpha; switch",
 		// The peer's one look at its source failed, and it mirrored nothing until the next refresh.

@@ -70,7 +70,8 @@ func (p *Part) Look(b Bounds, why Reason, cycle int32) {
 		at, upTo = nativeCutOf(b.Log)
 	}
 	if p.stopped && !b.Exact {
-		p.stopped, p.began, p.report, p.recalled = false, cycle, nil, false
+		p.stopped, p.began, p.recalled = false, cycle, false
+		p.report, p.answered = nil, 0 // the report may have been an answer that was not stored
 	}
 	if r := b.Refill; at >= 0 && r != p.refill && r.From <= at && at < r.To {
 		at = r.To
