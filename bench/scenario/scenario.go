@@ -19,7 +19,7 @@ type Mode string
 // Modes.
 const (
 	Quick Mode = "quick" // at most 4 minutes
-	Core  Mode = "core"  // at most 20
+	Core  Mode = "core"  // at most 25
 	Full  Mode = "full"  // hours
 	Proxy Mode = "proxy" // the proxy alone, beside other proxies
 	// Growth is how time and memory go with size: 5 minutes on 2 cores.
