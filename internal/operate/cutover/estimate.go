@@ -28,7 +28,8 @@ type Waits struct {
 	TransactionalMillis int64 `json:"transactional_ms,omitempty"` // absent if no transactional id is known
 }
 
-// These parts of a pause are rounded from the switches in docs/internals/benchmarks.md and docs/reference/clients.md.
+// These parts of a pause are rounded up from the switches in docs/internals/benchmarks.md and docs/reference/clients.md.
+// A partition takes about 1 ms there, and several on a busier machine.
 const (
 	basePause      = 800 * time.Millisecond
 	partitionPause = 4 * time.Millisecond
