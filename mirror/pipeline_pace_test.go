@@ -44,8 +44,12 @@ func TestFirstBacklogIsMergedForASlowDestination(t *testing.T) {
 	}
 	r.start()
 	r.reached(0, batches*records)
-	require.Less(t, len(r.produced(0)), batches/2)
-	r.same(0)
+	sizes, sum := r.produced(0), int32(0)
+	for _, n := range sizes {
+		sum += n
+	}
+	require.Less(t, len(sizes), batches/2)
+	require.EqualValues(t, batches*records, sum)
 }
 
 // The first Fetch of a new partition asks for its share of one answer.
