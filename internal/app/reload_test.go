@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 // logBuffer takes the log of a process.
@@ -192,10 +193,10 @@ func TestReload(t *testing.T) {
 }
 
 // MM-03: reloads leave no goroutine, file or connection behind.
-func TestReloadsLeakNothing(t *testing.T) { reloads(t, 25) }
+func TestReloadsLeakNothing(t *testing.T) { reloads(t, 205) }
 
 func reloads(t *testing.T, n int) {
-	src, dst := cluster(t, "S"), cluster(t, "D")
+	src, dst := cluster(t, "S"), fakekafka.Start(t, kfake.ClusterID("D"), kfake.NumBrokers(1))
 	produce(t, src, "a-1", 1)
 	line := func(i int) string {
 		return "mirrors:\n" + mirrorLine("a", src.ListenAddrs()[0], fmt.Sprintf(", fetch_wait_max: %dms", 100+i))
@@ -228,9 +229,12 @@ func reloads(t *testing.T, n int) {
 	}
 	produce(t, src, "a-1", 1)
 	r.mirrored("a-1", 3)
+	// The ledger's writer may still open its lanes to the broker. Each has two goroutines and up to three connections,
+	// and each of those has two sockets and three goroutines of the fake broker.
+	const lanes = 16
 	require.Eventually(t, func() bool {
 		g, f := count()
-		return g <= g0+20 && f <= f0+10
+		return g <= g0+20+11*lanes && f <= f0+10+6*lanes
 	}, 2*time.Minute, 50*time.Millisecond, "%d goroutines and %d files were there after %d reloads", g0, f0, settle)
 	require.NoError(t, r.stop())
 }

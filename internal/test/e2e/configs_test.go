@@ -2,6 +2,7 @@ package e2e_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -156,7 +158,10 @@ func (c *ruleCase) heldByLag(ctx context.Context) {
 		}, x.topic)
 		require.NoError(c.t, err)
 		for age := range 4 {
-			_, err := content.Produce(ctx, at, x.topic, 0, content.Batch(time.Now().Add(time.Duration(age)*time.Hour-lastMonth).UnixMilli(), "k", "v"))
+			until(ctx, c.t, "the brokers know the topic", func() bool {
+				_, err = content.Produce(ctx, at, x.topic, 0, content.Batch(time.Now().Add(time.Duration(age)*time.Hour-lastMonth).UnixMilli(), "k", "v"))
+				return !errors.Is(err, kerr.UnknownTopicOrPartition) && !errors.Is(err, kerr.NotLeaderForPartition)
+			})
 			require.NoError(c.t, err)
 		}
 	}
