@@ -89,9 +89,6 @@ func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
 	p.again = s.feed.gap.Swap(false) || p.again
 	begin := whole || len(p.sweep) == 0 && (p.again || now.Sub(p.began) >= s.o.Interval)
 	picked := map[string]bool{} // true for the sweep's groups
-	if !s.recallDue.IsZero() && !now.Before(s.recallDue) {
-		s.recall(ctx, x, askLimit)
-	}
 	if begin || !fed && p.stale(now) {
 		added, err := s.listSource(ctx, askLimit)
 		if err != nil {
@@ -104,6 +101,9 @@ func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
 		} else {
 			p.sweep = append(added, p.sweep...)
 		}
+	}
+	if !s.recallDue.IsZero() && !now.Before(s.recallDue) { // after the listing, which says what kind each group is
+		s.recall(ctx, x, askLimit)
 	}
 	s.checkRights(ctx)
 	for _, name := range p.poll(now, fed) {
