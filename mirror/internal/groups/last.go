@@ -72,6 +72,9 @@ func (s *Sync) finish(ctx context.Context) {
 	s.waiting = nil
 	for _, x := range all {
 		p := s.part(x.k)
+		if p.stopped { // no cycle has seen it mirrored since its previous stop, and the way back may have noted copies
+			p.recalled = false
+		}
 		p.Look(x.b, 0, s.cycles)
 		p.heldStart = 0 // an earlier round may not pass in time
 		p.reason, p.stopped, p.since = Stopped, true, s.now().Unix()

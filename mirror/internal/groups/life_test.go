@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
 )
 
@@ -266,6 +267,16 @@ func TestFailbackCarriesADeletion(t *testing.T) {
 	r.commit(r.b, "g", "in", 0, 30, 0) // now a group of this cluster's own
 	start()
 	r.after(time.Second, 30)
+}
+
+// A switch, the way back and another switch may all fall between two cycles.
+func TestSecondStopCarriesADeletionOfWhatWasCarriedBack(t *testing.T) {
+	r := newGroupRig(t, 1, "in")
+	r.reach = map[partkey.Key]Reach{}
+	r.switchOver(-1)
+	r.commit(r.b, "g", "in", 0, 5, 0)
+	r.put(groupreport.CopiesSubject, ledger.RecordKey("in", 0), groupreport.ReadCopies(r, "in", 0).With([]string{"g"}))
+	r.switchOver(-1)
 }
 
 // A failback aligns its partitions one after the other, and the source's ledger may not answer at first.
