@@ -31,27 +31,6 @@ func TestSlowDestinationGetsLargerBatches(t *testing.T) {
 	r.same(0)
 }
 
-// The first answers are queued before any write has shown that the destination is slow.
-func TestFirstBacklogIsMergedForASlowDestination(t *testing.T) {
-	const batches, records = 100, 4000 // about 80 KB each
-	r := mergingRig(t, 0)
-	r.dst.onProduce = func(partkey.Key, *fakeLog, protocol.Batch) (int16, bool) {
-		time.Sleep(12 * time.Millisecond)
-		return 0, false
-	}
-	for i := range int64(batches) {
-		r.write(0, rawBatch{base: i * records, n: records})
-	}
-	r.start()
-	r.reached(0, batches*records)
-	sizes, sum := r.produced(0), int32(0)
-	for _, n := range sizes {
-		sum += n
-	}
-	require.Less(t, len(sizes), batches/2)
-	require.EqualValues(t, batches*records, sum)
-}
-
 // The first Fetch of a new partition asks for its share of one answer.
 func TestFirstFetchAsksForLittle(t *testing.T) {
 	r := newRig(t, 4)

@@ -338,3 +338,43 @@ func TestFullQueueWakesItsFetcherWhenHalfEmpty(t *testing.T) {
 		require.Equal(t, want, due.fetchers)
 	}
 }
+
+// The first answers are queued before any write has shown that the destination is slow.
+func TestFirstBacklogIsMergedForASlowDestination(t *testing.T) {
+	const records = 4000 // about 80 KB
+	// backlog fetches batches from the fetch offset on, and then hears that the first write was slow.
+	backlog := func(p rig, batches int) {
+		from, list := p.asks(t).spec.offset, make([]batchtest.Batch, batches)
+		for i := range list {
+			list[i] = batchtest.Batch{Base: from + int64(i)*records, N: records}
+		}
+		end := from + int64(batches)*records
+		p.gathered.Eager = chunks.OnlySmall
+		p.hears(t, end, end, list...)
+		require.Len(t, p.queue, batches)
+		it := p.sends()
+		p.settle(it, &kmsg.ProduceResponseTopicPartition{BaseOffset: from}, chunks.Compressed, &wakeUps{})
+		it.free()
+	}
+	merging := func() rig {
+		p := flowing(t)
+		p.ws.Tuning.KeepBatches, p.ws.Memory.Limit = false, 1<<30
+		return p
+	}
+
+	short := merging()
+	backlog(short, longQueue)
+	require.Len(t, short.queue, longQueue-1, "a short queue is written as it is")
+
+	long := merging()
+	backlog(long, longQueue+1)
+	require.Empty(t, long.queue)
+	require.EqualValues(t, records, long.asks(t).spec.offset, "all behind the first write is fetched again")
+	long.hears(t, 3*records, 3*records, batchtest.Batch{Base: records, N: records}, batchtest.Batch{Base: 2 * records, N: records})
+	require.Len(t, long.queue, 1, "and is merged")
+
+	twice := merging()
+	backlog(twice, longQueue+1)
+	backlog(twice, longQueue+1)
+	require.Len(t, twice.queue, longQueue, "nothing is fetched a third time")
+}
