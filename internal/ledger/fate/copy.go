@@ -19,7 +19,7 @@ type Copy struct {
 	Begun      bool // a record refers to a topic that the destination has had
 	Unreadable bool // a record can't be read, so it may say anything
 	Stopped    bool // every partition is STOPPED
-	Follows    bool // a partition is not STOPPED, or only until a switch starts it again
+	Follows    bool // a partition is not STOPPED, or a switch holds it and it is to start again
 	// Stop is when an operator asked for the stop of a partition, if that is its newest command.
 	Stop  time.Time
 	Epoch int32 // the highest leader epoch that clients are known to have seen
@@ -40,7 +40,9 @@ func CopyOf(v *ledger.View, topic string) Copy {
 		c.Begun = c.Begun || !r.TopicID.IsZero() || len(r.Log.Spans) > 0
 		running = running || r.State != epoch.StateStopped
 		st := v.Switch(r.Mirror)
-		c.Follows = c.Follows || running || st.Side == epoch.SideSource && p.Mark() > st.Keep
+		// A partition that the clients left without a fence may have late records, so it follows only once an operator asks.
+		asked := p.Mark() > 0 && p.Command.Desired == epoch.StateMirroring
+		c.Follows = c.Follows || running || st.Side == epoch.SideSource && (p.Mark() > st.Keep || asked)
 		if cmd := p.Command; cmd != nil && cmd.Desired == epoch.StateStopped && cmd.Mark() == 0 {
 			c.Stop = cmd.At
 		}

@@ -94,6 +94,9 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"slow: create alpha 2; write alpha 0 9; commit billing alpha 0 7; check",
 		// A trouble outlived its topic.
 		"peer slow: create gamma 2; write gamma 0 9; switch; delete gamma; create gamma 2; write gamma 1 2; switch; settle",
+		// No command ended the trouble with a lost cluster's topic that the clients had deleted meanwhile.
+		"peer follow slow: create alpha 1; write alpha 0 6; switch; switch; settle; lose; delete alpha; settle; switch",
+		"peer: create alpha 2; write alpha 0 6; switch; switch; settle; lose; delete alpha; settle; switch",
 		// The advice for a group that is ahead must work in both directions.
 		"peer: create alpha 1; write alpha 0 9; commit readers alpha 0 2; settle; stray-commit readers alpha 0 5; switch",
 		"peer: create alpha 1; write alpha 0 9; switch; commit readers alpha 0 2; settle; stray-commit readers alpha 0 5; switch",
