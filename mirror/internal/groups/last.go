@@ -66,7 +66,7 @@ func (s *Sync) finish(ctx context.Context) {
 	last := pass{fenced: s.fenced()}
 	s.gather(ctx, last)
 	s.cycles, s.rest = s.cycles+1, rest{}
-	parts := partSet{}
+	parts, resumed := partSet{}, partSet{}
 	s.mu.Lock()
 	all := s.waiting
 	s.waiting = nil
@@ -75,12 +75,16 @@ func (s *Sync) finish(ctx context.Context) {
 		if p.stopped { // no cycle has seen it mirrored since its previous stop, and the way back may have noted copies
 			p.recalled = false
 		}
+		if p.bounds.Local {
+			resumed[p] = true
+		}
 		p.Look(x.b, 0, s.cycles)
 		p.heldStart = 0 // an earlier round may not pass in time
 		p.reason, p.stopped, p.since = Stopped, true, s.now().Unix()
 		p.report = &report{Report: groupreport.Report{Stop: groupreport.StopOf(x.b.Log)}, complete: true}
 		parts[p] = true
 	}
+	s.outdate(resumed)
 	s.mu.Unlock()
 	s.syncNow(ctx, parts, last, true)
 	for try := 1; last.fenced && try < fencedTries && parts.unfinished() && s.fenced(); try++ {

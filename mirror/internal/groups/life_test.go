@@ -279,6 +279,26 @@ func TestSecondStopCarriesADeletionOfWhatWasCarriedBack(t *testing.T) {
 	r.switchOver(-1)
 }
 
+// The source is lost right after a failback, before its groups were read again.
+func TestOffsetsFromBeforeAStopDoNotComeBack(t *testing.T) {
+	for name, seen := range map[string]bool{"a cycle has seen the failback": true, "none has": false} {
+		t.Run(name, func(t *testing.T) {
+			r := newPipeline(t)
+			mirrored := r.looks[input]
+			r.stop()
+			r.after(time.Second, 10)
+			r.deleteGroup(r.b)
+			r.src.Close()
+			if r.looks[input] = mirrored; seen {
+				r.s.look()
+			}
+			require.False(t, r.stop().Asked)
+			at, _ := r.here("g", "in", 0)
+			require.EqualValues(t, -1, at)
+		})
+	}
+}
+
 // A failback aligns its partitions one after the other, and the source's ledger may not answer at first.
 func TestLatePartitionCarriesADeletion(t *testing.T) {
 	r, other := newGroupRig(t, 2, "in"), newGroupRig(t, 1, "in")

@@ -38,6 +38,7 @@ type entry struct {
 	skips int64 // by how much dst is ahead of src
 
 	told     bool // the source has answered for it
+	outdated bool // that was before the partition's last stop
 	absent   bool // its newest answer left the partition out
 	news     bool // the source's offset has moved, and no comparison has taken that in
 	follows  bool // dst is the source's to change: see [Sources]
@@ -125,7 +126,7 @@ func (e *entry) see(dst Offset, members bool) {
 }
 
 // untold reports whether nothing is known of the source's offset that may be acted on.
-func (e *entry) untold() bool { return !e.told || e.held && e.src.At == -1 }
+func (e *entry) untold() bool { return !e.told || e.outdated || e.held && e.src.At == -1 }
 
 // known is what the rule needs to know of an offset.
 func (e *entry) known(members bool, order Order) *Known {
@@ -197,7 +198,8 @@ func (e *entry) take(a *kmsg.OffsetFetchResponseGroupTopicPartition, swept bool)
 	if c.At != e.read.At {
 		e.news = c.At >= 0 && (e.told || swept)
 	}
-	if e.told, e.absent = true, false; c.same(e.read) {
+	known := c.same(e.read) && !e.outdated
+	if e.told, e.outdated, e.absent = true, false, false; known {
 		return false
 	}
 	if c.meta != 0 {

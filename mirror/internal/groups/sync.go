@@ -268,13 +268,18 @@ func (s *Sync) look() (ready, cut bool) {
 			delete(s.topics, t)
 		}
 	}
+	resumed := partSet{}
 	for k, l := range looks {
 		p := s.part(k)
+		stopped := p.stopped
 		if p.reason != l.Why {
 			p.since = s.now().Unix()
 		}
 		if p.Look(l.Bounds, l.Why, s.cycles); !mirrored(p) || p.stopped {
 			s.rest = rest{}
+		}
+		if stopped && !p.stopped {
+			resumed[p] = true
 		}
 		if l.Why == 0 {
 			ready, cut = true, cut || p.cutNow()
@@ -284,6 +289,7 @@ func (s *Sync) look() (ready, cut bool) {
 			}
 		}
 	}
+	s.outdate(resumed)
 	if !lost && !cut {
 		return ready, cut
 	}
@@ -296,6 +302,22 @@ func (s *Sync) look() (ready, cut bool) {
 		}
 	}
 	return ready, cut
+}
+
+// outdate lets nothing count that the source said about partitions before their stop. Clients may have moved or deleted
+// their groups since, and a source that is lost before it is read again must not bring the old offsets back. mu is held.
+func (s *Sync) outdate(parts partSet) {
+	if len(parts) == 0 {
+		return
+	}
+	for _, g := range s.groups {
+		g.each(parts.has, func(e *entry) { e.src, e.held, e.owed, e.outdated = noOffset, false, false, true })
+	}
+	for _, r := range s.gate.rounds {
+		for g, held := range r.offsets {
+			r.offsets[g] = slices.DeleteFunc(held, func(h heldOffset) bool { return parts[h.part] })
+		}
+	}
 }
 
 // part returns a partition, which it adds if it is new. mu is held.
