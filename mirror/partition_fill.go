@@ -13,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/fill"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/trimnote"
 )
 
 // With same_offsets, a log is advanced by package fill before it gets its first span, and again if it begins anew because
@@ -212,19 +213,28 @@ func (p *recovering) refilled(ctx context.Context, rec *ledger.Record, start int
 	return done, err
 }
 
-// prime writes and deletes one filler record if the source has deleted all its records before any was copied. From Kafka 4.5
-// on, a log that never had a record takes only the sequence number 0 from a producer that it doesn't know (KAFKA-15591, W20), and librdkafka dies
-// of the refusal. A stop tries once, and goes on in any case. prime reports whether the log must be read again.
-func (p *stopping) prime(ctx context.Context, st *epoch.Stop) bool {
+// prime writes and deletes one filler record if the source has had records and none was copied, because they were deleted
+// or aborted. From Kafka 4.5 on, a log that never had a record takes only the sequence number 0 from a producer that it
+// doesn't know (KAFKA-15591, W20), and librdkafka dies of the refusal. A stop tries once, and goes on in any case. prime
+// reports whether the log must be read again.
+func (p *stopping) prime(ctx context.Context, st *epoch.Stop, rec *ledger.Record) bool {
 	f := p.eng.filler
 	if f == nil || p.primed || p.compacted || st.Read == nil || st.Read.PEnd > 0 || st.Book.BeforeCut() {
 		return false
 	}
-	if start := st.Book.Log.Start; start == 0 || start < st.Read.Recovered.Position { // the deletion would move the start shown
+	start, end := st.Book.Log.Start, st.Read.Recovered.Position
+	if max(start, end) <= 0 {
 		return false
 	}
 	p.primed, st.Read = true, nil
-	if _, err := (fill.Partition{Client: f.m.client, Topic: p.topic, Partition: p.partition}).Advance(ctx, 1, fillTurn); err != nil {
+	var err error
+	if start < end { // the deletion would otherwise move the start shown to the end
+		err = f.m.opts.Writer.PutValue(ctx, trimnote.Subject, rec.Key(), trimnote.Of(rec, start, 1))
+	}
+	if err == nil {
+		_, err = fill.Partition{Client: f.m.client, Topic: p.topic, Partition: p.partition}.Advance(ctx, 1, fillTurn)
+	}
+	if err != nil {
 		p.slog.Info("the log has never had a record, so Kafka 4.5 and later will refuse the first batch of a producer that moves here", "err", err)
 	}
 	return true

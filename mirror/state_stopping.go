@@ -82,7 +82,7 @@ func (p *stopping) step(ctx context.Context) error {
 			return err
 		}
 	}
-	if p.prime(ctx, st) {
+	if p.prime(ctx, st, rec) {
 		return nil
 	}
 	switch step.Do {

@@ -24,6 +24,8 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		// A log that never had a record refused the sequence number of a producer that had moved.
 		"peer: create beta 1; settle; stall; write beta 0 4; trim beta 0 4; mend; settle; restart first; switch; write beta 0 4; switch; write beta 0 1",
 		": create beta 1; settle; stall; abort beta 0 4; mend; settle; switch; write beta 0 4",
+		": create beta 1; settle; stall; write beta 0 1; abort beta 0 2; trim beta 0 2; mend; settle; switch; write beta 0 4; trim beta 0 3",
+		"peer: settle; stall; create beta 1; write beta 0 1; abort beta 0 2; trim beta 0 2; mend; switch; switch; write beta 0 4; switch; switch",
 		// A way back without a peer undid changes that no gate had named.
 		": create alpha 1; write alpha 0 3; switch; delete alpha; switch",
 		"slow: create alpha 1; write alpha 0 3; switch; direct-delete alpha; switch",
