@@ -134,6 +134,9 @@ func (r *Record) Work() *epoch.Log {
 // Key is the record's key in the ledger topic.
 func (r *Record) Key() string { return RecordKey(r.Topic, r.Partition) }
 
+// Begun reports whether the record refers to a topic that the destination has had.
+func (r *Record) Begun() bool { return !r.TopicID.IsZero() || len(r.Log.Spans) > 0 }
+
 // Next returns a copy of r for the caller to change, with the next state epoch.
 func (r *Record) Next() *Record {
 	n := *r

@@ -20,6 +20,7 @@ type Copy struct {
 	Unreadable bool // a record can't be read, so it may say anything
 	Stopped    bool // every partition is STOPPED
 	Follows    bool // a partition is not STOPPED, or a switch holds it and it is to start again
+	Overtaken  bool // a switch has brought the clients here without waiting for a partition's stop
 	// Stop is when an operator asked for the stop of a partition, if that is its newest command.
 	Stop  time.Time
 	Epoch int32 // the highest leader epoch that clients are known to have seen
@@ -37,12 +38,13 @@ func CopyOf(v *ledger.View, topic string) Copy {
 		}
 		c.Mirror, c.Cluster = cmp.Or(c.Mirror, r.Mirror), cmp.Or(c.Cluster, r.SourceCluster)
 		c.Here, c.Source = cmp.Or(c.Here, r.TopicID), cmp.Or(c.Source, r.SourceTopicID)
-		c.Begun = c.Begun || !r.TopicID.IsZero() || len(r.Log.Spans) > 0
+		c.Begun = c.Begun || r.Begun()
 		running = running || r.State != epoch.StateStopped
 		st := v.Switch(r.Mirror)
 		// A partition that the clients left without a fence may have late records, so it follows only once an operator asks.
 		asked := p.Mark() > 0 && p.Command.Desired == epoch.StateMirroring
 		c.Follows = c.Follows || running || st.Side == epoch.SideSource && (p.Mark() > st.Keep || asked)
+		c.Overtaken = c.Overtaken || p.Mark() > 0 && st.Writable(p.Mark()) && p.Command.Seq > r.CommandSeq
 		if cmd := p.Command; cmd != nil && cmd.Desired == epoch.StateStopped && cmd.Mark() == 0 {
 			c.Stop = cmd.At
 		}

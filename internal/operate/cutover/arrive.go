@@ -163,24 +163,40 @@ func (a *arrival) catchUp(ctx context.Context) error {
 			return err
 		}
 	}
-	now := time.Now()
+	if err := a.command(ctx); err != nil {
+		return err
+	}
+	return a.await(ctx, "has not caught up", func(*ledger.Partition) bool { return true })
+}
+
+// command gives a stop command to each partition that needs one and has none of this attempt.
+func (a *arrival) command(ctx context.Context) error {
+	now, given := time.Now(), make(map[partkey.Key]bool, len(a.commands))
+	for _, c := range a.commands {
+		given[partkey.Of(c.Topic, c.Partition)] = true
+	}
 	// Even a source that counts as lost is asked once, because every record that it still gives is saved.
 	catchUp := ledger.AllServeMoves(a.s.o.View.Instances(), now)
 	for _, p := range a.s.partitions(a.m.Mirror) {
 		// Without a new mark, giving up can't cut records that clients wrote here earlier.
-		if desired(p) != epoch.StateStopped || p.Mark() > a.st.Keep {
+		if !given[keyOf(p)] && (desired(p) != epoch.StateStopped || p.Mark() > a.st.Keep) {
 			c := stopCommand(p, a.st.Seq, now)
 			c.CatchUp = catchUp && !a.without.has(keyOf(p))
 			a.commands = append(a.commands, c)
 		}
 	}
-	if err := a.s.o.Writer.PutCommands(ctx, a.commands...); err != nil {
+	if err := a.s.o.Writer.PutCommands(ctx, a.commands[len(given):]...); err != nil {
 		return fmt.Errorf("store the failover in the ledger: %w", err)
 	}
-	return a.await(ctx, "has not caught up", func(*ledger.Partition) bool { return true })
+	return nil
 }
 
 func (a *arrival) awaitStop(ctx context.Context) error {
+	if a.st.Lost { // a sync may have been adding partitions, and no comparison with the source will find them
+		if err := a.command(ctx); err != nil {
+			return err
+		}
+	}
 	// One broken partition must not keep the clients of all others on a lost source.
 	return a.await(ctx, "has not failed over", func(p *ledger.Partition) bool {
 		failed := p.Record.State == epoch.StateFailed
@@ -196,7 +212,7 @@ func (a *arrival) await(ctx context.Context, what string, done func(*ledger.Part
 	view, left := a.s.o.View, a.commands
 	if until(ctx, view.Changed, func() bool {
 		for ; len(left) > 0; left = left[1:] {
-			if p := view.Partition(left[0].Topic, left[0].Partition); p != nil && !a.without.has(keyOf(p)) && (p.Record == nil || p.Record.CommandSeq < left[0].Seq || !done(p)) {
+			if p := view.Partition(left[0].Topic, left[0].Partition); a.awaits(p) && (p.Record == nil || p.Record.CommandSeq < left[0].Seq || !done(p)) {
 				return false
 			}
 		}
@@ -205,6 +221,12 @@ func (a *arrival) await(ctx context.Context, what string, done func(*ledger.Part
 		return nil
 	}
 	return fmt.Errorf("%v %s; `lockstep describe --topic %s` shows its state", partkey.Of(left[0].Topic, left[0].Partition), what, left[0].Topic)
+}
+
+// awaits reports whether the attempt waits for a partition, which may be nil. One that has not begun has no records, and
+// without its source no owner may ever run it.
+func (a *arrival) awaits(p *ledger.Partition) bool {
+	return p != nil && !a.without.has(keyOf(p)) && (!a.st.Lost || p.Record == nil || p.Record.Begun())
 }
 
 // taken returns the partitions that this attempt has stopped.

@@ -8,9 +8,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 )
 
@@ -181,6 +184,34 @@ func TestCancelAndSourceLost(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, Switched, report.Outcome, "a decision can't be cancelled")
 	r.settled(epoch.SideDestination)
+}
+
+// The source is lost after the ledger has named a new topic, and before that topic's copy has begun.
+func TestSourceLostBeforeACopyHasBegun(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	r.dst.ControlKey(kmsg.CreateTopics.Int16(), func(q kmsg.Request) (kmsg.Response, error, bool) {
+		r.dst.KeepControl()
+		resp := q.ResponseKind().(*kmsg.CreateTopicsResponse)
+		for _, topic := range q.(*kmsg.CreateTopicsRequest).Topics {
+			resp.Topics = append(resp.Topics, kmsg.CreateTopicsResponseTopic{Topic: topic.Topic, ErrorCode: kerr.PolicyViolation.Code})
+		}
+		return resp, nil, true
+	})
+	const late = testTopic + "-late"
+	_, err := kadm.NewClient(r.source).CreateTopic(t.Context(), 2, 1, nil, late)
+	require.NoError(t, err)
+	view := r.owner.o.View
+	r.eventually("the ledger names the topic", func() bool {
+		r.owner.o.Control.LookAtSource(t.Context(), testMirror)
+		return fate.CopyOf(view, late).Records == 2
+	})
+	r.src.Close()
+
+	report := r.owner.switches(Request{SourceLost: true}, Switched)
+	require.Contains(t, report.Warnings, "2 partitions could not fail over or had mirrored nothing; `lockstep describe` shows which")
+	r.settled(epoch.SideDestination)
+	r.eventually("the name is free for the clients", func() bool { return !view.Topic(late) })
 }
 
 // The source changes after its ends have stood still.

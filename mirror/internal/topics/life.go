@@ -47,6 +47,15 @@ func (lc *Local) lifeOf(topic string) life {
 	return l
 }
 
+// unasked returns what stands for the source where it is not asked. A topic whose copy had not begun when the clients
+// left a lost source is lost with it, and they may create it again.
+func (l life) unasked() Side {
+	if l.stage == Announced && l.Overtaken {
+		return Absent
+	}
+	return Unknown
+}
+
 // renote replaces the note that l was made from by next, or removes it if next is nil. It does nothing if the note has
 // changed meanwhile, because the decision may then be out of date.
 func (lc *Local) renote(ctx context.Context, l life, next *fate.Fate) error {
@@ -72,7 +81,7 @@ func (lc *Local) noteEnd(ctx context.Context, l life) error {
 		lc.Logger.Info("a failed-over topic was deleted, so its name is free for an ordinary topic", "topic", l.Topic)
 	case l.stage == Announced || l.note.About(l.Copy):
 		f.Cause = fate.Dropped
-		lc.Logger.Info("a topic that the source has deleted is gone here too", "topic", l.Topic)
+		lc.Logger.Info("a topic that the source has deleted or lost is gone here too", "topic", l.Topic)
 	default:
 		f.Cause = fate.Lost
 		lc.Logger.Error("a mirrored topic was deleted on the destination, and is copied again if the source still has it", "topic", l.Topic)
@@ -88,7 +97,7 @@ func (lc *Local) Leaving(topic string) bool {
 
 // Outlived reports whether a sync's picture of a topic is of an earlier topic than the one that r is about.
 func (lc *Local) Outlived(t *Topic, r *ledger.Record) bool {
-	if r == nil || !r.TopicID.IsZero() || len(r.Log.Spans) > 0 {
+	if r == nil || r.Begun() {
 		return false
 	}
 	f := fate.Of(lc.View, r.Topic)

@@ -123,7 +123,7 @@ func (lc *Local) suspects(notes []*fate.Fate, polled *Listing) map[string]life {
 		}
 		l := lc.lifeOf(topic)
 		here := compare(shape, l.Here, l.Records)
-		if next := Next(Facts{Destination: here, Ledger: l.stage}); next != Wait && next != Rest {
+		if next := Next(Facts{Source: l.unasked(), Destination: here, Ledger: l.stage}); next != Wait && next != Rest {
 			out[topic] = l
 		}
 	}
@@ -167,7 +167,7 @@ func (lc *Local) settle(ctx context.Context, work map[string]life) error {
 	for _, l := range work {
 		g.Go(func() error {
 			home := lc.Owned.Has(fate.Home(l.Topic))
-			f := Facts{Ledger: l.stage}
+			f := Facts{Source: l.unasked(), Ledger: l.stage}
 			var partitions int32
 			if l.stage == Own || home && l.stage != Ending {
 				f.Destination, partitions = said().of(l.Topic, l.Here, l.Records)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/hex"
+	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
@@ -12,13 +13,16 @@ import (
 
 // records writes the first ledger record of each new partition that this instance
 // owns. It returns ErrPending while another instance's partitions have none.
-func (s *Syncer) records(ctx context.Context, t *Topic) error {
+func (s *Syncer) records(ctx context.Context, t *Topic, listed time.Time) error {
 	name := t.Source.Topic
 	var missing []int32
 	for p := range int32(len(t.Source.Partitions)) {
 		if s.local.View.Partition(name, p) == nil {
 			missing = append(missing, p)
 		}
+	}
+	if len(missing) > 0 && s.overtaken(listed) {
+		return ErrPending
 	}
 	pending := false
 	var first []*ledger.Record
@@ -38,6 +42,13 @@ func (s *Syncer) records(ctx context.Context, t *Topic) error {
 		return ErrPending
 	}
 	return nil
+}
+
+// overtaken reports whether the clients have left the source since it listed its topics, or are leaving it as lost. The
+// switch would miss a partition that is added now, and that one might wait for a lost source for ever.
+func (s *Syncer) overtaken(listed time.Time) bool {
+	st := s.local.View.Switch(s.o.Name)
+	return st.Lost || st.Side == epoch.SideDestination && st.Settled() && listed.Before(st.At)
 }
 
 // record builds a partition's first ledger record. Clients see no data until a
@@ -68,7 +79,7 @@ func (s *Syncer) record(k partkey.Key, t *Topic) *ledger.Record {
 // Begun reports whether a record refers to a destination topic that was
 // created.
 func Begun(e *ledger.Partition) bool {
-	return e.Record != nil && (!e.Record.TopicID.IsZero() || len(e.Record.Log.Spans) > 0)
+	return e.Record != nil && e.Record.Begun()
 }
 
 // Bound reports whether a record ties the topic to the source and the mirror that it names. It doesn't while it is

@@ -195,7 +195,7 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 	}
 	// The ledger knows each partition before the topic is created: no client
 	// may ever take the topic for an ordinary one and see physical offsets.
-	if err := s.records(ctx, t); err != nil {
+	if err := s.records(ctx, t, listed); err != nil {
 		return err
 	}
 	err = s.fitTopic(ctx, t, have, known, began)

@@ -209,7 +209,7 @@ func (s *Syncer) Run(ctx context.Context) {
 	defer tick.Stop()
 	pauses := backoff.New(s.o.RetryMin, s.o.Refresh)
 	for ctx.Err() == nil {
-		if last.err == nil && (last.Look == nil || time.Since(last.Began) > LookGood) {
+		if last.err == nil && (last.Look == nil || time.Since(last.Began) > LookGood || s.overtaken(last.Listed)) {
 			last = s.look(ctx)
 		}
 		err := last.err
