@@ -43,7 +43,7 @@ func (a *arrival) carryTopics(ctx context.Context) error {
 		return fmt.Errorf("the cluster that clients leave does not answer: %w", err)
 	}
 	names := a.s.o.View.Topics()
-	if a.st.Leader != "" { // the clients may have deleted a topic before the way back took it over
+	if a.st.Leader != "" || a.st.Peer { // the clients may have deleted a topic before the way back took it over
 		here, _ := listTopics(ctx, a.m.Destination, a.m) // without an answer, the ledger's topics have to do
 		for name := range here {
 			names[name] = true

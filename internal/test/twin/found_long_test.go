@@ -40,6 +40,7 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer: create alpha 2; write alpha 0 3; restart first; switch; delete alpha; settle",
 		"peer: create alpha 2; write alpha 0 3; restart first; switch; delete alpha; switch; settle",
 		"peer: create alpha 2; write alpha 0 3; restart first; switch; delete alpha; create alpha 1; write alpha 0 1; settle; switch",
+		"peer follow: switch; create alpha 1; write alpha 0 7; settle; switch; direct-delete alpha; kill first; switch",
 		// The cluster that clients used began a failback while the front restarted.
 		"peer: create alpha 1; write alpha 0 4; stop alpha; settle; restart first; restart first; restart first; write alpha 0 1; switch",
 		// An offset that was carried back outlived its group.
