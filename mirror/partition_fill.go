@@ -218,8 +218,7 @@ func (p *recovering) refilled(ctx context.Context, rec *ledger.Record, start int
 // doesn't know (KAFKA-15591, W20), and librdkafka dies of the refusal. A stop tries once, and goes on in any case. prime
 // reports whether the log must be read again.
 func (p *stopping) prime(ctx context.Context, st *epoch.Stop, rec *ledger.Record) bool {
-	f := p.eng.filler
-	if f == nil || p.primed || p.compacted || st.Read == nil || st.Read.PEnd > 0 || st.Book.BeforeCut() {
+	if p.eng.filler == nil || p.primed || p.compacted || st.Read == nil || st.Read.PEnd > 0 || st.Book.BeforeCut() {
 		return false
 	}
 	start, end := st.Book.Log.Start, st.Read.Recovered.Position
@@ -227,15 +226,23 @@ func (p *stopping) prime(ctx context.Context, st *epoch.Stop, rec *ledger.Record
 		return false
 	}
 	p.primed, st.Read = true, nil
-	var err error
-	if start < end { // the deletion would otherwise move the start shown to the end
-		err = f.m.opts.Writer.PutValue(ctx, trimnote.Subject, rec.Key(), trimnote.Of(rec, start, 1))
-	}
-	if err == nil {
-		_, err = fill.Partition{Client: f.m.client, Topic: p.topic, Partition: p.partition}.Advance(ctx, 1, fillTurn)
-	}
-	if err != nil {
+	if err := p.primeAbove(ctx, rec, start, end); err != nil {
 		p.slog.Info("the log has never had a record, so Kafka 4.5 and later will refuse the first batch of a producer that moves here", "err", err)
 	}
 	return true
+}
+
+// primeAbove writes and deletes the filler of a log that shows no record between the offsets start and end.
+func (p *stopping) primeAbove(ctx context.Context, rec *ledger.Record, start, end int64) error {
+	m := p.eng.filler.m
+	if start < end { // the deletion would otherwise move the start shown to the end
+		if err := m.opts.Writer.PutValue(ctx, trimnote.Subject, rec.Key(), trimnote.Of(rec, start, 1)); err != nil {
+			return err
+		}
+	}
+	_, err := fill.Partition{Client: m.client, Topic: p.topic, Partition: p.partition}.Advance(ctx, 1, fillTurn)
+	if err != nil && start < end { // a client's record may get the filler's place
+		return errors.Join(err, m.opts.Writer.PutNotes(ctx, &ledger.Note{Subject: trimnote.Subject, ID: rec.Key()}))
+	}
+	return err
 }

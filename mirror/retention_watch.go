@@ -14,6 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/trimnote"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
@@ -219,6 +220,9 @@ func (w *retentionWatch) readFronts(ctx context.Context, parts map[partkey.Key]*
 				failed = fmt.Errorf("%s: %w", k, err)
 				continue
 			}
+			// A deletion that ended in a hole has not taken the offsets behind it.
+			trim := trimnote.Read(w.s.m.opts.View.Note(trimnote.Subject, e.Record.Key()))
+			f.deleted = min(f.deleted, trim.Start(e.Record, key.start, f.deleted))
 			w.fronts[k] = f
 		}
 		if w.fronts[k].deleted > e.Log.Start {

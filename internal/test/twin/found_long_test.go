@@ -26,6 +26,9 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		": create beta 1; settle; stall; abort beta 0 4; mend; settle; switch; write beta 0 4",
 		": create beta 1; settle; stall; write beta 0 1; abort beta 0 2; trim beta 0 2; mend; settle; switch; write beta 0 4; trim beta 0 3",
 		"peer: settle; stall; create beta 1; write beta 0 1; abort beta 0 2; trim beta 0 2; mend; switch; switch; write beta 0 4; switch; switch",
+		// The filler that prevents this counted as records that the destination had deleted, and as hidden ones.
+		"peer: create beta 1; switch; settle; abort beta 0 2; switch; write beta 0 5; settle; switch; settle; check",
+		"peer: create beta 1; abort beta 0 2; switch; config beta cleanup.policy=compact; write beta 0 2; settle; switch; settle; switch; settle",
 		// A way back without a peer undid changes that no gate had named.
 		": create alpha 1; write alpha 0 3; switch; delete alpha; switch",
 		"slow: create alpha 1; write alpha 0 3; switch; direct-delete alpha; switch",

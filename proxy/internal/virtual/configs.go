@@ -34,7 +34,9 @@ func (h *Handlers) deadBehindLive(topic string) bool {
 			return true
 		}
 		for i := 0; p.Record.Plain && i+1 < len(p.Log.Spans); i++ {
-			if p.Log.Spans[i+1].VStart > p.Log.Start && p.Log.DeadAfter(i) {
+			next := &p.Log.Spans[i+1]
+			// A single record, such as a stop's filler, has no live one before it.
+			if next.VStart > p.Log.Start && next.PStart > 1 && p.Log.DeadAfter(i) {
 				return true
 			}
 		}
