@@ -28,9 +28,13 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 				x.Findings.Add("", "", t)
 			}
 		}
-		topic, unselected := "", false
+		topic, unselected, elsewhere := "", false, false
 		for _, e := range entries {
-			if !judged.Measured(e) || e.Record.Mirror != s.o.Name || !mine[e.Home] {
+			if !judged.Measured(e) || e.Record.Mirror != s.o.Name {
+				continue
+			}
+			if !mine[e.Home] {
+				elsewhere = true
 				continue
 			}
 			if e.Topic != topic {
@@ -48,7 +52,7 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 			}
 			x.Partitions = append(x.Partitions, r)
 		}
-		s.addUncovered(&x, now)
+		s.addUncovered(&x, elsewhere, now)
 		out = append(out, x)
 	}
 	return out

@@ -21,15 +21,17 @@ func (s *source) noteIdleIncludes(listed kadm.TopicDetails) {
 	s.m.warnings.idle.Store(s.o.Name, topicrules.IdleIncludes(s.filter.rules(), slices.DeleteFunc(names, ledger.DrillTopic)))
 }
 
-// addUncovered names the reasons why topics may be missing from a sample whose partitions are well.
-func (s *source) addUncovered(x *judged.Sample, now time.Time) {
+// addUncovered names the reasons why topics may be missing from a sample whose partitions are well. elsewhere says that
+// other instances mirror partitions.
+func (s *source) addUncovered(x *judged.Sample, elsewhere bool, now time.Time) {
 	for _, topic := range s.grownSinceStop(now) {
 		x.Findings.Add("topic", topic, judged.Trouble{
 			Kind: judged.KindLate, Title: "with new partitions on the source", Cause: "somebody has added them on the old cluster since the failover, and may write to them",
 			Remedy: "Move that client here. Then add the partitions here too, and append their records.", Command: "lockstep late list --topic " + topic,
 		})
 	}
-	if !slices.ContainsFunc(x.Partitions, func(r judged.Reading) bool { return now.Sub(r.Heard) <= x.Quiet }) {
+	spare := elsewhere && len(x.Partitions) == 0 // it may get partitions at any time, so its own look at the source counts
+	if !spare && !slices.ContainsFunc(x.Partitions, func(r judged.Reading) bool { return now.Sub(r.Heard) <= x.Quiet }) {
 		return // the mirror has failed over, or has a greater trouble
 	}
 	if idle, ok := s.m.warnings.idle.Load(s.o.Name); ok {

@@ -103,6 +103,8 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		// No command ended the trouble with a lost cluster's topic that the clients had deleted meanwhile.
 		"peer follow slow: create alpha 1; write alpha 0 6; switch; switch; settle; lose; delete alpha; settle; switch",
 		"peer: create alpha 2; write alpha 0 6; switch; switch; settle; lose; delete alpha; settle; switch",
+		// An instance that owned no partition kept a misspelt pattern to itself. Which one owns them is left to chance.
+		"peer: create alpha 1; second; settle; restart second; misspell; restart first; settle; misspell",
 		// The advice for a group that is ahead must work in both directions.
 		"peer: create alpha 1; write alpha 0 9; commit readers alpha 0 2; settle; stray-commit readers alpha 0 5; switch",
 		"peer: create alpha 1; write alpha 0 9; switch; commit readers alpha 0 2; settle; stray-commit readers alpha 0 5; switch",
