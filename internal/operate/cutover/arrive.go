@@ -45,12 +45,13 @@ type arrival struct {
 
 	still    ends // the source's, once they stood still
 	commands []ledger.Command
+	given    map[partkey.Key]ledger.ID // for each command, the id that the destination's topic had then
 	groups   *control.GroupReport
 }
 
 // arrive mirrors up to the source's ends and stops there. The partitions take no writes until the switch is pointed.
 func (s *Service) arrive(ctx context.Context, m *Mirror, st ledger.Switch, force bool, w without, step stepper) (arrived, error) {
-	a := &arrival{s: s, m: m, st: st, force: force || st.Lost, without: w}
+	a := &arrival{s: s, m: m, st: st, force: force || st.Lost, without: w, given: map[partkey.Key]ledger.ID{}}
 	a.Warnings = w.warnings()
 	for _, x := range []struct {
 		name        string
@@ -171,21 +172,18 @@ func (a *arrival) catchUp(ctx context.Context) error {
 
 // command gives a stop command to each partition that needs one and has none of this attempt.
 func (a *arrival) command(ctx context.Context) error {
-	now, given := time.Now(), make(map[partkey.Key]bool, len(a.commands))
-	for _, c := range a.commands {
-		given[partkey.Of(c.Topic, c.Partition)] = true
-	}
+	now, before := time.Now(), len(a.commands)
 	// Even a source that counts as lost is asked once, because every record that it still gives is saved.
 	catchUp := ledger.AllServeMoves(a.s.o.View.Instances(), now)
 	for _, p := range a.s.partitions(a.m.Mirror) {
 		// Without a new mark, giving up can't cut records that clients wrote here earlier.
-		if !given[keyOf(p)] && (desired(p) != epoch.StateStopped || p.Mark() > a.st.Keep) {
+		if _, given := a.given[keyOf(p)]; !given && (desired(p) != epoch.StateStopped || p.Mark() > a.st.Keep) {
 			c := stopCommand(p, a.st.Seq, now)
 			c.CatchUp = catchUp && !a.without.has(keyOf(p))
-			a.commands = append(a.commands, c)
+			a.commands, a.given[keyOf(p)] = append(a.commands, c), p.Record.TopicID
 		}
 	}
-	if err := a.s.o.Writer.PutCommands(ctx, a.commands[len(given):]...); err != nil {
+	if err := a.s.o.Writer.PutCommands(ctx, a.commands[before:]...); err != nil {
 		return fmt.Errorf("store the failover in the ledger: %w", err)
 	}
 	return nil
@@ -209,16 +207,25 @@ func (a *arrival) awaitStop(ctx context.Context) error {
 
 // await waits until each partition has obeyed its command and is done.
 func (a *arrival) await(ctx context.Context, what string, done func(*ledger.Partition) bool) error {
-	view, left := a.s.o.View, a.commands
-	if until(ctx, view.Changed, func() bool {
+	view, left, anew := a.s.o.View, a.commands, false
+	until(ctx, view.Changed, func() bool {
 		for ; len(left) > 0; left = left[1:] {
-			if p := view.Partition(left[0].Topic, left[0].Partition); a.awaits(p) && (p.Record == nil || p.Record.CommandSeq < left[0].Seq || !done(p)) {
+			switch p := view.Partition(left[0].Topic, left[0].Partition); {
+			case !a.awaits(p):
+			case p.Record != nil && !a.given[keyOf(p)].IsZero() && a.given[keyOf(p)] != p.Record.TopicID: // the command went with the earlier copy
+				anew = true
+				return true
+			case p.Record == nil || p.Record.CommandSeq < left[0].Seq || !done(p):
 				return false
 			}
 		}
 		return true
-	}) {
+	})
+	switch {
+	case len(left) == 0:
 		return nil
+	case anew:
+		return fmt.Errorf("the copy of topic %s has begun anew meanwhile: switch again when it has caught up", left[0].Topic)
 	}
 	return fmt.Errorf("%v %s; `lockstep describe --topic %s` shows its state", partkey.Of(left[0].Topic, left[0].Partition), what, left[0].Topic)
 }

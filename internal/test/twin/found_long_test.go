@@ -105,6 +105,8 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer: create alpha 2; write alpha 0 6; switch; switch; settle; lose; delete alpha; settle; switch",
 		// An instance that owned no partition kept a misspelt pattern to itself. Which one owns them is left to chance.
 		"peer: create alpha 1; second; settle; restart second; misspell; restart first; settle; misspell",
+		// A copy that began anew behind the fence ignored the switch's command, and the clients waited to the limit.
+		"follow: create gamma 1; write gamma 0 1; settle; stray-delete gamma; switch",
 		// The advice for a group that is ahead must work in both directions.
 		"peer: create alpha 1; write alpha 0 9; commit readers alpha 0 2; settle; stray-commit readers alpha 0 5; switch",
 		"peer: create alpha 1; write alpha 0 9; switch; commit readers alpha 0 2; settle; stray-commit readers alpha 0 5; switch",
