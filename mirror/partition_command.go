@@ -145,7 +145,7 @@ func (p *Partition) obey(ctx context.Context) error {
 	}
 	switch {
 	case refused != "":
-		p.slog.Warn("failback refused: the topic stays STOPPED and writable", "err", refused)
+		p.slog.Warn("failback refused: the topic stays STOPPED", "err", refused)
 	case !took:
 		p.slog.Warn("command skipped: it does not fit the state", "state", was, "command", cmd.Desired, "by", cmd.By)
 	case now != was:

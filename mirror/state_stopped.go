@@ -181,7 +181,7 @@ func replaced(rec *ledger.Record, source string, id ledger.ID) bool {
 var errNotKnown = errors.New("the clusters, or the source's partition, are not known yet")
 
 func held(err error) error {
-	return fmt.Errorf("the failback waits, and the topic stays STOPPED and writable: %w", err)
+	return fmt.Errorf("the failback waits, and the topic stays STOPPED: %w", err)
 }
 
 // refuseStart records why a start was refused. cmd is the start's command, and may be nil.
