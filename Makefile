@@ -130,11 +130,14 @@ test-install: ## Install, run, upgrade and remove each package, the image and th
 test-foreign: ## Public suites of client libraries, at the brokers and through Lockstep; FOREIGN_RUN='TestTxnEtl|TestGroup.*' for some
 	go test -tags foreign -count=1 -timeout 60m -run 'TestFranzSuite' ./internal/test/e2e/foreign -v
 
+# Before Go 1.27 the end of -fuzztime can pass for a failure (golang/go#75804). A run that fails with only that is repeated.
 fuzz: FUZZTIME ?= 10s
 fuzz: ## Each fuzz test for FUZZTIME (10s); what they find is written to testdata/fuzz and runs in make test from then on
-	@set -e; for dir in $$(git grep -l '^func Fuzz' -- '*_test.go' | xargs -n 1 dirname | sort -u); do \
+	@set -e; one() { go test -run '^$$' -fuzz "^$$f\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 5s ./$$dir 2>&1; }; \
+	for dir in $$(git grep -l '^func Fuzz' -- '*_test.go' | xargs -n 1 dirname | sort -u); do \
 	for f in $$(go test -list '^Fuzz' ./$$dir | grep '^Fuzz'); do \
-	printf '%s %s\n' "$$dir" "$$f"; go test -run '^$$' -fuzz "^$$f\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 5s ./$$dir; done; done
+	printf '%s %s\n' "$$dir" "$$f"; rc=0; out=$$(one) || rc=1; printf '%s\n' "$$out"; \
+	[ $$rc = 0 ] || { printf '%s\n' "$$out" | grep -qx '    context deadline exceeded' && one; } || exit 1; done; done
 
 # BENCH=quick measures less; PROFILE=1 adds CPU profiles and flame graphs; BENCH_ONLY=REGEXP picks scenarios. A quick run
 # leaves docs/internals/benchmarks.md alone.
