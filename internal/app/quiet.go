@@ -95,7 +95,7 @@ func (h *quietHandler) key(r slog.Record) (key toldKey, ok bool) {
 		return true
 	})
 	switch key.cause {
-	case "refused", "timeout", "unreachable":
+	case "refused", "timeout", "unreachable", "closed": // a proxy or load balancer closes connections while its brokers are down
 		key.msg = r.Message
 	}
 	return key, key.cause != ""
@@ -108,7 +108,7 @@ func causeOf(err error) string {
 		return "credentials"
 	}
 	switch name := kconn.Name(err); name {
-	case "credentials", "sasl_mechanism", "tls_mismatch", "certificate", "refused", "timeout", "unreachable":
+	case "credentials", "sasl_mechanism", "tls_mismatch", "certificate", "refused", "timeout", "unreachable", "closed":
 		return name
 	}
 	return ""
