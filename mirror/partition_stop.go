@@ -100,6 +100,9 @@ func (p *Partition) tellLeft(left *ledger.Left) {
 	if h := p.probe.high; h.at.After(heard) {
 		heard, left.SourceEnd = h.at, max(left.SourceEnd, h.offset)
 	}
+	if left.SourceEnd >= 0 { // a broker notes its high watermark before it reads, so an answer's records may reach beyond it
+		left.SourceEnd = max(left.SourceEnd, left.Offset)
+	}
 	if e := p.eng.Store.Partition(p.topic, p.partition); heard.IsZero() && e != nil && e.Checkpoint != nil {
 		heard = e.Checkpoint.CaughtUp
 	}
