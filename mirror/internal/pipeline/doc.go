@@ -18,13 +18,16 @@
 // # Terms
 //
 //   - The destination numbers batches by itself, with physical offsets. The stamp in a batch's header keeps the source's
-//     offset and leader epoch, and names a generation.
-//   - The ledger's record of a partition says which generation counts in which part of the log. Batches of any other are
-//     dead, and readers never see them. Its chain lists the source's leader epochs.
+//     offset and leader epoch, and names a generation. Readers see the source's offsets, which are called virtual (V).
+//   - A batch's chain end is its virtual base plus its number of records. The next stamp counts its hole from there.
+//   - The ledger's record of a partition says which generation counts in which span of the log. Batches of any other are
+//     dead, and readers never see them. New batches go to the last span, the open one. The record's chain lists the
+//     source's leader epochs.
 //   - The tail is the confirmed end of the log. Its position is the next source offset to mirror, which lies above the
 //     last record if markers or aborted batches follow that.
 //   - A shadow is a second copy of a compacted partition, which readers see only when it is complete.
 //   - A stop is a failover.
+//   - Labels such as M21 are rows of docs/internals/hazards.md, which names the test of each.
 //
 // # The owner
 //
@@ -34,12 +37,12 @@
 //
 //  1. It reads the end of the destination's log, hands over the ledger's record with [Pipeline.SetRecord], and calls
 //     [Pipeline.Start].
-//  2. When it is woken, it asks for the [Needs]. One may be a leader epoch that the ledger must name before its batches
-//     are written.
+//  2. Then, and whenever it is woken, it asks for the [Needs]. One may be a leader epoch that the ledger must name
+//     before its batches are written.
 //  3. It does that, hands over the new record, and calls [Pipeline.Advance] with what it has [Done].
 //  4. If the pipeline can't be sure where the destination's log ends, it halts with a [Doubt]. That follows a lost
-//     answer or a new leader. The owner begins again at step 1. It opens a new generation, unless the log is unchanged
-//     and no write can still land.
+//     answer or a new leader. The owner begins again at step 1. It opens a new generation, unless the log is unchanged,
+//     no write can still land, and the doubt doesn't force one.
 //
 // To pause, stop or hand over, the owner calls [Pipeline.Halt] and waits for the write in flight. Anybody may look at a
 // [Snapshot].
@@ -56,8 +59,8 @@
 //   - An answer of the source counts only if the pipeline's token is the same as when the request was made.
 //   - Fetched bytes count against [Memory] until their last batch is written or dropped.
 //
-// The lock of a pipeline is taken once for each answer and each batch, never for a record. The comment of package
-// mirror gives the order of all locks.
+// The lock of a pipeline is taken once for each answer and each batch, never for a record. It comes after the lock
+// of the [Workers], and before those of [Memory] and of whatever the pipeline publishes to. None is held across I/O.
 //
 // # Files
 //

@@ -14,8 +14,8 @@ import (
 type Stretch struct{ From, To, V int64 }
 
 // Offsets between two mirrored batches raise the alarm that somebody writes past the proxy. But the coordinator also
-// aborts the transactions that clients have left behind at a switch, and writes its markers into a log that is mirrored
-// again by then. Those are harmless, so a short stretch is read before it counts.
+// aborts the transactions that clients have left behind when they moved to the other cluster, and writes its markers
+// into a log that is mirrored again by then. Those are harmless, so a short stretch is read before it counts.
 const (
 	fewMarkers  = 8
 	examineWait = time.Second // the owner's other jobs wait meanwhile

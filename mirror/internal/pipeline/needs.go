@@ -11,7 +11,8 @@ import (
 // Needs is what a pipeline waits for. Asking changes nothing: a need stays until it is met, or until the pipeline
 // halts. So the owner can simply ask again after an error.
 type Needs struct {
-	// Err says that trying again won't help, and that the partition must fail. Nothing is fetched or sent meanwhile.
+	// Err says that the pipeline can't go on, and that the partition must fail. Nothing is fetched or sent meanwhile.
+	// The owner starts it again after a while, unless the error was made by [fault.ForGood].
 	Err error
 	// Doubt is why the pipeline has halted by itself since the last Start. It is zero if it has not.
 	Doubt Doubt

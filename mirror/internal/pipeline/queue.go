@@ -19,7 +19,7 @@ type queuing struct {
 	queued    int           // bytes
 	refillAt  int           // if above 0, the queue was full, and writes wake the fetcher only once it is down to this size
 	walk      chunks.Cursor // where the queue ends
-	setOpen   bool          // walk.open.until waits for a first high watermark
+	setOpen   bool          // walk.Open.Until waits for a first high watermark
 	gathered  chunks.Run    // empty except while an answer is taken in
 	merging   bool          // merging is allowed for that answer
 	unmerged  bool          // merging has failed here, and stays off

@@ -31,8 +31,8 @@ const (
 	spoolWait = 10 * time.Second
 	// spoolRest is the pause after a failure.
 	spoolRest = 5 * time.Second
-	// spoolTrimEvery is well above the time between two checkpoints, so that the spool still has the
-	// entry in which a new owner's position lies.
+	// spoolTrimEvery is well above the time after which the owner stores its position in the ledger again, so that
+	// the spool still has the entry in which a new owner's position lies.
 	spoolTrimEvery = 30 * time.Second
 	// handOverWait is how long the spool may hold up a hand-over.
 	handOverWait = 2 * time.Second
@@ -40,7 +40,8 @@ const (
 
 type spoolKey struct {
 	V int `json:"v"`
-	// Lineage and Owner are the lineage and the state epoch of the writer's ledger record.
+	// Lineage and Owner come from the writer's ledger record. The first names one unbroken history of the log. The
+	// second counts the writes of that record, so a later owner has a higher one.
 	Lineage string `json:"lineage"`
 	Owner   int64  `json:"owner"`
 	window.Entry

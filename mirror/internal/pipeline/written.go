@@ -66,13 +66,14 @@ func (p *Pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (stal
 	}
 	switch outcome {
 	case produce.Refused:
-		// No other write was in flight, so the same generation can continue at the same offset.
+		// The batch was not appended, but may be accepted later. No other write was in flight, so the same generation
+		// can continue at the same offset.
 		p.dropQueue()
 		p.writeWait = time.Now().Add(fault.Pause(p.produceTry, fault.PauseMin, fault.PauseMax))
 		p.sourceWait = p.writeWait
 		p.produceTry++
 		return true
-	case produce.Rejected:
+	case produce.Rejected: // not appended, and it won't be until a setting changes
 		if it.merged > 0 { // separately they may be accepted, or the error names the right batch
 			p.keepBatches(kerr.ErrorForCode(a.ErrorCode))
 			return false
@@ -81,7 +82,7 @@ func (p *Pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (stal
 		p.dropQueue()
 		p.fail(produce.Rejection(a.ErrorCode, a.ErrorMessage, it.size))
 		return false
-	case produce.Unknown:
+	case produce.Unknown: // it may have been appended, or may yet be
 		p.markUnsure(p.sentAt)
 		p.doubt(Doubt{Why: fault.Code(kerr.ErrorForCode(a.ErrorCode))})
 		return true
