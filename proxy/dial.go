@@ -12,7 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
-// dialTimeout is for one address; HandshakeTimeout bounds all tries of a client.
+// dialTimeout is for one address; HandshakeTimeout bounds all tries of a client. At the last address, TLS may take all
+// the time that is left: a broker is slow when many clients arrive at once, and beginning again would only add to that.
 const dialTimeout = 3 * time.Second
 
 // dialBroker connects to broker id at its current address. For id -1 it tries every bootstrap address and then every
@@ -23,8 +24,8 @@ func (p *Proxy) dialBroker(ctx context.Context, to *cluster, f *listener, client
 		return nil, err
 	}
 	var errs error
-	try := func(addr string) eventloop.NetConn {
-		c, err := p.dialAddr(ctx, settings, addr)
+	try := func(addr string, last bool) eventloop.NetConn {
+		c, err := p.dialAddr(ctx, settings, addr, last)
 		if err != nil {
 			p.m.dialFailures.Inc()
 			errs = errors.Join(errs, err)
@@ -32,18 +33,15 @@ func (p *Proxy) dialBroker(ctx context.Context, to *cluster, f *listener, client
 		return c
 	}
 	if id < 0 {
-		n := len(to.bootstrap)
-		first := int(to.nextSeed.Add(1)) % n
-		for i := range n {
-			if c := try(to.bootstrap[(first+i)%n]); c != nil {
-				return c, nil
+		first := int(to.nextSeed.Add(1)) % len(to.bootstrap)
+		addrs := slices.Concat(to.bootstrap[first:], to.bootstrap[:first])
+		for _, addr := range to.topology.addresses() {
+			if !slices.Contains(to.bootstrap, addr) {
+				addrs = append(addrs, addr)
 			}
 		}
-		for _, addr := range to.topology.addresses() {
-			if slices.Contains(to.bootstrap, addr) {
-				continue
-			}
-			if c := try(addr); c != nil {
+		for i, addr := range addrs {
+			if c := try(addr, i == len(addrs)-1); c != nil {
 				return c, nil
 			}
 		}
@@ -54,7 +52,7 @@ func (p *Proxy) dialBroker(ctx context.Context, to *cluster, f *listener, client
 		return nil, err
 	}
 	for {
-		if c := try(addr); c != nil {
+		if c := try(addr, true); c != nil {
 			return c, nil
 		}
 		// The broker may have moved. If it has not, the client must learn of the failure now, so that it can try other
@@ -70,15 +68,18 @@ func (p *Proxy) dialBroker(ctx context.Context, to *cluster, f *listener, client
 	}
 }
 
-func (p *Proxy) dialAddr(ctx context.Context, settings func(addr string) *tls.Config, addr string) (eventloop.NetConn, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+func (p *Proxy) dialAddr(ctx context.Context, settings func(addr string) *tls.Config, addr string, last bool) (eventloop.NetConn, error) {
+	brief, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	c, err := p.dial(ctx, "tcp", addr)
+	c, err := p.dial(brief, "tcp", addr)
 	if err != nil {
 		return nil, err
 	}
 	if settings == nil {
 		return eventloop.Adopt(c, addr, nil)
+	}
+	if !last {
+		ctx = brief
 	}
 	pipe := eventloop.NewTLSPipe(c, nil)
 	tc := tls.Client(pipe, settings(addr))
