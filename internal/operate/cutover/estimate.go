@@ -29,7 +29,7 @@ type Waits struct {
 }
 
 // These parts of a pause are rounded up from the switches in docs/internals/benchmarks.md and docs/reference/clients.md.
-// A partition takes about 1 ms there, and several on a busier machine.
+// A partition takes 1 to 2 ms there, and several on a busier machine.
 const (
 	basePause      = 800 * time.Millisecond
 	partitionPause = 4 * time.Millisecond
