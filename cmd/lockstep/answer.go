@@ -19,6 +19,13 @@ const (
 // mostEntries is how many entries of a list, or rows of a table, an answer has without --wide.
 const mostEntries = 5
 
+// Entries end linesBelow lines above a terminal's edge, which leaves room for the end of the answer. Even a low terminal
+// gets linesOfScreen lines.
+const (
+	linesOfScreen = 24
+	linesBelow    = 6
+)
+
 // answer is what a verb prints for a person: the result in a sentence, and then only what needs attention. It fits the
 // terminal. With --wide it holds everything.
 type answer struct {
@@ -74,11 +81,25 @@ func (a *answer) entry(mark, text string) {
 
 // list adds entries of one kind, of which there may be thousands.
 func (a *answer) list(mark string, texts []string) {
-	shown := a.shown(len(texts), mostEntries)
-	for _, text := range texts[:shown] {
-		a.entry(mark, text)
+	a.some(len(texts), mostEntries, func(i int) { a.entry(mark, texts[i]) })
+}
+
+// some adds the first of n entries, and counts the rest. An entry may quote a broker, so its height is known only when it
+// is written. At a terminal, one that would push the result off the screen is taken back, unless it is the first.
+func (a *answer) some(n, most int, add func(i int)) {
+	_, height := terminalSize(a.cmd.OutOrStdout())
+	shown := a.shown(n, most)
+	for i := range shown {
+		before := a.text.String()
+		add(i)
+		if i > 0 && height > 0 && !a.wide && strings.Count(a.text.String(), "\n") > max(height-linesBelow, linesOfScreen) {
+			a.text.Reset()
+			a.text.WriteString(before)
+			shown = i
+			break
+		}
 	}
-	a.more(len(texts) - shown)
+	a.more(n - shown)
 }
 
 // table adds a table, unless it has no rows. The columns in sentences, which count from 1, are wrapped.

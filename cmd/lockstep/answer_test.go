@@ -8,6 +8,8 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/spf13/cobra"
 	"github.com/stretchr/testify/require"
+
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
 // screen is a terminal.
@@ -51,4 +53,28 @@ func TestAnAnswerCountsWhatItLeavesOut(t *testing.T) {
 	}
 	require.Regexp(t, `(?s)^It has failed\.\n✗ t0, t1: cause 0: no answer in time\.\n.*t9: [^\n]*\n… and 13 more, .* 4 │\n└[^\n]*\n… and 31 more, .*the rest\.\n$`, printed())
 	require.Regexp(t, `(?s)✗ t34, t35: .* 35 │\n└[^\n]*\n$`, printed("--wide"))
+}
+
+func TestLongTroublesLeaveTheVerdictOnTheScreen(t *testing.T) {
+	printed := func(words int, wide bool) string {
+		cmd := &cobra.Command{}
+		cmd.SetOut(&screen{width: columnsOfScreen})
+		o := notKnown("the troubles are long")
+		for i := range mostTroubles + 1 {
+			o.Verdict.Troubles = append(o.Verdict.Troubles, verdict.Trouble{
+				Title: fmt.Sprint("trouble ", i), Cause: strings.Repeat("word ", words), Remedy: "Mend it.", Command: "true",
+			})
+		}
+		return firstScreen(cmd, o, wide).text.String()
+	}
+	for words := 1; words <= 200; words++ {
+		out := printed(words, false)
+		require.LessOrEqual(t, strings.Count(out, "\n"), linesOfScreen+1, out)
+		if left := mostTroubles + 1 - strings.Count(out, "Cause: "); left > 0 {
+			require.Contains(t, out, fmt.Sprintf("… and %d more", left))
+		}
+	}
+	require.Contains(t, printed(1, false), "trouble 3", "short ones all fit")
+	require.Contains(t, printed(1000, false), "trouble 0", "the most urgent one is always shown")
+	require.Contains(t, printed(1000, true), "trouble 3")
 }

@@ -192,6 +192,8 @@ func aBadDay(t *testing.T, n int) {
 	s.src.Close()
 	s.comesTo("status --check", exitSourceGone, "^Source unreachable")
 	s.shows("status", 0, linesInTrouble, "Source unreachable")
+	out, _ := s.run("status")
+	require.Contains(t, out, "compare the destination topic's configs", "a partition has the same advice when it is FAILED and when it is tried again")
 	s.shows("describe --groups", 0, linesInTrouble, `When the source was last heard, \d+ .*in step`)
 	s.shows("check", exitFailed, linesInTrouble, "Not ready to serve")
 	s.dst.ControlKey(int16(kmsg.OffsetForLeaderEpoch), func(r kmsg.Request) (kmsg.Response, error, bool) { // a failover writes nothing, but it asks

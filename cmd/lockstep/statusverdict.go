@@ -27,7 +27,7 @@ const (
 	exitNotKnown   = 7
 )
 
-// mostTroubles is how many troubles fit one screen. The most urgent come first.
+// mostTroubles is how many troubles are shown without --wide, if they fit the screen. The most urgent come first.
 const mostTroubles = 3
 
 func verdictError(s verdict.State) error {
@@ -67,8 +67,8 @@ func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 			a.say("  %s: %s", m.Name, m.Text)
 		}
 	}
-	shown := a.shown(len(v.Troubles), mostTroubles)
-	for _, t := range v.Troubles[:shown] {
+	a.some(len(v.Troubles), mostTroubles, func(i int) {
+		t := v.Troubles[i]
 		title := t.Title
 		if len(v.Mirrors) > 1 && t.Mirror != "" {
 			title = t.Mirror + ": " + title
@@ -85,8 +85,7 @@ func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 		}
 		a.say("  %s", t.Remedy)
 		a.command(t.Command)
-	}
-	a.more(len(v.Troubles) - shown)
+	})
 	if len(o.Switches)+len(o.Drills) > 0 {
 		a.gap()
 	}

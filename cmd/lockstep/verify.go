@@ -217,13 +217,11 @@ func printVerify(cmd *cobra.Command, r *verify.Report) error {
 		result = "The two sides differ in " + someOf(different)
 	}
 	a := newAnswer(cmd, "%s: %s of %s compared, %d MiB read in %.1f s.", result, plural.Of(r.Records, "record"), plural.Of(len(r.Partitions), "partition"), r.Bytes>>20, r.Seconds)
-	shown := a.shown(len(differences), mostDifferences)
-	for _, d := range differences[:shown] {
-		for line := range strings.SplitSeq(markBad+" "+d.String(), "\n") {
+	a.some(len(differences), mostDifferences, func(i int) {
+		for line := range strings.SplitSeq(markBad+" "+differences[i].String(), "\n") {
 			a.say("%s", line)
 		}
-	}
-	a.more(len(differences) - shown)
+	})
 	if a.wide {
 		a.table(table.Row{"topic", "partition", "outcome", "from", "to", "records", "batches whole / by records", "epochs", "notes"}, rows, 9)
 	} else {

@@ -55,6 +55,8 @@ func flows(s epoch.State) bool { return s == epoch.StateMirroring || s == epoch.
 
 func destinationRemedy(cause string) string {
 	switch {
+	case strings.Contains(cause, "refuses a batch"): // the cause names the setting to change
+		return "Mend the cause. Lockstep is trying them again."
 	case strings.Contains(cause, "KAFKA_STORAGE_ERROR"):
 		return "A disk of the destination is full or broken. Make room and restart that broker; mirroring then goes on by itself."
 	case strings.Contains(cause, "NOT_ENOUGH_REPLICAS"):

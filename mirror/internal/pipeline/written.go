@@ -80,7 +80,9 @@ func (p *Pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (stal
 		}
 		// The queued batches would chain to a batch that is not in the log.
 		p.dropQueue()
-		p.fail(produce.Rejection(a.ErrorCode, a.ErrorMessage, it.size))
+		rejection := produce.Rejection(a.ErrorCode, a.ErrorMessage, it.size)
+		p.exposure.Wrote(rejection) // so that the verdict gives the same advice while the partition is tried again
+		p.fail(rejection)
 		return false
 	case produce.Unknown: // it may have been appended, or may yet be
 		p.markUnsure(p.sentAt)
