@@ -74,14 +74,15 @@ func (p *Pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (stal
 		p.produceTry++
 		return true
 	case produce.Rejected: // not appended, and it won't be until a setting changes
+		// The verdict gives the same advice while the partition is tried again as when it is FAILED.
+		rejection := produce.Rejection(a.ErrorCode, a.ErrorMessage, it.size)
+		p.exposure.Wrote(rejection)
 		if it.merged > 0 { // separately they may be accepted, or the error names the right batch
 			p.keepBatches(kerr.ErrorForCode(a.ErrorCode))
 			return false
 		}
 		// The queued batches would chain to a batch that is not in the log.
 		p.dropQueue()
-		rejection := produce.Rejection(a.ErrorCode, a.ErrorMessage, it.size)
-		p.exposure.Wrote(rejection) // so that the verdict gives the same advice while the partition is tried again
 		p.fail(rejection)
 		return false
 	case produce.Unknown: // it may have been appended, or may yet be
