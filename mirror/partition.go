@@ -131,7 +131,7 @@ func (p *Partition) run(ctx context.Context) {
 		case canceled(ctx):
 			return
 		case errors.Is(err, ledger.ErrFenced):
-			p.slog.Info("another instance owns the partition now")
+			p.slog.Info("the ledger has refused a write for the partition, so its owner starts it again", "err", err)
 			p.mu.Lock()
 			p.state = &closed{}
 			p.pipe.Halt()
