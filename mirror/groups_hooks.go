@@ -145,6 +145,8 @@ func (p *stopping) lastGroups(ctx context.Context, st *epoch.Stop, l *epoch.Log)
 	final.Refill, final.TopicID, final.Replaced = p.refill(), p.rec.SourceTopicID, p.replaced()
 	final.Following = p.since.Sub(s.LastFetch) < p.eng.Tuning.FetchWaitMax+measureLife
 	final.NextStart, final.Omitted = heldStart(s, l), omitted(s, l)
+	// The stop will move the start this far. A group that stayed below it would be reset, and might skip records.
+	final.Start = max(final.Start, min(s.AllowedStart, final.End))
 	p.mu.Unlock()
 	if err := p.eng.LastGroups(ctx, partKey{partkey.Of(p.topic, p.partition)}, groupBounds{final}); err != nil && ctx.Err() == nil {
 		p.slog.Warn("group offsets are not synced up to the failover: the offsets of the last sync remain", "err", err)

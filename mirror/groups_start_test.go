@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -77,6 +78,25 @@ func TestLogStartThatPassesAtTheStop(t *testing.T) {
 	b.reads(0, 1, 2)
 	b.stopped()
 	require.EqualValues(t, 2, b.rec().Log.Start)
+}
+
+// A start that has passed while the source's was ahead again takes effect only with the stop.
+func TestNoGroupIsLeftBelowTheStartOfAStop(t *testing.T) {
+	t.Parallel()
+	a, b := gatedSites(t)
+	var synced atomic.Int64
+	b.lastGroups = func(_ context.Context, _ partKey, final groupBounds) error {
+		synced.Store(final.final.Start)
+		return nil
+	}
+	b.run()
+	b.reads(0, 1, 2, 3, 4, 5)
+	a.purge(4, 8)
+	b.holdsStart(8, 0)
+	b.eng.Partition("t", 0).passStart(7)
+	b.stopped()
+	require.EqualValues(t, 6, b.rec().Log.Start)
+	require.EqualValues(t, 6, synced.Load(), "the last sync raises groups to that start")
 }
 
 func TestR9OutOfRangeWaitsForTheGate(t *testing.T) {

@@ -283,7 +283,8 @@ func (s *Sync) passRounds(reach map[partkey.Key]Reach, x pass) (worst Motion) {
 		}
 	}
 	for i, r := range s.gate.rounds {
-		s.passStarts(r, func(p *Part, start int64) bool { return i < passed || i < jumps && overtakes(p, start) })
+		// A partition that stops mirrors nothing more, so its start has no reason to pass before its groups do.
+		s.passStarts(r, func(p *Part, start int64) bool { return i < passed || i < jumps && overtakes(p, start) && !p.stopped })
 	}
 	s.letThrough(passed, x)
 	return worst

@@ -87,9 +87,12 @@ func TestR9LogStartAtTheStop(t *testing.T) {
 	}{
 		"the output is here":    {func(*groupRig, *Bounds) {}, 20},
 		"the output is missing": {func(r *groupRig, _ *Bounds) { r.reach[output] = Reach{Motion: Ended, Stop: 1} }, 0},
-		"the source is dead":    {func(r *groupRig, b *Bounds) { b.NextStart = 20; r.src.Close() }, 0},
-		"it was paused":         {func(_ *groupRig, b *Bounds) { b.Following = false }, 0},
-		"it is another topic":   {func(_ *groupRig, b *Bounds) { b.TopicID = [16]byte{1} }, 0},
+		"it is overtaken": {func(r *groupRig, b *Bounds) {
+			b.End, b.Position, r.reach[input] = 10, 10, Reach{InHand: 10, Motion: Ending, Stop: 1}
+		}, 0},
+		"the source is dead":  {func(r *groupRig, b *Bounds) { b.NextStart = 20; r.src.Close() }, 0},
+		"it was paused":       {func(_ *groupRig, b *Bounds) { b.Following = false }, 0},
+		"it is another topic": {func(_ *groupRig, b *Bounds) { b.TopicID = [16]byte{1} }, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newPipeline(t)
