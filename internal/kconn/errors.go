@@ -108,14 +108,17 @@ func classify(err error) error {
 	return err
 }
 
-// OfClient rewords kgo's error for a connection that was closed before its first answer, and returns other errors
-// unchanged. kgo names no address and guesses that TLS or SASL is missing, which is wrong for a proxy whose brokers are
-// down.
+// OfClient rewords kgo's errors for a connection that was reset, or closed before its first answer, as a proxy does whose
+// brokers are down. For the latter, kgo names no address and guesses that TLS or SASL is missing. Other errors stay as they are.
 func OfClient(cl *kgo.Client, err error) error {
-	var first *kgo.ErrFirstReadEOF
-	if !errors.As(err, &first) {
-		return err
+	const away = "its brokers are away if a proxy listens there"
+	_, first := errors.AsType[*kgo.ErrFirstReadEOF](err)
+	switch {
+	case first:
+		seeds, _ := cl.OptValue(kgo.SeedBrokers).([]string)
+		return fmt.Errorf("%w at once, by %s: %s, or it wants TLS or SASL: %w", ErrClosed, strings.Join(seeds, ", "), away, io.EOF)
+	case errors.Is(err, syscall.ECONNRESET):
+		return fmt.Errorf("%w: %s", err, away)
 	}
-	seeds, _ := cl.OptValue(kgo.SeedBrokers).([]string)
-	return fmt.Errorf("%w at once, by %s: its brokers are away if a proxy listens there, or it wants TLS or SASL: %w", ErrClosed, strings.Join(seeds, ", "), io.EOF)
+	return err
 }

@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"sync"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -41,5 +42,6 @@ func TestClosedBeforeTheFirstAnswer(t *testing.T) {
 	require.Equal(t, "closed", Name(err))
 	require.ErrorContains(t, err, ln.Addr().String())
 	require.NotContains(t, err.Error(), "is TLS missing")
+	require.ErrorContains(t, OfClient(cl, syscall.ECONNRESET), "its brokers are away")
 	require.Equal(t, io.ErrShortWrite, OfClient(cl, io.ErrShortWrite))
 }
