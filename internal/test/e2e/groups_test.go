@@ -2,6 +2,7 @@ package e2e_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
@@ -28,19 +30,31 @@ func groupClient(t *testing.T, bootstrap string, opts ...kgo.Opt) *kgo.Client {
 	return cl
 }
 
+// atCoordinator repeats a request while a new cluster creates its offsets topic, which may outlast franz-go's own retries.
+func atCoordinator[T any](ctx context.Context, t *testing.T, request func() (T, error)) (answer T) {
+	t.Helper()
+	require.NoError(t, await.Poll{Every: 100 * time.Millisecond, Limit: 30 * time.Second}.For(ctx, func(context.Context) (err error) {
+		if answer, err = request(); err != nil && !errors.Is(err, kerr.CoordinatorNotAvailable) {
+			return await.Hopeless(err)
+		}
+		return err
+	}))
+	return answer
+}
+
 func commitOffset(ctx context.Context, t *testing.T, bootstrap, group, topic string, offset int64, epoch int32) {
 	t.Helper()
 	var os kadm.Offsets
 	os.AddOffset(topic, 0, offset, epoch)
-	resp, err := kadm.NewClient(groupClient(t, bootstrap)).CommitOffsets(ctx, group, os)
-	require.NoError(t, err)
+	adm := kadm.NewClient(groupClient(t, bootstrap))
+	resp := atCoordinator(ctx, t, func() (kadm.OffsetResponses, error) { return adm.CommitOffsets(ctx, group, os) })
 	require.NoError(t, resp.Error())
 }
 
 func committedOffset(ctx context.Context, t *testing.T, bootstrap, group, topic string) (int64, int32) {
 	t.Helper()
-	os, err := kadm.NewClient(groupClient(t, bootstrap)).FetchOffsets(ctx, group)
-	require.NoError(t, err)
+	adm := kadm.NewClient(groupClient(t, bootstrap))
+	os := atCoordinator(ctx, t, func() (kadm.OffsetResponses, error) { return adm.FetchOffsets(ctx, group) })
 	o, ok := os.Lookup(topic, 0)
 	if !ok {
 		return -1, -1
