@@ -38,8 +38,8 @@ func (s *Sync) vouch(before time.Time, cycleErr error) {
 	if c.Why = why; cycleErr != nil && !s.contact.down {
 		c.Why = cycleErr.Error()
 	}
-	// After a gap in the feed, and for new partitions, only a whole sweep finds every commit.
-	unread := s.plan.again || s.feed.gap.Load() || len(s.hints) > groupsAtOnce
+	// Only a whole sweep finds every commit of a new partition.
+	unread := false
 	for p := range s.parts {
 		if p.reason == 0 && p.began > s.plan.done && !ledger.DrillTopic(p.Topic) {
 			unread, c.Safe = true, time.Time{}

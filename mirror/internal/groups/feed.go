@@ -1,6 +1,7 @@
 package groups
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -33,7 +34,8 @@ type hint struct {
 	key   partkey.Key
 	at    int64
 	meta  uint64
-	reads int // that did not find it
+	reads int       // that did not find it
+	after time.Time // the group's unread commits are no older
 }
 
 const (
@@ -46,6 +48,9 @@ const (
 	feedPause = 50 * time.Millisecond
 	// maxFeedLag is the backlog of records from which a sweep is quicker than the feed.
 	maxFeedLag = 1_000_000
+	// shareTopicsKey is the type of Kafka's ShareGroupStatePartitionMetadataKey. Such a record is all that the offsets topic
+	// tells of a share group's first offsets in a topic.
+	shareTopicsKey = 15
 )
 
 var errFeedLags = errors.New("the source's groups commit faster than their commits arrive here")
@@ -101,6 +106,7 @@ func (s *Sync) consume(ctx context.Context) error {
 	s.feed.gap.Store(true)
 	s.feed.live.Store(true)
 	defer s.feed.live.Store(false)
+	defer s.feed.gap.Store(true) // polling takes long to get to all the commits that a late feed has left
 	open := openCommits{}
 	for err == nil && ctx.Err() == nil && s.feed.wanted.Load() {
 		pctx, cancel := context.WithTimeout(ctx, askLimit)
@@ -142,12 +148,22 @@ func (s *Sync) heed(records []*kgo.Record, open openCommits) {
 			clear(s.hints)
 			s.feed.gap.Store(true)
 		}
+		waiting, seen := open[txn]
 		if r.Attrs.IsControl() {
-			for name, h := range open[txn] {
-				s.hints[name] = h
+			if !seen { // the transaction's commits lie before the feed's start, and no read has shown them yet
+				s.feed.gap.Store(true)
+			}
+			for name, h := range waiting {
+				s.addHint(name, h)
 			}
 			delete(open, txn)
 			continue
+		}
+		if r.Attrs.IsTransactional() && !seen {
+			open[txn] = nil
+		}
+		if bytes.HasPrefix(r.Key, []byte{0, shareTopicsKey}) {
+			s.feed.gap.Store(true)
 		}
 		name, h, ok := parseCommit(r.Key, r.Value)
 		if !ok {
@@ -166,13 +182,22 @@ func (s *Sync) heed(records []*kgo.Record, open openCommits) {
 		}
 		switch {
 		case !r.Attrs.IsTransactional():
-			s.hints[name] = h
+			s.addHint(name, h)
 		case open[txn] == nil:
 			open[txn] = map[string]hint{name: h}
 		default:
 			open[txn][name] = h
 		}
 	}
+}
+
+// addHint replaces a group's hint. mu is held.
+func (s *Sync) addHint(name string, h hint) {
+	h.after = s.feed.progress.through
+	if old, hinted := s.hints[name]; hinted {
+		h.after = old.after
+	}
+	s.hints[name] = h
 }
 
 // parseCommit reads a record of the offsets topic. Keys of versions 0 and 1 are

@@ -94,12 +94,12 @@ func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
 		if err != nil {
 			return err
 		}
-		if begin {
-			p.sweep, p.began, p.cycle, p.again = p.names, now, s.cycles, false
+		if p.listed = now; begin {
+			p.sweep, p.began, p.cycle, p.seeks, p.again = p.names, now, s.cycles, p.again, false
 			s.src.forgetVersions()
 			s.dst.forgetVersions()
 		} else {
-			p.sweep = append(added, p.sweep...)
+			p.sweep, p.seeks = append(added, p.sweep...), p.seeks || len(added) > 0
 		}
 	}
 	if !s.recallDue.IsZero() && !now.Before(s.recallDue) { // after the listing, which says what kind each group is
@@ -112,18 +112,10 @@ func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
 	if fed {
 		s.askFeedEnds(ctx)
 	}
-	s.mu.Lock()
-	known := s.contact.greeted
-	if fed && !whole {
-		known = slices.MaxFunc([]time.Time{s.feed.progress.advance(), s.contact.heard}, time.Time.Compare)
+	known := s.pickHinted(picked)
+	if !fed || whole {
+		known = earlier(s.contact.greeted, p.listed)
 	}
-	for name := range s.hints {
-		if len(picked) >= groupsAtOnce {
-			break
-		}
-		picked[name] = false
-	}
-	s.mu.Unlock()
 	rest, budget := p.sweep, sweepBudget
 	if whole {
 		budget = math.MaxInt
@@ -134,14 +126,39 @@ func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
 		p.sweep = rest
 		return ctx.Err()
 	}
+	p.seeks = p.seeks && len(p.sweep) > 0
 	if len(p.sweep) == 0 && p.done != p.cycle {
 		p.done = p.cycle
 		s.swept(p.began)
 	}
-	if answered && p.whole {
-		s.contact.heard = slices.MinFunc([]time.Time{known, p.lastLap}, time.Time.Compare)
+	// The verdict vouches for this time, so it passes no commit that a listing, a sweep, a hint or a poll has yet to find.
+	if known = earlier(known, p.lastLap); answered && p.whole && !p.misses() && !s.feed.gap.Load() && known.After(s.contact.heard) {
+		s.contact.heard = known
 	}
 	return nil
+}
+
+func earlier(a, b time.Time) time.Time {
+	if b.Before(a) {
+		return b
+	}
+	return a
+}
+
+// pickHinted adds as many hinted groups to picked as one cycle reads, and begins with those that have waited longest. It
+// returns the time before which the feed has no unread commit of any other group.
+func (s *Sync) pickHinted(picked map[string]bool) time.Time {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	through := s.feed.progress.advance()
+	oldestFirst := func(a, b string) int { return s.hints[a].after.Compare(s.hints[b].after) }
+	for _, name := range slices.SortedFunc(maps.Keys(s.hints), oldestFirst) {
+		if _, ok := picked[name]; !ok && len(picked) >= groupsAtOnce {
+			return earlier(through, s.hints[name].after)
+		}
+		picked[name] = false
+	}
+	return through
 }
 
 func (s *Sync) swept(began time.Time) {

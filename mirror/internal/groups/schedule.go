@@ -54,6 +54,9 @@ type schedule struct {
 	cycle int32     // in which it began
 	done  int32     // in which the newest finished sweep began
 	again bool      // the next sweep does not wait for the interval
+	seeks bool      // the running sweep looks for commits that no hint and no poll is sure to find
+
+	listed time.Time // the groups that existed before this time are watched
 
 	lively, rest int       // where in names the two kinds of polling go on
 	lap, lastLap time.Time // when polling began its current and its previous turn through all groups
@@ -72,6 +75,9 @@ func (p *schedule) watch(name string) *watched {
 }
 
 func (p *schedule) sort() { p.names = slices.Sorted(maps.Keys(p.watched)) }
+
+// misses reports whether there may be commits that only a sweep will find.
+func (p *schedule) misses() bool { return p.again || p.seeks }
 
 // slice moves the sweep's next groups into picked.
 func (p *schedule) slice(picked map[string]bool, budget int) {

@@ -47,7 +47,7 @@ func (s *Sync) passStarts(r *round, keep func(p *Part, start int64) bool) {
 func (s *Sync) passUnread() {
 	var read partSet
 	for _, r := range s.gate.rounds {
-		if r.unscreened.IsZero() || s.contact.heard.Before(r.unscreened) || s.plan.done != s.plan.cycle || s.plan.again || s.feed.gap.Load() {
+		if r.unscreened.IsZero() || s.contact.heard.Before(r.unscreened) || s.plan.done != s.plan.cycle || s.plan.misses() || s.feed.gap.Load() {
 			continue
 		}
 		if read == nil {

@@ -1,0 +1,101 @@
+package groups
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// turn runs one ordinary cycle after some time, and returns up to when the sync then vouches for commits.
+func (r *groupRig) turn(after time.Duration) time.Time {
+	r.t.Helper()
+	r.clock = r.clock.Add(after)
+	// kfake has no offsets topic, so the feed is always at its end.
+	r.s.feed.progress = progress{asked: r.clock, through: r.clock}
+	before := r.s.contact.heard
+	require.NoError(r.t, r.s.cycle(r.t.Context(), false))
+	r.s.vouch(before, nil)
+	return r.s.Carried().Safe
+}
+
+// vouchesOnlyOnceHere commits for groups, and checks that the sync vouches for that time soon, but not before their
+// offsets are here. tell stands for what the feed does about the commits.
+func (r *groupRig) vouchesOnlyOnceHere(tell func(), groups ...string) {
+	r.t.Helper()
+	committed := r.clock
+	for _, g := range groups {
+		r.commit(r.a, g, "t", 0, 7, 0)
+	}
+	tell()
+	for range 2 * time.Second / pace {
+		if r.turn(pace).After(committed) {
+			for _, g := range groups {
+				require.EqualValues(r.t, 7, r.state(g, "t", 0).DestinationOffset, g)
+			}
+			return
+		}
+	}
+	r.t.Fatal("the sync has not vouched for the commits")
+}
+
+// Polling finds a new group only in the next listing, however lately the source has answered other requests.
+func TestANewGroupIsNotVouchedForUnlisted(t *testing.T) {
+	r := newGroupRig(t, 1, "t")
+	r.turn(0)
+	r.s.plan.again = true // a new partition moves the listings out of step with the greetings
+	r.turn(3 * pace)
+	r.vouchesOnlyOnceHere(func() {}, "new")
+}
+
+func TestAGapIsNotVouchedForUntilItsSweepEnds(t *testing.T) {
+	r := newGroupRig(t, 1, "t")
+	r.s.feed.live.Store(true)
+	groups := []string{"a", "b", "c"}
+	for _, g := range groups {
+		r.commit(r.a, g, "t", 0, 1, 0)
+	}
+	r.turn(0)
+	r.vouchesOnlyOnceHere(func() {
+		for _, g := range groups {
+			r.s.plan.watch(g).offsets = sweepBudget
+		}
+		r.s.feed.gap.Store(true)
+	}, groups...)
+}
+
+func TestHintsThatWaitAreNotVouchedFor(t *testing.T) {
+	r := newGroupRig(t, 1, "t")
+	r.s.feed.live.Store(true)
+	r.turn(0)
+	var groups []string
+	var records []*kgo.Record
+	for i := range groupsAtOnce + 1 {
+		groups = append(groups, fmt.Sprint("g", i))
+		records = append(records, commitRecord(groups[i], "t", 7))
+	}
+	r.vouchesOnlyOnceHere(func() { r.s.heed(records, openCommits{}) }, groups...)
+}
+
+func TestATransactionFromBeforeTheFeedIsFound(t *testing.T) {
+	r := newGroupRig(t, 1, "t")
+	r.s.feed.live.Store(true)
+	r.turn(0)
+	marker := &kgo.Record{Attrs: kgo.NewRecordAttrs(kgo.RecordAttrsOpts{Transactional: true, Control: true})}
+	r.vouchesOnlyOnceHere(func() { r.s.heed([]*kgo.Record{marker}, openCommits{}) }, "g")
+
+	same := commitRecord("g", "t", 7)
+	same.Attrs = kgo.NewRecordAttrs(kgo.RecordAttrsOpts{Transactional: true})
+	r.s.heed([]*kgo.Record{same, marker}, openCommits{})
+	require.False(t, r.s.feed.gap.Load(), "a transaction that the feed has seen whole needs no sweep")
+}
+
+// A share group commits nothing to the offsets topic, so only a listing finds a new one.
+func TestANewShareGroupCausesAListing(t *testing.T) {
+	r := newGroupRig(t, 1, "t")
+	r.s.feed.live.Store(true)
+	r.turn(0)
+	r.vouchesOnlyOnceHere(func() { r.s.heed([]*kgo.Record{{Key: []byte{0, 15, 0, 1, 's'}}}, openCommits{}) }, "s")
+}
