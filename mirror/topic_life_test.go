@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"errors"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -277,6 +278,42 @@ func TestKeptTopicIsNotCutByAStart(t *testing.T) {
 }
 
 // order gives an order and waits for its answer.
+// An order that waited for such a topic held up the next switch behind its fence, for a minute.
+func TestAnOrderDoesNotWaitForATopicThatIsGone(t *testing.T) {
+	t.Parallel()
+	for name, partitionsAfterwards := range map[string]int32{"deleted": 0, "created again with fewer partitions": 1} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := newLifeRig(t, 1, time.Millisecond)
+			r.remove(r.there)
+			r.until("the name is free", func() bool { return !r.view.Topic("t") && fate.Of(r.view, "t") == nil })
+			var held atomic.Bool
+			release := make(chan struct{})
+			goOn := sync.OnceFunc(func() { close(release) })
+			defer goOn()
+			r.dst.ControlKey(int16(kmsg.DescribeConfigs), func(kmsg.Request) (kmsg.Response, error, bool) {
+				r.dst.KeepControl()
+				held.Store(true)
+				r.dst.SleepControl(func() { <-release })
+				return nil, nil, false
+			})
+			r.until("the sync is held", held.Load)
+			r.create(r.there, 5)
+			require.NoError(t, r.writer.PutValue(t.Context(), ledger.SubjectStopOrder, "o", ledger.StopOrder{Mirror: "m", LookOnly: true, At: time.Now().UTC()}))
+			var a ledger.StopTopics
+			r.until("the order has found the topic", func() bool { _, a = r.view.StopOrder("o", time.Now()); return a.New["t"] == 5 })
+			if r.remove(r.there); partitionsAfterwards > 0 {
+				r.create(r.there, partitionsAfterwards)
+			}
+			goOn()
+			r.until("the answer", func() bool { _, a = r.view.StopOrder("o", time.Now()); return a.Done })
+			require.Empty(t, a.Error)
+			require.Empty(t, a.LeftOut)
+			require.Equal(t, partitionsAfterwards > 0, r.view.Topic("t"))
+		})
+	}
+}
+
 func (r *lifeRig) order(o ledger.StopOrder) {
 	r.t.Helper()
 	o.Mirror, o.At = "m", time.Now().UTC()

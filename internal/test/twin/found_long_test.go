@@ -78,6 +78,8 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer follow: create gamma 2; write gamma 0 6; settle; switch; write gamma 0 6; settle; commit readers gamma 0 7; settle; lose; reset readers gamma 1 1; write gamma 0 7; stray-commit readers gamma 0 8; switch",
 		// A switch brought back a topic without a word, because it noticed the deletion only behind the fence.
 		"peer slow: create alpha 1; restart first; settle; write alpha 0 1; delete alpha; switch",
+		// The way back hung behind its fence, because an earlier look at the topics still waited for a deleted one.
+		"peer follow slow: create gamma 1; write gamma 0 5; restart first; settle; switch; write gamma 0 2; delete gamma; switch",
 		// The verdict vouched for the commit of a new group that polling had not listed yet.
 		": settle; create alpha 2; write alpha 0 1; settle; commit billing alpha 1 0; transact alpha 1 3; lose",
 		// The peer's one look at its source failed, and it mirrored nothing until the next refresh.

@@ -94,7 +94,10 @@ func (co *Coordinator) answerOrder(ctx context.Context, id string, o *ledger.Sto
 	}
 }
 
-var errOrderReplaced = errors.New("the order was replaced")
+var (
+	errOrderReplaced = errors.New("the order was replaced")
+	errListOutdated  = errors.New("the source has deleted a topic since it was listed")
+)
 
 // orderWork answers one order.
 type orderWork struct {
@@ -107,11 +110,18 @@ type orderWork struct {
 }
 
 func (w *orderWork) run(ctx context.Context) error {
-	all, err := w.list(ctx)
-	if err != nil {
-		w.answer.Error, w.answer.New = err.Error(), nil
-	} else if err := w.carry(ctx, all); err != nil {
-		return err
+	for {
+		all, err := w.list(ctx)
+		if err != nil {
+			w.answer.Error, w.answer.New = err.Error(), nil
+			break
+		}
+		if err = w.carry(ctx, all); err == nil {
+			break
+		}
+		if !errors.Is(err, errListOutdated) {
+			return err
+		}
 	}
 	w.answer.Done = true
 	return w.tell(ctx)
@@ -204,6 +214,9 @@ func (w *orderWork) bringIn(ctx context.Context, all map[string]int32) error {
 		for topic, n := range open {
 			cs, whole := w.missed(topic, n)
 			if !whole && !w.leaveOut(topic, errors.Join(syncErr, limit.Err())) {
+				if w.s.Topics.Gone(limit, w.found[topic]) { // no sync would ever set it up
+					return errListOutdated
+				}
 				continue
 			}
 			commands = append(commands, cs...)

@@ -75,6 +75,7 @@ type Topics interface {
 	Cluster() string
 	Names() []string
 	Deleted() bool
+	Gone(ctx context.Context, listed kadm.TopicDetail) bool
 	Err(topic string) error
 	Refusal(topic string) string
 	Follows(topic string) bool

@@ -237,6 +237,18 @@ func (s *Syncer) Notice(source Listing) {
 	}
 }
 
+// Gone reports whether the source has deleted a topic that it has listed, whether or not another has taken the name. It
+// asks the source only if the newest sync did not find that topic.
+func (s *Syncer) Gone(ctx context.Context, listed kadm.TopicDetail) bool {
+	n := len(listed.Partitions)
+	if t := s.State().Topics[listed.Topic]; t != nil && t.missed.IsZero() && t.Source.ID == listed.ID && len(t.Source.Partitions) >= n {
+		return false
+	}
+	// Without topic ids, only a smaller number of partitions betrays the other topic.
+	side, partitions := askAll(ctx, s.o.Client, []string{listed.Topic}).of(listed.Topic, ledger.ID(listed.ID), 0)
+	return side == Absent || side == Other || side != Unknown && int(partitions) < n
+}
+
 // CarryDeletions notes the source's deletions for an order, given the selected topics that the source has just listed.
 // At a fence or a planned stop it lets them follow, if the mirror is configured so, and waits for that for at most
 // patience. A stop that names its topics keeps them. kept says why a copy is still here.
