@@ -277,7 +277,6 @@ func TestKeptTopicIsNotCutByAStart(t *testing.T) {
 	require.Equal(t, []string{"old"}, virtual(t, r.dst, r.view, "t", 0))
 }
 
-// order gives an order and waits for its answer.
 // An order that waited for such a topic held up the next switch behind its fence, for a minute.
 func TestAnOrderDoesNotWaitForATopicThatIsGone(t *testing.T) {
 	t.Parallel()
@@ -314,6 +313,7 @@ func TestAnOrderDoesNotWaitForATopicThatIsGone(t *testing.T) {
 	}
 }
 
+// order gives an order and waits for its answer.
 func (r *lifeRig) order(o ledger.StopOrder) {
 	r.t.Helper()
 	o.Mirror, o.At = "m", time.Now().UTC()
