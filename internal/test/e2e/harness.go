@@ -25,6 +25,9 @@ const patience = 4 * time.Minute
 
 // Binary builds cmd/lockstep once per test binary.
 type Binary struct {
+	// WithoutRace builds it as users get it, even for a test that runs with the race detector.
+	WithoutRace bool
+
 	once   sync.Once
 	dir    string
 	remove func()
@@ -39,7 +42,7 @@ func (b *Binary) Path(t testing.TB) string {
 			return
 		}
 		args := []string{"build", "-o", filepath.Join(b.dir, "lockstep")}
-		if raceDetector {
+		if raceDetector && !b.WithoutRace {
 			args = append(args, "-race")
 		}
 		args = append(args, "github.com/lockstep-kafka/lockstep/cmd/lockstep")

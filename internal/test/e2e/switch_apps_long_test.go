@@ -18,6 +18,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/operate/cutover"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
+	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
 )
 
 // longestStandstill is what a planned switch may cost any application.
@@ -35,7 +36,11 @@ func rounds(n int) int {
 func TestApplicationsW5W18W19ThroughSwitches(t *testing.T) {
 	const workerLost = "Broker coordinator was unreachable"
 	ctx := withTimeout(t, 15*time.Minute)
-	s := newAppsSite(ctx, t)
+	// The standstills are those that users get, and the race detector makes every login and request several times as costly.
+	// It watches the same applications in the test of lost sources.
+	built := &e2e.Binary{WithoutRace: true}
+	t.Cleanup(built.Remove)
+	s := newAppsSite(ctx, t, built)
 	s.start(ctx, nil)
 	s.b.WaitSwitchable(ctx)
 	s.goOn(ctx, allApps())
@@ -99,7 +104,7 @@ func (s *appsSite) noWarning(ctx context.Context, flags []string) {
 // The producers are between two transactions at first, so that their output can be exact. Then they work too.
 func TestApplicationsW5ThroughLostSources(t *testing.T) {
 	ctx := withTimeout(t, 15*time.Minute)
-	s := newAppsSite(ctx, t)
+	s := newAppsSite(ctx, t, &binary)
 	// Workers that have lost their coordinator leave their connectors idle for this long, 5 minutes by default.
 	s.start(ctx, map[string]string{"scheduled.rebalance.max.delay.ms": "3000"})
 	for i := range rounds(5) {

@@ -97,7 +97,7 @@ type appOutput struct {
 	still   time.Duration // the longest time without a record
 }
 
-func newAppsSite(ctx context.Context, t *testing.T) *appsSite {
+func newAppsSite(ctx context.Context, t *testing.T, built *e2e.Binary) *appsSite {
 	testkafka.Require(t, "python3", "node", "npm")
 	s := &appsSite{t: t, dir: t.TempDir(), ca: tlstest.NewCA(t), apps: map[string]foreign.App{}, running: map[string]*testkafka.Process{}, output: map[string]appOutput{}}
 	tlstest.Write(t, filepath.Join(s.dir, "ca.pem"), s.ca.PEM)
@@ -110,8 +110,8 @@ func newAppsSite(ctx context.Context, t *testing.T) *appsSite {
 		require.NoError(t, err)
 	}
 	s.old = old
-	s.a = e2e.Prepare(t, &binary, e2e.Setup{Source: fresh, Destination: old, Instance: "peer"})
-	s.b = e2e.Prepare(t, &binary, e2e.Setup{Source: old, Destination: fresh, Front: true})
+	s.a = e2e.Prepare(t, built, e2e.Setup{Source: fresh, Destination: old, Instance: "peer"})
+	s.b = e2e.Prepare(t, built, e2e.Setup{Source: old, Destination: fresh, Front: true})
 	listener := func(address string, skip uint16, more string) string {
 		port := netip.MustParseAddrPort(address).Port()
 		return fmt.Sprintf("  - {address: %q, broker_ports: %d-%d, tls: {enabled: true, cert_file: DIR/server.crt, key_file: DIR/server.key}%s}\n", address, port+skip, port+15, more)
