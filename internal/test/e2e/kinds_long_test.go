@@ -391,7 +391,7 @@ func TestTwoThousandPartitions(t *testing.T) {
 	t.Logf("caught up %.1fs after kill -9", time.Since(began).Seconds())
 
 	read := func(bootstrap string) map[string]string {
-		out := map[string]string{}
+		out, began := map[string]string{}, time.Now()
 		rctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 		defer cancel()
 		c, err := kgo.NewClient(kgo.SeedBrokers(bootstrap), kgo.ConsumeTopics("wide"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
@@ -400,10 +400,12 @@ func TestTwoThousandPartitions(t *testing.T) {
 		for len(out) < 3*(parts+parts-1) && rctx.Err() == nil {
 			c.PollFetches(rctx).EachRecord(func(r *kgo.Record) {
 				at := fmt.Sprintf("%d@%d", r.Partition, r.Offset)
-				require.NotContains(t, out, at)
+				require.Empty(t, out[at], "%s was read twice", at) // NotContains would walk the whole map for each record
 				out[at] = string(r.Value)
 			})
 		}
+		require.NoError(t, rctx.Err(), "%s gave only %d records in time", bootstrap, len(out))
+		t.Logf("read %d records from %s in %.1fs", len(out), bootstrap, time.Since(began).Seconds())
 		return out
 	}
 	require.Equal(t, read(src.Bootstrap()), read(l.Bootstrap()))
