@@ -400,7 +400,8 @@ func TestTwoThousandPartitions(t *testing.T) {
 		for len(out) < 3*(parts+parts-1) && rctx.Err() == nil {
 			c.PollFetches(rctx).EachRecord(func(r *kgo.Record) {
 				at := fmt.Sprintf("%d@%d", r.Partition, r.Offset)
-				require.Empty(t, out[at], "%s was read twice", at) // NotContains would walk the whole map for each record
+				_, twice := out[at] // NotContains would walk the whole map for each record
+				require.False(t, twice, "%s was read twice", at)
 				out[at] = string(r.Value)
 			})
 		}

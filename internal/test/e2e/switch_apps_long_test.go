@@ -36,7 +36,7 @@ func rounds(n int) int {
 func TestApplicationsW5W18W19ThroughSwitches(t *testing.T) {
 	const workerLost = "Broker coordinator was unreachable"
 	ctx := withTimeout(t, 15*time.Minute)
-	// The standstills are those that users get, and the race detector makes every login and request several times as costly.
+	// The standstills are those that users get, and the race detector lengthens them.
 	// It watches the same applications in the test of lost sources.
 	built := &e2e.Binary{WithoutRace: true}
 	t.Cleanup(built.Remove)
