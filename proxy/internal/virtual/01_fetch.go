@@ -26,8 +26,9 @@ type fetch struct {
 	readers map[partkey.Key]*reader
 
 	deadline time.Time
-	spent    int64 // bytes of batches read
-	rounds   int   // rounds that brought nothing to show
+	time     lookupTime // of this round
+	spent    int64      // bytes of batches read
+	rounds   int        // rounds that brought nothing to show
 
 	resp     protocol.FetchResponse // newest answer of the broker
 	ruResp   protocol.FetchResponse // of the read_uncommitted side request, needed because a Fetch has one isolation level (H16)
@@ -63,6 +64,7 @@ func (h *Handlers) handleFetch(x Exchange, version int16, body []byte) {
 	f := &fetch{
 		h: h, x: x, q: q, session: plan.session, full: plan.full,
 		byKey: map[wantedKey]*fetchPart{}, readers: map[partkey.Key]*reader{},
+		time:     lookupTime{now: h.now},
 		deadline: h.now().Add(time.Duration(max(q.MaxWaitMillis, 0)) * time.Millisecond),
 	}
 	for _, w := range plan.wants {

@@ -162,7 +162,7 @@ func (f *fetch) outOfRange(p *fetchPart, done func()) {
 	}
 	p.tried = true
 	f.reader(p.partKey).bounded = false
-	f.confirm(p, func() {
+	f.inTime(p, f.confirm, func() {
 		p.failAgain()
 		if p.decided() {
 			p.fail(p.code)

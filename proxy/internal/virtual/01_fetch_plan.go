@@ -141,7 +141,7 @@ func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionP
 
 // plan prepares each mirror partition and then asks the broker.
 func (f *fetch) plan() {
-	f.surveyed = false
+	f.surveyed, f.time.left = false, fetchLookupTime
 	inTurn(len(f.parts), func(i int, next func()) {
 		if p := f.parts[i]; p.mirror {
 			f.planPart(p, next)
@@ -177,16 +177,21 @@ func (f *fetch) planPart(p *fetchPart, done func()) {
 	switch answer, _ := p.check(ends{maxOffset, maxOffset, maxOffset}, first); answer {
 	case epoch.FetchRead:
 		if c := f.x.State().cursor(p.partKey, p.log); !c.early.IsZero() && f.h.now().Sub(c.early) >= earlyAgain {
-			f.confirm(p, done)
+			f.inTime(p, f.confirm, done)
 			return
 		}
-		f.seek(p, done)
+		f.resume(p, done)
 	case epoch.FetchUnknownEpoch:
 		p.refuse(kerr.UnknownLeaderEpoch.Code)
 		done()
 	default:
-		f.confirm(p, done)
+		f.inTime(p, f.confirm, done)
 	}
+}
+
+// inTime runs a partition's look-up, or refuses the partition for now if the others have used up the time.
+func (f *fetch) inTime(p *fetchPart, lookup func(p *fetchPart, done func()), done func()) {
+	f.time.run(&p.code, func(done func()) { lookup(p, done) }, done)
 }
 
 // blind counts readers above a cut that send no epochs. Neither the proxy nor Kafka itself can tell them of the cut.
@@ -217,14 +222,19 @@ func (p *fetchPart) check(e ends, start int64) (epoch.FetchAnswer, epoch.Entry) 
 	})
 }
 
-// seek finds the physical offset to read from.
-func (f *fetch) seek(p *fetchPart, done func()) {
+// resume reads on where the connection's last answer ended, or else seeks.
+func (f *fetch) resume(p *fetchPart, done func()) {
 	c := f.x.State().cursor(p.partKey, p.log)
 	if m, ok := c.find(p.offset); ok && (f.rounds > 0 || m.p == c.far || !p.astray(m.p)) {
 		p.p, p.chain = m.p, m.chain
 		done()
 		return
 	}
+	f.inTime(p, f.seek, done)
+}
+
+// seek looks up the physical offset to read from.
+func (f *fetch) seek(p *fetchPart, done func()) {
 	if !f.surveyed {
 		f.surveyed = true
 		survey(f.adrift(), func() { f.seek(p, done) })

@@ -23,6 +23,7 @@ type listOffsets struct {
 	raw     map[partkey.Key]kmsg.ListOffsetsResponseTopicPartition // of mirror partitions
 	lookups []*offsetLookup
 	spent   int64
+	time    lookupTime
 }
 
 // offsetLookup is one mirror partition of a ListOffsets request.
@@ -46,7 +47,7 @@ func (h *Handlers) handleListOffsets(x Exchange, version int16, body []byte) {
 		badRequest(x, err)
 		return
 	}
-	f := &listOffsets{h: h, x: x, q: q, resp: kmsg.NewPtrListOffsetsResponse(), raw: map[partkey.Key]kmsg.ListOffsetsResponseTopicPartition{}}
+	f := &listOffsets{h: h, x: x, time: lookupTime{h.now, lookupPatience}, q: q, resp: kmsg.NewPtrListOffsetsResponse(), raw: map[partkey.Key]kmsg.ListOffsetsResponseTopicPartition{}}
 	f.resp.Version = version
 	rest := *q
 	rest.Topics = nil
@@ -179,14 +180,16 @@ func (f *listOffsets) translate(l *offsetLookup, next func()) {
 	}
 	rd := l.reader
 	rd.stillSurveyed(p)
-	rd.stillSound(&l.check, p, func(code int16) {
-		if code != 0 {
-			l.fail(code)
-			next()
-			return
-		}
-		f.turn(l, rd, raw, next)
-	})
+	f.time.run(&l.out.ErrorCode, func(next func()) {
+		rd.stillSound(&l.check, p, func(code int16) {
+			if code != 0 {
+				l.fail(code)
+				next()
+				return
+			}
+			f.turn(l, rd, raw, next)
+		})
+	}, next)
 }
 
 // turn chooses the translation by the kind of timestamp that the client sent.

@@ -34,6 +34,7 @@ type deleteRecords struct {
 	q     *kmsg.DeleteRecordsRequest
 	parts []*deletion
 	spent int64
+	time  lookupTime
 }
 
 func (h *Handlers) handleDeleteRecords(x Exchange, version int16, body []byte) {
@@ -43,7 +44,7 @@ func (h *Handlers) handleDeleteRecords(x Exchange, version int16, body []byte) {
 		return
 	}
 	x.OnEnd(h.writes.begin())
-	f := &deleteRecords{h: h, x: x, q: q}
+	f := &deleteRecords{h: h, x: x, q: q, time: lookupTime{h.now, lookupPatience}}
 	for i := range q.Topics {
 		t := &q.Topics[i]
 		if !h.view.Topic(t.Topic) {
@@ -78,6 +79,11 @@ func (f *deleteRecords) translate(d *deletion, next func()) {
 		next()
 		return
 	}
+	f.time.run(&d.code, func(next func()) { f.look(d, next) }, next)
+}
+
+// look reads the log for the physical offset, and for the start that the deletion leaves.
+func (f *deleteRecords) look(d *deletion, next func()) {
 	r := &reader{h: f.h, x: f.x, key: d.key, spent: &f.spent}
 	f.find(d, r, func(p, v int64, code int16) {
 		if d.physical, d.code = p, code; code != 0 {

@@ -35,6 +35,7 @@ type epochLookups struct {
 	x     Exchange
 	parts []*epochLookup
 	spent int64
+	time  lookupTime
 	resp  *kmsg.OffsetForLeaderEpochResponse
 }
 
@@ -44,7 +45,7 @@ func (h *Handlers) handleOffsetForLeaderEpoch(x Exchange, version int16, body []
 		badRequest(x, err)
 		return
 	}
-	f := &epochLookups{h: h, x: x}
+	f := &epochLookups{h: h, x: x, time: lookupTime{h.now, lookupPatience}}
 	for i := range q.Topics {
 		t := &q.Topics[i]
 		if !h.view.Topic(t.Topic) {
@@ -152,7 +153,12 @@ func (f *epochLookups) answer(l *epochLookup, next func()) {
 		return
 	}
 	l.log = now
-	r := l.reader
+	f.time.run(&l.code, func(next func()) { f.look(l, above, next) }, next)
+}
+
+// look answers for a partition whose ledger has not changed since the broker was asked.
+func (f *epochLookups) look(l *epochLookup, above bool, next func()) {
+	r, now, raw := l.reader, l.log, l.raw
 	r.stillSurveyed(now)
 	// After any answer the client treats its position as valid under the current
 	// leader epoch. So if the broker has lost records below the native span, even

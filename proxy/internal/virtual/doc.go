@@ -11,6 +11,7 @@
 //   - view.go reads the ledger, and physical*.go read the broker's log.
 //   - lookup.go, logend.go, native.go and records.go find offsets in that log.
 //     atlas.go remembers them for all connections, and connstate.go for one.
+//     lookup_time.go limits how long one request searches.
 //   - topics.go, configs.go, share.go, authorise.go and refusals.go refuse requests
 //     that would harm a mirror.
 //   - moves.go applies package moved to clients that come over from the source.

@@ -25,7 +25,8 @@ type bench struct {
 	st  *ConnState
 	// onWait runs whenever virtual time passes.
 	onWait     func()
-	onReply    func() // runs whenever an answer is given
+	onReply    func()        // runs whenever an answer is given
+	roundTrip  time.Duration // passes before each answer of the broker
 	maxFetch   int16
 	front      string
 	ledgerErr  error // of each write to the ledger
@@ -122,6 +123,9 @@ func (x *fakeExchange) AskFrame(key, version int16, bufs [][]byte, cb func([]byt
 	}
 	require.NoError(x.b.t, req.ReadFrom(body))
 	x.queue = append(x.queue, func() {
+		if x.b.roundTrip > 0 {
+			x.b.pass(x.b.roundTrip)
+		}
 		if f, ok := req.(*kmsg.FetchRequest); ok && f.MaxWaitMillis > 0 && !x.b.ready(f) {
 			x.b.pass(time.Duration(f.MaxWaitMillis) * time.Millisecond)
 		}
