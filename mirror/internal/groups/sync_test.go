@@ -430,7 +430,12 @@ func TestGroupLastSync(t *testing.T) {
 // testManyGroups: groups with 100 offsets each: one look-up of bounds for each partition and cycle, batched reads, one commit
 // for each group that changed (GR-01, GR-03, OT-19).
 func testManyGroups(t *testing.T, groups int) {
-	const partitions = int32(100)
+	const (
+		partitions = int32(100)
+		slice      = sweepBudget / int(partitions) // the groups that one cycle sweeps
+		// A cycle also polls some groups, and its last request to each of the two brokers may not be full.
+		readsACycle = (slice+pollBudget/int(partitions))/groupsAFetch + 2
+	)
 	r := newGroupRig(t, partitions, "t")
 	var os kadm.Offsets
 	for p := range partitions {
@@ -441,33 +446,37 @@ func testManyGroups(t *testing.T, groups int) {
 		_, err := r.a.CommitOffsets(t.Context(), name(i), os)
 		require.NoError(t, err)
 	}
-	count := func(f func()) (lookups int, reads, commits int64, took time.Duration) {
-		was, began := r.looked, time.Now()
-		reads0 := r.requests[0][kmsg.OffsetFetch].Load() + r.requests[1][kmsg.OffsetFetch].Load()
-		commits0 := r.requests[1][kmsg.OffsetCommit].Load()
-		f()
-		return r.looked - was, r.requests[0][kmsg.OffsetFetch].Load() + r.requests[1][kmsg.OffsetFetch].Load() - reads0,
-			r.requests[1][kmsg.OffsetCommit].Load() - commits0, time.Since(began)
+	// The sweep goes slice by slice, as in Run. One cycle for all groups would pass or fail with the machine's speed,
+	// because readLimit cuts it short.
+	sweep := func(what string) (readsHere, commits int64) {
+		here := &r.requests[1]
+		readsHere, commits = here[kmsg.OffsetFetch].Load(), here[kmsg.OffsetCommit].Load()
+		looked, reads, began := r.looked, r.requests[0][kmsg.OffsetFetch].Load(), time.Now()
+		cycles := 0
+		for r.s.plan.again = true; r.s.plan.again || len(r.s.plan.sweep) > 0; cycles++ {
+			require.Less(t, cycles, (groups+slice-1)/slice, "the sweep must end after its last slice")
+			require.NoError(t, r.s.cycle(t.Context(), false))
+		}
+		reads = r.requests[0][kmsg.OffsetFetch].Load() - reads
+		readsHere, commits = here[kmsg.OffsetFetch].Load()-readsHere, here[kmsg.OffsetCommit].Load()-commits
+		t.Logf("%s: %d cycles, %d reads of the source, %d of the destination, %d commits, %v",
+			what, cycles, reads, readsHere, commits, time.Since(began))
+		require.Equal(t, cycles*int(partitions), r.looked-looked)
+		require.LessOrEqual(t, max(reads, readsHere), int64(cycles*readsACycle))
+		return readsHere, commits
 	}
-	lookups, reads, commits, took := count(r.cycle)
-	t.Logf("first cycle: %d look-ups of bounds, %d reads, %d commits, %v", lookups, reads, commits, took)
-	require.EqualValues(t, partitions, lookups)
+	_, commits := sweep("first sweep")
 	require.EqualValues(t, groups, commits)
-	require.LessOrEqual(t, reads, int64(2*(groups/groupsAFetch)+2*2*(groups/groupsAtOnce+1)))
 
-	lookups, reads, commits, took = count(r.cycle)
-	t.Logf("nothing changed: %d look-ups of bounds, %d reads, %d commits, %v", lookups, reads, commits, took)
-	require.EqualValues(t, partitions, lookups)
+	readsHere, commits := sweep("nothing changed")
+	require.Zero(t, readsHere)
 	require.Zero(t, commits)
-	require.LessOrEqual(t, reads, int64(groups/groupsAFetch+2))
 
 	const changed = 37
 	for i := range changed {
 		r.commit(r.a, name(i*13), "t", int32(i), 500, 0)
 	}
-	lookups, reads, commits, took = count(r.cycle)
-	t.Logf("%d changed: %d look-ups of bounds, %d reads, %d commits, %v", changed, lookups, reads, commits, took)
-	require.EqualValues(t, partitions, lookups)
+	_, commits = sweep("some changed")
 	require.EqualValues(t, changed, commits)
 	by, synced, _ := r.s.reasons()
 	require.Equal(t, groups, synced)
@@ -478,7 +487,7 @@ func testManyGroups(t *testing.T, groups int) {
 	require.EqualValues(t, 99, at)
 }
 
-func TestManyGroups(t *testing.T) { testManyGroups(t, 500) }
+func TestManyGroups(t *testing.T) { testManyGroups(t, 600) }
 
 // Share groups of a source that doesn't tell where they start are named, and not taken for consumer groups.
 func TestGroupShareNamed(t *testing.T) {
