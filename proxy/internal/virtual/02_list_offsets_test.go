@@ -105,6 +105,25 @@ func checkOffsets(rt *rapid.T, b *bench, h *proxytest.History) {
 	}
 }
 
+// While records are copied, the owner's tail can pass the high watermark that the broker has just named. The end must
+// not fall back to the checkpoint then, which is seconds old.
+func TestLatestWhileTheOwnerWrites(t *testing.T) {
+	b := newBench(t)
+	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
+	h.Append(1, 0)
+	old := h.Checkpoint()
+	h.Append(3, 0)
+	h.Append(2, 0)
+	lp := b.Mirror("m", 0, h.Log)
+	lp.Checkpoint = old
+	lp.Live.Publish(ledger.Tail{VEnd: h.VEnd + 1, Position: h.VEnd + 1, PEnd: h.PEnd + 1, EverShown: h.VEnd + 1, Gen: h.Gen()})
+	require.True(t, lp.Tail().Known)
+
+	a := offsetsOf(b, 7, protocol.TimestampLatest)
+	require.Zero(t, a.ErrorCode)
+	require.EqualValues(t, 6, a.Offset)
+}
+
 // H11: a checkpoint of before a cut says nothing of what lies above it, also when
 // the log has got as far since with a failover (found by
 // TestQuestionsAlongAHistory).

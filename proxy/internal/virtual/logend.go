@@ -17,7 +17,8 @@ type ends struct {
 }
 
 // tail finds the log's ends below the broker's high watermark hw. If this instance owns the partition, it uses the ends
-// that the owner published. Otherwise it reads the last live batch. The result is never below the checkpoint.
+// that the owner published, unless they have passed hw meanwhile. Otherwise it reads the last live batch. The result is
+// never below the checkpoint.
 func (r *reader) tail(p *ledger.Partition, hw int64, cb func(e ends, code int16)) {
 	if s := nativeSpan(p.Log); s != nil {
 		r.nativeTail(p, s, hw, cb)
@@ -30,7 +31,7 @@ func (r *reader) tail(p *ledger.Partition, hw int64, cb func(e ends, code int16)
 	}
 	hw = frozen(p, hw)
 	known := endBelow(p, hw)
-	if known.ok && (known.p >= hw || p.Tail().Known) {
+	if known.ok && (known.p >= hw || known.current) {
 		cb(known.ends(), 0)
 		return
 	}

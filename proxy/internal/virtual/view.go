@@ -78,14 +78,15 @@ type knownEnd struct {
 	position int64
 	shown    int64
 	ok       bool
+	current  bool // it is the owner's tail, so no live batch is confirmed above it
 }
 
 // endBelow returns the newest virtual end below the broker's high watermark hw that this instance knows without a read.
 // The distance to hw can't serve, because it counts dead batches (H14). It uses the owner's tail if this instance is
-// the owner and the tail matches the view. Otherwise it uses the checkpoint.
+// the owner, and the tail matches the view and has not passed hw. Otherwise it uses the checkpoint, which may be far lower.
 func endBelow(p *ledger.Partition, hw int64) knownEnd {
 	if t := p.Tail(); t.Known && t.PEnd <= hw {
-		return knownEnd{v: t.VEnd, p: t.PEnd, position: max(t.Position, t.VEnd), shown: max(t.EverShown, t.VEnd), ok: true}
+		return knownEnd{v: t.VEnd, p: t.PEnd, position: max(t.Position, t.VEnd), shown: max(t.EverShown, t.VEnd), ok: true, current: true}
 	}
 	if cp := checkpointOf(p); cp != nil && cp.P <= hw {
 		return knownEnd{v: cp.V, p: cp.P, position: positionOf(p.Log, cp), shown: max(cp.Shown(p.Record), cp.V), ok: true}
