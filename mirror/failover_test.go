@@ -2,12 +2,15 @@ package mirror
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
 )
 
 // examples is A with 0(0) 1(1), mirrored to a fresh B (E1, E2).
@@ -175,4 +178,19 @@ func TestM1BumpStep(t *testing.T) {
 	b.stopped()
 	b.write(1)
 	require.GreaterOrEqual(t, b.shownEpoch(), int32(1000))
+}
+
+// A mirror that lags has heard the source up to its end, but that is not the time from which records are missing.
+func TestAStopThatLagsSaysFromWhenRecordsAreMissing(t *testing.T) {
+	began := time.Now()
+	a, b := examples(t)
+	b.want(epoch.StatePaused)
+	b.is(epoch.StatePaused)
+	a.write(1)
+	written := time.Now()
+	k := partkey.Of("t", 0)
+	b.eng.Partition("t", 0).heard(&stops.Ends{At: written.Add(time.Second), High: map[partkey.Key]int64{k: a.end()}})
+	left := b.stopped().Left
+	require.Equal(t, left.Offset+1, left.SourceEnd)
+	require.WithinRange(t, left.Heard, began, written)
 }

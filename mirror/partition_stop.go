@@ -10,6 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/catchup"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
 )
@@ -103,19 +104,22 @@ func (p *Partition) tellLeft(left *ledger.Left) {
 	if left.SourceEnd >= 0 { // a broker notes its high watermark before it reads, so an answer's records may reach beyond it
 		left.SourceEnd = max(left.SourceEnd, left.Offset)
 	}
-	if e := p.eng.Store.Partition(p.topic, p.partition); heard.IsZero() && e != nil && e.Checkpoint != nil {
-		heard = e.Checkpoint.CaughtUp
-	}
 	if p.eng.store.OlderInstance() {
 		return // it could not read the fields below, and would refuse to serve the partition
 	}
-	left.Heard = heard.UTC()
 	if v := p.probe.stop; v.Released && v.Seq == p.rec.CommandSeq {
 		left.Asked, left.Why, left.Writing, left.Trimmed = v.Asked, v.Why, v.Writing, v.Trimmed
 		if v.Asked {
 			left.SourceEnd = max(left.SourceEnd, p.probe.high.offset)
 		}
 	}
+	if !left.Asked && left.Offset < left.SourceEnd { // a mirror that lags lacks older records too
+		p.pipe.Measure(func(_ pipeline.Snapshot, m *exposure.Meter) { heard = m.Safe(left.Offset) })
+	}
+	if e := p.eng.Store.Partition(p.topic, p.partition); heard.IsZero() && e != nil && e.Checkpoint != nil {
+		heard = e.Checkpoint.CaughtUp
+	}
+	left.Heard = heard.UTC()
 }
 
 // heldStop returns the stop command that waits for p to catch up.

@@ -30,7 +30,7 @@ func addLeft(a *answer, sel control.Selection, r *control.Result) {
 			}
 		}
 	}
-	header := table.Row{"mirror", "topic", "partition", "state", "mirrored up to", "epoch", "timestamp", "source's end", "last heard", "left behind"}
+	header := table.Row{"mirror", "topic", "partition", "state", "mirrored up to", "epoch", "timestamp", "source's end", "as of", "left behind"}
 	if a.wide {
 		a.table(header, all)
 	} else {
@@ -105,8 +105,7 @@ type stopSum struct {
 	txns       map[int64]bool // by producer id: a transaction may span partitions
 	// These count partitions.
 	unasked, unheard, doubtful, part, lacking, trimmed int
-	// heard is the oldest time at which a partition last heard from the source. heardUnasked is the same for the
-	// partitions whose source didn't answer the stop.
+	// heard is the oldest Heard of all partitions. heardUnasked is that of those whose source didn't answer the stop.
 	heard, heardUnasked time.Time
 }
 
@@ -217,8 +216,8 @@ func (s stopSum) verdict() string {
 	add(&sure, s.trimmed > 0, "old records that the destination's retention has deleted while the source keeps them")
 	add(&sure, len(s.LeftOut) > 0, "topic %s", someOf(slices.Sorted(maps.Keys(s.LeftOut))))
 	add(&sure, len(s.Writers) > 0, "what was written to %s on the source after %s", someOf(slices.Sorted(maps.Keys(s.Writers))), utc(s.heard))
-	add(&maybe, s.unasked > 0, "what the source acknowledged after %s, when it was last heard (%s)", utc(s.heardUnasked), plural.Of(s.unasked, "partition"))
-	add(&maybe, s.unheard > 0, "the newest records of %s, for which it is not known when the source was last heard", plural.Of(s.unheard, "partition"))
+	add(&maybe, s.unasked > 0, "what the source acknowledged after %s (%s)", utc(s.heardUnasked), plural.Of(s.unasked, "partition"))
+	add(&maybe, s.unheard > 0, "the newest records of %s, from a time that is not known", plural.Of(s.unheard, "partition"))
 	add(&maybe, s.doubtful > 0, "records of %s that could not be compared with the source", plural.Of(s.doubtful, "partition"))
 	add(&maybe, s.part > 0, "parts of the last transactions in %s", plural.Of(s.part, "partition"))
 	add(&maybe, s.lacking > 0, "values of keys in %s", plural.Of(s.lacking, "compacted partition"))

@@ -87,7 +87,7 @@ func TestStopWithTroubledSource(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, src.Kill(int(dies.Leader)))
 		_, last := s.failsOver("stop", "--topic", "s-half")
-		require.Regexp(t, `This may be missing: .* last heard \(1 partition\)`, last)
+		require.Regexp(t, `This may be missing: what the source acknowledged after \S+ \(1 partition\)`, last)
 		r := s.report("--topic", "s-half")
 		require.EqualValues(t, 4-len(s.dump(s.Bootstrap(), "s-half", 0)), r.Partitions[0].Verdict.Missing)
 		require.Equal(t, []bool{true, false}, []bool{r.Partitions[0].Verdict.Asked, r.Partitions[1].Verdict.Asked})

@@ -162,12 +162,15 @@ func stopUnderWriter(t *testing.T, s stopSite) {
 
 func stopNow(t *testing.T, s stopSite) {
 	const topic = "s-now"
+	began := time.Now()
 	s.mirrored(topic, 1, 100)
 	s.says("pause", "--topic", topic)
 	s.send(s.producer(), topic, 0, "new", 2)
+	written := time.Now()
 	s.waitGauge("lag_records", topic, 2)
 	_, last := s.failsOver("stop", "--topic", topic, "--now")
-	require.Regexp(t, `^Not here: at least 2 offsets of the source\. This may be missing: what the source acknowledged after \S+, when it was last heard`, last)
+	require.Regexp(t, `^Not here: at least 2 offsets of the source\. This may be missing: what the source acknowledged after \S+ \(1 partition\)`, last)
+	require.WithinRange(t, s.report("--topic", topic).Partitions[0].Left.Heard, began, written, "the time is before the records that are not here")
 	require.Len(t, s.dump(s.Bootstrap(), topic, 0), 100)
 	all, _ := s.says("late", "export", "--topic", topic)
 	var got []string
@@ -250,7 +253,7 @@ func stopDeadSource(t *testing.T, s stopSite) {
 	began := time.Now()
 	_, last := s.failsOver("stop", "--topic", topic)
 	t.Logf("MEASURED: the stop took %v", time.Since(began))
-	require.Regexp(t, `^This may be missing: what the source acknowledged after \S+, when it was last heard`, last)
+	require.Regexp(t, `^This may be missing: what the source acknowledged after \S+ \(1 partition\)`, last)
 	v := s.report("--topic", topic).Partitions[0].Verdict
 	require.WithinRange(t, v.Heard, alive, noticed)
 	require.Equal(t, control.Report{Heard: v.Heard, SourceEnd: 101}, *v)
