@@ -96,7 +96,7 @@ func TestTableIsBounded(t *testing.T) {
 		}
 		require.Len(t, table.set[0].Batches, keptBatches)
 		for id := range int64(2) {
-			time.Sleep(keptFor)
+			time.Sleep(KeptFor)
 			write(1 + id)
 		}
 		require.Len(t, table.set, 2)
@@ -152,6 +152,9 @@ func TestW5Recall(t *testing.T) {
 			require.Equal(t, strings.HasSuffix(name, "half of it"), h.Lacking, name)
 		}
 		require.Equal(t, name == "zombie", h.Fenced, name)
+		if h.Outcome == Committed {
+			require.EqualValues(t, 50, h.CommitMillis, name)
+		}
 	}
 }
 

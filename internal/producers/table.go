@@ -17,9 +17,9 @@ const (
 	// maxProducers bounds a table. A full table forgets the quarter that wrote
 	// least recently.
 	maxProducers = 2048
-	// keptFor is the least time for which a table that is not full keeps a silent
+	// KeptFor is the least time for which a table that is not full keeps a silent
 	// producer. Clients give a batch up after 2 to 5 minutes by default.
-	keptFor = 30 * time.Minute
+	KeptFor = 30 * time.Minute
 )
 
 // Kind says what a batch is.
@@ -135,7 +135,7 @@ func (t *Table) makeRoom(offset int64) {
 	if t.set == nil {
 		t.set = Set{}
 	}
-	if time.Since(t.swept) >= keptFor {
+	if time.Since(t.swept) >= KeptFor {
 		maps.DeleteFunc(t.set, func(_ int64, p *Producer) bool { return p.last().Offset < t.sweptAt })
 		t.swept, t.sweptAt = time.Now(), offset
 	}

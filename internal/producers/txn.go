@@ -44,6 +44,8 @@ type History struct {
 	Lacking bool
 	// Fenced says that a later epoch of the producer wrote to the source.
 	Fenced bool
+	// CommitMillis is when the source's brokers committed the transaction, or 0 if no commit is here.
+	CommitMillis int64
 	// TimeoutMillis is the producer's transaction timeout, or 0 if it is not known.
 	TimeoutMillis int32
 	// ActiveMillis is the last known time at which the source's brokers served the
@@ -94,7 +96,7 @@ func Recall(stops iter.Seq[*Stop], t Txn) History {
 		case last.Kind == Commit && t.endedBy(last) && s.has(last):
 			// With a shared epoch, a marker from before the coordinator's newest
 			// transaction began is an earlier transaction's, or the clocks differ.
-			here = true
+			here, h.CommitMillis = true, max(h.CommitMillis, last.Time)
 			confirmed = confirmed || p.Coordinator != nil && p.Coordinator.Committed && last.Time >= p.Coordinator.StartMillis
 		case last.Kind != Abort:
 			missing = true

@@ -101,7 +101,8 @@ func (s *appsSite) noWarning(ctx context.Context, flags []string) {
 }
 
 // The source is killed five times while the frameworks work, and the clients go back to it each time. No input is skipped.
-// The producers are between two transactions at first, so that their output can be exact. Then they work too.
+// The producers are between two transactions at first, so that their output can be exact. Then they work too. The last
+// time, the mirror has the frameworks' output but not their last input.
 func TestApplicationsW5ThroughLostSources(t *testing.T) {
 	ctx := withTimeout(t, 15*time.Minute)
 	s := newAppsSite(ctx, t, &binary)
@@ -113,6 +114,9 @@ func TestApplicationsW5ThroughLostSources(t *testing.T) {
 			s.rest(ctx, fmt.Sprint("rest for loss ", i))
 		}
 		s.b.WaitSwitchable(ctx)
+		if i == rounds(5)-1 {
+			s.outrunInput(ctx)
+		}
 		before := s.troubles()
 		require.NoError(t, s.old.Kill(1))
 		report := s.b.Switch(ctx, "--source-lost", "--json")
@@ -158,19 +162,31 @@ func TestApplicationsW5ThroughLostSources(t *testing.T) {
 	s.tallies(ctx)
 }
 
-// restoreFlinkIfTold does what docs/reference/clients.md asks of an operator whose job's last checkpoint is ahead of the mirror.
+// outrunInput stops mirroring the input, and waits until the frameworks have committed what they made of later records.
+func (s *appsSite) outrunInput(ctx context.Context) {
+	s.b.CLI(ctx, "pause", "--topic", appsInput)
+	s.b.WaitState(ctx, appsInput, appsPartitions, "PAUSED")
+	for range 2 {
+		s.goOn(ctx, appFrameworks())
+	}
+}
+
+// restoreFlinkIfTold does what docs/reference/clients.md asks of an operator whose job's checkpoint is ahead of the mirror.
 func (s *appsSite) restoreFlinkIfTold(ctx context.Context, report string) {
 	const told = "restore its job from a checkpoint"
 	lost, err := time.Parse("2006-01-02 15:04:05.000 MST", regexp.MustCompile(`[\d-]+ [\d:.]+ UTC`).FindString(report))
 	require.NoError(s.t, err, report)
-	now, warned := time.Now(), func() bool { return strings.Count(s.b.Log(), told) > s.warnings }
-	s.await(ctx, "Flink goes on, or Lockstep says why not", func() bool { return s.wroteAfter("flink", now) || warned() })
-	if warned() {
-		s.t.Log("Flink is restored from an earlier checkpoint")
-		app := s.apps["flink"]
-		app.Before = lost.Add(-2 * time.Second) // one interval, in which a checkpoint's transactions are committed
+	warned := func() bool { return strings.Count(s.b.Log(), told) > s.warnings }
+	for app := s.apps["flink"]; ; {
+		now := time.Now()
+		s.await(ctx, "Flink goes on, or Lockstep says why not", func() bool { return s.wroteAfter("flink", now) || warned() })
+		if !warned() {
+			return
+		}
+		lost = lost.Add(-2 * time.Second) // one interval, in which a checkpoint's transactions are committed
+		s.t.Log("Flink is restored from a checkpoint before", lost)
+		app.Before = lost
 		s.run(ctx, app)
-		s.goOn(ctx, []string{"flink"})
 		s.warnings = strings.Count(s.b.Log(), told)
 	}
 }

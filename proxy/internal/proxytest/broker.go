@@ -149,6 +149,8 @@ func (s *Broker) Answer(req kmsg.Request) kmsg.Response {
 		return s.produce(q)
 	case *kmsg.DeleteRecordsRequest:
 		return s.deleteRecords(q)
+	case *kmsg.EndTxnRequest: // its coordinator knows no producer
+		return &kmsg.EndTxnResponse{Version: q.Version, ErrorCode: kerr.InvalidProducerIDMapping.Code}
 	}
 	if q, ok := req.(*kmsg.MetadataRequest); ok && s.admin == nil {
 		return s.leaders(q)

@@ -31,6 +31,7 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 		})
 		_, sink := producers.SinkOf(q.TransactionalID)
 		switch {
+		case q.Commit && sink && there.Outcome == producers.Committed && h.outranMirror(x, q.TransactionalID, there):
 		case q.Commit && there.Outcome == producers.Committed:
 			// This is the source's answer. The next transaction is the one to be aborted.
 			r.ErrorCode, r.ProducerID, r.ProducerEpoch = 0, producers.Owned(q.ProducerID), q.ProducerEpoch+1
