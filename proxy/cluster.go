@@ -27,6 +27,8 @@ type route struct {
 	raise   int32       // see Front.Open
 	moved   time.Time   // when clients were sent here from the other side, or zero
 	warned  atomic.Bool // about records with acks=0 that were lost when clients left
+	// gathered is how long after moved Connect's workers may form their group, or 0 until the first has tried.
+	gathered atomic.Int64
 }
 
 func (p *Proxy) newCluster(side epoch.Side, s Source) (*cluster, error) {

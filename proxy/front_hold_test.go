@@ -3,6 +3,7 @@ package proxy
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -122,6 +123,16 @@ func TestHeldRequestsMakeWayForAHeartbeatW19(t *testing.T) {
 	require.Equal(t, kerr.CoordinatorLoadInProgress.Code, committed.Topics[0].Partitions[0].ErrorCode)
 	require.Equal(t, kerr.CoordinatorLoadInProgress.Code, ended.ErrorCode)
 	c.hears(4, "source")
+}
+
+func TestWorkersThatAreAllLateStillGatherW19(t *testing.T) {
+	for first, left := range map[time.Duration]time.Duration{
+		time.Second: 6 * time.Second, 8 * time.Second: gatherSpread, gatherLongest - time.Second: time.Second,
+	} {
+		var r route
+		require.Equal(t, left, r.gatherLeft(first), first)
+		require.Zero(t, r.gatherLeft(first+left), "a later worker does not move the end")
+	}
 }
 
 func TestWorkersGatherBeforeTheirAssignmentCountsW19(t *testing.T) {

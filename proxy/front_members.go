@@ -74,9 +74,20 @@ func answerLater(request []byte) []byte {
 	return nil
 }
 
-// gatherWait is how long after a move Connect's workers get to join their group: a connection closes after memberLag, the
-// login takes up to a second, and a heartbeat 3 s later tells a worker that it must join.
-const gatherWait = memberLag + 4*time.Second
+const (
+	// gatherSpread is how far apart Connect's workers join their group after a move: one login may take a second longer than
+	// another, and a heartbeat up to 3 s later tells a worker that it must join.
+	gatherSpread = 4 * time.Second
+	// gatherLongest ends the wait, because a worker that comes later is not one that has moved.
+	gatherLongest = 20 * time.Second
+)
+
+// gatherLeft returns how long a worker must wait that arrives some time after the move. The first one sets the end, because
+// many logins at once can delay all workers alike. It can't be sooner than memberLag, when their connections close.
+func (r *route) gatherLeft(after time.Duration) time.Duration {
+	r.gathered.CompareAndSwap(0, int64(min(max(after, memberLag)+gatherSpread, gatherLongest)))
+	return time.Duration(r.gathered.Load()) - after
+}
 
 // gathers reports whether the frame at the start of b must wait for the other workers of its Connect cluster (W19). They
 // run their tasks while they join again, so a worker that formed the group alone would start them all a second time. An
@@ -85,8 +96,12 @@ func (s *session) gathers(b []byte) bool {
 	if len(b) < protocol.FrameSizeLen+minRequest || int16(binary.BigEndian.Uint16(b[protocol.FrameSizeLen:])) != protocol.KeySyncGroup {
 		return false
 	}
-	left := gatherWait - time.Since(s.route.moved)
-	if left <= 0 || !switched.SyncsWorkers(b[protocol.FrameSizeLen:]) {
+	after := time.Since(s.route.moved)
+	if after >= gatherLongest || !switched.SyncsWorkers(b[protocol.FrameSizeLen:]) {
+		return false
+	}
+	left := s.route.gatherLeft(after)
+	if left <= 0 {
 		return false
 	}
 	if !s.visit.gathering {
