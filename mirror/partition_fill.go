@@ -157,6 +157,8 @@ func (f *filler) advance(ctx context.Context, p *Partition, id ledger.ID, start,
 	}
 	if end, err = log.Advance(ctx, note.Target, fillTurn); errors.Is(err, kerr.PolicyViolation) {
 		f.s.syncSoon() // a compacted topic has yet to get the policy for this
+	} else if err == nil {
+		p.pipe.SetError("", false) // a fill can take minutes, for which status would show an error of its first moments
 	}
 	return end, err == nil && end >= note.Target, err
 }

@@ -209,6 +209,10 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 	s.l.Reconfigure(func(to *e2e.Setup) { to.Include = inputs }) // the applications' topics are to be in use when they are found
 	s.l.Launch()
 	front := s.l.Front()
+	await.Poll{Every: time.Second}.Until(ctx, t, "a fill is under way, and shows no error", func() bool {
+		ps := s.l.Describe(ctx, plain)
+		return strings.Count(s.l.Log(), "msg=filling") >= len(inputs) && len(ps) == 1 && ps[0].State == "LOG_ALIGNMENT" && ps[0].Error == ""
+	})
 	for _, topic := range inputs {
 		s.l.WaitState(ctx, topic, 1, "MIRRORING")
 	}
