@@ -109,15 +109,15 @@ func TestApplicationsW5ThroughLostSources(t *testing.T) {
 	// Workers that have lost their coordinator leave their connectors idle for this long, 5 minutes by default.
 	s.start(ctx, map[string]string{"scheduled.rebalance.max.delay.ms": "3000"})
 	for i := range rounds(5) {
-		resting := i < rounds(5)*3/5
+		resting, last := i < rounds(5)*3/5, i == rounds(5)-1
 		if resting {
 			s.rest(ctx, fmt.Sprint("rest for loss ", i))
 		}
 		s.b.WaitSwitchable(ctx)
-		if i == rounds(5)-1 {
+		if last {
 			s.outrunInput(ctx)
 		}
-		before := s.troubles()
+		before, logged := s.troubles(), len(s.b.Log())
 		require.NoError(t, s.old.Kill(1))
 		report := s.b.Switch(ctx, "--source-lost", "--json")
 		s.order("first")
@@ -137,7 +137,8 @@ func TestApplicationsW5ThroughLostSources(t *testing.T) {
 				assert.Empty(t, s.said(name, "REPLACED"))
 			}
 		}
-		if i == rounds(5)-1 {
+		if last {
+			assert.Contains(t, s.b.Log()[logged:], "may have read records that are not here")
 			break
 		}
 
@@ -159,7 +160,9 @@ func TestApplicationsW5ThroughLostSources(t *testing.T) {
 			s.order("first")
 		}
 	}
-	s.tallies(ctx)
+	tallies, outputs := s.tallies(ctx)
+	// A checkpoint that lies beyond the end even of the new records makes Flink begin again at the earliest offset.
+	assert.Less(t, len(tallies["flink"].Repeated), len(outputs["flink"])/4)
 }
 
 // outrunInput stops mirroring the input, and waits until the frameworks have committed what they made of later records.
