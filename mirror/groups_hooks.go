@@ -179,8 +179,10 @@ func (p *Partition) groupBounds() (groups.Bounds, groups.Reason) {
 		return groups.Bounds{}, groups.NotReady
 	}
 	refill := p.refill()
-	if s.Tail.Position < refill.To && (s.SourceEnd < 0 || s.Tail.Position < s.SourceEnd) {
-		return groups.Bounds{}, groups.NotReady // no group may be clamped to an end that is about to come back
+	// No group may be clamped to an end that is about to come back. It isn't if the source has deleted the next record, and
+	// the partition then stands still until the groups' sync has let the new start pass.
+	if at := s.Tail.Position; at < refill.To && at >= s.SourceStart && (s.SourceEnd < 0 || at < s.SourceEnd) {
+		return groups.Bounds{}, groups.NotReady
 	}
 	if p.shadowing() { // groups follow the shown log until the switch (H15)
 		if !s.Shown.Known {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
@@ -118,6 +119,19 @@ func TestR9OutOfRangeWaitsForTheGate(t *testing.T) {
 			b.reads(8, 9)
 		})
 	}
+}
+
+// A failback has cut records that both sides had, and the source has deleted them since, as Kafka Streams does.
+func TestR9GateHearsOfAStartAboveARefill(t *testing.T) {
+	t.Parallel()
+	a, b := gatedSites(t)
+	b.stop()
+	b.rec().Cut = &ledger.Cut{From: 6, Same: 7, End: 7}
+	a.purge(4, 8)
+	b.run()
+	b.holdsStart(8, 0)
+	b.eng.Partition("t", 0).passStart(8)
+	b.reads(8, 9)
 }
 
 // What waits behind an open transaction counts as output only when the next owner would find it.
