@@ -39,14 +39,14 @@ class KafkaPython:
         self.p = kafka.KafkaProducer(**LOGIN, ssl_cafile=CA, transactional_id=id)
         self.p.init_transactions()
         # It loses a request if its coordinator can't be reached at that moment, and then waits for ever
-        # (Sender._maybe_send_pending_request).
+        # (Sender._maybe_send_pending_request). The limit outlasts a switch under the race detector.
         self.calls = concurrent.futures.ThreadPoolExecutor(1)
         self.begin = self.p.begin_transaction
-        self.commit = lambda: self.calls.submit(self.p.commit_transaction).result(16)
+        self.commit = lambda: self.calls.submit(self.p.commit_transaction).result(30)
         self.abort = lambda: self.calls.submit(self.p.abort_transaction).result(5)
 
     def send(self, topic, partition, value):
-        self.calls.submit(lambda: self.p.send(topic, value, partition=partition).get()).result(16)
+        self.calls.submit(lambda: self.p.send(topic, value, partition=partition).get()).result(30)
 
 
 class Aiokafka:
