@@ -37,7 +37,7 @@ kafka.docs         := TestMigrationRunbook TestStandbyRunbook
 UPGRADE := TestUpgrade
 
 # The parts of `make test-long` that run tests by name (long.NAME). Split a part that takes more than 20 minutes.
-NAMED_PARTS := mirror brokers versions incidents incidents-again instances groups transactions failover switch switch-faults crowd apps status logins clients detach soak source-killed twin twin-kafka twin-found scale
+NAMED_PARTS := mirror brokers versions incidents incidents-again instances groups transactions failover switch switch-faults crowd apps apps-lost status logins clients detach soak source-killed twin twin-kafka twin-found scale
 
 long.mirror := TestNewRecordsAndEpochs TestPositionsAndGroups TestListOffsets TestTopicsFollowTheSource TestTopicRules \
 	TestWritesRefusedOnMirrorTopics TestForeignWritesAreHidden TestOpenTransaction TestBothCleaners \
@@ -67,7 +67,8 @@ long.switch := TestMigrationRunbook TestStandbyRunbook TestW16DismissMembersOfEv
 long.switch-faults := TestW12W13SwitchWithFaults
 long.crowd := TestCrowdW11FromABareSource TestCrowdSourceLost TestCrowdW17BusyProducers TestCrowdOfOtherRoles \
 	TestCrowdW9ClosedConnections TestCrowdW9ToANewerKafka TestCrowdW10FewerBrokersAndALateWayBack
-long.apps := TestApplicationsW5W18W19ThroughSwitches TestApplicationsW5ThroughLostSources TestAppsAtABroker
+long.apps := TestApplicationsW5W18W19ThroughSwitches TestAppsAtABroker
+long.apps-lost := TestApplicationsW5ThroughLostSources
 long.status := TestDrill TestDrillInTrouble TestPrometheus TestPrometheusInOutages TestTroublesThatAreMended \
 	TestTroublesThatEndInAFailover TestWhatPeopleDoBesideTheVerbs
 long.logins := TestSASLOverTLS TestSecureListener TestOwnMechanismsRenew TestClientsBySASL TestRightsLostAndBack TestClientsKeepTheirIdentity \

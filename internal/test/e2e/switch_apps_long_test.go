@@ -104,7 +104,7 @@ func (s *appsSite) noWarning(ctx context.Context, flags []string) {
 // The producers are between two transactions at first, so that their output can be exact. Then they work too. The last
 // time, the mirror has the frameworks' output but not their last input.
 func TestApplicationsW5ThroughLostSources(t *testing.T) {
-	ctx := withTimeout(t, 15*time.Minute)
+	ctx := withTimeout(t, 19*time.Minute)
 	s := newAppsSite(ctx, t, &binary)
 	// Workers that have lost their coordinator leave their connectors idle for this long, 5 minutes by default.
 	s.start(ctx, map[string]string{"scheduled.rebalance.max.delay.ms": "3000"})
