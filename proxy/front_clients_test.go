@@ -38,7 +38,7 @@ func frontBetween(t *testing.T, source, destination []string, change func(*Optio
 	r := &frontRig{Front: p.Front("m"), t: t}
 	require.False(t, r.ServesSource())
 	r.Open(epoch.SideSource, 0)
-	eventually(t, "both clusters are known", func() bool { return p.Ready() == nil && r.ServesSource() })
+	eventually(t, "both clusters are known", func() bool { return len(p.destination.topology.snap.Load().brokers) > 0 && r.ServesSource() })
 	return r
 }
 
