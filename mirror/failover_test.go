@@ -182,15 +182,19 @@ func TestM1BumpStep(t *testing.T) {
 
 // A mirror that lags has heard the source up to its end, but that is not the time from which records are missing.
 func TestAStopThatLagsSaysFromWhenRecordsAreMissing(t *testing.T) {
-	began := time.Now()
-	a, b := examples(t)
-	b.want(epoch.StatePaused)
-	b.is(epoch.StatePaused)
-	a.write(1)
-	written := time.Now()
-	k := partkey.Of("t", 0)
-	b.eng.Partition("t", 0).heard(&stops.Ends{At: written.Add(time.Second), High: map[partkey.Key]int64{k: a.end()}})
-	left := b.stopped().Left
-	require.Equal(t, left.Offset+1, left.SourceEnd)
-	require.WithinRange(t, left.Heard, began, written)
+	for _, asked := range []bool{false, true} {
+		began := time.Now()
+		a, b := examples(t)
+		b.want(epoch.StatePaused)
+		b.is(epoch.StatePaused)
+		a.write(1)
+		written := time.Now()
+		p, k := b.eng.Partition("t", 0), partkey.Of("t", 0)
+		p.heard(&stops.Ends{At: written.Add(time.Second), High: map[partkey.Key]int64{k: a.end()}})
+		p.decide(stops.Verdict{Seq: b.rec().CommandSeq + 1, Released: true, Asked: asked})
+		left := b.stopped().Left
+		require.Equal(t, asked, left.Asked)
+		require.Equal(t, left.Offset+1, left.SourceEnd)
+		require.WithinRange(t, left.Heard, began, written)
+	}
 }

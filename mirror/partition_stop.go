@@ -113,7 +113,7 @@ func (p *Partition) tellLeft(left *ledger.Left) {
 			left.SourceEnd = max(left.SourceEnd, p.probe.high.offset)
 		}
 	}
-	if !left.Asked && left.Offset < left.SourceEnd { // a mirror that lags lacks older records too
+	if left.Offset < left.SourceEnd { // a mirror that lags lacks older records too
 		p.pipe.Measure(func(_ pipeline.Snapshot, m *exposure.Meter) { heard = m.Safe(left.Offset) })
 	}
 	if e := p.eng.Store.Partition(p.topic, p.partition); heard.IsZero() && e != nil && e.Checkpoint != nil {

@@ -23,7 +23,7 @@ type switchView struct {
 }
 
 func (v *switchView) Partition(string, int32) *ledger.Partition { return v.part.Load() }
-func (v *switchView) All() []*ledger.Partition                  { return []*ledger.Partition{v.part.Load()} }
+func (v *switchView) Each(f func(*ledger.Partition))            { f(v.part.Load()) }
 
 func (v *switchView) set(l *epoch.Log, s epoch.State) {
 	rec := &ledger.Record{Mirror: "dc1", Topic: "m", State: s, Lineage: "a", Log: *l}

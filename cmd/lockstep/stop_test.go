@@ -38,6 +38,14 @@ func TestLeftBehind(t *testing.T) {
 	}
 }
 
+// A partition that never caught up has no time, although the source answered the stop.
+func TestLeftBehindWithoutATime(t *testing.T) {
+	r := result(true, false)
+	r.Partitions[0].Left = &ledger.Left{Offset: 7, SourceEnd: 9, Asked: true}
+	r.StopReport = &control.StopReport{Writers: map[string]ledger.Writing{"orders": {}}}
+	require.Equal(t, "Not here: at least 2 offsets of the source; what was written to orders on the source after the failover.", sumUp(r).verdict())
+}
+
 func TestStopShowsProgress(t *testing.T) {
 	behind := func(n int64) *control.Result {
 		r := result(false, false)

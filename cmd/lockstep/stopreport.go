@@ -137,6 +137,8 @@ func sumUp(r *control.Result) stopSum {
 			count(&s.doubtful, l.Asked && l.Why != "" && rep.Missing == 0)
 		}
 		switch {
+		case rep.Heard.IsZero() && rep.Asked: // the source has said what is missing
+			continue
 		case rep.Heard.IsZero():
 			s.unheard++
 			continue
@@ -215,7 +217,11 @@ func (s stopSum) verdict() string {
 	add(&sure, len(s.txns) > 0, "%s", plural.Of(len(s.txns), "open transaction"))
 	add(&sure, s.trimmed > 0, "old records that the destination's retention has deleted while the source keeps them")
 	add(&sure, len(s.LeftOut) > 0, "topic %s", someOf(slices.Sorted(maps.Keys(s.LeftOut))))
-	add(&sure, len(s.Writers) > 0, "what was written to %s on the source after %s", someOf(slices.Sorted(maps.Keys(s.Writers))), utc(s.heard))
+	since := "the failover"
+	if !s.heard.IsZero() {
+		since = utc(s.heard)
+	}
+	add(&sure, len(s.Writers) > 0, "what was written to %s on the source after %s", someOf(slices.Sorted(maps.Keys(s.Writers))), since)
 	add(&maybe, s.unasked > 0, "what the source acknowledged after %s (%s)", utc(s.heardUnasked), plural.Of(s.unasked, "partition"))
 	add(&maybe, s.unheard > 0, "the newest records of %s, from a time that is not known", plural.Of(s.unheard, "partition"))
 	add(&maybe, s.doubtful > 0, "records of %s that could not be compared with the source", plural.Of(s.doubtful, "partition"))

@@ -22,8 +22,8 @@ type Left struct {
 	// watermark, so a transaction just below Offset may be here only in part.
 	Part bool `json:"part,omitempty" since:"5"`
 
-	// Heard is when the source last reported its end, or zero if that is unknown. Unless the source was asked, only an end
-	// that is here counts, so the partition has all that the source acknowledged earlier.
+	// Heard is when the source last reported an end that is here, or zero if that is unknown. The partition has all that
+	// the source acknowledged earlier.
 	Heard time.Time `json:"heard,omitzero" since:"5"`
 	// Asked reports that the stop asked the source for its end and got an answer.
 	Asked bool `json:"asked,omitempty" since:"5"`
@@ -39,10 +39,7 @@ type Left struct {
 // MayLack reports whether the source may have records that are not here. It acknowledged none of them before since,
 // which is zero if no such time is known.
 func (l *Left) MayLack() (since time.Time, may bool) {
-	if l.Asked && l.Offset < l.SourceEnd {
-		return time.Time{}, true
-	}
-	return l.Heard, !l.Asked || l.Writing != nil
+	return l.Heard, !l.Asked || l.Offset < l.SourceEnd || l.Writing != nil
 }
 
 // Writing describes the writers of a source partition or topic.

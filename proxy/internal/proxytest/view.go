@@ -46,12 +46,11 @@ func (v *View) Topic(t string) bool { return v.Topics[t] }
 // TopicByID returns the name of a mirror topic.
 func (v *View) TopicByID(id [16]byte) (string, bool) { n, ok := v.IDs[id]; return n, ok }
 
-// All returns the partitions in no order.
-func (v *View) All() (all []*ledger.Partition) {
+// Each calls f with the partitions in no order.
+func (v *View) Each(f func(*ledger.Partition)) {
 	for _, p := range v.Parts {
-		all = append(all, p)
+		f(p)
 	}
-	return all
 }
 
 // Partition returns a mirror partition, or nil.

@@ -27,11 +27,11 @@ type shortfall struct {
 
 // shortOf looks for stopped partitions that may lack what the source had at a commit. near is the one furthest behind that
 // an earlier checkpoint can make up for. far is any other, for which a refusal would only stop the job for good.
-func shortOf(parts []*ledger.Partition, commit time.Time) (near, far *shortfall) {
-	for _, p := range parts {
+func shortOf(view View, commit time.Time) (near, far *shortfall) {
+	view.Each(func(p *ledger.Partition) {
 		r := p.Record
 		if r == nil || r.State != epoch.StateStopped || r.Left == nil || ledger.DrillTopic(p.Topic) {
-			continue
+			return
 		}
 		since, may := r.Left.MayLack()
 		switch {
@@ -43,13 +43,13 @@ func shortOf(parts []*ledger.Partition, commit time.Time) (near, far *shortfall)
 		case near == nil || since.Before(near.since):
 			near = &shortfall{r.Key(), since}
 		}
-	}
+	})
 	return near, far
 }
 
 // outranMirror reports whether a sink's commit must be refused although its records are here.
 func (h *Handlers) outranMirror(x Exchange, id string, there producers.History) bool {
-	near, far := shortOf(h.view.All(), time.UnixMilli(there.CommitMillis))
+	near, far := shortOf(h.view, time.UnixMilli(there.CommitMillis))
 	if near != nil {
 		x.Log().Warn("a sink's job may have read records that are not here, and is refused so that it skips no input: restore its job from a checkpoint before the time given",
 			"transactional_id", id, "before", near.since.Add(-clockSlack), "partition", near.key)

@@ -41,7 +41,8 @@ func TestW5SinkThatOutranTheMirror(t *testing.T) {
 		"far behind":              {inputs: []ledger.Left{lost(-time.Hour)}, far: "in/0"},
 		"far and near":            {inputs: []ledger.Left{lost(-time.Hour), lost(0)}, near: "in/1", far: "in/0"},
 		"never heard":             {inputs: []ledger.Left{{At: commit.Add(time.Minute)}}, far: "in/0"},
-		"did not catch up":        {inputs: []ledger.Left{{Asked: true, SourceEnd: 9, Heard: commit.Add(time.Minute), At: commit.Add(time.Minute)}}, far: "in/0"},
+		"did not catch up":        {inputs: []ledger.Left{{Asked: true, SourceEnd: 9, Heard: commit.Add(-time.Second), At: commit.Add(time.Minute)}}, near: "in/0"},
+		"lagged only later":       {inputs: []ledger.Left{{Asked: true, SourceEnd: 9, Heard: commit.Add(2 * time.Second), At: commit.Add(time.Minute)}}},
 		"an earlier failover":     {inputs: []ledger.Left{{Heard: commit.Add(-time.Hour), At: commit.Add(-time.Hour)}}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -66,7 +67,7 @@ func TestW5SinkThatOutranTheMirror(t *testing.T) {
 				}
 				return s.key
 			}
-			near, far := shortOf(b.View.All(), commit)
+			near, far := shortOf(b.View, commit)
 			require.Equal(t, [2]string{c.near, c.far}, [2]string{named(near), named(far)})
 
 			commits := func(id string) error {

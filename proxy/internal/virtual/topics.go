@@ -1,7 +1,9 @@
 package virtual
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
@@ -15,11 +17,12 @@ import (
 
 // mirrored returns the partitions of a mirror topic.
 func (h *Handlers) mirrored(topic string) (out []*ledger.Partition) {
-	for _, p := range h.view.All() {
+	h.view.Each(func(p *ledger.Partition) {
 		if p.Topic == topic {
 			out = append(out, p)
 		}
-	}
+	})
+	slices.SortFunc(out, func(a, b *ledger.Partition) int { return cmp.Compare(a.Partition, b.Partition) })
 	return out
 }
 

@@ -17,7 +17,7 @@ type View interface {
 	Topic(topic string) bool
 	TopicByID(id [16]byte) (string, bool)
 	Partition(topic string, partition int32) *ledger.Partition
-	All() []*ledger.Partition
+	Each(f func(*ledger.Partition))
 }
 
 // usable reports whether a partition's snapshot exists, is readable and has a span.
