@@ -46,7 +46,7 @@ import (
 //
 //	COMMITTED NUMBER
 //	ERROR text     a call has failed, so the application aborts and repeats the transaction
-//	REPLACED text  the producer can't go on, so the application makes another
+//	REPLACED text  the producer can't go on, or can't start while the source is lost, so the application makes another
 //	RESTS ORDER
 var (
 	//go:embed testdata/apps/Apps.java

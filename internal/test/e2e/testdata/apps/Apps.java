@@ -59,7 +59,13 @@ public class Apps {
                 System.out.println("java RESTS " + order);
                 continue;
             }
-            if (!order.equals(has)) p = producer("java-" + (has = order));
+            try {
+                if (!order.equals(has)) p = producer("java-" + order);
+                has = order;
+            } catch (KafkaException e) {
+                System.out.println("java REPLACED " + e);
+                continue;
+            }
             try {
                 begin(p, "java", n);
                 p.flush();

@@ -22,12 +22,19 @@ async function main() {
       console.log('kafkajs RESTS', now)
       continue
     }
-    if (now !== has) {
-      has = now
-      producer = kafka.producer({ transactionalId: 'app.kafkajs-' + now, idempotent: true, maxInFlightRequests: 1, createPartitioner: Partitioners.DefaultPartitioner })
-      await producer.connect()
+    let transaction
+    try {
+      if (now !== has) {
+        has = now
+        producer = kafka.producer({ transactionalId: 'app.kafkajs-' + now, idempotent: true, maxInFlightRequests: 1, createPartitioner: Partitioners.DefaultPartitioner })
+        await producer.connect()
+      }
+      transaction = await producer.transaction()
+    } catch (e) {
+      console.log('kafkajs REPLACED', e.message)
+      has = undefined
+      continue
     }
-    const transaction = await producer.transaction()
     try {
       await transaction.send({ topic: 'app.kafkajs', messages: [n, n + 1].map(i => ({ partition: i % 3, value: String(n) })) })
       await order()

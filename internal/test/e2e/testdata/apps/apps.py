@@ -79,7 +79,11 @@ def produce(name, library):
             say("RESTS " + now)
             continue
         if now != has:
-            p, has = library(f"app.{name}-{now}"), now
+            try:
+                p, has = library(f"app.{name}-{now}"), now
+            except Exception as e:
+                say(f"REPLACED {e!r}")
+                continue
         try:
             p.begin()
             for i in (n, n + 1):

@@ -30,7 +30,12 @@ func main() {
 			continue
 		}
 		if has != now {
-			p, has = must(sarama.NewSyncProducer([]string{bootstrap}, config(dir, password, "app.sarama-"+now))), now
+			next, err := sarama.NewSyncProducer([]string{bootstrap}, config(dir, password, "app.sarama-"+now))
+			if err != nil {
+				fmt.Println("sarama REPLACED", err)
+				continue
+			}
+			p, has = next, now
 		}
 		err := p.BeginTxn()
 		for i := n; i < n+2 && err == nil; i++ {
