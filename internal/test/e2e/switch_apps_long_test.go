@@ -114,13 +114,22 @@ func TestApplicationsW5ThroughLostSources(t *testing.T) {
 			s.rest(ctx, fmt.Sprint("rest for loss ", i))
 		}
 		s.b.WaitSwitchable(ctx)
+		var ahead time.Time
 		if last {
-			s.outrunInput(ctx)
+			ahead = s.outrunInput(ctx)
 		}
-		before, logged := s.troubles(), len(s.b.Log())
+		before := s.troubles()
 		require.NoError(t, s.old.Kill(1))
 		report := s.b.Switch(ctx, "--source-lost", "--json")
 		s.order("first")
+		if last {
+			// The output of the newest checkpoint may be missing too, and then that is the reason for the refusal.
+			s.restoreFlink(ctx, ahead)
+			logged := len(s.b.Log())
+			s.await(ctx, "Flink is refused for its input", func() bool {
+				return strings.Contains(s.b.Log()[logged:], "may have read records that are not here")
+			})
+		}
 		s.restoreFlinkIfTold(ctx, report)
 		s.goOn(ctx, allApps())
 		seen := s.troubles()
@@ -138,7 +147,6 @@ func TestApplicationsW5ThroughLostSources(t *testing.T) {
 			}
 		}
 		if last {
-			assert.Contains(t, s.b.Log()[logged:], "may have read records that are not here")
 			break
 		}
 
@@ -166,12 +174,23 @@ func TestApplicationsW5ThroughLostSources(t *testing.T) {
 }
 
 // outrunInput stops mirroring the input, and waits until the frameworks have committed what they made of later records.
-func (s *appsSite) outrunInput(ctx context.Context) {
+// Flink's last checkpoint before the result has read such records, and its output has had time to be mirrored.
+func (s *appsSite) outrunInput(ctx context.Context) (ahead time.Time) {
 	s.b.CLI(ctx, "pause", "--topic", appsInput)
 	s.b.WaitState(ctx, appsInput, appsPartitions, "PAUSED")
+	s.goOn(ctx, appFrameworks())
+	ahead = time.Now()
 	for range 2 {
 		s.goOn(ctx, appFrameworks())
 	}
+	return ahead
+}
+
+func (s *appsSite) restoreFlink(ctx context.Context, before time.Time) {
+	s.t.Log("Flink is restored from a checkpoint before", before)
+	app := s.apps["flink"]
+	app.Before = before
+	s.run(ctx, app)
 }
 
 // restoreFlinkIfTold does what docs/reference/clients.md asks of an operator whose job's checkpoint is ahead of the mirror.
@@ -180,16 +199,14 @@ func (s *appsSite) restoreFlinkIfTold(ctx context.Context, report string) {
 	lost, err := time.Parse("2006-01-02 15:04:05.000 MST", regexp.MustCompile(`[\d-]+ [\d:.]+ UTC`).FindString(report))
 	require.NoError(s.t, err, report)
 	warned := func() bool { return strings.Count(s.b.Log(), told) > s.warnings }
-	for app := s.apps["flink"]; ; {
+	for {
 		now := time.Now()
 		s.await(ctx, "Flink goes on, or Lockstep says why not", func() bool { return s.wroteAfter("flink", now) || warned() })
 		if !warned() {
 			return
 		}
 		lost = lost.Add(-2 * time.Second) // one interval, in which a checkpoint's transactions are committed
-		s.t.Log("Flink is restored from a checkpoint before", lost)
-		app.Before = lost
-		s.run(ctx, app)
+		s.restoreFlink(ctx, lost)
 		s.warnings = strings.Count(s.b.Log(), told)
 	}
 }
