@@ -162,7 +162,8 @@ func stopUnderWriter(t *testing.T, s stopSite) {
 
 func stopNow(t *testing.T, s stopSite) {
 	const topic = "s-now"
-	began := time.Now()
+	// The time is that at which the last answered Fetch was sent. That one and the next may both have waited at the source.
+	earliest := time.Now().Add(-5 * time.Second)
 	s.mirrored(topic, 1, 100)
 	s.says("pause", "--topic", topic)
 	s.send(s.producer(), topic, 0, "new", 2)
@@ -170,7 +171,7 @@ func stopNow(t *testing.T, s stopSite) {
 	s.waitGauge("lag_records", topic, 2)
 	_, last := s.failsOver("stop", "--topic", topic, "--now")
 	require.Regexp(t, `^Not here: at least 2 offsets of the source\. This may be missing: what the source acknowledged after \S+ \(1 partition\)`, last)
-	require.WithinRange(t, s.report("--topic", topic).Partitions[0].Left.Heard, began, written, "the time is before the records that are not here")
+	require.WithinRange(t, s.report("--topic", topic).Partitions[0].Left.Heard, earliest, written, "the time is before the records that are not here")
 	require.Len(t, s.dump(s.Bootstrap(), topic, 0), 100)
 	all, _ := s.says("late", "export", "--topic", topic)
 	var got []string
