@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"maps"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -138,4 +139,33 @@ func TestTwoLedgersAreNotBelieved(t *testing.T) {
 	c.until(ctx, v.Fresh)
 	cancel()
 	require.NoError(t, g.Wait())
+}
+
+// A move fences the owners. An owner that took its partition back would fence the move in turn.
+func TestNobodyFencesAMove(t *testing.T) {
+	c := newFake(t)
+	c.ensure()
+	ctx, n := c.ctx(), PartitionOf("orders", 0)
+	v := c.view(ViewOptions{Guard: func(_ context.Context, vouch func()) { vouch() }})
+	owner, mover := c.writer(v), c.writer(c.view(ViewOptions{Topic: Topic}))
+	require.NoError(t, owner.Acquire(ctx, n))
+	require.NoError(t, owner.Put(ctx, newRecord(0)))
+
+	_, err := c.adm.DeleteTopic(ctx, FormerTopic)
+	require.NoError(t, err)
+	_, err = c.adm.CreateTopic(ctx, Partitions, 1, nil, FormerTopic)
+	require.NoError(t, err)
+	c.until(ctx, v.twice.Load)
+	require.NoError(t, mover.Acquire(ctx, n))
+
+	soon, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	refused := owner.Acquire(soon, n)
+	require.NoError(t, mover.Put(ctx, newRecord(0).Next()))
+	require.ErrorIs(t, refused, errTwice)
+
+	_, err = c.adm.DeleteTopic(ctx, FormerTopic)
+	require.NoError(t, err)
+	c.until(ctx, v.Fresh)
+	require.NoError(t, owner.Acquire(ctx, n), "the move was given up")
 }

@@ -78,6 +78,10 @@ var errNonsense = errors.New("the broker's answer does not fit the question")
 
 func (w *Writer) initProducer(ctx context.Context, n int32, oldID int64, oldEpoch int16) (id int64, epoch int16, err error) {
 	err = w.retry(ctx, func() error {
+		// A move of the ledger and the owners of a new one have the same transactional ids, and must not be fenced.
+		if err := w.view.halted(); err != nil {
+			return err
+		}
 		req := kmsg.NewPtrInitProducerIDRequest()
 		req.TransactionalID = kmsg.StringPtr(txnID(n))
 		req.TransactionTimeoutMillis = int32(TransactionTimeout.Milliseconds())
