@@ -36,7 +36,8 @@ func TestFrameTooLarge(t *testing.T) {
 		}
 	}
 	for _, p := range []int32{0, 1, 2, 4} {
-		require.Empty(t, r.eng.Partition("t", p).Status().Error)
+		// Each new try of the failed partition breaks a common Fetch, whose error the others show until their next answer.
+		eventually(t, "no error", func() bool { return r.eng.Partition("t", p).Status().Error == "" })
 		r.same(p)
 	}
 }
