@@ -46,6 +46,9 @@ const (
 	maxHints = 100_000
 	// feedPause lets commits gather, so that not each costs a fetch.
 	feedPause = 50 * time.Millisecond
+	// feedWait is how long a broker may hold a Fetch. A partition that has missed it waits that long behind idle
+	// ones, which can happen whenever the client begins to read the partition from that broker.
+	feedWait = 500 * time.Millisecond
 	// maxFeedLag is the backlog of records from which a sweep is quicker than the feed.
 	maxFeedLag = 1_000_000
 	// shareTopicsKey is the type of Kafka's ShareGroupStatePartitionMetadataKey. Such a record is all that the offsets topic
@@ -81,7 +84,7 @@ func (s *Sync) follow(ctx context.Context) {
 func (s *Sync) consume(ctx context.Context) error {
 	// Reading only committed records would stall behind any group's open transaction.
 	cl, err := kgo.NewClient(append(slices.Clone(s.o.Source), kgo.KeepControlRecords(), kgo.FetchIsolationLevel(kgo.ReadUncommitted()),
-		kgo.FetchMaxBytes(2<<20), kgo.ConsumeResetOffset(kgo.NoResetOffset()), kgo.MetadataMinAge(time.Second),
+		kgo.FetchMaxBytes(2<<20), kgo.FetchMaxWait(feedWait), kgo.ConsumeResetOffset(kgo.NoResetOffset()), kgo.MetadataMinAge(time.Second),
 		kgo.RetryBackoffFn(func(int) time.Duration { return retryPause }))...)
 	if err != nil {
 		return err

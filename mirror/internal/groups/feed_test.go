@@ -1,13 +1,17 @@
 package groups
 
 import (
+	"context"
 	"fmt"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/grouprights"
 )
 
 func commitRecord(group, topic string, at int64) *kgo.Record {
@@ -31,6 +35,29 @@ func TestHintsCauseReads(t *testing.T) {
 	require.EqualValues(t, 1, reads())
 	require.EqualValues(t, 11, r.state("g", "in", 0).DestinationOffset)
 	require.Zero(t, reads())
+}
+
+// A partition that has missed a Fetch is not read before that Fetch ends, and commits must follow within a second.
+func TestIdlePartitionsDoNotHoldUpTheFeed(t *testing.T) {
+	r := newGroupRig(t, 4, grouprights.OffsetsTopic)
+	waits := make(chan time.Duration, 1)
+	r.src.ControlKey(int16(kmsg.Fetch), func(req kmsg.Request) (kmsg.Response, error, bool) {
+		r.src.DropControl()
+		waits <- time.Duration(req.(*kmsg.FetchRequest).MaxWaitMillis) * time.Millisecond
+		return nil, nil, false
+	})
+	r.s.feed.wanted.Store(true)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	wg.Go(func() { r.s.follow(ctx) })
+	select {
+	case wait := <-waits:
+		require.Less(t, wait+feedPause+pace+gateWait, time.Second)
+	case <-ctx.Done():
+		t.Fatal("the feed has sent no Fetch")
+	}
 }
 
 func TestPollingKeepsItsBudget(t *testing.T) {
