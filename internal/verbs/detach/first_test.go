@@ -164,8 +164,11 @@ func TestRewriteDestroysNothing(t *testing.T) {
 	})
 	run("an empty cleanup.policy", func(t *testing.T, s *site) {
 		require.NoError(t, content.SetConfig(ctx, s.broker, forever, "cleanup.policy", ""))
-		before := s.configs(ctx, forever)
-		require.Equal(t, " from DYNAMIC_TOPIC_CONFIG", before["cleanup.policy"])
+		var before map[string]string
+		s.until(ctx, "the broker has the empty policy", func() bool {
+			before = s.configs(ctx, forever)
+			return before["cleanup.policy"] == " from DYNAMIC_TOPIC_CONFIG"
+		})
 		require.NoError(t, s.run(ctx, detach.Options{}, false, forever))
 		require.Equal(t, before, s.configs(ctx, forever))
 	})
