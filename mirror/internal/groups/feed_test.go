@@ -40,10 +40,10 @@ func TestHintsCauseReads(t *testing.T) {
 // A partition that has missed a Fetch is not read before that Fetch ends, and commits must follow within a second.
 func TestIdlePartitionsDoNotHoldUpTheFeed(t *testing.T) {
 	r := newGroupRig(t, 4, grouprights.OffsetsTopic)
-	waits := make(chan time.Duration, 1)
+	waits := make(chan int32, 1)
 	r.src.ControlKey(int16(kmsg.Fetch), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		r.src.DropControl()
-		waits <- time.Duration(req.(*kmsg.FetchRequest).MaxWaitMillis) * time.Millisecond
+		waits <- req.(*kmsg.FetchRequest).MaxWaitMillis
 		return nil, nil, false
 	})
 	r.s.feed.wanted.Store(true)
@@ -53,8 +53,8 @@ func TestIdlePartitionsDoNotHoldUpTheFeed(t *testing.T) {
 	defer cancel()
 	wg.Go(func() { r.s.follow(ctx) })
 	select {
-	case wait := <-waits:
-		require.Less(t, wait+feedPause+pace+gateWait, time.Second)
+	case ms := <-waits:
+		require.Less(t, time.Duration(ms)*time.Millisecond+feedPause+pace+gateWait, time.Second)
 	case <-ctx.Done():
 		t.Fatal("the feed has sent no Fetch")
 	}
