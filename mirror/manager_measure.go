@@ -22,6 +22,7 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 			Partitions: make([]judged.Reading, 0, len(entries)/len(m.sources)), Findings: s.findings(),
 		}
 		x.Away, x.Alive = s.reach.cause()
+		x.Empty = s.hasNothing()
 		if s.groups != nil {
 			x.Groups = s.groups.Carried()
 			for _, t := range s.groups.Troubles() {
@@ -56,6 +57,17 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 		out = append(out, x)
 	}
 	return out
+}
+
+// hasNothing reports whether a look at the source has found no topic that can be mirrored.
+func (s *source) hasNothing() bool {
+	st := s.topics.State()
+	for _, t := range st.Topics {
+		if t.Err == nil || errors.Is(t.Err, topics.ErrPending) {
+			return false
+		}
+	}
+	return !st.At.IsZero()
 }
 
 // whyIdle says why a partition doesn't run although the ledger may call it MIRRORING. If it has never run, its topic

@@ -42,7 +42,14 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 	if high >= 0 {
 		r.Records = max(high-max(inHand, s.SourceStart), 0)
 	}
-	if r.Records >= 0 && s.Records > 0 {
+	var pace exposure.Pace
+	if r.Records >= 0 {
+		pace = meter.Pace(exposure.Sighting{At: now, Position: inHand, Lag: r.Records, Bytes: s.Bytes})
+		r.Pace, r.Gain, r.Still = pace.Bytes, pace.Gain, pace.Still
+	}
+	if pace.Bytes > 0 && pace.Offsets > 0 { // the backlog's own records tell its size better than all earlier ones
+		r.Bytes = int64(float64(r.Records) * pace.Bytes / pace.Offsets)
+	} else if r.Records >= 0 && s.Records > 0 {
 		r.Bytes = int64(float64(r.Records) * float64(s.Bytes) / float64(s.Records))
 	}
 	if r.Records == 0 && !r.Queued {

@@ -68,25 +68,39 @@ func destinationRemedy(cause string) string {
 func (s *Sample) behind(r *Reading, loss time.Duration) Trouble {
 	const quotas = "kafka-configs.sh --bootstrap-server %s:9092 --describe --entity-type clients"
 	t := Trouble{Kind: KindBehind, Blocks: loss > MaxLoss, Title: "behind", Command: "lockstep describe --topic " + r.Entry.Topic}
+	stood := StoodStill(r.Still)
+	catchesUp := s.gain > 0 && stood == ""
 	switch {
 	case r.SourceError != "":
 		t.Cause = r.SourceError
 	case r.Limited:
 		t.Cause, t.Command = "the mirror is at its limit, max_bytes_per_second", "lockstep set --mirror "+s.Mirror+" --max-bytes-per-second 0"
-		t.Remedy = "Wait, raise the limit, or lift it. A failover catches up without it."
+		t.Remedy = "Raise the limit, or lift it. A failover catches up without it."
+		if catchesUp {
+			t.Remedy = "The lag shrinks. Wait, raise the limit, or lift it. A failover catches up without it."
+		}
 	case s.SourceQuota:
 		t.Cause, t.Command = "the source throttles Lockstep, which is over its quota there", fmt.Sprintf(quotas, "SOURCE")
 		t.Remedy = "Raise consumer_byte_rate or request_percentage for Lockstep's user or client id."
 	case s.DestinationQuota:
 		t.Cause, t.Command = "the destination throttles Lockstep, which is over its quota there", fmt.Sprintf(quotas, "DESTINATION")
 		t.Remedy = "Raise producer_byte_rate or request_percentage for Lockstep's user or client id."
-	case r.Safe.IsZero():
-		t.Cause, t.Remedy = "the copy has not reached the source's end yet", "Wait until it has caught up."
+	case r.Safe.IsZero() && catchesUp:
+		t.Cause, t.Remedy = "the copy has not reached the source's end yet", "The lag shrinks. Wait until it has caught up."
+	case r.Safe.IsZero() && r.Gain == 0 && r.Still < s.Quiet:
+		t.Cause = "the copy has only just begun"
 	case r.Queued:
 		t.Cause, t.Remedy = "fetched records wait for the destination, which takes them too slowly", "Look at the load, the disks and the replicas of the destination's brokers."
+	case stood != "" && r.Held != nil:
+		t.Cause, t.Remedy = "an open transaction on the source holds more records back than Lockstep can keep", "End that transaction."
+	case stood != "":
+		t.Cause, t.Remedy = "the source has more records, and hands none over", "Look at their leaders on the source, and at Lockstep's log."
 	default:
 		t.Cause = "records arrive too slowly: the link to the source, or the source itself, is the limit"
 		t.Remedy = "Look at the link's bandwidth. On a long link, raise fetch_partition_max_bytes."
+	}
+	if stood != "" {
+		t.Cause += "; " + stood
 	}
 	return t
 }

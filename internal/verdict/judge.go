@@ -104,6 +104,7 @@ type joined struct {
 	hearing     int // partitions whose source answers
 	away        string
 	alive       bool
+	empty       bool // an instance has found nothing to mirror
 }
 
 func join(c *Census, reports []*Report, now time.Time) *joined {
@@ -123,7 +124,7 @@ func join(c *Census, reports []*Report, now time.Time) *joined {
 	}
 	for _, r := range byInstance(reports) {
 		if s := r.Shares[c.Name]; now.Sub(r.At) <= ReportLife {
-			j.away, j.alive = cmp.Or(j.away, s.Away), j.alive || s.Alive
+			j.away, j.alive, j.empty = cmp.Or(j.away, s.Away), j.alive || s.Alive, j.empty || s.Empty
 			for _, f := range s.Findings {
 				j.findings.join(f)
 			}
@@ -152,6 +153,7 @@ func (j *joined) add(r *Report, s *Share, owns int, now time.Time) {
 	j.safe, j.AtLeast = earliest(j.safe, s.Safe), j.AtLeast || s.Uncounted > 0
 	j.LossRecords, j.LossBytes, j.BytesPerSecond = j.LossRecords+s.Records, Add(j.LossBytes, s.Bytes), Add(j.BytesPerSecond, s.Rate)
 	j.hearing += s.Mirrored - s.Unheard
+	j.Backlog.join(s.Backlog)
 }
 
 func (j *joined) uncovered(left []int) {
@@ -243,8 +245,7 @@ func (j *joined) decide(findings Findings) {
 	}
 	switch {
 	case j.Partitions == 0 && j.StoppedTopics == 0:
-		j.Verdict = NotKnown("no partition is mirrored")
-		j.Advice, j.Command = "See what topics.include matches:", checkCommand
+		j.Verdict = j.withoutPartitions(gone, blockers)
 	case j.Partitions == 0:
 		j.State, j.Text = FailedOver, failedOver(j.StoppedTopics, c.late)+also(blockers)
 		if c.Front {
@@ -264,6 +265,26 @@ func (j *joined) decide(findings Findings) {
 		j.State, j.Text = Ready, j.ready()
 		j.Advice, j.Command = "The source still answers. If you want to fail over, this catches up first:", failover
 	}
+}
+
+// withoutPartitions tells a mirror that is starting from one that can't start, and from one that has nothing to do.
+func (j *joined) withoutPartitions(gone string, blockers []string) Verdict {
+	v := NotKnown("no partition is mirrored")
+	if gone != "" {
+		blockers = slices.Insert(blockers, 0, gone)
+	}
+	switch stood := StoodStill(j.census.Bare); {
+	case len(blockers) > 0: // each has its own remedy
+		v.Text += "; " + listed(blockers)
+	case j.empty || len(j.States) > 0:
+		v.Advice, v.Command = "See what topics.include matches:", checkCommand
+	case stood != "":
+		v.Text += "; the mirror is starting, but " + stood
+		v.Advice, v.Command = "Look at Lockstep's log, and test connections and rights:", checkCommand
+	default:
+		v.State, v.Text = NotNow, "Starting: the mirror is looking for the source's topics and setting them up"
+	}
+	return v
 }
 
 // overall is the verdict of the mirror that needs attention most. Mirrors that are ready add up.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
@@ -18,6 +19,8 @@ type Census struct {
 	// Front says that clients reach the source through Lockstep, so that a switch can move them.
 	Front    bool
 	Findings Findings
+	// Bare is for how long the mirror has had no partition.
+	Bare time.Duration
 
 	homes                 [ledger.Partitions]int
 	states                map[string]int
@@ -25,6 +28,7 @@ type Census struct {
 	topics, stoppedTopics tally
 	late                  int64
 	filling               filling
+	fillStill             *time.Duration // the least of the partitions that are being filled, which take turns
 }
 
 // tally counts the different names in a sorted list.
@@ -51,6 +55,7 @@ type Entry struct {
 	Detach     ledger.DetachStep
 	Levelling  bool // a detach that keeps the offsets is unfinished
 	Fill       *ledger.Fill
+	Still      time.Duration // for how long it has been between two states without moving on
 }
 
 // Count adds a partition that has a record. Partitions must come sorted by topic.
@@ -97,11 +102,17 @@ func (c *Census) Count(e Entry) {
 	}
 }
 
+// Empty reports whether no partition was counted.
+func (c *Census) Empty() bool { return len(c.states) == 0 }
+
 // findings returns a copy of the findings. A resume may select the whole mirror only if all of it is paused.
 func (c *Census) findings() Findings {
 	fs := slices.Clone(c.Findings)
 	c.filling.withProgress(fs)
 	for i := range fs {
+		if fs[i].Kind == KindFill && c.fillStill != nil {
+			fs[i].unlessStill(*c.fillStill)
+		}
 		if fs[i].Kind == KindPaused && len(c.states) == 1 {
 			fs[i].Command = "lockstep resume " + c.Flag + " --all"
 		}
@@ -136,14 +147,19 @@ func (c *Census) diagnose(e Entry) Trouble {
 		t.Remedy, t.Command = "Resume them, unless the pause keeps bad records out.", "lockstep resume --topic "+e.Topic
 	case r.State == epoch.StateStopping:
 		t.Title, t.Cause = "STOPPING", "the failover by "+Requester(e.Command)+" is under way"
+		t.unlessStill(e.Still)
 	case e.Fill != nil && e.Log.Open() == nil:
 		t.Kind, t.Title, t.Remedy = KindFill, "being filled", "Each is mirrored as soon as its own fill is done."
 		c.filling = filling{c.filling.at + e.Fill.At, c.filling.target + e.Fill.Target}
+		if c.fillStill == nil || e.Still < *c.fillStill {
+			c.fillStill = new(e.Still)
+		}
 	case len(e.WaitingFor) > 0:
 		t.Cause = fmt.Sprintf("they wait until instance %s has seen their cut", strings.Join(e.WaitingFor, ", "))
 		t.Remedy, t.Command = "Start that instance, or forget it if it is gone for good.", "lockstep instances"
 	default:
 		t.Cause, t.Remedy = cmp.Or(r.Error, "their logs are being compared with the source's"), "This ends by itself while both clusters answer."
+		t.unlessStill(e.Still)
 	}
 	return t
 }

@@ -26,6 +26,12 @@ type Reading struct {
 	Heard, Fetched time.Time
 	Records, Bytes int64 // that are not here
 	Rate           float64
+	// Pace is the bytes a second since it fell behind, and Gain the offsets a second by which its lag shrinks. Both are 0
+	// while they are unknown. Still is for how long it has lacked records and got none.
+	Pace, Gain float64
+	Still      time.Duration
+	// Trouble is what [Sample.Sum] has found wrong with it, or nil.
+	Trouble *Trouble
 	// The errors are current ones, but may be over in a moment.
 	SourceError, DestinationError string
 	Queued                        bool // fetched records wait for the destination
@@ -64,6 +70,9 @@ type Sample struct {
 	Groups                        Groups
 	Partitions                    []Reading
 	Findings                      Findings // about whole topics and the mirror
+	Empty                         bool     // the source was looked at, and has no topic that can be mirrored
+
+	gain float64 // of all partitions, which take turns
 }
 
 // Share is the sum of a [Sample]. Its size doesn't depend on the number of partitions.
@@ -86,6 +95,8 @@ type Share struct {
 	Alive    bool      `json:"alive,omitempty"`
 	Groups   Groups    `json:"groups"`
 	Findings Findings  `json:"findings,omitempty"`
+	Backlog  Backlog   `json:"backlog,omitzero"`
+	Empty    bool      `json:"empty,omitempty"`
 }
 
 // Report holds an instance's shares by mirror. Instances exchange reports through the ledger.
@@ -116,8 +127,11 @@ func (r *Report) Arrived(now time.Time) {
 // Sum sums the sample up. For partitions that this process has not measured yet, it takes the times from earlier
 // reports. So the loss stays known if an instance dies together with the source.
 func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
-	sh := Share{Safe: now, Stored: now, Away: s.Away, Alive: s.Alive, Groups: s.Groups, Findings: s.Findings}
+	sh := Share{Safe: now, Stored: now, Away: s.Away, Alive: s.Alive, Groups: s.Groups, Findings: s.Findings, Empty: s.Empty}
+	var backlog backlogSum
+	s.gain = 0
 	for i := range s.Partitions {
+		s.gain += s.Partitions[i].Gain
 		sh.Homes[s.Partitions[i].Entry.Home]++
 	}
 	if sh.Groups == (Groups{}) {
@@ -153,11 +167,15 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 			r.Records = -1
 		}
 		sh.Rate = Add(sh.Rate, r.Rate)
-		if t := s.diagnose(r, instance, now); t.Kind != "" {
+		t := s.diagnose(r, instance, now)
+		if t.Kind != "" {
+			r.Trouble = new(t)
 			sh.Findings.Add("partition", nameOf(r.Entry), t)
 		}
+		backlog.add(s, r, t, now)
 		sh.Findings.addIncidents(r, now)
 	}
+	sh.Backlog = backlog.total()
 	return sh
 }
 

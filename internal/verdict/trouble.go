@@ -83,11 +83,16 @@ func (fs *Findings) Add(noun, name string, t Trouble) {
 	if noun != "" {
 		t.Count, t.Where = 1, []string{name}
 	}
-	t.Cause = plain.Cause(t.Cause)
-	if len(t.Cause) > maxText {
-		t.Cause = strings.ToValidUTF8(t.Cause[:maxText], "") + "…"
-	}
+	t.Cause = bounded(t.Cause)
 	fs.join(Finding{t, noun})
+}
+
+// bounded makes a cause fit for a report.
+func bounded(cause string) string {
+	if cause = plain.Cause(cause); len(cause) > maxText {
+		return strings.ToValidUTF8(cause[:maxText], "") + "…"
+	}
+	return cause
 }
 
 func (fs *Findings) join(f Finding) {

@@ -1,6 +1,7 @@
 // Package verdict answers one question: can I fail over now, and what would it cost? It does no I/O and reads no clock.
 //
-// Each instance measures the partitions that it owns, and sums its [Sample] up as a [Share] (share.go, causes.go).
+// Each instance measures the partitions that it owns, and sums its [Sample] up as a [Share] (share.go, causes.go,
+// progress.go).
 // [Judge] joins the shares of all instances with the ledger (judge.go, ledger.go), and words the result (words.go).
 // The command line, the API, the metrics and the page all show that result as it is.
 package verdict
@@ -71,7 +72,8 @@ type Mirror struct {
 	StoppedTopics  int            `json:"stopped_topics"`
 	BytesPerSecond float64        `json:"bytes_per_second"`
 	// Owners maps each ledger partition to the instance that has last reported on it.
-	Owners map[int32]string `json:"-"`
+	Owners  map[int32]string `json:"-"`
+	Backlog Backlog          `json:"-"`
 }
 
 // Result is the verdict on the whole installation.

@@ -153,7 +153,15 @@ func TestWords(t *testing.T) {
 	check("stopped", FailedOver, "Failed over: clients can write to 2 topics here", func(w *world) {
 		w.each(func(r *Reading) { r.Entry.Record.State = epoch.StateStopped })
 	})
-	check("nothing", Unknown, "Not known: no partition is mirrored", func(w *world) { w.a.Partitions, w.b.Partitions = nil, nil })
+	check("nothing", Unknown, "Not known: no partition is mirrored", func(w *world) { w.a.Partitions, w.b.Partitions, w.b.Empty = nil, nil, true })
+	check("a first start", NotNow, "Starting: the mirror is looking for the source's topics and setting them up", func(w *world) { w.a.Partitions, w.b.Partitions = nil, nil })
+	check("one that hangs", Unknown, "Not known: no partition is mirrored; the mirror is starting, but nothing has moved for 45 s", func(w *world) {
+		w.a.Partitions, w.b.Partitions = nil, nil
+		w.after = func(f *Facts) { f.Mirrors[0].Bare = 45 * time.Second }
+	})
+	check("one without a source", Unknown, "Not known: no partition is mirrored; source unreachable", func(w *world) {
+		w.a.Partitions, w.b.Partitions, w.a.Away = nil, nil, "connection refused"
+	})
 	check("old ledger", Unknown, "Not known: destination unreachable for 7.0 s; this instance can't fail over", func(w *world) {
 		w.after = func(f *Facts) { f.LedgerRead = ago(7) }
 	})

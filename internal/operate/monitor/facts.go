@@ -111,11 +111,20 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 			e.Late = n.Offsets
 		}
 		e.Orphaned = orphans[p.Topic]
+		if at, underWay := placeOf(p, e.Fill); underWay {
+			name := partkey.Of(p.Topic, p.Partition).String()
+			e.Still = m.underWay.see(name, at, l.now)
+			l.still[name] = e.Still
+		}
 		c.Count(e)
 	}
 	for _, name := range slices.Sorted(maps.Keys(by)) {
-		f.Mirrors = append(f.Mirrors, by[name])
+		if f.Mirrors = append(f.Mirrors, by[name]); by[name].Empty() && f.LedgerFresh {
+			by[name].Bare = m.bare.see(name, place{}, l.now)
+		}
 	}
+	m.underWay.sweep(l.now)
+	m.bare.sweep(l.now)
 }
 
 func (m *Monitor) newCensus(name string) *verdict.Census {

@@ -2,7 +2,7 @@
 //
 // It gathers the facts (facts.go), exchanges reports with the other instances through the ledger (exchange.go), and
 // remembers the last hour (history.go) and what has happened lately (events.go). tables.go lists topics, partitions and
-// groups. No request waits for a broker, so the answers come at once even when both clusters are gone.
+// groups, and progress.go notices what stands still. No request waits for a broker, so the answers come at once even when both clusters are gone.
 package monitor
 
 import (
@@ -49,10 +49,14 @@ type Monitor struct {
 	own, former *verdict.Report
 	history     history
 	journal     journal
+	// underWay holds the partitions that are between two states, and bare the mirrors without partitions.
+	underWay, bare standstills
 }
 
 // New returns a monitor. It starts no goroutine.
-func New(o Options) *Monitor { return &Monitor{o: o, history: history{}} }
+func New(o Options) *Monitor {
+	return &Monitor{o: o, history: history{}, underWay: standstills{}, bare: standstills{}}
+}
 
 // look is everything that was known at one moment.
 type look struct {
@@ -63,6 +67,7 @@ type look struct {
 	samples   []verdict.Sample
 	own       *verdict.Report
 	others    []*verdict.Report
+	still     map[string]time.Duration // of the partitions that are between two states
 }
 
 // current reports whether the ledger was up to date.
@@ -76,7 +81,7 @@ func (m *Monitor) Verdict() *verdict.Result { return m.look().Result }
 func (m *Monitor) look() *look {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	l := &look{entries: m.o.View.All(), instances: m.o.View.Instances()}
+	l := &look{entries: m.o.View.All(), instances: m.o.View.Instances(), still: map[string]time.Duration{}}
 	mirrors := m.o.Mirrors()
 	if mirrors != nil {
 		l.samples = mirrors.Measure(l.entries)

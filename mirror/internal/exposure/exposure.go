@@ -29,6 +29,7 @@ type Meter struct {
 	rate      float64
 	rateBytes int64
 	rateAt    time.Time
+	pacer     pacer
 }
 
 // Told notes the source's answer to a question that was sent at asked. position is how far the log is mirrored.

@@ -1,0 +1,76 @@
+package monitor
+
+import (
+	"maps"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
+)
+
+// The ledger says where a partition is, but not since when. So each instance notes when it last saw one move on.
+
+// place is what changes when a partition that is between two states gets on. A retry changes none of it.
+type place struct {
+	state                   ledger.State
+	command, filled, copied int64
+}
+
+type sighting struct {
+	place
+	since, last time.Time
+}
+
+// standstills holds the sightings by a partition's name, or by that of a mirror that has no partitions yet.
+type standstills map[string]sighting
+
+// see returns for how long something has been at a place.
+func (s standstills) see(name string, at place, now time.Time) time.Duration {
+	x, known := s[name]
+	if !known || x.place != at {
+		x = sighting{place: at, since: now}
+	}
+	x.last = now
+	s[name] = x
+	return now.Sub(x.since)
+}
+
+// sweep forgets what was not seen at now.
+func (s standstills) sweep(now time.Time) {
+	maps.DeleteFunc(s, func(_ string, x sighting) bool { return !x.last.Equal(now) })
+}
+
+// placeOf returns false for a partition that is where it was told to be.
+func placeOf(p *ledger.Partition, fill *ledger.Fill) (at place, underWay bool) {
+	r := p.Record
+	at = place{state: r.State, command: r.CommandSeq}
+	if fill != nil {
+		at.filled = fill.At
+	}
+	if p.Checkpoint != nil {
+		at.copied = p.Checkpoint.Position
+	}
+	switch r.State {
+	case epoch.StateMirroring, epoch.StateStopped, epoch.StatePaused, epoch.StateFailed:
+		return at, r.Shadow != nil || p.Command != nil && p.Command.Seq > r.CommandSeq
+	}
+	return at, true
+}
+
+// Progress measures now how a mirror gets on.
+func (m *Monitor) Progress(mirror string) (p verdict.Progress) {
+	l := m.look()
+	p.Still = l.still
+	for i := range l.Mirrors {
+		if l.Mirrors[i].Name == mirror {
+			p.Backlog = l.Mirrors[i].Backlog
+		}
+	}
+	for _, t := range l.Troubles {
+		if t.Mirror == mirror {
+			p.Troubles = append(p.Troubles, t)
+		}
+	}
+	return p
+}

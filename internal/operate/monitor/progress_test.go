@@ -1,0 +1,35 @@
+package monitor
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+func TestARetryIsNoProgress(t *testing.T) {
+	s, now := standstills{}, time.Unix(1e9, 0)
+	p, fill := &ledger.Partition{Record: &ledger.Record{State: epoch.StateLogAlignment}}, &ledger.Fill{}
+	next := func() (still time.Duration) {
+		now = now.Add(time.Minute)
+		if at, underWay := placeOf(p, fill); underWay {
+			still = s.see("t-0", at, now)
+		}
+		s.sweep(now)
+		return still
+	}
+	require.Zero(t, next())
+	p.Record.Retries, p.Record.StateEpoch = 1, 2
+	require.Equal(t, time.Minute, next())
+	fill.At++
+	require.Zero(t, next())
+	p.Record.State = epoch.StateMirroring
+	require.Zero(t, next())
+	require.Empty(t, s)
+	p.Command = &ledger.Command{Seq: 1}
+	next()
+	require.Equal(t, time.Minute, next(), "nobody takes the command")
+}

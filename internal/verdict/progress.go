@@ -1,0 +1,181 @@
+package verdict
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"strings"
+	"time"
+)
+
+// This file holds the one rule for advice to wait: it is given only for something that was seen to move within
+// [StillAfter], or that ends within a time that the advice names. For anything else, the advice is what to mend.
+
+// StillAfter is how long something may show no progress before it counts as standing still.
+const StillAfter = 30 * time.Second
+
+// StoodStill words a standstill. It is empty while waiting may help.
+func StoodStill(still time.Duration) string {
+	if still < StillAfter {
+		return ""
+	}
+	return "nothing has moved for " + Duration(still.Round(time.Second).Seconds())
+}
+
+// unlessStill takes back a remedy that counts on progress, if there is none.
+func (t *Trouble) unlessStill(still time.Duration) {
+	if stood := StoodStill(still); stood != "" {
+		t.Cause += "; " + stood
+		t.Remedy = "Test connections and rights with `" + checkCommand + "`, and look at the last error."
+	}
+}
+
+const (
+	// assumedRate is the bytes a second for a backlog whose own rate can't be measured. It is that of a modest link.
+	assumedRate = 20e6
+	// oneFetch is a backlog in bytes that even a throttled mirror gets at once.
+	oneFetch = 1 << 20
+)
+
+// Backlog says how long a mirror would need for what it lacks, if the source took no more writes.
+type Backlog struct {
+	Bytes int64 `json:"bytes,omitempty"` // as far as they are known
+	// Rate is the bytes a second that were measured for the partitions that stay behind, or 0.
+	Rate float64 `json:"rate,omitempty"`
+	// Seconds is the time that it takes, or -1 if some of it does not move.
+	Seconds float64 `json:"seconds,omitempty"`
+	// Limited says that the mirror's own limit holds it back. A stop lifts that, so Seconds rests on an assumed rate.
+	Limited bool `json:"limited,omitempty"`
+	// Why is the trouble of the partition that is worst off. Its kind is empty if none is behind.
+	Why Trouble `json:"why,omitzero"`
+}
+
+// join adds another instance's backlog. The instances work side by side, so the slowest one counts.
+func (b *Backlog) join(o Backlog) {
+	bytes, rate, limited := b.Bytes+o.Bytes, b.Rate+o.Rate, b.Limited || o.Limited
+	if b.Seconds >= 0 && (o.Seconds < 0 || o.Seconds > b.Seconds) {
+		b.Seconds, b.Why = o.Seconds, o.Why
+	}
+	if b.Why.Kind == "" {
+		b.Why = o.Why
+	}
+	b.Bytes, b.Rate, b.Limited = bytes, rate, limited
+}
+
+// load is a number of bytes with the rate at which they are being mirrored.
+type load struct{ bytes, rate float64 }
+
+// backlogSum adds up one instance's partitions. They share links and quotas, and one that is done leaves its part to
+// the others, so their bytes and rates are added before they are divided.
+type backlogSum struct {
+	Backlog
+	slow, quick load
+	worst       float64 // the bytes of the partition in Why; infinite if it does not move
+}
+
+// add counts a partition with its trouble, which may be none.
+func (b *backlogSum) add(s *Sample, r *Reading, t Trouble, now time.Time) {
+	if r.Records <= 0 || !flows(r.Entry.Record.State) {
+		return
+	}
+	bytes, throttled := float64(max(r.Bytes, 0)), s.SourceQuota || s.DestinationQuota
+	loss, weight := now.Sub(r.Safe), bytes
+	b.Bytes += int64(bytes)
+	switch late := loss > s.Quiet || throttled && bytes > oneFetch; {
+	case r.Limited && t.Kind != KindDestination && t.Kind != KindSource && !throttled:
+		b.Limited, b.quick.bytes = true, b.quick.bytes+bytes
+	case !late || r.Held != nil: // a switch deals with open transactions before it copies
+		b.quick = load{b.quick.bytes + bytes, b.quick.rate + max(r.Rate, 0)}
+	case r.Still >= StillAfter, r.Still >= s.Quiet && t.Kind != KindBehind:
+		weight = math.Inf(1)
+	case r.Pace == 0 && r.Still < s.Quiet && !throttled: // it has only just begun
+		b.quick.bytes += bytes
+	default:
+		b.slow = load{b.slow.bytes + max(bytes, 1), b.slow.rate + r.Pace}
+	}
+	if b.Why.Kind == "" || weight > b.worst {
+		if t.Kind == "" {
+			t = s.behind(r, loss)
+		}
+		b.worst, b.Why = weight, t
+		b.Why.Cause, b.Why.Where = bounded(t.Cause), []string{nameOf(r.Entry)}
+	}
+}
+
+func (b *backlogSum) total() Backlog {
+	b.Rate, b.Seconds = b.slow.rate, b.quick.bytes/max(b.quick.rate, assumedRate)
+	switch {
+	case math.IsInf(b.worst, 1), b.slow.bytes > 0 && b.slow.rate == 0:
+		b.Seconds = -1
+	case b.slow.bytes > 0:
+		b.Seconds += b.slow.bytes / b.slow.rate
+	}
+	return b.Backlog
+}
+
+// Amount words the size of a backlog and the time that it needs. It is empty if neither is known.
+func (b *Backlog) Amount() string {
+	switch {
+	case b.Bytes <= 0:
+		return ""
+	case b.Seconds < 0:
+		return size(b.Bytes)
+	case b.Rate > 0:
+		return size(b.Bytes) + ", or about " + Duration(b.Seconds) + " at " + size(int64(b.Rate)) + "/s"
+	case b.Seconds < 0.1:
+		return size(b.Bytes)
+	}
+	return size(b.Bytes) + ", or about " + Duration(b.Seconds) + " at an assumed rate"
+}
+
+// Progress is what a switch needs to know about how a mirror gets on, on all instances.
+type Progress struct {
+	Backlog Backlog
+	// Still holds, by name, for how long the partitions that are between two states have not moved on.
+	Still map[string]time.Duration
+	// Troubles are the mirror's, the most urgent first.
+	Troubles []Trouble
+}
+
+// StoodStill words the standstill of some partitions. They may be taking turns, so it is empty if any of them moves.
+func (p *Progress) StoodStill(partitions []string) string {
+	least := time.Duration(0)
+	for i, name := range partitions {
+		if still := p.Still[name]; i == 0 || still < least {
+			least = still
+		}
+	}
+	return StoodStill(least)
+}
+
+// Holds returns what holds a partition up: its own trouble, else that of the backlog, else any serious one. It returns
+// nil if none is known.
+func (p *Progress) Holds(partition string) *Trouble {
+	find := func(f func(Trouble) bool) *Trouble {
+		if i := slices.IndexFunc(p.Troubles, f); i >= 0 {
+			return &p.Troubles[i]
+		}
+		return nil
+	}
+	var backlog *Trouble
+	if p.Backlog.Why.Kind != "" {
+		backlog = &p.Backlog.Why
+	}
+	return cmp.Or(find(func(t Trouble) bool { return slices.Contains(t.Where, partition) && (t.Blocks || t.Kind == KindBehind) }),
+		backlog, find(func(t Trouble) bool { return t.Blocks }))
+}
+
+// ToDo returns a trouble's remedy and command as the end of a sentence.
+func (t *Trouble) ToDo() string {
+	s := strings.TrimRight(t.Remedy, ".:")
+	if s != "" {
+		s = strings.ToLower(s[:1]) + s[1:]
+	}
+	switch {
+	case t.Command == "":
+		return s
+	case s == "":
+		return "run `" + t.Command + "`"
+	}
+	return s + " (`" + t.Command + "`)"
+}
