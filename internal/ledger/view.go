@@ -120,6 +120,16 @@ func (v *View) WaitReady(ctx context.Context) error {
 	}
 }
 
+// Ready reports whether WaitReady would return at once.
+func (v *View) Ready() bool {
+	select {
+	case <-v.ready:
+		return true
+	default:
+		return false
+	}
+}
+
 // Fresh reports whether the whole ledger was read to its end within the lease. Nothing may be served from a view that
 // is not fresh (H10). After the clock is set back, Fresh is false until the next full read. Time during which the
 // machine slept counts against the lease.

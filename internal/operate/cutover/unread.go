@@ -64,11 +64,12 @@ func (s *Service) openUnread(ctx context.Context, r Request) (*Report, error) {
 	if front == nil {
 		return refuse("this instance has no front of mirror "+r.Mirror, "ask an instance that has one, with --admin")
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), electionPause)
 	defer cancel()
-	if s.o.View.WaitReady(ctx) == nil { // asked under the lock, so takeOverFronts misses no front
+	_ = s.o.View.WaitReady(ctx)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.o.View.Ready() { // asked under the lock, so takeOverFronts misses no front
 		return refuse("this instance has read the ledger, so it knows where the clients are",
 			"look at `lockstep status`; if a switch was under way, see docs/how-to/switch.md, \"The front stays shut\"")
 	}

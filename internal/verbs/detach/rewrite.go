@@ -186,8 +186,10 @@ func (l *log) store(ctx context.Context, next *epoch.Log) error {
 	if err := s.putNote(ctx, l.Topic, ledger.SubjectRewritten, l.Key(), ledger.Rewrite{Lineage: l.Lineage, Gen: l.Log.LastGen}); err != nil {
 		return err
 	}
-	s.acquiring.Lock()
-	defer s.acquiring.Unlock()
+	if err := s.acquiring.Take(ctx); err != nil {
+		return err
+	}
+	defer s.acquiring.End()
 	return retry(ctx, func() error {
 		if err := s.inCharge(ctx, l.Topic); err != nil {
 			return err

@@ -60,8 +60,10 @@ func (l life) unasked() Side {
 // changed meanwhile, because the decision may then be out of date.
 func (lc *Local) renote(ctx context.Context, l life, next *fate.Fate) error {
 	turn := &lc.noting[fate.Home(l.Topic)]
-	turn.Lock()
-	defer turn.Unlock()
+	if err := turn.Take(ctx); err != nil {
+		return err
+	}
+	defer turn.End()
 	switch now := fate.Of(lc.View, l.Topic); {
 	case (now == nil) != (l.note == nil), now != nil && *now != *l.note:
 		return nil

@@ -23,7 +23,7 @@ const groupsCompared = 1000
 
 // occupied returns the groups whose members read the mirror's topics in a cluster, whether selected or not.
 func (s *survey) occupied(ctx context.Context, c *cluster) ([]regroup.Group, error) {
-	return c.occupied.get(func() ([]regroup.Group, error) {
+	return c.occupied.Get(ctx, func() ([]regroup.Group, error) {
 		return regroup.Occupied(ctx, c.cl, func(name string) bool { return name != mirror.Group }, s.Topic)
 	})
 }

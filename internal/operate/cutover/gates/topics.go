@@ -158,7 +158,7 @@ const (
 
 // stableEnds returns the source's last stable offsets, beyond which nothing can be mirrored.
 func (s *survey) stableEnds(ctx context.Context) (kadm.ListedOffsets, error) {
-	return s.src.stable.get(func() (kadm.ListedOffsets, error) {
+	return s.src.stable.Get(ctx, func() (kadm.ListedOffsets, error) {
 		topics := slices.DeleteFunc(s.src.meta.Topics.Names(), func(t string) bool { return !s.Topic(t) })
 		if len(topics) == 0 {
 			return kadm.ListedOffsets{}, nil
