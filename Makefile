@@ -6,7 +6,7 @@ APIDIFF_VERSION   := v0.0.0-20261211212107-2c960c75c82f
 GOTESTSUM_VERSION := v1.13.0
 
 # Programs that were written against the public packages of these commits keep working.
-RELEASES := c2c31d6 9fd705b
+RELEASES := c2c31d6 9fd705b 75dc3f8d
 
 BIN     := $(CURDIR)/.bin
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
