@@ -57,7 +57,7 @@ linters:
         eventloop:
           files: ["**/proxy/internal/eventloop/*.go", "!$test"]
           list-mode: lax
-          allow: [github.com/lockstep-kafka/lockstep/internal/kconn/rawio]
+          allow: [github.com/lockstep-kafka/lockstep/internal/kconn/rawio, github.com/lockstep-kafka/lockstep/internal/network]
           deny:
             - {pkg: github.com/lockstep-kafka/lockstep, desc: "the event loop knows no Kafka"}
             - {pkg: github.com/twmb/franz-go, desc: "the event loop knows no Kafka"}

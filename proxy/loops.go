@@ -5,6 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
@@ -27,9 +28,9 @@ type loop struct {
 	whole    atomic.Int64              // the part of Held that is in frames with a grant from the budget
 }
 
-func newEngine(n int, log *slog.Logger) (*engine, error) {
+func newEngine(on network.Net, n int, log *slog.Logger) (*engine, error) {
 	gone := make(chan struct{}, 1)
-	events, err := eventloop.New(n, gone, log)
+	events, err := eventloop.New(on, n, gone, log)
 	if err != nil {
 		return nil, err
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/trimnote"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
@@ -35,9 +36,11 @@ type Options struct {
 	ClientOptions []kgo.Opt
 	// Sources has the source of each mirror that a Listener.Cutover names.
 	Sources map[string]Source
-	// Dial opens connections for clients; nil: a net.Dialer's.
+	// Net is the network that clients are served on; nil: the operating system's.
+	Net network.Net
+	// Dial opens connections for clients; nil: Net's.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
-	// Listen opens the listeners' ports; nil: net.Listen.
+	// Listen opens the listeners' ports; nil: Net's.
 	Listen func(network, addr string) (net.Listener, error)
 	// Refresh is the interval at which the brokers are listed. The default is 60 s.
 	Refresh time.Duration
@@ -147,11 +150,14 @@ func New(opts Options) (_ *Proxy, err error) {
 	if p.log == nil {
 		p.log = slog.Default()
 	}
+	if opts.Net == nil {
+		opts.Net = network.OS{}
+	}
 	if p.dial == nil {
-		p.dial = (&net.Dialer{}).DialContext
+		p.dial = opts.Net.DialContext
 	}
 	if p.listen == nil {
-		p.listen = net.Listen
+		p.listen = opts.Net.Listen
 	}
 	p.SetLimits(opts.Limits)
 	p.from = make(map[netip.Addr]int)
@@ -161,7 +167,7 @@ func New(opts Options) (_ *Proxy, err error) {
 			p.Close()
 		}
 	}()
-	if p.engine, err = newEngine(opts.Loops, p.log); err != nil {
+	if p.engine, err = newEngine(opts.Net, opts.Loops, p.log); err != nil {
 		return nil, err
 	}
 	p.budget = newBudget(p.engine, func() int64 { return p.limits().Memory })

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/operate/admin"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 )
@@ -68,7 +69,7 @@ func (t *target) client(cmd *cobra.Command) (*admin.Client, error) {
 			}
 			token = c.Admin.TokenFile
 		}
-		c, err := admin.NewClient(t.admin, token)
+		c, err := admin.NewClient(network.Of(cmd.Context()), t.admin, token)
 		if err != nil {
 			return nil, &usageError{err}
 		}
@@ -85,7 +86,7 @@ func (t *target) client(cmd *cobra.Command) (*admin.Client, error) {
 	if token == "" {
 		token = c.Admin.TokenFile
 	}
-	return admin.NewClient(c.Admin.Address, token)
+	return admin.NewClient(network.Of(cmd.Context()), c.Admin.Address, token)
 }
 
 // selection holds the flags that choose partitions.

@@ -21,6 +21,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
@@ -86,7 +87,7 @@ func (d *partitionFlags) String() string {
 }
 
 // load checks the flags, and returns the configuration and the destination's client options.
-func (d *partitionFlags) load() (c *config.Config, dest []kgo.Opt, err error) {
+func (d *partitionFlags) load(ctx context.Context) (c *config.Config, dest []kgo.Opt, err error) {
 	if d.sel.Regex != "" {
 		if d.regex, err = regexp.Compile("^(?:" + d.sel.Regex + ")$"); err != nil {
 			return nil, nil, &usageError{fmt.Errorf("--regex: %w", err)}
@@ -95,7 +96,7 @@ func (d *partitionFlags) load() (c *config.Config, dest []kgo.Opt, err error) {
 	if c, err = config.Load(d.config); err != nil {
 		return nil, nil, err
 	}
-	dest, _, err = login.Destination(c.Destination)
+	dest, _, err = login.Destination(network.Of(ctx), c.Destination)
 	return c, dest, err
 }
 

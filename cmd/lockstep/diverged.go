@@ -29,7 +29,7 @@ It also finds the records that somebody has written past the proxy while the top
 
 // each scans the selected partitions in order.
 func (d *partitionFlags) each(ctx context.Context, f func(p *ledger.Partition, s *diverged.Partition) error) error {
-	_, opts, err := d.load()
+	_, opts, err := d.load(ctx)
 	if err != nil {
 		return err
 	}

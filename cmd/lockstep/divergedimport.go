@@ -14,6 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/diverged"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/late"
@@ -99,7 +100,7 @@ func (d *importFlags) run(cmd *cobra.Command) error {
 	if err := d.check(); err != nil {
 		return &usageError{err}
 	}
-	conf, dest, err := d.parts.load()
+	conf, dest, err := d.parts.load(cmd.Context())
 	if err != nil {
 		return err
 	}
@@ -144,7 +145,7 @@ func sourceLedger(ctx context.Context, conf *config.Config, mirror string) (*led
 	if i < 0 {
 		return nil, errors.New("the configuration lacks the mirror, so its source can't be asked")
 	}
-	opts, _, err := login.Source(conf.Mirrors[i].Source)
+	opts, _, err := login.Source(network.Of(ctx), conf.Mirrors[i].Source)
 	if err != nil {
 		return nil, err
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/operate/admin"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/drill"
@@ -68,11 +69,11 @@ func (d *drillFlags) run(cmd *cobra.Command) error {
 		return &usageError{errors.New("--max-partitions must be at least 1, and --compare at least 0")}
 	}
 	d.parts.config = d.to.config
-	conf, dest, err := d.parts.load()
+	conf, dest, err := d.parts.load(cmd.Context())
 	if err != nil {
 		return err
 	}
-	if err := d.configure(conf); err != nil {
+	if err := d.configure(network.Of(cmd.Context()), conf); err != nil {
 		return err
 	}
 	api, err := d.to.client(cmd)
@@ -114,9 +115,9 @@ func (d *drillFlags) run(cmd *cobra.Command) error {
 }
 
 // configure fills in the options that come from the configuration.
-func (d *drillFlags) configure(conf *config.Config) error {
+func (d *drillFlags) configure(on network.Net, conf *config.Config) error {
 	o := &d.opts
-	sides, err := verify.FromConfig(conf, d.parts.sel.Mirror, d.where)
+	sides, err := verify.FromConfig(on, conf, d.parts.sel.Mirror, d.where)
 	if err != nil {
 		return err
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/latenote"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/diverged"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/late"
@@ -51,7 +52,7 @@ type lateRun struct {
 func (d *partitionFlags) withLate(cmd *cobra.Command, f func(*lateRun, *late.Source) ([]late.Range, error)) (rows []lateRow, err error) {
 	ctx := cmd.Context()
 	l := lateRun{partitionFlags: d, rows: []lateRow{}, brief: isTerminal(cmd.ErrOrStderr()) && !isWide(cmd)}
-	if l.conf, l.dest, err = d.load(); err != nil {
+	if l.conf, l.dest, err = d.load(cmd.Context()); err != nil {
 		return nil, err
 	}
 	adm, err := kadm.NewOptClient(l.dest...)
@@ -67,7 +68,7 @@ func (d *partitionFlags) withLate(cmd *cobra.Command, f func(*lateRun, *late.Sou
 		l.self, l.view = meta.Cluster, view
 		for _, name := range l.mirrors() {
 			var bad []late.Range
-			src, err := l.source(name)
+			src, err := l.source(network.Of(cmd.Context()), name)
 			if err == nil {
 				bad, err = f(&l, src)
 			}
@@ -105,13 +106,13 @@ func (l *lateRun) mirrors() []string {
 	return slices.Compact(chosen)
 }
 
-func (l *lateRun) source(name string) (*late.Source, error) {
+func (l *lateRun) source(on network.Net, name string) (*late.Source, error) {
 	i := slices.IndexFunc(l.conf.Mirrors, func(m config.Mirror) bool { return m.Name == name })
 	if i < 0 {
 		return nil, errors.New("the configuration lacks it: add it again, or select another with --mirror")
 	}
 	m := &l.conf.Mirrors[i]
-	opts, _, err := login.Source(m.Source)
+	opts, _, err := login.Source(on, m.Source)
 	if err != nil {
 		return nil, err
 	}

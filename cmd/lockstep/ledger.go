@@ -38,7 +38,7 @@ is lost there, it asks a running instance for what that has read before.
 
 Exit codes: 0 done, 1 failed, 2 wrong usage.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			_, dest, err := (&partitionFlags{config: t.config}).load()
+			_, dest, err := (&partitionFlags{config: t.config}).load(cmd.Context())
 			if err != nil {
 				return err
 			}
@@ -157,7 +157,7 @@ Exit codes: 0 done, 1 failed or some partitions are left, 2 wrong usage.`,
 
 // withSite calls f with the destination's ledger. As a start does, it creates one that is missing and marks what is lost.
 func withSite(ctx context.Context, d *partitionFlags, f func(*config.Config, rescue.Site) error) error {
-	c, dest, err := d.load()
+	c, dest, err := d.load(ctx)
 	if err != nil {
 		return err
 	}

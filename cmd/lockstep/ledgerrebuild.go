@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
@@ -119,7 +120,7 @@ func origins(ctx context.Context, c *config.Config, d *partitionFlags, view *led
 func sourceTopics(ctx context.Context, m *config.Mirror) (md kadm.Metadata) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	if opts, _, err := login.Source(m.Source); err == nil {
+	if opts, _, err := login.Source(network.Of(ctx), m.Source); err == nil {
 		if cl, err := kgo.NewClient(opts...); err == nil {
 			defer cl.Close()
 			md, _ = kadm.NewClient(cl).Metadata(ctx)

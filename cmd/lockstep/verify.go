@@ -15,6 +15,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/verify"
 )
@@ -97,12 +98,12 @@ func proxyFlags(cmd *cobra.Command, w *verify.Where) {
 	cmd.MarkFlagsRequiredTogether("destination-cert", "destination-key")
 }
 
-func (v *verifyFlags) options() (verify.Options, error) {
+func (v *verifyFlags) options(on network.Net) (verify.Options, error) {
 	c, err := config.Load(v.config)
 	if err != nil {
 		return verify.Options{}, err
 	}
-	o, err := verify.FromConfig(c, v.sel.Mirror, v.where)
+	o, err := verify.FromConfig(on, c, v.sel.Mirror, v.where)
 	if err != nil {
 		return verify.Options{}, err
 	}
@@ -119,7 +120,7 @@ func (v *verifyFlags) options() (verify.Options, error) {
 }
 
 func (v *verifyFlags) run(cmd *cobra.Command) (code int, err error) {
-	o, err := v.options()
+	o, err := v.options(network.Of(cmd.Context()))
 	if err != nil {
 		return 0, err
 	}

@@ -52,7 +52,7 @@ func (a *app) switchable(c *config.Config, m *config.Mirror, o *mirror.MirrorOpt
 		out.Group = o.Groups.Filter.Match
 	}
 	if peer := m.SourceAdmin; peer.Address != "" {
-		out.Peer = &cutover.Peer{Address: peer.Address, TokenFile: peer.TokenFile, Mirror: cmp.Or(peer.Mirror, m.Name)}
+		out.Peer = &cutover.Peer{Net: a.process.net, Address: peer.Address, TokenFile: peer.TokenFile, Mirror: cmp.Or(peer.Mirror, m.Name)}
 	}
 	return out
 }

@@ -10,12 +10,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
 
 // frontSource is the way from a front to its mirror's source. It is a [tlsconf.Reloader] for whichever files that way
 // uses at present, because the set of watchers is fixed at the start.
 type frontSource struct {
+	net    network.Net
 	mirror string
 	config config.Source
 	files  atomic.Pointer[[]*tlsconf.Client]
@@ -39,7 +41,7 @@ func (a *app) frontSources(c *config.Config) (map[string]proxy.Source, error) {
 		if m == nil || sources[m.Name].Bootstrap != nil {
 			continue
 		}
-		f := &frontSource{mirror: m.Name}
+		f := &frontSource{net: a.process.net, mirror: m.Name}
 		if err := f.take(c, m, func(s proxy.Source) error { sources[m.Name] = s; return nil }); err != nil {
 			return nil, fmt.Errorf("front of mirror %s: %w", m.Name, err)
 		}
@@ -70,7 +72,7 @@ func (a *app) reloadFronts(c *config.Config) error {
 // take reads the files of a mirror's source and hands the result to use. Clients' connections never carry Lockstep's
 // own certificate or login (W14).
 func (f *frontSource) take(c *config.Config, m *config.Mirror, use func(proxy.Source) error) error {
-	opts, own, err := login.Source(m.Source)
+	opts, own, err := login.Source(f.net, m.Source)
 	if err != nil {
 		return err
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/operate/admin"
 	"github.com/lockstep-kafka/lockstep/internal/operate/cutover"
 )
@@ -68,7 +69,7 @@ limits: {drain_timeout: 100ms}
 		t.Helper()
 		require.Eventually(t, func() bool { return shows(p) == cluster }, time.Minute, 20*time.Millisecond, "the front shows %s", cluster)
 	}
-	api, err := admin.NewClient(c.Admin.Address, "")
+	api, err := admin.NewClient(network.OS{}, c.Admin.Address, "")
 	require.NoError(t, err)
 	ask := func(r cutover.Request) (err error) {
 		r.Mirror = "m"

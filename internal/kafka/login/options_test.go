@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
@@ -25,7 +26,7 @@ func TestVersionsAreAskedOnce(t *testing.T) {
 		asked = append(asked, r.GetVersion())
 		return nil, nil, false
 	})
-	cl, err := kgo.NewClient(Options(c.ListenAddrs(), Security{})...)
+	cl, err := kgo.NewClient(Options(network.OS{}, c.ListenAddrs(), Security{})...)
 	require.NoError(t, err)
 	defer cl.Close()
 	for range 2 { // the seed's connection, and the broker's

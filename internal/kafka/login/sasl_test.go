@@ -25,6 +25,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 )
@@ -398,7 +399,7 @@ func TestMechanismsOnTheWire(t *testing.T) {
 			c, err := (&kconn.Dialer{SASL: []sasl.Mechanism{sec.SASL}}).Init().Dial(t.Context(), addr)
 			require.NoError(t, err)
 			require.NoError(t, c.Close())
-			cl, err := kgo.NewClient(Options([]string{addr}, sec)...)
+			cl, err := kgo.NewClient(Options(network.OS{}, []string{addr}, sec)...)
 			require.NoError(t, err)
 			defer cl.Close()
 			require.NoError(t, cl.Ping(t.Context()))
@@ -462,7 +463,7 @@ func TestNoLoginStorm(t *testing.T) {
 		return err
 	}
 	ping := func(ctx context.Context) error {
-		cl, err := kgo.NewClient(append(Options([]string{addr}, sec), kgo.RequestRetries(0))...)
+		cl, err := kgo.NewClient(append(Options(network.OS{}, []string{addr}, sec), kgo.RequestRetries(0))...)
 		if err != nil {
 			return err
 		}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 )
 
@@ -130,7 +131,7 @@ func TestTokenAndClient(t *testing.T) {
 	}
 	token := filepath.Join(t.TempDir(), "token")
 	require.NoError(t, os.WriteFile(token, []byte("s3cret\n"), 0o600))
-	c, err := NewClient(base, token)
+	c, err := NewClient(network.OS{}, base, token)
 	require.NoError(t, err)
 	var got struct {
 		Partitions []control.Partition `json:"partitions"`
@@ -141,12 +142,12 @@ func TestTokenAndClient(t *testing.T) {
 	require.ErrorAs(t, c.Post(t.Context(), "/v1/commands", control.Request{Verb: control.Resume, Selection: control.Selection{All: true}}, &struct{}{}), &ce)
 	require.Equal(t, control.Refused, ce.Kind)
 	require.Equal(t, []string{"orders-0 MIRRORING"}, ce.Partitions)
-	bare, err := NewClient(strings.TrimPrefix(base, "http://"), "")
+	bare, err := NewClient(network.OS{}, strings.TrimPrefix(base, "http://"), "")
 	require.NoError(t, err)
 	require.ErrorContains(t, bare.Get(t.Context(), "/v1/mirrors", nil, &got), "--token-file")
-	away, err := NewClient("127.0.0.1:1", "")
+	away, err := NewClient(network.OS{}, "127.0.0.1:1", "")
 	require.NoError(t, err)
 	require.ErrorIs(t, away.Get(t.Context(), "/v1/mirrors", nil, &got), ErrUnreachable)
-	_, err = NewClient("ftp://x", "")
+	_, err = NewClient(network.OS{}, "ftp://x", "")
 	require.Error(t, err)
 }

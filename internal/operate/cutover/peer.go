@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/operate/admin"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -19,6 +20,7 @@ import (
 // Peer is the Lockstep in front of a mirror's source, which mirrors in the opposite direction. It decides nothing: it
 // stores each state that it is told in its own ledger, and its instances act on that.
 type Peer struct {
+	Net                network.Net
 	Address, TokenFile string
 	Mirror             string // its name for its mirror
 }
@@ -51,7 +53,7 @@ func (p *Peer) ask(ctx context.Context, m *Mirror, o order) (a answer, err error
 	if o.Leader, err = clusterID(ctx, m.Destination); err != nil {
 		return a, fmt.Errorf("the destination does not answer: %w", err)
 	}
-	client, err := admin.NewClient(p.Address, p.TokenFile) // reads the token again, which may have been replaced
+	client, err := admin.NewClient(p.Net, p.Address, p.TokenFile) // reads the token again, which may have been replaced
 	if err == nil {
 		err = client.Post(ctx, PathFollow, o, &a)
 	}

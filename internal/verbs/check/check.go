@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/check/cost"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
@@ -145,7 +146,7 @@ func explain(err error) error {
 
 func (k *checker) destination(ctx context.Context) *side {
 	const where = "destination"
-	opts, sec, err := login.Destination(k.c.Destination)
+	opts, sec, err := login.Destination(network.Of(ctx), k.c.Destination)
 	if err != nil {
 		k.add(Fail, where, "config", "%v", err)
 		return nil
@@ -174,7 +175,7 @@ func (k *checker) mirror(ctx context.Context, m *config.Mirror, dst *side) {
 	if dst != nil {
 		k.deselected(ctx, m, filter, dst)
 	}
-	opts, _, err := login.Source(m.Source)
+	opts, _, err := login.Source(network.Of(ctx), m.Source)
 	if err != nil {
 		k.add(Fail, m.Name, "config", "%v", err)
 		return

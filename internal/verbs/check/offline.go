@@ -6,6 +6,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
@@ -27,10 +28,10 @@ func Offline(c *config.Config) []Finding {
 		_, err = c.Listeners[i].Issuer(&tlsconf.Own{})
 		loaded(where, err)
 	}
-	_, _, err := login.Destination(c.Destination)
+	_, _, err := login.Destination(network.OS{}, c.Destination)
 	loaded("destination", err)
 	for i := range c.Mirrors {
-		_, _, err := login.Source(c.Mirrors[i].Source)
+		_, _, err := login.Source(network.OS{}, c.Mirrors[i].Source)
 		loaded(c.Mirrors[i].Name, err)
 	}
 	k.settings()

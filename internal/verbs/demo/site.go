@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/operate/admin"
 )
 
@@ -66,7 +67,7 @@ func (s *site) start(ctx context.Context) (err error) {
 	if err := s.writePast(ctx); err != nil {
 		return fmt.Errorf("write the source's past: %w", err)
 	}
-	if s.api, err = admin.NewClient(address(s.port+adminPort), ""); err != nil {
+	if s.api, err = admin.NewClient(network.OS{}, address(s.port+adminPort), ""); err != nil {
 		return err
 	}
 	first := s.config("lockstep-1", s.destination, directPort, directBrokers, adminPort, peerPort)

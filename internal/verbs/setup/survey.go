@@ -15,6 +15,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/check"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/rights"
 )
@@ -34,7 +35,7 @@ func (p *plan) ask(ctx context.Context, s *side, do func(context.Context, *kgo.C
 	if err != nil {
 		return err
 	}
-	cl, meta, err := check.Reach(ctx, login.Options(to.Bootstrap, sec))
+	cl, meta, err := check.Reach(ctx, login.Options(network.Of(ctx), to.Bootstrap, sec))
 	if err != nil {
 		return err
 	}

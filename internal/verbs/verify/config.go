@@ -8,6 +8,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
@@ -24,12 +25,12 @@ type Where struct {
 
 // FromConfig returns the options for comparing the topics of a configured mirror. name may be "" if there is only one
 // mirror. The destination's client uses the configured credentials, which the proxy passes on.
-func FromConfig(c *config.Config, name string, w Where) (Options, error) {
+func FromConfig(on network.Net, c *config.Config, name string, w Where) (Options, error) {
 	m, err := mirrorOf(c, name)
 	if err != nil {
 		return Options{}, err
 	}
-	src, _, err := login.Source(m.Source)
+	src, _, err := login.Source(on, m.Source)
 	if err != nil {
 		return Options{}, err
 	}
@@ -49,7 +50,7 @@ func FromConfig(c *config.Config, name string, w Where) (Options, error) {
 		return Options{}, err
 	}
 	return Options{
-		Source: src, Destination: login.Options(w.Bootstrap, sec),
+		Source: src, Destination: login.Options(on, w.Bootstrap, sec),
 		Match: func(topic string, internal bool) bool { ok, _ := f.Select(topic, internal); return ok },
 	}, nil
 }

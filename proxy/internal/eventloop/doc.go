@@ -7,4 +7,5 @@
 //   - socket*.go implement a connection, and tls.go puts TLS on top of it.
 //   - outqueue.go buffers the bytes that a socket has not taken yet.
 //   - poller_*.go wait for events, with epoll or kqueue.
+//   - simulated.go serves the sockets of a simulated network instead.
 package eventloop

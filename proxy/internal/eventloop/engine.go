@@ -11,6 +11,8 @@ import (
 
 	gerrors "github.com/panjf2000/gnet/v2/pkg/errors"
 	"github.com/panjf2000/gnet/v2/pkg/netpoll"
+
+	"github.com/lockstep-kafka/lockstep/internal/network"
 )
 
 // Engine is a set of event loops, each with a poller: epoll on Linux and gnet's kqueue elsewhere. It does not use the
@@ -38,8 +40,11 @@ const ReadBufferBytes = 128 << 10
 type Loop struct {
 	idx    int
 	log    *slog.Logger
-	poller *poller
+	events events
+	poller *poller // the same, or nil on a simulated network
 	conns  map[int]*sockConn
+
+	simulated int // the last number that a simulated socket has got in place of an fd
 
 	gone chan<- struct{} // signalled when a connection closes
 
@@ -62,21 +67,37 @@ type Loop struct {
 	closed bool       // the poller's fds are gone
 }
 
+// events hands a loop its work.
+type events interface {
+	Trigger(task func() error) error
+	Polling(event func(fd int, ev netpoll.IOEvent, flags netpoll.IOFlags) error) error
+	Close() error
+}
+
+func (l *Loop) open(on network.Net) (err error) {
+	if sim, ok := on.(network.Simulated); ok {
+		l.events = &taskQueue{net: sim, woken: make(chan struct{}, 1)}
+		return nil
+	}
+	l.poller, err = openPoller()
+	l.events = l.poller
+	return err
+}
+
 // New opens n loops, or one per usable CPU if n <= 0, without starting them. Whenever a connection closes, its loop
 // sends on gone unless that would block.
-func New(n int, gone chan<- struct{}, log *slog.Logger) (*Engine, error) {
+func New(on network.Net, n int, gone chan<- struct{}, log *slog.Logger) (*Engine, error) {
 	if n <= 0 {
 		n = runtime.GOMAXPROCS(0)
 	}
 	e := &Engine{log: log}
 	for i := range n {
-		p, err := openPoller()
-		if err != nil {
+		l := NewLoop(log)
+		if err := l.open(on); err != nil {
 			e.Close()
 			return nil, fmt.Errorf("open an event loop (raise the limit on open files?): %w", err)
 		}
-		l := NewLoop(log)
-		l.idx, l.poller, l.gone, l.buf = i, p, gone, make([]byte, ReadBufferBytes)
+		l.idx, l.gone, l.buf = i, gone, make([]byte, ReadBufferBytes)
 		l.closed = false
 		e.loops = append(e.loops, l)
 	}
@@ -124,7 +145,7 @@ func (e *Engine) Close() {
 		if !l.closed {
 			l.closed = true
 			l.wake.Stop()
-			if err := l.poller.Close(); err != nil {
+			if err := l.events.Close(); err != nil {
 				e.log.Warn("closing an event loop failed", "err", err)
 			}
 		}
@@ -150,11 +171,11 @@ func (e *Engine) Held() (now, peak int64) {
 }
 
 func (l *Loop) run() {
-	err := l.poller.Polling(func(fd int, ev netpoll.IOEvent, flags netpoll.IOFlags) error {
+	err := l.events.Polling(func(fd int, ev netpoll.IOEvent, flags netpoll.IOFlags) error {
 		// An earlier event of this round may have closed the connection. Its fd can't belong to another one yet,
 		// because connections are registered between rounds.
 		if c := l.conns[fd]; c != nil {
-			c.onEvent(ev, flags)
+			c.onReady(netpoll.IsReadEvent(ev), netpoll.IsWriteEvent(ev), netpoll.IsErrorEvent(ev, flags))
 			l.RunLater()
 		}
 		return nil
@@ -180,7 +201,7 @@ func (l *Loop) trigger(f func() error) bool {
 	if l.ended || l.closed {
 		return false
 	}
-	return l.poller.Trigger(f) == nil
+	return l.events.Trigger(f) == nil
 }
 
 // last queues the task that ends the loop. Earlier tasks still run. Later ones are refused, so that a dial that ends
@@ -190,7 +211,7 @@ func (l *Loop) last(f func() error) {
 	defer l.mu.Unlock()
 	if !l.ended && !l.closed {
 		l.ended = true
-		_ = l.poller.Trigger(f) // fails only for a closed poller
+		_ = l.events.Trigger(f) // fails only for a closed poller
 	}
 }
 

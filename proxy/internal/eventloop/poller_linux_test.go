@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
@@ -104,7 +105,7 @@ func within(t *testing.T, c <-chan struct{}) {
 // process's other sockets would else be nobody's for up to 20 ms.
 func TestLoopsThatWaitHoldNoProcessor(t *testing.T) {
 	proxytest.LeakCheck(t)
-	e, err := New(0, nil, slog.New(slog.DiscardHandler))
+	e, err := New(network.OS{}, 0, nil, slog.New(slog.DiscardHandler))
 	require.NoError(t, err)
 	e.Start()
 	defer e.Stop()
