@@ -64,6 +64,9 @@ func NewIssuer(what string, o IssuerOptions) (*Issuer, error) {
 		if err != nil {
 			return nil, err
 		}
+		if n := len(cfg.Certificates); n > 1 {
+			return nil, fmt.Errorf("%s has %d keys, and must have one: copy the authority's into a store of its own with keytool -importkeystore -srcalias", o.KeyFile, n)
+		}
 		if ca := leaf(cfg); ca == nil || !ca.IsCA || ca.KeyUsage != 0 && ca.KeyUsage&x509.KeyUsageCertSign == 0 {
 			return nil, fmt.Errorf("%s is not the certificate of an authority: it needs CA:TRUE and the key usage keyCertSign", o.CertFile)
 		}

@@ -1,6 +1,7 @@
 package tlsconf
 
 import (
+	"crypto/x509"
 	"slices"
 	"sync"
 )
@@ -36,15 +37,17 @@ func (o *Own) AddCertificate(file string, c *Client) {
 		o.files = map[string]*Client{}
 	}
 	o.files[file] = c
-	o.addSubject(c)
+	o.addSubjects(c)
+}
+
+func (o *Own) addSubjects(c *Client) {
+	for _, cert := range c.current.Load().Certificates {
+		o.addSubject(cert.Leaf)
+	}
 }
 
 // addSubject adds each common name by itself, because that may be all that a broker looks at.
-func (o *Own) addSubject(c *Client) {
-	cert := leaf(c.current.Load())
-	if cert == nil {
-		return
-	}
+func (o *Own) addSubject(cert *x509.Certificate) {
 	subject, err := subjectOf(cert)
 	if err != nil {
 		return // no certificate with such a subject is ever issued
@@ -85,7 +88,7 @@ func (o *Own) Reload() (changed bool, err error) {
 	defer o.mu.Unlock()
 	for _, c := range o.files {
 		if renewed, _ := c.Reload(); renewed {
-			o.addSubject(c)
+			o.addSubjects(c)
 		}
 	}
 	return false, nil

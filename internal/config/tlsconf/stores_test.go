@@ -9,55 +9,70 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// testdata/make-stores has written the files, with keytool and openssl.
-func TestStores(t *testing.T) {
-	dir := t.TempDir()
-	saved := func(name string, content []byte) string {
-		require.NoError(t, os.WriteFile(filepath.Join(dir, name), content, 0o600))
-		return filepath.Join(dir, name)
-	}
-	ca, err := os.ReadFile("testdata/ca.pem")
-	require.NoError(t, err)
-	passwords := saved("passwords", []byte("\ufeffstore-secret\r\ntrust-secret \r\nkey-secret"))
+// testdata/make-stores has written the files. internal/test/logins tries each of them in handshakes.
+
+func passwordFile(t *testing.T) string {
+	path := filepath.Join(t.TempDir(), "passwords")
+	require.NoError(t, os.WriteFile(path, []byte("\ufeffstore-secret\r\ntrust-secret \r\nkey-secret"), 0o600))
+	return path
+}
+
+func TestStoresAskForTheirPasswords(t *testing.T) {
 	for _, c := range []Common{
-		{CAFile: "testdata/truststore.jks", CertFile: "testdata/keystore.jks", KeyFile: "testdata/keystore.jks"},
-		{CAFile: "testdata/truststore.p12", CertFile: "testdata/keystore.p12", KeyFile: "testdata/keystore.p12"},
-		{CAFile: "testdata/openssl.p12", CertFile: "testdata/openssl.p12", KeyFile: "testdata/openssl.p12"},
-		{CAFile: saved("marked.pem", append([]byte("\ufeff"), ca...)), CertFile: "testdata/client.pem", KeyFile: "testdata/encrypted.key"},
+		{CAFile: "testdata/truststore.p12"},
+		{CertFile: "testdata/keystore.jks", KeyFile: "testdata/keystore.jks"},
+		{CertFile: "testdata/openssl.p12", KeyFile: "testdata/openssl.p12"},
+		{CertFile: "testdata/app.pem", KeyFile: "testdata/openssl.p12"},
+		{CertFile: "testdata/second.pem", KeyFile: "testdata/pbes2.key"},
+		{CertFile: "testdata/second.pem", KeyFile: "testdata/traditional.key"},
 	} {
 		_, err := NewClient("test", ClientOptions{Common: c})
 		require.ErrorContains(t, err, "tls.password_file", c.KeyFile)
 
-		c.PasswordFile = passwords
-		client, err := NewClient("test", ClientOptions{Common: c})
+		c.PasswordFile = passwordFile(t)
+		_, err = NewClient("test", ClientOptions{Common: c})
 		require.NoError(t, err, c.KeyFile)
-		require.Equal(t, "CN=client", client.Subject())
-		cfg := client.Config("broker:9093")
-		_, err = cfg.Certificates[0].Leaf.Verify(x509.VerifyOptions{Roots: cfg.RootCAs})
-		require.NoError(t, err, c.CAFile)
 	}
-	_, err = NewClient("test", ClientOptions{Common: Common{CertFile: "testdata/truststore.jks", KeyFile: "testdata/truststore.jks", PasswordFile: passwords}})
-	require.ErrorContains(t, err, "the store has 0 keys")
 }
 
-func TestJKSAuthoritiesNeedNoPassword(t *testing.T) {
-	store, err := os.ReadFile("testdata/truststore.jks")
-	require.NoError(t, err)
-	certs, err := asPEM(store, passwordsIn(nil), false)
-	require.NoError(t, err)
-	require.Contains(t, string(certs), "BEGIN CERTIFICATE")
-	_, err = asPEM(store, passwordsIn([]byte("wrong")), false)
-	require.ErrorIs(t, err, errPassword)
+func TestFilesInTheWrongPlace(t *testing.T) {
+	for want, c := range map[string]Common{
+		"name the keystore, not the truststore": {CertFile: "testdata/truststore.jks", KeyFile: "testdata/truststore.jks"},
+		"it holds no private key":               {CertFile: "testdata/app.pem", KeyFile: "testdata/app.pem"},
+		"does not match the certificate":        {CertFile: "testdata/app.pem", KeyFile: "testdata/second.key"},
+		"keytool -importcert":                   {CAFile: "testdata/openssl-no-key.p12"},
+	} {
+		c.PasswordFile = passwordFile(t)
+		_, err := NewClient("test", ClientOptions{Common: c})
+		require.ErrorContains(t, err, want)
+	}
 }
 
-// A store that was copied only in part is an error.
-func TestCutStores(t *testing.T) {
-	for _, name := range []string{"keystore.jks", "keystore.p12"} {
-		whole, err := os.ReadFile("testdata/" + name)
+// Lockstep may log in with any key of its store, so no client gets the name of one.
+func TestEachKeyOfAStoreIsOwn(t *testing.T) {
+	load := func(cert, key string) *Client {
+		c, err := NewClient("test", ClientOptions{Common: Common{CertFile: "testdata/" + cert, KeyFile: "testdata/" + key, PasswordFile: passwordFile(t)}})
 		require.NoError(t, err)
-		for n := 4; n < len(whole); n += 37 {
-			_, err := asPEM(whole[:n], []string{"store-secret", "key-secret"}, true)
-			require.Error(t, err, "%d bytes of %s", n, name)
-		}
+		return c
 	}
+	two := load("two-issuers.p12", "two-issuers.p12")
+	require.Equal(t, "CN=app or CN=second", two.Subject())
+	var own Own
+	own.AddCertificate("store", two)
+	for name, want := range map[string]bool{"app": true, "second": true, "broker": false} {
+		one := load(name+".pem", name+".key")
+		subject, err := subjectOf(leaf(one.current.Load()))
+		require.NoError(t, err)
+		require.Equal(t, []bool{want, want}, []bool{own.has(subject), two.SameSubject(one)}, name)
+	}
+	_, err := NewIssuer("test", IssuerOptions{CertFile: "testdata/two-issuers.p12", KeyFile: "testdata/two-issuers.p12", PasswordFile: passwordFile(t)})
+	require.ErrorContains(t, err, "has 2 keys, and must have one")
+}
+
+func TestAnotherCommonNameIsNamed(t *testing.T) {
+	c, err := NewClient("test", ClientOptions{Common: Common{CertFile: "testdata/second.pem", KeyFile: "testdata/second.key"}})
+	require.NoError(t, err)
+	err = verifyHost([][]*x509.Certificate{{leaf(c.current.Load())}}, "first")
+	require.ErrorAs(t, err, new(x509.HostnameError))
+	require.ErrorContains(t, err, "valid for second, not first")
 }

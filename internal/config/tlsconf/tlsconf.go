@@ -16,6 +16,8 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+
+	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/store"
 )
 
 // Common are the settings of both sides. Empty names: no such file.
@@ -32,6 +34,7 @@ type Common struct {
 type ClientOptions struct {
 	Common
 	ServerName         string // name to ask for and to verify; "": the host dialled
+	SkipHostNameCheck  bool   // the chain is still verified
 	InsecureSkipVerify bool
 }
 
@@ -158,18 +161,14 @@ func (c Common) base(content map[string][]byte) (*tls.Config, error) {
 		cfg.MinVersion = tls.VersionTLS12
 	}
 	if c.CertFile != "" {
-		var pair [2][]byte
-		for i, name := range []string{c.CertFile, c.KeyFile} {
-			var err error
-			if pair[i], err = asPEM(content[name], passwordsIn(content[c.PasswordFile]), true); err != nil {
-				return nil, fmt.Errorf("load %s: %w", name, err)
-			}
-		}
-		cert, err := tls.X509KeyPair(pair[0], pair[1])
+		passwords := store.Passwords(content[c.PasswordFile])
+		chains, err := store.Chains(content[c.CertFile], passwords)
 		if err != nil {
+			return nil, fmt.Errorf("load %s: %w", c.CertFile, err)
+		}
+		if cfg.Certificates, err = store.Pairs(chains, content[c.KeyFile], passwords); err != nil {
 			return nil, fmt.Errorf("load certificate %s with key %s: %w", c.CertFile, c.KeyFile, err)
 		}
-		cfg.Certificates = []tls.Certificate{cert}
 	}
 	return cfg, nil
 }
@@ -178,19 +177,22 @@ func (c Common) authorities(content map[string][]byte) (*x509.CertPool, error) {
 	if c.CAFile == "" {
 		return nil, nil
 	}
-	certs, err := asPEM(content[c.CAFile], passwordsIn(content[c.PasswordFile]), false)
+	certs, err := store.Authorities(content[c.CAFile], store.Passwords(content[c.PasswordFile]))
 	if err != nil {
 		return nil, fmt.Errorf("load %s: %w", c.CAFile, err)
 	}
 	pool := x509.NewCertPool()
-	if !pool.AppendCertsFromPEM(certs) {
-		return nil, fmt.Errorf("%s holds no PEM certificate, and is no store with one", c.CAFile)
+	for _, cert := range certs {
+		pool.AddCert(cert)
 	}
 	return pool, nil
 }
 
 // Client is TLS of connections that Lockstep opens to one cluster.
-type Client struct{ *files }
+type Client struct {
+	*files
+	o ClientOptions
+}
 
 // NewClient loads the files.
 func NewClient(what string, o ClientOptions) (*Client, error) {
@@ -199,7 +201,10 @@ func NewClient(what string, o ClientOptions) (*Client, error) {
 		if err != nil {
 			return nil, err
 		}
-		cfg.ServerName, cfg.InsecureSkipVerify = o.ServerName, o.InsecureSkipVerify
+		cfg.ServerName = o.ServerName
+		if len(cfg.Certificates) > 1 {
+			cfg.GetClientCertificate = chooseKey(o.CertFile, cfg.Certificates)
+		}
 		if cfg.RootCAs, err = o.authorities(content); err != nil {
 			return nil, err
 		}
@@ -208,12 +213,18 @@ func NewClient(what string, o ClientOptions) (*Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("TLS of %s: %w", what, err)
 	}
-	return &Client{f}, nil
+	return &Client{f, o}, nil
 }
 
-// Config are the settings now, for a connection to addr (host:port). Not to be
-// changed.
-func (c *Client) Config(addr string) *tls.Config { return For(c.current.Load(), addr) }
+// Config returns a copy of the settings as they are now, for a connection to addr (host:port).
+func (c *Client) Config(addr string) *tls.Config {
+	cfg := For(c.current.Load(), addr).Clone()
+	cfg.InsecureSkipVerify = true // verifyBroker takes the place of Go's check
+	if !c.o.InsecureSkipVerify {
+		cfg.VerifyConnection = verifyBroker(cfg.RootCAs, cfg.ServerName, c.o.SkipHostNameCheck)
+	}
+	return cfg
+}
 
 // For gives cfg the name of the host in addr, unless it has a name.
 func For(cfg *tls.Config, addr string) *tls.Config {
@@ -229,26 +240,31 @@ func For(cfg *tls.Config, addr string) *tls.Config {
 	return cfg
 }
 
-// SameSubject tells whether both present certificates of one subject: to a
+// SameSubject tells whether both may present certificates of one subject: to a
 // broker they are the same principal.
 func (c *Client) SameSubject(other *Client) bool {
-	a, b := leaf(c.current.Load()), leaf(other.current.Load())
-	return a != nil && b != nil && bytes.Equal(a.RawSubject, b.RawSubject)
+	return slices.ContainsFunc(c.current.Load().Certificates, func(a tls.Certificate) bool {
+		return slices.ContainsFunc(other.current.Load().Certificates, func(b tls.Certificate) bool { return sameSubject(a, b) })
+	})
 }
 
-// Subject of the certificate that is presented, "" for none.
+func sameSubject(a, b tls.Certificate) bool { return bytes.Equal(a.Leaf.RawSubject, b.Leaf.RawSubject) }
+
+// Subject names the certificates that may be presented, "" for none.
 func (c *Client) Subject() string {
-	if l := leaf(c.current.Load()); l != nil {
-		return l.Subject.String()
+	var subjects []string
+	for _, cert := range c.current.Load().Certificates {
+		subjects = append(subjects, cert.Leaf.Subject.String())
 	}
-	return ""
+	slices.Sort(subjects)
+	return strings.Join(slices.Compact(subjects), " or ")
 }
 
 func leaf(cfg *tls.Config) *x509.Certificate {
 	if len(cfg.Certificates) == 0 {
 		return nil
 	}
-	return cfg.Certificates[0].Leaf // X509KeyPair fills it in
+	return cfg.Certificates[0].Leaf
 }
 
 // Server is TLS of connections that Lockstep accepts.
@@ -276,14 +292,7 @@ func NewServer(what string, o ServerOptions) (*Server, error) {
 		if o.ClientAuth != NoClientCert && cfg.ClientCAs == nil {
 			return nil, errors.New("clients' certificates can't be verified without a file of authorities")
 		}
-		if o.Issuer != nil {
-			cfg.VerifyConnection = func(s tls.ConnectionState) error {
-				if len(s.VerifiedChains) == 0 {
-					return nil
-				}
-				return o.Issuer.Admit(s.VerifiedChains[0][0])
-			}
-		}
+		cfg.VerifyConnection = verifyClient(o.Issuer)
 		return cfg, nil
 	})
 	if err != nil {

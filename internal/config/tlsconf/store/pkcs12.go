@@ -1,0 +1,225 @@
+package store
+
+import (
+	"bytes"
+	"crypto"
+	"crypto/hmac"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
+	"fmt"
+	"slices"
+)
+
+// The structures and their ids are those of RFC 7292.
+const (
+	oidData          = "1.2.840.113549.1.7.1"
+	oidEncryptedData = "1.2.840.113549.1.7.6"
+	oidPlainKeyBag   = "1.2.840.113549.1.12.10.1.1"
+	oidLockedKeyBag  = "1.2.840.113549.1.12.10.1.2"
+	oidCertBag       = "1.2.840.113549.1.12.10.1.3"
+	oidAlias         = "1.2.840.113549.1.9.20"
+	oidKeyID         = "1.2.840.113549.1.9.21"
+	oidPBMAC1        = "1.2.840.113549.1.5.14"        // RFC 9579
+	oidTrusted       = "2.16.840.1.113894.746875.1.1" // Java's mark of a trusted entry
+)
+
+// typed is a value with the id of its type: a part of the store, a bag in a part, or the certificate in a bag.
+type typed struct {
+	Type       asn1.ObjectIdentifier
+	Value      asn1.RawValue `asn1:"tag:0,explicit"`
+	Attributes []struct {
+		Type   asn1.ObjectIdentifier
+		Values asn1.RawValue
+	} `asn1:"set,optional"`
+}
+
+// attribute returns the encoded values of an attribute, or nil.
+func (t typed) attribute(oid string) []byte {
+	for _, a := range t.Attributes {
+		if a.Type.String() == oid {
+			return a.Values.FullBytes
+		}
+	}
+	return nil
+}
+
+type macData struct {
+	MAC struct {
+		Algorithm pkix.AlgorithmIdentifier
+		Sum       []byte
+	}
+	Salt       []byte
+	Iterations int `asn1:"optional,default:1"`
+}
+
+func readPKCS12(file []byte, passwords []string) (content, error) {
+	var pfx struct {
+		Version int
+		Safe    typed
+		MAC     macData `asn1:"optional"`
+	}
+	var signed []byte
+	var parts, bags []typed
+	if unmarshal(file, &pfx) != nil || pfx.Safe.Type.String() != oidData || unmarshal(pfx.Safe.Value.Bytes, &signed) != nil || unmarshal(signed, &parts) != nil {
+		return content{}, errDamaged
+	}
+	intact := func() error { return pfx.MAC.check(signed, passwords) }
+	// Encrypted certificates take the store's password anyway, so their checksum can always be checked.
+	if slices.ContainsFunc(parts, func(p typed) bool { return p.Type.String() == oidEncryptedData }) {
+		if err := intact(); err != nil {
+			return content{}, err
+		}
+		intact = nil
+	}
+	for _, part := range parts {
+		more, err := bagsIn(part, passwords)
+		if err != nil {
+			return content{}, err
+		}
+		bags = append(bags, more...)
+	}
+	c, err := entries(bags, passwords)
+	c.intact = intact
+	return c, err
+}
+
+func (m macData) check(signed []byte, passwords []string) error {
+	if m.MAC.Algorithm.Algorithm == nil {
+		return nil
+	}
+	for _, p := range passwords {
+		for _, secret := range pkcs12Secrets(p) {
+			sum, err := m.sum(signed, p, secret)
+			if err != nil || hmac.Equal(sum, m.MAC.Sum) {
+				return err
+			}
+		}
+	}
+	return fmt.Errorf("the store is damaged, or %w", ErrPassword)
+}
+
+func (m macData) sum(signed []byte, password string, secret []byte) ([]byte, error) {
+	algorithm, derive := m.MAC.Algorithm, func(h hasher) ([]byte, error) {
+		return pkcs12Key(h, secret, m.Salt, m.Iterations, forMAC, h().Size())
+	}
+	if algorithm.Algorithm.String() == oidPBMAC1 {
+		var s scheme
+		if err := unmarshal(algorithm.Parameters.FullBytes, &s); err != nil {
+			return nil, err
+		}
+		algorithm, derive = s.Use, func(hasher) ([]byte, error) { return s.key(password, 0) }
+	}
+	h, err := hashOf(algorithm)
+	if err != nil {
+		return nil, err
+	}
+	key, err := derive(h)
+	mac := hmac.New(h, key)
+	mac.Write(signed)
+	return mac.Sum(nil), err
+}
+
+func bagsIn(part typed, passwords []string) (bags []typed, err error) {
+	var plain []byte
+	switch part.Type.String() {
+	case oidData:
+		err = unmarshal(part.Value.Bytes, &plain)
+	case oidEncryptedData:
+		var e struct {
+			Version int
+			Content struct {
+				Type      asn1.ObjectIdentifier
+				Algorithm pkix.AlgorithmIdentifier
+				Data      asn1.RawValue
+			}
+		}
+		if err := unmarshal(part.Value.Bytes, &e); err != nil {
+			return nil, err
+		}
+		var data []byte
+		if data, err = octets(e.Content.Data); err == nil {
+			plain, err = opened(passwords, func(p string) ([]byte, error) { return decrypt(e.Content.Algorithm, data, p) })
+		}
+	default:
+		err = unknown(part.Type)
+	}
+	if err == nil {
+		err = unmarshal(plain, &bags)
+	}
+	return bags, err
+}
+
+type certBag struct {
+	typed
+	*x509.Certificate // only Raw is set if Go can't read it
+}
+
+// entries sorts the bags into trusted entries and keys. Their order means nothing: a key finds its certificate by an
+// attribute, and the rest of its chain by the issuers' names.
+func entries(bags []typed, passwords []string) (c content, _ error) {
+	var certs []certBag
+	for _, bag := range bags {
+		if bag.Type.String() != oidCertBag {
+			continue
+		}
+		var inner typed
+		var der []byte
+		if unmarshal(bag.Value.Bytes, &inner) != nil || unmarshal(inner.Value.Bytes, &der) != nil {
+			return c, errDamaged
+		}
+		cert, err := x509.ParseCertificate(der)
+		if err != nil {
+			cert = &x509.Certificate{Raw: der}
+		}
+		if certs = append(certs, certBag{bag, cert}); bag.attribute(oidTrusted) != nil {
+			c.trusted = append(c.trusted, der)
+		}
+	}
+	for _, bag := range bags {
+		var open func() (crypto.Signer, error)
+		switch bag.Type.String() {
+		case oidPlainKeyBag:
+			open = func() (crypto.Signer, error) { return parseKey(bag.Value.Bytes) }
+		case oidLockedKeyBag:
+			open = func() (crypto.Signer, error) { return encryptedKey(bag.Value.Bytes, passwords) }
+		default:
+			continue
+		}
+		c.keys = append(c.keys, open)
+		if i := certificateOf(bag, open, certs); i >= 0 {
+			c.chains = append(c.chains, chainFrom(certs[i].Certificate, certs))
+		}
+	}
+	return c, nil
+}
+
+// certificateOf returns the index of a key's own certificate, or -1.
+func certificateOf(key typed, open func() (crypto.Signer, error), certs []certBag) int {
+	for _, oids := range [][]string{{oidKeyID, oidAlias}, {oidKeyID}, {oidAlias}} {
+		if i := slices.IndexFunc(certs, func(c certBag) bool {
+			return !slices.ContainsFunc(oids, func(oid string) bool {
+				return key.attribute(oid) == nil || !bytes.Equal(key.attribute(oid), c.attribute(oid))
+			})
+		}); i >= 0 {
+			return i
+		}
+	}
+	private, err := open()
+	return slices.IndexFunc(certs, func(c certBag) bool { return err == nil && belongs(private, c.Certificate) })
+}
+
+func chainFrom(cert *x509.Certificate, certs []certBag) (chain [][]byte) {
+	for {
+		chain = append(chain, cert.Raw)
+		next := slices.IndexFunc(certs, func(c certBag) bool {
+			// An authority that was renewed with a new key has the name of the old one.
+			otherKey := len(cert.AuthorityKeyId) > 0 && len(c.SubjectKeyId) > 0 && !bytes.Equal(cert.AuthorityKeyId, c.SubjectKeyId)
+			return bytes.Equal(c.RawSubject, cert.RawIssuer) && !otherKey && !slices.ContainsFunc(chain, func(der []byte) bool { return bytes.Equal(der, c.Raw) })
+		})
+		if next < 0 || bytes.Equal(cert.RawSubject, cert.RawIssuer) {
+			return chain
+		}
+		cert = certs[next].Certificate
+	}
+}
