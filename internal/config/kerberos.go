@@ -7,7 +7,7 @@ type Kerberos struct {
 	KeytabFile      string `yaml:"keytab_file" doc:"Keytab with the keys of username. It is read again for each new ticket. One of keytab_file and ticket_cache_file."`
 	TicketCacheFile string `yaml:"ticket_cache_file" doc:"Ticket cache of the type FILE, which somebody else renews with kinit."`
 	Service         string `yaml:"service" doc:"The first part of the brokers' principals, as in sasl.kerberos.service.name. If all brokers share one principal, write it whole, as kafka/kafka.example. Default: kafka."`
-	ConfigFile      string `yaml:"config_file" doc:"The krb5.conf. Files that it includes are not read. Default: the file that KRB5_CONFIG names, or /etc/krb5.conf."`
+	ConfigFile      string `yaml:"config_file" doc:"The krb5.conf. Files that it includes are read too. Default: the file that KRB5_CONFIG names, or /etc/krb5.conf."`
 }
 
 func (s SASL) checkKerberos(key string, bad report) {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"github.com/jcmturner/gokrb5/v8/types"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/login/krb5conf"
 )
 
 // kdc gets Kerberos tickets. It reads its files for each of them, so they can change without a restart. gokrb5's own
@@ -60,29 +62,27 @@ func (k kdc) try() error {
 }
 
 // settings reads krb5.conf, and returns a ticket that has only its client.
-func (k kdc) settings() (conf *krbconfig.Config, me ticket, _ error) {
+func (k kdc) settings() (conf *krb5conf.Config, me ticket, err error) {
 	path := cmp.Or(k.ConfigFile, os.Getenv("KRB5_CONFIG"), "/etc/krb5.conf")
-	text, err := readSecret("sasl.kerberos.config_file", path)
-	if err != nil {
-		return nil, me, err
-	}
-	err = guarded("it", func() (err error) { conf, err = krbconfig.NewFromString(text); return err })
-	if err != nil && !errors.As(err, new(krbconfig.UnsupportedDirective)) {
-		return nil, me, fmt.Errorf("sasl.kerberos.config_file: %s: %w", path, err)
+	if conf, err = krb5conf.Read(path); err != nil {
+		return nil, me, fmt.Errorf("sasl.kerberos.config_file: %w", err)
 	}
 	me.client, me.realm = types.ParseSPNString(k.principal)
-	if me.realm = cmp.Or(me.realm, conf.LibDefaults.DefaultRealm); me.realm == "" {
-		return nil, me, fmt.Errorf("sasl.username has no realm, and %s has no default_realm: write %s@REALM", path, k.principal)
+	switch me.realm = cmp.Or(me.realm, conf.LibDefaults.DefaultRealm); {
+	case me.realm == "":
+		err = fmt.Errorf("sasl.username has no realm, and %s has no default_realm: write %s@REALM", path, k.principal)
+	case len(conf.KDCs(me.realm)) == 0 && !conf.LibDefaults.DNSLookupKDC:
+		err = fmt.Errorf("sasl.kerberos.config_file: %s names no kdc of the realm %s: add one, or set dns_lookup_kdc = true", path, me.realm)
 	}
-	for _, r := range conf.Realms {
-		if r.Realm == me.realm && len(r.KDC) > 0 {
-			return conf, me, nil
-		}
+	return conf, me, withUnread(conf, err)
+}
+
+// withUnread names the included files that could not be read, because what is missing may be in them.
+func withUnread(conf *krb5conf.Config, err error) error {
+	if err == nil || len(conf.Unread) == 0 {
+		return err
 	}
-	if !conf.LibDefaults.DNSLookupKDC {
-		return nil, me, fmt.Errorf("sasl.kerberos.config_file: %s names no kdc of the realm %s, and included files are not read: add one, or set dns_lookup_kdc = true", path, me.realm)
-	}
-	return conf, me, nil
+	return fmt.Errorf("%w (not everything that krb5.conf includes was read: %w)", err, errors.Join(conf.Unread...))
 }
 
 // keys reads the keytab. The parser's errors are dropped, because they quote the file.
@@ -150,15 +150,30 @@ func (k kdc) logIn() (ticket, error) {
 	if err != nil {
 		return me, err
 	}
-	req, err := messages.NewASReqForTGT(me.realm, conf, me.client)
+	// The KDC answers with the first type for which it has a key, and a keytab may hold only some of them.
+	conf.LibDefaults.DefaultTktEnctypeIDs = heldFirst(conf.LibDefaults.DefaultTktEnctypeIDs, keys, me)
+	req, err := messages.NewASReqForTGT(me.realm, conf.Config, me.client)
 	if err != nil {
 		return me, err
 	}
-	rep, err := newKDCClient(me, keys, conf).ASExchange(me.realm, req, 0)
+	rep, err := newKDCClient(me, keys, conf.Config).ASExchange(me.realm, req, 0)
 	if err != nil {
-		return me, fmt.Errorf("the KDC gave %s no ticket (is it reachable, is the keytab current, do the clocks agree?): %w", me.holder(), err)
+		return me, fmt.Errorf("the KDC gave %s no ticket (is it reachable, is the keytab current, do the clocks agree?): %w", me.holder(), withUnread(conf, err))
 	}
 	return me.with(rep.KDCRepFields), nil
+}
+
+// heldFirst moves the encryption types for which a keytab has the client's key to the front.
+func heldFirst(ids []int32, keys *keytab.Keytab, me ticket) []int32 {
+	var held, others []int32
+	for _, id := range ids {
+		if _, _, err := keys.GetEncryptionKey(me.client, me.realm, 0, id); err == nil {
+			held = append(held, id)
+		} else {
+			others = append(others, id)
+		}
+	}
+	return slices.Concat(held, others)
 }
 
 // ticketFor exchanges a ticket-granting ticket for one of a service, which may be in a realm that trusts the client's.
@@ -169,8 +184,8 @@ func (k kdc) ticketFor(service string, t ticket) (ticket, error) {
 	}
 	name, realm := types.ParseSPNString(service)
 	_, host, _ := strings.Cut(name.PrincipalNameString(), "/")
-	realm = cmp.Or(realm, conf.ResolveRealm(host), t.realm)
-	cl := newKDCClient(t, keytab.New(), conf)
+	realm = cmp.Or(realm, conf.RealmOf(host), t.realm)
+	cl := newKDCClient(t, keytab.New(), conf.Config)
 	defer cl.Destroy() // a referral starts a session
 	exchange := func(name types.PrincipalName, at string) error {
 		_, rep, err := cl.TGSREQGenerateAndExchange(name, at, t.Ticket, t.key, false)

@@ -1,0 +1,212 @@
+// Package krb5conf reads a krb5.conf as Java does, and gives gokrb5 only the settings that it understands. gokrb5's own
+// parser refuses a whole file for one value that is new to it, and reads no included file.
+package krb5conf
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+
+	krbconfig "github.com/jcmturner/gokrb5/v8/config"
+	"github.com/jcmturner/gokrb5/v8/iana/etypeID"
+
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/config/textfile"
+)
+
+// Config is a krb5.conf with the files that it includes.
+type Config struct {
+	*krbconfig.Config
+	// Unread has the errors of included files. They stop nothing, because a container often has only the main file.
+	Unread []error
+}
+
+// setting is a line NAME = VALUE, in a section and perhaps in braces.
+type setting struct {
+	in          []string
+	name, value string
+}
+
+type parser struct {
+	read     func(path string) ([]byte, error)
+	seen     []string
+	settings []setting
+	unread   []error
+}
+
+// Read reads a file and those that it includes.
+func Read(path string) (*Config, error) { return read(path, config.ReadFile) }
+
+func read(path string, file func(path string) ([]byte, error)) (*Config, error) {
+	p := &parser{read: file}
+	if err := p.file(path); err != nil {
+		return nil, err
+	}
+	c := &Config{Config: krbconfig.New(), Unread: p.unread}
+	c.libDefaults(p.settings)
+	for _, s := range p.settings {
+		switch host := strings.ToLower(s.name); {
+		case slices.Equal(s.in, []string{"domain_realm"}):
+			c.DomainRealm[host] = cmp.Or(c.DomainRealm[host], s.value)
+		case len(s.in) == 2 && s.in[0] == "realms" && strings.EqualFold(s.name, "kdc"):
+			c.addKDCs(s.in[1], s.value)
+		}
+	}
+	return c, nil
+}
+
+var (
+	includeRE  = regexp.MustCompile(`^include(dir)?\s+(.+)`)
+	includedRE = regexp.MustCompile(`^(?:[\w-]+|[^.].*\.conf)$`) // no backup of an editor or a package manager
+	commentRE  = regexp.MustCompile(`[#;].*`)
+)
+
+func (p *parser) file(path string) error {
+	if slices.Contains(p.seen, path) {
+		return nil
+	}
+	p.seen = append(p.seen, path)
+	b, err := p.read(path)
+	if err != nil {
+		return err
+	}
+	var in []string // the section, and the names of the open braces
+	var name string // of the last setting, whose brace may be on the next line
+	for i, line := range strings.Split(string(textfile.UTF8(b)), "\n") {
+		line = strings.TrimSpace(commentRE.ReplaceAllString(line, ""))
+		before, value, isSetting := strings.Cut(line, "=")
+		if isSetting {
+			name, value = strings.TrimSpace(before), strings.TrimSpace(value)
+		}
+		switch m := includeRE.FindStringSubmatch(line); {
+		case m != nil:
+			p.include(m[2], m[1] != "")
+		case strings.HasPrefix(line, "["):
+			section, _, _ := strings.Cut(line[1:], "]")
+			in = []string{strings.ToLower(strings.TrimSpace(section))}
+		case line == "" || in == nil:
+		case line == "{" || value == "{":
+			in = append(slices.Clip(in), name)
+		case line[0] == '}' && len(in) > 1:
+			in = in[:len(in)-1]
+		case isSetting && value != "":
+			p.settings = append(p.settings, setting{in, name, strings.Trim(value, `"'`)})
+		case !isSetting && slices.Contains([]string{"libdefaults", "realms", "domain_realm"}, in[0]):
+			return fmt.Errorf("%s, line %d: this is not NAME = VALUE", path, i+1)
+		}
+	}
+	return nil
+}
+
+func (p *parser) include(path string, isDir bool) {
+	paths := []string{path}
+	if isDir {
+		entries, err := os.ReadDir(path)
+		if paths = nil; err != nil {
+			p.unread = append(p.unread, err)
+		}
+		for _, e := range entries {
+			if !e.IsDir() && includedRE.MatchString(e.Name()) {
+				paths = append(paths, filepath.Join(path, e.Name()))
+			}
+		}
+	}
+	for _, path := range paths {
+		if err := p.file(path); err != nil {
+			p.unread = append(p.unread, err)
+		}
+	}
+}
+
+// libDefaults takes the first value of each setting. One that gokrb5 can't read keeps its default.
+func (c *Config) libDefaults(settings []setting) {
+	const section = "[libdefaults]\n"
+	first, understood := map[string]string{}, section+"dns_lookup_kdc = true\n" // the default of Java and MIT
+	for _, s := range settings {
+		name := strings.ToLower(s.name)
+		if _, repeated := first[name]; repeated || !slices.Equal(s.in, []string{"libdefaults"}) {
+			continue
+		}
+		first[name] = s.value
+		line := name + " = " + s.value + "\n"
+		if _, err := krbconfig.NewFromString(section + line); err == nil {
+			understood += line
+		}
+	}
+	if parsed, err := krbconfig.NewFromString(understood); err == nil {
+		c.LibDefaults = parsed.LibDefaults
+	}
+	// permitted_enctypes only narrows the choice. The types with SHA-1 stay in front, because every broker's JVM has them.
+	permitted := enctypes(cmp.Or(first["permitted_enctypes"], "DEFAULT"))
+	asked := func(name string) []int32 {
+		if first[name] != "" {
+			return enctypes(first[name])
+		}
+		return slices.DeleteFunc(enctypes("DEFAULT"), func(id int32) bool { return !slices.Contains(permitted, id) })
+	}
+	c.LibDefaults.DefaultTktEnctypeIDs, c.LibDefaults.DefaultTGSEnctypeIDs = asked("default_tkt_enctypes"), asked("default_tgs_enctypes")
+}
+
+func words(list string) []string {
+	return strings.FieldsFunc(list, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
+}
+
+// enctypes returns those of a list that gokrb5 has. As for MIT, a word may name a family, or remove with a minus.
+func enctypes(list string) (ids []int32) {
+	aes := []int32{etypeID.AES256_CTS_HMAC_SHA1_96, etypeID.AES128_CTS_HMAC_SHA1_96, etypeID.AES256_CTS_HMAC_SHA384_192, etypeID.AES128_CTS_HMAC_SHA256_128}
+	families := map[string][]int32{
+		"aes": aes, "aes-sha1": aes[:2], "aes-sha2": aes[2:], "des3": {etypeID.DES3_CBC_SHA1_KD}, "rc4": {etypeID.RC4_HMAC},
+		"default": slices.Concat(aes, []int32{etypeID.DES3_CBC_SHA1_KD, etypeID.RC4_HMAC}),
+	}
+	for _, word := range words(strings.ToLower(list)) {
+		name := strings.TrimLeft(word, "+-")
+		for _, id := range append(slices.Clip(families[name]), etypeID.EtypeSupported(name)) {
+			if word[0] == '-' {
+				ids = slices.DeleteFunc(ids, func(other int32) bool { return other == id })
+			} else if id != 0 && !slices.Contains(ids, id) {
+				ids = append(ids, id)
+			}
+		}
+	}
+	return ids
+}
+
+func (c *Config) addKDCs(realm, list string) {
+	i := slices.IndexFunc(c.Realms, func(r krbconfig.Realm) bool { return r.Realm == realm })
+	if i < 0 {
+		i, c.Realms = len(c.Realms), append(c.Realms, krbconfig.Realm{Realm: realm})
+	}
+	for _, address := range words(strings.TrimSuffix(list, "*")) {
+		if _, _, err := net.SplitHostPort(address); err != nil {
+			address = net.JoinHostPort(strings.Trim(address, "[]"), "88")
+		}
+		c.Realms[i].KDC = append(c.Realms[i].KDC, address)
+	}
+}
+
+// KDCs returns the addresses that the files name for a realm.
+func (c *Config) KDCs(realm string) []string {
+	for _, r := range c.Realms {
+		if r.Realm == realm {
+			return r.KDC
+		}
+	}
+	return nil
+}
+
+// RealmOf returns the realm that domain_realm gives a host, or "". A domain counts with or without its leading dot.
+func (c *Config) RealmOf(host string) string {
+	host = strings.ToLower(strings.TrimSuffix(host, "."))
+	realm := c.DomainRealm[host]
+	for realm == "" && host != "" {
+		_, host, _ = strings.Cut(host, ".")
+		realm = cmp.Or(c.DomainRealm["."+host], c.DomainRealm[host])
+	}
+	return realm
+}
