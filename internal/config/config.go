@@ -45,7 +45,7 @@ type ListenerTLS struct {
 	CertFile     string     `yaml:"cert_file" doc:"PEM file with the certificate, followed by its chain. All files here are loaded again when they change; open connections stay."`
 	KeyFile      string     `yaml:"key_file" doc:"PEM file with its key."`
 	PasswordFile string     `yaml:"password_file" doc:"File with the passwords of these files, one on each line, if they are [stores or encrypted](../how-to/listeners.md#java-stores-and-encrypted-keys)."`
-	ClientCAFile string     `yaml:"client_ca_file" doc:"PEM file with the authorities that sign clients' certificates."`
+	ClientCAFile string     `yaml:"client_ca_file" doc:"PEM file or truststore with the authorities that sign clients' certificates."`
 	ClientAuth   ClientAuth `yaml:"client_auth" doc:"none, optional or required: whether clients must show a certificate of client_ca_file. The brokers learn of it only with client_identity. Default: none."`
 	MinVersion   TLSVersion `yaml:"min_version" doc:"Least TLS version, 1.2 or 1.3. Default: 1.2."`
 	CipherSuites []string   `yaml:"cipher_suites" doc:"Cipher suites of TLS 1.2, by their standard names. Default: Go's choice of secure ones. Those of TLS 1.3 can't be chosen."`
@@ -82,11 +82,12 @@ type SourceAdmin struct {
 // TLS configures the connections that Lockstep opens.
 type TLS struct {
 	Enabled            bool       `yaml:"enabled" doc:"Use TLS."`
-	CAFile             string     `yaml:"ca_file" doc:"PEM file with the authorities to trust. Default: the system's. This and the next two are loaded again when they change; open connections stay."`
+	CAFile             string     `yaml:"ca_file" doc:"PEM file or truststore with the authorities to trust. Default: the system's. This and the next two are loaded again when they change; open connections stay."`
 	CertFile           string     `yaml:"cert_file" doc:"PEM file with the client certificate; needs key_file."`
 	KeyFile            string     `yaml:"key_file" doc:"PEM file with the client key; needs cert_file."`
 	PasswordFile       string     `yaml:"password_file" doc:"File with the passwords of these files and of a listener's broker_certificate, one on each line, if they are [stores or encrypted](../how-to/listeners.md#java-stores-and-encrypted-keys)."`
 	ServerName         string     `yaml:"server_name" doc:"Name to ask for (SNI), and to verify in the broker's certificate. Default: the host dialled."`
+	SkipHostNameCheck  bool       `yaml:"skip_host_name_check" doc:"Accept a broker's certificate whatever names it holds, like an empty ssl.endpoint.identification.algorithm. Its chain is still verified, but anybody with a certificate of those authorities can pose as a broker."`
 	InsecureSkipVerify bool       `yaml:"insecure_skip_verify" doc:"Accept any certificate. For tests only."`
 	MinVersion         TLSVersion `yaml:"min_version" doc:"Least TLS version, 1.2 or 1.3. Default: 1.2."`
 	CipherSuites       []string   `yaml:"cipher_suites" doc:"Cipher suites of TLS 1.2, by their standard names. Default: Go's choice of secure ones. Those of TLS 1.3 can't be chosen."`
@@ -112,7 +113,7 @@ type OAuth struct {
 	ClientSecretEnv  string            `yaml:"client_secret_env" doc:"Environment variable that holds the client secret."`
 	Scope            string            `yaml:"scope" doc:"Scopes to ask for, separated by blanks."`
 	Audience         string            `yaml:"audience" doc:"Audience to ask for, where the endpoint wants one."`
-	CAFile           string            `yaml:"ca_file" doc:"PEM file with the authorities to trust at the endpoint. Default: the system's."`
+	CAFile           string            `yaml:"ca_file" doc:"PEM file, or truststore that needs no password, with the authorities to trust at the endpoint. Default: the system's."`
 	Extensions       map[string]string `yaml:"extensions" doc:"SASL extensions for the broker (KIP-342), as logicalCluster: lkc-1."`
 }
 

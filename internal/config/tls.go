@@ -22,7 +22,7 @@ func (t TLS) Client(what string) (*tlsconf.Client, error) {
 			CAFile: t.CAFile, CertFile: t.CertFile, KeyFile: t.KeyFile, PasswordFile: t.PasswordFile,
 			MinVersion: t.MinVersion.number(), CipherSuites: suites,
 		},
-		ServerName: t.ServerName, InsecureSkipVerify: t.InsecureSkipVerify,
+		ServerName: t.ServerName, SkipHostNameCheck: t.SkipHostNameCheck, InsecureSkipVerify: t.InsecureSkipVerify,
 	})
 }
 

@@ -2,13 +2,11 @@ package login
 
 import (
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"net/url"
-	"os"
 	"strings"
 	"time"
 
@@ -22,6 +20,7 @@ import (
 type endpoint struct {
 	o config.OAuth
 	*renewed[string]
+	unencoded bool // the way in which the endpoint last took the secret; only a renewal touches it
 }
 
 func newEndpoint(o config.OAuth) *endpoint { return &endpoint{o: o, renewed: newRenewed[string](0)} }
@@ -65,11 +64,39 @@ func (e *endpoint) ask(ctx context.Context) (*oauth2.Token, error) {
 		return nil, err
 	}
 	defer hc.CloseIdleConnections()
-	t, err := c.Token(context.WithValue(ctx, oauth2.HTTPClient, hc))
+	// RFC 6749 has the id and the secret URL-encoded in the header. Kafka's clients by default send them as they are, and
+	// some endpoints take only that. So a refusal is followed by one try in the other way, if that differs.
+	differs := url.QueryEscape(c.ClientID) != c.ClientID || url.QueryEscape(c.ClientSecret) != c.ClientSecret
+	t, err := request(ctx, c, *hc, e.unencoded)
+	if re, ok := errors.AsType[*oauth2.RetrieveError](err); ok && differs && re.Response.StatusCode < http.StatusTooManyRequests {
+		if other, again := request(ctx, c, *hc, !e.unencoded); again == nil {
+			t, err, e.unencoded = other, nil, !e.unencoded
+		}
+	}
 	if err != nil {
 		return nil, fmt.Errorf("token endpoint %s: %w", e.host(), explain(err))
 	}
 	return t, nil
+}
+
+func request(ctx context.Context, c *clientcredentials.Config, hc http.Client, unencoded bool) (*oauth2.Token, error) {
+	if unencoded {
+		hc.Transport = basicAuth{hc.Transport, c.ClientID, c.ClientSecret}
+	}
+	return c.Token(context.WithValue(ctx, oauth2.HTTPClient, &hc))
+}
+
+// basicAuth replaces the header that x/oauth2 has encoded.
+type basicAuth struct {
+	next       http.RoundTripper
+	id, secret string
+}
+
+// RoundTrip implements http.RoundTripper.
+func (b basicAuth) RoundTrip(r *http.Request) (*http.Response, error) {
+	r = r.Clone(r.Context())
+	r.SetBasicAuth(b.id, b.secret)
+	return b.next.RoundTrip(r)
 }
 
 // explain reduces an endpoint's error to the HTTP status and the code from RFC 6749, because its other text may repeat
@@ -115,17 +142,12 @@ func (e *endpoint) settings() (*clientcredentials.Config, *http.Client, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	tc := &tls.Config{MinVersion: tls.VersionTLS12}
-	if e.o.CAFile != "" {
-		pem, err := os.ReadFile(e.o.CAFile)
-		if err != nil {
-			return nil, nil, fmt.Errorf("sasl.oauth.ca_file: %w", err)
-		}
-		tc.RootCAs = x509.NewCertPool()
-		if !tc.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, nil, fmt.Errorf("sasl.oauth.ca_file: %s has no certificate", e.o.CAFile)
-		}
+	trust, err := config.TLS{Enabled: true, CAFile: e.o.CAFile}.Client("sasl.oauth.ca_file")
+	if err != nil {
+		return nil, nil, err
 	}
+	tc := trust.Config(net.JoinHostPort((&url.URL{Host: e.host()}).Hostname(), "443"))
+	tc.ServerName = "" // the transport fills it in, for a proxy too
 	c := &clientcredentials.Config{
 		ClientID: e.o.ClientID, ClientSecret: pass, TokenURL: e.o.TokenURL,
 		Scopes: strings.Fields(e.o.Scope), AuthStyle: oauth2.AuthStyleInHeader,
