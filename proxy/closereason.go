@@ -84,6 +84,11 @@ func (c *closeLog) level(r CloseReason, now time.Time) (level slog.Level, skippe
 	if r.expected() {
 		return slog.LevelDebug, 0
 	}
+	return c.next(now)
+}
+
+// next is level for any line that is worth a warning.
+func (c *closeLog) next(now time.Time) (level slog.Level, skipped int64) {
 	last := c.last.Load()
 	if now.UnixNano()-last < int64(closeLogEvery) || !c.last.CompareAndSwap(last, now.UnixNano()) {
 		c.skipped.Add(1)

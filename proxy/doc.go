@@ -9,6 +9,7 @@
 //   - session.go pairs a client with a broker connection. request.go, response.go
 //     and sasl.go parse the two streams, and fifo.go matches answers to requests.
 //   - handler.go and exchange.go hand a request to internal/virtual.
+//   - guard.go shows it to internal/guard first.
 //   - front.go and the front_*.go files switch a listener between two clusters.
 //   - cluster.go, topology.go, versions.go and dial.go know and reach the brokers.
 //   - admission.go, budget.go, stall.go, age.go and drain.go enforce the limits and
@@ -17,6 +18,7 @@
 // The packages below it have one job each:
 //
 //   - internal/virtual decides what each Kafka request becomes on a mirror topic.
+//   - internal/guard keeps clients from changing Lockstep's own topics, group and transactional ids.
 //   - internal/moved helps clients that come over from the source.
 //   - internal/switched has the rules for clients that a front moves.
 //   - internal/eventloop has the loops, timers, sockets and TLS.

@@ -1,12 +1,14 @@
 package proxy
 
 import (
+	"bytes"
 	"log/slog"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/guard"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
@@ -21,6 +23,9 @@ type exchange struct {
 	bodies [][]byte // answers to Ask, given back at the end
 	stops  []func() // timers
 	ends   []func() // OnEnd
+
+	guarded bool       // the guard sees it first
+	amend   moved.Edit // adds the guard's refusals to the answer, or is nil
 
 	// dropped is set if the exchange ended normally. Answers that still arrive are discarded.
 	dropped bool
@@ -37,6 +42,10 @@ var _ interface {
 func (x *exchange) start() {
 	if x.local {
 		x.Reply([][]byte{protocol.UnsupportedApiVersionsBody()})
+		return
+	}
+	if x.guarded {
+		guard.Handle(x)
 		return
 	}
 	x.s.route.handler.Handle(x)
@@ -141,6 +150,14 @@ func (x *exchange) Reply(body [][]byte) {
 	s := x.s
 	s.enter()
 	defer s.leave()
+	if x.amend != nil {
+		whole, err := x.amend(bytes.Join(body, nil))
+		if err != nil {
+			s.close(ReasonProtocolError, err)
+			return
+		}
+		body = [][]byte{whole}
+	}
 	head := protocol.AppendResponseHeader(s.small[:protocol.FrameSizeLen], x.hdr.Key, x.hdr.Version, x.hdr.CorrelationID)
 	size := len(head) - protocol.FrameSizeLen
 	for _, b := range body {
@@ -181,7 +198,7 @@ func (x *exchange) Forward() {
 		h.noAnswer = acks == 0
 	}
 	s.iov[0] = x.frame[x.hdr.HeaderLen:]
-	s.awaitAnswer(h, x.outgoing(x.hdr, false, s.iov[:1]))
+	s.awaitAnswer(h, x.outgoing(x.hdr, false, s.iov[:1]).Then(x.amend))
 	size := protocol.AppendFrameSize(s.small[:0], len(x.frame))
 	s.iov = [3][]byte{size, x.frame, nil}
 	s.upstream.Writev(s.iov[:2])

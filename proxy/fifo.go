@@ -64,6 +64,9 @@ func (f *fifo) all(yield func(*awaited) bool) {
 // head may only be called when len() > 0.
 func (f *fifo) head() *awaited { return &f.ring[f.first] }
 
+// newest may only be called when len() > 0.
+func (f *fifo) newest() *awaited { return &f.ring[(f.first+f.n-1)&(len(f.ring)-1)] }
+
 func (f *fifo) pop() awaited {
 	a := f.ring[f.first]
 	f.ring[f.first] = awaited{}

@@ -210,6 +210,11 @@ func TestEveryAPI(t *testing.T) {
 			}
 			for i, call := range calls {
 				frame, err := readFrame(c)
+				if h, _ := protocol.ParseRequestHeader(frame); h.Key == protocol.KeyMetadata && call.api.Key == protocol.KeyDeleteTopics {
+					// The guard asks whose the ids are.
+					_, _ = c.Write(answerFrame(h.CorrelationID, (&kmsg.MetadataResponse{Version: h.Version}).AppendTo([]byte{0})))
+					frame, err = readFrame(c)
+				}
 				if err != nil && i == 0 {
 					return // the connection of a refused API, seen late
 				}

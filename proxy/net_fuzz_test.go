@@ -48,7 +48,7 @@ func memSession(t *testing.T, h requestHandler) (s *session, client, broker *mem
 	l := newLoop(eventloop.NewLoop(p.log))
 	client, broker = &memConn{reading: true}, &memConn{reading: true}
 	front := &listener{Listener: Listener{AdvertisedHost: "proxy", FirstPort: 100, LastPort: 200}, p: p}
-	s = &session{p: p, route: &route{handler: h}, l: l, client: client, upstream: broker, brokerID: -1, listener: front, log: p.log}
+	s = &session{p: p, route: &route{cluster: &cluster{topology: &topology{}}, handler: h}, l: l, client: client, upstream: broker, brokerID: -1, listener: front, log: p.log}
 	p.open.Add(1)
 	l.sessions[s] = struct{}{}
 	return s, client, broker

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/guard"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 )
 
@@ -19,6 +20,9 @@ type requestParser struct {
 	frame []byte // the frame being buffered, without its size
 	size  int    // how long it will be; 0: none is being buffered
 	head  requestHead
+
+	watched bool // the frame that streams is a Produce
+	produce guard.Produce
 }
 
 func (r *requestParser) midFrame() bool { return r.left > 0 || r.size > 0 || len(r.carry) > 0 }
@@ -37,13 +41,14 @@ type requestHead struct {
 	corr         int32
 	noAnswer     bool // Produce, acks=0; only known when it streams
 	verdict      verdict
+	taken        bool // the route's handler wants to see it
 }
 
 type verdict uint8
 
 const (
 	reqStream verdict = iota
-	reqBuffer         // a handler wants to see it
+	reqBuffer         // a handler or the guard wants to see it
 	reqLocal          // ApiVersions of a version we don't know: answered here
 	reqSASL           // SaslHandshake v0: looked into, passed on
 	reqToken          // a bare SASL token
@@ -61,8 +66,10 @@ func (s *session) consume(b []byte) int {
 		switch {
 		case r.left > 0:
 			n := min(r.left, len(b)-i)
+			if r.left -= n; r.watched && !s.watchStreamed(b[i:i+n]) {
+				return i
+			}
 			i += n
-			r.left -= n
 			continue
 		case r.size > 0:
 			n := min(r.size-len(r.frame), len(b)-i)
@@ -120,11 +127,16 @@ func (s *session) consume(b []byte) int {
 				s.awaitAnswer(head, nil)
 			}
 			r.left = total
+			if r.watched = head.verdict == reqStream && head.key == protocol.KeyProduce; r.watched {
+				r.produce.Begin(head.version, &s.route.topology.own, protocol.FrameSizeLen+minRequest)
+			}
 			if n := len(r.carry); n > 0 {
+				if r.left -= n; r.watched && !s.watchStreamed(r.carry) {
+					return i
+				}
 				s.passOn(r.carry)
 				s.l.Hold(-n)
 				r.carry = r.carry[:0]
-				r.left -= n
 				run = i
 			}
 			continue
@@ -178,6 +190,9 @@ var errUnknownAPI = errors.New("request was not offered in ApiVersions")
 // largest ApiVersions that is answered here: both are buffered without a claim.
 const maxSmall = freeFrameBytes - 1
 
+// enoughToTell is how much of a frame is awaited before it is buffered for the guard, which can clear most by their start.
+const enoughToTell = 512
+
 // inspect reads the start of a frame, including its size. If need > 0, it must be called again with that many bytes.
 func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 	if s.sasl != nil {
@@ -222,13 +237,20 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 		h.verdict = reqSASL
 		return 0, h, nil
 	}
-	if s.route.handler.Takes(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr}) {
+	if h.taken = s.route.handler.Takes(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr}); h.taken {
 		switch most := api.MaxHandled(s.p.limits().MaxFrameBytes); {
 		case size <= most, !api.Has(protocol.TouchHandled): // only the requests of handled APIs grow when decoded
 			h.verdict = reqBuffer
 		default:
 			return 0, h, fmt.Errorf("%w: %s with %d bytes, at most %d are looked into for mirror topics", protocol.ErrFrameTooLarge, api.Name, size, most)
 		}
+		return 0, h, nil
+	}
+	if guard.Concerns(h.key, h.version, frame, size) {
+		if len(frame) < min(size, enoughToTell) {
+			return protocol.FrameSizeLen + min(size, enoughToTell), h, nil
+		}
+		h.verdict = reqBuffer
 		return 0, h, nil
 	}
 	if h.key == protocol.KeyProduce {
@@ -274,11 +296,25 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 		return
 	}
 	x := &exchange{s: s, hdr: hdr, frame: frame, local: h.verdict == reqLocal}
-	if peek, ok := s.route.handler.(framePeeker); ok && !x.local && !peek.Concerns(hdr, frame) {
+	if h.key == protocol.KeyProduce {
+		if err := s.watchBuffered(x); err != nil {
+			x.end()
+			s.badFrame(err)
+			return
+		}
+	}
+	x.guarded = guard.Concerns(h.key, h.version, frame, len(frame))
+	if !x.local && !x.guarded && (!h.taken || !s.concerns(x)) {
 		x.Forward()
 		return
 	}
 	s.waiting = x
+}
+
+// concerns reports whether the route's handler must see a whole request of a kind that it takes.
+func (s *session) concerns(x *exchange) bool {
+	peek, ok := s.route.handler.(framePeeker)
+	return !ok || peek.Concerns(x.hdr, x.frame)
 }
 
 // maxAcksOffset bounds what is buffered to find acks: a client id and a

@@ -333,5 +333,6 @@ func (s *session) rewrite(key, version int16, body []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	s.route.topology.own.LearnFrom(key, version, body)
 	return s.route.handler.Response(key, version, body)
 }

@@ -19,6 +19,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/guard"
 )
 
 // topology knows a cluster's brokers, by Lockstep's own connection.
@@ -35,6 +36,10 @@ type topology struct {
 	unused func() bool
 	// oldTransactions is set if the brokers lacked newTransactions when they last answered.
 	oldTransactions atomic.Bool
+
+	own      guard.IDs // of Lockstep's topics there
+	listed   time.Time // when listOwn last succeeded
+	refusals closeLog  // of changes to what is Lockstep's own
 
 	snap atomic.Pointer[topoSnap]
 	mu   sync.Mutex // guards changed
@@ -89,6 +94,9 @@ func (t *topology) run(ctx context.Context) {
 			t.log.Warn("the brokers can't be listed; clients of unknown brokers wait", "err", err, "retry_in", pause)
 		} else {
 			pauses.Reset()
+		}
+		if err == nil {
+			t.listOwn(ctx)
 		}
 		select {
 		case <-ctx.Done():

@@ -19,6 +19,7 @@ addresses, offsets and leader epochs, so that clients never use them.
 Touched: A – addresses of brokers are the proxy's; O – offsets, E – leader epochs of mirror topics are translated;
 H – may be answered by Lockstep, asking the broker as the client; R – may be refused on mirror topics. An API without
 a letter passes byte for byte, and so does each API for what is no mirror topic, but for addresses.
+Any API is refused where it would change [Lockstep's own topics or group](limits.md#locksteps-own-topics).
 
 | key | API | versions | touched | why | offsets and leader epochs of mirror topics |
 |---|---|---|---|---|---|

@@ -14,12 +14,13 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
 // probeTopic is created for one batch and deleted again.
-const probeTopic = "__lockstep_probe"
+const probeTopic = ledger.ProbeTopic
 
 // probe writes one stamped batch to the destination and reads it back, because Lockstep depends on brokers preserving
 // stamps.

@@ -21,7 +21,7 @@ import (
 )
 
 // Group is the consumer group that assigns the ledger's partitions to instances.
-const Group = "__lockstep"
+const Group = ledger.Group
 
 // DefaultSessionTimeout is within the 6 s to 30 min that brokers allow by default (group.min.session.timeout.ms,
 // group.max.session.timeout.ms).

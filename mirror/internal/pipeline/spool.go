@@ -14,6 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
@@ -328,7 +329,7 @@ func (p *Pipeline) RestoreWindow(ctx context.Context, at window.Start) error {
 	return nil
 }
 
-const spoolTopicPrefix = "__lockstep_spool"
+const spoolTopicPrefix = ledger.SpoolPrefix
 
 // SpoolTopic is the name of a mirrored topic's spool. Partition n of the spool
 // serves partition n of the topic.

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
-	"strings"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
@@ -58,7 +57,7 @@ func (f *TopicFilter) Match(topic string) bool {
 	if ledger.DrillTopic(topic) {
 		return f.drills != nil && f.drills(topic)
 	}
-	return Matches(f.include, topic) && !Matches(f.exclude, topic) && !ownTopic(topic)
+	return Matches(f.include, topic) && !Matches(f.exclude, topic) && !ledger.OwnTopic(topic)
 }
 
 // Expressions returns what the filter was made from. The caller must not change them.
@@ -118,17 +117,12 @@ func (f *TopicFilter) Select(topic string, internal bool) (ok bool, why string) 
 		return false, fmt.Sprintf("excluded: it matches %q of topics.exclude", x[len(`\A(?s:`):len(x)-len(`)\z`)])
 	}
 	switch {
-	case ownTopic(topic):
+	case ledger.OwnTopic(topic):
 		return false, "a topic of Lockstep itself: it is never mirrored"
 	case internal && !f.named[topic]:
 		return false, "internal: the source's brokers keep their own data in it; to mirror it all the same, name it exactly in topics.include"
 	}
 	return true, ""
-}
-
-// ownTopic reports whether a Lockstep keeps its own data in a topic.
-func ownTopic(topic string) bool {
-	return ledger.Owns(topic) || topic == "__lockstep_probe" || strings.HasPrefix(topic, "__lockstep_spool")
 }
 
 // Matches reports whether any of the expressions matches s.

@@ -1,0 +1,99 @@
+package proxy
+
+import (
+	"context"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/guard"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
+)
+
+var _ guard.Exchange = (*exchange)(nil)
+
+// Refused implements [guard.Exchange].
+func (x *exchange) Refused(what string) { x.s.sayRefused(x.hdr.Key, what) }
+
+// Admit implements [guard.Exchange].
+func (x *exchange) Admit(body []byte, answer moved.Edit) {
+	if x.over {
+		return
+	}
+	if body != nil {
+		x.bodies = append(x.bodies, x.frame) // the header's client id lies in it
+		x.frame, x.amend = append(x.frame[:x.hdr.HeaderLen:x.hdr.HeaderLen], body...), answer
+		x.s.l.holdFrame(len(x.frame), len(x.frame))
+	}
+	if x.s.route.handler.Takes(x.hdr) && x.s.concerns(x) {
+		x.s.route.handler.Handle(x)
+	} else {
+		x.Forward()
+	}
+}
+
+// sayRefused logs a refusal, because many answers have no room for the reason.
+func (s *session) sayRefused(key int16, what string) {
+	level, skipped := s.route.topology.refusals.next(time.Now())
+	s.log.Log(context.Background(), level, "a client may not change what is Lockstep's own", "what", what,
+		"api", kmsg.NameForKey(key), "more_like_it", skipped)
+}
+
+// watchStreamed shows the guard the next bytes of a Produce that streams, before the broker gets them. It returns false if it
+// has closed the session.
+func (s *session) watchStreamed(b []byte) bool {
+	r := &s.req
+	if err := r.produce.Feed(b); err != nil {
+		s.badFrame(err)
+		return false
+	}
+	if r.left > 0 {
+		return true
+	}
+	r.watched = false
+	if what, edit := r.produce.End(); edit != nil {
+		s.sayRefused(protocol.KeyProduce, what)
+		if s.fifo.len() > 0 && !s.fifo.unproven { // with acks=0, the broker closes the connection instead
+			a := s.fifo.newest()
+			a.kind, a.edit = respRewrite, edit
+		}
+	}
+	return true
+}
+
+// watchBuffered does the same for a whole Produce, before any handler sees it.
+func (s *session) watchBuffered(x *exchange) error {
+	p := &s.req.produce
+	p.Begin(x.hdr.Version, &s.route.topology.own, minRequest)
+	if err := p.Feed(x.frame); err != nil {
+		return err
+	}
+	var what string
+	if what, x.amend = p.End(); x.amend != nil {
+		s.sayRefused(protocol.KeyProduce, what)
+	}
+	return nil
+}
+
+// listOwn learns the ids of Lockstep's topics, which a client may have got from another instance. It asks for all topics,
+// because the spool's names are not known, and because brokers log each name that a user may not describe.
+func (t *topology) listOwn(ctx context.Context) {
+	_, newest, _ := t.snap.Load().common.get(protocol.KeyProduce)
+	if newest < guard.ByID || time.Since(t.listed) < t.every {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, topologyTimeout)
+	defer cancel()
+	meta, err := kmsg.NewPtrMetadataRequest().RequestWith(ctx, t.client)
+	if err != nil {
+		t.log.Debug("the topics can't be listed", "err", err)
+		return
+	}
+	t.listed = time.Now()
+	for _, topic := range meta.Topics {
+		if topic.Topic != nil {
+			t.own.Learn(*topic.Topic, topic.TopicID)
+		}
+	}
+}

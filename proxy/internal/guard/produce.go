@@ -1,0 +1,317 @@
+package guard
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
+)
+
+// Produce follows one Produce request as it passes in chunks, and steps over the records. The frame's size is on its way to
+// the broker by the time a topic is named, so nothing can be taken out. Instead it changes the last byte of the name or id
+// to one that names no topic, and replaces the broker's answer for that.
+//
+// It reads whatever Kafka reads. Of a request that Kafka refuses as malformed, it may make anything.
+type Produce struct {
+	ids     *IDs
+	version int16
+	field   field
+	skip    int // bytes before the field
+
+	number uint32 // the one being read
+	digits int    // how many bytes of it have come
+
+	topics, partitions, tags int   // still to come
+	afterTags                field // what follows the tagged fields being read
+
+	text      [maxName]byte // the start of the name being read
+	have, all int           // how many of its bytes have come, and its length
+
+	whole   *refusal // of the transactional id
+	current *refusal // of the topic being read
+	refused []refusedTopic
+	entries int // topics and partitions in refused
+}
+
+type refusedTopic struct {
+	no         *refusal
+	asked      topicRef
+	sent       topicRef
+	partitions []int32
+}
+
+type topicRef struct {
+	name string
+	id   [16]byte
+}
+
+// field is what a [Produce] reads next.
+type field uint8
+
+const (
+	atEnd field = iota
+	atClientID
+	atTagCount
+	atTag
+	atTagSize
+	atTransactionSize
+	atTransaction
+	atTopicCount
+	atTopicSize
+	atTopic
+	atPartitionCount
+	atPartition
+	atRecordsSize
+	// These have no bytes, and only choose the next field.
+	afterHeader
+	afterPartition
+	afterTopic
+)
+
+const (
+	maxName = 249 // no topic's name is longer
+	// maxRefused bounds the memory for one request's refusals.
+	maxRefused = 10_000
+
+	// These are the first versions of Produce with a transactional id, and with compact lengths.
+	withTransaction = 3
+	flexible        = 9
+	// ByID is the first version of Produce that names topics by their ids.
+	ByID = 13
+)
+
+var errTooMany = errors.New("a Produce request names too many partitions of Lockstep's own topics")
+
+// Begin starts a request, whose client id follows the first skip bytes that Feed gets.
+func (p *Produce) Begin(version int16, ids *IDs, skip int) {
+	p.ids, p.version, p.field, p.skip = ids, version, atClientID, skip
+	p.number, p.digits, p.entries = 0, 0, 0
+	p.whole, p.current, p.refused = nil, nil, nil
+}
+
+// Feed takes the next bytes of the request, and may change them. After an error they must not reach the broker.
+func (p *Produce) Feed(b []byte) error {
+	for p.field != atEnd {
+		if p.skip >= len(b) {
+			p.skip -= len(b)
+			return nil
+		}
+		b, p.skip = b[p.skip:], 0
+		if p.field == atTransaction || p.field == atTopic {
+			b = p.readText(b)
+		} else {
+			b = p.readNumber(b)
+		}
+		if p.entries > maxRefused {
+			return errTooMany
+		}
+	}
+	return nil
+}
+
+// readNumber reads as much of a length, a count or a partition as b has.
+func (p *Produce) readNumber(b []byte) (rest []byte) {
+	width := 4
+	switch {
+	case p.field == atClientID:
+		width = 2
+	case p.field == atPartition:
+	case p.version >= flexible:
+		width = 0
+	case p.field == atTransactionSize || p.field == atTopicSize:
+		width = 2
+	}
+	for i, c := range b {
+		if width > 0 {
+			p.number = p.number<<8 | uint32(c)
+		} else {
+			p.number |= uint32(c&0x7f) << (7 * p.digits)
+		}
+		if p.digits++; width > 0 && p.digits < width || width == 0 && c >= 0x80 && p.digits < 5 {
+			continue
+		}
+		n := int(int32(p.number))
+		switch {
+		case width == 2:
+			n = int(int16(p.number))
+		case width == 0 && p.field > atTagSize:
+			n-- // a compact length or count
+		}
+		p.number, p.digits = 0, 0
+		p.take(n)
+		return b[i+1:]
+	}
+	return nil
+}
+
+// take goes on from a whole number.
+func (p *Produce) take(n int) {
+	size := max(n, 0) // null is empty
+	switch p.field {
+	case atClientID:
+		p.skip = size
+		p.tagsThen(afterHeader)
+	case atTagCount:
+		p.tags = size
+		p.nextTag()
+	case atTag:
+		p.field = atTagSize
+	case atTagSize:
+		p.skip = size
+		p.nextTag()
+	case atTransactionSize:
+		p.expect(atTransaction, size)
+	case atTopicCount:
+		p.topics = size
+		p.enter(afterTopic)
+	case atTopicSize:
+		p.expect(atTopic, size)
+	case atPartitionCount:
+		p.partitions = size
+		p.enter(afterPartition)
+	case atPartition:
+		if p.current != nil {
+			t := &p.refused[len(p.refused)-1]
+			t.partitions = append(t.partitions, int32(n))
+			p.entries++
+		}
+		p.field = atRecordsSize
+	case atRecordsSize:
+		p.skip = size
+		p.tagsThen(afterPartition)
+	}
+}
+
+func (p *Produce) tagsThen(next field) {
+	if p.version < flexible {
+		p.enter(next)
+		return
+	}
+	p.field, p.afterTags = atTagCount, next
+}
+
+func (p *Produce) nextTag() {
+	if p.tags--; p.tags < 0 {
+		p.enter(p.afterTags)
+		return
+	}
+	p.field = atTag
+}
+
+func (p *Produce) enter(f field) {
+	switch {
+	case f == afterHeader && p.version >= withTransaction:
+		p.field = atTransactionSize
+	case f == afterHeader:
+		p.toTopics()
+	case f == afterPartition && p.partitions > 0:
+		p.partitions--
+		p.field = atPartition
+	case f == afterPartition:
+		p.tagsThen(afterTopic)
+	case p.topics == 0:
+		p.field = atEnd
+	case p.version >= ByID:
+		p.topics--
+		p.expect(atTopic, 16)
+	default:
+		p.topics--
+		p.field = atTopicSize
+	}
+}
+
+func (p *Produce) toTopics() {
+	p.skip += 2 + 4 // acks and timeout
+	p.field = atTopicCount
+}
+
+func (p *Produce) expect(f field, size int) {
+	if p.field, p.have, p.all = f, 0, size; size == 0 {
+		p.readText(nil)
+	}
+}
+
+// readText reads as much of a name or an id as b has. The last byte is always judged before it is passed on.
+func (p *Produce) readText(b []byte) (rest []byte) {
+	n := min(p.all-p.have, len(b))
+	copy(p.text[min(p.have, maxName):], b[:n])
+	if p.have += n; p.have < p.all {
+		return nil
+	}
+	text := p.text[:min(p.all, maxName)]
+	if p.field == atTransaction {
+		if prefix := ledger.TransactionalIDPrefix; len(text) >= len(prefix) && string(text[:len(prefix)]) == prefix {
+			p.whole = ofTransaction(string(text))
+		}
+		p.toTopics()
+		return b[n:]
+	}
+	p.field, p.current = atPartitionCount, nil
+	if p.all > 0 && p.all <= maxName {
+		p.judge(text, &b[n-1])
+	}
+	return b[n:]
+}
+
+func (p *Produce) judge(text []byte, last *byte) {
+	byID := p.version >= ByID
+	switch {
+	case p.whole != nil:
+		p.current = p.whole
+	case byID:
+		p.current = ofTopic(p.ids.name([16]byte(text)))
+	case text[0] == '_' && marked(text):
+		p.current = ofTopic(string(text))
+	}
+	if p.current == nil {
+		return
+	}
+	t := refusedTopic{no: p.current}
+	if byID {
+		*last ^= 0xff
+		t.asked.id, t.sent.id = [16]byte(text), [16]byte(text)
+		t.sent.id[15] = *last
+	} else {
+		*last = '!' // Kafka allows it in no topic's name
+		t.asked.name, t.sent.name = string(text), string(text[:len(text)-1])+"!"
+	}
+	p.refused = append(p.refused, t)
+	p.entries++
+}
+
+// End ends the request. If any of it was refused, it names one such thing, and returns the change to the broker's answer.
+func (p *Produce) End() (what string, answer moved.Edit) {
+	refused, version := p.refused, p.version
+	if p.field, p.refused = atEnd, nil; len(refused) == 0 {
+		return "", nil
+	}
+	return refused[0].no.what, answerProduce(version, refused)
+}
+
+func answerProduce(version int16, refused []refusedTopic) moved.Edit {
+	return func(body []byte) ([]byte, error) {
+		a := kmsg.NewPtrProduceResponse()
+		if err := protocol.DecodeBody(version, body, a); err != nil {
+			return nil, err
+		}
+		sent := map[topicRef]bool{}
+		for _, t := range refused {
+			sent[t.sent] = true
+		}
+		a.Topics = slices.DeleteFunc(a.Topics, func(t kmsg.ProduceResponseTopic) bool { return sent[topicRef{t.Topic, t.TopicID}] })
+		for _, t := range refused {
+			out, message := kmsg.ProduceResponseTopic{Topic: t.asked.name, TopicID: t.asked.id}, t.no.message()
+			for _, partition := range t.partitions {
+				o := kmsg.NewProduceResponseTopicPartition()
+				o.Partition, o.BaseOffset, o.ErrorCode, o.ErrorMessage = partition, -1, t.no.code, &message
+				out.Partitions = append(out.Partitions, o)
+			}
+			a.Topics = append(a.Topics, out)
+		}
+		return a.AppendTo(nil), nil
+	}
+}
