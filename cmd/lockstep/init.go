@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
@@ -17,6 +18,7 @@ import (
 
 func initCommand() *cobra.Command {
 	var o setup.Options
+	var repeated []string
 	cmd := &cobra.Command{
 		Use:   "init",
 		Short: "Write a first configuration from addresses or client files",
@@ -49,6 +51,7 @@ carry over. It changes nothing on the clusters, and replaces no file without --f
 			if err != nil {
 				return err
 			}
+			r.Notes = append(repeated, r.Notes...)
 			return printSetup(cmd, o, r)
 		},
 	}
@@ -59,13 +62,32 @@ carry over. It changes nothing on the clusters, and replaces no file without --f
 	f.StringVar(&o.MirrorMaker, "mm2", "", "the properties of MirrorMaker 2, or a MirrorSourceConnector's as properties or JSON")
 	f.BoolVar(&o.Standby, "standby", false, "write the file for disaster recovery, and ask for the rights of a drill too")
 	f.StringArrayVar(&o.Topics, "topics", nil, "a regular expression for the topics to mirror; may be repeated (default: all, or those of --mm2)")
-	f.StringVar(&o.Address, "address", "127.0.0.1:19092", "host:port under which clients will reach Lockstep; ports above it are used too")
+	f.StringVar(&o.Address, "address", "127.0.0.1:19092", "host:port under which clients will reach Lockstep; ports above it are used too, on all interfaces unless it is loopback")
 	f.StringVar(&o.Admin, "admin-address", config.Default().Admin.Address, "host:port of the status page and the admin API")
 	f.StringVar(&o.CertFile, "cert-file", "", "PEM certificate for Lockstep's listeners (default: a self-signed one, if a cluster uses TLS)")
 	f.StringVar(&o.KeyFile, "key-file", "", "its key, unless that is in the same file")
 	f.BoolVar(&o.Offline, "offline", false, "connect to no cluster, and print the commands for all rights")
 	f.BoolVar(&o.Force, "force", false, "replace the configuration and its secrets")
+	f.VisitAll(func(flag *pflag.Flag) {
+		if flag.Value.Type() == "string" {
+			flag.Value = &singleValue{flag.Value, flag, &repeated}
+		}
+	})
 	return cmd
+}
+
+// singleValue says so when a second value of its flag replaces the first, because other flags of init add up.
+type singleValue struct {
+	pflag.Value
+	flag  *pflag.Flag
+	notes *[]string
+}
+
+func (v *singleValue) Set(s string) error {
+	if v.flag.Changed && s != v.String() {
+		*v.notes = append(*v.notes, fmt.Sprintf("--%s takes one value, so %q is ignored", v.flag.Name, v.String()))
+	}
+	return v.Value.Set(s)
 }
 
 func printSetup(cmd *cobra.Command, o setup.Options, r *setup.Result) error {

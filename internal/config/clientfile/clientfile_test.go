@@ -232,10 +232,10 @@ func TestMirrorMaker(t *testing.T) {
 	want := config.DefaultMirror()
 	want.Name, want.ReplicationFactor, want.Groups.Exclude = "east", 2, []string{"test-.*"}
 	want.Topics.Include = []string{`orders\..*`, "audit"}
-	want.Topics.Exclude = []string{"__.*", `mm2-.*\.internal`, `.*\.checkpoints\.internal`, `(.*\.)?heartbeats`, `west\..*`, `.*\.tmp`}
+	want.Topics.Exclude = []string{`mm2-.*\.internal`, `.*\.checkpoints\.internal`, `((east|third|west)\.)*heartbeats`, `west\..*`, `.*\.tmp`, "__.*"}
 	require.Equal(t, want, f.Mirror)
 	require.True(t, f.NoACLs)
-	require.Regexp(t, `^"\(\?!tmp\).\*" of east->west.topics is not carried over.*\n.*prefix "east."\n.*not carried over: tasks.max$`, strings.Join(f.Notes, "\n"))
+	require.Regexp(t, `^"\(\?!tmp\).\*" of east->west.topics is not carried over.*\n.*prefix "east."\ntopics.exclude also.*\n.*not carried over: tasks.max$`, strings.Join(f.Notes, "\n"))
 
 	both := write(t, "mm2.properties", mirrorMaker+"west->east.enabled=true")
 	_, err = ReadMirrorMaker(both, "", "")
@@ -258,7 +258,7 @@ func TestConnector(t *testing.T) {
 	require.Equal(t, config.Source{Bootstrap: []string{"o:1"}}, f.Source.Login)
 	require.Equal(t, config.Source{Bootstrap: []string{"n:1"}, TLS: config.TLS{Enabled: true}}, f.Destination.Login)
 	require.Equal(t, []any{"old", 3, []string{"a", "b"}, false}, []any{f.Mirror.Name, f.Mirror.ReplicationFactor, f.Mirror.Topics.Include, f.Mirror.Groups.Enabled})
-	require.Len(t, f.Notes, 1)
+	require.Regexp(t, `^No group is selected.*\n.*has filled.*\ntopics.exclude also.*\nUnlike MirrorMaker.*".replica"$`, strings.Join(f.Notes, "\n"))
 }
 
 // No file makes a parser panic, and no login's password ends up anywhere but among the secrets.

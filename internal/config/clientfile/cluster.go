@@ -60,7 +60,13 @@ func (c *Cluster) note(format string, args ...any) {
 // wins over those in a file.
 func Read(arguments []string) (*Cluster, error) {
 	s := settings{}
-	var addresses []string
+	var addresses, replaced []string
+	set := func(p *property, key string) {
+		if was := s[key]; was != nil && was.value != p.value {
+			replaced = append(replaced, was.name()+" of "+was.file)
+		}
+		s[key] = p
+	}
 	for _, a := range arguments {
 		if !isFile(a) {
 			addresses = append(addresses, a)
@@ -73,16 +79,21 @@ func Read(arguments []string) (*Cluster, error) {
 		if ofMirrorMaker(more) {
 			return nil, fmt.Errorf("%s is a file of MirrorMaker 2: give it with --mm2", a)
 		}
-		maps.Copy(s, more)
+		for _, key := range slices.Sorted(maps.Keys(more)) {
+			set(more[key], key)
+		}
 	}
 	if len(addresses) > 0 {
-		s["bootstrap.servers"] = &property{key: "address", value: strings.Join(addresses, ","), file: "the command line"}
+		set(&property{key: "address", value: strings.Join(addresses, ","), file: "the command line"}, "bootstrap.servers")
 	}
 	c, err := translate(newReader(s, s))
 	if errors.Is(err, errNoAddress) {
 		return nil, fmt.Errorf("%s: %w: give the flag once more, with a broker's host:port", strings.Join(arguments, ", "), err)
 	} else if err != nil {
 		return nil, err
+	}
+	if len(replaced) > 0 {
+		c.note("Another argument replaces %s", strings.Join(replaced, ", "))
 	}
 	c.Notes = append(c.Notes, s.unused()...)
 	return c, nil
@@ -98,12 +109,15 @@ var errNoAddress = errors.New("bootstrap.servers is missing")
 
 func translate(r *reader) (*Cluster, error) {
 	c := &Cluster{Secrets: map[string][]byte{}}
-	servers := r.find("bootstrap.servers", "metadata.broker.list")
+	servers := r.first("bootstrap.servers", "metadata.broker.list")
 	if servers == nil {
 		return nil, errNoAddress
 	}
-	protocol := c.addresses(r, servers)
-	protocol = strings.ToUpper(cmp.Or(r.get("security.protocol"), protocol, "PLAINTEXT"))
+	scheme := c.addresses(r, servers)
+	protocol := strings.ToUpper(cmp.Or(r.get("security.protocol"), scheme, "PLAINTEXT"))
+	if scheme != "" && !strings.EqualFold(scheme, protocol) {
+		c.note("security.protocol is %s, and wins over the %s:// in front of an address", protocol, scheme)
+	}
 	if !slices.Contains(protocols, protocol) {
 		r.fail(r.find("security.protocol").bad("it is none of %s", strings.Join(protocols, ", ")))
 	}

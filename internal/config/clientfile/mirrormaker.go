@@ -24,7 +24,12 @@ type Flow struct {
 
 func ofMirrorMaker(s settings) bool { return s["clusters"] != nil || ofConnector(s) }
 
-func ofConnector(s settings) bool { return s["source.cluster.bootstrap.servers"] != nil }
+// ofConnector also holds for a connector that has the key clusters, which Connect ignores.
+func ofConnector(s settings) bool {
+	ownAddress := func(alias string) bool { return s[alias+".bootstrap.servers"] != nil }
+	return s["source.cluster.bootstrap.servers"] != nil &&
+		(s["connector.class"] != nil || s["clusters"] == nil || !slices.ContainsFunc(list(s["clusters"].value), ownAddress))
+}
 
 // ReadMirrorMaker translates one flow of the file of connect-mirror-maker.sh, or the settings of a MirrorSourceConnector.
 // The aliases source and target choose among several flows, and may be empty.
@@ -40,17 +45,17 @@ func flowOf(s settings, path, source, target string) (f *Flow, err error) {
 	f = &Flow{Mirror: config.DefaultMirror()}
 	var from, to, own settings
 	switch {
+	case ofConnector(s):
+		if source, target, err = f.connector(s, path, source, target); err != nil {
+			return nil, err
+		}
+		from, to, own = s.under("source.cluster.", "consumer.", "source.consumer."), s.under("target.cluster."), s
 	case s["clusters"] != nil:
 		if source, target, err = f.choose(s, source, target); err != nil {
 			return nil, err
 		}
 		flow := source + "->" + target + "."
 		from, to, own = s.under("", source+".", source+".consumer.", flow+"source.cluster."), s.under("", target+".", target+".producer.", flow+"target.cluster."), s.under("", flow)
-	case ofConnector(s):
-		from, to, own = s.under("source.cluster.", "consumer.", "source.consumer."), s.under("target.cluster."), s
-		r := newReader(s, s)
-		source, target = cmp.Or(r.get("source.cluster.alias"), "source"), cmp.Or(r.get("target.cluster.alias"), "target")
-		s.find("name", "connector.class")
 	default:
 		return nil, fmt.Errorf("%s has neither clusters nor source.cluster.bootstrap.servers, so it is no file of MirrorMaker 2: give a client's file with --source or --destination", path)
 	}
@@ -61,7 +66,11 @@ func flowOf(s settings, path, source, target string) (f *Flow, err error) {
 		return nil, fmt.Errorf("cluster %s: %w", target, err)
 	}
 	r := newReader(own, s)
-	if f.selection(r, source, target); r.err != nil {
+	aliases := []string{source, target}
+	if p := s.find("clusters"); p != nil {
+		aliases = append(aliases, list(p.value)...)
+	}
+	if f.selection(r, source, target, aliases); r.err != nil {
 		return nil, r.err
 	}
 	// A value for all clusters or flows that this one has replaced needs no mention.
@@ -70,6 +79,24 @@ func flowOf(s settings, path, source, target string) (f *Flow, err error) {
 	}
 	f.Notes = append(f.Notes, s.unused()...)
 	return f, nil
+}
+
+func (f *Flow) note(format string, args ...any) {
+	f.Notes = append(f.Notes, fmt.Sprintf(format, args...))
+}
+
+// connector returns the aliases of a connector's only flow, which must be those that the user has named.
+func (f *Flow) connector(s settings, path, source, target string) (_, _ string, _ error) {
+	r := newReader(s, s)
+	from, to := cmp.Or(r.get("source.cluster.alias"), "source"), cmp.Or(r.get("target.cluster.alias"), "target")
+	if r.err == nil && (cmp.Or(source, from) != from || cmp.Or(target, to) != to) {
+		return "", "", fmt.Errorf("%s is a connector from %q to %q, and has no other flow: leave --source and --destination out", path, from, to)
+	}
+	s.find("name")
+	if class := r.get("connector.class"); class != "" && !strings.Contains(class, "MirrorSource") {
+		f.note("%s is a %q, which copies no topic. Give the file of the MirrorSourceConnector, or check the selection before you start", path, class)
+	}
+	return from, to, r.err
 }
 
 // maxClusters bounds the search through all pairs of clusters.
@@ -110,28 +137,34 @@ func (f *Flow) choose(s settings, source, target string) (_, _ string, _ error) 
 	}
 	source, target = fitting[0][0], fitting[0][1]
 	chosen := source + "->" + target
+	if !slices.Contains(enabled, chosen) {
+		f.note("The flow %s is carried over, although the file doesn't enable it", chosen)
+	}
 	if others := slices.DeleteFunc(enabled, func(flow string) bool { return flow == chosen }); len(others) > 0 {
-		f.Notes = append(f.Notes, fmt.Sprintf("Only the flow %s is carried over, not %s. A topic is written on one cluster at a time, and `lockstep peer` sets up the way back", chosen, strings.Join(others, ", ")))
+		f.note("Only the flow %s is carried over, not %s. A topic is written on one cluster at a time, and `lockstep peer` sets up the way back", chosen, strings.Join(others, ", "))
 	}
 	for key, p := range s {
 		owner, _, _ := strings.Cut(key, ".")
 		ours := strings.HasPrefix(key, chosen+".") || owner == source || owner == target
-		p.used = p.used || !ours && (strings.Contains(key, "->") || slices.Contains(aliases, owner))
+		a, b, isFlow := strings.Cut(owner, "->") // a misspelt alias leaves its key to be named
+		p.used = p.used || !ours && slices.Contains(aliases, a) && (!isFlow || slices.Contains(aliases, b))
 	}
 	return source, target, nil
 }
 
 var unsafeInName = regexp.MustCompile(`[^A-Za-z0-9._-]`)
 
-// selection leaves out MirrorMaker's default exclusions of Connect's groups and of topics that end in "internal".
-// Applications that move need those too.
-func (f *Flow) selection(r *reader, source, target string) {
+// selection translates what the flow copies, and says wherever that differs from MirrorMaker's choice.
+func (f *Flow) selection(r *reader, source, target string, aliases []string) {
 	m := &f.Mirror
-	m.Name = unsafeInName.ReplaceAllString(source, "-")
+	if m.Name = unsafeInName.ReplaceAllString(source, "-"); m.Name != source {
+		f.note("The mirror is named %s, because %q can't be a mirror's name", m.Name, source)
+	}
 	m.Topics.Include = f.patterns(r, []string{".*"}, "topics")
-	m.Topics.Exclude = append(m.Topics.Exclude, `mm2-.*\.internal`, `.*\.checkpoints\.internal`, `(.*\.)?heartbeats`)
 	m.Groups.Include = f.patterns(r, m.Groups.Include, "groups")
-	m.Groups.Enabled = len(m.Groups.Include) > 0
+	if m.Groups.Enabled = len(m.Groups.Include) > 0; !m.Groups.Enabled {
+		f.note("No group is selected, so groups.enabled is false, and consumers that move start without their offsets")
+	}
 	m.Groups.Exclude = f.patterns(r, nil, "groups.exclude", "groups.blacklist")
 	m.Configs.Exclude = f.patterns(r, nil, "config.properties.exclude", "config.properties.blacklist")
 	f.NoACLs = strings.EqualFold(r.get("sync.topic.acls.enabled"), "false")
@@ -141,35 +174,64 @@ func (f *Flow) selection(r *reader, source, target string) {
 		}
 	}
 	if p := r.settings["sync.group.offsets.enabled"]; p != nil {
-		p.used = strings.EqualFold(p.value, "true")
+		p.used = strings.EqualFold(p.value, "true") == m.Groups.Enabled
 	}
 
-	switch policy := r.get("replication.policy.class"); {
-	case strings.HasSuffix(policy, ".IdentityReplicationPolicy"), strings.HasSuffix(policy, ".LegacyReplicationPolicy"):
-		f.Notes = append(f.Notes, "Lockstep leaves the topics alone that MirrorMaker has filled on the destination. End MirrorMaker, and then delete them or see docs/how-to/init.md")
-	case policy == "" || strings.HasSuffix(policy, ".DefaultReplicationPolicy"):
-		separator := cmp.Or(r.get("replication.policy.separator"), ".")
-		m.Topics.Exclude = append(m.Topics.Exclude, regexp.QuoteMeta(target+separator)+".*") // these came from the destination
-		f.Notes = append(f.Notes, fmt.Sprintf("Topics keep their names, without MirrorMaker's prefix %q", source+separator))
-	default:
-		f.Notes = append(f.Notes, fmt.Sprintf("Topics keep their names, whatever %s makes of them", policy))
+	added := slices.Concat(m.Topics.Exclude, f.ownTopics(r, source, target, aliases))
+	theirs := f.patterns(r, nil, "topics.exclude", "topics.blacklist")
+	added = slices.DeleteFunc(added, func(x string) bool { return slices.Contains(theirs, x) })
+	m.Topics.Exclude = slices.Concat(added, theirs)
+	if len(added) > 0 {
+		f.note("topics.exclude also leaves out internal topics, and those that MirrorMaker makes: %s", strings.Join(added, ", "))
 	}
-	for _, x := range f.patterns(r, nil, "topics.exclude", "topics.blacklist") {
-		if !slices.Contains(m.Topics.Exclude, x) {
-			m.Topics.Exclude = append(m.Topics.Exclude, x)
-		}
+
+	// Applications that move need these too.
+	var kept []string
+	if r.first("topics.exclude", "topics.blacklist") == nil {
+		kept = append(kept, `topics that end in "internal" or ".replica"`)
+	}
+	if m.Groups.Enabled && r.first("groups.exclude", "groups.blacklist") == nil {
+		kept = append(kept, "the groups of Connect and of console consumers")
+	}
+	if len(kept) > 0 {
+		f.note("Unlike MirrorMaker, Lockstep doesn't leave out %s", strings.Join(kept, ", nor "))
 	}
 }
 
+// ownTopics returns expressions for the topics that MirrorMaker has made on the source. An application's topic may end in
+// ".heartbeats" too, so only aliases count in front of that.
+func (f *Flow) ownTopics(r *reader, source, target string, aliases []string) []string {
+	separator, copies := ".", []string{}
+	switch policy := r.get("replication.policy.class"); {
+	case strings.HasSuffix(policy, ".IdentityReplicationPolicy"), strings.HasSuffix(policy, ".LegacyReplicationPolicy"):
+		f.note("Lockstep leaves the topics alone that MirrorMaker has filled on the destination. End MirrorMaker, and then delete them or see docs/how-to/init.md")
+	case policy == "" || strings.HasSuffix(policy, ".DefaultReplicationPolicy"):
+		separator = cmp.Or(r.get("replication.policy.separator"), separator)
+		copies = append(copies, regexp.QuoteMeta(target+separator)+".*") // these came from the destination
+		f.note("Topics keep their names, without MirrorMaker's prefix %q", source+separator)
+	default:
+		f.note("Topics keep their names, whatever %s makes of them. If the destination has MirrorMaker's copies under those names, see docs/how-to/init.md", policy)
+	}
+	var quoted []string
+	for _, alias := range slices.Compact(slices.Sorted(slices.Values(aliases))) {
+		quoted = append(quoted, regexp.QuoteMeta(alias))
+	}
+	heartbeats := fmt.Sprintf("((%s)%s)*heartbeats", strings.Join(quoted, "|"), regexp.QuoteMeta(separator))
+	return append([]string{`mm2-.*\.internal`, `.*\.checkpoints\.internal`, heartbeats}, copies...)
+}
+
+// javaOnly matches what RE2 would take for something else: the union and the intersection of classes, and \v.
+var javaOnly = regexp.MustCompile(`^(?:\\.|[^\\])*?(?:\[(?:\\.|[^\\\]])*(?:\[|&&)|\\v)`)
+
 // patterns returns the Java expressions of a list that mean the same in RE2, and names the others.
 func (f *Flow) patterns(r *reader, otherwise []string, keys ...string) (out []string) {
-	p := r.find(keys...)
+	p := r.first(keys...)
 	if p == nil {
 		return otherwise
 	}
 	for _, x := range list(r.resolve(p, p.value)) {
-		if _, err := regexp.Compile(x); err != nil || strings.Contains(x, "&&") {
-			f.Notes = append(f.Notes, fmt.Sprintf("%q of %s is not carried over, because Lockstep's expressions (RE2) can't say that. Check the selection before you start", x, p.key))
+		if _, err := regexp.Compile(x); err != nil || javaOnly.MatchString(x) {
+			f.note("%q of %s is not carried over, because Lockstep's expressions (RE2) can't say that. Check the selection before you start", x, p.key)
 		} else {
 			out = append(out, x)
 		}

@@ -21,6 +21,7 @@ type property struct {
 	file       string
 	line       int // 0 in JSON
 	used       bool
+	beaten     bool // another name of the same setting has won
 	doubtful   bool // its characters would be others in UTF-8
 }
 
@@ -159,13 +160,15 @@ func ofLibrdkafka(props []*property) (found bool) {
 	return found
 }
 
-// connectorJSON reads a connector as Connect's REST API takes and shows it.
+// connectorJSON reads a connector as the APIs of Connect and of MSK Connect take and show it.
 func connectorJSON(text string) (out []*property, _ error) {
 	var all map[string]json.RawMessage
 	err := json.Unmarshal([]byte(text), &all)
-	if config := all["config"]; err == nil && config != nil {
-		all = nil
-		err = json.Unmarshal(config, &all)
+	for _, key := range []string{"config", "connectorConfiguration"} {
+		if config := all[key]; err == nil && config != nil {
+			all = nil
+			err = json.Unmarshal(config, &all)
+		}
 	}
 	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
 		return nil, fmt.Errorf("line %d: this is not valid JSON", 1+strings.Count(text[:min(int(syntax.Offset), len(text))], "\n"))

@@ -71,6 +71,17 @@ func (s settings) find(keys ...string) (first *property) {
 	return first
 }
 
+// first is find for keys that are names of the same setting. It notes which of them give way to another value.
+func (s settings) first(keys ...string) *property {
+	first := s.find(keys...)
+	for _, key := range keys {
+		if p := s[key]; p != nil && p.value != first.value && p.value != "" {
+			p.beaten = true
+		}
+	}
+	return first
+}
+
 // list splits a value as Kafka splits a list.
 func list(value string) (out []string) {
 	for item := range strings.SplitSeq(value, ",") {
@@ -83,22 +94,55 @@ func list(value string) (out []string) {
 
 var keyRE = regexp.MustCompile(`^[A-Za-z][\w>-]*(?:\.[\w>-]+)*$`)
 
-// unused returns a sentence that names the properties that nobody has asked for, if there are any.
+// name returns the key, or else the place, if the key may be a piece of a password or of a key that has lost its backslash.
+func (p *property) name() string {
+	if p.line == 0 || p.value != "" && p.value[0] != '=' { // JSON has no such pieces
+		if keyRE.MatchString(p.key) && len(p.key) < 100 {
+			return p.key
+		}
+	}
+	return p.place()
+}
+
+// honoured has the values with which Lockstep behaves as a client would, for the keys that are read although Lockstep has no
+// setting for them, or not for every value.
+func honoured(key string) *regexp.Regexp {
+	for end, values := range map[string]string{
+		"store.type":                          `(?i)JKS|PKCS12|PEM`, // a store's content tells
+		"ssl.protocol":                        `TLS|TLSv1\.3`,
+		"ssl.enabled.protocols":               `TLSv1\.3|TLSv1\.2\s*,\s*TLSv1\.3|TLSv1\.3\s*,\s*TLSv1\.2`,
+		"callback.handler.class":              `(org\.apache\.kafka|software\.amazon\.msk|io\.strimzi\.kafka\.oauth)\..*`,
+		"sasl.oauthbearer.method":             `(?i)oidc`,
+		"enable.ssl.certificate.verification": `(?i)true|false`,
+		"sync.topic.acls.enabled":             `(?i)true|false`,
+	} {
+		if strings.HasSuffix(key, end) {
+			return regexp.MustCompile(`^(?:` + values + `)$`)
+		}
+	}
+	return nil
+}
+
+// carried reports whether a property has its effect in Lockstep too.
+func (p *property) carried() bool {
+	if values := honoured(p.key); values != nil {
+		return p.used && (values.MatchString(p.value) || variableRE.MatchString(p.value))
+	}
+	return p.used && !p.beaten
+}
+
+// unused returns a sentence that names the properties that are not carried over, if there are any.
 func (s settings) unused() []string {
 	var names []string
 	for _, p := range slices.SortedFunc(maps.Values(s), func(a, b *property) int { return cmp.Or(a.line-b.line, cmp.Compare(a.key, b.key)) }) {
-		switch {
-		case p.used:
-		case keyRE.MatchString(p.key) && len(p.key) < 100 && p.value != "" && p.value[0] != '=':
-			names = append(names, p.key)
-		default: // it may be a piece of a password or a key that has lost its backslash
-			names = append(names, p.place())
+		if !p.carried() {
+			names = append(names, p.name())
 		}
 	}
 	if len(names) == 0 {
 		return nil
 	}
-	const most = 40
+	const most = 500 // a connector's tuning alone can have 50
 	if len(names) > most {
 		names = append(names[:most], fmt.Sprintf("and %d more", len(names)-most))
 	}
@@ -121,7 +165,7 @@ func newReader(s, whole settings) *reader {
 				r.providers[name] = class.value
 			}
 		}
-	} else if whole.find("connector.class") != nil {
+	} else if whole["connector.class"] != nil {
 		r.providers = map[string]string{"file": "file", "dir": "dir", "directory": "dir", "env": "env"}
 	}
 	return r
@@ -131,7 +175,7 @@ func (r *reader) fail(err error) { r.err = cmp.Or(r.err, err) }
 
 // get returns the value of the first key that is there, or "".
 func (r *reader) get(keys ...string) string {
-	p := r.find(keys...)
+	p := r.first(keys...)
 	if p == nil {
 		return ""
 	}
@@ -204,7 +248,7 @@ func (r *reader) envName(text string) string {
 
 // path returns the absolute path that the first of some keys names, or "".
 func (r *reader) path(keys ...string) string {
-	if p := r.find(keys...); p != nil {
+	if p := r.first(keys...); p != nil {
 		return r.absolute(p, r.resolve(p, p.value))
 	}
 	return ""

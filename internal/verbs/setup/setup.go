@@ -1,6 +1,6 @@
 // Package setup implements `lockstep init`. It turns what people have into a first configuration: it connects to both
-// clusters (survey.go), lays out the listeners (listeners.go), writes the text (text.go), and stores that with the
-// secrets beside it (files.go).
+// clusters (survey.go), lays out the listeners (listeners.go), looks at what is mirrored (selection.go), writes the text
+// (text.go), and stores that with the secrets beside it (files.go).
 package setup
 
 import (
@@ -105,7 +105,7 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 	if len(p.files.names) > 0 {
 		r.Secrets = p.files.dir
 	}
-	r.Notes = slices.Concat(p.notes, p.listenerNotes(c))
+	r.Notes = slices.Concat(p.notes, p.selectionNotes(), p.listenerNotes(c))
 	for _, s := range p.sides() {
 		if s.Doubt != "" {
 			r.Notes = append(r.Notes, s.Doubt)
@@ -133,6 +133,9 @@ func newPlan(o Options) (*plan, error) {
 		return nil, err
 	}
 	if len(o.Topics) > 0 {
+		if had := f.Mirror.Topics.Include; o.MirrorMaker != "" && len(had) > 0 && !slices.Equal(had, []string{".*"}) {
+			f.Notes = append(f.Notes, fmt.Sprintf("--topics replaces the topics of %s, which are %s", o.MirrorMaker, strings.Join(had, ", ")))
+		}
 		f.Mirror.Topics.Include = o.Topics
 	}
 	if len(f.Mirror.Topics.Include) == 0 {

@@ -34,6 +34,9 @@ func (p *plan) text(c *config.Config) (string, error) {
 		"admin":                        "The status page, the metrics and the commands.",
 		"instance":                     "Each further Lockstep needs another id (docs/how-to/instances.md).",
 	}
+	if c.Listeners[0].AdvertisedHost != "" {
+		comments["listeners[0].advertised_host"] = "The host of --address may be a load balancer's, so the listeners take connections on all interfaces."
+	}
 	if p.CertFile == "" {
 		comments["listeners[0].tls"] = "This certificate is self-signed and lasts two years. Clients must trust it."
 	}
