@@ -14,8 +14,8 @@ import (
 // A cluster's ledger has one of two names, and its topics tell which.
 //
 // Earlier releases know only the former name. Where that is free, they make an empty ledger and believe it, or take the
-// cluster for one without mirrors. So an empty topic with one partition holds the name, and they refuse that. It comes
-// before the ledger, and the brokers let only one of two creations win.
+// cluster for one without mirrors. So a move leaves an empty topic with one partition under that name, which they refuse.
+// A new installation has no earlier release to keep away, and leaves the name to Kafka.
 const (
 	// Topic is the name of a new ledger. [View.Name] returns the one in use.
 	Topic = "__lockstep_ledger"

@@ -61,8 +61,8 @@ func TestWhichName(t *testing.T) {
 		after  string // and what four instances that start at once agree on
 		made   topics
 	}{
-		"a new installation":                  {nil, both, "", own, topics{own: 50, former: 1}},
-		"its topic was created by hand":       {topics{own: 50}, both, own, own, topics{former: 1}},
+		"a new installation":                  {nil, both, "", own, topics{own: 50}},
+		"its topic was created by hand":       {topics{own: 50}, both, own, own, nil},
 		"an existing installation":            {topics{former: 50}, both, former, former, nil},
 		"its new topic waits for the move":    {topics{former: 50, own: 50}, both, former, former, nil},
 		"the new ledger was lost":             {topics{former: 1}, both, "", own, topics{own: 50}},
@@ -97,25 +97,10 @@ func TestWhichName(t *testing.T) {
 	}
 }
 
-// An earlier release creates its ledger just before the name can be held.
-func TestEarlierReleaseIsFaster(t *testing.T) {
-	fake, _, cl := namedCluster(t, nil, Names()...)
-	fake.ControlKey(int16(kmsg.CreateTopics), func(r kmsg.Request) (kmsg.Response, error, bool) {
-		if !r.(*kmsg.CreateTopicsRequest).ValidateOnly {
-			fake.DropControl()
-			fake.SleepControl(func() { _ = fake.CreateTopic(FormerTopic, Partitions, map[string]string{"cleanup.policy": "compact"}) })
-		}
-		return nil, nil, false
-	})
-	require.NoError(t, EnsureTopic(t.Context(), kadm.NewClient(cl), 1))
-	require.Equal(t, map[string]int32{FormerTopic: Partitions}, partitionsByName(fake))
-}
-
 func TestTwoLedgersAreNotBelieved(t *testing.T) {
 	fake, opts, cl := namedCluster(t, map[string]int32{Topic: Partitions}, Names()...)
 	require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: Topic, Key: []byte(InstanceKey("gone"))}).FirstErr())
 	require.NoError(t, EnsureTopic(t.Context(), kadm.NewClient(cl), 1))
-	require.Nil(t, fake.TopicInfo(FormerTopic), "the operator has freed the name")
 
 	c := &cluster{t: t}
 	ctx, cancel := context.WithCancel(c.ctx())
@@ -151,9 +136,7 @@ func TestNobodyFencesAMove(t *testing.T) {
 	require.NoError(t, owner.Acquire(ctx, n))
 	require.NoError(t, owner.Put(ctx, newRecord(0)))
 
-	_, err := c.adm.DeleteTopic(ctx, FormerTopic)
-	require.NoError(t, err)
-	_, err = c.adm.CreateTopic(ctx, Partitions, 1, nil, FormerTopic)
+	_, err := c.adm.CreateTopic(ctx, Partitions, 1, nil, FormerTopic)
 	require.NoError(t, err)
 	c.until(ctx, v.twice.Load)
 	require.NoError(t, mover.Acquire(ctx, n))

@@ -58,11 +58,6 @@ func topicConfigs(rf int) map[string]string {
 func EnsureTopic(ctx context.Context, adm *kadm.Client, rf int) error {
 	return persist(ctx, func() (name string, done bool, err error) {
 		at, err := Find(ctx, adm, rf)
-		if err == nil && at.unheld {
-			if held, err := HoldFormerName(ctx, adm, at.Replicas); held || err != nil {
-				return at.Name, false, err // an earlier release may have been faster
-			}
-		}
 		if err == nil {
 			done, err = at.ensure(ctx, adm)
 		}
@@ -122,8 +117,6 @@ type Place struct {
 	kadm.TopicDetail
 	Name     string
 	Replicas int // with which it would be created
-
-	unheld bool // nothing holds the former name yet
 }
 
 func (p Place) sight() sight { return sight{p.Err, len(p.Partitions), p.IsInternal} }
@@ -162,26 +155,19 @@ func Find(ctx context.Context, adm *kadm.Client, rf int) (Place, error) {
 			if _, _, err := former.Try(ctx, adm); !denied(err) {
 				return former, nil
 			}
-			return own, nil
 		}
-		own.unheld = true
-	case free: // the operator may delete the topic that holds the name, and then it stays away
-		own.unheld, _ = isEmpty(ctx, adm, Topic)
 	}
 	return own, nil
 }
 
-// HoldFormerName creates the empty topic that keeps earlier releases from making a ledger of their own. held is false if
-// the brokers refuse that, as they would then refuse those releases.
-func HoldFormerName(ctx context.Context, adm *kadm.Client, rf int) (held bool, err error) {
-	_, err = adm.CreateTopic(ctx, 1, int16(rf), nil, FormerTopic)
-	switch {
-	case err == nil, errors.Is(err, kerr.TopicAlreadyExists):
-		return true, nil
-	case denied(err), trial.Refused(err), errors.Is(err, kerr.InvalidReplicationFactor):
-		return false, nil
+// HoldFormerName creates the empty topic that keeps earlier releases from making a ledger of their own after a move. It is no
+// error if the brokers refuse that, as they would then refuse those releases.
+func HoldFormerName(ctx context.Context, adm *kadm.Client, rf int) error {
+	_, err := adm.CreateTopic(ctx, 1, int16(rf), nil, FormerTopic)
+	if err == nil || errors.Is(err, kerr.TopicAlreadyExists) || denied(err) || trial.Refused(err) || errors.Is(err, kerr.InvalidReplicationFactor) {
+		return nil
 	}
-	return false, fmt.Errorf("create topic %s: %w", FormerTopic, err)
+	return fmt.Errorf("create topic %s: %w", FormerTopic, err)
 }
 
 func (p Place) partitions() int32 {

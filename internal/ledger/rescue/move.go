@@ -68,8 +68,12 @@ func (m *Mover) Move(ctx context.Context) (done bool, err error) {
 	case at.Err != nil:
 		return false, nil
 	case at.Name == ledger.Topic:
-		if errors.Is(former.Err, kerr.UnknownTopicOrPartition) && !former.IsInternal { // a move may have ended just before this
-			_, err = ledger.HoldFormerName(ctx, adm, former.Replicas)
+		if !errors.Is(former.Err, kerr.UnknownTopicOrPartition) || former.IsInternal {
+			return false, nil
+		}
+		v, err := ledger.ReadOnce(ctx, ledger.ViewOptions{Client: m.Destination, Logger: slog.New(slog.DiscardHandler)})
+		if err == nil && v.Note(subjectMove, surveyID) != nil { // a move may have ended just before its last step
+			err = ledger.HoldFormerName(ctx, adm, former.Replicas)
 		}
 		return false, err
 	}
@@ -92,8 +96,7 @@ func (m *Mover) Move(ctx context.Context) (done bool, err error) {
 	if _, err := adm.DeleteTopic(ctx, former.Name); err != nil {
 		return false, unfinished(fmt.Errorf("delete topic %s: %w", former.Name, err))
 	}
-	_, err = ledger.HoldFormerName(ctx, adm, former.Replicas)
-	return true, err
+	return true, ledger.HoldFormerName(ctx, adm, former.Replicas)
 }
 
 func unfinished(err error) error {

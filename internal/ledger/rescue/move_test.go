@@ -96,10 +96,26 @@ func TestMoveLedger(t *testing.T) {
 	require.True(t, done)
 	require.Zero(t, last)
 
+	// A run that ended before its last step is finished by the next.
+	_, err = kadm.NewClient(cl).DeleteTopic(ctx, ledger.FormerTopic)
+	require.NoError(t, err)
+	_, err = move("")
+	require.NoError(t, err)
+	require.Len(t, fake.PartitionInfos(ledger.FormerTopic), 1)
+
 	// The operator frees the name, and an earlier release makes an empty ledger.
 	_, err = kadm.NewClient(cl).DeleteTopic(ctx, ledger.FormerTopic)
 	require.NoError(t, err)
 	require.NoError(t, fake.CreateTopic(ledger.FormerTopic, ledger.Partitions, compact))
 	_, err = move("")
 	require.ErrorContains(t, err, "is a ledger of its own")
+}
+
+func TestMoveLeavesANewInstallationAlone(t *testing.T) {
+	fake := fakekafka.Start(t, kfake.NumBrokers(1))
+	require.NoError(t, fake.CreateTopic(ledger.Topic, ledger.Partitions, map[string]string{"cleanup.policy": "compact"}))
+	done, err := (&Mover{Destination: []kgo.Opt{kgo.SeedBrokers(fake.ListenAddrs()...)}}).Move(t.Context())
+	require.NoError(t, err)
+	require.False(t, done)
+	require.Nil(t, fake.TopicInfo(ledger.FormerTopic))
 }
