@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"os"
 	"regexp"
 	"slices"
 	"sync"
@@ -131,38 +130,42 @@ func (d *partitionFlags) choose(all []*ledger.Partition) (out []*ledger.Partitio
 	return out, nil
 }
 
-// exporting makes cmd write JSON lines to standard output or to a new file.
+// exporting makes cmd write JSON lines to standard output or to a file.
 func (d *partitionFlags) exporting(cmd *cobra.Command, write func(context.Context, *json.Encoder) error) *cobra.Command {
 	d.flags(cmd)
-	output := cmd.Flags().StringP("output", "o", "", "file to write, which may not exist yet; default: standard output")
+	output := cmd.Flags().StringP("output", "o", "", "file to write; an earlier export there is kept under a name with its time (default: standard output)")
 	cmd.Args = cobra.NoArgs
 	cmd.RunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if !d.named() {
 			return &usageError{errors.New("name what to export: --topic, --regex or --all")}
 		}
 		to := verbatim(cmd.OutOrStdout())
+		var f *outputFile
 		if *output != "" {
-			var f *os.File
-			if f, err = os.OpenFile(*output, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600); err != nil {
-				return fmt.Errorf("--output: %w", err)
+			if f, err = createOutput(*output); err != nil {
+				return err
 			}
-			defer func() {
-				// An empty file would suggest that there are no records, and would make the next try fail.
-				if info, e := f.Stat(); err != nil && e == nil && info.Size() == 0 {
-					_ = os.Remove(*output)
-				}
-				err = errors.Join(err, f.Close())
-			}()
+			defer f.discard()
 			to = f
 		}
 		out := bufio.NewWriterSize(to, 1<<16)
 		lines := &lineCounter{to: out}
 		e := json.NewEncoder(lines)
 		e.SetEscapeHTML(false)
-		if err := errors.Join(write(cmd.Context(), e), out.Flush()); err != nil || *output == "" {
+		if err = errors.Join(write(cmd.Context(), e), out.Flush()); f == nil {
+			return err
+		} else if err != nil {
+			return f.salvage(err)
+		}
+		kept, err := f.commit(false) // the clusters may no longer have the records of the earlier export
+		if err != nil {
 			return err
 		}
-		return newAnswer(cmd, "Exported %s to %s.", plural.Of(lines.n, "record"), *output).print()
+		a := newAnswer(cmd, "Exported %s to %s.", plural.Of(lines.n, "record"), *output)
+		if kept != "" {
+			a.say("The earlier export is kept as %s.", kept)
+		}
+		return a.print()
 	}
 	return cmd
 }

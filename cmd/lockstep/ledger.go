@@ -54,19 +54,35 @@ Exit codes: 0 done, 1 failed, 2 wrong usage.`,
 			if output == "" {
 				return json.NewEncoder(verbatim(cmd.OutOrStdout())).Encode(x)
 			}
-			f, err := os.OpenFile(output, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-			if err != nil {
-				return fmt.Errorf("--output: %w", err)
-			}
-			if err := errors.Join(json.NewEncoder(f).Encode(x), f.Sync(), f.Close()); err != nil {
-				return err
-			}
-			return newAnswer(cmd, "Exported the ledger to %s.", output).print()
+			return saveLedger(cmd, x, output)
 		},
 	}
 	t.flags(cmd)
-	cmd.Flags().StringVarP(&output, "output", "o", "", "file to write, which may not exist yet; default: standard output")
+	cmd.Flags().StringVarP(&output, "output", "o", "", "file to write; it replaces an earlier export if it has all that one's partitions (default: standard output)")
 	return cmd
+}
+
+// saveLedger keeps an earlier export beside the new one if that may be the better of the two, as after the ledger's loss.
+func saveLedger(cmd *cobra.Command, x *rescue.Export, path string) error {
+	f, err := createOutput(path)
+	if err != nil {
+		return err
+	}
+	defer f.discard()
+	if err := json.NewEncoder(f).Encode(x); err != nil {
+		return err
+	}
+	var earlier rescue.Export
+	raw, _ := os.ReadFile(path)
+	kept, err := f.commit(json.Unmarshal(raw, &earlier) == nil && x.Covers(&earlier))
+	if err != nil {
+		return err
+	}
+	a := newAnswer(cmd, "Exported the ledger to %s.", path)
+	if kept != "" {
+		a.entry(markWarning, "The earlier export may have something that this one lacks, so it is kept as "+kept)
+	}
+	return a.print()
 }
 
 // ledgerEntries returns the entries of the brokers' ledger, or those that an instance remembers if that one is lost.

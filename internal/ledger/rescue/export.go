@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -55,6 +56,19 @@ func NewExport(ctx context.Context, cl *kgo.Client, read func() (entries []ledge
 		}
 	}
 	return x, nil
+}
+
+// Covers reports whether x makes an earlier export needless: it is of the same cluster's ledger at the brokers, and has each
+// partition that the earlier one has.
+func (x *Export) Covers(earlier *Export) bool {
+	has := map[string]bool{}
+	for _, e := range x.Entries {
+		has[e.Key] = true
+	}
+	return earlier.Format == x.Format && earlier.Cluster == x.Cluster && !x.Remembered && !slices.ContainsFunc(earlier.Entries, func(e ledger.Entry) bool {
+		k, _ := ledger.ParseKey([]byte(e.Key))
+		return k.Kind == ledger.KindRecord && !has[e.Key]
+	})
 }
 
 // imported is a record of an export that the ledger lacks.

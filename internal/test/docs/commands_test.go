@@ -278,6 +278,9 @@ func (w *workshop) run(t *testing.T, line string) {
 		out := w.output(t, cmd)
 		if i := slices.Index(args, "--output"); i >= 0 {
 			require.FileExists(t, filepath.Join(w.dir, args[i+1]))
+			again := exec.CommandContext(t.Context(), w.bin, args...) // as on the next day
+			again.Dir = w.dir
+			w.output(t, again)
 		} else {
 			require.NotEmpty(t, out)
 		}
