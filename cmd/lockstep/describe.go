@@ -109,9 +109,12 @@ func partitionsDescribed(ps []control.Partition) string {
 	}
 	var topics []string
 	var lag int64
-	count, known, unmeasured := map[ledger.State]int{}, 0, 0
+	count, known, unmeasured, idle := map[ledger.State]int{}, 0, 0, 0
 	for _, p := range ps {
 		topics = append(topics, p.Topic)
+		if p.State == epoch.StateMirroring && (p.LagUnknown || p.Unselected) {
+			idle++
+		}
 		switch count[p.State]++; {
 		case p.State == epoch.StateStopped:
 		case p.Lag < 0:
@@ -126,6 +129,9 @@ func partitionsDescribed(ps []control.Partition) string {
 		s = fmt.Sprintf("Partition %s is %s.", nameOf(ps[0]), ps[0].State)
 	case len(count) == 1:
 		s = fmt.Sprintf("%s are %s.", partitionsOf(topics), ps[0].State)
+	}
+	if idle > 0 { // the state alone would pass for good news
+		s = fmt.Sprintf("%s, but nothing is heard from the source for %s; `lockstep status` says why.", strings.TrimSuffix(s, "."), plural.Of(idle, "partition"))
 	}
 	switch {
 	case known == 0 && unmeasured > 0:

@@ -26,6 +26,8 @@ type Overview struct {
 	Drills      []*ledger.DrillResult `json:"drills"`
 	Events      []Event               `json:"events"` // newest first
 	Instances   []control.Instance    `json:"instances"`
+	// Verbs holds, by mirror, those of pause, resume, stop and start that would be accepted and get somewhere.
+	Verbs map[string][]control.Verb `json:"verbs"`
 }
 
 // Overview returns the overview.
@@ -38,10 +40,14 @@ func (m *Monitor) Overview() *Overview {
 	for _, d := range m.o.Control.Declared() {
 		o.Sources[d.Name] = d.Source
 	}
+	o.Verbs = map[string][]control.Verb{}
+	for _, x := range o.Verdict.Mirrors {
+		o.Verbs[x.Name] = m.o.Control.Offers(x.Name)
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, x := range o.Verdict.Mirrors {
-		withdraw(o.Switches, &x)
+		withdraw(o.Switches, &x, o.Verdict.Troubles)
 		o.History[x.Name] = slices.Clone(m.history[x.Name])
 		if d := m.o.View.LastDrill(x.Name); d != nil {
 			o.Drills = append(o.Drills, d)
@@ -50,10 +56,15 @@ func (m *Monitor) Overview() *Overview {
 	return o
 }
 
-// withdraw takes back a "yes" that was stored before one of the mirror's clusters fell silent.
-func withdraw(checks []cutover.Check, m *verdict.Mirror) {
+// withdraw takes back a "yes" that was stored before one of the mirror's clusters fell silent, or before some of its
+// partitions ceased to be mirrored.
+func withdraw(checks []cutover.Check, m *verdict.Mirror, troubles []verdict.Trouble) {
+	halting := []string{verdict.KindDestination, verdict.KindSource, verdict.KindFailed, verdict.KindPaused}
+	halted := slices.ContainsFunc(troubles, func(t verdict.Trouble) bool {
+		return t.Mirror == m.Name && t.Blocks && slices.Contains(halting, t.Kind)
+	})
 	for i := range checks {
-		if c := &checks[i]; c.Mirror == m.Name && c.Ready && (m.State == verdict.SourceGone || m.State == verdict.Unknown) {
+		if c := &checks[i]; c.Mirror == m.Name && c.Ready && (halted && !c.Back || m.State == verdict.SourceGone || m.State == verdict.Unknown) {
 			c.Waits = cutover.Waits{}
 			c.Ready, c.Gates, c.PauseMillis, c.Verdict = false, []cutover.Gate{}, 0, "Ready to switch: not known until it is checked again"
 		}

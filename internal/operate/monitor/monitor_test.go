@@ -94,6 +94,8 @@ func TestAnEventCountsEachPartitionOnce(t *testing.T) {
 
 func TestAStoredYesEndsWithTheSource(t *testing.T) {
 	checks := []cutover.Check{{Mirror: "dc1", Ready: true}, {Mirror: "dc2", Ready: true}}
-	withdraw(checks, &verdict.Mirror{Name: "dc1", Verdict: verdict.Verdict{State: verdict.SourceGone}})
+	withdraw(checks, &verdict.Mirror{Name: "dc1", Verdict: verdict.Verdict{State: verdict.SourceGone}}, nil)
 	require.Equal(t, []bool{false, true}, []bool{checks[0].Ready, checks[1].Ready})
+	withdraw(checks, &verdict.Mirror{Name: "dc2"}, []verdict.Trouble{{Mirror: "dc2", Kind: verdict.KindPaused, Blocks: true}})
+	require.False(t, checks[1].Ready, "or with a pause")
 }

@@ -6,33 +6,55 @@ import (
 	"strings"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
 // details are an instance's figures for the tables. The verdict doesn't use them, so they may be older than a report.
 type details struct {
 	At time.Time `json:"at"`
-	// Partitions holds the loss in seconds, the missing records and the bytes a second, by topic and partition.
-	Partitions map[string]map[int32][3]float64 `json:"partitions"`
+	// Partitions holds the loss in seconds, the missing records, the bytes a second, and the number of its trouble, by
+	// topic and partition. Troubles count from 1. An earlier release neither writes nor reads that fourth figure.
+	Partitions map[string]map[int32][4]float64 `json:"partitions"`
+	Troubles   []RowTrouble                    `json:"troubles,omitempty"`
 	Groups     map[string][]verdict.Group      `json:"groups"` // by mirror
 }
 
 func (m *Monitor) ownDetails(l *look) *details {
-	d := &details{At: l.now, Partitions: map[string]map[int32][3]float64{}, Groups: map[string][]verdict.Group{}}
+	d := &details{At: l.now, Partitions: map[string]map[int32][4]float64{}, Groups: map[string][]verdict.Group{}}
 	for _, s := range l.samples {
 		for i := range s.Partitions {
 			r := &s.Partitions[i]
 			if d.Partitions[r.Entry.Topic] == nil {
-				d.Partitions[r.Entry.Topic] = map[int32][3]float64{}
+				d.Partitions[r.Entry.Topic] = map[int32][4]float64{}
 			}
-			d.Partitions[r.Entry.Topic][r.Entry.Partition] = [3]float64{verdict.Age(r.Safe, l.now), float64(r.Records), math.Round(r.Rate)}
+			d.Partitions[r.Entry.Topic][r.Entry.Partition] = [4]float64{verdict.Age(r.Safe, l.now), float64(r.Records), math.Round(r.Rate), float64(d.number(r.Trouble))}
 		}
 		if mirrors := m.o.Mirrors(); mirrors != nil {
 			d.Groups[s.Mirror] = mirrors.GroupSums(s.Mirror)
 		}
 	}
 	return d
+}
+
+// number returns a trouble's number, or 0 for none.
+func (d *details) number(t *verdict.Trouble) int {
+	if t == nil {
+		return 0
+	}
+	row := RowTrouble{t.Title, t.Blocks}
+	if !slices.Contains(d.Troubles, row) {
+		d.Troubles = append(d.Troubles, row)
+	}
+	return slices.Index(d.Troubles, row) + 1
+}
+
+// RowTrouble says why a partition is not as well as its state sounds.
+type RowTrouble struct {
+	Title  string `json:"title"`
+	Blocks bool   `json:"blocks"`
 }
 
 // Tables lists the partitions and groups of all instances. Unknown numbers are -1.
@@ -53,6 +75,28 @@ type PartitionRow struct {
 	LossSeconds    float64 `json:"loss_seconds"`
 	LossRecords    int64   `json:"loss_records"`
 	BytesPerSecond float64 `json:"bytes_per_second"`
+	// Trouble is absent for a partition that is mirrored well, and where the state tells it.
+	Trouble RowTrouble `json:"trouble,omitzero"`
+}
+
+// fill gives the row its owner's figures. Without them, nothing shows that the partition is well.
+func (row *PartitionRow) fill(d *details) {
+	x, measured := [4]float64{}, false
+	if d != nil {
+		x, measured = d.Partitions[row.Topic][row.Partition]
+	}
+	if !measured {
+		if row.State == string(epoch.StateMirroring) {
+			row.Trouble = RowTrouble{Title: "not measured"}
+		}
+		return
+	}
+	row.LossSeconds, row.LossRecords, row.BytesPerSecond = x[0], int64(x[1]), x[2]
+	if n := int(x[3]); 0 < n && n <= len(d.Troubles) {
+		row.Trouble = d.Troubles[n-1]
+	} else if row.State == string(epoch.StateMirroring) && row.LossRecords < 0 {
+		row.Trouble = RowTrouble{Title: "not measured"}
+	}
 }
 
 // GroupRow is one group.
@@ -92,10 +136,11 @@ func (m *Monitor) Tables() *Tables {
 		} else if verdict.Measured(p) {
 			row.Instance = owners[row.Mirror][p.Home]
 		}
-		if d := all[row.Instance]; d != nil {
-			if x, ok := d.Partitions[p.Topic][p.Partition]; ok {
-				row.LossSeconds, row.LossRecords, row.BytesPerSecond = x[0], int64(x[1]), x[2]
-			}
+		row.fill(all[row.Instance])
+		if verdict.Measured(p) && fate.Orphan(m.o.View, p.Topic) != nil {
+			row.Trouble = RowTrouble{Title: "deleted on the source"}
+		} else if m.o.View.Held(p) {
+			row.Trouble = RowTrouble{Title: "takes no writes"}
 		}
 		t.Partitions = append(t.Partitions, row)
 	}

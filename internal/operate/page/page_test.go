@@ -128,6 +128,28 @@ func TestAFailbackAsksBeforeItCuts(t *testing.T) {
 	o.Shows("dialog", "(?s)Done: 25 of 25.*has cut 2 offsets")
 }
 
+func TestADeadSourceIsNotGreenAndEachButtonWorks(t *testing.T) {
+	const actions = `[...document.querySelectorAll('.mirror [data-action]')].map(e => e.dataset.action).join()`
+	for front, offered := range map[bool]string{true: "lost", false: "stop"} {
+		t.Run(offered, func(t *testing.T) {
+			o, s := operator{testbrowser.Start(t), t}, newSite(t, 1, front)
+			o.Open(s.url)
+			o.signIn("act")
+			o.Shows("#verdict h1", fmt.Sprintf(ready, 1))
+			o.Shows("tbody .badge.good", "^MIRRORING$")
+			o.Await(actions, map[bool]string{true: "^pause,switch$", false: "^pause,stop$"}[front])
+
+			s.source.Close()
+			o.Shows("tbody .badge.bad, tbody .note", "^MIRRORING\ncan't be read from the source$")
+			o.Shows("#verdict h1", "^Source unreachable")
+			o.Await(actions, "^pause,"+offered+"$")
+			o.act(offered, "Clients move|Mirroring ends", "Done")
+			o.Shows("#verdict h1", "^Failed over")
+			o.Await(actions, "^$") // there is no source to go back to
+		})
+	}
+}
+
 func TestSwitchAfterItsGates(t *testing.T) {
 	o, s := operator{testbrowser.Start(t), t}, newSite(t, 1, true)
 	o.Open(s.url)

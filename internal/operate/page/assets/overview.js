@@ -24,14 +24,23 @@ export function showVerdict(v, action) {
 export function showOverview(o, mayAct) {
   const v = o.verdict;
   const gone = mayAct && v.mirrors.find((m) => m.state === 'source_gone');
-  showVerdict(v, gone && button(frontOf(o, gone) ? 'lost' : 'stop', gone, 'Fail over…', '.primary'));
+  const rescue = gone && offers(o, gone).find((action) => action === 'lost' || action === 'stop');
+  showVerdict(v, rescue && button(rescue, gone, '.primary'));
   show($('#troubles'), v.troubles.length > 0 && h('div.card', h('h2.bar', 'Needs attention'), v.troubles.map((t) => trouble(t, v.mirrors.length > 1))));
   show($('#mirrors'), v.mirrors.map((m) => mirror(o, m, mayAct)));
   show($('#events'), o.events.length ? o.events.map(event) : h('li.note', 'Nothing has happened yet.'));
 }
 
 const frontOf = (o, m) => o.switches.find((c) => c.mirror === m.name);
-const button = (action, m, label, style = '') => h(`button${style}`, { 'data-action': action, 'data-mirror': m.name }, label);
+const labels = { pause: 'Pause', resume: 'Resume', stop: 'Fail over', start: 'Fail back', lost: 'Fail over', switch: 'Switch', back: 'Switch back' };
+const button = (action, m, style = '') => h(`button${style}`, { 'data-action': action, 'data-mirror': m.name }, `${labels[action]}…`);
+
+// Only Lockstep knows what it would refuse, so the page offers what it lists, and a switch that its check allows.
+function offers(o, m) {
+  const front = frontOf(o, m);
+  const lost = front && !front.back && m.state === 'source_gone';
+  return [...(o.verbs[m.name] ?? []), lost ? 'lost' : front?.ready && (front.back ? 'back' : 'switch')].filter(Boolean);
+}
 
 const trouble = (t, several) => h('article.trouble', { 'data-kind': t.kind },
   h('div',
@@ -46,7 +55,6 @@ const event = (e) => h('li', { 'data-kind': e.kind },
   e.topics && h('p.note', `${plural(e.partitions, 'partition')}${e.topics.length < 3 ? ' of' : ', among them'} ${e.topics.join(', ')}`));
 
 function mirror(o, m, mayAct) {
-  const states = m.states ?? {};
   const front = frontOf(o, m);
   const drill = o.drills.find((d) => d.mirror === m.name);
   const over = m.state === 'failed_over';
@@ -55,12 +63,7 @@ function mirror(o, m, mayAct) {
     h('div.bar',
       h('h2', h('span.note', 'Mirror '), m.name),
       badge(tones[m.state], names[m.state] ?? m.state),
-      mayAct && h('div.buttons',
-        states.MIRRORING && button('pause', m, 'Pause…'),
-        states.PAUSED === m.partitions && !m.stopped_topics && button('resume', m, 'Resume…'),
-        m.partitions > 0 && button('stop', m, 'Fail over…'),
-        states.STOPPED && !front?.back && button('start', m, 'Fail back…'),
-        front && (front.back ? button('back', m, 'Switch back…') : button(m.state === 'source_gone' ? 'lost' : 'switch', m, 'Switch…')))),
+      mayAct && h('div.buttons', offers(o, m).map((action) => button(action, m)))),
     o.verdict.mirrors.length > 1 && h('p.strip', m.text),
     flow(o, m, over),
     h('div.charts', chartOf('rate', 'Throughput', m.bytes_per_second, rates), chartOf('loss', 'Lag: what a failover loses at most', m.loss_seconds, times)),
@@ -84,7 +87,7 @@ function flow(o, m, over) {
     node('Source', o.sources[m.name] ?? 'not configured here', over ? 'no longer mirrored' : heard),
     link(has('source_gone') ? 'no answer' : has('source_error') && 'errors', rate(m.bytes_per_second)),
     node('Lockstep', has('ledger') ? o.instance : plural(o.instances.filter((i) => i.live).length, 'instance'),
-      Object.entries(m.states ?? {}).map(([state, n]) => `${count(n)} ${state}`).join(', ')),
+      Object.entries(m.states ?? {}).map(([state, n]) => `${count(n)} ${state}`).join(', ') + (has('source_gone') ? ', but nothing arrives' : '')),
     link(has('ledger') ? 'no answer' : has('destination_error') && 'errors', behind),
     node('Destination', o.destination, topics.filter(Boolean).join(', ')));
 }

@@ -4,14 +4,15 @@ import { $, badge, clock, count, h, onClick, rate, show, span } from './dom.js';
 
 const pageSize = 12;
 const tones = { MIRRORING: 'good', synced: 'good', live: 'good', STOPPED: 'done', DETACHED: 'done', stopped: 'done', FAILED: 'bad', UNREADABLE: 'bad', gone: 'bad' };
-const toneOf = (state) => tones[state] ?? 'warn';
-const urgency = (state) => ['bad', 'warn', 'good', 'done'].indexOf(toneOf(state));
+// A state is what the ledger says. It is good news only if the partition has no trouble.
+const toneOf = ({ state, trouble }) => (trouble ? (trouble.blocks ? 'bad' : 'warn') : tones[state] ?? 'warn');
+const urgency = (row) => ['bad', 'warn', 'good', 'done'].indexOf(toneOf(row));
 
 const text = (key, title, format = (s) => s) => ({ key, title, format });
 const number = (key, title, format = count) => ({ key, title, format, numeric: true });
 // After a failover these figures are not unknown, but meaningless.
-const figure = (key, title, format = count) => number(key, title, (n, row) => (toneOf(row.state) === 'done' ? '–' : format(n)));
-const state = text('state', 'State', (s) => badge(toneOf(s), s));
+const figure = (key, title, format = count) => number(key, title, (n, row) => (tones[row.state] === 'done' ? '–' : format(n)));
+const state = text('state', 'State', (s, row) => [badge(toneOf(row), s), row.trouble && h('p.note', row.trouble.title)]);
 const mirror = text('mirror', 'Mirror');
 const loss = [figure('loss_seconds', 'Loses at most', span), figure('loss_records', 'Records behind'), figure('bytes_per_second', 'Throughput', rate)];
 const columns = {
@@ -36,7 +37,7 @@ function topicsOf(partitions) {
       continue;
     }
     t.partitions++;
-    if (urgency(p.state) < urgency(t.state)) t.state = p.state;
+    if (urgency(p) < urgency(t)) Object.assign(t, { state: p.state, trouble: p.trouble });
     t.loss_seconds = unlessUnknown(t.loss_seconds, p.loss_seconds, Math.max(t.loss_seconds, p.loss_seconds));
     for (const key of ['loss_records', 'bytes_per_second']) t[key] = unlessUnknown(t[key], p[key], t[key] + p[key]);
   }
@@ -62,12 +63,13 @@ export function setInstances(instances) {
 function matching(all) {
   const words = $('#search').value.toLowerCase().split(/\s+/).filter(Boolean);
   const texts = columns[view.tab].filter((c) => !c.numeric);
-  const found = all.filter((row) => words.every((word) => texts.some((c) => row[c.key]?.toLowerCase().includes(word))));
+  const has = (row, word) => [...texts.map((c) => row[c.key]), row.trouble?.title].some((s) => s?.toLowerCase().includes(word));
+  const found = all.filter((row) => words.every((word) => has(row, word)));
   if (view.sort === 'name') return view.sign > 0 ? found : found.reverse();
   const value = (row) => {
-    if (view.sort === 'state') return urgency(row.state) + row.state;
+    if (view.sort === 'state') return urgency(row) + row.state;
     // An unknown figure may be the worst one.
-    return row[view.sort] === -1 && toneOf(row.state) !== 'done' ? Infinity : row[view.sort];
+    return row[view.sort] === -1 && tones[row.state] !== 'done' ? Infinity : row[view.sort];
   };
   return found.map((row) => [value(row), row]).sort(([a], [b]) => view.sign * ((a > b) - (a < b))).map(([, row]) => row);
 }
