@@ -131,11 +131,11 @@ func waitText(w detach.Wait) string {
 		for i, id := range w.Readers {
 			quoted[i] = strings.ReplaceAll(strconv.Quote(id), "`", `\x60`)
 		}
-		return "wait until " + someOf(quoted) + " has read the records from before the detach"
+		return "keep " + someOf(quoted) + " running until it has read the records from before the detach"
 	case w.Record:
-		return "wait for a record, because none has been written since the detach"
+		return "it needs a new record, because none has been written since the detach; write one if no producer will"
 	}
-	return "wait until instance " + someOf(w.Instances) + " has told who reads through it"
+	return "instance " + someOf(w.Instances) + " has not told who reads through it; if `lockstep instances` shows it as gone, start it or forget it"
 }
 
 func meaningOf(kind detach.Kind) string {

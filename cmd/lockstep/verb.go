@@ -161,7 +161,7 @@ func (v *verb) headline(r *control.Result, waiting bool) string {
 	case r.Done:
 		return strings.ReplaceAll(v.done, "%s", partitionsOf(all))
 	case waiting:
-		return fmt.Sprintf("%s is not finished after %s: it is %s. Lockstep goes on with it. Run it again to wait for it.", what, v.timeout, part)
+		return fmt.Sprintf("%s is not finished after %s: it is %s. Lockstep goes on with it, and `lockstep status` says whether it still moves. Run it again to see its result.", what, v.timeout, part)
 	}
 	return fmt.Sprintf("%s has begun, and is %s. Lockstep goes on with it.", what, part)
 }

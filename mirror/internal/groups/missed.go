@@ -40,7 +40,7 @@ func (s *Sync) findMisses() []verdict.Trouble {
 	return []verdict.Trouble{{
 		Kind: verdict.KindGroups, Blocks: true, Title: sum.title(),
 		Cause:   "the copy begins at topics.begin_at, which is beyond where the source has " + sum.names(),
-		Remedy:  "Wait until the consumers have read that far. If a group is no longer used, delete it on the source or list it in groups.exclude.",
+		Remedy:  "Run the consumers on the source until they have read that far. If a group is no longer used, delete it on the source or list it in groups.exclude.",
 		Command: "lockstep describe --groups",
 	}}
 }

@@ -168,7 +168,7 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 			"run `"+groupreport.RewindCommand(s.Mirror, skipping.groups)+"`, or list groups that have moved for good in groups.exclude")
 	}
 	if early.records > 0 {
-		f.no(early.String()+" before topics.begin_at", "wait until it has read them, or list it in groups.exclude")
+		f.no(early.String()+" before topics.begin_at", "run its consumers on the source until they have read them, or list it in groups.exclude")
 	}
 	if ahead.records > 0 {
 		f.warn(ahead.String()+", but its members on the destination have read them", "list groups that have moved for good in groups.exclude")
@@ -198,7 +198,7 @@ func (s *survey) members(ctx context.Context, f *findings) {
 	}
 	f.well = "no group has members on both clusters"
 	if both := namesOf(here, func(g regroup.Group) bool { return s.carries(g.Name) && among(there, g.Name) }); len(both) > 0 {
-		f.no("both clusters have members of "+some("group", both)+", so the last offsets can't be written", "end the destination's members, or wait for their session timeout if they have gone")
+		f.no("both clusters have members of "+some("group", both)+", so the last offsets can't be written", "end the destination's members; killed ones stay until their session timeout")
 	}
 	if only := namesOf(here, func(g regroup.Group) bool { return s.carries(g.Name) && !among(there, g.Name) }); len(only) > 0 {
 		f.warn("the destination already has members of "+some("group", only)+", whose offsets don't follow the source", "list groups that have moved for good in groups.exclude")

@@ -65,6 +65,7 @@ func (s *survey) longTransactions(ctx context.Context, f *findings, listed kadm.
 	}
 	described, err := s.src.adm.DescribeTransactions(ctx, open...)
 	var long []string
+	var left time.Duration // until the last of them times out
 	for id, t := range described {
 		err = cmp.Or(err, t.Err)
 		if t.State != ongoing || !slices.ContainsFunc(t.Topics.Topics(), s.Topic) {
@@ -72,11 +73,16 @@ func (s *survey) longTransactions(ctx context.Context, f *findings, listed kadm.
 		}
 		age := time.Since(time.UnixMilli(t.StartTimestamp))
 		if f.OpenMillis = max(f.OpenMillis, age.Milliseconds()); age >= longOpen {
+			left = max(left, time.Duration(t.TimeoutMillis)*time.Millisecond-age)
 			long = append(long, fmt.Sprintf("%s, open for %v", quoted(id), age.Round(time.Second)))
 		}
 	}
 	if len(long) > 0 {
-		f.warn("the switch would wait for "+some("transaction", long)+", and be given up after --max-pause", "wait for the commit, or add --abort-transactions if the producer can repeat its work")
+		remedy := "end its producer"
+		if left > 0 {
+			remedy = fmt.Sprintf("wait for the commit, or at most %v for its timeout", left.Round(time.Second))
+		}
+		f.warn("the switch would wait for "+some("transaction", long)+", and be given up after --max-pause", remedy+", or add --abort-transactions if the producer can repeat its work")
 	}
 	return err
 }
