@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"net/url"
+	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -117,7 +118,7 @@ func (v *switchVerb) run(cmd *cobra.Command) error {
 }
 
 func (v *switchVerb) runCheck(cmd *cobra.Command, c *admin.Client) error {
-	query := url.Values{"mirror": {v.req.Mirror}}
+	query := url.Values{"mirror": {v.req.Mirror}, "max_pause_ms": {strconv.FormatInt(v.maxPause.Milliseconds(), 10)}}
 	for name, set := range map[string]bool{"back": v.req.Back, "source_lost": v.req.SourceLost, "discard_local": v.req.DiscardLocal} {
 		if set {
 			query.Set(name, "true")

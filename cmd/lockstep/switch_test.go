@@ -65,7 +65,7 @@ func TestSwitchCheck(t *testing.T) {
 	}}
 	r := runSwitch(t, "--check --back --discard-local", false, check)
 	require.Equal(t, exitFailed, r.code)
-	require.Equal(t, []string{"GET /v1/switch/check?back=true&discard_local=true&mirror=dc1 "}, r.requests)
+	require.Equal(t, []string{"GET /v1/switch/check?back=true&discard_local=true&max_pause_ms=5000&mirror=dc1 "}, r.requests)
 	const objection = "Ready to switch: no, because it is paused.\n✗ partitions: it is paused. To do: run `lockstep resume --all --admin URL`.\n"
 	require.Equal(t, objection+"--wide shows the checks that have passed.\n", r.out)
 	require.Equal(t, objection+"✓ source: it  answers.\n", runSwitch(t, "--check --wide", false, check).out)

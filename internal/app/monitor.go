@@ -25,6 +25,7 @@ func (a *app) startMonitor(in *stage, c *config.Config) {
 		},
 		Checks: a.cutover.Checks, Own: self.findings,
 	})
+	a.cutover.SetProgress(m.Progress)
 	a.reg.MustRegister(m.Collector())
 	if a.admin != nil {
 		a.admin.Mount(m.Routes())

@@ -113,13 +113,12 @@ func (b *backlogSum) total() Backlog {
 	return b.Backlog
 }
 
-// Amount words the size of a backlog and the time that it needs. It is empty if neither is known.
+// Amount words the size of a backlog and the time that it needs. It is empty for one that does not move, because only
+// the records that arrive tell their size.
 func (b *Backlog) Amount() string {
 	switch {
-	case b.Bytes <= 0:
+	case b.Bytes <= 0 || b.Seconds < 0:
 		return ""
-	case b.Seconds < 0:
-		return size(b.Bytes)
 	case b.Rate > 0:
 		return size(b.Bytes) + ", or about " + Duration(b.Seconds) + " at " + size(int64(b.Rate)) + "/s"
 	case b.Seconds < 0.1:

@@ -4,6 +4,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
 // These are the paths of the admin API.
@@ -11,7 +13,8 @@ const (
 	// PathSwitch takes a [Request] by POST, and answers with the [Report] once the attempt has begun or was refused. A
 	// GET with the parameter mirror returns the [Report] of the newest attempt.
 	PathSwitch = "/v1/switch"
-	// PathCheck answers a GET with a [Check]. Its parameters are mirror, and back, source_lost or discard_local set to true.
+	// PathCheck answers a GET with a [Check]. Its parameters are mirror, max_pause_ms, and back, source_lost or
+	// discard_local set to true.
 	PathCheck = "/v1/switch/check"
 	// PathCancel takes a [Cancel] by POST, and answers with the [Report].
 	PathCancel = "/v1/switch/cancel"
@@ -145,4 +148,6 @@ type Clusters struct {
 	Source, Destination *kgo.Client
 	// Topic and Group report whether the mirror selects a name. Group is nil if the mirror leaves groups alone.
 	Topic, Group func(name string) bool
+	// Progress measures how the mirror gets on. [Service.SetMirrors] sets it.
+	Progress func() verdict.Progress
 }

@@ -227,7 +227,7 @@ func (a *arrival) await(ctx context.Context, what string, done func(*ledger.Part
 	case anew:
 		return fmt.Errorf("the copy of topic %s has begun anew meanwhile: switch again when it has caught up", left[0].Topic)
 	}
-	return fmt.Errorf("%v %s; `lockstep describe --topic %s` shows its state", partkey.Of(left[0].Topic, left[0].Partition), what, left[0].Topic)
+	return a.s.heldUp(a.m.Mirror, partkey.Of(left[0].Topic, left[0].Partition), what)
 }
 
 // awaits reports whether the attempt waits for a partition, which may be nil. One that has not begun has no records, and

@@ -185,7 +185,7 @@ func (a *attempt) drive(ctx context.Context) error {
 	defer cancel()
 	err := a.behindFence(ctx)
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return fmt.Errorf("clients would have waited longer than %v (--max-pause): %w", limit, err)
+		return fmt.Errorf("clients would have waited longer than %v (--max-pause): %w%s", limit, err, a.backlogBefore())
 	}
 	return err
 }

@@ -30,7 +30,7 @@ func (s *Service) Check(ctx context.Context, r Request) (*Check, error) {
 	if err != nil {
 		return nil, err
 	}
-	if ctx.Err() == nil && !r.SourceLost && !r.DiscardLocal && r.Back == (p.st.Side == epoch.SideDestination) {
+	if ctx.Err() == nil && !r.SourceLost && !r.DiscardLocal && r.maxPause() == DefaultMaxPause && r.Back == (p.st.Side == epoch.SideDestination) {
 		s.mu.Lock()
 		s.checks[r.Mirror] = checked{*p.check, p.st.Seq}
 		s.mu.Unlock()
@@ -61,19 +61,36 @@ func (s *Service) plan(ctx context.Context, r Request) (*plan, error) {
 // judge needs m only if no gate says no.
 func (s *Service) judge(r Request, m *Mirror, st ledger.Switch, gates []Gate) *Check {
 	c := &Check{Mirror: r.Mirror, State: st.State(), Back: r.Back, At: time.Now().UTC(), Gates: gates}
+	for i := range gates {
+		// The other parts of a pause are rounded up, so only a backlog at its measured rate is certain not to fit.
+		if g := &gates[i]; g.Level == Warning && g.BytesPerSecond > 0 && millis(g.CatchUpMillis) > r.maxPause() {
+			g.Level, g.Text = No, fmt.Sprintf("catching up takes longer than %v (--max-pause): %s", r.maxPause(), g.Text)
+			if longer := longerPause(millis(g.CatchUpMillis)); longer != "" {
+				g.Remedy += ", or " + longer
+			}
+		}
+	}
 	if g := obstacle(gates, false); g != nil {
 		c.Verdict = "Ready to switch: no, because " + g.Text
 		return c
 	}
 	e := s.estimate(m, gates)
 	c.Ready, c.PauseMillis, c.Waits, c.Verdict = true, e.pause.Milliseconds(), e.Waits, "Ready to switch: yes. "+e.String()
-	if e.pause > DefaultMaxPause && !r.SourceLost {
+	if e.pause > r.maxPause() && !r.SourceLost {
 		c.Gates = append(c.Gates, Gate{
-			Name: "pause", Level: Warning, Text: "the switch may take longer than the default of --max-pause",
-			Remedy: fmt.Sprintf("add --max-pause %v if your clients can wait that long", (2 * e.pause).Round(time.Second)),
+			Name: "pause", Level: Warning, Text: fmt.Sprintf("the switch may take longer than %v (--max-pause)", r.maxPause()),
+			Remedy: cmp.Or(longerPause(e.pause), "make the backlog or the mirror smaller, because no pause may be that long"),
 		})
 	}
 	return c
+}
+
+// longerPause suggests a --max-pause with some room. It is empty if none that is allowed would do.
+func longerPause(needed time.Duration) string {
+	if needed >= longestPause {
+		return ""
+	}
+	return fmt.Sprintf("add --max-pause %v if your clients can wait that long", min(2*needed, longestPause).Round(time.Second))
 }
 
 // obstacle returns the first gate that keeps a switch from beginning, or nil.
@@ -101,7 +118,7 @@ func (s *Service) stateGate(r Request, st ledger.Switch) Gate {
 	case st.Leader != "":
 		return never(name, "the Lockstep in front of the source decides this mirror's switches", "run the command there; if it is lost, run `"+command(r.Mirror, "--source-lost")+"`")
 	case !st.Settled():
-		return never(name, fmt.Sprintf("attempt %d is under way at instance %s", st.Attempt, st.Instance), "wait for its end")
+		return never(name, fmt.Sprintf("attempt %d is under way at instance %s", st.Attempt, st.Instance), "wait for its end, which its --max-pause bounds")
 	case r.Back && st.Side == epoch.SideSource:
 		return never(name, "the clients are on the source already", "`"+command(r.Mirror, "")+"` moves them here")
 	case !r.Back && st.Side == epoch.SideDestination:

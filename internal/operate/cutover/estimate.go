@@ -15,6 +15,11 @@ import (
 type Measures struct {
 	RoundTripMicros int64 `json:"round_trip_us,omitempty"` // to one of the clusters
 	Behind          int64 `json:"behind,omitempty"`        // offsets that are not mirrored yet
+	// CatchUpMillis is the time for the BehindBytes. It rests on an assumed rate unless BytesPerSecond was measured.
+	BehindBytes    int64 `json:"behind_bytes,omitempty"`
+	BytesPerSecond int64 `json:"bytes_per_second,omitempty"`
+	CatchUpMillis  int64 `json:"catch_up_ms,omitempty"`
+	Limited        bool  `json:"limited,omitempty"` // the mirror is at max_bytes_per_second, which a switch lifts
 	// TransactionalIDs are described behind the fence. OpenMillis is the age of the oldest open transaction.
 	TransactionalIDs int64 `json:"transactional_ids,omitempty"`
 	OpenMillis       int64 `json:"open_ms,omitempty"`
@@ -65,6 +70,7 @@ func estimateOf(gates []Gate, partitions int, last Report, logins bool) (e estim
 	for _, g := range gates {
 		m.RoundTripMicros += g.RoundTripMicros
 		m.Behind += g.Behind
+		m.CatchUpMillis += g.CatchUpMillis
 		m.TransactionalIDs += g.TransactionalIDs
 		m.OpenMillis, m.RebalanceMillis = max(m.OpenMillis, g.OpenMillis), max(m.RebalanceMillis, g.RebalanceMillis)
 	}
@@ -81,7 +87,11 @@ func estimateOf(gates []Gate, partitions int, last Report, logins bool) (e estim
 			}
 		}
 	}
-	e.pause += time.Duration(m.Behind) * offsetPause
+	// Many small records take their time too, however few bytes they have.
+	catchUp := max(millis(m.CatchUpMillis), time.Duration(m.Behind)*offsetPause)
+	if e.pause += catchUp; catchUp >= time.Second {
+		e.basis += " and for the backlog"
+	}
 
 	producers := e.pause + retryWait + findTrips*trip
 	if logins {

@@ -15,6 +15,7 @@ func TestEstimateFollowsWhatWasMeasured(t *testing.T) {
 	require.Contains(t, says(Measures{}, Report{}, true), "about 3 s and consumers 6 s")
 	require.Contains(t, says(Measures{RoundTripMicros: 100_000}, Report{}, true), "4.0 s, as estimated for 50 partitions. Producers would wait about 8 s")
 	require.Contains(t, says(Measures{Behind: 500_000}, Report{}, false), "shut for about 6.0 s")
+	require.Contains(t, says(Measures{Behind: 3700, CatchUpMillis: 185_000}, Report{}, false), "shut for about 186.0 s, as estimated for 50 partitions and for the backlog")
 	require.Contains(t, says(Measures{TransactionalIDs: 100_000}, Report{}, false), "shut for about 6.0 s")
 	require.Contains(t, says(Measures{RebalanceMillis: 3000}, Report{}, false), "about 2 s and consumers 8 s")
 	open := Measures{TransactionalIDs: 1, OpenMillis: 20_000}

@@ -27,6 +27,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/operate/cutover"
 	"github.com/lockstep-kafka/lockstep/internal/plain"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
 // Ledger is the part of a [ledger.View] that the gates read.
@@ -60,6 +61,7 @@ const askLimit = 5 * time.Second
 type survey struct {
 	Options
 	src, dst *cluster
+	progress verdict.Progress
 	parts    []*ledger.Partition // those of the mirror's selected topics
 	orphans  map[string]*fate.Fate
 	entries  map[string]*ledger.Partition // the same, by name
@@ -82,6 +84,7 @@ func Run(ctx context.Context, o Options) []cutover.Gate {
 		}
 	}
 	s.index()
+	s.progress = o.Progress()
 	first := together(ctx, []check{{"source", s.source}, {"destination", s.destination}})
 	if slices.ContainsFunc(first, func(g cutover.Gate) bool { return g.Firm }) {
 		return first

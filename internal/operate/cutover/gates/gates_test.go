@@ -24,6 +24,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 	"github.com/lockstep-kafka/lockstep/internal/operate/cutover"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -36,6 +37,7 @@ type rig struct {
 	parts    []*ledger.Partition
 	ids      ledger.TopicIDs
 	stale    bool
+	progress verdict.Progress
 	acls     control.ACLs
 	synced   []control.Group
 	begun    []int64  // where the copy of each partition has begun
@@ -136,6 +138,7 @@ func newRig(t *testing.T, partitions int32) *rig {
 		Clusters: cutover.Clusters{
 			Mirror: "dc1", Source: r.src.client(), Destination: r.dst.client(),
 			Topic: func(name string) bool { return strings.HasPrefix(name, "orders") }, Group: func(name string) bool { return name == "g" },
+			Progress: func() verdict.Progress { return r.progress },
 		},
 		Config: new(config.DefaultMirror()), Ledger: r,
 		Listeners: []config.Listener{{}, {Cutover: "dc1", BrokerPorts: config.PortRange{First: 100, Last: 101}}},
@@ -181,6 +184,15 @@ func TestGates(t *testing.T) {
 			}
 		}
 	}
+	backlog := func(b verdict.Backlog) func(*rig) {
+		b.Why = verdict.Trouble{Cause: "the cause", Remedy: "Mend it.", Command: "how", Where: []string{"orders-1"}}
+		return func(r *rig) { r.progress.Backlog = b }
+	}
+	aligning := func(still time.Duration) func(*rig) {
+		return func(r *rig) {
+			r.parts[1].Record.State, r.progress.Still = epoch.StateLogAlignment, map[string]time.Duration{"orders-1": still}
+		}
+	}
 	for _, c := range []struct {
 		gate  string
 		level cutover.Level
@@ -210,6 +222,11 @@ func TestGates(t *testing.T) {
 		{"lag", no, "10040 offsets behind", lagging(&ledger.Checkpoint{Position: 10, SourceEnd: 12, At: time.Unix(1, 0)})},
 		{"lag", warning, "10010 offsets behind", lagging(&ledger.Checkpoint{Position: 10, SourceEnd: 10_020})},
 		{"lag", ok, "2 offsets behind, going by its checkpoints", lagging(&ledger.Checkpoint{Position: 10, SourceEnd: 12})},
+		{"lag", warning, "(37 MB, or about 185 s at 200 KB/s), so clients would wait for partition orders-1: the cause: mend it (`how`)", backlog(verdict.Backlog{Bytes: 37e6, Rate: 2e5, Seconds: 185})},
+		{"lag", no, "gets nowhere on partition orders-1: the cause", backlog(verdict.Backlog{Bytes: 10, Seconds: -1})},
+		{"lag", ok, "behind, going by its checkpoints (3 KB)", backlog(verdict.Backlog{Bytes: 3000, Seconds: 0.001})},
+		{"partitions", no, "in LOG_ALIGNMENT: wait", aligning(time.Second)},
+		{"partitions", no, "in LOG_ALIGNMENT: nothing has moved for 60 s", aligning(time.Minute)},
 		{"other topics", warning, "leaves topic audit behind", func(r *rig) { r.create("audit") }},
 		{"topic ids", no, "another id for topic orders", func(r *rig) { r.ids.Shown = ledger.ID{} }},
 		{"ports", no, "no port for broker 1", func(r *rig) { r.Listeners[1].BrokerPorts.Last = 100 }},

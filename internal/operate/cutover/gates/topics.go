@@ -77,7 +77,7 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 		if len(troubled[t]) == 1 {
 			verb = " is "
 		}
-		remedy := "wait"
+		remedy := waitFor(&s.progress, troubled[t])
 		switch {
 		case t.bad && t.verb == "":
 			remedy = "ask " + s.command("describe") + " why"
@@ -203,12 +203,7 @@ func (s *survey) lag(ctx context.Context, f *findings) {
 	})
 	f.Behind = total
 	f.well = "the mirror is " + plural.Of(total, "offset") + " behind" + basis
-	remedy := "wait until " + s.command("describe") + " shows little lag"
-	if !keepsUp {
-		f.no(f.well+", and has yet to catch up on "+some("partition", far), remedy)
-	} else if len(far) > 0 {
-		f.warn(f.well+", so clients may have to wait for "+some("partition", far), remedy+", or raise --max-pause")
-	}
+	s.backlog(f, far, keepsUp)
 }
 
 // behind returns a partition's distance from the source's end, and whether this instance knows its position first hand.
