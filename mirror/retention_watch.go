@@ -38,6 +38,8 @@ type retentionWatch struct {
 	fronts map[partkey.Key]logFront
 	losses map[partkey.Key]retentionLoss // an entry stays while a cluster can't be asked
 	shown  map[string]topicLoss
+
+	sweeper sweeper // needs the same log starts
 }
 
 // logFront says how much the destination has deleted from the front of a log.
@@ -69,6 +71,7 @@ type topicLoss struct {
 
 func (s *source) watchRetention(ctx context.Context) error {
 	w := &retentionWatch{s: s, wake: make(jobs.Wake, 1), fronts: map[partkey.Key]logFront{}, losses: map[partkey.Key]retentionLoss{}}
+	w.sweeper.s = s
 	w.gauge = prometheus.NewGaugeVec(prometheus.GaugeOpts{
 		Name:        "lockstep_mirror_retention_deleted_offsets",
 		Help:        "Offsets that the destination has deleted while the source still has them. on_source is kept, or expired if they are past the source's own retention too.",
@@ -142,7 +145,8 @@ func (w *retentionWatch) compare(ctx context.Context) error {
 	if len(parts) == 0 {
 		return nil
 	}
-	ahead, err := w.readFronts(ctx, parts, sortedKeys(synced))
+	ahead, here, err := w.readFronts(ctx, parts, sortedKeys(synced))
+	err = errors.Join(err, w.sweeper.round(ctx, parts, here))
 	// Topics with the same retention share their requests to the source.
 	byAge := map[int64][]string{}
 	for name := range ahead {
@@ -192,8 +196,8 @@ func lossOf(f logFront, start, young int64, src, dst topicrules.Retention) reten
 }
 
 // readFronts updates w.fronts. It returns, by topic, the partitions that begin
-// above the source's last known log start.
-func (w *retentionWatch) readFronts(ctx context.Context, parts map[partkey.Key]*ledger.Partition, names []string) (map[string][]partkey.Key, error) {
+// above the source's last known log start, and the destination's log starts.
+func (w *retentionWatch) readFronts(ctx context.Context, parts map[partkey.Key]*ledger.Partition, names []string) (map[string][]partkey.Key, kadm.ListedOffsets, error) {
 	ctx, cancel := context.WithTimeout(ctx, retentionEvery)
 	defer cancel()
 	starts, failed := w.s.m.admin.ListStartOffsets(ctx, names...)
@@ -208,11 +212,13 @@ func (w *retentionWatch) readFronts(ctx context.Context, parts map[partkey.Key]*
 			w.fronts[k] = logFront{}
 		case topics.MirroredEnd(e) <= e.Log.Start && e.Checkpoint != nil: // the source is empty too
 			w.fronts[k] = logFront{}
+		case key.start <= e.Log.Spans[0].PStart: // what was deleted lay in front of the log, as filler does
+			w.fronts[k] = logFront{deleted: e.Log.Spans[0].VStart, exact: true}
 		case w.fronts[k].of != key:
 			var err error
 			if meta == nil {
 				if meta, err = metadata(ctx, w.s.m.client, names); err != nil {
-					return ahead, err
+					return ahead, starts, err
 				}
 			}
 			f, err := w.readFront(ctx, e, meta.leader(k.Topic, k.Partition), key)
@@ -231,7 +237,7 @@ func (w *retentionWatch) readFronts(ctx context.Context, parts map[partkey.Key]*
 			delete(w.losses, k)
 		}
 	}
-	return ahead, failed
+	return ahead, starts, failed
 }
 
 // readFront finds the first live batch of a destination log.

@@ -16,9 +16,21 @@ const SubjectFill = "fill"
 type Fill struct {
 	TopicID ID    `json:"topicId"`
 	Target  int64 `json:"target"`
-	At      int64 `json:"at"` // how far it had got when the note was written
+	At      int64 `json:"at"` // how far it had got when the note was written, or FillerIsBack
 	// Room is how many holes the source's log may still get after the fill began. It is 0 for a log that has none.
 	Room int64 `json:"room,omitempty"`
+}
+
+// FillerIsBack is the [Fill].At of a log in front of which filler waits to be deleted again. A compacted topic gets the
+// policy for that meanwhile.
+const FillerIsBack = -1
+
+// Filling returns the fill of a partition that has no span yet, or nil.
+func (v *View) Filling(p *Partition) *Fill {
+	if p.Record == nil || p.Log.Open() != nil {
+		return nil
+	}
+	return v.Fill(p.Topic, p.Partition)
 }
 
 // Tight reports whether less than a tenth of the room is left at the given [Partition.Lead]. f may be nil.

@@ -1,9 +1,11 @@
 // Package fill advances an empty partition to a chosen offset. A broker can't be told an offset, so it gets batches of
-// empty records, which are deleted again at once. plan.go says how far to go, and what that costs.
+// empty records, which are deleted again at once. plan.go says how far to go, and what that costs. trial.go finds out
+// whether a cluster allows a fill, and how fast it is.
 //
 // An overshoot can't be undone. So every process writes as the same idempotent producer, and a batch's sequence number is
 // its offset. The broker then takes a batch only at the place that it was made for, whether it is a retry or comes from
-// an owner that was replaced.
+// an owner that was replaced. But a broker forgets a producer with such old timestamps at its next check, within ten
+// minutes. So a batch is also sent only right after the leader has shown that the log ends at its place.
 package fill
 
 import (
@@ -31,6 +33,12 @@ const (
 	// perBatch is the size at which brokers take the most offsets a second.
 	perBatch = 100_000
 	timeout  = 30 * time.Second
+	// fresh is how long a log's end counts as known. A take-over lasts longer.
+	fresh = 3 * time.Second
+	// followers is how long the last deletion waits for the other replicas.
+	followers = 2 * time.Second
+	// sealTime lies further from 0 and from today than any segment.ms in use: it is in 1990.
+	sealTime = 20 * 365 * 24 * 3600 * 1000
 )
 
 // ErrForeign means that the log holds records that are not filler. Nothing was deleted.
@@ -42,99 +50,158 @@ type Partition struct {
 	Topic     string
 	Partition int32
 	Limit     *ratelimit.Limiter // may be nil
-	// Round is 0 for a new partition. A log that begins anew needs another value, which all its owners must agree on, and
-	// whatever it holds is then deleted.
+	// Round is 0 for a new partition. A log that begins anew needs another value, which all its owners must agree on.
 	Round int16
+	// Discard is the offset below which all records are deleted, whether they are filler or not.
+	Discard int64
 	// Timeless says that the records to come have no timestamp. Retention would give them that of the filler.
 	Timeless bool
+	// Seal says that no record may come for long. Brokers never free a log's last segment for DeleteRecords, so the last
+	// record of the filler then gets a timestamp that begins a segment.
+	Seal bool
 }
 
 // leader is the partition under one leader epoch.
 type leader struct {
 	kmsg.Requestor
 	logread.Target
+	start, end int64
+	asked      time.Time // when the request that told the end was made
 }
 
-// Clear deletes the filler that is left, and returns the log's end.
-func (p Partition) Clear(ctx context.Context) (end int64, err error) {
-	_, end, err = p.clear(ctx)
-	return end, err
-}
+// stale reports whether another owner may have written since the end was told. The monotonic clock stands still while a
+// machine is suspended, so the wall clock counts too.
+func (l leader) stale() bool { return max(time.Since(l.asked), time.Since(l.asked.Round(0))) > fresh }
 
-func (p Partition) clear(ctx context.Context) (l leader, end int64, err error) {
+// look asks where the log begins and ends.
+func (p Partition) look(ctx context.Context) (l leader, err error) {
 	if l.Requestor, l.Target, err = logread.Leader(ctx, p.Client, p.Topic, p.Partition); err != nil {
-		return l, 0, err
+		return l, err
 	}
-	var at [3]int64
-	for i, m := range []logread.Mark{logread.Start, logread.HighWatermark, logread.LogEnd} {
-		if at[i], err = logread.OffsetOf(ctx, l.Requestor, m, l.Target); err != nil {
-			return l, 0, err
-		}
+	if l.start, err = logread.OffsetOf(ctx, l.Requestor, logread.Start, l.Target); err != nil {
+		return l, err
 	}
-	start, end := at[0], at[1]
-	if at[2] > end {
-		return l, 0, fmt.Errorf("a write waits for the replicas: %w", kerr.OffsetNotAvailable)
-	}
-	unknown := start
-	if p.Round != 0 {
-		unknown = end
-	}
-	err = logread.Each(unknown, end, func(from int64) (logread.Chunk, error) {
-		return logread.Read(ctx, l.Requestor, logread.Query{Target: l.Target, MaxBytes: 4 << 20}, from, end)
+	l.asked = time.Now()
+	l.end, err = logread.OffsetOf(ctx, l.Requestor, logread.HighWatermark, l.Target)
+	return l, err
+}
+
+// Is reports whether a batch is filler.
+func Is(b protocol.Batch) bool { return b.ProducerID() >= firstProducer }
+
+// fillerEnd returns where the filler ends that begins at an offset.
+func (l leader) fillerEnd(ctx context.Context, from int64) (int64, error) {
+	end := l.end
+	err := logread.Each(from, l.end, func(at int64) (logread.Chunk, error) {
+		return logread.Read(ctx, l.Requestor, logread.Query{Target: l.Target, MaxBytes: 1 << 20}, at, l.end)
 	}, func(b protocol.Batch, _ bool) error {
-		if b.ProducerID() < firstProducer {
+		if !Is(b) {
+			end = max(from, b.BaseOffset())
 			return ErrForeign
 		}
 		return nil
 	})
-	if err == nil && start < end {
-		err = l.delete(ctx, end)
+	return end, err
+}
+
+// Clear deletes the filler that is left, and returns the log's end.
+func (p Partition) Clear(ctx context.Context) (end int64, err error) {
+	l, err := p.clear(ctx)
+	return l.end, err
+}
+
+func (p Partition) clear(ctx context.Context) (leader, error) {
+	l, err := p.look(ctx)
+	if err != nil {
+		return l, err
 	}
-	return l, end, err
+	switch written, err := logread.OffsetOf(ctx, l.Requestor, logread.LogEnd, l.Target); {
+	case err != nil:
+		return l, err
+	case written > l.end:
+		return l, fmt.Errorf("a write waits for the replicas: %w", kerr.OffsetNotAvailable)
+	}
+	if _, err = l.fillerEnd(ctx, max(l.start, p.Discard)); err == nil && l.start < l.end {
+		err = l.delete(ctx, l.end, followers)
+	}
+	return l, err
+}
+
+// Sweep deletes the filler in front of a log's records, and returns the log's start. Brokers store their log starts only
+// once a minute, so a crash can bring filler back.
+func (p Partition) Sweep(ctx context.Context) (start int64, _ error) {
+	l, err := p.look(ctx)
+	if err != nil {
+		return 0, err
+	}
+	if start, err = l.fillerEnd(ctx, l.start); err != nil && !errors.Is(err, ErrForeign) {
+		return 0, err
+	}
+	if start <= l.start {
+		return l.start, nil
+	}
+	return start, l.delete(ctx, start, followers)
 }
 
 // Advance writes filler until the log ends at target, or for about the given time. It returns the end as the broker tells
 // it afterwards, with no filler left below. A log that is beyond target stays so.
 func (p Partition) Advance(ctx context.Context, target int64, within time.Duration) (int64, error) {
-	l, at, err := p.clear(ctx)
-	if err != nil || at >= target {
-		return at, err
+	l, err := p.clear(ctx)
+	if err != nil || l.end >= target {
+		return l.end, err
 	}
 	// This deletes nothing. It shows that filler can be deleted, before there is any.
-	if err := l.delete(ctx, at); err != nil {
+	if err := l.delete(ctx, l.end, 0); err != nil {
 		return 0, err
 	}
 	turn, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
 	var b batch
-	if p.Timeless {
-		b.time = -1
-	}
-	for most := int64(perBatch); at < target; {
-		n := min(target-at, most)
-		if err := b.resize(int32(n)); err != nil {
+	for most := int64(perBatch); l.end < target; {
+		n, timestamp := p.next(target-l.end, most)
+		if err := b.build(int32(n), timestamp); err != nil {
 			return 0, err
 		}
-		raw := b.at(at, p.Round)
-		if p.Limit.Wait(turn, len(raw)) != nil {
+		raw := b.at(l.end, p.Round)
+		if p.Limit.Wait(turn, len(raw)) != nil || l.stale() {
 			break
 		}
-		switch err := l.append(ctx, raw, at); {
+		sent := time.Now()
+		switch err := l.append(ctx, raw, l.end); {
 		case errors.Is(err, kerr.MessageTooLarge) && n > 1:
 			most = n / 2
 			continue
 		case err != nil:
-			return 0, fmt.Errorf("write filler at offset %d: %w", at, err)
+			return 0, fmt.Errorf("write filler at offset %d: %w", l.end, err)
 		}
-		if at += n; turn.Err() != nil {
+		if l.end, l.asked = l.end+n, sent; turn.Err() != nil {
 			break
 		}
 	}
+	var wait time.Duration // followers hear of a deletion only with their next fetch, which would slow each turn down
+	if l.end == target {
+		wait = followers
+	}
 	// Each batch has landed where the one before ended, so all below is filler.
-	if err := l.delete(ctx, at); err != nil {
+	if err := l.delete(ctx, l.end, wait); err != nil {
 		return 0, err
 	}
 	return p.Clear(ctx)
+}
+
+// next returns the size and the timestamp of the next batch. The timestamp is 0 if it can be. Deleted records with a later
+// one hide the others from look-ups by time, until their segment is gone. And 0 makes the first mirrored batch begin a
+// segment, so that the brokers free the filler's space.
+func (p Partition) next(left, most int64) (n, timestamp int64) {
+	switch {
+	case p.Timeless:
+		return min(left, most), -1
+	case !p.Seal:
+		return min(left, most), 0
+	case left > 1:
+		return min(left-1, most), 0
+	}
+	return 1, sealTime
 }
 
 func (l leader) append(ctx context.Context, raw []byte, at int64) error {
@@ -158,9 +225,11 @@ func (l leader) append(ctx context.Context, raw []byte, at int64) error {
 	return nil
 }
 
-func (l leader) delete(ctx context.Context, below int64) error {
+// delete moves the leader's log start. The leader also waits for every replica on a live broker, even for one that is stuck
+// outside of the ISR. So it is enough if the leader has done it when the wait is over.
+func (l leader) delete(ctx context.Context, below int64, wait time.Duration) error {
 	req := kmsg.NewPtrDeleteRecordsRequest()
-	req.TimeoutMillis = int32(timeout.Milliseconds())
+	req.TimeoutMillis = int32(wait.Milliseconds())
 	req.Topics = []kmsg.DeleteRecordsRequestTopic{{Topic: l.Topic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: l.Partition, Offset: below}}}}
 	resp, err := req.RequestWith(ctx, l.Requestor)
 	switch {
@@ -170,23 +239,26 @@ func (l leader) delete(ctx context.Context, below int64) error {
 	default:
 		err = kerr.ErrorForCode(resp.Topics[0].Partitions[0].ErrorCode)
 	}
-	if err != nil {
+	if errors.Is(err, kerr.RequestTimedOut) {
+		if start, failure := logread.OffsetOf(ctx, l.Requestor, logread.Start, l.Target); failure == nil && start >= below {
+			return nil
+		}
+	}
+	switch {
+	case errors.Is(err, kerr.TopicAuthorizationFailed):
 		return fmt.Errorf("delete filler, which needs Delete on the topic: %w", err)
+	case err != nil:
+		return fmt.Errorf("delete filler: %w", err)
 	}
 	return nil
 }
 
 // batch is filler whose records are compressed once.
-type batch struct {
-	kmsg.RecordBatch
-	// time is 0 if it can be. A later one would catch look-ups by time, and this one makes the first mirrored batch begin
-	// a segment of its own, so that the brokers free the filler's space.
-	time int64
-}
+type batch struct{ kmsg.RecordBatch }
 
-// resize gives the batch n records. They have an empty key, because a compacted topic refuses records without one.
-func (b *batch) resize(n int32) error {
-	if b.NumRecords == n {
+// build gives the batch n records. They have an empty key, because a compacted topic refuses records without one.
+func (b *batch) build(n int32, timestamp int64) error {
+	if b.FirstTimestamp, b.MaxTimestamp = timestamp, timestamp; b.NumRecords == n {
 		return nil
 	}
 	var plain, rec []byte
@@ -201,7 +273,7 @@ func (b *batch) resize(n int32) error {
 	}
 	b.RecordBatch = kmsg.RecordBatch{
 		PartitionLeaderEpoch: -1, Magic: 2, Attributes: int16(protocol.CodecZstd), LastOffsetDelta: n - 1,
-		FirstTimestamp: b.time, MaxTimestamp: b.time, NumRecords: n, Records: enc.EncodeAll(plain, nil),
+		FirstTimestamp: timestamp, MaxTimestamp: timestamp, NumRecords: n, Records: enc.EncodeAll(plain, nil),
 	}
 	return enc.Close()
 }

@@ -3,6 +3,7 @@ package fill
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"time"
 
@@ -80,13 +81,16 @@ func fetch(ctx context.Context, source *kgo.Client, topic string, partition int3
 type First struct {
 	Base     int64 // it may lie below the offset asked for, because batches are mirrored whole
 	Timeless bool
+	// Sure says that there is such a batch, and that it has records which no transaction can take back.
+	Sure bool
 }
 
 // FirstAt reads the source's batch that holds an offset.
 func FirstAt(ctx context.Context, source *kgo.Client, topic string, partition int32, offset int64) (First, error) {
 	records, err := fetch(ctx, source, topic, partition, offset, 1)
 	if b, _, none := protocol.NextBatch(records); none == nil {
-		return First{Base: min(offset, b.BaseOffset()), Timeless: b.MaxTimestamp() < 0}, nil
+		sure := b.NumRecords() > 0 && !b.IsTransactional() && !b.IsControl()
+		return First{Base: min(offset, b.BaseOffset()), Timeless: b.MaxTimestamp() < 0, Sure: sure}, nil
 	}
 	return First{Base: offset}, err
 }
@@ -94,9 +98,52 @@ func FirstAt(ctx context.Context, source *kgo.Client, topic string, partition in
 // AtOnce is how many partitions one mirror of an instance fills at a time. Each keeps one thread of a broker busy.
 const AtOnce = 4
 
-// Cost returns about how many bytes each replica takes for some offsets, and how long their leaders' CPUs work. It was
-// measured on Kafka 4.3.
-func Cost(offsets int64) (bytes int64, cpu time.Duration) {
-	const bytesEach, perSecond = 0.85, 9e6
-	return int64(float64(offsets) * bytesEach), time.Duration(float64(offsets) / perSecond * float64(time.Second))
+// Long is the number of offsets from which a fill takes minutes. [AtOnce] long fills and as many short ones may be begun and
+// unfinished, so that a new topic doesn't wait for hours.
+const Long = 1_000_000_000
+
+// usualRate is how many offsets a second one partition takes at an idle Kafka 4.3.
+const usualRate = 9e6
+
+// Bytes returns about how many bytes each replica takes for some offsets.
+func Bytes(offsets int64) int64 { return int64(float64(offsets) * 0.85) }
+
+// Pace is how fast some partitions are filled side by side.
+type Pace struct {
+	Rate    float64 // offsets a second, of all together
+	Streams int
+}
+
+// Usual returns the pace of idle brokers.
+func Usual(brokers int) Pace {
+	n := max(min(brokers, AtOnce), 1)
+	return Pace{Rate: usualRate * float64(n), Streams: n}
+}
+
+// Takes estimates the time for fills of total offsets, of which the longest has most. A partition that is left alone gets
+// between its share of the rate and all of it, depending on what limits the brokers. The estimate takes the geometric mean.
+func (p Pace) Takes(total, most int64) time.Duration {
+	n := float64(max(p.Streams, 1))
+	alone := p.Rate / n * math.Sqrt(min(n, AtOnce))
+	const century = 100 * 365 * 24 * 3600
+	return time.Duration(min(max(float64(total)/p.Rate, float64(most)/alone), century) * float64(time.Second))
+}
+
+// Peak returns about how many bytes of filler are on the disks at most, for one replica of each partition. With Kafka's
+// defaults, a finished segment goes within six minutes. An unfinished fill also keeps its last segment, of up to 1 GiB.
+func (p Pace) Peak(fills []int64) int64 {
+	const lingers, segment = 6 * time.Minute, 1 << 30
+	var total, unfinished int64
+	var long, short int
+	for _, n := range slices.Backward(slices.Sorted(slices.Values(fills))) {
+		total += n
+		begun := &short
+		if n >= Long {
+			begun = &long
+		}
+		if *begun++; *begun <= AtOnce {
+			unfinished += min(Bytes(n), segment)
+		}
+	}
+	return min(Bytes(total), unfinished+Bytes(int64(p.Rate*lingers.Seconds())))
 }

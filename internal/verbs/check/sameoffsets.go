@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/fill"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/check/cost"
@@ -33,6 +34,17 @@ func (k *checker) sameOffsets(ctx context.Context, m *config.Mirror, src, dst *s
 	defer cancel()
 	view, err := dst.ledger(ctx)
 	due, unfilled := fillsDue(view, selected)
+	compacted, failure := compactedOnly(ctx, src, append(due.Topics(), unfilled...))
+	err = cmp.Or(err, failure)
+	if refusal := tryFillPolicy(ctx, m, dst, len(compacted)); trial.Refused(refusal) {
+		k.add(Warn, m.Name, what, "it can't apply to %s, such as %s, because the destination doesn't let their filler be deleted. "+
+			"They are mirrored without a fill, and a detach translates their offsets, as docs/how-to/detach.md says: %v",
+			plural.Of(len(compacted), "compacted topic"), compacted[0], refusal)
+		for _, topic := range compacted {
+			delete(due, topic)
+		}
+		unfilled = slices.DeleteFunc(unfilled, func(topic string) bool { return slices.Contains(compacted, topic) })
+	}
 	if len(unfilled) > 0 {
 		k.add(Warn, m.Name, what, "it can't apply to %s that had begun without it, such as %s: mirror such a topic anew, as docs/how-to/detach.md says", plural.Of(len(unfilled), "topic"), unfilled[0])
 	}
@@ -45,25 +57,34 @@ func (k *checker) sameOffsets(ctx context.Context, m *config.Mirror, src, dst *s
 		k.add(Warn, m.Name, what, "its cost is unknown: %v", err)
 		return
 	}
-	var total, most int64
+	var fills []int64
+	var total int64
+	var filled kadm.TopicsSet
 	for key, target := range targets {
 		if view != nil && view.Fill(key.Topic, key.Partition) != nil {
 			f := view.Fill(key.Topic, key.Partition)
 			target = f.Target - f.At
 		}
-		total, most = total+target, max(most, target)
+		if target > 0 {
+			fills, total = append(fills, target), total+target
+			filled.Add(key.Topic, key.Partition)
+		}
 	}
 	if total == 0 {
 		k.add(OK, m.Name, what, "it costs nothing, because the source's logs begin at 0 and have no holes")
 		return
 	}
-	bytes, cpu := fill.Cost(total)
-	_, longest := fill.Cost(most)
-	takes := max(longest, cpu/time.Duration(min(len(dst.meta.Brokers), fill.AtOnce)))
+	// Other steps report a broker that doesn't answer.
+	if denied, _ := fill.Undeletable(ctx, dst.cl.Broker(int(dst.meta.Brokers[0].NodeID)), filled.Topics()); len(denied) > 0 {
+		k.add(Fail, m.Name, "rights", "the user lacks DELETE on %s of the destination, such as %s, and same_offsets has to delete its filler there: add the ACLs",
+			plural.Of(len(denied), "topic"), slices.Min(denied))
+	}
+	pace, basis := fillPace(ctx, m, dst, fills, total)
 	// A warning, so that it shows without --wide.
-	k.add(Warn, m.Name, what, "it fills %s with %s, and leaves room for holes in %s. That writes about %s to each replica, which is deleted again, "+
-		"and takes %v of the brokers' CPU. Mirroring begins after at least %v",
-		plural.Of(len(targets), "partition"), plural.Of(total, "offset"), plural.Of(roomy, "topic"), cost.Size(float64(bytes)), roundUp(cpu), roundUp(takes))
+	k.add(Warn, m.Name, what, "it fills %s with %s, and leaves room for holes in %s. That writes about %s for each replica, "+
+		"of which up to %s lie on the disks until the brokers have removed it. The last partition is mirrored after about %v, %s",
+		plural.Of(len(fills), "partition"), plural.Of(total, "offset"), plural.Of(roomy, "topic"),
+		cost.Size(float64(fill.Bytes(total))), cost.Size(float64(pace.Peak(fills))), roundUp(pace.Takes(total, slices.Max(fills))), basis)
 }
 
 func roundUp(d time.Duration) time.Duration { return (d + time.Second - 1).Truncate(time.Second) }

@@ -75,7 +75,7 @@ func Destination(m *config.Mirror) []Grant {
 	return slices.Concat(
 		matching(Topic, m.Topics.Include, "Create Describe DescribeConfigs Alter AlterConfigs Read Write Delete"),
 		[]Grant{Ledger(), named(Topic, ledger.FormerTopic, "Create Describe"), Stops()},
-		[]Grant{Spool(), named(Topic, "__lockstep_probe", "Create Describe Read Write Delete"), Instances()},
+		[]Grant{Spool(), named(Topic, "__lockstep_probe", "Create Describe DescribeConfigs AlterConfigs Read Write Delete"), Instances()},
 		groups(m),
 		[]Grant{LedgerTransactions(), named(Transaction, anyName, "Write Describe"), cluster},
 	)

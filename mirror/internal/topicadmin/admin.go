@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -92,7 +93,16 @@ func (a *Admin) configure(ctx context.Context, w Wish, d *Topic) (*Topic, error)
 	if err != nil {
 		return nil, err
 	}
-	if d.Refused, err = a.apply(ctx, w, plan); err != nil {
+	d.Refused, err = a.apply(ctx, w, plan)
+	// Confluent Cloud lets a topic go from delete to both policies only by way of compact.
+	if both := plan.Alter["cleanup.policy"]; trial.Refused(err) && !d.Configs.Compacted() && strings.Contains(both, "compact") && strings.Contains(both, "delete") {
+		plan.Alter = maps.Clone(plan.Alter)
+		plan.Alter["cleanup.policy"] = "compact"
+		if d.Refused, err = a.apply(ctx, w, plan); err == nil {
+			err = a.alter(ctx, w.Topic, topicrules.Plan{Alter: map[string]string{"cleanup.policy": both}})
+		}
+	}
+	if err != nil {
 		return nil, err
 	}
 	return d, nil

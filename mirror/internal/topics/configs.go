@@ -135,13 +135,17 @@ func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 	return nil
 }
 
-// filling reports whether a partition of a topic is being filled, or is about to be.
-func (s *Syncer) filling(topic string) (found bool) {
+// filling reports whether a partition of a topic has filler to delete, or is about to. Only a first note shows that the
+// topic is filled at all, because a destination may not allow that.
+func (s *Syncer) filling(topic string) bool {
 	view := s.local.View
+	var noted, due bool
 	view.EachOf(topic, func(p *ledger.Partition) {
-		found = found || p.Record != nil && p.Log.Open() == nil && (s.o.Rules.Fills || view.Fill(topic, p.Partition) != nil)
+		f := view.Fill(topic, p.Partition)
+		noted = noted || f != nil
+		due = due || p.Record != nil && p.Log.Open() == nil && (s.o.Rules.Fills || f != nil) || f != nil && f.At == ledger.FillerIsBack
 	})
-	return found
+	return noted && due
 }
 
 // outdated reports whether a look has configs that the source has changed since. Another instance may have applied the

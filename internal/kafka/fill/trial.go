@@ -1,0 +1,106 @@
+package fill
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+)
+
+// TryPolicy has the brokers validate the configs that let a compacted topic delete its filler. It changes nothing. If
+// [trial.Refused] holds for the error, the topic can't be filled.
+func TryPolicy(ctx context.Context, cl *kgo.Client, topic string) error {
+	adm := kadm.NewClient(cl)
+	described, err := adm.DescribeTopicConfigs(ctx, topic)
+	var policy string
+	for _, rc := range described {
+		err = cmp.Or(err, rc.Err)
+		for _, c := range rc.Configs {
+			if c.Key == "cleanup.policy" {
+				policy = c.MaybeValue()
+			}
+		}
+	}
+	switch {
+	case err != nil:
+		return fmt.Errorf("describe configs of topic %s: %w", topic, err)
+	case !strings.Contains(policy, "compact"): // a refusal would say nothing about the change from compact
+		return fmt.Errorf("topic %s is not compacted yet", topic)
+	case strings.Contains(policy, "delete"):
+		return nil
+	}
+	answers, err := adm.ValidateAlterTopicConfigs(ctx, []kadm.AlterConfig{
+		{Name: "cleanup.policy", Value: new("delete,compact")}, {Name: "retention.ms", Value: new("-1")}, {Name: "retention.bytes", Value: new("-1")},
+	}, topic)
+	for _, a := range answers {
+		err = cmp.Or(err, trial.Explained(a.Err, a.ErrMessage))
+	}
+	if err != nil {
+		return fmt.Errorf("add delete to cleanup.policy, which needs AlterConfigs on the topic: %w", err)
+	}
+	return nil
+}
+
+// Undeletable returns the topics on which the user lacks Delete. They needn't exist. It asks to delete nothing in a
+// partition that none has, and a broker looks at the right first.
+func Undeletable(ctx context.Context, broker kmsg.Requestor, topics []string) (denied []string, _ error) {
+	req := kmsg.NewPtrDeleteRecordsRequest()
+	for _, topic := range topics {
+		req.Topics = append(req.Topics, kmsg.DeleteRecordsRequestTopic{Topic: topic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: math.MaxInt32}}})
+	}
+	resp, err := req.RequestWith(ctx, broker)
+	if err != nil {
+		return nil, err
+	}
+	for _, t := range resp.Topics {
+		if len(t.Partitions) > 0 && t.Partitions[0].ErrorCode == kerr.TopicAuthorizationFailed.Code {
+			denied = append(denied, t.Topic)
+		}
+	}
+	return denied, nil
+}
+
+// Measure fills the first partitions of a new topic side by side, for some turns. The first turn doesn't count, because a
+// broker has yet to compile its code then.
+func Measure(ctx context.Context, cl *kgo.Client, topic string, partitions int, turn time.Duration, turns int) (Pace, error) {
+	rates := make([]float64, partitions)
+	g, ctx := errgroup.WithContext(ctx)
+	for i := range rates {
+		g.Go(func() error {
+			p := Partition{Client: cl, Topic: topic, Partition: int32(i)}
+			from, err := p.Advance(ctx, math.MaxInt64, turn)
+			for kerr.IsRetriable(err) && backoff.Sleep(ctx, 100*time.Millisecond) { // the topic is new
+				from, err = p.Advance(ctx, math.MaxInt64, turn)
+			}
+			began, end := time.Now(), from
+			for n := 1; n < turns && err == nil; n++ {
+				end, err = p.Advance(ctx, math.MaxInt64, turn)
+			}
+			rates[i] = float64(end-from) / time.Since(began).Seconds()
+			return err
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return Pace{}, err
+	}
+	pace := Pace{Streams: partitions}
+	for _, r := range rates {
+		pace.Rate += r
+	}
+	if pace.Rate > 0 {
+		return pace, nil
+	}
+	return Pace{}, errors.New("the brokers answer too slowly for any filler to be written")
+}
