@@ -221,7 +221,11 @@ func (s *Session) surveyAll(ctx context.Context, r *Report, parts []*ledger.Part
 			return fmt.Errorf("the ledger has no record of %s", partkey.Of(p.Topic, int32(i)))
 		}
 		l, err := s.open(ctx, p.Topic, p.Partition)
-		if err == nil {
+		switch {
+		case err != nil:
+		case r.Keeps:
+			r.surveys[i], err = l.surveyBehindFront(ctx, offsets[p.Partition], conf)
+		default:
 			r.surveys[i], err = l.survey(ctx, offsets[p.Partition])
 		}
 		return err

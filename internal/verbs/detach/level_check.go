@@ -49,6 +49,9 @@ func (s *Session) checkLevel(ctx context.Context, r *Report, parts []*ledger.Par
 	}
 	s.checkInstances(r)
 	s.checkOffsets(r)
+	if err := s.checkFronts(ctx, r); err != nil {
+		return err
+	}
 	// A header that readers don't know harms none of them, and every compacted topic would need a rewrite for it.
 	for _, found := range r.surveys {
 		found.differences = slices.DeleteFunc(slices.Clone(found.differences), func(d Difference) bool { return d.Kind == Header })

@@ -17,7 +17,10 @@ import (
 // topic with an obstacle there is left as it is. Every topic without an obstacle in the result is detached.
 func (s *Session) Detach(ctx context.Context, checked []*Report) ([]*Report, error) {
 	kept, due := byWay(unhindered(checked))
-	if err := s.levelAll(ctx, kept); err != nil {
+	if err := eachTopic(ctx, kept, s.deleteFronts); err != nil {
+		return nil, err
+	}
+	if err := s.levelAll(ctx, unhindered(kept)); err != nil {
 		return nil, err
 	}
 	due = without(due, ledger.Detached)

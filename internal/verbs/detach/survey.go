@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/fill"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -16,7 +17,7 @@ type Kind string
 
 // These are the kinds. Lockstep hides the records of all but the last.
 const (
-	Own     Kind = "own"     // Lockstep's record of a stop
+	Own     Kind = "own"     // Lockstep's record of a stop, or filler
 	Copies  Kind = "copies"  // records that the log holds more than once
 	Cut     Kind = "cut"     // removed by a failback or an unclean election, or written past the proxy
 	Deleted Kind = "deleted" // below the source's log start
@@ -39,9 +40,11 @@ type Difference struct {
 // survey is the result of reading one partition.
 type survey struct {
 	*log
+	front       front // what the detach will delete, and the survey has left out
 	differences []Difference
 	bytes       int64 // of the live batches
 	firstLive   int64 // physical offset of the first record that Lockstep shows, or the end
+	firstShown  int64 // that record's offset through Lockstep
 	shifted     bool  // a record has another offset at the brokers
 }
 
@@ -52,6 +55,9 @@ func (l *log) survey(ctx context.Context, offsets []*Offset) (*survey, error) {
 	t := l.tabulator(func(r Row) error {
 		if out.firstLive < 0 {
 			out.firstLive = r.New
+		}
+		if r.From == 0 && r.Step == 0 {
+			out.firstShown = r.To + 1
 		}
 		out.shifted = out.shifted || r.Step != 0 && r.New != r.From
 		for ; len(offsets) > 0 && offsets[0].Old <= r.To; offsets = offsets[1:] {
@@ -101,7 +107,7 @@ func (l *log) hiddenKind(b batch) Kind {
 		last = b.V + count - 1
 	}
 	switch {
-	case b.flags&epoch.FlagHidden != 0:
+	case b.flags&epoch.FlagHidden != 0, fill.Is(b.Batch):
 		return Own
 	case !stamped:
 		return Cut

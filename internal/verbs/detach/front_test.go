@@ -1,0 +1,67 @@
+package detach_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
+)
+
+func TestDeletedRecordsStayDeleted(t *testing.T) {
+	t.Parallel()
+	const inBatch, hole, asked, kept = "front-in-batch", "front-hole", "front-asked", "front-kept"
+	setup, _ := fakeClusters(t)
+	ctx, s, _ := newFilledSite(t, setup, "front-.*", 1)
+	for _, topic := range []string{inBatch, hole, asked, kept} {
+		require.NoError(t, content.CreateTopic(ctx, s.source, topic, 1, nil))
+	}
+	_, err := content.Produce(ctx, s.source, inBatch, 0, content.BatchOf(0, time.Now().UnixMilli(), 0, "a=a", "b=b", "c=c"))
+	require.NoError(t, err)
+	require.NoError(t, content.DeleteRecords(ctx, s.source, inBatch, 0, 2))
+	s.openTransaction(ctx, s.source, hole, 0, 1)(true)
+	s.openTransaction(ctx, s.source, hole, 1, 4)(false)
+	s.write(ctx, s.source, hole, 4, 5)
+	s.l.Launch()
+
+	shown := func(list func(*kadm.Client) (kadm.ListedOffsets, error), topic string, want int64) {
+		t.Helper()
+		proxy := kadm.NewClient(s.client(s.proxy))
+		s.until(ctx, fmt.Sprint("Lockstep shows ", want, " for ", topic), func() bool { all, _ := list(proxy); return all[topic][0].Offset == want })
+	}
+	starts := func(topic string, want int64) {
+		t.Helper()
+		shown(func(adm *kadm.Client) (kadm.ListedOffsets, error) { return adm.ListStartOffsets(ctx, topic) }, topic, want)
+	}
+	ends := func(topic string, want int64) {
+		t.Helper()
+		shown(func(adm *kadm.Client) (kadm.ListedOffsets, error) { return adm.ListEndOffsets(ctx, topic) }, topic, want)
+	}
+	for _, topic := range []string{hole, asked, kept} {
+		s.l.WaitState(ctx, topic, 1, "MIRRORING")
+		for n := 0; n < 4 && topic != hole; n++ { // one by one, so that no batches are merged
+			ends(topic, s.write(ctx, s.source, topic, n, n+1)+1)
+		}
+		ends(topic, map[bool]int64{true: 7, false: 4}[topic == hole])
+		require.NoError(t, content.DeleteRecords(ctx, s.source, topic, 0, 3))
+		starts(topic, 3)
+	}
+	s.l.Verb(ctx, nil, "stop", "--regex", "front-.*")
+
+	for _, topic := range []string{inBatch, hole} {
+		require.Empty(t, s.detach(ctx, 0, "--topic", topic)[0].Differences)
+		require.Equal(t, valuesOf(s.dump(ctx, s.source, topic)), valuesOf(s.dump(ctx, s.broker, topic)), topic)
+	}
+	starts(inBatch, 2)
+	starts(hole, 3)
+
+	s.refused(ctx, "the brokers still have 3 records in partition 0 that the source has deleted", "--topic", asked)
+	require.Len(t, s.dump(ctx, s.broker, asked), 4)
+	s.detach(ctx, 0, "--discard-hidden", "--topic", asked)
+	require.Equal(t, []string{"3"}, valuesOf(s.dump(ctx, s.broker, asked)))
+	s.detach(ctx, 0, "--as-is", "--topic", kept)
+	require.Len(t, s.dump(ctx, s.broker, kept), 4)
+}
