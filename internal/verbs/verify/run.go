@@ -49,6 +49,7 @@ type run struct {
 	limit    *rate.Limiter
 	src, dst *cluster
 	keeper   *keeper
+	known    *knownLedger // see ledger
 	report   Report
 
 	partitions []*PartitionReport
@@ -148,7 +149,7 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 		r.partitions = nil
 		return nil, errors.Join(missing...)
 	}
-	if len(both) == 0 {
+	if both = r.begun(ctx, both, dstTopics); len(both) == 0 {
 		return nil, nil
 	}
 	srcConfigs, dstConfigs := r.src.configs(ctx, both), r.dst.configs(ctx, both)
