@@ -63,7 +63,7 @@ func Instances() Grant { return named(Group, mirror.Group, "Read Describe") }
 
 // Spool is the grant on the topics in which records wait behind an open transaction.
 func Spool() Grant {
-	return prefixed(Topic, "__lockstep_spool", "Create Alter Describe Read Write Delete")
+	return prefixed(Topic, ledger.SpoolPrefix, "Create Alter Describe Read Write Delete")
 }
 
 // Destination returns what a mirror's user needs on the destination. A test holds it to the table in docs/reference/rights.md.
@@ -74,8 +74,8 @@ func Destination(m *config.Mirror) []Grant {
 	}
 	return slices.Concat(
 		matching(Topic, m.Topics.Include, "Create Describe DescribeConfigs Alter AlterConfigs Read Write Delete"),
-		[]Grant{Ledger(), named(Topic, ledger.FormerTopic, "Create Describe"), Stops()},
-		[]Grant{Spool(), named(Topic, "__lockstep_probe", "Create Describe DescribeConfigs AlterConfigs Read Write Delete"), Instances()},
+		[]Grant{Ledger(), named(Topic, ledger.FormerTopic, "Describe"), Stops()},
+		[]Grant{Spool(), named(Topic, ledger.ProbeTopic, "Create Describe DescribeConfigs AlterConfigs Read Write Delete"), Instances()},
 		groups(m),
 		[]Grant{LedgerTransactions(), named(Transaction, anyName, "Write Describe"), cluster},
 	)
