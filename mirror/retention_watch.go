@@ -146,7 +146,7 @@ func (w *retentionWatch) compare(ctx context.Context) error {
 		return nil
 	}
 	ahead, here, err := w.readFronts(ctx, parts, sortedKeys(synced))
-	err = errors.Join(err, w.sweeper.round(ctx, parts, here))
+	err = errors.Join(err, w.pinEmptied(ctx, parts, here), w.sweeper.round(ctx, parts, here))
 	// Topics with the same retention share their requests to the source.
 	byAge := map[int64][]string{}
 	for name := range ahead {

@@ -22,6 +22,7 @@ type aligning struct {
 	since time.Time
 	al    *epoch.Alignment
 	early *sourceStart // the answer that askAhead got in the previous step, or nil
+	front int64        // the broker's log start when al.Local was read
 }
 
 func (p *aligning) next() job { return p.step }
@@ -210,7 +211,7 @@ func (p *aligning) alignLocal(ctx context.Context, al *epoch.Alignment, rec *led
 		p.slog.Info("the topic held records before it was mirrored: taken over as they are")
 		return p.put(ctx, func(r *ledger.Record) { r.Log, r.TopicID = *adopt, dst.ID })
 	}
-	al.Local, al.OnlyMarkers = local, false
+	al.Local, al.OnlyMarkers, p.front = local, false, ph.Start
 	return nil
 }
 
@@ -282,6 +283,9 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 		b.State = epoch.StateMirroring
 	}
 	o := b.Log.Open()
+	if err := p.pinEmptied(ctx, al.Book.Log, p.front, o.VStart); err != nil {
+		return err
+	}
 	t := destlog.Tail{VEnd: min(al.Local.VEnd, o.VStart), ChainEnd: o.VStart, P: o.PStart, Position: max(o.VStart, b.Log.Start), Epoch: b.Log.Chain.Newest(), Gen: -1}
 	if anew {
 		t.VEnd = o.VStart

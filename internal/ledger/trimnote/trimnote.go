@@ -2,7 +2,7 @@
 //
 // The proxy derives a failed-over partition's start from its first live record. DeleteRecords at an offset in a hole, such
 // as that of an aborted transaction, would so move the start to the next record. A group that stands in the hole would
-// be out of range, and might be reset to the end.
+// be out of range, and might be reset to the end. The same would happen to a log without records that gains a hole.
 package trimnote
 
 import "github.com/lockstep-kafka/lockstep/internal/ledger"
@@ -24,6 +24,16 @@ func Of(r *ledger.Record, offset, physical int64) Trim {
 	return Trim{TopicID: r.TopicID, Offset: offset, Physical: physical, CutAt: r.CutAt}
 }
 
+// AtMost returns the trim that only keeps the start from rising above an offset. It has the form of one from before a cut.
+func AtMost(r *ledger.Record, offset, physical int64) Trim {
+	return Trim{TopicID: r.TopicID, Offset: offset, Physical: physical, CutAt: -1}
+}
+
+// Holds reports whether t says anything while the broker's log starts at physical. t may be nil.
+func (t *Trim) Holds(r *ledger.Record, physical int64) bool {
+	return t != nil && r != nil && t.TopicID == r.TopicID && physical <= t.Physical
+}
+
 // Read decodes a note. It returns nil if there is none, or if it can't be read.
 func Read(n *ledger.Note) *Trim {
 	t := &Trim{}
@@ -41,7 +51,7 @@ func Note(topic string, partition int32, t Trim) (*ledger.Note, error) {
 // Start returns the log start that clients see, from the broker's and from the one that the records give. t may be nil.
 func (t *Trim) Start(r *ledger.Record, physical, derived int64) int64 {
 	switch {
-	case t == nil || r == nil || t.TopicID != r.TopicID || physical > t.Physical:
+	case !t.Holds(r, physical):
 		return derived
 	case t.CutAt == r.CutAt:
 		return max(r.Log.Start, t.Offset)
