@@ -81,12 +81,11 @@ func TestJavaClient(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, config.Source{
 		Bootstrap: []string{"a:9093", "b:9093"},
-		TLS:       config.TLS{Enabled: true, CAFile: "/etc/kafka/trust.jks", PasswordFile: "/s/store-passwords"},
+		TLS:       config.TLS{Enabled: true, CAFile: "/etc/kafka/trust.jks", PasswordFile: "/s/store-passwords", SkipHostNameCheck: true},
 		SASL:      config.SASL{Mechanism: "SCRAM-SHA-512", Username: "mirror", PasswordFile: "/s/password"},
 	}, c.With("/s/"))
 	require.Equal(t, map[string][]byte{"password": []byte("c4nary\"\\\n"), "store-passwords": []byte("c4nary-store\n")}, c.Secrets)
-	require.True(t, c.AnyHost)
-	require.Equal(t, []string{"These settings are not carried over: acks"}, c.Notes)
+	require.Regexp(t, `^As in the file, the names .*\nThese settings are not carried over: acks$`, strings.Join(c.Notes, "\n"))
 }
 
 func TestUTF8InAJavaFileIsNamed(t *testing.T) {
@@ -202,7 +201,7 @@ func TestRefusalsNameThePlaceAndNoSecret(t *testing.T) {
 
 	c, err := Read([]string{write(t, "file", scram+"c4nary.of.a.password\nc4naryAAAA==\n")})
 	require.NoError(t, err)
-	require.Regexp(t, `acks, \S+, line 11, \S+, line 12$`, c.Notes[0])
+	require.Regexp(t, `acks, \S+, line 11, \S+, line 12$`, c.Notes[1])
 }
 
 const mirrorMaker = `clusters = east, west, third

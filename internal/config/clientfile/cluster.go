@@ -22,8 +22,6 @@ type Cluster struct {
 	Login config.Source
 	// Secrets holds what stood in the user's files themselves, and needs files of its own now.
 	Secrets map[string][]byte
-	// AnyHost says that the user's clients don't compare the brokers' certificates with their names.
-	AnyHost bool
 	// Notes name what is not carried over.
 	Notes []string
 	// Doubt names a value that may not be read as it was meant, or is empty.
@@ -35,6 +33,7 @@ func (c *Cluster) With(prefix string) config.Source {
 	s := c.Login
 	for _, path := range []*string{
 		&s.TLS.CAFile, &s.TLS.CertFile, &s.TLS.KeyFile, &s.TLS.PasswordFile, &s.SASL.PasswordFile, &s.SASL.OAuth.ClientSecretFile,
+		&s.SASL.OAuth.CAFile,
 	} {
 		if c.Secrets[*path] != nil {
 			*path = prefix + *path

@@ -2,11 +2,17 @@ package clientfile
 
 import (
 	"errors"
+	"fmt"
+	"os"
+	"os/user"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 )
+
+// clientSection is the section of a JAAS file that Kafka's clients read, and the key of the property that holds it.
+const clientSection = "KafkaClient"
 
 // jaas is an entry of a JAAS configuration.
 type jaas struct {
@@ -14,55 +20,116 @@ type jaas struct {
 	options map[string]string
 }
 
-// The tokens are those of the java.io.StreamTokenizer in Kafka's JaasConfig.
+// The tokens are those of java.io.StreamTokenizer, as Kafka's JaasConfig and Java's ConfigFile set it up. Any other
+// character is a token of its own. Java refuses a comment that begins with #, but its meaning is plain.
 var (
-	jaasToken  = regexp.MustCompile(`^(?:[\x00- ]+|//.*|(?s:/\*.*?\*/)|("(?:[^"\\\n\r]|\\.)*"|'(?:[^'\\\n\r]|\\.)*'|[-\w$.\x{a0}-\x{10ffff}]+|[=;{}]))`)
-	jaasEscape = regexp.MustCompile(`\\(?:[0-3][0-7]{0,2}|[4-7][0-7]?|.)`)
-	jaasFile   = regexp.MustCompile(`(?m)^\s*KafkaClient\s*\{`)
+	jaasToken    = regexp.MustCompile(`^(?:[\x00- ]+|(?://|#)[^\n\r]*|(?s:/\*.*?(?:\*/|$))|("(?:[^"\\\n\r]|\\.)*"|'(?:[^'\\\n\r]|\\.)*'|` + jaasWord + `|.))`)
+	jaasValue    = regexp.MustCompile(`^(?:["'].|` + jaasWord + `)`)
+	jaasEscape   = regexp.MustCompile(`\\(?:[0-3][0-7]{0,2}|[4-7][0-7]?|.)`)
+	jaasProperty = regexp.MustCompile(`\$\{([^{}:]+)\}`) // with a colon, it is a config provider's variable
 )
+
+const jaasWord = `[-\w$.*\x{a0}-\x{10ffff}]+`
 
 var errJAAS = errors.New(`it does not have the form MODULE required NAME="VALUE" …; with a semicolon at the end`)
 
-// jaasTokens returns the tokens up to the end or a closing brace. Strings keep their quotes.
-func jaasTokens(text string) (tokens []string, ok bool) {
+// jaasTokens drops space and comments. Strings keep their quotes.
+func jaasTokens(text string) (tokens []string) {
 	for text != "" {
 		m := jaasToken.FindStringSubmatch(text)
-		switch {
-		case m == nil:
-			return nil, false
-		case m[1] == "}":
-			return tokens, true
-		case m[1] != "":
+		if m[1] != "" {
 			tokens = append(tokens, m[1])
 		}
 		text = text[len(m[0]):]
 	}
-	return tokens, true
+	return tokens
 }
 
-// kafkaClientSection returns the clients' entry if text is a file for java.security.auth.login.config.
-func kafkaClientSection(text string) (entry string, found bool) {
-	at := jaasFile.FindStringIndex(text)
-	if at == nil {
-		return "", false
+// kafkaClientSection returns the clients' entries if text is a file for java.security.auth.login.config.
+func kafkaClientSection(text string) (entries string, isJAAS bool, err error) {
+	t := jaasTokens(text)
+	if len(t) < 2 || t[1] != "{" {
+		return "", false, nil
 	}
-	tokens, _ := jaasTokens(text[at[1]:]) // parseJAAS refuses what is left of a broken section
-	return strings.Join(tokens, " "), true
+	var found []string
+	for i := 1; i < len(t); i++ {
+		if t[i] == "{" && jaasValue.MatchString(t[i-1]) && jaasText(t[i-1]) == clientSection {
+			end := slices.Index(append(t[i:len(t):len(t)], "}"), "}")
+			found = append(found, strings.Join(t[i+1:i+end], " "))
+			i += end
+		}
+	}
+	if len(found) != 1 {
+		return "", true, fmt.Errorf("a JAAS file must have one section %s outside of comments, and this has %d", clientSection, len(found))
+	}
+	return found[0], true, nil
 }
 
+// parseJAAS reads the value of sasl.jaas.config, which has one entry.
 func parseJAAS(text string) (jaas, error) {
-	t, ok := jaasTokens(text)
-	if !ok || len(t) < 3 || !slices.Contains([]string{"required", "requisite", "sufficient", "optional"}, strings.ToLower(t[1])) {
+	entries, err := jaasEntries(text)
+	if err != nil || len(entries) != 1 {
 		return jaas{}, errJAAS
 	}
-	j := jaas{module: jaasText(t[0]), options: map[string]string{}}
-	for t = t[2:]; len(t) > 3 && t[1] == "=" && !strings.Contains("=;{", t[2]); t = t[3:] {
-		j.options[jaasText(t[0])] = jaasText(t[2])
+	return entries[0], nil
+}
+
+func jaasEntries(text string) (entries []jaas, _ error) {
+	for t := jaasTokens(text); len(t) > 0 || entries == nil; t = t[1:] {
+		if len(t) < 3 || !jaasValue.MatchString(t[0]) || !slices.Contains([]string{"required", "requisite", "sufficient", "optional"}, strings.ToLower(t[1])) {
+			return nil, errJAAS
+		}
+		j := jaas{module: jaasText(t[0]), options: map[string]string{}}
+		for t = t[2:]; len(t) > 3 && jaasValue.MatchString(t[0]) && t[1] == "=" && jaasValue.MatchString(t[2]); t = t[3:] {
+			j.options[jaasText(t[0])] = jaasText(t[2])
+		}
+		if t[0] != ";" {
+			return nil, errJAAS
+		}
+		entries = append(entries, j)
 	}
-	if !slices.Equal(t, []string{";"}) {
-		return jaas{}, errJAAS
+	return entries, nil
+}
+
+// parseSection reads a file's section, which may have an entry for each mechanism. Kafka logs in with all of them, and a
+// mechanism then takes the first credentials of its kind. An empty mechanism is GSSAPI.
+func parseSection(text, mechanism string) (jaas, error) {
+	entries, err := jaasEntries(text)
+	if err != nil {
+		return jaas{}, err
 	}
-	return j, nil
+	j := entries[max(0, slices.IndexFunc(entries, func(j jaas) bool {
+		switch _, hasUser := j.options["username"]; mechanism {
+		case "", "GSSAPI":
+			return strings.HasSuffix(j.module, "Krb5LoginModule")
+		case "OAUTHBEARER":
+			return strings.HasSuffix(j.module, "OAuthBearerLoginModule")
+		case "AWS_MSK_IAM":
+			return strings.HasSuffix(j.module, "IAMLoginModule")
+		default:
+			return hasUser
+		}
+	}))]
+	for name, value := range j.options {
+		j.options[name] = jaasProperty.ReplaceAllStringFunc(value, func(reference string) string {
+			value := systemProperty(reference[2 : len(reference)-1])
+			if value == "" {
+				err = fmt.Errorf("its option %s refers to a system property with ${…}, which only the client's JVM knows: give a copy of the file with the value in it", name)
+			}
+			return value
+		})
+	}
+	return j, err
+}
+
+// systemProperty returns what a JVM would have if it ran in Lockstep's place, or "".
+func systemProperty(name string) string {
+	me, err := user.Current()
+	if err != nil {
+		me = new(user.User)
+	}
+	dir, _ := os.Getwd()
+	return map[string]string{"/": "/", "file.separator": "/", "user.home": me.HomeDir, "user.name": me.Username, "user.dir": dir}[name]
 }
 
 func jaasText(token string) string {

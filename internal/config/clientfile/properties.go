@@ -47,8 +47,8 @@ func parse(b []byte) ([]*property, error) {
 	case strings.HasPrefix(strings.TrimSpace(text), "{"):
 		return connectorJSON(text)
 	}
-	if entry, ok := kafkaClientSection(text); ok {
-		return []*property{{key: "sasl.jaas.config", value: entry}}, nil
+	if entries, isJAAS, err := kafkaClientSection(text); isJAAS {
+		return []*property{{key: clientSection, value: entries}}, err
 	}
 	if props := librdkafkaProperties(text); ofLibrdkafka(props) {
 		return props, nil

@@ -8,23 +8,31 @@ import (
 	"os"
 	"slices"
 	"strings"
+
+	krbcredentials "github.com/jcmturner/gokrb5/v8/credentials"
+
+	"github.com/lockstep-kafka/lockstep/internal/config"
 )
 
 // credentials joins the options of a JAAS entry with the properties that librdkafka and newer Java clients have instead.
 type credentials struct {
 	*reader
 	jaas
-	entry *property // sasl.jaas.config, or nil
+	entry *property // sasl.jaas.config or the section of a JAAS file, or nil
 }
 
-func newCredentials(r *reader) *credentials {
-	c := &credentials{reader: r, entry: r.find("sasl.jaas.config")}
+func newCredentials(r *reader, mechanism string) *credentials {
+	// As in Kafka, the property wins over a JAAS file, which then shows among what is not carried over.
+	c, parse := &credentials{reader: r, entry: r.find("sasl.jaas.config")}, parseJAAS
+	if c.entry == nil {
+		c.entry, parse = r.find(clientSection), func(text string) (jaas, error) { return parseSection(text, mechanism) }
+	}
 	if c.entry == nil {
 		return c
 	}
 	var err error
-	if c.jaas, err = parseJAAS(c.entry.value); err != nil { // a variable may stand for more than one value
-		c.jaas, err = parseJAAS(r.resolve(c.entry, c.entry.value))
+	if c.jaas, err = parse(c.entry.value); err != nil { // a variable may stand for more than one value
+		c.jaas, err = parse(r.resolve(c.entry, c.entry.value))
 	}
 	if err != nil {
 		r.fail(c.entry.bad("%v", err))
@@ -71,9 +79,10 @@ func (c *Cluster) secret(from *credentials, name string, names ...string) (file,
 
 // sasl translates the login that the property protocol asks for.
 func (c *Cluster) sasl(r *reader, protocol *property) {
-	from, s := newCredentials(r), &c.Login.SASL
+	s := &c.Login.SASL
 	handler := r.get("sasl.login.callback.handler.class", "sasl.client.callback.handler.class")
 	s.Mechanism = strings.ToUpper(r.get("sasl.mechanism", "sasl.mechanisms"))
+	from := newCredentials(r, s.Mechanism)
 	switch {
 	case strings.HasPrefix(handler, "software.amazon.msk."): // its OAUTHBEARER is the same login at the same port
 		s.Mechanism = "AWS_MSK_IAM"
@@ -110,7 +119,7 @@ func (c *Cluster) sasl(r *reader, protocol *property) {
 func (c *Cluster) oauth(from *credentials, protocol *property) {
 	const own = "sasl.oauthbearer."
 	o := &c.Login.SASL.OAuth
-	from.find(own + "method")
+	from.find(own+"method", own+"header.urlencode") // the login tries both ways
 	o.TokenURL = from.text(own+"token.endpoint.url", "oauth.token.endpoint.uri")
 	o.TokenFile = from.file("oauth.access.token.location")
 	if u, err := url.Parse(o.TokenURL); err == nil && u.Scheme == "file" {
@@ -127,10 +136,7 @@ func (c *Cluster) oauth(from *credentials, protocol *property) {
 	o.ClientID = from.text(own+"client.credentials.client.id", "clientId", "oauth.client.id", own+"client.id")
 	o.ClientSecretFile, o.ClientSecretEnv = c.secret(from, "client-secret", own+"client.credentials.client.secret", "clientSecret", "oauth.client.secret", own+"client.secret")
 	o.Scope, o.Audience = from.text(own+"scope", "scope", "oauth.scope"), from.text("oauth.audience")
-	if o.CAFile = from.path("https.ca.location"); strings.EqualFold(from.options["ssl.truststore.type"], "PEM") {
-		from.take("ssl.truststore.type")
-		o.CAFile = from.file("ssl.truststore.location")
-	}
+	o.CAFile = c.endpointAuthorities(from)
 }
 
 func extensions(from *credentials) map[string]string {
@@ -161,18 +167,41 @@ func (c *Cluster) aws(from *credentials) {
 
 func (c *Cluster) kerberos(from *credentials, protocol *property) {
 	s := &c.Login.SASL
-	from.take("useKeyTab", "storeKey", "useTicketCache", "doNotPrompt", "renewTGT", "renewTicket")
+	noKeytab := strings.EqualFold(from.text("useKeyTab"), "false")
+	from.take("storeKey", "useTicketCache", "doNotPrompt", "renewTGT", "renewTicket")
 	s.Username = from.text("principal", "sasl.kerberos.principal")
 	if service := from.text("serviceName", "sasl.kerberos.service.name"); service != "kafka" {
 		s.Kerberos.Service = service
 	}
 	cache := from.text("ticketCache")
-	if s.Kerberos.KeytabFile = from.file("keyTab", "sasl.kerberos.keytab"); s.Kerberos.KeytabFile == "" {
-		cache = strings.TrimPrefix(cmp.Or(cache, os.Getenv("KRB5CCNAME"), fmt.Sprint("/tmp/krb5cc_", os.Getuid())), "FILE:")
+	if keytab, p := from.take("keyTab", "sasl.kerberos.keytab"); !noKeytab {
+		s.Kerberos.KeytabFile = from.absolute(p, withoutType(from.resolve(p, keytab)))
+	}
+	if s.Kerberos.KeytabFile == "" {
+		cache = withoutType(cmp.Or(cache, os.Getenv("KRB5CCNAME"), fmt.Sprint("/tmp/krb5cc_", os.Getuid())))
 		s.Kerberos.TicketCacheFile = from.absolute(protocol, cache)
+		s.Username = cmp.Or(s.Username, holderOf(s.Kerberos.TicketCacheFile))
 		c.note("Lockstep logs in with the tickets in %s, so something must renew them. A keytab needs no such care", cache)
 	}
 	if s.Username == "" {
 		from.fail(protocol.bad(`GSSAPI needs a principal: add principal="NAME@REALM" to sasl.jaas.config, or give the flag once more, with your JAAS file`))
 	}
+}
+
+// withoutType returns the path in the name of a keytab or a ticket cache.
+func withoutType(name string) string {
+	if kind, path, ok := strings.Cut(name, ":"); ok && strings.EqualFold(kind, "FILE") {
+		return path
+	}
+	return name
+}
+
+// holderOf returns the principal of a ticket cache, as whom Java logs in if its entry names none, or "".
+func holderOf(path string) (principal string) {
+	defer func() { _ = recover() }() // gokrb5 trusts the lengths in what it reads, up to a slice's capacity
+	var cache krbcredentials.CCache
+	if b, err := config.ReadFile(path); err != nil || cache.Unmarshal(slices.Clip(b)) != nil {
+		return ""
+	}
+	return cache.GetClientPrincipalName().PrincipalNameString() + "@" + cache.GetClientRealm()
 }

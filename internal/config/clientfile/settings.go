@@ -108,7 +108,7 @@ func (p *property) name() string {
 // setting for them, or not for every value.
 func honoured(key string) *regexp.Regexp {
 	for end, values := range map[string]string{
-		"store.type":                          `(?i)JKS|PKCS12|PEM`, // a store's content tells
+		"store.type":                          `(?i)JKS|JCEKS|PKCS12|PEM`, // a store's content tells
 		"ssl.protocol":                        `TLS|TLSv1\.3`,
 		"ssl.enabled.protocols":               `TLSv1\.3|TLSv1\.2\s*,\s*TLSv1\.3|TLSv1\.3\s*,\s*TLSv1\.2`,
 		"callback.handler.class":              `(org\.apache\.kafka|software\.amazon\.msk|io\.strimzi\.kafka\.oauth)\..*`,

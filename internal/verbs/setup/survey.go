@@ -2,8 +2,6 @@ package setup
 
 import (
 	"context"
-	"crypto/x509"
-	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -51,18 +49,11 @@ func (p *plan) survey(ctx context.Context) error {
 		return nil
 	}
 	for _, s := range p.sides() {
-		look := func(ctx context.Context, cl *kgo.Client, meta kadm.Metadata) (err error) {
+		err := p.ask(ctx, s, func(ctx context.Context, cl *kgo.Client, meta kadm.Metadata) (err error) {
 			s.id, s.brokers = meta.Cluster, meta.Brokers.NodeIDs()
 			s.enforced, err = rights.Enforced(ctx, cl)
 			return err
-		}
-		err := p.ask(ctx, s, look)
-		// Lockstep always compares names, but one name in the brokers' certificates can stand for all of them.
-		if wrong, ok := errors.AsType[x509.HostnameError](err); ok && s.AnyHost && len(wrong.Certificate.DNSNames) > 0 {
-			s.Login.TLS.ServerName = strings.Replace(wrong.Certificate.DNSNames[0], "*", "any", 1)
-			s.Notes = append(s.Notes, fmt.Sprintf("Lockstep can't skip the check of host names, so every broker's certificate must hold %s (tls.server_name)", s.Login.TLS.ServerName))
-			err = p.ask(ctx, s, look)
-		}
+		})
 		if err != nil && s.Doubt != "" {
 			err = fmt.Errorf("%w. See %s", err, s.Doubt)
 		}
