@@ -28,8 +28,8 @@ area.detach        := ./internal/verbs/detach
 kafka.detach       := TestSameOffsetsOnKafka TestClientsGoOn TestRefusals TestEveryOffset
 area.verbs         := ./cmd/lockstep ./internal/verbs/... ./internal/operate/admin
 kafka.verbs        := TestDrill TestDivergedImport
-area.config        := ./internal/config/... ./internal/kafka/... ./internal/kconn/... ./internal/app/...
-kafka.config       := TestSecureListener TestSASLOverTLS
+area.config        := ./internal/config/... ./internal/kafka/... ./internal/kconn/... ./internal/app/... ./internal/test/logins
+kafka.config       := TestSecureListener TestSASLOverTLS TestLoginsOfKafka
 area.docs          := ./internal/test/docs ./internal/gen/...
 kafka.docs         := TestMigrationRunbook TestStandbyRunbook
 
@@ -72,7 +72,7 @@ long.apps-lost := TestApplicationsW5ThroughLostSources
 long.status := TestDrill TestDrillInTrouble TestPrometheus TestPrometheusInOutages TestTroublesThatAreMended \
 	TestTroublesThatEndInAFailover TestWhatPeopleDoBesideTheVerbs
 long.logins := TestSASLOverTLS TestSecureListener TestOwnMechanismsRenew TestClientsBySASL TestRightsLostAndBack TestClientsKeepTheirIdentity \
-	TestACLsOnRealBrokers TestRightsAreEnough TestFirstHour TestSASLOverKafka TestBrokersWithRules TestKerberos
+	TestACLsOnRealBrokers TestRightsAreEnough TestFirstHour TestSASLOverKafka TestBrokersWithRules TestKerberos TestLoginsOfKafka TestTicketsWithOrdinaryFiles
 long.clients := TestClients TestClientsLong
 long.detach := TestSameOffsetsOnKafka TestALevellingIsKilled TestMigrationEndsWithoutLockstep \
 	TestRefusals TestEveryOffset TestCrashAtEveryStep TestDisturbedRewrite TestManyPartitions \
