@@ -4,7 +4,9 @@ import (
 	"crypto/rand"
 	"sync/atomic"
 	"testing"
+	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -67,4 +69,20 @@ func TestDescribeSaysThatADeadSourceIsNotMirrored(t *testing.T) {
 	s.ready(1)
 	s.src.Close()
 	s.comesTo("describe", 0, "^Partition t-a-0 is MIRRORING, but nothing is heard from the source")
+}
+
+func TestOnlyAnEmptySelectionIsBlamedAtTheStart(t *testing.T) {
+	s := newSite(t)
+	s.src.create("t-a", 5)
+	s.start()
+	require.Eventually(t, func() bool {
+		out, code := s.run("status --check")
+		assert.NotContains(t, out, "topics.include matches")
+		return code == 0
+	}, time.Minute, 5*time.Millisecond)
+
+	s.end()
+	s.save("name: dc1", "name: dc2", "t-.*", "none")
+	s.start()
+	s.comesTo("status", 0, "dc2: Not known: no partition is mirrored\n")
 }
