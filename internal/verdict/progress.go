@@ -1,7 +1,6 @@
 package verdict
 
 import (
-	"cmp"
 	"math"
 	"slices"
 	"strings"
@@ -147,21 +146,22 @@ func (p *Progress) StoodStill(partitions []string) string {
 	return StoodStill(least)
 }
 
-// Holds returns what holds a partition up: its own trouble, else that of the backlog, else any serious one. It returns
-// nil if none is known.
-func (p *Progress) Holds(partition string) *Trouble {
+// Holds returns what holds a partition up: its own trouble, else that of the backlog, else any serious one, else nil.
+// The partitions of a stop wait for each other, so it also returns the one that is really behind.
+func (p *Progress) Holds(partition string) (behind string, _ *Trouble) {
 	find := func(f func(Trouble) bool) *Trouble {
 		if i := slices.IndexFunc(p.Troubles, f); i >= 0 {
 			return &p.Troubles[i]
 		}
 		return nil
 	}
-	var backlog *Trouble
-	if p.Backlog.Why.Kind != "" {
-		backlog = &p.Backlog.Why
+	if own := find(func(t Trouble) bool { return slices.Contains(t.Where, partition) && (t.Blocks || t.Kind == KindBehind) }); own != nil {
+		return partition, own
 	}
-	return cmp.Or(find(func(t Trouble) bool { return slices.Contains(t.Where, partition) && (t.Blocks || t.Kind == KindBehind) }),
-		backlog, find(func(t Trouble) bool { return t.Blocks }))
+	if why := &p.Backlog.Why; len(why.Where) > 0 {
+		return why.Where[0], why
+	}
+	return partition, find(func(t Trouble) bool { return t.Blocks })
 }
 
 // ToDo returns a trouble's remedy and command as the end of a sentence.

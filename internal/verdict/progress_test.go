@@ -54,6 +54,16 @@ func TestBacklog(t *testing.T) {
 	}
 }
 
+func TestThePartitionThatIsBehindIsBlamed(t *testing.T) {
+	w := newWorld()
+	lagging(&w.b.Partitions[1], 1000)
+	res := Judge(w.facts())
+	p := Progress{Backlog: res.Mirrors[0].Backlog, Troubles: res.Troubles}
+	behind, why := p.Holds("t0-0")
+	require.Equal(t, "t1-1", behind)
+	require.Equal(t, KindBehind, why.Kind)
+}
+
 func TestOnlyWhatMovesIsWaitedFor(t *testing.T) {
 	const patient = `(?i)\bwait\b|by itself|as soon as`
 	only := func(f *Facts) Trouble {

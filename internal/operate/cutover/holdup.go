@@ -23,14 +23,14 @@ func (s *Service) progressOf(mirror string) verdict.Progress {
 // given up, because the fence has made the backlog final, and the mirror starts anew afterwards.
 func (s *Service) heldUp(mirror string, k partkey.Key, what string) error {
 	progress := s.progressOf(mirror)
-	if t := progress.Holds(k.String()); t != nil && t.Cause != "" {
+	if behind, t := progress.Holds(k.String()); t != nil && t.Cause != "" {
 		if amount := progress.Backlog.Amount(); amount != "" {
 			what += " (the mirror lacks " + amount + ")"
 		}
 		if what += ", because " + strings.TrimSuffix(t.Cause, "."); t.ToDo() != "" {
 			what += "; " + t.ToDo()
 		}
-		return fmt.Errorf("%v %s", k, what)
+		return fmt.Errorf("%s %s", behind, what)
 	}
 	if p := s.o.View.Partition(k.Topic, k.Partition); p != nil && p.Record != nil {
 		if what += ", and stands in " + string(p.Record.State); p.Record.Error != "" {
