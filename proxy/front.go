@@ -162,11 +162,15 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 		}
 		r.handler = switched.NewTransactions(inner, f.ahead, behind)
 	}
+	if f.writer != nil && f.p.view != nil {
+		r.handler = &witness{requestHandler: r.handler, p: f.p, writer: f.writer, side: side}
+	}
 	return r
 }
 
-// UseLedger lets transactional producers go on after a switch without an error. It needs Options.View, and must be
-// called before the first Open. Without it, each of them aborts once.
+// UseLedger lets transactional producers go on after a switch without an error, and notes which topics clients delete.
+// It needs Options.View, and must be called before the first Open. Without it, each such producer aborts once, and no
+// deletion follows at a switch.
 func (f *Front) UseLedger(w *ledger.Writer) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -1,26 +1,119 @@
 package verdict
 
-import "github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
 
-// KindTopicDeleted is the kind of a trouble with a topic that was deleted on one of the two clusters.
-const KindTopicDeleted = "topic_deleted"
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+)
 
-// Orphaned describes a topic that the source has deleted. It blocks nothing, because the other topics can fail over.
-func Orphaned(f *fate.Fate) Trouble {
+// These are the kinds of troubles with what one of the two clusters no longer has.
+const (
+	KindTopicDeleted = "topic_deleted"
+	KindSourceLoss   = "source_loss" // the source has lost much at once, and all of it is kept here
+)
+
+// Orphaned describes a topic that the source has deleted. That blocks nothing, because the other topics can fail over,
+// unless the source has a new topic of its name. flag selects the mirror.
+func Orphaned(f *fate.Fate, flag string) Trouble {
 	keep, drop := "lockstep failover --topic "+f.Topic, "`lockstep delete --topic "+f.Topic+"`"
 	t := Trouble{
-		Kind: KindTopicDeleted, Title: "deleted on the source", Cause: "its records stay here, read-only, and it would be back after a failover",
-		Remedy: "Drop it with " + drop + ", or keep it and open it for writes.", Command: keep,
+		Kind: KindTopicDeleted, Title: "deleted on the source", Command: keep,
+		Cause:  "its copy is read-only, and stays until you decide or topics.delete_after has passed. A failover would bring it back",
+		Remedy: "Drop it with " + drop + ", or keep it and open it for writes.",
 	}
-	if f.Again {
+	switch {
+	case f.Cause == fate.Disaster:
+		t = Trouble{
+			Kind: KindSourceLoss, Blocks: true, Title: "lost at once by the source",
+			Cause: "no client is known to have deleted them, so their copies may be the last. Those can be read here, and Lockstep deletes none of them. " +
+				"New topics of their names are not mirrored",
+			Remedy: "If that was meant, `lockstep delete " + flag + " --regex '.*'` drops the copies of all topics that the source lacks. Otherwise bring the clients here.",
+		}
+	case f.Again:
 		t.Title = "deleted and created again on the source"
-		t.Cause = "the old records stay here, and a failover would lose all records of the new topic, which is not mirrored"
+		t.Cause = "a failover would bring the old records back, and lose all records of the new topic, which is not mirrored"
 		t.Remedy = "Drop the old topic and mirror the new one with " + drop + ", or keep the old one and open it for writes."
 	}
 	if f.Error != "" {
 		t.Cause += "; " + f.Error
 	}
 	return t
+}
+
+// Displaced describes a topic of the source whose name a failed-over topic has here.
+func Displaced(topic string) Trouble {
+	return Trouble{
+		Kind: KindTopicDeleted, Blocks: true, Title: "not mirrored, because a failed-over topic has the name",
+		Cause: "the source's topic is not the one that was failed over, and a failover would lose all its records",
+		Remedy: "To keep the topic that is here, list it in topics.exclude. To mirror the source's instead, delete this one with Kafka's tools, " +
+			"or cut its records with the command.",
+		Command: "lockstep failback --topic " + topic + " --discard-local",
+	}
+}
+
+// Retired describes a topic of the source whose copy was deleted after its failover.
+func Retired(mirror, topic string) Trouble {
+	return Trouble{
+		Kind: KindTopicDeleted, Title: "not mirrored since its deletion here", Cause: "it was deleted here after its failover, but the source still has it",
+		Remedy:  "The verdict doesn't cover it. List it in topics.exclude, or mirror it again.",
+		Command: "lockstep failback --mirror " + mirror + " --topic " + topic,
+	}
+}
+
+// lostRecords describes a partition that is FAILED because it keeps records which its source has lost at once.
+func lostRecords(cause, flag string) Trouble {
+	return Trouble{
+		Kind: KindSourceLoss, Blocks: true, Title: "with records that the source has lost", Cause: cause,
+		Remedy: "If that was meant, `lockstep recover " + flag + " --all --discard-local` gives the records up. Otherwise bring the clients here.",
+	}
+}
+
+// sourceLoss describes the groups or ACLs that a source has lost at once. flag selects the mirror.
+func sourceLoss(l *lossnote.Loss, flag string) Trouble {
+	kept, accept := "Their offsets are kept here", "ends this, and the offsets expire as those of any idle group do"
+	if l.Kind == lossnote.ACLs {
+		kept, accept = "They are kept here, and no other ACL is removed meanwhile", "removes them here too"
+	}
+	return Trouble{
+		Kind: KindSourceLoss, Blocks: true, Title: plural.Of(l.Count, strings.TrimSuffix(string(l.Kind), "s")) + " lost at once by the source",
+		Cause:  fmt.Sprintf("it has lacked them since %s, such as %s. %s", l.At.UTC().Format(time.RFC3339), l.Example, kept),
+		Remedy: "If that was meant, `lockstep recover " + flag + " --all --discard-local` " + accept + ". Otherwise restore them on the source, or bring the clients here.",
+	}
+}
+
+// toCopy returns the command that brings the clients to what the source has lost.
+func (c *Census) toCopy() string {
+	switch {
+	case !c.Front:
+		return "lockstep failover " + c.Flag + " --all"
+	case c.states[string(epoch.StateFailed)] > 0: // a switch's checks say no to those
+		return "lockstep switch " + c.Flag + " --force"
+	}
+	return "lockstep switch " + c.Flag
+}
+
+// afterLoss replaces the verdict of a mirror whose source answers, but has lost much. Its copy is then the better one, so
+// "not ready" would lead away from the data.
+func (j *joined) afterLoss(troubles []Trouble) {
+	var lost, others []string
+	for _, t := range troubles {
+		if t.Kind == KindSourceLoss {
+			lost = append(lost, t.Title)
+		} else {
+			others = append(others, t.Title)
+		}
+	}
+	if len(lost) == 0 || !slices.Contains([]State{NotNow, Unknown}, j.State) || j.census.measured == 0 && j.census.stopping > 0 {
+		return
+	}
+	j.State, j.Text = NotNow, "The source has lost data that is kept here: "+listed(lost)+also(others)
+	j.Advice, j.Command = "Unless that was meant, bring the clients to the copy:", j.census.toCopy()
 }
 
 // Lost describes a topic whose copy was deleted on the destination while it was mirrored.

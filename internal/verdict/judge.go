@@ -265,6 +265,7 @@ func (j *joined) decide(findings Findings) {
 		j.State, j.Text = Ready, j.ready()
 		j.Advice, j.Command = "The source still answers. If you want to fail over, this catches up first:", failover
 	}
+	j.afterLoss(titles.troubles(""))
 }
 
 // withoutPartitions tells a mirror that is starting from one that can't start, and from one that has nothing to do.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
 )
 
 // Census is what the ledger says about one mirror. Every instance can take it.
@@ -19,6 +20,8 @@ type Census struct {
 	// Front says that clients reach the source through Lockstep, so that a switch can move them.
 	Front    bool
 	Findings Findings
+	// Losses are the groups and ACLs that the source has lost at once.
+	Losses []*lossnote.Loss
 	// Bare is for how long the mirror has had no partition.
 	Bare time.Duration
 
@@ -109,7 +112,15 @@ func (c *Census) Empty() bool { return len(c.states) == 0 }
 func (c *Census) findings() Findings {
 	fs := slices.Clone(c.Findings)
 	c.filling.withProgress(fs)
+	for _, l := range c.Losses {
+		if c.measured > 0 || c.stoppedTopics.n == 0 { // after a failover, the source no longer matters
+			fs.Add("", "", sourceLoss(l, c.Flag))
+		}
+	}
 	for i := range fs {
+		if fs[i].Kind == KindSourceLoss {
+			fs[i].Command = c.toCopy()
+		}
 		if fs[i].Kind == KindFill && c.fillStill != nil {
 			fs[i].unlessStill(*c.fillStill)
 		}
@@ -139,6 +150,8 @@ func (c *Census) diagnose(e Entry) Trouble {
 			Kind: KindLate, Title: "with late records on the source", Cause: "the failover left them behind, or somebody still writes to the old cluster",
 			Remedy: "Move that producer here, then export or append its records.", Command: "lockstep late list " + c.Flag,
 		}
+	case r.State == epoch.StateFailed && strings.Contains(r.Error, lossnote.Records):
+		t = lostRecords(r.Error, c.Flag)
 	case r.State == epoch.StateFailed:
 		t.Kind, t.Title, t.Cause = KindFailed, "FAILED", r.Error
 		t.Remedy, t.Command = "Mend the cause, then have them tried again at once.", "lockstep recover "+c.Flag+" --all"

@@ -53,7 +53,7 @@ type Trouble struct {
 // rank puts what blocks first, and causes before their effects.
 func (t *Trouble) rank() int {
 	order := []string{
-		KindLedger, KindSourceGone, KindDestination, KindFailed, KindTopicFailed, KindSource, KindInstanceGone, KindUnmeasured,
+		KindLedger, KindSourceGone, KindSourceLoss, KindDestination, KindFailed, KindTopicFailed, KindSource, KindInstanceGone, KindUnmeasured,
 		KindPaused, KindWaiting, KindTransaction, KindBehind, KindLate, KindRetention, KindGroups, t.Kind,
 	}
 	if t.Blocks {

@@ -29,7 +29,8 @@ const (
 	Ended    Step = "ended"    // the records are removed
 )
 
-// Cause says why a topic's copy is gone.
+// Cause says why a topic's copy is gone. While the copy is still here, it says why the source lacks the topic, and is
+// empty if that is not known.
 type Cause string
 
 // These are the causes.
@@ -37,6 +38,9 @@ const (
 	Dropped Cause = "dropped" // the source had deleted the topic
 	Lost    Cause = "lost"    // somebody deleted the copy while it followed the source
 	Retired Cause = "retired" // the topic belonged to this cluster's clients, and they deleted it
+
+	ByClient Cause = "by-client" // a client has deleted the source's topic through a front
+	Disaster Cause = "disaster"  // the source has lost much at once, so the copy stays until an operator decides
 )
 
 // Fate is the note.

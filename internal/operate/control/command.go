@@ -37,7 +37,7 @@ var goals = map[Verb]ledger.State{
 type Request struct {
 	Verb Verb `json:"verb"`
 	Selection
-	DiscardLocal bool `json:"discard_local,omitempty"` // start: drop local records that the source lacks
+	DiscardLocal bool `json:"discard_local,omitempty"` // start, recover: drop what the source lacks
 	// Now makes a stop skip catching up with the source.
 	Now bool `json:"now,omitempty"`
 	// WaitMillis is how long to wait for the verb to finish. With 0, the request only stores the commands.
@@ -87,8 +87,8 @@ func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 	if _, ok := goals[r.Verb]; !ok {
 		return nil, &Error{Kind: BadRequest, Text: fmt.Sprintf("unknown verb %q", r.Verb), Remedy: "verbs are start, stop, pause, resume, recover, delete"}
 	}
-	if r.DiscardLocal && r.Verb != Start {
-		return nil, &Error{Kind: BadRequest, Text: "discard_local goes with start only", Remedy: "leave it out"}
+	if r.DiscardLocal && r.Verb != Start && r.Verb != Recover {
+		return nil, &Error{Kind: BadRequest, Text: "discard_local goes with start and recover only", Remedy: "leave it out"}
 	}
 	if r.Now && r.Verb != Stop {
 		return nil, &Error{Kind: BadRequest, Text: "now goes with stop only", Remedy: "leave it out"}
@@ -111,6 +111,9 @@ func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 	seqs := map[string]int64{}
 	if !r.Poll {
 		if err := s.revive(ctx, r, found); err != nil {
+			return nil, err
+		}
+		if err := s.acceptLosses(ctx, r, found); err != nil {
 			return nil, err
 		}
 		if seqs, err = s.write(ctx, r, r.withoutBroken(found), s.o.Now()); err != nil {
@@ -237,7 +240,7 @@ func (r Request) needed(p *ledger.Partition) bool {
 	}
 	pending := c != nil && c.Seq > p.Record.CommandSeq
 	if pending {
-		return verbOf(c) != string(r.Verb) || c.DiscardLocal != r.DiscardLocal || r.Now && c.CatchUp
+		return verbOf(c) != string(r.Verb) || c.DiscardLocal != r.discards(p) || r.Now && c.CatchUp
 	}
 	st := p.Record.State
 	if r.Verb == Recover {
@@ -262,7 +265,7 @@ func (s *Service) write(ctx context.Context, r Request, found []*ledger.Partitio
 		}
 		c := ledger.Command{
 			Mirror: cmp.Or(mirrorOf(p), r.Mirror), Topic: p.Topic, Partition: p.Partition, Desired: goals[r.Verb],
-			Seq: now.UnixMilli(), Recover: r.Verb == Recover, DiscardLocal: r.DiscardLocal,
+			Seq: now.UnixMilli(), Recover: r.Verb == Recover, DiscardLocal: r.discards(p),
 			CatchUp: r.Verb == Stop && !r.Now, By: r.by(), At: now.UTC(),
 		}
 		if s.o.View.Held(p) && p.Mark() > 0 {

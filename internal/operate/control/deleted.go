@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
 )
 
 // This file holds what verbs do about topics that were deleted on one of the two clusters.
@@ -159,6 +161,32 @@ func (s *Service) keepOrphans(ctx context.Context, r Request) error {
 	}
 	if err := s.store(ctx, cs); err != nil {
 		return &Error{Kind: Unavailable, Text: fmt.Sprintf("the ledger could not be written: %v", err), Remedy: "run it again"}
+	}
+	return nil
+}
+
+// discards reports whether the request lets a partition drop records. A recover does so only for those that the source
+// has lost at once, and never for a failback that has failed.
+func (r Request) discards(p *ledger.Partition) bool {
+	return r.DiscardLocal && (r.Verb != Recover || p.Record != nil && strings.Contains(p.Record.Error, lossnote.Records))
+}
+
+// acceptLosses lets the groups and ACLs go that the sources of whole mirrors have lost at once.
+func (s *Service) acceptLosses(ctx context.Context, r Request, found []*ledger.Partition) error {
+	if r.Verb != Recover || !r.DiscardLocal || len(r.Topics) > 0 || r.Regex != "" {
+		return nil
+	}
+	mirrors := map[string]bool{}
+	for _, p := range found {
+		mirrors[mirrorOf(p)] = true
+	}
+	for m := range mirrors {
+		for _, l := range lossnote.Open(s.o.View, m, s.o.Now()) {
+			l.Accepted = true
+			if err := l.Put(ctx, s.o.Writer); err != nil {
+				return &Error{Kind: Unavailable, Text: fmt.Sprintf("the ledger could not be written: %v", err), Remedy: "run it again"}
+			}
+		}
 	}
 	return nil
 }

@@ -1,12 +1,15 @@
 package monitor
 
 import (
+	"time"
+
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
-// deletedTopics adds a finding to its mirror's census for each topic that was deleted on one side only. It returns
-// those that the source has deleted, whose partitions the verdict leaves out.
+// deletedTopics adds a finding to its mirror's census for each topic that was deleted on one side only, and
+// its other losses. It returns the topics that the source has deleted, whose partitions the verdict leaves out.
 func (m *Monitor) deletedTopics(by map[string]*verdict.Census) map[string]bool {
 	orphans := map[string]bool{}
 	for _, f := range fate.All(m.o.View) {
@@ -14,10 +17,13 @@ func (m *Monitor) deletedTopics(by map[string]*verdict.Census) map[string]bool {
 		case c == nil:
 		case fate.Orphan(m.o.View, f.Topic) != nil:
 			orphans[f.Topic] = true
-			c.Findings.Add("topic", f.Topic, verdict.Orphaned(f))
+			c.Findings.Add("topic", f.Topic, verdict.Orphaned(f, c.Flag))
 		case f.Missing(m.o.View):
 			c.Findings.Add("topic", f.Topic, verdict.Lost(f))
 		}
+	}
+	for name, c := range by {
+		c.Losses = lossnote.Open(m.o.View, name, time.Now())
 	}
 	return orphans
 }

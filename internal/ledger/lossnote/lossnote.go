@@ -1,0 +1,96 @@
+// Package lossnote tells a source's disaster from its clients' wishes, and keeps the note about one.
+//
+// A mirror sees only that its source lacks something. It can't see why. So it goes by the amount: whatever a source has
+// lost much of at once stays here until an operator decides, because the copy may be the last.
+package lossnote
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// Window is how close together losses must be noticed to count as one.
+const Window = time.Hour
+
+// Much reports whether a source that lacks lost of all its things has had a disaster. That is more than half of them, or
+// at least ten that are also a tenth.
+func Much(lost, all int) bool { return 2*lost > all || lost >= 10 && 10*lost >= all }
+
+// Kind is what a source has lost. Topics and records have no note here: the former have their fate, and partitions that
+// lack the latter are FAILED.
+type Kind string
+
+// These are the kinds. Each is the plural of a noun.
+const (
+	Groups Kind = "groups"
+	ACLs   Kind = "ACLs"
+)
+
+// Several is [Much] for groups and ACLs. One or two of those go in daily work, however few there are.
+func Several(lost, all int) bool { return lost > 2 && Much(lost, all) }
+
+// Records is in the error of each partition that is FAILED because it keeps such records.
+const Records = "the source has lost many records at once"
+
+// Transient reports whether a topic's application deletes its records as soon as it has read them, as Kafka Streams does.
+func Transient(topic string) bool { return strings.HasSuffix(topic, "-repartition") }
+
+const subject = "source-loss"
+
+// groupsLife is Kafka's default of offsets.retention.minutes. The offsets that were kept have expired by then.
+const groupsLife = 7 * 24 * time.Hour
+
+// Loss is the note.
+type Loss struct {
+	Mirror string    `json:"mirror"`
+	Kind   Kind      `json:"kind"`
+	At     time.Time `json:"at"` // when it was noticed
+	Count  int       `json:"count"`
+	// Example names one of them, and is safe to show.
+	Example string `json:"example"`
+	// Accepted says that an operator has called the loss intended.
+	Accepted bool `json:"accepted,omitempty"`
+}
+
+// Notes is the part of a [ledger.View] that holds notes.
+type Notes interface {
+	Note(subject, id string) *ledger.Note
+}
+
+// The kind comes first, so that no id begins like the key of a topic that has the mirror's name.
+func id(mirror string, k Kind) string { return string(k) + ":" + mirror }
+
+// Of returns a mirror's note of one kind, or nil.
+func Of(v Notes, mirror string, k Kind) *Loss {
+	var l Loss
+	if n := v.Note(subject, id(mirror, k)); n == nil || n.Read(&l) != nil {
+		return nil
+	}
+	return &l
+}
+
+// Open returns a mirror's losses about which no operator has decided.
+func Open(v Notes, mirror string, now time.Time) (open []*Loss) {
+	for _, k := range []Kind{Groups, ACLs} {
+		if l := Of(v, mirror, k); l != nil && !l.Accepted && (k != Groups || now.Sub(l.At) < groupsLife) {
+			open = append(open, l)
+		}
+	}
+	return open
+}
+
+// Note returns the loss as a ledger entry.
+func (l Loss) Note() (*ledger.Note, error) { return ledger.NewNote(subject, id(l.Mirror, l.Kind), l) }
+
+// Put stores the note.
+func (l Loss) Put(ctx context.Context, w *ledger.Writer) error {
+	return w.PutValue(ctx, subject, id(l.Mirror, l.Kind), l)
+}
+
+// Clear removes a mirror's note of one kind.
+func Clear(ctx context.Context, w *ledger.Writer, mirror string, k Kind) error {
+	return w.PutNotes(ctx, &ledger.Note{Subject: subject, ID: id(mirror, k)})
+}

@@ -1,0 +1,211 @@
+package proxy
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
+	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
+)
+
+// witness notes in the ledger which topics and records a front's clients delete. Only such a deletion is surely meant.
+// The client's answer waits for the note, and a fence waits for that answer, so no switch misses one. If the note can't be
+// stored, the deletion counts like one that was made past the front, and its copy is kept.
+type witness struct {
+	requestHandler
+	p      *Proxy
+	writer *ledger.Writer
+	side   epoch.Side
+}
+
+var _ interface {
+	framePeeker
+	topicsVersioner
+	requestEditor
+} = (*witness)(nil)
+
+const (
+	// witnessWait bounds how long a client of the source waits for the destination.
+	witnessWait = 2 * time.Second
+	// metadataWithIDs is the first version of Metadata whose answer has topic ids.
+	metadataWithIDs = 10
+)
+
+func deletes(key int16) bool {
+	return key == protocol.KeyDeleteTopics || key == protocol.KeyDeleteRecords
+}
+
+func (w *witness) Takes(hdr protocol.RequestHeader) bool {
+	return deletes(hdr.Key) || w.requestHandler.Takes(hdr)
+}
+
+func (w *witness) Concerns(hdr protocol.RequestHeader, frame []byte) bool {
+	inner, ok := w.requestHandler.(framePeeker)
+	return !ok || deletes(hdr.Key) || inner.Concerns(hdr, frame)
+}
+
+func (w *witness) TopicsVersion() uint64 {
+	if inner, ok := w.requestHandler.(topicsVersioner); ok {
+		return inner.TopicsVersion()
+	}
+	return 0
+}
+
+func (w *witness) Outgoing(hdr protocol.RequestHeader, asked bool, body ...[]byte) moved.Edit {
+	if inner, ok := w.requestHandler.(requestEditor); ok {
+		return inner.Outgoing(hdr, asked, body...)
+	}
+	return nil
+}
+
+// Handle first asks for the ids of the topics to delete. Their names would not do: a source that has lost a topic may
+// have a new one of that name.
+func (w *witness) Handle(x virtual.Exchange) {
+	hdr := x.Header()
+	own, ok := x.(*exchange)
+	if !ok || !deletes(hdr.Key) {
+		w.requestHandler.Handle(x)
+		return
+	}
+	d, q := &deletion{exchange: own, w: w, ids: map[string]ledger.ID{}}, kmsg.NewPtrDeleteTopicsRequest()
+	if hdr.Key == protocol.KeyDeleteRecords || protocol.DecodeBody(hdr.Version, x.Frame()[hdr.HeaderLen:], q) != nil {
+		w.requestHandler.Handle(d)
+		return
+	}
+	look := kmsg.NewPtrMetadataRequest()
+	for _, name := range q.TopicNames {
+		look.Topics = append(look.Topics, kmsg.MetadataRequestTopic{Topic: &name})
+	}
+	for _, t := range q.Topics {
+		if t.Topic != nil {
+			look.Topics = append(look.Topics, kmsg.MetadataRequestTopic{Topic: t.Topic})
+		}
+	}
+	oldest, newest, _ := x.UpstreamVersion(protocol.KeyMetadata)
+	if len(look.Topics) == 0 || newest < metadataWithIDs {
+		w.requestHandler.Handle(d)
+		return
+	}
+	look.Version = max(oldest, metadataWithIDs)
+	d.ask(look.Key(), look.Version, look.AppendTo(nil), func(body []byte) {
+		if resp := (kmsg.MetadataResponse{Version: look.Version}); resp.ReadFrom(body) == nil {
+			for _, t := range resp.Topics {
+				if t.Topic != nil {
+					d.ids[*t.Topic] = w.shown(*t.Topic, t.TopicID)
+				}
+			}
+		}
+		w.requestHandler.Handle(d)
+	})
+}
+
+// shown returns the id that clients see for a topic that has the given one at the brokers.
+func (w *witness) shown(topic string, id ledger.ID) ledger.ID {
+	if ids := w.p.view.TopicIDs(topic); w.side == epoch.SideDestination && ids.Own == id && !ids.Shown.IsZero() {
+		return ids.Shown
+	}
+	return id
+}
+
+// copied reports whether the other cluster may have a copy of a topic. Only the source's are known here.
+func (w *witness) copied(topic string) bool {
+	return w.side == epoch.SideDestination || w.p.view.Topic(topic)
+}
+
+// deletion is the exchange of one DeleteTopics or DeleteRecords. It sees the answer, whether a handler or the broker makes it.
+type deletion struct {
+	*exchange
+	w   *witness
+	ids map[string]ledger.ID // of the topics that the request names
+}
+
+func (d *deletion) ask(key, version int16, body []byte, then func(answer []byte)) {
+	d.AskFrame(key, version, [][]byte{body}, func(answer []byte, err error) {
+		if err == nil {
+			then(answer)
+		} else if !errors.Is(err, virtual.ErrExchangeOver) {
+			d.Close(virtual.FaultBrokerEOF, err)
+		}
+	})
+}
+
+func (d *deletion) Forward() {
+	d.ask(d.hdr.Key, d.hdr.Version, d.frame[d.hdr.HeaderLen:], func(answer []byte) { d.Reply([][]byte{answer}) })
+}
+
+func (d *deletion) Reply(body [][]byte) {
+	answer := bytes.Join(body, nil)
+	reply := sync.OnceFunc(func() { d.exchange.Reply([][]byte{answer}) })
+	notes := d.topicNotes
+	if d.hdr.Key == protocol.KeyDeleteRecords {
+		notes = d.recordNotes
+	}
+	d.store(notes(answer), reply)
+}
+
+// store calls reply, on the loop, when the notes are in the ledger or the client has waited long enough.
+func (d *deletion) store(notes []*ledger.Note, reply func()) {
+	stores := len(notes) > 0 && d.w.p.view.Fresh() && d.w.p.background(func(ctx context.Context) {
+		ctx, cancel := context.WithTimeout(ctx, trimWait)
+		defer cancel()
+		if err := d.w.writer.PutNotes(ctx, notes...); err != nil {
+			d.w.p.log.Warn("the ledger does not know that a client has deleted topics or records, so their copies may be kept", "err", err)
+		}
+		d.Post(reply)
+	})
+	if stores {
+		d.After(witnessWait, reply)
+	} else {
+		reply()
+	}
+}
+
+// topicNotes returns one for each topic that the answer calls deleted, and of which there may be a copy.
+func (d *deletion) topicNotes(answer []byte) (notes []*ledger.Note) {
+	resp := kmsg.DeleteTopicsResponse{Version: d.hdr.Version}
+	if resp.ReadFrom(answer) != nil {
+		return nil
+	}
+	for _, t := range resp.Topics {
+		if t.ErrorCode != 0 || t.Topic == nil || !d.w.copied(*t.Topic) {
+			continue
+		}
+		id := d.ids[*t.Topic]
+		if id.IsZero() {
+			id = t.TopicID
+		}
+		if n, err := fate.Witness(*t.Topic, id, time.Now()); err == nil {
+			notes = append(notes, n)
+		}
+	}
+	return notes
+}
+
+// recordNotes does the same for records. It spares the ledger the applications that delete some all the time.
+func (d *deletion) recordNotes(answer []byte) (notes []*ledger.Note) {
+	resp := kmsg.DeleteRecordsResponse{Version: d.hdr.Version}
+	if resp.ReadFrom(answer) != nil {
+		return nil
+	}
+	for _, t := range resp.Topics {
+		done := slices.ContainsFunc(t.Partitions, func(p kmsg.DeleteRecordsResponseTopicPartition) bool { return p.ErrorCode == 0 })
+		if !done || !d.w.copied(t.Topic) || lossnote.Transient(t.Topic) || time.Since(fate.Trimmed(d.w.p.view, t.Topic)) < lossnote.Window/2 {
+			continue
+		}
+		if n, err := fate.Trim(t.Topic, time.Now()); err == nil {
+			notes = append(notes, n)
+		}
+	}
+	return notes
+}
