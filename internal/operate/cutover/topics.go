@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -117,7 +118,8 @@ func (a *arrival) nameKept() {
 		}
 	}
 	if slices.Sort(kept); len(kept) > 0 {
-		a.Warnings = append(a.Warnings, "topic "+some(kept)+" was deleted, and is back with its old records: delete it again if clients don't need it")
+		a.Data = strings.Replace(a.Data, nothingMissing, "", 1) // nobody can tell where those topics ended
+		a.Warnings = append(a.Warnings, "topic "+some(kept)+" was gone on the cluster that clients have left, and is kept here with its records: delete it if they don't need it")
 	}
 }
 

@@ -1,6 +1,7 @@
 package topics
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -20,15 +21,14 @@ type review struct {
 	found  map[string]kadm.TopicDetail // the source's selected topics
 	listed time.Time
 	means  func(topic string) bool
-	// now makes deletions follow without their delay. stop is the time of the stop that asks for it, if one does.
-	now  bool
-	stop time.Time
+	fenced bool // a switch holds the clients back, so their own deletions follow without the delay
 }
 
 // deletion is a topic that the source may have deleted.
 type deletion struct {
 	life
 	facts Facts
+	cause fate.Cause
 }
 
 // review notes the source's deletions in the ledger, and returns the copies that are to be dropped.
@@ -49,12 +49,12 @@ func (s *Syncer) review(ctx context.Context, r review) (drop []fate.Fate, _ erro
 		if d.note.About(d.Copy) {
 			note = *d.note
 		}
-		note.Again = d.facts.Source == Other
+		note.Again, note.Cause = d.facts.Source == Other, d.cause
 		switch next := Next(d.facts); {
 		case next == Drop:
 			drop = append(drop, note)
 		case next == Keep:
-			s.log.Warn("the source has deleted a topic, and its copy is kept", "topic", d.Topic, "created_again", note.Again)
+			s.log.Warn("the source has deleted a topic, and its copy is kept", "topic", d.Topic, "created_again", note.Again, "cause", cmp.Or(note.Cause, "unknown"))
 			g.Go(func() error { return s.local.renote(ctx, d.life, &note) })
 		case next == Clear:
 			g.Go(func() error { return s.local.renote(ctx, d.life, nil) })
@@ -104,6 +104,13 @@ func (s *Syncer) deletions(ctx context.Context, r review) map[string]deletion {
 		names[f.Topic] = true
 	}
 	out := map[string]deletion{}
+	var much *bool
+	disaster := func() bool {
+		if much == nil {
+			much = new(s.disaster(ctx, r))
+		}
+		return *much
+	}
 	for name := range names {
 		if ledger.DrillTopic(name) || !r.means(name) || !s.o.Filter.Match(name) || s.Deleted() {
 			continue
@@ -112,16 +119,17 @@ func (s *Syncer) deletions(ctx context.Context, r review) map[string]deletion {
 		if !s.answersFor(l) {
 			continue
 		}
-		d := deletion{l, Facts{Source: Absent, Destination: Same, Ledger: l.stage, Due: s.due(l, r)}}
-		if l.stage == Own && !r.stop.IsZero() && l.Stop.Equal(r.stop) {
-			d.facts.Ledger = Held // that stop has not been reported as done yet
-		}
+		d := deletion{life: l, facts: Facts{Source: Absent, Destination: Same, Ledger: l.stage}}
 		if t, ok := r.found[name]; ok {
 			d.facts.Source = s.sourceSide(ctx, l, t, r.listed)
 		}
+		if Next(d.facts) == Keep {
+			d.cause = s.cause(l, disaster)
+			d.facts.Due = s.due(l, d.cause, r)
+		}
 		switch Next(d.facts) {
 		case Keep:
-			if !l.note.About(l.Copy) || l.note.Again != (d.facts.Source == Other) {
+			if !l.note.About(l.Copy) || l.note.Again != (d.facts.Source == Other) || l.note.Cause != d.cause {
 				out[name] = d
 			}
 		case Drop, Clear, End:
@@ -140,15 +148,12 @@ func (s *Syncer) answersFor(l life) bool {
 	return l.Mirror == s.o.Name && l.Cluster == s.State().Cluster && !l.Unreadable
 }
 
-// due reports whether a deletion of the topic on the source is to follow now.
-func (s *Syncer) due(l life, r review) bool {
-	switch {
-	case s.o.DeleteAfter <= 0:
+// due reports whether a deletion of the topic on the source is to follow now. An operator's stop keeps the topic.
+func (s *Syncer) due(l life, cause fate.Cause, r review) bool {
+	if s.o.DeleteAfter <= 0 || cause == fate.Disaster || !l.Stop.IsZero() {
 		return false
-	case !l.Stop.IsZero(): // an operator's stop keeps the topic, unless that very stop carries deletions
-		return r.now && l.Stop.Equal(r.stop)
 	}
-	return r.now || l.note.About(l.Copy) && time.Since(l.note.At) >= s.o.DeleteAfter
+	return r.fenced && cause == fate.ByClient || l.note.About(l.Copy) && time.Since(l.note.At) >= s.o.DeleteAfter
 }
 
 // sourceID returns the id of the source's topic that the ledger names.
@@ -213,7 +218,7 @@ func (s *Syncer) followDeletions(ctx context.Context, l *Look) {
 			err = errors.Join(err, s.local.renote(ctx, was, &f))
 		}
 	}
-	if err != nil && ctx.Err() == nil {
+	if err = errors.Join(err, s.dropOldWitnesses(ctx, r)); err != nil && ctx.Err() == nil {
 		s.log.Warn("a deletion on the source is not noted in the ledger yet", "err", err)
 	}
 }
@@ -250,19 +255,22 @@ func (s *Syncer) Gone(ctx context.Context, listed kadm.TopicDetail) bool {
 }
 
 // CarryDeletions notes the source's deletions for an order, given the selected topics that the source has just listed.
-// At a fence or a planned stop it lets them follow, if the mirror is configured so, and waits for that for at most
-// patience. A stop that names its topics keeps them. kept says why a copy is still here.
+// At a fence it lets those follow that are due, and waits for that for at most patience. kept says why such a copy is
+// still here.
 func (s *Syncer) CarryDeletions(ctx context.Context, o *ledger.StopOrder, found map[string]kadm.TopicDetail, patience time.Duration) (kept map[string]string, _ error) {
 	match, err := o.Matcher()
 	if err != nil {
 		return nil, err
 	}
-	r := review{found: found, listed: time.Now(), means: match, now: o.AtFence()}
-	if !o.LookOnly && len(o.Topics) == 0 {
-		r.now, r.stop = true, o.At
+	r := review{found: found, listed: time.Now(), means: match, fenced: o.AtFence()}
+	if r.fenced && s.o.DeleteAfter > 0 {
+		s.awaitWitnesses(ctx)
 	}
 	s.keepOriginals(ctx)
 	drop, err := s.review(ctx, r)
+	if !r.fenced {
+		return nil, err // a stop keeps every copy, and its commands may still be on their way
+	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	kept = map[string]string{}

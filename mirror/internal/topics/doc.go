@@ -12,7 +12,8 @@
 //   - records.go, id.go: a partition's first ledger record, and the topic id that clients see.
 //   - begin.go: copies that begin at the end or at a time.
 //   - takeover.go: a topic that exists here before it is mirrored.
-//   - deleted.go, original.go, recreated.go: topics that the source has deleted, or created again.
+//   - deleted.go, original.go, recreated.go: topics that the source has deleted, or created again. cause.go says
+//     which of their copies may go.
 //   - configs.go, room.go: the configs while a topic is mirrored. Package topicrules decides them.
 //   - local.go, restore.go: topics that are deleted or grown here, and the configs after a failover.
 //   - status.go: why a topic is not mirrored.

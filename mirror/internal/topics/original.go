@@ -24,15 +24,23 @@ func (s *Syncer) originals(theirs *ledger.View) []*fate.Fate {
 	})
 }
 
-// keepOriginals gives the originals the records of a take-over if deletions don't follow. From then on they are like any
-// copy whose source has deleted its topic, and the operator is warned.
+// follows reports whether the deletion of an original is one that follows, because a client has made it through a front.
+func (s *Syncer) follows(theirs *ledger.View, f *fate.Fate) bool {
+	return s.o.DeleteAfter > 0 && (!fate.Witnessed(theirs, f.Topic, f.Source).IsZero() || !fate.Witnessed(theirs, f.Topic, f.Here).IsZero())
+}
+
+// keepOriginals gives the other originals the records of a take-over. From then on they are like any copy whose source
+// has deleted its topic, and the operator is warned.
 func (s *Syncer) keepOriginals(ctx context.Context) {
 	theirs, _ := s.theirs.Followed()
-	if theirs == nil || s.o.DeleteAfter > 0 || s.Deleted() || !theirs.Fresh() {
+	if theirs == nil || s.Deleted() || !theirs.Fresh() {
 		return
 	}
 	for _, f := range s.originals(theirs) {
 		if l := s.local.lifeOf(f.Topic); l.stage != None && l.stage != Ended && (l.stage != Following || l.Here != f.Source) {
+			continue
+		}
+		if s.follows(theirs, f) && !s.local.View.Topic(f.Topic) {
 			continue
 		}
 		have, err := s.destination(ctx, f.Topic)
@@ -56,19 +64,19 @@ func (s *Syncer) keepOriginals(ctx context.Context) {
 // dropOriginals lets the deletions follow, if the mirror is configured so. It returns why topics are still here.
 func (s *Syncer) dropOriginals(ctx context.Context, r review) map[string]string {
 	theirs, _ := s.theirs.Followed()
-	if theirs == nil || s.o.DeleteAfter <= 0 || s.Deleted() || r.now && s.theirs.Await(ctx, theirs, r.listed) != nil || !theirs.Fresh() {
+	if theirs == nil || s.Deleted() || !theirs.Fresh() {
 		return nil
 	}
 	kept := map[string]string{}
 	for _, f := range s.originals(theirs) {
-		if !r.means(f.Topic) || s.local.View.Topic(f.Topic) {
+		if !r.means(f.Topic) || s.local.View.Topic(f.Topic) || !s.follows(theirs, f) {
 			continue
 		}
 		here := func() Side {
 			side, _ := askAll(ctx, s.local.Client, []string{f.Topic}).of(f.Topic, f.Source, 0)
 			return side
 		}
-		due := r.now || time.Since(f.At) >= s.o.DeleteAfter
+		due := r.fenced || time.Since(f.At) >= s.o.DeleteAfter
 		if !due || Next(Facts{Source: Absent, Destination: here(), Ledger: Held, Due: due}) != Drop {
 			continue
 		}

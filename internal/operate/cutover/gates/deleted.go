@@ -2,6 +2,7 @@ package gates
 
 import (
 	"slices"
+	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 )
@@ -25,27 +26,34 @@ func (s *survey) setOrphansAside() {
 
 // deletedTopics warns of the topics that the source has deleted. The other gates leave those out.
 func (s *survey) deletedTopics(f *findings) {
-	var gone, again []string
-	for topic, orphan := range s.orphans {
-		if orphan.Again {
-			again = append(again, topic)
-		} else {
-			gone = append(gone, topic)
-		}
+	type kind struct{ again, follows, lost bool }
+	by := map[kind][]string{}
+	for topic, o := range s.orphans {
+		after := s.Config.Topics.DeleteAfter.Std()
+		k := kind{again: o.Again, lost: o.Cause == fate.Disaster}
+		k.follows = after > 0 && !k.lost && (o.Cause == fate.ByClient || time.Since(o.At) >= after)
+		by[k] = append(by[k], topic)
 	}
-	warn := func(topics []string, what, follows, stays, drop string) {
+	for _, k := range []kind{{lost: true}, {lost: true, again: true}, {}, {again: true}, {follows: true}, {follows: true, again: true}} {
+		topics := by[k]
 		if len(topics) == 0 {
-			return
+			continue
 		}
-		first := slices.Min(topics)
-		keep := "`lockstep failover --topic " + first + "` keeps it"
-		if s.Config.Topics.DeleteAfter > 0 {
-			f.warn(some("topic", topics)+what+follows, keep)
-		} else {
-			f.warn(some("topic", topics)+what+stays, "`lockstep delete --topic "+first+"` "+drop+", and "+keep)
+		name, first := some("topic", topics), slices.Min(topics)
+		keep, drop := "`lockstep failover --topic "+first+"` keeps it", "`lockstep delete --topic "+first+"`"
+		switch {
+		case k.lost && k.again:
+			f.warn("the source has lost "+name+" and uses the name again, so clients get the old records, and the new ones stay behind", "save the new records first if you need them")
+		case k.lost:
+			f.warn("the source has lost "+name+", and the switch brings clients to the records that are kept here", "`lockstep status` says more")
+		case k.follows && k.again:
+			f.warn(name+" was deleted and created again on the source, so the switch deletes the copy and makes a new one, while clients wait", keep)
+		case k.follows:
+			f.warn(name+" was deleted on the source, so the switch deletes it here too", keep)
+		case k.again:
+			f.warn(name+" was deleted and created again on the source, so clients would get the old one and lose the new one's records", drop+" mirrors the new one instead, and "+keep)
+		default:
+			f.warn(name+" was deleted on the source, and would be back with its old records", drop+" drops it, and "+keep)
 		}
 	}
-	warn(gone, " was deleted on the source, ", "so the switch deletes it here too", "and would be back with its old records", "drops it")
-	warn(again, " was deleted and created again on the source, ", "so the switch replaces the copy, while clients wait",
-		"so clients would get the old one and lose the new one's records", "mirrors the new one instead")
 }

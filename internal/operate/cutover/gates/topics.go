@@ -94,7 +94,7 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 	}
 	s.deletedTopics(f)
 	s.grownHere(f)
-	if all == 0 {
+	if all == 0 && len(s.orphans) == 0 {
 		f.no("the mirror has no topic", "correct topics.include, or "+askCheck)
 	}
 }

@@ -1,0 +1,106 @@
+package topics
+
+import (
+	"context"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
+)
+
+// A copy whose topic the source lacks may be the last one. What happens to it depends on what is known of the cause:
+//
+//	a client has deleted it through a front   it goes after topics.delete_after, or at a switch
+//	the source has lost much at once          it stays until an operator decides
+//	nothing                                   it goes after topics.delete_after
+//
+// The topic's note keeps the cause, because the evidence fades: witnesses expire, and the operator may drop some of the
+// lost topics.
+
+// witnessPoll is the pause between two looks at whether the ledger has been read to its end.
+const witnessPoll = 5 * time.Millisecond
+
+// witnessed reports whether a client has deleted a copy's topic through a front, of this Lockstep or of the source's.
+func (s *Syncer) witnessed(l life) bool {
+	at := fate.Witnessed(s.local.View, l.Topic, l.Source)
+	if theirs, _ := s.theirs.Followed(); at.IsZero() && theirs != nil {
+		at = fate.Witnessed(theirs, l.Topic, l.Source)
+	}
+	if at.IsZero() || !l.Source.IsZero() {
+		return !at.IsZero()
+	}
+	// Without ids, only the time tells this topic from another of its name.
+	if l.note.About(l.Copy) {
+		return at.Before(l.note.At.Add(fate.WitnessLag)) && l.note.At.Sub(at) < s.o.Refresh+SyncLimit
+	}
+	return time.Since(at) < s.o.Refresh+SyncLimit
+}
+
+// awaitWitnesses waits until both ledgers show what the fronts have stored by now. It gives up soon, which keeps copies.
+func (s *Syncer) awaitWitnesses(ctx context.Context) {
+	now := time.Now()
+	ctx, cancel := context.WithTimeout(ctx, 2*fate.WitnessLag)
+	defer cancel()
+	if theirs, _ := s.theirs.Followed(); theirs != nil {
+		_ = s.theirs.Await(ctx, theirs, now)
+	}
+	for !s.local.View.FreshAt().After(now) && backoff.Sleep(ctx, witnessPoll) {
+	}
+}
+
+// cause returns what is known of why the source lacks a copy's topic. disaster is asked only if that matters.
+func (s *Syncer) cause(l life, disaster func() bool) fate.Cause {
+	noted := l.note.About(l.Copy)
+	switch {
+	case s.witnessed(l):
+		return fate.ByClient
+	case noted && (l.note.Cause != "" || time.Since(l.note.At) > lossnote.Window):
+		return l.note.Cause
+	case !disaster():
+		return ""
+	case s.witnessed(l): // that has taken a while
+		return fate.ByClient
+	}
+	return fate.Disaster
+}
+
+// disaster reports whether the source has lost much at once.
+func (s *Syncer) disaster(ctx context.Context, r review) bool {
+	if !s.lostMuch(r) {
+		return false
+	}
+	if !r.fenced { // a client may just be deleting them through a front
+		backoff.Sleep(ctx, fate.WitnessLag)
+		s.awaitWitnesses(ctx)
+	}
+	return s.lostMuch(r)
+}
+
+// lostMuch counts all topics of the mirror, whoever owns their notes, so that every instance comes to the same result.
+// Topics that went earlier, or at a client's request, count on neither side.
+func (s *Syncer) lostMuch(r review) bool {
+	lost, all := 0, 0
+	for name := range s.local.View.Topics() {
+		l := s.local.lifeOf(name)
+		if l.stage != Following && l.stage != Held || ledger.DrillTopic(name) || !s.o.Filter.Match(name) || !s.answersFor(l) {
+			continue
+		}
+		t, listed := r.found[name]
+		noted := l.note.About(l.Copy)
+		switch {
+		case !noted && listed && compare(&Shape{ID: ledger.ID(t.ID)}, l.Source, 0) == Same:
+			all++
+		case noted && (l.note.Cause == fate.ByClient || time.Since(l.note.At) > lossnote.Window), s.witnessed(l):
+		default:
+			lost, all = lost+1, all+1
+		}
+	}
+	return lossnote.Much(lost, all)
+}
+
+// dropOldWitnesses keeps the fronts' notes from piling up.
+func (s *Syncer) dropOldWitnesses(ctx context.Context, r review) error {
+	return s.local.Writer.PutNotes(ctx, fate.OldWitnesses(s.local.View, time.Now(), r.means)...)
+}
