@@ -121,6 +121,8 @@ type EngineOptions struct {
 	// LastGroups syncs a partition's group offsets within these bounds before it becomes STOPPED. It must return in a
 	// bounded time, and may be nil.
 	LastGroups func(ctx context.Context, k partKey, b groupBounds) error
+	// swept reports whether a topic is one of many whose records the source has deleted at once. It may be nil.
+	swept func(ctx context.Context, topic string) (bool, error)
 	// Cleaner suspends compaction on the destination. It may be nil.
 	Cleaner Cleaner
 	// Fenced is called after a partition has ended because another instance owns it. It must not block, so call Remove

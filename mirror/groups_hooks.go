@@ -135,13 +135,18 @@ func (p *stopping) lastGroups(ctx context.Context, st *epoch.Stop, l *epoch.Log)
 		return true // nothing was mirrored since clients last wrote here, so their commits stand
 	}
 	if p.eng.LastGroups == nil || p.groupsDone != nil && p.groupsDone.Opened == st.Opened {
-		*l = *l.AdvanceStart(min(p.pipe.Snapshot().AllowedStart, l.Open().VStart))
+		if to := min(p.pipe.Snapshot().AllowedStart, l.Open().VStart); !p.keepsStart.Load() && p.mayHide(ctx, l, to) == nil {
+			*l = *l.AdvanceStart(to)
+		}
 		return true
 	}
 	p.groupsDone = new(*st) // a copy, so that a span that is opened again gets another sync
 	final := groups.Final(l)
 	p.mu.Lock()
 	s := p.look()
+	if p.keepsStart.Load() {
+		s.SourceStart, s.AllowedStart = l.Start, l.Start
+	}
 	final.Refill, final.TopicID, final.Replaced = p.refill(), p.rec.SourceTopicID, p.replaced()
 	final.Following = p.since.Sub(s.LastFetch) < p.eng.Tuning.FetchWaitMax+measureLife
 	final.NextStart, final.Omitted = heldStart(s, l), omitted(s, l)

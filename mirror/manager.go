@@ -46,8 +46,8 @@ type MirrorOptions struct {
 	// WatchAfterStop is how long the source of a STOPPED partition is watched for
 	// further writes. 0 turns that off.
 	WatchAfterStop time.Duration
-	// DeleteAfter is how long the copy of a topic that the source has deleted is kept. A switch or a planned stop deletes
-	// it at once. With 0, only an operator deletes it.
+	// DeleteAfter is how long the copy of a topic that the source has deleted is kept. A switch deletes it sooner if a
+	// client has deleted the topic through a front. With 0, or after the source has lost much at once, the copy stays.
 	DeleteAfter time.Duration
 	// Begin makes copies begin above the source's log start. It may be nil.
 	Begin       *BeginOptions
@@ -222,7 +222,7 @@ func (m *Manager) newEngine(s *source, o MirrorOptions, memory *Memory, metrics 
 			eo.LastGroups = s.groups.last
 		}
 		eo.RefreshSource, eo.Clusters, eo.SourceLedger, eo.Unclean, eo.Unready = s.poll.refresh, s.clusters, s.sourceRecord, s.unclean, s.unready
-		eo.configs = s
+		eo.configs, eo.swept = s, newSweeps(s).swept
 	}
 	eo.noteProducers = m.stops.ProducerNotes(o.Name)
 	eo.filler = m.newFiller(s)

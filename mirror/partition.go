@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -38,6 +39,8 @@ type Partition struct {
 	wake      jobs.Wake // wakes the goroutine
 	stop      func()    // ends run and waits for it
 	filling   fillState // only the goroutine uses it
+	// keepsStart says that the source's log start belongs to a disaster, so a stop must not take it over either.
+	keepsStart atomic.Bool
 
 	mu    sync.Mutex // guards all that follows
 	state state      // may still be running after the pipeline has halted, until look is called

@@ -172,6 +172,9 @@ func (p *running) switchOver(ctx context.Context) error {
 		step, err = p.truncation(ctx, c, x, src)
 		return err
 	})
+	if err == nil {
+		err = p.mayCut(step, start, shown.VEnd)
+	}
 	if err != nil {
 		return err
 	}

@@ -47,6 +47,12 @@ func (p *running) askSource(ctx context.Context) error {
 		}
 		return err
 	})
+	if err == nil {
+		err = p.mayCut(step, start, t.VEnd)
+	}
+	if err == nil && step.Do == epoch.TruncRestart && step.T > t.Position {
+		err = p.mayHide(ctx, l, step.T)
+	}
 	if err != nil {
 		return err
 	}
@@ -126,11 +132,15 @@ func (p *running) truncate(ctx context.Context, a *pipeline.Question, step epoch
 
 // truncated returns the failure, with advice, for records that the source has lost and that may not be cut here.
 func (p *running) truncated(step epoch.TruncStep) error {
-	if !strings.Contains(step.Why, epoch.SettingULE) {
+	if !needsUnclean(step) {
 		return fault.ForGood(fault.Truncation, "%s", step.Why)
 	}
-	return fault.ForGood(fault.Truncation, "%s: `lockstep set --mirror %s --unclean-leader-election true`, then `lockstep recover`", step.Why, p.eng.Mirror)
+	return fault.ForGood(fault.Truncation, "%s: `lockstep set --mirror %s --unclean-leader-election true`, then `lockstep recover`. "+
+		"To keep the records instead, run `lockstep failover`", step.Why, p.eng.Mirror)
 }
+
+// needsUnclean reports whether a step has failed only because the mirror doesn't follow unclean elections.
+func needsUnclean(step epoch.TruncStep) bool { return strings.Contains(step.Why, epoch.SettingULE) }
 
 // restartAtSource starts over with an empty log at the source's log start.
 func (p *running) restartAtSource(ctx context.Context, a *pipeline.Question, r regen) error {

@@ -1,0 +1,230 @@
+package mirror
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
+)
+
+// A source loses records at either end of a log: a cut takes the newest, and the log start the oldest. Both follow, unless
+// they take much at once. The partition is then FAILED and shows what it has, until an operator decides.
+
+const (
+	// acceptLife is how long an operator's leave to follow such a loss counts.
+	acceptLife = 10 * time.Minute
+	// sweepWait bounds the questions about all log starts, and sweepGood is how long any answer but "no" is reused.
+	sweepWait = 5 * time.Second
+	sweepGood = 5 * time.Second
+	// clockSlack allows for the source's clock, by which its retention goes.
+	clockSlack = time.Minute
+)
+
+// cutsMuch reports whether a cut takes more than an unclean election does, whose new leader has only lagged. That is a
+// whole log, or most of a long one.
+func cutsMuch(lost, shown int64) bool {
+	return lost >= shown && lost >= 10 || 2*lost > shown && lost >= 10_000
+}
+
+// shownStart returns the first offset that a log can have a record at.
+func shownStart(l *epoch.Log) int64 {
+	if len(l.Spans) == 0 {
+		return l.Start
+	}
+	return max(l.Start, l.Spans[0].VStart)
+}
+
+// lossAccepted reports whether an operator has just asked the partition to follow its source's loss.
+func (p *Partition) lossAccepted() bool {
+	e := p.eng.Store.Partition(p.topic, p.partition)
+	return e != nil && e.Command != nil && e.Command.Recover && e.Command.DiscardLocal && time.Since(e.Command.At) < acceptLife
+}
+
+// lostMuch returns the failure of a partition that keeps such records. first is what else must be done to follow.
+func (p *Partition) lostMuch(what, first string) error {
+	return fault.ForGood(fault.Truncation, "%s: %s. They are kept here, and `lockstep failover --topic %s` opens them for writes. "+
+		"To follow the source instead, run %s`lockstep recover --topic %[3]s --discard-local`", lossnote.Records, what, p.topic, first)
+}
+
+// mayCut returns an error if a step would take much of a log that shows the offsets from start to end.
+func (p *Partition) mayCut(step epoch.TruncStep, start, end int64) error {
+	refused := step.Do == epoch.TruncFail && needsUnclean(step)
+	if step.Do != epoch.TruncULE && step.Do != epoch.TruncShadow && !refused || !cutsMuch(end-max(step.T, start), end-start) || p.lossAccepted() {
+		return nil
+	}
+	first := ""
+	if refused {
+		first = "`lockstep set --mirror " + p.eng.Mirror + " --unclean-leader-election true`, and then "
+	}
+	return p.lostMuch(fmt.Sprintf("it lacks the records from offset %d on, as after the loss of a disk", max(step.T, start)), first)
+}
+
+// mayHide returns an error if the start of l must not move to an offset, or if that is not known now. Only a move that hides
+// most of the records is looked into.
+func (p *Partition) mayHide(ctx context.Context, l *epoch.Log, to int64) (err error) {
+	start, end := shownStart(l), p.pipe.Snapshot().Tail.VEnd
+	swept := false
+	if p.eng.swept != nil && end > start && 2*(to-start) > end-start && !lossnote.Transient(p.topic) && !p.lossAccepted() {
+		swept, err = p.eng.swept(ctx, p.topic)
+	}
+	if p.keepsStart.Store(swept); swept {
+		return p.lostMuch(fmt.Sprintf("it has deleted the records below offset %d, and most of those of its other topics, before their retention had passed", to), "")
+	}
+	return err
+}
+
+// sweeps finds out whether somebody has emptied most topics of the source.
+type sweeps struct {
+	s    *source
+	turn chan *sweepAnswer // holds the newest answer while nobody asks
+}
+
+type sweepAnswer struct {
+	asked  time.Time
+	topics map[string]bool // the emptied ones; nil unless they are much
+	err    error
+}
+
+func newSweeps(s *source) *sweeps {
+	w := &sweeps{s: s, turn: make(chan *sweepAnswer, 1)}
+	w.turn <- &sweepAnswer{}
+	return w
+}
+
+// swept reports whether a topic is one of many that were emptied. Partitions that ask together share an answer.
+func (w *sweeps) swept(ctx context.Context, topic string) (bool, error) {
+	called := time.Now()
+	var last *sweepAnswer
+	select {
+	case last = <-w.turn:
+	case <-ctx.Done():
+		return false, ctx.Err()
+	}
+	if lasting := last.topics[topic] || last.err != nil; last.asked.Before(called) && (!lasting || time.Since(last.asked) > sweepWait+sweepGood) {
+		last = &sweepAnswer{asked: time.Now()}
+		if last.topics, last.err = w.look(ctx); last.topics != nil { // a front may just be noting that a client has done it
+			backoff.Sleep(ctx, fate.WitnessLag)
+			last.topics, last.err = w.look(ctx)
+		}
+	}
+	if ctx.Err() != nil {
+		w.turn <- &sweepAnswer{}
+		return false, ctx.Err()
+	}
+	w.turn <- last
+	return last.topics[topic], last.err
+}
+
+// shownRange is the offsets that a partition shows.
+type shownRange struct {
+	partition  int32
+	start, end int64
+}
+
+// shown returns the partitions with records, whoever owns them, by topic. It leaves out the topics whose records go all
+// the time, and those from which a client has deleted some through a front.
+func (w *sweeps) shown() map[string][]shownRange {
+	s, out := w.s, map[string][]shownRange{}
+	view := s.m.opts.View
+	view.Each(func(e *ledger.Partition) {
+		if !topics.Bound(e) || e.Record.Mirror != s.o.Name || ledger.DrillTopic(e.Topic) || lossnote.Transient(e.Topic) {
+			return
+		}
+		r := shownRange{partition: e.Partition, start: shownStart(&e.Record.Log)}
+		if t := e.Tail(); t.Known {
+			r.end = t.VEnd
+		} else if cp := e.Checkpoint; cp != nil && cp.Lineage == e.Record.Lineage {
+			r.end = cp.V
+		}
+		if r.end > r.start {
+			out[e.Topic] = append(out[e.Topic], r)
+		}
+	})
+	theirs, _ := topicsHost{s}.Followed()
+	maps.DeleteFunc(out, func(topic string, _ []shownRange) bool {
+		return time.Since(fate.Trimmed(view, topic)) < lossnote.Window || theirs != nil && time.Since(fate.Trimmed(theirs, topic)) < lossnote.Window
+	})
+	return out
+}
+
+// look returns the topics of which the source has less than half of the records that its retention would keep, if they
+// are much. One topic alone never is, because applications empty their own.
+func (w *sweeps) look(ctx context.Context) (map[string]bool, error) {
+	shown := w.shown()
+	if len(shown) < 2 {
+		return nil, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, sweepWait)
+	defer cancel()
+	starts, err := w.s.admin.ListStartOffsets(ctx, sortedKeys(shown)...)
+	if len(starts) == 0 && err != nil { // a partition that doesn't answer counts as whole
+		return nil, fmt.Errorf("ask the source for its log starts: %w", err)
+	}
+	left := map[string]int64{}
+	for topic, parts := range shown {
+		var here, there int64
+		for _, r := range parts {
+			o, _ := starts.Lookup(topic, r.partition)
+			here, there = here+r.end-r.start, there+max(r.end-max(r.start, o.Offset), 0)
+		}
+		if 2*there < here {
+			left[topic] = there
+		}
+	}
+	much := func(n int) bool { return n > 1 && lossnote.Much(n, len(shown)) }
+	if !much(len(left)) {
+		return nil, nil
+	}
+	unexpired, err := w.unexpired(ctx, sortedKeys(left))
+	swept := map[string]bool{}
+	for topic, n := range unexpired {
+		if 2*left[topic] < n {
+			swept[topic] = true
+		}
+	}
+	if err != nil || !much(len(swept)) {
+		return nil, err
+	}
+	return swept, nil
+}
+
+// unexpired returns about how many records of each topic are here that the source's retention would keep. It leaves out
+// topics with a limit in bytes, which may remove records of any age.
+func (w *sweeps) unexpired(ctx context.Context, names []string) (map[string]int64, error) {
+	synced, here := w.s.topics.State().Topics, w.s.m.admin
+	out, byAge := map[string]int64{}, map[int64][]string{}
+	for _, name := range names {
+		if t := synced[name]; t != nil && t.Configs != nil && t.Configs.Retention().Bytes == topicrules.Unlimited {
+			age := t.Configs.Retention().Millis
+			byAge[age] = append(byAge[age], name)
+		}
+	}
+	for _, age := range slices.Sorted(maps.Keys(byAge)) {
+		from, err := here.ListOffsetsAfterMilli(ctx, max(time.Now().Add(clockSlack).UnixMilli()-age, 1), byAge[age]...)
+		var ends kadm.ListedOffsets
+		if err == nil {
+			ends, err = here.ListEndOffsets(ctx, byAge[age]...)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("ask the destination which records have expired: %w", err)
+		}
+		from.Each(func(o kadm.ListedOffset) {
+			if end, _ := ends.Lookup(o.Topic, o.Partition); o.Err == nil && o.Offset >= 0 {
+				out[o.Topic] += max(end.Offset-o.Offset, 0)
+			}
+		})
+	}
+	return out, nil
+}
