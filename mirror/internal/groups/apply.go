@@ -54,6 +54,7 @@ func (s *Sync) applyTo(ctx context.Context, names []string, x pass) {
 		}
 	})
 	jobs = append(jobs, s.applyShares(ctx, shares, x)...)
+	s.spare(ctx, jobs)
 	s.announce(ctx, jobs)
 	var g errgroup.Group
 	g.SetLimit(groupCommits)

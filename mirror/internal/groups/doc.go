@@ -12,7 +12,7 @@
 //     gate.go, ends.go, peers.go). The source's log starts wait with them (starts.go).
 //  4. They are fitted to the mirrored log (bounds.go, decide.go). One rule (rule.go)
 //     then says whether to commit (apply.go, share.go), to delete (remove.go), or to
-//     name a trouble (skips.go, missed.go).
+//     name a trouble (skips.go, missed.go). No deletion follows if many groups are gone at once (loss.go).
 //
 // The destination's offsets are read again and again (recheck.go), and the ledger
 // says which of them are copies (copies.go).

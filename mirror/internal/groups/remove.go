@@ -54,13 +54,18 @@ func (s *Sync) remove(ctx context.Context, j job) {
 		if same[p.Topic] {
 			e.dst = noOffset
 		}
-		e.claim(false)
-		e.mark(Null, s.now())
-		e.ours, e.looked = false, s.cycles
+		s.letGo(e)
 	}
 	if err == nil && len(doomed) > 0 {
 		s.log.Info("the source no longer has offsets of a group, so they are deleted here too", "group", j.g.name, "topics", doomed.Topics())
 	}
+}
+
+// letGo notes that whatever stands here for an offset is no copy of the source's any more. mu is held.
+func (s *Sync) letGo(e *entry) {
+	e.claim(false)
+	e.mark(Null, s.now())
+	e.ours, e.looked = false, s.cycles
 }
 
 // stillMirrored reports which topics the source still has and shows. A coordinator also tells no offsets of a topic that

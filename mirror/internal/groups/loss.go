@@ -1,0 +1,108 @@
+package groups
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
+)
+
+// A source that has lost its offsets topic answers as if each group had been deleted. The copies here are then the last
+// ones. So when many groups are gone at once, Lockstep gives up its claim on their offsets. Like clients' own, they are
+// then never deleted, by this owner or a later one, and they follow the source again when that has a new commit.
+
+// spare takes the deletions out of the jobs if the source has lost many groups, or if that can't be told now.
+func (s *Sync) spare(ctx context.Context, jobs []job) {
+	if !slices.ContainsFunc(jobs, func(j job) bool { return len(j.gone) > 0 }) {
+		return
+	}
+	lost, err := s.lostGroups(ctx)
+	if err == nil && len(lost) == 0 {
+		return
+	}
+	if err == nil {
+		err = s.noteLoss(ctx, lost)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i := range jobs {
+		j := &jobs[i]
+		if err == nil && !lost[j.g.name] {
+			continue
+		}
+		for _, at := range j.gone {
+			if e := &j.g.entries[at]; err != nil {
+				e.mark(NoAnswer, s.now())
+				j.g.err = err.Error()
+			} else {
+				s.letGo(e)
+			}
+		}
+		j.gone = nil
+	}
+}
+
+// lostGroups returns the groups that have copies here and no offset on the source, if they are many. It asks for the
+// source's list, because reading all groups takes several cycles.
+func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
+	copies := map[string][]*entry{}
+	for name, g := range s.groups {
+		for i := range g.entries {
+			if e := &g.entries[i]; e.follows && g.reason == 0 {
+				copies[name] = append(copies[name], e)
+			}
+		}
+	}
+	// The groups that were let go earlier are no longer counted, so the rest of one loss may look small.
+	known := lossnote.Of(s.o.Notes, s.o.Mirror, lossnote.Groups)
+	goesOn := known != nil && !known.Accepted && s.now().Sub(known.At) < lossnote.Window
+	if !goesOn && !lossnote.Several(len(copies), len(copies)) {
+		return nil, nil
+	}
+	if s.contact.down {
+		return nil, errSourceAway
+	}
+	listed, missing, err := s.src.list(ctx, askLimit)
+	if err != nil {
+		return nil, err
+	}
+	gone, parts := map[string]bool{}, partSet{}
+	for name, entries := range copies {
+		_, exists := listed[name]
+		if !exists && missing == nil || !slices.ContainsFunc(entries, func(e *entry) bool { return !e.told || e.read.At >= 0 }) {
+			gone[name] = true
+			for _, e := range entries {
+				parts[e.part] = true
+			}
+		}
+	}
+	if !goesOn && !lossnote.Several(len(gone), len(copies)) {
+		return nil, nil
+	}
+	// A topic takes its groups' offsets with it, and has a note of its own.
+	ctx, cancel := context.WithTimeout(ctx, askLimit)
+	defer cancel()
+	same, err := sameTopics(ctx, s.src.cl, slices.Collect(maps.Keys(parts)))
+	maps.DeleteFunc(gone, func(name string, _ bool) bool {
+		return !slices.ContainsFunc(copies[name], func(e *entry) bool { return same[e.part.Topic] })
+	})
+	if err != nil || !goesOn && !lossnote.Several(len(gone), len(copies)) {
+		return nil, err
+	}
+	return gone, nil
+}
+
+// noteLoss tells the verdict, unless that knows of this loss already.
+func (s *Sync) noteLoss(ctx context.Context, lost map[string]bool) error {
+	l := lossnote.Loss{Mirror: s.o.Mirror, Kind: lossnote.Groups, At: s.now().UTC(), Count: len(lost), Example: quote(slices.Min(slices.Collect(maps.Keys(lost))))}
+	if known := lossnote.Of(s.o.Notes, s.o.Mirror, lossnote.Groups); known != nil && !known.Accepted && l.At.Sub(known.At) < lossnote.Window {
+		return nil
+	}
+	s.log.Error("the source has lost many groups at once, so their offsets are kept here", "groups", l.Count, "example", l.Example)
+	note, err := l.Note()
+	if err != nil {
+		return err
+	}
+	return s.putNotes(ctx, note)
+}
