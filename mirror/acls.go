@@ -151,6 +151,11 @@ func (s *source) syncACLs(ctx context.Context, watch *aclWatch) error {
 	if err := s.rememberACLs(ctx, p.Memory); err != nil {
 		return err
 	}
+	if d.SourceError == "" {
+		if err := s.noteKeptACLs(ctx, p.Kept); err != nil {
+			return err
+		}
+	}
 	if err := acls.Create(ctx, s.m.client, p.Create); err != nil {
 		return err
 	}
@@ -188,7 +193,7 @@ func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
 	all, n, err := acls.List(sctx, s.client)
 	cancel()
 	d.NotUnderstood += n
-	var want []ledger.ACL
+	var want, kept []ledger.ACL
 	switch {
 	case err == nil:
 		for _, r := range all {
@@ -196,6 +201,8 @@ func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
 				want = append(want, r)
 			}
 		}
+		kept = s.keptACLs(want, memory)
+		want = append(want, kept...)
 	case errors.Is(err, kerr.SecurityDisabled):
 		return acls.Plan{}, nil, fmt.Errorf("the source has no authorizer, so there are no ACLs to copy: leave acls.enabled off (%w)", err)
 	default:
@@ -210,7 +217,7 @@ func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
 	}
 	mirrored := s.mirrored()
 	p := acls.NewPlan(want, have, memory, func(r ledger.ACL) bool { return !s.o.ACLs.AtOnce && acls.HeldBack(r, s.filter.rules(), mirrored) })
-	d.InStep = p.InStep()
+	d.InStep, p.Kept = p.InStep(), kept
 	return p, d, nil
 }
 

@@ -78,6 +78,7 @@ func readOnly(r ledger.ACL) []ledger.ACL {
 type Plan struct {
 	Create, Remove, Held []ledger.ACL
 	Memory               []ledger.ACL // must be stored in the ledger before any change
+	Kept                 []ledger.ACL // those that count as the source's although it has lost them; the caller sets it
 }
 
 // NewPlan compares the source's selected rules (want) with all of the
@@ -142,6 +143,24 @@ func NewPlan(want, have, memory []ledger.ACL, held func(ledger.ACL) bool) Plan {
 		slices.SortFunc(list, Compare)
 	}
 	return p
+}
+
+// Gone returns the rules that the source had at the last sync and lacks now, and how many it had. Rules that are no longer
+// selected don't count.
+func Gone(want, memory []ledger.ACL, selected func(ledger.ACL) bool) (gone []ledger.ACL, all int) {
+	wanted := map[ledger.ACL]bool{}
+	for _, r := range want {
+		wanted[bare(r)] = true
+	}
+	for _, r := range memory {
+		if !r.Wanted || !selected(r) {
+			continue
+		}
+		if all++; !wanted[bare(r)] {
+			gone = append(gone, r)
+		}
+	}
+	return gone, all
 }
 
 // InStep is how many rules are as they should be.
