@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/latenote"
 	judged "github.com/lockstep-kafka/lockstep/internal/verdict"
@@ -34,6 +35,7 @@ func (s *source) addUncovered(x *judged.Sample, elsewhere bool, now time.Time) {
 	if !spare && !slices.ContainsFunc(x.Partitions, func(r judged.Reading) bool { return now.Sub(r.Heard) <= x.Quiet }) {
 		return // the mirror has failed over, or has a greater trouble
 	}
+	s.addUnfollowed(x)
 	if idle, ok := s.m.warnings.idle.Load(s.o.Name); ok {
 		for _, i := range idle.([]topicrules.Idle) {
 			t := judged.Trouble{
@@ -53,6 +55,28 @@ func (s *source) addUncovered(x *judged.Sample, elsewhere bool, now time.Time) {
 			Kind: judged.KindSource, Title: "new topics are not looked for", Cause: st.Err.Error(), Command: "lockstep check",
 			Remedy: "The verdict covers only the topics and partitions that are known. Test connections and rights.",
 		})
+	}
+}
+
+// addUnfollowed names the selected topics of the source that no partition stands for, although nothing has failed.
+func (s *source) addUnfollowed(x *judged.Sample) {
+	if s.m.opts.View.Switch(s.o.Name).Side == epoch.SideDestination {
+		return // the clients have left the source
+	}
+	all := s.topics.State().Topics
+	var names []string
+	for name, t := range all {
+		if t.Barred() || s.topics.Displaced(t) {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	for _, name := range names {
+		if all[name].Barred() {
+			x.Findings.Add("topic", name, judged.Retired(s.o.Name, name))
+		} else {
+			x.Findings.Add("topic", name, judged.Displaced(name))
+		}
 	}
 }
 

@@ -36,7 +36,7 @@ func Orphaned(f *fate.Fate, flag string) Trouble {
 			Remedy: "If that was meant, `lockstep delete " + flag + " --regex '.*'` drops the copies of all topics that the source lacks. Otherwise bring the clients here.",
 		}
 	case f.Again:
-		t.Title = "deleted and created again on the source"
+		t.Title, t.Blocks = "deleted and created again on the source", true
 		t.Cause = "a failover would bring the old records back, and lose all records of the new topic, which is not mirrored"
 		t.Remedy = "Drop the old topic and mirror the new one with " + drop + ", or keep the old one and open it for writes."
 	}

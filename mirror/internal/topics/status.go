@@ -193,3 +193,21 @@ func finding(err error) bool {
 	var k *kerr.Error
 	return errors.As(err, &t) && (!errors.As(err, &k) || !k.Retriable)
 }
+
+// Displaced reports whether the source has a selected topic that is not mirrored, because a failed-over one of another
+// origin has its name here.
+func (s *Syncer) Displaced(t *Topic) bool {
+	if !t.rested || !t.missed.IsZero() {
+		return false
+	}
+	l, is := s.local.lifeOf(t.Source.Topic), ledger.ID(t.Source.ID)
+	// A source that mirrors the topic from here shows it under an id of this cluster.
+	known := []ledger.ID{l.Source, l.Here, s.local.View.TopicIDs(l.Topic).Shown}
+	return l.stage == Own && !is.IsZero() && !l.Source.IsZero() && !slices.Contains(known, is)
+}
+
+// Barred reports whether the source has a selected topic that is not mirrored, because it was deleted here after its
+// failover.
+func (t *Topic) Barred() bool {
+	return Reason(t.Err) == "destination_topic_deleted" && t.missed.IsZero()
+}
