@@ -20,7 +20,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 )
 
-// lifeRig mirrors topic t, which has three partitions and one record.
+// lifeRig mirrors topic t, which has three partitions and one record. If deletions follow, it mirrors topic u too, because
+// the loss of a source's only topic would be a disaster.
 type lifeRig struct {
 	*managed
 	t           *testing.T
@@ -35,8 +36,14 @@ func newLifeRig(t *testing.T, instances int, deleteAfter time.Duration) *lifeRig
 	r.there, r.here = kadm.NewClient(fakeClient(t, r.src)), kadm.NewClient(fakeClient(t, r.dst))
 	require.NoError(t, ledger.EnsureTopic(t.Context(), r.here, 0))
 	r.write("old")
+	selected := []string{"t"}
+	if deleteAfter > 0 {
+		_, err := r.there.CreateTopic(t.Context(), 1, 1, nil, "u")
+		require.NoError(t, err)
+		selected = append(selected, "u")
+	}
 	for range instances {
-		r.managed = startManagedWith(t, r.src, r.dst, func(o *MirrorOptions) { o.DeleteAfter, o.Refresh = deleteAfter, 300*time.Millisecond }, "t")
+		r.managed = startManagedWith(t, r.src, r.dst, func(o *MirrorOptions) { o.DeleteAfter, o.Refresh = deleteAfter, 300*time.Millisecond }, selected...)
 		r.all = append(r.all, r.managed)
 	}
 	r.until("the work is shared", func() bool {
@@ -48,6 +55,7 @@ func newLifeRig(t *testing.T, instances int, deleteAfter time.Duration) *lifeRig
 		return true
 	})
 	r.mirrors(3, "old")
+	r.until("the other topic", func() bool { return deleteAfter == 0 || r.state("u", 0) == epoch.StateMirroring })
 	return r
 }
 
@@ -338,6 +346,11 @@ func TestDeletionsFollow(t *testing.T) {
 		r.remove(r.there)
 		r.create(r.there, 2)
 		r.write("new")
+		r.order(ledger.StopOrder{LookOnly: true, By: ledger.ByFence})
+		require.Equal(t, fate.Orphaned, fate.Orphan(r.view, "t").Step, "no client is known to have deleted it")
+		witness, err := fate.Witness("t", fate.CopyOf(r.view, "t").Source, time.Now())
+		require.NoError(t, err)
+		require.NoError(t, r.writer.PutNotes(t.Context(), witness))
 		r.order(ledger.StopOrder{LookOnly: true, By: "switch"})
 		require.Equal(t, fate.Orphaned, fate.Orphan(r.view, "t").Step, "a switch may still be refused")
 		r.order(ledger.StopOrder{LookOnly: true, By: ledger.ByFence})

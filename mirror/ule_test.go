@@ -115,6 +115,26 @@ func TestULESwitchIsDynamic(t *testing.T) {
 	})
 }
 
+// A broker that has lost its disk looks like an unclean election that takes the whole log.
+func TestAWholeLogIsCutOnlyOnRequest(t *testing.T) {
+	a, b := examples(t)
+	a.write(10)
+	b.unclean.Store(true)
+	b.run()
+	eventually(t, "the copy", func() bool { return len(strings.Fields(b.dump())) == 12 })
+	had := b.dump()
+	a.phys.with("t", 0, func(l *fakeLog) { l.truncate(0); l.epoch = 7 })
+	a.write(1)
+	b.meta()
+	b.is(epoch.StateFailed)
+	require.Contains(t, b.rec().Error, "`lockstep failover --topic t` opens them for writes")
+	b.command(ledger.Command{Recover: true, At: time.Now()})
+	eventually(t, "fails again", func() bool { return b.rec().State == epoch.StateFailed && b.rec().CommandSeq == 1 })
+	require.Equal(t, had, b.dump())
+	b.command(ledger.Command{Recover: true, DiscardLocal: true, At: time.Now()})
+	b.shows("0(7)")
+}
+
 // Several rounds: the answered end equals our own log end and still means a cut
 // (`ule-scenario … flip`): ours has e4 to 9 and e0 to 5, the source e0 to 5 and
 // then e2.

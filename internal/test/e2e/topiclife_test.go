@@ -141,7 +141,7 @@ func (c *lifeCase) holds(at, name string, partition int32, want ...string) {
 	require.Equal(c.t, want, got, c.topic(name))
 }
 
-// ready waits until the mirror is ready with n troubles about deleted topics, and returns those.
+// ready waits until the mirror has n troubles about deleted topics and is ready but for those, and returns them.
 func (c *lifeCase) ready(n int) (troubles []verdict.Trouble) {
 	c.t.Helper()
 	var body string
@@ -151,12 +151,19 @@ func (c *lifeCase) ready(n int) (troubles []verdict.Trouble) {
 		if _, body, _ = c.b.Get(c.ctx, "/v1/verdict"); json.Unmarshal([]byte(body), &v) != nil {
 			return false
 		}
-		troubles = slices.DeleteFunc(v.Troubles, func(t verdict.Trouble) bool { return t.Mirror != c.mirror || t.Kind != verdict.KindTopicDeleted })
-		count := 0
+		troubles = slices.DeleteFunc(v.Troubles, func(t verdict.Trouble) bool {
+			return t.Mirror != c.mirror || t.Kind != verdict.KindTopicDeleted && !t.Blocks
+		})
+		count, state := 0, verdict.Ready
 		for _, t := range troubles {
-			count += t.Count
+			if t.Kind != verdict.KindTopicDeleted {
+				return false
+			}
+			if count += t.Count; strings.Contains(t.Title, "created again") { // the new topic is not mirrored
+				state = verdict.NotNow
+			}
 		}
-		return count == n && slices.ContainsFunc(v.Mirrors, func(m verdict.Mirror) bool { return m.Name == c.mirror && m.State == verdict.Ready })
+		return count == n && slices.ContainsFunc(v.Mirrors, func(m verdict.Mirror) bool { return m.Name == c.mirror && m.State == state })
 	})
 	return troubles
 }
@@ -266,12 +273,17 @@ func (c *lifeCase) changed(at string) {
 func (c *lifeCase) plannedStop() {
 	c.declare(c.b, c.src)
 	onlyAtFences(c.b)
-	c.begin("gone", "again", "grown")
+	c.begin("gone", "again", "grown", "other")
 	c.change(c.src)
-	var report struct{ Complete bool }
-	c.b.Verb(c.ctx, &report, "stop", "--mirror", c.mirror, "--all")
-	require.True(c.t, report.Complete)
-	c.changed(c.b.Bootstrap())
+	out, _ := c.b.CLI(c.ctx, "stop", "--mirror", c.mirror, "--all")
+	require.NotContains(c.t, out, "Nothing is missing")
+	proxy := c.b.Bootstrap()
+	for _, name := range []string{"gone", "again"} { // no client has deleted them through a front
+		require.Contains(c.t, out, c.topic(name))
+		c.holds(proxy, name, 0, "old")
+	}
+	c.holds(proxy, "new", 0, "new")
+	require.EqualValues(c.t, 1, c.write(proxy, "grown", 1, "more"))
 }
 
 func (c *lifeCase) afterAFailover() {

@@ -111,6 +111,10 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer: create alpha 1; second; settle; restart second; misspell; restart first; settle; misspell",
 		// A copy that began anew behind the fence ignored the switch's command, and the clients waited to the limit.
 		"follow: create gamma 1; write gamma 0 1; settle; stray-delete gamma; switch",
+		// A switch deleted the copy of a topic that no client had deleted through the front.
+		"peer follow slow: create alpha 1; write alpha 0 3; settle; direct-delete alpha; switch; settle; direct-delete alpha; switch",
+		// The advice after a loss of most topics must end it too.
+		"follow: create alpha 1; create beta 1; write alpha 0 3; settle; kill first; direct-delete alpha; direct-delete beta; settle; switch",
 		// The advice for a group that is ahead must work in both directions.
 		"peer: create alpha 1; write alpha 0 9; commit readers alpha 0 2; settle; stray-commit readers alpha 0 5; switch",
 		"peer: create alpha 1; write alpha 0 9; switch; commit readers alpha 0 2; settle; stray-commit readers alpha 0 5; switch",

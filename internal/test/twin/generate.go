@@ -50,6 +50,14 @@ func (a *author) place() (topic string, partition int) {
 
 func (a *author) group() string { return a.oneOf("readers", "readers", "billing", oddGroup) }
 
+// deletable spares one group. If all three went at once, Lockstep would take that for a disaster and keep their offsets.
+func deletable(group string) string {
+	if group == "billing" {
+		return "readers"
+	}
+	return group
+}
+
 // offset returns a place for a group, mostly one at which it has committed before.
 func (a *author) offset() (group, topic string, partition int) {
 	if len(a.committed) > 0 && a.rnd.IntN(3) > 0 {
@@ -133,8 +141,8 @@ func (a *author) act() {
 		{2, func() { a.add("trim", topic, p, 1+a.rnd.IntN(6)) }},
 		{5, func() { commit("commit") }},
 		{2, func() { commit("reset") }},
-		{2, func() { group, _, _ := a.offset(); a.add("delete-group", group) }},
-		{1, func() { group, topic, p := a.offset(); a.add("delete-offset", group, topic, p) }},
+		{2, func() { group, _, _ := a.offset(); a.add("delete-group", deletable(group)) }},
+		{1, func() { group, topic, p := a.offset(); a.add("delete-offset", deletable(group), topic, p) }},
 	})
 }
 

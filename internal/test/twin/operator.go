@@ -401,7 +401,7 @@ func (r *run) arrived(ctx context.Context, rep report) error {
 // dropKept deletes the topics that a switch has brought back, provided that it was allowed to and has said so. If such
 // a topic has taken the place of a newer one, that one is deleted too: on the plain cluster, and where it stayed behind.
 func (r *run) dropKept(ctx context.Context, when string, rep report, deleted map[string]bool) error {
-	if r.Follow || len(deleted) == 0 {
+	if len(deleted) == 0 {
 		return nil
 	}
 	got, err := r.lookAtFront(ctx, when)

@@ -1,0 +1,28 @@
+package lossnote
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestMuch(t *testing.T) {
+	for _, c := range []struct {
+		lost, all     int
+		much, several bool
+	}{
+		{0, 0, false, false},
+		{1, 1, true, false},
+		{1, 2, false, false},
+		{2, 3, true, false},
+		{3, 5, true, true},
+		{3, 6, false, false},
+		{9, 20, false, false},
+		{10, 100, true, true},
+		{10, 101, false, false},
+		{500, 5000, true, true},
+	} {
+		require.Equal(t, c.much, Much(c.lost, c.all), c)
+		require.Equal(t, c.several, Several(c.lost, c.all), c)
+	}
+}
