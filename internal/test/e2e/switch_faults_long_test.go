@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	adminapi "github.com/lockstep-kafka/lockstep/internal/operate/admin"
 	"github.com/lockstep-kafka/lockstep/internal/operate/cutover"
 	"github.com/lockstep-kafka/lockstep/internal/test/e2e"
@@ -38,7 +39,7 @@ func TestW12W13SwitchWithFaults(t *testing.T) {
 	f[1].Launch()
 	producer := startCounting(ctx, t, topic, f[0].Front(), f[1].Front())
 	producer.goesOn(t)
-	api, err := adminapi.NewClient(f[0].Admin(), "")
+	api, err := adminapi.NewClient(network.OS{}, f[0].Admin(), "")
 	require.NoError(t, err)
 	var last cutover.Report
 	await := func(done func() bool) {
