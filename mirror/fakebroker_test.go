@@ -60,6 +60,7 @@ type fakeLog struct {
 	epoch   int32 // leader epoch
 	chain   epoch.Chain
 	lso     int64 // -1: the end
+	lagging int64 // offsets above the high watermark, for ListOffsets
 	aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction
 	// abortedEnd, if set, are the markers' offsets: a broker doesn't list what
 	// ended before the fetch offset.
@@ -483,6 +484,8 @@ func (b *fakeBroker) listOffsets(r *kmsg.ListOffsetsRequest) kmsg.Response {
 				a.Offset = l.start
 			case r.IsolationLevel == 1 && l.lso >= 0:
 				a.Offset = min(a.Offset, l.lso)
+			case r.ReplicaID == -1:
+				a.Offset -= l.lagging
 			}
 			rt.Partitions = append(rt.Partitions, a)
 		}

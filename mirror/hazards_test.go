@@ -126,7 +126,7 @@ func TestH2TimedOutIsANewGeneration(t *testing.T) {
 			r.same(0)
 			require.Len(t, r.spans(0), 2, "one doubt, one new generation")
 			require.Empty(t, r.deadBehindLive(0))
-			r.dst.with("t", 0, func(l *fakeLog) { require.Len(t, l.batches, 4) })
+			r.dst.with("t", 0, func(l *fakeLog) { require.Len(t, l.batches, map[bool]int{true: 3, false: 4}[landed]) })
 		})
 	}
 }

@@ -87,7 +87,7 @@ func TestH1StopRepairsWithoutTheSource(t *testing.T) {
 	}
 }
 
-// H1: writes of unknown outcome that landed lie between the generations, where no
+// H1: writes that landed after an election lie between the generations, where no
 // recovery reads any more once the next one has begun. A stop looks there: if their
 // copy never came, what is shown is copied behind them; else nothing is.
 func TestH1StopLooksBetweenGenerations(t *testing.T) {
@@ -119,18 +119,16 @@ func TestH1StopLooksBetweenGenerations(t *testing.T) {
 					return kerr.NotEnoughReplicas.Code, true
 				}
 				landed++
-				x = append(protocol.Batch(nil), x...)
-				l.land(x)
+				l.epoch++ // under the span's own epoch it would count (H25)
+				l.land(append(protocol.Batch(nil), x...))
 				return -1, true // the connection breaks
 			})
 			a.write(2)
-			b.meta()
+			eventually(t, "the last generation", func() bool { b.meta(); return b.part().Log.Open().PStart == v+2*int64(c.land) })
 			if c.copied {
 				b.shows(offsets(0, v+2, 0))
 				// Shown it may be as soon as the first has landed, and go with it.
 				eventually(t, "the copy", func() bool { return b.part().Tail().Position == v+2 })
-			} else {
-				eventually(t, "the last generation", func() bool { return b.end() == v+2*int64(c.land) && b.part().Log.Open().PStart == b.end() })
 			}
 			before := b.content()
 			a.phys.close()

@@ -38,13 +38,12 @@ func TestH1SourceLosesWhatLanded(t *testing.T) {
 					return kerr.NotEnoughReplicas.Code, true
 				}
 				landed = true
-				x = append(protocol.Batch(nil), x...)
-				l.land(x)
+				l.epoch++ // under the span's own epoch it would count (H25)
+				l.land(append(protocol.Batch(nil), x...))
 				return -1, true // the connection breaks
 			})
 			a.write(1)
-			b.meta()
-			eventually(t, "the next generation", func() bool { return b.end() == 3 && b.part().Log.Open().PStart == 3 })
+			eventually(t, "the next generation", func() bool { b.meta(); return b.end() == 3 && b.part().Log.Open().PStart == 3 })
 			uncleanElection(a, 2, 9)
 			b.phys.with("t", 0, func(*fakeLog) { gone = true })
 			if after != "mirrored on" {

@@ -78,6 +78,11 @@ func (p *recovering) step(ctx context.Context) error {
 			return err
 		}
 	}
+	if !r.hasCut && !r.hasRestart { // a cut must not wait, and drops the end of the log anyway
+		if err := p.dest.AwaitReplicas(ctx, dst); err != nil {
+			return err
+		}
+	}
 	cp := p.usable(rec)
 	var next *epoch.Log
 	var b epoch.Book

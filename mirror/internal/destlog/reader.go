@@ -10,6 +10,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
@@ -99,7 +100,7 @@ func (d *Reader) ReadEnds(ctx context.Context, dst conns.Leader, l *epoch.Log, m
 		backoff.Sleep(ctx, backoff.Doubled(try, 100*time.Millisecond, time.Second))
 	}
 	ph.Bound = ph.End
-	if m.Unsure >= 0 {
+	if m.Unsure >= 0 && !m.Unanswered {
 		ph.Bound = min(ph.Bound, m.Unsure)
 	}
 	o := l.Open()
@@ -117,6 +118,23 @@ func (d *Reader) ReadEnds(ctx context.Context, dst conns.Leader, l *epoch.Log, m
 		return err
 	})
 	return ph, err
+}
+
+// AwaitReplicas waits a moment for the high watermark to reach the leader's log end, and fails if it doesn't. No reading
+// sees a batch in between, so it would be written again (H25). The wait delays nothing, because a new write would lie
+// behind that batch. The caller must not hold a connection.
+func (d *Reader) AwaitReplicas(ctx context.Context, dst conns.Leader) error {
+	end, unknown := d.Offsets.Look(ctx, dst.Addr, d.Topic, d.Partition, dst.Epoch, logread.LogEnd)
+	for try := 0; unknown == nil; try++ { // a service may refuse that question, and must still be mirrored to
+		switch high, err := d.Offsets.Look(ctx, dst.Addr, d.Topic, d.Partition, dst.Epoch, conns.Latest); {
+		case err != nil || high >= end:
+			return err
+		case try >= 4:
+			return fmt.Errorf("the destination's followers lack offsets %d to %d of the leader's log: look for a broker that is down or slow", high, end-1)
+		}
+		backoff.Sleep(ctx, backoff.Doubled(try, 50*time.Millisecond, time.Second))
+	}
+	return nil
 }
 
 // CountV fills in the virtual length of a renumbered batch.

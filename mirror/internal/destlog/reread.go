@@ -32,6 +32,9 @@ type Written struct {
 	Tail   Tail
 	Recent []Tail // a sample of earlier tails, oldest first
 	Unsure int64  // the physical offset of the first write of unknown outcome, or -1
+	// Unanswered says that nothing is known to be wrong with that write, so it counts if it has landed. Writing it again
+	// would shift all later offsets at the brokers (H25).
+	Unanswered bool
 	// Below, unless 0, is where another writer's batches begin that nobody has inspected. The re-read must start at or
 	// before it.
 	Below int64

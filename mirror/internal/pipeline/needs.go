@@ -187,7 +187,7 @@ func (p *Pipeline) logChanged(d Done) {
 		p.mayShow = *d.Cut
 	}
 	if d.Settled {
-		p.unsure = -1
+		p.unsure, p.disowned = -1, false
 	}
 	if d.Recopy {
 		p.caught = time.Time{}

@@ -141,7 +141,7 @@ func (p *Pipeline) Start(from From) {
 		p.reached = time.Now()
 	}
 	if from.Fresh {
-		p.unsure = -1
+		p.unsure, p.disowned = -1, false
 	}
 	p.lastErr, p.doubted, p.drain = "", Doubt{}, false
 	p.produceTry, p.writeWait = 0, time.Time{}
@@ -240,6 +240,12 @@ func (p *Pipeline) markUnsure(at int64) {
 	if p.unsure < 0 || at < p.unsure {
 		p.unsure = at
 	}
+}
+
+// disown marks a write that has landed at a physical offset, and must not count.
+func (p *Pipeline) disown(at int64) {
+	p.markUnsure(at)
+	p.disowned = true
 }
 
 // leaders returns the partition's leaders on the source and on the destination.

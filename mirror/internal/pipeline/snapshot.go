@@ -99,7 +99,7 @@ func (p *Pipeline) Measure(f func(Snapshot, *exposure.Meter)) {
 func (p *Pipeline) Written() destlog.Written {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	m := destlog.Written{Tail: p.tail, Recent: p.recent.list(), Unsure: p.unsure}
+	m := destlog.Written{Tail: p.tail, Recent: p.recent.list(), Unsure: p.unsure, Unanswered: p.unsure >= 0 && !p.disowned}
 	if p.suspect != nil {
 		m.Below = p.suspect.From
 	}

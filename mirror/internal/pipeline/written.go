@@ -28,6 +28,7 @@ type writing struct {
 	expected int64 // the physical base offset that the next batch should get
 	sentAt   int64 // what expected was when inflight was sent
 	unsure   int64 // sentAt of the first write with an unknown outcome, or -1
+	disowned bool  // that write must not count even if it is in the log
 	// mayShow is an offset above which nothing was ever shown. It is -1 until a new
 	// owner has asked the source.
 	mayShow    int64
@@ -98,7 +99,7 @@ func (p *Pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (stal
 	case base < p.expected:
 		// The leader has lost acknowledged batches, so this batch lacks its predecessors (H2, F3).
 		p.slog.Warn("the destination lost the end of its log", "base", base, "expected", p.expected)
-		p.markUnsure(base)
+		p.disown(base)
 		p.doubt(Doubt{Why: "lost_tail", Force: true})
 		return true
 	case base > p.expected:
@@ -205,7 +206,7 @@ func (p *Pipeline) sample(v, at, maxTS int64) {
 
 // restamped handles a batch to which the destination has given its own time. The batch must not count. mu is held.
 func (p *Pipeline) restamped(base int64) {
-	p.markUnsure(min(base, p.sentAt))
+	p.disown(min(base, p.sentAt))
 	p.doubt(Doubt{Why: "log_append_time", Force: true})
 	p.fail(fault.New(fault.Rejected, "the destination replaces the records' timestamps, because somebody has set message.timestamp.type=LogAppendTime on its topic: "+
 		"Lockstep sets CreateTime again and repeats the batch. If a manager of topics did that, have it leave the topic alone while it is mirrored"))
