@@ -28,7 +28,7 @@ func groupByTask(root *cobra.Command) {
 		{"See how the mirrors are doing:", []string{"status", "list", "describe", "verify", "acls", "instances"}},
 		{"Move clients, fail over and come back:", []string{"drill", "switch", "failover", "failback"}},
 		{"Tidy up after a failover:", []string{"late", "diverged", "groups", "detach", "delete"}},
-		{"Steer and repair mirroring:", []string{"pause", "resume", "recover", "set", "forget", "ledger"}},
+		{"Steer and repair mirroring:", []string{"pause", "resume", "recover", "recopy", "set", "forget", "ledger"}},
 	} {
 		root.AddGroup(&cobra.Group{ID: task.title, Title: task.title})
 		for _, c := range root.Commands() {

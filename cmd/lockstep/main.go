@@ -45,7 +45,7 @@ func root() *cobra.Command {
 	cmd.AddCommand(
 		initCommand(), serveCommand(), checkCommand(), demoCommand(), versionCommand(),
 		listCommand(), describeCommand(), statusCommand(), aclsCommand(), setCommand(), instancesCommand(), forgetCommand(),
-		startCommand(), stopCommand(), pauseCommand(), resumeCommand(), recoverCommand(), deleteCommand(),
+		startCommand(), stopCommand(), pauseCommand(), resumeCommand(), recoverCommand(), recopyCommand(), deleteCommand(),
 		divergedCommand(), lateCommand(), groupsCommand(), verifyCommand(), referenceCommand(),
 		switchCommand(), peerCommand(), drillCommand(), detachCommand(), ledgerCommand(),
 	)

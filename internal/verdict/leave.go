@@ -23,19 +23,20 @@ const (
 // filling sums up the partitions that are being filled.
 type filling struct{ at, target int64 }
 
-// countRoom looks at the room that a fill has left.
+// countRoom looks at what has become of the lead that a fill has left.
 func (c *Census) countRoom(e Entry) {
 	if e.Fill == nil || e.Detach != "" {
 		return
 	}
+	c.countShift(e)
 	t := Trouble{Kind: KindRoom, Command: "lockstep detach --check --topic " + e.Topic}
 	switch lead, known := e.Lead(); {
 	case known && lead < 0:
 		t.Title, t.Cause = "without room for holes", "the source's log had more holes than same_offsets left room for, so a detach would have to change them"
-		t.Remedy = "Before the failover, add the topic to same_offsets.room_for or raise same_offsets.room, and mirror it anew (docs/how-to/detach.md)."
+		t.Remedy = "Before the failover, add the topic to same_offsets.room_for or raise same_offsets.room, and copy it again with `lockstep recopy --topic " + e.Topic + "`."
 	case known && e.Fill.Tight(lead) && Measured(e.Partition):
 		t.Title, t.Cause = "with little room for holes left", "there is room for "+plural.Of(lead, "more transaction marker")+"; after that a detach would have to change the offsets"
-		t.Remedy = "Switch soon, or raise same_offsets.room and mirror the topic anew (docs/how-to/detach.md)."
+		t.Remedy = "Switch soon, or raise same_offsets.room and copy the topic again with `lockstep recopy --topic " + e.Topic + "`."
 	default:
 		return
 	}

@@ -1,6 +1,8 @@
 package gates
 
 import (
+	"slices"
+
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/operate/cutover"
 )
@@ -25,21 +27,24 @@ func SameOffsets(view *ledger.View, mirror string) cutover.Gate {
 			tight = append(tight, p.Topic)
 		}
 	}
-	const anew = "mirror it anew, as docs/how-to/detach.md says"
+	anew := func(topics []string) string {
+		return "copy it again with `lockstep recopy --topic " + slices.Min(topics) + "`"
+	}
 	var f findings
 	if len(filling) > 0 {
 		f.no(some("topic", filling)+" is still being filled", "wait; `lockstep status` shows the progress")
 	}
 	if len(behind) > 0 {
 		f.no(some("topic", behind)+" had more holes than there was room for, so a detach would change the offsets",
-			"add it to same_offsets.room_for or raise same_offsets.room, and "+anew)
+			"add it to same_offsets.room_for or raise same_offsets.room, and "+anew(behind))
 	}
 	if len(unfilled) > 0 {
-		f.warn(some("topic", unfilled)+" was mirrored without same_offsets, so a detach would change the offsets", anew)
+		f.warn(some("topic", unfilled)+" was mirrored without same_offsets, so a detach would change the offsets", anew(unfilled))
 	}
 	if len(tight) > 0 {
 		f.warn(some("topic", tight)+" has little room for holes left", "switch soon, because it uses none up afterwards")
 	}
-	f.well = "all topics can be detached with their offsets"
+	f.shifted(view, mirror)
+	f.well = "all topics can be detached without stopping their clients"
 	return f.gate("same offsets")
 }

@@ -1,0 +1,18 @@
+package gates
+
+import "github.com/lockstep-kafka/lockstep/internal/ledger"
+
+// shifted warns of the partitions that have lost the source's offsets at the brokers. It is no reason to refuse, because
+// a switch changes no offset, and a detach adjusts those of groups.
+func (f *findings) shifted(view *ledger.View, mirror string) {
+	var names []string
+	for _, p := range view.All() {
+		if p.Record != nil && p.Record.Mirror == mirror && view.Fill(p.Topic, p.Partition).Shifted(p) {
+			names = append(names, partitionName(p.Topic, p.Partition))
+		}
+	}
+	if len(names) > 0 {
+		f.warn("after a detach an old offset would name another record in "+some("partition", names)+", because of a repeated batch, a cut or a write past Lockstep",
+			"if offsets are stored outside of groups, bring them back before the switch with `lockstep recopy --mirror "+mirror+" --shifted`")
+	}
+}

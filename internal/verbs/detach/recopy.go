@@ -1,0 +1,230 @@
+package detach
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+)
+
+// No request lowers the offsets of a log, so only a new topic gets the source's back. The mirror makes one when it finds
+// its copy deleted. This file deletes a copy, if the source has all that it holds.
+
+// Recopy is the result for one topic.
+type Recopy struct {
+	Topic   string `json:"topic"`
+	Deleted bool   `json:"deleted"`
+	// Obstacles keep the copy from being deleted. Each says what to do.
+	Obstacles []string `json:"obstacles"`
+}
+
+// RecopyOptions holds the operator's decisions. Source is required.
+type RecopyOptions struct {
+	// Source returns a new client of a mirror's source. It may be called concurrently.
+	Source       func(mirror string) (*kgo.Client, error)
+	Check        bool // change nothing
+	DiscardLocal bool // delete even what the source lacks
+}
+
+// Shifted reports whether a partition that is mirrored has lost the source's offsets at the brokers.
+func (s *Session) Shifted(p *ledger.Partition) bool {
+	return s.view.Fill(p.Topic, p.Partition).Shifted(p) && p.Record.State != epoch.StateStopped
+}
+
+// Recopy deletes the copies of some topics, so that they are mirrored again. It leaves a topic with an obstacle as it is.
+func (s *Session) Recopy(ctx context.Context, o RecopyOptions, topics ...string) ([]*Recopy, error) {
+	var groups map[string][]group
+	if !o.DiscardLocal {
+		var err error
+		if groups, err = s.groups(ctx, topics); err != nil {
+			return nil, err
+		}
+	}
+	out := make([]*Recopy, len(topics))
+	_ = inParallel(ctx, topics, func(ctx context.Context, i int, topic string) error {
+		out[i] = &Recopy{Topic: topic, Obstacles: []string{}}
+		if err := s.recopy(ctx, o, out[i], groups[topic]); err != nil {
+			out[i].Obstacles = append(out[i].Obstacles, err.Error())
+		}
+		return nil
+	})
+	return out, context.Cause(ctx)
+}
+
+func (s *Session) recopy(ctx context.Context, o RecopyOptions, r *Recopy, groups []group) error {
+	parts, err := s.mirrored(r.Topic)
+	if err != nil {
+		return err
+	}
+	cl, err := o.Source(parts[0].Record.Mirror)
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	source := kadm.NewClient(cl)
+	if !o.DiscardLocal {
+		hidden, errHidden := s.hiddenHere(ctx, parts)
+		readers, errReaders := readersHere(ctx, source, r.Topic, groups)
+		if r.Obstacles = slices.Concat(r.Obstacles, hidden, readers); errHidden != nil || errReaders != nil {
+			return errors.Join(errHidden, errReaders)
+		}
+	}
+	// Reading the logs can take long, so source and ledger are asked afterwards.
+	starts, err := sourceStarts(ctx, source, parts)
+	if err != nil {
+		return err
+	}
+	if !o.DiscardLocal {
+		r.Obstacles = append(r.Obstacles, s.olderHere(ctx, r.Topic, starts)...)
+	}
+	if len(r.Obstacles) > 0 || o.Check {
+		return nil
+	}
+	if err := (&log{s: s, Record: parts[0].Record}).findLeader(ctx); err != nil {
+		return err
+	}
+	if _, err := s.mirrored(r.Topic); err != nil {
+		return err
+	}
+	answer, err := s.adm.DeleteTopic(ctx, r.Topic)
+	if err != nil {
+		return fmt.Errorf("delete the copy, which needs Delete on the topic: %w", trial.Explained(err, answer.ErrMessage))
+	}
+	r.Deleted = true
+	return nil
+}
+
+// mirrored returns a topic's partitions. It fails unless all follow their source, and nobody is about to end that.
+func (s *Session) mirrored(topic string) ([]*ledger.Partition, error) {
+	parts := s.partitionsOf(topic)
+	if !s.view.Fresh() || len(parts) == 0 {
+		return nil, errors.New("the ledger has changed, or can't be read to its end: run the command again")
+	}
+	for _, p := range parts {
+		if p.Record == nil {
+			return nil, p.Err
+		}
+		r, c := p.Record, p.Command
+		switch stopping := r.Desired == epoch.StateStopped || c != nil && c.Seq > r.CommandSeq && c.Desired == epoch.StateStopped; {
+		case stopping || r.State == epoch.StateStopped:
+			return nil, errors.New("it is failed over, so the source may lack its records: fail back first")
+		case r.State != epoch.StateMirroring || p.Log.Open() == nil:
+			return nil, fmt.Errorf("partition %d is in %s, and only MIRRORING shows that the source has its records: look at `lockstep describe --topic %s`", p.Partition, r.State, topic)
+		case !s.view.Switch(r.Mirror).Settled():
+			return nil, errors.New("a switch is not decided yet: look at `lockstep status`")
+		}
+	}
+	return parts, nil
+}
+
+// sourceStarts returns where the source's logs begin. It fails unless they are the mirrored ones, and reach as far.
+func sourceStarts(ctx context.Context, source *kadm.Client, parts []*ledger.Partition) (map[int32]kadm.ListedOffset, error) {
+	r := parts[0].Record
+	md, err := source.Metadata(ctx, r.Topic)
+	var starts, ends kadm.ListedOffsets
+	if err = errors.Join(err, md.Topics[r.Topic].Err); err == nil {
+		if starts, err = source.ListStartOffsets(ctx, r.Topic); err == nil {
+			ends, err = source.ListEndOffsets(ctx, r.Topic)
+		}
+	}
+	if err = errors.Join(err, starts.Error(), ends.Error()); err != nil {
+		return nil, fmt.Errorf("the source doesn't show the topic, so the copy may be the only one: %w", err)
+	}
+	if id := ledger.ID(md.Topics[r.Topic].ID); md.Cluster != r.SourceCluster || !r.SourceTopicID.IsZero() && id != r.SourceTopicID {
+		return nil, errors.New("the source has another topic of that name, so the copy may be the only one: look at `lockstep status`")
+	}
+	for _, p := range parts {
+		reached := p.Log.Open().VStart
+		if cp := p.Checkpoint; cp != nil && cp.Lineage == p.Record.Lineage && cp.StateEpoch >= p.Record.CutAt {
+			reached = max(reached, cp.V)
+		}
+		if end, ok := ends.Lookup(p.Topic, p.Partition); !ok || end.Offset < reached {
+			return nil, fmt.Errorf("the source has lost the end of partition %d, so the copy may be the only one: look at `lockstep status`", p.Partition)
+		}
+	}
+	return starts[r.Topic], nil
+}
+
+// startFollows is how long a mirror gets to follow the source's log start.
+const startFollows = 10 * time.Second
+
+// olderHere objects if the copy shows records that the source has deleted.
+func (s *Session) olderHere(ctx context.Context, topic string, starts map[int32]kadm.ListedOffset) []string {
+	ctx, cancel := context.WithTimeout(ctx, startFollows)
+	defer cancel()
+	for {
+		parts := s.partitionsOf(topic)
+		i := slices.IndexFunc(parts, func(p *ledger.Partition) bool {
+			return p.Record != nil && p.Log.Open() != nil && max(p.Log.Start, p.Log.Spans[0].VStart) < starts[p.Partition].Offset
+		})
+		if i < 0 {
+			return nil
+		}
+		if n := parts[i].Partition; !backoff.Sleep(ctx, 100*time.Millisecond) {
+			return []string{fmt.Sprintf("only the copy still has the records of partition %d below offset %d: save them, and add --discard-local", n, starts[n].Offset)}
+		}
+	}
+}
+
+// hiddenHere objects to hidden records that the source has never had, or has lost.
+func (s *Session) hiddenHere(ctx context.Context, parts []*ledger.Partition) ([]string, error) {
+	topic, counts := parts[0].Topic, make([]int64, len(parts))
+	s.say("%s: reading the log", topic)
+	err := inParallel(ctx, parts, func(ctx context.Context, i int, p *ledger.Partition) error {
+		l := &log{s: s, Record: p.Record}
+		err := retry(ctx, func() error {
+			if err := l.findLeader(ctx); err != nil {
+				return err
+			}
+			return errors.Join(l.listOffset(ctx, logread.Start, &l.start), l.listOffset(ctx, logread.HighWatermark, &l.end))
+		})
+		if err != nil {
+			return fmt.Errorf("%s: %w", l, err)
+		}
+		// The mirror goes on, and only a record that is newer than the end knows all epochs below that.
+		if now := s.view.Partition(topic, p.Partition); now != nil && now.Record != nil && now.Log.Open() != nil {
+			l.Record = now.Record
+		}
+		return l.each(ctx, l.end, false, func(b batch) error {
+			if !b.live() && !b.IsControl() && l.hiddenKind(b) == Cut {
+				counts[i] += int64(b.NumRecords())
+			}
+			return nil
+		})
+	})
+	var all int64
+	for _, n := range counts {
+		all += n
+	}
+	if all == 0 {
+		return nil, err
+	}
+	return []string{fmt.Sprintf("only the copy has %s, cut or written past Lockstep: save what was cut with `lockstep diverged export --topic %s` "+
+		"and the rest at the brokers, then add --discard-local", plural.Of(all, "hidden record"), topic)}, err
+}
+
+// readersHere objects to groups whose offsets would not come back, because they read the copy and not the source.
+func readersHere(ctx context.Context, source *kadm.Client, topic string, groups []group) (obstacles []string, _ error) {
+	for _, g := range groups {
+		there, err := source.FetchOffsets(ctx, g.Group)
+		if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
+			return obstacles, fmt.Errorf("read the source's offsets of group %q: %w", g.Group, err)
+		}
+		if g.active() || len(there[topic]) == 0 {
+			obstacles = append(obstacles, fmt.Sprintf("group %q reads the copy, and would lose its offsets: note them, and add --discard-local", g.Group))
+		}
+	}
+	return obstacles, nil
+}
