@@ -179,6 +179,51 @@ func (s *Session) setConfigs(ctx context.Context, topic string, keys, values map
 	return s.awaitConfigs(ctx, topic, changes)
 }
 
+// restore gives a topic its own configs back.
+func (s *Session) restore(ctx context.Context, topic string, original map[string]string) error {
+	err := s.setConfigs(ctx, topic, original, original)
+	if !trial.Refused(err) {
+		return err
+	}
+	// Confluent Cloud lets a topic go from delete to both policies only by way of compact. No validation shows that while
+	// the topic still has both.
+	if now, failure := s.configs(ctx, topic); failure == nil && !now.policy("compact") && strings.Contains(now.policyAfter(original), "compact") {
+		compact := map[string]string{"cleanup.policy": "compact"}
+		if err = s.setConfigs(ctx, topic, compact, compact); err == nil {
+			err = s.setConfigs(ctx, topic, original, original)
+		}
+	}
+	if !trial.Refused(err) {
+		return err
+	}
+	var own []string
+	for _, key := range slices.Sorted(maps.Keys(original)) {
+		own = append(own, key+"="+strings.TrimSpace(cmp.Or(original[key], "(the default)")))
+	}
+	return fmt.Errorf("%w; producers wait until the topic has %s again: set that at the brokers, and run the command again", err, strings.Join(own, ", "))
+}
+
+// policyAfter returns the cleanup policy that a topic gets back from a rewrite, or "" if that is unchanged or unknown.
+func (c configs) policyAfter(original map[string]string) string {
+	own, changed := original["cleanup.policy"]
+	if own != "" || !changed {
+		return own
+	}
+	for _, inherited := range c["cleanup.policy"].Synonyms { // in the order of their precedence
+		if inherited.Source != kmsg.ConfigSourceDynamicTopicConfig {
+			return *cmp.Or(inherited.Value, new(""))
+		}
+	}
+	return ""
+}
+
+// onlyConfigsLeft reports whether an earlier command has rewritten all partitions. Holding the configs again would then
+// undo what an operator has restored by hand.
+func (s *Session) onlyConfigsLeft(ctx context.Context, job rewriting) bool {
+	r := &Report{Topic: job.topic}
+	return job.unheld && s.surveyAll(ctx, r, s.partitionsOf(job.topic), nil, job.conf) == nil && *r.Same
+}
+
 // awaitConfigs waits until every broker knows the changes.
 func (s *Session) awaitConfigs(ctx context.Context, topic string, changes []kadm.AlterConfig) error {
 	return retry(ctx, func() error {

@@ -60,7 +60,7 @@ func (s *Session) rewrite(ctx context.Context, topic string, leaving bool) error
 	}
 	job.original = original
 	// The cleaner would keep an unfinished copy instead of the records shown (H1), so an undo finishes that copy.
-	if _, compacted := original["cleanup.policy"]; !leaving || compacted {
+	if _, compacted := original["cleanup.policy"]; (!leaving || compacted) && !s.onlyConfigsLeft(ctx, job) {
 		// Each try that fails leaves a hidden copy on the disk, so there are few.
 		err := s.rewriteAll(ctx, job)
 		for try := 1; errors.Is(err, errDisturbed) && try < 3 && ctx.Err() == nil; try++ {
@@ -76,7 +76,7 @@ func (s *Session) rewrite(ctx context.Context, topic string, leaving bool) error
 		return err
 	}
 	s.say("%s: restoring its configs", topic)
-	if err := s.setConfigs(ctx, topic, original, original); err != nil {
+	if err := s.restore(ctx, topic, original); err != nil {
 		return err
 	}
 	return s.advance(ctx, topic, ledger.Detaching, nil)
