@@ -5,6 +5,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
 // These notes belong to topics that leave Lockstep (package detach).
@@ -40,6 +42,9 @@ type Detachment struct {
 	// Same holds, by partition, the offset from which Lockstep and the brokers have the same offsets. It is set if the
 	// topic is detached and keeps its offsets. Groups then store the brokers' offsets, without a leader epoch.
 	Same []int64 `json:"same,omitempty"`
+	// Skipped holds, by partition, where the old offsets end and the jump to Same begins. The offsets in between are the
+	// brokers'. It is nil if no log has jumped. Earlier releases refuse the note, rather than skip a reader's records.
+	Skipped []int64 `json:"skipped,omitempty"`
 	// Hold asks the proxies to let groups wait while the command changes what their offsets mean. With HoldWrites,
 	// producers wait too. Each hold has a new value.
 	Hold       string `json:"hold,omitempty"`
@@ -67,6 +72,16 @@ func (d Detachment) SameFrom(partition int32) int64 {
 		return 0
 	}
 	return d.Same[partition]
+}
+
+// InJump reports whether an offset lies within the jump of a partition whose log is l. No record has had it through
+// Lockstep, so it can mean what it means at the brokers. A group that is behind is shown such an offset, and its lag
+// doesn't count the jump (H26).
+func (d Detachment) InJump(partition int32, l *epoch.Log, offset int64) bool {
+	if partition < 0 || int(partition) >= len(d.Skipped) || offset <= d.Skipped[partition] || offset >= d.SameFrom(partition) {
+		return false
+	}
+	return l.Open().VStart == d.Same[partition] && l.Lead() == 0 // an unclean election can take the jump back
 }
 
 // Move is the translation of one group's offsets in one topic.

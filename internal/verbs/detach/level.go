@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -72,7 +73,11 @@ func (s *Session) level(ctx context.Context, reports []*Report) error {
 		}
 		s.say("detaching")
 		h.doubt = true
-		if err := h.change(ctx, func(r *Report, d *ledger.Detachment) { d.Step, d.Same = ledger.Detached, same[r.Topic] }); err != nil {
+		if err := h.change(ctx, func(r *Report, d *ledger.Detachment) {
+			if d.Step != ledger.Detached {
+				d.Step, d.Same, d.Skipped = ledger.Detached, same[r.Topic], s.skipped(r.Topic, same[r.Topic])
+			}
+		}); err != nil {
 			return err
 		}
 		s.say("committing for %s", plural.Of(len(commits), "group"))
@@ -100,6 +105,21 @@ func (s *Session) sameFrom(r *Report) []int64 {
 		}
 	}
 	return same
+}
+
+// skipped returns ledger.Detachment.Skipped for a topic whose logs are level.
+func (s *Session) skipped(topic string, same []int64) []int64 {
+	skipped := slices.Clone(same)
+	for i := range same {
+		// An empty batch takes readers over the jump. A longer one needs several, and they would stand within it meanwhile.
+		if from := s.view.Partition(topic, int32(i)).Log.Skipped(); from < same[i] && same[i]-from <= math.MaxInt32 {
+			skipped[i] = from
+		}
+	}
+	if slices.Equal(skipped, same) {
+		return nil
+	}
+	return skipped
 }
 
 // differsBelowLevel reports whether any offset that clients may have stored is another one at the brokers. If an earlier

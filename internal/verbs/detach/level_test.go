@@ -30,14 +30,14 @@ func TestSameOffsetsOnKafka(t *testing.T) {
 		sameOffsets(t, setup, func(string) error { return nil }) // a single broker has no election without an outage
 	})
 	t.Run("records without a time", func(t *testing.T) { withoutATime(t, setup) })
+	t.Run("lag", func(t *testing.T) { lagAfterTheJump(t, setup, func(string) error { return nil }) })
+	t.Run("recopy", func(t *testing.T) { offsetsComeBack(t, setup) })
 }
 
 // Two instances, and clients that run through the detach and then move one by one. elect raises a leader epoch.
 func sameOffsets(t *testing.T, setup e2e.Setup, elect func(topic string) error) {
 	const plain, txn, compacted, start = "same-plain", "same-txn", "same-compacted", 250_000
 	ctx, s, fleet := newFilledSite(t, setup, "same-.*", 2)
-	ctx, cancel := context.WithTimeout(ctx, 100*time.Second) // TMP
-	defer cancel()                                           // TMP
 	topics := []string{compacted, plain, txn}
 	for _, topic := range topics {
 		s.createAt(ctx, topic, 2, start)
@@ -191,7 +191,7 @@ func TestAFillIsInterrupted(t *testing.T) {
 	t.Parallel()
 	const killed, stopped, start = "fill-killed", "fill-stopped", 1_000_003
 	setup, _ := fakeClusters(t)
-	// TMP setup.Mirror = []string{"max_bytes_per_second: 200KiB"}
+	setup.Mirror = []string{"max_bytes_per_second: 200KiB"}
 	ctx, s, _ := newFilledSite(t, setup, "fill-.*", 1)
 	s.createAt(ctx, killed, 1, start)
 	s.createAt(ctx, stopped, 1, 20*start)

@@ -52,7 +52,7 @@ func (t *tabulator) take(b batch) (below int64, err error) {
 func (t *tabulator) add(r Row) error {
 	next := t.row.To + 1
 	if next > 0 {
-		if r.From == next && r.New == t.row.Translate(next) {
+		if r.From == next && r.Step == t.row.Step && r.New == t.row.Translate(next) {
 			t.row.To = r.To
 			return nil
 		}
@@ -69,7 +69,17 @@ func (t *tabulator) add(r Row) error {
 // finish adds the open span, whose row has no end because producers may go on.
 func (t *tabulator) finish() error {
 	p := max(t.Log.Open().PStart, t.start)
-	if err := t.add(Row{From: t.Log.NativeEnd(p), To: math.MaxInt64, New: p, Step: 1}); err != nil {
+	open := Row{From: t.Log.NativeEnd(p), To: math.MaxInt64, New: p, Step: 1}
+	if d := t.s.view.Detachment(t.Topic); d.InJump(t.Partition, &t.Log, t.Log.Open().VStart-1) {
+		// The old end leads to the open span, and the offsets after it are the brokers' already.
+		end := d.Skipped[t.Partition]
+		if err := t.add(Row{From: end, To: end, New: p}); err != nil {
+			return err
+		}
+		open.From = max(end+1, t.start)
+		open.New = open.From
+	}
+	if err := t.add(open); err != nil {
 		return err
 	}
 	return t.emit(t.row)

@@ -200,7 +200,9 @@ func (p *fetchPart) choose(records []byte) pick {
 	if p.chain >= 0 {
 		w = l.Walk(p.chain, true)
 	}
-	w.Lenient(confirmed(p.log))
+	if w.Lenient(confirmed(p.log)); p.inJump { // the stamps don't count from the reader's offset
+		w = l.Walk(0, false).Lenient(maxOffset)
+	}
 	out := pick{next: p.p, chain: p.chain, deadPE: -1}
 	rest := records
 	for len(rest) > 0 {
@@ -241,6 +243,9 @@ func (p *fetchPart) choose(records []byte) pick {
 			out.held = true // this instance has not read the batch's epoch from the ledger yet
 			return out
 		}
+		if p.inJump {
+			at = atBrokers(l, at)
+		}
 		if n := len(out.batches); n > 0 {
 			if n == 1 && out.batches[0].at.VEnd <= p.offset && at.V <= p.offset {
 				out.batches = out.batches[:0] // the renumbered first batch ends below the requested offset
@@ -253,7 +258,7 @@ func (p *fetchPart) choose(records []byte) pick {
 		}
 		out.batches = append(out.batches, shown{hit: hit{b, e, at}, from: from, to: from + len(b)})
 		out.next, out.chain = e.PEnd(), e.ChainEnd()
-		if !e.Stamped {
+		if !e.Stamped || p.inJump {
 			out.chain = at.VEnd
 		}
 	}
@@ -349,7 +354,9 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out pick, reco
 		pieces = append(pieces, f.sendOver(c, p, out, to))
 	case len(pieces) > 0:
 		p.outcome = outAnswer
-		f.h.atlas.chart(p.partKey, p.log).add(out.batches[0].at.V, out.batches[0].at.P)
+		if !p.inJump {
+			f.h.atlas.chart(p.partKey, p.log).add(out.batches[0].at.V, out.batches[0].at.P)
+		}
 		c.advance(mark{p.offset, p.p, p.chain})
 		c.advance(mark{end, out.next, out.chain})
 		c.seen = max(c.seen, end)
@@ -390,6 +397,9 @@ func (p *fetchPart) marks(raw protocol.FetchPartition, out pick, end, seen int64
 	a.HighWatermark, a.LastStableOffset = hw, hw
 	if open.Kind == epoch.Native && raw.HighWatermark >= open.PStart {
 		a.HighWatermark, a.LastStableOffset = l.NativeAt(raw.HighWatermark), l.NativeAt(raw.LastStableOffset)
+		if p.inJump {
+			a.LastStableOffset = raw.LastStableOffset
+		}
 	}
 	if len(out.batches) > 0 {
 		if s := l.Spans[out.batches[0].at.Span]; s.Kind == epoch.Native {
@@ -406,9 +416,11 @@ func (p *fetchPart) marks(raw protocol.FetchPartition, out pick, end, seen int64
 				if t.FirstOffset < s.PStart || t.FirstOffset >= limit {
 					continue
 				}
-				if limit == maxOffset {
+				switch {
+				case p.inJump:
+				case limit == maxOffset:
 					t.FirstOffset = l.NativeAt(t.FirstOffset)
-				} else {
+				default:
 					t.FirstOffset += s.VStart - s.PStart
 				}
 				a.Aborted = append(a.Aborted, t)

@@ -31,6 +31,8 @@ type fetchPart struct {
 	unfenced bool
 	// otherLeader is set if this round's answer proves no hole (see checkLeader).
 	otherLeader bool
+	// inJump is set if the offset is the brokers' (see levelled.go). The batches then keep their physical offsets.
+	inJump bool
 	// tried is set once outOfRange has checked a refusal by the broker.
 	tried bool
 	// sided is set if the partition goes into the read_uncommitted side request. A Fetch has one isolation level for
@@ -165,6 +167,7 @@ func (f *fetch) planPart(p *fetchPart, done func()) {
 		done()
 		return
 	}
+	p.inJump = f.h.inJump(p.log, p.offset)
 	f.blind(p)
 	f.straggling(p)
 	if _, ok := physicalEpoch(p.log, p.currentEpoch); !ok {
@@ -295,7 +298,7 @@ func (f *fetch) adrift() (readers []*reader) {
 }
 
 func (f *fetch) locate(p *fetchPart, r *reader, seen int64, done func()) {
-	r.locate(p.log, p.offset, func(at int64, code int16) {
+	found := func(at int64, code int16) {
 		p.p, p.chain = at, -1
 		if code != 0 {
 			p.p = 0
@@ -306,7 +309,12 @@ func (f *fetch) locate(p *fetchPart, r *reader, seen int64, done func()) {
 			c.seen = max(c.seen, seen)
 		}
 		done()
-	})
+	}
+	if p.inJump {
+		r.bounds(func(code int16) { found(max(p.offset, r.start), code) })
+		return
+	}
+	r.locate(p.log, p.offset, found)
 }
 
 // confirm reads the ledger and the log's end again before an answer that would make the client reset or truncate (H12).

@@ -19,7 +19,7 @@ func (f *fetch) slow(p *fetchPart, out *pick, done func()) {
 	}
 	var jobs []job
 	for i := range out.batches {
-		if s := &out.batches[i]; s.head.Flags&epoch.FlagRenumbered != 0 && s.head.Stamped {
+		if s := &out.batches[i]; s.head.Flags&epoch.FlagRenumbered != 0 && s.head.Stamped && !p.inJump {
 			jobs = append(jobs, job{i, bytes.Clone(s.batch), s.at.V, s.at.Epoch, s.head.Flags&epoch.FlagLogAppend != 0})
 		}
 	}

@@ -74,7 +74,7 @@ func (h *Handlers) handleDeleteRecords(x Exchange, version int16, body []byte) {
 
 // translate finds the physical offset.
 func (f *deleteRecords) translate(d *deletion, next func()) {
-	if d.code != 0 || d.v < 0 {
+	if d.code != 0 || d.v < 0 || f.h.inJump(d.log, d.v) {
 		d.physical = d.v
 		next()
 		return

@@ -20,6 +20,10 @@ import (
 // on, both see the same offsets. Groups store what a member at the brokers needs: the brokers' offset, and no leader
 // epoch, because the epochs of the two sides differ. So the proxy drops the epoch of each offset that it commits or
 // fetches, and translates those below the level.
+//
+// The old offsets end where the log has jumped to its level, so a lag that is reckoned from one would count the jump.
+// But the offsets within the jump are free. They are the brokers' too: a group that stands there is shown its offset as it
+// is stored, and a reader there gets the older records at the brokers' offsets (H26).
 
 // Translator converts offsets below a partition's level. That may need the log, which the group's coordinator lacks, so
 // it uses Lockstep's own login.
@@ -100,6 +104,9 @@ func (g *groupOffsets) convert(x Exchange, toBrokers bool, done func()) {
 			o.refuse(groupWaits)
 			continue
 		}
+		if d.InJump(o.partition, p.Log, *o.offset) {
+			continue
+		}
 		if o.log, o.given = p.Log, *o.offset; !toBrokers {
 			o.move = g.h.detach.Note(ledger.SubjectMoves, g.h.detach.MoveID(o.topic, o.group))
 		}
@@ -168,6 +175,18 @@ func (o *groupOffset) translate(ctx context.Context, t Translator, toBrokers boo
 		}
 	}
 	return t.Translate(ctx, partkey.Of(o.topic, o.partition), o.log, o.given, toBrokers)
+}
+
+// inJump reports whether a client's offset is the brokers', although it lies below the level.
+func (h *Handlers) inJump(p *ledger.Partition, offset int64) bool {
+	return h.detachment(p.Topic).InJump(p.Partition, p.Log, offset)
+}
+
+// atBrokers returns the place of a live batch for a reader within the jump. It has the epoch of the jump, so that the
+// reader's position is still valid after an election.
+func atBrokers(l *epoch.Log, at epoch.Placed) epoch.Placed {
+	at.V, at.VEnd, at.Epoch = at.P, at.PEnd, max(at.Epoch, l.Chain.At(l.Open().VStart-1))
+	return at
 }
 
 // stragglerLife is how long a client counts as reading below a level, unless it is seen above. A consumer may pause for
