@@ -184,7 +184,7 @@ func (w *workshop) output(t *testing.T, cmd *exec.Cmd) string {
 }
 
 // asking are the verbs that ask a running Lockstep.
-var asking = []string{"list", "describe", "status", "set", "start", "stop", "pause", "resume", "recover", "delete", "verify", "instances", "forget", "acls", "late", "groups", "failover", "failback", "drill", "detach"}
+var asking = []string{"list", "describe", "status", "set", "start", "stop", "pause", "resume", "recover", "delete", "verify", "instances", "forget", "acls", "late", "groups", "failover", "failback", "drill", "detach", "recopy"}
 
 // launch starts a Lockstep for them, unless one runs.
 func (w *workshop) launch(t *testing.T) {
