@@ -205,7 +205,7 @@ func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 		remedy = "a failback needs every selected partition STOPPED: select less, or run `lockstep failover " + r.String() + "` first; PAUSED ones go on with `lockstep resume " + r.String() + "`"
 	case Pause:
 		fits = func(st ledger.State) bool { return epoch.CanPause(st) }
-		remedy = "pause needs every selected partition MIRRORING: wait for those on the way, run `lockstep recover " + r.String() + "` for FAILED ones, or select less"
+		remedy = "pause needs every selected partition MIRRORING: ask `lockstep status` about those on the way, run `lockstep recover " + r.String() + "` for FAILED ones, or select less"
 	case Resume:
 		fits = func(st ledger.State) bool { return epoch.CanResume(st) }
 		remedy = "resume needs every selected partition PAUSED: STOPPED ones take `lockstep failback " + r.String() + "`"

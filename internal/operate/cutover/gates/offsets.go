@@ -32,7 +32,7 @@ func SameOffsets(view *ledger.View, mirror string) cutover.Gate {
 	}
 	var f findings
 	if len(filling) > 0 {
-		f.no(some("topic", filling)+" is still being filled", "wait; `lockstep status` shows the progress")
+		f.no(some("topic", filling)+" is still being filled", "`lockstep status` shows the progress, or why there is none")
 	}
 	if len(behind) > 0 {
 		f.no(some("topic", behind)+" had more holes than there was room for, so a detach would change the offsets",
