@@ -40,6 +40,7 @@ func TestFilesInTheWrongPlace(t *testing.T) {
 		"name the keystore, not the truststore": {CertFile: "testdata/truststore.jks", KeyFile: "testdata/truststore.jks"},
 		"it holds no private key":               {CertFile: "testdata/app.pem", KeyFile: "testdata/app.pem"},
 		"does not match the certificate":        {CertFile: "testdata/app.pem", KeyFile: "testdata/second.key"},
+		"it is empty":                           {CertFile: os.DevNull, KeyFile: os.DevNull},
 		"keytool -importcert":                   {CAFile: "testdata/openssl-no-key.p12"},
 	} {
 		c.PasswordFile = passwordFile(t)

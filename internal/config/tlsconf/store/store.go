@@ -45,6 +45,8 @@ type content struct {
 
 func read(file []byte, passwords []string) (content, error) {
 	switch {
+	case len(file) == 0:
+		return content{}, errors.New("it is empty")
 	case bytes.HasPrefix(file, []byte(jksMagic)), bytes.HasPrefix(file, []byte(jceksMagic)):
 		return readJKS(file, passwords)
 	case len(file) > 1 && file[0] == 0x30 && file[1] >= 0x80: // the start of a long ASN.1 sequence, and of no text

@@ -48,6 +48,9 @@ func read(path string, file func(path string) ([]byte, error)) (*Config, error) 
 	if err := p.file(path); err != nil {
 		return nil, err
 	}
+	if len(p.settings)+len(p.unread) == 0 {
+		return nil, fmt.Errorf("%s has no settings", path)
+	}
 	c := &Config{Config: krbconfig.New(), Unread: p.unread}
 	c.libDefaults(p.settings)
 	for _, s := range p.settings {
@@ -64,6 +67,7 @@ func read(path string, file func(path string) ([]byte, error)) (*Config, error) 
 var (
 	includeRE  = regexp.MustCompile(`^include(dir)?\s+(.+)`)
 	includedRE = regexp.MustCompile(`^(?:[\w-]+|[^.].*\.conf)$`) // no backup of an editor or a package manager
+	lineEndRE  = regexp.MustCompile(`\r\n?|\n`)
 	commentRE  = regexp.MustCompile(`[#;].*`)
 )
 
@@ -78,7 +82,7 @@ func (p *parser) file(path string) error {
 	}
 	var in []string // the section, and the names of the open braces
 	var name string // of the last setting, whose brace may be on the next line
-	for i, line := range strings.Split(string(textfile.UTF8(b)), "\n") {
+	for i, line := range lineEndRE.Split(string(textfile.UTF8(b)), -1) {
 		line = strings.TrimSpace(commentRE.ReplaceAllString(line, ""))
 		before, value, isSetting := strings.Cut(line, "=")
 		if isSetting {

@@ -25,7 +25,7 @@ func fromText(text string) (*Config, error) {
 
 func TestAValueThatIsNotUnderstoodSpoilsNoOther(t *testing.T) {
 	c, err := fromText("\ufeffinclude krb5.conf\ninclude absent\n[libdefaults]\ndns_canonicalize_hostname = fallback\nticket_lifetime = 2h # short\n" +
-		"udp_preference_limit = 1\n[realms]\nA = {\nkdc = [::1]\nkdc = ::2\nkdc = k:750*\n}\n")
+		"udp_preference_limit = 1\r[realms]\r\nA = {\nkdc = [::1]\nkdc = ::2\nkdc = k:750*\n}\n")
 	require.NoError(t, err)
 	l := c.LibDefaults
 	require.Equal(t, []any{2 * time.Hour, 1, true}, []any{l.TicketLifetime, l.UDPPreferenceLimit, l.DNSLookupKDC})
@@ -35,6 +35,8 @@ func TestAValueThatIsNotUnderstoodSpoilsNoOther(t *testing.T) {
 
 	_, err = fromText("[libdefaults]\n\nforwardable")
 	require.ErrorContains(t, err, "krb5.conf, line 3")
+	_, err = fromText("")
+	require.ErrorContains(t, err, "krb5.conf has no settings")
 }
 
 func TestEncryptionTypes(t *testing.T) {
@@ -44,7 +46,7 @@ func TestEncryptionTypes(t *testing.T) {
 		"default_tkt_enctypes = DEFAULT -des3 -rc4 -aes-sha2":                             {18, 17},
 		"permitted_enctypes = aes256-cts-hmac-sha384-192 aes-sha1":                        {18, 17, 20},
 	} {
-		c, err := fromText("[libdefaults]\n" + line)
+		c, err := fromText("[libdefaults]\nrdns = false\n" + line)
 		require.NoError(t, err)
 		require.Equal(t, want, c.LibDefaults.DefaultTktEnctypeIDs, line)
 	}
