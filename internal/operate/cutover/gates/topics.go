@@ -232,7 +232,7 @@ func (s *survey) otherTopics(_ context.Context, f *findings) {
 		}
 	}
 	if len(left) > 0 {
-		f.warn("the switch leaves "+some("topic", left)+" behind on the source", "widen topics.include to every topic that clients of the front use")
+		f.warn("the switch leaves "+some("topic", left)+" behind on the source", "select every topic that clients of the front use with topics.include and topics.exclude")
 	}
 }
 
