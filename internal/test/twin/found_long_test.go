@@ -96,6 +96,9 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		// DeleteRecords in a hole moved the start to the next record.
 		": create alpha 1; write alpha 0 3; abort alpha 0 1; write alpha 0 4; switch; trim alpha 0 3; trim alpha 0 1",
 		"peer: create alpha 1; abort alpha 0 3; write alpha 0 4; switch; trim alpha 0 2; settle; switch; switch",
+		// The start of an emptied log jumped over the hole that came next.
+		"peer: create gamma 1; write gamma 0 2; switch; trim gamma 0 2; settle; switch; abort gamma 0 1; switch",
+		"peer: create gamma 1; write gamma 0 2; trim gamma 0 2; switch; abort gamma 0 1; write gamma 0 1; switch; switch",
 		// A start that was refused made a held partition writable, and the new topic kept the old one's id.
 		"peer follow: create alpha 1; write alpha 0 8; switch; switch; settle; lose; delete alpha; create alpha 1; write alpha 0 1; switch",
 		// A topic that had grown during its pause could not be resumed.
