@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"errors"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -178,7 +179,9 @@ func TestFailedOverTopicNeedsNoSource(t *testing.T) {
 	r.remove(r.here)
 	r.create(r.here, 1)
 	r.ended(fate.Retired)
-	require.Empty(t, fate.Leftovers(r.view, "t"))
+	for n := range r.view.EachNote {
+		require.True(t, n.Subject == "fate" || n.ID != "t" && !strings.HasPrefix(n.ID, "t/"), n.Key())
+	}
 	require.Nil(t, r.view.TopicConfigs("t"))
 	require.NotZero(t, r.id(r.dst), "the new topic stays")
 }

@@ -6,12 +6,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
 )
 
 // The note's id is the key of the topic's first record, so both lie in one ledger partition. A view that lacks the
@@ -161,33 +159,4 @@ func Drop(ctx context.Context, v *ledger.View, w *ledger.Writer, f Fate) error {
 			return ctx.Err()
 		}
 	}
-}
-
-// Leftovers returns tombstones for the other notes about a topic that has ended.
-func Leftovers(v *ledger.View, topic string) (out []*ledger.Note) {
-	for n := range v.EachNote {
-		name, _, ofPartition := strings.Cut(n.ID, "/")
-		if name == topic && (ofPartition && perPartition(n.Subject) || perTopic(n.Subject)) {
-			out = append(out, &ledger.Note{Subject: n.Subject, ID: n.ID})
-		}
-	}
-	return out
-}
-
-// perPartition reports whether the ids of a subject's notes are record keys. Other ids may be a mirror's or a group's
-// name, which can equal a topic's.
-func perPartition(subject string) bool {
-	switch subject {
-	case ledger.SubjectProducers, ledger.SubjectRewritten, ledger.SubjectFill, "producers-saved", "groups", "late", "late-appended", "trim":
-		return true
-	}
-	return false
-}
-
-func perTopic(subject string) bool {
-	switch subject {
-	case ledger.SubjectTopicID, ledger.SubjectDetached, beginnote.Subject, beginnote.SubjectThere:
-		return true
-	}
-	return false
 }

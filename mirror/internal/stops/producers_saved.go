@@ -6,6 +6,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
@@ -80,6 +81,9 @@ func (v *tableSaver) save(ctx context.Context, due []Partition) map[Partition]in
 		rec, table, next := p.Producers()
 		if rec == nil || next == 0 || next == v.saved[p] {
 			continue
+		}
+		if v.co.View.Partition(rec.Topic, rec.Partition) == nil || fate.Of(v.co.View, rec.Topic).Over() {
+			continue // the note would outlive its topic
 		}
 		s := savedTable{At: time.Now().UTC(), Lineage: rec.Lineage, CutAt: rec.CutAt}
 		s.Saved = v.co.withSaved(p.Key(), table, next).Save()
