@@ -46,17 +46,19 @@ func (k *checker) sameOffsets(ctx context.Context, m *config.Mirror, src, dst *s
 		unfilled = slices.DeleteFunc(unfilled, func(topic string) bool { return slices.Contains(compacted, topic) })
 	}
 	if len(unfilled) > 0 {
-		k.add(Warn, m.Name, what, "it can't apply to %s that had begun without it, such as %s: mirror such a topic anew, as docs/how-to/detach.md says", plural.Of(len(unfilled), "topic"), unfilled[0])
+		k.add(Warn, m.Name, what, "it can't apply to %s that had begun without it, such as %s: `lockstep recopy --topic %[2]s` mirrors it again", plural.Of(len(unfilled), "topic"), unfilled[0])
 	}
 	if err == nil && len(due) == 0 {
 		k.add(OK, m.Name, what, "no partition is left to fill")
+		k.oldOffsets(m.Name, view, selected, nil, nil)
 		return
 	}
 	targets, roomy, failure := fillTargets(ctx, m, src, due, omitted)
 	if err = cmp.Or(err, failure); err != nil {
-		k.add(Warn, m.Name, what, "its cost is unknown: %v", err)
+		k.add(Warn, m.Name, what, "its cost is unknown, and so is which topics keep their old offsets: %v", err)
 		return
 	}
+	k.oldOffsets(m.Name, view, selected, due, roomy)
 	var fills []int64
 	var total int64
 	var filled kadm.TopicsSet
@@ -83,7 +85,7 @@ func (k *checker) sameOffsets(ctx context.Context, m *config.Mirror, src, dst *s
 	// A warning, so that it shows without --wide.
 	k.add(Warn, m.Name, what, "it fills %s with %s, and leaves room for holes in %s. That writes about %s for each replica, "+
 		"of which up to %s lie on the disks until the brokers have removed it. The last partition is mirrored after about %v, %s",
-		plural.Of(len(fills), "partition"), plural.Of(total, "offset"), plural.Of(roomy, "topic"),
+		plural.Of(len(fills), "partition"), plural.Of(total, "offset"), plural.Of(len(roomy), "topic"),
 		cost.Size(float64(fill.Bytes(total))), cost.Size(float64(pace.Peak(fills))), roundUp(pace.Takes(total, slices.Max(fills))), basis)
 }
 
@@ -107,21 +109,21 @@ func fillsDue(view *ledger.View, selected kadm.TopicDetails) (due kadm.TopicsSet
 	return due, unfilled
 }
 
-// fillTargets returns how far each partition would be filled, and how many topics get room.
-func fillTargets(ctx context.Context, m *config.Mirror, src *side, due kadm.TopicsSet, omitted map[partkey.Key]float64) (map[partkey.Key]int64, int, error) {
+// fillTargets returns how far each partition would be filled, and which topics get room.
+func fillTargets(ctx context.Context, m *config.Mirror, src *side, due kadm.TopicsSet, omitted map[partkey.Key]float64) (map[partkey.Key]int64, []string, error) {
 	always, err := mirror.NewTopicFilter(m.SameOffsets.RoomFor, nil)
 	if err != nil {
-		return nil, 0, err
+		return nil, nil, err
 	}
 	names := due.Topics()
 	configs, errConfigs := src.adm.DescribeTopicConfigs(ctx, names...)
 	starts, errStarts := src.adm.ListStartOffsets(ctx, names...)
 	ends, errEnds := src.adm.ListEndOffsets(ctx, names...)
 	if err := errors.Join(errConfigs, errStarts, errEnds, starts.Error(), ends.Error()); err != nil {
-		return nil, 0, err
+		return nil, nil, err
 	}
 	var mu sync.Mutex
-	targets, roomy := map[partkey.Key]int64{}, 0
+	targets, roomy := map[partkey.Key]int64{}, []string{}
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(16)
 	for _, rc := range configs {
@@ -137,7 +139,7 @@ func fillTargets(ctx context.Context, m *config.Mirror, src *side, due kadm.Topi
 			mu.Lock()
 			defer mu.Unlock()
 			if holes {
-				roomy++
+				roomy = append(roomy, rc.Name)
 			}
 			for n := range due[rc.Name] {
 				key, start, end := partkey.Of(rc.Name, n), starts[rc.Name][n].Offset, ends[rc.Name][n].Offset

@@ -52,6 +52,11 @@ func sameOffsets(t *testing.T, setup e2e.Setup, elect func(topic string) error) 
 	}
 	said, _ := s.l.CLI(ctx, "check", "--json")
 	require.Regexp(t, `fills 6 partitions with 2,?300,?\d+ offsets.* MB`, said)
+	saysWhichKeep := func(said string) {
+		require.Contains(t, said, "are kept for 1 topic: "+plain+`"`)
+		require.Contains(t, said, "are not kept for 2 of 3 topics ("+compacted+", "+txn+")")
+	}
+	saysWhichKeep(said)
 
 	for _, l := range fleet {
 		l.Launch()
@@ -63,6 +68,8 @@ func sameOffsets(t *testing.T, setup e2e.Setup, elect func(topic string) error) 
 		have := s.configs(ctx, compacted)
 		return strings.HasPrefix(have["cleanup.policy"], "compact ") && !strings.HasPrefix(have["retention.ms"], "-1 ")
 	})
+	said, _ = s.l.CLI(ctx, "check", "--json")
+	saysWhichKeep(said)
 	s.l.Verb(ctx, nil, "stop", "--regex", "same-.*", "--timeout", "5m")
 	for p := range int32(2) {
 		want, err := oracle.Dump(ctx, s.source, plain, p, oracle.ReadCommitted)

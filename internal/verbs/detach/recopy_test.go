@@ -55,6 +55,8 @@ func offsetsComeBack(t *testing.T, setup e2e.Setup) {
 	said, _ := s.l.CLI(ctx, "switch", "--mirror", "dc1", "--check", "--json")
 	require.Contains(t, said, "2 partitions ("+foreign+"-0, "+twice+"-0)")
 	require.Contains(t, said, found.Command)
+	said, _ = s.l.CLI(ctx, "check", "--json")
+	require.Contains(t, said, "have shifted in 2 topics ("+foreign+", "+twice+")")
 
 	s.commit(ctx, "shift-here", foreign, 1003, -1)
 	before, err := s.adm.ListTopics(ctx, topics...)

@@ -1,0 +1,59 @@
+package check
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+)
+
+// oldOffsets says which topics will have their records at the source's offsets once they are detached. due holds the
+// partitions that are still to be filled, and roomy those of their topics that get room for holes. view may be nil.
+func (k *checker) oldOffsets(mirror string, view *ledger.View, selected kadm.TopicDetails, due kadm.TopicsSet, roomy []string) {
+	const what, shown = "old offsets", 5
+	var kept, lost, shifted []string
+	for _, topic := range selected.Names() {
+		keeps, moved := !slices.Contains(roomy, topic), false
+		for n := range selected[topic].Partitions {
+			var p *ledger.Partition
+			var f *ledger.Fill
+			if view != nil {
+				p, f = view.Partition(topic, n), view.Fill(topic, n)
+			}
+			if p == nil || f == nil {
+				keeps = keeps && due.Lookup(topic, n)
+				continue
+			}
+			lead, _ := p.Lead()
+			keeps, moved = keeps && f.Room == 0 && lead >= 0, moved || f.Shifted(p)
+		}
+		switch {
+		case !keeps:
+			lost = append(lost, topic)
+		case moved:
+			shifted = append(shifted, topic)
+		default:
+			kept = append(kept, topic)
+		}
+	}
+	some := func(topics []string) string {
+		if len(topics) > shown {
+			return strings.Join(topics[:shown], ", ") + ", …; --wide lists all that keep them"
+		}
+		return strings.Join(topics, ", ")
+	}
+	if len(lost) > 0 {
+		k.add(Warn, mirror, what, "at the brokers they are not kept for %d of %s (%s). Compacted topics keep none, nor do those with transactions, with room for holes or without a fill. "+
+			"A detach adjusts groups; for offsets that are stored elsewhere, see docs/how-to/detach.md", len(lost), plural.Of(len(selected), "topic"), some(lost))
+	}
+	if len(shifted) > 0 {
+		k.add(Warn, mirror, what, "at the brokers they have shifted in %s (%s): before the failover, `lockstep recopy --mirror %s --shifted` brings them back",
+			plural.Of(len(shifted), "topic"), some(shifted), mirror)
+	}
+	if len(kept) > 0 {
+		k.add(OK, mirror, what, "at the brokers they are kept for %s: %s", plural.Of(len(kept), "topic"), strings.Join(kept, ", "))
+	}
+}
