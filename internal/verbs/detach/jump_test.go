@@ -52,6 +52,9 @@ func lagAfterTheJump(t *testing.T, setup e2e.Setup, elect func(topic string) err
 		require.Equal(t, before, after, topic)
 		said, _ := s.l.CLI(ctx, "detach", "table", "--topic", topic, "--partition", "0", "--offset", fmt.Sprint(at))
 		require.Equal(t, fmt.Sprint(at), strings.TrimSpace(said), "the offset holds at the brokers")
+		stable, err := through.FetchOffsets(kadm.RequireStable(ctx), topic)
+		require.NoError(t, err)
+		require.EqualValues(t, 11, stable[topic][0].At, "an application that commits metadata may hold old offsets in its state")
 
 		// A member that has run through the detach still commits old offsets.
 		require.NoError(t, through.CommitAllOffsets(ctx, topic, offsetAt(topic, 13, -1)))

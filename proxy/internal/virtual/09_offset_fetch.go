@@ -41,6 +41,13 @@ func (h *Handlers) fetchOffsets(x Exchange, q *kmsg.OffsetFetchRequest, deadline
 	})
 }
 
+// keepsState reports whether an offset goes to an application that may compare it with old offsets in its own state.
+// Kafka Streams restores a table from its source topic up to the group's offset, and would go too far with the brokers'.
+// Such an application commits metadata and asks for stable offsets, which tools that measure a lag don't (H26).
+func keepsState(q *kmsg.OffsetFetchRequest, metadata *string) bool {
+	return q.RequireStable && metadata != nil && *metadata != ""
+}
+
 // fetchedOffsets lists an answer's entries. A refusal concerns the whole group, because clients retry no error of a
 // single partition but that of a pending transaction.
 func (h *Handlers) fetchedOffsets(q *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetchResponse) *groupOffsets {
@@ -59,7 +66,7 @@ func (h *Handlers) fetchedOffsets(q *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetc
 		for _, t := range r.Topics {
 			for i := range t.Partitions {
 				p := &t.Partitions[i]
-				g.add(t.Topic, [16]byte{}, groupOffset{group: q.Group, partition: p.Partition, offset: &p.Offset, epoch: &p.LeaderEpoch, refuse: refuse})
+				g.add(t.Topic, [16]byte{}, groupOffset{group: q.Group, partition: p.Partition, offset: &p.Offset, epoch: &p.LeaderEpoch, refuse: refuse, old: keepsState(q, p.Metadata)})
 			}
 		}
 		return g
@@ -70,7 +77,7 @@ func (h *Handlers) fetchedOffsets(q *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetc
 		for _, t := range group.Topics {
 			for j := range t.Partitions {
 				p := &t.Partitions[j]
-				g.add(t.Topic, t.TopicID, groupOffset{group: group.Group, partition: p.Partition, offset: &p.Offset, epoch: &p.LeaderEpoch, refuse: refuse})
+				g.add(t.Topic, t.TopicID, groupOffset{group: group.Group, partition: p.Partition, offset: &p.Offset, epoch: &p.LeaderEpoch, refuse: refuse, old: keepsState(q, p.Metadata)})
 			}
 		}
 	}

@@ -64,6 +64,7 @@ type groupOffset struct {
 	offset        *int64
 	epoch         *int32
 	refuse        func(code int16)
+	old           bool // the client needs the old offset, even within the jump
 	log           *epoch.Log
 	move          *ledger.Note // may say that the stored offset is still an old one
 	given, result int64
@@ -104,7 +105,7 @@ func (g *groupOffsets) convert(x Exchange, toBrokers bool, done func()) {
 			o.refuse(groupWaits)
 			continue
 		}
-		if d.InJump(o.partition, p.Log, *o.offset) {
+		if !o.old && d.InJump(o.partition, p.Log, *o.offset) {
 			continue
 		}
 		if o.log, o.given = p.Log, *o.offset; !toBrokers {
