@@ -20,9 +20,6 @@ const (
 	KindClients = "clients"
 )
 
-// filling sums up the partitions that are being filled.
-type filling struct{ at, target int64 }
-
 // countRoom looks at what has become of the lead that a fill has left.
 func (c *Census) countRoom(e Entry) {
 	if e.Fill == nil || e.Detach != "" {
@@ -44,16 +41,6 @@ func (c *Census) countRoom(e Entry) {
 		t.Command = "lockstep describe --topic " + e.Topic
 	}
 	c.Findings.Add("partition", nameOf(e.Partition), t)
-}
-
-// withProgress gives the fill's trouble its cause, when all partitions are counted.
-func (f filling) withProgress(fs Findings) {
-	for i := range fs {
-		if fs[i].Kind == KindFill {
-			fs[i].Cause = fmt.Sprintf("same_offsets advances their logs to the source's offsets: %d%% done, %s to go",
-				int(100*float64(f.at)/float64(max(f.target, 1))), plural.Of(max(f.target-f.at, 0), "offset"))
-		}
-	}
 }
 
 // leave replaces the verdict once every topic is detached.

@@ -100,6 +100,7 @@ func (c *Census) Count(e Entry) {
 	}
 	c.states[Label(r.State, e.Detach)]++
 	c.countRoom(e)
+	c.filling.count(e)
 	if t := c.diagnose(e); t.Kind != "" {
 		c.Findings.Add("partition", nameOf(e.Partition), t)
 	}
@@ -163,7 +164,6 @@ func (c *Census) diagnose(e Entry) Trouble {
 		t.unlessStill(e.Still)
 	case e.Fill != nil && e.Log.Open() == nil:
 		t.Kind, t.Title, t.Remedy = KindFill, "being filled", "Each is mirrored as soon as its own fill is done."
-		c.filling = filling{c.filling.at + e.Fill.At, c.filling.target + e.Fill.Target}
 		if c.fillStill == nil || e.Still < *c.fillStill {
 			c.fillStill = new(e.Still)
 		}

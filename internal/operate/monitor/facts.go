@@ -119,6 +119,10 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 		c.Count(e)
 	}
 	for _, name := range slices.Sorted(maps.Keys(by)) {
+		if m.fills[name] == nil {
+			m.fills[name] = &verdict.FillWatch{}
+		}
+		m.fills[name].Time(by[name], l.now)
 		if f.Mirrors = append(f.Mirrors, by[name]); by[name].Empty() && f.LedgerFresh {
 			by[name].Bare = m.bare.see(name, place{}, l.now)
 		}

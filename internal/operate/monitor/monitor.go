@@ -51,11 +51,12 @@ type Monitor struct {
 	journal     journal
 	// underWay holds the partitions that are between two states, and bare the mirrors without partitions.
 	underWay, bare standstills
+	fills          map[string]*verdict.FillWatch // by mirror
 }
 
 // New returns a monitor. It starts no goroutine.
 func New(o Options) *Monitor {
-	return &Monitor{o: o, history: history{}, underWay: standstills{}, bare: standstills{}}
+	return &Monitor{o: o, history: history{}, underWay: standstills{}, bare: standstills{}, fills: map[string]*verdict.FillWatch{}}
 }
 
 // look is everything that was known at one moment.
