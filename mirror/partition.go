@@ -38,7 +38,7 @@ type Partition struct {
 	met       partMetrics
 	wake      jobs.Wake // wakes the goroutine
 	stop      func()    // ends run and waits for it
-	filling   fillState // only the goroutine uses it
+	filling   fillState // only the goroutine changes it
 	// keepsStart says that the source's log start belongs to a disaster, so a stop must not take it over either.
 	keepsStart atomic.Bool
 

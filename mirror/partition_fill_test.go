@@ -189,3 +189,17 @@ func TestThePolicyChangesByWayOfCompact(t *testing.T) {
 		require.EqualValues(t, 1000, dst.PartitionInfo("t", 0).LogStartOffset)
 	}
 }
+
+// A failover gives a partition up whose position stands still, and would leave it without any record.
+func TestAStopWaitsForAFill(t *testing.T) {
+	t.Parallel()
+	src, dst := filledPair(t, fill.AtOnce+1, "compact")
+	onFiller(dst, func(int32, protocol.Batch) { time.Sleep(100 * time.Millisecond) })
+	x := startFilling(t, src, dst, fill.Long)
+	for n := range int32(fill.AtOnce + 1) {
+		eventually(t, "the partition is excused, whether it has a seat or not", func() bool {
+			p := x.m.sources[0].engine.Partition("t", n)
+			return p != nil && x.view.Fill("t", n) != nil && p.sight("").Excused
+		})
+	}
+}

@@ -141,7 +141,7 @@ func (p *Partition) sight(refused string) catchup.Sight {
 		Mine: true, Position: p.knownPosition(s), Appended: s.LastAppend,
 		Agreed:  p.fetchesAnswered(s) && !p.shadowing(),
 		Failed:  p.rec.State == epoch.StateFailed,
-		Excused: p.dst.Known && p.dst.Broker < 0,
+		Excused: p.dst.Known && p.dst.Broker < 0 || p.filling.getsOn(),
 		Trouble: cmp.Or(s.Error, p.rec.Error),
 	}
 	x.Position = max(x.Position, s.InHand)

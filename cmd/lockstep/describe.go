@@ -245,6 +245,8 @@ func notes(p control.Partition) string {
 		out = append(out, "fails over when it has caught up with the source")
 	case p.Pending != "":
 		out = append(out, "the instance that mirrors it has yet to begin the "+control.Verb(p.Pending).Name())
+	case p.Filling && p.State == epoch.StateLogAlignment:
+		out = append(out, "being filled for same_offsets: `lockstep status` shows the time to go")
 	case p.Desired != "" && p.Desired != p.State && p.State != epoch.StateFailed:
 		out = append(out, "on the way to "+string(p.Desired))
 	}

@@ -140,7 +140,7 @@ func waitText(w detach.Wait) string {
 
 func meaningOf(kind detach.Kind) string {
 	return map[detach.Kind]string{
-		detach.Own:     "Lockstep's JSON, key lockstep.span.N",
+		detach.Own:     "Lockstep's filler, or its JSON with key lockstep.span.N",
 		detach.Copies:  "records a second time",
 		detach.Cut:     "records that were cut or bypassed the proxy",
 		detach.Deleted: "records that the source has deleted",

@@ -56,11 +56,13 @@ func (p *stopProgress) print(w io.Writer, req control.Request, r *control.Result
 	if r.StopReport == nil { // an older release
 		return
 	}
-	done, catching, trouble := 0, 0, ""
+	done, catching, filling, trouble := 0, 0, 0, ""
 	for _, o := range r.Partitions {
 		switch {
 		case o.Outcome == control.OutcomeDone:
 			done++
+		case o.CatchingUp && o.Filling:
+			catching, filling = catching+1, filling+1
 		case o.CatchingUp:
 			catching++
 		}
@@ -78,14 +80,14 @@ func (p *stopProgress) print(w io.Writer, req control.Request, r *control.Result
 			fmt.Fprintf(w, "Topic %s is still being written to on the source, %s.\n", topic, writing(r.Writers[topic]))
 		}
 	}
-	line := fmt.Sprintf("%d of %s failed over; %s%s", done, plural.Of(len(r.Partitions), "partition"), stopActivity(r, done, catching), trouble)
+	line := fmt.Sprintf("%d of %s failed over; %s%s", done, plural.Of(len(r.Partitions), "partition"), stopActivity(r, done, catching, filling), trouble)
 	if line != p.last || time.Since(p.at) >= repeatProgress {
 		p.last, p.at = line, time.Now()
 		fmt.Fprintln(w, line)
 	}
 }
 
-func stopActivity(r *control.Result, done, catching int) string {
+func stopActivity(r *control.Result, done, catching, filling int) string {
 	switch {
 	case done == len(r.Partitions) && len(r.NewTopics) > 0:
 		return "setting up the source's new topics: " + someOf(r.NewTopics)
@@ -93,6 +95,8 @@ func stopActivity(r *control.Result, done, catching int) string {
 		return "asking the source for its topics"
 	case catching == 0:
 		return "finishing"
+	case filling > 0:
+		return "waiting for the fill of " + plural.Of(filling, "partition") + ", whose time to go `lockstep status` shows"
 	case r.Behind < 0:
 		return "waiting for the source's answer"
 	case r.Behind > 0:

@@ -32,6 +32,8 @@ type Partition struct {
 	Pending string `json:"pending,omitempty"`
 	// CatchingUp reports that the pending stop mirrors up to the source's end first.
 	CatchingUp bool `json:"catching_up,omitempty"`
+	// Filling reports that same_offsets has yet to advance the log, before any record is mirrored.
+	Filling bool `json:"filling,omitempty"`
 	// WaitingFor lists the instances that must still acknowledge the partition's newest record.
 	WaitingFor []string `json:"waiting_for,omitempty"`
 
@@ -175,7 +177,7 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 		if c := p.Command; c != nil && c.Seq > r.CommandSeq {
 			d.Pending, d.CatchingUp = verbOf(c), c.CatchUp
 		}
-		d.WaitingFor = s.WaitingFor(p, instances)
+		d.WaitingFor, d.Filling = s.WaitingFor(p, instances), s.o.View.Filling(p) != nil
 		switch r.State {
 		case epoch.StateStopped:
 			if r.Left != nil {

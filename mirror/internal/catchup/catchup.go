@@ -31,7 +31,7 @@ type Sight struct {
 	Agreed   bool      // it runs, and the source has confirmed that both logs agree
 	Appended time.Time // the source got its last record no later than this
 	Failed   bool
-	Excused  bool   // the destination is away, so it couldn't stop either
+	Excused  bool   // it is being filled, or the destination is away, so that it could not stop either
 	Hopeless string // why it can never catch up
 	Trouble  string // its last error
 }

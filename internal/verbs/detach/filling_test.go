@@ -1,0 +1,30 @@
+package detach_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
+)
+
+func TestVerbsSayThatAFillIsUnderWay(t *testing.T) {
+	t.Parallel()
+	const filled, other = "slow-filled", "slow-other"
+	setup, _ := fakeClusters(t)
+	setup.Mirror = []string{"max_bytes_per_second: 1KiB"} // so that the fill outlasts the test
+	ctx, s, _ := newFilledSite(t, setup, "slow-.*", 1)
+	s.createAt(ctx, filled, 1, 1_000_000)
+	require.NoError(t, content.CreateTopic(ctx, s.source, other, 1, nil))
+	s.l.Launch()
+	s.l.WaitState(ctx, other, 1, "MIRRORING")
+	s.trouble(ctx, verdict.KindFill, "offsets to go")
+
+	said, code := s.l.CLI(ctx, "verify", "--wide")
+	require.Equal(t, 2, code)
+	require.Regexp(t, filled+`.*not compared.*same_offsets is still filling`, said)
+	require.Regexp(t, other+`.*equal`, said)
+	said, _ = s.l.CLI(ctx, "describe", "--topic", filled)
+	require.Contains(t, said, "being filled for same_offsets")
+}
