@@ -135,7 +135,7 @@ func (p *stopping) lastGroups(ctx context.Context, st *epoch.Stop, l *epoch.Log)
 		return true // nothing was mirrored since clients last wrote here, so their commits stand
 	}
 	if p.eng.LastGroups == nil || p.groupsDone != nil && p.groupsDone.Opened == st.Opened {
-		if to := min(p.pipe.Snapshot().AllowedStart, l.Open().VStart); !p.keepsStart.Load() && p.mayHide(ctx, l, to) == nil {
+		if to := min(p.pipe.Snapshot().AllowedStart, l.Open().VStart); !p.keepsStart.Load() && p.mayHide(ctx, l, p.pipe.Snapshot().Tail.VEnd, to) == nil {
 			*l = *l.AdvanceStart(to)
 		}
 		return true

@@ -71,11 +71,10 @@ func (p *Partition) mayCut(step epoch.TruncStep, start, end int64) error {
 	return p.lostMuch(fmt.Sprintf("it lacks the records from offset %d on, as after the loss of a disk", max(step.T, start)), first)
 }
 
-// mayHide returns an error if the start of l must not move to an offset, or if that is not known now. Only a move that hides
-// most of the records is looked into.
-func (p *Partition) mayHide(ctx context.Context, l *epoch.Log, to int64) (err error) {
-	start, end := shownStart(l), p.pipe.Snapshot().Tail.VEnd
-	swept := false
+// mayHide returns an error if the start of l, whose records reach up to end, must not move to an offset, or if that is not
+// known now. Only a move that hides most of the records is looked into.
+func (p *Partition) mayHide(ctx context.Context, l *epoch.Log, end, to int64) (err error) {
+	start, swept := shownStart(l), false
 	if p.eng.swept != nil && end > start && 2*(to-start) > end-start && !lossnote.Transient(p.topic) && !p.lossAccepted() {
 		swept, err = p.eng.swept(ctx, p.topic)
 	}
@@ -139,7 +138,9 @@ func (w *sweeps) shown() map[string][]shownRange {
 	s, out := w.s, map[string][]shownRange{}
 	view := s.m.opts.View
 	view.Each(func(e *ledger.Partition) {
-		if !topics.Bound(e) || e.Record.Mirror != s.o.Name || ledger.DrillTopic(e.Topic) || lossnote.Transient(e.Topic) {
+		// The partitions of one failback don't start at the same moment.
+		starts := e.Record != nil && (view.Held(e) || e.Command != nil && e.Command.Desired == epoch.StateMirroring)
+		if !topics.Bound(e) && !starts || e.Record.Mirror != s.o.Name || ledger.DrillTopic(e.Topic) || lossnote.Transient(e.Topic) {
 			return
 		}
 		r := shownRange{partition: e.Partition, start: shownStart(&e.Record.Log)}
@@ -147,6 +148,9 @@ func (w *sweeps) shown() map[string][]shownRange {
 			r.end = t.VEnd
 		} else if cp := e.Checkpoint; cp != nil && cp.Lineage == e.Record.Lineage {
 			r.end = cp.V
+		}
+		if o := e.Record.Log.Open(); o != nil { // a stop or an alignment may be newer than both
+			r.end = max(r.end, o.VStart)
 		}
 		if r.end > r.start {
 			out[e.Topic] = append(out[e.Topic], r)

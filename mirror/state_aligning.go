@@ -271,7 +271,8 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 	if err != nil {
 		return fault.New(fault.Ledger, "%w", err)
 	}
-	if !anew && start != p.begunThere() {
+	// A start that is in doubt is left to the running partition, which asks again.
+	if !anew && start != p.begunThere() && p.mayHide(ctx, b.Log, min(al.Local.VEnd, b.Log.Open().VStart), start) == nil {
 		b.Log = b.Log.AdvanceStart(min(start, b.Log.Open().VStart))
 	}
 	b.Log = p.raised(b.Log, src.Epoch, dst.Epoch)

@@ -125,7 +125,7 @@ func (p *running) advanceStart(ctx context.Context) error {
 	if n == l {
 		return nil
 	}
-	if err := p.mayHide(ctx, l, n.Start); err != nil {
+	if err := p.mayHide(ctx, l, p.pipe.Snapshot().Tail.VEnd, n.Start); err != nil {
 		return err
 	}
 	return p.put(ctx, func(r *ledger.Record) { setWork(r, n) })

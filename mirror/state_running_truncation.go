@@ -51,7 +51,7 @@ func (p *running) askSource(ctx context.Context) error {
 		err = p.mayCut(step, start, t.VEnd)
 	}
 	if err == nil && step.Do == epoch.TruncRestart && step.T > t.Position {
-		err = p.mayHide(ctx, l, step.T)
+		err = p.mayHide(ctx, l, t.VEnd, step.T)
 	}
 	if err != nil {
 		return err
