@@ -230,6 +230,19 @@ func TestLostRecordsWaitForTheOperator(t *testing.T) {
 	r.shows("c", 0, 4)
 }
 
+func TestAFailbackDoesNotHideLostRecords(t *testing.T) {
+	t.Parallel()
+	r := newLossRigWith(t, "", "0s", "a", "b")
+	r.empty(r.there, "a", "b")
+	require.Equal(t, "lockstep failover --mirror m --all", r.says("2 partitions with records that the source has lost").Command)
+	r.command(control.Request{Verb: control.Stop})
+	r.says("Failed over")
+	r.call("/v1/commands", control.Request{Verb: control.Start, Selection: control.Selection{Mirror: "m", All: true}}, new(control.Result))
+	r.says("2 partitions with records that the source has lost")
+	r.shows("a", 0, 4)
+	r.shows("b", 0, 4)
+}
+
 func TestExpiredRecordsAreNoLoss(t *testing.T) {
 	t.Parallel()
 	r := newLossRig(t, "0s", "a", "b")
