@@ -22,7 +22,9 @@ func Allowed() []string {
 		// comparison.groups and run.deleteGroup
 		"A group's offset below the log start may be raised to it, and a group without offsets is not carried over.",
 		// run.dropKept
-		"Unless deletions follow, a topic that was deleted before a switch is back after it, even in place of a new one of its name. The switch warns of that.",
+		"Unless deletions follow and it was deleted through the front, a topic that was deleted before a switch is back after it, even in place of a new one of its name. The switch warns of that.",
+		// The function deletable keeps histories from doing that.
+		"Groups that were deleted many at once keep their offsets. The verdict says so.",
 		// run.arrived
 		"A group that somebody has moved ahead on the other cluster stays ahead. The switch says how to set it back.",
 		// run.refusesCompaction
