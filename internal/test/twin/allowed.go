@@ -16,7 +16,7 @@ func Allowed() []string {
 		// A view leaves these out. comparison.record ignores epochs, and run.steady checks that they never fall.
 		"The ids of the cluster, the brokers and the producers change at a switch, and leader epochs rise.",
 		// The function internal leaves them out.
-		"Lockstep's own topics and its group are listed.",
+		"Lockstep's own topics and its group are listed, and [can only be read](#locksteps-own-topics).",
 		// client.read gives only committed records.
 		"Aborted records and the boundaries of batches are not kept.",
 		// comparison.groups and run.deleteGroup
