@@ -55,7 +55,8 @@ func TestNoSettingIsDroppedInSilence(t *testing.T) {
 		{"connector", "target.cluster.bootstrap.servers=b:1\n" + prefixed("source.cluster.", secureClient), "source.cluster.", ""},
 	}
 	read := func(f form, text string) (result, notes string) {
-		flow, err := &Flow{}, error(nil)
+		var err error
+		flow := &Flow{}
 		if path := write(t, "file", text); f.name == "client" {
 			flow.Source, err = Read([]string{path})
 		} else {

@@ -73,12 +73,12 @@ type sifter struct {
 }
 
 func (s *sifter) judge(list string, entry reflect.Value) *refusal {
-	switch {
-	case list == "TopicNames":
+	switch list {
+	case "TopicNames":
 		return s.topic(entry.String(), [16]byte{})
-	case list == "Groups":
+	case "Groups":
 		return ofGroup(entry.String())
-	case list == "Resources":
+	case "Resources":
 		switch name := text(entry, "ResourceName"); kmsg.ConfigResourceType(entry.FieldByName("ResourceType").Int()) {
 		case kmsg.ConfigResourceTypeTopic:
 			return s.topic(name, [16]byte{})
@@ -86,7 +86,7 @@ func (s *sifter) judge(list string, entry reflect.Value) *refusal {
 			return ofGroup(name)
 		}
 		return nil
-	case list == "Topics":
+	case "Topics":
 		var id [16]byte
 		if f := entry.FieldByName("TopicID"); f.IsValid() {
 			id = f.Interface().([16]byte)
