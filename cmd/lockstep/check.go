@@ -21,8 +21,9 @@ func checkCommand() *cobra.Command {
 		Short: "Test a configuration against both clusters",
 		Long: `Validate a configuration, connect to both clusters, and say what is missing: reachability, credentials, rights,
 versions, limits that would reject records, and whether the destination keeps a batch as Lockstep writes it (one batch in a
-topic of its own). --wide adds what has passed, and the disk, CPU and memory that the mirrors will need. Exit code 1 when
-something must be changed first.
+topic of its own). Before a long fill for same_offsets, it fills that topic for a few seconds to measure the brokers.
+--wide adds what has passed, and the disk, CPU and memory that the mirrors will need. Exit code 1 when something must be
+changed first.
 
 It also names each mirrored topic that the file would open for writes. A running Lockstep reads its file as soon as it
 is saved, so check a copy first.

@@ -69,7 +69,7 @@ func detachCommand() *cobra.Command {
 	f.BoolVar(&d.undo, "undo", false, "restore the old offsets and serve the topics again; possible until a group commits at the brokers")
 	f.BoolVar(&d.options.Translate, "translate", false, "give the brokers' offsets even to topics that were mirrored with same_offsets; their consumers must stop")
 	f.BoolVar(&d.options.Rewrite, "rewrite", false, "first write each topic once more, without what Lockstep hides; implies --translate, and producers wait meanwhile")
-	f.BoolVar(&d.options.DiscardHidden, "discard-hidden", false, "let --rewrite delete hidden records of which there is no copy")
+	f.BoolVar(&d.options.DiscardHidden, "discard-hidden", false, "delete hidden records of which there is no copy: with --rewrite all, and with the same offsets those that the source has deleted")
 	f.BoolVar(&d.options.AsIs, "as-is", false, "accept that readers get what Lockstep has hidden; an unfinished rewrite then accepts a copy that lacks records")
 	f.BoolVar(&d.options.IgnoreEpochs, "ignore-epochs", false, "translate offsets that don't fit the leader epoch committed with them")
 	f.StringArrayVar(&d.options.SkipGroups, "skip-group", nil, "leave this group's offsets as they are; repeat it for several")
