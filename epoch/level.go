@@ -45,12 +45,16 @@ func (l *Log) Level(pEnd int64, broker Chain) (*Log, error) {
 func (l *Log) levelEmpty() (*Log, error) {
 	n := l.clone(len(l.Spans))
 	s := n.Open()
-	if i := len(n.Spans) - 2; i >= 0 && n.Spans[i].PEnd < 0 {
-		before := &n.Spans[i]
-		if before.Kind != Native {
+	if i := len(n.Spans) - 2; i >= 0 {
+		switch before := &n.Spans[i]; {
+		case before.Kind == Native:
+			end := min(n.packedEnd(i), s.PStart)
+			if before.PEnd < 0 || end < before.PEnd {
+				before.PEnd = end
+			}
+		case before.PEnd < 0:
 			return nil, errors.New("it is not known where the mirrored records end: write one record to the partition first")
 		}
-		before.PEnd = min(before.PStart+s.VStart-before.VStart, s.PStart)
 	}
 	s.VStart, s.Unmarked = s.PStart, true
 	return n, n.Validate()

@@ -51,8 +51,11 @@ func (l *Log) OpenAtEnd(e End, step int32) (*Log, error) {
 		n.Spans, n.LastGen = []Span{front, n.Spans[0]}, front.Gen
 	}
 	closed := len(n.Spans) - 2
-	if closed >= 0 && n.Spans[closed].Kind == Mirrored && n.Spans[closed].PEnd < 0 && e.LivePEnd > n.Spans[closed].PStart {
-		n = n.WithLiveEnd(e.LivePEnd)
+	if closed >= 0 && n.Spans[closed].Kind == Mirrored {
+		// A cut into a closed span leaves its end too high, and after a Level only that end keeps the cut batches dead.
+		if s := n.Spans[closed]; s.PEnd < 0 && e.LivePEnd > s.PStart || s.PEnd > max(e.LivePEnd, s.PStart) {
+			n = n.WithLiveEnd(e.LivePEnd)
+		}
 	}
 	n.Open().Unmarked = e.Compacted || closed >= 0 && (n.Spans[closed].PStart == e.P || n.packedEnd(closed) == e.P-1 && e.P > 0)
 	return n.WithEpoch(e.Leader+bump, n.Open().VStart), nil
@@ -88,7 +91,7 @@ func (l *Log) below(e End, anchor int32) (_ *Log, t int64, _ error) {
 	if first == 0 || live >= e.P {
 		return n, t, nil
 	}
-	if s := n.Open(); s.Kind == Mirrored {
+	if s := n.Open(); s.Kind == Mirrored || s.PEnd > live {
 		s.PEnd = live
 	}
 	dead, err := l.blank(first, live, anchor)
