@@ -135,7 +135,8 @@ func divergedExportCommand() *cobra.Command {
 
 One JSON object for each record: topic, partition, offset and leader epoch as they were shown, timestamp in milliseconds,
 key, value and headers [{key, value}] in base64 (null where they are null), and origin: mirrored from the source, native
-if a client wrote it here, or direct.
+if a client wrote it here, or direct. If the log names the record's producer, there is also producer {id, epoch, sequence}, in a
+transaction with commit, the offset of its marker. The import needs that to recognise retries and transactions.
 
 ` + exitCodes,
 	}

@@ -41,7 +41,10 @@ record is chosen if it matches all the flags given; the bounds are inclusive.
 
 Each transaction also notes in the ledger which records it holds. So you may interrupt the command, repeat it, and make choices
 that overlap. It also skips the records that were imported on the mirror's source, or appended as late records on either side.
-Consumers with read_uncommitted also see a transaction that was aborted.
+It skips those that an idempotent producer has sent again after the failover, and says how many.
+
+What a transaction has written to the selected partitions is imported all or none, so one that the other flags choose only in
+part is skipped. Consumers with read_uncommitted also see a transaction that was aborted.
 
 Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return d.run(cmd) },
@@ -57,7 +60,7 @@ Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
 	f.Int64Var(&d.last, "to-offset", -1, "only records that had this offset or a lower one; -1: no bound")
 	f.BoolVar(&d.im.Compacted, "compacted", false, "write to compacted topics too, where an old record replaces a newer one with its key")
 	f.BoolVar(&d.im.DryRun, "dry-run", false, "count the records, and write nothing")
-	f.BoolVar(&d.withoutSource, "without-source", false, "don't ask the mirror's source which records were written back there")
+	f.BoolVar(&d.withoutSource, "without-source", false, "don't ask the mirror's source which records were written back or sent again there")
 	jsonFlag(cmd, &d.json)
 	return cmd
 }
@@ -83,15 +86,18 @@ func (d *importFlags) check() error {
 	return nil
 }
 
-func (d *importFlags) chosen(l *diverged.Line) bool {
+func (d *importFlags) selected(l *diverged.Line) bool {
 	if mirror := d.parts.sel.Mirror; mirror != "" {
 		if p := d.im.View.Partition(l.Topic, l.Partition); p == nil || p.Err == nil && p.Record.Mirror != mirror {
 			return false
 		}
 	}
+	return d.parts.takesTopic(l.Topic) && d.parts.takesPartition(l.Partition)
+}
+
+func (d *importFlags) chosen(l *diverged.Line) bool {
 	at := time.UnixMilli(l.Timestamp)
-	return d.parts.takesTopic(l.Topic) && d.parts.takesPartition(l.Partition) &&
-		(len(d.keys) == 0 || l.Key != nil && slices.Contains(d.keys, string(l.Key))) &&
+	return (len(d.keys) == 0 || l.Key != nil && slices.Contains(d.keys, string(l.Key))) &&
 		!at.Before(d.since) && (d.until.IsZero() || !at.After(d.until)) &&
 		l.Offset >= d.first && (d.last < 0 || l.Offset <= d.last)
 }
@@ -109,15 +115,15 @@ func (d *importFlags) run(cmd *cobra.Command) error {
 		return fmt.Errorf("--input: %w", err)
 	}
 	defer file.Close()
-	d.im.File, d.im.Destination, d.im.Chosen = file, dest, d.chosen
-	d.im.SourceLedger = func(ctx context.Context, mirror string) (v *ledger.View, err error) {
+	d.im.File, d.im.Destination, d.im.Selected, d.im.Chosen = file, dest, d.selected, d.chosen
+	d.im.Source = func(ctx context.Context, mirror string) (s *diverged.Source, err error) {
 		if !d.withoutSource {
-			v, err = sourceLedger(ctx, conf, mirror)
+			s, err = importSource(ctx, conf, mirror)
 		}
 		if err != nil {
 			err = fmt.Errorf("mirror %s: %w\nIf nobody has imported or appended these records on that side, add --without-source", mirror, err)
 		}
-		return v, err
+		return s, err
 	}
 	var n diverged.Imported
 	err = withView(cmd.Context(), dest, func(view *ledger.View) (err error) {
@@ -140,7 +146,7 @@ func (d *importFlags) run(cmd *cobra.Command) error {
 	return printImported(cmd, n, d.im.DryRun)
 }
 
-func sourceLedger(ctx context.Context, conf *config.Config, mirror string) (*ledger.View, error) {
+func importSource(ctx context.Context, conf *config.Config, mirror string) (*diverged.Source, error) {
 	i := slices.IndexFunc(conf.Mirrors, func(m config.Mirror) bool { return m.Name == mirror })
 	if i < 0 {
 		return nil, errors.New("the configuration lacks the mirror, so its source can't be asked")
@@ -149,7 +155,8 @@ func sourceLedger(ctx context.Context, conf *config.Config, mirror string) (*led
 	if err != nil {
 		return nil, err
 	}
-	return late.SourceLedger(ctx, opts)
+	view, err := late.SourceLedger(ctx, opts)
+	return &diverged.Source{Client: opts, Ledger: view}, err
 }
 
 func printImported(cmd *cobra.Command, n diverged.Imported, dry bool) error {
@@ -164,7 +171,12 @@ func printImported(cmd *cobra.Command, n diverged.Imported, dry bool) error {
 		}
 	}
 	skipped(n.NotChosen, "the flags don't choose")
-	skipped(n.Before, "an import or append has already written here")
-	skipped(n.OnSource, "an import or append has already written to the mirror's source")
+	skipped(n.SentAgain, "producers have sent again")
+	skipped(n.Shown, "the mirror has copied since the export")
+	skipped(n.Before, "an import or append has already written or found here")
+	skipped(n.OnSource, "an import or append has already written or found on the mirror's source")
+	if n.Split > 0 {
+		a.entry(markWarning, fmt.Sprintf("Skipped %s of transactions that the flags choose only in part. Widen the choice to import those whole", plural.Of(n.Split, "record")))
+	}
 	return a.print()
 }

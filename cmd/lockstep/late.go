@@ -22,14 +22,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/diverged"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/late"
+	"github.com/lockstep-kafka/lockstep/internal/verbs/writeback"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
 const lateLong = `Late records are the committed records that a source has and a STOPPED partition lacks: those that the failover left behind,
 those written to the source afterwards, and those of transactions that were open at the failover and committed later. So are
 the records of partitions and selected topics that the source has and that were never mirrored. Records that were appended
-here no longer count. This reads both clusters directly, with the configuration's credentials, so the source must answer and
-no Lockstep has to run. If a partition can't be read or written, the command finishes the others, names it, and fails.`
+or imported here no longer count, nor do those that an idempotent producer has sent again to this cluster. This reads both
+clusters directly, with the configuration's credentials, so the source must answer and no Lockstep has to run. If a partition
+can't be read or written, the command finishes the others, names it, and fails.`
 
 func lateCommand() *cobra.Command {
 	return withDefault(lateListCommand, "late", "List, export or append what only the source has", lateExportCommand(), lateAppendCommand())
@@ -118,7 +120,7 @@ func (l *lateRun) source(on network.Net, name string) (*late.Source, error) {
 	}
 	filter, err := mirror.NewTopicFilter(m.Topics.Include, m.Topics.Exclude)
 	return &late.Source{
-		Mirror: name, Client: opts, Self: l.self, View: l.view, Topic: l.takesTopic, Partition: l.takesPartition,
+		Mirror: name, Client: opts, Destination: l.dest, Self: l.self, View: l.view, Topic: l.takesTopic, Partition: l.takesPartition,
 		Mirrors: func(topic string, internal bool) bool { ok, _ := filter.Select(topic, internal); return ok },
 	}, err
 }
@@ -146,14 +148,21 @@ func (l *lateRun) failure() error {
 }
 
 // read calls f for each late record, and keeps a row for each partition.
-func (l *lateRun) read(ctx context.Context, src *late.Source, f func(*kgo.Record) error) ([]late.Range, error) {
-	return src.Walk(ctx, func() error { return nil }, func(g late.Range) error {
-		row := lateRowOf(g)
-		err := src.Each(ctx, g, func(r *kgo.Record) error { row.count(r); return f(r) })
-		if err == nil {
-			l.rows = append(l.rows, row)
+func (l *lateRun) read(ctx context.Context, src *late.Source, f func(writeback.Record) error) ([]late.Range, error) {
+	counted := map[partkey.Key]*lateRow{}
+	return src.Read(ctx, func(r writeback.Record) error {
+		k := partkey.Of(r.Topic, r.Partition)
+		if counted[k] == nil {
+			counted[k] = &lateRow{}
 		}
-		return err
+		counted[k].count(r.Record)
+		return f(r)
+	}, func(g late.Range) {
+		row := lateRowOf(g)
+		if c := counted[partkey.Of(g.Topic, g.Partition)]; c != nil {
+			row.Records, row.lateRange = c.Records, c.lateRange
+		}
+		l.rows = append(l.rows, row)
 	})
 }
 
@@ -164,6 +173,7 @@ type lateRow struct {
 	Records   int64  `json:"records"`
 	*lateRange
 	Appended   int64 `json:"appended_before"`
+	SentAgain  int64 `json:"sent_again"` // by their producers; Records doesn't count them
 	Undecided  int64 `json:"undecided"`
 	Gone       int64 `json:"gone"`
 	FailedBack bool  `json:"failed_back"`
@@ -181,7 +191,7 @@ type lateRange struct {
 
 func lateRowOf(g late.Range) lateRow {
 	return lateRow{
-		Topic: g.Topic, Partition: g.Partition, Appended: g.Appended, Undecided: g.Undecided, Gone: g.Gone,
+		Topic: g.Topic, Partition: g.Partition, Appended: g.Appended, SentAgain: g.SentAgain, Undecided: g.Undecided, Gone: g.Gone,
 		FailedBack: g.FailedBack, Deleted: g.Deleted, Gained: g.Gained,
 	}
 }
@@ -221,12 +231,15 @@ func lateRecords(rows []lateRow) (n int64) {
 
 func addLateRemarks(a *answer, rows []lateRow) {
 	var warnings alike
-	var before int64
+	var before, again int64
 	for _, r := range rows {
-		before += r.Appended
+		before, again = before+r.Appended, again+r.SentAgain
 		warnings.add(partkey.Of(r.Topic, r.Partition).String(), r.warning())
 	}
 	a.listAlike(markWarning, warnings)
+	if again > 0 {
+		a.say("Skipped %s that producers have sent again to this cluster.", plural.Of(again, "record"))
+	}
 	if before > 0 {
 		a.say("Earlier runs have appended %s.", plural.Of(before, "record"))
 	}
@@ -239,7 +252,7 @@ func lateListCommand() *cobra.Command {
 		Use: "list", Short: "Count the late records of each partition", Long: lateLong + "\n\n" + exitCodes, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			rows, err := d.withLate(cmd, func(l *lateRun, src *late.Source) ([]late.Range, error) {
-				return l.read(cmd.Context(), src, func(*kgo.Record) error { return nil })
+				return l.read(cmd.Context(), src, func(writeback.Record) error { return nil })
 			})
 			switch {
 			case len(rows) == 0:
@@ -289,7 +302,7 @@ func lateExportCommand() *cobra.Command {
 	}
 	return d.exporting(cmd, func(ctx context.Context, to *json.Encoder) error {
 		rows, err := d.withLate(cmd, func(l *lateRun, src *late.Source) ([]late.Range, error) {
-			return l.read(ctx, src, func(r *kgo.Record) error { return to.Encode(lateLine(r)) })
+			return l.read(ctx, src, func(r writeback.Record) error { return to.Encode(lateLine(r)) })
 		})
 		for _, r := range rows {
 			if w := r.warning(); w != "" {
@@ -300,14 +313,8 @@ func lateExportCommand() *cobra.Command {
 	})
 }
 
-func lateLine(r *kgo.Record) diverged.Line {
-	headers := make([]diverged.Header, len(r.Headers))
-	for i, h := range r.Headers {
-		headers[i] = diverged.Header{Key: []byte(h.Key), Value: h.Value}
-	}
-	return diverged.Line{Topic: r.Topic, Partition: r.Partition, Record: diverged.Record{
-		Offset: r.Offset, Epoch: r.LeaderEpoch, Timestamp: r.Timestamp.UnixMilli(), Key: r.Key, Value: r.Value, Headers: headers, Origin: diverged.Late,
-	}}
+func lateLine(r writeback.Record) diverged.Line {
+	return diverged.Line{Topic: r.Topic, Partition: r.Partition, Record: diverged.RecordOf(r, diverged.Late)}
 }
 
 func lateAppendCommand() *cobra.Command {
@@ -319,7 +326,8 @@ func lateAppendCommand() *cobra.Command {
 
 The records keep their partition, order, key, headers and timestamp. They get new offsets, after what clients have written
 here since the failover. They are written in transactions together with a ledger entry that says how far they go, so the command
-may be interrupted and repeated. Consumers with read_uncommitted also see a transaction that was aborted.
+may be interrupted and repeated. What a transaction of the source has written to the selected partitions is appended all or
+none. Consumers with read_uncommitted also see a transaction that was aborted.
 
 ` + exitCodes,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -327,7 +335,7 @@ may be interrupted and repeated. Consumers with read_uncommitted also see a tran
 				return &usageError{errors.New("name what to append: --topic, --regex or --all")}
 			}
 			rows, err := d.withLate(cmd, func(l *lateRun, src *late.Source) ([]late.Range, error) {
-				return src.Append(cmd.Context(), late.Appender{Destination: l.dest, Compacted: compacted, Named: d.sel.Topics, Done: func(g late.Range, n int64) {
+				return src.Append(cmd.Context(), late.Appender{Compacted: compacted, Named: d.sel.Topics, Done: func(g late.Range, n int64) {
 					l.rows = append(l.rows, lateRowOf(g))
 					l.rows[len(l.rows)-1].Records = n
 				}})

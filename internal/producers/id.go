@@ -48,6 +48,9 @@ func (h Home) gave(id int64) bool { return id>>numberBits == int64(h) }
 // ofClient returns the id that the client knows for an id in a log.
 func ofClient(id int64) int64 { return id & (1<<clientBits - 1) }
 
+// Sender returns the id by which a batch's producer knows itself. It is the same in the logs of both clusters.
+func Sender(logged int64) int64 { return ofClient(logged) }
+
 func visiting(id int64, generation int16) int64 {
 	return ofClient(id) | (int64(uint16(generation))%maxVisit+1)<<clientBits
 }

@@ -11,6 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/memlog"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -27,6 +29,9 @@ func (x *phys) add(pe int32, attrs int16, pid int64, stamp *protocol.Stamp, key 
 	rb.Magic, rb.PartitionLeaderEpoch, rb.Attributes = 2, pe, attrs
 	rb.ProducerID, rb.ProducerEpoch, rb.FirstSequence = pid, -1, -1
 	rb.FirstTimestamp, rb.MaxTimestamp = 1000+x.p, 1000+x.p
+	if stamp != nil { // every copy of a record has its timestamp
+		rb.FirstTimestamp, rb.MaxTimestamp = 1000, 1000
+	}
 	rb.NumRecords, rb.LastOffsetDelta = int32(len(values)), int32(len(values)-1)
 	for i, v := range values {
 		rec := kmsg.NewRecord()
@@ -73,28 +78,17 @@ func (x *phys) txn(pe int32, pid int64, commit bool, values ...string) {
 func (x *phys) list(l *epoch.Log) (recs []string, ranges []Range, unknown int) {
 	x.t.Helper()
 	require.NoError(x.t, l.Validate())
-	s := NewScan(l, false)
-	for _, b := range x.batch {
-		s.Take(b)
-	}
-	f, err := s.End()
+	log := &memlog.Log{All: x.batch, Start: x.batch[0].BaseOffset(), End: x.p}
+	f, err := newScan(&ledger.Record{Log: *l}, nil, false).run(x.t.Context(), log)
 	require.NoError(x.t, err)
 	var pts []point
-	met := seen{}
-	for _, d := range f.dead {
-		for _, b := range x.batch {
-			if b.BaseOffset() != d.P {
-				continue
-			}
-			require.NoError(x.t, f.records(d, b, met, func(r Record) error {
-				require.Equal(x.t, []Header{{Key: []byte("h"), Value: []byte{0xff}}}, r.Headers)
-				recs = append(recs, fmt.Sprintf("%d(%d) %s %s", r.Offset, r.Epoch, r.Value, r.Origin))
-				pts = append(pts, point{v: r.Offset, time: r.Timestamp, epoch: r.Epoch, origin: r.Origin})
-				return nil
-			}))
-		}
-	}
-	return recs, rangesOf(pts), f.Unknown
+	require.NoError(x.t, f.each(x.t.Context(), log, func(r Record) error {
+		require.Equal(x.t, []Header{{Key: []byte("h"), Value: []byte{0xff}}}, r.Headers)
+		recs = append(recs, fmt.Sprintf("%d(%d) %s %s", r.Offset, r.Epoch, r.Value, r.Origin))
+		pts = append(pts, point{v: r.Offset, time: r.Timestamp, epoch: r.Epoch, origin: r.Origin})
+		return nil
+	}))
+	return recs, rangesOf(pts), f.unknown
 }
 
 // An unclean election of the source: the cut batches are found once, with the
@@ -112,7 +106,7 @@ func TestCutOfMirrored(t *testing.T) {
 		Chain: epoch.Chain{{Epoch: 0, Start: 0}, {Epoch: 2, Start: 3}}, MaxEpoch: 2, LastGen: 2,
 	})
 	require.Equal(t, []string{"3(0) b3 mirrored", "4(0) b4 mirrored"}, recs)
-	require.Equal(t, []Range{{First: 3, Last: 4, Epoch: 0, Origin: Mirrored, Records: 2, MinTime: 1003, MaxTime: 1003}}, ranges)
+	require.Equal(t, []Range{{First: 3, Last: 4, Epoch: 0, Origin: Mirrored, Records: 2, MinTime: 1000, MaxTime: 1000}}, ranges)
 	require.Zero(t, unknown)
 }
 
@@ -163,8 +157,8 @@ func TestCutOfWholeNative(t *testing.T) {
 	x.opening(0, epoch.Opening{LMO: 2, LME: 0, Bump: 10, Gen: 1}) // a stop that died before its ledger write
 	x.opening(0, epoch.Opening{LMO: 2, LME: 0, Bump: 10, Gen: 1})
 	x.native(0, "n2")
-	x.mirrored(0, 1, 1, 0, "late") // of the old owner
-	x.native(3, "n4")              // its offset counts the late one
+	x.mirrored(0, 1, 1, 0, "a1") // a late copy, of the old owner
+	x.native(3, "n4")            // its offset counts the late one
 	x.mirrored(3, 2, 2, 20, "s2")
 	x.native(3, "direct") // past the proxy
 	recs, _, unknown := x.list(&epoch.Log{

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/internal/verbs/writeback"
 )
 
 // Line is one record of an export.
@@ -58,6 +60,8 @@ func parseLine(text []byte) (*Line, error) {
 		return nil, err
 	case l.Partition < 0 || l.Offset < 0:
 		return nil, errors.New("its partition or offset is negative")
+	case l.Producer != nil && (l.Producer.ID < 0 || l.Producer.Sequence < 0 || l.Producer.Commit < 0):
+		return nil, errors.New("a number of its producer is negative")
 	case l.Origin == Late: // a start may have mirrored it since
 		return nil, errors.New("it is a late record, which `lockstep late append --all` appends")
 	}
@@ -65,10 +69,10 @@ func parseLine(text []byte) (*Line, error) {
 }
 
 // record returns the record as a consumer would have read it.
-func (l *Line) record() *kgo.Record {
+func (l *Line) record() writeback.Record {
 	r := &kgo.Record{Topic: l.Topic, Partition: l.Partition, Offset: l.Offset, LeaderEpoch: l.Epoch, Timestamp: time.UnixMilli(l.Timestamp), Key: l.Key, Value: l.Value}
 	for _, h := range l.Headers {
 		r.Headers = append(r.Headers, kgo.RecordHeader{Key: string(h.Key), Value: h.Value})
 	}
-	return r
+	return writeback.Record{Record: r, Producer: l.Producer}
 }

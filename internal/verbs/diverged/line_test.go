@@ -8,13 +8,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-const goodLine = `{"topic":"t","partition":1,"offset":5,"epoch":2,"timestamp":9,"key":"","value":null,"headers":[{"key":"aA==","value":null}],"origin":"native"}`
+const goodLine = `{"topic":"t","partition":1,"offset":5,"epoch":2,"timestamp":9,"key":"","value":null,"headers":[{"key":"aA==","value":null}],"producer":{"id":3,"epoch":0,"sequence":1},"origin":"native"}`
 
 func TestBadLinesAreRefused(t *testing.T) {
 	for _, c := range [][3]string{
 		{`"value":null,`, ``, "it has no value"},
 		{`"offset":5`, `"offset":null`, "it has no offset"},
 		{`"offset":5`, `"offset":-5`, "negative"},
+		{`"id":3`, `"id":-3`, "negative"},
 		{`"key":""`, `"key":"not base64"`, "base64"},
 		{`native`, `late`, "lockstep late append"},
 		{`"native"}`, ``, "unexpected end"},

@@ -1,10 +1,6 @@
 package diverged
 
-import (
-	"fmt"
-
-	"github.com/lockstep-kafka/lockstep/protocol"
-)
+import "github.com/lockstep-kafka/lockstep/internal/verbs/writeback"
 
 // Record is a diverged record as it was shown. Bytes are base64 in JSON; nil
 // ones are null.
@@ -16,6 +12,8 @@ type Record struct {
 	Value     []byte   `json:"value"`
 	Headers   []Header `json:"headers"`
 	Origin    Origin   `json:"origin"`
+	// Producer is missing for a producer without an id, for a mirrored record, and in the files of earlier releases.
+	Producer *writeback.Producer `json:"producer,omitempty"`
 }
 
 // Header is one of a record's headers; both parts are base64 in JSON.
@@ -24,43 +22,14 @@ type Header struct {
 	Value []byte `json:"value"`
 }
 
-// records passes the diverged records of a dead batch to the callback. They alias a copy of the batch.
-func (f *Found) records(d Dead, b protocol.Batch, met seen, each func(Record) error) error {
-	if d.Aborted {
-		return nil
+// RecordOf returns r as an export holds it.
+func RecordOf(r writeback.Record, origin Origin) Record {
+	headers := make([]Header, len(r.Headers))
+	for i, h := range r.Headers {
+		headers[i] = Header{Key: []byte(h.Key), Value: h.Value}
 	}
-	b = append(protocol.Batch(nil), b...)
-	switch {
-	case d.renumbered:
-		var err error
-		if b, err = protocol.Undensify(b, d.V, d.Epoch, d.logAppend); err != nil {
-			return fmt.Errorf("the brokers' offset %d: %w", d.P, err)
-		}
-	case d.Origin == Mirrored && d.logAppend:
-		b.RestoreLogAppend(d.V, d.Epoch)
-	case d.Origin == Mirrored:
-		b.Restore(d.V, d.Epoch)
+	return Record{
+		Offset: r.Offset, Epoch: r.LeaderEpoch, Timestamp: r.Timestamp.UnixMilli(), Key: r.Key, Value: r.Value, Headers: headers,
+		Origin: origin, Producer: r.Producer,
 	}
-	var err error
-	walkErr := protocol.Records(b, func(r protocol.RecordView) bool {
-		v := d.V + int64(r.OffsetDelta)
-		if d.Origin != Direct && f.copied(d.Epoch, v, v+1) || !met.first(d.Epoch, v) {
-			return true
-		}
-		rec := Record{Offset: v, Epoch: d.Epoch, Timestamp: b.Timestamp(r), Key: r.Key, Value: r.Value, Headers: []Header{}, Origin: d.Origin}
-		if err = r.EachHeader(func(k, val []byte) bool {
-			rec.Headers = append(rec.Headers, Header{Key: k, Value: val})
-			return true
-		}); err == nil {
-			err = each(rec)
-		}
-		return err == nil
-	})
-	if err == nil {
-		err = walkErr
-	}
-	if err != nil {
-		return fmt.Errorf("the brokers' offset %d: %w", d.P, err)
-	}
-	return nil
 }

@@ -2,14 +2,16 @@ package diverged
 
 import (
 	"cmp"
-	"encoding/binary"
+	"context"
 	"encoding/json"
 	"fmt"
 	"slices"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/verbs/writeback"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -24,56 +26,60 @@ const (
 	Late     Origin = "late"     // still on the source, beyond a stop
 )
 
-// Dead is a dead batch and the offsets it had.
-type Dead struct {
-	P       int64 // physical base offset
-	V, VEnd int64 // virtual range, by its header
-	Epoch   int32 // as it was shown
-	Origin  Origin
-	Records int32
-	Aborted bool // of a transaction that was aborted, or has not ended
-
-	renumbered, logAppend bool
-	pid                   int64 // of a transactional one, else -1
+// place is where a batch lies or lay in a virtual log.
+type place struct {
+	v, vEnd int64
+	epoch   int32 // as it was shown
+	origin  Origin
 }
 
-// Scan takes a partition's physical batches in order and collects the headers of the dead ones. It is not safe for
-// concurrent use.
-type Scan struct {
-	log     *epoch.Log
-	lenient bool
-	walker  *epoch.Walker
+// dead is a dead batch.
+type dead struct {
+	place
+	p int64 // physical base offset
+	// earlier says that it belongs to a log that the present one has replaced as a whole.
+	earlier bool
+	adopted bool // it was written before Lockstep took the topic over
+	kept    bool // the start that followed it has kept it
 
-	live    epoch.Chain // of the live batches met
-	liveEnd int64
-	dead    []Dead
-	zone    *zone
-	stops   []*rescue.Stop // that begin after the batches so far, oldest first
-	unknown int            // batches whose virtual offsets are unknown
-
-	open map[int64][]int // transactional dead batches not decided yet, by producer id
-	err  error
+	undone bool   // its transaction was aborted, or has not ended
+	marker *place // of the commit of its transaction
 }
 
-// zone is a stretch that was native and is not in the ledger any more.
+// scan takes a partition's physical batches in order, and collects where the live and the dead ones lie.
+type scan struct {
+	*found
+	walker *epoch.Walker
+	zone   *zone
+	stops  []*rescue.Stop  // that begin after the batches so far, oldest first
+	open   map[int64][]int // transactional dead batches not decided yet, by producer id
+	err    error
+}
+
+// zone is a stretch that was native and may not be in the ledger any more.
 type zone struct {
-	start int64 // physical
-	o     epoch.Opening
-	end   int64 // physical, or 0 if only the ledger's spans tell it
+	start   int64 // physical
+	o       epoch.Opening
+	end     int64 // physical, or 0 if only the ledger's spans tell it
+	adopted bool
 }
 
-// NewScan returns a scan that begins at a partition's physical log start. If compacted is set, it tolerates gaps,
-// because the cleaner may have removed batches.
-func NewScan(l *epoch.Log, compacted bool) *Scan {
-	return &Scan{log: l, lenient: compacted, open: map[int64][]int{}}
-}
-
-// fromTheBeginning says that retention has removed nothing. Unstamped batches before all spans then
-// belong to the topic as it was before Lockstep took it over, and had the brokers' offsets. A rebuild drops that span.
-func (s *Scan) fromTheBeginning() {
-	if len(s.log.Spans) > 0 && s.log.Spans[0].PStart > 0 {
-		s.zone = &zone{}
+// newScan returns a scan that begins at a partition's physical log start. stops are the partition's descriptions. If
+// compacted is set, it tolerates gaps, because the cleaner may have removed batches.
+func newScan(r *ledger.Record, stops []*rescue.Stop, compacted bool) *scan {
+	// The chain has collapsed at the log start, and would make the deleted batches of a closed native span look cut.
+	whole := r.Log
+	whole.Start = 0
+	s := &scan{
+		found: &found{log: &whole, start: r.Log.Start, compacted: compacted, branch: newBranch(r, stops)},
+		stops: stops, open: map[int64][]int{},
 	}
+	// The first unstamped batches belong to the topic as it was before Lockstep took it over, and had the brokers' offsets.
+	// Such a start begins a lineage, and a rebuild drops that span.
+	if all := whole.Spans; len(all) > 0 && r.Lineage != "" && (all[0].PStart > 0 || all[0].PEnd == 0 || all[0].Kind == epoch.Native && all[0].Bump == 0) {
+		s.zone = &zone{adopted: true}
+	}
+	return s
 }
 
 // header is [logread.Header] with the length of a renumbered batch.
@@ -85,42 +91,70 @@ func header(b protocol.Batch) epoch.Batch {
 	return h
 }
 
-// Take classifies the next batch.
-func (s *Scan) Take(b protocol.Batch) {
+// take classifies the next batch.
+func (s *scan) take(b protocol.Batch) {
 	h := header(b)
 	s.described(h.P)
-	if h.Control && !h.Stamped {
-		s.marker(b)
-		return
-	}
 	pl, v := s.log.Classify(h)
-	if v == epoch.Live {
+	if _, live := writeback.Live(s.log, b); live {
 		if s.walker == nil {
 			s.walker = s.log.Walk(pl.V, false)
-			if s.lenient {
+			if s.compacted {
 				s.walker.Lenient(epoch.MaxVirtualOffset)
 			}
 		}
 		pl, v = s.walker.Next(h)
+	} else if v == epoch.Live {
+		v = epoch.DeadRange
 	}
-	switch v {
-	case epoch.Live, epoch.Below:
-		if s.zone != nil && s.zone.end == 0 {
-			s.zone = nil
-		}
-		s.live = s.live.Assign(pl.Epoch, pl.V)
-		s.liveEnd = max(s.liveEnd, pl.VEnd)
-	case epoch.Hidden:
+	switch {
+	case h.Stamped && h.Flags&epoch.FlagHidden != 0:
 		s.opening(b)
-	case epoch.Invalid:
+		return
+	case v == epoch.Invalid, h.P < s.begins() && isFiller(b):
 		s.unknown++
+		return
+	case v == epoch.Live && s.zone != nil && s.zone.end == 0 && !s.zone.adopted:
+		s.zone = nil
+	}
+	d := s.placed(h, pl, v == epoch.Live)
+	s.branch.take(h, &d, v == epoch.Live)
+	switch {
+	case h.Control:
+		s.marker(b, d.place)
+	case v == epoch.Live:
+		s.live.add(h, d.place, len(b))
 	default:
-		s.deadBatch(b, h, pl)
+		if d.origin == Direct {
+			s.unknown++
+		}
+		if d.undone = d.origin != Mirrored && b.IsTransactional(); d.undone {
+			s.open[b.ProducerID()] = append(s.open[b.ProducerID()], len(s.dead))
+		}
+		s.live.interrupt()
+		s.dead = append(s.dead, d)
 	}
 }
 
+// begins returns the physical start of the first span.
+func (s *scan) begins() int64 {
+	if len(s.log.Spans) == 0 {
+		return 0
+	}
+	return s.log.Spans[0].PStart
+}
+
+// isFiller recognises a batch of package fill, which a broker's crash can bring back.
+func isFiller(b protocol.Batch) bool {
+	is := b.Codec() == protocol.CodecZstd && b.ProducerID() >= 0 && !b.IsTransactional()
+	return is && protocol.Records(b, func(r protocol.RecordView) bool {
+		is = r.Key != nil && len(r.Key) == 0 && r.Value == nil && r.NumHeaders == 0
+		return is
+	}) == nil && is
+}
+
 // described begins the zone of the newest stop at or below physical offset p.
-func (s *Scan) described(p int64) {
+func (s *scan) described(p int64) {
 	for i, d := range slices.Backward(s.stops) {
 		if d.Span.PStart <= p {
 			s.zone = &zone{start: d.Span.PStart, end: max(d.End, 0), o: epoch.Opening{LMO: d.Span.VStart, Bump: d.Span.Bump, Gen: d.Log.LastGen}}
@@ -131,7 +165,8 @@ func (s *Scan) described(p int64) {
 }
 
 // opening remembers where a native stretch began, from the batch with which an earlier release has opened it.
-func (s *Scan) opening(b protocol.Batch) {
+func (s *scan) opening(b protocol.Batch) {
+	s.live.interrupt()
 	err := protocol.Records(b, func(r protocol.RecordView) bool {
 		var o epoch.Opening
 		if json.Unmarshal(r.Value, &o) == nil && o.V == 1 {
@@ -142,43 +177,39 @@ func (s *Scan) opening(b protocol.Batch) {
 	s.err = cmp.Or(s.err, err)
 }
 
-func (s *Scan) deadBatch(b protocol.Batch, h epoch.Batch, pl epoch.Placed) {
-	d := Dead{P: h.P, Records: b.NumRecords(), pid: -1}
+// placed finds the offsets and the epoch that clients saw. If nothing tells them, the batch keeps the brokers' offsets.
+func (s *scan) placed(h epoch.Batch, pl epoch.Placed, live bool) dead {
+	d := dead{p: h.P, earlier: h.P < s.begins()}
+	zoned := s.zone != nil && h.P >= s.zone.start && !s.behind(h.P)
 	switch {
-	case h.Stamped && h.Flags&epoch.FlagHidden != 0:
-		s.opening(b)
-		return
 	case h.Stamped:
-		if s.zone != nil && newer(h.Gen, s.zone.o.Gen) {
+		if s.zone != nil && (s.zone.adopted || newer(h.Gen, s.zone.o.Gen)) {
 			s.zone = nil // a new generation ends the native stretch
 		}
-		d.V, d.VEnd, d.Epoch, d.Origin = h.V, pl.VEnd, h.Epoch, Mirrored
-		d.renumbered, d.logAppend = h.Flags&epoch.FlagRenumbered != 0, h.Flags&epoch.FlagLogAppend != 0
-	case pl.Span >= 0 && s.log.Spans[pl.Span].Kind == epoch.Native && pl.V >= 0:
-		d.V, d.VEnd, d.Epoch, d.Origin = pl.V, pl.VEnd, pl.Epoch, Native
-	case s.zone != nil && h.P >= s.zone.start && !s.behind(h.P):
-		d.V = h.P - s.zone.start + s.zone.o.LMO
-		d.VEnd, d.Epoch, d.Origin = d.V+h.Count, h.PEpoch+s.zone.o.Bump, Native
-	case pl.Span >= 0 && s.log.Spans[pl.Span].Kind == epoch.Mirrored:
-		s.unknown++
-		d.V, d.VEnd, d.Epoch, d.Origin = h.P, h.P+h.Count, -1, Direct
+		d.place = place{h.V, pl.VEnd, h.Epoch, Mirrored}
+		d.earlier = d.earlier || pl.Span >= 0 && s.log.Spans[0].Kind == epoch.Mirrored && newer(s.log.Spans[0].Gen, h.Gen)
+	// A native span also takes in the batches of the later ones that a cut has removed.
+	case pl.Span >= 0 && s.log.Spans[pl.Span].Kind == epoch.Native && pl.V >= 0 && (live || !zoned || s.zone.start < s.log.Spans[pl.Span].PStart):
+		d.place = place{pl.V, pl.VEnd, pl.Epoch, Native}
+		d.adopted = s.log.Spans[pl.Span].Bump == 0
+	case zoned:
+		v := h.P - s.zone.start + s.zone.o.LMO
+		d.place, d.adopted = place{v, v + h.Count, h.PEpoch + s.zone.o.Bump, Native}, s.zone.adopted
 	default:
-		s.unknown++
-		return
+		d.place = place{h.P, h.PEnd(), -1, Direct}
 	}
-	if d.Origin != Mirrored && b.IsTransactional() {
-		d.pid = b.ProducerID()
-		s.open[d.pid] = append(s.open[d.pid], len(s.dead))
-	}
-	s.dead = append(s.dead, d)
+	return d
 }
 
 // behind reports whether p lies beyond the zone, because a span of the ledger begins between the zone's start and p.
-func (s *Scan) behind(p int64) bool {
+func (s *scan) behind(p int64) bool {
 	if s.zone.end > 0 {
 		return p >= s.zone.end
 	}
 	i := s.log.SpanAtP(p)
+	for i >= 0 && s.log.Spans[i].PEnd == s.log.Spans[i].PStart { // a stop lays such a span over batches that were cut
+		i--
+	}
 	return i >= 0 && s.log.Spans[i].PStart > s.zone.start
 }
 
@@ -188,110 +219,30 @@ func newer(a, b int16) bool {
 	return d > 0 && d < 0x4000
 }
 
-// marker decides the dead batches of a transaction (KIP-98: the control
-// record's key is version and type, both int16; 0 is abort).
-func (s *Scan) marker(b protocol.Batch) {
-	at := s.open[b.ProducerID()]
-	if len(at) == 0 {
-		return
-	}
-	aborted := false
-	err := protocol.Records(b, func(r protocol.RecordView) bool {
-		aborted = len(r.Key) >= 4 && binary.BigEndian.Uint16(r.Key[2:]) == 0
-		return false
-	})
-	s.err = cmp.Or(s.err, err)
-	for _, i := range at {
-		s.dead[i].Aborted = aborted
+// marker decides the dead batches of a transaction. The cleaner empties a marker only when no record is left for it.
+func (s *scan) marker(b protocol.Batch, at place) {
+	if b.IsCommitMarker() {
+		for _, i := range s.open[b.ProducerID()] {
+			s.dead[i].undone, s.dead[i].marker = false, &at
+		}
 	}
 	delete(s.open, b.ProducerID())
 }
 
-// Found is the result of a scan.
-type Found struct {
-	below   epoch.Chain // the ledger's chain, for offsets below the first live batch
-	live    epoch.Chain
-	liveEnd int64
-	dead    []Dead
-	// Unknown counts the unstamped batches in mirrored spans. They were written past the proxy, or belong to a native
-	// span whose description is gone.
-	Unknown int
-}
-
-// End ends the scan. Batches that hold nothing but copies of live records are
-// left out.
-func (s *Scan) End() (*Found, error) {
-	if s.err != nil {
+// run scans the whole log. It leaves out the transactions that are still open, because an import could not take them
+// back.
+func (s *scan) run(ctx context.Context, physical writeback.Log) (*found, error) {
+	start, end, err := physical.Ends(ctx)
+	if err == nil {
+		err = physical.Batches(ctx, start, end, func(b protocol.Batch) error { s.take(b); return nil })
+	}
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("the destination: %w", err)
+	case s.err != nil:
 		return nil, fmt.Errorf("a batch can't be read: %w", s.err)
 	}
-	f := &Found{below: s.log.Chain, live: s.live, liveEnd: s.liveEnd, Unknown: s.unknown}
-	for _, open := range s.open {
-		for _, i := range open {
-			s.dead[i].Aborted = true // it may still be, and an import could not take it back
-		}
-	}
-	for _, d := range s.dead {
-		if d.Origin == Direct || !f.copied(d.Epoch, d.V, d.VEnd) {
-			f.dead = append(f.dead, d)
-		}
-	}
-	return f, nil
-}
-
-// copied reports whether the live log has all of [v, vEnd) under epoch e. The records are then the same, because offset
-// and leader epoch identify a record in Kafka.
-func (f *Found) copied(e int32, v, vEnd int64) bool {
-	at := func(v int64) int32 {
-		if len(f.live) == 0 || v < f.live[0].Start {
-			return f.below.At(v)
-		}
-		return f.live.At(v)
-	}
-	return vEnd <= f.liveEnd && at(v) == e && at(vEnd-1) == e
-}
-
-// Range is a stretch of diverged records of one leader epoch.
-type Range struct {
-	First   int64  `json:"first_offset"`
-	Last    int64  `json:"last_offset"`
-	Epoch   int32  `json:"epoch"`
-	Origin  Origin `json:"origin"`
-	Records int64  `json:"records"`
-	MinTime int64  `json:"min_timestamp"` // ms
-	MaxTime int64  `json:"max_timestamp"`
-}
-
-// seen holds the offsets already reported, by epoch, because several generations may hold the same record.
-type seen map[int32]map[int64]bool
-
-func (s seen) first(e int32, v int64) bool {
-	if s[e] == nil {
-		s[e] = map[int64]bool{}
-	}
-	if s[e][v] {
-		return false
-	}
-	s[e][v] = true
-	return true
-}
-
-// rangesOf groups records into ranges. Holes within an epoch don't split a range.
-func rangesOf(recs []point) []Range {
-	slices.SortFunc(recs, func(a, b point) int { return cmp.Or(cmp.Compare(a.epoch, b.epoch), cmp.Compare(a.v, b.v)) })
-	var out []Range
-	for _, r := range recs {
-		if n := len(out); n > 0 && out[n-1].Epoch == r.epoch && out[n-1].Origin == r.origin {
-			x := &out[n-1]
-			x.Last, x.Records, x.MinTime, x.MaxTime = r.v, x.Records+1, min(x.MinTime, r.time), max(x.MaxTime, r.time)
-			continue
-		}
-		out = append(out, Range{First: r.v, Last: r.v, Epoch: r.epoch, Origin: r.origin, Records: 1, MinTime: r.time, MaxTime: r.time})
-	}
-	return out
-}
-
-type point struct {
-	v, time int64
-	epoch   int32
-	origin  Origin
+	s.branch.end(s.dead)
+	s.dead = slices.DeleteFunc(s.dead, func(d dead) bool { return d.undone })
+	return s.found, nil
 }

@@ -7,18 +7,17 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/writeback"
 )
 
 // Appender says how late records are appended.
 type Appender struct {
-	Destination []kgo.Opt
 	// Compacted allows topics in which a late record replaces a newer one.
 	Compacted bool
 	// Named are the topics that the operator has named. Only such a topic is filled if it was never mirrored.
@@ -26,11 +25,6 @@ type Appender struct {
 	// Done is called for each range that could be read, with the number of records that are committed.
 	Done func(g Range, records int64)
 }
-
-// refusal keeps a partition's records from being appended. Nothing has been written for it.
-type refusal struct{ error }
-
-func (r *refusal) Unwrap() error { return r.error }
 
 // target is a topic of the destination.
 type target struct {
@@ -41,58 +35,98 @@ type target struct {
 
 // Append appends the selected late records, and returns the ranges that it could not finish.
 func (s *Source) Append(ctx context.Context, a Appender) (bad []Range, _ error) {
-	ranges, err := s.Ranges(ctx)
+	c, err := s.connect()
 	if err != nil {
 		return nil, err
 	}
-	targets, err := a.targets(ctx, ranges)
+	defer c.close()
+	var ranges []*Range
+	var units writeback.Units
+	bad, err = s.walk(ctx, c, func(g *Range) (err error) {
+		if g.found != nil && len(g.found.markers) > 0 {
+			err = g.eachMissing(ctx, s.View, func(r writeback.Record) error { units.Add(r); return nil })
+		}
+		if err == nil {
+			ranges = append(ranges, g)
+		}
+		return err
+	})
 	if err != nil {
-		return nil, err
+		return bad, err
 	}
-	var usable []string
+	targets, err := targetsOf(ctx, c.destination, ranges)
+	if err != nil {
+		return bad, err
+	}
+	run := appending{Source: s, units: &units, failed: map[string]error{}, appended: map[*Range]int64{}}
+	defer run.close()
 	for name, t := range targets {
 		if t.err == nil {
-			usable = append(usable, name)
+			run.topics = append(run.topics, name)
 		}
 	}
-	var w *writeback.Writer
-	var last error
-	defer func() {
-		if w != nil {
-			w.Close()
+	for _, bundle := range bundles(ranges, units.Linked()) {
+		for _, g := range bundle {
+			if why := a.refuses(g, targets[g.Topic]); why != nil && !g.empty() { // markers and aborted records don't count
+				g.Err = g.eachMissing(ctx, s.View, func(writeback.Record) error { return why })
+				g.refused = true
+			}
 		}
-	}()
-	return s.Walk(ctx, func() (err error) {
-		if errors.Is(last, writeback.ErrFenced) {
-			return last // two runs would take turns at fencing each other
+		err := run.bundle(ctx, bundle)
+		for _, g := range bundle {
+			if a.Done(*g, run.appended[g]); g.Err != nil {
+				bad = append(bad, *g)
+			}
 		}
-		if w != nil {
-			w.Close()
+		if err != nil {
+			return bad, err
 		}
-		w, err = writeback.New(ctx, a.Destination, s.View, usable, true)
-		return err
-	}, func(g Range) error {
-		var n int64
-		t, known := targets[g.Topic]
-		switch why := a.refuses(g, t); {
-		case !known: // it had nothing to append a moment ago
-			last = nil
-		case why != nil:
-			last = s.Each(ctx, g, func(*kgo.Record) error { return &refusal{why} }) // markers and aborted records don't count
-		default:
-			n, last = s.append(ctx, w, g)
+	}
+	return bad, nil
+}
+
+func (g *Range) eachMissing(ctx context.Context, view *ledger.View, f func(writeback.Record) error) error {
+	return g.each(ctx, writeback.NewWritten(view), func(r writeback.Record, is standing) error {
+		if is != missing {
+			return nil
 		}
-		a.Done(g, n)
-		return last
+		return f(r)
 	})
 }
 
-// targets describes the destination's topics for which the source has something.
-func (a *Appender) targets(ctx context.Context, ranges []Range) (map[string]target, error) {
+// bundles groups the ranges that share transactions, and keeps their order otherwise.
+func bundles(ranges []*Range, linked [][]partkey.Key) (all [][]*Range) {
+	parent := map[partkey.Key]partkey.Key{}
+	root := func(k partkey.Key) partkey.Key {
+		for up, ok := parent[k]; ok; up, ok = parent[k] {
+			k = up
+		}
+		return k
+	}
+	for _, keys := range linked {
+		for _, k := range keys {
+			if from, to := root(k), root(keys[0]); from != to {
+				parent[from] = to
+			}
+		}
+	}
+	index := map[partkey.Key]int{}
+	for _, g := range ranges {
+		k := root(partkey.Of(g.Topic, g.Partition))
+		if _, ok := index[k]; !ok {
+			index[k], all = len(all), append(all, nil)
+		}
+		all[index[k]] = append(all[index[k]], g)
+	}
+	return all
+}
+
+// targetsOf describes the destination's topics for which the source has something.
+func targetsOf(ctx context.Context, cl *kgo.Client, ranges []*Range) (map[string]target, error) {
 	out := map[string]target{}
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	for _, g := range ranges {
-		if _, ok := out[g.Topic]; !ok && (g.From < g.To || g.Gone > 0) {
+		if _, ok := out[g.Topic]; !ok && !g.empty() {
 			out[g.Topic] = target{err: kerr.UnknownTopicOrPartition}
 			req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: g.Topic})
 		}
@@ -102,14 +136,9 @@ func (a *Appender) targets(ctx context.Context, ranges []Range) (map[string]targ
 	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	cl, err := kgo.NewClient(a.Destination...)
+	meta, err := metadata(ctx, cl)
 	if err != nil {
 		return nil, err
-	}
-	defer cl.Close()
-	meta, err := kadm.NewClient(cl).Metadata(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("the destination does not answer: %w", err)
 	}
 	resp, err := req.RequestWith(ctx, cl) // kadm would fail all topics for one that the user may not describe
 	if err != nil {
@@ -126,7 +155,7 @@ func (a *Appender) targets(ctx context.Context, ranges []Range) (map[string]targ
 	return out, nil
 }
 
-func (a *Appender) refuses(g Range, t target) error {
+func (a *Appender) refuses(g *Range, t target) error {
 	const tool = "kafka-topics.sh --bootstrap-server LOCKSTEP --%s --topic %s --partitions %d"
 	again := "`lockstep late append --topic " + g.Topic
 	switch {
@@ -142,34 +171,4 @@ func (a *Appender) refuses(g Range, t target) error {
 		return fmt.Errorf("%w. If that is what you want, run %s --compacted`", writeback.ErrCompacted, again)
 	}
 	return nil
-}
-
-// append appends a range's records to their partition here, and returns how many are committed. Each transaction also
-// notes how far it goes, so the next run neither repeats nor skips a record. The range must be younger than w.
-func (s *Source) append(ctx context.Context, w *writeback.Writer, g Range) (n int64, err error) {
-	if g.From >= g.To && g.Gone == 0 {
-		return 0, nil
-	}
-	commit := func(next int64) error {
-		total := n + w.Pending()
-		note, err := g.progress(next, g.Appended+total)
-		if err == nil {
-			err = w.Commit(ctx, note)
-		}
-		if err != nil {
-			return fmt.Errorf("append to %s: %w", partkey.Of(g.Topic, g.Partition), err)
-		}
-		n = total
-		return nil
-	}
-	err = s.Each(ctx, g, func(r *kgo.Record) error {
-		if full, err := w.Add(g.here, r); !full {
-			return err
-		}
-		return commit(r.Offset + 1)
-	})
-	if err == nil {
-		err = commit(g.To)
-	}
-	return n, err
 }

@@ -26,10 +26,10 @@ const subjectGained = "late-gained"
 
 // look holds the source's answers.
 type look struct {
-	meta                kadm.Metadata
-	start, stable, high offsets
-	forks               map[string]int64
-	ledger              *ledger.View // nil if the source has none
+	meta        kadm.Metadata
+	start, high offsets
+	forks       map[string]int64
+	ledger      *ledger.View // nil if the source has none
 }
 
 // offsets are by record key.
@@ -64,7 +64,7 @@ func (s *Source) Ranges(ctx context.Context) ([]Range, error) {
 		return nil, fmt.Errorf("source.bootstrap leads to cluster %s, from which no STOPPED topic was mirrored", l.meta.Cluster)
 	}
 	topics, led := s.choose(ctx, adm, &l, stopped)
-	l.start, l.stable, l.high = l.list(ctx, cl, topics, logread.Start), l.list(ctx, cl, topics, logread.Stable), l.list(ctx, cl, topics, logread.HighWatermark)
+	l.start, l.high = l.list(ctx, cl, topics, logread.Start), l.list(ctx, cl, topics, logread.HighWatermark)
 	l.forks = latenote.Forks(ctx, adm, led)
 	// Its ledger is read after the ends, so it knows of any failback that moved them.
 	if l.ledger, err = SourceLedger(ctx, s.Client); err != nil {
@@ -160,11 +160,13 @@ func (s *Source) rangesOf(l *look, topic string, stopped []*ledger.Record) (out 
 		g.progress = func(next, records int64) (*ledger.Note, error) {
 			return ledger.NewNote(subjectGained, id, latenote.Appended{Next: next, Records: records})
 		}
-		var done latenote.Appended
-		if note := s.View.Note(subjectGained, id); note != nil {
-			g.Err = note.Read(&done)
+		g.done = func() (done latenote.Appended, err error) {
+			if note := s.View.Note(subjectGained, id); note != nil {
+				err = note.Read(&done)
+			}
+			return done, err
 		}
-		g.place(l, done)
+		g.place(l, 0)
 		out = append(out, g)
 	}
 	return out
@@ -207,16 +209,17 @@ func (s *Source) stoppedRange(l *look, r *ledger.Record) Range {
 	case !answered:
 		g.Err = errSilent
 	default:
-		var done latenote.Appended
-		done, g.Err = latenote.AppendedOf(s.View, r)
-		g.fork = fork
-		g.place(l, done)
+		g.fork, g.done = fork, func() (latenote.Appended, error) { return latenote.AppendedOf(s.View, r) }
+		g.place(l, r.Left.Epoch)
 	}
 	return g
 }
 
-// place sets the range's offsets, unless it has an error.
-func (g *Range) place(l *look, done latenote.Appended) {
+// place sets the range's offsets, unless it has an error. The source had the leader epoch e before any record was
+// appended.
+func (g *Range) place(l *look, e int32) {
+	done, err := g.done()
+	g.Err = err
 	offset := func(of offsets) int64 {
 		n, ok := of[ledger.RecordKey(g.Topic, g.Partition)]
 		if !ok && g.Err == nil {
@@ -224,7 +227,7 @@ func (g *Range) place(l *look, done latenote.Appended) {
 		}
 		return n
 	}
-	start, stable, high := offset(l.start), offset(l.stable), offset(l.high)
+	start, high := offset(l.start), offset(l.high)
 	if g.Err != nil {
 		return
 	}
@@ -232,22 +235,26 @@ func (g *Range) place(l *look, done latenote.Appended) {
 	for _, t := range g.open {
 		from = min(from, t.First)
 	}
-	g.From, g.Appended = max(from, done.Next, start), done.Records
-	g.To, g.Gone = max(stable, g.From), max(start-max(g.fork, done.Next), 0)
-	g.Undecided = max(high-max(g.To, g.fork), 0)
+	// A new leader may have lost appended records and given their offsets to others. Then only the records can tell.
+	if l.meta.Topics[g.Topic].Partitions[g.Partition].LeaderEpoch == e {
+		from = max(from, done.Next)
+	}
+	g.From, g.Appended = max(from, start), done.Records
+	g.To, g.Gone = max(high, g.From), max(start-max(g.fork, done.Next), 0)
 }
 
-// Walk calls f for each selected range. If f fails, the rest of that topic gets the error as its Err, and the other
-// topics go on. Walk then calls prepare and asks the source again, as it does at the beginning, so it ends soon if a
-// cluster has gone. It returns the ranges that have an error.
-func (s *Source) Walk(ctx context.Context, prepare func() error, f func(Range) error) (bad []Range, _ error) {
+// walk surveys each selected range and calls f for it. If either fails, the rest of that topic gets an error too, and
+// the other topics go on. walk then asks both clusters again, as it does at the beginning, so it ends soon if one has
+// gone. It returns the ranges that have an error.
+func (s *Source) walk(ctx context.Context, c clients, f func(*Range) error) (bad []Range, _ error) {
 	seen, failed := map[string]bool{}, map[string]error{}
 	for again := true; again; {
 		again = false
-		if err := prepare(); err != nil {
+		ranges, err := s.Ranges(ctx)
+		if err != nil {
 			return bad, err
 		}
-		ranges, err := s.Ranges(ctx)
+		here, err := metadata(ctx, c.destination)
 		if err != nil {
 			return bad, err
 		}
@@ -256,18 +263,20 @@ func (s *Source) Walk(ctx context.Context, prepare func() error, f func(Range) e
 			if seen[key] {
 				continue
 			}
-			if seen[key] = true; g.Err == nil && (g.From < g.To || g.Gone > 0) {
+			if seen[key] = true; g.Err == nil && !g.empty() {
 				g.Err = failed[g.Topic]
 			}
 			if g.Err == nil {
-				g.Err = f(g)
-				again = g.Err != nil && !errors.As(g.Err, new(*refusal))
+				if g.Err = s.survey(ctx, c, here, &g); g.Err == nil {
+					g.Err = f(&g)
+				}
+				again = g.Err != nil
 			}
 			if g.Err != nil {
 				bad = append(bad, g)
 			}
 			if again {
-				failed[g.Topic] = fmt.Errorf("it was left out after the error of partition %d", g.Partition)
+				failed[g.Topic] = leftOutAfter(&g)
 				break
 			}
 		}
@@ -276,4 +285,20 @@ func (s *Source) Walk(ctx context.Context, prepare func() error, f func(Range) e
 		}
 	}
 	return bad, nil
+}
+
+func (g *Range) empty() bool { return g.From >= g.To && g.Gone == 0 }
+
+func leftOutAfter(g *Range) error {
+	return fmt.Errorf("it was left out after the error of partition %d", g.Partition)
+}
+
+func metadata(ctx context.Context, destination *kgo.Client) (kadm.Metadata, error) {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	meta, err := kadm.NewClient(destination).Metadata(ctx)
+	if err != nil {
+		err = fmt.Errorf("the destination does not answer: %w", err)
+	}
+	return meta, err
 }

@@ -14,6 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/latenote"
+	"github.com/lockstep-kafka/lockstep/internal/verbs/writeback"
 )
 
 // patience is how long a cluster may take to answer.
@@ -30,13 +32,15 @@ type Range struct {
 	// Gained reports that the partition was never mirrored, so all its records are late.
 	Gained bool
 
-	From, To int64 // To is the source's last stable offset
-	// Undecided offsets lie behind a transaction that is open on the source.
+	From, To int64 // To is the source's high watermark
+	// Undecided offsets belong to transactions that are open on the source.
 	Undecided int64
 	// Gone offsets were removed from the source before anybody took them.
 	Gone int64
-	// Appended records are here already, and lie below From.
+	// Appended records are here already.
 	Appended int64
+	// SentAgain records are here too, because their producers have repeated them. They are counted while they are read.
+	SentAgain int64
 	// FailedBack reports that the source mirrors from here. The range is empty then.
 	FailedBack bool
 
@@ -44,22 +48,20 @@ type Range struct {
 	open []epoch.Txn // those transactions
 	// here is the record that must stay STOPPED during an append. It is nil for a topic that the ledger doesn't know.
 	here *ledger.Record
-	// progress returns the note that says how far the records have been appended.
+	// done reads the note that says how far the records have been appended, and progress returns a new one.
+	done       func() (latenote.Appended, error)
 	progress   func(next, records int64) (*ledger.Note, error)
-	partitions int // of the source's topic
-}
-
-func (g *Range) has(r *kgo.Record) bool {
-	return r.Offset >= g.fork || r.Attrs.IsTransactional() &&
-		slices.ContainsFunc(g.open, func(t epoch.Txn) bool { return t.Producer == r.ProducerID && t.First <= r.Offset })
+	partitions int     // of the source's topic
+	found      *survey // nil if the range is empty
+	refused    bool    // nothing may be written to the partition
 }
 
 // Source reads late records from one mirror's source.
 type Source struct {
-	Mirror string
-	Client []kgo.Opt
-	Self   string       // the destination's cluster id
-	View   *ledger.View // the destination's ledger
+	Mirror              string
+	Client, Destination []kgo.Opt
+	Self                string       // the destination's cluster id
+	View                *ledger.View // the destination's ledger
 	// Mirrors reports whether the mirror's configuration selects a topic.
 	Mirrors func(topic string, internal bool) bool
 	// Topic and Partition report what the operator has selected.
@@ -86,13 +88,45 @@ func SourceLedger(ctx context.Context, source []kgo.Opt) (v *ledger.View, _ erro
 	return v, nil
 }
 
-// Each calls f for the committed late records of a range, in order.
-func (s *Source) Each(ctx context.Context, g Range, f func(*kgo.Record) error) error {
-	return ReadCommitted(ctx, s.Client, g.Topic, g.Partition, g.From, g.To, func(r *kgo.Record) error {
-		if !g.has(r) {
-			return nil
+type clients struct{ source, destination *kgo.Client }
+
+func (s *Source) connect() (c clients, err error) {
+	if c.source, err = kgo.NewClient(s.Client...); err != nil {
+		return c, err
+	}
+	if c.destination, err = kgo.NewClient(s.Destination...); err != nil {
+		c.source.Close()
+	}
+	return c, err
+}
+
+func (c clients) close() {
+	c.source.Close()
+	c.destination.Close()
+}
+
+// Read calls each for the late records of the selected partitions, in order, and done after each partition that it has
+// finished. A record is valid only during the call. Read returns the ranges that have an error.
+func (s *Source) Read(ctx context.Context, each func(writeback.Record) error, done func(Range)) (bad []Range, _ error) {
+	c, err := s.connect()
+	if err != nil {
+		return nil, err
+	}
+	defer c.close()
+	return s.walk(ctx, c, func(g *Range) error {
+		err := g.each(ctx, writeback.NewWritten(s.View), func(r writeback.Record, is standing) error {
+			if is == sentAgain {
+				g.SentAgain++
+			}
+			if is != missing {
+				return nil
+			}
+			return each(r)
+		})
+		if err == nil {
+			done(*g)
 		}
-		return f(r)
+		return err
 	})
 }
 

@@ -1,15 +1,19 @@
 // Package writeback appends records from another history of a log to its STOPPED partition, each of them once. It serves
 // `lockstep late append` and `lockstep diverged import`.
+//
+// [Written] knows what earlier runs have done, [Retries] what producers have sent again by themselves, and [Units] what
+// belongs into one transaction.
 package writeback
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -27,10 +31,19 @@ const TransactionalID = ledger.TransactionalIDPrefix + "late"
 // patience is how long the destination may take to answer.
 const patience = 30 * time.Second
 
-// A transaction holds at most this much, so that it ends well within its timeout.
+// The Writer sends this much at a time. It also commits then, unless that would split a unit.
 const (
 	chunkBytes   = 2 << 20
 	chunkRecords = 10_000
+)
+
+// A transaction that must hold more than shortBytes gets a second more for each bytesASecond. The others keep the
+// ledger's timeout, because readers wait that long if a run is killed.
+const (
+	shortBytes   = 16 << 20
+	bytesASecond = 2 << 20
+	// longestTimeout is the brokers' default transaction.max.timeout.ms.
+	longestTimeout = 15 * time.Minute
 )
 
 // Writer writes records to the destination. Each transaction holds some records and the ledger entries that name them.
@@ -40,47 +53,63 @@ type Writer struct {
 	Written *Written
 
 	cl       *kgo.Client
-	closed   sync.Once
+	closed   atomic.Bool
 	patience time.Duration
 	view     *ledger.View
 	limits   map[string]int32 // max.message.bytes by topic
+	passage  passage
 
 	// These fields describe the next transaction.
-	chunk []*kgo.Record
-	size  int
-	stops map[*ledger.Record]bool
-	plain map[string]bool // topics that were never mirrored
+	begun   bool
+	pending int64
+	chunk   []*kgo.Record // not sent yet
+	size    int
+	stops   map[*ledger.Record]bool
+	plain   map[string]bool // topics that were never mirrored
 }
 
 // ErrCompacted refuses a write in which old values would replace newer ones.
 var ErrCompacted = errors.New("the topic is compacted, so an old record would replace what clients have written under its key since")
 
 // ErrFenced ends a run whose transactional id was taken away.
-var ErrFenced = errors.New("another append or import has taken over, or the destination was too slow")
+var ErrFenced = errors.New("another append or import has taken over, or the destination was too slow for so large a transaction")
 
 // New fences earlier runs and waits until view, which must be running,
-// shows all that they committed. What is left to write must be decided after it has returned.
-func New(ctx context.Context, dest []kgo.Opt, view *ledger.View, topics []string, compacted bool) (_ *Writer, err error) {
+// shows all that they committed. What is left to write must be decided after it has returned. units has seen the
+// records that will be added or skipped.
+func New(ctx context.Context, dest []kgo.Opt, view *ledger.View, topics []string, compacted bool, units *Units) (_ *Writer, err error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	w := &Writer{view: view, patience: patience, limits: map[string]int32{}, Written: NewWritten(view), stops: map[*ledger.Record]bool{}, plain: map[string]bool{}}
 	if err := w.readConfigs(ctx, dest, topics, compacted); err != nil {
 		return nil, err
 	}
-	if w.cl, err = kgo.NewClient(append(slices.Clone(dest),
-		kgo.TransactionalID(TransactionalID), kgo.TransactionTimeout(ledger.TransactionTimeout),
-		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchMaxBytesFn(w.batchLimit),
-	)...); err != nil {
-		return nil, err
+	w.passage = newPassage(units)
+	for timeout := timeoutFor(units.longest()); ; timeout = max(timeout/2, ledger.TransactionTimeout) {
+		if w.cl, err = kgo.NewClient(append(slices.Clone(dest),
+			kgo.TransactionalID(TransactionalID), kgo.TransactionTimeout(timeout),
+			kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchMaxBytesFn(w.batchLimit),
+		)...); err != nil {
+			return nil, err
+		}
+		if err = w.fence(ctx); err == nil {
+			return w, nil
+		}
+		w.cl.Close()
+		if !errors.Is(err, kerr.InvalidTransactionTimeout) || timeout == ledger.TransactionTimeout {
+			return nil, fmt.Errorf("take over the transactional id %s on the destination: %w", TransactionalID, err)
+		}
 	}
-	if err := w.fence(ctx); err != nil {
-		w.Close()
-		return nil, fmt.Errorf("take over the transactional id %s on the destination: %w", TransactionalID, err)
-	}
-	return w, nil
+}
+
+func timeoutFor(size int64) time.Duration {
+	return min(ledger.TransactionTimeout+time.Duration(max(size-shortBytes, 0)/bytesASecond)*time.Second, longestTimeout)
 }
 
 func (w *Writer) readConfigs(ctx context.Context, dest []kgo.Opt, topics []string, compacted bool) error {
+	if len(topics) == 0 {
+		return nil
+	}
 	adm, err := kadm.NewOptClient(dest...)
 	if err != nil {
 		return err
@@ -130,33 +159,65 @@ func (w *Writer) fence(ctx context.Context) error {
 	return nil
 }
 
-// Close closes the connections.
-func (w *Writer) Close() { w.closed.Do(w.cl.Close) }
+// Close aborts what is not committed, and closes the connections.
+func (w *Writer) Close() {
+	if w.begun {
+		_ = w.step(context.Background(), func(ctx context.Context) error { return w.cl.EndTransaction(ctx, kgo.TryAbort) }) // otherwise its timeout aborts it
+		w.begun = false
+	}
+	w.disconnect()
+}
 
-// Add puts a record into the next transaction, with its key, headers and timestamp. r has the offset and leader epoch
-// of its origin, and stop is its partition here, or nil if the ledger doesn't know the topic.
-// Add reports whether the transaction is full.
-func (w *Writer) Add(stop *ledger.Record, r *kgo.Record) (full bool, _ error) {
-	if err := w.Written.Add(r); err != nil {
+func (w *Writer) disconnect() {
+	if !w.closed.Swap(true) {
+		w.cl.Close()
+	}
+}
+
+// Add puts a copy of a record into the next transaction, with its key, headers and timestamp. stop is its partition here,
+// or nil if the ledger doesn't know the topic. Add reports whether the caller should commit now.
+func (w *Writer) Add(ctx context.Context, stop *ledger.Record, r Record) (due bool, _ error) {
+	if err := w.Written.Add(r.Record); err != nil {
 		return false, err
 	}
-	w.chunk = append(w.chunk, &kgo.Record{Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Headers: r.Headers, Timestamp: r.Timestamp})
+	own := &kgo.Record{Topic: r.Topic, Partition: r.Partition, Key: bytes.Clone(r.Key), Value: bytes.Clone(r.Value), Timestamp: r.Timestamp}
+	for _, h := range r.Headers {
+		own.Headers = append(own.Headers, kgo.RecordHeader{Key: h.Key, Value: bytes.Clone(h.Value)})
+	}
+	w.chunk, w.size, w.pending = append(w.chunk, own), w.size+r.size(), w.pending+1
 	if stop != nil {
 		w.stops[stop] = true
 	} else {
 		w.plain[r.Topic] = true
 	}
-	w.size += len(r.Key) + len(r.Value)
-	for _, h := range r.Headers {
-		w.size += len(h.Key) + len(h.Value)
+	w.Pass(r)
+	full := w.size >= chunkBytes || len(w.chunk) >= chunkRecords
+	switch {
+	case len(w.passage.open) == 0:
+		return full || w.begun, nil
+	case full:
+		if err := context.Cause(ctx); err != nil {
+			return false, err
+		}
+		return false, w.flush(ctx)
 	}
-	return w.size >= chunkBytes || len(w.chunk) >= chunkRecords, nil
+	return false, nil
 }
 
-// Pending returns the number of records in the next transaction.
-func (w *Writer) Pending() int64 { return int64(len(w.chunk)) }
+// Settle notes a record as written that is here without the Writer's help. A later run then skips it, even if retention
+// has removed the proof.
+func (w *Writer) Settle(r Record) error {
+	w.Pass(r)
+	return w.Written.Add(r.Record)
+}
 
-// Commit writes the added records and the caller's notes in one transaction.
+// Pass goes past a record that is not to be written.
+func (w *Writer) Pass(r Record) { w.passage.pass(r) }
+
+// Pending returns the number of records in the next transaction.
+func (w *Writer) Pending() int64 { return w.pending }
+
+// Commit ends the transaction that holds the added records, and puts the caller's notes into it.
 func (w *Writer) Commit(ctx context.Context, notes ...*ledger.Note) error {
 	changed, err := w.Written.changes()
 	if err != nil {
@@ -173,39 +234,55 @@ func (w *Writer) Commit(ctx context.Context, notes ...*ledger.Note) error {
 	if len(entries) == 0 {
 		return nil
 	}
-	if err = w.transact(ctx, entries); errors.Is(err, kerr.ProducerFenced) || errors.Is(err, kerr.InvalidProducerEpoch) {
-		err = fmt.Errorf("%w: %w", ErrFenced, err)
+	// The entries go last, because the ledger's readers wait while they are uncommitted.
+	if err = w.flush(ctx); err == nil {
+		err = w.send(ctx, entries)
 	}
-	w.chunk, w.size = nil, 0
+	if err == nil {
+		w.begun = false
+		err = w.step(ctx, func(ctx context.Context) error { return w.cl.EndTransaction(ctx, kgo.TryCommit) })
+	}
+	w.pending = 0
 	clear(w.stops)
 	clear(w.plain)
 	return err
 }
 
-func (w *Writer) transact(ctx context.Context, entries []*kgo.Record) error {
-	// An interrupt lets the transaction finish: left open, it would hold readers up.
+func (w *Writer) flush(ctx context.Context) error {
+	records := w.chunk
+	w.chunk, w.size = nil, 0
+	return w.send(ctx, records)
+}
+
+func (w *Writer) send(ctx context.Context, records []*kgo.Record) error {
+	if err := w.writable(); err != nil {
+		return err
+	}
+	if !w.begun {
+		if err := w.cl.BeginTransaction(); err != nil {
+			return err
+		}
+		w.begun = true
+	}
+	return w.step(ctx, func(ctx context.Context) error { return w.cl.ProduceSync(ctx, records...).FirstErr() })
+}
+
+// step takes one step of a transaction.
+func (w *Writer) step(ctx context.Context, f func(context.Context) error) error {
+	// An interrupt lets the step finish, so that the transaction can be ended. Left open, it would hold readers up.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), w.patience)
 	defer cancel()
 	// An idempotent producer ignores its context while a batch is unanswered, and would wait for a dead broker for ever.
-	defer context.AfterFunc(ctx, w.Close)()
-	if err := w.cl.BeginTransaction(); err != nil {
+	defer context.AfterFunc(ctx, w.disconnect)()
+	switch err := f(ctx); {
+	case ctx.Err() != nil:
+		w.begun = false // no abort would get through
+		return fmt.Errorf("the destination has not taken the records within %v", w.patience)
+	case errors.Is(err, kerr.ProducerFenced), errors.Is(err, kerr.InvalidProducerEpoch):
+		return fmt.Errorf("%w: %w", ErrFenced, err)
+	default:
 		return err
 	}
-	// The entries go last, because the ledger's readers wait while they are uncommitted.
-	for _, records := range [][]*kgo.Record{w.chunk, entries} {
-		err := w.writable()
-		if err == nil {
-			err = w.cl.ProduceSync(ctx, records...).FirstErr()
-		}
-		if ctx.Err() != nil {
-			return fmt.Errorf("the destination has not taken the records within %v", w.patience)
-		}
-		if err != nil {
-			_ = w.cl.EndTransaction(ctx, kgo.TryAbort) // otherwise its timeout aborts it
-			return err
-		}
-	}
-	return w.cl.EndTransaction(ctx, kgo.TryCommit)
 }
 
 // writable does the proxy's check, as these writes go to the brokers directly.

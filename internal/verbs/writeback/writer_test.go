@@ -33,7 +33,7 @@ func newWriter(t *testing.T) (*kfake.Cluster, *Writer) {
 	t.Cleanup(wg.Wait)
 	wg.Go(func() { _ = view.Run(ctx) })
 	require.NoError(t, view.WaitReady(ctx))
-	w, err := New(ctx, opts, view, nil, false)
+	w, err := New(ctx, opts, view, nil, false, &Units{})
 	require.NoError(t, err)
 	t.Cleanup(w.Close)
 	return c, w
@@ -61,7 +61,7 @@ func TestWritesObeyTheProxysRules(t *testing.T) {
 	require.NoError(t, to.Put(ctx, stop))
 	refused := func(why string) {
 		t.Helper()
-		_, err := w.Add(stop, at(1, 1))
+		_, err := w.Add(ctx, stop, Record{Record: at(1, 1)})
 		require.NoError(t, err)
 		require.ErrorContains(t, w.Commit(ctx), why)
 	}

@@ -1,0 +1,141 @@
+package diverged
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+)
+
+// branch proves that the history which clients see has had a record, although the live log no longer holds it (H21).
+//
+// The epoch chain is no such proof. A mirror learns of an epoch at its first batch, so the hole before that batch counts
+// for the epoch before it, also where that one was cut. Only the end of a batch, or of what a start has kept, shows how
+// far an epoch reaches.
+type branch struct {
+	reach map[int32]int64 // by leader epoch: the branch has had all its offsets below this one
+	// emptied says that the log has once been dropped as a whole. Its epochs may then have been those of another topic.
+	emptied bool
+	starts  []start
+	record  *ledger.Record
+	stopped bool // a stop is described
+	// bornMirror says that the first start has ended a stop, so no topic was taken over.
+	bornMirror bool
+
+	last  map[int16]place // the newest batch of each generation
+	steps map[step]bool
+
+	adoptedEnd, adoptedData int64 // where the adopted batches end, with and without markers
+}
+
+// start says what a start has kept: the batches that are live in its log and end at or below an offset.
+type start struct {
+	log   *epoch.Log
+	below int64
+}
+
+// step says that in one history, epoch next has followed on an epoch that reached up to end.
+type step struct {
+	next, epoch int32
+	end         int64
+}
+
+func newBranch(r *ledger.Record, stops []*rescue.Stop) *branch {
+	b := &branch{reach: map[int32]int64{}, last: map[int16]place{}, steps: map[step]bool{}, record: r, stopped: len(stops) > 0}
+	b.emptied = r.Lineage != "" && (len(r.Past) == 0 || r.Past[0].Lineage != "")
+	var newest *rescue.Stop
+	for _, s := range stops {
+		if s.End < 0 {
+			continue
+		}
+		newest = s
+		// Each start ends a lineage, and later cuts lower what is left of that.
+		for i, ended := range r.Past {
+			if i+1 < len(r.Past) && r.Past[i+1].Lineage == s.Lineage || i+1 == len(r.Past) && r.Lineage == s.Lineage {
+				b.starts, b.bornMirror = append(b.starts, start{&s.Log, ended.Below}), b.bornMirror || i == 0
+			}
+		}
+	}
+	if newest != nil && b.jumpedAfter(newest.Log.LastGen) && newest.Log.Open().VStart == r.Cut.From {
+		b.starts = append(b.starts, start{&newest.Log, r.Cut.From})
+	}
+	return b
+}
+
+// jumpedAfter reports whether the log has jumped to the source's log start right after a generation began, as it does if
+// the source has deleted all that the two shared. The jump forgets the lineages, but no other cut lies in between, so the
+// last start's cut still counts.
+func (b *branch) jumpedAfter(gen int16) bool {
+	r := b.record
+	return len(r.Past) == 0 && r.Cut != nil && len(r.Log.Spans) > 0 && r.Log.Spans[0].Gen == (gen+1)&epoch.MaxGeneration
+}
+
+func (b *branch) reaches(e int32, end int64) { b.reach[e] = max(b.reach[e], end) }
+
+// foreign reports whether a batch's epoch and offsets may have nothing to do with the branch. One that seems adopted may
+// have been written past the proxy.
+func (b *branch) foreign(d *dead) bool {
+	return d.origin == Direct || !d.kept && (d.adopted || d.earlier && b.emptied)
+}
+
+// take learns from the next physical batch, which may be a marker.
+func (b *branch) take(h epoch.Batch, d *dead, live bool) {
+	if d.adopted {
+		if b.adoptedEnd = d.vEnd; !h.Control {
+			b.adoptedData = d.vEnd
+		}
+	}
+	d.kept = !live && slices.ContainsFunc(b.starts, func(s start) bool {
+		pl, v := s.log.Classify(h)
+		return v == epoch.Live && pl.VEnd <= s.below && (s.log.Spans[pl.Span].PEnd < 0 || h.P < s.log.Spans[pl.Span].PEnd)
+	})
+	if live || d.kept {
+		b.reaches(d.epoch, d.vEnd)
+	}
+	if h.Stamped && !b.foreign(d) {
+		if was, ok := b.last[h.Gen]; ok && was.epoch < d.epoch {
+			b.steps[step{d.epoch, was.epoch, was.vEnd}] = true
+		}
+		b.last[h.Gen] = d.place
+	}
+}
+
+// adoptedKept returns the offset below which the first start has kept the topic that it took over.
+func (b *branch) adoptedKept() int64 {
+	switch r := b.record; {
+	case len(r.Past) > 0 && !b.emptied && !b.bornMirror:
+		return r.Past[0].Below
+	case b.jumpedAfter(1) && !b.stopped && b.adoptedData <= r.Cut.End && r.Cut.End <= b.adoptedEnd:
+		return r.Cut.From
+	}
+	return 0
+}
+
+// end draws the conclusions that need all batches.
+func (b *branch) end(all []dead) {
+	below := b.adoptedKept()
+	for i := range all {
+		if d := &all[i]; d.adopted && d.vEnd <= below {
+			d.kept = true
+			b.reaches(d.epoch, d.vEnd)
+			if m := d.marker; m != nil && m.vEnd <= below {
+				b.reaches(m.epoch, m.vEnd)
+			}
+		}
+	}
+	// Two logs that share an epoch are equal below it.
+	for _, s := range slices.SortedFunc(maps.Keys(b.steps), func(x, y step) int { return cmp.Compare(y.next, x.next) }) {
+		if b.reach[s.next] > 0 {
+			b.reaches(s.epoch, s.end)
+		}
+	}
+}
+
+// had reports whether the branch has had the record at offset v of a dead batch. A transaction counts only with its
+// marker, because a failover leaves out those that are open and keeps the records around them.
+func (b *branch) had(d *dead, v int64) bool {
+	return !b.foreign(d) && v < b.reach[d.epoch] && (d.marker == nil || d.marker.v < b.reach[d.marker.epoch])
+}

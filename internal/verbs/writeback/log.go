@@ -1,0 +1,77 @@
+package writeback
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// Log is a partition as the addresses of a client show it.
+type Log interface {
+	// Ends returns the log start and the high watermark.
+	Ends(ctx context.Context) (start, end int64, _ error)
+	// Batches calls f for the batches that reach into [from, to), with markers and whatever became of their
+	// transactions. f may change a batch, which is valid only during the call.
+	Batches(ctx context.Context, from, to int64, f func(protocol.Batch) error) error
+}
+
+// LogOf returns a partition of cl's cluster.
+func LogOf(cl *kgo.Client, topic string, partition int32) Log { return remoteLog{cl, topic, partition} }
+
+type remoteLog struct {
+	cl        *kgo.Client
+	topic     string
+	partition int32
+}
+
+func (l remoteLog) Ends(ctx context.Context) (start, end int64, err error) {
+	err = l.ask(ctx, func(ctx context.Context, leader kmsg.Requestor, t logread.Target) (err error) {
+		if start, err = logread.OffsetOf(ctx, leader, logread.Start, t); err == nil {
+			end, err = logread.OffsetOf(ctx, leader, logread.HighWatermark, t)
+		}
+		return err
+	})
+	if err != nil {
+		err = fmt.Errorf("ask for the ends of the log: %w", err)
+	}
+	return start, end, err
+}
+
+func (l remoteLog) Batches(ctx context.Context, from, to int64, f func(protocol.Batch) error) error {
+	return logread.Each(from, to, func(from int64) (c logread.Chunk, err error) {
+		err = l.ask(ctx, func(ctx context.Context, leader kmsg.Requestor, t logread.Target) (err error) {
+			c, err = logread.Read(ctx, leader, logread.Query{Target: t, MaxBytes: 4 << 20, MaxWait: 500 * time.Millisecond}, from, to)
+			return err
+		})
+		if err != nil {
+			err = fmt.Errorf("read at offset %d: %w", from, err)
+		}
+		return c, err
+	}, func(b protocol.Batch, _ bool) error { return f(b) })
+}
+
+// ask calls f with the partition's leader, and waits for an election.
+func (l remoteLog) ask(ctx context.Context, f func(context.Context, kmsg.Requestor, logread.Target) error) error {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	for {
+		leader, t, err := logread.Leader(ctx, l.cl, l.topic, l.partition)
+		if err == nil {
+			t.Epoch = logread.AnyEpoch
+			err = f(ctx, leader, t)
+		}
+		lasting := errors.Is(err, logread.ErrBroken) || errors.As(err, new(*kerr.Error)) && !kerr.IsRetriable(err)
+		if err == nil || lasting || !backoff.Sleep(ctx, 200*time.Millisecond) {
+			return err
+		}
+	}
+}
