@@ -54,6 +54,18 @@ func TestLevelWithoutAWriteSinceTheStop(t *testing.T) {
 	require.ErrorContains(t, err, "write one record")
 }
 
+func TestLevelKeepsCutRecordsDead(t *testing.T) {
+	for _, kind := range []Kind{Mirrored, Native} {
+		// The span had 10 live records when it was closed, and a cut has left 4.
+		l := &Log{Spans: []Span{{Kind: kind, Gen: 1, PEnd: 10}, {Kind: Mirrored, Gen: 2, VStart: 4, PStart: 10, PEnd: -1}}, LastGen: 2}
+		l, err := l.OpenAtEnd(End{V: 4, P: 10, LivePEnd: 4}, 1)
+		require.NoError(t, err)
+		l, err = l.Level(10, nil)
+		require.NoError(t, err)
+		require.EqualValues(t, 4, l.Spans[0].PEnd, kind)
+	}
+}
+
 func TestLevelNeverGoesBack(t *testing.T) {
 	l := filled()
 	l.Spans[1].VStart = 1011

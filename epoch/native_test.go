@@ -27,3 +27,12 @@ func TestH4SpanWithoutABatchOfItsOwn(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, l.DeadAfter(0))
 }
+
+// An unclean election has cut into a closed native span, and only markers have come since.
+func TestStopAfterACutIntoANativeSpan(t *testing.T) {
+	l := &Log{Spans: []Span{{Kind: Native, Bump: 1000, PEnd: 2}, {Kind: Mirrored, Gen: 2, VStart: 1, PStart: 2, PEnd: -1}}, LastGen: 2}
+	l, err := l.OpenAtEnd(End{V: 2, P: 2, LivePEnd: 1}, 1)
+	require.NoError(t, err)
+	_, verdict := l.Classify(Batch{P: 1, Count: 1})
+	require.NotEqual(t, Live, verdict)
+}
