@@ -274,6 +274,9 @@ func printLate(cmd *cobra.Command, d *partitionFlags, rows []lateRow) error {
 	if records == 0 {
 		a := newAnswer(cmd, "The source has no late records to read for %s.", plural.Of(len(rows), "partition"))
 		addLateRemarks(a, rows)
+		if slices.ContainsFunc(rows, func(r lateRow) bool { return r.SentAgain > 0 }) {
+			a.say("`lockstep status` counts them as late until you run `lockstep late append %s`.", d)
+		}
 		return a.print()
 	}
 	a := newAnswer(cmd, "The source has %s that this cluster lacks.", plural.Of(records, "record"))
