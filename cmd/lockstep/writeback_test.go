@@ -168,3 +168,17 @@ func TestH20TransactionsAreWrittenWhole(t *testing.T) {
 		})
 	}
 }
+
+// The clients have been on the other side in between, so only the source's log names the producer of the retry.
+func TestH19ARetryThatTheMirrorHasBrought(t *testing.T) {
+	s := newSite(t)
+	s.src.create("t-1", 3)
+	s.src.ShufflePartitionLeaders() // raises the leader epoch
+	s.src.send("t-1", (&producers.Stop{}).Visitor(7), 1, 1)
+	s.failedOver(1)
+	const line = `{"topic":"t-1","partition":0,"offset":%d,"epoch":0,"timestamp":1000,"key":"aw==","value":"c2FtZQ==","producer":{"id":7,"epoch":0,"sequence":%d}}` + "\n"
+	file := filepath.Join(t.TempDir(), "cut.jsonl")
+	require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, line+line, 3, 0, 4, 1), 0o600))
+	s.says("diverged import --all --dry-run --without-source -i "+file, 0, "^Would import 2 records")
+	s.says("diverged import --all -i "+file, 0, "^Imported 1 record.\nSkipped 1 record that producers have sent again")
+}
