@@ -12,7 +12,7 @@
 //   - guard.go shows it to internal/guard first.
 //   - front.go and the front_*.go files switch a listener between two clusters.
 //   - cluster.go, topology.go, versions.go and dial.go know and reach the brokers.
-//   - admission.go, budget.go, stall.go, age.go and drain.go enforce the limits and
+//   - admission.go, budget.go, stall.go, stale.go, age.go and drain.go enforce the limits and
 //     end connections.
 //
 // The packages below it have one job each:

@@ -81,6 +81,9 @@ func (x *exchange) AskFrame(key, version int16, bufs [][]byte, cb func(body []by
 	s := x.s
 	s.enter()
 	defer s.leave()
+	if x.dropsStale() {
+		return
+	}
 	// Correlation ids need not be unique: answers are told apart by their order.
 	head := protocol.AppendRequestHeader(make([]byte, protocol.FrameSizeLen, 64), key, version, x.hdr.CorrelationID, x.hdr.ClientID)
 	size := len(head) - protocol.FrameSizeLen
@@ -184,13 +187,12 @@ func (x *exchange) Forward() {
 	s := x.s
 	s.enter()
 	defer s.leave()
+	if x.dropsStale() {
+		return
+	}
 	h := x.head()
 	if h.key == protocol.KeyProduce {
-		api, _ := protocol.LookupAPI(h.key)
-		acks, need, err := produceAcks(x.frame, len(x.frame), api.Flexible(h.version), h.version)
-		if err == nil && need > 0 {
-			err = errBadProduce
-		}
+		acks, err := x.acks()
 		if err != nil {
 			s.badFrame(err)
 			return
@@ -204,6 +206,16 @@ func (x *exchange) Forward() {
 	s.upstream.Writev(s.iov[:2])
 	clear(s.iov[:])
 	x.end()
+}
+
+// acks reads that field of a Produce.
+func (x *exchange) acks() (int16, error) {
+	api, _ := protocol.LookupAPI(x.hdr.Key)
+	acks, need, err := produceAcks(x.frame, len(x.frame), api.Flexible(x.hdr.Version), x.hdr.Version)
+	if err == nil && need > 0 {
+		err = errBadProduce
+	}
+	return acks, err
 }
 
 func (x *exchange) Close(fault virtual.Fault, err error) {

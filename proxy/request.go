@@ -109,6 +109,12 @@ func (s *session) consume(b []byte) int {
 			again = len(r.carry) == need
 			continue
 		}
+		s.staleness.never = s.staleness.never || head.noAnswer
+		if head.verdict == reqStream && s.stale() {
+			s.passOn(b[run:i])
+			s.close(ReasonClientEOF, errStale)
+			return i
+		}
 		if head.verdict == reqBuffer && !s.claimFrame(&s.asked, head.size, func() {}) {
 			s.passOn(b[run:i])
 			return i

@@ -67,13 +67,14 @@ type session struct {
 	sasl       *rawSASL // not nil: the client sends, or may soon send, bare SASL tokens (sasl.go)
 	emptyToken bool     // the next bytes of the broker may be an empty SASL token
 
-	unwatch  func() // cancels the timer of watch
-	stall    stall
-	started  time.Time
-	active   time.Time // when something last moved
-	requests int64
-	iov      [3][]byte
-	small    [64]byte
+	unwatch   func() // cancels the timer of watch
+	stall     stall
+	staleness staleness
+	started   time.Time
+	active    time.Time // when something last moved
+	requests  int64
+	iov       [3][]byte
+	small     [64]byte
 }
 
 var _ eventloop.Filler = (*session)(nil)

@@ -3,6 +3,7 @@ package eventloop
 import (
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/panjf2000/gnet/v2/pkg/netpoll"
 	"golang.org/x/sys/unix"
@@ -62,6 +63,13 @@ func (c *sockConn) sysHungUp() bool {
 		return c.sim.Poll().HungUp
 	}
 	return peerClosed(c.fd)
+}
+
+func (c *sockConn) sysSilence() time.Duration {
+	if c.sim != nil {
+		return time.Since(c.sim.LastReceived())
+	}
+	return silence(c.fd)
 }
 
 // sysWatch tells the poller what the connection waits for now.

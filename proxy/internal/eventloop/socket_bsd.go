@@ -3,6 +3,8 @@
 package eventloop
 
 import (
+	"time"
+
 	"github.com/panjf2000/gnet/v2/pkg/netpoll"
 	"github.com/panjf2000/gnet/v2/pkg/socket"
 	"golang.org/x/sys/unix"
@@ -69,3 +71,5 @@ func (c *sockConn) unregister() { c.reg = 0 } // closing the fd does it
 
 // peerClosed returns false, because only a read could tell on these systems.
 func peerClosed(int) bool { return false }
+
+func silence(int) time.Duration { return 0 }

@@ -1,0 +1,71 @@
+package proxy
+
+import (
+	"io"
+	"net"
+	"runtime"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
+)
+
+func TestW21OldRequestsOfAClosedConnection(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("only Linux tells of a close behind unread bytes")
+	}
+	proxytest.LeakCheck(t)
+	produce := func(acks byte) []byte {
+		return request(protocol.KeyProduce, 9, 2, nil, []byte{0, 0, acks, 0, 0, 0, 0, 1, 0})
+	}
+	heartbeat := request(keyHeartbeat, 0, 2, nil, nil)
+	cases := []struct {
+		name           string
+		request        []byte
+		closes, passes bool
+	}{
+		{"one that streams", produce(1), true, false},
+		{"one that is handled", request(protocol.KeyListOffsets, 1, 2, nil, nil), true, false},
+		{"its client still waits", heartbeat, false, true},
+		{"acks=0, and what follows it", append(produce(0), heartbeat...), true, true},
+	}
+	var clients []*rawClient
+	var got []chan []byte
+	hang := make(chan struct{})
+	for _, c := range cases {
+		arrived := make(chan []byte, 1)
+		p := testProxy(t, scriptedBroker(t, func(conn *net.TCPConn) {
+			if _, err := readFrame(conn); err == nil {
+				_, _ = conn.Write(answerFrame(1, nil))
+				b, _ := io.ReadAll(io.LimitReader(conn, int64(len(c.request))))
+				arrived <- b
+			}
+		}), func(o *Options) { o.handler = asksWhole() })
+		client := dialRaw(t, p)
+		client.send(request(keyHeartbeat, 0, 1, nil, nil))
+		client.answer()
+		for _, l := range p.engine.loops {
+			hangs := make(chan struct{})
+			l.Post(func() { close(hangs); <-hang })
+			<-hangs
+		}
+		client.send(c.request)
+		if c.closes {
+			require.NoError(t, client.Close())
+		}
+		clients, got = append(clients, client), append(got, arrived)
+	}
+	time.Sleep(staleAfter + staleAfter/4) // the kernel's clock counts in ticks
+	close(hang)
+	for i, c := range cases {
+		if b := <-got[i]; c.passes {
+			require.Equal(t, c.request, b, c.name)
+		} else {
+			require.Empty(t, b, c.name)
+		}
+		_ = clients[i].Close()
+	}
+}
