@@ -122,7 +122,8 @@ func TestDeletedFillerIsNoLoss(t *testing.T) {
 	})
 	w := x.m.sources[0].retention.Load()
 	require.NoError(t, w.rounds.Another(t.Context(), w.wake))
-	require.Empty(t, slices.DeleteFunc(x.m.Warnings(), func(w Warning) bool { return w.Kind == "configs" }))
+	require.Empty(t, x.m.Warnings())
+	require.False(t, x.m.contested("t"), "the fill's own changes of configs are nobody else's")
 }
 
 func TestFillerThatIsBackIsDeletedAgain(t *testing.T) {

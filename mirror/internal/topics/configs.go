@@ -187,7 +187,7 @@ func (f *configFit) compare(last configFit, now topicrules.Configs, p topicrules
 		if !ok && time.Since(last.at) > SpreadTime {
 			was, ok = last.altered[k]
 		}
-		if ok && unbroken && was == p.Alter[k] {
+		if ok && unbroken && was == p.Alter[k] && now[k].Value != was { // the plan for a fill also repeats values that are in force
 			gone = append(gone, fmt.Sprintf("%s=%s", k, was))
 		}
 	}
