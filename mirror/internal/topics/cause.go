@@ -71,8 +71,10 @@ func (s *Syncer) disaster(ctx context.Context, r review) bool {
 	if !s.lostMuch(r) {
 		return false
 	}
-	if !r.fenced { // a client may just be deleting them through a front
-		backoff.Sleep(ctx, fate.WitnessLag)
+	// A client may just be deleting them through a front. The wait is short, because the verdict can't name the loss
+	// meanwhile, and a note that comes later still counts at the next sync.
+	if !r.fenced {
+		backoff.Sleep(ctx, fate.WitnessLag/4)
 		s.awaitWitnesses(ctx)
 	}
 	return s.lostMuch(r)
