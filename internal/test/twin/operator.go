@@ -103,11 +103,15 @@ func (c complaint) commands() (lines []string) {
 		lines = append(lines, deleteAtBrokers+m[1])
 	}
 	// Where a message offers to keep a topic or to follow the source, the operator follows.
-	keeps := regexp.MustCompile(`^lockstep (failover|stop) `).MatchString // the releases say stop
 	if !c.blocks || slices.ContainsFunc(lines, func(line string) bool { return !keeps(line) && !looks(line) }) {
 		lines = slices.DeleteFunc(lines, keeps)
 	}
 	return lines
+}
+
+// keeps reports whether a command ends a topic's mirroring. The releases say stop.
+func keeps(line string) bool {
+	return strings.HasPrefix(line, "lockstep failover ") || strings.HasPrefix(line, "lockstep stop ")
 }
 
 // matters reports whether a complaint blocks, or offers a cure.
@@ -158,7 +162,11 @@ func (o *operator) follow(ctx context.Context, complaints []complaint) error {
 			if o.seen[key].IsZero() {
 				o.seen[key] = time.Now()
 			}
-			if acted || o.done[key] || time.Since(o.seen[key]) < hesitation {
+			pause := hesitation
+			if keeps(line) { // the last resort, and Lockstep may still be finding out why a topic is gone
+				pause *= 3
+			}
+			if acted || o.done[key] || time.Since(o.seen[key]) < pause {
 				continue
 			}
 			o.done[key], acted = true, true
