@@ -166,6 +166,9 @@ type Stop struct {
 	// Bare makes the stop append no batch of its own: the caller answers StopLook instead of StopOpen, and the native span
 	// begins where the reading ends. A write that lands later leaves a hole in that span, and shifts nothing (F11).
 	Bare bool
+	// Away says that the clients come from the source, also if nothing has been mirrored since they last wrote here. They
+	// have seen its epochs and have counted their sequences on, so the native span can't simply continue (W22).
+	Away bool
 	// Waited counts the readings that were made again with StopStep.Landing. The caller raises it.
 	Waited int
 }
@@ -181,7 +184,7 @@ func (s *Stop) Next() StopStep {
 		return StopStep{Do: StopQuiesce}
 	case s.Book.Log.Open() == nil:
 		return s.unchanged(Adopt(nil, s.Book.Log.Start))
-	case s.Book.BeforeCut() && s.Book.Log.Open().Bump == s.Book.Log.Bump:
+	case s.Book.BeforeCut() && s.Book.Log.Open().Bump == s.Book.Log.Bump && !s.Away:
 		return s.unchanged(s.Book.Log)
 	case s.Book.Shadow != nil && s.Book.Shadow.Local:
 		return StopStep{Do: StopCopy}
@@ -301,6 +304,12 @@ func (s *Stop) write(l, n *Log, lme int32, err error) StopStep {
 			pair.LMO = -1
 		}
 		b.Pairs = SetPair(b.Pairs, pair)
+	}
+	if before && s.Away && t > l.Open().VStart {
+		// Producers that move get their ids by the generation, and the broker knows those of the last stay.
+		if gen, err := n.NextGeneration(nil); err == nil {
+			n.LastGen = gen
+		}
 	}
 	b.Log, b.State = n, StateStopped
 	return StopStep{Do: StopWrite, Book: b, Pair: pair}

@@ -79,6 +79,12 @@ func (p *Partition) pendingCommand() *ledger.Command {
 	return s.Command
 }
 
+// forLostSource reports whether a command's mark is that of a switch which leaves a lost source behind. mu is held.
+func (p *Partition) forLostSource(mark int64) bool {
+	st := p.eng.store.Switch(p.rec.Mirror)
+	return st.Lost && mark == st.Seq
+}
+
 // stepDue reports whether the desired state asks for a transition. mu is held.
 func (p *Partition) stepDue() bool {
 	if p.stepping != "" && p.stepping != p.rec.State {
@@ -101,6 +107,7 @@ func (p *Partition) obey(ctx context.Context) error {
 	p.reload()
 	cmd := p.command()
 	leaves, due := p.leaves(cmd), p.watchDue()
+	again := cmd != nil && cmd.Desired == epoch.StateStopped && p.rec.Log.Open() != nil && p.forLostSource(cmd.Mark())
 	st := p.asStopped()
 	p.mu.Unlock()
 	refused := ""
@@ -122,6 +129,11 @@ func (p *Partition) obey(ctx context.Context) error {
 		if cmd != nil {
 			took = accepts(r.State, cmd.Desired)
 			note(r, cmd, took)
+		}
+		if again && r.State == epoch.StateStopped {
+			// The source was lost before the start that follows a switch back. No other state leads to STOPPING.
+			r.State, r.DiscardLocal = epoch.StateLogAlignment, false
+			return
 		}
 		to, ok := nextState(r.State, r.Desired)
 		if !ok {

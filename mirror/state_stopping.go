@@ -19,7 +19,7 @@ import (
 )
 
 // stopping is the state STOPPING: the way from `lockstep failover` to STOPPED. Before it,
-// the command has waited for the mirror to catch up (stop_catchup.go). [epoch.Stop]
+// the command has waited for the mirror to catch up (internal/stops). [epoch.Stop]
 // decides the steps:
 //
 //  1. Wait for the write in flight, and read the end of the log again.
@@ -63,7 +63,8 @@ func (p *stopping) step(ctx context.Context) error {
 	p.reload()
 	rec, dst := p.rec, p.dst
 	if p.st == nil {
-		p.st = &epoch.Stop{BumpStep: p.bumpStep(), Quiet: true, Compacted: p.compacted, Window: true, Bare: true}
+		away := bookOf(rec, "").BeforeCut() && p.forLostSource(p.eng.Store.Partition(p.topic, p.partition).Mark())
+		p.st = &epoch.Stop{BumpStep: p.bumpStep(away), Away: away, Quiet: true, Compacted: p.compacted, Window: true, Bare: true}
 		if rec.Shadow != nil && !rec.Shadow.Local {
 			p.pipe.Advance(pipeline.Done{Window: pipeline.DropWindow}) // it belongs to the shadow, which the stop gives up
 		}
@@ -116,12 +117,17 @@ func (p *stopping) step(ctx context.Context) error {
 }
 
 // bumpStep returns by how much the stop raises the epoch shown. A front may have shown clients the source's epochs
-// raised, and the step counts from the highest of those (W11). mu is held.
-func (p *stopping) bumpStep() int32 {
+// raised, and the step counts from the highest of those (W11). If the clients have been away since this log was last
+// written, the source's own stop has raised them by a step that nobody here may have seen. mu is held.
+func (p *stopping) bumpStep(away bool) int32 {
 	step := p.eng.Tuning.BumpStep
 	if st := p.eng.store.Switch(p.rec.Mirror); st.Seq > 0 {
 		seen := max(p.src.Epoch, p.rec.Log.Chain.Newest()) + st.Raise
-		step += max(seen-p.rec.Log.Shown(p.dst.Epoch), 0)
+		shown := p.rec.Log.Shown(p.dst.Epoch)
+		if away {
+			seen = max(seen, shown+step)
+		}
+		step += max(seen-shown, 0)
 	}
 	return step
 }
@@ -209,8 +215,8 @@ func (p *stopping) stopLook(ctx context.Context, st *epoch.Stop, dst conns.Leade
 }
 
 // stopEnd returns the first source offset that a stop leaves out.
-func stopEnd(step epoch.StopStep) int64 {
-	if step.Pair.LMO < 0 {
+func stopEnd(step epoch.StopStep, st *epoch.Stop) int64 {
+	if step.Pair.LMO < 0 || st.Away { // the pair is an earlier stop's then
 		return step.Book.Log.Open().VStart
 	}
 	return step.Pair.LMO
@@ -223,7 +229,7 @@ func (p *stopping) prepareNote(ctx context.Context, step epoch.StopStep, st *epo
 		p.producersNote, p.noteFor = nil, noteBasis{}
 		return nil
 	}
-	basis := noteBasis{st.Opened, step.Book.Self.Lineage, step.Book.Log.LastGen, stopEnd(step)}
+	basis := noteBasis{st.Opened, step.Book.Self.Lineage, step.Book.Log.LastGen, stopEnd(step, st)}
 	if basis == p.noteFor {
 		return nil
 	}
@@ -251,7 +257,7 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 		left.SourceEnd = s.Checkpoint.SourceEnd
 	}
 	if st.Opened != nil {
-		left.Offset, left.Epoch = stopEnd(step), step.Pair.LME
+		left.Offset, left.Epoch = stopEnd(step, st), step.Pair.LME
 		left.Open, left.Part = step.Pair.LeftOut(), step.Pair.Part()
 		if st.Read.Recovered.Basis == epoch.BasisLog || st.Read.Log != nil {
 			left.Timestamp = ts
@@ -261,8 +267,12 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 	err := p.putBy(ctx, p.store, func(r *ledger.Record) {
 		setBook(r, step.Book)
 		r.Error, r.Retries = "", 0
-		if st.Opened != nil {
-			r.Left, r.Checked = left, st.Opened.PEpoch
+		if st.Opened == nil {
+			return
+		}
+		// If nothing was written since the last stop, that one knew more of the source.
+		if r.Checked = st.Opened.PEpoch; !st.Away || r.Left == nil || r.Left.Offset != left.Offset {
+			r.Left = left
 		}
 	})
 	if err != nil {
