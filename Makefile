@@ -18,7 +18,7 @@ export GOFLAGS := $(filter-out -trimpath,$(shell go env GOFLAGS)) -trimpath
 
 include internal/test/tiers.mk
 
-.PHONY: help build packages release manifests demo demo-picture test test-unit test-area test-stories test-upgrade test-long area-packages $(NAMED_PARTS:%=long-%) long-rest long-histories long-fuzz long-install test-install histories test-foreign fuzz bench bench-full bench-growth bench-proxy bench-switch bench-docs bench-micro bench-gate haproxy fmt fmt-check lint docs docs-check api-check check tools clean
+.PHONY: help build packages release manifests demo demo-picture test test-unit test-sim test-area test-stories test-upgrade test-long area-packages $(NAMED_PARTS:%=long-%) long-rest long-histories long-fuzz long-install test-install histories test-foreign fuzz bench bench-full bench-growth bench-proxy bench-switch bench-docs bench-micro bench-gate haproxy fmt fmt-check lint docs docs-check api-check check tools clean
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -78,7 +78,16 @@ test: ## make test-unit and make test-stories; it first installs the programs th
 # Most of these tests wait more than they compute, so more packages than cores run at once. The longest begin.
 test-unit: export LOCKSTEP_JAVA = no
 test-unit: $(gotestsum) ## Every test that needs no Java, with the race detector
-	$(call tests,unit,-race -p 4 ./mirror ./proxy ./...)
+	$(call tests,unit,-race -tags synctests -p 4 ./mirror ./proxy ./...)
+
+# Without the race detector, which makes a history eight times slower. The labels let a panic name its history.
+define simulate
+@mkdir -p .cache && { GOGC=400 GODEBUG=tracebacklabels=1 go test -tags long,synctests -count=1 -timeout 0 -v -run $(call named,$1) ./cmd/lockstep; echo $$? > .cache/sim-exit; } | \
+awk '/^[0-9]+ passed, / { sum = $$0; next } !/^ *(=== |--- PASS)/ { print; fflush() } END { print sum }'; exit $$(cat .cache/sim-exit)
+endef
+
+test-sim: ## SIM_COUNT (200) fresh histories of the whole product in virtual time; SIM_HISTORY='…' replays one
+	$(call simulate,TestSimFresh)
 
 test-stories: $(gotestsum) ## The main stories on real Kafka, with real clients and the race detector
 	$(call tests,stories,-race $(call on_kafka,$(STORIES)))
@@ -93,7 +102,7 @@ test-area: $(gotestsum) ## One area, such as A=groups, without the race detector
 
 # Without the race detector the parallel tests need little CPU, so more of them can wait at once.
 area-packages:
-	$(call tests,$A,-parallel 24 $(area.$A))
+	$(call tests,$A,-tags synctests -parallel 24 $(area.$A))
 
 PARTS := $(NAMED_PARTS) rest histories fuzz install
 
@@ -106,7 +115,7 @@ $(NAMED_PARTS:%=long-%): long-%: $(gotestsum)
 	$(call tests,long-$*,-race -tags long $(call on_kafka,$(long.$*)))
 
 long-rest: $(gotestsum)
-	$(call tests,long-rest,-race -tags long -count=1 -p 1 -skip $(call named,$(STORIES) $(UPGRADE) $(foreach p,$(NAMED_PARTS),$(long.$p))) \
+	$(call tests,long-rest,-race -tags long,synctests -count=1 -p 1 -skip $(call named,$(STORIES) $(UPGRADE) $(SIM) $(foreach p,$(NAMED_PARTS),$(long.$p))) \
 	$(call holding,'^//go:build long|testkafka\.(Start|Require|Pair)\b'))
 
 long-histories: histories

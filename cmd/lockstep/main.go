@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/signal"
 	"syscall"
@@ -19,13 +20,22 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	// A second signal ends the process at once, even while it drains.
 	context.AfterFunc(ctx, stop)
-	err := root().ExecuteContext(ctx)
+	code := execute(ctx, os.Args[1:], os.Stdout, os.Stderr)
 	stop()
-	var said *saidError
-	if err != nil && !errors.As(err, &said) {
-		fmt.Fprintln(os.Stderr, fit("lockstep: "+err.Error(), terminalWidth(os.Stderr)))
+	os.Exit(code)
+}
+
+// execute carries out a command line, and returns its exit code.
+func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	cmd := root()
+	cmd.SetArgs(args)
+	cmd.SetOut(stdout)
+	cmd.SetErr(stderr)
+	err := cmd.ExecuteContext(ctx)
+	if _, said := errors.AsType[*saidError](err); err != nil && !said {
+		fmt.Fprintln(stderr, fit("lockstep: "+err.Error(), terminalWidth(stderr)))
 	}
-	os.Exit(exitCode(err))
+	return exitCode(err)
 }
 
 // saidError carries the exit code of a command that has already printed its message.

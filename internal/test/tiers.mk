@@ -33,6 +33,9 @@ kafka.config       := TestSecureListener TestSASLOverTLS TestLoginsOfKafka
 area.docs          := ./internal/test/docs ./internal/gen/...
 kafka.docs         := TestMigrationRunbook TestStandbyRunbook
 
+# These have targets of their own.
+SIM := TestSimFresh
+
 # `.ci/run` adds these.
 UPGRADE := TestUpgrade
 

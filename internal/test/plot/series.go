@@ -1,0 +1,144 @@
+package plot
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// Series plays many histories, and sums them up.
+type Series struct {
+	// Prefix begins the names of the variables that steer the series, as in SIM_HISTORY.
+	Prefix   string
+	Grammar  Grammar
+	Generate func(seed uint64) History
+	// Play runs one history in a subtest, with an empty folder for its files.
+	Play func(t *testing.T, h History, dir string) Outcome
+	// Parallel is the number of histories side by side, and Shrink the number of runs for each kind of fault.
+	Parallel, Shrink int
+}
+
+// Number returns the value of a variable, without its prefix.
+func (s Series) Number(t *testing.T, variable string, otherwise int) int {
+	t.Helper()
+	text := os.Getenv(s.Prefix + variable)
+	if text == "" {
+		return otherwise
+	}
+	n, err := strconv.Atoi(text)
+	require.NoError(t, err, s.Prefix+variable)
+	return n
+}
+
+// Seeded returns the histories of consecutive seeds.
+func (s Series) Seeded(first uint64, count int) (all []History) {
+	for i := range uint64(count) {
+		all = append(all, s.Generate(first+i))
+	}
+	return all
+}
+
+// Parsed returns the histories of some lines.
+func (s Series) Parsed(t *testing.T, lines ...string) (all []History) {
+	t.Helper()
+	for _, line := range lines {
+		h, err := s.Grammar.Parse(line)
+		require.NoError(t, err)
+		all = append(all, h)
+	}
+	return all
+}
+
+// Fresh plays COUNT histories from SEED on, which by default comes from the clock. If HISTORY is set, Fresh plays each
+// of its lines instead, COUNT times.
+func (s Series) Fresh(t *testing.T, count int) {
+	t.Helper()
+	s.Parallel, s.Shrink = s.Number(t, "PARALLEL", s.Parallel), s.Number(t, "SHRINK", s.Shrink)
+	if text := strings.TrimSpace(os.Getenv(s.Prefix + "HISTORY")); text != "" {
+		s.Run(t, slices.Repeat(s.Parsed(t, strings.Split(text, "\n")...), s.Number(t, "COUNT", 1)))
+		return
+	}
+	seed := s.Number(t, "SEED", int(time.Now().UnixMilli()))
+	t.Logf("%sSEED=%d", s.Prefix, seed)
+	s.Run(t, s.Seeded(uint64(seed), s.Number(t, "COUNT", count)))
+}
+
+// Once plays a history. If it finds a fault and LOCKSTEP_KEEP_LOGS names a folder, its files stay there.
+func (s Series) Once(t *testing.T, h History) Outcome {
+	o := Outcome{Fault: &FaultError{Kind: "the history has not run to its end", Step: len(h.Steps)}}
+	t.Run("history", func(t *testing.T) {
+		dir := t.TempDir()
+		o = s.Play(t, h, dir)
+		if keep := os.Getenv("LOCKSTEP_KEEP_LOGS"); o.Fault != nil && keep != "" {
+			keep = filepath.Join(keep, strconv.FormatInt(time.Now().UnixNano(), 10))
+			require.NoError(t, os.CopyFS(keep, os.DirFS(dir)))
+			o.Fault.Diary = append(o.Fault.Diary, "The logs are in "+keep)
+		}
+	})
+	return o
+}
+
+// Run fails the test for each history that finds a fault, and shrinks the first history of each kind. It prints how
+// often each thing happened, and a last line such as "99 passed, 1 failed".
+func (s Series) Run(t *testing.T, all []History) {
+	var mu sync.Mutex
+	counts, failed := map[string]int{}, 0
+	SideBySide(len(all), s.Parallel, func(i int) {
+		o := s.Once(t, all[i])
+		mu.Lock()
+		for what, n := range o.Counts {
+			counts[what] += n
+		}
+		runs := 0
+		if o.Fault != nil {
+			failed++
+			if counts["faults: "+o.Fault.Kind]++; counts["faults: "+o.Fault.Kind] == 1 {
+				runs = s.Shrink
+			}
+		}
+		mu.Unlock()
+		if o.Fault != nil {
+			h, f := Shrink(all[i], o.Fault, runs, func(h History) *FaultError { return s.Once(t, h).Fault })
+			t.Errorf("%v\n%sHISTORY='%v'\n%s", f, s.Prefix, h, strings.Join(f.Diary, "\n"))
+		}
+	})
+	fmt.Printf("%s\n%d passed, %d failed\n", table(counts), len(all)-failed, failed)
+}
+
+func table(counts map[string]int) string {
+	var b strings.Builder
+	last := ""
+	for _, key := range slices.Sorted(maps.Keys(counts)) {
+		heading, what, _ := strings.Cut(key, ": ")
+		if heading != last {
+			fmt.Fprintf(&b, "%s:\n", heading)
+		}
+		fmt.Fprintf(&b, "%10d  %s\n", counts[key], what)
+		last = heading
+	}
+	return b.String()
+}
+
+// SideBySide calls f for the numbers below n, with at most some calls at once. Histories in real time mostly wait, so
+// more of them can run at once than t.Parallel would allow.
+func SideBySide(n, most int, f func(int)) {
+	var wg sync.WaitGroup
+	slots := make(chan struct{}, most)
+	for i := range n {
+		slots <- struct{}{}
+		wg.Go(func() {
+			defer func() { <-slots }()
+			f(i)
+		})
+	}
+	wg.Wait()
+}

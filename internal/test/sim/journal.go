@@ -1,0 +1,111 @@
+package sim
+
+import (
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// place is where a record stands.
+type place struct {
+	topic     string
+	partition int32
+	offset    int64
+}
+
+func placeOf(r *kgo.Record) place { return place{r.Topic, r.Partition, r.Offset} }
+
+func (p place) String() string { return fmt.Sprintf("%s-%d@%d", p.topic, p.partition, p.offset) }
+
+// fate is what a producer was told about a record.
+type fate string
+
+const (
+	unknown      fate = "of unknown outcome" // it may be there once, or not at all
+	acknowledged fate = "acknowledged"       // and committed, if it was part of a transaction
+	aborted      fate = "aborted"
+)
+
+// write is a record that a producer has sent. Its value is unique.
+type write struct {
+	value string
+	place
+	fate fate
+	told time.Time
+}
+
+func (w *write) String() string {
+	return fmt.Sprintf("%s (%s at %s, as %v)", w.value, w.fate, clock(w.told), w.place)
+}
+
+// delivery is a record that a member of a group has got.
+type delivery struct {
+	value string
+	place
+	at time.Time
+}
+
+// loss is the failover from a source that was lost.
+type loss struct {
+	// since is the latest of the times up to which verdict and report have promised that nothing is missing.
+	since time.Time
+	said  string
+	// until is when the old cluster took no more writes, as far as anybody could tell. It is zero before that.
+	until time.Time
+	// wiped says that the old cluster's disks are gone, so that nothing can be exported.
+	wiped bool
+}
+
+func (l *loss) covers(t time.Time) bool {
+	return !t.Before(l.since) && (l.until.IsZero() || t.Before(l.until))
+}
+
+// journal holds all that the clients were told. It is safe for concurrent use.
+type journal struct {
+	mu         sync.Mutex
+	writes     map[string]*write
+	deliveries []delivery
+	fault      error // the first that a client has met
+}
+
+func clock(t time.Time) string { return t.UTC().Format("15:04:05.000") }
+
+// send notes a record before it is produced.
+func (j *journal) send(topic string, partition int32, value string) *kgo.Record {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.writes[value] = &write{value: value, place: place{topic, partition, -1}, fate: unknown}
+	return &kgo.Record{Topic: topic, Partition: partition, Key: []byte(value), Value: []byte(value)}
+}
+
+// tell notes the fate of records whose promises have been called.
+func (j *journal) tell(f fate, records ...*kgo.Record) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	for _, r := range records {
+		w := j.writes[string(r.Value)]
+		w.fate, w.told, w.offset = f, time.Now(), r.Offset
+	}
+}
+
+func (j *journal) deliver(r *kgo.Record) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.deliveries = append(j.deliveries, delivery{string(r.Value), placeOf(r), time.Now()})
+}
+
+func (j *journal) fail(err error) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.fault == nil {
+		j.fault = err
+	}
+}
+
+func (j *journal) failure() error {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.fault
+}

@@ -1,0 +1,267 @@
+package simnet
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/network"
+)
+
+// window is how many bytes can be under way or unread in one direction.
+const window = 4 << 20
+
+// conn is one end of a connection. It implements network.Socket.
+type conn struct {
+	h             *Host
+	peer          *conn
+	via           *Balancer // set at the server's end
+	local, remote netip.AddrPort
+	ready         sync.Cond
+	notify        func()
+
+	out      []packet // sent, and not arrived
+	outBytes int
+	timer    *time.Timer // delivers the first of out
+	in       []byte      // arrived, and not read
+	received time.Time
+
+	eof, reset   bool // what the peer has said
+	shut, closed bool // what this end has done
+	severed      bool // a balancer has dropped the connection, so nothing passes any more
+
+	readBy, writeBy time.Time
+}
+
+type packet struct {
+	due      time.Time // zero while it is held back
+	data     []byte
+	fin, rst bool
+}
+
+func (n *Network) connect(from *Host, l *listener, to netip.AddrPort) (near, far *conn) {
+	own := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), n.freePort())
+	near, far = &conn{h: from, local: own, remote: to}, &conn{h: l.h, local: l.addr, remote: own}
+	near.peer, far.peer, near.ready.L, far.ready.L = far, near, &n.mu, &n.mu
+	n.conns[near], n.conns[far] = true, true
+	if b := n.balancers[to.Addr()]; b != nil {
+		b.turn++
+	}
+	return near, far
+}
+
+func (c *conn) wake() {
+	c.ready.Broadcast()
+	if c.notify != nil {
+		c.notify()
+	}
+}
+
+func (c *conn) send(p packet) {
+	if !c.severed {
+		c.out, c.outBytes, c.h.n.conns[c] = append(c.out, p), c.outBytes+len(p.data), true
+	}
+	c.transmit()
+}
+
+// transmit puts waiting packets on their way, and delivers those that are due, in order.
+func (c *conn) transmit() {
+	n, now := c.h.n, time.Now()
+	if len(c.out) > 0 && n.link(c.h, c.peer.h).Cut {
+		for i := range c.out {
+			c.out[i].due = time.Time{}
+		}
+		return
+	}
+	for i := len(c.out) - 1; i >= 0 && c.out[i].due.IsZero() && !c.h.frozen; i-- {
+		c.out[i].due = now.Add(n.latency(c.h, c.peer.h))
+	}
+	for len(c.out) > 0 && !c.out[0].due.IsZero() {
+		p := c.out[0]
+		if wait := p.due.Sub(now); wait > 0 {
+			if c.timer == nil {
+				c.timer = time.AfterFunc(wait, func() { defer n.lock()(); c.transmit() })
+			} else {
+				c.timer.Reset(wait)
+			}
+			return
+		}
+		c.out[0], c.out, c.outBytes = packet{}, c.out[1:], c.outBytes-len(p.data)
+		c.peer.receive(p)
+	}
+	if c.closed && len(c.out) == 0 {
+		delete(n.conns, c)
+	}
+}
+
+func (c *conn) receive(p packet) {
+	switch {
+	case c.closed && len(p.data) > 0:
+		c.send(packet{rst: true})
+		c.peer.wake() // it has room again
+	case len(c.in) == 0:
+		c.in = p.data
+	default:
+		c.in = append(c.in, p.data...)
+	}
+	if len(p.data) > 0 {
+		c.received = time.Now()
+	}
+	c.eof, c.reset = c.eof || p.fin, c.reset || p.rst
+	c.wake()
+}
+
+// end closes this end. As in Linux, unread bytes make that a reset.
+func (c *conn) end(reset bool) {
+	if !c.closed {
+		reset = reset || len(c.in) > 0
+		c.closed, c.in = true, nil
+		c.send(packet{fin: !reset, rst: reset})
+		c.wake()
+		c.peer.wake()
+	}
+}
+
+// abandon is the end of a connection whose process has died. Only the packets that are on their way still arrive.
+func (c *conn) abandon() {
+	was := c.closed
+	c.out = slices.DeleteFunc(c.out, func(p packet) bool {
+		if p.due.IsZero() {
+			c.outBytes -= len(p.data)
+		}
+		return p.due.IsZero()
+	})
+	if c.end(true); was {
+		c.send(packet{rst: true}) // in place of a close that was held back
+	}
+}
+
+// sever is called for the server's end. The client's bytes that were on their way count as having passed the balancer.
+func (c *conn) sever() {
+	client := c.peer
+	client.send(packet{fin: true})
+	c.out, c.outBytes, c.severed, client.severed = nil, 0, true, true
+	client.receive(packet{rst: true})
+	c.transmit()
+}
+
+func (c *conn) room() int { return window - c.outBytes - len(c.peer.in) }
+
+func (c *conn) read(b []byte) (int, error) {
+	switch {
+	case c.closed:
+		return 0, net.ErrClosed
+	case c.h.frozen:
+	case len(c.in) > 0:
+		full := c.peer.room() <= 0
+		n := copy(b, c.in)
+		if c.in = c.in[n:]; full {
+			c.peer.wake()
+		}
+		return n, nil
+	case c.eof:
+		return 0, io.EOF
+	case c.reset:
+		return 0, syscall.ECONNRESET
+	}
+	return 0, syscall.EAGAIN
+}
+
+func (c *conn) write(b []byte) (int, error) {
+	switch {
+	case c.closed:
+		return 0, net.ErrClosed
+	case c.reset || c.shut:
+		return 0, syscall.EPIPE
+	case c.room() <= 0:
+		return 0, syscall.EAGAIN
+	}
+	b = b[:min(len(b), c.room())]
+	c.send(packet{data: bytes.Clone(b)})
+	return len(b), nil
+}
+
+// await repeats try until it gives anything but EAGAIN. The lock is held.
+func (c *conn) await(op string, by *time.Time, b []byte, try func([]byte) (int, error)) (int, error) {
+	for {
+		n, err := 0, os.ErrDeadlineExceeded
+		if by.IsZero() || time.Now().Before(*by) {
+			n, err = try(b)
+		}
+		switch {
+		case err == nil, errors.Is(err, io.EOF):
+			return n, err
+		case !errors.Is(err, syscall.EAGAIN):
+			return n, failed(op, c.remote, err)
+		}
+		c.h.n.wait(&c.ready, *by)
+	}
+}
+
+func (c *conn) Read(b []byte) (int, error) {
+	defer c.h.n.lock()()
+	return c.await("read", &c.readBy, b, c.read)
+}
+
+func (c *conn) Write(b []byte) (done int, err error) {
+	defer c.h.n.lock()()
+	for n := 0; done < len(b) && err == nil; done += n {
+		n, err = c.await("write", &c.writeBy, b[done:], c.write)
+	}
+	return done, err
+}
+
+func (c *conn) TryRead(b []byte) (int, error) {
+	defer c.h.n.lock()()
+	n, err := c.read(b)
+	if errors.Is(err, io.EOF) {
+		return 0, nil
+	}
+	return n, err
+}
+
+func (c *conn) TryWrite(b []byte) (int, error) { defer c.h.n.lock()(); return c.write(b) }
+func (c *conn) Notify(f func())                { defer c.h.n.lock()(); c.notify = f }
+func (c *conn) Close() error                   { defer c.h.n.lock()(); c.end(false); return nil }
+func (c *conn) Reset()                         { defer c.h.n.lock()(); c.end(true) }
+func (c *conn) LastReceived() time.Time        { defer c.h.n.lock()(); return c.received }
+func (c *conn) LocalAddr() net.Addr            { return tcp(c.local) }
+func (c *conn) RemoteAddr() net.Addr           { return tcp(c.remote) }
+
+func (c *conn) Poll() network.Events {
+	defer c.h.n.lock()()
+	if c.h.frozen {
+		return network.Events{}
+	}
+	failed := c.reset || c.closed
+	return network.Events{Read: len(c.in) > 0 || c.eof || failed, Write: c.room() > 0 || failed, HungUp: c.eof || failed, Failed: failed}
+}
+
+func (c *conn) CloseWrite() error {
+	defer c.h.n.lock()()
+	if !c.shut && !c.closed {
+		c.shut = true
+		c.send(packet{fin: true})
+	}
+	return nil
+}
+
+func (c *conn) setDeadlines(t time.Time, which ...*time.Time) error {
+	defer c.h.n.lock()()
+	for _, by := range which {
+		*by = t
+	}
+	c.ready.Broadcast()
+	return nil
+}
+
+func (c *conn) SetDeadline(t time.Time) error      { return c.setDeadlines(t, &c.readBy, &c.writeBy) }
+func (c *conn) SetReadDeadline(t time.Time) error  { return c.setDeadlines(t, &c.readBy) }
+func (c *conn) SetWriteDeadline(t time.Time) error { return c.setDeadlines(t, &c.writeBy) }

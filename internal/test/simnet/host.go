@@ -1,0 +1,185 @@
+package simnet
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"sync"
+	"syscall"
+	"time"
+)
+
+// Host is one process on the network. It implements network.Simulated, and may listen on any address.
+type Host struct {
+	n          *Network
+	name, site string
+
+	dead, down, frozen bool
+}
+
+// Host adds a process at a site.
+func (n *Network) Host(site, name string) *Host { return &Host{n: n, name: name, site: site} }
+
+func (h *Host) at(place string) bool { return place == Anywhere || place == h.name || place == h.site }
+
+// Kill ends the process for the network. Its sockets are reset, what it has not got out is lost, and it gets no new
+// sockets. So its goroutines can end in order without anybody hearing of it.
+func (h *Host) Kill() {
+	h.n.change(func() {
+		h.dead, h.frozen = true, false
+		for _, l := range h.n.listeners {
+			if l.h == h {
+				l.close()
+			}
+		}
+		h.resetAll()
+	})
+}
+
+// SetDown is like Kill, but the process can come up again with the listeners that it had.
+func (h *Host) SetDown(down bool) {
+	h.n.change(func() {
+		if h.down = down; down {
+			h.resetAll()
+		}
+	})
+}
+
+func (h *Host) resetAll() {
+	for c := range h.n.conns {
+		if c.h == h {
+			c.abandon()
+		}
+	}
+}
+
+// SetFrozen stops the process or lets it go on, as SIGSTOP and SIGCONT do. Its kernel still accepts connections and
+// bytes. The process reads nothing, its event loops stand still, and what it writes leaves when it wakes up. Its timers
+// do fire meanwhile, because a bubble has only one clock.
+func (h *Host) SetFrozen(frozen bool) { h.n.change(func() { h.frozen = frozen && !h.dead }) }
+
+// AwaitCPU returns when the process may run.
+func (h *Host) AwaitCPU() {
+	h.n.mu.Lock()
+	for h.frozen {
+		h.n.changed.Wait()
+	}
+	pause := h.n.jitter(64)
+	h.n.mu.Unlock()
+	time.Sleep(pause)
+}
+
+// Transport makes a connection for each request, so none is left when a test ends.
+func (h *Host) Transport() http.RoundTripper {
+	return &http.Transport{DialContext: h.DialContext, DisableKeepAlives: true}
+}
+
+func tcp(a netip.AddrPort) net.Addr { return net.TCPAddrFromAddrPort(a) }
+
+func failed(op string, at netip.AddrPort, err error) error {
+	if errno, ok := err.(syscall.Errno); ok { //nolint:errorlint // only a bare number needs the name of its call
+		err = os.NewSyscallError(op, errno)
+	}
+	return &net.OpError{Op: op, Net: "tcp", Addr: tcp(at), Err: err}
+}
+
+// DialContext connects to an IP address and port. It waits while the link is cut.
+func (h *Host) DialContext(ctx context.Context, _, address string) (net.Conn, error) {
+	to, err := netip.ParseAddrPort(address)
+	if err != nil {
+		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: &net.DNSError{Err: "no such host", Name: address, IsNotFound: true}}
+	}
+	n := h.n
+	defer context.AfterFunc(ctx, func() { defer n.lock()(); n.changed.Broadcast() })()
+	defer n.lock()()
+	for began := time.Now(); ; {
+		l, via := n.listenerAt(to)
+		there, back := Link{}, Link{}
+		if l != nil {
+			there, back = n.link(h, l.h), n.link(l.h, h)
+		}
+		switch done := began.Add(2*n.o.Latency + there.Delay + back.Delay); {
+		case ctx.Err() != nil:
+			return nil, failed("dial", to, ctx.Err())
+		case time.Now().Before(done):
+			n.wait(&n.changed, done)
+		case !h.dead && (h.frozen || there.Cut || back.Cut):
+			n.changed.Wait()
+		case h.dead || h.down || l == nil || l.h.down:
+			return nil, failed("dial", to, syscall.ECONNREFUSED)
+		default:
+			near, far := n.connect(h, l, to)
+			far.via, l.backlog = via, append(l.backlog, far)
+			l.ready.Signal()
+			return near, nil
+		}
+	}
+}
+
+type listener struct {
+	h       *Host
+	addr    netip.AddrPort
+	ready   sync.Cond
+	backlog []*conn
+	closed  bool
+}
+
+// Listen is net.Listen for an IP address and port.
+func (h *Host) Listen(_, address string) (net.Listener, error) {
+	at, err := netip.ParseAddrPort(address)
+	if err != nil {
+		return nil, &net.OpError{Op: "listen", Net: "tcp", Err: err}
+	}
+	n := h.n
+	defer n.lock()()
+	if at.Port() == 0 {
+		at = netip.AddrPortFrom(at.Addr(), n.freePort())
+	}
+	if n.listeners[at] != nil || h.dead {
+		return nil, failed("listen", at, syscall.EADDRINUSE)
+	}
+	l := &listener{h: h, addr: at}
+	l.ready.L, n.listeners[at] = &n.mu, l
+	return l, nil
+}
+
+func (l *listener) Addr() net.Addr { return tcp(l.addr) }
+
+func (l *listener) Accept() (net.Conn, error) {
+	defer l.h.n.lock()()
+	for {
+		switch {
+		case l.closed:
+			return nil, failed("accept", l.addr, net.ErrClosed)
+		case len(l.backlog) == 0:
+			l.ready.Wait()
+		case l.h.frozen:
+			l.h.n.changed.Wait()
+		default:
+			c := l.backlog[0]
+			l.backlog = l.backlog[1:]
+			return c, nil
+		}
+	}
+}
+
+func (l *listener) Close() error {
+	defer l.h.n.lock()()
+	l.close()
+	return nil
+}
+
+func (l *listener) close() {
+	if l.closed {
+		return
+	}
+	delete(l.h.n.listeners, l.addr)
+	for _, c := range l.backlog {
+		c.abandon()
+	}
+	l.closed, l.backlog = true, nil
+	l.ready.Broadcast()
+	l.h.n.changed.Broadcast()
+}

@@ -1,0 +1,5 @@
+//go:build !synctests
+
+package world
+
+const tagged = false
