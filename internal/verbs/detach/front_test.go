@@ -2,11 +2,13 @@ package detach_test
 
 import (
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
@@ -64,4 +66,31 @@ func TestDeletedRecordsStayDeleted(t *testing.T) {
 	require.Equal(t, []string{"3"}, valuesOf(s.dump(ctx, s.broker, asked)))
 	s.detach(ctx, 0, "--as-is", "--topic", kept)
 	require.Len(t, s.dump(ctx, s.broker, kept), 4)
+}
+
+// A broker's crash has brought the filler back, and the failover came before the mirror had deleted it again.
+func TestFillerIsNobodysRecords(t *testing.T) {
+	t.Parallel()
+	const topic, start = "back-filler", 100
+	setup, destination := fakeClusters(t)
+	var stopped atomic.Bool // kfake can't move a log start back, so it only pretends to delete until then
+	destination.ControlKey(int16(kmsg.DeleteRecords), func(q kmsg.Request) (kmsg.Response, error, bool) {
+		destination.KeepControl()
+		resp := q.ResponseKind().(*kmsg.DeleteRecordsResponse)
+		resp.Topics = []kmsg.DeleteRecordsResponseTopic{{Topic: topic, Partitions: []kmsg.DeleteRecordsResponseTopicPartition{{}}}}
+		return resp, nil, !stopped.Load()
+	})
+	ctx, s, _ := newFilledSite(t, setup, topic, 1)
+	s.createAt(ctx, topic, 1, start)
+	s.write(ctx, s.source, topic, 0, 2)
+	s.l.Launch()
+	s.l.WaitState(ctx, topic, 1, "MIRRORING")
+	said, _ := s.l.CLI(ctx, "diverged", "list")
+	require.Contains(t, said, "No cut has left records behind")
+	s.l.Verb(ctx, nil, "stop", "--topic", topic)
+	require.Len(t, s.dump(ctx, s.broker, topic), start+2)
+
+	stopped.Store(true)
+	require.Empty(t, s.detach(ctx, 0, "--topic", topic)[0].Differences)
+	require.Equal(t, []string{"0", "1"}, valuesOf(s.dump(ctx, s.broker, topic)))
 }

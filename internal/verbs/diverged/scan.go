@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/fill"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
@@ -111,7 +112,9 @@ func (s *scan) take(b protocol.Batch) {
 	case h.Stamped && h.Flags&epoch.FlagHidden != 0:
 		s.opening(b)
 		return
-	case v == epoch.Invalid, h.P < s.begins() && isFiller(b):
+	case h.P < s.begins() && fill.Is(b): // a broker's crash can bring it back
+		return
+	case v == epoch.Invalid:
 		s.unknown++
 		return
 	case v == epoch.Live && s.zone != nil && s.zone.end == 0 && !s.zone.adopted:
@@ -142,15 +145,6 @@ func (s *scan) begins() int64 {
 		return 0
 	}
 	return s.log.Spans[0].PStart
-}
-
-// isFiller recognises a batch of package fill, which a broker's crash can bring back.
-func isFiller(b protocol.Batch) bool {
-	is := b.Codec() == protocol.CodecZstd && b.ProducerID() >= 0 && !b.IsTransactional()
-	return is && protocol.Records(b, func(r protocol.RecordView) bool {
-		is = r.Key != nil && len(r.Key) == 0 && r.Value == nil && r.NumHeaders == 0
-		return is
-	}) == nil && is
 }
 
 // described begins the zone of the newest stop at or below physical offset p.
