@@ -11,6 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/world"
 )
 
 // A few records are enough for a no, if they get nowhere.
@@ -40,49 +42,52 @@ func TestASwitchNamesWhatHoldsTheBacklogUp(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newSite(t)
-			s.src.create("t-a", 5)
-			s.save("#front", "")
-			s.start()
-			s.comesTo("switch --mirror dc1 --check", 0, "^Ready to switch: yes")
-			s.ready(1)
-			var on atomic.Bool
-			on.Store(true)
-			c.hinder(s, &on)
-			for range 10 { // a fetch that is under way may still get the first
-				value := make([]byte, 200_000)
-				_, _ = rand.Read(value)
-				require.NoError(t, s.src.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t-a", Value: value}).FirstErr())
-			}
-			s.comesTo("switch --mirror dc1 --check", exitFailed, "^Ready to switch: no, [^\n]*"+c.check)
-			s.comesTo("switch --mirror dc1 --force --max-pause 1s", exitFailed, "\nGiven up: [^\n]*"+c.givenUp)
-			on.Store(false)
-			s.comesTo("switch --mirror dc1 --check", 0, "^Ready to switch: yes")
+			onSite(t, func(t *world.World, s *site) {
+				s.src.create("t-a", 5)
+				s.save("#front", "")
+				s.start()
+				s.comesTo("switch --mirror dc1 --check", 0, "^Ready to switch: yes")
+				s.ready(1)
+				var on atomic.Bool
+				on.Store(true)
+				c.hinder(s, &on)
+				for range 10 { // a fetch that is under way may still get the first
+					value := make([]byte, 200_000)
+					_, _ = rand.Read(value)
+					require.NoError(t, s.src.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t-a", Value: value}).FirstErr())
+				}
+				s.comesTo("switch --mirror dc1 --check", exitFailed, "^Ready to switch: no, [^\n]*"+c.check)
+				s.comesTo("switch --mirror dc1 --force --max-pause 1s", exitFailed, "\nGiven up: [^\n]*"+c.givenUp)
+				on.Store(false)
+				s.comesTo("switch --mirror dc1 --check", 0, "^Ready to switch: yes")
+			})
 		})
 	}
 }
 
 func TestDescribeSaysThatADeadSourceIsNotMirrored(t *testing.T) {
-	s := newSite(t)
-	s.src.create("t-a", 5)
-	s.start()
-	s.ready(1)
-	s.src.Close()
-	s.comesTo("describe", 0, "^Partition t-a-0 is MIRRORING, but nothing is heard from the source")
+	onSite(t, func(t *world.World, s *site) {
+		s.src.create("t-a", 5)
+		s.start()
+		s.ready(1)
+		s.src.Close()
+		s.comesTo("describe", 0, "^Partition t-a-0 is MIRRORING, but nothing is heard from the source")
+	})
 }
 
 func TestOnlyAnEmptySelectionIsBlamedAtTheStart(t *testing.T) {
-	s := newSite(t)
-	s.src.create("t-a", 5)
-	s.start()
-	require.Eventually(t, func() bool {
-		out, code := s.run("status --check")
-		assert.NotContains(t, out, "topics.include matches")
-		return code == 0
-	}, time.Minute, 5*time.Millisecond)
+	onSite(t, func(t *world.World, s *site) {
+		s.src.create("t-a", 5)
+		s.start()
+		require.Eventually(t, func() bool {
+			out, code := s.run("status --check")
+			assert.NotContains(t, out, "topics.include matches")
+			return code == 0
+		}, time.Minute, 5*time.Millisecond)
 
-	s.end()
-	s.save("name: dc1", "name: dc2", "t-.*", "none")
-	s.start()
-	s.comesTo("status", 0, "dc2: Not known: no partition is mirrored\n")
+		s.end()
+		s.save("name: dc1", "name: dc2", "t-.*", "none")
+		s.start()
+		s.comesTo("status", 0, "dc2: Not known: no partition is mirrored\n")
+	})
 }

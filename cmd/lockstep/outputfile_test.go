@@ -14,11 +14,12 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/test/world"
 	"github.com/lockstep-kafka/lockstep/internal/verbs/diverged"
 )
 
 // filesIn returns the contents of a folder's files, in the order of their names.
-func filesIn(t *testing.T, dir string) (contents []string) {
+func filesIn(t testing.TB, dir string) (contents []string) {
 	entries, err := os.ReadDir(dir)
 	require.NoError(t, err)
 	for _, e := range entries {
@@ -30,35 +31,37 @@ func filesIn(t *testing.T, dir string) (contents []string) {
 }
 
 func TestLedgerExportIsRepeated(t *testing.T) {
-	s, dir := newSite(t), t.TempDir()
-	export := "ledger export --output " + filepath.Join(dir, "ledger.json")
-	s.src.create("t-a", 1)
-	s.start()
-	s.ready(1)
-	s.says(export, 0, "^Exported the ledger")
-	s.src.create("t-b", 1)
-	s.ready(2)
-	s.says(export, 0, "^Exported the ledger[^!]*$")
-	good := filesIn(t, dir)
-	require.Len(t, good, 1)
-	require.Contains(t, good[0], "t-b/0")
+	onSite(t, func(t *world.World, s *site) {
+		dir := t.TempDir()
+		export := "ledger export --output " + filepath.Join(dir, "ledger.json")
+		s.src.create("t-a", 1)
+		s.start()
+		s.ready(1)
+		s.says(export, 0, "^Exported the ledger")
+		s.src.create("t-b", 1)
+		s.ready(2)
+		s.says(export, 0, "^Exported the ledger[^!]*$")
+		good := filesIn(t, dir)
+		require.Len(t, good, 1)
+		require.Contains(t, good[0], "t-b/0")
 
-	s.says("ledger export --output "+s.path, 1, "exists and is no export")
-	s.end()
-	_, err := s.dst.adm.DeleteTopic(t.Context(), ledger.Topic)
-	require.NoError(t, err)
-	s.says(export, 1, "the ledger is missing")
-	require.Equal(t, good, filesIn(t, dir))
+		s.says("ledger export --output "+s.path, 1, "exists and is no export")
+		s.end()
+		_, err := s.dst.adm.DeleteTopic(t.Context(), ledger.Topic)
+		require.NoError(t, err)
+		s.says(export, 1, "the ledger is missing")
+		require.Equal(t, good, filesIn(t, dir))
 
-	require.NoError(t, s.dst.CreateTopic(ledger.Topic, ledger.Partitions, map[string]string{"cleanup.policy": "compact"}))
-	s.says(export, 0, `kept as \S+ledger.json.\d{8}T`)
-	require.Equal(t, good, filesIn(t, dir)[1:], "an empty ledger doesn't take the place of the last good export")
+		require.NoError(t, s.dst.CreateTopic(ledger.Topic, ledger.Partitions, map[string]string{"cleanup.policy": "compact"}))
+		s.says(export, 0, `kept as \S+ledger.json.\d{8}T`)
+		require.Equal(t, good, filesIn(t, dir)[1:], "an empty ledger doesn't take the place of the last good export")
 
-	var earlier rescue.Export
-	require.NoError(t, json.Unmarshal([]byte(good[0]), &earlier))
-	other, remembered := earlier, earlier
-	other.Cluster, remembered.Remembered = "another", true
-	require.Equal(t, []bool{true, false, false}, []bool{earlier.Covers(&earlier), other.Covers(&earlier), remembered.Covers(&earlier)})
+		var earlier rescue.Export
+		require.NoError(t, json.Unmarshal([]byte(good[0]), &earlier))
+		other, remembered := earlier, earlier
+		other.Cluster, remembered.Remembered = "another", true
+		require.Equal(t, []bool{true, false, false}, []bool{earlier.Covers(&earlier), other.Covers(&earlier), remembered.Covers(&earlier)})
+	})
 }
 
 func TestRecordsAreNeverExportedOverOthers(t *testing.T) {

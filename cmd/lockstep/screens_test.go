@@ -15,7 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
+	"github.com/lockstep-kafka/lockstep/internal/test/world"
 )
 
 // An answer fits a terminal of 80 columns. It needs a few lines if all is well, and little more than a screen otherwise.
@@ -26,7 +27,7 @@ const (
 )
 
 // onScreen runs a command line at a terminal. It returns what a person sees after the progress.
-func onScreen(t *testing.T, width int, args ...string) (out string, code int) {
+func onScreen(t testing.TB, width int, args ...string) (out string, code int) {
 	t.Helper()
 	cmd, answer, progress := root(), &screen{width: width}, &screen{width: width}
 	cmd.SetOut(answer)
@@ -47,7 +48,7 @@ var (
 	privateWords = regexp.MustCompile(`(?i)\b(spans?|generations?|shadows?|pairs?|LM[EO]|stamp(s|ed)?|bump|gates?|context deadline|lockstep (stop|start))\b`)
 )
 
-func requireFits(t *testing.T, out string, width int) {
+func requireFits(t testing.TB, out string, width int) {
 	t.Helper()
 	require.NotRegexp(t, privateWords, out)
 	for line := range strings.SplitSeq(strings.ReplaceAll(out, "\r", "\n"), "\n") {
@@ -67,29 +68,32 @@ func (s *site) shows(line string, code, lines int, result string) {
 	requireFits(s.t, out, columnsOfScreen)
 }
 
-// crowded returns a site with topics of 3 records each, and a group for each topic.
-func crowded(t *testing.T, n int) (s *site, topics []string) {
-	s = newSite(t)
+// crowd makes topics of 3 records each, and a group for each topic.
+func (s *site) crowd(n int) (topics []string) {
 	for i := range n {
 		topics = append(topics, fmt.Sprintf("t-orders.%02d", i))
 		s.src.create(topics[i], 3)
 		var offsets kadm.Offsets
 		offsets.AddOffset(topics[i], 0, 2, -1)
-		require.NoError(t, s.src.adm.CommitAllOffsets(t.Context(), fmt.Sprint("billing-", i), offsets))
+		require.NoError(s.t, s.src.adm.CommitAllOffsets(s.t.Context(), fmt.Sprint("billing-", i), offsets))
 	}
-	return s, topics
+	return topics
 }
 
 func TestEveryAnswerFitsAScreen(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{6, 36} {
-		t.Run(fmt.Sprint("a good day with ", n), func(t *testing.T) { aGoodDay(t, n) })
-		t.Run(fmt.Sprint("a bad day with ", n), func(t *testing.T) { aBadDay(t, n) })
+		t.Run(fmt.Sprint("a good day with ", n), func(t *testing.T) {
+			onSite(t, func(t *world.World, s *site) { aGoodDay(t, s, n) })
+		})
+		t.Run(fmt.Sprint("a bad day with ", n), func(t *testing.T) {
+			onSite(t, func(t *world.World, s *site) { aBadDay(t, s, n) })
+		})
 	}
 }
 
-func aGoodDay(t *testing.T, n int) {
-	s, _ := crowded(t, n)
+func aGoodDay(t *world.World, s *site, n int) {
+	s.crowd(n)
 	all := fmt.Sprintf("%d partitions of %[1]d topics", n)
 	s.shows("check --offline", 0, linesIfWell, "The file is valid")
 	s.shows("check", 0, linesIfWell, "Ready to serve")
@@ -130,8 +134,8 @@ func aGoodDay(t *testing.T, n int) {
 	s.shows("delete --mirror dc1", 0, linesIfWell, "Deleted: ")
 }
 
-func aBadDay(t *testing.T, n int) {
-	s, topics := crowded(t, n)
+func aBadDay(t *world.World, s *site, n int) {
+	topics := s.crowd(n)
 	all := fmt.Sprintf("%d partitions of %[1]d topics", n)
 	s.start()
 	s.ready(n)
@@ -149,11 +153,7 @@ func aBadDay(t *testing.T, n int) {
 	s.shows("failover --all --now", 0, linesInTrouble, fmt.Sprintf("Failed over: .* Not here: at least %d offsets", 2*n))
 	s.shows("late", 0, linesInTrouble, fmt.Sprintf("The source has %d records", 2*n))
 	s.shows("late export --all --output "+filepath.Join(t.TempDir(), "l"), 0, linesIfWell, fmt.Sprintf("Exported %d records", 2*n))
-	c, err := config.Load(s.path)
-	require.NoError(t, err)
-	client, err := kgo.NewClient(kgo.SeedBrokers(c.Listeners[0].Address), kgo.DisableIdempotentWrite())
-	require.NoError(t, err)
-	defer client.Close()
+	client := fakekafka.ClientAt(t, []string{siteListener}, kgo.DisableIdempotentWrite())
 	var records []*kgo.Record
 	for _, topic := range topics {
 		records = append(records, &kgo.Record{Topic: topic, Value: []byte("only here")})

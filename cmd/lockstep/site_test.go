@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -17,30 +16,29 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/lockstep-kafka/lockstep/internal/app"
-	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
-	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
+	"github.com/lockstep-kafka/lockstep/internal/test/world"
 )
 
-// site is a whole Lockstep in this process, between two fake clusters. Its mirror dc1 selects the topics "t-…".
+// site is a whole Lockstep in virtual time, between two fake clusters. Its mirror dc1 selects the topics "t-…".
 type site struct {
-	t        *testing.T
+	t        *world.World
 	src, dst *side
 	path     string
 	file     string // the configuration as it was first saved
+	log      string // the file that its runs append to
 	end      func()
 }
 
 type side struct {
 	*kfake.Cluster
-	t   *testing.T
+	t   *world.World
 	cl  *kgo.Client
 	adm *kadm.Client
 }
 
-func newSide(t *testing.T, id string) *side {
-	c := fakekafka.Start(t, kfake.ClusterID(id), kfake.NumBrokers(1))
+func newSide(t *world.World, id string) *side {
+	c := fakekafka.Start(t, kfake.ClusterID(id), kfake.NumBrokers(1)) // t.Cluster would answer some requests before the tests' own controls
 	cl := fakekafka.Client(t, c, kgo.MetadataMinAge(10*time.Millisecond), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	return &side{c, t, cl, kadm.NewClient(cl)}
 }
@@ -74,24 +72,35 @@ func (c *side) write(topic string, partition int32, n int) {
 	require.NoError(c.t, c.cl.ProduceSync(c.t.Context(), records...).FirstErr())
 }
 
-func newSite(t *testing.T) *site {
+const siteListener, siteAdmin = "127.0.0.1:9092", "127.0.0.1:9644"
+
+// onSite calls f with a site whose Lockstep has not been started.
+func onSite(t *testing.T, f func(*world.World, *site)) {
 	t.Parallel()
-	s := &site{t: t, src: newSide(t, "S"), dst: newSide(t, "D"), path: filepath.Join(t.TempDir(), "lockstep.yaml")}
-	ports, err := testkafka.ReservePorts(8)
-	require.NoError(t, err)
-	t.Cleanup(ports.Release)
-	s.file = fmt.Sprintf(`listeners:
-  - {address: %q, broker_ports: %d-%[2]d}
-#front  - {address: %q, broker_ports: %d-%[4]d, cutover: dc1}
+	world.Run(t, world.Options{}, func(t *world.World) {
+		dir := t.TempDir()
+		s := &site{t: t, src: newSide(t, "S"), dst: newSide(t, "D"), path: filepath.Join(dir, "lockstep.yaml"), log: filepath.Join(dir, "log")}
+		s.file = fmt.Sprintf(`listeners:
+  - {address: %q, broker_ports: 9100-9100}
+#front  - {address: "127.0.0.1:9093", broker_ports: 9200-9200, cutover: dc1}
 destination: {bootstrap: [%q]}
 admin: {address: %q}
 instance: {id: one}
 limits: {drain_timeout: 0s}
 mirrors:
   - {name: dc1, source: {bootstrap: [%q]}, topics: {include: ["t-.*"]}, metadata_refresh: 200ms}
-`, ports.Addr(0), ports.First+1, ports.Addr(2), ports.First+3, s.dst.ListenAddrs()[0], ports.Addr(4), s.src.ListenAddrs()[0])
-	s.save()
-	return s
+`, siteListener, s.dst.ListenAddrs()[0], siteAdmin, s.src.ListenAddrs()[0])
+		s.save()
+		require.NoError(t, os.WriteFile(s.log, nil, 0o600))
+		t.Cleanup(func() { t.Log(s.logged()) })
+		f(t, s)
+	})
+}
+
+func (s *site) logged() string {
+	all, err := os.ReadFile(s.log)
+	require.NoError(s.t, err)
+	return string(all)
 }
 
 // save writes the configuration file. changes are old and new texts in turn.
@@ -102,20 +111,13 @@ func (s *site) save(changes ...string) {
 
 func (s *site) start() {
 	s.t.Helper()
-	c, err := config.Load(s.path)
+	i, err := s.t.Serve("D", s.path, s.log)
 	require.NoError(s.t, err)
-	ctx, cancel := context.WithCancel(s.t.Context())
-	ready, done := make(chan struct{}), make(chan error, 1)
-	go func() {
-		done <- app.Run(ctx, c, app.Options{LogTo: s.t.Output(), Ready: ready, Reload: &app.Reload{Path: s.path}})
-	}()
-	select {
-	case <-ready:
-	case err := <-done:
-		cancel()
-		s.t.Fatal("Lockstep has ended:", err)
-	}
-	s.end = sync.OnceFunc(func() { cancel(); require.NoError(s.t, <-done) })
+	require.NoError(s.t, i.AwaitReady(time.Minute))
+	s.end = sync.OnceFunc(func() {
+		require.NoError(s.t, i.Stop(time.Minute))
+		require.NoError(s.t, i.Err())
+	})
 	s.t.Cleanup(s.end)
 }
 

@@ -36,7 +36,7 @@ func answers(t *testing.T, list ...any) (url string, got *[]control.Request) {
 	return srv.URL, got
 }
 
-func runCLI(t *testing.T, args ...string) (out string, code int) {
+func runCLI(t testing.TB, args ...string) (out string, code int) {
 	t.Helper()
 	cmd := root()
 	var b bytes.Buffer

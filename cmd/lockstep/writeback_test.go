@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/memlog"
+	"github.com/lockstep-kafka/lockstep/internal/test/world"
 )
 
 // send writes n equal records as an idempotent producer does.
@@ -99,86 +100,90 @@ func (s *site) asCut(changes ...string) string {
 }
 
 func TestH19WhatWasSentAgainIsSkipped(t *testing.T) {
-	s := newSite(t)
-	topics := []string{"t-appended", "t-imported", "t-old"}
-	for _, topic := range topics {
-		s.src.create(topic, 3)
-	}
-	s.failedOver(3)
-	for _, topic := range topics {
-		s.src.send(topic, 7, 0, 2)
-		s.src.send(topic, 7, 2, 3) // the answer to this one is lost
-	}
-	file, old := s.asCut(), s.asCut(`,"producer":\{[^}]*\}`, "")
-	for _, topic := range topics {
-		s.dst.send(topic, (&producers.Stop{}).Visitor(7), 2, 3)
-		s.dst.send(topic, (&producers.Stop{}).Visitor(7), 5, 4)
-	}
-	s.says("late list --topic t-appended", 0, "has 2 records.*Skipped 3 records that producers have sent again")
-	s.says("late append --topic t-appended --json", 0, `"records": 2,.*"sent_again": 3`)
-	s.says("late append --topic t-appended", 0, "^Appended 0 records.\nEarlier runs have appended 2 records")
-	s.says("diverged import --topic t-imported --dry-run --json -i "+file, 0, `"records": 2,.*"sent_again": 3`)
-	s.says("diverged import --topic t-imported -i "+file, 0, "^Imported 2 records.*Skipped 3 records that producers have sent again")
-	s.says("diverged import --topic t-old -i "+old, 0, "^Imported 5 records")
-	s.says("diverged import --all -i "+file, 0, "^Imported 0 records.\nSkipped 15 records that an import or append")
-	s.says("late append --all", 0, "^Appended 0 records")
-	require.Equal(t, []int{12, 12, 15}, []int{s.dst.committed(topics[0]), s.dst.committed(topics[1]), s.dst.committed(topics[2])})
+	onSite(t, func(t *world.World, s *site) {
+		topics := []string{"t-appended", "t-imported", "t-old"}
+		for _, topic := range topics {
+			s.src.create(topic, 3)
+		}
+		s.failedOver(3)
+		for _, topic := range topics {
+			s.src.send(topic, 7, 0, 2)
+			s.src.send(topic, 7, 2, 3) // the answer to this one is lost
+		}
+		file, old := s.asCut(), s.asCut(`,"producer":\{[^}]*\}`, "")
+		for _, topic := range topics {
+			s.dst.send(topic, (&producers.Stop{}).Visitor(7), 2, 3)
+			s.dst.send(topic, (&producers.Stop{}).Visitor(7), 5, 4)
+		}
+		s.says("late list --topic t-appended", 0, "has 2 records.*Skipped 3 records that producers have sent again")
+		s.says("late append --topic t-appended --json", 0, `"records": 2,.*"sent_again": 3`)
+		s.says("late append --topic t-appended", 0, "^Appended 0 records.\nEarlier runs have appended 2 records")
+		s.says("diverged import --topic t-imported --dry-run --json -i "+file, 0, `"records": 2,.*"sent_again": 3`)
+		s.says("diverged import --topic t-imported -i "+file, 0, "^Imported 2 records.*Skipped 3 records that producers have sent again")
+		s.says("diverged import --topic t-old -i "+old, 0, "^Imported 5 records")
+		s.says("diverged import --all -i "+file, 0, "^Imported 0 records.\nSkipped 15 records that an import or append")
+		s.says("late append --all", 0, "^Appended 0 records")
+		require.Equal(t, []int{12, 12, 15}, []int{s.dst.committed(topics[0]), s.dst.committed(topics[1]), s.dst.committed(topics[2])})
+	})
 }
 
 func TestAnImportSkipsWhatTheMirrorHasCopiedSince(t *testing.T) {
-	s := newSite(t)
-	s.src.create("t-1", 3)
-	s.failedOver(1)
-	s.src.write("t-1", 0, 2)
-	file := s.asCut()
-	s.start()
-	s.says("failback --all", 0, "")
-	s.ready(1)
-	s.says("stop --all", 0, "Nothing is missing")
-	s.says("diverged import --all -i "+file, 0, "^Imported 0 records.\nSkipped 2 records that the mirror has copied")
+	onSite(t, func(t *world.World, s *site) {
+		s.src.create("t-1", 3)
+		s.failedOver(1)
+		s.src.write("t-1", 0, 2)
+		file := s.asCut()
+		s.start()
+		s.says("failback --all", 0, "")
+		s.ready(1)
+		s.says("stop --all", 0, "Nothing is missing")
+		s.says("diverged import --all -i "+file, 0, "^Imported 0 records.\nSkipped 2 records that the mirror has copied")
+	})
 }
 
 func TestH20TransactionsAreWrittenWhole(t *testing.T) {
 	const many = 10_500 // more than the writer sends at a time
 	for _, verb := range []string{"late append", "diverged import"} {
 		t.Run(verb, func(t *testing.T) {
-			s := newSite(t)
-			for _, topic := range []string{"t-a", "t-b", "t-c"} {
-				s.src.create(topic, 0)
-				s.src.write(topic, 0, 1)
-			}
-			s.failedOver(3)
-			s.src.transact("hangs", 1, "t-a")
-			require.NoError(t, s.src.transact("app", many, "t-a", "t-c").EndTransaction(t.Context(), kgo.TryCommit))
-			s.src.write("t-b", 0, 2)
-			s.says("late list", 0, fmt.Sprintf("has %d records.*t-a-0: a transaction that is open on the source holds back 1 more offset", 2*many+2))
-			line, failure := verb+" --all", "Appended 2 records.*t-a-0: it shares transactions with t-c-0.*t-c-0: [^\n]*TOPIC_AUTHORIZATION_FAILED"
-			if verb == "diverged import" {
-				line, failure = line+" -i "+s.asCut(), "TOPIC_AUTHORIZATION_FAILED"
-				s.says(line+" --dry-run --key 1", 0, "^Would import 1 record.*Skipped 2 records of transactions that the flags choose only in part")
-			}
-			denied := s.dst.deny("t-c")
-			s.says(line, 1, failure)
-			require.Greater(t, s.dst.PartitionInfo("t-a", 0).HighWatermark, int64(10_000), "the first part was sent")
-			require.Equal(t, 1, s.dst.committed("t-a"))
-			denied.Store(false)
-			s.says(line, 0, "")
-			s.says(line, 0, "ed 0 records")
-			require.Equal(t, []int{1 + many, 3, 1 + many}, []int{s.dst.committed("t-a"), s.dst.committed("t-b"), s.dst.committed("t-c")})
+			onSite(t, func(t *world.World, s *site) {
+				for _, topic := range []string{"t-a", "t-b", "t-c"} {
+					s.src.create(topic, 0)
+					s.src.write(topic, 0, 1)
+				}
+				s.failedOver(3)
+				s.src.transact("hangs", 1, "t-a")
+				require.NoError(t, s.src.transact("app", many, "t-a", "t-c").EndTransaction(t.Context(), kgo.TryCommit))
+				s.src.write("t-b", 0, 2)
+				s.says("late list", 0, fmt.Sprintf("has %d records.*t-a-0: a transaction that is open on the source holds back 1 more offset", 2*many+2))
+				line, failure := verb+" --all", "Appended 2 records.*t-a-0: it shares transactions with t-c-0.*t-c-0: [^\n]*TOPIC_AUTHORIZATION_FAILED"
+				if verb == "diverged import" {
+					line, failure = line+" -i "+s.asCut(), "TOPIC_AUTHORIZATION_FAILED"
+					s.says(line+" --dry-run --key 1", 0, "^Would import 1 record.*Skipped 2 records of transactions that the flags choose only in part")
+				}
+				denied := s.dst.deny("t-c")
+				s.says(line, 1, failure)
+				require.Greater(t, s.dst.PartitionInfo("t-a", 0).HighWatermark, int64(10_000), "the first part was sent")
+				require.Equal(t, 1, s.dst.committed("t-a"))
+				denied.Store(false)
+				s.says(line, 0, "")
+				s.says(line, 0, "ed 0 records")
+				require.Equal(t, []int{1 + many, 3, 1 + many}, []int{s.dst.committed("t-a"), s.dst.committed("t-b"), s.dst.committed("t-c")})
+			})
 		})
 	}
 }
 
 // The clients have been on the other side in between, so only the source's log names the producer of the retry.
 func TestH19ARetryThatTheMirrorHasBrought(t *testing.T) {
-	s := newSite(t)
-	s.src.create("t-1", 3)
-	s.src.ShufflePartitionLeaders() // raises the leader epoch
-	s.src.send("t-1", (&producers.Stop{}).Visitor(7), 1, 1)
-	s.failedOver(1)
-	const line = `{"topic":"t-1","partition":0,"offset":%d,"epoch":0,"timestamp":1000,"key":"aw==","value":"c2FtZQ==","producer":{"id":7,"epoch":0,"sequence":%d}}` + "\n"
-	file := filepath.Join(t.TempDir(), "cut.jsonl")
-	require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, line+line, 3, 0, 4, 1), 0o600))
-	s.says("diverged import --all --dry-run --without-source -i "+file, 0, "^Would import 2 records")
-	s.says("diverged import --all -i "+file, 0, "^Imported 1 record.\nSkipped 1 record that producers have sent again")
+	onSite(t, func(t *world.World, s *site) {
+		s.src.create("t-1", 3)
+		s.src.ShufflePartitionLeaders() // raises the leader epoch
+		s.src.send("t-1", (&producers.Stop{}).Visitor(7), 1, 1)
+		s.failedOver(1)
+		const line = `{"topic":"t-1","partition":0,"offset":%d,"epoch":0,"timestamp":1000,"key":"aw==","value":"c2FtZQ==","producer":{"id":7,"epoch":0,"sequence":%d}}` + "\n"
+		file := filepath.Join(t.TempDir(), "cut.jsonl")
+		require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, line+line, 3, 0, 4, 1), 0o600))
+		s.says("diverged import --all --dry-run --without-source -i "+file, 0, "^Would import 2 records")
+		s.says("diverged import --all -i "+file, 0, "^Imported 1 record.\nSkipped 1 record that producers have sent again")
+	})
 }

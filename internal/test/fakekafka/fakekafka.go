@@ -1,27 +1,42 @@
-// Package fakekafka starts kfake's clusters and their clients, and ends them with the test.
+// Package fakekafka starts kfake's clusters and their clients, and ends them with the test. They are on the network of
+// the test's context: in memory for a test in a bubble, and else the operating system's.
 package fakekafka
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/internal/network"
 )
 
 // Start starts a cluster.
 func Start(t testing.TB, opts ...kfake.Opt) *kfake.Cluster {
 	t.Helper()
-	c, err := kfake.NewCluster(opts...)
+	c, err := kfake.NewCluster(append([]kfake.Opt{kfake.ListenFn(network.Of(t.Context()).Listen)}, opts...)...)
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
 	return c
 }
 
+// Options returns what a client needs to reach some brokers, followed by more.
+func Options(t testing.TB, bootstrap []string, more ...kgo.Opt) []kgo.Opt {
+	return slices.Concat([]kgo.Opt{kgo.SeedBrokers(bootstrap...), kgo.Dialer(network.Of(t.Context()).DialContext)}, more)
+}
+
 // Client returns a client of a cluster.
 func Client(t testing.TB, c *kfake.Cluster, opts ...kgo.Opt) *kgo.Client {
 	t.Helper()
-	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...)}, opts...)...)
+	return ClientAt(t, c.ListenAddrs(), opts...)
+}
+
+// ClientAt returns a client of whatever listens at some addresses.
+func ClientAt(t testing.TB, bootstrap []string, opts ...kgo.Opt) *kgo.Client {
+	t.Helper()
+	cl, err := kgo.NewClient(Options(t, bootstrap, opts...)...)
 	require.NoError(t, err)
 	t.Cleanup(cl.Close)
 	return cl

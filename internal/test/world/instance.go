@@ -22,6 +22,7 @@ type Instance struct {
 	log    *os.File
 	cancel context.CancelFunc
 	reload chan os.Signal
+	ready  chan struct{}
 	done   chan struct{}
 	err    error
 }
@@ -37,17 +38,29 @@ func (w *World) Serve(site, configFile, logFile string) (*Instance, error) {
 	if err != nil {
 		return nil, err
 	}
-	i := &Instance{host: w.Net.Host(site, c.Instance.ID), log: log, reload: make(chan os.Signal, 1), done: make(chan struct{})}
+	i := &Instance{host: w.Net.Host(site, c.Instance.ID), log: log, reload: make(chan os.Signal, 1), ready: make(chan struct{}), done: make(chan struct{})}
 	ctx, cancel := context.WithCancel(network.With(context.Background(), i.host))
 	i.cancel = cancel
 	go func() {
 		defer close(i.done)
-		i.err = app.Run(ctx, c, app.Options{LogTo: log, Reload: &app.Reload{Path: configFile, Now: i.reload}})
+		i.err = app.Run(ctx, c, app.Options{LogTo: log, Ready: i.ready, Reload: &app.Reload{Path: configFile, Now: i.reload}})
 		i.host.Kill()
 		_ = log.Close()
 	}()
 	w.Cleanup(func() { _ = i.Kill() })
 	return i, nil
+}
+
+// AwaitReady returns when the instance serves clients, or with an error if it has ended or takes longer than limit.
+func (i *Instance) AwaitReady(limit time.Duration) error {
+	select {
+	case <-i.ready:
+		return nil
+	case <-i.done:
+		return errors.Join(errors.New("it has ended"), i.err)
+	case <-time.After(limit):
+		return errors.New("it is not ready in time")
+	}
 }
 
 // Alive reports whether the instance has not ended.

@@ -7,20 +7,14 @@ package world
 
 import (
 	"context"
-	"fmt"
 	"io"
-	"os"
-	"runtime/pprof"
-	"sync/atomic"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
-	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
 // Options describe a world.
@@ -35,67 +29,21 @@ type Options struct {
 
 // World is one bubble of testing/synctest.
 type World struct {
-	*testing.T
-	Net  *simnet.Network
+	*bubble.T
 	main func(ctx context.Context, args []string, stdout, stderr io.Writer) int
 }
-
-const (
-	// afterlife is how long the goroutines of killed processes get to run into their timeouts.
-	afterlife = 5 * time.Minute
-	// stuck is the real time after which a clock that stands still is taken for a fault.
-	stuck = 3 * time.Minute
-)
 
 // Require leaves a test out if it was built without the tag synctests.
 func Require(t testing.TB) {
 	t.Helper()
-	if !tagged {
-		testkafka.LeaveOut(t, "virtual time: run it with `go test -tags synctests`, as `make test-unit` does")
-	}
+	bubble.Require(t)
 }
 
 // Run calls f in a new world. All that f has started through the world ends with it, and any goroutine that is left
 // then is a fault.
 func Run(t *testing.T, o Options, f func(*World)) {
 	t.Helper()
-	Require(t)
-	if o.Net.Latency == 0 {
-		o.Net.Latency = 250 * time.Microsecond
-	}
-	var ticks atomic.Int64
-	defer watch(t.Name()+" "+o.Label, &ticks)()
-	pprof.Do(t.Context(), pprof.Labels("world", o.Label), func(context.Context) {
-		synctest.Test(t, func(t *testing.T) {
-			go func() {
-				for ; t.Context().Err() == nil; ticks.Add(1) {
-					time.Sleep(100 * time.Millisecond)
-				}
-			}()
-			t.Cleanup(func() { time.Sleep(afterlife) })
-			f(&World{T: t, Net: simnet.New(o.Net), main: o.Main})
-		})
-	})
-}
-
-// watch ends the process if the bubble's clock stands still. A bubble can't be left, so nothing milder would work.
-func watch(name string, ticks *atomic.Int64) (stop func()) {
-	over := make(chan struct{})
-	go func() {
-		for last := int64(-1); ; last = ticks.Load() {
-			select {
-			case <-over:
-				return
-			case <-time.After(stuck):
-			}
-			if ticks.Load() == last {
-				fmt.Fprintf(os.Stderr, "The clock of %s stands still. A goroutine spins, or waits for a sync.Mutex that is held across a wait.\n", name)
-				_ = pprof.Lookup("goroutine").WriteTo(os.Stderr, 2)
-				os.Exit(3)
-			}
-		}
-	}()
-	return func() { close(over) }
+	bubble.Run(t, bubble.Options{Net: o.Net, Label: o.Label}, func(t *bubble.T) { f(&World{T: t, main: o.Main}) })
 }
 
 // Client returns a client on a host. It ends with the world.

@@ -1,5 +1,5 @@
 //go:build !synctests
 
-package world
+package bubble
 
 const tagged = false
