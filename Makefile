@@ -18,7 +18,7 @@ export GOFLAGS := $(filter-out -trimpath,$(shell go env GOFLAGS)) -trimpath
 
 include internal/test/tiers.mk
 
-.PHONY: help build packages release manifests demo demo-picture test test-unit test-sim test-area test-stories test-upgrade test-long area-packages $(NAMED_PARTS:%=long-%) long-rest long-histories long-fuzz long-install test-install histories test-foreign fuzz bench bench-full bench-growth bench-proxy bench-switch bench-docs bench-micro bench-gate haproxy fmt fmt-check lint docs docs-check api-check check tools clean
+.PHONY: help build packages release manifests demo demo-picture test test-unit test-sim test-twin test-twin-found test-area test-stories test-upgrade test-long area-packages $(NAMED_PARTS:%=long-%) long-rest long-histories long-fuzz long-install test-install histories test-foreign fuzz bench bench-full bench-growth bench-proxy bench-switch bench-docs bench-micro bench-gate haproxy fmt fmt-check lint docs docs-check api-check check tools clean
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -71,9 +71,9 @@ endef
 # The packages run one after the other, so that two cores are enough for their brokers.
 on_kafka = -count=1 -p 1 -run $(call named,$1) $(call of_tests,$1)
 
-test: ## make test-unit and make test-stories; it first installs the programs that they need, where it may
+test: ## make test-unit, test-twin-found and test-stories; it first installs the programs that they need, where it may
 	@.ci/install-tools tests || echo "The tests that need the missing programs will be left out, and listed."
-	@$(MAKE) --no-print-directory test-unit test-stories
+	@$(MAKE) --no-print-directory test-unit test-twin-found test-stories
 
 # Most of these tests wait more than they compute, so more packages than cores run at once. The longest begin.
 test-unit: export LOCKSTEP_JAVA = no
@@ -83,11 +83,17 @@ test-unit: $(gotestsum) ## Every test that needs no Java, with the race detector
 # Without the race detector, which makes a history eight times slower. The labels let a panic name its history.
 define simulate
 @mkdir -p .cache && { GOGC=400 GODEBUG=tracebacklabels=1 go test -tags long,synctests -count=1 -timeout 0 -v -run $(call named,$1) ./cmd/lockstep; echo $$? > .cache/sim-exit; } | \
-awk '/^[0-9]+ passed, / { sum = $$0; next } !/^ *(=== |--- PASS)/ { print; fflush() } END { print sum }'; exit $$(cat .cache/sim-exit)
+awk '/^[0-9]+ passed, / { passed += $$1; failed += $$3; ran = 1; next } !/^ *(=== |--- PASS)/ { print; fflush() } END { if (ran) print passed " passed, " failed " failed" }'; exit $$(cat .cache/sim-exit)
 endef
 
 test-sim: ## SIM_COUNT (200) fresh histories of the whole product in virtual time; SIM_HISTORY='…' replays one
 	$(call simulate,TestSimFresh)
+
+test-twin: ## TWIN_COUNT (200) fresh histories of the twin in virtual time; TWIN_HISTORY='…' replays one
+	$(call simulate,$(long.twin))
+
+test-twin-found: ## The twin's histories that have found faults, in virtual time
+	$(call simulate,$(TWIN_FOUND))
 
 test-stories: $(gotestsum) ## The main stories on real Kafka, with real clients and the race detector
 	$(call tests,stories,-race $(call on_kafka,$(STORIES)))
@@ -111,13 +117,14 @@ test-long: ## All the rest, for hours; PART=NAME runs one part, in at most 20 mi
 	@failed=; for p in $(or $(PART),$(PARTS)); do $(MAKE) --no-print-directory long-$$p || failed="$$failed $$p"; done; \
 	[ -z "$$failed" ] || { echo "These parts failed:$$failed" >&2; exit 1; }
 
-$(NAMED_PARTS:%=long-%): long-%: $(gotestsum)
+$(filter-out long-twin,$(NAMED_PARTS:%=long-%)): long-%: $(gotestsum)
 	$(call tests,long-$*,-race -tags long $(call on_kafka,$(long.$*)))
 
 long-rest: $(gotestsum)
-	$(call tests,long-rest,-race -tags long,synctests -count=1 -p 1 -skip $(call named,$(STORIES) $(UPGRADE) $(SIM) $(foreach p,$(NAMED_PARTS),$(long.$p))) \
+	$(call tests,long-rest,-race -tags long,synctests -count=1 -p 1 -skip $(call named,$(STORIES) $(UPGRADE) $(SIM) $(TWIN_FOUND) $(foreach p,$(NAMED_PARTS),$(long.$p))) \
 	$(call holding,'^//go:build long|testkafka\.(Start|Require|Pair)\b'))
 
+long-twin: test-twin
 long-histories: histories
 long-fuzz: fuzz
 long-install:

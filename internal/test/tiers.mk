@@ -35,12 +35,13 @@ kafka.docs         := TestMigrationRunbook TestStandbyRunbook
 
 # These have targets of their own.
 SIM := TestSimFresh
+TWIN_FOUND := TestHistoriesThatFoundFaults TestThoseFaultsAreMended
 
 # `.ci/run` adds these.
 UPGRADE := TestUpgrade
 
 # The parts of `make test-long` that run tests by name (long.NAME). Split a part that takes more than 20 minutes.
-NAMED_PARTS := mirror brokers versions incidents incidents-again instances groups transactions failover switch switch-faults crowd apps apps-lost status logins clients detach soak source-killed twin twin-kafka twin-found scale
+NAMED_PARTS := mirror brokers versions incidents incidents-again instances groups transactions failover switch switch-faults crowd apps apps-lost status logins clients detach soak source-killed twin twin-kafka twin-release scale
 
 long.mirror := TestNewRecordsAndEpochs TestPositionsAndGroups TestListOffsets TestTopicsFollowTheSource TestTopicRules \
 	TestWritesRefusedOnMirrorTopics TestForeignWritesAreHidden TestOpenTransaction TestBothCleaners \
@@ -83,6 +84,6 @@ long.detach := TestSameOffsetsOnKafka TestALevellingIsKilled TestMigrationEndsWi
 long.soak := TestSoak
 long.source-killed := TestSourceKilledAtRandom
 long.twin := TestFreshHistories
-long.twin-kafka := TestFreshHistoriesOnKafka
-long.twin-found := TestHistoriesThatFoundFaults TestFindsTheFaultsOfARelease TestThoseFaultsAreMended
+long.twin-kafka := TestFreshHistoriesOfABinary TestFreshHistoriesOnKafka
+long.twin-release := TestFindsTheFaultsOfARelease
 long.scale := TestSiegeLong TestFailoverWith5000Partitions TestRandomSeedsLong TestTenThousandGroups

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
@@ -40,8 +41,11 @@ type comparison struct {
 	// appended holds the times at which the cluster behind got has said that it appended each value.
 	appended map[string]int64
 	// copy says that got is a running mirror. That has configs of its own, and lacks the markers at the end of a log.
-	copy       bool
-	onlyConfig string // see Rig
+	copy bool
+	// unseen has the topics whose newest partitions a copy may lack.
+	unseen     map[string]change
+	onlyConfig string // see Options
+	excuse     func(what string)
 
 	kind  string // of the first difference
 	lines []string
@@ -59,23 +63,27 @@ func (c *comparison) fault(when string) error {
 	if c.kind == "" {
 		return nil
 	}
-	return faultf(when+": "+c.kind, "%s", strings.Join(c.lines[:min(len(c.lines), 12)], "\n"))
+	return plot.Faultf(when+": "+c.kind, "%s", strings.Join(c.lines[:min(len(c.lines), 12)], "\n"))
 }
 
-// all compares the topics that are not skipped.
-func (c *comparison) all(skip map[string]bool) *comparison {
+// all compares everything.
+func (c *comparison) all() *comparison {
 	for _, name := range union(c.got.topics, c.want.topics) {
-		if !skip[name] {
-			c.topic(name)
-		}
+		c.topic(name)
 	}
-	c.groups(skip)
+	c.groups()
 	for _, name := range union(c.got.topics, c.want.topics) {
-		if !skip[name] && !c.copy && c.got.has(name, 0) && c.want.has(name, 0) {
+		if !c.copy && c.got.has(name, 0) && c.want.has(name, 0) {
 			c.configs(name)
 		}
 	}
 	return c
+}
+
+// tooNew reports whether a partition is missing that no verdict has to cover yet. All that a copy does show must be right.
+func (c *comparison) tooNew(topic string, partition int32) bool {
+	u, ok := c.unseen[topic]
+	return ok && int(partition) >= u.intact && c.want.has(topic, partition) && !c.got.has(topic, partition)
 }
 
 func union[V any](a, b map[string]V) []string {
@@ -85,6 +93,8 @@ func union[V any](a, b map[string]V) []string {
 func (c *comparison) topic(name string) {
 	got, want := c.got.topics[name].partitions, c.want.topics[name].partitions
 	switch {
+	case c.tooNew(name, int32(len(got))):
+		c.excuse("a green copy lacks a partition that is newer than the last refresh")
 	case len(want) == 0:
 		c.differ("a deleted topic exists", "topic %s exists, but was deleted", name)
 	case len(got) == 0:
@@ -137,7 +147,7 @@ func (c *comparison) configs(topic string) {
 	}
 }
 
-func (c *comparison) groups(skip map[string]bool) {
+func (c *comparison) groups() {
 	for _, k := range groupKeys(c.got, c.want) {
 		got, has := c.got.offsets[k]
 		want, should := c.want.offsets[k]
@@ -147,7 +157,7 @@ func (c *comparison) groups(skip map[string]bool) {
 			want = min(want, c.got.partition(k.topic, k.partition).end)
 		}
 		switch {
-		case skip[k.topic]:
+		case c.tooNew(k.topic, k.partition):
 		case !should:
 			c.differ("a deleted offset exists", "%v is at %d, but has no offset", k, got)
 		case !has:
@@ -156,6 +166,8 @@ func (c *comparison) groups(skip map[string]bool) {
 			c.differ("a group skips", "%v is at %d instead of %d", k, got, want)
 		case got < want:
 			c.differ("a group goes back", "%v is at %d instead of %d", k, got, want)
+		case got > want && !c.copy:
+			c.excuse("an offset is raised to the log start")
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
@@ -50,26 +50,9 @@ func (c *client) moveTo(address string) {
 	}
 }
 
-// final is an error that makes poll return at once.
-type final struct{ error }
-
-// poll calls try until it returns nil. If the context ends first, it returns the last error from before that.
-func poll(ctx context.Context, try func() error) (last error) {
-	for pauses := backoff.New(5*time.Millisecond, 300*time.Millisecond); ; {
-		err := try()
-		if f, ok := errors.AsType[final](err); ok {
-			return f.error
-		}
-		if err == nil {
-			return nil
-		}
-		if last == nil || ctx.Err() == nil {
-			last = err
-		}
-		if !pauses.Sleep(ctx) {
-			return last
-		}
-	}
+// poll calls try until it returns nil.
+func poll(ctx context.Context, try func() error) error {
+	return plot.Poll(ctx, 300*time.Millisecond, try)
 }
 
 // once sends a request in the newest version up to a limit.
@@ -107,7 +90,7 @@ func ask[R kmsg.Response](ctx context.Context, c *client, req kmsg.Request, limi
 // sorted marks a broker's error as final unless it is worth another try.
 func (c *client) sorted(err error) error {
 	if unknown(err) && !c.insist || !kerr.IsRetriable(err) && !errors.Is(err, kerr.ConcurrentTransactions) {
-		return final{err}
+		return plot.Final(err)
 	}
 	return err
 }

@@ -22,8 +22,8 @@ type Clusters struct {
 	Broker int
 }
 
-// Fakes starts three clusters in this process. They end with the test.
-func Fakes(t testing.TB) (c Clusters) {
+// fakes starts three clusters in this process. They end with the test.
+func fakes(t testing.TB) (c Clusters) {
 	t.Helper()
 	for id, address := range map[string]*string{"old": &c.Old, "new": &c.New, "plain": &c.Plain} {
 		f, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.ClusterID(id))
@@ -36,8 +36,8 @@ func Fakes(t testing.TB) (c Clusters) {
 	return c
 }
 
-// Wipe deletes all topics and groups, the ledgers too, so that the next history can use the same clusters.
-func (c Clusters) Wipe(ctx context.Context) error {
+// wipe deletes all topics and groups, the ledgers too, so that the next history can use the same clusters.
+func (c Clusters) wipe(ctx context.Context) error {
 	for _, address := range []string{c.Old, c.New, c.Plain} {
 		cl, err := kgo.NewClient(kgo.SeedBrokers(address))
 		if err != nil {

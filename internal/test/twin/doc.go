@@ -1,7 +1,7 @@
 // Package twin looks for the stories that nobody thought of. It does random acts of clients and administrators twice,
 // through a front and on a plain cluster. Between them it puts what happens to Lockstep: switches, restarts, crashes,
-// a stalled link, a lost source and acts at the bare brokers. It knows Lockstep only as a binary, so it can try any
-// release. It checks three things:
+// a stalled link, a lost source and acts at the bare brokers. It knows Lockstep only by its command line and its
+// ports, so it can try any release. It checks three things:
 //
 //  1. No client can tell the front from the plain cluster, but for the differences in [Allowed].
 //  2. Green is true: a copy that is called ready is complete, and what a lost source takes with it was within the
@@ -12,27 +12,30 @@
 //
 //	peer: create alpha 1; switch; grow alpha; write alpha 1 3
 //
-// [Setting] explains the words before the colon, and the function verbs in run.go lists the steps. These variables of
-// the environment steer TestFreshHistories and TestFreshHistoriesOnKafka, which need the build tag long:
+// series.go explains the words before the colon, and the function verbs in run.go lists the steps. The tests in virtual
+// time stand in cmd/lockstep. These variables of the environment steer the tests of fresh histories, such as
+// `make test-twin`:
 //
 //	TWIN_HISTORY   histories to replay, one on each line, instead of fresh ones
 //	TWIN_SEED      the first seed; by default it comes from the clock
-//	TWIN_COUNT     the number of histories
+//	TWIN_COUNT     the number of fresh histories, or of repeats
 //	TWIN_STEPS     the number of steps in each
 //	TWIN_PARALLEL  how many run side by side on kfake
 //	TWIN_PATIENCE  how long to wait for what must happen, such as 20s
 //	TWIN_SHRINK    how many runs may go into shrinking each kind of fault
-//	TWIN_COMMIT    a commit whose binary is tried instead of today's
+//	TWIN_COMMIT    a commit whose binary is tried instead of today's, by the tests in real time
 //	TWIN_CONFIG    the only topic config that is compared, for a commit that changes others
 //
 // If LOCKSTEP_KEEP_LOGS names a folder, the files of failed histories stay there.
 //
 // The files:
 //
-//	history.go, generate.go, shrink.go   histories as text, from a seed, and made short
-//	clusters.go, site.go, link.go        the three clusters, the Locksteps and the links between them
-//	client.go, acts.go, produce.go       what clients and administrators do
-//	view.go, allowed.go                  what a client can see, and how two views are compared
-//	run.go, events.go, stray.go          the steps
-//	operator.go, loss.go                 the operator who follows advice, and the judgement of a lost source
+//	series.go, generate.go, known.go   where histories are played, those of a seed, and those of an old release's faults
+//	machine.go, clusters.go            a binary or virtual time, and the three clusters
+//	site.go, link.go                   the Locksteps, and the links between them
+//	client.go, acts.go, produce.go     what clients and administrators do
+//	view.go, allowed.go                what a client can see, and how two views are compared
+//	run.go, events.go, stray.go        the steps
+//	operator.go                        the operator who follows advice
+//	back.go, loss.go                   the judgements of a way back without a peer, and of a lost source
 package twin

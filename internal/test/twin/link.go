@@ -8,6 +8,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/test/relay"
 )
 
@@ -22,13 +23,17 @@ type link struct {
 }
 
 // newLink relays to an address at which the only broker is advertised as shown.
-func newLink(t testing.TB, to, shown string) (_ *link, err error) {
-	l := &link{shown: shown, flowing: make(chan struct{})}
-	l.relay.Carry = l.carry
+func newLink(t testing.TB, n network.Net, to, shown string) (*link, error) {
+	listener, err := n.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return nil, err
+	}
+	l := &link{address: listener.Addr().String(), shown: shown, flowing: make(chan struct{})}
+	l.relay.Via, l.relay.Carry = n.DialContext, l.carry
 	l.mend()
-	l.address, err = l.relay.Listen(t, "127.0.0.1:0", to)
+	l.relay.Serve(t, listener, to)
 	t.Cleanup(l.flow)
-	return l, err
+	return l, nil
 }
 
 // onWire returns an address as answers have it.

@@ -9,13 +9,14 @@ import (
 	"strings"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
 // lose takes the old cluster away right after a verdict, and fails over. If that loses anything, the history ends.
-func (r *run) lose(ctx context.Context, _ Step) error {
+func (r *run) lose(ctx context.Context, s plot.Step) error {
 	if r.onNew {
-		return nil
+		return r.idle(s)
 	}
 	if err := r.up(ctx); err != nil {
 		return err
@@ -24,7 +25,7 @@ func (r *run) lose(ctx context.Context, _ Step) error {
 	if err != nil {
 		return err
 	}
-	r.note("the verdict says: %s", v.Text)
+	r.Note("the verdict says: %s", v.Text)
 	r.toOld.cut()
 	if err := r.processes[peer].kill(); err != nil {
 		return err
@@ -32,7 +33,7 @@ func (r *run) lose(ctx context.Context, _ Step) error {
 	var rep report
 	if err := poll(ctx, func() error {
 		if rep = r.trySwitch(ctx, r.switchLine()+" --source-lost"); rep.Outcome != "switched" {
-			return faultf("a lost source can't be left", "%s", rep.Why)
+			return plot.Faultf("a lost source can't be left", "%s", rep.Why)
 		}
 		return nil
 	}); err != nil {
@@ -41,7 +42,7 @@ func (r *run) lose(ctx context.Context, _ Step) error {
 	const when = "after a lost source"
 	unseen, strayed := maps.Clone(r.unseen), r.strayed
 	for topic := range r.stopped {
-		unseen[topic] = true // the verdict doesn't speak for it
+		unseen[topic] = change{} // the verdict doesn't speak for it
 	}
 	r.moved()
 	got, err := r.lookAtFront(ctx, when)
@@ -52,12 +53,22 @@ func (r *run) lose(ctx context.Context, _ Step) error {
 	r.judgeRecords(c, unseen, v, rep)
 	if v.State == "ready" && len(v.Troubles) == 0 && !strayed {
 		r.judgeGroups(c, unseen, v)
+	} else {
+		r.excuse("groups are not judged after a loss, because all was not well before it")
 	}
 	if err := c.fault(when); err != nil {
 		return err
 	}
-	// A topic that was made again can look the same, and still be the old one.
-	if r.over = len(unseen) > 0 || c.all(nil).kind != ""; r.over {
+	for topic := range unseen {
+		// A topic that was made again can look the same, and still be the old one.
+		if got.has(topic, 0) && !r.isCurrent(got, topic) {
+			r.over = "a lost source has left an earlier topic of some name"
+		}
+	}
+	if c.all().kind != "" {
+		r.over = "a lost source has taken changes with it"
+	}
+	if r.over != "" {
 		return r.takesWrites(ctx, got)
 	}
 	return r.same(ctx, when)
@@ -76,8 +87,16 @@ func (v verdict) ago(seconds float64) time.Time {
 	return v.At.Add(-time.Duration(seconds * float64(time.Second)))
 }
 
+// covers reports whether the verdict's bounds hold for a partition.
+func covers(unseen map[string]change, topic string, partition int32) bool {
+	c, ok := unseen[topic]
+	return !ok || int(partition) < c.intact
+}
+
+const uncovered = "a lost source takes more of a partition that is new or stopped"
+
 // judgeRecords checks that the front has a prefix of each log, which is as long as verdict and report promise.
-func (r *run) judgeRecords(c *comparison, unseen map[string]bool, v verdict, rep report) {
+func (r *run) judgeRecords(c *comparison, unseen map[string]change, v verdict, rep report) {
 	promises := map[string]time.Time{}
 	if v.State == "ready" {
 		promises["the verdict"] = v.ago(v.LossSeconds)
@@ -89,13 +108,19 @@ func (r *run) judgeRecords(c *comparison, unseen map[string]bool, v verdict, rep
 	}
 	for name, t := range c.want.topics {
 		for i, want := range t.partitions {
-			if unseen[name] {
+			covered := covers(unseen, name, int32(i))
+			if !covered && !r.isCurrent(c.got, name) {
+				r.excuse(uncovered)
 				continue
 			}
 			where := fmt.Sprintf("%s-%d", name, i)
 			got := slices.DeleteFunc(slices.Clone(c.got.partition(name, int32(i)).records), func(r oracle.Rec) bool { return r.Offset < want.start })
 			kept := min(len(got), len(want.records))
 			if c.records(where, got, want.records[:kept]); kept == len(want.records) {
+				continue
+			}
+			if !covered {
+				r.excuse(uncovered)
 				continue
 			}
 			for who, until := range promises {
@@ -110,12 +135,12 @@ func (r *run) judgeRecords(c *comparison, unseen map[string]bool, v verdict, rep
 }
 
 // judgeGroups checks that each group is where it has been within the verdict's bound.
-func (r *run) judgeGroups(c *comparison, unseen map[string]bool, v verdict) {
+func (r *run) judgeGroups(c *comparison, unseen map[string]change, v verdict) {
 	moments := r.since(v.ago(v.GroupsBackSeconds))
 	for _, k := range groupKeys(c.got, c.want) {
 		got, has := c.got.offsets[k]
 		p := c.got.partition(k.topic, k.partition)
-		if !unseen[k.topic] && !slices.ContainsFunc(moments, func(m moment) bool {
+		if covers(unseen, k.topic, k.partition) && !slices.ContainsFunc(moments, func(m moment) bool {
 			was, had := m.offsets[k]
 			// The copy lacks the markers at its end, and an offset waits below them until the stop.
 			next := slices.IndexFunc(p.records, func(r oracle.Rec) bool { return r.Offset >= got })
@@ -134,7 +159,7 @@ func (r *run) takesWrites(ctx context.Context, v view) error {
 			recs := r.records(name, i, 1)
 			recs.offset = p.end
 			if err := write(recs)(ctx, r.front); err != nil {
-				return faultf("after a lost source: a partition takes no writes", "a write to %s-%d ends with %s", name, i, outcome(err))
+				return plot.Faultf("after a lost source: a partition takes no writes", "a write to %s-%d ends with %s", name, i, outcome(err))
 			}
 		}
 	}

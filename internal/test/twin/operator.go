@@ -13,6 +13,7 @@ import (
 	"unicode"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/test/plot"
 )
 
 // These types have the parts of Lockstep's JSON that an operator reads. They are not Lockstep's own, so that a change
@@ -79,7 +80,7 @@ func (r *run) objections(g gates) (all []complaint) {
 	for _, g := range g.Gates {
 		if g.Level != "ok" {
 			at := r.processes[first]
-			if strings.Contains(g.Remedy, r.processes[peer].ports.Addr(adminPort)) {
+			if strings.Contains(g.Remedy, r.processes[peer].addr(adminPort)) {
 				at = r.processes[peer]
 			}
 			all = append(all, complaint{at, "gate " + g.Name, g.Text + ". " + g.Remedy, g.Level == "no"})
@@ -127,8 +128,9 @@ func looks(line string) bool {
 // operate runs a command and notes it.
 func (r *run) operate(ctx context.Context, p *process, line string) output {
 	out := p.shell(ctx, line)
+	r.Count(plot.Commands, strings.Fields(line)[1], 1)
 	words := strings.FieldsFunc(out.String(), func(c rune) bool { return unicode.IsSpace(c) || unicode.Is(unicode.So, c) }) // without tables' borders
-	r.note("at %s, `%s` has the exit code %d: %.400s", p.name, line, out.code, strings.Join(words, " "))
+	r.Note("at %s, `%s` has the exit code %d: %.400s", p.name, line, out.code, strings.Join(words, " "))
 	return out
 }
 
@@ -170,9 +172,9 @@ func (o *operator) follow(ctx context.Context, complaints []complaint) error {
 				continue
 			}
 			o.done[key], acted = true, true
-			o.note("%v", c)
+			o.Note("%v", c)
 			if err := o.obey(ctx, c.at, line); err != nil {
-				return final{err}
+				return plot.Final(err)
 			}
 		}
 	}
@@ -180,7 +182,7 @@ func (o *operator) follow(ctx context.Context, complaints []complaint) error {
 		return nil
 	}
 	slices.Sort(kinds)
-	return faultf("advice does not end a trouble: "+strings.Join(slices.Compact(kinds), ", "), "%s", strings.Join(lasting, "\n"))
+	return plot.Faultf("advice does not end a trouble: "+strings.Join(slices.Compact(kinds), ", "), "%s", strings.Join(lasting, "\n"))
 }
 
 func (o *operator) obey(ctx context.Context, p *process, line string) error {
@@ -191,11 +193,11 @@ func (o *operator) obey(ctx context.Context, p *process, line string) error {
 	before := o.doublyWritable(ctx)
 	const wrongUsage = 2
 	if out := o.operate(ctx, p, line); out.code == wrongUsage && !strings.HasPrefix(line, "lockstep verify") && !o.outdated(ctx, line) {
-		return faultf("advice can't be run as printed", "`%s`:\n%v", line, out)
+		return plot.Faultf("advice can't be run as printed", "`%s`:\n%v", line, out)
 	}
 	for _, topic := range o.doublyWritable(ctx) {
 		if !slices.Contains(before, topic) {
-			return faultf("advice makes both clusters writable", "after `%s` at %s, both take writes to topic %s", line, p.name, topic)
+			return plot.Faultf("advice makes both clusters writable", "after `%s` at %s, both take writes to topic %s", line, p.name, topic)
 		}
 	}
 	return nil
@@ -207,7 +209,11 @@ func (o *operator) outdated(ctx context.Context, line string) bool {
 		return false
 	}
 	now, err := o.troubles(ctx)
-	return err == nil && !slices.ContainsFunc(now, func(c complaint) bool { return slices.Contains(c.commands(), line) })
+	if err != nil || slices.ContainsFunc(now, func(c complaint) bool { return slices.Contains(c.commands(), line) }) {
+		return false
+	}
+	o.excuse("advice is refused, because its trouble has just ended")
+	return true
 }
 
 // doublyWritable returns the topics that take writes both at the front and at the Lockstep that should follow.
@@ -216,7 +222,7 @@ func (r *run) doublyWritable(ctx context.Context) (topics []string) {
 	if p == nil {
 		return nil
 	}
-	front, other := &client{address: r.processes[first].ports.Addr(frontPort)}, &client{address: p.ports.Addr(proxyPort)}
+	front, other := &client{address: r.processes[first].addr(frontPort)}, &client{address: p.addr(proxyPort)}
 	defer front.close()
 	defer other.close()
 	for topic := range r.now().topics {
@@ -228,7 +234,7 @@ func (r *run) doublyWritable(ctx context.Context) (topics []string) {
 }
 
 // settle mends the site, and follows advice until nothing needs attention and the copy is complete.
-func (r *run) settle(ctx context.Context, _ Step) error {
+func (r *run) settle(ctx context.Context, _ plot.Step) error {
 	if err := r.mend(ctx); err != nil {
 		return err
 	}
@@ -236,9 +242,8 @@ func (r *run) settle(ctx context.Context, _ Step) error {
 	o, p := r.newOperator(), r.follower()
 	mirror := &client{}
 	defer mirror.close()
-	if !r.Slow {
-		clear(r.unseen)
-	}
+	// A process looks at the topics when it starts.
+	maps.DeleteFunc(r.unseen, func(_ string, c change) bool { return !r.Has(slow) || p != nil && !p.started.Before(c.at) })
 	err := poll(ctx, func() error {
 		complaints, err := r.troubles(ctx)
 		if err != nil {
@@ -251,20 +256,23 @@ func (r *run) settle(ctx context.Context, _ Step) error {
 		if err != nil {
 			return err
 		}
-		if v.State != "ready" && !slices.ContainsFunc(v.Troubles, trouble.expires) {
-			return faultf("the verdict stays "+v.State, "%s says: %s", p.name, v.Text)
+		if v.State != "ready" {
+			if !slices.ContainsFunc(v.Troubles, trouble.expires) {
+				return plot.Faultf("the verdict stays "+v.State, "%s says: %s", p.name, v.Text)
+			}
+			r.excuse("the verdict is not ready after a write past the proxy")
 		}
 		// A copy that can't be read may be a trouble that is yet to be named, so the look must not wait for long.
 		brief, cancel := context.WithTimeout(ctx, r.Patience/10)
 		defer cancel()
-		mirror.moveTo(p.ports.Addr(proxyPort))
+		mirror.moveTo(p.addr(proxyPort))
 		got, err := mirror.look(brief)
 		if err != nil {
-			return faultf("green, but the copy can't be read", "%s does not show %v\nIt says: %s", p.name, err, v.Text)
+			return plot.Faultf("green, but the copy can't be read", "%s does not show %v\nIt says: %s", p.name, err, v.Text)
 		}
 		c := r.compare(got)
-		c.copy = true
-		if c.all(r.unseen).kind != "" {
+		c.copy, c.unseen = true, r.unseen
+		if c.all().kind != "" {
 			c.lines = append([]string{fmt.Sprintf("%s says: %s %v", p.name, v.Text, complaints)}, c.lines...)
 		}
 		return c.fault("green")
@@ -294,7 +302,7 @@ func (r *run) insist(ctx context.Context, what string, try func() (ok bool, g ga
 			return nil
 		}
 		if strings.Contains(why, "(--max-pause)") {
-			return final{faultf("a switch hangs behind its fence", "%s", why)}
+			return plot.Final(plot.Faultf("a switch hangs behind its fence", "%s", why))
 		}
 		objections := r.objections(g)
 		if len(objections) == 0 {
@@ -308,7 +316,7 @@ func (r *run) insist(ctx context.Context, what string, try func() (ok bool, g ga
 			return err
 		}
 		err = o.follow(ctx, append(troubles, objections...))
-		if f, ok := errors.AsType[*FaultError](err); ok {
+		if f, ok := errors.AsType[*plot.FaultError](err); ok {
 			f.Kind = what + " stays refused by " + objections[0].kind
 		}
 		pauses.Sleep(ctx) // each try costs far more than a look
@@ -316,9 +324,9 @@ func (r *run) insist(ctx context.Context, what string, try func() (ok bool, g ga
 	})
 }
 
-func (r *run) check(ctx context.Context, _ Step) error {
-	if r.onNew && !r.Peer {
-		return nil
+func (r *run) check(ctx context.Context, s plot.Step) error {
+	if r.onNew && !r.Has(peer) {
+		return r.idle(s)
 	}
 	return r.insist(ctx, "the check", func() (bool, gates, string) {
 		var g gates
@@ -333,36 +341,16 @@ func (r *run) trySwitch(ctx context.Context, line string) (rep report) {
 	if json.Unmarshal([]byte(out.stdout), &rep) != nil {
 		rep.Why = out.String()
 	}
-	r.note("%s: %s%s %s", rep.Outcome, rep.Why, rep.Data, strings.Join(rep.Warnings, "; "))
+	r.Note("%s: %s%s %s", rep.Outcome, rep.Why, rep.Data, strings.Join(rep.Warnings, "; "))
 	return rep
 }
 
 // switchOver moves the clients to the other cluster.
-func (r *run) switchOver(ctx context.Context, _ Step) error {
-	var rep report
-	if r.onNew && !r.Peer {
-		// Without a peer, a gate may name what the way back would undo. If none does, nobody must notice it.
-		if err := r.mend(ctx); err != nil {
-			return err
-		}
-		var g gates
-		out := r.processes[first].shell(ctx, r.switchLine()+" --check")
-		if err := json.Unmarshal([]byte(out.stdout), &g); err != nil {
-			return faultf("the check gives no answer", "%v", out)
-		}
-		if i := slices.IndexFunc(g.Gates, func(g gate) bool { return g.Level != "ok" }); i >= 0 {
-			r.note("the clients stay, because %s", g.Gates[i].Text)
-			return nil
-		}
-		if rep = r.trySwitch(ctx, r.switchLine()); rep.Outcome != "switched" {
-			return r.same(ctx, "after a switch that was given up")
-		}
-		if r.strayed {
-			r.over = true // the clients are back on the cluster that was changed behind their backs
-			return nil
-		}
-		return r.arrived(ctx, rep)
+func (r *run) switchOver(ctx context.Context, _ plot.Step) error {
+	if r.onNew && !r.Has(peer) {
+		return r.backAlone(ctx)
 	}
+	var rep report
 	if err := r.insist(ctx, "the switch", func() (bool, gates, string) {
 		rep = r.trySwitch(ctx, r.switchLine())
 		return rep.Outcome == "switched", rep.Check, rep.Why
@@ -375,6 +363,11 @@ func (r *run) switchOver(ctx context.Context, _ Step) error {
 // moved notes that the clients are on the other cluster.
 func (r *run) moved() {
 	r.onNew, r.switched = !r.onNew, true
+	if r.onNew {
+		r.Count(plot.Events, "the clients move to the new cluster", 1)
+	} else {
+		r.Count(plot.Events, "the clients move back", 1)
+	}
 	r.strays = strays{late: map[string][]string{}}
 	for topic := range r.now().topics {
 		r.late[topic] = []string{}
@@ -395,6 +388,7 @@ func (r *run) arrived(ctx context.Context, rep report) error {
 	// A switch doesn't take back what somebody has committed on the other cluster. It names the command that does.
 	for _, line := range (complaint{text: strings.Join(rep.Warnings, " ")}).commands() {
 		if rivals && strings.HasPrefix(line, "lockstep groups ") {
+			r.excuse("a group that was moved ahead stays ahead")
 			if err := r.newOperator().obey(ctx, r.processes[first], line); err != nil {
 				return err
 			}
@@ -428,18 +422,20 @@ func (r *run) dropKept(ctx context.Context, when string, rep report, deleted map
 		}
 		if c := r.compare(got); r.now().has(topic, 0) {
 			if c.topic(topic); c.kind != "" && strings.Contains(rep.Data, "Nothing is missing") {
-				return faultf(when+": nothing is said to be missing", "%s\n%s", rep.Data, strings.Join(c.lines, "\n"))
+				return plot.Faultf(when+": nothing is said to be missing", "%s\n%s", rep.Data, strings.Join(c.lines, "\n"))
 			}
 			if err := deleteTopic(topic)(ctx, r.plain); err != nil {
 				return err
 			}
 			r.stray(ctx, deleteTopic(topic))
 		}
-		r.note("the switch has named topic %s, so it is deleted again", topic)
-		r.unseen[topic], r.deleted[topic] = true, true
+		r.Note("the switch has named topic %s, so it is deleted again", topic)
+		r.excuse("a deleted topic is back after a switch")
+		r.changed(topic, 0)
+		r.deleted[topic] = true
 		delete(r.late, topic)
 		if err := deleteTopic(topic)(ctx, r.front); err != nil {
-			return faultf("a kept topic can't be deleted", "deleting %s ends with %s", topic, outcome(err))
+			return plot.Faultf("a kept topic can't be deleted", "deleting %s ends with %s", topic, outcome(err))
 		}
 	}
 	if slices.ContainsFunc(slices.Collect(maps.Keys(deleted)), func(topic string) bool { return r.deleted[topic] }) {

@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/plot"
 )
 
 // strays is what was done at the brokers that clients don't use. None of it may ever reach the front.
@@ -29,15 +31,15 @@ func (r *run) stray(ctx context.Context, a act) bool {
 	defer cancel()
 	err := a(ctx, c)
 	r.strayed = true
-	r.note("it ends with %s", outcome(err))
+	r.Note("it ends with %s", outcome(err))
 	return err == nil
 }
 
-func (r *run) strayWrite(ctx context.Context, s Step) error {
+func (r *run) strayWrite(ctx context.Context, s plot.Step) error {
 	if err := r.settle(ctx, s); err != nil {
 		return err
 	}
-	recs := r.records(s.Args[0], s.number(1), 1)
+	recs := r.records(s.Args[0], s.Number(1), 1)
 	recs.offset = -1
 	if !r.stray(ctx, func(ctx context.Context, c *client) error {
 		return c.produce(ctx, recs, [16]byte{}, anonymous(), -1, 11)
@@ -61,7 +63,7 @@ func (r *run) findsLate(ctx context.Context) error {
 	for topic, values := range r.late {
 		for _, v := range values {
 			if !strings.Contains(string(exported), base64.StdEncoding.EncodeToString([]byte(v))) && !strings.Contains(string(exported), `"`+v+`"`) {
-				return faultf("a late record is not found", "the export lacks %s of topic %s:\n%v", v, topic, out)
+				return plot.Faultf("a late record is not found", "the export lacks %s of topic %s:\n%v", v, topic, out)
 			}
 		}
 	}
@@ -69,10 +71,10 @@ func (r *run) findsLate(ctx context.Context) error {
 }
 
 // strayCreate makes a topic on the new cluster, which the peer mirrors to the old one. That must not keep clients there.
-func (r *run) strayCreate(ctx context.Context, s Step) error {
+func (r *run) strayCreate(ctx context.Context, s plot.Step) error {
 	const topic = "own"
-	if !r.Peer || r.onNew || r.now().has(topic, 0) {
-		return nil
+	if !r.Has(peer) || r.onNew || r.now().has(topic, 0) {
+		return r.idle(s)
 	}
 	if err := r.settle(ctx, s); err != nil || !r.stray(ctx, createTopic(topic, 1)) {
 		return err
@@ -83,7 +85,7 @@ func (r *run) strayCreate(ctx context.Context, s Step) error {
 	if err := poll(ctx, func() error {
 		got, err := r.lookAtFront(ctx, "after "+s.Verb)
 		if err == nil && !got.has(topic, 0) {
-			return faultf("the peer does not mirror a topic", "the front lacks %s", topic)
+			return plot.Faultf("the peer does not mirror a topic", "the front lacks %s", topic)
 		}
 		return err
 	}); err != nil {
@@ -92,9 +94,9 @@ func (r *run) strayCreate(ctx context.Context, s Step) error {
 	return r.switchOver(ctx, s)
 }
 
-func (r *run) strayChange(ctx context.Context, s Step) error {
+func (r *run) strayChange(ctx context.Context, s plot.Step) error {
 	topic := s.Args[0]
-	r.unseen[topic] = true
+	r.changed(topic, 0)
 	if s.Verb == "stray-grow" {
 		r.stray(ctx, growTopic(topic))
 	} else {
@@ -106,9 +108,12 @@ func (r *run) strayChange(ctx context.Context, s Step) error {
 
 // strayCommit moves a group that the clients' cluster has too. Any other group would be the other cluster's own, and
 // would rightly stay.
-func (r *run) strayCommit(ctx context.Context, s Step) error {
+func (r *run) strayCommit(ctx context.Context, s plot.Step) error {
 	k := keyOf(s)
-	if _, has := r.now().offsets[k]; has && r.stray(ctx, commitOffset(k, r.within(k.topic, s.number(2), s.number(3)), false)) {
+	if _, has := r.now().offsets[k]; !has {
+		return r.idle(s)
+	}
+	if r.stray(ctx, commitOffset(k, r.within(k.topic, s.Number(2), s.Number(3)), false)) {
 		r.commits = append(r.commits, k)
 	}
 	return nil
@@ -125,7 +130,7 @@ func (r *run) withdrawCommits(ctx context.Context) {
 	})
 }
 
-func (r *run) strayDeleteGroup(ctx context.Context, s Step) error {
+func (r *run) strayDeleteGroup(ctx context.Context, s plot.Step) error {
 	r.stray(ctx, deleteGroup(groupName(s.Args[0])))
 	return nil
 }

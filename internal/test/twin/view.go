@@ -64,6 +64,16 @@ func (v view) partition(topic string, partition int32) partitionView {
 	return v.topics[topic].partitions[partition]
 }
 
+// values returns those of a topic's records.
+func (v view) values(topic string) (all []string) {
+	for _, p := range v.topics[topic].partitions {
+		for _, r := range p.records {
+			all = append(all, string(r.Value))
+		}
+	}
+	return all
+}
+
 func (v view) hasGroup(group string) bool {
 	for k := range v.offsets {
 		if k.group == group {

@@ -1,14 +1,17 @@
 //go:build long
 
-package twin_test
+package main
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/twin"
+)
 
 // Each of these histories has found a fault. They are kept as text, because a seed changes its meaning with the generator.
 func TestHistoriesThatFoundFaults(t *testing.T) {
-	b := onFakes(t, &today)
-	b.tune()
-	b.all(parse(t,
+	s := twin.InWorld(t, execute, twin.FromEnv(t))
+	s.Run(t, s.Parsed(t,
 		// The gate advised a start that was refused.
 		"peer: create alpha 1; settle; stop alpha; switch",
 		// The peer took an empty topic over when its stopped copy was deleted.
