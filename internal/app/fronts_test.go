@@ -9,6 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 )
 
 func TestFrontNeverLendsLockstepsCertificateW14(t *testing.T) {
@@ -18,7 +19,7 @@ func TestFrontNeverLendsLockstepsCertificateW14(t *testing.T) {
 	c.Listeners = []config.Listener{{Address: "bare:1", Cutover: "dc1"}, {Address: "apps:1", Cutover: "dc1"}}
 	own, theirs := &c.Mirrors[0].Source.TLS, &c.Listeners[1].BrokerCertificate
 	own.CertFile, own.KeyFile = ca.Files(t, dir, "own", "lockstep")
-	a := &app{log: slog.New(slog.DiscardHandler)}
+	a := &app{process: &process{net: network.OS{}}, log: slog.New(slog.DiscardHandler)}
 
 	theirs.CertFile, theirs.KeyFile = ca.Files(t, dir, "apps", "lockstep")
 	_, err := a.frontSources(&c)

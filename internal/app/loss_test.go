@@ -1,15 +1,11 @@
 package app
 
 import (
-	"bytes"
-	"context"
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"os"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -19,61 +15,41 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 	"github.com/lockstep-kafka/lockstep/internal/operate/cutover"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
 // lossRig is a Lockstep with a front, which mirrors topics of four records each.
 type lossRig struct {
-	t                           *testing.T
+	*running
 	src, dst                    *kfake.Cluster
-	admin                       string
 	there, here, front, through *kadm.Client // through shows the destination
 }
 
-func newLossRig(t *testing.T, deleteAfter string, topics ...string) *lossRig {
+func newLossRig(t *bubble.T, deleteAfter string, topics ...string) *lossRig {
 	t.Helper()
 	return newLossRigWith(t, "m", deleteAfter, topics...)
 }
 
 // newLossRigWith has no front if frontOf is empty.
-func newLossRigWith(t *testing.T, frontOf, deleteAfter string, topics ...string) *lossRig {
+func newLossRigWith(t *bubble.T, frontOf, deleteAfter string, topics ...string) *lossRig {
 	t.Helper()
-	r := &lossRig{t: t, src: cluster(t, "S"), dst: cluster(t, "D")}
+	r := &lossRig{src: cluster(t, "S"), dst: cluster(t, "D")}
 	r.there, r.here = kadm.NewClient(fakekafka.Client(t, r.src)), kadm.NewClient(fakekafka.Client(t, r.dst))
 	for _, topic := range topics {
 		produce(t, r.src, topic, 4)
 	}
-	p := ports(t, 11)
-	c, err := config.Parse(fmt.Appendf(nil, `
-listeners: [{address: "127.0.0.1:%d", broker_ports: "%d-%d"}, {address: "127.0.0.1:%d", broker_ports: "%d-%d", cutover: %q}]
-destination: {bootstrap: [%q]}
-mirrors:
+	r.running = configure(t, r.dst, frontOf, fmt.Sprintf(`mirrors:
   - {name: m, source: {bootstrap: [%q]}, topics: {include: [".*"], delete_after: %s}, metadata_refresh: 200ms, acls: {enabled: true, writes_at_once: true}}
-admin: {address: "127.0.0.1:%d"}
 limits: {drain_timeout: 100ms}
-log: {level: error}
-`, p, p+1, p+4, p+5, p+6, p+9, frontOf, r.dst.ListenAddrs()[0], r.src.ListenAddrs()[0], deleteAfter, p+10))
-	require.NoError(t, err)
-	ctx, cancel := context.WithCancel(context.Background())
-	ready, done := make(chan struct{}), make(chan error, 1)
-	go func() { done <- Run(ctx, c, Options{LogTo: os.Stderr, Ready: ready}) }()
-	t.Cleanup(sync.OnceFunc(func() { cancel(); require.NoError(t, <-done) }))
-	select {
-	case <-ready:
-	case <-time.After(time.Minute):
-		t.Fatal("not ready")
+`, r.src.ListenAddrs()[0], deleteAfter)).start().awaitReady()
+	at := func(address string) *kadm.Client {
+		return kadm.NewClient(fakekafka.ClientAt(t, []string{address}, kgo.MetadataMinAge(10*time.Millisecond)))
 	}
-	at := func(port int) *kadm.Client {
-		cl, err := kgo.NewClient(kgo.SeedBrokers(fmt.Sprintf("127.0.0.1:%d", port)), kgo.MetadataMinAge(10*time.Millisecond))
-		require.NoError(t, err)
-		t.Cleanup(cl.Close)
-		return kadm.NewClient(cl)
-	}
-	r.admin, r.through, r.front = fmt.Sprintf("http://127.0.0.1:%d", p+10), at(p), at(p+5)
+	r.through, r.front = at(r.bootstrap), at(r.running.front)
 	for _, topic := range topics {
 		r.shows(topic, 0, 4)
 	}
@@ -94,15 +70,9 @@ func (r *lossRig) call(path string, request, answer any) {
 		method = http.MethodPost
 		body, _ = json.Marshal(request)
 	}
-	req, err := http.NewRequestWithContext(r.t.Context(), method, r.admin+path, bytes.NewReader(body))
-	require.NoError(r.t, err)
-	req.Close = true
-	req.Header.Set("Content-Type", "application/json")
-	resp, err := http.DefaultClient.Do(req)
-	require.NoError(r.t, err)
-	defer resp.Body.Close()
-	require.Less(r.t, resp.StatusCode, http.StatusBadRequest)
-	require.NoError(r.t, json.NewDecoder(resp.Body).Decode(answer))
+	code, text := send(r.t, method, r.admin+path, body)
+	require.Less(r.t, code, http.StatusBadRequest, text)
+	require.NoError(r.t, json.Unmarshal([]byte(text), answer))
 }
 
 // says waits for a verdict whose text has a phrase.
@@ -167,148 +137,166 @@ func (r *lossRig) switchOver(force bool) (rep cutover.Report) {
 
 func TestOnlyAClientsDeletionFollowsAtASwitch(t *testing.T) {
 	t.Parallel()
-	r := newLossRig(t, "168h", "a", "b", "c", "front", "past", "twice")
-	r.remove(r.front, "front")
-	r.remove(r.there, "past", "twice")
-	produce(t, r.src, "twice", 1)
-	r.remove(r.front, "twice") // another topic than the one that was copied
-	rep := r.switchOver(false)
-	require.Nil(t, r.dst.TopicInfo("front"))
-	r.shows("past", 0, 4)
-	r.shows("twice", 0, 4)
-	require.Contains(t, strings.Join(rep.Warnings, " "), "topic past, twice was gone")
-	require.NotContains(t, rep.Data, "Nothing is missing")
+	bubble.Test(t, func(t *bubble.T) {
+		r := newLossRig(t, "168h", "a", "b", "c", "front", "past", "twice")
+		r.remove(r.front, "front")
+		r.remove(r.there, "past", "twice")
+		produce(t, r.src, "twice", 1)
+		r.remove(r.front, "twice") // another topic than the one that was copied
+		rep := r.switchOver(false)
+		require.Nil(t, r.dst.TopicInfo("front"))
+		r.shows("past", 0, 4)
+		r.shows("twice", 0, 4)
+		require.Contains(t, strings.Join(rep.Warnings, " "), "topic past, twice was gone")
+		require.NotContains(t, rep.Data, "Nothing is missing")
+	})
 }
 
 func TestAFailoverKeepsAndNamesDeletedTopics(t *testing.T) {
 	t.Parallel()
-	r := newLossRigWith(t, "", "168h", "a", "b", "gone")
-	r.remove(r.there, "gone")
-	res := r.command(control.Request{Verb: control.Stop})
-	r.shows("gone", 0, 4)
-	require.False(t, res.Complete)
-	require.Contains(t, res.Partitions[2].Left.Why, "its records are kept here")
+	bubble.Test(t, func(t *bubble.T) {
+		r := newLossRigWith(t, "", "168h", "a", "b", "gone")
+		r.remove(r.there, "gone")
+		res := r.command(control.Request{Verb: control.Stop})
+		r.shows("gone", 0, 4)
+		require.False(t, res.Complete)
+		require.Contains(t, res.Partitions[2].Left.Why, "its records are kept here")
+	})
 }
 
 func TestLostTopicsNeverFollow(t *testing.T) {
 	t.Parallel()
-	r := newLossRig(t, "1ms", "a", "b")
-	r.remove(r.there, "a", "b")
-	v := r.says("The source has lost data that is kept here: 2 topics lost at once")
-	require.Equal(t, verdict.NotNow, v.State)
-	require.Equal(t, "lockstep switch --mirror m", v.Command)
-	r.command(control.Request{Verb: control.Delete, Selection: control.Selection{Topics: []string{"a"}}})
-	r.says("1 topic lost at once")
-	r.switchOver(false)
-	r.shows("b", 0, 4)
-	r.says("Failed over")
+	bubble.Test(t, func(t *bubble.T) {
+		r := newLossRig(t, "1ms", "a", "b")
+		r.remove(r.there, "a", "b")
+		v := r.says("The source has lost data that is kept here: 2 topics lost at once")
+		require.Equal(t, verdict.NotNow, v.State)
+		require.Equal(t, "lockstep switch --mirror m", v.Command)
+		r.command(control.Request{Verb: control.Delete, Selection: control.Selection{Topics: []string{"a"}}})
+		r.says("1 topic lost at once")
+		r.switchOver(false)
+		r.shows("b", 0, 4)
+		r.says("Failed over")
+	})
 }
 
 func TestClientsMayDeleteMuchThroughAFront(t *testing.T) {
 	t.Parallel()
-	r := newLossRig(t, "1ms", "a", "b", "c", "d", "e")
-	r.empty(r.front, "a", "b", "c")
-	r.shows("a", 4, 4)
-	r.shows("c", 4, 4)
-	r.remove(r.front, "a", "b", "c")
-	r.until(func(c *assert.CollectT) {
-		assert.False(c, slices.ContainsFunc([]string{"a", "b", "c"}, func(topic string) bool { return r.dst.TopicInfo(topic) != nil }))
+	bubble.Test(t, func(t *bubble.T) {
+		r := newLossRig(t, "1ms", "a", "b", "c", "d", "e")
+		r.empty(r.front, "a", "b", "c")
+		r.shows("a", 4, 4)
+		r.shows("c", 4, 4)
+		r.remove(r.front, "a", "b", "c")
+		r.until(func(c *assert.CollectT) {
+			assert.False(c, slices.ContainsFunc([]string{"a", "b", "c"}, func(topic string) bool { return r.dst.TopicInfo(topic) != nil }))
+		})
+		r.says("Ready to fail over")
 	})
-	r.says("Ready to fail over")
 }
 
 func TestLostRecordsWaitForTheOperator(t *testing.T) {
 	t.Parallel()
-	r := newLossRig(t, "0s", "a", "b", "c")
-	r.empty(r.there, "a", "b", "c")
-	require.Equal(t, "lockstep switch --mirror m --force", r.says("3 partitions with records that the source has lost").Command)
-	r.command(control.Request{Verb: control.Recover, DiscardLocal: true, Selection: control.Selection{Topics: []string{"a"}}})
-	r.shows("a", 4, 4)
-	r.says("2 partitions with records")
-	r.switchOver(true)
-	r.shows("b", 0, 4)
-	r.shows("c", 0, 4)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newLossRig(t, "0s", "a", "b", "c")
+		r.empty(r.there, "a", "b", "c")
+		require.Equal(t, "lockstep switch --mirror m --force", r.says("3 partitions with records that the source has lost").Command)
+		r.command(control.Request{Verb: control.Recover, DiscardLocal: true, Selection: control.Selection{Topics: []string{"a"}}})
+		r.shows("a", 4, 4)
+		r.says("2 partitions with records")
+		r.switchOver(true)
+		r.shows("b", 0, 4)
+		r.shows("c", 0, 4)
+	})
 }
 
 func TestAFailbackDoesNotHideLostRecords(t *testing.T) {
 	t.Parallel()
-	r := newLossRigWith(t, "", "0s", "a", "b")
-	r.empty(r.there, "a", "b")
-	require.Equal(t, "lockstep failover --mirror m --all", r.says("2 partitions with records that the source has lost").Command)
-	r.command(control.Request{Verb: control.Stop})
-	r.says("Failed over")
-	r.call("/v1/commands", control.Request{Verb: control.Start, Selection: control.Selection{Mirror: "m", All: true}}, new(control.Result))
-	r.says("2 partitions with records that the source has lost")
-	r.shows("a", 0, 4)
-	r.shows("b", 0, 4)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newLossRigWith(t, "", "0s", "a", "b")
+		r.empty(r.there, "a", "b")
+		require.Equal(t, "lockstep failover --mirror m --all", r.says("2 partitions with records that the source has lost").Command)
+		r.command(control.Request{Verb: control.Stop})
+		r.says("Failed over")
+		r.call("/v1/commands", control.Request{Verb: control.Start, Selection: control.Selection{Mirror: "m", All: true}}, new(control.Result))
+		r.says("2 partitions with records that the source has lost")
+		r.shows("a", 0, 4)
+		r.shows("b", 0, 4)
+	})
 }
 
 func TestExpiredRecordsAreNoLoss(t *testing.T) {
 	t.Parallel()
-	r := newLossRig(t, "0s", "a", "b")
-	r.empty(r.front, "a", "b")
-	for _, topic := range []string{"x", "y"} {
-		_, err := r.there.CreateTopic(t.Context(), 1, 1, map[string]*string{"retention.ms": new("50000")}, topic)
-		require.NoError(t, err)
-		produce(t, r.src, topic, 4)
-		r.shows(topic, 0, 4)
-	}
-	r.empty(r.there, "x", "y") // as a broker would whose clock is a minute ahead
-	r.shows("x", 4, 4)
-	r.shows("y", 4, 4)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newLossRig(t, "0s", "a", "b")
+		r.empty(r.front, "a", "b")
+		for _, topic := range []string{"x", "y"} {
+			_, err := r.there.CreateTopic(t.Context(), 1, 1, map[string]*string{"retention.ms": new("50000")}, topic)
+			require.NoError(t, err)
+			produce(t, r.src, topic, 4)
+			r.shows(topic, 0, 4)
+		}
+		r.empty(r.there, "x", "y") // as a broker would whose clock is a minute ahead
+		r.shows("x", 4, 4)
+		r.shows("y", 4, 4)
+	})
 }
 
 func TestLostACLsWaitForTheOperator(t *testing.T) {
 	t.Parallel()
-	r := newLossRig(t, "0s", "a")
-	rules := kadm.NewACLs().Topics("a").ResourcePatternType(kadm.ACLPatternLiteral).Operations(kadm.OpRead).Allow("User:x", "User:y", "User:z").AllowHosts("*")
-	copies := func(n int) {
-		t.Helper()
-		r.until(func(c *assert.CollectT) {
-			found, _ := r.here.DescribeACLs(t.Context(), rules)
-			assert.Len(c, slices.DeleteFunc(found, func(f kadm.DescribeACLsResult) bool { return len(f.Described) == 0 }), n)
-		})
-	}
-	_, err := r.there.CreateACLs(t.Context(), rules)
-	require.NoError(t, err)
-	copies(3)
-	lose := func() {
-		t.Helper()
-		_, err := r.there.DeleteACLs(t.Context(), rules)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newLossRig(t, "0s", "a")
+		rules := kadm.NewACLs().Topics("a").ResourcePatternType(kadm.ACLPatternLiteral).Operations(kadm.OpRead).Allow("User:x", "User:y", "User:z").AllowHosts("*")
+		copies := func(n int) {
+			t.Helper()
+			r.until(func(c *assert.CollectT) {
+				found, _ := r.here.DescribeACLs(t.Context(), rules)
+				assert.Len(c, slices.DeleteFunc(found, func(f kadm.DescribeACLsResult) bool { return len(f.Described) == 0 }), n)
+			})
+		}
+		_, err := r.there.CreateACLs(t.Context(), rules)
 		require.NoError(t, err)
-		r.says("3 ACLs lost at once")
 		copies(3)
-	}
-	lose()
-	_, err = r.there.CreateACLs(t.Context(), rules)
-	require.NoError(t, err)
-	r.says("Ready to fail over")
+		lose := func() {
+			t.Helper()
+			_, err := r.there.DeleteACLs(t.Context(), rules)
+			require.NoError(t, err)
+			r.says("3 ACLs lost at once")
+			copies(3)
+		}
+		lose()
+		_, err = r.there.CreateACLs(t.Context(), rules)
+		require.NoError(t, err)
+		r.says("Ready to fail over")
 
-	lose()
-	r.command(control.Request{Verb: control.Recover})
-	r.says("3 ACLs lost at once")
-	r.command(control.Request{Verb: control.Recover, DiscardLocal: true})
-	copies(0)
-	r.says("Ready to fail over")
+		lose()
+		r.command(control.Request{Verb: control.Recover})
+		r.says("3 ACLs lost at once")
+		r.command(control.Request{Verb: control.Recover, DiscardLocal: true})
+		copies(0)
+		r.says("Ready to fail over")
+	})
 }
 
 func TestNoGreenBesideATopicThatIsNotMirrored(t *testing.T) {
 	t.Parallel()
-	r := newLossRig(t, "0s", "keep", "t")
-	only := control.Selection{Topics: []string{"t"}}
-	r.remove(r.there, "t")
-	produce(t, r.src, "t", 9)
-	r.says("Not ready to fail over: 1 topic deleted and created again")
-	r.command(control.Request{Verb: control.Stop, Selection: only})
-	v := r.says("Not ready to fail over: 1 topic not mirrored, because a failed-over topic has the name")
-	require.Equal(t, "lockstep failback --topic t --discard-local", v.Troubles[0].Command)
-	r.command(control.Request{Verb: control.Start, DiscardLocal: true, Selection: only})
-	r.shows("t", 0, 9)
-	r.says("Ready to fail over")
+	bubble.Test(t, func(t *bubble.T) {
+		r := newLossRig(t, "0s", "keep", "t")
+		only := control.Selection{Topics: []string{"t"}}
+		r.remove(r.there, "t")
+		produce(t, r.src, "t", 9)
+		r.says("Not ready to fail over: 1 topic deleted and created again")
+		r.command(control.Request{Verb: control.Stop, Selection: only})
+		v := r.says("Not ready to fail over: 1 topic not mirrored, because a failed-over topic has the name")
+		require.Equal(t, "lockstep failback --topic t --discard-local", v.Troubles[0].Command)
+		r.command(control.Request{Verb: control.Start, DiscardLocal: true, Selection: only})
+		r.shows("t", 0, 9)
+		r.says("Ready to fail over")
 
-	r.command(control.Request{Verb: control.Stop, Selection: only})
-	r.remove(r.through, "t")
-	r.until(func(c *assert.CollectT) {
-		assert.True(c, slices.ContainsFunc(r.says("").Troubles, func(t verdict.Trouble) bool { return t.Title == "1 topic not mirrored since its deletion here" }))
+		r.command(control.Request{Verb: control.Stop, Selection: only})
+		r.remove(r.through, "t")
+		r.until(func(c *assert.CollectT) {
+			assert.True(c, slices.ContainsFunc(r.says("").Troubles, func(t verdict.Trouble) bool { return t.Title == "1 topic not mirrored since its deletion here" }))
+		})
 	})
 }

@@ -2,7 +2,6 @@ package app
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"log/slog"
@@ -19,11 +18,7 @@ import (
 type Reload struct {
 	Path string           // the file, which is polled
 	Now  <-chan os.Signal // triggers an immediate read; may be nil
-
-	lookEvery time.Duration // tests
 }
-
-func (r Reload) every() time.Duration { return cmp.Or(r.lookEvery, lookEvery) }
 
 // lookEvery is how often the file is looked at.
 const lookEvery = 2 * time.Second
@@ -75,7 +70,7 @@ func (a *app) reload(ctx context.Context, c *config.Config, r Reload) *config.Co
 		return sha256.Sum256(bytes.TrimSpace(b))
 	}
 	taken, last := look(), look()
-	tick := time.NewTicker(r.every())
+	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
 	for {
 		asked := false

@@ -66,7 +66,7 @@ func (s *selfCheck) findings() (out verdict.Findings) {
 func (s *selfCheck) followFile(ctx context.Context, r *Reload) {
 	var last, judged []byte
 	var due time.Time
-	for backoff.Sleep(ctx, r.every()) {
+	for backoff.Sleep(ctx, lookEvery) {
 		now, _ := config.ReadFile(r.Path) // config.Load names the error
 		if bytes.Equal(now, last) && (!bytes.Equal(now, judged) || time.Now().After(due) || s.file.Load() != nil || s.a.refused.Load() != nil) {
 			judged, due = now, time.Now().Add(filesEvery)

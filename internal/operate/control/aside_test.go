@@ -7,31 +7,34 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
 func TestAFailedTopicBlocksNoOther(t *testing.T) {
-	s := newStand(t)
-	s.owner = func(r *ledger.Record, c *ledger.Command) {
-		if r.Topic != "bad" {
-			obey(r, c)
+	bubble.Test(t, func(t *bubble.T) {
+		s := newStand(t)
+		s.owner = func(r *ledger.Record, c *ledger.Command) {
+			if r.Topic != "bad" {
+				obey(r, c)
+			}
 		}
-	}
-	s.partition("bad", 0, epoch.StateFailed, func(r *ledger.Record) { r.Previous, r.Error = epoch.StateMirroring, "no way" })
-	s.partition("good", 0, epoch.StateMirroring)
-	for _, verb := range []Verb{Pause, Resume, Stop, Start} {
-		before := s.seq("bad", 0)
-		res, err := s.do(Request{Verb: verb, Now: verb == Stop})
-		require.NoError(t, err, verb)
-		require.True(t, res.Failed && res.Over() && !res.Done, "%+v", res)
-		require.Equal(t, "no way", res.Partitions[0].Text, verb)
-		require.Equal(t, goals[verb], res.Partitions[1].State, verb)
-		if verb == Stop {
-			require.NotNil(t, res.Partitions[1].Verdict, "the report covers those that have stopped")
-			require.False(t, res.Complete)
-		} else {
-			require.Equal(t, before, s.seq("bad", 0), verb)
+		s.partition("bad", 0, epoch.StateFailed, func(r *ledger.Record) { r.Previous, r.Error = epoch.StateMirroring, "no way" })
+		s.partition("good", 0, epoch.StateMirroring)
+		for _, verb := range []Verb{Pause, Resume, Stop, Start} {
+			before := s.seq("bad", 0)
+			res, err := s.do(Request{Verb: verb, Now: verb == Stop})
+			require.NoError(t, err, verb)
+			require.True(t, res.Failed && res.Over() && !res.Done, "%+v", res)
+			require.Equal(t, "no way", res.Partitions[0].Text, verb)
+			require.Equal(t, goals[verb], res.Partitions[1].State, verb)
+			if verb == Stop {
+				require.NotNil(t, res.Partitions[1].Verdict, "the report covers those that have stopped")
+				require.False(t, res.Complete)
+			} else {
+				require.Equal(t, before, s.seq("bad", 0), verb)
+			}
 		}
-	}
-	_, err := s.do(Request{Verb: Start, Selection: Selection{Topics: []string{"bad"}}})
-	require.Equal(t, Refused, kind(t, err))
+		_, err := s.do(Request{Verb: Start, Selection: Selection{Topics: []string{"bad"}}})
+		require.Equal(t, Refused, kind(t, err))
+	})
 }

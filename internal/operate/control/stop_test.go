@@ -8,64 +8,71 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
 // Now ends the wait of an earlier stop, and a later plain stop doesn't bring it back.
 func TestStopNowOvertakes(t *testing.T) {
-	s := newStand(t)
-	s.partition("a", 0, epoch.StateMirroring)
-	for i, now := range []bool{false, true, false} {
-		res, err := s.svc.Command(t.Context(), Request{Verb: Stop, Selection: Selection{All: true}, Now: now})
-		require.NoError(t, err)
-		require.Equal(t, i == 0, res.Partitions[0].CatchingUp)
-		require.False(t, res.Complete)
-	}
-	_, err := s.do(Request{Verb: Pause, Now: true})
-	require.Equal(t, BadRequest, kind(t, err))
+	bubble.Test(t, func(t *bubble.T) {
+		s := newStand(t)
+		s.partition("a", 0, epoch.StateMirroring)
+		for i, now := range []bool{false, true, false} {
+			res, err := s.svc.Command(t.Context(), Request{Verb: Stop, Selection: Selection{All: true}, Now: now})
+			require.NoError(t, err)
+			require.Equal(t, i == 0, res.Partitions[0].CatchingUp)
+			require.False(t, res.Complete)
+		}
+		_, err := s.do(Request{Verb: Pause, Now: true})
+		require.Equal(t, BadRequest, kind(t, err))
+	})
 }
 
 // Partitions that are whole don't make a stop complete: the source's topics count too.
 func TestStopWaitsForTheSourcesTopics(t *testing.T) {
-	s := newStand(t)
-	s.partition("a", 0, epoch.StateStopped, func(r *ledger.Record) {
-		r.Desired, r.Left = epoch.StateStopped, &ledger.Left{Offset: 5, SourceEnd: 5, Asked: true, Heard: time.Now()}
-	})
-	s.svc.o.RunsMirrors = true
-	r := Request{Verb: Stop, Selection: Selection{All: true}}
-	res, err := s.svc.Command(t.Context(), r)
-	require.NoError(t, err)
-	require.False(t, res.Done)
-	r.Poll = true
-	id := orderID("dc1", r.Selection)
-	order, _ := s.view.StopOrder(id, time.Now())
-	_, expired := s.view.StopOrder(id, time.Now().Add(ledger.StopOrderLife))
-	after := func(a ledger.StopTopics) [2]bool {
-		a.Order, a.Done = order.At, true
-		require.NoError(t, s.writer.PutValue(t.Context(), ledger.SubjectStopTopics, id, a))
-		res, err = s.svc.Command(t.Context(), r)
+	bubble.Test(t, func(t *bubble.T) {
+		s := newStand(t)
+		s.partition("a", 0, epoch.StateStopped, func(r *ledger.Record) {
+			r.Desired, r.Left = epoch.StateStopped, &ledger.Left{Offset: 5, SourceEnd: 5, Asked: true, Heard: time.Now()}
+		})
+		s.svc.o.RunsMirrors = true
+		r := Request{Verb: Stop, Selection: Selection{All: true}}
+		res, err := s.svc.Command(t.Context(), r)
 		require.NoError(t, err)
-		return [2]bool{res.Done, res.Complete}
-	}
-	require.Equal(t, [2]bool{true, true}, after(ledger.StopTopics{}))
-	require.Equal(t, [2]bool{true, false}, after(expired))
-	require.Equal(t, [2]bool{true, false}, after(ledger.StopTopics{LeftOut: map[string]string{"b": "refused"}}))
-	require.Equal(t, [2]bool{false, false}, after(ledger.StopTopics{New: map[string]int32{"b": 1}}), "the view doesn't have b yet")
-	s.partition("later", 0, epoch.StateMirroring)
-	require.Equal(t, [2]bool{true, false}, after(ledger.StopTopics{}))
-	require.Contains(t, res.LeftOut["later"], "appeared meanwhile")
+		require.False(t, res.Done)
+		r.Poll = true
+		id := orderID("dc1", r.Selection)
+		order, _ := s.view.StopOrder(id, time.Now())
+		_, expired := s.view.StopOrder(id, time.Now().Add(ledger.StopOrderLife))
+		after := func(a ledger.StopTopics) [2]bool {
+			a.Order, a.Done = order.At, true
+			require.NoError(t, s.writer.PutValue(t.Context(), ledger.SubjectStopTopics, id, a))
+			res, err = s.svc.Command(t.Context(), r)
+			require.NoError(t, err)
+			return [2]bool{res.Done, res.Complete}
+		}
+		require.Equal(t, [2]bool{true, true}, after(ledger.StopTopics{}))
+		require.Equal(t, [2]bool{true, false}, after(expired))
+		require.Equal(t, [2]bool{true, false}, after(ledger.StopTopics{LeftOut: map[string]string{"b": "refused"}}))
+		require.Equal(t, [2]bool{false, false}, after(ledger.StopTopics{New: map[string]int32{"b": 1}}), "the view doesn't have b yet")
+		s.partition("later", 0, epoch.StateMirroring)
+		require.Equal(t, [2]bool{true, false}, after(ledger.StopTopics{}))
+		require.Contains(t, res.LeftOut["later"], "appeared meanwhile")
+	})
 }
 
 // Beside an instance of an older release, a stop writes only what that can read.
 func TestStopDuringAnUpgrade(t *testing.T) {
-	s := newStand(t)
-	s.partition("a", 0, epoch.StateMirroring)
-	require.NoError(t, s.writer.PutInstance(t.Context(), &ledger.Instance{ID: "old", Lease: time.Now().Add(time.Hour), Mirrors: map[string]map[string]string{"dc1": {}}}))
-	require.Eventually(t, func() bool { return len(s.view.Instances()) == 1 }, time.Minute, time.Millisecond)
-	res, err := s.svc.Command(t.Context(), Request{Verb: Stop, Selection: Selection{All: true}})
-	require.NoError(t, err)
-	require.True(t, res.OlderRelease)
-	value, err := s.view.Command("a", 0).Encode()
-	require.NoError(t, err)
-	require.Contains(t, string(value), `{"v":2,`)
-	require.Empty(t, s.view.Notes(ledger.SubjectStopOrder))
+	bubble.Test(t, func(t *bubble.T) {
+		s := newStand(t)
+		s.partition("a", 0, epoch.StateMirroring)
+		require.NoError(t, s.writer.PutInstance(t.Context(), &ledger.Instance{ID: "old", Lease: time.Now().Add(time.Hour), Mirrors: map[string]map[string]string{"dc1": {}}}))
+		require.Eventually(t, func() bool { return len(s.view.Instances()) == 1 }, time.Minute, time.Millisecond)
+		res, err := s.svc.Command(t.Context(), Request{Verb: Stop, Selection: Selection{All: true}})
+		require.NoError(t, err)
+		require.True(t, res.OlderRelease)
+		value, err := s.view.Command("a", 0).Encode()
+		require.NoError(t, err)
+		require.Contains(t, string(value), `{"v":2,`)
+		require.Empty(t, s.view.Notes(ledger.SubjectStopOrder))
+	})
 }

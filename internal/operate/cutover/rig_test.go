@@ -23,12 +23,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/operate/control"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
+	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
 func TestMain(m *testing.M) {
-	await.Overlap()
 	goleak.VerifyTestMain(m)
 }
 
@@ -41,7 +42,7 @@ const (
 // rig has two fake clusters, an instance that mirrors, and one more. Ledger and mirror are real. The fronts only note
 // what they are told, and fail the test if two of them ever show different clusters.
 type rig struct {
-	t            *testing.T
+	t            *bubble.T
 	src, dst     *kfake.Cluster
 	source       *kgo.Client
 	owner, other *instance
@@ -50,7 +51,7 @@ type rig struct {
 	shows map[*instance]epoch.Side // the open fronts
 }
 
-func newRig(t *testing.T) *rig {
+func newRig(t *bubble.T) *rig {
 	t.Helper()
 	r := &rig{t: t, shows: map[*instance]epoch.Side{}}
 	r.src = fakekafka.Start(t, kfake.ClusterID("S"), kfake.NumBrokers(2), kfake.SeedTopics(1, testTopic))
@@ -107,9 +108,9 @@ type instance struct {
 }
 
 func (r *rig) start(id string, mirrors bool) *instance {
-	t, i := r.t, &instance{r: r}
+	t, i := r.t, &instance{r: r, link: link{on: r.t.Host}}
 	log := slog.New(slog.NewTextHandler(t.Output(), nil)).With("instance", id)
-	src := []kgo.Opt{kgo.SeedBrokers(r.src.ListenAddrs()...)}
+	src := fakekafka.Options(t, r.src.ListenAddrs())
 	dst := []kgo.Opt{kgo.SeedBrokers(r.dst.ListenAddrs()...), kgo.Dialer(i.link.dial)}
 	view := ledger.NewView(ledger.ViewOptions{Client: dst, Logger: log})
 	writer, err := ledger.NewWriter(ledger.WriterOptions{Client: dst, View: view, Logger: log})
@@ -143,8 +144,8 @@ func (r *rig) start(id string, mirrors bool) *instance {
 	wg.Go(func() { i.Run(ctx) })
 	if mirrors {
 		m, err := mirror.New(mirror.Options{
-			Destination: mirror.Access{Client: dst, Dialer: new(kconn.Dialer).Init()}, View: view, Writer: writer, Logger: log, MemoryLimit: 64 << 20,
-			Mirrors: []mirror.MirrorOptions{{Name: testMirror, Filter: filter, Refresh: time.Hour, Source: mirror.Access{Client: src, Dialer: new(kconn.Dialer).Init()}}},
+			Destination: mirror.Access{Client: dst, Dialer: (&kconn.Dialer{DialFunc: t.Host.DialContext}).Init()}, View: view, Writer: writer, Logger: log, MemoryLimit: 64 << 20,
+			Mirrors: []mirror.MirrorOptions{{Name: testMirror, Filter: filter, Refresh: time.Hour, Source: mirror.Access{Client: src, Dialer: (&kconn.Dialer{DialFunc: t.Host.DialContext}).Init()}}},
 		})
 		require.NoError(t, err)
 		wg.Go(func() { _ = m.Run(ctx) })
@@ -224,6 +225,7 @@ func (i *instance) showing(side epoch.Side) bool {
 
 // link is an instance's way to the ledger. While it is cut, nothing gets through in either direction.
 type link struct {
+	on   *simnet.Host
 	cut  atomic.Bool
 	trap atomic.Pointer[trap]
 }
@@ -242,7 +244,7 @@ func (l *link) cutAt(text string, lands bool) {
 var errCut = errors.New("the link is cut")
 
 func (l *link) dial(ctx context.Context, network, addr string) (net.Conn, error) {
-	c, err := new(net.Dialer).DialContext(ctx, network, addr)
+	c, err := l.on.DialContext(ctx, network, addr)
 	if err != nil {
 		return nil, err
 	}

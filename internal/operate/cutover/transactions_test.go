@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/txnnote"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
@@ -25,61 +26,69 @@ func (r *rig) flushed(c *kfake.Cluster, id string) *kgo.Client {
 
 func TestW18SwitchWaitsForACommit(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
-	sink := r.flushed(r.src, "sink")
-	report := r.other.switches(Request{MaxPauseMillis: 200, Force: true}, GivenUp)
-	require.Contains(t, report.Why, `transaction "sink" did not end within 200ms`)
-	require.Zero(t, report.PauseMillis, "no fence began")
-	r.settled(epoch.SideSource)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t)
+		sink := r.flushed(r.src, "sink")
+		report := r.other.switches(Request{MaxPauseMillis: 200, Force: true}, GivenUp)
+		require.Contains(t, report.Why, `transaction "sink" did not end within 200ms`)
+		require.Zero(t, report.PauseMillis, "no fence began")
+		r.settled(epoch.SideSource)
 
-	r.other.begin(Request{})
-	r.eventually("the switch waits", func() bool { report, _ = r.other.Report(testMirror); return report.Doing == "transactions" })
-	require.NoError(t, sink.EndTransaction(t.Context(), kgo.TryCommit))
-	report = r.other.ended(Switched)
-	require.Contains(t, report.Data, "Nothing is missing")
-	require.Empty(t, report.Aborted)
-	r.settled(epoch.SideDestination)
-	id, e, err := sink.ProducerID(t.Context())
-	require.NoError(t, err)
-	p := txnnote.Book{View: r.owner.o.View, Mirror: testMirror}.Stay(epoch.SideDestination).IDs["sink"]
-	require.Equal(t, &txnnote.Identity{ID: id, Epoch: e}, p.Client)
-	require.False(t, p.Broken)
+		r.other.begin(Request{})
+		r.eventually("the switch waits", func() bool { report, _ = r.other.Report(testMirror); return report.Doing == "transactions" })
+		require.NoError(t, sink.EndTransaction(t.Context(), kgo.TryCommit))
+		report = r.other.ended(Switched)
+		require.Contains(t, report.Data, "Nothing is missing")
+		require.Empty(t, report.Aborted)
+		r.settled(epoch.SideDestination)
+		id, e, err := sink.ProducerID(t.Context())
+		require.NoError(t, err)
+		p := txnnote.Book{View: r.owner.o.View, Mirror: testMirror}.Stay(epoch.SideDestination).IDs["sink"]
+		require.Equal(t, &txnnote.Identity{ID: id, Epoch: e}, p.Client)
+		require.False(t, p.Broken)
 
-	r.flushed(r.dst, "back")
-	require.Contains(t, r.other.switches(Request{Back: true, DiscardLocal: true, MaxPauseMillis: 200}, GivenUp).Why, `transaction "back" did not end`)
+		r.flushed(r.dst, "back")
+		require.Contains(t, r.other.switches(Request{Back: true, DiscardLocal: true, MaxPauseMillis: 200}, GivenUp).Why, `transaction "back" did not end`)
+	})
 }
 
 func TestW18AbortedTransactionIsNamed(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
-	r.flushed(r.src, "sink")
-	report := r.other.switches(Request{AbortTransactions: true}, Switched)
-	require.Equal(t, []string{`transaction "sink"`}, report.Aborted)
-	require.Contains(t, report.Data, `transaction "sink"`)
-	require.NotContains(t, report.Data, "Nothing is missing")
-	require.True(t, txnnote.Book{View: r.other.o.View, Mirror: testMirror}.Stay(epoch.SideDestination).IDs["sink"].Broken)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t)
+		r.flushed(r.src, "sink")
+		report := r.other.switches(Request{AbortTransactions: true}, Switched)
+		require.Equal(t, []string{`transaction "sink"`}, report.Aborted)
+		require.Contains(t, report.Data, `transaction "sink"`)
+		require.NotContains(t, report.Data, "Nothing is missing")
+		require.True(t, txnnote.Book{View: r.other.o.View, Mirror: testMirror}.Stay(epoch.SideDestination).IDs["sink"].Broken)
+	})
 }
 
 // A coordinator leaves out the ids that Lockstep may not describe.
 func TestW18HiddenTransactionIsFound(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
-	r.flushed(r.src, "hidden")
-	r.src.ControlKey(kmsg.ListTransactions.Int16(), func(q kmsg.Request) (kmsg.Response, error, bool) {
-		r.src.KeepControl()
-		return q.ResponseKind(), nil, true
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t)
+		r.flushed(r.src, "hidden")
+		r.src.ControlKey(kmsg.ListTransactions.Int16(), func(q kmsg.Request) (kmsg.Response, error, bool) {
+			r.src.KeepControl()
+			return q.ResponseKind(), nil, true
+		})
+		require.Contains(t, r.other.switches(Request{MaxPauseMillis: 200}, GivenUp).Why, "a transaction in orders-0 did not end")
 	})
-	require.Contains(t, r.other.switches(Request{MaxPauseMillis: 200}, GivenUp).Why, "a transaction in orders-0 did not end")
 }
 
 func TestW18TransactionSlipsThroughBeforeTheFence(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
-	late := r.flushed(r.src, "late")
-	require.NoError(t, late.EndTransaction(t.Context(), kgo.TryCommit))
-	require.NoError(t, late.BeginTransaction())
-	r.other.onFence(func(context.Context) error { r.write(late); return nil })
-	require.Contains(t, r.other.switches(Request{}, GivenUp).Why, `transaction "late" began just before the clients were held back`)
-	r.other.onFence(nil)
-	r.settled(epoch.SideSource)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t)
+		late := r.flushed(r.src, "late")
+		require.NoError(t, late.EndTransaction(t.Context(), kgo.TryCommit))
+		require.NoError(t, late.BeginTransaction())
+		r.other.onFence(func(context.Context) error { r.write(late); return nil })
+		require.Contains(t, r.other.switches(Request{}, GivenUp).Why, `transaction "late" began just before the clients were held back`)
+		r.other.onFence(nil)
+		r.settled(epoch.SideSource)
+	})
 }
