@@ -14,6 +14,8 @@ import (
 // coordinator makes kfake treat producers as Kafka's transaction coordinator does, in the points that Lockstep relies on:
 //
 //   - Producer ids count from 0. kfake's fill all 63 bits, and Lockstep keeps its marks in the upper ones.
+//   - Only transactional producers get odd ids. kfake keeps one epoch for each id, where Kafka keeps one in each partition.
+//     So an idempotent producer from another cluster would be fenced by a namesake that has never written where it does.
 //   - InitProducerId with an outdated identity is fenced, and one for an unknown transactional id is granted (KIP-360).
 //   - A request's producer id must belong to its transactional id, and an outdated Produce begins no transaction.
 //   - DescribeTransactions tells how and when the last transaction went.
@@ -82,12 +84,13 @@ func (c *coordinator) seed(id string) holder {
 	byID := field(c.pids, "byTxid")
 	v := reflect.New(byID.Type().Elem().Elem())
 	field(v, "pids").Set(c.pids)
-	field(v, "id").SetInt(c.next)
+	producer := 2*c.next + 1
+	field(v, "id").SetInt(producer)
 	field(v, "epoch").SetInt(-1)
 	field(v, "txid").SetString(id)
 	field(v, "lastActive").Set(reflect.ValueOf(time.Now()))
 	byID.SetMapIndex(reflect.ValueOf(id), v)
-	field(c.pids, "ids").SetMapIndex(reflect.ValueOf(c.next), v)
+	field(c.pids, "ids").SetMapIndex(reflect.ValueOf(producer), v)
 	c.next++
 	return holder{v}
 }
@@ -97,7 +100,7 @@ func (c *coordinator) asked(id string) bool { return c.fake.CurrentNode() == c.f
 func (c *coordinator) initProducerID(r *kmsg.InitProducerIDRequest) kmsg.Response {
 	answer := r.ResponseKind().(*kmsg.InitProducerIDResponse)
 	if r.TransactionalID == nil {
-		answer.ProducerID, answer.ProducerEpoch = c.next, 0
+		answer.ProducerID, answer.ProducerEpoch = 2*c.next, 0
 		c.next++
 		return answer
 	}
