@@ -118,7 +118,7 @@ func (w *witness) shown(topic string, id ledger.ID) ledger.ID {
 	return id
 }
 
-// copied reports whether the other cluster may have a copy of a topic. Only the source's are known here.
+// copied reports whether the other cluster may have records of a topic. Only the source's are known here.
 func (w *witness) copied(topic string) bool {
 	return w.side == epoch.SideDestination || w.p.view.Topic(topic)
 }
@@ -171,14 +171,15 @@ func (d *deletion) store(notes []*ledger.Note, reply func()) {
 	}
 }
 
-// topicNotes returns one for each topic that the answer calls deleted, and of which there may be a copy.
+// topicNotes returns one for each topic that the answer calls deleted. The ledger can't tell which of them have a copy,
+// because the mirror may have listed a new topic and be about to enter it.
 func (d *deletion) topicNotes(answer []byte) (notes []*ledger.Note) {
 	resp := kmsg.DeleteTopicsResponse{Version: d.hdr.Version}
 	if resp.ReadFrom(answer) != nil {
 		return nil
 	}
 	for _, t := range resp.Topics {
-		if t.ErrorCode != 0 || t.Topic == nil || !d.w.copied(*t.Topic) {
+		if t.ErrorCode != 0 || t.Topic == nil {
 			continue
 		}
 		id := d.ids[*t.Topic]

@@ -119,6 +119,8 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"follow: create gamma 1; write gamma 0 1; settle; stray-delete gamma; switch",
 		// A switch deleted the copy of a topic that no client had deleted through the front.
 		"peer follow slow: create alpha 1; write alpha 0 3; settle; direct-delete alpha; switch; settle; direct-delete alpha; switch",
+		// A front did not note the deletion of a topic that the mirror had listed and not yet entered, so it came back.
+		"peer follow: create beta 2; delete beta; switch",
 		// The advice after a loss of most topics must end it too.
 		"follow: create alpha 1; create beta 1; write alpha 0 3; settle; kill first; direct-delete alpha; direct-delete beta; settle; switch",
 		// The advice for a group that is ahead must work in both directions.
