@@ -104,11 +104,12 @@ func (v *View) Run(ctx context.Context) error {
 
 // reader is one run of a view.
 type reader struct {
-	v      *View
-	cl     *kgo.Client
-	decomp kgo.Decompressor
-	kick   chan struct{} // look up the leaders again
-	skip   int           // so many more look-ups ask only for the view's own topic
+	v       *View
+	cl      *kgo.Client
+	decomp  kgo.Decompressor
+	kick    chan struct{} // look up the leaders again
+	skip    int           // so many more look-ups ask only for the view's own topic
+	topicID ID            // as it was first seen; a guarded view keeps its own
 
 	wg      sync.WaitGroup
 	running map[int32]bool // brokers with a fetcher; under View.mu

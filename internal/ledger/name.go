@@ -1,6 +1,7 @@
 package ledger
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -217,6 +218,11 @@ func (r *reader) look(ctx context.Context) (*kmsg.MetadataResponseTopic, error) 
 	switch s := sightIn(md, name); {
 	case s.absent():
 		v.sawTopic(nil, false)
+	case s.err == nil && v.opts.Guard == nil:
+		// The view's offsets mean nothing in another topic, and it would skip that one's first entries unnoticed.
+		if r.topicID = cmp.Or(r.topicID, ID(t.TopicID)); r.topicID != ID(t.TopicID) && !ID(t.TopicID).IsZero() {
+			return nil, &TopicError{Reason: "it was deleted and created again", Remedy: "try again"}
+		}
 	case s.err == nil:
 		v.sawTopic(new(ID(t.TopicID)), false)
 	}
