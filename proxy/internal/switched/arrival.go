@@ -26,7 +26,18 @@ const (
 	arrivalLimit = 10 * time.Second
 	// unknownTimeoutMillis is the brokers' default transaction.max.timeout.ms. A short timeout would abort a producer's work.
 	unknownTimeoutMillis = 15 * 60 * 1000
+	// minSigned is the shortest transaction timeout that can spare a few milliseconds.
+	minSigned = 997
 )
+
+// signed returns a slightly shorter transaction timeout that no producer asks for. By it, a coordinator's entry shows that
+// Lockstep has taken the id, even if the instance died before it could store the adoption (W23).
+func signed(millis int32) int32 {
+	if millis < minSigned {
+		return millis
+	}
+	return (millis+3)/100*100 - 3
+}
 
 // arrival serves a request of a producer that has come from the other cluster and has no identity here yet.
 type arrival struct {
@@ -55,6 +66,7 @@ func (c *Carried) arrive(a *arrival) {
 	if h := a.p.There; h != nil && h.TimeoutMillis > 0 {
 		a.timeout = h.TimeoutMillis
 	}
+	a.timeout = signed(a.timeout)
 	c.authorise(a.x, a.q, a.look)
 }
 
@@ -81,13 +93,23 @@ func (a *arrival) look() {
 				a.awaitAdoption(now)
 			case a.p.Broken:
 				a.abort(!hidden)
-			case a.repeatsItsEnd():
-				a.q.answer(a.x, 0)
 			default:
-				a.take(now, func() { a.serve(a.x, a.q) }, func() { a.abort(false) })
+				a.adopt(now)
 			}
 		}
 	})
+}
+
+// adopt takes the id from its present holder, and serves the request.
+func (a *arrival) adopt(now *producers.Holder) {
+	switch {
+	case a.p.Broken:
+		a.abort(true)
+	case a.repeatsItsEnd():
+		a.q.answer(a.x, 0)
+	default:
+		a.take(now, func() { a.serve(a.x, a.q) }, func() { a.abort(false) })
+	}
 }
 
 // adopted serves the request if the id's adoption has been stored meanwhile.
@@ -108,7 +130,7 @@ func (a *arrival) pass() {
 // first transaction begins.
 func (a *arrival) awaitAdoption(now *producers.Holder) {
 	after := time.Now()
-	if now == nil || now.StartMillis <= 0 || a.p.Here != nil && now.StartMillis == a.p.Here.StartMillis {
+	if now == nil || a.unused(now) {
 		after = after.Add(storeWait)
 	}
 	var poll func()
@@ -121,11 +143,23 @@ func (a *arrival) awaitAdoption(now *producers.Holder) {
 			a.x.After(arrivalPoll, poll)
 		case a.stranger:
 			a.pass()
+		case now != nil && a.abandoned(now):
+			a.adopt(now)
 		default:
 			a.q.answer(a.x, kerr.InvalidProducerEpoch.Code)
 		}
 	}
 	poll()
+}
+
+// unused reports whether no transaction has begun here since the switch.
+func (a *arrival) unused(now *producers.Holder) bool {
+	return now.StartMillis <= 0 || a.p.Here != nil && now.StartMillis == a.p.Here.StartMillis
+}
+
+// abandoned reports whether Lockstep has taken the id, and no producer has used it. No adoption may be on its way.
+func (a *arrival) abandoned(now *producers.Holder) bool {
+	return a.unused(now) && now.TimeoutMillis == signed(now.TimeoutMillis) && now.TimeoutMillis >= minSigned
 }
 
 // repeatsItsEnd reports whether the request is an EndTxn that the other cluster has carried out.
@@ -163,7 +197,9 @@ func (a *arrival) abort(adopt bool) {
 	}
 	switch {
 	case !a.q.become(x, there, nil):
-	case !a.stranger, a.p.Here != nil && a.p.Here.ProducerID == there.ID: // the coordinator might take it for its own
+	case !a.stranger, // it is known, or else:
+		a.p.Here != nil && a.p.Here.ProducerID == there.ID,   // the coordinator might take it for its own
+		a.p.There != nil && a.p.There.ProducerID == there.ID: // it was adopted there, and has raised its epoch since
 		a.move(x, a.q, a.handover(a.q.TransactionalID))
 	case key == protocol.KeyProduce:
 		a.q.answer(x, kerr.InvalidProducerIDMapping.Code)
@@ -214,7 +250,7 @@ func (a *arrival) init(expected txnnote.Identity, done, refused func()) {
 		case errors.Is(err, kerr.InvalidProducerIDMapping) && expected.ID == math.MaxInt64: // not from Apache Kafka
 			a.init(txnnote.Identity{ID: -1, Epoch: -1}, done, refused)
 		case errors.Is(err, kerr.InvalidTransactionTimeout) && a.timeout > 1000:
-			a.timeout = a.timeout / 4 * 3
+			a.timeout = signed(a.timeout / 4 * 3)
 			a.init(expected, done, refused)
 		case errors.Is(err, kerr.ConcurrentTransactions), kerr.IsRetriable(err):
 			a.x.After(arrivalPoll, a.again(done, refused))
@@ -266,7 +302,7 @@ func (a *arrival) again(done, refused func()) func() {
 				switch {
 				case err != nil:
 					a.x.After(arrivalPoll, a.again(done, refused))
-				case producers.Handover{Here: a.p.Here}.Taken(all[id]):
+				case producers.Handover{Here: a.p.Here}.Taken(all[id]) && !a.abandoned(all[id]):
 					refused()
 				default:
 					a.take(all[id], done, refused)
