@@ -113,3 +113,13 @@ func reasonOf(f virtual.Fault) CloseReason {
 	}
 	return ReasonInternal
 }
+
+// invitesRetry reports whether the client has done nothing wrong, and another connection may work. A broker that closes in
+// order may mean that the client lacks a login, and the client must hear that as it was said.
+func (r CloseReason) invitesRetry(err error) bool {
+	switch r {
+	case ReasonConnectFailed, ReasonSwitched, ReasonDraining, ReasonViewStale:
+		return true
+	}
+	return r == ReasonBrokerEOF && err != nil
+}

@@ -123,7 +123,7 @@ func (s *session) dialled(up eventloop.NetConn, id int32, err error) {
 		return
 	}
 	if err != nil {
-		s.closeForRetry(ReasonConnectFailed, err)
+		s.close(ReasonConnectFailed, err)
 		return
 	}
 	if err := up.Attach(s.l.Loop, s, s.p.m.upstreamIn, s.p.m.upstreamOut); err != nil {

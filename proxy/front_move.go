@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
-	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
@@ -149,17 +148,7 @@ func (s *session) move() {
 // closeMoved ends a session so that its client connects again.
 func (s *session) closeMoved() {
 	s.warnOfAcks0()
-	s.closeForRetry(ReasonSwitched, nil)
-}
-
-// closeForRetry ends a session whose client has done nothing wrong. franz-go takes an orderly close before its first answer
-// for missing TLS or a missing login, and fails its records. It retries after a reset (ErrFirstReadEOF in kgo/broker.go). A
-// reset may destroy unread answers, but there are none.
-func (s *session) closeForRetry(reason CloseReason, err error) {
-	if s.visit.asked <= int64(s.unanswered(func(switched.Kind) bool { return true })) {
-		eventloop.Reset(s.client)
-	}
-	s.close(reason, err)
+	s.close(ReasonSwitched, nil)
 }
 
 // warnOfAcks0 also applies to a connection that stays open, because its new broker may not lead the partitions.

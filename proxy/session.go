@@ -14,6 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
@@ -368,6 +369,11 @@ func (s *session) close(reason CloseReason, err error) {
 	}
 	if s.unwatch != nil {
 		s.unwatch()
+	}
+	// franz-go takes an orderly close before its first answer for missing TLS or a missing login, and fails its records. It
+	// retries after a reset (ErrFirstReadEOF in kgo/broker.go). A reset may destroy unread answers, but there are none.
+	if reason.invitesRetry(err) && s.visit.asked <= int64(s.unanswered(func(switched.Kind) bool { return true })) {
+		eventloop.Reset(s.client)
 	}
 	delete(s.l.sessions, s)
 	s.leaveFront()
