@@ -79,7 +79,7 @@ func (r *run) auditCopy(ctx context.Context, shown logs) error {
 	r.Count(plot.Events, "a record is audited", len(shown))
 	follower := r.other(r.inUse())
 	address, f := follower.address+":"+proxyPort, findings{kind: "the copy differs"}
-	if r.detached {
+	if r.detached && !r.shifted {
 		address, f.kind = r.new.cluster.Addr(0), "the brokers differ after a detach"
 	} else if len(follower.instances) == 0 {
 		return nil

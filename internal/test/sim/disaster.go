@@ -166,8 +166,15 @@ func (r *run) fetchLate(ctx context.Context, s plot.Step) error {
 		return err
 	}
 	backoff.Sleep(ctx, 4*time.Second)
+	r.awaitRetries(ctx)
 	_ = r.late(ctx) // it may fail beside a cut; settle then fetches the rest
 	return nil
+}
+
+// awaitRetries waits until the producers have come over. Nobody could know of a retry that has yet to arrive.
+func (r *run) awaitRetries(ctx context.Context) {
+	for !r.emptied.Load() && r.journal.retries(*r.lastLoss.Load()) && backoff.Sleep(ctx, time.Second) {
+	}
 }
 
 func (r *run) late(ctx context.Context) error {
@@ -187,6 +194,7 @@ func (r *run) salvage(ctx context.Context) error {
 		return nil
 	}
 	r.losses[len(r.losses)-1].until = time.Now()
+	r.awaitRetries(ctx)
 	err := plot.Poll(ctx, 10*time.Second, func() error {
 		if !r.Has("peer") {
 			return r.late(ctx)

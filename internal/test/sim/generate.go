@@ -104,7 +104,7 @@ func (a *author) fault() {
 	}
 	a.Choose(
 		plot.Weighted(3, func() { a.Add("elect", site) }),
-		plot.Weighted(5*brokers, func() { a.Add("crash", site, a.IntN(3)) }),
+		plot.Weighted(5*brokers, func() { a.Add("crash", site, a.IntN(2)) }),
 		plot.Weighted(1, func() { a.Add("blackout", site) }),
 		plot.Weighted(4, func() { a.Add("kill", instance) }),
 		plot.Weighted(4, func() { a.Add("freeze", instance, 500+a.IntN(16000)) }),

@@ -32,8 +32,8 @@ const (
 type write struct {
 	value string
 	place
-	fate fate
-	told time.Time
+	fate       fate
+	sent, told time.Time
 }
 
 func (w *write) String() string {
@@ -76,7 +76,7 @@ func clock(t time.Time) string { return t.UTC().Format("15:04:05.000") }
 func (j *journal) send(topic string, partition int32, value string) *kgo.Record {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.writes[value] = &write{value: value, place: place{topic, partition, -1}, fate: unknown}
+	j.writes[value] = &write{value: value, place: place{topic, partition, -1}, fate: unknown, sent: time.Now()}
 	return &kgo.Record{Topic: topic, Partition: partition, Key: []byte(value), Value: []byte(value)}
 }
 
@@ -88,6 +88,18 @@ func (j *journal) tell(f fate, records ...*kgo.Record) {
 		w := j.writes[string(r.Value)]
 		w.fate, w.told, w.offset = f, time.Now(), r.Offset
 	}
+}
+
+// retries reports whether the idempotent producer still tries to write a record that it has sent before a time.
+func (j *journal) retries(before time.Time) bool {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	for _, w := range j.writes {
+		if w.topic == eventsTopic && w.fate == unknown && w.sent.Before(before) {
+			return true
+		}
+	}
+	return false
 }
 
 func (j *journal) deliver(r *kgo.Record) {

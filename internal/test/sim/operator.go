@@ -268,9 +268,11 @@ func (r *run) detach(ctx context.Context, s plot.Step) error {
 		return errIdle
 	}
 	r.crowd.hurry(time.Second)
-	r.detached = r.operate(ctx, r.new.instances[0], "lockstep detach --all").code == 0
-	if !r.detached {
+	out := r.operate(ctx, r.new.instances[0], "lockstep detach --all")
+	if r.detached = out.code == 0; !r.detached {
 		r.Count(plot.Events, "a detach is refused", 1)
+	} else if r.shifted = len(r.losses) > 0 && strings.Contains(out.String(), eventsTopic+": a reader that begins at the start"); r.shifted {
+		r.Count(plot.Excuses, "a detach names a copy that could not be made again, because its source was lost", 1)
 	}
 	return nil
 }

@@ -67,6 +67,7 @@ type run struct {
 
 	onNew     bool           // the fronts show the new cluster, as far as the operator knows
 	detached  bool           // the new cluster's brokers have the topics
+	shifted   bool           // and the detach has said that they have other offsets
 	attempt   sync.WaitGroup // a switch that runs beside the steps
 	attempted bool           // the operator has not yet looked at how that has ended
 	losses    []*loss

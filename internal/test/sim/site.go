@@ -12,6 +12,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kversion"
+
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
@@ -58,7 +61,11 @@ func (r *run) newSite(name string, number int, instances ...string) *site {
 	if r.Has("brokers") {
 		brokers = 3
 	}
-	s.cluster = r.w.Cluster(world.ClusterOptions{ID: name, Site: name, IP: ip(1), Brokers: brokers})
+	s.cluster = r.w.Cluster(world.ClusterOptions{
+		ID: name, Site: name, IP: ip(1), Brokers: brokers,
+		// Left alone, kfake plays a Kafka that is not released yet.
+		Fake: []kfake.Opt{kfake.MaxVersions(kversion.V4_3_0())},
+	})
 	if !r.Has("pair") {
 		instances = instances[:min(len(instances), 1)]
 	}

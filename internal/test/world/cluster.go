@@ -72,10 +72,11 @@ func (c *Cluster) start() {
 }
 
 // Crash kills a broker at its worst moment: for a while it has carried requests out, and none of its answers has left.
-// Other brokers then lead its partitions. Crash does nothing to the last broker, and reports whether it did anything.
+// Other brokers then lead its partitions. Crash reports whether it did anything: it spares the broker with the highest
+// id, which is kfake's controller for good.
 func (c *Cluster) Crash(id int, mute time.Duration) bool {
 	c.w.Helper()
-	if id >= len(c.hosts) || c.gone[id] || len(c.gone) == len(c.hosts)-1 {
+	if id >= len(c.hosts)-1 || c.gone[id] {
 		return false
 	}
 	c.w.Net.SetLink(c.hostName(id), simnet.Anywhere, simnet.Link{Cut: true})
