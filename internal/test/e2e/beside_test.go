@@ -40,8 +40,9 @@ func TestWhatPeopleDoBesideTheVerbs(t *testing.T) {
 	}
 	judged := func(pattern string) { t.Helper(); comesTo(pattern, "status", "--check", "--admin", s.Admin()) }
 	judged("^Ready to fail over: [^\n]* s\n")
+	slowStart := regexp.MustCompile(`level=WARN msg="(the ledger's topic is not ready: .* err="not within |the front is shut until the ledger on the destination is read)`)
 	for line := range strings.Lines(s.Log()) {
-		if !slow.MatchString(line) {
+		if !slow.MatchString(line) && !slowStart.MatchString(line) {
 			require.NotRegexp(t, "level=(WARN|ERROR)", line, "an ordinary first start has nothing to warn of")
 		}
 	}

@@ -31,8 +31,8 @@ func admin(t *testing.T, c *testkafka.Cluster) *kadm.Client {
 // until waits for a condition of another process.
 var until = await.Poll{Every: 100 * time.Millisecond}.Until
 
-// slow is what Lockstep says when something took too long.
-var slow = regexp.MustCompile(`time(d )?out|deadline exceeded|not (done )?within|took longer|shut until the ledger`)
+// slow is what Lockstep says when something took too long. TestAHealthyMirrorWarnsOfNothing allows none of it.
+var slow = regexp.MustCompile(`time(d )?out|deadline exceeded|not done within|took longer`)
 
 // Topics follow the source while it runs, into a destination whose brokers are stricter and smaller by default: old
 // and future timestamps (TS-03), large records (HU-01, DU-05), a small batch that is large (HU-05), partitions that are

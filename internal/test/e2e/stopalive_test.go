@@ -162,17 +162,22 @@ func stopUnderWriter(t *testing.T, s stopSite) {
 
 func stopNow(t *testing.T, s stopSite) {
 	const topic = "s-now"
-	// The time is that at which the last answered Fetch was sent. That one and the next may both have waited at the source.
-	earliest := time.Now().Add(-5 * time.Second)
 	s.mirrored(topic, 1, 100)
+	// The time is that at which an answered Fetch was sent. The Fetch that brings the second of these records is sent
+	// after the first has come, however slow the machine is.
+	began := time.Now()
+	for end := int64(101); end <= 102; end++ {
+		s.send(s.producer(), topic, 0, "early", 1)
+		s.mirrored(topic, 1, end)
+	}
 	s.says("pause", "--topic", topic)
 	s.send(s.producer(), topic, 0, "new", 2)
 	written := time.Now()
 	s.waitGauge("lag_records", topic, 2)
 	_, last := s.failsOver("stop", "--topic", topic, "--now")
 	require.Regexp(t, `^Not here: at least 2 offsets of the source\. This may be missing: what the source acknowledged after \S+ \(1 partition\)`, last)
-	require.WithinRange(t, s.report("--topic", topic).Partitions[0].Left.Heard, earliest, written, "the time is before the records that are not here")
-	require.Len(t, s.dump(s.Bootstrap(), topic, 0), 100)
+	require.WithinRange(t, s.report("--topic", topic).Partitions[0].Left.Heard, began, written, "the time is before the records that are not here")
+	require.Len(t, s.dump(s.Bootstrap(), topic, 0), 102)
 	all, _ := s.says("late", "export", "--topic", topic)
 	var got []string
 	for line := range strings.Lines(all) {
@@ -183,7 +188,7 @@ func stopNow(t *testing.T, s stopSite) {
 		require.NoError(t, json.Unmarshal([]byte(line), &r))
 		got = append(got, fmt.Sprintf("%d %s", r.Offset, r.Value))
 	}
-	require.Equal(t, []string{"100 new0", "101 new1"}, got)
+	require.Equal(t, []string{"102 new0", "103 new1"}, got)
 	_, last = s.says("diverged", "--topic", topic)
 	require.Equal(t, "No cut has left records behind.", last)
 
@@ -191,7 +196,7 @@ func stopNow(t *testing.T, s stopSite) {
 	s.says("failback", "--topic", topic)
 	_, last = s.failsOver("promote", "--topic", topic)
 	require.Regexp(t, nothingMissing, last)
-	s.equal(topic, 0, 102)
+	s.equal(topic, 0, 104)
 }
 
 func lateCompacted(t *testing.T, s stopSite) {
