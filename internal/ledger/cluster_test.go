@@ -18,6 +18,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 )
@@ -27,19 +28,25 @@ func TestMain(m *testing.M) { leaktest.Main(m) }
 // cluster is what the tests of this package talk to: the one named by
 // LOCKSTEP_TEST_BOOTSTRAP (a real one, that nobody else uses), else kfake.
 type cluster struct {
-	t    *testing.T
+	t    testing.TB
 	seed []string
 	fake *kfake.Cluster // nil on a real cluster
 	adm  *kadm.Client
 }
 
+// onCluster runs a test in virtual time, unless it is aimed at a real cluster.
+func onCluster(t *testing.T, f func(testing.TB)) {
+	t.Helper()
+	bubble.TestUnless(t, os.Getenv("LOCKSTEP_TEST_BOOTSTRAP") != "", f)
+}
+
 // newCluster has no ledger topic.
-func newCluster(t *testing.T) *cluster { return clusterAt(t, os.Getenv("LOCKSTEP_TEST_BOOTSTRAP")) }
+func newCluster(t testing.TB) *cluster { return clusterAt(t, os.Getenv("LOCKSTEP_TEST_BOOTSTRAP")) }
 
 // newFake is for the tests that need kfake's control functions.
-func newFake(t *testing.T) *cluster { return clusterAt(t, "") }
+func newFake(t testing.TB) *cluster { return clusterAt(t, "") }
 
-func clusterAt(t *testing.T, bootstrap string) *cluster {
+func clusterAt(t testing.TB, bootstrap string) *cluster {
 	c := &cluster{t: t}
 	if bootstrap != "" {
 		c.seed = strings.Split(bootstrap, ",")
@@ -55,7 +62,7 @@ func clusterAt(t *testing.T, bootstrap string) *cluster {
 	return c
 }
 
-func (c *cluster) opts() []kgo.Opt { return []kgo.Opt{kgo.SeedBrokers(c.seed...)} }
+func (c *cluster) opts() []kgo.Opt { return fakekafka.Options(c.t, c.seed) }
 
 // ctx bounds a test.
 func (c *cluster) ctx() context.Context {

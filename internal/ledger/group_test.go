@@ -15,6 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"pgregory.net/rapid"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/histories"
 	"github.com/lockstep-kafka/lockstep/internal/test/relay"
 )
@@ -42,8 +44,9 @@ type groupRig struct {
 	valve   relay.Relay
 }
 
-func newGroupRig(t *testing.T, count int) *groupRig {
+func newGroupRig(t testing.TB, count int) *groupRig {
 	g := &groupRig{cluster: newFake(t), n: 7}
+	g.valve.Via = fakekafka.Dial(t)
 	g.ensure()
 	g.v = g.view(ViewOptions{})
 	w, err := NewWriter(WriterOptions{Client: append(g.opts(), kgo.Dialer(g.valve.Dial)), View: g.v})
@@ -117,124 +120,132 @@ func (g *groupRig) states() (out []int64) {
 // What waits for the same ledger partition is one transaction, and is shown
 // when it returns.
 func TestGroupCommit(t *testing.T) {
-	g := newGroupRig(t, 20)
-	for _, err := range g.put(g.first(), g.all, nil) {
-		require.NoError(t, err)
-	}
-	require.EqualValues(t, 1, g.commits.Load())
-	for _, r := range g.next() {
-		require.EqualValues(t, 2, r.StateEpoch)
-	}
-	// Two of the same partition follow one another, each from the one before.
-	second := g.next()
-	twice := append(second, second[0].Next())
-	twice[len(twice)-1].Error = "newest"
-	for _, err := range g.put(twice, g.all, nil) {
-		if err != nil { // the goroutines' order is open
-			require.ErrorIs(t, err, ErrConflict)
+	bubble.Test(t, func(t *bubble.T) {
+		g := newGroupRig(t, 20)
+		for _, err := range g.put(g.first(), g.all, nil) {
+			require.NoError(t, err)
 		}
-	}
-	require.LessOrEqual(t, g.commits.Load(), int32(3))
-	require.NoError(t, g.w.Put(g.ctx(), g.v.Partition("orders", g.ps[0]).Record.Next()), "a conflict leaves it acquired")
+		require.EqualValues(t, 1, g.commits.Load())
+		for _, r := range g.next() {
+			require.EqualValues(t, 2, r.StateEpoch)
+		}
+		// Two of the same partition follow one another, each from the one before.
+		second := g.next()
+		twice := append(second, second[0].Next())
+		twice[len(twice)-1].Error = "newest"
+		for _, err := range g.put(twice, g.all, nil) {
+			if err != nil { // the goroutines' order is open
+				require.ErrorIs(t, err, ErrConflict)
+			}
+		}
+		require.LessOrEqual(t, g.commits.Load(), int32(3))
+		require.NoError(t, g.w.Put(g.ctx(), g.v.Partition("orders", g.ps[0]).Record.Next()), "a conflict leaves it acquired")
+	})
 }
 
 func TestNoteSharesItsRecordsTransaction(t *testing.T) {
-	g := newGroupRig(t, 2)
-	r := g.first()[0]
-	note := func(text string) *Note {
-		n, err := NewNote("test", r.Key(), text)
-		require.NoError(t, err)
-		return n
-	}
-	stored := func() (text string) {
-		require.NoError(t, g.v.Note("test", r.Key()).Read(&text))
-		return text
-	}
-	require.NoError(t, g.w.PutNoted(g.ctx(), r, note("first")))
-	require.Equal(t, "first", stored())
-	require.EqualValues(t, 3, g.v.Position(g.n), "a note, a record and one marker")
+	bubble.Test(t, func(t *bubble.T) {
+		g := newGroupRig(t, 2)
+		r := g.first()[0]
+		note := func(text string) *Note {
+			n, err := NewNote("test", r.Key(), text)
+			require.NoError(t, err)
+			return n
+		}
+		stored := func() (text string) {
+			require.NoError(t, g.v.Note("test", r.Key()).Read(&text))
+			return text
+		}
+		require.NoError(t, g.w.PutNoted(g.ctx(), r, note("first")))
+		require.Equal(t, "first", stored())
+		require.EqualValues(t, 3, g.v.Position(g.n), "a note, a record and one marker")
 
-	require.ErrorIs(t, g.w.PutNoted(g.ctx(), r, note("outdated")), ErrConflict)
-	require.ErrorContains(t, g.w.PutNoted(g.ctx(), g.first()[1], note("another's")), "doesn't belong")
-	require.Equal(t, "first", stored())
+		require.ErrorIs(t, g.w.PutNoted(g.ctx(), r, note("outdated")), ErrConflict)
+		require.ErrorContains(t, g.w.PutNoted(g.ctx(), g.first()[1], note("another's")), "doesn't belong")
+		require.Equal(t, "first", stored())
 
-	large := strings.Repeat("x", groupBytes)
-	require.NoError(t, g.w.PutNoted(g.ctx(), r.Next(), note(large)))
-	require.Equal(t, large, stored())
-	require.Equal(t, []int64{2, 0}, g.states())
+		large := strings.Repeat("x", groupBytes)
+		require.NoError(t, g.w.PutNoted(g.ctx(), r.Next(), note(large)))
+		require.Equal(t, large, stored())
+		require.Equal(t, []int64{2, 0}, g.states())
+	})
 }
 
 // A record that was made from an older one, or whose caller has gone, is left
 // out alone.
 func TestGroupLeavesOutAlone(t *testing.T) {
-	g := newGroupRig(t, 5)
-	recs := g.first()
-	recs[1].StateEpoch = 7
-	gone, cancel := context.WithCancel(t.Context())
-	errs := g.put(recs, func(i int) context.Context {
-		if i == 3 {
-			return gone
-		}
-		return g.ctx()
-	}, func() {
-		cancel()
-		c := &g.w.parts[g.n].commits
-		g.until(g.ctx(), func() bool {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			return len(c.waiting) == 4
+	bubble.Test(t, func(t *bubble.T) {
+		g := newGroupRig(t, 5)
+		recs := g.first()
+		recs[1].StateEpoch = 7
+		gone, cancel := context.WithCancel(t.Context())
+		errs := g.put(recs, func(i int) context.Context {
+			if i == 3 {
+				return gone
+			}
+			return g.ctx()
+		}, func() {
+			cancel()
+			c := &g.w.parts[g.n].commits
+			g.until(g.ctx(), func() bool {
+				c.mu.Lock()
+				defer c.mu.Unlock()
+				return len(c.waiting) == 4
+			})
 		})
+		require.ErrorIs(t, errs[1], ErrConflict)
+		require.ErrorIs(t, errs[3], context.Canceled)
+		require.NotErrorIs(t, errs[3], ErrUnknownOutcome)
+		for _, i := range []int{0, 2, 4} {
+			require.NoError(t, errs[i])
+		}
+		require.Equal(t, []int64{1, 0, 1, 0, 1}, g.states())
 	})
-	require.ErrorIs(t, errs[1], ErrConflict)
-	require.ErrorIs(t, errs[3], context.Canceled)
-	require.NotErrorIs(t, errs[3], ErrUnknownOutcome)
-	for _, i := range []int{0, 2, 4} {
-		require.NoError(t, errs[i])
-	}
-	require.Equal(t, []int64{1, 0, 1, 0, 1}, g.states())
 }
 
 // The caller that goes in the middle doesn't know, the others are served.
 func TestGroupCallerGoesInTheMiddle(t *testing.T) {
-	g := newGroupRig(t, 3)
-	gone, cancel := context.WithCancel(t.Context())
-	left := make(chan struct{})
-	g.fake.ControlKey(int16(kmsg.AddPartitionsToTxn), func(kmsg.Request) (kmsg.Response, error, bool) {
-		cancel()
-		<-left
-		return nil, nil, false
-	})
-	errs := make([]error, 3)
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		errs = g.put(g.first(), func(i int) context.Context {
-			if i == 0 {
-				return gone
-			}
-			return g.ctx()
-		}, nil)
-	})
-	<-gone.Done()
-	close(left)
-	wg.Wait()
-	if errs[0] != nil { // it may have been told in time
-		require.ErrorIs(t, errs[0], ErrUnknownOutcome)
-	}
-	require.NoError(t, errs[1])
-	require.NoError(t, errs[2])
-	require.Equal(t, []int64{1, 1, 1}, g.states())
+	bubble.Test(t, func(t *bubble.T) {
+		g := newGroupRig(t, 3)
+		gone, cancel := context.WithCancel(t.Context())
+		left := make(chan struct{})
+		g.fake.ControlKey(int16(kmsg.AddPartitionsToTxn), func(kmsg.Request) (kmsg.Response, error, bool) {
+			cancel()
+			<-left
+			return nil, nil, false
+		})
+		errs := make([]error, 3)
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			errs = g.put(g.first(), func(i int) context.Context {
+				if i == 0 {
+					return gone
+				}
+				return g.ctx()
+			}, nil)
+		})
+		<-gone.Done()
+		close(left)
+		wg.Wait()
+		if errs[0] != nil { // it may have been told in time
+			require.ErrorIs(t, errs[0], ErrUnknownOutcome)
+		}
+		require.NoError(t, errs[1])
+		require.NoError(t, errs[2])
+		require.Equal(t, []int64{1, 1, 1}, g.states())
 
-	// When all have gone nothing is left to wait for.
-	all, cancel := context.WithCancel(t.Context())
-	g.fake.ControlKey(int16(kmsg.AddPartitionsToTxn), func(kmsg.Request) (kmsg.Response, error, bool) {
-		g.fake.KeepControl()
-		cancel()
-		return nil, errors.New("no"), true
+		// When all have gone nothing is left to wait for.
+		all, cancel := context.WithCancel(t.Context())
+		g.fake.ControlKey(int16(kmsg.AddPartitionsToTxn), func(kmsg.Request) (kmsg.Response, error, bool) {
+			g.fake.KeepControl()
+			cancel()
+			return nil, errors.New("no"), true
+		})
+		for _, err := range g.put(g.next(), func(int) context.Context { return all }, nil) {
+			require.ErrorIs(t, err, context.Canceled)
+		}
+		require.NoError(t, g.w.Release(g.ctx(), g.n), "the turn is free")
 	})
-	for _, err := range g.put(g.next(), func(int) context.Context { return all }, nil) {
-		require.ErrorIs(t, err, context.Canceled)
-	}
-	require.NoError(t, g.w.Release(g.ctx(), g.n), "the turn is free")
 }
 
 // M19, M20: a group is written whole or not at all, and everybody in it is told
@@ -280,43 +291,47 @@ func TestGroupFates(t *testing.T) {
 		}, nil, ErrUnknownOutcome, none},
 	} {
 		t.Run(x.name, func(t *testing.T) {
-			g := newGroupRig(t, size)
-			for _, err := range g.put(g.first(), g.all, nil) {
-				require.NoError(t, err)
-			}
-			x.spoil(g)
-			ctx, cancel := context.WithTimeout(g.ctx(), 2*time.Second)
-			defer cancel()
-			errs := g.put(g.next(), func(int) context.Context { return ctx }, nil)
-			for _, err := range errs {
-				require.Error(t, err)
-				require.NotErrorIs(t, err, x.not)
-				if x.want != nil {
-					require.ErrorIs(t, err, x.want)
+			bubble.Test(t, func(t *bubble.T) {
+				g := newGroupRig(t, size)
+				for _, err := range g.put(g.first(), g.all, nil) {
+					require.NoError(t, err)
 				}
-			}
-			g.valve.SetDown(false)
-			if !errors.Is(x.want, ErrFenced) {
-				require.NoError(t, g.w.Renew(g.ctx(), g.n))
-				for i, p := range g.ps {
-					require.Equal(t, x.found[i], g.v.Partition("orders", p).Record.StateEpoch, "renewed means: read to the end")
+				x.spoil(g)
+				ctx, cancel := context.WithTimeout(g.ctx(), 2*time.Second)
+				defer cancel()
+				errs := g.put(g.next(), func(int) context.Context { return ctx }, nil)
+				for _, err := range errs {
+					require.Error(t, err)
+					require.NotErrorIs(t, err, x.not)
+					if x.want != nil {
+						require.ErrorIs(t, err, x.want)
+					}
 				}
-			}
-			require.Equal(t, x.found, g.states())
+				g.valve.SetDown(false)
+				if !errors.Is(x.want, ErrFenced) {
+					require.NoError(t, g.w.Renew(g.ctx(), g.n))
+					for i, p := range g.ps {
+						require.Equal(t, x.found[i], g.v.Partition("orders", p).Record.StateEpoch, "renewed means: read to the end")
+					}
+				}
+				require.Equal(t, x.found, g.states())
+			})
 		})
 	}
 }
 
 // A writer that is closed lets nobody wait.
 func TestGroupClose(t *testing.T) {
-	g := newGroupRig(t, 4)
-	var closed sync.WaitGroup
-	errs := g.put(g.first(), g.all, func() { closed.Go(g.w.Close); <-g.w.life.Done() })
-	closed.Wait()
-	for _, err := range errs {
-		require.Error(t, err)
-	}
-	require.ErrorIs(t, g.w.Put(g.ctx(), newRecord(g.ps[0])), errClosed)
+	bubble.Test(t, func(t *bubble.T) {
+		g := newGroupRig(t, 4)
+		var closed sync.WaitGroup
+		errs := g.put(g.first(), g.all, func() { closed.Go(g.w.Close); <-g.w.life.Done() })
+		closed.Wait()
+		for _, err := range errs {
+			require.Error(t, err)
+		}
+		require.ErrorIs(t, g.w.Put(g.ctx(), newRecord(g.ps[0])), errClosed)
+	})
 }
 
 // Whatever comes in whatever order: each write is in one group, writes of one
@@ -402,29 +417,31 @@ func unique(es []entry) (out []entry) {
 // Records that are put together go in one transaction, and each has its own
 // outcome.
 func TestPutAllGoesTogether(t *testing.T) {
-	g := newGroupRig(t, 20)
-	recs := g.first()
-	for _, err := range g.w.PutAll(g.ctx(), recs) {
-		require.NoError(t, err)
-	}
-	require.Equal(t, int32(1), g.commits.Load())
-	recs = g.next()
-	recs[3].StateEpoch++ // made from another record
-	for i, err := range g.w.PutAll(g.ctx(), recs) {
-		if i == 3 {
-			require.ErrorIs(t, err, ErrConflict)
-			continue
+	bubble.Test(t, func(t *bubble.T) {
+		g := newGroupRig(t, 20)
+		recs := g.first()
+		for _, err := range g.w.PutAll(g.ctx(), recs) {
+			require.NoError(t, err)
 		}
-		require.NoError(t, err)
-		require.Equal(t, int64(2), g.v.Partition("orders", g.ps[i]).Record.StateEpoch)
-	}
-	require.Equal(t, int32(2), g.commits.Load())
-	// What is not acquired is said of the writes there alone.
-	other := neighbours(8, 1)
-	errs := g.w.PutAll(g.ctx(), append(g.next()[:1], newRecord(other[0])))
-	require.NoError(t, errs[0])
-	require.ErrorIs(t, errs[1], ErrNotAcquired)
-	require.Empty(t, g.w.PutAll(g.ctx(), nil))
-	g.w.Close()
-	require.ErrorIs(t, g.w.PutAll(g.ctx(), g.next()[:1])[0], errClosed)
+		require.Equal(t, int32(1), g.commits.Load())
+		recs = g.next()
+		recs[3].StateEpoch++ // made from another record
+		for i, err := range g.w.PutAll(g.ctx(), recs) {
+			if i == 3 {
+				require.ErrorIs(t, err, ErrConflict)
+				continue
+			}
+			require.NoError(t, err)
+			require.Equal(t, int64(2), g.v.Partition("orders", g.ps[i]).Record.StateEpoch)
+		}
+		require.Equal(t, int32(2), g.commits.Load())
+		// What is not acquired is said of the writes there alone.
+		other := neighbours(8, 1)
+		errs := g.w.PutAll(g.ctx(), append(g.next()[:1], newRecord(other[0])))
+		require.NoError(t, errs[0])
+		require.ErrorIs(t, errs[1], ErrNotAcquired)
+		require.Empty(t, g.w.PutAll(g.ctx(), nil))
+		g.w.Close()
+		require.ErrorIs(t, g.w.PutAll(g.ctx(), g.next()[:1])[0], errClosed)
+	})
 }

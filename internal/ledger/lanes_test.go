@@ -8,49 +8,53 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
 // The broker answers no transaction until eight have reached it. On one connection, the second would never be read.
 func TestTransactionsAtOneBrokerDoNotWaitForEachOther(t *testing.T) {
-	const concurrent = 8
-	c := newFake(t)
-	c.ensure()
-	ctx, w := c.ctx(), c.writer(c.view(ViewOptions{}))
-	records := map[int32]*Record{}
-	for p := int32(0); len(records) < concurrent; p++ {
-		if n := PartitionOf("orders", p); c.fake.CoordinatorFor(txnID(n)) == 0 {
-			require.NoError(t, w.Acquire(ctx, n))
-			records[n] = newRecord(p)
-		}
-	}
-	var arrived atomic.Int32
-	all := make(chan struct{})
-	c.fake.ControlKey(int16(kmsg.AddPartitionsToTxn), func(kmsg.Request) (kmsg.Response, error, bool) {
-		if arrived.Add(1) == concurrent {
-			close(all)
-		}
-		c.fake.SleepControl(func() {
-			select {
-			case <-all:
-			case <-ctx.Done():
+	bubble.Test(t, func(t *bubble.T) {
+		const concurrent = 8
+		c := newFake(t)
+		c.ensure()
+		ctx, w := c.ctx(), c.writer(c.view(ViewOptions{}))
+		records := map[int32]*Record{}
+		for p := int32(0); len(records) < concurrent; p++ {
+			if n := PartitionOf("orders", p); c.fake.CoordinatorFor(txnID(n)) == 0 {
+				require.NoError(t, w.Acquire(ctx, n))
+				records[n] = newRecord(p)
 			}
+		}
+		var arrived atomic.Int32
+		all := make(chan struct{})
+		c.fake.ControlKey(int16(kmsg.AddPartitionsToTxn), func(kmsg.Request) (kmsg.Response, error, bool) {
+			if arrived.Add(1) == concurrent {
+				close(all)
+			}
+			c.fake.SleepControl(func() {
+				select {
+				case <-all:
+				case <-ctx.Done():
+				}
+			})
+			return nil, nil, false
 		})
-		return nil, nil, false
-	})
-	var wg sync.WaitGroup
-	for _, r := range records {
-		wg.Go(func() { assert.NoError(t, w.Put(ctx, r)) })
-	}
-	wg.Wait()
-	require.EqualValues(t, concurrent, arrived.Load(), "none was sent again")
+		var wg sync.WaitGroup
+		for _, r := range records {
+			wg.Go(func() { assert.NoError(t, w.Put(ctx, r)) })
+		}
+		wg.Wait()
+		require.EqualValues(t, concurrent, arrived.Load(), "none was sent again")
 
-	w.lanes.keepOnly(nil)
-	for _, b := range w.lanes.brokers {
-		require.Empty(t, b.all, "brokers that are gone keep no lanes")
-	}
-	for _, r := range records {
-		require.NoError(t, w.Put(ctx, r.Next()))
-	}
+		w.lanes.keepOnly(nil)
+		for _, b := range w.lanes.brokers {
+			require.Empty(t, b.all, "brokers that are gone keep no lanes")
+		}
+		for _, r := range records {
+			require.NoError(t, w.Put(ctx, r.Next()))
+		}
+	})
 }
 
 func TestLatecomersJoinUnlessTheyRepeatAKeyOrDoNotFit(t *testing.T) {

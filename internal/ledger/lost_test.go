@@ -24,39 +24,41 @@ func TestLostMarkIsPinned(t *testing.T) {
 // A guarded view serves nothing until its guard agrees. When its topic is replaced it keeps what it has read, and its
 // writer puts nothing into the new one.
 func TestGuardedView(t *testing.T) {
-	c := newCluster(t)
-	c.ensure()
-	ctx, agreed := c.ctx(), make(chan struct{})
-	v := c.view(ViewOptions{Guard: func(ctx context.Context, vouch func()) {
-		select {
-		case <-agreed:
-			vouch()
-		case <-ctx.Done():
-		}
-	}})
-	w := c.writer(v)
-	require.NoError(t, v.WaitForAll(ctx, [Partitions]int64{}))
-	require.False(t, v.Fresh())
-	close(agreed)
-	require.NoError(t, v.WaitReady(ctx))
+	onCluster(t, func(t testing.TB) {
+		c := newCluster(t)
+		c.ensure()
+		ctx, agreed := c.ctx(), make(chan struct{})
+		v := c.view(ViewOptions{Guard: func(ctx context.Context, vouch func()) {
+			select {
+			case <-agreed:
+				vouch()
+			case <-ctx.Done():
+			}
+		}})
+		w := c.writer(v)
+		require.NoError(t, v.WaitForAll(ctx, [Partitions]int64{}))
+		require.False(t, v.Fresh())
+		close(agreed)
+		require.NoError(t, v.WaitReady(ctx))
 
-	require.NoError(t, w.Acquire(ctx, PartitionOf("orders", 0)))
-	require.NoError(t, w.Put(ctx, newRecord(0)))
-	require.NoError(t, w.PutMember(ctx, "m", "one", Member{Front: true}))
-	require.NoError(t, w.Propose(ctx, "m", Switch{Switch: epoch.Switch{Seq: 1, Side: epoch.SideDestination}}))
-	require.ErrorIs(t, w.Propose(ctx, "m", Switch{Switch: epoch.Switch{Seq: 1}}), ErrOvertaken)
-	c.deleteTopic()
-	c.until(ctx, v.Gone)
-	c.ensure()
-	c.until(ctx, func() bool { return !v.Fresh() })
-	_, err := w.produceOnce(ctx, 0, batch{})
-	require.ErrorIs(t, err, errGone)
+		require.NoError(t, w.Acquire(ctx, PartitionOf("orders", 0)))
+		require.NoError(t, w.Put(ctx, newRecord(0)))
+		require.NoError(t, w.PutMember(ctx, "m", "one", Member{Front: true}))
+		require.NoError(t, w.Propose(ctx, "m", Switch{Switch: epoch.Switch{Seq: 1, Side: epoch.SideDestination}}))
+		require.ErrorIs(t, w.Propose(ctx, "m", Switch{Switch: epoch.Switch{Seq: 1}}), ErrOvertaken)
+		c.deleteTopic()
+		c.until(ctx, v.Gone)
+		c.ensure()
+		c.until(ctx, func() bool { return !v.Fresh() })
+		_, err := w.produceOnce(ctx, 0, batch{})
+		require.ErrorIs(t, err, errGone)
 
-	entries, err := v.Entries()
-	require.NoError(t, err)
-	require.Len(t, entries, 2, "the record, and the proposal that has won")
-	next := c.view(ViewOptions{})
-	require.NoError(t, c.writer(next).PutEntries(ctx, entries...))
-	require.Equal(t, v.Partition("orders", 0).Record, next.Partition("orders", 0).Record)
-	require.Equal(t, epoch.SideDestination, next.Switch("m").Side)
+		entries, err := v.Entries()
+		require.NoError(t, err)
+		require.Len(t, entries, 2, "the record, and the proposal that has won")
+		next := c.view(ViewOptions{})
+		require.NoError(t, c.writer(next).PutEntries(ctx, entries...))
+		require.Equal(t, v.Partition("orders", 0).Record, next.Partition("orders", 0).Record)
+		require.Equal(t, epoch.SideDestination, next.Switch("m").Side)
+	})
 }

@@ -16,11 +16,12 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 // namedCluster has the given topics with so many partitions. Its user may do everything on the names in rights.
-func namedCluster(t *testing.T, topics map[string]int32, rights ...string) (*kfake.Cluster, []kgo.Opt, *kgo.Client) {
+func namedCluster(t testing.TB, topics map[string]int32, rights ...string) (*kfake.Cluster, []kgo.Opt, *kgo.Client) {
 	var acls []kfake.ACL
 	for _, name := range rights {
 		acls = append(acls, kfake.ACL{Resource: kmsg.ACLResourceTypeTopic, Name: name, Pattern: kmsg.ACLResourcePatternTypeLiteral, Operation: kmsg.ACLOperationAll, Allow: true})
@@ -33,7 +34,7 @@ func namedCluster(t *testing.T, topics map[string]int32, rights ...string) (*kfa
 		}
 		require.NoError(t, fake.CreateTopic(name, n, configs))
 	}
-	opts := []kgo.Opt{kgo.SeedBrokers(fake.ListenAddrs()...), kgo.SASL(plain.Auth{User: "u", Pass: "p"}.AsMechanism())}
+	opts := fakekafka.Options(t, fake.ListenAddrs(), kgo.SASL(plain.Auth{User: "u", Pass: "p"}.AsMechanism()))
 	cl, err := kgo.NewClient(append(opts, kgo.DisableIdempotentWrite())...)
 	require.NoError(t, err)
 	t.Cleanup(cl.Close)
@@ -74,81 +75,87 @@ func TestWhichName(t *testing.T) {
 		"only new rights":                     {nil, []string{own}, unknown, own, topics{own: 50}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			fake, _, cl := namedCluster(t, c.has, c.rights...)
-			locate := func() string {
-				name, err := Locate(t.Context(), cl)
-				if err != nil {
-					require.ErrorIs(t, err, kerr.TopicAuthorizationFailed)
-					return unknown
+			bubble.Test(t, func(t *bubble.T) {
+				fake, _, cl := namedCluster(t, c.has, c.rights...)
+				locate := func() string {
+					name, err := Locate(t.Context(), cl)
+					if err != nil {
+						require.ErrorIs(t, err, kerr.TopicAuthorizationFailed)
+						return unknown
+					}
+					return name
 				}
-				return name
-			}
-			require.Equal(t, c.before, locate())
-			want := partitionsByName(fake)
-			var g errgroup.Group
-			for range 4 {
-				g.Go(func() error { return EnsureTopic(t.Context(), kadm.NewClient(cl), 1) })
-			}
-			require.Equal(t, c.after == unknown, g.Wait() != nil)
-			require.Equal(t, c.after, locate())
-			maps.Copy(want, c.made)
-			require.Equal(t, want, partitionsByName(fake))
+				require.Equal(t, c.before, locate())
+				want := partitionsByName(fake)
+				var g errgroup.Group
+				for range 4 {
+					g.Go(func() error { return EnsureTopic(t.Context(), kadm.NewClient(cl), 1) })
+				}
+				require.Equal(t, c.after == unknown, g.Wait() != nil)
+				require.Equal(t, c.after, locate())
+				maps.Copy(want, c.made)
+				require.Equal(t, want, partitionsByName(fake))
+			})
 		})
 	}
 }
 
 func TestTwoLedgersAreNotBelieved(t *testing.T) {
-	fake, opts, cl := namedCluster(t, map[string]int32{Topic: Partitions}, Names()...)
-	require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: Topic, Key: []byte(InstanceKey("gone"))}).FirstErr())
-	require.NoError(t, EnsureTopic(t.Context(), kadm.NewClient(cl), 1))
+	bubble.Test(t, func(t *bubble.T) {
+		fake, opts, cl := namedCluster(t, map[string]int32{Topic: Partitions}, Names()...)
+		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: Topic, Key: []byte(InstanceKey("gone"))}).FirstErr())
+		require.NoError(t, EnsureTopic(t.Context(), kadm.NewClient(cl), 1))
 
-	c := &cluster{t: t}
-	ctx, cancel := context.WithCancel(c.ctx())
-	o := ViewOptions{Client: opts, Logger: slog.New(slog.DiscardHandler)}
-	guarded := o
-	guarded.Guard = func(_ context.Context, vouch func()) { vouch() }
-	v := NewView(guarded)
-	var g errgroup.Group
-	g.Go(func() error { return v.Run(ctx) })
-	c.until(ctx, v.Fresh)
+		c := &cluster{t: t}
+		ctx, cancel := context.WithCancel(c.ctx())
+		o := ViewOptions{Client: opts, Logger: slog.New(slog.DiscardHandler)}
+		guarded := o
+		guarded.Guard = func(_ context.Context, vouch func()) { vouch() }
+		v := NewView(guarded)
+		var g errgroup.Group
+		g.Go(func() error { return v.Run(ctx) })
+		c.until(ctx, v.Fresh)
 
-	require.NoError(t, fake.CreateTopic(FormerTopic, Partitions, nil))
-	c.until(ctx, func() bool { return !v.Fresh() })
-	require.False(t, v.Gone())
-	_, err := ReadOnce(ctx, o)
-	require.True(t, Twice(err), "%v", err)
-	require.True(t, Twice(EnsureTopic(ctx, kadm.NewClient(cl), 1)))
+		require.NoError(t, fake.CreateTopic(FormerTopic, Partitions, nil))
+		c.until(ctx, func() bool { return !v.Fresh() })
+		require.False(t, v.Gone())
+		_, err := ReadOnce(ctx, o)
+		require.True(t, Twice(err), "%v", err)
+		require.True(t, Twice(EnsureTopic(ctx, kadm.NewClient(cl), 1)))
 
-	_, err = kadm.NewClient(cl).DeleteTopic(ctx, FormerTopic)
-	require.NoError(t, err)
-	c.until(ctx, v.Fresh)
-	cancel()
-	require.NoError(t, g.Wait())
+		_, err = kadm.NewClient(cl).DeleteTopic(ctx, FormerTopic)
+		require.NoError(t, err)
+		c.until(ctx, v.Fresh)
+		cancel()
+		require.NoError(t, g.Wait())
+	})
 }
 
 // A move fences the owners. An owner that took its partition back would fence the move in turn.
 func TestNobodyFencesAMove(t *testing.T) {
-	c := newFake(t)
-	c.ensure()
-	ctx, n := c.ctx(), PartitionOf("orders", 0)
-	v := c.view(ViewOptions{Guard: func(_ context.Context, vouch func()) { vouch() }})
-	owner, mover := c.writer(v), c.writer(c.view(ViewOptions{Topic: Topic}))
-	require.NoError(t, owner.Acquire(ctx, n))
-	require.NoError(t, owner.Put(ctx, newRecord(0)))
+	bubble.Test(t, func(t *bubble.T) {
+		c := newFake(t)
+		c.ensure()
+		ctx, n := c.ctx(), PartitionOf("orders", 0)
+		v := c.view(ViewOptions{Guard: func(_ context.Context, vouch func()) { vouch() }})
+		owner, mover := c.writer(v), c.writer(c.view(ViewOptions{Topic: Topic}))
+		require.NoError(t, owner.Acquire(ctx, n))
+		require.NoError(t, owner.Put(ctx, newRecord(0)))
 
-	_, err := c.adm.CreateTopic(ctx, Partitions, 1, nil, FormerTopic)
-	require.NoError(t, err)
-	c.until(ctx, v.twice.Load)
-	require.NoError(t, mover.Acquire(ctx, n))
+		_, err := c.adm.CreateTopic(ctx, Partitions, 1, nil, FormerTopic)
+		require.NoError(t, err)
+		c.until(ctx, v.twice.Load)
+		require.NoError(t, mover.Acquire(ctx, n))
 
-	soon, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	refused := owner.Acquire(soon, n)
-	require.NoError(t, mover.Put(ctx, newRecord(0).Next()))
-	require.ErrorIs(t, refused, errTwice)
+		soon, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		refused := owner.Acquire(soon, n)
+		require.NoError(t, mover.Put(ctx, newRecord(0).Next()))
+		require.ErrorIs(t, refused, errTwice)
 
-	_, err = c.adm.DeleteTopic(ctx, FormerTopic)
-	require.NoError(t, err)
-	c.until(ctx, v.Fresh)
-	require.NoError(t, owner.Acquire(ctx, n), "the move was given up")
+		_, err = c.adm.DeleteTopic(ctx, FormerTopic)
+		require.NoError(t, err)
+		c.until(ctx, v.Fresh)
+		require.NoError(t, owner.Acquire(ctx, n), "the move was given up")
+	})
 }

@@ -60,6 +60,16 @@ func Test(t *testing.T, f func(*T)) {
 	Run(t, Options{}, f)
 }
 
+// TestUnless is Test for a test that can also be aimed at a real cluster. If it is, f runs in real time and outside a bubble.
+func TestUnless(t *testing.T, aimed bool, f func(testing.TB)) {
+	t.Helper()
+	if aimed {
+		f(t)
+		return
+	}
+	Test(t, func(t *T) { f(t) })
+}
+
 // Run calls f in a new bubble. Any goroutine that is left after the cleanups is a fault.
 func Run(t *testing.T, o Options, f func(*T)) {
 	t.Helper()

@@ -3,6 +3,8 @@
 package fakekafka
 
 import (
+	"context"
+	"net"
 	"slices"
 	"testing"
 
@@ -24,7 +26,12 @@ func Start(t testing.TB, opts ...kfake.Opt) *kfake.Cluster {
 
 // Options returns what a client needs to reach some brokers, followed by more.
 func Options(t testing.TB, bootstrap []string, more ...kgo.Opt) []kgo.Opt {
-	return slices.Concat([]kgo.Opt{kgo.SeedBrokers(bootstrap...), kgo.Dialer(network.Of(t.Context()).DialContext)}, more)
+	return slices.Concat([]kgo.Opt{kgo.SeedBrokers(bootstrap...), kgo.Dialer(Dial(t))}, more)
+}
+
+// Dial returns the dialer of the test's network.
+func Dial(t testing.TB) func(ctx context.Context, network, addr string) (net.Conn, error) {
+	return network.Of(t.Context()).DialContext
 }
 
 // Client returns a client of a cluster.

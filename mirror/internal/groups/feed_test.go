@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/grouprights"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
 func commitRecord(group, topic string, at int64) *kgo.Record {
@@ -21,43 +22,47 @@ func commitRecord(group, topic string, at int64) *kgo.Record {
 }
 
 func TestHintsCauseReads(t *testing.T) {
-	r := newPipeline(t)
-	r.s.feed.live.Store(true)
-	reads := func(records ...*kgo.Record) int64 {
-		before := r.requests[0][kmsg.OffsetFetch].Load()
-		r.s.heed(records, openCommits{})
-		require.NoError(t, r.s.cycle(t.Context(), false))
-		return r.requests[0][kmsg.OffsetFetch].Load() - before
-	}
-	require.Zero(t, reads(commitRecord("g", "in", 10), commitRecord("g", "other", 1), commitRecord("not-g", "in", 1)))
-	require.EqualValues(t, 1, reads(commitRecord("g", "in", 11)))
-	r.commit(r.a, "g", "in", 0, 11, 0) // the coordinator shows it later than its log
-	require.EqualValues(t, 1, reads())
-	require.EqualValues(t, 11, r.state("g", "in", 0).DestinationOffset)
-	require.Zero(t, reads())
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		r.s.feed.live.Store(true)
+		reads := func(records ...*kgo.Record) int64 {
+			before := r.requests[0][kmsg.OffsetFetch].Load()
+			r.s.heed(records, openCommits{})
+			require.NoError(t, r.s.cycle(t.Context(), false))
+			return r.requests[0][kmsg.OffsetFetch].Load() - before
+		}
+		require.Zero(t, reads(commitRecord("g", "in", 10), commitRecord("g", "other", 1), commitRecord("not-g", "in", 1)))
+		require.EqualValues(t, 1, reads(commitRecord("g", "in", 11)))
+		r.commit(r.a, "g", "in", 0, 11, 0) // the coordinator shows it later than its log
+		require.EqualValues(t, 1, reads())
+		require.EqualValues(t, 11, r.state("g", "in", 0).DestinationOffset)
+		require.Zero(t, reads())
+	})
 }
 
 // A partition that has missed a Fetch is not read before that Fetch ends, and commits must follow within a second.
 func TestIdlePartitionsDoNotHoldUpTheFeed(t *testing.T) {
-	r := newGroupRig(t, 4, grouprights.OffsetsTopic)
-	waits := make(chan int32, 1)
-	r.src.ControlKey(int16(kmsg.Fetch), func(req kmsg.Request) (kmsg.Response, error, bool) {
-		r.src.DropControl()
-		waits <- req.(*kmsg.FetchRequest).MaxWaitMillis
-		return nil, nil, false
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 4, grouprights.OffsetsTopic)
+		waits := make(chan int32, 1)
+		r.src.ControlKey(int16(kmsg.Fetch), func(req kmsg.Request) (kmsg.Response, error, bool) {
+			r.src.DropControl()
+			waits <- req.(*kmsg.FetchRequest).MaxWaitMillis
+			return nil, nil, false
+		})
+		r.s.feed.wanted.Store(true)
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		wg.Go(func() { r.s.follow(ctx) })
+		select {
+		case ms := <-waits:
+			require.Less(t, time.Duration(ms)*time.Millisecond+feedPause+pace+gateWait, time.Second)
+		case <-ctx.Done():
+			t.Fatal("the feed has sent no Fetch")
+		}
 	})
-	r.s.feed.wanted.Store(true)
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	wg.Go(func() { r.s.follow(ctx) })
-	select {
-	case ms := <-waits:
-		require.Less(t, time.Duration(ms)*time.Millisecond+feedPause+pace+gateWait, time.Second)
-	case <-ctx.Done():
-		t.Fatal("the feed has sent no Fetch")
-	}
 }
 
 func TestPollingKeepsItsBudget(t *testing.T) {

@@ -19,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
 // switchOver stops the input behind a fence, and checks the group's offset at the moment when clients would come.
@@ -33,100 +34,112 @@ func (r *groupRig) switchOver(want int64) *groupreport.Report {
 }
 
 func TestFencedSyncWaitsForAnotherInstance(t *testing.T) {
-	r := newPipeline(t)
-	r.process(20)
-	r.reach[output] = Reach{Motion: Ending, Stop: 1, StateEpoch: 7}
-	looks := 0
-	r.s.o.Reach = func() map[partkey.Key]Reach {
-		if looks++; looks == 10 {
-			r.put(reachSubject, "m/3", reachNote{"out": {0: {1, 7}}})
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		r.process(20)
+		r.reach[output] = Reach{Motion: Ending, Stop: 1, StateEpoch: 7}
+		looks := 0
+		r.s.o.Reach = func() map[partkey.Key]Reach {
+			if looks++; looks == 10 {
+				r.put(reachSubject, "m/3", reachNote{"out": {0: {1, 7}}})
+			}
+			return maps.Clone(r.reach)
 		}
-		return maps.Clone(r.reach)
-	}
-	require.Empty(t, r.switchOver(20).Behind)
+		require.Empty(t, r.switchOver(20).Behind)
+	})
 }
 
 // The other instances wait for this one even if it has seen no group yet.
 func TestFencedInstancePublishesItsReach(t *testing.T) {
-	r := newGroupRig(t, 1, "in", "out")
-	r.reach = map[partkey.Key]Reach{input: {}, output: {Mine: true, InHand: 5, Motion: Ending, StateEpoch: 7}}
-	r.s.o.Fenced = func() bool { return true }
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	wg.Go(func() { r.s.publishReach(ctx) })
-	id := r.s.reachID(ledger.PartitionOf("out", 0))
-	eventually(t, "a note", func() bool { return r.Note(reachSubject, id) != nil })
-	require.JSONEq(t, `{"out":{"0":[5,7]}}`, string(r.Note(reachSubject, id).Value))
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 1, "in", "out")
+		r.reach = map[partkey.Key]Reach{input: {}, output: {Mine: true, InHand: 5, Motion: Ending, StateEpoch: 7}}
+		r.s.o.Fenced = func() bool { return true }
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		wg.Go(func() { r.s.publishReach(ctx) })
+		id := r.s.reachID(ledger.PartitionOf("out", 0))
+		eventually(t, "a note", func() bool { return r.Note(reachSubject, id) != nil })
+		require.JSONEq(t, `{"out":{"0":[5,7]}}`, string(r.Note(reachSubject, id).Value))
+	})
 }
 
 func TestR9HoldsBehindAFence(t *testing.T) {
-	r := newPipeline(t)
-	r.process(20)
-	r.reach[output] = Reach{Motion: Ending, Stop: 1, Mine: true}
-	require.Equal(t, OutputBehind.String(), r.switchOver(10).Behind[0].State)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		r.process(20)
+		r.reach[output] = Reach{Motion: Ending, Stop: 1, Mine: true}
+		require.Equal(t, OutputBehind.String(), r.switchOver(10).Behind[0].State)
+	})
 }
 
 // A transaction's offsets show before its marker reaches the output, which has stopped without it.
 func TestFencedSyncWaitsOutACommit(t *testing.T) {
-	r := newPipeline(t)
-	r.commit(r.a, "g", "in", 0, 20, 0)
-	r.reach[output] = Reach{Motion: Ending, Stop: 1, Mine: true}
-	coordinator := fakeClient(t, r.src)
-	var asked atomic.Int64
-	var marked atomic.Bool
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	r.src.ControlKey(int16(kmsg.ListTransactions), func(req kmsg.Request) (kmsg.Response, error, bool) {
-		r.src.KeepControl()
-		resp := req.ResponseKind().(*kmsg.ListTransactionsResponse)
-		if asked.Add(1) == 10 {
-			wg.Go(func() {
-				assert.NoError(t, coordinator.ProduceSync(t.Context(), &kgo.Record{Topic: "out"}).FirstErr())
-				marked.Store(true)
-			})
-		}
-		if !marked.Load() {
-			resp.TransactionStates = []kmsg.ListTransactionsResponseTransactionState{{TransactionalID: "app", TransactionState: "PrepareCommit"}}
-		}
-		return resp, nil, true
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		r.commit(r.a, "g", "in", 0, 20, 0)
+		r.reach[output] = Reach{Motion: Ending, Stop: 1, Mine: true}
+		coordinator := fakeClient(t, r.src)
+		var asked atomic.Int64
+		var marked atomic.Bool
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		r.src.ControlKey(int16(kmsg.ListTransactions), func(req kmsg.Request) (kmsg.Response, error, bool) {
+			r.src.KeepControl()
+			resp := req.ResponseKind().(*kmsg.ListTransactionsResponse)
+			if asked.Add(1) == 10 {
+				wg.Go(func() {
+					assert.NoError(t, coordinator.ProduceSync(t.Context(), &kgo.Record{Topic: "out"}).FirstErr())
+					marked.Store(true)
+				})
+			}
+			if !marked.Load() {
+				resp.TransactionStates = []kmsg.ListTransactionsResponseTransactionState{{TransactionalID: "app", TransactionState: "PrepareCommit"}}
+			}
+			return resp, nil, true
+		})
+		require.Equal(t, OutputBehind.String(), r.switchOver(10).Behind[0].State)
 	})
-	require.Equal(t, OutputBehind.String(), r.switchOver(10).Behind[0].State)
 }
 
 func TestFencedSyncRetriesACommit(t *testing.T) {
-	for _, refusal := range []*kerr.Error{kerr.NotCoordinator, kerr.UnknownMemberID} {
-		r := newPipeline(t)
-		r.commit(r.a, "g", "in", 0, 20, 0)
-		r.dst.ControlKey(int16(kmsg.OffsetCommit), func(req kmsg.Request) (kmsg.Response, error, bool) {
-			resp := req.ResponseKind().(*kmsg.OffsetCommitResponse)
-			resp.Topics = []kmsg.OffsetCommitResponseTopic{{Topic: "in", Partitions: []kmsg.OffsetCommitResponseTopicPartition{{ErrorCode: refusal.Code}}}}
-			return resp, nil, true
-		})
-		require.Empty(t, r.switchOver(20).Behind)
-	}
+	bubble.Test(t, func(t *bubble.T) {
+		for _, refusal := range []*kerr.Error{kerr.NotCoordinator, kerr.UnknownMemberID} {
+			r := newPipeline(t)
+			r.commit(r.a, "g", "in", 0, 20, 0)
+			r.dst.ControlKey(int16(kmsg.OffsetCommit), func(req kmsg.Request) (kmsg.Response, error, bool) {
+				resp := req.ResponseKind().(*kmsg.OffsetCommitResponse)
+				resp.Topics = []kmsg.OffsetCommitResponseTopic{{Topic: "in", Partitions: []kmsg.OffsetCommitResponseTopicPartition{{ErrorCode: refusal.Code}}}}
+				return resp, nil, true
+			})
+			require.Empty(t, r.switchOver(20).Behind)
+		}
+	})
 }
 
 func TestFencedSyncOfManyPartitions(t *testing.T) {
-	const partitions = 1000
-	r := newGroupRig(t, partitions, "in")
-	r.s.o.Fenced, r.reach = func() bool { return true }, map[partkey.Key]Reach{}
-	r.cycle()
-	var offsets kadm.Offsets
-	final := Final(stoppedLog(t))
-	for k := range r.looks {
-		offsets.AddOffset(k.Topic, k.Partition, int64(k.Partition), 0)
-		r.reach[k] = Reach{Mine: true, Motion: Ending, Stop: 1}
-		r.s.waiting = append(r.s.waiting, &lastSync{k, final, make(chan error, 1)})
-	}
-	for g := range 10 {
-		require.NoError(t, r.a.CommitAllOffsets(t.Context(), fmt.Sprint("g", g), offsets))
-	}
-	began := time.Now()
-	r.s.finish(t.Context())
-	t.Log("the last sync took", time.Since(began))
-	require.EqualValues(t, 10, r.requests[1][kmsg.OffsetCommit].Load(), "one commit for each group")
-	at, _ := r.here("g9", "in", 999)
-	require.EqualValues(t, 999, at)
+	bubble.Test(t, func(t *bubble.T) {
+		const partitions = 1000
+		r := newGroupRig(t, partitions, "in")
+		r.s.o.Fenced, r.reach = func() bool { return true }, map[partkey.Key]Reach{}
+		r.cycle()
+		var offsets kadm.Offsets
+		final := Final(stoppedLog(t))
+		for k := range r.looks {
+			offsets.AddOffset(k.Topic, k.Partition, int64(k.Partition), 0)
+			r.reach[k] = Reach{Mine: true, Motion: Ending, Stop: 1}
+			r.s.waiting = append(r.s.waiting, &lastSync{k, final, make(chan error, 1)})
+		}
+		for g := range 10 {
+			require.NoError(t, r.a.CommitAllOffsets(t.Context(), fmt.Sprint("g", g), offsets))
+		}
+		began := time.Now()
+		r.s.finish(t.Context())
+		t.Log("the last sync took", time.Since(began))
+		require.EqualValues(t, 10, r.requests[1][kmsg.OffsetCommit].Load(), "one commit for each group")
+		at, _ := r.here("g9", "in", 999)
+		require.EqualValues(t, 999, at)
+	})
 }

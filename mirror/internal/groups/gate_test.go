@@ -9,12 +9,13 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
 var input, output = partkey.Of("in", 0), partkey.Of("out", 0)
 
 // newPipeline is a group "g" that reads "in" and writes "out". It is in step at 10.
-func newPipeline(t *testing.T) *groupRig {
+func newPipeline(t testing.TB) *groupRig {
 	r := newGroupRig(t, 1, "in", "out")
 	r.reach = map[partkey.Key]Reach{input: {Mine: true}, output: {Mine: true}}
 	r.commit(r.a, "g", "in", 0, 10, 0)
@@ -42,73 +43,81 @@ func (r *groupRig) after(d time.Duration, want int64) {
 }
 
 func TestR9OffsetsWaitForOutput(t *testing.T) {
-	r := newPipeline(t)
-	for i := range int64(6) {
-		r.process(20 + i)
-	}
-	r.after(time.Minute, 10)
-	require.Len(t, r.s.gate.rounds, maxRounds)
-	require.Equal(t, OutputBehind, r.state("g", "in", 0).Reason)
-	require.Contains(t, r.warnings, `waited 1m0s for partitions "out-0"`)
-	for _, step := range [][2]int64{{1, 20}, {2, 21}, {5, 22}, {6, 25}} {
-		r.reach[output] = Reach{InHand: step[0], Mine: true}
-		r.after(time.Second, step[1])
-	}
-	require.Empty(t, r.warnings)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		for i := range int64(6) {
+			r.process(20 + i)
+		}
+		r.after(time.Minute, 10)
+		require.Len(t, r.s.gate.rounds, maxRounds)
+		require.Equal(t, OutputBehind, r.state("g", "in", 0).Reason)
+		require.Contains(t, r.warnings, `waited 1m0s for partitions "out-0"`)
+		for _, step := range [][2]int64{{1, 20}, {2, 21}, {5, 22}, {6, 25}} {
+			r.reach[output] = Reach{InHand: step[0], Mine: true}
+			r.after(time.Second, step[1])
+		}
+		require.Empty(t, r.warnings)
+	})
 }
 
 func TestR9PausedAndFailedPartitions(t *testing.T) {
-	r := newPipeline(t)
-	r.process(20)
-	r.reach[output] = Reach{Motion: Resting}
-	r.after(time.Second, 20)
-	require.Contains(t, r.warnings, `do not wait for partitions "out-0"`)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		r.process(20)
+		r.reach[output] = Reach{Motion: Resting}
+		r.after(time.Second, 20)
+		require.Contains(t, r.warnings, `do not wait for partitions "out-0"`)
 
-	r.reach[output] = Reach{} // resumed, and still behind
-	r.process(30)
-	r.after(time.Second, 30)
-	r.reach[output] = Reach{InHand: 2}
-	r.after(time.Second, 30)
-	require.Empty(t, r.warnings)
+		r.reach[output] = Reach{} // resumed, and still behind
+		r.process(30)
+		r.after(time.Second, 30)
+		r.reach[output] = Reach{InHand: 2}
+		r.after(time.Second, 30)
+		require.Empty(t, r.warnings)
 
-	r.reach[output] = Reach{InHand: 2, Motion: Stalled}
-	r.process(40)
-	r.after(stallLimit-time.Second, 30)
-	r.reach[output] = Reach{InHand: 2} // a retry without progress
-	r.after(time.Second, 40)
+		r.reach[output] = Reach{InHand: 2, Motion: Stalled}
+		r.process(40)
+		r.after(stallLimit-time.Second, 30)
+		r.reach[output] = Reach{InHand: 2} // a retry without progress
+		r.after(time.Second, 40)
 
-	r.reach[output] = Reach{InHand: 3}
-	r.after(time.Second, 40)
-	r.process(50)
-	r.after(StuckLimit-time.Second, 40)
-	r.after(time.Second, 50)
+		r.reach[output] = Reach{InHand: 3}
+		r.after(time.Second, 40)
+		r.process(50)
+		r.after(StuckLimit-time.Second, 40)
+		r.after(time.Second, 50)
+	})
 }
 
 func TestR9DeadSourceExcusesNothing(t *testing.T) {
-	r := newPipeline(t)
-	r.process(20)
-	r.src.Close()
-	r.reach[output] = Reach{Motion: Stalled}
-	for range 3 {
-		r.clock = r.clock.Add(stallLimit)
-		require.Error(t, r.s.cycle(t.Context(), false))
-	}
-	rep := r.stop()
-	require.False(t, rep.Asked)
-	require.False(t, rep.Heard.IsZero())
-	require.Len(t, rep.Behind, 1)
-	require.EqualValues(t, 10, rep.Behind[0].Here)
-	require.EqualValues(t, 20, rep.Behind[0].Held.Offset)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		r.process(20)
+		r.src.Close()
+		r.reach[output] = Reach{Motion: Stalled}
+		for range 3 {
+			r.clock = r.clock.Add(stallLimit)
+			require.Error(t, r.s.cycle(t.Context(), false))
+		}
+		rep := r.stop()
+		require.False(t, rep.Asked)
+		require.False(t, rep.Heard.IsZero())
+		require.Len(t, rep.Behind, 1)
+		require.EqualValues(t, 10, rep.Behind[0].Here)
+		require.EqualValues(t, 20, rep.Behind[0].Held.Offset)
+	})
 }
 
 func TestR9PartitionOfAnotherInstance(t *testing.T) {
-	r := newPipeline(t)
-	r.reach[output] = Reach{StateEpoch: 7}
-	r.process(20)
-	r.put(reachSubject, "m/3", reachNote{"out": {0: {1, 6}}}) // from before a take-over
-	r.after(time.Second, 10)
-	r.put(reachSubject, "m/3", reachNote{"out": {0: {1, 7}}})
-	r.after(0, 20)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		r.reach[output] = Reach{StateEpoch: 7}
+		r.process(20)
+		r.put(reachSubject, "m/3", reachNote{"out": {0: {1, 6}}}) // from before a take-over
+		r.after(time.Second, 10)
+		r.put(reachSubject, "m/3", reachNote{"out": {0: {1, 7}}})
+		r.after(0, 20)
+	})
 }
 
 func (r *groupRig) put(subject, id string, value any) {

@@ -7,6 +7,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
 // turn runs one ordinary cycle after some time, and returns up to when the sync then vouches for commits.
@@ -43,59 +45,69 @@ func (r *groupRig) vouchesOnlyOnceHere(tell func(), groups ...string) {
 
 // Polling finds a new group only in the next listing, however lately the source has answered other requests.
 func TestANewGroupIsNotVouchedForUnlisted(t *testing.T) {
-	r := newGroupRig(t, 1, "t")
-	r.turn(0)
-	r.s.plan.again = true // a new partition moves the listings out of step with the greetings
-	r.turn(3 * pace)
-	r.vouchesOnlyOnceHere(func() {}, "new")
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 1, "t")
+		r.turn(0)
+		r.s.plan.again = true // a new partition moves the listings out of step with the greetings
+		r.turn(3 * pace)
+		r.vouchesOnlyOnceHere(func() {}, "new")
+	})
 }
 
 func TestAGapIsNotVouchedForUntilItsSweepEnds(t *testing.T) {
-	r := newGroupRig(t, 1, "t")
-	r.s.feed.live.Store(true)
-	groups := []string{"a", "b", "c"}
-	for _, g := range groups {
-		r.commit(r.a, g, "t", 0, 1, 0)
-	}
-	r.turn(0)
-	r.vouchesOnlyOnceHere(func() {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 1, "t")
+		r.s.feed.live.Store(true)
+		groups := []string{"a", "b", "c"}
 		for _, g := range groups {
-			r.s.plan.watch(g).offsets = sweepBudget
+			r.commit(r.a, g, "t", 0, 1, 0)
 		}
-		r.s.feed.gap.Store(true)
-	}, groups...)
+		r.turn(0)
+		r.vouchesOnlyOnceHere(func() {
+			for _, g := range groups {
+				r.s.plan.watch(g).offsets = sweepBudget
+			}
+			r.s.feed.gap.Store(true)
+		}, groups...)
+	})
 }
 
 func TestHintsThatWaitAreNotVouchedFor(t *testing.T) {
-	r := newGroupRig(t, 1, "t")
-	r.s.feed.live.Store(true)
-	r.turn(0)
-	var groups []string
-	var records []*kgo.Record
-	for i := range groupsAtOnce + 1 {
-		groups = append(groups, fmt.Sprint("g", i))
-		records = append(records, commitRecord(groups[i], "t", 7))
-	}
-	r.vouchesOnlyOnceHere(func() { r.s.heed(records, openCommits{}) }, groups...)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 1, "t")
+		r.s.feed.live.Store(true)
+		r.turn(0)
+		var groups []string
+		var records []*kgo.Record
+		for i := range groupsAtOnce + 1 {
+			groups = append(groups, fmt.Sprint("g", i))
+			records = append(records, commitRecord(groups[i], "t", 7))
+		}
+		r.vouchesOnlyOnceHere(func() { r.s.heed(records, openCommits{}) }, groups...)
+	})
 }
 
 func TestATransactionFromBeforeTheFeedIsFound(t *testing.T) {
-	r := newGroupRig(t, 1, "t")
-	r.s.feed.live.Store(true)
-	r.turn(0)
-	marker := &kgo.Record{Attrs: kgo.NewRecordAttrs(kgo.RecordAttrsOpts{Transactional: true, Control: true})}
-	r.vouchesOnlyOnceHere(func() { r.s.heed([]*kgo.Record{marker}, openCommits{}) }, "g")
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 1, "t")
+		r.s.feed.live.Store(true)
+		r.turn(0)
+		marker := &kgo.Record{Attrs: kgo.NewRecordAttrs(kgo.RecordAttrsOpts{Transactional: true, Control: true})}
+		r.vouchesOnlyOnceHere(func() { r.s.heed([]*kgo.Record{marker}, openCommits{}) }, "g")
 
-	same := commitRecord("g", "t", 7)
-	same.Attrs = kgo.NewRecordAttrs(kgo.RecordAttrsOpts{Transactional: true})
-	r.s.heed([]*kgo.Record{same, marker}, openCommits{})
-	require.False(t, r.s.feed.gap.Load(), "a transaction that the feed has seen whole needs no sweep")
+		same := commitRecord("g", "t", 7)
+		same.Attrs = kgo.NewRecordAttrs(kgo.RecordAttrsOpts{Transactional: true})
+		r.s.heed([]*kgo.Record{same, marker}, openCommits{})
+		require.False(t, r.s.feed.gap.Load(), "a transaction that the feed has seen whole needs no sweep")
+	})
 }
 
 // A share group commits nothing to the offsets topic, so only a listing finds a new one.
 func TestANewShareGroupCausesAListing(t *testing.T) {
-	r := newGroupRig(t, 1, "t")
-	r.s.feed.live.Store(true)
-	r.turn(0)
-	r.vouchesOnlyOnceHere(func() { r.s.heed([]*kgo.Record{{Key: []byte{0, 15, 0, 1, 's'}}}, openCommits{}) }, "s")
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 1, "t")
+		r.s.feed.live.Store(true)
+		r.turn(0)
+		r.vouchesOnlyOnceHere(func() { r.s.heed([]*kgo.Record{{Key: []byte{0, 15, 0, 1, 's'}}}, openCommits{}) }, "s")
+	})
 }

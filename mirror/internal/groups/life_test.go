@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
 // These tests begin with the group "g" in step at offset 10 of "in".
@@ -41,37 +42,41 @@ func (r *groupRig) member(c *kfake.Cluster, adm *kadm.Client) (leave func()) {
 }
 
 func TestSourceWinsAfterDeletion(t *testing.T) {
-	r := newPipeline(t)
-	r.deleteGroup(r.a)
-	r.after(time.Second, -1)
-	listed, err := r.b.ListGroups(t.Context())
-	require.NoError(t, err)
-	require.Empty(t, listed)
-	r.after(time.Second, -1)
-	require.Empty(t, r.s.plan.watched)
-	require.Empty(t, groupreport.ReadCopies(r, "in", 0).Names)
-	r.commit(r.a, "g", "in", 0, 2, 0)
-	r.after(time.Second, 2)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		r.deleteGroup(r.a)
+		r.after(time.Second, -1)
+		listed, err := r.b.ListGroups(t.Context())
+		require.NoError(t, err)
+		require.Empty(t, listed)
+		r.after(time.Second, -1)
+		require.Empty(t, r.s.plan.watched)
+		require.Empty(t, groupreport.ReadCopies(r, "in", 0).Names)
+		r.commit(r.a, "g", "in", 0, 2, 0)
+		r.after(time.Second, 2)
+	})
 }
 
 // A crash right after a commit must not make the copy look like a client's own offset.
 func TestCopyIsNotedBeforeItIsCommitted(t *testing.T) {
-	r := newPipeline(t)
-	var noted []bool
-	var mu sync.Mutex
-	r.dst.ControlKey(int16(kmsg.OffsetCommit), func(kmsg.Request) (kmsg.Response, error, bool) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		var noted []bool
+		var mu sync.Mutex
+		r.dst.ControlKey(int16(kmsg.OffsetCommit), func(kmsg.Request) (kmsg.Response, error, bool) {
+			mu.Lock()
+			defer mu.Unlock()
+			noted = append(noted, groupreport.ReadCopies(r, "in", 0).Has("new"))
+			return nil, nil, false
+		})
+		r.commit(r.a, "new", "in", 0, 3, 0)
+		for range 3 {
+			r.after(r.s.o.Interval, 10)
+		}
 		mu.Lock()
 		defer mu.Unlock()
-		noted = append(noted, groupreport.ReadCopies(r, "in", 0).Has("new"))
-		return nil, nil, false
+		require.Equal(t, []bool{true}, noted)
 	})
-	r.commit(r.a, "new", "in", 0, 3, 0)
-	for range 3 {
-		r.after(r.s.o.Interval, 10)
-	}
-	mu.Lock()
-	defer mu.Unlock()
-	require.Equal(t, []bool{true}, noted)
 }
 
 func TestSourceWinsAfterAnAbsence(t *testing.T) {
@@ -89,11 +94,13 @@ func TestSourceWinsAfterAnAbsence(t *testing.T) {
 		}, -1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newPipeline(t)
-			r.restart()
-			x.meanwhile(r)
-			r.after(time.Second, x.want)
-			require.Empty(t, r.s.Troubles())
+			bubble.Test(t, func(t *bubble.T) {
+				r := newPipeline(t)
+				r.restart()
+				x.meanwhile(r)
+				r.after(time.Second, x.want)
+				require.Empty(t, r.s.Troubles())
+			})
 		})
 	}
 }
@@ -107,50 +114,56 @@ func TestCommitAheadIsATrouble(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newPipeline(t)
-			r.commit(r.b, "g", "in", 0, 990, 0)
-			for range 2 {
+			bubble.Test(t, func(t *bubble.T) {
+				r := newPipeline(t)
+				r.commit(r.b, "g", "in", 0, 990, 0)
+				for range 2 {
+					r.after(time.Second, 990)
+					troubles := r.s.Troubles()
+					require.Len(t, troubles, 1)
+					require.True(t, troubles[0].Blocks)
+					require.Equal(t, `group "g" would skip 980 records of in-0`, troubles[0].Title)
+					require.Equal(t, "lockstep groups sync --all --rewind --mirror m --group g", troubles[0].Command)
+					require.Equal(t, "would skip 980 records", r.state("g", "in", 0).Error)
+					r.restart()
+				}
 				r.after(time.Second, 990)
-				troubles := r.s.Troubles()
-				require.Len(t, troubles, 1)
-				require.True(t, troubles[0].Blocks)
-				require.Equal(t, `group "g" would skip 980 records of in-0`, troubles[0].Title)
-				require.Equal(t, "lockstep groups sync --all --rewind --mirror m --group g", troubles[0].Command)
-				require.Equal(t, "would skip 980 records", r.state("g", "in", 0).Error)
-				r.restart()
-			}
-			r.after(time.Second, 990)
-			want := mend(r)
-			r.after(time.Second, want)
-			r.after(time.Second, want)
-			require.Empty(t, r.s.Troubles())
+				want := mend(r)
+				r.after(time.Second, want)
+				r.after(time.Second, want)
+				require.Empty(t, r.s.Troubles())
+			})
 		})
 	}
 }
 
 func TestSkipAtTheStop(t *testing.T) {
-	r := newPipeline(t)
-	r.commit(r.a, "later", "in", 0, 10, 0)
-	r.after(time.Second, 10)
-	r.commit(r.b, "g", "in", 0, 990, 0)
-	behind := r.stop().Behind
-	require.Len(t, behind, 1)
-	require.EqualValues(t, 980, behind[0].Skips())
-	r.restart()
-	r.commit(r.b, "later", "in", 0, 500, 0)
-	r.request(1, true)
-	r.after(time.Second, 990)
-	r.put(groupreport.RequestSubject, "in", groupreport.Request{Seq: 2, Until: r.clock.Add(time.Minute), Rewind: true})
-	r.after(time.Second, 10)
-	at, _ := r.here("later", "in", 0)
-	require.EqualValues(t, 500, at, "what a group has read after the stop is not a skip")
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		r.commit(r.a, "later", "in", 0, 10, 0)
+		r.after(time.Second, 10)
+		r.commit(r.b, "g", "in", 0, 990, 0)
+		behind := r.stop().Behind
+		require.Len(t, behind, 1)
+		require.EqualValues(t, 980, behind[0].Skips())
+		r.restart()
+		r.commit(r.b, "later", "in", 0, 500, 0)
+		r.request(1, true)
+		r.after(time.Second, 990)
+		r.put(groupreport.RequestSubject, "in", groupreport.Request{Seq: 2, Until: r.clock.Add(time.Minute), Rewind: true})
+		r.after(time.Second, 10)
+		at, _ := r.here("later", "in", 0)
+		require.EqualValues(t, 500, at, "what a group has read after the stop is not a skip")
+	})
 }
 
 // The gates have let the group pass, because the ledger calls its offset a copy.
 func TestSwitchSetsBackWhatWasNotNoticed(t *testing.T) {
-	r := newPipeline(t)
-	r.commit(r.b, "g", "in", 0, 990, 0)
-	require.Empty(t, r.switchOver(10).Behind)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		r.commit(r.b, "g", "in", 0, 990, 0)
+		require.Empty(t, r.switchOver(10).Behind)
+	})
 }
 
 func TestClientsOwnOffsetsStay(t *testing.T) {
@@ -190,178 +203,198 @@ func TestClientsOwnOffsetsStay(t *testing.T) {
 		}, 10},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newPipeline(t)
-			x.before(r)
-			r.after(time.Second, x.want)
-			r.after(time.Second, x.want)
-			r.restart()
-			r.after(time.Second, x.want)
+			bubble.Test(t, func(t *bubble.T) {
+				r := newPipeline(t)
+				x.before(r)
+				r.after(time.Second, x.want)
+				r.after(time.Second, x.want)
+				r.restart()
+				r.after(time.Second, x.want)
+			})
 		})
 	}
 }
 
 func TestGroupDeletedHereIsWrittenAgain(t *testing.T) {
-	r := newPipeline(t)
-	step := func() {
-		r.clock = r.clock.Add(time.Second)
-		before := r.s.contact.heard
-		r.s.vouch(before, r.s.cycle(t.Context(), false))
-	}
-	step()
-	require.False(t, r.s.Carried().Safe.IsZero())
-	refused := map[string]int16{"g": kerr.GroupAuthorizationFailed.Code}
-	r.refuse(refused)
-	r.deleteGroup(r.b)
-	step()
-	require.Equal(t, DeniedHere, r.state("g", "in", 0).Reason)
-	require.EqualValues(t, -1, r.state("g", "in", 0).DestinationOffset)
-	require.Zero(t, r.s.Carried().Safe, "no time bounds how far it goes back")
-	clear(refused)
-	step()
-	at, _ := r.here("g", "in", 0)
-	require.EqualValues(t, 10, at)
-	require.Equal(t, Synced, r.state("g", "in", 0).Reason)
-	require.False(t, r.s.Carried().Safe.IsZero())
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		step := func() {
+			r.clock = r.clock.Add(time.Second)
+			before := r.s.contact.heard
+			r.s.vouch(before, r.s.cycle(t.Context(), false))
+		}
+		step()
+		require.False(t, r.s.Carried().Safe.IsZero())
+		refused := map[string]int16{"g": kerr.GroupAuthorizationFailed.Code}
+		r.refuse(refused)
+		r.deleteGroup(r.b)
+		step()
+		require.Equal(t, DeniedHere, r.state("g", "in", 0).Reason)
+		require.EqualValues(t, -1, r.state("g", "in", 0).DestinationOffset)
+		require.Zero(t, r.s.Carried().Safe, "no time bounds how far it goes back")
+		clear(refused)
+		step()
+		at, _ := r.here("g", "in", 0)
+		require.EqualValues(t, 10, at)
+		require.Equal(t, Synced, r.state("g", "in", 0).Reason)
+		require.False(t, r.s.Carried().Safe.IsZero())
 
-	r.dst.Close()
-	step()
-	require.Equal(t, NoAnswerHere, r.state("g", "in", 0).Reason)
+		r.dst.Close()
+		step()
+		require.Equal(t, NoAnswerHere, r.state("g", "in", 0).Reason)
+	})
 }
 
 func TestStopCarriesADeletion(t *testing.T) {
-	for _, mayDelete := range []bool{true, false} {
-		r := newPipeline(t)
-		if !mayDelete {
-			r.dst.ControlKey(int16(kmsg.OffsetDelete), func(req kmsg.Request) (kmsg.Response, error, bool) {
-				resp := req.ResponseKind().(*kmsg.OffsetDeleteResponse)
-				resp.ErrorCode = kerr.GroupAuthorizationFailed.Code
-				return resp, nil, true
-			})
+	bubble.Test(t, func(t *bubble.T) {
+		for _, mayDelete := range []bool{true, false} {
+			r := newPipeline(t)
+			if !mayDelete {
+				r.dst.ControlKey(int16(kmsg.OffsetDelete), func(req kmsg.Request) (kmsg.Response, error, bool) {
+					resp := req.ResponseKind().(*kmsg.OffsetDeleteResponse)
+					resp.ErrorCode = kerr.GroupAuthorizationFailed.Code
+					return resp, nil, true
+				})
+			}
+			r.commit(r.a, "other", "in", 0, 7, 0)
+			r.deleteGroup(r.a)
+			require.Empty(t, r.switchOver(-1).Behind)
+			r.after(time.Second, -1)
+			copies := groupreport.ReadCopies(r, "in", 0)
+			require.EqualValues(t, 7, copies.AtStop("other", stoppedLog(t)))
+			require.False(t, copies.Has("g"))
 		}
-		r.commit(r.a, "other", "in", 0, 7, 0)
-		r.deleteGroup(r.a)
-		require.Empty(t, r.switchOver(-1).Behind)
-		r.after(time.Second, -1)
-		copies := groupreport.ReadCopies(r, "in", 0)
-		require.EqualValues(t, 7, copies.AtStop("other", stoppedLog(t)))
-		require.False(t, copies.Has("g"))
-	}
+	})
 }
 
 // The cluster that a failback mirrors into has the originals of the groups that were copied from it.
 func TestFailbackCarriesADeletion(t *testing.T) {
-	r, other := newGroupRig(t, 1, "in"), newGroupRig(t, 1, "in")
-	other.reach = map[partkey.Key]Reach{}
-	other.commit(other.a, "g", "in", 0, 10, 0)
-	other.switchOver(10) // only the last sync has seen the group
-	r.commit(r.b, "g", "in", 0, 10, 0)
-	r.commit(r.b, "never copied", "in", 0, 10, 0)
-	start := func() {
-		r.restart()
-		r.s.o.SourceNotes = func(context.Context) (groupreport.Notes, error) { return other, nil }
-	}
-	start()
-	r.after(time.Second, -1)
-	at, _ := r.here("never copied", "in", 0)
-	require.EqualValues(t, 10, at)
-	r.commit(r.b, "g", "in", 0, 30, 0) // now a group of this cluster's own
-	start()
-	r.after(time.Second, 30)
+	bubble.Test(t, func(t *bubble.T) {
+		r, other := newGroupRig(t, 1, "in"), newGroupRig(t, 1, "in")
+		other.reach = map[partkey.Key]Reach{}
+		other.commit(other.a, "g", "in", 0, 10, 0)
+		other.switchOver(10) // only the last sync has seen the group
+		r.commit(r.b, "g", "in", 0, 10, 0)
+		r.commit(r.b, "never copied", "in", 0, 10, 0)
+		start := func() {
+			r.restart()
+			r.s.o.SourceNotes = func(context.Context) (groupreport.Notes, error) { return other, nil }
+		}
+		start()
+		r.after(time.Second, -1)
+		at, _ := r.here("never copied", "in", 0)
+		require.EqualValues(t, 10, at)
+		r.commit(r.b, "g", "in", 0, 30, 0) // now a group of this cluster's own
+		start()
+		r.after(time.Second, 30)
+	})
 }
 
 // A switch, the way back and another switch may all fall between two cycles.
 func TestSecondStopCarriesADeletionOfWhatWasCarriedBack(t *testing.T) {
-	r := newGroupRig(t, 1, "in")
-	r.reach = map[partkey.Key]Reach{}
-	r.switchOver(-1)
-	r.commit(r.b, "g", "in", 0, 5, 0)
-	r.put(groupreport.CopiesSubject, ledger.RecordKey("in", 0), groupreport.ReadCopies(r, "in", 0).With([]string{"g"}))
-	r.switchOver(-1)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 1, "in")
+		r.reach = map[partkey.Key]Reach{}
+		r.switchOver(-1)
+		r.commit(r.b, "g", "in", 0, 5, 0)
+		r.put(groupreport.CopiesSubject, ledger.RecordKey("in", 0), groupreport.ReadCopies(r, "in", 0).With([]string{"g"}))
+		r.switchOver(-1)
+	})
 }
 
 // The source is lost right after a failback, before its groups were read again.
 func TestOffsetsFromBeforeAStopDoNotComeBack(t *testing.T) {
 	for name, seen := range map[string]bool{"a cycle has seen the failback": true, "none has": false} {
 		t.Run(name, func(t *testing.T) {
-			r := newPipeline(t)
-			mirrored := r.looks[input]
-			r.stop()
-			r.after(time.Second, 10)
-			r.deleteGroup(r.b)
-			r.src.Close()
-			if r.looks[input] = mirrored; seen {
-				r.s.look()
-			}
-			require.False(t, r.stop().Asked)
-			at, _ := r.here("g", "in", 0)
-			require.EqualValues(t, -1, at)
+			bubble.Test(t, func(t *bubble.T) {
+				r := newPipeline(t)
+				mirrored := r.looks[input]
+				r.stop()
+				r.after(time.Second, 10)
+				r.deleteGroup(r.b)
+				r.src.Close()
+				if r.looks[input] = mirrored; seen {
+					r.s.look()
+				}
+				require.False(t, r.stop().Asked)
+				at, _ := r.here("g", "in", 0)
+				require.EqualValues(t, -1, at)
+			})
 		})
 	}
 }
 
 // A failback aligns its partitions one after the other, and the source's ledger may not answer at first.
 func TestLatePartitionCarriesADeletion(t *testing.T) {
-	r, other := newGroupRig(t, 2, "in"), newGroupRig(t, 1, "in")
-	other.reach = map[partkey.Key]Reach{}
-	other.commit(other.a, "g", "in", 0, 10, 0)
-	other.switchOver(10)
-	r.commit(r.b, "g", "in", 0, 10, 0)
-	var away error
-	r.s.o.SourceNotes = func(context.Context) (groupreport.Notes, error) { return other, away }
-	late := partkey.Of("in", 0)
-	aligned := r.looks[late]
-	r.looks[late] = Look{Why: NotReady}
-	r.after(time.Second, 10)
-	r.looks[late], away = aligned, context.DeadlineExceeded
-	r.after(time.Second, 10)
-	away = nil
-	r.after(recallPause, -1)
+	bubble.Test(t, func(t *bubble.T) {
+		r, other := newGroupRig(t, 2, "in"), newGroupRig(t, 1, "in")
+		other.reach = map[partkey.Key]Reach{}
+		other.commit(other.a, "g", "in", 0, 10, 0)
+		other.switchOver(10)
+		r.commit(r.b, "g", "in", 0, 10, 0)
+		var away error
+		r.s.o.SourceNotes = func(context.Context) (groupreport.Notes, error) { return other, away }
+		late := partkey.Of("in", 0)
+		aligned := r.looks[late]
+		r.looks[late] = Look{Why: NotReady}
+		r.after(time.Second, 10)
+		r.looks[late], away = aligned, context.DeadlineExceeded
+		r.after(time.Second, 10)
+		away = nil
+		r.after(recallPause, -1)
+	})
 }
 
 func TestRequestGoesOnWithoutAnUnreadyPartition(t *testing.T) {
-	r := newPipeline(t)
-	r.looks[output] = Look{Why: NotReady}
-	r.after(time.Second, 10)
-	for _, topic := range []string{"in", "out"} {
-		r.put(groupreport.RequestSubject, topic, groupreport.Request{Seq: 1, Until: r.clock.Add(time.Minute)})
-	}
-	r.commit(r.a, "g", "in", 0, 20, 0)
-	r.after(declineAfter*time.Second, 20)
-	require.True(t, groupreport.Read(r, "in", 0).Asked)
-	declined := groupreport.Read(r, "out", 0)
-	require.EqualValues(t, 1, declined.Request)
-	require.False(t, declined.Asked)
-	require.Contains(t, declined.Warnings[0], "topic out")
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		r.looks[output] = Look{Why: NotReady}
+		r.after(time.Second, 10)
+		for _, topic := range []string{"in", "out"} {
+			r.put(groupreport.RequestSubject, topic, groupreport.Request{Seq: 1, Until: r.clock.Add(time.Minute)})
+		}
+		r.commit(r.a, "g", "in", 0, 20, 0)
+		r.after(declineAfter*time.Second, 20)
+		require.True(t, groupreport.Read(r, "in", 0).Asked)
+		declined := groupreport.Read(r, "out", 0)
+		require.EqualValues(t, 1, declined.Request)
+		require.False(t, declined.Asked)
+		require.Contains(t, declined.Warnings[0], "topic out")
+	})
 }
 
 func TestHangingCoordinatorHoldsNoOtherGroup(t *testing.T) {
-	r := newPipeline(t)
-	other := "h"
-	for r.dst.CoordinatorFor(other) == r.dst.CoordinatorFor("g") {
-		other += "h"
-	}
-	r.commit(r.a, "g", "in", 0, 20, 0)
-	r.commit(r.a, other, "in", 0, 20, 0)
-	r.dst.ControlKey(int16(kmsg.OffsetFetch), func(req kmsg.Request) (kmsg.Response, error, bool) {
-		r.dst.KeepControl()
-		return nil, nil, req.(*kmsg.OffsetFetchRequest).Groups[0].Group == other // handled, and never answered
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		other := "h"
+		for r.dst.CoordinatorFor(other) == r.dst.CoordinatorFor("g") {
+			other += "h"
+		}
+		r.commit(r.a, "g", "in", 0, 20, 0)
+		r.commit(r.a, other, "in", 0, 20, 0)
+		r.dst.ControlKey(int16(kmsg.OffsetFetch), func(req kmsg.Request) (kmsg.Response, error, bool) {
+			r.dst.KeepControl()
+			return nil, nil, req.(*kmsg.OffsetFetchRequest).Groups[0].Group == other // handled, and never answered
+		})
+		behind := r.stop().Behind
+		require.Len(t, behind, 1)
+		require.Equal(t, other, behind[0].Group)
+		require.True(t, behind[0].Owed)
+		at, _ := r.here("g", "in", 0)
+		require.EqualValues(t, 20, at)
 	})
-	behind := r.stop().Behind
-	require.Len(t, behind, 1)
-	require.Equal(t, other, behind[0].Group)
-	require.True(t, behind[0].Owed)
-	at, _ := r.here("g", "in", 0)
-	require.EqualValues(t, 20, at)
 }
 
 func TestOddNamesStayText(t *testing.T) {
-	const name = "a\n`lockstep stop`\x1b"
-	r := newPipeline(t)
-	r.commit(r.a, name, "in", 0, 10, 0)
-	r.after(time.Second, 10)
-	r.commit(r.b, name, "in", 0, 11, 0)
-	r.after(time.Second, 10)
-	trouble := r.s.Troubles()[0]
-	require.Equal(t, `group "a\n\x60lockstep stop\x60\x1b" would skip 1 record of in-0`, trouble.Title)
-	require.Equal(t, "lockstep groups sync --all --rewind --mirror m", trouble.Command)
+	bubble.Test(t, func(t *bubble.T) {
+		const name = "a\n`lockstep stop`\x1b"
+		r := newPipeline(t)
+		r.commit(r.a, name, "in", 0, 10, 0)
+		r.after(time.Second, 10)
+		r.commit(r.b, name, "in", 0, 11, 0)
+		r.after(time.Second, 10)
+		trouble := r.s.Troubles()[0]
+		require.Equal(t, `group "a\n\x60lockstep stop\x60\x1b" would skip 1 record of in-0`, trouble.Title)
+		require.Equal(t, "lockstep groups sync --all --rewind --mirror m", trouble.Command)
+	})
 }

@@ -13,9 +13,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
-func stoppedLog(t *testing.T) *epoch.Log {
+func stoppedLog(t testing.TB) *epoch.Log {
 	l, err := groupLog(t, epoch.Entry{Epoch: 0, Start: 0}).OpenNative(1000, 1001, 0, 1000)
 	require.NoError(t, err)
 	return l
@@ -38,56 +39,62 @@ func (r *groupRig) request(seq int64, force bool) {
 }
 
 func TestR9OutputArrivesAfterTheStop(t *testing.T) {
-	r := newPipeline(t)
-	r.process(20)
-	require.True(t, r.stop().Waiting)
-	r.after(time.Second, 10)
-	r.reach[output] = Reach{InHand: 1}
-	r.after(time.Second, 20)
-	require.Empty(t, groupreport.Read(r, "in", 0).Behind)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		r.process(20)
+		require.True(t, r.stop().Waiting)
+		r.after(time.Second, 10)
+		r.reach[output] = Reach{InHand: 1}
+		r.after(time.Second, 20)
+		require.Empty(t, groupreport.Read(r, "in", 0).Behind)
+	})
 }
 
 func TestR9OutputLeftOutByTheStop(t *testing.T) {
-	r := newPipeline(t)
-	r.process(20)
-	r.reach[output] = Reach{Motion: Ended, Stop: 1}
-	r.stop()
-	r.after(time.Hour, 10)
-	require.False(t, groupreport.Read(r, "in", 0).Waiting)
-	r.request(1, false)
-	r.after(time.Second, 10)
-	r.request(2, true)
-	r.after(time.Hour, 10) // the request has expired
-	r.restart()
-	r.request(3, true)
-	r.after(time.Second, 20)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		r.process(20)
+		r.reach[output] = Reach{Motion: Ended, Stop: 1}
+		r.stop()
+		r.after(time.Hour, 10)
+		require.False(t, groupreport.Read(r, "in", 0).Waiting)
+		r.request(1, false)
+		r.after(time.Second, 10)
+		r.request(2, true)
+		r.after(time.Hour, 10) // the request has expired
+		r.restart()
+		r.request(3, true)
+		r.after(time.Second, 20)
+	})
 }
 
 // More is owed than a note holds: the report says so, and all of it is written in the end.
 func TestOwedBeyondOneNote(t *testing.T) {
-	const groups = 300
-	r := newPipeline(t)
-	refused, metadata := map[string]int16{}, strings.Repeat("m", 4000)
-	for i := range groups {
-		name := fmt.Sprint("big", i)
-		refused[name] = kerr.UnknownMemberID.Code
-		require.NoError(t, r.a.CommitAllOffsets(t.Context(), name, kadm.Offsets{"in": {0: {Topic: "in", At: 5, Metadata: metadata}}}))
-	}
-	r.refuse(refused)
-	rep := r.stop()
-	require.Equal(t, groups, len(rep.Behind)+rep.Unlisted)
-	require.Less(t, len(r.Note(groupreport.Subject, ledger.RecordKey("in", 0)).Value), ledger.MaxNoteBytes)
-	clear(refused)
-	for range 3 {
-		r.after(time.Second, 10)
-	}
-	for i := range groups {
-		got, err := r.b.FetchOffsets(t.Context(), fmt.Sprint("big", i))
-		require.NoError(t, err)
-		require.EqualValues(t, 5, got["in"][0].At)
-		require.Equal(t, metadata, got["in"][0].Metadata)
-	}
-	require.Zero(t, groupreport.Read(r, "in", 0).Unlisted)
+	bubble.Test(t, func(t *bubble.T) {
+		const groups = 300
+		r := newPipeline(t)
+		refused, metadata := map[string]int16{}, strings.Repeat("m", 4000)
+		for i := range groups {
+			name := fmt.Sprint("big", i)
+			refused[name] = kerr.UnknownMemberID.Code
+			require.NoError(t, r.a.CommitAllOffsets(t.Context(), name, kadm.Offsets{"in": {0: {Topic: "in", At: 5, Metadata: metadata}}}))
+		}
+		r.refuse(refused)
+		rep := r.stop()
+		require.Equal(t, groups, len(rep.Behind)+rep.Unlisted)
+		require.Less(t, len(r.Note(groupreport.Subject, ledger.RecordKey("in", 0)).Value), ledger.MaxNoteBytes)
+		clear(refused)
+		for range 3 {
+			r.after(time.Second, 10)
+		}
+		for i := range groups {
+			got, err := r.b.FetchOffsets(t.Context(), fmt.Sprint("big", i))
+			require.NoError(t, err)
+			require.EqualValues(t, 5, got["in"][0].At)
+			require.Equal(t, metadata, got["in"][0].Metadata)
+		}
+		require.Zero(t, groupreport.Read(r, "in", 0).Unlisted)
+	})
 }
 
 func TestReportOfAnEarlierStop(t *testing.T) {

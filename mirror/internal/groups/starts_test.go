@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
 // heard makes a partition report a new log start of the source.
@@ -32,52 +33,58 @@ func (r *groupRig) purge(k partkey.Key, records int, start int64) {
 }
 
 func TestR9LogStartWaitsForOutput(t *testing.T) {
-	r := newPipeline(t)
-	r.process(20)
-	r.heard(input, 20)
-	r.after(time.Minute, 10)
-	require.Empty(t, r.starts)
-	r.restart()
-	r.after(time.Second, 10)
-	require.Empty(t, r.starts, "a new owner holds it too")
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		r.process(20)
+		r.heard(input, 20)
+		r.after(time.Minute, 10)
+		require.Empty(t, r.starts)
+		r.restart()
+		r.after(time.Second, 10)
+		require.Empty(t, r.starts, "a new owner holds it too")
 
-	r.process(30)
-	r.heard(input, 30)
-	r.after(time.Second, 10)
-	r.reach[output] = Reach{InHand: 1, Mine: true}
-	r.after(time.Second, 20)
-	require.Equal(t, map[partkey.Key]int64{input: 20}, r.starts, "under a steady lag it follows in steps")
-	r.reach[output] = Reach{InHand: 2, Mine: true}
-	r.after(time.Second, 30)
-	require.Equal(t, map[partkey.Key]int64{input: 30}, r.starts)
+		r.process(30)
+		r.heard(input, 30)
+		r.after(time.Second, 10)
+		r.reach[output] = Reach{InHand: 1, Mine: true}
+		r.after(time.Second, 20)
+		require.Equal(t, map[partkey.Key]int64{input: 20}, r.starts, "under a steady lag it follows in steps")
+		r.reach[output] = Reach{InHand: 2, Mine: true}
+		r.after(time.Second, 30)
+		require.Equal(t, map[partkey.Key]int64{input: 30}, r.starts)
+	})
 }
 
 func TestLogStartOfAPartitionWithoutGroups(t *testing.T) {
-	r := newPipeline(t)
-	r.process(20)
-	r.heard(output, 1)
-	r.after(time.Second, 10)
-	require.Equal(t, map[partkey.Key]int64{output: 1}, r.starts)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		r.process(20)
+		r.heard(output, 1)
+		r.after(time.Second, 10)
+		require.Equal(t, map[partkey.Key]int64{output: 1}, r.starts)
+	})
 }
 
 // Partitions that the source's start has overtaken wait for all others, but not for each other.
 func TestR9OvertakenPartitions(t *testing.T) {
-	r := newGroupRig(t, 2, "in", "out")
-	other := partkey.Of("in", 1) // another instance's
-	delete(r.looks, other)
-	r.bounds("in", 0, func(b *Bounds) { b.End, b.Position = 10, 10 })
-	r.reach = map[partkey.Key]Reach{input: {InHand: 10, Mine: true}, other: {InHand: 10}, output: {Mine: true}}
-	r.commit(r.a, "g", "in", 0, 10, 0)
-	r.after(0, 10)
-	r.purge(input, 30, 20)
-	r.purge(other, 30, 20)
-	r.process(20)
-	r.heard(input, 20)
-	r.after(time.Second, 10)
-	require.Empty(t, r.starts)
-	r.reach[output] = Reach{InHand: 1, Mine: true}
-	r.after(time.Second, 10)
-	require.Equal(t, map[partkey.Key]int64{input: 20}, r.starts)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 2, "in", "out")
+		other := partkey.Of("in", 1) // another instance's
+		delete(r.looks, other)
+		r.bounds("in", 0, func(b *Bounds) { b.End, b.Position = 10, 10 })
+		r.reach = map[partkey.Key]Reach{input: {InHand: 10, Mine: true}, other: {InHand: 10}, output: {Mine: true}}
+		r.commit(r.a, "g", "in", 0, 10, 0)
+		r.after(0, 10)
+		r.purge(input, 30, 20)
+		r.purge(other, 30, 20)
+		r.process(20)
+		r.heard(input, 20)
+		r.after(time.Second, 10)
+		require.Empty(t, r.starts)
+		r.reach[output] = Reach{InHand: 1, Mine: true}
+		r.after(time.Second, 10)
+		require.Equal(t, map[partkey.Key]int64{input: 20}, r.starts)
+	})
 }
 
 func TestR9LogStartAtTheStop(t *testing.T) {
@@ -95,39 +102,45 @@ func TestR9LogStartAtTheStop(t *testing.T) {
 		"it is another topic": {func(_ *groupRig, b *Bounds) { b.TopicID = [16]byte{1} }, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newPipeline(t)
-			r.process(20)
-			r.purge(input, 30, 20)
-			r.reach[input], r.reach[output] = Reach{InHand: 30, Motion: Ending, Stop: 1}, Reach{InHand: 1}
-			final := Final(stoppedLog(t))
-			final.Following = true
-			x.change(r, &final)
-			r.s.waiting = []*lastSync{{input, final, make(chan error, 1)}}
-			r.s.finish(t.Context())
-			require.Equal(t, x.want, r.starts[input])
+			bubble.Test(t, func(t *bubble.T) {
+				r := newPipeline(t)
+				r.process(20)
+				r.purge(input, 30, 20)
+				r.reach[input], r.reach[output] = Reach{InHand: 30, Motion: Ending, Stop: 1}, Reach{InHand: 1}
+				final := Final(stoppedLog(t))
+				final.Following = true
+				x.change(r, &final)
+				r.s.waiting = []*lastSync{{input, final, make(chan error, 1)}}
+				r.s.finish(t.Context())
+				require.Equal(t, x.want, r.starts[input])
+			})
 		})
 	}
 }
 
 func TestDeletedTopicHoldsNoGroup(t *testing.T) {
-	r := newPipeline(t)
-	_, err := r.a.DeleteTopic(t.Context(), "out")
-	require.NoError(t, err)
-	r.commit(r.a, "g", "in", 0, 20, 0)
-	r.reach[output] = Reach{Motion: Ending, Stop: 1, Mine: true}
-	require.Empty(t, r.switchOver(20).Behind)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		_, err := r.a.DeleteTopic(t.Context(), "out")
+		require.NoError(t, err)
+		r.commit(r.a, "g", "in", 0, 20, 0)
+		r.reach[output] = Reach{Motion: Ending, Stop: 1, Mine: true}
+		require.Empty(t, r.switchOver(20).Behind)
+	})
 }
 
 // A partition has been FAILED for long, while no group committed.
 func TestFailedPartitionHoldsNoGroupAtTheStop(t *testing.T) {
-	r := newPipeline(t)
-	r.purge(output, 1, 0)
-	r.reach[output] = Reach{Motion: Stalled, Mine: true}
-	r.after(time.Second, 10)
-	r.after(stallLimit, 10)
-	r.commit(r.a, "g", "in", 0, 20, 0)
-	r.reach[output] = Reach{Motion: Ending, Stop: 1, Mine: true}
-	report := r.switchOver(20)
-	require.Empty(t, report.Behind)
-	require.Contains(t, report.Warnings[0], `do not wait for partitions "out-0"`)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		r.purge(output, 1, 0)
+		r.reach[output] = Reach{Motion: Stalled, Mine: true}
+		r.after(time.Second, 10)
+		r.after(stallLimit, 10)
+		r.commit(r.a, "g", "in", 0, 20, 0)
+		r.reach[output] = Reach{Motion: Ending, Stop: 1, Mine: true}
+		report := r.switchOver(20)
+		require.Empty(t, report.Behind)
+		require.Contains(t, report.Warnings[0], `do not wait for partitions "out-0"`)
+	})
 }

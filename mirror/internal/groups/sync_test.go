@@ -23,13 +23,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 )
 
 // groupRig is a group sync between two kfake clusters, with bounds by hand.
 type groupRig struct {
-	t        *testing.T
+	t        testing.TB
 	src, dst *kfake.Cluster
 	s        *Sync
 	a, b     *kadm.Client // of the source, of the destination
@@ -44,7 +45,7 @@ type groupRig struct {
 	starts   map[partkey.Key]int64 // that have passed the gate
 }
 
-func newGroupRig(t *testing.T, partitions int32, topics ...string) *groupRig {
+func newGroupRig(t testing.TB, partitions int32, topics ...string) *groupRig {
 	t.Helper()
 	r := &groupRig{t: t, looks: map[partkey.Key]Look{}, clock: time.Unix(1_800_000_000, 0)}
 	var opts [2][]kgo.Opt
@@ -55,7 +56,7 @@ func newGroupRig(t *testing.T, partitions int32, topics ...string) *groupRig {
 			r.requests[i][req.Key()].Add(1)
 			return nil, nil, false
 		})
-		opts[i] = []kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...), kgo.MetadataMinAge(10 * time.Millisecond)}
+		opts[i] = fakekafka.Options(t, c.ListenAddrs(), kgo.MetadataMinAge(10*time.Millisecond))
 		adm := kadm.NewClient(fakeClient(t, c))
 		if i == 0 {
 			r.src, r.a = c, adm
@@ -159,125 +160,129 @@ func (r *groupRig) bounds(topic string, p int32, f func(*Bounds)) {
 }
 
 func TestGroupSync(t *testing.T) {
-	r := newGroupRig(t, 2, "t", "u")
-	r.commit(r.a, "g", "t", 0, 500, 0)
-	r.commit(r.a, "g", "t", 1, 2000, 0) // OT-01: the mirror has only 1000 yet
-	r.commit(r.a, "zero", "t", 0, 0, -1)
-	r.commit(r.a, "not-me", "t", 0, 5, 0)
-	r.commit(r.a, "ahead", "t", 0, 5, 0)
-	r.commit(r.b, "ahead", "t", 0, 7, 0)
-	r.cycle()
-	at, e := r.here("g", "t", 0)
-	require.Equal(t, []int64{500, 0}, []int64{at, int64(e)})
-	at, _ = r.here("g", "t", 1)
-	require.EqualValues(t, 1000, at, "OT-01: not above the end")
-	at, _ = r.here("zero", "t", 0)
-	require.Zero(t, at, "OT-03")
-	at, _ = r.here("not-me", "t", 0)
-	require.EqualValues(t, -1, at)
-	at, _ = r.here("ahead", "t", 0)
-	require.EqualValues(t, 7, at)
-	require.Equal(t, Moved, r.state("ahead", "t", 0).Reason)
-	st := r.state("g", "t", 0)
-	require.Equal(t, Synced, st.Reason)
-	require.EqualValues(t, 500, st.Lag)
-	require.Equal(t, r.clock, st.Synced)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 2, "t", "u")
+		r.commit(r.a, "g", "t", 0, 500, 0)
+		r.commit(r.a, "g", "t", 1, 2000, 0) // OT-01: the mirror has only 1000 yet
+		r.commit(r.a, "zero", "t", 0, 0, -1)
+		r.commit(r.a, "not-me", "t", 0, 5, 0)
+		r.commit(r.a, "ahead", "t", 0, 5, 0)
+		r.commit(r.b, "ahead", "t", 0, 7, 0)
+		r.cycle()
+		at, e := r.here("g", "t", 0)
+		require.Equal(t, []int64{500, 0}, []int64{at, int64(e)})
+		at, _ = r.here("g", "t", 1)
+		require.EqualValues(t, 1000, at, "OT-01: not above the end")
+		at, _ = r.here("zero", "t", 0)
+		require.Zero(t, at, "OT-03")
+		at, _ = r.here("not-me", "t", 0)
+		require.EqualValues(t, -1, at)
+		at, _ = r.here("ahead", "t", 0)
+		require.EqualValues(t, 7, at)
+		require.Equal(t, Moved, r.state("ahead", "t", 0).Reason)
+		st := r.state("g", "t", 0)
+		require.Equal(t, Synced, st.Reason)
+		require.EqualValues(t, 500, st.Lag)
+		require.Equal(t, r.clock, st.Synced)
 
-	// OT-05, OT-07, OT-09, OT-15: whatever moves by one follows by one, in a restarted process too.
-	commits := r.requests[1][kmsg.OffsetCommit].Load()
-	r.cycle()
-	require.Equal(t, commits, r.requests[1][kmsg.OffsetCommit].Load(), "nothing changed: nothing is committed")
-	r.commit(r.a, "g", "t", 0, 501, 0)
-	r.bounds("t", 1, func(b *Bounds) { b.End, b.Position = 1500, 1500 })
-	r.cycle()
-	at, _ = r.here("g", "t", 0)
-	require.EqualValues(t, 501, at)
-	at, _ = r.here("g", "t", 1)
-	require.EqualValues(t, 1500, at)
-	require.Equal(t, commits+1, r.requests[1][kmsg.OffsetCommit].Load(), "one request for a group that changed")
-	r.restart()
-	r.cycle()
-	require.Equal(t, commits+1, r.requests[1][kmsg.OffsetCommit].Load(), "compared with the destination after a restart")
+		// OT-05, OT-07, OT-09, OT-15: whatever moves by one follows by one, in a restarted process too.
+		commits := r.requests[1][kmsg.OffsetCommit].Load()
+		r.cycle()
+		require.Equal(t, commits, r.requests[1][kmsg.OffsetCommit].Load(), "nothing changed: nothing is committed")
+		r.commit(r.a, "g", "t", 0, 501, 0)
+		r.bounds("t", 1, func(b *Bounds) { b.End, b.Position = 1500, 1500 })
+		r.cycle()
+		at, _ = r.here("g", "t", 0)
+		require.EqualValues(t, 501, at)
+		at, _ = r.here("g", "t", 1)
+		require.EqualValues(t, 1500, at)
+		require.Equal(t, commits+1, r.requests[1][kmsg.OffsetCommit].Load(), "one request for a group that changed")
+		r.restart()
+		r.cycle()
+		require.Equal(t, commits+1, r.requests[1][kmsg.OffsetCommit].Load(), "compared with the destination after a restart")
 
-	// M23: the source's commit goes back, and ours with it.
-	r.commit(r.a, "g", "t", 0, 100, 0)
-	r.cycle()
-	at, _ = r.here("g", "t", 0)
-	require.EqualValues(t, 100, at)
-	// OT-25: the log start moves above it.
-	r.bounds("t", 0, func(b *Bounds) {
-		l := *b.Log
-		l.Start = 600
-		b.Log, b.Start = &l, 600
+		// M23: the source's commit goes back, and ours with it.
+		r.commit(r.a, "g", "t", 0, 100, 0)
+		r.cycle()
+		at, _ = r.here("g", "t", 0)
+		require.EqualValues(t, 100, at)
+		// OT-25: the log start moves above it.
+		r.bounds("t", 0, func(b *Bounds) {
+			l := *b.Log
+			l.Start = 600
+			b.Log, b.Start = &l, 600
+		})
+		r.commit(r.a, "g", "t", 1, 1500, 0)
+		r.commit(r.a, "g", "t", 0, 101, 0)
+		r.cycle()
+		at, _ = r.here("g", "t", 0)
+		require.EqualValues(t, 600, at)
+		require.EqualValues(t, 400, r.state("g", "t", 0).Lag)
+		// STOPPED partitions are left alone, the others go on.
+		r.looks[partkey.Of("t", 0)] = Look{Why: Stopped}
+		r.commit(r.a, "g", "t", 0, 700, 0)
+		r.commit(r.a, "g", "t", 1, 1501, 0)
+		r.bounds("t", 1, func(b *Bounds) { b.End, b.Position = 1600, 1600 })
+		r.cycle()
+		at, _ = r.here("g", "t", 0)
+		require.EqualValues(t, 600, at)
+		require.Equal(t, Stopped, r.state("g", "t", 0).Reason)
+		at, _ = r.here("g", "t", 1)
+		require.EqualValues(t, 1501, at)
+		// Its commit here expired, or was deleted: it comes back.
+		_, err := r.b.DeleteGroup(t.Context(), "zero")
+		require.NoError(t, err)
+		r.clock = r.clock.Add(time.Second)
+		r.looks[partkey.Of("t", 0)] = Look{Bounds: *atStart(t)}
+		r.cycle()
+		at, _ = r.here("zero", "t", 0)
+		require.Zero(t, at)
+		// And a commit that gets old is renewed, before the destination drops it.
+		commits = r.requests[1][kmsg.OffsetCommit].Load()
+		r.clock = r.clock.Add(groupRewrite + time.Second)
+		r.cycle()
+		require.Greater(t, r.requests[1][kmsg.OffsetCommit].Load(), commits)
+		// Deleted on the source: it is deleted here, and nothing is said of it any more.
+		_, err = r.a.DeleteGroup(t.Context(), "zero")
+		require.NoError(t, err)
+		r.cycle()
+		at, _ = r.here("zero", "t", 0)
+		require.EqualValues(t, -1, at)
+		require.Zero(t, r.state("zero", "t", 0))
 	})
-	r.commit(r.a, "g", "t", 1, 1500, 0)
-	r.commit(r.a, "g", "t", 0, 101, 0)
-	r.cycle()
-	at, _ = r.here("g", "t", 0)
-	require.EqualValues(t, 600, at)
-	require.EqualValues(t, 400, r.state("g", "t", 0).Lag)
-	// STOPPED partitions are left alone, the others go on.
-	r.looks[partkey.Of("t", 0)] = Look{Why: Stopped}
-	r.commit(r.a, "g", "t", 0, 700, 0)
-	r.commit(r.a, "g", "t", 1, 1501, 0)
-	r.bounds("t", 1, func(b *Bounds) { b.End, b.Position = 1600, 1600 })
-	r.cycle()
-	at, _ = r.here("g", "t", 0)
-	require.EqualValues(t, 600, at)
-	require.Equal(t, Stopped, r.state("g", "t", 0).Reason)
-	at, _ = r.here("g", "t", 1)
-	require.EqualValues(t, 1501, at)
-	// Its commit here expired, or was deleted: it comes back.
-	_, err := r.b.DeleteGroup(t.Context(), "zero")
-	require.NoError(t, err)
-	r.clock = r.clock.Add(time.Second)
-	r.looks[partkey.Of("t", 0)] = Look{Bounds: *atStart(t)}
-	r.cycle()
-	at, _ = r.here("zero", "t", 0)
-	require.Zero(t, at)
-	// And a commit that gets old is renewed, before the destination drops it.
-	commits = r.requests[1][kmsg.OffsetCommit].Load()
-	r.clock = r.clock.Add(groupRewrite + time.Second)
-	r.cycle()
-	require.Greater(t, r.requests[1][kmsg.OffsetCommit].Load(), commits)
-	// Deleted on the source: it is deleted here, and nothing is said of it any more.
-	_, err = r.a.DeleteGroup(t.Context(), "zero")
-	require.NoError(t, err)
-	r.cycle()
-	at, _ = r.here("zero", "t", 0)
-	require.EqualValues(t, -1, at)
-	require.Zero(t, r.state("zero", "t", 0))
 }
 
-func atStart(t *testing.T) *Bounds {
+func atStart(t testing.TB) *Bounds {
 	return at(groupLog(t, epoch.Entry{Epoch: 0, Start: 0}), 1000)
 }
 
 // GR-05: a group with members on the destination is left alone, and followed again when they have left.
 func TestGroupActiveHere(t *testing.T) {
-	r := newGroupRig(t, 1, "t")
-	r.commit(r.a, "g", "t", 0, 500, 0)
-	member := fakeClient(t, r.dst, kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.DisableAutoCommit())
-	eventually(t, "a member", func() bool {
-		member.PollFetches(expired(t))
-		gs, err := r.b.DescribeGroups(t.Context(), "g")
-		return err == nil && gs["g"].State == "Stable"
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 1, "t")
+		r.commit(r.a, "g", "t", 0, 500, 0)
+		member := fakeClient(t, r.dst, kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.DisableAutoCommit())
+		eventually(t, "a member", func() bool {
+			member.PollFetches(expired(t))
+			gs, err := r.b.DescribeGroups(t.Context(), "g")
+			return err == nil && gs["g"].State == "Stable"
+		})
+		r.cycle()
+		at, _ := r.here("g", "t", 0)
+		require.EqualValues(t, -1, at)
+		require.Equal(t, Active, r.state("g", "t", 0).Reason)
+		member.Close()
+		eventually(t, "no member", func() bool {
+			gs, err := r.b.DescribeGroups(t.Context(), "g")
+			return err == nil && len(gs["g"].Members) == 0
+		})
+		r.cycle()
+		at, _ = r.here("g", "t", 0)
+		require.EqualValues(t, 500, at)
 	})
-	r.cycle()
-	at, _ := r.here("g", "t", 0)
-	require.EqualValues(t, -1, at)
-	require.Equal(t, Active, r.state("g", "t", 0).Reason)
-	member.Close()
-	eventually(t, "no member", func() bool {
-		gs, err := r.b.DescribeGroups(t.Context(), "g")
-		return err == nil && len(gs["g"].Members) == 0
-	})
-	r.cycle()
-	at, _ = r.here("g", "t", 0)
-	require.EqualValues(t, 500, at)
 }
 
-func expired(t *testing.T) context.Context {
+func expired(t testing.TB) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	t.Cleanup(cancel)
 	return ctx
@@ -285,62 +290,64 @@ func expired(t *testing.T) context.Context {
 
 // A group that can't be read or written stops no other (OT-11, OT-13, OT-17, "Bad input").
 func TestGroupBadOnes(t *testing.T) {
-	r := newGroupRig(t, 1, "t")
-	for i := range 20 {
-		r.commit(r.a, fmt.Sprint("g", i), "t", 0, int64(100+i), 0)
-	}
-	bad := map[string]func(*kmsg.OffsetFetchResponseGroup){
-		"g1": func(g *kmsg.OffsetFetchResponseGroup) { g.Topics[0].Partitions[0].Offset = -1 },
-		"g2": func(g *kmsg.OffsetFetchResponseGroup) { g.Topics[0].Partitions[0].Offset = -77 },
-		"g3": func(g *kmsg.OffsetFetchResponseGroup) { g.Topics[0].Partitions[0].Offset = 1 << 62 },
-		"g4": func(g *kmsg.OffsetFetchResponseGroup) { g.Topics[0].Partitions[0].LeaderEpoch = -5 },
-		"g5": func(g *kmsg.OffsetFetchResponseGroup) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 1, "t")
+		for i := range 20 {
+			r.commit(r.a, fmt.Sprint("g", i), "t", 0, int64(100+i), 0)
+		}
+		bad := map[string]func(*kmsg.OffsetFetchResponseGroup){
+			"g1": func(g *kmsg.OffsetFetchResponseGroup) { g.Topics[0].Partitions[0].Offset = -1 },
+			"g2": func(g *kmsg.OffsetFetchResponseGroup) { g.Topics[0].Partitions[0].Offset = -77 },
+			"g3": func(g *kmsg.OffsetFetchResponseGroup) { g.Topics[0].Partitions[0].Offset = 1 << 62 },
+			"g4": func(g *kmsg.OffsetFetchResponseGroup) { g.Topics[0].Partitions[0].LeaderEpoch = -5 },
+			"g5": func(g *kmsg.OffsetFetchResponseGroup) {
+				g.Topics, g.ErrorCode = nil, kerr.GroupAuthorizationFailed.Code
+			},
+			"g6": func(g *kmsg.OffsetFetchResponseGroup) {
+				g.Topics, g.ErrorCode = nil, kerr.CoordinatorLoadInProgress.Code
+			},
+			"g7":  func(g *kmsg.OffsetFetchResponseGroup) { g.Topics[0].Topic = "elsewhere" },
+			"g8":  func(g *kmsg.OffsetFetchResponseGroup) { g.Topics[0].Partitions[0].Partition = -3 },
+			"g9":  func(g *kmsg.OffsetFetchResponseGroup) { g.Topics[0].Partitions[0].LeaderEpoch = 9 },
+			"g10": func(g *kmsg.OffsetFetchResponseGroup) { g.Topics[0].Partitions[0].Partition = 1 << 30 },
+		}
+		r.corrupt(bad)
+		refused := map[string]int16{"g11": kerr.GroupAuthorizationFailed.Code, "g12": kerr.RebalanceInProgress.Code, "g13": kerr.NotCoordinator.Code, "g14": kerr.OffsetMetadataTooLarge.Code}
+		r.refuse(refused)
+		r.cycle()
+		for g, want := range map[string]Reason{
+			"g1": Null, "g2": Garbled, "g3": Garbled, "g4": Garbled, "g5": Denied, "g6": NoAnswer, "g9": EpochUnknown,
+			"g11": DeniedHere, "g12": Active, "g13": NoAnswerHere, "g14": Refused,
+		} {
+			st := r.state(g, "t", 0)
+			require.Equal(t, want.String(), st.Reason.String(), g)
+			require.Equal(t, r.clock, st.Since, g)
+			at, _ := r.here(g, "t", 0)
+			require.EqualValues(t, -1, at, g)
+		}
+		for _, i := range []int{0, 15, 16, 17, 18, 19} {
+			at, _ := r.here(fmt.Sprint("g", i), "t", 0)
+			require.EqualValues(t, 100+i, at)
+		}
+		require.NotEmpty(t, r.state("g14", "t", 0).Error)
+		clear(bad)
+		clear(refused)
+		r.cycle()
+		for i := range 20 {
+			at, _ := r.here(fmt.Sprint("g", i), "t", 0)
+			require.EqualValues(t, 100+i, at, i)
+		}
+		// What was in step stays as it is while a group can't be read.
+		bad["g5"] = func(g *kmsg.OffsetFetchResponseGroup) {
 			g.Topics, g.ErrorCode = nil, kerr.GroupAuthorizationFailed.Code
-		},
-		"g6": func(g *kmsg.OffsetFetchResponseGroup) {
-			g.Topics, g.ErrorCode = nil, kerr.CoordinatorLoadInProgress.Code
-		},
-		"g7":  func(g *kmsg.OffsetFetchResponseGroup) { g.Topics[0].Topic = "elsewhere" },
-		"g8":  func(g *kmsg.OffsetFetchResponseGroup) { g.Topics[0].Partitions[0].Partition = -3 },
-		"g9":  func(g *kmsg.OffsetFetchResponseGroup) { g.Topics[0].Partitions[0].LeaderEpoch = 9 },
-		"g10": func(g *kmsg.OffsetFetchResponseGroup) { g.Topics[0].Partitions[0].Partition = 1 << 30 },
-	}
-	r.corrupt(bad)
-	refused := map[string]int16{"g11": kerr.GroupAuthorizationFailed.Code, "g12": kerr.RebalanceInProgress.Code, "g13": kerr.NotCoordinator.Code, "g14": kerr.OffsetMetadataTooLarge.Code}
-	r.refuse(refused)
-	r.cycle()
-	for g, want := range map[string]Reason{
-		"g1": Null, "g2": Garbled, "g3": Garbled, "g4": Garbled, "g5": Denied, "g6": NoAnswer, "g9": EpochUnknown,
-		"g11": DeniedHere, "g12": Active, "g13": NoAnswerHere, "g14": Refused,
-	} {
-		st := r.state(g, "t", 0)
-		require.Equal(t, want.String(), st.Reason.String(), g)
-		require.Equal(t, r.clock, st.Since, g)
-		at, _ := r.here(g, "t", 0)
-		require.EqualValues(t, -1, at, g)
-	}
-	for _, i := range []int{0, 15, 16, 17, 18, 19} {
-		at, _ := r.here(fmt.Sprint("g", i), "t", 0)
-		require.EqualValues(t, 100+i, at)
-	}
-	require.NotEmpty(t, r.state("g14", "t", 0).Error)
-	clear(bad)
-	clear(refused)
-	r.cycle()
-	for i := range 20 {
-		at, _ := r.here(fmt.Sprint("g", i), "t", 0)
-		require.EqualValues(t, 100+i, at, i)
-	}
-	// What was in step stays as it is while a group can't be read.
-	bad["g5"] = func(g *kmsg.OffsetFetchResponseGroup) {
-		g.Topics, g.ErrorCode = nil, kerr.GroupAuthorizationFailed.Code
-	}
-	r.cycle()
-	at, _ := r.here("g5", "t", 0)
-	require.EqualValues(t, 105, at)
-	st := r.state("g5", "t", 0)
-	require.Equal(t, Denied, st.Reason)
-	require.Equal(t, r.clock, st.Synced)
+		}
+		r.cycle()
+		at, _ := r.here("g5", "t", 0)
+		require.EqualValues(t, 105, at)
+		st := r.state("g5", "t", 0)
+		require.Equal(t, Denied, st.Reason)
+		require.Equal(t, r.clock, st.Synced)
+	})
 }
 
 // corrupt changes what the source answers for some groups.
@@ -397,39 +404,41 @@ func (r *groupRig) refuse(codes map[string]int16) {
 // The last sync before STOPPED: with the newest commits, or those remembered when the source is dead (in a bounded
 // time), and never above the final end.
 func TestGroupLastSync(t *testing.T) {
-	r := newGroupRig(t, 2, "t")
-	r.commit(r.a, "g", "t", 0, 1200, 0)
-	r.commit(r.a, "g", "t", 1, 300, 0)
-	r.cycle()
-	at0, _ := r.here("g", "t", 0)
-	require.EqualValues(t, 1000, at0)
-	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan error, 1)
-	go func() { ended <- r.s.Run(ctx) }()
-	defer func() { cancel(); require.NoError(t, <-ended) }()
-	final := func(end int64) Bounds {
-		l, err := groupLog(t, epoch.Entry{Epoch: 0, Start: 0}).OpenNative(end, end+1, 0, 1000)
-		require.NoError(t, err)
-		return Final(l)
-	}
-	r.commit(r.a, "g", "t", 1, 400, 0)
-	r.commit(r.a, "late", "t", 1, 7, 0)
-	require.NoError(t, r.s.Last(ctx, partkey.Of("t", 1), final(900)))
-	at1, _ := r.here("g", "t", 1)
-	require.EqualValues(t, 400, at1)
-	at1, _ = r.here("late", "t", 1)
-	require.EqualValues(t, 7, at1)
-	// A commit above the final end comes down to it; the source is gone by now.
-	r.src.Close()
-	require.NoError(t, r.s.Last(ctx, partkey.Of("t", 0), final(1100)))
-	at0, e := r.here("g", "t", 0)
-	require.EqualValues(t, 1100, at0, "the source's last known commit, up to the final end")
-	require.Zero(t, e)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 2, "t")
+		r.commit(r.a, "g", "t", 0, 1200, 0)
+		r.commit(r.a, "g", "t", 1, 300, 0)
+		r.cycle()
+		at0, _ := r.here("g", "t", 0)
+		require.EqualValues(t, 1000, at0)
+		ctx, cancel := context.WithCancel(t.Context())
+		ended := make(chan error, 1)
+		go func() { ended <- r.s.Run(ctx) }()
+		defer func() { cancel(); require.NoError(t, <-ended) }()
+		final := func(end int64) Bounds {
+			l, err := groupLog(t, epoch.Entry{Epoch: 0, Start: 0}).OpenNative(end, end+1, 0, 1000)
+			require.NoError(t, err)
+			return Final(l)
+		}
+		r.commit(r.a, "g", "t", 1, 400, 0)
+		r.commit(r.a, "late", "t", 1, 7, 0)
+		require.NoError(t, r.s.Last(ctx, partkey.Of("t", 1), final(900)))
+		at1, _ := r.here("g", "t", 1)
+		require.EqualValues(t, 400, at1)
+		at1, _ = r.here("late", "t", 1)
+		require.EqualValues(t, 7, at1)
+		// A commit above the final end comes down to it; the source is gone by now.
+		r.src.Close()
+		require.NoError(t, r.s.Last(ctx, partkey.Of("t", 0), final(1100)))
+		at0, e := r.here("g", "t", 0)
+		require.EqualValues(t, 1100, at0, "the source's last known commit, up to the final end")
+		require.Zero(t, e)
+	})
 }
 
 // testManyGroups: groups with 100 offsets each: one look-up of bounds for each partition and cycle, batched reads, one commit
 // for each group that changed (GR-01, GR-03, OT-19).
-func testManyGroups(t *testing.T, groups int) {
+func testManyGroups(t testing.TB, groups int) {
 	const (
 		partitions = int32(100)
 		slice      = sweepBudget / int(partitions) // the groups that one cycle sweeps
@@ -491,67 +500,68 @@ func TestManyGroups(t *testing.T) { testManyGroups(t, 600) }
 
 // Share groups of a source that doesn't tell where they start are named, and not taken for consumer groups.
 func TestGroupShareNamed(t *testing.T) {
-	r := newGroupRig(t, 1, "t")
-	r.commit(r.a, "g", "t", 0, 5, 0)
-	in := fakeClient(t, r.src, kgo.ClientID("inner"))
-	r.src.ControlKey(int16(kmsg.ListGroups), func(kreq kmsg.Request) (kmsg.Response, error, bool) {
-		r.src.KeepControl()
-		if len(kreq.(*kmsg.ListGroupsRequest).TypesFilter) > 0 {
-			return nil, nil, false // our own question
-		}
-		all := kmsg.NewPtrListGroupsRequest()
-		all.TypesFilter = []string{"classic", "consumer"}
-		var a *kmsg.ListGroupsResponse
-		var err error
-		r.src.SleepControl(func() { a, err = all.RequestWith(t.Context(), in) })
-		if err != nil {
-			return nil, err, true
-		}
-		a.Version = kreq.GetVersion()
-		a.Groups = append(a.Groups, kmsg.ListGroupsResponseGroup{Group: "shared", ProtocolType: "share", GroupState: "Empty", GroupType: "share"})
-		return a, nil, true
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 1, "t")
+		r.commit(r.a, "g", "t", 0, 5, 0)
+		in := fakeClient(t, r.src, kgo.ClientID("inner"))
+		r.src.ControlKey(int16(kmsg.ListGroups), func(kreq kmsg.Request) (kmsg.Response, error, bool) {
+			r.src.KeepControl()
+			if len(kreq.(*kmsg.ListGroupsRequest).TypesFilter) > 0 {
+				return nil, nil, false // our own question
+			}
+			all := kmsg.NewPtrListGroupsRequest()
+			all.TypesFilter = []string{"classic", "consumer"}
+			var a *kmsg.ListGroupsResponse
+			var err error
+			r.src.SleepControl(func() { a, err = all.RequestWith(t.Context(), in) })
+			if err != nil {
+				return nil, err, true
+			}
+			a.Version = kreq.GetVersion()
+			a.Groups = append(a.Groups, kmsg.ListGroupsResponseGroup{Group: "shared", ProtocolType: "share", GroupState: "Empty", GroupType: "share"})
+			return a, nil, true
+		})
+		r.src.ControlKey(int16(kmsg.ApiVersions), func(kreq kmsg.Request) (kmsg.Response, error, bool) { // older than Kafka 4.1
+			r.src.KeepControl()
+			a := kmsg.NewPtrApiVersionsResponse()
+			a.Version = min(kreq.GetVersion(), 3)
+			for k, most := range map[kmsg.Key]int16{kmsg.Metadata: 12, kmsg.ListGroups: 5, kmsg.FindCoordinator: 4, kmsg.OffsetFetch: 8, kmsg.ApiVersions: 3} {
+				v := kmsg.NewApiVersionsResponseApiKey()
+				v.ApiKey, v.MaxVersion = int16(k), most
+				a.ApiKeys = append(a.ApiKeys, v)
+			}
+			return a, nil, true
+		})
+		r.cycle()
+		require.Contains(t, r.state("shared", "", -1).Error, "AlterShareGroupOffsets")
+		require.Equal(t, Share, r.state("shared", "", -1).Reason)
+		require.Equal(t, "share_group", r.state("shared", "", -1).Reason.String())
+		require.Equal(t, Synced, r.state("g", "t", 0).Reason)
 	})
-	r.src.ControlKey(int16(kmsg.ApiVersions), func(kreq kmsg.Request) (kmsg.Response, error, bool) { // older than Kafka 4.1
-		r.src.KeepControl()
-		a := kmsg.NewPtrApiVersionsResponse()
-		a.Version = min(kreq.GetVersion(), 3)
-		for k, most := range map[kmsg.Key]int16{kmsg.Metadata: 12, kmsg.ListGroups: 5, kmsg.FindCoordinator: 4, kmsg.OffsetFetch: 8, kmsg.ApiVersions: 3} {
-			v := kmsg.NewApiVersionsResponseApiKey()
-			v.ApiKey, v.MaxVersion = int16(k), most
-			a.ApiKeys = append(a.ApiKeys, v)
-		}
-		return a, nil, true
-	})
-	r.cycle()
-	require.Contains(t, r.state("shared", "", -1).Error, "AlterShareGroupOffsets")
-	require.Equal(t, Share, r.state("shared", "", -1).Reason)
-	require.Equal(t, "share_group", r.state("shared", "", -1).Reason.String())
-	require.Equal(t, Synced, r.state("g", "t", 0).Reason)
 }
 
 // A stop interrupts a cycle at any moment, and the other partitions' groups go on following.
 func TestGroupCyclesGoOnAfterAStop(t *testing.T) {
-	r := newGroupRig(t, 2, "t")
-	r.s.now = time.Now
-	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan error, 1)
-	go func() { ended <- r.s.Run(ctx) }()
-	defer func() { cancel(); require.NoError(t, <-ended) }()
-	for i := range int64(3) {
-		require.NoError(t, r.s.Last(ctx, partkey.Of("t", 0), Final(stoppedLog(t))))
-		r.commit(r.a, "g", "t", 1, i, 0)
-		eventually(t, "the commit follows", func() bool { return r.state("g", "t", 1).Group != "" && r.state("g", "t", 1).DestinationOffset == i })
-	}
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 2, "t")
+		r.s.now = time.Now
+		ctx, cancel := context.WithCancel(t.Context())
+		ended := make(chan error, 1)
+		go func() { ended <- r.s.Run(ctx) }()
+		defer func() { cancel(); require.NoError(t, <-ended) }()
+		for i := range int64(3) {
+			require.NoError(t, r.s.Last(ctx, partkey.Of("t", 0), Final(stoppedLog(t))))
+			r.commit(r.a, "g", "t", 1, i, 0)
+			eventually(t, "the commit follows", func() bool { return r.state("g", "t", 1).Group != "" && r.state("g", "t", 1).DestinationOffset == i })
+		}
+	})
 }
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
 
-func fakeClient(t *testing.T, c *kfake.Cluster, o ...kgo.Opt) *kgo.Client {
+func fakeClient(t testing.TB, c *kfake.Cluster, o ...kgo.Opt) *kgo.Client {
 	t.Helper()
-	cl, err := kgo.NewClient(append(o, kgo.SeedBrokers(c.ListenAddrs()...), kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
-	require.NoError(t, err)
-	t.Cleanup(cl.Close)
-	return cl
+	return fakekafka.Client(t, c, append(o, kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
 }
 
 var eventually = await.Poll{Every: 10 * time.Millisecond, Limit: time.Minute}.Eventually

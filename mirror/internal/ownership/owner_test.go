@@ -16,8 +16,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"go.uber.org/goleak"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 	"github.com/lockstep-kafka/lockstep/internal/test/relay"
@@ -25,10 +27,17 @@ import (
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
 
-// ownerCluster is kfake, or what LOCKSTEP_TEST_BOOTSTRAP names.
-func ownerCluster(t *testing.T) []string {
+// onCluster runs a test in virtual time, unless it is aimed at a real cluster.
+func onCluster(t *testing.T, f func(testing.TB)) {
 	t.Helper()
-	t.Cleanup(func() { leaktest.None(t) })
+	bubble.TestUnless(t, os.Getenv("LOCKSTEP_TEST_BOOTSTRAP") != "", f)
+}
+
+// ownerCluster is kfake, or what LOCKSTEP_TEST_BOOTSTRAP names.
+func ownerCluster(t testing.TB) []string {
+	t.Helper()
+	before := goleak.IgnoreCurrent()
+	t.Cleanup(func() { leaktest.None(t, before) })
 	var seed []string
 	if b := os.Getenv("LOCKSTEP_TEST_BOOTSTRAP"); b != "" {
 		seed = strings.Split(b, ",")
@@ -38,7 +47,7 @@ func ownerCluster(t *testing.T) []string {
 		}))
 		seed = fake.ListenAddrs()
 	}
-	cl, err := kgo.NewClient(kgo.SeedBrokers(seed...))
+	cl, err := kgo.NewClient(fakekafka.Options(t, seed)...)
 	require.NoError(t, err)
 	defer cl.Close()
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(cl), 0))
@@ -57,9 +66,9 @@ type ownerRun struct {
 	valve    relay.Relay
 }
 
-func startOwner(t *testing.T, seed []string, group string, o OwnerOptions) *ownerRun {
+func startOwner(t testing.TB, seed []string, group string, o OwnerOptions) *ownerRun {
 	t.Helper()
-	r := &ownerRun{}
+	r := &ownerRun{valve: relay.Relay{Via: fakekafka.Dial(t)}}
 	o.Client = []kgo.Opt{kgo.SeedBrokers(seed...), kgo.Dialer(r.valve.Dial)}
 	o.Logger = slog.New(slog.DiscardHandler)
 	o.SessionTimeout = cmp.Or(o.SessionTimeout, ownerSession)
@@ -91,7 +100,7 @@ func (r *ownerRun) given() []int32 {
 }
 
 // until waits for owned partitions to be as wanted, by Changes alone.
-func (r *ownerRun) until(t *testing.T, ok func(owned []int32) bool) {
+func (r *ownerRun) until(t testing.TB, ok func(owned []int32) bool) {
 	t.Helper()
 	limit := time.After(time.Minute)
 	for {
@@ -112,146 +121,162 @@ func count(n int) func([]int32) bool { return func(o []int32) bool { return len(
 // Two instances share the partitions; what moves is released first, by the one
 // that has it, before the other gets it.
 func TestOwnersShare(t *testing.T) {
-	seed := ownerCluster(t)
-	var second atomic.Pointer[ownerRun]
-	var early atomic.Int32
-	a := startOwner(t, seed, "share", OwnerOptions{Release: func(_ context.Context, ps []int32) {
-		b := second.Load()
-		if b == nil {
-			return // it has only just begun to join
-		}
-		for _, n := range b.Owned() {
-			if slices.Contains(ps, n) {
-				early.Add(1)
+	onCluster(t, func(t testing.TB) {
+		seed := ownerCluster(t)
+		var second atomic.Pointer[ownerRun]
+		var early atomic.Int32
+		a := startOwner(t, seed, "share", OwnerOptions{Release: func(_ context.Context, ps []int32) {
+			b := second.Load()
+			if b == nil {
+				return // it has only just begun to join
 			}
-		}
-	}})
-	a.until(t, count(ledger.Partitions))
-	require.True(t, a.Healthy())
-	b := startOwner(t, seed, "share", OwnerOptions{})
-	second.Store(b)
-	b.until(t, count(ledger.Partitions/2))
-	a.until(t, count(ledger.Partitions/2))
-	require.Len(t, a.given(), ledger.Partitions/2)
-	require.Zero(t, early.Load(), "the other one had them before they were released")
-	require.ElementsMatch(t, a.given(), b.Owned())
+			for _, n := range b.Owned() {
+				if slices.Contains(ps, n) {
+					early.Add(1)
+				}
+			}
+		}})
+		a.until(t, count(ledger.Partitions))
+		require.True(t, a.Healthy())
+		b := startOwner(t, seed, "share", OwnerOptions{})
+		second.Store(b)
+		b.until(t, count(ledger.Partitions/2))
+		a.until(t, count(ledger.Partitions/2))
+		require.Len(t, a.given(), ledger.Partitions/2)
+		require.Zero(t, early.Load(), "the other one had them before they were released")
+		require.ElementsMatch(t, a.given(), b.Owned())
 
-	require.NoError(t, a.stop())
-	require.Empty(t, a.Owned())
-	require.Len(t, a.given(), ledger.Partitions, "all that was left was released at the end")
-	b.until(t, count(ledger.Partitions))
-	require.Empty(t, b.given())
+		require.NoError(t, a.stop())
+		require.Empty(t, a.Owned())
+		require.Len(t, a.given(), ledger.Partitions, "all that was left was released at the end")
+		b.until(t, count(ledger.Partitions))
+		require.Empty(t, b.given())
+	})
 }
 
 // M20: cut off from the group, an owner stops by itself before the group can
 // give its partitions away, and nothing is released.
 func TestOwnerCutOff(t *testing.T) {
-	seed := ownerCluster(t)
-	a := startOwner(t, seed, "cut", OwnerOptions{})
-	a.until(t, count(ledger.Partitions))
-	b := startOwner(t, seed, "cut", OwnerOptions{})
-	b.until(t, count(ledger.Partitions/2))
-	a.until(t, count(ledger.Partitions/2))
-	before := len(a.given())
-	a.valve.SetDown(true)
-	gone := make(chan time.Time, 1)
-	go func() {
-		for ch := a.Changes(); len(a.Owned()) > 0; ch = a.Changes() {
-			<-ch
-		}
-		gone <- time.Now()
-	}()
-	b.until(t, count(ledger.Partitions))
-	taken := time.Now()
-	require.True(t, (<-gone).Before(taken), "the old owner stopped before the new one began")
-	require.False(t, a.Healthy())
-	require.Len(t, a.given(), before)
-	a.valve.SetDown(false)
-	a.until(t, count(ledger.Partitions/2))
-	b.until(t, count(ledger.Partitions/2))
+	onCluster(t, func(t testing.TB) {
+		seed := ownerCluster(t)
+		a := startOwner(t, seed, "cut", OwnerOptions{})
+		a.until(t, count(ledger.Partitions))
+		b := startOwner(t, seed, "cut", OwnerOptions{})
+		b.until(t, count(ledger.Partitions/2))
+		a.until(t, count(ledger.Partitions/2))
+		before := len(a.given())
+		a.valve.SetDown(true)
+		gone := make(chan time.Time, 1)
+		go func() {
+			for ch := a.Changes(); len(a.Owned()) > 0; ch = a.Changes() {
+				<-ch
+			}
+			gone <- time.Now()
+		}()
+		b.until(t, count(ledger.Partitions))
+		taken := time.Now()
+		require.True(t, (<-gone).Before(taken), "the old owner stopped before the new one began")
+		require.False(t, a.Healthy())
+		require.Len(t, a.given(), before)
+		a.valve.SetDown(false)
+		a.until(t, count(ledger.Partitions/2))
+		b.until(t, count(ledger.Partitions/2))
+	})
 }
 
 // A fenced partition comes back only by a heartbeat sent after the fence.
 func TestOwnerFenced(t *testing.T) {
-	seed := ownerCluster(t)
-	a := startOwner(t, seed, "fence", OwnerOptions{})
-	a.until(t, count(ledger.Partitions))
-	ch := a.Changes()
-	a.Fenced(7)
-	<-ch
-	a.until(t, count(ledger.Partitions))
-	require.True(t, a.Healthy())
+	onCluster(t, func(t testing.TB) {
+		seed := ownerCluster(t)
+		a := startOwner(t, seed, "fence", OwnerOptions{})
+		a.until(t, count(ledger.Partitions))
+		ch := a.Changes()
+		a.Fenced(7)
+		<-ch
+		a.until(t, count(ledger.Partitions))
+		require.True(t, a.Healthy())
+	})
 }
 
 // Two instances with one instance.id: the older one ends with an error that
 // says so.
 func TestOwnerSameInstanceID(t *testing.T) {
-	seed := ownerCluster(t)
-	a := startOwner(t, seed, "static", OwnerOptions{InstanceID: "one"})
-	a.until(t, count(ledger.Partitions))
-	b := startOwner(t, seed, "static", OwnerOptions{InstanceID: "one"})
-	b.until(t, count(ledger.Partitions))
-	// They are of one age and take turns for a while; of two, the older one gives up at once.
-	<-a.fatalCh
-	require.ErrorContains(t, a.stop(), `instance.id "one"`)
-	b.until(t, count(ledger.Partitions))
-	require.Nil(t, b.fatal)
+	onCluster(t, func(t testing.TB) {
+		seed := ownerCluster(t)
+		a := startOwner(t, seed, "static", OwnerOptions{InstanceID: "one"})
+		a.until(t, count(ledger.Partitions))
+		b := startOwner(t, seed, "static", OwnerOptions{InstanceID: "one"})
+		b.until(t, count(ledger.Partitions))
+		// They are of one age and take turns for a while; of two, the older one gives up at once.
+		<-a.fatalCh
+		require.ErrorContains(t, a.stop(), `instance.id "one"`)
+		b.until(t, count(ledger.Partitions))
+		require.Nil(t, b.fatal)
+	})
 }
 
 // A join that was given up is answered after the one sent for it, or after the
 // process that sent it was killed: then the coordinator says that another member
 // has our instance.id, and there is none. It is joined again.
 func TestOwnerReplacedByItself(t *testing.T) {
-	seed := ownerCluster(t)
-	a := startOwner(t, seed, "ghost", OwnerOptions{InstanceID: "one"})
-	a.until(t, count(ledger.Partitions))
-	for range maxReplaced { // no more than that
-		cl, err := kgo.NewClient(kgo.SeedBrokers(seed...), kgo.ConsumerGroup("ghost"), kgo.ConsumeTopics(ledger.Topic), kgo.InstanceID("one"),
-			kgo.Balancers(kgo.CooperativeStickyBalancer()), kgo.SessionTimeout(ownerSession))
-		require.NoError(t, err)
-		changed := a.Changes()
-		require.Eventually(t, func() bool { _, gen := cl.GroupMetadata(); return gen >= 0 }, 30*time.Second, time.Millisecond)
-		cl.Close() // a static member says nothing at its end
-		<-changed
+	onCluster(t, func(t testing.TB) {
+		seed := ownerCluster(t)
+		a := startOwner(t, seed, "ghost", OwnerOptions{InstanceID: "one"})
 		a.until(t, count(ledger.Partitions))
-	}
-	require.Nil(t, a.fatal)
+		for range maxReplaced { // no more than that
+			cl, err := kgo.NewClient(kgo.SeedBrokers(seed...), kgo.Dialer(fakekafka.Dial(t)), kgo.ConsumerGroup("ghost"), kgo.ConsumeTopics(ledger.Topic), kgo.InstanceID("one"),
+				kgo.Balancers(kgo.CooperativeStickyBalancer()), kgo.SessionTimeout(ownerSession))
+			require.NoError(t, err)
+			changed := a.Changes()
+			require.Eventually(t, func() bool { _, gen := cl.GroupMetadata(); return gen >= 0 }, 30*time.Second, time.Millisecond)
+			cl.Close() // a static member says nothing at its end
+			<-changed
+			a.until(t, count(ledger.Partitions))
+		}
+		require.Nil(t, a.fatal)
+	})
 }
 
 // A static member that ends in order leaves the group: nobody waits for its
 // session.
 func TestOwnerStaticLeaves(t *testing.T) {
-	seed := ownerCluster(t)
-	a := startOwner(t, seed, "leaves", OwnerOptions{InstanceID: "one", SessionTimeout: 5 * time.Minute})
-	require.Eventually(t, func() bool { return len(a.left()) == ledger.Partitions }, time.Minute, 10*time.Millisecond)
-	require.NoError(t, a.stop())
-	b := startOwner(t, seed, "leaves", OwnerOptions{InstanceID: "two"})
-	b.until(t, count(ledger.Partitions))
+	onCluster(t, func(t testing.TB) {
+		seed := ownerCluster(t)
+		a := startOwner(t, seed, "leaves", OwnerOptions{InstanceID: "one", SessionTimeout: 5 * time.Minute})
+		require.Eventually(t, func() bool { return len(a.left()) == ledger.Partitions }, time.Minute, 10*time.Millisecond)
+		require.NoError(t, a.stop())
+		b := startOwner(t, seed, "leaves", OwnerOptions{InstanceID: "two"})
+		b.until(t, count(ledger.Partitions))
+	})
 }
 
 // A static member that ends for another one of its id releases what it has; the
 // other one gets it without a rebalance.
 func TestOwnerStaticRestart(t *testing.T) {
-	seed := ownerCluster(t)
-	a := startOwner(t, seed, "restart", OwnerOptions{InstanceID: "one"})
-	a.until(t, count(ledger.Partitions))
-	a.Stay()
-	require.NoError(t, a.stop())
-	require.Len(t, a.given(), ledger.Partitions)
-	b := startOwner(t, seed, "restart", OwnerOptions{InstanceID: "one"})
-	b.until(t, count(ledger.Partitions))
+	onCluster(t, func(t testing.TB) {
+		seed := ownerCluster(t)
+		a := startOwner(t, seed, "restart", OwnerOptions{InstanceID: "one"})
+		a.until(t, count(ledger.Partitions))
+		a.Stay()
+		require.NoError(t, a.stop())
+		require.Len(t, a.given(), ledger.Partitions)
+		b := startOwner(t, seed, "restart", OwnerOptions{InstanceID: "one"})
+		b.until(t, count(ledger.Partitions))
+	})
 }
 
 // The cluster is gone: Run still ends, soon.
 func TestOwnerEndsWithoutCluster(t *testing.T) {
-	seed := ownerCluster(t)
-	a := startOwner(t, seed, "gone", OwnerOptions{})
-	a.until(t, count(ledger.Partitions))
-	a.valve.SetDown(true)
-	begun := time.Now()
-	require.NoError(t, a.stop())
-	t.Logf("ended after %v", time.Since(begun))
-	require.Empty(t, a.Owned())
+	onCluster(t, func(t testing.TB) {
+		seed := ownerCluster(t)
+		a := startOwner(t, seed, "gone", OwnerOptions{})
+		a.until(t, count(ledger.Partitions))
+		a.valve.SetDown(true)
+		begun := time.Now()
+		require.NoError(t, a.stop())
+		t.Logf("ended after %v", time.Since(begun))
+		require.Empty(t, a.Owned())
+	})
 }
 
 // Between the moment that an owner's time is over and the moment that this is

@@ -13,14 +13,15 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
 // twoOwners are two instances' ways to one ledger.
-func twoOwners(t *testing.T) (x, y *Store) {
+func twoOwners(t testing.TB) (x, y *Store) {
 	t.Helper()
 	c := fakekafka.Start(t, kfake.NumBrokers(1))
-	opts := []kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...)}
+	opts := fakekafka.Options(t, c.ListenAddrs())
 	cl, err := kgo.NewClient(opts...)
 	require.NoError(t, err)
 	defer cl.Close()
@@ -39,7 +40,7 @@ func twoOwners(t *testing.T) (x, y *Store) {
 	return mk(), mk()
 }
 
-func firstRecord(t *testing.T) *ledger.Record {
+func firstRecord(t testing.TB) *ledger.Record {
 	t.Helper()
 	l, err := (&epoch.Log{}).Restart(0, 0, 0, 1)
 	require.NoError(t, err)
@@ -55,62 +56,64 @@ func firstRecord(t *testing.T) *ledger.Record {
 func TestM20FencedOwnerStaysFenced(t *testing.T) {
 	for _, first := range []string{"checkpoint", "record"} {
 		t.Run(first, func(t *testing.T) {
-			x, y := twoOwners(t)
-			ctx := t.Context()
-			var told []int32
-			x.Fenced = func(n int32) { told = append(told, n) }
-			n := ledger.PartitionOf("t", 0)
-			require.NoError(t, x.Take(ctx, n))
-			rec := firstRecord(t)
-			require.NoError(t, x.Put(ctx, rec))
-			old := x.Partition("t", 0).Record
+			bubble.Test(t, func(t *bubble.T) {
+				x, y := twoOwners(t)
+				ctx := t.Context()
+				var told []int32
+				x.Fenced = func(n int32) { told = append(told, n) }
+				n := ledger.PartitionOf("t", 0)
+				require.NoError(t, x.Take(ctx, n))
+				rec := firstRecord(t)
+				require.NoError(t, x.Put(ctx, rec))
+				old := x.Partition("t", 0).Record
 
-			require.NoError(t, y.Take(ctx, n))
-			yr := y.Partition("t", 0).Record.Next()
-			l, err := yr.Log.Cut(5, 5, 0, 2)
-			require.NoError(t, err)
-			yr.Log = *l
-			require.NoError(t, y.Put(ctx, yr))
+				require.NoError(t, y.Take(ctx, n))
+				yr := y.Partition("t", 0).Record.Next()
+				l, err := yr.Log.Cut(5, 5, 0, 2)
+				require.NoError(t, err)
+				yr.Log = *l
+				require.NoError(t, y.Put(ctx, yr))
 
-			write := map[string]func() error{
-				"checkpoint": func() error {
-					return x.Checkpoint(ctx, []ledger.Checkpoint{{Topic: "t", Lineage: "l", V: 1, P: 1, Position: 1}})
-				},
-				"record": func() error {
-					base := old
-					if s := x.Partition("t", 0); s.Record.StateEpoch > base.StateEpoch {
-						base = s.Record
-					}
-					next := base.Next()
-					next.Log = *old.Log.WithEpoch(7, 1) // of what it has in memory
-					return x.Put(ctx, next)
-				},
-			}
-			// The view may not have the other's record yet: that is a conflict
-			// at most for the writer itself.
-			require.NoError(t, x.view.WaitFor(ctx, n, y.view.Position(n)))
-			require.ErrorIs(t, write[first](), ledger.ErrFenced)
-			require.False(t, x.Has(n))
-			require.Equal(t, []int32{n}, told)
-			for range 3 {
-				require.ErrorIs(t, write["record"](), ledger.ErrFenced)
-				require.ErrorIs(t, write["checkpoint"](), ledger.ErrFenced)
-			}
-			require.Equal(t, []int32{n}, told, "told once")
-			require.NoError(t, y.Put(ctx, yr.Next()), "the real owner was not fenced")
-			require.Equal(t, y.Partition("t", 0).Log.Spans, yr.Log.Spans)
+				write := map[string]func() error{
+					"checkpoint": func() error {
+						return x.Checkpoint(ctx, []ledger.Checkpoint{{Topic: "t", Lineage: "l", V: 1, P: 1, Position: 1}})
+					},
+					"record": func() error {
+						base := old
+						if s := x.Partition("t", 0); s.Record.StateEpoch > base.StateEpoch {
+							base = s.Record
+						}
+						next := base.Next()
+						next.Log = *old.Log.WithEpoch(7, 1) // of what it has in memory
+						return x.Put(ctx, next)
+					},
+				}
+				// The view may not have the other's record yet: that is a conflict
+				// at most for the writer itself.
+				require.NoError(t, x.view.WaitFor(ctx, n, y.view.Position(n)))
+				require.ErrorIs(t, write[first](), ledger.ErrFenced)
+				require.False(t, x.Has(n))
+				require.Equal(t, []int32{n}, told)
+				for range 3 {
+					require.ErrorIs(t, write["record"](), ledger.ErrFenced)
+					require.ErrorIs(t, write["checkpoint"](), ledger.ErrFenced)
+				}
+				require.Equal(t, []int32{n}, told, "told once")
+				require.NoError(t, y.Put(ctx, yr.Next()), "the real owner was not fenced")
+				require.Equal(t, y.Partition("t", 0).Log.Spans, yr.Log.Spans)
 
-			// It comes back when the group says so, and what ran has stopped.
-			require.Error(t, x.Take(ctx, n), "what ran here may still run")
-			lost := x.Left([]int32{n})
-			require.Equal(t, map[int32]bool{n: true}, lost)
-			x.Forget(lost)
-			x.Stopped(lost)
-			require.NoError(t, x.Take(ctx, n))
-			require.Empty(t, x.Left([]int32{n}))
-			require.NoError(t, x.Put(ctx, x.Partition("t", 0).Record.Next()))
-			require.NoError(t, y.view.WaitFor(ctx, n, x.view.Position(n))) // as above
-			require.ErrorIs(t, y.Put(ctx, y.Partition("t", 0).Record.Next()), ledger.ErrFenced)
+				// It comes back when the group says so, and what ran has stopped.
+				require.Error(t, x.Take(ctx, n), "what ran here may still run")
+				lost := x.Left([]int32{n})
+				require.Equal(t, map[int32]bool{n: true}, lost)
+				x.Forget(lost)
+				x.Stopped(lost)
+				require.NoError(t, x.Take(ctx, n))
+				require.Empty(t, x.Left([]int32{n}))
+				require.NoError(t, x.Put(ctx, x.Partition("t", 0).Record.Next()))
+				require.NoError(t, y.view.WaitFor(ctx, n, x.view.Position(n))) // as above
+				require.ErrorIs(t, y.Put(ctx, y.Partition("t", 0).Record.Next()), ledger.ErrFenced)
+			})
 		})
 	}
 }
@@ -118,33 +121,37 @@ func TestM20FencedOwnerStaysFenced(t *testing.T) {
 // M20: without a confirmation of the group nothing is written, and nothing is
 // acquired.
 func TestM20UnconfirmedOwnerWritesNothing(t *testing.T) {
-	x, y := twoOwners(t)
-	ctx := t.Context()
-	n := ledger.PartitionOf("t", 0)
-	require.NoError(t, x.Take(ctx, n))
-	require.NoError(t, x.Put(ctx, firstRecord(t)))
-	healthy := false
-	x.Healthy = func() bool { return healthy }
-	require.ErrorIs(t, x.Put(ctx, x.Partition("t", 0).Record.Next()), ledger.ErrFenced)
-	require.False(t, x.Has(n))
-	require.NoError(t, y.Take(ctx, n))
-	require.ErrorIs(t, x.Take(ctx, n), ledger.ErrFenced)
-	require.NoError(t, y.Put(ctx, y.Partition("t", 0).Record.Next()), "the other was not fenced")
+	bubble.Test(t, func(t *bubble.T) {
+		x, y := twoOwners(t)
+		ctx := t.Context()
+		n := ledger.PartitionOf("t", 0)
+		require.NoError(t, x.Take(ctx, n))
+		require.NoError(t, x.Put(ctx, firstRecord(t)))
+		healthy := false
+		x.Healthy = func() bool { return healthy }
+		require.ErrorIs(t, x.Put(ctx, x.Partition("t", 0).Record.Next()), ledger.ErrFenced)
+		require.False(t, x.Has(n))
+		require.NoError(t, y.Take(ctx, n))
+		require.ErrorIs(t, x.Take(ctx, n), ledger.ErrFenced)
+		require.NoError(t, y.Put(ctx, y.Partition("t", 0).Record.Next()), "the other was not fenced")
+	})
 }
 
 // A write of our own that failed is renewed, without fencing anybody.
 func TestRenewAfterOwnFailure(t *testing.T) {
-	x, _ := twoOwners(t)
-	n := ledger.PartitionOf("t", 0)
-	require.NoError(t, x.Take(t.Context(), n))
-	short, cancel := context.WithTimeout(t.Context(), time.Nanosecond)
-	defer cancel()
-	<-short.Done()
-	for range 20 { // some of them get the turn first
-		require.Error(t, x.Put(short, firstRecord(t)))
-	}
-	require.NoError(t, x.Put(t.Context(), firstRecord(t)))
-	require.True(t, x.Has(n))
+	bubble.Test(t, func(t *bubble.T) {
+		x, _ := twoOwners(t)
+		n := ledger.PartitionOf("t", 0)
+		require.NoError(t, x.Take(t.Context(), n))
+		short, cancel := context.WithTimeout(t.Context(), time.Nanosecond)
+		defer cancel()
+		<-short.Done()
+		for range 20 { // some of them get the turn first
+			require.Error(t, x.Put(short, firstRecord(t)))
+		}
+		require.NoError(t, x.Put(t.Context(), firstRecord(t)))
+		require.True(t, x.Has(n))
+	})
 }
 
 // The manager would drop the ledger partition after its next take, without ending what runs on it.
