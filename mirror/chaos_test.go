@@ -28,7 +28,7 @@ func TestRandomFaults(t *testing.T) {
 	}
 }
 
-func randomFaults(t *testing.T, rng *rand.Rand) {
+func randomFaults(t testing.TB, rng *rand.Rand) {
 	r := newRig(t, 1)
 	if rng.IntN(2) == 0 {
 		r.tuning.Acks = 1

@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/batchtest"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -93,10 +94,10 @@ func (l *fakeLog) truncate(to int64) {
 	l.chain = l.chain.Truncate(l.end())
 }
 
-// fakeBroker speaks just enough of the protocol for an engine, on real sockets,
+// fakeBroker speaks just enough of the protocol for an engine, on the test's network,
 // and can be told to misbehave. One serves any number of partitions.
 type fakeBroker struct {
-	t      *testing.T
+	t      testing.TB
 	ln     net.Listener
 	wg     sync.WaitGroup
 	id     ledger.ID
@@ -128,9 +129,9 @@ type fakeBroker struct {
 	sessions   fakeSessions
 }
 
-func newFakeBroker(t *testing.T) *fakeBroker {
+func newFakeBroker(t testing.TB) *fakeBroker {
 	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	ln, err := network.Of(t.Context()).Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -9,11 +9,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
 // gatedSites are a source with six records, and a site that has mirrored them and whose gate the test opens by hand.
-func gatedSites(t *testing.T) (a, b *site) {
+func gatedSites(t testing.TB) (a, b *site) {
 	a, b, _ = txnSites(t)
 	b.lastGroups = func(context.Context, partKey, groupBounds) error { return nil }
 	a.play(". . . . . .")
@@ -50,54 +51,60 @@ func (s *site) startsAt(start int64) {
 }
 
 func TestR9LogStartPassesTheGate(t *testing.T) {
-	a, b := gatedSites(t)
-	a.purge(0, 3)
-	b.holdsStart(3, 0)
-	b.run() // a new owner
-	a.play(".")
-	b.reads(0, 1, 2, 3, 4, 5, 6)
-	b.holdsStart(3, 0)
-	b.eng.Partition("t", 0).passStart(3)
-	b.startsAt(3)
+	bubble.Test(t, func(t *bubble.T) {
+		a, b := gatedSites(t)
+		a.purge(0, 3)
+		b.holdsStart(3, 0)
+		b.run() // a new owner
+		a.play(".")
+		b.reads(0, 1, 2, 3, 4, 5, 6)
+		b.holdsStart(3, 0)
+		b.eng.Partition("t", 0).passStart(3)
+		b.startsAt(3)
 
-	a.purge(0, 5)
-	b.holdsStart(5, 3)
-	b.stopped()
-	require.EqualValues(t, 3, b.rec().Log.Start, "a stop keeps what the gate holds")
+		a.purge(0, 5)
+		b.holdsStart(5, 3)
+		b.stopped()
+		require.EqualValues(t, 3, b.rec().Log.Start, "a stop keeps what the gate holds")
+	})
 }
 
 func TestLogStartThatPassesAtTheStop(t *testing.T) {
-	a, b, _ := txnSites(t)
-	b.lastGroups = func(_ context.Context, _ partKey, final groupBounds) error {
-		if final.final.Following {
-			b.eng.Partition("t", 0).passStart(2)
+	bubble.Test(t, func(t *bubble.T) {
+		a, b, _ := txnSites(t)
+		b.lastGroups = func(_ context.Context, _ partKey, final groupBounds) error {
+			if final.final.Following {
+				b.eng.Partition("t", 0).passStart(2)
+			}
+			return nil
 		}
-		return nil
-	}
-	a.play(". . .")
-	b.mirrors(a)
-	b.reads(0, 1, 2)
-	b.stopped()
-	require.EqualValues(t, 2, b.rec().Log.Start)
+		a.play(". . .")
+		b.mirrors(a)
+		b.reads(0, 1, 2)
+		b.stopped()
+		require.EqualValues(t, 2, b.rec().Log.Start)
+	})
 }
 
 // A start that has passed while the source's was ahead again takes effect only with the stop.
 func TestNoGroupIsLeftBelowTheStartOfAStop(t *testing.T) {
 	t.Parallel()
-	a, b := gatedSites(t)
-	var synced atomic.Int64
-	b.lastGroups = func(_ context.Context, _ partKey, final groupBounds) error {
-		synced.Store(final.final.Start)
-		return nil
-	}
-	b.run()
-	b.reads(0, 1, 2, 3, 4, 5)
-	a.purge(4, 8)
-	b.holdsStart(8, 0)
-	b.eng.Partition("t", 0).passStart(7)
-	b.stopped()
-	require.EqualValues(t, 6, b.rec().Log.Start)
-	require.EqualValues(t, 6, synced.Load(), "the last sync raises groups to that start")
+	bubble.Test(t, func(t *bubble.T) {
+		a, b := gatedSites(t)
+		var synced atomic.Int64
+		b.lastGroups = func(_ context.Context, _ partKey, final groupBounds) error {
+			synced.Store(final.final.Start)
+			return nil
+		}
+		b.run()
+		b.reads(0, 1, 2, 3, 4, 5)
+		a.purge(4, 8)
+		b.holdsStart(8, 0)
+		b.eng.Partition("t", 0).passStart(7)
+		b.stopped()
+		require.EqualValues(t, 6, b.rec().Log.Start)
+		require.EqualValues(t, 6, synced.Load(), "the last sync raises groups to that start")
+	})
 }
 
 func TestR9OutOfRangeWaitsForTheGate(t *testing.T) {
@@ -111,12 +118,14 @@ func TestR9OutOfRangeWaitsForTheGate(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			a, b := gatedSites(t)
-			a.purge(4, 8)
-			b.holdsStart(8, 0)
-			b.reads(0, 1, 2, 3, 4, 5)
-			open(b.eng.Partition("t", 0))
-			b.reads(8, 9)
+			bubble.Test(t, func(t *bubble.T) {
+				a, b := gatedSites(t)
+				a.purge(4, 8)
+				b.holdsStart(8, 0)
+				b.reads(0, 1, 2, 3, 4, 5)
+				open(b.eng.Partition("t", 0))
+				b.reads(8, 9)
+			})
 		})
 	}
 }
@@ -124,33 +133,37 @@ func TestR9OutOfRangeWaitsForTheGate(t *testing.T) {
 // A failback has cut records that both sides had, and the source has deleted them since, as Kafka Streams does.
 func TestR9GateHearsOfAStartAboveARefill(t *testing.T) {
 	t.Parallel()
-	a, b := gatedSites(t)
-	b.stop()
-	b.rec().Cut = &ledger.Cut{From: 6, Same: 7, End: 7}
-	a.purge(4, 8)
-	b.run()
-	b.holdsStart(8, 0)
-	b.eng.Partition("t", 0).passStart(8)
-	b.reads(8, 9)
+	bubble.Test(t, func(t *bubble.T) {
+		a, b := gatedSites(t)
+		b.stop()
+		b.rec().Cut = &ledger.Cut{From: 6, Same: 7, End: 7}
+		a.purge(4, 8)
+		b.run()
+		b.holdsStart(8, 0)
+		b.eng.Partition("t", 0).passStart(8)
+		b.reads(8, 9)
+	})
 }
 
 // What waits behind an open transaction counts as output only when the next owner would find it.
 func TestR9CountsNothingThatIsOnlyInMemory(t *testing.T) {
 	t.Parallel()
-	a, b, _ := txnSites(t)
-	a.play(". a . .")
-	b.mirrors(a)
-	b.holdsAll()
-	b.reads(0)
-	kept := func(want int64) {
-		t.Helper()
-		eventually(t, "the reach", func() bool { return b.partition(func(p *Partition) bool { return p.kept(true) == want }) })
-	}
-	kept(1)
-	b.eng.Partition("t", 0).pipe.HandOver(t.Context())
-	kept(4)
-	a.cutOff()
-	b.run()
-	b.stopped()
-	require.Equal(t, []int64{0, 2, 3}, b.offsets())
+	bubble.Test(t, func(t *bubble.T) {
+		a, b, _ := txnSites(t)
+		a.play(". a . .")
+		b.mirrors(a)
+		b.holdsAll()
+		b.reads(0)
+		kept := func(want int64) {
+			t.Helper()
+			eventually(t, "the reach", func() bool { return b.partition(func(p *Partition) bool { return p.kept(true) == want }) })
+		}
+		kept(1)
+		b.eng.Partition("t", 0).pipe.HandOver(t.Context())
+		kept(4)
+		a.cutOff()
+		b.run()
+		b.stopped()
+		require.Equal(t, []int64{0, 2, 3}, b.offsets())
+	})
 }

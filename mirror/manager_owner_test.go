@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
 // hang makes a cluster put off everything that acquires or writes ledger
@@ -60,105 +61,111 @@ func hang(c *kfake.Cluster, n int32) (on *atomic.Bool) {
 // over what the group takes away, that one included.
 func TestHangingLedgerPartition(t *testing.T) {
 	t.Parallel()
-	const n = 7
-	src, dst := fakeCluster(t, kfake.SeedTopics(1, "t")), fakeCluster(t)
-	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
-	on := hang(dst, n)
-	count := func(x *managed, want int) func() bool {
-		return func() bool { return len(x.m.owned.List()) == want }
-	}
-	a := startManaged(t, src, dst, "t")
-	eventually(t, "the first one has the others", count(a, ledger.Partitions-1))
-	b := startManaged(t, src, dst, "t")
-	eventually(t, "shared", func() bool {
-		return len(a.m.owned.List()) > 0 && len(b.m.owned.List()) > 0 && len(a.m.owned.List())+len(b.m.owned.List()) == ledger.Partitions-1
+	bubble.Test(t, func(t *bubble.T) {
+		const n = 7
+		src, dst := fakeCluster(t, kfake.SeedTopics(1, "t")), fakeCluster(t)
+		require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
+		on := hang(dst, n)
+		count := func(x *managed, want int) func() bool {
+			return func() bool { return len(x.m.owned.List()) == want }
+		}
+		a := startManaged(t, src, dst, "t")
+		eventually(t, "the first one has the others", count(a, ledger.Partitions-1))
+		b := startManaged(t, src, dst, "t")
+		eventually(t, "shared", func() bool {
+			return len(a.m.owned.List()) > 0 && len(b.m.owned.List()) > 0 && len(a.m.owned.List())+len(b.m.owned.List()) == ledger.Partitions-1
+		})
+		stays, goes := a, b
+		if slices.Contains(b.m.owner.Owned(), n) {
+			stays, goes = b, a
+		}
+		goes.end()
+		eventually(t, "who waits for it takes the rest over", count(stays, ledger.Partitions-1))
+		c := startManaged(t, src, dst, "t")
+		eventually(t, "shared again", func() bool {
+			return len(c.m.owned.List()) > 0 && len(stays.m.owned.List())+len(c.m.owned.List()) == ledger.Partitions-1
+		})
+		stays.end()
+		eventually(t, "handed over", count(c, ledger.Partitions-1))
+		on.Store(false)
+		eventually(t, "it too", count(c, ledger.Partitions))
 	})
-	stays, goes := a, b
-	if slices.Contains(b.m.owner.Owned(), n) {
-		stays, goes = b, a
-	}
-	goes.end()
-	eventually(t, "who waits for it takes the rest over", count(stays, ledger.Partitions-1))
-	c := startManaged(t, src, dst, "t")
-	eventually(t, "shared again", func() bool {
-		return len(c.m.owned.List()) > 0 && len(stays.m.owned.List())+len(c.m.owned.List()) == ledger.Partitions-1
-	})
-	stays.end()
-	eventually(t, "handed over", count(c, ledger.Partitions-1))
-	on.Store(false)
-	eventually(t, "it too", count(c, ledger.Partitions))
 }
 
 // M22: checkpoints of a ledger partition that hangs hold up nobody else's.
 func TestHangingCheckpoints(t *testing.T) {
-	var topics []string // each with its only partition in another ledger partition
-	for i, seen := 0, map[int32]bool{}; len(topics) < 2; i++ {
-		name := "t" + strconv.Itoa(i)
-		if n := ledger.PartitionOf(name, 0); !seen[n] {
-			seen[n] = true
-			topics = append(topics, name)
+	bubble.Test(t, func(t *bubble.T) {
+		var topics []string // each with its only partition in another ledger partition
+		for i, seen := 0, map[int32]bool{}; len(topics) < 2; i++ {
+			name := "t" + strconv.Itoa(i)
+			if n := ledger.PartitionOf(name, 0); !seen[n] {
+				seen[n] = true
+				topics = append(topics, name)
+			}
 		}
-	}
-	src, dst := fakeCluster(t, kfake.SeedTopics(1, topics...)), fakeCluster(t)
-	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
-	cl := fakeClient(t, src)
-	a := startManaged(t, src, dst, topics...)
-	end := int64(0)
-	write := func() {
-		end++
-		for _, name := range topics {
-			require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: name, Value: []byte("x")}).FirstErr())
+		src, dst := fakeCluster(t, kfake.SeedTopics(1, topics...)), fakeCluster(t)
+		require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
+		cl := fakeClient(t, src)
+		a := startManaged(t, src, dst, topics...)
+		end := int64(0)
+		write := func() {
+			end++
+			for _, name := range topics {
+				require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: name, Value: []byte("x")}).FirstErr())
+			}
+			for _, name := range topics {
+				eventually(t, "mirrored", func() bool {
+					e := a.view.Partition(name, 0)
+					return e != nil && e.Record != nil && e.Live.Tail().VEnd == end
+				})
+			}
 		}
-		for _, name := range topics {
-			eventually(t, "mirrored", func() bool {
-				e := a.view.Partition(name, 0)
-				return e != nil && e.Record != nil && e.Live.Tail().VEnd == end
+		write()
+		on := hang(dst, ledger.PartitionOf(topics[0], 0))
+		defer a.end()
+		defer on.Store(false)
+		for range 3 {
+			write()
+			done := make(chan struct{})
+			go func() {
+				a.m.checkpoint(t.Context(), a.m.sources[0])
+				close(done)
+			}()
+			select {
+			case <-done:
+			case <-time.After(patience):
+				t.Fatal("waits for the one that hangs")
+			}
+			eventually(t, "checkpoint", func() bool {
+				cp := a.view.Partition(topics[1], 0).Checkpoint
+				return cp != nil && cp.Position == end
 			})
 		}
-	}
-	write()
-	on := hang(dst, ledger.PartitionOf(topics[0], 0))
-	defer a.end()
-	defer on.Store(false)
-	for range 3 {
-		write()
-		done := make(chan struct{})
-		go func() {
-			a.m.checkpoint(t.Context(), a.m.sources[0])
-			close(done)
-		}()
-		select {
-		case <-done:
-		case <-time.After(patience):
-			t.Fatal("waits for the one that hangs")
-		}
-		eventually(t, "checkpoint", func() bool {
-			cp := a.view.Partition(topics[1], 0).Checkpoint
-			return cp != nil && cp.Position == end
-		})
-	}
-	cp := a.view.Partition(topics[0], 0).Checkpoint
-	require.True(t, cp == nil || cp.Position < end)
+		cp := a.view.Partition(topics[0], 0).Checkpoint
+		require.True(t, cp == nil || cp.Position < end)
+	})
 }
 
 // M20: an owner that sees a record in the ledger which it did not write stops,
 // and overwrites nothing.
 func TestM20ForeignRecordStopsOwner(t *testing.T) {
-	r := newRig(t, 1)
-	r.write(0, rawBatch{base: 0, n: 1})
-	r.start()
-	r.reached(0, 1)
-	n := r.store.Partition("t", 0).Record.Next()
-	l, err := n.Log.CutLive(1, 1, 0, 2)
-	require.NoError(t, err)
-	l.Bump = 500
-	n.Log = *l
-	require.NoError(t, r.store.Put(t.Context(), n))
-	r.src.with("t", 0, func(l *fakeLog) { l.append(rawBatch{base: 1, n: 1, epoch: 3}.bytes()); l.epoch = 3 })
-	r.eng.Poke() // as Manager.notice does at every change
-	eventually(t, "fenced", func() bool { return len(r.fenced) == 1 })
-	require.EqualValues(t, 2, r.store.Partition("t", 0).Log.LastGen)
-	require.EqualValues(t, 500, r.store.Partition("t", 0).Log.Bump)
-	require.Equal(t, n.StateEpoch, r.store.Partition("t", 0).Record.StateEpoch)
-	require.False(t, r.eng.Partition("t", 0).running())
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t, 1)
+		r.write(0, rawBatch{base: 0, n: 1})
+		r.start()
+		r.reached(0, 1)
+		n := r.store.Partition("t", 0).Record.Next()
+		l, err := n.Log.CutLive(1, 1, 0, 2)
+		require.NoError(t, err)
+		l.Bump = 500
+		n.Log = *l
+		require.NoError(t, r.store.Put(t.Context(), n))
+		r.src.with("t", 0, func(l *fakeLog) { l.append(rawBatch{base: 1, n: 1, epoch: 3}.bytes()); l.epoch = 3 })
+		r.eng.Poke() // as Manager.notice does at every change
+		eventually(t, "fenced", func() bool { return len(r.fenced) == 1 })
+		require.EqualValues(t, 2, r.store.Partition("t", 0).Log.LastGen)
+		require.EqualValues(t, 500, r.store.Partition("t", 0).Log.Bump)
+		require.Equal(t, n.StateEpoch, r.store.Partition("t", 0).Record.StateEpoch)
+		require.False(t, r.eng.Partition("t", 0).running())
+	})
 }

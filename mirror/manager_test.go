@@ -12,8 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
@@ -23,90 +23,92 @@ func TestStopWithoutSource(t *testing.T) {
 	t.Parallel()
 	for name, configured := range map[string]bool{"configured": true, "not configured any more": false} {
 		t.Run(name, func(t *testing.T) {
-			src := fakekafka.Start(t, kfake.ClusterID("S"), kfake.NumBrokers(1), kfake.SeedTopics(2, "t"))
-			dst := fakekafka.Start(t, kfake.ClusterID("D"), kfake.NumBrokers(1))
-			from := []kgo.Opt{kgo.SeedBrokers(src.ListenAddrs()...), kgo.MetadataMinAge(10 * time.Millisecond)}
-			to := []kgo.Opt{kgo.SeedBrokers(dst.ListenAddrs()...), kgo.MetadataMinAge(10 * time.Millisecond)}
-			cl, err := kgo.NewClient(append(from, kgo.DefaultProduceTopic("t"))...)
-			require.NoError(t, err)
-			for range 10 {
-				require.NoError(t, cl.ProduceSync(t.Context(), kgo.StringRecord("x")).FirstErr())
-			}
-			cl.Close()
-			adm, err := kgo.NewClient(to...)
-			require.NoError(t, err)
-			defer adm.Close()
-			require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(adm), 0))
+			bubble.Test(t, func(t *bubble.T) {
+				src := fakekafka.Start(t, kfake.ClusterID("S"), kfake.NumBrokers(1), kfake.SeedTopics(2, "t"))
+				dst := fakekafka.Start(t, kfake.ClusterID("D"), kfake.NumBrokers(1))
+				from := fakekafka.Options(t, src.ListenAddrs(), kgo.MetadataMinAge(10*time.Millisecond))
+				to := fakekafka.Options(t, dst.ListenAddrs(), kgo.MetadataMinAge(10*time.Millisecond))
+				cl, err := kgo.NewClient(append(from, kgo.DefaultProduceTopic("t"))...)
+				require.NoError(t, err)
+				for range 10 {
+					require.NoError(t, cl.ProduceSync(t.Context(), kgo.StringRecord("x")).FirstErr())
+				}
+				cl.Close()
+				adm, err := kgo.NewClient(to...)
+				require.NoError(t, err)
+				defer adm.Close()
+				require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(adm), 0))
 
-			var view *ledger.View
-			var writer *ledger.Writer
-			process := func(mirrors ...MirrorOptions) (end func()) {
-				ctx, cancel := context.WithCancel(t.Context())
-				view = ledger.NewView(ledger.ViewOptions{Client: to, Logger: slog.New(slog.DiscardHandler), FetchWait: 50 * time.Millisecond})
-				writer, err = ledger.NewWriter(ledger.WriterOptions{Client: to, View: view, Logger: slog.New(slog.DiscardHandler)})
-				require.NoError(t, err)
-				m, err := New(Options{
-					Mirrors: mirrors, Destination: Access{Client: to, Dialer: (&kconn.Dialer{}).Init()}, View: view, Writer: writer,
-					MemoryLimit: 1 << 20, SessionTimeout: 6 * time.Second, Logger: slog.New(slog.DiscardHandler),
-				})
-				require.NoError(t, err)
-				viewCtx, endView := context.WithCancel(context.Background())
-				ended, seen := make(chan error, 1), make(chan error, 1)
-				go func() { seen <- view.Run(viewCtx) }()
-				go func() { ended <- m.Run(ctx) }()
-				return func() {
-					cancel()
-					require.NoError(t, <-ended)
-					endView()
-					require.NoError(t, <-seen)
-					writer.Close()
-				}
-			}
-			filter, err := NewTopicFilter([]string{"t"}, nil)
-			require.NoError(t, err)
-			mirror := MirrorOptions{
-				Name: "m", Source: Access{Client: from, Dialer: (&kconn.Dialer{}).Init()}, Filter: filter, Refresh: time.Second,
-				Tuning: Tuning{RetryMin: 50 * time.Millisecond, RetryMax: time.Second, RetryAttempts: 20, BumpStep: 1},
-			}
-			in := func(st ledger.State) func() bool {
-				return func() bool {
-					for p := range int32(2) {
-						if x := view.Partition("t", p); x == nil || x.Record == nil || x.Record.State != st {
-							return false
-						}
+				var view *ledger.View
+				var writer *ledger.Writer
+				process := func(mirrors ...MirrorOptions) (end func()) {
+					ctx, cancel := context.WithCancel(t.Context())
+					view = ledger.NewView(ledger.ViewOptions{Client: to, Logger: slog.New(slog.DiscardHandler), FetchWait: 50 * time.Millisecond})
+					writer, err = ledger.NewWriter(ledger.WriterOptions{Client: to, View: view, Logger: slog.New(slog.DiscardHandler)})
+					require.NoError(t, err)
+					m, err := New(Options{
+						Mirrors: mirrors, Destination: Access{Client: to, Dialer: dialer(t)}, View: view, Writer: writer,
+						MemoryLimit: 1 << 20, SessionTimeout: 6 * time.Second, Logger: slog.New(slog.DiscardHandler),
+					})
+					require.NoError(t, err)
+					viewCtx, endView := context.WithCancel(context.Background())
+					ended, seen := make(chan error, 1), make(chan error, 1)
+					go func() { seen <- view.Run(viewCtx) }()
+					go func() { ended <- m.Run(ctx) }()
+					return func() {
+						cancel()
+						require.NoError(t, <-ended)
+						endView()
+						require.NoError(t, <-seen)
+						writer.Close()
 					}
-					return true
 				}
-			}
-			end := process(mirror)
-			eventually(t, "mirroring", in(epoch.StateMirroring))
-			eventually(t, "all of it", func() bool {
+				filter, err := NewTopicFilter([]string{"t"}, nil)
+				require.NoError(t, err)
+				mirror := MirrorOptions{
+					Name: "m", Source: Access{Client: from, Dialer: dialer(t)}, Filter: filter, Refresh: time.Second,
+					Tuning: Tuning{RetryMin: 50 * time.Millisecond, RetryMax: time.Second, RetryAttempts: 20, BumpStep: 1},
+				}
+				in := func(st ledger.State) func() bool {
+					return func() bool {
+						for p := range int32(2) {
+							if x := view.Partition("t", p); x == nil || x.Record == nil || x.Record.State != st {
+								return false
+							}
+						}
+						return true
+					}
+				}
+				end := process(mirror)
+				eventually(t, "mirroring", in(epoch.StateMirroring))
+				eventually(t, "all of it", func() bool {
+					var n int64
+					for p := range int32(2) {
+						n += view.Partition("t", p).Live.Tail().VEnd
+					}
+					return n == 10
+				})
+				end()
+				src.Close()
+				if configured {
+					end = process(mirror)
+				} else {
+					end = process()
+				}
+				require.NoError(t, view.WaitReady(t.Context()))
+				for p := range int32(2) {
+					require.NoError(t, writer.PutCommands(t.Context(), ledger.Command{Mirror: "m", Topic: "t", Partition: p, Desired: epoch.StateStopped, Seq: 1}))
+				}
+				eventually(t, "stopped", in(epoch.StateStopped))
 				var n int64
 				for p := range int32(2) {
-					n += view.Partition("t", p).Live.Tail().VEnd
+					r := view.Partition("t", p).Record
+					require.Equal(t, epoch.Native, r.Log.Open().Kind)
+					n += max(r.Pairs[0].LMO, 0)
 				}
-				return n == 10
+				require.Equal(t, int64(10), n)
+				end()
 			})
-			end()
-			src.Close()
-			if configured {
-				end = process(mirror)
-			} else {
-				end = process()
-			}
-			require.NoError(t, view.WaitReady(t.Context()))
-			for p := range int32(2) {
-				require.NoError(t, writer.PutCommands(t.Context(), ledger.Command{Mirror: "m", Topic: "t", Partition: p, Desired: epoch.StateStopped, Seq: 1}))
-			}
-			eventually(t, "stopped", in(epoch.StateStopped))
-			var n int64
-			for p := range int32(2) {
-				r := view.Partition("t", p).Record
-				require.Equal(t, epoch.Native, r.Log.Open().Kind)
-				n += max(r.Pairs[0].LMO, 0)
-			}
-			require.Equal(t, int64(10), n)
-			end()
 		})
 	}
 }

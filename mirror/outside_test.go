@@ -2,18 +2,18 @@ package mirror
 
 import (
 	"context"
-	"net"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -21,41 +21,43 @@ import (
 // on by itself.
 func TestAuthorizationRecoversByItself(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 1)
-	r.tuning.RetryAttempts = 3
-	var refused atomic.Int32
-	r.dst.onProduce = func(partkey.Key, *fakeLog, protocol.Batch) (int16, bool) {
-		if refused.Add(1) <= 12 {
-			return kerr.TopicAuthorizationFailed.Code, true
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t, 1)
+		r.tuning.RetryAttempts = 3
+		var refused atomic.Int32
+		r.dst.onProduce = func(partkey.Key, *fakeLog, protocol.Batch) (int16, bool) {
+			if refused.Add(1) <= 12 {
+				return kerr.TopicAuthorizationFailed.Code, true
+			}
+			return 0, false
 		}
-		return 0, false
-	}
-	r.write(0, rawBatch{base: 0, n: 1})
-	r.start()
-	r.reached(0, 1)
-	r.same(0)
-	failed := 0
-	for _, x := range r.store.written() {
-		if x.State == epoch.StateFailed {
-			failed++
-			require.Less(t, x.Retries, 3)
+		r.write(0, rawBatch{base: 0, n: 1})
+		r.start()
+		r.reached(0, 1)
+		r.same(0)
+		failed := 0
+		for _, x := range r.store.written() {
+			if x.State == epoch.StateFailed {
+				failed++
+				require.Less(t, x.Retries, 3)
+			}
 		}
-	}
-	require.Equal(t, 12, failed)
+		require.Equal(t, 12, failed)
+	})
 }
 
 // A cluster that takes connections and never answers is named.
 func TestNoAnswer(t *testing.T) {
 	t.Parallel()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer ln.Close()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(ln.Addr().String()))
-	require.NoError(t, err)
-	defer cl.Close()
-	begun := time.Now()
-	_, err = brokers(context.Background(), cl)
-	require.ErrorContains(t, err, "no answer from "+ln.Addr().String())
-	require.Equal(t, "timeout", kconn.Name(err))
-	require.Less(t, time.Since(begun), 2*answerWait)
+	bubble.Test(t, func(t *bubble.T) {
+		ln, err := t.Host.Listen("tcp", "127.0.0.1:0")
+		require.NoError(t, err)
+		defer ln.Close()
+		cl := fakekafka.ClientAt(t, []string{ln.Addr().String()})
+		begun := time.Now()
+		_, err = brokers(context.Background(), cl)
+		require.ErrorContains(t, err, "no answer from "+ln.Addr().String())
+		require.Equal(t, "timeout", kconn.Name(err))
+		require.Less(t, time.Since(begun), 2*answerWait)
+	})
 }

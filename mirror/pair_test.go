@@ -21,6 +21,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/relay"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
@@ -41,18 +42,18 @@ type managed struct {
 
 const pairSession = 2 * time.Second
 
-func startManaged(t *testing.T, src, dst *kfake.Cluster, topics ...string) *managed {
+func startManaged(t testing.TB, src, dst *kfake.Cluster, topics ...string) *managed {
 	t.Helper()
 	return startManagedWith(t, src, dst, func(*MirrorOptions) {}, topics...)
 }
 
-func startManagedWith(t *testing.T, src, dst *kfake.Cluster, change func(*MirrorOptions), topics ...string) *managed {
+func startManagedWith(t testing.TB, src, dst *kfake.Cluster, change func(*MirrorOptions), topics ...string) *managed {
 	t.Helper()
-	x := &managed{}
+	x := &managed{valve: relay.Relay{Via: fakekafka.Dial(t)}}
 	opts := func(c *kfake.Cluster) []kgo.Opt {
 		return []kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...), kgo.MetadataMinAge(10 * time.Millisecond), kgo.Dialer(x.valve.Dial)}
 	}
-	dialer := func() *kconn.Dialer { return (&kconn.Dialer{DialFunc: x.valve.Dial}).Init() }
+	valved := func() *kconn.Dialer { return (&kconn.Dialer{DialFunc: x.valve.Dial}).Init() }
 	log := slog.New(slog.DiscardHandler)
 	var err error
 	x.view = ledger.NewView(ledger.ViewOptions{Client: opts(dst), Logger: log, FetchWait: 50 * time.Millisecond})
@@ -61,12 +62,12 @@ func startManagedWith(t *testing.T, src, dst *kfake.Cluster, change func(*Mirror
 	filter, err := NewTopicFilter(topics, nil)
 	require.NoError(t, err)
 	mo := MirrorOptions{
-		Name: "m", Source: Access{Client: opts(src), Dialer: dialer()}, Filter: filter, Refresh: time.Second,
+		Name: "m", Source: Access{Client: opts(src), Dialer: valved()}, Filter: filter, Refresh: time.Second,
 		Tuning: Tuning{RetryMin: 50 * time.Millisecond, RetryMax: time.Second, BumpStep: 1, FetchWaitMax: 50 * time.Millisecond},
 	}
 	change(&mo)
 	x.m, err = New(Options{
-		Destination: Access{Client: opts(dst), Dialer: dialer()}, View: x.view, Writer: x.writer,
+		Destination: Access{Client: opts(dst), Dialer: valved()}, View: x.view, Writer: x.writer,
 		MemoryLimit: 1 << 20, SessionTimeout: pairSession, Logger: log,
 		Mirrors: []MirrorOptions{mo},
 	})
@@ -92,7 +93,9 @@ func startManagedWith(t *testing.T, src, dst *kfake.Cluster, change func(*Mirror
 	return x
 }
 
-func fakeCluster(t *testing.T, o ...kfake.Opt) *kfake.Cluster {
+func dialer(t testing.TB) *kconn.Dialer { return (&kconn.Dialer{DialFunc: fakekafka.Dial(t)}).Init() }
+
+func fakeCluster(t testing.TB, o ...kfake.Opt) *kfake.Cluster {
 	t.Helper()
 	own := kfake.ClusterID(fmt.Sprintf("cluster-%d", rand.Int64())) // two of one id are one cluster
 	return fakekafka.Start(t, append([]kfake.Opt{own, kfake.NumBrokers(1), kfake.BrokerConfigs(map[string]string{
@@ -100,21 +103,18 @@ func fakeCluster(t *testing.T, o ...kfake.Opt) *kfake.Cluster {
 	})}, o...)...)
 }
 
-func fakeClient(t *testing.T, c *kfake.Cluster, o ...kgo.Opt) *kgo.Client {
+func fakeClient(t testing.TB, c *kfake.Cluster, o ...kgo.Opt) *kgo.Client {
 	t.Helper()
-	cl, err := kgo.NewClient(append(o, kgo.SeedBrokers(c.ListenAddrs()...), kgo.MetadataMinAge(10*time.Millisecond), kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
-	require.NoError(t, err)
-	t.Cleanup(cl.Close)
-	return cl
+	return fakekafka.Client(t, c, append(o, kgo.MetadataMinAge(10*time.Millisecond), kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
 }
 
 // virtual are the values that a reader of a mirrored partition sees.
-func virtual(t *testing.T, c *kfake.Cluster, v *ledger.View, topic string, p int32) (values []string) {
+func virtual(t testing.TB, c *kfake.Cluster, v *ledger.View, topic string, p int32) (values []string) {
 	t.Helper()
 	meta, err := cluster(t.Context(), fakeClient(t, c), []string{topic})
 	require.NoError(t, err)
 	l := meta.leader(topic, p)
-	conn, err := (&kconn.Dialer{}).Init().Dial(t.Context(), l.Addr)
+	conn, err := dialer(t).Dial(t.Context(), l.Addr)
 	require.NoError(t, err)
 	defer conn.Close()
 	lg := v.Partition(topic, p).Log
@@ -140,96 +140,98 @@ func virtual(t *testing.T, c *kfake.Cluster, v *ledger.View, topic string, p int
 // all it had in memory. Nothing that its successor wrote is overwritten.
 func TestM20PausedInstanceComesBack(t *testing.T) {
 	t.Parallel()
-	const parts = 4
-	src, dst := fakeCluster(t, kfake.SeedTopics(parts, "t")), fakeCluster(t)
-	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
-	cl := fakeClient(t, src, kgo.DefaultProduceTopic("t"))
-	var want [parts][]string
-	n := 0
-	write := func() {
+	bubble.Test(t, func(t *bubble.T) {
+		const parts = 4
+		src, dst := fakeCluster(t, kfake.SeedTopics(parts, "t")), fakeCluster(t)
+		require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
+		cl := fakeClient(t, src, kgo.DefaultProduceTopic("t"))
+		var want [parts][]string
+		n := 0
+		write := func() {
+			for p := range int32(parts) {
+				n++
+				want[p] = append(want[p], fmt.Sprint(n))
+				require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Partition: p, Value: fmt.Append(nil, n)}).FirstErr())
+			}
+		}
+		caughtUp := func(x *managed) func() bool {
+			return func() bool {
+				for p := range int32(parts) {
+					e := x.view.Partition("t", p)
+					if e == nil || e.Record == nil || e.Live.Tail().VEnd != int64(len(want[p])) {
+						return false
+					}
+				}
+				return true
+			}
+		}
+		write()
+		a := startManaged(t, src, dst, "t")
+		eventually(t, "first one mirrors", caughtUp(a))
+		b := startManaged(t, src, dst, "t")
+		eventually(t, "shared", func() bool { return len(b.m.owned.List()) > 0 && len(a.m.owned.List()) > 0 })
+		for range 2 {
+			write()
+			a.valve.SetDown(true)
+			eventually(t, "the second one takes over", func() bool { return len(b.m.owned.List()) == ledger.Partitions })
+			write()
+			eventually(t, "the second one mirrors", caughtUp(b))
+			a.valve.SetDown(false)
+			write()
+			eventually(t, "shared again", func() bool { return len(a.m.owned.List()) > 0 && len(b.m.owned.List()) > 0 })
+			write()
+			eventually(t, "all of it", func() bool {
+				for p := range int32(parts) {
+					if len(virtual(t, dst, b.view, "t", p)) != len(want[p]) {
+						time.Sleep(50 * time.Millisecond)
+						return false
+					}
+				}
+				return true
+			})
+		}
+		a.end()
+		b.end()
 		for p := range int32(parts) {
-			n++
-			want[p] = append(want[p], fmt.Sprint(n))
-			require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Partition: p, Value: fmt.Append(nil, n)}).FirstErr())
+			require.Equal(t, want[p], virtual(t, dst, b.view, "t", p))
 		}
-	}
-	caughtUp := func(x *managed) func() bool {
-		return func() bool {
-			for p := range int32(parts) {
-				e := x.view.Partition("t", p)
-				if e == nil || e.Record == nil || e.Live.Tail().VEnd != int64(len(want[p])) {
-					return false
-				}
+		// Each record follows from the one before it.
+		reader := fakeClient(t, dst, kgo.ConsumeTopics(ledger.Topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords())
+		ends, err := kadm.NewClient(fakeClient(t, dst)).ListEndOffsets(t.Context(), ledger.Topic)
+		require.NoError(t, err)
+		left := map[int32]int64{} // partitions not read to their end
+		ends.Each(func(o kadm.ListedOffset) {
+			if o.Offset > 0 {
+				left[o.Partition] = o.Offset
 			}
-			return true
-		}
-	}
-	write()
-	a := startManaged(t, src, dst, "t")
-	eventually(t, "first one mirrors", caughtUp(a))
-	b := startManaged(t, src, dst, "t")
-	eventually(t, "shared", func() bool { return len(b.m.owned.List()) > 0 && len(a.m.owned.List()) > 0 })
-	for range 2 {
-		write()
-		a.valve.SetDown(true)
-		eventually(t, "the second one takes over", func() bool { return len(b.m.owned.List()) == ledger.Partitions })
-		write()
-		eventually(t, "the second one mirrors", caughtUp(b))
-		a.valve.SetDown(false)
-		write()
-		eventually(t, "shared again", func() bool { return len(a.m.owned.List()) > 0 && len(b.m.owned.List()) > 0 })
-		write()
-		eventually(t, "all of it", func() bool {
-			for p := range int32(parts) {
-				if len(virtual(t, dst, b.view, "t", p)) != len(want[p]) {
-					time.Sleep(50 * time.Millisecond)
-					return false
-				}
-			}
-			return true
 		})
-	}
-	a.end()
-	b.end()
-	for p := range int32(parts) {
-		require.Equal(t, want[p], virtual(t, dst, b.view, "t", p))
-	}
-	// Each record follows from the one before it.
-	reader := fakeClient(t, dst, kgo.ConsumeTopics(ledger.Topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords())
-	ends, err := kadm.NewClient(fakeClient(t, dst)).ListEndOffsets(t.Context(), ledger.Topic)
-	require.NoError(t, err)
-	left := map[int32]int64{} // partitions not read to their end
-	ends.Each(func(o kadm.ListedOffset) {
-		if o.Offset > 0 {
-			left[o.Partition] = o.Offset
+		last := map[string]*ledger.Record{}
+		for len(left) > 0 {
+			fs := reader.PollFetches(t.Context())
+			require.NoError(t, fs.Err0())
+			fs.EachRecord(func(kr *kgo.Record) {
+				if kr.Offset+1 >= left[kr.Partition] {
+					delete(left, kr.Partition)
+				}
+				if kr.Attrs.IsControl() {
+					return
+				}
+				v, err := ledger.Decode(kr.Key, kr.Value)
+				require.NoError(t, err)
+				r, ok := v.(*ledger.Record)
+				if !ok {
+					return
+				}
+				if was := last[r.Key()]; was != nil {
+					require.Equal(t, was.StateEpoch+1, r.StateEpoch, r.Key())
+					require.GreaterOrEqual(t, r.Log.LastGen, was.Log.LastGen, r.Key())
+					require.GreaterOrEqual(t, r.Log.Bump, was.Log.Bump, r.Key())
+				}
+				last[r.Key()] = r
+			})
 		}
+		require.Len(t, last, parts)
 	})
-	last := map[string]*ledger.Record{}
-	for len(left) > 0 {
-		fs := reader.PollFetches(t.Context())
-		require.NoError(t, fs.Err0())
-		fs.EachRecord(func(kr *kgo.Record) {
-			if kr.Offset+1 >= left[kr.Partition] {
-				delete(left, kr.Partition)
-			}
-			if kr.Attrs.IsControl() {
-				return
-			}
-			v, err := ledger.Decode(kr.Key, kr.Value)
-			require.NoError(t, err)
-			r, ok := v.(*ledger.Record)
-			if !ok {
-				return
-			}
-			if was := last[r.Key()]; was != nil {
-				require.Equal(t, was.StateEpoch+1, r.StateEpoch, r.Key())
-				require.GreaterOrEqual(t, r.Log.LastGen, was.Log.LastGen, r.Key())
-				require.GreaterOrEqual(t, r.Log.Bump, was.Log.Bump, r.Key())
-			}
-			last[r.Key()] = r
-		})
-	}
-	require.Len(t, last, parts)
 }
 
 // H18: a source with a ledger whose endpoint is no Lockstep is a mirror read
@@ -237,13 +239,17 @@ func TestM20PausedInstanceComesBack(t *testing.T) {
 // them, its others are mirrored.
 func TestH18SourceWithLedger(t *testing.T) {
 	t.Parallel()
-	t.Run("there before", func(t *testing.T) { testSourceWithLedger(t, false) })
+	t.Run("there before", func(t *testing.T) {
+		bubble.Test(t, func(t *bubble.T) { testSourceWithLedger(t, false) })
+	})
 	// The question for a ledger may be answered before there is one, and that for
 	// the topics after.
-	t.Run("made while the source is asked", func(t *testing.T) { testSourceWithLedger(t, true) })
+	t.Run("made while the source is asked", func(t *testing.T) {
+		bubble.Test(t, func(t *bubble.T) { testSourceWithLedger(t, true) })
+	})
 }
 
-func testSourceWithLedger(t *testing.T, made bool) {
+func testSourceWithLedger(t testing.TB, made bool) {
 	src, dst := fakeCluster(t, kfake.SeedTopics(1, "t", "own")), fakeCluster(t)
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, src)), 0))
@@ -294,19 +300,19 @@ func testSourceWithLedger(t *testing.T, made bool) {
 func TestTopicErrorWords(t *testing.T) {
 	t.Parallel()
 	for word, tc := range map[string]struct {
-		prepare func(t *testing.T, src, dst *kfake.Cluster)
+		prepare func(t testing.TB, src, dst *kfake.Cluster)
 		says    string
 	}{
-		"foreign_topic": {func(t *testing.T, _, dst *kfake.Cluster) {
+		"foreign_topic": {func(t testing.TB, _, dst *kfake.Cluster) {
 			_, err := kadm.NewClient(fakeClient(t, dst)).CreateTopic(t.Context(), 1, 1, nil, "t")
 			require.NoError(t, err)
 			require.NoError(t, fakeClient(t, dst).ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("x")}).FirstErr())
 		}, "topic t"},
-		"partition_count": {func(t *testing.T, _, dst *kfake.Cluster) {
+		"partition_count": {func(t testing.TB, _, dst *kfake.Cluster) {
 			_, err := kadm.NewClient(fakeClient(t, dst)).CreateTopic(t.Context(), 3, 1, nil, "t")
 			require.NoError(t, err)
 		}, "partitions"},
-		"create_topic": {func(_ *testing.T, _, dst *kfake.Cluster) {
+		"create_topic": {func(_ testing.TB, _, dst *kfake.Cluster) {
 			refuse(dst, kmsg.CreateTopics, func(q kmsg.Request) kmsg.Response {
 				resp := q.ResponseKind().(*kmsg.CreateTopicsResponse)
 				for _, t := range q.(*kmsg.CreateTopicsRequest).Topics {
@@ -317,7 +323,7 @@ func TestTopicErrorWords(t *testing.T) {
 				return resp
 			})
 		}, "refuses topic t"},
-		"describe_configs": {func(_ *testing.T, src, _ *kfake.Cluster) {
+		"describe_configs": {func(_ testing.TB, src, _ *kfake.Cluster) {
 			refuse(src, kmsg.DescribeConfigs, func(q kmsg.Request) kmsg.Response {
 				resp := q.ResponseKind().(*kmsg.DescribeConfigsResponse)
 				for _, r := range q.(*kmsg.DescribeConfigsRequest).Resources {
@@ -333,25 +339,27 @@ func TestTopicErrorWords(t *testing.T) {
 		}, "DescribeConfigs"},
 	} {
 		t.Run(word, func(t *testing.T) {
-			src, dst := fakeCluster(t, kfake.SeedTopics(1, "t", "u", "v", "w")), fakeCluster(t)
-			require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
-			tc.prepare(t, src, dst)
-			x := startManaged(t, src, dst, "t", "u", "v", "w")
-			s := x.m.sources[0]
-			var te error
-			eventually(t, "refused", func() bool { te = s.topics.Err("t"); return te != nil })
-			require.Equal(t, word, topics.Reason(te))
-			require.ErrorContains(t, te, tc.says)
-			if word != "create_topic" { // which refuses all
-				eventually(t, "the others are mirrored", func() bool {
-					for _, o := range []string{"u", "v", "w"} {
-						if e := x.view.Partition(o, 0); e == nil || e.Record == nil || e.Record.State != epoch.StateMirroring {
-							return false
+			bubble.Test(t, func(t *bubble.T) {
+				src, dst := fakeCluster(t, kfake.SeedTopics(1, "t", "u", "v", "w")), fakeCluster(t)
+				require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
+				tc.prepare(t, src, dst)
+				x := startManaged(t, src, dst, "t", "u", "v", "w")
+				s := x.m.sources[0]
+				var te error
+				eventually(t, "refused", func() bool { te = s.topics.Err("t"); return te != nil })
+				require.Equal(t, word, topics.Reason(te))
+				require.ErrorContains(t, te, tc.says)
+				if word != "create_topic" { // which refuses all
+					eventually(t, "the others are mirrored", func() bool {
+						for _, o := range []string{"u", "v", "w"} {
+							if e := x.view.Partition(o, 0); e == nil || e.Record == nil || e.Record.State != epoch.StateMirroring {
+								return false
+							}
 						}
-					}
-					return true
-				})
-			}
+						return true
+					})
+				}
+			})
 		})
 	}
 }
@@ -366,7 +374,7 @@ func refuse(c *kfake.Cluster, key kmsg.Key, answer func(kmsg.Request) kmsg.Respo
 	})
 }
 
-func firstRecord(t *testing.T) *ledger.Record {
+func firstRecord(t testing.TB) *ledger.Record {
 	t.Helper()
 	l, err := (&epoch.Log{}).Restart(0, 0, 0, 1)
 	require.NoError(t, err)

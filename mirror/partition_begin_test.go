@@ -15,12 +15,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	judged "github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
 // beginRig has a source whose topics hold one batch for each hour, of two records.
 type beginRig struct {
-	t        *testing.T
+	t        testing.TB
 	src, dst *kfake.Cluster
 	cl       *kgo.Client
 	x        *managed
@@ -30,7 +31,7 @@ func hour(n int) time.Time {
 	return time.Now().Truncate(24 * time.Hour).Add(time.Duration(n-48) * time.Hour)
 }
 
-func newBeginRig(t *testing.T) *beginRig {
+func newBeginRig(t testing.TB) *beginRig {
 	r := &beginRig{t: t, src: fakeCluster(t), dst: fakeCluster(t)}
 	r.cl = fakeClient(t, r.src)
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, r.dst)), 0))
@@ -73,56 +74,60 @@ func (r *beginRig) begins(topic string, partition int32, want int64) {
 
 func TestBeginAtTheEndIsDecidedOnce(t *testing.T) {
 	t.Parallel()
-	r := newBeginRig(t)
-	for topic, policy := range map[string]string{"late": "delete", "late-table": "compact", "whole": "delete", "late-unselected": "delete"} {
-		r.create(topic, policy)
-	}
-	include := []string{"late", "late-table", "late-new.*", "whole"}
-	first := r.start(time.Time{}, include...)
-	r.start(time.Time{}, include...)
-	r.begins("late", 0, 5)
-	r.begins("late-table", 0, 0)
-	r.begins("whole", 0, 0)
-	r.create("late-new", "delete")
-	r.begins("late-new", 0, 0)
-	first.end()
-	r.x.end()
+	bubble.Test(t, func(t *bubble.T) {
+		r := newBeginRig(t)
+		for topic, policy := range map[string]string{"late": "delete", "late-table": "compact", "whole": "delete", "late-unselected": "delete"} {
+			r.create(topic, policy)
+		}
+		include := []string{"late", "late-table", "late-new.*", "whole"}
+		first := r.start(time.Time{}, include...)
+		r.start(time.Time{}, include...)
+		r.begins("late", 0, 5)
+		r.begins("late-table", 0, 0)
+		r.begins("whole", 0, 0)
+		r.create("late-new", "delete")
+		r.begins("late-new", 0, 0)
+		first.end()
+		r.x.end()
 
-	// All of this appears while no instance runs, and the next one selects a further topic.
-	r.write("late", 0)
-	r.create("late-newer", "delete")
-	grown, err := kadm.NewClient(r.cl).UpdatePartitions(t.Context(), 2, "late")
-	require.NoError(t, errors.Join(err, grown.Error()))
-	r.write("late", 1)
-	r.start(time.Time{}, append(include, "late-unselected")...)
-	r.begins("late-unselected", 0, 5)
-	r.begins("late-newer", 0, 0)
-	r.begins("late", 1, 0)
-	eventually(t, "the rest", func() bool { return r.x.view.Partition("late", 0).Live.Tail().VEnd == 12 })
-	r.begins("late", 0, 5)
-	eventually(t, "status says so", func() bool {
-		return slices.ContainsFunc(r.x.m.Measure(r.x.view.All())[0].Findings, func(f judged.Finding) bool { return f.Kind == judged.KindBegin && f.Count == 2 && !f.Blocks })
+		// All of this appears while no instance runs, and the next one selects a further topic.
+		r.write("late", 0)
+		r.create("late-newer", "delete")
+		grown, err := kadm.NewClient(r.cl).UpdatePartitions(t.Context(), 2, "late")
+		require.NoError(t, errors.Join(err, grown.Error()))
+		r.write("late", 1)
+		r.start(time.Time{}, append(include, "late-unselected")...)
+		r.begins("late-unselected", 0, 5)
+		r.begins("late-newer", 0, 0)
+		r.begins("late", 1, 0)
+		eventually(t, "the rest", func() bool { return r.x.view.Partition("late", 0).Live.Tail().VEnd == 12 })
+		r.begins("late", 0, 5)
+		eventually(t, "status says so", func() bool {
+			return slices.ContainsFunc(r.x.m.Measure(r.x.view.All())[0].Findings, func(f judged.Finding) bool { return f.Kind == judged.KindBegin && f.Count == 2 && !f.Blocks })
+		})
 	})
 }
 
 func TestBeginAtATimeKeepsAnOpenTransactionWhole(t *testing.T) {
 	t.Parallel()
-	r := newBeginRig(t)
-	r.create("late", "delete")
-	_, err := kadm.NewClient(r.cl).CreateTopic(t.Context(), 1, 1, nil, "late-open")
-	require.NoError(t, err)
-	early := func() *kgo.Record { return &kgo.Record{Topic: "late-open", Value: []byte("early"), Timestamp: hour(0)} }
-	plain, txn := fakeClient(t, r.src), fakeClient(t, r.src, kgo.TransactionalID("open"))
-	require.NoError(t, plain.ProduceSync(t.Context(), early(), early(), early()).FirstErr())
-	require.NoError(t, txn.BeginTransaction())
-	require.NoError(t, txn.ProduceSync(t.Context(), early()).FirstErr())
-	require.NoError(t, txn.ProduceSync(t.Context(), &kgo.Record{Topic: "late-open", Timestamp: hour(2)}).FirstErr())
-	r.start(hour(1), "late.*")
-	r.begins("late", 0, 2)
-	r.begins("late-open", 0, 2)
-	require.NoError(t, txn.EndTransaction(t.Context(), kgo.TryCommit))
-	eventually(t, "the transaction", func() bool { return r.x.view.Partition("late-open", 0).Live.Tail().VEnd == 5 })
-	eventually(t, "four records", func() bool { end := r.x.view.Partition("late", 0).Live.Tail(); return end.VEnd == 6 && end.PEnd == 4 })
+	bubble.Test(t, func(t *bubble.T) {
+		r := newBeginRig(t)
+		r.create("late", "delete")
+		_, err := kadm.NewClient(r.cl).CreateTopic(t.Context(), 1, 1, nil, "late-open")
+		require.NoError(t, err)
+		early := func() *kgo.Record { return &kgo.Record{Topic: "late-open", Value: []byte("early"), Timestamp: hour(0)} }
+		plain, txn := fakeClient(t, r.src), fakeClient(t, r.src, kgo.TransactionalID("open"))
+		require.NoError(t, plain.ProduceSync(t.Context(), early(), early(), early()).FirstErr())
+		require.NoError(t, txn.BeginTransaction())
+		require.NoError(t, txn.ProduceSync(t.Context(), early()).FirstErr())
+		require.NoError(t, txn.ProduceSync(t.Context(), &kgo.Record{Topic: "late-open", Timestamp: hour(2)}).FirstErr())
+		r.start(hour(1), "late.*")
+		r.begins("late", 0, 2)
+		r.begins("late-open", 0, 2)
+		require.NoError(t, txn.EndTransaction(t.Context(), kgo.TryCommit))
+		eventually(t, "the transaction", func() bool { return r.x.view.Partition("late-open", 0).Live.Tail().VEnd == 5 })
+		eventually(t, "four records", func() bool { end := r.x.view.Partition("late", 0).Live.Tail(); return end.VEnd == 6 && end.PEnd == 4 })
+	})
 }
 
 func (s *site) notes(subject string, p beginnote.Point) {
@@ -136,22 +141,24 @@ func (s *site) notes(subject string, p beginnote.Point) {
 // The copy's later start is no deletion, until it moves.
 func TestAFailbackKeepsWhatTheCopyLeftOut(t *testing.T) {
 	t.Parallel()
-	a, b := newSite(t, "A"), newSite(t, "B")
-	a.write(2)
-	a.write(2)
-	b.mirrors(a)
-	b.shows(offsets(0, 4, 0))
-	b.stopped()
-	b.write(2)
-	b.startAt(3)
-	a.notes(beginnote.SubjectThere, beginnote.Point{Offsets: []int64{3}})
-	a.mirrors(b)
-	eventually(t, "the failback", func() bool { return a.part() != nil && a.part().Tail().Position == 6 })
-	eventually(t, "the source's start is heard", func() bool { return a.eng.Partition("t", 0).Status().SourceStart == 3 })
-	require.Zero(t, a.eng.Partition("t", 0).pipe.Snapshot().AllowedStart)
-	require.Zero(t, a.rec().Log.Start)
-	b.startAt(4)
-	a.startsAt(4)
+	bubble.Test(t, func(t *bubble.T) {
+		a, b := newSite(t, "A"), newSite(t, "B")
+		a.write(2)
+		a.write(2)
+		b.mirrors(a)
+		b.shows(offsets(0, 4, 0))
+		b.stopped()
+		b.write(2)
+		b.startAt(3)
+		a.notes(beginnote.SubjectThere, beginnote.Point{Offsets: []int64{3}})
+		a.mirrors(b)
+		eventually(t, "the failback", func() bool { return a.part() != nil && a.part().Tail().Position == 6 })
+		eventually(t, "the source's start is heard", func() bool { return a.eng.Partition("t", 0).Status().SourceStart == 3 })
+		require.Zero(t, a.eng.Partition("t", 0).pipe.Snapshot().AllowedStart)
+		require.Zero(t, a.rec().Log.Start)
+		b.startAt(4)
+		a.startsAt(4)
+	})
 }
 
 // startAt moves the log start of a stopped site.

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
@@ -35,20 +36,22 @@ func TestRetentionLoss(t *testing.T) {
 
 // A stop learns of a deletion that is newer than the last periodic comparison.
 func TestRetentionIsComparedOnDemand(t *testing.T) {
-	src, dst := fakeCluster(t, kfake.SeedTopics(1, "t")), fakeCluster(t)
-	cl := fakeClient(t, src)
-	for range 5 {
-		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("x")}).FirstErr())
-	}
-	x, s := syncedByHand(t, src, dst)
-	eventually(t, "the records", func() bool { return topics.MirroredEnd(x.view.Partition("t", 0)) == 5 })
-	var below kadm.Offsets
-	below.AddOffset("t", 0, 3, -1)
-	_, err := kadm.NewClient(fakeClient(t, dst)).DeleteRecords(t.Context(), below)
-	require.NoError(t, err)
-	w := s.retention.Load()
-	require.NoError(t, w.rounds.Another(t.Context(), w.wake))
-	ws := slices.DeleteFunc(x.m.Warnings(), func(w Warning) bool { return w.Kind != "retention" })
-	require.Len(t, ws, 1)
-	require.Contains(t, ws[0].Text, "3 offsets that the source still keeps, in 1 partition (partition 0: 0 to 2)")
+	bubble.Test(t, func(t *bubble.T) {
+		src, dst := fakeCluster(t, kfake.SeedTopics(1, "t")), fakeCluster(t)
+		cl := fakeClient(t, src)
+		for range 5 {
+			require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("x")}).FirstErr())
+		}
+		x, s := syncedByHand(t, src, dst)
+		eventually(t, "the records", func() bool { return topics.MirroredEnd(x.view.Partition("t", 0)) == 5 })
+		var below kadm.Offsets
+		below.AddOffset("t", 0, 3, -1)
+		_, err := kadm.NewClient(fakeClient(t, dst)).DeleteRecords(t.Context(), below)
+		require.NoError(t, err)
+		w := s.retention.Load()
+		require.NoError(t, w.rounds.Another(t.Context(), w.wake))
+		ws := slices.DeleteFunc(x.m.Warnings(), func(w Warning) bool { return w.Kind != "retention" })
+		require.Len(t, ws, 1)
+		require.Contains(t, ws[0].Text, "3 offsets that the source still keeps, in 1 partition (partition 0: 0 to 2)")
+	})
 }

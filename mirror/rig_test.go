@@ -21,12 +21,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Tests that depend on round-trip times must not call t.Parallel.
+// The random histories run in real time, because the scheduler's chance is part of them.
 func TestMain(m *testing.M) {
 	await.Overlap()
 	leaktest.Main(m)
@@ -136,7 +137,7 @@ func (s *fakeStore) checkpoint(cp ledger.Checkpoint) {
 // rig is a mirror of topic "t", and those added, between two fake brokers.
 type rig struct {
 	said     said
-	t        *testing.T
+	t        testing.TB
 	src, dst *fakeBroker
 	store    *fakeStore
 	tuning   Tuning
@@ -152,7 +153,7 @@ type rig struct {
 	stop func()
 }
 
-func newRig(t *testing.T, parts int32) *rig {
+func newRig(t testing.TB, parts int32) *rig {
 	t.Helper()
 	r := &rig{
 		t: t, src: newFakeBroker(t), dst: newFakeBroker(t), fenced: make(chan string, 10), met: NewMetrics(nil),
@@ -189,8 +190,9 @@ func (r *rig) start() {
 	memory := NewMemory(r.memory)
 	r.eng = NewEngine(EngineOptions{
 		Mirror: "m",
-		Source: (&kconn.Dialer{RequestTimeout: 5 * time.Second, MaxFrame: r.maxFrame}).Init(), Dest: (&kconn.Dialer{RequestTimeout: 5 * time.Second}).Init(),
-		Store: r.store, Memory: memory, Metrics: r.met, Tuning: r.tuning,
+		Source: (&kconn.Dialer{DialFunc: fakekafka.Dial(r.t), RequestTimeout: 5 * time.Second, MaxFrame: r.maxFrame}).Init(),
+		Dest:   (&kconn.Dialer{DialFunc: fakekafka.Dial(r.t), RequestTimeout: 5 * time.Second}).Init(),
+		Store:  r.store, Memory: memory, Metrics: r.met, Tuning: r.tuning,
 		Logger:       slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug})),
 		Fenced:       func(topic string, _ int32) { r.fenced <- topic },
 		SourceLedger: r.sourceLedger,
@@ -350,7 +352,7 @@ func recordTexts(batches []string, start int64) (out []string) {
 }
 
 // text is all that a reader sees of a batch.
-func text(t *testing.T, b protocol.Batch) string {
+func text(t testing.TB, b protocol.Batch) string {
 	s := itoa(b.PartitionLeaderEpoch()) + "@"
 	require.NoError(t, protocol.Records(b, func(rv protocol.RecordView) bool {
 		s += " " + itoa(int32(b.BaseOffset())+rv.OffsetDelta) + ":" + string(rv.Key) + "=" + string(rv.Value) + "," + itoa(int32(b.Timestamp(rv)))

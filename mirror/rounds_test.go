@@ -72,7 +72,7 @@ func TestRandomRoundsCompacted(t *testing.T) {
 	}
 }
 
-func randomRounds(t *testing.T, r *rand.Rand, unclean, compacted bool) {
+func randomRounds(t testing.TB, r *rand.Rand, unclean, compacted bool) {
 	a, b := newSite(t, "A"), newSite(t, "B")
 	for _, s := range []*site{a, b} {
 		s.tuning.RetryAttempts = 1 << 20

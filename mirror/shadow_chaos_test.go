@@ -53,7 +53,7 @@ func TestH1H15RandomShadows(t *testing.T) {
 	}
 }
 
-func randomShadows(t *testing.T, r *rand.Rand, unclean bool) {
+func randomShadows(t testing.TB, r *rand.Rand, unclean bool) {
 	a, b := newSite(t, "A"), newSite(t, "B")
 	cleaner := &heldCleaner{}
 	b.compact, b.cleaner = true, cleaner

@@ -21,6 +21,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -29,7 +30,7 @@ import (
 // ledger, and what clients of its proxy see.
 type site struct {
 	said  said // its log
-	t     *testing.T
+	t     testing.TB
 	name  string
 	phys  *fakeBroker
 	proxy *fakeBroker
@@ -53,7 +54,7 @@ type site struct {
 	stamp   int64 // of the newest client write
 }
 
-func newSite(t *testing.T, name string) *site {
+func newSite(t testing.TB, name string) *site {
 	s := &site{
 		t: t, name: name, phys: newFakeBroker(t), proxy: newFakeBroker(t),
 		memory: 64 << 20,
@@ -111,8 +112,9 @@ func (s *site) run() {
 	memory := NewMemory(s.memory)
 	eng := NewEngine(EngineOptions{
 		Mirror: "m",
-		Source: (&kconn.Dialer{RequestTimeout: 2 * time.Second}).Init(), Dest: (&kconn.Dialer{RequestTimeout: 2 * time.Second}).Init(),
-		Store: s.store, Memory: memory, Metrics: NewMetrics(nil), Tuning: s.tuning,
+		Source: (&kconn.Dialer{DialFunc: fakekafka.Dial(s.t), RequestTimeout: 2 * time.Second}).Init(),
+		Dest:   (&kconn.Dialer{DialFunc: fakekafka.Dial(s.t), RequestTimeout: 2 * time.Second}).Init(),
+		Store:  s.store, Memory: memory, Metrics: NewMetrics(nil), Tuning: s.tuning,
 		Logger:     slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug})).With("site", s.name),
 		Clusters:   func() (string, string) { return s.name, src.name },
 		Unclean:    func(string) bool { return s.unclean.Load() },
@@ -401,7 +403,7 @@ type said struct {
 const saidLast = 60
 
 // tell prints the newest lines if the test has failed.
-func (s *said) tell(t *testing.T, who string) {
+func (s *said) tell(t testing.TB, who string) {
 	if !t.Failed() {
 		return
 	}

@@ -20,15 +20,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
 // unready is a Manager with one mirror of "t" whose ledger is never read, and
 // nobody runs it.
-func unready(t *testing.T, src, dst *kfake.Cluster, o ...kgo.Opt) *Manager {
+func unready(t testing.TB, src, dst *kfake.Cluster, o ...kgo.Opt) *Manager {
 	t.Helper()
 	opts := func(c *kfake.Cluster, o ...kgo.Opt) []kgo.Opt {
-		return append(o, kgo.SeedBrokers(c.ListenAddrs()...), kgo.MetadataMinAge(10*time.Millisecond))
+		return fakekafka.Options(t, c.ListenAddrs(), append(o, kgo.MetadataMinAge(10*time.Millisecond))...)
 	}
 	view := ledger.NewView(ledger.ViewOptions{Client: opts(dst), Logger: slog.New(slog.DiscardHandler)})
 	writer, err := ledger.NewWriter(ledger.WriterOptions{Client: opts(dst), View: view, Logger: slog.New(slog.DiscardHandler)})
@@ -37,8 +39,8 @@ func unready(t *testing.T, src, dst *kfake.Cluster, o ...kgo.Opt) *Manager {
 	filter, err := NewTopicFilter([]string{"t"}, nil)
 	require.NoError(t, err)
 	m, err := New(Options{
-		Mirrors:     []MirrorOptions{{Name: "m", Source: Access{Client: opts(src, o...), Dialer: (&kconn.Dialer{}).Init()}, Filter: filter, Refresh: time.Hour}},
-		Destination: Access{Client: opts(dst), Dialer: (&kconn.Dialer{}).Init()}, View: view, Writer: writer,
+		Mirrors:     []MirrorOptions{{Name: "m", Source: Access{Client: opts(src, o...), Dialer: dialer(t)}, Filter: filter, Refresh: time.Hour}},
+		Destination: Access{Client: opts(dst), Dialer: dialer(t)}, View: view, Writer: writer,
 		MemoryLimit: 1 << 20, SessionTimeout: time.Minute, Logger: slog.New(slog.DiscardHandler),
 	})
 	require.NoError(t, err)
@@ -78,191 +80,203 @@ func (h *atOneTime) OnBrokerRead(_ kgo.BrokerMetadata, key int16, _ int, _, _ ti
 // our own ledger is read, and the destination is not asked for anything: nothing
 // is written before the clusters are known to be two.
 func TestLookAheadAsksTogether(t *testing.T) {
-	src, dst := fakeCluster(t, kfake.SeedTopics(1, "t")), fakeCluster(t)
-	var asked atomic.Int32 // of the destination
-	dst.Control(func(kmsg.Request) (kmsg.Response, error, bool) {
-		dst.KeepControl()
-		asked.Add(1)
-		return nil, nil, false
+	bubble.Test(t, func(t *bubble.T) {
+		src, dst := fakeCluster(t, kfake.SeedTopics(1, "t")), fakeCluster(t)
+		var asked atomic.Int32 // of the destination
+		dst.Control(func(kmsg.Request) (kmsg.Response, error, bool) {
+			dst.KeepControl()
+			asked.Add(1)
+			return nil, nil, false
+		})
+		both := &atOneTime{sent: make(chan struct{})}
+		m := unready(t, src, dst, kgo.WithHooks(both))
+		defer m.Close()
+		both.end = m.life.Done()
+		r, err := m.sources[0].look(t.Context())
+		require.NoError(t, err)
+		require.Contains(t, r.Found, "t")
+		require.NotNil(t, r.Configs["t"])
+		require.NotEmpty(t, r.Cluster)
+		require.Empty(t, r.Bare)
+		require.GreaterOrEqual(t, clusterOf(r.Metadata).leader("t", 0).Broker, int32(0), "who leads is known")
+		require.Zero(t, asked.Load())
+		// Connections to who leads lie ready, for a look-up and for the first fetch.
+		pool, addr := m.sources[0].engine.src, clusterOf(r.Metadata).leader("t", 0).Addr
+		eventually(t, "connections made ahead", func() bool {
+			idle, spare := pool.Unused(addr)
+			return idle == 1 && spare != nil
+		})
+		require.Same(t, pool, m.sources[0].engine.workers.SourcePool, "from which a fetcher takes the spare one")
 	})
-	both := &atOneTime{sent: make(chan struct{})}
-	m := unready(t, src, dst, kgo.WithHooks(both))
-	defer m.Close()
-	both.end = m.life.Done()
-	r, err := m.sources[0].look(t.Context())
-	require.NoError(t, err)
-	require.Contains(t, r.Found, "t")
-	require.NotNil(t, r.Configs["t"])
-	require.NotEmpty(t, r.Cluster)
-	require.Empty(t, r.Bare)
-	require.GreaterOrEqual(t, clusterOf(r.Metadata).leader("t", 0).Broker, int32(0), "who leads is known")
-	require.Zero(t, asked.Load())
-	// Connections to who leads lie ready, for a look-up and for the first fetch.
-	pool, addr := m.sources[0].engine.src, clusterOf(r.Metadata).leader("t", 0).Addr
-	eventually(t, "connections made ahead", func() bool {
-		idle, spare := pool.Unused(addr)
-		return idle == 1 && spare != nil
-	})
-	require.Same(t, pool, m.sources[0].engine.workers.SourcePool, "from which a fetcher takes the spare one")
 }
 
 // An instance that waits for its ledger partitions does not ask the source again
 // and again, nor once more when they are there.
 func TestLookServesUntilOwned(t *testing.T) {
 	t.Parallel()
-	src, dst := fakeCluster(t, kfake.SeedTopics(1, "t")), fakeCluster(t)
-	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
-	var mu sync.Mutex
-	var looks []time.Time
-	src.ControlKey(int16(kmsg.DescribeConfigs), func(kmsg.Request) (kmsg.Response, error, bool) {
-		src.KeepControl()
-		mu.Lock()
-		defer mu.Unlock()
-		looks = append(looks, time.Now())
-		return nil, nil, false
-	})
-	var joined atomic.Bool
-	dst.ControlKey(int16(kmsg.JoinGroup), func(q kmsg.Request) (kmsg.Response, error, bool) {
-		dst.KeepControl()
-		if joined.Load() {
-			return nil, nil, false
-		}
-		resp := q.ResponseKind().(*kmsg.JoinGroupResponse)
-		resp.ErrorCode = kerr.CoordinatorLoadInProgress.Code
-		return resp, nil, true
-	})
-	var before, most int
-	created := make(chan struct{})
-	var once sync.Once
-	dst.ControlKey(int16(kmsg.CreateTopics), func(kmsg.Request) (kmsg.Response, error, bool) {
-		dst.KeepControl()
-		once.Do(func() {
+	bubble.Test(t, func(t *bubble.T) {
+		src, dst := fakeCluster(t, kfake.SeedTopics(1, "t")), fakeCluster(t)
+		require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
+		var mu sync.Mutex
+		var looks []time.Time
+		src.ControlKey(int16(kmsg.DescribeConfigs), func(kmsg.Request) (kmsg.Response, error, bool) {
+			src.KeepControl()
 			mu.Lock()
 			defer mu.Unlock()
-			before, most = len(looks), 1+int(time.Since(looks[0])/topics.LookGood)
-			close(created)
+			looks = append(looks, time.Now())
+			return nil, nil, false
 		})
-		return nil, nil, false
+		var joined atomic.Bool
+		dst.ControlKey(int16(kmsg.JoinGroup), func(q kmsg.Request) (kmsg.Response, error, bool) {
+			dst.KeepControl()
+			if joined.Load() {
+				return nil, nil, false
+			}
+			resp := q.ResponseKind().(*kmsg.JoinGroupResponse)
+			resp.ErrorCode = kerr.CoordinatorLoadInProgress.Code
+			return resp, nil, true
+		})
+		var before, most int
+		created := make(chan struct{})
+		var once sync.Once
+		dst.ControlKey(int16(kmsg.CreateTopics), func(kmsg.Request) (kmsg.Response, error, bool) {
+			dst.KeepControl()
+			once.Do(func() {
+				mu.Lock()
+				defer mu.Unlock()
+				before, most = len(looks), 1+int(time.Since(looks[0])/topics.LookGood)
+				close(created)
+			})
+			return nil, nil, false
+		})
+		x := startManagedWith(t, src, dst, func(o *MirrorOptions) { o.Refresh = time.Hour }, "t")
+		eventually(t, "the topic waits for its ledger partition", x.m.sources[0].topics.Pending)
+		joined.Store(true)
+		select {
+		case <-created:
+		case <-time.After(time.Minute):
+			require.Fail(t, "no topic is made")
+		}
+		require.LessOrEqual(t, before, most)
+		eventually(t, "mirrored", func() bool { return x.state("t", 0) == epoch.StateMirroring })
 	})
-	x := startManagedWith(t, src, dst, func(o *MirrorOptions) { o.Refresh = time.Hour }, "t")
-	eventually(t, "the topic waits for its ledger partition", x.m.sources[0].topics.Pending)
-	joined.Store(true)
-	select {
-	case <-created:
-	case <-time.After(time.Minute):
-		require.Fail(t, "no topic is made")
-	}
-	require.LessOrEqual(t, before, most)
-	eventually(t, "mirrored", func() bool { return x.state("t", 0) == epoch.StateMirroring })
 }
 
 // The start of the source's log is asked for while its ledger is read, and not
 // once more for the cut.
 func TestAlignmentAsksTogether(t *testing.T) {
-	r := newRig(t, 1)
-	r.write(0, rawBatch{base: 0, n: 3})
-	var times atomic.Int32
-	asked := make(chan struct{})
-	r.src.onList = func(q *kmsg.ListOffsetsRequest) error {
-		if q.Topics[0].Partitions[0].Timestamp == earliestTimestamp && times.Add(1) == 1 {
-			close(asked)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t, 1)
+		r.write(0, rawBatch{base: 0, n: 3})
+		var times atomic.Int32
+		asked := make(chan struct{})
+		r.src.onList = func(q *kmsg.ListOffsetsRequest) error {
+			if q.Topics[0].Partitions[0].Timestamp == earliestTimestamp && times.Add(1) == 1 {
+				close(asked)
+			}
+			return nil
 		}
-		return nil
-	}
-	r.sourceLedger = func(ctx context.Context, _ string, _ int32) epoch.SourceRecord {
-		select {
-		case <-asked:
-		case <-ctx.Done():
+		r.sourceLedger = func(ctx context.Context, _ string, _ int32) epoch.SourceRecord {
+			select {
+			case <-asked:
+			case <-ctx.Done():
+			}
+			return epoch.SourceRecord{Reading: epoch.Absent}
 		}
-		return epoch.SourceRecord{Reading: epoch.Absent}
-	}
-	r.start()
-	r.reached(0, 3)
-	require.Equal(t, int32(1), times.Load())
+		r.start()
+		r.reached(0, 3)
+		require.Equal(t, int32(1), times.Load())
+	})
 }
 
 // H7: a Lockstep in front of the source may replace its log between the answer
 // where that starts and the one what its ledger says: the cut must not begin
 // where another log did.
 func TestH7StartOfAnotherLog(t *testing.T) {
-	r := newRig(t, 1)
-	r.write(0, rawBatch{base: 0, n: 3}, rawBatch{base: 3, n: 2})
-	r.src.with("t", 0, func(l *fakeLog) { l.batches, l.start = l.batches[1:], 3 })
-	var listed, on sync.Once
-	early, goOn := make(chan struct{}), make(chan struct{})
-	further := func() { on.Do(func() { close(goOn) }) }
-	var times atomic.Int32
-	r.src.listed = func(q *kmsg.ListOffsetsRequest) {
-		if q.Topics[0].Partitions[0].Timestamp != earliestTimestamp {
-			return
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t, 1)
+		r.write(0, rawBatch{base: 0, n: 3}, rawBatch{base: 3, n: 2})
+		r.src.with("t", 0, func(l *fakeLog) { l.batches, l.start = l.batches[1:], 3 })
+		var listed, on sync.Once
+		early, goOn := make(chan struct{}), make(chan struct{})
+		further := func() { on.Do(func() { close(goOn) }) }
+		var times atomic.Int32
+		r.src.listed = func(q *kmsg.ListOffsetsRequest) {
+			if q.Topics[0].Partitions[0].Timestamp != earliestTimestamp {
+				return
+			}
+			listed.Do(func() { close(early) })
+			if times.Add(1) > 1 {
+				further() // asked again
+			}
 		}
-		listed.Do(func() { close(early) })
-		if times.Add(1) > 1 {
-			further() // asked again
+		r.store.onPut = func(rec *ledger.Record) error {
+			if rec.Log.Open() != nil {
+				further() // cut
+			}
+			return nil
 		}
-	}
-	r.store.onPut = func(rec *ledger.Record) error {
-		if rec.Log.Open() != nil {
-			further() // cut
-		}
-		return nil
-	}
-	var replace sync.Once
-	r.sourceLedger = func(context.Context, string, int32) epoch.SourceRecord {
-		replace.Do(func() {
-			<-early
-			r.src.with("t", 0, func(l *fakeLog) {
-				l.batches, l.chain, l.start, l.epoch = nil, nil, 0, 1
-				l.append(rawBatch{base: 0, n: 3, epoch: 1}.bytes())
-				l.append(rawBatch{base: 3, n: 2, epoch: 1}.bytes())
+		var replace sync.Once
+		r.sourceLedger = func(context.Context, string, int32) epoch.SourceRecord {
+			replace.Do(func() {
+				<-early
+				r.src.with("t", 0, func(l *fakeLog) {
+					l.batches, l.chain, l.start, l.epoch = nil, nil, 0, 1
+					l.append(rawBatch{base: 0, n: 3, epoch: 1}.bytes())
+					l.append(rawBatch{base: 3, n: 2, epoch: 1}.bytes())
+				})
 			})
-		})
-		return epoch.SourceRecord{Reading: epoch.Present, State: epoch.StateStopped, Lineage: "new"}
-	}
-	r.start()
-	<-goOn
-	r.meta() // only now is the new leader epoch known
-	r.reached(0, 5)
-	r.same(0)
+			return epoch.SourceRecord{Reading: epoch.Present, State: epoch.StateStopped, Lineage: "new"}
+		}
+		r.start()
+		<-goOn
+		r.meta() // only now is the new leader epoch known
+		r.reached(0, 5)
+		r.same(0)
+	})
 }
 
 // A source broker that is not there any more, and whose address answers nothing,
 // holds up no look at the endpoint.
 func TestLookGivesUpBrokerThatIsGone(t *testing.T) {
-	c := fakeCluster(t)
-	dialled := make(chan struct{})
-	d := &kconn.Dialer{DialTimeout: time.Hour, DialFunc: func(ctx context.Context, network, addr string) (net.Conn, error) {
-		if addr == "gone:1" {
-			close(dialled)
-			<-ctx.Done()
-			return nil, ctx.Err()
-		}
-		return (&net.Dialer{}).DialContext(ctx, network, addr)
-	}}
-	s := &source{o: MirrorOptions{Source: Access{Dialer: d.Init()}}, client: fakeClient(t, c)}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
-	e, err := s.endpoint(ctx, []string{"gone:1"})
-	require.NoError(t, err)
-	<-dialled
-	require.ElementsMatch(t, c.ListenAddrs(), e.addrs)
+	bubble.Test(t, func(t *bubble.T) {
+		c := fakeCluster(t)
+		dialled := make(chan struct{})
+		d := &kconn.Dialer{DialTimeout: time.Hour, DialFunc: func(ctx context.Context, network, addr string) (net.Conn, error) {
+			if addr == "gone:1" {
+				close(dialled)
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
+			return fakekafka.Dial(t)(ctx, network, addr)
+		}}
+		s := &source{o: MirrorOptions{Source: Access{Dialer: d.Init()}}, client: fakeClient(t, c)}
+		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		defer cancel()
+		e, err := s.endpoint(ctx, []string{"gone:1"})
+		require.NoError(t, err)
+		<-dialled
+		require.ElementsMatch(t, c.ListenAddrs(), e.addrs)
+	})
 }
 
 // What a look found of leaders and topic ids is not begun with when it is older
 // than what the poller would have: a topic that was made anew since would be FAILED
 // for it, for good.
 func TestOldLookIsNoMetadata(t *testing.T) {
-	src, dst := fakeCluster(t), fakeCluster(t)
-	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
-	m := unready(t, src, dst)
-	defer m.Close()
-	s := m.sources[0]
-	l, err := s.look(t.Context())
-	require.NoError(t, err)
-	l.Began = time.Now().Add(-metadataEvery)
-	topicsHost{s}.Accepted(l)
-	require.Nil(t, s.engine.source)
-	l.Began = time.Now().Add(time.Hour) // however long this takes
-	topicsHost{s}.Accepted(l)
-	require.Equal(t, clusterOf(l.Metadata), s.engine.source)
+	bubble.Test(t, func(t *bubble.T) {
+		src, dst := fakeCluster(t), fakeCluster(t)
+		require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
+		m := unready(t, src, dst)
+		defer m.Close()
+		s := m.sources[0]
+		l, err := s.look(t.Context())
+		require.NoError(t, err)
+		l.Began = time.Now().Add(-metadataEvery)
+		topicsHost{s}.Accepted(l)
+		require.Nil(t, s.engine.source)
+		l.Began = time.Now().Add(time.Hour) // however long this takes
+		topicsHost{s}.Accepted(l)
+		require.Equal(t, clusterOf(l.Metadata), s.engine.source)
+	})
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/trimnote"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
 // empty deletes the one record of t-0 at the destination's brokers, as retention would.
@@ -28,18 +29,22 @@ func (r *lifeRig) startBehindHole(physical int64) int64 {
 func TestEmptiedLogKeepsItsStart(t *testing.T) {
 	t.Parallel()
 	t.Run("while it is mirrored", func(t *testing.T) {
-		r := newLifeRig(t, 1, 0)
-		r.empty()
-		r.until("the start is pinned", func() bool { return r.startBehindHole(1) == 1 })
-		require.EqualValues(t, 500, r.startBehindHole(2), "retention has gone on")
-		require.Len(t, r.view.Notes(trimnote.Subject), 1, "logs that never had a record need no note")
+		bubble.Test(t, func(t *bubble.T) {
+			r := newLifeRig(t, 1, 0)
+			r.empty()
+			r.until("the start is pinned", func() bool { return r.startBehindHole(1) == 1 })
+			require.EqualValues(t, 500, r.startBehindHole(2), "retention has gone on")
+			require.Len(t, r.view.Notes(trimnote.Subject), 1, "logs that never had a record need no note")
+		})
 	})
 	t.Run("when it is mirrored again", func(t *testing.T) {
-		r := newLifeRig(t, 1, 0)
-		r.failOver()
-		r.empty()
-		r.command(3, epoch.StateMirroring)
-		r.are(3, epoch.StateMirroring)
-		require.EqualValues(t, 1, r.startBehindHole(1))
+		bubble.Test(t, func(t *bubble.T) {
+			r := newLifeRig(t, 1, 0)
+			r.failOver()
+			r.empty()
+			r.command(3, epoch.StateMirroring)
+			r.are(3, epoch.StateMirroring)
+			require.EqualValues(t, 1, r.startBehindHole(1))
+		})
 	})
 }

@@ -12,10 +12,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
 )
 
-func (x *managed) reaches(t *testing.T, topic string, state epoch.State) *ledger.Record {
+func (x *managed) reaches(t testing.TB, topic string, state epoch.State) *ledger.Record {
 	t.Helper()
 	eventually(t, topic+" is "+string(state), func() bool {
 		p := x.view.Partition(topic, 0)
@@ -27,50 +28,54 @@ func (x *managed) reaches(t *testing.T, topic string, state epoch.State) *ledger
 // The source dies, Lockstep is restarted, and only then is the mirror stopped.
 func TestW3ProducersOutliveTheirOwner(t *testing.T) {
 	t.Parallel()
-	src, dst := fakeCluster(t, kfake.SeedTopics(1, "t")), fakeCluster(t)
-	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
-	r := &kgo.Record{Topic: "t"}
-	require.NoError(t, fakeClient(t, src).ProduceSync(t.Context(), r).FirstErr())
-	a := startManaged(t, src, dst, "t")
-	a.reaches(t, "t", epoch.StateMirroring)
-	eventually(t, "mirrored", func() bool { return a.view.Partition("t", 0).Live.Tail().VEnd == 1 })
-	gone := fakeCluster(t)
-	src.Close()
-	eventually(t, "saved", func() bool { return len(a.view.Notes(stops.SubjectSavedProducers)) == 1 })
-	a.end()
+	bubble.Test(t, func(t *bubble.T) {
+		src, dst := fakeCluster(t, kfake.SeedTopics(1, "t")), fakeCluster(t)
+		require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
+		r := &kgo.Record{Topic: "t"}
+		require.NoError(t, fakeClient(t, src).ProduceSync(t.Context(), r).FirstErr())
+		a := startManaged(t, src, dst, "t")
+		a.reaches(t, "t", epoch.StateMirroring)
+		eventually(t, "mirrored", func() bool { return a.view.Partition("t", 0).Live.Tail().VEnd == 1 })
+		gone := fakeCluster(t)
+		src.Close()
+		eventually(t, "saved", func() bool { return len(a.view.Notes(stops.SubjectSavedProducers)) == 1 })
+		a.end()
 
-	b := startManaged(t, gone, dst, "none")
-	b.reaches(t, "t", epoch.StateMirroring)
-	require.NoError(t, b.writer.PutCommands(t.Context(), ledger.Command{Mirror: "m", Topic: "t", Desired: epoch.StateStopped, Seq: 1, At: time.Now()}))
-	rec := b.reaches(t, "t", epoch.StateStopped)
-	require.NoError(t, b.m.stops.Expire(t.Context(), time.Now()))
-	require.Contains(t, b.view.StopOf(rec).Producers, r.ProducerID&(1<<53-1)) // kfake uses all bits
+		b := startManaged(t, gone, dst, "none")
+		b.reaches(t, "t", epoch.StateMirroring)
+		require.NoError(t, b.writer.PutCommands(t.Context(), ledger.Command{Mirror: "m", Topic: "t", Desired: epoch.StateStopped, Seq: 1, At: time.Now()}))
+		rec := b.reaches(t, "t", epoch.StateStopped)
+		require.NoError(t, b.m.stops.Expire(t.Context(), time.Now()))
+		require.Contains(t, b.view.StopOf(rec).Producers, r.ProducerID&(1<<53-1)) // kfake uses all bits
 
-	id, later := b.view.StopOf(rec).IDFor(r.ProducerID), time.Now().Add(producers.Retention)
-	require.NoError(t, b.m.stops.Expire(t.Context(), later))
-	require.Empty(t, b.view.Notes(stops.SubjectSavedProducers))
-	require.Empty(t, b.view.StopOf(rec).Producers)
-	require.Equal(t, id, b.view.StopOf(rec).IDFor(r.ProducerID))
+		id, later := b.view.StopOf(rec).IDFor(r.ProducerID), time.Now().Add(producers.Retention)
+		require.NoError(t, b.m.stops.Expire(t.Context(), later))
+		require.Empty(t, b.view.Notes(stops.SubjectSavedProducers))
+		require.Empty(t, b.view.StopOf(rec).Producers)
+		require.Equal(t, id, b.view.StopOf(rec).IDFor(r.ProducerID))
+	})
 }
 
 func TestW2OnlyNewTopicsGetTheSourcesID(t *testing.T) {
 	t.Parallel()
-	src, dst := fakeCluster(t, kfake.SeedTopics(1, "new", "existing")), fakeCluster(t, kfake.SeedTopics(1, "existing"))
-	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
-	x := startManaged(t, src, dst, ".*")
-	r := x.reaches(t, "new", epoch.StateMirroring)
-	require.Equal(t, ledger.TopicIDs{Own: r.TopicID, Shown: r.SourceTopicID}, x.view.TopicIDs("new"))
-	r = x.reaches(t, "existing", epoch.StateMirroring)
-	require.Equal(t, ledger.TopicIDs{Own: r.TopicID}, x.view.TopicIDs("existing"))
-	_, accepted := x.view.TopicByAlias(r.SourceTopicID)
-	require.True(t, accepted)
+	bubble.Test(t, func(t *bubble.T) {
+		src, dst := fakeCluster(t, kfake.SeedTopics(1, "new", "existing")), fakeCluster(t, kfake.SeedTopics(1, "existing"))
+		require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakeClient(t, dst)), 0))
+		x := startManaged(t, src, dst, ".*")
+		r := x.reaches(t, "new", epoch.StateMirroring)
+		require.Equal(t, ledger.TopicIDs{Own: r.TopicID, Shown: r.SourceTopicID}, x.view.TopicIDs("new"))
+		r = x.reaches(t, "existing", epoch.StateMirroring)
+		require.Equal(t, ledger.TopicIDs{Own: r.TopicID}, x.view.TopicIDs("existing"))
+		_, accepted := x.view.TopicByAlias(r.SourceTopicID)
+		require.True(t, accepted)
 
-	require.NoError(t, x.writer.PutInstance(t.Context(), &ledger.Instance{ID: "earlier version", Lease: time.Now().Add(time.Hour)}))
-	eventually(t, "registered", func() bool { return len(x.view.Instances()) == 1 })
-	_, err := kadm.NewClient(fakeClient(t, src)).CreateTopic(t.Context(), 1, 1, nil, "mixed")
-	require.NoError(t, err)
-	eventually(t, "created", func() bool { return !x.view.TopicIDs("mixed").Own.IsZero() })
-	require.Zero(t, x.view.TopicIDs("mixed").Shown)
+		require.NoError(t, x.writer.PutInstance(t.Context(), &ledger.Instance{ID: "earlier version", Lease: time.Now().Add(time.Hour)}))
+		eventually(t, "registered", func() bool { return len(x.view.Instances()) == 1 })
+		_, err := kadm.NewClient(fakeClient(t, src)).CreateTopic(t.Context(), 1, 1, nil, "mixed")
+		require.NoError(t, err)
+		eventually(t, "created", func() bool { return !x.view.TopicIDs("mixed").Own.IsZero() })
+		require.Zero(t, x.view.TopicIDs("mixed").Shown)
+	})
 }
 
 // Pairs hold whether they were written before or after a side began to show another id.

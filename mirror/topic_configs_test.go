@@ -21,6 +21,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/acls"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
@@ -30,12 +31,12 @@ import (
 // configRig mirrors topic t between two fake clusters. It syncs by itself only once an hour.
 type configRig struct {
 	*managed
-	t        *testing.T
+	t        testing.TB
 	src, dst *kfake.Cluster
 	from, to *kgo.Client
 }
 
-func newConfigRig(t *testing.T, brokersThere, brokersHere int, configs ...string) *configRig {
+func newConfigRig(t testing.TB, brokersThere, brokersHere int, configs ...string) *configRig {
 	r := &configRig{t: t, src: fakeCluster(t, kfake.NumBrokers(brokersThere), kfake.SeedTopics(1, "t")), dst: fakeCluster(t, kfake.NumBrokers(brokersHere))}
 	r.from, r.to = fakeClient(t, r.src), fakeClient(t, r.dst)
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(r.to), 0))
@@ -140,135 +141,147 @@ func (r *configRig) answerAlter(code int16, keys ...string) {
 
 func TestAPlannedStopCarriesConfigsAndACLs(t *testing.T) {
 	t.Parallel()
-	r := newConfigRig(t, 1, 1, "retention.ms=3600000", "segment.ms=5000000")
-	old, fresh := topicRule("t", "old", "READ"), topicRule("t", "new", "READ")
-	require.NoError(t, acls.Create(t.Context(), r.from, []ledger.ACL{old}))
-	r.start(copyACLs)
-	rules := func() []ledger.ACL {
-		got, _, err := acls.List(t.Context(), r.to)
-		require.NoError(t, err)
-		return got
-	}
-	eventually(t, "the first rule", func() bool { return len(rules()) == 1 })
-	r.write(3)
-	r.set(r.from, "retention.ms=2592000000", "segment.ms", "cleanup.policy=compact,delete")
-	require.NoError(t, acls.Create(t.Context(), r.from, []ledger.ACL{fresh}))
-	require.NoError(t, acls.Delete(t.Context(), r.from, []ledger.ACL{old}))
-	require.Empty(t, r.stop(true))
-	require.Equal(t, []ledger.ACL{fresh}, rules())
-	require.Equal(t, r.own(r.from, "t"), r.own(r.to, "t"))
-	require.EqualValues(t, 3, r.view.Partition("t", 0).Record.Left.Offset)
-	require.True(t, r.m.sources[0].engine.Partition("t", 0).compacted, "it was stopped as a compacted partition")
+	bubble.Test(t, func(t *bubble.T) {
+		r := newConfigRig(t, 1, 1, "retention.ms=3600000", "segment.ms=5000000")
+		old, fresh := topicRule("t", "old", "READ"), topicRule("t", "new", "READ")
+		require.NoError(t, acls.Create(t.Context(), r.from, []ledger.ACL{old}))
+		r.start(copyACLs)
+		rules := func() []ledger.ACL {
+			got, _, err := acls.List(t.Context(), r.to)
+			require.NoError(t, err)
+			return got
+		}
+		eventually(t, "the first rule", func() bool { return len(rules()) == 1 })
+		r.write(3)
+		r.set(r.from, "retention.ms=2592000000", "segment.ms", "cleanup.policy=compact,delete")
+		require.NoError(t, acls.Create(t.Context(), r.from, []ledger.ACL{fresh}))
+		require.NoError(t, acls.Delete(t.Context(), r.from, []ledger.ACL{old}))
+		require.Empty(t, r.stop(true))
+		require.Equal(t, []ledger.ACL{fresh}, rules())
+		require.Equal(t, r.own(r.from, "t"), r.own(r.to, "t"))
+		require.EqualValues(t, 3, r.view.Partition("t", 0).Record.Left.Offset)
+		require.True(t, r.m.sources[0].engine.Partition("t", 0).compacted, "it was stopped as a compacted partition")
+	})
 }
 
 func TestAStopNamesConfigsThatStayBehind(t *testing.T) {
-	r := newConfigRig(t, 1, 1, "compression.type=zstd", "message.timestamp.type=LogAppendTime").start()
-	r.answerAlter(kerr.PolicyViolation.Code, "retention.ms", "compression.type")
-	r.set(r.from, "retention.ms=2592000000")
-	said := r.stop(true)
-	require.Len(t, said, 2)
-	require.Contains(t, said[0], "topic t may lack the source's latest configs")
-	require.Contains(t, said[1], "topic t keeps mirroring's compression.type=producer")
-	require.Equal(t, "LogAppendTime", r.own(r.to, "t")["message.timestamp.type"], "one refusal holds up no other config")
+	bubble.Test(t, func(t *bubble.T) {
+		r := newConfigRig(t, 1, 1, "compression.type=zstd", "message.timestamp.type=LogAppendTime").start()
+		r.answerAlter(kerr.PolicyViolation.Code, "retention.ms", "compression.type")
+		r.set(r.from, "retention.ms=2592000000")
+		said := r.stop(true)
+		require.Len(t, said, 2)
+		require.Contains(t, said[0], "topic t may lack the source's latest configs")
+		require.Contains(t, said[1], "topic t keeps mirroring's compression.type=producer")
+		require.Equal(t, "LogAppendTime", r.own(r.to, "t")["message.timestamp.type"], "one refusal holds up no other config")
+	})
 }
 
 func TestConfigsAfterALostSource(t *testing.T) {
-	r := newConfigRig(t, 1, 1, "message.timestamp.type=LogAppendTime", "compression.type=zstd", "cleanup.policy=compact", "max.message.bytes=50000").start()
-	want := r.own(r.from, "t")
-	require.Equal(t, "CreateTime", r.own(r.to, "t")["message.timestamp.type"])
-	r.end()
-	r.src.Close()
-	r.managed = startManagedWith(t, r.dst, r.dst, func(o *MirrorOptions) { o.Name = "other" }, "none")
-	r.reaches(epoch.StateMirroring)
-	require.Empty(t, r.stop(false))
-	require.Equal(t, want, r.own(r.to, "t"))
+	bubble.Test(t, func(t *bubble.T) {
+		r := newConfigRig(t, 1, 1, "message.timestamp.type=LogAppendTime", "compression.type=zstd", "cleanup.policy=compact", "max.message.bytes=50000").start()
+		want := r.own(r.from, "t")
+		require.Equal(t, "CreateTime", r.own(r.to, "t")["message.timestamp.type"])
+		r.end()
+		r.src.Close()
+		r.managed = startManagedWith(t, r.dst, r.dst, func(o *MirrorOptions) { o.Name = "other" }, "none")
+		r.reaches(epoch.StateMirroring)
+		require.Empty(t, r.stop(false))
+		require.Equal(t, want, r.own(r.to, "t"))
+	})
 }
 
 func TestAStartSetsMirroringsConfigsBeforeItWrites(t *testing.T) {
 	t.Parallel()
-	r := newConfigRig(t, 1, 1, "message.timestamp.type=LogAppendTime").start()
-	r.write(1)
-	require.Empty(t, r.stop(true))
-	r.write(1)
-	var refuse, early atomic.Bool
-	refuse.Store(true)
-	r.dst.ControlKey(int16(kmsg.DescribeConfigs), func(q kmsg.Request) (kmsg.Response, error, bool) {
-		r.dst.KeepControl()
-		if !refuse.Load() || q.(*kmsg.DescribeConfigsRequest).Resources[0].ResourceName == "t" {
-			return nil, nil, false
-		}
-		early.Store(early.Load() || r.state("t", 0) == epoch.StateMirroring)
-		resp := q.ResponseKind().(*kmsg.DescribeConfigsResponse)
-		resp.Resources = []kmsg.DescribeConfigsResponseResource{{ResourceName: ledger.Topic, ErrorCode: kerr.InvalidRequest.Code}}
-		return resp, nil, true
+	bubble.Test(t, func(t *bubble.T) {
+		r := newConfigRig(t, 1, 1, "message.timestamp.type=LogAppendTime").start()
+		r.write(1)
+		require.Empty(t, r.stop(true))
+		r.write(1)
+		var refuse, early atomic.Bool
+		refuse.Store(true)
+		r.dst.ControlKey(int16(kmsg.DescribeConfigs), func(q kmsg.Request) (kmsg.Response, error, bool) {
+			r.dst.KeepControl()
+			if !refuse.Load() || q.(*kmsg.DescribeConfigsRequest).Resources[0].ResourceName == "t" {
+				return nil, nil, false
+			}
+			early.Store(early.Load() || r.state("t", 0) == epoch.StateMirroring)
+			resp := q.ResponseKind().(*kmsg.DescribeConfigsResponse)
+			resp.Resources = []kmsg.DescribeConfigsResponseResource{{ResourceName: ledger.Topic, ErrorCode: kerr.InvalidRequest.Code}}
+			return resp, nil, true
+		})
+		r.tell(ledger.Command{Desired: epoch.StateMirroring})
+		eventually(t, "the start waits, and says why", func() bool {
+			p := r.m.sources[0].engine.Partition("t", 0)
+			return p != nil && strings.Contains(strings.Join(p.Status().Waiting, ""), "configs that mirroring needs: ")
+		})
+		refuse.Store(false)
+		r.reaches(epoch.StateMirroring)
+		require.Equal(t, "CreateTime", r.own(r.to, "t")["message.timestamp.type"])
+		require.False(t, early.Load())
+		r.has(2)
+		require.Empty(t, r.m.Warnings(), "a failover takes nothing back")
+		require.Empty(t, r.stop(true))
+		require.Equal(t, r.own(r.from, "t"), r.own(r.to, "t"))
 	})
-	r.tell(ledger.Command{Desired: epoch.StateMirroring})
-	eventually(t, "the start waits, and says why", func() bool {
-		p := r.m.sources[0].engine.Partition("t", 0)
-		return p != nil && strings.Contains(strings.Join(p.Status().Waiting, ""), "configs that mirroring needs: ")
-	})
-	refuse.Store(false)
-	r.reaches(epoch.StateMirroring)
-	require.Equal(t, "CreateTime", r.own(r.to, "t")["message.timestamp.type"])
-	require.False(t, early.Load())
-	r.has(2)
-	require.Empty(t, r.m.Warnings(), "a failover takes nothing back")
-	require.Empty(t, r.stop(true))
-	require.Equal(t, r.own(r.from, "t"), r.own(r.to, "t"))
 }
 
 func TestConfigsAndACLsThatAreTakenBack(t *testing.T) {
 	t.Parallel()
-	r := newConfigRig(t, 1, 1, "retention.ms=-1")
-	rule := []ledger.ACL{topicRule("t", "a", "READ")}
-	require.NoError(t, acls.Create(t.Context(), r.from, rule))
-	var lists atomic.Int64
-	r.src.ControlKey(int16(kmsg.DescribeACLs), func(kmsg.Request) (kmsg.Response, error, bool) {
-		r.src.KeepControl()
-		lists.Add(1)
-		return nil, nil, false
+	bubble.Test(t, func(t *bubble.T) {
+		r := newConfigRig(t, 1, 1, "retention.ms=-1")
+		rule := []ledger.ACL{topicRule("t", "a", "READ")}
+		require.NoError(t, acls.Create(t.Context(), r.from, rule))
+		var lists atomic.Int64
+		r.src.ControlKey(int16(kmsg.DescribeACLs), func(kmsg.Request) (kmsg.Response, error, bool) {
+			r.src.KeepControl()
+			lists.Add(1)
+			return nil, nil, false
+		})
+		r.start(syncOften, copyACLs)
+		eventually(t, "both were seen in force", func() bool { return lists.Load() > 2 })
+		for range 2 {
+			require.NoError(t, r.m.sources[0].topics.Now(t.Context()))
+		}
+		require.Empty(t, r.m.Warnings())
+		r.set(r.to, "retention.ms")
+		require.NoError(t, acls.Delete(t.Context(), r.to, rule))
+		r.write(3)
+		r.warns("configs that Lockstep has set on the destination (retention.ms=-1)")
+		r.warns("Strimzi's Topic Operator")
+		r.warns("Strimzi's User Operator")
+		r.has(3)
+		require.Zero(t, r.view.Partition("t", 0).Log.Start)
+		require.Equal(t, "-1", r.own(r.to, "t")["retention.ms"])
+		got, _, err := acls.List(t.Context(), r.to)
+		require.NoError(t, err)
+		require.Equal(t, rule, got)
 	})
-	r.start(syncOften, copyACLs)
-	eventually(t, "both were seen in force", func() bool { return lists.Load() > 2 })
-	for range 2 {
-		require.NoError(t, r.m.sources[0].topics.Now(t.Context()))
-	}
-	require.Empty(t, r.m.Warnings())
-	r.set(r.to, "retention.ms")
-	require.NoError(t, acls.Delete(t.Context(), r.to, rule))
-	r.write(3)
-	r.warns("configs that Lockstep has set on the destination (retention.ms=-1)")
-	r.warns("Strimzi's Topic Operator")
-	r.warns("Strimzi's User Operator")
-	r.has(3)
-	require.Zero(t, r.view.Partition("t", 0).Log.Start)
-	require.Equal(t, "-1", r.own(r.to, "t")["retention.ms"])
-	got, _, err := acls.List(t.Context(), r.to)
-	require.NoError(t, err)
-	require.Equal(t, rule, got)
 }
 
 func TestABatchWithTheDestinationsTimeDoesNotCount(t *testing.T) {
-	r := newConfigRig(t, 1, 1).start()
-	r.write(1)
-	r.has(1)
-	r.set(r.to, "message.timestamp.type=LogAppendTime")
-	r.dst.ControlKey(int16(kmsg.Produce), func(q kmsg.Request) (kmsg.Response, error, bool) {
-		r.dst.KeepControl()
-		// The fake brokers ignore that config, and go by the batch's attributes.
-		if b := q.(*kmsg.ProduceRequest).Topics[0].Partitions[0].Records; protocol.Batch(b).ProducerID() < -1 {
-			r.dst.DropControl()
-			b[22] |= 8
-			binary.BigEndian.PutUint32(b[17:], crc32.Checksum(b[21:], crc32.MakeTable(crc32.Castagnoli)))
-		}
-		return nil, nil, false
+	bubble.Test(t, func(t *bubble.T) {
+		r := newConfigRig(t, 1, 1).start()
+		r.write(1)
+		r.has(1)
+		r.set(r.to, "message.timestamp.type=LogAppendTime")
+		r.dst.ControlKey(int16(kmsg.Produce), func(q kmsg.Request) (kmsg.Response, error, bool) {
+			r.dst.KeepControl()
+			// The fake brokers ignore that config, and go by the batch's attributes.
+			if b := q.(*kmsg.ProduceRequest).Topics[0].Partitions[0].Records; protocol.Batch(b).ProducerID() < -1 {
+				r.dst.DropControl()
+				b[22] |= 8
+				binary.BigEndian.PutUint32(b[17:], crc32.Checksum(b[21:], crc32.MakeTable(crc32.Castagnoli)))
+			}
+			return nil, nil, false
+		})
+		r.write(1)
+		r.has(2)
+		eventually(t, "CreateTime again", func() bool { return r.own(r.to, "t")["message.timestamp.type"] == "CreateTime" })
+		open := r.view.Partition("t", 0).Log.Open()
+		require.EqualValues(t, 1, open.VStart)
+		require.Greater(t, open.PStart, int64(1), "the batch was written again, after the dead one")
 	})
-	r.write(1)
-	r.has(2)
-	eventually(t, "CreateTime again", func() bool { return r.own(r.to, "t")["message.timestamp.type"] == "CreateTime" })
-	open := r.view.Partition("t", 0).Log.Open()
-	require.EqualValues(t, 1, open.VStart)
-	require.Greater(t, open.PStart, int64(1), "the batch was written again, after the dead one")
 }
 
 func TestReplicasFollowTheSource(t *testing.T) {
@@ -282,64 +295,68 @@ func TestReplicasFollowTheSource(t *testing.T) {
 		"the key wins":   {brokers: 5, key: 3, want: 3, inSync: "2"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newConfigRig(t, 4, x.brokers)
-			_, err := kadm.NewClient(r.from).DeleteTopic(t.Context(), "t")
-			require.NoError(t, err)
-			_, err = kadm.NewClient(r.from).CreateTopic(t.Context(), 1, 4, map[string]*string{"min.insync.replicas": new("3")}, "t")
-			require.NoError(t, err)
-			r.start(func(o *MirrorOptions) { o.ReplicationFactor = x.key })
-			ts, err := topicadmin.Details(t.Context(), r.to, []string{"t"})
-			require.NoError(t, err)
-			require.Equal(t, x.want, topicadmin.Replicas(ts["t"].Partitions))
-			require.Equal(t, x.inSync, r.own(r.to, "t")["min.insync.replicas"])
-			if x.warns == "" {
-				require.Empty(t, r.m.Warnings())
-			} else {
-				r.warns(x.warns)
-			}
+			bubble.Test(t, func(t *bubble.T) {
+				r := newConfigRig(t, 4, x.brokers)
+				_, err := kadm.NewClient(r.from).DeleteTopic(t.Context(), "t")
+				require.NoError(t, err)
+				_, err = kadm.NewClient(r.from).CreateTopic(t.Context(), 1, 4, map[string]*string{"min.insync.replicas": new("3")}, "t")
+				require.NoError(t, err)
+				r.start(func(o *MirrorOptions) { o.ReplicationFactor = x.key })
+				ts, err := topicadmin.Details(t.Context(), r.to, []string{"t"})
+				require.NoError(t, err)
+				require.Equal(t, x.want, topicadmin.Replicas(ts["t"].Partitions))
+				require.Equal(t, x.inSync, r.own(r.to, "t")["min.insync.replicas"])
+				if x.warns == "" {
+					require.Empty(t, r.m.Warnings())
+				} else {
+					r.warns(x.warns)
+				}
+			})
 		})
 	}
 }
 
 func TestDeletedRecordsLeaveTheDisk(t *testing.T) {
 	t.Parallel()
-	r := newConfigRig(t, 1, 1, "retention.ms=-1")
-	var refuse atomic.Bool
-	r.dst.ControlKey(int16(kmsg.DeleteRecords), func(q kmsg.Request) (kmsg.Response, error, bool) {
-		r.dst.KeepControl()
-		resp := q.ResponseKind().(*kmsg.DeleteRecordsResponse)
-		resp.Topics = []kmsg.DeleteRecordsResponseTopic{{Topic: "t", Partitions: []kmsg.DeleteRecordsResponseTopicPartition{{ErrorCode: kerr.TopicAuthorizationFailed.Code}}}}
-		return resp, nil, refuse.Load()
-	})
-	trim := func(to int64) {
-		var at kadm.Offsets
-		at.AddOffset("t", 0, to, -1)
-		_, err := kadm.NewClient(r.from).DeleteRecords(t.Context(), at)
-		require.NoError(t, err)
-	}
-	starts := func(at int64) {
-		t.Helper()
-		eventually(t, fmt.Sprint("physical start ", at), func() bool {
-			got, err := kadm.NewClient(r.to).ListStartOffsets(t.Context(), "t")
-			require.NoError(t, err)
-			require.LessOrEqual(t, got["t"][0].Offset, at)
-			return got["t"][0].Offset == at
+	bubble.Test(t, func(t *bubble.T) {
+		r := newConfigRig(t, 1, 1, "retention.ms=-1")
+		var refuse atomic.Bool
+		r.dst.ControlKey(int16(kmsg.DeleteRecords), func(q kmsg.Request) (kmsg.Response, error, bool) {
+			r.dst.KeepControl()
+			resp := q.ResponseKind().(*kmsg.DeleteRecordsResponse)
+			resp.Topics = []kmsg.DeleteRecordsResponseTopic{{Topic: "t", Partitions: []kmsg.DeleteRecordsResponseTopicPartition{{ErrorCode: kerr.TopicAuthorizationFailed.Code}}}}
+			return resp, nil, refuse.Load()
 		})
-	}
-	r.write(20)
-	trim(5) // physical offsets are 5 below the source's
-	r.start(syncOften, func(o *MirrorOptions) { o.KeepBatches = true })
-	r.has(20)
-	refuse.Store(true)
-	trim(12)
-	r.warns("grant Lockstep's user Delete")
-	refuse.Store(false)
-	starts(7)
-	trim(20)
-	starts(14) // the last batch stays
-	r.write(1)
-	starts(15)
-	eventually(t, "no warning", func() bool { return len(r.m.Warnings()) == 0 })
+		trim := func(to int64) {
+			var at kadm.Offsets
+			at.AddOffset("t", 0, to, -1)
+			_, err := kadm.NewClient(r.from).DeleteRecords(t.Context(), at)
+			require.NoError(t, err)
+		}
+		starts := func(at int64) {
+			t.Helper()
+			eventually(t, fmt.Sprint("physical start ", at), func() bool {
+				got, err := kadm.NewClient(r.to).ListStartOffsets(t.Context(), "t")
+				require.NoError(t, err)
+				require.LessOrEqual(t, got["t"][0].Offset, at)
+				return got["t"][0].Offset == at
+			})
+		}
+		r.write(20)
+		trim(5) // physical offsets are 5 below the source's
+		r.start(syncOften, func(o *MirrorOptions) { o.KeepBatches = true })
+		r.has(20)
+		refuse.Store(true)
+		trim(12)
+		r.warns("grant Lockstep's user Delete")
+		refuse.Store(false)
+		starts(7)
+		trim(20)
+		starts(14) // the last batch stays
+		r.write(1)
+		starts(15)
+		eventually(t, "no warning", func() bool { return len(r.m.Warnings()) == 0 })
+	})
 }
 
 func TestTheCleanerIsHeldAnotherWay(t *testing.T) {
@@ -356,77 +373,81 @@ func TestTheCleanerIsHeldAnotherWay(t *testing.T) {
 		"both are ignored":     {0, []string{ratio, lag}, errNoHold},
 	} {
 		t.Run(name, func(t *testing.T) {
-			// The fake brokers lack the cleaner's configs, so the test keeps them.
-			c := fakeCluster(t, kfake.SeedTopics(1, "t"))
-			own := map[string]string{lag: "3600000"}
-			c.ControlKey(int16(kmsg.DescribeConfigs), func(q kmsg.Request) (kmsg.Response, error, bool) {
-				c.KeepControl()
-				res := kmsg.DescribeConfigsResponseResource{ResourceName: "t"}
-				for k, v := range own {
-					res.Configs = append(res.Configs, kmsg.DescribeConfigsResponseResourceConfig{Name: k, Value: &v, Source: kmsg.ConfigSourceDynamicTopicConfig})
-				}
-				resp := q.ResponseKind().(*kmsg.DescribeConfigsResponse)
-				resp.Resources = append(resp.Resources, res)
-				return resp, nil, true
-			})
-			c.ControlKey(int16(kmsg.IncrementalAlterConfigs), func(q kmsg.Request) (kmsg.Response, error, bool) {
-				c.KeepControl()
-				changes := q.(*kmsg.IncrementalAlterConfigsRequest).Resources[0].Configs
-				res := kmsg.IncrementalAlterConfigsResponseResource{ResourceName: "t"}
-				for _, e := range changes {
-					if slices.Contains(x.keys, e.Name) {
-						res.ErrorCode = x.code
+			bubble.Test(t, func(t *bubble.T) {
+				// The fake brokers lack the cleaner's configs, so the test keeps them.
+				c := fakeCluster(t, kfake.SeedTopics(1, "t"))
+				own := map[string]string{lag: "3600000"}
+				c.ControlKey(int16(kmsg.DescribeConfigs), func(q kmsg.Request) (kmsg.Response, error, bool) {
+					c.KeepControl()
+					res := kmsg.DescribeConfigsResponseResource{ResourceName: "t"}
+					for k, v := range own {
+						res.Configs = append(res.Configs, kmsg.DescribeConfigsResponseResourceConfig{Name: k, Value: &v, Source: kmsg.ConfigSourceDynamicTopicConfig})
 					}
-				}
-				for _, e := range changes {
-					switch {
-					case res.ErrorCode != 0 || slices.Contains(x.keys, e.Name):
-					case e.Op == kmsg.IncrementalAlterConfigOpDelete:
-						delete(own, e.Name)
-					default:
-						own[e.Name] = *e.Value
+					resp := q.ResponseKind().(*kmsg.DescribeConfigsResponse)
+					resp.Resources = append(resp.Resources, res)
+					return resp, nil, true
+				})
+				c.ControlKey(int16(kmsg.IncrementalAlterConfigs), func(q kmsg.Request) (kmsg.Response, error, bool) {
+					c.KeepControl()
+					changes := q.(*kmsg.IncrementalAlterConfigsRequest).Resources[0].Configs
+					res := kmsg.IncrementalAlterConfigsResponseResource{ResourceName: "t"}
+					for _, e := range changes {
+						if slices.Contains(x.keys, e.Name) {
+							res.ErrorCode = x.code
+						}
 					}
-				}
-				resp := q.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
-				resp.Resources = append(resp.Resources, res)
-				return resp, nil, true
+					for _, e := range changes {
+						switch {
+						case res.ErrorCode != 0 || slices.Contains(x.keys, e.Name):
+						case e.Op == kmsg.IncrementalAlterConfigOpDelete:
+							delete(own, e.Name)
+						default:
+							own[e.Name] = *e.Value
+						}
+					}
+					resp := q.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
+					resp.Resources = append(resp.Resources, res)
+					return resp, nil, true
+				})
+				cl := fakeClient(t, c)
+				cleaner := topicCleaner{&Manager{client: cl, admin: kadm.NewClient(cl), opts: Options{View: ledger.NewView(ledger.ViewOptions{})}}}
+				was, err := cleaner.Was(t.Context(), "t")
+				require.NoError(t, err)
+				require.ErrorIs(t, cleaner.hold(t.Context(), "t", 100*time.Millisecond), x.want)
+				now, err := cleaner.holdConfigs(t.Context(), -1, "t")
+				require.NoError(t, err)
+				require.Equal(t, x.want == nil, now.CleanerOff())
+				_, err = cleaner.Release(t.Context(), "t", 0, was)
+				require.NoError(t, err)
+				now, err = cleaner.holdConfigs(t.Context(), -1, "t")
+				require.NoError(t, err)
+				require.Equal(t, topicConfigs{lag: {Value: "3600000", Dynamic: true}}, now)
 			})
-			cl := fakeClient(t, c)
-			cleaner := topicCleaner{&Manager{client: cl, admin: kadm.NewClient(cl), opts: Options{View: ledger.NewView(ledger.ViewOptions{})}}}
-			was, err := cleaner.Was(t.Context(), "t")
-			require.NoError(t, err)
-			require.ErrorIs(t, cleaner.hold(t.Context(), "t", 100*time.Millisecond), x.want)
-			now, err := cleaner.holdConfigs(t.Context(), -1, "t")
-			require.NoError(t, err)
-			require.Equal(t, x.want == nil, now.CleanerOff())
-			_, err = cleaner.Release(t.Context(), "t", 0, was)
-			require.NoError(t, err)
-			now, err = cleaner.holdConfigs(t.Context(), -1, "t")
-			require.NoError(t, err)
-			require.Equal(t, topicConfigs{lag: {Value: "3600000", Dynamic: true}}, now)
 		})
 	}
 }
 
 func TestASpoolDoesWithoutWhatAPolicyForbids(t *testing.T) {
-	c := fakeCluster(t, kfake.SeedTopics(1, "t"))
-	c.ControlKey(int16(kmsg.CreateTopics), func(q kmsg.Request) (kmsg.Response, error, bool) {
-		c.KeepControl()
-		asked := q.(*kmsg.CreateTopicsRequest).Topics[0]
-		resp := q.ResponseKind().(*kmsg.CreateTopicsResponse)
-		resp.Topics = []kmsg.CreateTopicsResponseTopic{{Topic: asked.Topic, ErrorCode: kerr.PolicyViolation.Code}}
-		return resp, nil, slices.ContainsFunc(asked.Configs, func(e kmsg.CreateTopicsRequestTopicConfig) bool {
-			return e.Name == "segment.bytes" || e.Name == "min.insync.replicas" || e.Name == "max.message.bytes" && *e.Value == "104857600"
+	bubble.Test(t, func(t *bubble.T) {
+		c := fakeCluster(t, kfake.SeedTopics(1, "t"))
+		c.ControlKey(int16(kmsg.CreateTopics), func(q kmsg.Request) (kmsg.Response, error, bool) {
+			c.KeepControl()
+			asked := q.(*kmsg.CreateTopicsRequest).Topics[0]
+			resp := q.ResponseKind().(*kmsg.CreateTopicsResponse)
+			resp.Topics = []kmsg.CreateTopicsResponseTopic{{Topic: asked.Topic, ErrorCode: kerr.PolicyViolation.Code}}
+			return resp, nil, slices.ContainsFunc(asked.Configs, func(e kmsg.CreateTopicsRequestTopicConfig) bool {
+				return e.Name == "segment.bytes" || e.Name == "min.insync.replicas" || e.Name == "max.message.bytes" && *e.Value == "104857600"
+			})
 		})
+		cl := fakeClient(t, c)
+		spools := &spoolTopics{client: cl}
+		eventually(t, "the spool", func() bool {
+			_, err := spools.Leader(t.Context(), "t", 0, true)
+			require.False(t, errors.Is(err, kerr.PolicyViolation))
+			return err == nil
+		})
+		require.Equal(t, map[string]string{
+			"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1", "max.message.bytes": "8388608", "compression.type": "producer",
+		}, (&configRig{t: t}).own(cl, pipeline.SpoolTopic("t")))
 	})
-	cl := fakeClient(t, c)
-	spools := &spoolTopics{client: cl}
-	eventually(t, "the spool", func() bool {
-		_, err := spools.Leader(t.Context(), "t", 0, true)
-		require.False(t, errors.Is(err, kerr.PolicyViolation))
-		return err == nil
-	})
-	require.Equal(t, map[string]string{
-		"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1", "max.message.bytes": "8388608", "compression.type": "producer",
-	}, (&configRig{t: t}).own(cl, pipeline.SpoolTopic("t")))
 }

@@ -18,20 +18,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
 // lifeRig mirrors topic t, which has three partitions and one record. If deletions follow, it mirrors topic u too, because
 // the loss of a source's only topic would be a disaster.
 type lifeRig struct {
 	*managed
-	t           *testing.T
+	t           testing.TB
 	all         []*managed
 	src, dst    *kfake.Cluster
 	there, here *kadm.Client
 }
 
-func newLifeRig(t *testing.T, instances int, deleteAfter time.Duration) *lifeRig {
+func newLifeRig(t testing.TB, instances int, deleteAfter time.Duration) *lifeRig {
 	t.Helper()
 	r := &lifeRig{t: t, src: fakeCluster(t, kfake.SeedTopics(3, "t")), dst: fakeCluster(t)}
 	r.there, r.here = kadm.NewClient(fakeClient(t, r.src)), kadm.NewClient(fakeClient(t, r.dst))
@@ -169,123 +171,136 @@ func (r *lifeRig) ended(cause fate.Cause) {
 
 func TestFailedOverTopicNeedsNoSource(t *testing.T) {
 	t.Parallel()
-	r := newLifeRig(t, 2, 0)
-	r.failOver()
-	r.src.Close()
-	r.grow(r.here, 8)
-	r.are(8, epoch.StateStopped)
-	require.Equal(t, epoch.Adopt(nil, 0).Spans, r.view.Partition("t", 7).Log.Spans, "its offsets are the brokers'")
+	bubble.Test(t, func(t *bubble.T) {
+		r := newLifeRig(t, 2, 0)
+		r.failOver()
+		r.src.Close()
+		r.grow(r.here, 8)
+		r.are(8, epoch.StateStopped)
+		require.Equal(t, epoch.Adopt(nil, 0).Spans, r.view.Partition("t", 7).Log.Spans, "its offsets are the brokers'")
 
-	r.remove(r.here)
-	r.create(r.here, 1)
-	r.ended(fate.Retired)
-	for n := range r.view.EachNote {
-		require.True(t, n.Subject == "fate" || n.ID != "t" && !strings.HasPrefix(n.ID, "t/"), n.Key())
-	}
-	require.Nil(t, r.view.TopicConfigs("t"))
-	require.NotZero(t, r.id(r.dst), "the new topic stays")
+		r.remove(r.here)
+		r.create(r.here, 1)
+		r.ended(fate.Retired)
+		r.until("the note of the source's configs has followed", func() bool { return r.view.Note(confignote.Subject, "t") == nil })
+		for n := range r.view.EachNote {
+			require.True(t, n.Subject == "fate" || n.ID != "t" && !strings.HasPrefix(n.ID, "t/"), n.Key())
+		}
+		require.Nil(t, r.view.TopicConfigs("t"))
+		require.NotZero(t, r.id(r.dst), "the new topic stays")
+	})
 }
 
 func TestGrownTopicStartsWhenTheSourceHasGrown(t *testing.T) {
 	t.Parallel()
-	r := newLifeRig(t, 1, 0)
-	r.failOver()
-	r.grow(r.here, 4)
-	r.are(4, epoch.StateStopped)
-	r.sync()
-	r.until("the sync's result is in effect", func() bool { return !r.m.sources[0].stale() })
-	r.command(4, epoch.StateMirroring)
-	for p := range int32(4) {
-		r.until("the refusal", func() bool { return r.view.Partition("t", p).Record.Error != "" })
-		require.Contains(t, r.view.Partition("t", p).Record.Error, "add partitions on the source")
-	}
-	r.are(4, epoch.StateStopped)
-	r.grow(r.there, 4)
-	r.command(4, epoch.StateMirroring)
-	r.are(4, epoch.StateMirroring)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newLifeRig(t, 1, 0)
+		r.failOver()
+		r.grow(r.here, 4)
+		r.are(4, epoch.StateStopped)
+		r.sync()
+		r.until("the sync's result is in effect", func() bool { return !r.m.sources[0].stale() })
+		r.command(4, epoch.StateMirroring)
+		for p := range int32(4) {
+			r.until("the refusal", func() bool { return r.view.Partition("t", p).Record.Error != "" })
+			require.Contains(t, r.view.Partition("t", p).Record.Error, "add partitions on the source")
+		}
+		r.are(4, epoch.StateStopped)
+		r.grow(r.there, 4)
+		r.command(4, epoch.StateMirroring)
+		r.are(4, epoch.StateMirroring)
+	})
 }
 
 func TestTopicDeletedAfterFailoverStaysDeleted(t *testing.T) {
 	t.Parallel()
-	r := newLifeRig(t, 1, 0)
-	r.failOver()
-	r.remove(r.here)
-	r.ended(fate.Retired)
-	r.sync()
-	require.Zero(t, r.id(r.dst))
-	rows, _ := r.m.Topics()
-	require.Len(t, rows, 1)
-	require.Equal(t, TopicExcluded, rows[0].State)
-	require.Contains(t, rows[0].Text, "`lockstep failback --mirror m --topic t`")
+	bubble.Test(t, func(t *bubble.T) {
+		r := newLifeRig(t, 1, 0)
+		r.failOver()
+		r.remove(r.here)
+		r.ended(fate.Retired)
+		r.sync()
+		require.Zero(t, r.id(r.dst))
+		rows, _ := r.m.Topics()
+		require.Len(t, rows, 1)
+		require.Equal(t, TopicExcluded, rows[0].State)
+		require.Contains(t, rows[0].Text, "`lockstep failback --mirror m --topic t`")
 
-	r.create(r.here, 3)
-	r.sync()
-	require.False(t, r.view.Topic("t"), "an empty topic of that name is not taken over")
+		r.create(r.here, 3)
+		r.sync()
+		require.False(t, r.view.Topic("t"), "an empty topic of that name is not taken over")
 
-	r.remove(r.here)
-	r.command(3, epoch.StateMirroring)
-	r.mirrors(3, "old")
+		r.remove(r.here)
+		r.command(3, epoch.StateMirroring)
+		r.mirrors(3, "old")
+	})
 }
 
 func TestCopyDeletedHereIsMirroredAgain(t *testing.T) {
 	t.Parallel()
-	r := newLifeRig(t, 2, 0)
-	was := fate.CopyOf(r.view, "t")
-	r.remove(r.here)
-	r.mirrors(3, "old")
-	require.NotEqual(t, was.Here, r.id(r.dst))
-	require.Equal(t, was.Source, r.view.TopicIDs("t").Shown)
-	require.Greater(t, r.view.Partition("t", 0).Log.Shown(0), was.Epoch, "clients ignore an epoch that falls")
+	bubble.Test(t, func(t *bubble.T) {
+		r := newLifeRig(t, 2, 0)
+		was := fate.CopyOf(r.view, "t")
+		r.remove(r.here)
+		r.mirrors(3, "old")
+		require.NotEqual(t, was.Here, r.id(r.dst))
+		require.Equal(t, was.Source, r.view.TopicIDs("t").Shown)
+		require.Greater(t, r.view.Partition("t", 0).Log.Shown(0), was.Epoch, "clients ignore an epoch that falls")
 
-	r.src.Close()
-	r.remove(r.here)
-	r.command(3, epoch.StateStopped)
-	r.ended(fate.Lost)
-	require.True(t, fate.Of(r.view, "t").Missing(r.view))
+		r.src.Close()
+		r.remove(r.here)
+		r.command(3, epoch.StateStopped)
+		r.ended(fate.Lost)
+		require.True(t, fate.Of(r.view, "t").Missing(r.view))
+	})
 }
 
 func TestTopicDeletedOnTheSourceIsKeptUntilDropped(t *testing.T) {
 	t.Parallel()
-	r := newLifeRig(t, 2, 0)
-	r.remove(r.there)
-	r.orphan(false)
-	r.create(r.there, 2)
-	r.write("new")
-	f := r.orphan(true)
-	r.sync()
-	require.Equal(t, []string{"old"}, virtual(t, r.dst, r.view, "t", 0))
+	bubble.Test(t, func(t *bubble.T) {
+		r := newLifeRig(t, 2, 0)
+		r.remove(r.there)
+		r.orphan(false)
+		r.create(r.there, 2)
+		r.write("new")
+		f := r.orphan(true)
+		r.sync()
+		require.Equal(t, []string{"old"}, virtual(t, r.dst, r.view, "t", 0))
 
-	var allowed atomic.Bool
-	r.dst.ControlKey(int16(kmsg.DeleteTopics), func(q kmsg.Request) (kmsg.Response, error, bool) {
-		r.dst.KeepControl()
-		if allowed.Load() {
-			return nil, nil, false
-		}
-		return &kmsg.DeleteTopicsResponse{Version: q.GetVersion(), Topics: []kmsg.DeleteTopicsResponseTopic{{ErrorCode: kerr.TopicAuthorizationFailed.Code}}}, nil, true
+		var allowed atomic.Bool
+		r.dst.ControlKey(int16(kmsg.DeleteTopics), func(q kmsg.Request) (kmsg.Response, error, bool) {
+			r.dst.KeepControl()
+			if allowed.Load() {
+				return nil, nil, false
+			}
+			return &kmsg.DeleteTopicsResponse{Version: q.GetVersion(), Topics: []kmsg.DeleteTopicsResponseTopic{{ErrorCode: kerr.TopicAuthorizationFailed.Code}}}, nil, true
+		})
+		err := fate.Drop(t.Context(), r.view, r.writer, *f)
+		require.ErrorIs(t, err, fate.ErrKept)
+		require.ErrorContains(t, err, "needs Delete")
+		require.Equal(t, fate.Orphaned, r.orphan(true).Step, "the request is taken back")
+
+		allowed.Store(true)
+		require.NoError(t, fate.Drop(t.Context(), r.view, r.writer, *f))
+		r.mirrors(2, "new")
 	})
-	err := fate.Drop(t.Context(), r.view, r.writer, *f)
-	require.ErrorIs(t, err, fate.ErrKept)
-	require.ErrorContains(t, err, "needs Delete")
-	require.Equal(t, fate.Orphaned, r.orphan(true).Step, "the request is taken back")
-
-	allowed.Store(true)
-	require.NoError(t, fate.Drop(t.Context(), r.view, r.writer, *f))
-	r.mirrors(2, "new")
 }
 
 func TestKeptTopicIsNotCutByAStart(t *testing.T) {
 	t.Parallel()
-	r := newLifeRig(t, 1, time.Hour)
-	r.remove(r.there)
-	r.create(r.there, 3)
-	r.orphan(true)
-	r.failOver()
-	r.until("the warning ends", func() bool { return fate.Of(r.view, "t") == nil })
-	r.order(ledger.StopOrder{LookOnly: true, By: ledger.ByFence})
-	r.command(3, epoch.StateMirroring)
-	r.until("the refusal", func() bool { return r.view.Partition("t", 0).Record.Error != "" })
-	require.Contains(t, r.view.Partition("t", 0).Record.Error, "--discard-local")
-	require.Equal(t, []string{"old"}, virtual(t, r.dst, r.view, "t", 0))
+	bubble.Test(t, func(t *bubble.T) {
+		r := newLifeRig(t, 1, time.Hour)
+		r.remove(r.there)
+		r.create(r.there, 3)
+		r.orphan(true)
+		r.failOver()
+		r.until("the warning ends", func() bool { return fate.Of(r.view, "t") == nil })
+		r.order(ledger.StopOrder{LookOnly: true, By: ledger.ByFence})
+		r.command(3, epoch.StateMirroring)
+		r.until("the refusal", func() bool { return r.view.Partition("t", 0).Record.Error != "" })
+		require.Contains(t, r.view.Partition("t", 0).Record.Error, "--discard-local")
+		require.Equal(t, []string{"old"}, virtual(t, r.dst, r.view, "t", 0))
+	})
 }
 
 // An order that waited for such a topic held up the next switch behind its fence, for a minute.
@@ -294,32 +309,34 @@ func TestAnOrderDoesNotWaitForATopicThatIsGone(t *testing.T) {
 	for name, partitionsAfterwards := range map[string]int32{"deleted": 0, "created again with fewer partitions": 1} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newLifeRig(t, 1, time.Millisecond)
-			r.remove(r.there)
-			r.until("the name is free", func() bool { return !r.view.Topic("t") && fate.Of(r.view, "t") == nil })
-			var held atomic.Bool
-			release := make(chan struct{})
-			goOn := sync.OnceFunc(func() { close(release) })
-			defer goOn()
-			r.dst.ControlKey(int16(kmsg.DescribeConfigs), func(kmsg.Request) (kmsg.Response, error, bool) {
-				r.dst.KeepControl()
-				held.Store(true)
-				r.dst.SleepControl(func() { <-release })
-				return nil, nil, false
+			bubble.Test(t, func(t *bubble.T) {
+				r := newLifeRig(t, 1, time.Millisecond)
+				r.remove(r.there)
+				r.until("the name is free", func() bool { return !r.view.Topic("t") && fate.Of(r.view, "t") == nil })
+				var held atomic.Bool
+				release := make(chan struct{})
+				goOn := sync.OnceFunc(func() { close(release) })
+				defer goOn()
+				r.dst.ControlKey(int16(kmsg.DescribeConfigs), func(kmsg.Request) (kmsg.Response, error, bool) {
+					r.dst.KeepControl()
+					held.Store(true)
+					r.dst.SleepControl(func() { <-release })
+					return nil, nil, false
+				})
+				r.until("the sync is held", held.Load)
+				r.create(r.there, 5)
+				require.NoError(t, r.writer.PutValue(t.Context(), ledger.SubjectStopOrder, "o", ledger.StopOrder{Mirror: "m", LookOnly: true, At: time.Now().UTC()}))
+				var a ledger.StopTopics
+				r.until("the order has found the topic", func() bool { _, a = r.view.StopOrder("o", time.Now()); return a.New["t"] == 5 })
+				if r.remove(r.there); partitionsAfterwards > 0 {
+					r.create(r.there, partitionsAfterwards)
+				}
+				goOn()
+				r.until("the answer", func() bool { _, a = r.view.StopOrder("o", time.Now()); return a.Done })
+				require.Empty(t, a.Error)
+				require.Empty(t, a.LeftOut)
+				require.Equal(t, partitionsAfterwards > 0, r.view.Topic("t"))
 			})
-			r.until("the sync is held", held.Load)
-			r.create(r.there, 5)
-			require.NoError(t, r.writer.PutValue(t.Context(), ledger.SubjectStopOrder, "o", ledger.StopOrder{Mirror: "m", LookOnly: true, At: time.Now().UTC()}))
-			var a ledger.StopTopics
-			r.until("the order has found the topic", func() bool { _, a = r.view.StopOrder("o", time.Now()); return a.New["t"] == 5 })
-			if r.remove(r.there); partitionsAfterwards > 0 {
-				r.create(r.there, partitionsAfterwards)
-			}
-			goOn()
-			r.until("the answer", func() bool { _, a = r.view.StopOrder("o", time.Now()); return a.Done })
-			require.Empty(t, a.Error)
-			require.Empty(t, a.LeftOut)
-			require.Equal(t, partitionsAfterwards > 0, r.view.Topic("t"))
 		})
 	}
 }
@@ -337,75 +354,85 @@ func (r *lifeRig) order(o ledger.StopOrder) {
 func TestDeletionsFollow(t *testing.T) {
 	t.Parallel()
 	t.Run("after the delay", func(t *testing.T) {
-		r := newLifeRig(t, 1, time.Millisecond)
-		r.remove(r.there)
-		r.until("nothing is left", func() bool { return r.id(r.dst).IsZero() && !r.view.Topic("t") && fate.Of(r.view, "t") == nil })
-		r.create(r.there, 1)
-		r.write("new")
-		r.mirrors(1, "new")
+		bubble.Test(t, func(t *bubble.T) {
+			r := newLifeRig(t, 1, time.Millisecond)
+			r.remove(r.there)
+			r.until("nothing is left", func() bool { return r.id(r.dst).IsZero() && !r.view.Topic("t") && fate.Of(r.view, "t") == nil })
+			r.create(r.there, 1)
+			r.write("new")
+			r.mirrors(1, "new")
+		})
 	})
 	t.Run("at a fence", func(t *testing.T) {
-		r := newLifeRig(t, 1, time.Hour)
-		r.remove(r.there)
-		r.create(r.there, 2)
-		r.write("new")
-		r.order(ledger.StopOrder{LookOnly: true, By: ledger.ByFence})
-		require.Equal(t, fate.Orphaned, fate.Orphan(r.view, "t").Step, "no client is known to have deleted it")
-		witness, err := fate.Witness("t", fate.CopyOf(r.view, "t").Source, time.Now())
-		require.NoError(t, err)
-		require.NoError(t, r.writer.PutNotes(t.Context(), witness))
-		r.order(ledger.StopOrder{LookOnly: true, By: "switch"})
-		require.Equal(t, fate.Orphaned, fate.Orphan(r.view, "t").Step, "a switch may still be refused")
-		r.order(ledger.StopOrder{LookOnly: true, By: ledger.ByFence})
-		require.Equal(t, r.id(r.src), fate.CopyOf(r.view, "t").Source)
-		r.mirrors(2, "new")
+		bubble.Test(t, func(t *bubble.T) {
+			r := newLifeRig(t, 1, time.Hour)
+			r.remove(r.there)
+			r.create(r.there, 2)
+			r.write("new")
+			r.order(ledger.StopOrder{LookOnly: true, By: ledger.ByFence})
+			require.Equal(t, fate.Orphaned, fate.Orphan(r.view, "t").Step, "no client is known to have deleted it")
+			witness, err := fate.Witness("t", fate.CopyOf(r.view, "t").Source, time.Now())
+			require.NoError(t, err)
+			require.NoError(t, r.writer.PutNotes(t.Context(), witness))
+			r.order(ledger.StopOrder{LookOnly: true, By: "switch"})
+			require.Equal(t, fate.Orphaned, fate.Orphan(r.view, "t").Step, "a switch may still be refused")
+			r.order(ledger.StopOrder{LookOnly: true, By: ledger.ByFence})
+			require.Equal(t, r.id(r.src), fate.CopyOf(r.view, "t").Source)
+			r.mirrors(2, "new")
+		})
 	})
 }
 
 func TestTopicReplacedBeforeItsFirstAlignment(t *testing.T) {
-	a, b := newSite(t, "A"), newSite(t, "B")
-	a.write(1)
-	first := &ledger.Record{
-		Mirror: "m", Topic: "t", State: epoch.StateLogAlignment, Desired: epoch.StateMirroring, StateEpoch: 1,
-		Lineage: "first", SourceCluster: "A", SourceTopicID: ledger.ID{0xff},
-	}
-	b.store.parts[partkey.Of("t", 0)] = &ledger.Partition{Topic: "t", Live: &ledger.Live{}, Record: first, Log: &first.Log}
-	b.mirrors(a)
-	b.is(epoch.StateFailed)
-	require.Contains(t, b.rec().Error, "`lockstep delete --topic t`")
-	require.Empty(t, b.dump(), "the new topic's records must not be shown under the old one's id")
+	bubble.Test(t, func(t *bubble.T) {
+		a, b := newSite(t, "A"), newSite(t, "B")
+		a.write(1)
+		first := &ledger.Record{
+			Mirror: "m", Topic: "t", State: epoch.StateLogAlignment, Desired: epoch.StateMirroring, StateEpoch: 1,
+			Lineage: "first", SourceCluster: "A", SourceTopicID: ledger.ID{0xff},
+		}
+		b.store.parts[partkey.Of("t", 0)] = &ledger.Partition{Topic: "t", Live: &ledger.Live{}, Record: first, Log: &first.Log}
+		b.mirrors(a)
+		b.is(epoch.StateFailed)
+		require.Contains(t, b.rec().Error, "`lockstep delete --topic t`")
+		require.Empty(t, b.dump(), "the new topic's records must not be shown under the old one's id")
+	})
 }
 
 func TestTopicDeletedBeforeItsCopyBeganLeavesNothing(t *testing.T) {
 	t.Parallel()
-	r := newLifeRig(t, 1, 0)
-	r.end()
-	r.remove(r.there)
-	// The ledger as a sync leaves it when it has created the topic, and ends before any partition has started.
-	x := startManaged(t, r.src, r.dst)
-	eventually(t, "owned", func() bool { return len(x.m.owned.List()) == ledger.Partitions })
-	for p := range int32(3) {
-		next := x.view.Partition("t", p).Record.Next()
-		next.State, next.Log, next.TopicID = epoch.StateLogAlignment, epoch.Log{}, ledger.ID{}
-		require.NoError(t, x.m.owned.Put(t.Context(), next))
-	}
-	x.end()
-	r.remove(r.here)
-	r.create(r.here, 3)
-	x = startManaged(t, r.src, r.dst, "t")
-	eventually(t, "nothing is left", func() bool { return r.id(r.dst).IsZero() && x.view.Fresh() && !x.view.Topic("t") })
+	bubble.Test(t, func(t *bubble.T) {
+		r := newLifeRig(t, 1, 0)
+		r.end()
+		r.remove(r.there)
+		// The ledger as a sync leaves it when it has created the topic, and ends before any partition has started.
+		x := startManaged(t, r.src, r.dst)
+		eventually(t, "owned", func() bool { return len(x.m.owned.List()) == ledger.Partitions })
+		for p := range int32(3) {
+			next := x.view.Partition("t", p).Record.Next()
+			next.State, next.Log, next.TopicID = epoch.StateLogAlignment, epoch.Log{}, ledger.ID{}
+			require.NoError(t, x.m.owned.Put(t.Context(), next))
+		}
+		x.end()
+		r.remove(r.here)
+		r.create(r.here, 3)
+		x = startManaged(t, r.src, r.dst, "t")
+		eventually(t, "nothing is left", func() bool { return r.id(r.dst).IsZero() && x.view.Fresh() && !x.view.Topic("t") })
+	})
 }
 
 func TestTopicDeletedAfterASwitchBarsItsName(t *testing.T) {
 	t.Parallel()
-	r := newLifeRig(t, 1, 0)
-	r.failOver()
-	require.NoError(t, r.writer.Propose(t.Context(), "m", ledger.Switch{Switch: epoch.Switch{Seq: 1, Side: epoch.SideDestination}}))
-	r.remove(r.there)
-	r.create(r.there, 1)
-	r.remove(r.here)
-	r.ended(fate.Retired)
-	r.sync()
-	r.sync()
-	require.Zero(t, r.id(r.dst))
+	bubble.Test(t, func(t *bubble.T) {
+		r := newLifeRig(t, 1, 0)
+		r.failOver()
+		require.NoError(t, r.writer.Propose(t.Context(), "m", ledger.Switch{Switch: epoch.Switch{Seq: 1, Side: epoch.SideDestination}}))
+		r.remove(r.there)
+		r.create(r.there, 1)
+		r.remove(r.here)
+		r.ended(fate.Retired)
+		r.sync()
+		r.sync()
+		require.Zero(t, r.id(r.dst))
+	})
 }

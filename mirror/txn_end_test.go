@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
@@ -42,87 +43,89 @@ func TestH9EndTransactions(t *testing.T) {
 		"coordinators can't be asked": {open: []int64{1}, later: []int64{1}, code: kerr.ClusterAuthorizationFailed.Code, fails: "list its transactions"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
-			looks := 0
-			c.ControlKey(int16(kmsg.DescribeProducers), func(req kmsg.Request) (kmsg.Response, error, bool) {
-				c.KeepControl()
-				resp := req.ResponseKind().(*kmsg.DescribeProducersResponse)
-				rt := kmsg.NewDescribeProducersResponseTopic()
-				rt.Topic = "t"
-				rp := kmsg.NewDescribeProducersResponseTopicPartition()
-				open := x.open
-				if looks++; looks > 1 {
-					open = x.later
-				}
-				for _, id := range append(slices.Clone(open), 9) {
-					a := kmsg.NewDescribeProducersResponseTopicPartitionActiveProducer()
-					a.ProducerID, a.ProducerEpoch, a.CoordinatorEpoch, a.CurrentTxnStartOffset = id, int32(id), -1, 10*id
-					if id == 9 {
-						a.CurrentTxnStartOffset = -1
+			bubble.Test(t, func(t *bubble.T) {
+				c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
+				looks := 0
+				c.ControlKey(int16(kmsg.DescribeProducers), func(req kmsg.Request) (kmsg.Response, error, bool) {
+					c.KeepControl()
+					resp := req.ResponseKind().(*kmsg.DescribeProducersResponse)
+					rt := kmsg.NewDescribeProducersResponseTopic()
+					rt.Topic = "t"
+					rp := kmsg.NewDescribeProducersResponseTopicPartition()
+					open := x.open
+					if looks++; looks > 1 {
+						open = x.later
 					}
-					rp.ActiveProducers = append(rp.ActiveProducers, a)
-				}
-				rt.Partitions = append(rt.Partitions, rp)
-				resp.Topics = append(resp.Topics, rt)
-				return resp, nil, true
-			})
-			c.ControlKey(int16(kmsg.ListTransactions), func(req kmsg.Request) (kmsg.Response, error, bool) {
-				c.KeepControl()
-				resp := req.ResponseKind().(*kmsg.ListTransactionsResponse)
-				resp.ErrorCode = x.code
-				for id, k := range x.known {
-					s := kmsg.NewListTransactionsResponseTransactionState()
-					s.TransactionalID, s.ProducerID, s.TransactionState = "t"+itoa(int32(id)), id, k.state
-					resp.TransactionStates = append(resp.TransactionStates, s)
-				}
-				return resp, nil, true
-			})
-			c.ControlKey(int16(kmsg.DescribeTransactions), func(req kmsg.Request) (kmsg.Response, error, bool) {
-				c.KeepControl()
-				resp := req.ResponseKind().(*kmsg.DescribeTransactionsResponse)
-				for id, k := range x.known {
-					s := kmsg.NewDescribeTransactionsResponseTransactionState()
-					s.TransactionalID, s.ProducerID, s.State = "t"+itoa(int32(id)), id, k.state
-					st := kmsg.NewDescribeTransactionsResponseTransactionStateTopic()
-					st.Topic, st.Partitions = "t", []int32{1}
-					if k.here {
-						st.Partitions = []int32{0, 1}
+					for _, id := range append(slices.Clone(open), 9) {
+						a := kmsg.NewDescribeProducersResponseTopicPartitionActiveProducer()
+						a.ProducerID, a.ProducerEpoch, a.CoordinatorEpoch, a.CurrentTxnStartOffset = id, int32(id), -1, 10*id
+						if id == 9 {
+							a.CurrentTxnStartOffset = -1
+						}
+						rp.ActiveProducers = append(rp.ActiveProducers, a)
 					}
-					s.Topics = append(s.Topics, st)
-					resp.TransactionStates = append(resp.TransactionStates, s)
+					rt.Partitions = append(rt.Partitions, rp)
+					resp.Topics = append(resp.Topics, rt)
+					return resp, nil, true
+				})
+				c.ControlKey(int16(kmsg.ListTransactions), func(req kmsg.Request) (kmsg.Response, error, bool) {
+					c.KeepControl()
+					resp := req.ResponseKind().(*kmsg.ListTransactionsResponse)
+					resp.ErrorCode = x.code
+					for id, k := range x.known {
+						s := kmsg.NewListTransactionsResponseTransactionState()
+						s.TransactionalID, s.ProducerID, s.TransactionState = "t"+itoa(int32(id)), id, k.state
+						resp.TransactionStates = append(resp.TransactionStates, s)
+					}
+					return resp, nil, true
+				})
+				c.ControlKey(int16(kmsg.DescribeTransactions), func(req kmsg.Request) (kmsg.Response, error, bool) {
+					c.KeepControl()
+					resp := req.ResponseKind().(*kmsg.DescribeTransactionsResponse)
+					for id, k := range x.known {
+						s := kmsg.NewDescribeTransactionsResponseTransactionState()
+						s.TransactionalID, s.ProducerID, s.State = "t"+itoa(int32(id)), id, k.state
+						st := kmsg.NewDescribeTransactionsResponseTransactionStateTopic()
+						st.Topic, st.Partitions = "t", []int32{1}
+						if k.here {
+							st.Partitions = []int32{0, 1}
+						}
+						s.Topics = append(s.Topics, st)
+						resp.TransactionStates = append(resp.TransactionStates, s)
+					}
+					return resp, nil, true
+				})
+				var fenced []string
+				c.ControlKey(int16(kmsg.InitProducerID), func(req kmsg.Request) (kmsg.Response, error, bool) {
+					c.KeepControl()
+					fenced = append(fenced, *req.(*kmsg.InitProducerIDRequest).TransactionalID)
+					return req.ResponseKind(), nil, true
+				})
+				var markers []int64
+				c.ControlKey(int16(kmsg.WriteTxnMarkers), func(req kmsg.Request) (kmsg.Response, error, bool) {
+					c.KeepControl()
+					resp := req.ResponseKind().(*kmsg.WriteTxnMarkersResponse)
+					for _, m := range req.(*kmsg.WriteTxnMarkersRequest).Markers {
+						markers = append(markers, m.ProducerID)
+						require.Equal(t, int16(m.ProducerID), m.ProducerEpoch)
+						require.Equal(t, []any{false, int32(0), "t", []int32{0}}, []any{m.Committed, m.CoordinatorEpoch, m.Topics[0].Topic, m.Topics[0].Partitions})
+						rm := kmsg.NewWriteTxnMarkersResponseMarker()
+						rm.ProducerID = m.ProducerID
+						resp.Markers = append(resp.Markers, rm)
+					}
+					return resp, nil, true
+				})
+				cl := fakeClient(t, c)
+				m := &Manager{client: cl, admin: kadm.NewClient(cl), log: slog.New(slog.DiscardHandler)}
+				err := m.endTxns(t.Context(), "t", 0)
+				if x.fails == "" {
+					require.NoError(t, err)
+				} else {
+					require.ErrorContains(t, err, x.fails)
 				}
-				return resp, nil, true
+				require.Equal(t, x.fenced, fenced)
+				require.Equal(t, x.markers, markers)
 			})
-			var fenced []string
-			c.ControlKey(int16(kmsg.InitProducerID), func(req kmsg.Request) (kmsg.Response, error, bool) {
-				c.KeepControl()
-				fenced = append(fenced, *req.(*kmsg.InitProducerIDRequest).TransactionalID)
-				return req.ResponseKind(), nil, true
-			})
-			var markers []int64
-			c.ControlKey(int16(kmsg.WriteTxnMarkers), func(req kmsg.Request) (kmsg.Response, error, bool) {
-				c.KeepControl()
-				resp := req.ResponseKind().(*kmsg.WriteTxnMarkersResponse)
-				for _, m := range req.(*kmsg.WriteTxnMarkersRequest).Markers {
-					markers = append(markers, m.ProducerID)
-					require.Equal(t, int16(m.ProducerID), m.ProducerEpoch)
-					require.Equal(t, []any{false, int32(0), "t", []int32{0}}, []any{m.Committed, m.CoordinatorEpoch, m.Topics[0].Topic, m.Topics[0].Partitions})
-					rm := kmsg.NewWriteTxnMarkersResponseMarker()
-					rm.ProducerID = m.ProducerID
-					resp.Markers = append(resp.Markers, rm)
-				}
-				return resp, nil, true
-			})
-			cl := fakeClient(t, c)
-			m := &Manager{client: cl, admin: kadm.NewClient(cl), log: slog.New(slog.DiscardHandler)}
-			err := m.endTxns(t.Context(), "t", 0)
-			if x.fails == "" {
-				require.NoError(t, err)
-			} else {
-				require.ErrorContains(t, err, x.fails)
-			}
-			require.Equal(t, x.fenced, fenced)
-			require.Equal(t, x.markers, markers)
 		})
 	}
 }

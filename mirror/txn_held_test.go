@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
@@ -54,29 +55,31 @@ func TestLookUpTxnsRefused(t *testing.T) {
 		want string
 	}{{"no right", kerr.TopicAuthorizationFailed.Code, "needs Read on the topic"}, {"too old", -1, "Kafka 2.8"}} {
 		t.Run(x.name, func(t *testing.T) {
-			c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
-			c.ControlKey(int16(kmsg.DescribeProducers), func(req kmsg.Request) (kmsg.Response, error, bool) {
-				c.KeepControl()
-				resp := req.ResponseKind().(*kmsg.DescribeProducersResponse)
-				if x.code < 0 {
-					return nil, kerr.UnsupportedVersion, true
-				}
-				rt := kmsg.NewDescribeProducersResponseTopic()
-				rt.Topic = "t"
-				rp := kmsg.NewDescribeProducersResponseTopicPartition()
-				rp.ErrorCode = x.code
-				rt.Partitions = append(rt.Partitions, rp)
-				resp.Topics = append(resp.Topics, rt)
-				return resp, nil, true
+			bubble.Test(t, func(t *bubble.T) {
+				c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
+				c.ControlKey(int16(kmsg.DescribeProducers), func(req kmsg.Request) (kmsg.Response, error, bool) {
+					c.KeepControl()
+					resp := req.ResponseKind().(*kmsg.DescribeProducersResponse)
+					if x.code < 0 {
+						return nil, kerr.UnsupportedVersion, true
+					}
+					rt := kmsg.NewDescribeProducersResponseTopic()
+					rt.Topic = "t"
+					rp := kmsg.NewDescribeProducersResponseTopicPartition()
+					rp.ErrorCode = x.code
+					rt.Partitions = append(rt.Partitions, rp)
+					resp.Topics = append(resp.Topics, rt)
+					return resp, nil, true
+				})
+				var found []ledger.SourceTxn
+				var told error
+				err := lookUpTxns(t.Context(), fakeClient(t, c), map[partkey.Key]txnsFound{
+					partkey.Of("t", 0): func(txns []ledger.SourceTxn, err error) { found, told = txns, err },
+				})
+				require.ErrorContains(t, err, "describe its producers")
+				require.ErrorContains(t, told, x.want)
+				require.Empty(t, found)
 			})
-			var found []ledger.SourceTxn
-			var told error
-			err := lookUpTxns(t.Context(), fakeClient(t, c), map[partkey.Key]txnsFound{
-				partkey.Of("t", 0): func(txns []ledger.SourceTxn, err error) { found, told = txns, err },
-			})
-			require.ErrorContains(t, err, "describe its producers")
-			require.ErrorContains(t, told, x.want)
-			require.Empty(t, found)
 		})
 	}
 }

@@ -172,7 +172,7 @@ func (s *site) spooledAll() {
 
 // txnSites are a source A that ends its transactions when asked, and a site B with
 // a spool.
-func txnSites(t *testing.T) (a, b *site, spool fakeSpool) {
+func txnSites(t testing.TB) (a, b *site, spool fakeSpool) {
 	a, b, spool = newSite(t, "A"), newSite(t, "B"), fakeSpool{newFakeBroker(t)}
 	b.spool, b.tuning.spoolAfter, b.tuning.BumpStep = spool, time.Hour, 100
 	a.endTxns = func() error { _, err := a.abortTxns(t.Context(), partkey.Key{}, nil); return err }
