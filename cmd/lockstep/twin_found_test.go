@@ -121,6 +121,8 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer follow slow: create alpha 1; write alpha 0 3; settle; direct-delete alpha; switch; settle; direct-delete alpha; switch",
 		// A front did not note the deletion of a topic that the mirror had listed and not yet entered, so it came back.
 		"peer follow: create beta 2; delete beta; switch",
+		// Fresh histories seldom compact a topic that has hidden records.
+		"peer: create alpha 1; write alpha 0 3; stray-write alpha 0; settle; write alpha 0 2; switch; config alpha cleanup.policy=compact; write alpha 0 1",
 		// The advice after a loss of most topics must end it too.
 		"follow: create alpha 1; create beta 1; write alpha 0 3; settle; kill first; direct-delete alpha; direct-delete beta; settle; switch",
 		// The advice for a group that is ahead must work in both directions.

@@ -136,7 +136,10 @@ func (a *author) event() {
 		plot.Weighted(24, func() { a.Add("switch") }),
 		plot.Weighted(14, func() { a.Add("settle") }),
 		plot.Weighted(2, func() { a.Add("check") }),
-		plot.Weighted(3, func() { a.Add("crash-switch", process, 50*a.IntN(16)) }),
+		plot.Weighted(3, func() {
+			n := a.IntN(16) // most kills come early, because a switch in virtual time is over after about 170 ms
+			a.Add("crash-switch", process, 3*n*n)
+		}),
 		plot.Weighted(4, func() { a.Add("restart", process) }),
 		plot.Weighted(5, func() { a.Add("kill", process) }),
 		plot.Weighted(2, func() { a.Add("second") }),
