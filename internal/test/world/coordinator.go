@@ -54,7 +54,7 @@ func coordinate(fake *kfake.Cluster) {
 // control lets f answer a kind of request. If f returns nil, kfake answers.
 func control[R kmsg.Request](fake *kfake.Cluster, f func(R) kmsg.Response) {
 	var kind R
-	fake.ControlKey(kind.Key(), func(r kmsg.Request) (kmsg.Response, error, bool) { //nolint:revive // kfake's order
+	fake.ControlKey(kind.Key(), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		fake.KeepControl()
 		answer := f(r.(R))
 		return answer, nil, answer != nil
