@@ -3,6 +3,7 @@ package mirror
 import (
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"testing"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
 )
 
 // Random rounds of failover, failback and drills between two clusters, with
@@ -119,11 +121,20 @@ func randomRounds(t testing.TB, r *rand.Rand, unclean, compacted bool) {
 		m.meta()
 		rises(m)
 	}
+	// An election may take all that the source had. The mirror then keeps its records until it is told otherwise.
+	advised := func(m *site) bool {
+		rec, c := m.rec(), m.part().Command
+		lost := unclean && rec.State == epoch.StateFailed && strings.Contains(rec.Error, lossnote.Records)
+		if lost && (c == nil || c.Seq <= rec.CommandSeq) {
+			m.command(ledger.Command{Recover: true, DiscardLocal: true, At: time.Now()})
+		}
+		return lost
+	}
 	equal := func(m, src *site) {
 		t.Helper()
 		for end := time.Now().Add(patience); ; time.Sleep(3 * time.Millisecond) {
 			m.meta()
-			if m.rec().State == epoch.StateMirroring && m.content() == src.content() && (!compacted || m.rec().Shadow == nil && len(m.deadBehind()) == 0) {
+			if !advised(m) && m.rec().State == epoch.StateMirroring && m.content() == src.content() && (!compacted || m.rec().Shadow == nil && len(m.deadBehind()) == 0) {
 				break
 			}
 			if time.Now().After(end) {
@@ -147,8 +158,9 @@ func randomRounds(t testing.TB, r *rand.Rand, unclean, compacted bool) {
 			equal(mirror, active)
 		}
 		mirror.meta()
-		if mirror.rec().State == epoch.StateFailed {
-			t.Fatalf("%s: %s", mirror.name, mirror.rec().Error)
+		// A failover is the other advice after a loss.
+		if rec := mirror.rec(); rec.State == epoch.StateFailed && (!unclean || !strings.Contains(rec.Error, lossnote.Records)) {
+			t.Fatalf("%s: %s", mirror.name, rec.Error)
 		}
 		mirror.want(epoch.StateStopped)
 		// Not for ever: where a stop takes longer than there is peace (-race, one
