@@ -12,6 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
 // described writes a history together with its ledger record, and with the descriptions that follow that record.
@@ -113,57 +114,59 @@ func TestH3OlderRecordsChangeNothing(t *testing.T) {
 
 // A topic without any stamp is found and rebuilt from what an instance has described.
 func TestH3KeeperOutlivesTheLedger(t *testing.T) {
-	ctx, s, r := agedSite(t)
-	put := func(key string, value []byte) {
-		require.NoError(t, s.Writer.PutEntries(ctx, ledger.Entry{Key: key, Value: value}))
-	}
-	stored := func(n int) {
-		t.Helper()
-		await.Poll{}.Until(ctx, t, "the descriptions follow", func() bool {
-			all, err := ReadStops(ctx, s.Client)
-			return err == nil && len(all.Of(r.TopicID, 0)) == n
-		})
-	}
-	keep := func() (end func()) {
-		keeping, cancel := context.WithCancel(ctx)
-		var wg sync.WaitGroup
-		wg.Go(func() { s.Keep(keeping, 1, slog.New(slog.DiscardHandler)) })
-		return func() { cancel(); wg.Wait() }
-	}
-	e, err := ledger.EntryOf(r)
-	require.NoError(t, err)
-	put(e.Key, e.Value)
-	end := keep()
-	stored(1)
-	require.NoError(t, s.Writer.PutValue(ctx, ledger.SubjectDetached, "aged", ledger.Detachment{Step: ledger.Detached}))
-	stored(0)
-	require.NoError(t, s.Writer.PutNotes(ctx, &ledger.Note{Subject: ledger.SubjectDetached, ID: "aged"}))
-	stored(1)
-	put(e.Key, nil)
-	stored(0)
-	put(e.Key, e.Value)
-	stored(1)
-	end()
-
-	lose := func(asIs bool) {
+	bubble.Test(t, func(t *bubble.T) {
+		ctx, s, r := agedSite(t)
+		put := func(key string, value []byte) {
+			require.NoError(t, s.Writer.PutEntries(ctx, ledger.Entry{Key: key, Value: value}))
+		}
+		stored := func(n int) {
+			t.Helper()
+			await.Poll{}.Until(ctx, t, "the descriptions follow", func() bool {
+				all, err := ReadStops(ctx, s.Client)
+				return err == nil && len(all.Of(r.TopicID, 0)) == n
+			})
+		}
+		keep := func() (end func()) {
+			keeping, cancel := context.WithCancel(ctx)
+			var wg sync.WaitGroup
+			wg.Go(func() { s.Keep(keeping, 1, slog.New(slog.DiscardHandler)) })
+			return func() { cancel(); wg.Wait() }
+		}
+		e, err := ledger.EntryOf(r)
+		require.NoError(t, err)
+		put(e.Key, e.Value)
+		end := keep()
+		stored(1)
+		require.NoError(t, s.Writer.PutValue(ctx, ledger.SubjectDetached, "aged", ledger.Detachment{Step: ledger.Detached}))
+		stored(0)
+		require.NoError(t, s.Writer.PutNotes(ctx, &ledger.Note{Subject: ledger.SubjectDetached, ID: "aged"}))
+		stored(1)
 		put(e.Key, nil)
-		require.NoError(t, s.Writer.PutNotes(ctx, &ledger.Note{Subject: subjectSurvey, ID: surveyID}))
-		lost, err := s.Survey(ctx, nil, func() {})
-		require.NoError(t, err)
-		require.Equal(t, []string{"aged"}, lost)
-		keep()() // leaves the descriptions of a lost topic alone
-		rebuilt, err := s.Rebuild(ctx, map[string]Origin{"aged": {Mirror: "m"}}, asIs)
-		require.NoError(t, err)
-		require.NoError(t, s.Store(ctx, rebuilt, nil))
-	}
-	lose(false)
-	require.Equal(t, r.Log, *s.View.Partition("aged", 0).Log)
-	lose(true)
-	stored(0)
-	require.Equal(t, "compact", configOf(ctx, t, kadm.NewClient(s.Client), ledger.StopsTopic, "cleanup.policy"))
+		stored(0)
+		put(e.Key, e.Value)
+		stored(1)
+		end()
+
+		lose := func(asIs bool) {
+			put(e.Key, nil)
+			require.NoError(t, s.Writer.PutNotes(ctx, &ledger.Note{Subject: subjectSurvey, ID: surveyID}))
+			lost, err := s.Survey(ctx, nil, func() {})
+			require.NoError(t, err)
+			require.Equal(t, []string{"aged"}, lost)
+			keep()() // leaves the descriptions of a lost topic alone
+			rebuilt, err := s.Rebuild(ctx, map[string]Origin{"aged": {Mirror: "m"}}, asIs)
+			require.NoError(t, err)
+			require.NoError(t, s.Store(ctx, rebuilt, nil))
+		}
+		lose(false)
+		require.Equal(t, r.Log, *s.View.Partition("aged", 0).Log)
+		lose(true)
+		stored(0)
+		require.Equal(t, "compact", configOf(ctx, t, kadm.NewClient(s.Client), ledger.StopsTopic, "cleanup.policy"))
+	})
 }
 
-func configOf(ctx context.Context, t *testing.T, adm *kadm.Client, topic, key string) (value string) {
+func configOf(ctx context.Context, t testing.TB, adm *kadm.Client, topic, key string) (value string) {
 	all, err := adm.DescribeTopicConfigs(ctx, topic)
 	require.NoError(t, err)
 	for _, c := range all[0].Configs {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 )
@@ -21,10 +22,10 @@ import (
 func TestMain(m *testing.M) { leaktest.Main(m) }
 
 // agedSite has an empty ledger, and a topic with ten records of clients, of which retention has left five.
-func agedSite(t *testing.T) (context.Context, Site, *ledger.Record) {
+func agedSite(t *bubble.T) (context.Context, Site, *ledger.Record) {
 	fake := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "aged"))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	opts, quiet := []kgo.Opt{kgo.SeedBrokers(fake.ListenAddrs()...)}, slog.New(slog.DiscardHandler)
+	opts, quiet := fakekafka.Options(t, fake.ListenAddrs()), slog.New(slog.DiscardHandler)
 	s := Site{View: ledger.NewView(ledger.ViewOptions{Client: opts, Logger: quiet})}
 	var err error
 	s.Client, err = kgo.NewClient(opts...)
@@ -47,52 +48,56 @@ func agedSite(t *testing.T) (context.Context, Site, *ledger.Record) {
 
 // A topic without any sign is lost only to an instance that remembers it, and --as-is releases it for good.
 func TestSurveyRemembers(t *testing.T) {
-	ctx, s, r := agedSite(t)
-	survey := func(remembered ...ledger.Entry) []string {
-		safe := false
-		lost, err := s.Survey(ctx, remembered, func() { safe = true })
+	bubble.Test(t, func(t *bubble.T) {
+		ctx, s, r := agedSite(t)
+		survey := func(remembered ...ledger.Entry) []string {
+			safe := false
+			lost, err := s.Survey(ctx, remembered, func() { safe = true })
+			require.NoError(t, err)
+			require.True(t, safe)
+			return lost
+		}
+		require.Empty(t, survey())
+		e, err := ledger.EntryOf(r)
 		require.NoError(t, err)
-		require.True(t, safe)
-		return lost
-	}
-	require.Empty(t, survey())
-	e, err := ledger.EntryOf(r)
-	require.NoError(t, err)
-	require.Equal(t, []string{"aged"}, survey(e))
-	require.True(t, s.View.Lost("aged"))
+		require.Equal(t, []string{"aged"}, survey(e))
+		require.True(t, s.View.Lost("aged"))
 
-	rebuilt, err := s.Rebuild(ctx, map[string]Origin{"aged": {}}, true)
-	require.NoError(t, err)
-	require.NoError(t, s.Store(ctx, rebuilt, nil))
-	require.Empty(t, survey())
-	require.False(t, s.View.Topic("aged"))
+		rebuilt, err := s.Rebuild(ctx, map[string]Origin{"aged": {}}, true)
+		require.NoError(t, err)
+		require.NoError(t, s.Store(ctx, rebuilt, nil))
+		require.Empty(t, survey())
+		require.False(t, s.View.Topic("aged"))
+	})
 }
 
 func TestImportProves(t *testing.T) {
-	ctx, s, r := agedSite(t)
-	x, err := NewExport(ctx, s.Client, func() ([]ledger.Entry, bool, error) {
-		e, err := ledger.EntryOf(r)
-		return []ledger.Entry{e}, false, err
-	})
-	require.NoError(t, err)
-	require.Equal(t, map[string]int64{"aged/0": 10}, x.Ends)
-	other := *x
-	other.Cluster = "another"
-	_, err = s.Import(ctx, &other, true)
-	require.ErrorContains(t, err, `cluster "another"`)
+	bubble.Test(t, func(t *bubble.T) {
+		ctx, s, r := agedSite(t)
+		x, err := NewExport(ctx, s.Client, func() ([]ledger.Entry, bool, error) {
+			e, err := ledger.EntryOf(r)
+			return []ledger.Entry{e}, false, err
+		})
+		require.NoError(t, err)
+		require.Equal(t, map[string]int64{"aged/0": 10}, x.Ends)
+		other := *x
+		other.Cluster = "another"
+		_, err = s.Import(ctx, &other, true)
+		require.ErrorContains(t, err, `cluster "another"`)
 
-	for end, problem := range map[int64]string{11: "lost records since the export", 3: "add --trust"} {
-		x.Ends["aged/0"] = end
-		outcomes, err := s.Import(ctx, x, false)
-		require.NoError(t, err)
-		require.Contains(t, outcomes[0].Problem, problem)
-		require.False(t, s.View.Topic("aged"))
-	}
-	x.Ends["aged/0"] = 3
-	for _, want := range [][]Outcome{{{Topic: "aged", State: epoch.StateStopped}}, {}} { // the second time there is nothing to do
-		outcomes, err := s.Import(ctx, x, true)
-		require.NoError(t, err)
-		require.Equal(t, want, outcomes)
-	}
-	require.Equal(t, r.Log, *s.View.Partition("aged", 0).Log)
+		for end, problem := range map[int64]string{11: "lost records since the export", 3: "add --trust"} {
+			x.Ends["aged/0"] = end
+			outcomes, err := s.Import(ctx, x, false)
+			require.NoError(t, err)
+			require.Contains(t, outcomes[0].Problem, problem)
+			require.False(t, s.View.Topic("aged"))
+		}
+		x.Ends["aged/0"] = 3
+		for _, want := range [][]Outcome{{{Topic: "aged", State: epoch.StateStopped}}, {}} { // the second time there is nothing to do
+			outcomes, err := s.Import(ctx, x, true)
+			require.NoError(t, err)
+			require.Equal(t, want, outcomes)
+		}
+		require.Equal(t, r.Log, *s.View.Partition("aged", 0).Log)
+	})
 }

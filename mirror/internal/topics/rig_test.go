@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
@@ -31,7 +32,7 @@ var eventually = await.Poll{Every: 2 * time.Millisecond, Limit: time.Minute}.Eve
 // stands in for package mirror too, so no partition runs.
 type rig struct {
 	*Syncer
-	t           *testing.T
+	t           *bubble.T
 	there, here *kfake.Cluster
 	view        *ledger.View
 
@@ -39,11 +40,11 @@ type rig struct {
 	warnings map[string][]string
 }
 
-func newRig(t *testing.T, o ...kfake.Opt) *rig {
+func newRig(t *bubble.T, o ...kfake.Opt) *rig {
 	r, quiet := &rig{t: t}, slog.New(slog.DiscardHandler)
 	start := func(o ...kfake.Opt) (*kfake.Cluster, *kgo.Client, []kgo.Opt) {
 		c := fakekafka.Start(t, append(o, kfake.NumBrokers(1))...)
-		opts := []kgo.Opt{kgo.SeedBrokers(c.ListenAddrs()...), kgo.MetadataMinAge(10 * time.Millisecond)}
+		opts := fakekafka.Options(t, c.ListenAddrs(), kgo.MetadataMinAge(10*time.Millisecond))
 		cl, err := kgo.NewClient(opts...)
 		require.NoError(t, err)
 		t.Cleanup(cl.Close)

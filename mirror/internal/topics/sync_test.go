@@ -20,6 +20,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
@@ -28,156 +29,174 @@ import (
 
 // A client must never find the topic before the ledger knows its partitions.
 func TestRecordsComeBeforeTheTopic(t *testing.T) {
-	r := newRig(t, kfake.SeedTopics(3, "t", "other"))
-	var known atomic.Int32
-	r.here.ControlKey(int16(kmsg.CreateTopics), func(kmsg.Request) (kmsg.Response, error, bool) {
-		known.Store(fate.CopyOf(r.view, "t").Records)
-		return nil, nil, false
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t, kfake.SeedTopics(3, "t", "other"))
+		var known atomic.Int32
+		r.here.ControlKey(int16(kmsg.CreateTopics), func(kmsg.Request) (kmsg.Response, error, bool) {
+			known.Store(fate.CopyOf(r.view, "t").Records)
+			return nil, nil, false
+		})
+		var running sync.WaitGroup
+		t.Cleanup(running.Wait)
+		r.LookAhead(t.Context())
+		running.Go(func() { r.Run(t.Context()) })
+		require.NoError(t, r.Now(t.Context()))
+		require.EqualValues(t, 3, known.Load())
+		require.Equal(t, []string{"t"}, r.Names())
+		require.EqualValues(t, r.here.TopicInfo("t").TopicID, r.State().Topics["t"].Dest.ID)
+		require.Nil(t, r.First())
 	})
-	var running sync.WaitGroup
-	t.Cleanup(running.Wait)
-	r.LookAhead(t.Context())
-	running.Go(func() { r.Run(t.Context()) })
-	require.NoError(t, r.Now(t.Context()))
-	require.EqualValues(t, 3, known.Load())
-	require.Equal(t, []string{"t"}, r.Names())
-	require.EqualValues(t, r.here.TopicInfo("t").TopicID, r.State().Topics["t"].Dest.ID)
-	require.Nil(t, r.First())
 }
 
 // An empty topic that stayed would pass for an ordinary one, and a Lockstep in front of the source would mirror it back.
 func TestATopicThatEndsWhileItIsCreatedGoesAgain(t *testing.T) {
-	r := newRig(t, kfake.SeedTopics(2, "t"))
-	r.here.ControlKey(int16(kmsg.CreateTopics), func(kmsg.Request) (kmsg.Response, error, bool) {
-		r.here.DropControl()
-		r.here.SleepControl(func() {
-			if err := r.endUnborn(t.Context(), r.local.lifeOf("t")); err != nil {
-				t.Error(err)
-			}
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t, kfake.SeedTopics(2, "t"))
+		r.here.ControlKey(int16(kmsg.CreateTopics), func(kmsg.Request) (kmsg.Response, error, bool) {
+			r.here.DropControl()
+			r.here.SleepControl(func() {
+				if err := r.endUnborn(t.Context(), r.local.lifeOf("t")); err != nil {
+					t.Error(err)
+				}
+			})
+			return nil, nil, false
 		})
-		return nil, nil, false
+		require.ErrorIs(t, r.synced().Err, ErrPending)
+		require.Nil(t, r.here.TopicInfo("t"))
 	})
-	require.ErrorIs(t, r.synced().Err, ErrPending)
-	require.Nil(t, r.here.TopicInfo("t"))
 }
 
 func TestATopicWaitsForAnotherInstancesRecords(t *testing.T) {
-	r := newRig(t, kfake.SeedTopics(2, "t"))
-	r.local.Owned.Fence(ledger.PartitionOf("t", 1))
-	require.ErrorIs(t, r.synced().Err, ErrPending)
-	require.True(t, r.Pending())
-	require.NotNil(t, r.view.Partition("t", 0))
-	require.Nil(t, r.here.TopicInfo("t"))
-	require.Empty(t, r.Unmirrored(), "waiting is no failure")
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t, kfake.SeedTopics(2, "t"))
+		r.local.Owned.Fence(ledger.PartitionOf("t", 1))
+		require.ErrorIs(t, r.synced().Err, ErrPending)
+		require.True(t, r.Pending())
+		require.NotNil(t, r.view.Partition("t", 0))
+		require.Nil(t, r.here.TopicInfo("t"))
+		require.Empty(t, r.Unmirrored(), "waiting is no failure")
+	})
 }
 
 // The instance that has seen new partitions first may be waiting for this one's records.
 func TestNewPartitionsAskForASync(t *testing.T) {
-	r := newRig(t, kfake.SeedTopics(2, "t"))
-	id := ledger.ID(r.begun().Source.ID)
-	r.publish(func(st *State) { st.At = st.At.Add(-time.Minute) })
-	for syncs, partitions := range []int32{2, 3} {
-		r.Notice(func(string) (*Shape, bool) { return &Shape{ID: id, Partitions: partitions}, true })
-		require.Len(t, r.resync, syncs)
-	}
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t, kfake.SeedTopics(2, "t"))
+		id := ledger.ID(r.begun().Source.ID)
+		r.publish(func(st *State) { st.At = st.At.Add(-time.Minute) })
+		for syncs, partitions := range []int32{2, 3} {
+			r.Notice(func(string) (*Shape, bool) { return &Shape{ID: id, Partitions: partitions}, true })
+			require.Len(t, r.resync, syncs)
+		}
+	})
 }
 
 // Only two looks in a row without a topic mean that it is gone, not two syncs that go by the same look.
 func TestGoneAfterTwoLooks(t *testing.T) {
-	r := newRig(t)
-	r.publish(func(st *State) { st.Topics = map[string]*Topic{"t": {Source: kadm.TopicDetail{Topic: "t"}}} })
-	l := r.looked()
-	for range 3 {
-		require.NoError(t, r.sync(t.Context(), l))
-		require.Contains(t, r.State().Topics, "t")
-	}
-	require.Nil(t, r.synced())
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t)
+		r.publish(func(st *State) { st.Topics = map[string]*Topic{"t": {Source: kadm.TopicDetail{Topic: "t"}}} })
+		l := r.looked()
+		for range 3 {
+			require.NoError(t, r.sync(t.Context(), l))
+			require.Contains(t, r.State().Topics, "t")
+		}
+		require.Nil(t, r.synced())
+	})
 }
 
 // A second sync can come before the first record has the new topic's id.
 func TestAnEarlySyncKeepsWhatLockstepHasSet(t *testing.T) {
-	r := newRig(t, kfake.SeedTopics(1, "t"))
-	src := maps.Clone(r.begun().Configs)
-	have, err := r.destination(t.Context(), "t")
-	require.NoError(t, err)
-	for _, ms := range []string{"-1", "700000000"} {
-		src["retention.ms"] = topicrules.Entry{Value: ms} // a default of the source's brokers
-		for range 2 {
-			require.NoError(t, r.fitTopic(t.Context(), &Topic{Source: *have, Configs: src}, have, nil, false))
-		}
-		got, err := topicadmin.Configs(t.Context(), r.dst, "t")
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t, kfake.SeedTopics(1, "t"))
+		src := maps.Clone(r.begun().Configs)
+		have, err := r.destination(t.Context(), "t")
 		require.NoError(t, err)
-		require.Equal(t, topicrules.Entry{Value: ms, Dynamic: true}, got["t"]["retention.ms"])
-	}
+		for _, ms := range []string{"-1", "700000000"} {
+			src["retention.ms"] = topicrules.Entry{Value: ms} // a default of the source's brokers
+			for range 2 {
+				require.NoError(t, r.fitTopic(t.Context(), &Topic{Source: *have, Configs: src}, have, nil, false))
+			}
+			got, err := topicadmin.Configs(t.Context(), r.dst, "t")
+			require.NoError(t, err)
+			require.Equal(t, topicrules.Entry{Value: ms, Dynamic: true}, got["t"]["retention.ms"])
+		}
+	})
 }
 
 // A topic is not refused for what was mirrored into it between the look at the ledger and the look at its ends.
 func TestOwnTopicIsNotForeign(t *testing.T) {
-	r := newRig(t, kfake.SeedTopics(1, "t"))
-	ts := *r.begun()
-	require.NoError(t, r.local.Client.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("x")}).FirstErr())
-	have, err := r.destination(t.Context(), "t")
-	require.NoError(t, err)
-	require.Equal(t, "foreign_topic", Reason(r.takeOver(t.Context(), &ts, have, time.Now())))
-	began, err := r.ownOrTaken(t.Context(), &ts, have, time.Now())
-	require.NoError(t, err)
-	require.True(t, began)
-	require.Nil(t, ts.taken)
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t, kfake.SeedTopics(1, "t"))
+		ts := *r.begun()
+		require.NoError(t, r.local.Client.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("x")}).FirstErr())
+		have, err := r.destination(t.Context(), "t")
+		require.NoError(t, err)
+		require.Equal(t, "foreign_topic", Reason(r.takeOver(t.Context(), &ts, have, time.Now())))
+		began, err := r.ownOrTaken(t.Context(), &ts, have, time.Now())
+		require.NoError(t, err)
+		require.True(t, began)
+		require.Nil(t, ts.taken)
+	})
 }
 
 func TestACopyThatIsDeletedHereLeavesTheLedger(t *testing.T) {
-	r := newRig(t, kfake.SeedTopics(2, "t"))
-	r.begun()
-	var running sync.WaitGroup
-	t.Cleanup(running.Wait)
-	running.Go(func() { r.local.Run(t.Context()) })
-	_, err := r.dst.DeleteTopic(t.Context(), "t")
-	require.NoError(t, err)
-	eventually(t, "the topic has ended", func() bool {
-		r.local.Polled(func(string) (*Shape, bool) { return nil, true })
-		f := fate.Of(r.view, "t")
-		return f != nil && f.Step == fate.Ended && !r.view.Topic("t")
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t, kfake.SeedTopics(2, "t"))
+		r.begun()
+		var running sync.WaitGroup
+		t.Cleanup(running.Wait)
+		running.Go(func() { r.local.Run(t.Context()) })
+		_, err := r.dst.DeleteTopic(t.Context(), "t")
+		require.NoError(t, err)
+		eventually(t, "the topic has ended", func() bool {
+			r.local.Polled(func(string) (*Shape, bool) { return nil, true })
+			f := fate.Of(r.view, "t")
+			return f != nil && f.Step == fate.Ended && !r.view.Topic("t")
+		})
+		require.Equal(t, fate.Lost, fate.Of(r.view, "t").Cause)
 	})
-	require.Equal(t, fate.Lost, fate.Of(r.view, "t").Cause)
 }
 
 // A destination that forbids the source brokers' retention still gets the topic.
 func TestRefusedInheritedConfigIsAWarning(t *testing.T) {
-	r := newRig(t, kfake.SeedTopics(1, "t"))
-	src, dst := r.there, r.here
-	src.ControlKey(int16(kmsg.DescribeConfigs), func(q kmsg.Request) (kmsg.Response, error, bool) {
-		src.KeepControl()
-		topic := kmsg.DescribeConfigsResponseResource{ResourceName: "t", Configs: []kmsg.DescribeConfigsResponseResourceConfig{
-			{Name: "cleanup.policy", Value: new("delete"), Source: kmsg.ConfigSourceDefaultConfig},
-			{Name: "retention.ms", Value: new("-1"), Source: kmsg.ConfigSourceStaticBrokerConfig},
-		}}
-		return &kmsg.DescribeConfigsResponse{Version: q.GetVersion(), Resources: []kmsg.DescribeConfigsResponseResource{topic}}, nil, true
-	})
-	var allowed atomic.Bool
-	dst.Control(func(q kmsg.Request) (kmsg.Response, error, bool) {
-		dst.KeepControl()
-		code, words := kerr.PolicyViolation.Code, new("a week at most")
-		switch q := q.(type) {
-		case *kmsg.CreateTopicsRequest:
-			if q.Topics[0].Topic == "t" && slices.ContainsFunc(q.Topics[0].Configs, func(c kmsg.CreateTopicsRequestTopicConfig) bool { return c.Name == "retention.ms" }) {
-				return &kmsg.CreateTopicsResponse{Version: q.Version, Topics: []kmsg.CreateTopicsResponseTopic{{Topic: "t", ErrorCode: code, ErrorMessage: words}}}, nil, true
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t, kfake.SeedTopics(1, "t"))
+		src, dst := r.there, r.here
+		src.ControlKey(int16(kmsg.DescribeConfigs), func(q kmsg.Request) (kmsg.Response, error, bool) {
+			src.KeepControl()
+			topic := kmsg.DescribeConfigsResponseResource{ResourceName: "t", Configs: []kmsg.DescribeConfigsResponseResourceConfig{
+				{Name: "cleanup.policy", Value: new("delete"), Source: kmsg.ConfigSourceDefaultConfig},
+				{Name: "retention.ms", Value: new("-1"), Source: kmsg.ConfigSourceStaticBrokerConfig},
+			}}
+			return &kmsg.DescribeConfigsResponse{Version: q.GetVersion(), Resources: []kmsg.DescribeConfigsResponseResource{topic}}, nil, true
+		})
+		var allowed atomic.Bool
+		dst.Control(func(q kmsg.Request) (kmsg.Response, error, bool) {
+			dst.KeepControl()
+			code, words := kerr.PolicyViolation.Code, new("a week at most")
+			switch q := q.(type) {
+			case *kmsg.CreateTopicsRequest:
+				if q.Topics[0].Topic == "t" && slices.ContainsFunc(q.Topics[0].Configs, func(c kmsg.CreateTopicsRequestTopicConfig) bool { return c.Name == "retention.ms" }) {
+					return &kmsg.CreateTopicsResponse{Version: q.Version, Topics: []kmsg.CreateTopicsResponseTopic{{Topic: "t", ErrorCode: code, ErrorMessage: words}}}, nil, true
+				}
+			case *kmsg.IncrementalAlterConfigsRequest:
+				if !allowed.Load() {
+					refusal := kmsg.IncrementalAlterConfigsResponseResource{ResourceName: "t", ErrorCode: code, ErrorMessage: words}
+					return &kmsg.IncrementalAlterConfigsResponse{Version: q.Version, Resources: []kmsg.IncrementalAlterConfigsResponseResource{refusal}}, nil, true
+				}
 			}
-		case *kmsg.IncrementalAlterConfigsRequest:
-			if !allowed.Load() {
-				refusal := kmsg.IncrementalAlterConfigsResponseResource{ResourceName: "t", ErrorCode: code, ErrorMessage: words}
-				return &kmsg.IncrementalAlterConfigsResponse{Version: q.Version, Resources: []kmsg.IncrementalAlterConfigsResponseResource{refusal}}, nil, true
-			}
-		}
-		return nil, nil, false
+			return nil, nil, false
+		})
+		r.begun()
+		require.NoError(t, r.synced().Err)
+		require.Len(t, r.warnings["t"], 1)
+		require.Regexp(t, "retention.ms=-1 is in force on the source.*a week at most", r.warnings["t"][0])
+		require.Empty(t, r.Unmirrored())
+		allowed.Store(true)
+		r.synced()
+		require.Empty(t, r.warnings)
 	})
-	r.begun()
-	require.NoError(t, r.synced().Err)
-	require.Len(t, r.warnings["t"], 1)
-	require.Regexp(t, "retention.ms=-1 is in force on the source.*a week at most", r.warnings["t"][0])
-	require.Empty(t, r.Unmirrored())
-	allowed.Store(true)
-	r.synced()
-	require.Empty(t, r.warnings)
 }
 
 func TestOnlyAllBrokersProveADeletion(t *testing.T) {
