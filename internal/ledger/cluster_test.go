@@ -43,15 +43,15 @@ func onCluster(t *testing.T, f func(testing.TB)) {
 // newCluster has no ledger topic.
 func newCluster(t testing.TB) *cluster { return clusterAt(t, os.Getenv("LOCKSTEP_TEST_BOOTSTRAP")) }
 
-// newFake is for the tests that need kfake's control functions.
-func newFake(t testing.TB) *cluster { return clusterAt(t, "") }
+// newFake is for the tests that need kfake's control functions or options.
+func newFake(t testing.TB, opts ...kfake.Opt) *cluster { return clusterAt(t, "", opts...) }
 
-func clusterAt(t testing.TB, bootstrap string) *cluster {
+func clusterAt(t testing.TB, bootstrap string, opts ...kfake.Opt) *cluster {
 	c := &cluster{t: t}
 	if bootstrap != "" {
 		c.seed = strings.Split(bootstrap, ",")
 	} else {
-		fake := fakekafka.Start(t, kfake.NumBrokers(3))
+		fake := fakekafka.Start(t, append(opts, kfake.NumBrokers(3))...)
 		c.fake, c.seed = fake, fake.ListenAddrs()
 	}
 	cl, err := kgo.NewClient(c.opts()...)

@@ -8,8 +8,11 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/relay"
 )
@@ -131,11 +134,11 @@ func TestBrokenEntries(t *testing.T) {
 	})
 }
 
-// H3: the topic is deleted and made again. Its entries are known to be lost,
+// H3: the topic is deleted and made again, and the brokers tell no topic ids. Its entries are known to be lost,
 // not absent, and nothing is fresh before that is known.
 func TestLostTopic(t *testing.T) {
-	onCluster(t, func(t testing.TB) {
-		c := newCluster(t)
+	bubble.Test(t, func(t *bubble.T) {
+		c := newFake(t, kfake.MaxVersions(kversion.V2_7_0()))
 		c.ensure()
 		ctx := c.ctx()
 		v := c.view(ViewOptions{Lease: time.Second})
@@ -152,6 +155,21 @@ func TestLostTopic(t *testing.T) {
 		require.ErrorIs(t, v.Partition("orders", 0).Err, ErrLost)
 		c.until(ctx, v.Fresh)
 		require.True(t, v.Topic("orders"))
+	})
+}
+
+// With topic ids a view knows that its offsets belong to another topic.
+func TestAViewEndsWithItsTopic(t *testing.T) {
+	onCluster(t, func(t testing.TB) {
+		c := newCluster(t)
+		c.ensure()
+		ctx, v := c.ctx(), NewView(ViewOptions{Client: c.opts(), Logger: slog.New(slog.DiscardHandler)})
+		ended := make(chan error, 1)
+		go func() { ended <- v.Run(ctx) }()
+		require.NoError(t, v.WaitReady(ctx))
+		c.deleteTopic()
+		c.ensure()
+		require.ErrorContains(t, <-ended, "it was deleted and created again")
 	})
 }
 
