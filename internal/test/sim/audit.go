@@ -59,8 +59,13 @@ func (r *run) audit(ctx context.Context, _ plot.Step) error {
 		if err != nil {
 			return err
 		}
-		r.journal.mu.Lock()
 		a := r.newAuditor(shown)
+		if r.detached {
+			if a.atBrokers, err = r.readAll(ctx, r.new.cluster.Addr(0)); err != nil {
+				return err
+			}
+		}
+		r.journal.mu.Lock()
 		err = cmp.Or(a.records(), a.writes(), a.deliveries(), a.outputs())
 		r.journal.mu.Unlock()
 		if excuses = a.excuses; err != nil {
@@ -119,9 +124,10 @@ func (f *findings) err() error {
 // auditor has the rules. The journal's lock is held while it works.
 type auditor struct {
 	*run
-	shown   logs
-	places  map[string][]place // by value
-	excuses map[string]int
+	shown     logs
+	atBrokers logs               // after a detach
+	places    map[string][]place // by value
+	excuses   map[string]int
 }
 
 func (r *run) newAuditor(shown logs) *auditor {
@@ -198,6 +204,9 @@ func (a *auditor) deliveries() error {
 		switch w := a.journal.writes[d.value]; {
 		case a.shown[d.place] == d.value:
 			delete(missing, d.place)
+		case a.atBrokers[d.place] == d.value && len(a.places[d.value]) > 0:
+			delete(missing, a.places[d.value][0])
+			a.excuses["after a detach, a group has read an old record at the brokers' offset"]++
 		case w != nil && w.fate != aborted && a.lossAt(d.at) != nil:
 			a.excuses["a consumer has read a record that was lost with the source"]++
 		default:
