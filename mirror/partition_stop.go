@@ -96,10 +96,9 @@ func (p *Partition) tellLeft(left *ledger.Left) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s := p.look()
-	heard := s.LastFetch
 	left.SourceEnd = max(left.SourceEnd, s.SourceHigh)
-	if h := p.probe.high; h.at.After(heard) {
-		heard, left.SourceEnd = h.at, max(left.SourceEnd, h.offset)
+	if h := p.probe.high; h.at.After(s.LastFetch) {
+		left.SourceEnd = max(left.SourceEnd, h.offset)
 	}
 	if left.SourceEnd >= 0 { // a broker notes its high watermark before it reads, so an answer's records may reach beyond it
 		left.SourceEnd = max(left.SourceEnd, left.Offset)
@@ -113,8 +112,11 @@ func (p *Partition) tellLeft(left *ledger.Left) {
 			left.SourceEnd = max(left.SourceEnd, p.probe.high.offset)
 		}
 	}
-	if left.Offset < left.SourceEnd { // a mirror that lags lacks older records too
-		p.pipe.Measure(func(_ pipeline.Snapshot, m *exposure.Meter) { heard = m.Safe(left.Offset) })
+	// An answer vouches for the time of its question. It may have been under way, or have lain unread, for long.
+	var heard time.Time
+	p.pipe.Measure(func(_ pipeline.Snapshot, m *exposure.Meter) { heard = m.Safe(left.Offset) })
+	if h := p.probe.high; h.at.After(heard) && left.Offset >= left.SourceEnd {
+		heard = h.at
 	}
 	if e := p.eng.Store.Partition(p.topic, p.partition); heard.IsZero() && e != nil && e.Checkpoint != nil {
 		heard = e.Checkpoint.CaughtUp

@@ -233,9 +233,12 @@ func stopTwoInstances(t *testing.T, s stopSite) {
 
 func stopDeadSource(t *testing.T, s stopSite) {
 	const topic = "s-dead"
+	// The Fetch that brings the second record is sent after the first one has arrived.
 	alive := time.Now()
-	s.send(s.producer(), topic, 0, "new", 1)
-	s.mirrored(topic, 1, 101)
+	for end := range int64(2) {
+		s.send(s.producer(), topic, 0, "new", 1)
+		s.mirrored(topic, 1, 101+end)
+	}
 	require.NoError(t, s.src.Kill(1))
 	killed := time.Now()
 	s.waitGauge("lag_records", topic, "NaN")
@@ -262,5 +265,5 @@ func stopDeadSource(t *testing.T, s stopSite) {
 	require.Regexp(t, `^This may be missing: what the source acknowledged after \S+ \(1 partition\)`, last)
 	v := s.report("--topic", topic).Partitions[0].Verdict
 	require.WithinRange(t, v.Heard, alive, noticed)
-	require.Equal(t, control.Report{Heard: v.Heard, SourceEnd: 101}, *v)
+	require.Equal(t, control.Report{Heard: v.Heard, SourceEnd: 102}, *v)
 }

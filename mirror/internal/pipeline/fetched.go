@@ -68,7 +68,7 @@ func (p *Pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 	}
 	if p.tail.Position >= p.stats.SourceEnd && a.DivergingEpoch.EndOffset < 0 {
 		p.lateCopy()
-		p.caught = p.stats.LastFetch
+		p.caught = spec.asked // a checkpoint passes it on as a promise, and the answer may be old
 		if p.switchDue() {
 			p.wake()
 		}
