@@ -87,7 +87,7 @@ awk '/^[0-9]+ passed, / { passed += $$1; failed += $$3; ran = 1; next } !/^ *(==
 endef
 
 test-sim: ## SIM_COUNT (200) fresh histories of the whole product in virtual time; SIM_HISTORY='…' replays one
-	$(call simulate,TestSimFresh)
+	$(call simulate,$(long.sim))
 
 test-twin: ## TWIN_COUNT (200) fresh histories of the twin in virtual time; TWIN_HISTORY='…' replays one
 	$(call simulate,$(long.twin))
@@ -117,13 +117,14 @@ test-long: ## All the rest, for hours; PART=NAME runs one part, in at most 20 mi
 	@failed=; for p in $(or $(PART),$(PARTS)); do $(MAKE) --no-print-directory long-$$p || failed="$$failed $$p"; done; \
 	[ -z "$$failed" ] || { echo "These parts failed:$$failed" >&2; exit 1; }
 
-$(filter-out long-twin,$(NAMED_PARTS:%=long-%)): long-%: $(gotestsum)
+$(filter-out long-sim long-twin,$(NAMED_PARTS:%=long-%)): long-%: $(gotestsum)
 	$(call tests,long-$*,-race -tags long $(call on_kafka,$(long.$*)))
 
 long-rest: $(gotestsum)
-	$(call tests,long-rest,-race -tags long,synctests -count=1 -p 1 -skip $(call named,$(STORIES) $(UPGRADE) $(SIM) $(TWIN_FOUND) $(foreach p,$(NAMED_PARTS),$(long.$p))) \
+	$(call tests,long-rest,-race -tags long,synctests -count=1 -p 1 -skip $(call named,$(STORIES) $(UPGRADE) $(TWIN_FOUND) $(foreach p,$(NAMED_PARTS),$(long.$p))) \
 	$(call holding,'^//go:build long|testkafka\.(Start|Require|Pair)\b'))
 
+long-sim: test-sim
 long-twin: test-twin
 long-histories: histories
 long-fuzz: fuzz

@@ -33,15 +33,14 @@ kafka.config       := TestSecureListener TestSASLOverTLS TestLoginsOfKafka
 area.docs          := ./internal/test/docs ./internal/gen/...
 kafka.docs         := TestMigrationRunbook TestStandbyRunbook
 
-# These have targets of their own.
-SIM := TestSimFresh
+# These have a target of their own.
 TWIN_FOUND := TestHistoriesThatFoundFaults TestThoseFaultsAreMended
 
 # `.ci/run` adds these.
 UPGRADE := TestUpgrade
 
 # The parts of `make test-long` that run tests by name (long.NAME). Split a part that takes more than 20 minutes.
-NAMED_PARTS := mirror brokers versions incidents incidents-again instances groups transactions failover switch switch-faults crowd apps apps-lost status logins clients detach soak source-killed twin twin-kafka twin-release scale
+NAMED_PARTS := mirror brokers versions incidents incidents-again instances groups transactions failover switch switch-faults crowd apps apps-lost status logins clients detach soak source-killed sim twin twin-kafka twin-release scale
 
 long.mirror := TestNewRecordsAndEpochs TestPositionsAndGroups TestListOffsets TestTopicsFollowTheSource TestTopicRules \
 	TestWritesRefusedOnMirrorTopics TestForeignWritesAreHidden TestOpenTransaction TestBothCleaners \
@@ -83,6 +82,7 @@ long.detach := TestSameOffsetsOnKafka TestALevellingIsKilled TestMigrationEndsWi
 	TestGroupsOutOfReach TestStreamsAndConnectGoOn TestRewriteDestroysNothing TestRewriteOfSmallBatches
 long.soak := TestSoak
 long.source-killed := TestSourceKilledAtRandom
+long.sim := TestSimFresh
 long.twin := TestFreshHistories
 long.twin-kafka := TestFreshHistoriesOfABinary TestFreshHistoriesOnKafka
 long.twin-release := TestFindsTheFaultsOfARelease
