@@ -85,7 +85,7 @@ func (r *run) complaints(ctx context.Context) (all []complaint, _ error) {
 	follower := r.other(r.inUse())
 	for _, i := range slices.Concat(r.new.instances, r.old.instances) {
 		if err := i.get(ctx, r.terminal, 10*time.Second, "/readyz", nil); err != nil {
-			return []complaint{{i.site, "an instance is not ready", err.Error()}}, nil
+			return nil, plot.Faultf("an instance never gets ready again", "%v", err)
 		}
 		v, err := r.verdictAt(ctx, i)
 		if err != nil {
@@ -107,7 +107,7 @@ func (r *run) complaints(ctx context.Context) (all []complaint, _ error) {
 	var g gates
 	out := r.shell(ctx, r.new.instances[0], r.switchLine()+" --check")
 	if err := json.Unmarshal([]byte(out.stdout), &g); err != nil {
-		return append(all, complaint{r.new, "the check gives no answer", out.String()}), nil //nolint:nilerr // it may pass
+		return nil, plot.Faultf("the check gives no answer", "%v", out)
 	}
 	for _, g := range g.Gates {
 		if g.Level == "no" {

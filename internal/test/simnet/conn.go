@@ -212,8 +212,10 @@ func (c *conn) Read(b []byte) (int, error) {
 
 func (c *conn) Write(b []byte) (done int, err error) {
 	defer c.h.n.lock()()
-	for n := 0; done < len(b) && err == nil; done += n {
+	for done < len(b) && err == nil {
+		var n int
 		n, err = c.await("write", &c.writeBy, b[done:], c.write)
+		done += n
 	}
 	return done, err
 }
