@@ -258,7 +258,9 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 	}
 	if st.Opened != nil {
 		left.Offset, left.Epoch = stopEnd(step, st), step.Pair.LME
-		left.Open, left.Part = step.Pair.LeftOut(), step.Pair.Part()
+		if !st.Away {
+			left.Open, left.Part = step.Pair.LeftOut(), step.Pair.Part()
+		}
 		if st.Read.Recovered.Basis == epoch.BasisLog || st.Read.Log != nil {
 			left.Timestamp = ts
 		}

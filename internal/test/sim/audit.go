@@ -138,9 +138,10 @@ func (r *run) newAuditor(shown logs) *auditor {
 	return a
 }
 
-// lossAt returns the loss whose verdict and report leave room for something that happened at a time, or nil.
+// lossAt returns the loss whose verdict and report leave room for something that happened at a time, or nil. If there are
+// several, the first counts, because a later report may reach back before an earlier loss.
 func (a *auditor) lossAt(t time.Time) *loss {
-	for _, l := range slices.Backward(a.losses) {
+	for _, l := range a.losses {
 		if l.covers(t) {
 			return l
 		}
