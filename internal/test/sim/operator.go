@@ -238,7 +238,7 @@ func (r *run) awaitAttempt(ctx context.Context) error {
 	backoff.Sleep(ctx, 3*time.Second) // the command may have been held back until now
 	return plot.Poll(ctx, time.Second, func() error {
 		var rep report
-		if err := r.new.instances[0].get(ctx, r.terminal, 10*time.Second, "/v1/switch?mirror="+mirrorName, &rep); errors.Is(err, errNotFound) {
+		if err := r.new.instances[0].get(ctx, r.terminal, 10*time.Second, "/v1/switch?mirror="+mirrorName, &rep); errors.Is(err, plot.ErrNotFound) {
 			return nil
 		} else if err != nil || rep.Outcome == "running" {
 			return plot.Faultf("a switch never ends", "it stays %s: %s %v", rep.State, rep.Why, err)

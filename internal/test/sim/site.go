@@ -2,10 +2,8 @@ package sim
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -159,29 +157,7 @@ func (i *instance) balance(ctx context.Context, from *simnet.Host) {
 	}
 }
 
-var errNotFound = errors.New("not found")
-
 // get asks the admin API.
 func (i *instance) get(ctx context.Context, from *simnet.Host, limit time.Duration, path string, answer any) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+i.ip+":"+adminPort+path, nil)
-	if err != nil {
-		return err
-	}
-	resp, err := (&http.Client{Transport: from.Transport(), Timeout: limit}).Do(req)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = resp.Body.Close() }()
-	body, err := io.ReadAll(resp.Body)
-	switch {
-	case err != nil:
-		return err
-	case resp.StatusCode == http.StatusNotFound:
-		return fmt.Errorf("%w: %s", errNotFound, body)
-	case resp.StatusCode != http.StatusOK:
-		return fmt.Errorf("%s answers %s with %d: %s", i.name, path, resp.StatusCode, body)
-	case answer == nil:
-		return nil
-	}
-	return json.Unmarshal(body, answer)
+	return plot.Get(ctx, &http.Client{Transport: from.Transport(), Timeout: limit}, "http://"+i.ip+":"+adminPort+path, answer)
 }

@@ -22,7 +22,7 @@ import (
 //   - DescribeProducers lists each producer that has written to a partition, also without an open transaction.
 //
 // kfake has no options for these, so this reads and seeds its unexported table of producers. A version of kfake with
-// other fields makes it panic. TestCoordinator holds it against a real broker.
+// other fields makes it panic. TestCoordinator and TestCoordinatorOnKafka check the same facts here and on a real broker.
 //
 // All its methods run while kfake's own goroutine waits for them.
 type coordinator struct {
