@@ -228,6 +228,7 @@ func TestFirstHour(t *testing.T) {
 	h.await(`sh -c 'lockstep list --json | grep -q :19392'`)
 	h.switchIsQuiet("")
 	h.run("lockstep switch --mirror dc1 --max-pause 60s")
+	h.await("lockstep status --check --config peer.yaml") // a switch is refused while the peer aligns a topic
 	h.switchIsQuiet(" --back")
 	h.checkIsQuiet("peer.yaml")
 	h.run("lockstep switch --mirror dc1 --back --max-pause 60s")
