@@ -150,6 +150,9 @@ func (j *joined) add(r *Report, s *Share, owns int, now time.Time) {
 		})
 		return
 	}
+	if r.At.Before(now) { // its instance may have been killed since, with what it had in memory
+		j.safe = earliest(j.safe, latest(s.Stored, s.Safe.Add(-inMemory)))
+	}
 	j.safe, j.AtLeast = earliest(j.safe, s.Safe), j.AtLeast || s.Uncounted > 0
 	j.LossRecords, j.LossBytes, j.BytesPerSecond = j.LossRecords+s.Records, Add(j.LossBytes, s.Bytes), Add(j.BytesPerSecond, s.Rate)
 	j.hearing += s.Mirrored - s.Unheard

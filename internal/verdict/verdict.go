@@ -36,6 +36,9 @@ const (
 	// ReportLife is how long an instance's report, or a reading of the ledger, counts as current.
 	ReportLife = 5 * time.Second
 
+	// inMemory is how long a record waits behind an open transaction until the spool has it.
+	inMemory = 6 * time.Second
+
 	groupsWarned = 30 * time.Second
 	heldWarned   = 10 * time.Second
 )

@@ -135,6 +135,12 @@ func TestWords(t *testing.T) {
 		w.b.Partitions[0].Stored = ago(9)
 		w.after = func(f *Facts) { f.Reports[1].At = ago(6) }
 	})
+	for stored, loss := range map[float64]string{4: "4.0 s", 600: "7.0 s"} {
+		check("an instance that may be dead", Ready, strings.Replace(well, "0.4 s", loss, 1)+"go back at most "+loss, func(w *world) {
+			w.b.Partitions[0].Safe, w.b.Partitions[0].Stored = ago(1), ago(stored)
+			w.after = func(f *Facts) { f.Reports[1].At = ago(0.5) }
+		})
+	}
 	check("a replaced instance", Ready, well+"go back at most 0.9 s", func(w *world) {
 		w.after = func(f *Facts) {
 			f.Reports = append(f.Reports, &Report{Instance: "old", At: ago(9), Shares: f.Reports[0].Shares})
