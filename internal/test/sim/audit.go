@@ -158,11 +158,22 @@ func (a *auditor) records() error {
 			invented.add("%q at %v", value, places)
 		case w.fate == aborted:
 			shown.add("%v is at %v", w, places)
+		case len(places) == 2 && a.retryForgotten(w):
+			a.excuses["a retry is doubled, because an instance was killed just before a failover"]++
 		case len(places) > 1:
 			twice.add("%v is at %v (exported: %t)", w, places, a.exported[value])
 		}
 	}
 	return cmp.Or(invented.err(), shown.err(), twice.err())
+}
+
+// retryForgotten reports whether a record was under way when a source was lost, shortly after an instance was killed
+// that may have been the only one to know its batch. docs/reference/clients.md names this limit.
+func (a *auditor) retryForgotten(w *write) bool {
+	return w.topic == eventsTopic && slices.ContainsFunc(a.losses, func(l *loss) bool {
+		justBefore := func(killed time.Time) bool { return killed.Before(l.began) && l.began.Sub(killed) < 10*time.Second }
+		return w.sent.Before(l.began.Add(time.Second)) && w.told.After(l.began) && slices.ContainsFunc(a.kills, justBefore)
+	})
 }
 
 // writes checks that each acknowledged record is at its offset. Only within a loss that was named, it may have come

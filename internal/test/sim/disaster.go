@@ -26,7 +26,8 @@ func (r *run) beforeLoss(ctx context.Context) *loss {
 			l.since, l.said = v.At.Add(-time.Duration(v.LossSeconds*float64(time.Second))), v.Text
 		}
 	}
-	r.lastLoss.Store(new(time.Now().Add(patience)))
+	l.began = time.Now()
+	r.lastLoss.Store(new(l.began.Add(patience)))
 	r.losses = append(r.losses, l)
 	return l
 }

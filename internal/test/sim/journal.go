@@ -49,6 +49,7 @@ type delivery struct {
 
 // loss is the failover from a source that was lost.
 type loss struct {
+	began time.Time
 	// since is the latest of the times up to which verdict and report have promised that nothing is missing.
 	since time.Time
 	said  string

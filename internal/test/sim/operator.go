@@ -271,8 +271,8 @@ func (r *run) detach(ctx context.Context, s plot.Step) error {
 	out := r.operate(ctx, r.new.instances[0], "lockstep detach --all")
 	if r.detached = out.code == 0; !r.detached {
 		r.Count(plot.Events, "a detach is refused", 1)
-	} else if r.shifted = len(r.losses) > 0 && strings.Contains(out.String(), eventsTopic+": a reader that begins at the start"); r.shifted {
-		r.Count(plot.Excuses, "a detach names a copy that could not be made again, because its source was lost", 1)
+	} else if r.shifted = regexp.MustCompile(eventsTopic + `[a-z, ]*: a reader that begins at the start`).MatchString(out.String()); r.shifted {
+		r.Count(plot.Excuses, "a detach names a shifted copy that no verdict had asked to make again", 1)
 	}
 	return nil
 }

@@ -71,6 +71,7 @@ type run struct {
 	attempt   sync.WaitGroup // a switch that runs beside the steps
 	attempted bool           // the operator has not yet looked at how that has ended
 	losses    []*loss
+	kills     []time.Time // of instances at the new site
 	lastLoss  atomic.Pointer[time.Time]
 	emptied   atomic.Bool     // the cluster that the clients used has come back empty
 	exported  map[string]bool // the values that `late` and `diverged` have handed out

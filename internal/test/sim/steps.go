@@ -103,7 +103,9 @@ func (r *run) kill(_ context.Context, s plot.Step) error {
 	if i == nil {
 		return errIdle
 	}
-	i.kill()
+	if i.kill(); i.site == r.new {
+		r.kills = append(r.kills, time.Now())
+	}
 	return nil
 }
 

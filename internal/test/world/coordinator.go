@@ -242,8 +242,9 @@ func identityIn(request kmsg.Request) (id string, producer int64, epoch int16) {
 	case *kmsg.ProduceRequest:
 		const atProducer, atEpoch = 43, 51
 		if r.TransactionID != nil && len(r.Topics) > 0 && len(r.Topics[0].Partitions) > 0 {
-			b := r.Topics[0].Partitions[0].Records
-			return *r.TransactionID, int64(binary.BigEndian.Uint64(b[atProducer:])), int16(binary.BigEndian.Uint16(b[atEpoch:]))
+			if b := r.Topics[0].Partitions[0].Records; len(b) >= atEpoch+2 {
+				return *r.TransactionID, int64(binary.BigEndian.Uint64(b[atProducer:])), int16(binary.BigEndian.Uint16(b[atEpoch:]))
+			}
 		}
 	}
 	return "", 0, 0
