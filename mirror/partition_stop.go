@@ -114,11 +114,14 @@ func (p *Partition) tellLeft(left *ledger.Left) {
 	}
 	// An answer vouches for the time of its question. It may have been under way, or have lain unread, for long.
 	var heard time.Time
-	p.pipe.Measure(func(_ pipeline.Snapshot, m *exposure.Meter) { heard = m.Safe(left.Offset) })
+	var fellBack bool
+	p.pipe.Measure(func(_ pipeline.Snapshot, m *exposure.Meter) {
+		heard, fellBack = m.Safe(left.Offset), m.FellBack(left.Offset)
+	})
 	if h := p.probe.high; h.at.After(heard) && left.Offset >= left.SourceEnd {
 		heard = h.at
 	}
-	if e := p.eng.Store.Partition(p.topic, p.partition); heard.IsZero() && e != nil && e.Checkpoint != nil {
+	if e := p.eng.Store.Partition(p.topic, p.partition); heard.IsZero() && !fellBack && e != nil && e.Checkpoint != nil {
 		heard = e.Checkpoint.CaughtUp
 	}
 	left.Heard = heard.UTC()

@@ -22,6 +22,8 @@ type mark struct {
 // Meter holds what was measured of one partition. Its zero value knows nothing. The partition's lock guards it.
 type Meter struct {
 	marks []mark // offsets and times both rise
+	// furthest is the highest position at which the source has answered.
+	furthest int64
 
 	// Refusal is the destination's newest error since it last took a batch.
 	Refusal error
@@ -35,6 +37,7 @@ type Meter struct {
 // Told notes the source's answer to a question that was sent at asked. position is how far the log is mirrored.
 func (m *Meter) Told(high int64, asked time.Time, position int64) {
 	n := len(m.marks)
+	m.furthest = max(m.furthest, position)
 	// A high watermark below the position comes from a new leader that has not caught up, or from another history.
 	if high < max(position, 0) || n > 0 && !asked.After(m.marks[n-1].asked) {
 		return
@@ -79,6 +82,9 @@ func (m *Meter) Safe(offset int64) time.Time {
 	}
 	return time.Time{}
 }
+
+// FellBack reports whether the log has been further than offset. The time when it was last caught up says nothing then.
+func (m *Meter) FellBack(offset int64) bool { return offset < m.furthest }
 
 // Wrote notes the result of a write to the destination.
 func (m *Meter) Wrote(err error) { m.Refusal = err }

@@ -20,6 +20,8 @@ func TestSteadyLag(t *testing.T) {
 	require.Equal(t, at(496), m.Safe(4960))
 	require.Equal(t, at(499), m.Safe(4990))
 	require.Zero(t, m.Safe(100), "the destination has lost its tail")
+	require.True(t, m.FellBack(100))
+	require.False(t, m.FellBack(4960))
 	m.Told(7, at(600), 4990)
 	require.Equal(t, at(499), m.Safe(4990), "a source with a shorter log vouches for nothing")
 }
