@@ -236,7 +236,7 @@ func (g *Range) place(l *look, e int32) {
 		from = min(from, t.First)
 	}
 	// A new leader may have lost appended records and given their offsets to others. Then only the records can tell.
-	if l.meta.Topics[g.Topic].Partitions[g.Partition].LeaderEpoch == e {
+	if g.leaderEpoch = l.meta.Topics[g.Topic].Partitions[g.Partition].LeaderEpoch; g.leaderEpoch == e {
 		from = max(from, done.Next)
 	}
 	g.From, g.Appended = max(from, start), done.Records

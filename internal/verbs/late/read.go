@@ -46,6 +46,8 @@ type Range struct {
 
 	fork int64       // below it, only records of the transactions that were left out are late
 	open []epoch.Txn // those transactions
+	// leaderEpoch is the source's when the range was placed, or -1 if it has none.
+	leaderEpoch int32
 	// here is the record that must stay STOPPED during an append. It is nil for a topic that the ledger doesn't know.
 	here *ledger.Record
 	// done reads the note that says how far the records have been appended, and progress returns a new one.

@@ -2,6 +2,7 @@ package late
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sort"
@@ -54,12 +55,25 @@ func (g *Range) records(b protocol.Batch, commit int64, written *writeback.Writt
 	})
 }
 
+var errChanged = errors.New("the source's log got a new leader epoch while it was read, by an election or a failback: run the command again")
+
+// batches reads the range. A batch of a later leader epoch has replaced those that were there when the range was placed.
+// After a failback it is a copy of this cluster's own records.
+func (g *Range) batches(ctx context.Context, f func(protocol.Batch) error) error {
+	return g.found.there.Batches(ctx, g.From, g.To, func(b protocol.Batch) error {
+		if g.leaderEpoch >= 0 && b.PartitionLeaderEpoch() > g.leaderEpoch {
+			return errChanged
+		}
+		return f(b)
+	})
+}
+
 // survey reads the range for its markers and its producers. It sets Undecided.
 func (g *Range) survey(ctx context.Context, there writeback.Log, written *writeback.Written) error {
 	g.found = &survey{there: there, markers: map[int64][]marker{}, decided: g.To}
 	type open struct{ first, offsets int64 }
 	waiting := map[int64]open{}
-	err := there.Batches(ctx, g.From, g.To, func(b protocol.Batch) error {
+	err := g.batches(ctx, func(b protocol.Batch) error {
 		switch id := b.ProducerID(); {
 		case b.IsControl():
 			g.found.markers[id] = append(g.found.markers[id], marker{b.BaseOffset(), b.IsCommitMarker()})
@@ -102,7 +116,7 @@ func (g *Range) each(ctx context.Context, written *writeback.Written, f func(wri
 	if g.found == nil {
 		return nil
 	}
-	return g.found.there.Batches(ctx, g.From, g.To, func(b protocol.Batch) error {
+	return g.batches(ctx, func(b protocol.Batch) error {
 		if b.IsControl() || !g.has(b) {
 			return nil
 		}

@@ -185,3 +185,18 @@ func TestLateOrHere(t *testing.T) {
 		}
 	})
 }
+
+// A source that fails back in the middle of a run shows this cluster's own records where the late ones were.
+func TestFailbackDuringARun(t *testing.T) {
+	ctx, written := context.Background(), writeback.NewWritten(noNotes{})
+	batch := memlog.Batch{Records: []memlog.Record{{Key: "k", Value: "v"}}, Time: 1000}
+	var source memlog.Log
+	source.Append(batch.Bytes())
+	g := Range{Topic: "t", To: source.End}
+	require.NoError(t, g.survey(ctx, &source, written))
+
+	source = memlog.Log{Epoch: 1011}
+	source.Append(batch.Bytes())
+	require.ErrorIs(t, g.each(ctx, written, func(writeback.Record, standing) error { return nil }), errChanged)
+	require.ErrorIs(t, g.survey(ctx, &source, written), errChanged)
+}
