@@ -243,6 +243,8 @@ func (a *auditor) outputs() error {
 	for at, value := range a.shown {
 		switch n := outputs[value]; {
 		case at.topic != eventsTopic || n == 1:
+		case n == 0 && slices.ContainsFunc(a.losses, func(l *loss) bool { return l.cameInPause(a.outputPaused, a.journal.writes[value]) }):
+			a.excuses["an output is lost with the source, because groups don't wait for a paused topic"]++
 		case n == 0:
 			skipped.add("%v at %v", a.journal.writes[value], at)
 		case len(a.losses) > 0:

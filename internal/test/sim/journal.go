@@ -63,6 +63,11 @@ func (l *loss) covers(t time.Time) bool {
 	return !t.Before(l.since) && (l.until.IsZero() || t.Before(l.until))
 }
 
+// cameInPause reports whether the loss reaches back to a pause, and the input was written before the loss.
+func (l *loss) cameInPause(paused time.Time, input *write) bool {
+	return !paused.IsZero() && l.covers(paused) && input != nil && input.sent.Before(l.began)
+}
+
 // journal holds all that the clients were told. It is safe for concurrent use.
 type journal struct {
 	mu         sync.Mutex

@@ -256,6 +256,9 @@ func (r *run) pause(ctx context.Context, s plot.Step) error {
 		return errIdle
 	}
 	r.operate(ctx, at, "lockstep pause --timeout 5s --topic "+s.Args[0])
+	if s.Args[0] == outputTopic {
+		r.outputPaused = time.Now()
+	}
 	return nil
 }
 

@@ -65,16 +65,17 @@ type run struct {
 	crowd     *crowd
 	journal   journal
 
-	onNew     bool           // the fronts show the new cluster, as far as the operator knows
-	detached  bool           // the new cluster's brokers have the topics
-	shifted   bool           // and the detach has said that they have other offsets
-	attempt   sync.WaitGroup // a switch that runs beside the steps
-	attempted bool           // the operator has not yet looked at how that has ended
-	losses    []*loss
-	kills     []time.Time // of instances at the new site
-	lastLoss  atomic.Pointer[time.Time]
-	emptied   atomic.Bool     // the cluster that the clients used has come back empty
-	exported  map[string]bool // the values that `late` and `diverged` have handed out
+	onNew        bool           // the fronts show the new cluster, as far as the operator knows
+	detached     bool           // the new cluster's brokers have the topics
+	shifted      bool           // and the detach has said that they have other offsets
+	attempt      sync.WaitGroup // a switch that runs beside the steps
+	attempted    bool           // the operator has not yet looked at how that has ended
+	outputPaused time.Time      // last
+	losses       []*loss
+	kills        []time.Time // of instances at the new site
+	lastLoss     atomic.Pointer[time.Time]
+	emptied      atomic.Bool     // the cluster that the clients used has come back empty
+	exported     map[string]bool // the values that `late` and `diverged` have handed out
 }
 
 func (r *run) other(s *site) *site {
