@@ -142,7 +142,7 @@ func New(o Options) (*Manager, error) {
 	m.admin = kadm.NewClient(m.client)
 	m.local = topics.NewLocal(topics.Destination{Client: m.client, View: o.View, Writer: o.Writer, Owned: m.owned, Instance: topicsInstance{m}, Logger: m.log})
 	m.stops = stops.New(stops.Options{View: o.View, Writer: o.Writer, Owned: m.owned, ClusterID: m.self, Logger: m.log})
-	m.dest = newPoller(m.client, m.topics, m.setDest, func(err error) {
+	m.dest = newPoller(m.client, m.topics, m.unwatched, m.setDest, func(err error) {
 		m.log.Warn("destination metadata not refreshed", "err", err)
 	})
 	if m.owner, err = NewOwner(OwnerOptions{
@@ -210,7 +210,7 @@ func (m *Manager) newSource(o MirrorOptions, memory *engine.Memory, metrics *eng
 	}
 	s.topics = m.newSyncer(s)
 	m.addToStops(s)
-	s.poll = newPoller(client, s.topics.Names, func(c *engine.Cluster) {
+	s.poll = newPoller(client, s.topics.Names, s.activeTopics, func(c *engine.Cluster) {
 		s.reached(nil)
 		s.engine.SetSource(c)
 		s.topics.Notice(listing(c))
@@ -429,11 +429,19 @@ func (x *saves) begin(k saveKey, f func()) bool {
 func (m *Manager) topics() []string {
 	set := m.opts.View.Topics()
 	for _, e := range m.engines() {
-		for _, p := range e.All() {
-			set[p.Key().Topic] = true
+		for _, topic := range e.Topics() {
+			set[topic] = true
 		}
 	}
 	return sortedKeys(set)
+}
+
+// unwatched returns the topics whose new leaders on the destination only its metadata would tell of.
+func (m *Manager) unwatched() (topics []string) {
+	for _, e := range m.engines() {
+		topics = append(topics, e.Unwatched()...)
+	}
+	return topics
 }
 
 func (m *Manager) setDest(c *engine.Cluster) {

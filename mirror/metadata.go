@@ -3,6 +3,7 @@ package mirror
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net"
 	"slices"
 	"strconv"
@@ -26,47 +27,89 @@ const (
 	metadataPause = 100 * time.Millisecond // the shortest time between two requests
 )
 
+// Kafka's metadata has no way to name only what has changed. So a poll asks for the brokers, and for the topics about
+// which nothing else would tell in time. The fetch sessions of the others report new leaders, and a leader that is cut off
+// leaves the list of brokers. All topics are asked for after any such news, and otherwise after a pause of metadataEach
+// for every partition. Up to 1,000 partitions, that is at every poll.
+const (
+	metadataEach = 3 * time.Millisecond
+	metadataMost = time.Minute
+)
+
 // poller keeps one cluster's metadata of some topics up to date.
 type poller struct {
 	cl     *kgo.Client
 	topics func() []string
+	urgent func() []string // those of the topics that every poll asks for
 	set    func(*engine.Cluster)
 	wake   jobs.Wake
 	failed func(error)
+
+	// These belong to run.
+	told     string           // the last error that was reported
+	brokers  map[int32]string // as the last answer had them
+	wholeDue time.Time
 }
 
-func newPoller(cl *kgo.Client, topics func() []string, set func(*engine.Cluster), failed func(error)) *poller {
-	return &poller{cl: cl, topics: topics, set: set, wake: make(jobs.Wake, 1), failed: failed}
+func newPoller(cl *kgo.Client, topics, urgent func() []string, set func(*engine.Cluster), failed func(error)) *poller {
+	return &poller{cl: cl, topics: topics, urgent: urgent, set: set, wake: make(jobs.Wake, 1), failed: failed}
 }
 
 // refresh asks for newer metadata soon; it doesn't block.
 func (p *poller) refresh() { p.wake.Wake() }
 
 func (p *poller) run(ctx context.Context) error {
-	told := ""
 	for ctx.Err() == nil {
-		if topics := p.topics(); len(topics) > 0 {
-			switch c, err := metadata(ctx, p.cl, topics); {
-			case err == nil:
-				text := ""
-				if err := firstUnsure(c); err != nil {
-					if text = err.Error(); text != told { // reported once, because a right may be missing for a long time
-						p.failed(err)
-					}
-				}
-				told = text
-				p.set(c)
-			case ctx.Err() == nil:
-				p.failed(err)
-			}
+		if err := p.poll(ctx); err != nil && ctx.Err() == nil {
+			p.wholeDue = time.Time{}
+			p.failed(err)
 		}
 		backoff.Sleep(ctx, metadataPause)
 		select {
 		case <-p.wake:
+			p.wholeDue = time.Time{}
 		case <-time.After(metadataEvery):
 		case <-ctx.Done():
 		}
 	}
+	return nil
+}
+
+func (p *poller) poll(ctx context.Context) error {
+	if time.Now().Before(p.wholeDue) {
+		only := map[string]bool{}
+		for _, topic := range p.urgent() {
+			only[topic] = true
+		}
+		c, err := metadata(ctx, p.cl, sortedKeys(only))
+		if err != nil {
+			return err
+		}
+		if maps.Equal(c.Brokers, p.brokers) {
+			c.Only = only
+			p.set(c)
+			return nil
+		}
+	}
+	topics := p.topics()
+	if len(topics) == 0 {
+		return nil
+	}
+	c, err := metadata(ctx, p.cl, topics)
+	if err != nil {
+		return err
+	}
+	text, partitions := "", 0
+	if err := firstUnsure(c); err != nil {
+		if text = err.Error(); text != p.told { // reported once, because a right may be missing for a long time
+			p.failed(err)
+		}
+	}
+	for _, t := range c.Topics {
+		partitions += len(t.Partitions)
+	}
+	p.told, p.brokers, p.wholeDue = text, c.Brokers, time.Now().Add(min(metadataEach*time.Duration(partitions), metadataMost))
+	p.set(c)
 	return nil
 }
 

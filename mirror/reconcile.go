@@ -10,7 +10,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
@@ -222,7 +221,8 @@ func (m *Manager) kept(e *ledger.Partition, names map[string]bool) bool {
 
 // keep runs the partitions of mirrors that are no longer configured, so that they
 // can be stopped and their STOPPED logs are still checked for lost records after an election (H4).
-func (m *Manager) keep(ctx context.Context) {
+// It reports whether all of them run.
+func (m *Manager) keep(ctx context.Context) (all bool) {
 	names := m.names()
 	want := map[partkey.Key]bool{}
 	mine := m.owned.Mine()
@@ -236,7 +236,7 @@ func (m *Manager) keep(ctx context.Context) {
 			m.stop(ctx, m.keeper, p.Key())
 		}
 	}
-	added := false
+	added, all := false, true
 	look := m.compactions(ctx)
 	for k := range want {
 		if m.keeper.Partition(k.Topic, k.Partition) != nil {
@@ -244,6 +244,7 @@ func (m *Manager) keep(ctx context.Context) {
 		}
 		if err := m.addIdle(m.keeper, k, look); err != nil {
 			m.log.Warn("a partition of a removed mirror can't be watched yet", "topic", k.Topic, "partition", k.Partition, "err", err)
+			all = false
 			continue
 		}
 		added = true
@@ -251,105 +252,7 @@ func (m *Manager) keep(ctx context.Context) {
 	if added {
 		m.dest.refresh()
 	}
-}
-
-// notice follows the ledger for commands and for partitions that move between
-// mirrors. It handles changes as they come, and also scans everything
-// periodically, because ownership changes without a ledger write.
-func (m *Manager) notice(ctx context.Context) error {
-	feed := m.opts.View.Feed()
-	defer feed.Close()
-	all := time.NewTicker(metadataEvery)
-	defer all.Stop()
-	look := true
-	for ctx.Err() == nil {
-		if look {
-			for _, e := range m.engines() {
-				e.Poke()
-			}
-			m.keep(ctx)
-			for _, s := range m.sources {
-				if s.stale() {
-					s.wake.Wake()
-				}
-			}
-		} else {
-			m.noticed(ctx, feed)
-		}
-		backoff.Sleep(ctx, noticePause)
-		select {
-		case <-all.C:
-			look = true
-		case <-feed.Wake():
-			look = false
-		case <-ctx.Done():
-		}
-	}
-	return nil
-}
-
-// noticed looks at the partitions that have changed in the ledger.
-func (m *Manager) noticed(ctx context.Context, feed *ledger.Feed) {
-	mine, names := m.owned.Mine(), m.names()
-	keep := false
-	feed.Take(func(topic string, partition int32, e *ledger.Partition) {
-		k := partkey.Of(topic, partition)
-		for _, s := range m.sources {
-			p := s.engine.Partition(topic, partition)
-			if p != nil {
-				p.Poke()
-			}
-			if s.misfit(k, e, p, mine) {
-				s.wake.Wake()
-			}
-			if e != nil && !mine[e.Home] && s.newElsewhere(e) {
-				s.topics.Soon()
-			}
-		}
-		p := m.keeper.Partition(topic, partition)
-		if p != nil {
-			p.Poke()
-		}
-		keep = keep || (p != nil) != (e != nil && mine[e.Home] && m.kept(e, names))
-	})
-	if keep {
-		m.keep(ctx)
-	}
-}
-
-// newElsewhere reports whether another instance has found a partition on the source that this one has not seen yet. Its
-// topic waits until every instance has written its records.
-func (s *source) newElsewhere(e *ledger.Partition) bool {
-	if e.Record == nil || e.Record.Mirror != s.o.Name || topics.Begun(e) {
-		return false
-	}
-	t := s.topics.State().Topics[e.Topic]
-	return t == nil || int(e.Partition) >= len(t.Source.Partitions)
-}
-
-// misfit reports whether a partition differs from its plan. p is nil if it is not
-// running.
-func (s *source) misfit(k partkey.Key, e *ledger.Partition, p *engine.Partition, mine [ledger.Partitions]bool) bool {
-	w, ok := s.plan(s.topics.State(), k.Topic, k.Partition, e)
-	if !ok || !mine[home(k.Topic, k.Partition, e)] {
-		return p != nil
-	}
-	return p == nil || !w.fits(p)
-}
-
-// noticePause bounds how often a busy ledger is looked over.
-const noticePause = 50 * time.Millisecond
-
-// stale reports whether any partition differs from its plan.
-func (s *source) stale() (stale bool) {
-	n := 0
-	s.each(func(k partkey.Key, w plan) bool {
-		p := s.engine.Partition(k.Topic, k.Partition)
-		stale = p == nil || !w.fits(p)
-		n++
-		return !stale
-	})
-	return stale || n != len(s.engine.All())
+	return all
 }
 
 // engines returns the engines of all mirrors, and the keeper.

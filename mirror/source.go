@@ -74,5 +74,16 @@ func (s *source) run(ctx context.Context) error {
 	return g.Wait()
 }
 
+// activeTopics returns the selected topics of which a partition has something to do here. One may come several times.
+func (s *source) activeTopics() (topics []string) {
+	selected := s.topics.State().Topics
+	for _, p := range s.engine.Active() {
+		if topic := p.Key().Topic; selected[topic] != nil {
+			topics = append(topics, topic)
+		}
+	}
+	return topics
+}
+
 // cluster returns the source's id, or "" while that is unknown.
 func (s *source) cluster() string { return s.topics.Cluster() }

@@ -12,7 +12,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
 )
 
@@ -61,8 +63,14 @@ func (h stopsHost) Partition(topic string, partition int32) stops.Partition {
 	return nil
 }
 
-func (h stopsHost) Partitions() []stops.Partition {
-	all := h.s.engine.All()
+func (h stopsHost) Partitions() []stops.Partition { return forStops(h.s.engine.Active()) }
+
+func (h stopsHost) Changed(since *active.Cursor) ([]stops.Partition, bool) {
+	parts, lost := h.s.engine.Changed(since)
+	return forStops(parts), lost
+}
+
+func forStops(all []*engine.Partition) []stops.Partition {
 	out := make([]stops.Partition, len(all))
 	for i, p := range all {
 		out[i] = p

@@ -3,28 +3,42 @@ package engine
 import (
 	"context"
 	"errors"
+	"maps"
+	"net"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fetchsession"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A busy partition notices a write past the proxy with its next batch, and an idle one never would. So the destination
-// is asked for the ends of the idle ones. For the verdict, only records without a stamp count: neither a marker nor a
-// late write of Lockstep's own is somebody else's loss. In a compacted log a late write counts too, because the cleaner
-// would keep it in place of a live record (H1).
+// A busy partition notices a write past the proxy with its next batch, and a new leader too. An idle one never would.
+// So a fetch session at each of the destination's brokers keeps the idle ones at their ends, and its answers name those
+// to which either has happened. For the verdict, only records without a stamp count: neither a marker nor a late write of
+// Lockstep's own is somebody else's loss. In a compacted log a late write counts too, because the cleaner would keep it in
+// place of a live record (H1).
 
-// directEvery is how often that happens, unless the mirror's refresh interval is shorter.
-const directEvery = 5 * time.Second
+const (
+	// directEvery is how often the sessions are asked, unless the mirror's refresh interval is shorter. A new leader
+	// may have lost the end of an idle log (F4b).
+	directEvery = 3 * time.Second
+	directLimit = 5 * time.Second // for the questions to one broker
+)
 
 // incidents holds what the verdict says about a partition's past. It needs no lock.
 type incidents struct {
 	direct, removed atomic.Pointer[time.Time]
-	read            atomic.Pointer[pipeline.Stretch] // the newest one of another writer that findDirect has seen
+	read            atomic.Pointer[pipeline.Stretch] // the newest one of another writer that the watch has seen
 }
 
 func (i *incidents) times() (direct, removed time.Time) {
@@ -37,50 +51,221 @@ func (i *incidents) times() (direct, removed time.Time) {
 	return direct, removed
 }
 
-// WatchDirect looks for writes past the proxy until ctx ends. refresh is the mirror's refresh interval.
-func (e *Engine) WatchDirect(ctx context.Context, refresh time.Duration) {
-	every := min(directEvery, max(refresh, time.Second))
-	for read := map[*Partition]pipeline.Stretch{}; backoff.Sleep(ctx, every); {
-		read = e.findDirect(ctx, time.Now().Add(-every), read)
-	}
+// watch belongs to the goroutine of [Engine.WatchDirect].
+type watch struct {
+	*Engine
+	seen    active.Cursor
+	open    map[*Partition]struct{}         // those that may flow, and that no session keeps
+	read    map[*Partition]pipeline.Stretch // what is read already behind the last mirrored batch, if anything
+	keeper  map[*Partition]*brokerWatch
+	brokers map[string]*brokerWatch // by address
 }
 
-// findDirect reads what lies behind the last mirrored batch of each partition that has been idle since then. It takes
-// and returns the stretches that are read already.
-func (e *Engine) findDirect(ctx context.Context, since time.Time, read map[*Partition]pipeline.Stretch) map[*Partition]pipeline.Stretch {
-	ctx, cancel := context.WithTimeout(ctx, directEvery)
-	defer cancel()
-	type idle struct {
-		parts   []*Partition
-		targets []conns.Target
+// brokerWatch is the session at one broker.
+type brokerWatch struct {
+	session fetchsession.Session
+	kept    map[partkey.Key]*Partition
+
+	parts []*Partition // those of the next request, by their index in it
+	want  []fetchsession.Partition
+	high  map[int]int64 // what the answer has said of them
+	err   error
+}
+
+// WatchDirect looks for writes past the proxy and for new leaders until ctx ends. refresh is the mirror's refresh interval.
+func (e *Engine) WatchDirect(ctx context.Context, refresh time.Duration) {
+	w := &watch{
+		Engine: e, open: map[*Partition]struct{}{}, read: map[*Partition]pipeline.Stretch{},
+		keeper: map[*Partition]*brokerWatch{}, brokers: map[string]*brokerWatch{},
 	}
-	by, next := map[string]idle{}, map[*Partition]pipeline.Stretch{}
-	for _, p := range e.All() {
-		_, dst := p.leaders()
-		now := p.pipe.Snapshot()
-		end := now.Expected
-		quiet := now.Flowing && dst.Known && dst.Broker >= 0 && !now.InFlight && now.LastAppend.Before(since)
-		if s := now.Foreign; p.met.past.read.Swap(s) != s && !p.readForeign(ctx, dst, s.From, s.To) {
-			p.met.past.direct.Store(new(time.Now())) // a needless alarm is better than a missed one
+	for every := min(directEvery, max(refresh, time.Second)); backoff.Sleep(ctx, every); {
+		w.takeChanges()
+		w.plan(ctx, time.Now().Add(-every))
+		var asking sync.WaitGroup
+		for addr, b := range w.brokers {
+			asking.Go(func() { b.ask(ctx, e, addr) })
 		}
-		if !quiet {
-			continue
-		}
-		if next[p] = read[p]; read[p].From != end {
-			next[p] = pipeline.Stretch{From: end, To: end}
-		}
-		by[dst.Addr] = idle{append(by[dst.Addr].parts, p), append(by[dst.Addr].targets, dst.Of(p.topic, p.partition))}
-	}
-	for addr, at := range by {
-		for i, end := range e.dst.HighWatermarks(ctx, addr, at.targets) {
-			p := at.parts[i]
-			if _, dst := p.leaders(); end.Err == nil && end.Offset > next[p].To && p.readForeign(ctx, dst, next[p].To, end.Offset) {
-				next[p] = pipeline.Stretch{From: next[p].From, To: end.Offset}
-				p.pipe.FoundBehind(dst, next[p].From, end.Offset)
+		asking.Wait()
+		for addr, b := range w.brokers {
+			if w.take(ctx, b); len(b.kept) == 0 && !e.isDestBroker(addr) {
+				delete(w.brokers, addr)
 			}
 		}
 	}
-	return next
+}
+
+func (e *Engine) isDestBroker(addr string) bool {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.dest != nil && slices.Contains(slices.Collect(maps.Values(e.dest.Brokers)), addr)
+}
+
+// Unwatched returns the topics with a partition here of whose new leader on the destination only metadata would tell.
+func (e *Engine) Unwatched() (topics []string) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for topic, n := range e.topics {
+		if e.watched[topic] != n {
+			topics = append(topics, topic)
+		}
+	}
+	return topics
+}
+
+func (w *watch) takeChanges() {
+	changed, lost := w.Changed(&w.seen)
+	if lost {
+		changed = slices.AppendSeq(changed, maps.Keys(w.read))
+		for p := range w.keeper {
+			if w.Partition(p.topic, p.partition) != p {
+				changed = append(changed, p)
+			}
+		}
+	}
+	for _, p := range changed {
+		w.release(p)
+	}
+}
+
+// release makes the next round look at a partition.
+func (w *watch) release(p *Partition) {
+	w.open[p] = struct{}{}
+	if b := w.keeper[p]; b != nil {
+		b.session.Release(p.Key())
+		delete(b.kept, p.Key())
+		delete(w.keeper, p)
+		w.count(p, -1)
+	}
+}
+
+func (w *watch) count(p *Partition, by int) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	count(w.watched, p.topic, by)
+}
+
+// plan puts the open partitions that have been idle since a time into the next requests.
+func (w *watch) plan(ctx context.Context, since time.Time) {
+	ctx, cancel := context.WithTimeout(ctx, directLimit)
+	defer cancel()
+	for p := range w.open {
+		_, dst := p.leaders()
+		now := p.pipe.Snapshot()
+		if s := now.Foreign; p.met.past.read.Swap(s) != s && !p.readForeign(ctx, dst, s.From, s.To) {
+			p.met.past.direct.Store(new(time.Now())) // a needless alarm is better than a missed one
+		}
+		if !now.Flowing || w.Partition(p.topic, p.partition) != p {
+			delete(w.open, p) // its next start is a change
+			delete(w.read, p)
+			continue
+		}
+		read, ok := w.read[p]
+		if !ok || read.From != now.Expected {
+			read.To = now.Expected
+			delete(w.read, p)
+		}
+		if !dst.Known || dst.Broker < 0 || now.InFlight || !now.LastAppend.Before(since) {
+			continue
+		}
+		b := w.brokers[dst.Addr]
+		if b == nil {
+			b = &brokerWatch{kept: map[partkey.Key]*Partition{}}
+			w.brokers[dst.Addr] = b
+		}
+		b.parts = append(b.parts, p)
+		b.want = append(b.want, fetchsession.Partition{Topic: p.topic, TopicID: dst.ID, Partition: p.partition, Offset: read.To, LeaderEpoch: dst.Epoch, LastEpoch: -1, MaxBytes: 1})
+	}
+	if len(w.open) == 0 {
+		w.open = map[*Partition]struct{}{} // a map that was once large stays slow to walk
+	}
+}
+
+var errUnvouched = errors.New("the answer says nothing about the partitions that it leaves out")
+
+// ask sends one request, if there is anything to ask.
+func (b *brokerWatch) ask(ctx context.Context, e *Engine, addr string) {
+	if b.high, b.err = map[int]int64{}, errUnvouched; len(b.want)+len(b.kept) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, directLimit)
+	defer cancel()
+	b.err = e.dst.With(ctx, addr, func(c *kconn.Conn) error {
+		v, err := c.Version(int16(kmsg.Fetch), 4, b.session.Newest(b.want))
+		if err != nil {
+			return err
+		}
+		req, resp := kmsg.NewFetchRequest(), kmsg.NewFetchResponse()
+		req.Version, req.ReplicaID, req.MaxBytes, resp.Version = v, -1, 1, v
+		b.session.Fill(&req, b.want, time.Now())
+		buf, err := c.RoundTripRaw(ctx, int16(kmsg.Fetch), v, net.Buffers{req.AppendTo(nil)}, 0)
+		if err != nil {
+			return err
+		}
+		defer buf.Release()
+		if err := resp.ReadFrom(buf.Bytes()); err != nil {
+			return err
+		}
+		if resp.ErrorCode != 0 || b.session.Lost(&resp) || kconn.Throttled(&resp) {
+			return errUnvouched
+		}
+		return b.session.Read(&resp, func(i int, a *fetchsession.Answer) {
+			if a.ErrorCode == 0 {
+				b.high[i] = a.HighWatermark
+			} else {
+				e.RefreshDest()
+			}
+		})
+	})
+}
+
+// take acts on an answer. The metadata poll covers whatever no session keeps afterwards.
+func (w *watch) take(ctx context.Context, b *brokerWatch) {
+	parts := b.parts
+	if b.parts, b.want = nil, nil; b.err != nil {
+		if len(b.kept) > 0 {
+			w.RefreshDest()
+		}
+		for _, p := range b.kept {
+			w.release(p)
+		}
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, directLimit)
+	defer cancel()
+	for i := range b.session.Len() {
+		q := b.session.Asked(i)
+		if i >= len(parts) {
+			parts = append(parts, b.kept[partkey.Of(q.Topic, q.Partition)])
+			w.release(parts[i])
+		}
+		p := parts[i]
+		high, told := b.high[i]
+		if same, ok := b.session.Unchanged(i); ok {
+			high, told = same.HighWatermark, true
+		}
+		switch {
+		case b.session.AtEnd(i):
+			b.session.Keep(i)
+			b.kept[p.Key()], w.keeper[p] = p, b
+			delete(w.open, p)
+			w.count(p, 1)
+		case told && high > q.Offset:
+			w.readBehind(ctx, p, q.Offset, high)
+		}
+	}
+}
+
+// readBehind reads what has newly come to lie behind a partition's last mirrored batch.
+func (w *watch) readBehind(ctx context.Context, p *Partition, from, to int64) {
+	read, ok := w.read[p]
+	if !ok {
+		read.From = from
+	}
+	// A kept partition may have had a batch of its own since, and the answer to that tells the same.
+	if _, dst := p.leaders(); p.pipe.Snapshot().Expected == read.From && p.readForeign(ctx, dst, from, to) {
+		w.read[p] = pipeline.Stretch{From: read.From, To: to}
+		p.pipe.FoundBehind(dst, read.From, to)
+	}
 }
 
 var errDirect = errors.New("a record was written past the proxy")

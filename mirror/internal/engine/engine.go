@@ -3,20 +3,19 @@ package engine
 import (
 	"context"
 	"errors"
+	"hash/maphash"
 	"log/slog"
-	"reflect"
 	"sync"
-	"sync/atomic"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
 )
@@ -147,12 +146,18 @@ type Engine struct {
 	workers  *pipeline.Workers
 	filler   *filler // nil without Options.Fill
 
+	crew   jobs.Crew              // the partitions' goroutines
+	active active.Set[*Partition] // quiet.go
+	seed   maphash.Seed           // of the audit
+
+	saving sync.Mutex    // comes before mu
+	saved  active.Cursor // up to when Checkpoints has looked
+
 	mu      sync.Mutex
-	group   *errgroup.Group
-	ctx     context.Context // of Run; nil before
-	stopped bool            // Run is ending: no more goroutines
-	waiting []func()        // goroutines to start in Run
+	ran     bool // Run was called
 	parts   map[partkey.Key]*Partition
+	topics  map[string]int // how many of each are in parts
+	watched map[string]int // how many of each the destination's sessions keep (direct.go)
 	source  *Cluster
 	dest    *Cluster
 }
@@ -194,8 +199,11 @@ func New(o Options) *Engine {
 	e := &Engine{
 		store:   wholeOf(o.Store),
 		Options: o,
+		seed:    maphash.MakeSeed(),
 		filler:  newFiller(o.Fill),
 		parts:   map[partkey.Key]*Partition{},
+		topics:  map[string]int{},
+		watched: map[string]int{},
 	}
 	e.src, e.dst = conns.NewPool(o.Source), conns.NewPool(o.Dest)
 	e.ends.src, e.ends.dst = conns.NewEnds(e.src), conns.NewEnds(e.dst)
@@ -233,73 +241,24 @@ func (e *Engine) workersConfig() pipeline.Config {
 // Partitions are not released by it: Remove them first for a clean hand-over.
 func (e *Engine) Run(ctx context.Context) error {
 	e.mu.Lock()
-	if e.ctx != nil {
-		e.mu.Unlock()
+	twice := e.ran
+	e.ran = true
+	e.mu.Unlock()
+	if twice {
 		return errors.New("mirror: Engine.Run called twice")
 	}
-	g, ctx := errgroup.WithContext(ctx)
-	e.group, e.ctx = g, ctx
-	g.Go(func() error { e.workers.Run(ctx); return nil })
-	for _, f := range e.waiting {
-		f()
-	}
-	e.waiting = nil
-	e.mu.Unlock()
-	// The group must not reach zero while goroutines may still be added.
-	g.Go(func() error {
-		<-ctx.Done()
-		e.mu.Lock()
-		e.stopped = true
-		e.mu.Unlock()
-		return nil
-	})
-	err := g.Wait()
+	var workers sync.WaitGroup
+	workers.Go(func() { e.workers.Run(ctx) })
+	e.crew.Run(ctx)
+	workers.Wait()
 	e.src.Close()
 	e.dst.Close()
 	e.mu.Lock()
+	defer e.mu.Unlock()
 	for _, p := range e.parts {
 		p.shutdown()
 	}
-	e.mu.Unlock()
-	return err
-}
-
-// spawn runs f on a goroutine, at once if the engine is running and otherwise when Run begins. stop cancels f and waits
-// for it. mu is held.
-func (e *Engine) spawn(f func(ctx context.Context)) (stop func()) {
-	done := make(chan struct{})
-	var cancel atomic.Pointer[context.CancelFunc]
-	var stopped atomic.Bool
-	start := func() {
-		ctx, c := context.WithCancel(e.ctx)
-		cancel.Store(&c)
-		if stopped.Load() {
-			c()
-		}
-		e.group.Go(func() error {
-			defer close(done)
-			defer c()
-			f(ctx)
-			return nil
-		})
-	}
-	started := e.ctx != nil
-	if started {
-		if e.stopped {
-			close(done)
-			return func() {}
-		}
-		start()
-	} else {
-		e.waiting = append(e.waiting, start)
-	}
-	return func() {
-		stopped.Store(true)
-		if c := cancel.Load(); c != nil {
-			(*c)()
-			<-done
-		}
-	}
+	return nil
 }
 
 // Spec names a partition to mirror. Its ledger record must exist.
@@ -326,13 +285,14 @@ func (e *Engine) Add(s Spec) *Partition {
 	}
 	p := newPartition(e, s)
 	e.parts[k] = p
-	p.stop = e.spawn(p.run)
+	e.topics[s.Topic]++
 	p.setSource(e.source.Leader(s.Topic, s.Partition), e.source.Sure(s.Topic))
 	d := e.dest.Leader(s.Topic, s.Partition)
 	p.setDest(d)
 	if !d.Known { // its topic is new
 		e.RefreshDest()
 	}
+	p.wake.Wake()
 	return p
 }
 
@@ -343,17 +303,27 @@ func (e *Engine) Remove(ctx context.Context, topic string, partition int32) (cp 
 	e.mu.Lock()
 	k := partkey.Of(topic, partition)
 	p := e.parts[k]
-	delete(e.parts, k)
-	e.mu.Unlock()
 	if p == nil {
+		e.mu.Unlock()
 		return cp, false
 	}
+	delete(e.parts, k)
+	count(e.topics, topic, -1)
+	p.member.Remove()
+	e.mu.Unlock()
 	clean := p.quiesce(ctx)
-	p.stop()
+	p.wake.End()
 	p.pipe.HandOver(ctx)
 	cp, ok = p.checkpoint(true, clean)
 	p.shutdown()
 	return cp, ok
+}
+
+// count changes a number in a map that holds no zeros.
+func count(m map[string]int, key string, by int) {
+	if m[key] += by; m[key] == 0 {
+		delete(m, key)
+	}
 }
 
 // Partition returns a running partition, or nil.
@@ -373,8 +343,11 @@ func (e *Engine) Poke() {
 // Checkpoints returns the checkpoints that have changed since the last call. The caller must write them at least every
 // 10 s, because only a checkpoint tells the position once retention has emptied the log (M22).
 func (e *Engine) Checkpoints() []ledger.Checkpoint {
+	e.saving.Lock()
+	defer e.saving.Unlock()
 	var out []ledger.Checkpoint
-	for _, p := range e.All() {
+	changed, _ := e.Changed(&e.saved)
+	for _, p := range changed {
 		if cp, ok := p.checkpoint(false, false); ok {
 			out = append(out, cp)
 		}
@@ -388,6 +361,7 @@ func (e *Engine) Unsaved(cps []ledger.Checkpoint) {
 		if p := e.Partition(cps[i].Topic, cps[i].Partition); p != nil {
 			p.mu.Lock()
 			p.saved = ledger.Checkpoint{Position: -1}
+			p.member.Touch()
 			p.mu.Unlock()
 		}
 	}
@@ -408,16 +382,7 @@ func (e *Engine) All() []*Partition {
 func (e *Engine) SetSource(c *Cluster) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	same := reflect.DeepEqual(e.source, c)
-	e.source = c
-	for k, p := range e.parts {
-		if c.Sure(k.Topic) {
-			p.setSource(c.Leader(k.Topic, k.Partition), true)
-		}
-	}
-	if !same {
-		e.route()
-	}
+	e.follow(&e.source, c, func(p *Partition, l conns.Leader) { p.setSource(l, true) })
 }
 
 // SetDest hands over newer metadata of the destination. A new leader epoch
@@ -426,16 +391,7 @@ func (e *Engine) SetSource(c *Cluster) {
 func (e *Engine) SetDest(c *Cluster) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	same := reflect.DeepEqual(e.dest, c)
-	e.dest = c
-	for k, p := range e.parts {
-		if c.Sure(k.Topic) {
-			p.setDest(c.Leader(k.Topic, k.Partition))
-		}
-	}
-	if !same {
-		e.route()
-	}
+	e.follow(&e.dest, c, (*Partition).setDest)
 }
 
 // SourcePool returns the connections for occasional requests to the source's brokers.

@@ -61,6 +61,31 @@ func (e *Engine) Distrust(topic string, source, dest ledger.ID) {
 	e.source, e.dest = without(e.source, source), without(e.dest, dest)
 }
 
+// follow takes newer metadata of a cluster. Quiet partitions hear of it only if something has changed. mu is held.
+func (e *Engine) follow(known **Cluster, c *Cluster, set func(*Partition, conns.Leader)) {
+	was, parts := *known, e.Active()
+	*known = was.with(c)
+	same := was.equal(*known)
+	if !same {
+		parts = slices.Collect(maps.Values(e.parts))
+	}
+	for _, p := range parts {
+		if c.Sure(p.topic) {
+			set(p, c.Leader(p.topic, p.partition))
+		}
+	}
+	if !same {
+		e.route()
+	}
+}
+
+// Topics returns the topics of which partitions run here.
+func (e *Engine) Topics() []string {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return slices.Collect(maps.Keys(e.topics))
+}
+
 // route has the workers follow the newest metadata. mu is held.
 func (e *Engine) route() {
 	var source, dest map[int32]string
@@ -81,11 +106,46 @@ type Cluster struct {
 	// Unsure holds the topics for which the cluster returned an error. Their previous
 	// metadata stays in use.
 	Unsure map[string]error
+	// Only holds the topics that were asked for, if the others are to stay as they were. It is nil otherwise.
+	Only map[string]bool
+}
+
+// with returns what is known after a newer snapshot.
+func (c *Cluster) with(newer *Cluster) *Cluster {
+	if c == nil || newer == nil || newer.Only == nil {
+		return newer
+	}
+	sum := &Cluster{Brokers: newer.Brokers, Topics: c.Topics, Unsure: c.Unsure, Only: c.Only}
+	if len(newer.Only) > 0 {
+		sum.Topics, sum.Unsure = overlay(c.Topics, newer.Topics, newer.Only), overlay(c.Unsure, newer.Unsure, newer.Only)
+	}
+	return sum
+}
+
+// overlay returns a copy of old in which some keys are as in newer.
+func overlay[V any](old, newer map[string]V, keys map[string]bool) map[string]V {
+	out := make(map[string]V, len(old))
+	maps.Copy(out, old)
+	for k := range keys {
+		delete(out, k)
+	}
+	maps.Copy(out, newer)
+	return out
+}
+
+func (c *Cluster) equal(o *Cluster) bool {
+	return c != nil && o != nil && maps.Equal(c.Brokers, o.Brokers) &&
+		maps.EqualFunc(c.Unsure, o.Unsure, func(error, error) bool { return true }) &&
+		maps.EqualFunc(c.Topics, o.Topics, func(a, b *TopicMeta) bool {
+			return a == b || a != nil && b != nil && a.ID == b.ID && slices.Equal(a.Partitions, b.Partitions)
+		})
 }
 
 // Sure reports whether the snapshot is reliable for a topic, which may mean that
 // the topic does not exist.
-func (c *Cluster) Sure(topic string) bool { return c != nil && c.Unsure[topic] == nil }
+func (c *Cluster) Sure(topic string) bool {
+	return c != nil && c.Unsure[topic] == nil && (c.Only == nil || c.Only[topic])
+}
 
 // TopicMeta is one topic of a Cluster. ID is zero when the cluster has no
 // topic ids.

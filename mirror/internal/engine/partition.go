@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
@@ -37,9 +38,10 @@ type Partition struct {
 	producers producers.Table // the newest batches of each producer on the source
 	slog      *slog.Logger
 	met       partMetrics
-	wake      jobs.Wake // wakes the goroutine
-	stop      func()    // ends run and waits for it
+	wake      *jobs.Task // runs the goroutine
+	member    *active.Member[*Partition]
 	filling   fillState // only the goroutine changes it
+	begun     bool      // only the goroutine uses it
 	// keepsStart says that the source's log start belongs to a disaster, so a stop must not take it over either.
 	keepsStart atomic.Bool
 
@@ -53,6 +55,8 @@ type Partition struct {
 	// when a write of unknown outcome has landed.
 	stepping ledger.State
 	saved    ledger.Checkpoint // the checkpoint that was handed out last
+	reminder *time.Timer       // see touchIn
+	audited  audited
 
 	src, dst  conns.Leader // the pipeline has the same ones
 	goneSince time.Time    // since when the source's metadata lacks the topic
@@ -70,19 +74,22 @@ type Partition struct {
 func newPartition(e *Engine, s Spec) *Partition {
 	p := &Partition{
 		eng: e, topic: s.Topic, partition: s.Partition, compacted: s.Compacted, keepTombs: s.KeepsTombs, idleOnly: s.Idle,
-		dest: e.Reader(s.Topic, s.Partition, s.Compacted),
-		slog: e.Logger.With("mirror", e.Mirror, "topic", s.Topic, "partition", s.Partition),
-		met:  e.Metrics.partition(e.Mirror, s.Topic),
-		wake: make(jobs.Wake, 1), stop: func() {}, state: &idle{},
-		src: conns.NoLeader(), dst: conns.NoLeader(), lastTS: -1, saved: ledger.Checkpoint{Position: -1},
+		dest:  e.Reader(s.Topic, s.Partition, s.Compacted),
+		slog:  e.Logger.With("mirror", e.Mirror, "topic", s.Topic, "partition", s.Partition),
+		met:   e.Metrics.partition(e.Mirror, s.Topic),
+		state: &idle{}, src: conns.NoLeader(), dst: conns.NoLeader(), lastTS: -1, saved: ledger.Checkpoint{Position: -1},
 	}
 	if p.keepTombs <= 0 {
 		p.keepTombs = 24 * time.Hour // Kafka's default
 	}
+	p.member = e.active.Outsider(p)
+	p.wake = e.crew.Add(p.run, func(busy bool) { p.member.Mark(working, busy) })
 	p.pipe = pipeline.New(e.workers, pipeline.Options{
 		Topic: s.Topic, Partition: s.Partition, Compacted: s.Compacted, KeepTombs: p.keepTombs,
 		Logger: p.slog, Counters: p.met.Counters, Producers: &p.producers, Wake: p.wake.Wake,
+		Stirred: func(awake bool) { p.member.Mark(copying, awake) },
 	})
+	p.member.Join()
 	e.Metrics.add(p)
 	return p
 }
@@ -123,19 +130,16 @@ func (p *Partition) fail(err error) {
 	}
 }
 
-// run is the partition's own goroutine.
+// run is the partition's own goroutine. It ends when nothing is left to do, and the next wake-up starts another.
 func (p *Partition) run(ctx context.Context) {
-	if !p.begin() {
-		return
+	if !p.begun {
+		p.begun = true
+		p.begin()
 	}
 	for failed := (tries{}); ctx.Err() == nil; {
 		job := p.nextJob()
 		if job == nil {
-			select {
-			case <-p.wake:
-			case <-ctx.Done():
-			}
-			continue
+			return
 		}
 		err := job(ctx)
 		switch {
@@ -186,7 +190,9 @@ func (p *Partition) run(ctx context.Context) {
 }
 
 // rest waits for d or until ctx ends. A wake-up, such as for a new leader, ends the wait early.
-func (p *Partition) rest(ctx context.Context, d time.Duration) { backoff.SleepOrWake(ctx, d, p.wake) }
+func (p *Partition) rest(ctx context.Context, d time.Duration) {
+	backoff.SleepOrWake(ctx, d, p.wake.Woken)
+}
 
 // begin enters the state that the ledger names. It returns false if the partition has no usable record.
 func (p *Partition) begin() bool {
@@ -222,6 +228,7 @@ func (p *Partition) Poke() {
 	if p.rec != nil && (p.command() != nil || p.superseded() || p.holdDue() || p.pipe.Needs().Chore != nil) {
 		p.wake.Wake()
 	}
+	p.notePending()
 }
 
 // checkpoint returns the current checkpoint. ok is false if it has not changed since the last call, or if none may be
@@ -232,8 +239,8 @@ func (p *Partition) checkpoint(final, clean bool) (cp ledger.Checkpoint, ok bool
 	return p.checkpointOf(p.look(), final, clean)
 }
 
-// checkpointOf is checkpoint for one moment of the pipeline. mu is held.
-func (p *Partition) checkpointOf(s pipeline.Snapshot, final, clean bool) (cp ledger.Checkpoint, ok bool) {
+// position returns the checkpoint for one moment of the pipeline, without its times. mu is held.
+func (p *Partition) position(s pipeline.Snapshot, final, clean bool) (cp ledger.Checkpoint, ok bool) {
 	if p.rec == nil || p.rec.Work().Open() == nil || p.live == nil {
 		return cp, false
 	}
@@ -253,6 +260,17 @@ func (p *Partition) checkpointOf(s pipeline.Snapshot, final, clean bool) (cp led
 	}
 	if s.MayShow < 0 {
 		cp.SourceEnd = -1 // readers may have seen more than the end that the source reported
+	}
+	return cp, true
+}
+
+// checkpointOf is checkpoint for one moment of the pipeline. mu is held.
+func (p *Partition) checkpointOf(s pipeline.Snapshot, final, clean bool) (cp ledger.Checkpoint, ok bool) {
+	if cp, ok = p.position(s, final, clean); !ok {
+		return cp, false
+	}
+	if p.compacted && !final {
+		defer func() { p.touchIn(time.Until(p.saved.CaughtUp.Add(p.keepTombs / 24))) }()
 	}
 	// On a compacted topic the time counts even if nothing else is new, because a mirror that was away for
 	// long may have missed tombstones (M26).
@@ -292,6 +310,9 @@ func (p *Partition) shutdown() {
 	}
 	p.closed = true
 	p.state = &closed{}
+	if p.reminder != nil {
+		p.reminder.Stop()
+	}
 	p.pipe.Close()
 	p.eng.Metrics.remove(p)
 }

@@ -44,7 +44,7 @@ func runningPartition(t testing.TB) *Partition {
 
 func woken(p *Partition) bool {
 	select {
-	case <-p.wake:
+	case <-p.wake.Woken:
 		return true
 	default:
 		return false

@@ -57,7 +57,7 @@ func TestIdlePartitionsAreConfirmedWithoutBeingNamed(t *testing.T) {
 			require.Equal(t, 1, after.named-before.named)
 			require.Equal(t, 1, after.answered-before.answered)
 			s, _ := r.store.Partition("t", 7).Live.Status()
-			require.True(t, s.LastFetch.After(since))
+			require.True(t, r.eng.Partition("t", 7).Status().LastFetch.After(since))
 			require.EqualValues(t, 2, s.SourceEnd)
 			require.Empty(t, s.Error)
 

@@ -208,21 +208,15 @@ const ProbeEvery = time.Second
 
 // Unheard returns the partitions that have a lag which no fetch tells, and their records.
 func (e *Engine) Unheard() (parts []*Partition, recs []*ledger.Record) {
-	now := time.Now()
-	for _, p := range e.All() {
+	e.workers.RouseUnheard(time.Now().Add(-e.Tuning.FetchWaitMax - measureLife))
+	for _, p := range e.Active() {
 		p.mu.Lock()
-		if r := p.rec; r != nil && r.State != epoch.StateStopped && r.State != epoch.StateStopping && !p.justFetched(now) && !p.fetchesAnswered(p.look()) {
+		if r := p.rec; r != nil && r.State != epoch.StateStopped && r.State != epoch.StateStopping && !p.fetchesAnswered(p.look()) {
 			parts, recs = append(parts, p), append(recs, r)
 		}
 		p.mu.Unlock()
 	}
 	return parts, recs
-}
-
-// justFetched spares most partitions a snapshot, which would be a sixth of an idle mirror's work. mu is held.
-func (p *Partition) justFetched(now time.Time) bool {
-	s, _ := p.live.Status()
-	return s.Error == "" && now.Sub(s.LastFetch) < p.eng.Tuning.FetchWaitMax+ProbeEvery/4
 }
 
 // TxnsFound takes the open transactions of one partition, or the reason why they are not known.
@@ -236,7 +230,7 @@ func (e *Engine) HeldBack(most int) map[partkey.Key]TxnsFound {
 		since time.Time
 	}
 	var all []at
-	for _, p := range e.All() {
+	for _, p := range e.Active() {
 		if s := p.pipe.Snapshot(); s.Held != nil && s.Flowing {
 			all = append(all, at{p, s.Held.Since})
 		}

@@ -92,10 +92,19 @@ func (p *Partition) doubt(r regen) {
 func (p *Partition) nextJob() job {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	j := p.dueJob()
+	if j == nil {
+		p.notePending()
+	}
+	return j
+}
+
+// dueJob is nextJob while mu is held.
+func (p *Partition) dueJob() job {
 	p.look()
 	needs := p.pipe.Needs()
 	switch {
-	case is[closed](p.state):
+	case is[closed](p.state), p.rec == nil:
 		return nil
 	case p.superseded():
 		return func(context.Context) error { return p.supersededBy() }

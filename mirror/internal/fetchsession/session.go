@@ -5,6 +5,9 @@
 // omits one that has no records, no error and no diverging epoch, and whose high watermark and log start are those of
 // its last answer (CachedPartition.maybeUpdateResponseData). An omission thus confirms these two offsets. It says
 // nothing about the last stable offset, so a session lasts only while that equals the high watermark everywhere.
+//
+// The caller can leave a partition that is at its end in the session's keeping ([Session.Keep]). It is then part of
+// every request, and costs no work here until an answer has news of it.
 package fetchsession
 
 import (
@@ -46,7 +49,13 @@ type entry struct {
 	asked, told         uint64 // the numbers of the last request with it, and of the last answer; 0 if there is none
 	at                  int    // its index in that request
 	high, stable, start int64
+	settled             bool // see the function
+	kept                bool
+	heavy               bool // it is in Session.heavy
+	light               bool // the broker has it without its last epoch
 }
+
+func (e *entry) key() partkey.Key { return partkey.Of(e.sent.Topic, e.sent.Partition) }
 
 // Session builds the requests to one broker and reads their answers. The zero value is ready for use. It is not safe
 // for concurrent use.
@@ -62,10 +71,13 @@ type Session struct {
 	entries   map[partkey.Key]*entry
 	names     map[[16]byte]string
 	wanted    []*entry // of the last request
+	loose     []*entry // these leave the session unless the next request wants them
+
+	keeping
 }
 
 // Fill writes the session's fields and the partitions into req, whose version is set. want lists all partitions to be
-// read. The request is a full one unless the previous one has had a flawless answer.
+// read, but for those that are kept. The request is a full one unless the previous one has had a flawless answer.
 func (s *Session) Fill(req *kmsg.FetchRequest, want []Partition, now time.Time) {
 	s.request++
 	same := s.match(want)
@@ -85,13 +97,16 @@ func (s *Session) Fill(req *kmsg.FetchRequest, want []Partition, now time.Time) 
 		if full {
 			e.told = 0
 		}
-		if e.told == 0 || e.sent != want[i] {
-			e.sent = want[i]
+		if e.told == 0 || e.sent != want[i] || e.light {
+			e.sent, e.light = want[i], false
 			s.add(req, &e.sent)
 		}
 	}
-	if len(s.entries) > len(want) {
-		s.forget(req)
+	s.forget(req)
+	if full {
+		s.addKept(req, now)
+	} else {
+		s.lighten(req, now)
 	}
 }
 
@@ -101,21 +116,27 @@ func (s *Session) match(want []Partition) (same bool) {
 	if s.entries == nil {
 		s.entries, s.names = map[partkey.Key]*entry{}, map[[16]byte]string{}
 	}
-	same, s.wanted = true, s.wanted[:0]
+	same, s.loose, s.wanted = true, append(s.loose, s.wanted...), s.wanted[:0]
 	for i := range want {
 		p := &want[i]
 		k := partkey.Of(p.Topic, p.Partition)
 		e := s.entries[k]
 		if e == nil {
 			e = &entry{}
-			s.entries[k] = e
+			s.entries[k], s.sorted = e, nil
 		} else if e.sent.TopicID != p.TopicID || e.sent.LeaderEpoch != p.LeaderEpoch {
 			same = false
 		}
-		e.asked, e.at = s.request, i
-		s.wanted = append(s.wanted, e)
+		s.want(e)
 	}
 	return same
+}
+
+// want gives an entry the next index of the newest request.
+func (s *Session) want(e *entry) {
+	s.setKept(e, false)
+	e.asked, e.at = s.request, len(s.wanted)
+	s.wanted = append(s.wanted, e)
 }
 
 // add may name a topic twice, because brokers fill an answer in the order of the request.
@@ -134,17 +155,22 @@ func (s *Session) add(req *kmsg.FetchRequest, p *Partition) {
 
 // forget takes the partitions that are no longer wanted out of the session.
 func (s *Session) forget(req *kmsg.FetchRequest) {
-	topics := map[Partition][]int32{}
-	for k, e := range s.entries {
-		if e.asked == s.request {
+	var topics map[Partition][]int32
+	for _, e := range s.loose {
+		if e.asked == s.request || e.kept || s.entries[e.key()] != e {
 			continue
 		}
-		delete(s.entries, k)
-		if s.epoch > 0 {
-			t := Partition{Topic: k.Topic, TopicID: e.sent.TopicID}
-			topics[t] = append(topics[t], k.Partition)
+		delete(s.entries, e.key())
+		if s.sorted = nil; s.epoch > 0 {
+			if topics == nil {
+				topics = map[Partition][]int32{}
+			}
+			t := Partition{Topic: e.sent.Topic, TopicID: e.sent.TopicID}
+			topics[t] = append(topics[t], e.sent.Partition)
 		}
 	}
+	clear(s.loose)
+	s.loose = s.loose[:0]
 	for t, ps := range topics {
 		req.ForgottenTopics = append(req.ForgottenTopics, kmsg.FetchRequestForgottenTopic{Topic: t.Topic, TopicID: t.TopicID, Partitions: ps})
 	}
@@ -163,7 +189,8 @@ func (s *Session) Lost(resp *kmsg.FetchResponse) bool {
 }
 
 // Read takes in an answer that has no error code and is not [Session.Lost]. It calls each for every partition in it,
-// with the partition's index in the request.
+// with the partition's index in the request. A kept partition is passed over, unless the answer has news of it or should
+// have named it. It is then no longer kept, and gets the next index after those that were wanted ([Session.Asked]).
 func (s *Session) Read(resp *kmsg.FetchResponse, each func(i int, a *Answer)) error {
 	s.id = resp.SessionID // 0 if the broker's cache is full; the next request asks again
 	inStep := s.id != 0 && !s.Off
@@ -179,10 +206,22 @@ func (s *Session) Read(resp *kmsg.FetchResponse, each func(i int, a *Answer)) er
 			if e == nil {
 				return fmt.Errorf("the Fetch answer names %s/%d, which was not asked for", name, a.Partition)
 			}
-			e.told, e.high, e.stable, e.start = s.request, a.HighWatermark, a.LastStableOffset, a.LogStartOffset
-			inStep = inStep && settled(a)
+			news := !e.kept || len(a.RecordBatches) > 0 || !settled(a) || a.HighWatermark != e.high || a.LogStartOffset != e.start
+			e.told, e.high, e.stable, e.start, e.settled = s.request, a.HighWatermark, a.LastStableOffset, a.LogStartOffset, settled(a)
+			if inStep = inStep && e.settled; !news {
+				continue
+			}
+			if e.kept {
+				s.want(e)
+			}
+			if e.light && !continues(a, e.sent.LastEpoch) {
+				a.RecordBatches = nil // the next request has the last epoch again
+			}
 			each(e.at, a)
 		}
+	}
+	if s.epoch == 0 {
+		s.wantUntold()
 	}
 	s.inStep = inStep
 	return nil

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
@@ -19,6 +20,7 @@ import (
 type fetcher struct {
 	brokerLoop
 	requests
+	voucher voucher // quiet.go
 	pace    pacer
 	lanes   atomic.Int32 // how many connections read from the broker; 0 means one
 	windows atomic.Bool  // it serves the partitions that have a window
@@ -26,6 +28,7 @@ type fetcher struct {
 
 func newFetcher(ws *Workers, broker int32, addr string) *fetcher {
 	f := &fetcher{}
+	f.side, f.sleepers = fetcherSeat, map[partkey.Key]sleeper{}
 	f.aside.Off, f.pace.reader.Limiter = true, &ws.Limit
 	f.init(ws, broker, addr)
 	return f
@@ -48,6 +51,7 @@ func (f *fetcher) run(ctx context.Context) {
 		if conn == nil || conn.Closed() {
 			var err error
 			answers = 0
+			f.rouseAll() // a broker that was restarted may have lost the end of a log
 			if conn, err = f.dial(ctx); err != nil {
 				f.broken(ctx, err, try, f.partitions())
 				try++
@@ -57,29 +61,35 @@ func (f *fetcher) run(ctx context.Context) {
 		if conn.WaitThrottle(ctx) != nil {
 			return
 		}
+		f.releaseRoused()
+		quiet := f.session.Kept()
 		asked, kind, wait, again := f.collect(turn, conn, &iso)
-		if len(asked) == 0 {
+		if len(asked)+quiet == 0 {
 			backoff.SleepOrWake(ctx, again, f.wake)
 			continue
 		}
-		if asked, wait = f.pace.admit(asked, wait, f.maxBytes(), time.Now()); len(asked) == 0 {
+		f.pace.quiet = quiet > 0
+		if asked, wait = f.pace.admit(asked, wait, f.maxBytes(), time.Now()); len(asked) == 0 && !f.pace.admitsQuiet() {
 			backoff.SleepOrWake(ctx, wait, f.wake)
 			continue
 		}
 		if kind == fetchAll && !f.pace.forBacklog() {
-			wait = fresh.wait(len(asked), wait)
+			wait = fresh.wait(len(asked)+quiet, wait)
 		}
 		wait = f.windowWait(asked, wait)
 		asked, wait = levels.pick(asked, wait)
 		sent := time.Now()
-		last, err := f.fetch(ctx, conn, asked, kind, wait)
+		f.mayKeep = iso.unused() && !f.windows.Load()
+		asked, last, err := f.fetch(ctx, conn, asked, kind, wait)
 		f.pace.done(asked, last, time.Now())
 		turn++
 		if kind == fetchAll && last >= 0 && !levels.uncommitted && !f.pace.forBacklog() { // the answer may have been full, so the following partitions go first next time
 			turn = asked[last].at + 1
 		}
 		if err != nil {
-			f.blame(&iso, asked, kind, err)
+			if quiet == 0 { // otherwise the culprit may be among the quiet ones, which the next request lists
+				f.blame(&iso, asked, kind, err)
+			}
 			if kind == fetchAlone { // the partition has its own back-off
 				f.broken(ctx, err, 0, []*Pipeline{asked[0].p})
 				continue
@@ -179,7 +189,7 @@ func (f *fetcher) broken(ctx context.Context, err error, try int, concerned []*P
 // asked is one partition's part of a request.
 type asked struct {
 	p     *Pipeline
-	at    int // its index among the fetcher's partitions
+	at    int // its index among the fetcher's partitions that are awake
 	token uint64
 	spec  fetchSpec
 	told  bool      // it is in the answer
@@ -225,14 +235,14 @@ func (c *newcomers) wait(n int, wait time.Duration) time.Duration {
 	return c.most
 }
 
-// collect returns the partitions for the next request. turn selects the first one, because brokers fill an answer in
-// the order of the request. If the list is empty, again says when to look next.
+// collect returns the partitions for the next request, but for the quiet ones. turn selects the first one, because brokers
+// fill an answer in the order of the request. If the list is empty, again says when to look next.
 func (f *fetcher) collect(turn int, conn *kconn.Conn, iso *isolation) (list []asked, kind fetchKind, wait, again time.Duration) {
-	ps := f.partitions()
+	ps, all := f.awakeParts(), f.partitions()
 	r, _ := conn.Versions(int16(kmsg.Fetch))
 	now := time.Now()
 	limit := func(ps []*Pipeline) int { return 2 * int(f.partitionBytes(conn, len(ps))) }
-	iso.prune(ps)
+	iso.prune(all)
 	for ; len(iso.groups) > 0; iso.groups = iso.groups[1:] {
 		if list, _, _ = f.ready(nil, iso.groups[0], 0, r.Max >= 12, limit(iso.groups[0]), now); len(list) > 0 {
 			return list, fetchGroup, busyWait, 0
@@ -240,17 +250,17 @@ func (f *fetcher) collect(turn int, conn *kconn.Conn, iso *isolation) (list []as
 	}
 	if len(iso.alone) == 0 {
 		clear(f.list) // it must not keep removed partitions alive
-		f.list, wait, again = f.ready(f.list[:0], ps, turn, r.Max >= 12, limit(ps), now)
+		f.list, wait, again = f.ready(f.list[:0], ps, turn, r.Max >= 12, limit(all), now)
 		return f.list, fetchAll, wait, again
 	}
-	list, wait, again = f.ready(nil, slices.DeleteFunc(slices.Clone(ps), iso.apart), turn, r.Max >= 12, limit(ps), now)
+	list, wait, again = f.ready(nil, slices.DeleteFunc(slices.Clone(ps), iso.apart), turn, r.Max >= 12, limit(all), now)
 	if iso.others = !iso.others; iso.others && len(list) > 0 {
 		return list, fetchAll, wait, again // common and isolated requests alternate, so that neither starves
 	}
 	for p, l := range iso.alone {
 		if left := l.next.Sub(now); left > 0 {
 			again = min(again, left)
-		} else if one, _, _ := f.ready(nil, []*Pipeline{p}, 0, r.Max >= 12, limit(ps), now); len(one) > 0 {
+		} else if one, _, _ := f.ready(nil, []*Pipeline{p}, 0, r.Max >= 12, limit(all), now); len(one) > 0 {
 			return one, fetchAlone, busyWait, 0
 		}
 	}

@@ -41,6 +41,9 @@ func (x *isolation) prune(ps []*Pipeline) {
 	}
 }
 
+// unused reports whether no partition is under suspicion.
+func (x *isolation) unused() bool { return x.errors+len(x.groups)+len(x.alone) == 0 }
+
 // apart reports whether a partition is left out of the common request.
 func (x *isolation) apart(p *Pipeline) bool {
 	if x.alone[p] != nil {

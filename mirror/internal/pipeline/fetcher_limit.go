@@ -70,14 +70,18 @@ type pacer struct {
 	permit ratelimit.Permit // of the request under way; Limited and Backlog together mean that it is for the backlog
 	bytes  [hurried + 1]int // of its answer, by rank
 	turn   int              // the backlog begins with the partition at this index
+	quiet  bool             // the session keeps quiet partitions, which are live ones
 }
+
+// admitsQuiet reports whether the next request may be sent for the quiet partitions alone.
+func (c *pacer) admitsQuiet() bool { return c.quiet && c.permit.Live && !c.forBacklog() }
 
 func (c *pacer) forBacklog() bool { return c.permit.Limited && c.permit.Backlog }
 
 // admit returns the partitions that the limit lets into the next request, and for how long a broker may hold it. If
 // there is none, it is the time after which to ask again. An answer may have most bytes.
 func (c *pacer) admit(list []asked, wait time.Duration, most int32, now time.Time) ([]asked, time.Duration) {
-	var has [hurried + 1]bool
+	has := [hurried + 1]bool{live: c.quiet}
 	for i := range list {
 		has[list[i].spec.rank] = true
 	}

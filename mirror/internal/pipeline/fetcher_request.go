@@ -9,9 +9,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fetchsession"
-	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
 // requests is what a fetcher's goroutine keeps from one request to the next.
@@ -23,24 +23,29 @@ type requests struct {
 	confirmed time.Time // when the omitted partitions last heard that nothing has changed
 	trickles  bool      // the last answer was small, and left no records behind
 
+	sleepers map[partkey.Key]sleeper // those that the session keeps
+	mayKeep  bool                    // the next answer may add to them
+
 	list []asked // this and the following only save allocations
 	want []fetchsession.Partition
 	body []byte
 }
 
-// confirmEvery bounds how often idle partitions hear that they are up to date while their neighbours get records.
+// confirmEvery bounds how often partitions without news hear so while their neighbours get records. They then fall quiet.
 const confirmEvery = 100 * time.Millisecond
 
-// fetch sends one request and hands the answers out. last is the highest index in list that got records, or -1.
-func (f *fetcher) fetch(ctx context.Context, conn *kconn.Conn, list []asked, kind fetchKind, wait time.Duration) (last int, err error) {
+// fetch sends one request and hands the answers out. It returns list, with the quiet partitions of which the answer had
+// news. last is the highest index there that got records, or -1.
+func (f *fetcher) fetch(ctx context.Context, conn *kconn.Conn, list []asked, kind fetchKind, wait time.Duration) (_ []asked, last int, err error) {
+	sent := time.Now()
 	session, v, err := f.encode(conn, list, kind, wait)
 	if err != nil {
 		conn.Close()
-		return -1, err
+		return list, -1, err
 	}
 	buf, err := conn.RoundTripRaw(ctx, int16(kmsg.Fetch), v, net.Buffers{f.body}, wait)
 	if err != nil {
-		return -1, err
+		return list, -1, err
 	}
 	defer buf.Release()
 	resp := kmsg.NewPtrFetchResponse()
@@ -48,34 +53,36 @@ func (f *fetcher) fetch(ctx context.Context, conn *kconn.Conn, list []asked, kin
 	switch err = resp.ReadFrom(buf.Bytes()); { // record bytes alias buf
 	case err != nil:
 	case session.Lost(resp):
-		return -1, nil
+		return list, -1, nil
 	case unknownTopic(resp.ErrorCode): // an error about a topic id fails the whole request
+		f.rouseAll()
 		for i := range list {
 			list[i].p.fetchFailed(list[i].token, resp.ErrorCode)
 		}
-		return -1, nil
+		return list, -1, nil
 	case resp.ErrorCode != 0:
-		return -1, fmt.Errorf("fetch: %w", kerr.ErrorForCode(resp.ErrorCode))
+		return list, -1, fmt.Errorf("fetch: %w", kerr.ErrorForCode(resp.ErrorCode))
 	default:
 		f.ws.SourceQuota.Note(resp.ThrottleMillis)
-		last, err = f.handOut(session, list, resp, buf)
+		list, last, err = f.handOut(session, list, sent, resp, buf)
 	}
 	if err != nil {
 		conn.Close()
-		return -1, fmt.Errorf("%w: Fetch v%d: %w", kconn.ErrNonsense, v, err)
+		return list, -1, fmt.Errorf("%w: Fetch v%d: %w", kconn.ErrNonsense, v, err)
 	}
-	return last, nil
+	return list, last, nil
 }
 
 // encode writes a request into f.body, and returns its session and its version.
 func (f *fetcher) encode(conn *kconn.Conn, list []asked, kind fetchKind, wait time.Duration) (*fetchsession.Session, int16, error) {
-	session, hi, most := &f.session, protocol.MaxVersion(protocol.KeyFetch), f.partitionBytes(conn, len(list))
+	session, n := &f.session, len(list)
+	if !f.pace.forBacklog() {
+		n += session.Kept()
+	}
+	most := f.partitionBytes(conn, n)
 	f.want = f.want[:0]
 	for i := range list {
 		a := &list[i]
-		if a.spec.id == [16]byte{} {
-			hi = 12
-		}
 		if a.spec.windowed || kind != fetchAll || f.pace.forBacklog() {
 			session = &f.aside
 		}
@@ -89,14 +96,14 @@ func (f *fetcher) encode(conn *kconn.Conn, list []asked, kind fetchKind, wait ti
 			f.want[i].MaxBytes = min(most, f.maxBytes()/int32(max(len(f.partitions()), 1)))
 		}
 	}
-	v, err := conn.Version(int16(kmsg.Fetch), 4, hi)
+	v, err := conn.Version(int16(kmsg.Fetch), 4, session.Newest(f.want))
 	if err != nil {
 		return nil, 0, err
 	}
 	req := kmsg.NewFetchRequest()
 	req.Version, req.ReplicaID, req.MaxWaitMillis, req.MinBytes = v, -1, int32(wait.Milliseconds()), 1
 	req.MaxBytes, req.IsolationLevel = f.pace.permit.MaxBytes, 1
-	if list[0].spec.uncommitted {
+	if len(list) > 0 && list[0].spec.uncommitted {
 		req.IsolationLevel = 0
 	}
 	session.Fill(&req, f.want, time.Now())
@@ -106,7 +113,7 @@ func (f *fetcher) encode(conn *kconn.Conn, list []asked, kind fetchKind, wait ti
 
 // handOut gives each partition its part of an answer. It wakes the writers afterwards, so that their next requests
 // carry all of it.
-func (f *fetcher) handOut(session *fetchsession.Session, list []asked, resp *kmsg.FetchResponse, buf *kconn.Buffer) (last int, err error) {
+func (f *fetcher) handOut(session *fetchsession.Session, list []asked, sent time.Time, resp *kmsg.FetchResponse, buf *kconn.Buffer) (_ []asked, last int, err error) {
 	var due wakeUps
 	defer due.send(f.ws)
 	last, now := -1, time.Now()
@@ -115,6 +122,7 @@ func (f *fetcher) handOut(session *fetchsession.Session, list []asked, resp *kms
 		if len(rp.RecordBatches) > 0 {
 			last = max(last, i)
 		}
+		list = f.withNews(session, list, sent)
 		a := &list[i]
 		f.pace.bytes[a.spec.rank] += len(rp.RecordBatches)
 		if a.told = true; a.spec.uncommitted {
@@ -123,8 +131,14 @@ func (f *fetcher) handOut(session *fetchsession.Session, list []asked, resp *kms
 		f.trickles = f.trickles && endOf(rp, a.spec.offset).atHigh
 		a.p.fetched(a, rp, buf, now, &due)
 	})
-	if err != nil || kconn.Throttled(resp) || last >= 0 && now.Sub(f.confirmed) < confirmEvery {
-		return last, err
+	if list = f.withNews(session, list, sent); err != nil || kconn.Throttled(resp) {
+		return list, last, err
+	}
+	if session == &f.session {
+		f.voucher.renew(sent, now) // only now, when those with news no longer rely on it
+	}
+	if last >= 0 && now.Sub(f.confirmed) < confirmEvery {
+		return list, last, nil
 	}
 	f.confirmed = now
 	var same fetchsession.Answer
@@ -137,6 +151,23 @@ func (f *fetcher) handOut(session *fetchsession.Session, list []asked, resp *kms
 			a.p.leftOut(a.token)
 			due.source = true
 		}
+		if session == &f.session && f.mayKeep && session.AtEnd(i) && a.p.fallQuiet(f, a, now) {
+			session.Keep(i)
+			f.sleepers[partkey.Of(a.p.topic, a.p.partition)] = sleeper{a.p, a.token}
+		}
 	}
-	return last, nil
+	return list, last, nil
+}
+
+// withNews rouses the quiet partitions that the session has ceased to keep while it read an answer, and appends them to list.
+func (f *fetcher) withNews(session *fetchsession.Session, list []asked, sent time.Time) []asked {
+	for i := len(list); i < session.Len(); i++ {
+		q := session.Asked(i)
+		k := partkey.Of(q.Topic, q.Partition)
+		s := f.sleepers[k]
+		delete(f.sleepers, k)
+		s.p.Rouse()
+		list = append(list, asked{p: s.p, at: i, token: s.token, spec: fetchSpec{offset: q.Offset, current: q.LeaderEpoch, lastEpoch: q.LastEpoch, id: q.TopicID, asked: sent}})
+	}
+	return list
 }

@@ -16,6 +16,7 @@ type logStart struct {
 func (p *Pipeline) KeepBelow(offset int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.rouse()
 	p.start.begun = offset
 }
 
@@ -50,6 +51,7 @@ func (p *Pipeline) followStart() {
 // matters when the pipeline fetches no more.
 func (p *Pipeline) PassStart(start int64, heard bool) {
 	p.mu.Lock()
+	p.rouse()
 	p.start.passed = max(p.start.passed, start)
 	overtaken := p.start.overtaken
 	switch {

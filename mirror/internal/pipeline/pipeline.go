@@ -27,8 +27,11 @@ type Options struct {
 	Logger    *slog.Logger
 	Counters  Counters
 	Producers *producers.Table // is shown every batch of the source
-	// Wake tells the owner to ask for the [Needs]. It must neither block nor take a lock.
+	// Wake tells the owner to ask for the [Needs]. It must not block, and is called under the pipeline's lock.
 	Wake func()
+	// Stirred hears of every change that fetchers and writers have not made, and whether they now look at the pipeline.
+	// They don't while it is halted or quiet. It is called like Wake, and may be nil.
+	Stirred func(awake bool)
 }
 
 // Counters are the metrics of one partition.
@@ -45,7 +48,7 @@ type Pipeline struct {
 	slog      *slog.Logger
 	met       Counters
 	producers *producers.Table
-	wake      func()
+	wakeOwner func()
 
 	mu sync.Mutex // guards all that follows
 	// flowing is set by Start alone. While it is false, the queue is empty and todo holds at most an error.
@@ -62,6 +65,7 @@ type Pipeline struct {
 	stats    Stats
 	exposure exposure.Meter // what a failover would lose
 
+	quieting            // quiet.go
 	reading             // fetched.go
 	ranking             // fetcher_limit.go
 	queuing             // queue.go
@@ -74,20 +78,30 @@ type Pipeline struct {
 func New(ws *Workers, o Options) *Pipeline {
 	p := &Pipeline{
 		ws: ws, topic: o.Topic, partition: o.Partition, compacted: o.Compacted,
-		slog: o.Logger, met: o.Counters, producers: o.Producers, wake: o.Wake,
+		slog: o.Logger, met: o.Counters, producers: o.Producers, wakeOwner: o.Wake,
 		reading:    reading{src: conns.NoLeader(), asked: -1, held: heldBack{offset: -1}},
 		writing:    writing{dst: conns.NoLeader(), unsure: -1, mayShow: -1},
 		compaction: compaction{keepTombs: o.KeepTombs},
 		stats:      Stats{SourceStart: -1, SourceEnd: -1, SourceHigh: -1, Verified: -1, CaughtUp: time.Now()},
 	}
+	if p.stirred = o.Stirred; p.stirred == nil {
+		p.stirred = func(bool) {}
+	}
 	ws.add(p)
 	return p
+}
+
+// wake tells the owner to ask for the [Needs]. mu is held.
+func (p *Pipeline) wake() {
+	p.wakeOwner()
+	p.rouse()
 }
 
 // SetRecord hands over the partition's newest record, and the place where its readers look for the tail.
 func (p *Pipeline) SetRecord(rec *ledger.Record, live *ledger.Live) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.rouse()
 	if p.rec, p.live = rec, live; rec != nil {
 		p.log = rec.Work()
 	}
@@ -98,6 +112,7 @@ func (p *Pipeline) SetRecord(rec *ledger.Record, live *ledger.Live) {
 func (p *Pipeline) SetLeaders(src, dst conns.Leader) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.rouse()
 	if src.Broker != p.src.Broker || dst.Broker != p.dst.Broker {
 		p.ws.routeSoon()
 	}
@@ -155,6 +170,7 @@ func (p *Pipeline) Start(from From) {
 		return
 	}
 	p.flowing = true
+	p.rouse()
 	p.publish()
 }
 
@@ -172,6 +188,7 @@ func (p *Pipeline) Halt() (flowed bool) {
 // halt is the only way to stop flowing. mu is held.
 func (p *Pipeline) halt() {
 	p.flowing, p.todo = false, todo{err: p.todo.err}
+	p.rouse()
 	p.dropQueue()
 }
 
@@ -258,6 +275,7 @@ func (p *Pipeline) leaders() (src, dst conns.Leader) {
 // kick lets fetchers and writers look at a flowing pipeline again. mu is not held.
 func (p *Pipeline) kick() {
 	p.mu.Lock()
+	p.rouse()
 	flowing, src, dst := p.flowing, p.src.Broker, p.dst.Broker
 	p.mu.Unlock()
 	if flowing {

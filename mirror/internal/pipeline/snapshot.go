@@ -69,6 +69,7 @@ func (p *Pipeline) Snapshot() Snapshot {
 }
 
 func (p *Pipeline) snapshot() Snapshot {
+	p.takeProof()
 	w := p.txns.window
 	s := Snapshot{
 		Stats: p.stats, Flowing: p.flowing, Queued: p.queued, Busy: len(p.queue) > 0 || p.inflight != nil, InFlight: p.inflight != nil,
@@ -126,12 +127,14 @@ func (p *Pipeline) Note(err error) {
 
 // report publishes the numbers that describe shows. mu is held.
 func (p *Pipeline) report() {
+	if p.voucher != nil {
+		p.rouse()
+	}
 	if p.live == nil {
 		return
 	}
 	p.live.SetStatus(ledger.Status{
 		SourceStart: p.stats.SourceStart, SourceEnd: p.stats.SourceEnd, SourceEpoch: p.src.Epoch, Position: p.tail.Position,
-		LastFetch: p.stats.LastFetch, LastAppend: p.stats.LastAppend, Error: p.lastErr,
-		Held: p.heldStatus(),
+		Error: p.lastErr, Held: p.heldStatus(),
 	})
 }

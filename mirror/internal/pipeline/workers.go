@@ -134,6 +134,8 @@ func (ws *Workers) remove(p *Pipeline) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
 	delete(ws.parts, p)
+	p.sit(writerSeat, nil)
+	p.sit(fetcherSeat, nil)
 	ws.routeSoon()
 }
 

@@ -5,9 +5,9 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"sort"
 	"sync"
 
+	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 )
 
@@ -84,11 +84,11 @@ func assign[W worker](ws *Workers, have map[laneKey]W, want map[laneKey][]*Pipel
 }
 
 func sortParts(ps []*Pipeline) []*Pipeline {
-	sort.Slice(ps, func(i, j int) bool {
-		if ps[i].topic != ps[j].topic {
-			return ps[i].topic < ps[j].topic
+	slices.SortFunc(ps, func(a, b *Pipeline) int {
+		if a.topic != b.topic {
+			return cmp.Compare(a.topic, b.topic)
 		}
-		return ps[i].partition < ps[j].partition
+		return cmp.Compare(a.partition, b.partition)
 	})
 	return ps
 }
@@ -172,6 +172,11 @@ type brokerLoop struct {
 	broker int32
 	addr   string
 	wake   jobs.Wake
+	side   int // which of a pipeline's seats is with this loop
+
+	awake  active.Set[*Pipeline]
+	listed active.Cursor // when sorted was taken; these two belong to the loop's goroutine
+	sorted []*Pipeline
 
 	mu      sync.Mutex
 	parts   []*Pipeline
@@ -184,6 +189,9 @@ func (l *brokerLoop) init(ws *Workers, broker int32, addr string) {
 }
 
 func (l *brokerLoop) setParts(ps []*Pipeline) {
+	for _, p := range ps {
+		p.sit(l.side, l)
+	}
 	l.mu.Lock()
 	l.parts = ps
 	l.mu.Unlock()
@@ -196,6 +204,15 @@ func (l *brokerLoop) partitions() []*Pipeline {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.parts
+}
+
+// awakeParts returns the partitions that flow and are not quiet, sorted. The result holds until the next call.
+func (l *brokerLoop) awakeParts() []*Pipeline {
+	if now := l.awake.Now(); now != l.listed {
+		clear(l.sorted) // it must not keep removed partitions alive
+		l.listed, l.sorted = now, sortParts(l.awake.Active(l.sorted[:0]))
+	}
+	return l.sorted
 }
 
 // begin gives the goroutine its context, which retire ends too.

@@ -2,12 +2,15 @@ package stops
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
@@ -43,40 +46,69 @@ func (co *Coordinator) withSaved(k partkey.Key, t *producers.Table, end int64) *
 // tableSaver remembers the partitions that run here, with the position at which each
 // one's table was last saved. At the manager's end they may have left their engines.
 type tableSaver struct {
-	co    *Coordinator
-	saved map[Partition]int64
+	co      *Coordinator
+	saved   map[Partition]int64
+	mirrors map[*Mirror]*unsaved
+}
+
+// unsaved are a mirror's partitions that have changed since their tables were saved.
+type unsaved struct {
+	seen  active.Cursor
+	parts map[Partition]bool
 }
 
 // look saves the tables of sources that are away, and of partitions that have gone to
 // another instance.
 func (v *tableSaver) look(ctx context.Context, ending bool) {
-	running := make(map[Partition]int64, len(v.saved))
-	var due []Partition
+	if v.saved == nil {
+		v.saved, v.mirrors = map[Partition]int64{}, map[*Mirror]*unsaved{}
+	}
 	for _, s := range v.co.mirrors {
-		away := s.Source.Away()
-		for _, p := range s.Host.Partitions() {
-			if running[p] = v.saved[p]; ending || away {
+		if v.mirrors[s] == nil {
+			v.mirrors[s] = &unsaved{parts: map[Partition]bool{}}
+		}
+	}
+	var due []Partition
+	lost := false
+	for s, u := range v.mirrors {
+		changed, fewer := s.Host.Changed(&u.seen)
+		for _, p := range changed {
+			u.parts[p] = true
+		}
+		all := ending || s.Source.Away()
+		if lost = lost || fewer; !all && !fewer {
+			continue
+		}
+		for p := range u.parts {
+			runs := s.runs(p)
+			if all || !runs {
 				due = append(due, p)
 			}
-		}
-	}
-	for p := range v.saved {
-		if _, ok := running[p]; !ok {
-			due = append(due, p)
-		}
-	}
-	if len(due) > 0 && ledger.AllServeMoves(v.co.View.Instances(), time.Now()) {
-		for p, next := range v.save(ctx, due) {
-			if _, ok := running[p]; ok {
-				running[p] = next
+			if !runs {
+				delete(u.parts, p)
 			}
 		}
 	}
-	v.saved = running
+	if len(due) > 0 && ledger.AllServeMoves(v.co.View.Instances(), time.Now()) && v.save(ctx, due) {
+		for _, u := range v.mirrors {
+			for _, p := range due {
+				delete(u.parts, p)
+			}
+		}
+	}
+	if lost {
+		maps.DeleteFunc(v.saved, func(p Partition, _ int64) bool {
+			return !slices.ContainsFunc(v.co.mirrors, func(s *Mirror) bool { return s.runs(p) })
+		})
+	}
 }
 
-// save returns the positions of the tables that it has saved.
-func (v *tableSaver) save(ctx context.Context, due []Partition) map[Partition]int64 {
+func (s *Mirror) runs(p Partition) bool {
+	return s.Host.Partition(p.Key().Topic, p.Key().Partition) == p
+}
+
+// save reports whether it has saved the tables.
+func (v *tableSaver) save(ctx context.Context, due []Partition) bool {
 	var notes []*ledger.Note
 	done := map[Partition]int64{}
 	for _, p := range due {
@@ -99,9 +131,10 @@ func (v *tableSaver) save(ctx context.Context, due []Partition) map[Partition]in
 	defer cancel()
 	if err := v.co.Writer.PutNotes(ctx, notes...); err != nil {
 		v.co.Logger.Info("the source's producers were not saved: the next instance may not recognise batches that are sent again", "err", err)
-		return nil
+		return false
 	}
-	return done
+	maps.Copy(v.saved, done)
+	return true
 }
 
 // expireSaved deletes the saved tables that are older than their retention.

@@ -14,6 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/catchup"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
@@ -86,7 +87,10 @@ type Topics interface {
 type Host interface {
 	// Partition returns nil unless the partition runs on this instance.
 	Partition(topic string, partition int32) Partition
+	// Partitions returns those that have something to do, such as a command to obey.
 	Partitions() []Partition
+	// Changed adds those that have changed since a moment, which it moves on. lost reports that one has ended here.
+	Changed(since *active.Cursor) (_ []Partition, lost bool)
 	// Recompacts reports whether a partition has yet to be restarted for its topic's new cleanup policy, and asks for that.
 	Recompacts() bool
 	// CarryACLs has the ACLs synced if they differ.

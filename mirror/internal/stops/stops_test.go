@@ -20,6 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/catchup"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
@@ -200,3 +201,5 @@ func TestASilentSourceHoldsUpNoStop(t *testing.T) {
 	eventually(t, "the order is answered", func() bool { _, a = r.co.View.StopOrder("o", time.Now()); return a.Done })
 	require.Equal(t, "it lists nothing", a.Error)
 }
+
+func (r *rig) Changed(*active.Cursor) ([]Partition, bool) { return r.Partitions(), false }

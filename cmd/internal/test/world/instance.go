@@ -4,10 +4,12 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/app"
@@ -41,14 +43,43 @@ func (w *World) Serve(site, configFile, logFile string) (*Instance, error) {
 	i := &Instance{host: w.Net.Host(site, c.Instance.ID), log: log, reload: make(chan os.Signal, 1), ready: make(chan struct{}), done: make(chan struct{})}
 	ctx, cancel := context.WithCancel(network.With(context.Background(), i.host))
 	i.cancel = cancel
+	audited := &auditedLog{to: log, end: cancel}
 	go func() {
 		defer close(i.done)
-		i.err = app.Run(ctx, c, app.Options{LogTo: log, Ready: i.ready, Reload: &app.Reload{Path: configFile, Now: i.reload}})
+		i.err = app.Run(ctx, c, app.Options{LogTo: audited, Ready: i.ready, Reload: &app.Reload{Path: configFile, Now: i.reload}})
+		i.err = errors.Join(i.err, audited.err())
 		i.host.Kill()
 		_ = log.Close()
 	}()
-	w.Cleanup(func() { _ = i.Kill() })
+	w.Cleanup(func() {
+		_ = i.Kill()
+		if err := audited.err(); err != nil {
+			w.Errorf("%s: %v", c.Instance.ID, err)
+		}
+	})
 	return i, nil
+}
+
+// auditedLog ends an instance whose audit finds anything, as a panic would. The audit does the work that it finds, so no
+// other check could tell that a wake-up was missing.
+type auditedLog struct {
+	to    io.Writer
+	end   func()
+	found atomic.Pointer[string]
+}
+
+func (l *auditedLog) Write(line []byte) (int, error) {
+	if bytes.Contains(line, []byte("an audit has found work")) && l.found.CompareAndSwap(nil, new(string(line))) {
+		l.end()
+	}
+	return l.to.Write(line)
+}
+
+func (l *auditedLog) err() error {
+	if line := l.found.Load(); line != nil {
+		return errors.New(*line)
+	}
+	return nil
 }
 
 // AwaitReady returns when the instance serves clients, or with an error if it has ended or takes longer than limit.

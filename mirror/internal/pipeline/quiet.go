@@ -1,0 +1,214 @@
+package pipeline
+
+import (
+	"sync"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
+)
+
+// A flowing pipeline that has all of the source's log falls quiet. Its fetcher's session keeps it, and neither fetchers nor
+// writers look at it. Each answer that leaves it out proves that it is still up to date, and the fetcher notes that once for
+// all, in its voucher. Any change rouses the pipeline, which first takes over what the voucher has proved until then.
+
+// voucher holds a fetcher's newest proof. Its lock comes after that of a pipeline.
+type voucher struct {
+	mu     sync.Mutex
+	asked  time.Time   // the request was not sent before
+	heard  time.Time   // when the answer came
+	quiet  int         // how many pipelines rely on it
+	roused []*Pipeline // those that have ceased to, until the fetcher has taken note
+}
+
+func (v *voucher) renew(asked, heard time.Time) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.asked, v.heard = asked, heard
+}
+
+// seat is a pipeline's place with a fetcher or a writer.
+type seat struct {
+	loop   *brokerLoop
+	member *active.Member[*Pipeline]
+}
+
+// These index a pipeline's seats.
+const (
+	writerSeat = iota
+	fetcherSeat
+)
+
+// awake is the one reason for which fetchers and writers look at a pipeline.
+const awake active.Reason = 1
+
+// quieting is a pipeline's part in this.
+type quieting struct {
+	voucher *voucher // nil unless it is quiet
+	seats   [2]seat
+	stirred func(awake bool)
+}
+
+// sit gives the pipeline to a fetcher or a writer, or takes it away if l is nil.
+func (p *Pipeline) sit(side int, l *brokerLoop) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	s := &p.seats[side]
+	if s.loop == l {
+		return
+	}
+	if s.loop != nil {
+		s.member.Remove()
+	}
+	if *s = (seat{loop: l}); l != nil {
+		s.member = l.awake.Add(p)
+	}
+	p.rouse()
+}
+
+// rouse ends a quiet, and tells everybody who follows changes. It belongs to every change that doesn't come from an
+// answer. mu is held.
+func (p *Pipeline) rouse() {
+	if v := p.voucher; v != nil {
+		p.takeProof()
+		p.voucher = nil
+		v.mu.Lock()
+		v.quiet, v.roused = v.quiet-1, append(v.roused, p)
+		v.mu.Unlock()
+	}
+	p.mark(p.flowing)
+}
+
+func (p *Pipeline) mark(is bool) {
+	for _, s := range p.seats {
+		if s.loop != nil {
+			s.member.Mark(awake, is)
+		}
+	}
+	p.stirred(is)
+}
+
+// Rouse makes fetchers and writers look at the pipeline again.
+func (p *Pipeline) Rouse() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.rouse()
+}
+
+// takeProof notes what [Pipeline.took] would have noted of the answers that have left a quiet pipeline out. mu is held.
+func (p *Pipeline) takeProof() {
+	v := p.voucher
+	if v == nil {
+		return
+	}
+	v.mu.Lock()
+	asked, heard := v.asked, v.heard
+	v.mu.Unlock()
+	if heard.After(p.stats.LastFetch) {
+		p.stats.LastFetch, p.stats.CaughtUp, p.reached, p.caught = heard, heard, heard, asked
+		p.exposure.Told(p.stats.SourceHigh, asked, p.tail.Position)
+	}
+}
+
+// unfinished names what keeps a flowing pipeline from being quiet, or returns "". mu is held.
+func (p *Pipeline) unfinished() string {
+	switch end := p.stats.SourceHigh; {
+	case !p.flowing:
+		return "it is halted"
+	case len(p.queue) > 0, p.inflight != nil, p.drain, p.txns.window != nil, p.tail.Position != end, p.walk.Position != end, p.stats.SourceEnd != end:
+		return "it has records to copy"
+	case p.todo.err != nil, p.todo.question != nil, p.suspect != nil, p.unexamined != nil, p.shadowing(), p.spooling():
+		return "it needs its owner"
+	case max(p.todo.start, min(p.allowedStart(), end)) > p.log.Start, p.start.overtaken:
+		return "its log start has to move"
+	case p.lastErr != "", p.stats.Verified != p.src.Epoch, p.mayShow < 0, p.setOpen, p.sourceTry > 0:
+		return "it needs an answer of the source"
+	}
+	return ""
+}
+
+// spooling reports whether the spool has entries, which are trimmed after a while. mu is held.
+func (p *Pipeline) spooling() bool {
+	return p.ws.Spools != nil && (p.txns.window != nil || p.txns.spool.start < p.txns.spool.end)
+}
+
+// Spooling reports whether a [Needs].Chore may come up by the mere passing of time.
+func (p *Pipeline) Spooling() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.spooling()
+}
+
+// fallQuiet lets f vouch for the pipeline, if that has taken the answer of this moment and has nothing left to do.
+func (p *Pipeline) fallQuiet(f *fetcher, q *asked, now time.Time) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.seats[fetcherSeat].loop != &f.brokerLoop || p.voucher != nil || p.token != q.token || !p.stats.LastFetch.Equal(now) ||
+		p.walk.Position != q.spec.offset || p.unfinished() != "" {
+		return false
+	}
+	p.voucher, p.queue = &f.voucher, nil
+	f.voucher.mu.Lock()
+	f.voucher.quiet++
+	f.voucher.mu.Unlock()
+	p.mark(false)
+	return true
+}
+
+// Audit names the work that a quiet pipeline has, or returns "". Anything else means that a change has not roused it.
+func (p *Pipeline) Audit() string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.voucher == nil {
+		return ""
+	}
+	return p.unfinished()
+}
+
+// sleeper is what a fetcher keeps of a quiet pipeline. Its session has the rest of the request.
+type sleeper struct {
+	p     *Pipeline
+	token uint64
+}
+
+// releaseRoused takes the pipelines that others have roused out of the session's keeping.
+func (f *fetcher) releaseRoused() {
+	f.voucher.mu.Lock()
+	roused := f.voucher.roused
+	f.voucher.roused = nil
+	f.voucher.mu.Unlock()
+	for _, p := range roused {
+		p.mu.Lock()
+		again := p.voucher == &f.voucher // it has fallen quiet again since
+		p.mu.Unlock()
+		if k := partkey.Of(p.topic, p.partition); !again && f.sleepers[k].p == p {
+			delete(f.sleepers, k)
+			f.session.Release(k)
+		}
+	}
+}
+
+// rouseAll ends the quiet of all that f vouches for. Any goroutine may call it.
+func (f *fetcher) rouseAll() {
+	for _, p := range f.partitions() {
+		p.mu.Lock()
+		if p.voucher == &f.voucher {
+			p.rouse()
+		}
+		p.mu.Unlock()
+	}
+}
+
+// RouseUnheard rouses the quiet pipelines for which no answer has vouched since a time.
+func (ws *Workers) RouseUnheard(since time.Time) {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	for _, f := range ws.fetchers {
+		f.voucher.mu.Lock()
+		lapsed := f.voucher.quiet > 0 && !f.voucher.heard.After(since)
+		f.voucher.mu.Unlock()
+		if lapsed {
+			f.rouseAll()
+		}
+	}
+}
