@@ -16,6 +16,7 @@ func figures() []figure {
 	return []figure{
 		{"usual", "12 partitions", "mb_s"},
 		{"usual", "12 partitions", "cpu_s_gb"},
+		{"usual", "12 partitions", "startup_s"},
 		{"catchup", "", "mb_s"},
 		{"catchup", "", "cpu_s_gb"},
 		{"catchup", "", "source_cpu_s_gb"},
@@ -66,7 +67,7 @@ func (f figure) cells(s shown) table.Row {
 	}
 	m := Metrics()[f.metric]
 	what := strings.TrimSuffix(s.Title+", "+f.kase, ", ")
-	return table.Row{what, m.Title, number(SpreadOf(values).Median, m.Digits), ratio, len(values), s.run.commit()}
+	return table.Row{what, m.Title, figureText(SpreadOf(values).Median, m.Digits), ratio, len(values), s.run.commit()}
 }
 
 // againstPeer returns the published ratio with one peer.
@@ -97,6 +98,12 @@ func summary(list []shown) string {
 			if !slices.Contains(used, list[i].run) {
 				used = append(used, list[i].run)
 			}
+		}
+	}
+	for _, s := range list {
+		rows := s.hops()
+		if t.AppendRows(rows); len(rows) > 0 && !slices.Contains(used, s.run) {
+			used = append(used, s.run)
 		}
 	}
 	var b strings.Builder

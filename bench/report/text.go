@@ -141,9 +141,18 @@ func spreadText(s Spread, digits int) string {
 	case 0:
 		return "–"
 	case 1:
-		return number(s.Median, digits)
+		return figureText(s.Median, digits)
 	}
-	return number(s.Min, digits) + " / " + number(s.Median, digits) + " / " + number(s.Max, digits)
+	return figureText(s.Min, digits) + " / " + figureText(s.Median, digits) + " / " + figureText(s.Max, digits)
+}
+
+// figureText writes a measured value. No metric can be negative, so such a value is the difference of two measurements
+// that vary by more than they differ.
+func figureText(v float64, digits int) string {
+	if v < 0 {
+		return "noise"
+	}
+	return number(v, digits)
 }
 
 // number keeps at least two significant digits of small values, groups the

@@ -19,10 +19,9 @@ const idleSettles = 6 * time.Second
 func idlePartitions(l *lab.Lab, o Options) *Scenario {
 	n := l.Count(5000, 10)
 	var (
-		data  lab.Data
-		ls    *peer.Lockstep
-		bare  float64 // what the source's broker needs without any client
-		alone float64 // and what it needed lately with Lockstep
+		data lab.Data
+		ls   *peer.Lockstep
+		bare float64 // what the source's broker needs without any client
 	)
 	measure := func(ctx context.Context) (map[string]float64, error) {
 		return usageDuring(l, ls.Process, func() error { return lab.Sleep(ctx, o.lasts()) })
@@ -44,7 +43,7 @@ func idlePartitions(l *lab.Lab, o Options) *Scenario {
 			if err = lab.Sleep(ctx, idleSettles); err != nil {
 				return err
 			}
-			if bare, err = cpuPercent(l.Source.Pid(1), func() error { return lab.Sleep(ctx, o.lasts()) }); err != nil {
+			if bare, err = background(ctx, l, o); err != nil {
 				return err
 			}
 			if ls, err = startMirrored(ctx, l, data, "idle"); err != nil {
@@ -61,12 +60,15 @@ func idlePartitions(l *lab.Lab, o Options) *Scenario {
 			{Peer: report.Subject, Warms: true, Do: func(ctx context.Context, _ int) ([]report.Sample, error) {
 				v, err := measure(ctx)
 				if err == nil {
-					alone = v["source_cpu_pct"]
 					v["source_cpu_pct"] -= bare
 				}
 				return one(v, err)
 			}},
 			{Peer: "idle consumer", Warms: true, Do: func(ctx context.Context, _ int) ([]report.Sample, error) {
+				alone, err := background(ctx, l, o)
+				if err != nil {
+					return nil, err
+				}
 				cl, err := kgo.NewClient(kgo.SeedBrokers(l.Source.Addr(1)), kgo.ConsumeTopics(data.Topic), kgo.FetchMaxWait(500*time.Millisecond))
 				if err != nil {
 					return nil, err

@@ -22,6 +22,7 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 	if o.Mode == Full {
 		lasts = time.Minute
 	}
+	lasts = time.Duration(l.Count(int64(lasts), int64(time.Second)))
 	var (
 		ls      *peer.Lockstep
 		front   *peer.Lockstep
@@ -42,7 +43,7 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 			},
 		},
 		Derive: added,
-		Rounds: 3,
+		Rounds: report.PublishedRounds,
 		Prepare: func(ctx context.Context) (err error) {
 			if err = clear(ctx, l); err != nil {
 				return err
@@ -51,11 +52,11 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 				return err
 			}
 			// The front's source is the broker that all other peers lead to.
-			reversed := peer.LockstepOptions{Front: true, Topics: []string{"none-such"}, Source: l.Dest.Addr(1), Dest: l.Source.Addr(1)}
+			reversed := peer.LockstepOptions{Front: true, Profile: "front", Topics: []string{"none-such"}, Source: l.Dest.Addr(1), Dest: l.Source.Addr(1)}
 			if front, err = peer.StartLockstep(ctx, l, reversed); err != nil {
 				return err
 			}
-			reversed.Front, reversed.Sites = false, true
+			reversed.Front, reversed.Sites, reversed.Profile = false, true, "sites"
 			if sites, err = peer.StartLockstep(ctx, l, reversed); err != nil {
 				return err
 			}
@@ -91,8 +92,8 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 		}})
 	}
 	add(report.Subject, func() (string, int, error) { return ls.Addr, ls.Pid(), nil })
-	add("front before a switch", func() (string, int, error) { return front.Front, front.Pid(), nil })
-	add("front at two sites", func() (string, int, error) { return sites.Addr, sites.Pid(), nil })
+	add(report.Front, func() (string, int, error) { return front.Front, front.Pid(), nil })
+	add(report.FrontAtTwoSites, func() (string, int, error) { return sites.Addr, sites.Pid(), nil })
 	add("HAProxy", func() (string, int, error) {
 		if missing != nil {
 			return "", 0, missing

@@ -141,7 +141,7 @@ func gate(l *lab.Lab, o Options) []*Scenario {
 // addBuilds lets other builds of Lockstep take part where each turn starts an
 // instance of its own.
 func (s *Scenario) addBuilds(l *lab.Lab, builds []Other) {
-	if !slices.Contains([]string{"latency", "wan", "near", "stop", "transactions", "failover"}, s.Name) && !strings.HasPrefix(s.Name, "catchup") {
+	if !slices.Contains([]string{"latency", "wan", "near", "usual", "stop", "transactions", "failover"}, s.Name) && !strings.HasPrefix(s.Name, "catchup") {
 		return
 	}
 	at := slices.IndexFunc(s.Runs, func(r Run) bool { return r.Peer == report.Subject })

@@ -107,7 +107,7 @@ func (d distance) scenario(l *lab.Lab, o Options) *Scenario {
 	var data []lab.Data
 	s := &Scenario{
 		Scenario: report.Scenario{
-			Name: d.name, Title: d.title, Chart: "mb_s", Ratios: []string{"mb_s", "cpu_s_gb"}, Metrics: []string{"mb_s", "cpu_s_gb", "rss_mb", "startup_s"},
+			Name: d.name, Title: d.title, Chart: "mb_s", Ratios: []string{"mb_s", "cpu_s_gb", "startup_s"}, Metrics: []string{"mb_s", "cpu_s_gb", "rss_mb", "startup_s"},
 			About: fmt.Sprintf("%s What arrives within %v after the first record counts.", d.about, lasts),
 		},
 		Rounds: o.rounds(),
