@@ -91,3 +91,14 @@ func (c *Copies) AtStop(group string, l *epoch.Log) int64 {
 	}
 	return -1
 }
+
+// AllAtStop returns [Copies.AtStop] for each group, and reports whether the note is that of l's stop. It accepts nil.
+func (c *Copies) AllAtStop(l *epoch.Log) (all map[Hash]int64, stopped bool) {
+	all, stopped = map[Hash]int64{}, c != nil && c.Stop.opened(l)
+	for i, h := range slices.Collect(c.All()) {
+		if all[h] = -1; stopped && i < len(c.At) {
+			all[h] = c.At[i]
+		}
+	}
+	return all, stopped
+}

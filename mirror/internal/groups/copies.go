@@ -26,9 +26,7 @@ const recallPause = 5 * time.Second
 
 // claim notes whether the source has the last word on an offset.
 func (e *entry) claim(sources bool) {
-	if e.follows != sources && !e.part.bounds.Local {
-		e.part.unsaved = true
-	}
+	e.part.unsaved = e.part.unsaved || e.follows != sources
 	e.follows = sources
 }
 
@@ -127,14 +125,31 @@ func (s *Sync) announce(ctx context.Context, jobs []job) {
 	}
 }
 
+// keptCopies returns what a partition's next note takes over from the last one, or nil if it can't be written yet. After
+// a stop the note only grows, by the offsets that arrive late, because the way back asks what the stop has brought.
+func (s *Sync) keptCopies(p *Part) map[groupreport.Hash]int64 {
+	if p.local() {
+		p.copies = groupreport.ReadCopies(s.o.Notes, p.Topic, p.Partition)
+		if kept, stopped := p.copies.AllAtStop(p.bounds.Log); stopped || !p.recalled {
+			return kept
+		}
+	}
+	if !p.recalled {
+		return nil
+	}
+	return map[groupreport.Hash]int64{}
+}
+
 // saveCopies writes the notes that have changed. Those of the stopping partitions can't wait, because a failback may
 // read them right after the stop.
 func (s *Sync) saveCopies(ctx context.Context, stopping partSet) {
 	groups := map[*Part]map[groupreport.Hash]int64{}
 	for p := range s.parts {
 		due := stopping[p] || stopping == nil && (p.local() || mirrored(p) && !s.now().Before(s.copiesDue))
-		if due && p.unsaved && p.recalled && !ledger.DrillTopic(p.Topic) {
-			groups[p] = map[groupreport.Hash]int64{}
+		if due && p.unsaved && !ledger.DrillTopic(p.Topic) {
+			if kept := s.keptCopies(p); kept != nil {
+				groups[p] = kept
+			}
 		}
 	}
 	if len(groups) == 0 {
@@ -143,7 +158,8 @@ func (s *Sync) saveCopies(ctx context.Context, stopping partSet) {
 	for name, g := range s.groups {
 		h := groupreport.HashOf(name)
 		for i := range g.entries {
-			if e := &g.entries[i]; e.follows && groups[e.part] != nil {
+			e := &g.entries[i]
+			if _, kept := groups[e.part][h]; e.follows && groups[e.part] != nil && !kept {
 				raised := e.read.At < e.dst.At && e.dst.At <= e.part.bounds.Start // both read from the log start
 				if groups[e.part][h] = -1; e.dst.At == e.read.At || raised {
 					groups[e.part][h] = e.read.At

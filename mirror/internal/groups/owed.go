@@ -57,6 +57,7 @@ func (s *Sync) repay(ctx context.Context) {
 		s.apply(ctx, slices.Collect(maps.Keys(names)), pass{scope: parts.has})
 		s.listBehind(parts)
 	}
+	s.saveCopies(ctx, nil) // first, because the report lets a switch go on, and the other cluster then reads this note once
 	if err := s.save(ctx); err != nil && ctx.Err() == nil {
 		s.log.Warn("the report on groups is not stored yet", "err", err)
 	}

@@ -50,6 +50,31 @@ func TestR9OutputArrivesAfterTheStop(t *testing.T) {
 	})
 }
 
+// The way back would otherwise take the original for a client's own, and bring it back after a deletion.
+func TestAnOffsetThatArrivesAfterTheStopIsACopy(t *testing.T) {
+	for name, restart := range map[string]bool{"the same owner": false, "another owner": true} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *bubble.T) {
+				r := newPipeline(t)
+				r.commit(r.a, "new", "in", 0, 3, 0)
+				r.restart() // so nobody has seen the group move
+				refused := map[string]int16{"new": kerr.UnknownMemberID.Code}
+				r.refuse(refused)
+				r.stop()
+				require.False(t, groupreport.ReadCopies(r, "in", 0).Has("new"))
+				if restart {
+					r.restart()
+				}
+				clear(refused)
+				r.after(time.Second, 10)
+				copies := groupreport.ReadCopies(r, "in", 0)
+				require.EqualValues(t, 3, copies.AtStop("new", stoppedLog(t)))
+				require.EqualValues(t, 10, copies.AtStop("g", stoppedLog(t)))
+			})
+		})
+	}
+}
+
 func TestR9OutputLeftOutByTheStop(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)
