@@ -64,7 +64,7 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer follow: create alpha 1; write alpha 0 5; switch; delete alpha; create alpha 1; write alpha 0 7; switch",
 		"peer follow: create alpha 1; write alpha 0 2; settle; lose; delete alpha; create alpha 1; write alpha 0 4; settle",
 		// So did an empty topic that was taken over.
-		"peer follow slow: create gamma 2; switch; restart peer; settle; delete gamma; create gamma 2; write gamma 0 6; settle; switch",
+		"peer follow slow: create gamma 2; switch; restart peer; delete gamma; create gamma 2; write gamma 0 6; settle; switch",
 		// A new topic's records got the id of the deleted one from the previous sync.
 		"peer follow slow: create gamma 1; write gamma 0 9; stop gamma; delete gamma; create gamma 2; write gamma 0 4; switch",
 		// A group that was deleted just after a switch stayed in the partitions that were aligned late.
@@ -123,6 +123,8 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer follow: create beta 2; delete beta; switch",
 		// A switch did not wait for a deletion that a regular sync had just begun, and left the topic's successor behind.
 		"peer follow sites: create beta 1; write beta 0 4; switch; switch; check; switch; delete beta; create beta 1; write beta 0 5; switch",
+		// An offset that arrived after the stop counted as a client's own, so it came back after its deletion.
+		"peer sites: create alpha 1; commit readers alpha 0 9; second; switch; restart peer; reset readers alpha 0 3; kill first; delete-offset readers alpha 0; settle; switch",
 		// Fresh histories seldom compact a topic that has hidden records.
 		"peer: create alpha 1; write alpha 0 3; stray-write alpha 0; settle; write alpha 0 2; switch; config alpha cleanup.policy=compact; write alpha 0 1",
 		// The advice after a loss of most topics must end it too.

@@ -225,11 +225,15 @@ func (s *Syncer) followDeletions(ctx context.Context, l *Look) {
 
 const stillHere = "the source has deleted it, but it is still here: "
 
-// Notice asks for a sync if the source's metadata shows a deletion or new partitions that the last sync has not seen.
+// Notice asks for a sync if the source's metadata or ledger shows a deletion or new partitions that the last sync has not seen.
 // Another instance may have seen those partitions, and wait for this one's records.
 func (s *Syncer) Notice(source Listing) {
 	st := s.State()
 	if time.Since(st.At) < time.Second {
+		return
+	}
+	if st.Err == nil && !maps.Equal(st.originals, s.originalsDue()) {
+		s.Soon()
 		return
 	}
 	for name, t := range st.Topics {

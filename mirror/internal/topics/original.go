@@ -24,6 +24,20 @@ func (s *Syncer) originals(theirs *ledger.View) []*fate.Fate {
 	})
 }
 
+// originalsDue says for each of those originals whether topics.delete_after has passed. No look at the source's topics
+// shows when that changes, because this mirror doesn't know them.
+func (s *Syncer) originalsDue() map[ledger.ID]bool {
+	theirs, _ := s.theirs.Followed()
+	if theirs == nil || !theirs.Fresh() {
+		return nil
+	}
+	due := map[ledger.ID]bool{}
+	for _, f := range s.originals(theirs) {
+		due[f.Source] = time.Since(f.At) >= s.o.DeleteAfter
+	}
+	return due
+}
+
 // follows reports whether the deletion of an original is one that follows, because a client has made it through a front.
 func (s *Syncer) follows(theirs *ledger.View, f *fate.Fate) bool {
 	return s.o.DeleteAfter > 0 && (!fate.Witnessed(theirs, f.Topic, f.Source).IsZero() || !fate.Witnessed(theirs, f.Topic, f.Here).IsZero())

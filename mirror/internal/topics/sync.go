@@ -65,6 +65,7 @@ func (s *Syncer) sync(ctx context.Context, l *Look) error {
 	if err != nil {
 		return err
 	}
+	originals := s.originalsDue()
 	s.followDeletions(ctx, l)
 	s.begin.err = s.decideBeginnings(ctx, l)
 	next := make(map[string]*Topic, len(found))
@@ -101,7 +102,7 @@ func (s *Syncer) sync(ctx context.Context, l *Look) error {
 			s.host.Failed(name, "", false)
 		}
 	}
-	s.publish(func(st *State) { st.Topics, st.left, st.At = next, left, l.Began })
+	s.publish(func(st *State) { st.Topics, st.left, st.originals, st.At = next, left, originals, l.Began })
 	s.warnOfConfigs(old, next)
 	return nil
 }

@@ -79,7 +79,8 @@ type State struct {
 	Err     error             // of the newest sync as a whole
 	Bare    map[string]bool   // as in [Look]
 
-	left map[string]string
+	left      map[string]string
+	originals map[ledger.ID]bool // as that sync found them: see originalsDue
 }
 
 // Topic is a topic as a sync left it.
