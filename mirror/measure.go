@@ -8,7 +8,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
-	"github.com/lockstep-kafka/lockstep/internal/problem"
 	judged "github.com/lockstep-kafka/lockstep/internal/verdict"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
@@ -96,10 +95,7 @@ func (m *Manager) GroupSums(mirror string) []judged.Group {
 func (s *source) findings() (out judged.Findings) {
 	for _, t := range s.topics.Failed() {
 		if t.State == TopicFailed && !ledger.DrillTopic(t.Topic) && fate.Orphan(s.m.opts.View, t.Topic) == nil {
-			out.Add("topic", t.Topic, judged.Trouble{
-				Kind: judged.KindTopicFailed, Blocks: true, Title: "can't be mirrored", Cause: t.Text,
-				Remedy: "Mend the cause, or list the topic in topics.exclude if it was never mirrored.", Command: problem.Run("check"),
-			})
+			out.Add("topic", t.Topic, t.Trouble())
 		}
 	}
 	for _, t := range s.m.warnings.sorted() {

@@ -10,7 +10,7 @@ import (
 )
 
 // A partition that was empty at the failover shares nothing with its copy. The usual failback must still cut what it has
-// taken since, both on a cluster that has followed before and on one that hasn't.
+// taken since, both on a cluster that has followed before and on one that hasn't, and as soon as the link is back.
 func TestFailbackOfAPartitionThatWasEmpty(t *testing.T) {
 	for _, lost := range []string{primary, standby} {
 		t.Run(lost, func(t *testing.T) {
@@ -26,10 +26,8 @@ func TestFailbackOfAPartitionThatWasEmpty(t *testing.T) {
 				require.NoError(s, clients[lost].ProduceSync(s.Context(), &kgo.Record{Topic: "idle", Value: []byte("stranded")}).FirstErr())
 				s.link(false)
 				s.awaitServing(20*time.Second, lost, left)
-				time.Sleep(15 * time.Second) // the mirror has to find the topics first
-
-				s.run(left, "check")
 				s.run(lost, "failback --all")
+				s.run(left, "check")
 				s.awaitCheck(left, lost)
 				require.Contains(s, s.run(left, "diverged export --all"), base64.StdEncoding.EncodeToString([]byte("stranded")))
 			})

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
 // DefaultLease is how old the last full read of the ledger may be.
@@ -159,6 +160,16 @@ func (v *View) FreshAt() time.Time {
 		return *at
 	}
 	return time.Time{}
+}
+
+// ReadSince waits until the view has everything that was written before since.
+func (v *View) ReadSince(ctx context.Context, since time.Time) error {
+	for !v.FreshAt().After(since) {
+		if !backoff.Sleep(ctx, 5*time.Millisecond) { // clients may be waiting behind a fence
+			return fmt.Errorf("the ledger is not read to its end: %w", context.Cause(ctx))
+		}
+	}
+	return nil
 }
 
 // TopicsVersion grows when the set of mirror topics, or of their ids, changes.

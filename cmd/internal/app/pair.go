@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -124,13 +125,16 @@ func (h *half) guest(c *config.Config) bool {
 }
 
 // left returns the topics that have failed over to the other half's cluster.
-func (h *half) left() (topics []string) {
+func (h *half) left(ctx context.Context) (topics []string, _ error) {
+	if err := h.other().view.ReadSince(ctx, time.Now()); err != nil { // a link that has just returned leaves the view behind
+		return nil, err
+	}
 	h.other().view.Each(func(p *ledger.Partition) {
 		if p.Partition == 0 && p.Record != nil && p.Record.State == epoch.StateStopped {
 			topics = append(topics, p.Topic)
 		}
 	})
-	return topics
+	return topics, nil
 }
 
 // leftAt returns the offset at which a partition failed over to the other half's cluster, or 0.

@@ -19,9 +19,6 @@ import (
 // The topic's note keeps the cause, because the evidence fades: witnesses expire, and the operator may drop some of the
 // lost topics.
 
-// witnessPoll is the pause between two looks at whether the ledger has been read to its end.
-const witnessPoll = 5 * time.Millisecond
-
 // witnessed reports whether a client has deleted a copy's topic through a front, of this Lockstep or of the source's.
 func (s *Syncer) witnessed(l life) bool {
 	at := fate.Witnessed(s.local.View, l.Topic, l.Source)
@@ -46,8 +43,7 @@ func (s *Syncer) awaitWitnesses(ctx context.Context) {
 	if theirs, _ := s.theirs.Followed(); theirs != nil {
 		_ = s.theirs.Await(ctx, theirs, now)
 	}
-	for !s.local.View.FreshAt().After(now) && backoff.Sleep(ctx, witnessPoll) {
-	}
+	_ = s.local.View.ReadSince(ctx, now)
 }
 
 // cause returns what is known of why the source lacks a copy's topic. disaster is asked only if that matters.

@@ -15,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
@@ -32,6 +33,19 @@ type Status struct {
 	State         string
 	Reason        string // the short word of a StateFailed
 	Text          string
+}
+
+// Trouble is what the verdict says of a topic that has failed.
+func (s Status) Trouble() verdict.Trouble {
+	t := verdict.Trouble{
+		Kind: verdict.KindTopicFailed, Blocks: true, Title: "can't be mirrored", Cause: s.Text,
+		Remedy: "Mend the cause, or list the topic in topics.exclude if it was never mirrored.", Command: problem.Run("check"),
+	}
+	if s.Reason == needsFailback {
+		t.Cause = "the clients have left them without a fence, so they may have records that the source lacks"
+		t.Remedy, t.Command = "A failback cuts such records, and `lockstep diverged export --all --output cut.jsonl` then saves them.", problem.Run("failback --all")
+	}
+	return t
 }
 
 // Failed returns the topics for which the newest sync had an error, sorted.

@@ -23,6 +23,9 @@ import (
 
 // This file handles a topic that exists on the destination before the mirror has a record of it.
 
+// needsFailback is the reason of a topic that may be cut only with an operator's consent.
+const needsFailback = "needs_failback"
+
 // takeOver decides whether the mirror may write into such a topic. Each partition must be empty, or share its records
 // with the source by a pair (a failback), or have a start with --discard-local. Any other topic is left alone, and its
 // clients notice nothing. Even an empty topic is left alone if the source mirrors it from here, or if the source's
@@ -73,7 +76,7 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 				name, records, problem.Hint("failback --mirror", s.o.Name, "--topic", name, "--discard-local"))
 		}
 		if !dropped[p] && !s.mayCut(name, p) {
-			return refuse("needs_failback", "the clients have left topic %s without a fence, so it may have records that the source lacks: %s cuts them, and lets it follow",
+			return refuse(needsFailback, "the clients have left topic %s without a fence, so it may have records that the source lacks: %s cuts them, and lets it follow",
 				name, problem.Hint("failback --all"))
 		}
 		t.taken[p] = true

@@ -101,7 +101,7 @@ func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 	}
 	r = s.named(r)
 	s.awaitEndings(ctx, r)
-	found, err := s.find(r.Selection, true, s.unknown(ctx, r))
+	found, err := s.selected(ctx, r)
 	if err != nil {
 		return nil, err
 	}

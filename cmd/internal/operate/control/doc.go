@@ -32,7 +32,7 @@ type Options struct {
 	// PartitionCount returns the number of partitions of a destination topic that the ledger doesn't know yet.
 	PartitionCount func(ctx context.Context, topic string) (int32, error)
 	// Left is set in an installation at two sites. It returns the topics that the other cluster has taken over from this one.
-	Left func() []string
+	Left func(context.Context) ([]string, error)
 	// LeftAt is set with Left. It returns the offset below which the other cluster has this one's records.
 	LeftAt func(topic string, partition int32) int64
 	// Topics returns the topics that this instance knows not to be mirrored, with the reasons, and the number that it

@@ -24,7 +24,7 @@ func (s *Service) Preview(ctx context.Context, r Request) (*Preview, error) {
 		return nil, &Error{Kind: BadRequest, Cause: fmt.Sprintf("verb %q has no preview", r.Verb), Remedy: "give pause, resume, stop or start"}
 	}
 	r = s.named(r)
-	found, err := s.find(r.Selection, true, s.unknown(ctx, r))
+	found, err := s.selected(ctx, r)
 	if err != nil {
 		return nil, err
 	}

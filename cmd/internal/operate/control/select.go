@@ -2,6 +2,7 @@ package control
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"regexp"
 	"slices"
@@ -71,9 +72,25 @@ func (s Selection) matcher(change bool) (func(topic string) bool, error) {
 	return func(t string) bool { return !ledger.DrillTopic(t) }, nil
 }
 
-// find returns the selected partitions, sorted. If unknown is not nil, find asks it for the partitions of named topics
-// that the ledger lacks.
-func (s *Service) find(sel Selection, change bool, unknown func(topic string) ([]*ledger.Partition, error)) ([]*ledger.Partition, error) {
+// selected returns the partitions that a verb is to change. At two sites a failback also takes the topics that were never
+// mirrored into this cluster, which only the other one's ledger names.
+func (s *Service) selected(ctx context.Context, r Request) ([]*ledger.Partition, error) {
+	unknown := s.unknown(ctx, r)
+	if unknown == nil || len(r.Topics) > 0 || s.o.Left == nil {
+		return s.find(r.Selection, true, unknown)
+	}
+	reading, cancel := context.WithTimeout(ctx, ledger.DefaultLease)
+	defer cancel()
+	left, err := s.o.Left(reading)
+	if err != nil {
+		return nil, &Error{Kind: Unavailable, Cause: "the source can't tell which topics have failed over to it, because " + err.Error(), Remedy: "mend the link between the sites, and run it again"}
+	}
+	return s.find(r.Selection, true, unknown, left...)
+}
+
+// find returns the selected partitions, sorted. If unknown is not nil, find asks it for the partitions of the topics that
+// the ledger lacks, among the named ones and the further ones.
+func (s *Service) find(sel Selection, change bool, unknown func(topic string) ([]*ledger.Partition, error), further ...string) ([]*ledger.Partition, error) {
 	match, err := sel.matcher(change)
 	if err != nil {
 		return nil, err
@@ -95,14 +112,12 @@ func (s *Service) find(sel Selection, change bool, unknown func(topic string) ([
 	if sel.Mirror != "" && !s.known(sel.Mirror) {
 		return nil, &Error{Kind: NotFound, Cause: fmt.Sprintf("there is no mirror %q", sel.Mirror), Remedy: "`lockstep list` shows the mirrors"}
 	}
-	if unknown != nil && len(sel.Topics) == 0 && s.o.Left != nil { // those that were never mirrored here have no record yet
-		for _, t := range slices.DeleteFunc(s.o.Left(), func(t string) bool { return seen[t] || !match(t) }) {
-			ps, err := unknown(t)
-			if err != nil {
-				return nil, err
-			}
-			out = append(out, ps...)
+	for _, t := range slices.DeleteFunc(further, func(t string) bool { return seen[t] || !match(t) }) {
+		ps, err := unknown(t)
+		if err != nil {
+			return nil, err
 		}
+		out = append(out, ps...)
 	}
 	for _, t := range sel.Topics {
 		if !seen[t] && unknown != nil {
