@@ -61,7 +61,8 @@ long.brokers := TestReadersOutlastTheBroker TestReadersOfAFollower TestReadersOf
 	TestDestinationComesBackEmpty TestStaticMembersGetTheirFirstRecords TestUncleanElectionOff TestAllReplicas \
 	TestE6SupportSwitchedOn TestRebootstrap
 long.versions := TestOldSource TestOldSourceEveryKind TestOldSourceUncleanElection TestOldSourceUpgraded \
-	TestSourceChangesItsVersion TestUpgradeFromOlderReleases TestUpgradeInMidStep TestUpgradeRollingAndBack TestZooKeeperUpgrade TestNewestKafka
+	TestSourceChangesItsVersion TestUpgradeFromOlderReleases TestUpgradeInMidStep TestUpgradeRollingAndBack TestUpgradeAfterAClaim \
+	TestZooKeeperUpgrade TestNewestKafka
 long.incidents := TestIncidents TestSourceGone TestDestinationBrokerGone TestKilledInDiscovery \
 	TestLinkFlaps TestM19HangingLedgerTransaction TestLostLedger TestH3H4StopLeavesNoRecord
 long.incidents-again := TestIncidentsLong

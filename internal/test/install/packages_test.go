@@ -96,9 +96,11 @@ func (w way) test(t *testing.T, m *machine) {
 	// The token shows that the service can read a secret of its group.
 	edited := strings.Replace(enterClusters(t, read(t, m.root, configFile)), "\nadmin:\n", "\nadmin:\n  token_file: /etc/lockstep/token\n", 1)
 	write(t, m.root+configFile, edited)
-	m.run(t, `cd /etc/lockstep; echo "$1" > token; chgrp lockstep token; chmod 640 token; lockstep check; `+w.start, rand.Text())
+	m.run(t, `cd /etc/lockstep; echo "$1" > token; chgrp lockstep token; chmod 640 token; lockstep check
+		echo LOCKSTEP_INSTANCE_ID=from-the-file > instance.env; `+w.start, rand.Text())
 	mirrors(t, topic, "127.0.0.1:19092", m.network.dial)
 	require.Equal(t, "lockstep v"+oldVersion, m.running(t))
+	require.Contains(t, m.run(t, "lockstep instances"), "from-the-file")
 
 	knocking := repeat(t, func() error {
 		c, err := m.network.dial(t.Context(), "tcp", "127.0.0.1:19092")
@@ -119,7 +121,7 @@ func (w way) test(t *testing.T, m *machine) {
 	if w.systemd { // the removal must undo this too
 		m.run(t, "systemctl enable --now lockstep-drill.timer")
 	}
-	m.run(t, "rm /etc/lockstep/token; "+w.remove)
+	m.run(t, "rm /etc/lockstep/{token,instance.env}; "+w.remove)
 	require.Empty(t, m.running(t))
 	if w.keeps != "" {
 		require.Equal(t, edited, read(t, m.root, w.keeps))
