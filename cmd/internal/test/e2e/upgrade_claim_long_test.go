@@ -53,6 +53,10 @@ mirrors: [{name: dc1, topics: {include: [%s]}, metadata_refresh: 1s}]
 	require.NoError(t, content.CreateTopic(ctx, primary.Bootstrap(), topic, 1, kept()))
 	put(ctx, t, primary.Bootstrap(), topic, 0, "shared")
 	old.Launch()
+	until(ctx, t, "the standby has the record", func() bool {
+		records, err := oracle.Dump(ctx, standby.Bootstrap(), topic, 0, oracle.ReadCommitted)
+		return err == nil && len(records) == 1
+	})
 	says(old, "Ready to switch: yes", "switch", "--to", "standby", "--check")
 	old.Verb(ctx, nil, "switch", "--to", "standby", "--lost", "--max-pause", "60s")
 	put(ctx, t, primary.Bootstrap(), topic, 1, "stranded")
