@@ -1,9 +1,11 @@
 package ledger
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -104,22 +106,26 @@ func (w *Writer) PutACLs(ctx context.Context, a *ACLs) error {
 // putNamed writes an entry that belongs to no mirror partition, and waits until the view has it. It refuses to
 // overwrite an entry that this instance can't read.
 func (w *Writer) putNamed(ctx context.Context, key string, value []byte) error {
-	return w.putNamedIn(ctx, PartitionFor(key, Partitions), entry{key: key, value: value})
+	var by byPartition
+	by.add(PartitionFor(key, Partitions), entry{key: key, value: value})
+	return w.putAllNamed(ctx, &by)
 }
 
-// putNamedIn is putNamed for several entries of ledger partition n.
-func (w *Writer) putNamedIn(ctx context.Context, n int32, es ...entry) error {
+// putAllNamed is putNamed for many entries. A ledger partition that fails keeps no other from being written.
+func (w *Writer) putAllNamed(ctx context.Context, by *byPartition) (refused error) {
 	broken := w.view.Broken()
-	for _, e := range es {
-		if err := broken[e.key]; err != nil {
-			return fmt.Errorf("not overwritten: %w", err)
+	for n, es := range by {
+		if i := slices.IndexFunc(es, func(e entry) bool { return broken[e.key] != nil }); i >= 0 {
+			refused, by[n] = fmt.Errorf("not overwritten: %w", broken[es[i].key]), nil
 		}
 	}
-	end, err := w.plain(ctx, n, es...)
-	if err != nil {
-		return err
+	ends, err := w.plainAll(ctx, by)
+	for n, end := range ends {
+		if end > 0 {
+			err = cmp.Or(err, w.view.WaitFor(ctx, int32(n), end))
+		}
 	}
-	return w.view.WaitFor(ctx, n, end)
+	return cmp.Or(refused, err)
 }
 
 // ACLsOwner is the ledger partition whose owner keeps a mirror's ACLs in step.

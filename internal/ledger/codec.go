@@ -2,6 +2,7 @@ package ledger
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -123,14 +124,6 @@ func decodeRecord(k Key, value []byte) (*Record, error) {
 	if j.Topic != k.Topic || j.Partition != k.Partition {
 		return nil, fmt.Errorf("the value is about %s", RecordKey(j.Topic, j.Partition))
 	}
-	switch {
-	case !j.State.Valid():
-		return nil, fmt.Errorf("unknown state %q", j.State)
-	case j.Desired != "" && !j.Desired.Valid(), j.Previous != "" && !j.Previous.Valid():
-		return nil, fmt.Errorf("unknown desired or previous state %q, %q", j.Desired, j.Previous)
-	case j.StateEpoch < 1:
-		return nil, fmt.Errorf("state epoch %d, want 1 or more", j.StateEpoch)
-	}
 	r := &Record{
 		V: j.V, Mirror: j.Mirror, Topic: j.Topic, Partition: j.Partition,
 		State: j.State, Desired: j.Desired, Previous: j.Previous, StateEpoch: j.StateEpoch, Error: j.Error, Retries: j.Retries,
@@ -139,13 +132,30 @@ func decodeRecord(k Key, value []byte) (*Record, error) {
 		Path: j.Path, Pairs: j.Pairs, DiscardLocal: j.DiscardLocal,
 		CommandSeq: j.CommandSeq, Past: j.Past, SourceLineage: j.SourceLineage, SourcePast: j.SourcePast, Left: j.Left, Cut: j.Cut, Checked: j.Checked, CutAt: j.CutAt,
 	}
-	if err := r.Log.Validate(); err != nil {
-		return nil, fmt.Errorf("virtual log: %w", err)
-	}
-	if err := r.Shadow.Validate(&r.Log); err != nil {
-		return nil, fmt.Errorf("virtual log: %w", err)
+	if err := r.validate(); err != nil {
+		return nil, err
 	}
 	return r, nil
+}
+
+// validate has the rules for a record that is read or written.
+func (r *Record) validate() error {
+	switch {
+	case !r.State.Valid():
+		return fmt.Errorf("unknown state %q", r.State)
+	case r.Desired != "" && !r.Desired.Valid(), r.Previous != "" && !r.Previous.Valid():
+		return fmt.Errorf("unknown desired or previous state %q, %q", r.Desired, r.Previous)
+	case r.StateEpoch < 1:
+		return fmt.Errorf("state epoch %d, want 1 or more", r.StateEpoch)
+	}
+	err := r.Log.Validate()
+	if err == nil {
+		err = r.Shadow.Validate(&r.Log)
+	}
+	if err != nil {
+		return fmt.Errorf("virtual log: %w", err)
+	}
+	return nil
 }
 
 func decodeMirrorSettings(k Key, value []byte) (*MirrorSettings, error) {
@@ -229,31 +239,25 @@ func formatOf(value []byte) (int, error) {
 	return format, nil
 }
 
-// Encode writes a value in the oldest format that holds it. It refuses a record whose virtual log breaks its
-// invariants, because [Decode] would refuse it too.
+// Encode writes a value in the oldest format that holds it. It refuses a record that [Decode] would refuse, so that an
+// unreadable one never reaches the ledger.
 func (r *Record) Encode() ([]byte, error) {
-	if err := r.Log.Validate(); err != nil {
-		return nil, fmt.Errorf("ledger entry %q: virtual log: %w", r.Key(), err)
+	key := r.Key()
+	k, err := ParseKey([]byte(key))
+	if err == nil && k.Kind != KindRecord {
+		err = fmt.Errorf("%q is no topic", r.Topic)
 	}
-	return r.check(marshal(KindRecord, r.Key(), &recordJSON{
+	if err = cmp.Or(err, r.validate()); err != nil {
+		return nil, fmt.Errorf("not written: ledger entry %q: %w", key, err)
+	}
+	return marshal(KindRecord, key, &recordJSON{
 		Mirror: r.Mirror, Topic: r.Topic, Partition: r.Partition,
 		State: r.State, Desired: r.Desired, Previous: r.Previous, StateEpoch: r.StateEpoch, Error: r.Error, Retries: r.Retries,
 		Log: r.Log, Shadow: r.Shadow, Lacks: r.Lacks, Cleaner: r.Cleaner, CopyFrom: r.CopyFrom, Plain: r.Plain,
 		Lineage: r.Lineage, TopicID: r.TopicID, SourceTopicID: r.SourceTopicID, SourceCluster: r.SourceCluster,
 		Path: r.Path, Pairs: r.Pairs, DiscardLocal: r.DiscardLocal,
 		CommandSeq: r.CommandSeq, Past: r.Past, SourceLineage: r.SourceLineage, SourcePast: r.SourcePast, Left: r.Left, Cut: r.Cut, Checked: r.Checked, CutAt: r.CutAt,
-	}))
-}
-
-// check decodes the encoded record, so that an unreadable one never reaches the ledger.
-func (r *Record) check(b []byte, err error) ([]byte, error) {
-	if err != nil {
-		return nil, err
-	}
-	if _, err := Decode([]byte(r.Key()), b); err != nil {
-		return nil, fmt.Errorf("not written: %w", err)
-	}
-	return b, nil
+	})
 }
 
 // Encode writes a value in the oldest format that holds it.

@@ -25,6 +25,6 @@
 //     its loss.
 //   - Reading: follow.go fetches into view.go, snapshot.go and index.go, and feed.go reports changes. live.go and
 //     lookup.go add facts that only this instance knows.
-//   - Writing: writer.go, with txn.go for transactions and group.go for writes that share one. registrar.go renews this
-//     instance's lease.
+//   - Writing: writer.go, with txn.go for transactions, group.go for writes that share one, and plain.go for those
+//     without. registrar.go renews this instance's lease.
 package ledger

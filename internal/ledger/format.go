@@ -46,7 +46,7 @@ func (k Kind) stored() reflect.Type {
 
 // Format is the newest format of a kind that this program reads. It refuses a
 // newer one with [ErrNewer]. Files under testdata pin the fields of each format.
-func (k Kind) Format() int { return max(k.baseFormat(), newestOf(k.stored())) }
+func (k Kind) Format() int { return max(k.baseFormat(), layouts[k.stored()].newest) }
 
 func sinceOf(f reflect.StructField) int {
 	tag, ok := f.Tag.Lookup("since")
@@ -57,35 +57,57 @@ func sinceOf(f reflect.StructField) int {
 	return n
 }
 
-// newestOf is the highest format that a field of t names, at any depth.
-func newestOf(t reflect.Type) (format int) {
+// layout lists the fields of a struct that can raise a value's format.
+type layout struct {
+	newest int // the highest format that one of them names, at any depth
+	fields []laterField
+}
+
+type laterField struct {
+	index, since int
+	inner        layout
+}
+
+// layouts has one for each stored type, and never changes. Reading the tags for each value would cost more than its JSON.
+var layouts = func() map[reflect.Type]layout {
+	all := map[reflect.Type]layout{}
+	for _, k := range []Kind{KindRecord, KindCheckpoint, KindInstance, KindCommand, KindMirror, KindConfigs, KindACLs, KindNote} {
+		all[k.stored()] = layoutOf(k.stored())
+	}
+	return all
+}()
+
+func layoutOf(t reflect.Type) (l layout) {
 	switch t.Kind() {
 	case reflect.Pointer, reflect.Slice:
-		return newestOf(t.Elem())
+		return layoutOf(t.Elem())
 	case reflect.Struct:
 		for f := range t.Fields() {
-			if f.IsExported() {
-				format = max(format, sinceOf(f), newestOf(f.Type))
+			if !f.IsExported() {
+				continue
+			}
+			if x := (laterField{f.Index[0], sinceOf(f), layoutOf(f.Type)}); x.since+x.inner.newest > 0 {
+				l.newest, l.fields = max(l.newest, x.since, x.inner.newest), append(l.fields, x)
 			}
 		}
 	}
-	return format
+	return l
 }
 
 // neededBy is the highest format that a field which is set in v names.
-func neededBy(v reflect.Value) (format int) {
+func (l layout) neededBy(v reflect.Value) (format int) {
 	switch v.Kind() {
 	case reflect.Pointer:
-		return neededBy(v.Elem())
+		return l.neededBy(v.Elem())
 	case reflect.Slice:
-		for i := 0; i < v.Len() && v.Type().Elem().Kind() == reflect.Struct; i++ {
-			format = max(format, neededBy(v.Index(i)))
+		for i := 0; i < v.Len() && l.newest > 0; i++ {
+			format = max(format, l.neededBy(v.Index(i)))
 		}
 	case reflect.Struct:
-		for f, x := range v.Fields() {
-			empty := x.IsZero() || (x.Kind() == reflect.Slice || x.Kind() == reflect.Map) && x.Len() == 0
-			if f.IsExported() && !empty {
-				format = max(format, sinceOf(f), neededBy(x))
+		for _, f := range l.fields {
+			x := v.Field(f.index)
+			if empty := x.IsZero() || (x.Kind() == reflect.Slice || x.Kind() == reflect.Map) && x.Len() == 0; !empty {
+				format = max(format, f.since, f.inner.neededBy(x))
 			}
 		}
 	}
@@ -95,7 +117,7 @@ func neededBy(v reflect.Value) (format int) {
 // marshal encodes a pointer to a kind's stored type, and fills in its format.
 func marshal(kind Kind, key string, stored any) ([]byte, error) {
 	v := reflect.ValueOf(stored).Elem()
-	v.FieldByName("V").SetInt(int64(max(kind.baseFormat(), neededBy(v))))
+	v.FieldByName("V").SetInt(int64(max(kind.baseFormat(), layouts[v.Type()].neededBy(v))))
 	b, err := json.Marshal(stored)
 	if err != nil {
 		return nil, fmt.Errorf("ledger entry %q: %w", key, err)

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"strings"
 	"sync/atomic"
-
-	"golang.org/x/sync/errgroup"
 )
 
 // Note is an entry whose value belongs to another package, which declares its [Subject]. Any instance may write one, and
@@ -86,7 +84,7 @@ func (v *View) Note(subject, id string) *Note {
 // PutNotes writes notes and returns when the view shows them. After an error
 // some of them may be stored.
 func (w *Writer) PutNotes(ctx context.Context, notes ...*Note) error {
-	by := map[int32][]entry{}
+	var by byPartition
 	for _, n := range notes {
 		k, err := ParseKey([]byte(n.Key()))
 		if err != nil {
@@ -99,11 +97,10 @@ func (w *Writer) PutNotes(ctx context.Context, notes ...*Note) error {
 		if err != nil {
 			return err
 		}
-		by[k.LedgerPartition()] = append(by[k.LedgerPartition()], entry{key: n.Key(), value: value})
+		by.add(k.LedgerPartition(), entry{key: n.Key(), value: value})
 	}
-	var g errgroup.Group
-	for n, es := range by {
-		g.Go(func() error { return w.putNamedIn(ctx, n, es...) })
+	if len(notes) == 0 {
+		return nil
 	}
-	return g.Wait()
+	return w.putAllNamed(ctx, &by)
 }

@@ -245,33 +245,14 @@ func (w *Writer) produce(ctx context.Context, n int32, b batch) (base int64, err
 }
 
 func (w *Writer) produceOnce(ctx context.Context, n int32, b batch) (int64, error) {
-	if err := w.view.halted(); err != nil { // the write must not land in a new ledger, or in one that is being copied
-		return 0, err
-	}
-	leader, err := w.leader(ctx, n)
+	answers, err := w.send(ctx, n, b.txn, map[int32][]byte{n: b.bytes})
 	if err != nil {
 		return 0, err
 	}
-	req := kmsg.NewPtrProduceRequest()
-	req.TransactionID = b.txn
-	req.Acks = -1
-	req.TimeoutMillis = int32(attempt.Milliseconds())
-	t := kmsg.NewProduceRequestTopic()
-	t.Topic = w.view.Name()
-	rp := kmsg.NewProduceRequestTopicPartition()
-	rp.Partition, rp.Records = n, b.bytes
-	t.Partitions = append(t.Partitions, rp)
-	req.Topics = append(req.Topics, t)
-	kresp, err := leader.Request(ctx, req)
-	if err != nil {
-		w.forget(n)
-		return 0, err
-	}
-	resp := kresp.(*kmsg.ProduceResponse)
-	if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
+	a, ok := answers[n]
+	if !ok {
 		return 0, errNonsense
 	}
-	a := resp.Topics[0].Partitions[0]
 	if err := kerr.ErrorForCode(a.ErrorCode); err != nil {
 		w.forget(n)
 		if a.ErrorMessage != nil {
@@ -280,6 +261,41 @@ func (w *Writer) produceOnce(ctx context.Context, n int32, b batch) (int64, erro
 		return 0, err
 	}
 	return a.BaseOffset, nil
+}
+
+// send sends one Produce request to the leader of ledger partition n, with a batch for each of some that it leads.
+func (w *Writer) send(ctx context.Context, n int32, txn *string, batches map[int32][]byte) (map[int32]kmsg.ProduceResponseTopicPartition, error) {
+	if err := w.view.halted(); err != nil { // the write must not land in a new ledger, or in one that is being copied
+		return nil, err
+	}
+	leader, err := w.leader(ctx, n)
+	if err != nil {
+		return nil, err
+	}
+	req := kmsg.NewPtrProduceRequest()
+	req.TransactionID = txn
+	req.Acks = -1
+	req.TimeoutMillis = int32(attempt.Milliseconds())
+	t := kmsg.NewProduceRequestTopic()
+	t.Topic = w.view.Name()
+	for partition, bytes := range batches {
+		rp := kmsg.NewProduceRequestTopicPartition()
+		rp.Partition, rp.Records = partition, bytes
+		t.Partitions = append(t.Partitions, rp)
+	}
+	req.Topics = append(req.Topics, t)
+	resp, err := leader.Request(ctx, req)
+	if err != nil {
+		w.forget(n)
+		return nil, err
+	}
+	answers := map[int32]kmsg.ProduceResponseTopicPartition{}
+	for _, t := range resp.(*kmsg.ProduceResponse).Topics {
+		for _, a := range t.Partitions {
+			answers[a.Partition] = a
+		}
+	}
+	return answers, nil
 }
 
 // end returns the current high watermark of ledger partition n.
@@ -296,35 +312,6 @@ func (w *Writer) end(ctx context.Context, n int32) (end int64, err error) {
 		return err
 	})
 	return end, err
-}
-
-// named writes one entry outside transactions.
-func (w *Writer) named(ctx context.Context, e entry) error {
-	k, err := ParseKey([]byte(e.key))
-	if err != nil {
-		return err
-	}
-	_, err = w.plain(ctx, k.LedgerPartition(), e)
-	return err
-}
-
-// plain writes entries to ledger partition n without a transaction, in as few batches as possible. It returns the
-// offset behind the last one.
-func (w *Writer) plain(ctx context.Context, n int32, es ...entry) (end int64, _ error) {
-	for len(es) > 0 {
-		some, size := 1, es[0].size()
-		for some < len(es) && size+es[some].size() <= groupBytes {
-			size += es[some].size()
-			some++
-		}
-		b := batch{bytes: encodeBatch(-1, -1, -1, false, es[:some])}
-		base, err := w.produce(ctx, n, b)
-		if err != nil {
-			return 0, fmt.Errorf("ledger entries (%d, the first is %q): %w", len(es), es[0].key, err)
-		}
-		es, end = es[some:], base+int64(some)
-	}
-	return end, nil
 }
 
 func (w *Writer) leader(ctx context.Context, n int32) (*broker, error) {
@@ -392,13 +379,15 @@ func encodeBatch(pid int64, epoch int16, seq int32, txn bool, es []entry) []byte
 	if txn {
 		rb.Attributes = 1 << 4
 	}
+	var trial []byte
 	for i, e := range es {
 		rec := kmsg.NewRecord()
 		rec.OffsetDelta = int32(i)
 		rec.Key, rec.Value = []byte(e.key), e.value
 		// The length field is a varint that counts the bytes after it. It takes one byte while it is 0, so a trial
 		// encoding gives its value.
-		rec.Length = int32(len(rec.AppendTo(nil)) - 1)
+		trial = rec.AppendTo(trial[:0])
+		rec.Length = int32(len(trial) - 1)
 		rb.Records = rec.AppendTo(rb.Records)
 	}
 	// 49 bytes from partitionLeaderEpoch to the number of records.
