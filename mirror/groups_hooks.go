@@ -115,6 +115,9 @@ func (s *source) groupReach() map[partkey.Key]groups.Reach {
 			if kept, ok := p.Kept(fenced); ok {
 				r.InHand = kept
 			}
+			if r.Stop != 0 && p.Stopping() {
+				r.Motion = groups.Ending
+			}
 		}
 		out[partkey.Key{Topic: e.Topic, Partition: e.Partition}] = r
 	})

@@ -22,6 +22,8 @@ const (
 	switchPoll = 50 * time.Millisecond
 	// switchSilence is how long an instance may fail to answer before the verb calls the outcome unknown.
 	switchSilence = 15 * time.Second
+	// switchPatience bounds the wait for states that pass by themselves.
+	switchPatience = 2 * time.Minute
 )
 
 type switchVerb struct {
@@ -44,7 +46,8 @@ func switchCommand() *cobra.Command {
 Otherwise the clients of the listeners with the key switch go from the mirror's source to the destination.
 They keep their address and need no restart. They wait while Lockstep mirrors the last records and group offsets.
 
-First, new transactions wait while the open ones end. That may take as long as --max-pause, too.
+Partitions that are about to be MIRRORING by themselves, as after a switch, get up to two minutes for that.
+Then new transactions wait while the open ones end. That may take as long as --max-pause, too.
 
 If a step fails or the wait exceeds --max-pause, the switch is given up and the clients go on where they were. Ctrl-C
 does the same until the decision is written. --check changes nothing, and says whether a switch would work now.
@@ -126,7 +129,7 @@ func (v *switchVerb) run(cmd *cobra.Command) error {
 	// The requests outlive Ctrl-C, because only their answers tell where the clients are.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(cmd.Context()), v.timeout)
 	defer cancel()
-	if err := a.begin(ctx); err != nil {
+	if err := a.beginInTime(ctx, min(v.timeout/2, switchPatience)); err != nil {
 		return err
 	}
 	sittingOf(cmd.Context()).way = a.report.Way
@@ -177,6 +180,20 @@ type switchAttempt struct {
 	report    cutover.Report // the newest
 	cancelled bool           // the instance has taken the request to give up
 	shown     string         // the newest line of progress
+}
+
+// beginInTime repeats a request that is refused for a state which passes by itself. After the limit or Ctrl-C, the refusal stands.
+func (a *switchAttempt) beginInTime(ctx context.Context, limit time.Duration) error {
+	for began := time.Now(); ; a.report = (cutover.Report{}) {
+		err := a.begin(ctx)
+		if err != nil || a.report.Outcome != cutover.Refused || !a.report.Check.Passing(a.req.Force) || time.Since(began) >= limit {
+			return err
+		}
+		a.show("Waiting, because " + a.report.Why)
+		if !backoff.Sleep(a.cmd.Context(), switchPoll) {
+			return nil
+		}
+	}
 }
 
 func (a *switchAttempt) begin(ctx context.Context) error {
@@ -236,6 +253,10 @@ func (a *switchAttempt) showProgress() {
 	if a.cmd.Context().Err() != nil {
 		line += " (interrupted, giving up)"
 	}
+	a.show(line)
+}
+
+func (a *switchAttempt) show(line string) {
 	if line != a.shown {
 		a.shown = line
 		fmt.Fprintln(a.cmd.ErrOrStderr(), printable(line))

@@ -26,6 +26,11 @@ func (h *half) newCutover(c *config.Config) *cutover.Service {
 	s := cutover.New(cutover.Options{
 		ID: h.id, View: h.view, Writer: h.urgent, Control: h.control, Fronts: fronts,
 		Drain: h.drain(c), Logger: h.log,
+		ReadAhead: func(ctx context.Context, name string) {
+			if m := h.mirrors.manager(); m != nil {
+				m.ReadAhead(ctx, name)
+			}
+		},
 		Dir: dir, StayRegistered: func() { h.registrar.Stay() },
 	})
 	h.closes = append(h.closes, func() { s.SetMirrors(nil) })

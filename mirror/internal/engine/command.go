@@ -106,6 +106,10 @@ func (p *Partition) obey(ctx context.Context) error {
 	was := p.stepping // matches p.state; p.rec is ahead if an earlier write has landed after all
 	p.reload()
 	cmd := p.command()
+	if was == p.rec.State && p.stopClean(cmd) {
+		p.mu.Unlock()
+		return nil
+	}
 	leaves, due := p.leaves(cmd), p.watchDue()
 	again := cmd != nil && cmd.Desired == epoch.StateStopped && p.rec.Log.Open() != nil && p.forLostSource(cmd.Mark())
 	st := p.asStopped()

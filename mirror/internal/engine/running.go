@@ -14,7 +14,8 @@ import (
 // to the source (running_truncation.go). Any doubt leads to [recovering].
 type running struct {
 	*Partition
-	bump bool // the epoch shown must be raised, because the source's comes near it
+	bump  bool          // the epoch shown must be raised, because the source's comes near it
+	ahead *cleanReading // see [Engine.ReadAhead]
 }
 
 // next returns the most urgent job of a running partition, or nil. mu is held.

@@ -31,6 +31,8 @@ import (
 //  4. Ask the leader how the log ends, because the native span begins there, and end local transactions.
 //  5. Sync the consumer groups once more.
 //  6. Write pair, native span, the source's producers and STOPPED to the ledger at once.
+//
+// In a switch, a clean partition takes short cuts (stopping_clean.go).
 type stopping struct {
 	*Partition
 	since      time.Time
@@ -40,6 +42,10 @@ type stopping struct {
 	unmerged   bool        // the window's batches are appended one by one, because merged ones have failed
 	primed     bool        // see prime
 	start      int64       // of the physical log, when it was last read
+
+	clean     cleanEnd      // where a clean partition was halted, until its log has been read
+	ahead     *cleanReading // may be nil, or outdated
+	unwritten bool          // the ledger doesn't say STOPPING yet
 
 	stranded stranded.Keeper
 	kept     bool // it has written batches again, so the pipeline's memory of the log is outdated
@@ -82,7 +88,15 @@ func (p *stopping) step(ctx context.Context) error {
 	}
 	self, _ := p.eng.Clusters()
 	st.Book, st.Leader = books.Of(rec, self), dst.Epoch
+	if p.clean != (cleanEnd{}) {
+		p.answerClean(ctx, st, rec)
+	}
 	step := st.Next()
+	if p.unwritten && step.Do != epoch.StopWrite {
+		err := p.put(ctx, func(*ledger.Record) {})
+		p.unwritten = err != nil
+		return err
+	}
 	if step.Do != epoch.StopWrite {
 		if err := destlog.Reachable(rec, dst); err != nil {
 			return err

@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
@@ -73,6 +75,7 @@ const (
 	gatherPause   = 25 * time.Millisecond
 	catchUpPause  = 100 * time.Millisecond
 	progressEvery = time.Second
+	fencedPoll    = 2 * time.Millisecond
 )
 
 func (c *catchUp) run(ctx context.Context) {
@@ -101,6 +104,9 @@ func (c *catchUp) run(ctx context.Context) {
 		ends := c.s.Source.Ends(ctx, recs, wait)
 		if ctx.Err() != nil {
 			return
+		}
+		if c.plan.Fenced && len(ends.Silent) == 0 {
+			awaitEnds(ctx, held, ends)
 		}
 		all, held := c.members() // more may have come meanwhile
 		for p := range held {
@@ -139,14 +145,53 @@ func (c *catchUp) run(ctx context.Context) {
 	}
 }
 
-// gather waits while the stop's commands arrive from their ledger partitions.
+// awaitEnds gives the last records a moment to arrive. Behind a fence that saves another round of questions.
+func awaitEnds(ctx context.Context, held map[Partition]int64, ends *Ends) {
+	limit := time.Now().Add(catchUpPause)
+	for p := range held {
+		for end := ends.High[p.Key()]; ; {
+			if x := p.Sight(""); !x.Agreed || x.Position >= end {
+				break
+			}
+			if time.Now().After(limit) || !backoff.Sleep(ctx, fencedPoll) {
+				return
+			}
+		}
+	}
+}
+
+// gather waits while the stop's commands arrive from their ledger partitions. A switch gives one to every partition that is
+// not STOPPED, so it is known when the last has come.
 func (c *catchUp) gather(ctx context.Context) {
-	for known := 0; ctx.Err() == nil; backoff.Sleep(ctx, gatherPause) {
-		recs, _ := c.members()
-		if len(recs) <= known {
+	view := c.s.co.View
+	var awaited []*ledger.Partition
+	view.Each(func(e *ledger.Partition) {
+		if r := e.Record; r != nil && r.Mirror == c.s.Name && r.State != epoch.StateStopped && !ledger.DrillTopic(e.Topic) {
+			awaited = append(awaited, e)
+		}
+	})
+	pause := time.NewTimer(gatherPause)
+	defer pause.Stop()
+	for before := len(awaited) + 1; ; {
+		changed := view.Changed()
+		awaited = slices.DeleteFunc(awaited, func(e *ledger.Partition) bool {
+			e = view.Partition(e.Topic, e.Partition)
+			return e == nil || e.Command != nil && e.Command.At.Equal(c.at)
+		})
+		if len(awaited) == 0 {
 			return
 		}
-		known = len(recs)
+		if len(awaited) < before {
+			before = len(awaited)
+			pause.Reset(gatherPause)
+		}
+		select {
+		case <-changed:
+		case <-pause.C:
+			return
+		case <-ctx.Done():
+			return
+		}
 	}
 }
 

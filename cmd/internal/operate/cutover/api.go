@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
@@ -75,6 +76,8 @@ type Gate struct {
 	Text   string `json:"text"`
 	Remedy string `json:"remedy,omitempty"`
 	Firm   bool   `json:"firm,omitempty"` // Force doesn't pass this No
+	// Passing says that this No ends by itself, so a switch waits for that.
+	Passing bool `json:"passing,omitempty"`
 	// Broken are the partitions without which a forced switch goes on.
 	Broken []string `json:"broken,omitempty"`
 	Measures
@@ -175,4 +178,6 @@ type Clusters struct {
 	Topic, Group func(name string) bool
 	// Progress measures how the mirror gets on. [Service.SetMirrors] sets it.
 	Progress func() verdict.Progress
+	// Restarts reports whether a STOPPED partition starts again by itself. [Service.SetMirrors] sets it too.
+	Restarts func(*ledger.Partition) bool
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/control"
@@ -19,7 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// stillTime is how long the source's ends must stand still before the mirror is stopped.
+// stillTime is the least time for which a switch watches the source's ends for writers past the front. The stop runs meanwhile.
 const stillTime = 50 * time.Millisecond
 
 // arrived describes the cluster that clients are about to move to.
@@ -43,16 +44,18 @@ type arrival struct {
 	force   bool
 	without without
 
-	still    ends // the source's, once they stood still
+	first    *finalEnds
+	still    ends              // the source's, once they stood still
+	here     map[string]listed // the destination's topics, if the source may be a mirror of them
 	commands []ledger.Command
 	given    map[partkey.Key]ledger.ID // for each command, the id that the destination's topic had then
 	groups   *control.GroupReport
 }
 
 // arrive mirrors up to the source's ends and stops there. The partitions take no writes until the switch is pointed.
-func (s *Service) arrive(ctx context.Context, m *Mirror, st ledger.Switch, force bool, w without, step stepper) (arrived, error) {
-	a := &arrival{s: s, m: m, st: st, force: force || st.Lost, without: w, given: map[partkey.Key]ledger.ID{}}
-	a.Warnings = w.warnings()
+func (s *Service) arrive(ctx context.Context, m *Mirror, st ledger.Switch, force bool, first *finalEnds, step stepper) (arrived, error) {
+	a := &arrival{s: s, m: m, st: st, force: force || st.Lost, first: first, without: first.without, given: map[partkey.Key]ledger.ID{}}
+	a.Warnings = a.without.warnings()
 	for _, x := range []struct {
 		name        string
 		run         func(context.Context) error
@@ -86,29 +89,36 @@ func (a *arrived) unlessForced(force bool, cause string) error {
 	return nil
 }
 
-func (a *arrival) sourceEnds(ctx context.Context) (ends, error) {
-	e, err := a.without.readEnds(ctx, a.m.Source, a.s.concerns(a.m))
-	if err == nil {
-		err = a.s.withoutEchoes(ctx, a.m, e)
-	}
+func (a *arrival) sourceEnds(ctx context.Context, stable bool) (ends, error) {
+	e, err := reading{a.m.Source, a.s.concerns(a.m), a.without, stable}.read(ctx)
 	if err != nil {
-		return e, fmt.Errorf("the ends of the cluster that clients leave can't be read: %w", err)
+		return e, unreadEnds(err)
 	}
-	return e, nil
+	return e, a.s.withoutEchoes(ctx, a.m, e)
 }
 
-// awaitStill waits until the source's ends are final and can be fetched. Finding a writer here is cheaper than after
-// the stop, which would have to be undone.
-func (a *arrival) awaitStill(ctx context.Context) error {
-	before, err := a.sourceEnds(ctx)
+// awaitStill waits until the source's ends are final and can be fetched. Mostly the first reading shows that. A writer
+// that it misses is found after the stop, which must then be undone.
+func (a *arrival) awaitStill(ctx context.Context) (err error) {
+	var listing sync.WaitGroup
+	defer listing.Wait()
+	if a.st.Leader != "" || a.st.Peer { // the clients may have deleted a topic before the way back took it over
+		listing.Go(func() { a.here, _ = listTopics(ctx, a.m.Destination, a.m) }) // without an answer, the ledger's topics have to do
+	}
+	if a.still, err = a.first.get(ctx); err == nil {
+		err = a.s.withoutEchoes(ctx, a.m, a.still)
+	}
+	if err != nil || !a.still.unsettled() {
+		return err
+	}
 	// Only the markers of transactions may still be written. They get a few rounds, which a writer would outlast.
-	for markerRounds := 3; err == nil; before = a.still {
+	for before, markerRounds := a.still, 3; ; before = a.still {
 		if err := awaitMarkers(ctx, a.m.Source); err != nil {
 			return err
 		}
 		backoff.Sleep(ctx, stillTime-time.Since(before.at))
-		if a.still, err = a.sourceEnds(ctx); err != nil {
-			break
+		if a.still, err = a.sourceEnds(ctx, true); err != nil {
+			return err
 		}
 		grown, markers, unreplicated := growth(before, a.still)
 		switch {
@@ -122,7 +132,6 @@ func (a *arrival) awaitStill(ctx context.Context) error {
 			return fmt.Errorf("the replicas of %s have not copied their leader's last records", some(unreplicated))
 		}
 	}
-	return err
 }
 
 // growth compares two readings. markers reports whether a transaction was open in each partition that has grown.
@@ -157,7 +166,7 @@ func (a *arrival) pastTheFront(ctx context.Context, grown map[partkey.Key]int64,
 	return fmt.Errorf("somebody writes to %s past the front: give that producer the front's address, or leave its records behind with --force", some(topics))
 }
 
-// catchUp gives the stop commands, and waits until the owners have reached the source's ends and obeyed.
+// catchUp gives the stop commands, and waits until the owners have reached the source's ends.
 func (a *arrival) catchUp(ctx context.Context) error {
 	if !a.st.Lost {
 		if err := a.carryTopics(ctx); err != nil {
@@ -167,7 +176,17 @@ func (a *arrival) catchUp(ctx context.Context) error {
 	if err := a.command(ctx); err != nil {
 		return err
 	}
-	return a.await(ctx, "has not caught up", func(*ledger.Partition) bool { return true })
+	return a.await(ctx, "has not caught up", func(p *ledger.Partition, obeyed bool) bool { return obeyed || a.reached(p) })
+}
+
+// reached reports whether a partition is known to have all that the source has. A clean one obeys only with the end of its stop.
+// This merely tells the steps apart, because the next one waits for the stop.
+func (a *arrival) reached(p *ledger.Partition) bool {
+	end := a.still.of[keyOf(p)]
+	if s, owned := p.Live.Status(); owned && end != nil && s.Position >= end.high {
+		return true
+	}
+	return end != nil && p.Checkpoint != nil && p.Checkpoint.Position >= end.high
 }
 
 // command gives a stop command to each partition that needs one and has none of this attempt.
@@ -196,17 +215,17 @@ func (a *arrival) awaitStop(ctx context.Context) error {
 		}
 	}
 	// One broken partition must not keep the clients of all others on a lost source.
-	return a.await(ctx, "has not failed over", func(p *ledger.Partition) bool {
-		failed := p.Record.State == epoch.StateFailed
+	return a.await(ctx, "has not failed over", func(p *ledger.Partition, obeyed bool) bool {
+		failed := obeyed && p.Record.State == epoch.StateFailed
 		if failed && a.force && !a.st.Lost {
 			a.goWithout(keyOf(p))
 		}
-		return stopped(p) || failed && a.force
+		return obeyed && stopped(p) || failed && a.force
 	})
 }
 
-// await waits until each partition has obeyed its command and is done.
-func (a *arrival) await(ctx context.Context, what string, done func(*ledger.Partition) bool) error {
+// await waits until each partition is done. obeyed says that its record has acknowledged the command.
+func (a *arrival) await(ctx context.Context, what string, done func(p *ledger.Partition, obeyed bool) bool) error {
 	view, left, anew := a.s.o.View, a.commands, false
 	until(ctx, view.Changed, func() bool {
 		for ; len(left) > 0; left = left[1:] {
@@ -215,7 +234,7 @@ func (a *arrival) await(ctx context.Context, what string, done func(*ledger.Part
 			case p.Record != nil && !a.given[keyOf(p)].IsZero() && a.given[keyOf(p)] != p.Record.TopicID: // the command went with the earlier copy
 				anew = true
 				return true
-			case p.Record == nil || p.Record.CommandSeq < left[0].Seq || !done(p):
+			case p.Record == nil || !done(p, p.Record.CommandSeq >= left[0].Seq):
 				return false
 			}
 		}
@@ -291,14 +310,16 @@ func skipWarning(mirror string, skips map[string]int64) string {
 
 // compare proves that each log ends where the source's does now.
 func (a *arrival) compare(ctx context.Context) error {
-	last, err := a.sourceEnds(ctx)
+	backoff.Sleep(ctx, stillTime-time.Since(a.still.at))
+	last, err := a.sourceEnds(ctx, false)
 	if err != nil {
 		return err
 	}
 	grown, _, _ := growth(a.still, last)
 	a.withoutOrphans(last)
 	missing := maps.Clone(last.of)
-	for _, p := range a.taken() {
+	taken := a.taken()
+	for _, p := range taken {
 		k, left := keyOf(p), p.Record.Left
 		there, was := last.of[k], a.still.of[k]
 		switch {
@@ -323,7 +344,7 @@ func (a *arrival) compare(ctx context.Context) error {
 	for k := range missing {
 		topics[k.Topic] = true
 	}
-	for _, p := range a.taken() {
+	for _, p := range taken {
 		if !topics[p.Topic] && p.Partition == 0 && !a.without.inTopic(p.Topic) {
 			a.Topics = append(a.Topics, p.Topic)
 		}

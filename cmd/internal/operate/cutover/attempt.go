@@ -53,7 +53,7 @@ func (s *Service) Begin(ctx context.Context, r Request) (*Report, error) {
 	if st := s.o.View.Switch(r.Mirror); st.State() == "FREE" && !r.Back && !r.SourceLost {
 		s.o.Control.LookAtSource(ctx, r.Mirror) // the gates name a topic that is still missing afterwards
 	}
-	p, err := s.plan(ctx, r)
+	p, err := s.planToArm(ctx, r)
 	if err != nil {
 		return nil, err
 	}
@@ -175,6 +175,9 @@ func (a *attempt) drive(ctx context.Context) error {
 	if err := a.step("arm", func() error {
 		ctx, cancel := context.WithTimeout(ctx, armLimit)
 		defer cancel()
+		if !a.req.SourceLost {
+			a.peer = a.peer.forAttempt(ctx, a.m)
+		}
 		return a.spread(ctx)
 	}); err != nil {
 		return err
@@ -206,9 +209,11 @@ func (a *attempt) behindFence(ctx context.Context) error {
 		return err
 	}
 	var got arrived
+	from, _ := a.clusters()
+	final := a.s.finalEnds(a.m, from, a.without())
 	both, shared := errgroup.WithContext(ctx)
-	both.Go(func() (err error) { a.handover, err = a.handOver(shared); return err })
-	both.Go(func() (err error) { got, err = a.prepare(shared); return err })
+	both.Go(func() (err error) { a.handover, err = a.handOver(shared, final); return err })
+	both.Go(func() (err error) { got, err = a.prepare(shared, final); return err })
 	err := both.Wait()
 	raise := max(a.st.Raise, got.raise)
 	if err == nil {
@@ -241,10 +246,10 @@ func (a *attempt) behindFence(ctx context.Context) error {
 }
 
 // prepare makes the side that clients go to complete.
-func (a *attempt) prepare(ctx context.Context) (got arrived, err error) {
+func (a *attempt) prepare(ctx context.Context, final *finalEnds) (got arrived, err error) {
 	switch {
 	case !a.req.Back:
-		return a.s.arrive(ctx, a.m, a.st, a.req.Force, a.without(), a.step)
+		return a.s.arrive(ctx, a.m, a.st, a.req.Force, final, a.step)
 	case a.peer == nil:
 		return a.returnAtOnce(ctx)
 	}

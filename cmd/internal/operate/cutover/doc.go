@@ -3,6 +3,7 @@
 //
 //   - member.go runs on every instance. It opens and shuts the fronts as the ledger says, and acknowledges.
 //   - attempt.go runs on the instance that took the command, and goes through the states.
+//   - ahead.go has what comes before the fence: the wait for gates that open by themselves, and the partitions' preparation.
 //   - arrive.go prepares the cluster that clients go to, and leave.go checks the one that they leave. ends.go reads
 //     the clusters' log ends for both.
 //   - peer.go has the Lockstep in front of the source do its half.

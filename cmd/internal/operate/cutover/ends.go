@@ -3,11 +3,11 @@ package cutover
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 func keyOf(p *ledger.Partition) partkey.Key { return partkey.Of(p.Topic, p.Partition) }
@@ -31,47 +32,111 @@ type end struct {
 
 // ends is one reading of a cluster.
 type ends struct {
-	at time.Time
-	of map[partkey.Key]*end
+	at     time.Time
+	of     map[partkey.Key]*end
+	topics *ask.Picture // all of the cluster's
+}
+
+// unsettled reports whether a log had records that were not replicated, or not stable, or has grown during the reading.
+func (e ends) unsettled() bool {
+	for _, x := range e.of {
+		if x.stable != x.log {
+			return true
+		}
+	}
+	return false
 }
 
 // electionPause is the time between two questions that clients are waiting for.
 const electionPause = 20 * time.Millisecond
 
-// readEnds reads the ends of the wanted topics. It waits for leaders that are being elected (W13).
-func readEnds(ctx context.Context, cl *kgo.Client, wanted func(topic string, internal bool) bool) (ends, error) {
-	return without(nil).readEnds(ctx, cl, wanted)
+// reading says what to read of a cluster.
+type reading struct {
+	cl      *kgo.Client
+	wanted  func(topic string, internal bool) bool
+	without without
+	// stable asks for high watermarks and last stable offsets too. Otherwise they are 0.
+	stable bool
 }
 
-func (w without) readEnds(ctx context.Context, cl *kgo.Client, wanted func(topic string, internal bool) bool) (e ends, err error) {
+// readEnds reads the log ends of the wanted topics.
+func readEnds(ctx context.Context, cl *kgo.Client, wanted func(topic string, internal bool) bool) (ends, error) {
+	return reading{cl: cl, wanted: wanted}.read(ctx)
+}
+
+// read waits for leaders that are being elected (W13).
+func (r reading) read(ctx context.Context) (e ends, err error) {
 	err = ask.Persist(ctx, func() (err error) {
-		e, err = w.tryEnds(ctx, cl, wanted)
+		e, err = r.try(ctx)
 		return err
 	})
 	return e, err
 }
 
-func (w without) tryEnds(ctx context.Context, cl *kgo.Client, wanted func(string, bool) bool) (ends, error) {
-	p, topics, err := wantedTopics(ctx, cl, wanted)
-	out := ends{at: p.Asked, of: map[partkey.Key]*end{}}
+// try asks for the last stable offsets before the log ends. Where both are the same, so is the high watermark between them.
+func (r reading) try(ctx context.Context) (ends, error) {
+	p, topics, err := wantedTopics(ctx, r.cl, r.wanted)
+	out := ends{at: p.Asked, of: map[partkey.Key]*end{}, topics: p}
 	if err != nil {
 		return out, err
 	}
-	keys := slices.DeleteFunc(p.Keys(topics...), w.has)
-	var log, high, stable ask.Listed
-	var asking sync.WaitGroup
-	for mark, into := range map[logread.Mark]*ask.Listed{logread.LogEnd: &log, logread.HighWatermark: &high, logread.Stable: &stable} {
-		asking.Go(func() { *into = p.Fenced().Offsets(ctx, mark, keys) })
+	keys := slices.DeleteFunc(p.Keys(topics...), r.without.has)
+	var stable ask.Listed
+	if r.stable {
+		stable = p.Fenced().Offsets(ctx, logread.Stable, keys)
 	}
-	asking.Wait()
-	if err := cmp.Or(log.Err(), high.Err(), stable.Err()); err != nil {
+	log := p.Fenced().Offsets(ctx, logread.LogEnd, keys)
+	if err := cmp.Or(log.Err(), stable.Err()); err != nil {
 		return out, err
 	}
+	var apart []partkey.Key
 	for _, k := range keys {
 		t, n := k.Topic, k.Partition
-		out.of[k] = &end{log.Of(t, n).Offset, high.Of(t, n).Offset, stable.Of(t, n).Offset, p.Topics[t].Partitions[n].LeaderEpoch}
+		x := &end{log: log.Of(t, n).Offset, epoch: p.Topics[t].Partitions[n].LeaderEpoch}
+		if out.of[k] = x; r.stable {
+			if x.stable, x.high = stable.Of(t, n).Offset, x.log; x.stable != x.log {
+				apart = append(apart, k)
+			}
+		}
 	}
-	return out, nil
+	high := p.Fenced().Offsets(ctx, logread.HighWatermark, apart)
+	for k, offset := range high.Known() {
+		out.of[k].high = offset
+	}
+	return out, high.Err()
+}
+
+// finalEnds reads a cluster behind the fence, once for all steps that need its ends.
+type finalEnds struct {
+	reading
+	once turn.Once[ends]
+}
+
+func (s *Service) finalEnds(m *Mirror, cl *kgo.Client, w without) *finalEnds {
+	return &finalEnds{reading: reading{cl, s.concerns(m), w, true}}
+}
+
+// get returns ends that were read after the markers of all ended transactions. The caller may delete partitions from them.
+func (f *finalEnds) get(ctx context.Context) (ends, error) {
+	e, err := f.once.Get(ctx, func() (ends, error) {
+		if err := awaitMarkers(ctx, f.cl); err != nil {
+			return ends{}, err
+		}
+		e, err := f.read(ctx)
+		if err != nil {
+			err = unreadEnds(err)
+		}
+		return e, err
+	})
+	if errors.Is(err, context.DeadlineExceeded) && e.topics == nil { // another step was still reading
+		err = unreadEnds(err)
+	}
+	e.of = maps.Clone(e.of)
+	return e, err
+}
+
+func unreadEnds(err error) error {
+	return fmt.Errorf("the ends of the cluster that clients leave can't be read: %w", err)
 }
 
 // wantedTopics lists a cluster's topics, and names the wanted ones.

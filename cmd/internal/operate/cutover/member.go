@@ -108,11 +108,16 @@ func (m *member) store(ctx context.Context, ack ledger.Member) error {
 func (m *member) enter(ctx context.Context, st ledger.Switch) ledger.Member {
 	var seen Clients
 	var err error
+	if st.Step == epoch.SwitchArmed && st.Side == epoch.SideSource && !st.Lost && !m.fenced {
+		m.s.readAhead(ctx, m.mirror)
+	}
 	switch {
 	case !st.Passes(true):
 		m.fenced = true
 		err = m.fence(ctx, st)
-	case m.front != nil:
+	case m.front == nil:
+		m.fenced = false
+	default:
 		if m.fenced && st.Side == epoch.SideDestination {
 			m.s.awaitStopped(ctx, m.mirror)
 		}

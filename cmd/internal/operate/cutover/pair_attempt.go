@@ -55,7 +55,9 @@ func (s *Service) pairGate(r Request, states sites.States) Gate {
 	case !here.Settled() || !there.Settled():
 		return never(name, fmt.Sprintf("attempt %d is under way", max(here.Attempt, there.Attempt)), "wait for its end, which its --max-pause bounds")
 	case !states.Agreed(s.cluster.Other()):
-		return never(name, errUnknown.Error(), "look at `lockstep status`, then run it again")
+		g := never(name, errUnknown.Error(), "look at `lockstep status`, then run it again")
+		g.Passing = true // any instance copies the decision
+		return g
 	}
 	if old := slices.Concat(s.unpaired(), s.other().unpaired()); len(old) > 0 {
 		return never(name, "instance "+some(slices.Compact(slices.Sorted(slices.Values(old))))+" serves only one cluster", "give it the file that has the key clusters")

@@ -192,6 +192,9 @@ func (m *doorman) enter(ctx context.Context, c course) *effect {
 			m.abandon(ctx) // it may have missed the fence
 			half.awaitStopped(ctx, m.p.o.Mirror)
 		}
+		if c.step == epoch.SwitchArmed && m.shown && !m.fenced {
+			half.other().readAhead(ctx, m.p.o.Mirror)
+		}
 		if ctx.Err() != nil {
 			return nil
 		}

@@ -25,7 +25,8 @@ type Peer struct {
 	Address, TokenFile string
 	Mirror             string // its name for its mirror
 
-	half *Service // not nil: the peer is this half of the same process
+	half   *Service // not nil: the peer is this half of the same process
+	leader string   // the id of this Lockstep's destination, in an attempt's copy
 }
 
 // order is a request to a peer.
@@ -61,7 +62,9 @@ func (p *Peer) ask(ctx context.Context, m *Mirror, o order) (a answer, err error
 		}
 		return a, err
 	}
-	if o.Leader, err = clusterID(ctx, m.Destination); err != nil {
+	if p.leader != "" {
+		o.Leader = p.leader
+	} else if o.Leader, err = clusterID(ctx, m.Destination); err != nil {
 		return a, fmt.Errorf("the destination does not answer: %w", err)
 	}
 	client, err := admin.NewClient(p.Net, p.Address, p.TokenFile) // reads the token again, which may have been replaced
@@ -79,6 +82,16 @@ func (p *Peer) ask(ctx context.Context, m *Mirror, o order) (a answer, err error
 		return a, fmt.Errorf("the Lockstep at %s: %s", p.Address, a.Error)
 	}
 	return a, nil
+}
+
+// forAttempt returns a peer whose orders need no question to the destination, for which clients would wait. p may be nil.
+func (p *Peer) forAttempt(ctx context.Context, m *Mirror) *Peer {
+	if p == nil || p.half != nil {
+		return p
+	}
+	known := *p
+	known.leader, _ = clusterID(ctx, m.Destination) // without an answer, each order asks again
+	return &known
 }
 
 // follow is the peer's side of ask.
@@ -136,7 +149,7 @@ func (s *Service) obey(ctx context.Context, m *Mirror, o order, a *answer) error
 		if err = s.acknowledged(ctx, m.Mirror, st); err != nil || !o.Arrive || st.Step != epoch.SwitchFenced || st.Side != epoch.SideSource {
 			return
 		}
-		a.Arrived, err = s.arrive(ctx, m, st, o.Force, o.Without, func(name string, f func() error) error {
+		a.Arrived, err = s.arrive(ctx, m, st, o.Force, s.finalEnds(m, m.Source, o.Without), func(name string, f func() error) error {
 			began := time.Now()
 			err := f()
 			if err == nil {

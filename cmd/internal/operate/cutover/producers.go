@@ -30,16 +30,16 @@ type handover struct {
 
 // handOver stores what the fronts need to let transactional producers go on (W5). It fails if a transaction is open
 // that the operator has not given up.
-func (a *attempt) handOver(ctx context.Context) (h handover, err error) {
+func (a *attempt) handOver(ctx context.Context, final *finalEnds) (h handover, err error) {
 	from, to := a.clusters()
 	var there kadm.DescribedTransactions
 	tells := false
 	if !a.req.SourceLost {
-		if err := awaitMarkers(ctx, from); err != nil {
+		if _, err := final.get(ctx); err != nil { // it waits for the markers
 			return h, err
 		}
 		if there, tells, err = describeTransactions(ctx, from); err == nil {
-			h.aborted, err = a.openTransactions(ctx, there, true)
+			h.aborted, err = a.openTransactions(ctx, there, true, final.get)
 		}
 		if err != nil {
 			return h, fmt.Errorf("it is not known which transactions are open: %w", err)

@@ -21,7 +21,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
-// Options configures a [Service]. All fields but the last two are required, and Fronts may be empty.
+// Options configures a [Service]. All fields but the last three are required, and Fronts may be empty.
 type Options struct {
 	ID      string // of this instance
 	View    *ledger.View
@@ -31,6 +31,8 @@ type Options struct {
 	// Drain returns when the writes to mirror topics that began before the call have ended.
 	Drain  func(context.Context) error
 	Logger *slog.Logger
+	// ReadAhead prepares the stop of a mirror's partitions on this instance.
+	ReadAhead func(ctx context.Context, mirror string)
 	// Dir is a folder that outlasts the process; see proof.go. With it, StayRegistered must keep the instance from
 	// deregistering at its end.
 	Dir            string
@@ -74,6 +76,7 @@ func (s *Service) SetMirrors(mirrors map[string]*Mirror) {
 		if s.pair != nil {
 			m.Peer = &Peer{half: s.other(), Mirror: name}
 		}
+		m.Restarts = func(p *ledger.Partition) bool { return s.o.View.Switch(name).Restarts(p.Mark()) }
 		m.Progress = func() verdict.Progress { return s.progressOf(name) }
 	}
 	s.mu.Lock()

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
@@ -21,27 +22,27 @@ type listed struct {
 
 // listTopics returns the topics of a cluster that a mirror selects.
 func listTopics(ctx context.Context, cl *kgo.Client, m *Mirror) (map[string]listed, error) {
-	p, names, err := wantedTopics(ctx, cl, func(name string, internal bool) bool { return !internal && m.Topic(name) && !ledger.DrillTopic(name) })
-	out := map[string]listed{}
-	for _, name := range names {
-		out[name] = listed{ledger.ID(p.Topics[name].ID), int32(len(p.Topics[name].Partitions))}
-	}
-	return out, err
+	p, _, err := wantedTopics(ctx, cl, func(string, bool) bool { return false })
+	return selected(p, m), err
 }
 
-// carryTopics has the mirror follow what clients have done to topics before the fence. It only lists the topics if they
-// have done nothing since the last sync.
-func (a *arrival) carryTopics(ctx context.Context) error {
-	there, err := listTopics(ctx, a.m.Source, a.m)
-	if err != nil {
-		return fmt.Errorf("the cluster that clients leave does not answer: %w", err)
-	}
-	names := a.s.o.View.Topics()
-	if a.st.Leader != "" || a.st.Peer { // the clients may have deleted a topic before the way back took it over
-		here, _ := listTopics(ctx, a.m.Destination, a.m) // without an answer, the ledger's topics have to do
-		for name := range here {
-			names[name] = true
+// selected is listTopics for a picture of all topics.
+func selected(p *ask.Picture, m *Mirror) map[string]listed {
+	out := map[string]listed{}
+	for name, t := range p.Topics {
+		if !t.IsInternal && m.Topic(name) && !ledger.DrillTopic(name) {
+			out[name] = listed{ledger.ID(t.ID), int32(len(t.Partitions))}
 		}
+	}
+	return out
+}
+
+// carryTopics has the mirror follow what clients have done to topics before the fence. It asks nobody if they have done
+// nothing since the last sync.
+func (a *arrival) carryTopics(ctx context.Context) error {
+	there, names := selected(a.still.topics, a.m), a.s.o.View.Topics()
+	for name := range a.here {
+		names[name] = true
 	}
 	for name := range there {
 		names[name] = true
@@ -70,16 +71,16 @@ func (s *Service) withoutEchoes(ctx context.Context, m *Mirror, e ends) error {
 	if len(others) == 0 {
 		return nil
 	}
-	there, err := listTopics(ctx, m.Source, m)
-	if err != nil {
-		return err
-	}
+	there := selected(e.topics, m)
 	here, err := listTopics(ctx, m.Destination, m)
+	if err != nil {
+		return fmt.Errorf("the cluster that clients go to does not answer: %w", err)
+	}
 	maps.DeleteFunc(e.of, func(k partkey.Key, _ *end) bool {
 		id := here[k.Topic].id
 		return others[k.Topic] && !id.IsZero() && id == there[k.Topic].id
 	})
-	return err
+	return nil
 }
 
 // withoutOrphans removes the topics that the source has deleted and created again from a reading of its ends. Their

@@ -51,7 +51,7 @@ func (a *attempt) awaitTransactions(ctx context.Context, limit time.Duration) er
 		listed, _, err := describeTransactions(ctx, from, ongoing)
 		var open []string
 		if err == nil {
-			open, err = a.openTransactions(ctx, listed, late)
+			open, err = a.openTransactions(ctx, listed, late, reading{from, a.s.concerns(a.m), a.without(), true}.read)
 		}
 		switch {
 		case err != nil:
@@ -65,8 +65,8 @@ func (a *attempt) awaitTransactions(ctx context.Context, limit time.Duration) er
 }
 
 // openTransactions names the open transactions that a switch would break. The partitions tell of those that no
-// coordinator lists, and are asked if the coordinators list none or if all is set.
-func (a *attempt) openTransactions(ctx context.Context, listed kadm.DescribedTransactions, all bool) (names []string, _ error) {
+// coordinator lists, and are asked with firstEnds if the coordinators list none or if all is set.
+func (a *attempt) openTransactions(ctx context.Context, listed kadm.DescribedTransactions, all bool, firstEnds func(context.Context) (ends, error)) (names []string, _ error) {
 	from, _ := a.clusters()
 	wanted, named := a.s.concerns(a.m), map[partkey.Key]bool{}
 	for _, t := range listed.Sorted() {
@@ -80,11 +80,11 @@ func (a *attempt) openTransactions(ctx context.Context, listed kadm.DescribedTra
 	if len(names) > 0 && !all {
 		return names, nil
 	}
-	w := a.without()
-	first, err := w.readEnds(ctx, from, wanted)
+	again := reading{from, wanted, a.without(), true}
+	first, err := firstEnds(ctx)
 	held := maps.Clone(first.of)
 	// A stable offset is read apart from the high watermark, so only a later reading proves that it stays behind.
-	for now, since := first, time.Now(); err == nil; now, err = w.readEnds(ctx, from, wanted) {
+	for now, since := first, time.Now(); err == nil; now, err = again.read(ctx) {
 		maps.DeleteFunc(held, func(k partkey.Key, was *end) bool {
 			return named[k] || now.of[k] == nil || now.of[k].stable >= was.high
 		})

@@ -12,6 +12,9 @@ import (
 type without []string
 
 func (w without) has(k partkey.Key) bool {
+	if len(w) == 0 {
+		return false
+	}
 	_, found := slices.BinarySearch(w, k.String())
 	return found
 }

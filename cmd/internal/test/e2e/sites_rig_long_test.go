@@ -227,19 +227,11 @@ func (h *firstHour) switchTo(name string) {
 	h.switchWith("lockstep switch --to " + name)
 }
 
-// switchWith repeats a planned switch while it is refused, as it is until the other cluster follows. An attempt that
-// begins must succeed, and gets time for a loaded machine.
+// switchWith makes a planned switch, which gets time for a loaded machine.
 func (h *firstHour) switchWith(line string) {
 	h.Helper()
-	require.NoError(h, await.Poll{Every: 500 * time.Millisecond, Limit: 90 * time.Second}.For(h.ctx, func(context.Context) error {
-		out, err := h.shell(line + " --max-pause 60s").CombinedOutput()
-		switch {
-		case err == nil && strings.Contains(string(out), "Switched: "):
-			h.Logf("%s\n%s", line, out)
-			return nil
-		case strings.Contains(string(out), "Refused: "):
-			return fmt.Errorf("%s:\n%s", line, out)
-		}
-		return await.Hopeless(fmt.Errorf("%s:\n%s", line, out))
-	}))
+	out, err := h.shell(line + " --max-pause 60s").CombinedOutput()
+	h.Logf("%s\n%s", line, out)
+	require.NoError(h, err)
+	require.Contains(h, string(out), "Switched: ")
 }

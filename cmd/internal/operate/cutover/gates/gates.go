@@ -134,11 +134,18 @@ type findings struct {
 	well           string      // what the gate says if it finds nothing
 	noes, warnings []problem.Problem
 	firm           bool
+	passing        int      // how many of the noes end by themselves
 	bad            []string // the partitions without which a forced switch goes on
 }
 
 func (f *findings) no(cause, remedy string) {
 	f.noes = append(f.noes, problem.Problem{Blocks: true, Cause: cause, Remedy: remedy})
+}
+
+// notYet is a no that ends by itself.
+func (f *findings) notYet(cause, remedy string) {
+	f.no(cause, remedy)
+	f.passing++
 }
 
 // never is a no that --force does not pass.
@@ -171,6 +178,7 @@ func (f *findings) gate(name string) cutover.Gate {
 	}
 	g := cutover.GateOf(found...)
 	g.Name, g.Text, g.Firm, g.Broken, g.Measures = name, plain.Cause(g.Text), f.firm, f.bad, f.Measures
+	g.Passing = f.passing > 0 && f.passing == len(f.noes)
 	return g
 }
 

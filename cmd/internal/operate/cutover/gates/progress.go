@@ -27,6 +27,8 @@ func (s *survey) backlog(f *findings, far []string, keepsUp bool) {
 	switch {
 	case b.Seconds < 0:
 		f.no(text+", and gets nowhere on "+some("partition", b.Why.Where)+cause, remedy)
+	case !keepsUp && b.Seconds < keepsUpWithin.Seconds():
+		f.notYet(text+", and has yet to catch up on "+some("partition", far)+cause, remedy)
 	case !keepsUp:
 		f.no(text+", and has yet to catch up on "+some("partition", far)+cause, remedy)
 	case len(far) > 0 || b.Seconds >= noticeable:

@@ -47,15 +47,19 @@ func (s *survey) arriving(topic string, partition int32) bool {
 	return r != nil && r.State == epoch.StateLogAlignment && r.Lineage != "" && r.Error == "" && p.Command == nil
 }
 
+// mostArriving bounds the partitions that clients wait for while they are set up. After a switch, all are new to the way back.
+const mostArriving = 100
+
 // withoutThem is the remedy for partitions that can't follow a switch.
 const withoutThem = "add --force to switch without the missing records of such partitions"
 
 func (s *survey) partitions(_ context.Context, f *findings) {
-	troubled, topics, arriving := map[trouble][]string{}, map[trouble][]string{}, 0
+	troubled, topics := map[trouble][]string{}, map[trouble][]string{}
+	var arriving []string
 	note := func(topic string, partition int32, t trouble) {
 		switch {
 		case s.arriving(topic, partition):
-			arriving++
+			arriving = append(arriving, partitionName(topic, partition))
 		case t.state != "":
 			troubled[t], topics[t] = append(troubled[t], partitionName(topic, partition)), append(topics[t], topic)
 		}
@@ -74,8 +78,11 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 			note(p.Topic, p.Partition, t)
 		}
 	})
-	if f.well = fmt.Sprintf("every partition is MIRRORING (%d in all)", all); arriving > 0 {
-		f.well = fmt.Sprintf("the switch takes in %s; all others are MIRRORING (%d in all)", plural.Of(arriving, "new partition"), all)
+	if f.well = fmt.Sprintf("every partition is MIRRORING (%d in all)", all); len(arriving) > 0 {
+		f.well = fmt.Sprintf("the switch takes in %s; all others are MIRRORING (%d in all)", plural.Of(len(arriving), "new partition"), all)
+	}
+	if len(arriving) > mostArriving {
+		troubled[trouble{state: "being set up", passes: true}] = arriving
 	}
 	for _, t := range slices.SortedFunc(maps.Keys(troubled), func(a, b trouble) int { return cmp.Compare(a.state, b.state) }) {
 		verb := " are "
@@ -95,7 +102,11 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 		if t.bad {
 			f.bad, remedy = append(f.bad, troubled[t]...), remedy+", or "+withoutThem
 		}
-		f.no(some("partition", troubled[t])+verb+t.state, remedy)
+		no := f.no
+		if t.passes && s.progress.StoodStill(troubled[t]) == "" {
+			no = f.notYet
+		}
+		no(some("partition", troubled[t])+verb+t.state, remedy)
 	}
 	s.deletedTopics(f)
 	s.grownHere(f)
@@ -120,9 +131,10 @@ func (s *survey) grownHere(f *findings) {
 
 // trouble is what a partition is instead of MIRRORING. The zero value means that it is well.
 type trouble struct {
-	state string
-	verb  string // mends it
-	bad   bool   // it needs a repair
+	state  string
+	verb   string // mends it
+	bad    bool   // it needs a repair
+	passes bool   // it ends by itself
 }
 
 func (s *survey) trouble(p *ledger.Partition) trouble {
@@ -133,9 +145,11 @@ func (s *survey) trouble(p *ledger.Partition) trouble {
 	case r.State == epoch.StateFailed:
 		return trouble{state: "FAILED", bad: true}
 	case p.Command != nil && p.Command.Seq > r.CommandSeq:
-		return trouble{state: "about to follow a command"}
+		return trouble{state: "about to follow a command", passes: true}
 	case r.State == epoch.StateStopped && !s.src.meta.Topics.Has(p.Topic):
 		return trouble{} // the source has deleted it, so nothing is left to mirror
+	case r.State == epoch.StateStopped && (r.Desired == epoch.StateMirroring || s.Restarts != nil && s.Restarts(p) && r.Error == ""):
+		return trouble{state: "about to start again", passes: true}
 	case r.State == epoch.StateStopped:
 		return trouble{state: "STOPPED", verb: "failback"}
 	case s.refused[p.Topic] != "":
@@ -143,7 +157,7 @@ func (s *survey) trouble(p *ledger.Partition) trouble {
 	case r.State == epoch.StatePaused:
 		return trouble{state: "PAUSED", verb: "resume"}
 	case r.State != epoch.StateMirroring && r.State != epoch.StateEpochFencing:
-		return trouble{state: "in " + string(r.State)}
+		return trouble{state: "in " + string(r.State), passes: true}
 	case r.Shadow != nil:
 		return trouble{state: "being rebuilt"}
 	}
