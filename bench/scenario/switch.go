@@ -98,6 +98,7 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 type moving struct {
 	l                       *lab.Lab
 	turn, partitions, times int
+	quietTopics             int // see switchAmongQuiet
 	closes                  bool
 	crowd                   *crowd.Crowd
 	start                   time.Duration // passed from the clients' first start until all worked
@@ -148,7 +149,11 @@ func (m *moving) warm(ctx context.Context, at string) error {
 }
 
 func (m *moving) byLockstep(ctx context.Context) ([]report.Sample, error) {
-	s, err := peer.StartSwitcher(ctx, m.l, m.crowd.Topics(), m.closes)
+	quiet, err := m.makeQuiet(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s, err := peer.StartSwitcher(ctx, m.l, append(quiet, m.crowd.Topics()...), m.closes)
 	if err != nil {
 		return nil, err
 	}
@@ -176,6 +181,7 @@ func (m *moving) byLockstep(ctx context.Context) ([]report.Sample, error) {
 		return nil, fmt.Errorf("%w\n%s", err, s.Tail())
 	}
 	samples[0].Values["fenced_p50_s"], samples[0].Values["given_up"] = report.SpreadOf(shut).Median, float64(m.givenUp)
+	samples[0].Values["fenced_max_s"] = slices.Max(shut)
 	return samples, verdict.Err()
 }
 
