@@ -3,7 +3,6 @@ package sim
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -143,64 +142,6 @@ func (r *run) empty(ctx context.Context, s plot.Step) error {
 	r.onNew = true
 	r.lastLoss.Store(new(time.Now()))
 	return err
-}
-
-// dropLedger deletes the ledger at the brokers, and brings it back from an instance's memory, as the manual says.
-func (r *run) dropLedger(ctx context.Context, s plot.Step) error {
-	if err := r.settle(ctx, s); err != nil {
-		return err
-	}
-	r.crowd.hurry(200 * time.Millisecond)
-	if err := r.new.cluster.DeleteTopic("__lockstep_ledger"); err != nil {
-		return err
-	}
-	backoff.Sleep(ctx, 5*time.Second)
-	if err := r.noteUnexported(ctx); err != nil {
-		return err
-	}
-	for _, line := range []string{"lockstep ledger export --output ledger.json", "lockstep ledger import --input ledger.json"} {
-		if r.Has("sites") {
-			line += " --cluster " + newSite
-		}
-		if out := r.operate(ctx, r.new.instances[0], line); out.code != 0 {
-			return plot.Faultf("a lost ledger can't be brought back", "`%s`: %v", line, out)
-		}
-	}
-	return nil
-}
-
-// noteUnexported finds the entries of a deleted ledger that the first instance had yet to read, and the second has.
-func (r *run) noteUnexported(ctx context.Context) error {
-	exported, path := map[string]bool{}, "/v1/ledger"
-	if r.Has("sites") {
-		path += "?cluster=" + newSite
-	}
-	for n, i := range r.new.instances {
-		var entries []struct{ Key string }
-		if err := i.get(ctx, r.terminal, 10*time.Second, path, &entries); err != nil {
-			return plot.Faultf("a lost ledger can't be brought back", "%s doesn't hand it out: %v", i.name, err)
-		}
-		for _, e := range entries {
-			if n == 0 {
-				exported[e.Key] = true
-			} else if !exported[e.Key] {
-				r.unexported.Store(e.Key, true)
-			}
-		}
-	}
-	return nil
-}
-
-// adoptionLost reports, once, whether an export has lacked the note by which a transactional id goes on after a switch.
-func (r *run) adoptionLost(id string) (lost bool) {
-	hash := sha256.Sum256([]byte(id))
-	for key := range r.unexported.Range {
-		if strings.Contains(key.(string), fmt.Sprintf(".%x/", hash[:16])) {
-			r.unexported.Delete(key)
-			lost = true
-		}
-	}
-	return lost
 }
 
 // mendSite ends the faults of one site's brokers and links, and leaves the other cut off.

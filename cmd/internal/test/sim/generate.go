@@ -15,6 +15,10 @@ func generate(seed uint64) plot.History {
 	a.Set("brokers", a.IntN(3) > 0)
 	a.Set("far", a.IntN(3) == 0)
 	a.Set("same", a.IntN(8) == 0 || !a.Has("peer") && a.IntN(3) > 0)
+	if a.IntN(12) == 0 {
+		a.faults()
+		a.Add("rebuild-ledger")
+	}
 	for range 2 + a.IntN(2) {
 		a.scene()
 	}
@@ -48,6 +52,7 @@ func (a *author) scene() {
 		plot.Weighted(5*losable, a.disaster),
 		plot.Weighted(losable, func() { a.Add("empty"); a.onNew = true }),
 		plot.Weighted(1, func() { a.Add("drop-ledger") }),
+		plot.Weighted(1, func() { a.Add("move-ledger", a.IntN(25000)) }),
 		plot.Weighted(movable, func() { a.faults(); a.Add(a.OneOf("drill", "verify")) }),
 	)
 }

@@ -41,7 +41,9 @@ type site struct {
 	cluster   *world.Cluster
 	balancer  *simnet.Balancer
 	instances []*instance
+	topicKeys string // what the operator has added to the key topics
 	lost      bool
+	unmoved   bool        // its ledger has the former name
 	shunned   atomic.Bool // the operator has taken its instances out of the clients' address
 }
 
@@ -66,6 +68,9 @@ func (r *run) newSite(name string, number int, instances ...string) *site {
 		// Left alone, kfake plays a Kafka that is not released yet.
 		Fake: []kfake.Opt{kfake.MaxVersions(kversion.V4_3_0())},
 	})
+	if name == newSite {
+		r.inheritLedger(s)
+	}
 	if !r.Has("pair") {
 		instances = instances[:min(len(instances), 1)]
 	}
@@ -93,7 +98,7 @@ func (r *run) configure(i *instance) error {
 	line("destination: {bootstrap: %s}", list(i.site.cluster.Addrs()))
 	line("admin: {address: \"%s:%s\"}\ninstance: {id: %s}", i.ip, adminPort, i.name)
 	line("mirrors:\n  - name: %s\n    source: {bootstrap: %s}", mirrorName, list(source))
-	line("    topics: {include: [\".*\"], delete_after: 7d}")
+	line("    topics: {include: [\".*\"], delete_after: 7d%s}", i.site.topicKeys)
 	if i.site == r.new && r.Has("peer") {
 		line("    source_admin: {address: \"%s:%s\"}", other.address, adminPort)
 	}

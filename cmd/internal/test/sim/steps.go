@@ -38,22 +38,24 @@ func verbs() map[string]verb {
 		"mend":     {"", (*run).mend},
 
 		// The operator does these.
-		"settle":       {"", (*run).settle}, // mends, and follows advice until all is well
-		"switch":       {"", (*run).switchOver},
-		"begin-switch": {"N", (*run).beginSwitch}, // the next step comes N into the attempt, whatever is broken
-		"pause":        {"TOPIC", (*run).pause},
-		"lose":         {"", stirred((*run).lose)},  // the site in use goes dark, and the operator fails over
-		"sever":        {"", stirred((*run).lose)},  // the same, but it is only the link between the sites
-		"strand":       {"", (*run).strand},         // the site without clients goes dark
-		"die":          {"SITE", (*run).die},        // a site goes dark, also in the middle of a switch
-		"wipe":         {"", (*run).wipe},           // a lost site will come back empty
-		"late":         {"", (*run).fetchLate},      // mends, and appends late records before anything cuts them
-		"probe":        {"", (*run).probe},          // somebody writes to the cluster that the clients don't use
-		"empty":        {"", stirred((*run).empty)}, // the old cluster comes back empty under its clients
-		"drop-ledger":  {"", (*run).dropLedger},     // somebody deletes the new cluster's ledger, and the operator imports it
-		"detach":       {"", (*run).detach},
-		"drill":        {"", (*run).drill},  // it must pass, and leave the clients alone
-		"verify":       {"", (*run).verify}, // it must find both sides equal while the clients write
+		"settle":         {"", (*run).settle}, // mends, and follows advice until all is well
+		"switch":         {"", (*run).switchOver},
+		"begin-switch":   {"N", (*run).beginSwitch}, // the next step comes N into the attempt, whatever is broken
+		"pause":          {"TOPIC", (*run).pause},
+		"lose":           {"", stirred((*run).lose)},  // the site in use goes dark, and the operator fails over
+		"sever":          {"", stirred((*run).lose)},  // the same, but it is only the link between the sites
+		"strand":         {"", (*run).strand},         // the site without clients goes dark
+		"die":            {"SITE", (*run).die},        // a site goes dark, also in the middle of a switch
+		"wipe":           {"", (*run).wipe},           // a lost site will come back empty
+		"late":           {"", (*run).fetchLate},      // mends, and appends late records before anything cuts them
+		"probe":          {"", (*run).probe},          // somebody writes to the cluster that the clients don't use
+		"empty":          {"", stirred((*run).empty)}, // the old cluster comes back empty under its clients
+		"drop-ledger":    {"", (*run).dropLedger},     // somebody deletes the new cluster's ledger, and the operator imports it
+		"rebuild-ledger": {"", (*run).rebuildLedger},  // the same, but no instance is left to export it
+		"move-ledger":    {"N", (*run).moveLedger},    // the operator presses Ctrl-C after N, and gives the command again
+		"detach":         {"", (*run).detach},
+		"drill":          {"", (*run).drill},  // it must pass, and leave the clients alone
+		"verify":         {"", (*run).verify}, // it must find both sides equal while the clients write
 	}
 }
 

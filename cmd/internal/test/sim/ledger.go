@@ -1,0 +1,149 @@
+package sim
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+)
+
+// These steps concern the new cluster's ledger as a whole.
+
+const ledgerTopic, formerLedgerTopic = "__lockstep_ledger", "__mirror_state"
+
+// inheritLedger gives a history that moves the ledger one with the name that releases 0.1 and 0.2 have used.
+func (r *run) inheritLedger(s *site) {
+	if slices.ContainsFunc(r.Steps, func(s plot.Step) bool { return s.Verb == "move-ledger" }) {
+		s.unmoved = s.cluster.CreateTopic(formerLedgerTopic, 50, map[string]string{"cleanup.policy": "compact"}) == nil
+	}
+}
+
+// moveLedger interrupts the command that renames the ledger, and gives it again.
+func (r *run) moveLedger(ctx context.Context, s plot.Step) error {
+	if err := r.settle(ctx, s); err != nil {
+		return err
+	}
+	if !r.new.unmoved {
+		return errIdle
+	}
+	r.new.unmoved = false
+	r.crowd.hurry(200 * time.Millisecond)
+	brief, cancel := context.WithTimeout(ctx, millis(s.Number(0)))
+	defer cancel()
+	r.operate(brief, r.new.instances[0], "lockstep ledger move")
+	return r.restore(ctx, "lockstep ledger move")
+}
+
+// deleteLedger deletes the ledger at the brokers, and gives the instances time to notice.
+func (r *run) deleteLedger(ctx context.Context) error {
+	r.crowd.hurry(200 * time.Millisecond)
+	name := ledgerTopic
+	if r.new.unmoved {
+		name, r.new.unmoved = formerLedgerTopic, false
+	}
+	err := r.new.cluster.DeleteTopic(name)
+	backoff.Sleep(ctx, 5*time.Second)
+	return err
+}
+
+// restore runs commands that must succeed.
+func (r *run) restore(ctx context.Context, lines ...string) error {
+	for _, line := range lines {
+		if r.Has("sites") {
+			line += " --cluster " + newSite
+		}
+		if out := r.operate(ctx, r.new.instances[0], line); out.code != 0 {
+			return plot.Faultf("a ledger can't be brought back", "`%s`: %v", line, out)
+		}
+	}
+	return nil
+}
+
+// rebuildLedger loses the ledger with every instance that has it in memory, and makes it from the logs. Clients that have
+// read the new cluster would need a restart then, so this step is for a history in which they have not left the old one.
+func (r *run) rebuildLedger(ctx context.Context, s plot.Step) error {
+	if err := r.settle(ctx, s); err != nil {
+		return err
+	}
+	moves := []string{"switch", "begin-switch", "lose", "sever", "empty", "die"}
+	if r.Has("sites") || slices.ContainsFunc(r.Steps[:r.step], func(s plot.Step) bool { return slices.Contains(moves, s.Verb) }) {
+		return errIdle
+	}
+	if err := r.deleteLedger(ctx); err != nil {
+		return err
+	}
+	r.new.topicKeys = ", source_ids: all" // as the manual says
+	for _, i := range r.new.instances {
+		i.kill()
+		if err := r.configure(i); err != nil {
+			return err
+		}
+	}
+	if err := r.mend(ctx, s); err != nil {
+		return err
+	}
+	backoff.Sleep(ctx, 5*time.Second)
+	if err := r.restore(ctx, "lockstep ledger rebuild --clients-on source"); err != nil {
+		return err
+	}
+	if err := r.settle(ctx, s); err != nil || !r.Has("same") {
+		return err
+	}
+	if err := r.restore(ctx, "lockstep recopy --topic "+strings.Join(topics(), " --topic ")); err != nil {
+		return err
+	}
+	return r.settle(ctx, s)
+}
+
+// dropLedger deletes the ledger, and brings it back from an instance's memory, as the manual says.
+func (r *run) dropLedger(ctx context.Context, s plot.Step) error {
+	if err := r.settle(ctx, s); err != nil {
+		return err
+	}
+	if err := r.deleteLedger(ctx); err != nil {
+		return err
+	}
+	if err := r.noteUnexported(ctx); err != nil {
+		return err
+	}
+	return r.restore(ctx, "lockstep ledger export --output ledger.json", "lockstep ledger import --input ledger.json")
+}
+
+// noteUnexported finds the entries of a deleted ledger that the first instance had yet to read, and the second has.
+func (r *run) noteUnexported(ctx context.Context) error {
+	exported, path := map[string]bool{}, "/v1/ledger"
+	if r.Has("sites") {
+		path += "?cluster=" + newSite
+	}
+	for n, i := range r.new.instances {
+		var entries []struct{ Key string }
+		if err := i.get(ctx, r.terminal, 10*time.Second, path, &entries); err != nil {
+			return plot.Faultf("a lost ledger can't be brought back", "%s doesn't hand it out: %v", i.name, err)
+		}
+		for _, e := range entries {
+			if n == 0 {
+				exported[e.Key] = true
+			} else if !exported[e.Key] {
+				r.unexported.Store(e.Key, true)
+			}
+		}
+	}
+	return nil
+}
+
+// adoptionLost reports, once, whether an export has lacked the note by which a transactional id goes on after a switch.
+func (r *run) adoptionLost(id string) (lost bool) {
+	hash := sha256.Sum256([]byte(id))
+	for key := range r.unexported.Range {
+		if strings.Contains(key.(string), fmt.Sprintf(".%x/", hash[:16])) {
+			r.unexported.Delete(key)
+			lost = true
+		}
+	}
+	return lost
+}
