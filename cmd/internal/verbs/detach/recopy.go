@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
@@ -105,7 +106,17 @@ func (s *Session) recopy(ctx context.Context, o RecopyOptions, r *Recopy, groups
 		return fmt.Errorf("delete the copy, which needs Delete on the topic: %w", trial.Explained(err, answer.ErrMessage))
 	}
 	r.Deleted = true
+	s.awaitNotice(ctx, r.Topic, parts[0].Record.TopicID)
 	return nil
+}
+
+// awaitNotice waits until the ledger no longer vouches for a deleted copy, so that a status right after the command is
+// true. Without a running instance nobody notices, but nobody gives a verdict either.
+func (s *Session) awaitNotice(ctx context.Context, topic string, deleted ledger.ID) {
+	ctx, cancel := context.WithTimeout(ctx, ledger.DefaultLease)
+	defer cancel()
+	for fate.CopyOf(s.view, topic).Here == deleted && !fate.Of(s.view, topic).Over() && backoff.Sleep(ctx, 20*time.Millisecond) {
+	}
 }
 
 // mirrored returns a topic's partitions. It fails unless all follow their source, and nobody is about to end that.
