@@ -226,7 +226,7 @@ func (s *Syncer) followDeletions(ctx context.Context, l *Look) {
 const stillHere = "the source has deleted it, but it is still here: "
 
 // Notice asks for a sync if the source's metadata or ledger shows a deletion or new partitions that the last sync has not seen.
-// Another instance may have seen those partitions, and wait for this one's records.
+// Another instance may have seen those partitions, and wait for this one's records. It also asks once a lost topic's records are back.
 func (s *Syncer) Notice(source Listing) {
 	st := s.State()
 	if time.Since(st.At) < time.Second {
@@ -239,7 +239,8 @@ func (s *Syncer) Notice(source Listing) {
 	for name, t := range st.Topics {
 		shape, sure := source(name)
 		side := compare(shape, ledger.ID(t.Source.ID), int32(len(t.Source.Partitions)))
-		if sure && (side == Absent || side == Other || side == Grown && t.Err == nil) {
+		restored := Reason(t.Err) == ledgerLost && !s.local.View.Lost(name)
+		if restored || sure && (side == Absent || side == Other || side == Grown && t.Err == nil) {
 			s.Soon()
 			return
 		}

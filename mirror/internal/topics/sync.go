@@ -137,12 +137,15 @@ func (s *Syncer) missing(ctx context.Context, old, next map[string]*Topic) error
 	return nil
 }
 
+// ledgerLost is the reason of a topic whose records were lost with a ledger.
+const ledgerLost = "ledger_lost"
+
 func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Configs, bare map[string]bool, listed time.Time) error {
 	name := t.Source.Topic
 	switch {
 	case s.local.View.Lost(name): // it may have failed over, and then the source's configs could delete its records
 		t.Dest = nil
-		return refuse("ledger_lost", "topic %s is refused, because %w", name, &ledger.LostError{})
+		return refuse(ledgerLost, "topic %s is refused, because %w", name, &ledger.LostError{})
 	case t.Source.Err != nil:
 		return refuse("source_topic", "topic %s can't be used on the source: %w", name, t.Source.Err)
 	case bare[name]:
