@@ -23,8 +23,8 @@ var (
 	heartbeatAnswer = sequence(fixed(4+2), aBytes, aBytes, fixed(4+4), skimField{kind: skimOptional, elem: sequence(idPartitions)})
 
 	// idShapes lists the newest shape of each key first. ShareFetch and
-	// ShareAcknowledge are missing because they never reach a broker with a mirror
-	// topic, and CreateTopics because it never makes one.
+	// ShareAcknowledge are missing because their handlers keep the ids in a session,
+	// and CreateTopics because it never makes a mirror topic.
 	idShapes = [len(table)][]idShape{
 		KeyProduce: {{
 			13, sequence(aBytes, fixed(2+4), array(anID, array(fixed(4), aBytes, someTags), someTags)),

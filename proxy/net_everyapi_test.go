@@ -67,6 +67,10 @@ func apiCalls(api protocol.API, mirrors bool) (calls []apiCall) {
 				if mirrors {
 					req.ShareSessionEpoch = -1
 				}
+			case *kmsg.DescribeShareGroupOffsetsRequest:
+				for i := 0; mirrors && i < len(req.Groups); i++ { // null would name all topics
+					req.Groups[i].Topics = append([]kmsg.DescribeShareGroupOffsetsRequestGroupTopic{}, req.Groups[i].Topics...)
+				}
 			case *kmsg.SASLHandshakeRequest:
 				if version == 0 { // refused, so that requests follow
 					req.Mechanism = "PLAIN"

@@ -180,7 +180,7 @@ func (s *session) awaitAnswer(h requestHead, edit moved.Edit) {
 		return
 	}
 	a := awaited{key: h.key, version: h.version, corr: h.corr, kind: s.p.answerKind(h.key, h.version)}
-	if h.key == protocol.KeyFetch {
+	if bringsRecords(h.key) {
 		a.topics = s.route.topicsVersion()
 	}
 	if edit != nil {

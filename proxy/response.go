@@ -37,6 +37,8 @@ func (r *responseParser) release(l *loop) {
 // tailHead is the number of leading bytes that are parsed of a respTail answer.
 const tailHead = 9
 
+func bringsRecords(key int16) bool { return key == protocol.KeyFetch || key == protocol.KeyShareFetch }
+
 // answerKind says how the answer of a request that is passed on is treated.
 func (p *Proxy) answerKind(key, version int16) respKind {
 	switch key {
@@ -45,7 +47,7 @@ func (p *Proxy) answerKind(key, version int16) respKind {
 			return respTail
 		}
 	case protocol.KeyApiVersions, protocol.KeyMetadata, protocol.KeyFindCoordinator, protocol.KeyDescribeCluster,
-		protocol.KeyDescribeTopicPartitions, protocol.KeyShareAcknowledge, protocol.KeyDescribeProducers, protocol.KeyDescribeShareOffsets:
+		protocol.KeyDescribeTopicPartitions, protocol.KeyShareAcknowledge, protocol.KeyDescribeProducers:
 		return respRewrite
 	case protocol.KeySaslHandshake:
 		if version == 0 { // bare tokens follow, unless it is refused
@@ -125,7 +127,7 @@ func (s *session) consumeAnswers(b []byte) {
 			return
 		}
 		a := s.fifo.head()
-		if a.key == protocol.KeyFetch && a.kind != respAsk && r.headN < tailHead && a.topics != s.route.topicsVersion() {
+		if bringsRecords(a.key) && a.kind != respAsk && r.headN < tailHead && a.topics != s.route.topicsVersion() {
 			a.kind = respRewrite
 		}
 		need := 8

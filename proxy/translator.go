@@ -12,7 +12,8 @@ import (
 // translateWait bounds the look-ups for one request of a group, which is then told to try again.
 const translateWait = 10 * time.Second
 
-// translator converts the offsets of groups whose topics are detached with their offsets. It implements virtual.Translator.
+// translator converts the offsets of share groups, and of groups whose topics are detached with their offsets. It implements
+// virtual.Translator.
 type translator struct {
 	p     *Proxy
 	of    *cluster
@@ -32,15 +33,24 @@ func (t *translator) Go(work func(context.Context)) bool {
 }
 
 func (t *translator) Translate(ctx context.Context, k partkey.Key, l *epoch.Log, offset int64, toBrokers bool) (int64, error) {
+	return t.inTurn(ctx, k, func(part translate.Partition) (int64, error) {
+		if part.Log = l; toBrokers {
+			return part.ToBrokers(ctx, offset)
+		}
+		return part.FromBrokers(ctx, offset)
+	})
+}
+
+func (t *translator) End(ctx context.Context, k partkey.Key) (int64, error) {
+	return t.inTurn(ctx, k, func(part translate.Partition) (int64, error) { return part.End(ctx) })
+}
+
+func (t *translator) inTurn(ctx context.Context, k partkey.Key, look func(translate.Partition) (int64, error)) (int64, error) {
 	select {
 	case t.turns <- struct{}{}:
 		defer func() { <-t.turns }()
 	case <-ctx.Done():
 		return 0, ctx.Err()
 	}
-	part := translate.Partition{Client: t.of.topology.client, Topic: k.Topic, Partition: k.Partition, Log: l}
-	if toBrokers {
-		return part.ToBrokers(ctx, offset)
-	}
-	return part.FromBrokers(ctx, offset)
+	return look(translate.Partition{Client: t.of.topology.client, Topic: k.Topic, Partition: k.Partition})
 }

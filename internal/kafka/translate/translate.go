@@ -1,4 +1,4 @@
-// Package translate converts single offsets of a stopped partition between the log that clients see and the brokers'.
+// Package translate converts single offsets of a mirror partition between the log that clients see and the brokers'.
 // An offset names the next record to read, so a reader gets the same record at both. Only an offset in a mirrored span
 // needs the brokers, whose batches' stamps tell it.
 package translate
@@ -16,7 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Partition is a partition whose open span is native.
+// Partition is a mirror partition.
 type Partition struct {
 	Client    *kgo.Client // reaches the brokers, not a proxy
 	Topic     string
@@ -24,36 +24,42 @@ type Partition struct {
 	Log       *epoch.Log
 }
 
-// ToBrokers returns the brokers' offset for virtual offset v.
+// ToBrokers returns the brokers' offset for virtual offset v. Beyond the end of an open mirrored span, that is the lowest
+// offset that the next record can get.
 func (t Partition) ToBrokers(ctx context.Context, v int64) (int64, error) {
 	spans, i := t.Log.Spans, t.Log.SpanAtV(v)
 	if i < 0 {
 		return spans[0].PStart, nil
 	}
-	s := spans[i]
-	p := s.PStart + v - s.VStart
-	switch {
-	case i+1 == len(spans), s.Kind == epoch.Native && p < t.liveEnd(i):
+	s, open := spans[i], i+1 == len(spans)
+	switch p := s.PStart + v - s.VStart; {
+	case s.Kind != epoch.Native:
+	case open || p < t.liveEnd(i):
 		return p, nil
-	case s.Kind == epoch.Native:
+	default:
 		return spans[i+1].PStart, nil
 	}
 	r, err := t.reader(ctx, i)
 	if err != nil {
 		return 0, err
 	}
-	return r.search(ctx, v, s.VStart, spans[i+1])
+	found, ok, err := r.search(ctx, v)
+	if !ok && !open {
+		found.P = spans[i+1].PStart
+	}
+	return max(found.P, r.start), err
 }
 
 // FromBrokers returns the virtual offset for the brokers' offset p.
 func (t Partition) FromBrokers(ctx context.Context, p int64) (int64, error) {
 	spans, i := t.Log.Spans, t.Log.SpanAtP(p)
+	open := i+1 == len(spans)
 	switch {
 	case i < 0:
 		return spans[0].VStart, nil
-	case i+1 == len(spans):
+	case open && spans[i].Kind == epoch.Native:
 		return t.Log.NativeEnd(p), nil
-	case p >= t.liveEnd(i):
+	case !open && p >= t.liveEnd(i):
 		return spans[i+1].VStart, nil
 	case spans[i].Kind == epoch.Native:
 		return min(spans[i].VStart+p-spans[i].PStart, spans[i+1].VStart), nil
@@ -68,7 +74,24 @@ func (t Partition) FromBrokers(ctx context.Context, p int64) (int64, error) {
 			}
 		}
 	}
-	return spans[i+1].VStart, err
+	switch {
+	case err != nil:
+		return 0, err
+	case !open:
+		return spans[i+1].VStart, nil
+	}
+	r.end = min(r.end, p)
+	last, _, err := r.search(ctx, epoch.MaxVirtualOffset+1)
+	return max(last.V, t.Log.Start), err
+}
+
+// End returns the brokers' high watermark.
+func (t Partition) End(ctx context.Context) (int64, error) {
+	broker, target, err := ask.Leader(ctx, t.Client, t.Topic, t.Partition)
+	if err != nil {
+		return 0, err
+	}
+	return logread.OffsetOf(ctx, broker, logread.HighWatermark, target)
 }
 
 // liveEnd returns a physical offset from which the closed span i has no live batch.
@@ -115,15 +138,25 @@ type reader struct {
 	query      logread.Query
 	recoder    *protocol.Recoder
 	start, end int64
+	// vStart is the span's first virtual offset, and vEnd a guess at its end.
+	vStart, vEnd int64
 }
 
 func (t Partition) reader(ctx context.Context, span int) (r reader, err error) {
-	r = reader{log: t.Log, query: logread.Query{MaxBytes: 64 << 10}, recoder: protocol.NewRecoder(protocol.DefaultMaxOut), end: t.liveEnd(span)}
+	s := t.Log.Spans[span]
+	r = reader{log: t.Log, query: logread.Query{MaxBytes: 64 << 10}, recoder: protocol.NewRecoder(protocol.DefaultMaxOut), vStart: s.VStart}
 	if r.broker, r.query.Target, err = ask.Leader(ctx, t.Client, t.Topic, t.Partition); err != nil {
 		return r, err
 	}
-	r.start, err = logread.OffsetOf(ctx, r.broker, logread.Start, r.query.Target)
-	r.start = max(r.start, t.Log.Spans[span].PStart)
+	if r.start, err = logread.OffsetOf(ctx, r.broker, logread.Start, r.query.Target); err != nil {
+		return r, err
+	}
+	if r.start = max(r.start, s.PStart); span+1 < len(t.Log.Spans) {
+		r.end, r.vEnd = t.liveEnd(span), t.Log.Spans[span+1].VStart
+		return r, nil
+	}
+	r.end, err = logread.OffsetOf(ctx, r.broker, logread.HighWatermark, r.query.Target)
+	r.vEnd = s.VStart + r.end - s.PStart
 	return r, err
 }
 
@@ -154,12 +187,12 @@ func (r reader) read(ctx context.Context, from, to int64) (runs []Run, next int6
 	return runs, next, nil
 }
 
-// search finds the first record at or above v. It guesses as if the holes were spread evenly, and every third step
-// halves the range.
-func (r reader) search(ctx context.Context, v, vStart int64, next epoch.Span) (int64, error) {
-	lo, hi, loV, hiV, found := r.start, r.end, vStart, next.VStart, next.PStart
+// search finds the first record at or above v. If there is none, it returns the place behind the last one, and false. It
+// guesses as if the holes were spread evenly, and every third step halves the range.
+func (r reader) search(ctx context.Context, v int64) (found Run, ok bool, _ error) {
+	lo, hi, hiV, behind := r.start, r.end, r.vEnd, Run{V: r.vStart, P: r.start}
 	for step := 1; lo < hi; step++ {
-		share := float64(v-loV) / float64(max(hiV-loV, 1))
+		share := min(float64(v-behind.V)/float64(max(hiV-behind.V, 1)), 1)
 		if step%3 == 0 {
 			share = 0.5
 		}
@@ -167,20 +200,24 @@ func (r reader) search(ctx context.Context, v, vStart int64, next epoch.Span) (i
 		runs, end, err := r.read(ctx, at, hi)
 		switch {
 		case err != nil:
-			return 0, err
+			return Run{}, false, err
 		case len(runs) == 0:
 			hi = at
 			continue
 		case runs[0].V > v:
-			hi, hiV, found = min(at, runs[0].P), runs[0].V, runs[0].P
+			hi, hiV, found, ok = min(at, runs[0].P), runs[0].V, runs[0], true
 			continue
 		}
 		for _, run := range runs {
-			if loV = run.V + run.N; loV > v {
-				return max(run.P+max(v-run.V, 0), r.start), nil
+			if run.V+run.N > v {
+				return Run{V: max(v, run.V), P: run.P + max(v-run.V, 0)}, true, nil
 			}
+			behind = Run{V: run.V + run.N, P: run.P + run.N}
 		}
 		lo = end
 	}
-	return max(found, r.start), nil
+	if !ok {
+		found = behind
+	}
+	return found, ok, nil
 }

@@ -60,8 +60,24 @@ func TestEveryOffsetNamesTheSameRecord(t *testing.T) {
 			write(2, 9)
 		}
 	}
-	l.Spans[0].PEnd = p
+	next := func(offsets []int64, at int64) int { i, _ := slices.BinarySearch(offsets, at); return i }
+	everyOffset := func() {
+		part := Partition{Client: cl, Topic: "t", Log: l}
+		for at := range p + 1 {
+			there, err := part.ToBrokers(ctx, at)
+			require.NoError(t, err)
+			require.Equal(t, next(vs, at), next(ps, there), "virtual offset %d became %d", at, there)
+			here, err := part.FromBrokers(ctx, at)
+			require.NoError(t, err)
+			require.Equal(t, next(ps, at), next(vs, here), "the brokers' offset %d became %d", at, here)
+			require.True(t, there <= p && here <= v, "offset %d became %d or %d, beyond the ends", at, there, here)
+		}
+	}
+	live := p
 	write(2, 9)
+	l.Spans[0].PEnd = -1
+	everyOffset() // while the mirrored span is open
+	l.Spans[0].PEnd = live
 	v++
 	l.Spans = append(l.Spans, epoch.Span{Kind: epoch.Native, VStart: v, PStart: p, PEnd: -1})
 	write(3, 0)
@@ -69,15 +85,5 @@ func TestEveryOffsetNamesTheSameRecord(t *testing.T) {
 	require.NoError(t, err)
 	v = p
 	write(2, 0)
-
-	part := Partition{Client: cl, Topic: "t", Log: l}
-	next := func(offsets []int64, at int64) int { i, _ := slices.BinarySearch(offsets, at); return i }
-	for at := range p + 1 {
-		there, err := part.ToBrokers(ctx, at)
-		require.NoError(t, err)
-		require.Equal(t, next(vs, at), next(ps, there), "virtual offset %d became %d", at, there)
-		here, err := part.FromBrokers(ctx, at)
-		require.NoError(t, err)
-		require.Equal(t, next(ps, at), next(vs, here), "the brokers' offset %d became %d", at, here)
-	}
+	everyOffset()
 }

@@ -22,7 +22,8 @@ type AdminBroker struct {
 	Tried []string // with validate_only
 	Sizes map[string]string
 	May   int32
-	Group int16 // share requests' error
+	// Starts are those of every share group.
+	Starts []kmsg.DescribeShareGroupOffsetsResponseGroupTopic
 }
 
 // NewAdminBroker makes b answer the administrators' APIs.
@@ -104,13 +105,14 @@ func (a *AdminBroker) answer(req kmsg.Request) kmsg.Response {
 		}
 	case *kmsg.ShareFetchRequest:
 		r := resp.(*kmsg.ShareFetchResponse)
-		r.ErrorCode = a.Group
 		for _, t := range q.Topics {
 			rt := kmsg.NewShareFetchResponseTopic()
 			rt.TopicID = t.TopicID
 			rt.Partitions = append(rt.Partitions, kmsg.NewShareFetchResponseTopicPartition())
 			r.Topics = append(r.Topics, rt)
 		}
+	case *kmsg.DescribeShareGroupOffsetsRequest:
+		resp.(*kmsg.DescribeShareGroupOffsetsResponse).Groups = []kmsg.DescribeShareGroupOffsetsResponseGroup{{Topics: a.Starts}}
 	case *kmsg.ShareAcknowledgeRequest, *kmsg.AlterShareGroupOffsetsRequest:
 	default:
 		require.FailNow(a.t, "unexpected", "%T", req)

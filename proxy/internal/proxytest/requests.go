@@ -84,6 +84,8 @@ func MirrorRequests(t testing.TB, takes func(protocol.RequestHeader) bool, id [1
 				rt.TopicID = id
 				rt.Partitions = append(rt.Partitions, kmsg.NewShareAcknowledgeRequestTopicPartition())
 				q.Topics = append(q.Topics, rt)
+			case *kmsg.DescribeShareGroupOffsetsRequest:
+				q.Groups = []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: "g"}}
 			case *kmsg.AlterShareGroupOffsetsRequest:
 				q.GroupID = "g"
 				q.Topics = []kmsg.AlterShareGroupOffsetsRequestTopic{{Topic: "m", Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{Partition: 0}}}}

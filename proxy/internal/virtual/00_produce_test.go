@@ -155,7 +155,7 @@ func TestTakes(t *testing.T) {
 	require.False(t, b.h.Takes(protocol.RequestHeader{Key: 1, Version: 12}))
 	b.Mirror("m", 0, proxytest.LogOf(t))
 	for key := range int16(92) {
-		want := slices.Contains([]int16{0, 1, 2, 20, 21, 23, 33, 37, 44, 78, 79, 91}, key)
+		want := slices.Contains([]int16{0, 1, 2, 20, 21, 23, 33, 37, 44, 78, 79, 90, 91}, key)
 		require.Equal(t, want, b.h.Takes(protocol.RequestHeader{Key: key}), "key %d", key)
 	}
 }

@@ -1,11 +1,27 @@
 package virtual
 
 import (
-	"github.com/twmb/franz-go/pkg/kerr"
+	"cmp"
+	"math"
+	"slices"
+	"time"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
+
+// shareFetch is a ShareFetch of a session with a mirror topic.
+type shareFetch struct {
+	*shareCall
+	q        *kmsg.ShareFetchRequest
+	r        *kmsg.ShareFetchResponse
+	left     []*sharePart // those that the client wants and the broker is not asked for
+	got      []*acquired
+	answered time.Time
+}
 
 func (h *Handlers) handleShareFetch(x Exchange, version int16, body []byte) {
 	q := kmsg.NewPtrShareFetchRequest()
@@ -13,54 +29,235 @@ func (h *Handlers) handleShareFetch(x Exchange, version int16, body []byte) {
 		badRequest(x, err)
 		return
 	}
-	if !x.State().shareSession(q.MemberID, q.ShareSessionEpoch, h.view.TopicsVersion()) {
-		// The broker's session may have a topic in it that has become a mirror
-		// topic: the client begins another one, and names its topics again.
-		r := q.ResponseKind().(*kmsg.ShareFetchResponse)
-		r.ErrorCode = kerr.ShareSessionNotFound.Code
-		replyKmsg(x, r)
-		return
-	}
-	var ids [][16]byte
-	for _, t := range q.Topics {
-		ids = append(ids, t.TopicID)
-	}
-	names, mirrors := h.shareTopics(ids)
-	if len(mirrors) == 0 {
+	f := &shareFetch{shareCall: h.newShareCall(x, q, q.GroupID, q.MemberID, q.ShareSessionEpoch), q: q}
+	switch {
+	case f.epoch == sessionEpochInitial:
+		f.begin()
+	case f.valid():
+	case f.s == nil && f.epoch == sessionEpochFinal && !slices.ContainsFunc(q.Topics, f.ofMirror):
 		x.Forward()
 		return
+	default: // the broker's session may have a topic that has become a mirror topic (M3)
+		f.restart()
+		return
 	}
-	rest := *q
-	rest.Topics = nil
-	for _, t := range q.Topics {
-		if names[t.TopicID] == "" {
-			rest.Topics = append(rest.Topics, t)
+	f.update()
+	if !f.s.plain() {
+		askShare(f.shareCall, f.upstream(), f.take)
+		return
+	}
+	for _, p := range f.s.parts {
+		p.fetched = p.wanted
+	}
+	f.s.tidy()
+	x.Forward()
+}
+
+func (f *shareFetch) ofMirror(t kmsg.ShareFetchRequestTopic) bool {
+	_, ok := f.h.mirrorTopic("", t.TopicID)
+	return ok
+}
+
+// update applies the request to the client's session.
+func (f *shareFetch) update() {
+	for _, t := range f.q.Topics {
+		for _, asked := range t.Partitions {
+			p := f.part(t.TopicID, asked.Partition)
+			p.wanted, p.maxBytes = true, asked.PartitionMaxBytes
+			var acks []acknowledgement
+			for _, a := range asked.AcknowledgementBatches {
+				acks = append(acks, acknowledgement(a))
+			}
+			if len(acks) > 0 {
+				f.acknowledge(p, acks)
+			}
 		}
 	}
-	rest.MaxWaitMillis = 0 // the refusal is due at once
-	authorise(x, mirrors, mayRead, func(denied map[string]int16) {
-		askShare(x, &rest, func(r *kmsg.ShareFetchResponse) {
-			for _, t := range q.Topics {
-				name := names[t.TopicID]
-				if name == "" || r.ErrorCode != 0 { // an error of the group or session takes precedence
-					continue
-				}
-				h.countRefused(name, protocol.KeyShareFetch)
-				rt := kmsg.NewShareFetchResponseTopic()
-				rt.TopicID = t.TopicID
-				for _, p := range t.Partitions {
-					a := kmsg.NewShareFetchResponseTopicPartition()
-					a.Partition = p.Partition
-					a.ErrorCode, a.ErrorMessage = refuseShare(name, denied)
-					if len(p.AcknowledgementBatches) > 0 {
-						a.AcknowledgeErrorCode, a.AcknowledgeErrorMessage = a.ErrorCode, a.ErrorMessage
-					}
-					a.Records = []byte{} // Java takes no null here
-					rt.Partitions = append(rt.Partitions, a)
-				}
-				r.Topics = append(r.Topics, rt)
+	if f.epoch == sessionEpochInitial {
+		return
+	}
+	for _, t := range f.q.ForgottenTopicsData {
+		for _, partition := range t.Partitions {
+			// A client that has learnt another id of the topic adds that one, and forgets the former.
+			if p := f.s.parts[shareKey{topicIDs{f.h}.Own(t.TopicID), partition}]; p != nil && p.shown == t.TopicID {
+				p.wanted = false
 			}
-			replyKmsg(x, r)
-		})
-	})
+		}
+	}
+}
+
+// rebuilt reports whether the mirror may be writing batches that are dead now and will be live.
+func rebuilt(p *ledger.Partition) bool {
+	return p.Record.Shadow != nil || p.Record.State == epoch.StateStopping
+}
+
+// servable reports whether the broker may hand out a partition's records. It counts a delivery for each one, and gives a
+// record up after a few. So it must not be asked while the proxy could not pass them on.
+func (f *shareFetch) servable(p *sharePart) bool {
+	if p.topic == "" {
+		return true
+	}
+	now := f.h.shareLog(p)
+	return now != nil && len(p.parked) == 0 && !rebuilt(now) && !f.h.rewriting(p.topic) && (f.h.switches == nil || !f.h.switches.Provisional(now))
+}
+
+// upstream returns the request that brings the broker's session in line with the client's.
+func (f *shareFetch) upstream() *kmsg.ShareFetchRequest {
+	up := *f.q
+	up.ShareSessionEpoch, up.Topics, up.ForgottenTopicsData = f.s.brokerEpoch(f.epoch), nil, nil
+	most := f.h.fetchUpstreamMax
+	if r, ok := f.x.(Rationer); ok {
+		most = r.Ration(most)
+	}
+	up.MaxBytes = min(up.MaxBytes, most)
+	up.MinBytes = min(up.MinBytes, up.MaxBytes)
+	fetches := !f.q.IsRenewAck && f.epoch != sessionEpochFinal
+	named, forgotten := map[[16]byte]int{}, map[[16]byte]int{}
+	for _, p := range f.s.parts {
+		entry := kmsg.ShareFetchRequestTopicPartition{Partition: p.partition, PartitionMaxBytes: p.maxBytes}
+		if acks := f.acks[p]; acks != nil {
+			for _, a := range acks.physical {
+				entry.AcknowledgementBatches = append(entry.AcknowledgementBatches, kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch(a))
+			}
+		}
+		due := p.wanted && f.servable(p)
+		if len(entry.AcknowledgementBatches) > 0 || due && fetches && !p.fetched {
+			t := inTopic(&up.Topics, named, p.id, kmsg.ShareFetchRequestTopic{TopicID: p.id})
+			t.Partitions, p.fetched = append(t.Partitions, entry), true
+		}
+		if p.fetched && !due {
+			t := inTopic(&up.ForgottenTopicsData, forgotten, p.id, kmsg.ShareFetchRequestForgottenTopicsData{TopicID: p.id})
+			t.Partitions, p.fetched = append(t.Partitions, p.partition), false
+		}
+		if p.wanted && !due && fetches {
+			f.left = append(f.left, p)
+		}
+	}
+	return &up
+}
+
+// take begins the work on the broker's answer.
+func (f *shareFetch) take(r *kmsg.ShareFetchResponse) {
+	f.r, f.answered = r, f.h.now()
+	if r.ErrorCode != 0 {
+		f.end() // it is not known which partitions the broker's session has now
+		r.Topics = nil
+		replyKmsg(f.x, r)
+		return
+	}
+	for i := range r.Topics {
+		for j := range r.Topics[i].Partitions {
+			a := &r.Topics[i].Partitions[j]
+			p := f.s.parts[shareKey{r.Topics[i].TopicID, a.Partition}]
+			if p == nil {
+				continue
+			}
+			if acks := f.acks[p]; acks != nil {
+				acks.code = cmp.Or(acks.code, a.AcknowledgeErrorCode)
+			}
+			if p.topic != "" {
+				f.got = append(f.got, newAcquired(p, a))
+			}
+		}
+	}
+	f.settle()
+	f.decode(func() { f.learn(func() { f.vouch(f.deliver) }) })
+}
+
+// deliver hands the live records to the member, and acknowledges the hidden ones in its name.
+func (f *shareFetch) deliver() {
+	if !f.valid() { // a topic has changed during the long poll
+		f.restart()
+		return
+	}
+	own, places := f.ownAcknowledge(0), map[[16]byte]int{}
+	for _, p := range f.left {
+		addAcks(own, places, p, f.unpark(p))
+	}
+	for _, g := range f.got {
+		hidden, ok := f.sort(g)
+		if !ok {
+			f.restart()
+			return
+		}
+		addAcks(own, places, g.part, hidden)
+	}
+	if len(own.Topics) == 0 || f.epoch == sessionEpochFinal {
+		f.linger()
+		return
+	}
+	// If the broker refuses, the locks run out, and the same records come again.
+	own.ShareSessionEpoch = f.s.brokerEpoch(f.epoch%math.MaxInt32 + 1)
+	f.s.own++
+	ask(f.x, own, func(*kmsg.ShareAcknowledgeResponse) { f.reply() })
+}
+
+// shareLinger bounds the wait of a client none of whose partitions can be served.
+const shareLinger = 500 * time.Millisecond
+
+// linger replies. A broker answers at once if its session has no partition, and the client would then spin.
+func (f *shareFetch) linger() {
+	idle := len(f.left) > 0 && len(f.acks) == 0
+	for _, p := range f.s.parts {
+		idle = idle && !p.fetched
+	}
+	if !idle {
+		f.reply()
+		return
+	}
+	f.x.After(min(time.Duration(f.q.MaxWaitMillis)*time.Millisecond, shareLinger), f.reply)
+}
+
+// reply answers with the client's topic ids, and adds what only the proxy has to say.
+func (f *shareFetch) reply() {
+	theirs, places, told := f.r.Topics, map[[16]byte]int{}, map[*sharePart]bool{}
+	f.r.Topics = nil
+	tell := func(p *sharePart, a kmsg.ShareFetchResponseTopicPartition) {
+		if acks := f.acks[p]; acks != nil {
+			a.AcknowledgeErrorCode = acks.code
+		}
+		if a.Records == nil {
+			a.Records = []byte{} // Java takes no null here
+		}
+		t := inTopic(&f.r.Topics, places, p.shown, kmsg.ShareFetchResponseTopic{TopicID: p.shown})
+		t.Partitions, told[p] = append(t.Partitions, a), true
+	}
+	say := func(p *sharePart, code int16) {
+		a := kmsg.NewShareFetchResponseTopicPartition()
+		a.Partition, a.ErrorCode, a.CurrentLeader.LeaderID, a.CurrentLeader.LeaderEpoch = p.partition, code, -1, -1
+		tell(p, a)
+	}
+	for _, t := range theirs {
+		for _, a := range t.Partitions {
+			if p := f.s.parts[shareKey{t.TopicID, a.Partition}]; p != nil {
+				tell(p, a)
+			}
+		}
+	}
+	for p, acks := range f.acks {
+		if !told[p] && len(acks.physical) == 0 {
+			say(p, 0)
+		}
+	}
+	for _, p := range f.left {
+		if !told[p] && f.acks[p] == nil && f.h.shareLog(p) == nil {
+			say(p, retryLater)
+		}
+	}
+	f.s.tidy()
+	replyKmsg(f.x, f.r)
+}
+
+// noSharedMirrors is noMirrors for the answer to a ShareFetch.
+func (h *Handlers) noSharedMirrors(version int16, body []byte) error {
+	r := kmsg.NewPtrShareFetchResponse()
+	if err := protocol.DecodeBody(version, body, r); err != nil {
+		return err
+	}
+	for _, t := range r.Topics {
+		if _, ok := h.mirrorTopic("", t.TopicID); ok {
+			return ErrTopicsMoved
+		}
+	}
+	return nil
 }

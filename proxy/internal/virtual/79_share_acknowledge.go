@@ -1,6 +1,9 @@
 package virtual
 
 import (
+	"cmp"
+	"slices"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -12,41 +15,65 @@ func (h *Handlers) handleShareAcknowledge(x Exchange, version int16, body []byte
 		badRequest(x, err)
 		return
 	}
-	var ids [][16]byte
-	for _, t := range q.Topics {
-		ids = append(ids, t.TopicID)
-	}
-	names, mirrors := h.shareTopics(ids)
-	if len(mirrors) == 0 {
+	c := h.newShareCall(x, q, q.GroupID, q.MemberID, q.ShareSessionEpoch)
+	mirrors := slices.ContainsFunc(q.Topics, func(t kmsg.ShareAcknowledgeRequestTopic) bool {
+		_, ok := h.mirrorTopic("", t.TopicID)
+		return ok
+	})
+	if !mirrors && (c.s == nil || c.s.own == 0) {
 		x.Forward()
 		return
 	}
-	rest := *q
-	rest.Topics = nil
+	if !c.valid() {
+		c.restart()
+		return
+	}
 	for _, t := range q.Topics {
-		if names[t.TopicID] == "" {
-			rest.Topics = append(rest.Topics, t)
+		for _, p := range t.Partitions {
+			c.acknowledge(c.part(t.TopicID, p.Partition), p.AcknowledgementBatches)
 		}
 	}
-	authorise(x, mirrors, mayRead, func(denied map[string]int16) {
-		askShare(x, &rest, func(r *kmsg.ShareAcknowledgeResponse) {
-			for _, t := range q.Topics {
-				name := names[t.TopicID]
-				if name == "" || r.ErrorCode != 0 { // an error of the group or session takes precedence
-					continue
-				}
-				h.countRefused(name, protocol.KeyShareAcknowledge)
-				rt := kmsg.NewShareAcknowledgeResponseTopic()
-				rt.TopicID = t.TopicID
-				for _, p := range t.Partitions {
-					a := kmsg.NewShareAcknowledgeResponseTopicPartition()
-					a.Partition = p.Partition
-					a.ErrorCode, a.ErrorMessage = refuseShare(name, denied)
-					rt.Partitions = append(rt.Partitions, a)
-				}
-				r.Topics = append(r.Topics, rt)
+	up, places := *q, map[[16]byte]int{}
+	up.ShareSessionEpoch, up.Topics = c.s.brokerEpoch(c.epoch), nil
+	for p, a := range c.acks {
+		addAcks(&up, places, p, a.physical)
+	}
+	askShare(c, &up, c.acknowledged)
+}
+
+func addAcks(q *kmsg.ShareAcknowledgeRequest, places map[[16]byte]int, p *sharePart, acks []acknowledgement) {
+	if len(acks) > 0 {
+		t := inTopic(&q.Topics, places, p.id, kmsg.ShareAcknowledgeRequestTopic{TopicID: p.id})
+		t.Partitions = append(t.Partitions, kmsg.ShareAcknowledgeRequestTopicPartition{Partition: p.partition, AcknowledgementBatches: acks})
+	}
+}
+
+// acknowledged answers a ShareAcknowledge, with the client's topic ids and the proxy's own refusals.
+func (c *shareCall) acknowledged(r *kmsg.ShareAcknowledgeResponse) {
+	answers := map[shareKey]kmsg.ShareAcknowledgeResponseTopicPartition{}
+	for _, t := range r.Topics {
+		for _, a := range t.Partitions {
+			answers[shareKey{t.TopicID, a.Partition}] = a
+		}
+	}
+	if r.Topics = nil; r.ErrorCode == 0 {
+		places := map[[16]byte]int{}
+		for p, acks := range c.acks {
+			a, ok := answers[p.shareKey]
+			if !ok && len(acks.physical) > 0 {
+				acks.physical = nil // the client must not take the broker's silence for a yes
+				continue
+			} else if !ok {
+				a = kmsg.NewShareAcknowledgeResponseTopicPartition()
+				a.Partition, a.CurrentLeader.LeaderID, a.CurrentLeader.LeaderEpoch = p.partition, -1, -1
 			}
-			replyKmsg(x, r)
-		})
-	})
+			a.ErrorCode = cmp.Or(acks.code, a.ErrorCode)
+			acks.code = a.ErrorCode
+			t := inTopic(&r.Topics, places, p.shown, kmsg.ShareAcknowledgeResponseTopic{TopicID: p.shown})
+			t.Partitions = append(t.Partitions, a)
+		}
+		c.settle()
+	}
+	c.s.tidy()
+	replyKmsg(c.x, r)
 }

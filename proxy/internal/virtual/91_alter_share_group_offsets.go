@@ -3,9 +3,13 @@ package virtual
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
+// handleAlterShareOffsets sets a share group's start at the record that has the virtual offset. It never sets one beyond
+// the log's end, because any record may come to lie there after a cut.
 func (h *Handlers) handleAlterShareOffsets(x Exchange, version int16, body []byte) {
 	q := kmsg.NewPtrAlterShareGroupOffsetsRequest()
 	if err := protocol.DecodeBody(version, body, q); err != nil {
@@ -13,14 +17,9 @@ func (h *Handlers) handleAlterShareOffsets(x Exchange, version int16, body []byt
 		return
 	}
 	var mirrors []string
-	rest := *q
-	rest.Topics = nil
 	for _, t := range q.Topics {
 		if h.view.Topic(t.Topic) {
 			mirrors = append(mirrors, t.Topic)
-			h.countRefused(t.Topic, protocol.KeyAlterShareOffsets)
-		} else {
-			rest.Topics = append(rest.Topics, t)
 		}
 	}
 	if len(mirrors) == 0 {
@@ -28,27 +27,68 @@ func (h *Handlers) handleAlterShareOffsets(x Exchange, version int16, body []byt
 		return
 	}
 	authorise(x, mirrors, mayRead, func(denied map[string]int16) {
-		// Without a topic the broker still says whether the group may be altered.
-		ask(x, &rest, func(r *kmsg.AlterShareGroupOffsetsResponse) {
-			for _, t := range q.Topics {
-				if r.ErrorCode != 0 || !h.view.Topic(t.Topic) {
-					continue
-				}
-				rt := kmsg.NewAlterShareGroupOffsetsResponseTopic()
-				rt.Topic = t.Topic
-				for _, p := range t.Partitions {
-					a := kmsg.NewAlterShareGroupOffsetsResponseTopicPartition()
-					a.Partition = p.Partition
-					m := shareMessage(t.Topic)
-					a.ErrorCode, a.ErrorMessage = shareRefusal, &m
-					if code, ok := denied[t.Topic]; ok {
-						a.ErrorCode, a.ErrorMessage = code, nil
-					}
-					rt.Partitions = append(rt.Partitions, a)
-				}
-				r.Topics = append(r.Topics, rt)
+		a := &shareChange{h: h, q: q}
+		a.sort(denied)
+		if len(a.due) == 0 || a.failed != 0 {
+			a.send(x)
+			return
+		}
+		h.translate(x, a.due, true, func() { a.send(x) })
+	})
+}
+
+// shareChange is an AlterShareGroupOffsets on its way to the broker.
+type shareChange struct {
+	h       *Handlers
+	q       *kmsg.AlterShareGroupOffsetsRequest
+	due     []*groupOffset
+	refused []kmsg.AlterShareGroupOffsetsResponseTopic
+	failed  int16 // the client must send all of it again
+}
+
+// sort takes the denied topics out of the request, and finds the offsets to translate.
+func (a *shareChange) sort(denied map[string]int16) {
+	asked := a.q.Topics
+	a.q.Topics = nil
+	for _, t := range asked {
+		if code, ok := denied[t.Topic]; ok {
+			rt := kmsg.AlterShareGroupOffsetsResponseTopic{Topic: t.Topic}
+			for _, p := range t.Partitions {
+				rt.Partitions = append(rt.Partitions, kmsg.AlterShareGroupOffsetsResponseTopicPartition{Partition: p.Partition, ErrorCode: code})
 			}
-			replyKmsg(x, r)
+			a.refused = append(a.refused, rt)
+			continue
+		}
+		a.q.Topics = append(a.q.Topics, t)
+		for i := 0; a.h.view.Topic(t.Topic) && i < len(t.Partitions); i++ {
+			a.add(t.Topic, t.Partitions[i].Partition, &t.Partitions[i].StartOffset)
+		}
+	}
+}
+
+func (a *shareChange) add(topic string, partition int32, start *int64) {
+	switch p := a.h.snapshot(partkey.Of(topic, partition), [16]byte{}); {
+	case *start < 0: // the group begins where its config says
+	case a.h.view.Fresh() && a.h.view.Partition(topic, partition) == nil: // the broker refuses a partition that doesn't exist
+	case p == nil || rebuilt(p) || a.h.rewriting(topic):
+		a.failed = groupWaits
+	case !a.h.inJump(p, *start):
+		a.due = append(a.due, &groupOffset{
+			group: a.q.GroupID, topic: topic, partition: partition, offset: start, log: p.Log, given: min(*start, epoch.MaxVirtualOffset), bounded: true,
+			refuse: func(code int16) { a.failed = code },
 		})
+	}
+}
+
+func (a *shareChange) send(x Exchange) {
+	if a.failed != 0 {
+		replyKmsg(x, &kmsg.AlterShareGroupOffsetsResponse{Version: a.q.Version, ErrorCode: a.failed})
+		return
+	}
+	ask(x, a.q, func(r *kmsg.AlterShareGroupOffsetsResponse) {
+		if r.ErrorCode == 0 { // an error of the group takes precedence
+			r.Topics = append(r.Topics, a.refused...)
+		}
+		replyKmsg(x, r)
 	})
 }

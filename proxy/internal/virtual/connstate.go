@@ -21,30 +21,7 @@ type ConnState struct {
 	patience patience
 	checks   checkRate
 
-	// shares maps each member to the view's TopicsVersion at the start of its share session.
-	shares map[string]uint64
-}
-
-// shareSession reports whether a broker's share session may continue. Its topics were checked when they were added, so
-// it may while the set of mirror topics stays the same.
-func (s *ConnState) shareSession(member *string, epoch int32, version uint64) bool {
-	m := ""
-	if member != nil {
-		m = *member
-	}
-	begun, ok := s.shares[m]
-	switch {
-	case epoch > sessionEpochInitial:
-		return ok && begun == version
-	case epoch == sessionEpochFinal:
-		delete(s.shares, m)
-		return true
-	}
-	if s.shares == nil || len(s.shares) >= maxSessionsPerConn && !ok {
-		s.shares = map[string]uint64{} // the earlier members must open new sessions
-	}
-	s.shares[m] = version
-	return true
+	shares map[shareMember]*shareSession
 }
 
 // These constants bound the state of one connection.

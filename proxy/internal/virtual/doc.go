@@ -12,8 +12,9 @@
 //   - lookup.go, logend.go, native.go and records.go find offsets in that log.
 //     atlas.go remembers them for all connections, and connstate.go for one.
 //     lookup_time.go limits how long one request searches.
-//   - topics.go, configs.go, share.go, authorise.go and refusals.go refuse requests
-//     that would harm a mirror.
+//   - topics.go, configs.go, authorise.go and refusals.go refuse requests that would
+//     harm a mirror.
+//   - share.go keeps the sessions of share groups, and share_held.go their records' offsets.
 //   - moves.go applies package moved to clients that come over from the source.
 //   - detached.go and levelled.go serve topics that leave Lockstep, with other offsets or the same.
 //   - writes.go tracks the clients' writes that a failback has to wait for.

@@ -29,6 +29,7 @@ type Handlers struct {
 	detach           detachView
 	translator       Translator
 	stragglers       stragglers
+	shareStarts      shareStarts
 	log              *slog.Logger
 	work             *workers
 	atlas            atlas
@@ -63,7 +64,7 @@ type Options struct {
 	Workers          int   // goroutines for decompression, default 2
 	FetchUpstreamMax int32 // bytes, default 8 MiB
 	Counters         Counters
-	Translator       Translator // if it is nil, a levelled topic's groups can't stand below its level
+	Translator       Translator // if it is nil, share groups' offsets and those below a level can't be translated
 	PutTrim          PutTrim    // if it is nil, DeleteRecords in a hole moves the start to the next record
 }
 
@@ -124,6 +125,8 @@ func (h *Handlers) handlerOf(key int16) func(x Exchange, version int16, body []b
 		return h.handleShareFetch
 	case protocol.KeyShareAcknowledge:
 		return h.handleShareAcknowledge
+	case protocol.KeyDescribeShareOffsets:
+		return h.handleDescribeShareOffsets
 	case protocol.KeyAlterShareOffsets:
 		return h.handleAlterShareOffsets
 	case protocol.KeyOffsetCommit:
@@ -293,12 +296,13 @@ func (h *Handlers) Response(key, version int16, body []byte) ([]byte, error) {
 			return h.describeProducers(version, body)
 		}
 		return body, nil
-	case protocol.KeyDescribeShareOffsets:
+	case protocol.KeyShareFetch:
 		if h.view.Any() {
-			return h.describeShareOffsets(version, body)
+			if err := h.noSharedMirrors(version, body); err != nil {
+				return nil, err
+			}
 		}
-		return body, nil
-	case protocol.KeyMetadata, protocol.KeyDescribeTopicPartitions, protocol.KeyShareFetch, protocol.KeyShareAcknowledge:
+	case protocol.KeyMetadata, protocol.KeyDescribeTopicPartitions, protocol.KeyShareAcknowledge:
 	default:
 		return body, nil
 	}

@@ -25,12 +25,14 @@ import (
 // But the offsets within the jump are free. They are the brokers' too: a group that stands there is shown its offset as it
 // is stored, and a reader there gets the older records at the brokers' offsets (H26).
 
-// Translator converts offsets below a partition's level. That may need the log, which the group's coordinator lacks, so
-// it uses Lockstep's own login.
+// Translator converts share groups' offsets, and those below a partition's level. That may need the log, which the group's
+// coordinator lacks, so it uses Lockstep's own login.
 type Translator interface {
 	// Go runs work on another goroutine. It returns false if the proxy is ending.
 	Go(work func(context.Context)) bool
 	Translate(ctx context.Context, k partkey.Key, l *epoch.Log, offset int64, toBrokers bool) (int64, error)
+	// End returns the brokers' high watermark.
+	End(ctx context.Context, k partkey.Key) (int64, error)
 }
 
 // groupWaits is the error for a group's request that must be sent again.
@@ -65,6 +67,7 @@ type groupOffset struct {
 	epoch         *int32
 	refuse        func(code int16)
 	old           bool // the client needs the old offset, even within the jump
+	bounded       bool // the brokers' offset must not lie beyond their log
 	log           *epoch.Log
 	move          *ledger.Note // may say that the stored offset is still an old one
 	given, result int64
@@ -175,7 +178,13 @@ func (o *groupOffset) translate(ctx context.Context, t Translator, toBrokers boo
 			return o.given, nil
 		}
 	}
-	return t.Translate(ctx, partkey.Of(o.topic, o.partition), o.log, o.given, toBrokers)
+	k := partkey.Of(o.topic, o.partition)
+	at, err := t.Translate(ctx, k, o.log, o.given, toBrokers)
+	if err != nil || !o.bounded {
+		return at, err
+	}
+	end, err := t.End(ctx, k)
+	return min(at, end), err
 }
 
 // inJump reports whether a client's offset is the brokers', although it lies below the level.

@@ -222,16 +222,6 @@ func isAlterShare(v reflect.Value) bool {
 // byDesign are the differences that are intended, for clients that have the right to do it: user/request/topic, and
 // the code that the proxy answers.
 var byDesign = map[string]string{
-	"reader/ShareFetch/moving":  "INVALID_REQUEST",
-	"reader/ShareFetch/stopped": "INVALID_REQUEST",
-
-	"describer/DescribeShareGroupOffsets/moving":  "INVALID_REQUEST",
-	"describer/DescribeShareGroupOffsets/stopped": "INVALID_REQUEST",
-	"reader/DescribeShareGroupOffsets/moving":     "INVALID_REQUEST",
-	"reader/DescribeShareGroupOffsets/stopped":    "INVALID_REQUEST",
-	"reader/AlterShareGroupOffsets/moving":        "INVALID_REQUEST",
-	"reader/AlterShareGroupOffsets/stopped":       "INVALID_REQUEST",
-
 	// After a stop, a producer id that the coordinator doesn't know may be one from the source (W5).
 	"reader/TxnOffsetCommit/moving":  "TRANSACTION_ABORTABLE",
 	"reader/TxnOffsetCommit/stopped": "TRANSACTION_ABORTABLE",

@@ -1,0 +1,200 @@
+package proxytest
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// These are the types of acknowledgement.
+const (
+	Gap int8 = iota
+	Accept
+	Release
+	Reject
+	Renew
+)
+
+// Shared is the state of one offset for a share group.
+type Shared struct {
+	Owner      string // the member that has the lock
+	Deliveries int16
+	Done       bool
+	Type       int8 // of the acknowledgement that has ended it
+}
+
+// ShareBroker keeps one share group's state for partition 0 of each topic, by the rules of Kafka's SharePartition. It
+// fails the test for a request that a broker would call invalid.
+type ShareBroker struct {
+	b        *Broker
+	state    map[[16]byte]map[int64]*Shared
+	sessions map[string]*shareSession
+	// OnFetch runs before records are acquired, as if it happened during a long poll.
+	OnFetch func()
+}
+
+type shareSession struct {
+	epoch  int32
+	topics map[[16]byte]bool
+}
+
+// NewShareBroker makes b answer ShareFetch and ShareAcknowledge.
+func NewShareBroker(b *Broker) *ShareBroker {
+	s, others := &ShareBroker{b: b, state: map[[16]byte]map[int64]*Shared{}, sessions: map[string]*shareSession{}}, b.admin
+	b.admin = func(req kmsg.Request) kmsg.Response {
+		switch q := req.(type) {
+		case *kmsg.ShareFetchRequest:
+			return s.fetch(q)
+		case *kmsg.ShareAcknowledgeRequest:
+			return s.acknowledge(q)
+		}
+		return others(req)
+	}
+	return s
+}
+
+// At returns the state of a physical offset.
+func (s *ShareBroker) At(id [16]byte, offset int64) *Shared {
+	if s.state[id] == nil {
+		s.state[id] = map[int64]*Shared{}
+	}
+	if s.state[id][offset] == nil {
+		s.state[id][offset] = &Shared{}
+	}
+	return s.state[id][offset]
+}
+
+// Start returns the group's physical start offset.
+func (s *ShareBroker) Start(id [16]byte) int64 {
+	at := s.b.Part(s.b.IDs[id], 0).Start
+	for s.At(id, at).Done {
+		at++
+	}
+	return at
+}
+
+// Disconnect ends a member's session, and releases its records.
+func (s *ShareBroker) Disconnect(member string) {
+	delete(s.sessions, member)
+	for _, offsets := range s.state {
+		for _, o := range offsets {
+			if o.Owner == member {
+				o.Owner = ""
+			}
+		}
+	}
+}
+
+func (s *ShareBroker) session(member string, epoch int32) *shareSession {
+	if epoch == 0 {
+		s.sessions[member] = &shareSession{topics: map[[16]byte]bool{}}
+	}
+	session := s.sessions[member]
+	if session != nil && epoch >= 0 {
+		require.Equal(s.b.t, session.epoch, epoch, "the session's epoch")
+		session.epoch++
+	}
+	return session
+}
+
+func (s *ShareBroker) apply(member string, id [16]byte, acks []kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch) int16 {
+	types, last := map[*Shared]int8{}, int64(-1)
+	for _, a := range acks {
+		n := int64(len(a.AcknowledgeTypes))
+		require.True(s.b.t, last < a.FirstOffset && a.FirstOffset <= a.LastOffset && (n == 1 || n == a.LastOffset-a.FirstOffset+1), "%v", acks)
+		last = a.LastOffset
+		for at := a.FirstOffset; at <= last; at++ {
+			if s.At(id, at).Owner != member {
+				return kerr.InvalidRecordState.Code
+			}
+			types[s.At(id, at)] = a.AcknowledgeTypes[(at-a.FirstOffset)%n]
+		}
+	}
+	for o, t := range types {
+		if t != Renew {
+			o.Owner, o.Done, o.Type = "", t != Release, t
+		}
+	}
+	return 0
+}
+
+func (s *ShareBroker) acknowledge(q *kmsg.ShareAcknowledgeRequest) kmsg.Response {
+	r := q.ResponseKind().(*kmsg.ShareAcknowledgeResponse)
+	if s.session(*q.MemberID, q.ShareSessionEpoch) == nil {
+		r.ErrorCode = kerr.ShareSessionNotFound.Code
+		return r
+	}
+	for _, t := range q.Topics {
+		r.Topics = append(r.Topics, kmsg.ShareAcknowledgeResponseTopic{TopicID: t.TopicID, Partitions: []kmsg.ShareAcknowledgeResponseTopicPartition{
+			{ErrorCode: s.apply(*q.MemberID, t.TopicID, t.Partitions[0].AcknowledgementBatches)},
+		}})
+	}
+	if q.ShareSessionEpoch < 0 {
+		s.Disconnect(*q.MemberID)
+	}
+	return r
+}
+
+func (s *ShareBroker) fetch(q *kmsg.ShareFetchRequest) kmsg.Response {
+	r, session := q.ResponseKind().(*kmsg.ShareFetchResponse), s.session(*q.MemberID, q.ShareSessionEpoch)
+	if session == nil {
+		r.ErrorCode = kerr.ShareSessionNotFound.Code
+		return r
+	}
+	codes := map[[16]byte]int16{}
+	for _, t := range q.Topics {
+		var acks []kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch
+		for _, a := range t.Partitions[0].AcknowledgementBatches {
+			acks = append(acks, kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch(a))
+		}
+		session.topics[t.TopicID], codes[t.TopicID] = true, s.apply(*q.MemberID, t.TopicID, acks)
+	}
+	for _, t := range q.ForgottenTopicsData {
+		delete(session.topics, t.TopicID)
+	}
+	if s.OnFetch != nil {
+		s.OnFetch()
+	}
+	for _, id := range slices.SortedFunc(maps.Keys(s.b.IDs), func(a, b [16]byte) int { return slices.Compare(a[:], b[:]) }) {
+		if _, named := codes[id]; !named && !session.topics[id] {
+			continue
+		}
+		a := kmsg.ShareFetchResponseTopicPartition{AcknowledgeErrorCode: codes[id]}
+		if session.topics[id] {
+			s.acquire(*q.MemberID, id, q.MaxRecords, &a)
+		}
+		r.Topics = append(r.Topics, kmsg.ShareFetchResponseTopic{TopicID: id, Partitions: []kmsg.ShareFetchResponseTopicPartition{a}})
+	}
+	return r
+}
+
+// acquire locks the first offsets that are free, also those that the cleaner has emptied.
+func (s *ShareBroker) acquire(member string, id [16]byte, most int32, a *kmsg.ShareFetchResponseTopicPartition) {
+	part := s.b.Part(s.b.IDs[id], 0)
+	at := part.Start
+	for _, b := range part.Batches {
+		for ; at < b.NextOffset() && most > 0; at++ {
+			o := s.At(id, at)
+			if o.Done || o.Owner != "" {
+				continue
+			}
+			if o.Owner, o.Deliveries = member, o.Deliveries+1; at >= b.BaseOffset() {
+				most--
+			}
+			if n := len(a.AcquiredRecords) - 1; n >= 0 && a.AcquiredRecords[n].LastOffset == at-1 && a.AcquiredRecords[n].DeliveryCount == o.Deliveries {
+				a.AcquiredRecords[n].LastOffset = at
+			} else {
+				a.AcquiredRecords = append(a.AcquiredRecords, kmsg.ShareFetchResponseTopicPartitionAcquiredRecord{FirstOffset: at, LastOffset: at, DeliveryCount: o.Deliveries})
+			}
+		}
+		if len(a.AcquiredRecords) > 0 {
+			a.Records = append(a.Records, b...)
+		}
+		if most <= 0 {
+			return
+		}
+	}
+}
