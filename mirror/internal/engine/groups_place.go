@@ -9,6 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
 // Physical implements [groups.Places] by reading the destination's log.
@@ -23,6 +24,10 @@ func (e *Engine) Physical(ctx context.Context, k partkey.Key, l *epoch.Log, v in
 // Virtual implements [groups.Places] by reading the destination's log.
 func (e *Engine) Virtual(ctx context.Context, k partkey.Key, l *epoch.Log, at int64) (v int64, err error) {
 	err = e.read(ctx, k, func(p *Partition, c *kconn.Conn, dst conns.Leader, ph destlog.Ends) (err error) {
+		if at > ph.End {
+			v = groups.Beyond
+			return nil
+		}
 		v, err = p.dest.VirtualAt(ctx, c, l, dst, ph, max(at, ph.Start))
 		return err
 	})

@@ -181,6 +181,11 @@ func (s *Sync) decide(g *group, ts []kmsg.OffsetFetchResponseGroupTopic, x pass)
 
 // decideEntry decides about an offset by what was last seen on both sides.
 func (s *Sync) decideEntry(g *group, e *entry, x pass) Decision {
+	if g.assumes(e) {
+		if d, ok := decideAssumed(e); ok {
+			return d
+		}
+	}
 	p, k := e.part, e.known(g.members, x.Order)
 	// The gates of a switch go by the ledger, and the groups that they have let pass must not skip.
 	if x.fenced && e.src.At >= 0 && !g.members && p.copies.Has(g.name) {

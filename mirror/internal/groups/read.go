@@ -208,7 +208,15 @@ func (s *Sync) read(ctx context.Context, picked map[string]bool, x pass, limit t
 	rctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	s.src.offsets(rctx, names, take)
-	s.src.shareOffsets(rctx, shares, take)
+	s.src.shareOffsets(rctx, shares, s.mirroredEnd, func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
+		assumed := s.fillStarts(rctx, name, ts, x)
+		take(name, ts, err)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if g := s.groups[name]; g != nil && len(assumed) > 0 {
+			maps.Copy(g.shares().assumed, assumed)
+		}
+	})
 	return answered
 }
 

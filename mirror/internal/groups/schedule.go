@@ -39,6 +39,8 @@ type watched struct {
 	failed  bool // its coordinator did not answer
 	offsets int  // in its newest answer
 	changed time.Time
+
+	notAtEnd time.Time // see resetLife
 }
 
 // schedule decides which groups are read when no hint names them. A sweep reads

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -23,11 +24,26 @@ type Places interface {
 	// is, or the next one will be.
 	Physical(ctx context.Context, k partkey.Key, l *epoch.Log, v int64) (int64, error)
 	// Virtual is the virtual offset of the first live record at or behind
-	// physical offset p.
+	// physical offset p. It is [Beyond] if the log doesn't reach p.
 	Virtual(ctx context.Context, k partkey.Key, l *epoch.Log, p int64) (int64, error)
 }
 
+// Beyond stands for a start above the end of the destination's log, which has then lost records. The group would skip
+// those that come to lie there.
+const Beyond = math.MaxInt64
+
 var errNotPlaced = errors.New("the offset can't be looked up in the destination's log")
+
+// mirroredEnd returns an offset that the source's log had reached before this cycle asked it anything, or -1.
+//
+// A broker stores a start only with the acknowledgement after the one that has moved it. But its lag counts each record,
+// so a group without lag is done with everything below that offset, and need not get its last records again.
+func (s *Sync) mirroredEnd(topic string, partition int32) int64 {
+	if p := s.find(topic, partition); p != nil {
+		return p.bounds.End
+	}
+	return -1
+}
 
 // byKind parts share groups from the others.
 func (s *Sync) byKind(names []string) (others, shares []string) {
@@ -50,7 +66,7 @@ func (s *Sync) applyShares(ctx context.Context, names []string, x pass) (jobs []
 		topics []kmsg.OffsetFetchResponseGroupTopic
 	}
 	var answers []answer
-	s.dst.shareOffsets(ctx, names, func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
+	s.dst.shareOffsets(ctx, names, nil, func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
 		if err == nil {
 			answers = append(answers, answer{name, ts})
 			return
@@ -85,25 +101,43 @@ func (s *Sync) translate(ctx context.Context, name string, ts []kmsg.OffsetFetch
 			if p == nil || !scope(p) || a.ErrorCode != 0 || a.Offset < 0 {
 				continue
 			}
-			a.LeaderEpoch = -1
-			if to := s.placed(name, p); to >= 0 {
-				at, err := s.o.Places.Physical(ctx, p.Key, p.bounds.Log, to)
-				if err != nil {
-					return err
-				}
-				if at == a.Offset { // also where it is inside a renumbered batch
-					a.Offset = to
-					continue
-				}
-			}
-			v, err := s.o.Places.Virtual(ctx, p.Key, p.bounds.Log, a.Offset)
+			v, err := s.virtual(ctx, name, p, a.Offset)
 			if err != nil {
 				return err
 			}
-			a.Offset = min(v, p.bounds.End)
+			s.notePlace(s.groups[name], p, a.Offset, v)
+			a.Offset, a.LeaderEpoch = v, -1
 		}
 	}
 	return nil
+}
+
+func (s *Sync) virtual(ctx context.Context, name string, p *Part, physical int64) (int64, error) {
+	if to := s.placed(name, p); to >= 0 {
+		at, err := s.o.Places.Physical(ctx, p.Key, p.bounds.Log, to)
+		if err != nil || at == physical { // also where it is inside a renumbered batch
+			return to, err
+		}
+	}
+	v, err := s.o.Places.Virtual(ctx, p.Key, p.bounds.Log, physical)
+	if v == Beyond && !p.bounds.Local {
+		return p.bounds.End + 1, err
+	}
+	return min(v, p.bounds.End), err
+}
+
+// notePlace notes a group's start on the destination. If that has stayed, no client has moved the group, although a cut
+// or a loss may have given the start another virtual offset.
+func (s *Sync) notePlace(g *group, p *Part, physical, virtual int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	places := g.shares().physical
+	if was, ok := places[p]; ok && was == physical {
+		if e := g.entry(p); e != nil && e.dst.At >= 0 {
+			e.dst.At = virtual
+		}
+	}
+	places[p] = physical
 }
 
 // placed is the virtual offset at which a share group should be here; -1: it
@@ -138,5 +172,11 @@ func (s *Sync) send(ctx context.Context, g *group, list []groupCommit) []error {
 		c.At = at
 		moved[i] = c
 	}
-	return s.dst.alterShare(ctx, g.name, moved)
+	errs := s.dst.alterShare(ctx, g.name, moved)
+	for i, c := range moved {
+		if errs[i] == nil {
+			s.notePlace(g, s.find(c.Topic, c.Partition), c.At, list[i].At)
+		}
+	}
+	return errs
 }

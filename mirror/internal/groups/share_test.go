@@ -3,12 +3,14 @@ package groups
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
@@ -17,14 +19,21 @@ import (
 )
 
 // shifted is a destination whose log has every record 100 offsets further on.
-type shifted struct{ err error }
+type shifted struct {
+	err  error
+	lost int64 // takes from that distance
+	end  int64 // of the physical log, unless it is 0
+}
 
 func (s *shifted) Physical(_ context.Context, _ partkey.Key, _ *epoch.Log, v int64) (int64, error) {
-	return v + 100, s.err
+	return v + 100 - s.lost, s.err
 }
 
 func (s *shifted) Virtual(_ context.Context, _ partkey.Key, _ *epoch.Log, p int64) (int64, error) {
-	return p - 100, s.err
+	if s.end > 0 && p > s.end {
+		return Beyond, s.err
+	}
+	return p - 100 + s.lost, s.err
 }
 
 func alterShareAt(t testing.TB, cl requester, group, topic string, offset int64) {
@@ -54,6 +63,9 @@ func TestGroupShareSync(t *testing.T) {
 		r.s.o.Places = log
 		r.bounds("t", 0, func(b *Bounds) { b.Start = 10 })
 		src, dst := fakeClient(t, r.src), fakeClient(t, r.dst)
+		for range 100 { // so that the groups have a lag
+			require.NoError(t, src.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr())
+		}
 		here := func(group string) int64 {
 			t.Helper()
 			g := kmsg.NewDescribeShareGroupOffsetsRequestGroup()
@@ -129,5 +141,106 @@ func TestGroupShareSync(t *testing.T) {
 			require.Equal(t, Refused, r.state(g, "t", 0).Reason, g)
 			require.NotEmpty(t, r.state(g, "t", 0).Error, g)
 		}
+	})
+}
+
+// shareRig has a share group "s" on the source, whose start in the only partition the test dictates.
+type shareRig struct {
+	*groupRig
+	log   *shifted
+	start atomic.Int64
+	done  atomic.Bool // it has no lag
+}
+
+func newShareRig(t *bubble.T, records int) *shareRig {
+	r := &shareRig{groupRig: newGroupRig(t, 1, "t"), log: &shifted{}}
+	r.s.o.Places = r.log
+	src := fakeClient(t, r.src)
+	for range records {
+		require.NoError(t, src.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr())
+	}
+	alterShareAt(t, src, "s", "t", 0)
+	r.src.ControlKey(int16(kmsg.DescribeShareGroupOffsets), func(req kmsg.Request) (kmsg.Response, error, bool) {
+		r.src.KeepControl()
+		lag := int64(1)
+		if r.done.Load() {
+			lag = 0
+		}
+		resp := req.ResponseKind().(*kmsg.DescribeShareGroupOffsetsResponse)
+		resp.Groups = []kmsg.DescribeShareGroupOffsetsResponseGroup{{GroupID: "s", Topics: []kmsg.DescribeShareGroupOffsetsResponseGroupTopic{{
+			Topic: "t", Partitions: []kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition{{StartOffset: r.start.Load(), Lag: lag}},
+		}}}}
+		return resp, nil, true
+	})
+	return r
+}
+
+// after returns the physical start on the destination once the source has shown a start for a while, or -1.
+func (r *shareRig) after(t *bubble.T, start int64) int64 {
+	r.start.Store(start)
+	for range 2 {
+		r.clock = r.clock.Add(r.s.o.Interval)
+		r.cycle()
+	}
+	described, err := kadm.NewClient(fakeClient(t, r.dst)).DescribeShareGroupOffsets(t.Context(), "s")
+	require.NoError(t, err)
+	if at, ok := described["s"].Offsets.Lookup("t", 0); ok {
+		return at.StartOffset
+	}
+	return -1
+}
+
+// M12: a source tells no start before the first acknowledgement, nor while its share coordinator fails.
+func TestAShareGroupWithoutAStart(t *testing.T) {
+	bubble.Sub(t, "it begins at the end", func(t *bubble.T) {
+		r := newShareRig(t, 7)
+		r.bounds("t", 0, func(b *Bounds) { b.End, b.Position = 3, 3 })
+		require.EqualValues(t, -1, r.after(t, -1), "not before the copy has got there")
+		r.bounds("t", 0, func(b *Bounds) { b.End, b.Position = 1000, 1000 })
+		require.EqualValues(t, 107, r.after(t, -1))
+		require.NoError(t, fakeClient(t, r.src).ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr())
+		require.EqualValues(t, 107, r.after(t, -1), "a member may hold the new record")
+		require.EqualValues(t, 105, r.after(t, 5))
+		require.EqualValues(t, 105, r.after(t, -1))
+	})
+	bubble.Sub(t, "the destination has a start", func(t *bubble.T) {
+		r := newShareRig(t, 7)
+		alterShareAt(t, fakeClient(t, r.dst), "s", "t", 102)
+		require.EqualValues(t, 102, r.after(t, -1))
+		require.Equal(t, Synced, r.state("s", "t", 0).Reason)
+		require.EqualValues(t, 107, r.after(t, 7))
+	})
+	bubble.Sub(t, "it begins at the start", func(t *bubble.T) {
+		r := newShareRig(t, 7)
+		set := kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{
+			ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: "s",
+			Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "share.auto.offset.reset", Value: new("earliest")}},
+		}}}
+		_, err := set.RequestWith(t.Context(), fakeClient(t, r.src))
+		require.NoError(t, err)
+		require.EqualValues(t, -1, r.after(t, -1))
+	})
+}
+
+// M12: a broker's stored start lags by an acknowledgement. A group that is done with everything gets nothing again.
+func TestAShareGroupWithoutLag(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newShareRig(t, 0)
+		require.EqualValues(t, 150, r.after(t, 50))
+		r.done.Store(true)
+		require.EqualValues(t, 1100, r.after(t, 50))
+	})
+}
+
+// M12: the destination loses its tail, and the records come again at lower offsets. A start must not stay above them.
+func TestAShareGroupsStartAfterALoss(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newShareRig(t, 0)
+		require.EqualValues(t, 150, r.after(t, 50))
+		r.log.lost = 10
+		require.EqualValues(t, 140, r.after(t, 50), "no client has moved the group")
+		r.log.lost, r.log.end = 20, 130
+		r.bounds("t", 0, func(b *Bounds) { b.End, b.Position = 50, 50 })
+		require.EqualValues(t, 130, r.after(t, 50), "the start lies beyond the log")
 	})
 }

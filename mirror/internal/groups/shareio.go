@@ -12,8 +12,9 @@ import (
 var errNoShareAPI = errors.New("the coordinator doesn't offer share groups' offsets (AlterShareGroupOffsets, Kafka 4.1 and later)")
 
 // shareOffsets is as offsets, for the start offsets of share groups. Their
-// leader epochs say nothing about records: none is given.
-func (c *cluster) shareOffsets(ctx context.Context, groups []string, take func(string, []kmsg.OffsetFetchResponseGroupTopic, error)) {
+// leader epochs say nothing about records: none is given. For a group
+// without lag, the start is raised to what done returns, unless that is nil.
+func (c *cluster) shareOffsets(ctx context.Context, groups []string, done func(topic string, p int32) int64, take func(string, []kmsg.OffsetFetchResponseGroupTopic, error)) {
 	tell := func(group string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
 		switch {
 		case errors.Is(err, kerr.GroupIDNotFound): // it has no offsets
@@ -39,7 +40,7 @@ func (c *cluster) shareOffsets(ctx context.Context, groups []string, take func(s
 				case !ok:
 					tell(name, nil, fmt.Errorf("DescribeShareGroupOffsets answer of broker %d is without the group: %w", broker, kerr.CoordinatorNotAvailable))
 				default:
-					tell(name, shareTopics(g), withMessage(g.ErrorCode, g.ErrorMessage))
+					tell(name, shareTopics(g, done), withMessage(g.ErrorCode, g.ErrorMessage))
 				}
 			}
 		}
@@ -70,10 +71,13 @@ func (c *cluster) describeShares(ctx context.Context, broker int32, groups []str
 	return out, nil
 }
 
-func shareTopics(g *kmsg.DescribeShareGroupOffsetsResponseGroup) (ts []kmsg.OffsetFetchResponseGroupTopic) {
+func shareTopics(g *kmsg.DescribeShareGroupOffsetsResponseGroup, done func(string, int32) int64) (ts []kmsg.OffsetFetchResponseGroupTopic) {
 	for i := range g.Topics {
 		t := kmsg.OffsetFetchResponseGroupTopic{Topic: g.Topics[i].Topic}
 		for _, p := range g.Topics[i].Partitions {
+			if done != nil && p.StartOffset >= 0 && p.Lag == 0 {
+				p.StartOffset = max(p.StartOffset, done(t.Topic, p.Partition))
+			}
 			t.Partitions = append(t.Partitions, kmsg.OffsetFetchResponseGroupTopicPartition{
 				Partition: p.Partition, Offset: p.StartOffset, LeaderEpoch: -1, ErrorCode: p.ErrorCode,
 			})

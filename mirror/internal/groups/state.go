@@ -81,6 +81,8 @@ type group struct {
 
 	members   bool      // it had some on the destination when it was last compared
 	rechecked time.Time // see Sync.recheck
+
+	starts *shareState // see group.shares
 }
 
 func (e *entry) mark(r Reason, now time.Time) {
@@ -282,7 +284,7 @@ func sourceReason(err error) Reason {
 	if errors.Is(err, kerr.GroupAuthorizationFailed) || errors.Is(err, kerr.TopicAuthorizationFailed) {
 		return Denied
 	}
-	if errors.Is(err, errNoShareAPI) || errors.Is(err, kerr.InvalidRequest) { // the latter from a Lockstep in front of the source
+	if errors.Is(err, errNoShareAPI) || errors.Is(err, kerr.InvalidRequest) { // the latter from an earlier release in front of the source
 		return Share
 	}
 	return NoAnswer
