@@ -113,7 +113,9 @@ func (a *attempt) returnAtOnce(ctx context.Context) (got arrived, err error) {
 		// Members that can't be dismissed only matter if they keep an offset from being committed.
 		_, stay := regroup.Dismiss(ctx, a.m.Source, a.m.Group, mirrored)
 		shared := func(topic string) bool { return mirrored(topic) && !slices.Contains(l.written, topic) }
-		carried, err := regroup.CarryBack(ctx, a.m.Destination, a.m.Source, a.m.Group, shared, a.s.offsetsAtStop())
+		carried, err := regroup.CarryBack(ctx, regroup.Way{
+			From: a.m.Destination, To: a.m.Source, Group: a.m.Group, Topic: shared, Logs: a.s.logOf, AtStop: a.s.offsetsAtStop(),
+		})
 		if err == nil {
 			err = a.s.noteCopies(ctx, carried)
 		}
@@ -123,6 +125,13 @@ func (a *attempt) returnAtOnce(ctx context.Context) (got arrived, err error) {
 		return nil
 	})
 	return got, err
+}
+
+func (s *Service) logOf(topic string, partition int32) *epoch.Log {
+	if p := s.o.View.Partition(topic, partition); p != nil {
+		return p.Log
+	}
+	return nil
 }
 
 // noteCopies notes that the source has the last word on offsets that were carried back. They would otherwise count as

@@ -48,29 +48,54 @@ func Committed(ctx context.Context, cl *kgo.Client, group, topic func(string) bo
 	return out, nil
 }
 
-// CarryBack commits in the cluster to how far the selected groups have read in the
-// cluster from. Both must hold the same records at the offsets that both have, and
-// the groups must have no members in to. A group that is refused holds up no other.
+// Way describes the way of the selected groups from one cluster back to another. Both must hold the same records at the
+// offsets that both have, and the groups must have no members in To.
+type Way struct {
+	From, To     *kgo.Client
+	Group, Topic func(string) bool
+	// Logs are those of From, whose brokers keep share groups' starts in their own offsets.
+	Logs Logs
+	// AtStop returns the offset at which both clusters had a group when clients left To, or -1.
+	AtStop func(group, topic string, partition int32) int64
+}
+
+// CarryBack commits in To how far the groups have read in From. A group that is refused holds up no other.
 //
-// atStop returns the offset at which both clusters had a group when clients left to, or
-// -1. If to still has that one, the group follows whatever has happened in from: it may
-// have been set back or deleted. Other groups move only forward. One that stands further
-// in to has gone on reading there, and its offset in from is merely an old copy.
+// If To still has a group's offset of the stop, the group follows whatever has happened in From: it may have been set
+// back or deleted. Other groups move only forward. One that stands further in To has gone on reading there, and its offset
+// in From is merely an old copy.
 //
 // It returns the offsets that it has committed.
-func CarryBack(ctx context.Context, from, to *kgo.Client, group, topic func(string) bool, atStop func(group, topic string, partition int32) int64) (Offsets, error) {
-	var ours, theirs Offsets
-	var read errgroup.Group
-	read.Go(func() (err error) { ours, err = Committed(ctx, from, group, topic); return err })
-	read.Go(func() (err error) { theirs, err = Committed(ctx, to, group, topic); return err })
-	if err := read.Wait(); err != nil {
+func CarryBack(ctx context.Context, w Way) (Offsets, error) {
+	ours, theirs, err := w.read(ctx, Committed)
+	if err != nil {
 		return nil, err
 	}
-	untouched := func(name string, o kadm.Offset) bool { return o.At == atStop(name, o.Topic, o.Partition) }
+	gone := w.plan(ours, theirs)
+	err = commitAll(ctx, w.To, ours, func(name string, offsets kadm.Offsets) error {
+		return kadm.NewClient(w.To).CommitAllOffsets(ctx, name, offsets)
+	})
+	err = errors.Join(err, deleteAll(ctx, w.From, w.To, gone))
+	starts, failed := carrySharesBack(ctx, w)
+	maps.Copy(ours, starts)
+	return ours, errors.Join(err, failed)
+}
+
+func (w Way) read(ctx context.Context, of func(context.Context, *kgo.Client, func(string) bool, func(string) bool) (Offsets, error)) (ours, theirs Offsets, _ error) {
+	var read errgroup.Group
+	read.Go(func() (err error) { ours, err = of(ctx, w.From, w.Group, w.Topic); return err })
+	read.Go(func() (err error) { theirs, err = of(ctx, w.To, w.Group, w.Topic); return err })
+	err := read.Wait()
+	return ours, theirs, err
+}
+
+// plan leaves in ours the offsets to commit, and returns those to delete.
+func (w Way) plan(ours, theirs Offsets) map[string]kadm.TopicsSet {
+	untouched := func(name string, o kadm.Offset) bool { return o.At == w.AtStop(name, o.Topic, o.Partition) }
 	gone := map[string]kadm.TopicsSet{}
 	for name, offsets := range theirs {
 		offsets.Each(func(o kadm.Offset) {
-			if _, ok := ours[name].Lookup(o.Topic, o.Partition); !ok && untouched(name, o) {
+			if _, ok := ours[name].Lookup(o.Topic, o.Partition); !ok && o.At >= 0 && untouched(name, o) {
 				partitions := gone[name]
 				partitions.Add(o.Topic, o.Partition)
 				gone[name] = partitions
@@ -80,13 +105,13 @@ func CarryBack(ctx context.Context, from, to *kgo.Client, group, topic func(stri
 	for name, offsets := range ours {
 		offsets.KeepFunc(func(o kadm.Offset) bool {
 			there, ok := theirs[name].Lookup(o.Topic, o.Partition)
-			return !ok || there.At < o.At || there.At > o.At && untouched(name, there)
+			return !ok || there.At < 0 || there.At < o.At || there.At > o.At && untouched(name, there)
 		})
 	}
-	return ours, errors.Join(commitAll(ctx, to, ours), deleteAll(ctx, from, to, gone))
+	return gone
 }
 
-func commitAll(ctx context.Context, cl *kgo.Client, groups Offsets) error {
+func commitAll(ctx context.Context, cl *kgo.Client, groups Offsets, commit func(group string, offsets kadm.Offsets) error) error {
 	topics := kadm.TopicsSet{}
 	for _, offsets := range groups {
 		topics.Merge(offsets.TopicsSet())
@@ -94,7 +119,6 @@ func commitAll(ctx context.Context, cl *kgo.Client, groups Offsets) error {
 	if len(topics) == 0 {
 		return nil
 	}
-	adm := kadm.NewClient(cl)
 	ends, unknown := ask.Offsets(ctx, cl, logread.HighWatermark, topics.Topics()...)
 	var all errgroup.Group
 	all.SetLimit(groupsAtOnce)
@@ -103,7 +127,7 @@ func commitAll(ctx context.Context, cl *kgo.Client, groups Offsets) error {
 			continue
 		}
 		all.Go(func() error {
-			if err := adm.CommitAllOffsets(ctx, name, offsets); err != nil {
+			if err := commit(name, offsets); err != nil {
 				return fmt.Errorf("commit the offsets of group %.255q: %w", name, err)
 			}
 			return nil
@@ -123,7 +147,7 @@ func deleteAll(ctx context.Context, from, to *kgo.Client, gone map[string]kadm.T
 	all.SetLimit(groupsAtOnce)
 	for name, partitions := range gone {
 		all.Go(func() error {
-			topics, err := ask.Topics(ctx, from, partitions.Topics()...)
+			topics, err := existing(ctx, from, partitions.Topics())
 			if err != nil {
 				return ofGroup(name, err)
 			}
@@ -131,13 +155,22 @@ func deleteAll(ctx context.Context, from, to *kgo.Client, gone map[string]kadm.T
 			if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
 				return ofGroup(name, err)
 			}
-			if maps.DeleteFunc(partitions, func(t string, _ map[int32]struct{}) bool { return topics.Topic(t).Err != nil }); len(partitions) == 0 {
+			if maps.DeleteFunc(partitions, func(t string, _ map[int32]struct{}) bool { return !slices.Contains(topics, t) }); len(partitions) == 0 {
 				return nil
 			}
 			return ofGroup(name, groupdelete.Offsets(ctx, to, name, partitions, len(left) == 0))
 		})
 	}
 	return all.Wait()
+}
+
+// existing returns those of some topics that a cluster has and shows.
+func existing(ctx context.Context, cl *kgo.Client, topics []string) ([]string, error) {
+	p, err := ask.Topics(ctx, cl, topics...)
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(topics, func(t string) bool { return p.Topic(t).Err != nil }), nil
 }
 
 // fit makes offsets valid in a cluster with these ends. A consumer whose committed

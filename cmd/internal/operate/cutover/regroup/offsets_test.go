@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
@@ -43,7 +44,7 @@ func TestCarryBack(t *testing.T) {
 	}
 	commit(from, "reset", "orders", 2, 0)
 	selected, all := func(name string) bool { return name != "other" }, func(string) bool { return true }
-	_, err := CarryBack(t.Context(), from, to, selected, selected, func(group, _ string, _ int32) int64 { return cmp.Or(atStop[group], -1) })
+	_, err := CarryBack(t.Context(), Way{From: from, To: to, Group: selected, Topic: selected, AtStop: func(group, _ string, _ int32) int64 { return cmp.Or(atStop[group], -1) }})
 	require.NoError(t, err)
 
 	committed, err := Committed(t.Context(), to, all, all)
@@ -61,4 +62,34 @@ func TestCarryBack(t *testing.T) {
 	listed, err := kadm.NewClient(to).ListGroups(t.Context())
 	require.NoError(t, err)
 	require.NotContains(t, listed.Groups(), "deleted")
+}
+
+// The brokers that the groups leave have each record three offsets further on.
+func TestCarryShareGroupsBack(t *testing.T) {
+	from, to := tenRecords(t), tenRecords(t)
+	set := func(cl *kgo.Client, group string, at int64) {
+		answers, err := kadm.NewClient(cl).AlterShareGroupOffsets(t.Context(), group, kadm.Offsets{"orders": {0: {At: at}}})
+		require.NoError(t, cmp.Or(err, answers.Error()))
+	}
+	for group, at := range map[string]int64{"moved": 3, "stayed": 8, "reset": 6, "deleted": 6, "no start here": 4} {
+		set(to, group, at)
+	}
+	for group, at := range map[string]int64{"moved": 9, "done": 10, "stayed": 6, "reset": 5, "beyond": 20, "no start": -1, "no start here": -1} {
+		set(from, group, at)
+	}
+	atStop, all := map[string]int64{"moved": 3, "stayed": 3, "reset": 6, "deleted": 6, "no start here": 4}, func(string) bool { return true }
+	_, err := CarryBack(t.Context(), Way{
+		From: from, To: to, Group: all, Topic: all, AtStop: func(group, _ string, _ int32) int64 { return cmp.Or(atStop[group], -1) },
+		Logs: func(string, int32) *epoch.Log {
+			return &epoch.Log{Spans: []epoch.Span{{Kind: epoch.Native, PStart: 3, PEnd: -1}}}
+		},
+	})
+	require.NoError(t, err)
+	starts, err := startsOf(t.Context(), to, all, all)
+	require.NoError(t, err)
+	got := map[string]int64{}
+	for group, o := range starts {
+		got[group] = o["orders"][0].At
+	}
+	require.Equal(t, map[string]int64{"moved": 6, "done": 10, "stayed": 8, "reset": 2, "beyond": 10, "no start": 10, "no start here": 4}, got)
 }
