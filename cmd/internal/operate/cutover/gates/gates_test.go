@@ -86,6 +86,12 @@ func (f *fake) commit(at int64) {
 	require.NoError(f.t, f.adm.CommitAllOffsets(f.t.Context(), "g", kadm.Offsets{"orders": {0: {Topic: "orders", At: at, LeaderEpoch: -1}}}))
 }
 
+func (f *fake) share(start int64) {
+	answers, err := f.adm.AlterShareGroupOffsets(f.t.Context(), "g", kadm.Offsets{"orders": {0: {At: start}}})
+	require.NoError(f.t, err)
+	require.NoError(f.t, answers.Error())
+}
+
 func (f *fake) join(opts ...kgo.Opt) {
 	f.client(append(opts, kgo.ConsumeTopics("orders"))...)
 	require.Eventually(f.t, func() bool {
@@ -246,7 +252,26 @@ func TestGates(t *testing.T) {
 		{"members", ok, "no group", func(r *rig) { r.src.join(g) }},
 		{"members", warning, "already has members", func(r *rig) { r.dst.join(g) }},
 		{"members", no, `both clusters have members of group "g"`, func(r *rig) { r.src.join(g); r.dst.join(g) }},
-		{"members", no, `share group "s"`, func(r *rig) { r.src.join(kgo.ShareGroup("s")) }},
+		{"members", ok, "no group", func(r *rig) { r.src.join(kgo.ShareGroup("g")) }},
+		{"members", no, "lacks the protocol", func(r *rig) { r.src.join(kgo.ShareGroup("g")); r.dst.beOld() }},
+		{"groups", ok, "1 group", func(r *rig) { r.src.share(5); r.dst.share(5); r.copies = []string{"g"} }},
+		{"groups", warning, "not arrived", func(r *rig) { r.src.share(5) }},
+		{"groups", warning, "not arrived", func(r *rig) { r.src.share(-1) }},
+		{"groups", no, "would skip 2 records", func(r *rig) {
+			r.parts[0].Log = &epoch.Log{Spans: []epoch.Span{{Kind: epoch.Native, PStart: 10, PEnd: -1}}}
+			r.src.share(5)
+			r.dst.share(17)
+		}},
+		{"groups", no, `can't take the offsets of share group "g"`, func(r *rig) { r.src.share(5); r.dst.beOld() }},
+		{"groups", warning, "lacks a right on the destination", func(r *rig) {
+			r.src.share(5)
+			r.dst.always(&kmsg.DescribeShareGroupOffsetsResponse{Groups: []kmsg.DescribeShareGroupOffsetsResponseGroup{{GroupID: "g", ErrorCode: kerr.GroupAuthorizationFailed.Code}}})
+		}},
+		{"groups", warning, "--bootstrap-server old:9092 --add --allow-principal User:ANONYMOUS --group g --operation DescribeConfigs", func(r *rig) {
+			r.Config.Source.Bootstrap = []string{"old:9092"}
+			r.src.share(-1)
+			r.src.always(&kmsg.DescribeConfigsResponse{Resources: []kmsg.DescribeConfigsResponseResource{{ErrorCode: kerr.GroupAuthorizationFailed.Code}}})
+		}},
 		{"rebalance", warning, "at least 3s", func(r *rig) {
 			r.dst.always(&kmsg.DescribeConfigsResponse{Resources: []kmsg.DescribeConfigsResponseResource{{
 				Configs: []kmsg.DescribeConfigsResponseResourceConfig{{Name: "group.initial.rebalance.delay.ms", Value: new("3000")}},

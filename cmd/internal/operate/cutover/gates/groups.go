@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -75,7 +76,7 @@ func (s *survey) groups(ctx context.Context, f *findings) {
 		names = names[:groupsCompared]
 	}
 	compared := func(name string) bool { _, found := slices.BinarySearch(names, name); return found }
-	s.compareOffsets(ctx, f, compared, reading)
+	s.compareOffsets(ctx, f, compared, regroup.ShareGroups(listed, compared), reading)
 	s.refusedOffsets(f, compared)
 }
 
@@ -110,7 +111,7 @@ func (k *skips) String() string {
 }
 
 // compareOffsets finds groups that the last sync would not put right. It is normal that a group is a little behind.
-func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(string) bool, reading []regroup.Group) {
+func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(string) bool, shares []string, reading []regroup.Group) {
 	// The destination comes first, so that a commit between the two reads can't make it look ahead.
 	here, errHere := regroup.Committed(ctx, s.Destination, group, s.Topic)
 	there, err := regroup.Committed(ctx, s.Source, group, s.Topic)
@@ -126,6 +127,16 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 	}
 	moved, _ := s.occupied(ctx, s.dst) // the gate about members reports the error
 	copies := map[partkey.Key]*groupreport.Copies{}
+	copied := func(name string, o kadm.Offset) bool { // the last sync sets Lockstep's own copy back
+		k := partkey.Of(o.Topic, o.Partition)
+		if _, read := copies[k]; !read {
+			copies[k] = groupreport.ReadCopies(s.Ledger, o.Topic, o.Partition)
+		}
+		return copies[k].Has(name) && !among(moved, name)
+	}
+	sharesHere, sharesThere := s.shareStarts(ctx, f, shares, copied)
+	maps.Copy(here, sharesHere)
+	maps.Copy(there, sharesThere)
 	var absent []string
 	var skipping, ahead, early skips
 	for name, offsets := range there {
@@ -137,14 +148,8 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 				missed += start - o.At
 			}
 			h, ok := here[name].Lookup(o.Topic, o.Partition)
-			n, k := h.At-max(o.At, starts[o.Topic][o.Partition].At), partkey.Of(o.Topic, o.Partition)
-			if lacks = lacks || !ok && !s.arriving(o.Topic, o.Partition); !ok || n <= 0 {
-				return
-			}
-			if _, read := copies[k]; !read {
-				copies[k] = groupreport.ReadCopies(s.Ledger, o.Topic, o.Partition)
-			}
-			if !copies[k].Has(name) || among(moved, name) { // the last sync sets Lockstep's own copy back
+			n := h.At - max(o.At, starts[o.Topic][o.Partition].At)
+			if lacks = lacks || !ok && !s.arriving(o.Topic, o.Partition); ok && n > 0 && !copied(name, o) {
 				skipped += n
 			}
 		})
@@ -204,15 +209,14 @@ func (s *survey) members(ctx context.Context, f *findings) {
 	if only := namesOf(here, func(g regroup.Group) bool { return s.carries(g.Name) && !among(there, g.Name) }); len(only) > 0 {
 		f.warn("the destination already has members of "+some("group", only)+", whose offsets don't follow the source", "list groups that have moved for good in groups.exclude")
 	}
-	if shares := namesOf(there, func(g regroup.Group) bool { return g.Kind == regroup.Share }); len(shares) > 0 {
-		f.no("the members of "+some("share group", shares)+" can't read mirror topics through Lockstep", "end them, and start them at the destination's own addresses after the switch")
+	heartbeats := map[regroup.Kind]kmsg.Key{
+		regroup.Consumer: kmsg.ConsumerGroupHeartbeat, regroup.Streams: kmsg.StreamsGroupHeartbeat, regroup.Share: kmsg.ShareGroupHeartbeat,
 	}
-	heartbeats := map[regroup.Kind]kmsg.Key{regroup.Consumer: kmsg.ConsumerGroupHeartbeat, regroup.Streams: kmsg.StreamsGroupHeartbeat}
 	unserved := namesOf(there, func(g regroup.Group) bool {
 		key, newer := heartbeats[g.Kind]
 		return newer && !s.dst.offers(key)
 	})
 	if len(unserved) > 0 {
-		f.no("the destination lacks the protocol of "+some("group", unserved), "upgrade it, or give those consumers group.protocol=classic")
+		f.no("the destination lacks the protocol of "+some("group", unserved), "upgrade it, or give those consumers group.protocol=classic, which share groups lack")
 	}
 }
