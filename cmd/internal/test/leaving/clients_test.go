@@ -95,6 +95,14 @@ func TestRefusals(t *testing.T) {
 	s.write(ctx, s.proxy, topic, 1010, 1015)
 	shown := s.dump(ctx, s.proxy, topic)
 
+	s.until(ctx, "the share group has a start", func() bool {
+		answers, err := s.adm.AlterShareGroupOffsets(ctx, "shared", offsetAt(topic, 9, -1))
+		return err == nil && answers.Ok()
+	})
+	s.refused(ctx, `share group "shared" has not passed the differences`, "--topic", topic)
+	deleted, failed := s.adm.DeleteGroup(ctx, "shared")
+	require.NoError(t, failed)
+	require.NoError(t, deleted.Err)
 	s.commit(ctx, group, topic, 1009, 0)
 	s.refused(ctx, "has not passed the differences", "--topic", topic)
 	said, _ := s.l.CLI(ctx, "detach", "--check", "--wide", "--topic", topic)

@@ -190,7 +190,7 @@ func (s *Session) check(ctx context.Context, r *Report, rewrite bool) error {
 		s.checkConfigs(ctx, r, conf)
 		s.checkRewrite(r, groups)
 	case !s.o.AsIs && !*r.Same:
-		r.checkReaders(conf)
+		r.checkReaders(conf, groups)
 	}
 	return nil
 }
@@ -314,7 +314,7 @@ func (s *Session) checkRewrite(r *Report, groups []group) {
 }
 
 // checkReaders objects if a reader is known to meet a difference.
-func (r *Report) checkReaders(conf configs) {
+func (r *Report) checkReaders(conf configs, groups []group) {
 	const remedy = "add --rewrite to remove the differences, or --as-is to accept them"
 	if conf.policy("compact") {
 		r.object("the topic is compacted, so its readers begin at the start: %s", remedy)
@@ -323,6 +323,14 @@ func (r *Report) checkReaders(conf configs) {
 	for _, m := range r.unstored {
 		if i := slices.IndexFunc(m.Offsets, func(o *Offset) bool { return r.surveys[o.Partition].differsFrom(o.New) }); i >= 0 {
 			r.object("group %q has not passed the differences in partition %d: let it read on through Lockstep, or %s", m.Group, m.Offsets[i].Partition, remedy)
+		}
+	}
+	for _, g := range groups {
+		for p, found := range r.surveys {
+			if start, ok := g.starts[int32(p)]; ok && found.differsFrom(start.At) {
+				r.object("share group %q has not passed the differences in partition %d: let it read on through Lockstep, or add --as-is to accept them", g.Group, p)
+				break
+			}
 		}
 	}
 }

@@ -26,6 +26,7 @@ type Offset = ledger.MovedOffset
 type group struct {
 	kadm.ListedGroup
 	offsets map[int32]kadm.Offset // empty for a share group, whose offsets are the brokers' anyway
+	starts  map[int32]kadm.Offset // those of a share group, where it has records left to read
 }
 
 func (g group) share() bool { return strings.EqualFold(g.GroupType, "share") }
@@ -71,13 +72,18 @@ func (s *Session) groups(ctx context.Context, topics []string) (map[string][]gro
 	})
 	for i, g := range sorted {
 		for topic, offsets := range found[i] {
-			out[topic] = append(out[topic], group{g, offsets})
+			of := group{ListedGroup: g, offsets: offsets}
+			if of.share() {
+				of.offsets, of.starts = nil, offsets
+			}
+			out[topic] = append(out[topic], of)
 		}
 	}
 	return out, err
 }
 
-// offsetsOf returns a group's offsets in the given topics. Of a share group it returns only the topics.
+// offsetsOf returns a group's offsets in the given topics. Of a share group it returns all topics, with the
+// partitions in which it is not done.
 func (s *Session) offsetsOf(ctx context.Context, g group, topics ...string) (out kadm.Offsets, err error) {
 	err = retry(ctx, func() error {
 		if out = (kadm.Offsets{}); !g.share() {
@@ -87,6 +93,11 @@ func (s *Session) offsetsOf(ctx context.Context, g group, topics ...string) (out
 		for topic := range all[g.Group].Offsets {
 			out[topic] = nil
 		}
+		all[g.Group].Offsets.Each(func(o kadm.ShareOffset) {
+			if o.StartOffset >= 0 && o.Lag != 0 {
+				out.AddOffset(o.Topic, o.Partition, o.StartOffset, -1)
+			}
+		})
 		return errors.Join(err, all.Error())
 	})
 	switch {

@@ -58,7 +58,7 @@ func (s *Session) checkLevel(ctx context.Context, r *Report, parts []*ledger.Par
 		found.differences = slices.DeleteFunc(slices.Clone(found.differences), func(d Difference) bool { return d.Kind == Header })
 	}
 	if !s.o.AsIs && slices.ContainsFunc(r.surveys, func(found *survey) bool { return len(found.differences) > 0 }) {
-		r.checkReaders(conf)
+		r.checkReaders(conf, r.groups)
 	}
 	return s.checkRights(ctx, r, false)
 }
