@@ -21,7 +21,7 @@ AREAS := mirror groups transactions failover proxy switch ledger detach verbs co
 
 area.mirror        := ./mirror ./mirror/internal/engine ./mirror/internal/pipeline ./mirror/internal/destlog ./mirror/internal/chunks ./mirror/internal/produce ./mirror/internal/fault ./mirror/internal/conns ./mirror/internal/fetchsession ./mirror/internal/topics ./mirror/internal/topicadmin ./mirror/internal/topicrules ./mirror/internal/acls ./internal/kafka/ratelimit
 kafka.mirror       := TestEveryKindOfTopic TestNewRecordsAndEpochs TestTopicsFollowTheSource TestTopicRules TestTopicLife TestConfigsThroughFailovers TestFirstCopy
-area.groups        := ./mirror/internal/groups ./internal/ledger/groupreport ./internal/kafka/grouprights ./internal/kafka/groupdelete
+area.groups        := ./mirror/internal/groups ./internal/ledger/groupreport ./internal/kafka/grouprights ./internal/kafka/groupdelete ./internal/kafka/sharereset
 kafka.groups       := TestGroupsFollow TestGroupsAtFailover TestLifeOfAGroup TestPositionsAndGroups
 area.transactions  := ./mirror/internal/window ./internal/producers ./proxy/internal/moved
 kafka.transactions := TestTransactionsAtAFailover TestOpenTransaction TestAnAbortAfterTheStopIsNotLate
@@ -69,7 +69,7 @@ long.incidents-again := TestIncidentsLong
 long.instances := TestTwoInstances TestInstances TestInstancesConfiguredDifferently TestCleanRestart TestRollingRestart \
 	TestVerdictOfTwoInstances
 long.groups := TestGroupsFollow TestGroupsWhileCopying TestFourThousandGroups TestGroupsAndBrokers TestGroupsCost \
-	TestGroupsAtFailback TestGroupEpochsAfterManyElections TestShareGroupsFollow TestLifeOfAGroup
+	TestGroupsAtFailback TestGroupEpochsAfterManyElections TestShareGroupsFollow TestShareConsumersMove TestLifeOfAGroup
 long.transactions := TestAnAbortAfterTheStopIsNotLate TestLargeTransaction TestTransactionsCost \
 	TestTransactionsOverFailover TestH9TransactionsOnTheDestination TestStreamsOverAFailover \
 	TestStopBehindAnOpenTransaction TestStopEndsTransactionsOnKafka28 TestStreamsPurgesAheadOfItsOutput

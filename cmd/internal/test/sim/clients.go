@@ -76,6 +76,8 @@ func (c *crowd) start(ctx context.Context) {
 	for _, name := range []string{"reader-1", "reader-2"} {
 		c.consumers.Go(func() { c.read(ctx, name) })
 	}
+	c.consumers.Go(func() { c.share(ctx, "sharer-1", rnd(4)) })
+	c.consumers.Go(func() { c.share(ctx, "sharer-2", rnd(5)) })
 	c.consumers.Go(func() { c.transform(ctx) })
 }
 

@@ -12,14 +12,14 @@
 //	far      10 ms between the sites, each way
 //	same     same_offsets, so that topics are filled and can be detached
 //
-// An idempotent producer, two transactional ones, a group of two readers and an exactly-once application run throughout,
-// behind a load balancer. After the last step the faults end, and an operator follows Lockstep's advice. Then this must hold:
+// An idempotent producer, two transactional ones, a group of two readers, a share group of two and an exactly-once
+// application run throughout, behind a load balancer. After the last step the faults end, and an operator follows Lockstep's advice. Then this must hold:
 //
 //  1. Everything has become ready again, and the cluster that follows has the same records at the same offsets.
 //  2. Each acknowledged record is there once, at its offset. If it lies within a loss that verdict and report had named,
 //     it may have come back from an export instead, or have gone with the lost cluster's disks. That covers what the
 //     cluster that clients have left acknowledges.
-//  3. No aborted record shows or is exported. The group has got every record, and the application has transformed every
+//  3. No aborted record shows or is exported. Both groups have got every record, and the application has transformed every
 //     input, exactly once unless a source was lost.
 //  4. No client has got a fatal error.
 //
@@ -41,6 +41,7 @@
 //
 //	generate.go, run.go, site.go   histories from a seed, and the installation that they run on
 //	clients.go, journal.go         the clients, and what they were told
+//	shares.go                      the share group, and its rules
 //	steps.go, disaster.go          what breaks
 //	sites.go                       what differs for one installation at both sites
 //	operator.go                    the operator

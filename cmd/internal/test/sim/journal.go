@@ -73,7 +73,8 @@ type journal struct {
 	mu         sync.Mutex
 	writes     map[string]*write
 	deliveries []delivery
-	fault      error // the first that a client has met
+	shared     []delivery // to the share group
+	fault      error      // the first that a client has met
 }
 
 func clock(t time.Time) string { return t.UTC().Format("15:04:05.000") }

@@ -180,6 +180,9 @@ func (r *run) build() error {
 			return err
 		}
 	}
+	if err := r.beginShares(); err != nil {
+		return err
+	}
 	for _, i := range r.instances {
 		if err := r.configure(i); err != nil {
 			return err
