@@ -145,10 +145,10 @@ func New(o Options) (*Manager, error) {
 	m.dest = newPoller(m.client, m.topics, m.unwatched, m.setDest, func(err error) {
 		m.log.Warn("destination metadata not refreshed", "err", err)
 	})
-	if m.owner, err = NewOwner(OwnerOptions{
+	if m.owner, err = newOwner(OwnerOptions{
 		Client: o.Destination.Client, Logger: o.Logger, SessionTimeout: o.SessionTimeout, InstanceID: o.InstanceID, Guest: o.Guest,
 		Release: m.release,
-	}); err != nil {
+	}, o.View.Name); err != nil {
 		m.Close()
 		return nil, err
 	}
@@ -308,6 +308,9 @@ func (m *Manager) Run(ctx context.Context) error {
 		}
 	})
 	g.Go(func() error { return m.owner.Run(ctx) })
+	if !m.opts.Guest { // while the instance joins the group
+		g.Go(func() error { m.opts.Writer.Prepare(ctx); return nil })
+	}
 	g.Go(func() error { return m.learnCluster(ctx) })
 	g.Go(func() error { return m.follow(ctx) })
 	g.Go(func() error { return m.notice(ctx) })

@@ -43,9 +43,11 @@ type OwnerOptions struct {
 type Owner struct{ member *ownership.Owner }
 
 // NewOwner returns an Owner. It connects nothing before Run.
-func NewOwner(o OwnerOptions) (*Owner, error) {
+func NewOwner(o OwnerOptions) (*Owner, error) { return newOwner(o, nil) }
+
+func newOwner(o OwnerOptions, topic func() string) (*Owner, error) {
 	member, err := ownership.NewOwner(ownership.OwnerOptions{
-		Client: o.Client, Logger: o.Logger, SessionTimeout: o.SessionTimeout, InstanceID: o.InstanceID, Guest: o.Guest, Release: o.Release,
+		Client: o.Client, Logger: o.Logger, SessionTimeout: o.SessionTimeout, InstanceID: o.InstanceID, Guest: o.Guest, Release: o.Release, Topic: topic,
 	})
 	if err != nil {
 		return nil, err

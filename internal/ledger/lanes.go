@@ -26,6 +26,9 @@ const (
 	// lanePatience is how long a request waits for a busy lane before it opens another one. A broker that answers
 	// within this time needs no further connections and logins.
 	lanePatience = 5 * time.Millisecond
+	// maxJoining bounds the new lanes to one broker that are logging in. With TLS and SASL a login costs both sides more than
+	// several requests, so a short burst is over before it has opened many.
+	maxJoining = 2
 )
 
 var errLanesBusy = errors.New("the broker has not answered earlier requests")
@@ -41,9 +44,10 @@ type lanes struct {
 
 // broker sends requests to one address.
 type broker struct {
-	of   *lanes
-	addr string
-	free chan struct{} // has a token for each idle lane
+	of      *lanes
+	addr    string
+	free    chan struct{} // has a token for each idle lane
+	joining chan struct{} // has one for each new lane that is logging in
 
 	// lanes.mu guards these. The lane that came back last is lent first: a retry then finds the connection that has
 	// just failed replaced, and the clients close the connections of lanes that are not needed.
@@ -57,7 +61,7 @@ func (l *lanes) to(host string, port int32) *broker {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.brokers[addr] == nil {
-		l.brokers[addr] = &broker{of: l, addr: addr, free: make(chan struct{}, maxLanes)}
+		l.brokers[addr] = &broker{of: l, addr: addr, free: make(chan struct{}, maxLanes), joining: make(chan struct{}, maxJoining)}
 	}
 	return l.brokers[addr]
 }
@@ -97,36 +101,56 @@ func (l *lanes) close() {
 
 // Request sends req once. The wait for a lane doesn't count against the request's timeout.
 func (b *broker) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
-	cl, err := b.borrow(ctx)
+	cl, joined, err := b.borrow(ctx)
 	if err != nil {
 		return nil, err
 	}
+	defer joined()
 	defer b.giveBack(cl)
 	ctx, cancel := context.WithTimeout(ctx, attempt)
 	defer cancel()
 	return cl.SeedBrokers()[0].Request(ctx, req)
 }
 
-func (b *broker) borrow(ctx context.Context) (*kgo.Client, error) {
-	for _, try := range [...]struct {
-		lanes int
-		wait  time.Duration
-	}{{1, lanePatience}, {maxLanes, attempt}} {
-		if cl, err := b.open(try.lanes); cl != nil || err != nil {
-			return cl, err
-		}
+// borrow returns an idle lane or a new one. The caller must call joined when its request has ended.
+func (b *broker) borrow(ctx context.Context) (cl *kgo.Client, joined func(), err error) {
+	var mayOpen chan struct{} // nil while the request opens no lane
+	b.of.mu.Lock()
+	if len(b.all) == 0 {
+		mayOpen = b.joining
+	}
+	b.of.mu.Unlock()
+	for impatient, late := time.After(lanePatience), time.After(attempt); ; {
 		select {
 		case <-b.free:
 			b.of.mu.Lock()
-			cl := b.pop()
-			b.of.mu.Unlock()
-			return cl, nil
-		case <-time.After(try.wait):
+			defer b.of.mu.Unlock()
+			return b.pop(), func() {}, nil
+		case <-impatient:
+			mayOpen = b.joining
+		case mayOpen <- struct{}{}:
+			joined, mayOpen = sync.OnceFunc(func() { <-b.joining }), nil
+			if cl, err = b.open(joined); cl != nil {
+				return cl, joined, nil
+			}
+			if joined(); err != nil {
+				return nil, nil, err
+			}
+		case <-late:
+			return nil, nil, errLanesBusy
 		case <-ctx.Done():
-			return nil, context.Cause(ctx)
+			return nil, nil, context.Cause(ctx)
 		}
 	}
-	return nil, errLanesBusy
+}
+
+// loggedIn is a [kgo.HookBrokerWrite] that is called for each request after a connection's login.
+type loggedIn func()
+
+func (f loggedIn) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
+	if k := kmsg.Key(key); k != kmsg.ApiVersions && k != kmsg.SASLHandshake && k != kmsg.SASLAuthenticate {
+		f()
+	}
 }
 
 // pop takes an idle lane. The caller holds its token and lanes.mu.
@@ -143,17 +167,17 @@ func (b *broker) giveBack(cl *kgo.Client) {
 	b.free <- struct{}{}
 }
 
-// open returns a new lane, or nil if there are already limit.
-func (b *broker) open(limit int) (*kgo.Client, error) {
+// open returns a new lane, or nil if there are already maxLanes.
+func (b *broker) open(joined loggedIn) (*kgo.Client, error) {
 	b.of.mu.Lock()
 	defer b.of.mu.Unlock()
 	switch {
 	case b.of.closed:
 		return nil, kgo.ErrClientClosed
-	case len(b.all) >= limit:
+	case len(b.all) >= maxLanes:
 		return nil, nil
 	}
-	cl, err := kgo.NewClient(append(slices.Clone(b.of.opts), kgo.SeedBrokers(b.addr), kgo.DisableClientMetrics(), kgo.MetadataMaxAge(time.Hour))...)
+	cl, err := kgo.NewClient(append(slices.Clone(b.of.opts), kgo.SeedBrokers(b.addr), kgo.DisableClientMetrics(), kgo.MetadataMaxAge(time.Hour), kgo.WithHooks(joined))...)
 	if err != nil {
 		return nil, fmt.Errorf("client for the broker at %s: %w", b.addr, err)
 	}

@@ -1,14 +1,20 @@
 package ledger
 
 import (
+	"context"
+	"net"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
@@ -54,6 +60,36 @@ func TestTransactionsAtOneBrokerDoNotWaitForEachOther(t *testing.T) {
 		for _, r := range records {
 			require.NoError(t, w.Put(ctx, r.Next()))
 		}
+	})
+}
+
+// A login takes as long as ten requests here. If each request that finds the lanes busy opened one, there would be 48.
+func TestAcquiringAllNeedsFewLogins(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		c := newFake(t)
+		c.ensure()
+		var logins atomic.Int32
+		slowly := kgo.Dialer(func(ctx context.Context, kind, addr string) (net.Conn, error) {
+			logins.Add(1)
+			backoff.Sleep(ctx, 100*time.Millisecond)
+			return network.Of(t.Context()).DialContext(ctx, kind, addr)
+		})
+		c.fake.ControlKey(int16(kmsg.InitProducerID), func(kmsg.Request) (kmsg.Response, error, bool) {
+			c.fake.SleepControl(func() { time.Sleep(10 * time.Millisecond) })
+			return nil, nil, false
+		})
+		w, err := NewWriter(WriterOptions{Client: append(c.opts(), slowly), View: c.view(ViewOptions{})})
+		require.NoError(t, err)
+		defer w.Close()
+		ctx := c.ctx()
+		w.Prepare(ctx)
+		logins.Store(0)
+		var wg sync.WaitGroup
+		for n := range int32(Partitions) {
+			wg.Go(func() { assert.NoError(t, w.Acquire(ctx, n)) })
+		}
+		wg.Wait()
+		require.LessOrEqual(t, logins.Load(), int32(18))
 	})
 }
 

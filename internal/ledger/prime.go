@@ -10,6 +10,9 @@ import (
 // primeTimeout bounds how long a broker that hangs can delay the first Acquire.
 const primeTimeout = 500 * time.Millisecond
 
+// Prepare does ahead what the first [Writer.Acquire] would have to do. It writes nothing.
+func (w *Writer) Prepare(ctx context.Context) { w.primed.Do(ctx, func() { w.prime(ctx) }) }
+
 // prime looks up the leaders and coordinators of all ledger partitions in two
 // requests. A starting instance acquires all partitions at once, and mirrors
 // nothing while a broker answers a hundred single look-ups one by one. Whatever

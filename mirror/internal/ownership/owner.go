@@ -43,6 +43,8 @@ type OwnerOptions struct {
 	// mirrored partitions and write the last checkpoints. The group waits for it, and its ctx lasts one session
 	// timeout. It is not called for ledger partitions that are already lost.
 	Release func(ctx context.Context, partitions []int32)
+	// Topic returns the ledger's name. If it is nil, each membership first asks the destination, which costs a login.
+	Topic func() string
 
 	group string // for tests
 }
@@ -196,6 +198,9 @@ func (w *Owner) Run(ctx context.Context) error {
 
 // topic waits for the ledger's name. It returns "" if ctx ends first.
 func (w *Owner) topic(ctx context.Context) (string, error) {
+	if w.o.Topic != nil {
+		return w.o.Topic(), nil
+	}
 	cl, err := kgo.NewClient(append(slices.Clone(w.o.Client), kgo.ClientID("lockstep-owner"))...)
 	if err != nil {
 		return "", fmt.Errorf("client for group %s: %w", w.o.group, err)
