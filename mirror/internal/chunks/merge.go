@@ -19,9 +19,10 @@ const (
 	mergeSmall = 64 << 10
 	// mergeSmallCompressed is lower, because the records must be compressed again.
 	mergeSmallCompressed = 16 << 10
-	// MergeMax is how large a merged batch may get, before compression; below
-	// the 1 MiB that topics take by default.
+	// MergeMax is the size of the source's batches that are merged into one. Topics take 1 MiB by default.
 	MergeMax = 512 << 10
+	// mergeMaxFar replaces it where round trips limit a partition. It leaves an eighth for the merged batch to grow.
+	mergeMaxFar = 896 << 10
 	// MergeOffsets is how many source offsets a merged batch may cover. A reader of any one of them has to fetch the whole
 	// batch.
 	MergeOffsets = 1 << 20
@@ -34,12 +35,14 @@ type Eagerness uint8
 const (
 	OnlySmall    Eagerness = iota
 	Uncompressed           // up to half of MergeMax
-	Compressed             // the same, unless the codec is gzip, which takes longer than a round trip
+	Compressed             // the same, unless the codec is gzip, which takes longer than a round trip; and into larger ones
 )
 
 // Run collects the batches of an answer that will be merged into one.
 type Run struct {
-	Eager  Eagerness
+	Eager Eagerness
+	// Modest keeps to MergeMax however eager the run is.
+	Modest bool
 	list   []Chunk
 	size   int
 	sparse bool // some of list have holes inside, or between them
@@ -57,12 +60,19 @@ func (r *Run) Joins(c Chunk, compacted bool) (ok, sparse bool) {
 	}
 	first, last := r.list[0], r.list[n-1]
 	switch {
-	case r.size+c.Batch.Size() > MergeMax || last.Epoch != c.Epoch || (last.Stamp.Flags^c.Stamp.Flags)&^epoch.FlagRenumbered != 0:
+	case r.size+c.Batch.Size() > r.most() || last.Epoch != c.Epoch || (last.Stamp.Flags^c.Stamp.Flags)&^epoch.FlagRenumbered != 0:
 		return false, false
 	case !r.sparse && last.Batch.MergesWith(c.Batch):
 		return true, false
 	}
 	return (r.sparse || Holed(c) || compacted) && c.Next-first.Base <= MergeOffsets && last.Batch.JoinsWith(c.Batch), true
+}
+
+func (r *Run) most() int {
+	if r.Eager >= Compressed && !r.Modest {
+		return mergeMaxFar
+	}
+	return MergeMax
 }
 
 // Size returns the bytes that are gathered. It is 0 only if the run is empty.

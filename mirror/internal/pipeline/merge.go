@@ -84,9 +84,14 @@ func (p *Pipeline) flush(buf *kconn.Buffer) error {
 }
 
 // keepBatches turns merging off after an error, which one batch or their combined size may have caused. They are then
-// written one by one, so that an error names the right batch. No queued batch has been appended. mu is held.
-func (p *Pipeline) keepBatches(err error) {
+// written one by one, so that an error names the right batch. If it was a large merged batch, smaller ones are tried first.
+// No queued batch has been appended. mu is held.
+func (p *Pipeline) keepBatches(it *item, err error) {
+	defer p.dropQueue()
+	if it.size > chunks.MergeMax && !p.gathered.Modest {
+		p.gathered.Modest = true
+		return
+	}
 	p.unmerged = true
 	p.slog.Warn("small batches of this partition are no longer merged", "err", err)
-	p.dropQueue()
 }

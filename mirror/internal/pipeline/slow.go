@@ -126,7 +126,7 @@ func (p *Pipeline) reencoded(it *item, out protocol.Batch, buf *kconn.Buffer, er
 		return
 	}
 	if err != nil && it.merged > 0 {
-		p.keepBatches(err)
+		p.keepBatches(it, err)
 		return
 	}
 	if err != nil {

@@ -79,7 +79,7 @@ func (p *Pipeline) answer(it *item, a *kmsg.ProduceResponseTopicPartition) (stal
 		rejection := produce.Rejection(a.ErrorCode, a.ErrorMessage, it.size)
 		p.exposure.Wrote(rejection)
 		if it.merged > 0 { // separately they may be accepted, or the error names the right batch
-			p.keepBatches(kerr.ErrorForCode(a.ErrorCode))
+			p.keepBatches(it, kerr.ErrorForCode(a.ErrorCode))
 			return false
 		}
 		// The queued batches would chain to a batch that is not in the log.
