@@ -1,11 +1,12 @@
 // Package confignote has the ledger's notes by which a topic gets its source's configs at a failover, even if the
-// source is gone by then.
+// source is gone by then. It also remembers which configs of groups and which quotas Lockstep has set.
 package confignote
 
 import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
@@ -32,6 +33,14 @@ type Topic struct {
 	Refused  []string          `json:"refused,omitempty"` // a sentence for each one that the destination did not take
 }
 
+// RemoteStorage is the key that makes a topic tiered.
+const RemoteStorage = "remote.storage.enable"
+
+// Tiered reports whether the source's topic keeps records in remote storage.
+func (t *Topic) Tiered() bool {
+	return t.Own[RemoteStorage] == "true" || t.Inherited[RemoteStorage] == "true"
+}
+
 // FailedOver reports whether all partitions of a topic are STOPPED, and none is about to start.
 func FailedOver(v *ledger.View, topic string) bool {
 	found, all := false, true
@@ -47,12 +56,20 @@ func FailedOver(v *ledger.View, topic string) bool {
 // Fence says what a planned stop could not take over from its source.
 type Fence struct {
 	At     time.Time         `json:"at"`               // of the stop's commands
-	Topics map[string]string `json:"topics,omitempty"` // why the configs of each are not those of the source
+	Topics map[string]string `json:"topics,omitempty"` // why the configs of each are not those of the source; see also [KindKey]
 	ACLs   string            `json:"acls,omitempty"`
 }
 
+// kindPrefix has a space, which no topic's name has.
+const kindPrefix = "all "
+
+// KindKey is the key in [Fence].Topics for a whole kind of configs, such as "quotas". Earlier releases ignore it, while a
+// new field would make the note unreadable for them.
+func KindKey(kind string) string { return kindPrefix + kind }
+
 // Missed returns a sentence for each thing that the stop of these partitions could not take over from its source.
 func Missed(v *ledger.View, parts []*ledger.Partition) (texts []string) {
+	told := map[*Fence]bool{}
 	for _, p := range parts {
 		if p.Record == nil || p.Command == nil {
 			continue
@@ -67,8 +84,16 @@ func Missed(v *ledger.View, parts []*ledger.Partition) (texts []string) {
 		if why := f.Topics[p.Topic]; why != "" {
 			texts = append(texts, fmt.Sprintf("topic %s may lack the source's latest configs: %s", p.Topic, why))
 		}
-		if f.ACLs != "" {
+		if told[f] {
+			continue
+		}
+		if told[f] = true; f.ACLs != "" {
 			texts = append(texts, "the destination may lack the source's latest ACLs: "+f.ACLs)
+		}
+		for key, why := range f.Topics {
+			if kind, ok := strings.CutPrefix(key, kindPrefix); ok {
+				texts = append(texts, "the destination may lack the source's latest "+kind+": "+why)
+			}
 		}
 	}
 	return tidy(texts)

@@ -1,5 +1,5 @@
 // Package topicadmin describes a cluster's topics, and creates, grows and
-// configures the topics of a mirror's destination.
+// configures the topics of a mirror's destination. alter.go serves groups' configs too.
 package topicadmin
 
 import (
@@ -170,7 +170,7 @@ func (a *Admin) apply(ctx context.Context, w Wish, plan topicrules.Plan) (refuse
 		}
 		switch err := a.alter(ctx, w.Topic, topicrules.Plan{Alter: map[string]string{k: v}}); {
 		case RefusedConfig(err):
-			refused = append(refused, fmt.Sprintf("%s=%s is in force on the source and can't be set here, so the destination may keep less: %v", k, v, err))
+			refused = append(refused, fmt.Sprintf("%s=%s is in force on the source and can't be set here, so %s: %v", k, v, topicrules.Without(k), err))
 		case err != nil:
 			return nil, err
 		}
@@ -180,7 +180,7 @@ func (a *Admin) apply(ctx context.Context, w Wish, plan topicrules.Plan) (refuse
 
 // RefusedConfig reports whether the destination has refused a config for good.
 func RefusedConfig(err error) bool {
-	return trial.Refused(err) || errors.Is(err, kerr.TopicAuthorizationFailed)
+	return trial.Refused(err) || errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.GroupAuthorizationFailed)
 }
 
 // Lookup returns the destination's topic, or nil if it does not exist.

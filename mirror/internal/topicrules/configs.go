@@ -42,11 +42,15 @@ var neverSynced = map[string]bool{
 	"message.timestamp.after.max.ms":                true, // set below
 	"message.timestamp.difference.max.ms":           true, // set below
 	"internal.segment.bytes":                        true,
-	"errors.deadletterqueue.group.enable":           true,
+	deadLetters:                                     true, // set below
 	"mirror.unclean.leader.election.enable":         true,
 	"mirror.support.unclean.leader.election.enable": true,
 }
 
+// deadLetters lets share groups use a topic as their dead-letter queue. The brokers would write past Lockstep then.
+const deadLetters = "errors.deadletterqueue.group.enable"
+
+// neverSync includes the configs of tiered storage, which tiered.go chooses.
 func neverSync(key string) bool {
 	return neverSynced[key] || strings.HasPrefix(key, "remote.") || strings.HasPrefix(key, "local.")
 }
@@ -68,10 +72,11 @@ func NewConfigFilter(include, exclude []string) (f ConfigFilter, err error) {
 // follows reports whether a key of the source's topic is set here too. The zero
 // filter follows all.
 func (f ConfigFilter) follows(key string) bool {
-	return !neverSync(key) && f.selects(key)
+	return !neverSync(key) && f.Selects(key)
 }
 
-func (f ConfigFilter) selects(key string) bool {
+// Selects reports whether the expressions select a key.
+func (f ConfigFilter) Selects(key string) bool {
 	return (f.include == nil || Matches(f.include, key)) && !Matches(f.exclude, key)
 }
 
@@ -88,6 +93,7 @@ type Rules struct {
 //   - compression.type=producer, or the broker recompresses each batch;
 //   - CreateTime with open bounds, or the broker overwrites or rejects the
 //     source's timestamps;
+//   - no dead letters from the destination's own share groups;
 //   - max.message.bytes no lower than the source's effective one;
 //   - on compacted topics a floor for min.compaction.lag.ms, which gives time to supersede dead records (H1), and
 //     max.compaction.lag.ms no lower than that.
@@ -110,6 +116,9 @@ func Wanted(src, known Configs, rules Rules) map[string]string {
 	// An empty policy counts too: it neither deletes nor compacts.
 	if p, ok := src["cleanup.policy"]; ok {
 		want["cleanup.policy"] = p.Value
+	}
+	if src[deadLetters].Value == "true" {
+		want[deadLetters] = "false"
 	}
 	want["compression.type"] = "producer"
 	want["message.timestamp.type"] = "CreateTime"

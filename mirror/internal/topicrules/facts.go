@@ -40,6 +40,7 @@ func (f Facts) Plan() Plan {
 		want[minInSync] = strconv.FormatInt(n, 10)
 	}
 	set := maps.Clone(f.Set)
+	f.tier(want, set)
 	if f.Held {
 		for _, k := range HoldKeys() {
 			delete(want, k)
@@ -47,6 +48,7 @@ func (f Facts) Plan() Plan {
 		}
 	}
 	p := PlanChanges(f.Topic, want, set)
+	delete(p.Set, RemoteStorage) // an earlier release would try to take it back
 	f.together(p, want)
 	for _, k := range HoldKeys() {
 		if v, ours := f.Set[k]; ours && f.Held {
@@ -93,12 +95,14 @@ func (f Facts) together(p Plan, want map[string]string) {
 
 // Optional returns the keys without which the topic can still be mirrored. A destination whose policy forbids the
 // source brokers' defaults must still get the records.
-func (f Facts) Optional() []string { return append(Inherited(f.Source, f.Rules.Filter), minInSync) }
+func (f Facts) Optional() []string {
+	return slices.Concat(Inherited(f.Source, f.Rules.Filter), f.tierKeys(), []string{minInSync})
+}
 
 // overridden returns the keys whose values mirroring chooses for itself.
 func overridden() []string {
 	return []string{
-		"cleanup.policy", "compression.type", "max.compaction.lag.ms", "max.message.bytes", "message.timestamp.after.max.ms",
+		"cleanup.policy", "compression.type", deadLetters, "max.compaction.lag.ms", "max.message.bytes", "message.timestamp.after.max.ms",
 		"message.timestamp.before.max.ms", "message.timestamp.difference.max.ms", "message.timestamp.type",
 		"min.compaction.lag.ms", "retention.bytes",
 	}
@@ -160,6 +164,9 @@ func Relevant(src Configs) Configs {
 	for _, g := range governingConfigs(src) {
 		keys = append(keys, g.key)
 	}
+	if src.Tiered() {
+		keys = append(keys, tierConfigs()...)
+	}
 	out := maps.Clone(src)
 	maps.DeleteFunc(out, func(k string, e Entry) bool { return !e.Dynamic && !slices.Contains(keys, k) })
 	return out
@@ -195,7 +202,7 @@ func Join(own, inherited map[string]string) Configs {
 func Returned(have Configs, theirs map[string]string, f ConfigFilter) map[string]string {
 	out := map[string]string{}
 	for k, v := range theirs {
-		if have[k] == (Entry{v, true}) && (f.follows(k) || k == minInSync && f.selects(k)) {
+		if have[k] == (Entry{v, true}) && (f.follows(k) || (k == minInSync || slices.Contains(tierConfigs(), k)) && f.Selects(k)) {
 			out[k] = v
 		}
 	}

@@ -24,7 +24,7 @@ func (f Facts) inSync() int64 {
 // destination stays if it is no lower than the source's default.
 func (f Facts) minInSync() int64 {
 	n, src, have := f.inSync(), f.Source[minInSync], f.Topic[minInSync]
-	if f.Replicas.Here == 0 || !f.Rules.Filter.selects(minInSync) {
+	if f.Replicas.Here == 0 || !f.Rules.Filter.Selects(minInSync) {
 		return 0
 	}
 	if have.Dynamic && have.Value != f.Set[minInSync] && (!src.Dynamic || number(have.Value) != n) {

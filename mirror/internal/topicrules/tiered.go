@@ -1,0 +1,86 @@
+package topicrules
+
+import (
+	"slices"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
+)
+
+// A tiered topic (KIP-405) may be far larger than the brokers' disks, so its copy is tiered too if the destination allows it.
+
+// RemoteStorage is the key that makes a topic tiered.
+const RemoteStorage = confignote.RemoteStorage
+
+// tierConfigs returns the keys that follow on a tiered topic. Brokers check the others against the last, so it is tried
+// last. The keys by which tiering is ended never follow, because the copy may need it for longer.
+func tierConfigs() []string {
+	return []string{"local.retention.bytes", "local.retention.ms", "remote.copy.lag.bytes", "remote.copy.lag.ms", RemoteStorage}
+}
+
+// Tiered reports whether the topic keeps records in remote storage.
+func (c Configs) Tiered() bool { return c[RemoteStorage].Value == "true" }
+
+func (f Facts) tiers() bool { return f.Source.Tiered() && f.Rules.Filter.Selects(RemoteStorage) }
+
+// tierKeys returns those of the tierConfigs that both clusters know and the filter selects.
+func (f Facts) tierKeys() (keys []string) {
+	if !f.tiers() || len(f.Untiered()) > 0 {
+		return nil
+	}
+	for _, k := range tierConfigs() {
+		if _, known := f.Defaults[k]; (known || len(f.Defaults) == 0) && f.Source[k].Value != "" && f.Rules.Filter.Selects(k) {
+			keys = append(keys, k)
+		}
+	}
+	return keys
+}
+
+// tier adds the values that are in force on the source. One that the source only inherits yields to the operator's.
+//
+// Tiering is never taken back, so the keys leave set when the source isn't tiered. Switching it off would delete the
+// remote records, and on the way back from a cluster without tiered storage the former source still needs it.
+func (f Facts) tier(want, set map[string]string) {
+	for _, k := range tierConfigs() {
+		if k == RemoteStorage || !f.tiers() {
+			delete(set, k)
+		}
+	}
+	for _, k := range f.tierKeys() {
+		src, have := f.Source[k], f.Topic[k]
+		switch {
+		case src.Dynamic || k == RemoteStorage:
+		case have.Dynamic && have.Value != f.Set[k], f.Defaults[k] == src:
+			continue
+		}
+		want[k] = src.Value
+	}
+	// Brokers refuse a retention below the local one.
+	for _, whole := range []string{"retention.bytes", "retention.ms"} {
+		local := f.Topic["local."+whole].Value
+		if _, follows := want["local."+whole]; !follows && f.Topic.Tiered() && local != "" && local != sameAsWhole && limit(want[whole]) < limit(local) {
+			want["local."+whole] = sameAsWhole
+		}
+	}
+}
+
+// sameAsWhole is the local retention that equals the topic's.
+const sameAsWhole = "-2"
+
+// Untiered warns of a tiered topic whose destination doesn't even know the key, as before Kafka 3.6.
+func (f Facts) Untiered() []string {
+	if _, known := f.Defaults[RemoteStorage]; known || len(f.Defaults) == 0 || !f.tiers() {
+		return nil
+	}
+	return []string{"the destination has no tiered storage, so " + Without(RemoteStorage)}
+}
+
+// Without says what follows if the destination refuses one of the [Facts.Optional] keys.
+func Without(key string) string {
+	switch {
+	case key == RemoteStorage:
+		return "all that the topic has in remote storage lands on the brokers' disks (list " + RemoteStorage + " in configs.exclude if they have room)"
+	case slices.Contains(tierConfigs(), key):
+		return "the brokers' disks may hold more of the topic"
+	}
+	return "the destination may keep less"
+}
