@@ -17,7 +17,7 @@ func (h *half) switchGates(ctx context.Context, running *config.Config, c cutove
 			topics, _ := h.topics()
 			all := gates.Run(ctx, gates.Options{
 				Orphan:   func(topic string) *fate.Fate { return fate.Orphan(h.view, topic) },
-				Clusters: c, Config: m, Listeners: running.Listeners, Ledger: h.view, ACLs: h.acls, Groups: h.groups, Topics: topics,
+				Clusters: c, Config: m, Login: running.Destination, Listeners: running.Listeners, Ledger: h.view, ACLs: h.acls, Groups: h.groups, Topics: topics,
 			})
 			if m.SameOffsets.Enabled {
 				all = append(all, gates.SameOffsets(h.view, m.Name))

@@ -43,6 +43,7 @@ type Ledger interface {
 type Options struct {
 	cutover.Clusters
 	Config    *config.Mirror
+	Login     config.Destination
 	Listeners []config.Listener
 	Ledger    Ledger
 	// Orphan returns the note of a topic that the source has deleted, or nil. It may be nil itself.
