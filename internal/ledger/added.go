@@ -169,6 +169,7 @@ func (v *View) applyNamed(c change) {
 func (v *View) applyNote(c change, n *Note) {
 	k := noteKeyOf(c.key)
 	v.notes.Store(k, n)
+	v.file(k, n)
 	v.noted(k, n)
 	v.awaitDetachment(c)
 	v.switches.apply(k, n, c.offset)
@@ -186,6 +187,7 @@ func (v *View) dropNamed(k Key) {
 		delete(v.acls, k.ID)
 	case KindNote:
 		v.notes.Delete(noteKeyOf(k))
+		v.file(noteKeyOf(k), nil)
 		v.noted(noteKeyOf(k), nil)
 		v.switches.apply(noteKeyOf(k), nil, 0)
 	}

@@ -21,10 +21,9 @@ type Tail struct {
 
 // Status holds the figures that describe and the metrics show for a partition that this instance owns.
 type Status struct {
-	SourceStart, SourceEnd int64 // of the source's log; -1: not known
-	SourceEpoch            int32 // the source's leader epoch, -1: not known
-	Position               int64 // first source offset not yet mirrored
-	LastFetch, LastAppend  time.Time
+	SourceStart, SourceEnd int64  // of the source's log; -1: not known
+	SourceEpoch            int32  // the source's leader epoch, -1: not known
+	Position               int64  // first source offset not yet mirrored
 	Error                  string // of the last failed try, "" after a good one
 	Held                   *Held  // nil unless a source transaction has held the partition back for long
 }

@@ -89,9 +89,9 @@ func (s Subject[T]) Find(v Notes, id string) *Note {
 
 // All returns the subject's notes, sorted by id.
 func (s Subject[T]) All(v *View) (out []*Note) {
-	for n := range v.EachNote {
-		if n.Subject == s.name {
-			out = append(out, n)
+	if notes, ok := v.about.Load(s.name); ok {
+		for _, n := range notes.(*subjectNotes).Range {
+			out = append(out, n.(*Note))
 		}
 	}
 	slices.SortFunc(out, func(a, b *Note) int { return cmp.Compare(a.ID, b.ID) })

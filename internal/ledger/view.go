@@ -48,6 +48,7 @@ type View struct {
 
 	index   *index
 	notes   sync.Map // noteKey to *Note
+	about   sync.Map // a subject to its *subjectNotes
 	version atomic.Uint64
 	fresh   atomic.Pointer[time.Time] // every partition was read to its end at or after this
 	until   atomic.Pointer[time.Time] // not fresh from then on; nil: no bound
@@ -214,10 +215,9 @@ func (v *View) TopicByID(id [16]byte) (string, bool) {
 // All returns the newest snapshots of all mirror partitions, sorted by topic and partition.
 func (v *View) All() []*Partition {
 	var all []*Partition
-	v.Each(func(p *Partition) { all = append(all, p) })
-	slices.SortFunc(all, func(a, b *Partition) int {
-		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
-	})
+	for _, topic := range slices.Sorted(maps.Keys(v.Topics())) {
+		v.EachOf(topic, func(p *Partition) { all = append(all, p) })
+	}
 	return all
 }
 
