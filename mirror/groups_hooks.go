@@ -35,18 +35,8 @@ func (m *Manager) groupSyncOf(s *source) error {
 			p.PassStart(start)
 		}
 	}
-	o.Moves = func() uint64 { return s.engine.Workers().Moves() }
-	o.Look = func() map[partkey.Key]groups.Look {
-		mine, all := m.owned.Mine(), s.engine.All()
-		out := make(map[partkey.Key]groups.Look, len(all))
-		for _, p := range all {
-			if k := p.Key(); mine[ledger.PartitionOf(k.Topic, k.Partition)] {
-				b, why := p.GroupBounds()
-				out[k] = groups.Look{Bounds: b, Why: why}
-			}
-		}
-		return out
-	}
+	looks := &groupLooks{s: s}
+	o.Look, o.Changed, o.Versions = looks.all, looks.changed, looks.versions
 	// A commit may come late. It is dropped if this instance no longer owns the partition, or no longer mirrors it.
 	o.Mine = func(k partkey.Key, stopped bool) bool {
 		p := s.engine.Partition(k.Topic, k.Partition)

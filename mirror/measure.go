@@ -1,7 +1,10 @@
 package mirror
 
 import (
+	"cmp"
 	"errors"
+	"slices"
+	"sync"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
@@ -9,56 +12,142 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	judged "github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
+// measured is what a glance needs of a mirror's last whole sample.
+type measured struct {
+	mu        sync.Mutex
+	entries   []*ledger.Partition // sorted
+	mine      [ledger.Partitions]bool
+	homes     [ledger.Partitions]int // how many it had in each ledger partition
+	elsewhere bool                   // other instances had partitions
+	roster    active.Cursor
+	seen      active.Cursor
+	single    map[partkey.Key]bool // those that a glance measures even if they have not changed
+}
+
 // Measure returns, for each mirror, what a failover would cost those of the entries that this instance owns. It asks no
-// broker.
+// broker. entries are all of the ledger's, sorted.
 func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 	mine, now := m.owned.Mine(), time.Now()
 	out := make([]judged.Sample, 0, len(m.sources))
 	for _, s := range m.sources {
-		x := judged.Sample{
-			Mirror: s.o.Name, Quiet: probeSilence + 2*s.engine.Tuning.FetchWaitMax, Groups: judged.Groups{Off: true},
-			SourceQuota: s.engine.Workers().SourceQuota.Throttles(now), DestinationQuota: s.engine.Workers().DestQuota.Throttles(now),
-			Partitions: make([]judged.Reading, 0, len(entries)/len(m.sources)), Findings: s.findings(),
-		}
-		x.Away, x.Alive = s.reach.cause()
-		x.Empty = s.hasNothing()
-		if s.groups != nil {
-			x.Groups = s.groups.Carried()
-			for _, t := range s.groups.Troubles() {
-				x.Findings.Add("", "", t)
-			}
-		}
-		topic, unselected, elsewhere := "", false, false
+		last := &s.measured
+		last.mu.Lock()
+		last.entries, last.mine, last.homes, last.single = entries, mine, [ledger.Partitions]int{}, map[partkey.Key]bool{}
+		last.roster, last.seen = s.engine.Roster(), s.engine.Now()
+		own := make([]*ledger.Partition, 0, len(entries)/len(m.sources))
+		last.elsewhere = false
 		for _, e := range entries {
-			if !judged.Measured(e) || e.Record.Mirror != s.o.Name {
-				continue
+			switch {
+			case !s.measures(e):
+			case mine[e.Home]:
+				own = append(own, e)
+				last.homes[e.Home]++
+			default:
+				last.elsewhere = true
 			}
-			if !mine[e.Home] {
-				elsewhere = true
-				continue
-			}
-			if e.Topic != topic {
-				topic, unselected = e.Topic, s.topics.Unselected(e.Record) || fate.Orphan(m.opts.View, e.Topic) != nil
-			}
-			r := judged.Reading{Entry: e, Unselected: unselected, Records: -1, Bytes: -1, Rate: -1}
-			p := s.engine.Partition(e.Topic, e.Partition)
-			if p != nil {
-				p.Measure(&r, now)
-				s.addOmitted(&x, p, e)
-			}
-			if p == nil || p.Idle() {
-				r.Unlisted, r.SourceError = s.whyIdle(e)
-			}
-			x.Partitions = append(x.Partitions, r)
 		}
-		s.addUncovered(&x, elsewhere, now)
+		out = append(out, s.sample(own, judged.Vouched{}, now))
+		last.mu.Unlock()
+	}
+	return out
+}
+
+// Glance is [Manager.Measure] at the cost of what has changed since that was last called. The samples have no readings of
+// the other partitions. It returns nil if partitions have come or gone.
+func (m *Manager) Glance() []judged.Sample {
+	mine, now := m.owned.Mine(), time.Now()
+	out := make([]judged.Sample, 0, len(m.sources))
+	for _, s := range m.sources {
+		x, ok := s.glance(mine, now)
+		if !ok {
+			return nil
+		}
 		out = append(out, x)
 	}
 	return out
+}
+
+func (s *source) glance(mine [ledger.Partitions]bool, now time.Time) (_ judged.Sample, ok bool) {
+	last := &s.measured
+	last.mu.Lock()
+	defer last.mu.Unlock()
+	rest := judged.Vouched{Homes: last.homes}
+	rest.Safe, rest.Heard = s.engine.Vouched()
+	changed, _ := s.engine.Changed(&last.seen)
+	if last.single == nil || last.mine != mine || last.roster != s.engine.Roster() {
+		return judged.Sample{}, false
+	}
+	for _, p := range changed {
+		last.single[p.Key()] = true
+	}
+	var own []*ledger.Partition
+	for k := range last.single {
+		i, counted := slices.BinarySearchFunc(last.entries, k, compareEntry)
+		if counted = counted && s.measures(last.entries[i]) && mine[last.entries[i].Home]; counted {
+			rest.Homes[last.entries[i].Home]--
+		}
+		if e := s.m.opts.View.Partition(k.Topic, k.Partition); e != nil && s.measures(e) && mine[e.Home] {
+			if own = append(own, e); counted {
+				delete(last.single, k) // sample puts it back unless it is plain
+			}
+		}
+	}
+	for _, n := range rest.Homes {
+		rest.Partitions += n
+	}
+	slices.SortFunc(own, func(a, b *ledger.Partition) int { return compareEntry(a, partkey.Of(b.Topic, b.Partition)) })
+	return s.sample(own, rest, now), true
+}
+
+func compareEntry(e *ledger.Partition, k partkey.Key) int {
+	return cmp.Or(cmp.Compare(e.Topic, k.Topic), cmp.Compare(e.Partition, k.Partition))
+}
+
+func (s *source) measures(e *ledger.Partition) bool {
+	return judged.Measured(e) && e.Record.Mirror == s.o.Name
+}
+
+// sample measures some sorted entries, and notes which of them a glance has to measure again. The lock of measured is held.
+func (s *source) sample(own []*ledger.Partition, rest judged.Vouched, now time.Time) judged.Sample {
+	x := judged.Sample{
+		Mirror: s.o.Name, Quiet: probeSilence + 2*s.engine.Tuning.FetchWaitMax, Groups: judged.Groups{Off: true},
+		SourceQuota: s.engine.Workers().SourceQuota.Throttles(now), DestinationQuota: s.engine.Workers().DestQuota.Throttles(now),
+		Partitions: make([]judged.Reading, len(own)), Vouched: rest, Findings: s.findings(),
+	}
+	x.Away, x.Alive = s.reach.cause()
+	x.Empty = s.hasNothing()
+	if s.groups != nil {
+		x.Groups = s.groups.Carried()
+		for _, t := range s.groups.Troubles() {
+			x.Findings.Add("", "", t)
+		}
+	}
+	topic, unselected := "", false
+	for i, e := range own {
+		if e.Topic != topic {
+			topic, unselected = e.Topic, s.topics.Unselected(e.Record) || fate.Orphan(s.m.opts.View, e.Topic) != nil
+		}
+		r, omits := &x.Partitions[i], false
+		*r = judged.Reading{Entry: e, Unselected: unselected, Records: -1, Bytes: -1, Rate: -1}
+		p := s.engine.Partition(e.Topic, e.Partition)
+		if p != nil {
+			p.Measure(r, now)
+			omits = s.addOmitted(&x, p, e)
+		}
+		if p == nil || p.Idle() {
+			r.Unlisted, r.SourceError = s.whyIdle(e)
+		}
+		if omits || !r.Plain(now) {
+			s.measured.single[partkey.Of(e.Topic, e.Partition)] = true
+		}
+	}
+	s.addUncovered(&x, s.measured.elsewhere, now)
+	return x
 }
 
 // hasNothing reports whether a look at the source has found no topic that can be mirrored.
@@ -115,13 +204,14 @@ func (s *source) findings() (out judged.Findings) {
 	return out
 }
 
-// addOmitted warns of a partition that lacks records of the source on purpose.
-func (s *source) addOmitted(x *judged.Sample, p *engine.Partition, e *ledger.Partition) {
+// addOmitted warns of a partition that lacks records of the source on purpose, and reports whether it has.
+func (s *source) addOmitted(x *judged.Sample, p *engine.Partition, e *ledger.Partition) bool {
 	if s.o.Begin == nil || !p.Omits(e.Log) || beginnote.Of(s.m.opts.View, e.Record) == 0 {
-		return
+		return false
 	}
 	x.Findings.Add("partition", partkey.Of(e.Topic, e.Partition).String(), judged.Trouble{
 		Kind: judged.KindBegin, Title: "without older records", Cause: "topics.begin_at has left out records that the source still has",
 		Remedy: "This ends when the source has deleted them. To accept it now, remove the key; the copies stay as they are.",
 	})
+	return true
 }

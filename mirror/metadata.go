@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 )
@@ -27,16 +28,12 @@ const (
 	metadataPause = 100 * time.Millisecond // the shortest time between two requests
 )
 
+// poller keeps one cluster's metadata of some topics up to date.
+//
 // Kafka's metadata has no way to name only what has changed. So a poll asks for the brokers, and for the topics about
 // which nothing else would tell in time. The fetch sessions of the others report new leaders, and a leader that is cut off
-// leaves the list of brokers. All topics are asked for after any such news, and otherwise after a pause of metadataEach
-// for every partition. Up to 1,000 partitions, that is at every poll.
-const (
-	metadataEach = 3 * time.Millisecond
-	metadataMost = time.Minute
-)
-
-// poller keeps one cluster's metadata of some topics up to date.
+// leaves the list of brokers. All topics are asked for after any such news, and otherwise at [active.Pace]. Up to 250
+// partitions, that is at every poll.
 type poller struct {
 	cl     *kgo.Client
 	topics func() []string
@@ -108,7 +105,7 @@ func (p *poller) poll(ctx context.Context) error {
 	for _, t := range c.Topics {
 		partitions += len(t.Partitions)
 	}
-	p.told, p.brokers, p.wholeDue = text, c.Brokers, time.Now().Add(min(metadataEach*time.Duration(partitions), metadataMost))
+	p.told, p.brokers, p.wholeDue = text, c.Brokers, time.Now().Add(active.Pace(partitions))
 	p.set(c)
 	return nil
 }

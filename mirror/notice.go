@@ -16,15 +16,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// A wake-up that is missing would be silent. So an audit looks at all partitions, after a pause of auditEach for
-// every one. The simulation and the twin fail if it finds anything.
-const (
-	auditEach  = 12 * time.Millisecond
-	auditLeast = time.Second
-	auditMost  = 5 * time.Minute
-
-	missedWork = "an audit has found work that nothing had asked for, and does it now: this is a bug in Lockstep"
-)
+// auditLeast is the shortest pause between two audits.
+const auditLeast = time.Second
 
 // notice follows the ledger for commands, and for partitions that move between mirrors.
 func (m *Manager) notice(ctx context.Context) error {
@@ -49,7 +42,7 @@ func (m *Manager) notice(ctx context.Context) error {
 		case <-audit.C:
 			var partitions int
 			fitted, partitions = m.audit(ctx, feed, fitted)
-			audit.Reset(min(max(auditEach*time.Duration(partitions), auditLeast), auditMost))
+			audit.Reset(max(active.Pace(partitions), auditLeast))
 		case <-ctx.Done():
 		}
 	}
@@ -106,7 +99,7 @@ func (m *Manager) fit(ctx context.Context, fitted *premises) *premises {
 	return now
 }
 
-// audit returns fitted if that still counts, and the number of partitions.
+// audit looks for work that no wake-up has announced. It returns fitted if that still counts, and the number of partitions.
 func (m *Manager) audit(ctx context.Context, feed *ledger.Feed, fitted *premises) (_ *premises, partitions int) {
 	var missed []engine.Missed
 	for _, e := range m.engines() {
@@ -118,12 +111,12 @@ func (m *Manager) audit(ctx context.Context, feed *ledger.Feed, fitted *premises
 		fitted = nil
 	}
 	if stale && fitted.hold(m.premises()) {
-		m.log.Error(missedWork, "work", "a partition has to be started or ended")
+		m.log.Error(active.Missed, "work", "a partition has to be started or ended")
 		fitted = nil
 	}
 	for _, x := range missed {
 		if x.Mend() {
-			m.log.Error(missedWork, "work", x.What, "topic", x.Key().Topic, "partition", x.Key().Partition)
+			m.log.Error(active.Missed, "work", x.What, "topic", x.Key().Topic, "partition", x.Key().Partition)
 		}
 	}
 	return fitted, partitions
@@ -136,6 +129,7 @@ func (m *Manager) noticed(ctx context.Context, feed *ledger.Feed) (fit bool) {
 	feed.Take(func(topic string, partition int32, e *ledger.Partition) {
 		k := partkey.Of(topic, partition)
 		for _, s := range m.sources {
+			s.entries.Add(1)
 			p := s.engine.Partition(topic, partition)
 			if p != nil {
 				p.Poke()

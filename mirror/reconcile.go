@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
@@ -125,8 +126,9 @@ func (s *source) reconcile(ctx context.Context) error {
 			groups[n][k] = w.topic
 		}
 	}
+	room := &startRoom{working: s.engine.Working, most: startAtOnce}
 	for _, group := range groups {
-		starting.Go(func() error { s.add(ctx, group, failed); return nil })
+		starting.Go(func() error { s.add(ctx, group, room, failed); return nil })
 	}
 	starting.Go(func() error {
 		for k := range idle {
@@ -137,14 +139,62 @@ func (s *source) reconcile(ctx context.Context) error {
 		return nil
 	})
 	_ = starting.Wait()
-	s.poll.refresh()
+	if len(groups)+len(idle) > 0 {
+		s.poll.refresh()
+	}
 	s.m.dest.refresh()
 	return errors.Join(errs...)
 }
 
+// A partition that starts holds a goroutine and some requests, which is several times what it holds later. So only
+// startAtOnce of them start at a time. Partitions that are stuck must not keep the others out, so that number doubles
+// whenever none has got in for startPatience.
+const (
+	startAtOnce   = 500
+	startPatience = time.Second
+	startPause    = 10 * time.Millisecond
+)
+
+// startRoom lets the partitions of one reconcile in.
+type startRoom struct {
+	working func() int
+
+	mu   sync.Mutex
+	most int
+	last time.Time // when one last got in, or first had to wait
+}
+
+// await reports whether a partition may start. It may not once ctx has ended.
+func (r *startRoom) await(ctx context.Context) bool {
+	for !r.admits(time.Now()) {
+		if !backoff.Sleep(ctx, startPause) {
+			return false
+		}
+	}
+	return true
+}
+
+func (r *startRoom) admits(now time.Time) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch {
+	case r.working() < r.most:
+		r.last = now
+		return true
+	case r.last.IsZero():
+		r.last = now
+	case now.Sub(r.last) >= startPatience:
+		r.most, r.last = 2*r.most, now
+	}
+	return false
+}
+
 // add starts partitions whose records are in one ledger partition.
-func (s *source) add(ctx context.Context, group map[partkey.Key]*topics.Topic, failed func(partkey.Key, error)) {
+func (s *source) add(ctx context.Context, group map[partkey.Key]*topics.Topic, room *startRoom, failed func(partkey.Key, error)) {
 	start := func(k partkey.Key) {
+		if !room.await(ctx) || !s.m.owned.Has(ledger.PartitionOf(k.Topic, k.Partition)) {
+			return
+		}
 		d := group[k].Dest
 		if e := s.m.opts.View.Partition(k.Topic, k.Partition); e != nil && e.Record != nil && e.Log.Open() == nil {
 			s.engine.Distrust(k.Topic, e.Record.SourceTopicID, e.Record.TopicID)

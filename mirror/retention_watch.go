@@ -204,9 +204,9 @@ func (w *retentionWatch) readFronts(ctx context.Context, parts map[partkey.Key]*
 		case key.start < 0:
 			continue
 		case key.start == 0:
-			w.fronts[k] = logFront{}
+			delete(w.fronts, k)
 		case topics.MirroredEnd(e) <= e.Log.Start && e.Checkpoint != nil: // the source is empty too
-			w.fronts[k] = logFront{}
+			delete(w.fronts, k)
 		case key.start <= e.Log.Spans[0].PStart: // what was deleted lay in front of the log, as filler does
 			w.fronts[k] = logFront{deleted: e.Log.Spans[0].VStart, exact: true}
 		case w.fronts[k].of != key:

@@ -36,6 +36,8 @@ type source struct {
 	reach  reach
 
 	retention atomic.Pointer[retentionWatch] // nil before run
+	entries   atomic.Uint64                  // counts the changes of records and commands in the ledger
+	measured  measured
 
 	mu    sync.Mutex
 	rules []uncleanRule

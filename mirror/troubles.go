@@ -33,7 +33,7 @@ func (s *source) addUncovered(x *judged.Sample, elsewhere bool, now time.Time) {
 		})
 	}
 	spare := elsewhere && len(x.Partitions) == 0 // it may get partitions at any time, so its own look at the source counts
-	if !spare && !slices.ContainsFunc(x.Partitions, func(r judged.Reading) bool { return now.Sub(r.Heard) <= x.Quiet }) {
+	if !spare && x.Vouched.Partitions == 0 && !slices.ContainsFunc(x.Partitions, func(r judged.Reading) bool { return now.Sub(r.Heard) <= x.Quiet }) {
 		return // the mirror has failed over, or has a greater trouble
 	}
 	s.addUnfollowed(x)

@@ -70,10 +70,25 @@ type Sample struct {
 	SourceQuota, DestinationQuota bool // that cluster throttles the mirror
 	Groups                        Groups
 	Partitions                    []Reading
+	Vouched                       Vouched  // further partitions
 	Findings                      Findings // about whole topics and the mirror
 	Empty                         bool     // the source was looked at, and has no topic that can be mirrored
 
 	gain float64 // of all partitions, which take turns
+}
+
+// Vouched stands for partitions whose readings are alike: they have all records, no trouble and no traffic.
+type Vouched struct {
+	Partitions int
+	Homes      [ledger.Partitions]int // as in [Share]
+	// Safe is the earliest of theirs, and Heard the latest. None has gone unheard for longer than is normal.
+	Safe, Heard time.Time
+}
+
+// Plain reports whether a reading may be counted as [Vouched] for as long as its partition stays quiet.
+func (r *Reading) Plain(now time.Time) bool {
+	return flows(r.Entry.Record.State) && !r.Unselected && !r.Unlisted && !r.Safe.IsZero() && r.Records == 0 && r.Rate == 0 && !r.Queued && r.Held == nil &&
+		r.SourceError == "" && r.DestinationError == "" && now.Sub(latest(r.Direct, r.Removed)) >= IncidentLife
 }
 
 // Share is the sum of a [Sample]. Its size doesn't depend on the number of partitions.
@@ -129,6 +144,9 @@ func (r *Report) Arrived(now time.Time) {
 // reports. So the loss stays known if an instance dies together with the source.
 func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 	sh := Share{Safe: now, Stored: now, Away: s.Away, Alive: s.Alive, Groups: s.Groups, Findings: s.Findings, Empty: s.Empty}
+	if v := &s.Vouched; v.Partitions > 0 {
+		sh.Homes, sh.Mirrored, sh.Safe, sh.Stored, sh.Heard = v.Homes, v.Partitions, v.Safe, v.Safe, v.Heard
+	}
 	var backlog backlogSum
 	s.gain = 0
 	for i := range s.Partitions {

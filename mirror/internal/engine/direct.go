@@ -151,8 +151,8 @@ func (w *watch) plan(ctx context.Context, since time.Time) {
 	for p := range w.open {
 		_, dst := p.leaders()
 		now := p.pipe.Snapshot()
-		if s := now.Foreign; p.met.past.read.Swap(s) != s && !p.readForeign(ctx, dst, s.From, s.To) {
-			p.met.past.direct.Store(new(time.Now())) // a needless alarm is better than a missed one
+		if s := now.Foreign; p.past.read.Swap(s) != s && !p.readForeign(ctx, dst, s.From, s.To) {
+			p.writtenPast() // a needless alarm is better than a missed one
 		}
 		if !now.Flowing || w.Partition(p.topic, p.partition) != p {
 			delete(w.open, p) // its next start is a change
@@ -286,7 +286,12 @@ func (p *Partition) readForeign(ctx context.Context, dst conns.Leader, from, to 
 		return err
 	})
 	if found {
-		p.met.past.direct.Store(new(time.Now()))
+		p.writtenPast()
 	}
 	return err == nil
+}
+
+func (p *Partition) writtenPast() {
+	p.past.direct.Store(new(time.Now()))
+	p.member.Touch()
 }

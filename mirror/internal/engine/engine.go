@@ -153,13 +153,14 @@ type Engine struct {
 	saving sync.Mutex    // comes before mu
 	saved  active.Cursor // up to when Checkpoints has looked
 
-	mu      sync.Mutex
-	ran     bool // Run was called
-	parts   map[partkey.Key]*Partition
-	topics  map[string]int // how many of each are in parts
-	watched map[string]int // how many of each the destination's sessions keep (direct.go)
-	source  *Cluster
-	dest    *Cluster
+	mu       sync.Mutex
+	ran      bool // Run was called
+	parts    map[partkey.Key]*Partition
+	topics   map[string]int          // how many of each are in parts
+	watched  map[string]int          // how many of each the destination's sessions keep (direct.go)
+	counters map[string]*partMetrics // by topic
+	source   *Cluster
+	dest     *Cluster
 }
 
 // New makes an engine without partitions.
@@ -197,13 +198,14 @@ func New(o Options) *Engine {
 		o.Fenced = func(string, int32) {}
 	}
 	e := &Engine{
-		store:   wholeOf(o.Store),
-		Options: o,
-		seed:    maphash.MakeSeed(),
-		filler:  newFiller(o.Fill),
-		parts:   map[partkey.Key]*Partition{},
-		topics:  map[string]int{},
-		watched: map[string]int{},
+		store:    wholeOf(o.Store),
+		Options:  o,
+		seed:     maphash.MakeSeed(),
+		filler:   newFiller(o.Fill),
+		parts:    map[partkey.Key]*Partition{},
+		topics:   map[string]int{},
+		watched:  map[string]int{},
+		counters: map[string]*partMetrics{},
 	}
 	e.src, e.dst = conns.NewPool(o.Source), conns.NewPool(o.Dest)
 	e.ends.src, e.ends.dst = conns.NewEnds(e.src), conns.NewEnds(e.dst)
@@ -308,7 +310,9 @@ func (e *Engine) Remove(ctx context.Context, topic string, partition int32) (cp 
 		return cp, false
 	}
 	delete(e.parts, k)
-	count(e.topics, topic, -1)
+	if count(e.topics, topic, -1); e.topics[topic] == 0 {
+		delete(e.counters, topic)
+	}
 	p.member.Remove()
 	e.mu.Unlock()
 	clean := p.quiesce(ctx)

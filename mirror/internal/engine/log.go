@@ -29,7 +29,7 @@ func (p *Partition) reread(ctx context.Context, c conns.Broker, l *epoch.Log, ds
 	p.mu.Unlock()
 	if got.Foreign > 0 {
 		p.met.Foreign.Add(float64(got.Foreign))
-		p.met.past.direct.Store(new(time.Now()))
+		p.past.direct.Store(new(time.Now()))
 	}
 	return got.Recovered, got.Anchor, nil
 }

@@ -15,7 +15,7 @@ import (
 func (p *Partition) Measure(r *judged.Reading, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	r.Direct, r.Removed = p.met.past.times()
+	r.Direct, r.Removed = p.past.times()
 	p.look() // blame depends on the state
 	p.pipe.Measure(func(s pipeline.Snapshot, meter *exposure.Meter) { p.measureAt(r, s, meter, now) })
 }

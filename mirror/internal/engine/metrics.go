@@ -85,22 +85,21 @@ func (m *Metrics) SourceDialFailed(mirror, cause string) {
 	m.dials.WithLabelValues(mirror, "source", cause).Inc()
 }
 
-// partMetrics are the counters of one partition, bound to their labels once.
+// partMetrics are the counters of one topic's partitions, bound to their labels once.
 type partMetrics struct {
 	pipeline.Counters
 	m                *Metrics
 	mirror, topic    string
 	gaps, gapOffsets prometheus.Counter
-	past             *incidents
 }
 
-func (m *Metrics) partition(mirror, topic string) partMetrics {
+func (m *Metrics) partition(mirror, topic string) *partMetrics {
 	if ledger.DrillTopic(topic) {
 		topic = ledger.DrillPrefix // each drill has new names, whose series would pile up
 	}
 	of := func(v *prometheus.CounterVec) prometheus.Counter { return v.WithLabelValues(mirror, topic) }
-	return partMetrics{
-		m: m, mirror: mirror, topic: topic, past: &incidents{}, gaps: of(m.gaps), gapOffsets: of(m.gapOffsets),
+	return &partMetrics{
+		m: m, mirror: mirror, topic: topic, gaps: of(m.gaps), gapOffsets: of(m.gapOffsets),
 		Counters: pipeline.Counters{
 			Bytes: of(m.bytes), Batches: of(m.batches), Records: of(m.records), Slow: of(m.slow), Merged: of(m.merged),
 			Foreign: of(m.foreign), LateCopies: of(m.lateCopies),

@@ -37,7 +37,8 @@ type Partition struct {
 	dest      *destlog.Reader
 	producers producers.Table // the newest batches of each producer on the source
 	slog      *slog.Logger
-	met       partMetrics
+	met       *partMetrics
+	past      incidents
 	wake      *jobs.Task // runs the goroutine
 	member    *active.Member[*Partition]
 	filling   fillState // only the goroutine changes it
@@ -75,10 +76,10 @@ func newPartition(e *Engine, s Spec) *Partition {
 	p := &Partition{
 		eng: e, topic: s.Topic, partition: s.Partition, compacted: s.Compacted, keepTombs: s.KeepsTombs, idleOnly: s.Idle,
 		dest:  e.Reader(s.Topic, s.Partition, s.Compacted),
-		slog:  e.Logger.With("mirror", e.Mirror, "topic", s.Topic, "partition", s.Partition),
-		met:   e.Metrics.partition(e.Mirror, s.Topic),
+		met:   e.countersOf(s.Topic),
 		state: &idle{}, src: conns.NoLeader(), dst: conns.NoLeader(), lastTS: -1, saved: ledger.Checkpoint{Position: -1},
 	}
+	p.slog = slog.New(partitionLog{p})
 	if p.keepTombs <= 0 {
 		p.keepTombs = 24 * time.Hour // Kafka's default
 	}
@@ -86,7 +87,7 @@ func newPartition(e *Engine, s Spec) *Partition {
 	p.wake = e.crew.Add(p.run, func(busy bool) { p.member.Mark(working, busy) })
 	p.pipe = pipeline.New(e.workers, pipeline.Options{
 		Topic: s.Topic, Partition: s.Partition, Compacted: s.Compacted, KeepTombs: p.keepTombs,
-		Logger: p.slog, Counters: p.met.Counters, Producers: &p.producers, Wake: p.wake.Wake,
+		Logger: p.slog, Counters: &p.met.Counters, Producers: &p.producers, Wake: p.wake.Wake,
 		Stirred: func(awake bool) { p.member.Mark(copying, awake) },
 	})
 	p.member.Join()

@@ -208,7 +208,7 @@ const ProbeEvery = time.Second
 
 // Unheard returns the partitions that have a lag which no fetch tells, and their records.
 func (e *Engine) Unheard() (parts []*Partition, recs []*ledger.Record) {
-	e.workers.RouseUnheard(time.Now().Add(-e.Tuning.FetchWaitMax - measureLife))
+	e.rouseUnheard()
 	for _, p := range e.Active() {
 		p.mu.Lock()
 		if r := p.rec; r != nil && r.State != epoch.StateStopped && r.State != epoch.StateStopping && !p.fetchesAnswered(p.look()) {

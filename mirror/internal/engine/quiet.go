@@ -49,8 +49,26 @@ func (e *Engine) Active() []*Partition { return e.active.Active(nil) }
 // Changed returns the partitions that are active or have changed since c, which it moves on. lost reports that one was removed.
 func (e *Engine) Changed(c *active.Cursor) (parts []*Partition, lost bool) { return e.active.Since(c) }
 
+// Working returns how many partitions have a goroutine now.
+func (e *Engine) Working() int { return e.crew.Busy() }
+
+// Now returns the moment from which [Engine.Changed] reports only later changes.
+func (e *Engine) Now() active.Cursor { return e.active.Now() }
+
 // Roster changes whenever a partition is added or removed.
 func (e *Engine) Roster() active.Cursor { return e.active.Roster() }
+
+// rouseUnheard ends the quiet of the partitions whose fetch session is overdue.
+func (e *Engine) rouseUnheard() {
+	e.workers.RouseUnheard(time.Now().Add(-e.Tuning.FetchWaitMax - measureLife))
+}
+
+// Vouched returns the earliest Safe and the latest Heard of the quiet partitions' readings. They hold for each running
+// partition that a later call of [Engine.Changed] leaves out.
+func (e *Engine) Vouched() (safe, heard time.Time) {
+	e.rouseUnheard()
+	return e.workers.Vouched()
+}
 
 // Missed is a quiet partition that seemed to have work.
 type Missed struct {

@@ -92,6 +92,9 @@ func (p *Partition) putBy(ctx context.Context, store func(context.Context, *ledg
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if s := p.eng.Store.Partition(p.topic, p.partition); s != nil && s.Record != nil && s.Record.StateEpoch == next.StateEpoch {
+		next = s.Record // the same as it was read back, which spares each partition a copy
+	}
 	p.setRecord(next)
 	p.tries = nil
 	return nil

@@ -166,7 +166,7 @@ func (p *running) regenerate(a *pipeline.Question, r regen) error {
 // mirrored.
 func (p *running) gap(from, to int64) {
 	p.met.gaps.Inc()
-	p.met.past.removed.Store(new(time.Now()))
+	p.past.removed.Store(new(time.Now()))
 	p.met.gapOffsets.Add(float64(to - from))
 	p.slog.Warn("the source removed records before they were mirrored: raise its retention or the mirror's throughput", "from", from, "to", to, "offsets", to-from)
 }

@@ -31,7 +31,8 @@ type Meter struct {
 	rate      float64
 	rateBytes int64
 	rateAt    time.Time
-	pacer     pacer
+	level     Sighting // the newest one without a backlog, if pacer is nil
+	pacer     *pacer
 }
 
 // Told notes the source's answer to a question that was sent at asked. position is how far the log is mirrored.

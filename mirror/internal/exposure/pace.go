@@ -30,10 +30,24 @@ type pacer struct {
 	moved  Sighting // the first one with a backlog at the present position
 }
 
+// Rested takes the last moment of a time without a backlog, in which nobody may have measured. Rates then count from there.
+func (m *Meter) Rested(s Sighting) {
+	if m.level, m.pacer = s, nil; s.Bytes == m.rateBytes && s.At.Sub(m.rateAt) > ratePeriod {
+		m.rate, m.rateAt = 0, s.At.Add(-ratePeriod)
+	}
+}
+
 // Pace takes a sighting, and returns the pace since the partition fell behind, or about that of the last minute.
 func (m *Meter) Pace(s Sighting) Pace {
-	x := &m.pacer
-	if x.base.At.IsZero() || s.Lag == 0 || s.Position < x.moved.Position { // a cut or a new copy moves it back
+	if s.Lag == 0 {
+		m.level, m.pacer = s, nil
+		return Pace{}
+	}
+	if m.pacer == nil {
+		m.pacer = &pacer{m.level, m.level, m.level, m.level}
+	}
+	x := m.pacer
+	if x.base.At.IsZero() || s.Position < x.moved.Position { // a cut or a new copy moves it back
 		*x = pacer{s, s, s, s}
 	}
 	if s.At.Sub(x.next.At) >= paceWindow {

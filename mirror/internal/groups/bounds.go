@@ -4,6 +4,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 )
 
 // groupCut is a cut of a partition's log, and the cycle that found it. One that
@@ -22,6 +23,7 @@ const cutsKept = 16
 // cut between them.
 type Part struct {
 	partkey.Key
+	member *active.Member[*Part]
 	id     int32 // orders a group's entries
 	gone   bool  // another instance owns it now
 	bounds Bounds
@@ -54,6 +56,7 @@ func (p *Part) local() bool { return p.stopped && p.reason == Stopped && p.bound
 
 // Look takes in a partition's bounds.
 func (p *Part) Look(b Bounds, why Reason, cycle int32) {
+	p.unsettle()
 	p.reason, p.cycle = why, cycle
 	if b.Local {
 		p.bounds, p.stopped = b, true

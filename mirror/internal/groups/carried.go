@@ -40,7 +40,7 @@ func (s *Sync) vouch(before time.Time, cycleErr error) {
 	}
 	// Only a whole sweep finds every commit of a new partition.
 	unread := false
-	for p := range s.parts {
+	for _, p := range s.unsettled() {
 		if p.reason == 0 && p.began > s.plan.done && !ledger.DrillTopic(p.Topic) {
 			unread, c.Safe = true, time.Time{}
 		}

@@ -26,7 +26,10 @@ const recallPause = 5 * time.Second
 
 // claim notes whether the source has the last word on an offset.
 func (e *entry) claim(sources bool) {
-	e.part.unsaved = e.part.unsaved || e.follows != sources
+	if e.follows != sources {
+		e.part.unsaved = true
+		e.part.unsettle()
+	}
 	e.follows = sources
 }
 
@@ -91,6 +94,7 @@ func (s *Sync) adopt(noted map[*Part][]*groupreport.Copies) {
 	adopted := map[string]bool{}
 	for _, p := range slices.SortedFunc(maps.Keys(noted), func(a, b *Part) int { return cmp.Compare(a.id, b.id) }) {
 		p.recalled, p.inherits, p.unsaved = true, true, true
+		p.unsettle()
 		for _, c := range noted[p] {
 			for h := range c.All() {
 				if name, ok := names[h]; ok {
@@ -144,7 +148,7 @@ func (s *Sync) keptCopies(p *Part) map[groupreport.Hash]int64 {
 // read them right after the stop.
 func (s *Sync) saveCopies(ctx context.Context, stopping partSet) {
 	groups := map[*Part]map[groupreport.Hash]int64{}
-	for p := range s.parts {
+	for _, p := range s.unsettled() {
 		due := stopping[p] || stopping == nil && (p.local() || mirrored(p) && !s.now().Before(s.copiesDue))
 		if due && p.unsaved && !ledger.DrillTopic(p.Topic) {
 			if kept := s.keptCopies(p); kept != nil {

@@ -142,6 +142,8 @@ type offsetGate struct {
 	rounds     []*round // oldest first
 	standings  map[partkey.Key]*standing
 	observed   time.Time
+	rest       rest                      // see Sync.observe
+	recovering bool                      // the source's ends could change who is excused: one is moving, or another is stalled
 	running    bool                      // some partition of the mirror is not stopped
 	ends       map[partkey.Key]sourceEnd // from the newest answer
 	passedOver []partkey.Key             // excused partitions that were behind then
@@ -173,15 +175,14 @@ func (t *offsetGate) newest(now time.Time) *round {
 	return r
 }
 
-// observe notes which partitions are excused. It reports whether the source's ends
-// could change that: an excused one is moving, or another one is stalled.
-func (t *offsetGate) observe(reach map[partkey.Key]Reach, now time.Time) (recovering bool) {
+// observe notes which partitions are excused.
+func (t *offsetGate) observe(reach map[partkey.Key]Reach, now time.Time) {
 	first := t.standings == nil
 	if first {
 		t.standings = map[partkey.Key]*standing{}
 	}
 	maps.DeleteFunc(t.standings, func(k partkey.Key, _ *standing) bool { _, ok := reach[k]; return !ok })
-	t.observed, t.running = now, false
+	t.observed, t.rest, t.running, t.recovering = now, rest{}, false, false
 	for k, r := range reach {
 		st := t.standings[k]
 		if st == nil {
@@ -191,10 +192,9 @@ func (t *offsetGate) observe(reach map[partkey.Key]Reach, now time.Time) (recove
 		if r.Motion == Resting || r.Motion == Ended && !r.Switched {
 			st.excused, st.target = true, unknownEnd
 		}
-		recovering = recovering || st.excused && r.Motion == Moving || !st.lost && r.Motion == Stalled
+		t.recovering = t.recovering || st.excused && r.Motion == Moving || !st.lost && r.Motion == Stalled
 		t.running = t.running || r.Motion != Ended
 	}
-	return recovering
 }
 
 // askEnds asks the source for its ends and sets what the newest round needs.
@@ -245,10 +245,8 @@ func (s *Sync) release(ctx context.Context, x pass, answers bool, wait time.Dura
 		}
 	}
 	if len(t.rounds) == 0 {
-		if now.Sub(t.observed) >= retryPause {
-			if reach := s.reach(); t.observe(reach, now) && answers && s.busy.Load() {
-				s.askEnds(ctx, reach, x)
-			}
+		if reach := s.observe(); reach != nil && answers && s.busy.Load() {
+			s.askEnds(ctx, reach, x)
 		}
 		return
 	}

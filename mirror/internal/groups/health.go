@@ -113,7 +113,7 @@ func (s *Sync) review() {
 		}
 	}
 	owed := map[string]bool{}
-	for p := range s.parts {
+	for _, p := range s.unsettled() {
 		if !p.stopped || p.report == nil {
 			continue
 		}

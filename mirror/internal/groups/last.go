@@ -65,7 +65,7 @@ func (s *Sync) Last(ctx context.Context, k partkey.Key, b Bounds) error {
 func (s *Sync) finish(ctx context.Context) {
 	last := pass{fenced: s.fenced()}
 	s.gather(ctx, last)
-	s.cycles, s.rest = s.cycles+1, rest{}
+	s.cycles++
 	parts, resumed := partSet{}, partSet{}
 	s.mu.Lock()
 	all := s.waiting

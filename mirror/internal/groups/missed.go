@@ -21,7 +21,7 @@ func (e *entry) missed() int64 {
 // findMisses returns a trouble if groups stand below the start of partitions that are mirrored. mu is held.
 func (s *Sync) findMisses() []verdict.Trouble {
 	omits := false
-	for p := range s.parts {
+	for _, p := range s.unsettled() {
 		omits = omits || p.bounds.Omitted > 0 && !p.stopped
 	}
 	if !omits {

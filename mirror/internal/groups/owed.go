@@ -39,7 +39,7 @@ func (s *Sync) load(p *Part) {
 func (s *Sync) repay(ctx context.Context) {
 	s.releaseLate()
 	parts, names := partSet{}, map[string]bool{}
-	for p := range s.parts {
+	for _, p := range s.unsettled() {
 		if !p.local() {
 			continue
 		}
@@ -78,6 +78,7 @@ func (s *Sync) releaseLate() {
 		for p := range l.parts {
 			s.restore(p)
 			p.report.Waiting, p.report.unsaved = false, true
+			p.unsettle()
 		}
 		if !hopeless {
 			s.releaseAll(pass{scope: l.parts.has})

@@ -72,7 +72,7 @@ func (s *Sync) publishReach(ctx context.Context) {
 			}
 		}
 		next = max(pace, 2*perItem*time.Duration(len(reach)))
-		if !shared || len(own) == 0 {
+		if idle.anyMove = !shared; !shared || len(own) == 0 {
 			continue
 		}
 		note := reachNote.New(s.reachID(lowest), own)

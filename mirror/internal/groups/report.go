@@ -68,6 +68,7 @@ func (s *Sync) listBehind(parts partSet) {
 		})
 	}
 	for p := range parts {
+		p.unsettle()
 		list, r := lists[p], p.report
 		slices.SortFunc(list, func(a, b groupreport.Offset) int {
 			return cmp.Or(cmp.Compare(count(b.Owed), count(a.Owed)), cmp.Compare(count(b.Error != ""), count(a.Error != "")), cmp.Compare(a.Group, b.Group))
@@ -169,7 +170,7 @@ func (s *Sync) restore(p *Part) {
 func (s *Sync) save(ctx context.Context) error {
 	var notes []*ledger.Note
 	var saved []*report
-	for p := range s.parts {
+	for _, p := range s.unsettled() {
 		if p.report == nil || !p.report.unsaved || !s.o.Mine(p.Key, p.stopped) {
 			continue
 		}

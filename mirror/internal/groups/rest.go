@@ -1,34 +1,108 @@
 package groups
 
-import "time"
+import (
+	"slices"
+	"time"
 
-// A look at all partitions is most of what an idle mirror costs. While no partition moves and no offset waits, cycles
-// therefore only read the source's groups. The rest lasts restEach for each partition, so small mirrors never rest, and
-// at most restLimit, because a change of state or of another instance's partition counts as no move.
-const (
-	restEach  = time.Millisecond
-	restLimit = 5 * time.Second
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 )
 
-// rest is a time without looks. The zero value is over.
-type rest struct {
-	moves uint64
-	until time.Time
+// A cycle looks only at the partitions that have changed, and its steps go over those that are unsettled. But the reach of
+// all partitions is one map, and two loops need it now and then. Each does without it while nothing has changed that it
+// cares about, for at most [active.Pace].
+
+// unsettled is the one reason for which a partition is active here.
+const unsettled active.Reason = 1
+
+// unsettle must follow every change that may make [Sync.needsWork] true.
+func (p *Part) unsettle() {
+	if p.member != nil {
+		p.member.Mark(unsettled, true)
+	}
 }
 
-// newRest must be called before the look after which the rest begins.
+// needsWork reports whether a step of a cycle would find anything in a partition, now or later.
+func (s *Sync) needsWork(p *Part) bool {
+	r := p.report
+	switch {
+	case p.unsaved, mirrored(p) && (p.began > s.plan.done || p.bounds.NextStart+p.heldStart > 0), p.bounds.Omitted > 0 && !p.stopped:
+		return true
+	case p.local() && (r == nil || r.Stop == nil):
+		return true
+	}
+	return r != nil && (r.unsaved || slices.ContainsFunc(r.Behind, func(o groupreport.Offset) bool { return o.Owed }))
+}
+
+// unsettled returns the partitions for which [Sync.needsWork] may be true.
+func (s *Sync) unsettled() []*Part { return s.active.Active(nil) }
+
+// calm lets the partitions fall quiet that need no more work, and audits the others now and then.
+func (s *Sync) calm() {
+	for _, p := range s.unsettled() {
+		p.member.Mark(unsettled, s.needsWork(p))
+	}
+	if s.now().Before(s.auditDue) {
+		return
+	}
+	n := 0
+	for p := range s.parts {
+		n++
+		if _, quiet := p.member.Quiet(); quiet && s.needsWork(p) {
+			s.log.Error(active.Missed, "work", "its groups", "topic", p.Topic, "partition", p.Partition)
+			p.unsettle()
+		}
+	}
+	s.auditDue = s.now().Add(active.Pace(n))
+}
+
+// Entries changes with all that decides the partitions' motions and owners.
+type Entries struct {
+	Changes uint64 // of records and commands
+	Switch  int64  // the number of the switch's state
+	Mine    [ledger.Partitions]bool
+}
+
+// rest is a time without the reach. The zero value is over.
+type rest struct {
+	entries Entries
+	moves   uint64
+	anyMove bool // it doesn't end when a partition here moves
+	until   time.Time
+}
+
+// newRest must be called before the reach is taken after which the rest begins.
 func (s *Sync) newRest(partitions int) rest {
-	if s.o.Moves == nil {
+	if s.o.Versions == nil {
 		return rest{}
 	}
-	return rest{s.o.Moves(), s.now().Add(min(restEach*time.Duration(partitions), restLimit))}
+	entries, moves := s.o.Versions()
+	return rest{entries: entries, moves: moves, until: s.now().Add(active.Pace(partitions))}
 }
 
 func (s *Sync) lasts(r rest) bool {
-	return s.o.Moves != nil && s.now().Before(r.until) && s.o.Moves() == r.moves && !s.fenced()
+	if s.o.Versions == nil || !s.now().Before(r.until) || s.fenced() {
+		return false
+	}
+	entries, moves := s.o.Versions()
+	return entries == r.entries && (r.anyMove || moves == r.moves)
 }
 
-// resting reports whether a cycle can do without a look at the partitions.
-func (s *Sync) resting() bool {
-	return len(s.gate.rounds) == 0 && len(s.open) == 0 && s.feed.wanted.Load() && s.lasts(s.rest)
+// observe lets a gate at which nothing waits see the partitions' states, at most once in retryPause. It returns the
+// reach if the source's ends could change who is excused, and otherwise nil.
+func (s *Sync) observe() map[partkey.Key]Reach {
+	t, now := &s.gate, s.now()
+	if now.Sub(t.observed) < retryPause || s.lasts(t.rest) && (!t.recovering || !s.busy.Load()) {
+		return nil
+	}
+	next := s.newRest(len(t.standings))
+	reach := s.reach()
+	t.observe(reach, now)
+	next.anyMove = true
+	if t.rest = next; !t.recovering {
+		return nil
+	}
+	return reach
 }

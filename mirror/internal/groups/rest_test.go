@@ -1,7 +1,9 @@
 package groups
 
 import (
+	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -12,29 +14,40 @@ import (
 func TestIdleCyclesDoNotLookAtPartitions(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newGroupRig(t, 1, "t")
-		var moves uint64
-		r.s.o.Moves = func() uint64 { return moves }
+		var entries, moves uint64
+		reach, reached := r.s.o.Reach, 0
+		r.s.o.Versions = func() (Entries, uint64) { return Entries{Changes: entries}, moves }
+		r.s.o.Reach = func() map[partkey.Key]Reach { reached++; return reach() }
 		r.reach = map[partkey.Key]Reach{partkey.Of("t", 0): {InHand: 1000, Mine: true}}
-		looks := func() bool {
-			before := r.looked
-			require.NoError(t, r.s.cycle(t.Context(), false))
-			return r.looked > before
-		}
 		r.commit(r.a, "g", "t", 0, 5, 0)
 		r.cycle()
-		looks() // closes the group
-		require.False(t, looks())
-
-		moves++
-		require.True(t, looks())
-		require.False(t, looks())
-		r.clock = r.clock.Add(restLimit)
-		require.True(t, looks())
-		require.False(t, looks())
+		r.s.o.Changed = func() map[partkey.Key]Look { return map[partkey.Key]Look{} }
+		looked := r.looked
 
 		r.commit(r.a, "g", "t", 0, 6, 0)
-		require.True(t, looks())
+		r.cycle()
 		at, _ := r.here("g", "t", 0)
-		require.EqualValues(t, 6, at, "the cycle that reads a commit carries it over")
+		require.EqualValues(t, 6, at, "a commit is carried over although its partition has not changed")
+
+		for i := range 5000 {
+			r.reach[partkey.Of(fmt.Sprint("stopped-", i), 0)] = Reach{Motion: Ended}
+		}
+		reaches := func() bool {
+			before := reached
+			r.clock = r.clock.Add(retryPause)
+			require.NoError(t, r.s.cycle(t.Context(), false))
+			return reached > before
+		}
+		reaches()
+		reaches() // the rest's length follows from the partitions of the look before
+		require.False(t, reaches())
+		moves++
+		require.False(t, reaches())
+		entries++
+		require.True(t, reaches())
+		require.False(t, reaches())
+		r.clock = r.clock.Add(time.Minute)
+		require.True(t, reaches())
+		require.Equal(t, looked, r.looked)
 	})
 }

@@ -14,7 +14,7 @@ import (
 
 // holdStarts adds the log starts that the partitions have newly heard to the newest round.
 func (s *Sync) holdStarts(x pass) {
-	for p := range s.parts {
+	for _, p := range s.unsettled() {
 		if !x.scope(p) || p.bounds.NextStart == p.heldStart {
 			continue
 		}

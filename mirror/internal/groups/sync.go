@@ -13,10 +13,11 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 )
 
-// Options connect a Sync to its mirror. All but Fenced, Gone, Moves and SourceNotes are required. The
-// Sync holds no lock while it calls Look, Reach, Mine, PassStart, SourceID and Warn.
+// Options connect a Sync to its mirror. All but Changed, Fenced, Gone, Versions and SourceNotes are required. The
+// Sync holds no lock while it calls Look, Changed, Reach, Mine, PassStart, SourceID and Warn.
 type Options struct {
 	Mirror              string
 	Match               func(group string) bool
@@ -28,6 +29,9 @@ type Options struct {
 
 	// Look returns the partitions that this instance owns.
 	Look func() map[partkey.Key]Look
+	// Changed returns those of them that may have changed since the last call. It returns nil if Look has to be called,
+	// as when one has gone.
+	Changed func() map[partkey.Key]Look
 	// Reach returns how far each partition of the mirror is, whoever owns it.
 	Reach func() map[partkey.Key]Reach
 	// Mine reports whether a partition is still owned, and stopped or mirrored as expected.
@@ -47,8 +51,8 @@ type Options struct {
 	Fenced func() bool
 	// Gone reports whether an operator has declared the source lost, and it has not answered the failover either.
 	Gone func() bool
-	// Moves returns a number that changes with the end of any partition here.
-	Moves func() uint64
+	// Versions returns the version of the ledger, and a number that changes with the end of any partition here.
+	Versions func() (_ Entries, moves uint64)
 }
 
 // Look is a partition's bounds, or the reason why it is not synced now. A
@@ -68,19 +72,21 @@ type Sync struct {
 	wake     chan struct{}
 	publish  chan struct{} // wakes publishReach, which then looks for a fence
 	feed     feed
-	busy     atomic.Bool // the source has groups that match, so other instances need our reach
+	active   active.Set[*Part] // rest.go
+	busy     atomic.Bool       // the source has groups that match, so other instances need our reach
 
 	// These belong to the goroutine that runs the cycles.
 	cycles  int32 // counts from 1
 	plan    schedule
 	gate    offsetGate
-	rest    rest
+	ready   bool // a partition was mirrored at the last look
 	contact contact
 	here    listing         // the destination's groups
 	open    map[string]bool // groups that may have something to commit
 	ahead   map[string]bool // groups that may stand ahead of the source
 	late    []lateRound
 
+	auditDue      time.Time // see calm
 	rechecked     time.Time // see recheck
 	copiesDue     time.Time // see saveCopies
 	recallDue     time.Time // zero unless a mirrored partition waits for its recall
@@ -163,6 +169,7 @@ func (s *Sync) Run(ctx context.Context) error {
 			chores = now.Add(max(retryPause, min(5*time.Since(now), readLimit)))
 		}
 		s.vouch(before, errors.Join(err, cctx.Err()))
+		s.calm()
 		next := max(pace, perItem*time.Duration(len(s.gate.standings)))
 		if err != nil && cctx.Err() == nil {
 			s.met.failed.Inc()
@@ -200,19 +207,7 @@ func mirrored(p *Part) bool { return p.reason == 0 }
 func (s *Sync) cycle(ctx context.Context, whole bool) error {
 	s.cycles++
 	x := pass{scope: mirrored}
-	if !whole && s.resting() {
-		if err := s.readDue(ctx, x, false); err != nil || len(s.gate.rounds)+len(s.open) == 0 {
-			todo, errHere := s.recheck(ctx)
-			if len(todo) > 0 {
-				s.apply(ctx, todo, x)
-				s.saveCopies(ctx, nil)
-			}
-			return errors.Join(err, errHere)
-		}
-		s.cycles++ // a sweep that has just begun doesn't cover the partitions that the look finds
-	}
 	defer s.saveCopies(ctx, nil)
-	s.rest = s.newRest(len(s.gate.standings))
 	ready, cut := s.look()
 	s.feed.wanted.Store(ready)
 	if !ready {
@@ -242,9 +237,7 @@ func (s *Sync) cycle(ctx context.Context, whole bool) error {
 // idle is the cycle of an instance that mirrors nothing now.
 func (s *Sync) idle(ctx context.Context) {
 	s.swept(s.now())
-	if s.now().Sub(s.gate.observed) >= retryPause {
-		s.gate.observe(s.reach(), s.now())
-	}
+	s.observe()
 	if !s.gate.running {
 		s.gate.rounds = nil
 	} else if len(s.topics) == 0 {
@@ -255,20 +248,17 @@ func (s *Sync) idle(ctx context.Context) {
 // look refreshes the partitions. It reports whether any is mirrored, and whether
 // any was cut since the last look.
 func (s *Sync) look() (ready, cut bool) {
-	looks := s.o.Look()
+	var looks map[partkey.Key]Look
+	if s.o.Changed != nil {
+		looks = s.o.Changed()
+	}
+	whole := looks == nil
+	if whole {
+		looks = s.o.Look()
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	lost := false
-	for t, ps := range s.topics {
-		for i, p := range ps {
-			if _, ok := looks[partkey.Of(t, int32(i))]; p != nil && !ok {
-				p.gone, ps[i], lost = true, nil, true
-			}
-		}
-		if !slices.ContainsFunc(ps, func(p *Part) bool { return p != nil }) {
-			delete(s.topics, t)
-		}
-	}
+	lost := whole && s.dropOthers(looks)
 	resumed := partSet{}
 	for k, l := range looks {
 		p := s.part(k)
@@ -276,14 +266,12 @@ func (s *Sync) look() (ready, cut bool) {
 		if p.reason != l.Why {
 			p.since = s.now().Unix()
 		}
-		if p.Look(l.Bounds, l.Why, s.cycles); !mirrored(p) || p.stopped {
-			s.rest = rest{}
-		}
+		p.Look(l.Bounds, l.Why, s.cycles)
 		if stopped && !p.stopped {
 			resumed[p] = true
 		}
 		if l.Why == 0 {
-			ready, cut = true, cut || p.cutNow()
+			cut = cut || p.cutNow()
 			s.plan.again = s.plan.again || p.began > s.plan.cycle
 			if !p.recalled && s.recallDue.IsZero() {
 				s.recallDue = s.now()
@@ -291,7 +279,10 @@ func (s *Sync) look() (ready, cut bool) {
 		}
 	}
 	s.outdate(resumed)
-	if !lost && !cut {
+	if len(looks) > 0 || whole {
+		s.ready = s.anyPart(mirrored)
+	}
+	if ready = s.ready; !lost && !cut {
 		return ready, cut
 	}
 	for name, g := range s.groups {
@@ -303,6 +294,22 @@ func (s *Sync) look() (ready, cut bool) {
 		}
 	}
 	return ready, cut
+}
+
+// dropOthers forgets the partitions that a whole look lacks, and reports whether there were any. mu is held.
+func (s *Sync) dropOthers(looks map[partkey.Key]Look) (lost bool) {
+	for t, ps := range s.topics {
+		for i, p := range ps {
+			if _, ok := looks[partkey.Of(t, int32(i))]; p != nil && !ok {
+				p.gone, ps[i], lost = true, nil, true
+				p.member.Remove()
+			}
+		}
+		if !slices.ContainsFunc(ps, func(p *Part) bool { return p != nil }) {
+			delete(s.topics, t)
+		}
+	}
+	return lost
 }
 
 // outdate lets nothing count that the source said about partitions before their stop. Clients may have moved or deleted
@@ -332,6 +339,7 @@ func (s *Sync) part(k partkey.Key) *Part {
 	}
 	s.ids++
 	ps[k.Partition] = &Part{Key: k, id: s.ids, began: s.cycles}
+	ps[k.Partition].member = s.active.Add(ps[k.Partition])
 	s.topics[k.Topic] = ps
 	return ps[k.Partition]
 }
@@ -351,6 +359,15 @@ func (s *Sync) parts(yield func(*Part) bool) {
 			}
 		}
 	}
+}
+
+func (s *Sync) anyPart(f func(*Part) bool) bool {
+	for p := range s.parts {
+		if f(p) {
+			return true
+		}
+	}
+	return false
 }
 
 // group returns a group, which it adds if it is new. mu is held.

@@ -10,6 +10,7 @@ type Crew struct {
 	mu      sync.Mutex      // guards all that follows, and the tasks
 	ctx     context.Context // of Run; nil before
 	early   []*Task         // those that were woken before Run
+	busy    int             // how many tasks have a goroutine
 	running sync.WaitGroup
 }
 
@@ -49,6 +50,13 @@ func (c *Crew) Run(ctx context.Context) {
 	c.running.Wait()
 }
 
+// Busy returns how many tasks have a goroutine now.
+func (c *Crew) Busy() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.busy
+}
+
 // Wake has the work begin after this call. It doesn't block, and may be called with any lock held.
 func (t *Task) Wake() {
 	c := t.crew
@@ -73,6 +81,7 @@ func (t *Task) start() {
 	}
 	ctx, cancel := context.WithCancel(c.ctx)
 	t.cancel, t.done = cancel, make(chan struct{})
+	c.busy++
 	c.running.Go(func() {
 		for t.again(ctx) {
 			t.work(ctx)
@@ -93,6 +102,7 @@ func (t *Task) again(ctx context.Context) bool {
 	}
 	t.cancel()
 	close(t.done)
+	t.crew.busy--
 	t.due, t.cancel, t.done = false, nil, nil
 	t.busy(false)
 	return false

@@ -25,7 +25,7 @@ type Options struct {
 	Compacted bool          // the destination's topic is compacted
 	KeepTombs time.Duration // the source's delete.retention.ms
 	Logger    *slog.Logger
-	Counters  Counters
+	Counters  *Counters
 	Producers *producers.Table // is shown every batch of the source
 	// Wake tells the owner to ask for the [Needs]. It must not block, and is called under the pipeline's lock.
 	Wake func()
@@ -34,7 +34,7 @@ type Options struct {
 	Stirred func(awake bool)
 }
 
-// Counters are the metrics of one partition.
+// Counters are the metrics of one partition, which may share them with others.
 type Counters struct {
 	Bytes, Batches, Records, Slow, Merged, Foreign, LateCopies prometheus.Counter
 }
@@ -46,7 +46,7 @@ type Pipeline struct {
 	partition int32
 	compacted bool
 	slog      *slog.Logger
-	met       Counters
+	met       *Counters
 	producers *producers.Table
 	wakeOwner func()
 

@@ -6,6 +6,8 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
 )
 
 // A flowing pipeline that has all of the source's log falls quiet. Its fetcher's session keeps it, and neither fetchers nor
@@ -71,6 +73,7 @@ func (p *Pipeline) sit(side int, l *brokerLoop) {
 func (p *Pipeline) rouse() {
 	if v := p.voucher; v != nil {
 		p.takeProof()
+		p.exposure.Rested(exposure.Sighting{At: p.stats.LastFetch, Position: p.tail.Position, Bytes: p.stats.Bytes})
 		p.voucher = nil
 		v.mu.Lock()
 		v.quiet, v.roused = v.quiet-1, append(v.roused, p)
@@ -147,7 +150,8 @@ func (p *Pipeline) fallQuiet(f *fetcher, q *asked, now time.Time) bool {
 		p.walk.Position != q.spec.offset || p.unfinished() != "" {
 		return false
 	}
-	p.voucher, p.queue = &f.voucher, nil
+	p.voucher = &f.voucher
+	p.queue, p.gathered = nil, chunks.Run{Eager: p.gathered.Eager, ChainEnd: p.gathered.ChainEnd} // both are empty, but hold memory
 	f.voucher.mu.Lock()
 	f.voucher.quiet++
 	f.voucher.mu.Unlock()
@@ -211,4 +215,22 @@ func (ws *Workers) RouseUnheard(since time.Time) {
 			f.rouseAll()
 		}
 	}
+}
+
+// Vouched returns when the oldest of the requests was sent that quiet pipelines rely on, and when the newest was answered.
+func (ws *Workers) Vouched() (asked, heard time.Time) {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	for _, f := range ws.fetchers {
+		v := &f.voucher
+		v.mu.Lock()
+		if v.quiet > 0 && (asked.IsZero() || v.asked.Before(asked)) {
+			asked = v.asked
+		}
+		if v.quiet > 0 && v.heard.After(heard) {
+			heard = v.heard
+		}
+		v.mu.Unlock()
+	}
+	return asked, heard
 }

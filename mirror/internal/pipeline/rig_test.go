@@ -59,7 +59,7 @@ func flowing(t testing.TB) rig {
 	ws, wakes := testWorkers(), make(jobs.Wake, 1)
 	p := rig{wakes: wakes, Pipeline: New(ws, Options{
 		Topic: "t", Logger: ws.Logger, Producers: &producers.Table{}, Wake: wakes.Wake,
-		Counters: Counters{c(), c(), c(), c(), c(), c(), c()},
+		Counters: &Counters{c(), c(), c(), c(), c(), c(), c()},
 	})}
 	p.SetRecord(&ledger.Record{Log: epoch.Log{
 		Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 1, PEnd: -1}}, Chain: epoch.Chain{{}}, Bump: 10, LastGen: 1,

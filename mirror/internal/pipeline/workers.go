@@ -86,7 +86,11 @@ func NewWorkers(c Config) *Workers {
 }
 
 // routePause lets one routing serve the thousands of partitions that are added or removed together.
-const routePause = 2 * time.Millisecond
+// A routing goes over all of them, so the next one waits for routeEach for every one.
+const (
+	routePause = 2 * time.Millisecond
+	routeEach  = 4 * time.Microsecond
+)
 
 // Run drives the pipelines until ctx ends, and returns when every goroutine has.
 func (ws *Workers) Run(ctx context.Context) {
@@ -102,10 +106,11 @@ func (ws *Workers) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		ws.mu.Lock()
 		ws.route()
+		next := time.Now().Add(routeEach * time.Duration(len(ws.parts)))
 		ws.mu.Unlock()
 		select {
 		case <-ws.reroute:
-			backoff.Sleep(ctx, routePause)
+			backoff.Sleep(ctx, max(routePause, time.Until(next)))
 		case <-ctx.Done():
 		}
 		select {

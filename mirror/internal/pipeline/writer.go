@@ -109,7 +109,7 @@ const roomForOne = 1 << 30
 // collect takes the next batch of each partition until the request is full. turn rotates the first partition, for
 // fairness.
 func (w *writer) collect(list []sent, turn int) []sent {
-	ps := w.partitions()
+	ps := w.awakeParts()
 	room := w.ws.Tuning.ProduceMaxBytes
 	now := time.Now()
 	for i := range ps {

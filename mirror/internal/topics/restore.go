@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
@@ -82,6 +83,9 @@ func (lc *Local) dropNotes(ctx context.Context, notes []*ledger.Note) {
 
 // restorable reports whether a topic is failed over, and no partition has yet to let the cleaner go.
 func (lc *Local) restorable(topic string) bool {
+	if p := lc.View.Partition(topic, 0); p != nil && p.Record != nil && p.Record.State != epoch.StateStopped {
+		return false // this spares a mirrored topic the look at all partitions
+	}
 	return confignote.FailedOver(lc.View, topic) && !holdsCleaner(lc.View, topic)
 }
 

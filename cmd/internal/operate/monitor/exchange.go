@@ -75,7 +75,7 @@ func (o *outbox) publish(ctx context.Context, l *look, shared bool) {
 		add(reportNote.New(m.o.ID, *l.own))
 		o.outline, o.report = outline, l.now.Add(loneReports)
 	}
-	if len(l.samples) > 0 && shared && l.now.After(o.details) {
+	if len(l.samples) > 0 && shared && !l.brief && l.now.After(o.details) {
 		size := add(detailsNote.New(m.o.ID, *m.ownDetails(l)))
 		o.details = l.now.Add(max(detailsPace, time.Duration(size)*time.Second/detailsBudget))
 	}
@@ -84,7 +84,9 @@ func (o *outbox) publish(ctx context.Context, l *look, shared bool) {
 			add(eventsNote.New(eventsID, events))
 			o.journal, o.events = version, l.now.Add(detailsPace)
 		}
-		notes = append(notes, outdated(l)...)
+		if !l.brief {
+			notes = append(notes, outdated(l)...)
+		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, verdict.ReportLife/2)
 	defer cancel()

@@ -22,7 +22,11 @@ func (m *Monitor) facts(l *look, mirrors Mirrors) *verdict.Facts {
 	f := &verdict.Facts{Now: l.now, LedgerRead: m.o.View.FreshAt(), LedgerFresh: m.o.View.Fresh(), LedgerGone: m.o.View.Gone()}
 	m.sumUp(l)
 	f.Reports = append(slices.Clone(l.others), l.own)
-	m.count(f, l, mirrors)
+	if !l.brief {
+		m.counted = verdict.Facts{LedgerFresh: f.LedgerFresh}
+		m.count(&m.counted, l, mirrors)
+	}
+	f.Mirrors, f.Clients, f.Findings = m.counted.Mirrors, m.counted.Clients, slices.Clone(m.counted.Findings)
 	for _, i := range l.instances {
 		if !l.now.Before(i.Lease) && i.ID != m.o.ID {
 			f.Findings.Add("instance", i.ID, verdict.Trouble{

@@ -9,6 +9,7 @@ package monitor
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -21,6 +22,8 @@ import (
 // Mirrors are the mirrors that run in this process.
 type Mirrors interface {
 	Measure(entries []*ledger.Partition) []verdict.Sample
+	// Glance is Measure at the cost of what has changed since then. It returns nil if Measure has to be called.
+	Glance() []verdict.Sample
 	GroupSums(mirror string) []verdict.Group
 	Unselected(r *ledger.Record) bool
 }
@@ -48,6 +51,7 @@ type Monitor struct {
 	// own is this instance's newest report that covered a partition, and former the last one of an earlier process
 	// with its id.
 	own, former *verdict.Report
+	counted     verdict.Facts // what the last look has taken from the entries
 	history     history
 	journal     journal
 	// underWay holds the partitions that are between two states, and bare the mirrors without partitions.
@@ -63,6 +67,7 @@ func New(o Options) *Monitor {
 // look is everything that was known at one moment.
 type look struct {
 	*verdict.Result
+	brief     bool // it is a glance, which has no entries, and readings of only some partitions
 	now       time.Time
 	entries   []*ledger.Partition
 	instances []*ledger.Instance
@@ -103,6 +108,24 @@ func (m *Monitor) look() *look {
 	return l
 }
 
+// glance is a look that doesn't go over all partitions, and takes the ledger's census from the last look. Its verdict
+// serves only the charts. It returns nil if a look is needed.
+func (m *Monitor) glance(ledgerChanged bool) *look {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	l, mirrors := &look{brief: true, instances: m.o.View.Instances()}, m.o.Mirrors()
+	if mirrors != nil {
+		if l.samples = mirrors.Glance(); l.samples == nil {
+			return nil
+		}
+	}
+	l.now = time.Now()
+	if l.Result = verdict.Judge(m.facts(l, mirrors)); !ledgerChanged {
+		m.history.add(l.Result)
+	}
+	return l
+}
+
 // Other instances need a report every second. A single instance measures only for its charts and events, unless
 // somebody asks.
 const (
@@ -110,26 +133,56 @@ const (
 	lonePace   = 5 * time.Second
 )
 
+// Mostly that is a glance. A look at all partitions follows a change in the ledger after changedEach for every one, and comes
+// anyway after steadyEach.
+const (
+	changedEach, changedMost = 2 * time.Millisecond, historyStep * time.Second
+	steadyEach, steadyMost   = 12 * time.Millisecond, time.Minute
+)
+
+// older reports whether a look is older than so much for each partition. That lies between lonePace and most.
+func (l *look) older(each, most time.Duration) bool {
+	return time.Since(l.now) >= min(max(each*time.Duration(len(l.entries)), lonePace), most)-sharedPace/2
+}
+
 // Run measures and publishes until ctx ends.
 func (m *Monitor) Run(ctx context.Context) error {
 	if err := m.o.View.WaitReady(ctx); err != nil {
 		return err
 	}
+	feed := m.o.View.Feed()
+	defer feed.Close()
 	tick := time.NewTicker(sharedPace)
 	defer tick.Stop()
 	out := outbox{m: m}
-	for last := (*look)(nil); ; {
+	var whole *look // the last one that was no glance, without its readings
+	for last, changed := (time.Time{}), false; ; {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-tick.C:
 		}
-		shared := len(liveIDs(m.o.View.Instances(), time.Now())) > 1
-		if last != nil && !shared && time.Since(last.now) < lonePace-sharedPace/2 {
+		live := liveIDs(m.o.View.Instances(), time.Now())
+		shared := len(live) > 1
+		if !shared && time.Since(last) < lonePace-sharedPace/2 {
 			continue
 		}
-		if last = m.look(); last.current() {
-			out.publish(ctx, last, shared)
+		feed.Take(func(string, int32, *ledger.Partition) { changed = true })
+		var l *look
+		switch {
+		case whole == nil, whole.older(steadyEach, steadyMost), changed && whole.older(changedEach, changedMost):
+		case !slices.Equal(live, liveIDs(whole.instances, whole.now)), shared && len(whole.own.Shares) > 0 && time.Now().After(out.details):
+		default:
+			if l = m.glance(changed); l != nil && !changed && outlineOf(l) != outlineOf(whole) {
+				l = nil // the events need a look
+			}
+		}
+		if l == nil {
+			l, changed = m.look(), false
+			whole = &look{Result: l.Result, now: l.now, entries: l.entries, instances: l.instances, own: l.own}
+		}
+		if last = l.now; l.current() {
+			out.publish(ctx, l, shared)
 		}
 	}
 }

@@ -37,8 +37,10 @@ func (s standstills) see(name string, at place, now time.Time) time.Duration {
 }
 
 // sweep forgets what was not seen at now.
-func (s standstills) sweep(now time.Time) {
-	maps.DeleteFunc(s, func(_ string, x sighting) bool { return !x.last.Equal(now) })
+func (s *standstills) sweep(now time.Time) {
+	if maps.DeleteFunc(*s, func(_ string, x sighting) bool { return !x.last.Equal(now) }); len(*s) == 0 {
+		*s = standstills{} // a map keeps the memory of its largest size
+	}
 }
 
 // placeOf returns false for a partition that is where it was told to be.

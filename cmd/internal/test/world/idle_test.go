@@ -110,7 +110,7 @@ mirrors: [{name: m, source: {bootstrap: [%q]}, topics: {include: [idle]}}]
 		time.Sleep(time.Minute)
 		for name, c := range map[string]*counted{"source": src, "destination": dst} {
 			named := c.take()
-			require.LessOrEqual(w, named["Metadata"], 11*partitions, name) // a poll every 3 s would make 20
+			require.LessOrEqual(w, named["Metadata"], 8*partitions, name) // a poll every 3 s would make 20
 			require.LessOrEqual(w, named["ListOffsets"], 2*partitions, name)
 			require.LessOrEqual(w, named["Fetch"], 2*partitions, name)
 		}
