@@ -2,8 +2,6 @@ package stops
 
 import (
 	"context"
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
@@ -43,63 +41,58 @@ func (co *Coordinator) withSaved(k partkey.Key, t *producers.Table, end int64) *
 	return t.After(s.Saved, end)
 }
 
-// tableSaver remembers the partitions that run here, with the position at which each
-// one's table was last saved. At the manager's end they may have left their engines.
+// tableSaver remembers the partitions that run here. At the manager's end they may have left their engines.
 type tableSaver struct {
 	co      *Coordinator
-	saved   map[Partition]int64
-	mirrors map[*Mirror]*unsaved
+	mirrors map[*Mirror]*tables
 }
 
-// unsaved are a mirror's partitions that have changed since their tables were saved.
-type unsaved struct {
-	seen  active.Cursor
-	parts map[Partition]bool
+// tables are those of one mirror.
+type tables struct {
+	seen    active.Cursor
+	saved   map[Partition]int64 // the position at which each was last saved
+	unsaved map[Partition]bool  // those that have changed since
 }
 
 // look saves the tables of sources that are away, and of partitions that have gone to
 // another instance.
 func (v *tableSaver) look(ctx context.Context, ending bool) {
-	if v.saved == nil {
-		v.saved, v.mirrors = map[Partition]int64{}, map[*Mirror]*unsaved{}
-	}
-	for _, s := range v.co.mirrors {
-		if v.mirrors[s] == nil {
-			v.mirrors[s] = &unsaved{parts: map[Partition]bool{}}
+	if v.mirrors == nil {
+		v.mirrors = map[*Mirror]*tables{}
+		for _, s := range v.co.mirrors {
+			v.mirrors[s] = &tables{saved: map[Partition]int64{}, unsaved: map[Partition]bool{}}
 		}
 	}
-	var due []Partition
-	lost := false
-	for s, u := range v.mirrors {
-		changed, fewer := s.Host.Changed(&u.seen)
+	due := map[Partition]*tables{}
+	var gone []Partition
+	for s, t := range v.mirrors {
+		changed, lost := s.Host.Changed(&t.seen)
 		for _, p := range changed {
-			u.parts[p] = true
+			t.unsaved[p] = true
+			if _, known := t.saved[p]; !known {
+				t.saved[p] = 0
+			}
 		}
-		all := ending || s.Source.Away()
-		if lost = lost || fewer; !all && !fewer {
+		if ending || s.Source.Away() {
+			for p := range t.unsaved {
+				due[p] = t
+			}
+		}
+		if !lost {
 			continue
 		}
-		for p := range u.parts {
-			runs := s.runs(p)
-			if all || !runs {
-				due = append(due, p)
-			}
-			if !runs {
-				delete(u.parts, p)
+		for p := range t.saved {
+			if !s.runs(p) {
+				due[p], gone = t, append(gone, p)
 			}
 		}
 	}
-	if len(due) > 0 && ledger.AllServeMoves(v.co.View.Instances(), time.Now()) && v.save(ctx, due) {
-		for _, u := range v.mirrors {
-			for _, p := range due {
-				delete(u.parts, p)
-			}
-		}
+	if len(due) > 0 && ledger.AllServeMoves(v.co.View.Instances(), time.Now()) {
+		v.save(ctx, due)
 	}
-	if lost {
-		maps.DeleteFunc(v.saved, func(p Partition, _ int64) bool {
-			return !slices.ContainsFunc(v.co.mirrors, func(s *Mirror) bool { return s.runs(p) })
-		})
+	for _, p := range gone {
+		delete(due[p].saved, p)
+		delete(due[p].unsaved, p)
 	}
 }
 
@@ -107,13 +100,12 @@ func (s *Mirror) runs(p Partition) bool {
 	return s.Host.Partition(p.Key().Topic, p.Key().Partition) == p
 }
 
-// save reports whether it has saved the tables.
-func (v *tableSaver) save(ctx context.Context, due []Partition) bool {
+func (v *tableSaver) save(ctx context.Context, due map[Partition]*tables) {
 	var notes []*ledger.Note
 	done := map[Partition]int64{}
-	for _, p := range due {
+	for p, t := range due {
 		rec, table, next := p.Producers()
-		if rec == nil || next == 0 || next == v.saved[p] {
+		if rec == nil || next == 0 || next == t.saved[p] {
 			continue
 		}
 		if v.co.View.Partition(rec.Topic, rec.Partition) == nil || fate.Of(v.co.View, rec.Topic).Over() {
@@ -131,10 +123,13 @@ func (v *tableSaver) save(ctx context.Context, due []Partition) bool {
 	defer cancel()
 	if err := v.co.Writer.PutNotes(ctx, notes...); err != nil {
 		v.co.Logger.Info("the source's producers were not saved: the next instance may not recognise batches that are sent again", "err", err)
-		return false
+		return
 	}
-	maps.Copy(v.saved, done)
-	return true
+	for p, t := range due {
+		if delete(t.unsaved, p); done[p] > 0 {
+			t.saved[p] = done[p]
+		}
+	}
 }
 
 // expireSaved deletes the saved tables that are older than their retention.
