@@ -43,12 +43,14 @@ func Goals() []Goal {
 		{"consume", "", "cpu_s_gb", "HAProxy", 1.5},
 		{"proxy", "", "produce_cpu_s_gb", "HAProxy", 1.25},
 		{"proxy", "", "consume_cpu_s_gb", "HAProxy", 1.25},
+		{"switch", "", "fenced_p50_s", "", 0.5},
 		{"switch", "", "producer_p50_s", "", 2},
 		{"switch", "", "producer_max_s", "", 5},
 		{"switch", "", "consumer_p50_s", "", 2},
 		{"switch", "", "consumer_max_s", "", 5},
-		{"switch-1000", "", "fenced_p50_s", "", 2},
+		{"switch-1000", "", "fenced_p50_s", "", 1},
 		{"switch-1000", "", "producer_p50_s", "an election, without Lockstep", 1.5},
+		{"switch-10000", "", "fenced_max_s", "", 5},
 	}
 }
 

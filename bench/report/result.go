@@ -106,6 +106,7 @@ func Metrics() map[string]Metric {
 		"client_p50_s":       {"a client's wait, median, s", 2, true},
 		"clients_start_s":    {"clients' first start, s", 1, true},
 		"fenced_p50_s":       {"front shut, median, s", 2, true},
+		"fenced_max_s":       {"front shut, worst, s", 2, true},
 		"producer_p50_s":     {"producers' longest wait, median, s", 2, true},
 		"producer_max_s":     {"producers', worst, s", 2, true},
 		"consumer_p50_s":     {"consumers' longest wait, median, s", 2, true},

@@ -35,12 +35,14 @@ func figures() []figure {
 		{"consume", "", "mb_s"},
 		{"consume", "", "cpu_s_gb"},
 		{"writes", "", "seconds"},
+		{"switch", "", "fenced_p50_s"},
 		{"switch", "", "client_p50_s"},
 		{"switch", "", "producer_p50_s"},
 		{"switch", "", "consumer_p50_s"},
 		{"switch-1000", "", "fenced_p50_s"},
 		{"switch-1000", "", "producer_p50_s"},
 		{"switch-1000", "", "consumer_p50_s"},
+		{"switch-10000", "", "fenced_p50_s"},
 	}
 }
 

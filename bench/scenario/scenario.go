@@ -93,7 +93,7 @@ func All(l *lab.Lab, o Options) []*Scenario {
 	case Proxy:
 		out = []*Scenario{proxyScenario(l, o)}
 	case Growth:
-		out = growth(l, o)
+		out = append(growth(l, o), switchAmongQuiet(l))
 	case Switch:
 		out = switches(l)
 	case Gate:
@@ -113,6 +113,7 @@ func All(l *lab.Lab, o Options) []*Scenario {
 		out = append(out, transactions(l, o), failover(l, o), groupLag(l, o), idlePartitions(l, o))
 		out = append(out, switches(l)...)
 		out = append(out, growth(l, o)...)
+		out = append(out, switchAmongQuiet(l))
 	}
 	for _, s := range out {
 		if o.Rounds > 0 {
