@@ -120,18 +120,20 @@ func (p *Partition) stableAt(ctx context.Context, at cleanEnd) error {
 	return err
 }
 
-// stillEnds fails unless the log is as it was when it was read at a clean end.
+// stillEnds fails unless the log is as it was when it was read at a clean end. What was stable then is stable now.
 func (p *Partition) stillEnds(ctx context.Context, at cleanEnd) error {
-	if err := p.stableAt(ctx, at); err != nil {
-		return err
-	}
-	return p.eng.dst.Share(ctx, at.leader.Addr, func(c conns.Broker) error {
-		_, end, err := conns.EndOfEpoch(ctx, c, p.topic, p.partition, at.leader.Epoch, at.leader.Epoch)
-		if err == nil && end >= 0 && end != at.end { // an epoch without a batch has no end
-			return errNotClean
-		}
+	var end int64
+	err := p.eng.dst.Share(ctx, at.leader.Addr, func(c conns.Broker) (err error) {
+		_, end, err = conns.EndOfEpoch(ctx, c, p.topic, p.partition, at.leader.Epoch, at.leader.Epoch)
 		return err
 	})
+	switch {
+	case err != nil, end == at.end:
+		return err
+	case end < 0: // the epoch has no batch
+		return p.stableAt(ctx, at)
+	}
+	return errNotClean
 }
 
 // readClean reads a log as stopRead and stopLook do. It changes nothing, so any goroutine may call it.

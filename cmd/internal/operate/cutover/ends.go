@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -65,16 +66,21 @@ func readEnds(ctx context.Context, cl *kgo.Client, wanted func(topic string, int
 }
 
 // read waits for leaders that are being elected (W13).
-func (r reading) read(ctx context.Context) (e ends, err error) {
+func (r reading) read(ctx context.Context) (ends, error) {
+	return r.readAfter(ctx, func() {})
+}
+
+// readAfter is read, but asks for the log ends only when wait has returned.
+func (r reading) readAfter(ctx context.Context, wait func()) (e ends, err error) {
 	err = ask.Persist(ctx, func() (err error) {
-		e, err = r.try(ctx)
+		e, err = r.try(ctx, wait)
 		return err
 	})
 	return e, err
 }
 
 // try asks for the last stable offsets before the log ends. Where both are the same, so is the high watermark between them.
-func (r reading) try(ctx context.Context) (ends, error) {
+func (r reading) try(ctx context.Context, wait func()) (ends, error) {
 	p, topics, err := wantedTopics(ctx, r.cl, r.wanted)
 	out := ends{at: p.Asked, of: map[partkey.Key]*end{}, topics: p}
 	if err != nil {
@@ -85,6 +91,7 @@ func (r reading) try(ctx context.Context) (ends, error) {
 	if r.stable {
 		stable = p.Fenced().Offsets(ctx, logread.Stable, keys)
 	}
+	wait()
 	log := p.Fenced().Offsets(ctx, logread.LogEnd, keys)
 	if err := cmp.Or(log.Err(), stable.Err()); err != nil {
 		return out, err
@@ -116,17 +123,17 @@ func (s *Service) finalEnds(m *Mirror, cl *kgo.Client, w without) *finalEnds {
 	return &finalEnds{reading: reading{cl, s.concerns(m), w, true}}
 }
 
-// get returns ends that were read after the markers of all ended transactions. The caller may delete partitions from them.
+// get returns log ends that were read after the markers of all ended transactions. The caller may delete partitions from them.
 func (f *finalEnds) get(ctx context.Context) (ends, error) {
 	e, err := f.once.Get(ctx, func() (ends, error) {
-		if err := awaitMarkers(ctx, f.cl); err != nil {
-			return ends{}, err
-		}
-		e, err := f.read(ctx)
-		if err != nil {
+		var marking sync.WaitGroup
+		var unmarked error
+		marking.Go(func() { unmarked = awaitMarkers(ctx, f.cl) })
+		e, err := f.readAfter(ctx, marking.Wait)
+		if marking.Wait(); err != nil {
 			err = unreadEnds(err)
 		}
-		return e, err
+		return e, cmp.Or(unmarked, err)
 	})
 	if errors.Is(err, context.DeadlineExceeded) && e.topics == nil { // another step was still reading
 		err = unreadEnds(err)
