@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"net"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -14,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/cutover/regroup"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/rights"
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/sharereset"
 )
 
@@ -106,10 +109,12 @@ func (s *survey) unread(f *findings, c *cluster, failed map[string]error, what s
 
 // grant words the commands that give Lockstep's user rights on a cluster.
 func (s *survey) grant(c *cluster, grants []rights.Grant) string {
+	login := s.Config.Source
 	if c == s.dst {
-		return askCheck
+		b := c.meta.Brokers[0] // one has answered, or no gate about groups runs
+		login = config.Source{Bootstrap: []string{net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port)))}, TLS: s.Login.TLS, SASL: s.Login.SASL}
 	}
-	return "run `" + strings.Join(rights.Commands(c.name, s.Config.Source, grants), "` and `") + "`"
+	return "run `" + strings.Join(rights.Commands(c.name, login, grants), "` and `") + "`"
 }
 
 func (s *survey) logOf(topic string, partition int32) *epoch.Log {
