@@ -39,7 +39,10 @@ func (s *Sync) vouch(before time.Time, cycleErr error) {
 		c.Why = cycleErr.Error()
 	}
 	// Only a whole sweep finds every commit of a new partition.
-	unread := false
+	unread := s.uncopied()
+	if unread {
+		c.Safe = time.Time{}
+	}
 	for _, p := range s.unsettled() {
 		if p.reason == 0 && p.began > s.plan.done && !ledger.DrillTopic(p.Topic) {
 			unread, c.Safe = true, time.Time{}
@@ -52,6 +55,22 @@ func (s *Sync) vouch(before time.Time, cycleErr error) {
 	default:
 		c.Safe = s.contact.heard
 	}
+}
+
+// uncopied reports whether a group has an offset in a partition that no cycle has found ready yet. The verdict names such
+// a partition only until it is mirrored, which is up to a cycle before the offset is here. mu is held.
+func (s *Sync) uncopied() bool {
+	for _, p := range s.unsettled() {
+		if p.reason != NotReady || p.seen != nil || p.stopped || ledger.DrillTopic(p.Topic) {
+			continue
+		}
+		for _, g := range s.groups {
+			if e := g.entry(p); e != nil && e.read.At >= 0 {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // stuck names a group that has a released offset or deletion which is not on the destination. lost reports that an offset

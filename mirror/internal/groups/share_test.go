@@ -232,6 +232,24 @@ func TestAShareGroupWithoutLag(t *testing.T) {
 	})
 }
 
+// A partition may become ready just after a cycle. The verdict must not be green before its groups have their offsets.
+func TestNoTimeIsVouchedForBeforeAPartitionsFirstOffsets(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 1, "t", "u")
+		r.s.o.Places = &shifted{}
+		alterShareAt(t, fakeClient(t, r.src), "s", "u", 0)
+		k := partkey.Of("u", 0)
+		ready := r.looks[k]
+		r.looks[k] = Look{Why: NotReady}
+		r.cycle()
+		require.Zero(t, r.s.Carried().Safe)
+		r.looks[k] = ready
+		r.cycle()
+		require.Equal(t, Synced, r.state("s", "u", 0).Reason)
+		require.NotZero(t, r.s.Carried().Safe)
+	})
+}
+
 // M12: the destination loses its tail, and the records come again at lower offsets. A start must not stay above them.
 func TestAShareGroupsStartAfterALoss(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
