@@ -229,13 +229,23 @@ func (s *Session) hiddenHere(ctx context.Context, parts []*ledger.Partition) ([]
 // readersHere objects to groups whose offsets would not come back, because they read the copy and not the source.
 func readersHere(ctx context.Context, source *kadm.Client, topic string, groups []group) (obstacles []string, _ error) {
 	for _, g := range groups {
-		there, err := source.FetchOffsets(ctx, g.Group)
+		there, err := hasOffsets(ctx, source, g, topic)
 		if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
 			return obstacles, fmt.Errorf("read the source's offsets of group %q: %w", g.Group, err)
 		}
-		if g.active() || len(there[topic]) == 0 {
+		if g.State != "Empty" && g.State != "Dead" || !there {
 			obstacles = append(obstacles, fmt.Sprintf("group %q reads the copy, and would lose its offsets: note them, and add --discard-local", g.Group))
 		}
 	}
 	return obstacles, nil
+}
+
+// hasOffsets reports whether a cluster has a group of the same name and kind that reads a topic.
+func hasOffsets(ctx context.Context, adm *kadm.Client, g group, topic string) (bool, error) {
+	if g.share() {
+		described, err := adm.DescribeShareGroupOffsets(ctx, g.Group)
+		return len(described[g.Group].Offsets[topic]) > 0, errors.Join(err, described.Error())
+	}
+	offsets, err := adm.FetchOffsets(ctx, g.Group)
+	return len(offsets[topic]) > 0, err
 }
