@@ -111,7 +111,9 @@ func (r *run) dropLedger(ctx context.Context, s plot.Step) error {
 	if err := r.noteUnexported(ctx); err != nil {
 		return err
 	}
-	return r.restore(ctx, "lockstep ledger export --output ledger.json", "lockstep ledger import --input ledger.json")
+	err := r.restore(ctx, "lockstep ledger export --output ledger.json", "lockstep ledger import --input ledger.json")
+	r.kills = append(r.kills, time.Now()) // the instances start over, and have no ledger left to save their memory in
+	return err
 }
 
 // noteUnexported finds the entries of a deleted ledger that the first instance had yet to read, and the second has.
