@@ -302,16 +302,15 @@ func (c *Checker) txn(ctx context.Context, client Client, p string, got []Line) 
 	return c.committed(ctx, p+"-txn-offsets", c.Job.Mirrored[0].Name, map[int32]int64{0: at})
 }
 
-// shared: the ordinary topic's records, each once, and a clear refusal of the mirrored one.
+// shared: the records of the ordinary topic and of the mirrored one, each once.
 func (c *Checker) shared(ctx context.Context, p string, got []Line) error {
 	want, err := c.log(ctx, p, 2)
 	if err != nil {
 		return err
 	}
-	if len(got) == 0 || got[len(got)-1].Refused == "" {
-		return errors.New("a share group on a mirrored topic was not refused")
-	}
-	return compare(want, got[:len(got)-1], true)
+	mirrored := c.Job.Mirrored[0].Name
+	n := len(slices.DeleteFunc(slices.Clone(got), func(l Line) bool { return l.Topic == mirrored }))
+	return errors.Join(compare(want, got[:n], true), compare(c.source(mirrored), got[n:], true))
 }
 
 // streams: each word's counts are 1, 2, 3 … up to how often it is in the input, over the restart.

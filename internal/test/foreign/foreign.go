@@ -32,7 +32,7 @@ const (
 	Txn Case = "txn"
 	// KIP848 is Group with the new group protocol.
 	KIP848 Case = "kip848"
-	// Share reads the ordinary topic in a share group, and is refused the mirrored one.
+	// Share reads the ordinary topic in a share group, and the mirrored one in another.
 	Share Case = "share"
 	// Streams counts words of a mirrored topic with exactly_once_v2, is closed and started again.
 	Streams Case = "streams"
@@ -113,9 +113,8 @@ type Line struct {
 
 	// What Admin saw: see the drivers' admin.
 	Admin *AdminView `json:"admin"`
-	// Text is a tool's output, Refused the error that was expected.
-	Text    string `json:"text"`
-	Refused string `json:"refused"`
+	// Text is a tool's output.
+	Text string `json:"text"`
 	// Counts are the words that Streams counted.
 	Counts map[string]int64 `json:"counts"`
 }

@@ -132,12 +132,10 @@ func (r *run) one(ctx context.Context, c string) error {
 		if err != nil {
 			return err
 		}
-		recs, err = r.c.share(ctx, r.mirrored[0].name, r.prefix+"-share-mirrored", 1)
-		if err == nil {
-			return fmt.Errorf("a share group read %d records of the mirrored topic", len(recs))
-		}
-		line(map[string]any{"client": r.name, "case": c, "refused": err.Error()})
-		return nil
+		m := r.mirrored[0]
+		recs, err = r.c.share(ctx, m.name, r.prefix+"-share-mirrored", m.count)
+		r.print(c, m.name, "", 0, recs)
+		return err
 	}
 	return fmt.Errorf("no case %q", c)
 }

@@ -41,14 +41,8 @@ public final class New extends Matrix {
 
     private static void share() throws Exception {
         shareRead(prefix, prefix + "-share", written);
-        try {
-            shareRead(MIRRORED.keySet().iterator().next(), prefix + "-share-mirrored", 1);
-        } catch (KafkaException | IllegalStateException e) {
-            if (String.valueOf(e.getMessage()).endsWith("in time")) throw e;
-            line("share", "\"refused\":" + str(e.toString()));
-            return;
-        }
-        throw new IllegalStateException("a share group read a mirrored topic");
+        String mirrored = MIRRORED.keySet().iterator().next();
+        shareRead(mirrored, prefix + "-share-mirrored", MIRRORED.get(mirrored));
     }
 
     private static void shareRead(String topic, String group, int n) {
