@@ -16,7 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/acls"
 )
 
-// ACLOptions are a mirror's settings for copying the source's ACLs.
+// ACLOptions are a mirror's settings for copying the source's ACLs and quotas.
 type ACLOptions struct {
 	Enabled bool
 	DryRun  bool // only say what would be done
@@ -26,12 +26,18 @@ type ACLOptions struct {
 	// AtOnce copies rules that allow changes to a mirror topic without waiting for it
 	// to be STOPPED.
 	AtOnce bool
+	// Quotas are the other limits on what clients may do. They don't depend on the fields above.
+	Quotas QuotaOptions
+}
+
+func (o *ACLOptions) rules() *acls.ACLOptions {
+	return &acls.ACLOptions{Enabled: o.Enabled, DryRun: o.DryRun, Include: o.Include, Exclude: o.Exclude, Users: o.Users, AtOnce: o.AtOnce}
 }
 
 // NewACLOptions compiles the expressions.
 func NewACLOptions(include, exclude, users []string) (o ACLOptions, err error) {
 	compiled, err := acls.NewACLOptions(include, exclude, users)
-	return ACLOptions(compiled), err
+	return ACLOptions{Include: compiled.Include, Exclude: compiled.Exclude, Users: compiled.Users}, err
 }
 
 // ACLDiff is what a sync of a mirror's ACLs would change now.
@@ -129,11 +135,25 @@ func (s *source) mirrored() map[string]bool {
 	return out
 }
 
+// aclsRest reports whether the clients are here, and no rule is left to give. A sync would then undo what their
+// administrators revoke.
+func (s *source) aclsRest() bool {
+	if !s.o.ACLs.AtOnce {
+		return false
+	}
+	theirs, _ := topicsHost{s}.Followed()
+	return s.m.opts.View.Switch(s.o.Name).Side == epoch.SideDestination || theirs != nil && !s.leads() && s.mirrorsBack(theirs)
+}
+
 // syncACLs records the plan in the ledger, then adds rules, then removes rules. In
 // that order a crash leaves no added rule that the ledger does not know.
 func (s *source) syncACLs(ctx context.Context, watch *aclWatch) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
+	if s.aclsRest() {
+		*watch = aclWatch{}
+		return s.noteKeptACLs(ctx, nil)
+	}
 	p, d, err := s.planACLs(ctx)
 	if err != nil {
 		return err
@@ -197,7 +217,7 @@ func (s *source) planACLs(ctx context.Context) (acls.Plan, *ACLDiff, error) {
 	switch {
 	case err == nil:
 		for _, r := range all {
-			if acls.Selects((*acls.ACLOptions)(&s.o.ACLs), r, s.filter.rules()) {
+			if acls.Selects(s.o.ACLs.rules(), r, s.filter.rules()) {
 				want = append(want, r)
 			}
 		}

@@ -16,24 +16,30 @@ import (
 
 // keptACLs returns the selected rules that the source had, lacks now, and that stay nevertheless.
 func (s *source) keptACLs(want, memory []ledger.ACL) []ledger.ACL {
-	gone, all := acls.Gone(want, memory, func(r ledger.ACL) bool { return acls.Selects((*acls.ACLOptions)(&s.o.ACLs), r, s.filter.rules()) })
-	switch known := lossnote.Of(s.m.opts.View, s.o.Name, lossnote.ACLs); {
-	case known == nil && !lossnote.Several(len(gone), all), known != nil && known.Accepted:
+	gone, all := acls.Gone(want, memory, func(r ledger.ACL) bool { return acls.Selects(s.o.ACLs.rules(), r, s.filter.rules()) })
+	if !lossnote.Holds(s.m.opts.View, s.o.Name, lossnote.ACLs, len(gone), all) {
 		return nil
-	default:
-		return gone
 	}
+	return gone
 }
 
 // noteKeptACLs makes the ledger say whether rules are kept.
 func (s *source) noteKeptACLs(ctx context.Context, kept []ledger.ACL) error {
-	switch known := lossnote.Of(s.m.opts.View, s.o.Name, lossnote.ACLs); {
-	case len(kept) > 0 && known == nil:
-		example := problem.Name(new(slices.MinFunc(kept, acls.Compare)).String(), 200)
-		s.log.Error("the source has lost many ACLs at once, so they are kept here", "acls", len(kept), "example", example)
-		return lossnote.Loss{Mirror: s.o.Name, Kind: lossnote.ACLs, At: time.Now().UTC(), Count: len(kept), Example: example}.Put(ctx, s.m.opts.Writer)
-	case len(kept) == 0 && known != nil:
-		return lossnote.Clear(ctx, s.m.opts.Writer, s.o.Name, lossnote.ACLs)
+	var example string
+	if len(kept) > 0 {
+		example = problem.Name(new(slices.MinFunc(kept, acls.Compare)).String(), 200)
+	}
+	return s.noteKept(ctx, lossnote.ACLs, len(kept), example)
+}
+
+// noteKept makes the ledger say whether copies of a kind are kept that the source has lost.
+func (s *source) noteKept(ctx context.Context, kind lossnote.Kind, kept int, example string) error {
+	switch known := lossnote.Of(s.m.opts.View, s.o.Name, kind); {
+	case kept > 0 && known == nil:
+		s.log.Error("the source has lost many ACLs, group configs or quotas at once, so they are kept here", "kind", kind, "kept", kept, "example", example)
+		return lossnote.Loss{Mirror: s.o.Name, Kind: kind, At: time.Now().UTC(), Count: kept, Example: example}.Put(ctx, s.m.opts.Writer)
+	case kept == 0 && known != nil:
+		return lossnote.Clear(ctx, s.m.opts.Writer, s.o.Name, kind)
 	}
 	return nil
 }

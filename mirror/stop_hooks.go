@@ -23,7 +23,7 @@ import (
 func (m *Manager) addToStops(s *source) {
 	m.stops.Add(stops.Mirror{
 		Name: s.o.Name, Refresh: s.o.Refresh, WatchAfterStop: s.o.WatchAfterStop, Client: s.client,
-		Source: stopsHost{s}, Topics: s.topics, Host: stopsHost{s},
+		Source: stopsHost{s}, Topics: s.topics, Host: stopsHost{s}, Entities: s.newEntitySyncs(),
 	})
 }
 
@@ -104,7 +104,7 @@ const aclPoll = 25 * time.Millisecond
 
 // carryACLs has the ACLs synced if they differ. Only their owner may change them, so it is asked through the ledger.
 func (s *source) carryACLs(ctx context.Context) error {
-	if !s.o.ACLs.Enabled || s.o.ACLs.DryRun || s.topics.Deleted() {
+	if !s.o.ACLs.Enabled || s.o.ACLs.DryRun || s.topics.Deleted() || s.aclsRest() {
 		return nil
 	}
 	var asked time.Time

@@ -125,6 +125,9 @@ func (m *Mirror) Fingerprint() map[string]string {
 		sum := sha256.Sum256(fmt.Appendf(nil, "%q", m.Topics.BeginFor))
 		out["topics.begin_at"], out["topics.begin_for"] = string(m.Topics.BeginAt), hex.EncodeToString(sum[:4])
 	}
+	if m.CopyQuotas == CopyQuotasAlways || m.CopyQuotas == CopyQuotasNever {
+		out["copy_quotas"] = string(m.CopyQuotas)
+	}
 	if m.Topics.DeleteAfter > 0 {
 		out["topics.delete_after"] = m.Topics.DeleteAfter.Std().String()
 	}

@@ -130,9 +130,10 @@ type Mirror struct {
 	Source                 Source      `yaml:"source" doc:"The cluster to read."`
 	SourceAdmin            SourceAdmin `yaml:"source_admin" doc:"The admin API of the Lockstep that source.bootstrap leads to. lockstep switch --back needs it once clients have written here."`
 	Topics                 Topics      `yaml:"topics" doc:"Which topics."`
-	Configs                Configs     `yaml:"configs" doc:"Which topic configs follow the source."`
+	Configs                Configs     `yaml:"configs" doc:"Which configs of topics and groups follow the source."`
 	ACLs                   ACLs        `yaml:"acls" doc:"Which of the source's ACLs are added to the destination."`
-	Groups                 Groups      `yaml:"groups" doc:"Which consumer groups' offsets follow the source."`
+	CopyQuotas             CopyQuotas  `yaml:"copy_quotas" doc:"Whether the source's client quotas are added to the destination: with_acls (while acls.enabled copies ACLs), always or never. acls.exclude_principals leaves out a user's. With never, the checks don't compare them either. See docs/how-to/security.md."`
+	Groups                 Groups      `yaml:"groups" doc:"Which groups' offsets and configs follow the source."`
 	SameOffsets            SameOffsets `yaml:"same_offsets" doc:"Prepare the topics to leave Lockstep with their offsets, and without stopping any client. Set it before they are first mirrored."`
 	ReplicationFactor      int         `yaml:"replication_factor" doc:"Of topics created on the destination. 0: the source's, as far as there are brokers, and at least the destination's default."`
 	UncleanLeaderElection  bool        `yaml:"unclean_leader_election" also:"mirror.unclean.leader.election.enable mirror.support.unclean.leader.election" doc:"Support for unclean leader elections on the source. true: what the source lost is cut here too, then mirroring goes on. false: such a partition is FAILED. Takes effect without a restart."`
@@ -165,7 +166,7 @@ type Topics struct {
 
 // Configs selects topic configs by regular expressions.
 type Configs struct {
-	Include []string `yaml:"include" doc:"RE2 expressions; a config follows the source when one matches its whole key. This covers the configs set on the source's topic, and the retention and segment settings that it inherits from its broker. The configs that a mirror needs in order to work (docs/reference/topics.md) are set in any case."`
+	Include []string `yaml:"include" doc:"RE2 expressions; a config follows the source when one matches its whole key. This covers the configs set on the source's topics and groups, and the retention and segment settings that a topic inherits from its broker. The configs that a mirror needs in order to work (docs/reference/topics.md) are set in any case."`
 	Exclude []string `yaml:"exclude" doc:"RE2 expressions; exclude wins over include."`
 }
 
@@ -175,13 +176,13 @@ type ACLs struct {
 	DryRun            bool     `yaml:"dry_run" doc:"Change nothing: lockstep acls shows what would be."`
 	Include           []string `yaml:"include" doc:"RE2 expressions for type:name of a rule's resource; types are topic, group, transactional_id, cluster, delegation_token, user. A rule for one topic is copied only where that topic is mirrored."`
 	Exclude           []string `yaml:"exclude" doc:"RE2 expressions; exclude wins over include."`
-	ExcludePrincipals []string `yaml:"exclude_principals" doc:"RE2 expressions for principals whose rules are not copied, such as User:admin."`
+	ExcludePrincipals []string `yaml:"exclude_principals" doc:"RE2 expressions for principals whose rules and quotas are not copied, such as User:admin."`
 	WritesAtOnce      bool     `yaml:"writes_at_once" doc:"false: rules that allow to change a topic (WRITE, CREATE, DELETE, ALTER, ALTER_CONFIGS, ALL) are held back until every mirror topic that they cover is STOPPED; of ALL, reading is given at once. true: they are added like all others; the proxy refuses writes to mirror topics all the same, but clients that bypass it can write."`
 }
 
 // Groups selects consumer groups whose committed offsets are carried over.
 type Groups struct {
-	Enabled  bool     `yaml:"enabled" doc:"Carry committed offsets of the mirrored topics over, while a group has no members on the destination, and once more at a failover."`
+	Enabled  bool     `yaml:"enabled" doc:"Carry committed offsets of the mirrored topics over, while a group has no members on the destination, and once more at a failover. The configs that are set on the groups follow too."`
 	Include  []string `yaml:"include" doc:"RE2 expressions; a group is carried over when one matches its whole name."`
 	Exclude  []string `yaml:"exclude" doc:"RE2 expressions; exclude wins over include."`
 	Interval Duration `yaml:"interval" doc:"How often all groups are compared and the rights on them checked. Single commits follow within about a second, whatever this is. At least 1s."`
@@ -254,6 +255,7 @@ func DefaultMirror() Mirror {
 		Topics:                 Topics{Exclude: []string{"__.*"}, OnExclude: OnExcludeFailover, SourceIDs: SourceIDsNew, BeginAt: BeginAtStart, BeginFor: []string{".*"}},
 		Configs:                Configs{Include: []string{".*"}},
 		ACLs:                   ACLs{Include: []string{"topic:.*", "group:.*", "transactional_id:.*"}, Exclude: []string{"topic:__.*"}},
+		CopyQuotas:             CopyQuotasWithACLs,
 		Groups:                 Groups{Enabled: true, Include: []string{".*"}, Interval: Duration(time.Minute)},
 		SameOffsets:            SameOffsets{Room: 50_000_000},
 		BumpStep:               1000,

@@ -215,3 +215,22 @@ const (
 func (s *SourceIDs) parse(t string) error {
 	return word(t, s, SourceIDsNew, SourceIDsAll)
 }
+
+// CopyQuotas says when client quotas are copied.
+type CopyQuotas string
+
+// The settings of copy_quotas.
+const (
+	CopyQuotasWithACLs CopyQuotas = "with_acls"
+	CopyQuotasAlways   CopyQuotas = "always"
+	CopyQuotasNever    CopyQuotas = "never"
+)
+
+func (q *CopyQuotas) parse(t string) error {
+	return word(t, q, CopyQuotasWithACLs, CopyQuotasAlways, CopyQuotasNever)
+}
+
+// CopiesQuotas reports whether the mirror changes the destination's quotas.
+func (m *Mirror) CopiesQuotas() bool {
+	return m.CopyQuotas == CopyQuotasAlways || m.CopyQuotas != CopyQuotasNever && m.ACLs.Enabled && !m.ACLs.DryRun
+}

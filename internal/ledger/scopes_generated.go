@@ -15,7 +15,7 @@ func (n *Note) Scope() Scope {
 		return PerOriginal
 	case "fate":
 		return AfterTopic
-	case "acls-asked", "begin-decided", "drill-result", "fence-problems", "groups-reach", "rate-limit", "rate-use", "source-loss", "switch-report":
+	case "acls-asked", "begin-decided", "drill-result", "entity-configs", "fence-problems", "groups-reach", "rate-limit", "rate-use", "source-loss", "switch-report":
 		return PerMirror
 	case "clients", "status-details", "status-report":
 		return PerInstance

@@ -75,13 +75,14 @@ func lostRecords(cause, mirror string) Trouble {
 	}
 }
 
-// sourceLoss describes the groups or ACLs that a source has lost at once.
+// sourceLoss describes the groups, ACLs, group configs or quotas that a source has lost at once.
 func sourceLoss(l *lossnote.Loss, mirror string) Trouble {
 	kept, accept := "Their offsets are kept here", "ends this, and the offsets expire as those of any idle group do"
-	if l.Kind == lossnote.ACLs {
-		kept, accept = "They are kept here, and no other ACL is removed meanwhile", "removes them here too"
+	one := strings.TrimSuffix(string(l.Kind), "s")
+	if l.Kind != lossnote.Groups {
+		kept, accept = "They are kept here, and no other "+one+" is removed meanwhile", "removes them here too"
 	}
-	what, known := plural.Of(l.Count, strings.TrimSuffix(string(l.Kind), "s")), fmt.Sprintf("it has lacked them since %s, such as %s", l.At.UTC().Format(time.RFC3339), l.Example)
+	what, known := plural.Of(l.Count, one), fmt.Sprintf("it has lacked them since %s, such as %s", l.At.UTC().Format(time.RFC3339), l.Example)
 	if l.Err != nil {
 		what, known = string(l.Kind), "the note about them can't be read: "+l.Err.Error()
 	}

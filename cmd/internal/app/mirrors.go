@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/cutover"
+	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/parity"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
@@ -231,6 +232,9 @@ func (h *half) newMirrors(c *config.Config) (*mirrors, error) {
 			return nil, fmt.Errorf("mirror %s: %w", m.Name, err)
 		}
 		acls.Enabled, acls.DryRun, acls.AtOnce = m.ACLs.Enabled, m.ACLs.DryRun, m.ACLs.WritesAtOnce
+		if acls.Quotas, err = parity.QuotaOptions(&m, c.Destination); err != nil {
+			return nil, fmt.Errorf("mirror %s: %w", m.Name, err)
+		}
 		acks := int16(-1)
 		if m.Acks == config.AcksLeader {
 			acks = 1

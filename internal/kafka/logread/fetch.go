@@ -131,7 +131,7 @@ func withheld(ctx context.Context, broker kmsg.Requestor, q Query, from int64, a
 		return false, fmt.Errorf("the leader refers a client without a rack to broker %d: its replica.selector.class must leave Lockstep with the leader", a.PreferredReadReplica)
 	}
 	// This comes first, because a probe of remote storage would use up its quota.
-	switch local, err := OffsetOf(ctx, broker, localStart, q.Target); {
+	switch local, err := OffsetOf(ctx, broker, LocalStart, q.Target); {
 	case errors.Is(err, kconn.ErrVersion), errors.Is(err, ErrNoOffset): // the broker has no tiered storage
 	case err != nil || from < local:
 		return true, err

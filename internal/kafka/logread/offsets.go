@@ -25,8 +25,8 @@ const (
 	Stable
 	// LogEnd includes the records that the followers lack yet.
 	LogEnd
-	// localStart is where the log on the broker's own disk begins (KIP-405).
-	localStart
+	// LocalStart is where the log on the broker's own disk begins (KIP-405).
+	LocalStart
 	// timed and the marks above it are times.
 	timed
 )
@@ -37,7 +37,7 @@ func After(millis int64) Mark { return timed + Mark(max(millis, 0)) }
 // Timed reports whether m comes from [After].
 func (m Mark) Timed() bool { return m >= timed }
 
-// localStartVersion is the first version of ListOffsets that knows localStart.
+// localStartVersion is the first version of ListOffsets that knows LocalStart.
 const localStartVersion = 8
 
 // Offset is a leader's answer about one partition.
@@ -71,7 +71,7 @@ func Offsets(ctx context.Context, broker kmsg.Requestor, m Mark, parts ...Target
 		// This is the id of a debugging replica. Kafka's ReplicaManager.fetchOffset applies an isolation level only to
 		// the id -1, and KafkaApis asks for no right but Describe.
 		req.ReplicaID = -2
-	case localStart:
+	case LocalStart:
 		timestamp, lo, hi = -4, localStartVersion, localStartVersion
 	}
 	if m.Timed() {
@@ -95,7 +95,7 @@ func Offsets(ctx context.Context, broker kmsg.Requestor, m Mark, parts ...Target
 	if err != nil {
 		return nil, err
 	}
-	if m == localStart && resp.Version < localStartVersion { // kgo has chosen it
+	if m == LocalStart && resp.Version < localStartVersion { // kgo has chosen it
 		return nil, kconn.ErrVersion
 	}
 	return answers(resp, parts), nil

@@ -27,15 +27,18 @@ type Kind string
 const (
 	Groups Kind = "groups"
 	ACLs   Kind = "ACLs"
+	// These count entities, however many values each has.
+	GroupConfigs Kind = "group configs"
+	Quotas       Kind = "quotas"
 )
 
-// Several is [Much] for groups and ACLs. One or two of those go in daily work, however few there are.
+// Several is [Much] for the kinds. One or two of those go in daily work, however few there are.
 func Several(lost, all int) bool { return lost > 2 && Much(lost, all) }
 
 // Transient reports whether a topic's application deletes its records as soon as it has read them, as Kafka Streams does.
 func Transient(topic string) bool { return strings.HasSuffix(topic, "-repartition") }
 
-// note holds the groups or ACLs that a source has lost at once.
+// note holds the groups, ACLs, group configs or quotas that a source has lost at once.
 var note = ledger.Declare[Loss]("source-loss", ledger.PerMirror, "2414a39")
 
 // groupsLife is Kafka's default of offsets.retention.minutes. The offsets that were kept have expired by then.
@@ -67,9 +70,18 @@ func Of(v ledger.Notes, mirror string, k Kind) *Loss {
 	return l
 }
 
+// Holds reports whether the copies of what a source lacks must stay. Once a loss is noted, they do until an operator
+// accepts it, however few they are.
+func Holds(v ledger.Notes, mirror string, k Kind, lost, all int) bool {
+	if known := Of(v, mirror, k); known != nil {
+		return !known.Accepted
+	}
+	return Several(lost, all)
+}
+
 // Open returns a mirror's losses about which no operator has decided.
 func Open(v ledger.Notes, mirror string, now time.Time) (open []*Loss) {
-	for _, k := range []Kind{Groups, ACLs} {
+	for _, k := range []Kind{Groups, ACLs, GroupConfigs, Quotas} {
 		if l := Of(v, mirror, k); l != nil && !l.Accepted && (k != Groups || now.Sub(l.At) < groupsLife) {
 			open = append(open, l)
 		}

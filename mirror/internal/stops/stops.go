@@ -36,7 +36,7 @@ type Coordinator struct {
 	wg      sync.WaitGroup // all goroutines of Run
 }
 
-// Mirror is one configured mirror. All exported fields but WatchAfterStop are required.
+// Mirror is one configured mirror. All exported fields but WatchAfterStop and Entities are required.
 type Mirror struct {
 	Name           string
 	Refresh        time.Duration // between two syncs of its topics
@@ -45,6 +45,7 @@ type Mirror struct {
 	Source         Source
 	Topics         Topics
 	Host           Host
+	Entities       []Entities
 
 	co    *Coordinator
 	admin *kadm.Client
@@ -81,6 +82,16 @@ type Topics interface {
 	Refusal(topic string) string
 	Follows(topic string) bool
 	Rested(topic string) bool
+}
+
+// Entities are the groups' configs or the quotas. They follow until the mirror stops.
+type Entities interface {
+	Kind() string
+	// Follow keeps them in step until ctx ends.
+	Follow(ctx context.Context)
+	// Carry is a stop's last sync. What the destination refuses for good is no error, because no further attempt would do
+	// better, and the checks have warned of it.
+	Carry(ctx context.Context) error
 }
 
 // Host is the rest of a running mirror.
@@ -185,6 +196,9 @@ func (co *Coordinator) Run(ctx context.Context) {
 	for _, s := range co.mirrors {
 		co.wg.Go(func() { s.followStops(ctx) })
 		co.wg.Go(func() { s.watchStopped(ctx) })
+		for _, e := range s.Entities {
+			co.wg.Go(func() { e.Follow(ctx) })
+		}
 	}
 	co.wg.Wait()
 }

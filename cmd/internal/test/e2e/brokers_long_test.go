@@ -3,7 +3,6 @@
 package e2e_test
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -82,30 +81,14 @@ func TestReadersOfAFollower(t *testing.T) {
 	wantOffsets(ctx, t, cl, 22, 23)
 }
 
-// A destination whose remote reads are over their quota answers without records (KIP-405). The remote storage is
-// LocalTieredStorage, from Kafka's own test jar.
+// A destination whose remote reads are over their quota answers without records (KIP-405).
 func TestReadersOfATieredTopic(t *testing.T) {
-	const topic, jar = "tiered", "org.apache.kafka:kafka-storage:" + testkafka.DefaultVersion + ":jar:test"
+	const topic = "tiered"
 	ctx, src := withTimeout(t, 2*time.Minute), kafka.Source(t)
-	plugin, err := testkafka.Once(ctx, "tiered-storage", jar, func(ctx context.Context, dir string) error {
-		return testkafka.Run(ctx, dir, "mvn", "-q", "-B", "dependency:copy", "-Dartifact="+jar, "-DoutputDirectory="+dir)
-	})
-	require.NoError(t, err)
-	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Props: map[string]string{
-		"remote.log.storage.system.enable":          "true",
-		"remote.log.storage.manager.class.name":     "org.apache.kafka.server.log.remote.storage.LocalTieredStorage",
-		"remote.log.storage.manager.class.path":     filepath.Join(plugin, "*"),
-		"remote.log.metadata.manager.listener.name": "PLAINTEXT",
-		"rsm.config.dir":                            t.TempDir(),
-
-		"rlmm.config.remote.log.metadata.topic.replication.factor": "1",
-		"rlmm.config.remote.log.metadata.topic.min.isr":            "1",
-		"rlmm.config.remote.log.metadata.topic.num.partitions":     "1",
-
-		"remote.log.manager.task.interval.ms": "200", "log.retention.check.interval.ms": "200", "log.initial.task.delay.ms": "0",
+	dst := tieredCluster(ctx, t, "destination", map[string]string{
 		// Each remote read uses up the quota for about two seconds.
 		"remote.log.manager.fetch.max.bytes.per.second": "1", "remote.log.manager.fetch.quota.window.num": "2",
-	}})
+	})
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, nil))
 	for range 20 {
 		appendBatch(ctx, t, src.Bootstrap(), topic, "a=1", "b=2")
@@ -117,11 +100,7 @@ func TestReadersOfATieredTopic(t *testing.T) {
 	for _, kv := range [][2]string{{"remote.storage.enable", "true"}, {"local.retention.ms", "1"}} {
 		require.NoError(t, content.SetConfig(ctx, dst.Bootstrap(), topic, kv[0], kv[1]))
 	}
-	adm := kadm.NewClient(franzAt(t, dst.Bootstrap()))
-	require.Eventually(t, func() bool {
-		listed, _ := adm.ListLocalLogStartOffsets(ctx, topic)
-		return listed[topic][0].Offset == 40
-	}, 2*time.Minute, 200*time.Millisecond, "the records leave the local log")
+	awaitRemote(ctx, t, dst, topic, 40)
 	direct, _, err := oracle.DialLeader(ctx, dst.Bootstrap(), topic, 0)
 	require.NoError(t, err)
 	defer direct.Close()

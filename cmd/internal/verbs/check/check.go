@@ -223,11 +223,12 @@ func (k *checker) mirror(ctx context.Context, m *config.Mirror, dst *side) {
 func (k *checker) compare(ctx context.Context, m *config.Mirror, filter *mirror.TopicFilter, src, dst *side) {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	selected := k.topics(ctx, m, filter, src, dst)
+	selected, configs := k.topics(ctx, m, filter, src, dst)
 	k.groups(ctx, m, src, dst)
+	tiers := k.parity(ctx, m, src, dst, configs)
 	if selected != nil {
 		omitted := k.omitted(ctx, m, src, dst, selected)
-		k.traffic(ctx, src, selected, omitted)
+		k.traffic(ctx, src, selected, omitted, tiers)
 		k.sameOffsets(ctx, m, src, dst, selected, omitted)
 	}
 }

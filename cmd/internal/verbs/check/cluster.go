@@ -6,13 +6,11 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
-	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/rights"
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 )
 
 // need is an API version that Lockstep requires (Fail) or prefers (Warn).
@@ -35,21 +33,11 @@ var sourceNeeds = []need{
 	{key: int16(kmsg.Fetch), version: 12, level: Warn, why: "below it a truncation is found by OffsetForLeaderEpoch, not by the fetch"},
 }
 
-func apiVersions(ctx context.Context, broker kmsg.Requestor) (*kversion.Versions, error) {
-	req := kmsg.NewPtrApiVersionsRequest()
-	req.ClientSoftwareName, req.ClientSoftwareVersion = login.ID, "check" // brokers require both
-	resp, err := req.RequestWith(ctx, broker)
-	if err != nil {
-		return nil, err
-	}
-	return kversion.FromApiVersionsResponse(resp), kerr.ErrorForCode(resp.ErrorCode)
-}
-
 // versions compares each broker's API versions with needs.
 func (k *checker) versions(ctx context.Context, s *side, needs []need) {
 	guesses := map[string][]int32{}
 	for _, b := range s.meta.Brokers {
-		v, err := apiVersions(ctx, s.cl.Broker(int(b.NodeID)))
+		v, err := trial.VersionsOf(ctx, s.cl.Broker(int(b.NodeID)))
 		if err != nil {
 			k.add(Fail, s.where, "broker", "broker %d at %s:%d can't be used, though it is advertised: %v", b.NodeID, b.Host, b.Port, explain(err))
 			continue

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -25,7 +26,7 @@ type load struct {
 
 // traffic reports the size and the rate of a mirror's topics. A mirror needs neither, so it is no fault if the source
 // doesn't tell.
-func (k *checker) traffic(ctx context.Context, src *side, topics kadm.TopicDetails, omitted map[partkey.Key]float64) {
+func (k *checker) traffic(ctx context.Context, src *side, topics kadm.TopicDetails, omitted map[partkey.Key]float64, t tiers) {
 	set := topics.TopicsSet()
 	k.load.counted++
 	set.Each(func(string, int32) { k.load.partitions++ })
@@ -33,21 +34,23 @@ func (k *checker) traffic(ctx context.Context, src *side, topics kadm.TopicDetai
 		k.load.rated++
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	reading, cancel := context.WithTimeout(ctx, connectTimeout)
+	remote, unread := remoteSizes(reading, src.cl, t.tiered)
+	cancel()
+	ctx, cancel = context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	sizes, err := partitionSizes(ctx, src.adm, set)
-	if err != nil {
-		k.add(OK, src.where, "disk", "each replica on the destination needs as much as one on the source. That size is unknown (asking needs Describe on the source cluster): %v", err)
+	if k.disk(src, t, sizes, err, remote, unread); err != nil {
 		return
 	}
 	var total, less float64
-	for key, size := range sizes {
-		total, less = total+size, less+size*omitted[key]
+	for key := range sizes {
+		sizes[key] += remote[key]
+		total, less = total+sizes[key], less+sizes[key]*omitted[key]
 	}
 	if less > 0 {
 		k.add(OK, src.where, "first copy", "about %s, because topics.begin_at leaves out about %s", cost.Size(total-less), cost.Size(less))
 	}
-	k.add(OK, src.where, "disk", "each replica on the destination needs about %s, as on the source", cost.Size(total))
 	mbs, err := recentRate(ctx, src.cl, set.Topics(), sizes)
 	if err != nil {
 		k.add(OK, src.where, "traffic", "it is unknown, because offsets can't be listed: %v", err)
@@ -56,6 +59,39 @@ func (k *checker) traffic(ctx context.Context, src *side, topics kadm.TopicDetai
 	k.load.rated++
 	k.load.mbs += mbs
 	k.add(OK, src.where, "traffic", "about %s/s or %s a day, judging by the last minute or the last hour, whichever was busier", cost.Size(mbs*1e6), cost.PerDay(mbs))
+}
+
+// disk reports the room that the copies need. untold and unread say why the local and the remote sizes are incomplete.
+func (k *checker) disk(src *side, t tiers, local map[partkey.Key]float64, untold error, remote map[partkey.Key]float64, unread error) {
+	var disks, landing, tiered float64
+	for _, size := range local {
+		disks += size
+	}
+	for key, size := range remote {
+		if slices.Contains(t.local, key.Topic) {
+			landing += size
+		} else {
+			tiered += size
+		}
+	}
+	level, text, args := OK, "each replica on the destination needs about %s, as on the source", []any{cost.Size(disks)}
+	switch {
+	case untold != nil && landing > 0:
+		level, text = Warn, "each replica on the destination needs about %s more than one on the source, which keeps that in remote storage. That one's size is unknown: %v"
+		args = []any{cost.Size(landing), untold}
+	case untold != nil:
+		text, args = "each replica on the destination needs as much as one on the source. That size is unknown (asking needs Describe on the source cluster): %v", []any{untold}
+	case landing > 0:
+		level, text = Warn, "each replica on the destination needs about %s, of which the source keeps about %s in remote storage"
+		args = []any{cost.Size(disks + landing), cost.Size(landing)}
+	}
+	if tiered > 0 {
+		text, args = text+"; about %s more go to its remote storage, by way of the disks", append(args, cost.Size(tiered))
+	}
+	if unread != nil {
+		level, text, args = Warn, text+"; that leaves out some remote storage, whose size is unknown: %v", append(args, unread)
+	}
+	k.add(level, src.where, "disk", text, args...)
 }
 
 // partitionSizes returns the bytes of each partition's largest replica. A broker may fail if others have its partitions.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/cost"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
@@ -100,7 +101,7 @@ func (k *checker) copied(topic string) bool {
 
 // CanHoldCopies reports whether a cluster's Kafka is new enough to be mirrored into.
 func CanHoldCopies(ctx context.Context, cl kmsg.Requestor) (bool, error) {
-	v, err := apiVersions(ctx, cl)
+	v, err := trial.VersionsOf(ctx, cl)
 	if err != nil {
 		return false, fmt.Errorf("ask for its API versions: %w", err)
 	}

@@ -20,12 +20,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// topics checks the topics that the mirror selects, and returns them. It returns nil if they are unknown.
-func (k *checker) topics(ctx context.Context, m *config.Mirror, filter *mirror.TopicFilter, src, dst *side) kadm.TopicDetails {
+// topics checks the topics that the mirror selects, and returns them with their configs. It returns nil if they are unknown.
+func (k *checker) topics(ctx context.Context, m *config.Mirror, filter *mirror.TopicFilter, src, dst *side) (kadm.TopicDetails, kadm.ResourceConfigs) {
 	listed, err := ask.Question{All: true, Rights: true}.Ask(ctx, src.cl)
 	if err != nil {
 		k.add(Fail, m.Name, "topics", "can't be listed: %v", err)
-		return nil
+		return nil, nil
 	}
 	all := listed.Topics
 	all.FilterInternal()
@@ -52,28 +52,28 @@ func (k *checker) topics(ctx context.Context, m *config.Mirror, filter *mirror.T
 	}
 	slices.Sort(names)
 	if k.hidden(ctx, m, filter, src, all, len(names)) && len(names) == 0 {
-		return nil
+		return nil, nil
 	}
 	if len(names) == 0 {
 		k.add(Warn, m.Name, "topics", "none of the source's %d topics matches topics.include and is not excluded", len(all))
-		return selected
+		return selected, nil
 	}
 	if bad == 0 {
 		k.add(OK, m.Name, "topics", "%s with %s can be read", plural.Of(len(names), "topic"), plural.Of(partitions, "partition"))
 	}
 	configs, largest := k.sourceConfigs(ctx, m, src, names)
 	if dst == nil {
-		return selected
+		return selected, configs
 	}
 	k.requestSize(ctx, m, dst, largest)
 	have, err := ask.Question{Topics: names, Rights: true}.Ask(ctx, dst.cl)
 	if err := cmp.Or(err, have.Unsure()); err != nil {
 		k.add(Fail, m.Name, "destination topics", "can't be listed (needs Describe on each of them): %v", err)
-		return selected
+		return selected, configs
 	}
 	k.existing(ctx, m, src, dst, have.Topics, names)
 	k.fit(ctx, m, dst, all, have.Topics, configs)
-	return selected
+	return selected, configs
 }
 
 // sourceConfigs returns the topics' configs and the size of the largest batch

@@ -86,11 +86,14 @@ func (g Grant) sample() string {
 	return g.Name
 }
 
-// try tries Read on a group or Write on a transactional id, each of which includes Describe.
+// try tries Read on a group or Write on a transactional id, each of which includes Describe, or the rights on a group's configs.
 func try(ctx context.Context, broker *kgo.Broker, g Grant) (allowed bool, err error) {
-	if g.Kind == Transaction {
+	switch {
+	case g.Kind == Transaction:
 		err = trial.Transaction(ctx, broker, g.sample())
-	} else {
+	case slices.Contains(g.Operations, "DescribeConfigs"):
+		err = trial.GroupConfigs(ctx, broker, g.sample(), slices.Contains(g.Operations, "AlterConfigs"))
+	default:
 		err = trial.Group(ctx, broker, g.sample())
 	}
 	if err == nil && g.Kind == Group && g.Prefix && slices.Contains(g.Operations, "All") {

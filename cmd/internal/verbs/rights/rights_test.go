@@ -69,8 +69,9 @@ func TestCommandsAreFew(t *testing.T) {
 	require.Equal(t, []string{
 		head + "--topic '*' --operation Describe --operation DescribeConfigs --operation Read",
 		head + "--group app- --group shop --resource-pattern-type prefixed --operation Read --operation Describe",
+		head + "--group app- --group shop --resource-pattern-type prefixed --operation DescribeConfigs",
 		head + "--transactional-id '*' --operation Write --operation Describe",
-		head + "--cluster --operation Describe",
+		head + "--cluster --operation Describe --operation DescribeConfigs",
 	}, Commands("source", config.Source{Bootstrap: []string{"h:1"}}, Source(mirrorOf([]string{"a", ".*"}, []string{"^app-.*$", "app-1", "shop.+"}))))
 }
 
@@ -113,7 +114,7 @@ func TestMissing(t *testing.T) {
 		for user, want := range map[string][]string{
 			"admin": {"Read and Describe on the group audit"},
 			"some": {
-				"DescribeConfigs on the topic orders", "Read and Describe on the group audit", "Write and Describe on all transactional ids", "Describe on the cluster",
+				"DescribeConfigs on the topic orders", "Read and Describe on the group audit", "Write and Describe on all transactional ids", "Describe and DescribeConfigs on the cluster",
 				`All on topics with the prefix "__lockstep_drill_"`, `All on groups with the prefix "__lockstep_drill_"`,
 			},
 		} {

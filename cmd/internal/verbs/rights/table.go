@@ -72,11 +72,14 @@ func Destination(m *config.Mirror) []Grant {
 	if m.ACLs.Enabled {
 		cluster.Operations = append(cluster.Operations, "Alter")
 	}
+	if m.CopiesQuotas() {
+		cluster.Operations = append(cluster.Operations, "AlterConfigs")
+	}
 	return slices.Concat(
 		matching(Topic, m.Topics.Include, "Create Describe DescribeConfigs Alter AlterConfigs Read Write Delete"),
 		[]Grant{Ledger(), named(Topic, ledger.FormerTopic, "Describe"), Stops()},
 		[]Grant{Spool(), named(Topic, ledger.ProbeTopic, "Create Describe DescribeConfigs AlterConfigs Read Write Delete"), Instances()},
-		groups(m),
+		groups(m, "Read Describe"), groups(m, groupConfigs(OnDestination)),
 		[]Grant{LedgerTransactions(), named(Transaction, anyName, "Write Describe"), cluster},
 	)
 }
@@ -86,8 +89,8 @@ func Source(m *config.Mirror) []Grant {
 	return slices.Concat(
 		matching(Topic, m.Topics.Include, "Describe DescribeConfigs Read"),
 		[]Grant{named(Topic, grouprights.OffsetsTopic, "Read"), named(Topic, ledger.Topic, "Describe Read"), named(Topic, ledger.FormerTopic, "Describe Read")},
-		groups(m),
-		[]Grant{named(Transaction, anyName, "Write Describe"), named(Cluster, "", "Describe")},
+		groups(m, "Read Describe"), groups(m, groupConfigs(OnSource)),
+		[]Grant{named(Transaction, anyName, "Write Describe"), named(Cluster, "", "Describe DescribeConfigs")},
 	)
 }
 
@@ -96,11 +99,54 @@ func Drill() []Grant {
 	return []Grant{prefixed(Topic, ledger.DrillPrefix, "All"), prefixed(Group, ledger.DrillPrefix, "All")}
 }
 
-func groups(m *config.Mirror) []Grant {
+// These are the roles of a cluster.
+const (
+	OnSource      = "source"
+	OnDestination = "destination"
+)
+
+// groupConfigs returns the operations for groups' configs. They get a grant and a command of their own, because
+// kafka-acls.sh refuses them before Kafka 4.0.
+func groupConfigs(role string) string {
+	if role == OnSource {
+		return "DescribeConfigs"
+	}
+	return "DescribeConfigs AlterConfigs"
+}
+
+// GroupConfigs returns the part of a cluster's grants by which groups' configs follow.
+func GroupConfigs(m *config.Mirror, role string) []Grant {
+	grants := groups(m, groupConfigs(role))
+	if role == OnSource { // it lists the groups that have any
+		grants = append(grants, named(Cluster, "", "DescribeConfigs"))
+	}
+	return grants
+}
+
+// Quotas returns the part by which quotas are compared, and copied if the mirror does that.
+func Quotas(m *config.Mirror, role string) []Grant {
+	if role == OnDestination && m.CopiesQuotas() {
+		return []Grant{named(Cluster, "", "DescribeConfigs AlterConfigs")}
+	}
+	return []Grant{named(Cluster, "", "DescribeConfigs")}
+}
+
+// Users returns the part by which SCRAM users are listed.
+func Users() []Grant { return []Grant{named(Cluster, "", "Describe")} }
+
+// SampleGroup returns a name that the grants on a mirror's groups cover, or "" if there are none.
+func SampleGroup(m *config.Mirror) string {
+	if all := groups(m, ""); len(all) > 0 {
+		return all[0].sample()
+	}
+	return ""
+}
+
+func groups(m *config.Mirror, operations string) []Grant {
 	if !m.Groups.Enabled {
 		return nil
 	}
-	return matching(Group, m.Groups.Include, "Read Describe")
+	return matching(Group, m.Groups.Include, operations)
 }
 
 // matching returns the narrowest grants that cover some regular expressions.

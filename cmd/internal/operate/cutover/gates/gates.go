@@ -104,6 +104,9 @@ func Run(ctx context.Context, o Options) []cutover.Gate {
 		{"transactions", s.transactions},
 		{"rights", s.rights},
 		{"users", s.users},
+		{"group configs", s.groupConfigs},
+		{"quotas", s.quotas},
+		{"tiered topics", s.tiering},
 	})...)
 }
 

@@ -167,7 +167,7 @@ func TestReadyMirror(t *testing.T) {
 		r.src.commit(7)
 		r.dst.commit(5)
 		gates := Run(t.Context(), r.Options)
-		require.Len(t, gates, 14)
+		require.Len(t, gates, 17)
 		for _, g := range gates {
 			require.Equal(t, cutover.OK, g.Level, g)
 			require.NotEmpty(t, g.Text, g)

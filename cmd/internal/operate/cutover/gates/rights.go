@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -13,7 +12,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
 const (
@@ -95,49 +93,4 @@ func (s *survey) missingRules(ctx context.Context, f *findings, here map[string]
 		return errors.New("some rules are of a kind that this release does not know")
 	}
 	return nil
-}
-
-// logins returns the SCRAM mechanisms of each user.
-func (c *cluster) logins(ctx context.Context) (map[string][]kadm.ScramMechanism, error) {
-	if !c.offers(kmsg.DescribeUserSCRAMCredentials) {
-		return nil, fmt.Errorf("the %s has no API for that", c.name)
-	}
-	described, err := c.adm.DescribeUserSCRAMs(ctx)
-	users := map[string][]kadm.ScramMechanism{}
-	for name, u := range described {
-		for _, cred := range u.CredInfos {
-			users[name] = append(users[name], cred.Mechanism)
-		}
-	}
-	return users, cmp.Or(err, described.Error())
-}
-
-func (s *survey) users(ctx context.Context, f *findings) {
-	here, errHere := s.dst.logins(ctx)
-	there, errThere := s.src.logins(ctx)
-	staying, err := mirror.NewACLOptions(nil, nil, s.Config.ACLs.ExcludePrincipals)
-	if err = cmp.Or(errHere, errThere, err); err != nil {
-		f.unknown("whether the destination has the source's users", err, grantDescribe)
-		return
-	}
-	var missing []string
-	own := s.Config.Source.SASL
-	for name, mechanisms := range there {
-		stays := name == own.Username || slices.ContainsFunc(staying.Users, func(re *regexp.Regexp) bool { return re.MatchString("User:" + name) })
-		for _, m := range mechanisms {
-			if !stays && !slices.Contains(here[name], m) {
-				missing = append(missing, quoted(name)+" with "+m.String())
-			}
-		}
-	}
-	switch {
-	case len(missing) > 0:
-		f.no("the destination lacks "+some("user", missing), "create each with the same password"+orExclude)
-	case len(there) > 0:
-		f.well = "the destination has the source's SCRAM users, whose passwords can't be compared"
-	case own.Mechanism != "":
-		f.warn("it is not known whether the destination accepts the clients' logins, because brokers list only SCRAM users", "try each login on the destination")
-	default:
-		f.well = "the source has no SCRAM users, and lets Lockstep in without SASL"
-	}
 }

@@ -1,0 +1,64 @@
+package check
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/parity"
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
+)
+
+// tiers says where the records of the source's tiered topics go.
+type tiers struct {
+	tiered []string // on the source
+	local  []string // those whose copies may lie on the destination's disks whole
+}
+
+// parity compares what clients need besides records. Mirroring works without it, so nothing of it fails the check.
+func (k *checker) parity(ctx context.Context, m *config.Mirror, src, dst *side, configs kadm.ResourceConfigs) (t tiers) {
+	var readOnly []string // nothing more of them is moved to remote storage, so their local retention is the whole one
+	for _, rc := range configs {
+		on := func(key string) bool {
+			return slices.ContainsFunc(rc.Configs, func(c kadm.Config) bool { return c.Key == key && c.MaybeValue() == "true" })
+		}
+		if on(confignote.RemoteStorage) {
+			if t.tiered = append(t.tiered, rc.Name); on("remote.log.copy.disable") {
+				readOnly = append(readOnly, rc.Name)
+			}
+		}
+	}
+	if t.local = t.tiered; dst == nil {
+		return t
+	}
+	c := parity.Clusters{Config: m, Login: k.c.Destination, Source: src.cl, Destination: dst.cl}
+	if v, _ := dst.ledger(ctx); v != nil { // other steps report a ledger that can't be read
+		c.Notes = v
+	}
+	report := func(what string, r parity.Result, err error) {
+		for _, p := range r.Found {
+			k.add(Warn, m.Name, what, "%v", errors.New(p.Cause+": "+p.Remedy))
+		}
+		if err != nil {
+			k.add(Warn, m.Name, what, "they can't be compared: %v", err)
+		} else if len(r.Found) == 0 {
+			k.add(OK, m.Name, what, "%v", errors.New(r.Well))
+		}
+	}
+	r, err := c.GroupConfigs(ctx)
+	report("group configs", r, err)
+	r, err = c.Quotas(ctx)
+	report("quotas", r, err)
+	r, _, err = c.Users(ctx)
+	report("users", r, err)
+	if len(t.tiered) > 0 {
+		r, local, err := c.Tiering(ctx, t.tiered)
+		if report("tiered topics", r, err); err == nil {
+			t.local = append(local, readOnly...)
+		}
+	}
+	return t
+}

@@ -1,0 +1,246 @@
+package mirror
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
+	"github.com/lockstep-kafka/lockstep/internal/turn"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/entities"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
+)
+
+// This file connects internal/entities, which mirrors groups' configs and quotas.
+
+// QuotaOptions are a mirror's settings for client quotas.
+type QuotaOptions struct {
+	Copy    bool             // otherwise they are only compared
+	Exclude []*regexp.Regexp // matches the principals whose quotas are left out
+	// SourceUser and User are the names of Lockstep's users on the source and the destination. Sure says that the
+	// destination's brokers can't map the latter to another. Only then are default quotas copied.
+	SourceUser, User string
+	Sure             bool
+}
+
+// Gap is something that clients have on the source, and would or might lack on the destination.
+type Gap struct {
+	Cause, Remedy string
+	// Denied is "source" or "destination" if Lockstep's user lacks a right there. The gap has no remedy then.
+	Denied string
+	// Fault says that the configuration asks for a copy.
+	Fault bool
+}
+
+// Comparison compares what the brokers of a mirror's clusters keep for clients. It changes nothing.
+type Comparison struct {
+	Mirror              string
+	Source, Destination *kgo.Client
+	Notes               ledger.Notes // of the destination's ledger; nil if there is none
+	MostGroups          int          // 0 compares all
+}
+
+// Compared is the result of a [Comparison].
+type Compared struct {
+	InStep, Due int // count the values that the destination has, and the changes that a sync would make
+	Gaps        []Gap
+}
+
+// GroupConfigs compares the configs that are set on the selected groups.
+func (c Comparison) GroupConfigs(ctx context.Context, selects func(group string) bool, keys ConfigFilter) (Compared, error) {
+	return c.compare(ctx, groupConfigs(selects, keys))
+}
+
+// Quotas compares the client quotas.
+func (c Comparison) Quotas(ctx context.Context, o QuotaOptions) (Compared, error) {
+	return c.compare(ctx, entities.Quotas(entities.QuotaOptions(o)))
+}
+
+func (c Comparison) compare(ctx context.Context, k *entities.Kind) (Compared, error) {
+	d, err := k.Compare(ctx, entities.Mirror{Name: c.Mirror, Source: c.Source, Destination: c.Destination, Notes: c.Notes, Most: c.MostGroups})
+	if err != nil {
+		return Compared{}, err
+	}
+	out := Compared{InStep: d.InStep, Due: d.Due}
+	for _, g := range d.Gaps {
+		out.Gaps = append(out.Gaps, Gap(g))
+	}
+	return out, nil
+}
+
+func groupConfigs(selects func(string) bool, keys ConfigFilter) *entities.Kind {
+	return entities.Groups(func(name string) bool { return name != Group && !ledger.DrillTopic(name) && selects(name) }, keys.rules())
+}
+
+// entitySync keeps one kind in step. It implements [stops.Entities].
+type entitySync struct {
+	kind *entities.Kind
+	s    *source
+	turn turn.Turn
+}
+
+func (s *source) newEntitySyncs() (all []stops.Entities) {
+	if s.o.Groups != nil {
+		all = append(all, &entitySync{kind: groupConfigs(s.o.Groups.Filter.Match, s.o.Configs), s: s})
+	}
+	if s.o.ACLs.Quotas.Copy {
+		all = append(all, &entitySync{kind: entities.Quotas(entities.QuotaOptions(s.o.ACLs.Quotas)), s: s})
+	}
+	return all
+}
+
+// leads reports whether the source has the last word about its clients' configs. It has while any of its topics is
+// mirrored. After that they belong to the clients here, as a failed-over topic's do. So of two mirrors in opposite
+// directions, only the one that carries records carries these.
+func (s *source) leads() bool {
+	view, from := s.m.opts.View, s.cluster()
+	return view.Switch(s.o.Name).Side == epoch.SideSource && !s.topics.Deleted() && anyMirrored(view, func(r *ledger.Record) bool {
+		return r.Mirror == s.o.Name && cmp.Or(r.SourceCluster, from) == from && s.o.Filter.Match(r.Topic)
+	})
+}
+
+// anyMirrored reports whether a ledger has a partition that counts and is not STOPPED.
+func anyMirrored(view *ledger.View, counts func(*ledger.Record) bool) (found bool) {
+	view.Each(func(p *ledger.Partition) {
+		r := p.Record
+		found = found || r != nil && r.State != epoch.StateStopped && !ledger.DrillTopic(p.Topic) && counts(r)
+	})
+	return found
+}
+
+// entityLimit bounds one sync.
+const entityLimit = time.Minute
+
+func (e *entitySync) Kind() string { return string(e.kind.Name) }
+
+// Follow syncs after the topics were synced, and when a switch is armed, so that nothing is left to do behind its fence.
+// Only the instance that keeps the mirror's ACLs does so.
+func (e *entitySync) Follow(ctx context.Context) {
+	s, view := e.s, e.s.m.opts.View
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	var looked, synced time.Time // the newest sync of the topics that was seen, and when the newest one here began
+	var attempt int64
+	var told string
+	for ctx.Err() == nil {
+		changed, st, at := view.SwitchChanged(), view.Switch(s.o.Name), s.topics.State().At
+		armed := st.Step == epoch.SwitchArmed && !st.Lost && st.Attempt != attempt
+		switch {
+		case !s.m.owned.Has(ledger.ACLsOwner(s.o.Name)):
+			if !looked.IsZero() {
+				looked, synced = time.Time{}, time.Time{}
+				s.warn(e.warningKind())
+			}
+		case at.IsZero():
+		case armed, !at.Equal(looked) && time.Since(synced) >= s.o.Refresh/2: // topics may be synced far more often
+			if looked = at; armed {
+				attempt = st.Attempt
+			}
+			if synced = time.Now(); !s.leads() {
+				synced = time.Time{}
+			}
+			told = e.round(ctx, !synced.IsZero(), told)
+		}
+		select {
+		case <-changed:
+		case <-tick.C:
+		case <-ctx.Done():
+		}
+	}
+}
+
+func (e *entitySync) warningKind() string {
+	if e.kind.Name == lossnote.Quotas {
+		return "quotas"
+	}
+	return "group_configs"
+}
+
+// round syncs once, and publishes the warnings. It logs them unless it has told them already, and returns them.
+func (e *entitySync) round(ctx context.Context, leads bool, told string) (text string) {
+	ctx, cancel := context.WithTimeout(ctx, entityLimit)
+	defer cancel()
+	var gaps []entities.Gap
+	var err error
+	if leads {
+		gaps, err = e.sync(ctx, true)
+	} else { // what was kept is in use now
+		err = e.s.noteKept(ctx, e.kind.Name, 0, "")
+	}
+	if errors.Is(ctx.Err(), context.Canceled) {
+		return told
+	}
+	if err != nil {
+		gaps = []entities.Gap{{Fault: true, Cause: fmt.Sprintf("the %s may not be in step with the source: %v", e.kind.Name, err), Remedy: "Lockstep tries again every metadata_refresh"}}
+	}
+	var list []Warning
+	for _, g := range gaps {
+		if g.Denied != "" {
+			g.Remedy = "`lockstep check` prints the command that grants the right"
+		}
+		if g.Fault {
+			list = append(list, Warning{Text: g.Cause + ": " + g.Remedy})
+			text += g.Cause + ". "
+		}
+	}
+	if e.s.warn(e.warningKind(), list...); text != "" && text != told {
+		e.s.log.Warn("clients would lack some of their configs after a failover", "detail", text)
+	}
+	return text
+}
+
+// sync brings the destination in step. Unless this instance is the keeper, it writes only if something has to change.
+func (e *entitySync) sync(ctx context.Context, keeper bool) ([]entities.Gap, error) {
+	if err := e.turn.Take(ctx); err != nil {
+		return nil, err
+	}
+	defer e.turn.End()
+	s := e.s
+	m := entities.Mirror{Name: s.o.Name, Source: s.client, Destination: s.m.client, Notes: s.m.opts.View}
+	if theirs, _ := (topicsHost{s}).Followed(); theirs != nil {
+		m.Back.Copied = confignote.CopiedFrom(theirs, e.Kind(), s.m.self())
+		m.Back.Runs = len(m.Back.Copied) > 0 && s.mirrorsBack(theirs)
+	}
+	d, err := e.kind.Compare(ctx, m)
+	if err != nil {
+		return nil, err
+	}
+	if d.Blind || d.Due == 0 && !keeper || d.Due > 0 && !s.leads() { // a failover may have come meanwhile
+		return d.Gaps, nil
+	}
+	var example string
+	if len(d.Kept) > 0 {
+		example = d.Kept[0]
+	}
+	if err := s.noteKept(ctx, e.kind.Name, len(d.Kept), example); err != nil {
+		return nil, err
+	}
+	if err = e.kind.Apply(ctx, m, d, s.cluster(), s.m.opts.Writer); err == nil && d.Due > 0 {
+		s.log.Info("clients' configs brought in step", "kind", e.kind.Name, "changes", d.Due)
+	}
+	return d.Gaps, err
+}
+
+// mirrorsBack is leads for the source's own Lockstep, whose ledger is theirs.
+func (s *source) mirrorsBack(theirs *ledger.View) bool {
+	self := s.m.self()
+	return anyMirrored(theirs, func(r *ledger.Record) bool {
+		return r.SourceCluster == self && theirs.Switch(r.Mirror).Side == epoch.SideSource
+	})
+}
+
+func (e *entitySync) Carry(ctx context.Context) error {
+	if !e.s.leads() {
+		return nil
+	}
+	_, err := e.sync(ctx, false)
+	return err
+}

@@ -1,0 +1,8 @@
+// Package entities mirrors the configs that brokers keep for clients: those of groups, and quotas. As in kafka-configs.sh,
+// an entity is what such a config belongs to.
+//
+//   - plan.go decides without I/O what to change, by the rule for topics' configs.
+//   - compare.go reads both clusters, has the destination validate the plan, and carries it out.
+//   - groups.go and quotas.go are the two kinds, and exempt.go keeps copied quotas from throttling Lockstep.
+//   - gaps.go words what does not follow.
+package entities

@@ -1,0 +1,65 @@
+package entities
+
+import (
+	"cmp"
+	"slices"
+)
+
+// A default quota applies to Lockstep too, which writes what all producers write together. So Lockstep first gives its
+// user and client ids a quota that outranks the copy. Both are named, because anybody can claim a client id, and
+// applications may share the user.
+
+// clientIDs returns those of Lockstep's own connections.
+func clientIDs() []string {
+	return []string{"lockstep", "lockstep-ledger", "lockstep-owner", "lockstep-proxy"}
+}
+
+// unlimited is above any rate or percentage, and far enough from an overflow in the brokers' arithmetic.
+const unlimited = "1000000000000"
+
+// ranks returns the entities in which brokers look for a quota of one of Lockstep's connections, in their order.
+func (q quotas) ranks(id string) []string {
+	var out []string
+	for _, w := range []whom{
+		{user: q.User, clientID: id},
+		{user: q.User, clientID: ""},
+		{user: q.User},
+		{user: "", clientID: id},
+		{user: "", clientID: ""},
+		{user: ""},
+		{clientID: id},
+		{clientID: ""},
+	} {
+		out = append(out, w.String())
+	}
+	return out
+}
+
+// reachesLockstep reports whether an entity's quota may apply to Lockstep's connections to the destination.
+func (q quotas) reachesLockstep(w whom) bool {
+	_, byAddress := w[address]
+	return !byAddress && (w[user] == "" || w[user] == q.User) && (w[clientID] == "" || slices.Contains(clientIDs(), w[clientID]))
+}
+
+// exempt adds the quotas by which Lockstep keeps the limits that it would have without the wanted ones.
+func (q quotas) exempt(want, here, ours Values) {
+	for _, id := range clientIDs() {
+		ranks := q.ranks(id)
+		own, exposed := map[string]string{}, map[string]bool{} // by key
+		for _, entity := range ranks {
+			for key := range want[entity] {
+				exposed[key] = exposed[key] || own[key] == ""
+			}
+			for key, v := range here[entity] {
+				if !ours.Has(entity, key, v) {
+					own[key] = cmp.Or(own[key], v)
+				}
+			}
+		}
+		for key, needed := range exposed {
+			if needed {
+				want.Put(ranks[0], key, cmp.Or(own[key], unlimited))
+			}
+		}
+	}
+}

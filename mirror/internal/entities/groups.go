@@ -1,0 +1,135 @@
+package entities
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync/atomic"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/lossnote"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
+)
+
+// Groups returns the kind for the configs that are set on the selected groups.
+func Groups(selects func(group string) bool, keys topicrules.ConfigFilter) *Kind {
+	return &Kind{
+		Name: lossnote.GroupConfigs, cluster: &groups{selects: selects}, copies: true, selects: selects,
+		leaves: func(_, key string) *reason {
+			if keys.Selects(key) {
+				return nil
+			}
+			return &reason{cause: "the destination lacks %s", remedy: "select such keys with configs.include and configs.exclude"}
+		},
+		show:   func(group string) string { return "group " + problem.Name(group, 200) },
+		orElse: ", or leave it out with configs.exclude or groups.exclude",
+	}
+}
+
+type groups struct {
+	selects func(string) bool
+	lists   atomic.Bool // the source is known to list the groups that have configs
+}
+
+func (g *groups) source(ctx context.Context, cl *kgo.Client, known Values, most int) (reading, error) {
+	names, err := g.list(ctx, cl, known)
+	if err != nil {
+		return reading{}, err
+	}
+	names = slices.DeleteFunc(names, func(name string) bool { return name == "" || !g.selects(name) })
+	slices.Sort(names)
+	names = slices.Compact(names)
+	n := min(len(names), cmp.Or(most, len(names)))
+	r, err := describe(ctx, cl, names[:n])
+	r.skipped = names[n:]
+	return r, err
+}
+
+// list returns the groups that may have configs. From Kafka 4.1 on that costs one request and nothing for the other
+// groups. It also finds those that have yet to get their first member, which Kafka 4.0 can't.
+func (g *groups) list(ctx context.Context, cl *kgo.Client, known Values) (names []string, _ error) {
+	if !g.lists.Load() {
+		switch v, err := trial.VersionsOf(ctx, cl); {
+		case err != nil || !v.GroupConfigs():
+			return nil, err
+		case !v.Offer(kmsg.ListConfigResources, 1):
+			listed, err := kadm.NewClient(cl).ListGroups(ctx)
+			return append(listed.Groups(), entitiesOf(known)...), err // configs outlive their group
+		}
+	}
+	req := kmsg.NewPtrListConfigResourcesRequest()
+	req.ResourceTypes = []int8{int8(kmsg.ConfigResourceTypeGroupConfig)}
+	resp, err := req.RequestWith(ctx, cl)
+	if err == nil && resp.Version < 1 { // that lists something else
+		err = errors.New("its brokers have different versions")
+	}
+	if g.lists.Store(err == nil); err != nil {
+		return nil, err
+	}
+	for _, r := range resp.ConfigResources {
+		names = append(names, r.Name)
+	}
+	return names, kerr.ErrorForCode(resp.ErrorCode)
+}
+
+func (g *groups) destination(ctx context.Context, cl *kgo.Client, some ...Values) (reading, error) {
+	if v, err := trial.VersionsOf(ctx, cl); err != nil || !v.GroupConfigs() {
+		return reading{}, err
+	}
+	keys := map[string]string{}
+	for _, v := range some {
+		for _, values := range v {
+			maps.Copy(keys, values)
+		}
+	}
+	return describe(ctx, cl, slices.DeleteFunc(entitiesOf(some...), func(name string) bool { return !g.selects(name) }), slices.Collect(maps.Keys(keys))...)
+}
+
+// describeChunk bounds an answer, which has every key for each group.
+const describeChunk = 1000
+
+func describe(ctx context.Context, cl *kgo.Client, names []string, keys ...string) (reading, error) {
+	r := reading{values: Values{}, failed: map[string]error{}}
+	for part := range slices.Chunk(names, describeChunk) {
+		found, err := topicadmin.Groups.Describe(ctx, cl, part, keys...)
+		if err != nil {
+			return r, err
+		}
+		for _, name := range part {
+			switch d, told := found[name]; {
+			case !told:
+				return r, fmt.Errorf("the answer lacks group %s", problem.Name(name, 200))
+			case lasting(d.Err):
+				r.failed[name] = d.Err
+			case d.Err != nil:
+				return r, d.Err
+			case len(d.Configs) > 0:
+				r.values[name], _ = d.Configs.Split()
+			}
+		}
+	}
+	return r, nil
+}
+
+func (*groups) alter(ctx context.Context, cl *kgo.Client, changes map[string]topicrules.Plan, validateOnly bool) (refusals, error) {
+	if !validateOnly {
+		return topicadmin.Groups.AlterEach(ctx, cl, changes)
+	}
+	switch v, err := trial.VersionsOf(ctx, cl); {
+	case err != nil:
+		return nil, err
+	case !v.GroupConfigs():
+		return nil, errUnsupported
+	}
+	return topicadmin.Groups.TryEach(ctx, cl, changes)
+}

@@ -1,0 +1,167 @@
+package entities
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
+)
+
+// Values are configs by entity and key.
+type Values = confignote.Values
+
+// facts are all that decides a plan.
+type facts struct {
+	there, here Values          // of the source and the destination
+	unknown     map[string]bool // the entities of which a cluster has not told the values
+	memory      confignote.Entities
+	Back
+	// holds reports whether entities keep their copies although the source has lost them.
+	holds func(gone, all int) bool
+}
+
+// Back is what the source's own Lockstep has copied from this destination.
+type Back struct {
+	Copied Values
+	Runs   bool // it still does, because other topics are mirrored that way
+}
+
+// plan is what a sync is to do.
+type plan struct {
+	changes map[string]topicrules.Plan
+	memory  confignote.Entities // must be stored before any change
+	kept    []string            // the entities that the source has lost, sorted
+	inStep  int                 // counts the source's values that the destination has
+	gaps    gaps
+}
+
+// plan compares the clusters. It drops only values that Lockstep has set, and that nobody has changed since (I40).
+func (k *Kind) plan(f facts) *plan {
+	p := &plan{changes: map[string]topicrules.Plan{}, memory: confignote.Entities{Set: Values{}, Was: Values{}}, gaps: gaps{}}
+	ours := k.ours(f)
+	want := k.wanted(f, ours, p)
+	if p.kept = k.gone(f, ours); len(p.kept) > 0 {
+		for _, entity := range p.kept {
+			want[entity] = maps.Clone(ours[entity])
+		}
+	}
+	if k.adapt != nil {
+		k.adapt(want, f.here, ours)
+	}
+	for _, entity := range entitiesOf(want, ours) {
+		if !k.modest && !k.selects(entity) { // it belongs to its users now, like a topic that is no longer mirrored
+			continue
+		}
+		c := topicrules.PlanChanges(topicrules.Join(f.here[entity], nil), want[entity], ours[entity])
+		if len(c.Alter)+len(c.Drop) > 0 {
+			p.changes[entity] = c
+		}
+		if len(c.Set) > 0 {
+			p.memory.Set[entity] = c.Set
+		}
+		for key := range c.Alter {
+			if was, ok := ours[entity][key]; ok {
+				p.memory.Was.Put(entity, key, was)
+			}
+		}
+	}
+	for entity := range f.unknown {
+		if set := f.memory.Set[entity]; set != nil {
+			p.memory.Set[entity], p.memory.Was[entity] = set, f.memory.Was[entity]
+		}
+	}
+	return p
+}
+
+// ours returns the destination's values that count as Lockstep's. On the way back those include the originals of what
+// was copied from here, so that changes and removals come back too.
+func (k *Kind) ours(f facts) Values {
+	ours := Values{}
+	for entity, values := range f.here {
+		for key, v := range values {
+			returned := !f.Runs && f.Copied.Has(entity, key, v) && k.selects(entity) && k.leaves(entity, key) == nil
+			if !f.unknown[entity] && (returned || f.memory.Set.Has(entity, key, v) || f.memory.Was.Has(entity, key, v)) {
+				ours.Put(entity, key, v)
+			}
+		}
+	}
+	return ours
+}
+
+// wanted returns the source's values that the destination is to get from Lockstep.
+func (k *Kind) wanted(f facts, ours Values, p *plan) Values {
+	want := Values{}
+	for entity, values := range f.there {
+		if f.unknown[entity] || !k.selects(entity) {
+			continue
+		}
+		for key, v := range values {
+			same := f.here.Has(entity, key, v)
+			if same {
+				p.inStep++
+			}
+			_, set := f.here[entity][key]
+			mine, isOurs := ours[entity][key]
+			why := k.leaves(entity, key)
+			if why == nil && k.modest && set && !isOurs {
+				why = &reason{cause: "the destination keeps its own value in place of %s", remedy: "delete that value there if the source's is to apply"}
+			}
+			switch {
+			case f.Runs && f.Copied.Has(entity, key, v): // a copy must not undo a change of its original
+				if isOurs {
+					want.Put(entity, key, mine)
+				}
+			case why == nil:
+				want.Put(entity, key, v)
+			case !same:
+				p.gaps.add(*why, k.value(entity, key, v))
+			}
+		}
+	}
+	return want
+}
+
+// gone returns the entities that have lost all their values on the source, if their copies are to stay.
+func (k *Kind) gone(f facts, ours Values) (gone []string) {
+	all := 0
+	for entity := range ours {
+		if !k.selects(entity) {
+			continue
+		}
+		if all++; len(f.there[entity]) == 0 {
+			gone = append(gone, entity)
+		}
+	}
+	if slices.Sort(gone); !f.holds(len(gone), all) {
+		return nil
+	}
+	return gone
+}
+
+// without takes a change out of the plan, because the destination would refuse it.
+func (p *plan) without(entity, key string) {
+	c := p.changes[entity]
+	if _, alters := c.Alter[key]; alters {
+		if was, ok := p.memory.Was[entity][key]; ok {
+			p.memory.Set[entity][key] = was
+			delete(p.memory.Was[entity], key)
+		} else if delete(p.memory.Set[entity], key); len(p.memory.Set[entity]) == 0 {
+			delete(p.memory.Set, entity)
+		}
+	}
+	if c = c.Without(key); len(c.Alter)+len(c.Drop) > 0 {
+		p.changes[entity] = c
+	} else {
+		delete(p.changes, entity)
+	}
+}
+
+// entitiesOf returns each entity once, sorted.
+func entitiesOf(all ...Values) (entities []string) {
+	for _, v := range all {
+		entities = slices.AppendSeq(entities, maps.Keys(v))
+	}
+	slices.Sort(entities)
+	return slices.Compact(entities)
+}
