@@ -51,7 +51,7 @@ func growth(l *lab.Lab, o Options) []*Scenario {
 	} {
 		out = append(out, grows(l, o, q))
 	}
-	return out
+	return append(out, manyIdlePartitions(l, o))
 }
 
 // quantity is something that grows.

@@ -9,6 +9,7 @@
 //     have what they share. Occasional requests go through package conns.
 //   - partition.go is a partition's goroutine. It obeys command.go, follows leaders.go, and
 //     writes the ledger in record.go.
+//   - quiet.go keeps the set of the partitions that have something to do, and audits the others. shared.go keeps those small.
 //   - state.go lists the states, and each has a file of its name. A failover is stopping.go,
 //     and a first start or a failback is aligning.go.
 //   - shadow.go rebuilds a compacted partition while readers still see the old log.
@@ -24,19 +25,19 @@
 //
 // # Goroutines
 //
-// [Engine.Run] starts and waits for an engine's goroutines: one for each partition,
-// and the workers that drive the pipelines. Only a partition's own goroutine changes
+// [Engine.Run] starts and waits for an engine's goroutines: one for each partition that has
+// work, and the workers that drive the pipelines. Only a partition's own goroutine changes
 // its log, its generation and its state in the ledger, and it may block to do so.
 //
 // # Locks
 //
 // The order is:
 //
-//  1. Engine.mu
+//  1. Engine.saving, then Engine.mu
 //  2. Partition.mu
 //  3. the lock of the pipelines' workers
 //  4. the lock of one pipeline
-//  5. those of Memory, Metrics, [ledger.Live] and the ledger's view
+//  5. those of Memory, Metrics, [ledger.Live], the ledger's view, the crew of goroutines and the active set
 //
 // None is held across I/O, a ledger write or a channel send that may block. Fetchers and
 // writers never take the first two: a pipeline only wakes its partition's goroutine.

@@ -31,8 +31,8 @@
 //
 // # The owner
 //
-// A pipeline flows or is halted. Only its owner can make it flow, and either of them can halt it. The owner is one
-// goroutine for each partition; a former or a new owner is that goroutine in another process, or before a restart. It
+// A pipeline flows or is halted. Only its owner can make it flow, and either of them can halt it. The owner is the
+// partition, which has one goroutine while it has work; a former or a new owner is in another process, or before a restart. It
 // does whatever may block, in a loop like that around etcd-io/raft's Ready and Advance:
 //
 //  1. It reads the end of the destination's log, hands over the ledger's record with [Pipeline.SetRecord], and calls
@@ -57,6 +57,7 @@
 //   - A halted pipeline has an empty queue, takes no answer of the source, and sends nothing. The answer to a write in
 //     flight still counts, unless the write was abandoned.
 //   - An answer of the source counts only if the pipeline's token is the same as when the request was made.
+//   - A quiet pipeline has all of the source's log and nothing to do. Every change rouses it (quiet.go).
 //   - Fetched bytes count against [Memory] until their last batch is written or dropped.
 //
 // The lock of a pipeline is taken once for each answer and each batch, never for a record. It comes after the lock
@@ -64,7 +65,7 @@
 //
 // # Files
 //
-//   - pipeline.go, needs.go and snapshot.go are the owner's side.
+//   - pipeline.go, needs.go and snapshot.go are the owner's side. quiet.go lets a fetcher vouch for its idle pipelines at once.
 //   - fetched.go, merge.go, queue.go, slow.go and written.go follow a batch, in this order.
 //   - window.go, spool.go and held.go deal with the source's transactions.
 //   - logstart.go follows the source's log start, compacted.go serves compacted topics, and intruder.go notices other
