@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"runtime/debug"
 	"runtime/pprof"
 	"syscall"
 
@@ -32,6 +33,9 @@ func serveCommand() *cobra.Command {
 					return err
 				}
 				defer stop()
+			}
+			if os.Getenv("GOGC") == "" {
+				o.SetGCPercent = func(percent int) { debug.SetGCPercent(percent) }
 			}
 			hup := make(chan os.Signal, 1)
 			signal.Notify(hup, syscall.SIGHUP)

@@ -38,6 +38,8 @@ type Options struct {
 	// StayAfterHandover makes Run wait for its context's end after a new process
 	// has taken over.
 	StayAfterHandover bool
+	// SetGCPercent lets a large mirror save memory. It is nil unless the collector is Run's to tune.
+	SetGCPercent func(percent int)
 }
 
 // app holds the components that last as long as the clusters behind them stay the same.

@@ -31,6 +31,9 @@ func (h *half) newMonitor(c *config.Config) {
 func (h *half) startMonitor(in *stage) {
 	h.self.start(in)
 	in.run(h.monitor.Run)
+	if set := h.process.setGCPercent; set != nil {
+		in.run(func(ctx context.Context) error { fitHeap(ctx, h.view, set); return nil })
+	}
 	in.run(func(ctx context.Context) error {
 		clientnote.Publish(ctx, h.view, h.writer, h.id, h.proxy.Census, h.log)
 		return nil

@@ -28,6 +28,8 @@ type process struct {
 	reload    *Reload
 	tellReady func()         // nil: nobody waits
 	replaced  *replacedError // the last replacement of the destination; nil: none
+
+	setGCPercent func(percent int) // may be nil
 }
 
 // listen opens a port. Only the operating system's sockets can outlive the process.
@@ -47,7 +49,7 @@ func (e *relievedError) Error() string { return "instance " + e.by + " takes ove
 // fails at once for mistakes that it can detect at the start. It retries after later errors, and reports them in
 // /readyz, the log and the metrics.
 func Run(ctx context.Context, c *config.Config, o Options) error {
-	p := &process{id: instanceID(c), net: network.Of(ctx), switches: newSwitches(c), reload: o.Reload}
+	p := &process{id: instanceID(c), net: network.Of(ctx), switches: newSwitches(c), reload: o.Reload, setGCPercent: o.SetGCPercent}
 	p.log = newLogger(c.Log, &p.switches.level, o.LogTo)
 	p.sockets = sockets.Open(o.Sockets, p.log)
 	defer p.sockets.Close()
