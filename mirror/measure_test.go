@@ -46,7 +46,7 @@ func TestStuckPartitionsKeepNoOthersFromStarting(t *testing.T) {
 		working, began := 0, time.Now()
 		room := startRoom{working: func() int { return working }, most: 10}
 		for ; working < 40; working++ {
-			require.True(t, room.await(t.Context()))
+			require.True(t, room.await(t.Context(), startPatience))
 			require.Equal(t, working >= 10, time.Since(began) > 0)
 		}
 		require.Equal(t, 2*(startPatience+startPause), time.Since(began))

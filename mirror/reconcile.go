@@ -148,10 +148,12 @@ func (s *source) reconcile(ctx context.Context) error {
 
 // A partition that starts holds a goroutine and some requests, which is several times what it holds later. So only
 // startAtOnce of them start at a time. Partitions that are stuck must not keep the others out, so that number doubles
-// whenever none has got in for startPatience.
+// whenever none has got in for startPatience. A first copy waits for firstPatience, because nobody depends on it yet, and
+// a destination needs seconds to create thousands of logs.
 const (
 	startAtOnce   = 500
 	startPatience = time.Second
+	firstPatience = 5 * time.Second
 	startPause    = 10 * time.Millisecond
 )
 
@@ -165,8 +167,8 @@ type startRoom struct {
 }
 
 // await reports whether a partition may start. It may not once ctx has ended.
-func (r *startRoom) await(ctx context.Context) bool {
-	for !r.admits(time.Now()) {
+func (r *startRoom) await(ctx context.Context, patience time.Duration) bool {
+	for !r.admits(time.Now(), patience) {
 		if !backoff.Sleep(ctx, startPause) {
 			return false
 		}
@@ -174,7 +176,7 @@ func (r *startRoom) await(ctx context.Context) bool {
 	return true
 }
 
-func (r *startRoom) admits(now time.Time) bool {
+func (r *startRoom) admits(now time.Time, patience time.Duration) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
@@ -183,7 +185,7 @@ func (r *startRoom) admits(now time.Time) bool {
 		return true
 	case r.last.IsZero():
 		r.last = now
-	case now.Sub(r.last) >= startPatience:
+	case now.Sub(r.last) >= patience:
 		r.most, r.last = 2*r.most, now
 	}
 	return false
@@ -192,7 +194,11 @@ func (r *startRoom) admits(now time.Time) bool {
 // add starts partitions whose records are in one ledger partition.
 func (s *source) add(ctx context.Context, group map[partkey.Key]*topics.Topic, room *startRoom, failed func(partkey.Key, error)) {
 	start := func(k partkey.Key) {
-		if !room.await(ctx) || !s.m.owned.Has(ledger.PartitionOf(k.Topic, k.Partition)) {
+		patience := startPatience
+		if e := s.m.opts.View.Partition(k.Topic, k.Partition); e != nil && e.Record != nil && e.Log.Open() == nil {
+			patience = firstPatience
+		}
+		if !room.await(ctx, patience) || !s.m.owned.Has(ledger.PartitionOf(k.Topic, k.Partition)) {
 			return
 		}
 		d := group[k].Dest

@@ -76,6 +76,9 @@ func (f *fetcher) run(ctx context.Context) {
 		if kind == fetchAll && !f.pace.forBacklog() {
 			wait = fresh.wait(len(asked)+quiet, wait)
 		}
+		if len(asked) == 0 && wait == f.ws.Tuning.FetchWaitMax {
+			wait = quietWait(quiet, wait)
+		}
 		wait = f.windowWait(asked, wait)
 		asked, wait = levels.pick(asked, wait)
 		sent := time.Now()

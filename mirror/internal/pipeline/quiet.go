@@ -169,6 +169,21 @@ func (p *Pipeline) Audit() string {
 	return p.unfinished()
 }
 
+// A broker reads every partition of a session for each request, so only a longer wait saves it work. A record still ends the
+// wait at once. The loss that the verdict names grows by twice the addition, and stays far below what counts as unheard.
+const (
+	manyQuiet = 1000
+	quietMore = 250 * time.Millisecond
+)
+
+// quietWait returns how long a broker may hold a request for nothing but n quiet partitions.
+func quietWait(n int, usual time.Duration) time.Duration {
+	if n < manyQuiet {
+		return usual
+	}
+	return usual + min(usual/2, quietMore)
+}
+
 // sleeper is what a fetcher keeps of a quiet pipeline. Its session has the rest of the request.
 type sleeper struct {
 	p     *Pipeline

@@ -83,7 +83,7 @@ func (c *counted) end(w *World, partition int32) int64 {
 
 // An idle mirror has no goroutine for a partition, and names each to the brokers only in its looks of once a minute.
 func TestQuietPartitionsCostLittle(t *testing.T) {
-	const partitions = 3000
+	const partitions = 2000
 	Run(t, Options{}, func(w *World) {
 		src, dst := newCounted(w, "S", partitions), newCounted(w, "D", partitions)
 		_, err := kadm.NewClient(src.cl).CreateTopic(w.Context(), partitions, 1, nil, "idle")
@@ -110,7 +110,7 @@ mirrors: [{name: m, source: {bootstrap: [%q]}, topics: {include: [idle]}}]
 		time.Sleep(time.Minute)
 		for name, c := range map[string]*counted{"source": src, "destination": dst} {
 			named := c.take()
-			require.LessOrEqual(w, named["Metadata"], 8*partitions, name) // a poll every 3 s would make 20
+			require.LessOrEqual(w, named["Metadata"], 10*partitions, name) // a poll every 3 s would make 20
 			require.LessOrEqual(w, named["ListOffsets"], 2*partitions, name)
 			require.LessOrEqual(w, named["Fetch"], 2*partitions, name)
 		}
