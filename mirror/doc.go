@@ -14,6 +14,7 @@
 //
 //   - manager.go starts and ends everything. owner.go takes and releases ledger partitions,
 //     which internal/ownership shares out, and reconcile.go runs their mirrored partitions.
+//     notice.go follows the ledger for them, and audits the quiet ones.
 //   - settings.go, measure.go, troubles.go, warnings.go and metrics.go answer verbs and status.
 //   - metadata.go polls both clusters' leaders for the engines.
 //   - engine.go offers internal/engine under this package's names.

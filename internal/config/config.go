@@ -142,7 +142,7 @@ type Mirror struct {
 	MaxBytesPerSecond      Bytes       `yaml:"max_bytes_per_second" doc:"Most bytes that all instances together fetch from the source in a second. Partitions that are caught up go first, and a failover or switch catches up without the limit. Takes effect without a restart; lockstep set overrides it. 0: no limit."`
 	FetchMaxBytes          Bytes       `yaml:"fetch_max_bytes" doc:"Most bytes of one fetch answer from a source broker."`
 	FetchPartitionMaxBytes Bytes       `yaml:"fetch_partition_max_bytes" doc:"Most bytes of one partition in it; a larger batch comes alone. Where few partitions share an answer, each gets up to four times as much, and more from a distant source."`
-	FetchWaitMax           Duration    `yaml:"fetch_wait_max" doc:"How long a source broker may hold a fetch that has no data."`
+	FetchWaitMax           Duration    `yaml:"fetch_wait_max" doc:"How long a source broker may hold a fetch that has no data. One for 1,000 or more idle partitions may wait half as long again, but at most 250 ms more."`
 	MetadataRefresh        Duration    `yaml:"metadata_refresh" doc:"How often topics, partitions, configs and leaders are looked at without a reason."`
 	MinCompactionLag       Duration    `yaml:"min_compaction_lag" doc:"Floor for min.compaction.lag.ms of compacted topics on the destination while they are mirrored (hazard H1)."`
 	MergeSmallBatches      bool        `yaml:"merge_small_batches" doc:"While behind, write neighbouring batches of up to 64 KiB (16 KiB compressed; 256 KiB, except with gzip, while the destination answers slowly) as one. Records, offsets, epochs and timestamps stay as they are; where one batch ends and the next begins doesn't. false: every batch stays one."`
