@@ -217,10 +217,10 @@ func TestThePauseHoldsOnlyWhatItMust(t *testing.T) {
 		for _, back := range []bool{false, true} {
 			s.write(busy)
 			r, f := s.switches(back)
-			assert.LessOrEqual(s, r.PauseMillis/roundTrip.Milliseconds(), int64(66), "round trips in a row")
+			assert.LessOrEqual(s, r.PauseMillis/roundTrip.Milliseconds(), int64(64), "round trips in a row")
 			assert.LessOrEqual(s, f.transactions, ledger.Partitions)
 			assert.LessOrEqual(s, f.plain, 25)
-			assert.LessOrEqual(s, f.offsets, 8*topics*each+busy)
+			assert.LessOrEqual(s, f.offsets, 7*topics*each+2*busy)
 			assert.LessOrEqual(s, f.reread, busy)
 			assert.LessOrEqual(s, f.metadata, 16)
 			if !back {

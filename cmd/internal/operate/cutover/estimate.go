@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl"
 
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
@@ -33,13 +34,15 @@ type Waits struct {
 	TransactionalMillis int64 `json:"transactional_ms,omitempty"` // absent if no transactional id is known
 }
 
-// These parts of a pause are rounded up from the switches in docs/internals/benchmarks.md and docs/reference/clients.md.
-// A partition takes 1 to 2 ms there, and several on a busier machine.
+// These parts of a pause are for two cores that also run the brokers and the clients.
+// TestThePauseHoldsOnlyWhatItMust counts the work behind them.
 const (
-	basePause      = 800 * time.Millisecond
-	partitionPause = 4 * time.Millisecond
-	offsetPause    = 10 * time.Microsecond
-	idPause        = 50 * time.Microsecond
+	basePause = 400 * time.Millisecond
+	// Each ledger partition that holds a record takes one transaction.
+	transactionPause = 12 * time.Millisecond
+	partitionPause   = 400 * time.Microsecond
+	offsetPause      = 10 * time.Microsecond
+	idPause          = 50 * time.Microsecond
 	// pauseTrips is how many requests to each cluster follow one another behind the fence.
 	pauseTrips = 30
 )
@@ -75,7 +78,8 @@ func estimateOf(gates []Gate, partitions int, last Report, logins bool) (e estim
 		m.OpenMillis, m.RebalanceMillis = max(m.OpenMillis, g.OpenMillis), max(m.RebalanceMillis, g.RebalanceMillis)
 	}
 	trip := time.Duration(m.RoundTripMicros) * time.Microsecond
-	e.pause = basePause + time.Duration(partitions)*partitionPause + time.Duration(m.TransactionalIDs)*idPause + pauseTrips*trip
+	e.pause = basePause + time.Duration(min(partitions, ledger.Partitions))*transactionPause + time.Duration(partitions)*partitionPause +
+		time.Duration(m.TransactionalIDs)*idPause + pauseTrips*trip
 	e.basis = "as estimated for " + plural.Of(partitions, "partition")
 	// An open transaction is taken to last as long again as it has so far.
 	drain := millis(m.OpenMillis)
