@@ -23,6 +23,7 @@ func (m *Manager) groupSyncOf(s *source) error {
 		Include: topicrules.Includes(s.o.Groups.Filter.rules()), Reach: s.groupReach, Notes: m.opts.View, PutNotes: m.opts.Writer.PutNotes,
 	}
 	o.Fenced, o.Gone, o.SourceNotes = s.behindFence, s.gone, s.sourceNotes
+	o.Left = s.goneGroups
 	o.Warn = func(texts []string) {
 		list := make([]Warning, len(texts))
 		for i, text := range texts {

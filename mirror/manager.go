@@ -360,7 +360,12 @@ func (m *Manager) checkpoints(ctx context.Context) error {
 	defer tick.Stop()
 	defer m.saves.wg.Wait()
 	for {
+		changed := m.opts.View.SwitchChanged()
 		select {
+		case <-m.serveSiblings(ctx):
+			continue
+		case <-changed:
+			continue
 		case <-tick.C:
 		case <-ctx.Done():
 			return nil
@@ -374,10 +379,12 @@ func (m *Manager) checkpoints(ctx context.Context) error {
 	}
 }
 
-// checkpoint starts to write a mirror's changed checkpoints, and doesn't wait for the writes.
-func (m *Manager) checkpoint(ctx context.Context, s *source) {
+func (m *Manager) checkpoint(ctx context.Context, s *source) { m.save(ctx, s, s.engine.Checkpoints()) }
+
+// save starts to write a mirror's changed checkpoints, and doesn't wait for the writes.
+func (m *Manager) save(ctx context.Context, s *source, changed []ledger.Checkpoint) {
 	by := map[int32][]ledger.Checkpoint{}
-	for _, cp := range s.engine.Checkpoints() {
+	for _, cp := range changed {
 		n := ledger.PartitionOf(cp.Topic, cp.Partition)
 		by[n] = append(by[n], cp)
 	}

@@ -10,7 +10,8 @@
 //     and sasl.go parse the two streams, and fifo.go matches answers to requests.
 //   - handler.go and exchange.go hand a request to internal/virtual.
 //   - guard.go shows it to internal/guard first.
-//   - front.go and the front_*.go files switch a listener between two clusters.
+//   - front.go and the front_*.go files switch a listener between two clusters. front_rules.go closes what has moved with
+//     other mirrors of its source, and front_watch.go notes what its clients write and read.
 //   - inner.go serves Lockstep's own clients, which have no port.
 //   - cluster.go, topology.go, versions.go and dial.go know and reach the brokers.
 //   - admission.go, budget.go, stall.go, stale.go, age.go and drain.go enforce the limits and

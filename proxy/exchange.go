@@ -18,7 +18,7 @@ type exchange struct {
 	s      *session
 	hdr    protocol.RequestHeader
 	frame  []byte
-	local  bool // an ApiVersions request that no handler and no broker sees
+	local  bool // no handler and no broker sees it: an ApiVersions, or a Fetch whose session is to end
 	over   bool
 	bodies [][]byte // answers to Ask, given back at the end
 	stops  []func() // timers
@@ -40,6 +40,10 @@ var _ interface {
 } = (*exchange)(nil)
 
 func (x *exchange) start() {
+	if x.local && x.hdr.Key == protocol.KeyFetch {
+		x.Reply([][]byte{noFetchSession(x.hdr.Version)})
+		return
+	}
 	if x.local {
 		x.Reply([][]byte{protocol.UnsupportedApiVersionsBody()})
 		return

@@ -20,6 +20,7 @@ type awaited struct {
 	corr         int32
 	kind         respKind
 	proves       bool      // it follows a request without an answer
+	settles      bool      // [Front.Settle] waits for it
 	x            *exchange // respAsk
 	cb           func(body []byte, err error)
 	edit         moved.Edit // the last change to the answer, or nil

@@ -14,6 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/txnnote"
+	"github.com/lockstep-kafka/lockstep/internal/turn"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
@@ -51,6 +53,10 @@ type Front struct {
 	source  atomic.Pointer[cluster]
 	tally   tally
 	twin    *twin // nil unless the source has a ledger
+	rules   atomic.Pointer[waves.Rules]
+
+	settles turn.Turn
+	round   int64 // counts the calls of Settle, under that turn
 
 	mu        sync.Mutex // serialises changes of routing and source; event loops never take it
 	endSource context.CancelFunc

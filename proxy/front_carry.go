@@ -53,10 +53,13 @@ func (s *session) carryOver() {
 // endOfFetch returns an answer without records, on which clients send a whole Fetch at once. franz-go would stop using
 // fetch sessions after an answer without an error, and after FETCH_SESSION_ID_NOT_FOUND for a session's first request
 // (source.fetch in kgo/source.go).
-func endOfFetch(h requestHead) []byte {
+func endOfFetch(h requestHead) []byte { return framed(h, noFetchSession(h.version)) }
+
+// noFetchSession returns the body of that answer.
+func noFetchSession(version int16) []byte {
 	var body protocol.Parts
-	(&protocol.FetchResponse{Version: h.version, ErrorCode: kerr.InvalidFetchSessionEpoch.Code}).Encode(&body)
-	return framed(h, bytes.Join(body.Bufs(), nil))
+	(&protocol.FetchResponse{Version: version, ErrorCode: kerr.InvalidFetchSessionEpoch.Code}).Encode(&body)
+	return bytes.Join(body.Bufs(), nil)
 }
 
 func framed(h requestHead, body []byte) []byte {

@@ -18,6 +18,8 @@ type visit struct {
 	offered   *versions // the answer to its last ApiVersions, or nil
 	urgent    bool      // a heartbeat waits behind the held request, and the timer of makeWay runs
 	inquiry   inquiry
+	settling  settling
+	watch     watch
 	gathering bool // the timer of gathers runs
 	// beats says that it has sent a classic member's heartbeat, and works that it has done more than be a member.
 	beats, works bool

@@ -15,7 +15,7 @@ import (
 var _ guard.Exchange = (*exchange)(nil)
 
 // Refused implements [guard.Exchange].
-func (x *exchange) Refused(what string) { x.s.sayRefused(x.hdr.Key, what) }
+func (x *exchange) Refused(what guard.Refusal) { x.s.sayRefused(x.hdr.Key, what) }
 
 // Admit implements [guard.Exchange].
 func (x *exchange) Admit(body []byte, answer moved.Edit) {
@@ -35,9 +35,17 @@ func (x *exchange) Admit(body []byte, answer moved.Edit) {
 }
 
 // sayRefused logs a refusal, because many answers have no room for the reason.
-func (s *session) sayRefused(key int16, what string) {
+func (s *session) sayRefused(key int16, r guard.Refusal) {
+	if r.What == "" {
+		return
+	}
 	level, skipped := s.route.topology.refusals.next(time.Now())
-	s.log.Log(context.Background(), level, "a client may not change what is Lockstep's own", "what", what,
+	if r.Moved {
+		s.log.Log(context.Background(), level, "a client that stays on the source is refused what has moved to the destination", "what", r.What,
+			"client", s.who().ID, "api", kmsg.NameForKey(key), "more_like_it", skipped)
+		return
+	}
+	s.log.Log(context.Background(), level, "a client may not change what is Lockstep's own", "what", r.What,
 		"api", kmsg.NameForKey(key), "more_like_it", skipped)
 }
 
@@ -45,6 +53,7 @@ func (s *session) sayRefused(key int16, what string) {
 // has closed the session.
 func (s *session) watchStreamed(b []byte) bool {
 	r := &s.req
+	r.produce.Door = s.door()
 	if err := r.produce.Feed(b); err != nil {
 		s.badFrame(err)
 		return false
@@ -67,10 +76,11 @@ func (s *session) watchStreamed(b []byte) bool {
 func (s *session) watchBuffered(x *exchange) error {
 	p := &s.req.produce
 	p.Begin(x.hdr.Version, &s.route.topology.own, minRequest)
+	p.Door = s.door()
 	if err := p.Feed(x.frame); err != nil {
 		return err
 	}
-	var what string
+	var what guard.Refusal
 	if what, x.amend = p.End(); x.amend != nil {
 		s.sayRefused(protocol.KeyProduce, what)
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/trimnote"
 	"github.com/lockstep-kafka/lockstep/internal/network"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
@@ -131,6 +132,7 @@ type Proxy struct {
 	spawn    sync.Mutex     // orders background and end
 	open     atomic.Int64   // client connections
 	visitors visitors
+	uses     waves.Table
 	admission
 	sleep    func(time.Duration)
 	running  atomic.Bool // the loops have started

@@ -42,6 +42,7 @@ type requestHead struct {
 	noAnswer     bool // Produce, acks=0; only known when it streams
 	verdict      verdict
 	taken        bool // the route's handler wants to see it
+	looked       bool // so does the front's watch
 }
 
 type verdict uint8
@@ -243,7 +244,8 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 		h.verdict = reqSASL
 		return 0, h, nil
 	}
-	if h.taken = s.route.handler.Takes(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr}); h.taken {
+	h.looked = s.looksInto(h)
+	if h.taken = s.route.handler.Takes(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr}); h.taken || h.looked {
 		switch most := api.MaxHandled(s.p.limits().MaxFrameBytes); {
 		case size <= most, !api.Has(protocol.TouchHandled): // only the requests of handled APIs grow when decoded
 			h.verdict = reqBuffer
@@ -310,6 +312,7 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 		}
 	}
 	x.guarded = guard.Concerns(h.key, h.version, frame, len(frame))
+	s.lookInto(x, h)
 	if !x.local && !x.guarded && (!h.taken || !s.concerns(x)) {
 		x.Forward()
 		return

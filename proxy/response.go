@@ -130,6 +130,9 @@ func (s *session) consumeAnswers(b []byte) {
 		if bringsRecords(a.key) && a.kind != respAsk && r.headN < tailHead && a.topics != s.route.topicsVersion() {
 			a.kind = respRewrite
 		}
+		if r.headN == 0 && s.withholds(a) {
+			a.withhold()
+		}
 		need := 8
 		switch a.kind {
 		case respTail: // always flexible: the count of header tags, too

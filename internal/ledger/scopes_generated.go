@@ -15,9 +15,9 @@ func (n *Note) Scope() Scope {
 		return PerOriginal
 	case "fate":
 		return AfterTopic
-	case "acls-asked", "begin-decided", "drill-result", "entity-configs", "fence-problems", "groups-reach", "rate-limit", "rate-use", "source-loss", "switch-report":
+	case "acls-asked", "begin-decided", "drill-result", "entity-configs", "fence-problems", "groups-reach", "rate-limit", "rate-use", "source-loss", "switch-along", "switch-report":
 		return PerMirror
-	case "clients", "status-details", "status-report":
+	case "clients", "status-details", "status-report", "uses":
 		return PerInstance
 	case "client-deleted", "drill", "drill-end", "stop-order", "stop-progress", "stop-topics":
 		return PerTask
@@ -27,6 +27,8 @@ func (n *Note) Scope() Scope {
 		return PerLedger
 	}
 	switch {
+	case n.matches("uses-new.*"):
+		return PerInstance
 	case n.matches("txn-stay.*"):
 		return PerMirror
 	case n.matches("txn-adoption.*.first"):

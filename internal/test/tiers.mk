@@ -29,7 +29,7 @@ area.failover      := ./epoch ./cmd/internal/operate/control ./cmd/internal/oper
 kafka.failover     := TestStopTellsTheTruth TestFailback TestFailbackLMO TestUncleanElection
 area.proxy         := ./proxy/... ./protocol
 kafka.proxy        := TestBrokerFactsOfHandlers TestMirrorOverKafka TestStoppedOverKafka TestListOffsets TestWritesRefusedOnMirrorTopics
-area.switch        := ./cmd/internal/operate/cutover/... ./proxy/internal/switched
+area.switch        := ./cmd/internal/operate/cutover/... ./internal/waves ./proxy/internal/switched
 kafka.switch       := TestCrowdW3W4W5W16ThereAndBack TestSwitchTakesTheLastCommits TestFrontBetweenRealClusters
 area.ledger        := ./internal/ledger/... ./mirror/internal/ownership
 kafka.ledger       := TestTwoInstances TestM19HangingLedgerTransaction
@@ -77,7 +77,7 @@ long.failover := TestFailbackLMO TestCompactedFailback TestFailbackUnderTraffic 
 	TestStopWithTroubledSource TestLateEndsWithFailback TestLateBelowTheStop TestKilledWhileStopping \
 	TestStopWithoutSourceAndBroker TestMove TestW5MoveFromKafka3 TestW2TopicIDsChangeOnlyWhenAsked
 long.switch := TestMigrationInOneDirection TestTwoPartsAndTheirConversion TestW16DismissMembersOfEveryKind TestSwitchTakesTheLastCommits \
-	TestW13W15SwitchBesideOthers TestSwitchWithIdleMarkers TestWayBackAfterAnOutage \
+	TestW13W15SwitchBesideOthers TestW30AForgottenWriterOnKafka TestSwitchWithIdleMarkers TestWayBackAfterAnOutage \
 	TestW5W16ProducersGoOnAndZombiesDont TestFrontRestartsWhileTheStandbyIsDown
 long.sites := TestStandbyRunbook TestMigrationRunbook TestSitesLocalClientsStayLocal TestSitesThePrimaryIsLost \
 	TestSitesTheStandbyIsLost TestSitesTheLinkIsCut

@@ -31,6 +31,13 @@ func (h *half) newCutover(c *config.Config) *cutover.Service {
 				m.ReadAhead(ctx, name)
 			}
 		},
+		Uses: h.proxy.Uses(),
+		SettleGroups: func(ctx context.Context) error {
+			if m := h.mirrors.manager(); m != nil {
+				return m.SettleGroups(ctx)
+			}
+			return nil
+		},
 		Dir: dir, StayRegistered: func() { h.registrar.Stay() },
 	})
 	h.closes = append(h.closes, func() { s.SetMirrors(nil) })
@@ -48,7 +55,7 @@ func (f switchedFront) Clients() cutover.Clients {
 func (h *half) switchable(c *config.Config, m *config.Mirror, o *mirror.MirrorOptions) *cutover.Mirror {
 	out := &cutover.Mirror{
 		Clusters:      cutover.Clusters{Mirror: m.Name, Destination: h.client, Topic: o.Filter.Match},
-		SourceOptions: o.Source.Client, Watch: o.WatchAfterStop, BumpStep: m.BumpStep,
+		SourceOptions: o.Source.Client, Bootstrap: m.Source.Bootstrap, Watch: o.WatchAfterStop, BumpStep: m.BumpStep,
 		Gates: func(ctx context.Context, both cutover.Clusters) []cutover.Gate { return h.switchGates(ctx, c, both) },
 	}
 	if o.Groups != nil {

@@ -6,6 +6,7 @@ import (
 	"hash/maphash"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
@@ -139,6 +140,8 @@ type Options struct {
 // Engine mirrors partitions of one mirror. Its methods may be called from any
 // goroutine, before Run too.
 type Engine struct {
+	raise atomic.Int32 // see Outrank
+
 	Options
 	store    wholeStore
 	src, dst *conns.Pool

@@ -89,7 +89,7 @@ func (p *Partition) copying() bool {
 // near reports whether the source's leader epoch sle is so close to the epoch shown to clients that the latter must be
 // raised. pe is the destination's leader epoch.
 func (p *Partition) near(sle int32, l *epoch.Log, pe int32) bool {
-	return sle > l.Shown(pe)-p.eng.Tuning.fencingMargin()
+	return sle+p.eng.raise.Load() > l.Shown(pe)-p.eng.Tuning.fencingMargin()
 }
 
 // FailLoop fails a partition that is copying, because the source cluster mirrors its topic from here (M18).

@@ -93,7 +93,7 @@ func (p *Partition) raised(l *epoch.Log, sle, pe int32) *epoch.Log {
 		return l
 	}
 	n := *l
-	n.Bump = max(l.Bump, sle+p.eng.Tuning.FencingStep-pe)
+	n.Bump = max(l.Bump, sle+p.eng.raise.Load()+p.eng.Tuning.FencingStep-pe)
 	return &n
 }
 

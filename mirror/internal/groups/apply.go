@@ -56,9 +56,13 @@ func (s *Sync) applyTo(ctx context.Context, names []string, x pass) {
 	jobs = append(jobs, s.applyShares(ctx, shares, x)...)
 	s.spare(ctx, jobs)
 	s.announce(ctx, jobs)
+	if s.writing.Take(ctx) != nil {
+		return
+	}
+	defer s.writing.End()
 	var g errgroup.Group
 	g.SetLimit(groupCommits)
-	for _, j := range jobs {
+	for _, j := range s.staying(jobs) {
 		g.Go(func() error { s.commit(ctx, j); s.remove(ctx, j); return nil })
 	}
 	_ = g.Wait()

@@ -17,6 +17,8 @@
 // The destination's offsets are read again and again (recheck.go), and the ledger
 // says which of them are copies (copies.go).
 //
+// Groups that have moved with another mirror of the source are left alone (left.go).
+//
 // A stop syncs once more (last.go) and stores the outcome in the ledger
 // (report.go). Offsets that could not be written then are written later (owed.go).
 // During a switch, clients wait for that sync (fenced.go).

@@ -13,10 +13,11 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 )
 
-// Options connect a Sync to its mirror. All but Changed, Fenced, Gone, Versions and SourceNotes are required. The
+// Options connect a Sync to its mirror. All but Changed, Fenced, Gone, Left, Versions and SourceNotes are required. The
 // Sync holds no lock while it calls Look, Changed, Reach, Mine, PassStart, SourceID and Warn.
 type Options struct {
 	Mirror              string
@@ -49,6 +50,8 @@ type Options struct {
 	Warn func([]string)
 	// Fenced reports whether a switch keeps clients from committing on a live source.
 	Fenced func() bool
+	// Left returns the sorted groups that have left the source with another mirror, or are behind its fence.
+	Left func() []string
 	// Gone reports whether an operator has declared the source lost, and it has not answered the failover either.
 	Gone func() bool
 	// Versions returns the version of the ledger, and a number that changes with the end of any partition here.
@@ -72,8 +75,10 @@ type Sync struct {
 	wake     chan struct{}
 	publish  chan struct{} // wakes publishReach, which then looks for a fence
 	feed     feed
-	active   active.Set[*Part] // rest.go
-	busy     atomic.Bool       // the source has groups that match, so other instances need our reach
+	departed atomic.Pointer[[]string] // what Options.Left said before this cycle
+	writing  turn.Turn                // is held while offsets are committed or deleted
+	active   active.Set[*Part]        // rest.go
+	busy     atomic.Bool              // the source has groups that match, so other instances need our reach
 
 	// These belong to the goroutine that runs the cycles.
 	cycles  int32 // counts from 1
@@ -111,6 +116,7 @@ func New(o Options) (*Sync, error) {
 		o: o, log: o.Logger, met: o.Metrics.of(o.Mirror), now: time.Now, wake: make(chan struct{}, 1), publish: make(chan struct{}, 1),
 		topics: map[string][]*Part{}, groups: map[string]*group{}, open: map[string]bool{}, ahead: map[string]bool{}, hints: map[string]hint{},
 	}
+	s.o.Match = func(group string) bool { return o.Match(group) && !s.hasLeft(group) }
 	var err error
 	if s.src, err = newCluster(o.Source); err != nil {
 		return nil, err
@@ -149,6 +155,7 @@ func (s *Sync) Run(ctx context.Context) error {
 	var chores time.Time
 	for ctx.Err() == nil {
 		began := time.Now()
+		s.letLeave()
 		cctx, cancel := context.WithCancel(ctx)
 		s.mu.Lock()
 		s.cancel = cancel

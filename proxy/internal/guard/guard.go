@@ -6,10 +6,12 @@
 //   - sift.go finds that part and answers it, by the names of kmsg's fields.
 //   - produce.go does the same for a Produce while it streams.
 //   - ids.go knows the topics' ids.
+//   - closed.go refuses in the same way what has left a front's source with another mirror.
 package guard
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"reflect"
 	"slices"
@@ -18,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
@@ -88,8 +91,10 @@ func Concerns(key, version int16, start []byte, size int) bool {
 // Exchange is a request that the guard sees before any handler.
 type Exchange interface {
 	virtual.Exchange
-	// Refused hears of one thing that the client may not change.
-	Refused(what string)
+	// Closed is [Door.Closed].
+	Closed() *waves.Rules
+	// Refused hears of one thing that the client may not use.
+	Refused(Refusal)
 	// Admit lets the request go its usual way. A body replaces the client's, and answer then completes the answer.
 	Admit(body []byte, answer moved.Edit)
 }
@@ -110,6 +115,8 @@ func Handle(x Exchange) {
 	switch q := req.(type) {
 	case *kmsg.MetadataRequest:
 		createsNone(x, q)
+	case *kmsg.FetchRequest:
+		refuseFetch(x, q)
 	case *kmsg.DeleteTopicsRequest:
 		deletesNone(x, q)
 	case *kmsg.AddPartitionsToTxnRequest:
@@ -121,15 +128,18 @@ func Handle(x Exchange) {
 }
 
 func decide(x Exchange, req kmsg.Request, topic func(name string, id [16]byte) *refusal) {
-	s, own := sifter{topic: topic}, req.ResponseKind()
+	closed, own := x.Closed(), req.ResponseKind()
+	s := sifter{topic: func(name string, id [16]byte) *refusal {
+		return cmp.Or(topic(name, id), ofClosed(closed, req.Key(), name, id))
+	}}
 	q, a := reflect.ValueOf(req).Elem(), reflect.ValueOf(own).Elem()
 	sc, left := scopeOf(req.Key()), 0
 	if sc&(leading|later) != 0 {
-		if s.first = ofSubject(req); s.first != nil {
+		if s.first = cmp.Or(ofSubject(req), ofClosedGroup(closed, req)); s.first != nil {
 			echo(q, a, s.first)
 		}
 	}
-	if sc&listed != 0 && s.first == nil {
+	if (sc&listed != 0 || req.Key() == protocol.KeyFetch) && s.first == nil {
 		left = s.sift(q, a)
 	}
 	if s.first == nil {
@@ -137,7 +147,7 @@ func decide(x Exchange, req kmsg.Request, topic func(name string, id [16]byte) *
 		return
 	}
 	if s.first.what != "" {
-		x.Refused(s.first.what)
+		x.Refused(s.first.told())
 	}
 	if left == 0 && req.Key() != protocol.KeyMetadata { // only the broker knows the rest of that answer
 		x.Reply([][]byte{own.AppendTo(nil)})

@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 )
@@ -17,6 +18,9 @@ import (
 //
 // It reads whatever Kafka reads. Of a request that Kafka refuses as malformed, it may make anything.
 type Produce struct {
+	// Door is asked about each topic, and hears of it. It may be nil.
+	Door Door
+
 	ids     *IDs
 	version int16
 	field   field
@@ -84,7 +88,7 @@ const (
 	ByID = 13
 )
 
-var errTooMany = errors.New("a Produce request names too many partitions of Lockstep's own topics")
+var errTooMany = errors.New("a Produce request names too many partitions that are refused")
 
 // Begin starts a request, whose client id follows the first skip bytes that Feed gets.
 func (p *Produce) Begin(version int16, ids *IDs, skip int) {
@@ -247,6 +251,9 @@ func (p *Produce) readText(b []byte) (rest []byte) {
 		if prefix := ledger.TransactionalIDPrefix; len(text) >= len(prefix) && string(text[:len(prefix)]) == prefix {
 			p.whole = ofTransaction(string(text))
 		}
+		if p.Door != nil && p.all > 0 && p.all <= maxName {
+			p.Door.Saw(waves.Transacts, false, text)
+		}
 		p.toTopics()
 		return b[n:]
 	}
@@ -267,6 +274,9 @@ func (p *Produce) judge(text []byte, last *byte) {
 	case text[0] == '_' && marked(text):
 		p.current = ofTopic(string(text))
 	}
+	if p.current == nil && p.Door != nil {
+		p.current = atDoor(p.Door, byID, text)
+	}
 	if p.current == nil {
 		return
 	}
@@ -284,12 +294,12 @@ func (p *Produce) judge(text []byte, last *byte) {
 }
 
 // End ends the request. If any of it was refused, it names one such thing, and returns the change to the broker's answer.
-func (p *Produce) End() (what string, answer moved.Edit) {
+func (p *Produce) End() (first Refusal, answer moved.Edit) {
 	refused, version := p.refused, p.version
 	if p.field, p.refused = atEnd, nil; len(refused) == 0 {
-		return "", nil
+		return first, nil
 	}
-	return refused[0].no.what, answerProduce(version, refused)
+	return refused[0].no.told(), answerProduce(version, refused)
 }
 
 func answerProduce(version int16, refused []refusedTopic) moved.Edit {

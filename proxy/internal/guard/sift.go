@@ -15,25 +15,26 @@ import (
 // refusal is the answer to a part of a request. A nil refusal admits it.
 type refusal struct {
 	code int16
-	what string // as in `the topic "__lockstep_ledger"`
+	what string // as in `the topic "__lockstep_ledger"`; empty if the refusal is worth no warning
+	why  string // the whole message, unless the thing is Lockstep's own
 }
 
 func (r *refusal) message() string {
-	return r.what + " is Lockstep's own, and clients of its listeners can only read it; an administrator can change it at the brokers"
+	return cmp.Or(r.why, r.what+" is Lockstep's own, and clients of its listeners can only read it; an administrator can change it at the brokers")
 }
 
 func (r *refusal) as(err *kerr.Error) *refusal {
 	if r == nil {
 		return nil
 	}
-	return &refusal{err.Code, r.what}
+	return &refusal{err.Code, r.what, r.why}
 }
 
 func refuseIf(own bool, err *kerr.Error, kind, name string) *refusal {
 	if !own {
 		return nil
 	}
-	return &refusal{err.Code, fmt.Sprintf("the %s %.*q", kind, maxName, name)}
+	return &refusal{code: err.Code, what: fmt.Sprintf("the %s %.*q", kind, maxName, name)}
 }
 
 func ofTopic(name string) *refusal {
@@ -184,8 +185,13 @@ func echo(q, a reflect.Value, no *refusal) {
 	if f := a.FieldByName("ErrorMessage"); f.IsValid() {
 		assign(f, reflect.ValueOf(no.message()))
 	}
-	if f := a.FieldByName("LowWatermark"); f.IsValid() {
-		f.SetInt(-1)
+	for _, field := range []string{"LowWatermark", "HighWatermark"} {
+		if f := a.FieldByName(field); f.IsValid() {
+			f.SetInt(-1)
+		}
+	}
+	if f := a.FieldByName("RecordBatches"); f.IsValid() {
+		f.SetBytes([]byte{}) // as from a broker; some clients can't read null
 	}
 	if q.Kind() != reflect.Struct {
 		return

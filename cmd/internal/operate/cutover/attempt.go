@@ -32,11 +32,14 @@ type attempt struct {
 	peer *Peer         // nil if this Lockstep switches alone
 	st   ledger.Switch // the newest state that the attempt has stored
 
-	fenced    time.Time // when the fence began
-	deadline  time.Time // of the states behind the fence
-	handover  handover
-	silent    []string // see silent.go
-	returning bool     // the clients have been on the destination before; only a half knows that
+	fenced   time.Time // when the fence began
+	deadline time.Time // of the states behind the fence
+	handover handover
+	silent   []string // see silent.go
+	siblings bool     // the mirror's source has other mirrors
+	// bystanders are the transactional ids that only their clients use.
+	bystanders map[string]bool
+	returning  bool // the clients have been on the destination before; only a half knows that
 
 	mu     sync.Mutex
 	report Report
@@ -178,6 +181,9 @@ func (a *attempt) drive(ctx context.Context) error {
 		if !a.req.SourceLost {
 			a.peer = a.peer.forAttempt(ctx, a.m)
 		}
+		if err := a.announce(ctx); err != nil {
+			return err
+		}
 		return a.spread(ctx)
 	}); err != nil {
 		return err
@@ -208,14 +214,18 @@ func (a *attempt) behindFence(ctx context.Context) error {
 	}); err != nil {
 		return err
 	}
-	var got arrived
+	var got, along arrived
 	from, _ := a.clusters()
 	final := a.s.finalEnds(a.m, from, a.without())
 	both, shared := errgroup.WithContext(ctx)
 	both.Go(func() (err error) { a.handover, err = a.handOver(shared, final); return err })
 	both.Go(func() (err error) { got, err = a.prepare(shared, final); return err })
+	both.Go(func() (err error) { along, err = a.bringAlong(shared); return err })
 	err := both.Wait()
-	raise := max(a.st.Raise, got.raise)
+	raise := max(a.st.Raise, got.raise, along.raise)
+	if got.Warnings = append(got.Warnings, along.Warnings...); len(along.Warnings) > 0 {
+		got.Data = cmp.Or(got.Facts, got.Data)
+	}
 	if err == nil {
 		if a.s.pair != nil {
 			raise = a.unfollowed(ctx, &got)

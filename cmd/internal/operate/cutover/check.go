@@ -29,13 +29,14 @@ type plan struct {
 
 // Check says whether a switch would work now. It changes nothing.
 func (s *Service) Check(ctx context.Context, r Request) (*Check, error) {
+	around := s.siblingsSeq(r.Mirror)
 	p, err := s.plan(ctx, r)
 	if err != nil {
 		return nil, err
 	}
 	if ctx.Err() == nil && !r.SourceLost && !r.DiscardLocal && r.maxPause() == DefaultMaxPause && r.Back == (p.st.Side == epoch.SideDestination) {
 		s.mu.Lock()
-		s.checks[r.Mirror] = checked{*p.check, p.st.Seq}
+		s.checks[r.Mirror] = checked{*p.check, p.st.Seq + around}
 		s.mu.Unlock()
 	}
 	return p.check, nil
@@ -48,6 +49,7 @@ func (s *Service) plan(ctx context.Context, r Request) (*plan, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, checkLimit)
 	defer cancel()
+	m = s.apart(m)
 	p := &plan{m: m, st: s.o.View.Switch(r.Mirror), peer: m.Peer}
 	if s.pair != nil {
 		p.states = s.pair.states()
@@ -58,7 +60,7 @@ func (s *Service) plan(ctx context.Context, r Request) (*plan, error) {
 		if gates = append(gates, s.frontGate(r, p.st)); s.pair == nil || r.SourceLost { // or else the fronts answer in the other ledger
 			gates = append(gates, s.instancesGate(r.Mirror, r.SourceLost))
 		}
-		gates = append(gates, s.wayGates(ctx, r, p)...)
+		gates = slices.Concat(gates, s.orderGates(r), s.wayGates(ctx, r, p))
 		if r.Back && obstacle(gates, true) == nil {
 			gates = append(gates, s.undoneGates(ctx, m, p.peer != nil)...)
 		}

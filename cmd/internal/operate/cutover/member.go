@@ -11,6 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
 // Front stands for this instance's front listeners of one mirror. They start shut.
@@ -25,6 +26,10 @@ type Front interface {
 	Drop()
 	// Clients says what clients have seen since the last fence began.
 	Clients() Clients
+	// SetRules says what the front refuses on the source. It doesn't block, and the rules may be nil.
+	SetRules(*waves.Rules)
+	// Settle returns nil when the source has handled the writes that passed before the call.
+	Settle(ctx context.Context) error
 }
 
 const (
@@ -43,7 +48,9 @@ type member struct {
 }
 
 func (m *member) run(ctx context.Context) {
-	m.register(ctx)
+	if m.register(ctx); m.front != nil {
+		m.s.meetSiblings(ctx, m.mirror)
+	}
 	m.s.eachState(ctx, m.mirror, func(ctx context.Context, st ledger.Switch) {
 		if st.Err != nil {
 			m.s.o.Logger.Error("the switch's state can't be read, so the front stays shut: run the release that wrote it", "mirror", m.mirror, "err", st.Err)
@@ -51,18 +58,19 @@ func (m *member) run(ctx context.Context) {
 			m.s.o.Logger.Info("switch", "mirror", m.mirror, "state", st.State(), "attempt", st.Attempt, "clients_on", st.Side.String())
 		}
 		provable, renewed := m.s.provable(m.mirror, st), time.Time{}
-		for !provable && ctx.Err() == nil {
-			err := m.s.dropProof(m.mirror)
+		for ctx.Err() == nil {
+			err := m.s.dropProofs(ctx, m.mirror, provable)
 			if err == nil {
 				break
 			}
 			m.s.o.Logger.Error("this instance takes no part in the switch until a file can be removed", "mirror", m.mirror, "err", err)
 			backoff.Sleep(ctx, askLimit)
 		}
+		m.s.setRules()
 		ack := m.enter(ctx, st)
 		for open := st.Passes(true); ctx.Err() == nil; backoff.Sleep(ctx, retryPause) {
 			if provable && time.Since(renewed) > proofRenewal {
-				m.s.renewProof(m.mirror, st.Raise)
+				m.s.prove(ctx, m.mirror, st.Raise)
 				renewed = time.Now()
 			}
 			// Comparing with the ledger also mends a note that a late write has replaced.
@@ -145,6 +153,9 @@ func (m *member) fence(ctx context.Context, st ledger.Switch) error {
 	if st.Lost {
 		return nil
 	}
+	if err := m.s.closeSource(ctx, m.mirror, st); err != nil {
+		return err
+	}
 	return m.s.o.Drain(ctx)
 }
 
@@ -208,6 +219,9 @@ func (s *Service) awaited(mirror string, lost bool) map[string]ledger.Member {
 		if !lost && time.Since(i.Lease) < ledger.RequestTimeout {
 			out[i.ID] = members[i.ID]
 		}
+	}
+	if !lost {
+		s.awaitSiblings(mirror, members, out)
 	}
 	return out
 }

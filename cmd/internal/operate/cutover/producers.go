@@ -93,6 +93,7 @@ func (a *attempt) passages(ctx context.Context, h *handover, here, there kadm.De
 		h.warnings = append(h.warnings, fmt.Sprintf("each transactional producer gets an error, because its sequences can't be read: %v", unknown))
 	}
 	ids := slices.Concat(slices.Collect(maps.Keys(here)), slices.Collect(maps.Keys(there)), slices.Collect(maps.Keys(h.ending.IDs)))
+	ids = slices.DeleteFunc(ids, func(id string) bool { return a.bystanders[id] })
 	slices.Sort(ids)
 	out := map[string]txnnote.Passage{}
 	for _, id := range slices.Compact(ids) {

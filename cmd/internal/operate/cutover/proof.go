@@ -1,6 +1,7 @@
 package cutover
 
 import (
+	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
@@ -54,6 +55,31 @@ func (s *Service) provable(mirror string, st ledger.Switch) bool {
 		}
 	}
 	return err == nil
+}
+
+// prove renews a front's file, unless the front must know what has left its source with a sibling.
+func (s *Service) prove(ctx context.Context, mirror string, raise int32) {
+	if s.proving.Take(ctx) != nil {
+		return
+	}
+	defer s.proving.End()
+	if s.atRest(mirror) {
+		s.renewProof(mirror, raise)
+	}
+}
+
+// dropProofs removes the files that a mirror's new state has voided. own says that its own still holds.
+func (s *Service) dropProofs(ctx context.Context, mirror string, own bool) (err error) {
+	if err := s.proving.Take(ctx); err != nil {
+		return err
+	}
+	defer s.proving.End()
+	for _, name := range append(s.families().siblings(mirror), mirror) {
+		if name == mirror && !own || !s.atRest(name) {
+			err = errors.Join(err, s.dropProof(name))
+		}
+	}
+	return err
 }
 
 // renewProof needs no sync, because a file that is lost only keeps the front shut.

@@ -26,6 +26,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
@@ -98,6 +99,9 @@ func (r *rig) settled(side epoch.Side) {
 		return p.Record.State == epoch.StateMirroring && desired(p) == epoch.StateMirroring
 	})
 }
+
+func (*instance) SetRules(*waves.Rules)        {}
+func (*instance) Settle(context.Context) error { return nil }
 
 type instance struct {
 	*Service

@@ -18,10 +18,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/control"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
+	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
-// Options configures a [Service]. All fields but the last three are required, and Fronts may be empty.
+// Options configures a [Service]. The fields up to Logger are required, and Fronts may be empty.
 type Options struct {
 	ID      string // of this instance
 	View    *ledger.View
@@ -37,12 +39,17 @@ type Options struct {
 	// deregistering at its end.
 	Dir            string
 	StayRegistered func()
+	// Uses is where the fronts note what their clients do.
+	Uses *waves.Table
+	// SettleGroups returns when the mirrors have ended their commits for groups that are behind a sibling's fence.
+	SettleGroups func(context.Context) error
 }
 
 // Mirror is a mirror of this instance's configuration.
 type Mirror struct {
 	Clusters
 	SourceOptions []kgo.Opt     // from which the service makes Clusters.Source when it first needs it
+	Bootstrap     []string      // of the source
 	Watch         time.Duration // how long the source is watched after a stop
 	BumpStep      int32         // of the mirror
 	Peer          *Peer         // nil if no Lockstep in front of the source takes part
@@ -57,6 +64,11 @@ type Service struct {
 	pair     *Pair         // nil unless this is a half of one
 	cluster  sites.Cluster // its place there
 	progress atomic.Pointer[func(mirror string) verdict.Progress]
+
+	ruling   sync.Mutex // orders the changes of the fronts' rules
+	proving  turn.Turn  // orders the changes of their proofs
+	watching atomic.Bool
+	told     atomic.Pointer[told]
 
 	mu      sync.Mutex
 	mirrors map[string]*Mirror
@@ -112,6 +124,8 @@ func (s *Service) Run(ctx context.Context) {
 	for _, mirror := range s.o.View.Switched() {
 		inherited[mirror] = s.o.View.Switch(mirror).Seq
 	}
+	wg.Go(func() { s.keepRules(ctx) })
+	wg.Go(func() { (&watcher{s: s}).run(ctx) })
 	joined := map[string]bool{}
 	join := func(mirror string) {
 		if !joined[mirror] {

@@ -51,9 +51,10 @@ func (s *Service) lastCheck(mirror string) (_ Check, known bool) {
 	if state.Level == No {
 		return *s.judge(r, nil, st, []Gate{state}), true
 	}
+	seq := st.Seq + s.siblingsSeq(mirror)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if c, ok := s.checks[mirror]; ok && c.seq == st.Seq {
+	if c, ok := s.checks[mirror]; ok && c.seq == seq {
 		return c.Check, true
 	}
 	return Check{Mirror: mirror, State: st.State(), Back: r.Back, Way: s.way(), At: time.Now().UTC(), Gates: []Gate{state}, Verdict: "Ready to switch: not known yet"}, false

@@ -72,7 +72,7 @@ func (a *attempt) openTransactions(ctx context.Context, listed kadm.DescribedTra
 	for _, t := range listed.Sorted() {
 		// One that has only offsets so far may go on to any topic.
 		topics := slices.DeleteFunc(t.Topics.Topics(), func(topic string) bool { return topic == offsetsTopic })
-		if t.State == ongoing && (len(topics) == 0 || slices.ContainsFunc(topics, func(topic string) bool { return wanted(topic, false) })) {
+		if t.State == ongoing && (len(topics) == 0 && !a.bystanders[t.TxnID] || slices.ContainsFunc(topics, func(topic string) bool { return wanted(topic, false) })) {
 			names = append(names, "transaction "+strconv.Quote(t.TxnID))
 			t.Topics.Each(func(topic string, partition int32) { named[partkey.Of(topic, partition)] = true })
 		}

@@ -25,7 +25,7 @@ const (
 func (s *Service) upkeep(ctx context.Context, mirror string, inherited int64) {
 	side := s.o.View.Switch(mirror).Side
 	s.eachState(ctx, mirror, func(ctx context.Context, st ledger.Switch) {
-		left := side == epoch.SideDestination && st.Side == epoch.SideSource
+		left, came := side == epoch.SideDestination && st.Side == epoch.SideSource, side == epoch.SideSource && st.Side == epoch.SideDestination
 		side = st.Side
 		switch {
 		case st.Err != nil || st.Seq == 0:
@@ -37,6 +37,9 @@ func (s *Service) upkeep(ctx context.Context, mirror string, inherited int64) {
 			}
 			if left && st.Instance == s.o.ID {
 				wg.Go(func() { s.afterLeaving(ctx, mirror) })
+			}
+			if came && st.Instance == s.o.ID && !st.Lost {
+				wg.Go(func() { s.dismissAlong(ctx, mirror) })
 			}
 			if st.Side == epoch.SideSource {
 				s.keepMirroring(ctx, mirror, st)
@@ -107,8 +110,12 @@ func (s *Service) afterLeaving(ctx context.Context, mirror string) {
 	if err != nil {
 		return
 	}
-	if m.Group != nil {
-		if _, err := regroup.Dismiss(ctx, m.Destination, m.Group, m.Topic); err != nil && ctx.Err() == nil {
+	if m = s.apart(m); m.Group != nil {
+		_, err := regroup.Dismiss(ctx, m.Destination, m.Group, m.Topic)
+		if c := (company{Along: *s.along(mirror)}); err == nil && len(c.Groups) > 0 {
+			_, err = regroup.Dismiss(ctx, m.Destination, c.has, func(string) bool { return true })
+		}
+		if err != nil && ctx.Err() == nil {
 			s.o.Logger.Warn("the clients that have left stay members of their groups here until their sessions end", "mirror", mirror, "err", err)
 		}
 	}

@@ -1,0 +1,175 @@
+package cutover
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
+)
+
+// watchPace is how soon the other instances hear of something new that a client does.
+const watchPace = 2 * time.Second
+
+// told is what this instance has last noted in the ledger. Its keys have no times.
+type told map[waves.Use]bool
+
+func (t *told) lacks(u waves.Use) bool {
+	u.Last = time.Time{}
+	return t == nil || !(*t)[u]
+}
+
+// ownUses returns what this instance's fronts have seen.
+func (s *Service) ownUses(now time.Time) (seen wavenote.Seen) {
+	view := s.o.View
+	if s.o.Uses == nil {
+		return seen
+	}
+	seen.Uses, seen.Missed = s.o.Uses.Uses(now, func(f waves.Fact) string {
+		name, ok := f.Name, !f.ByID && view.Topic(f.Name)
+		if f.ByID {
+			id := [16]byte([]byte(f.Name))
+			if name, ok = view.TopicByAlias(id); !ok {
+				name, ok = view.TopicByID(id)
+			}
+		}
+		if !ok || ledger.DrillTopic(name) {
+			return ""
+		}
+		return name
+	})
+	return seen
+}
+
+// seen returns what all fronts have seen.
+func (s *Service) seen() wavenote.Seen {
+	now := time.Now()
+	all := s.ownUses(now)
+	for _, n := range wavenote.All(s.o.View) {
+		all.Add(n.Seen(now))
+	}
+	all.Uses = slices.DeleteFunc(waves.Merge(all.Uses), func(u waves.Use) bool { return now.Sub(u.Last) > waves.Memory })
+	return all
+}
+
+// estate describes the source of a mirror.
+func (s *Service) estate(f families, mirror string, uses []waves.Use) *waves.Estate {
+	e := &waves.Estate{Uses: uses, Topics: map[string]string{}, Moved: map[string]bool{}, MirrorOf: func(c waves.Client) string { return c.Front }}
+	for _, name := range append(f.siblings(mirror), mirror) {
+		e.Moved[name] = s.o.View.Switch(name).Side == epoch.SideDestination
+		for _, t := range f.topics[name] {
+			e.Topics[t.Name] = name
+		}
+	}
+	return e
+}
+
+// tellNews notes what the ledger does not know yet of a mirror's clients. They are behind their fence, so that is all.
+func (s *Service) tellNews(ctx context.Context, mirror string) error {
+	now, known := time.Now(), s.told.Load()
+	news, e := s.ownUses(now), s.estate(families{}, mirror, nil)
+	news.Uses = slices.DeleteFunc(news.Uses, func(u waves.Use) bool { return e.MirrorOf(u.Client) != mirror || !known.lacks(u) })
+	if len(news.Uses) == 0 && now.Sub(news.Missed) > waves.Renewal {
+		return nil
+	}
+	if err := s.o.Writer.PutNotes(ctx, wavenote.News(s.o.ID, mirror, news, now)); err != nil {
+		return fmt.Errorf("note what its clients read: %w", err)
+	}
+	return nil
+}
+
+// watcher keeps this instance's note current.
+type watcher struct {
+	s       *Service
+	earlier wavenote.Seen // without its uses, which are in the table
+	noted   time.Time
+}
+
+func (w *watcher) run(ctx context.Context) {
+	s := w.s
+	for pause := electionPause; s.o.Uses != nil && backoff.Sleep(ctx, pause); pause = watchPace {
+		if !s.watching.Load() || !s.o.View.Fresh() || s.instance(s.o.ID) == nil {
+			continue
+		}
+		try, cancel := context.WithTimeout(ctx, askLimit)
+		if err := w.note(try); err != nil && ctx.Err() == nil {
+			s.o.Logger.Warn("the other instances don't know yet what this one's clients write and read", "err", err)
+		}
+		cancel()
+	}
+}
+
+func (w *watcher) note(ctx context.Context) error {
+	s, now := w.s, time.Now()
+	w.earlier.Add(wavenote.Seen{Since: now})
+	taken := w.inherit(now)
+	seen, known := s.ownUses(now), s.told.Load()
+	if len(taken) == 0 && now.Sub(w.noted) < waves.Renewal && !slices.ContainsFunc(seen.Uses, known.lacks) {
+		return nil
+	}
+	seen.Add(w.earlier)
+	if err := s.o.Writer.PutNotes(ctx, wavenote.Note(s.o.ID, seen, now)); err != nil {
+		return err
+	}
+	all := told{}
+	for _, u := range seen.Uses {
+		u.Last = time.Time{}
+		all[u] = true
+	}
+	w.noted = now
+	s.told.Store(&all)
+	if err := s.o.Writer.PutNotes(ctx, taken...); err != nil {
+		return err
+	}
+	return s.adoptGroups(ctx)
+}
+
+// inherit takes over what this instance's predecessor has seen, and what instances have seen that are gone. It returns
+// tombstones for the notes that its own replaces.
+func (w *watcher) inherit(now time.Time) (taken []*ledger.Note) {
+	s := w.s
+	heir := !slices.ContainsFunc(s.o.View.Instances(), func(i *ledger.Instance) bool {
+		return i.ID < s.o.ID && now.Before(i.Lease) && wavenote.Watches(s.o.View, i)
+	})
+	for _, n := range wavenote.All(s.o.View) {
+		i, own := s.instance(n.Instance), n.Instance == s.o.ID
+		switch {
+		case own && !n.News && !w.noted.IsZero():
+			continue
+		case own && !n.News:
+		case own, heir && (i == nil || now.Sub(i.Lease) > waves.Renewal):
+			if n.News && !s.o.View.Switch(n.ID).Settled() {
+				continue // the attempt relies on it
+			}
+			taken = append(taken, n.Tombstone())
+		default:
+			continue
+		}
+		seen := n.Seen(now)
+		for _, u := range seen.Uses {
+			s.o.Uses.Note(u.Client, waves.Fact{Kind: u.Kind, Name: u.Name}, u.Last)
+		}
+		seen.Uses = nil
+		w.earlier.Add(seen)
+	}
+	return taken
+}
+
+// adoptGroups adds the groups that clients have begun to use after their switch to those that have moved with it.
+func (s *Service) adoptGroups(ctx context.Context) error {
+	f := s.families()
+	for _, mirror := range f.names {
+		if s.o.View.Switch(mirror).State() != "POINTED" || len(f.siblings(mirror)) == 0 {
+			continue
+		}
+		if _, err := s.noteAlong(ctx, f, mirror, true); err != nil {
+			return err
+		}
+	}
+	return nil
+}

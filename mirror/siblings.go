@@ -1,0 +1,55 @@
+package mirror
+
+import (
+	"context"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
+)
+
+// The clients of another mirror of the same source may read this mirror's topics, and move before them. Their groups then
+// belong to the destination, and the copies must be ready for them (W31).
+
+// siblingPace is the time between two checkpoints that a sibling's switch waits for.
+const siblingPace = 10 * time.Millisecond
+
+func (s *source) siblings() []wavenote.Sibling {
+	if s.cluster() == "" {
+		return nil
+	}
+	return wavenote.Siblings(s.m.opts.View, s.o.Name, s.cluster())
+}
+
+func (s *source) goneGroups() []string { return wavenote.Gone(s.siblings()) }
+
+// serveSiblings does the mirrors' part in the switches of their siblings. Its result fires when that is due again, and is nil if
+// only a change of a switch makes it so.
+func (m *Manager) serveSiblings(ctx context.Context) (again <-chan time.Time) {
+	for _, s := range m.sources {
+		var raise int32
+		var inputs []string
+		for _, x := range s.siblings() {
+			raise = max(raise, x.Switch.Raise)
+			if st := x.Switch; st.Side == epoch.SideSource && st.Step == epoch.SwitchFenced && !st.Lost {
+				inputs, again = append(inputs, x.Inputs...), time.After(siblingPace)
+			}
+		}
+		s.engine.Outrank(raise)
+		m.save(ctx, s, s.engine.CheckpointsOf(inputs))
+	}
+	return again
+}
+
+// SettleGroups returns when the commits have ended that the mirrors had begun before the call. Later ones leave out the groups
+// that the view shows behind the fence of another mirror.
+func (m *Manager) SettleGroups(ctx context.Context) error {
+	for _, s := range m.sources {
+		if s.groups != nil && len(s.goneGroups()) > 0 {
+			if err := s.groups.Settle(ctx); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,109 @@
+package proxy
+
+import (
+	"context"
+	"fmt"
+	"reflect"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
+	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
+)
+
+// SetRules says what the front refuses on the source, from the next request on. While it has rules, it also notes what its
+// clients do in [Proxy.Uses]. r may be nil. SetRules does not block.
+func (f *Front) SetRules(r *waves.Rules) {
+	if !reflect.DeepEqual(r, f.rules.Load()) {
+		f.rules.Store(r)
+	}
+}
+
+// Uses returns the table in which the fronts note what their clients do.
+func (p *Proxy) Uses() *waves.Table { return &p.uses }
+
+// settling is a session's part in [Front.Settle].
+type settling struct {
+	round  int64 // the newest in which its open writes were marked
+	paused bool  // its next request waits until they can be
+}
+
+// Settle returns nil once the source has handled every write that the front had let in before the call. Unlike Fence, it holds
+// a client back only until the request that it is sending is on its way.
+func (f *Front) Settle(ctx context.Context) error {
+	if err := f.settles.Take(ctx); err != nil {
+		return err
+	}
+	defer f.settles.End()
+	f.round++
+	for round := f.round; ; backoff.Sleep(ctx, fencePoll) {
+		over := ctx.Err() != nil
+		busy, err := f.onLoops(func(l *loop) (n int) {
+			f.sessionsOn(l, func(s *session) {
+				if s.unsettledSince(round, over) {
+					n++
+				}
+			})
+			for _, of := range l.orphans {
+				if of == f && !f.showsDestination() {
+					n++
+				}
+			}
+			return n
+		})
+		switch {
+		case err != nil || busy == 0:
+			return err
+		case over:
+			return fmt.Errorf("the source has not answered the writes of mirror %q's clients (connections that wait: %d): %w", f.mirror, busy, context.Cause(ctx))
+		}
+	}
+}
+
+// unsettledSince reports whether the broker may still handle a write that the session had let in when it first heard of a round.
+func (s *session) unsettledSince(round int64, over bool) bool {
+	s.enter()
+	defer s.leave()
+	st := &s.visit.settling
+	if st.paused = false; s.upstream == nil || s.route.side != epoch.SideSource {
+		return false
+	}
+	if st.round != round {
+		if s.prove(); s.closed {
+			return true // it may be an orphan now
+		}
+		writes := func(x *exchange) bool { return x != nil && switched.KindOf(x.hdr.Key).Changes() }
+		if s.req.midFrame() || s.fifo.unproven || writes(s.x) || writes(s.waiting) {
+			st.paused = !over
+			return true
+		}
+		st.round = round
+		for a := range s.fifo.all {
+			a.settles = a.proves || switched.KindOf(a.key).Changes()
+		}
+	}
+	for a := range s.fifo.all {
+		if a.settles {
+			return true
+		}
+	}
+	return false
+}
+
+// withholds reports whether the client must not get the records in the next answer. Other mirrors' topics go on growing behind
+// the fence, and a long poll would carry their reader past the ends that the switch waits for (W31).
+func (s *session) withholds(a *awaited) bool {
+	f := s.listener.front
+	if f == nil || a.key != protocol.KeyFetch || a.kind == respAsk {
+		return false
+	}
+	r, g := f.rules.Load(), f.routing.Load()
+	return r != nil && r.Siblings && s.route.side == epoch.SideSource && (g.level == levelShut || g.route != s.route)
+}
+
+// withhold replaces the records of an answer that has not begun.
+func (a *awaited) withhold() {
+	version := a.version
+	a.kind, a.edit = respRewrite, func([]byte) ([]byte, error) { return noFetchSession(version), nil }
+}

@@ -1,0 +1,156 @@
+package guard
+
+import (
+	"fmt"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kbin"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/waves"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// The source would go on acknowledging writes to a topic that has moved, and its readers would wait for ever (W30). So the
+// fronts of the mirrors that stay refuse both. They leave Metadata alone: many clients ask for all topics, and some fail as
+// a whole if one has an error.
+
+// Door is a connection of a front that has [waves.Rules].
+type Door interface {
+	// Closed returns the rules if the connection leads to the source, and otherwise nil.
+	Closed() *waves.Rules
+	// Saw hears what a Produce names. The bytes are not kept.
+	Saw(kind waves.Kind, byID bool, name []byte)
+}
+
+// Refusal names something that a client was refused, for the log.
+type Refusal struct {
+	What  string // empty if it is worth no warning
+	Moved bool   // otherwise it is Lockstep's own
+}
+
+func (r *refusal) told() Refusal { return Refusal{r.what, r.why != ""} }
+
+// atDoor judges a topic of a Produce. A write that is refused is no use of it.
+func atDoor(d Door, byID bool, text []byte) *refusal {
+	if r := d.Closed(); r != nil && len(r.Topics) > 0 {
+		var no *refusal
+		if byID {
+			no = ofClosed(r, protocol.KeyProduce, "", [16]byte(text))
+		} else if _, closed := r.Topics[string(text)]; closed {
+			no = ofClosed(r, protocol.KeyProduce, string(text), [16]byte{})
+		}
+		if no != nil {
+			return no
+		}
+	}
+	d.Saw(waves.Writes, byID, text)
+	return nil
+}
+
+func movedAway(code int16, kind, name, mirror string) *refusal {
+	what := fmt.Sprintf("the %s %.*q", kind, maxName, name)
+	return &refusal{code: code, what: what, why: fmt.Sprintf("%s has moved to the destination with mirror %s, and this client has not", what, mirror)}
+}
+
+// ofClosed judges a topic in a request of an API. Until the switch is decided, the client is to try again.
+func ofClosed(r *waves.Rules, key int16, name string, id [16]byte) *refusal {
+	name, c, closed := r.Topic(name, id)
+	if !closed || key == protocol.KeyMetadata || key == protocol.KeyFetch && !c.Moved {
+		return nil
+	}
+	later, never := kerr.RequestTimedOut, kerr.PolicyViolation
+	switch key {
+	case protocol.KeyProduce:
+		later = kerr.NotEnoughReplicas
+	case protocol.KeyAddPartitionsToTxn, protocol.KeyFetch:
+		later, never = kerr.ConcurrentTransactions, kerr.TopicAuthorizationFailed
+	}
+	if !c.Moved {
+		return &refusal{code: later.Code, why: fmt.Sprintf("the topic %q takes no writes while the clients of mirror %s are being switched", name, c.Mirror)}
+	}
+	return movedAway(never.Code, "topic", name, c.Mirror)
+}
+
+func ofClosedGroup(r *waves.Rules, req kmsg.Request) *refusal {
+	if r == nil || !NamesGroup(req.Key()) {
+		return nil
+	}
+	group := text(reflect.ValueOf(req).Elem(), "Group")
+	if mirror := r.Groups[group]; mirror != "" {
+		return movedAway(kerr.GroupAuthorizationFailed.Code, "group", group, mirror)
+	}
+	return nil
+}
+
+// NamesGroup reports whether an API makes a client a member of a group, or commits for one.
+func NamesGroup(key int16) bool {
+	switch key {
+	case protocol.KeyJoinGroup, protocol.KeyHeartbeat, protocol.KeyConsumerGroupHeartbeat, protocol.KeyStreamsGroupHeartbeat,
+		protocol.KeyOffsetCommit, protocol.KeyTxnOffsetCommit:
+		return true
+	}
+	return false
+}
+
+// Names returns the group and the transactional id at the start of a request. Each is empty if the API has none there, or if
+// the request can't be read.
+func Names(hdr protocol.RequestHeader, body []byte) (group, transaction []byte) {
+	api, _ := protocol.LookupAPI(hdr.Key)
+	r := kbin.Reader{Src: body}
+	next := func() []byte {
+		if api.Flexible(hdr.Version) {
+			return r.CompactNullableBytes()
+		}
+		return r.Span(max(int(r.Int16()), 0))
+	}
+	if hdr.Key == protocol.KeyTxnOffsetCommit || hdr.Key == protocol.KeyInitProducerID {
+		transaction = next()
+	}
+	if NamesGroup(hdr.Key) {
+		group = next()
+	}
+	return group, transaction
+}
+
+// Denied reports whether the broker's answer keeps the client out of its group.
+func Denied(key, version int16, body []byte) bool {
+	a := kmsg.ResponseForKey(key)
+	a.SetVersion(version)
+	return a.ReadFrom(body) != nil || denies(reflect.ValueOf(a).Elem())
+}
+
+func denies(a reflect.Value) bool {
+	if f := a.FieldByName("ErrorCode"); f.IsValid() {
+		return slices.Contains([]int16{kerr.GroupAuthorizationFailed.Code, kerr.TransactionalIDAuthorizationFailed.Code}, int16(f.Int()))
+	}
+	for _, list := range []string{"Topics", "Partitions"} {
+		if entries := a.FieldByName(list); entries.IsValid() && entries.Len() > 0 {
+			return denies(entries.Index(0))
+		}
+	}
+	return true // it has done nothing
+}
+
+// ChangesTopics reports whether an API other than Produce can change a topic.
+func ChangesTopics(key int16) bool { return scopeOf(key)&listed != 0 && key != protocol.KeyMetadata }
+
+// refusalPace keeps a reader from spinning whose topics are all closed.
+const refusalPace = 500 * time.Millisecond
+
+// refuseFetch takes the closed topics out of a full Fetch. It ends the fetch session, so that the client names them, and is
+// refused, every time.
+func refuseFetch(x Exchange, q *kmsg.FetchRequest) {
+	q.SessionEpoch = -1
+	open := func(t kmsg.FetchRequestTopic) bool { return ofClosed(x.Closed(), q.Key(), t.Topic, t.TopicID) == nil }
+	if slices.ContainsFunc(q.Topics, open) {
+		decide(x, q, ofNone)
+		return
+	}
+	x.After(min(refusalPace, time.Duration(q.MaxWaitMillis)*time.Millisecond), func() { decide(x, q, ofNone) })
+}
+
+func ofNone(string, [16]byte) *refusal { return nil }
