@@ -72,18 +72,17 @@ endef
 # The packages run one after the other, so that two cores are enough for their brokers.
 on_kafka = -count=1 -p 1 -run $(call named,$1) $(call of_tests,$1)
 
-test: ## make test-unit, test-twin-found, test-sim-fixed and test-stories; it first installs the programs that they need, where it may
+test: ## make test-unit with the race detector, test-twin-found, test-sim-fixed and test-stories; it first installs the programs that they need, where it may
 	@.ci/install-tools tests || echo "The tests that need the missing programs will be left out, and listed."
-	@$(MAKE) --no-print-directory test-unit test-twin-found test-sim-fixed test-stories
+	@$(MAKE) --no-print-directory RACE=-race test-unit test-twin-found test-sim-fixed test-stories
 
 # GOGC saves a sixth of the CPU time. The race detector's second of sleep at each exit is for goroutines that outlive the
 # tests, which the tests forbid. `make lint` runs vet.
-RACE ?= -race
 unit = -tags synctests -vet=off -skip $(call named,$(SIM_FOUND))
 test-unit: export LOCKSTEP_JAVA = no
 test-unit: export GOGC = 400
 test-unit: export GORACE = atexit_sleep_ms=0
-test-unit: $(gotestsum) ## Every test that needs no Java, with the race detector where goroutines run; RACE= goes without
+test-unit: $(gotestsum) ## Every test that needs no Java; RACE=-race adds the race detector where goroutines run
 	@$(MAKE) --no-print-directory -k -j 2 unit-concurrent unit-sequential
 
 # Some tests wait more than they compute, so more packages than cores run at once. The longest begin.
