@@ -265,7 +265,8 @@ func (c *crowd) transform(ctx context.Context) {
 		if err != nil {
 			panic(err) // the options are constants
 		}
-		began := time.Now() // the last transaction
+		keep := context.AfterFunc(ctx, s.Client().Close) // nothing else ends a write to a front that stays shut
+		began := time.Now()                              // the last transaction
 		for err == nil && backoff.Sleep(ctx, 100*time.Millisecond) {
 			fetches := s.PollFetches(ctx)
 			if c.judge(name, fetches); fetches.NumRecords() == 0 {
@@ -293,7 +294,10 @@ func (c *crowd) transform(ctx context.Context) {
 			}
 		}
 		again := err != nil && c.survives(ctx, name, began, err)
-		if s.Close(); !again {
+		if keep() {
+			s.Close()
+		}
+		if !again {
 			return
 		}
 	}
