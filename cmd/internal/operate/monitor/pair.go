@@ -70,6 +70,9 @@ func (p *Pair) amend(m *Monitor, l *look) {
 	case len(found) > 0 && len(found) == len(res.Troubles) && v.State == verdict.Ready:
 		v.Text += "; see " + plural.Of(len(found), "warning")
 	}
+	if planned := v.Command.Ours() && v.Command[1] == "switch" && !slices.Contains(v.Command, "--source-lost"); planned && p.Other.pair.own(s).Emptied {
+		v.Command = v.Command.With("--source-lost") // a planned switch needs both ledgers
+	}
 	w := p.Way.Wording()
 	if v.Text, v.Advice = w.Text(v.Text), w.Text(v.Advice); v.Command != nil {
 		v.Command = w.Command(v.Command)
