@@ -10,7 +10,7 @@ import (
 )
 
 // entitiesNote holds a share of the group configs or quotas that Lockstep has set.
-var entitiesNote = ledger.Declare[Entities]("entity-configs", ledger.PerMirror, "59b3b83e")
+var entitiesNote = ledger.Declare[Entities]("entity-configs", ledger.PerMirror, "38b10d06")
 
 // entityShards keeps a change of one value from rewriting thousands, and each note below the ledger's limit.
 const entityShards = 32
