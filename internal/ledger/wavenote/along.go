@@ -8,7 +8,7 @@ import (
 )
 
 // AlongNote holds the groups that move with a mirror's clients, and what those read of other mirrors.
-var AlongNote = ledger.Declare[Along]("switch-along", ledger.PerMirror, "aab64d15").Loose()
+var AlongNote = ledger.Declare[Along]("switch-along", ledger.PerMirror, "d50186c5").Loose()
 
 // Along is written before the fence of a mirror whose source has other mirrors. It lies in the same ledger partition as the
 // switch's state.

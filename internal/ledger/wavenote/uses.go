@@ -14,10 +14,10 @@ import (
 
 var (
 	// usesNote holds what the clients of an instance's fronts write and read.
-	usesNote = ledger.Declare[stored]("uses", ledger.PerInstance, "aab64d15").Loose()
+	usesNote = ledger.Declare[stored]("uses", ledger.PerInstance, "d50186c5").Loose()
 	// newsNote holds what an instance had yet to note of a mirror's clients at their fence. Its id is the mirror, so whoever has
 	// read the instance's acknowledgement has read it too.
-	newsNote = ledger.Declare[stored]("uses-new.*", ledger.PerInstance, "aab64d15").Loose()
+	newsNote = ledger.Declare[stored]("uses-new.*", ledger.PerInstance, "d50186c5").Loose()
 )
 
 // Seen is what one instance, or all together, know of their clients.
