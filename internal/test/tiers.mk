@@ -3,7 +3,7 @@
 # A test that needs no Java is in `make test-unit` without being named here. One that needs Java and is named nowhere
 # runs in the part `rest` of `make test-long`, so no test can be forgotten.
 
-# `make test-unit` runs these without the race detector, which would make them five times slower and could find nothing.
+# Even `make test` runs these without the race detector, which would make them five times slower and could find nothing.
 # Neither they nor their tests start a goroutine, or they only test files and other programs.
 SEQUENTIAL := ./cmd/internal/test/docs ./internal/test/logins ./internal/test/testprometheus ./internal/test/awstest \
 	./epoch ./protocol ./internal/verdict ./internal/cost ./internal/plain ./internal/plural ./internal/gen/benchgate \
@@ -19,7 +19,7 @@ STORIES := TestEveryKindOfTopic TestGroupsAtFailover TestTransactionsAtAFailover
 # An area is its packages (area.NAME), and the tests on real Kafka that KAFKA=1 adds (kafka.NAME).
 AREAS := mirror groups transactions failover proxy switch ledger detach verbs config docs
 
-area.mirror        := ./mirror ./mirror/internal/engine ./mirror/internal/pipeline ./mirror/internal/destlog ./mirror/internal/chunks ./mirror/internal/produce ./mirror/internal/fault ./mirror/internal/conns ./mirror/internal/fetchsession ./mirror/internal/topics ./mirror/internal/topicadmin ./mirror/internal/topicrules ./mirror/internal/acls ./internal/kafka/ratelimit
+area.mirror        := ./mirror ./mirror/internal/engine ./mirror/internal/pipeline ./mirror/internal/destlog ./mirror/internal/chunks ./mirror/internal/produce ./mirror/internal/fault ./mirror/internal/conns ./mirror/internal/fetchsession ./mirror/internal/topics ./mirror/internal/topicadmin ./mirror/internal/topicrules ./mirror/internal/acls ./mirror/internal/entities ./internal/kafka/ratelimit
 kafka.mirror       := TestEveryKindOfTopic TestNewRecordsAndEpochs TestTopicsFollowTheSource TestTopicRules TestTopicLife TestConfigsThroughFailovers TestFirstCopy
 area.groups        := ./mirror/internal/groups ./internal/ledger/groupreport ./internal/kafka/grouprights ./internal/kafka/groupdelete ./internal/kafka/sharereset
 kafka.groups       := TestGroupsFollow TestGroupsAtFailover TestLifeOfAGroup TestPositionsAndGroups
@@ -57,7 +57,7 @@ long.mirror := TestNewRecordsAndEpochs TestPositionsAndGroups TestListOffsets Te
 	TestWritesRefusedOnMirrorTopics TestForeignWritesAreHidden TestOpenTransaction TestBothCleaners \
 	TestRetentionAndPosition TestSO07LogStartFarUp TestSchemaRegistryTopic TestKarapace TestHU01HugeRecord TestTwoThousandPartitions \
 	TestOneFailingPartitionOfHundreds TestRO01NewSourceBroker TestTopicLife TestConfigsThroughFailovers TestFirstCopy
-long.brokers := TestReadersOutlastTheBroker TestReadersOfAFollower TestReadersOfATieredTopic \
+long.brokers := TestReadersOutlastTheBroker TestReadersOfAFollower TestReadersOfATieredTopic TestATieredSource \
 	TestDestinationComesBackEmpty TestStaticMembersGetTheirFirstRecords TestUncleanElectionOff TestAllReplicas \
 	TestE6SupportSwitchedOn TestRebootstrap
 long.versions := TestOldSource TestOldSourceEveryKind TestOldSourceUncleanElection TestOldSourceUpgraded \
@@ -89,7 +89,7 @@ long.apps-lost := TestApplicationsW5ThroughLostSources
 long.status := TestDrill TestDrillInTrouble TestPrometheus TestPrometheusInOutages TestTroublesThatAreMended \
 	TestTroublesThatEndInAFailover TestWhatPeopleDoBesideTheVerbs
 long.logins := TestSASLOverTLS TestSecureListener TestOwnMechanismsRenew TestClientsBySASL TestRightsLostAndBack TestClientsKeepTheirIdentity \
-	TestACLsOnRealBrokers TestRightsAreEnough TestFirstHour TestFirstHourWithBothDirections TestSASLOverKafka TestBrokersWithRules TestKerberos TestLoginsOfKafka TestTicketsWithOrdinaryFiles
+	TestACLsOnRealBrokers TestGroupConfigsAndQuotasOnRealBrokers TestRightsAreEnough TestFirstHour TestFirstHourWithBothDirections TestSASLOverKafka TestBrokersWithRules TestKerberos TestLoginsOfKafka TestTicketsWithOrdinaryFiles
 long.clients := TestClients TestClientsLong
 long.detach := TestSameOffsetsOnKafka TestALevellingIsKilled TestMigrationEndsWithoutLockstep \
 	TestRefusals TestEveryOffset TestCrashAtEveryStep TestDisturbedRewrite TestManyPartitions \
