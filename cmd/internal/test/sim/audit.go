@@ -192,6 +192,8 @@ func (a *auditor) writes() error {
 			continue
 		}
 		switch l, there := a.lossAt(w.told), len(a.places[value]) > 0; {
+		case there && a.exported[value] && slices.Contains(a.strays, value):
+			a.excuses["a write past the front has come back from an export"]++
 		case l == nil && a.exported[value]:
 			beyond.add("%v; %s", w, a.said())
 		case there && !a.exported[value]:

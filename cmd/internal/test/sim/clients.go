@@ -305,7 +305,7 @@ func (c *crowd) transform(ctx context.Context) {
 
 // probe writes one record through the Lockstep of the cluster that the clients don't use. If that takes it, the record
 // must be accounted for like any other.
-func (c *crowd) probe(ctx context.Context, at *site, value string) {
+func (c *crowd) probe(ctx context.Context, at *site, value string) (taken bool) {
 	way := kgo.SeedBrokers(at.address + ":" + proxyPort)
 	if c.Has("sites") {
 		way = kgo.Dialer(c.past(at.awake()))
@@ -315,11 +315,14 @@ func (c *crowd) probe(ctx context.Context, at *site, value string) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	defer context.AfterFunc(ctx, cl.Close)()
-	if r, err := cl.ProduceSync(ctx, c.journal.send(ordersTopic, 0, value)).First(); err == nil {
-		c.journal.tell(acknowledged, r)
-		c.Note("the %s site takes %s", at.name, value)
-		if !c.Has("sites") || at.lost {
-			c.Count(plot.Events, "the cluster that the clients have left takes a write", 1)
-		}
+	r, err := cl.ProduceSync(ctx, c.journal.send(ordersTopic, 0, value)).First()
+	if err != nil {
+		return false
 	}
+	c.journal.tell(acknowledged, r)
+	c.Note("the %s site takes %s", at.name, value)
+	if !c.Has("sites") || at.lost {
+		c.Count(plot.Events, "the cluster that the clients have left takes a write", 1)
+	}
+	return true
 }

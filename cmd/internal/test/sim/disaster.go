@@ -199,6 +199,11 @@ func (r *run) salvage(ctx context.Context) error {
 	}
 	r.losses[len(r.losses)-1].until = time.Now()
 	r.awaitRetries(ctx)
+	return r.fetchBack(ctx)
+}
+
+// fetchBack exports what only the old cluster has, and appends it to the new one.
+func (r *run) fetchBack(ctx context.Context) error {
 	err := plot.Poll(ctx, 10*time.Second, func() error {
 		if !r.goesBack() {
 			return r.late(ctx)

@@ -198,11 +198,18 @@ func (r *run) switchOver(ctx context.Context, s plot.Step) error {
 	if r.onNew && !r.goesBack() {
 		return errIdle
 	}
+	const abort = " --abort-transactions"
+	line, advised := r.switchLine(), 0
 	return plot.Poll(ctx, time.Second, func() error {
-		rep := r.trySwitch(ctx, r.new.instances[0], r.switchLine())
+		rep := r.trySwitch(ctx, r.new.instances[0], line)
 		if rep.Outcome == "switched" {
 			r.onNew = !r.onNew
 			return nil
+		}
+		if strings.Contains(rep.Why, abort) && len(r.losses) > 0 { // a moved producer may have a timeout of 15 minutes
+			if advised++; advised == 3 {
+				line += abort
+			}
 		}
 		if err := r.settle(ctx, s); err != nil {
 			return plot.Final(err)

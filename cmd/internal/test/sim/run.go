@@ -72,6 +72,7 @@ type run struct {
 	attempted    bool           // the operator has not yet looked at how that has ended
 	outputPaused time.Time      // last
 	losses       []*loss
+	strays       []string    // the probes that the old cluster has taken after a planned switch
 	kills        []time.Time // of instances that may have been mirroring
 	lastLoss     atomic.Pointer[time.Time]
 	emptied      atomic.Bool     // the cluster that the clients used has come back empty

@@ -195,7 +195,7 @@ func (r *run) wipe(context.Context, plot.Step) error {
 	return nil
 }
 
-func (r *run) probe(ctx context.Context, _ plot.Step) error {
+func (r *run) probe(ctx context.Context, s plot.Step) error {
 	if err := r.awaitAttempt(ctx); err != nil {
 		return err
 	}
@@ -203,6 +203,14 @@ func (r *run) probe(ctx context.Context, _ plot.Step) error {
 	if idle.awake() == nil {
 		return errIdle
 	}
-	r.crowd.probe(ctx, idle, plot.NewStep("probe", r.step).String())
-	return nil
+	value := plot.NewStep("probe", r.step).String()
+	if !r.crowd.probe(ctx, idle, value) || r.unsalvaged() || r.Has("sites") {
+		return nil
+	}
+	// A peer takes the originals over a moment after the first switch. It must then hand out what they have got since.
+	r.strays = append(r.strays, value)
+	if err := r.settle(ctx, s); err != nil {
+		return err
+	}
+	return r.fetchBack(ctx)
 }
