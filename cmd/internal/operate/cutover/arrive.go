@@ -315,6 +315,16 @@ func (a *arrival) compare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// An original that was taken over behind the fence had passed for an echo before.
+	first, err := a.first.get(ctx)
+	if err != nil {
+		return err
+	}
+	for k, was := range first.of {
+		if a.still.of[k] == nil && last.of[k] != nil {
+			a.still.of[k] = was
+		}
+	}
 	grown, _, _ := growth(a.still, last)
 	a.withoutOrphans(last)
 	missing := maps.Clone(last.of)
