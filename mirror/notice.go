@@ -111,12 +111,12 @@ func (m *Manager) audit(ctx context.Context, feed *ledger.Feed, fitted *premises
 		fitted = nil
 	}
 	if stale && fitted.hold(m.premises()) {
-		m.log.Error(active.Missed, "work", "a partition has to be started or ended")
+		active.Missed(m.log, "a partition has to be started or ended")
 		fitted = nil
 	}
 	for _, x := range missed {
 		if x.Mend() {
-			m.log.Error(active.Missed, "work", x.What, "topic", x.Key().Topic, "partition", x.Key().Partition)
+			active.Missed(m.log, x.What, "topic", x.Key().Topic, "partition", x.Key().Partition)
 		}
 	}
 	return fitted, partitions

@@ -36,6 +36,6 @@ func (garbled) Note(string, string) *ledger.Note { return &ledger.Note{Value: []
 
 func TestUnreadableLossIsOpen(t *testing.T) {
 	open := Open(garbled{}, "m", time.Now())
-	require.Len(t, open, 2)
+	require.Len(t, open, 4, "one for each kind")
 	require.ErrorContains(t, open[0].Err, "later")
 }

@@ -51,7 +51,7 @@ func (s *Sync) calm() {
 	for p := range s.parts {
 		n++
 		if _, quiet := p.member.Quiet(); quiet && s.needsWork(p) {
-			s.log.Error(active.Missed, "work", "its groups", "topic", p.Topic, "partition", p.Partition)
+			active.Missed(s.log, "its groups", "topic", p.Topic, "partition", p.Partition)
 			p.unsettle()
 		}
 	}

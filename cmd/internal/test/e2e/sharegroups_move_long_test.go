@@ -5,6 +5,7 @@ package e2e_test
 import (
 	"context"
 	_ "embed"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -137,7 +138,7 @@ func (q *queue) start(group string, partition int32) (kadm.ShareOffset, error) {
 	described, err := kadm.NewClient(cl).DescribeShareGroupOffsets(q.ctx, group)
 	at, ok := described[group].Offsets.Lookup(jobsTopic, partition)
 	if !ok || err != nil || at.Err != nil {
-		return at, fmt.Errorf("group %s has no start in partition %d: %v, %+v", group, partition, err, described[group])
+		return at, errors.Join(fmt.Errorf("group %s has no start in partition %d: %+v", group, partition, described[group]), err)
 	}
 	return at, nil
 }

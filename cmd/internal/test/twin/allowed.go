@@ -22,6 +22,8 @@ func Allowed() []string {
 		"Aborted records and the boundaries of batches are not kept.",
 		// comparison.groups and run.deleteGroup
 		"A group's offset below the log start may be raised to it, and a group without offsets is not carried over.",
+		// The twin has no share groups. The simulation checks them.
+		"A share group [gets some records again](groups.md#share-groups) after a switch, and its delivery counts begin anew. Its start may be shown at the next record if it lies in a hole, and can't be set beyond the log's end. Its lag may be off while it passes hidden records.",
 		// run.dropKept
 		"Unless deletions follow and it was deleted through the front, a topic that was deleted before a switch is back after it, even in place of a new one of its name. The switch warns of that.",
 		// The function deletable keeps histories from doing that.
