@@ -107,6 +107,8 @@ func (e *epochPatcher) produce(version int16) {
 	}
 }
 
+const topicAuthorizationFailed = 29
+
 // share patches a ShareFetch or ShareAcknowledge answer, where CurrentLeader is a plain struct.
 func (e *epochPatcher) share(key, version int16) {
 	e.span(4 + 2) // throttle, error
@@ -120,14 +122,19 @@ func (e *epochPatcher) share(key, version int16) {
 		partitions, _ := e.arrayLen(4 + 2 + 1 + 8 + 1 + 1)
 		for range partitions {
 			p := e.i32()
-			e.i16()
+			code := e.i16()
 			e.nullableString()
 			if key == KeyShareFetch {
 				e.i16() // acknowledge error
 				e.nullableString()
 			}
 			e.i32() // leader
-			e.epoch(p)
+			// A refusal has the epoch 0, and a bump would tell a client without rights that the topic is mirrored.
+			if code == topicAuthorizationFailed {
+				e.i32()
+			} else {
+				e.epoch(p)
+			}
 			e.tags()
 			if key == KeyShareFetch {
 				e.nullableBytes() // records
