@@ -279,6 +279,10 @@ func (s *secured) authorisation(ctx context.Context) {
 					resp, err := c.Request(ctx, req)
 					require.NoError(t, err, "%s %s %s at %s", user, q.name, topic, c.Addr())
 					said(reflect.ValueOf(resp), "", user == "nobody" || user == "other", &got[i])
+					// The group has no member. The broker answers its first fetch with nothing, and the next with that error.
+					if q.name == "ShareFetch" && len(got[i]) > 1 && strings.Contains(got[i][1], "=UNKNOWN_SERVER_ERROR") {
+						got[i] = got[i][:1]
+					}
 				}
 				asked++
 				where := user + "/" + q.name + "/" + topic
@@ -288,7 +292,11 @@ func (s *secured) authorisation(ctx context.Context) {
 					}
 					continue
 				}
-				if !slices.Equal(got[0], got[1]) {
+				// Nobody may change Lockstep's own topics, so the proxy refuses that without asking for rights.
+				guarded := topic == "__lockstep_ledger" && slices.ContainsFunc(got[1], func(x string) bool {
+					return strings.Contains(x, "=POLICY_VIOLATION") || q.name == "AddPartitionsToTxn" && strings.Contains(x, "=TOPIC_AUTHORIZATION_FAILED")
+				})
+				if !guarded && !slices.Equal(got[0], got[1]) {
 					wrong = append(wrong, fmt.Sprintf("%s:\n  broker  %v\n  through %v", where, got[0], got[1]))
 				}
 			}
