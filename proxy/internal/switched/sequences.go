@@ -29,10 +29,10 @@ func (c *Carried) topicOf(name string, id [16]byte) string {
 }
 
 // lowering returns by how much a producer's sequences are lowered in a partition. known is false if that has yet to be
-// learned. A topic that is not mirrored is new to the producer.
+// learned. Even a topic that this ledger lacks may have been written to on the other cluster, which it never followed.
 func (c *Carried) lowering(id string, p txnnote.Passage, topic string, partition int32) (by int32, known bool) {
 	by, known = p.Next[topic][partition]
-	if known || !p.Partial || c.book.View.Partition(topic, partition) == nil {
+	if known || !p.Partial || topic == "" {
 		return by, true
 	}
 	return c.book.First(c.stay, id, topic, partition)
