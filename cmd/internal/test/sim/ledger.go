@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
@@ -73,6 +75,9 @@ func (r *run) rebuildLedger(ctx context.Context, s plot.Step) error {
 	moves := []string{"switch", "begin-switch", "lose", "sever", "empty", "die"}
 	if r.Has("sites") || slices.ContainsFunc(r.Steps[:r.step], func(s plot.Step) bool { return slices.Contains(moves, s.Verb) }) {
 		return errIdle
+	}
+	if err := r.awaitCopies(ctx); err != nil {
+		return err
 	}
 	if err := r.deleteLedger(ctx); err != nil {
 		return err
@@ -148,4 +153,20 @@ func (r *run) adoptionLost(id string) (lost bool) {
 		}
 	}
 	return lost
+}
+
+// awaitCopies waits until the copy of each partition has a record, because only a record's stamp proves an offset.
+func (r *run) awaitCopies(ctx context.Context) error {
+	copies := map[place]bool{}
+	cl := r.crowd.client("auditor", kgo.SeedBrokers(r.new.address+":"+proxyPort), kgo.ConsumeTopics(topics()...))
+	defer cl.Close()
+	for len(copies) < len(topics())*partitions {
+		for record := range cl.PollFetches(ctx).RecordsAll() {
+			copies[place{topic: record.Topic, partition: record.Partition}] = true
+		}
+		if ctx.Err() != nil {
+			return plot.Faultf("a partition's copy stays empty", "only these have records: %v", copies)
+		}
+	}
+	return nil
 }

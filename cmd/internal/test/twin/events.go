@@ -32,9 +32,11 @@ func (r *run) mend(ctx context.Context) error {
 }
 
 func (r *run) stall(context.Context, plot.Step) error {
-	if r.onNew {
+	switch {
+	case r.onNew:
 		r.toNew.stall()
-	} else {
+	case r.Has(sites) && r.switched: // the front would lose the ledger of its cluster, and the twin has no balancer to drop it
+	default:
 		r.toOld.stall()
 	}
 	return nil
