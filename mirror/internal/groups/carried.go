@@ -57,12 +57,15 @@ func (s *Sync) vouch(before time.Time, cycleErr error) {
 	}
 }
 
-// uncopied reports whether a group has an offset in a partition that no cycle has found ready yet. The verdict names such
+// uncopied reports whether a group may have an offset in a partition that no cycle has found ready yet. The verdict names such
 // a partition only until it is mirrored, which is up to a cycle before the offset is here. mu is held.
 func (s *Sync) uncopied() bool {
 	for _, p := range s.unsettled() {
 		if p.reason != NotReady || p.seen != nil || p.stopped || ledger.DrillTopic(p.Topic) {
 			continue
+		}
+		if p.began > s.plan.done && len(s.plan.watched) > 0 { // nobody has asked the groups about it
+			return true
 		}
 		for _, g := range s.groups {
 			if e := g.entry(p); e != nil && e.read.At >= 0 {
