@@ -100,7 +100,7 @@ func (w way) test(t *testing.T, m *machine) {
 		echo LOCKSTEP_INSTANCE_ID=from-the-file > instance.env; `+w.start, rand.Text())
 	mirrors(t, topic, "127.0.0.1:19092", m.network.dial)
 	require.Equal(t, "lockstep v"+oldVersion, m.running(t))
-	require.Contains(t, m.run(t, "lockstep instances"), "from-the-file")
+	require.Contains(t, m.run(t, "cd /etc/lockstep; lockstep instances"), "from-the-file")
 
 	knocking := repeat(t, func() error {
 		c, err := m.network.dial(t.Context(), "tcp", "127.0.0.1:19092")
