@@ -1,0 +1,108 @@
+package zeroloss
+
+import (
+	"sync/atomic"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+)
+
+// Need is what must be safe before a client may get one partition's part of an answer.
+type Need struct {
+	partkey.Key          // Topic is empty if the answer has only the id
+	ID          [16]byte // as clients see it
+	// Safe and Stable are the least marks that cover it.
+	Safe, Stable int64
+	// End is where the answer says that the source's log has ended at some time since the request, or -1.
+	End int64
+	// Since is the position that the front had read when the request came.
+	Since int64
+	// Blind says that the answer acknowledges records without their offset.
+	Blind bool
+	// Ask gets the position of the entry that asks the owner about the partition. It is nil unless the need is [Doubtful].
+	Ask *atomic.Int64
+}
+
+// Doubtful reports whether the marks may be about other records than the answer. The source had less than they had said
+// before the request, so it has answered a retry, has lost records, or has a new topic of that name. Only the owner can tell.
+func (s *State) Doubtful(n *Need) bool {
+	p := s.Part(n.Key)
+	return n.Blind || n.End >= 0 && n.End < p.Safe && p.Moved <= n.Since
+}
+
+// Meets reports whether the destination has what an answer tells of.
+func (s *State) Meets(n *Need) bool {
+	p := s.Part(n.Key)
+	if n.Ask == nil && s.Doubtful(n) || n.Ask != nil && (n.Ask.Load() == 0 || p.Upto < n.Ask.Load()) {
+		return false
+	}
+	return p.Safe >= n.Safe && p.Stable >= n.Stable
+}
+
+// Front is what one front knows.
+type Front struct {
+	ID, Process string
+	Journal     *State   // as far as it has read; empty if it has not
+	Promise     *Promise // nil if the source's ledger has none
+	Lift        Lift     // by that ledger
+}
+
+// Vouched reports whether the journal has this process's word, so that others wait for it to catch on.
+func (f Front) Vouched() bool {
+	w := f.Journal.Fronts[f.ID]
+	return w != nil && w.Process == f.Process
+}
+
+// Holds reports whether the front must hold a partition's answers until they are safe.
+//
+// A front that nobody waits for must not rely on the journal's exceptions, because it might never hear of their end.
+func (f Front) Holds(k partkey.Key) bool {
+	s := f.Journal
+	if s.Covers(k.Topic) && !f.Lift.After(s.Ended) && s.From > 0 && !s.Part(k).Behind {
+		return true
+	}
+	return (s.Terms.None() || !f.Vouched()) && f.Promise.Covers(k.Topic) && !f.Lift.After(f.Promise.Ended)
+}
+
+// GoesOn reports whether the front may lift the hold by itself.
+func (f Front) GoesOn() bool {
+	if f.Promise == nil {
+		return false
+	}
+	for _, t := range f.Promise.Terms {
+		if !t.GoOn {
+			return false
+		}
+	}
+	return f.Journal.Terms.None() || f.Journal.Terms.GoOn
+}
+
+// Word returns the word that the front has to give now, if any. released is what it has let pass without a mark, and final
+// is as in [Word].
+func (f Front) Word(released Offsets, final int64, knows []string) (w Word, due bool) {
+	s, was := f.Journal, f.Journal.Fronts[f.ID]
+	if f.Vouched() && was.Seen >= s.Changed && !f.Lift.After(was.Lift) && final <= was.Final {
+		return w, false
+	}
+	w = Word{Front: f.ID, Process: f.Process, Seen: s.At, Lift: f.Lift}
+	owed := Offsets{}
+	for topic, parts := range released {
+		for n, offset := range parts {
+			owed.Raise(partkey.Of(topic, n), offset)
+			w.Owes = w.Owes || offset > s.Part(partkey.Of(topic, n)).Stable
+		}
+	}
+	if final > 0 {
+		w.Final, w.Released, w.Knows = final, owed, knows
+	}
+	return w, true
+}
+
+// Gate decides for a front which answers may pass. Its methods don't block, and are safe for concurrent use.
+type Gate interface {
+	// Active reports whether any answer may have to wait.
+	Active() bool
+	// Position is for [Need].Since.
+	Position() int64
+	// Passes reports whether a client may be told. The gate may change n, and must get the same one again.
+	Passes(n *Need) bool
+}

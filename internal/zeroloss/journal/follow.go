@@ -1,0 +1,189 @@
+package journal
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+const (
+	// poll is how long a broker may hold a Fetch, and requestLimit how much longer any request may take.
+	poll         = time.Second
+	requestLimit = 3 * time.Second
+	// passing is how many failures in a row a new topic or an election may cause.
+	passing = 8
+)
+
+// leader is the broker that has the journal.
+type leader struct {
+	broker kmsg.Requestor
+	target logread.Target
+}
+
+// follower reads the topic into the journal's state.
+type follower struct {
+	j  *Journal
+	cl *kgo.Client
+
+	id   [16]byte        // of the topic that is read
+	next int64           // the offset to read
+	load *zeroloss.State // the state that is being loaded; nil once it is the journal's
+	seek int64           // above 0 while a snapshot at or after this position is looked for
+	read bool            // next is set
+}
+
+func (f *follower) run(ctx context.Context) {
+	for failures := 0; ctx.Err() == nil; failures++ {
+		err := f.step(ctx)
+		if err == nil {
+			failures = -1
+			continue
+		}
+		f.j.leader.Store(nil)
+		f.j.mu.Lock()
+		f.j.err = err
+		f.j.mu.Unlock()
+		if failures == passing && ctx.Err() == nil {
+			f.j.o.Logger.Warn("the journal of zero_loss can't be read", "topic", Topic, "err", err)
+		}
+		backoff.Sleep(ctx, backoff.Doubled(failures, 10*time.Millisecond, poll/2))
+	}
+}
+
+// step reads once.
+func (f *follower) step(ctx context.Context) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, poll+requestLimit)
+	defer cancel()
+	l := f.j.leader.Load()
+	if l == nil {
+		if l, err = f.find(ctx); err != nil {
+			return err
+		}
+		f.j.leader.Store(l)
+	}
+	if !f.read || f.id != l.target.TopicID {
+		start, err := logread.OffsetOf(ctx, l.broker, logread.Start, l.target)
+		if err != nil {
+			return err
+		}
+		f.id, f.next, f.load, f.seek, f.read = l.target.TopicID, start, &zeroloss.State{}, start, true
+		f.j.publish(func() { f.j.state, f.j.readAt, f.j.snapshot = &zeroloss.State{}, time.Time{}, 0 }) // its marks may be of a lost log
+	}
+	q, asked := logread.Query{Target: l.target, MaxBytes: 4 << 20}, time.Now()
+	if f.load == nil {
+		q.MaxWait = poll
+	}
+	a, err := logread.Fetch(ctx, l.broker, q, f.next)
+	if err != nil {
+		f.read = f.read && !errors.Is(err, kerr.OffsetOutOfRange)
+		return err
+	}
+	return f.take(a, asked)
+}
+
+func (f *follower) find(ctx context.Context) (*leader, error) {
+	p, err := ask.Topics(ctx, f.cl, Topic)
+	if err != nil {
+		return nil, err
+	}
+	broker, target, err := p.Leader(Topic, 0)
+	if ask.Absent(p.Topic(Topic).Err) && !f.j.o.ReadOnly {
+		err = errors.Join(err, create(ctx, f.cl, f.j.o.Replicas, len(p.Brokers)))
+	}
+	if errors.Is(err, kerr.TopicAuthorizationFailed) {
+		err = fmt.Errorf("`lockstep check` names the rights that Lockstep's user lacks: %w", err)
+	}
+	return &leader{broker, target}, err
+}
+
+// placed is a record with its position.
+type placed struct {
+	record
+	at int64
+}
+
+// take applies an answer.
+func (f *follower) take(a *kmsg.FetchResponseTopicPartition, asked time.Time) error {
+	records, err := f.decode(a.RecordBatches)
+	if err != nil {
+		return err
+	}
+	if f.seek > 0 {
+		return f.lookForSnapshot(records, a.HighWatermark)
+	}
+	j := f.j
+	apply := func(s *zeroloss.State) {
+		for _, r := range records {
+			if s.Apply(r.at, r.Entries...); r.State != nil && r.State.At < r.at {
+				j.snapshot, j.snapped = r.State.At, time.Now()
+			}
+			f.next = r.at
+		}
+	}
+	j.publish(func() {
+		if f.load == nil {
+			apply(j.state)
+		} else if apply(f.load); f.next >= a.HighWatermark {
+			j.state, f.load = f.load, nil
+		}
+		if f.load == nil && f.next >= a.HighWatermark {
+			j.readAt, j.err = asked, nil
+		}
+	})
+	return nil
+}
+
+var errNoSnapshot = errors.New("somebody has deleted its first records: delete the topic, and Lockstep begins a new one")
+
+// lookForSnapshot goes back to the position of the first snapshot from which all records are still there.
+func (f *follower) lookForSnapshot(records []placed, end int64) error {
+	for _, r := range records {
+		if r.State != nil && r.State.At >= f.seek && r.State.At < r.at {
+			r.State.Restore()
+			f.load, f.next, f.seek = r.State, r.State.At, 0
+			return nil
+		}
+		f.next = r.at
+	}
+	if f.next >= end {
+		f.read = false
+		return errNoSnapshot
+	}
+	return nil
+}
+
+// decode returns the records from the next offset on.
+func (f *follower) decode(batches []byte) (records []placed, _ error) {
+	for {
+		b, rest, err := protocol.NextBatch(batches)
+		if err != nil {
+			if len(records) > 0 || len(batches) == 0 {
+				err = nil // an answer may end inside a batch
+			}
+			return records, err
+		}
+		if batches = rest; b.NextOffset() <= f.next {
+			continue
+		}
+		r := placed{at: b.NextOffset()}
+		if b.NumRecords() == 1 && !b.IsControl() { // no other batch is Lockstep's
+			var newer error
+			err = protocol.Records(b, func(v protocol.RecordView) bool { r.record, newer = decode(v.Value); return false })
+			if err = errors.Join(err, newer); err != nil {
+				return nil, err
+			}
+		}
+		records = append(records, r)
+	}
+}

@@ -1,0 +1,341 @@
+package zeroloss
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+)
+
+// The model has a source with two topics, fronts that read the journal and the ledger late, die and come back, owners that
+// are replaced without knowing it, and entries that land late, twice or never. At its end the source is lost.
+
+type model struct {
+	*rand.Rand
+	without string // the rule that is left out
+	terms   Terms
+
+	log     [][]Entry
+	journal *State
+	flying  []Entry
+
+	promise *Promise // the source's ledger
+	lift    Lift
+	fronts  []*modelFront
+	owners  []*modelOwner
+	end     map[partkey.Key]int64 // of the source
+	copied  map[partkey.Key]int64 // what a stop would keep
+	live    map[partkey.Key]*modelOwner
+	told    map[partkey.Key]int64
+	made    int
+}
+
+type modelFront struct {
+	Front
+	dead     bool
+	released Offsets
+	waiting  []Need
+}
+
+// modelOwner runs one partition. Its batches count only while it is the model's live one.
+type modelOwner struct {
+	key   partkey.Key
+	token uint64
+	end   int64
+	probe struct{ at, end int64 }
+}
+
+func newModel(seed uint64, without string) *model {
+	m := &model{
+		Rand: rand.New(rand.NewPCG(seed, 0)), without: without, journal: &State{},
+		end: map[partkey.Key]int64{}, copied: map[partkey.Key]int64{}, live: map[partkey.Key]*modelOwner{}, told: map[partkey.Key]int64{},
+	}
+	m.terms = Terms{Topics: []string{".*"}, Include: []string{".*"}, GoOn: m.IntN(4) == 0}
+	for _, topic := range []string{"a", "b"} {
+		m.end[partkey.Of(topic, 0)] = 0
+		m.takeOver(partkey.Of(topic, 0))
+	}
+	for _, id := range []string{"one", "two"} {
+		m.fronts = append(m.fronts, &modelFront{Front: Front{ID: id}})
+		m.restart(m.fronts[len(m.fronts)-1])
+	}
+	return m
+}
+
+func (m *model) append(e Entry) {
+	m.log = append(m.log, []Entry{e})
+	m.journal.Apply(int64(len(m.log)), e)
+}
+
+func (m *model) send(e Entry) {
+	if m.IntN(8) > 0 {
+		m.append(e)
+	} else {
+		m.flying = append(m.flying, e)
+	}
+}
+
+func (m *model) restart(f *modelFront) {
+	m.made++
+	*f = modelFront{Front: Front{ID: f.ID, Process: fmt.Sprint(m.made), Journal: &State{}, Promise: m.promise, Lift: m.lift}, released: Offsets{}}
+	if m.without == "the promise" {
+		f.Promise = nil
+	}
+}
+
+func (m *model) takeOver(k partkey.Key) {
+	m.made++
+	o := &modelOwner{key: k, token: uint64(m.made), end: m.copied[k]}
+	if m.without == "claims" {
+		o.token = 1
+	}
+	m.append(Entry{Claim: &Claim{Topic: k.Topic, Partition: k.Partition, Token: o.token, History: "h"}})
+	m.owners, m.live[k] = append(m.owners[max(len(m.owners)-3, 0):], o), o
+}
+
+func (m *model) mirror(o *modelOwner) {
+	if m.journal.Wanted(o.key) && m.IntN(2) == 0 {
+		o.probe.at, o.probe.end = m.journal.At, m.end[o.key]
+	}
+	if o.end += m.Int64N(m.end[o.key] - o.end + 1); m.live[o.key] == o {
+		m.copied[o.key] = o.end
+	}
+	mark := Mark{Topic: o.key.Topic, Token: o.token, Safe: o.end, Stable: o.end}
+	if o.end >= o.probe.end || m.without == "the source's end" {
+		mark.Upto = o.probe.at
+	}
+	m.send(Entry{Marks: []Mark{mark}})
+}
+
+func (m *model) read(f *modelFront) {
+	for at := f.Journal.At; at < int64(len(m.log)); at++ {
+		f.Journal.Apply(at+1, m.log[at]...)
+	}
+}
+
+func (m *model) registered() map[string]bool {
+	all := map[string]bool{}
+	for _, f := range m.fronts {
+		all[f.ID] = true
+	}
+	return all
+}
+
+func (m *model) release(f *modelFront) {
+	f.waiting = slices.DeleteFunc(f.waiting, func(n Need) bool {
+		if !f.Journal.Meets(&n) {
+			if f.Holds(n.Key) {
+				return false
+			}
+			f.released.Raise(n.Key, n.Safe)
+		}
+		m.told[n.Key] = max(m.told[n.Key], n.Safe)
+		return true
+	})
+}
+
+func (m *model) giveWord(f *modelFront, final int64) {
+	if w, due := f.Word(f.released, final, nil); due && f.Journal.At > 0 {
+		if m.without == "words" {
+			w.Seen = 1 << 40
+		}
+		m.send(Entry{Word: &w})
+	}
+}
+
+func (m *model) upkeep(f *modelFront) {
+	m.read(f)
+	f.Promise, f.Lift = m.promise, m.lift
+	u := Upkeep{Front: f.Front, Agreed: &m.terms, InUse: true, Registered: m.registered()}
+	if m.without == "words" {
+		u.Registered = nil
+	}
+	m.promise = u.Due()
+	if b := u.Begin(); b != nil {
+		b.Behind = map[string]int32{}
+		for k := range m.end {
+			b.Behind[k.Topic] = 1
+		}
+		m.send(Entry{Begin: b})
+	}
+	_, gone := u.Roll()
+	for _, e := range gone {
+		m.send(e)
+	}
+}
+
+func (m *model) step() {
+	keys := slices.SortedFunc(maps.Keys(m.end), partkey.Compare)
+	k, f := keys[m.IntN(len(keys))], m.fronts[m.IntN(len(m.fronts))]
+	switch n := m.IntN(400); {
+	case n < 100:
+		m.mirror(m.owners[m.IntN(len(m.owners))])
+	case n < 110 && len(m.flying) > 0:
+		m.append(m.flying[m.IntN(len(m.flying))])
+	case n < 115:
+		m.takeOver(k)
+	case n < 118:
+		m.restart(f)
+	case n < 119:
+		f.dead = true
+	case n < 120 && f.dead: // it is forgotten, and another takes its place
+		f.ID += "'"
+		m.restart(f)
+	case n < 121:
+		m.lift.Claim++
+	case n < 122 && len(keys) < 3:
+		m.end[partkey.Of("c", 0)] = 0
+		m.takeOver(partkey.Of("c", 0))
+	case f.dead:
+	case n < 190:
+		m.end[k]++
+		f.waiting = append(f.waiting, Need{Key: k, Safe: m.end[k], End: -1})
+	case n < 260:
+		m.read(f)
+	case n < 280:
+		f.Promise, f.Lift = m.promise, m.lift
+	case n < 350:
+		m.giveWord(f, 0)
+	case n < 398:
+		m.upkeep(f)
+	case f.GoesOn() && len(f.waiting) > 0:
+		m.lift.Auto++
+	}
+	if !f.dead {
+		m.release(f)
+	}
+}
+
+// lose returns what is false in the status before the loss, or in the report after it.
+func (m *model) lose() (r *Report, err error) {
+	for _, t := range m.journal.Topics(Others{m.lift, m.registered()}) {
+		if k := partkey.Of(t.Name, 0); t.Protected && m.told[k] > m.copied[k] {
+			return nil, fmt.Errorf("%s is called protected", t.Name)
+		}
+	}
+	heard := m.lift
+	if m.IntN(2) == 0 {
+		heard = Lift{} // the link was cut first
+	}
+	const claim = 7
+	for _, f := range m.fronts {
+		if m.IntN(8) == 0 {
+			m.restart(f)
+		}
+		if !f.dead && m.IntN(4) > 0 {
+			m.read(f)
+			m.giveWord(f, claim)
+		}
+	}
+	m.append(Entry{Close: true})
+	r = m.journal.Report(Others{heard, m.registered()}, claim, func(k partkey.Key) *Kept { return &Kept{End: m.copied[k]} })
+	unheard := m.lift.Claim > max(heard.Claim, m.journal.Heard.Claim, m.journal.Ended.Claim)
+	for _, topic := range r.Whole {
+		if k := partkey.Of(topic, 0); m.told[k] > m.copied[k] && (!r.Conditional || !unheard) {
+			return r, fmt.Errorf("%s is called whole", topic)
+		}
+	}
+	for _, l := range r.Lost {
+		if k := partkey.Of(l.Topic, 0); l.From != m.copied[k] || l.To >= m.told[k] {
+			return r, fmt.Errorf("%+v is not what was lost", l)
+		}
+	}
+	return r, nil
+}
+
+func play(seed uint64, without string) (*model, *Report, error) {
+	m := newModel(seed, without)
+	for range 20 + m.IntN(400) {
+		m.step()
+	}
+	r, err := m.lose()
+	return m, r, err
+}
+
+const modelHistories = 3000
+
+func TestStatusAndReportAreNeverFalse(t *testing.T) {
+	said := map[string]int{}
+	for seed := range uint64(modelHistories) {
+		_, r, err := play(seed, "")
+		require.NoError(t, err, "seed %d", seed)
+		said["lost"] += len(r.Lost)
+		said[fmt.Sprint("whole, conditional: ", r.Conditional)] += len(r.Whole)
+		for _, u := range r.Unknown {
+			said[string(u.Cause)]++
+		}
+	}
+	t.Log(said)
+	for _, what := range []string{"lost", "whole, conditional: true", "whole, conditional: false", string(Lifted), string(Behind), string(Unconfirmed), string(MayGoOn)} {
+		require.Positive(t, said[what], what)
+	}
+}
+
+func TestEachRuleIsNeeded(t *testing.T) {
+	for _, rule := range []string{"claims", "the promise", "the source's end", "words"} {
+		var err error
+		for seed := uint64(0); err == nil && seed < 10*modelHistories; seed++ {
+			_, _, err = play(seed, rule)
+		}
+		require.Error(t, err, "the model finds nothing wrong without %s", rule)
+	}
+}
+
+// Once the faults end, every topic is protected again and every answer is released, without any operator.
+func TestProtectionReturnsByItself(t *testing.T) {
+	for seed := range uint64(modelHistories / 10) {
+		m := newModel(seed, "")
+		for range 300 {
+			m.step()
+		}
+		for range 60 {
+			for _, f := range m.fronts {
+				if f.dead {
+					m.restart(f)
+				}
+				m.upkeep(f)
+				m.giveWord(f, 0)
+				m.release(f)
+			}
+			for _, k := range slices.SortedFunc(maps.Keys(m.live), partkey.Compare) {
+				m.mirror(m.live[k])
+			}
+		}
+		topics := m.journal.Topics(Others{m.lift, m.registered()})
+		require.Len(t, topics, len(m.end))
+		for _, topic := range topics {
+			require.True(t, topic.Protected, "seed %d: %+v", seed, topic)
+		}
+		for _, f := range m.fronts {
+			require.Empty(t, f.waiting, "seed %d", seed)
+		}
+	}
+}
+
+func TestASnapshotHasAllOfTheState(t *testing.T) {
+	for seed := range uint64(100) {
+		m, _, _ := play(seed, "")
+		at, early, restored := m.IntN(len(m.log)), &State{}, &State{}
+		for i, entries := range m.log[:at] {
+			early.Apply(int64(i+1), entries...)
+		}
+		require.NoError(t, json.Unmarshal(mustMarshal(t, early), restored))
+		restored.Restore()
+		for i, entries := range m.log[at:] {
+			restored.Apply(int64(at+i+1), entries...)
+		}
+		require.JSONEq(t, string(mustMarshal(t, m.journal)), string(mustMarshal(t, restored)))
+	}
+}
+
+func mustMarshal(t *testing.T, v any) []byte {
+	text, err := json.Marshal(v)
+	require.NoError(t, err)
+	return text
+}

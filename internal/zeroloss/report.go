@@ -1,0 +1,199 @@
+package zeroloss
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+)
+
+// Cause says why a topic is not protected, or why its loss is not known.
+type Cause string
+
+// These are the causes.
+const (
+	Lifted      Cause = "lifted"       // the hold is lifted
+	Behind      Cause = "behind"       // it has not caught up since the hold began
+	NoKey       Cause = "no_key"       // a front's file lacks the key
+	Unconfirmed Cause = "unconfirmed"  // a front has not said that it holds the topic
+	Unread      Cause = "unread"       // the journal can't be read
+	NotBegun    Cause = "not_begun"    // the terms are not in force
+	MayGoOn     Cause = "may_go_on"    // a front that did not answer may have gone on without the destination
+	NotKept     Cause = "not_complete" // the partition has not failed over, or lacks older records
+)
+
+// Topic says whether a topic is protected. It is if Cause is empty.
+type Topic struct {
+	Name      string `json:"topic"`
+	Protected bool   `json:"protected"`
+	Cause     Cause  `json:"cause,omitempty"`
+	Front     string `json:"instance,omitempty"` // that the cause is about
+}
+
+// Others is what a judge knows beside the journal.
+type Others struct {
+	Lift       Lift            // by the source's ledger, as last read
+	Registered map[string]bool // as in [Upkeep]
+}
+
+// judge answers whether all that fronts have released of a partition is safe, provided that they know of no further lift.
+type judge struct {
+	*State
+	all  Topic  // a cause that applies to all
+	last string // the front that has seen least
+	seen int64
+}
+
+func (s *State) judge(o Others) judge {
+	j := judge{State: s, seen: s.At}
+	for _, id := range slices.Sorted(maps.Keys(s.Fronts)) {
+		if w := s.Fronts[id]; w.Loose {
+			j.all = Topic{Cause: NoKey, Front: id}
+		} else if w.Seen < j.seen {
+			j.last, j.seen = id, w.Seen
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(o.Registered)) {
+		if !o.Registered[id] {
+			j.all = Topic{Cause: NoKey, Front: id}
+		}
+	}
+	if o.Lift.Join(s.Heard).After(s.Ended) {
+		j.all = Topic{Cause: Lifted}
+	}
+	return j
+}
+
+func (j judge) of(p *Part) Topic {
+	switch {
+	case j.all.Cause != "":
+		return j.all
+	case p.Behind || j.From == 0:
+		return Topic{Cause: Behind}
+	case j.seen < max(j.From, p.From):
+		return Topic{Cause: Unconfirmed, Front: j.last}
+	case p.Upto < max(j.Need, p.Need, 1):
+		return Topic{Cause: Behind}
+	}
+	return Topic{Protected: true}
+}
+
+// Topics returns the topics that the terms cover and the journal knows of, sorted.
+func (s *State) Topics(o Others) []Topic {
+	j, by := s.judge(o), map[string]Topic{}
+	for k, p := range s.Each {
+		t := j.of(p)
+		if was, ok := by[k.Topic]; !ok || t.Cause > was.Cause {
+			t.Name = k.Topic
+			by[k.Topic] = t
+		}
+	}
+	return slices.SortedFunc(maps.Values(by), func(a, b Topic) int { return cmp.Compare(a.Name, b.Name) })
+}
+
+// Kept is what a failover has kept of a partition.
+type Kept struct {
+	End  int64       // the first offset that is not there
+	Open []epoch.Txn // the transactions that were left out
+	Torn bool        // a further transaction may be there only in part
+}
+
+// Loss names a partition that lacks records of which clients were told.
+type Loss struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	From      int64  `json:"from"` // the first offset that is missing
+	// To is the last one that is known to be missing. The rest of its batch is missing too.
+	To int64 `json:"to"`
+}
+
+// Report says what a failover has lost of the topics that the terms cover. Each is Whole, or else Lost or Unknown or both.
+type Report struct {
+	// Whole are the topics of which the destination has all that fronts have acknowledged or shown.
+	Whole []string `json:"whole"`
+	// Conditional says that this holds unless the hold was lifted and the destination has not heard of it.
+	Conditional bool `json:"conditional"`
+	// Undecided are those among them that had transactions without a marker. A commit is not held, so it may have been
+	// acknowledged.
+	Undecided []string `json:"undecided,omitempty"`
+	Lost      []Loss   `json:"lost,omitempty"`
+	Unknown   []Topic  `json:"unknown,omitempty"`
+}
+
+// Answered reports whether every front has given its final word for a failover's claim.
+func (s *State) Answered(o Others, claim int64) bool {
+	ids := slices.AppendSeq(slices.Collect(maps.Keys(o.Registered)), maps.Keys(s.Fronts))
+	for _, w := range s.Fronts {
+		ids = append(ids, w.Knows...)
+	}
+	return len(ids) > 0 && !slices.ContainsFunc(ids, func(id string) bool { return s.Fronts[id] == nil || s.Fronts[id].Final != claim })
+}
+
+// Report judges the failover with a claim, after an entry that has closed the journal. kept returns nil for a partition that
+// has not failed over, or of which nobody can say what it has.
+func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Report {
+	r, j, answered, told := &Report{Whole: []string{}}, s.judge(o), s.Answered(o, claim), s.told(claim)
+	for _, topic := range slices.Sorted(maps.Keys(told)) {
+		var unknown Topic
+		lost, conditional, undecided := len(r.Lost), false, false
+		for _, n := range slices.Sorted(maps.Keys(told[topic])) {
+			k := partkey.Of(topic, n)
+			p, has := s.Part(k), kept(k)
+			switch t := j.of(&p); {
+			case has == nil && p.History == "" && told[topic][n] > 0: // the mirror has never got to it
+				r.Lost = append(r.Lost, Loss{topic, n, 0, told[topic][n] - 1})
+			case has == nil:
+				unknown = Topic{Cause: NotKept}
+			case has.firstMissing(&p) < told[topic][n]:
+				r.Lost = append(r.Lost, Loss{topic, n, has.firstMissing(&p), told[topic][n] - 1})
+			case answered && p.Upto >= max(s.Forgot, 1):
+			case !t.Protected:
+				unknown = t
+			case s.Terms.GoOn:
+				unknown = Topic{Cause: MayGoOn}
+			default:
+				conditional = true
+			}
+			undecided = undecided || has != nil && (has.Torn || len(has.Open) > 0)
+		}
+		if unknown.Name = topic; unknown.Cause != "" { // also beside a known loss, which may not be all
+			r.Unknown = append(r.Unknown, unknown)
+		} else if len(r.Lost) == lost {
+			if r.Whole, r.Conditional = append(r.Whole, topic), r.Conditional || conditional; undecided {
+				r.Undecided = append(r.Undecided, topic)
+			}
+		}
+	}
+	return r
+}
+
+// told returns how far clients may have been told of each partition, as far as that is known.
+func (s *State) told(claim int64) Offsets {
+	told := Offsets{}
+	for k, p := range s.Each {
+		told.Raise(k, p.MostSafe)
+	}
+	for _, w := range s.Fronts {
+		for topic, parts := range w.Released {
+			for n, offset := range parts {
+				if w.Final == claim && s.Covers(topic) {
+					told.Raise(partkey.Of(topic, n), offset)
+				}
+			}
+		}
+	}
+	return told
+}
+
+// firstMissing counts a transaction as lost that was left out although a mark had promised its marker.
+func (k *Kept) firstMissing(p *Part) int64 {
+	first := k.End
+	for _, t := range k.Open {
+		if t.First < p.MostStable {
+			first = min(first, t.First)
+		}
+	}
+	return first
+}

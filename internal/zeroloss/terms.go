@@ -1,0 +1,117 @@
+package zeroloss
+
+import (
+	"encoding/json"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+)
+
+// Terms say which topics are protected, and how. The zero value protects none.
+type Terms struct {
+	// Topics, Include and Exclude are RE2 expressions for whole names. The last two are the mirror's, because nobody would
+	// ever release an answer about a topic that is not mirrored.
+	Topics  []string `json:"topics,omitempty"`
+	Include []string `json:"include,omitempty"`
+	Exclude []string `json:"exclude,omitempty"`
+	// GoOn lets a front lift the hold by itself when answers have waited for long.
+	GoOn bool `json:"goOn,omitempty"`
+}
+
+// None reports whether the terms ask for nothing.
+func (t Terms) None() bool { return len(t.Topics) == 0 }
+
+// Equal reports whether two terms say the same.
+func (t Terms) Equal(o Terms) bool {
+	return t.None() && o.None() ||
+		slices.Equal(t.Topics, o.Topics) && slices.Equal(t.Include, o.Include) && slices.Equal(t.Exclude, o.Exclude) && t.GoOn == o.GoOn
+}
+
+// Selection answers which topics some terms cover. It is safe for concurrent use, and nil covers none.
+type Selection struct {
+	each  [][3][]*regexp.Regexp
+	known sync.Map // answers by topic
+}
+
+// Select returns the topics that any of the terms covers. An expression that can't be compiled matches nothing.
+func Select(all ...Terms) *Selection {
+	s := &Selection{}
+	for _, t := range all {
+		var compiled [3][]*regexp.Regexp
+		for i, list := range [][]string{t.Topics, t.Include, t.Exclude} {
+			for _, x := range list {
+				if re, err := regexp.Compile(`\A(?s:` + x + `)\z`); err == nil {
+					compiled[i] = append(compiled[i], re)
+				}
+			}
+		}
+		s.each = append(s.each, compiled)
+	}
+	return s
+}
+
+// Covers reports whether a topic is selected. Those of Kafka and of Lockstep, which begin with two underscores, never are.
+func (s *Selection) Covers(topic string) bool {
+	if s == nil {
+		return false
+	}
+	if covered, ok := s.known.Load(topic); ok {
+		return covered.(bool)
+	}
+	matches := func(list []*regexp.Regexp) bool {
+		return slices.ContainsFunc(list, func(re *regexp.Regexp) bool { return re.MatchString(topic) })
+	}
+	covered := !strings.HasPrefix(topic, "__") && slices.ContainsFunc(s.each, func(t [3][]*regexp.Regexp) bool {
+		return matches(t[0]) && matches(t[1]) && !matches(t[2])
+	})
+	s.known.Store(topic, covered)
+	return covered
+}
+
+// Lift counts the occasions on which the hold was lifted for the clients of one cluster. Both numbers only grow.
+type Lift struct {
+	// Claim is the state of the switch in which an operator last declared the other cluster lost.
+	Claim int64 `json:"claim,omitempty"`
+	// Auto grows when a front gives up waiting, as [Terms].GoOn allows.
+	Auto int64 `json:"auto,omitempty"`
+}
+
+// After reports whether l has a lift that o lacks.
+func (l Lift) After(o Lift) bool { return l.Claim > o.Claim || l.Auto > o.Auto }
+
+// Join returns the lifts of both.
+func (l Lift) Join(o Lift) Lift { return Lift{max(l.Claim, o.Claim), max(l.Auto, o.Auto)} }
+
+// Promise stands in the source's ledger, for fronts that start while the journal can't be read. It always asks for as much
+// as the journal does, or for more.
+type Promise struct {
+	Terms []Terms `json:"terms"` // two while they are being changed
+	Ended Lift    `json:"ended"` // the lifts that are over
+
+	selection *Selection
+}
+
+// UnmarshalJSON also compiles the terms.
+func (p *Promise) UnmarshalJSON(text []byte) error {
+	type plain Promise
+	err := json.Unmarshal(text, (*plain)(p))
+	p.selection = Select(p.Terms...)
+	return err
+}
+
+// NewPromise returns a promise of some terms.
+func NewPromise(ended Lift, terms ...Terms) *Promise {
+	return &Promise{Terms: terms, Ended: ended, selection: Select(terms...)}
+}
+
+// Covers reports whether the promise is about a topic. It accepts nil.
+func (p *Promise) Covers(topic string) bool { return p != nil && p.selection.Covers(topic) }
+
+// Equal reports whether two promises say the same. It accepts nil.
+func (p *Promise) Equal(o *Promise) bool {
+	if p == nil || o == nil {
+		return p == o
+	}
+	return p.Ended == o.Ended && slices.EqualFunc(p.Terms, o.Terms, Terms.Equal)
+}

@@ -1,0 +1,82 @@
+package zeroloss
+
+import (
+	"maps"
+	"slices"
+)
+
+// Upkeep is what an instance knows that has lately read the journal and both ledgers. Every instance keeps the promise and
+// the journal in order, so each of its steps may be taken twice.
+type Upkeep struct {
+	Front
+	// Agreed are the terms in every living instance's file. It is nil while they differ, so one changed file changes nothing.
+	Agreed *Terms
+	// InUse says that clients are on the source. Otherwise only a planned switch can bring them there without a lift, and
+	// that leaves nothing behind.
+	InUse bool
+	// Registered has the fronts of both ledgers, each with whether its file has the key.
+	Registered map[string]bool
+}
+
+func (u Upkeep) terms() Terms {
+	if u.Agreed != nil {
+		return *u.Agreed
+	}
+	return u.Journal.Terms
+}
+
+// Due returns the promise that the source's ledger must have, which may be nil. Only when it has that may [Upkeep.Begin] follow.
+func (u Upkeep) Due() *Promise {
+	var terms []Terms
+	if u.Agreed == nil && u.Promise != nil { // it may be ahead of the journal
+		terms = slices.Clone(u.Promise.Terms)
+	}
+	for _, t := range []Terms{u.Journal.Terms, u.terms()} {
+		if !t.None() && !slices.ContainsFunc(terms, t.Equal) {
+			terms = append(terms, t)
+		}
+	}
+	ended := u.Lift.Join(u.Journal.Ended)
+	switch {
+	case len(terms) == 0:
+		return nil
+	case u.Promise.Equal(&Promise{Terms: terms, Ended: ended}):
+		return u.Promise
+	}
+	return NewPromise(ended, terms...)
+}
+
+// Begin returns the entry that is due, or nil. If clients use the source, the caller must fill in Behind.
+func (u Upkeep) Begin() *Begin {
+	s := u.Journal
+	b := &Begin{After: s.Begun, Terms: u.terms(), Lift: u.Lift, Anew: u.Lift.After(s.Ended), Fronts: slices.Sorted(maps.Keys(u.Registered))}
+	if u.Agreed == nil && s.Terms.None() && u.Promise != nil && len(u.Promise.Terms) > 0 { // the journal was lost
+		b.Terms = u.Promise.Terms[0]
+	}
+	if !u.InUse {
+		b.Anew = b.Anew || s.From == 0
+		for _, p := range s.Each {
+			b.Anew = b.Anew || p.Behind
+		}
+	}
+	if !u.Promise.Equal(u.Due()) || b.Terms.Equal(s.Terms) && (!b.Anew || s.Terms.None()) {
+		return nil
+	}
+	return b
+}
+
+// Roll returns the entries about other fronts: for those without the key, which give no word, and for those that have left.
+func (u Upkeep) Roll() (loose, gone []Entry) {
+	s := u.Journal
+	for _, id := range slices.Sorted(maps.Keys(u.Registered)) {
+		if w := s.Fronts[id]; !u.Registered[id] && !s.Terms.None() && (w == nil || !w.Loose) {
+			loose = append(loose, Entry{Word: &Word{Front: id, Loose: true}})
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(s.Fronts)) {
+		if _, ok := u.Registered[id]; !ok {
+			gone = append(gone, Entry{Gone: &Word{Front: id, Process: s.Fronts[id].Process}})
+		}
+	}
+	return loose, gone
+}
