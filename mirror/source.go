@@ -15,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/safe"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
@@ -28,7 +29,8 @@ type source struct {
 	filter *TopicFilter // with the running drills
 	topics *topics.Syncer
 	engine *engine.Engine
-	groups *groups.Sync // nil: off
+	groups *groups.Sync   // nil: off
+	safe   *safe.Reporter // nil: off
 	poll   *poller
 	wake   jobs.Wake       // reconcile soon
 	life   context.Context // of Manager.Run; nil before
@@ -55,6 +57,9 @@ func (s *source) run(ctx context.Context) error {
 		}
 		return nil
 	})
+	if s.safe != nil {
+		g.Go(func() error { s.safe.Run(ctx, s.engine); return nil })
+	}
 	g.Go(func() error { return s.watchRetention(ctx) })
 	g.Go(func() error { s.purgeRecords(ctx); return nil })
 	g.Go(func() error { s.engine.WatchDirect(ctx, s.o.Refresh); return nil })

@@ -15,6 +15,7 @@
 //   - shadow.go rebuilds a compacted partition while readers still see the old log.
 //   - begin.go, fill.go and pin.go decide where a log begins. loss.go keeps the records that
 //     a source has lost in large numbers, and log.go reads the log back.
+//   - safe.go claims a protected partition in the journal, and says how far it is safe.
 //   - probe.go, measure.go, direct.go and groups.go tell a stop, the verdict and the sync of
 //     groups how far a partition is.
 //

@@ -129,6 +129,7 @@ type Options struct {
 	Configs       ConfigKeeper        // nil: the topics are taken as they are
 	Spools        pipeline.Spools     // nil: windows stay in memory
 	Fill          *FillOptions        // nil: no log is filled
+	Journal       Journal             // nil: no partition is protected
 	// AbortTxns aborts the listed transactions in a destination partition, and reports whether any was open. Their
 	// offsets are physical.
 	AbortTxns func(ctx context.Context, k partkey.Key, txns []epoch.Txn) (bool, error)

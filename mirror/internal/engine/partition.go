@@ -56,6 +56,7 @@ type Partition struct {
 	// when a write of unknown outcome has landed.
 	stepping ledger.State
 	saved    ledger.Checkpoint // the checkpoint that was handed out last
+	claimed  claim             // safe.go
 	reminder *time.Timer       // see touchIn
 	audited  audited
 

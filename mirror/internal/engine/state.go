@@ -115,9 +115,14 @@ func (p *Partition) dueJob() job {
 		return p.obey
 	case needs.Err != nil && p.mayFail():
 		return p.enterFailed
+	case p.claimFirst():
+		return p.claimNow
 	}
 	if j := p.state.next(); j != nil {
 		return j
+	}
+	if needs.Chore == nil && is[running](p.state) && p.claimDue() {
+		return p.claimNow
 	}
 	return needs.Chore
 }

@@ -68,6 +68,7 @@
 //   - pipeline.go, needs.go and snapshot.go are the owner's side. quiet.go lets a fetcher vouch for its idle pipelines at once.
 //   - fetched.go, merge.go, queue.go, slow.go and written.go follow a batch, in this order.
 //   - window.go, spool.go and held.go deal with the source's transactions.
+//   - safe.go says how far a protected partition would survive its source and its owner.
 //   - logstart.go follows the source's log start, compacted.go serves compacted topics, and intruder.go notices other
 //     writers.
 //   - workers.go gives each pipeline to a fetcher and a writer (fetcher*.go, writer.go), and memory.go bounds what they

@@ -105,6 +105,7 @@ func (p *Pipeline) took(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopic
 	bad := p.badTries
 	if spec.windowed || hasTxns(a, spec.offset) {
 		stale = p.walkEnded(p.intoWindow(spec, a))
+		p.tellMoved() // the last stable offset may have risen
 	} else if len(a.RecordBatches) > 0 {
 		stale = p.walkEnded(p.queueRecords(a.RecordBatches, a.AbortedTransactions, spec.current, p.producers, buf))
 	}

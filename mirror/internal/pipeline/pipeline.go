@@ -65,13 +65,14 @@ type Pipeline struct {
 	stats    Stats
 	exposure exposure.Meter // what a failover would lose
 
-	quieting            // quiet.go
-	reading             // fetched.go
-	ranking             // fetcher_limit.go
-	queuing             // queue.go
-	writing             // written.go
-	compaction          // compacted.go
-	txns       txnState // window.go
+	quieting              // quiet.go
+	reading               // fetched.go
+	ranking               // fetcher_limit.go
+	queuing               // queue.go
+	writing               // written.go
+	compaction            // compacted.go
+	txns       txnState   // window.go
+	protection protection // safe.go
 }
 
 // New returns a halted pipeline, which ws drives until it is closed.
@@ -287,6 +288,7 @@ func (p *Pipeline) kick() {
 // publish makes the confirmed end of the log visible to this instance's readers. mu is held.
 func (p *Pipeline) publish() {
 	p.ws.moves.Add(1)
+	p.tellMoved()
 	t := p.live.Tail()
 	if p.shadowing() {
 		if p.prepared() {

@@ -84,7 +84,7 @@ func (p *Pipeline) spoolJob() func(context.Context) error {
 	case now.Before(t.spool.retryAt):
 	case t.spool.start < p.spoolUnused() && now.After(t.spool.trimAt) && !p.shadowing():
 		return p.trimSpool // comes first, so that a spool which can't be trimmed doesn't grow
-	case t.window != nil && size < p.ws.Tuning.SpoolMaxBytes && (t.window.Full() || t.window.Overdue(now.Add(-p.ws.Tuning.SpoolAfter))):
+	case t.window != nil && size < p.ws.Tuning.SpoolMaxBytes && (t.window.Full() || p.spoolDue(now)):
 		return func(ctx context.Context) error { p.spill(ctx); return nil }
 	}
 	if t.wanted != nil && p.flowing {
@@ -96,6 +96,9 @@ func (p *Pipeline) spoolJob() func(context.Context) error {
 // spoolUnused is the offset in the spool below which the window needs nothing. mu
 // is held.
 func (p *Pipeline) spoolUnused() int64 {
+	if p.protection.promised > max(p.tail.Position, p.txns.window.SpooledEnd()) {
+		return p.txns.spool.start
+	}
 	if oldest, size := p.txns.window.Spooled(); size > 0 {
 		return oldest
 	}
@@ -145,7 +148,9 @@ func (p *Pipeline) spill(ctx context.Context) bool {
 	var key spoolKey
 	if w != nil {
 		key = spoolKey{V: spoolFormat, Lineage: p.rec.Lineage, Owner: p.rec.StateEpoch}
-		key.Entry, ok = w.Spill()
+		if key.Entry, ok = w.Spill(); !ok {
+			w.Evict()
+		}
 	}
 	p.mu.Unlock()
 	if !ok {
@@ -169,9 +174,14 @@ func (p *Pipeline) spill(ctx context.Context) bool {
 		p.txns.spool = spoolState{}
 	}
 	p.txns.spool.end = at + 1
-	if p.txns.window == w {
+	switch {
+	case p.txns.window != w:
+	case p.writesThrough() && !w.Full():
+		w.Duplicated(key.Entry, at)
+	default:
 		w.Spilled(key.Entry, at)
 	}
+	p.tellMoved()
 	return true
 }
 
@@ -291,7 +301,7 @@ func (p *Pipeline) RestoreWindow(ctx context.Context, at window.Start) error {
 		return nil
 	}
 	p.mu.Lock()
-	rec := p.rec
+	rec, promised := p.rec, p.protection.promised > 0
 	p.mu.Unlock()
 	var start, end int64
 	err := p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string) (err error) {
@@ -301,7 +311,7 @@ func (p *Pipeline) RestoreWindow(ctx context.Context, at window.Start) error {
 		return err
 	})
 	const step = 32 // entries that are read within one spoolWait
-	replay, owner := window.Replay{Pool: p.ws.Source.Pool, Budget: &p.ws.Memory.Windows, Start: at}, rec.CutAt
+	replay, owner := window.Replay{Pool: p.ws.Source.Pool, Budget: &p.ws.Memory.Windows, Start: at, Longest: promised}, rec.CutAt
 	for from := start; from < end && err == nil; from += step {
 		err = p.readSpool(ctx, from, min(from+step, end), func(key spoolKey, at int64) {
 			// An entry from before a cut doesn't count, nor a former owner's late one.

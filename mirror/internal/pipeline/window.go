@@ -82,9 +82,9 @@ func (p *Pipeline) runningWindow() *window.Window {
 	case !w.Covers(p.walk.Position): // the destination lost records before it
 		p.setWindow(nil)
 	case p.ws.Memory.Windows.Used() > p.ws.Memory.Windows.Limit/unsafeShare:
-		w.Trim(p.logEnd())
+		p.trim(w, p.logEnd())
 	default:
-		w.Trim(p.txns.safe)
+		p.trim(w, p.txns.safe)
 	}
 	return p.txns.window
 }
@@ -231,7 +231,7 @@ func (p *Pipeline) Leftover(ctx context.Context, at window.Start, restore bool) 
 	if p.txns.parked != nil {
 		p.unpark()
 	}
-	if !p.txns.window.Covers(at.Offset) {
+	if !p.txns.window.Covers(at.Offset) || restore && p.owes(at.Offset) {
 		p.setWindow(nil)
 	}
 	restore = restore && p.txns.window == nil

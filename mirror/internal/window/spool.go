@@ -41,19 +41,34 @@ func (w *Window) Overdue(before time.Time) bool {
 	return i < len(w.segments) && w.segments[i].began.Before(before)
 }
 
-// Spill returns a copy of the oldest batches in memory, or false if there are none.
+// unspooled returns the segments that the spool lacks.
+func (w *Window) unspooled() []segment {
+	end := w.SpooledEnd()
+	return w.segments[sort.Search(len(w.segments), func(i int) bool { return w.segments[i].next > end }):]
+}
+
+// Unspooled returns the size of the batches that the spool lacks.
+func (w *Window) Unspooled() (size int) {
+	for _, s := range w.unspooled() {
+		size += len(s.data)
+	}
+	return size
+}
+
+// Spill returns a copy of the oldest batches that the spool lacks, or false if there are none.
 // They stay in memory until [Window.Spilled] is called.
 func (w *Window) Spill() (Entry, bool) {
-	if len(w.segments) == 0 {
+	segments := w.unspooled()
+	if len(segments) == 0 {
 		return Entry{}, false
 	}
-	first := &w.segments[0]
+	first := &segments[0]
 	e := Entry{Floor: first.from, From: first.from, Epoch: first.before, Whole: -1}
 	if len(w.spooled) == 0 {
 		e.Floor = min(e.Floor, w.start.Floor)
 	}
-	for i := range w.segments {
-		s := &w.segments[i]
+	for i := range segments {
+		s := &segments[i]
 		if i > 0 && len(e.Batches)+len(s.data) > maxEntry {
 			break
 		}
@@ -67,7 +82,25 @@ func (w *Window) Spill() (Entry, bool) {
 
 // Spilled takes in that the spool has an entry at an offset.
 func (w *Window) Spilled(e Entry, at int64) {
+	w.Duplicated(e, at)
 	w.free(e.Next)
+}
+
+// Evict frees the memory of the batches that the spool has too.
+func (w *Window) Evict() { w.free(w.SpooledEnd()) }
+
+// Copied returns the offset up to which the window was written to the spool, and the one below which all its
+// transactions have their markers there too. Unlike [Window.SpooledEnd], they outlast a trim.
+func (w *Window) Copied() (end, stable int64) {
+	if w.copied.end == w.end && !w.txns.anyForced() {
+		w.copied.stable = max(w.copied.stable, w.Limit())
+	}
+	return w.copied.end, w.copied.stable
+}
+
+// Duplicated is [Window.Spilled], but keeps the batches in memory too.
+func (w *Window) Duplicated(e Entry, at int64) {
+	w.copied.end, w.copied.stable = e.Next, max(w.copied.stable, e.Whole)
 	if e.Next <= w.start.Offset {
 		return
 	}
@@ -114,8 +147,10 @@ type Replay struct {
 	Pool   *kconn.Pool
 	Budget *Budget
 	Start  Start // where the destination's log ends
+	// Longest prefers an earlier window that reaches further to one that was begun again, unless that has a newer epoch.
+	Longest bool
 
-	w *Window
+	w, longest *Window
 }
 
 // Take takes the spool's next entry, and reports whether it is part of the window.
@@ -137,7 +172,7 @@ func (r *Replay) Take(e Entry, at int64) bool {
 		return false
 	case r.w != nil && e.From == r.w.end && e.Epoch == r.w.epoch:
 	case e.Floor <= r.Start.Offset && r.Start.Offset < e.Next && epoch == r.Start.Epoch:
-		r.w = New(r.Pool, r.Budget, r.Start, false)
+		r.longest, r.w = r.Window(), New(r.Pool, r.Budget, r.Start, false)
 	default:
 		return false
 	}
@@ -153,4 +188,9 @@ func (r *Replay) Take(e Entry, at int64) bool {
 }
 
 // Window returns the result, which is nil if no entry joined the destination's log.
-func (r *Replay) Window() *Window { return r.w }
+func (r *Replay) Window() *Window {
+	if l := r.longest; r.Longest && l != nil && l.end > r.w.end && l.epoch >= r.w.epoch {
+		return l
+	}
+	return r.w
+}

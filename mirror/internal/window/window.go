@@ -71,9 +71,10 @@ type Window struct {
 	end   int64
 	epoch int32 // the leader epoch at end-1
 
-	spooled  []Stretch // the older part
-	loaded   loaded    // the one stretch that was read back
-	segments []segment // the newer part
+	spooled  []Stretch                   // the older part
+	loaded   loaded                      // the one stretch that was read back
+	segments []segment                   // the newer part
+	copied   struct{ end, stable int64 } // see [Window.Copied]
 
 	txns    txns
 	stable  int64     // the source's last stable offset, or -1
@@ -351,7 +352,7 @@ func (w *Window) Read(from, to int64, most int) (out []protocol.Batch, size int,
 		}
 		return true
 	}
-	if s, ok := w.stretchAt(from); ok {
+	if s, ok := w.stretchAt(from); ok && (len(w.segments) == 0 || from < w.segments[0].from) {
 		if w.loaded.Stretch != s {
 			return nil, 0, &s
 		}

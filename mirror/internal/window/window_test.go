@@ -131,6 +131,27 @@ func TestWindowHistories(t *testing.T) {
 				w.Trim(Start{Offset: end, Floor: end})
 			},
 			"spill": func(*rapid.T) { spill() },
+			"write through": func(t *rapid.T) {
+				if e, ok := w.Spill(); ok {
+					w.Duplicated(e, int64(len(spool)))
+					spool = append(spool, e)
+				}
+				// What fronts are told is safe must come back from the spool alone.
+				end, stable := w.Copied()
+				r := Replay{Start: Start{Offset: position, Floor: position}, Pool: pool, Budget: &Budget{}, Longest: true}
+				for at, e := range spool {
+					r.Take(e, int64(at))
+				}
+				if end > position {
+					require.Equal(t, end, r.Window().End())
+				}
+				for offset, e := range log[:stable] {
+					if m := log.markerOf(offset); e.producer >= 0 && (m < 0 || log[m].commit) { // aborted records may have come as holes
+						require.True(t, m >= 0 && int64(m) < end, "the marker for offset %d is not in the spool", offset)
+					}
+				}
+			},
+			"evict": func(*rapid.T) { w.Evict() },
 			"hand over": func(t *rapid.T) {
 				if position == w.End() {
 					t.Skip("the window is empty")
@@ -144,6 +165,7 @@ func TestWindowHistories(t *testing.T) {
 				}
 				require.Equal(t, w.End(), r.Window().End())
 				require.Equal(t, w.Open(), r.Window().Open())
+				w.Close()
 				w = r.Window()
 			},
 			"": func(t *rapid.T) {

@@ -1,0 +1,110 @@
+package engine
+
+import (
+	"context"
+	"strconv"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
+)
+
+// Journal is where the owner of a protected partition says how far that is safe. Only Claim may block.
+type Journal interface {
+	Protects(topic string) bool
+	// Claim voids what earlier owners write from now on. promised is the highest offset that they have called safe.
+	Claim(ctx context.Context, k partkey.Key, history string) (token uint64, promised int64, err error)
+	// Voided reports whether a claim is known to count no more.
+	Voided(k partkey.Key, token uint64) bool
+	// Moved says that [Partition.Reach] may have grown. It must not call the partition.
+	Moved(*Partition)
+}
+
+// claim is a partition's standing in the journal.
+type claim struct {
+	token   uint64 // 0 if it has none
+	history string
+	failing time.Time // since when it can't get one
+}
+
+// claimPatience is how long a recovery or a stop waits for the journal. Mirroring without a claim is safer than none, and a
+// failover's report finds what a former owner has promised meanwhile.
+const claimPatience = 5 * time.Second
+
+func historyOf(r *ledger.Record) string { return r.Lineage + "/" + strconv.FormatInt(r.CutAt, 10) }
+
+// protected reports whether clients may be waiting for the partition. mu is held.
+func (p *Partition) protected() bool {
+	return p.eng.Journal != nil && p.rec != nil && p.rec.State != epoch.StateStopped && p.eng.Journal.Protects(p.topic)
+}
+
+// claimDue reports whether the partition needs a claim. mu is held.
+func (p *Partition) claimDue() bool {
+	return p.protected() && (p.claimed.token == 0 || p.claimed.history != historyOf(p.rec) || p.eng.Journal.Voided(p.Key(), p.claimed.token))
+}
+
+// claimFirst reports whether a claim must come before the log is read. A former owner that was only frozen could otherwise
+// promise a batch behind the end that is found, which the next generation hides (Z2). mu is held.
+func (p *Partition) claimFirst() bool {
+	if !is[recovering](p.state) && !is[stopping](p.state) || !p.claimDue() {
+		return false
+	}
+	return p.claimed.failing.IsZero() || time.Since(p.claimed.failing) < claimPatience
+}
+
+// claimNow gets a claim. It counts only after a write to the ledger, which proves that no successor had claimed before.
+func (p *Partition) claimNow(ctx context.Context) error {
+	p.mu.Lock()
+	history := historyOf(p.rec)
+	if p.claimed.token = 0; p.claimed.failing.IsZero() {
+		p.claimed.failing = time.Now()
+	}
+	p.mu.Unlock()
+	token, promised, err := p.eng.Journal.Claim(ctx, p.Key(), history)
+	if err == nil {
+		err = p.putAnyway(ctx, func(*ledger.Record) {})
+	}
+	if err != nil {
+		return err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.claimed = claim{token: token, history: history}
+	p.pipe.Protect(func() { p.eng.Journal.Moved(p) }, promised)
+	return nil
+}
+
+// FollowJournal lets the partition look whether it is protected, and whether its claim still counts. It reports whether it has one.
+func (p *Partition) FollowJournal() (claimed bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case p.claimDue():
+		p.wake.Wake()
+	case p.claimed != claim{} && !p.protected():
+		p.claimed = claim{}
+		p.pipe.Protect(nil, 0)
+	}
+	return p.claimed.token != 0
+}
+
+// Reach is how far a partition is safe under a claim.
+type Reach struct {
+	pipeline.Reach
+	Token    uint64
+	SourceID ledger.ID // of the topic that is mirrored; zero if that has none
+}
+
+// Reach returns false if the partition can promise nothing now.
+func (p *Partition) Reach() (r Reach, ok bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.claimed.token == 0 || p.claimed.history != historyOf(p.rec) {
+		return r, false
+	}
+	r.Token, r.SourceID = p.claimed.token, p.rec.SourceTopicID
+	r.Reach, ok = p.pipe.Reach(p.usable(p.rec))
+	return r, ok
+}
