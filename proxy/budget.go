@@ -253,7 +253,7 @@ func (s *session) trim() {
 		return
 	}
 	need := roomOf(s.req.size) + roomOf(s.resp.size) + roomOf(s.asked.paid) + roomOf(s.answers.paid)
-	rest := int64(s.client.Buffered())
+	rest := int64(s.client.Buffered() + s.held.bytes)
 	if s.upstream != nil {
 		rest += int64(s.upstream.Buffered())
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
 // cluster holds what the proxy needs to reach the brokers of one Kafka cluster.
@@ -24,10 +25,11 @@ type cluster struct {
 type route struct {
 	*cluster
 	handler requestHandler
-	through *route      // not nil: each session's broker is another session of this proxy, on that route
-	raise   int32       // see Front.Open
-	moved   time.Time   // when clients were sent here from the other side, or zero
-	warned  atomic.Bool // about records with acks=0 that were lost when clients left
+	gate    zeroloss.Gate // nil unless answers may have to wait for the other cluster
+	through *route        // not nil: each session's broker is another session of this proxy, on that route
+	raise   int32         // see Front.Open
+	moved   time.Time     // when clients were sent here from the other side, or zero
+	warned  atomic.Bool   // about records with acks=0 that were lost when clients left
 	// gathered is how long after moved Connect's workers may form their group, or 0 until the first has tried.
 	gathered atomic.Int64
 }

@@ -20,6 +20,7 @@ type exchange struct {
 	frame  []byte
 	local  bool // no handler and no broker sees it: an ApiVersions, or a Fetch whose session is to end
 	over   bool
+	since  int64    // see asking
 	bodies [][]byte // answers to Ask, given back at the end
 	stops  []func() // timers
 	ends   []func() // OnEnd
@@ -40,6 +41,7 @@ var _ interface {
 } = (*exchange)(nil)
 
 func (x *exchange) start() {
+	x.since = x.s.position()
 	if x.local && x.hdr.Key == protocol.KeyFetch {
 		x.Reply([][]byte{noFetchSession(x.hdr.Version)})
 		return
@@ -171,8 +173,14 @@ func (x *exchange) Reply(body [][]byte) {
 		size += len(b)
 	}
 	protocol.AppendFrameSize(head[:0], size)
-	s.client.Writev(append([][]byte{head}, body...))
-	x.end()
+	q := asking{since: x.since}
+	if x.hdr.Key == protocol.KeyProduce && s.route.gate != nil {
+		acks, _ := x.acks() // the guard has read the request
+		q.acksAll = acks == acksAll
+	}
+	if s.answer(x.head(), q, append([][]byte{head}, body...)); !x.over {
+		x.end()
+	}
 }
 
 func (x *exchange) ReplyNothing() {
@@ -201,7 +209,7 @@ func (x *exchange) Forward() {
 			s.badFrame(err)
 			return
 		}
-		h.noAnswer = acks == 0
+		h.noAnswer, h.acksAll = acks == 0, acks == acksAll
 	}
 	s.iov[0] = x.frame[x.hdr.HeaderLen:]
 	s.awaitAnswer(h, x.outgoing(x.hdr, false, s.iov[:1]).Then(x.amend))

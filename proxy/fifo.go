@@ -25,6 +25,7 @@ type awaited struct {
 	cb           func(body []byte, err error)
 	edit         moved.Edit // the last change to the answer, or nil
 	topics       uint64     // the TopicsVersion at which a Fetch was passed on
+	asking       asking
 }
 
 // fifo holds the awaited answers of one upstream connection in order: a broker

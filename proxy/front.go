@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger/txnnote"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
@@ -63,6 +64,7 @@ type Front struct {
 	ahead     *switched.Census // of the other side, as the last fence began
 	dropped   bool             // Drop was called since the last Open
 	writer    *ledger.Writer   // see UseLedger
+	gates     [2]zeroloss.Gate // by side; see Protect
 }
 
 // routing says where a front's clients go, and which of their requests pass. It is immutable.
@@ -148,7 +150,7 @@ func (f *Front) Open(side epoch.Side, raise int32) {
 
 // newRoute chooses the handler for a side. Until its clients have been away, the source needs none.
 func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
-	r := &route{cluster: f.clusterOn(side), handler: f.p.destination.handler, raise: raise}
+	r := &route{cluster: f.clusterOn(side), gate: f.gates[side], handler: f.p.destination.handler, raise: raise}
 	if moving {
 		r.moved = time.Now()
 	}

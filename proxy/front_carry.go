@@ -22,7 +22,7 @@ func (s *session) portable() bool {
 
 // onlyFetches reports whether the broker owes nothing but answers to Fetch, and no frame is under way.
 func (s *session) onlyFetches() bool {
-	if s.writing() || s.resp.midFrame() || s.asked.claim != nil || s.answers.claim != nil {
+	if s.writing() || s.resp.midFrame() || s.asked.claim != nil || s.answers.claim != nil || len(s.held.list) > 0 {
 		return false
 	}
 	for h := range s.openRequests {

@@ -49,7 +49,7 @@ func (s *session) makeWay() {
 		if answer == nil {
 			return
 		}
-		s.client.Write(answer)
+		s.deliver(answer)
 		s.requests++
 		s.l.Hold(-size)
 		s.pending = s.pending[:copy(s.pending, s.pending[size:])]

@@ -26,6 +26,9 @@ type loop struct {
 	frames   [][]byte                  // free frame buffers
 	large    sync.Pool                 // free frame buffers above frameKeep, as *[]byte
 	whole    atomic.Int64              // the part of Held that is in frames with a grant from the budget
+
+	holding  map[*session]struct{} // those that have held answers
+	rechecks atomic.Bool           // a look at them is posted
 }
 
 func newEngine(on network.Net, n int, log *slog.Logger) (*engine, error) {
@@ -42,7 +45,7 @@ func newEngine(on network.Net, n int, log *slog.Logger) (*engine, error) {
 }
 
 func newLoop(l *eventloop.Loop) *loop {
-	return &loop{Loop: l, sessions: make(map[*session]struct{}), orphans: make(map[eventloop.Conn]*Front)}
+	return &loop{Loop: l, sessions: make(map[*session]struct{}), orphans: make(map[eventloop.Conn]*Front), holding: make(map[*session]struct{})}
 }
 
 // next returns the loop with the fewest connections. Equal loops take turns,

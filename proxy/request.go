@@ -40,6 +40,7 @@ type requestHead struct {
 	key, version int16
 	corr         int32
 	noAnswer     bool // Produce, acks=0; only known when it streams
+	acksAll      bool // the same for acks=all
 	verdict      verdict
 	taken        bool // the route's handler wants to see it
 	looked       bool // so does the front's watch
@@ -180,7 +181,7 @@ func (s *session) awaitAnswer(h requestHead, edit moved.Edit) {
 		s.fifo.unproven = true
 		return
 	}
-	a := awaited{key: h.key, version: h.version, corr: h.corr, kind: s.p.answerKind(h.key, h.version)}
+	a := awaited{key: h.key, version: h.version, corr: h.corr, kind: s.p.answerKind(h.key, h.version), asking: asking{h.acksAll, s.position()}}
 	if bringsRecords(h.key) {
 		a.topics = s.route.topicsVersion()
 	}
@@ -271,7 +272,7 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 			// must not cost a pass over all of them each.
 			return protocol.FrameSizeLen + min(size, max(n, 2*len(frame))), h, nil
 		}
-		h.noAnswer = acks == 0
+		h.noAnswer, h.acksAll = acks == 0, acks == acksAll
 	}
 	return 0, h, nil
 }

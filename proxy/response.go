@@ -133,6 +133,9 @@ func (s *session) consumeAnswers(b []byte) {
 		if r.headN == 0 && s.withholds(a) {
 			a.withhold()
 		}
+		if a.kind <= respTail && r.headN < 8 && s.gated(a.key, a.asking) {
+			a.kind = respRewrite
+		}
 		need := 8
 		switch a.kind {
 		case respTail: // always flexible: the count of header tags, too
@@ -268,7 +271,11 @@ func (s *session) unstash() {
 }
 
 func (s *session) deliver(b []byte) {
-	if len(b) > 0 && !s.closed {
+	switch {
+	case len(b) == 0 || s.closed:
+	case len(s.held.list) > 0:
+		s.queueBehind(b)
+	default:
 		s.client.Write(b)
 	}
 }
@@ -320,9 +327,8 @@ func (s *session) answerComplete(a awaited, frame []byte) {
 		s.close(ReasonProtocolError, fmt.Errorf("answer to key %d version %d can't be rewritten: %w", a.key, a.version, err))
 		return
 	}
-	size := protocol.AppendFrameSize(s.small[:0], n+len(body))
-	s.iov = [3][]byte{size, frame[:n], body}
-	s.client.Writev(s.iov[:])
+	s.iov[0], s.iov[1] = append(protocol.AppendFrameSize(s.small[:0], n+len(body)), frame[:n]...), body
+	s.answer(requestHead{key: a.key, version: a.version, corr: a.corr}, a.asking, s.iov[:2])
 	clear(s.iov[:])
 }
 

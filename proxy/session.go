@@ -60,6 +60,7 @@ type session struct {
 	req     requestParser
 	resp    responseParser
 	fifo    fifo
+	held    heldAnswers
 	waiting *exchange // a whole handled request, until its turn comes
 	x       *exchange // the exchange that runs
 	state   virtual.ConnState
@@ -141,7 +142,7 @@ func (s *session) pump() {
 	for !s.closed {
 		s.trim()
 		switch {
-		case s.waiting != nil && s.x == nil && s.fifo.len() == 0 && !s.overMark(&s.clientFull, s.client):
+		case s.waiting != nil && s.x == nil && s.fifo.len() == 0 && !s.overMark(&s.clientFull, s.client) && !s.holdsMuch():
 			s.x, s.waiting = s.waiting, nil
 			s.x.start()
 		case len(s.pending) > 0 && s.upstream != nil && !s.blocked() && (s.req.midFrame() || !s.fenced(s.pending)):
@@ -164,7 +165,7 @@ func (s *session) pump() {
 
 // blocked reports whether the client's next frame has to wait.
 func (s *session) blocked() bool {
-	return s.upstream == nil || s.waiting != nil || s.x != nil || s.asked.claim != nil || s.draining || s.fifo.len() >= s.p.limits().MaxInFlight || s.awaitsSASL()
+	return s.upstream == nil || s.waiting != nil || s.x != nil || s.asked.claim != nil || s.draining || s.fifo.len()+len(s.held.list) >= s.p.limits().MaxInFlight || s.awaitsSASL()
 }
 
 // settle runs when pump has nothing to start. It dials the broker, closes a session that is done, or updates which
@@ -178,7 +179,7 @@ func (s *session) settle() {
 		s.close(ReasonClientEOF, nil)
 		return
 	}
-	if quiet && s.fifo.len() == 0 && !s.req.midFrame() {
+	if quiet && s.fifo.len()+len(s.held.list) == 0 && !s.req.midFrame() {
 		switch {
 		case s.aged && (s.draining || len(s.pending) == 0):
 			s.close(ReasonMaxAge, nil)
@@ -230,7 +231,7 @@ func (s *session) updateReading() {
 		// A fence looks at what comes behind the request that it holds.
 		clientOn = clientOn || s.visit.held && len(s.pending) < prebufferBytes
 		clientOn = clientOn && !s.overMark(&s.upstreamFull, s.upstream)
-		s.upstream.SetReading(!s.overMark(&s.clientFull, s.client) && s.answers.claim == nil)
+		s.upstream.SetReading(!s.overMark(&s.clientFull, s.client) && s.answers.claim == nil && !s.holdsMuch())
 	}
 	s.client.SetReading(clientOn)
 }
@@ -412,6 +413,11 @@ func (s *session) close(reason CloseReason, err error) {
 
 // openRequests yields the client's requests that have no answer yet, oldest first.
 func (s *session) openRequests(yield func(requestHead) bool) {
+	for _, a := range s.held.list {
+		if !yield(a.request) {
+			return
+		}
+	}
 	for a := range s.fifo.all {
 		if a.kind != respAsk && a.kind != respProof && !yield(requestHead{key: a.key, version: a.version, corr: a.corr}) {
 			return
@@ -445,6 +451,7 @@ func (s *session) abandonRequests() {
 // release gives back what the session has buffered.
 func (s *session) release() {
 	s.endClaims()
+	s.dropHeld()
 	s.l.Hold(-len(s.pending))
 	s.pending = nil
 	s.req.release(s.l)
