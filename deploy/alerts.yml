@@ -95,6 +95,22 @@ groups:
           summary: The front of mirror {{ $labels.mirror }} on {{ $labels.instance }} passes no requests on
           description: Its clients wait. A switch shuts the front only for a moment.
           runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/how-to/switch.md#the-front-stays-shut
+      - alert: LockstepWritesHeld
+        expr: max by (job, mirror) (lockstep_failover_troubles{job="lockstep", kind="held"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: Clients of mirror {{ $labels.mirror }} wait for the other cluster
+          description: Their topics have zero_loss, and the copy stands still. Mend it, or lift the hold with the command that `lockstep status` gives.
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/how-to/zero-loss.md#when-the-copy-stands-still
+      - alert: LockstepTopicUnprotected
+        expr: min by (job, mirror, topic) (lockstep_zero_loss_protected{job="lockstep"}) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Topic {{ $labels.topic }} has zero_loss, but is not protected
+          description: A lost cluster could take acknowledged records along. `lockstep status` says why.
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/how-to/zero-loss.md#when-the-copy-stands-still
       - alert: LockstepDown
         expr: absent(up{job="lockstep"} == 1)
         for: 1m

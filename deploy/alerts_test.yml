@@ -170,6 +170,26 @@ tests:
         expr: sum without (alertname, alertstate) (ALERTS{alertname="LockstepFrontShut", alertstate="firing"})
         exp_samples: [{labels: '{job="lockstep", mirror="dc1", instance="a", severity="critical"}', value: 1}]
       - {eval_time: 135m, expr: 'ALERTS{alertname="LockstepFrontShut"}'}
+  - name: LockstepWritesHeld
+    interval: 1m
+    input_series:
+      - {series: 'lockstep_failover_troubles{job="lockstep", instance="a", mirror="dc1", kind="held", severity="blocks"}', values: _x71 1x39 stale}
+    promql_expr_test:
+      - {eval_time: 71m, expr: 'count_over_time(ALERTS{alertname="LockstepWritesHeld", alertstate="firing"}[2h])'}
+      - eval_time: 72m
+        expr: sum without (alertname, alertstate) (ALERTS{alertname="LockstepWritesHeld", alertstate="firing"})
+        exp_samples: [{labels: '{job="lockstep", mirror="dc1", severity="critical"}', value: 1}]
+      - {eval_time: 135m, expr: 'ALERTS{alertname="LockstepWritesHeld"}'}
+  - name: LockstepTopicUnprotected
+    interval: 1m
+    input_series:
+      - {series: 'lockstep_zero_loss_protected{job="lockstep", instance="a", mirror="dc1", topic="t"}', values: 1x70 0x39 1x80}
+    promql_expr_test:
+      - {eval_time: 71m, expr: 'count_over_time(ALERTS{alertname="LockstepTopicUnprotected", alertstate="firing"}[2h])'}
+      - eval_time: 72m
+        expr: sum without (alertname, alertstate) (ALERTS{alertname="LockstepTopicUnprotected", alertstate="firing"})
+        exp_samples: [{labels: '{job="lockstep", mirror="dc1", topic="t", severity="critical"}', value: 1}]
+      - {eval_time: 135m, expr: 'ALERTS{alertname="LockstepTopicUnprotected"}'}
   - name: LockstepDown
     interval: 1m
     input_series:

@@ -40,6 +40,7 @@ type twoSites struct {
 	brokerOpts                []kfake.Opt
 	clientOpts                func(site string) kgo.Opt
 	listenerKeys, clusterKeys string
+	mirrorKeys                string // the same for the mirror
 }
 
 func otherSite(site string) string {
@@ -89,7 +90,7 @@ func (s *twoSites) start(site string, keys ...string) {
 			fmt.Sprintf(`listeners: [{address: "%s:9092", broker_ports: 9100-9100%s}]`, ip, s.listenerKeys),
 			fmt.Sprintf("clusters: [{name: primary, bootstrap: %q%[3]s}, {name: standby, bootstrap: %[2]q%[3]s}]",
 				s.clusters[primary].Addr(0), s.clusters[standby].Addr(0), s.clusterKeys),
-			`mirrors: [{name: dc1, topics: {include: [".*"]}}]`,
+			`mirrors: [{name: dc1, topics: {include: [".*"]}` + s.mirrorKeys + "}]",
 			fmt.Sprintf("instance: {id: at-%s, site: %[1]s}", site),
 		}
 	}

@@ -92,6 +92,16 @@ func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 	if s := o.Clusters; s != nil && !s.Disputed {
 		a.say("The clients are on %s.", s.InUse)
 	}
+	if z := v.ZeroLoss; z != nil {
+		a.say("%s", z.Text)
+		for _, t := range z.Topics {
+			if wide && t.Protected {
+				a.say("  %s %s", markGood, t.Name)
+			} else if wide {
+				a.say("  %s %s", markWarning, t.Name)
+			}
+		}
+	}
 	for _, c := range o.Switches {
 		a.say("Front of %s: %s", c.Mirror, c.Verdict)
 	}

@@ -121,6 +121,10 @@ func (m *Mirror) Fingerprint() map[string]string {
 		sum := sha256.Sum256(fmt.Append(nil, m.SameOffsets))
 		out["same_offsets"] = hex.EncodeToString(sum[:4])
 	}
+	if len(m.ZeroLoss.Topics) > 0 {
+		sum := sha256.Sum256(fmt.Appendf(nil, "%q", m.ZeroLoss))
+		out["zero_loss"] = hex.EncodeToString(sum[:4])
+	}
 	if m.Topics.BeginAt.Late() {
 		sum := sha256.Sum256(fmt.Appendf(nil, "%q", m.Topics.BeginFor))
 		out["topics.begin_at"], out["topics.begin_for"] = string(m.Topics.BeginAt), hex.EncodeToString(sum[:4])

@@ -135,6 +135,7 @@ type Mirror struct {
 	CopyQuotas             CopyQuotas  `yaml:"copy_quotas" doc:"Whether the source's client quotas are added to the destination: with_acls (while acls.enabled copies ACLs), always or never. acls.exclude_principals leaves out a user's. With never, the checks don't compare them either. See docs/how-to/security.md."`
 	Groups                 Groups      `yaml:"groups" doc:"Which groups' offsets and configs follow the source."`
 	SameOffsets            SameOffsets `yaml:"same_offsets" doc:"Prepare the topics to leave Lockstep with their offsets, and without stopping any client. Set it before they are first mirrored."`
+	ZeroLoss               ZeroLoss    `yaml:"zero_loss" doc:"Topics of which a lost cluster takes no acknowledged record along, because clients wait until the other one has it too. It needs clusters, and takes effect when all instances have it: [zero-loss.md](../how-to/zero-loss.md)."`
 	ReplicationFactor      int         `yaml:"replication_factor" doc:"Of topics created on the destination. 0: the source's, as far as there are brokers, and at least the destination's default."`
 	UncleanLeaderElection  bool        `yaml:"unclean_leader_election" also:"mirror.unclean.leader.election.enable mirror.support.unclean.leader.election" doc:"Support for unclean leader elections on the source. true: what the source lost is cut here too, then mirroring goes on. false: such a partition is FAILED. Takes effect without a restart."`
 	BumpStep               int32       `yaml:"bump_step" doc:"By how much the leader epoch shown rises at least when a partition is STOPPED, so that writers here never reach the source's epochs (hazard M1)."`
@@ -258,6 +259,7 @@ func DefaultMirror() Mirror {
 		CopyQuotas:             CopyQuotasWithACLs,
 		Groups:                 Groups{Enabled: true, Include: []string{".*"}, Interval: Duration(time.Minute)},
 		SameOffsets:            SameOffsets{Room: 50_000_000},
+		ZeroLoss:               ZeroLoss{WithoutStandby: Hold},
 		BumpStep:               1000,
 		Acks:                   AcksAll,
 		FetchMaxBytes:          16 << 20,

@@ -198,6 +198,7 @@ func (c *Config) problems() (ps []problem) {
 		}
 		seen[m.Name] = true
 		m.check(key, bad)
+		c.checkZeroLoss(m, key, bad)
 	}
 	if a := c.Admin.Address; a != "" {
 		host, _, err := net.SplitHostPort(a)

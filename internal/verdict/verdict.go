@@ -85,7 +85,8 @@ type Result struct {
 	At time.Time `json:"at"`
 	Verdict
 	Mirrors  []Mirror  `json:"mirrors"`
-	Troubles []Trouble `json:"troubles"` // the most urgent first
+	Troubles []Trouble `json:"troubles"`            // the most urgent first
+	ZeroLoss *ZeroLoss `json:"zero_loss,omitempty"` // absent without that key
 	// Clients still come through Lockstep although every topic is detached. Dispensable says that none has for a while.
 	Clients     []clientnote.Client `json:"clients,omitempty"`
 	Dispensable bool                `json:"can_be_switched_off,omitempty"`

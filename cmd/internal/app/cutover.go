@@ -58,6 +58,9 @@ func (h *half) switchable(c *config.Config, m *config.Mirror, o *mirror.MirrorOp
 		SourceOptions: o.Source.Client, Bootstrap: m.Source.Bootstrap, Watch: o.WatchAfterStop, BumpStep: m.BumpStep,
 		Gates: func(ctx context.Context, both cutover.Clusters) []cutover.Gate { return h.switchGates(ctx, c, both) },
 	}
+	if h.keeper != nil {
+		out.Judge = h.keeper.Report
+	}
 	if o.Groups != nil {
 		out.Group = o.Groups.Filter.Match
 	}

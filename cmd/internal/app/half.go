@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/control"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/cutover"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/monitor"
+	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/protect"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
@@ -44,6 +45,7 @@ type half struct {
 	control   *control.Service
 	cutover   *cutover.Service
 	monitor   *monitor.Monitor
+	keeper    *protect.Keeper // nil unless there are two halves
 	self      *selfCheck
 	mirrors   *mirrorSlot
 	policy    ledgerPolicy
@@ -80,10 +82,12 @@ func (h *half) connect(c *config.Config) (err error) {
 
 // assemble makes the parts that need the proxy.
 func (h *half) assemble(c *config.Config) error {
+	h.newKeeper(c)
 	first, err := h.newMirrors(c)
 	if err != nil {
 		return err
 	}
+	h.protect(first)
 	h.mirrors = newMirrorSlot(first)
 	h.registrar = ledger.NewRegistrar(ledger.RegistrarOptions{
 		ID: h.id, Version: version.String(), Address: c.Admin.Address, Mirrors: fingerprints(c),

@@ -20,7 +20,7 @@ func (h *half) newMonitor(c *config.Config) {
 			}
 			return nil
 		},
-		Checks: h.cutover.Checks, Own: h.self.findings,
+		Checks: h.cutover.Checks, Own: h.ownFindings,
 	})
 	h.cutover.SetProgress(m.Progress)
 	h.reg.MustRegister(m.Collector())

@@ -63,7 +63,7 @@ func (a *app) joinHalves(c *config.Config) {
 	})
 	a.reg.MustRegister(a.pair)
 	for _, h := range a.halves {
-		h.monitor.Join(monitor.Pair{Way: h.way(), Other: h.other().monitor, Standing: a.pair.Standing})
+		h.monitor.Join(monitor.Pair{Way: h.way(), Other: h.other().monitor, Standing: a.pair.Standing, ZeroLoss: h.keeper.Status})
 	}
 }
 

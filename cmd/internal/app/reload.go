@@ -154,7 +154,9 @@ func (a *app) replaceMirrors(c *config.Config) (err error) {
 			continue
 		}
 		h := a.halves[i]
+		h.protect(set)
 		h.mirrors.replace(set)
+		h.setTerms(h.config(c))
 		h.cutover.SetMirrors(set.switchable)
 		h.control.SetMirrors(declared(h.config(c)))
 		h.registrar.SetMirrors(fingerprints(h.config(c)))

@@ -222,6 +222,9 @@ func (a *app) startBase(base *stage, c *config.Config) {
 			warnNameless(h.log, c, func(mirror string) bool { return h.uncleanElections(mirror, "") })
 			return h.registrar.Run(ctx)
 		})
+		if h.keeper != nil {
+			base.run(h.keeper.Run)
+		}
 		base.run(func(ctx context.Context) error { h.compareConfigs(ctx); return nil })
 	}
 	base.run(func(ctx context.Context) error { tlsconf.Watch(ctx, lookEvery, a.log, a.tls...); return nil })

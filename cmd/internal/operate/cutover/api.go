@@ -11,6 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
 // These are the paths of the admin API.
@@ -146,6 +147,8 @@ type Report struct {
 	Warnings    []string `json:"warnings,omitempty"`
 	Aborted     []string `json:"aborted,omitempty"` // the transactions that were left open
 	Silent      []string `json:"silent,omitempty"`  // the instances whose fronts a switch from a lost source has not reached
+	// ZeroLoss is what Data says about protected topics. Only the instance that drove a switch from a lost source has it.
+	ZeroLoss *zeroloss.Report `json:"zero_loss,omitempty"`
 }
 
 // Step is a step of an attempt with its duration.

@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
 // stillTime is the least time for which a switch watches the source's ends for writers past the front. The stop runs meanwhile.
@@ -32,7 +33,9 @@ type arrived struct {
 	Writers  []Writer `json:"writers,omitempty"`
 	Warnings []string `json:"warnings,omitempty"`
 
-	raise int32 // see epoch.Switch
+	raise        int32 // see epoch.Switch
+	zeroLoss     *zeroloss.Report
+	zeroLossText string
 }
 
 // arrival prepares a mirror's destination for the clients of its source, which are behind a fence.
@@ -75,6 +78,7 @@ func (s *Service) arrive(ctx context.Context, m *Mirror, st ledger.Switch, force
 			return a.arrived, err
 		}
 	}
+	a.judgeLoss(ctx)
 	a.describe()
 	a.nameKept()
 	return a.arrived, nil
@@ -382,7 +386,7 @@ func (a *arrival) describe() {
 	stop, assurance, rest := plural.Of(len(parts), "partition")+" failed over", "", ""
 	switch {
 	case a.st.Lost:
-		stop += ". " + loss(parts)
+		stop += ". " + a.loss(parts)
 		if n := len(a.commands) - len(parts); n > 0 {
 			a.Warnings = append(a.Warnings, plural.Of(n, "partition")+" could not fail over or had mirrored nothing; `lockstep describe` shows which")
 		}

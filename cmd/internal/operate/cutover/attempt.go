@@ -232,7 +232,9 @@ func (a *attempt) behindFence(ctx context.Context) error {
 		}
 		a.handover.tell(&got)
 	}
-	a.note(func(r *Report) { r.Writers, r.Data, r.Warnings = got.Writers, got.Data, got.Warnings })
+	a.note(func(r *Report) {
+		r.Writers, r.Data, r.Warnings, r.ZeroLoss = got.Writers, got.Data, got.Warnings, got.zeroLoss
+	})
 	if err != nil {
 		return err
 	}

@@ -92,12 +92,12 @@ func (a *attempt) finish(ctx context.Context) {
 		r.Watch, r.Aborted = a.watch(), a.handover.aborted
 		defer a.forgetAdoptions(ctx)
 	} else {
-		r.Data = ""
+		r.Data, r.ZeroLoss = "", nil
 	}
 	a.note(func(own *Report) { *own = r })
 	a.s.o.Logger.Info("the switch has ended", "mirror", r.Mirror, "attempt", r.Attempt, "outcome", r.Outcome, "why", r.Why, "pause_ms", r.PauseMillis)
 	r.Check, r.Way = nil, sites.Way{} // earlier releases refuse what they don't know
-	r.Silent = nil
+	r.Silent, r.ZeroLoss = nil, nil
 	if err := a.s.o.Writer.PutNotes(ctx, reportNote.New(r.Mirror, r)); err != nil {
 		a.s.o.Logger.Warn("other instances can't show the switch's report", "mirror", r.Mirror, "err", err)
 	}

@@ -53,6 +53,7 @@ type Mirror struct {
 	Watch         time.Duration // how long the source is watched after a stop
 	BumpStep      int32         // of the mirror
 	Peer          *Peer         // nil if no Lockstep in front of the source takes part
+	Judge         Judge         // nil if no topic can be protected
 	// Gates examines whether clients can move from the source to the destination.
 	Gates func(context.Context, Clusters) []Gate
 }

@@ -14,6 +14,7 @@ type collector struct {
 	m                                              *Monitor
 	ready, state, troubles, drilled, drillOK       *prometheus.Desc
 	seconds, records, bytes, groups, sourceUnheard *prometheus.Desc
+	protected                                      *prometheus.Desc
 }
 
 // Collector returns the verdict's metrics. Every instance reports the whole installation.
@@ -31,13 +32,14 @@ func (m *Monitor) Collector() prometheus.Collector {
 		groups:        desc("lockstep_failover_groups_back_seconds", "All that groups committed longer ago is here. NaN if unknown."),
 		sourceUnheard: desc("lockstep_failover_source_unheard_seconds", "Time since any instance last heard the source. NaN if unknown."),
 		troubles:      desc("lockstep_failover_troubles", "Entries that need attention.", "kind", "severity"),
+		protected:     desc("lockstep_zero_loss_protected", "1 while a lost cluster would take no acknowledged record of a topic that zero_loss names, and otherwise 0.", "topic"),
 		drilled:       desc("lockstep_drill_last_timestamp_seconds", "When the latest drill began."),
 		drillOK:       desc("lockstep_drill_last_ok", "1 if the latest drill passed."),
 	}
 }
 
 func (c *collector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{c.ready, c.state, c.troubles, c.drilled, c.drillOK, c.seconds, c.records, c.bytes, c.groups, c.sourceUnheard} {
+	for _, d := range []*prometheus.Desc{c.ready, c.state, c.troubles, c.drilled, c.drillOK, c.seconds, c.records, c.bytes, c.groups, c.sourceUnheard, c.protected} {
 		ch <- d
 	}
 }
@@ -74,6 +76,11 @@ func (c *collector) collect(ch chan<- prometheus.Metric, r *verdict.Result) {
 		gauge(c.bytes, float64(m.LossBytes), m.Name)
 		gauge(c.groups, m.GroupsBackSeconds, m.Name)
 		gauge(c.sourceUnheard, m.UnheardSeconds, m.Name)
+		if z := r.ZeroLoss; z != nil {
+			for _, t := range z.Topics {
+				gauge(c.protected, one[t.Protected], m.Name, t.Name)
+			}
+		}
 		if d := c.m.lastDrill(m.Name); d != nil {
 			gauge(c.drilled, float64(d.At.Unix()), m.Name)
 			gauge(c.drillOK, one[d.Passed], m.Name)

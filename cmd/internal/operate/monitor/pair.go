@@ -21,6 +21,8 @@ type Pair struct {
 	Way      sites.Way
 	Other    *Monitor
 	Standing func() cutover.Standing // must not block
+	// ZeroLoss describes the protection of the other half's clients, or returns nil. It must not block.
+	ZeroLoss func() (*verdict.ZeroLoss, []verdict.Trouble)
 }
 
 // These are the kinds of troubles that only such an installation has.
@@ -50,6 +52,8 @@ func (p *Pair) amend(m *Monitor, l *look) {
 	found := slices.Concat(p.disagreements(s), p.absences(m, l, s))
 	if s.InUse == p.Way.From {
 		found = append(found, p.othersTroubles(s)...)
+		z, troubles := p.ZeroLoss()
+		res.ZeroLoss, found = z, append(found, troubles...)
 	}
 	res.Troubles = slices.Insert(res.Troubles, 0, found...) // an empty list must not become null
 	slices.SortStableFunc(res.Troubles, func(a, b verdict.Trouble) int {

@@ -66,7 +66,7 @@ func (r *run) audit(ctx context.Context, _ plot.Step) error {
 			}
 		}
 		r.journal.mu.Lock()
-		err = cmp.Or(a.records(), a.writes(), a.deliveries(), a.shares(), a.outputs())
+		err = cmp.Or(a.records(), a.promises(), a.writes(), a.deliveries(), a.shares(), a.outputs())
 		r.journal.mu.Unlock()
 		if excuses = a.excuses; err != nil {
 			return err
@@ -191,7 +191,11 @@ func (a *auditor) writes() error {
 		if w.fate != acknowledged || a.shown[w.place] == value {
 			continue
 		}
-		switch l, there := a.lossAt(w.told), len(a.places[value]) > 0; {
+		l := a.lossAt(w.told)
+		if before := a.lossBefore(w.told); before != nil && slices.Contains(before.assured.Whole, w.topic) {
+			l = before // the report's time is about other topics, and the rule for protected ones has judged the write
+		}
+		switch there := len(a.places[value]) > 0; {
 		case there && a.exported[value] && slices.Contains(a.strays, value):
 			a.excuses["a write past the front has come back from an export"]++
 		case l == nil && a.exported[value]:
@@ -227,7 +231,7 @@ func (a *auditor) deliveries() error {
 		case a.atBrokers[d.place] == d.value && len(a.places[d.value]) > 0:
 			delete(missing, a.places[d.value][0])
 			a.excuses["after a detach, a group has read an old record at the brokers' offset"]++
-		case w != nil && w.fate != aborted && a.lossAt(d.at) != nil:
+		case w != nil && w.fate != aborted && (a.lossAt(d.at) != nil || a.lossBefore(d.at) != nil && a.lossBefore(d.at).unheardLift):
 			a.excuses["a consumer has read a record that was lost with the source"]++
 		default:
 			wrong.add("at %s it gets %q at %v, where the log has %q; that is %v", clock(d.at), d.value, d.place, a.shown[d.place], w)

@@ -22,7 +22,8 @@ import (
 func (r *run) beforeLoss(ctx context.Context, at *instance) *loss {
 	l := &loss{}
 	if at != nil {
-		if v, err := r.verdictAt(ctx, at); err == nil && v.State == "ready" {
+		v, err := r.verdictAt(ctx, at)
+		if l.protected = v.ZeroLoss.protected(); err == nil && v.State == "ready" {
 			l.since, l.said = v.At.Add(-time.Duration(v.LossSeconds*float64(time.Second))), v.Text
 		}
 	}
@@ -92,6 +93,9 @@ func (r *run) failOver(ctx context.Context, l *loss, to *site) error {
 	r.onNew = to == r.new
 	r.lastLoss.Store(new(time.Now()))
 	l.said += " " + rep.Data
+	if err := r.noteAssurance(l, rep); err != nil {
+		return err
+	}
 	if m := regexp.MustCompile(`acknowledged after (.*? UTC)`).FindStringSubmatch(rep.Data); m != nil {
 		at, err := time.Parse("2006-01-02 15:04:05.000 MST", m[1])
 		if at.After(l.since) {

@@ -10,6 +10,8 @@
 //	pair     two instances at each site instead of one
 //	brokers  three brokers in each cluster instead of one
 //	far      10 ms between the sites, each way
+//	zero     with sites: zero_loss for all topics but the application's output
+//	goon     with zero: without_standby is go_on
 //	same     same_offsets, so that topics are filled and can be detached
 //
 // An idempotent producer, two transactional ones, a group of two readers, a share group of two and an exactly-once
@@ -22,6 +24,8 @@
 //  3. No aborted record shows or is exported. Both groups have got every record, and the application has transformed every
 //     input, exactly once unless a source was lost.
 //  4. No client has got a fatal error.
+//  5. With zero_loss, nothing that was acknowledged or read is missing from a topic that the verdict had called protected,
+//     or that the report has called whole. Only commits are excepted, and only if the report has named their topic.
 //
 // Each exception is an excuse with a name, and a run prints how often it was used.
 //
@@ -44,6 +48,7 @@
 //	shares.go                      the share group, and its rules
 //	steps.go, disaster.go          what breaks
 //	sites.go                       what differs for one installation at both sites
+//	zeroloss.go                    what differs with zero_loss
 //	operator.go                    the operator
 //	audit.go                       the rules
 package sim

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -57,6 +58,10 @@ type loss struct {
 	until time.Time
 	// wiped says that the old cluster's disks are gone, so that nothing can be exported.
 	wiped bool
+
+	protected   []string // by the verdict before it
+	assured     assurance
+	unheardLift bool // the report has made a condition that does not hold
 }
 
 func (l *loss) covers(t time.Time) bool {
@@ -109,11 +114,11 @@ func (j *journal) retries(before time.Time) bool {
 	return false
 }
 
-func (j *journal) acknowledgedSince(t time.Time) bool {
+func (j *journal) acknowledgedSince(t time.Time, topics ...string) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for _, w := range j.writes {
-		if w.fate == acknowledged && w.sent.After(t) {
+		if w.fate == acknowledged && w.sent.After(t) && slices.Contains(topics, w.topic) {
 			return true
 		}
 	}

@@ -21,7 +21,8 @@ type (
 		At          time.Time
 		State, Text string
 		Command     string
-		LossSeconds float64 `json:"loss_seconds"`
+		LossSeconds float64    `json:"loss_seconds"`
+		ZeroLoss    protection `json:"zero_loss"`
 		Troubles    []struct {
 			Kind, Title, Cause, Remedy, Command string
 			Blocks                              bool
@@ -35,6 +36,7 @@ type (
 	report struct {
 		State, Outcome, Why, Data string
 		Warnings                  []string
+		ZeroLoss                  assurance `json:"zero_loss"`
 	}
 )
 
@@ -93,7 +95,7 @@ func (r *run) complaints(ctx context.Context) (all []complaint, _ error) {
 		}
 		before := len(all)
 		for _, t := range v.Troubles {
-			if t.Blocks || strings.HasPrefix(t.Command, "lockstep recopy ") && !r.onNew {
+			if t.Blocks || t.Kind == "unprotected" || strings.HasPrefix(t.Command, "lockstep recopy ") && !r.onNew {
 				all = append(all, complaint{i.site, t.Kind, fmt.Sprintf("%s says: %s: %s. `%s` %s", i.name, t.Title, t.Cause, t.Command, t.Remedy)})
 			}
 		}
@@ -141,6 +143,7 @@ func (r *run) settle(ctx context.Context, s plot.Step) error {
 		if err != nil || len(complaints) == 0 {
 			return err
 		}
+		r.settleDispute(ctx, complaints)
 		var kinds, texts []string
 		for _, c := range complaints {
 			kinds, texts = append(kinds, c.kind), append(texts, c.text)

@@ -23,7 +23,7 @@ import (
 // Series returns the simulation's histories. main runs a command line.
 func Series(main func(ctx context.Context, args []string, stdout, stderr io.Writer) int) plot.Series {
 	g := plot.Grammar{
-		Setting: []string{"sites", "peer", "pair", "brokers", "far", "same"}, Verbs: map[string]string{},
+		Setting: []string{"sites", "peer", "pair", "brokers", "far", "zero", "goon", "same"}, Verbs: map[string]string{},
 		Choices: map[string][]string{"SITE": {oldSite, newSite}, "INSTANCE": instanceNames(), "PLACE": append(instanceNames(), oldSite, newSite, outside), "TOPIC": topics()},
 	}
 	for name, v := range verbs() {
@@ -71,6 +71,7 @@ type run struct {
 	attempt      sync.WaitGroup // a switch that runs beside the steps
 	attempted    bool           // the operator has not yet looked at how that has ended
 	outputPaused time.Time      // last
+	lifted       time.Time      // when the operator last lifted the hold of zero_loss
 	losses       []*loss
 	strays       []string    // the probes that the old cluster has taken after a planned switch
 	kills        []time.Time // of instances that may have been mirroring

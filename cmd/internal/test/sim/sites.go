@@ -49,11 +49,11 @@ func generateSites(seed uint64) plot.History {
 func (r *run) oneFile(i *instance) string {
 	return fmt.Sprintf(`listeners: [{address: "%[1]s:%[2]s", advertised_host: %[3]s, broker_ports: 9100-9102}]
 clusters: [{name: %[4]s, bootstrap: %[5]q}, {name: %[6]s, bootstrap: %[7]q}]
-mirrors: [{name: %[8]s, topics: {include: [".*"], delete_after: 7d}}]
+mirrors: [{name: %[8]s, topics: {include: [".*"], delete_after: 7d}%[12]s}]
 admin: {address: "%[1]s:%[9]s"}
 instance: {id: %[10]s, site: %[11]s}
 `, i.ip, frontPort, r.new.address, oldSite, strings.Join(r.old.cluster.Addrs(), ","), newSite, strings.Join(r.new.cluster.Addrs(), ","),
-		mirrorName, adminPort, i.name, i.site.name)
+		mirrorName, adminPort, i.name, i.site.name, r.zeroLossKey())
 }
 
 // past returns a dialer that reaches one instance instead of the balancer.
@@ -74,9 +74,12 @@ func (r *run) strand(ctx context.Context, s plot.Step) error {
 	}
 	r.darken(ctx, r.other(r.inUse()))
 	backoff.Sleep(ctx, 5*time.Second) // the balancer drops its instances
+	if err := r.standStill(ctx, s); err != nil {
+		return err
+	}
 	since := time.Now()
 	return plot.Poll(ctx, time.Second, func() error {
-		if !r.journal.acknowledgedSince(since) {
+		if !r.journal.acknowledgedSince(since, topics()...) {
 			return plot.Faultf("clients stand still with a site that they don't use", "no write since %s", clock(since))
 		}
 		return nil

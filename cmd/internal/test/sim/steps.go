@@ -45,6 +45,7 @@ func verbs() map[string]verb {
 		"lose":           {"", stirred((*run).lose)},  // the site in use goes dark, and the operator fails over
 		"sever":          {"", stirred((*run).lose)},  // the same, but it is only the link between the sites
 		"strand":         {"", (*run).strand},         // the site without clients goes dark
+		"lift":           {"", (*run).lift},           // the operator lifts the hold of zero_loss
 		"die":            {"SITE", (*run).die},        // a site goes dark, also in the middle of a switch
 		"wipe":           {"", (*run).wipe},           // a lost site will come back empty
 		"late":           {"", (*run).fetchLate},      // mends, and appends late records before anything cuts them

@@ -230,5 +230,6 @@ func (k *checker) compare(ctx context.Context, m *config.Mirror, filter *mirror.
 		omitted := k.omitted(ctx, m, src, dst, selected)
 		k.traffic(ctx, src, selected, omitted, tiers)
 		k.sameOffsets(ctx, m, src, dst, selected, omitted)
+		k.zeroLoss(ctx, m, src, dst, selected)
 	}
 }

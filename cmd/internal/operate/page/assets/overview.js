@@ -24,7 +24,8 @@ export function showVerdict(v, action, standing) {
     h('div',
       h('p.role', 'Can I fail over, and what would it cost?'),
       h('h1', h('span.head', head, h('span.unseen', ':')), rest.map((part, i) => (i % 2 ? h('b', part) : part))),
-      standing && !standing.disputed && !v.text.includes('the clients are on') && h('p.clients', 'The clients are on ', h('b', standing.in_use), '.')),
+      standing && !standing.disputed && !v.text.includes('the clients are on') && h('p.clients', 'The clients are on ', h('b', standing.in_use), '.'),
+      v.zero_loss && h('p.clients', { 'data-kind': 'zero-loss' }, v.zero_loss.text)),
     // Below good news, a command would read as an order.
     v.advice && v.state !== 'ready' && h('div.advice', h('p', v.advice), command(v.command), action)));
 }

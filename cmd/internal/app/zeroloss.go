@@ -1,0 +1,52 @@
+package app
+
+import (
+	"slices"
+
+	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/protect"
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/sites"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+)
+
+// newKeeper makes what protects the clients of the other half's cluster, whose records this half copies. Only an
+// installation at two sites has one.
+func (h *half) newKeeper(c *config.Config) {
+	if h.name == "" {
+		return
+	}
+	from, name := h.other(), c.Mirrors[0].Name
+	front, cluster := h.proxy.Front(name), sites.Cluster(from.index)
+	h.keeper = protect.New(protect.Options{
+		ID: h.id, Mirror: name, Cluster: cluster, Way: h.way(), Source: from.view, Destination: h.view, Writer: from.urgent, Client: from.client,
+		JournalClient: h.opts, Replicas: h.rf, Recheck: front.Recheck, Logger: h.log,
+	})
+	front.Protect(cluster.Side(), h.keeper)
+	h.setTerms(c)
+}
+
+// setTerms hands the keeper the half's configuration.
+func (h *half) setTerms(c *config.Config) {
+	if h.keeper == nil {
+		return
+	}
+	m := &c.Mirrors[0]
+	terms := zeroloss.Terms{Topics: m.ZeroLoss.Topics, Include: m.Topics.Include, Exclude: m.Topics.Exclude, GoOn: m.ZeroLoss.WithoutStandby == config.GoOn}
+	h.keeper.SetTerms(terms, m.Fingerprint())
+}
+
+// protect connects mirrors that don't run yet with the keeper.
+func (h *half) protect(set *mirrors) {
+	if h.keeper != nil && set.manager != nil {
+		set.manager.Protect(h.keeper.Journal(), h.keeper.Protects)
+	}
+}
+
+// ownFindings returns the troubles that only this instance can see.
+func (h *half) ownFindings() verdict.Findings {
+	if h.keeper == nil {
+		return h.self.findings()
+	}
+	return slices.Concat(h.self.findings(), h.keeper.Stalls())
+}

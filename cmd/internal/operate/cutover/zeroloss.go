@@ -1,0 +1,37 @@
+package cutover
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+)
+
+// Judge says what a failover has lost of protected topics, also in words. st is its state behind the fence. Either result may be empty.
+type Judge func(ctx context.Context, st epoch.Switch) (*zeroloss.Report, string)
+
+// judgeLoss must follow the stop.
+func (a *arrival) judgeLoss(ctx context.Context) {
+	if a.st.Lost && a.m.Judge != nil {
+		a.zeroLoss, a.zeroLossText = a.m.Judge(ctx, a.st.Switch)
+	}
+}
+
+// loss says what may be missing after a stop without the source.
+func (a *arrival) loss(parts []*ledger.Partition) string {
+	if a.zeroLoss == nil || len(a.zeroLoss.Whole) == 0 {
+		return strings.TrimSpace(a.zeroLossText + " " + loss(parts))
+	}
+	others := slices.DeleteFunc(slices.Clone(parts), func(p *ledger.Partition) bool {
+		_, whole := slices.BinarySearch(a.zeroLoss.Whole, p.Topic)
+		return whole
+	})
+	if len(others) == 0 {
+		return a.zeroLossText
+	}
+	text := loss(others)
+	return a.zeroLossText + " In the other topics, " + strings.ToLower(text[:1]) + text[1:]
+}

@@ -1,0 +1,185 @@
+package protect
+
+import (
+	"context"
+	"crypto/rand"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+)
+
+var _ zeroloss.Gate = (*Keeper)(nil)
+
+// wait is the oldest need of a partition that may still be unmet.
+type wait struct {
+	zeroloss.Need
+	since, last time.Time // when an answer first and last had to wait
+	asked       time.Time // for a partition that the mirror has not found
+}
+
+const (
+	// stalledAfter is below the time for which a Produce waits, so that go_on comes before any error.
+	stalledAfter = 4 * time.Second
+	// forgottenAfter ends a wait for which no client has come back.
+	forgottenAfter = 30 * time.Second
+	askAgainAfter  = time.Second
+)
+
+// Position implements [zeroloss.Gate].
+func (k *Keeper) Position() int64 { return k.journal.Position() }
+
+// Passes implements [zeroloss.Gate].
+func (k *Keeper) Passes(n *zeroloss.Need) (passes bool) {
+	if n.Topic == "" {
+		if n.Topic = k.nameOf(n.ID); n.Topic == "" {
+			return !k.Active()
+		}
+	}
+	k.journal.Read(func(s *zeroloss.State) {
+		f := k.front(s)
+		covered := s.Covers(n.Topic) || f.Promise.Covers(n.Topic) || k.file.Load().covers.Covers(n.Topic)
+		if passes = !covered || s.Meets(n); passes {
+			return
+		}
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		// A failover's report counts on this front's last word, which is taken under the same lock.
+		if leaving, _ := k.leaving(); !f.Holds(n.Key) && !leaving {
+			k.released.Raise(n.Key, n.Safe)
+			passes, k.blind = true, k.blind || n.Blind
+			return
+		}
+		k.await(s, n)
+	})
+	return passes
+}
+
+// await notes that an answer waits, and asks the partition's owner if only that can end the wait. mu is held.
+func (k *Keeper) await(s *zeroloss.State, n *zeroloss.Need) {
+	if n.Ask == nil && s.Doubtful(n) {
+		n.Ask, k.asks[n.Key] = k.askedAt, true
+		wake(k.asked)
+	}
+	w, now := k.waits[n.Key], time.Now()
+	if w == nil {
+		w = &wait{Need: *n, since: now}
+		k.waits[n.Key] = w
+	}
+	w.last = now
+	k.askIfNew(s, w)
+}
+
+// askIfNew has the mirror look for a partition that no owner has claimed. mu is held.
+func (k *Keeper) askIfNew(s *zeroloss.State, w *wait) {
+	if s.At > 0 && s.Part(w.Key).History == "" && time.Since(w.asked) > askAgainAfter {
+		w.asked, k.asks[w.Key] = time.Now(), true
+		wake(k.asked)
+	}
+}
+
+// sendAsks writes the asks that have gathered, until it has succeeded. Each entry is written after the answers that wait for it
+// have come.
+func (k *Keeper) sendAsks(ctx context.Context) {
+	for {
+		select {
+		case <-k.asked:
+		case <-ctx.Done():
+			return
+		}
+		k.mu.Lock()
+		keys, askedAt := slices.Collect(maps.Keys(k.asks)), k.askedAt
+		k.asks, k.askedAt = map[partkey.Key]bool{}, new(atomic.Int64)
+		k.mu.Unlock()
+		for len(keys) > 0 && ctx.Err() == nil {
+			if at, err := k.journal.Write(ctx, zeroloss.Entry{Asks: keys}); err == nil {
+				askedAt.Store(at)
+				k.o.Recheck()
+				break
+			}
+			backoff.Sleep(ctx, pace)
+		}
+	}
+}
+
+// stalled forgets the waits that are over, and returns the partitions whose answers have waited for long, sorted.
+func (k *Keeper) stalled() (keys []partkey.Key, goOn bool) {
+	k.journal.Read(func(s *zeroloss.State) {
+		f := k.front(s)
+		leaving, _ := k.leaving()
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		for key, w := range k.waits {
+			if leaving || !f.Holds(key) || s.Meets(&w.Need) || time.Since(w.last) > forgottenAfter {
+				delete(k.waits, key)
+			} else if k.askIfNew(s, w); time.Since(w.since) >= stalledAfter {
+				keys = append(keys, key)
+			}
+		}
+		goOn = f.GoesOn()
+	})
+	slices.SortFunc(keys, partkey.Compare)
+	return keys, goOn
+}
+
+// pace is how often the keeper looks at what nothing announces.
+const pace = 200 * time.Millisecond
+
+// watch does what must not wait for the destination, until ctx ends or the keeper is no longer active.
+func (k *Keeper) watch(ctx context.Context) {
+	var lift zeroloss.Lift
+	var promise *zeroloss.Promise
+	for ctx.Err() == nil && k.Active() {
+		here, there := k.o.Source.SwitchChanged(), k.o.Destination.SwitchChanged()
+		if keys, goOn := k.stalled(); len(keys) > 0 && goOn {
+			k.goOn(ctx, keys[0])
+		}
+		if l, p := k.lift(), k.promise(); l != lift || p != promise {
+			lift, promise = l, p
+			k.o.Recheck()
+		}
+		k.remember()
+		select {
+		case <-here:
+			k.o.Recheck()
+		case <-there:
+			k.o.Recheck()
+		case <-time.After(pace):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// goOn stores a lift. No answer is released before that, so every front follows, and a restart forgets nothing.
+func (k *Keeper) goOn(ctx context.Context, cause partkey.Key) {
+	ctx, cancel := context.WithTimeout(ctx, requestLimit)
+	defer cancel()
+	if k.o.Writer.PutNotes(ctx, liftNote.New(k.o.Mirror, max(k.lift().Auto+1, time.Now().UnixMilli()))) == nil { // otherwise the answers go on waiting
+		k.o.Logger.Warn("answers have waited too long for the other cluster, so the topics of zero_loss go on unprotected until they have caught up",
+			"topic", cause.Topic, "partition", cause.Partition)
+	}
+}
+
+// remember keeps what the front's last word needs, for as long as the clients stay.
+func (k *Keeper) remember() {
+	var lifted bool
+	k.journal.Read(func(s *zeroloss.State) { lifted = k.lift().After(s.Ended) })
+	leaving, claim := k.leaving()
+	members := k.o.Source.Members(k.o.Mirror)
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if !lifted {
+		clear(k.knows)
+	}
+	for id := range members {
+		k.knows[id] = true
+	}
+	if leaving && claim == 0 && (len(k.released) > 0 || k.blind) { // a failback may give those offsets to other records
+		k.released, k.blind = zeroloss.Offsets{}, false
+		k.process.Store(new(rand.Text()[:13]))
+	}
+}

@@ -1,0 +1,99 @@
+package protect
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+)
+
+// wordsWait is how long a report waits for the last words of the fronts that have followed the failover.
+const wordsWait = time.Second
+
+// Report says what a failover to the destination has lost, once its partitions have stopped. st is its state behind the
+// fence. The result is nil if nothing is known, and the text is empty too if nothing was asked for.
+func (k *Keeper) Report(ctx context.Context, st epoch.Switch) (r *zeroloss.Report, text string) {
+	if !k.Active() {
+		return nil, ""
+	}
+	k.awaitWords(ctx, st)
+	ctx, cancel := context.WithTimeout(ctx, requestLimit)
+	defer cancel()
+	if err := ask.Persist(ctx, func() error { return k.journal.Append(ctx, zeroloss.Entry{Close: true}) }); err != nil {
+		return nil, "Zero loss can't be confirmed, because " + why(zeroloss.Topic{Cause: zeroloss.Unread}) + "."
+	}
+	heard := k.o.Source.FreshAt() // before the lifts are read
+	others := k.others()
+	k.journal.Read(func(s *zeroloss.State) { r = s.Report(others, st.Claim, k.kept) })
+	return r, words(r, heard)
+}
+
+// awaitWords waits only if every front has acknowledged the fence, because the words of some prove nothing.
+func (k *Keeper) awaitWords(ctx context.Context, st epoch.Switch) {
+	ctx, cancel := context.WithTimeout(ctx, wordsWait)
+	defer cancel()
+	others, acks := k.others(), k.o.Destination.Members(k.o.Mirror)
+	for id := range others.Registered {
+		if acks[id].Seq < st.Seq {
+			return
+		}
+	}
+	_ = k.journal.Await(ctx, func(s *zeroloss.State) bool { return s.Answered(others, st.Claim) }) // the report says less then
+}
+
+func (k *Keeper) kept(key partkey.Key) *zeroloss.Kept {
+	p := k.o.Destination.Partition(key.Topic, key.Partition)
+	if p == nil || p.Record == nil || p.Record.State != epoch.StateStopped {
+		return nil
+	}
+	r := p.Record
+	if r.Left == nil || r.Left.Offset < 0 || r.Left.Trimmed || r.Lacks || beginnote.Of(k.o.Destination, r) > 0 {
+		return nil
+	}
+	return &zeroloss.Kept{End: r.Left.Offset, Open: r.Left.Open, Torn: r.Left.Part}
+}
+
+func words(r *zeroloss.Report, heard time.Time) string {
+	var sentences, lost []string
+	for _, l := range r.Lost {
+		lost = append(lost, fmt.Sprintf("%v from offset %d to at least %d", partkey.Of(l.Topic, l.Partition), l.From, l.To))
+	}
+	if len(lost) > 0 {
+		sentences = append(sentences, "Despite zero_loss, records are missing: "+some(lost))
+	}
+	if len(r.Whole) > 0 {
+		s := "Nothing that a front has acknowledged or shown is missing in " + some(r.Whole)
+		if r.Conditional {
+			s += ", unless somebody has lifted the hold on the source"
+		}
+		if r.Conditional && !heard.IsZero() {
+			s += " since " + heard.UTC().Format("2006-01-02 15:04:05 MST")
+		}
+		sentences = append(sentences, s)
+	}
+	if len(r.Undecided) > 0 {
+		sentences = append(sentences, "But transactions whose markers have not reached "+some(r.Undecided)+" are absent there, even if their commit was acknowledged")
+	}
+	for unknown := slices.Clone(r.Unknown); len(unknown) > 0; {
+		var names []string
+		cause := why(unknown[0])
+		unknown = slices.DeleteFunc(unknown, func(t zeroloss.Topic) bool {
+			if why(t) == cause {
+				names = append(names, t.Name)
+			}
+			return why(t) == cause
+		})
+		sentences = append(sentences, "Zero loss can't be confirmed for "+some(names)+", because "+cause)
+	}
+	if len(sentences) == 0 {
+		return "Zero loss can't be confirmed, because no topic was protected."
+	}
+	return strings.Join(sentences, ". ") + "."
+}

@@ -1,0 +1,190 @@
+package protect
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+)
+
+const (
+	// requestLimit bounds what is tried again anyway.
+	requestLimit = 3 * time.Second
+	// dropEvery is how often the journal is searched for deleted topics.
+	dropEvery = 10 * time.Second
+)
+
+// upkeep belongs to the goroutine of [Keeper.keepJournal].
+type upkeep struct {
+	*Keeper
+	missed  map[string]time.Time // since when the ledgers lack a front that has given its word
+	dropped time.Time
+}
+
+// keepJournal takes the steps that need the destination, until ctx ends.
+func (k *Keeper) keepJournal(ctx context.Context) {
+	u := &upkeep{Keeper: k, dropped: time.Now()}
+	for ctx.Err() == nil {
+		stirred, there := k.journal.Stirred(), k.o.Destination.SwitchChanged()
+		for _, step := range []func(context.Context) error{u.giveWord, u.promiseAndBegin, u.callRoll, u.dropDeleted} {
+			if k.journal.Err() != nil {
+				break
+			}
+			limit, cancel := context.WithTimeout(ctx, requestLimit)
+			err := step(limit)
+			if cancel(); err != nil {
+				k.o.Logger.Debug("a step of zero_loss will be tried again", "err", err)
+				stirred = nil
+				break
+			}
+		}
+		select {
+		case <-stirred:
+		case <-there:
+		case <-time.After(pace):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// giveWord waits until the front is registered, because others remove the word of one that is not.
+func (u *upkeep) giveWord(ctx context.Context) error {
+	if _, ok := u.o.Destination.Members(u.o.Mirror)[u.o.ID]; !ok || u.file.Load().terms.None() || !u.registered()[u.o.ID] {
+		return nil
+	}
+	var w zeroloss.Word
+	var due bool
+	u.journal.Read(func(s *zeroloss.State) {
+		u.mu.Lock()
+		defer u.mu.Unlock()
+		_, final := u.leaving()
+		if u.blind {
+			final = 0
+		}
+		w, due = u.front(s).Word(u.released, final, slices.Sorted(maps.Keys(u.knows)))
+	})
+	if !due {
+		return nil
+	}
+	return u.journal.Append(ctx, zeroloss.Entry{Word: &w})
+}
+
+// agreed returns the file's terms if every living instance has the same, and otherwise nil.
+func (k *Keeper) agreed() *zeroloss.Terms {
+	f := k.file.Load()
+	for _, i := range slices.Concat(k.o.Source.Instances(), k.o.Destination.Instances()) {
+		for _, key := range []string{Key, "topics.include", "topics.exclude"} {
+			if time.Now().Before(i.Lease) && i.Mirrors[k.o.Mirror][key] != f.digest[key] {
+				return nil
+			}
+		}
+	}
+	return &f.terms
+}
+
+// judge calls f with all that the instance knows, unless that may be old, or a switch is under way.
+func (u *upkeep) judge(f func(zeroloss.Upkeep)) {
+	st := u.o.Source.Switch(u.o.Mirror)
+	if !u.o.Source.Fresh() || !u.o.Destination.Fresh() || st.Seq == 0 || st.Err != nil || !st.Settled() {
+		return
+	}
+	known := zeroloss.Upkeep{Agreed: u.agreed(), InUse: st.Side == epoch.SideDestination, Registered: u.registered()}
+	u.journal.Read(func(s *zeroloss.State) {
+		if known.Front = u.front(s); known.Lift.Claim == st.Claim {
+			f(known)
+		}
+	})
+}
+
+// promiseAndBegin puts terms into force, and ends lifts.
+func (u *upkeep) promiseAndBegin(ctx context.Context) error {
+	var note *ledger.Note
+	var b *zeroloss.Begin
+	var inUse bool
+	u.judge(func(known zeroloss.Upkeep) {
+		switch due := known.Due(); {
+		case due.Equal(known.Promise):
+			b, inUse = known.Begin(), known.InUse
+		case due == nil:
+			note = promiseNote.Tombstone(u.o.Mirror)
+		default:
+			note = promiseNote.New(u.o.Mirror, *due)
+		}
+	})
+	if note != nil {
+		if err := u.o.Writer.PutNotes(ctx, note); err != nil {
+			return err
+		}
+		return u.promiseAndBegin(ctx)
+	}
+	if b == nil {
+		return nil
+	}
+	if inUse {
+		var err error
+		if b.Behind, err = u.list(ctx, zeroloss.Select(b.Terms).Covers); err != nil {
+			return err
+		}
+	}
+	return u.journal.Append(ctx, zeroloss.Entry{Begin: b})
+}
+
+// list returns the number of partitions of some of the source's topics.
+func (k *Keeper) list(ctx context.Context, wanted func(topic string) bool) (map[string]int32, error) {
+	p, err := ask.All(ctx, k.o.Client)
+	if err != nil {
+		return nil, err
+	}
+	found := map[string]int32{}
+	for name, t := range p.Topics {
+		if wanted(name) {
+			found[name] = int32(len(t.Partitions))
+		}
+	}
+	return found, nil
+}
+
+// callRoll speaks for the fronts that can't. One has left only if both ledgers have been read since it was first missed.
+func (u *upkeep) callRoll(ctx context.Context) error {
+	var entries, gone []zeroloss.Entry
+	u.judge(func(known zeroloss.Upkeep) { entries, gone = known.Roll() })
+	missed := map[string]time.Time{}
+	for _, e := range gone {
+		since, ok := u.missed[e.Gone.Front]
+		if !ok {
+			since = time.Now()
+		}
+		if missed[e.Gone.Front] = since; u.o.Source.FreshAt().After(since) && u.o.Destination.FreshAt().After(since) {
+			entries = append(entries, e)
+		}
+	}
+	if u.missed = missed; len(entries) == 0 {
+		return nil
+	}
+	return u.journal.Append(ctx, entries...)
+}
+
+// dropDeleted removes the topics that the source lacks, and of which the destination has no copy.
+func (u *upkeep) dropDeleted(ctx context.Context) error {
+	if time.Since(u.dropped) < dropEvery {
+		return nil
+	}
+	u.dropped = time.Now()
+	var topics []string
+	u.judge(func(known zeroloss.Upkeep) {
+		topics = slices.DeleteFunc(slices.Collect(maps.Keys(known.Journal.Parts)), u.o.Destination.Topic)
+	})
+	if len(topics) == 0 {
+		return nil
+	}
+	found, err := u.list(ctx, func(string) bool { return true })
+	if topics = slices.DeleteFunc(topics, func(name string) bool { _, ok := found[name]; return ok }); err != nil || len(topics) == 0 {
+		return err
+	}
+	return u.journal.Append(ctx, zeroloss.Entry{Drop: topics})
+}

@@ -1,0 +1,87 @@
+package check
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+)
+
+// zeroLoss names what would break the promise of that key. dst may be nil.
+func (k *checker) zeroLoss(ctx context.Context, m *config.Mirror, src, dst *side, selected kadm.TopicDetails) {
+	const what = "zero_loss"
+	covered := func(expressions ...string) []string {
+		s := zeroloss.Select(zeroloss.Terms{Topics: expressions, Include: []string{".*"}})
+		return slices.DeleteFunc(selected.Names(), func(name string) bool { return !s.Covers(name) })
+	}
+	for _, x := range m.ZeroLoss.Topics {
+		if len(covered(x)) == 0 {
+			k.add(Warn, m.Name, what, "%q matches no mirrored topic, so it protects none yet", x)
+		}
+	}
+	names := covered(m.ZeroLoss.Topics...)
+	if len(names) == 0 {
+		return
+	}
+	k.add(OK, m.Name, what, "it covers %s, for producers with acks=all: %v", plural.Of(len(names), "topic"), names)
+	if m.Topics.BeginAt.Late() {
+		k.add(Warn, m.Name, what, "topics.begin_at leaves older records out, so a failover's report can't confirm zero loss for such a topic")
+	}
+	for _, s := range []*side{src, dst} {
+		if s == nil {
+			continue
+		}
+		if unclean := uncleanTopics(ctx, s, names); len(unclean) > 0 {
+			k.add(Fail, s.where, what, "a leader that lacks acknowledged records may be elected for %v: set unclean.leader.election.enable=false", unclean)
+		}
+	}
+	k.pastTheFronts(ctx, src, names)
+}
+
+// uncleanTopics leaves out those that can't be described, which other checks name.
+func uncleanTopics(ctx context.Context, s *side, names []string) (unclean []string) {
+	configs, _ := s.adm.DescribeTopicConfigs(ctx, names...)
+	for _, t := range configs {
+		if slices.ContainsFunc(t.Configs, func(c kadm.Config) bool { return c.Key == "unclean.leader.election.enable" && c.MaybeValue() == "true" }) {
+			unclean = append(unclean, t.Name)
+		}
+	}
+	slices.Sort(unclean)
+	return unclean
+}
+
+// pastTheFronts says who could write to the brokers directly. Brokers don't tell where a producer connects from, so only
+// their rules can rule that out.
+func (k *checker) pastTheFronts(ctx context.Context, src *side, names []string) {
+	const what, remedy = "zero_loss", "such records are not protected, so let a firewall or the rules' hosts admit only Lockstep's machines"
+	anybody := kadm.NewACLs().Topics().ResourcePatternType(kadm.ACLPatternAny).Allow().AllowHosts("*").Operations()
+	found, err := src.adm.DescribeACLs(ctx, anybody)
+	var writers []string
+	for _, r := range found {
+		err = errors.Join(err, r.Err)
+		for _, rule := range r.Described {
+			matches := func(name string) bool {
+				return rule.Name == "*" || rule.Name == name || rule.Pattern == kadm.ACLPatternPrefixed && strings.HasPrefix(name, rule.Name)
+			}
+			if (rule.Operation == kadm.OpWrite || rule.Operation == kadm.OpAll) && slices.ContainsFunc(names, matches) {
+				writers = append(writers, rule.Principal)
+			}
+		}
+	}
+	slices.Sort(writers)
+	switch {
+	case errors.Is(err, kerr.SecurityDisabled):
+		k.add(Warn, src.where, what, "any producer that reaches the brokers can write past the fronts; "+remedy)
+	case err != nil:
+		k.add(Warn, src.where, what, "the ACLs can't be read, so it is not known who can write past the fronts; "+remedy+" (%v)", err)
+	case len(writers) > 0:
+		k.add(Warn, src.where, what, "%v may write from any host, and so past the fronts; "+remedy, slices.Compact(writers))
+	}
+}

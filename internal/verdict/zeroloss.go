@@ -1,0 +1,18 @@
+package verdict
+
+import "github.com/lockstep-kafka/lockstep/internal/zeroloss"
+
+// These are the kinds of troubles with zero_loss.
+const (
+	KindUnprotected = "unprotected" // a failover might lose records of a topic that the key names
+	KindHeld        = "held"        // clients wait for the other cluster
+)
+
+// ZeroLoss says which topics a lost source would leave whole.
+type ZeroLoss struct {
+	Text   string           `json:"text"`
+	Topics []zeroloss.Topic `json:"topics"`
+}
+
+// Counted returns findings about a mirror as troubles, for a caller that adds them to a finished verdict.
+func (fs *Findings) Counted(mirror string) []Trouble { return fs.troubles(mirror) }
