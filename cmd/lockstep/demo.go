@@ -21,19 +21,19 @@ func demoCommand() *cobra.Command {
 		Use:   "demo",
 		Short: "Watch a switch, the way back and a failover on embedded clusters",
 		Long: `Start two embedded Kafka clusters, an instance next to each, a producer and a consumer, and tell a story in a minute:
-the standby catches up, the running clients move to it and back, the primary dies, and they fail over. The clients
-count the records that were lost or doubled. The status page shows the same.
+the standby catches up, the running clients move to it and back, the primary dies, and they fail over. For that last act
+the topic gets zero_loss, and the standby lags. The clients count the records that were lost or doubled. The status page shows the same.
 
 Lockstep then serves until Ctrl-C. With DEMO_SECONDS set, the story is spread over that time, and the demo ends with it.
-The exit code is 1 if a record has changed or moved, or if one was lost or doubled while the primary lived.`,
+The exit code is 1 if a record has changed or moved, or was lost, or if one was doubled while the primary lived.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			width, height := terminalSize(cmd.OutOrStdout())
 			o := demo.Options{
 				Out: cmd.OutOrStdout(), Port: port, Look: app.Look, Colour: os.Getenv("NO_COLOR") == "",
 				Screen: width >= demo.Width && height >= demo.Height && os.Getenv("TERM") != "dumb",
-				Serve: func(ctx context.Context, c *config.Config, log io.Writer, ready chan<- struct{}) error {
-					return app.Run(ctx, c, app.Options{LogTo: log, Ready: ready})
+				Serve: func(ctx context.Context, c *config.Config, file string, log io.Writer, ready chan<- struct{}) error {
+					return app.Run(ctx, c, app.Options{LogTo: log, Ready: ready, Reload: &app.Reload{Path: file}})
 				},
 			}
 			if s := os.Getenv("DEMO_SECONDS"); s != "" {

@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/verify"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/journal"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
@@ -74,6 +75,9 @@ func (d *drillFlags) run(cmd *cobra.Command) error {
 	}
 	if err := d.configure(cmd.Context(), conf); err != nil {
 		return err
+	}
+	if len(conf.Mirrors[0].ZeroLoss.Topics) > 0 { // only with a single mirror
+		o.Journal = journal.New(journal.Options{Client: dest, Logger: slog.New(slog.DiscardHandler), Changed: func() {}, ReadOnly: true})
 	}
 	api, err := d.to.client(cmd)
 	if err != nil {

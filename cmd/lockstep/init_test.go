@@ -42,6 +42,7 @@ func TestInitIgnoresNoFlag(t *testing.T) {
 		"key-file":      {"--cert-file", "/c.pem", "--key-file", "/given.key", "/given.key"},
 		"standby":       {"--standby", "Disaster recovery"},
 		"one-way":       {"--one-way", "\ndestination:"},
+		"zero-loss":     {"--zero-loss", "given", "zero_loss:"},
 		"hosts":         {"--hosts", "given", "health_address"},
 	}
 	initCommand().Flags().VisitAll(func(f *pflag.Flag) {

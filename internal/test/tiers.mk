@@ -80,7 +80,7 @@ long.switch := TestMigrationInOneDirection TestTwoPartsAndTheirConversion TestW1
 	TestW13W15SwitchBesideOthers TestW30AForgottenWriterOnKafka TestSwitchWithIdleMarkers TestWayBackAfterAnOutage \
 	TestW5W16ProducersGoOnAndZombiesDont TestFrontRestartsWhileTheStandbyIsDown
 long.sites := TestStandbyRunbook TestMigrationRunbook TestSitesLocalClientsStayLocal TestSitesThePrimaryIsLost \
-	TestSitesTheStandbyIsLost TestSitesTheLinkIsCut
+	TestSitesTheStandbyIsLost TestSitesTheLinkIsCut TestZeroLossOutlivesEachSite
 long.switch-faults := TestW12W13SwitchWithFaults
 long.crowd := TestCrowdW11FromABareSource TestCrowdSourceLost TestCrowdW17BusyProducers TestCrowdOfOtherRoles \
 	TestCrowdW9ClosedConnections TestCrowdW9ToANewerKafka TestCrowdW10FewerBrokersAndALateWayBack
@@ -97,7 +97,7 @@ long.detach := TestSameOffsetsOnKafka TestALevellingIsKilled TestMigrationEndsWi
 long.soak := TestSoak
 long.source-killed := TestSourceKilledAtRandom
 long.sim := TestSimFresh
-long.sim-sites := TestSimFreshAtTwoSites TestFreshHistoriesAtTwoSites
+long.sim-sites := TestSimFreshWithZeroLoss TestSimFreshAtTwoSites TestFreshHistoriesAtTwoSites
 long.twin := TestFreshHistories
 long.twin-kafka := TestFreshHistoriesOfABinary TestFreshHistoriesOnKafka
 long.twin-release := TestFindsTheFaultsOfARelease

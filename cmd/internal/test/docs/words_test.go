@@ -100,7 +100,7 @@ func TestNoOutsideCitations(t *testing.T) {
 
 // Every id that a comment, a test's name or a scenario uses is explained once, and has a test.
 func TestHazardsAreExplained(t *testing.T) {
-	const id = `[HMFEITRW]\d{1,2}[a-d]?`
+	const id = `[HMFEITRWZ]\d{1,2}[a-d]?`
 	explained := map[string]bool{}
 	for _, m := range regexp.MustCompile(`(?m)^\| (`+id+`(?:, `+id+`)*) \|(.*)$`).FindAllStringSubmatch(page(t, place(t, "hazards.md")), -1) {
 		cells := 1 // a rule or an example

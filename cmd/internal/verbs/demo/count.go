@@ -75,8 +75,8 @@ func (d *demo) count(ctx context.Context) error {
 		}
 	}
 	d.change(func(s *scene) { s.Lost, s.Doubled = lost, doubled })
-	if lost+doubled > 0 && !d.now().PrimaryDead {
-		return fmt.Errorf("%d records were lost and %d doubled, although the primary lives", lost, doubled)
+	if lost > 0 || doubled > 0 && !d.now().PrimaryDead {
+		return fmt.Errorf("%d records were lost and %d doubled", lost, doubled)
 	}
 	return nil
 }

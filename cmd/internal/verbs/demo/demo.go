@@ -2,7 +2,7 @@
 // to each, a producer and a consumer. Nothing is staged but the order of events.
 //
 // site.go starts clusters and instances, clients.go runs the clients, and count.go measures what they have lost.
-// story.go has the acts, and screen.go and page.go show them.
+// story.go has the acts, protect.go prepares the last, and screen.go and page.go show them.
 package demo
 
 import (
@@ -37,8 +37,8 @@ type Options struct {
 	Duration time.Duration
 	// Port is that of the front. The one below it and the 13 above it must be free too.
 	Port int
-	// Serve runs a Lockstep until ctx ends, and closes ready when it can serve.
-	Serve func(ctx context.Context, c *config.Config, log io.Writer, ready chan<- struct{}) error
+	// Serve runs a Lockstep until ctx ends, and closes ready when it can serve. It follows the file that c was read from.
+	Serve func(ctx context.Context, c *config.Config, file string, log io.Writer, ready chan<- struct{}) error
 	// Look returns the options of a client that sees a cluster as clients would, whether or not it has them.
 	Look func(ctx context.Context, d config.Destination, patience time.Duration) (opts []kgo.Opt, end func(), err error)
 }
@@ -53,7 +53,7 @@ type demo struct {
 	scene scene
 }
 
-// Run returns an error if a record has changed or moved, or if one was lost or doubled while the primary lived. When ctx
+// Run returns an error if a record has changed or moved, or was lost, or if one was doubled while the primary lived. When ctx
 // ends, it finishes the step that is under way and counts all the same.
 func Run(ctx context.Context, o Options) (err error) {
 	life, end := context.WithCancel(context.WithoutCancel(ctx))

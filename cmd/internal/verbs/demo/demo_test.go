@@ -21,8 +21,8 @@ func options(t *testing.T, out io.Writer) Options {
 	ports, err := testkafka.ReservePorts(15)
 	require.NoError(t, err)
 	t.Cleanup(ports.Release)
-	return Options{Out: out, Port: ports.First + 1, Look: app.Look, Serve: func(ctx context.Context, c *config.Config, log io.Writer, ready chan<- struct{}) error {
-		return app.Run(ctx, c, app.Options{LogTo: log, Ready: ready})
+	return Options{Out: out, Port: ports.First + 1, Look: app.Look, Serve: func(ctx context.Context, c *config.Config, file string, log io.Writer, ready chan<- struct{}) error {
+		return app.Run(ctx, c, app.Options{LogTo: log, Ready: ready, Reload: &app.Reload{Path: file}})
 	}}
 }
 
@@ -42,7 +42,7 @@ func TestTheWholeStory(t *testing.T) {
 	last := screens[len(screens)-1]
 	t.Log("\n" + last)
 	require.Equal(t, 5, strings.Count(last, "✓"))
-	require.Regexp(t, `(?s)primary.*standby.*dead.*--to standby\n.*Lost 0, doubled 0.*--to primary\n.*Lost 0, doubled 0.*--to standby --lost\n.*Written [\d,]+, .*lost \d+, doubled \d+\.\nEqual: `, last)
+	require.Regexp(t, `(?s)primary.*standby.*dead.*--to standby\n.*Lost 0, doubled 0.*--to primary\n.*Lost 0, doubled 0.*--to standby --lost\n.*Written [\d,]+, .*lost 0, doubled \d+\.\nEqual: `, last)
 }
 
 func TestPageAndInterruption(t *testing.T) {

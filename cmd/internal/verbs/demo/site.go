@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
@@ -47,6 +49,7 @@ func address(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Ito
 // site holds the two clusters with an instance next to each.
 type site struct {
 	o         Options
+	dir       string // has the instances' files
 	clusters  [2]*kfake.Cluster
 	instances [2]*process
 	looks     [2][]kgo.Opt // for clients that see one cluster, with the offsets of the front
@@ -63,6 +66,9 @@ type process struct {
 }
 
 func (s *site) start(ctx context.Context) (err error) {
+	if s.dir, err = os.MkdirTemp("", "lockstep-demo-"); err != nil {
+		return err
+	}
 	quiet := kfake.WithLogger(kfake.BasicLogger(io.Discard, kfake.LogLevelNone))
 	for c := range s.clusters {
 		if s.clusters[c], err = kfake.NewCluster(quiet, kfake.NumBrokers(brokers), kfake.ClusterID("demo-"+clusterName(c))); err != nil {
@@ -96,27 +102,37 @@ listeners: [{address: %[1]q, advertised_host: 127.0.0.1, broker_ports: %[2]d-%[3
 clusters:
   - {name: primary, bootstrap: [%[4]q]}
   - {name: standby, bootstrap: [%[5]q]}
-mirrors: [{name: %[6]s, topics: {include: [".*"]}, metadata_refresh: 1s, retry_backoff_max: 1s}]
+mirrors: [{name: %[6]s, topics: {include: [".*"]}, metadata_refresh: 1s, retry_backoff_max: 1s%[9]s}]
 admin: {address: %[7]q}
 instance: {site: %[8]s, id: %[8]s-1}
 limits: {drain_timeout: 200ms}
 log: {level: warn}
 `
 
-func (s *site) startInstance(ctx context.Context, c int) error {
+func (s *site) path(c int) string { return filepath.Join(s.dir, clusterName(c)+".yaml") }
+
+// text returns an instance's file, with further keys of the mirror.
+func (s *site) text(c int, keys string) []byte {
 	front, first, api := frontPort, frontBrokers, adminPort
 	if c == primary {
 		front, first, api = primaryPort, primaryBrokers, primaryAdminPort
 	}
-	conf, err := config.Parse(fmt.Appendf(nil, file, address(s.o.Port+front), s.o.Port+first, s.o.Port+first+brokers-1,
-		s.clusters[primary].ListenAddrs()[0], s.clusters[standby].ListenAddrs()[0], mirrorName, address(s.o.Port+api), clusterName(c)))
+	return fmt.Appendf(nil, file, address(s.o.Port+front), s.o.Port+first, s.o.Port+first+brokers-1,
+		s.clusters[primary].ListenAddrs()[0], s.clusters[standby].ListenAddrs()[0], mirrorName, address(s.o.Port+api), clusterName(c), keys)
+}
+
+func (s *site) startInstance(ctx context.Context, c int) error {
+	if err := os.WriteFile(s.path(c), s.text(c, ""), 0o600); err != nil {
+		return err
+	}
+	conf, err := config.Parse(s.text(c, ""))
 	if err != nil {
 		return fmt.Errorf("%w: give another port with --port", err)
 	}
 	life, end := context.WithCancel(ctx)
 	p := &process{end: end, ready: make(chan struct{}), ended: make(chan struct{})}
 	s.instances[c] = p
-	go func() { defer close(p.ended); p.err = s.o.Serve(life, conf, &s.log, p.ready) }()
+	go func() { defer close(p.ended); p.err = s.o.Serve(life, conf, s.path(c), &s.log, p.ready) }()
 	select {
 	case <-p.ready:
 		return nil
@@ -178,6 +194,7 @@ func (s *site) close(failed bool) (err error) {
 			c.Close()
 		}
 	}
+	err = errors.Join(err, os.RemoveAll(s.dir))
 	if failed && err == nil && len(s.log.lines) > 0 {
 		return fmt.Errorf("the log ends with:\n%s", strings.Join(s.log.lines, ""))
 	}

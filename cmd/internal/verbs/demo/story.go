@@ -34,7 +34,7 @@ func (d *demo) acts() []act {
 		{"They move back, with all that they wrote there.", "switch --to primary", 0.62, func(ctx, _ context.Context) (string, error) {
 			return d.move(ctx, primary, false)
 		}},
-		{"The primary dies. Later, they fail over.", "switch --to standby --lost", 0.95, d.failOver},
+		{"With zero_loss, the primary dies mid-copy.", "switch --to standby --lost", 0.95, d.failOver},
 	}
 }
 
@@ -123,11 +123,16 @@ func (d *demo) catchUp(ctx, _ context.Context) (string, error) {
 }
 
 func (d *demo) failOver(ctx, pace context.Context) (string, error) {
+	if err := d.site.protect(ctx); err != nil {
+		return "", err
+	}
 	// Nobody would call a mirror ready that has yet to start again after the way back.
 	if err := d.ready(ctx, cutover.Request{To: clusterName(standby)}); err != nil {
 		return "", err
 	}
+	endLag := d.site.lagBehind(ctx)
 	d.site.losePrimary()
+	endLag()
 	d.change(func(s *scene) { s.PrimaryDead, s.Lost, s.Doubled = true, -1, -1 })
 	d.until(pace, 0.80)
 	return d.move(ctx, standby, true)

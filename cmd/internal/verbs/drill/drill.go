@@ -29,9 +29,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plain"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/journal"
 )
 
-// Options configures [Run]. All fields but Topics and Groups are required.
+// Options configures [Run]. All fields but Topics, Groups and Journal are required.
 type Options struct {
 	Mirror string
 	Topics []string // the real topics; without any, the drill has one stand-in of its own design
@@ -42,6 +43,7 @@ type Options struct {
 	Source, Proxy []kgo.Opt
 	View          *ledger.View // must be running
 	Writer        *ledger.Writer
+	Journal       *journal.Journal // of zero_loss; Run runs it
 	// Command runs a verb on the running Lockstep, and waits for it until shortly before the context's deadline.
 	Command func(context.Context, control.Request) (*control.Result, error)
 
@@ -110,6 +112,9 @@ func (d *drill) rehearse(ctx context.Context) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	wg.Go(func() { cancel(d.heartbeat(ctx)) })
+	if d.Journal != nil {
+		wg.Go(func() { cancel(d.Journal.Run(ctx)) })
+	}
 	steps := []step{{"check", d.check}}
 	if len(d.Topics) > 0 {
 		steps = append(steps, step{"measure", d.measureNamed}, step{"compare", d.compareNamed})
@@ -117,6 +122,9 @@ func (d *drill) rehearse(ctx context.Context) {
 	steps = append(steps, step{"create", d.create}, step{"mirror", d.mirror})
 	if len(d.Topics) == 0 {
 		steps = append(steps, step{"measure", d.measureStandIn})
+	}
+	if d.Journal != nil {
+		steps = append(steps, step{"protect", d.protect})
 	}
 	steps = append(steps, step{stepStop, d.stop}, step{"write", d.write}, step{"read back", d.readBack}, step{stepBack, d.failBack}, step{"verify", d.verify})
 	for _, s := range steps {

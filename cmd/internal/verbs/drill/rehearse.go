@@ -154,6 +154,9 @@ func (d *drill) stop(ctx context.Context) (string, error) {
 		if o.Left == nil || o.Left.Offset < l.shown {
 			return "", fmt.Errorf("%s: the failover has not kept the %d records that readers were shown", l, l.shown)
 		}
+		if end := d.released(l); o.Left.Offset < end {
+			return "", fmt.Errorf("%s: the failover has not kept the %d records that zero_loss had called safe", l, end)
+		}
 		l.stop = o.Left.Offset
 	}
 	return plural.Of(len(d.logs), "stand-in partition") + " STOPPED while the source took writes", nil

@@ -24,8 +24,9 @@ type Options struct {
 	Source, Destination []string
 	MirrorMaker         string
 	Topics              []string
-	Standby             bool // for disaster recovery instead of a migration
-	OneWay              bool // the source is only read
+	Standby             bool     // for disaster recovery instead of a migration
+	OneWay              bool     // the source is only read
+	ZeroLoss            []string // the topics whose clients wait for both clusters
 	Hosts               []string
 	Address, Admin      string
 	CertFile, KeyFile   string // of the listeners
@@ -171,6 +172,7 @@ func newPlan(o Options) (*plan, error) {
 		}
 		f.Mirror.Topics.Include = o.Topics
 	}
+	f.Mirror.ZeroLoss.Topics = o.ZeroLoss
 	if len(f.Mirror.Topics.Include) == 0 {
 		return nil, errors.Join(fmt.Errorf("%s selects no topic that Lockstep can select too: name some with --topics", o.MirrorMaker), errors.New(strings.Join(f.Notes, "\n")))
 	}
