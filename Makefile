@@ -19,7 +19,7 @@ export GOFLAGS := $(filter-out -trimpath,$(shell go env GOFLAGS)) -trimpath
 
 include internal/test/tiers.mk
 
-.PHONY: help build packages release manifests demo demo-picture test test-unit unit-concurrent unit-sequential test-sim test-sim-fixed test-twin test-twin-found test-area test-stories test-upgrade test-long area-packages $(NAMED_PARTS:%=long-%) long-rest long-histories long-fuzz long-install test-install histories test-foreign fuzz bench bench-full bench-growth bench-proxy bench-switch bench-docs bench-micro bench-gate haproxy fmt fmt-check lint docs docs-check api-check check tools clean
+.PHONY: help build packages release manifests demo demo-picture test test-unit unit-concurrent unit-sequential test-sim test-sim-fixed test-twin test-twin-found test-area test-stories test-upgrade test-long area-packages $(NAMED_PARTS:%=long-%) long-rest long-histories long-fuzz long-install test-install histories test-foreign fuzz bench bench-full bench-growth bench-proxy bench-switch bench-zero-loss bench-docs bench-micro bench-gate haproxy fmt fmt-check lint docs docs-check api-check check tools clean
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -193,6 +193,10 @@ bench-proxy: haproxy ## The proxy alone beside HAProxy, direct, and the proxies 
 
 bench-switch: ## 100 switches under twenty real clients, MirrorMaker 2 by hand beside them, and 1,000 partitions
 	BENCH=switch go run ./bench -docs docs/internals
+
+bench-zero-loss: ## What a producer pays for zero_loss, beside a stretched cluster, with the sites 2 and 20 ms apart: 4 minutes
+	BENCH=zero-loss go run ./bench -docs docs/internals
+	go run ./bench/costgen
 
 # A peer of bench-proxy. Without it, and without the rights to install it, the bench names it as left out.
 haproxy:

@@ -58,6 +58,13 @@ func measureAll(ctx context.Context, s settings) error {
 			"Time until first records": "is told apart and doesn't count; neither does the CPU time in it",
 		},
 	}
+	if s.mode == scenario.ZeroLoss {
+		u.result.Settings = map[string]string{
+			"Lockstep":      "default configuration, but for zero_loss",
+			"Brokers":       "heap and collector as Kafka's scripts set them (1 GiB, G1), only the JVM's quick compiler, two network and three I/O threads; the stretched cluster has a fetcher for each partition",
+			"Brokers' logs": where,
+		}
+	}
 	if u.result.InUse, err = inUse(ctx, report.HighLoad(u.result.LoadStart, u.result.Machine.CPUs)); err != nil {
 		return err
 	}
@@ -86,9 +93,10 @@ func measureAll(ctx context.Context, s settings) error {
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, u.usable(), errBudget)
 	defer cancel()
-	u.lab, err = lab.Open(ctx, lab.Options{Acks: s.acks, Scale: s.scale, ProfileDir: profiles, LogRoot: logs, Upstream: s.upstream, Logf: func(format string, args ...any) {
-		fmt.Printf("  "+format+"\n", args...)
-	}})
+	u.lab, err = lab.Open(ctx, lab.Options{
+		Acks: s.acks, Scale: s.scale, ProfileDir: profiles, LogRoot: logs, Upstream: s.upstream, Brief: s.mode == scenario.ZeroLoss,
+		Logf: func(format string, args ...any) { fmt.Printf("  "+format+"\n", args...) },
+	})
 	if err != nil {
 		return err
 	}

@@ -1,5 +1,5 @@
-// Command costgen carries the newest results of the bench into README.md, docs/reference/cost.md and the figures that
-// `lockstep check` computes with. The Makefile runs it after each bench, in the repository's root.
+// Command costgen carries the newest results of the bench into README.md, docs/reference/cost.md, the price of zero_loss and
+// the figures that `lockstep check` computes with. The Makefile runs it after each bench, in the repository's root.
 package main
 
 import (
@@ -44,7 +44,11 @@ func generate(root string) (map[string]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	for name, table := range map[string]string{"docs/reference/cost.md": measuredTable(f), "README.md": ratios} {
+	tables := map[string]string{"docs/reference/cost.md": measuredTable(f), "README.md": ratios}
+	if price, ok := report.ZeroLossPrice(r.runs); ok {
+		tables["docs/how-to/zero-loss.md"] = price
+	}
+	for name, table := range tables {
 		name = filepath.Join(root, name)
 		if files[name], err = withTable(name, table); err != nil {
 			return nil, err

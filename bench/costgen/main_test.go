@@ -16,7 +16,7 @@ import (
 func TestFiguresAreCurrent(t *testing.T) {
 	files, err := generate("../..")
 	require.NoError(t, err)
-	require.Len(t, files, 3)
+	require.GreaterOrEqual(t, len(files), 3)
 	for name, want := range files {
 		have, err := os.ReadFile(name)
 		require.NoError(t, err)

@@ -36,10 +36,12 @@ type Lab struct {
 	// Build is another build of Lockstep that peers start now; empty: this tree's.
 	Build string
 
-	logs     string
-	ports    *testkafka.Ports
-	remove   func() // of Dir
-	profiles int
+	logs      string
+	brief     bool
+	stretched *Stretched // nil until it is asked for
+	ports     *testkafka.Ports
+	remove    func() // of Dir
+	profiles  int
 }
 
 // Relayed is a broker's listener for a relay.
@@ -54,7 +56,9 @@ type Options struct {
 	// Upstream is a further listener of the destination, host:port, for proxies
 	// that somebody else runs; empty: none.
 	Upstream string
-	Logf     func(format string, args ...any)
+	// Brief keeps the brokers to the JVM's quick compiler, for a run that would be over before the optimising one is done.
+	Brief bool
+	Logf  func(format string, args ...any)
 }
 
 // Open builds the programs and starts both brokers.
@@ -63,7 +67,7 @@ func Open(ctx context.Context, o Options) (_ *Lab, err error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &Lab{Dir: dir, remove: remove, logs: o.LogRoot, Acks: o.Acks, Scale: o.Scale, ProfileDir: o.ProfileDir, Logf: o.Logf}
+	l := &Lab{Dir: dir, remove: remove, logs: o.LogRoot, brief: o.Brief, Acks: o.Acks, Scale: o.Scale, ProfileDir: o.ProfileDir, Logf: o.Logf}
 	defer func() {
 		if err != nil {
 			l.Close()
@@ -109,9 +113,13 @@ var JVMScript = []string{"-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:Initiat
 // own scripts start servers with, not those that make tests start quickly: a heap
 // that begins small is collected many times as often.
 func (l *Lab) broker(name string, listeners ...testkafka.Listener) testkafka.Options {
+	compiler := "-XX:TieredStopAtLevel=4"
+	if l.brief {
+		compiler = "-XX:TieredStopAtLevel=1"
+	}
 	return testkafka.Options{
 		Name: name, Heap: "1g", LogRoot: l.logs, Listeners: listeners, Logf: l.Logf,
-		JVMArgs: append([]string{"-Xms1g", "-XX:TieredStopAtLevel=4", "-XX:ReservedCodeCacheSize=128m", "-XX:-UseSerialGC"}, JVMScript...),
+		JVMArgs: append([]string{"-Xms1g", compiler, "-XX:ReservedCodeCacheSize=128m", "-XX:-UseSerialGC"}, JVMScript...),
 		Props: map[string]string{
 			"log.segment.delete.delay.ms": "1000", "log.cleaner.dedupe.buffer.size": "67108864",
 			"log.retention.check.interval.ms": "3600000", "message.max.bytes": "4194304",
@@ -159,6 +167,10 @@ func (l *Lab) Close() {
 		if c != nil {
 			c.Close()
 		}
+	}
+	if s := l.stretched; s != nil {
+		s.Close()
+		s.ports.Release()
 	}
 	if l.ports != nil {
 		l.ports.Release()

@@ -35,6 +35,7 @@ type LockstepOptions struct {
 	Front   bool     // it has a second listener, which is the mirror's front
 	Closes  bool     // that front has close_at_switch
 	Sites   bool     // it stands in front of both clusters, at the source's site; it needs Topics
+	Far     bool     // with Sites, it stands at the destination's site instead
 
 	ports *testkafka.Ports // is reserved ahead if another instance has to name this one
 }
@@ -72,7 +73,8 @@ func StartLockstep(ctx context.Context, l *lab.Lab, o LockstepOptions) (_ *Locks
 	from, to := fmt.Sprintf("bootstrap: [%q]%s", o.Source, login), fmt.Sprintf("bootstrap: [%q]%s", cmp.Or(o.Dest, l.Dest.Addr(1)), login)
 	name, clusters, source := "bench", "destination: {"+to+"}\n", "    source: {"+from+"}\n"
 	if o.Sites { // its mirror has a name of its own, because it shares its ledgers with the other instances
-		name, clusters, source = "sites", "clusters: [{name: near, "+from+"}, {name: far, "+to+"}]\ninstance: {site: near}\n", ""
+		site := map[bool]string{false: "near", true: "far"}[o.Far]
+		name, clusters, source = "sites", "clusters: [{name: near, "+from+"}, {name: far, "+to+"}]\ninstance: {site: "+site+"}\n", ""
 	}
 	text := fmt.Sprintf("listeners: [{address: %q, broker_ports: \"%d-%d\"}%s]\n%sadmin: {address: %q}\nlog: {level: warn}\n",
 		ls.Addr, ports.First+2, ports.First+7, front, clusters, ls.Admin)
@@ -158,6 +160,11 @@ func shares(metrics string) int {
 		return 0
 	}
 	return n
+}
+
+// Protects says whether zero_loss protects a topic at this moment.
+func (ls *Lockstep) Protects(ctx context.Context, topic string) bool {
+	return regexp.MustCompile(`(?m)^lockstep_zero_loss_protected\{.*topic="` + regexp.QuoteMeta(topic) + `".*\} 1`).MatchString(ls.get(ctx, "/metrics"))
 }
 
 // Mirrors says whether this instance is the one that mirrors a topic (of one

@@ -53,6 +53,8 @@ func Goals() []Goal {
 		{"switch-1000", "", "fenced_p50_s", "", 1},
 		{"switch-1000", "", "producer_p50_s", "an election, without Lockstep", 1.5},
 		{"switch-10000", "", "fenced_max_s", "", 5},
+		{ZeroLossScenario(20), "", "ack_p99_ms", Stretched, 1.5},
+		{ZeroLossScenario(20), "", "produce_mb_s", Stretched, 0.7},
 	}
 }
 

@@ -43,6 +43,9 @@ func figures() []figure {
 		{"switch-1000", "", "producer_p50_s"},
 		{"switch-1000", "", "consumer_p50_s"},
 		{"switch-10000", "", "fenced_p50_s"},
+		{ZeroLossScenario(20), ProducersCase(1), "ack_p99_ms"},
+		{ZeroLossScenario(20), ProducersCase(1), "produce_mb_s"},
+		{ZeroLossScenario(20), ProducersCase(ManyProducers), "ack_p99_ms"},
 	}
 }
 

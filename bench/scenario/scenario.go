@@ -28,6 +28,8 @@ const (
 	Gate Mode = "gate"
 	// Switch moves running clients between two clusters a hundred times.
 	Switch Mode = "switch"
+	// ZeroLoss is what a producer pays for that key, beside a stretched cluster.
+	ZeroLoss Mode = "zero-loss"
 )
 
 // Scenario is a question that is answered in rounds.
@@ -96,6 +98,8 @@ func All(l *lab.Lab, o Options) []*Scenario {
 		out = append(growth(l, o), switchAmongQuiet(l))
 	case Switch:
 		out = switches(l)
+	case ZeroLoss:
+		out = zeroLoss(l, o)
 	case Gate:
 		out = gate(l, o)
 	case Quick:
@@ -114,6 +118,7 @@ func All(l *lab.Lab, o Options) []*Scenario {
 		out = append(out, switches(l)...)
 		out = append(out, growth(l, o)...)
 		out = append(out, switchAmongQuiet(l))
+		out = append(out, zeroLoss(l, o)...) // last, because their cluster runs until the end
 	}
 	for _, s := range out {
 		if o.Rounds > 0 {
