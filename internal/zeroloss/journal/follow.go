@@ -29,6 +29,7 @@ const (
 type leader struct {
 	broker kmsg.Requestor
 	target logread.Target
+	trip   shortest // of a Fetch
 }
 
 // follower reads the topic into the journal's state.
@@ -51,6 +52,7 @@ func (f *follower) run(ctx context.Context) {
 			continue
 		}
 		f.j.leader.Store(nil)
+		f.j.followed.Store(nil)
 		f.j.mu.Lock()
 		f.j.err = err
 		f.j.mu.Unlock()
@@ -89,7 +91,11 @@ func (f *follower) step(ctx context.Context) (err error) {
 		f.read = f.read && !errors.Is(err, kerr.OffsetOutOfRange)
 		return err
 	}
-	return f.take(a, asked)
+	l.trip.note(asked)
+	if err = f.take(a, asked); err == nil && f.load == nil {
+		f.j.followed.Store(&followed{l, f.j.state})
+	}
+	return err
 }
 
 func (f *follower) find(ctx context.Context) (*leader, error) {
@@ -104,7 +110,7 @@ func (f *follower) find(ctx context.Context) (*leader, error) {
 	if errors.Is(err, kerr.TopicAuthorizationFailed) {
 		err = fmt.Errorf("`lockstep check` names the rights that Lockstep's user lacks: %w", err)
 	}
-	return &leader{broker, target}, err
+	return &leader{broker: broker, target: target}, err
 }
 
 // placed is a record with its position.
@@ -115,7 +121,7 @@ type placed struct {
 
 // take applies an answer.
 func (f *follower) take(a *kmsg.FetchResponseTopicPartition, asked time.Time) error {
-	records, err := f.decode(a.RecordBatches)
+	records, err := decodeFrom(a.RecordBatches, f.next)
 	if err != nil {
 		return err
 	}
@@ -124,12 +130,8 @@ func (f *follower) take(a *kmsg.FetchResponseTopicPartition, asked time.Time) er
 	}
 	j := f.j
 	apply := func(s *zeroloss.State) {
-		for _, r := range records {
-			if s.Apply(r.at, r.Entries...); r.State != nil && r.State.At < r.at {
-				j.snapshot, j.snapped = r.State.At, time.Now()
-			}
-			f.next = r.at
-		}
+		j.apply(s, records)
+		f.next = max(f.next, s.At)
 	}
 	j.publish(func() {
 		if f.load == nil {
@@ -142,6 +144,18 @@ func (f *follower) take(a *kmsg.FetchResponseTopicPartition, asked time.Time) er
 		}
 	})
 	return nil
+}
+
+// apply takes in the records that a state lacks. They must begin no later than it ends. mu is held.
+func (j *Journal) apply(s *zeroloss.State, records []placed) {
+	for _, r := range records {
+		if r.at <= s.At {
+			continue
+		}
+		if s.Apply(r.at, r.Entries...); r.State != nil && r.State.At < r.at {
+			j.snapshot, j.snapped = r.State.At, time.Now()
+		}
+	}
 }
 
 var errNoSnapshot = errors.New("somebody has deleted its first records: delete the topic, and Lockstep begins a new one")
@@ -163,8 +177,8 @@ func (f *follower) lookForSnapshot(records []placed, end int64) error {
 	return nil
 }
 
-// decode returns the records from the next offset on.
-func (f *follower) decode(batches []byte) (records []placed, _ error) {
+// decodeFrom returns the records from an offset on.
+func decodeFrom(batches []byte, next int64) (records []placed, _ error) {
 	for {
 		b, rest, err := protocol.NextBatch(batches)
 		if err != nil {
@@ -173,7 +187,7 @@ func (f *follower) decode(batches []byte) (records []placed, _ error) {
 			}
 			return records, err
 		}
-		if batches = rest; b.NextOffset() <= f.next {
+		if batches = rest; b.NextOffset() <= next {
 			continue
 		}
 		r := placed{at: b.NextOffset()}

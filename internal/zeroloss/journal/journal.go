@@ -43,6 +43,9 @@ type Journal struct {
 	writes chan *write
 	at     atomic.Int64
 	leader atomic.Pointer[leader] // nil while it is not known
+	// followed is nil unless the follower's last step has succeeded, and the state is loaded.
+	followed atomic.Pointer[followed]
+	hurried  chan struct{}
 
 	mu      sync.RWMutex
 	state   *zeroloss.State
@@ -60,7 +63,7 @@ func New(o Options) *Journal {
 	if o.SnapshotEvery == 0 {
 		o.SnapshotEvery = 10_000
 	}
-	return &Journal{o: o, writes: make(chan *write), state: &zeroloss.State{}, moved: make(chan struct{}), stirred: make(chan struct{})}
+	return &Journal{o: o, writes: make(chan *write), hurried: make(chan struct{}, 1), state: &zeroloss.State{}, moved: make(chan struct{}), stirred: make(chan struct{})}
 }
 
 // Run creates the topic if it is missing, and follows it until ctx ends. It may be called again after that.
@@ -72,8 +75,10 @@ func (j *Journal) Run(ctx context.Context) error {
 	defer cl.Close()
 	defer j.publish(func() { j.state, j.readAt, j.err = &zeroloss.State{}, time.Time{}, nil })
 	defer j.leader.Store(nil)
+	defer j.followed.Store(nil)
 	var wg sync.WaitGroup
 	defer wg.Wait()
+	wg.Go(func() { j.hurry(ctx) })
 	if !j.o.ReadOnly {
 		wg.Go(func() { j.send(ctx) })
 		wg.Go(func() { j.shorten(ctx, cl) })

@@ -71,6 +71,7 @@ func (k *Keeper) await(s *zeroloss.State, n *zeroloss.Need) {
 		k.waits[n.Key] = w
 	}
 	w.last = now
+	k.journal.Hurry()
 	k.askIfNew(s, w)
 }
 
