@@ -6,12 +6,10 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net"
 	"os"
-	"slices"
 	"strconv"
-	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -19,94 +17,107 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
+)
+
+// The topic of the load has enough partitions for both instances of a site to own some.
+const (
+	payments          = "payments"
+	paymentPartitions = 6
 )
 
 // told is a record at the offset of which a producer or a consumer has heard.
 type told struct {
-	topic  string
-	offset int64
-	value  string
+	partition int32
+	offset    int64
+	value     string
 }
 
-// Each round kills the site that has the clients, and then lets it follow again, so the direction alternates. The topic orders
-// is protected. The topic audit has the same load without protection, and is the control.
-//
-// LOCKSTEP_DEATHS sets the number of rounds.
+func toldOf(r *kgo.Record) told { return told{r.Partition, r.Offset, string(r.Value)} }
+
+// LOCKSTEP_DEATHS sets the number of deaths.
 func TestZeroLossOutlivesEachSite(t *testing.T) {
 	deaths, err := strconv.Atoi(cmp.Or(os.Getenv("LOCKSTEP_DEATHS"), "4"))
 	require.NoError(t, err)
-	c := newCountry(t, "primary", "standby", false)
-	c.ctx = withTimeout(t, time.Duration(2+2*deaths)*time.Minute)
-	b := &business{country: c, primary: c.sites[0], standby: c.sites[1]}
-	c.run(fmt.Sprintf("lockstep init --standby --zero-loss orders --source primary.properties --destination standby.properties --address %s "+
-		"--hosts primary=%s --hosts standby=%s", c.address(), b.primary.hosts(), b.standby.hosts()))
-	for _, p := range c.sites {
-		c.distribute(p, "lockstep-haproxy-"+p.name+".cfg")
-		for _, m := range p.machines {
-			m.ctx = c.ctx
+	killUnderLoad(t, deaths, "--zero-loss "+payments, (*mortal).protected, func(report string, missing []told) {
+		require.Empty(t, missing)
+		require.Contains(t, report, "Nothing that a front has acknowledged or shown is missing in "+payments)
+	})
+}
+
+// This is the control, which shows that the load and the deaths can lose records.
+func TestWithoutZeroLossASiteLosesRecords(t *testing.T) {
+	lost := 0
+	killUnderLoad(t, 2, "", func(m *mortal) { m.follows("") }, func(report string, missing []told) {
+		lost += len(missing)
+		require.NotContains(t, report, "Nothing that a front")
+	})
+	require.Positive(t, lost)
+}
+
+// killUnderLoad lets each site die in turn, then each cluster alone, and so on. After each failover, judge gets the records
+// that clients have ever heard of, and that the surviving cluster doesn't have at those offsets.
+func killUnderLoad(t *testing.T, deaths int, flags string, ready func(*mortal), judge func(report string, missing []told)) {
+	m := newMortal(t, mortalOptions{deaths: deaths, flags: flags, prepare: func(c *country) {
+		require.NoError(t, content.CreateTopic(c.ctx, c.sites[0].kafka.Bootstrap(), payments, paymentPartitions, kept()))
+	}})
+	heard := map[told]bool{}
+	for n := range deaths {
+		began := time.Now()
+		if n > 0 {
+			m.revive()
 		}
-		b.boot(p)
-	}
-	lost := map[string]int{}
-	for round := range deaths {
-		dies := c.sites[round%2]
-		left := c.other(dies)
-		b.settled(dies)
-		left.machines[0].say("lockstep status", `Zero loss: 1 topic protected now \(orders\)`)
-		heard := c.dieUnderLoad(dies, round)
-		report := strings.Join(strings.Fields(left.machines[1].once("lockstep switch --lost --to "+left.name, "Switched: ")), " ")
-		require.Contains(t, report, "Nothing that a front has acknowledged or shown is missing in orders")
-		kept := c.readAll(left, round)
+		ready(m)
+		dies, wholeSite := m.inUse.name, n%4 < 2
+		end := m.load(n, heard)
+		report := m.die(wholeSite)
+		end()
+		var missing []told
+		there := m.readAll(n)
 		for r := range heard {
-			if !kept[r] {
-				lost[r.topic]++
+			if !there[r] {
+				missing = append(missing, r)
+				delete(heard, r)
 			}
 		}
-		t.Logf("Death %d, of %s: clients have heard of %d records. Lost so far: %v.", round+1, dies.name, len(heard), lost)
-		require.Zero(t, lost["orders"])
-		if round+1 < deaths {
-			c.restore(dies)
-			b.boot(dies)
-			b.agree(left)
-			dies.machines[0].say("lockstep failback --all", "Mirroring again")
-		}
+		t.Logf("Death %d, of %s (whole site: %t), took %s: %d records that clients have heard of are there, and %d are missing.",
+			n+1, dies, wholeSite, time.Since(began).Round(time.Second), len(heard), len(missing))
+		judge(report, missing)
 	}
-	require.Positive(t, lost["audit"], "the control must lose records")
 }
 
-// plainClient returns a client at a site, where the one address leads to that site's balancer.
-func (c *country) plainClient(p *place, opts ...kgo.Opt) *kgo.Client {
-	return groupClient(c.T, c.address(), append(opts, kgo.ProducerLinger(0), kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
-		return (&net.Dialer{Timeout: 10 * time.Second}).DialContext(ctx, network, strings.Replace(address, c.host+":", p.balancer.host+":", 1))
-	}))...)
-}
-
-// dieUnderLoad kills a site while it has a producer and a consumer for each topic, and returns all that those have heard of.
-func (c *country) dieUnderLoad(p *place, round int) map[told]bool {
+// load starts a producer and a consumer at each site, and returns when all are at work. They add to heard until end is called.
+func (m *mortal) load(round int, heard map[told]bool) (end func()) {
+	const enough = 500
+	ctx, cancel := context.WithCancel(m.ctx)
 	var mu sync.Mutex
-	heard, acknowledged, waits := map[told]bool{}, map[string]int{}, map[string][]time.Duration{}
-	hear := func(r *kgo.Record) {
-		mu.Lock()
-		defer mu.Unlock()
-		if strings.HasPrefix(string(r.Value), fmt.Sprint(round, "/")) { // earlier rounds have been judged
-			heard[told{r.Topic, r.Offset, string(r.Value)}] = true
+	var working sync.WaitGroup
+	var atWork atomic.Int32
+	listener := func() func(*kgo.Record) {
+		n := 0
+		return func(r *kgo.Record) {
+			mu.Lock()
+			defer mu.Unlock()
+			heard[toldOf(r)] = true
+			if n++; n == enough {
+				atWork.Add(1)
+			}
 		}
 	}
-	ctx, cancel := context.WithCancel(c.ctx)
-	defer cancel()
-	var working sync.WaitGroup
-	for _, topic := range []string{"orders", "audit"} {
-		producer, consumer := c.plainClient(p), c.plainClient(p, kgo.ConsumeTopics(topic))
+	for _, p := range m.sites {
+		producer := m.clientAt(p, kgo.DefaultProduceTopic(payments), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
+		consumer := m.clientAt(p, kgo.ConsumeTopics(payments), kgo.ConsumeStartOffset(kgo.NewOffset().AtEnd()))
+		acknowledged, read := listener(), listener()
 		working.Go(func() {
+			var sent sync.WaitGroup
+			defer sent.Wait()
 			defer producer.Close()
 			for n := 0; backoff.Sleep(ctx, 2*time.Millisecond); n++ {
-				sent := time.Now()
-				producer.Produce(ctx, &kgo.Record{Topic: topic, Value: fmt.Append(nil, round, "/", n)}, func(r *kgo.Record, err error) {
+				sent.Add(1)
+				producer.Produce(ctx, kgo.StringRecord(fmt.Sprint(round, "/", p.name, "/", n)), func(r *kgo.Record, err error) {
+					defer sent.Done()
 					if err == nil {
-						hear(r)
-						mu.Lock()
-						defer mu.Unlock()
-						acknowledged[topic], waits[topic] = acknowledged[topic]+1, append(waits[topic], time.Since(sent))
+						acknowledged(r)
 					}
 				})
 			}
@@ -114,42 +125,34 @@ func (c *country) dieUnderLoad(p *place, round int) map[told]bool {
 		working.Go(func() {
 			defer consumer.Close()
 			for ctx.Err() == nil {
-				consumer.PollFetches(ctx).EachRecord(hear)
+				consumer.PollFetches(ctx).EachRecord(read)
 			}
 		})
 	}
-	until(ctx, c.T, "both producers are at work", func() bool {
-		mu.Lock()
-		defer mu.Unlock()
-		return min(acknowledged["orders"], acknowledged["audit"]) > 1000
-	})
-	c.lose(p)
-	cancel()
-	working.Wait()
-	mu.Lock()
-	defer mu.Unlock()
-	for topic, all := range waits {
-		slices.Sort(all)
-		c.Logf("The median wait for %s was %s.", topic, all[len(all)/2].Round(time.Millisecond))
-	}
-	return heard
+	end = func() { cancel(); working.Wait() }
+	m.Cleanup(end)
+	until(ctx, m.T, "all clients are at work", func() bool { return int(atWork.Load()) == 2*len(m.sites) })
+	return end
 }
 
-// readAll writes a last record to each topic, and reads up to those.
-func (c *country) readAll(p *place, round int) map[told]bool {
-	cl, last := c.plainClient(p, kgo.ConsumeTopics("orders", "audit")), fmt.Sprint("the end of round ", round)
+// readAll writes a last record to each partition, and reads up to those.
+func (m *mortal) readAll(round int) map[told]bool {
+	cl := m.clientAt(m.inUse, kgo.ConsumeTopics(payments), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	defer cl.Close()
-	ctx, cancel := context.WithTimeout(c.ctx, 90*time.Second)
+	ctx, cancel := context.WithTimeout(m.ctx, 90*time.Second)
 	defer cancel()
-	require.NoError(c, cl.ProduceSync(ctx, &kgo.Record{Topic: "orders", Value: []byte(last)}, &kgo.Record{Topic: "audit", Value: []byte(last)}).FirstErr())
-	kept := map[told]bool{}
-	for ends := 0; ends < 2; {
+	last := fmt.Sprint("the end of round ", round)
+	for p := range int32(paymentPartitions) {
+		cl.Produce(ctx, &kgo.Record{Topic: payments, Partition: p, Value: []byte(last)}, nil)
+	}
+	there, ended := map[told]bool{}, map[int32]bool{}
+	for len(ended) < paymentPartitions {
 		cl.PollFetches(ctx).EachRecord(func(r *kgo.Record) {
-			if kept[told{r.Topic, r.Offset, string(r.Value)}] = true; string(r.Value) == last {
-				ends++
+			if there[toldOf(r)] = true; string(r.Value) == last {
+				ended[r.Partition] = true
 			}
 		})
-		require.NoError(c, ctx.Err())
+		require.NoError(m, ctx.Err(), "only the partitions %v were read to their ends", ended)
 	}
-	return kept
+	return there
 }
