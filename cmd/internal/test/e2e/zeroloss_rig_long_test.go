@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -81,6 +82,10 @@ func (m *mortal) die(wholeSite bool) string {
 func (m *mortal) revive() {
 	m.Helper()
 	dead := m.other(m.inUse)
+	// A killed broker can register only when its session is over, which would be half of the time of a death.
+	props, err := os.ReadFile(dead.kafka.PropsFile(1))
+	require.NoError(m, err)
+	require.NoError(m, os.WriteFile(dead.kafka.PropsFile(1), append(props, "broker.session.timeout.ms=3000\n"...), 0o600))
 	if m.restore(dead); !dead.haproxy.Alive() {
 		m.boot(dead)
 	}
