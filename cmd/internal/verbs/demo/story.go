@@ -34,7 +34,7 @@ func (d *demo) acts() []act {
 		{"They move back, with all that they wrote there.", "switch --to primary", 0.62, func(ctx, _ context.Context) (string, error) {
 			return d.move(ctx, primary, false)
 		}},
-		{"With zero_loss, the primary dies mid-copy.", "switch --to standby --lost", 0.95, d.failOver},
+		{"With zero_loss and lag, the primary dies.", "switch --to standby --lost", 0.95, d.failOver},
 	}
 }
 
