@@ -22,6 +22,19 @@ func initSays(t *testing.T, args ...string) (out, file string, code int) {
 	return out, string(b), code
 }
 
+func TestInitOffersZeroLossForAStandby(t *testing.T) {
+	for offers, flags := range map[bool][][]string{
+		true:  {{"--standby"}},
+		false: {nil, {"--standby", "--one-way"}, {"--standby", "--zero-loss", "payments.*"}},
+	} {
+		for _, f := range flags {
+			out, _, code := initSays(t, append([]string{"--source", "a:1", "--destination", "b:1"}, f...)...)
+			require.Zero(t, code, out)
+			require.Equal(t, offers, strings.Contains(out, "--zero-loss"), "%v: %s", f, out)
+		}
+	}
+}
+
 // With each kind of input, a flag's value stands in the file, or init says what became of it.
 func TestInitIgnoresNoFlag(t *testing.T) {
 	write := func(name, text string) string {

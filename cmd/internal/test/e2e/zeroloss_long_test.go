@@ -39,7 +39,12 @@ func toldOf(r *kgo.Record) told { return told{r.Partition, r.Offset, string(r.Va
 func TestZeroLossOutlivesEachSite(t *testing.T) {
 	deaths, err := strconv.Atoi(cmp.Or(os.Getenv("LOCKSTEP_DEATHS"), "4"))
 	require.NoError(t, err)
-	killUnderLoad(t, deaths, "--zero-loss "+payments, (*mortal).protected, func(report string, missing []told) {
+	var first sync.Once
+	ready := func(m *mortal) {
+		m.protected()
+		first.Do(func() { m.inUse.machines[0].once("lockstep drill --json", "1 topic protected; zero_loss adds") })
+	}
+	killUnderLoad(t, deaths, "--zero-loss "+payments, ready, func(report string, missing []told) {
 		require.Empty(t, missing)
 		require.Contains(t, report, "Nothing that a front has acknowledged or shown is missing in "+payments)
 	})

@@ -38,6 +38,7 @@ func (d *drill) protect(ctx context.Context) (string, error) {
 			break
 		}
 		acknowledged := time.Now()
+		d.Journal.Hurry() // as a front does
 		err = d.Journal.Await(ctx, func(s *zeroloss.State) bool {
 			return !slices.ContainsFunc(d.logs, func(l *log) bool { return s.Part(partkey.Of(l.topic, l.partition)).Safe < l.end })
 		})
@@ -47,7 +48,7 @@ func (d *drill) protect(ctx context.Context) (string, error) {
 		return "", err
 	}
 	slices.Sort(waits)
-	return fmt.Sprintf("%s protected; zero_loss adds %v to a typical write, and %v to the slowest of %d",
+	return fmt.Sprintf("%s protected; zero_loss adds %v to a typical write at this site, and %v to the slowest of %d",
 		plural.Of(len(topics), "topic"), waits[len(waits)/2], waits[len(waits)-1], len(waits)), nil
 }
 
