@@ -41,8 +41,8 @@ func (n siteNet) DialContext(ctx context.Context, kind, addr string) (net.Conn, 
 
 type instance struct{ front, admin string }
 
-// twoSites starts the clusters primary and standby, with an instance next to each.
-func twoSites(t *testing.T) (primary, standby instance, link *relay.Relay) {
+// twoSites starts the clusters primary and standby, with an instance next to each. keys are added to the mirror.
+func twoSites(t *testing.T, keys string) (primary, standby instance, link *relay.Relay) {
 	brokers := [2]string{
 		fakekafka.Start(t, kfake.NumBrokers(1), kfake.ClusterID("a"), kfake.SeedTopics(3, "orders")).ListenAddrs()[0],
 		fakekafka.Start(t, kfake.NumBrokers(1), kfake.ClusterID("b")).ListenAddrs()[0],
@@ -56,11 +56,11 @@ func twoSites(t *testing.T) (primary, standby instance, link *relay.Relay) {
 		c, err := config.Parse(fmt.Appendf(nil, `
 listeners: [{address: %q, broker_ports: "%d-%d"}]
 clusters: [{name: primary, bootstrap: [%q]}, {name: standby, bootstrap: [%q]}]
-mirrors: [{name: dc1, topics: {include: [orders]}, metadata_refresh: 1s, retry_backoff_max: 1s}]
-admin: {address: %q}
-instance: {site: %s, id: %[7]s-1}
+mirrors: [{name: dc1, topics: {include: [orders]}, metadata_refresh: 1s, retry_backoff_max: 1s%[8]s}]
+admin: {address: %[6]q}
+instance: {site: %[7]s, id: %[7]s-1}
 limits: {drain_timeout: 100ms}
-`, ports.Addr(0), ports.First+2, ports.First+3, brokers[0], brokers[1], ports.Addr(1), site))
+`, ports.Addr(0), ports.First+2, ports.First+3, brokers[0], brokers[1], ports.Addr(1), site, keys))
 		require.NoError(t, err)
 		ready, done := make(chan struct{}), make(chan error, 1)
 		go func() {
@@ -119,7 +119,7 @@ func TestTwoSitesAreShownByName(t *testing.T) {
 		roles   = ".flow [data-cluster] :is(.role, strong, .badge)"
 	)
 	o := operator{testbrowser.Start(t), t}
-	primary, standby, link := twoSites(t)
+	primary, standby, link := twoSites(t, "")
 	primary.write(t, 5)
 	o.Open("http://" + standby.admin)
 	o.Shows("#verdict h1", fmt.Sprintf(ready, 1))
@@ -170,4 +170,24 @@ func TestTwoSitesAreShownByName(t *testing.T) {
 	}
 	o.Shows(roles, "^Has the clients\nprimary\nHolds the copy\nstandby$")
 	o.Shows("#verdict h1", "^Ready to fail over")
+}
+
+func TestProtectedTopicsAreNamed(t *testing.T) {
+	const line, badge = "[data-kind=zero-loss]", "[data-topic=orders] + .badge"
+	o := operator{testbrowser.Start(t), t}
+	primary, _, link := twoSites(t, ", zero_loss: {topics: [orders]}")
+	o.Open("http://" + primary.admin)
+	o.Shows(line, `^Zero loss: 1 topic protected now \(orders\)\.$`)
+	o.Shows(badge, "^Protected$")
+
+	link.SetDown(true)
+	o.Shows(".trouble[data-kind=held] code", "switch --to primary --lost")
+	api, err := admin.NewClient(network.OS{}, primary.admin, "")
+	require.NoError(t, err)
+	require.NoError(t, api.Post(t.Context(), cutover.PathSwitch, cutover.Request{To: "primary", SourceLost: true}, new(cutover.Report)))
+	o.Shows(line, `^Zero loss: no topic is protected now\.$`)
+	o.Shows(badge, "^Not protected$")
+
+	link.SetDown(false)
+	o.Shows(badge, "^Protected$")
 }

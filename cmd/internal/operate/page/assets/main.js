@@ -3,7 +3,7 @@
 import { $, clock, show, span } from './dom.js';
 import { get, sleep, token } from './api.js';
 import { showOverview, showVerdict } from './overview.js';
-import { setInstances, setTables } from './tables.js';
+import { setInstances, setProtection, setTables } from './tables.js';
 import { setVerdict } from './actions.js';
 import { wayOf } from './sites.js';
 
@@ -31,6 +31,7 @@ async function refresh() {
   show($('#live'), `${overview.instance} · ${clock(overview.verdict.at)}${access.may_act ? '' : ' · read-only'}`);
   showOverview(overview, access.may_act);
   setInstances(overview.instances, wayOf(overview.clusters));
+  setProtection(overview.verdict);
   setVerdict(overview.verdict);
   expire();
 }
@@ -48,6 +49,7 @@ function expire() {
     mirrors: [],
   };
   showVerdict(verdict);
+  setProtection(verdict);
   setVerdict(verdict);
 }
 

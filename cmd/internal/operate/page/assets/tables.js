@@ -5,6 +5,7 @@ import { worded } from './sites.js';
 
 const pageSize = 12;
 let way; // of the copy, at two sites
+let protection = new Map(); // says for each topic of zero_loss whether it is protected
 const tones = { MIRRORING: 'good', synced: 'good', live: 'good', STOPPED: 'done', DETACHED: 'done', stopped: 'done', FAILED: 'bad', UNREADABLE: 'bad', gone: 'bad' };
 // A state is what the ledger says. It is good news only if the partition has no trouble.
 const toneOf = ({ state, trouble }) => (trouble ? (trouble.blocks ? 'bad' : 'warn') : tones[state] ?? 'warn');
@@ -18,8 +19,10 @@ const state = text('state', 'State', (s, row) => [badge(toneOf(row), s), row.tro
 const mirror = text('mirror', 'Mirror');
 const lag = { ...figure('lag'), get title() { return way ? `Lag on ${way.to}` : 'Lag here'; } };
 const loss = [figure('loss_seconds', 'Loses at most', span), figure('loss_records', 'Records behind'), figure('bytes_per_second', 'Throughput', rate)];
+const protectedBadge = (name) => protection.has(name) && (protection.get(name) ? badge('good', 'Protected') : badge('warn', 'Not protected'));
+const topic = text('name', 'Topic', (name) => [h('button.name', { 'data-topic': name }, name), protectedBadge(name)]);
 const columns = {
-  Topics: [text('name', 'Topic', (name) => h('button.name', { 'data-topic': name }, name)), state, ...loss, number('partitions', 'Partitions'), mirror],
+  Topics: [topic, state, ...loss, number('partitions', 'Partitions'), mirror],
   Partitions: [text('name', 'Partition'), state, ...loss, text('instance', 'Instance')],
   Groups: [text('name', 'Group'), state, figure('again', 'Would read again'), lag, number('partitions', 'Partitions'), mirror],
   Instances: [text('name', 'Instance'), state, number('partitions', 'Partitions'), text('started', 'Started', clock), text('address', 'Address'), text('version', 'Version')],
@@ -61,6 +64,11 @@ export function setInstances(instances, copying) {
   rows.Instances = instances.map((i) => ({
     ...i, name: i.id, state: i.live ? 'live' : 'gone', partitions: rows.Partitions?.filter((p) => p.instance === i.id).length ?? -1,
   }));
+  draw();
+}
+
+export function setProtection(verdict) {
+  protection = new Map(verdict.zero_loss?.topics.map((t) => [t.topic, t.protected]));
   draw();
 }
 
