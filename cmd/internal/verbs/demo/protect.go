@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"os"
-	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -13,8 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
-// lag is how late each write reaches the standby before the primary dies.
-const lag = 150 * time.Millisecond
+// lag is how late the mirror gets each answer of the primary before that dies.
+const lag = 300 * time.Millisecond
 
 // protect adds zero_loss to the instances' files, and waits until the topic is protected. The first act would stand still
 // with that key, because it pauses the mirror.
@@ -34,18 +33,13 @@ func (s *site) protect(ctx context.Context) error {
 	})
 }
 
-// lagBehind delays the standby's writes for a while, and goes on doing so until end is called.
-func (s *site) lagBehind(ctx context.Context) (end func()) {
-	var over atomic.Bool
-	c := s.clusters[standby]
-	c.ControlKey(int16(kmsg.Produce), func(kmsg.Request) (kmsg.Response, error, bool) { //nolint:revive // kfake's order
-		if over.Load() {
-			c.DropControl()
-		} else {
-			c.SleepControl(func() { time.Sleep(lag) })
-		}
+// lagBehind delays all reading from the primary for the rest of its life, and returns between two of the mirror's reads. Late
+// writes to the standby would prove nothing, because the mirror's instance there outlives the primary with those records.
+func (s *site) lagBehind(ctx context.Context) {
+	c := s.clusters[primary]
+	c.ControlKey(int16(kmsg.Fetch), func(kmsg.Request) (kmsg.Response, error, bool) { //nolint:revive // kfake's order
+		c.SleepControl(func() { time.Sleep(lag) })
 		return nil, nil, false
 	})
-	backoff.Sleep(ctx, 6*lag)
-	return func() { over.Store(true) }
+	backoff.Sleep(ctx, 4*lag+lag*2/3)
 }

@@ -130,9 +130,8 @@ func (d *demo) failOver(ctx, pace context.Context) (string, error) {
 	if err := d.ready(ctx, cutover.Request{To: clusterName(standby)}); err != nil {
 		return "", err
 	}
-	endLag := d.site.lagBehind(ctx)
+	d.site.lagBehind(ctx)
 	d.site.losePrimary()
-	endLag()
 	d.change(func(s *scene) { s.PrimaryDead, s.Lost, s.Doubled = true, -1, -1 })
 	d.until(pace, 0.80)
 	return d.move(ctx, standby, true)
