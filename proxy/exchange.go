@@ -174,7 +174,7 @@ func (x *exchange) Reply(body [][]byte) {
 	}
 	protocol.AppendFrameSize(head[:0], size)
 	q := asking{since: x.since}
-	if x.hdr.Key == protocol.KeyProduce && s.route.gate != nil {
+	if x.hdr.Key == protocol.KeyProduce && s.gated(x.hdr.Key, asking{acksAll: true}) {
 		acks, _ := x.acks() // the guard has read the request
 		q.acksAll = acks == acksAll
 	}

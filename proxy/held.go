@@ -19,7 +19,9 @@ import (
 func (f *Front) Protect(side epoch.Side, g zeroloss.Gate) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.gates[side] = g
+	if f.gates[side] = g; f.sideOf(side).handlers != nil {
+		f.sideOf(side).handlers.Protect(g)
+	}
 }
 
 // Recheck offers the held answers to their gates again. It does not block.

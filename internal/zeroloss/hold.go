@@ -18,7 +18,10 @@ type Need struct {
 	Since int64
 	// Blind says that the answer acknowledges records without their offset.
 	Blind bool
-	// Ask gets the position of the entry that asks the owner about the partition. It is nil unless the need is [Doubtful].
+	// Unsure says that the answer doesn't tell whether its transactions have ended. They may stay open for long, so instead of
+	// Stable it is enough that the copy has all that the source had after the answer.
+	Unsure bool
+	// Ask gets the position of the entry that asks the owner about the partition. It is nil unless the need is [Doubtful] or Unsure.
 	Ask *atomic.Int64
 }
 
@@ -31,11 +34,16 @@ func (s *State) Doubtful(n *Need) bool {
 
 // Meets reports whether the destination has what an answer tells of.
 func (s *State) Meets(n *Need) bool {
-	p := s.Part(n.Key)
-	if n.Ask == nil && s.Doubtful(n) || n.Ask != nil && (n.Ask.Load() == 0 || p.Upto < n.Ask.Load()) {
-		return false
+	p, compared := s.Part(n.Key), s.Compared(n.Key, n.Ask)
+	if n.Unsure {
+		return p.Safe >= n.Safe && (p.Stable >= n.Stable || compared)
 	}
-	return p.Safe >= n.Safe && p.Stable >= n.Stable
+	return p.Safe >= n.Safe && p.Stable >= n.Stable && (compared || n.Ask == nil && !s.Doubtful(n))
+}
+
+// Compared reports whether a partition's copy has reached an end that the source had after an ask, which may be nil.
+func (s *State) Compared(k partkey.Key, ask *atomic.Int64) bool {
+	return ask != nil && ask.Load() > 0 && s.Part(k).Upto >= ask.Load()
 }
 
 // Front is what one front knows.
@@ -105,4 +113,6 @@ type Gate interface {
 	Position() int64
 	// Passes reports whether a client may be told. The gate may change n, and must get the same one again.
 	Passes(n *Need) bool
+	// Lags reports whether a partition's newest records would probably wait in vain.
+	Lags(id [16]byte, partition int32) bool
 }

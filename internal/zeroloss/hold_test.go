@@ -46,6 +46,16 @@ func TestAnAnswerBelowAnOlderMarkWaitsForTheOwner(t *testing.T) {
 	}
 }
 
+func TestAShareGroupWaitsForMarkersOnlyIfTheSourceHasThem(t *testing.T) {
+	s, k := marked(), partkey.Of("a", 0)
+	require.True(t, s.Meets(&Need{Key: k, Safe: 90, Stable: 90, End: -1, Unsure: true}))
+	n := &Need{Key: k, Safe: 95, Stable: 95, End: -1, Unsure: true, Ask: new(atomic.Int64)}
+	n.Ask.Store(3)
+	require.False(t, s.Meets(n), "its transaction may have been committed")
+	s.Apply(4, Entry{Marks: []Mark{{Topic: "a", Token: 1, Safe: 100, Upto: 3}}})
+	require.True(t, s.Meets(n), "it is still open")
+}
+
 func TestWiderTermsLiftNothing(t *testing.T) {
 	s := marked()
 	s.Apply(3, Entry{Begin: &Begin{After: 1, Terms: protecting("a", "b"), Behind: map[string]int32{"a": 1, "b": 1}}})

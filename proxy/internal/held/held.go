@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -17,10 +18,11 @@ import (
 )
 
 // Patience returns how long an answer may wait, or 0 for an API whose answers never do. A Fetch waits briefly, because its
-// other partitions and any heartbeat wait with it, and because the client asks again at once.
+// other partitions and any heartbeat wait with it, and because the client asks again at once. The records that
+// a ShareFetch goes without come again only when their locks have run out.
 func Patience(key int16) time.Duration {
 	switch key {
-	case protocol.KeyProduce:
+	case protocol.KeyProduce, protocol.KeyShareFetch:
 		return 5 * time.Second
 	case protocol.KeyListOffsets:
 		return 2 * time.Second
@@ -104,6 +106,8 @@ func (a *Answer) walk(body []byte, encode bool, f visit) ([]byte, error) {
 		a.produce(r, f)
 	case *kmsg.ListOffsetsResponse:
 		a.listOffsets(r, f)
+	case *kmsg.ShareFetchResponse:
+		a.shareFetch(r, f)
 	}
 	if !encode {
 		return nil, nil
@@ -172,6 +176,48 @@ func (a *Answer) fetch(r *protocol.FetchResponse, f visit) {
 			if refused := f(number, n); refused != nil {
 				p.Records[0] = a.safePart(p.Records[0], *refused)
 			}
+		}
+	}
+}
+
+type acquired = kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
+
+// shareFetch can't see whether the group reads only committed records, because the broker keeps that setting.
+func (a *Answer) shareFetch(r *kmsg.ShareFetchResponse, f visit) {
+	number := 0
+	for _, t := range r.Topics {
+		for i := range t.Partitions {
+			p := &t.Partitions[i]
+			if number++; len(p.AcquiredRecords) == 0 {
+				continue
+			}
+			n := zeroloss.Need{Key: partkey.Of("", p.Partition), ID: t.TopicID, End: -1, Unsure: transactional(p.Records)}
+			for _, r := range p.AcquiredRecords {
+				n.Safe = max(n.Safe, r.LastOffset+1)
+			}
+			if n.Unsure {
+				n.Stable = n.Safe
+			}
+			refused := f(number, n)
+			if refused == nil {
+				continue
+			}
+			p.Records = a.safePart(p.Records, *refused)
+			end := endOf(p.Records, 0)
+			p.AcquiredRecords = slices.DeleteFunc(p.AcquiredRecords, func(r acquired) bool { return r.FirstOffset >= end })
+			for j := range p.AcquiredRecords {
+				p.AcquiredRecords[j].LastOffset = min(p.AcquiredRecords[j].LastOffset, end-1)
+			}
+		}
+	}
+}
+
+// transactional reports whether any batch belongs to a transaction.
+func transactional(records []byte) bool {
+	for {
+		b, rest, err := protocol.NextBatch(records)
+		if records = rest; err != nil || b.IsTransactional() {
+			return err == nil
 		}
 	}
 }

@@ -18,6 +18,8 @@ type marks struct{ safe, stable int64 }
 func (*marks) Active() bool    { return true }
 func (*marks) Position() int64 { return 0 }
 
+func (*marks) Lags([16]byte, int32) bool { return false }
+
 func (m *marks) Passes(n *zeroloss.Need) bool {
 	return n.Partition != 0 || !n.Blind && n.Safe <= m.safe && n.Stable <= m.stable
 }
@@ -78,5 +80,29 @@ func TestListOffsetsNamesNoOffsetBeyondTheCopy(t *testing.T) {
 		timeOut(t, &marks{safe: 10}, r)
 		require.Zero(t, r.Topics[0].Partitions[0].ErrorCode)
 		require.True(t, kerr.IsRetriable(kerr.ErrorForCode(r.Topics[0].Partitions[1].ErrorCode)))
+	}
+}
+
+func TestAShareFetchAcquiresOnlyWhatIsSafe(t *testing.T) {
+	for version := range protocol.MaxVersion(protocol.KeyShareFetch) + 1 {
+		for _, c := range []struct {
+			gate marks
+			gets []acquired
+		}{{marks{0, 0}, nil}, {marks{25, 0}, []acquired{{FirstOffset: 2, LastOffset: 4}, {FirstOffset: 8, LastOffset: 19}}}} {
+			records := slices.Concat(protocol.HoleBatch(0, 10, 0), protocol.HoleBatch(10, 20, 0), protocol.HoleBatch(20, 30, 0))
+			part := kmsg.ShareFetchResponseTopicPartition{
+				Records: records, AcquiredRecords: []acquired{{FirstOffset: 2, LastOffset: 4}, {FirstOffset: 8, LastOffset: 22}, {FirstOffset: 24, LastOffset: 29}},
+			}
+			other := part
+			other.Partition = 1
+			r := &kmsg.ShareFetchResponse{Version: version, Topics: []kmsg.ShareFetchResponseTopic{{Partitions: []kmsg.ShareFetchResponseTopicPartition{part, other}}}}
+			gate := c.gate
+			timeOut(t, &gate, r)
+			got := r.Topics[0].Partitions
+			require.ElementsMatch(t, c.gets, got[0].AcquiredRecords)
+			require.NotNil(t, got[0].Records)
+			require.EqualValues(t, 10*len(c.gets), endOf(got[0].Records, 0))
+			require.Len(t, got[1].AcquiredRecords, 3)
+		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// shareFetch is a ShareFetch of a session with a mirror topic.
+// shareFetch is a ShareFetch of a session with a mirror topic, or behind a gate.
 type shareFetch struct {
 	*shareCall
 	q        *kmsg.ShareFetchRequest
@@ -42,7 +42,7 @@ func (h *Handlers) handleShareFetch(x Exchange, version int16, body []byte) {
 		return
 	}
 	f.update()
-	if !f.s.plain() {
+	if !f.s.plain() || f.h.shareGate.used() {
 		askShare(f.shareCall, f.upstream(), f.take)
 		return
 	}
@@ -94,8 +94,8 @@ func rebuilt(p *ledger.Partition) bool {
 // servable reports whether the broker may hand out a partition's records. It counts a delivery for each one, and gives a
 // record up after a few. So it must not be asked while the proxy could not pass them on.
 func (f *shareFetch) servable(p *sharePart) bool {
-	if p.topic == "" {
-		return true
+	if lags := f.h.shareGate.lags(p); lags || p.topic == "" {
+		return !lags
 	}
 	now := f.h.shareLog(p)
 	return now != nil && len(p.parked) == 0 && !rebuilt(now) && !f.h.rewriting(p.topic) && (f.h.switches == nil || !f.h.switches.Provisional(now))
@@ -240,7 +240,7 @@ func (f *shareFetch) reply() {
 		}
 	}
 	for _, p := range f.left {
-		if !told[p] && f.acks[p] == nil && f.h.shareLog(p) == nil {
+		if !told[p] && f.acks[p] == nil && p.topic != "" && f.h.shareLog(p) == nil {
 			say(p, retryLater)
 		}
 	}

@@ -15,6 +15,7 @@
 //   - topics.go, configs.go, authorise.go and refusals.go refuse requests that would
 //     harm a mirror.
 //   - share.go keeps the sessions of share groups, and share_held.go their records' offsets.
+//     share_gate.go takes partitions out of them whose copy lags.
 //   - moves.go applies package moved to clients that come over from the source.
 //   - detached.go and levelled.go serve topics that leave Lockstep, with other offsets or the same.
 //   - writes.go tracks the clients' writes that a failback has to wait for.

@@ -30,6 +30,7 @@ type Handlers struct {
 	translator       Translator
 	stragglers       stragglers
 	shareStarts      shareStarts
+	shareGate        shareGate
 	log              *slog.Logger
 	work             *workers
 	atlas            atlas
@@ -98,6 +99,9 @@ func (h *Handlers) Wait() { h.work.wait() }
 // Takes chooses the requests that have a handler or are edited, once there is a
 // mirror topic. Producer ids are marked before that too, as producers keep them.
 func (h *Handlers) Takes(hdr protocol.RequestHeader) bool {
+	if hdr.Key == protocol.KeyShareFetch && h.shareGate.used() {
+		return true
+	}
 	return (h.view.Any() || hdr.Key == protocol.KeyInitProducerID) && (h.handlerOf(hdr.Key) != nil || h.edits(hdr))
 }
 

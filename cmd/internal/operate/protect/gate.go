@@ -20,6 +20,8 @@ type wait struct {
 	zeroloss.Need
 	since, last time.Time // when an answer first and last had to wait
 	asked       time.Time // for a partition that the mirror has not found
+	// checked is an ask whose answer ends the wait, because the source may have lost the records that it is about.
+	checked *atomic.Int64
 }
 
 const (
@@ -28,6 +30,7 @@ const (
 	// forgottenAfter ends a wait for which no client has come back.
 	forgottenAfter = 30 * time.Second
 	askAgainAfter  = time.Second
+	lagsAfter      = time.Second
 )
 
 // Position implements [zeroloss.Gate].
@@ -65,14 +68,40 @@ func (k *Keeper) await(s *zeroloss.State, n *zeroloss.Need) {
 		n.Ask, k.asks[n.Key] = k.askedAt, true
 		wake(k.asked)
 	}
+	if n.Ask == nil && n.Unsure && s.Part(n.Key).Safe >= n.Safe { // such asks are frequent, so they wait for the pace
+		n.Ask, k.asks[n.Key] = k.askedAt, true
+	}
 	w, now := k.waits[n.Key], time.Now()
 	if w == nil {
-		w = &wait{Need: *n, since: now}
+		if w = (&wait{Need: *n, since: now}); n.Unsure { // an open transaction is no stall
+			w.Stable = 0
+		}
 		k.waits[n.Key] = w
 	}
 	w.last = now
 	k.journal.Hurry()
 	k.askIfNew(s, w)
+}
+
+// Lags implements [zeroloss.Gate]. Whoever asks counts as a client that waits.
+func (k *Keeper) Lags(id [16]byte, partition int32) (lags bool) {
+	key := partkey.Of(k.knownName(id), partition)
+	if !k.Active() || key.Topic == "" {
+		return false
+	}
+	if k.journal.Err() != nil { // with go_on, only an answer that waits brings the lift
+		k.journal.Read(func(s *zeroloss.State) { f := k.front(s); lags = f.Holds(key) && !f.GoesOn() })
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	w := k.waits[key]
+	if w == nil || time.Since(w.since) < lagsAfter {
+		return lags
+	}
+	if w.last = time.Now(); w.checked == nil {
+		w.checked, k.asks[key] = k.askedAt, true
+	}
+	return true
 }
 
 // askIfNew has the mirror look for a partition that no owner has claimed. mu is held.
@@ -115,13 +144,15 @@ func (k *Keeper) stalled() (keys []partkey.Key, goOn bool) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		for key, w := range k.waits {
-			if leaving || !f.Holds(key) || s.Meets(&w.Need) || time.Since(w.last) > forgottenAfter {
+			if leaving || !f.Holds(key) || s.Meets(&w.Need) || s.Compared(key, w.checked) || time.Since(w.last) > forgottenAfter {
 				delete(k.waits, key)
 			} else if k.askIfNew(s, w); time.Since(w.since) >= stalledAfter {
 				keys = append(keys, key)
 			}
 		}
-		goOn = f.GoesOn()
+		if goOn = f.GoesOn(); len(k.asks) > 0 {
+			wake(k.asked)
+		}
 	})
 	slices.SortFunc(keys, partkey.Compare)
 	return keys, goOn

@@ -23,8 +23,8 @@ type names struct {
 // hidden stands for a topic that Lockstep's user may not describe, and so can't mirror. No terms cover such a name.
 const hidden = "__hidden"
 
-// nameOf returns "" while a name is being looked up.
-func (k *Keeper) nameOf(id [16]byte) string {
+// knownName returns "" for an id that has yet to be looked up.
+func (k *Keeper) knownName(id [16]byte) string {
 	for _, find := range [...]func([16]byte) (string, bool){k.o.Destination.TopicByAlias, k.o.Source.TopicByAlias, k.o.Source.TopicByID} {
 		if name, ok := find(id); ok {
 			return name
@@ -32,6 +32,14 @@ func (k *Keeper) nameOf(id [16]byte) string {
 	}
 	if name, ok := k.names.known.Load(id); ok {
 		return name.(string)
+	}
+	return ""
+}
+
+// nameOf returns "" while a name is being looked up.
+func (k *Keeper) nameOf(id [16]byte) string {
+	if name := k.knownName(id); name != "" {
+		return name
 	}
 	if _, asked := k.names.wanted.LoadOrStore(id, time.Now()); !asked {
 		wake(k.names.wake)

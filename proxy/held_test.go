@@ -1,0 +1,102 @@
+package proxy
+
+import (
+	"bytes"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
+)
+
+// slowCopy is a gate that passes everything below an offset.
+type slowCopy struct{ safe atomic.Int64 }
+
+func (*slowCopy) Active() bool                   { return true }
+func (*slowCopy) Position() int64                { return 0 }
+func (*slowCopy) Lags([16]byte, int32) bool      { return false }
+func (g *slowCopy) Passes(n *zeroloss.Need) bool { return n.Safe <= g.safe.Load() }
+
+// heldFront stands before a broker whose answer to the request n tells of the offset n. asked counts those requests.
+func heldFront(t testing.TB, limits func(*Limits), record string) (f *Front, gate *slowCopy, asked *atomic.Int64) {
+	gate, asked = &slowCopy{}, &atomic.Int64{}
+	broker := scriptedBroker(t, serveFrames(func(h protocol.RequestHeader, _ []byte) []byte {
+		n := int64(h.CorrelationID)
+		if asked.Add(1); h.Key == protocol.KeyProduce {
+			return (&kmsg.ProduceResponse{Version: h.Version, Topics: []kmsg.ProduceResponseTopic{{
+				Topic: "t", Partitions: []kmsg.ProduceResponseTopicPartition{{BaseOffset: n}},
+			}}}).AppendTo(nil)
+		}
+		return (&kmsg.FetchResponse{Version: h.Version, Topics: []kmsg.FetchResponseTopic{{
+			Topic: "t", Partitions: []kmsg.FetchResponseTopicPartition{{HighWatermark: n + 1, RecordBatches: proxytest.Batch(t, n, 0, proxytest.Record{Value: record})}},
+		}}}).AppendTo(nil)
+	}))
+	f = testProxy(t, "", func(o *Options) {
+		o.Listeners[0].Cutover = "m"
+		o.Bootstrap, o.Sources = []string{broker}, map[string]Source{"m": {Bootstrap: []string{broker}, ClientOptions: noOwnClient()}}
+		o.Dial, o.ClientOptions = nil, noOwnClient()
+		limits(&o.Limits)
+	}).Front("m")
+	f.Protect(epoch.SideSource, gate)
+	f.Open(epoch.SideSource, 0)
+	return f, gate, asked
+}
+
+func TestASlowCopySlowsAProducerDown(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		const inFlight, all = 10, 100
+		f, gate, asked := heldFront(t, func(l *Limits) { l.MaxInFlight = inFlight }, "")
+		c := dialRaw(t, f.p)
+		for n := range int32(all) {
+			c.send(produceFrame(n, acksAll))
+		}
+		for n := range int32(all) {
+			time.Sleep(100 * time.Millisecond)
+			require.EqualValues(t, min(n+inFlight, all), asked.Load(), "the broker gets writes only as fast as the copy does")
+			gate.safe.Add(1)
+			f.Recheck()
+			corr, body := c.answer()
+			r := kmsg.ProduceResponse{Version: 3}
+			require.NoError(t, r.ReadFrom(body))
+			require.Equal(t, n, corr)
+			require.Zero(t, r.Topics[0].Partitions[0].ErrorCode)
+		}
+	})
+}
+
+func TestHeldAnswersCountAgainstTheMemory(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		const limit, clients, each, size = 4 << 20, 8, 40, 50_000
+		record := bytes.Repeat([]byte("x"), size)
+		f, gate, _ := heldFront(t, func(l *Limits) { l.Memory = limit }, string(record))
+		var all []*rawClient
+		for range clients {
+			c := dialRaw(t, f.p)
+			for n := range int32(each) {
+				c.send(fetchFrame(n))
+			}
+			all = append(all, c)
+		}
+		time.Sleep(100 * time.Millisecond)
+		held, _ := f.p.engine.Held()
+		require.Greater(t, held, int64(clients*size))
+		require.Less(t, held, int64(limit), "all answers have four times as much")
+		gate.safe.Store(each)
+		f.Recheck()
+		for _, c := range all {
+			for n := range int32(each) {
+				corr, body := c.answer()
+				require.Equal(t, n, corr)
+				require.True(t, bytes.Contains(body, record))
+			}
+		}
+		eventually(t, "the memory is free", func() bool { held, _ := f.p.engine.Held(); return held == 0 })
+	})
+}
