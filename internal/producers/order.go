@@ -43,6 +43,7 @@ type Order struct {
 type arrival struct {
 	refused []int32 // first sequences, ascending; none has been followed by a lower one
 	since   int64   // Unix seconds
+	lowest  int32   // first sequence of all that have come
 	epoch   int16
 	known   bool // to the broker
 }
@@ -57,16 +58,30 @@ func (o *Order) Admits(who Arrival, b protocol.Batch, next bool, now time.Time) 
 		return true
 	}
 	if !ok || a.epoch != b.ProducerEpoch() {
-		a = arrival{epoch: b.ProducerEpoch(), since: now.Unix()}
+		a = arrival{epoch: b.ProducerEpoch(), since: now.Unix(), lowest: b.BaseSequence()}
 	}
 	first := b.BaseSequence()
-	a.refused = slices.DeleteFunc(a.refused, func(s int32) bool { return (s-first)<<1 > 0 }) // sequences wrap at 2^31
-	admitted := next || first == 0 || slices.Contains(a.refused, first)
+	if later(a.lowest, first) {
+		a.lowest = first
+	}
+	a.refused = slices.DeleteFunc(a.refused, func(s int32) bool { return later(s, first) })
+	admitted := next && len(a.refused) == 0 || first == 0 || slices.Contains(a.refused, first)
 	if !admitted {
 		a.refused = append(a.refused[max(len(a.refused)-2*keptBatches, 0):], first)
 	}
 	o.of[who] = a
 	return admitted
+}
+
+// later compares sequences, which wrap at 2^31.
+func later(s, than int32) bool { return (s-than)<<1 > 0 }
+
+// Follows reports whether Admits has seen an earlier batch of the producer.
+func (o *Order) Follows(who Arrival, b protocol.Batch) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	a, ok := o.of[who]
+	return ok && a.epoch == b.ProducerEpoch() && later(b.BaseSequence(), a.lowest)
 }
 
 func (o *Order) hasRoom(now time.Time) bool {
@@ -89,7 +104,8 @@ func (o *Order) Written(who Arrival) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if a, ok := o.of[who]; ok && !a.known {
-		o.of[who] = arrival{known: true, since: a.since}
+		a.known, a.refused = true, nil
+		o.of[who] = a
 	}
 }
 
@@ -98,6 +114,12 @@ func (o *Order) Known(who Arrival) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.of[who].known
+}
+
+// Whole reports whether the stop knows as many batches of a producer as a client leaves unanswered.
+func (s *Stop) Whole(b protocol.Batch) bool {
+	p := s.Producers[ofClient(b.ProducerID())]
+	return p != nil && len(p.Batches) >= keptBatches
 }
 
 // Next reports whether a client's batch directly follows the last one of its producer that was mirrored.

@@ -32,7 +32,7 @@ func (f *produce) admit(s *stoppedPart) {
 	if stop == nil {
 		return
 	}
-	if v, ok := stop.Written(b); ok && f.q.Acks != 0 && stillMirrored(s.log.Log, v+int64(b.LastOffsetDelta())) {
+	if v, ok := f.mirrored(s, stop, b); ok {
 		s.p.Acknowledge(v)
 		f.x.Log().Debug("a batch that the source had written was sent again", "topic", s.key.Topic, "partition", s.key.Partition, "offset", v)
 		return
@@ -42,6 +42,18 @@ func (f *produce) admit(s *stoppedPart) {
 	} else if id := f.idHere(s, stop, b); id != b.ProducerID() {
 		b.SetProducerID(id)
 	}
+}
+
+// mirrored returns the offset of a batch that must not be written again. An owner that was killed has taken along what it knew
+// of earlier batches. If one of those is written again, the later ones must be too, or the broker would refuse the gap for good.
+func (f *produce) mirrored(s *stoppedPart, stop *producers.Stop, b protocol.Batch) (v int64, ok bool) {
+	v, ok = stop.Written(b)
+	return v, ok && f.q.Acks != 0 && stillMirrored(s.log.Log, v+int64(b.LastOffsetDelta())) &&
+		(stop.Whole(b) || !f.h.order.Follows(f.arrivalOf(s, stop, b), b))
+}
+
+func (f *produce) arrivalOf(s *stoppedPart, stop *producers.Stop, b protocol.Batch) producers.Arrival {
+	return producers.Arrival{Topic: s.log.Topic, Partition: s.key.Partition, ID: f.idHere(s, stop, b)}
 }
 
 // SendOldestFirst is the message for a batch that [producers.Order] refuses.
@@ -65,11 +77,11 @@ func (f *produce) inOrder(s *stoppedPart) bool {
 	if stop == nil || now.Sub(stop.At) >= producers.Retention {
 		return true
 	}
-	id := f.idHere(s, stop, b)
-	if id == b.ProducerID() { // it has never been elsewhere
+	who := f.arrivalOf(s, stop, b)
+	if _, ok := f.mirrored(s, stop, b); ok || who.ID == b.ProducerID() { // in the latter case it has never been elsewhere
 		return true
 	}
-	s.arrival = producers.Arrival{Topic: s.log.Topic, Partition: s.key.Partition, ID: id}
+	s.arrival = who
 	return f.h.order.Admits(s.arrival, b, stop.Next(b), now)
 }
 

@@ -2,6 +2,8 @@ package virtual
 
 import (
 	"bytes"
+	"encoding/binary"
+	"hash/crc32"
 	"slices"
 	"strings"
 	"testing"
@@ -12,6 +14,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
@@ -667,4 +670,34 @@ func TestProduceNamesAPartitionTwice(t *testing.T) {
 		require.Equal(t, retryLater, a.ErrorCode)
 	}
 	require.Equal(t, before, h.Part.End(), "nothing is sent")
+}
+
+// stopAt knows one stop, and no other sign of clients that move.
+type stopAt struct {
+	movesView
+	stop *producers.Stop
+}
+
+func (o stopAt) StopOf(*ledger.Record) *producers.Stop { return o.stop }
+
+// The owner that had mirrored the batch with the sequence 4 was killed, and its successor has seen only the next one.
+func TestW3ARetryBehindAForgottenOneLeavesNoGap(t *testing.T) {
+	b, _ := stoppedBench(t)
+	batch := func(sequence uint32) protocol.Batch {
+		sent := proxytest.Dense(t, 0, 1, 5)
+		binary.BigEndian.PutUint32(proxytest.Idempotent(sent, 7)[53:], sequence)
+		binary.BigEndian.PutUint32(sent[17:], crc32.Checksum(sent[21:], crc32.MakeTable(crc32.Castagnoli)))
+		return sent
+	}
+	known := producers.Batch{Offset: 11, Time: batch(5).BaseTimestamp(), Sequence: 5, Count: 1}
+	b.h.moves = stopAt{ledger.NewView(ledger.ViewOptions{}), &producers.Stop{At: b.now, Home: 1, End: 12, Producers: producers.Set{7: {Batches: []producers.Batch{known}}}}}
+	var written []int32
+	b.Broker.Base = func(got protocol.Batch) int64 { written = append(written, got.BaseSequence()); return -1 }
+	require.EqualValues(t, 11, produceOne(b, batch(5)).BaseOffset, "alone it is recognised")
+	for _, code := range []int16{retryLater, 0} {
+		for sequence := uint32(4); sequence <= 6; sequence++ {
+			require.Equal(t, code, produceOne(b, batch(sequence)).ErrorCode, sequence)
+		}
+	}
+	require.Equal(t, []int32{4, 5, 6}, written)
 }
