@@ -132,7 +132,7 @@ func (p *Partition) audit(since active.Cursor) string {
 	switch cp.CaughtUp = p.saved.CaughtUp; {
 	case was.since == since && was != p.audited:
 		return "its bounds for groups have changed"
-	case p.dueJob() != nil, p.isPending():
+	case p.dueJob() != nil && !p.claimDue(), p.isPending(): // nothing announces a claim; see FollowJournal
 		return "it has a job"
 	case src.Known && src != p.src && !src.Older(p.src), dst.Known && dst != p.dst && !dst.Older(p.dst):
 		return "it has another leader"

@@ -76,18 +76,20 @@ func (p *Partition) claimNow(ctx context.Context) error {
 	return nil
 }
 
-// FollowJournal lets the partition look whether it is protected, and whether its claim still counts. It reports whether it has one.
-func (p *Partition) FollowJournal() (claimed bool) {
+// FollowJournal lets the partition look whether it is protected, and whether its claim still counts.
+func (p *Partition) FollowJournal() (protected bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
+	case is[closed](p.state):
+		return false
 	case p.claimDue():
 		p.wake.Wake()
 	case p.claimed != claim{} && !p.protected():
 		p.claimed = claim{}
 		p.pipe.Protect(nil, 0)
 	}
-	return p.claimed.token != 0
+	return p.protected()
 }
 
 // Reach is how far a partition is safe under a claim.

@@ -109,7 +109,7 @@ func (f *fetcher) run(ctx context.Context) {
 		case answers == 1 && conn.RTT() > surelyFar*f.ws.Tuning.FarAway:
 			f.ws.SetFar(f.broker, true)
 		}
-		paced := last >= 0 && !anyProtected(asked)
+		paced := last >= 0 && f.protected.Load() == 0
 		if paced && mayPause(asked) {
 			backoff.Sleep(ctx, uncommittedPace-time.Since(sent))
 		} else if paced && f.trickles && !f.windows.Load() {
@@ -210,7 +210,6 @@ type fetchSpec struct {
 	uncommitted bool // the request may be READ_UNCOMMITTED; after levelTurns.pick, it is
 	first       bool // the log has no epoch yet, and the source has never answered
 	urgent      bool // the request must be READ_UNCOMMITTED
-	protected   bool // clients may be waiting for the copy
 	rank        rank
 
 	asked time.Time // the request is not sent before
@@ -359,13 +358,13 @@ func (p *Pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.T
 		return fetchSpec{}, 0, fetchFull
 	}
 	spec := fetchSpec{offset: p.walk.Position, current: p.src.Epoch, lastEpoch: p.walk.Epoch, id: p.src.ID, asked: now}
-	spec.first, spec.protected = p.walk.Epoch < 0 && p.stats.LastFetch.IsZero(), p.protection.moved != nil
+	spec.first = p.walk.Epoch < 0 && p.stats.LastFetch.IsZero()
 	full := p.queued >= limit || len(p.queue) >= maxQueue
 	if w := p.runningWindow(); w != nil {
 		// A full window without a spool takes nothing undecided, but must still hear
 		// when the last stable offset moves.
 		spec.offset, spec.lastEpoch, spec.windowed, spec.uncommitted = w.End(), w.Epoch(), true, w.Unstable() && !w.Full()
-		spec.urgent = spec.uncommitted && (spec.protected || w.Urgent(now))
+		spec.urgent = spec.uncommitted && (p.protection.moved != nil || w.Urgent(now))
 		full = w.Backlogged(p.walk.Position, limit)
 		if w.Full() && p.spoolErr() == nil {
 			full = true

@@ -59,6 +59,8 @@ func (p *Pipeline) sit(side int, l *brokerLoop) {
 	if s.loop == l {
 		return
 	}
+	p.countProtected(-1)
+	defer p.countProtected(1)
 	if s.loop != nil {
 		s.member.Remove()
 	}

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
@@ -177,6 +178,8 @@ type brokerLoop struct {
 	awake  active.Set[*Pipeline]
 	listed active.Cursor // when sorted was taken; these two belong to the loop's goroutine
 	sorted []*Pipeline
+
+	protected atomic.Int32 // how many of a fetcher's pipelines are; see safe.go
 
 	mu      sync.Mutex
 	parts   []*Pipeline

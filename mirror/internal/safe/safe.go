@@ -9,6 +9,7 @@ import (
 	"errors"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -124,9 +125,10 @@ const (
 // follow does what the journal's entries ask of the owners. While the journal is not read, it only waits.
 func (r *Reporter) follow(ctx context.Context) {
 	var looked int64
-	for claims := false; ctx.Err() == nil; {
+	var parts []*engine.Partition
+	for swept := (<-chan struct{})(nil); ctx.Err() == nil; {
 		stirred := r.o.Journal.Stirred()
-		if r.o.Journal.Position() == 0 && !claims {
+		if r.o.Journal.Position() == 0 && len(parts) == 0 {
 			select {
 			case <-stirred:
 			case <-ctx.Done():
@@ -134,10 +136,12 @@ func (r *Reporter) follow(ctx context.Context) {
 			continue
 		}
 		looked = r.lookForNew(looked)
-		var wanted []*engine.Partition
-		wanted, claims = r.sweep()
+		if stirred != swept { // no other partition becomes protected without an entry, such as its own claim
+			parts, swept = r.engine.All(), stirred
+		}
+		parts = slices.DeleteFunc(parts, func(p *engine.Partition) bool { return !p.FollowJournal() })
 		pause := sweepEvery
-		if r.probe(ctx, wanted) {
+		if r.probe(ctx, r.sweep(parts)) {
 			pause = againAfter
 		}
 		backoff.SleepOrWake(ctx, pause, stirred)
@@ -145,13 +149,9 @@ func (r *Reporter) follow(ctx context.Context) {
 	}
 }
 
-// sweep returns the partitions that must be compared with the source, and reports whether any has a claim.
-func (r *Reporter) sweep() (wanted []*engine.Partition, claims bool) {
-	for _, p := range r.engine.All() {
-		if !p.FollowJournal() {
-			continue
-		}
-		claims = true
+// sweep returns the partitions that must be compared with the source.
+func (r *Reporter) sweep(protected []*engine.Partition) (wanted []*engine.Partition) {
+	for _, p := range protected {
 		r.Moved(p)
 		r.o.Journal.Read(func(s *zeroloss.State) {
 			if s.Wanted(p.Key()) {
@@ -159,7 +159,7 @@ func (r *Reporter) sweep() (wanted []*engine.Partition, claims bool) {
 			}
 		})
 	}
-	return wanted, claims
+	return wanted
 }
 
 // lookForNew prompts the mirror if a front has asked, after a position, for a partition that the ledger lacks. It returns
