@@ -86,7 +86,7 @@ func (d *importFlags) check() error {
 
 func (d *importFlags) selected(l *diverged.Line) bool {
 	if mirror := d.parts.sel.Mirror; mirror != "" {
-		if p := d.im.View.Partition(l.Topic, l.Partition); p == nil || p.Err == nil && p.Record.Mirror != mirror {
+		if p := d.im.View.Partition(l.Topic, l.Partition); p == nil && d.im.Paired != mirror || p != nil && p.Err == nil && p.Record.Mirror != mirror {
 			return false
 		}
 	}
@@ -114,6 +114,9 @@ func (d *importFlags) run(cmd *cobra.Command) error {
 	}
 	defer file.Close()
 	d.im.File, d.im.Destination, d.im.Selected, d.im.Chosen = file, dest, d.selected, d.chosen
+	if conf.Paired() {
+		d.im.Paired = conf.Mirrors[0].Name
+	}
 	d.im.Source = func(ctx context.Context, mirror string) (s *diverged.Source, err error) {
 		if !d.withoutSource {
 			s, err = importSource(ctx, conf, mirror)

@@ -1,6 +1,7 @@
 package diverged
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -22,7 +23,9 @@ type Import struct {
 	View             *ledger.View // the destination's ledger; must be running
 	// Source returns what is needed to ask a mirror's source, or nil if it is not to be asked. A record that was written
 	// back or sent again on that side has come here with the mirror.
-	Source    func(ctx context.Context, mirror string) (*Source, error)
+	Source func(ctx context.Context, mirror string) (*Source, error)
+	// Paired names the mirror of an installation at two sites, and is empty for any other.
+	Paired    string
 	Compacted bool // allows compacted topics
 	DryRun    bool
 
@@ -118,6 +121,9 @@ func (im *Import) write(ctx context.Context, topics kadm.TopicsSet, units *write
 			return w.Settle(r)
 		case !checked:
 			return fmt.Errorf("the file has changed during the import, and now has topic %s too", r.Topic)
+		}
+		if stop.State == "" { // see original
+			stop = nil
 		}
 		if due, err := w.Add(ctx, stop, r); !due {
 			return err
@@ -218,13 +224,16 @@ func (im *Import) each(ctx context.Context, here *writeback.Written, f func(stop
 }
 
 // unwritten returns a record's partition, or nil if either side has written the record back. For a record that is not
-// chosen, it doesn't fail over the partition's state and asks no source.
+// chosen, it doesn't fail over the partition's state or over the source.
 func (im *Import) unwritten(ctx context.Context, here *writeback.Written, r writeback.Record, chosen bool, n *Imported) (*ledger.Record, error) {
 	if has, err := here.Has(r.Record); has || err != nil {
 		n.Before++
 		return nil, err
 	}
 	stop, err := im.stopped(r)
+	if im.Paired != "" && im.View.Partition(r.Topic, r.Partition) == nil {
+		stop, err = im.original(ctx, r, err)
+	}
 	switch {
 	case !chosen:
 		return stop, nil
@@ -280,19 +289,35 @@ func (im *Import) stopped(r writeback.Record) (*ledger.Record, error) {
 	return p.Record, nil
 }
 
-func (im *Import) onSource(ctx context.Context, mirror string, r writeback.Record) (_ bool, err error) {
+// original returns a record without a state and a log for a partition that the other site copies from here. Clients may have
+// been sent back to it before it had followed them. Any other partition that the ledger lacks may be unrelated.
+func (im *Import) original(ctx context.Context, r writeback.Record, otherwise error) (*ledger.Record, error) {
+	s, err := im.source(ctx, im.Paired)
+	if s == nil || s.Ledger == nil || s.Ledger.Partition(r.Topic, r.Partition) == nil {
+		return nil, cmp.Or(err, otherwise)
+	}
+	return &ledger.Record{Mirror: im.Paired, Topic: r.Topic, Partition: r.Partition}, nil
+}
+
+// source returns nil if a mirror's source is not to be asked.
+func (im *Import) source(ctx context.Context, mirror string) (_ *Source, err error) {
 	s, asked := im.sources[mirror]
 	if !asked {
 		if s, err = im.Source(ctx, mirror); err != nil {
-			return false, err
+			return nil, err
 		}
 		if s != nil && s.Ledger != nil {
 			s.written = writeback.NewWritten(s.Ledger)
 		}
 		im.sources[mirror] = s
 	}
+	return s, nil
+}
+
+func (im *Import) onSource(ctx context.Context, mirror string, r writeback.Record) (bool, error) {
+	s, err := im.source(ctx, mirror)
 	if s == nil || s.written == nil {
-		return false, nil
+		return false, err
 	}
 	return s.written.Has(r.Record)
 }
