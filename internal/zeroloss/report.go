@@ -19,6 +19,7 @@ const (
 	NoKey       Cause = "no_key"       // a front's file lacks the key
 	Unconfirmed Cause = "unconfirmed"  // a front has not said that it holds the topic
 	Unread      Cause = "unread"       // the journal can't be read
+	Unheard     Cause = "unheard"      // the source's ledger, which would have a lift, can't be read
 	NotBegun    Cause = "not_begun"    // the terms are not in force
 	MayGoOn     Cause = "may_go_on"    // a front that did not answer may have gone on without the destination
 	NotKept     Cause = "not_complete" // the partition has not failed over, or lacks older records

@@ -129,7 +129,8 @@ func (a *attempt) unfollowed(ctx context.Context, got *arrived) (raise int32) {
 	case err == nil:
 		return 0
 	}
-	got.Data, got.Facts = unknownLoss, unknownLoss
+	got.Data = got.besideZeroLoss(unknownLoss)
+	got.Facts = got.Data
 	return raiseAbove(a.m, a.s.pair.states())
 }
 

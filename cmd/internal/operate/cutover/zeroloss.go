@@ -23,7 +23,7 @@ func (a *arrival) judgeLoss(ctx context.Context) {
 // loss says what may be missing after a stop without the source.
 func (a *arrival) loss(parts []*ledger.Partition) string {
 	if a.zeroLoss == nil || len(a.zeroLoss.Whole) == 0 {
-		return strings.TrimSpace(a.zeroLossText + " " + loss(parts))
+		return a.besideZeroLoss(loss(parts))
 	}
 	others := slices.DeleteFunc(slices.Clone(parts), func(p *ledger.Partition) bool {
 		_, whole := slices.BinarySearch(a.zeroLoss.Whole, p.Topic)
@@ -32,6 +32,13 @@ func (a *arrival) loss(parts []*ledger.Partition) string {
 	if len(others) == 0 {
 		return a.zeroLossText
 	}
-	text := loss(others)
+	return a.besideZeroLoss(loss(others))
+}
+
+// besideZeroLoss joins what is known of the protected topics with a text about the topics that are not whole.
+func (a *arrived) besideZeroLoss(text string) string {
+	if a.zeroLoss == nil || len(a.zeroLoss.Whole) == 0 {
+		return strings.TrimSpace(a.zeroLossText + " " + text)
+	}
 	return a.zeroLossText + " In the other topics, " + strings.ToLower(text[:1]) + text[1:]
 }

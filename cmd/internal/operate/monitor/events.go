@@ -52,7 +52,7 @@ type seen struct {
 type seenMirror struct {
 	owners [ledger.Partitions]string
 	gone   bool
-	seq    int64 // of the switch
+	sw     epoch.Switch // the last settled state
 	drill  string
 }
 
@@ -151,12 +151,17 @@ func (j *journal) observeMirror(m *verdict.Mirror, view *ledger.View, now time.T
 		s.gone = false
 		add(now, "source", "The source answers again")
 	}
-	if sw := view.Switch(m.Name); sw.Seq != s.seq && sw.Settled() && sw.Attempt > 0 {
-		text := "Clients were switched to the " + sw.Side.String()
-		if s.seq = sw.Seq; sw.Why != "" {
-			text = fmt.Sprintf("A switch was given up: %.200s", sw.Why)
+	if sw := view.Switch(m.Name); sw.Seq != s.sw.Seq && sw.Settled() {
+		switch {
+		case sw.Attempt == 0:
+		case sw.Why != "":
+			add(sw.At, "switch", fmt.Sprintf("A switch was given up: %.200s", sw.Why))
+		case sw.Claim > s.sw.Claim && sw.Side == s.sw.Side:
+			add(sw.At, "switch", "The other cluster was declared lost, and the clients stay on the "+sw.Side.String())
+		default:
+			add(sw.At, "switch", "Clients were switched to the "+sw.Side.String())
 		}
-		add(sw.At, "switch", text)
+		s.sw = sw.Switch
 	}
 	if d := view.LastDrill(m.Name); d != nil && d.ID != s.drill {
 		s.drill = d.ID

@@ -81,6 +81,9 @@ func (p *Pair) amend(m *Monitor, l *look) {
 	if v.Text, v.Advice = w.Text(v.Text), w.Text(v.Advice); v.Command != nil {
 		v.Command = w.Command(v.Command)
 	}
+	if res.ZeroLoss != nil {
+		res.ZeroLoss.Text = w.Text(res.ZeroLoss.Text)
+	}
 	for i := range res.Troubles {
 		res.Troubles[i] = w.Problem(res.Troubles[i])
 	}

@@ -71,10 +71,7 @@ func words(r *zeroloss.Report, heard time.Time) string {
 	if len(r.Whole) > 0 {
 		s := "Nothing that a front has acknowledged or shown is missing in " + some(r.Whole)
 		if r.Conditional {
-			s += ", unless somebody has lifted the hold on the source"
-		}
-		if r.Conditional && !heard.IsZero() {
-			s += " since " + heard.UTC().Format("2006-01-02 15:04:05 MST")
+			s += unlessLifted(heard)
 		}
 		sentences = append(sentences, s)
 	}
@@ -93,7 +90,7 @@ func words(r *zeroloss.Report, heard time.Time) string {
 		sentences = append(sentences, "Zero loss can't be confirmed for "+some(names)+", because "+cause)
 	}
 	if len(sentences) == 0 {
-		return "Zero loss can't be confirmed, because no topic was protected."
+		return "Zero loss can't be confirmed, because the copy of no protected topic had begun."
 	}
 	return strings.Join(sentences, ". ") + "."
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
@@ -13,6 +14,17 @@ import (
 
 func (k *Keeper) others() zeroloss.Others {
 	return zeroloss.Others{Lift: k.lift(), Registered: k.registered()}
+}
+
+// unheardAfter is below the time after which a front at the other site goes on by itself.
+const unheardAfter = stalledAfter - time.Second
+
+// unlessLifted is the condition of an instance that has last read the source's ledger at a time, which may be zero.
+func unlessLifted(heard time.Time) string {
+	if heard.IsZero() {
+		return ", unless somebody has lifted the hold on the source"
+	}
+	return ", unless somebody has lifted the hold on the source since " + heard.UTC().Format("2006-01-02 15:04:05 MST")
 }
 
 // Status says which topics are protected at this moment, and what needs attention. It returns nil unless the keeper is active.
@@ -49,11 +61,17 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	slices.SortFunc(z.Topics, func(a, b zeroloss.Topic) int { return cmp.Compare(a.Name, b.Name) })
 	var protected []string
 	var troubles verdict.Findings
-	for _, t := range z.Topics {
+	heard := k.o.Source.FreshAt()
+	unheard := time.Since(heard) > unheardAfter
+	for i := range z.Topics {
+		t := &z.Topics[i]
 		if t.Protected {
-			protected = append(protected, t.Name)
-		} else {
-			troubles.Add("topic", t.Name, unprotected(t))
+			if protected = append(protected, t.Name); unheard {
+				t.Protected, t.Cause = false, zeroloss.Unheard
+			}
+		}
+		if !t.Protected {
+			troubles.Add("topic", t.Name, unprotected(*t))
 		}
 	}
 	if err := k.journal.Err(); err != nil && holds {
@@ -65,7 +83,9 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 		}
 		troubles.Add("", "", t)
 	}
-	z.Text = summary(protected, len(z.Topics))
+	if z.Text = summary(protected, len(z.Topics)); unheard && len(protected) > 0 {
+		z.Text = "Zero loss: " + plural.Of(len(protected), "topic") + " protected (" + some(protected) + ")" + unlessLifted(heard) + "."
+	}
 	return z, troubles.Counted(k.o.Mirror)
 }
 
@@ -94,6 +114,8 @@ func why(t zeroloss.Topic) string {
 		return "instance " + t.Front + " has not confirmed the hold"
 	case zeroloss.Unread:
 		return "the journal on the destination can't be read"
+	case zeroloss.Unheard:
+		return "the source does not answer, so the hold may have been lifted there"
 	case zeroloss.MayGoOn:
 		return "go_on is set, and not every instance could say what it has released"
 	case zeroloss.NotKept:
@@ -105,6 +127,8 @@ func why(t zeroloss.Topic) string {
 func unprotected(t zeroloss.Topic) verdict.Trouble {
 	out := verdict.Trouble{Kind: verdict.KindUnprotected, Title: "not protected", Cause: why(t)}
 	switch t.Cause {
+	case zeroloss.Unheard:
+		out.Title, out.Remedy = "not known to be protected", "Ask an instance at the other site. If that site is lost, the failover's report says more."
 	case zeroloss.Unconfirmed:
 		out.Remedy, out.Command = "Start it again, or forget it if it is gone for good.", problem.Run("forget", t.Front)
 	case zeroloss.NoKey, zeroloss.NotBegun:
