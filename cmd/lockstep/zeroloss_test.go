@@ -15,9 +15,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/sim"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
+	"github.com/lockstep-kafka/lockstep/internal/test/memlog"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
@@ -85,6 +87,44 @@ func (s *twoSites) arrives(done <-chan error, d time.Duration) {
 	case <-time.After(d):
 		require.FailNow(s, "a write still waits")
 	}
+}
+
+// share runs a member of a share group, and returns what tells its records. The broker gives a record up after a few deliveries,
+// so a hold may use up only one (Z9).
+func (s *twoSites) share(site string) (got func() []string) {
+	var start kadm.Offsets
+	start.AddOffset("t", 0, 0, -1)
+	_, err := kadm.NewClient(s.client(site)).AlterShareGroupOffsets(s.Context(), "sharers", start)
+	require.NoError(s, err)
+	var mu sync.Mutex
+	var values []string
+	ctx, cancel := context.WithCancel(s.Context())
+	var member sync.WaitGroup
+	cl := s.client(site, kgo.ShareGroup("sharers"), kgo.ConsumeTopics("t"))
+	s.Cleanup(func() { cancel(); member.Wait() })
+	member.Go(func() {
+		for ctx.Err() == nil {
+			for r := range cl.PollFetches(ctx).RecordsAll() {
+				mu.Lock()
+				if r.Ack(kgo.AckAccept); r.DeliveryCount() <= 2 {
+					values = append(values, string(r.Value))
+				}
+				mu.Unlock()
+			}
+		}
+	})
+	return func() []string {
+		mu.Lock()
+		defer mu.Unlock()
+		return slices.Clone(values)
+	}
+}
+
+func expect(want, got []string) error {
+	if !slices.Equal(slices.Sorted(slices.Values(want)), slices.Sorted(slices.Values(got))) {
+		return fmt.Errorf("%q instead of %q", got, want)
+	}
+	return nil
 }
 
 // dieUnderLoad loses a site behind a lagging link while its producer and its consumer work, and fails over. It returns what
@@ -181,20 +221,50 @@ func TestAPlannedSwitchKeepsTheHold(t *testing.T) {
 	})
 }
 
+// Small answers for another partition make a fetcher pause, unless it has a protected one.
+func TestProtectedPartitionsKeepNoPace(t *testing.T) {
+	runProtected(t, holding, func(s *twoSites, clients map[string]*kgo.Client) {
+		s.Net.Mend()
+		time.Sleep(time.Second)
+		alone := s.write(clients[primary], "alone")
+		for range 5 {
+			time.Sleep(time.Second)
+			for range 3 {
+				s.arrives(s.send(clients[primary], "other", "trickles"), time.Second)
+				time.Sleep(300 * time.Microsecond)
+			}
+			require.Less(s, s.write(clients[primary], "behind those"), alone+time.Millisecond)
+		}
+	})
+}
+
 func TestAHoldOutlastsAnOutageUntilItIsLifted(t *testing.T) {
 	runProtected(t, holding, func(s *twoSites, clients map[string]*kgo.Client) {
-		producer := clients[primary]
+		producer, shared := clients[primary], s.share(primary)
+		s.await(time.Minute, func() error { return expect(s.written, shared()) })
 		s.link(true)
 		done := s.send(producer, "t", "outlasts the outage")
 		s.arrives(s.send(s.client(primary), "other", "is not protected"), time.Second)
 		s.arrives(s.send(s.client(primary, kgo.RequiredAcks(kgo.LeaderAck()), kgo.DisableIdempotentWrite()), "t", "asks for no copy"), time.Second)
-		require.ErrorIs(s, <-s.send(s.client(primary, kgo.DisableIdempotentWrite(), kgo.RecordRetries(0)), "t", "is refused"), kerr.NotEnoughReplicasAfterAppend)
+		refused, err := (&kmsg.ProduceRequest{Acks: -1, TimeoutMillis: 10_000, Topics: []kmsg.ProduceRequestTopic{{
+			Topic: "t", TopicID: s.clusters[primary].TopicInfo("t").TopicID,
+			Partitions: []kmsg.ProduceRequestTopicPartition{{Records: memlog.Batch{Records: []memlog.Record{{Value: "is refused"}}}.Bytes()}},
+		}}}).RequestWith(s.Context(), s.client(primary))
+		require.NoError(s, err)
+		require.Equal(s, kerr.NotEnoughReplicasAfterAppend.Code, refused.Topics[0].Partitions[0].ErrorCode)
 		require.Equal(s, s.written, s.read(primary), "readers see only what the standby has")
 		s.waits(done, time.Minute)
 		require.Regexp(s, "writes to protected topics wait(?s:.*)lockstep switch --to primary --lost", s.run(primary, "status --wide"))
+		var there verdict.Result
+		require.NoError(s, s.get(standby, "/v1/verdict", &there))
+		require.Contains(s, there.ZeroLoss.Text, "protected (t), unless somebody has lifted the hold on cluster primary since")
+		require.False(s, there.ZeroLoss.Topics[0].Protected, "the other site would not hear of a lift")
+		require.Equal(s, s.written, shared(), "a share group sees only what the standby has")
 		s.link(false)
 		s.arrives(done, 40*time.Second)
-		require.Len(s, s.read(primary), len(s.written)+3, "no retry is doubled")
+		all := s.read(primary)
+		require.Len(s, all, len(s.written)+3, "no retry is doubled")
+		s.await(time.Minute, func() error { return expect(all, shared()) })
 
 		s.lose(standby)
 		require.NoError(s, s.instances[primary].Kill())
@@ -328,6 +398,10 @@ func TestSimWithZeroLoss(t *testing.T) {
 	s.Run(t, s.Parsed(t,
 		"sites peer pair brokers far zero: elect new; lose",
 		"sites peer pair far zero: freeze front-1 12000; wait 11900; lose; wipe",
+		// Retries of batches that a killed owner had mirrored left a gap in the sequences, and killed the producer (W3).
+		"sites peer zero: kill front-1; wait 2932; mend; freeze peer-1 5320; wait 1836; lose",
+		// The clients came back before their cluster had followed them, and the cut records could not be imported.
+		"sites peer zero: switch; wait 28; sever; probe",
 	))
 }
 

@@ -177,7 +177,9 @@ func (a *auditor) records() error {
 // that may have been the only one to know its batch. docs/reference/clients.md names this limit.
 func (a *auditor) retryForgotten(w *write) bool {
 	return w.topic == eventsTopic && slices.ContainsFunc(a.losses, func(l *loss) bool {
-		justBefore := func(killed time.Time) bool { return killed.Before(l.began) && l.began.Sub(killed) < 10*time.Second }
+		justBefore := func(killed time.Time) bool {
+			return killed.Before(l.began) && (l.began.Sub(killed) < 10*time.Second || a.heldThroughout(w.partition, killed, l.began))
+		}
 		return w.sent.Before(l.began.Add(time.Second)) && w.told.After(l.began) && slices.ContainsFunc(a.kills, justBefore)
 	})
 }

@@ -245,9 +245,11 @@ func (c *crowd) judge(name string, fetches kgo.Fetches) {
 	}
 }
 
+const readerGroup = "readers"
+
 // read is a member of the group that must get every record.
 func (c *crowd) read(ctx context.Context, name string) {
-	cl := c.client(name, append(c.member("readers", topics()...), kgo.AutoCommitInterval(2*time.Second))...)
+	cl := c.client(name, append(c.member(readerGroup, topics()...), kgo.AutoCommitInterval(2*time.Second))...)
 	defer cl.Close()
 	for ctx.Err() == nil {
 		fetches := cl.PollFetches(ctx)

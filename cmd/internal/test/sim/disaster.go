@@ -43,9 +43,13 @@ func (r *run) lose(ctx context.Context, s plot.Step) error {
 		return errIdle
 	}
 	l := r.beforeLoss(ctx, to.awake())
-	if s.Verb == "lose" {
+	switch s.Verb {
+	case "lose":
 		r.darken(ctx, from)
-	} else {
+	case "collapse":
+		from.lost = true
+		from.cluster.Down()
+	default:
 		r.cutOff()
 		from.lost = true
 		from.shunned.Store(r.Has("sites"))

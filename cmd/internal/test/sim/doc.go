@@ -24,8 +24,8 @@
 //  3. No aborted record shows or is exported. Both groups have got every record, and the application has transformed every
 //     input, exactly once unless a source was lost.
 //  4. No client has got a fatal error.
-//  5. With zero_loss, nothing that was acknowledged or read is missing from a topic that the verdict had called protected,
-//     or that the report has called whole. Only commits are excepted, and only if the report has named their topic.
+//  5. With zero_loss, nothing that was acknowledged or that either group has got is missing from a topic that the verdict had
+//     called protected, or that the report has called whole. Only commits are excepted, and only if the report has named their topic.
 //
 // Each exception is an excuse with a name, and a run prints how often it was used.
 //

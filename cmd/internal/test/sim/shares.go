@@ -61,7 +61,7 @@ func (a *auditor) shares() error {
 				a.excuses["a share group has got a record again"]++
 			}
 			delete(missing, d.place)
-		case w != nil && w.fate != acknowledged && w.topic == ordersTopic:
+		case w != nil && (w.fate == aborted || w.fate == unknown && w.topic == ordersTopic):
 		case w != nil && cmp.Or(a.lossAt(d.at), a.lossAt(w.told)) != nil: // it may get a record long before the commit
 			a.excuses["a consumer has read a record that was lost with the source"]++
 		default:

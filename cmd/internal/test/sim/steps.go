@@ -35,6 +35,7 @@ func verbs() map[string]verb {
 		"slow":     {"PLACE PLACE N", stirred((*run).spoil)}, // each way takes N longer
 		"cut":      {"PLACE PLACE", stirred((*run).spoil)},
 		"mute":     {"PLACE PLACE", stirred((*run).spoil)}, // only the way from the first to the second is cut
+		"hang":     {"", stirred((*run).hang)},             // a producer dies in a transaction, which times out
 		"mend":     {"", (*run).mend},
 
 		// The operator does these.
@@ -44,7 +45,9 @@ func verbs() map[string]verb {
 		"pause":          {"TOPIC", (*run).pause},
 		"lose":           {"", stirred((*run).lose)},  // the site in use goes dark, and the operator fails over
 		"sever":          {"", stirred((*run).lose)},  // the same, but it is only the link between the sites
+		"collapse":       {"", stirred((*run).lose)},  // the same, but it is only the brokers, and the instances live on
 		"strand":         {"", (*run).strand},         // the site without clients goes dark
+		"outlast":        {"", (*run).outlast},        // the same for a minute, while zero_loss holds
 		"lift":           {"", (*run).lift},           // the operator lifts the hold of zero_loss
 		"die":            {"SITE", (*run).die},        // a site goes dark, also in the middle of a switch
 		"wipe":           {"", (*run).wipe},           // a lost site will come back empty

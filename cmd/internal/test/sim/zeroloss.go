@@ -1,12 +1,17 @@
 package sim
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"io"
 	"regexp"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
@@ -25,24 +30,50 @@ func generateZeroLoss(seed uint64) plot.History {
 		a.Set(word, true)
 	}
 	a.Set("goon", a.IntN(5) == 0)
-	a.Set("pair", a.IntN(2) > 0)
-	a.Set("brokers", a.IntN(2) > 0)
+	a.Set("pair", a.IntN(4) == 0) // it makes a history three times as costly, and the scene that needs it sets it
+	a.Set("brokers", a.IntN(3) == 0)
 	a.Set("far", a.IntN(3) > 0)
-	for range 1 + a.IntN(2) {
-		a.Choose(
-			plot.Weighted(4, func() { a.disaster(); a.Add("settle") }),
-			plot.Weighted(2, func() { a.onNew = false; a.scene() }),
-			plot.Weighted(2, func() { a.Add("switch"); a.wait(); a.disaster(); a.Add("settle") }),
-			plot.Weighted(1, func() { a.Add("strand"); a.wait() }),
-			plot.Weighted(1, func() { a.faults(); a.Add("lift"); a.wait(); a.disaster(); a.Add("settle") }),
-			plot.Weighted(1, func() {
-				a.Add("settle")
-				a.Add("begin-switch", a.IntN(1<<(5+a.IntN(5))))
-				a.Add("die", a.OneOf(oldSite, newSite))
-			}),
-		)
+	if a.protectedScene(); a.IntN(4) == 0 {
+		a.Add("settle")
+		a.protectedScene()
 	}
 	return a.History
+}
+
+func (a *author) protectedScene() {
+	death := func() { a.Add(a.OneOf("lose", "lose", "collapse")) }
+	a.Choose(
+		plot.Weighted(8, a.disaster),
+		plot.Weighted(4, func() { a.onNew = false; a.scene() }),
+		plot.Weighted(5, func() { a.Add("switch"); a.wait(); a.disaster() }),
+		plot.Weighted(8, func() { // the source dies while a mark is in doubt
+			owner := func() string { // it has a successor
+				a.Set("pair", !a.Has("pair"))
+				return a.instance(instanceNames()[:2]...)
+			}
+			a.Choose(
+				plot.Weighted(2, func() { a.Add("elect", newSite) }),
+				plot.Weighted(2, func() { a.Add("freeze", owner(), 500+a.IntN(16000)) }),
+				plot.Weighted(1, func() { a.Add("hang") }),
+				plot.Weighted(1, func() { a.Add("hang"); a.wait(); a.Add("kill", a.instance(instanceNames()[:2]...)) }),
+			)
+			a.wait()
+			death()
+		}),
+		plot.Weighted(2, func() { // clients go on without the destination, and it returns only after the source has died
+			a.Set("goon", !a.Has("goon"))
+			a.Add("blackout", newSite)
+			a.Add("wait", 3000+a.IntN(6000))
+			a.Add(a.OneOf("lose", "collapse"))
+		}),
+		plot.Weighted(2, func() { a.faults(); a.Add("lift"); a.wait(); death() }),
+		plot.Weighted(1, func() { a.Add("strand"); a.wait() }),
+		plot.Weighted(1, func() { a.Add("outlast") }),
+		plot.Weighted(2, func() {
+			a.Add("begin-switch", a.IntN(1<<(5+a.IntN(5))))
+			a.Add("die", a.OneOf(oldSite, newSite))
+		}),
+	)
 }
 
 // zeroLossKey returns what the mirror's entry has beside the usual keys.
@@ -107,12 +138,66 @@ func (r *run) standStill(ctx context.Context, s plot.Step) error {
 	if !r.Has("zero") || r.Has("goon") {
 		return nil
 	}
-	since := time.Now()
-	backoff.Sleep(ctx, 12*time.Second)
-	if r.journal.acknowledgedSince(since, eventsTopic, ordersTopic) {
-		return plot.Faultf("a protected write is acknowledged without the other site", "after %s", clock(since))
+	if err := r.heldFor(ctx, 12*time.Second); err != nil {
+		return err
 	}
 	return r.lift(ctx, s)
+}
+
+func (r *run) heldFor(ctx context.Context, d time.Duration) error {
+	since := time.Now()
+	if backoff.Sleep(ctx, d); r.journal.acknowledgedSince(since, eventsTopic, ordersTopic) {
+		return plot.Faultf("a protected write is acknowledged without the other site", "after %s", clock(since))
+	}
+	return nil
+}
+
+// outlast takes the site without clients away for a minute, and lifts nothing. The audit then finds any retry that was doubled,
+// and any record that the share group has given up.
+func (r *run) outlast(ctx context.Context, s plot.Step) error {
+	if err := r.settle(ctx, s); err != nil || !r.Has("zero") || r.Has("goon") {
+		return cmp.Or(err, errIdle)
+	}
+	r.darken(ctx, r.other(r.inUse()))
+	cl := r.crowd.client("administrator", kgo.SeedBrokers(r.inUse().cluster.Addr(0)))
+	defer cl.Close()
+	var members [2][]string
+	for i, d := range []time.Duration{25 * time.Second, 35 * time.Second} { // those of an earlier stay have timed out by then
+		if err := r.heldFor(ctx, d); err != nil {
+			return err
+		}
+		groups, err := kadm.NewClient(cl).DescribeGroups(ctx, readerGroup)
+		if err != nil {
+			return err
+		}
+		for _, m := range groups[readerGroup].Members {
+			members[i] = append(members[i], m.MemberID)
+		}
+		slices.Sort(members[i])
+	}
+	if len(members[0]) != 2 || !slices.Equal(members[0], members[1]) {
+		return plot.Faultf("a group loses a member during a hold", "%v", members)
+	}
+	return nil
+}
+
+// hang leaves a transaction open in front of the idempotent producer's records, which only the spool can make safe then.
+func (r *run) hang(ctx context.Context, _ plot.Step) error {
+	name := fmt.Sprint("hanging-", r.step)
+	cl := r.crowd.client(name, kgo.TransactionalID(name), kgo.TransactionTimeout(10*time.Second))
+	defer cl.Close()
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	defer context.AfterFunc(ctx, cl.Close)()
+	var records []*kgo.Record
+	for p := range int32(partitions) {
+		records = append(records, r.journal.send(eventsTopic, p, fmt.Sprint(name, ".", p)))
+	}
+	if r.journal.tell(aborted, records...); cl.BeginTransaction() != nil || cl.ProduceSync(ctx, records...).FirstErr() != nil {
+		return errIdle
+	}
+	r.crowd.hurry(150 * time.Millisecond)
+	return nil
 }
 
 // settleDispute chooses the cluster in use, if a lift and a failover have passed each other.
@@ -182,6 +267,16 @@ func (a *auditor) uncommitted(l *loss, w *write) bool {
 		(slices.Contains(l.assured.Undecided, w.topic) || !slices.Contains(l.assured.Whole, w.topic))
 }
 
+// heldThroughout reports whether zero_loss has kept a write to a partition of events unanswered from one time until another.
+func (a *auditor) heldThroughout(partition int32, from, to time.Time) bool {
+	for _, w := range a.journal.writes {
+		if a.Has("zero") && w.topic == eventsTopic && w.partition == partition && !w.sent.After(from) && w.told.After(to) {
+			return true
+		}
+	}
+	return false
+}
+
 // promises checks that nothing is missing that zero_loss has promised. Neither an export nor a lost disk is an excuse.
 func (a *auditor) promises() error {
 	broken := findings{kind: "a protected record is lost"}
@@ -194,7 +289,11 @@ func (a *auditor) promises() error {
 			}
 		}
 	}
-	for _, d := range a.journal.deliveries {
+	uncommitted := func(d delivery) bool { // a share group gets those too
+		w := a.journal.writes[d.value]
+		return w != nil && (w.fate == aborted || w.topic == ordersTopic)
+	}
+	for _, d := range slices.Concat(a.journal.deliveries, slices.DeleteFunc(slices.Clone(a.journal.shared), uncommitted)) {
 		if l := a.lossBefore(d.at); l != nil && a.shown[d.place] != d.value && a.vouched(l, d.place) {
 			broken.add("a reader has got %q at %v at %s; %s", d.value, d.place, clock(d.at), l.said)
 		}
