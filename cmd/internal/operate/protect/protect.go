@@ -27,9 +27,9 @@ import (
 
 var (
 	// promiseNote holds which topics the fronts hold while they show this cluster.
-	promiseNote = ledger.Declare[zeroloss.Promise]("zero-loss", ledger.PerMirror, "0000000")
+	promiseNote = ledger.Declare[zeroloss.Promise]("zero-loss", ledger.PerMirror, "acd489f8")
 	// liftNote holds when a front has last gone on without the other cluster.
-	liftNote = ledger.Declare[int64]("zero-loss-lift", ledger.PerMirror, "0000000")
+	liftNote = ledger.Declare[int64]("zero-loss-lift", ledger.PerMirror, "acd489f8")
 )
 
 // Key is the name of the setting, in files and among an instance's digests.
