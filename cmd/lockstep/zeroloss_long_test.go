@@ -13,3 +13,17 @@ func TestSimFreshWithZeroLoss(t *testing.T) {
 	world.Require(t)
 	sim.ZeroLoss(execute).Fresh(t, 100)
 }
+
+// These are two acceptance cases, and the histories that have found faults.
+func TestSimWithZeroLoss(t *testing.T) {
+	world.Require(t)
+	s := sim.Series(execute)
+	s.Run(t, s.Parsed(t,
+		"sites peer pair brokers far zero: elect new; lose",
+		"sites peer pair far zero: freeze front-1 12000; wait 11900; lose; wipe",
+		// Retries of batches that a killed owner had mirrored left a gap in the sequences, and killed the producer (W3).
+		"sites peer zero: kill front-1; wait 2932; mend; freeze peer-1 5320; wait 1836; lose",
+		// The clients came back before their cluster had followed them, and the cut records could not be imported.
+		"sites peer zero: switch; wait 28; sever; probe",
+	))
+}

@@ -17,8 +17,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/test/sim"
-	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
 	"github.com/lockstep-kafka/lockstep/internal/test/memlog"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
@@ -390,19 +388,6 @@ func TestZeroLossBeginsAndEndsWithAllFiles(t *testing.T) {
 		s.link(true)
 		s.write(clients[primary], "needs no standby any more")
 	})
-}
-
-func TestSimWithZeroLoss(t *testing.T) {
-	world.Require(t)
-	s := sim.Series(execute)
-	s.Run(t, s.Parsed(t,
-		"sites peer pair brokers far zero: elect new; lose",
-		"sites peer pair far zero: freeze front-1 12000; wait 11900; lose; wipe",
-		// Retries of batches that a killed owner had mirrored left a gap in the sequences, and killed the producer (W3).
-		"sites peer zero: kill front-1; wait 2932; mend; freeze peer-1 5320; wait 1836; lose",
-		// The clients came back before their cluster had followed them, and the cut records could not be imported.
-		"sites peer zero: switch; wait 28; sever; probe",
-	))
 }
 
 func TestADrillTriesZeroLoss(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"maps"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -63,6 +64,9 @@ func (a *auditor) shares() error {
 			delete(missing, d.place)
 		case w != nil && (w.fate == aborted || w.fate == unknown && w.topic == ordersTopic):
 		case w != nil && cmp.Or(a.lossAt(d.at), a.lossAt(w.told)) != nil: // it may get a record long before the commit
+			a.excuses["a consumer has read a record that was lost with the source"]++
+		case w != nil && a.lossBefore(d.at) != nil && slices.Contains(a.lossBefore(d.at).assured.Whole, w.topic):
+			// The report's time is about other topics, and the rule for protected ones has judged the record.
 			a.excuses["a consumer has read a record that was lost with the source"]++
 		default:
 			wrong.add("at %s it gets %q at %v, where the log has %q; that is %v", clock(d.at), d.value, d.place, a.shown[d.place], w)
