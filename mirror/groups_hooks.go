@@ -68,6 +68,11 @@ func (s *source) sourceNotes(ctx context.Context) (ledger.Notes, error) {
 	if err != nil || v == nil {
 		return nil, err
 	}
+	// An idle view proves its end only with its next long poll. Clients don't wait for that, because the notes come from the
+	// source's last stop, and every alignment since has read to the end.
+	if s.behindFence() && v.Fresh() {
+		return v, nil
+	}
 	return v, s.readSince(ctx, v, since)
 }
 
