@@ -88,10 +88,12 @@ func (s Series) Once(t *testing.T, h History) Outcome {
 }
 
 // Run fails the test for each history that finds a fault, and shrinks the first history of each kind. It prints how
-// often each thing happened, and a last line such as "99 passed, 1 failed".
+// often each thing happened, and a last line such as "99 passed, 1 failed". The faults come just before that line, because
+// the end of a log may be all that is kept.
 func (s Series) Run(t *testing.T, all []History) {
 	var mu sync.Mutex
-	counts, failed := map[string]int{}, 0
+	var faults []string
+	counts := map[string]int{}
 	SideBySide(len(all), s.Parallel, func(i int) {
 		o := s.Once(t, all[i])
 		mu.Lock()
@@ -100,7 +102,7 @@ func (s Series) Run(t *testing.T, all []History) {
 		}
 		runs := 0
 		if o.Fault != nil {
-			failed++
+			faults = append(faults, fmt.Sprintf("%.500v\n%sHISTORY='%v'\n", o.Fault, s.Prefix, all[i]))
 			if counts["faults: "+o.Fault.Kind]++; counts["faults: "+o.Fault.Kind] == 1 {
 				runs = s.Shrink
 			}
@@ -111,7 +113,7 @@ func (s Series) Run(t *testing.T, all []History) {
 			t.Errorf("%v\n%sHISTORY='%v'\n%s", f, s.Prefix, h, strings.Join(f.Diary, "\n"))
 		}
 	})
-	fmt.Printf("%s\n%d passed, %d failed\n", table(counts), len(all)-failed, failed)
+	fmt.Printf("%s\n%s%d passed, %d failed\n", table(counts), strings.Join(faults, ""), len(all)-len(faults), len(faults))
 }
 
 func table(counts map[string]int) string {
