@@ -15,17 +15,19 @@ import (
 )
 
 // quietRig has no active partition, and the cursor has seen all changes.
-func quietRig(t testing.TB) (*rig, *active.Cursor) {
-	r := newRig(t, idleParts)
-	for p := range int32(idleParts) {
+func quietRig(t testing.TB) (*rig, *active.Cursor) { return quietRigOf(t, idleParts) }
+
+func quietRigOf(t testing.TB, parts int32) (*rig, *active.Cursor) {
+	r := newRig(t, parts)
+	for p := range parts {
 		r.write(p, rawBatch{base: 0, n: 2})
 	}
 	r.start()
-	for p := range int32(idleParts) {
+	for p := range parts {
 		r.reached(p, 2)
 	}
 	eventually(t, "quiet", func() bool { return len(r.eng.Active()) == 0 })
-	require.Len(t, r.eng.Checkpoints(), idleParts)
+	require.Len(t, r.eng.Checkpoints(), int(parts))
 	return r, new(r.eng.Now())
 }
 
@@ -46,6 +48,48 @@ func TestOnlyChangesAreVisited(t *testing.T) {
 		changed, _ = r.eng.Changed(seen)
 		require.Equal(t, []*Partition{r.eng.Partition("t", 3)}, changed)
 		require.Len(t, r.eng.Checkpoints(), 1)
+	})
+}
+
+func TestABusyPartitionLeavesACrowdedSession(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		const parts = 300
+		r, _ := quietRigOf(t, parts)
+		crowd := func() (size int, requests int32) {
+			r.src.with("t", 0, func(*fakeLog) {
+				for _, s := range r.src.sessions.byID {
+					if len(s.parts) > size {
+						size, requests = len(s.parts), s.epoch
+					}
+				}
+			})
+			return size, requests
+		}
+		end := int64(2)
+		write := func() {
+			began := time.Now()
+			r.write(3, rawBatch{base: end, n: 1})
+			end++
+			r.reached(3, end)
+			require.Less(t, time.Since(began), r.eng.Tuning.FetchWaitMax/2, "no record waits for a long poll")
+		}
+		for range 2 { // the second time, the partner is there already
+			for range 5 {
+				write()
+			}
+			size, before := crowd()
+			require.Equal(t, parts-1, size)
+			began := time.Now()
+			for range 40 {
+				write()
+			}
+			_, after := crowd()
+			require.LessOrEqual(t, int(after-before), 8+int(time.Since(began)/r.eng.Tuning.FetchWaitMax))
+			time.Sleep(22 * time.Second)
+			size, _ = crowd()
+			require.Equal(t, parts, size)
+			require.Empty(t, r.eng.Audit())
+		}
 	})
 }
 

@@ -72,5 +72,6 @@
 //     writers.
 //   - workers.go gives each pipeline to a fetcher and a writer (fetcher*.go, writer.go), and memory.go bounds what they
 //     hold. fetcher_level.go chooses a request's isolation level, fetcher_isolate.go finds a partition that breaks the
-//     connection, and fetcher_limit.go keeps to a limit in bytes per second.
+//     connection, and fetcher_limit.go keeps to a limit in bytes per second. fetcher_busy.go takes busy partitions out of
+//     a session with many quiet ones.
 package pipeline

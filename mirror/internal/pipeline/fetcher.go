@@ -20,6 +20,7 @@ import (
 type fetcher struct {
 	brokerLoop
 	requests
+	partnership
 	voucher voucher // quiet.go
 	pace    pacer
 	lanes   atomic.Int32 // how many connections read from the broker; 0 means one
@@ -35,6 +36,7 @@ func newFetcher(ws *Workers, broker int32, addr string) *fetcher {
 }
 
 func (f *fetcher) run(ctx context.Context) {
+	defer f.started.Wait()
 	ctx, cancel := f.begin(ctx)
 	defer cancel()
 	var conn *kconn.Conn
@@ -53,7 +55,7 @@ func (f *fetcher) run(ctx context.Context) {
 			answers = 0
 			f.rouseAll() // a broker that was restarted may have lost the end of a log
 			if conn, err = f.dial(ctx); err != nil {
-				f.broken(ctx, err, try, f.partitions())
+				f.broken(ctx, err, try, f.seated())
 				try++
 				continue
 			}
@@ -61,6 +63,7 @@ func (f *fetcher) run(ctx context.Context) {
 		if conn.WaitThrottle(ctx) != nil {
 			return
 		}
+		f.takeOffers()
 		f.releaseRoused()
 		quiet := f.session.Kept()
 		asked, kind, wait, again := f.collect(turn, conn, &iso)
@@ -97,11 +100,12 @@ func (f *fetcher) run(ctx context.Context) {
 				f.broken(ctx, err, 0, []*Pipeline{asked[0].p})
 				continue
 			}
-			f.broken(ctx, err, try, f.partitions())
+			f.broken(ctx, err, try, f.seated())
 			try++
 			continue
 		}
 		iso.answered(asked, kind)
+		f.trade(ctx, asked, time.Now())
 		try = 0
 		switch answers++; {
 		case answers == settled: // by now the round trip is known
@@ -196,6 +200,7 @@ type asked struct {
 	token uint64
 	spec  fetchSpec
 	told  bool      // it is in the answer
+	fed   bool      // with records
 	end   answerEnd // of a READ_UNCOMMITTED answer
 }
 

@@ -119,11 +119,11 @@ func (f *fetcher) handOut(session *fetchsession.Session, list []asked, sent time
 	last, now := -1, time.Now()
 	f.trickles = len(buf.Bytes()) < trickleBytes
 	err = session.Read(resp, func(i int, rp *fetchsession.Answer) {
-		if len(rp.RecordBatches) > 0 {
-			last = max(last, i)
-		}
 		list = f.withNews(session, list, sent)
 		a := &list[i]
+		if a.fed = len(rp.RecordBatches) > 0; a.fed {
+			last = max(last, i)
+		}
 		f.pace.bytes[a.spec.rank] += len(rp.RecordBatches)
 		if a.told = true; a.spec.uncommitted {
 			a.end = endOf(rp, a.spec.offset)
@@ -153,7 +153,7 @@ func (f *fetcher) handOut(session *fetchsession.Session, list []asked, sent time
 		}
 		if session == &f.session && f.mayKeep && session.AtEnd(i) && a.p.fallQuiet(f, a, now) {
 			session.Keep(i)
-			f.sleepers[partkey.Of(a.p.topic, a.p.partition)] = sleeper{a.p, a.token}
+			f.sleepers[partkey.Of(a.p.topic, a.p.partition)] = sleeper{a.p, a.token, now}
 		}
 	}
 	return list, last, nil

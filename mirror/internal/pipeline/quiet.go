@@ -55,10 +55,14 @@ type quieting struct {
 func (p *Pipeline) sit(side int, l *brokerLoop) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s := &p.seats[side]
-	if s.loop == l {
-		return
+	if now := p.seats[side].loop; now != l && (now == nil || now.routed != l) {
+		p.move(side, l)
 	}
+}
+
+// move changes one of the pipeline's seats. mu is held.
+func (p *Pipeline) move(side int, l *brokerLoop) {
+	s := &p.seats[side]
 	if s.loop != nil {
 		s.member.Remove()
 	}
@@ -188,6 +192,7 @@ func quietWait(n int, usual time.Duration) time.Duration {
 type sleeper struct {
 	p     *Pipeline
 	token uint64
+	since time.Time
 }
 
 // releaseRoused takes the pipelines that others have roused out of the session's keeping.
@@ -222,7 +227,7 @@ func (f *fetcher) rouseAll() {
 func (ws *Workers) RouseUnheard(since time.Time) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
-	for _, f := range ws.fetchers {
+	for f := range ws.allFetchers {
 		f.voucher.mu.Lock()
 		lapsed := f.voucher.quiet > 0 && !f.voucher.heard.After(since)
 		f.voucher.mu.Unlock()
@@ -236,7 +241,7 @@ func (ws *Workers) RouseUnheard(since time.Time) {
 func (ws *Workers) Vouched() (asked, heard time.Time) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
-	for _, f := range ws.fetchers {
+	for f := range ws.allFetchers {
 		v := &f.voucher
 		v.mu.Lock()
 		if v.quiet > 0 && (asked.IsZero() || v.asked.Before(asked)) {

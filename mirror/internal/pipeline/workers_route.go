@@ -144,7 +144,20 @@ func (ws *Workers) kickFetcher(broker int32) {
 	defer ws.mu.Unlock()
 	for _, windows := range [...]bool{false, true} {
 		for k := (laneKey{broker: broker, windows: windows}); ws.fetchers[k] != nil; k.lane++ {
-			ws.fetchers[k].wake.Wake()
+			for f := range ws.fetchers[k].withPartner {
+				f.wake.Wake()
+			}
+		}
+	}
+}
+
+// allFetchers yields the routed fetchers and their partners. mu is held.
+func (ws *Workers) allFetchers(yield func(*fetcher) bool) {
+	for _, routed := range ws.fetchers {
+		for f := range routed.withPartner {
+			if !yield(f) {
+				return
+			}
 		}
 	}
 }
@@ -173,6 +186,8 @@ type brokerLoop struct {
 	addr   string
 	wake   jobs.Wake
 	side   int // which of a pipeline's seats is with this loop
+	// routed is the loop that has the list of partitions: this one, or the fetcher that has started it (fetcher_busy.go).
+	routed *brokerLoop
 
 	awake  active.Set[*Pipeline]
 	listed active.Cursor // when sorted was taken; these two belong to the loop's goroutine
@@ -185,7 +200,7 @@ type brokerLoop struct {
 }
 
 func (l *brokerLoop) init(ws *Workers, broker int32, addr string) {
-	l.ws, l.broker, l.addr, l.wake = ws, broker, addr, make(jobs.Wake, 1)
+	l.ws, l.broker, l.addr, l.wake, l.routed = ws, broker, addr, make(jobs.Wake, 1), l
 }
 
 func (l *brokerLoop) setParts(ps []*Pipeline) {
@@ -201,9 +216,9 @@ func (l *brokerLoop) setParts(ps []*Pipeline) {
 func (l *brokerLoop) address() string { return l.addr }
 
 func (l *brokerLoop) partitions() []*Pipeline {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.parts
+	l.routed.mu.Lock()
+	defer l.routed.mu.Unlock()
+	return l.routed.parts
 }
 
 // awakeParts returns the partitions that flow and are not quiet, sorted. The result holds until the next call.
