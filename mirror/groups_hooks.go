@@ -90,7 +90,8 @@ func (s *source) behindFence() bool {
 // groupReach returns how far each partition of the mirror is. Group offsets wait for that, so that no group runs ahead
 // of its own output (R9).
 func (s *source) groupReach() map[partkey.Key]groups.Reach {
-	out, mine := map[partkey.Key]groups.Reach{}, s.m.owned.Mine()
+	out, mine := make(map[partkey.Key]groups.Reach, s.reachSize.Load()), s.m.owned.Mine()
+	defer func() { s.reachSize.Store(int64(len(out))) }()
 	selected, fenced, st := map[string]bool{}, s.behindFence(), s.m.opts.View.Switch(s.o.Name)
 	s.m.opts.View.Each(func(e *ledger.Partition) {
 		if e.Record == nil || e.Record.Mirror != s.o.Name {

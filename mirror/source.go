@@ -36,6 +36,7 @@ type source struct {
 	reach  reach
 
 	retention atomic.Pointer[retentionWatch] // nil before run
+	reachSize atomic.Int64                   // the partitions in the last reach, which sizes the next
 	entries   atomic.Uint64                  // counts the changes of records and commands in the ledger
 	measured  measured
 

@@ -140,7 +140,8 @@ type Options struct {
 // Engine mirrors partitions of one mirror. Its methods may be called from any
 // goroutine, before Run too.
 type Engine struct {
-	raise atomic.Int32 // see Outrank
+	raise   atomic.Int32 // see Outrank
+	waiters atomic.Int32 // partitions that pause in waitFor
 
 	Options
 	store    wholeStore

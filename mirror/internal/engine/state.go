@@ -171,7 +171,7 @@ type waits struct {
 // shows the wait at once.
 const waitUnsaid = 2 * time.Second
 
-// waitFor returns true if ids is empty. Otherwise it records ids as the reason for waiting, and pauses for at most d.
+// waitFor returns true if ids is empty. Otherwise it records ids as the reason for waiting, and pauses for about d at most.
 func (p *Partition) waitFor(ctx context.Context, ids []string, d time.Duration) bool {
 	p.mu.Lock()
 	now := time.Now()
@@ -189,7 +189,8 @@ func (p *Partition) waitFor(ctx context.Context, ids []string, d time.Duration) 
 	d = min(d, max(now.Sub(p.waitsSince), leastWait))
 	p.mu.Unlock()
 	if len(ids) > 0 {
-		p.rest(ctx, d)
+		defer p.eng.waiters.Add(-1)
+		p.rest(ctx, max(d, time.Duration(p.eng.waiters.Add(1))*waitEach))
 	}
 	return len(ids) == 0
 }
@@ -206,4 +207,6 @@ func (p *Partition) instances() []string {
 const (
 	awaitPause = 50 * time.Millisecond
 	leastWait  = 5 * time.Millisecond
+	// waitEach lengthens the pause for each partition that waits, or thousands would starve the work that they wait for.
+	waitEach = 50 * time.Microsecond
 )

@@ -3,6 +3,7 @@ package groups
 import (
 	"bytes"
 	"context"
+	"slices"
 	"strconv"
 	"time"
 
@@ -52,7 +53,7 @@ func (s *Sync) publishReach(ctx context.Context) {
 	var idle rest
 	var reach map[partkey.Key]Reach
 	for next := pace; ctx.Err() == nil; s.restPublisher(ctx, next) {
-		if !s.busy.Load() && !s.fenced() || s.lasts(idle) {
+		if !s.busy.Load() && !s.fenced() || s.lasts(idle) || s.ownsAll() {
 			continue
 		}
 		own, lowest, shared := toldReach{}, int32(ledger.Partitions), false
@@ -84,6 +85,14 @@ func (s *Sync) publishReach(ctx context.Context) {
 			next = askLimit
 		}
 	}
+}
+
+func (s *Sync) ownsAll() bool {
+	if s.o.Versions == nil {
+		return false
+	}
+	entries, _ := s.o.Versions()
+	return !slices.Contains(entries.Mine[:], false)
 }
 
 // restPublisher waits for d, or a tenth of it while a switch waits for the reach.
