@@ -10,23 +10,26 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// Replicated returns a lab with the same programs and two new clusters of three
-// brokers. New topics get replicas copies, and internal ones three. The caller calls end, and not Close.
+const clusterHeapMB = 1536
+
+// Replicated returns a lab with the same programs and two new clusters of some
+// brokers. New topics get replicas copies, and internal ones up to three. The caller calls end, and not Close.
 //
-// Eight JVMs share the machine, so they keep the tests' quick compiler: the
+// The JVMs share the machine with many clients, so they keep the tests' quick compiler: the
 // optimising one would occupy the CPUs for minutes. A broker that has to wait
 // for a CPU is not taken for dead.
-func (l *Lab) Replicated(ctx context.Context, name string, replicas int) (_ *Lab, end func(), err error) {
+func (l *Lab) Replicated(ctx context.Context, name string, brokers, replicas int) (_ *Lab, end func(), err error) {
 	var clusters []*testkafka.Cluster
 	end = func() {
 		for _, c := range clusters {
 			remove(c)
 		}
 	}
+	heap := clusterHeapMB / brokers
 	for _, side := range []string{"old", "new"} {
 		c, err := testkafka.Up(ctx, l.Dir, testkafka.Options{
-			Name: name + "-" + side, Brokers: 3, Heap: "512m", JVMArgs: []string{"-Xms256m"}, LogRoot: l.logs, Logf: l.Logf,
-			Props: patientReplicas(replicas),
+			Name: name + "-" + side, Brokers: brokers, Heap: fmt.Sprint(heap, "m"), JVMArgs: []string{fmt.Sprint("-Xms", heap/2, "m")},
+			LogRoot: l.logs, Logf: l.Logf, Props: patientReplicas(replicas),
 		})
 		if err != nil {
 			end()

@@ -59,7 +59,7 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 			},
 		},
 		Rounds:  1,
-		Prepare: func(ctx context.Context) (err error) { site, end, err = l.Replicated(ctx, name, replicas); return err },
+		Prepare: func(ctx context.Context) (err error) { site, end, err = l.Replicated(ctx, name, 3, replicas); return err },
 		Finish: func() {
 			if end != nil {
 				end()

@@ -35,8 +35,12 @@ func switchAmongQuiet(l *lab.Lab) *Scenario {
 		},
 		Rounds: 1,
 		Runs: []Run{{Peer: report.Subject, Do: func(ctx context.Context, round int) ([]report.Sample, error) {
-			defer tidy(ctx, l)
-			m := &moving{l: l, turn: round + 1, partitions: busyPartitions, quietTopics: topics, times: int(l.Count(report.PublishedRounds, 2))}
+			site, end, err := l.Replicated(ctx, "switch-10000", 1, 1)
+			if err != nil {
+				return nil, err
+			}
+			defer end()
+			m := &moving{l: site, turn: round + 1, partitions: busyPartitions, quietTopics: topics, times: int(l.Count(report.PublishedRounds, 2))}
 			return m.run(ctx, (*moving).byLockstep)
 		}}},
 	}
