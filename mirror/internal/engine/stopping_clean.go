@@ -29,6 +29,7 @@ type cleanEnd struct {
 	leader     conns.Leader
 	tail       destlog.Tail
 	end        int64 // physical
+	windowed   bool  // a drained window proves that no transaction is open there
 }
 
 // cleanEnd returns the zero value unless the partition is clean. mu is held.
@@ -37,11 +38,11 @@ func (p *Partition) cleanEnd() cleanEnd {
 	switch {
 	case !p.everRan, len(p.tries) > 0, p.rec.Shadow != nil, p.awaits > s.Tail.Position,
 		open == nil, open.Kind != epoch.Mirrored, open.PEpoch != p.dst.Epoch, destlog.Reachable(p.rec, p.dst) != nil,
-		s.Busy, s.Window.Open, s.Suspect != nil, p.pipe.Written().Unsure >= 0, p.pipe.Needs().Err != nil,
+		s.Busy, s.Window.Open && !s.Window.Drained, s.Suspect != nil, p.pipe.Written().Unsure >= 0, p.pipe.Needs().Err != nil,
 		s.Expected == 0 && max(s.Tail.Position, p.rec.Log.Start) > 0: // the stop writes filler (W20)
 		return cleanEnd{}
 	}
-	return cleanEnd{p.rec.StateEpoch, p.dst, s.Tail, s.Expected}
+	return cleanEnd{p.rec.StateEpoch, p.dst, s.Tail, s.Expected, s.Window.Open}
 }
 
 // runsClean returns the state and the end of a partition that is mirrored and clean, or else nil. mu is held.
@@ -163,6 +164,7 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 			return errNotClean
 		}
 		r.read.Recovered, r.lastTS = got.Recovered, got.LastTS
+		r.read.Recovered.Open = got.Open && !at.windowed
 		opened, err := p.dest.Look(ctx, c, l, dst, &r.read, ph.Start)
 		if err != nil {
 			return err

@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -95,6 +96,35 @@ func TestW26ACleanStopIsLikeAnyOther(t *testing.T) {
 			require.Equal(t, want.Log, got.Log)
 			require.Equal(t, []any{want.Desired, want.CommandSeq, want.Checked, want.Pairs[0].LME, want.Pairs[0].LMO, want.Left.Offset, want.Left.Timestamp},
 				[]any{got.Desired, got.CommandSeq, got.Checked, got.Pairs[0].LME, got.Pairs[0].LMO, got.Left.Offset, got.Left.Timestamp})
+		})
+	}
+}
+
+func TestW26ADrainedWindowIsClean(t *testing.T) {
+	for script, clean := range map[string]bool{"a a+": true, "a b a+ b": false, "a b a+ b b+": true, ". a b a- b+ .": true, "a a+ b b-": true, "a a+ b": false, overlap: false} {
+		bubble.Sub(t, script, func(t *bubble.T) {
+			play := func(switched bool) *site {
+				a, b, _ := txnSites(t)
+				a.play(script)
+				b.mirrors(a)
+				b.holdsAll()
+				time.Sleep(2 * quietFor)
+				b.eng.ReadAhead(t.Context())
+				require.True(t, b.partition(func(p *Partition) bool { return p.look().Window.Open }))
+				if !switched {
+					b.stopped()
+					return b
+				}
+				b.switchStop()
+				b.is(epoch.StateStopped)
+				require.Equal(t, clean, !slices.Contains(statesOf(b.store.written()), epoch.StateStopping))
+				return b
+			}
+			want, got := play(false), play(true)
+			require.Equal(t, want.records(), got.records())
+			x, y := want.rec(), got.rec()
+			require.Equal(t, []any{x.Log, x.Pairs[0].LMO, x.Pairs[0].Unsettled, x.Left.Offset, x.Left.Open, x.Left.Part},
+				[]any{y.Log, y.Pairs[0].LMO, y.Pairs[0].Unsettled, y.Left.Offset, y.Left.Open, y.Left.Part})
 		})
 	}
 }

@@ -45,6 +45,7 @@ type Snapshot struct {
 type WindowState struct {
 	Open     bool  // there is a window
 	Whole    bool  // it knows every open transaction from its first record on
+	Drained  bool  // it is whole, the log has all of it, and no transaction is open at its end
 	Full     bool  // it has no more memory
 	Spooled  int64 // bytes
 	SpoolErr error // why the spool takes nothing now
@@ -83,6 +84,7 @@ func (p *Pipeline) snapshot() Snapshot {
 	}
 	if w != nil {
 		s.Window.Open, s.Window.Whole, s.Window.Full = true, w.Whole(), w.Full()
+		s.Window.Drained = p.txns.parked == nil && w.Drained(p.tail.Position)
 		_, s.Window.Spooled = w.Spooled()
 	}
 	return s

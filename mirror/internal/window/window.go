@@ -264,6 +264,9 @@ func (w *Window) Limit() int64 { return w.txns.firstHeld(min(w.end, w.stable)) }
 // has a record below [Window.Limit].
 func (w *Window) Whole() bool { return w.whole && !w.txns.anyForced() }
 
+// Drained reports whether a stop at an offset would neither append anything from the window nor leave a transaction out.
+func (w *Window) Drained(at int64) bool { return w.end == at && len(w.txns.open) == 0 && w.Whole() }
+
 // Open returns the transactions that have no marker in the window, oldest first.
 func (w *Window) Open() []epoch.Txn { return w.txns.list() }
 
