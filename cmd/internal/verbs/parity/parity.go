@@ -44,8 +44,8 @@ func login(d config.Destination) config.Source {
 	return config.Source{Bootstrap: d.Bootstrap, TLS: d.TLS, SASL: d.SASL}
 }
 
-// grant is the remedy for missing rights.
-func (c Clusters) grant(role string, grants []rights.Grant) string {
+// Grant is the remedy for missing rights.
+func (c Clusters) Grant(role string, grants []rights.Grant) string {
 	to := c.Config.Source
 	if role == rights.OnDestination {
 		to = login(c.Login)
@@ -68,7 +68,7 @@ func (c Clusters) result(noun string, found mirror.Compared, needs func(role str
 	}
 	for _, g := range found.Gaps {
 		if g.Denied != "" {
-			g.Remedy = c.grant(g.Denied, needs(g.Denied))
+			g.Remedy = c.Grant(g.Denied, needs(g.Denied))
 		}
 		r.warn(g.Cause, g.Remedy)
 	}

@@ -75,7 +75,7 @@ func (c Clusters) unlisted(r *Result, role string, err error) error {
 	const unknown = "it is not known whether the destination has the source's users, because "
 	switch {
 	case errors.Is(err, kerr.ClusterAuthorizationFailed):
-		r.warn(unknown+"Lockstep's user may not list them on the "+role, c.grant(role, rights.Users()))
+		r.warn(unknown+"Lockstep's user may not list them on the "+role, c.Grant(role, rights.Users()))
 	case errors.Is(err, errNoSCRAM):
 		r.warn(unknown+"the "+role+" has no API for that", "compare them yourself")
 	default:

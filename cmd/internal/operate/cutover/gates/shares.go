@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"net"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -16,7 +14,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/cutover/regroup"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/rights"
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/sharereset"
 )
 
@@ -100,21 +97,11 @@ func (s *survey) unread(f *findings, c *cluster, failed map[string]error, what s
 	}
 	about := func(names []string) string { return strings.Replace(what, "%s", some("share group", names), 1) }
 	if len(denied) > 0 {
-		f.warn("it is not known "+about(denied)+", because Lockstep's user lacks a right on the "+c.name, s.grant(c, grants))
+		f.warn("it is not known "+about(denied)+", because Lockstep's user lacks a right on the "+c.name, s.parity().Grant(c.name, grants))
 	}
 	if len(others) > 0 {
 		f.unknown(about(others), cause, askCheck)
 	}
-}
-
-// grant words the commands that give Lockstep's user rights on a cluster.
-func (s *survey) grant(c *cluster, grants []rights.Grant) string {
-	login := s.Config.Source
-	if c == s.dst {
-		b := c.meta.Brokers[0] // one has answered, or no gate about groups runs
-		login = config.Source{Bootstrap: []string{net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port)))}, TLS: s.Login.TLS, SASL: s.Login.SASL}
-	}
-	return "run `" + strings.Join(rights.Commands(c.name, login, grants), "` and `") + "`"
 }
 
 func (s *survey) logOf(topic string, partition int32) *epoch.Log {
