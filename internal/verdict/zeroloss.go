@@ -12,6 +12,8 @@ const (
 type ZeroLoss struct {
 	Text   string           `json:"text"`
 	Topics []zeroloss.Topic `json:"topics"`
+	// Transactions is nil unless they are to be protected.
+	Transactions *zeroloss.Standing `json:"transactions,omitempty"`
 }
 
 // Counted returns findings about a mirror as troubles, for a caller that adds them to a finished verdict.

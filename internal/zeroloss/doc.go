@@ -10,4 +10,6 @@
 //   - A lift suspends the hold. It is stored in the source's ledger, because the destination may be away. A [Begin] ends it,
 //     and each partition is held again once it has caught up (upkeep.go).
 //   - report.go says which topics are protected, and what a failover has lost.
+//   - Fronts record the offsets, intents and outcomes of transactions (txn.go). Owners release and keep records by them
+//     (txn_owner.go), and a failover seals them (txn_report.go).
 package zeroloss

@@ -15,6 +15,16 @@ type Entry struct {
 	Drop []string `json:"drop,omitempty"`
 	// Close voids all claims, so that no front releases anything more after a failover's report was made.
 	Close bool `json:"close,omitempty"`
+
+	// These protect transactions.
+	Step   *Step   `json:"step,omitempty"`
+	Forget *Forget `json:"forget,omitempty"`
+	Seal   *Seal   `json:"seal,omitempty"`
+	// Open ends the seals of earlier states of the destination's ledger than this one.
+	Open int64 `json:"open,omitempty"`
+	// Exact is a position at which all fronts held all topics. The transactions that were open then have ended, and the
+	// destination has their markers and offsets.
+	Exact int64 `json:"exact,omitempty"`
 }
 
 // Claim voids the later marks of a partition's earlier owners. An owner claims before it reads the end of the log. Otherwise

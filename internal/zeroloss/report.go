@@ -121,6 +121,8 @@ type Report struct {
 	Undecided []string `json:"undecided,omitempty"`
 	Lost      []Loss   `json:"lost,omitempty"`
 	Unknown   []Topic  `json:"unknown,omitempty"`
+	// Transactions is nil unless they were to be protected.
+	Transactions *TxnReport `json:"transactions,omitempty"`
 }
 
 // Answered reports whether every front has given its final word for a failover's claim.

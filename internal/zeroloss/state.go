@@ -28,6 +28,16 @@ type State struct {
 	Parts  map[string]map[int32]*Part `json:"parts,omitempty"`
 	Fronts map[string]*Word           `json:"fronts,omitempty"`
 
+	Producers map[string]*Producer `json:"producers,omitempty"` // by transactional id
+	Groups    map[string][]Offset  `json:"groups,omitempty"`    // as committed transactions have left them
+	Forgotten int64                `json:"forgotten,omitempty"` // when a producer that is gone had last changed
+	Exact     int64                `json:"exact,omitempty"`     // see [Entry]
+	// Sealed is the [Seal].Seq of the failover that has ended the decisions, or 0. Opened is that of the newest [Entry].Open.
+	Sealed int64 `json:"sealed,omitempty"`
+	Opened int64 `json:"opened,omitempty"`
+	// Trusted says that transactions were protected at the seal. Otherwise the failover goes by their markers.
+	Trusted bool `json:"trusted,omitempty"`
+
 	selection *Selection
 }
 
@@ -94,7 +104,9 @@ func (s *State) Apply(at int64, entries ...Entry) {
 		for _, m := range e.Marks {
 			s.mark(m)
 		}
-		if len(e.Marks) == 0 {
+		if e.Step != nil {
+			s.step(e.Step)
+		} else if len(e.Marks) == 0 {
 			s.Stirred = at
 			s.rare(e)
 		}
@@ -121,6 +133,14 @@ func (s *State) rare(e *Entry) {
 		}
 	case e.Begin != nil && e.Begin.After == s.Begun:
 		s.begin(e.Begin)
+	case e.Forget != nil:
+		s.forget(e.Forget)
+	case e.Seal != nil:
+		s.seal(e.Seal)
+	case e.Open > 0:
+		s.open(e.Open)
+	case e.Exact > 0 && e.Exact < s.At:
+		s.Exact = max(s.Exact, e.Exact)
 	case e.Close:
 		for _, parts := range s.Parts {
 			for _, p := range parts {
@@ -208,6 +228,7 @@ func (s *State) begin(b *Begin) {
 		s.Forgot = s.At
 	}
 	s.Begun, s.Changed, s.Terms, s.Ended = s.At, s.At, b.Terms, s.Ended.Join(b.Lift)
+	s.beginTxns()
 	if s.Restore(); b.Terms.None() {
 		s.From, s.Parts, s.Fronts = 0, map[string]map[int32]*Part{}, nil
 		return

@@ -17,6 +17,8 @@ type Terms struct {
 	Exclude []string `json:"exclude,omitempty"`
 	// GoOn lets a front lift the hold by itself when answers have waited for long.
 	GoOn bool `json:"goOn,omitempty"`
+	// Transactions keeps each one whole with its offsets. Topics must then cover all.
+	Transactions bool `json:"transactions,omitempty"`
 }
 
 // None reports whether the terms ask for nothing.
@@ -25,7 +27,8 @@ func (t Terms) None() bool { return len(t.Topics) == 0 }
 // Equal reports whether two terms say the same.
 func (t Terms) Equal(o Terms) bool {
 	return t.None() && o.None() ||
-		slices.Equal(t.Topics, o.Topics) && slices.Equal(t.Include, o.Include) && slices.Equal(t.Exclude, o.Exclude) && t.GoOn == o.GoOn
+		slices.Equal(t.Topics, o.Topics) && slices.Equal(t.Include, o.Include) && slices.Equal(t.Exclude, o.Exclude) && t.GoOn == o.GoOn &&
+			t.Transactions == o.Transactions
 }
 
 // Selection answers which topics some terms cover. It is safe for concurrent use, and nil covers none.

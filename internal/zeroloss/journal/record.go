@@ -87,6 +87,11 @@ func (r record) sound() bool {
 			}
 		}
 	}
+	for _, p := range r.State.Producers {
+		if p == nil {
+			return false
+		}
+	}
 	for _, w := range r.State.Fronts {
 		if w == nil {
 			return false

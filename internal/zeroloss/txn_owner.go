@@ -1,0 +1,88 @@
+package zeroloss
+
+import (
+	"math"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+)
+
+// Run is a transaction as one partition's log shows it.
+type Run struct {
+	Identity
+	First  int64 // the first record that the owner has seen
+	Marker int64 // [NoMarker] while it is open
+	Commit bool
+	Raises bool // the marker has a higher epoch than the records
+}
+
+// NoMarker is the offset of a marker that has not come.
+const NoMarker = math.MaxInt64
+
+// Index finds the transactions that runs belong to. It is valid only as long as its state does not change.
+type Index struct {
+	s  *State
+	by map[Identity][]named
+}
+
+type named struct {
+	id string
+	*Txn
+}
+
+// Index returns an index of the present transactions.
+func (s *State) Index() Index {
+	x := Index{s, map[Identity][]named{}}
+	for id, t := range s.txns {
+		x.by[t.Identity] = append(x.by[t.Identity], named{id, t})
+	}
+	return x
+}
+
+// find takes the oldest that fits. A later one covers it too if that has put no record into the partition.
+func (x Index) find(k partkey.Key, r Run) (named, bool) {
+	for _, t := range x.by[r.Identity] {
+		for _, c := range t.Covers {
+			if c.Key() == k && r.First < c.End && c.End <= r.Marker {
+				return t, true
+			}
+		}
+	}
+	return named{}, false
+}
+
+// Release says what an owner must do about a run whose marker it has. It may let readers see the run only if free is set.
+// Otherwise it appends the step, if there is one, and asks again. Then no partition shows a transaction that a failover would
+// leave out of another (Z11).
+//
+// fresh says that the journal has been read to its end since the marker came. Only that proves that there is no intent.
+func (x Index) Release(k partkey.Key, r Run, fresh bool) (free bool, step *Step) {
+	t, found := x.find(k, r)
+	switch all := x.by[r.Identity]; {
+	case found && t.Outcome != Undecided:
+		return true, nil
+	case found && r.Commit:
+		return false, &Step{ID: t.id, Identity: r.Identity, Since: x.s.At, Outcome: Committed}
+	case found:
+		return false, &Step{ID: t.id, Identity: r.Identity, Since: x.s.At, Outcome: Aborted}
+	case !r.Commit && r.Raises && len(all) > 0 && all[len(all)-1].Outcome == Committed:
+		// It has timed out, and its producer must not be told later that it has committed (see State.Fate).
+		return false, &Step{ID: all[0].id, Identity: r.Identity, Since: x.s.At, Outcome: Aborted, Fenced: true}
+	}
+	return fresh, nil
+}
+
+// Keeps says whether a failover keeps a run that has not been released, or leaves it out. To keep one with an abort marker is to
+// keep a hole. end is where the partition's copy ends, and the journal must be sealed and trusted. A commit without an intent has
+// not passed a front, and its marker decides.
+func (x Index) Keeps(k partkey.Key, r Run, end int64) bool {
+	t, found := x.find(k, r)
+	if !found {
+		return r.Commit
+	}
+	for _, c := range t.Covers {
+		if c.Key() == k && c.End > end {
+			return false
+		}
+	}
+	return t.Outcome == Committed || t.Outcome == Aborted && r.Marker != NoMarker
+}
