@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/guard"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
@@ -27,6 +28,9 @@ type exchange struct {
 
 	guarded bool       // the guard sees it first
 	amend   moved.Edit // adds the guard's refusals to the answer, or is nil
+
+	decider zeroloss.Decider // nil unless the request must be recorded
+	plain   bool             // and no handler wants to see it
 
 	// dropped is set if the exchange ended normally. Answers that still arrive are discarded.
 	dropped bool
@@ -52,6 +56,10 @@ func (x *exchange) start() {
 	}
 	if x.guarded {
 		guard.Handle(x)
+		return
+	}
+	if x.plain {
+		x.Forward()
 		return
 	}
 	x.s.route.handler.Handle(x)
@@ -81,6 +89,15 @@ func (x *exchange) Ask(req kmsg.Request, cb func(body []byte, err error)) {
 }
 
 func (x *exchange) AskFrame(key, version int16, bufs [][]byte, cb func(body []byte, err error)) {
+	if x.decider != nil && key == x.hdr.Key {
+		x.record(version, bufs, true, cb)
+		return
+	}
+	x.askFrame(key, version, bufs, true, cb)
+}
+
+// askFrame takes asked as a requestEditor does.
+func (x *exchange) askFrame(key, version int16, bufs [][]byte, asked bool, cb func(body []byte, err error)) {
 	if x.over {
 		return
 	}
@@ -97,7 +114,7 @@ func (x *exchange) AskFrame(key, version int16, bufs [][]byte, cb func(body []by
 		size += len(b)
 	}
 	protocol.AppendFrameSize(head[:0], size)
-	edit := x.outgoing(protocol.RequestHeader{Key: key, Version: version, ClientID: x.hdr.ClientID}, true, bufs)
+	edit := x.outgoing(protocol.RequestHeader{Key: key, Version: version, ClientID: x.hdr.ClientID}, asked, bufs)
 	s.fifo.push(awaited{key: key, version: version, corr: x.hdr.CorrelationID, kind: respAsk, x: x, cb: cb, edit: edit})
 	s.upstream.Writev(append([][]byte{head}, bufs...))
 }
@@ -194,6 +211,10 @@ func (x *exchange) ReplyNothing() {
 
 func (x *exchange) Forward() {
 	if x.over {
+		return
+	}
+	if x.decider != nil {
+		x.forwardRecorded()
 		return
 	}
 	s := x.s

@@ -22,6 +22,9 @@ func (f *Front) Protect(side epoch.Side, g zeroloss.Gate) {
 	if f.gates[side] = g; f.sideOf(side).handlers != nil {
 		f.sideOf(side).handlers.Protect(g)
 	}
+	if d, ok := g.(zeroloss.Decider); ok {
+		f.sideOf(side.Other()).handlers.UseDecider(d)
+	}
 }
 
 // Recheck offers the held answers to their gates again. It does not block.

@@ -246,7 +246,7 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 		return 0, h, nil
 	}
 	h.looked = s.looksInto(h)
-	if h.taken = s.route.handler.Takes(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr}); h.taken || h.looked {
+	if h.taken = s.route.handler.Takes(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr}); h.taken || h.looked || s.decider(h.key) != nil {
 		switch most := api.MaxHandled(s.p.limits().MaxFrameBytes); {
 		case size <= most, !api.Has(protocol.TouchHandled): // only the requests of handled APIs grow when decoded
 			h.verdict = reqBuffer
@@ -314,7 +314,8 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 	}
 	x.guarded = guard.Concerns(h.key, h.version, frame, len(frame))
 	s.lookInto(x, h)
-	if !x.local && !x.guarded && (!h.taken || !s.concerns(x)) {
+	x.decider, x.plain = s.decider(h.key), !x.local && !x.guarded && (!h.taken || !s.concerns(x))
+	if x.plain && x.decider == nil {
 		x.Forward()
 		return
 	}

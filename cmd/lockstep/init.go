@@ -44,7 +44,9 @@ carry over. It changes nothing on the clusters, and replaces no file without --f
 			switch {
 			case o.MirrorMaker == "" && (len(o.Source) == 0 || len(o.Destination) == 0):
 				return &usageError{errors.New("give --source and --destination, each as host:port or as a client's file; or give --mm2")}
-			case o.OneWay && len(o.ZeroLoss) > 0:
+			case o.ZeroLossTransactions && len(o.ZeroLoss) > 0:
+				return &usageError{errors.New("--zero-loss-transactions protects all topics: leave --zero-loss out")}
+			case o.OneWay && o.Protects():
 				return &usageError{errors.New("--zero-loss needs both directions: leave --one-way out")}
 			case o.MirrorMaker != "" && max(len(o.Source), len(o.Destination)) > 1:
 				return &usageError{errors.New("with --mm2, --source and --destination each take one alias")}
@@ -71,6 +73,7 @@ carry over. It changes nothing on the clusters, and replaces no file without --f
 	f.StringArrayVar(&o.Hosts, "hosts", nil, "the machines that will run Lockstep, as a,b; at two sites, repeat it as CLUSTER=a,b for those next to each cluster")
 	f.StringArrayVar(&o.Topics, "topics", nil, "a regular expression for the topics to mirror; may be repeated (default: all, or those of --mm2)")
 	f.StringArrayVar(&o.ZeroLoss, "zero-loss", nil, "a regular expression for topics whose clients wait for both clusters, so that a lost site takes no acknowledged record along; may be repeated")
+	f.BoolVar(&o.ZeroLossTransactions, "zero-loss-transactions", false, "protect all topics in that way, and keep each transaction whole with its offsets, so that exactly-once applications stay exact")
 	f.StringVar(&o.Address, "address", "127.0.0.1:19092", "host:port under which clients will reach Lockstep; ports above it are used too, on all interfaces unless it is loopback")
 	f.StringVar(&o.Admin, "admin-address", config.Default().Admin.Address, "host:port of the status page and the admin API")
 	f.StringVar(&o.CertFile, "cert-file", "", "PEM certificate for Lockstep's listeners (default: a self-signed one, if a cluster uses TLS)")
@@ -116,8 +119,8 @@ func printSetup(cmd *cobra.Command, o setup.Options, r *setup.Result) error {
 	for _, note := range r.Notes {
 		a.entry(markWarning, note)
 	}
-	if o.Standby && !r.OneWay && len(o.ZeroLoss) == 0 {
-		a.say("A lost site takes its last records along. Add --zero-loss for topics that must lose none: docs/how-to/zero-loss.md has the price.")
+	if o.Standby && !r.OneWay && !o.Protects() {
+		a.say("A lost site takes its last records along. Add --zero-loss for topics that must lose none, or --zero-loss-transactions for exactly-once applications: docs/how-to/zero-loss.md has the price.")
 	}
 	granting := false
 	for _, c := range r.Clusters {

@@ -46,17 +46,18 @@ func TestInitIgnoresNoFlag(t *testing.T) {
 	connector := write("mm2.json", `{"source.cluster.bootstrap.servers": "a:1", "target.cluster.bootstrap.servers": "b:1", "topics": "theirs"}`)
 	// Each has further arguments, and the text that shows its effect.
 	flags := map[string][]string{
-		"source":        {"--source", "given:1", "given:1"},
-		"destination":   {"--destination", "given:1", "given:1"},
-		"topics":        {"--topics", "given", "given"},
-		"address":       {"--address", "given:9092", "given"},
-		"admin-address": {"--admin-address", "given:9644", "given:9644"},
-		"cert-file":     {"--cert-file", "/given.pem", "/given.pem"},
-		"key-file":      {"--cert-file", "/c.pem", "--key-file", "/given.key", "/given.key"},
-		"standby":       {"--standby", "Disaster recovery"},
-		"one-way":       {"--one-way", "\ndestination:"},
-		"zero-loss":     {"--zero-loss", "given", "zero_loss:"},
-		"hosts":         {"--hosts", "given", "health_address"},
+		"source":                 {"--source", "given:1", "given:1"},
+		"destination":            {"--destination", "given:1", "given:1"},
+		"topics":                 {"--topics", "given", "given"},
+		"address":                {"--address", "given:9092", "given"},
+		"admin-address":          {"--admin-address", "given:9644", "given:9644"},
+		"cert-file":              {"--cert-file", "/given.pem", "/given.pem"},
+		"key-file":               {"--cert-file", "/c.pem", "--key-file", "/given.key", "/given.key"},
+		"standby":                {"--standby", "Disaster recovery"},
+		"one-way":                {"--one-way", "\ndestination:"},
+		"zero-loss":              {"--zero-loss", "given", "zero_loss:"},
+		"zero-loss-transactions": {"--zero-loss-transactions", "transactions: true"},
+		"hosts":                  {"--hosts", "given", "health_address"},
 	}
 	initCommand().Flags().VisitAll(func(f *pflag.Flag) {
 		if !slices.Contains([]string{"mm2", "offline", "config", "force"}, f.Name) { // the runs themselves depend on these

@@ -121,8 +121,8 @@ func (m *Mirror) Fingerprint() map[string]string {
 		sum := sha256.Sum256(fmt.Append(nil, m.SameOffsets))
 		out["same_offsets"] = hex.EncodeToString(sum[:4])
 	}
-	if len(m.ZeroLoss.Topics) > 0 {
-		sum := sha256.Sum256(fmt.Appendf(nil, "%q", m.ZeroLoss))
+	if z := m.ZeroLoss; len(z.Covered()) > 0 {
+		sum := sha256.Sum256(fmt.Appendf(nil, "%q %s %t", z.Covered(), z.WithoutStandby, z.Transactions))
 		out["zero_loss"] = hex.EncodeToString(sum[:4])
 	}
 	if m.Topics.BeginAt.Late() {

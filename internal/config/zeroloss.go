@@ -3,12 +3,25 @@ package config
 import (
 	"fmt"
 	"regexp"
+	"slices"
 )
 
 // ZeroLoss selects the topics whose clients wait for both clusters.
 type ZeroLoss struct {
 	Topics         []string       `yaml:"topics" doc:"RE2 expressions; a mirrored topic is protected when one matches its whole name, unless that begins with two underscores. Empty: none."`
+	Transactions   bool           `yaml:"transactions" doc:"Each transaction is whole with its offsets after a lost cluster, or absent and never acknowledged. This protects all mirrored topics, so it stands in place of topics. It needs Kafka 3.0 or later."`
 	WithoutStandby WithoutStandby `yaml:"without_standby" doc:"What happens while the copy does not get on. hold: writes get a retriable error, until an operator lifts the hold. go_on: after 4 s they go on unprotected, until the copy has caught up."`
+}
+
+// everyTopic is the expression that transactions stands for.
+const everyTopic = ".*"
+
+// Covered returns the expressions for the protected topics. A transaction may write to any topic, and read from any.
+func (z ZeroLoss) Covered() []string {
+	if z.Transactions {
+		return []string{everyTopic}
+	}
+	return z.Topics
 }
 
 // WithoutStandby is what becomes of protected writes that the other cluster doesn't get.
@@ -24,8 +37,8 @@ func (w *WithoutStandby) parse(t string) error { return word(t, w, Hold, GoOn) }
 
 // checkZeroLoss refuses the key where its promise can't hold.
 func (c *Config) checkZeroLoss(m *Mirror, key string, bad report) {
-	topics := m.ZeroLoss.Topics
-	for i, x := range topics {
+	topics := m.ZeroLoss.Covered()
+	for i, x := range m.ZeroLoss.Topics {
 		at := fmt.Sprintf("%s.zero_loss.topics[%d]", key, i)
 		if _, err := regexp.Compile(x); err != nil {
 			bad(at, "%v", err)
@@ -39,6 +52,10 @@ func (c *Config) checkZeroLoss(m *Mirror, key string, bad report) {
 	case len(topics) == 0:
 	case !c.Paired():
 		bad(key+".zero_loss", "needs the key clusters, because both directions are protected and a hold must be lifted without the other cluster: docs/how-to/two-parts.md says how to convert")
+	case m.ZeroLoss.Transactions && len(m.ZeroLoss.Topics) > 0 && !slices.Contains(m.ZeroLoss.Topics, everyTopic):
+		bad(key+".zero_loss.topics", "can't choose topics beside transactions, which protects all because a transaction may touch any: remove one of the two")
+	case m.ZeroLoss.Transactions && !m.Groups.Enabled:
+		bad(key+".groups.enabled", "zero_loss.transactions needs true, because a transaction's offsets belong to it")
 	case m.Acks == AcksLeader:
 		bad(key+".acks", "zero_loss needs all, or the loss of one broker could take acknowledged records from the copy")
 	}

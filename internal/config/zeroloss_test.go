@@ -19,7 +19,9 @@ func TestZeroLossIsRefusedWhereItCannotHold(t *testing.T) {
 		{pair, `zero_loss: {topics: ["("]}`, "zero_loss.topics[0]"},
 		{pair, "zero_loss: {without_standby: go_on}", "nothing would be protected"},
 		{pair, "zero_loss: {topics: [t], without_standby: wait}", "go_on"},
-		{pair, "zero_loss: {topics: [t], transactions: true}", "transactions"},
+		{pair, "zero_loss: {topics: [t], transactions: true}", "can't choose topics beside transactions"},
+		{oneWay, "zero_loss: {transactions: true}", "needs the key clusters"},
+		{pair, "zero_loss: {transactions: true}, groups: {enabled: false}", "a transaction's offsets belong to it"},
 	} {
 		_, err := Parse(fmt.Appendf(nil, c[0], c[1]))
 		require.ErrorContains(t, err, c[2], c[1])
@@ -29,6 +31,12 @@ func TestZeroLossIsRefusedWhereItCannotHold(t *testing.T) {
 	require.Equal(t, Hold, with.Mirrors[0].ZeroLoss.WithoutStandby)
 	require.NotContains(t, without.Mirrors[0].Fingerprint(), "zero_loss", "an earlier release would seem to differ")
 	require.Contains(t, with.Mirrors[0].Fingerprint(), "zero_loss")
+	all, exact := parse(t, fmt.Sprintf(pair, `zero_loss: {topics: [".*"]}`)), parse(t, fmt.Sprintf(pair, "zero_loss: {transactions: true}"))
+	require.NotEqual(t, all.Mirrors[0].Fingerprint(), exact.Mirrors[0].Fingerprint())
+	require.Equal(t, all.Mirrors[0].ZeroLoss.Covered(), exact.Mirrors[0].ZeroLoss.Covered())
+	for _, key := range Changes(with, exact) {
+		require.True(t, Reloadable(key) && OfMirrors(key), key)
+	}
 	for _, key := range Changes(without, with) {
 		require.True(t, Reloadable(key) && OfMirrors(key), key)
 	}

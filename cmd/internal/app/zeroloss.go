@@ -2,6 +2,7 @@ package app
 
 import (
 	"slices"
+	"time"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/protect"
 	"github.com/lockstep-kafka/lockstep/internal/config"
@@ -20,6 +21,7 @@ func (h *half) newKeeper(c *config.Config) {
 	front, cluster := h.proxy.Front(name), sites.Cluster(from.index)
 	h.keeper = protect.New(protect.Options{
 		ID: h.id, Mirror: name, Cluster: cluster, Way: h.way(), Source: from.view, Destination: h.view, Writer: from.urgent, Client: from.client,
+		GroupsCarried: func() time.Time { return h.monitor.GroupsCarried() }, DestinationClient: h.client,
 		JournalClient: h.opts, Replicas: h.rf, Recheck: front.Recheck, Logger: h.log,
 	})
 	front.Protect(cluster.Side(), h.keeper)
@@ -32,14 +34,17 @@ func (h *half) setTerms(c *config.Config) {
 		return
 	}
 	m := &c.Mirrors[0]
-	terms := zeroloss.Terms{Topics: m.ZeroLoss.Topics, Include: m.Topics.Include, Exclude: m.Topics.Exclude, GoOn: m.ZeroLoss.WithoutStandby == config.GoOn}
+	terms := zeroloss.Terms{
+		Topics: m.ZeroLoss.Covered(), Include: m.Topics.Include, Exclude: m.Topics.Exclude,
+		GoOn: m.ZeroLoss.WithoutStandby == config.GoOn, Transactions: m.ZeroLoss.Transactions,
+	}
 	h.keeper.SetTerms(terms, m.Fingerprint())
 }
 
 // protect connects mirrors that don't run yet with the keeper.
 func (h *half) protect(set *mirrors) {
 	if h.keeper != nil && set.manager != nil {
-		set.manager.Protect(h.keeper.Journal(), h.keeper.Protects)
+		set.manager.Protect(h.keeper.Journal(), h.keeper.Protects, h.keeper)
 	}
 }
 

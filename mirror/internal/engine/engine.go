@@ -224,6 +224,7 @@ func (e *Engine) workersConfig() pipeline.Config {
 		Mirror: e.Mirror, Source: e.Source, Dest: e.Dest, SourcePool: e.src, DestPool: e.dst, SourceEnds: e.ends.src,
 		Spools: e.Spools, Logger: e.Logger, HoldsStart: e.LastGroups != nil,
 		RefreshSource: e.RefreshSource, RefreshDest: e.RefreshDest, SyncConfigs: func() {}, Unclean: e.Unclean,
+		Decides: func() bool { return e.Journal != nil && e.Journal.Decides() }, Ended: func(k partkey.Key) { e.Journal.Ended(k) },
 		Tuning: pipeline.Tuning{
 			Acks: t.Acks, FetchMaxBytes: t.FetchMaxBytes, FetchPartitionMaxBytes: t.FetchPartitionMaxBytes,
 			ProduceMaxBytes: t.ProduceMaxBytes, Lanes: t.Lanes, SlowWorkers: t.SlowWorkers,

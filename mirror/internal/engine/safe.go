@@ -11,8 +11,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// Journal is where the owner of a protected partition says how far that is safe. Only Claim may block.
+// Journal is where the owner of a protected partition says how far that is safe. Only Claim and Seal may block.
 type Journal interface {
+	Outcomes
 	Protects(topic string) bool
 	// Claim voids what earlier owners write from now on. promised is the highest offset that they have called safe.
 	Claim(ctx context.Context, k partkey.Key, history string) (token uint64, promised int64, err error)

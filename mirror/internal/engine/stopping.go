@@ -40,6 +40,7 @@ type stopping struct {
 	groupsDone *epoch.Stop // st as it was when the groups were synced
 	noWindow   bool        // the window can't be appended, and the stop goes on without it
 	unmerged   bool        // the window's batches are appended one by one, because merged ones have failed
+	sealed     bool        // see seal
 	primed     bool        // see prime
 	start      int64       // of the physical log, when it was last read
 
@@ -69,6 +70,9 @@ func (p *stopping) next() job { return p.step }
 func (p *stopping) step(ctx context.Context) error {
 	if !p.quiet(ctx, p.since) {
 		return nil
+	}
+	if err := p.seal(ctx); err != nil {
+		return err
 	}
 	p.mu.Lock()
 	p.reload()

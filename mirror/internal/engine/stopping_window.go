@@ -35,6 +35,11 @@ func (p *stopping) stopWindow(ctx context.Context, st *epoch.Stop, rec *ledger.R
 		st.Read = &read
 		return nil
 	}
+	if p.eng.Journal != nil {
+		if keeps := p.eng.Journal.Keeps(p.Key()); keeps != nil {
+			p.pipe.SettleLeftover(w, keeps)
+		}
+	}
 	// The span can't open behind a local transaction, which would hold its readers back (H9), and each further try
 	// would append the window again.
 	stable, err := p.eng.ends.dst.Stable(ctx, dst.Addr, p.topic, p.partition, dst.Epoch)

@@ -128,6 +128,9 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool
 	if x.Force {
 		s.releaseAll(x)
 	}
+	if stopping {
+		s.raise(parts)
+	}
 	s.applyAll(ctx, x, stopping)
 
 	for _, l := range s.late {

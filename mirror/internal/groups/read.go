@@ -207,7 +207,7 @@ func (s *Sync) read(ctx context.Context, picked map[string]bool, x pass, limit t
 	}
 	rctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	s.src.offsets(rctx, names, take)
+	s.readDecided(ctx, rctx, names, x, take)
 	s.src.shareOffsets(rctx, shares, s.mirroredEnd, func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
 		assumed := s.fillStarts(rctx, name, ts, x)
 		take(name, ts, err)

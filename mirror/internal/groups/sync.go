@@ -68,6 +68,7 @@ type Look struct {
 // Sync syncs the groups of one mirror.
 type Sync struct {
 	o        Options
+	outcomes Outcomes // may be nil
 	log      *slog.Logger
 	met      *mirrorMetrics
 	src, dst *cluster

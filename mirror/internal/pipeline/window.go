@@ -49,6 +49,7 @@ func (p *Pipeline) setWindow(w *window.Window) {
 	p.txns.window, p.txns.wanted = w, nil
 	p.txns.written, p.txns.safe = window.Start{}, window.Start{}
 	p.token++ // a fetch that is under way asked at the old one's end
+	p.tellEnded()
 }
 
 // dropWindows forgets all that was fetched beyond the queue. mu is held.
@@ -79,7 +80,7 @@ func (p *Pipeline) runningWindow() *window.Window {
 	}
 	switch w := p.txns.window; {
 	case w == nil:
-	case !w.Covers(p.walk.Position): // the destination lost records before it
+	case !w.Covers(p.walk.Position), w.Settled(): // the destination lost records before it, or a stop has used it up
 		p.setWindow(nil)
 	case p.ws.Memory.Windows.Used() > p.ws.Memory.Windows.Limit/unsafeShare:
 		p.trim(w, p.logEnd())
@@ -142,8 +143,9 @@ func (p *Pipeline) intoWindow(spec fetchSpec, a *kmsg.FetchResponseTopicPartitio
 	stop := chunks.Walk(&checked, spec.current, a.RecordBatches, nil, func(chunks.Chunk) {})
 	ok := w.Add(window.Answer{
 		Records: a.RecordBatches, End: checked.Position, Committed: !spec.uncommitted, Aborted: a.AbortedTransactions,
-		Stable: p.stats.SourceEnd, High: a.HighWatermark,
+		Stable: p.stats.SourceEnd, High: a.HighWatermark, Gated: p.decides(),
 	}, now)
+	p.tellEnded()
 	if err := p.spoolErr(); ok && err != nil && w.Full() {
 		ok = w.Force()
 		p.lastErr = "a failover now would lose what was committed behind an open transaction: " + err.Error()

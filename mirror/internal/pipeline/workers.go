@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ratelimit"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
@@ -17,7 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 )
 
-// Config is what the pipelines of one mirror share. All fields but Spools are required.
+// Config is what the pipelines of one mirror share. All fields but Spools, Decides and Ended are required.
 type Config struct {
 	Mirror       string
 	Source, Dest *kconn.Dialer
@@ -37,6 +38,10 @@ type Config struct {
 	RefreshSource, RefreshDest, SyncConfigs func()
 	// Unclean reports whether a topic follows unclean leader elections on the source.
 	Unclean func(topic string) bool
+	// Decides reports whether transactions wait for [Pipeline.Release], and Ended says that some of a partition do. Neither
+	// may block or call the pipeline.
+	Decides func() bool
+	Ended   func(partkey.Key)
 }
 
 // Tuning holds the settings that mirror.Tuning explains. There are no defaults here.

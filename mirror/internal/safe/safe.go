@@ -2,6 +2,7 @@
 // hold their clients' answers until then, so nothing here waits for more than it must.
 //
 // safe.go has the claims, marks.go writes the marks, and probe.go compares partitions with the source when the journal asks.
+// outcomes.go tells it how transactions have ended.
 package safe
 
 import (
@@ -27,8 +28,9 @@ import (
 type Options struct {
 	Journal *journal.Journal
 	// Protects reports whether fronts may hold a topic. It must not block.
-	Protects func(topic string) bool
-	Source   *kgo.Client
+	Protects     func(topic string) bool
+	Transactions Transactions
+	Source       *kgo.Client
 	// Known reports whether the ledger has a partition, and Look has the mirror look for new ones. Neither may block.
 	Known  func(partkey.Key) bool
 	Look   func()
@@ -37,12 +39,14 @@ type Options struct {
 
 // Reporter is an [engine.Journal].
 type Reporter struct {
-	o      Options
-	engine *engine.Engine
-	wake   jobs.Wake
+	o         Options
+	engine    *engine.Engine
+	wake      jobs.Wake
+	endedWake jobs.Wake
 
 	mu     sync.Mutex // no other lock is taken under it
 	moved  set
+	ended  map[partkey.Key]bool
 	lanes  map[string]set // by the address of a broker of the destination; it has a goroutine while it is here
 	probes map[partkey.Key]probe
 }
@@ -53,7 +57,10 @@ var _ engine.Journal = (*Reporter)(nil)
 
 // New returns a reporter, which writes no mark until Run.
 func New(o Options) *Reporter {
-	return &Reporter{o: o, wake: make(jobs.Wake, 1), moved: set{}, lanes: map[string]set{}, probes: map[partkey.Key]probe{}}
+	return &Reporter{
+		o: o, wake: make(jobs.Wake, 1), endedWake: make(jobs.Wake, 1), moved: set{}, ended: map[partkey.Key]bool{}, lanes: map[string]set{},
+		probes: map[partkey.Key]probe{},
+	}
 }
 
 // Protects implements [engine.Journal].
@@ -104,6 +111,7 @@ func (r *Reporter) Run(ctx context.Context, e *engine.Engine) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { r.follow(ctx) })
+	wg.Go(func() { r.releaseEnded(ctx) })
 	for {
 		select {
 		case <-r.wake:

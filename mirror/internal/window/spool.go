@@ -75,7 +75,7 @@ func (w *Window) Spill() (Entry, bool) {
 		e.Batches, e.Next, s.sealed = append(e.Batches, s.data...), s.next, true
 	}
 	if e.Next == w.end && w.Whole() {
-		e.Whole = max(w.Limit(), w.start.Offset)
+		e.Whole = max(w.marked(), w.start.Offset)
 	}
 	return e, true
 }
@@ -93,9 +93,9 @@ func (w *Window) Evict() { w.free(w.SpooledEnd()) }
 // transactions have their markers there too. Unlike [Window.SpooledEnd], they outlast a trim.
 func (w *Window) Copied() (end, stable int64) {
 	if w.copied.end == w.end && !w.txns.anyForced() {
-		w.copied.stable = max(w.copied.stable, w.Limit())
+		w.copied.stable = max(w.copied.stable, w.marked())
 	}
-	return w.copied.end, w.copied.stable
+	return w.copied.end, w.txns.firstEnded(w.copied.stable)
 }
 
 // Duplicated is [Window.Spilled], but keeps the batches in memory too.
@@ -149,6 +149,7 @@ type Replay struct {
 	Start  Start // where the destination's log ends
 	// Longest prefers an earlier window that reaches further to one that was begun again, unless that has a newer epoch.
 	Longest bool
+	Gated   bool // as in an [Answer]
 
 	w, longest *Window
 }
@@ -173,6 +174,7 @@ func (r *Replay) Take(e Entry, at int64) bool {
 	case r.w != nil && e.From == r.w.end && e.Epoch == r.w.epoch:
 	case e.Floor <= r.Start.Offset && r.Start.Offset < e.Next && epoch == r.Start.Epoch:
 		r.longest, r.w = r.Window(), New(r.Pool, r.Budget, r.Start, false)
+		r.w.txns.gated = r.Gated
 	default:
 		return false
 	}

@@ -8,6 +8,7 @@ import (
 	"sort"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -16,10 +17,15 @@ import (
 type txns struct {
 	open    map[int64]openTxn
 	aborted map[int64][]offsets // in the order of the log
+
+	gated   bool           // a marker releases nothing by itself (outcomes.go)
+	ended   []zeroloss.Run // those that wait for their release
+	dropped []epoch.Txn    // those of them that a failover has left out
 }
 
 type openTxn struct {
 	first int64
+	epoch int16 // the producer's
 	// undecided is the first record that a READ_COMMITTED answer did not vouch for,
 	// or math.MaxInt64. Only the marker tells what became of the records from there on.
 	undecided int64
@@ -51,10 +57,14 @@ func (x *txns) note(b protocol.Batch, committed bool) {
 		if begun && t.undecided < base && !b.IsCommitMarker() {
 			x.aborted[id] = append(x.aborted[id], offsets{t.undecided, base})
 		}
+		if begun && x.gated && !t.forced {
+			who := zeroloss.Identity{Producer: id, Epoch: t.epoch}
+			x.ended = append(x.ended, zeroloss.Run{Identity: who, First: t.first, Marker: base, Commit: b.IsCommitMarker(), Raises: b.ProducerEpoch() > t.epoch})
+		}
 		delete(x.open, id)
 	case b.NumRecords() > 0:
 		if !begun {
-			t = openTxn{first: base, undecided: math.MaxInt64}
+			t = openTxn{first: base, epoch: b.ProducerEpoch(), undecided: math.MaxInt64}
 		}
 		if !committed {
 			t.undecided = min(t.undecided, base)
@@ -109,7 +119,7 @@ func (x *txns) closeBelow(offset int64) {
 		case t.undecided == math.MaxInt64:
 			delete(x.open, id)
 		default:
-			x.open[id] = openTxn{first: t.undecided, undecided: t.undecided}
+			x.open[id] = openTxn{first: t.undecided, epoch: t.epoch, undecided: t.undecided}
 		}
 	}
 }
@@ -141,7 +151,7 @@ func (x *txns) forgetBelow(offset int64) {
 }
 
 func (x *txns) list() []epoch.Txn {
-	var out []epoch.Txn
+	out := slices.Clone(x.dropped)
 	for id, t := range x.open {
 		if t.held() < math.MaxInt64 {
 			out = append(out, epoch.Txn{Producer: id, First: t.held()})

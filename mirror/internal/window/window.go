@@ -8,8 +8,9 @@
 // a stop can append the rest of every transaction that readers have seen (R5).
 //
 // window.go holds the batches, txns.go knows how each transaction ended, and
-// spool.go moves batches out of memory and back. The package does no I/O and reads
-// no clock. A Window is not safe for concurrent use.
+// spool.go moves batches out of memory and back. outcomes.go lets zero_loss decide
+// about transactions. The package does no I/O and reads no clock.
+// A Window is not safe for concurrent use.
 package window
 
 import (
@@ -83,6 +84,7 @@ type Window struct {
 	crossed time.Time // when a batch last came behind another producer's open transaction
 	check   check
 	whole   bool
+	settled bool
 	lastTxn struct { // the newest transactional batch
 		next int64
 		at   time.Time
@@ -114,6 +116,7 @@ type Answer struct {
 	Committed    bool  // the Fetch was READ_COMMITTED, so Aborted is complete
 	Aborted      []kmsg.FetchResponseTopicPartitionAbortedTransaction
 	Stable, High int64
+	Gated        bool // the transactions that end in it wait for [Window.Release]
 }
 
 // Add copies an answer's batches into the window. It returns false if a
@@ -121,6 +124,7 @@ type Answer struct {
 // window and fetches its stretch again with READ_COMMITTED.
 func (w *Window) Add(a Answer, now time.Time) bool {
 	aborted, left := protocol.NewAbortedTxns(a.Aborted), len(a.Records)
+	w.txns.gated = a.Gated
 	for b := range Batches(a.Records) {
 		decided := a.Committed && b.BaseOffset() < a.Stable // old brokers may send more (KAFKA-9807)
 		dropped := aborted.Pass(b) && decided
@@ -259,7 +263,10 @@ func (w *Window) Urgent(now time.Time) bool {
 
 // Limit is the offset below which batches may be shown: the first record of a transaction whose marker is missing stays
 // hidden, with all that follows (R2).
-func (w *Window) Limit() int64 { return w.txns.firstHeld(min(w.end, w.stable)) }
+func (w *Window) Limit() int64 { return w.txns.firstEnded(w.marked()) }
+
+// marked is the offset below which every transaction has its marker in the window.
+func (w *Window) marked() int64 { return w.txns.firstHeld(min(w.end, w.stable)) }
 
 // Whole reports whether the window holds the marker of every transaction that
 // has a record below [Window.Limit].

@@ -5,6 +5,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 )
@@ -26,12 +27,14 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 			replyKmsg(x, r)
 			return
 		}
-		there := producers.Recall(h.moves.Stops, producers.Txn{
+		there, fate := h.recall(producers.Txn{
 			TransactionalID: q.TransactionalID, ProducerID: q.ProducerID, Epoch: q.ProducerEpoch, OwnEpoch: version >= endTxnWithID,
 		})
 		_, sink := producers.SinkOf(q.TransactionalID)
 		switch {
-		case q.Commit && sink && there.Outcome == producers.Committed && h.outranMirror(x, q.TransactionalID, there):
+		case fate == zeroloss.FateUnread:
+			r.ErrorCode = kerr.CoordinatorLoadInProgress.Code
+		case q.Commit && sink && there.Outcome == producers.Committed && fate != zeroloss.FateWhole && h.outranMirror(x, q.TransactionalID, there):
 		case q.Commit && there.Outcome == producers.Committed:
 			// This is the source's answer. The next transaction is the one to be aborted.
 			r.ErrorCode, r.ProducerID, r.ProducerEpoch = 0, producers.Owned(q.ProducerID), q.ProducerEpoch+1

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -11,6 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -21,9 +23,10 @@ import (
 // the broker's authorisation applies.
 type Handlers struct {
 	view             View
-	moves            movesView    // the same view; nil if it knows nothing of clients that move
-	switches         switchView   // the same view; nil if it knows no switches
-	notes            ledger.Notes // the same view; nil if it has no notes
+	moves            movesView                        // the same view; nil if it knows nothing of clients that move
+	switches         switchView                       // the same view; nil if it knows no switches
+	notes            ledger.Notes                     // the same view; nil if it has no notes
+	decider          atomic.Pointer[zeroloss.Decider] // see UseDecider
 	putTrim          PutTrim
 	refusals         refusalLog
 	detach           detachView

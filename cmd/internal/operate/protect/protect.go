@@ -4,6 +4,7 @@
 //   - gate.go decides which answers the front releases, and names.go finds the topics that they are about.
 //   - upkeep.go keeps the source's ledger and the destination's journal in step.
 //   - status.go says what is protected, and report.go what a failover has lost.
+//   - decide.go records transactions, transactions.go is their upkeep, and transactions_report.go words their standing.
 package protect
 
 import (
@@ -44,9 +45,12 @@ type Options struct {
 	Source, Destination *ledger.View
 	Writer              *ledger.Writer
 	Client              *kgo.Client
-	// JournalClient and Replicas are for the destination.
-	JournalClient []kgo.Opt
-	Replicas      int
+	// GroupsCarried returns the time before which all commits of groups are on the destination, or zero.
+	GroupsCarried func() time.Time
+	// DestinationClient, JournalClient and Replicas are for the destination.
+	DestinationClient *kgo.Client
+	JournalClient     []kgo.Opt
+	Replicas          int
 	// Recheck has the front offer its held answers again. It must not block.
 	Recheck func()
 	Logger  *slog.Logger
@@ -179,7 +183,7 @@ func (k *Keeper) Run(ctx context.Context) (err error) {
 		during, cancel := context.WithCancel(ctx)
 		var wg sync.WaitGroup
 		wg.Go(func() { defer cancel(); err = k.journal.Run(during) })
-		for _, f := range []func(context.Context){k.sendAsks, k.findNames, k.keepJournal} {
+		for _, f := range []func(context.Context){k.sendAsks, k.findNames, k.keepJournal, k.keepTransactions} {
 			wg.Go(func() { f(during) })
 		}
 		k.watch(during)

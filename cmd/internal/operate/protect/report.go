@@ -2,6 +2,7 @@ package protect
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -26,12 +27,15 @@ func (k *Keeper) Report(ctx context.Context, st epoch.Switch) (r *zeroloss.Repor
 	k.awaitWords(ctx, st)
 	ctx, cancel := context.WithTimeout(ctx, requestLimit)
 	defer cancel()
-	if err := ask.Persist(ctx, func() error { return k.journal.Append(ctx, zeroloss.Entry{Close: true}) }); err != nil {
+	if err := ask.Persist(ctx, func() error {
+		return errors.Join(k.Seal(ctx, st.Seq), k.journal.Append(ctx, zeroloss.Entry{Close: true}))
+	}); err != nil {
 		return nil, "Zero loss can't be confirmed, because " + why(zeroloss.Topic{Cause: zeroloss.Unread}) + "."
 	}
 	heard := k.o.Source.FreshAt() // before the lifts are read
 	others := k.others()
 	k.journal.Read(func(s *zeroloss.State) { r = s.Report(others, st.Claim, k.kept) })
+	k.reportTransactions(ctx, r, others, st.Claim)
 	return r, words(r, heard)
 }
 
@@ -88,6 +92,9 @@ func words(r *zeroloss.Report, heard time.Time) string {
 			return why(t) == cause
 		})
 		sentences = append(sentences, "Zero loss can't be confirmed for "+some(names)+", because "+cause)
+	}
+	if r.Transactions != nil {
+		sentences = append(sentences, txnWords(r, heard))
 	}
 	if len(sentences) == 0 {
 		return "Zero loss can't be confirmed, because the copy of no protected topic had begun."

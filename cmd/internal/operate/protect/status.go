@@ -86,6 +86,7 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	if z.Text = summary(protected, len(z.Topics)); unheard && len(protected) > 0 {
 		z.Text = "Zero loss: " + plural.Of(len(protected), "topic") + " protected (" + some(protected) + ")" + unlessLifted(heard) + "."
 	}
+	k.statusOfTransactions(z, &troubles, others, missing, unheard)
 	return z, troubles.Counted(k.o.Mirror)
 }
 
@@ -118,6 +119,12 @@ func why(t zeroloss.Topic) string {
 		return "the source does not answer, so the hold may have been lifted there"
 	case zeroloss.MayGoOn:
 		return "go_on is set, and not every instance could say what it has released"
+	case zeroloss.Earlier:
+		return "those from before the hold are not known to be on the destination with their offsets"
+	case zeroloss.NotWhole:
+		return "not every topic is known to be whole"
+	case zeroloss.Differs:
+		return "a partition has not failed over as the journal says"
 	case zeroloss.NotKept:
 		return "a partition has not failed over, or its copy lacks older records"
 	}

@@ -21,12 +21,15 @@ func (k *checker) zeroLoss(ctx context.Context, m *config.Mirror, src, dst *side
 		s := zeroloss.Select(zeroloss.Terms{Topics: expressions, Include: []string{".*"}})
 		return slices.DeleteFunc(selected.Names(), func(name string) bool { return !s.Covers(name) })
 	}
-	for _, x := range m.ZeroLoss.Topics {
+	for _, x := range m.ZeroLoss.Covered() {
 		if len(covered(x)) == 0 {
 			k.add(Warn, m.Name, what, "%q matches no mirrored topic, so it protects none yet", x)
 		}
 	}
-	names := covered(m.ZeroLoss.Topics...)
+	if m.ZeroLoss.Transactions {
+		k.zeroLossTransactions(ctx, m, src, dst)
+	}
+	names := covered(m.ZeroLoss.Covered()...)
 	if len(names) == 0 {
 		return
 	}

@@ -22,5 +22,9 @@ func TestWhatWouldBreakZeroLoss(t *testing.T) {
 		find(t, found, OK, "dc1", "zero_loss", "it covers 2 topics")
 		find(t, found, Warn, "dc1", "zero_loss", `"payments" matches no mirrored topic`)
 		find(t, found, Fail, "east", "zero_loss", "orders-2")
+		c.Mirrors[0].ZeroLoss.Topics, c.Mirrors[0].ZeroLoss.Transactions = nil, true
+		found = Run(t.Context(), c)
+		find(t, found, OK, "dc1", "zero_loss", "it keeps each transaction whole")
+		find(t, found, Fail, "east", "zero_loss", "orders-2")
 	})
 }

@@ -21,17 +21,18 @@ import (
 // Options are the flags of the verb.
 type Options struct {
 	// Source and Destination are addresses and files. With MirrorMaker, each is at most one alias.
-	Source, Destination []string
-	MirrorMaker         string
-	Topics              []string
-	Standby             bool     // for disaster recovery instead of a migration
-	OneWay              bool     // the source is only read
-	ZeroLoss            []string // the topics whose clients wait for both clusters
-	Hosts               []string
-	Address, Admin      string
-	CertFile, KeyFile   string // of the listeners
-	Path                string
-	Force, Offline      bool
+	Source, Destination  []string
+	MirrorMaker          string
+	Topics               []string
+	Standby              bool     // for disaster recovery instead of a migration
+	OneWay               bool     // the source is only read
+	ZeroLoss             []string // the topics whose clients wait for both clusters
+	ZeroLossTransactions bool     // all of them do, and so do transactions
+	Hosts                []string
+	Address, Admin       string
+	CertFile, KeyFile    string // of the listeners
+	Path                 string
+	Force, Offline       bool
 }
 
 // Result says what was found and written.
@@ -77,6 +78,9 @@ type plan struct {
 	files    *files
 	notes    []string
 }
+
+// Protects reports whether the file gets the key zero_loss.
+func (o Options) Protects() bool { return len(o.ZeroLoss) > 0 || o.ZeroLossTransactions }
 
 // Run writes the configuration. If it fails, it leaves every file as it was.
 func Run(ctx context.Context, o Options) (*Result, error) {
@@ -172,7 +176,7 @@ func newPlan(o Options) (*plan, error) {
 		}
 		f.Mirror.Topics.Include = o.Topics
 	}
-	f.Mirror.ZeroLoss.Topics = o.ZeroLoss
+	f.Mirror.ZeroLoss.Topics, f.Mirror.ZeroLoss.Transactions = o.ZeroLoss, o.ZeroLossTransactions
 	if len(f.Mirror.Topics.Include) == 0 {
 		return nil, errors.Join(fmt.Errorf("%s selects no topic that Lockstep can select too: name some with --topics", o.MirrorMaker), errors.New(strings.Join(f.Notes, "\n")))
 	}

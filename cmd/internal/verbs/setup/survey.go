@@ -70,7 +70,7 @@ func (p *plan) survey(ctx context.Context) error {
 		return fmt.Errorf("source and destination are the same cluster (%s): correct one of them", p.src.id)
 	}
 	if !p.OneWay && !p.src.fit {
-		if len(p.ZeroLoss) > 0 {
+		if p.Protects() {
 			return errors.New("the source is older than Kafka 2.8, so it can't follow the other cluster: leave --zero-loss out")
 		}
 		if len(p.sites) > 1 {

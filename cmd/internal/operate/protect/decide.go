@@ -1,0 +1,127 @@
+package protect
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/journal"
+)
+
+var _ zeroloss.Decider = (*Keeper)(nil)
+
+// Decides implements [zeroloss.Decider]. An instance that has read neither the journal nor a promise goes by its file.
+func (k *Keeper) Decides() (decides bool) {
+	if !k.Active() {
+		return false
+	}
+	loaded := k.journal.Read(func(s *zeroloss.State) { decides = k.front(s).HoldsTransactions() })
+	return decides || !loaded && k.promise() == nil && k.file.Load().terms.Transactions
+}
+
+// recordLimit bounds one try, so that a lift is noticed.
+const recordLimit = stalledAfter / 2
+
+// Record implements [zeroloss.Decider].
+func (k *Keeper) Record(ctx context.Context, st zeroloss.Step) bool {
+	st.ID = valid(st.ID)
+	for since, named := time.Now(), false; ctx.Err() == nil; backoff.Sleep(ctx, pace/10) {
+		var goOn bool
+		k.journal.Read(func(s *zeroloss.State) { goOn = k.front(s).GoesOn() })
+		leaving, _ := k.leaving()
+		if goOn && !leaving && time.Since(since) >= stalledAfter && k.Decides() {
+			k.goOn(ctx, partkey.Of(journal.Topic, 0))
+		}
+		if !k.Decides() {
+			return true
+		}
+		if named = named || k.name(st.Offsets); named {
+			if has, err := k.record(ctx, &st); err == nil {
+				return has
+			}
+		}
+	}
+	return false
+}
+
+// valid returns a client's text as the journal's JSON gives it back.
+func valid(text string) string { return strings.ToValidUTF8(text, "\uFFFD") }
+
+// name reports whether all offsets have their topic's name.
+func (k *Keeper) name(offsets []zeroloss.Offset) bool {
+	for i := range offsets {
+		o := &offsets[i]
+		if o.Group, o.Metadata = valid(o.Group), valid(o.Metadata); o.Topic == "" {
+			o.Topic = k.nameOf(o.TopicID)
+		}
+	}
+	return !slices.ContainsFunc(offsets, func(o zeroloss.Offset) bool { return o.Topic == "" })
+}
+
+// record tries once.
+func (k *Keeper) record(ctx context.Context, st *zeroloss.Step) (has bool, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, recordLimit)
+	defer cancel()
+	if err := k.journal.Await(ctx, func(s *zeroloss.State) bool { return s.Ready(st) }); err != nil {
+		return false, err
+	}
+	k.journal.Hurry()
+	at, err := k.journal.Write(ctx, zeroloss.Entry{Step: new(*st)})
+	if err == nil {
+		err = k.journal.Await(ctx, func(s *zeroloss.State) bool { has = s.Has(st, at); return s.At >= at })
+	}
+	return has, err
+}
+
+// Seal ends the decisions for the failover in a state of the switch, if the journal makes any.
+func (k *Keeper) Seal(ctx context.Context, seq int64) (err error) {
+	for k.Active() {
+		var sealed, decides bool
+		loaded := k.journal.Read(func(s *zeroloss.State) { sealed, decides = max(s.Sealed, s.Opened) >= seq, s.Terms.Transactions })
+		if loaded && (sealed || !decides) || !loaded && !k.Decides() {
+			break
+		}
+		limit, cancel := context.WithTimeout(ctx, requestLimit)
+		err = k.journal.Append(limit, zeroloss.Entry{Seal: &zeroloss.Seal{Seq: seq, Lift: k.lift()}})
+		if cancel(); err != nil && !backoff.Sleep(ctx, pace/4) {
+			return err
+		}
+	}
+	return nil
+}
+
+// Fate implements [zeroloss.Decider].
+func (k *Keeper) Fate(id string, who zeroloss.Identity, ownEpoch bool) (fate zeroloss.Fate) {
+	if !k.Active() {
+		return zeroloss.FateUntold
+	}
+	leftOut := map[partkey.Key][]int64{}
+	k.o.Destination.Each(func(p *ledger.Partition) {
+		if r := p.Record; r != nil && r.State == epoch.StateStopped && r.Left != nil {
+			for _, t := range r.Left.Open {
+				if key := partkey.Of(p.Topic, p.Partition); t.Producer == who.Producer && !earlierEpoch(k.o.Destination.StopOf(r), t, who.Epoch) {
+					leftOut[key] = append(leftOut[key], t.First)
+				}
+			}
+		}
+	})
+	if !k.journal.Read(func(s *zeroloss.State) { fate = s.Fate(valid(id), who, ownEpoch, leftOut) }) && k.file.Load().terms.Transactions {
+		return zeroloss.FateUnread
+	}
+	return fate
+}
+
+// earlierEpoch reports whether a transaction that was left out is known to have a lower epoch. stop may be nil.
+func earlierEpoch(stop *producers.Stop, t epoch.Txn, than int16) bool {
+	if stop == nil || stop.Producers[t.Producer] == nil {
+		return false
+	}
+	return slices.ContainsFunc(stop.Producers[t.Producer].Batches, func(b producers.Batch) bool { return b.Offset >= t.First && b.Epoch < than })
+}

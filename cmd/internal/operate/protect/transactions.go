@@ -1,0 +1,252 @@
+package protect
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/cutover/regroup"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+)
+
+// txnUpkeep belongs to the goroutine of [Keeper.keepTransactions].
+type txnUpkeep struct {
+	upkeep
+	earlier earlier
+	// offsets and producers are when those were last looked at.
+	offsets, producers look
+	old                int64 // a position that is older than producersEvery
+}
+
+type look struct {
+	when time.Time
+	at   int64 // the journal's position then
+}
+
+// earlier is what must arrive before transactions are protected. The journal knows too little of those that began before every
+// front held every topic (Z15).
+type earlier struct {
+	at    int64                      // the position from which on they did; 0 until then
+	open  kadm.DescribedTransactions // those that were open then, and still are
+	ends  map[partkey.Key]int64      // what was safe when the last had ended, where that is not stable yet
+	ended time.Time                  // when that was; zero until then
+	asked time.Time                  // when the groups were last looked at
+}
+
+const (
+	// groupsEvery spaces a question that goes over all partitions.
+	groupsEvery = 500 * time.Millisecond
+	// offsetsEvery bounds how long a failover could undo the reset of a group.
+	offsetsEvery = 2 * time.Second
+	// producersEvery is the least time for which the journal remembers a producer's last transaction.
+	producersEvery = time.Minute
+)
+
+// keepTransactions takes the steps that only transactions need, until ctx ends.
+func (k *Keeper) keepTransactions(ctx context.Context) {
+	u := &txnUpkeep{upkeep: upkeep{Keeper: k}}
+	for ctx.Err() == nil {
+		here, there := k.o.Source.SwitchChanged(), k.o.Destination.SwitchChanged()
+		var needed bool
+		k.journal.Read(func(s *zeroloss.State) { needed = s.Terms.Transactions || s.Sealed > 0 })
+		for _, step := range []func(context.Context) error{u.open, u.awaitEarlier, u.forgetOffsets, u.forgetProducers} {
+			if !needed || k.journal.Err() != nil {
+				break
+			}
+			limit, cancel := context.WithTimeout(ctx, requestLimit)
+			if err := step(limit); err != nil {
+				k.o.Logger.Debug("a step of zero_loss will be tried again", "err", err)
+			}
+			cancel()
+		}
+		select {
+		case <-here:
+		case <-there:
+		case <-time.After(pace):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// open ends a seal when the clients are back on the source.
+func (u *txnUpkeep) open(ctx context.Context) error {
+	st, due := u.o.Destination.Switch(u.o.Mirror), false
+	leaving, _ := u.leaving()
+	u.judge(func(known zeroloss.Upkeep) {
+		due = known.InUse && !leaving && st.Settled() && known.Journal.Sealed > 0 && st.Seq > known.Journal.Sealed
+	})
+	if !due {
+		return nil
+	}
+	return u.journal.Append(ctx, zeroloss.Entry{Open: st.Seq})
+}
+
+// awaitEarlier takes the next step towards the entry from which on transactions are protected.
+func (u *txnUpkeep) awaitEarlier(ctx context.Context) (err error) {
+	e := &u.earlier
+	var due, idle bool
+	var held int64
+	u.judge(func(known zeroloss.Upkeep) {
+		s := known.Journal
+		if due = s.ExactDue() && !s.Ended.After(known.Lift); !due || !known.InUse || e.at < max(s.Begun, s.Need, s.Forgot) || e.at > s.At {
+			*e = earlier{}
+		}
+		// Only a planned switch brings clients without a lift, and that leaves nothing behind.
+		if idle = !known.InUse; due && e.at == 0 && (idle || s.AllHeld(zeroloss.Others{Lift: known.Lift, Registered: known.Registered})) {
+			held = s.At
+		}
+	})
+	switch {
+	case !due || max(held, e.at) == 0:
+		return nil
+	case idle:
+		return u.journal.Append(ctx, zeroloss.Entry{Exact: held})
+	case e.ended.IsZero():
+		if err := u.awaitEnded(ctx, held); err != nil || e.ended.IsZero() {
+			return err
+		}
+	}
+	u.journal.Read(func(s *zeroloss.State) {
+		maps.DeleteFunc(e.ends, func(k partkey.Key, end int64) bool { p := s.Part(k); return p.MostStable >= min(end, p.MostSafe) })
+	})
+	if len(e.ends) > 0 || time.Since(e.asked) < groupsEvery {
+		return nil
+	}
+	if e.asked = time.Now(); !u.o.GroupsCarried().After(e.ended) {
+		return nil
+	}
+	return u.journal.Append(ctx, zeroloss.Entry{Exact: e.at})
+}
+
+// awaitEnded asks the coordinators. held is the position at which the wait begins, or 0 if it has begun before.
+func (u *txnUpkeep) awaitEnded(ctx context.Context, held int64) error {
+	e, adm := &u.earlier, kadm.NewClient(u.o.Client)
+	listed, err := adm.ListTransactions(ctx, nil, []string{"Ongoing", "PrepareCommit"})
+	if err != nil {
+		return err
+	}
+	ids := slices.DeleteFunc(listed.TransactionalIDs(), func(id string) bool {
+		_, was := e.open[id]
+		return held == 0 && !was || strings.HasPrefix(id, ledger.TransactionalIDPrefix)
+	})
+	open, err := u.describe(ctx, ids)
+	if err != nil {
+		return err
+	}
+	maps.DeleteFunc(open, func(id string, t kadm.DescribedTransaction) bool {
+		was := e.open[id]
+		return held == 0 && (t.ProducerID != was.ProducerID || t.StartTimestamp != was.StartTimestamp)
+	})
+	if e.at, e.open = max(e.at, held), open; len(open) > 0 {
+		return nil
+	}
+	if lingers, err := u.membersLinger(ctx); lingers || err != nil {
+		return err
+	}
+	e.ended, e.ends = time.Now(), map[partkey.Key]int64{}
+	u.journal.Read(func(s *zeroloss.State) {
+		for k, p := range s.Each {
+			e.ends[k] = p.MostSafe
+		}
+	})
+	return nil
+}
+
+// membersLinger reports whether one of the source's groups has members on the destination, where it gets no offsets then. A
+// cluster that was lost remembers them until their sessions end.
+func (u *txnUpkeep) membersLinger(ctx context.Context) (bool, error) {
+	listed, err := kadm.NewClient(u.o.Client).ListGroups(ctx)
+	if err != nil {
+		return false, err
+	}
+	found, err := regroup.Occupied(ctx, u.o.DestinationClient, func(name string) bool { _, ok := listed[name]; return ok }, u.Protects)
+	return slices.ContainsFunc(found, func(g regroup.Group) bool { return g.Kind != regroup.Share }), err
+}
+
+// describe returns those of some transactional ids whose transaction may still commit, or lacks markers.
+func (u *txnUpkeep) describe(ctx context.Context, ids []string) (kadm.DescribedTransactions, error) {
+	if len(ids) == 0 {
+		return nil, nil
+	}
+	all, err := kadm.NewClient(u.o.Client).DescribeTransactions(ctx, ids...)
+	maps.DeleteFunc(all, func(_ string, t kadm.DescribedTransaction) bool {
+		if !errors.Is(t.Err, kerr.TransactionalIDNotFound) {
+			err = errors.Join(err, t.Err)
+		}
+		return t.State != "Ongoing" && t.State != "PrepareCommit"
+	})
+	return all, err
+}
+
+// since calls f with the position of the last look, if the next one is due and the clients are on the source.
+func (u *txnUpkeep) since(l *look, every time.Duration, f func(s *zeroloss.State, at int64)) {
+	if time.Since(l.when) < every {
+		return
+	}
+	u.judge(func(known zeroloss.Upkeep) {
+		if s := known.Journal; known.InUse && s.Sealed == 0 {
+			f(s, l.at)
+			*l = look{time.Now(), s.At}
+		}
+	})
+}
+
+// forgetOffsets removes the offsets that something other than a transaction has replaced. A failover would otherwise undo a reset.
+func (u *txnUpkeep) forgetOffsets(ctx context.Context) error {
+	var offsets []zeroloss.Offset
+	u.since(&u.offsets, offsetsEvery, func(s *zeroloss.State, at int64) {
+		for _, list := range s.Groups {
+			offsets = append(offsets, slices.DeleteFunc(slices.Clone(list), func(o zeroloss.Offset) bool { return o.Intent > at })...)
+		}
+	})
+	// An offset is stable only when its marker has been written. But until then a group's first one looks like none.
+	there, passed := fetchOffsets(kadm.RequireStable(ctx), kadm.NewClient(u.o.Client), offsets), []zeroloss.Offset{}
+	offsets = slices.DeleteFunc(offsets, func(o zeroloss.Offset) bool {
+		at, known := there(o)
+		if known && at > o.Offset {
+			passed = append(passed, o)
+		}
+		return !known || at >= o.Offset || at < 0 && o.Intent > u.old
+	})
+	here := fetchOffsets(ctx, kadm.NewClient(u.o.DestinationClient), passed)
+	offsets = append(offsets, slices.DeleteFunc(passed, func(o zeroloss.Offset) bool { at, _ := here(o); return at <= o.Offset })...)
+	if len(offsets) == 0 {
+		return nil
+	}
+	return u.journal.Append(ctx, zeroloss.Entry{Forget: &zeroloss.Forget{Offsets: offsets}})
+}
+
+// fetchOffsets reads the groups of some offsets. The result tells where a group stands, which is -1 if it has no offset.
+func fetchOffsets(ctx context.Context, adm *kadm.Client, offsets []zeroloss.Offset) func(zeroloss.Offset) (at int64, known bool) {
+	groups := map[string]bool{}
+	for _, o := range offsets {
+		groups[o.Group] = true
+	}
+	found := adm.FetchManyOffsets(ctx, slices.Collect(maps.Keys(groups))...)
+	return func(o zeroloss.Offset) (int64, bool) {
+		g, answered := found[o.Group]
+		if r, ok := g.Fetched.Lookup(o.Topic, o.Partition); ok && g.Err == nil {
+			return r.At, r.Err == nil
+		}
+		return -1, answered && (g.Err == nil || errors.Is(g.Err, kerr.GroupIDNotFound))
+	}
+}
+
+// forgetProducers keeps the journal small. Some applications take a new transactional id for each transaction.
+func (u *txnUpkeep) forgetProducers(ctx context.Context) error {
+	var f zeroloss.Forget
+	u.since(&u.producers, producersEvery, func(s *zeroloss.State, at int64) { f.Producers, f.Since, u.old = s.Idle(at), at, at })
+	open, err := u.describe(ctx, f.Producers)
+	if f.Producers = slices.DeleteFunc(f.Producers, func(id string) bool { _, ok := open[id]; return ok }); err != nil || len(f.Producers) == 0 {
+		return err
+	}
+	return u.journal.Append(ctx, zeroloss.Entry{Forget: &f})
+}

@@ -1,0 +1,29 @@
+package check
+
+import (
+	"context"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+)
+
+// zeroLossTransactions names what would keep transactions from ending, or from being exact. dst may be nil.
+func (k *checker) zeroLossTransactions(ctx context.Context, m *config.Mirror, src, dst *side) {
+	const what = "zero_loss"
+	fit := true
+	for _, s := range []*side{src, dst} {
+		for i := 0; s != nil && i < len(s.meta.Brokers); i++ {
+			id := s.meta.Brokers[i].NodeID
+			v, err := trial.VersionsOf(ctx, s.cl.Broker(int(id))) // another check names a broker that does not answer
+			if err == nil && !v.Offer(kmsg.DescribeTransactions, 0) {
+				fit = false
+				k.add(Fail, s.where, what, "no transaction could end at broker %d: zero_loss.transactions needs Kafka 3.0 or later", id)
+			}
+		}
+	}
+	if fit {
+		k.add(OK, m.Name, what, "it keeps each transaction whole with its offsets, as far as the mirror selects its topics and its group")
+	}
+}

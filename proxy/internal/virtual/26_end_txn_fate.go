@@ -1,0 +1,28 @@
+package virtual
+
+import (
+	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+)
+
+// UseDecider names who has protected the transactions on the cluster that clients come from.
+func (h *Handlers) UseDecider(d zeroloss.Decider) { h.decider.Store(&d) }
+
+// recall says what this cluster has of a transaction that began at the source. The journal of zero_loss knows better than the
+// markers, because the failover has gone by it.
+func (h *Handlers) recall(t producers.Txn) (producers.History, zeroloss.Fate) {
+	there, fate := producers.Recall(h.moves.Stops, t), zeroloss.FateUntold
+	if d := h.decider.Load(); d != nil {
+		fate = (*d).Fate(t.TransactionalID, zeroloss.Identity{Producer: producers.Owned(t.ProducerID), Epoch: t.Epoch}, t.OwnEpoch)
+	}
+	switch {
+	case there.Fenced:
+	case fate == zeroloss.FateWhole:
+		there.Outcome = producers.Committed
+	case fate == zeroloss.FateAbsent:
+		there.Outcome = producers.Absent
+	case fate == zeroloss.FateUnknown:
+		there.Outcome, there.Lacking = producers.Unknown, false
+	}
+	return there, fate
+}

@@ -1,0 +1,211 @@
+package proxy
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/held"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
+)
+
+// Where zero_loss protects transactions, the journal gets their offsets and outcomes before the client does, and an intent
+// before the coordinator gets an EndTxn (Z10). That happens as the request leaves for the broker, when the handlers have put the
+// brokers' producer id into it.
+
+// decider returns nil unless a request must be recorded.
+func (s *session) decider(key int16) zeroloss.Decider {
+	if key != protocol.KeyEndTxn && key != protocol.KeyTxnOffsetCommit {
+		return nil
+	}
+	if d, ok := s.route.gate.(zeroloss.Decider); ok && d.Decides() {
+		return d
+	}
+	return nil
+}
+
+// recording takes one request to the broker and to the journal.
+type recording struct {
+	x       *exchange
+	version int16
+	body    []byte
+	asked   bool // see requestEditor
+	done    func(answer []byte, err error)
+	due     time.Time
+
+	end     *kmsg.EndTxnRequest // either is nil
+	offsets *kmsg.TxnOffsetCommitRequest
+	step    zeroloss.Step // with what all its steps have in common
+}
+
+// record sends the exchange's own request. done gets the broker's answer, or an error after which clients try again.
+func (x *exchange) record(version int16, bufs [][]byte, asked bool, done func([]byte, error)) {
+	r := &recording{x: x, version: version, body: bytes.Join(bufs, nil), asked: asked, done: done, due: time.Now().Add(held.Patience(protocol.KeyProduce))}
+	q := kmsg.RequestForKey(x.hdr.Key)
+	if err := protocol.DecodeBody(version, r.body, q); err != nil {
+		x.Close(virtual.FaultBadFrame, err)
+		return
+	}
+	switch q := q.(type) {
+	case *kmsg.EndTxnRequest:
+		r.end, r.step = q, zeroloss.Step{ID: q.TransactionalID, Identity: zeroloss.Identity{Producer: q.ProducerID, Epoch: q.ProducerEpoch}}
+	case *kmsg.TxnOffsetCommitRequest:
+		r.offsets, r.step = q, zeroloss.Step{ID: q.TransactionalID, Identity: zeroloss.Identity{Producer: q.ProducerID, Epoch: q.ProducerEpoch}}
+	}
+	r.try()
+}
+
+// forwardRecorded is Forward for a request that must be recorded.
+func (x *exchange) forwardRecorded() {
+	x.record(x.hdr.Version, [][]byte{x.frame[x.hdr.HeaderLen:]}, false, func(answer []byte, err error) {
+		if err == nil {
+			x.Reply([][]byte{answer})
+		}
+	})
+}
+
+// try begins by asking which partitions a transaction has. The client may know that, because it may end the transaction.
+func (r *recording) try() {
+	if r.end == nil {
+		r.send()
+		return
+	}
+	q, intent := &kmsg.DescribeTransactionsRequest{TransactionalIDs: []string{r.step.ID}}, r.step
+	if _, _, ok := r.x.UpstreamVersion(q.Key()); !ok {
+		r.x.Log().Warn("no transaction can end, because zero_loss.transactions needs brokers of Kafka 3.0 or later", "transactional_id", r.step.ID)
+		r.refuse(kerr.CoordinatorLoadInProgress.Code)
+		return
+	}
+	intent.Since, intent.Intent = r.x.decider.Position(), true
+	virtual.Ask(r.x, q, func(a *kmsg.DescribeTransactionsResponse) {
+		if len(a.TransactionStates) != 1 {
+			r.refuse(kerr.CoordinatorLoadInProgress.Code)
+			return
+		}
+		switch t := a.TransactionStates[0]; {
+		case t.ErrorCode != 0 && t.ErrorCode != kerr.TransactionalIDNotFound.Code:
+			r.refuse(t.ErrorCode)
+		case t.State != "Ongoing" || t.ProducerID != intent.Producer || t.ProducerEpoch != intent.Epoch:
+			r.send() // the coordinator refuses it, or repeats an answer
+		default:
+			for _, topic := range t.Topics {
+				for _, n := range topic.Partitions {
+					intent.Partitions = append(intent.Partitions, partkey.Of(topic.Topic, n))
+				}
+			}
+			r.write(intent, r.send)
+		}
+	})
+}
+
+// send lets nothing go that is late. Without KIP-890, it could become part of the client's next transaction.
+func (r *recording) send() {
+	if time.Now().After(r.due) {
+		r.refuse(kerr.CoordinatorLoadInProgress.Code)
+		return
+	}
+	step := r.step
+	step.Since = r.x.decider.Position()
+	r.x.askFrame(r.x.hdr.Key, r.version, [][]byte{slices.Clone(r.body)}, r.asked, func(answer []byte, err error) {
+		if err == nil {
+			if err = r.learn(&step, answer); err != nil {
+				r.x.Close(virtual.FaultProtocolError, err)
+				err = virtual.ErrExchangeOver
+			}
+		}
+		if err != nil || step.Outcome == zeroloss.Undecided && len(step.Offsets) == 0 {
+			r.done(answer, err)
+			return
+		}
+		r.write(step, func() { r.done(answer, nil) })
+	})
+}
+
+// learn adds to a step what the broker has accepted.
+func (r *recording) learn(step *zeroloss.Step, answer []byte) error {
+	a := kmsg.ResponseForKey(r.x.hdr.Key)
+	if err := protocol.DecodeBody(r.version, answer, a); err != nil {
+		return err
+	}
+	switch a := a.(type) {
+	case *kmsg.EndTxnResponse:
+		if a.ErrorCode == 0 && r.end.Commit {
+			step.Outcome = zeroloss.Committed
+		} else if a.ErrorCode == 0 {
+			step.Outcome = zeroloss.Aborted
+		}
+	case *kmsg.TxnOffsetCommitResponse:
+		step.Offsets = accepted(r.offsets, a)
+	}
+	return nil
+}
+
+// accepted returns the last offset of each partition that the answer does not refuse.
+func accepted(q *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffsetCommitResponse) (offsets []zeroloss.Offset) {
+	type place struct {
+		topic     string
+		id        [16]byte
+		partition int32
+	}
+	done := map[place]bool{}
+	for _, t := range a.Topics {
+		for _, p := range t.Partitions {
+			done[place{t.Topic, t.TopicID, p.Partition}] = p.ErrorCode != 0
+		}
+	}
+	for _, t := range slices.Backward(q.Topics) {
+		for _, p := range slices.Backward(t.Partitions) {
+			if at := (place{t.Topic, t.TopicID, p.Partition}); !done[at] {
+				o := zeroloss.Offset{Group: q.Group, Topic: t.Topic, TopicID: t.TopicID, Partition: p.Partition, Offset: p.Offset}
+				if p.Metadata != nil {
+					o.Metadata = *p.Metadata
+				}
+				offsets, done[at] = append(offsets, o), true
+			}
+		}
+	}
+	return offsets
+}
+
+// write calls then on the event loop once a step counts. If it doesn't, the broker is asked again while there is time.
+func (r *recording) write(step zeroloss.Step, then func()) {
+	x, d := r.x, r.x.decider
+	started := x.s.p.background(func(ctx context.Context) {
+		ctx, cancel := context.WithDeadline(ctx, r.due)
+		defer cancel()
+		switch {
+		case d.Record(ctx, step):
+			x.Post(then)
+		case ctx.Err() == nil:
+			x.Post(r.try)
+		default:
+			x.Post(func() { r.refuse(kerr.CoordinatorLoadInProgress.Code) })
+		}
+	})
+	if !started {
+		r.refuse(kerr.CoordinatorLoadInProgress.Code)
+	}
+}
+
+func (r *recording) refuse(code int16) {
+	if r.end != nil {
+		r.done((&kmsg.EndTxnResponse{Version: r.version, ErrorCode: code, ProducerID: -1, ProducerEpoch: -1}).AppendTo(nil), nil)
+		return
+	}
+	a := kmsg.TxnOffsetCommitResponse{Version: r.version}
+	for _, t := range r.offsets.Topics {
+		at := kmsg.TxnOffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
+		for _, p := range t.Partitions {
+			at.Partitions = append(at.Partitions, kmsg.TxnOffsetCommitResponseTopicPartition{Partition: p.Partition, ErrorCode: code})
+		}
+		a.Topics = append(a.Topics, at)
+	}
+	r.done(a.AppendTo(nil), nil)
+}
