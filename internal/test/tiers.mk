@@ -51,7 +51,7 @@ SIM_FIXED  := TestSimFixed
 UPGRADE := TestUpgrade
 
 # The parts of `make test-long` that run tests by name (long.NAME). Split a part that takes more than 20 minutes.
-NAMED_PARTS := mirror brokers versions incidents incidents-again instances groups transactions failover switch sites switch-faults crowd apps apps-lost status logins clients detach soak source-killed sim sim-sites twin twin-kafka twin-release scale
+NAMED_PARTS := mirror brokers versions incidents incidents-again instances groups transactions failover switch sites exactly-once switch-faults crowd apps apps-lost status logins clients detach soak source-killed sim sim-sites twin twin-kafka twin-release scale
 
 long.mirror := TestNewRecordsAndEpochs TestPositionsAndGroups TestListOffsets TestTopicsFollowTheSource TestTopicRules \
 	TestWritesRefusedOnMirrorTopics TestForeignWritesAreHidden TestOpenTransaction TestBothCleaners \
@@ -81,6 +81,7 @@ long.switch := TestMigrationInOneDirection TestTwoPartsAndTheirConversion TestW1
 	TestW5W16ProducersGoOnAndZombiesDont TestFrontRestartsWhileTheStandbyIsDown
 long.sites := TestStandbyRunbook TestMigrationRunbook TestSitesLocalClientsStayLocal TestSitesThePrimaryIsLost \
 	TestSitesTheStandbyIsLost TestSitesTheLinkIsCut TestZeroLossOutlivesEachSite TestWithoutZeroLossASiteLosesRecords
+long.exactly-once := TestStreamsIsExactThroughLostClusters
 long.switch-faults := TestW12W13SwitchWithFaults
 long.crowd := TestCrowdW11FromABareSource TestCrowdSourceLost TestCrowdW17BusyProducers TestCrowdOfOtherRoles \
 	TestCrowdW9ClosedConnections TestCrowdW9ToANewerKafka TestCrowdW10FewerBrokersAndALateWayBack

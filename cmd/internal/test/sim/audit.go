@@ -66,7 +66,7 @@ func (r *run) audit(ctx context.Context, _ plot.Step) error {
 			}
 		}
 		r.journal.mu.Lock()
-		err = cmp.Or(a.records(), a.promises(), a.writes(), a.deliveries(), a.shares(), a.outputs())
+		err = cmp.Or(a.records(), a.promises(), a.transactions(), a.writes(), a.deliveries(), a.shares(), a.outputs())
 		r.journal.mu.Unlock()
 		if excuses = a.excuses; err != nil {
 			return err

@@ -23,6 +23,7 @@ func (r *run) beforeLoss(ctx context.Context, at *instance) *loss {
 	l := &loss{}
 	if at != nil {
 		v, err := r.verdictAt(ctx, at)
+		l.protectedTxns = v.ZeroLoss.Transactions.Protected
 		if l.protected = v.ZeroLoss.protected(); err == nil && v.State == "ready" {
 			l.since, l.said = v.At.Add(-time.Duration(v.LossSeconds*float64(time.Second))), v.Text
 		}

@@ -12,6 +12,7 @@
 //	far      10 ms between the sites, each way
 //	zero     with sites: zero_loss for all topics but the application's output
 //	goon     with zero: without_standby is go_on
+//	txn      with zero: it protects all topics, and transactions
 //	same     same_offsets, so that topics are filled and can be detached
 //
 // An idempotent producer, two transactional ones, a group of two readers, a share group of two and an exactly-once
@@ -26,6 +27,8 @@
 //  4. No client has got a fatal error.
 //  5. With zero_loss, nothing that was acknowledged or that either group has got is missing from a topic that the verdict had
 //     called protected, or that the report has called whole. Only commits are excepted, and only if the report has named their topic.
+//  6. If they have said that of transactions at every loss, each is whole or absent, no acknowledged commit is missing, and the
+//     application is exact.
 //
 // Each exception is an excuse with a name, and a run prints how often it was used.
 //
@@ -48,7 +51,7 @@
 //	shares.go                      the share group, and its rules
 //	steps.go, disaster.go          what breaks
 //	sites.go                       what differs for one installation at both sites
-//	zeroloss.go                    what differs with zero_loss
+//	zeroloss.go, transactions.go   what differs with zero_loss
 //	operator.go                    the operator
 //	audit.go                       the rules
 package sim

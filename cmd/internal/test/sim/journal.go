@@ -27,6 +27,7 @@ const (
 	unknown      fate = "of unknown outcome" // it may be there once, or not at all
 	acknowledged fate = "acknowledged"       // and committed, if it was part of a transaction
 	aborted      fate = "aborted"
+	denied       fate = "denied" // its commit was answered with an error after which the producer must repeat it
 )
 
 // write is a record that a producer has sent. Its value is unique.
@@ -59,9 +60,10 @@ type loss struct {
 	// wiped says that the old cluster's disks are gone, so that nothing can be exported.
 	wiped bool
 
-	protected   []string // by the verdict before it
-	assured     assurance
-	unheardLift bool // the report has made a condition that does not hold
+	protected     []string // by the verdict before it
+	protectedTxns bool     // the same for transactions
+	assured       assurance
+	unheardLift   bool // the report has made a condition that does not hold
 }
 
 func (l *loss) covers(t time.Time) bool {

@@ -23,7 +23,7 @@ import (
 // Series returns the simulation's histories. main runs a command line.
 func Series(main func(ctx context.Context, args []string, stdout, stderr io.Writer) int) plot.Series {
 	g := plot.Grammar{
-		Setting: []string{"sites", "peer", "pair", "brokers", "far", "zero", "goon", "same"}, Verbs: map[string]string{},
+		Setting: []string{"sites", "peer", "pair", "brokers", "far", "zero", "goon", "txn", "same"}, Verbs: map[string]string{},
 		Choices: map[string][]string{"SITE": {oldSite, newSite}, "INSTANCE": instanceNames(), "PLACE": append(instanceNames(), oldSite, newSite, outside), "TOPIC": topics()},
 	}
 	for name, v := range verbs() {

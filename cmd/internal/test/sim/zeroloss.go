@@ -17,7 +17,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// ZeroLoss is like [Sites], but the installation protects all topics except the application's output.
+// ZeroLoss is like [Sites], but the installation protects all topics except the application's output. In a quarter of its
+// histories it protects all, and transactions too.
 func ZeroLoss(main func(ctx context.Context, args []string, stdout, stderr io.Writer) int) plot.Series {
 	s := Series(main)
 	s.Generate = generateZeroLoss
@@ -33,6 +34,7 @@ func generateZeroLoss(seed uint64) plot.History {
 	a.Set("pair", a.IntN(4) == 0) // it makes a history three times as costly, and the scene that needs it sets it
 	a.Set("brokers", a.IntN(3) == 0)
 	a.Set("far", a.IntN(3) > 0)
+	a.Set("txn", a.IntN(4) == 0)
 	if a.protectedScene(); a.IntN(4) == 0 {
 		a.Add("settle")
 		a.protectedScene()
@@ -41,6 +43,9 @@ func generateZeroLoss(seed uint64) plot.History {
 }
 
 func (a *author) protectedScene() {
+	if a.Has("txn") && a.IntN(5) > 0 { // their protection begins a little later
+		a.Add("wait", 4000)
+	}
 	death := func() { a.Add(a.OneOf("lose", "lose", "collapse")) }
 	a.Choose(
 		plot.Weighted(8, a.disaster),
@@ -81,6 +86,10 @@ func (r *run) zeroLossKey() string {
 	switch {
 	case !r.Has("zero"):
 		return ""
+	case r.Has("txn") && r.Has("goon"):
+		return ", zero_loss: {transactions: true, without_standby: go_on}"
+	case r.Has("txn"):
+		return ", zero_loss: {transactions: true}"
 	case r.Has("goon"):
 		return ", zero_loss: {topics: [" + eventsTopic + ", " + ordersTopic + "], without_standby: go_on}"
 	}
@@ -94,6 +103,7 @@ type (
 			Topic     string
 			Protected bool
 		}
+		Transactions standing
 	}
 	// assurance is the report's.
 	assurance struct {
@@ -104,7 +114,8 @@ type (
 			Partition int32
 			From      int64
 		}
-		Unknown []struct{ Topic, Cause string }
+		Unknown      []struct{ Topic, Cause string }
+		Transactions standing
 	}
 )
 
@@ -213,12 +224,13 @@ func (r *run) noteAssurance(l *loss, rep report) error {
 		return nil
 	}
 	l.assured = rep.ZeroLoss
+	r.noteTransactions(l)
 	for _, t := range l.assured.Unknown {
 		r.Count(plot.Events, "a report can't confirm zero loss: "+t.Cause, 1)
 	}
 	r.Count(plot.Events, "a report names lost offsets", len(l.assured.Lost))
 	r.Count(plot.Events, "a report calls a topic whole", len(l.assured.Whole))
-	if l.assured.Conditional && !r.lifted.IsZero() {
+	if (l.assured.Conditional || l.assured.Transactions.Conditional) && !r.lifted.IsZero() {
 		var heard time.Time
 		if m := regexp.MustCompile(`lifted the hold .*? since (.*? UTC)`).FindStringSubmatch(rep.Data); m != nil {
 			heard, _ = time.Parse("2006-01-02 15:04:05 MST", m[1]) // no time bounds nothing
@@ -263,7 +275,7 @@ func (a *auditor) vouched(l *loss, at place) bool {
 
 // uncommitted reports whether a write may be absent although zero_loss covers it. Only its commit was acknowledged without a hold.
 func (a *auditor) uncommitted(l *loss, w *write) bool {
-	return w.topic == ordersTopic && !strings.HasPrefix(w.value, "probe") &&
+	return w.topic != eventsTopic && !strings.HasPrefix(w.value, "probe") &&
 		(slices.Contains(l.assured.Undecided, w.topic) || !slices.Contains(l.assured.Whole, w.topic))
 }
 
