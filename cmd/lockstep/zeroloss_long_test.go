@@ -25,5 +25,7 @@ func TestSimWithZeroLoss(t *testing.T) {
 		"sites peer zero: kill front-1; wait 2932; mend; freeze peer-1 5320; wait 1836; lose",
 		// The clients came back before their cluster had followed them, and the cut records could not be imported.
 		"sites peer zero: switch; wait 28; sever; probe",
+		// The report named the offsets from the copy's end on, but readers had got a transaction below it that lacked its marker.
+		"sites peer zero far: pause orders; wait 74; lift; wait 1537; lose",
 	))
 }

@@ -149,8 +149,8 @@ func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Rep
 				r.Lost = append(r.Lost, Loss{topic, n, 0, told[topic][n] - 1})
 			case has == nil:
 				unknown = Topic{Cause: NotKept}
-			case has.firstMissing(&p) < told[topic][n]:
-				r.Lost = append(r.Lost, Loss{topic, n, has.firstMissing(&p), told[topic][n] - 1})
+			case has.firstMissing(&p, told[topic][n]) < told[topic][n]:
+				r.Lost = append(r.Lost, Loss{topic, n, has.firstMissing(&p, told[topic][n]), told[topic][n] - 1})
 			case answered && p.Upto >= max(s.Forgot, 1):
 			case !t.Protected:
 				unknown = t
@@ -190,11 +190,12 @@ func (s *State) told(claim int64) Offsets {
 	return told
 }
 
-// firstMissing counts a transaction as lost that was left out although a mark had promised its marker.
-func (k *Kept) firstMissing(p *Part) int64 {
+// firstMissing counts a transaction as lost that was left out although a mark had promised its marker, or whose marker may be
+// among the missing offsets that clients were told of.
+func (k *Kept) firstMissing(p *Part, told int64) int64 {
 	first := k.End
 	for _, t := range k.Open {
-		if t.First < p.MostStable {
+		if t.First < p.MostStable || k.End < told {
 			first = min(first, t.First)
 		}
 	}

@@ -53,7 +53,9 @@ func (k *Keeper) Passes(n *zeroloss.Need) (passes bool) {
 		defer k.mu.Unlock()
 		// A failover's report counts on this front's last word, which is taken under the same lock.
 		if leaving, _ := k.leaving(); !f.Holds(n.Key) && !leaving {
-			k.released.Raise(n.Key, n.Safe)
+			if k.released.Raise(n.Key, n.Safe); n.Stable > s.Part(n.Key).Stable {
+				k.released.Raise(n.Key, n.End) // a reader relies on markers that may lie anywhere below it
+			}
 			passes, k.blind = true, k.blind || n.Blind
 			return
 		}
