@@ -73,9 +73,20 @@ func (a *auditor) shares() error {
 		}
 	}
 	for at, value := range missing {
-		if at.topic != outputTopic {
+		switch {
+		case at.topic == outputTopic:
+		case a.primed(at):
+			a.excuses["kfake gives a share group no records from a start below the log's"]++
+		default:
 			skipped.add("%v at %v", a.journal.writes[value], at)
 		}
 	}
 	return cmp.Or(wrong.err(), skipped.err())
+}
+
+// primed reports whether a stop has written and deleted filler in a partition (W20). A broker then moves a share group's start
+// up. kfake locks the first records without sending them, until it gives them up.
+func (a *auditor) primed(at place) bool {
+	p := a.new.cluster.PartitionInfo(at.topic, at.partition)
+	return !a.Has("same") && p != nil && p.LogStartOffset > 0
 }
