@@ -5,9 +5,12 @@ package e2e_test
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -19,10 +22,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/foreign"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
 // One Kafka Streams application counts through a repartition topic and a store, and is never restarted. Each site dies in
@@ -32,7 +39,6 @@ func TestStreamsIsExactThroughLostClusters(t *testing.T) {
 	require.NoError(t, err)
 	for _, version := range []int16{1, 2} {
 		t.Run(fmt.Sprint("transaction.version=", version), func(t *testing.T) {
-			t.Parallel()
 			m := newMortal(t, mortalOptions{deaths: 2 * deaths, flags: "--zero-loss-transactions", prepare: func(c *country) {
 				for _, p := range c.sites {
 					c.setTransactionVersion(p, version)
@@ -48,10 +54,12 @@ func TestStreamsIsExactThroughLostClusters(t *testing.T) {
 				if n > 0 {
 					m.revive()
 				}
-				m.follows(`Zero loss: \d+ topics protected now.*Transactions\s+are\s+protected`)
+				m.protectsTransactions()
 				app.keepsUp()
+				t.Logf("After %d deaths, the application is exact.", n)
 				dies, wholeSite := m.inUse.name, n%4 < 2
 				report := m.die(wholeSite)
+				app.busy.Store(false)
 				require.Contains(t, report, "every transaction that passed a front is whole with its offsets")
 				t.Logf("Death %d, of %s (whole site: %t), took %s. The application has had %d inputs.",
 					n+1, dies, wholeSite, time.Since(began).Round(time.Second), app.sent.Load())
@@ -71,6 +79,20 @@ func (c *country) setTransactionVersion(p *place, version int16) {
 		require.NoError(c, err)
 		require.NoError(c, updated.Error())
 	}
+}
+
+// protectsTransactions asks over HTTP, because a command for each look would take the brokers' CPU.
+func (m *mortal) protectsTransactions() {
+	m.Helper()
+	require.NoError(m, await.Poll{Every: 300 * time.Millisecond, Limit: 2 * time.Minute}.For(m.ctx, func(ctx context.Context) error {
+		var v verdict.Result
+		if err := plot.Get(ctx, http.DefaultClient, "http://"+m.other(m.inUse).machines[0].host+":9644/v1/verdict", &v); err != nil {
+			return err
+		}
+		z := v.ZeroLoss
+		all := z != nil && !slices.ContainsFunc(z.Topics, func(t zeroloss.Topic) bool { return !t.Protected })
+		return await.Unless(all && z.Transactions != nil && z.Transactions.Protected, "%+v %+v", z, v.Troubles)
+	}))
 }
 
 // raisesItsEpoch reports whether the application's commits do that, as they do only with KIP-890.
@@ -99,10 +121,10 @@ type streamsApp struct {
 	log      string
 	endInput func()
 	sent     atomic.Int64
+	busy     atomic.Bool // the input comes 25 times a second, and not once
 
 	mu   sync.Mutex
 	read []string // as it has come, through all deaths
-	last int64    // the highest input among that
 }
 
 func (m *mortal) startStreamsApp() *streamsApp {
@@ -110,7 +132,7 @@ func (m *mortal) startStreamsApp() *streamsApp {
 	c := &streamsApp{mortal: m, log: filepath.Join(dir, "streams.log")}
 	var err error
 	c.process, err = foreign.App{Framework: foreign.KafkaStreams, ID: counter, In: numbers, Out: counts, Dir: dir, Client: map[string]string{
-		"commit.interval.ms": "50", "session.timeout.ms": "6000", "heartbeat.interval.ms": "500", "reconnect.backoff.max.ms": "500",
+		"commit.interval.ms": "100", "session.timeout.ms": "6000", "heartbeat.interval.ms": "500", "reconnect.backoff.max.ms": "500",
 		"retry.backoff.max.ms": "300", "repartition.purge.interval.ms": "2000",
 	}}.Start(m.ctx, m.address(), c.log)
 	require.NoError(m, err)
@@ -128,19 +150,19 @@ func (m *mortal) startStreamsApp() *streamsApp {
 	producer := c.client(kgo.DefaultProduceTopic(numbers), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
 	c.endInput = func() { endInput(); writing.Wait(); require.NoError(m, producer.Flush(ctx)) }
 	writing.Go(func() {
-		for backoff.Sleep(input, 20*time.Millisecond) {
-			producer.Produce(ctx, kgo.StringRecord(fmt.Sprint(c.sent.Add(1))), nil)
+		for n := 0; backoff.Sleep(input, 40*time.Millisecond); n++ {
+			if c.busy.Load() || n%25 == 0 {
+				producer.Produce(ctx, kgo.StringRecord(fmt.Sprint(c.sent.Add(1))), nil)
+			}
 		}
 	})
 	reader := c.client(kgo.ConsumeTopics(counts))
 	reading.Go(func() {
 		for ctx.Err() == nil {
 			reader.PollFetches(ctx).EachRecord(func(r *kgo.Record) {
-				var n int64
-				_, _ = fmt.Sscan(string(r.Value), &n) // the tally finds any other output
 				c.mu.Lock()
 				defer c.mu.Unlock()
-				c.read, c.last = append(c.read, string(r.Value)), max(c.last, n)
+				c.read = append(c.read, string(r.Value))
 			})
 		}
 	})
@@ -153,31 +175,47 @@ func (c *streamsApp) client(opts ...kgo.Opt) *kgo.Client {
 		kgo.UnknownTopicRetries(-1), kgo.RetryBackoffFn(func(int) time.Duration { return 100 * time.Millisecond }))...)
 }
 
-// keepsUp waits for the output of an input that is yet to be sent, so that the next death meets transactions at every stage.
+// keepsUp waits for the output of all inputs up to one that is yet to be sent, so that the next death meets transactions at every
+// stage. No output may come twice, or with a wrong count.
 func (c *streamsApp) keepsUp() {
 	c.Helper()
-	wanted := c.sent.Load() + 25
-	until(c.ctx, c.T, "the application keeps up", func() bool {
-		require.True(c, c.process.Alive())
+	c.busy.Store(true)
+	wanted := int(c.sent.Load()) + 25
+	require.NoError(c, await.Poll{Every: 170 * time.Millisecond, Limit: 2 * time.Minute}.For(c.ctx, func(context.Context) error {
 		text, err := os.ReadFile(c.log)
-		require.NoError(c, err)
-		require.NotContains(c, string(text), "streams DIED")
+		if err != nil || !c.process.Alive() || strings.Contains(string(text), "streams DIED") {
+			return await.Hopeless(errors.Join(errors.New("the application has ended"), err))
+		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		return c.last >= wanted
-	})
+		inputs := c.inputs()
+		t := foreign.TallyOf(inputs, c.read)
+		if len(t.Repeated)+len(t.Wrong) > 0 {
+			return await.Hopeless(fmt.Errorf("the output is not exact: %+v", t))
+		}
+		return await.Unless(len(inputs) >= wanted && (len(t.Missing) == 0 || t.Missing[0] > wanted), "inputs lack their output: %v", t.Missing)
+	}))
+}
+
+func (c *streamsApp) inputs() (all []string) {
+	for n := range c.sent.Load() {
+		all = append(all, fmt.Sprint(n+1))
+	}
+	return all
 }
 
 // isExact judges what the last cluster has, and what the reader has got on the way.
 func (c *streamsApp) isExact() {
 	c.endInput()
-	var inputs []string
-	for n := range c.sent.Load() {
-		inputs = append(inputs, fmt.Sprint(n+1))
-	}
+	require.NoError(c, await.Poll{Every: 200 * time.Millisecond, Limit: time.Minute}.For(c.ctx, func(context.Context) error {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		return await.Unless(int64(len(c.read)) >= c.sent.Load(), "%d outputs of %d have come", len(c.read), c.sent.Load())
+	}))
+	inputs := c.inputs()
 	cl, kept := c.client(kgo.ConsumeTopics(numbers, counts)), map[string][]string{}
 	for quiet := false; !quiet; {
-		ctx, cancel := context.WithTimeout(c.ctx, 5*time.Second)
+		ctx, cancel := context.WithTimeout(c.ctx, 3*time.Second)
 		cl.PollFetches(ctx).EachRecord(func(r *kgo.Record) { kept[r.Topic] = append(kept[r.Topic], string(r.Value)) })
 		quiet = ctx.Err() != nil
 		cancel()
