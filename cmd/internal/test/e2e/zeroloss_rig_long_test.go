@@ -46,7 +46,7 @@ func newMortal(t *testing.T, o mortalOptions) *mortal {
 	for _, p := range c.sites {
 		c.distribute(p, "lockstep-haproxy-"+p.name+".cfg")
 		for _, machine := range p.machines {
-			machine.ctx = c.ctx
+			machine.ctx = c.ctx //nolint:fatcontext // each gets the same one, and nothing is nested
 		}
 		m.boot(p)
 	}

@@ -37,7 +37,7 @@ func (s *site) protect(ctx context.Context) error {
 // writes to the standby would prove nothing, because the mirror's instance there outlives the primary with those records.
 func (s *site) lagBehind(ctx context.Context) {
 	c := s.clusters[primary]
-	c.ControlKey(int16(kmsg.Fetch), func(kmsg.Request) (kmsg.Response, error, bool) { //nolint:revive // kfake's order
+	c.ControlKey(int16(kmsg.Fetch), func(kmsg.Request) (kmsg.Response, error, bool) {
 		c.SleepControl(func() { time.Sleep(lag) })
 		return nil, nil, false
 	})
