@@ -149,10 +149,20 @@ func (m *mortal) startStreamsApp() *streamsApp {
 	m.Cleanup(func() { cancel(); reading.Wait(); writing.Wait() })
 	producer := c.client(kgo.DefaultProduceTopic(numbers), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
 	c.endInput = func() { endInput(); writing.Wait(); require.NoError(m, producer.Flush(ctx)) }
+	// While no balancer answers, franz-go may give up the records that it has never sent. The application can't get those.
+	var send func(value string)
+	send = func(value string) {
+		producer.Produce(ctx, kgo.StringRecord(value), func(_ *kgo.Record, err error) {
+			if err != nil && ctx.Err() == nil && !errors.Is(err, kgo.ErrClientClosed) {
+				m.Logf("The input %s is sent again after: %v", value, err)
+				time.AfterFunc(time.Second, func() { send(value) })
+			}
+		})
+	}
 	writing.Go(func() {
 		for n := 0; backoff.Sleep(input, 40*time.Millisecond); n++ {
 			if c.busy.Load() || n%25 == 0 {
-				producer.Produce(ctx, kgo.StringRecord(fmt.Sprint(c.sent.Add(1))), nil)
+				send(fmt.Sprint(c.sent.Add(1)))
 			}
 		}
 	})
