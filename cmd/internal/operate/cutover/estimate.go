@@ -34,13 +34,13 @@ type Waits struct {
 	TransactionalMillis int64 `json:"transactional_ms,omitempty"` // absent if no transactional id is known
 }
 
-// These parts of a pause are for two cores that also run the brokers and the clients.
-// TestThePauseHoldsOnlyWhatItMust counts the work behind them.
+// These parts of a pause are for two cores that also run the brokers and the clients. They fit the benchmarks' switches of
+// 15, 1,000 and 10,000 partitions. TestThePauseHoldsOnlyWhatItMust counts the work behind them.
 const (
 	basePause = 400 * time.Millisecond
 	// Each ledger partition that holds a record takes one transaction.
 	transactionPause = 12 * time.Millisecond
-	partitionPause   = 400 * time.Microsecond
+	partitionPause   = 900 * time.Microsecond
 	offsetPause      = 10 * time.Microsecond
 	idPause          = 50 * time.Microsecond
 	// pauseTrips is how many requests to each cluster follow one another behind the fence.

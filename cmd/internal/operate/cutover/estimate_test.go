@@ -19,7 +19,8 @@ func TestEstimateFollowsWhatWasMeasured(t *testing.T) {
 	require.Contains(t, says(Measures{TransactionalIDs: 100_000}, Report{}, false), "shut for about 6.0 s")
 	require.Contains(t, says(Measures{RebalanceMillis: 3000}, Report{}, false), "about 3 s and consumers 9 s")
 	require.Contains(t, estimateOf(nil, 15, Report{}, false).String(), "about 0.6 s")
-	require.Contains(t, estimateOf(nil, 10_000, Report{}, false).String(), "about 5.0 s")
+	require.Contains(t, estimateOf(nil, 1000, Report{}, false).String(), "about 1.9 s")
+	require.Contains(t, estimateOf(nil, 10_000, Report{}, false).String(), "about 10.0 s")
 	open := Measures{TransactionalIDs: 1, OpenMillis: 20_000}
 	require.Contains(t, says(open, Report{}, false), "transactional ones 24 s")
 	last := Report{Outcome: Switched, PauseMillis: 3000, Steps: []Step{{"transactions", 40_000}}}
