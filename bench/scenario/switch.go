@@ -58,8 +58,11 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 				"missing", "doubled", "out_of_order", "skipped", "api_errors", "most_aborts", "rejoins", "read_again", "clients_start_s",
 			},
 		},
-		Rounds:  1,
-		Prepare: func(ctx context.Context) (err error) { site, end, err = l.Replicated(ctx, name, 3, replicas); return err },
+		Rounds: 1,
+		Prepare: func(ctx context.Context) (err error) {
+			site, end, err = l.Replicated(ctx, name, 3, replicas)
+			return err
+		},
 		Finish: func() {
 			if end != nil {
 				end()
