@@ -184,7 +184,7 @@ bench-full: ## All of the bench, each part for longer: hours
 	BENCH=full go run ./bench -docs docs/internals
 	go run ./bench/costgen
 
-bench-growth: ## How time and memory go with partitions, batch size, failovers, connections and groups: 12 minutes
+bench-growth: ## How time and memory go with partitions, batch size, failovers, connections and groups: 13 minutes
 	BENCH=growth go run ./bench -docs docs/internals
 	go run ./bench/costgen
 
