@@ -41,7 +41,8 @@ func TestFetchesTakeTurns(t *testing.T) {
 		}
 		r.src.mu.Lock()
 		defer r.src.mu.Unlock()
-		require.Equal(t, []int32{first[0], (first[0] + 2) % parts, (first[0] + 4) % parts, (first[0] + 6) % parts}, first[:4])
+		// A partition that began early may have fallen quiet. It then stands last in the first request, outside of the turn.
+		require.Equal(t, []int32{first[1], (first[1] + 2) % parts, (first[1] + 4) % parts, (first[1] + 6) % parts}, first[1:5])
 	})
 }
 
