@@ -143,7 +143,7 @@ func newRig(t testing.TB, partitions int32) *rig {
 			Topic: func(name string) bool { return strings.HasPrefix(name, "orders") }, Group: func(name string) bool { return name == "g" },
 			Progress: func() verdict.Progress { return r.progress },
 		},
-		Config: new(config.DefaultMirror()), Ledger: r,
+		Config: new(config.DefaultMirror()), Login: config.Destination{Bootstrap: []string{"new:9092"}}, Ledger: r,
 		Listeners: []config.Listener{{}, {Cutover: "dc1", BrokerPorts: config.PortRange{First: 100, Last: 101}}},
 		ACLs:      func(context.Context, string) (*control.ACLs, error) { return &r.acls, nil },
 		Groups:    func(func(_, _, _ string) bool) []control.Group { return r.synced },

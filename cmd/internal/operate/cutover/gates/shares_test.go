@@ -20,6 +20,6 @@ func TestARightForAShareGroupIsMissingOnTheDestination(t *testing.T) {
 		r.dst.always(&kmsg.DescribeShareGroupOffsetsResponse{Groups: []kmsg.DescribeShareGroupOffsetsResponseGroup{{GroupID: "g", ErrorCode: kerr.GroupAuthorizationFailed.Code}}})
 		gates := Run(t.Context(), r.Options)
 		got := gates[slices.IndexFunc(gates, func(g cutover.Gate) bool { return g.Name == "groups" })]
-		require.Regexp(t, "^run `kafka-acls.sh --bootstrap-server \\S+ --command-config destination-admin.properties --add --allow-principal User:mirror --group g --operation Describe --operation Read`$", got.Remedy)
+		require.Regexp(t, "^run `kafka-acls.sh --bootstrap-server new:9092 --command-config destination-admin.properties --add --allow-principal User:mirror --group g --operation Describe --operation Read`$", got.Remedy)
 	})
 }
