@@ -27,5 +27,8 @@ func TestSimWithZeroLoss(t *testing.T) {
 		"sites peer zero: switch; wait 28; sever; probe",
 		// The report named the offsets from the copy's end on, but readers had got a transaction below it that lacked its marker.
 		"sites peer zero far: pause orders; wait 74; lift; wait 1537; lose",
+		// A producer was fenced by what the coordinator remembered of its own earlier stay (W5).
+		"sites peer zero pair brokers far txn goon: wait 4000; switch; wait 9691; mute old new; wait 45; kill front-2; wait 2873; lose; settle; blackout new; wait 5299; lose",
+		"sites peer zero goon: switch; wait 23; kill peer-1; wait 4648; lose; late",
 	))
 }

@@ -294,3 +294,31 @@ func TestATransactionFromBeforeTheHoldDelaysTheProtection(t *testing.T) {
 		s.has(standby, 1, "first")
 	})
 }
+
+// The standby's coordinator remembers the producer under another id, and its mirror has seen nothing of the newest one.
+func TestW5AProducerComesBackToItsOwnEarlierStay(t *testing.T) {
+	runTwoSites(t, func(s *twoSites) {
+		s.begin()
+		cl := s.transactor(standby, kgo.MaxVersions(kversion.V4_1_0()))
+		commit := func() {
+			s.await(time.Minute, func() error {
+				require.NoError(s, cl.BeginTransaction())
+				failed := cl.ProduceSync(s.Context(), kgo.StringRecord("x")).FirstErr()
+				require.NoError(s, cl.EndTransaction(s.Context(), kgo.TransactionEndTry(failed == nil)))
+				return failed
+			})
+		}
+		commit()
+		s.switchTo(primary, standby)
+		commit()
+		s.awaitCheck(primary, primary)
+		s.clusters[standby].Down()
+		s.failOver(primary)
+		commit()
+		s.clusters[standby].Up()
+		time.Sleep(10 * time.Second)
+		s.lose(primary)
+		s.failOver(standby)
+		commit()
+	})
+}

@@ -203,9 +203,38 @@ func (a *arrival) abort(adopt bool) {
 		a.move(x, a.q, a.handover(a.q.TransactionalID))
 	case key == protocol.KeyProduce:
 		a.q.answer(x, kerr.InvalidProducerIDMapping.Code)
+	case a.p.Here != nil && (key == protocol.KeyInitProducerID || key == protocol.KeyEndTxn):
+		a.Handler.Handle(&succeeding{Exchange: x, Poster: x.(virtual.Poster), a: a})
 	default: // the mirror may know more of it
 		a.Handler.Handle(x)
 	}
+}
+
+// succeeding moves a stranger that is fenced although nobody has taken its id since the switch. The coordinator takes the holder of
+// an earlier stay for a successor, and the mirror may have seen too little of the stranger to tell better.
+type succeeding struct {
+	virtual.Exchange
+	virtual.Poster
+	a *arrival
+}
+
+func (s *succeeding) Forward() { forwardAndReply(s) }
+
+func (s *succeeding) Reply(body [][]byte) {
+	var code int16
+	if r := kmsg.ResponseForKey(s.Header().Key); protocol.DecodeBody(s.Header().Version, body[0], r) == nil {
+		switch r := r.(type) {
+		case *kmsg.InitProducerIDResponse:
+			code = r.ErrorCode
+		case *kmsg.EndTxnResponse:
+			code = r.ErrorCode
+		}
+	}
+	if code != kerr.ProducerFenced.Code && code != kerr.InvalidProducerEpoch.Code {
+		s.Exchange.Reply(body)
+		return
+	}
+	s.a.move(s.Exchange, s.a.q, s.a.handover(s.a.q.TransactionalID))
 }
 
 // aborting takes the id before the producer hears that its abort has succeeded.

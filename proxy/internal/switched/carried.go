@@ -165,13 +165,16 @@ type showing struct {
 	passage func() txnnote.Passage
 }
 
-func (s *showing) Forward() {
-	hdr := s.Header()
-	s.AskFrame(hdr.Key, hdr.Version, [][]byte{s.Frame()[hdr.HeaderLen:]}, func(body []byte, err error) {
+func (s *showing) Forward() { forwardAndReply(s) }
+
+// forwardAndReply is Forward for an exchange whose Reply must see the broker's answer.
+func forwardAndReply(x virtual.Exchange) {
+	hdr := x.Header()
+	x.AskFrame(hdr.Key, hdr.Version, [][]byte{x.Frame()[hdr.HeaderLen:]}, func(body []byte, err error) {
 		if err == nil {
-			s.Reply([][]byte{body})
+			x.Reply([][]byte{body})
 		} else if !errors.Is(err, virtual.ErrExchangeOver) {
-			s.Close(virtual.FaultProtocolError, err)
+			x.Close(virtual.FaultProtocolError, err)
 		}
 	})
 }
