@@ -154,7 +154,6 @@ func (m *mortal) startStreamsApp() *streamsApp {
 	send = func(value string) {
 		producer.Produce(ctx, kgo.StringRecord(value), func(_ *kgo.Record, err error) {
 			if err != nil && ctx.Err() == nil && !errors.Is(err, kgo.ErrClientClosed) {
-				m.Logf("The input %s is sent again after: %v", value, err)
 				time.AfterFunc(time.Second, func() { send(value) })
 			}
 		})
