@@ -87,3 +87,14 @@ func TestTheReportComparesWhatWasKept(t *testing.T) {
 	require.Equal(t, []Loss{{"a", 0, 80, 99}}, report(&Kept{End: 100, Open: []epoch.Txn{{First: 80}}}).Lost)
 	require.Equal(t, &Report{Whole: []string{}, Unknown: []Topic{{Name: "a", Cause: NotKept}}}, report(nil))
 }
+
+func TestALiftEndsThatTheLedgerHasOverwritten(t *testing.T) {
+	terms, s := Terms{Topics: []string{".*"}, Include: []string{".*"}, GoOn: true}, &State{}
+	s.Apply(1, Entry{Begin: &Begin{Terms: terms}})
+	s.Apply(2, Entry{Word: &Word{Front: "a", Process: "p", Seen: 1, Lift: Lift{Auto: 9}}})
+	u := Upkeep{Front: Front{Journal: s, Lift: Lift{Auto: 8}}, Agreed: &terms}
+	u.Promise = u.Due()
+	s.Apply(3, Entry{Begin: u.Begin()})
+	require.Empty(t, s.judge(Others{Lift: u.Lift}).all.Cause)
+	require.Nil(t, u.Begin())
+}

@@ -25,6 +25,9 @@ func (u Upkeep) terms() Terms {
 	return u.Journal.Terms
 }
 
+// lifts includes those that only a front has told of. If two store a lift at once, the ledger may keep the lower one.
+func (u Upkeep) lifts() Lift { return u.Lift.Join(u.Journal.Heard) }
+
 // Due returns the promise that the source's ledger must have, which may be nil. Only when it has that may [Upkeep.Begin] follow.
 func (u Upkeep) Due() *Promise {
 	var terms []Terms
@@ -36,7 +39,7 @@ func (u Upkeep) Due() *Promise {
 			terms = append(terms, t)
 		}
 	}
-	ended := u.Lift.Join(u.Journal.Ended)
+	ended := u.lifts().Join(u.Journal.Ended)
 	switch {
 	case len(terms) == 0:
 		return nil
@@ -49,7 +52,7 @@ func (u Upkeep) Due() *Promise {
 // Begin returns the entry that is due, or nil. If clients use the source, the caller must fill in Behind.
 func (u Upkeep) Begin() *Begin {
 	s := u.Journal
-	b := &Begin{After: s.Begun, Terms: u.terms(), Lift: u.Lift, Anew: u.Lift.After(s.Ended), Fronts: slices.Sorted(maps.Keys(u.Registered))}
+	b := &Begin{After: s.Begun, Terms: u.terms(), Lift: u.lifts(), Anew: u.lifts().After(s.Ended), Fronts: slices.Sorted(maps.Keys(u.Registered))}
 	if u.Agreed == nil && s.Terms.None() && u.Promise != nil && len(u.Promise.Terms) > 0 { // the journal was lost
 		b.Terms = u.Promise.Terms[0]
 	}
