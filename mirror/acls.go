@@ -58,7 +58,7 @@ func (m *Manager) ACLDiff(ctx context.Context, mirror string) (*ACLDiff, error) 
 	if s == nil {
 		return nil, fmt.Errorf("mirror %q: %w", mirror, ErrNoMirror)
 	}
-	p, d, err := s.planACLs(ctx)
+	p, d, err := s.whole().planACLs(ctx)
 	if err != nil {
 		return nil, err
 	}

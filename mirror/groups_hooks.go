@@ -38,6 +38,9 @@ func (m *Manager) groupSyncOf(s *source) error {
 	}
 	looks := &groupLooks{s: s}
 	o.Look, o.Changed, o.Versions = looks.all, looks.changed, looks.versions
+	if len(s.o.Waves.Waves()) > 0 {
+		o.Versions = nil // the reach has the other waves' partitions too
+	}
 	// A commit may come late. It is dropped if this instance no longer owns the partition, or no longer mirrors it.
 	o.Mine = func(k partkey.Key, stopped bool) bool {
 		p := s.engine.Partition(k.Topic, k.Partition)
@@ -93,22 +96,29 @@ func (s *source) groupReach() map[partkey.Key]groups.Reach {
 	out, mine := make(map[partkey.Key]groups.Reach, s.reachSize.Load()), s.m.owned.Mine()
 	defer func() { s.reachSize.Store(int64(len(out))) }()
 	selected, fenced, st := map[string]bool{}, s.behindFence(), s.m.opts.View.Switch(s.o.Name)
+	alongside := s.alongside(fenced)
 	s.m.opts.View.Each(func(e *ledger.Partition) {
-		if e.Record == nil || e.Record.Mirror != s.o.Name {
+		if e.Record == nil {
 			return
 		}
+		of := s
+		if e.Record.Mirror != s.o.Name {
+			if of = alongside[e.Record.Mirror]; of == nil {
+				return
+			}
+		}
 		if _, ok := selected[e.Topic]; !ok {
-			selected[e.Topic] = s.o.Filter.Match(e.Topic)
+			selected[e.Topic] = of.o.Filter.Match(e.Topic)
 		}
 		if !selected[e.Topic] {
 			return
 		}
 		r := storedReach(e)
 		r.InHand, r.Mine, r.Switched = r.Stored, mine[e.Home], e.Mark() > 0
-		if r.Motion == groups.Ended && st.Restarts(e.Mark()) { // the clients write to it on the source already
+		if r.Motion == groups.Ended && (of == s && st.Restarts(e.Mark()) || of != s && s.m.opts.View.Switch(of.o.Name).Restarts(e.Mark())) { // the clients write to it on the source already
 			r.Motion, r.Stop = groups.Stalled, 0
 		}
-		if p := s.engine.Partition(e.Topic, e.Partition); p != nil && r.Mine && r.Motion != groups.Ended {
+		if p := of.engine.Partition(e.Topic, e.Partition); p != nil && r.Mine && r.Motion != groups.Ended {
 			if kept, ok := p.Kept(fenced); ok {
 				r.InHand = kept
 			}

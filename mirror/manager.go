@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
@@ -52,6 +53,9 @@ type MirrorOptions struct {
 	// DeleteAfter is how long the copy of a topic that the source has deleted is kept. A switch deletes it sooner if a
 	// client has deleted the topic through a front. With 0, or after the source has lost much at once, the copy stays.
 	DeleteAfter time.Duration
+	// Waves cuts the mirror that it names into waves. That mirror and each wave must be among [Options.Mirrors], with the same
+	// settings. It may be nil.
+	Waves *waves.Selection
 	// Begin makes copies begin above the source's log start. It may be nil.
 	Begin       *BeginOptions
 	SameOffsets *SameOffsets // nil: logs are not filled
@@ -208,6 +212,7 @@ func (m *Manager) newSource(o MirrorOptions, memory *engine.Memory, metrics *eng
 		o: o, m: m, log: m.log.With("mirror", o.Name), client: client, wake: make(jobs.Wake, 1), led: sourceLedger{turn: make(chan struct{}, 1)},
 		admin: kadm.NewClient(client), filter: m.withDrills(o.Name, o.Filter),
 	}
+	s.o.Filter = o.Filter.Within(m.opts.View, o.Waves, o.Name)
 	s.topics = m.newSyncer(s)
 	m.addToStops(s)
 	s.poll = newPoller(client, s.topics.Names, s.activeTopics, func(c *engine.Cluster) {
@@ -325,7 +330,8 @@ func (m *Manager) Run(ctx context.Context) error {
 		g.Go(func() error { s.shareLimit(ctx); return nil })
 		g.Go(func() error { s.probeLags(ctx); return nil })
 		g.Go(func() error { return s.followTxns(ctx) })
-		if s.o.ACLs.Enabled {
+		g.Go(func() error { s.followWaves(ctx); return nil })
+		if s.o.ACLs.Enabled && s.whole() == s {
 			g.Go(func() error { return s.followACLs(ctx) })
 		}
 		if s.groups != nil {

@@ -26,7 +26,7 @@ type source struct {
 	log    *slog.Logger
 	client *kgo.Client
 	admin  *kadm.Client
-	filter *TopicFilter // with the running drills
+	filter *TopicFilter // of the whole mirror, with the running drills
 	topics *topics.Syncer
 	engine *engine.Engine
 	groups *groups.Sync   // nil: off
@@ -37,6 +37,7 @@ type source struct {
 	led    sourceLedger
 	reach  reach
 
+	due       atomic.Bool                    // partitions are to change hands
 	retention atomic.Pointer[retentionWatch] // nil before run
 	reachSize atomic.Int64                   // the partitions in the last reach, which sizes the next
 	entries   atomic.Uint64                  // counts the changes of records and commands in the ledger
@@ -67,7 +68,7 @@ func (s *source) run(ctx context.Context) error {
 	g.Go(func() error {
 		for ctx.Err() == nil {
 			var again <-chan time.Time
-			if err := errors.Join(s.topics.StopExcluded(ctx), s.reconcile(ctx)); err != nil && ctx.Err() == nil {
+			if err := errors.Join(s.topics.StopExcluded(ctx), s.handOver(ctx), s.reconcile(ctx)); err != nil && ctx.Err() == nil {
 				s.log.Warn("partitions could not be started", "err", err)
 				again = time.After(s.o.RetryMin)
 			}

@@ -53,7 +53,7 @@ func (h stopsHost) Away() bool {
 
 func (h stopsHost) Failed(err error)                     { h.s.reached(err) }
 func (h stopsHost) Pool() *conns.Pool                    { return h.s.engine.SourcePool() }
-func (h stopsHost) CarryACLs(ctx context.Context) error  { return h.s.carryACLs(ctx) }
+func (h stopsHost) CarryACLs(ctx context.Context) error  { return h.s.whole().carryACLs(ctx) }
 func (h stopsHost) CompareRetention(ctx context.Context) { h.s.refreshRetention(ctx) }
 
 func (h stopsHost) Partition(topic string, partition int32) stops.Partition {

@@ -36,7 +36,7 @@ func (h topicsInstance) DropSpool(ctx context.Context, topic string) {
 
 func (m *Manager) newSyncer(s *source) *topics.Syncer {
 	o := topics.Options{
-		Name: s.o.Name, Client: s.client, Filter: s.filter.rules(), Replicas: -1,
+		Name: s.o.Name, Client: s.client, Filter: s.filter.Within(m.opts.View, s.o.Waves, s.o.Name).rules(), Kin: s.kin, Replicas: -1,
 		Rules:   topicrules.Rules{Filter: s.o.Configs.rules(), MinLag: s.o.MinCompactionLag, Fills: s.o.SameOffsets != nil},
 		Refresh: s.o.Refresh, RetryMin: s.o.RetryMin, DeleteAfter: s.o.DeleteAfter,
 	}

@@ -100,7 +100,7 @@ func (s *session) dial() {
 	s.dialing = cancel
 	s.p.wg.Go(func() {
 		defer cancel()
-		if f := s.listener.front; f != nil && f.lacks(ctx, to, id) {
+		if f := s.front; f != nil && f.lacks(ctx, to, id) {
 			id = bootstrap
 		}
 		var up eventloop.NetConn
@@ -137,7 +137,7 @@ func (s *session) dialled(up eventloop.NetConn, id int32, err error) {
 		return
 	}
 	s.upstream = up
-	if f := s.listener.front; f != nil {
+	if f := s.front; f != nil {
 		f.tally.routed.Add(1)
 	}
 	if id != s.brokerID {

@@ -11,7 +11,8 @@
 //   - handler.go and exchange.go hand a request to internal/virtual.
 //   - guard.go shows it to internal/guard first.
 //   - front.go and the front_*.go files switch a listener between two clusters. front_rules.go closes what has moved with
-//     other mirrors of its source, and front_watch.go notes what its clients write and read.
+//     other mirrors of its source, and front_watch.go notes what its clients write and read. front_waves.go gives each wave
+//     a front behind the same listeners.
 //   - held.go keeps answers back until the other cluster has what they tell of. internal/held reads them.
 //   - inner.go serves Lockstep's own clients, which have no port.
 //   - cluster.go, topology.go, versions.go and dial.go know and reach the brokers.

@@ -73,8 +73,14 @@ func (x *exchange) Header() protocol.RequestHeader { return x.hdr }
 func (x *exchange) Frame() []byte                  { return x.frame }
 func (x *exchange) State() *virtual.ConnState      { return &x.s.state }
 func (x *exchange) BrokerID() int32                { return x.s.brokerID }
-func (x *exchange) Front() string                  { return x.s.listener.Cutover }
 func (x *exchange) Log() *slog.Logger              { return x.s.log }
+
+func (x *exchange) Front() string {
+	if f := x.s.front; f != nil {
+		return f.mirror
+	}
+	return x.s.listener.Cutover
+}
 
 func (x *exchange) UpstreamVersion(key int16) (minVersion, maxVersion int16, ok bool) {
 	v := x.s.known

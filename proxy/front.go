@@ -55,6 +55,8 @@ type Front struct {
 	tally   tally
 	twin    *twin // nil unless the source has a ledger
 	rules   atomic.Pointer[waves.Rules]
+	whole   *Front // not nil: this is the front of one of its waves
+	split   atomic.Pointer[split]
 
 	settles turn.Turn
 	round   int64 // counts the calls of Settle, under that turn
@@ -99,7 +101,7 @@ func (f *Front) SetSource(s Source) error {
 	if err != nil {
 		return err
 	}
-	c.topology.unused = f.showsDestination
+	c.topology.unused = f.needsNoSource
 	if f.endSource != nil {
 		f.endSource()
 		c.topology.oldTransactions.Store(f.source.Load().topology.oldTransactions.Load())
@@ -111,10 +113,20 @@ func (f *Front) SetSource(s Source) error {
 		c.topology.client.Close()
 		return errEnded
 	}
-	if g := f.routing.Load(); g.route != nil && g.route.side == epoch.SideSource {
-		f.set(&routing{route: &route{cluster: c, handler: g.route.handler, raise: g.route.raise}, level: g.level})
+	f.reroute(c)
+	for _, w := range f.waveFronts() {
+		w.mu.Lock()
+		w.reroute(c)
+		w.mu.Unlock()
 	}
 	return nil
+}
+
+// reroute moves the clients that are on the source to a new way there. The caller holds f.mu.
+func (f *Front) reroute(c *cluster) {
+	if g := f.routing.Load(); g.route != nil && g.route.side == epoch.SideSource {
+		f.set(&routing{route: &route{cluster: c, handler: g.route.handler, raise: g.route.raise, plain: g.route.plain}, level: g.level})
+	}
 }
 
 var errEnded = errors.New("the proxy has ended")
@@ -135,6 +147,10 @@ func (f *Front) Open(side epoch.Side, raise int32) {
 	to := was.route
 	if to == nil || to.side != side || to.raise != raise {
 		to = f.newRoute(side, raise, to != nil && to.side != side)
+		if f.whole != nil && was.route == nil {
+			to = f.shared(to)
+			defer f.whole.sortSessions()
+		}
 		to.topology.poke()
 		f.p.log.Info("the front is open", "mirror", f.mirror, "shows", side.String(), "epochs_raised_by", raise)
 	} else if was.level == levelOpen {
@@ -183,6 +199,7 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 		}
 		r.handler = switched.NewTransactions(inner, f.ahead, behind)
 	}
+	_, r.plain = r.handler.(noHandler)
 	if at.writer != nil && at.view != nil {
 		r.handler = &witness{requestHandler: r.handler, p: f.p, view: at.view, writer: at.writer, side: as}
 	}
@@ -223,7 +240,7 @@ func (f *Front) coordinators(side epoch.Side) switched.Coordinators {
 
 func (f *Front) clusterOn(side epoch.Side) *cluster {
 	if side == epoch.SideSource {
-		return f.source.Load()
+		return f.root().source.Load()
 	}
 	return f.p.destination.cluster
 }
@@ -252,7 +269,7 @@ func (f *Front) set(g *routing) {
 // sessionsOn calls do for the front's sessions on a loop. It must run there.
 func (f *Front) sessionsOn(l *loop, do func(*session)) {
 	for s := range l.sessions {
-		if s.listener.front == f {
+		if s.front == f {
 			do(s)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 // portable reports whether what the client has agreed on this connection also holds at the cluster that its front
 // shows now. A login never does, because the proxy keeps no credentials to repeat it with (W14).
 func (s *session) portable() bool {
-	there := s.listener.front.routing.Load().route.topology.snap.Load().common
+	there := s.front.routing.Load().route.topology.snap.Load().common
 	return !s.listener.CloseAtSwitch && !s.visit.loggedIn && !s.draining && there.covers(s.visit.offered)
 }
 
@@ -42,7 +42,7 @@ func (s *session) carryOver() {
 	}
 	s.abandonRequests()
 	s.upstream.Finish(s.p.limits().linger())
-	s.listener.front.tally.routed.Add(-1)
+	s.front.tally.routed.Add(-1)
 	s.log.Debug("the connection stays open, and gets a broker of the other cluster")
 
 	s.upstream, s.upstreamFull, s.route, s.known, s.state = nil, false, nil, nil, virtual.ConnState{}

@@ -190,7 +190,7 @@ func (s *session) unanswered(counts func(switched.Kind) bool) (n int) {
 
 // fenced reports whether the frame at the start of b must wait until the front lets it pass.
 func (s *session) fenced(b []byte) bool {
-	f := s.listener.front
+	f := s.front
 	if f == nil {
 		return false
 	}

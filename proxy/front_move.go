@@ -5,18 +5,20 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
 // visit is the state that a session has because its listener is a front.
 type visit struct {
-	held      bool      // its next request waits until the front lets it pass
-	asked     int64     // its requests other than ApiVersions
-	wanted    int32     // the broker whose address it has dialled
-	loggedIn  bool      // it has begun SASL
-	offered   *versions // the answer to its last ApiVersions, or nil
-	urgent    bool      // a heartbeat waits behind the held request, and the timer of makeWay runs
+	held      bool          // its next request waits until the front lets it pass
+	asked     int64         // its requests other than ApiVersions
+	wanted    int32         // the broker whose address it has dialled
+	loggedIn  bool          // it has begun SASL
+	offered   *versions     // the answer to its last ApiVersions, or nil
+	urgent    bool          // a heartbeat waits behind the held request, and the timer of makeWay runs
+	client    *waves.Client // nil until its first request
 	inquiry   inquiry
 	settling  settling
 	watch     watch
@@ -72,7 +74,7 @@ const (
 // may be looking for its coordinator, and a Connect worker gives up its connectors if that takes 3 s (W19). So after
 // newcomerWait it gets a broker of the old side, which answers what the fence lets pass.
 func (s *session) nextRoute() *route {
-	f := s.listener.front
+	f := s.front
 	if in := s.listener.inner; in != nil {
 		return in.route
 	} else if f == nil {
@@ -98,7 +100,7 @@ func (s *session) nextRoute() *route {
 
 // outdated reports whether the session's front has left a route.
 func (s *session) outdated(r *route) bool {
-	f := s.listener.front
+	f := s.front
 	return f != nil && f.routing.Load().route != r
 }
 
@@ -115,7 +117,7 @@ func (s *session) gateChanged() {
 		s.dialing() // dialled begins again
 	case s.upstream != nil && !s.visit.leaving:
 		s.visit.leaving = true
-		spread := min(moveSpread, time.Duration(s.listener.front.tally.open.Load())*movePace)
+		spread := min(moveSpread, time.Duration(s.front.tally.open.Load())*movePace)
 		wait := rand.N(spread + 1)
 		if v := s.visit; v.loggedIn && v.beats && !v.works {
 			wait += memberLag
@@ -158,7 +160,7 @@ func (s *session) closeMoved() {
 // warnOfAcks0 also applies to a connection that stays open, because its new broker may not lead the partitions.
 func (s *session) warnOfAcks0() {
 	if s.holdsAcks0() && s.route.warned.CompareAndSwap(false, true) {
-		s.log.Warn("records that this client, and perhaps others, sent with acks=0 during the switch may be lost: use acks=1 or acks=all", "mirror", s.listener.Cutover)
+		s.log.Warn("records that this client, and perhaps others, sent with acks=0 during the switch may be lost: use acks=1 or acks=all", "mirror", s.front.mirror)
 	}
 }
 
@@ -181,7 +183,7 @@ func (s *session) holdsAcks0() bool {
 // leaveFront accounts for a session that closes. The broker may still handle its writes, so a fence waits until the
 // broker has closed too.
 func (s *session) leaveFront() {
-	f, l, up := s.listener.front, s.l, s.upstream
+	f, l, up := s.front, s.l, s.upstream
 	if f == nil {
 		return
 	}

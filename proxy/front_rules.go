@@ -94,7 +94,7 @@ func (s *session) unsettledSince(round int64, over bool) bool {
 // withholds reports whether the client must not get the records in the next answer. Other mirrors' topics go on growing behind
 // the fence, and a long poll would carry their reader past the ends that the switch waits for (W31).
 func (s *session) withholds(a *awaited) bool {
-	f := s.listener.front
+	f := s.front
 	if f == nil || a.key != protocol.KeyFetch || a.kind == respAsk {
 		return false
 	}

@@ -39,7 +39,7 @@ var _ guard.Door = (*session)(nil)
 
 // rules returns nil unless the session's front has any.
 func (s *session) rules() *waves.Rules {
-	if f := s.listener.front; f != nil {
+	if f := s.front; f != nil {
 		return f.rules.Load()
 	}
 	return nil
@@ -80,7 +80,7 @@ func (s *session) noteFact(f waves.Fact) {
 	if len(w.facts) < sessionFacts {
 		w.facts[f] = struct{}{}
 	}
-	s.p.uses.Note(s.who(), f, s.active)
+	s.p.uses.Note(*s.visit.client, f, s.active)
 }
 
 // renewFacts keeps all that a client has done up to date while it is there. A reader of an idle topic never names it again.
@@ -88,17 +88,9 @@ func (s *session) renewFacts() {
 	if w := &s.visit.watch; s.active.Sub(w.renewed) >= waves.Renewal {
 		w.renewed = s.active
 		for f := range w.facts {
-			s.p.uses.Note(s.who(), f, s.active)
+			s.p.uses.Note(*s.visit.client, f, s.active)
 		}
 	}
-}
-
-func (s *session) who() waves.Client {
-	c := waves.Client{Front: s.listener.Cutover, Host: s.ip.String()}
-	if s.visitor != nil {
-		c.ID = s.visitor.ID
-	}
-	return c
 }
 
 // looksInto reports whether a request must be buffered for lookInto.

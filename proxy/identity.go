@@ -7,7 +7,7 @@ import (
 
 // verified returns the certificate of a client, if the handshake has verified one and the listener will need it.
 func (f *listener) verified(tc *tls.Conn) *x509.Certificate {
-	if f.Identity == nil {
+	if f.Identity == nil && f.front == nil {
 		return nil
 	}
 	if chains := tc.ConnectionState().VerifiedChains; len(chains) > 0 {
@@ -20,7 +20,7 @@ func (f *listener) verified(tc *tls.Conn) *x509.Certificate {
 // certificate, so it must not run on a loop.
 func (f *listener) brokerTLS(to *cluster, client *x509.Certificate) (func(addr string) *tls.Config, error) {
 	settings := to.tlsFor(f)
-	if settings == nil || client == nil {
+	if settings == nil || client == nil || f.Identity == nil {
 		return settings, nil
 	}
 	cert, err := f.Identity(client)

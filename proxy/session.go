@@ -32,6 +32,7 @@ type session struct {
 	l        *loop
 	log      *slog.Logger
 	listener *listener
+	front    *Front // the listener's, or that of the client's wave; it may be nil
 	route    *route // nil until it dials
 	visit    visit
 	visitor  *clientnote.Client // nil until it is counted
@@ -86,14 +87,14 @@ const prebufferBytes = 64 << 10
 
 // newSession starts a session on the loop; client is not attached yet.
 func (p *Proxy) newSession(l *loop, client eventloop.NetConn, a arrival) {
-	s := &session{p: p, l: l, client: client, ip: a.ip, cert: a.cert, listener: a.listener, brokerID: a.brokerID, started: time.Now(), ageShare: randomShare()}
+	s := &session{p: p, l: l, client: client, ip: a.ip, cert: a.cert, listener: a.listener, front: a.listener.front, brokerID: a.brokerID, started: time.Now(), ageShare: randomShare()}
 	s.active, s.visit.wanted = s.started, a.brokerID
 	s.log = p.log.With("conn", client.Remote())
 	if a.brokerID >= 0 {
 		s.log = s.log.With("broker", a.brokerID)
 	}
 	l.sessions[s] = struct{}{}
-	if f := s.listener.front; f != nil {
+	if f := s.front; f != nil {
 		f.tally.open.Add(1)
 	}
 	if a.upstream != nil {
@@ -200,7 +201,7 @@ func (s *session) precheck() bool {
 		s.badFrame(err)
 		return false
 	}
-	if ok && len(s.pending) >= protocol.FrameSizeLen+minRequest {
+	if ok && len(s.pending) >= protocol.FrameSizeLen+minRequest && s.identify() {
 		s.dial()
 	}
 	return true

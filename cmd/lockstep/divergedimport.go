@@ -148,11 +148,11 @@ func (d *importFlags) run(cmd *cobra.Command) error {
 }
 
 func importSource(ctx context.Context, conf *config.Config, mirror string) (*diverged.Source, error) {
-	i := slices.IndexFunc(conf.Mirrors, func(m config.Mirror) bool { return m.Name == mirror })
-	if i < 0 {
+	m := conf.MirrorNamed(mirror)
+	if m == nil {
 		return nil, errors.New("the configuration lacks the mirror, so its source can't be asked")
 	}
-	opts, err := sourceOptions(ctx, conf, &conf.Mirrors[i])
+	opts, err := sourceOptions(ctx, conf, m)
 	if err != nil {
 		return nil, err
 	}

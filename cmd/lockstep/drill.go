@@ -126,7 +126,7 @@ func (d *drillFlags) configure(ctx context.Context, conf *config.Config) error {
 	}
 	o.Source, o.Proxy, o.Mirror = sides.Source, sides.Destination, cmp.Or(d.parts.sel.Mirror, conf.Mirrors[0].Name)
 	d.parts.sel.Mirror = o.Mirror
-	if g := conf.Mirrors[slices.IndexFunc(conf.Mirrors, func(m config.Mirror) bool { return m.Name == o.Mirror })].Groups; g.Enabled {
+	if g := conf.MirrorNamed(o.Mirror).Groups; g.Enabled {
 		filter, err := mirror.NewTopicFilter(g.Include, g.Exclude)
 		if err != nil {
 			return err

@@ -108,11 +108,10 @@ func (l *lateRun) mirrors() []string {
 }
 
 func (l *lateRun) source(ctx context.Context, name string) (*late.Source, error) {
-	i := slices.IndexFunc(l.conf.Mirrors, func(m config.Mirror) bool { return m.Name == name })
-	if i < 0 {
+	m := l.conf.MirrorNamed(name)
+	if m == nil {
 		return nil, errors.New("the configuration lacks it: add it again, or select another with --mirror")
 	}
-	m := &l.conf.Mirrors[i]
 	opts, err := sourceOptions(ctx, l.conf, m)
 	if err != nil {
 		return nil, err

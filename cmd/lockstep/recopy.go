@@ -74,11 +74,11 @@ func (d *recopyFlags) run(ctx context.Context, cmd *cobra.Command, s *detach.Ses
 		topics = append(topics, p.Topic)
 	}
 	d.options.Source = func(mirror string) (*kgo.Client, error) {
-		i := slices.IndexFunc(conf.Mirrors, func(m config.Mirror) bool { return m.Name == mirror })
-		if i < 0 {
+		m := conf.MirrorNamed(mirror)
+		if m == nil {
 			return nil, fmt.Errorf("the configuration lacks mirror %s, so its source can't be asked", mirror)
 		}
-		opts, err := sourceOptions(ctx, conf, &conf.Mirrors[i])
+		opts, err := sourceOptions(ctx, conf, m)
 		if err != nil {
 			return nil, err
 		}

@@ -132,6 +132,9 @@ func (m *Mirror) Fingerprint() map[string]string {
 	if m.CopyQuotas == CopyQuotasAlways || m.CopyQuotas == CopyQuotasNever {
 		out["copy_quotas"] = string(m.CopyQuotas)
 	}
+	if s, err := m.Selection(); err == nil && s.Digest() != "" {
+		out["waves"] = s.Digest()
+	}
 	if m.Topics.DeleteAfter > 0 {
 		out["topics.delete_after"] = m.Topics.DeleteAfter.Std().String()
 	}

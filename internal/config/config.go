@@ -134,6 +134,7 @@ type Mirror struct {
 	ACLs                   ACLs        `yaml:"acls" doc:"Which of the source's ACLs are added to the destination."`
 	CopyQuotas             CopyQuotas  `yaml:"copy_quotas" doc:"Whether the source's client quotas are added to the destination: with_acls (while acls.enabled copies ACLs), always or never. acls.exclude_principals leaves out a user's. With never, the checks don't compare them either. See docs/how-to/security.md."`
 	Groups                 Groups      `yaml:"groups" doc:"Which groups' offsets and configs follow the source."`
+	Waves                  []Wave      `yaml:"waves" doc:"Parts of the mirror that are switched by themselves, behind its front. The first one that matches has a topic, a group or a client, and the mirror keeps the rest. See docs/how-to/waves.md."`
 	SameOffsets            SameOffsets `yaml:"same_offsets" doc:"Prepare the topics to leave Lockstep with their offsets, and without stopping any client. Set it before they are first mirrored."`
 	ZeroLoss               ZeroLoss    `yaml:"zero_loss" doc:"Topics of which a lost cluster takes no acknowledged record along, because clients wait until the other one has it too. It needs clusters, and takes effect when all instances have it: [zero-loss.md](../how-to/zero-loss.md)."`
 	ReplicationFactor      int         `yaml:"replication_factor" doc:"Of topics created on the destination. 0: the source's, as far as there are brokers, and at least the destination's default."`
@@ -152,6 +153,8 @@ type Mirror struct {
 	RetryAttempts          int         `yaml:"retry_attempts" doc:"Tries before a FAILED partition waits for the operator."`
 	SpoolMaxBytes          Bytes       `yaml:"spool_max_bytes" doc:"How much of one partition may wait in the spool topic behind a transaction that is open on the source. At least 1MiB."`
 	WatchAfterStop         Duration    `yaml:"watch_after_failover" also:"watch_after_stop" doc:"How long after a failover Lockstep goes on watching the source's ends, and counts the records that are still written there. 0: it does not watch."`
+
+	of string // see Whole
 }
 
 // Topics selects topics by regular expressions.

@@ -190,6 +190,7 @@ func (c *Config) problems() (ps []problem) {
 		bad("instance.site", "%v", err)
 	}
 	c.checkListeners(bad)
+	c.checkWaves(bad)
 	seen := map[string]bool{}
 	for i := range c.Mirrors {
 		m, key := &c.Mirrors[i], fmt.Sprintf("mirrors[%d]", i)

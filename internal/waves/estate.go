@@ -12,13 +12,16 @@ type Estate struct {
 	Moved  map[string]bool   // for each mirror, whether its clients are on the destination
 	// MirrorOf returns the mirror with which a client moves.
 	MirrorOf func(Client) string
+	// Named returns the wave that names a group, or "". It may be nil.
+	Named func(group string) string
 }
 
 // Conflict is a use that a switch would break.
 type Conflict struct {
 	Use
 	Mirror string // the client's
-	// Other is the mirror of the topic, or of With. That is a client that shares the group or the transactional id.
+	// Other is the mirror of the topic, the wave that names the group, or the mirror of With. That is a client that shares the
+	// group or the transactional id.
 	Other string
 	With  Client
 }
@@ -37,6 +40,8 @@ func (e *Estate) Conflicts(mirror string) (found []Conflict) {
 		c := Conflict{Use: u, Mirror: e.MirrorOf(u.Client)}
 		if u.Kind.OfTopic() {
 			c.Other = e.Topics[u.Name]
+		} else if wave := e.named(u.Name); u.Kind == Joins && wave != "" {
+			c.Other = wave
 		} else if with, shared := own[u.fact()]; shared {
 			if c.Other, c.With = mirror, with.Client; with.Last.Before(u.Last) {
 				c.Last = with.Last
@@ -69,10 +74,24 @@ func (e *Estate) users(mirror string, kind Kind) (own, others map[string]bool) {
 	return own, others
 }
 
-// Groups returns the sorted groups that move with a mirror: those that only its clients use.
-func (e *Estate) Groups(mirror string) []string {
+func (e *Estate) named(group string) string {
+	if e.Named == nil {
+		return ""
+	}
+	return e.Named(group)
+}
+
+// Groups returns the sorted groups that move with a mirror: those that it names, among the used and some listed ones, and those
+// that no wave names and only its clients use.
+func (e *Estate) Groups(mirror string, listed ...string) []string {
 	own, others := e.users(mirror, Joins)
-	maps.DeleteFunc(own, func(name string, _ bool) bool { return others[name] })
+	for _, name := range slices.Concat(listed, slices.Collect(maps.Keys(own)), slices.Collect(maps.Keys(others))) {
+		if wave := e.named(name); wave == mirror {
+			own[name] = true
+		} else if wave != "" || others[name] {
+			delete(own, name)
+		}
+	}
 	return slices.Sorted(maps.Keys(own))
 }
 

@@ -24,9 +24,8 @@ func newControl(c *config.Config, h *half) *control.Service {
 }
 
 func declared(c *config.Config) (out []control.Mirror) {
-	for i := range c.Mirrors {
-		m := &c.Mirrors[i]
-		out = append(out, control.Mirror{Name: m.Name, Source: strings.Join(m.Source.Bootstrap, ","), Fingerprint: m.Fingerprint()})
+	for _, m := range c.MirrorsAndWaves() {
+		out = append(out, control.Mirror{Name: m.Name, Whole: m.Whole(), Source: strings.Join(m.Source.Bootstrap, ","), Fingerprint: m.Fingerprint()})
 	}
 	return out
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/cutover"
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/mirror"
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
@@ -32,6 +33,13 @@ func (h *half) newCutover(c *config.Config) *cutover.Service {
 			}
 		},
 		Uses: h.proxy.Uses(),
+		Split: func(s *waves.Selection) map[string]cutover.Front {
+			fronts := map[string]cutover.Front{}
+			for name, f := range h.proxy.Front(s.Mirror()).SetWaves(s) {
+				fronts[name] = switchedFront{f}
+			}
+			return fronts
+		},
 		SettleGroups: func(ctx context.Context) error {
 			if m := h.mirrors.manager(); m != nil {
 				return m.SettleGroups(ctx)
@@ -54,7 +62,8 @@ func (f switchedFront) Clients() cutover.Clients {
 // switchable describes a mirror for its switch.
 func (h *half) switchable(c *config.Config, m *config.Mirror, o *mirror.MirrorOptions) *cutover.Mirror {
 	out := &cutover.Mirror{
-		Clusters:      cutover.Clusters{Mirror: m.Name, Destination: h.client, Topic: o.Filter.Match},
+		Clusters:      cutover.Clusters{Mirror: m.Name, Destination: h.client, Topic: o.Filter.Within(h.view, o.Waves, m.Name).Match},
+		Waves:         o.Waves,
 		SourceOptions: o.Source.Client, Bootstrap: m.Source.Bootstrap, Watch: o.WatchAfterStop, BumpStep: m.BumpStep,
 		Gates: func(ctx context.Context, both cutover.Clusters) []cutover.Gate { return h.switchGates(ctx, c, both) },
 	}

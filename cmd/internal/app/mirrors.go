@@ -205,7 +205,11 @@ func (h *half) newMirrors(c *config.Config) (*mirrors, error) {
 		Unclean: h.uncleanElections, MaxBytesPerSecond: h.switches.maxBytesPerSecond,
 		Guest: h.guest(c), InstanceID: c.Instance.ID, SessionTimeout: c.Instance.SessionTimeout.Std(), Logger: h.log, Registerer: set.reg,
 	}
-	for _, m := range c.Mirrors {
+	for _, m := range c.MirrorsAndWaves() {
+		selection, err := m.Selection()
+		if err != nil {
+			return nil, fmt.Errorf("mirror %s: %w", m.Name, err)
+		}
 		srcNet, srcOpts, srcSec, err := h.source(&m)
 		if err != nil {
 			return nil, fmt.Errorf("mirror %s: %w", m.Name, err)
@@ -259,6 +263,7 @@ func (h *half) newMirrors(c *config.Config) (*mirrors, error) {
 		}
 		o.Mirrors = append(o.Mirrors, mirror.MirrorOptions{
 			Name: m.Name, Source: mirror.Access{Client: srcOpts, Dialer: dialer(srcNet, srcSec)}, Filter: filter,
+			Waves:             selection,
 			Begin:             begin,
 			Groups:            groups,
 			SameOffsets:       same,

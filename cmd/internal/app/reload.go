@@ -2,6 +2,7 @@ package app
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"log/slog"
@@ -12,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 )
 
 // Reload is where a changed configuration comes from.
@@ -41,7 +43,7 @@ func (s *switches) set(c *config.Config) {
 	_ = level.UnmarshalText([]byte(c.Log.Level)) // checked with the config
 	s.level.Set(level)
 	unclean, rates := map[string]bool{}, map[string]int64{}
-	for _, m := range c.Mirrors {
+	for _, m := range c.MirrorsAndWaves() {
 		unclean[m.Name], rates[m.Name] = m.UncleanLeaderElection, int64(m.MaxBytesPerSecond)
 	}
 	s.unclean.Store(&unclean)
@@ -51,9 +53,10 @@ func (s *switches) set(c *config.Config) {
 func (s *switches) maxBytesPerSecond(mirror string) int64 { return (*s.rates.Load())[mirror] }
 
 // uncleanElections reports whether a topic is mirrored with support for unclean leader elections. A setting made with a
-// verb overrides the configuration.
+// verb overrides the configuration, and a wave has its mirror's until it gets one.
 func (h *half) uncleanElections(mirror, topic string) bool {
-	return h.view.MirrorSettings(mirror).Unclean(topic, (*h.switches.unclean.Load())[mirror])
+	set := cmp.Or(h.view.MirrorSettings(mirror), h.view.MirrorSettings(wavenote.Whole(h.view, mirror)))
+	return set.Unclean(topic, (*h.switches.unclean.Load())[mirror])
 }
 
 // reload follows the configuration file until ctx ends, and returns the
@@ -170,8 +173,8 @@ func fingerprints(c *config.Config) map[string]map[string]string {
 		return nil
 	}
 	out := map[string]map[string]string{}
-	for i := range c.Mirrors {
-		out[c.Mirrors[i].Name] = c.Mirrors[i].Fingerprint()
+	for _, m := range c.MirrorsAndWaves() {
+		out[m.Name] = m.Fingerprint()
 	}
 	if c.Paired() {
 		return ledger.AtSite(out, c.Instance.Site)

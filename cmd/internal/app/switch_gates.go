@@ -12,18 +12,16 @@ import (
 // switchGates says whether clients can move from a mirror's source to this destination. running is the configuration
 // in effect.
 func (h *half) switchGates(ctx context.Context, running *config.Config, c cutover.Clusters) []cutover.Gate {
-	for i := range running.Mirrors {
-		if m := &running.Mirrors[i]; m.Name == c.Mirror {
-			topics, _ := h.topics()
-			all := gates.Run(ctx, gates.Options{
-				Orphan:   func(topic string) *fate.Fate { return fate.Orphan(h.view, topic) },
-				Clusters: c, Config: m, Login: running.Destination, Listeners: running.Listeners, Ledger: h.view, ACLs: h.acls, Groups: h.groups, Topics: topics,
-			})
-			if m.SameOffsets.Enabled {
-				all = append(all, gates.SameOffsets(h.view, m.Name))
-			}
-			return all
+	if m := running.MirrorNamed(c.Mirror); m != nil {
+		topics, _ := h.topics()
+		all := gates.Run(ctx, gates.Options{
+			Orphan:   func(topic string) *fate.Fate { return fate.Orphan(h.view, topic) },
+			Clusters: c, Config: m, Login: running.Destination, Listeners: running.Listeners, Ledger: h.view, ACLs: h.acls, Groups: h.groups, Topics: topics,
+		})
+		if m.SameOffsets.Enabled {
+			all = append(all, gates.SameOffsets(h.view, m.Name))
 		}
+		return all
 	}
 	return []cutover.Gate{{
 		Name: "mirror", Level: cutover.No, Firm: true,

@@ -16,6 +16,8 @@ type Along struct {
 	Cluster string   `json:"cluster"`          // the source's id
 	Groups  []string `json:"groups,omitempty"` // sorted
 	Inputs  []string `json:"inputs,omitempty"` // sorted
+	// Selection is the digest of the waves by which the attempt sorts the clients.
+	Selection string `json:"selection,omitempty"`
 }
 
 // Sibling is another mirror of the same source that has been switched, or is about to be.

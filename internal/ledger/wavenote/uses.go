@@ -1,5 +1,5 @@
-// Package wavenote stores what package waves goes by: what the fronts have seen of their clients (uses.go), and which groups
-// have moved with a mirror (along.go).
+// Package wavenote stores what package waves goes by: what the fronts have seen of their clients (uses.go), which groups
+// have moved with a mirror (along.go), and which mirrors are waves (wave.go).
 package wavenote
 
 import (

@@ -17,6 +17,7 @@ type TopicFilter struct {
 	hold             bool                   // see Holding
 	allIDs           bool                   // see WithAllSourceIDs
 	drills           func(name string) bool // see WithDrills
+	within           func(name string) bool // see Within
 }
 
 // NewTopicFilter compiles the expressions.
@@ -57,8 +58,10 @@ func (f *TopicFilter) Match(topic string) bool {
 	if ledger.DrillTopic(topic) {
 		return f.drills != nil && f.drills(topic)
 	}
-	return Matches(f.include, topic) && !Matches(f.exclude, topic) && !ledger.OwnTopic(topic)
+	return Matches(f.include, topic) && !Matches(f.exclude, topic) && !ledger.OwnTopic(topic) && f.has(topic)
 }
+
+func (f *TopicFilter) has(topic string) bool { return f.within == nil || f.within(topic) }
 
 // Expressions returns what the filter was made from. The caller must not change them.
 func (f *TopicFilter) Expressions() (include, exclude []string) { return f.written[0], f.written[1] }
@@ -77,6 +80,13 @@ func WithDrills(f *TopicFilter, running func(name string) bool) *TopicFilter {
 	with := *f
 	with.drills = running
 	return &with
+}
+
+// Within returns a filter that knows only the topics for which has reports true. Others don't count as excluded.
+func Within(f *TopicFilter, has func(name string) bool) *TopicFilter {
+	part := *f
+	part.within = has
+	return &part
 }
 
 // Holding returns a filter under which a mirrored topic that becomes excluded
@@ -109,7 +119,7 @@ func (f *TopicFilter) Select(topic string, internal bool) (ok bool, why string) 
 	if ledger.DrillTopic(topic) {
 		return f.Match(topic), ""
 	}
-	if !Matches(f.include, topic) {
+	if !Matches(f.include, topic) || !f.has(topic) {
 		return false, ""
 	}
 	if i := slices.IndexFunc(f.exclude, func(re *regexp.Regexp) bool { return re.MatchString(topic) }); i >= 0 {

@@ -156,7 +156,7 @@ func (s *Syncer) ensure(ctx context.Context, t *Topic, src, known topicrules.Con
 	if was := s.recordedSource(name); was != "" && s.State().Cluster != was {
 		return refuse("source_cluster_changed", "topic %s was mirrored from cluster %s, but source.bootstrap leads to cluster %s: correct it, or follow \"Start a topic anew\" in docs/troubleshooting.md", name, was, s.State().Cluster)
 	}
-	if by := s.mirroredBy(name); by != "" && by != s.o.Name {
+	if by := s.mirroredBy(name); by != "" && by != s.o.Name && (s.o.Kin == nil || !s.o.Kin(by)) {
 		return refuse("two_mirrors", "topic %s is mirrored by %q already: exclude it from mirror %q", name, by, s.o.Name)
 	}
 	have, err := s.destination(ctx, name)

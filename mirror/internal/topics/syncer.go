@@ -18,7 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// Options are one mirror's settings. All but DeleteAfter and Begin are required.
+// Options are one mirror's settings. All but DeleteAfter, Begin and Kin are required.
 type Options struct {
 	Name        string
 	Client      *kgo.Client // of the source
@@ -29,6 +29,8 @@ type Options struct {
 	RetryMin    time.Duration // the first pause after a sync that has failed
 	DeleteAfter time.Duration // 0: the source's deletions don't follow
 	Begin       *Begin        // nil: at the source's log start
+	// Kin reports whether another name in the ledger is that of a wave of the same mirror. Topics change hands between those.
+	Kin func(mirror string) bool
 }
 
 // Host is what a [Syncer] needs of its mirror. Only Look may block.

@@ -62,6 +62,7 @@ type Options struct {
 // Mirror is a mirror that the configuration declares.
 type Mirror struct {
 	Name        string
+	Whole       string // the mirror that it is a wave of, or else its own name
 	Source      string // its bootstrap addresses
 	Fingerprint map[string]string
 }

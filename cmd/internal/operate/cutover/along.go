@@ -33,10 +33,10 @@ type company struct {
 }
 
 // noteAlong finds a mirror's company and stores it. With keep, the groups that the note has stay in it.
-func (s *Service) noteAlong(ctx context.Context, f families, mirror string, keep bool) (*company, error) {
+func (s *Service) noteAlong(ctx context.Context, f families, mirror string, keep bool, listed ...string) (*company, error) {
 	seen, was := s.seen(), s.along(mirror)
 	c := &company{estate: s.estate(f, mirror, seen.Uses)}
-	c.Groups, c.inputs = c.estate.Groups(mirror), c.estate.Inputs(mirror)
+	c.Groups, c.inputs, c.Selection = c.estate.Groups(mirror, listed...), c.estate.Inputs(mirror), s.selection(mirror).Digest()
 	if keep {
 		c.Groups = slices.Compact(slices.Sorted(slices.Values(slices.Concat(c.Groups, was.Groups))))
 	}
@@ -73,13 +73,25 @@ func (a *attempt) announce(ctx context.Context) error {
 	if len(f.siblings(a.m.Mirror)) == 0 {
 		return nil
 	}
-	c, err := a.s.noteAlong(ctx, f, a.m.Mirror, a.req.Back)
+	var listed kadm.ListedGroups
+	if from, to := a.clusters(); a.s.isWave(a.m.Mirror) && a.req.SourceLost {
+		listed, _ = kadm.NewClient(to).ListGroups(ctx) // nothing may keep clients on a lost source
+	} else if a.s.isWave(a.m.Mirror) {
+		var err error
+		if listed, err = kadm.NewClient(from).ListGroups(ctx); err != nil {
+			return fmt.Errorf("the cluster that clients leave does not list its groups: %w", err)
+		}
+	}
+	c, err := a.s.noteAlong(ctx, f, a.m.Mirror, a.req.Back, slices.DeleteFunc(listed.Groups(), func(name string) bool { return name == ledger.Group })...)
 	a.siblings, a.bystanders = true, c.estate.Bystanders(a.m.Mirror)
 	return err
 }
 
 // bringAlong runs behind the fence. Of its result, only the warnings and the raise are set.
 func (a *attempt) bringAlong(ctx context.Context) (got arrived, err error) {
+	if a.siblings && a.req.SourceLost {
+		a.awaitLostInputs(ctx)
+	}
 	if !a.siblings || a.req.SourceLost {
 		return got, nil
 	}

@@ -50,6 +50,8 @@ type Request struct {
 	DiscardLocal   bool   `json:"discard_local,omitempty"`
 	MaxPauseMillis int64  `json:"max_pause_ms,omitempty"` // 0 means DefaultMaxPause; SourceLost ignores it
 	By             string `json:"by,omitempty"`
+
+	along bool // the switch of another wave takes this one along
 }
 
 // Cancel gives an attempt up, unless it has been decided.

@@ -268,7 +268,7 @@ func (a *arrival) taken() []*ledger.Partition {
 
 // checkGroups reads the result of the groups' last sync, which the stop has run.
 func (a *arrival) checkGroups(ctx context.Context) error {
-	if a.m.Group == nil {
+	if a.m.Group == nil || len(a.m.Waves.Waves()) > 0 && len(a.s.partitions(a.m.Mirror)) == 0 { // such a wave only reads
 		return nil
 	}
 	a.groups = a.s.o.Control.GroupsAtStop(ctx, a.taken())
@@ -385,6 +385,8 @@ func (a *arrival) describe() {
 	}
 	stop, assurance, rest := plural.Of(len(parts), "partition")+" failed over", "", ""
 	switch {
+	case len(a.m.Waves.Waves()) > 0 && len(a.s.partitions(a.m.Mirror)) == 0:
+		stop = "It has no topic of its own."
 	case a.st.Lost:
 		stop += ". " + a.loss(parts)
 		if n := len(a.commands) - len(parts); n > 0 {

@@ -35,8 +35,9 @@ type attempt struct {
 	fenced   time.Time // when the fence began
 	deadline time.Time // of the states behind the fence
 	handover handover
-	silent   []string // see silent.go
-	siblings bool     // the mirror's source has other mirrors
+	silent   []string  // see silent.go
+	siblings bool      // the mirror's source has other mirrors
+	waves    []*Report // of the attempts that it takes along
 	// bystanders are the transactional ids that only their clients use.
 	bystanders map[string]bool
 	returning  bool // the clients have been on the destination before; only a half knows that
@@ -144,7 +145,7 @@ func (s *Service) abandon(ctx context.Context, mirror string, attempt int64, why
 func (a *attempt) run(ctx context.Context) {
 	number := a.st.Attempt
 	var err error
-	if !a.st.Settled() {
+	if a.loseWaves(ctx); !a.st.Settled() {
 		a.s.while(ctx, a.m.Mirror, func(st ledger.Switch) bool { return st.Attempt == number && !st.Settled() && st.Leader == "" }, func(ctx context.Context) {
 			err = a.drive(ctx)
 		})
@@ -152,6 +153,7 @@ func (a *attempt) run(ctx context.Context) {
 	if err != nil {
 		a.giveUp(ctx, err)
 	}
+	a.awaitWaves(ctx)
 	a.finish(ctx)
 }
 

@@ -60,7 +60,7 @@ func (s *Service) plan(ctx context.Context, r Request) (*plan, error) {
 		if gates = append(gates, s.frontGate(r, p.st)); s.pair == nil || r.SourceLost { // or else the fronts answer in the other ledger
 			gates = append(gates, s.instancesGate(r.Mirror, r.SourceLost))
 		}
-		gates = slices.Concat(gates, s.orderGates(r), s.wayGates(ctx, r, p))
+		gates = slices.Concat(gates, s.wavesGate(r, m), s.orderGates(r), s.wayGates(ctx, r, p))
 		if r.Back && obstacle(gates, true) == nil {
 			gates = append(gates, s.undoneGates(ctx, m, p.peer != nil)...)
 		}

@@ -12,7 +12,7 @@ import (
 func (s *Service) awaitSide(ctx context.Context, mirror string) bool {
 	view := s.o.View
 	known := func() bool {
-		return s.o.Fronts[mirror] == nil || view.Switch(mirror).Seq > 0 ||
+		return s.front(mirror) == nil || view.Switch(mirror).Seq > 0 ||
 			!slices.ContainsFunc(view.All(), func(p *ledger.Partition) bool { return p.Lost() != nil })
 	}
 	if !known() {

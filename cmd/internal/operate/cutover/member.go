@@ -48,7 +48,7 @@ type member struct {
 }
 
 func (m *member) run(ctx context.Context) {
-	if m.register(ctx); m.front != nil {
+	if m.register(ctx); m.begin(ctx) && m.front != nil {
 		m.s.meetSiblings(ctx, m.mirror)
 	}
 	m.s.eachState(ctx, m.mirror, func(ctx context.Context, st ledger.Switch) {

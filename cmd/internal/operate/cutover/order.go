@@ -98,6 +98,8 @@ func describeConflict(c waves.Conflict) string {
 		return fmt.Sprintf("%s writes to topic %s of mirror %s", who, c.Name, c.Other)
 	case c.Kind.Reading():
 		return fmt.Sprintf("%s reads topic %s of mirror %s", who, c.Name, c.Other)
+	case c.With == waves.Client{}:
+		return fmt.Sprintf("%s uses group %s of mirror %s", who, quote(c.Name), c.Other)
 	case c.Kind == waves.Joins:
 		return fmt.Sprintf("group %s would be split between %s and %s of mirror %s", quote(c.Name), who, clientName(c.With), c.Other)
 	}
@@ -106,6 +108,15 @@ func describeConflict(c waves.Conflict) string {
 
 func (s *Service) mend(r Request, c waves.Conflict) string {
 	join := "give that client the address of the front of " + c.Other
+	switch sel := s.selection(c.Other); {
+	case sel == nil || sel.Mirror() != c.Front:
+	case s.isWave(c.Other):
+		join = "add that client to wave " + c.Other
+	case c.Kind == waves.Writes:
+		join = "add that topic to wave " + c.Mirror
+	default:
+		join = "take that client out of wave " + c.Mirror
+	}
 	switch {
 	case !c.Kind.Reading():
 		return join

@@ -35,7 +35,7 @@ type proof struct {
 
 // proofFile is "" if the instance keeps none. An instance without a fixed id never finds its predecessor's.
 func (s *Service) proofFile(mirror string) string {
-	if s.o.Dir == "" || s.o.Fronts[mirror] == nil {
+	if s.o.Dir == "" || s.front(mirror) == nil {
 		return ""
 	}
 	return filepath.Join(s.o.Dir, fmt.Sprintf("front-%.16x", sha256.Sum256([]byte(s.o.ID+"/"+mirror))))
@@ -125,7 +125,7 @@ func (s *Service) dropProof(mirror string) error {
 // leaveProofs runs at the instance's end. Without the ledger it keeps them, and the registration that they rest on.
 func (s *Service) leaveProofs() {
 	keep := !s.o.View.Fresh()
-	for mirror := range s.o.Fronts {
+	for mirror := range s.layout.Load().fronts {
 		if _, ok := s.readProof(mirror); ok && (keep || s.dropProof(mirror) != nil) {
 			s.o.StayRegistered()
 		}

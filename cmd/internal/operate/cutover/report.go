@@ -94,7 +94,7 @@ func (a *attempt) finish(ctx context.Context) {
 	} else {
 		r.Data, r.ZeroLoss = "", nil
 	}
-	a.note(func(own *Report) { *own = r })
+	a.note(func(own *Report) { *own = a.withWaves(r) })
 	a.s.o.Logger.Info("the switch has ended", "mirror", r.Mirror, "attempt", r.Attempt, "outcome", r.Outcome, "why", r.Why, "pause_ms", r.PauseMillis)
 	r.Check, r.Way = nil, sites.Way{} // earlier releases refuse what they don't know
 	r.Silent, r.ZeroLoss = nil, nil

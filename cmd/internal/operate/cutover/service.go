@@ -39,6 +39,8 @@ type Options struct {
 	// deregistering at its end.
 	Dir            string
 	StayRegistered func()
+	// Split puts a selection into effect on its mirror's front, and returns the fronts of the waves.
+	Split func(*waves.Selection) map[string]Front
 	// Uses is where the fronts note what their clients do.
 	Uses *waves.Table
 	// SettleGroups returns when the mirrors have ended their commits for groups that are behind a sibling's fence.
@@ -48,12 +50,13 @@ type Options struct {
 // Mirror is a mirror of this instance's configuration.
 type Mirror struct {
 	Clusters
-	SourceOptions []kgo.Opt     // from which the service makes Clusters.Source when it first needs it
-	Bootstrap     []string      // of the source
-	Watch         time.Duration // how long the source is watched after a stop
-	BumpStep      int32         // of the mirror
-	Peer          *Peer         // nil if no Lockstep in front of the source takes part
-	Judge         Judge         // nil if no topic can be protected
+	SourceOptions []kgo.Opt        // from which the service makes Clusters.Source when it first needs it
+	Bootstrap     []string         // of the source
+	Watch         time.Duration    // how long the source is watched after a stop
+	BumpStep      int32            // of the mirror
+	Peer          *Peer            // nil if no Lockstep in front of the source takes part
+	Waves         *waves.Selection // of the whole mirror, if this is one of its waves; it may be nil
+	Judge         Judge            // nil if no topic can be protected
 	// Gates examines whether clients can move from the source to the destination.
 	Gates func(context.Context, Clusters) []Gate
 }
@@ -68,6 +71,8 @@ type Service struct {
 
 	ruling   sync.Mutex // orders the changes of the fronts' rules
 	proving  turn.Turn  // orders the changes of their proofs
+	layout   atomic.Pointer[layout]
+	arranged chan struct{} // tells Run of a new layout
 	watching atomic.Bool
 	told     atomic.Pointer[told]
 
@@ -80,7 +85,12 @@ type Service struct {
 
 // New returns a service, which does nothing until Run.
 func New(o Options) *Service {
-	return &Service{o: o, attempts: make(chan *attempt), driven: map[string]*attempt{}, checks: map[string]checked{}, open: map[string]bool{}}
+	s := &Service{
+		o: o, attempts: make(chan *attempt), arranged: make(chan struct{}, 1),
+		driven: map[string]*attempt{}, checks: map[string]checked{}, open: map[string]bool{},
+	}
+	s.layout.Store(&layout{fronts: o.Fronts})
+	return s
 }
 
 // SetMirrors replaces the mirrors, and closes the source clients of the previous ones.
@@ -97,6 +107,9 @@ func (s *Service) SetMirrors(mirrors map[string]*Mirror) {
 	s.mirrors = mirrors
 	clear(s.checks)
 	s.mu.Unlock()
+	s.ruling.Lock()
+	s.arrange()
+	s.ruling.Unlock()
 	for _, m := range old {
 		if m.Source != nil {
 			m.Source.Close()
@@ -127,28 +140,16 @@ func (s *Service) Run(ctx context.Context) {
 	}
 	wg.Go(func() { s.keepRules(ctx) })
 	wg.Go(func() { (&watcher{s: s}).run(ctx) })
-	joined := map[string]bool{}
-	join := func(mirror string) {
-		if !joined[mirror] {
-			joined[mirror] = true
-			wg.Go(func() {
-				if s.pair == nil && s.awaitSide(ctx, mirror) {
-					(&member{s: s, mirror: mirror, front: s.o.Fronts[mirror]}).run(ctx)
-				}
-			})
-			wg.Go(func() { s.upkeep(ctx, mirror, inherited[mirror]) })
-			wg.Go(func() { s.keepChecked(ctx, mirror) })
-		}
-	}
-	for mirror := range s.o.Fronts {
-		join(mirror)
-	}
-	for {
+	for all := (members{}); ; {
 		changed := s.o.View.SwitchChanged()
-		for _, mirror := range s.o.View.Switched() {
-			join(mirror)
+		for _, mirror := range s.joined() {
+			if all.start(ctx, s, &wg, mirror) {
+				wg.Go(func() { s.upkeep(ctx, mirror, inherited[mirror]) })
+				wg.Go(func() { s.keepChecked(ctx, mirror) })
+			}
 		}
 		select {
+		case <-s.arranged:
 		case <-changed:
 		case a := <-s.attempts:
 			wg.Go(func() { a.run(ctx) })

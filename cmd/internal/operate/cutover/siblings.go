@@ -77,8 +77,9 @@ func (f families) siblings(mirror string) (names []string) {
 func (s *Service) setRules() (ruled bool) {
 	s.ruling.Lock()
 	defer s.ruling.Unlock()
+	s.arrange()
 	f := s.families()
-	for mirror, front := range s.o.Fronts {
+	for mirror, front := range s.layout.Load().fronts {
 		var r *waves.Rules
 		for _, name := range f.siblings(mirror) {
 			r = cmp.Or(r, &waves.Rules{})
@@ -120,7 +121,7 @@ func (s *Service) meetSiblings(ctx context.Context, mirror string) {
 	for _, name := range s.families().siblings(mirror) {
 		m := &member{s: s, mirror: name}
 		for _, met := s.o.View.Members(name)[s.o.ID]; !met && ctx.Err() == nil; {
-			if met = m.store(ctx, ledger.Member{Front: s.o.Fronts[name] != nil}) == nil; !met {
+			if met = m.store(ctx, ledger.Member{Front: s.front(name) != nil}) == nil; !met {
 				backoff.Sleep(ctx, retryPause)
 			}
 		}
@@ -160,8 +161,11 @@ func (s *Service) closeSource(ctx context.Context, mirror string, st ledger.Swit
 	if len(siblings) == 0 {
 		return nil
 	}
+	if err := s.agrees(mirror); err != nil && st.Leader == "" {
+		return err
+	}
 	for _, name := range siblings {
-		if front := s.o.Fronts[name]; front != nil && st.Side == epoch.SideSource {
+		if front := s.front(name); front != nil && st.Side == epoch.SideSource {
 			if err := front.Settle(ctx); err != nil {
 				return err
 			}

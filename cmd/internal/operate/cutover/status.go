@@ -77,7 +77,7 @@ func (s *Service) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements [prometheus.Collector].
 func (s *Service) Collect(out chan<- prometheus.Metric) {
-	for mirror := range s.o.Fronts {
+	for mirror := range s.layout.Load().fronts {
 		collectFront(out, mirror, s.isOpen(mirror))
 	}
 	for _, mirror := range s.o.View.Switched() {

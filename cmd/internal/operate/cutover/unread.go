@@ -21,7 +21,7 @@ const unreadWait = 5 * time.Second
 // proven to show the source, and says how to open the others.
 func (s *Service) AwaitLedger(ctx context.Context) bool {
 	proven := map[string]proof{}
-	for mirror := range s.o.Fronts {
+	for mirror := range s.layout.Load().fronts {
 		if p, ok := s.readProof(mirror); ok {
 			proven[mirror] = p
 		}
@@ -37,7 +37,7 @@ func (s *Service) AwaitLedger(ctx context.Context) bool {
 		case !errors.Is(soon.Err(), context.DeadlineExceeded), ctx.Err() != nil:
 			return false
 		}
-		for mirror, front := range s.o.Fronts {
+		for mirror, front := range s.layout.Load().fronts {
 			p, ok := proven[mirror]
 			if ok {
 				s.renewProof(mirror, p.Raise)
@@ -61,8 +61,7 @@ func (s *Service) openUnread(ctx context.Context, r Request) (*Report, error) {
 	refuse := func(text, remedy string) (*Report, error) {
 		return nil, &control.Error{Kind: control.Refused, Cause: text, Remedy: remedy}
 	}
-	front := s.o.Fronts[r.Mirror]
-	if front == nil {
+	if s.front(r.Mirror) == nil {
 		return refuse("this instance has no front of mirror "+r.Mirror, "ask an instance that has one, with --admin")
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), electionPause)
@@ -75,7 +74,7 @@ func (s *Service) openUnread(ctx context.Context, r Request) (*Report, error) {
 			"look at `lockstep status`; if a switch was under way, see docs/how-to/switch.md, \"The front stays shut\"")
 	}
 	if !s.open[r.Mirror] {
-		front.Open(epoch.SideSource, 0)
+		s.front(r.Mirror).Open(epoch.SideSource, 0)
 	}
 	s.open[r.Mirror] = true
 	s.o.Logger.Warn("the front shows the source without the ledger's word, until that is read", "mirror", r.Mirror, "by", r.By)
@@ -97,7 +96,7 @@ func (s *Service) takeOverFronts(ctx context.Context) {
 	}
 	s.mu.Unlock()
 	for _, mirror := range wrong {
-		_ = shutFront(ctx, s.o.Fronts[mirror])
+		_ = shutFront(ctx, s.front(mirror))
 		s.o.Logger.Error("the front was opened to the source, but the clients had been switched; what they wrote there since is not on the destination",
 			"mirror", mirror, "command", problem.Run("late list --mirror", mirror).String())
 	}

@@ -1,6 +1,7 @@
 package cutover
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -59,7 +60,16 @@ func (s *Service) seen() wavenote.Seen {
 
 // estate describes the source of a mirror.
 func (s *Service) estate(f families, mirror string, uses []waves.Use) *waves.Estate {
-	e := &waves.Estate{Uses: uses, Topics: map[string]string{}, Moved: map[string]bool{}, MirrorOf: func(c waves.Client) string { return c.Front }}
+	e, selections, sorted := &waves.Estate{Uses: uses, Topics: map[string]string{}, Moved: map[string]bool{}}, s.layout.Load().selections, map[waves.Client]string{}
+	e.MirrorOf = func(c waves.Client) string {
+		if sel := selections[c.Front]; sel != nil && sorted[c] == "" {
+			sorted[c] = sel.OfClient(c)
+		}
+		return cmp.Or(sorted[c], c.Front)
+	}
+	if sel := selections[mirror]; sel != nil {
+		e.Named = sel.OfGroup
+	}
 	for _, name := range append(f.siblings(mirror), mirror) {
 		e.Moved[name] = s.o.View.Switch(name).Side == epoch.SideDestination
 		for _, t := range f.topics[name] {
@@ -93,12 +103,15 @@ type watcher struct {
 func (w *watcher) run(ctx context.Context) {
 	s := w.s
 	for pause := electionPause; s.o.Uses != nil && backoff.Sleep(ctx, pause); pause = watchPace {
-		if !s.watching.Load() || !s.o.View.Fresh() || s.instance(s.o.ID) == nil {
+		if !s.o.View.Fresh() || s.instance(s.o.ID) == nil {
 			continue
 		}
 		try, cancel := context.WithTimeout(ctx, askLimit)
 		if err := w.note(try); err != nil && ctx.Err() == nil {
 			s.o.Logger.Warn("the other instances don't know yet what this one's clients write and read", "err", err)
+		}
+		if err := s.putBack(try); err != nil && ctx.Err() == nil {
+			s.o.Logger.Warn("a wave that has left the file stays in the ledger for now", "err", err)
 		}
 		cancel()
 	}
@@ -106,6 +119,9 @@ func (w *watcher) run(ctx context.Context) {
 
 func (w *watcher) note(ctx context.Context) error {
 	s, now := w.s, time.Now()
+	if !s.watching.Load() {
+		return nil
+	}
 	w.earlier.Add(wavenote.Seen{Since: now})
 	taken := w.inherit(now)
 	seen, known := s.ownUses(now), s.told.Load()

@@ -124,6 +124,7 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 		}
 		c.Count(e)
 	}
+	m.dropEmptyWaves(by)
 	for _, name := range slices.Sorted(maps.Keys(by)) {
 		if m.fills[name] == nil {
 			m.fills[name] = &verdict.FillWatch{}
@@ -135,6 +136,19 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 	}
 	m.underWay.sweep(l.now)
 	m.bare.sweep(l.now)
+}
+
+// dropEmptyWaves leaves out the waves that only read, and a mirror whose waves have all its topics. They have nothing to lose.
+func (m *Monitor) dropEmptyWaves(by map[string]*verdict.Census) {
+	declared, filled := m.o.Control.Declared(), map[string]bool{}
+	for _, d := range declared {
+		filled[d.Whole] = filled[d.Whole] || by[d.Name] != nil && !by[d.Name].Empty()
+	}
+	for _, d := range declared {
+		if c := by[d.Name]; c != nil && c.Empty() && d.Whole != "" && (d.Whole != d.Name || filled[d.Whole]) {
+			delete(by, d.Name)
+		}
+	}
 }
 
 func (m *Monitor) newCensus(name string) *verdict.Census {

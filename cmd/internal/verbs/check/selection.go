@@ -30,7 +30,7 @@ func (k *checker) deselected(ctx context.Context, m *config.Mirror, filter *mirr
 	}
 	told := ""
 	for _, p := range v.All() {
-		if r := p.Record; p.Topic == told || r == nil || r.Mirror != m.Name || r.State == epoch.StateStopped || filter.Match(p.Topic) {
+		if r := p.Record; p.Topic == told || r == nil || !m.Has(r.Mirror) || r.State == epoch.StateStopped || filter.Match(p.Topic) {
 			continue
 		}
 		told = p.Topic

@@ -171,7 +171,7 @@ func (k *checker) inLedger(ctx context.Context, m *config.Mirror, dst *side, fou
 		switch by, ok := owners[t]; {
 		case !ok:
 			foreign = append(foreign, t)
-		case by != m.Name:
+		case !m.Has(by):
 			other, name = append(other, t), by
 		default:
 			ours = append(ours, t)

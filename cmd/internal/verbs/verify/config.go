@@ -82,10 +82,9 @@ func mirrorOf(c *config.Config, name string) (*config.Mirror, error) {
 	for i := range c.Mirrors {
 		names = append(names, c.Mirrors[i].Name)
 	}
-	i := slices.Index(names, name)
-	switch {
-	case i >= 0:
-		return &c.Mirrors[i], nil
+	switch m := c.MirrorNamed(name); {
+	case m != nil:
+		return m, nil
 	case name == "" && len(names) == 1:
 		return &c.Mirrors[0], nil
 	case len(names) == 0:

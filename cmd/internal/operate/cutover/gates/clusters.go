@@ -189,7 +189,7 @@ const grantConfigs = "grant Lockstep's user DescribeConfigs on the destination c
 func (s *survey) ports(_ context.Context, f *findings) {
 	f.well = "every broker of the destination has an address at this instance's fronts"
 	for i, l := range s.Listeners {
-		if l.Cutover != s.Mirror || l.SNI != (config.SNI{}) {
+		if l.Cutover != s.Config.Whole() || l.SNI != (config.SNI{}) {
 			continue
 		}
 		var without []string

@@ -110,7 +110,7 @@ func (s *survey) partitions(_ context.Context, f *findings) {
 	}
 	s.deletedTopics(f)
 	s.grownHere(f)
-	if all == 0 && len(s.orphans) == 0 {
+	if all == 0 && len(s.orphans) == 0 && len(s.Config.Waves) == 0 {
 		f.no("the mirror has no topic", "correct topics.include, or "+askCheck)
 	}
 }
@@ -242,8 +242,12 @@ func behind(p *ledger.Partition, end int64) (offsets int64, live bool) {
 func (s *survey) otherTopics(_ context.Context, f *findings) {
 	f.well = "the mirror selects every topic that the source shows to Lockstep"
 	var left []string
+	shown := map[string]bool{} // another mirror or wave has them
+	for _, p := range s.Ledger.All() {
+		shown[p.Topic] = p.Record != nil && p.Record.Mirror != s.Mirror && p.Record.SourceCluster == s.src.meta.Cluster
+	}
 	for name, t := range s.src.meta.Topics {
-		if !t.IsInternal && !strings.HasPrefix(name, "__") && !s.Topic(name) && s.orphans[name] == nil {
+		if !t.IsInternal && !strings.HasPrefix(name, "__") && !s.Topic(name) && !shown[name] && s.orphans[name] == nil {
 			left = append(left, name)
 		}
 	}

@@ -1,0 +1,64 @@
+package wavenote
+
+import (
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
+)
+
+// WaveNote holds the mirror that a wave is cut out of.
+var WaveNote = ledger.Declare[Wave]("wave", ledger.PerMirror, "aab64d15").Loose()
+
+// Wave is written once the wave's switch has taken over the mirror's state, and removed when the mirror has all of it back.
+type Wave struct {
+	Of string `json:"of"`
+}
+
+// Whole returns the mirror that a wave is cut out of, by the ledger. For any other name it returns that name.
+func Whole(v ledger.Notes, name string) string {
+	if w, _ := WaveNote.Shared(v, name); w != nil { // nothing changes hands by a note that can't be read
+		return w.Of
+	}
+	return name
+}
+
+// Together reports whether topics can change hands between a mirror and its waves: the clients of both are on one side, and
+// no attempt is under way.
+func Together(v *ledger.View, a, b string) bool {
+	x, y := v.Switch(a), v.Switch(b)
+	return Whole(v, a) == Whole(v, b) && x.Settled() && y.Settled() && x.Side == y.Side
+}
+
+// Has reports whether a topic is the business of a mirror or of one of its waves. The ledger decides, so that a topic is
+// mirrored whatever the file says. While it changes hands, it is the business of both.
+func Has(v *ledger.View, s *waves.Selection, name, topic string) (has bool) {
+	first := v.Partition(topic, 0)
+	if first == nil || first.Record == nil {
+		return s.OfTopic(topic) == name
+	}
+	holder := first.Record.Mirror
+	switch {
+	case holder == name:
+		return true
+	case Whole(v, holder) != s.Mirror():
+		return s.OfTopic(topic) == name
+	case s.OfTopic(topic) == name && Together(v, holder, name):
+		return true
+	}
+	v.EachOf(topic, func(p *ledger.Partition) { has = has || p.Record != nil && p.Record.Mirror == name })
+	return has
+}
+
+// SelectionKey is the key of a mirror's fingerprint that holds the digest of its waves.
+const SelectionKey = "waves"
+
+// Dissenters returns the live instances that declare a mirror with other waves.
+func Dissenters(v *ledger.View, s *waves.Selection, now time.Time) (ids []string) {
+	for _, i := range v.Instances() {
+		if theirs, ok := i.Mirrors[s.Mirror()]; ok && now.Before(i.Lease) && theirs[SelectionKey] != s.Digest() {
+			ids = append(ids, i.ID)
+		}
+	}
+	return ids
+}

@@ -1,0 +1,135 @@
+package waves
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+)
+
+// Wave names a part of a mirror. All its lists but Networks hold RE2 expressions that match a whole name.
+type Wave struct {
+	Name                    string
+	Topics, Groups          []string
+	IDs, Subjects, Networks []string
+}
+
+// Selection says which wave of a mirror has a topic, a group or a client. The first that matches has it, and the mirror itself
+// has the rest. It never changes.
+type Selection struct {
+	mirror, digest string
+	waves          []compiled
+}
+
+type compiled struct {
+	name                          string
+	topics, groups, ids, subjects *regexp.Regexp // nil matches nothing
+	networks                      []netip.Prefix
+}
+
+// Select compiles a mirror's waves, of which there may be none.
+func Select(mirror string, waves ...Wave) (*Selection, error) {
+	s := &Selection{mirror: mirror}
+	for _, w := range waves {
+		c := compiled{name: w.Name}
+		for into, list := range map[**regexp.Regexp][]string{&c.topics: w.Topics, &c.groups: w.Groups, &c.ids: w.IDs, &c.subjects: w.Subjects} {
+			var err error
+			if len(list) > 0 {
+				*into, err = regexp.Compile(`\A(?s:(?:` + strings.Join(list, `)|(?:`) + `))\z`)
+			}
+			if err != nil {
+				return nil, fmt.Errorf("wave %s: %w", w.Name, err)
+			}
+		}
+		for _, text := range w.Networks {
+			network, err := ParseNetwork(text)
+			if err != nil {
+				return nil, fmt.Errorf("wave %s: %w", w.Name, err)
+			}
+			c.networks = append(c.networks, network)
+		}
+		s.waves = append(s.waves, c)
+	}
+	if len(waves) > 0 {
+		s.digest = fmt.Sprintf("%.8x", sha256.Sum256(fmt.Appendf(nil, "%q", waves)))
+	}
+	return s, nil
+}
+
+// ParseNetwork reads an address with or without the length of its prefix.
+func ParseNetwork(text string) (netip.Prefix, error) {
+	if one, err := netip.ParseAddr(text); err == nil {
+		return netip.PrefixFrom(one, one.BitLen()), nil
+	}
+	network, err := netip.ParsePrefix(text)
+	if err != nil {
+		return network, fmt.Errorf("%q is no network: write one like 10.1.0.0/16, or a single address", text)
+	}
+	return network, nil
+}
+
+// Mirror returns the name of the mirror that the waves are cut out of.
+func (s *Selection) Mirror() string { return s.mirror }
+
+// Digest is equal for selections that are written alike, and empty for one without waves. s may be nil.
+func (s *Selection) Digest() string {
+	if s == nil {
+		return ""
+	}
+	return s.digest
+}
+
+// Waves returns their names in order. s may be nil.
+func (s *Selection) Waves() (names []string) {
+	for i := 0; s != nil && i < len(s.waves); i++ {
+		names = append(names, s.waves[i].name)
+	}
+	return names
+}
+
+func (s *Selection) first(has func(compiled) bool) string {
+	if i := slices.IndexFunc(s.waves, has); i >= 0 {
+		return s.waves[i].name
+	}
+	return s.mirror
+}
+
+func matches(re *regexp.Regexp, name string) bool { return re != nil && re.MatchString(name) }
+
+// OfTopic returns the wave that names a topic, or else the mirror.
+func (s *Selection) OfTopic(topic string) string {
+	return s.first(func(w compiled) bool { return matches(w.topics, topic) })
+}
+
+// OfGroup returns the wave that names a group, or "". Any other group goes with its members.
+func (s *Selection) OfGroup(group string) string {
+	if wave := s.first(func(w compiled) bool { return matches(w.groups, group) }); wave != s.mirror {
+		return wave
+	}
+	return ""
+}
+
+// OfClient returns the wave that names a client, or else the mirror.
+func (s *Selection) OfClient(c Client) string {
+	host, _ := netip.ParseAddr(c.Host) // no network contains an address that is none
+	return s.first(func(w compiled) bool {
+		return matches(w.ids, c.ID) || c.Subject != "" && matches(w.subjects, c.Subject) ||
+			slices.ContainsFunc(w.networks, func(n netip.Prefix) bool { return n.Contains(host.WithZone("").Unmap()) })
+	})
+}
+
+// Inherit returns the state with which a wave begins, and whether it has to be stored. own is what an earlier wave of its name has
+// left. Its topics bring marks of the mirror's switch along, and its clients know the epochs that they were shown (W11).
+func Inherit(own, mirror epoch.Switch) (_ epoch.Switch, differs bool) {
+	next := mirror
+	next.Seq, next.Attempt, next.Raise = max(own.Seq, mirror.Seq), max(own.Attempt, mirror.Attempt), max(own.Raise, mirror.Raise)
+	if next == own {
+		return own, false
+	}
+	next.Seq = max(next.Seq, own.Seq+1)
+	return next, true
+}

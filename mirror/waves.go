@@ -1,0 +1,158 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
+)
+
+// A wave runs as a mirror of its own, with the settings of the mirror that it is cut out of. A partition changes hands between
+// them without a copy: its owner ends it, and writes the other name into its record.
+
+// handsPace is the time between two looks for partitions that are to change hands.
+const handsPace = 500 * time.Millisecond
+
+// Within returns a filter that selects only the topics that a mirror or one of its waves has. name says which.
+func (f *TopicFilter) Within(view *ledger.View, s *waves.Selection, name string) *TopicFilter {
+	if s == nil {
+		return f
+	}
+	return (*TopicFilter)(topicrules.Within(f.rules(), func(topic string) bool { return wavenote.Has(view, s, name, topic) }))
+}
+
+// whole returns the mirror that a wave is cut out of, and any other mirror itself.
+func (s *source) whole() *source {
+	if s.o.Waves == nil {
+		return s
+	}
+	return s.m.source(s.o.Waves.Mirror())
+}
+
+// kin reports whether a name in the ledger is that of the same whole, or of one of its waves. That may be a former one.
+func (s *source) kin(name string) bool {
+	whole := s.whole().o.Name
+	return slices.Contains(s.o.Waves.Waves(), name) || wavenote.Whole(s.m.opts.View, name) == whole
+}
+
+// misplaced returns the partitions that this instance must hand over now, with their new mirrors. The whole mirror does that for
+// its former waves too.
+func (s *source) misplaced() map[*ledger.Partition]string {
+	view, sel := s.m.opts.View, s.o.Waves
+	if sel == nil || len(wavenote.Dissenters(view, sel, time.Now())) > 0 {
+		return nil
+	}
+	out, wanted, mine := map[*ledger.Partition]string{}, map[string]string{}, s.m.owned.Mine()
+	view.Each(func(e *ledger.Partition) {
+		r := e.Record
+		if !mine[e.Home] || r == nil || ledger.DrillTopic(e.Topic) || r.Mirror != s.o.Name && (s.whole() != s || s.m.source(r.Mirror) != nil) {
+			return
+		}
+		if wanted[e.Topic] == "" {
+			wanted[e.Topic] = sel.OfTopic(e.Topic)
+		}
+		if to := wanted[e.Topic]; to != r.Mirror && (portable(view, e, to) || s.stranded(e, to)) {
+			out[e] = to
+		}
+	})
+	return out
+}
+
+// portable reports whether a partition would be as writable under another mirror's switch as it is now, and go on as it does.
+func portable(view *ledger.View, e *ledger.Partition, to string) bool {
+	r, mark := e.Record, e.Mark()
+	if !wavenote.Together(view, r.Mirror, to) || r.State == epoch.StateStopping || e.Command != nil && e.Command.Seq > r.CommandSeq {
+		return false
+	}
+	was, now := view.Switch(r.Mirror), view.Switch(to)
+	return r.State != epoch.StateStopped || was.Writable(mark) == now.Writable(mark) && !was.Restarts(mark) && !now.Restarts(mark)
+}
+
+// stranded reports whether a switch has stopped a partition for a wave that has left the file before it could start it again.
+func (s *source) stranded(e *ledger.Partition, to string) bool {
+	view, r := s.m.opts.View, e.Record
+	return s.m.source(r.Mirror) == nil && r.State == epoch.StateStopped && wavenote.Together(view, r.Mirror, to) && view.Switch(r.Mirror).Restarts(e.Mark())
+}
+
+// handOver must run on the goroutine that starts the mirror's partitions.
+func (s *source) handOver(ctx context.Context) error {
+	if !s.due.Swap(false) {
+		return nil
+	}
+	leaving := s.misplaced()
+	var ending errgroup.Group
+	ending.SetLimit(reconcilers)
+	for e := range leaving {
+		ending.Go(func() error { s.m.stop(ctx, s.engine, partkey.Of(e.Topic, e.Partition)); return nil })
+	}
+	_ = ending.Wait()
+	var records []*ledger.Record
+	for was, to := range leaving {
+		e := s.m.opts.View.Partition(was.Topic, was.Partition)
+		if e == nil || e.Record == nil {
+			continue
+		}
+		r := e.Record.Next()
+		if r.Mirror = to; s.stranded(e, to) {
+			r.Desired, r.CommandSeq = epoch.StateMirroring, max(r.CommandSeq, e.Command.Seq)
+		} else if !portable(s.m.opts.View, e, to) {
+			continue
+		}
+		records = append(records, r)
+	}
+	if len(records) == 0 {
+		return nil
+	}
+	s.log.Info("partitions change hands between a mirror and its waves", "partitions", len(records))
+	return errors.Join(s.m.owned.PutAll(ctx, records)...)
+}
+
+// followWaves has partitions handed over when they can be, and the topics synced when any have come or gone.
+func (s *source) followWaves(ctx context.Context) {
+	view := s.m.opts.View
+	ours := func(n *ledger.Note) bool { return wavenote.Whole(view, n.ID) == s.o.Name }
+	if len(s.o.Waves.Waves()) == 0 && !slices.ContainsFunc(wavenote.WaveNote.All(view), ours) {
+		return
+	}
+	for had := -1; backoff.Sleep(ctx, handsPace); {
+		if len(s.misplaced()) > 0 {
+			s.due.Store(true)
+			s.wake.Wake()
+		}
+		has := 0
+		view.Each(func(e *ledger.Partition) {
+			if e.Record != nil && e.Record.Mirror == s.o.Name {
+				has++
+			}
+		})
+		if has != had {
+			had = has
+			s.topics.Soon()
+		}
+	}
+}
+
+// alongside returns the other parts of the whole mirror that are on the source, by name. A group may read one part and write to
+// another, so its offsets wait for them all (R9). Behind a fence they need not, because the clients that move write only to their own.
+func (s *source) alongside(fenced bool) map[string]*source {
+	if fenced || len(s.o.Waves.Waves()) == 0 {
+		return nil
+	}
+	out := map[string]*source{}
+	for _, o := range s.m.sources {
+		if o != s && o.whole() == s.whole() && s.m.opts.View.Switch(o.o.Name).Side == epoch.SideSource {
+			out[o.o.Name] = o
+		}
+	}
+	return out
+}

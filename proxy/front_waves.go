@@ -1,0 +1,135 @@
+package proxy
+
+import (
+	"encoding/binary"
+	"maps"
+	"slices"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// A wave has a front without a listener. A connection of its mirror's listeners gets that front before it gets a broker, and so
+// before its login.
+
+// split is a mirror's selection with the fronts of its waves. It is immutable.
+type split struct {
+	*waves.Selection
+	fronts map[string]*Front
+}
+
+// SetWaves says which of the front's clients belong to waves, and returns their fronts by name. That of a new wave starts shut,
+// and takes over the open connections at its first Open. SetWaves does not block.
+func (f *Front) SetWaves(s *waves.Selection) map[string]*Front {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	next, had := &split{s, map[string]*Front{}}, f.waveFronts()
+	for _, name := range s.Waves() {
+		if next.fronts[name] = had[name]; had[name] == nil {
+			w := &Front{p: f.p, mirror: name, whole: f, writer: f.writer}
+			w.routing.Store(&routing{level: levelShut})
+			next.fronts[name] = w
+		}
+	}
+	if len(next.fronts) > 0 || len(had) > 0 {
+		f.split.Store(next)
+		f.sortSessions()
+	}
+	return maps.Clone(next.fronts)
+}
+
+func (f *Front) waveFronts() map[string]*Front {
+	if s := f.split.Load(); s != nil {
+		return s.fronts
+	}
+	return nil
+}
+
+// root returns the front that has the listeners and the source.
+func (f *Front) root() *Front {
+	if f.whole != nil {
+		return f.whole
+	}
+	return f
+}
+
+// family returns a root and the fronts of its waves.
+func (f *Front) family() []*Front { return slices.AppendSeq([]*Front{f}, maps.Values(f.waveFronts())) }
+
+// frontFor returns the front of one of a root's clients.
+func (f *Front) frontFor(c waves.Client) *Front {
+	if s := f.split.Load(); s != nil {
+		if w := s.fronts[s.OfClient(c)]; w != nil {
+			return w
+		}
+	}
+	return f
+}
+
+// sortSessions gives each session of a root's listeners its front. If that has another route, the session follows as after a switch.
+func (f *Front) sortSessions() {
+	for _, l := range f.p.engine.loops {
+		l.Post(func() {
+			for s := range l.sessions {
+				if s.listener.front != f || s.visit.client == nil {
+					continue
+				}
+				if to := f.frontFor(*s.visit.client); to != s.front && (s.route == nil || to.routing.Load().route != nil || s.front != f) {
+					s.join(to)
+					s.gateChanged()
+				}
+			}
+		})
+	}
+}
+
+// shared returns the route of a wave's mirror in place of the wave's first one, if neither changes anything. The wave's
+// connections then stay as they are.
+func (f *Front) shared(own *route) *route {
+	if r := f.whole.routing.Load().route; r != nil && r.plain && own.plain && r.cluster == own.cluster {
+		return r
+	}
+	return own
+}
+
+// needsNoSource reports whether all of a root's clients are on the destination.
+func (f *Front) needsNoSource() bool {
+	return !slices.ContainsFunc(f.family(), func(f *Front) bool { return !f.showsDestination() })
+}
+
+func (s *session) join(f *Front) {
+	for front, by := range map[*Front]int64{s.front: -1, f: 1} {
+		if front.tally.open.Add(by); s.upstream != nil {
+			front.tally.routed.Add(by)
+		}
+	}
+	s.front, s.visit.settling = f, settling{}
+}
+
+// identify gives a session its front, by the header of its first request. It returns false if more of that must come first.
+func (s *session) identify() bool {
+	f := s.listener.front
+	if f == nil || s.visit.client != nil {
+		return true
+	}
+	const at = protocol.FrameSizeLen + minRequest + 2
+	size := protocol.FrameSizeLen + int(binary.BigEndian.Uint32(s.pending))
+	end := at
+	if len(s.pending) >= at {
+		end += max(int(int16(binary.BigEndian.Uint16(s.pending[at-2:]))), 0)
+	}
+	c := &waves.Client{Front: f.mirror, Host: s.ip.String()}
+	if end <= min(size, len(s.pending)) {
+		c.ID = clientnote.Name(s.pending[at:end])
+	} else if len(s.pending) < min(size, end) {
+		return false
+	}
+	if s.cert != nil {
+		c.Subject = s.cert.Subject.String()
+	}
+	if s.visit.client = c; f.frontFor(*c) != f {
+		s.join(f.frontFor(*c))
+	}
+	return true
+}
