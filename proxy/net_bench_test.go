@@ -13,8 +13,11 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
@@ -61,7 +64,7 @@ func plainRelay(tb testing.TB, broker string, splice bool) (addr string) {
 // none).
 func BenchmarkPassThrough(b *testing.B) {
 	for _, size := range []int{200, 10_000, 1 << 20} {
-		for _, way := range []string{"lockstep", "lockstep-front", "lockstep-tls", "relay", "splice"} {
+		for _, way := range []string{"lockstep", "lockstep-front", "lockstep-watch", "lockstep-tls", "relay", "splice"} {
 			b.Run(fmt.Sprintf("produce/%d/%s", size, way), func(b *testing.B) { benchPass(b, way, size, 0) })
 		}
 	}
@@ -114,7 +117,7 @@ func benchPass(b *testing.B, way string, ask, answer int) {
 			cfg := &tls.Config{Certificates: []tls.Certificate{ca.Certificate(b, "lockstep", "lockstep.test")}, DynamicRecordSizingDisabled: true}
 			listener.TLS = func() *tls.Config { return cfg }
 		}
-		if way == "lockstep-front" {
+		if way == "lockstep-front" || way == "lockstep-watch" {
 			listener.Cutover = "m"
 		}
 		p, err := New(Options{
@@ -133,6 +136,9 @@ func benchPass(b *testing.B, way string, ask, answer int) {
 		}
 		if f := p.Front("m"); f != nil {
 			f.Open(epoch.SideSource, 0)
+			if way == "lockstep-watch" {
+				f.SetRules(&waves.Rules{})
+			}
 		}
 		// The brokers aren't looked for: the listener takes one connection only.
 		p.destination.topology.client.Close()
@@ -152,7 +158,8 @@ func benchPass(b *testing.B, way string, ask, answer int) {
 		c = tls.Client(c, &tls.Config{RootCAs: ca.Pool, ServerName: "lockstep.test", DynamicRecordSizingDisabled: true})
 	}
 	const batch = 64
-	frame := request(protocol.KeyProduce, 9, 0, []byte("bench"), append([]byte{0, 0, 1}, make([]byte, ask)...))
+	topic := kmsg.ProduceRequestTopic{Topic: "orders", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: make([]byte, ask)}}}
+	frame := request(protocol.KeyProduce, 9, 0, []byte("bench"), (&kmsg.ProduceRequest{Version: 9, Acks: 1, Topics: []kmsg.ProduceRequestTopic{topic}}).AppendTo(nil))
 	many := []byte{}
 	for range max(1, min(batch, (256<<10)/len(frame))) {
 		many = append(many, frame...)

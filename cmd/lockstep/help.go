@@ -26,7 +26,7 @@ func groupByTask(root *cobra.Command) {
 	}{
 		{"Set up and run:", []string{"demo", "init", "check", "serve", "peer", "version"}},
 		{"See how the mirrors are doing:", []string{"status", "list", "describe", "verify", "acls", "instances"}},
-		{"Move clients, fail over and come back:", []string{"drill", "switch", "failover", "failback"}},
+		{"Move clients, fail over and come back:", []string{"drill", "waves", "switch", "failover", "failback"}},
 		{"Tidy up after a failover:", []string{"late", "diverged", "groups", "detach", "delete"}},
 		{"Steer and repair mirroring:", []string{"pause", "resume", "recover", "recopy", "set", "forget", "ledger"}},
 	} {

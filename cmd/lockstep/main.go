@@ -57,7 +57,7 @@ func root() *cobra.Command {
 		listCommand(), describeCommand(), statusCommand(), aclsCommand(), setCommand(), instancesCommand(), forgetCommand(),
 		startCommand(), stopCommand(), pauseCommand(), resumeCommand(), recoverCommand(), recopyCommand(), deleteCommand(),
 		divergedCommand(), lateCommand(), groupsCommand(), verifyCommand(), referenceCommand(),
-		switchCommand(), peerCommand(), drillCommand(), detachCommand(), ledgerCommand(),
+		switchCommand(), wavesCommand(), peerCommand(), drillCommand(), detachCommand(), ledgerCommand(),
 	)
 	groupByTask(cmd)
 	clusterFlags(cmd)

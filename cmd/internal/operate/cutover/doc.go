@@ -13,6 +13,7 @@
 //   - siblings.go closes the source for what has moved with another of its mirrors. watch.go shares what the fronts see of
 //     their clients, order.go checks a switch by that, and along.go brings along what they read of other mirrors.
 //   - waves.go cuts a wave out of its mirror and puts it back, and fails them all over when the source is lost.
+//     propose.go answers `lockstep waves`.
 //   - upkeep.go finishes what a dead instance has left, and starts the mirror on the side that clients have left.
 //   - check.go says whether a switch would work. Package gates examines the clusters for it.
 //     undone.go names what a way back without a peer would undo.

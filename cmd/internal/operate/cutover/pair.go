@@ -286,6 +286,8 @@ func (p *Pair) Routes() admin.Routes {
 			}
 			return s.Check(ctx, r)
 		}),
+		"GET " + PathWaves:    admin.Query(p.o.Halves[sites.Second].proposeRoute),
+		"POST " + PathWatch:   admin.Action(p.o.Halves[sites.Second].Watch),
 		"GET " + PathClusters: admin.Query(func(context.Context, url.Values) (Standing, error) { return p.Standing(), nil }),
 	}
 }

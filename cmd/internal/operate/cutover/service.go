@@ -80,6 +80,7 @@ type Service struct {
 	mirrors map[string]*Mirror
 	driven  map[string]*attempt // the newest attempt that this instance has begun, by mirror
 	checks  map[string]checked
+	asleep  map[string]sleepers
 	open    map[string]bool // whether each front passes requests on
 }
 
@@ -87,7 +88,7 @@ type Service struct {
 func New(o Options) *Service {
 	s := &Service{
 		o: o, attempts: make(chan *attempt), arranged: make(chan struct{}, 1),
-		driven: map[string]*attempt{}, checks: map[string]checked{}, open: map[string]bool{},
+		driven: map[string]*attempt{}, checks: map[string]checked{}, open: map[string]bool{}, asleep: map[string]sleepers{},
 	}
 	s.layout.Store(&layout{fronts: o.Fronts})
 	return s
@@ -168,7 +169,9 @@ func (s *Service) Routes() admin.Routes {
 		"GET " + PathSwitch: admin.Query(func(_ context.Context, q url.Values) (*Report, error) {
 			return s.Report(q.Get("mirror"))
 		}),
-		"GET " + PathCheck: checkRoute(s.Check),
+		"GET " + PathCheck:  checkRoute(s.Check),
+		"GET " + PathWaves:  admin.Query(s.proposeRoute),
+		"POST " + PathWatch: admin.Action(s.Watch),
 	}
 }
 

@@ -26,13 +26,18 @@ type families struct {
 	topics  map[string][]waves.Topic
 }
 
-func (s *Service) families() (f families) {
+func (s *Service) families() families { return s.familiesOf(2) }
+
+// survey is families even for a single mirror.
+func (s *Service) survey() families { return s.familiesOf(1) }
+
+func (s *Service) familiesOf(least int) (f families) {
 	s.mu.Lock()
 	mirrors := s.mirrors
 	s.mu.Unlock()
 	view := s.o.View
 	names := slices.Compact(slices.Sorted(slices.Values(slices.AppendSeq(view.Switched(), maps.Keys(mirrors)))))
-	if len(names) < 2 || s.pair != nil {
+	if len(names) < least || s.pair != nil {
 		return f
 	}
 	f = families{names, map[string][]string{}, map[string]string{}, map[string][]waves.Topic{}}
@@ -81,6 +86,9 @@ func (s *Service) setRules() (ruled bool) {
 	f := s.families()
 	for mirror, front := range s.layout.Load().fronts {
 		var r *waves.Rules
+		if s.asked(mirror) {
+			r = &waves.Rules{}
+		}
 		for _, name := range f.siblings(mirror) {
 			r = cmp.Or(r, &waves.Rules{})
 			r.Close(name, s.o.View.Switch(name).Switch, f.topics[name], s.along(name).Groups)

@@ -120,7 +120,7 @@ func (w *watcher) run(ctx context.Context) {
 func (w *watcher) note(ctx context.Context) error {
 	s, now := w.s, time.Now()
 	if !s.watching.Load() {
-		return nil
+		return w.forget(ctx)
 	}
 	w.earlier.Add(wavenote.Seen{Since: now})
 	taken := w.inherit(now)
@@ -143,6 +143,27 @@ func (w *watcher) note(ctx context.Context) error {
 		return err
 	}
 	return s.adoptGroups(ctx)
+}
+
+// forget removes all that this instance has noted, after its watch has ended.
+func (w *watcher) forget(ctx context.Context) error {
+	s := w.s
+	if w.noted.IsZero() {
+		return nil
+	}
+	var own []*ledger.Note
+	for _, n := range wavenote.All(s.o.View) {
+		if n.Instance == s.o.ID {
+			own = append(own, n.Tombstone())
+		}
+	}
+	if err := s.o.Writer.PutNotes(ctx, own...); err != nil {
+		return err
+	}
+	*w = watcher{s: s}
+	s.told.Store(nil)
+	s.o.Uses.Clear()
+	return nil
 }
 
 // inherit takes over what this instance's predecessor has seen, and what instances have seen that are gone. It returns

@@ -6,10 +6,12 @@ import { showOverview, showVerdict } from './overview.js';
 import { setInstances, setProtection, setTables } from './tables.js';
 import { setVerdict } from './actions.js';
 import { wayOf } from './sites.js';
+import { setWaves } from './waves.js';
 
 const lifeMillis = 5000; // of a verdict
 let asked = Date.now(); // when the verdict on the screen was asked for
 let access = null;
+let wavesDue = Infinity; // an installation at two sites has none
 
 function askForToken() {
   access = null;
@@ -33,6 +35,7 @@ async function refresh() {
   setInstances(overview.instances, wayOf(overview.clusters));
   setProtection(overview.verdict);
   setVerdict(overview.verdict);
+  if (!overview.clusters && wavesDue === Infinity) wavesDue = 0;
   expire();
 }
 
@@ -77,4 +80,9 @@ $('#logout').addEventListener('click', () => signIn(''));
 document.addEventListener('visibilitychange', expire);
 setInterval(expire, 500);
 repeat(1000, refresh);
+repeat(500, async () => {
+  if (document.hidden || Date.now() < wavesDue) return;
+  setWaves(await get('v1/waves').catch(() => null));
+  wavesDue = Date.now() + 5000;
+});
 repeat(2000, async () => document.hidden || setTables(await get('v1/tables').catch(() => null)));

@@ -1,0 +1,161 @@
+package cutover
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net/url"
+	"slices"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/control"
+	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/cutover/regroup"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
+)
+
+// These are the paths of the admin API for waves.
+const (
+	// PathWaves answers a GET with the [Proposals]. The parameter mirror leaves out all others.
+	PathWaves = "/v1/waves"
+	// PathWatch takes a [Watch] by POST, and answers likewise.
+	PathWatch = "/v1/waves/watch"
+)
+
+// Watch begins or ends the watch of a mirror's fronts, or of all if it names none. A source with several mirrors or waves is
+// always watched.
+type Watch struct {
+	Mirror string `json:"mirror"`
+	On     bool   `json:"on"`
+}
+
+// Proposals has one entry for each mirror that has a front.
+type Proposals struct {
+	Mirrors []Proposal `json:"mirrors"`
+}
+
+// Proposal says in which waves a mirror's clients could move. It has no plan unless Watching is set.
+type Proposal struct {
+	Mirror   string    `json:"mirror"`
+	Watching bool      `json:"watching"`
+	Since    time.Time `json:"since,omitzero"`
+	At       time.Time `json:"at"`
+	Warnings []string  `json:"warnings,omitempty"` // what the plan may lack
+	waves.Plan
+}
+
+// sleepers is the topics in which each group of a source has offsets.
+type sleepers struct {
+	topics map[string][]string
+	err    error
+	at     time.Time
+}
+
+// wholes returns the mirrors that a request is about.
+func (s *Service) wholes(name string) ([]string, error) {
+	if s.pair != nil {
+		return nil, &control.Error{Kind: control.Refused, Cause: "an installation at two sites moves all its clients at once", Remedy: "move in waves with the keys destination and source"}
+	}
+	if name == "" {
+		return slices.DeleteFunc(slices.Sorted(maps.Keys(s.layout.Load().selections)), func(m string) bool { return s.isWave(m) || !s.hasFront(m) }), nil
+	}
+	m, err := s.mirror(name)
+	if err != nil {
+		return nil, err
+	}
+	if name = m.Waves.Mirror(); !s.hasFront(name) {
+		return nil, &control.Error{Kind: control.Refused, Cause: "no listener is a front of mirror " + name + ", so nothing sees its clients", Remedy: "add a listener with `switch: " + name + "`"}
+	}
+	return []string{name}, nil
+}
+
+// Watch begins or ends a watch. Its end makes the fronts forget what they have seen.
+func (s *Service) Watch(ctx context.Context, w Watch) (*Proposals, error) {
+	mirrors, err := s.wholes(w.Mirror)
+	if err != nil {
+		return nil, err
+	}
+	var notes []*ledger.Note
+	for _, mirror := range mirrors {
+		if !w.On {
+			notes = append(notes, wavenote.WatchNote.Tombstone(mirror))
+		} else if !s.asked(mirror) {
+			notes = append(notes, wavenote.WatchNote.New(mirror, time.Now().UTC()))
+		}
+	}
+	if err := s.o.Writer.PutNotes(ctx, notes...); err != nil {
+		return nil, unavailable(err)
+	}
+	return s.Propose(ctx, w.Mirror)
+}
+
+func (s *Service) asked(mirror string) bool { return wavenote.WatchNote.Find(s.o.View, mirror) != nil }
+
+// Propose plans the waves of a mirror, or of all. It changes nothing.
+func (s *Service) Propose(ctx context.Context, name string) (*Proposals, error) {
+	mirrors, err := s.wholes(name)
+	if err != nil {
+		return nil, err
+	}
+	if !s.o.View.Fresh() {
+		return nil, unavailable(errUnread)
+	}
+	out := &Proposals{Mirrors: []Proposal{}}
+	for _, mirror := range mirrors {
+		p := Proposal{Mirror: mirror, At: time.Now().UTC(), Watching: s.asked(mirror) || len(s.families().siblings(mirror)) > 0}
+		if p.Watching {
+			s.fill(ctx, &p)
+		}
+		out.Mirrors = append(out.Mirrors, p)
+	}
+	return out, nil
+}
+
+func (s *Service) fill(ctx context.Context, p *Proposal) {
+	f, seen := s.survey(), s.seen()
+	e, parts := s.estate(f, p.Mirror, seen.Uses), append([]string{p.Mirror}, s.selection(p.Mirror).Waves()...)
+	asleep := s.sleepers(ctx, p.Mirror, e)
+	taken := slices.DeleteFunc(slices.Clone(f.names), func(name string) bool { return slices.Contains(parts, name) })
+	p.Since, p.Plan = seen.Since, e.Propose(parts, taken, asleep.topics)
+	if p.Since.IsZero() {
+		p.Since = p.At
+	}
+	if asleep.err != nil {
+		p.Warnings = append(p.Warnings, fmt.Sprintf("readers that are asleep are missing, because the source did not tell its groups' offsets (%v)", asleep.err))
+	}
+	if p.At.Sub(seen.Missed) < waves.Memory {
+		p.Warnings = append(p.Warnings, fmt.Sprintf("some clients are missing, because an instance keeps at most %d uses of names", waves.MostUses))
+	}
+	for _, silent := range s.unwatched(f, p.Mirror) {
+		p.Warnings = append(p.Warnings, silent.Cause)
+	}
+}
+
+// sleepers asks the source at most once a minute, because the page keeps asking.
+func (s *Service) sleepers(ctx context.Context, mirror string, e *waves.Estate) sleepers {
+	s.mu.Lock()
+	found := s.asleep[mirror]
+	s.mu.Unlock()
+	m, err := s.mirror(mirror)
+	if time.Since(found.at) < waves.Renewal || err != nil || m.Group == nil {
+		return found
+	}
+	ctx, cancel := context.WithTimeout(ctx, askLimit)
+	defer cancel()
+	offsets, err := regroup.Committed(ctx, m.Source, s.apart(m).Group, func(topic string) bool { return e.Staying("", topic) })
+	found = sleepers{map[string][]string{}, err, time.Now()}
+	for group, of := range offsets {
+		if group != ledger.Group {
+			found.topics[group] = slices.Sorted(maps.Keys(of))
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.asleep[mirror] = found
+	return found
+}
+
+func (s *Service) proposeRoute(ctx context.Context, q url.Values) (*Proposals, error) {
+	return s.Propose(ctx, q.Get("mirror"))
+}

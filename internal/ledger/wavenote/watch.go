@@ -1,0 +1,10 @@
+package wavenote
+
+import (
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+// WatchNote holds when an operator asked a mirror's fronts to note what their clients do.
+var WatchNote = ledger.Declare[time.Time]("watch", ledger.PerMirror, "aab64d15")
