@@ -85,7 +85,7 @@ long.exactly-once := TestStreamsIsExactThroughLostClusters
 long.switch-faults := TestW12W13SwitchWithFaults
 long.crowd := TestCrowdW11FromABareSource TestCrowdSourceLost TestCrowdW17BusyProducers TestCrowdOfOtherRoles \
 	TestCrowdW9ClosedConnections TestCrowdW9ToANewerKafka TestCrowdW10FewerBrokersAndALateWayBack
-long.apps := TestApplicationsW5W18W19ThroughSwitches TestAppsAtABroker
+long.apps := TestW31APipelineMovesInWavesOnKafka TestApplicationsW5W18W19ThroughSwitches TestAppsAtABroker
 long.apps-lost := TestApplicationsW5ThroughLostSources
 long.status := TestDrill TestDrillInTrouble TestPrometheus TestPrometheusInOutages TestTroublesThatAreMended \
 	TestTroublesThatEndInAFailover TestWhatPeopleDoBesideTheVerbs
@@ -97,7 +97,7 @@ long.detach := TestSameOffsetsOnKafka TestALevellingIsKilled TestMigrationEndsWi
 	TestGroupsOutOfReach TestStreamsAndConnectGoOn TestRewriteDestroysNothing TestRewriteOfSmallBatches
 long.soak := TestSoak
 long.source-killed := TestSourceKilledAtRandom
-long.sim := TestSimFresh
+long.sim := TestSimFresh TestSimFreshEstates
 long.sim-sites := TestSimWithZeroLoss TestSimFreshWithZeroLoss TestSimFreshAtTwoSites TestFreshHistoriesAtTwoSites
 long.twin := TestFreshHistories
 long.twin-kafka := TestFreshHistoriesOfABinary TestFreshHistoriesOnKafka
