@@ -27,7 +27,7 @@ type route struct {
 	handler requestHandler
 	gate    zeroloss.Gate // nil unless answers may have to wait for the other cluster
 	through *route        // not nil: each session's broker is another session of this proxy, on that route
-	plain   bool          // its handler changes no request
+	plain   bool          // its handler knows nothing of its front
 	raise   int32         // see Front.Open
 	moved   time.Time     // when clients were sent here from the other side, or zero
 	warned  atomic.Bool   // about records with acks=0 that were lost when clients left

@@ -19,7 +19,7 @@ type exchange struct {
 	s      *session
 	hdr    protocol.RequestHeader
 	frame  []byte
-	local  bool // no handler and no broker sees it: an ApiVersions, or a Fetch whose session is to end
+	local  []byte // the answer, if no handler and no broker is to see it
 	over   bool
 	since  int64    // see asking
 	bodies [][]byte // answers to Ask, given back at the end
@@ -46,12 +46,8 @@ var _ interface {
 
 func (x *exchange) start() {
 	x.since = x.s.position()
-	if x.local && x.hdr.Key == protocol.KeyFetch {
-		x.Reply([][]byte{noFetchSession(x.hdr.Version)})
-		return
-	}
-	if x.local {
-		x.Reply([][]byte{protocol.UnsupportedApiVersionsBody()})
+	if x.local != nil {
+		x.Reply([][]byte{x.local})
 		return
 	}
 	if x.guarded {

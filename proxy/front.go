@@ -199,7 +199,7 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 		}
 		r.handler = switched.NewTransactions(inner, f.ahead, behind)
 	}
-	_, r.plain = r.handler.(noHandler)
+	r.plain = r.handler == requestHandler(noHandler{}) || r.handler == requestHandler(at.handlers)
 	if at.writer != nil && at.view != nil {
 		r.handler = &witness{requestHandler: r.handler, p: f.p, view: at.view, writer: at.writer, side: as}
 	}

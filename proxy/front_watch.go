@@ -4,6 +4,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -18,6 +21,8 @@ type watch struct {
 	rules   *waves.Rules // under which the client has last named all that it reads
 	facts   map[waves.Fact]struct{}
 	renewed time.Time
+	// shares has the topics of the share session. It is nil until the client has named them all.
+	shares map[[16]byte]bool
 
 	period time.Time // when the sample began
 	sample []requestShape
@@ -45,7 +50,7 @@ func (s *session) rules() *waves.Rules {
 	return nil
 }
 
-// Closed implements [guard.Door].
+// Closed returns the rules if the session leads to the source, and otherwise nil.
 func (s *session) Closed() *waves.Rules {
 	if s.route.side != epoch.SideSource {
 		return nil
@@ -56,12 +61,11 @@ func (s *session) Closed() *waves.Rules {
 // Closed implements [guard.Exchange].
 func (x *exchange) Closed() *waves.Rules { return x.s.Closed() }
 
-// door returns nil if the guard has nothing to ask or to tell a session.
-func (s *session) door() guard.Door {
-	if s.rules() == nil {
-		return nil
+// brief tells the guard of a Produce whom to tell what it sees, and what is closed.
+func (s *session) brief(p *guard.Produce) {
+	if p.Door, p.Closed = nil, nil; s.rules() != nil {
+		p.Door, p.Closed = s, s.Closed()
 	}
-	return s
 }
 
 // Saw implements [guard.Door].
@@ -69,7 +73,6 @@ func (s *session) Saw(kind waves.Kind, byID bool, name []byte) {
 	if _, known := s.visit.watch.facts[waves.Fact{Kind: kind, ByID: byID, Name: string(name)}]; !known {
 		s.noteFact(waves.Fact{Kind: kind, ByID: byID, Name: string(name)})
 	}
-	s.renewFacts()
 }
 
 func (s *session) noteFact(f waves.Fact) {
@@ -85,7 +88,7 @@ func (s *session) noteFact(f waves.Fact) {
 
 // renewFacts keeps all that a client has done up to date while it is there. A reader of an idle topic never names it again.
 func (s *session) renewFacts() {
-	if w := &s.visit.watch; s.active.Sub(w.renewed) >= waves.Renewal {
+	if w := &s.visit.watch; s.active.Sub(w.renewed) >= waves.Renewal && s.rules() != nil {
 		w.renewed = s.active
 		for f := range w.facts {
 			s.p.uses.Note(*s.visit.client, f, s.active)
@@ -96,12 +99,12 @@ func (s *session) renewFacts() {
 // looksInto reports whether a request must be buffered for lookInto.
 func (s *session) looksInto(h requestHead) bool {
 	r, w := s.rules(), &s.visit.watch
-	if r == nil {
+	if r == nil || h.key == protocol.KeyProduce {
 		return false
 	}
 	closed := s.route.side == epoch.SideSource && len(r.Topics)+len(r.Groups) > 0
 	switch {
-	case h.key == protocol.KeyFetch && w.rules != r:
+	case h.key == protocol.KeyFetch && w.rules != r, h.key == protocol.KeyShareFetch:
 		return true
 	case h.key != protocol.KeyFetch && h.key != protocol.KeyInitProducerID && !guard.NamesGroup(h.key):
 		return closed && guard.ChangesTopics(h.key)
@@ -133,10 +136,13 @@ func (s *session) lookInto(x *exchange, h requestHead) {
 	if w.samples(h, s.active) {
 		w.sample = append(w.sample, requestShape{h.key, int32(h.size)})
 	}
-	s.renewFacts()
 	body, closed := x.frame[x.hdr.HeaderLen:], s.Closed()
 	if h.key == protocol.KeyFetch {
 		s.lookIntoFetch(x, body, r)
+		return
+	}
+	if h.key == protocol.KeyShareFetch {
+		s.lookIntoShareFetch(x, body)
 		return
 	}
 	group, transaction := guard.Names(x.hdr, body)
@@ -183,6 +189,33 @@ func (s *session) lookIntoFetch(x *exchange, body []byte, r *waves.Rules) {
 	if w := &s.visit.watch; q.SessionEpoch <= 0 {
 		w.rules, x.guarded = r, refused
 	} else if refused || w.rules != r {
-		x.local = true
+		x.local = noFetchSession(x.hdr.Version)
+	}
+}
+
+// lookIntoShareFetch ends a share session only if its topics are not known or one has moved, because its records are then
+// delivered again.
+func (s *session) lookIntoShareFetch(x *exchange, body []byte) {
+	q, w := kmsg.NewPtrShareFetchRequest(), &s.visit.watch
+	if protocol.DecodeBody(x.hdr.Version, body, q) != nil || q.ShareSessionEpoch < 0 {
+		return
+	}
+	if q.ShareSessionEpoch == 0 {
+		w.shares = map[[16]byte]bool{}
+	}
+	for _, t := range q.Topics {
+		if s.Saw(waves.Reads, true, t.TopicID[:]); w.shares != nil && len(w.shares) < sessionFacts {
+			w.shares[t.TopicID] = true
+		}
+	}
+	refused := false
+	for id := range w.shares {
+		_, c, _ := s.Closed().Topic("", id)
+		refused = refused || c.Moved
+	}
+	if q.ShareSessionEpoch == 0 {
+		x.guarded = x.guarded || refused
+	} else if refused || w.shares == nil {
+		x.local = (&kmsg.ShareFetchResponse{Version: q.Version, ErrorCode: kerr.ShareSessionNotFound.Code}).AppendTo(nil)
 	}
 }

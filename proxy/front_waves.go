@@ -27,7 +27,7 @@ func (f *Front) SetWaves(s *waves.Selection) map[string]*Front {
 	next, had := &split{s, map[string]*Front{}}, f.waveFronts()
 	for _, name := range s.Waves() {
 		if next.fronts[name] = had[name]; had[name] == nil {
-			w := &Front{p: f.p, mirror: name, whole: f, writer: f.writer}
+			w := &Front{p: f.p, mirror: name, whole: f, writer: f.writer, twin: f.twin, gates: f.gates}
 			w.routing.Store(&routing{level: levelShut})
 			next.fronts[name] = w
 		}
@@ -84,7 +84,7 @@ func (f *Front) sortSessions() {
 	}
 }
 
-// shared returns the route of a wave's mirror in place of the wave's first one, if neither changes anything. The wave's
+// shared returns the route of a wave's mirror in place of the wave's first one, if the two are alike. The wave's
 // connections then stay as they are.
 func (f *Front) shared(own *route) *route {
 	if r := f.whole.routing.Load().route; r != nil && r.plain && own.plain && r.cluster == own.cluster {

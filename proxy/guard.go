@@ -53,7 +53,7 @@ func (s *session) sayRefused(key int16, r guard.Refusal) {
 // has closed the session.
 func (s *session) watchStreamed(b []byte) bool {
 	r := &s.req
-	r.produce.Door = s.door()
+	s.brief(&r.produce)
 	if err := r.produce.Feed(b); err != nil {
 		s.badFrame(err)
 		return false
@@ -76,7 +76,7 @@ func (s *session) watchStreamed(b []byte) bool {
 func (s *session) watchBuffered(x *exchange) error {
 	p := &s.req.produce
 	p.Begin(x.hdr.Version, &s.route.topology.own, minRequest)
-	p.Door = s.door()
+	s.brief(p)
 	if err := p.Feed(x.frame); err != nil {
 		return err
 	}

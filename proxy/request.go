@@ -304,7 +304,10 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 		(&exchange{s: s, hdr: hdr, frame: frame}).Forward()
 		return
 	}
-	x := &exchange{s: s, hdr: hdr, frame: frame, local: h.verdict == reqLocal}
+	x := &exchange{s: s, hdr: hdr, frame: frame}
+	if h.verdict == reqLocal {
+		x.local = protocol.UnsupportedApiVersionsBody()
+	}
 	if h.key == protocol.KeyProduce {
 		if err := s.watchBuffered(x); err != nil {
 			x.end()
@@ -314,7 +317,7 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 	}
 	x.guarded = guard.Concerns(h.key, h.version, frame, len(frame))
 	s.lookInto(x, h)
-	x.decider, x.plain = s.decider(h.key), !x.local && !x.guarded && (!h.taken || !s.concerns(x))
+	x.decider, x.plain = s.decider(h.key), x.local == nil && !x.guarded && (!h.taken || !s.concerns(x))
 	if x.plain && x.decider == nil {
 		x.Forward()
 		return

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
@@ -322,8 +323,9 @@ func (s *session) OnBroken(c eventloop.Conn, err error) {
 // time limit for that.
 func (s *session) watch() {
 	lim := s.p.limits()
-	s.unwatch = s.l.AfterFunc(min(lim.HandshakeTimeout, lim.IdleTimeout, lim.StalledFrameTimeout, s.nextAge(lim)), func() {
+	s.unwatch = s.l.AfterFunc(min(lim.HandshakeTimeout, lim.IdleTimeout, lim.StalledFrameTimeout, s.nextAge(lim), waves.Renewal), func() {
 		if s.look(); !s.closed {
+			s.renewFacts()
 			s.watch()
 		}
 	})

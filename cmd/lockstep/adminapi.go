@@ -63,7 +63,7 @@ func (t *target) flags(cmd *cobra.Command) {
 func (t *target) client(cmd *cobra.Command) (*admin.Client, error) {
 	c, err := t.connect(cmd)
 	if s := sittingOf(cmd.Context()); err == nil {
-		c.About(cmp.Or(s.cluster, s.way.To), &s.way)
+		c.About(cmp.Or(s.cluster, s.way.To), s.mirror, &s.way)
 	}
 	return c, err
 }

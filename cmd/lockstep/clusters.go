@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,9 +34,9 @@ const (
 
 // sitting is what one run of a verb has learned about the clusters, and what it must end afterwards.
 type sitting struct {
-	cluster string // of --cluster
-	way     sites.Way
-	ends    []func()
+	cluster, mirror string // of the flags
+	way             sites.Way
+	ends            []func()
 }
 
 type sittingKey struct{}
@@ -54,6 +55,9 @@ func sit(cmd *cobra.Command) (end func()) {
 	s := &sitting{}
 	if f := cmd.Flag("cluster"); f != nil {
 		s.cluster = f.Value.String()
+	}
+	if f := cmd.Flag("mirror"); f != nil {
+		s.mirror = f.Value.String()
 	}
 	cmd.SetContext(context.WithValue(cmd.Context(), sittingKey{}, s))
 	return func() {
@@ -88,7 +92,7 @@ func half(ctx context.Context, c *config.Config, r role) (*config.Config, error)
 	case r == named:
 		return nil, &usageError{fmt.Errorf("each cluster has a ledger: add --cluster %s or --cluster %s", c.Clusters[0].Name, c.Clusters[1].Name)}
 	default:
-		at, err := clusterInUse(ctx, c)
+		at, err := clusterInUse(ctx, c, cmp.Or(c.MirrorNamed(s.mirror), &c.Mirrors[0]).Name)
 		if err != nil {
 			return nil, err
 		}
@@ -97,13 +101,16 @@ func half(ctx context.Context, c *config.Config, r role) (*config.Config, error)
 		}
 	}
 	s.way = sites.Way{From: c.Clusters[1-i].Name, To: c.Clusters[i].Name}
+	if len(c.Mirrors[0].Waves) > 0 {
+		s.way.Whole = c.Mirrors[0].Name
+	}
 	return c.Into(i), nil
 }
 
 // secondLedgerWait is how long a verb waits for the other ledger, once it has read one.
 const secondLedgerWait = 5 * time.Second
 
-func clusterInUse(ctx context.Context, c *config.Config) (sites.Cluster, error) {
+func clusterInUse(ctx context.Context, c *config.Config, mirror string) (sites.Cluster, error) {
 	ctx, cancel := context.WithTimeout(ctx, ledgerWait)
 	defer cancel()
 	var states sites.States
@@ -118,7 +125,7 @@ func clusterInUse(ctx context.Context, c *config.Config) (sites.Cluster, error) 
 				v, err = ledger.ReadOnce(ctx, ledger.ViewOptions{Client: opts, Logger: slog.New(slog.DiscardHandler)})
 			}
 			if errs[i] = err; err == nil {
-				st := v.Switch(c.Mirrors[0].Name)
+				st := v.Switch(mirror)
 				states[i], errs[i], late[i] = st.Switch, st.Err, time.AfterFunc(secondLedgerWait, cancel)
 			}
 		})

@@ -21,10 +21,10 @@ import (
 )
 
 // onSiblings calls f with two mirrors of one source. Each has the topic of its name, and the applications whose ids begin so.
-func onSiblings(t *testing.T, peer bool, f func(*estate.Site)) {
+func onSiblings(t *testing.T, shape estate.Shape, f func(*estate.Site)) {
 	t.Parallel()
 	world.Run(t, world.Options{Main: execute}, func(w *world.World) {
-		f(estate.Start(w, estate.Options{Instances: 2, Peer: peer, Topics: []string{"a", "b"}, Mirrors: []estate.Mirror{
+		f(estate.Start(w, estate.Options{Instances: 2, Shape: shape, Topics: []string{"a", "b"}, Mirrors: []estate.Mirror{
 			{Name: "a", Keys: "topics: {include: [a]}, groups: {interval: 2s}"}, {Name: "b", Keys: "topics: {include: [b]}, groups: {interval: 2s}"},
 		}}))
 	})
@@ -44,7 +44,7 @@ func pollError(s *estate.Site, cl *kgo.Client) error {
 }
 
 func TestW30AMovedTopicIsClosedOnTheSource(t *testing.T) {
-	onSiblings(t, false, func(s *estate.Site) {
+	onSiblings(t, estate.Alone, func(s *estate.Site) {
 		write := func(cl *kgo.Client, topic string) error {
 			return cl.ProduceSync(s.Context(), &kgo.Record{Topic: topic, Value: []byte("x")}).FirstErr()
 		}
@@ -73,8 +73,23 @@ func TestW30AMovedTopicIsClosedOnTheSource(t *testing.T) {
 	})
 }
 
+func TestW30AForgottenShareConsumerHearsOfTheMove(t *testing.T) {
+	onSiblings(t, estate.Alone, func(s *estate.Site) {
+		s.Crowd(byInitial, estate.App{ID: "a-producer", Writes: []string{"a"}})
+		forgotten := s.Connect("forgotten", s.Front("b"), kgo.ShareGroup("stays"), kgo.ConsumeTopics("a"))
+		moves := s.Connect("a-member", s.Front("a"), kgo.ShareGroup("moves"), kgo.ConsumeTopics("a"))
+		require.NoError(s, errors.Join(forgotten.PollFetches(s.Context()).Err(), moves.PollFetches(s.Context()).Err()))
+		s.ComesTo("switch --mirror a --check", exitFailed, `client "forgotten" at \S+ of mirror b reads topic a of mirror a`)
+		s.ComesTo("switch --mirror a --force", 0, "Switched")
+		for range 3 {
+			require.ErrorIs(s, pollError(s, forgotten), kerr.TopicAuthorizationFailed)
+		}
+		require.ErrorIs(s, pollError(s, s.Connect("late-member", s.Front("b"), kgo.ShareGroup("moves"), kgo.ConsumeTopics("b"))), kerr.GroupAuthorizationFailed)
+	})
+}
+
 func TestW30AForgottenWriterThroughSwitches(t *testing.T) {
-	onSiblings(t, false, func(s *estate.Site) {
+	onSiblings(t, estate.Alone, func(s *estate.Site) {
 		// The second instance is far from the source, so its fences meet writes that are on their way.
 		s.Net.SetLink("front-1", "old", simnet.Link{Delay: 150 * time.Millisecond})
 		c := s.Crowd(byInitial, estate.App{ID: "b-forgotten", Writes: []string{"a"}, Stray: true}, estate.App{ID: "b-other", Writes: []string{"a"}, Stray: true})
@@ -113,11 +128,12 @@ func chain() []estate.App {
 		{ID: "b-producer", Writes: []string{"b"}},
 		{ID: "a-application", Reads: []string{"b"}, Writes: []string{"a"}},
 		{ID: "a-sink", Reads: []string{"a", "b"}},
+		{ID: "a-queue", Reads: []string{"b"}, Shares: true},
 	}
 }
 
 func TestW31ReadersMoveAheadOfADelayedInput(t *testing.T) {
-	onSiblings(t, false, func(s *estate.Site) {
+	onSiblings(t, estate.Alone, func(s *estate.Site) {
 		c := s.Crowd(byInitial, chain()...)
 		s.ComesTo("switch --mirror b --check", exitFailed, `because client "a-application" .* reads topic b of mirror b.*lockstep switch --mirror a`)
 		c.Waited("b-producer")
@@ -126,11 +142,12 @@ func TestW31ReadersMoveAheadOfADelayedInput(t *testing.T) {
 		s.Switch("b")
 		time.Sleep(5 * time.Second)
 		s.Audit(c)
+		require.Less(s, c.Repeats("a-queue"), 20, "its start has moved with it")
 	})
 }
 
 func TestW31ReadersGoBackAndForthThroughAPeer(t *testing.T) {
-	onSiblings(t, true, func(s *estate.Site) {
+	onSiblings(t, estate.WithPeer, func(s *estate.Site) {
 		c := s.Crowd(byInitial, chain()...)
 		for _, step := range [][]string{{"a"}, {"a", "--back"}, {"a"}, {"b"}} {
 			time.Sleep(5 * time.Second)
@@ -147,7 +164,7 @@ func TestW31ReadersGoBackAndForthThroughAPeer(t *testing.T) {
 }
 
 func TestASplitGroupIsRefused(t *testing.T) {
-	onSiblings(t, false, func(s *estate.Site) {
+	onSiblings(t, estate.Alone, func(s *estate.Site) {
 		s.Connect("here", s.Front("a"), kgo.ConsumerGroup("both"), kgo.ConsumeTopics("b"))
 		s.Connect("there", s.Front("b"), kgo.ConsumerGroup("both"), kgo.ConsumeTopics("b"))
 		s.ComesTo("switch --mirror a --check", exitFailed, `group "both" would be split between client "there" at \S+ of mirror b and client "here"`)
@@ -155,7 +172,7 @@ func TestASplitGroupIsRefused(t *testing.T) {
 }
 
 func TestAMovedGroupOutlivesItsDeletionOnTheSource(t *testing.T) {
-	onSiblings(t, false, func(s *estate.Site) {
+	onSiblings(t, estate.Alone, func(s *estate.Site) {
 		require.NoError(s, s.Connect("writer", s.Front("b")).ProduceSync(s.Context(), &kgo.Record{Topic: "b", Value: []byte("x")}).FirstErr())
 		groups := map[string]string{"moves": "a", "stays": "b"}
 		for group, mirror := range groups {

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/admin"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/monitor"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
 
@@ -89,7 +90,9 @@ func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 	if len(o.Switches)+len(o.Drills) > 0 {
 		a.gap()
 	}
-	if s := o.Clusters; s != nil && !s.Disputed {
+	if s := o.Clusters; s != nil && !s.Disputed && len(s.Apart) > 0 {
+		a.say("The clients of %s are on %s, and the others on %s.", problem.Some(s.Apart, 5), s.Other(), s.InUse)
+	} else if s != nil && !s.Disputed {
 		a.say("The clients are on %s.", s.InUse)
 	}
 	if z := v.ZeroLoss; z != nil {

@@ -60,7 +60,7 @@ Exit codes: 0 switched or ready, 1 refused, given up or not ready, 2 wrong usage
 	f := cmd.Flags()
 	f.StringVar(&v.req.To, "to", "", "the cluster that the clients go to; without the key clusters, destination or source")
 	f.BoolVar(&v.lost, "lost", false, "the other cluster is gone: go on without it, and without the records that were not mirrored")
-	f.StringVarP(&v.req.Mirror, "mirror", "m", "", "the mirror whose clients move; not needed with the key clusters")
+	f.StringVarP(&v.req.Mirror, "mirror", "m", "", "the mirror or the wave whose clients move; with the key clusters, only a wave must be named")
 	f.BoolVar(&v.check, "check", false, "only say whether the switch would work now")
 	f.BoolVar(&v.req.Back, "back", false, "the same as --to source")
 	f.BoolVar(&v.req.SourceLost, "source-lost", false, "the same as --to destination --lost")
@@ -236,12 +236,12 @@ func (a *switchAttempt) ask(ctx context.Context) (r cutover.Report, err error) {
 	ctx, cancel := context.WithTimeout(ctx, switchSilence)
 	defer cancel()
 	if a.cmd.Context().Err() != nil && !a.cancelled {
-		err = a.client.Post(ctx, cutover.PathCancel, cutover.Cancel{Mirror: a.req.Mirror, Attempt: a.report.Attempt, To: a.report.To, By: a.req.By}, &r)
+		err = a.client.Post(ctx, cutover.PathCancel, cutover.Cancel{Mirror: a.report.Mirror, Attempt: a.report.Attempt, To: a.report.To, By: a.req.By}, &r)
 		if a.cancelled = err == nil; a.cancelled {
 			return r, nil
 		}
 	}
-	err = a.client.Get(ctx, cutover.PathSwitch, url.Values{"mirror": {a.req.Mirror}, "to": {a.report.To}}, &r)
+	err = a.client.Get(ctx, cutover.PathSwitch, url.Values{"mirror": {a.report.Mirror}, "to": {a.report.To}}, &r)
 	return r, err
 }
 

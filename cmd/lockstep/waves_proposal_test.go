@@ -14,7 +14,7 @@ import (
 )
 
 func TestWavesAreProposed(t *testing.T) {
-	onPipeline(t, false, func(s *estate.Site, c *estate.Crowd) {
+	onPipeline(t, estate.Alone, "", func(s *estate.Site, c *estate.Crowd) {
 		const odd = "it's\n\x1b[2J: #‮"
 		var asleep kadm.Offsets
 		asleep.AddOffset("out", 0, 0, -1)

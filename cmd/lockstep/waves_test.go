@@ -19,16 +19,11 @@ const (
 	middleWave = "{name: middle, clients: {ids: ['mid.*']}, topics: [out]}"
 )
 
-// withWaves returns the keys of a mirror of all topics.
-func withWaves(waves ...string) string {
-	return fmt.Sprintf("topics: {include: ['.*']}, waves: [%s]", strings.Join(waves, ", "))
-}
-
-// onPipeline calls f with one mirror, whose front serves a producer, an exactly-once application and a sink.
-func onPipeline(t *testing.T, peer bool, f func(*estate.Site, *estate.Crowd)) {
+// onPipeline calls f with one mirror, whose front serves a producer, an exactly-once application and a sink. keys are further ones of it.
+func onPipeline(t *testing.T, shape estate.Shape, keys string, f func(*estate.Site, *estate.Crowd)) {
 	t.Parallel()
 	world.Run(t, world.Options{Main: execute}, func(w *world.World) {
-		s := estate.Start(w, estate.Options{Instances: 2, Peer: peer, Topics: []string{"in", "out"}, Mirrors: []estate.Mirror{{Name: "dc1", Keys: withWaves()}}})
+		s := estate.Start(w, estate.Options{Instances: 2, Shape: shape, Topics: []string{"in", "out"}, Mirrors: []estate.Mirror{{Name: "dc1", Keys: estate.WithWaves() + keys}}})
 		c := s.Crowd(func(string) string { return "dc1" },
 			estate.App{ID: "producer", Writes: []string{"in"}},
 			estate.App{ID: "middle", Reads: []string{"in"}, Writes: []string{"out"}},
@@ -40,7 +35,8 @@ func onPipeline(t *testing.T, peer bool, f func(*estate.Site, *estate.Crowd)) {
 }
 
 func cutOut(s *estate.Site, waves ...string) {
-	s.Mirrors[0].Keys = withWaves(waves...)
+	_, further, _ := strings.Cut(s.Mirrors[0].Keys, "waves: []")
+	s.Mirrors[0].Keys = estate.WithWaves(waves...) + further
 	s.Configure()
 	time.Sleep(5 * time.Second)
 }
@@ -56,7 +52,7 @@ func copied(s *estate.Site, topic string) (more int64) {
 func TestAPipelineMovesInThreeWaves(t *testing.T) {
 	for _, input := range []string{"prompt", "late"} {
 		t.Run(input, func(t *testing.T) {
-			onPipeline(t, false, func(s *estate.Site, c *estate.Crowd) {
+			onPipeline(t, estate.Alone, "", func(s *estate.Site, c *estate.Crowd) {
 				c.Waited("producer")
 				cutOut(s, sinkWave, middleWave)
 				s.ComesTo("switch --mirror middle --check", exitFailed, `client "sink" at \S+ of mirror sinks reads topic out of mirror middle`)
@@ -79,31 +75,46 @@ func TestAPipelineMovesInThreeWaves(t *testing.T) {
 	}
 }
 
-func TestWavesGoBackThroughAPeer(t *testing.T) {
-	onPipeline(t, true, func(s *estate.Site, c *estate.Crowd) {
-		// The waves inherit what an earlier round trip has left: marks, epochs, and the producers' identities.
-		s.Switch("dc1")
-		time.Sleep(5 * time.Second)
-		s.Switch("dc1", "--back")
-		time.Sleep(5 * time.Second)
+func TestWavesGoBack(t *testing.T) {
+	for _, shape := range []estate.Shape{estate.WithPeer, estate.TwoSites} {
+		t.Run(string(shape), func(t *testing.T) {
+			onPipeline(t, shape, "", func(s *estate.Site, c *estate.Crowd) {
+				// The waves inherit what an earlier round trip has left: marks, epochs, and the producers' identities.
+				s.Switch("dc1")
+				time.Sleep(5 * time.Second)
+				s.Switch("dc1", "--back")
+				time.Sleep(5 * time.Second)
+				cutOut(s, sinkWave, middleWave)
+				for _, step := range []string{"sinks", "middle", "middle --back", "sinks --back", "sinks", "middle", "dc1"} {
+					s.Switch(step)
+					time.Sleep(5 * time.Second)
+				}
+				s.Audit(c)
+			})
+		})
+	}
+}
+
+func TestAWaveKeepsTheSameOffsets(t *testing.T) {
+	onPipeline(t, estate.Alone, ", same_offsets: {enabled: true}", func(s *estate.Site, c *estate.Crowd) {
 		cutOut(s, sinkWave, middleWave)
-		for _, step := range []string{"sinks", "middle", "middle --back", "sinks --back", "sinks", "middle", "dc1"} {
-			s.Switch(step)
-			time.Sleep(5 * time.Second)
+		for _, name := range []string{"sinks", "middle", "dc1"} {
+			s.Switch(name)
 		}
 		s.Audit(c)
+		require.NotContains(s, s.ComesTo("detach --topic out", 0, "Detached"), "translat")
 	})
 }
 
 func TestAWaveIsCutOutAndPutBackWithoutACopy(t *testing.T) {
-	onPipeline(t, false, func(s *estate.Site, c *estate.Crowd) {
+	onPipeline(t, estate.Alone, "", func(s *estate.Site, c *estate.Crowd) {
 		closed := func() {
 			writer := s.Connect("writer", s.Plain())
 			defer writer.Close()
 			require.ErrorIs(s, writer.ProduceSync(s.Context(), &kgo.Record{Topic: "in", Value: []byte("x")}).FirstErr(), kerr.PolicyViolation)
 		}
 		for i, waves := range [][]string{{"{name: all, clients: {networks: [0.0.0.0/0]}, topics: [in, out]}"}, nil, {"{name: first, clients: {ids: [producer]}, topics: [in]}"}, nil} {
-			s.Mirrors[0].Keys = withWaves(waves...)
+			s.Mirrors[0].Keys = estate.WithWaves(waves...)
 			s.Configure()
 			if i > 1 { // it dies while the partitions change hands
 				time.Sleep(time.Duration(i) * 700 * time.Millisecond)
@@ -123,9 +134,9 @@ func TestAWaveIsCutOutAndPutBackWithoutACopy(t *testing.T) {
 }
 
 func TestInstancesWithOtherWavesRefuseASwitch(t *testing.T) {
-	onPipeline(t, false, func(s *estate.Site, c *estate.Crowd) {
+	onPipeline(t, estate.Alone, "", func(s *estate.Site, c *estate.Crowd) {
 		cutOut(s, sinkWave)
-		s.Mirrors[0].Keys = withWaves(strings.Replace(sinkWave, "[sink]", "[sink, other]", 1))
+		s.Mirrors[0].Keys = estate.WithWaves(strings.Replace(sinkWave, "[sink]", "[sink, other]", 1))
 		s.Configure(1)
 		time.Sleep(10 * time.Millisecond)
 		s.Says("switch --mirror sinks --force", exitFailed, "other waves")
@@ -139,7 +150,7 @@ func TestInstancesWithOtherWavesRefuseASwitch(t *testing.T) {
 }
 
 func TestOneCommandFailsOverAllThatHasNotMoved(t *testing.T) {
-	onPipeline(t, false, func(s *estate.Site, c *estate.Crowd) {
+	onPipeline(t, estate.Alone, "", func(s *estate.Site, c *estate.Crowd) {
 		cutOut(s, sinkWave, middleWave, "{name: first, clients: {ids: [producer]}, topics: [in]}")
 		s.Switch("sinks")
 		c.Resting.Store(true)

@@ -71,9 +71,6 @@ func (c *Config) checkWaves(bad report) {
 		taken[c.Mirrors[i].Name] = true
 	}
 	for i := range c.Mirrors {
-		if len(c.Mirrors[i].Waves) > 0 && c.Paired() {
-			bad(fmt.Sprintf("mirrors[%d].waves", i), "can't be used with clusters: move in waves with the keys destination and source")
-		}
 		for j, w := range c.Mirrors[i].Waves {
 			key := fmt.Sprintf("mirrors[%d].waves[%d]", i, j)
 			if taken[w.Name] {

@@ -13,6 +13,8 @@ import (
 type Way struct {
 	From string `json:"from,omitempty"`
 	To   string `json:"to,omitempty"`
+	// Whole is the mirror's name if it has waves. A command keeps any other name.
+	Whole string `json:"whole,omitempty"`
 }
 
 // roles matches a cluster's role after an article, or in a title. The second group is set for a key, such as source.bootstrap.
@@ -56,7 +58,9 @@ func (w Way) command(c problem.Command) problem.Command {
 	for i := 2; i < len(c); i++ {
 		switch c[i] {
 		case "--mirror":
-			i++
+			if i++; w.Whole != "" && i < len(c) && c[i] != w.Whole && !slices.Contains(c, "--source-lost") {
+				rest = append(rest, "--mirror", c[i])
+			}
 		case "--back":
 			to = w.From
 		case "--destination-lost":

@@ -48,11 +48,15 @@ func Judge(f *Facts) *Result {
 		res.Mirrors, res.Troubles = append(res.Mirrors, j.Mirror), append(res.Troubles, troubles...)
 	}
 	sortTroubles(res.Troubles)
+	res.sumUp()
+	res.leave(f)
+	return res
+}
+
+func (res *Result) sumUp() {
 	if res.Verdict = overall(res.Mirrors); res.State == Ready && len(res.Troubles) > 0 {
 		res.Text += "; see " + plural.Of(len(res.Troubles), "warning") // the first line alone must not say that all is well
 	}
-	res.leave(f)
-	return res
 }
 
 // byInstance sorts reports, so that every instance chooses the same examples.

@@ -91,6 +91,11 @@ func (s *Selection) Waves() (names []string) {
 	return names
 }
 
+// Has reports whether a name is that of the mirror or of one of its waves. s may be nil.
+func (s *Selection) Has(name string) bool {
+	return s != nil && (name == s.mirror || slices.Contains(s.Waves(), name))
+}
+
 func (s *Selection) first(has func(compiled) bool) string {
 	if i := slices.IndexFunc(s.waves, has); i >= 0 {
 		return s.waves[i].name

@@ -2,7 +2,7 @@ package zeroloss
 
 import "github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 
-// Entry is one message of the journal. Its writer sets one field. Any entry may land late or twice.
+// Entry is one message of the journal. Its writer sets one field, and perhaps Drop. Any entry may land late or twice.
 type Entry struct {
 	Marks []Mark `json:"marks,omitempty"`
 	Claim *Claim `json:"claim,omitempty"`
@@ -11,7 +11,7 @@ type Entry struct {
 	Word  *Word         `json:"word,omitempty"`
 	Gone  *Word         `json:"gone,omitempty"` // the last word of a front that is no longer registered
 	Begin *Begin        `json:"begin,omitempty"`
-	// Drop names topics that neither cluster has any more.
+	// Drop names topics that neither cluster has any more, or that have left the source with a wave.
 	Drop []string `json:"drop,omitempty"`
 	// Close voids all claims, so that no front releases anything more after a failover's report was made.
 	Close bool `json:"close,omitempty"`

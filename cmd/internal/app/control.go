@@ -18,7 +18,7 @@ import (
 func newControl(c *config.Config, h *half) *control.Service {
 	o := control.Options{View: h.view, Writer: h.writer, ID: h.id, UncleanElections: h.uncleanElections, MaxBytesPerSecond: h.switches.maxBytesPerSecond, Ends: h.ends, PartitionCount: h.partitionCount, Topics: h.topics, ACLs: h.acls, Groups: h.groups, SourceAway: h.sourceAway, Unselected: h.unselected}
 	if o.Mirrors = declared(c); c.Paired() {
-		o.Left, o.LeftAt = h.left, h.leftAt
+		o.Left, o.LeftAt, o.LeftWith = h.left, h.leftAt, h.leftWith
 	}
 	return control.New(h.withReplacement(h.withMirrors(o)))
 }

@@ -23,6 +23,10 @@ func (h *half) newCutover(c *config.Config) *cutover.Service {
 			h.switched = append(h.switched, f)
 		}
 	}
+	var uses *waves.Table
+	if h == h.destination() { // one ledger has them
+		uses = h.proxy.Uses()
+	}
 	dir, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":") // systemd's name, which may hold a list
 	s := cutover.New(cutover.Options{
 		ID: h.id, View: h.view, Writer: h.urgent, Control: h.control, Fronts: fronts,
@@ -32,7 +36,7 @@ func (h *half) newCutover(c *config.Config) *cutover.Service {
 				m.ReadAhead(ctx, name)
 			}
 		},
-		Uses: h.proxy.Uses(),
+		Uses: uses,
 		Split: func(s *waves.Selection) map[string]cutover.Front {
 			fronts := map[string]cutover.Front{}
 			for name, f := range h.proxy.Front(s.Mirror()).SetWaves(s) {
@@ -62,7 +66,7 @@ func (f switchedFront) Clients() cutover.Clients {
 // switchable describes a mirror for its switch.
 func (h *half) switchable(c *config.Config, m *config.Mirror, o *mirror.MirrorOptions) *cutover.Mirror {
 	out := &cutover.Mirror{
-		Clusters:      cutover.Clusters{Mirror: m.Name, Destination: h.client, Topic: o.Filter.Within(h.view, o.Waves, m.Name).Match},
+		Clusters:      cutover.Clusters{Mirror: m.Name, Destination: h.client, Topic: o.Filter.Within(h.view, o.Waves, m.Name).Match, Whole: o.Filter.Match},
 		Waves:         o.Waves,
 		SourceOptions: o.Source.Client, Bootstrap: m.Source.Bootstrap, Watch: o.WatchAfterStop, BumpStep: m.BumpStep,
 		Gates: func(ctx context.Context, both cutover.Clusters) []cutover.Gate { return h.switchGates(ctx, c, both) },

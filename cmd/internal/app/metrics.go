@@ -10,7 +10,7 @@ import (
 
 // gather returns the process's metrics, and those of the half that mirrors.
 func (a *app) gather() ([]*dto.MetricFamily, error) {
-	h := a.idle()
+	h := a.idle("")
 	if a.pair == nil {
 		return prometheus.Gatherers{a.reg, h.reg, h.mirrors}.Gather()
 	}

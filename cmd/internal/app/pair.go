@@ -38,7 +38,7 @@ func (a *app) routes(c *config.Config) admin.Routes {
 				return
 			}
 			if a.pair != nil {
-				admin.SayWay(w, h.way())
+				admin.SayWay(w, h.cutover.Way())
 			}
 			each[h.index][pattern](w, r)
 		}
@@ -63,20 +63,19 @@ func (a *app) joinHalves(c *config.Config) {
 	})
 	a.reg.MustRegister(a.pair)
 	for _, h := range a.halves {
-		h.monitor.Join(monitor.Pair{Way: h.way(), Other: h.other().monitor, Standing: a.pair.Standing, ZeroLoss: h.keeper.Status})
+		h.monitor.Join(monitor.Pair{Way: h.cutover.Way, Other: h.other().monitor, Standing: a.pair.Standing, ZeroLoss: h.keeper.Status})
 	}
 }
 
 func (h *half) other() *half { return h.halves[1-h.index] }
 
-func (h *half) way() sites.Way { return sites.Way{From: h.other().name, To: h.name} }
-
-// idle returns the half whose cluster has no clients. It is the one that mirrors, so it answers unless a request names the other.
-func (a *app) idle() *half {
+// idle returns the half whose cluster lacks the clients of a wave, or else of the mirror. It is the one that copies their topics,
+// so it answers unless a request names the other.
+func (a *app) idle(wave string) *half {
 	if a.pair == nil {
 		return a.destination()
 	}
-	return a.halves[a.pair.InUse().Other()]
+	return a.halves[a.pair.InUse(wave).Other()]
 }
 
 // asked returns the half that a request is for, and takes the parameter cluster out of the request.
@@ -85,7 +84,7 @@ func (a *app) asked(c *config.Config, r *http.Request) (*half, error) {
 	name := q.Get("cluster")
 	q.Del("cluster")
 	if r.URL.RawQuery = q.Encode(); name == "" {
-		return a.idle(), nil
+		return a.idle(admin.WaveOf(r)), nil
 	}
 	i, err := c.ClusterNamed(name)
 	if err != nil {
@@ -145,6 +144,14 @@ func (h *half) leftAt(topic string, partition int32) int64 {
 	return 0
 }
 
+// leftWith returns the mirror or the wave that has a topic in the other half's ledger, or "".
+func (h *half) leftWith(topic string) string {
+	if p := h.other().view.Partition(topic, 0); p != nil && p.Record != nil {
+		return p.Record.Mirror
+	}
+	return ""
+}
+
 // drain returns the function that waits for clients' writes to the half's mirror topics.
 func (h *half) drain(c *config.Config) func(context.Context) error {
 	if h != h.destination() {
@@ -159,7 +166,7 @@ func (h *half) source(m *config.Mirror) (network.Net, []kgo.Opt, login.Security,
 	if h.name != "" {
 		dialer := h.proxy.Dialer
 		if h == h.destination() {
-			dialer = h.proxy.Front(m.Name).SourceDialer
+			dialer = h.proxy.Front(m.Whole()).SourceDialer
 		}
 		on, s.TLS = inward{on, dialer(h.other().sec.TLSFor())}, config.TLS{}
 	}

@@ -20,7 +20,8 @@ func (h *half) newKeeper(c *config.Config) {
 	from, name := h.other(), c.Mirrors[0].Name
 	front, cluster := h.proxy.Front(name), sites.Cluster(from.index)
 	h.keeper = protect.New(protect.Options{
-		ID: h.id, Mirror: name, Cluster: cluster, Way: h.way(), Source: from.view, Destination: h.view, Writer: from.urgent, Client: from.client,
+		ID: h.id, Mirror: name, Cluster: cluster, Way: sites.Way{From: from.name, To: h.name},
+		States: func(yield func(sites.States) bool) { h.pair.States(yield) }, Source: from.view, Destination: h.view, Writer: from.urgent, Client: from.client,
 		GroupsCarried: func() time.Time { return h.monitor.GroupsCarried() }, DestinationClient: h.client,
 		JournalClient: h.opts, Replicas: h.rf, Recheck: front.Recheck, Logger: h.log,
 	})

@@ -1,6 +1,7 @@
 package guard
 
 import (
+	"cmp"
 	"fmt"
 	"reflect"
 	"slices"
@@ -20,8 +21,6 @@ import (
 
 // Door is a connection of a front that has [waves.Rules].
 type Door interface {
-	// Closed returns the rules if the connection leads to the source, and otherwise nil.
-	Closed() *waves.Rules
 	// Saw hears what a Produce names. The bytes are not kept.
 	Saw(kind waves.Kind, byID bool, name []byte)
 }
@@ -35,8 +34,8 @@ type Refusal struct {
 func (r *refusal) told() Refusal { return Refusal{r.what, r.why != ""} }
 
 // atDoor judges a topic of a Produce. A write that is refused is no use of it.
-func atDoor(d Door, byID bool, text []byte) *refusal {
-	if r := d.Closed(); r != nil && len(r.Topics) > 0 {
+func (p *Produce) atDoor(byID bool, text []byte) *refusal {
+	if r := p.Closed; r != nil && len(r.Topics) > 0 {
 		var no *refusal
 		if byID {
 			no = ofClosed(r, protocol.KeyProduce, "", [16]byte(text))
@@ -47,7 +46,8 @@ func atDoor(d Door, byID bool, text []byte) *refusal {
 			return no
 		}
 	}
-	d.Saw(waves.Writes, byID, text)
+	p.admitted, p.under = append(p.admitted[:0], text...), p.Closed
+	p.Door.Saw(waves.Writes, byID, text)
 	return nil
 }
 
@@ -79,7 +79,8 @@ func ofClosedGroup(r *waves.Rules, req kmsg.Request) *refusal {
 	if r == nil || !NamesGroup(req.Key()) {
 		return nil
 	}
-	group := text(reflect.ValueOf(req).Elem(), "Group")
+	q := reflect.ValueOf(req).Elem()
+	group := cmp.Or(text(q, "Group"), text(q, "GroupID"))
 	if mirror := r.Groups[group]; mirror != "" {
 		return movedAway(kerr.GroupAuthorizationFailed.Code, "group", group, mirror)
 	}
@@ -90,7 +91,7 @@ func ofClosedGroup(r *waves.Rules, req kmsg.Request) *refusal {
 func NamesGroup(key int16) bool {
 	switch key {
 	case protocol.KeyJoinGroup, protocol.KeyHeartbeat, protocol.KeyConsumerGroupHeartbeat, protocol.KeyStreamsGroupHeartbeat,
-		protocol.KeyOffsetCommit, protocol.KeyTxnOffsetCommit:
+		protocol.KeyShareGroupHeartbeat, protocol.KeyOffsetCommit, protocol.KeyTxnOffsetCommit:
 		return true
 	}
 	return false
@@ -151,6 +152,31 @@ func refuseFetch(x Exchange, q *kmsg.FetchRequest) {
 		return
 	}
 	x.After(min(refusalPace, time.Duration(q.MaxWaitMillis)*time.Millisecond), func() { decide(x, q, ofNone) })
+}
+
+// refuseShareFetch refuses the start of a share session that names a topic which has moved. It passes no other topic on, because
+// no acknowledgement could follow, and the broker would give those records up.
+func refuseShareFetch(x Exchange, q *kmsg.ShareFetchRequest) (refused bool) {
+	var first *refusal
+	own := q.ResponseKind().(*kmsg.ShareFetchResponse)
+	for _, t := range q.Topics {
+		no, answer := ofClosed(x.Closed(), protocol.KeyFetch, "", t.TopicID), kmsg.NewShareFetchResponseTopic()
+		if no == nil {
+			continue
+		}
+		first, answer.TopicID = cmp.Or(first, no), t.TopicID
+		for _, p := range t.Partitions {
+			a := kmsg.NewShareFetchResponseTopicPartition()
+			a.Partition, a.ErrorCode, a.ErrorMessage, a.Records = p.Partition, no.code, new(no.message()), []byte{}
+			answer.Partitions = append(answer.Partitions, a)
+		}
+		own.Topics = append(own.Topics, answer)
+	}
+	if first != nil {
+		x.Refused(first.told())
+		x.After(refusalPace, func() { x.Reply([][]byte{own.AppendTo(nil)}) })
+	}
+	return first != nil
 }
 
 func ofNone(string, [16]byte) *refusal { return nil }

@@ -91,7 +91,7 @@ func Concerns(key, version int16, start []byte, size int) bool {
 // Exchange is a request that the guard sees before any handler.
 type Exchange interface {
 	virtual.Exchange
-	// Closed is [Door.Closed].
+	// Closed returns the rules if the connection leads to the source, and otherwise nil.
 	Closed() *waves.Rules
 	// Refused hears of one thing that the client may not use.
 	Refused(Refusal)
@@ -117,6 +117,10 @@ func Handle(x Exchange) {
 		createsNone(x, q)
 	case *kmsg.FetchRequest:
 		refuseFetch(x, q)
+	case *kmsg.ShareFetchRequest:
+		if q.ShareSessionEpoch != 0 || !refuseShareFetch(x, q) {
+			decide(x, q, ofNone)
+		}
 	case *kmsg.DeleteTopicsRequest:
 		deletesNone(x, q)
 	case *kmsg.AddPartitionsToTxnRequest:

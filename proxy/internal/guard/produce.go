@@ -18,8 +18,12 @@ import (
 //
 // It reads whatever Kafka reads. Of a request that Kafka refuses as malformed, it may make anything.
 type Produce struct {
-	// Door is asked about each topic, and hears of it. It may be nil.
-	Door Door
+	// Door hears of each topic that is not Closed. Either may be nil.
+	Door   Door
+	Closed *waves.Rules
+
+	admitted []byte       // the topic that the door has last heard of, which most requests repeat
+	under    *waves.Rules // what was closed then
 
 	ids     *IDs
 	version int16
@@ -274,8 +278,8 @@ func (p *Produce) judge(text []byte, last *byte) {
 	case text[0] == '_' && marked(text):
 		p.current = ofTopic(string(text))
 	}
-	if p.current == nil && p.Door != nil {
-		p.current = atDoor(p.Door, byID, text)
+	if p.current == nil && p.Door != nil && (p.under != p.Closed || string(p.admitted) != string(text)) {
+		p.current = p.atDoor(byID, text)
 	}
 	if p.current == nil {
 		return

@@ -28,8 +28,8 @@ type Client struct {
 	token string
 	http  *http.Client
 
-	cluster string // see About
-	way     *sites.Way
+	cluster, wave string // see About
+	way           *sites.Way
 }
 
 // NewClient makes a client for a base URL (http://host:port, or host:port).

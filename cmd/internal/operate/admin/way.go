@@ -1,26 +1,39 @@
 package admin
 
 import (
+	"cmp"
 	"net/http"
 
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 )
 
-// At two sites, these headers of an answer name the clusters that it calls the source and the destination.
+// At two sites, these headers of an answer name the clusters that it calls the source and the destination, and a mirror that has waves.
+// In a request, the last one names a wave.
 const (
 	sourceHeader      = "Lockstep-Source"
 	destinationHeader = "Lockstep-Destination"
+	mirrorHeader      = "Lockstep-Mirror"
 )
 
 // SayWay sets those headers.
 func SayWay(w http.ResponseWriter, way sites.Way) {
 	w.Header().Set(sourceHeader, way.From)
 	w.Header().Set(destinationHeader, way.To)
+	if way.Whole != "" {
+		w.Header().Set(mirrorHeader, way.Whole)
+	}
 }
 
-// About makes the client ask about the half whose destination is a cluster, unless that is "". It stores in way the
-// names of the clusters that the last answer spoke of.
-func (c *Client) About(cluster string, way *sites.Way) { c.cluster, c.way = cluster, way }
+// About makes the client ask about the half whose destination is a cluster, or else about the one that copies a wave. Either may
+// be "". It stores in way the names of the clusters that the last answer spoke of.
+func (c *Client) About(cluster, wave string, way *sites.Way) {
+	c.cluster, c.wave, c.way = cluster, wave, way
+}
+
+// WaveOf returns the wave that a request is about, or any other name.
+func WaveOf(r *http.Request) string {
+	return cmp.Or(r.URL.Query().Get("mirror"), r.Header.Get(mirrorHeader))
+}
 
 func (c *Client) send(req *http.Request) (*http.Response, error) {
 	if c.cluster != "" {
@@ -28,9 +41,12 @@ func (c *Client) send(req *http.Request) (*http.Response, error) {
 		q.Set("cluster", c.cluster)
 		req.URL.RawQuery = q.Encode()
 	}
+	if c.wave != "" {
+		req.Header.Set(mirrorHeader, c.wave)
+	}
 	resp, err := c.http.Do(req)
 	if err == nil && c.way != nil && resp.Header.Get(destinationHeader) != "" {
-		*c.way = sites.Way{From: resp.Header.Get(sourceHeader), To: resp.Header.Get(destinationHeader)}
+		*c.way = sites.Way{From: resp.Header.Get(sourceHeader), To: resp.Header.Get(destinationHeader), Whole: resp.Header.Get(mirrorHeader)}
 	}
 	return resp, err
 }

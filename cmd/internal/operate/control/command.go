@@ -133,10 +133,13 @@ func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 // unknown returns a function that lists the partitions of a destination topic that the ledger lacks. That lets a
 // configured mirror take over such a topic with start --discard-local. For other verbs it returns nil.
 func (s *Service) unknown(ctx context.Context, r Request) func(string) ([]*ledger.Partition, error) {
-	if r.Verb != Start || r.Mirror == "" || s.o.PartitionCount == nil {
+	if r.Verb != Start || r.Mirror == "" && s.o.Left == nil || s.o.PartitionCount == nil {
 		return nil
 	}
 	return func(topic string) ([]*ledger.Partition, error) {
+		if s.taker(r, topic) == "" {
+			return nil, nil
+		}
 		if gone := s.retired(Selection{Mirror: r.Mirror, Topics: []string{topic}}); len(gone) > 0 && !r.DiscardLocal {
 			return gone, nil
 		}
@@ -259,7 +262,7 @@ func (s *Service) write(ctx context.Context, r Request, found []*ledger.Partitio
 			continue
 		}
 		c := ledger.Command{
-			Mirror: cmp.Or(mirrorOf(p), r.Mirror), Topic: p.Topic, Partition: p.Partition, Desired: goals[r.Verb],
+			Mirror: cmp.Or(mirrorOf(p), s.taker(r, p.Topic)), Topic: p.Topic, Partition: p.Partition, Desired: goals[r.Verb],
 			Seq: now.UnixMilli(), Recover: r.Verb == Recover, DiscardLocal: r.discards(p),
 			CatchUp: r.Verb == Stop && !r.Now, By: r.by(), At: now.UTC(),
 		}

@@ -35,6 +35,8 @@ type Options struct {
 	Left func(context.Context) ([]string, error)
 	// LeftAt is set with Left. It returns the offset below which the other cluster has this one's records.
 	LeftAt func(topic string, partition int32) int64
+	// LeftWith returns the mirror or the wave with which a topic has failed over there, or "". It is set if Left is.
+	LeftWith func(topic string) string
 	// Topics returns the topics that this instance knows not to be mirrored, with the reasons, and the number that it
 	// has left out of the list.
 	Topics func() (rows []Topic, left int)

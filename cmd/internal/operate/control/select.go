@@ -145,6 +145,17 @@ func (s *Service) named(r Request) Request {
 	return r
 }
 
+// taker returns the mirror that a request lets take over a topic which the ledger lacks, or "". At two sites, a topic stays with its wave.
+func (s *Service) taker(r Request, topic string) string {
+	if s.o.Left == nil {
+		return r.Mirror
+	}
+	if with := s.o.LeftWith(topic); r.Mirror == "" || with == "" || with == r.Mirror {
+		return cmp.Or(with, r.Mirror)
+	}
+	return ""
+}
+
 func by(mirror string) string {
 	if mirror == "" {
 		return ""

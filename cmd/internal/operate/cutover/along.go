@@ -67,44 +67,69 @@ func (c *company) has(group string) bool {
 	return found
 }
 
+// escort is an attempt's work for its company. Whichever half leads, it has the sides of [Service.forward].
+type escort struct {
+	s     *Service
+	m     *Mirror
+	req   Request
+	lead  *Service // of the attempt
+	raise int32    // that the clients have on the source
+}
+
 // announce tells the siblings which groups they must leave alone from the fence on.
 func (a *attempt) announce(ctx context.Context) error {
-	f := a.s.families()
+	s := a.s.forward()
+	f := s.families()
 	if len(f.siblings(a.m.Mirror)) == 0 {
 		return nil
 	}
+	m, err := s.mirror(a.m.Mirror)
+	if err != nil {
+		return err
+	}
+	a.escort = &escort{s: s, m: m, req: a.s.forwardOf(a.req), lead: a.s, raise: a.st.Raise}
+	if a.req.SourceLost && a.escort.req.Back { // the notes are in the lost cluster's ledger
+		return nil
+	}
 	var listed kadm.ListedGroups
-	if from, to := a.clusters(); a.s.isWave(a.m.Mirror) && a.req.SourceLost {
+	if from, to := a.clusters(); s.isWave(m.Mirror) && a.req.SourceLost {
 		listed, _ = kadm.NewClient(to).ListGroups(ctx) // nothing may keep clients on a lost source
-	} else if a.s.isWave(a.m.Mirror) {
-		var err error
+	} else if s.isWave(m.Mirror) {
 		if listed, err = kadm.NewClient(from).ListGroups(ctx); err != nil {
 			return fmt.Errorf("the cluster that clients leave does not list its groups: %w", err)
 		}
 	}
-	c, err := a.s.noteAlong(ctx, f, a.m.Mirror, a.req.Back, slices.DeleteFunc(listed.Groups(), func(name string) bool { return name == ledger.Group })...)
-	a.siblings, a.bystanders = true, c.estate.Bystanders(a.m.Mirror)
+	c, err := s.noteAlong(ctx, f, m.Mirror, a.escort.req.Back, slices.DeleteFunc(listed.Groups(), func(name string) bool { return name == ledger.Group })...)
+	a.bystanders = c.estate.Bystanders(m.Mirror)
 	return err
 }
 
-// bringAlong runs behind the fence. Of its result, only the warnings and the raise are set.
-func (a *attempt) bringAlong(ctx context.Context) (got arrived, err error) {
-	if a.siblings && a.req.SourceLost {
-		a.awaitLostInputs(ctx)
-	}
-	if !a.siblings || a.req.SourceLost {
+// bringAlong runs behind the fence. Of its result, only the warnings and the raise are set. a may be nil.
+func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
+	switch {
+	case a == nil:
 		return got, nil
+	case a.req.SourceLost:
+		a.lead.awaitLostInputs(ctx, a.m, askLimit)
+		return got, nil
+	case a.s.pair != nil && !a.req.Back: // the fronts have acknowledged in another ledger than the one with their news
+		if err := a.s.o.View.ReadSince(ctx, time.Now()); err != nil {
+			return got, err
+		}
 	}
 	c, err := a.s.noteAlong(ctx, a.s.families(), a.m.Mirror, true)
 	if err != nil {
 		return got, err
 	}
-	from, _ := a.clusters()
-	var offsets regroup.Offsets
-	if len(c.Groups) > 0 {
-		offsets, err = regroup.Committed(ctx, from, c.has, func(topic string) bool { return c.estate.Staying(a.m.Mirror, topic) })
+	from := a.m.Source
+	if a.req.Back {
+		from = a.m.Destination
 	}
-	for _, of := range offsets {
+	var places regroup.Places
+	if len(c.Groups) > 0 {
+		places, err = regroup.Find(ctx, from, c.has, func(topic string) bool { return c.estate.Staying(a.m.Mirror, topic) })
+	}
+	for _, of := range places.All() {
 		for topic := range of {
 			if _, read := c.inputs[topic]; !read {
 				c.inputs[topic] = false
@@ -112,11 +137,11 @@ func (a *attempt) bringAlong(ctx context.Context) (got arrived, err error) {
 		}
 	}
 	if c.Inputs = slices.Sorted(maps.Keys(c.inputs)); len(c.Inputs) > 0 {
-		meet, commit := a.awaitInputs, func() error { return regroup.Commit(ctx, a.m.Destination, offsets) }
+		meet, commit := a.awaitInputs, func() error { return places.Commit(ctx, a.m.Destination, a.s.logOf) }
 		if a.req.Back {
-			meet, commit = a.outrankInputs, func() error { return a.carryBack(ctx, c, offsets) }
+			meet, commit = a.outrankInputs, func() error { return a.carryBack(ctx, c, places) }
 		}
-		if err := meet(ctx, c, offsets, &got); err != nil {
+		if err := meet(ctx, c, places.All(), &got); err != nil {
 			return got, err
 		}
 		err = cmp.Or(commit(), err)
@@ -129,7 +154,7 @@ func (a *attempt) bringAlong(ctx context.Context) (got arrived, err error) {
 
 // awaitInputs waits until every instance can serve the clients' positions. That takes a checkpoint, because a position may lie in
 // a hole behind the last record. The inputs' owners write them at once while the note names the topic.
-func (a *attempt) awaitInputs(ctx context.Context, c *company, offsets regroup.Offsets, got *arrived) error {
+func (a *escort) awaitInputs(ctx context.Context, c *company, offsets regroup.Offsets, got *arrived) error {
 	if err := a.s.storeAlong(ctx, a.m.Mirror, c.Along); err != nil {
 		return err
 	}
@@ -168,7 +193,7 @@ func (a *attempt) awaitInputs(ctx context.Context, c *company, offsets regroup.O
 		maps.DeleteFunc(needs, func(k partkey.Key, need int64) bool {
 			p := view.Partition(k.Topic, k.Partition)
 			if p != nil && p.Record != nil && position(p) >= need &&
-				p.Record.Log.Shown(here.Topic(k.Topic).Partitions[k.Partition].LeaderEpoch) >= there.of[k].epoch+a.st.Raise {
+				p.Record.Log.Shown(here.Topic(k.Topic).Partitions[k.Partition].LeaderEpoch) >= there.of[k].epoch+a.raise {
 				return true
 			}
 			if a.req.Force && !flows(p) {
@@ -207,7 +232,7 @@ func flows(p *ledger.Partition) bool {
 }
 
 // outrankInputs finds the raise for clients that have seen the destination's leader epochs of other mirrors' topics (W11).
-func (a *attempt) outrankInputs(ctx context.Context, c *company, _ regroup.Offsets, got *arrived) error {
+func (a *escort) outrankInputs(ctx context.Context, c *company, _ regroup.Offsets, got *arrived) error {
 	var epochs [2]ends
 	for i, cl := range []*kgo.Client{a.m.Destination, a.m.Source} {
 		p, err := ask.Topics(ctx, cl, c.Inputs...)
@@ -224,10 +249,10 @@ func (a *attempt) outrankInputs(ctx context.Context, c *company, _ regroup.Offse
 }
 
 // carryBack replaces the source's offsets. The groups were closed there, so those are out of date even if they are higher.
-func (a *attempt) carryBack(ctx context.Context, c *company, offsets regroup.Offsets) error {
+func (a *escort) carryBack(ctx context.Context, c *company, places regroup.Places) error {
 	// Members that can't be dismissed only matter if they keep an offset from being committed.
 	_, stay := regroup.Dismiss(ctx, a.m.Source, c.has, func(string) bool { return true })
-	if err := regroup.CommitFitted(ctx, a.m.Source, offsets); err != nil {
+	if err := places.CommitBack(ctx, a.m.Destination, a.m.Source, a.s.logOf); err != nil {
 		return cmp.Or(stay, err)
 	}
 	return nil

@@ -51,7 +51,8 @@ type Request struct {
 	MaxPauseMillis int64  `json:"max_pause_ms,omitempty"` // 0 means DefaultMaxPause; SourceLost ignores it
 	By             string `json:"by,omitempty"`
 
-	along bool // the switch of another wave takes this one along
+	along bool  // the switch of another wave takes this one along
+	joint joint // at two sites
 }
 
 // Cancel gives an attempt up, unless it has been decided.
@@ -151,6 +152,8 @@ type Report struct {
 	Silent      []string `json:"silent,omitempty"`  // the instances whose fronts a switch from a lost source has not reached
 	// ZeroLoss is what Data says about protected topics. Only the instance that drove a switch from a lost source has it.
 	ZeroLoss *zeroloss.Report `json:"zero_loss,omitempty"`
+
+	zeroLossText string // its part of Data
 }
 
 // Step is a step of an attempt with its duration.
@@ -181,6 +184,8 @@ type Clusters struct {
 	Source, Destination *kgo.Client
 	// Topic and Group report whether the mirror selects a name. Group is nil if the mirror leaves groups alone.
 	Topic, Group func(name string) bool
+	// Whole is Topic for the mirror together with its waves.
+	Whole func(topic string) bool
 	// Progress measures how the mirror gets on. [Service.SetMirrors] sets it.
 	Progress func() verdict.Progress
 	// Restarts reports whether a STOPPED partition starts again by itself. [Service.SetMirrors] sets it too.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -386,7 +387,7 @@ func (a *arrival) describe() {
 	stop, assurance, rest := plural.Of(len(parts), "partition")+" failed over", "", ""
 	switch {
 	case len(a.m.Waves.Waves()) > 0 && len(a.s.partitions(a.m.Mirror)) == 0:
-		stop = "It has no topic of its own."
+		stop = strings.TrimSpace("It has no topic of its own. " + a.zeroLossText)
 	case a.st.Lost:
 		stop += ". " + a.loss(parts)
 		if n := len(a.commands) - len(parts); n > 0 {

@@ -36,7 +36,7 @@ type attempt struct {
 	deadline time.Time // of the states behind the fence
 	handover handover
 	silent   []string  // see silent.go
-	siblings bool      // the mirror's source has other mirrors
+	escort   *escort   // nil unless the mirror's source has other mirrors
 	waves    []*Report // of the attempts that it takes along
 	// bystanders are the transactional ids that only their clients use.
 	bystanders map[string]bool
@@ -61,10 +61,13 @@ func (s *Service) Begin(ctx context.Context, r Request) (*Report, error) {
 	if err != nil {
 		return nil, err
 	}
-	report := Report{Mirror: r.Mirror, Attempt: p.st.Attempt, State: p.st.State(), Back: r.Back, Way: s.way(), By: r.By, At: time.Now().UTC(), Check: p.check}
+	report := Report{Mirror: r.Mirror, Attempt: p.st.Attempt, State: p.st.State(), Back: r.Back, Way: s.Way(), By: r.By, At: time.Now().UTC(), Check: p.check}
 	if g := obstacle(p.check.Gates, r.Force); g != nil {
 		report.Outcome, report.Why = Refused, g.Text
 		return &report, nil
+	}
+	if s.pair != nil && r.SourceLost && !r.along {
+		r.joint = s.jointClaim(p.m)
 	}
 	next := ledger.Switch{Switch: s.arm(r, p), By: r.By, Peer: p.peer != nil, LimitMillis: (armLimit + r.maxPause()).Milliseconds()}
 	if r.SourceLost {
@@ -222,7 +225,7 @@ func (a *attempt) behindFence(ctx context.Context) error {
 	both, shared := errgroup.WithContext(ctx)
 	both.Go(func() (err error) { a.handover, err = a.handOver(shared, final); return err })
 	both.Go(func() (err error) { got, err = a.prepare(shared, final); return err })
-	both.Go(func() (err error) { along, err = a.bringAlong(shared); return err })
+	both.Go(func() (err error) { along, err = a.escort.bringAlong(shared); return err })
 	err := both.Wait()
 	raise := max(a.st.Raise, got.raise, along.raise)
 	if got.Warnings = append(got.Warnings, along.Warnings...); len(along.Warnings) > 0 {
@@ -230,12 +233,12 @@ func (a *attempt) behindFence(ctx context.Context) error {
 	}
 	if err == nil {
 		if a.s.pair != nil {
-			raise = a.unfollowed(ctx, &got)
+			raise = max(a.unfollowed(ctx, &got), along.raise, a.req.joint.raise)
 		}
 		a.handover.tell(&got)
 	}
 	a.note(func(r *Report) {
-		r.Writers, r.Data, r.Warnings, r.ZeroLoss = got.Writers, got.Data, got.Warnings, got.zeroLoss
+		r.Writers, r.Data, r.Warnings, r.ZeroLoss, r.zeroLossText = got.Writers, got.Data, got.Warnings, got.zeroLoss, got.zeroLossText
 	})
 	if err != nil {
 		return err

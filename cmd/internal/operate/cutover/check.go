@@ -52,7 +52,7 @@ func (s *Service) plan(ctx context.Context, r Request) (*plan, error) {
 	m = s.apart(m)
 	p := &plan{m: m, st: s.o.View.Switch(r.Mirror), peer: m.Peer}
 	if s.pair != nil {
-		p.states = s.pair.states()
+		p.states = s.pair.states(r.Mirror)
 		p.states[s.cluster] = p.st.Switch
 	}
 	gates := []Gate{s.stateGate(r, p.st)}
@@ -60,7 +60,7 @@ func (s *Service) plan(ctx context.Context, r Request) (*plan, error) {
 		if gates = append(gates, s.frontGate(r, p.st)); s.pair == nil || r.SourceLost { // or else the fronts answer in the other ledger
 			gates = append(gates, s.instancesGate(r.Mirror, r.SourceLost))
 		}
-		gates = slices.Concat(gates, s.wavesGate(r, m), s.orderGates(r), s.wayGates(ctx, r, p))
+		gates = slices.Concat(gates, s.wavesGates(r, m), s.forward().orderGates(s.forwardOf(r)), s.wayGates(ctx, r, p))
 		if r.Back && obstacle(gates, true) == nil {
 			gates = append(gates, s.undoneGates(ctx, m, p.peer != nil)...)
 		}
@@ -71,7 +71,7 @@ func (s *Service) plan(ctx context.Context, r Request) (*plan, error) {
 
 // judge needs m only if no gate says no.
 func (s *Service) judge(r Request, m *Mirror, st ledger.Switch, gates []Gate) *Check {
-	c := &Check{Mirror: r.Mirror, State: st.State(), Back: r.Back, Way: s.way(), At: time.Now().UTC(), Gates: gates}
+	c := &Check{Mirror: r.Mirror, State: st.State(), Back: r.Back, Way: s.Way(), At: time.Now().UTC(), Gates: gates}
 	for i := range gates {
 		// The other parts of a pause are rounded up, so only a backlog at its measured rate is certain not to fit.
 		if g := &gates[i]; g.Level == Warning && g.BytesPerSecond > 0 && millis(g.CatchUpMillis) > r.maxPause() {
@@ -129,7 +129,7 @@ func never(name, cause, remedy string) Gate {
 
 func (s *Service) stateGate(r Request, st ledger.Switch) Gate {
 	if s.pair != nil {
-		return s.pairGate(r, s.pair.states())
+		return s.pairGate(r, s.pair.states(r.Mirror))
 	}
 	const name = "state"
 	switch {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
@@ -121,9 +122,9 @@ func (s *Service) mend(r Request, c waves.Conflict) string {
 	case !c.Kind.Reading():
 		return join
 	case r.Back:
-		return "go back in reverse order, first with " + command(c.Other, "--back").Hint()
+		return "go back in reverse order, first with " + s.towards(c.Other, epoch.SideSource).Hint()
 	}
-	return "move the readers first with " + command(c.Mirror).Hint() + ", or " + join
+	return "move the readers first with " + s.towards(c.Mirror, epoch.SideDestination).Hint() + ", or " + join
 }
 
 // stuckInputs finds the partitions of other mirrors that the clients read, and that would not catch up.

@@ -10,11 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/admin"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/control"
-	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
@@ -35,6 +32,16 @@ type PairOptions struct {
 // with the other half as its peer. Package sites has the rules.
 type Pair struct {
 	o        PairOptions
+	whole    *part
+	parts    atomic.Pointer[[]*part] // whole, and then its waves
+	arranged chan struct{}           // tells Run of a new layout
+}
+
+// part steers the front of the mirror, or of one of its waves. Each has its own switch in both ledgers.
+type part struct {
+	*Pair
+	mirror   string
+	front    Front
 	effect   atomic.Pointer[effect]
 	enlisted [2]atomic.Bool   // this front is registered in the cluster's ledger
 	news     [3]chan struct{} // for each cluster's acknowledge, and for steer
@@ -42,33 +49,57 @@ type Pair struct {
 
 // NewPair joins two services. It must be called before they run.
 func NewPair(o PairOptions) *Pair {
-	p := &Pair{o: o}
-	p.effect.Store(&effect{course: course{shut: errUnread}})
-	for i := range p.news {
-		p.news[i] = make(chan struct{}, 1)
-	}
+	p := &Pair{o: o, arranged: make(chan struct{}, 1)}
+	p.whole = p.newPart(o.Mirror, o.Front)
+	p.parts.Store(&[]*part{p.whole})
 	for c, s := range o.Halves {
 		s.pair, s.cluster = p, sites.Cluster(c)
 	}
 	return p
 }
 
-func (p *Pair) view(c sites.Cluster) *ledger.View { return p.o.Halves[c].o.View }
-
-// stored returns what this instance has last read of a cluster's ledger.
-func (p *Pair) stored(c sites.Cluster) ledger.Switch {
-	if !p.view(c).Ready() {
-		return ledger.Switch{}
+func (p *Pair) newPart(mirror string, front Front) *part {
+	x := &part{Pair: p, mirror: mirror, front: front}
+	x.effect.Store(&effect{course: course{shut: errUnread}})
+	for i := range x.news {
+		x.news[i] = make(chan struct{}, 1)
 	}
-	return p.view(c).Switch(p.o.Mirror)
+	return x
 }
 
-func (p *Pair) states() sites.States {
-	return sites.States{p.stored(sites.First).Switch, p.stored(sites.Second).Switch}
+func (p *Pair) view(c sites.Cluster) *ledger.View { return p.o.Halves[c].o.View }
+
+// stored returns what this instance has last read of a switch in a cluster's ledger.
+func (p *Pair) stored(mirror string, c sites.Cluster) ledger.Switch {
+	switch {
+	case !p.view(c).Ready():
+		return ledger.Switch{}
+	case p.inherits(mirror, c):
+		mirror = p.o.Mirror
+	}
+	return p.view(c).Switch(mirror)
+}
+
+func (p *Pair) states(mirror string) sites.States {
+	return sites.States{p.stored(mirror, sites.First).Switch, p.stored(mirror, sites.Second).Switch}
 }
 
 // Run takes part in the switches until ctx ends. It needs neither ledger to be ready.
 func (p *Pair) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for c, s := range p.o.Halves {
+		wg.Go(func() {
+			if p.view(sites.Cluster(c)).WaitReady(ctx) == nil {
+				s.Run(ctx)
+			}
+		})
+	}
+	wg.Go(func() { p.runWaves(ctx) })
+	p.whole.run(ctx)
+}
+
+func (p *part) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for _, c := range []sites.Cluster{sites.First, sites.Second} {
@@ -76,7 +107,6 @@ func (p *Pair) Run(ctx context.Context) {
 			if p.view(c).WaitReady(ctx) != nil {
 				return
 			}
-			wg.Go(func() { p.o.Halves[c].Run(ctx) })
 			wg.Go(func() { p.acknowledge(ctx, c) })
 			p.agree(ctx, c)
 		})
@@ -100,18 +130,9 @@ func (p *Pair) await(ctx context.Context, who <-chan struct{}) func() bool {
 	}
 }
 
-func (p *Pair) tell() {
-	for _, c := range p.news {
-		select {
-		case c <- struct{}{}:
-		default:
-		}
-	}
-}
-
 // agree copies the other ledger's decisions into c's. Every instance does so, because any of them may be the only one
 // that has heard of a decision before its site was lost.
-func (p *Pair) agree(ctx context.Context, c sites.Cluster) {
+func (p *part) agree(ctx context.Context, c sites.Cluster) {
 	var doubted time.Time
 	for more := true; more; {
 		wait := p.await(ctx, nil)
@@ -124,7 +145,7 @@ func (p *Pair) agree(ctx context.Context, c sites.Cluster) {
 		case unusual && (!p.view(c).FreshAt().After(doubted) || !p.view(c.Other()).FreshAt().After(doubted)):
 		default:
 			try, cancel := context.WithTimeout(ctx, askLimit)
-			err := p.o.Halves[c].propose(try, p.o.Mirror, next)
+			err := p.o.Halves[c].propose(try, p.mirror, next)
 			cancel()
 			if err != nil && ctx.Err() == nil && !errors.Is(err, ledger.ErrOvertaken) {
 				p.o.Logger.Warn("this cluster's ledger does not know yet where the clients are", "cluster", p.o.Names[c], "err", err)
@@ -136,16 +157,16 @@ func (p *Pair) agree(ctx context.Context, c sites.Cluster) {
 }
 
 // due returns the state that c's ledger lacks. An unusual one rests on an entry's absence, which only a full read proves.
-func (p *Pair) due(c sites.Cluster) (next ledger.Switch, due, unusual bool) {
-	own, theirs := p.stored(c), p.stored(c.Other())
+func (p *part) due(c sites.Cluster) (next ledger.Switch, due, unusual bool) {
+	own, theirs := p.stored(p.mirror, c), p.stored(p.mirror, c.Other())
 	var s sites.States
 	s[c], s[c.Other()] = own.Switch, theirs.Switch
 	switch {
-	case own.Err != nil || theirs.Err != nil || !theirs.Settled():
+	case own.Err != nil || theirs.Err != nil || !theirs.Settled() || !p.born(p.mirror, c):
 		return next, false, false
 	case own.Seq == 0 && theirs.Seq == 0:
 		next.Switch = sites.Start()
-		return next, c == sites.First && p.view(sites.Second).Fresh() && p.untouched(), false
+		return next, p == p.whole && c == sites.First && p.view(sites.Second).Fresh() && p.untouched(), false
 	}
 	next.Switch, due = s.Copy(c, p.o.Names[c.Other()])
 	next.By, next.Why = theirs.By, theirs.Why
@@ -155,73 +176,9 @@ func (p *Pair) due(c sites.Cluster) (next ledger.Switch, due, unusual bool) {
 // untouched reports whether nothing suggests that the clients have left the first cluster without a trace in a switch.
 func (p *Pair) untouched() bool {
 	lost := func(x *ledger.Partition) bool { return x.Lost() != nil }
-	copies := p.o.Halves[sites.Second].partitions(p.o.Mirror)
+	copies := slices.DeleteFunc(p.view(sites.Second).All(), func(x *ledger.Partition) bool { return x.Record == nil || ledger.DrillTopic(x.Topic) })
 	return !slices.ContainsFunc(p.view(sites.First).All(), lost) && !slices.ContainsFunc(p.view(sites.Second).All(), lost) &&
 		(len(copies) == 0 || slices.ContainsFunc(copies, func(x *ledger.Partition) bool { return !stopped(x) }))
-}
-
-// InUse returns the cluster that has the clients, as far as this instance knows.
-func (p *Pair) InUse() sites.Cluster {
-	s := p.states()
-	if c, ok := s.Later(); ok {
-		return s.Says(c)
-	}
-	return p.effect.Load().at
-}
-
-// Standing describes both clusters as one instance sees them.
-type Standing struct {
-	Clusters [2]ClusterStanding `json:"clusters"`
-	InUse    string             `json:"in_use"`
-	// Disputed says that each cluster was put in use without the other's knowledge. No front moves until an operator decides.
-	Disputed bool   `json:"disputed"`
-	Shut     string `json:"shut,omitempty"` // why this instance's front shows neither
-}
-
-// ClusterStanding is one cluster's part of a [Standing].
-type ClusterStanding struct {
-	Name     string    `json:"name"`
-	Readable bool      `json:"readable"`        // this instance reads its ledger
-	Served   time.Time `json:"served,omitzero"` // a front showed it then, and at most a few seconds longer
-	// Claimed is when it was put in use with --lost, unless the other cluster's ledger has heard of that.
-	Claimed time.Time `json:"claimed,omitzero"`
-	// Silent are the instances whose fronts have not followed since it was last put in use with --lost.
-	Silent []string `json:"silent,omitempty"`
-	// Emptied says that its ledger lacks what the other one has heard from it, so the ledger or the whole cluster was replaced.
-	Emptied bool `json:"emptied,omitempty"`
-	// Unfenced says that the clients have left it without a fence, and that nobody has asked for a failback since.
-	Unfenced bool `json:"unfenced"`
-}
-
-// Standing asks no cluster.
-func (p *Pair) Standing() Standing {
-	s := p.states()
-	_, agreed := s.Later()
-	out := Standing{InUse: p.o.Names[p.InUse()], Disputed: !agreed}
-	if err := p.effect.Load().shut; err != nil {
-		out.Shut = err.Error()
-	}
-	for _, c := range []sites.Cluster{sites.First, sites.Second} {
-		x := ClusterStanding{Name: p.o.Names[c], Readable: p.view(c).Fresh(), Served: p.served(c), Unfenced: p.awaitsFailback(c, s[c])}
-		if s[c].Claim > s[c.Other()].LeaderSeq {
-			x.Claimed = p.stored(c).At
-		}
-		if s[c].Claim > 0 && s.Says(c) == c && s[c].Settled() && x.Readable {
-			acks := p.view(c).Members(p.o.Mirror)
-			x.Silent = slices.DeleteFunc(p.o.Halves[c].fronts(p.o.Mirror), func(id string) bool { return acks[id].Seq >= s[c].Claim })
-		}
-		x.Emptied = x.Readable && s[c].Seq == 0 && s.Behind(c)
-		out.Clusters[c] = x
-	}
-	return out
-}
-
-// awaitsFailback reports whether a partition that the clients have left on c without a fence does not follow yet.
-func (p *Pair) awaitsFailback(c sites.Cluster, st epoch.Switch) bool {
-	return st.Unfenced && st.Side == epoch.SideSource && slices.ContainsFunc(p.o.Halves[c.Other()].partitions(p.o.Mirror), func(there *ledger.Partition) bool {
-		here := p.view(c).Partition(there.Topic, there.Partition)
-		return there.Mark() > 0 && stopped(there) && (here == nil || here.Record != nil && stopped(here) && here.Mark() <= st.Keep)
-	})
 }
 
 // half returns the service that moves the clients to a cluster, and the request as that one takes it. The flags of an
@@ -239,19 +196,19 @@ func (p *Pair) half(r Request) (*Service, Request, error) {
 		return nil, r, &control.Error{Kind: control.BadRequest, Cause: "there is no cluster " + quote(r.To), Remedy: "write --to " + p.o.Names[0] + " or --to " + p.o.Names[1]}
 	}
 	r.To, r.SourceLost, r.Back, r.DestinationLost = "", r.SourceLost || r.DestinationLost, false, false
-	if r.Mirror == "" {
+	if r.Mirror == "" || r.SourceLost && p.o.Halves[to].isWave(r.Mirror) { // the mirror's claim lifts the hold, so it comes first
 		r.Mirror = p.o.Mirror
 	}
 	return p.o.Halves[to], r, nil
 }
 
-// reporter returns the service that has led the newest attempt towards a cluster, or towards either if to is empty.
-func (p *Pair) reporter(to string) (*Service, error) {
-	s, _, err := p.half(Request{To: to})
-	if states := p.states(); to == "" && (states[sites.Second].Leader != "" || states[sites.First].Attempt > states[sites.Second].Attempt) {
+// reporter returns the service that has led a switch's newest attempt towards a cluster, or towards either if to is empty.
+func (p *Pair) reporter(mirror, to string) (*Service, string, error) {
+	s, r, err := p.half(Request{Mirror: mirror, To: to})
+	if states := p.states(r.Mirror); to == "" && (states[sites.Second].Leader != "" || states[sites.First].Attempt > states[sites.Second].Attempt) {
 		s = p.o.Halves[sites.First]
 	}
-	return s, err
+	return s, r.Mirror, err
 }
 
 // Routes returns the switch's part of the admin API, in place of that of the halves.
@@ -265,19 +222,19 @@ func (p *Pair) Routes() admin.Routes {
 			return s.Begin(ctx, r)
 		}),
 		"POST " + PathCancel: admin.Action(func(ctx context.Context, c Cancel) (*Report, error) {
-			s, err := p.reporter(c.To)
+			s, mirror, err := p.reporter(c.Mirror, c.To)
 			if err != nil {
 				return nil, err
 			}
-			c.Mirror = p.o.Mirror
+			c.Mirror = mirror
 			return s.Cancel(ctx, c)
 		}),
 		"GET " + PathSwitch: admin.Query(func(_ context.Context, q url.Values) (*Report, error) {
-			s, err := p.reporter(q.Get("to"))
+			s, mirror, err := p.reporter(q.Get("mirror"), q.Get("to"))
 			if err != nil {
 				return nil, err
 			}
-			return s.Report(p.o.Mirror)
+			return s.Report(mirror)
 		}),
 		"GET " + PathCheck: checkRoute(func(ctx context.Context, r Request) (*Check, error) {
 			s, r, err := p.half(r)
@@ -290,19 +247,4 @@ func (p *Pair) Routes() admin.Routes {
 		"POST " + PathWatch:   admin.Action(p.o.Halves[sites.Second].Watch),
 		"GET " + PathClusters: admin.Query(func(context.Context, url.Values) (Standing, error) { return p.Standing(), nil }),
 	}
-}
-
-// Describe sends nothing, as [Service.Describe] does.
-func (p *Pair) Describe(chan<- *prometheus.Desc) {}
-
-// Collect implements [prometheus.Collector], in place of the halves.
-func (p *Pair) Collect(out chan<- prometheus.Metric) {
-	s, e := p.Standing(), p.effect.Load()
-	collectFront(out, p.o.Mirror, e.shut == nil && e.step < epoch.SwitchFenced)
-	for _, c := range s.Clusters {
-		labels := prometheus.Labels{"cluster": c.Name}
-		out <- gauge("lockstep_cluster_in_use", "1 for the cluster that has the clients, and for both if each was put in use without the other.", c.Name == s.InUse || s.Disputed, labels)
-		out <- gauge("lockstep_cluster_readable", "1 while this instance reads the cluster's ledger.", c.Readable, labels)
-	}
-	p.o.Halves[p.InUse().Other()].Collect(out)
 }

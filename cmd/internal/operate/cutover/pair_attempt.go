@@ -27,16 +27,32 @@ func (s *Service) names() (from, to string) {
 	return s.pair.o.Names[s.cluster.Other()], s.pair.o.Names[s.cluster]
 }
 
-func (s *Service) way() (w sites.Way) {
-	w.From, w.To = s.names()
+// Way names the clusters of a half, and is empty for any other service.
+func (s *Service) Way() (w sites.Way) {
+	if w.From, w.To = s.names(); s.pair != nil && len(s.selection(s.pair.o.Mirror).Waves()) > 0 {
+		w.Whole = s.pair.o.Mirror
+	}
 	return w
+}
+
+// towards suggests the planned switch of a mirror or a wave to a side, as [Service.forward] names those.
+func (s *Service) towards(mirror string, side epoch.Side) problem.Command {
+	switch {
+	case s.pair == nil && side == epoch.SideSource:
+		return command(mirror, "--back")
+	case s.pair == nil:
+		return command(mirror)
+	case mirror == s.pair.o.Mirror:
+		return problem.Run("switch --to", s.pair.o.Names[side])
+	}
+	return command(mirror, "--to", s.pair.o.Names[side])
 }
 
 // pairGate says whether both ledgers allow an attempt.
 func (s *Service) pairGate(r Request, states sites.States) Gate {
 	const name = "state"
 	from, to := s.names()
-	here, there := s.pair.stored(s.cluster), s.pair.stored(s.cluster.Other())
+	here, there := s.pair.stored(r.Mirror, s.cluster), s.pair.stored(r.Mirror, s.cluster.Other())
 	later, ordered := states.Later()
 	lost := problem.Hint("switch --to", to, "--lost")
 	switch {
@@ -49,7 +65,7 @@ func (s *Service) pairGate(r Request, states sites.States) Gate {
 	case !ordered:
 		return never(name, "both clusters take writes, because "+errDisputed.Error(), "if "+to+" is to keep the clients, run "+lost)
 	case states.Says(later) == s.cluster && here.Settled():
-		return never(name, "the clients are on "+to+" already", problem.Hint("switch --to", from)+" moves them")
+		return never(name, "the clients are on "+to+" already", s.towards(r.Mirror, s.cluster.Other().Side()).Hint()+" moves them")
 	case !s.other().o.View.Fresh():
 		return never(name, "this instance can't read the ledger of cluster "+from, "if that cluster is lost, run "+lost)
 	case !here.Settled() || !there.Settled():
@@ -86,7 +102,8 @@ func (s *Service) arm(r Request, p *plan) epoch.Switch {
 		return p.states.Arm(s.cluster)
 	}
 	next := p.states.Claim(s.cluster, time.Now().UnixMilli())
-	if next.Settled() && s.mayHaveLeft(p) {
+	next.Seq = max(next.Seq, r.joint.seq)
+	if next.Claim = next.Seq; next.Settled() && s.mayHaveLeft(p) {
 		next.Raise = raiseAbove(p.m, p.states)
 	}
 	if len(s.unpaired()) > 0 {
@@ -131,13 +148,13 @@ func (a *attempt) unfollowed(ctx context.Context, got *arrived) (raise int32) {
 	}
 	got.Data = got.besideZeroLoss(unknownLoss)
 	got.Facts = got.Data
-	return raiseAbove(a.m, a.s.pair.states())
+	return raiseAbove(a.m, a.s.pair.states(a.m.Mirror))
 }
 
 // wereHere reports whether the clients have been on this half's cluster before, or may have been.
 func (s *Service) wereHere(mirror string) bool {
 	stay, err := s.book(mirror).Stay(epoch.SideDestination)
-	return s.cluster == sites.First || stay != nil || err != nil
+	return s.cluster == sites.First || stay != nil || err != nil || mirror != s.pair.o.Mirror && s.wereHere(s.pair.o.Mirror)
 }
 
 func (s *Service) book(mirror string) txnnote.Book {

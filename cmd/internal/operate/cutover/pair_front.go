@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -58,8 +59,15 @@ type effect struct {
 	shown bool // the front has been open, last to at
 }
 
-// Ready returns nil if clients can work through this instance. A planned switch only lets them wait.
+// Ready returns nil if the clients of the mirror or of any wave can work through this instance. A planned switch only lets them wait.
 func (p *Pair) Ready() error {
+	if slices.ContainsFunc((*p.parts.Load())[1:], func(x *part) bool { return x.ready() == nil }) {
+		return nil
+	}
+	return p.whole.ready()
+}
+
+func (p *part) ready() error {
 	switch e := p.effect.Load(); {
 	case e.shut != nil:
 		return fmt.Errorf("the front is shut: %w", e.shut)
@@ -74,16 +82,16 @@ func (p *Pair) served(c sites.Cluster) time.Time {
 	return at
 }
 
-// inUse reports whether c has had the clients within inUseFor. own is when this front last knew that.
-func (p *Pair) inUse(c sites.Cluster, own time.Time) bool {
+// usedLately reports whether c has had clients within inUseFor. own is when this front last knew that.
+func (p *part) usedLately(c sites.Cluster, own time.Time) bool {
 	recent := func(t time.Time) bool { return time.Since(t).Abs() < inUseFor }
-	st := p.stored(c)
+	st := p.stored(p.mirror, c)
 	return recent(own) || recent(p.served(c)) || st.Side == epoch.SideDestination && recent(st.At)
 }
 
 // decide reads the ledgers. worked is when the front last showed each cluster and could read its ledger.
-func (p *Pair) decide(worked [2]time.Time) course {
-	was, first, second := p.effect.Load(), p.stored(sites.First), p.stored(sites.Second)
+func (p *part) decide(worked [2]time.Time) course {
+	was, first, second := p.effect.Load(), p.stored(p.mirror, sites.First), p.stored(p.mirror, sites.Second)
 	s := sites.States{first.Switch, second.Switch}
 	by, ok := s.Later()
 	if !ok {
@@ -99,13 +107,13 @@ func (p *Pair) decide(worked [2]time.Time) course {
 		return shut(errDisputed)
 	case s[by].Lost:
 		return course{at: at, step: epoch.SwitchFenced, by: by, seq: s[by].Seq}
-	case !p.view(at).Ready():
+	case !p.view(at).Ready(), at == sites.First && p.blind():
 		return shut(errUnread)
 	case s[at].Side != epoch.SideDestination:
 		return shut(errUnknown)
 	case !p.enlisted[at].Load():
 		return shut(errNew)
-	case !p.view(at.Other()).Fresh() && !p.inUse(at, worked[at]):
+	case !p.view(at.Other()).Fresh() && !p.usedLately(at, worked[at]):
 		return shut(errAlone)
 	case !s[at].Passes(p.view(at).Fresh()):
 		c.step = max(c.step, epoch.SwitchFenced)
@@ -115,7 +123,7 @@ func (p *Pair) decide(worked [2]time.Time) course {
 
 // inDispute chooses the ledger to obey while neither is the later one. Nobody moves, unless only one can be read: the
 // operator has then spoken for that one.
-func (p *Pair) inDispute(was *effect, worked [2]time.Time) (c sites.Cluster, ok bool) {
+func (p *part) inDispute(was *effect, worked [2]time.Time) (c sites.Cluster, ok bool) {
 	for _, c := range []sites.Cluster{sites.First, sites.Second} {
 		if p.view(c).Fresh() && !p.view(c.Other()).Fresh() {
 			return c, true
@@ -124,7 +132,7 @@ func (p *Pair) inDispute(was *effect, worked [2]time.Time) (c sites.Cluster, ok 
 	if was.shown && was.shut == nil {
 		return was.at, true
 	}
-	first, second := p.inUse(sites.First, worked[sites.First]), p.inUse(sites.Second, worked[sites.Second])
+	first, second := p.usedLately(sites.First, worked[sites.First]), p.usedLately(sites.Second, worked[sites.Second])
 	if second && (!first || p.o.Site == p.o.Names[sites.Second]) {
 		return sites.Second, true
 	}
@@ -132,7 +140,7 @@ func (p *Pair) inDispute(was *effect, worked [2]time.Time) (c sites.Cluster, ok 
 }
 
 // steer makes the front follow the ledgers.
-func (p *Pair) steer(ctx context.Context) {
+func (p *part) steer(ctx context.Context) {
 	// The ledger that is read first may lack a decision that the other holds.
 	both, cancel := context.WithTimeout(ctx, unreadWait)
 	_ = errors.Join(p.view(sites.First).WaitReady(both), p.view(sites.Second).WaitReady(both))
@@ -155,7 +163,7 @@ func (p *Pair) steer(ctx context.Context) {
 			entering.Go(func() {
 				if e := m.enter(during, c); during.Err() == nil {
 					p.effect.Store(e)
-					p.tell()
+					wake(p.news[:]...)
 				}
 				if c.shut != nil && backoff.Sleep(during, 2*time.Second) { // a start passes through such states
 					p.sayShut(c)
@@ -168,14 +176,14 @@ func (p *Pair) steer(ctx context.Context) {
 
 // doorman opens and shuts the front. Only one goroutine at a time uses it.
 type doorman struct {
-	p             *Pair
+	p             *part
 	at            sites.Cluster
 	shown, fenced bool
 	figures       Clients
 }
 
 func (m *doorman) enter(ctx context.Context, c course) *effect {
-	front, half, log := m.p.o.Front, m.p.o.Halves[c.at], m.p.o.Logger
+	front, half, log := m.p.front, m.p.o.Halves[c.at], m.p.o.Logger
 	var err error
 	switch {
 	case c.shut != nil:
@@ -185,22 +193,26 @@ func (m *doorman) enter(ctx context.Context, c course) *effect {
 	case c.step >= epoch.SwitchFenced:
 		m.fenced = true
 		if err = front.Fence(ctx); err == nil {
+			err = m.p.closeSource(ctx, c.at)
+		}
+		if err == nil {
 			err = half.o.Drain(ctx)
 		}
 	default:
 		if m.shown && m.at != c.at {
 			m.abandon(ctx) // it may have missed the fence
-			half.awaitStopped(ctx, m.p.o.Mirror)
+			half.awaitStopped(ctx, m.p.mirror)
 		}
 		if c.step == epoch.SwitchArmed && m.shown && !m.fenced {
-			half.other().readAhead(ctx, m.p.o.Mirror)
+			half.other().readAhead(ctx, m.p.mirror)
 		}
 		if ctx.Err() != nil {
 			return nil
 		}
 		if !m.shown || m.at != c.at || m.fenced {
-			log.Info("the clients are served", "cluster", m.p.o.Names[c.at])
+			log.Info("the clients are served", "mirror", m.p.mirror, "cluster", m.p.o.Names[c.at])
 		}
+		half.forward().setRules()
 		openFront(ctx, front, c.at.Side(), c.raise, c.step == epoch.SwitchArmed)
 		if m.fenced {
 			m.figures = front.Clients()
@@ -215,24 +227,26 @@ func (m *doorman) enter(ctx context.Context, c course) *effect {
 
 func (m *doorman) abandon(ctx context.Context) {
 	m.fenced = m.shown
-	abandonFront(ctx, m.p.o.Front)
+	abandonFront(ctx, m.p.front)
 }
 
-func (p *Pair) sayShut(c course) {
-	p.o.Logger.Warn("the front is shut: `lockstep status` says what to do", "why", c.shut, "cluster", p.o.Names[c.at])
+func (p *part) sayShut(c course) {
+	p.o.Logger.Warn("the front is shut: `lockstep status` says what to do", "mirror", p.mirror, "why", c.shut, "cluster", p.o.Names[c.at])
 }
 
 // acknowledge registers the front in c's ledger, and tells there what it has put into effect.
-func (p *Pair) acknowledge(ctx context.Context, c sites.Cluster) {
+func (p *part) acknowledge(ctx context.Context, c sites.Cluster) {
 	s := p.o.Halves[c]
-	m := &member{s: s, mirror: p.o.Mirror, front: p.o.Front}
-	m.register(ctx)
+	m := &member{s: s, mirror: p.mirror, front: p.front}
+	if m.register(ctx); m.begin(ctx) && c == sites.First {
+		s.meetSiblings(ctx, p.mirror)
+	}
 	p.enlisted[c].Store(ctx.Err() == nil)
-	p.tell()
+	wake(p.news[:]...)
 	ack := ledger.Member{Front: true}
 	for more := true; more; {
 		wait := p.await(ctx, p.news[c])
-		e, st := p.effect.Load(), p.stored(c)
+		e, st := p.effect.Load(), p.stored(p.mirror, c)
 		switch {
 		case !st.Settled() && !st.Lost && st.Leader == "":
 			// An attempt of this installation asks only the other ledger. One that asks here would not reach this front.
@@ -240,11 +254,11 @@ func (p *Pair) acknowledge(ctx context.Context, c sites.Cluster) {
 		case e.shut != nil:
 		case e.by == c:
 			ack = e.ack
-		case st.Settled() && e.step == epoch.SwitchSettled && e.at == p.InUse():
+		case st.Settled() && e.step == epoch.SwitchSettled && e.at == p.inUse():
 			ack, ack.Seq = e.ack, st.Seq
 		}
 		// Comparing with the ledger also mends a note that a late write has replaced.
-		if st.Step != epoch.SwitchHeld && s.o.View.Members(p.o.Mirror)[s.o.ID] != ack && m.store(ctx, ack) != nil {
+		if st.Step != epoch.SwitchHeld && s.o.View.Members(p.mirror)[s.o.ID] != ack && m.store(ctx, ack) != nil {
 			backoff.Sleep(ctx, retryPause)
 		}
 		if e.shown && e.shut == nil && e.at == c && e.step == epoch.SwitchSettled && time.Since(p.served(c)) > servedEvery {

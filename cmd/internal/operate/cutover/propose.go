@@ -54,9 +54,6 @@ type sleepers struct {
 
 // wholes returns the mirrors that a request is about.
 func (s *Service) wholes(name string) ([]string, error) {
-	if s.pair != nil {
-		return nil, &control.Error{Kind: control.Refused, Cause: "an installation at two sites moves all its clients at once", Remedy: "move in waves with the keys destination and source"}
-	}
 	if name == "" {
 		return slices.DeleteFunc(slices.Sorted(maps.Keys(s.layout.Load().selections)), func(m string) bool { return s.isWave(m) || !s.hasFront(m) }), nil
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/control"
@@ -42,7 +43,7 @@ func (s *Service) Report(mirror string) (*Report, error) {
 		r = Report{Mirror: mirror, Attempt: st.Attempt, By: st.By, At: st.At, Outcome: outcome(st), Why: st.Why}
 		r.Back = s.pair == nil && st.Side == epoch.SideDestination != (r.Outcome == Switched)
 	}
-	r.State, r.Way = st.State(), s.way()
+	r.State, r.Way = st.State(), s.Way()
 	return &r, nil
 }
 
@@ -122,10 +123,9 @@ func (s *Service) clients(ctx context.Context, mirror string, st ledger.Switch) 
 }
 
 func (a *attempt) watch() string {
-	from, _ := a.s.names()
 	switch {
 	case a.s.pair != nil && !a.req.SourceLost:
-		return "The source follows the destination now; " + problem.Hint("switch --check --to", from) + " says when it has caught up."
+		return "The source follows the destination now; " + slices.Insert(a.s.towards(a.m.Mirror, a.s.cluster.Other().Side()), 2, "--check").Hint() + " says when it has caught up."
 	case a.s.pair != nil && a.fenced.IsZero():
 		return "When the source is back, `lockstep status` says how it follows again."
 	case a.s.pair != nil:
@@ -152,7 +152,7 @@ func command(mirror string, flags ...string) problem.Command {
 	return problem.Run("switch --mirror", mirror).With(flags...)
 }
 
-// some names the first few of a list.
 func quote(name string) string { return problem.Name(name, 100) }
 
+// some names the first few of a list.
 func some(names []string) string { return problem.Some(names, 3) }

@@ -141,10 +141,12 @@ func (s *Service) Run(ctx context.Context) {
 	}
 	wg.Go(func() { s.keepRules(ctx) })
 	wg.Go(func() { (&watcher{s: s}).run(ctx) })
-	for all := (members{}); ; {
+	all := members{}
+	defer all.end()
+	for {
 		changed := s.o.View.SwitchChanged()
 		for _, mirror := range s.joined() {
-			if all.start(ctx, s, &wg, mirror) {
+			if all.start(ctx, s, mirror) {
 				wg.Go(func() { s.upkeep(ctx, mirror, inherited[mirror]) })
 				wg.Go(func() { s.keepChecked(ctx, mirror) })
 			}

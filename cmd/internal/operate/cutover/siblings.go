@@ -37,7 +37,7 @@ func (s *Service) familiesOf(least int) (f families) {
 	s.mu.Unlock()
 	view := s.o.View
 	names := slices.Compact(slices.Sorted(slices.Values(slices.AppendSeq(view.Switched(), maps.Keys(mirrors)))))
-	if len(names) < least || s.pair != nil {
+	if len(names) < least {
 		return f
 	}
 	f = families{names, map[string][]string{}, map[string]string{}, map[string][]waves.Topic{}}
@@ -91,7 +91,7 @@ func (s *Service) setRules() (ruled bool) {
 		}
 		for _, name := range f.siblings(mirror) {
 			r = cmp.Or(r, &waves.Rules{})
-			r.Close(name, s.o.View.Switch(name).Switch, f.topics[name], s.along(name).Groups)
+			r.Close(name, s.where(name), f.topics[name], s.along(name).Groups)
 		}
 		front.SetRules(r)
 		ruled = ruled || r != nil
@@ -134,7 +134,7 @@ func (s *Service) meetSiblings(ctx context.Context, mirror string) {
 			}
 		}
 	}
-	s.setRules()
+	s.forward().setRules()
 }
 
 // awaitSiblings adds the instances that an attempt must wait for because they may serve the front of a sibling.
@@ -169,7 +169,7 @@ func (s *Service) closeSource(ctx context.Context, mirror string, st ledger.Swit
 	if len(siblings) == 0 {
 		return nil
 	}
-	if err := s.agrees(mirror); err != nil && st.Leader == "" {
+	if err := s.agrees(mirror); err != nil && (st.Leader == "" || s.pair != nil) {
 		return err
 	}
 	for _, name := range siblings {
@@ -204,7 +204,7 @@ func (s *Service) atRest(mirror string) bool {
 func (s *Service) apart(m *Mirror) *Mirror {
 	var gone company
 	for _, name := range s.families().siblings(m.Mirror) {
-		if waves.Leaving(s.o.View.Switch(name).Switch) {
+		if waves.Leaving(s.where(name)) {
 			gone.Groups = append(gone.Groups, s.along(name).Groups...)
 		}
 	}

@@ -37,7 +37,7 @@ func (s *Service) hasFront(mirror string) bool { return len(s.awaited(mirror, tr
 func (s *Service) Checks() []Check {
 	out := []Check{}
 	for _, mirror := range s.o.View.Switched() {
-		if c, _ := s.lastCheck(mirror); s.hasFront(mirror) {
+		if c, _ := s.lastCheck(mirror); s.hasFront(mirror) && (s.pair == nil || s.front(mirror) != nil) {
 			out = append(out, c)
 		}
 	}
@@ -57,7 +57,7 @@ func (s *Service) lastCheck(mirror string) (_ Check, known bool) {
 	if c, ok := s.checks[mirror]; ok && c.seq == seq {
 		return c.Check, true
 	}
-	return Check{Mirror: mirror, State: st.State(), Back: r.Back, Way: s.way(), At: time.Now().UTC(), Gates: []Gate{state}, Verdict: "Ready to switch: not known yet"}, false
+	return Check{Mirror: mirror, State: st.State(), Back: r.Back, Way: s.Way(), At: time.Now().UTC(), Gates: []Gate{state}, Verdict: "Ready to switch: not known yet"}, false
 }
 
 func (s *Service) setOpen(mirror string, open bool) {
@@ -81,11 +81,15 @@ func (s *Service) Collect(out chan<- prometheus.Metric) {
 		collectFront(out, mirror, s.isOpen(mirror))
 	}
 	for _, mirror := range s.o.View.Switched() {
-		c, known := s.lastCheck(mirror)
-		out <- gauge("lockstep_switch_state", "1 for the state of the mirror's switch.", true, prometheus.Labels{"mirror": mirror, "state": c.State})
-		if known && s.hasFront(mirror) {
-			out <- gauge("lockstep_switch_ready", "1 if the last check found that clients can move to the other cluster.", c.Ready, prometheus.Labels{"mirror": mirror})
-		}
+		s.collectSwitch(out, mirror)
+	}
+}
+
+func (s *Service) collectSwitch(out chan<- prometheus.Metric, mirror string) {
+	c, known := s.lastCheck(mirror)
+	out <- gauge("lockstep_switch_state", "1 for the state of the mirror's switch.", true, prometheus.Labels{"mirror": mirror, "state": c.State})
+	if known && s.hasFront(mirror) {
+		out <- gauge("lockstep_switch_ready", "1 if the last check found that clients can move to the other cluster.", c.Ready, prometheus.Labels{"mirror": mirror})
 	}
 }
 

@@ -41,6 +41,9 @@ func (s *Service) upkeep(ctx context.Context, mirror string, inherited int64) {
 			if came && st.Instance == s.o.ID && !st.Lost {
 				wg.Go(func() { s.dismissAlong(ctx, mirror) })
 			}
+			if st.Side == epoch.SideSource && s != s.forward() {
+				wg.Go(func() { s.keepInputs(ctx, mirror) })
+			}
 			if st.Side == epoch.SideSource {
 				s.keepMirroring(ctx, mirror, st)
 			}

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
@@ -71,7 +70,7 @@ func (s *Service) estate(f families, mirror string, uses []waves.Use) *waves.Est
 		e.Named = sel.OfGroup
 	}
 	for _, name := range append(f.siblings(mirror), mirror) {
-		e.Moved[name] = s.o.View.Switch(name).Side == epoch.SideDestination
+		e.Moved[name] = !s.stays(name)
 		for _, t := range f.topics[name] {
 			e.Topics[t.Name] = name
 		}
@@ -102,7 +101,7 @@ type watcher struct {
 
 func (w *watcher) run(ctx context.Context) {
 	s := w.s
-	for pause := electionPause; s.o.Uses != nil && backoff.Sleep(ctx, pause); pause = watchPace {
+	for pause := electionPause; backoff.Sleep(ctx, pause); pause = watchPace {
 		if !s.o.View.Fresh() || s.instance(s.o.ID) == nil {
 			continue
 		}
@@ -119,7 +118,7 @@ func (w *watcher) run(ctx context.Context) {
 
 func (w *watcher) note(ctx context.Context) error {
 	s, now := w.s, time.Now()
-	if !s.watching.Load() {
+	if !s.watching.Load() || s.o.Uses == nil {
 		return w.forget(ctx)
 	}
 	w.earlier.Add(wavenote.Seen{Since: now})
@@ -201,7 +200,7 @@ func (w *watcher) inherit(now time.Time) (taken []*ledger.Note) {
 func (s *Service) adoptGroups(ctx context.Context) error {
 	f := s.families()
 	for _, mirror := range f.names {
-		if s.o.View.Switch(mirror).State() != "POINTED" || len(f.siblings(mirror)) == 0 {
+		if s.where(mirror).State() != "POINTED" || len(f.siblings(mirror)) == 0 {
 			continue
 		}
 		if _, err := s.noteAlong(ctx, f, mirror, true); err != nil {

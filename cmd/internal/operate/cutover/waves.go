@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
-	"sync"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
@@ -25,7 +23,7 @@ type layout struct {
 	selections map[string]*waves.Selection // likewise
 }
 
-func (s *Service) front(mirror string) Front { return s.layout.Load().fronts[mirror] }
+func (s *Service) front(mirror string) Front { return s.forward().layout.Load().fronts[mirror] }
 
 // selection returns the one in effect for a mirror or a wave. It is nil for a name that this instance doesn't know.
 func (s *Service) selection(name string) *waves.Selection { return s.layout.Load().selections[name] }
@@ -52,20 +50,29 @@ func (s *Service) arrange() {
 		return
 	}
 	for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(wanted)), maps.Keys(was.selections)) {
-		if was.selections != nil && !s.o.View.Switch(name).Settled() {
+		if was.selections != nil && !s.where(name).Settled() {
 			return
 		}
 	}
-	next := &layout{maps.Clone(s.o.Fronts), wanted}
-	for mirror := range s.o.Fronts {
+	next, arranged := &layout{maps.Clone(s.o.Fronts), wanted}, []chan struct{}{s.arranged}
+	if s.pair != nil && s == s.forward() {
+		next.fronts, arranged = map[string]Front{s.pair.o.Mirror: s.pair.o.Front}, append(arranged, s.pair.arranged)
+	}
+	for _, mirror := range slices.Collect(maps.Keys(next.fronts)) {
 		if sel := wanted[mirror]; sel != nil {
 			maps.Copy(next.fronts, s.o.Split(sel))
 		}
 	}
 	s.layout.Store(next)
-	select {
-	case s.arranged <- struct{}{}:
-	default:
+	wake(arranged...)
+}
+
+func wake(all ...chan struct{}) {
+	for _, c := range all {
+		select {
+		case c <- struct{}{}:
+		default:
+		}
 	}
 }
 
@@ -93,7 +100,12 @@ func (s *Service) cutOut(ctx context.Context, wave, mirror string) error {
 	ctx, cancel := context.WithTimeout(ctx, armLimit)
 	defer cancel()
 	own, whole := s.o.View.Switch(wave), s.o.View.Switch(mirror)
-	if !whole.Settled() {
+	switch {
+	case s.pair != nil && !s.pair.inherits(wave, s.cluster): // the other ledger's decision counts
+		return s.o.Writer.PutNotes(ctx, wavenote.WaveNote.New(wave, wavenote.Wave{Of: mirror}))
+	case s.pair != nil && whole.Seq == 0:
+		return ledger.ErrOvertaken // the mirror's first state is about to be stored
+	case !whole.Settled():
 		return fmt.Errorf("mirror %s is being switched", mirror)
 	}
 	if err := s.book(mirror).CopyTo(ctx, s.book(wave), whole.Side); err != nil {
@@ -123,11 +135,25 @@ func (s *Service) putBack(ctx context.Context) error {
 				return err
 			}
 		}
-		if err := s.o.Writer.PutNotes(ctx, wavenote.WaveNote.Tombstone(wave)); err != nil {
+		if err := s.o.Writer.PutNotes(ctx, wavenote.AlongNote.Tombstone(wave), wavenote.WaveNote.Tombstone(wave)); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// wavesGates asks each ledger, because the topics change hands in both.
+func (s *Service) wavesGates(r Request, m *Mirror) []Gate {
+	if found := s.wavesGate(r, m); len(found) > 0 || s.pair == nil {
+		return found
+	}
+	return s.other().wavesGate(r, m)
+}
+
+// forwardOf returns a request as [Service.forward] would take it.
+func (s *Service) forwardOf(r Request) Request {
+	r.Back = r.Back || s != s.forward()
+	return r
 }
 
 // wavesGate says whether all instances agree on a mirror's waves, and whether each has what it selects.
@@ -187,67 +213,6 @@ func (s *Service) agrees(mirror string) error {
 	return nil
 }
 
-// loseWaves begins the attempts that a switch from a lost source takes along: those of the whole mirror and all its waves.
-func (a *attempt) loseWaves(ctx context.Context) {
-	sel := a.m.Waves
-	if !a.req.SourceLost || a.req.along || len(sel.Waves()) == 0 {
-		return
-	}
-	names := slices.DeleteFunc(append(sel.Waves(), sel.Mirror()), func(name string) bool {
-		return name == a.m.Mirror || a.s.o.View.Switch(name).State() == "POINTED"
-	})
-	a.waves = make([]*Report, len(names))
-	var beginning sync.WaitGroup
-	defer beginning.Wait()
-	for i, name := range names {
-		beginning.Go(func() {
-			r := a.req
-			r.Mirror, r.along = name, true
-			var err error
-			if a.waves[i], err = a.s.Begin(ctx, r); err != nil {
-				a.waves[i] = &Report{Mirror: name, Outcome: Refused, Why: err.Error()}
-			}
-		})
-	}
-}
-
-// awaitWaves waits for the outcomes of those attempts.
-func (a *attempt) awaitWaves(ctx context.Context) {
-	for i := range a.waves {
-		for a.waves[i].Outcome == Running && backoff.Sleep(ctx, electionPause) {
-			if now, err := a.s.Report(a.waves[i].Mirror); err == nil {
-				a.waves[i] = now
-			}
-		}
-	}
-}
-
-// withWaves adds them to the attempt's own report. If one has failed, the report is about that.
-func (a *attempt) withWaves(r Report) Report {
-	for _, w := range a.waves {
-		if w.Outcome != Switched {
-			r.Mirror, r.Outcome, r.Why = w.Mirror, GivenUp, "not every wave has failed over, so run the command again: "+w.Why
-			continue
-		}
-		r.Data = strings.TrimSpace(fmt.Sprintf("%s The clients of %s have moved too: %s", r.Data, w.Mirror, w.Data))
-		r.Warnings = slices.Concat(r.Warnings, slices.DeleteFunc(slices.Clone(w.Warnings), func(text string) bool { return slices.Contains(r.Warnings, text) }))
-	}
-	return r
-}
-
-// awaitLostInputs waits a while for the siblings that fail over at the same time. A reader that is ahead of a partition would
-// reset if it came before the stop, which tells it where the log was cut.
-func (a *attempt) awaitLostInputs(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, askLimit)
-	defer cancel()
-	view, siblings := a.s.o.View, a.s.families().siblings(a.m.Mirror)
-	until(ctx, view.Changed, func() bool {
-		return !slices.ContainsFunc(siblings, func(name string) bool {
-			return view.Switch(name).Lost && slices.ContainsFunc(a.s.partitions(name), func(p *ledger.Partition) bool { return p.Record.Begun() && !stopped(p) })
-		})
-	})
-}
-
 // members runs one member for each mirror. That of a wave is replaced when the wave comes or goes. Only [Service.Run] uses it.
 type members map[string]*running
 
@@ -258,7 +223,7 @@ type running struct {
 }
 
 // start reports whether the mirror is new.
-func (all members) start(ctx context.Context, s *Service, wg *sync.WaitGroup, mirror string) (first bool) {
+func (all members) start(ctx context.Context, s *Service, mirror string) (first bool) {
 	was, now := all[mirror], &running{front: s.front(mirror), wave: s.isWave(mirror)}
 	if was != nil && was.front == now.front && was.wave == now.wave {
 		return false
@@ -266,17 +231,18 @@ func (all members) start(ctx context.Context, s *Service, wg *sync.WaitGroup, mi
 	if was != nil {
 		was.end()
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	ended := make(chan struct{})
-	all[mirror], now.end = now, func() { cancel(); <-ended }
-	wg.Go(func() {
-		defer close(ended)
-		defer cancel()
+	all[mirror], now.end = now, start(ctx, func(ctx context.Context) {
 		if s.pair == nil && s.awaitSide(ctx, mirror) {
 			(&member{s: s, mirror: mirror, front: now.front}).run(ctx)
 		}
 	})
 	return was == nil
+}
+
+func (all members) end() {
+	for _, m := range all {
+		m.end()
+	}
 }
 
 // joined returns the mirrors and waves in whose switches this instance takes part.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
@@ -13,9 +14,13 @@ import (
 // Judge says what a failover has lost of protected topics, also in words. st is its state behind the fence. Either result may be empty.
 type Judge func(ctx context.Context, st epoch.Switch) (*zeroloss.Report, string)
 
+// wavesLimit is how long a report waits for the stops of the other waves. It is about all, because a transaction may span them.
+const wavesLimit = 30 * time.Second
+
 // judgeLoss must follow the stop.
 func (a *arrival) judgeLoss(ctx context.Context) {
 	if a.st.Lost && a.m.Judge != nil {
+		a.s.awaitLostInputs(ctx, a.m, wavesLimit)
 		a.zeroLoss, a.zeroLossText = a.m.Judge(ctx, a.st.Switch)
 	}
 }

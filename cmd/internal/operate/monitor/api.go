@@ -42,15 +42,17 @@ func (m *Monitor) Overview() *Overview {
 		o.Sources[d.Name] = d.Source
 	}
 	o.Verbs = map[string][]control.Verb{}
-	for _, x := range o.Verdict.Mirrors {
-		o.Verbs[x.Name] = m.o.Control.Offers(x.Name)
+	if m.pair != nil {
+		m.pair.stand(o)
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
 	for _, x := range o.Verdict.Mirrors {
+		of := m
+		if s := o.Clusters; s != nil && len(s.Apart) > 0 && s.On(x.Name) != m.pair.Way().From {
+			of = m.pair.Other
+		}
 		withdraw(o.Switches, &x, o.Verdict.Troubles)
-		o.History[x.Name] = slices.Clone(m.history[x.Name])
-		if d := m.o.View.LastDrill(x.Name); d != nil {
+		o.Verbs[x.Name], o.History[x.Name] = of.o.Control.Offers(x.Name), of.historyOf(x.Name)
+		if d := of.o.View.LastDrill(x.Name); d != nil {
 			o.Drills = append(o.Drills, d)
 		}
 	}
@@ -58,6 +60,12 @@ func (m *Monitor) Overview() *Overview {
 		m.pair.name(o)
 	}
 	return o
+}
+
+func (m *Monitor) historyOf(mirror string) []Point {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.Clone(m.history[mirror])
 }
 
 // withdraw takes back a "yes" that was stored before one of the mirror's clusters fell silent, or before some of its

@@ -84,11 +84,10 @@ func (l *look) current() bool {
 
 // Verdict measures and judges now. A stored verdict could still say "ready" after the command that has ended that.
 func (m *Monitor) Verdict() *verdict.Result {
-	l := m.look()
 	if m.pair != nil {
-		m.pair.amend(m, l)
+		return m.pair.verdict(m)
 	}
-	return l.Result
+	return m.look().Result
 }
 
 func (m *Monitor) look() *look {

@@ -18,7 +18,7 @@ import (
 
 // Pair tells a monitor that it belongs to one half of an installation at two sites.
 type Pair struct {
-	Way      sites.Way
+	Way      func() sites.Way
 	Other    *Monitor
 	Standing func() cutover.Standing // must not block
 	// ZeroLoss describes the protection of the other half's clients, or returns nil. It must not block.
@@ -37,20 +37,47 @@ func (m *Monitor) Join(p Pair) { m.pair = &p }
 
 // own returns the standing of the half's own cluster.
 func (p *Pair) own(s cutover.Standing) cutover.ClusterStanding {
-	if s.Clusters[0].Name == p.Way.To {
+	if s.Clusters[0].Name == p.Way().To {
 		return s.Clusters[0]
 	}
 	return s.Clusters[1]
 }
 
+// verdict returns that of m, and of both halves while both clusters have clients.
+func (p *Pair) verdict(m *Monitor) *verdict.Result {
+	s := p.Standing()
+	res := p.amend(m, s)
+	if len(s.Apart) > 0 {
+		res.Join(p.Other.pair.amend(p.Other, s))
+	}
+	return res
+}
+
+// follows reports whether the other half's cluster has clients.
+func (p *Pair) follows(s cutover.Standing) bool { return s.InUse == p.Way().From || len(s.Apart) > 0 }
+
+// look leaves out the waves whose topics the other half copies.
+func (p *Pair) look(m *Monitor, s cutover.Standing) *look {
+	l := m.look()
+	if len(s.Apart) > 0 {
+		l.Only(func(mirror string) bool { return s.On(mirror) == p.Way().From })
+	}
+	return l
+}
+
 // amend adds to the half's own verdict.
-func (p *Pair) amend(m *Monitor, l *look) {
-	s, res := p.Standing(), l.Result
-	if !l.current() && s.InUse == p.Way.From && p.Other.pair.own(s).Readable {
-		res.State, res.Text = verdict.NotNow, "Not ready to fail over: "+res.Troubles[0].Title+"; the clients are on "+s.InUse+", and nothing is copied"
+func (p *Pair) amend(m *Monitor, s cutover.Standing) *verdict.Result {
+	l := p.look(m, s)
+	res, before := l.Result, l.State
+	if !l.current() && p.follows(s) && p.Other.pair.own(s).Readable {
+		res.State, res.Text = verdict.NotNow, "Not ready to fail over: "+res.Troubles[0].Title+"; the clients are on "+p.Way().From+", and nothing is copied"
+		if len(s.Apart) > 0 {
+			res.Text = "Not ready to fail over: " + res.Troubles[0].Title + "; it has the clients of some waves, and nothing is copied"
+			res.Advice, res.Command = "If it is down for those too, bring them to "+p.Way().From+":", problem.Run("switch --to", p.Way().From, "--lost")
+		}
 	}
 	found := slices.Concat(p.disagreements(s), p.absences(m, l, s))
-	if s.InUse == p.Way.From {
+	if p.follows(s) {
 		found = append(found, p.othersTroubles(s)...)
 		z, troubles := p.ZeroLoss()
 		res.ZeroLoss, found = z, append(found, troubles...)
@@ -64,11 +91,11 @@ func (p *Pair) amend(m *Monitor, l *look) {
 	case s.Disputed:
 		v.State, v.Text, v.Advice, v.Command = verdict.NotNow, "Both clusters take writes, and no client moves until you choose one", "", nil
 	case l.current() && p.own(s).Unfenced && v.State != verdict.SourceGone:
-		v.State, v.Text = verdict.NotNow, "Not ready to fail over: "+p.Way.To+" follows "+p.Way.From+" only after a failback"
+		v.State, v.Text = verdict.NotNow, "Not ready to fail over: "+p.Way().To+" follows "+p.Way().From+" only after a failback"
 		if i >= 0 && found[i].Kind == KindDisputed {
-			v.Text = "Both clusters have taken writes: " + p.Way.To + " has records that " + p.Way.From + " lacks, and follows it only after a failback"
+			v.Text = "Both clusters have taken writes: " + p.Way().To + " has records that " + p.Way().From + " lacks, and follows it only after a failback"
 		}
-		v.Advice, v.Command = "This cuts what only "+p.Way.To+" has, which can be exported afterwards:", problem.Run("failback --all")
+		v.Advice, v.Command = "This cuts what only "+p.Way().To+" has, which can be exported afterwards:", problem.Run("failback --all")
 	case i >= 0 && v.State == verdict.Ready:
 		v.State, v.Text, v.Advice, v.Command = verdict.NotNow, "Not ready to fail over: "+found[i].Title, "", nil
 	case len(found) > 0 && len(found) == len(res.Troubles) && v.State == verdict.Ready:
@@ -77,10 +104,13 @@ func (p *Pair) amend(m *Monitor, l *look) {
 	if planned := v.Command.Ours() && v.Command[1] == "switch" && !slices.Contains(v.Command, "--source-lost"); planned && p.Other.pair.own(s).Emptied {
 		v.Command = v.Command.With("--source-lost") // a planned switch needs both ledgers
 	}
-	w := p.Way.Wording()
-	if v.Text, v.Advice = w.Text(v.Text), w.Text(v.Advice); v.Command != nil {
-		v.Command = w.Command(v.Command)
+	w := p.Way().Wording()
+	word := func(v *verdict.Verdict) {
+		if v.Text, v.Advice = w.Text(v.Text), w.Text(v.Advice); v.Command != nil {
+			v.Command = w.Command(v.Command)
+		}
 	}
+	word(v)
 	if res.ZeroLoss != nil {
 		res.ZeroLoss.Text = w.Text(res.ZeroLoss.Text)
 	}
@@ -88,8 +118,12 @@ func (p *Pair) amend(m *Monitor, l *look) {
 		res.Troubles[i] = w.Problem(res.Troubles[i])
 	}
 	for i := range res.Mirrors {
-		res.Mirrors[i].Verdict = *v
+		own := &res.Mirrors[i].Verdict
+		if word(own); p.Way().Whole == "" || v.State != before { // what only both halves know holds for every wave
+			own.State, own.Text, own.Advice, own.Command = v.State, v.Text, v.Advice, v.Command
+		}
 	}
+	return res
 }
 
 func (p *Pair) disagreements(s cutover.Standing) (found []verdict.Trouble) {
@@ -122,22 +156,22 @@ func (p *Pair) disagreements(s cutover.Standing) (found []verdict.Trouble) {
 func (p *Pair) absences(m *Monitor, l *look, s cutover.Standing) (found []verdict.Trouble) {
 	owns := func(i *ledger.Instance) bool {
 		site, _ := i.Site()
-		return (site == "" || site == p.Way.To) && l.now.Before(i.Lease)
+		return (site == "" || site == p.Way().To) && l.now.Before(i.Lease)
 	}
 	if l.current() && !slices.ContainsFunc(l.instances, owns) {
 		found = append(found, verdict.Trouble{
-			Kind: KindSite, Blocks: true, Title: "no instance runs at the site of " + p.Way.To,
+			Kind: KindSite, Blocks: true, Title: "no instance runs at the site of " + p.Way().To,
 			Cause:  "only the instances next to a cluster write its copy, so mirroring stands still",
-			Remedy: "Start one there, with LOCKSTEP_SITE=" + p.Way.To + ".",
+			Remedy: "Start one there, with LOCKSTEP_SITE=" + p.Way().To + ".",
 		})
 	}
-	if p.Other.pair.own(s).Emptied && s.InUse == p.Way.From {
+	if p.Other.pair.own(s).Emptied && p.follows(s) {
 		found = append(found, verdict.Trouble{
-			Kind: KindFront, Blocks: true, Title: "cluster " + p.Way.From + " has come back without its ledger",
+			Kind: KindFront, Blocks: true, Title: "cluster " + p.Way().From + " has come back without its ledger",
 			Cause: "it may have lost its topics too, so the fronts show it to no client",
-			Remedy: "If it has its topics, import its ledger with " + problem.Hint("ledger import --input", "ledger."+p.Way.From+".json", "--cluster", p.Way.From) +
+			Remedy: "If it has its topics, import its ledger with " + problem.Hint("ledger import --input", "ledger."+p.Way().From+".json", "--cluster", p.Way().From) +
 				". If it is empty, move the clients to the copy.",
-			Command: problem.Run("switch --to", p.Way.To, "--lost"),
+			Command: problem.Run("switch --to", p.Way().To, "--lost"),
 		})
 	} else if s.Shut != "" && !s.Disputed {
 		found = append(found, verdict.Trouble{
@@ -155,17 +189,17 @@ func (p *Pair) othersTroubles(s cutover.Standing) (found []verdict.Trouble) {
 	if !l.current() && !p.Other.o.View.Gone() {
 		return nil // this half says that its source is unreachable
 	}
-	w := p.Other.pair.Way.Wording()
+	w := p.Other.pair.Way().Wording()
 	for _, t := range l.Troubles {
 		if !slices.Contains([]string{verdict.KindLedger, verdict.KindLedgerConfig, verdict.KindFailed, verdict.KindLate, verdict.KindDetach}, t.Kind) {
 			continue
 		}
 		if t = w.Problem(t); t.Command.Ours() && !slices.Contains(t.Command, "--cluster") && t.Kind != verdict.KindLate && t.Kind != verdict.KindDetach {
-			t.Command = t.Command.With("--cluster", p.Way.From)
+			t.Command = t.Command.With("--cluster", p.Way().From)
 		}
 		if t.Kind == verdict.KindLate && p.own(s).Unfenced {
 			t.Kind, t.Blocks, t.Command = KindDisputed, true, problem.Run("failback --all")
-			t.Remedy = "A failback cuts these records, and lets " + p.Way.To + " follow. `lockstep diverged export --all --output cut.jsonl` then saves them."
+			t.Remedy = "A failback cuts these records, and lets " + p.Way().To + " follow. `lockstep diverged export --all --output cut.jsonl` then saves them."
 		}
 		found = append(found, t)
 	}
@@ -180,21 +214,29 @@ func (p *Pair) events(own []Event) []Event {
 		}
 		return events
 	}
-	own = worded(own, p.Way)
+	own = worded(own, p.Way())
 	others, _ := p.Other.events()
-	all := append(own, slices.DeleteFunc(worded(others, p.Other.pair.Way), func(e Event) bool { // both note instances and switches
+	all := append(own, slices.DeleteFunc(worded(others, p.Other.pair.Way()), func(e Event) bool { // both note instances and switches
 		return slices.ContainsFunc(own, func(o Event) bool { return o.Text == e.Text && o.At.Sub(e.At).Abs() < verdict.ReportLife })
 	})...)
 	slices.SortStableFunc(all, func(a, b Event) int { return b.At.Compare(a.At) })
 	return all[:min(len(all), maxEvents)]
 }
 
+// stand adds the standing to an overview, and the checks of the waves that would switch in the other direction.
+func (p *Pair) stand(o *Overview) {
+	s := p.Standing()
+	if o.Clusters = &s; len(s.Apart) > 0 {
+		o.Switches = slices.DeleteFunc(append(o.Switches, p.Other.o.Checks()...), func(c cutover.Check) bool { return s.On(c.Mirror) != c.From })
+	}
+}
+
 // name puts the rest of an overview in the clusters' names.
 func (p *Pair) name(o *Overview) {
-	w := p.Way.Wording()
-	o.Clusters = new(p.Standing())
+	w := p.Way().Wording()
 	for i := range o.Switches {
 		c := &o.Switches[i]
+		w := c.Wording()
 		c.Verdict, c.Gates = w.Text(c.Verdict), slices.Clone(c.Gates)
 		for j := range c.Gates {
 			c.Gates[j].Text, c.Gates[j].Remedy = w.Text(c.Gates[j].Text), w.Text(c.Gates[j].Remedy)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"maps"
+	"math"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -46,7 +47,7 @@ func (k *Keeper) Passes(n *zeroloss.Need) (passes bool) {
 	k.journal.Read(func(s *zeroloss.State) {
 		f := k.front(s)
 		covered := s.Covers(n.Topic) || f.Promise.Covers(n.Topic) || k.file.Load().covers.Covers(n.Topic)
-		if passes = !covered || s.Meets(n); passes {
+		if passes = !covered || s.Meets(n) || k.copied(n.Topic); passes {
 			return
 		}
 		k.mu.Lock()
@@ -146,7 +147,7 @@ func (k *Keeper) stalled() (keys []partkey.Key, goOn bool) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		for key, w := range k.waits {
-			if leaving || !f.Holds(key) || s.Meets(&w.Need) || s.Compared(key, w.checked) || time.Since(w.last) > forgottenAfter {
+			if leaving || !f.Holds(key) || k.copied(key.Topic) || s.Meets(&w.Need) || s.Compared(key, w.checked) || time.Since(w.last) > forgottenAfter {
 				delete(k.waits, key)
 			} else if k.askIfNew(s, w); time.Since(w.since) >= stalledAfter {
 				keys = append(keys, key)
@@ -211,6 +212,9 @@ func (k *Keeper) remember() {
 	}
 	for id := range members {
 		k.knows[id] = true
+	}
+	if !leaving { // what has left with a wave was complete then
+		maps.DeleteFunc(k.released, func(topic string, _ map[int32]int64) bool { return k.goneBefore(topic, math.MaxInt64) })
 	}
 	if leaving && claim == 0 && (len(k.released) > 0 || k.blind) { // a failback may give those offsets to other records
 		k.released, k.blind = zeroloss.Offsets{}, false

@@ -5,11 +5,13 @@
 //   - upkeep.go keeps the source's ledger and the destination's journal in step.
 //   - status.go says what is protected, and report.go what a failover has lost.
 //   - decide.go records transactions, transactions.go is their upkeep, and transactions_report.go words their standing.
+//   - waves.go has what differs while both clusters have clients.
 package protect
 
 import (
 	"context"
 	"crypto/rand"
+	"iter"
 	"log/slog"
 	"math"
 	"sync"
@@ -22,6 +24,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
+	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/journal"
 )
@@ -41,6 +44,8 @@ type Options struct {
 	ID, Mirror string
 	Cluster    sites.Cluster // the source
 	Way        sites.Way
+	// States yields the switches of the mirror and of each of its waves. It must not block.
+	States iter.Seq[sites.States]
 	// Source and Destination are the views of the two ledgers. Writer and Client are the source's.
 	Source, Destination *ledger.View
 	Writer              *ledger.Writer
@@ -64,6 +69,8 @@ type Keeper struct {
 	process atomic.Pointer[string] // as in a zeroloss.Word
 	names   names
 	asked   chan struct{}
+	raising turn.Turn
+	raised  int64 // the claim for which raiseInputs has run, under that turn
 
 	mu       sync.Mutex       // may be taken while the journal is read, and not the other way round
 	released zeroloss.Offsets // without a mark
@@ -139,16 +146,18 @@ func (k *Keeper) front(s *zeroloss.State) zeroloss.Front {
 	return zeroloss.Front{ID: k.o.ID, Process: *k.process.Load(), Journal: s, Promise: k.promise(), Lift: k.lift()}
 }
 
-// leaving reports whether the clients have left the source, or a failover is taking them away. claim is that failover's.
+// leaving reports whether all clients have left the source, or a failover is taking them away. claim is that failover's.
 func (k *Keeper) leaving() (leaving bool, claim int64) {
-	var s sites.States
 	here := k.o.Cluster
-	s[here], s[here.Other()] = k.o.Source.Switch(k.o.Mirror).Switch, k.o.Destination.Switch(k.o.Mirror).Switch
-	by, ok := s.Later()
-	if ok && by != here && s[by].Lost {
-		return true, s[by].Claim
+	leaving = true
+	for s := range k.o.States {
+		by, ok := s.Later()
+		if ok && by != here && s[by].Lost {
+			return true, s[by].Claim
+		}
+		leaving = leaving && ok && s.Says(by) != here
 	}
-	return ok && s.Says(by) != here, 0
+	return leaving, 0
 }
 
 // registered returns the fronts of both ledgers, each with whether its file has the key.

@@ -28,7 +28,7 @@ func (k *Keeper) Report(ctx context.Context, st epoch.Switch) (r *zeroloss.Repor
 	ctx, cancel := context.WithTimeout(ctx, requestLimit)
 	defer cancel()
 	if err := ask.Persist(ctx, func() error {
-		return errors.Join(k.Seal(ctx, st.Seq), k.journal.Append(ctx, zeroloss.Entry{Close: true}))
+		return errors.Join(k.Seal(ctx, st.Seq), k.journal.Append(ctx, k.closing(st.Claim)))
 	}); err != nil {
 		return nil, "Zero loss can't be confirmed, because " + why(zeroloss.Topic{Cause: zeroloss.Unread}) + "."
 	}

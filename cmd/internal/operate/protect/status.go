@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/plural"
@@ -58,6 +59,7 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 			}
 		}
 	}
+	z.Topics = slices.DeleteFunc(z.Topics, func(t zeroloss.Topic) bool { return k.copied(t.Name) })
 	slices.SortFunc(z.Topics, func(a, b zeroloss.Topic) int { return cmp.Compare(a.Name, b.Name) })
 	var protected []string
 	var troubles verdict.Findings
@@ -76,7 +78,7 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	}
 	if err := k.journal.Err(); err != nil && holds {
 		troubles.Add("", "", k.waiting("writes to protected topics wait", "the journal on the destination can't be read: "+err.Error()))
-	} else if len(z.Topics) == 0 {
+	} else if len(z.Topics) == 0 && !k.apart() {
 		t := verdict.Trouble{Kind: verdict.KindUnprotected, Title: "no topic is protected", Cause: "zero_loss.topics matches no mirrored topic", Command: problem.Run("check")}
 		if inForce.None() {
 			t.Cause = why(zeroloss.Topic{Cause: missing})
@@ -85,6 +87,9 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	}
 	if z.Text = summary(protected, len(z.Topics)); unheard && len(protected) > 0 {
 		z.Text = "Zero loss: " + plural.Of(len(protected), "topic") + " protected (" + some(protected) + ")" + unlessLifted(heard) + "."
+	}
+	if k.apart() {
+		z.Text = strings.Replace(z.Text, ":", " on the source:", 1)
 	}
 	k.statusOfTransactions(z, &troubles, others, missing, unheard)
 	return z, troubles.Counted(k.o.Mirror)
@@ -147,9 +152,13 @@ func unprotected(t zeroloss.Topic) verdict.Trouble {
 }
 
 func (k *Keeper) waiting(title, cause string) verdict.Trouble {
+	clients := "the clients stay where they are"
+	if k.apart() {
+		clients = "fails over the waves that are on the destination"
+	}
 	return verdict.Trouble{
 		Kind: verdict.KindHeld, Blocks: true, Title: title, Cause: cause,
-		Remedy:  "Let the copy go on. If that takes too long, this lifts the hold until it has caught up, and the clients stay where they are.",
+		Remedy:  "Let the copy go on. If that takes too long, this lifts the hold until it has caught up, and " + clients + ".",
 		Command: problem.Run("switch --to", k.o.Way.From, "--lost"),
 	}
 }

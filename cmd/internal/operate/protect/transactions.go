@@ -78,15 +78,20 @@ func (k *Keeper) keepTransactions(ctx context.Context) {
 
 // open ends a seal when the clients are back on the source.
 func (u *txnUpkeep) open(ctx context.Context) error {
-	st, due := u.o.Destination.Switch(u.o.Mirror), false
+	var seq int64
+	settled, due := true, false
+	for s := range u.o.States {
+		st := s[u.o.Cluster.Other()]
+		seq, settled = max(seq, st.Seq), settled && st.Settled()
+	}
 	leaving, _ := u.leaving()
 	u.judge(func(known zeroloss.Upkeep) {
-		due = known.InUse && !leaving && st.Settled() && known.Journal.Sealed > 0 && st.Seq > known.Journal.Sealed
+		due = known.InUse && !leaving && settled && known.Journal.Sealed > 0 && seq > known.Journal.Sealed
 	})
 	if !due {
 		return nil
 	}
-	return u.journal.Append(ctx, zeroloss.Entry{Open: st.Seq})
+	return u.journal.Append(ctx, zeroloss.Entry{Open: seq})
 }
 
 // awaitEarlier takes the next step towards the entry from which on transactions are protected.
@@ -167,7 +172,9 @@ func (u *txnUpkeep) membersLinger(ctx context.Context) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	found, err := regroup.Occupied(ctx, u.o.DestinationClient, func(name string) bool { _, ok := listed[name]; return ok }, u.Protects)
+	apart := u.apart() // the groups that have moved with a wave are empty here
+	own := func(name string) bool { g, ok := listed[name]; return ok && (!apart || g.State != "Empty") }
+	found, err := regroup.Occupied(ctx, u.o.DestinationClient, own, u.Protects)
 	return slices.ContainsFunc(found, func(g regroup.Group) bool { return g.Kind != regroup.Share }), err
 }
 

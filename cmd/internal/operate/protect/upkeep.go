@@ -31,7 +31,7 @@ func (k *Keeper) keepJournal(ctx context.Context) {
 	u := &upkeep{Keeper: k, dropped: time.Now()}
 	for ctx.Err() == nil {
 		stirred, there := k.journal.Stirred(), k.o.Destination.SwitchChanged()
-		for _, step := range []func(context.Context) error{u.giveWord, u.promiseAndBegin, u.callRoll, u.dropDeleted} {
+		for _, step := range []func(context.Context) error{u.giveWord, u.promiseAndBegin, u.callRoll, u.dropCopied, u.dropDeleted} {
 			if k.journal.Err() != nil {
 				break
 			}
@@ -90,10 +90,16 @@ func (k *Keeper) agreed() *zeroloss.Terms {
 // judge calls f with all that the instance knows, unless that may be old, or a switch is under way.
 func (u *upkeep) judge(f func(zeroloss.Upkeep)) {
 	st := u.o.Source.Switch(u.o.Mirror)
-	if !u.o.Source.Fresh() || !u.o.Destination.Fresh() || st.Seq == 0 || st.Err != nil || !st.Settled() {
+	if !u.o.Source.Fresh() || !u.o.Destination.Fresh() || st.Seq == 0 || st.Err != nil {
 		return
 	}
-	known := zeroloss.Upkeep{Agreed: u.agreed(), InUse: st.Side == epoch.SideDestination, Registered: u.registered()}
+	known := zeroloss.Upkeep{Agreed: u.agreed(), Registered: u.registered()}
+	for s := range u.o.States {
+		own := s[u.o.Cluster]
+		if known.InUse = known.InUse || own.Side == epoch.SideDestination; !own.Settled() {
+			return
+		}
+	}
 	u.journal.Read(func(s *zeroloss.State) {
 		if known.Front = u.front(s); known.Lift.Claim == st.Claim {
 			f(known)
@@ -127,7 +133,8 @@ func (u *upkeep) promiseAndBegin(ctx context.Context) error {
 	}
 	if inUse {
 		var err error
-		if b.Behind, err = u.list(ctx, zeroloss.Select(b.Terms).Covers); err != nil {
+		covered := zeroloss.Select(b.Terms)
+		if b.Behind, err = u.list(ctx, func(topic string) bool { return covered.Covers(topic) && !u.copied(topic) }); err != nil {
 			return err
 		}
 	}
@@ -167,6 +174,20 @@ func (u *upkeep) callRoll(ctx context.Context) error {
 		return nil
 	}
 	return u.journal.Append(ctx, entries...)
+}
+
+// dropCopied removes the topics that have left with a wave, because no owner would vouch for them again.
+func (u *upkeep) dropCopied(ctx context.Context) error {
+	var topics []string
+	if u.apart() {
+		u.judge(func(known zeroloss.Upkeep) {
+			topics = slices.DeleteFunc(slices.Collect(maps.Keys(known.Journal.Parts)), func(topic string) bool { return !u.copied(topic) })
+		})
+	}
+	if len(topics) == 0 {
+		return nil
+	}
+	return u.journal.Append(ctx, zeroloss.Entry{Drop: topics})
 }
 
 // dropDeleted removes the topics that the source lacks, and of which the destination has no copy.

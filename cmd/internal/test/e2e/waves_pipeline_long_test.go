@@ -21,24 +21,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/foreign"
 )
 
-// numbers is a producer that writes numbers to the topic "in", and a sink that reads the topic "out".
-type numbers struct {
+// pipelineEnds are a producer that writes numbers to the topic "in", and a sink that reads the topic "out".
+type pipelineEnds struct {
 	mu            sync.Mutex
 	written, sunk []string
+	longest       time.Duration // of the producer's waits
 }
 
-func (n *numbers) write(ctx, going context.Context, t *testing.T, cl *kgo.Client) {
+func (n *pipelineEnds) write(ctx, going context.Context, t *testing.T, cl *kgo.Client) {
 	for i := 0; backoff.Sleep(going, 50*time.Millisecond); i++ {
-		value := strconv.Itoa(i)
+		value, began := strconv.Itoa(i), time.Now()
 		if assert.NoError(t, cl.ProduceSync(ctx, &kgo.Record{Topic: "in", Key: []byte(value), Value: []byte(value)}).FirstErr()) {
 			n.mu.Lock()
-			n.written = append(n.written, value)
+			n.written, n.longest = append(n.written, value), max(n.longest, time.Since(began))
 			n.mu.Unlock()
 		}
 	}
 }
 
-func (n *numbers) sink(ctx context.Context, cl *kgo.Client) {
+func (n *pipelineEnds) sink(ctx context.Context, cl *kgo.Client) {
 	for ctx.Err() == nil {
 		records := cl.PollFetches(ctx).Records()
 		n.mu.Lock()
@@ -52,7 +53,15 @@ func (n *numbers) sink(ctx context.Context, cl *kgo.Client) {
 	}
 }
 
-func (n *numbers) tally() (foreign.Tally, int) {
+// waited returns the producer's longest wait since the last call.
+func (n *pipelineEnds) waited() (d time.Duration) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	d, n.longest = n.longest, 0
+	return d
+}
+
+func (n *pipelineEnds) tally() (foreign.Tally, int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return foreign.TallyOf(n.written, n.sunk), len(n.sunk)
@@ -82,7 +91,7 @@ func TestW31APipelineMovesInWavesOnKafka(t *testing.T) {
 	}
 	producer := client("producer")
 	sink := client("sink", kgo.ConsumerGroup("sink"), kgo.ConsumeTopics("out"), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.DisableAutoCommit())
-	var n numbers
+	var n pipelineEnds
 	var writing, reading sync.WaitGroup
 	running, end := context.WithCancel(ctx)
 	going, rest := context.WithCancel(running)
@@ -95,7 +104,10 @@ func TestW31APipelineMovesInWavesOnKafka(t *testing.T) {
 		poll.Until(ctx, t, "the sink gets records", func() bool { _, now := n.tally(); return now > was+40 })
 	}
 	move := func(wave string) {
-		require.Contains(t, s.comesTo(ctx, "switch --max-pause 60s --mirror "+wave), "Switched")
+		n.waited()
+		out := s.comesTo(ctx, "switch --max-pause 60s --mirror "+wave)
+		require.Contains(t, out, "Switched")
+		t.Logf("%sMeanwhile the producer has waited for at most %v.", out, n.waited())
 	}
 
 	flows()

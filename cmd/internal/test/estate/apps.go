@@ -17,6 +17,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
@@ -30,6 +31,8 @@ type App struct {
 	Reads, Writes []string
 	// Stray says that it is on the wrong side, so its writes may be refused.
 	Stray bool
+	// Shares says that a consumer's group is a share group.
+	Shares bool
 }
 
 // Crowd is the running applications.
@@ -43,17 +46,18 @@ type Crowd struct {
 	producers, consumers sync.WaitGroup
 	quiet, end           context.CancelFunc
 
-	mu      sync.Mutex
-	acked   map[string][]string        // values, by topic
-	refused map[string]int             // by application
-	got     map[string]map[string]bool // by consumer: topic/value
-	waited  map[string]time.Duration
-	faults  []error
+	mu               sync.Mutex
+	acked            map[string][]string        // values, by topic
+	refused, repeats map[string]int             // by application
+	got              map[string]map[string]bool // by consumer: topic/value
+	waited           map[string]time.Duration
+	faults           []error
 }
 
 // Start runs applications until [Crowd.End]. It must be called once.
 func (c *Crowd) Start(ctx context.Context, apps ...App) {
 	c.apps, c.acked, c.refused, c.got, c.waited = apps, map[string][]string{}, map[string]int{}, map[string]map[string]bool{}, map[string]time.Duration{}
+	c.repeats = map[string]int{}
 	ctx, c.end = context.WithCancel(ctx)
 	var producing context.Context
 	producing, c.quiet = context.WithCancel(ctx)
@@ -94,6 +98,12 @@ func (c *Crowd) Refused(id string) (n int) {
 	return n
 }
 
+// Repeats returns how many records a consumer has got again.
+func (c *Crowd) Repeats(id string) (n int) {
+	c.with(func() { n = c.repeats[id] })
+	return n
+}
+
 // Acknowledged returns how many records the producers have written to a topic.
 func (c *Crowd) Acknowledged(topic string) (n int) {
 	c.with(func() { n = len(c.acked[topic]) })
@@ -110,6 +120,9 @@ func (c *Crowd) options(a App) []kgo.Opt {
 	opts := append(c.Options(a.ID), kgo.ClientID(a.ID), kgo.DisableClientMetrics(), kgo.ProducerLinger(0), kgo.MetadataMinAge(time.Second), kgo.UnknownTopicRetries(-1))
 	if len(a.Reads) == 0 {
 		return opts
+	}
+	if a.Shares {
+		return append(opts, kgo.ShareGroup(a.ID), kgo.ConsumeTopics(a.Reads...))
 	}
 	return append(opts, kgo.ConsumerGroup(a.ID), kgo.ConsumeTopics(a.Reads...), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.SessionTimeout(20*time.Second),
 		kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()), kgo.ConsumeResetOffset(kgo.NoResetOffset()))
@@ -156,8 +169,34 @@ func (c *Crowd) judge(ctx context.Context, a App, fetches kgo.Fetches) {
 	}
 }
 
+// rewind lets a share group begin at the start of its topics, and read only what is committed.
+func (c *Crowd) rewind(ctx context.Context, a App) error {
+	cl, err := kgo.NewClient(c.options(App{ID: a.ID})...)
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	q := &kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{
+		ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: a.ID,
+		Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{
+			{Name: "share.auto.offset.reset", Value: new("earliest")}, {Name: "share.isolation.level", Value: new("read_committed")},
+		},
+	}}}
+	r, err := q.RequestWith(ctx, cl)
+	if err != nil {
+		return err
+	}
+	return kerr.ErrorForCode(r.Resources[0].ErrorCode)
+}
+
 func (c *Crowd) consume(ctx context.Context, a App) {
-	cl, err := kgo.NewClient(append(c.options(a), kgo.AutoCommitInterval(time.Second))...)
+	opts := c.options(a)
+	if !a.Shares {
+		opts = append(opts, kgo.AutoCommitInterval(time.Second))
+	} else if err := c.rewind(ctx, a); err != nil {
+		c.fail(ctx, a, err)
+	}
+	cl, err := kgo.NewClient(opts...)
 	if err != nil {
 		c.fail(ctx, a, err)
 		return
@@ -168,7 +207,14 @@ func (c *Crowd) consume(ctx context.Context, a App) {
 	for backoff.Sleep(ctx, c.Pace) {
 		fetches := cl.PollFetches(ctx)
 		c.judge(ctx, a, fetches)
-		c.with(func() { fetches.EachRecord(func(r *kgo.Record) { got[string(r.Value)] = true }) })
+		c.with(func() {
+			for r := range fetches.RecordsAll() {
+				if got[string(r.Value)] {
+					c.repeats[a.ID]++
+				}
+				got[string(r.Value)] = true
+			}
+		})
 	}
 }
 

@@ -13,7 +13,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/cutover"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
 // whole is the name of the one mirror of a random estate.
@@ -25,20 +27,24 @@ type history struct {
 	rnd    *rand.Rand
 	apps   []App
 	topics []string
-	peer   bool
+	keys   string // further ones of the mirror
 	waves  []waves.Wave
 	moved  map[string]bool
 }
 
 // Play moves the estate that a seed stands for, and audits it. For an even seed, Lockstep proposes the waves. For an odd one
 // they are random, and so is their order: each switch must then be refused exactly if it would break an application.
-// Meanwhile leaders move and instances are killed, and with a peer some waves go back.
+// Meanwhile leaders move and instances are killed, and some waves go back if anything mirrors back. With zero_loss, a site may be
+// lost before the rest moves.
 func Play(w *world.World, seed uint64) {
 	h := &history{rnd: rand.New(rand.NewPCG(seed, 0)), moved: map[string]bool{}}
 	h.invent()
-	h.peer = h.rnd.IntN(2) == 0
-	w.Logf("seed %d, peer %t: %+v", seed, h.peer, h.apps)
-	h.Site = Start(w, Options{Instances: 2, Peer: h.peer, Topics: h.topics, Mirrors: []Mirror{{Name: whole, Keys: WithWaves()}}})
+	shape := []Shape{Alone, WithPeer, TwoSites, TwoSites}[h.rnd.IntN(4)]
+	if shape == TwoSites && h.rnd.IntN(3) > 0 {
+		h.keys = Protected
+	}
+	w.Logf("seed %d, %s%s: %+v", seed, shape, h.keys, h.apps)
+	h.Site = Start(w, Options{Instances: 2, Shape: shape, Topics: h.topics, Mirrors: []Mirror{{Name: whole, Keys: WithWaves() + h.keys}}})
 	c := h.Crowd(func(string) string { return whole }, h.apps...)
 	h.ComesTo("switch --mirror "+whole+" --check", 0, "Ready to switch: yes")
 	if seed%2 == 0 {
@@ -46,8 +52,31 @@ func Play(w *world.World, seed uint64) {
 	} else {
 		h.atRandom()
 	}
-	h.move(whole)
+	if lost := h.rnd.IntN(3); h.keys != "" && lost < 2 {
+		h.Log(h.FailOver([]string{"old", "new"}[lost]))
+	} else {
+		h.move(whole)
+	}
 	h.Audit(c)
+}
+
+// Protected are the keys that protect all topics and transactions.
+const Protected = ", zero_loss: {transactions: true}"
+
+// FailOver loses one of [TwoSites] once all is protected, and returns the report.
+func (s *Site) FailOver(lost string) string {
+	s.Helper()
+	for end := time.Now().Add(patience); ; time.Sleep(time.Second) {
+		var v verdict.Result
+		out, _ := s.Run("status --json")
+		require.NoError(s, json.NewDecoder(strings.NewReader(out)).Decode(&struct{ Verdict *verdict.Result }{&v}), out)
+		if z := v.ZeroLoss; z != nil && z.Transactions.Protected && !slices.ContainsFunc(z.Topics, func(t zeroloss.Topic) bool { return !t.Protected }) {
+			break
+		}
+		require.True(s, time.Now().Before(end), out)
+	}
+	s.Lose(lost)
+	return s.Says("switch --lost --to "+map[string]string{"old": "new", "new": "old"}[lost], 0, "Switched")
 }
 
 // WithWaves returns the keys of a mirror of all topics.
@@ -69,6 +98,7 @@ func (h *history) invent() {
 			}
 			h.topics = append(h.topics, a.Writes[0])
 		}
+		a.Shares = len(a.Writes) == 0 && h.rnd.IntN(3) == 0
 		h.apps = append(h.apps, a)
 	}
 }
@@ -81,7 +111,7 @@ func (h *history) configure() {
 		entries = append(entries, string(entry))
 	}
 	h.Logf("the waves are %v", entries)
-	h.Mirrors[0].Keys = WithWaves(entries...)
+	h.Mirrors[0].Keys = WithWaves(entries...) + h.keys
 	h.Configure()
 	time.Sleep(8 * time.Second)
 }
@@ -94,10 +124,10 @@ func (h *history) asProposed() {
 	proposed := got.Mirrors[0].Waves
 	require.NotEmpty(h, proposed)
 	// Each wave is cut out just before it moves.
-	for _, p := range proposed {
+	for _, p := range proposed[:max(len(proposed)-h.rnd.IntN(3), 1)] {
 		h.waves = append(h.waves, p.Wave())
 		h.configure()
-		if h.move(p.Name); h.peer && h.rnd.IntN(3) == 0 {
+		if h.move(p.Name); h.shape != Alone && h.rnd.IntN(3) == 0 {
 			h.move(p.Name)
 			h.move(p.Name)
 		}
@@ -119,7 +149,7 @@ func (h *history) atRandom() {
 	for range 6 {
 		name := h.waves[h.rnd.IntN(len(h.waves))].Name
 		switch {
-		case h.moved[name] && !h.peer:
+		case h.moved[name] && h.shape == Alone:
 		case h.works(name):
 			h.move(name)
 		default:

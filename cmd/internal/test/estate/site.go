@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -33,7 +34,7 @@ type Site struct {
 	Mirrors             []Mirror // [Site.Configure] puts a change into effect
 
 	dir       string
-	peer      bool
+	shape     Shape
 	balancer  *simnet.Balancer
 	instances []*world.Instance // the peer's comes last
 	names     []string
@@ -46,10 +47,20 @@ const (
 	patience = 2 * time.Minute
 )
 
+// Shape is the kind of an installation.
+type Shape string
+
+// These are the shapes.
+const (
+	Alone    Shape = "alone"
+	WithPeer Shape = "peer"  // a Lockstep in front of the source mirrors back
+	TwoSites Shape = "sites" // the second instance runs next to the source, and there is only one mirror
+)
+
 // Options describe a [Site].
 type Options struct {
 	Instances int
-	Peer      bool     // a Lockstep in front of the source mirrors back
+	Shape     Shape
 	Topics    []string // each gets two partitions
 	Mirrors   []Mirror
 }
@@ -57,14 +68,14 @@ type Options struct {
 // Start returns a site whose instances are ready.
 func Start(w *world.World, o Options) *Site {
 	w.Helper()
-	s := &Site{World: w, Mirrors: o.Mirrors, dir: w.TempDir(), peer: o.Peer, balancer: w.Net.Balancer(siteIP)}
+	s := &Site{World: w, Mirrors: o.Mirrors, dir: w.TempDir(), shape: o.Shape, balancer: w.Net.Balancer(siteIP)}
 	stock := kfake.MaxVersions(kversion.V4_3_0())
 	s.Source = w.Cluster(world.ClusterOptions{ID: "old", Site: "old", IP: "127.0.1.1", Brokers: 2, Fake: []kfake.Opt{stock, kfake.SeedTopics(2, o.Topics...)}})
 	s.Destination = w.Cluster(world.ClusterOptions{ID: "new", Site: "new", IP: "127.0.2.1", Brokers: 2, Fake: []kfake.Opt{stock}})
 	for i := range o.Instances {
 		s.names = append(s.names, fmt.Sprint("front-", i))
 	}
-	if o.Peer {
+	if o.Shape == WithPeer {
 		s.names = append(s.names, "peer")
 	}
 	s.instances = make([]*world.Instance, len(s.names))
@@ -77,12 +88,22 @@ func Start(w *world.World, o Options) *Site {
 	})
 	s.Configure()
 	for i := len(s.names) - 1; i >= 0; i-- {
-		s.Serve(i)
+		s.serve(i)
+	}
+	for i := range s.names {
+		s.admit(i)
 	}
 	return s
 }
 
-func (s *Site) isPeer(i int) bool { return s.peer && i == len(s.names)-1 }
+func (s *Site) isPeer(i int) bool { return s.shape == WithPeer && i == len(s.names)-1 }
+
+func (s *Site) place(i int) string {
+	if s.isPeer(i) || s.shape == TwoSites && i == 1 {
+		return "old"
+	}
+	return "new"
+}
 
 func (s *Site) ip(i int) string {
 	if s.isPeer(i) {
@@ -98,9 +119,15 @@ func (s *Site) file(i int) string {
 	line := func(format string, a ...any) { fmt.Fprintf(&b, format+"\n", a...) }
 	host, own, source := siteIP, s.Destination.Addr(0), fmt.Sprintf("source: {bootstrap: [%q]}", s.Source.Addr(0))
 	switch {
+	case s.shape == TwoSites:
+		line(`listeners: [{address: "%s:9010", advertised_host: %s, broker_ports: 9011-9012}]`, s.ip(i), host)
+		line("clusters: [{name: old, bootstrap: [%q]}, {name: new, bootstrap: [%q]}]", s.Source.Addr(0), own)
+		line("admin: {address: \"%s:9644\"}\ninstance: {id: %s, site: %s}", s.ip(i), s.names[i], s.place(i))
+		line("mirrors: [{name: %s, %s}]", s.Mirrors[0].Name, s.Mirrors[0].Keys)
+		return b.String()
 	case s.isPeer(i):
 		host, own, source = peerIP, s.Source.Addr(0), fmt.Sprintf("source: {bootstrap: [%q]}", s.Plain())
-	case s.peer:
+	case s.shape == WithPeer:
 		source = fmt.Sprintf(`source: {bootstrap: ["%s:9000"]}, source_admin: {address: "%[1]s:9644"}`, peerIP)
 	}
 	line("listeners:\n  - {address: \"%s:9000\", advertised_host: %s, broker_ports: 9001-9002}", s.ip(i), host)
@@ -134,13 +161,19 @@ func (s *Site) Configure(only ...int) {
 // Serve starts an instance.
 func (s *Site) Serve(i int) {
 	s.Helper()
-	place := "new"
-	if s.isPeer(i) {
-		place = "old"
-	}
+	s.serve(i)
+	s.admit(i)
+}
+
+func (s *Site) serve(i int) {
+	s.Helper()
 	var err error
-	s.instances[i], err = s.World.Serve(place, s.path(i, "lockstep.yaml"), s.path(i, "log"))
+	s.instances[i], err = s.World.Serve(s.place(i), s.path(i, "lockstep.yaml"), s.path(i, "log"))
 	require.NoError(s, err)
+}
+
+func (s *Site) admit(i int) {
+	s.Helper()
 	require.NoError(s, s.instances[i].AwaitReady(patience))
 	if !s.isPeer(i) {
 		s.balancer.SetUp(s.ip(i), true)
@@ -154,6 +187,26 @@ func (s *Site) Kill(i int) {
 	require.NoError(s, s.instances[i].Kill())
 	s.instances[i] = nil
 }
+
+// Lose ends the cluster and the instance at one of [TwoSites].
+func (s *Site) Lose(place string) {
+	s.Helper()
+	s.cluster(place).Down()
+	s.Kill(s.instanceAt(place))
+}
+
+// Restore starts them again.
+func (s *Site) Restore(place string) {
+	s.Helper()
+	s.cluster(place).Up()
+	s.Serve(s.instanceAt(place))
+}
+
+func (s *Site) cluster(place string) *world.Cluster {
+	return map[string]*world.Cluster{"old": s.Source, "new": s.Destination}[place]
+}
+
+func (s *Site) instanceAt(place string) int { return map[string]int{"old": 1, "new": 0}[place] }
 
 // Logged returns an instance's log.
 func (s *Site) Logged(i int) string {
@@ -203,17 +256,22 @@ func (s *Site) Crowd(front func(id string) string, apps ...App) *Crowd {
 	return c
 }
 
-// Audit audits a crowd by what the destination shows.
+// Audit audits a crowd by what the destination shows, or at two sites the front.
 func (s *Site) Audit(c *Crowd) {
 	s.Helper()
 	ctx, cancel := context.WithTimeout(s.Context(), patience)
 	defer cancel()
-	require.NoError(s, c.Audit(ctx, s.Way("auditor", s.Plain())...))
+	address := s.Plain()
+	if s.shape == TwoSites {
+		address = s.Front(s.Mirrors[0].Name)
+	}
+	require.NoError(s, c.Audit(ctx, s.Way("auditor", address)...))
 }
 
-// Run runs a command line, without the program's name, at the first instance.
+// Run runs a command line, without the program's name, at the first instance that lives.
 func (s *Site) Run(line string) (out string, code int) {
-	out, problems, code := s.Shell(s.Context(), s.Net.Host("clients", "operator"), s.path(0, ""), "lockstep "+line)
+	at := max(slices.IndexFunc(s.instances, func(i *world.Instance) bool { return i != nil }), 0)
+	out, problems, code := s.Shell(s.Context(), s.Net.Host("clients", "operator"), s.path(at, ""), "lockstep "+line)
 	return out + problems, code
 }
 

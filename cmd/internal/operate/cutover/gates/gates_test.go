@@ -141,6 +141,7 @@ func newRig(t testing.TB, partitions int32) *rig {
 		Clusters: cutover.Clusters{
 			Mirror: "dc1", Source: r.src.client(), Destination: r.dst.client(),
 			Topic: func(name string) bool { return strings.HasPrefix(name, "orders") }, Group: func(name string) bool { return name == "g" },
+			Whole:    func(name string) bool { return r.Topic(name) },
 			Progress: func() verdict.Progress { return r.progress },
 		},
 		Config: new(config.DefaultMirror()), Login: config.Destination{Bootstrap: []string{"new:9092"}}, Ledger: r,

@@ -242,12 +242,12 @@ func behind(p *ledger.Partition, end int64) (offsets int64, live bool) {
 func (s *survey) otherTopics(_ context.Context, f *findings) {
 	f.well = "the mirror selects every topic that the source shows to Lockstep"
 	var left []string
-	shown := map[string]bool{} // another mirror or wave has them
+	shown := map[string]bool{} // another mirror has them
 	for _, p := range s.Ledger.All() {
 		shown[p.Topic] = p.Record != nil && p.Record.Mirror != s.Mirror && p.Record.SourceCluster == s.src.meta.Cluster
 	}
 	for name, t := range s.src.meta.Topics {
-		if !t.IsInternal && !strings.HasPrefix(name, "__") && !s.Topic(name) && !shown[name] && s.orphans[name] == nil {
+		if !t.IsInternal && !strings.HasPrefix(name, "__") && !s.Whole(name) && !shown[name] && s.orphans[name] == nil {
 			left = append(left, name)
 		}
 	}

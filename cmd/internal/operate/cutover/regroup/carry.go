@@ -1,56 +1,59 @@
 package regroup
 
 import (
+	"cmp"
 	"context"
-	"fmt"
+	"errors"
+	"maps"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"golang.org/x/sync/errgroup"
 
-	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/translate"
 )
 
-// Commit commits offsets in a cluster as they are. The groups must have no members there. One that is refused holds up no other.
-func Commit(ctx context.Context, cl *kgo.Client, groups Offsets) error {
-	adm := kadm.NewClient(cl)
-	var all errgroup.Group
-	all.SetLimit(groupsAtOnce)
-	for name, offsets := range groups {
-		var plain kadm.Offsets // without the topics' ids, which differ between the clusters
-		offsets.Each(func(o kadm.Offset) {
-			plain.Add(kadm.Offset{Topic: o.Topic, Partition: o.Partition, At: o.At, LeaderEpoch: o.LeaderEpoch, Metadata: o.Metadata})
-		})
-		if len(plain) == 0 {
-			continue
-		}
-		all.Go(func() error {
-			if err := adm.CommitAllOffsets(ctx, name, plain); err != nil {
-				return fmt.Errorf("commit the offsets of group %.255q: %w", name, err)
-			}
-			return nil
-		})
+// Places says where groups of all kinds stand in topics that go on growing. So a share group's start counts even if it has no lag.
+type Places struct{ committed, starts Offsets }
+
+// Find returns the places of the selected groups in the selected topics. Along with an error it returns those that it could read.
+func Find(ctx context.Context, cl *kgo.Client, group, topic func(string) bool) (Places, error) {
+	committed, err := Committed(ctx, cl, group, topic)
+	starts, failed := startsOf(ctx, cl, group, topic)
+	for _, of := range starts {
+		of.KeepFunc(func(o kadm.Offset) bool { return o.At >= 0 })
 	}
-	return all.Wait()
+	return Places{committed, starts}, errors.Join(err, failed)
 }
 
-// CommitFitted is Commit for a cluster whose own offsets they are. It lowers those that lie beyond its logs.
-func CommitFitted(ctx context.Context, cl *kgo.Client, groups Offsets) error {
-	topics := kadm.TopicsSet{}
-	for _, offsets := range groups {
-		topics.Merge(offsets.TopicsSet())
-	}
-	if len(topics) == 0 {
-		return nil
-	}
-	ends, unknown := ask.Offsets(ctx, cl, logread.HighWatermark, topics.Topics()...)
-	fitted := Offsets{}
-	for name, offsets := range groups {
-		fitted[name] = fit(offsets, ends)
-	}
-	if err := Commit(ctx, cl, fitted); err != nil || unknown == nil {
-		return err
-	}
-	return fmt.Errorf("read the ends of the groups' topics: %w", unknown)
+// All returns them by group. A change of a group's offsets changes p.
+func (p Places) All() Offsets {
+	all := Offsets{}
+	maps.Copy(all, p.committed)
+	maps.Copy(all, p.starts)
+	return all
+}
+
+// Commit puts the groups at their places in the copies that a cluster's brokers hold. The groups must have no members there.
+func (p Places) Commit(ctx context.Context, cl *kgo.Client, logs Logs) error {
+	starts, err := p.starts.translated(ctx, cl, logs, translate.Partition.ToBrokers)
+	return errors.Join(eachGroup(ctx, cl, p.committed, commitOffsets), err, eachGroup(ctx, cl, starts, commitStarts))
+}
+
+// CommitBack is Commit in the other direction, for places that were read at the brokers of from. It lowers those that lie beyond
+// the logs of to.
+func (p Places) CommitBack(ctx context.Context, from, to *kgo.Client, logs Logs) error {
+	starts, err := p.starts.translated(ctx, from, logs, translate.Partition.FromBrokers)
+	return errors.Join(commitAll(ctx, to, p.committed, commitOffsets), err, commitAll(ctx, to, starts, commitStarts))
+}
+
+// committer commits the offsets of one group.
+type committer func(ctx context.Context, adm *kadm.Client, group string, offsets kadm.Offsets) error
+
+func commitOffsets(ctx context.Context, adm *kadm.Client, group string, offsets kadm.Offsets) error {
+	return adm.CommitAllOffsets(ctx, group, offsets)
+}
+
+func commitStarts(ctx context.Context, adm *kadm.Client, group string, starts kadm.Offsets) error {
+	answers, err := adm.AlterShareGroupOffsets(ctx, group, starts)
+	return cmp.Or(err, answers.Error())
 }

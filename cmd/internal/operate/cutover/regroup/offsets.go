@@ -72,9 +72,7 @@ func CarryBack(ctx context.Context, w Way) (Offsets, error) {
 		return nil, err
 	}
 	gone := w.plan(ours, theirs)
-	err = commitAll(ctx, w.To, ours, func(name string, offsets kadm.Offsets) error {
-		return kadm.NewClient(w.To).CommitAllOffsets(ctx, name, offsets)
-	})
+	err = commitAll(ctx, w.To, ours, commitOffsets)
 	err = errors.Join(err, deleteAll(ctx, w.From, w.To, gone))
 	starts, failed := carrySharesBack(ctx, w)
 	maps.Copy(ours, starts)
@@ -111,7 +109,8 @@ func (w Way) plan(ours, theirs Offsets) map[string]kadm.TopicsSet {
 	return gone
 }
 
-func commitAll(ctx context.Context, cl *kgo.Client, groups Offsets, commit func(group string, offsets kadm.Offsets) error) error {
+// commitAll fits offsets to a cluster's logs, and commits them.
+func commitAll(ctx context.Context, cl *kgo.Client, groups Offsets, commit committer) error {
 	topics := kadm.TopicsSet{}
 	for _, offsets := range groups {
 		topics.Merge(offsets.TopicsSet())
@@ -120,23 +119,36 @@ func commitAll(ctx context.Context, cl *kgo.Client, groups Offsets, commit func(
 		return nil
 	}
 	ends, unknown := ask.Offsets(ctx, cl, logread.HighWatermark, topics.Topics()...)
+	fitted := Offsets{}
+	for name, offsets := range groups {
+		fitted[name] = fit(offsets, ends)
+	}
+	if err := eachGroup(ctx, cl, fitted, commit); err != nil || unknown == nil {
+		return err
+	}
+	return fmt.Errorf("read the ends of the groups' topics: %w", unknown)
+}
+
+// eachGroup commits offsets as they are. A group that is refused holds up no other.
+func eachGroup(ctx context.Context, cl *kgo.Client, groups Offsets, commit committer) error {
 	var all errgroup.Group
 	all.SetLimit(groupsAtOnce)
 	for name, offsets := range groups {
-		if offsets = fit(offsets, ends); len(offsets) == 0 {
+		var plain kadm.Offsets // without the topics' ids, which differ between the clusters
+		offsets.Each(func(o kadm.Offset) {
+			plain.Add(kadm.Offset{Topic: o.Topic, Partition: o.Partition, At: o.At, LeaderEpoch: o.LeaderEpoch, Metadata: o.Metadata})
+		})
+		if len(plain) == 0 {
 			continue
 		}
 		all.Go(func() error {
-			if err := commit(name, offsets); err != nil {
+			if err := commit(ctx, kadm.NewClient(cl), name, plain); err != nil {
 				return fmt.Errorf("commit the offsets of group %.255q: %w", name, err)
 			}
 			return nil
 		})
 	}
-	if err := all.Wait(); err != nil || unknown == nil {
-		return err
-	}
-	return fmt.Errorf("read the ends of the groups' topics: %w", unknown)
+	return all.Wait()
 }
 
 // deleteAll deletes offsets in to that from does not list. It makes sure that from has their topics, because a cluster
@@ -184,8 +196,8 @@ func fit(offsets kadm.Offsets, ends ask.Listed) (out kadm.Offsets) {
 		if o.LeaderEpoch > end.Epoch || o.At > end.Offset {
 			o.LeaderEpoch = -1
 		}
-		// The topic's id, which differs between the clusters, is left out.
-		out.Add(kadm.Offset{Topic: o.Topic, Partition: o.Partition, At: min(o.At, end.Offset), LeaderEpoch: o.LeaderEpoch, Metadata: o.Metadata})
+		o.At = min(o.At, end.Offset)
+		out.Add(o)
 	})
 	return out
 }

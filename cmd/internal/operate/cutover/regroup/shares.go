@@ -73,33 +73,36 @@ type Logs func(topic string, partition int32) *epoch.Log
 
 // Translate turns share groups' starts at the brokers that cl reaches into those that clients see.
 func (o Offsets) Translate(ctx context.Context, cl *kgo.Client, logs Logs) error {
-	type start struct {
-		group string
-		kadm.Offset
-	}
-	var due []start
-	for name, starts := range o {
-		starts.Each(func(s kadm.Offset) { due = append(due, start{name, s}) })
-	}
+	seen, err := o.translated(ctx, cl, logs, translate.Partition.FromBrokers)
+	maps.Copy(o, seen)
+	return err
+}
+
+// translated returns a copy with other starts in mirror partitions. It leaves out those that it can't translate.
+func (o Offsets) translated(ctx context.Context, cl *kgo.Client, logs Logs, by func(translate.Partition, context.Context, int64) (int64, error)) (Offsets, error) {
 	var all errgroup.Group
 	var mu sync.Mutex
 	all.SetLimit(groupsAtOnce)
-	for _, s := range due {
-		l := logs(s.Topic, s.Partition)
-		if s.At < 0 || l == nil || len(l.Spans) == 0 {
-			continue
-		}
-		all.Go(func() (err error) {
-			if s.At, err = (translate.Partition{Client: cl, Topic: s.Topic, Partition: s.Partition, Log: l}).FromBrokers(ctx, s.At); err != nil {
-				return ofGroup(s.group, err)
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			o[s.group][s.Topic][s.Partition] = s.Offset
-			return nil
+	out := Offsets{}
+	for name, starts := range o {
+		starts.Each(func(s kadm.Offset) {
+			all.Go(func() (err error) {
+				if l := logs(s.Topic, s.Partition); s.At >= 0 && l != nil && len(l.Spans) > 0 {
+					if s.At, err = by(translate.Partition{Client: cl, Topic: s.Topic, Partition: s.Partition, Log: l}, ctx, s.At); err != nil {
+						return ofGroup(name, err)
+					}
+				}
+				mu.Lock()
+				defer mu.Unlock()
+				own := out[name]
+				own.Add(s)
+				out[name] = own
+				return nil
+			})
 		})
 	}
-	return all.Wait()
+	err := all.Wait()
+	return out, err
 }
 
 func startsOf(ctx context.Context, cl *kgo.Client, group, topic func(string) bool) (Offsets, error) {
@@ -134,10 +137,7 @@ func carrySharesBack(ctx context.Context, w Way) (Offsets, error) {
 	for name, starts := range ours {
 		beginAtEnd(ctx, w.From, name, starts, theirs[name])
 	}
-	err = commitAll(ctx, w.To, ours, func(name string, starts kadm.Offsets) error {
-		answers, err := kadm.NewClient(w.To).AlterShareGroupOffsets(ctx, name, starts)
-		return cmp.Or(err, answers.Error())
-	})
+	err = commitAll(ctx, w.To, ours, commitStarts)
 	for name, partitions := range gone {
 		err = cmp.Or(err, ofGroup(name, deleteShares(ctx, w, name, partitions.Topics())))
 	}

@@ -77,16 +77,17 @@ const verb = (name) => ({
 const switching = (options, flag, effect) => ({
   async preview({ mirror, way }) {
     const check = await get('v1/switch/check', { mirror, ...options, ...(way && { to: way.to }) }, 60_000);
+    const wave = check.whole && check.whole !== mirror ? ` --mirror ${mirror}` : '';
     return {
       allowed: check.ready,
-      command: way ? `lockstep switch --to ${way.to}${options.source_lost ? ' --lost' : ''}` : `lockstep switch --mirror ${mirror}${flag}`,
+      command: way ? `lockstep switch --to ${way.to}${options.source_lost ? ' --lost' : wave}` : `lockstep switch --mirror ${mirror}${flag}`,
       body: [h('p', worded(effect, way)), gates(check, way), h('h3', worded(check.verdict, way))],
     };
   },
   async run({ mirror, way }, progress) {
-    const which = { mirror, ...(way && { to: way.to }) };
-    let report = await post('v1/switch', { ...which, ...options, by });
-    for (; report.outcome === 'running'; report = await get('v1/switch', which)) {
+    const to = way && { to: way.to };
+    let report = await post('v1/switch', { mirror, ...to, ...options, by });
+    for (; report.outcome === 'running'; report = await get('v1/switch', { mirror: report.mirror, ...to })) {
       progress(worded(report.why, way) ?? 'switching the clients');
       await sleep(250);
     }

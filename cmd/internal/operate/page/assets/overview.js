@@ -24,7 +24,9 @@ export function showVerdict(v, action, standing) {
     h('div',
       h('p.role', 'Can I fail over, and what would it cost?'),
       h('h1', h('span.head', head, h('span.unseen', ':')), rest.map((part, i) => (i % 2 ? h('b', part) : part))),
-      standing && !standing.disputed && !v.text.includes('the clients are on') && h('p.clients', 'The clients are on ', h('b', standing.in_use), '.'),
+      standing && !standing.disputed && !v.text.includes('the clients are on') && h('p.clients',
+        standing.apart ? [`The clients of ${standing.apart.join(', ')} are on `, h('b', wayOf(standing).to), ', and the others on '] : 'The clients are on ',
+        h('b', standing.in_use), '.'),
       v.zero_loss && h('p.clients', { 'data-kind': 'zero-loss' }, v.zero_loss.text)),
     // Below good news, a command would read as an order.
     v.advice && v.state !== 'ready' && h('div.advice', h('p', v.advice), command(v.command), action)));
@@ -50,7 +52,7 @@ const button = ({ action, way }, m, style = '') => h(`button${style}`,
 
 // Only Lockstep knows what it would refuse, so the page offers what it lists, and a switch that its check allows.
 function offers(o, m) {
-  const [front, way] = [frontOf(o, m), wayOf(o.clusters)];
+  const [front, way] = [frontOf(o, m), wayOf(o.clusters, m.name)];
   if (o.clusters?.disputed) {
     const all = o.clusters.clusters;
     return all.flatMap((c, i) => (c.readable ? { action: 'keep', way: { from: all[1 - i].name, to: c.name } } : []));
@@ -87,7 +89,7 @@ function mirror(o, m, mayAct) {
     o.verdict.mirrors.length > 1 && h('p.strip', m.text),
     o.clusters ? bothSites(o, m) : flow(o, m, over),
     h('div.charts', chartOf('rate', 'Throughput', m.bytes_per_second, rates), chartOf('loss', 'Lag: what a failover loses at most', m.loss_seconds, times)),
-    front && h('div.strip', h('h3', front.verdict), h('p.note', `Checked at ${clock(front.at)}.`), gates(front, wayOf(o.clusters))),
+    front && h('div.strip', h('h3', front.verdict), h('p.note', `Checked at ${clock(front.at)}.`), gates(front, wayOf(o.clusters, m.name))),
     h('p.strip.drill', drill
       ? [badge(drill.passed ? 'good' : 'warn', drill.passed ? 'Drill passed' : 'Drill failed'), ` ${clock(drill.at)}: ${drill.text}`]
       : h('span.note', 'This failover has never been rehearsed. ', h('code', o.clusters ? 'lockstep drill' : `lockstep drill --mirror ${m.name}`), ' does that while clients go on.')));
@@ -118,7 +120,8 @@ function flow(o, m, over) {
 
 // Each cluster keeps its place, and the arrows turn round at a switch.
 function bothSites(o, m) {
-  const { clusters, in_use: inUse, disputed } = o.clusters;
+  const { clusters, disputed } = o.clusters;
+  const inUse = wayOf(o.clusters, m.name).from;
   const has = (kind) => hasTrouble(o, m, kind);
   const sides = clusters.map((c) => {
     const used = c.name === inUse;
@@ -127,7 +130,7 @@ function bothSites(o, m) {
     const copying = !disputed && m.partitions > 0;
     const errors = has(used ? 'source_error' : 'destination_error') && 'errors';
     const role = disputed ? 'Takes writes' : used ? 'Has the clients' : copying ? 'Holds the copy' : 'Has no clients';
-    const box = node(role, c.name, used ? o.sources[m.name] : o.destination, h('p.marks',
+    const box = node(role, c.name, c.name === o.clusters.in_use ? o.sources[m.name] : o.destination, h('p.marks',
       away && badge('bad', 'Can’t be read'),
       disputed && c.claimed && badge('bad', `In use since ${clock(c.claimed)}`),
       !away && !disputed && c.unfenced && badge('warn', 'Waits for a failback')));

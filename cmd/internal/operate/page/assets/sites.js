@@ -1,7 +1,12 @@
 // An installation at two sites has no fixed source and destination, so the page speaks of its clusters by name.
 
-// Returns which way the copy runs, or undefined in any other installation. The copy leads to the cluster without clients.
-export const wayOf = (standing) => standing && { from: standing.in_use, to: standing.clusters.find((c) => c.name !== standing.in_use).name };
+// Returns which way the copy runs, or undefined in any other installation. The copy leads to the cluster without clients, which
+// for a wave may be the other one.
+export function wayOf(standing, wave) {
+  if (!standing) return undefined;
+  const [from, to] = [standing.in_use, standing.clusters.find((c) => c.name !== standing.in_use).name];
+  return standing.apart?.includes(wave) ? { from: to, to: from } : { from, to };
+}
 
 const roles = /\b([Tt])he (source|destination)(?: cluster)?\b(?![-_.]\w)/g;
 

@@ -1,0 +1,82 @@
+package protect
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+)
+
+// While waves are on both clusters, both keepers are at work. Each protects the topics that are written on its source.
+
+// apart reports whether the source has clients, and the destination too.
+func (k *Keeper) apart() bool {
+	if leaving, _ := k.leaving(); leaving {
+		return false
+	}
+	for s := range k.o.States {
+		if by, ok := s.Later(); ok && s.Says(by) != k.o.Cluster {
+			return true
+		}
+	}
+	return false
+}
+
+// copied reports whether the source only shows a copy of a topic, whose wave is on the destination. Clients may read all of that.
+func (k *Keeper) copied(topic string) bool {
+	p := k.o.Source.Partition(topic, 0)
+	return p != nil && p.Record != nil && p.Record.State != epoch.StateStopped && k.o.Source.Switch(p.Record.Mirror).Side == epoch.SideSource && k.apart()
+}
+
+// goneBefore reports whether a topic's wave was on the destination before a failover with a claim.
+func (k *Keeper) goneBefore(topic string, claim int64) bool {
+	p := k.o.Destination.Partition(topic, 0)
+	if p == nil || p.Record == nil {
+		return false
+	}
+	here, there := k.o.Destination.Switch(p.Record.Mirror), k.o.Source.Switch(p.Record.Mirror)
+	return here.Side == epoch.SideDestination && here.Seq <= claim && there.Side == epoch.SideSource
+}
+
+// closing returns the entry that precedes a failover's report. The source may have been lost before anybody could drop the topics
+// that had left it.
+func (k *Keeper) closing(claim int64) zeroloss.Entry {
+	var topics []string
+	k.journal.Read(func(s *zeroloss.State) { topics = slices.Collect(maps.Keys(s.Parts)) })
+	return zeroloss.Entry{Close: true, Drop: slices.DeleteFunc(topics, func(topic string) bool { return !k.goneBefore(topic, claim) })}
+}
+
+// raiseInputs gives groups the offsets of their last transactions in topics that were written on the destination all along. No
+// stop does that. It runs once for a claim, before the first of its waves can commit.
+func (k *Keeper) raiseInputs(ctx context.Context, claim int64) {
+	if k.raising.Take(ctx) != nil {
+		return
+	}
+	defer k.raising.End()
+	if k.raised == claim {
+		return
+	}
+	var offsets []zeroloss.Offset
+	k.journal.Read(func(s *zeroloss.State) {
+		for _, list := range s.Groups {
+			offsets = append(offsets, slices.DeleteFunc(slices.Clone(list), func(o zeroloss.Offset) bool { return !s.Trusted || !s.Input(o) })...)
+		}
+	})
+	adm, due := kadm.NewClient(k.o.DestinationClient), map[string]kadm.Offsets{}
+	here := fetchOffsets(ctx, adm, offsets)
+	for _, o := range offsets {
+		if at, known := here(o); known && at < o.Offset {
+			own := due[o.Group]
+			own.Add(kadm.Offset{Topic: o.Topic, Partition: o.Partition, At: o.Offset, LeaderEpoch: -1, Metadata: o.Metadata})
+			due[o.Group] = own
+		}
+	}
+	for group, own := range due {
+		_ = adm.CommitAllOffsets(ctx, group, own) // the report names a group that lacks them
+	}
+	k.raised = claim
+}

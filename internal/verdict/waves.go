@@ -1,0 +1,52 @@
+package verdict
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+)
+
+// While waves are on both clusters of an installation at two sites, each half judges those whose topics it copies.
+
+// Only leaves out the mirrors for which keep is false.
+func (res *Result) Only(keep func(mirror string) bool) {
+	res.Mirrors = slices.DeleteFunc(res.Mirrors, func(m Mirror) bool { return !keep(m.Name) })
+	res.Troubles = slices.DeleteFunc(res.Troubles, func(t Trouble) bool { return t.Mirror != "" && !keep(t.Mirror) })
+	if len(res.Mirrors) > 0 {
+		res.sumUp()
+	}
+}
+
+// Join adds the other half's result.
+func (res *Result) Join(other *Result) {
+	for _, t := range other.Troubles {
+		if !slices.ContainsFunc(res.Troubles, func(own Trouble) bool { return own.Kind == t.Kind && own.Mirror == t.Mirror && own.Title == t.Title }) {
+			res.Troubles = append(res.Troubles, t)
+		}
+	}
+	sortTroubles(res.Troubles)
+	res.Mirrors = slices.SortedFunc(slices.Values(slices.Concat(res.Mirrors, other.Mirrors)), func(a, b Mirror) int { return strings.Compare(a.Name, b.Name) })
+	res.sumUp()
+	if i := slices.IndexFunc(res.Troubles, func(t Trouble) bool { return t.Blocks }); i >= 0 && res.State == Ready {
+		res.State, res.Text, res.Advice, res.Command = NotNow, "Not ready to fail over: "+res.Troubles[i].Title, "", nil
+	}
+	res.ZeroLoss = res.ZeroLoss.join(other.ZeroLoss)
+}
+
+// join accepts nil. Where both have a topic, the worse word counts.
+func (z *ZeroLoss) join(other *ZeroLoss) *ZeroLoss {
+	if z == nil || other == nil {
+		return cmp.Or(z, other)
+	}
+	all := &ZeroLoss{Text: strings.TrimSpace(z.Text + " " + other.Text), Topics: append(z.Topics, other.Topics...), Transactions: z.Transactions}
+	slices.SortFunc(all.Topics, func(a, b zeroloss.Topic) int {
+		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(b.Cause, a.Cause))
+	})
+	all.Topics = slices.CompactFunc(all.Topics, func(a, b zeroloss.Topic) bool { return a.Name == b.Name })
+	if t := other.Transactions; t != nil && !t.Protected {
+		all.Transactions = t
+	}
+	return all
+}
