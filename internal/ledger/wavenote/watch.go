@@ -7,4 +7,4 @@ import (
 )
 
 // WatchNote holds when an operator asked a mirror's fronts to note what their clients do.
-var WatchNote = ledger.Declare[time.Time]("watch", ledger.PerMirror, "aab64d15")
+var WatchNote = ledger.Declare[time.Time]("watch", ledger.PerMirror, "e27316a4")

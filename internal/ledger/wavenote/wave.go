@@ -8,7 +8,7 @@ import (
 )
 
 // WaveNote holds the mirror that a wave is cut out of.
-var WaveNote = ledger.Declare[Wave]("wave", ledger.PerMirror, "aab64d15").Loose()
+var WaveNote = ledger.Declare[Wave]("wave", ledger.PerMirror, "7a819430").Loose()
 
 // Wave is written once the wave's switch has taken over the mirror's state, and removed when the mirror has all of it back.
 type Wave struct {
