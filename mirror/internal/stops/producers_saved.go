@@ -2,6 +2,7 @@ package stops
 
 import (
 	"context"
+	"maps"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
@@ -45,6 +46,10 @@ func (co *Coordinator) withSaved(k partkey.Key, t *producers.Table, end int64) *
 type tableSaver struct {
 	co      *Coordinator
 	mirrors map[*Mirror]*tables
+	// gone are the partitions that have left and are not saved yet. They all leave when the destination is away, and only this
+	// instance knows their last batches when it is back.
+	gone    map[Partition]*tables
+	failing bool
 }
 
 // tables are those of one mirror.
@@ -58,13 +63,12 @@ type tables struct {
 // another instance.
 func (v *tableSaver) look(ctx context.Context, ending bool) {
 	if v.mirrors == nil {
-		v.mirrors = map[*Mirror]*tables{}
+		v.mirrors, v.gone = map[*Mirror]*tables{}, map[Partition]*tables{}
 		for _, s := range v.co.mirrors {
 			v.mirrors[s] = &tables{saved: map[Partition]int64{}, unsaved: map[Partition]bool{}}
 		}
 	}
 	due := map[Partition]*tables{}
-	var gone []Partition
 	for s, t := range v.mirrors {
 		changed, lost := s.Host.Changed(&t.seen)
 		for _, p := range changed {
@@ -83,24 +87,25 @@ func (v *tableSaver) look(ctx context.Context, ending bool) {
 		}
 		for p := range t.saved {
 			if !s.runs(p) {
-				due[p], gone = t, append(gone, p)
+				v.gone[p] = t
 			}
 		}
 	}
-	if len(due) > 0 && ledger.AllServeMoves(v.co.View.Instances(), time.Now()) {
-		v.save(ctx, due)
+	if maps.Copy(due, v.gone); len(due) > 0 && ledger.AllServeMoves(v.co.View.Instances(), time.Now()) && !v.save(ctx, due) {
+		return
 	}
-	for _, p := range gone {
-		delete(due[p].saved, p)
-		delete(due[p].unsaved, p)
+	for p, t := range v.gone {
+		delete(t.saved, p)
+		delete(t.unsaved, p)
 	}
+	clear(v.gone)
 }
 
 func (s *Mirror) runs(p Partition) bool {
 	return s.Host.Partition(p.Key().Topic, p.Key().Partition) == p
 }
 
-func (v *tableSaver) save(ctx context.Context, due map[Partition]*tables) {
+func (v *tableSaver) save(ctx context.Context, due map[Partition]*tables) (ok bool) {
 	var notes []*ledger.Note
 	done := map[Partition]int64{}
 	for p, t := range due {
@@ -110,6 +115,9 @@ func (v *tableSaver) save(ctx context.Context, due map[Partition]*tables) {
 		}
 		if v.co.View.Partition(rec.Topic, rec.Partition) == nil || fate.Of(v.co.View, rec.Topic).Over() {
 			continue // the note would outlive its topic
+		}
+		if later, _ := SavedNote.Get(v.co.View, rec.Key()); v.gone[p] != nil && later != nil && later.Lineage == rec.Lineage && later.CutAt >= rec.CutAt && later.Next > next {
+			continue // a successor was quicker
 		}
 		s := savedTable{At: time.Now().UTC(), Lineage: rec.Lineage, CutAt: rec.CutAt}
 		s.Saved = v.co.withSaved(p.Key(), table, next).Save()
@@ -122,14 +130,19 @@ func (v *tableSaver) save(ctx context.Context, due map[Partition]*tables) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), saveProducersWait)
 	defer cancel()
 	if err := v.co.Writer.PutNotes(ctx, notes...); err != nil {
-		v.co.Logger.Info("the source's producers were not saved: the next instance may not recognise batches that are sent again", "err", err)
-		return
+		if !v.failing {
+			v.co.Logger.Info("the source's producers are not saved yet: the next instance may not recognise batches that are sent again", "err", err)
+		}
+		v.failing = true
+		return false
 	}
+	v.failing = false
 	for p, t := range due {
 		if delete(t.unsaved, p); done[p] > 0 {
 			t.saved[p] = done[p]
 		}
 	}
+	return true
 }
 
 // expireSaved deletes the saved tables that are older than their retention.

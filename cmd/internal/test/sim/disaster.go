@@ -67,9 +67,6 @@ func (r *run) darken(ctx context.Context, s *site) {
 	for _, i := range s.instances {
 		i.kill()
 	}
-	if s != r.inUse() { // its instances were the owners
-		r.kills = append(r.kills, time.Now())
-	}
 }
 
 // failOver brings the clients to a site, and notes what the report says about their loss.
