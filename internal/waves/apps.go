@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// Application is the clients that must move together whatever they write: those whose ids differ only by instance, and those
-// that share a group or a transactional id.
+// Application is the clients that must move together whatever they write: those whose ids differ only by instance, those
+// that share a group or a transactional id, and those of a Connect cluster.
 type Application struct {
 	Name   string   `json:"name"` // the start of one of its ids, or its group
 	IDs    []string `json:"ids"`  // expressions that match them all
@@ -93,7 +93,7 @@ func (s sets) join(a, b string) {
 
 func sortedSet(names []string) []string { return slices.Compact(slices.Sorted(slices.Values(names))) }
 
-// applications sorts some uses into applications, in the order of their names. No expression of one matches an id of another.
+// applications sorts some uses into applications. No expression of one matches an id of another.
 func applications(uses []Use) []*Application {
 	forms, stems, patterns := idForms(), map[string]string{}, map[string]string{}
 	same, users := sets{}, map[Fact]string{}
@@ -105,6 +105,12 @@ func applications(uses []Use) []*Application {
 			same.join(other, stems[u.ID])
 		} else if !u.Kind.OfTopic() {
 			users[u.fact()] = stems[u.ID]
+		}
+	}
+	clusters := connectIDs(uses)
+	for _, ids := range clusters {
+		for _, id := range ids {
+			same.join(stems[ids[0]], stems[id])
 		}
 	}
 	ids, tried := slices.Sorted(maps.Keys(stems)), map[string]bool{}
@@ -135,6 +141,10 @@ func applications(uses []Use) []*Application {
 			stockHosts[stems[u.ID]] = u.Host
 		}
 		a.take(u, patterns[u.ID])
+	}
+	for _, group := range slices.Sorted(maps.Keys(clusters)) {
+		a := by[same.of(stems[clusters[group][0]])]
+		a.Name, a.IDs = group, append(a.IDs, connectAdmin(group))
 	}
 	all := make([]*Application, 0, len(by))
 	for _, name := range slices.Sorted(maps.Keys(by)) {

@@ -115,3 +115,21 @@ func TestAPlan(t *testing.T) {
 	}
 	require.Equal(t, []string{"0 nightly", "0 sums", "1 p", "1 shop"}, got)
 }
+
+// These are the ids of Kafka 4.3's workers. The one that joins their group has none.
+func TestAConnectClusterIsOneApplication(t *testing.T) {
+	elsewhere := does("connector-consumer-other-0", waves.Reads, "out")
+	elsewhere.Host = "10.0.0.2"
+	planned := whole(
+		does("", waves.Joins, "sink"), does("sink-configs", waves.Reads, "sink-config"), does("sink-configs-leader", waves.Writes, "sink-config"),
+		does("sink-statuses", waves.Writes, "sink-status"), does("connector-consumer-file-0", waves.Reads, "out"),
+		does("connector-producer-source-0", waves.Writes, "copied"), does("billing", waves.Reads, "out"), elsewhere,
+	).Propose([]string{"dc1"}, nil, nil).Waves
+	require.Len(t, planned, 3)
+	s, err := waves.Select("dc1", planned[2].Wave())
+	require.NoError(t, err)
+	for _, id := range []string{"", "sink-configs", "sink-shared-admin", "connector-consumer-file-1", "connector-producer-source-0"} {
+		require.Equal(t, "sink", s.OfClient(waves.Client{ID: id}), id)
+	}
+	require.Equal(t, []string{"copied", "sink-config", "sink-status"}, planned[2].Topics)
+}

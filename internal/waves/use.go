@@ -7,7 +7,7 @@
 //   - use.go has what the fronts see, and table.go collects it within bounds.
 //   - estate.go judges a switch by that, and says which groups move with it.
 //   - selection.go says which wave of a mirror has a topic, a group or a client.
-//   - apps.go joins clients to applications, and plan.go proposes their waves.
+//   - apps.go and connect.go join clients to applications, and plan.go proposes their waves.
 //   - rules.go says what a front refuses on the source after other mirrors have moved.
 package waves
 

@@ -60,15 +60,26 @@ func (s *estateSite) front(n int) string { return s.ports.Addr(2 + 4*n) }
 
 func (s *estateSite) plain() string { return s.front(2) }
 
+func (s *estateSite) login() string {
+	return fmt.Sprintf("sasl: {mechanism: PLAIN, username: app, password_file: %q}", filepath.Join(s.dir, "password"))
+}
+
+func (s *estateSite) listener(n int, more string) string {
+	first := s.ports.First + 3 + 4*n
+	return fmt.Sprintf("  - {address: %q, broker_ports: %d-%d%s}\n", s.front(n), first, first+2, more)
+}
+
+// configureSites lets the instance serve both clusters, with one mirror.
+func (s *estateSite) configureSites(keys string) {
+	text := fmt.Sprintf("listeners:\n%sclusters: [{name: old, bootstrap: [%q], %s}, {name: new, bootstrap: [%q], %[3]s}]\n", s.listener(0, ""), s.source, s.login(), s.destination) +
+		"mirrors: [{name: dc1, metadata_refresh: 3s, " + keys + "}]\nlimits: {drain_timeout: 1s}\n"
+	s.Reconfigure(func(o *e2e.Setup) { o.Config = func(string) string { return text } })
+}
+
 func (s *estateSite) configure(mirrors ...estate.Mirror) {
-	login := fmt.Sprintf("sasl: {mechanism: PLAIN, username: app, password_file: %q}", filepath.Join(s.dir, "password"))
-	listener := func(n int, more string) string {
-		first := s.ports.First + 3 + 4*n
-		return fmt.Sprintf("  - {address: %q, broker_ports: %d-%d%s}\n", s.front(n), first, first+2, more)
-	}
-	listeners, entries := listener(2, ""), ""
+	login, listeners, entries := s.login(), s.listener(2, ""), ""
 	for n, m := range mirrors {
-		listeners += listener(n, ", switch: "+m.Name)
+		listeners += s.listener(n, ", switch: "+m.Name)
 		entries += fmt.Sprintf("  - {name: %s, source: {bootstrap: [%q], %s}, metadata_refresh: 3s, %s}\n", m.Name, s.source, login, m.Keys)
 	}
 	text := fmt.Sprintf("listeners:\n%sdestination: {bootstrap: [%q], %s}\nmirrors:\n%slimits: {drain_timeout: 1s}\n", listeners, s.destination, login, entries)
