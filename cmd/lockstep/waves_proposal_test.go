@@ -15,7 +15,7 @@ import (
 
 func TestWavesAreProposed(t *testing.T) {
 	onPipeline(t, estate.Alone, "", func(s *estate.Site, c *estate.Crowd) {
-		const odd = "it's\n\x1b[2J: #‮"
+		const odd = "it's\n\x1b[2J: #\u202e"
 		var asleep kadm.Offsets
 		asleep.AddOffset("out", 0, 0, -1)
 		require.NoError(s, s.Admin(s.Source).CommitAllOffsets(s.Context(), "nightly", asleep))

@@ -20,6 +20,9 @@ func onBothClusters(t *testing.T, keys string, f func(*estate.Site, *estate.Crow
 		c.Waited("producer")
 		s.Switch("sinks", "--to", "new")
 		s.Switch("middle", "--to", "new")
+		if out, code := s.Run("status --check"); code == 0 {
+			require.Contains(s, out, "of 2 topics", "a wave is not ready before the other cluster follows it")
+		}
 		require.Less(s, c.Waited("producer"), 200*time.Millisecond)
 		s.ComesTo("status --check", 0, "^Ready to fail over: [^\n]* of 2 topics;[^\n]*\n[^!✗]*$")
 		f(s, c)

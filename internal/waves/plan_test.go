@@ -44,7 +44,7 @@ func cut(t *testing.T, e *waves.Estate, planned []waves.Planned) *waves.Estate {
 }
 
 func randomEstate(rnd *rand.Rand) *waves.Estate {
-	stems := []string{"a", "a-1", "ab", "a.b", "", "rdkafka", "it's", "ü\n‮", "(", "dc1", "x-0a1b2c3d", "x", "y", "z"}
+	stems := []string{"a", "a-1", "ab", "a.b", "", "rdkafka", "it's", "ü\n\u202e", "(", "dc1", "x-0a1b2c3d", "x", "y", "z"}
 	tails := []string{"", "", "-1", "-2-3", "-0a1b2c3d-4e5f-StreamThread-1", "-7d9f8b6c5-x2k4j"}
 	var uses []waves.Use
 	for range 1 + rnd.IntN(24) {

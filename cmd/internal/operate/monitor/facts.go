@@ -145,7 +145,7 @@ func (m *Monitor) dropEmptyWaves(by map[string]*verdict.Census) {
 		filled[d.Whole] = filled[d.Whole] || by[d.Name] != nil && !by[d.Name].Empty()
 	}
 	for _, d := range declared {
-		if c := by[d.Name]; c != nil && c.Empty() && d.Whole != "" && (d.Whole != d.Name || filled[d.Whole]) {
+		if c := by[d.Name]; c != nil && c.Empty() && d.Whole != "" && (d.Whole != d.Name || filled[d.Whole]) && !m.pair.hasTopics(d.Name) {
 			delete(by, d.Name)
 		}
 	}

@@ -53,6 +53,14 @@ func (p *Pair) verdict(m *Monitor) *verdict.Result {
 	return res
 }
 
+// hasTopics reports whether the other half's ledger has topics of a mirror or a wave, which this half may have yet to follow. p may be nil.
+func (p *Pair) hasTopics(mirror string) (has bool) {
+	if p != nil {
+		p.Other.o.View.Each(func(x *ledger.Partition) { has = has || x.Record != nil && x.Record.Mirror == mirror })
+	}
+	return has
+}
+
 // follows reports whether the other half's cluster has clients.
 func (p *Pair) follows(s cutover.Standing) bool { return s.InUse == p.Way().From || len(s.Apart) > 0 }
 

@@ -271,7 +271,7 @@ func (c *crowd) transform(ctx context.Context) {
 		}
 		keep := context.AfterFunc(ctx, s.Client().Close) // nothing else ends a write to a front that stays shut
 		began := time.Now()                              // the last transaction
-		if n > 0 { // as with Java's initTransactions, this ends the predecessor's transaction, whose offsets keep the group waiting
+		if n > 0 {                                       // as with Java's initTransactions, this ends the predecessor's transaction, whose offsets keep the group waiting
 			_, _, _ = s.Client().ProducerID(ctx) // the first transaction asks again
 		}
 		for err == nil && backoff.Sleep(ctx, 100*time.Millisecond) {
