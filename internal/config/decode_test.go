@@ -22,6 +22,9 @@ func TestTextStaysAsTyped(t *testing.T) {
 		case reflect.PointerTo(typ).Implements(reflect.TypeFor[parsed]()):
 		case typ.Kind() == reflect.Struct:
 			for f := range typ.Fields() {
+				if !f.IsExported() {
+					continue
+				}
 				walk(f.Type, within("{"+f.Tag.Get("yaml")+": @}"), func(c *Config) reflect.Value { return get(c).FieldByIndex(f.Index) })
 			}
 		case typ.Kind() == reflect.Slice:

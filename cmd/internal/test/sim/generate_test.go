@@ -10,7 +10,7 @@ import (
 
 func TestHistoriesCanBeReplayedAndUseEveryStep(t *testing.T) {
 	unused := verbs()
-	for _, s := range []plot.Series{Series(nil), Sites(nil)} {
+	for _, s := range []plot.Series{Series(nil), Sites(nil), ZeroLoss(nil)} {
 		for seed, h := range s.Seeded(0, 500) {
 			require.Equal(t, h, s.Generate(uint64(seed)))
 			require.Equal(t, h, s.Parsed(t, h.String())[0])

@@ -33,7 +33,8 @@ func Allowed() []string {
 		// run.refusesCompaction
 		"After a failover, a topic with hidden records between its others can't become compacted until it is rewritten.",
 		// run.lose
-		"A lost source takes its last changes with it, within the bounds of the verdict.",
+		"A lost source takes its last changes with it, within the bounds of the verdict. Topics with `zero_loss` keep every record that was " +
+			"acknowledged or read, within [their own limits](../how-to/zero-loss.md#limits).",
 	}
 }
 

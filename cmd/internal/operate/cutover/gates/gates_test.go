@@ -137,6 +137,8 @@ func (f *fake) user(name string) {
 
 func newRig(t testing.TB, partitions int32) *rig {
 	r := &rig{t: t, src: newFake(t, "old", partitions), dst: newFake(t, "new", partitions)}
+	mirror := config.DefaultMirror()
+	mirror.Name = "dc1"
 	r.Options = Options{
 		Clusters: cutover.Clusters{
 			Mirror: "dc1", Source: r.src.client(), Destination: r.dst.client(),
@@ -144,7 +146,7 @@ func newRig(t testing.TB, partitions int32) *rig {
 			Whole:    func(name string) bool { return r.Topic(name) },
 			Progress: func() verdict.Progress { return r.progress },
 		},
-		Config: new(config.DefaultMirror()), Login: config.Destination{Bootstrap: []string{"new:9092"}}, Ledger: r,
+		Config: &mirror, Login: config.Destination{Bootstrap: []string{"new:9092"}}, Ledger: r,
 		Listeners: []config.Listener{{}, {Cutover: "dc1", BrokerPorts: config.PortRange{First: 100, Last: 101}}},
 		ACLs:      func(context.Context, string) (*control.ACLs, error) { return &r.acls, nil },
 		Groups:    func(func(_, _, _ string) bool) []control.Group { return r.synced },
