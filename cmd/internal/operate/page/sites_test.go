@@ -56,7 +56,7 @@ func twoSites(t *testing.T, keys string) (primary, standby instance, link *relay
 		c, err := config.Parse(fmt.Appendf(nil, `
 listeners: [{address: %q, broker_ports: "%d-%d"}]
 clusters: [{name: primary, bootstrap: [%q]}, {name: standby, bootstrap: [%q]}]
-mirrors: [{name: dc1, topics: {include: [orders]}, metadata_refresh: 1s, retry_backoff_max: 1s%[8]s}]
+mirrors: [{name: dc1, topics: {include: ['orders.*']}, metadata_refresh: 1s, retry_backoff_max: 1s%[8]s}]
 admin: {address: %[6]q}
 instance: {site: %[7]s, id: %[7]s-1}
 limits: {drain_timeout: 100ms}
