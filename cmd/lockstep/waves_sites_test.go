@@ -35,6 +35,8 @@ func TestWavesAtTwoSites(t *testing.T) {
 		s.Says("describe --mirror middle", 0, "MIRRORING")
 		s.Says("verify --mirror middle", 0, "")
 		s.Says("check", 0, "")
+		s.Says("drill", 0, "")
+		s.Says("drill --mirror middle", 0, "")
 		s.Says("failback --all", exitFailed, "")
 		stray := s.Connect("stray", s.Front("dc1"))
 		require.ErrorIs(s, stray.ProduceSync(s.Context(), &kgo.Record{Topic: "out", Value: []byte("x")}).FirstErr(), kerr.PolicyViolation)

@@ -51,11 +51,11 @@ type queue struct {
 	settled map[string]deliveries // what each group had when it was last done with everything
 }
 
-func (q *queue) startJava(group string) {
+func (q *queue) startJava(group string) (log string) {
 	dir := q.t.TempDir()
 	command, err := clients.JavaProgram(q.ctx, dir, "Sharer", sharerSource)
 	require.NoError(q.t, err)
-	log := filepath.Join(dir, "log")
+	log = filepath.Join(dir, "log")
 	p, err := testkafka.StartProcess(exec.Command(command[0], append(command[1:], q.address, group, jobsTopic)...), log)
 	require.NoError(q.t, err)
 	q.t.Cleanup(func() { _ = p.Kill() })
@@ -73,6 +73,7 @@ func (q *queue) startJava(group string) {
 		}
 		return got
 	}
+	return log
 }
 
 // startFranz starts a member that does what Sharer.java does.

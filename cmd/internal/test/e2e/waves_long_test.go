@@ -5,6 +5,7 @@ package e2e_test
 import (
 	"context"
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -26,7 +27,7 @@ type estateSite struct {
 	*e2e.Lockstep
 	t                   *testing.T
 	dir                 string
-	old                 *testkafka.Cluster
+	old, new            *testkafka.Cluster
 	source, destination string
 	ports               *testkafka.Ports
 }
@@ -46,8 +47,8 @@ func newEstateSite(ctx context.Context, t *testing.T, topics ...string) *estateS
 			},
 		})
 	}
-	s.old = cluster("old", s.source)
-	s.Lockstep = e2e.Prepare(t, &binary, e2e.Setup{Source: s.old, Destination: cluster("new", s.destination)})
+	s.old, s.new = cluster("old", s.source), cluster("new", s.destination)
+	s.Lockstep = e2e.Prepare(t, &binary, e2e.Setup{Source: s.old, Destination: s.new})
 	for _, topic := range topics {
 		_, err := adminOf(t, s.old).CreateTopic(ctx, 2, 1, nil, topic)
 		require.NoError(t, err)
@@ -126,4 +127,41 @@ func TestW30AForgottenWriterOnKafka(t *testing.T) {
 	}
 	require.NoError(t, c.Audit(ctx, s.way(s.plain())...))
 	t.Logf("%d records were acknowledged, and %d refused", c.Acknowledged("a"), c.Refused("forgotten"))
+}
+
+// Of two share consumers in Java, one moves ahead of its topic, and the other is forgotten.
+func TestW30ShareConsumersAndWavesOnKafka(t *testing.T) {
+	ctx := withTimeout(t, 4*time.Minute)
+	s := newEstateSite(ctx, t, jobsTopic)
+	text := fmt.Sprintf("listeners:\n%sdestination: {bootstrap: [%q]}\nmirrors: [{name: dc1, source: {bootstrap: [%q]}, topics: {include: [jobs]}, ",
+		s.listener(0, ", switch: dc1"), s.new.Bootstrap(), s.old.Bootstrap()) +
+		"groups: {interval: 1h}, waves: [{name: queue, clients: {ids: ['.*-moves-.*']}}, {name: writers, clients: {ids: [kgo]}, topics: [jobs]}]}]\nlimits: {drain_timeout: 1s}\n"
+	s.Reconfigure(func(o *e2e.Setup) { o.Config = func(string) string { return text } })
+	s.Launch()
+	q := &queue{t: t, ctx: ctx, address: s.front(0), groups: map[string]func() deliveries{}, written: map[job]bool{}, settled: map[string]deliveries{}}
+	backlog := q.write(0, "first", "second")
+	logs := map[string]string{}
+	for _, group := range []string{"moves", "stays"} {
+		setShare(ctx, t, s.old, group, jobsTopic, 0)
+		logs[group] = q.startJava(group)
+	}
+	q.done(backlog)
+	gets := func(value string) {
+		j := q.write(0, value)[0]
+		await.Poll{Every: 100 * time.Millisecond, Limit: time.Minute}.Until(ctx, t, "the member gets "+value, func() bool { return len(q.groups["moves"]()[j]) > 0 })
+	}
+
+	s.comesTo(ctx, "switch --max-pause 60s --mirror queue")
+	gets("copied")
+	out, _ := s.CLI(ctx, "switch", "--check", "--mirror", "writers")
+	require.Regexp(t, `client "\S*-stays-\S*" at \S+ of mirror dc1 reads topic jobs of mirror writers`, out)
+	s.comesTo(ctx, "switch --max-pause 60s --mirror writers --force")
+	gets("written")
+	await.Poll{Every: 100 * time.Millisecond, Limit: time.Minute}.Until(ctx, t, "the forgotten member fails", func() bool {
+		printed, _ := os.ReadFile(logs["stays"]) // it is read again
+		return strings.Contains(string(printed), "TopicAuthorizationException")
+	})
+	for _, j := range backlog {
+		require.Len(t, q.groups["moves"]()[j], 1, "its start has moved with it")
+	}
 }
