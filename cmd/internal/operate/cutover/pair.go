@@ -31,10 +31,12 @@ type PairOptions struct {
 // Pair runs the switches of an installation at two sites. Every switch there is an attempt of the half that clients go to,
 // with the other half as its peer. Package sites has the rules.
 type Pair struct {
-	o        PairOptions
-	whole    *part
-	parts    atomic.Pointer[[]*part] // whole, and then its waves
-	arranged chan struct{}           // tells Run of a new layout
+	o     PairOptions
+	whole *part
+	parts atomic.Pointer[[]*part] // whole, and then its waves
+	// named has their names, and those of the waves that only a ledger knows. Where clients are must not depend on one file.
+	named    atomic.Pointer[[]string]
+	arranged chan struct{} // tells Run of a new layout
 }
 
 // part steers the front of the mirror, or of one of its waves. Each has its own switch in both ledgers.
@@ -52,6 +54,7 @@ func NewPair(o PairOptions) *Pair {
 	p := &Pair{o: o, arranged: make(chan struct{}, 1)}
 	p.whole = p.newPart(o.Mirror, o.Front)
 	p.parts.Store(&[]*part{p.whole})
+	p.named.Store(&[]string{o.Mirror})
 	for c, s := range o.Halves {
 		s.pair, s.cluster = p, sites.Cluster(c)
 	}
@@ -176,7 +179,10 @@ func (p *part) due(c sites.Cluster) (next ledger.Switch, due, unusual bool) {
 // untouched reports whether nothing suggests that the clients have left the first cluster without a trace in a switch.
 func (p *Pair) untouched() bool {
 	lost := func(x *ledger.Partition) bool { return x.Lost() != nil }
-	copies := slices.DeleteFunc(p.view(sites.Second).All(), func(x *ledger.Partition) bool { return x.Record == nil || ledger.DrillTopic(x.Topic) })
+	var copies []*ledger.Partition
+	for _, name := range *p.named.Load() {
+		copies = append(copies, p.o.Halves[sites.Second].partitions(name)...)
+	}
 	return !slices.ContainsFunc(p.view(sites.First).All(), lost) && !slices.ContainsFunc(p.view(sites.Second).All(), lost) &&
 		(len(copies) == 0 || slices.ContainsFunc(copies, func(x *ledger.Partition) bool { return !stopped(x) }))
 }

@@ -32,8 +32,8 @@ func (p *part) inUse() sites.Cluster {
 
 // States yields what both ledgers say of the mirror, and of each of its waves. It does not block.
 func (p *Pair) States(yield func(sites.States) bool) {
-	for _, x := range *p.parts.Load() {
-		if !yield(p.states(x.mirror)) {
+	for _, name := range *p.named.Load() {
+		if !yield(p.states(name)) {
 			return
 		}
 	}

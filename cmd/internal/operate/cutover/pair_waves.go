@@ -60,7 +60,9 @@ func (p *Pair) inherits(wave string, c sites.Cluster) bool {
 func (p *Pair) runWaves(ctx context.Context) {
 	ends := map[*part]func(){}
 	for {
+		wait := p.await(ctx, p.arranged)
 		fronts := maps.Clone(p.o.Halves[sites.Second].layout.Load().fronts)
+		p.named.Store(new(p.names(fronts)))
 		delete(fronts, p.o.Mirror)
 		for x, end := range ends {
 			if fronts[x.mirror] == x.front && ctx.Err() == nil {
@@ -79,11 +81,16 @@ func (p *Pair) runWaves(ctx context.Context) {
 		}
 		all := slices.SortedFunc(maps.Keys(ends), func(a, b *part) int { return strings.Compare(a.mirror, b.mirror) })
 		p.parts.Store(new(slices.Insert(all, 0, p.whole)))
-		select {
-		case <-p.arranged:
-		case <-ctx.Done():
-		}
+		wait()
 	}
+}
+
+func (p *Pair) names(fronts map[string]Front) []string {
+	names := append(slices.Collect(maps.Keys(fronts)), p.o.Mirror)
+	for _, n := range slices.Concat(wavenote.WaveNote.All(p.view(sites.First)), wavenote.WaveNote.All(p.view(sites.Second))) {
+		names = append(names, n.ID)
+	}
+	return slices.Compact(slices.Sorted(slices.Values(names)))
 }
 
 // start runs f on a goroutine. The caller must call end, which returns when f has.
