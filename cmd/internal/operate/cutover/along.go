@@ -121,13 +121,13 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 	if err != nil {
 		return got, err
 	}
-	from := a.m.Source
+	from, to := a.m.Source, a.m.Destination
 	if a.req.Back {
-		from = a.m.Destination
+		from, to = to, from
 	}
 	var places regroup.Places
 	if len(c.Groups) > 0 {
-		places, err = regroup.Find(ctx, from, c.has, func(topic string) bool { return c.estate.Staying(a.m.Mirror, topic) })
+		places, err = regroup.Find(ctx, from, to, c.has, func(topic string) bool { return c.estate.Staying(a.m.Mirror, topic) })
 	}
 	for _, of := range places.All() {
 		for topic := range of {

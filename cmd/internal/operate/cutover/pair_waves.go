@@ -160,7 +160,7 @@ func (s *Service) keepInputs(ctx context.Context, mirror string) {
 		}
 		try, cancel := context.WithTimeout(ctx, time.Minute)
 		e := second.estate(second.families(), mirror, nil)
-		places, err := regroup.Find(try, m.Destination, c.has, func(topic string) bool { return e.Staying(mirror, topic) })
+		places, err := regroup.Find(try, m.Destination, m.Source, c.has, func(topic string) bool { return e.Staying(mirror, topic) })
 		if err == nil && len(places.All()) > 0 && !reflect.DeepEqual(places, carried) {
 			if err = s.awaitOutput(try, mirror); err == nil {
 				err = places.CommitBack(try, m.Destination, m.Source, second.logOf)

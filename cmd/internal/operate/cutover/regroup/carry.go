@@ -5,24 +5,57 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/translate"
 )
 
-// Places says where groups of all kinds stand in topics that go on growing. So a share group's start counts even if it has no lag.
+// Places says where groups of all kinds stand in topics that go on growing.
 type Places struct{ committed, starts Offsets }
 
-// Find returns the places of the selected groups in the selected topics. Along with an error it returns those that it could read.
-func Find(ctx context.Context, cl *kgo.Client, group, topic func(string) bool) (Places, error) {
-	committed, err := Committed(ctx, cl, group, topic)
-	starts, failed := startsOf(ctx, cl, group, topic)
-	for _, of := range starts {
-		of.KeepFunc(func(o kadm.Offset) bool { return o.At >= 0 })
-	}
+// Find returns the places of the selected groups in the selected topics of from, for a move to another cluster. Along with an
+// error it returns those that it could read.
+func Find(ctx context.Context, from, to *kgo.Client, group, topic func(string) bool) (Places, error) {
+	committed, err := Committed(ctx, from, group, topic)
+	starts, failed := growingStarts(ctx, from, to, group, topic)
 	return Places{committed, starts}, errors.Join(err, failed)
+}
+
+// growingStarts puts a share group that is done with a partition, or would begin at its end, at an end that was read before the
+// group's state. A later end would skip the records in between.
+func growingStarts(ctx context.Context, from, to *kgo.Client, group, topic func(string) bool) (Offsets, error) {
+	starts, err := startsOf(ctx, from, group, topic)
+	if len(starts) == 0 {
+		return nil, err
+	}
+	var topics []string
+	for _, of := range starts {
+		topics = slices.AppendSeq(topics, maps.Keys(of))
+	}
+	ends, err := ask.Offsets(ctx, from, logread.Stable, slices.Compact(slices.Sorted(slices.Values(topics)))...)
+	ours, theirs, failed := Way{From: from, To: to, Group: group, Topic: topic}.read(ctx, startsOf)
+	if err = cmp.Or(err, failed); err != nil {
+		return nil, err
+	}
+	for name, of := range ours {
+		beginAtEnd(ctx, from, name, of, theirs[name])
+		of.Each(func(o kadm.Offset) {
+			switch end := ends.Of(o.Topic, o.Partition); {
+			case end.Err == nil && (o.At == epoch.MaxVirtualOffset || o.Metadata == noLag && o.At < end.Offset):
+				o.At = end.Offset
+				of[o.Topic][o.Partition] = o
+			case o.At == epoch.MaxVirtualOffset: // the partition is newer than the reading
+				of.Delete(o.Topic, o.Partition)
+			}
+		})
+	}
+	return ours, nil
 }
 
 // All returns them by group. A change of a group's offsets changes p.

@@ -93,3 +93,22 @@ func TestCarryShareGroupsBack(t *testing.T) {
 	}
 	require.Equal(t, map[string]int64{"moved": 6, "done": 10, "stayed": 8, "reset": 2, "beyond": 10, "no start": 10, "no start here": 4}, got)
 }
+
+func TestFindPutsShareGroupsThatWouldBeginAtTheEndThere(t *testing.T) {
+	from, to := tenRecords(t), tenRecords(t)
+	set := func(cl *kgo.Client, group string, at int64) {
+		require.NoError(t, commitStarts(t.Context(), kadm.NewClient(cl), group, kadm.Offsets{"orders": {0: {At: at}}}))
+	}
+	set(to, "no start here", 4)
+	for group, at := range map[string]int64{"lags": 7, "done": 10, "no start": -1, "no start here": -1} {
+		set(from, group, at)
+	}
+	all := func(string) bool { return true }
+	places, err := Find(t.Context(), from, to, all, all)
+	require.NoError(t, err)
+	got := map[string]int64{}
+	for group, of := range places.All() {
+		of.Each(func(o kadm.Offset) { got[group] = o.At })
+	}
+	require.Equal(t, map[string]int64{"lags": 7, "done": 10, "no start": 10}, got)
+}
