@@ -444,6 +444,27 @@ func TestW11BackToAClusterThatHasNotFollowed(t *testing.T) {
 	})
 }
 
+// The primary has entered the topic into its ledger, but waits for a dead instance before it follows.
+func TestW11BackToAClusterThatWasAboutToFollow(t *testing.T) {
+	runTwoSites(t, func(s *twoSites) {
+		s.mirrorKeys = ", metadata_refresh: 1s"
+		clients := s.begin()
+		s.switchTo(primary, standby)
+		require.NoError(s, s.instances[standby].Kill())
+		s.write(clients[primary], "lost with the standby")
+		s.await(10*time.Second, func() error {
+			if said := s.run(primary, "describe"); !strings.Contains(said, "LOG_ALIGNMENT") {
+				return fmt.Errorf("%s", said)
+			}
+			return nil
+		})
+		s.clusters[standby].Down()
+		require.Contains(s, s.run(primary, "switch --to primary --lost"), "topic t has not followed")
+		s.write(clients[primary], "back")
+		require.Equal(s, []string{"back"}, s.read(primary)[2:])
+	})
+}
+
 // startPart runs a site's part of an installation in two parts. The one at the standby has the front.
 func (s *twoSites) startPart(site string) {
 	front, peer := "", ""

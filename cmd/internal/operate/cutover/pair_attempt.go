@@ -136,7 +136,9 @@ func (a *attempt) unfollowed(ctx context.Context, got *arrived) (raise int32) {
 	ends, err := readEnds(ctx, a.m.Destination, a.s.concerns(a.m))
 	topics := map[string]bool{}
 	for k := range ends.of {
-		if p := a.s.o.View.Partition(k.Topic, k.Partition); p == nil || p.Record == nil || p.Record.Begun() && p.Mark() != a.st.Seq {
+		p := a.s.o.View.Partition(k.Topic, k.Partition)
+		// A stop before the first alignment leaves the log as it was.
+		if p == nil || p.Record == nil || p.Record.Begun() && (p.Mark() != a.st.Seq || stopped(p) && p.Record.Left == nil) {
 			topics[k.Topic] = true
 		}
 	}
