@@ -244,6 +244,9 @@ func (r *run) settle(ctx context.Context, _ plot.Step) error {
 	defer mirror.close()
 	// A process looks at the topics when it starts.
 	maps.DeleteFunc(r.unseen, func(_ string, c change) bool { return !r.Has(slow) || p != nil && !p.started.Before(c.at) })
+	if r.Has(sites) { // only the verdict tells there, and it may be as old as the last look at the topics
+		backoff.Sleep(ctx, 3*metadataRefresh)
+	}
 	err := poll(ctx, func() error {
 		complaints, err := r.troubles(ctx)
 		if err != nil {

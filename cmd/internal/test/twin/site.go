@@ -86,6 +86,8 @@ const (
 	served     = "served.yaml"
 	allTopics  = `include: [".*"]`
 	mirrorName = "dc1"
+
+	metadataRefresh = 500 * time.Millisecond
 )
 
 func (at *site) configOf(p *process, c Clusters, s plot.History) string {
@@ -124,7 +126,7 @@ func (at *site) configOf(p *process, c Clusters, s plot.History) string {
 	if s.Has(slow) {
 		line("    metadata_refresh: 1h")
 	} else {
-		line("    metadata_refresh: 500ms\n    groups: {interval: 1s}")
+		line("    metadata_refresh: %v\n    groups: {interval: 1s}", metadataRefresh)
 	}
 	line("    retry_backoff_max: 1s")
 	line("admin: {address: %q}", p.addr(adminPort))
