@@ -2,7 +2,9 @@ package mirror
 
 import (
 	"cmp"
+	"context"
 	"slices"
+	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
@@ -51,4 +53,11 @@ func (m *Manager) Topics() (rows []TopicStatus, left int) {
 func (m *Manager) Unselected(r *ledger.Record) bool {
 	s := m.source(r.Mirror)
 	return s != nil && s.topics.Unselected(r)
+}
+
+// Echoes reports whether a mirror's source copies a topic from this destination. It goes by the source's ledger as read after
+// since, and is false if that can't be read.
+func (m *Manager) Echoes(ctx context.Context, mirror, topic string, since time.Time) bool {
+	s := m.source(mirror)
+	return s != nil && s.topics.Echoes(ctx, topic, since)
 }

@@ -125,6 +125,8 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer follow sites: create beta 1; write beta 0 4; switch; switch; check; switch; delete beta; create beta 1; write beta 0 5; switch",
 		// An offset that arrived after the stop counted as a client's own, so it came back after its deletion.
 		"peer sites: create alpha 1; commit readers alpha 0 9; second; switch; restart peer; reset readers alpha 0 3; kill first; delete-offset readers alpha 0; settle; switch",
+		// A switch right after a lost site's return took a topic that needed a failback for an echo, and left its records behind.
+		"follow peer sites: create beta 2; commit readers beta 1 5; transact beta 1 2; settle; write beta 2 9; lose; commit readers beta 1 11; switch",
 		// Fresh histories seldom compact a topic that has hidden records.
 		"peer: create alpha 1; write alpha 0 3; stray-write alpha 0; settle; write alpha 0 2; switch; config alpha cleanup.policy=compact; write alpha 0 1",
 		// The advice after a loss of most topics must end it too.

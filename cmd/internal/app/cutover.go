@@ -5,6 +5,7 @@ import (
 	"context"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/cutover"
 	"github.com/lockstep-kafka/lockstep/internal/config"
@@ -35,6 +36,10 @@ func (h *half) newCutover(c *config.Config) *cutover.Service {
 			if m := h.mirrors.manager(); m != nil {
 				m.ReadAhead(ctx, name)
 			}
+		},
+		Echoes: func(ctx context.Context, name, topic string, since time.Time) bool {
+			m := h.mirrors.manager()
+			return m != nil && m.Echoes(ctx, name, topic, since)
 		},
 		Uses: uses,
 		Split: func(s *waves.Selection) map[string]cutover.Front {

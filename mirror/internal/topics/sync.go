@@ -227,7 +227,7 @@ func (s *Syncer) factsOf(ctx context.Context, t *Topic, l life, have *kadm.Topic
 		f.Source = Unknown // the list may be older than the deletion
 	case l.stage == Retired && l.note.Mirror != s.o.Name && f.Source == Other:
 		f.Ledger = Ended // the note bars only the topic of another source
-	case !l.Begun && have == nil && l.stage != Retired && s.echoes(ctx, l.Topic, listed):
+	case !l.Begun && have == nil && l.stage != Retired && s.Echoes(ctx, l.Topic, listed):
 		f.Source = Echo
 	case l.stage == Following && f.Source == Same && t.Source.ID == (kadm.TopicID{}) && len(t.Source.Partitions) > int(l.Partitions):
 		same, err := s.continues(ctx, l.Topic)

@@ -165,9 +165,9 @@ func echoed() error {
 	return refuse(fault.Loop, "the source mirrors it from here, directly or over other clusters: it is an ordinary topic here")
 }
 
-// echoes reports whether a Lockstep in front of the source mirrors a topic from here. A copy that an operator has
+// Echoes reports whether a Lockstep in front of the source mirrors a topic from here. A copy that an operator has
 // stopped there counts too, while a front shows this cluster: its clients may have deleted the topic here.
-func (s *Syncer) echoes(ctx context.Context, topic string, since time.Time) bool {
+func (s *Syncer) Echoes(ctx context.Context, topic string, since time.Time) bool {
 	_, proxied := s.theirs.Followed()
 	if !proxied {
 		return false

@@ -47,6 +47,7 @@ type arrival struct {
 	st      ledger.Switch
 	force   bool
 	without without
+	began   time.Time
 
 	first    *finalEnds
 	still    ends              // the source's, once they stood still
@@ -58,7 +59,7 @@ type arrival struct {
 
 // arrive mirrors up to the source's ends and stops there. The partitions take no writes until the switch is pointed.
 func (s *Service) arrive(ctx context.Context, m *Mirror, st ledger.Switch, force bool, first *finalEnds, step stepper) (arrived, error) {
-	a := &arrival{s: s, m: m, st: st, force: force || st.Lost, first: first, without: first.without, given: map[partkey.Key]ledger.ID{}}
+	a := &arrival{s: s, m: m, st: st, force: force || st.Lost, first: first, without: first.without, began: time.Now(), given: map[partkey.Key]ledger.ID{}}
 	a.Warnings = a.without.warnings()
 	for _, x := range []struct {
 		name        string
@@ -99,7 +100,7 @@ func (a *arrival) sourceEnds(ctx context.Context, stable bool) (ends, error) {
 	if err != nil {
 		return e, unreadEnds(err)
 	}
-	return e, a.s.withoutEchoes(ctx, a.m, e)
+	return e, a.withoutEchoes(ctx, e)
 }
 
 // awaitStill waits until the source's ends are final and can be fetched. Mostly the first reading shows that. A writer
@@ -111,7 +112,7 @@ func (a *arrival) awaitStill(ctx context.Context) (err error) {
 		listing.Go(func() { a.here, _ = listTopics(ctx, a.m.Destination, a.m) }) // without an answer, the ledger's topics have to do
 	}
 	if a.still, err = a.first.get(ctx); err == nil {
-		err = a.s.withoutEchoes(ctx, a.m, a.still)
+		err = a.withoutEchoes(ctx, a.still)
 	}
 	if err != nil || !a.still.unsettled() {
 		return err
@@ -319,16 +320,6 @@ func (a *arrival) compare(ctx context.Context) error {
 	last, err := a.sourceEnds(ctx, false)
 	if err != nil {
 		return err
-	}
-	// An original that was taken over behind the fence had passed for an echo before.
-	first, err := a.first.get(ctx)
-	if err != nil {
-		return err
-	}
-	for k, was := range first.of {
-		if a.still.of[k] == nil && last.of[k] != nil {
-			a.still.of[k] = was
-		}
 	}
 	grown, _, _ := growth(a.still, last)
 	a.withoutOrphans(last)

@@ -126,6 +126,7 @@ func (r *rig) start(id string, mirrors bool) *instance {
 		ID: id, View: view, Writer: writer, Logger: log, Fronts: map[string]Front{testMirror: i},
 		Control: control.New(control.Options{View: view, Writer: writer, ID: id, Mirrors: []control.Mirror{{Name: testMirror}}, RunsMirrors: true}),
 		Drain:   func(context.Context) error { return nil },
+		Echoes:  func(context.Context, string, string, time.Time) bool { return false },
 	})
 	i.SetMirrors(map[string]*Mirror{testMirror: {
 		Clusters:      Clusters{Mirror: testMirror, Destination: r.client(r.dst), Topic: filter.Match},

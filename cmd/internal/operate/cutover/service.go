@@ -31,7 +31,9 @@ type Options struct {
 	Control *control.Service
 	Fronts  map[string]Front // by mirror
 	// Drain returns when the writes to mirror topics that began before the call have ended.
-	Drain  func(context.Context) error
+	Drain func(context.Context) error
+	// Echoes reports whether a mirror's source copies a topic from here, by its ledger as read after since.
+	Echoes func(ctx context.Context, mirror, topic string, since time.Time) bool
 	Logger *slog.Logger
 	// ReadAhead prepares the stop of a mirror's partitions on this instance.
 	ReadAhead func(ctx context.Context, mirror string)

@@ -60,26 +60,28 @@ func (a *arrival) carryTopics(ctx context.Context) error {
 }
 
 // withoutEchoes removes the source's copies of this cluster's own topics from a reading of its ends, because clients will
-// find the originals here. A Lockstep in front of the source shows such a copy under the original's id.
-func (s *Service) withoutEchoes(ctx context.Context, m *Mirror, e ends) error {
-	others := map[string]bool{}
+// find the originals here. A Lockstep in front of the source shows such a copy under the original's id. It does the same with
+// one that has failed over and has the clients' records, so only its ledger tells them apart.
+func (a *arrival) withoutEchoes(ctx context.Context, e ends) error {
+	echoes := map[string]bool{}
 	for k := range e.of {
-		if !s.o.View.Topic(k.Topic) {
-			others[k.Topic] = true
+		if !a.s.o.View.Topic(k.Topic) {
+			echoes[k.Topic] = true
 		}
 	}
-	if len(others) == 0 {
+	if len(echoes) == 0 {
 		return nil
 	}
-	there := selected(e.topics, m)
-	here, err := listTopics(ctx, m.Destination, m)
+	there := selected(e.topics, a.m)
+	here, err := listTopics(ctx, a.m.Destination, a.m)
 	if err != nil {
 		return fmt.Errorf("the cluster that clients go to does not answer: %w", err)
 	}
-	maps.DeleteFunc(e.of, func(k partkey.Key, _ *end) bool {
-		id := here[k.Topic].id
-		return others[k.Topic] && !id.IsZero() && id == there[k.Topic].id
-	})
+	for topic := range echoes {
+		id := here[topic].id
+		echoes[topic] = !id.IsZero() && id == there[topic].id && a.s.o.Echoes(ctx, a.m.Mirror, topic, a.began)
+	}
+	maps.DeleteFunc(e.of, func(k partkey.Key, _ *end) bool { return echoes[k.Topic] })
 	return nil
 }
 
