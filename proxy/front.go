@@ -13,6 +13,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/returnnote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/txnnote"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
@@ -176,7 +177,8 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 	case f.twin != nil:
 		r.handler, as = at.handlers, epoch.SideDestination
 		if raise > 0 {
-			r.handler, r.through = switched.NewReturn(raise, moving), &route{cluster: r.cluster, handler: at.handlers}
+			r.handler = switched.NewReturn(raise, moving).WithEnds(returnnote.Get(at.view, f.mirror))
+			r.through = &route{cluster: r.cluster, handler: at.handlers}
 		}
 		book, noted = txnnote.OfCluster(book, f.sideOf(side.Other()).book(f.mirror))
 	case side == epoch.SideSource:

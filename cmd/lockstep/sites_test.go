@@ -420,6 +420,20 @@ func TestW11BackToAClusterThatHasNotFollowed(t *testing.T) {
 		s.run(primary, "switch --to standby --lost")
 		s.write(clients[primary], "lost with the standby")
 		seen := epoch()
+		// This consumer is away until the primary has grown beyond its position.
+		host := s.Net.Host(primary, "reader")
+		reader := s.Client(host, instanceIP(primary)+":9092", kgo.ConsumeTopics("t"))
+		readsUpTo := func(last string) (values []string) {
+			ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
+			defer cancel()
+			for !slices.Contains(values, last) {
+				require.NoError(s, ctx.Err(), "it has read %q", values)
+				reader.PollFetches(ctx).EachRecord(func(r *kgo.Record) { values = append(values, string(r.Value)) })
+			}
+			return values
+		}
+		readsUpTo("lost with the standby")
+		host.SetDown(true)
 		s.lose(standby)
 		s.clusters[primary].Up()
 		s.await(time.Minute, func() error {
@@ -430,7 +444,10 @@ func TestW11BackToAClusterThatHasNotFollowed(t *testing.T) {
 		})
 		s.write(clients[primary], "back")
 		require.Greater(s, epoch(), seen)
-		require.Equal(s, []string{"back"}, s.read(primary)[2:])
+		s.write(clients[primary], "further")
+		require.Equal(s, []string{"back", "further"}, s.read(primary)[2:])
+		host.SetDown(false)
+		require.Equal(s, []string{"back", "further"}, readsUpTo("further"))
 
 		s.clusters[standby].Up()
 		s.link(false)

@@ -5,6 +5,9 @@ import (
 	"math"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger/returnnote"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
@@ -29,6 +32,7 @@ type Handler interface {
 type Return struct {
 	order producers.Order
 	raise int32
+	ends  returnnote.Ends
 	at    time.Time // when the clients came back; zero if that was before this process began
 }
 
@@ -64,11 +68,17 @@ func (r *Return) Outgoing(hdr protocol.RequestHeader, asked bool, body ...[]byte
 		return nil
 	}
 	if r.raise > 0 {
-		_ = protocol.AdjustRequestEpochs(hdr.Key, hdr.Version, body[0], r.lower)
+		lost, lower := r.lostPositions(hdr, body[0]), r.lower
+		if hdr.Key == protocol.KeyFetch && len(r.ends) > 0 {
+			lower = r.lowerOrRefuse
+		}
+		_ = protocol.AdjustRequestEpochs(hdr.Key, hdr.Version, body[0], lower)
 		switch version := hdr.Version; {
+		case len(lost) > 0:
+			return func(answer []byte) ([]byte, error) { return endAt(lost, version, answer) }
 		case hdr.Key == protocol.KeyProduce:
 			r.renumber(version, body[0])
-		case hdr.Key == protocol.KeyFetch && version >= fetchNamesLeader:
+		case hdr.Key == protocol.KeyFetch && (version >= fetchNamesLeader || len(r.ends) > 0):
 			return func(answer []byte) ([]byte, error) { return r.raiseFetch(version, answer) }
 		}
 	}
@@ -104,8 +114,12 @@ func (r *Return) raiseFetch(version int16, body []byte) ([]byte, error) {
 	changed := false
 	for _, t := range a.Topics {
 		for i := range t.Partitions {
-			if l := &t.Partitions[i].CurrentLeader; l.Set && l.Epoch >= 0 {
+			p := &t.Partitions[i]
+			if l := &p.CurrentLeader; l.Set && l.Epoch >= 0 {
 				l.Epoch, changed = r.raised(l.Epoch), true
+			}
+			if p.ErrorCode == kerr.UnknownLeaderEpoch.Code && len(r.ends) > 0 { // see lowerOrRefuse
+				p.ErrorCode, changed = kerr.FencedLeaderEpoch.Code, true
 			}
 		}
 	}

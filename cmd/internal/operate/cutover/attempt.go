@@ -73,11 +73,12 @@ func (s *Service) Begin(ctx context.Context, r Request) (*Report, error) {
 	if r.SourceLost {
 		next.LimitMillis = armLimit.Milliseconds()
 	}
-	if err := s.propose(ctx, r.Mirror, next); err != nil {
-		return nil, unavailable(err)
-	}
 	if report.Attempt, report.Outcome = next.Attempt, Running; s.pair != nil && next.Settled() && s.mayHaveLeft(p) {
 		report.Data = "The clients may have been on the source. " + missingAfter(p.st.At)
+		report.Warnings, _ = s.noteReturn(ctx, p.m, next.Seq, true)
+	}
+	if err := s.propose(ctx, r.Mirror, next); err != nil {
+		return nil, unavailable(err)
 	}
 	a := &attempt{s: s, m: p.m, req: r, peer: p.peer, st: next, report: report, returning: s.pair != nil && s.wereHere(r.Mirror)}
 	select {

@@ -8,7 +8,9 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/returnnote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/txnnote"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
@@ -125,32 +127,48 @@ func raiseAbove(m *Mirror, states sites.States) int32 {
 	return max(states[sites.First].Raise, states[sites.Second].Raise) + 2*m.BumpStep
 }
 
-// unfollowed looks for partitions that the clients have been on before, and that have not followed the lost source since.
-// If there are any, it takes back the report's bound on the loss, and returns the raise that the clients need.
+// unfollowed takes back the report's bound on the loss if clients come back to partitions that have not followed the lost source.
+// It returns the raise that they need then.
 func (a *attempt) unfollowed(ctx context.Context, got *arrived) (raise int32) {
-	if !a.req.SourceLost || !a.returning {
-		return 0
-	}
-	ctx, cancel := context.WithTimeout(ctx, askLimit)
-	defer cancel()
-	ends, err := readEnds(ctx, a.m.Destination, a.s.concerns(a.m))
-	topics := map[string]bool{}
-	for k := range ends.of {
-		p := a.s.o.View.Partition(k.Topic, k.Partition)
-		// A stop before the first alignment leaves the log as it was.
-		if p == nil || p.Record == nil || p.Record.Begun() && (p.Mark() != a.st.Seq || stopped(p) && p.Record.Left == nil) {
-			topics[k.Topic] = true
-		}
-	}
-	switch {
-	case len(topics) > 0:
-		got.Warnings = append(got.Warnings, "topic "+some(slices.Sorted(maps.Keys(topics)))+" has not followed the source, so all that clients wrote to it there is missing: restart its consumers")
-	case err == nil:
+	warnings, behind := a.s.noteReturn(ctx, a.m, a.st.Seq, a.req.SourceLost && a.returning)
+	if got.Warnings = append(got.Warnings, warnings...); !behind {
 		return 0
 	}
 	got.Data = got.besideZeroLoss(unknownLoss)
 	got.Facts = got.Data
 	return raiseAbove(a.m, a.s.pair.states(a.m.Mirror))
+}
+
+// noteReturn tells the fronts where the logs end that the state seq has not stopped. Unless the clients come back from a lost
+// source, it only removes what an earlier return has noted. behind says that there may be such logs.
+func (s *Service) noteReturn(ctx context.Context, m *Mirror, seq int64, fromLost bool) (warnings []string, behind bool) {
+	ctx, cancel := context.WithTimeout(ctx, askLimit)
+	defer cancel()
+	var here ends
+	var unread error
+	if fromLost {
+		here, unread = readEnds(ctx, m.Destination, s.concerns(m))
+	}
+	noted := returnnote.Ends{}
+	for k := range here.of {
+		p := s.o.View.Partition(k.Topic, k.Partition)
+		// A stop before the first alignment leaves the log as it was.
+		if p == nil || p.Record == nil || p.Record.Begun() && (p.Mark() != seq || stopped(p) && p.Record.Left == nil) {
+			noted[k.Topic] = nil
+		}
+	}
+	for _, k := range slices.SortedFunc(maps.Keys(here.of), partkey.Compare) {
+		if of, ok := noted[k.Topic]; ok {
+			noted[k.Topic] = append(of, here.of[k].log)
+		}
+	}
+	if len(noted) > 0 {
+		warnings = append(warnings, "topic "+some(slices.Sorted(maps.Keys(noted)))+" has not followed the source, so all that clients wrote to it there is missing: restart its consumers")
+	}
+	if err := returnnote.Put(ctx, s.o.View, s.o.Writer, m.Mirror, noted); err != nil { // nothing may keep clients on a lost source
+		warnings = append(warnings, "consumers that have read further on the source may skip records here: "+err.Error())
+	}
+	return warnings, len(noted) > 0 || unread != nil
 }
 
 // wereHere reports whether the clients have been on this half's cluster before, or may have been.
