@@ -15,7 +15,7 @@ func (n *Note) Scope() Scope {
 		return PerOriginal
 	case "fate":
 		return AfterTopic
-	case "acls-asked", "begin-decided", "drill-result", "entity-configs", "fence-problems", "groups-reach", "rate-limit", "rate-use", "source-loss", "switch-along", "switch-report", "watch", "wave", "zero-loss", "zero-loss-lift":
+	case "acls-asked", "begin-decided", "drill-result", "entity-configs", "fence-problems", "groups-reach", "rate-limit", "rate-use", "return-ends", "source-loss", "switch-along", "switch-report", "watch", "wave", "zero-loss", "zero-loss-lift":
 		return PerMirror
 	case "clients", "status-details", "status-report", "uses":
 		return PerInstance

@@ -10,7 +10,7 @@ import (
 
 // note holds the ends of the logs that had not followed a lost cluster. It has the mirror's name as its id, so a front that
 // has read the switch's decision has read it.
-var note = ledger.Declare[Ends]("return-ends", ledger.PerMirror, "00000000")
+var note = ledger.Declare[Ends]("return-ends", ledger.PerMirror, "7815ee7b")
 
 // Ends has each topic's offsets, in the order of its partitions.
 type Ends map[string][]int64
