@@ -127,6 +127,8 @@ func TestHistoriesThatFoundFaults(t *testing.T) {
 		"peer sites: create alpha 1; commit readers alpha 0 9; second; switch; restart peer; reset readers alpha 0 3; kill first; delete-offset readers alpha 0; settle; switch",
 		// A switch right after a lost site's return took a topic that needed a failback for an echo, and left its records behind.
 		"follow peer sites: create beta 2; commit readers beta 1 5; transact beta 1 2; settle; write beta 2 9; lose; commit readers beta 1 11; switch",
+		// Two instances announced partitions of two topics of one name, and the earlier topic's waited for ever.
+		"peer follow: create alpha 2; create gamma 1; write gamma 0 9; config gamma max.message.bytes=; delete alpha; create alpha 1; second; create beta 2; write beta 0 9; write gamma 0 3; settle",
 		// Fresh histories seldom compact a topic that has hidden records.
 		"peer: create alpha 1; write alpha 0 3; stray-write alpha 0; settle; write alpha 0 2; switch; config alpha cleanup.policy=compact; write alpha 0 1",
 		// The advice after a loss of most topics must end it too.

@@ -15,6 +15,9 @@ import (
 // owns. It returns ErrPending while another instance's partitions have none.
 func (s *Syncer) records(ctx context.Context, t *Topic, listed time.Time) error {
 	name := t.Source.Topic
+	if err := s.dropStrays(ctx, t); err != nil {
+		return err
+	}
 	var missing []int32
 	for p := range int32(len(t.Source.Partitions)) {
 		if s.local.View.Partition(name, p) == nil {
@@ -40,6 +43,27 @@ func (s *Syncer) records(ctx context.Context, t *Topic, listed time.Time) error 
 	}
 	if pending {
 		return ErrPending
+	}
+	return nil
+}
+
+// dropStrays removes this instance's first records of an earlier topic of the same name. Another instance may have begun the
+// copy of its successor without seeing them, and they would never run.
+func (s *Syncer) dropStrays(ctx context.Context, t *Topic) error {
+	id, begun := ledger.ID(t.Source.ID), false
+	var strays []*ledger.Partition
+	s.local.View.EachOf(t.Source.Topic, func(e *ledger.Partition) {
+		switch {
+		case Begun(e):
+			begun = begun || e.Record.SourceTopicID == id
+		case e.Record != nil && e.Record.SourceTopicID != id && s.local.Owned.Has(e.Home):
+			strays = append(strays, e)
+		}
+	})
+	for i := 0; begun && i < len(strays); i++ {
+		if err := s.local.remove(ctx, strays[i]); err != nil {
+			return err
+		}
 	}
 	return nil
 }
