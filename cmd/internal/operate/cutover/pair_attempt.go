@@ -153,7 +153,7 @@ func (s *Service) noteReturn(ctx context.Context, m *Mirror, seq int64, fromLost
 	for k := range here.of {
 		p := s.o.View.Partition(k.Topic, k.Partition)
 		// A stop before the first alignment leaves the log as it was.
-		if p == nil || p.Record == nil || p.Record.Begun() && (p.Mark() != seq || stopped(p) && p.Record.Left == nil) {
+		if p == nil || p.Record == nil || !p.Record.Begun() || p.Mark() != seq || stopped(p) && p.Record.Left == nil {
 			noted[k.Topic] = nil
 		}
 	}
