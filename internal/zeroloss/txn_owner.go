@@ -75,6 +75,9 @@ func (x Index) Release(k partkey.Key, r Run, fresh bool) (free bool, step *Step)
 // keep a hole. end is where the partition's copy ends, and the journal must be sealed and trusted. A commit without an intent has
 // not passed a front, and its marker decides.
 func (x Index) Keeps(k partkey.Key, r Run, end int64) bool {
+	if r.Marker < x.s.Part(k).MostStable { // an earlier owner has released it, and the journal may have forgotten it since
+		return true
+	}
 	t, found := x.find(k, r)
 	if !found {
 		return r.Commit

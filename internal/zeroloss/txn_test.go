@@ -91,3 +91,12 @@ func TestTransactionsAreProtectedOnlyWhenEarlierOnesHaveArrived(t *testing.T) {
 	m.append(Entry{Exact: s.At})
 	require.True(t, s.Transactions(Others{}).Protected)
 }
+
+// A successor finds an aborted transaction in the spool. If it left that out, the report would name its offsets as lost.
+func TestAFailoverKeepsWhatAnEarlierOwnerHasReleased(t *testing.T) {
+	m, _ := inFlight()
+	k, aborted := middle[0], Run{Identity: Identity{Producer: 8}, First: 1, Marker: 3}
+	require.False(t, m.journal.Index().Keeps(k, aborted, 5))
+	m.append(Entry{Marks: []Mark{{Topic: k.Topic, Partition: k.Partition, Token: 1, Safe: 5, Stable: 4}}})
+	require.True(t, m.journal.Index().Keeps(k, aborted, 5))
+}
