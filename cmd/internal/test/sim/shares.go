@@ -62,7 +62,7 @@ func (a *auditor) shares() error {
 				a.excuses["a share group has got a record again"]++
 			}
 			delete(missing, d.place)
-		case w != nil && (w.fate == aborted || w.fate == unknown && w.topic == ordersTopic):
+		case w != nil && (w.fate == aborted || w.fate == denied || w.fate == unknown && w.topic == ordersTopic):
 		case w != nil && cmp.Or(a.lossAt(d.at), a.lossAt(w.told)) != nil: // it may get a record long before the commit
 			a.excuses["a consumer has read a record that was lost with the source"]++
 		case w != nil && a.lossBefore(d.at) != nil && slices.Contains(a.lossBefore(d.at).assured.Whole, w.topic):
