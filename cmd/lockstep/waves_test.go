@@ -133,6 +133,22 @@ func TestAWaveIsCutOutAndPutBackWithoutACopy(t *testing.T) {
 	})
 }
 
+// The wave's switch has counted further than its mirror's, and its partitions were stopped by its last state.
+func TestAWaveIsPutBackOnTheDestination(t *testing.T) {
+	onPipeline(t, estate.WithPeer, "", func(s *estate.Site, c *estate.Crowd) {
+		cutOut(s, "{name: all, clients: {networks: [0.0.0.0/0]}, topics: [in, out]}")
+		for _, line := range []string{"--mirror all", "--mirror all --back", "--mirror all", "--mirror dc1"} {
+			s.ComesTo("switch "+line, 0, "Switched")
+		}
+		c.Restart([]string{"middle"}, func() {
+			s.Mirrors[0].Keys = estate.WithWaves()
+			s.Configure()
+			s.ComesTo("describe --topic in --json", 0, `"mirror": "dc1".*"mirror": "dc1"`)
+		})
+		s.Audit(c)
+	})
+}
+
 func TestInstancesWithOtherWavesRefuseASwitch(t *testing.T) {
 	onPipeline(t, estate.Alone, "", func(s *estate.Site, c *estate.Crowd) {
 		cutOut(s, sinkWave)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
@@ -126,14 +127,21 @@ func (s *Service) putBack(ctx context.Context) error {
 		mirror := wavenote.Whole(view, wave)
 		sel := s.selection(mirror)
 		if mirror == wave || sel == nil || s.selection(wave) != nil || len(wavenote.Dissenters(view, sel, time.Now())) > 0 ||
-			!wavenote.Together(view, wave, mirror) || len(s.partitions(wave)) > 0 {
+			!wavenote.Together(view, wave, mirror) {
 			continue
 		}
-		if next := view.Switch(mirror); next.Raise < view.Switch(wave).Raise { // its clients have seen those epochs (W11)
-			next.Seq, next.Raise = next.Seq+1, view.Switch(wave).Raise
+		// Its clients have seen the raised epochs (W11), and a partition takes writes only from the state on that has stopped it.
+		next, own, left := view.Switch(mirror), view.Switch(wave), len(s.partitions(wave)) > 0
+		if next.Raise < own.Raise || left && next.Side == epoch.SideDestination && next.Seq < own.Seq {
+			if next.Seq, next.Raise = next.Seq+1, max(next.Raise, own.Raise); next.Side == epoch.SideDestination {
+				next.Seq = max(next.Seq, own.Seq)
+			}
 			if err := s.propose(ctx, mirror, next); err != nil {
 				return err
 			}
+		}
+		if left {
+			continue
 		}
 		if err := s.o.Writer.PutNotes(ctx, wavenote.AlongNote.Tombstone(wave), wavenote.WaveNote.Tombstone(wave)); err != nil {
 			return err

@@ -45,6 +45,7 @@ type Crowd struct {
 	apps                 []App
 	producers, consumers sync.WaitGroup
 	quiet, end           context.CancelFunc
+	stops                map[string]func() (start func()) // by transactional application
 
 	mu               sync.Mutex
 	acked            map[string][]string        // values, by topic
@@ -57,7 +58,7 @@ type Crowd struct {
 // Start runs applications until [Crowd.End]. It must be called once.
 func (c *Crowd) Start(ctx context.Context, apps ...App) {
 	c.apps, c.acked, c.refused, c.got, c.waited = apps, map[string][]string{}, map[string]int{}, map[string]map[string]bool{}, map[string]time.Duration{}
-	c.repeats = map[string]int{}
+	c.repeats, c.stops = map[string]int{}, map[string]func() func(){}
 	ctx, c.end = context.WithCancel(ctx)
 	var producing context.Context
 	producing, c.quiet = context.WithCancel(ctx)
@@ -68,9 +69,30 @@ func (c *Crowd) Start(ctx context.Context, apps ...App) {
 		case len(a.Writes) == 0:
 			c.consumers.Go(func() { c.consume(ctx, a) })
 		default:
-			c.consumers.Go(func() { c.transform(ctx, a) })
+			c.startTransformer(ctx, a)
 		}
 	}
+}
+
+func (c *Crowd) startTransformer(ctx context.Context, a App) {
+	running, stop := context.WithCancel(ctx)
+	done := make(chan struct{})
+	c.consumers.Go(func() { defer close(done); c.transform(running, a) })
+	c.stops[a.ID] = func() (start func()) {
+		stop()
+		<-done
+		return func() { c.startTransformer(ctx, a) }
+	}
+}
+
+// Restart ends the transactional applications among ids, and starts them again when between has returned.
+func (c *Crowd) Restart(ids []string, between func()) {
+	for _, id := range ids {
+		if stop := c.stops[id]; stop != nil {
+			defer stop()()
+		}
+	}
+	between()
 }
 
 // End ends all applications.

@@ -50,7 +50,7 @@ func Play(w *world.World, seed uint64) {
 	if seed%2 == 0 {
 		h.asProposed()
 	} else {
-		h.atRandom()
+		h.atRandom(c)
 	}
 	if lost := h.rnd.IntN(3); h.keys != "" && lost < 2 {
 		h.Log(h.FailOver([]string{"old", "new"}[lost]))
@@ -134,7 +134,7 @@ func (h *history) asProposed() {
 	}
 }
 
-func (h *history) atRandom() {
+func (h *history) atRandom(c *Crowd) {
 	h.waves = make([]waves.Wave, 2+h.rnd.IntN(2))
 	for _, a := range h.apps {
 		w := &h.waves[h.rnd.IntN(len(h.waves))]
@@ -157,8 +157,15 @@ func (h *history) atRandom() {
 			h.ComesTo(h.line(name), 1, `Refused: client "app`)
 		}
 	}
+	// The manual asks for a restart of the transactional producers whose wave has been away.
+	var back []string
+	for _, w := range h.waves {
+		if moved, ever := h.moved[w.Name]; ever && !moved {
+			back = append(back, w.IDs...)
+		}
+	}
 	h.waves = slices.DeleteFunc(h.waves, func(w waves.Wave) bool { return !h.moved[w.Name] })
-	h.configure()
+	c.Restart(back, h.configure)
 }
 
 // works reports whether all applications could go on after a wave's switch.
