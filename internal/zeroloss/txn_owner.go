@@ -2,6 +2,7 @@ package zeroloss
 
 import (
 	"math"
+	"slices"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
@@ -75,12 +76,12 @@ func (x Index) Release(k partkey.Key, r Run, fresh bool) (free bool, step *Step)
 // keep a hole. end is where the partition's copy ends, and the journal must be sealed and trusted. A commit without an intent has
 // not passed a front, and its marker decides.
 func (x Index) Keeps(k partkey.Key, r Run, end int64) bool {
-	if r.Marker < x.s.Part(k).MostStable { // an earlier owner has released it, and the journal may have forgotten it since
+	if r.Marker != NoMarker && r.First < x.s.Part(k).MostStable { // an earlier owner has released it, and the journal may have forgotten it since
 		return true
 	}
 	t, found := x.find(k, r)
 	if !found {
-		return r.Commit
+		return r.Commit || x.succeeded(k, r)
 	}
 	for _, c := range t.Covers {
 		if c.Key() == k && c.End > end {
@@ -88,4 +89,15 @@ func (x Index) Keeps(k partkey.Key, r Run, end int64) bool {
 		}
 	}
 	return t.Outcome == Committed || t.Outcome == Aborted && r.Marker != NoMarker
+}
+
+// succeeded reports whether a run's producer has a later transaction in the partition. An aborted run must not count as left out
+// then, because that would stand for all its producer's records from there on.
+func (x Index) succeeded(k partkey.Key, r Run) bool {
+	for _, t := range x.s.txns {
+		if t.Producer == r.Producer && slices.ContainsFunc(t.Covers, func(c Cover) bool { return c.Key() == k && c.End > r.Marker }) {
+			return true
+		}
+	}
+	return false
 }

@@ -97,6 +97,13 @@ func TestAFailoverKeepsWhatAnEarlierOwnerHasReleased(t *testing.T) {
 	m, _ := inFlight()
 	k, aborted := middle[0], Run{Identity: Identity{Producer: 8}, First: 1, Marker: 3}
 	require.False(t, m.journal.Index().Keeps(k, aborted, 5))
-	m.append(Entry{Marks: []Mark{{Topic: k.Topic, Partition: k.Partition, Token: 1, Safe: 5, Stable: 4}}})
+	m.append(Entry{Marks: []Mark{{Topic: k.Topic, Partition: k.Partition, Token: 1, Safe: 5, Stable: 2}}}) // another one begins at 2
 	require.True(t, m.journal.Index().Keeps(k, aborted, 5))
+}
+
+// Late records are appended from a left-out transaction on, so the later one would be there twice.
+func TestAFailoverKeepsAnAbortThatItsProducerHasGoneBeyond(t *testing.T) {
+	m, commit := inFlight()
+	m.append(Entry{Step: &commit})
+	require.True(t, m.journal.Index().Keeps(middle[0], Run{Identity: commit.Identity, First: 0, Marker: 1}, 5))
 }
