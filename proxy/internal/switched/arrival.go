@@ -39,6 +39,17 @@ func signed(millis int32) int32 {
 	return (millis+3)/100*100 - 3
 }
 
+func takenByLockstep(h *producers.Holder) bool {
+	return h.TimeoutMillis == signed(h.TimeoutMillis) && h.TimeoutMillis >= minSigned
+}
+
+// startedHere reports whether a producer has got its identity from this cluster's coordinator. Both clusters count ids from 0, so
+// an adoption that this instance has not read yet may have the same one. Its sequences would then be passed on unlowered, and the
+// broker would take a later batch for a duplicate.
+func startedHere(client txnnote.Identity, now *producers.Holder) bool {
+	return txnnote.Of(now) == client.Real() && !takenByLockstep(now)
+}
+
 // arrival serves a request of a producer that has come from the other cluster and has no identity here yet.
 type arrival struct {
 	*Carried
@@ -87,7 +98,7 @@ func (a *arrival) look() {
 			case err != nil && !hidden:
 				a.x.After(arrivalPoll, a.look)
 			case a.adopted():
-			case a.stranger && (hidden || taken && txnnote.Of(now) == a.p.Client.Real()):
+			case a.stranger && (hidden || taken && startedHere(*a.p.Client, now)):
 				a.pass()
 			case taken:
 				a.awaitAdoption(now)
@@ -159,7 +170,7 @@ func (a *arrival) unused(now *producers.Holder) bool {
 
 // abandoned reports whether Lockstep has taken the id, and no producer has used it. No adoption may be on its way.
 func (a *arrival) abandoned(now *producers.Holder) bool {
-	return a.unused(now) && now.TimeoutMillis == signed(now.TimeoutMillis) && now.TimeoutMillis >= minSigned
+	return a.unused(now) && takenByLockstep(now)
 }
 
 // repeatsItsEnd reports whether the request is an EndTxn that the other cluster has carried out.

@@ -7,6 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/ledger/txnnote"
+	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
@@ -64,4 +66,11 @@ func FuzzRequests(f *testing.F) {
 			require.NoError(t, protocol.DecodeBody(hdr.Version, q.answerBody(49), kmsg.ResponseForKey(hdr.Key)))
 		}
 	})
+}
+
+func TestAnAdoptionWithTheClientsOwnIdentityIsNoStartHere(t *testing.T) {
+	client := txnnote.Identity{ID: 103}
+	require.True(t, startedHere(client, &producers.Holder{ProducerID: 103, TimeoutMillis: unknownTimeoutMillis}))
+	require.False(t, startedHere(client, &producers.Holder{ProducerID: 103, TimeoutMillis: signed(unknownTimeoutMillis)}))
+	require.False(t, startedHere(client, &producers.Holder{ProducerID: 104, TimeoutMillis: unknownTimeoutMillis}))
 }
