@@ -96,7 +96,7 @@ func TestWavesGoBack(t *testing.T) {
 }
 
 func TestAWaveKeepsTheSameOffsets(t *testing.T) {
-	onPipeline(t, estate.Alone, ", same_offsets: {enabled: true}", func(s *estate.Site, c *estate.Crowd) {
+	onPipeline(t, estate.Alone, ", same_offsets: {enabled: true, room_for: [out]}", func(s *estate.Site, c *estate.Crowd) {
 		cutOut(s, sinkWave, middleWave)
 		for _, name := range []string{"sinks", "middle", "dc1"} {
 			s.Switch(name)
