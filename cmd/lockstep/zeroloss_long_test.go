@@ -35,6 +35,8 @@ func TestSimWithZeroLoss(t *testing.T) {
 		// The owners lost their partitions with the destination, and forgot the batches whose answers were held (W3).
 		"sites peer zero far goon: blackout new; wait 3858; collapse",
 		"sites peer zero brokers goon: blackout new; wait 3638; collapse",
+		// The answer to a commit is lost at a switch. Only the epoch of its markers tells that it has succeeded.
+		"sites peer zero far txn: wait 4000; settle; begin-switch 379; mute new clients; wait 4939; probe",
 		// Two fronts lifted the hold at once, and the higher lift never ended.
 		"sites peer zero far goon: move-ledger 17955; settle",
 	))

@@ -18,6 +18,7 @@ import (
 //     So an idempotent producer from another cluster would be fenced by a namesake that has never written where it does.
 //   - InitProducerId with an outdated identity is fenced, and one for an unknown transactional id is granted (KIP-360).
 //   - A request's producer id must belong to its transactional id, and an outdated Produce begins no transaction.
+//   - With KIP-890, a transaction's markers have the next epoch. kfake raises it only after it has written them.
 //   - DescribeTransactions tells how and when the last transaction went.
 //   - DescribeProducers lists each producer that has written to a partition, also without an open transaction.
 //
@@ -132,11 +133,20 @@ func (c *coordinator) initProducerID(r *kmsg.InitProducerIDRequest) kmsg.Respons
 }
 
 func (c *coordinator) endTxn(r *kmsg.EndTxnRequest) kmsg.Response {
-	if h, known := c.holder(r.TransactionalID); known && h.open() {
-		c.past[r.TransactionalID].began = field(h.Value, "txStart").Interface().(time.Time)
+	h, known := c.holder(r.TransactionalID)
+	if !known || !h.open() {
+		return nil
+	}
+	c.past[r.TransactionalID].began = field(h.Value, "txStart").Interface().(time.Time)
+	if r.Version >= 5 && c.asked(r.TransactionalID) && r.ProducerID == h.id() && r.ProducerEpoch == h.epoch() {
+		field(h.Value, "epoch").SetInt(int64(r.ProducerEpoch) + 1)
+		writeMarkers(h.UnsafePointer(), r.Commit) // kfake then answers the request as one that is repeated
 	}
 	return nil
 }
+
+//go:linkname writeMarkers github.com/twmb/franz-go/pkg/kfake.(*pidinfo).endTx
+func writeMarkers(holder unsafe.Pointer, commit bool)
 
 func (c *coordinator) describe(r *kmsg.DescribeTransactionsRequest) kmsg.Response {
 	answer := r.ResponseKind().(*kmsg.DescribeTransactionsResponse)

@@ -140,19 +140,43 @@ func coordinatorFacts(t testing.TB, cl *kgo.Client) *producer {
 	return successor
 }
 
+// markerFacts checks that under KIP-890 a marker has the epoch after that of its records.
+func markerFacts(t testing.TB, client func(...kgo.Opt) *kgo.Client) {
+	const topic = "markers"
+	cl := client(kgo.TransactionalID(topic), kgo.ConsumeTopics(topic), kgo.KeepControlRecords())
+	_, err := kadm.NewClient(cl).CreateTopic(t.Context(), 1, 1, nil, topic)
+	require.NoError(t, err)
+	for _, end := range []kgo.TransactionEndTry{kgo.TryCommit, kgo.TryAbort} {
+		require.NoError(t, cl.BeginTransaction())
+		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: topic}).FirstErr())
+		require.NoError(t, cl.EndTransaction(t.Context(), end))
+	}
+	var epochs []int16
+	for len(epochs) < 4 {
+		cl.PollFetches(t.Context()).EachRecord(func(r *kgo.Record) { epochs = append(epochs, r.ProducerEpoch) })
+	}
+	require.Equal(t, []int16{0, 1, 1, 2}, epochs)
+}
+
 func TestCoordinator(t *testing.T) {
 	Run(t, Options{}, func(w *World) {
 		c := w.Cluster(ClusterOptions{ID: "fake", IP: "127.0.0.1", Brokers: 1})
 		coordinatorFacts(w.T, w.Client(w.Net.Host("", "test"), c.Addr(0), kgo.MaxVersions(kversion.V3_7_0())))
+		markerFacts(w.T, func(opts ...kgo.Opt) *kgo.Client { return w.Client(w.Net.Host("", "test"), c.Addr(0), opts...) })
 	})
 }
 
 func TestCoordinatorOnKafka(t *testing.T) {
 	testkafka.Require(t)
-	cl, err := kgo.NewClient(kgo.SeedBrokers(testkafka.Start(t, testkafka.Options{Name: "real"}).Bootstrap()), kgo.MaxVersions(kversion.V3_7_0()))
-	require.NoError(t, err)
-	defer cl.Close()
-	p := coordinatorFacts(t, cl)
+	broker := testkafka.Start(t, testkafka.Options{Name: "real"})
+	client := func(opts ...kgo.Opt) *kgo.Client {
+		cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(broker.Bootstrap()))...)
+		require.NoError(t, err)
+		t.Cleanup(cl.Close)
+		return cl
+	}
+	p := coordinatorFacts(t, client(kgo.MaxVersions(kversion.V3_7_0())))
+	markerFacts(t, client)
 
 	// This is why an old request must not be passed on (W21). kfake has no such rule.
 	require.NoError(t, p.begin())
