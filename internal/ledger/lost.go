@@ -69,6 +69,13 @@ func (v *View) vouch() {
 // its entries as they were, and they may be the last copy.
 func (v *View) Gone() bool { return v.gone.Load() }
 
+// TopicID returns the id of the topic that a guarded view reads. It is zero before the first look, and on brokers without ids.
+func (v *View) TopicID() ID {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return *cmp.Or(v.topicID, &ID{})
+}
+
 // errGone is retriable, because a broker that has just started may know no topics.
 var errGone = fmt.Errorf("the ledger's topic was deleted: %w", kerr.UnknownTopicOrPartition)
 

@@ -66,14 +66,19 @@ func (e *replacedError) Error() string {
 // watchDestination returns a *replacedError when the destination has become
 // another cluster, and nil when ctx ends.
 func (h *half) watchDestination(ctx context.Context) error {
+	if h.goneUnread(ctx) {
+		h.log.Error("starting over, because the ledger's topic went before it was read to its end")
+		return &replacedError{of: h.name, at: time.Now(), onlyLedger: true}
+	}
 	var known identity
 	topics := mirrorTopics{}
-	for looks := 0; h.waitView(ctx) && ctx.Err() == nil; backoff.Sleep(ctx, destinationEvery) {
+	for looks := 0; ctx.Err() == nil; backoff.Sleep(ctx, destinationEvery) {
 		now, err := h.identify(ctx)
 		switch {
 		case err != nil: // the ledger's reader reports a destination that is away
 		case known == identity{}:
-			known = now
+			// The cluster may have been replaced since the view has read it.
+			known = identity{cluster: now.cluster, hasLedger: true, ledger: h.view.TopicID()}
 			topics.follow(h.view)
 		case now == known:
 			looks = 0
@@ -99,6 +104,22 @@ func (h *half) watchDestination(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// goneUnread waits for the first full read of the ledger, and reports whether its topic went instead. Such a view would
+// never get ready. It has served nothing, and the part that it holds is no copy of the ledger.
+func (h *half) goneUnread(ctx context.Context) bool {
+	for looks := 0; looks < replacedLooks; {
+		brief, cancel := context.WithTimeout(ctx, destinationEvery)
+		ready := h.waitView(brief)
+		if cancel(); ready || ctx.Err() != nil {
+			return false
+		}
+		if looks++; !h.view.Gone() {
+			looks = 0
+		}
+	}
+	return true
 }
 
 func (h *half) identify(ctx context.Context) (identity, error) {

@@ -47,7 +47,7 @@ func (h *half) remembered() []ledger.Entry {
 // ledgerRoutes hands out the last copy of a deleted ledger.
 func (h *half) ledgerRoutes() admin.Routes {
 	return admin.Routes{"GET " + rescue.Path: admin.Query(func(context.Context, url.Values) ([]ledger.Entry, error) {
-		if h.view.Gone() {
+		if h.view.Gone() && h.view.Ready() {
 			return h.view.Entries()
 		}
 		if entries := h.remembered(); entries != nil {
