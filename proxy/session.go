@@ -366,7 +366,7 @@ func (s *session) drain() {
 }
 
 // close ends the session, once. What is already on its way to either side still
-// gets there.
+// gets there, unless it is stuck.
 func (s *session) close(reason CloseReason, err error) {
 	if s.closed {
 		return
@@ -403,12 +403,14 @@ func (s *session) close(reason CloseReason, err error) {
 		s.client.Finish(s.p.limits().linger())
 	}
 	s.client.AtEnd(func() { s.p.countOut(s.ip) })
-	if s.upstream != nil {
-		if reason == ReasonProtocolError {
-			s.upstream.Abort()
-		} else {
-			s.upstream.Finish(s.p.limits().linger())
-		}
+	switch {
+	case s.upstream == nil:
+	case s.stuck():
+		eventloop.Reset(s.upstream)
+	case reason == ReasonProtocolError:
+		s.upstream.Abort()
+	default:
+		s.upstream.Finish(s.p.limits().linger())
 	}
 	s.abandonRequests()
 	s.release()

@@ -36,6 +36,12 @@ func (s *session) stale() bool {
 	return st.is && !st.never
 }
 
+// stuck reports whether the broker has left old requests unanswered. They may not have reached it, and after an orderly
+// close the kernel would deliver them whenever the link comes back.
+func (s *session) stuck() bool {
+	return s.fifo.len() > 0 && time.Since(s.active) >= staleAfter && !s.staleness.never
+}
+
 // dropsStale closes the session if the exchange's request is stale.
 func (x *exchange) dropsStale() bool {
 	if x.hdr.Key == protocol.KeyProduce {

@@ -9,28 +9,30 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
+
+func emptyProduce(acks byte) []byte {
+	return request(protocol.KeyProduce, 9, 2, nil, []byte{0, 0, acks, 0, 0, 0, 0, 1, 0})
+}
 
 func TestW21OldRequestsOfAClosedConnection(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("only Linux tells of a close behind unread bytes")
 	}
 	proxytest.LeakCheck(t)
-	produce := func(acks byte) []byte {
-		return request(protocol.KeyProduce, 9, 2, nil, []byte{0, 0, acks, 0, 0, 0, 0, 1, 0})
-	}
 	heartbeat := request(keyHeartbeat, 0, 2, nil, nil)
 	cases := []struct {
 		name           string
 		request        []byte
 		closes, passes bool
 	}{
-		{"one that streams", produce(1), true, false},
+		{"one that streams", emptyProduce(1), true, false},
 		{"one that is handled", request(protocol.KeyListOffsets, 1, 2, nil, nil), true, false},
 		{"its client still waits", heartbeat, false, true},
-		{"acks=0, and what follows it", append(produce(0), heartbeat...), true, true},
+		{"acks=0, and what follows it", append(emptyProduce(0), heartbeat...), true, true},
 	}
 	var clients []*rawClient
 	var got []chan []byte
@@ -67,5 +69,26 @@ func TestW21OldRequestsOfAClosedConnection(t *testing.T) {
 			require.Empty(t, b, c.name)
 		}
 		_ = clients[i].Close()
+	}
+}
+
+func TestW21AStuckConnectionIsReset(t *testing.T) {
+	for _, c := range []struct {
+		acks   byte
+		waited time.Duration
+		reset  bool
+	}{{1, 2 * staleAfter, true}, {1, 0, false}, {0, 2 * staleAfter, false}} {
+		bubble.Test(t, func(t *bubble.T) {
+			ended := make(chan error, 1)
+			client := dialRaw(t, testProxy(t, scriptedBroker(t, func(conn net.Conn) {
+				time.Sleep(time.Minute)                   // the broker hangs
+				_, err := conn.Write(answerFrame(3, nil)) // after an orderly close, only the second write would fail
+				ended <- err
+			}), nil))
+			client.send(append(emptyProduce(c.acks), request(keyHeartbeat, 0, 3, nil, nil)...))
+			time.Sleep(c.waited)
+			require.NoError(t, client.Close())
+			require.Equal(t, c.reset, <-ended != nil, "%+v", c)
+		})
 	}
 }

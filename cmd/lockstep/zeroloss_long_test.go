@@ -37,6 +37,8 @@ func TestSimWithZeroLoss(t *testing.T) {
 		"sites peer zero brokers goon: blackout new; wait 3638; collapse",
 		// The answer to a commit is lost at a switch. Only the epoch of its markers tells that it has succeeded.
 		"sites peer zero far txn: wait 4000; settle; begin-switch 379; mute new clients; wait 4939; probe",
+		// A commit had waited behind a cut link, and ended its producer's next transaction when that came back (W21).
+		"sites peer zero far: switch; wait 3323; pause output; wait 7; cut front-1 new; wait 6254; sever; probe; late",
 		// Two fronts lifted the hold at once, and the higher lift never ended.
 		"sites peer zero far goon: move-ledger 17955; settle",
 	))

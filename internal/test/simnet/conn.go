@@ -129,7 +129,7 @@ func (c *conn) end(reset bool) {
 	}
 }
 
-// abandon is the end of a connection whose process has died. Only the packets that are on their way still arrive.
+// abandon is the end of a connection that is reset, or whose process has died. Only the packets that are on their way still arrive.
 func (c *conn) abandon() {
 	was := c.closed
 	c.out = slices.DeleteFunc(c.out, func(p packet) bool {
@@ -232,7 +232,7 @@ func (c *conn) TryRead(b []byte) (int, error) {
 func (c *conn) TryWrite(b []byte) (int, error) { defer c.h.n.lock()(); return c.write(b) }
 func (c *conn) Notify(f func())                { defer c.h.n.lock()(); c.notify = f }
 func (c *conn) Close() error                   { defer c.h.n.lock()(); c.end(false); return nil }
-func (c *conn) Reset()                         { defer c.h.n.lock()(); c.end(true) }
+func (c *conn) Reset()                         { defer c.h.n.lock()(); c.abandon() }
 func (c *conn) LastReceived() time.Time        { defer c.h.n.lock()(); return c.received }
 func (c *conn) LocalAddr() net.Addr            { return tcp(c.local) }
 func (c *conn) RemoteAddr() net.Addr           { return tcp(c.remote) }
