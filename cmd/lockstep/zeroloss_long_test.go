@@ -29,7 +29,7 @@ func TestSimWithZeroLoss(t *testing.T) {
 		"sites peer zero far: pause orders; wait 74; lift; wait 1537; lose",
 		// A producer was fenced by what the coordinator remembered of its own earlier stay (W5).
 		"sites peer zero pair brokers far txn goon: wait 4000; switch; wait 9691; mute old new; wait 45; kill front-2; wait 2873; lose; settle; blackout new; wait 5299; lose",
-		"sites peer zero goon: wait 4000; switch; wait 23; kill peer-1; wait 4648; lose; late",
+		"sites peer zero goon: switch; wait 23; kill peer-1; wait 4648; lose; late",
 		// A successor left an aborted transaction out. The report named it as lost, and its producer's next one was appended again.
 		"sites peer zero far txn: elect old; wait 359; kill front-1; wait 12792; lose; late",
 		// The owners lost their partitions with the destination, and forgot the batches whose answers were held (W3).

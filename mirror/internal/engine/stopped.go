@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
@@ -206,9 +207,11 @@ func (p *stopped) unstartable(discard bool) string {
 }
 
 // leftEmpty reports whether a failback may cut the whole log if no pair says what the source shares with it. That is so when
-// the clients have left it without a fence for its copy, which had no record yet. theirs is nil until it has been read.
+// the clients have left it without a fence, and either log is a copy of the other that had no record at its stop. theirs is nil until
+// it has been read.
 func (p *Partition) leftEmpty(rec *ledger.Record, theirs *epoch.SourceRecord, id ledger.ID) bool {
 	self, source := p.eng.Clusters()
-	return theirs != nil && theirs.From == self && theirs.TopicID == books.IDText(id) && !replaced(rec, source, id) &&
-		p.eng.store.Switch(rec.Mirror).Unfenced
+	theyCopied := theirs != nil && theirs.From == self && theirs.TopicID == books.IDText(id)
+	weCopied := slices.ContainsFunc(rec.Pairs, func(pair ledger.Pair) bool { return pair.Cluster == source && pair.TopicID == id })
+	return (theyCopied || weCopied) && !replaced(rec, source, id) && p.eng.store.Switch(rec.Mirror).Unfenced
 }
