@@ -64,17 +64,17 @@ type worker interface {
 func assign[W worker](ws *Workers, have map[laneKey]W, want map[laneKey][]*Pipeline, addrs map[int32]string, start func(ws *Workers, broker int32, addr string) W) {
 	var none W
 	for k, ps := range want {
-		w := have[k]
-		if addr := addrs[k.broker]; w == none || w.address() != addr {
-			if w != none {
-				w.retire()
+		if old := have[k]; old != none {
+			if old.address() == addrs[k.broker] {
+				old.setParts(ps)
+				continue
 			}
-			w = start(ws, k.broker, addr)
-			have[k] = w
-			ctx := ws.ctx
-			ws.loops.Go(func() { w.run(ctx) })
+			old.retire()
 		}
-		w.setParts(ps)
+		w, ctx := start(ws, k.broker, addrs[k.broker]), ws.ctx
+		have[k] = w
+		w.setParts(ps) // before it runs, or no partition would hear of its first error
+		ws.loops.Go(func() { w.run(ctx) })
 	}
 	for k, w := range have {
 		if want[k] == nil {
