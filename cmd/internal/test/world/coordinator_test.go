@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
@@ -169,12 +170,7 @@ func TestCoordinator(t *testing.T) {
 func TestCoordinatorOnKafka(t *testing.T) {
 	testkafka.Require(t)
 	broker := testkafka.Start(t, testkafka.Options{Name: "real"})
-	client := func(opts ...kgo.Opt) *kgo.Client {
-		cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(broker.Bootstrap()))...)
-		require.NoError(t, err)
-		t.Cleanup(cl.Close)
-		return cl
-	}
+	client := func(opts ...kgo.Opt) *kgo.Client { return fakekafka.ClientAt(t, []string{broker.Bootstrap()}, opts...) }
 	p := coordinatorFacts(t, client(kgo.MaxVersions(kversion.V3_7_0())))
 	markerFacts(t, client)
 
