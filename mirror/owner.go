@@ -138,12 +138,19 @@ func (m *Manager) follow(ctx context.Context) error {
 	}
 }
 
-// takeFilled begins to acquire those of owns that have records, and returns the others, which can wait.
+// takeFilled begins to acquire those of owns that have records or are about to, and returns the others, which can wait.
 func (m *Manager) takeFilled(ctx context.Context, owns []int32) (empty []int32) {
 	var filled [ledger.Partitions]bool
 	missing := slices.DeleteFunc(slices.Clone(owns), m.owned.Has)
 	if len(missing) > 0 {
 		m.opts.View.Each(func(e *ledger.Partition) { filled[e.Home] = true })
+		for _, s := range m.sources {
+			for name, t := range s.topics.State().Topics {
+				for p := range t.Source.Partitions {
+					filled[home(name, p, m.opts.View.Partition(name, p))] = true
+				}
+			}
+		}
 	}
 	for _, n := range missing {
 		if filled[n] {

@@ -109,6 +109,7 @@ func (p *aligning) step(ctx context.Context) error {
 type sourceStart struct {
 	from conns.Leader
 	at   int64
+	end  int64 // 0 unless it is the partition's first leader, and has told its end
 	err  error
 }
 
@@ -131,6 +132,13 @@ func (p *aligning) askAhead(ctx context.Context, al *epoch.Alignment, src conns.
 	if src.Broker >= 0 {
 		asking.Go(func() {
 			early.at, early.err = p.eng.ends.src.Look(ctx, src.Addr, p.topic, p.partition, src.Epoch, conns.Earliest)
+		})
+	}
+	if src.Broker >= 0 && src.Epoch == 0 && al.Book.Log.Open() == nil {
+		asking.Go(func() {
+			if end, err := p.eng.ends.src.Look(ctx, src.Addr, p.topic, p.partition, src.Epoch, conns.Latest); err == nil {
+				early.end = end
+			}
 		})
 	}
 	r := p.eng.SourceLedger(ctx, p.topic, p.partition)
@@ -297,6 +305,10 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 	t := destlog.Tail{VEnd: min(al.Local.VEnd, o.VStart), ChainEnd: o.VStart, P: o.PStart, Position: max(o.VStart, b.Log.Start), Epoch: b.Log.Chain.Newest(), Gen: -1}
 	if anew {
 		t.VEnd = o.VStart
+	}
+	// All records of a new topic have its first leader's epoch, so the first one needs no ledger write of its own.
+	if untouched && start == 0 && early != nil && early.from == src && early.end > 0 {
+		b.Log = b.Log.WithEpoch(src.Epoch, start)
 	}
 	t.OpenAt = !anew && (step.Same > step.T && len(step.Pair.LeftOut()) > 0 || step.Pair.Part() && step.Holder == epoch.HeldByUs)
 	if step.Shadow {
