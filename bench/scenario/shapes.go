@@ -56,7 +56,7 @@ func shapes(l *lab.Lab, o Options) (out []*Scenario) {
 			},
 		}
 		for _, name := range []string{report.Subject, copier, tunedCopier} {
-			s.Runs = append(s.Runs, Run{Peer: name, Do: func(ctx context.Context, _ int) (samples []report.Sample, _ error) {
+			s.Runs = append(s.Runs, Run{Peer: name, Warms: i == 0 && name == report.Subject, Do: func(ctx context.Context, _ int) (samples []report.Sample, _ error) {
 				for _, log := range logs {
 					v, err := log.copy(ctx, w, name)
 					if err != nil {

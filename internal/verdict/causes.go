@@ -94,6 +94,9 @@ func (s *Sample) behind(r *Reading, loss time.Duration) Trouble {
 		t.Cause, t.Remedy = "the copy has not reached the source's end yet", "The lag shrinks. Wait until it has caught up."
 	case r.Safe.IsZero() && r.Gain == 0 && r.Still < s.Quiet:
 		t.Cause = "the copy has only just begun"
+	case r.Distant && stood == "":
+		t.Cause = "Lockstep writes one batch of a partition in each round trip, and the destination is too far away for these records"
+		t.Remedy = "Run Lockstep beside the destination, or spread the records over more partitions."
 	case r.Queued:
 		t.Cause, t.Remedy = "fetched records wait for the destination, which takes them too slowly", "Look at the load, the disks and the replicas of the destination's brokers."
 	case stood != "" && r.Held != nil:

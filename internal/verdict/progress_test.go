@@ -31,6 +31,7 @@ func TestBacklog(t *testing.T) {
 			lagging(r, 1e6)
 			r.Queued, r.Singly = true, "each has its own LogAppendTime"
 		}},
+		"a long way":  {37, "one batch of a partition in each round trip", func(_ *world, r *Reading) { lagging(r, 1e6); r.Queued, r.Distant = true, true }},
 		"a slow disk": {37, "wait for the destination", func(_ *world, r *Reading) { lagging(r, 1e6); r.Queued = true }},
 		"a slow link": {37, "the link", func(_ *world, r *Reading) { lagging(r, 1e6) }},
 		"taking turns": {74, "the link", func(w *world, r *Reading) {

@@ -37,6 +37,7 @@ type Reading struct {
 	DestinationKind               string // the kind of DestinationError, if that is a problem which names its own remedy
 	Queued                        bool   // fetched records wait for the destination
 	Limited                       bool   // the mirror's limit in bytes per second holds it back
+	Distant                       bool   // the way to the destination limits it, and not the brokers
 	Singly                        string // why small batches are not merged, if their round trips hold it back
 	Held                          *ledger.Held
 	// Direct is when records were last found that somebody had written past the proxy. Removed is when the source was

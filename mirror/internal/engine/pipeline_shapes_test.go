@@ -105,5 +105,6 @@ func TestTheStatusSaysWhyBatchesGoSingly(t *testing.T) {
 		var reading judged.Reading
 		r.eng.Partition("t", 0).Measure(&reading, time.Now())
 		require.Equal(t, "each has its own LogAppendTime, and an instance of an earlier release runs", reading.Singly)
+		require.True(t, reading.Distant)
 	})
 }

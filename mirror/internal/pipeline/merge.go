@@ -114,6 +114,14 @@ func (p *Pipeline) singly() string {
 	return ""
 }
 
+// distant reports whether batches queue up because each takes a round trip, of which the way is the larger part. mu is held.
+func (p *Pipeline) distant() bool {
+	if len(p.queue) < 2 || p.trip() <= slowTrip || p.ws.DestPool == nil {
+		return false
+	}
+	return max(p.trips[0], p.trips[1]) < 2*p.ws.DestPool.Way()
+}
+
 // beginGathering prepares for the batches of an answer. mu is held.
 func (p *Pipeline) beginGathering(records []byte) {
 	if p.trips[1] == 0 && p.ws.DestPool != nil { // nothing has been written yet

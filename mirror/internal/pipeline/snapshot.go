@@ -16,6 +16,7 @@ type Snapshot struct {
 	Busy     bool // something is queued or in flight
 	InFlight bool
 	Limited  bool   // the limit in bytes per second has lately held it back
+	Distant  bool   // the way to the destination limits it
 	Singly   string // why a long queue of small batches is not merged, or ""
 	Asking   bool   // the source has objected to the end of the log
 	Error    string // the last one; empty after a success
@@ -78,7 +79,7 @@ func (p *Pipeline) snapshot() Snapshot {
 		Asking: p.todo.question != nil, Error: p.lastErr,
 		Expected: p.expected, Tail: p.tail, InHand: p.inHand(), Kept: max(p.tail.Position, min(w.SpooledEnd(), p.inHand())), MayShow: p.mayShow,
 		Caught: p.caught, Suspect: p.suspect, Foreign: p.foreign, PassedStart: p.start.passed, AllowedStart: p.allowedStart(),
-		Held: p.heldStatus(), Limited: p.limited(time.Now()), Singly: p.singly(), Window: WindowState{SpoolErr: p.spoolErr()},
+		Held: p.heldStatus(), Limited: p.limited(time.Now()), Singly: p.singly(), Distant: p.distant(), Window: WindowState{SpoolErr: p.spoolErr()},
 	}
 	if p.shadowing() && p.prepared() {
 		s.Shown = p.shown
