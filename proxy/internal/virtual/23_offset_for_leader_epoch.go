@@ -22,6 +22,9 @@ type epochLookup struct {
 	epoch   int32
 	end     int64
 
+	// anchor is the native span if the question to the broker also checks that it is sound. After a switch, librdkafka asks about
+	// each partition in a request of its own.
+	anchor *epoch.Span
 	check  nativeCheck
 	reader *reader
 }
@@ -63,6 +66,8 @@ func (h *Handlers) handleOffsetForLeaderEpoch(x Exchange, version int16, body []
 				p.LeaderEpoch = max(l.asked-l.log.Log.Bump, 0)
 				if l.native = asksBroker(l.log.Log, l.asked); l.native {
 					p.LeaderEpoch = l.asked - l.log.Log.Open().Bump
+				} else if s := nativeSpan(l.log.Log); s != nil && s.PStart > 0 && l.asked < l.log.Log.Chain.Newest() {
+					p.LeaderEpoch, l.anchor = s.PEpoch, s
 				}
 			}
 			f.parts = append(f.parts, l)
@@ -88,7 +93,12 @@ func (f *epochLookups) prepare(done func()) {
 			continue
 		}
 		l.check, l.reader = nativeCheck{key: l.key, log: l.log}, &reader{h: f.h, x: f.x, key: l.key, spent: &f.spent}
-		if checks = append(checks, &l.check); !l.native {
+		if l.anchor != nil && l.raw.EndOffset >= l.anchor.PStart {
+			f.x.State().cursor(l.key, l.log).sound = f.h.now()
+		} else {
+			checks = append(checks, &l.check)
+		}
+		if !l.native {
 			readers = append(readers, l.reader)
 		}
 	}
