@@ -46,6 +46,9 @@ func (r *run) insist(ctx context.Context, what string, try func() (ok bool, g ga
 		if strings.Contains(why, "(--max-pause)") {
 			return plot.Final(plot.Faultf("a switch hangs behind its fence", "%s", why))
 		}
+		if what == "the check" && tries == 1 && strings.Contains(why, "about to follow a command") {
+			promise = "" // a peer that has just come back is taking back the stops of an attempt that was given up
+		}
 		if g.Ready && what == "the switch" {
 			promise = "the gates say"
 		}
