@@ -25,6 +25,7 @@ func (m *Manager) groupSyncOf(s *source) {
 		Include: topicrules.Includes(s.o.Groups.Filter.rules()), Reach: s.groupReach, Notes: m.opts.View, PutNotes: m.opts.Writer.PutNotes,
 	}
 	o.Fenced, o.Gone, o.SourceNotes = s.behindFence, s.gone, s.sourceNotes
+	o.FencedReach = func() map[partkey.Key]groups.Reach { return s.reachOf(true) }
 	o.Left = s.goneGroups
 	o.Warn = func(texts []string) {
 		list := make([]Warning, len(texts))
@@ -82,16 +83,22 @@ func (s *source) behindFence() bool {
 
 // groupReach returns how far each partition of the mirror is. Group offsets wait for that, so that no group runs ahead
 // of its own output (R9).
-func (s *source) groupReach() map[partkey.Key]groups.Reach {
-	out, mine := make(map[partkey.Key]groups.Reach, s.reachSize.Load()), s.m.owned.Mine()
-	defer func() { s.reachSize.Store(int64(len(out))) }()
+func (s *source) groupReach() map[partkey.Key]groups.Reach { return s.reachOf(false) }
+
+// reachOf can leave out the topics that a switch has found quiet.
+func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
+	out, mine := map[partkey.Key]groups.Reach{}, s.m.owned.Mine()
+	if !onlyBusy {
+		out = make(map[partkey.Key]groups.Reach, s.reachSize.Load())
+		defer func() { s.reachSize.Store(int64(len(out))) }()
+	}
 	selected, fenced := map[string]bool{}, s.behindFence()
 	alongside := s.alongside(fenced)
 	drained, _ := completenote.DrainedNote.Shared(s.m.opts.View, s.o.Name) // without it, the source is asked for all ends
 	if drained != nil && (!fenced || drained.Seq != s.m.opts.View.Switch(s.o.Name).Seq) {
 		drained = nil
 	}
-	s.m.opts.View.Each(func(e *ledger.Partition) {
+	add := func(e *ledger.Partition) {
 		if e.Record == nil {
 			return
 		}
@@ -126,7 +133,12 @@ func (s *source) groupReach() map[partkey.Key]groups.Reach {
 			}
 		}
 		out[partkey.Key{Topic: e.Topic, Partition: e.Partition}] = r
-	})
+	}
+	for topic := range s.m.opts.View.Topics() {
+		if !onlyBusy || drained == nil || !drained.Quiet(topic) {
+			s.m.opts.View.EachOf(topic, add)
+		}
+	}
 	return out
 }
 

@@ -60,7 +60,7 @@ func (h stopsHost) CompareRetention(ctx context.Context) { h.s.refreshRetention(
 
 func (h stopsHost) Checkpoint(ctx context.Context) { h.s.m.checkpoint(ctx, h.s) }
 
-func (h stopsHost) CompleteGroups(ctx context.Context, parts []stops.Partition) (*groups.Completion, error) {
+func (h stopsHost) CompleteGroups(ctx context.Context, parts []stops.Partition, quiet map[string]bool) (*groups.Completion, error) {
 	if h.s.groups == nil {
 		return nil, nil
 	}
@@ -70,7 +70,14 @@ func (h stopsHost) CompleteGroups(ctx context.Context, parts []stops.Partition) 
 			bounds[p.Key()] = b
 		}
 	}
-	return h.s.groups.Complete(ctx, bounds)
+	return h.s.groups.Complete(ctx, bounds, quiet)
+}
+
+func (h stopsHost) Unsynced() map[string]bool {
+	if h.s.groups == nil {
+		return nil
+	}
+	return h.s.groups.Unsynced()
 }
 
 func (h stopsHost) Partition(topic string, partition int32) stops.Partition {

@@ -10,7 +10,8 @@ import (
 // dialAhead is how long a wave's switch waits for the connections that it doesn't share with the other waves.
 const dialAhead = time.Second
 
-// ReadAhead opens the connections that a mirror's switch will need behind its fence. It returns when it is done or ctx has ended.
+// ReadAhead opens the connections that a mirror's switch will need behind its fence, and finds its quiet topics. It returns when
+// it is done or ctx has ended.
 func (m *Manager) ReadAhead(ctx context.Context, mirror string) {
 	s := m.source(mirror)
 	if s == nil {
@@ -24,6 +25,7 @@ func (m *Manager) ReadAhead(ctx context.Context, mirror string) {
 		wg.Go(func() { s.groupIO.DialAhead(dialling) })
 	}
 	s.engine.Workers().AwaitLanes(dialling)
+	m.stops.Survey(mirror)
 	wg.Wait()
 }
 

@@ -168,7 +168,7 @@ func TestCarriedClientLeavesItsStandInW10(t *testing.T) {
 	c := r.broker(2)
 	broker := func() (id int32) {
 		factAsk[*kmsg.MetadataResponse](c, &kmsg.MetadataRequest{Version: 7})
-		_, err := r.onLoops(func(l *loop) int {
+		_, err := r.p.onLoops(func(l *loop) int {
 			r.sessionsOn(l, func(s *session) { id = s.brokerID })
 			return 0
 		})

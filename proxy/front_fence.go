@@ -51,7 +51,7 @@ func (f *Front) Fence(ctx context.Context) error {
 		f.mu.Unlock()
 	}
 	for {
-		busy, err := f.onLoops(f.unsettled)
+		busy, err := f.p.onLoops(f.unsettled)
 		switch {
 		case err != nil:
 			return err
@@ -85,7 +85,7 @@ func (f *Front) Drop() {
 	f.mu.Lock()
 	f.dropped = true
 	f.mu.Unlock()
-	_, _ = f.onLoops(func(l *loop) int { // a proxy that has ended has no connections
+	_, _ = f.p.onLoops(func(l *loop) int { // a proxy that has ended has no connections
 		f.sessionsOn(l, func(s *session) {
 			if s.upstream != nil {
 				f.tally.dropped.Add(1)
@@ -99,29 +99,6 @@ func (f *Front) Drop() {
 		}
 		return 0
 	})
-}
-
-// onLoops runs count on every event loop and adds up the results. The wait is short, because loops never block.
-func (f *Front) onLoops(count func(*loop) int) (sum int, err error) {
-	if !f.p.running.Load() {
-		return 0, nil
-	}
-	loops := f.p.engine.loops
-	counts := make(chan int, len(loops))
-	for _, l := range loops {
-		if !l.Post(func() { counts <- count(l) }) {
-			return 0, errEnded
-		}
-	}
-	for range loops {
-		select {
-		case n := <-counts:
-			sum += n
-		case <-f.p.ctx.Done():
-			return 0, errEnded
-		}
-	}
-	return sum, nil
 }
 
 // unsettled counts a loop's connections on which a broker may still handle a write.

@@ -38,7 +38,7 @@ func (f *Front) HoldTransactions(ctx context.Context) {
 	}
 	f.mu.Unlock()
 	for g.hold != nil && ctx.Err() == nil {
-		busy, err := f.onLoops(func(l *loop) (n int) {
+		busy, err := f.p.onLoops(func(l *loop) (n int) {
 			f.sessionsOn(l, func(s *session) {
 				if s.beginning(g.hold) {
 					n++

@@ -37,7 +37,7 @@ func TestHoldLetsTransactionsEndButNotBeginW18(t *testing.T) {
 			sent := make(chan error, 1)
 			next.Produce(t.Context(), kgo.StringRecord("next"), func(_ *kgo.Record, err error) { sent <- err })
 			eventually(t, "the next transaction waits", func() bool {
-				held, _ := k.onLoops(func(l *loop) (n int) {
+				held, _ := k.p.onLoops(func(l *loop) (n int) {
 					k.sessionsOn(l, func(s *session) {
 						if s.visit.held {
 							n++

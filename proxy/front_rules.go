@@ -39,7 +39,7 @@ func (f *Front) Settle(ctx context.Context) error {
 	f.round++
 	for round := f.round; ; backoff.Sleep(ctx, fencePoll) {
 		over := ctx.Err() != nil
-		busy, err := f.onLoops(func(l *loop) (n int) {
+		busy, err := f.p.onLoops(func(l *loop) (n int) {
 			f.sessionsOn(l, func(s *session) {
 				if s.unsettledSince(round, over) {
 					n++

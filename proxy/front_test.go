@@ -133,7 +133,7 @@ func TestFrontStartsShutW12(t *testing.T) {
 		r.holds()
 		r.fence()
 		// Waiting at a shut front is neither idleness nor a missing handshake.
-		_, err := r.onLoops(func(l *loop) int {
+		_, err := r.p.onLoops(func(l *loop) int {
 			r.sessionsOn(l, func(s *session) { s.started, s.active = time.Time{}, time.Time{}; s.look() })
 			return 0
 		})

@@ -111,7 +111,7 @@ func (f *Front) Holdup() string {
 		return ""
 	}
 	found := make(chan string, len(f.p.engine.loops))
-	n, _ := f.onLoops(func(l *loop) int { // a proxy that has ended has no clients
+	n, _ := f.p.onLoops(func(l *loop) int { // a proxy that has ended has no clients
 		var texts []string
 		f.sessionsOn(l, func(s *session) {
 			if text := s.holdup(g); text != "" {

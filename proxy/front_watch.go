@@ -68,7 +68,7 @@ func (x *exchange) Closed() *waves.Rules { return x.s.Closed() }
 
 // brief tells the guard of a Produce whom to tell what it sees, and what is closed.
 func (s *session) brief(p *guard.Produce) {
-	if p.Door, p.Closed = nil, nil; s.rules() != nil {
+	if p.Writer, p.Door, p.Closed = s, nil, nil; s.rules() != nil {
 		p.Door, p.Closed = s, s.Closed()
 	} else {
 		s.visit.watch.missed = true

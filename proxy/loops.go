@@ -22,6 +22,7 @@ type engine struct {
 type loop struct {
 	*eventloop.Loop
 	sessions map[*session]struct{}
+	watches  map[*writeWatch]struct{}
 	orphans  map[eventloop.Conn]*Front // broker connections that have writes under way and no client
 	frames   [][]byte                  // free frame buffers
 	large    sync.Pool                 // free frame buffers above frameKeep, as *[]byte
@@ -45,7 +46,9 @@ func newEngine(on network.Net, n int, log *slog.Logger) (*engine, error) {
 }
 
 func newLoop(l *eventloop.Loop) *loop {
-	return &loop{Loop: l, sessions: make(map[*session]struct{}), orphans: make(map[eventloop.Conn]*Front), holding: make(map[*session]struct{})}
+	return &loop{
+		Loop: l, sessions: map[*session]struct{}{}, watches: map[*writeWatch]struct{}{}, orphans: map[eventloop.Conn]*Front{}, holding: map[*session]struct{}{},
+	}
 }
 
 // next returns the loop with the fewest connections. Equal loops take turns,
@@ -68,4 +71,27 @@ func (e *engine) passing() (n int64) {
 		n += l.Held() - l.whole.Load()
 	}
 	return n
+}
+
+// onLoops runs count on every event loop and adds up the results. The wait is short, because loops never block.
+func (p *Proxy) onLoops(count func(*loop) int) (sum int, err error) {
+	if !p.running.Load() {
+		return 0, nil
+	}
+	loops := p.engine.loops
+	counts := make(chan int, len(loops))
+	for _, l := range loops {
+		if !l.Post(func() { counts <- count(l) }) {
+			return 0, errEnded
+		}
+	}
+	for range loops {
+		select {
+		case n := <-counts:
+			sum += n
+		case <-p.ctx.Done():
+			return 0, errEnded
+		}
+	}
+	return sum, nil
 }

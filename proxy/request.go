@@ -128,6 +128,7 @@ func (s *session) consume(b []byte) int {
 		}
 		s.requests++
 		s.visit.note(head.key)
+		s.beginTouching(head)
 		s.wakeIfStuck(head)
 		s.introduce(head, start)
 		total := protocol.FrameSizeLen + head.size
@@ -321,6 +322,9 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 			return
 		}
 		x.refuseStalled()
+	}
+	if h.key == protocol.KeyDeleteRecords {
+		s.touchTrimmed(x)
 	}
 	x.guarded = guard.Concerns(h.key, h.version, frame, len(frame))
 	s.lookInto(x, h)

@@ -11,6 +11,7 @@ import (
 	"runtime/debug"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -62,6 +63,7 @@ type session struct {
 	req     requestParser
 	resp    responseParser
 	fifo    fifo
+	touched ledger.Touched // by the requests since the broker had last handled all
 	held    heldAnswers
 	waiting *exchange // a whole handled request, until its turn comes
 	x       *exchange // the exchange that runs

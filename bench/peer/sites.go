@@ -35,10 +35,10 @@ func StartSites(ctx context.Context, l *lab.Lab, near, far LockstepOptions, maxP
 }
 
 // StartAlone starts one instance, which only moves the clients of its Front to far.
-func StartAlone(ctx context.Context, l *lab.Lab, o LockstepOptions, maxPause time.Duration) (*Sites, error) {
+func StartAlone(ctx context.Context, l *lab.Lab, o LockstepOptions) (*Sites, error) {
 	o.Front = true
 	ls, err := StartLockstep(ctx, l, o)
-	return &Sites{Near: ls, Far: ls, Mirror: "bench", program: l.Program("lockstep"), maxPause: maxPause}, err
+	return &Sites{Near: ls, Far: ls, Mirror: "bench", program: l.Program("lockstep")}, err
 }
 
 // End stops both instances.

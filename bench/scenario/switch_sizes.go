@@ -31,7 +31,7 @@ func sizes(l *lab.Lab) []*Scenario {
 		switchAmongQuiet(l),
 		sized{
 			name: "switch-50000", title: fmt.Sprintf("%s, %d of them busy", plural(topics*each, "partition"), busyPartitions),
-			about:  "Both clusters are kfake, which runs inside the bench. One instance mirrors, and there is no way back. `--max-pause` is " + switchPause.String() + ", so that a slow switch is measured instead of given up.",
+			about:  "Both clusters are kfake, which runs inside the bench. One instance mirrors, and there is no way back. `--max-pause` has its default.",
 			topics: topics, each: each, busy: busyPartitions, times: 1, lay: onFakes,
 		}.scenario(l),
 		manyWaves(l),
@@ -79,7 +79,7 @@ func (z sized) run(ctx context.Context, w *way) (map[string]float64, error) {
 	near.Topics, far.Topics, near.Profile, far.Profile = topics, topics, z.name+"-near", z.name+"-far"
 	var s *peer.Sites
 	if z.times == 1 {
-		s, err = peer.StartAlone(ctx, w.Lab, far, switchPause)
+		s, err = peer.StartAlone(ctx, w.Lab, far)
 	} else {
 		s, err = peer.StartSites(ctx, w.Lab, near, far, 0)
 	}

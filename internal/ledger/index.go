@@ -29,6 +29,7 @@ const indexShards = 256
 type topicSlots struct {
 	slots   atomic.Pointer[[]atomic.Pointer[slot]]
 	entries atomic.Int32       // partitions with an entry
+	version atomic.Uint64      // see View.TopicVersion
 	own     atomic.Pointer[ID] // the id that a record last named as the destination's
 }
 
@@ -117,8 +118,9 @@ func (x *index) add(sl *slot) {
 // moved updates the index after a slot's snapshot has changed. It reports whether the set of topics or of their ids has
 // changed.
 func (x *index) moved(sl *slot, before, after *Partition) (changed bool) {
+	t := x.topic(sl.topic)
+	t.version.Add(1)
 	if had, has := before != nil, after != nil; had != has {
-		t := x.topic(sl.topic)
 		switch {
 		case has && t.entries.Add(1) == 1:
 			x.shown.Add(1)
@@ -131,7 +133,7 @@ func (x *index) moved(sl *slot, before, after *Partition) (changed bool) {
 	x.aliases.replace(sourceTopicID(before), sourceTopicID(after), sl.topic)
 	was, is := topicID(before), topicID(after)
 	if was != is && !is.IsZero() {
-		x.topic(sl.topic).own.Store(new(is))
+		t.own.Store(new(is))
 	}
 	return x.ids.replace(was, is, sl.topic) || changed
 }

@@ -39,6 +39,8 @@ func (n *Note) Scope() Scope {
 		return AfterTopic
 	case n.matches("txn-adoption.*"):
 		return PerMirror
+	case n.matches("touched.*"):
+		return PerInstance
 	case n.matches("switch.*"):
 		return PerMirror
 	case n.matches("switch-complete.*"):

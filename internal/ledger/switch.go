@@ -263,9 +263,9 @@ func (v *View) outdated(mirror string) (es []entry) {
 	return es
 }
 
-// PutMember stores an instance's acknowledgement and returns when the view shows it.
-func (w *Writer) PutMember(ctx context.Context, mirror, instance string, m Member) error {
-	return w.PutNotes(ctx, memberNote.With(url.PathEscape(instance)).New(mirror, m))
+// PutMember stores an instance's acknowledgement, after any notes that go with it, and returns when the view shows it.
+func (w *Writer) PutMember(ctx context.Context, mirror, instance string, m Member, with ...*Note) error {
+	return w.PutNotes(ctx, append(with, memberNote.With(url.PathEscape(instance)).New(mirror, m))...)
 }
 
 // memberships returns tombstones for an instance's acknowledgements.
@@ -273,6 +273,9 @@ func (v *View) memberships(instance string) (es []entry) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for mirror, members := range v.switches.members {
+		if n := touchedNote.With(url.PathEscape(instance)).Find(v, mirror); n != nil {
+			es = append(es, entry{key: n.Key()})
+		}
 		if _, ok := members[instance]; ok {
 			es = append(es, entry{key: memberNote.With(url.PathEscape(instance)).Tombstone(mirror).Key()})
 		}

@@ -239,6 +239,14 @@ func (v *View) EachOf(topic string, f func(*Partition)) {
 	}
 }
 
+// TopicVersion rises after each change of a record, a checkpoint or a command of a topic. It takes no lock.
+func (v *View) TopicVersion(topic string) uint64 {
+	if t := v.index.topic(topic); t != nil {
+		return t.version.Load()
+	}
+	return 0
+}
+
 // Instances are the registered instances, sorted by id.
 func (v *View) Instances() []*Instance {
 	v.mu.Lock()

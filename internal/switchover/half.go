@@ -57,7 +57,7 @@ type Copier interface {
 	Echoes(ctx context.Context, mirror, topic string, since time.Time) bool
 	// AwaitsSource reports whether the other cluster has yet to stop a partition for a switch.
 	AwaitsSource(mirror, topic string, partition int32) bool
-	// ReadAhead opens the connections that a mirror's switch will need.
+	// ReadAhead opens the connections that a mirror's switch will need, and finds its quiet topics.
 	ReadAhead(ctx context.Context, mirror string)
 	// SettleGroups returns when the mirrors have ended their commits for groups that are behind a sibling's fence.
 	SettleGroups(context.Context) error

@@ -1,33 +1,46 @@
 package switchover
 
 import (
+	"iter"
+	"maps"
+	"slices"
+
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
 // Partitions returns a mirror's partitions in no order, without those of a drill.
-func (s *Half) Partitions(mirror string) (out []*ledger.Partition) {
-	s.View.Each(func(p *ledger.Partition) {
-		if p.Record != nil && p.Record.Mirror == mirror && !ledger.DrillTopic(p.Topic) {
-			out = append(out, p)
+func (s *Half) Partitions(mirror string) []*ledger.Partition {
+	return s.PartitionsOf(mirror, maps.Keys(s.View.Topics()))
+}
+
+// PartitionsOf is Partitions for some topics.
+func (s *Half) PartitionsOf(mirror string, topics iter.Seq[string]) (out []*ledger.Partition) {
+	for topic := range topics {
+		if ledger.DrillTopic(topic) {
+			continue
 		}
-	})
+		s.View.EachOf(topic, func(p *ledger.Partition) {
+			if p.Record != nil && p.Record.Mirror == mirror {
+				out = append(out, p)
+			}
+		})
+	}
 	return out
 }
 
 // Concerns returns a function that reports whether a switch moves a topic: the mirror selects it, still mirrors it,
 // or has moved it before.
 func (s *Half) Concerns(m *Mirror) func(topic string, internal bool) bool {
-	known := map[string]bool{}
-	for _, p := range s.Partitions(m.Mirror) {
-		known[p.Topic] = known[p.Topic] || Moves(m, p)
+	return func(topic string, internal bool) bool {
+		return !internal && m.Topic(topic) ||
+			slices.ContainsFunc(s.PartitionsOf(m.Mirror, slices.Values([]string{topic})), func(p *ledger.Partition) bool { return Moves(m, p) })
 	}
-	return func(topic string, internal bool) bool { return known[topic] || !internal && m.Topic(topic) }
 }
 
 // Moves is false for a partition that an operator has failed over and taken out of the mirror.
 func Moves(m *Mirror, p *ledger.Partition) bool {
-	return m.Topic(p.Topic) || !Stopped(p) || p.Mark() > 0
+	return !Stopped(p) || p.Mark() > 0 || m.Topic(p.Topic)
 }
 
 // Desired returns the state that a partition is in or on its way to.

@@ -28,6 +28,9 @@ type Drained struct {
 	Ends map[string]map[int32]int64 `json:"ends,omitempty"`
 	// AllFirst says that those were too many for a note, so all partitions stop before the decision.
 	AllFirst bool `json:"allFirst,omitempty"`
+	// Surveyed says that the attempt has read the source before the fence. Busy then has the sorted topics that are not quiet.
+	Surveyed bool     `json:"surveyed,omitempty"`
+	Busy     []string `json:"busy,omitempty"`
 }
 
 // StopsFirst stands in [Drained].Ends for a partition that must stop before the decision.
@@ -53,6 +56,12 @@ func (d *Drained) End(topic string, partition int32) (end int64, listed bool) {
 	return end, listed
 }
 
+// Quiet reports whether all of a topic's logs start and end where the ledger says, and no client has touched it.
+func (d *Drained) Quiet(topic string) bool {
+	_, busy := slices.BinarySearch(d.Busy, topic)
+	return d.Surveyed && !busy
+}
+
 // List adds a partition's end.
 func (d *Drained) List(topic string, partition int32, end int64) {
 	if d.Ends == nil {
@@ -69,7 +78,7 @@ func (d *Drained) Note(mirror string) *ledger.Note {
 	if n := DrainedNote.New(mirror, *d); len(n.Value) <= ledger.MaxNoteBytes {
 		return n
 	}
-	d.Ends, d.AllFirst = nil, true
+	*d = Drained{Seq: d.Seq, At: d.At, Read: d.Read, AllFirst: true}
 	return DrainedNote.New(mirror, *d)
 }
 
@@ -108,6 +117,19 @@ func (all Answers) Has(p *ledger.Partition) bool {
 		_, excepted := slices.BinarySearch(c.Except[p.Topic], p.Partition)
 		return covered && !excepted
 	})
+}
+
+// Homes says which ledger partitions they are about.
+func (all Answers) Homes() (answered [ledger.Partitions]bool) {
+	for n := range answered {
+		answered[n] = slices.ContainsFunc(all, func(c *Complete) bool { return slices.Contains(c.Homes, int32(n)) })
+	}
+	return answered
+}
+
+// Except reports whether an owner stops a partition of a topic before the decision.
+func (all Answers) Except(topic string) bool {
+	return slices.ContainsFunc(all, func(c *Complete) bool { return len(c.Except[topic]) > 0 })
 }
 
 // Groups returns the owners' reports on the groups.

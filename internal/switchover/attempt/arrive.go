@@ -63,7 +63,8 @@ type arrival struct {
 
 	drained  *completenote.Drained // nil unless stops are prepared
 	answers  completenote.Answers
-	complete []*ledger.Partition // those that stop after the decision, as they were before it
+	complete []*ledger.Partition    // those that stop after the decision, as they were before it
+	quiet    map[string]*quietTopic // they do too, and are in no other field
 }
 
 // arrive mirrors up to the source's ends and no further. The partitions take no writes until the switch is pointed.
@@ -105,11 +106,12 @@ func (a *arrived) unlessForced(force bool, cause string) error {
 	return nil
 }
 
-func (a *arrival) sourceEnds(ctx context.Context, stable bool) (ends.Cluster, error) {
-	e, err := ends.Reading{Client: a.m.Source, Wanted: a.s.Concerns(a.m), Without: a.without.has, Stable: stable}.Read(ctx)
+func (a *arrival) sourceEnds(ctx context.Context, read func(context.Context) (ends.Cluster, error)) (ends.Cluster, error) {
+	e, err := read(ctx)
 	if err != nil {
 		return e, unreadEnds(err)
 	}
+	e = a.withoutQuiet(e)
 	return e, a.withoutEchoes(ctx, e)
 }
 
@@ -118,12 +120,13 @@ func (a *arrival) sourceEnds(ctx context.Context, stable bool) (ends.Cluster, er
 func (a *arrival) awaitStill(ctx context.Context) (err error) {
 	var listing sync.WaitGroup
 	defer listing.Wait()
-	listing.Go(func() {
-		if p, err := ask.All(ctx, a.m.Destination); err == nil { // otherwise the ledger's topics have to do, and all stop first
-			a.here = p
-		}
-	})
+	if v := a.first.survey; v != nil && v.here != nil {
+		a.here, a.quiet = v.here, v.quiet
+	} else {
+		listing.Go(func() { a.here = destinationTopics(ctx, a.m) })
+	}
 	if a.still, err = a.first.get(ctx); err == nil {
+		a.still = a.withoutQuiet(a.still)
 		err = a.withoutEchoes(ctx, a.still)
 	}
 	if err != nil || !a.still.Unsettled() {
@@ -131,11 +134,11 @@ func (a *arrival) awaitStill(ctx context.Context) (err error) {
 	}
 	// Only the markers of transactions may still be written. They get a few rounds, which a writer would outlast.
 	for before, markerRounds := a.still, 3; ; before = a.still {
-		if err := awaitMarkers(ctx, a.m.Source); err != nil {
+		if _, err := awaitMarkers(ctx, a.m.Source); err != nil {
 			return err
 		}
 		backoff.Sleep(ctx, stillTime-time.Since(before.At))
-		if a.still, err = a.sourceEnds(ctx, true); err != nil {
+		if a.still, err = a.sourceEnds(ctx, a.first.read); err != nil {
 			return err
 		}
 		grown, markers, unreplicated := growth(before, a.still)
@@ -198,7 +201,7 @@ func (a *arrival) catchUp(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return a.await(ctx, "has not caught up", func(p *ledger.Partition, obeyed bool) bool { return obeyed || a.reached(p) })
+	return a.await(ctx, "has not caught up", func() *ledger.Partition { return nil }, func(p *ledger.Partition, obeyed bool) bool { return obeyed || a.reached(p) })
 }
 
 // reached reports whether a partition is known to have all that the source has. A clean one obeys only with the end of its stop.
@@ -216,7 +219,7 @@ func (a *arrival) command(ctx context.Context, now time.Time, prepared bool) err
 	before := len(a.commands)
 	// Even a source that counts as lost is asked once, because every record that it still gives is saved.
 	catchUp := ledger.AllServeMoves(a.s.View.Instances(), now)
-	for _, p := range a.s.Partitions(a.m.Mirror) {
+	for _, p := range a.partitions() {
 		// Without a new mark, giving up can't cut records that clients wrote here earlier.
 		if _, given := a.given[keyOf(p)]; !given && (switchover.Desired(p) != epoch.StateStopped || p.Mark() > a.st.Keep) {
 			c := stopCommand(p, a.st.Seq, now)
@@ -239,22 +242,26 @@ func (a *arrival) awaitStop(ctx context.Context) error {
 		}
 	}
 	// One broken partition must not keep the clients of all others on a lost source.
-	err := a.await(ctx, "has not failed over", func(p *ledger.Partition, obeyed bool) bool {
+	err := a.await(ctx, "has not failed over", a.unanswered, func(p *ledger.Partition, obeyed bool) bool {
 		failed := obeyed && p.Record.State == epoch.StateFailed
 		if failed && a.force && !a.st.Lost {
 			a.goWithout(keyOf(p))
 		}
 		return obeyed && switchover.Stopped(p) || failed && a.force
 	})
-	a.complete = slices.DeleteFunc(a.s.Partitions(a.m.Mirror), func(p *ledger.Partition) bool { return !a.isComplete(p) })
+	a.complete = slices.DeleteFunc(a.partitions(), func(p *ledger.Partition) bool { return !a.isComplete(p) })
 	return err
 }
 
-// await waits until each partition is complete or done. obeyed says that its record has acknowledged the command.
-func (a *arrival) await(ctx context.Context, what string, done func(p *ledger.Partition, obeyed bool) bool) error {
-	view, left, anew := a.s.View, a.commands, false
+// await waits until each partition is complete or done, and other names none. obeyed says that its record has acknowledged the command.
+func (a *arrival) await(ctx context.Context, what string, other func() *ledger.Partition, done func(p *ledger.Partition, obeyed bool) bool) error {
+	view, passed, anew := a.s.View, 0, false
+	var left []ledger.Command
+	var silent *ledger.Partition
 	view.Until(ctx, func() bool {
-		for a.readAnswers(); len(left) > 0; left = left[1:] {
+		a.readAnswers()
+		silent = other() // it may add commands
+		for left = a.commands[passed:]; len(left) > 0; left, passed = left[1:], passed+1 {
 			switch p := view.Partition(left[0].Topic, left[0].Partition); {
 			case !a.awaits(p):
 			case p.Record != nil && !a.given[keyOf(p)].IsZero() && a.given[keyOf(p)] != p.Record.TopicID: // the command went with the earlier copy
@@ -264,9 +271,11 @@ func (a *arrival) await(ctx context.Context, what string, done func(p *ledger.Pa
 				return false
 			}
 		}
-		return true
+		return silent == nil
 	})
 	switch {
+	case len(left) == 0 && silent != nil:
+		return a.s.heldUp(a.m.Mirror, keyOf(silent), what)
 	case len(left) == 0:
 		return nil
 	case anew:
@@ -283,7 +292,7 @@ func (a *arrival) awaits(p *ledger.Partition) bool {
 
 // taken returns the partitions that this attempt has stopped.
 func (a *arrival) taken() []*ledger.Partition {
-	return slices.DeleteFunc(a.s.Partitions(a.m.Mirror), func(p *ledger.Partition) bool {
+	return slices.DeleteFunc(a.partitions(), func(p *ledger.Partition) bool {
 		return p.Mark() != a.st.Seq || !switchover.Stopped(p) || p.Record.Left == nil || a.without.has(keyOf(p))
 	})
 }
@@ -291,7 +300,7 @@ func (a *arrival) taken() []*ledger.Partition {
 // checkGroups reads the result of the groups' last sync, which the stop has run.
 func (a *arrival) checkGroups(ctx context.Context) error {
 	exists := func(p *ledger.Partition) bool { return a.st.Lost || a.still.Of[keyOf(p)] != nil }
-	if a.m.Group == nil || len(a.complete) == 0 && !slices.ContainsFunc(a.taken(), exists) { // a wave may only read, or the source has deleted its topics
+	if a.m.Group == nil || !a.stopsLater() && !slices.ContainsFunc(a.taken(), exists) { // a wave may only read, or the source has deleted its topics
 		return nil
 	}
 	a.groups = a.s.Control.GroupsAtStop(ctx, a.taken(), a.answers.Groups()...)
@@ -352,7 +361,7 @@ func (a *arrival) takenOrComplete() []*ledger.Partition {
 // lastEnds reads the source's ends again, but not of the partitions that were quiet and are complete. Their owners were
 // still fetching after the first reading, and would have copied a record that came past the front.
 func (a *arrival) lastEnds(ctx context.Context) (ends.Cluster, error) {
-	if len(a.complete) > 0 {
+	if a.stopsLater() {
 		open := maps.Clone(a.still.Of)
 		for _, p := range a.complete {
 			if _, listed := a.drained.End(p.Topic, p.Partition); !listed && p.Position() == open[keyOf(p)].Log {
@@ -363,7 +372,7 @@ func (a *arrival) lastEnds(ctx context.Context) (ends.Cluster, error) {
 			return last, nil
 		}
 	}
-	return a.sourceEnds(ctx, false)
+	return a.sourceEnds(ctx, ends.Reading{Client: a.m.Source, Wanted: a.s.Concerns(a.m), Without: a.without.has}.Read)
 }
 
 // compare proves that each log ends where the source's does now.
@@ -405,6 +414,7 @@ func (a *arrival) compare(ctx context.Context) error {
 	for k := range missing {
 		topics[k.Topic] = true
 	}
+	a.Topics = slices.Collect(maps.Keys(a.quiet))
 	for _, p := range taken {
 		if !topics[p.Topic] && p.Partition == 0 && !a.without.inTopic(p.Topic) {
 			a.Topics = append(a.Topics, p.Topic)
@@ -430,9 +440,13 @@ func (a *arrival) describe() {
 			open[t.Producer] = true
 		}
 	}
-	stop, assurance, rest := plural.Of(len(a.takenOrComplete()), "partition")+" failed over", "", ""
+	all := len(a.takenOrComplete())
+	for _, t := range a.quiet {
+		all += len(t.parts)
+	}
+	stop, assurance, rest := plural.Of(all, "partition")+" failed over", "", ""
 	switch {
-	case len(a.m.Waves.Waves()) > 0 && len(a.s.Partitions(a.m.Mirror)) == 0:
+	case len(a.m.Waves.Waves()) > 0 && len(a.partitions())+len(a.quiet) == 0:
 		stop = strings.TrimSpace("It has no topic of its own. " + a.zeroLossText)
 	case a.st.Lost:
 		stop += ". " + a.loss(parts)
@@ -460,7 +474,11 @@ func (a *arrival) describe() {
 func (a *arrival) checkConfigs(ctx context.Context) error {
 	parts := a.taken()
 	if !a.st.Lost {
-		for _, text := range confignote.Missed(a.s.View, a.takenOrComplete()) {
+		moved := a.takenOrComplete()
+		for _, t := range a.quiet {
+			moved = append(moved, t.parts[0])
+		}
+		for _, text := range confignote.Missed(a.s.View, moved) {
 			if err := a.unlessForced(a.force, text); err != nil {
 				return err
 			}

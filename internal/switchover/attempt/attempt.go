@@ -37,6 +37,8 @@ type attempt struct {
 	along    arrived  // what the escort has found
 	behind   unfollowed
 	ahead    *producersAhead
+	armed    watched
+	survey   *survey // nil unless all transactions have ended before it
 	handover handover
 	silent   []string             // see silent.go
 	escort   *escort              // nil unless the mirror's source has other mirrors
@@ -174,7 +176,7 @@ func (a *attempt) conclude(ctx context.Context) {
 				}
 				return err
 			})
-		case a.arrival != nil && len(a.arrival.complete) > 0:
+		case a.arrival != nil && a.arrival.stopsLater():
 			_ = a.step("open", func() error { a.arrival.conclude(ctx); return nil })
 			a.sumUp(a.arrival.arrived, true)
 		}
@@ -201,7 +203,7 @@ func (a *attempt) giveUp(ctx context.Context, cause error) {
 }
 
 func (a *attempt) drive(ctx context.Context) error {
-	if err := a.step("arm", func() error {
+	if err := a.step("arm", func() (err error) {
 		ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
 		defer cancel()
 		if !a.req.SourceLost {
@@ -210,7 +212,8 @@ func (a *attempt) drive(ctx context.Context) error {
 		if err := a.announce(ctx); err != nil {
 			return err
 		}
-		return a.spread(ctx)
+		a.armed, err = a.spread(ctx)
+		return err
 	}); err != nil {
 		return err
 	}
@@ -234,20 +237,26 @@ func (a *attempt) drive(ctx context.Context) error {
 }
 
 func (a *attempt) behindFence(ctx context.Context) error {
+	var touched *ledger.Touched
 	if err := a.step("fence", func() error {
 		if err := a.advance(ctx); err != nil {
 			return err
 		}
-		return a.spread(ctx)
+		fenced, err := a.spread(ctx)
+		if a.survey != nil {
+			touched = fenced.since(a.armed)
+		}
+		return err
 	}); err != nil {
 		return err
 	}
 	var got arrived
 	from, _ := a.clusters()
 	final := a.s.finalEnds(a.m, from, a.without())
+	final.goOnFrom(a.survey, touched, a.s.View)
 	both, shared := errgroup.WithContext(ctx)
 	both.Go(func() (err error) { a.handover, err = a.handOver(shared, final); return err })
-	both.Go(func() (err error) { got, err = a.arrive(shared, final); return err })
+	both.Go(func() (err error) { got, err = a.arrive(shared, final, touched); return err })
 	both.Go(func() (err error) { a.along, err = a.escort.bringAlong(shared); return err })
 	err := both.Wait()
 	raise := max(a.st.Raise, got.raise, a.along.raise)
@@ -293,19 +302,20 @@ func (a *attempt) sumUp(got arrived, done bool) {
 	})
 }
 
-// prepare has the side that clients go to prepare its stops.
+// prepare has the side that clients go to prepare its stops, and complete the survey.
 func (a *attempt) prepare(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
 	defer cancel()
-	if !a.req.Back {
-		return a.s.prepare(ctx, a.m, a.st, a.without())
+	if a.req.Back {
+		_, err = a.tell(ctx, order{Arrive: true, Without: a.without()})
+	} else if err = a.s.prepare(ctx, a.m, a.st, a.without()); err == nil && a.survey != nil {
+		a.survey = a.s.surveyArrival(ctx, a.m, a.st, a.survey.ends)
 	}
-	_, err = a.tell(ctx, order{Arrive: true, Without: a.without()})
 	return err
 }
 
 // arrive makes the side that clients go to complete.
-func (a *attempt) arrive(ctx context.Context, final *finalEnds) (got arrived, err error) {
+func (a *attempt) arrive(ctx context.Context, final *finalEnds, touched *ledger.Touched) (got arrived, err error) {
 	switch {
 	case !a.req.Back:
 		a.arrival, err = a.s.arrive(ctx, a.m, a.st, a.req.Force, final, a.step)
@@ -314,7 +324,7 @@ func (a *attempt) arrive(ctx context.Context, final *finalEnds) (got arrived, er
 		return a.returnAtOnce(ctx)
 	}
 	a.note(func(r *switchover.Report) { r.Doing = "catch up" })
-	return a.arriveThere(ctx, order{Force: a.req.Force, Without: a.without()})
+	return a.arriveThere(ctx, order{Force: a.req.Force, Without: a.without(), Touched: touched})
 }
 
 // arriveThere has the peer do its part of the arrival in the present state.
@@ -342,18 +352,22 @@ func (a *attempt) advance(ctx context.Context) error {
 
 // spread waits until the state is in effect everywhere. The peer comes last, because requests that the fronts have
 // passed on may still be on their way through it.
-func (a *attempt) spread(ctx context.Context) error {
+func (a *attempt) spread(ctx context.Context) (all watched, _ error) {
 	switch {
 	case a.req.SourceLost:
 		a.callFronts(ctx, a.st)
-		return ctx.Err()
+		return all, ctx.Err()
 	case !a.s.Paired(): // otherwise the fronts obey the peer's ledger
 		if err := a.s.acknowledged(ctx, a.m.Mirror, a.st); err != nil {
-			return err
+			return all, err
 		}
+		all.join(a.s.watchedAt(a.m.Mirror, a.st))
 	}
-	_, err := a.tell(ctx, order{})
-	return err
+	there, err := a.tell(ctx, order{})
+	if a.peer != nil {
+		all.join(there.Watched)
+	}
+	return all, err
 }
 
 // tell hands the state to the peer, if one takes part.

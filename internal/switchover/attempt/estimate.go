@@ -3,6 +3,7 @@ package attempt
 import (
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -20,6 +21,9 @@ const (
 	// Each ledger partition that holds a busy partition takes one transaction.
 	transactionPause = 10 * time.Millisecond
 	partitionPause   = 80 * time.Microsecond
+	// quietPause replaces it in a topic whose checkpoints are all older than quietAfter.
+	quietPause = 5 * time.Microsecond
+	quietAfter = time.Minute
 	// stopPause is added for each partition beside an earlier release, because all of them then stop behind the fence.
 	stopPause   = 900 * time.Microsecond
 	offsetPause = 10 * time.Microsecond
@@ -48,8 +52,8 @@ type estimate struct {
 func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
 
 // estimateOf adds up what the gates have measured. last is the report of the newest attempt, and logins says that clients
-// are taken to log in. stops is how many of the partitions stop behind the fence.
-func estimateOf(gates []switchover.Gate, partitions, stops int, last switchover.Report, logins bool) (e estimate) {
+// are taken to log in. Of the partitions, quiet are in quiet topics, and stops stop behind the fence.
+func estimateOf(gates []switchover.Gate, partitions, quiet, stops int, last switchover.Report, logins bool) (e estimate) {
 	var m switchover.Measures
 	for _, g := range gates {
 		m.RoundTripMicros += g.RoundTripMicros
@@ -59,8 +63,8 @@ func estimateOf(gates []switchover.Gate, partitions, stops int, last switchover.
 		m.OpenMillis, m.RebalanceMillis = max(m.OpenMillis, g.OpenMillis), max(m.RebalanceMillis, g.RebalanceMillis)
 	}
 	trip := time.Duration(m.RoundTripMicros) * time.Microsecond
-	e.pause = basePause + time.Duration(min(partitions, ledger.Partitions))*transactionPause + time.Duration(partitions)*partitionPause +
-		time.Duration(stops)*stopPause + time.Duration(m.TransactionalIDs)*idPause + pauseTrips*trip
+	e.pause = basePause + time.Duration(min(partitions, ledger.Partitions))*transactionPause + time.Duration(partitions-quiet)*partitionPause +
+		time.Duration(quiet)*quietPause + time.Duration(stops)*stopPause + time.Duration(m.TransactionalIDs)*idPause + pauseTrips*trip
 	e.basis = "as estimated for " + plural.Of(partitions, "partition")
 	// An open transaction is taken to last as long again as it has so far.
 	drain := millis(m.OpenMillis)
@@ -106,11 +110,17 @@ func workOf(r switchover.Report) (work, drain time.Duration, planned bool) {
 // estimate takes the clients to log in if Lockstep does.
 func (s *leader) estimate(m *switchover.Mirror, gates []switchover.Gate) estimate {
 	logins, _ := m.Source.OptValue(kgo.SASL).([]sasl.Mechanism)
-	partitions, stops := len(s.Partitions(m.Mirror)), 0
-	if !ledger.AllServePrepared(s.View.Instances(), time.Now()) {
-		stops = partitions
+	all, busy := s.Partitions(m.Mirror), map[string]bool{}
+	for _, p := range all {
+		if !switchover.Flows(p) || p.Checkpoint != nil && time.Since(p.Checkpoint.At) < quietAfter {
+			busy[p.Topic] = true
+		}
 	}
-	return estimateOf(gates, partitions, stops, s.lastReport(m.Mirror), len(logins) > 0)
+	quiet, stops := len(slices.DeleteFunc(all, func(p *ledger.Partition) bool { return busy[p.Topic] })), 0
+	if !ledger.AllServePrepared(s.View.Instances(), time.Now()) {
+		quiet, stops = 0, len(all)
+	}
+	return estimateOf(gates, len(all), quiet, stops, s.lastReport(m.Mirror), len(logins) > 0)
 }
 
 func (e estimate) shut() string {

@@ -24,11 +24,41 @@ import (
 
 func keyOf(p *ledger.Partition) partkey.Key { return partkey.Of(p.Topic, p.Partition) }
 
-// finalEnds reads a cluster behind the fence, once for all steps that need its ends.
+// finalEnds reads a cluster once for all steps that need its ends.
 type finalEnds struct {
 	ends.Reading
 	without without
 	once    turn.Once[ends.Cluster]
+
+	survey *survey       // nil if all has to be read
+	stale  []partkey.Key // the partitions whose ends may have moved since
+}
+
+// goOnFrom limits the reading to the topics that clients have touched since a survey. Either may be nil. A topic that is not quiet
+// for another reason counts too, because its writer may go past the fronts.
+func (f *finalEnds) goOnFrom(v *survey, t *ledger.Touched, view *ledger.View) {
+	if v == nil || t == nil {
+		return
+	}
+	topics := v.touchedTopics(t, view)
+	if topics == nil {
+		return
+	}
+	f.survey = v
+	maps.DeleteFunc(v.quiet, func(name string, q *quietTopic) bool { return topics[name] || view.TopicVersion(name) != q.version })
+	for k, end := range v.ends.Of {
+		if topics[k.Topic] || end.Stable != end.Log || v.quiet != nil && v.quiet[k.Topic] == nil {
+			f.stale = append(f.stale, k)
+		}
+	}
+}
+
+// read reads anew whatever may have changed.
+func (f *finalEnds) read(ctx context.Context) (ends.Cluster, error) {
+	if f.survey == nil {
+		return f.Read(ctx)
+	}
+	return f.Renew(ctx, f.survey.ends, f.stale)
 }
 
 func (s *leader) finalEnds(m *switchover.Mirror, cl *kgo.Client, w without) *finalEnds {
@@ -55,7 +85,14 @@ func (f *finalEnds) get(ctx context.Context) (ends.Cluster, error) {
 	e, err := f.once.Get(ctx, func() (ends.Cluster, error) {
 		var marking sync.WaitGroup
 		var unmarked error
-		marking.Go(func() { unmarked = awaitMarkers(ctx, f.Client) })
+		var waited bool
+		marking.Go(func() { waited, unmarked = awaitMarkers(ctx, f.Client) })
+		if f.survey != nil { // hardly any transaction has begun since, and a marker that is missing keeps its log unstable
+			e, err := f.read(ctx)
+			if marking.Wait(); err == nil && !waited {
+				return e, nil
+			}
+		}
 		e, err := f.ReadAfter(ctx, marking.Wait)
 		if marking.Wait(); err != nil {
 			err = unreadEnds(err)
@@ -76,7 +113,7 @@ func unreadEnds(err error) error {
 // awaitMarkers waits for the transactions whose end a coordinator has answered but not yet written into the logs. It
 // sees none on a cluster before Kafka 3.0 or without the right to describe them. Their markers then move the ends,
 // which the switch compares once more before it decides.
-func awaitMarkers(ctx context.Context, cl *kgo.Client) error {
+func awaitMarkers(ctx context.Context, cl *kgo.Client) (waited bool, _ error) {
 	// Only those of the first list count, because the transactions of other clients never stop coming.
 	var awaited kadm.ListedTransactions
 	for first := true; ; first = false {
@@ -86,10 +123,10 @@ func awaitMarkers(ctx context.Context, cl *kgo.Client) error {
 			return !first && !was || strings.HasPrefix(id, ledger.TransactionalIDPrefix)
 		})
 		if awaited = ending; len(awaited) == 0 {
-			return nil
+			return !first, nil
 		}
 		if !backoff.Sleep(ctx, switchover.QuickPause) {
-			return fmt.Errorf("the transaction of %q has ended, but its markers are not written", awaited.Sorted()[0].TxnID)
+			return true, fmt.Errorf("the transaction of %q has ended, but its markers are not written", awaited.Sorted()[0].TxnID)
 		}
 	}
 }

@@ -42,6 +42,8 @@ type order struct {
 	Force   bool          `json:"force,omitempty"`
 	Topics  []string      `json:"topics,omitempty"`  // with HELD: those that the sender has taken over
 	Without without       `json:"without,omitempty"` // with Arrive
+	// Touched may come with Arrive behind the fence, if every instance on both sides has watched.
+	Touched *ledger.Touched `json:"touched,omitempty"`
 }
 
 type answer struct {
@@ -50,6 +52,7 @@ type answer struct {
 	Gates   []switchover.Gate `json:"gates,omitempty"`
 	Arrived arrived           `json:"arrived"`
 	Steps   []switchover.Step `json:"steps,omitempty"`
+	Watched *watched          `json:"watched,omitempty"`
 	Error   string            `json:"error,omitempty"`
 }
 
@@ -151,14 +154,19 @@ func (s *leader) obey(ctx context.Context, m *switchover.Mirror, o order, a *ans
 	}
 	s.While(ctx, m.Mirror, func(now ledger.Switch) bool { return now.Seq == st.Seq }, func(ctx context.Context) {
 		if err = s.acknowledged(ctx, m.Mirror, st); err != nil || !o.Arrive || st.Side != epoch.SideSource {
+			a.Watched = s.watchedAt(m.Mirror, st)
 			return
 		}
 		if st.Step == epoch.SwitchArmed {
-			err = s.prepare(ctx, m, st, o.Without)
+			if err = s.prepare(ctx, m, st, o.Without); err == nil {
+				s.surveyFor(ctx, m, st, o.Without)
+			}
 			return
 		}
+		final := s.finalEnds(m, m.Source, o.Without)
+		final.goOnFrom(s.takeSurvey(m.Mirror, st), o.Touched, s.View)
 		var got *arrival
-		got, err = s.arrive(ctx, m, st, o.Force, s.finalEnds(m, m.Source, o.Without), func(name string, f func() error) error {
+		got, err = s.arrive(ctx, m, st, o.Force, final, func(name string, f func() error) error {
 			began := time.Now()
 			err := f()
 			if err == nil {

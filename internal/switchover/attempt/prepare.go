@@ -54,9 +54,14 @@ func preparable(p *ledger.Partition) bool {
 	return switchover.Flows(p) && p.Log.Open() != nil && switchover.Desired(p) == epoch.StateMirroring
 }
 
-// prepared reports whether a partition has a prepared stop of this attempt that it has not obeyed.
-func (a *arrival) prepared(p *ledger.Partition) bool {
-	return p.Prepared() && p.Mark() == a.st.Seq && p.Command.Seq > p.Record.CommandSeq
+// preparedFor reports whether a partition has yet to obey a prepared stop for the fence with a number.
+func preparedFor(p *ledger.Partition, seq int64) bool {
+	return p.Prepared() && p.Mark() == seq && p.Command.Seq > p.Record.CommandSeq
+}
+
+// adopt has the arrival wait for a partition's prepared stop.
+func (a *arrival) adopt(p *ledger.Partition) {
+	a.commands, a.given[keyOf(p)] = append(a.commands, *p.Command), p.Record.TopicID
 }
 
 // drain adopts the prepared stops, and lets their owners go on. It returns the time that all stops of the attempt share.
@@ -70,35 +75,45 @@ func (a *arrival) drain(ctx context.Context) (at time.Time, _ error) {
 		}
 		return at, a.tellDrained(ctx, d)
 	}
-	d.Read = a.still.At.UTC()
-	for _, p := range a.s.Partitions(a.m.Mirror) {
+	for name, t := range a.quiet {
+		if d.At = t.parts[0].Command.At; !served {
+			a.rouse(name)
+		}
+	}
+	d.Read, d.Surveyed = a.still.At.UTC(), len(a.quiet) > 0
+	for _, p := range a.partitions() {
+		if d.Surveyed && (len(d.Busy) == 0 || d.Busy[len(d.Busy)-1] != p.Topic) {
+			d.Busy = append(d.Busy, p.Topic)
+		}
 		switch early := p.Record.State == epoch.StateStopping || p.Record.State == epoch.StateStopped; {
 		case !p.Command.Prepared() || p.Mark() != a.st.Seq:
 		case early || !served:
 			return at, errors.New("an instance of an earlier release has started meanwhile: switch again")
-		case a.prepared(p) && !a.without.has(keyOf(p)) && p.Log.Open() != nil:
-			d.At, a.commands, a.given[keyOf(p)] = p.Command.At, append(a.commands, *p.Command), p.Record.TopicID
-			switch end, id := a.still.Of[keyOf(p)], ledger.ID(a.still.Topics.Topics[p.Topic].ID); {
-			case end == nil || end.Stable != end.Log || !id.IsZero() && id != p.Record.SourceTopicID || !a.intact(p):
+		case preparedFor(p, a.st.Seq) && !a.without.has(keyOf(p)) && p.Log.Open() != nil:
+			d.At = p.Command.At
+			a.adopt(p)
+			switch end := a.still.Of[keyOf(p)]; {
+			case !mayStopLater(p, a.still, a.here):
 				d.List(p.Topic, p.Partition, completenote.StopsFirst)
 			case !quiet(p, end.Log):
 				d.List(p.Topic, p.Partition, end.Log)
 			}
 		}
 	}
-	if len(a.commands) == 0 {
+	if slices.Sort(d.Busy); len(a.commands)+len(a.quiet) == 0 {
 		return at, nil
 	}
 	return d.At, a.tellDrained(ctx, d)
 }
 
-// intact reports whether the destination still has a partition's log under the leader that has confirmed its records. Its
-// owner may hear of a deletion or an election only seconds later.
-func (a *arrival) intact(p *ledger.Partition) bool {
-	if a.here == nil {
+// mayStopLater reports whether a partition's source is stable, and the destination still has its log under the leader that has
+// confirmed its records. Its owner may hear of a deletion or an election only seconds later.
+func mayStopLater(p *ledger.Partition, there ends.Cluster, here *ask.Picture) bool {
+	end, id := there.Of[keyOf(p)], ledger.ID(there.Topics.Topics[p.Topic].ID)
+	if here == nil || end == nil || end.Stable != end.Log || !id.IsZero() && id != p.Record.SourceTopicID {
 		return false
 	}
-	t := a.here.Topics[p.Topic]
+	t := here.Topics[p.Topic]
 	is, listed := t.Partitions[p.Partition]
 	return listed && is.Err == nil && is.Leader >= 0 && ledger.ID(t.ID) == p.Record.TopicID && is.LeaderEpoch == p.Log.Open().PEpoch
 }
@@ -120,7 +135,7 @@ func (a *arrival) readAnswers() {
 
 // isComplete reports whether a partition may stop after the decision. Its checkpoint is the proof of its records (W34).
 func (a *arrival) isComplete(p *ledger.Partition) bool {
-	if !a.prepared(p) || !a.answers.Has(p) {
+	if !preparedFor(p, a.st.Seq) || !a.answers.Has(p) {
 		return false
 	}
 	end := a.still.Of[keyOf(p)]
@@ -138,7 +153,7 @@ func (s *leader) awaitDue(ctx context.Context, parts []*ledger.Partition) []*led
 		if parts = slices.DeleteFunc(parts, func(p *ledger.Partition) bool { return !s.View.Due(s.View.Partition(p.Topic, p.Partition)) }); len(parts) < before {
 			moved = time.Now()
 		}
-		if len(parts) == 0 || time.Since(moved) > stopsWait || !backoff.Sleep(ctx, switchover.QuickPause+time.Duration(len(parts))*10*time.Microsecond) {
+		if len(parts) == 0 || time.Since(moved) > stopsWait || !backoff.Sleep(ctx, switchover.QuickPause+min(time.Duration(len(parts))*200*time.Microsecond, 2*time.Second)) {
 			return parts
 		}
 	}
@@ -146,6 +161,10 @@ func (s *leader) awaitDue(ctx context.Context, parts []*ledger.Partition) []*led
 
 // conclude follows the decision. It waits for the stops of the complete partitions, and adds what they tell.
 func (a *arrival) conclude(ctx context.Context) {
+	for name, t := range a.quiet {
+		a.complete = append(a.complete, t.parts...)
+		a.rouse(name)
+	}
 	parts, warned := a.complete, len(a.Warnings)
 	if !a.st.Lost {
 		a.lookBack(ctx)
@@ -176,7 +195,7 @@ func (a *arrival) conclude(ctx context.Context) {
 // concludeFor concludes the arrival that a peer has ordered. An instance that has not seen it only waits, and returns nothing.
 func (s *leader) concludeFor(ctx context.Context, m *switchover.Mirror, st ledger.Switch) arrived {
 	a := s.following.Load()
-	if a == nil || a.m.Mirror != m.Mirror || a.st.Attempt != st.Attempt || !s.following.CompareAndSwap(a, nil) || len(a.complete) == 0 {
+	if a == nil || a.m.Mirror != m.Mirror || a.st.Attempt != st.Attempt || !s.following.CompareAndSwap(a, nil) || !a.stopsLater() {
 		s.awaitDue(ctx, s.Partitions(m.Mirror))
 		return arrived{}
 	}

@@ -2,9 +2,10 @@
 //
 //   - routes.go takes the requests. check.go says whether a switch would work, with instances.go and package gates. undone.go
 //     names what a way back without a peer would undo, and status.go keeps the newest check.
-//   - attempt.go goes through the states. acks.go waits for the instances.
-//   - arrive.go makes the cluster that clients go to complete, and prepare.go lets its stops follow the decision. leave.go checks
-//     the cluster that they leave. producers.go and transactions.go carry the transactional producers over, and escort.go what the clients read of other mirrors.
+//   - attempt.go goes through the states. acks.go waits for the instances, and watch.go reads the clusters before the fence.
+//   - arrive.go makes the cluster that clients go to complete, and prepare.go lets its stops follow the decision. quiet.go leaves
+//     out the topics that nobody has touched. leave.go checks the cluster that they leave.
+//   - producers.go and transactions.go carry the transactional producers over, and escort.go what the clients read of other mirrors.
 //   - peer.go has the other cluster's ledger follow, over HTTP or in this process. sites.go has what else differs at two sites.
 //   - upkeep.go runs on every instance. It finishes what a dead one has left, and starts the mirror on the side that clients have left.
 package attempt
@@ -38,6 +39,7 @@ type leader struct {
 	checks map[string]checked
 	// following is the newest arrival that a peer has ordered, until the peer has decided.
 	following atomic.Pointer[arrival]
+	surveyed  atomic.Pointer[survey] // for the next such arrival
 }
 
 // request is a request as a leader takes it.

@@ -52,6 +52,9 @@ func (a *arrival) carryTopics(ctx context.Context) error {
 		names[name] = true
 	}
 	for name := range names {
+		if a.quiet[name] != nil {
+			continue
+		}
 		c := fate.CopyOf(a.s.View, name)
 		t, exists := there[name]
 		deleted := (c.Records == 0 || c.Follows && c.Mirror == a.m.Mirror) && a.m.Topic(name) && !ledger.DrillTopic(name) && (!exists || t.id != c.Source)

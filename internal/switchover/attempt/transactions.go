@@ -54,13 +54,18 @@ func (a *attempt) awaitTransactions(ctx context.Context, limit time.Duration) er
 		late := time.Now().After(deadline)
 		listed, _, err := describeTransactions(ctx, from, ongoing)
 		var open []string
+		reading := a.s.finalEnds(a.m, from, a.without())
 		if err == nil {
-			open, err = a.openTransactions(ctx, listed, late, a.s.stableEnds(a.m, from, a.without()).Read)
+			open, err = a.openTransactions(ctx, listed, late, reading.get)
 		}
 		switch {
 		case err != nil:
 			return fmt.Errorf("it is not known which transactions are open: %w", err)
-		case len(open) == 0 || late && a.req.AbortTransactions:
+		case len(open) == 0:
+			a.survey = &survey{}
+			a.survey.ends, err = reading.get(ctx)
+			return err
+		case late && a.req.AbortTransactions:
 			return nil
 		case late:
 			return fmt.Errorf("%s did not end within %v: give it more time with --max-pause, or abort it with --abort-transactions", switchover.Some(open), limit)
@@ -92,7 +97,7 @@ func (a *attempt) openTransactions(ctx context.Context, listed kadm.DescribedTra
 		}
 	}
 	// A stable offset is read apart from the high watermark, so only a later reading proves that it stays behind.
-	for now, since := first, time.Now(); err == nil; now, err = a.s.stableEnds(a.m, from, a.without()).Read(ctx) {
+	for now, since := first, time.Now(); err == nil; now, err = a.s.stableEnds(a.m, from, a.without()).Renew(ctx, now, slices.Collect(maps.Keys(held))) {
 		maps.DeleteFunc(held, func(k partkey.Key, was *ends.End) bool {
 			return named[k] || now.Of[k] == nil || now.Of[k].Stable >= was.High
 		})

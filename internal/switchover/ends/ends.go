@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -90,20 +91,39 @@ func (r Reading) try(ctx context.Context, wait func()) (Cluster, error) {
 		x.Stable, x.High = x.Log, x.Log
 		return r.Known != nil && r.Known(k, x.Log)
 	})
-	stable := p.Fenced().Offsets(ctx, logread.Stable, keys)
+	return out, out.takeStable(ctx, keys, p.Fenced().Offsets(ctx, logread.Stable, keys))
+}
+
+// takeStable asks for the high watermarks of the logs that are not stable up to their ends.
+func (e Cluster) takeStable(ctx context.Context, keys []partkey.Key, stable ask.Listed) error {
 	if err := stable.Err(); err != nil {
-		return out, err
+		return err
 	}
-	keys = slices.DeleteFunc(keys, func(k partkey.Key) bool {
-		x := out.Of[k]
-		x.Stable = stable.Of(k.Topic, k.Partition).Offset
-		return x.Stable == x.Log
-	})
-	high := p.Fenced().Offsets(ctx, logread.HighWatermark, keys)
+	var unstable []partkey.Key
+	for _, k := range keys {
+		x := e.Of[k]
+		if x.Stable, x.High = stable.Of(k.Topic, k.Partition).Offset, x.Log; x.Stable != x.Log {
+			unstable = append(unstable, k)
+		}
+	}
+	high := e.Topics.Fenced().Offsets(ctx, logread.HighWatermark, unstable)
 	for k, offset := range high.Known() {
-		out.Of[k].High = offset
+		e.Of[k].High = offset
 	}
-	return out, high.Err()
+	return high.Err()
+}
+
+// Renew returns a copy of an earlier result in which all ends of some partitions are newer. If one of those has another leader,
+// it reads the whole cluster again.
+func (r Reading) Renew(ctx context.Context, was Cluster, keys []partkey.Key) (Cluster, error) {
+	var stable ask.Listed
+	var asking sync.WaitGroup
+	asking.Go(func() { stable = was.Topics.Fenced().Offsets(ctx, logread.Stable, keys) })
+	now, err := was.Again(ctx, keys)
+	if asking.Wait(); err != nil || now.takeStable(ctx, keys, stable) != nil {
+		return r.Read(ctx)
+	}
+	return now, nil
 }
 
 func (e Cluster) readLogs(ctx context.Context, keys []partkey.Key) error {

@@ -43,8 +43,12 @@ func (d *driver) acknowledge(ctx context.Context, h *wave.Service) {
 		if fencing := st.Step == epoch.SwitchFenced && ack.Seq < st.Seq; d.front != nil && ack.Error == "" && (fencing || st.Settled()) {
 			told.Error = d.front.Holdup()
 		}
+		var with []*ledger.Note
+		if e.touched != nil && e.By == c {
+			with = append(with, e.touched.Note(d.mirror, d.ID))
+		}
 		// Comparing with the ledger also mends a note that a late write has replaced.
-		if st.Step != epoch.SwitchHeld && h.View.Members(d.mirror)[d.ID] != told && store(ctx, h, d.mirror, told) != nil {
+		if st.Step != epoch.SwitchHeld && h.View.Members(d.mirror)[d.ID] != told && store(ctx, h, d.mirror, told, with...) != nil {
 			backoff.Sleep(ctx, switchover.RetryPause)
 		}
 		if d.Paired() && e.shows(c) && e.Step == epoch.SwitchSettled && time.Since(d.served(c)) > timing.ServedEvery {
@@ -56,10 +60,10 @@ func (d *driver) acknowledge(ctx context.Context, h *wave.Service) {
 	}
 }
 
-func store(ctx context.Context, h *wave.Service, mirror string, ack ledger.Member) error {
+func store(ctx context.Context, h *wave.Service, mirror string, ack ledger.Member, with ...*ledger.Note) error {
 	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
-	return h.Writer.PutMember(ctx, mirror, h.ID, ack)
+	return h.Writer.PutMember(ctx, mirror, h.ID, ack, with...)
 }
 
 // register announces a front before it opens. An attempt that missed the note was stored before it, so this instance

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -37,13 +38,15 @@ type driver struct {
 	at            sites.Cluster
 	shown, fenced bool
 	figures       switchover.Clients
+	watch         watch
 }
 
 // effect is a course that the front follows, with its acknowledgement.
 type effect struct {
 	sites.Course
-	ack   ledger.Member
-	shown bool // the front has been open, last to At
+	ack     ledger.Member
+	touched *ledger.Touched // nil unless a watch has ended at this fence
+	shown   bool            // the front has been open, last to At
 }
 
 func (e *effect) shows(c sites.Cluster) bool { return e.shown && e.Shut == "" && e.At == c }
@@ -122,7 +125,7 @@ func (d *driver) steer(ctx context.Context) {
 	var following sync.WaitGroup
 	var last sites.Course
 	stop := context.CancelFunc(func() {})
-	defer func() { stop(); following.Wait() }()
+	defer func() { stop(); following.Wait(); d.watch.close() }()
 	for first, more := true, true; more; first = false {
 		wait := d.await(ctx, d.news[2])
 		if c := sites.Decide(d.facts(&worked)); c != last || first {
@@ -161,7 +164,7 @@ func (d *driver) follow(ctx context.Context, c sites.Course) {
 	if err != nil {
 		ack.Error = err.Error()
 	}
-	d.effect.Store(&effect{c, ack, d.shown && d.at == c.At})
+	d.effect.Store(&effect{c, ack, d.watch.follow(c, d.o.WatchWrites), d.shown && d.at == c.At})
 	d.wake()
 	if c.Shut != "" && d.Paired() && backoff.Sleep(ctx, 2*time.Second) { // a start passes through such states
 		d.o.Logger.Warn("the front is shut: `lockstep status` says what to do", "mirror", d.mirror, "why", c.Shut, "cluster", d.Names[c.At])
@@ -253,7 +256,11 @@ func (d *driver) awaitStopped(ctx context.Context, h *switchover.Half) {
 		defer cancel()
 		h.View.Until(ctx, func() bool {
 			drained, _ := completenote.DrainedNote.Shared(h.View, d.mirror) // without it, the moment passes
-			return !slices.ContainsFunc(h.Partitions(d.mirror), func(p *ledger.Partition) bool {
+			topics := maps.Keys(h.View.Topics())
+			if drained != nil && drained.Surveyed && drained.Seq+2 >= h.State(d.mirror).Seq { // HELD and the decision follow a fence
+				topics = slices.Values(drained.Busy)
+			}
+			return !slices.ContainsFunc(h.PartitionsOf(d.mirror, topics), func(p *ledger.Partition) bool {
 				if drained == nil || !h.View.Due(p) {
 					return !switchover.Stopped(p)
 				}

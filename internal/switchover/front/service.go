@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
@@ -25,6 +27,8 @@ type Options struct {
 	// deregistering at its end.
 	Dir            string
 	StayRegistered func()
+	// WatchWrites collects what this instance's clients change on a side, until its result is called. It may be nil.
+	WatchWrites func(epoch.Side) func() ledger.Touched
 }
 
 // Service runs the drivers. It is safe for concurrent use.
@@ -37,6 +41,7 @@ type Service struct {
 	drivers atomic.Pointer[[]*driver] // the whole mirror's first; only Run replaces them
 	// named has their names, and those of the waves that only a ledger knows. Where clients are must not depend on one file.
 	named    atomic.Pointer[[]string]
+	read     bool      // the second ledger had been read when they were last arranged
 	vouchers sync.Map  // a mirror's name to its [sites.Facts].Voucher
 	proving  turn.Turn // orders the changes of the proofs
 }
@@ -72,7 +77,8 @@ func (s *Service) Run(ctx context.Context) {
 // arrange makes the drivers fit the layout, and ends those that don't. With one ledger, an instance acknowledges also the switches
 // of which it has no front, because other listeners may pass writes on.
 func (s *Service) arrange() (all []*driver) {
-	fronts := s.second.AllFronts()
+	fronts, read := s.second.AllFronts(), s.read
+	s.read = s.second.View.Ready()
 	names := slices.Sorted(maps.Keys(fronts))
 	if !s.Paired() {
 		names = s.second.Joined()
@@ -81,6 +87,7 @@ func (s *Service) arrange() (all []*driver) {
 		d := s.driver(name)
 		if isWave := s.second.IsWave(name); d == nil || d.front != fronts[name] || d.wave != isWave {
 			d = newDriver(s, name, fronts[name], isWave)
+			d.watch.settled = read && !s.Paired() && s.driver(name) == nil // the ledger had no state then
 		}
 		if all = append(all, d); name == s.Whole {
 			all[0], all[len(all)-1] = d, all[0]

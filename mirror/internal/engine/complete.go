@@ -40,8 +40,7 @@ func (p *Partition) Complete(d *completenote.Drained, v stops.Permit) (done, soo
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s, cmd := p.look(), p.pendingCommand()
-	run, runs := p.state.(*running)
-	if !runs || !cmd.Prepared() || cmd.Seq != v.Seq || p.rec.Shadow != nil || p.rec.Cleaner != nil || p.rec.Lacks {
+	if !p.mayComplete() || !cmd.Prepared() || cmd.Seq != v.Seq {
 		return false, false
 	}
 	end := s.Tail.Position
@@ -53,12 +52,12 @@ func (p *Partition) Complete(d *completenote.Drained, v stops.Permit) (done, soo
 	switch {
 	case end == completenote.StopsFirst, s.Tail.Position > end:
 		return false, false
-	case s.Tail.Position < max(end, s.SourceHigh) && !d.Lost(), !p.undoubted(&s), run.next() != nil, !d.Lost() && !p.fetchesAnswered(s):
+	case s.Tail.Position < max(end, s.SourceHigh) && !d.Lost(), !p.undoubted(&s), p.state.next() != nil, !d.Lost() && !p.fetchesAnswered(s):
 		return false, !d.Lost()
 	case p.bumpStep(false) > 0: // its readers would have to find their leader twice
 		return false, false
 	}
-	p.pipe.Halt()
+	p.pipe.HaltQuietly()
 	if now := p.pipe.Snapshot(); now.Tail != s.Tail || !p.undoubted(&now) {
 		p.wake.Wake() // it recovers
 		return false, false
@@ -66,9 +65,25 @@ func (p *Partition) Complete(d *completenote.Drained, v stops.Permit) (done, soo
 	if v.Asked = !d.Lost(); v.Asked {
 		p.probe.high = heardEnd{offset: end, at: d.Read}
 	}
-	p.probe.stop, p.state = v, &complete{p, v.Seq, time.Now()}
-	p.notePending()
+	p.probe.stop, p.state, p.audited = v, &complete{p, v.Seq, time.Now()}, audited{}
+	if !d.Quiet(p.topic) || p.isPending() {
+		p.notePending()
+	}
 	return true, false
+}
+
+// mayComplete reports whether the partition runs, and its stop would have nothing to mend. mu is held.
+func (p *Partition) mayComplete() bool {
+	return is[running](p.state) && p.rec.Shadow == nil && p.rec.Cleaner == nil && !p.rec.Lacks
+}
+
+// Quiet reports whether the partition would be complete and stored at once, if the source ends at its checkpoint.
+func (p *Partition) Quiet() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	s, e := p.look(), p.eng.Store.Partition(p.topic, p.partition)
+	return p.mayComplete() && e != nil && e.Record != nil && e.Position() == s.Tail.Position && s.SourceHigh <= s.Tail.Position &&
+		max(s.SourceStart, s.AllowedStart) <= p.rec.Log.Start && p.undoubted(&s) && p.state.next() == nil && p.fetchesAnswered(s) && p.bumpStep(false) == 0
 }
 
 // drainedEnd returns where the source's log ends behind the fence, or [completenote.StopsFirst]. mu is held.

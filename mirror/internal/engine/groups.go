@@ -28,7 +28,7 @@ func (p *Partition) GroupBounds() (groups.Bounds, groups.Reason) {
 	case epoch.StateStopping:
 		return groups.Bounds{}, groups.Stopped
 	}
-	if is[complete](p.state) {
+	if is[complete](p.state) || p.due() {
 		return groups.Bounds{}, groups.Stopped
 	}
 	resting := p.everRan && (is[failed](p.state) || is[idle](p.state) && p.rec.State == epoch.StatePaused)

@@ -232,7 +232,10 @@ func (p *Partition) Poke() {
 	if p.rec != nil && (completed && c.next() != nil || p.command() != nil || p.superseded() || p.holdDue() || p.pipe.Needs().Chore != nil) {
 		p.wake.Wake()
 	}
-	p.notePending()
+	// A switch prepares a stop for every partition, and all that follow changes would still be looking at them behind its fence.
+	if _, quiet := p.member.Quiet(); !quiet || p.isPending() || !p.pendingCommand().Prepared() {
+		p.notePending()
+	}
 }
 
 // checkpoint returns the current checkpoint. ok is false if it has not changed since the last call, or if none may be

@@ -14,12 +14,13 @@ import (
 type Completion struct {
 	// Behind has the partitions with an offset that is not in step. Only the report of a stop can name it.
 	Behind map[partkey.Key]bool
-	Report groupreport.Report // of all others
+	Quiet  map[string]bool    // the quiet topics that are in step
+	Report groupreport.Report // of all that are in step
 }
 
-// Complete is [Sync.Last] for partitions whose stops are to follow the decision.
-func (s *Sync) Complete(ctx context.Context, bounds map[partkey.Key]Bounds) (*Completion, error) {
-	x := &lastSync{bounds: bounds, result: &Completion{Behind: map[partkey.Key]bool{}}}
+// Complete is [Sync.Last] for partitions whose stops are to follow the decision, and for quiet topics.
+func (s *Sync) Complete(ctx context.Context, bounds map[partkey.Key]Bounds, quiet map[string]bool) (*Completion, error) {
+	x := &lastSync{bounds: bounds, quiet: quiet, result: &Completion{Behind: map[partkey.Key]bool{}}}
 	if err := s.await(ctx, x); err != nil {
 		return nil, err
 	}
@@ -28,17 +29,18 @@ func (s *Sync) Complete(ctx context.Context, bounds map[partkey.Key]Bounds) (*Co
 
 // sumUp fills in a request's result, and returns its partitions, which it takes out of parts.
 func (s *Sync) sumUp(x *lastSync, parts partSet, last pass) partSet {
-	taken := partSet{}
+	taken := s.endQuiet(x)
 	sum, names := &x.result.Report, groupreport.Set{}
 	sum.Asked = true
 	for k := range x.bounds {
-		p := s.find(k.Topic, k.Partition)
+		taken[s.find(k.Topic, k.Partition)] = true
+	}
+	for p := range taken {
 		r := p.report
 		delete(parts, p)
-		taken[p] = true
 		names.Merge(r.Names)
 		if r.unsaved = false; len(r.Behind)+r.Unlisted > 0 || r.Heard.IsZero() || last.fenced && !r.Asked {
-			x.result.Behind[k] = true
+			x.result.Behind[p.Key] = true
 			continue
 		}
 		if sum.Asked = sum.Asked && r.Asked; sum.Heard.IsZero() || r.Heard.Before(sum.Heard) {

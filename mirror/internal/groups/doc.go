@@ -24,5 +24,5 @@
 //
 // A stop syncs once more (last.go) and stores the outcome in the ledger
 // (report.go). Offsets that could not be written then are written later (owed.go).
-// During a switch, clients wait for that sync (fenced.go), and most stops follow later (complete.go).
+// During a switch, clients wait for that sync (fenced.go), and most stops follow later (complete.go, quiet.go).
 package groups

@@ -33,11 +33,21 @@ const (
 	fencedWait = 10 * time.Second
 	// fencedGather is how much longer each partition lets gather wait. A sync for only some of them delays the others.
 	fencedGather = 2 * time.Millisecond
+	// fencedYield is how long the cycles pause at a fence, for each partition.
+	fencedYield = 300 * time.Microsecond
 	// fencedTries allows for a coordinator that has moved, or whose members are just leaving.
 	fencedTries = 4
 )
 
 func (s *Sync) fenced() bool { return s.o.Fenced != nil && s.o.Fenced() }
+
+// fencedReach has at least the partitions that a sync behind the fence may wait for.
+func (s *Sync) fencedReach() map[partkey.Key]Reach {
+	if s.o.FencedReach == nil {
+		return s.o.Reach()
+	}
+	return s.o.FencedReach()
+}
 
 // gather lets the partitions of one stop come together. A switch stops all of
 // them, so it is known when the last one has come.
@@ -47,7 +57,7 @@ func (s *Sync) gather(ctx context.Context, x pass) {
 		return
 	}
 	expected := 0
-	for k, r := range s.o.Reach() {
+	for k, r := range s.fencedReach() {
 		if p := s.find(k.Topic, k.Partition); r.Mine && r.Motion != Ended && (p == nil || !p.stopped) {
 			expected++
 		}
@@ -131,13 +141,14 @@ func (s *Sync) releaseFenced(ctx context.Context, x pass) {
 		return
 	}
 	last := s.gate.newest(s.now())
-	for until := time.Now().Add(fencedWait); ; backoff.Sleep(ctx, fencedPoll+perItem/10*time.Duration(len(s.gate.standings))) {
+	var reach map[partkey.Key]Reach
+	for until := time.Now().Add(fencedWait); ; backoff.Sleep(ctx, fencedPoll+perItem/10*time.Duration(len(reach))) {
 		if last.asked.IsZero() || slices.Contains(slices.Collect(maps.Values(last.needs)), unknownEnd) {
 			if last.asked = (time.Time{}); s.awaitMarkers(ctx) {
-				s.askEnds(ctx, s.reach(), x)
+				s.askEnds(ctx, s.withPeers(s.fencedReach()), x)
 			}
 		}
-		reach := s.reach()
+		reach = s.withPeers(s.fencedReach())
 		s.passRounds(reach, x)
 		if len(s.gate.rounds) == 0 || last.needs.hopeless(reach) || ctx.Err() != nil || !s.fenced() || time.Now().After(until) {
 			return

@@ -185,12 +185,17 @@ func (t *offsetGate) newest(now time.Time) *round {
 
 // observe notes which partitions are excused.
 func (t *offsetGate) observe(reach map[partkey.Key]Reach, now time.Time) {
+	maps.DeleteFunc(t.standings, func(k partkey.Key, _ *standing) bool { _, ok := reach[k]; return !ok })
+	t.observed, t.rest, t.running, t.recovering = now, rest{}, false, false
+	t.observeSome(reach)
+}
+
+// observeSome is observe for a reach that may lack partitions.
+func (t *offsetGate) observeSome(reach map[partkey.Key]Reach) {
 	first := t.standings == nil
 	if first {
 		t.standings = map[partkey.Key]*standing{}
 	}
-	maps.DeleteFunc(t.standings, func(k partkey.Key, _ *standing) bool { _, ok := reach[k]; return !ok })
-	t.observed, t.rest, t.running, t.recovering = now, rest{}, false, false
 	for k, r := range reach {
 		st := t.standings[k]
 		if st == nil {
@@ -221,7 +226,11 @@ func (s *Sync) askEnds(ctx context.Context, reach map[partkey.Key]Reach, x pass)
 		return
 	}
 	t.ends, t.passedOver = ends, nil
-	t.observe(reach, s.now())
+	if x.fenced {
+		t.observeSome(reach)
+	} else {
+		t.observe(reach, s.now())
+	}
 	need := needs{}
 	for _, k := range keys {
 		r, st, end := reach[k], t.standings[k], int64(unknownEnd)

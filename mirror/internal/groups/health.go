@@ -46,7 +46,7 @@ func (s *Sync) checkRights(ctx context.Context) {
 	defer cancel()
 	hidden, err := grouprights.Probe(ctx, s.src.cl, s.o.Include)
 	if err == nil && len(s.topics) == 0 && len(hidden) > 0 {
-		_, err = s.listSource(ctx, askLimit, time.Time{})
+		_, err = s.watchListed(s.listOn(ctx, s.src, askLimit, time.Time{}))
 	}
 	if err == nil {
 		s.mu.Lock()

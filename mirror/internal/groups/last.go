@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
@@ -16,8 +17,9 @@ import (
 // lastSync is a request for the last sync of some partitions.
 type lastSync struct {
 	bounds map[partkey.Key]Bounds
-	due    bool        // see [Bounds].Due
-	result *Completion // nil unless the stops are to follow a switch's decision
+	quiet  map[string]bool // see quiet.go
+	due    bool            // see [Bounds].Due
+	result *Completion     // nil unless the stops are to follow a switch's decision
 	done   chan error
 }
 
@@ -90,6 +92,14 @@ func (s *Sync) finish(ctx context.Context) {
 	parts, resumed := partSet{}, partSet{}
 	s.mu.Lock()
 	all := s.takeWaiting(false)
+	s.mu.Unlock()
+	for _, x := range all {
+		if len(x.quiet) > 0 {
+			last.quiet = x.quiet
+			s.look()
+		}
+	}
+	s.mu.Lock()
 	for _, x := range all {
 		for k, b := range x.bounds {
 			p := s.part(k)
@@ -107,12 +117,15 @@ func (s *Sync) finish(ctx context.Context) {
 	}
 	s.outdate(resumed)
 	s.mu.Unlock()
-	s.syncNow(ctx, parts, last, true)
-	for try := 1; last.fenced && try < fencedTries && parts.unfinished() && s.fenced(); try++ {
+	asked := s.syncNow(ctx, parts, last, true)
+	for try := 1; last.fenced && try < fencedTries && (!asked || parts.unfinished()) && s.fenced(); try++ {
 		backoff.Sleep(ctx, time.Duration(try)*fencedPace)
-		s.syncNow(ctx, parts, last, true)
+		asked = s.syncNow(ctx, parts, last, true)
 	}
 	for _, x := range all {
+		if !asked || !last.fenced {
+			x.quiet = nil
+		}
 		if x.result != nil {
 			// Another owner may make the stops. It would take a new copy for a client's own, which outlives its deletion.
 			s.saveCopies(ctx, s.sumUp(x, parts, last))
@@ -140,16 +153,31 @@ type partSet map[*Part]bool
 func (ps partSet) has(p *Part) bool { return ps[p] }
 
 // syncNow reads all groups if the source answers, commits the newest offsets that
-// the gate allows, and brings the partitions' reports up to date.
-func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool) {
-	x.scope = parts.has
+// the gate allows, and brings the partitions' reports up to date. It reports whether the source has answered for all.
+func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool) bool {
+	x.scope = func(p *Part) bool { return parts[p] || x.quiet[p.Topic] && mirrored(p) }
+	var starts map[*Part]int64
+	var beside sync.WaitGroup
+	asking, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if stopping {
+		beside.Go(func() { starts = s.askStarts(asking, parts) })
+	}
+	var here listed
+	if x.fenced { // nobody joins a group here before the decision
+		beside.Go(func() { here, _ = s.listOn(asking, s.dst, askLimit, time.Time{}) }) // without it, applyAll asks again
+	}
 	asked, err := s.readAll(ctx, x)
 	if err != nil {
 		s.log.Warn("the source can't be asked for group offsets, so the newest known ones count", "err", err, "cause", errorCode(err))
+		cancel()
+	}
+	if beside.Wait(); here.whole {
+		s.here, x.listed = here.listing, true
 	}
 	if stopping {
 		if err == nil {
-			s.askStarts(ctx, parts)
+			s.takeStarts(starts)
 		}
 		s.holdStarts(x)
 		s.passUnread()
@@ -184,8 +212,9 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x pass, stopping bool
 			r.Heard = s.contact.heard.UTC()
 		}
 	}
-	s.summarize(parts)
+	s.summarize(parts, parts.has)
 	s.listBehind(parts)
+	return asked
 }
 
 // applyAll compares all groups of a pass with the destination. Those that were in
@@ -194,7 +223,7 @@ func (s *Sync) applyAll(ctx context.Context, x pass, stopping bool) {
 	ctx, cancel := context.WithTimeout(ctx, readLimit)
 	defer cancel()
 	var urgent, settled []string
-	if s.listHere(ctx) == nil && stopping {
+	if (x.listed || s.listHere(ctx) == nil) && stopping {
 		urgent = s.onlyHere()
 	}
 	for name, g := range s.groups {
@@ -223,11 +252,19 @@ func (s *Sync) readAll(ctx context.Context, x pass) (bool, error) {
 	if s.contact.down || s.o.Gone != nil && s.o.Gone() {
 		limit = lastDown
 	}
+	var there listed
+	var unlisted error
+	var listing sync.WaitGroup
+	defer listing.Wait()
+	asking, cancel := context.WithCancel(ctx)
+	defer cancel()
+	listing.Go(func() { there, unlisted = s.listOn(asking, s.src, lastSource, time.Time{}) })
 	if err := s.greet(ctx, limit, time.Time{}); err != nil {
 		return false, err
 	}
+	listing.Wait()
 	limit = readLimit
-	if _, err := s.listSource(ctx, lastSource, time.Time{}); err != nil || !s.plan.whole {
+	if _, err := s.watchListed(there, unlisted); err != nil || !s.plan.whole {
 		limit = lastSource
 	}
 	s.checkRights(ctx)

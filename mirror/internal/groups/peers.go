@@ -29,8 +29,10 @@ type toldReach map[string]map[int32][2]int64
 func (s *Sync) reachID(n int32) string { return s.o.Mirror + "/" + strconv.Itoa(int(n)) }
 
 // reach returns how far all partitions are, by the best that is known.
-func (s *Sync) reach() map[partkey.Key]Reach {
-	reach := s.o.Reach()
+func (s *Sync) reach() map[partkey.Key]Reach { return s.withPeers(s.o.Reach()) }
+
+// withPeers adds what the other instances have published.
+func (s *Sync) withPeers(reach map[partkey.Key]Reach) map[partkey.Key]Reach {
 	for n := range int32(ledger.Partitions) {
 		peer, _ := reachNote.Shared(s.o.Notes, s.reachID(n)) // the checkpoints still count
 		if peer == nil {
@@ -56,9 +58,9 @@ func (s *Sync) publishReach(ctx context.Context) {
 		if !s.busy.Load() && !s.fenced() || s.lasts(idle) || s.ownsAll() {
 			continue
 		}
-		own, lowest, shared := toldReach{}, int32(ledger.Partitions), false
+		own, lowest, shared := toldReach{}, int32(ledger.Partitions), s.fenced() // the others may have only quiet topics
 		idle = s.newRest(len(reach))
-		reach = s.o.Reach()
+		reach = s.fencedReach()
 		for k, r := range reach {
 			if !r.Mine {
 				shared = true

@@ -104,11 +104,10 @@ func (s *Sync) listHereSince(ctx context.Context, since time.Time) error {
 	return nil
 }
 
-// listSource adds the source's groups to the schedule and returns the new ones.
+// watchListed adds the source's groups to the schedule and returns the new ones.
 // A group that is missing stays until a read tells whether it was deleted or is
 // hidden from the user.
-func (s *Sync) listSource(ctx context.Context, limit time.Duration, since time.Time) (added []string, err error) {
-	l, err := s.listOn(ctx, s.src, limit, since)
+func (s *Sync) watchListed(l listed, err error) (added []string, _ error) {
 	groups, missing := l.groups, l.missing
 	if s.plan.whole = missing == nil && err == nil; err != nil {
 		return nil, fmt.Errorf("source: %w", err)
@@ -143,7 +142,7 @@ func (s *Sync) readDue(ctx context.Context, x pass, whole bool) error {
 	begin := whole || len(p.sweep) == 0 && (p.again || now.Sub(p.began) >= s.o.Interval)
 	picked := map[string]bool{} // true for the sweep's groups
 	if begin || !fed && p.stale(now) {
-		added, err := s.listSource(ctx, askLimit, s.acceptedSince(whole, time.Nanosecond))
+		added, err := s.watchListed(s.listOn(ctx, s.src, askLimit, s.acceptedSince(whole, time.Nanosecond)))
 		if err != nil {
 			return err
 		}

@@ -29,8 +29,9 @@ const (
 	maxListBytes = ledger.MaxNoteBytes / 2
 )
 
-// summarize stores the groups' names and the warnings in one report of each topic.
-func (s *Sync) summarize(parts partSet) {
+// summarize stores the groups' names and the warnings in one report of each topic. The names are those with an offset in scope,
+// which has no other topics than parts.
+func (s *Sync) summarize(parts partSet, scope func(*Part) bool) {
 	names, first := map[string]groupreport.Set{}, map[string]*Part{}
 	for p := range parts {
 		if first[p.Topic] == nil {
@@ -41,7 +42,7 @@ func (s *Sync) summarize(parts partSet) {
 	}
 	for name, g := range s.groups {
 		topic := ""
-		g.each(parts.has, func(e *entry) {
+		g.each(scope, func(e *entry) {
 			if e.read.At != -1 && e.part.Topic != topic {
 				topic = e.part.Topic
 				names[topic].Add(name)

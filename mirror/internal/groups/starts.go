@@ -93,9 +93,9 @@ func (t *offsetGate) onlyOvertaken(n needs, reach map[partkey.Key]Reach) bool {
 	return true
 }
 
-// askStarts brings the log starts of stopping partitions up to date. The last fetch may not have told of records that
+// askStarts returns the log starts of stopping partitions that have moved. The last fetch may not have told of records that
 // were deleted just before the stop.
-func (s *Sync) askStarts(ctx context.Context, parts partSet) {
+func (s *Sync) askStarts(ctx context.Context, parts partSet) map[*Part]int64 {
 	var keys []partkey.Key
 	for p := range parts {
 		if p.bounds.Following {
@@ -110,11 +110,19 @@ func (s *Sync) askStarts(ctx context.Context, parts partSet) {
 		}
 	}
 	same, _ := sameTopics(ctx, s.src.cl, moved) // without an answer the starts stay
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	out := map[*Part]int64{}
 	for _, p := range moved {
 		if same[p.Topic] {
-			p.bounds.NextStart = starts[p.Key].offset
+			out[p] = starts[p.Key].offset
 		}
+	}
+	return out
+}
+
+func (s *Sync) takeStarts(starts map[*Part]int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for p, start := range starts {
+		p.bounds.NextStart = start
 	}
 }

@@ -9,13 +9,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 )
 
-// Options connect a Sync to its mirror. All but Changed, Due, Fenced, Gone, Left, Versions and SourceNotes are required. The
+// Options connect a Sync to its mirror. All but Changed, Due, Fenced, FencedReach, Gone, Left, Versions and SourceNotes are required. The
 // Sync holds no lock while it calls Look, Changed, Reach, Mine, PassStart, SourceID and Warn.
 type Options struct {
 	Mirror   string
@@ -33,6 +34,8 @@ type Options struct {
 	Changed func() map[partkey.Key]Scope
 	// Reach returns how far each partition of the mirror is, whoever owns it.
 	Reach func() map[partkey.Key]Reach
+	// FencedReach is Reach without the topics that a switch has found quiet.
+	FencedReach func() map[partkey.Key]Reach
 	// Mine reports whether a partition is still owned, and stopped or mirrored as expected.
 	Mine func(k partkey.Key, stopped bool) bool
 	// Due reports whether a switch has been decided without a partition's stop. Nothing is committed for it then.
@@ -140,7 +143,8 @@ func (s *Sync) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { s.publishReach(ctx) })
-	var chores time.Time
+	var chores, yield time.Time
+	wasFenced := false
 	for ctx.Err() == nil {
 		began := time.Now()
 		s.letLeave()
@@ -149,9 +153,19 @@ func (s *Sync) Run(ctx context.Context) error {
 		s.cancel = cancel
 		stopping := len(s.waiting) > 0
 		s.mu.Unlock()
-		if stopping {
+		// A switch's last sync, and then the stops that clients wait for, must not queue behind a look at very many partitions.
+		fenced := s.fenced()
+		if fenced && (stopping || !wasFenced) {
+			yield = began.Add(min(fencedYield*time.Duration(len(s.gate.standings)), askLimit))
+		}
+		if wasFenced = fenced; stopping {
 			cancel()
 			s.finish(ctx)
+			continue
+		}
+		if began.Before(yield) {
+			backoff.Sleep(cctx, yield.Sub(began))
+			cancel()
 			continue
 		}
 		before := s.contact.heard
@@ -188,6 +202,8 @@ type pass struct {
 	Order                  // Force also releases held offsets
 	// fenced marks the last sync of a switch.
 	fenced bool
+	quiet  map[string]bool // the topics that it covers although they run
+	listed bool            // it has listed the destination's groups
 }
 
 func (x pass) covers(group string) bool { return len(x.only) == 0 || slices.Contains(x.only, group) }

@@ -57,7 +57,7 @@
 //   - A halted pipeline has an empty queue, takes no answer of the source, and sends nothing. The answer to a write in
 //     flight still counts, unless the write was abandoned.
 //   - An answer of the source counts only if the pipeline's token is the same as when the request was made.
-//   - A quiet pipeline has all of the source's log and nothing to do. Every change rouses it (quiet.go).
+//   - A quiet pipeline has all of the source's log and nothing to do. Every change but a switch's halt rouses it (quiet.go).
 //   - Fetched bytes count against [Memory] until their last batch is written or dropped.
 //
 // The lock of a pipeline is taken once for each answer and each batch, never for a record. It comes after the lock

@@ -102,6 +102,18 @@ func (p *Pipeline) Rouse() {
 	p.rouse()
 }
 
+// HaltQuietly is [Pipeline.Halt], but leaves a quiet pipeline in its fetcher's keeping, so that nobody has to look at it. It takes
+// no answer any more.
+func (p *Pipeline) HaltQuietly() {
+	p.mu.Lock()
+	quiet := p.voucher != nil
+	p.flowing = p.flowing && !quiet
+	p.mu.Unlock()
+	if !quiet {
+		p.Halt()
+	}
+}
+
 // takeProof notes what [Pipeline.took] would have noted of the answers that have left a quiet pipeline out. mu is held.
 func (p *Pipeline) takeProof() {
 	v := p.voucher
@@ -167,7 +179,7 @@ func (p *Pipeline) fallQuiet(f *fetcher, q *asked, now time.Time) bool {
 func (p *Pipeline) Audit() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.voucher == nil {
+	if p.voucher == nil || !p.flowing {
 		return ""
 	}
 	return p.unfinished()

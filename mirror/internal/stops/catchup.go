@@ -80,7 +80,8 @@ type catchUp struct {
 	producers map[partkey.Key][]int64
 	fence     fence
 	drained   *completenote.Drained // nil unless the stop has prepared commands, which wait for it
-	completed []Partition
+	quiet     *quietTopics          // it may be nil
+	vouched   bool
 	vouching  sync.WaitGroup // see vouch
 	note      string         // the id of its progress note, once there is one
 }
@@ -102,6 +103,10 @@ func (c *catchUp) run(ctx context.Context) {
 	}()
 	carrying, cancel := context.WithCancel(ctx)
 	defer cancel()
+	if c.drained != nil {
+		c.quiet = c.s.surveyed.Swap(nil)
+		c.rouse(func(topic string) bool { return !c.drained.Quiet(topic) })
+	}
 	if c.plan.Fenced { // nothing changes behind a fence, so the comparison can run beside the catching up
 		telling.Start(&c.fence, func() { c.carry(carrying) })
 	}
@@ -110,7 +115,7 @@ func (c *catchUp) run(ctx context.Context) {
 		c.complete(carrying, held, Permit{})
 	}
 	c.catchUp(carrying, &telling)
-	if c.vouching.Wait(); len(c.completed) > 0 { // a changed config may have restarted some of them
+	if c.vouching.Wait(); c.vouched { // a changed config may have restarted partitions, and a topic may be quiet no more
 		c.catchUp(carrying, &telling)
 	}
 }
@@ -194,7 +199,7 @@ func awaitEnds(ctx context.Context, held map[Partition]int64, ends *Ends) {
 func (c *catchUp) gather(ctx context.Context) {
 	view := c.s.co.View
 	var awaited []*ledger.Partition
-	view.Each(func(e *ledger.Partition) {
+	c.eachBusy(func(e *ledger.Partition) {
 		if r := e.Record; r != nil && r.Mirror == c.s.Name && r.State != epoch.StateStopped && !ledger.DrillTopic(e.Topic) {
 			awaited = append(awaited, e)
 		}
@@ -231,7 +236,7 @@ func (c *catchUp) concerns(e *ledger.Partition) bool {
 // members returns the records of the stop's partitions whose ends count, and the partitions that wait here, with their
 // command's number.
 func (c *catchUp) members() (recs []*ledger.Record, held map[Partition]int64) {
-	c.s.co.View.Each(func(e *ledger.Partition) {
+	c.eachBusy(func(e *ledger.Partition) {
 		if c.concerns(e) {
 			recs = append(recs, e.Record)
 		}

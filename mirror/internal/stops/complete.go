@@ -57,7 +57,7 @@ func (s *Mirror) undecided(d *completenote.Drained) bool {
 func (c *catchUp) complete(ctx context.Context, held map[Partition]int64, v Permit) {
 	c.vouching.Wait() // an earlier note must not cover these
 	var waiting, done []Partition
-	shapes, trimmed := c.shapers(), c.s.Host.Trimmed()
+	shapes, trimmed := c.s.shapers(), c.s.Host.Trimmed()
 	for p := range held {
 		if !shapes(p.Key().Topic) {
 			waiting = append(waiting, p)
@@ -79,18 +79,19 @@ func (c *catchUp) complete(ctx context.Context, held map[Partition]int64, v Perm
 			break
 		}
 	}
-	if c.completed = append(c.completed, done...); len(done) > 0 {
+	if len(done)+len(c.quiet.now()) > 0 {
+		c.vouched = true
 		c.vouching.Go(func() { c.vouch(ctx, done) })
 	}
 }
 
 // shapers returns [confignote.ShapesRecords] with a memory.
-func (c *catchUp) shapers() func(topic string) bool {
+func (s *Mirror) shapers() func(topic string) bool {
 	known := map[string]bool{}
 	return func(topic string) bool {
 		shapes, ok := known[topic]
 		if !ok {
-			shapes = confignote.ShapesRecords(c.s.co.View, topic)
+			shapes = confignote.ShapesRecords(s.co.View, topic)
 			known[topic] = shapes
 		}
 		return shapes
@@ -101,18 +102,20 @@ func (c *catchUp) shapers() func(topic string) bool {
 func (c *catchUp) vouch(ctx context.Context, parts []Partition) {
 	var beside sync.WaitGroup
 	beside.Go(func() { c.store(ctx, slices.Clone(parts)) })
-	synced, err := c.s.Host.CompleteGroups(ctx, parts)
+	synced, err := c.s.Host.CompleteGroups(ctx, parts, c.quiet.now())
 	if beside.Wait(); !c.drained.Lost() {
 		c.carry(ctx)
 	}
-	shapes := c.shapers()
+	shapes := c.s.shapers()
 	for _, p := range parts {
 		if p.Standing() != Stored || err != nil || synced != nil && synced.Behind[p.Key()] || shapes(p.Key().Topic) {
 			c.stopFirst(p)
 		}
 	}
+	c.rouse(func(topic string) bool { return err != nil || synced != nil && !synced.Quiet[topic] || shapes(topic) })
 	note := c.answer(synced)
 	if note == nil {
+		c.rouse(func(string) bool { return true })
 		for _, p := range parts {
 			c.stopFirst(p)
 		}
@@ -120,9 +123,10 @@ func (c *catchUp) vouch(ctx context.Context, parts []Partition) {
 	}
 	for pauses := backoff.New(gatherPause, fault.PauseMax); c.s.undecided(c.drained); {
 		if err := c.s.co.Writer.PutNotes(ctx, note); err == nil || !pauses.Sleep(ctx) {
-			return
+			break
 		}
 	}
+	c.haltQuiet()
 }
 
 // stopFirst spares an attempt that was given up the stop and the start.
@@ -155,12 +159,16 @@ func (c *catchUp) answer(synced *groups.Completion) *ledger.Note {
 	if synced != nil && !synced.Report.Heard.IsZero() {
 		out.Groups = &synced.Report
 	}
+	surveyed := mine
+	if len(c.quiet.now()) > 0 {
+		surveyed = c.quiet.mine
+	}
 	for n, owned := range mine {
-		if owned {
+		if owned && surveyed[n] {
 			out.Homes = append(out.Homes, int32(n))
 		}
 	}
-	c.s.co.View.Each(func(e *ledger.Partition) {
+	c.eachBusy(func(e *ledger.Partition) {
 		if e.Record == nil || e.Record.Mirror != c.s.Name || !mine[e.Home] {
 			return
 		}

@@ -15,7 +15,7 @@
 //     change of the owner.
 //  5. watch.go, watch_aborts.go: afterwards, the owner counts what is still written to the source.
 //
-// A switch prepares its stops, and lets most of them follow its decision (complete.go, due.go).
+// A switch prepares its stops, and lets most of them follow its decision (complete.go, quiet.go, due.go).
 //
 // No step may keep a partition from stopping when the source is gone, so every question has a [Patience].
 package stops

@@ -37,18 +37,23 @@ func (s *Mirror) followDue(ctx context.Context) {
 // costs a transaction in every turn that it is part of.
 func (s *Mirror) stopDue(ctx context.Context) {
 	view, mine := s.co.View, s.co.Owned.Mine()
-	var busy, quiet []*ledger.Partition
 	drained, _ := completenote.DrainedNote.Value(view, s.Name) // it only decides the order
-	view.Each(func(e *ledger.Partition) {
-		switch {
-		case !mine[e.Home] || !view.Due(e) || e.Record.Mirror != s.Name:
-		case drained.Ends[e.Topic] != nil:
-			busy = append(busy, e)
-		default:
-			quiet = append(quiet, e)
+	due := func(written bool) (parts []*ledger.Partition) {
+		for topic := range view.Topics() {
+			if written != (drained.Ends[topic] != nil) {
+				continue
+			}
+			view.EachOf(topic, func(e *ledger.Partition) {
+				if mine[e.Home] && view.Due(e) && e.Record.Mirror == s.Name {
+					parts = append(parts, e)
+				}
+			})
 		}
-	})
-	if s.stopTogether(ctx, busy); len(quiet) > 3*turnSize && !drained.Lost() {
+		return parts
+	}
+	s.stopTogether(ctx, due(true))
+	quiet := due(false)
+	if len(quiet) > 3*turnSize && !drained.Lost() {
 		backoff.Sleep(ctx, clientsFirst)
 	}
 	slices.SortFunc(quiet, func(a, b *ledger.Partition) int { return cmp.Compare(a.Home, b.Home) })
@@ -66,7 +71,10 @@ func (s *Mirror) stopTogether(ctx context.Context, parts []*ledger.Partition) {
 		}
 	}
 	for limit := time.Now().Add(turnLimit); time.Now().Before(limit); {
-		if parts = slices.DeleteFunc(parts, done); len(parts) == 0 || !backoff.Sleep(ctx, turnPoll) {
+		for len(parts) > 0 && done(parts[0]) {
+			parts = parts[1:]
+		}
+		if len(parts) == 0 || !backoff.Sleep(ctx, turnPoll) {
 			return
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -49,9 +50,10 @@ type Mirror struct {
 	Host           Host
 	Entities       []Entities
 
-	co    *Coordinator
-	admin *kadm.Client
-	log   *slog.Logger
+	co       *Coordinator
+	admin    *kadm.Client
+	log      *slog.Logger
+	surveyed *atomic.Pointer[quietTopics] // until a stop takes them
 }
 
 // Source asks a mirror's source.
@@ -114,8 +116,10 @@ type Host interface {
 	Trimmed() map[string]bool
 	// Checkpoint begins to write the checkpoints that have changed.
 	Checkpoint(ctx context.Context)
-	// CompleteGroups is the last sync of the groups of complete partitions. It returns nil if the mirror syncs none.
-	CompleteGroups(ctx context.Context, parts []Partition) (*groups.Completion, error)
+	// CompleteGroups is the last sync of the groups of complete partitions and quiet topics. It returns nil if the mirror syncs none.
+	CompleteGroups(ctx context.Context, parts []Partition, quiet map[string]bool) (*groups.Completion, error)
+	// Unsynced returns the topics in which a group stands elsewhere than on the source.
+	Unsynced() map[string]bool
 }
 
 // Partition is a running partition. Values are compared and serve as keys. No method blocks.
@@ -133,6 +137,8 @@ type Partition interface {
 	// Complete halts a partition with a prepared stop if it has all that the note asks for. Otherwise soon says whether it may.
 	Complete(*completenote.Drained, Permit) (done, soon bool)
 	Standing() Standing
+	// Quiet reports whether it would be complete and stored at once, if the source ends at its checkpoint.
+	Quiet() bool
 	// Stop lets a complete partition stop now.
 	Stop()
 	// Producers returns the record, the table of the source's producers, and the offset up to which that is filled.
@@ -189,6 +195,7 @@ func New(o Options) *Coordinator { return &Coordinator{Options: o} }
 // Add must be called before [Coordinator.Run] and [Coordinator.ProducerNotes].
 func (co *Coordinator) Add(s Mirror) {
 	s.co, s.admin, s.log = co, kadm.NewClient(s.Client), co.Logger.With("mirror", s.Name)
+	s.surveyed = new(atomic.Pointer[quietTopics])
 	co.mirrors = append(co.mirrors, &s)
 }
 

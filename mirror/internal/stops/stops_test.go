@@ -134,7 +134,12 @@ func (*rig) Trimmed() map[string]bool                { return nil }
 
 func (*rig) Checkpoint(context.Context) {}
 
-func (*rig) CompleteGroups(context.Context, []Partition) (*groups.Completion, error) { return nil, nil }
+func (*rig) CompleteGroups(context.Context, []Partition, map[string]bool) (*groups.Completion, error) {
+	return nil, nil
+}
+
+func (*rig) Unsynced() map[string]bool { return nil }
+func (*part) Quiet() bool              { return false }
 
 func (*part) Complete(*completenote.Drained, Permit) (done, soon bool) { return false, false }
 func (*part) Standing() Standing                                       { return NotComplete }

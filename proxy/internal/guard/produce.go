@@ -21,7 +21,9 @@ type Produce struct {
 	// Door is asked about each topic that is not Closed. Either may be nil.
 	Door   Door
 	Closed *waves.Rules
-	// Heard is told each topic of this request that is not refused. Begin sets it to nil.
+	// Writer, which may be nil, is told each topic that is not refused, before the broker can act on it.
+	Writer Writer
+	// Heard is told the same for one request. Begin sets it to nil.
 	Heard func(byID bool, topic []byte)
 	// News is what this request names, and the door does not know.
 	News []waves.Fact
@@ -47,6 +49,12 @@ type Produce struct {
 	current *refusal // of the topic being read
 	refused []refusedTopic
 	entries int // topics and partitions in refused
+}
+
+// Writer is the connection that sends a Produce.
+type Writer interface {
+	// Writes takes a topic's name or id, which it must not keep.
+	Writes(topic []byte)
 }
 
 type refusedTopic struct {
@@ -286,6 +294,9 @@ func (p *Produce) judge(text []byte, last *byte) {
 		p.current = p.atDoor(byID, text)
 	}
 	if p.current == nil {
+		if p.Writer != nil {
+			p.Writer.Writes(text)
+		}
 		if p.Heard != nil {
 			p.Heard(byID, text)
 		}

@@ -47,6 +47,7 @@ type crowd struct {
 
 	zombies []*zombie // only the steps use it
 	tempo   atomic.Pointer[tempo]
+	resting atomic.Int64 // until when no producer begins a write, in Unix nanoseconds
 }
 
 // tempo makes the producers fast around the moments that matter, and cheap in between.
@@ -62,7 +63,12 @@ func (c *crowd) hurry(d time.Duration) {
 	}
 }
 
-// pause waits between two writes. It returns false when the producers are to end.
+// next waits until a producer begins its next write or transaction. It returns false when the producers are to end.
+func (c *crowd) next(rnd *rand.Rand) bool {
+	return c.pause(rnd) && backoff.Sleep(c.producing, time.Until(time.Unix(0, c.resting.Load())))
+}
+
+// pause waits between two requests. It returns false when the producers are to end.
 func (c *crowd) pause(rnd *rand.Rand) bool {
 	t, most := c.tempo.Load(), 2*time.Second
 	if time.Now().Before(t.fastUntil) {
@@ -138,7 +144,7 @@ func (c *crowd) fatal(who string, err error) {
 func (c *crowd) transact(ctx context.Context, name, protocol string, cl *kgo.Client, rnd *rand.Rand) {
 	defer func() { cl.Close() }()
 	began := time.Now() // the last transaction
-	for n := 0; c.pause(rnd); n++ {
+	for n := 0; c.next(rnd); n++ {
 		var records []*kgo.Record
 		err := cl.BeginTransaction()
 		if err == nil {

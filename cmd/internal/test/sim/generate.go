@@ -21,7 +21,17 @@ func generate(seed uint64) plot.History {
 	if a.IntN(4) == 0 {
 		a.succession()
 	}
+	a.lulls()
 	return a.History
+}
+
+// lulls lets some switches find their topics quiet. The producers go on in the middle of one, or after it.
+func (a *author) lulls() {
+	for n := len(a.Steps) - 1; n >= 0; n-- {
+		if slices.Contains([]string{"switch", "begin-switch", "move"}, a.Steps[n].Verb) && a.IntN(3) == 0 {
+			a.Steps = slices.Insert(a.Steps, n, plot.NewStep("lull", a.IntN(1<<(6+a.IntN(7)))))
+		}
+	}
 }
 
 // succession fences a producer before a step that moves the clients, and wakes it after the last step.

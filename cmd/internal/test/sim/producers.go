@@ -67,7 +67,7 @@ func (c *crowd) produce(ctx context.Context, rnd *rand.Rand) {
 	}
 	cl := c.client(idempotentProducer, opts...)
 	defer cl.Close()
-	for n := 0; c.pause(rnd); {
+	for n := 0; c.next(rnd); {
 		burst := 1
 		if c.Has("packed") && rnd.IntN(8) == 0 {
 			burst += rnd.IntN(16)
@@ -86,7 +86,7 @@ func (c *crowd) produce(ctx context.Context, rnd *rand.Rand) {
 func (c *crowd) producePlainly(ctx context.Context, rnd *rand.Rand) {
 	cl := c.client(plainProducer, kgo.RequiredAcks(kgo.LeaderAck()), kgo.DisableIdempotentWrite(), kgo.RecordRetries(0), kgo.RecordDeliveryTimeout(30*time.Second))
 	defer cl.Close()
-	for n := 0; c.pause(rnd); n++ {
+	for n := 0; c.next(rnd); n++ {
 		sent := time.Now()
 		cl.Produce(ctx, c.journal.send(eventsTopic, rnd.Int32N(partitions), fmt.Sprint("plain-", n)), func(r *kgo.Record, err error) {
 			c.answered(ctx, plainProducer, r, sent, err, !refused(err))

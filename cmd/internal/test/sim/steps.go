@@ -28,6 +28,7 @@ var errIdle = errors.New("nothing to do")
 func verbs() map[string]verb {
 	return map[string]verb{
 		"wait": {"N", (*run).wait},
+		"lull": {"N", (*run).lull}, // the producers rest until the topics are quiet, and then for N more
 
 		// These faults last until a step mends them.
 		"elect":    {"SITE", stirred((*run).elect)},          // all leaders and coordinators move
@@ -89,6 +90,13 @@ func millis(n int) time.Duration { return time.Duration(n) * time.Millisecond }
 
 func (r *run) wait(ctx context.Context, s plot.Step) error {
 	backoff.Sleep(ctx, millis(s.Number(0)))
+	return nil
+}
+
+func (r *run) lull(ctx context.Context, s plot.Step) error {
+	const quietAfter = 9 * time.Second // the last transaction, and a checkpoint
+	r.crowd.resting.Store(time.Now().Add(quietAfter + millis(s.Number(0))).UnixNano())
+	backoff.Sleep(ctx, quietAfter)
 	return nil
 }
 

@@ -32,7 +32,7 @@ type weather struct {
 func (w *weather) step(s plot.Step) (end func(idle bool)) {
 	during, after := &spell{cause: s.Verb, from: time.Now(), fault: true}, time.Duration(0)
 	switch s.Verb {
-	case "", "wait", "pointed", "mend", "settle", "late", "probe", "wipe", "drill", "verify", "aim", "fence", "haunt":
+	case "", "wait", "lull", "pointed", "mend", "settle", "late", "probe", "wipe", "drill", "verify", "aim", "fence", "haunt":
 		return func(bool) {}
 	case "switch", "begin-switch", "move", "divide", "detach", "lift":
 		during.fault = false

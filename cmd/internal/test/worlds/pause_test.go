@@ -27,6 +27,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
+	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 // These tests count what a switch does while its front is shut. In virtual time the counts don't depend on the machine.
@@ -38,22 +39,28 @@ type twoParts struct {
 	topics   []string
 	each     int // partitions of a topic
 	producer *kgo.Client
+	stray    *kgo.Client // goes past the front
 
-	mu     sync.Mutex
-	shut   bool
-	fenced fenced
+	mu       sync.Mutex
+	surveyed chan struct{} // see afterSurvey
+	shut     bool
+	fenced   fenced
 }
 
 // fenced is what has happened between FENCED and the decision.
 type fenced struct {
 	began        time.Time
 	cpu          time.Duration // of the whole process, so with the fake brokers
+	drained      string        // that note
 	transactions int
 	plain        int // Produce requests to a ledger, outside of transactions
 	offsets      int // partitions in ListOffsets and OffsetForLeaderEpoch
 	reread       int // partitions whose last batch was fetched
 	metadata     int // requests for the metadata of topics
 }
+
+// checkpointed is the time after which the ledger has the end of each copy.
+const checkpointed = 6 * time.Second
 
 func cpuTime() time.Duration {
 	var u syscall.Rusage
@@ -91,6 +98,7 @@ func runTwoParts(t *testing.T, topics, each int, roundTrip time.Duration, f func
 			_, err := n.Serve()
 			require.NoError(w, err)
 		}
+		s.stray = s.producer
 		s.dir = in.Sites[1].Nodes[0].Dir
 		s.producer = w.Client(w.Net.Host("site", "client"), in.Sites[1].Address(world.FrontPort), manual...)
 		s.settle(false)
@@ -151,6 +159,9 @@ func (s *twoParts) count(cluster string, r kmsg.Request) {
 			s.shut, f.cpu = false, cpuTime()-f.cpu
 		}
 	}
+	if r, ok := r.(*kmsg.ProduceRequest); ok && bytes.Contains(r.Topics[0].Partitions[0].Records, []byte("switch prepared")) {
+		turn.Wake(s.surveyed)
+	}
 	if !s.shut {
 		return
 	}
@@ -161,7 +172,9 @@ func (s *twoParts) count(cluster string, r kmsg.Request) {
 	case *kmsg.ProduceRequest:
 		switch batch := r.Topics[0].Partitions[0].Records; {
 		case r.TransactionID == nil:
-			f.plain++
+			if f.plain++; bytes.Contains(batch, []byte("n//switch-drained")) {
+				f.drained = string(batch)
+			}
 		case bytes.Contains(batch, []byte(`"state":`)): // checkpoints come every 5 s, with or without a switch
 			f.transactions++
 		}
@@ -192,17 +205,17 @@ func TestThePauseHoldsOnlyWhatItMust(t *testing.T) {
 	const roundTrip = 10 * time.Millisecond
 	topics, each, busy := 5, 30, 10
 	if n, err := strconv.Atoi(os.Getenv("PAUSE_PARTITIONS")); err == nil {
-		topics = max(n/100, 5)
-		each, busy = n/topics, max(n/50, 5)
+		topics = max(n/each, topics)
 	}
 	runTwoParts(t, topics, each, roundTrip, func(s *twoParts) {
 		for _, back := range []bool{false, true} {
+			time.Sleep(checkpointed)
 			s.write(busy)
 			r, f := s.switches(back)
-			assert.LessOrEqual(s, r.PauseMillis/roundTrip.Milliseconds(), int64(45), "round trips in a row")
+			assert.LessOrEqual(s, r.PauseMillis/roundTrip.Milliseconds(), int64(32), "round trips in a row")
 			assert.LessOrEqual(s, f.transactions, 0, "no partition stops behind the fence")
 			assert.LessOrEqual(s, f.plain, 25)
-			assert.LessOrEqual(s, f.offsets, 4*topics*each+4*busy)
+			assert.LessOrEqual(s, f.offsets, 6*each+busy, "nobody asks about a quiet topic")
 			assert.LessOrEqual(s, f.reread, 0)
 			assert.LessOrEqual(s, f.metadata, 16)
 			if !back {

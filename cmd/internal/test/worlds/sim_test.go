@@ -80,6 +80,8 @@ func TestSimAfterTheDecision(t *testing.T) {
 		"sites peer far: settle; begin-switch 0; pointed; die old",
 		// The clients came back to a ledger that was still HELD, and no note told the producers to abort (W5).
 		"sites peer far: settle; begin-switch 0; pointed; die new",
+		// The topics are quiet (W36).
+		"sites peer pair far: settle; lull 4000; begin-switch 0; pointed; kill front-1; wait 3000; probe",
 	))
 }
 

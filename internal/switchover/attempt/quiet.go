@@ -1,0 +1,89 @@
+package attempt
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
+)
+
+// A topic is quiet if the survey has found the checkpoint of each partition at the source's end, and no client has touched it
+// since. An arrival leaves it out of every step, and only waits for its owners' notes. If one of those excepts a partition, or
+// any of its entries in the ledger changes, the topic takes the steps after all.
+
+// quietTopic is such a topic as the survey has seen it.
+type quietTopic struct {
+	version uint64
+	parts   []*ledger.Partition
+	homes   [ledger.Partitions]bool
+}
+
+// quietTopic returns nil unless a topic is quiet so far. starts are the source's.
+func (v *survey) quietTopic(view *ledger.View, name string, starts ask.Listed) *quietTopic {
+	t, there := &quietTopic{version: view.TopicVersion(name)}, v.ends.Topics.Topics[name]
+	all := true
+	view.EachOf(name, func(p *ledger.Partition) {
+		end, start := v.ends.Of[keyOf(p)], starts.Of(name, p.Partition)
+		all = all && preparedFor(p, v.seq+1) && p.Record.Mirror == v.mirror && p.Log.Open() != nil && mayStopLater(p, v.ends, v.here) &&
+			quiet(p, end.Log) && start.Err == nil && start.Offset <= p.Log.Start
+		t.parts, t.homes[p.Home] = append(t.parts, p), true
+	})
+	if !all || len(t.parts) == 0 || len(t.parts) != len(there.Partitions) {
+		return nil
+	}
+	return t
+}
+
+// partitions returns those of the mirror that are not in a quiet topic.
+func (a *arrival) partitions() []*ledger.Partition {
+	names := a.s.View.Topics()
+	maps.DeleteFunc(names, func(name string, _ bool) bool { return a.quiet[name] != nil })
+	return a.s.PartitionsOf(a.m.Mirror, maps.Keys(names))
+}
+
+// withoutQuiet returns a reading without the quiet topics.
+func (a *arrival) withoutQuiet(e ends.Cluster) ends.Cluster {
+	if len(a.quiet) == 0 {
+		return e
+	}
+	busy := map[partkey.Key]*ends.End{}
+	for k, end := range e.Of {
+		if a.quiet[k.Topic] == nil {
+			busy[k] = end
+		}
+	}
+	e.Of = busy
+	return e
+}
+
+// rouse lets a quiet topic take the steps that are left.
+func (a *arrival) rouse(name string) {
+	for _, p := range a.quiet[name].parts {
+		a.adopt(p)
+		a.still.Of[keyOf(p)] = a.first.survey.ends.Of[keyOf(p)]
+	}
+	delete(a.quiet, name)
+}
+
+// unanswered rouses the topics that are quiet no more. It returns a partition of the others whose owner has not answered, or nil.
+func (a *arrival) unanswered() (first *ledger.Partition) {
+	answered := a.answers.Homes()
+	for name, t := range a.quiet {
+		if a.answers.Except(name) || a.s.View.TopicVersion(name) != t.version {
+			a.rouse(name)
+			continue
+		}
+		for home, used := range t.homes {
+			if first == nil && used && !answered[home] {
+				first = t.parts[slices.IndexFunc(t.parts, func(p *ledger.Partition) bool { return int(p.Home) == home })]
+			}
+		}
+	}
+	return first
+}
+
+// stopsLater reports whether any partition stops after the decision.
+func (a *arrival) stopsLater() bool { return len(a.complete)+len(a.quiet) > 0 }

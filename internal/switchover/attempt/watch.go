@@ -1,0 +1,128 @@
+package attempt
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
+)
+
+// Both clusters are surveyed while an attempt is ARMED and clients still work. Every instance watches their writes meanwhile, and
+// names the topics when it acknowledges the fence. Only those are read again. At any doubt, all is read again (W36).
+
+// watched sums up the acknowledgements of one state.
+type watched struct {
+	Instances []string       `json:"instances"`
+	Touched   ledger.Touched `json:"touched"`
+}
+
+// watchedAt reads them from this ledger.
+func (s *leader) watchedAt(mirror string, st ledger.Switch) *watched {
+	acks := s.awaited(mirror, false)
+	w := &watched{Instances: slices.Sorted(maps.Keys(acks))}
+	for id, ack := range acks {
+		if w.Touched.All = w.Touched.All || ack.Seq != st.Seq; st.Step == epoch.SwitchFenced {
+			w.Touched.Join(s.View.Touched(mirror, id, st.Seq))
+		}
+	}
+	return w
+}
+
+// join adds those of another ledger. A peer of an earlier release sends nil.
+func (w *watched) join(o *watched) {
+	if o == nil {
+		w.Touched.All = true
+		return
+	}
+	w.Instances = append(w.Instances, o.Instances...)
+	w.Touched.Join(o.Touched)
+}
+
+// since returns the topics that were touched between ARMED and this fence, or nil if any may have been. An instance that has
+// come or gone has not watched all the time.
+func (w *watched) since(armed watched) *ledger.Touched {
+	if armed.Touched.All || w.Touched.All || !slices.Equal(armed.Instances, w.Instances) {
+		return nil
+	}
+	return &w.Touched
+}
+
+// survey is what an attempt has read while it was ARMED.
+type survey struct {
+	ends ends.Cluster // of the cluster that clients leave
+
+	// Only the side that they go to needs the rest.
+	mirror string
+	seq    int64        // of that state
+	here   *ask.Picture // the destination's topics, or nil
+	quiet  map[string]*quietTopic
+}
+
+// surveyArrival completes a reading of the source's ends, once the stops are prepared.
+func (s *leader) surveyArrival(ctx context.Context, m *switchover.Mirror, st ledger.Switch, there ends.Cluster) *survey {
+	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	defer cancel()
+	v := &survey{ends: there, mirror: m.Mirror, seq: st.Seq, quiet: map[string]*quietTopic{}}
+	var listing sync.WaitGroup
+	listing.Go(func() { v.here = destinationTopics(ctx, m) })
+	starts := there.Topics.Offsets(ctx, logread.Start, slices.Collect(maps.Keys(there.Of)))
+	listing.Wait()
+	for name := range there.Topics.Topics {
+		if t := v.quietTopic(s.View, name, starts); t != nil {
+			v.quiet[name] = t
+		}
+	}
+	return v
+}
+
+// destinationTopics returns nil if the destination does not list them. The ledger's topics then have to do, and all stop first.
+func destinationTopics(ctx context.Context, m *switchover.Mirror) *ask.Picture {
+	if p, err := ask.All(ctx, m.Destination); err == nil {
+		return p
+	}
+	return nil
+}
+
+// surveyFor surveys for an attempt that a peer leads. If that fails, or another instance gets the next order, the arrival reads all.
+func (s *leader) surveyFor(ctx context.Context, m *switchover.Mirror, st ledger.Switch, w without) {
+	reading, cancel := context.WithTimeout(ctx, switchover.AskLimit)
+	defer cancel()
+	if there, err := s.finalEnds(m, m.Source, w).get(reading); err == nil {
+		s.surveyed.Store(s.surveyArrival(ctx, m, st, there))
+	}
+}
+
+// takeSurvey returns the one that surveyFor has made for a fence, or nil.
+func (s *leader) takeSurvey(mirror string, st ledger.Switch) *survey {
+	if v := s.surveyed.Swap(nil); v != nil && v.mirror == mirror && v.seq+1 == st.Seq {
+		return v
+	}
+	return nil
+}
+
+// touchedTopics returns their names, or nil if one is not in the survey. Clients know a mirror topic by the id that it shows.
+func (v *survey) touchedTopics(t *ledger.Touched, view *ledger.View) map[string]bool {
+	names, found := map[string]bool{}, map[ledger.TopicHash]bool{}
+	for name, topic := range v.ends.Topics.Topics {
+		id := ledger.ID(topic.ID)
+		if ids := view.TopicIDs(name); ids.Own == id && !ids.Shown.IsZero() {
+			id = ids.Shown
+		}
+		for _, h := range [...]ledger.TopicHash{ledger.HashTopic([]byte(name)), ledger.HashTopic(id[:])} {
+			if _, ok := slices.BinarySearch(t.Topics, h); ok {
+				names[name], found[h] = true, true
+			}
+		}
+	}
+	if len(found) < len(t.Topics) {
+		return nil
+	}
+	return names
+}

@@ -1,0 +1,81 @@
+package groups
+
+import (
+	"maps"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
+)
+
+// The partitions of a quiet topic still run during a switch's last sync, which treats their offsets as a cycle does. That is
+// enough if both clusters have the same offsets afterwards. Any other outcome needs the bounds and the report of a stop.
+
+// Unsynced returns the topics for which it would not be enough.
+func (s *Sync) Unsynced() map[string]bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	topics := map[string]bool{}
+	for _, g := range s.groups {
+		for i := range g.entries {
+			if e := &g.entries[i]; e.src.At != e.dst.At {
+				topics[e.part.Topic] = true
+			}
+		}
+	}
+	return topics
+}
+
+// endQuiet ends the sync of the quiet topics that are in step, and names them in the result. It returns those of their partitions
+// that have something to report or to store.
+func (s *Sync) endQuiet(x *lastSync) partSet {
+	quiet, telling := s.inStep(x.quiet), partSet{}
+	if len(quiet) == 0 {
+		return telling
+	}
+	now := s.now()
+	s.mu.Lock()
+	for topic := range quiet {
+		reports, first := make([]report, len(s.topics[topic])), true
+		for i, p := range s.topics[topic] {
+			if p == nil {
+				continue
+			}
+			reports[i] = report{Report: groupreport.Report{Asked: true, Heard: now.UTC()}, complete: true}
+			if p.reason, p.stopped, p.since, p.report = Stopped, true, now.Unix(), &reports[i]; first || p.unsaved {
+				telling[p], first = true, false
+			}
+		}
+	}
+	s.mu.Unlock()
+	s.summarize(telling, func(p *Part) bool { return quiet[p.Topic] })
+	x.result.Quiet = quiet
+	return telling
+}
+
+// inStep returns those of some topics whose offsets are the same on both clusters.
+func (s *Sync) inStep(topics map[string]bool) map[string]bool {
+	if topics = maps.Clone(topics); len(topics) == 0 {
+		return nil
+	}
+	if s.outcomes != nil {
+		for _, o := range s.outcomes.Committed() {
+			if g, p := s.groups[o.Group], s.find(o.Topic, o.Partition); p != nil && s.o.Match(o.Group) && (g == nil || g.entry(p) == nil || g.entry(p).src.At < o.Offset) {
+				delete(topics, o.Topic)
+			}
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for p := range s.parts {
+		if !mirrored(p) || p.stopped {
+			delete(topics, p.Topic)
+		}
+	}
+	for _, g := range s.groups {
+		g.each(func(p *Part) bool { return topics[p.Topic] }, func(e *entry) {
+			if _, behind := s.row(g, e); behind || e.read.At != e.dst.At {
+				delete(topics, e.part.Topic)
+			}
+		})
+	}
+	return topics
+}
