@@ -6,7 +6,7 @@ import (
 )
 
 // touchedNote holds what an instance's clients have written between ARMED and the fence. Its subject is touched.INSTANCE.
-var touchedNote = Declare[Touched]("touched.*", PerInstance, "a8d9aa73")
+var touchedNote = Declare[Touched]("touched.*", PerInstance, "fb384cb9")
 
 // Touched names the topics whose logs clients may have changed.
 type Touched struct {
