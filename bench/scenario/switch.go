@@ -19,7 +19,7 @@ const (
 	// switchPause is far above the default, so that a slow switch is measured
 	// instead of given up.
 	switchPause    = 30 * time.Second
-	switchPatience = 3 * time.Minute // bounds each wait
+	switchPatience = 10 * time.Minute // bounds each wait; on slow cores, a first copy of 10,000 partitions takes minutes
 	switchAttempts = 5
 	crowdTopics    = 5
 	// settleEvery is odd, so that groups commit on both clusters. Switches follow each other as fast as members commit, so

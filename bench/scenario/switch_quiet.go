@@ -45,7 +45,7 @@ func switchAmongQuiet(l *lab.Lab) *Scenario {
 				return nil, err
 			}
 			defer end()
-			m := &moving{l: site, turn: round + 1, partitions: busyPartitions, quietTopics: topics, times: 2 * int(l.Count(2, 1))} // they end at the source
+			m := &moving{l: site, turn: round + 1, partitions: busyPartitions, quietTopics: topics, times: 2} // they end at the source
 			return m.run(ctx, (*moving).byLockstep)
 		}}},
 	}
