@@ -121,7 +121,8 @@ func (a *arrival) awaitStill(ctx context.Context) (err error) {
 	var listing sync.WaitGroup
 	defer listing.Wait()
 	if v := a.first.survey; v != nil && v.here != nil {
-		a.here, a.quiet = v.here, v.quiet
+		a.quiet = v.quiet
+		listing.Go(func() { a.here = v.destinationNow(ctx, a.m, a.first.stale) })
 	} else {
 		listing.Go(func() { a.here = destinationTopics(ctx, a.m) })
 	}

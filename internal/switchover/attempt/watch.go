@@ -9,6 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
@@ -88,6 +89,21 @@ func destinationTopics(ctx context.Context, m *switchover.Mirror) *ask.Picture {
 		return p
 	}
 	return nil
+}
+
+// destinationNow is destinationTopics, but asks only about the topics of some partitions. Their last records may have gone to a
+// leader that was elected after the survey (H31).
+func (v *survey) destinationNow(ctx context.Context, m *switchover.Mirror, written []partkey.Key) *ask.Picture {
+	names := map[string]bool{}
+	for _, k := range written {
+		names[k.Topic] = true
+	}
+	now, err := ask.Topics(ctx, m.Destination, slices.Collect(maps.Keys(names))...)
+	if err != nil {
+		return nil
+	}
+	maps.Copy(v.here.Topics, now.Topics)
+	return v.here
 }
 
 // surveyFor surveys for an attempt that a peer leads. If that fails, or another instance gets the next order, the arrival reads all.
