@@ -25,6 +25,8 @@ func figures() []figure {
 		{"catchup-lz4", "", "mb_s"},
 		{"catchup-lz4", "", "cpu_s_gb"},
 		{"near", "1 partition", "mb_s"},
+		{ShapeScenario(4), "single records", "records_s"},
+		{ShapeScenario(50), "single records", "records_s"},
 		{"wan", "1 partition", "mb_s"},
 		{"wan", "100 partitions", "mb_s"},
 		{"latency", steady, "p50_ms"},
