@@ -174,3 +174,24 @@ func TestStatusAndReportNameWritersWithoutAcks(t *testing.T) {
 		require.Contains(s, said(standby, "switch --to standby --lost"), named)
 	})
 }
+
+// Under go_on, a write that has waited for 4 s lifts the hold. Here the standby's only instance is away for a second.
+func TestARollingRestartLiftsNoHold(t *testing.T) {
+	runProtected(t, goingOn, func(s *twoSites, clients map[string]*kgo.Client) {
+		for _, site := range []string{standby, primary, standby} {
+			require.NoError(s, s.instances[site].Stop(time.Minute))
+			done := s.send(clients[otherSite(site)], "t", "while "+site+" restarts")
+			if site == standby { // it alone copies
+				s.waits(done, time.Second)
+			}
+			s.start(site)
+			s.arrives(done, 2*time.Second)
+			require.NoError(s, s.instances[site].AwaitReady(20*time.Second))
+			require.Less(s, s.write(clients[otherSite(site)], "afterwards"), time.Second)
+		}
+		s.awaitProtected(standby, "t")
+		s.lose(primary)
+		require.NotContains(s, s.failOver(standby), "lifted")
+		require.Len(s, s.read(standby), len(s.written)+3)
+	})
+}
