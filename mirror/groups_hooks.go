@@ -24,7 +24,7 @@ func (m *Manager) groupSyncOf(s *source) {
 		Logger: s.log, Metrics: m.groups, SourceID: s.cluster, Places: s.engine,
 		Include: topicrules.Includes(s.o.Groups.Filter.rules()), Reach: s.groupReach, Notes: m.opts.View, PutNotes: m.opts.Writer.PutNotes,
 	}
-	o.Fenced, o.Gone, o.SourceNotes = s.behindFence, s.gone, s.sourceNotes
+	o.Fenced, o.Gone, o.SourceNotes, o.MirroredBack = s.behindFence, s.gone, s.sourceNotes, s.mirroredBack
 	o.FencedReach = func() map[partkey.Key]groups.Reach { return s.reachOf(true) }
 	o.Left = s.goneGroups
 	o.Warn = func(texts []string) {
@@ -68,6 +68,22 @@ func (s *source) sourceNotes(ctx context.Context) (ledger.Notes, error) {
 		return nil, err
 	}
 	return s.readSince(ctx, v, since)
+}
+
+// mirroredBack tells the partitions that the source mirrors from here, or is about to.
+func (s *source) mirroredBack(ctx context.Context) (func(partkey.Key) bool, error) {
+	since := time.Now()
+	v, bare, err := s.sourceView(ctx, since)
+	if err == nil && v != nil {
+		_, err = s.readSince(ctx, v, since)
+	}
+	return func(k partkey.Key) bool {
+		if v == nil { // no topic could have been mirrored from there while it had a record in that ledger
+			return bare[k.Topic]
+		}
+		p := v.Partition(k.Topic, k.Partition)
+		return p != nil && p.Record != nil && p.Record.SourceCluster == s.m.self() && v.Role(p).Follows()
+	}, err
 }
 
 func (s *source) gone() bool {

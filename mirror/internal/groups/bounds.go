@@ -47,6 +47,7 @@ type Part struct {
 	unsaved  bool                // they may differ from it
 
 	stopped  bool // the last sync is done, so the source's commits no longer count
+	echoes   bool // the source mirrored it from here when that was last asked: see [entry.echo]
 	report   *report
 	answered int64 // Seq of the newest request that was answered
 }

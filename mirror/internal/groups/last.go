@@ -262,6 +262,9 @@ func (s *Sync) readAll(ctx context.Context, x pass) (bool, error) {
 	if err := s.greet(ctx, limit, time.Time{}); err != nil {
 		return false, err
 	}
+	if err := s.findEchoes(ctx, x); err != nil {
+		return false, err
+	}
 	listing.Wait()
 	limit = readLimit
 	if _, err := s.watchListed(there, unlisted); err != nil || !s.plan.whole {

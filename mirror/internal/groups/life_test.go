@@ -157,6 +157,38 @@ func TestSkipAtTheStop(t *testing.T) {
 	})
 }
 
+// The way back copies the offset that would skip within a second, long before an operator has read the advice.
+func TestRewindIgnoresWhatTheWayBackHasCopied(t *testing.T) {
+	for name, x := range map[string]struct {
+		back bool
+		want int64
+	}{"the source mirrors from here": {true, 10}, "its own consumers have got there": {false, 990}} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *bubble.T) {
+				r := newPipeline(t)
+				r.commit(r.b, "g", "in", 0, 990, 0)
+				r.stop()
+				r.restart()
+				r.s.o.MirroredBack = func(context.Context) (func(partkey.Key) bool, error) {
+					return func(partkey.Key) bool { return x.back }, nil
+				}
+				r.commit(r.a, "g", "in", 0, 990, 0)
+				r.commit(r.a, "never copied", "in", 0, 7, 0)
+				r.request(1, false)
+				r.after(time.Second, 990)
+				require.Equal(t, x.back, len(groupreport.Read(r, "in", 0).Behind) == 1, "the report names the skip")
+				at, _ := r.here("never copied", "in", 0)
+				require.EqualValues(t, 7, at)
+				r.put(groupreport.RequestNote.New("in", groupreport.Request{Seq: 2, Until: r.clock.Add(time.Minute), Rewind: true}))
+				r.after(time.Second, x.want)
+				r.request(3, false)
+				r.after(time.Second, x.want)
+				require.Empty(t, groupreport.Read(r, "in", 0).Behind)
+			})
+		})
+	}
+}
+
 // The gates have let the group pass, because the ledger calls its offset a copy.
 func TestSwitchSetsBackWhatWasNotNoticed(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {

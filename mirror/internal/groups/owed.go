@@ -138,6 +138,25 @@ func (s *Sync) answerRequests(ctx context.Context) {
 	}
 }
 
+// findEchoes notes which STOPPED partitions of a pass the source mirrors from here.
+func (s *Sync) findEchoes(ctx context.Context, x pass) error {
+	if s.o.MirroredBack == nil || !s.anyPart(func(p *Part) bool { return p.local() && x.scope(p) }) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, readLimit)
+	defer cancel()
+	back, err := s.o.MirroredBack(ctx)
+	if err != nil {
+		return fmt.Errorf("source: %w", err)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for p := range s.parts {
+		p.echoes = back(p.Key)
+	}
+	return nil
+}
+
 // declineAfter is for how many seconds a partition may be unready before a request goes on without it.
 const declineAfter = 5
 

@@ -189,9 +189,18 @@ func (g *group) add(p *Part, cycle int32, now time.Time) *entry {
 	return &g.entries[i]
 }
 
+// echo reports whether the source's offset only repeats the one here, because the way back copies it. It would make a
+// group that skips records look as if it were in step, so the offset that the stop has found counts instead.
+func (e *entry) echo() bool {
+	return e.part.local() && e.part.echoes && e.dst.At >= 0 && e.unread == 0
+}
+
 // take notes what the source answered, and reports whether that is news. swept says
 // that all groups have been read for the partition before, so that a first offset is a move.
 func (e *entry) take(a *kmsg.OffsetFetchResponseGroupTopicPartition, swept bool) bool {
+	if e.echo() {
+		return false
+	}
 	if e.unread = 0; a.ErrorCode != 0 {
 		e.unread = sourceReason(kerr.ErrorForCode(a.ErrorCode))
 		return false

@@ -16,8 +16,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 )
 
-// Options connect a Sync to its mirror. All but Changed, Due, Fenced, FencedReach, Gone, Left, Versions and SourceNotes are required. The
-// Sync holds no lock while it calls Look, Changed, Reach, Mine, PassStart, SourceID and Warn.
+// Options connect a Sync to its mirror. All but Changed, Due, Fenced, FencedReach, Gone, Left, Versions, SourceNotes and MirroredBack are
+// required. The Sync holds no lock while it calls Look, Changed, Reach, Mine, PassStart, SourceID and Warn.
 type Options struct {
 	Mirror   string
 	Match    func(group string) bool
@@ -49,6 +49,8 @@ type Options struct {
 	PutNotes func(context.Context, ...*ledger.Note) error
 	// SourceNotes returns the notes in the source's own ledger, or nil if it is no Lockstep.
 	SourceNotes func(context.Context) (ledger.Notes, error)
+	// MirroredBack asks the source which partitions it mirrors from here.
+	MirroredBack func(context.Context) (func(partkey.Key) bool, error)
 	// Warn replaces the warnings that status shows.
 	Warn func([]string)
 	// Fenced reports whether a switch keeps clients from committing on a live source.

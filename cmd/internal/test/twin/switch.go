@@ -182,6 +182,7 @@ func (r *run) arrived(ctx context.Context, rep report) error {
 	for _, line := range (complaint{text: strings.Join(rep.Warnings, " ")}).commands() {
 		if rivals && strings.HasPrefix(line, "lockstep groups ") {
 			r.excuse("a group that was moved ahead stays ahead")
+			backoff.Sleep(ctx, 2*hesitation) // while a person reads that, the way back copies the group's offset
 			if err := r.newOperator().obey(ctx, r.processes[first], line); err != nil {
 				return err
 			}
