@@ -77,7 +77,8 @@ func (s *leader) keepMirroring(ctx context.Context, mirror string, st ledger.Swi
 	for pauses := backoff.New(switchover.QuickPause, switchover.AskLimit); ctx.Err() == nil; {
 		var starts, paced []ledger.Command
 		now, copier, waiting, aligning := time.Now(), s.Copier(), 0, 0
-		for _, p := range s.Partitions(mirror) {
+		all := s.Partitions(mirror)
+		for _, p := range all {
 			switch {
 			case !st.Clients().Of(p).Restarts() || switchover.Desired(p) != epoch.StateStopped:
 				if p.Record.State == epoch.StateLogAlignment || p.Record.State == epoch.StateStopped && switchover.Desired(p) != epoch.StateStopped {
@@ -100,7 +101,7 @@ func (s *leader) keepMirroring(ctx context.Context, mirror string, st ledger.Swi
 			pauses.Sleep(ctx)
 			continue
 		}
-		backoff.Sleep(ctx, 2*switchover.QuickPause+time.Duration(waiting)*20*time.Microsecond)
+		backoff.Sleep(ctx, 2*switchover.QuickPause+time.Duration(len(all))*30*time.Microsecond) // a look at all is not free
 	}
 }
 

@@ -82,7 +82,7 @@ func (f *fetcher) run(ctx context.Context) {
 			continue
 		}
 		if kind == fetchAll && !f.pace.forBacklog() {
-			wait = fresh.wait(len(asked)+quiet, wait)
+			wait = fresh.wait(len(asked)+quiet, quiet*int(max(f.lanes.Load(), 1)), wait)
 		}
 		if len(asked) == 0 && wait == f.ws.Tuning.FetchWaitMax {
 			wait = quietWait(quiet, wait)
@@ -247,12 +247,16 @@ type newcomers struct {
 	most time.Duration
 }
 
+// waitPerQuiet is a few times what a quiet partition costs the source in each request. Partitions of a large mirror join for
+// a minute, and shorter waits would keep its broker and a proxy in front of it busy all that time.
+const waitPerQuiet = 100 * time.Microsecond
+
 // wait returns how long a broker may hold a fetch of n partitions. The time is short after a partition has joined, and
-// doubles with each fetch up to the given wait.
-func (c *newcomers) wait(n int, wait time.Duration) time.Duration {
+// doubles with each fetch up to the given wait. quiet counts the partitions that all sessions with the broker keep.
+func (c *newcomers) wait(n, quiet int, wait time.Duration) time.Duration {
 	c.most *= 2
 	if n > c.n {
-		c.most = busyWait
+		c.most = max(busyWait, time.Duration(quiet)*waitPerQuiet)
 	}
 	c.n = n
 	c.most = min(c.most, wait)

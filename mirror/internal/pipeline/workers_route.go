@@ -3,6 +3,7 @@ package pipeline
 import (
 	"cmp"
 	"context"
+	"hash/crc32"
 	"maps"
 	"slices"
 	"sync"
@@ -29,16 +30,13 @@ func (ws *Workers) route() {
 	}
 	fetch, write := map[laneKey][]*Pipeline{}, map[laneKey][]*Pipeline{}
 	from, to := map[int32]string{}, map[int32]string{} // broker addresses, from the newest metadata if it has them
-	led := map[laneKey]int{}                           // the number of partitions, under the key of lane 0
+	led := map[laneKey][]*Pipeline{}                   // under the key of lane 0
 	for _, p := range sortParts(slices.Collect(maps.Keys(ws.parts))) {
 		s, d := p.leaders()
 		level := p.Priority()
 		if s.Broker >= 0 {
 			first := laneKey{broker: s.Broker, level: level, windows: p.windowed(), of: p.ws.ownLanes()}
-			k := first
-			k.lane = led[first] % ws.mostLanes(k)
-			led[first]++
-			fetch[k] = append(fetch[k], p)
+			led[first] = append(led[first], p)
 			from[s.Broker] = cmp.Or(ws.source[s.Broker], s.Addr)
 		}
 		if d.Broker >= 0 {
@@ -48,10 +46,34 @@ func (ws *Workers) route() {
 			to[d.Broker] = cmp.Or(ws.dest[d.Broker], d.Addr)
 		}
 	}
+	for k, ps := range led {
+		for lane, some := range deal(ps, ws.mostLanes(k)) {
+			if k.lane = lane; len(some) > 0 {
+				fetch[k] = some
+			}
+		}
+	}
 	assign(ws, ws.fetchers, fetch, from, newFetcher)
 	ws.share(led)
 	ws.relieve(write, to)
 	assign(ws, ws.writers, write, to, newWriter)
+}
+
+// deal shares sorted partitions out among lanes. A few go round, which is the most even. Of many, each has a lane that doesn't
+// depend on the others, because one that joins would otherwise move all later ones to another fetch session.
+func deal(ps []*Pipeline, lanes int) [][]*Pipeline {
+	if lanes == 1 {
+		return [][]*Pipeline{ps}
+	}
+	dealt := make([][]*Pipeline, lanes)
+	for i, p := range ps {
+		if len(ps) >= crowded {
+			// Brokers lead every nth partition, so the numbers alone could leave lanes out.
+			i = int(crc32.ChecksumIEEE([]byte(p.topic))>>2) + int(p.partition) + int(p.partition)/lanes
+		}
+		dealt[i%lanes] = append(dealt[i%lanes], p)
+	}
+	return dealt
 }
 
 // relieve lets a writer finish its request if its partitions may only have changed their priority or their wave's lanes. To retire
@@ -164,9 +186,12 @@ func (ws *Workers) kickFetcher(broker int32) {
 	of := ws.ownLanes()
 	for level := range priority.Levels {
 		for _, windows := range [...]bool{false, true} {
-			for k := (laneKey{broker: broker, level: level, windows: windows, of: of}); ws.fetchers[k] != nil; k.lane++ {
-				for f := range ws.fetchers[k].withPartner {
-					f.wake.Wake()
+			k := laneKey{broker: broker, level: level, windows: windows, of: of}
+			for k.lane = range ws.mostLanes(k) {
+				if routed := ws.fetchers[k]; routed != nil {
+					for f := range routed.withPartner {
+						f.wake.Wake()
+					}
 				}
 			}
 		}
@@ -188,10 +213,10 @@ func (ws *Workers) allFetchers(yield func(*fetcher) bool) {
 // several small answers are written and freed sooner than one large one.
 const farLanes = 16
 
-// share tells each fetcher how many connections read from its broker. led counts the broker's partitions. mu is held.
-func (ws *Workers) share(led map[laneKey]int) {
+// share tells each fetcher how many connections read from its broker. led has the broker's partitions. mu is held.
+func (ws *Workers) share(led map[laneKey][]*Pipeline) {
 	for k, f := range ws.fetchers {
-		lanes := min(led[laneKey{broker: k.broker, level: k.level, windows: k.windows, of: k.of}], ws.mostLanes(k))
+		lanes := min(len(led[laneKey{broker: k.broker, level: k.level, windows: k.windows, of: k.of}]), ws.mostLanes(k))
 		f.windows.Store(k.windows)
 		f.lanes.Store(int32(lanes))
 	}

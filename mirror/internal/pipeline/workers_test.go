@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"testing"
 	"time"
@@ -44,7 +45,7 @@ func TestFetchesGrowWithTheRoundTrip(t *testing.T) {
 func TestFetchesWaitLittleForNewcomers(t *testing.T) {
 	const most = 500 * time.Millisecond
 	var c newcomers
-	got := func(n int) time.Duration { return c.wait(n, most) }
+	got := func(n int) time.Duration { return c.wait(n, 0, most) }
 	require.Equal(t, busyWait, got(1))
 	require.Equal(t, 2*busyWait, got(1))
 	require.Equal(t, busyWait, got(500), "499 have joined")
@@ -53,9 +54,28 @@ func TestFetchesWaitLittleForNewcomers(t *testing.T) {
 	}
 	require.Equal(t, most, got(500))
 	require.Equal(t, most, got(499), "one that leaves")
-	require.Equal(t, busyWait, c.wait(500, busyWait), "never above what others ask for")
-	require.Equal(t, busyWait, c.wait(499, busyWait))
+	require.Equal(t, busyWait, c.wait(500, 0, busyWait), "never above what others ask for")
+	require.Equal(t, busyWait, c.wait(499, 0, busyWait))
 	require.Equal(t, 2*busyWait, got(498))
+	require.Equal(t, 100*time.Millisecond, c.wait(1001, 1000, most), "the source reads all quiet ones for each request")
+	require.Equal(t, most, c.wait(1002, 10_000, most))
+}
+
+// A partition that changes its lane is roused, and both fetch sessions change. A proxy at the source must look it up again.
+func TestAPartitionThatJoinsACrowdMovesNoOther(t *testing.T) {
+	var all []*Pipeline
+	for n := range int32(2000) {
+		all = append(all, &Pipeline{topic: fmt.Sprint("t", n/100), partition: n % 100 * 4}) // of one broker in four
+	}
+	sortParts(all)
+	before, after := deal(all[1:], farLanes), deal(all, farLanes)
+	for lane := range farLanes {
+		require.Subset(t, after[lane], before[lane])
+		require.InDelta(t, len(all)/farLanes, len(after[lane]), 25)
+	}
+	for _, some := range deal(all[:farLanes], farLanes) {
+		require.Len(t, some, 1, "a few have a connection each")
+	}
 }
 
 func TestWhatMakesADestinationSlow(t *testing.T) {
