@@ -52,11 +52,11 @@ func (f *fetcher) run(ctx context.Context) {
 	var iso isolation
 	var fresh newcomers
 	var levels levelTurns
-	answers := 0 // on this connection
+	var way distance
 	for try, turn, idle := 0, 0, 0; ctx.Err() == nil; {
 		if conn == nil || conn.Closed() {
 			var err error
-			answers = 0
+			way = distance{}
 			f.rouseAll() // a broker that was restarted may have lost the end of a log
 			conn, err = f.dial(ctx)
 			if f.dialled.Store(true); err != nil {
@@ -116,11 +116,8 @@ func (f *fetcher) run(ctx context.Context) {
 		iso.answered(asked, kind)
 		f.trade(ctx, asked, time.Now())
 		try = 0
-		switch answers++; {
-		case answers == settled: // by now the round trip is known
-			f.ws.SetFar(f.broker, conn.RTT() > f.ws.Tuning.FarAway)
-		case answers == 1 && conn.RTT() > surelyFar*f.ws.Tuning.FarAway:
-			f.ws.SetFar(f.broker, true)
+		if way.learn(conn.RTT(), f.ws.Tuning.FarAway, f.level == priority.Protected || f.brought >= trickleBytes) {
+			f.ws.SetFar(f.broker, way.far)
 		}
 		paced := last >= 0 && f.level == priority.Ordinary
 		if paced && mayPause(asked) {
@@ -325,9 +322,6 @@ func (f *fetcher) maxBytes() int32 {
 	return most
 }
 
-// A round trip of surelyFar times FarAway marks a broker as far at the first answer, until the measurement has settled.
-const surelyFar = 4
-
 // farBytes limits the bytes in flight over all connections to a source broker. farAnswer is one connection's share when
 // all lanes are in use. It is just below a buffer size, so that no memory is wasted.
 const (
@@ -337,10 +331,6 @@ const (
 
 // FarAway is the round trip above which fetches grow with it, because a partition gets only one answer in each.
 const FarAway = 5 * time.Millisecond
-
-// settled is the number of answers after which the measured round trip is trusted. A busy broker may have delayed the
-// first ones.
-const settled = 5
 
 // partitionBytes returns the size limit for each of n partitions in a request.
 func (f *fetcher) partitionBytes(conn *kconn.Conn, n int) int32 {

@@ -172,3 +172,20 @@ func TestAFetcherTakesTheConnectionThatWasMadeAhead(t *testing.T) {
 	require.NotSame(t, c, other, "there was one")
 	other.Close()
 }
+
+func TestASlowBrokerIsFarOnlyIfMoreConnectionsAreNeeded(t *testing.T) {
+	var d distance
+	for range 100 {
+		require.False(t, d.learn(50*time.Millisecond, FarAway, false))
+	}
+	require.True(t, d.learn(50*time.Millisecond, FarAway, true))
+	require.True(t, d.far)
+	require.False(t, d.learn(50*time.Millisecond, FarAway, false), "it stays far after the backlog")
+	require.True(t, d.learn(time.Millisecond, FarAway, true), "it was only busy")
+	require.False(t, d.far)
+
+	d = distance{}
+	for n := 1; n <= 2*settled; n++ {
+		require.Equal(t, n == settled, d.learn(2*FarAway, FarAway, true))
+	}
+}
