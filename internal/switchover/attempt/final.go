@@ -89,7 +89,10 @@ func (f *finalEnds) get(ctx context.Context) (ends.Cluster, error) {
 		marking.Go(func() { waited, unmarked = awaitMarkers(ctx, f.Client) })
 		if f.survey != nil { // hardly any transaction has begun since, and a marker that is missing keeps its log unstable
 			e, err := f.read(ctx)
-			if marking.Wait(); err == nil && !waited {
+			if marking.Wait(); err == nil && waited && unmarked == nil {
+				e, err = f.read(ctx)
+			}
+			if err == nil && unmarked == nil {
 				return e, nil
 			}
 		}
