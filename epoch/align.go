@@ -172,8 +172,11 @@ func (a *Alignment) pair() (Pair, PairHolder) {
 	return ChoosePair(a.Record.PairsNow(a.TopicID), a.Book.Self, a.Book.Pairs, a.Record.Identity(a.Cluster, a.TopicID))
 }
 
+// OwnRecords begins the reason of an alignment that fails because it would cut records without an operator's consent.
+const OwnRecords = "this topic holds records of its own, and nothing says that they are the source's"
+
 func (a *Alignment) foreign(keep string) AlignStep {
-	return AlignStep{Do: AlignFail, Why: fmt.Sprintf("this topic holds records of its own, and nothing says that they are the source's: lockstep failback --discard-local cuts them (lockstep diverged can still export them)%s (source %s)", keep, a.Cluster)}
+	return AlignStep{Do: AlignFail, Why: fmt.Sprintf("%s: lockstep failback --discard-local cuts them (lockstep diverged can still export them)%s (source %s)", OwnRecords, keep, a.Cluster)}
 }
 
 func (a *Alignment) phaseOne() AlignStep {

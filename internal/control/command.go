@@ -178,7 +178,7 @@ func (r Request) concerned(found []*ledger.Partition) []*ledger.Partition {
 	}
 	mirrors := func(p *ledger.Partition) bool {
 		st := stateOf(p)
-		return !begun(r.Verb, p) && (st == epoch.StateMirroring || st == epoch.StateLogAlignment || st == epoch.StateEpochFencing)
+		return !r.goesOn(p) && (st == epoch.StateMirroring || st == epoch.StateLogAlignment || st == epoch.StateEpochFencing)
 	}
 	meant := map[string]bool{}
 	for _, p := range found {
@@ -219,7 +219,7 @@ func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 	var bad []string
 	aside := 0
 	for _, p := range found {
-		if st := stateOf(p); !fits(st) && !begun(r.Verb, p) {
+		if st := stateOf(p); !fits(st) && !r.goesOn(p) {
 			if bad = append(bad, name(p)+" "+string(st)); broken(p) {
 				aside++
 			}

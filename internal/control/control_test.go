@@ -394,6 +394,27 @@ func TestSettings(t *testing.T) {
 
 // start --discard-local of a topic that is on the destination and in no ledger
 // entry yet: the commands wait for the mirror that will take it.
+// The way back of a switch needs no operator, so no failback has begun that the command would only repeat.
+func TestLeaveToDiscardForAnAlignmentThatNobodyHasAskedFor(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		s := newStand(t)
+		s.svc.o.PartitionCount = func(context.Context, string) (int32, error) { return 2, nil }
+		s.partition("failed", 0, epoch.StateFailed, func(r *ledger.Record) { r.Previous, r.Error = epoch.StateLogAlignment, epoch.OwnRecords })
+		s.partition("announced", 1, epoch.StateLogAlignment, func(r *ledger.Record) { r.TopicID, r.Log = ledger.ID{}, epoch.Log{} })
+		for topic, partitions := range map[string]int32{"failed": 1, "announced": 2} {
+			r := Request{Verb: Start, Selection: Selection{Mirror: "dc1", Topics: []string{topic}}}
+			_, err := s.svc.Command(t.Context(), r)
+			require.Equal(t, Refused, kind(t, err), topic)
+			r.DiscardLocal = true
+			_, err = s.svc.Command(t.Context(), r)
+			require.NoError(t, err, topic)
+			for n := range partitions {
+				require.True(t, s.view.Command(topic, n).DiscardLocal, topic)
+			}
+		}
+	})
+}
+
 func TestStartOfAnUnknownTopic(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)

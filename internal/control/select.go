@@ -12,6 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
@@ -84,7 +85,11 @@ func (s *Service) selected(ctx context.Context, r Request) ([]*ledger.Partition,
 	}
 	unknown := s.unknown(ctx, r)
 	if unknown == nil || len(r.Topics) > 0 || s.o.Left == nil {
-		return s.find(r.Selection, true, unknown)
+		found, err := s.find(r.Selection, true, unknown)
+		if err != nil || unknown == nil || !r.DiscardLocal {
+			return found, err
+		}
+		return s.withUnannounced(found, r.Topics, unknown)
 	}
 	reading, cancel := context.WithTimeout(ctx, timing.Lease)
 	defer cancel()
@@ -93,6 +98,22 @@ func (s *Service) selected(ctx context.Context, r Request) ([]*ledger.Partition,
 		return nil, &Error{Kind: Unavailable, Cause: "the source can't tell which topics have failed over to it, because " + err.Error(), Remedy: "mend the link between the sites, and run it again"}
 	}
 	return s.find(r.Selection, true, unknown, left...)
+}
+
+// withUnannounced adds the partitions that the ledger lacks of topics whose copies have not begun. An instance that dies
+// while it takes a topic over leaves only some records, and its successor needs leave to discard for all.
+func (s *Service) withUnannounced(found []*ledger.Partition, topics []string, unknown func(string) ([]*ledger.Partition, error)) ([]*ledger.Partition, error) {
+	for _, topic := range topics {
+		if c := fate.CopyOf(s.o.View, topic); c.Records == 0 || c.Begun {
+			continue
+		}
+		all, err := unknown(topic)
+		if err != nil {
+			return nil, err
+		}
+		found = append(found, slices.DeleteFunc(all, func(p *ledger.Partition) bool { return s.o.View.Partition(topic, p.Partition) != nil })...)
+	}
+	return found, nil
 }
 
 // find returns the selected partitions, sorted. If unknown is not nil, find asks it for the partitions of the topics that

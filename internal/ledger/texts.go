@@ -3,6 +3,8 @@ package ledger
 import (
 	"cmp"
 	"strings"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
 // Earlier releases refuse a field that they don't know, so a few facts are stored inside texts. Each has its one writer
@@ -44,3 +46,6 @@ func RecordsLost(detail string) string { return recordsLost + ": " + detail }
 
 // KeepsLostRecords reports whether Error holds a text of [RecordsLost]. r may be nil.
 func (r *Record) KeepsLostRecords() bool { return r != nil && strings.Contains(r.Error, recordsLost) }
+
+// KeepsOwnRecords reports whether Error says that an alignment may not cut the partition's records unasked.
+func (r *Record) KeepsOwnRecords() bool { return strings.Contains(r.Error, epoch.OwnRecords) }

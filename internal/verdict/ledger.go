@@ -149,6 +149,9 @@ func (c *Census) diagnose(e Entry) Trouble {
 	}
 	t := Trouble{Kind: KindWaiting, Blocks: true, Title: "in " + string(r.State), Command: problem.Run("describe --topic", e.Topic)}
 	switch {
+	case r.KeepsOwnRecords() && (e.Held || r.State == epoch.StateFailed):
+		t.Kind, t.Title, t.Cause = KindFailed, "with local records", "they were written on this cluster, and nothing says that the source has them"
+		t.Remedy, t.Command = "Unless clients need them here, cut them. They can be exported afterwards.", c.Run("failback", "--topic", e.Topic, "--discard-local")
 	case e.Held && r.Error != "":
 		t.Title, t.Cause = "can't follow the other cluster", r.Error
 	case e.Kept:

@@ -189,6 +189,9 @@ func note(r *ledger.Record, cmd *ledger.Command, fits bool) {
 	if cmd.DiscardLocal && r.State == epoch.StateFailed && r.Previous == epoch.StateLogAlignment {
 		r.DiscardLocal, again = true, true // retries a start that failed without --discard-local
 	}
+	if cmd.DiscardLocal && !cmd.Recover && r.State == epoch.StateLogAlignment {
+		r.DiscardLocal = true // the topic has got records of its own since it was announced
+	}
 	if again && r.State == epoch.StateFailed && epoch.AllowedBack(r.State, r.Previous, r.Previous) && r.Previous.Valid() {
 		r.State, r.Error, r.Retries = r.Previous, "", 0
 	}

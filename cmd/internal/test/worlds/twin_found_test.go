@@ -94,6 +94,11 @@ func savedTwinHistories() []string {
 		"slow: create beta 1; write beta 0 9; commit billing beta 0 0; settle; trim beta 0 5; settle; switch; delete-group billing; switch",
 		// The way back suggested a command for the peer without its address, and that command then waited for ever.
 		"peer follow: create gamma 2; write gamma 0 6; settle; switch; write gamma 0 6; settle; commit readers gamma 0 7; settle; lose; reset readers gamma 1 1; write gamma 0 7; stray-commit readers gamma 0 8; switch",
+		// A write past the proxy met a partition that was empty at the switch. Status advised a command that didn't help, or that
+		// was refused because no operator had begun the failback.
+		"peer sites: create gamma 1; settle; switch; kill peer; stray-write gamma 0; settle",
+		"peer: create gamma 2; settle; switch; kill peer; stray-write gamma 0; settle",
+		"peer sites: create gamma 1; settle; switch; settle; switch; settle; switch; kill peer; stray-write gamma 0; settle",
 		// A switch brought back a topic without a word, because it noticed the deletion only behind the fence.
 		"peer slow: create alpha 1; restart first; settle; write alpha 0 1; delete alpha; switch",
 		// The way back hung behind its fence, because an earlier look at the topics still waited for a deleted one.
