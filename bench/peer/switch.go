@@ -27,7 +27,7 @@ func StartSwitcher(ctx context.Context, l *lab.Lab, topics []string, closes bool
 		return nil, err
 	}
 	s := &Switcher{program: l.Program("lockstep")}
-	if s.Old, err = StartLockstep(ctx, l, LockstepOptions{Topics: topics, Source: ports.Addr(0), Dest: l.Source.Addr(1)}); err != nil {
+	if s.Old, err = StartLockstep(ctx, l, LockstepOptions{Topics: topics, Source: ports.Addr(0), Dest: l.Source.Addr(1), Profile: "switch-old"}); err != nil {
 		ports.Release()
 		return nil, err
 	}

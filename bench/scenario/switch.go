@@ -90,9 +90,11 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 			"and starts the clients on the new cluster."
 		add("MirrorMaker 2, by hand", (*moving).byHand)
 	} else {
-		s.About += " Each round has new clients and one switch. In the election, the clients talk to the brokers directly, and each partition has a second replica that becomes its leader."
-		s.Limits = []string{election}
+		s.About += " Each round has new clients and one switch. In the election, the clients talk to the brokers directly, and each partition has a second replica that becomes its leader. " +
+			"In the rebalance they do so too, and all members are removed from their groups."
+		s.Limits = []string{election, rebalance}
 		add(election, (*moving).byElection)
+		add(rebalance, (*moving).byRebalance)
 	}
 	return s
 }

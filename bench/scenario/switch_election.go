@@ -9,13 +9,52 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/bench/lab"
 	"github.com/lockstep-kafka/lockstep/bench/report"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/regroup"
 )
 
-// election is the peer that shows what new leaders cost the clients without Lockstep.
-const election = "an election, without Lockstep"
+// These peers show what the two parts of a switch cost the clients without Lockstep: new leaders, and a new coordinator that
+// knows no member.
+const (
+	election  = "an election, without Lockstep"
+	rebalance = "a rebalance, without Lockstep"
+)
+
+// byRebalance leaves the clients on one cluster, and removes all members from their groups.
+func (m *moving) byRebalance(ctx context.Context) ([]report.Sample, error) {
+	cl, err := kgo.NewClient(kgo.SeedBrokers(m.l.Source.Seeds()...))
+	if err != nil {
+		return nil, err
+	}
+	defer cl.Close()
+	at, groups := m.l.Source.Bootstrap(), m.crowd.Groups()
+	if err := m.warm(ctx, at); err != nil {
+		return nil, err
+	}
+	for i := range m.times {
+		m.crowd.Mark()
+		members, err := regroup.Dismiss(ctx, cl, func(group string) bool { return slices.Contains(groups, group) }, func(string) bool { return true })
+		if err == nil && members < len(groups) {
+			err = fmt.Errorf("only %d members of %d groups were removed", members, len(groups))
+		}
+		// A consumer reads on until its next heartbeat. Only a new commit shows that it has joined again.
+		if err == nil {
+			err = m.crowd.Progress(ctx)
+		}
+		if err == nil {
+			err = m.crowd.Committed(ctx, at)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("rebalance %d: %w", i+1, err)
+		}
+		m.l.Logf("rebalance %d of %d: %v", i+1, m.times, m.crowd.Latest())
+	}
+	samples, _, err := m.judge(ctx, at)
+	return samples, err
+}
 
 // byElection leaves the clients on one cluster, and moves every partition to its other replica.
 func (m *moving) byElection(ctx context.Context) ([]report.Sample, error) {
