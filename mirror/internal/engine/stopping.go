@@ -207,7 +207,7 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 			}
 		}
 		if l.Open().Kind == epoch.Mirrored {
-			m.Passed(l, ph, &r.Recovered)
+			m.Passed(l, ph, cp, &r.Recovered)
 		}
 		st.Read, p.start = r, ph.Start
 		return nil
