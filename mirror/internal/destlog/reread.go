@@ -207,9 +207,11 @@ func (d *Reader) ViewTail(ctx context.Context, rec *ledger.Record, dst conns.Lea
 // Passed adds to a reading the offsets that this owner has passed without writing a batch. If it remembers nothing, those of
 // the checkpoint count, which may be nil. Readers have been taken that far.
 func (m Written) Passed(l *epoch.Log, ph Ends, cp *ledger.Checkpoint, got *epoch.Recovered) {
-	if t := m.Tail; m.Known {
+	switch t := m.Tail; {
+	case l.Open() == nil || l.Open().Kind != epoch.Mirrored:
+	case m.Known:
 		got.Skip(l, ph.Bound, epoch.Checkpoint{Gen: t.Gen, Under: t.Under, Position: t.Position, Open: t.OpenAt})
-	} else if cp != nil {
+	case cp != nil:
 		got.Skip(l, ph.Bound, epoch.Checkpoint{Gen: cp.Gen, Under: cp.Under, Position: cp.Position, Open: cp.Open})
 	}
 }

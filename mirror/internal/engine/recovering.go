@@ -106,6 +106,7 @@ func (p *recovering) step(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		m.Passed(l, ph, cp, &got)
 		if next, t, err = p.continued(ctx, c, r, l, dst, ph, got, anchor); err != nil {
 			return err
 		}
@@ -317,6 +318,10 @@ func (p *recovering) continued(ctx context.Context, c *kconn.Conn, r *regen, l *
 		if t, err = p.dest.LastBelow(ctx, c, n, dst, ph); err != nil {
 			return nil, t, err
 		}
+	} else if !r.hasCut {
+		// The span begins lower if it replaces an empty one, but only markers and aborted records lie in between. Readers
+		// have passed those, the spool goes on behind them, and the source may not be there to send them again (Z3).
+		vs, n.Chain = cut, l.Chain.Truncate(cut)
 	}
 	t.Epoch = n.Chain.Newest()
 	// The position never lies below the source's log start. A fetch at the start also returns a batch that begins below

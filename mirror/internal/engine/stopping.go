@@ -206,9 +206,7 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 				r.Recovered.Dead.SameAhead++ // this owner has seen such a dead batch earlier in the log
 			}
 		}
-		if l.Open().Kind == epoch.Mirrored {
-			m.Passed(l, ph, cp, &r.Recovered)
-		}
+		m.Passed(l, ph, cp, &r.Recovered)
 		st.Read, p.start = r, ph.Start
 		return nil
 	})

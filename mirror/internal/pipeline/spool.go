@@ -310,18 +310,9 @@ func (p *Pipeline) RestoreWindow(ctx context.Context, at window.Start) error {
 		}
 		return err
 	})
-	const step = 32 // entries that are read within one spoolWait
-	replay, owner := window.Replay{Pool: p.ws.Source.Pool, Budget: &p.memory().Windows, Start: at, Longest: promised, Gated: p.decides()}, rec.CutAt
-	for from := start; from < end && err == nil; from += step {
-		err = p.readSpool(ctx, from, min(from+step, end), func(key spoolKey, at int64) {
-			// An entry from before a cut doesn't count, nor a former owner's late one.
-			if key.Lineage == rec.Lineage && key.Owner >= owner && replay.Take(key.Entry, at) {
-				owner = key.Owner
-				for b := range window.Batches(key.Batches) {
-					p.producers.Observe(b)
-				}
-			}
-		})
+	replay := window.Replay{Pool: p.ws.Source.Pool, Budget: &p.memory().Windows, Start: at, Longest: promised, Gated: p.decides()}
+	for again := err == nil; again; again = err == nil && replay.Again() {
+		err = p.replaySpool(ctx, &replay, rec, start, end)
 	}
 	if errors.Is(err, ErrSpoolGone) {
 		return nil
@@ -338,6 +329,24 @@ func (p *Pipeline) RestoreWindow(ctx context.Context, at window.Start) error {
 		p.setWindow(w)
 	}
 	return nil
+}
+
+// replaySpool offers the entries at the offsets [start, end) to a replay.
+func (p *Pipeline) replaySpool(ctx context.Context, replay *window.Replay, rec *ledger.Record, start, end int64) (err error) {
+	const step = 32 // entries that are read within one spoolWait
+	owner := rec.CutAt
+	for from := start; from < end && err == nil; from += step {
+		err = p.readSpool(ctx, from, min(from+step, end), func(key spoolKey, at int64) {
+			// An entry from before a cut doesn't count, nor a former owner's late one.
+			if key.Lineage == rec.Lineage && key.Owner >= owner && replay.Take(key.Entry, at) {
+				owner = key.Owner
+				for b := range window.Batches(key.Batches) {
+					p.producers.Observe(b)
+				}
+			}
+		})
+	}
+	return err
 }
 
 const spoolTopicPrefix = ledger.SpoolPrefix

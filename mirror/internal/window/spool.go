@@ -3,8 +3,6 @@ package window
 import (
 	"sort"
 	"time"
-
-	"github.com/lockstep-kafka/lockstep/internal/kconn"
 )
 
 // Entry is a piece of a window as it is stored in the spool (R4): the batches of
@@ -139,60 +137,4 @@ func (w *Window) stretchAt(offset int64) (Stretch, bool) {
 		return Stretch{}, false
 	}
 	return w.spooled[i], true
-}
-
-// Replay makes a window from the entries that earlier owners left in the spool.
-// It keeps none of their batches in memory.
-type Replay struct {
-	Pool   *kconn.Pool
-	Budget *Budget
-	Start  Start // where the destination's log ends
-	// Longest prefers an earlier window that reaches further to one that was begun again, unless that has a newer epoch.
-	Longest bool
-	Gated   bool // as in an [Answer]
-
-	w, longest *Window
-}
-
-// Take takes the spool's next entry, and reports whether it is part of the window.
-//
-// Two logs with the same leader epoch at one offset are equal up to there. So an
-// entry counts if it joins the window or the destination's log by offset and epoch.
-func (r *Replay) Take(e Entry, at int64) bool {
-	epoch, end := e.Epoch, e.From
-	for b := range Batches(e.Batches) {
-		if b.NextOffset() <= end {
-			return false
-		}
-		if end = b.NextOffset(); b.BaseOffset() < r.Start.Offset {
-			epoch = max(epoch, b.PartitionLeaderEpoch(), 0)
-		}
-	}
-	switch {
-	case end != e.Next || end == e.From:
-		return false
-	case r.w != nil && e.From == r.w.end && e.Epoch == r.w.epoch:
-	case e.Floor <= r.Start.Offset && r.Start.Offset < e.Next && epoch == r.Start.Epoch:
-		r.longest, r.w = r.Window(), New(r.Pool, r.Budget, r.Start, false)
-		r.w.txns.gated = r.Gated
-	default:
-		return false
-	}
-	for b := range Batches(e.Batches) {
-		if b.NextOffset() > r.w.end {
-			r.w.note(b, false)
-		}
-	}
-	r.w.lastTxn.next = r.w.end
-	r.w.whole = r.w.whole || e.Whole >= r.Start.Offset
-	r.w.Spilled(e, at)
-	return true
-}
-
-// Window returns the result, which is nil if no entry joined the destination's log.
-func (r *Replay) Window() *Window {
-	if l := r.longest; r.Longest && l != nil && l.end > r.w.end && l.epoch >= r.w.epoch {
-		return l
-	}
-	return r.w
 }

@@ -8,8 +8,9 @@
 // a stop can append the rest of every transaction that readers have seen (R5).
 //
 // window.go holds the batches, txns.go knows how each transaction ended, and
-// spool.go moves batches out of memory and back. outcomes.go lets zero_loss decide
-// about transactions. The package does no I/O and reads no clock.
+// spool.go moves batches out of memory and back. replay.go makes a window from the spool
+// alone, and outcomes.go lets zero_loss decide about transactions. The package does no
+// I/O and reads no clock.
 // A Window is not safe for concurrent use.
 package window
 

@@ -12,7 +12,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/test/histories"
-	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
 // event is one offset of a source's log.
@@ -183,24 +182,5 @@ func TestWindowHistories(t *testing.T) {
 		})
 		w.Close()
 		require.Zero(t, budget.Used())
-	})
-}
-
-func TestReplayRefusesAnotherBranch(t *testing.T) {
-	entry := Entry{From: 0, Next: 2, Epoch: -1, Batches: source{{producer: -1}, {producer: -1}}.answer(0, 2, false).Records}
-	require.True(t, (&Replay{Start: Start{Offset: 1, Epoch: 0}}).Take(entry, 0))
-	require.False(t, (&Replay{Start: Start{Offset: 1, Epoch: 1}}).Take(entry, 0))
-}
-
-// Whatever lies in the spool, reading the window that is made of it comes to an end.
-func FuzzReplay(f *testing.F) {
-	f.Add(int64(0), int64(3), source{{producer: 1}, {producer: -1}, {producer: 1, marker: true}}.answer(0, 3, false).Records)
-	f.Add(int64(0), int64(9), []byte(protocol.HoleBatch(4, 9, 0)))
-	f.Fuzz(func(t *testing.T, from, next int64, batches []byte) {
-		r, e := Replay{Budget: &Budget{}}, Entry{From: from, Next: next, Batches: batches}
-		if r.Take(e, 0) {
-			_, end := read(r.Window(), []Entry{e}, 0, next)
-			require.Equal(t, next, end)
-		}
 	})
 }
