@@ -32,11 +32,11 @@ type history struct {
 	moved  map[string]bool
 }
 
-// Play moves the estate that a seed stands for, and audits it. For an even seed, Lockstep proposes the waves. For an odd one
+// play moves the estate that a seed stands for, and audits it. For an even seed, Lockstep proposes the waves. For an odd one
 // they are random, and so is their order: each switch must then be refused exactly if it would break an application.
 // Meanwhile leaders move and instances are killed, and some waves go back if anything mirrors back. With zero_loss, a site may be
 // lost before the rest moves.
-func Play(w *world.World, seed uint64) {
+func play(w *world.World, seed uint64) {
 	h := &history{rnd: rand.New(rand.NewPCG(seed, 0)), moved: map[string]bool{}}
 	h.invent()
 	shape := []world.Shape{world.Alone, world.WithPeer, world.TwoSites, world.TwoSites}[h.rnd.IntN(4)]

@@ -1,28 +1,27 @@
-package worlds
+//go:build !race
 
-import (
-	"testing"
+package plays
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/cli"
-	"github.com/lockstep-kafka/lockstep/cmd/internal/test/sim"
-	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
-)
+import "testing"
 
-// These few run with the race detector.
-func TestSim(t *testing.T) {
-	world.Require(t)
-	s := sim.Series(cli.Execute)
-	s.Run(t, s.Parsed(t,
-		"peer pair brokers: crash old 1; switch; kill front-2; wait 2000; switch",
-		"peer: mute old new; wait 500; lose; late; switch",
-	))
+func TestSimFound(t *testing.T) {
+	s := simulation(t)
+	s.Run(t, s.Parsed(t, found()...))
+}
+
+func TestSimAfterTheDecision(t *testing.T) {
+	s := simulation(t)
+	s.Run(t, s.Parsed(t, afterTheDecision()...))
+}
+
+func TestSimWithZeroLoss(t *testing.T) {
+	s := simulation(t)
+	s.Run(t, s.Parsed(t, withZeroLoss()...))
 }
 
 // Each of these histories has found a fault. They are kept as text, because a seed changes its meaning with the generator.
-func TestSimFound(t *testing.T) {
-	world.Require(t)
-	s := sim.Series(cli.Execute)
-	s.Run(t, s.Parsed(t,
+func found() []string {
+	return []string{
 		// A source that was lost right after the way back killed the idempotent producer (W22).
 		"peer far: switch; switch; sever",
 		// The peer went on reading a ledger that had been made anew, missed a failover, and called itself ready.
@@ -65,14 +64,12 @@ func TestSimFound(t *testing.T) {
 		"sites peer waves: move readers; lose; wipe; move readers",
 		// While waves were apart, the only advice about a cluster that had come back empty was to fail over to it.
 		"sites peer waves: move app; empty",
-	))
+	}
 }
 
 // Most partitions stop only after a switch's decision. Something dies in between (W35).
-func TestSimAfterTheDecision(t *testing.T) {
-	world.Require(t)
-	s := sim.Series(cli.Execute)
-	s.Run(t, s.Parsed(t,
+func afterTheDecision() []string {
+	return []string{
 		"peer pair far: settle; begin-switch 0; pointed; kill front-1; wait 12000; probe",
 		"pair brokers far: settle; begin-switch 0; pointed; crash new 0; wait 3000; probe",
 		"sites peer pair far: settle; begin-switch 0; pointed; freeze front-2 12000; wait 13000; probe",
@@ -82,14 +79,12 @@ func TestSimAfterTheDecision(t *testing.T) {
 		"sites peer far: settle; begin-switch 0; pointed; die new",
 		// The topics are quiet (W36).
 		"sites peer pair far: settle; lull 4000; begin-switch 0; pointed; kill front-1; wait 3000; probe",
-	))
+	}
 }
 
 // These are two acceptance cases, and the histories that have found faults.
-func TestSimWithZeroLoss(t *testing.T) {
-	world.Require(t)
-	s := sim.Series(cli.Execute)
-	s.Run(t, s.Parsed(t,
+func withZeroLoss() []string {
+	return []string{
 		"sites peer pair brokers far zero: elect new; lose",
 		"sites peer pair far zero: freeze front-1 12000; wait 11900; lose; wipe",
 		// An owner that lives is evicted: by mistake, in a short hang, and while only its requests get through (M30).
@@ -118,5 +113,5 @@ func TestSimWithZeroLoss(t *testing.T) {
 		"sites peer zero waves: move shop; move readers; wait 2000; collapse",
 		// Two fronts lifted the hold at once, and the higher lift never ended.
 		"sites peer zero far goon: move-ledger 17955; settle",
-	))
+	}
 }

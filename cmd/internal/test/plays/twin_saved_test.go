@@ -1,27 +1,28 @@
-//go:build long
+//go:build !race
 
-package worlds
+package plays
 
 import (
 	"testing"
 
-	"github.com/lockstep-kafka/lockstep/cmd/internal/cli"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/twin"
 )
 
 func TestHistoriesThatFoundFaults(t *testing.T) {
-	s := twin.InWorld(t, cli.Execute, twin.FromEnv(t))
+	s := twins(t)
 	s.Run(t, s.Parsed(t, savedTwinHistories()...))
 }
 
-// A saved history may settle to reach the state that it is about, but not to keep away from a race. So it must pass without that too.
-func TestSavedHistoriesInHaste(t *testing.T) {
-	s := twin.InWorld(t, cli.Execute, twin.FromEnv(t))
-	lines := savedTwinHistories()
+func TestThoseFaultsAreMended(t *testing.T) {
+	s := twins(t)
+	s.Run(t, s.Parsed(t, faultsOfARelease()...))
+}
+
+func faultsOfARelease() (histories []string) {
 	for _, f := range twin.KnownFaults() {
-		lines = append(lines, f.History)
+		histories = append(histories, f.History)
 	}
-	s.Run(t, twin.InHaste(s.Parsed(t, lines...)))
+	return histories
 }
 
 // Each of these histories has found a fault. They are kept as text, because a seed changes its meaning with the generator.

@@ -52,3 +52,11 @@ func TestShrinkKeepsOnlyWhatTheFaultNeeds(t *testing.T) {
 	_, _ = Shrink(h, &FaultError{Kind: "the one", Step: 6}, 2, try)
 	require.Equal(t, 2, runs)
 }
+
+// Even the steps after a fault are part of the seed, so a history without them may pass.
+func TestShrinkReturnsAHistoryThatFails(t *testing.T) {
+	h, err := grammar().Parse("peer @3: switch; settle; switch")
+	require.NoError(t, err)
+	short, _ := Shrink(h, &FaultError{Kind: "rare", Step: 1}, 100, func(History) *FaultError { return nil })
+	require.Equal(t, h, short)
+}

@@ -104,9 +104,7 @@ func (r *run) failOver(ctx context.Context, l *loss, to *site) error {
 	l.left = time.Now()
 	r.lastLoss.Store(&l.left)
 	l.said += " " + rep.Data
-	if err := r.noteAssurance(l, rep); err != nil {
-		return err
-	}
+	r.noteAssurance(l, rep)
 	if all := regexp.MustCompile(`acknowledged after (.*? UTC)`).FindAllStringSubmatch(rep.Data, -1); all != nil { // one for each wave
 		at, err := time.Parse("2006-01-02 15:04:05.000 MST", slices.MinFunc(all, slices.Compare)[1])
 		if at.After(l.since) {

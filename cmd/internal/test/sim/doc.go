@@ -40,13 +40,13 @@
 //
 // On the way, each command that Lockstep suggests must work at the first try, and so must a switch that it has called ready.
 //
-// Each exception is an excuse with a name. It holds only for the records and the fault that explain it, and a run prints how
-// often it was used.
+// Each exception is an excuse with a name. It holds only for the records and the fault that explain it, and with V=1 a run
+// prints how often it was used.
 //
-// Steps and the network's delays follow from a history's text. The order of goroutines does not, so a race may need
-// several replays. These variables steer `make test-sim`:
+// A history's text decides all that happens, and a word such as @7 before the colon picks another order of the goroutines. The
+// tests stand in cmd/internal/test/plays. These variables steer `make test-sim`:
 //
-//	SIM_COUNT     the number of histories, or of replays
+//	SIM_COUNT     the number of histories, or with SIM_HISTORY that of schedules
 //	SIM_SEED      the first seed; by default it comes from the clock
 //	SIM_WITH      words of the setting or steps that each fresh history must have, such as "zero waves die"
 //	SIM_HISTORY   histories to replay, one on each line, instead of fresh ones

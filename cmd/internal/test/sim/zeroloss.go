@@ -148,9 +148,9 @@ func (r *run) hang(ctx context.Context, _ plot.Step) error {
 }
 
 // noteAssurance keeps what a failover's report says about protected topics.
-func (r *run) noteAssurance(l *loss, rep report) error {
+func (r *run) noteAssurance(l *loss, rep report) {
 	if !r.Has("zero") || rep.Data == "" {
-		return nil
+		return
 	}
 	l.assured = rep.ZeroLoss
 	r.noteTransactions(l)
@@ -168,11 +168,16 @@ func (r *run) noteAssurance(l *loss, rep report) error {
 		}
 	}
 	for _, lost := range l.assured.Lost {
-		if slices.Contains(l.protected, lost.Topic) && !r.Has("goon") && !r.liftedBefore(l) {
-			return plot.Faultf("a report names a loss in a protected topic", "%s", rep.Data)
+		if r.held(l, lost.Topic) {
+			r.Note("the report names a loss in the protected topic %s", lost.Topic)
+			r.alarm = plot.Faultf("a report names a loss in a protected topic, and the audit finds none", "%s", rep.Data)
 		}
 	}
-	return nil
+}
+
+// held reports whether the verdict before a loss had called a topic protected, and nothing can have lifted its hold.
+func (r *run) held(l *loss, topic string) bool {
+	return slices.Contains(l.protected, topic) && !r.Has("goon") && !r.liftedBefore(l)
 }
 
 // lossBefore returns the loss that can have taken something of which a client was told at a time, or nil.
@@ -188,6 +193,9 @@ func (a *auditor) lossBefore(t time.Time) *loss {
 // vouched reports whether the verdict before a loss, or the report after it, rules out that a record is missing of which a client was
 // told at a time.
 func (a *auditor) vouched(l *loss, at place, told time.Time) bool {
+	if a.held(l, at.topic) {
+		return true // whatever the report admits
+	}
 	named, unknown := false, false
 	for _, lost := range l.assured.Lost {
 		if lost.Topic == at.topic && lost.Partition == at.partition && lost.From <= at.offset {
@@ -198,8 +206,7 @@ func (a *auditor) vouched(l *loss, at place, told time.Time) bool {
 	for _, t := range l.assured.Unknown {
 		unknown = unknown || t.Topic == at.topic
 	}
-	reported := (slices.Contains(l.assured.Whole, at.topic) || named && !unknown) && !a.liftedUnheard(l, told)
-	return reported || slices.Contains(l.protected, at.topic) && !a.Has("goon") && !a.liftedBefore(l)
+	return (slices.Contains(l.assured.Whole, at.topic) || named && !unknown) && !a.liftedUnheard(l, told)
 }
 
 // uncommitted reports whether a write may be absent although zero_loss covers it. Only its commit was acknowledged without a hold.

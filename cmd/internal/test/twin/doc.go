@@ -16,12 +16,12 @@
 //	peer: create alpha 1; switch; grow alpha; write alpha 1 3
 //
 // series.go explains the words before the colon, and the function verbs in run.go lists the steps. The tests in virtual
-// time stand in cmd/internal/test/worlds. These variables of the environment steer the tests of fresh histories, such as
+// time stand in cmd/internal/test/plays. These variables of the environment steer the tests of fresh histories, such as
 // `make test-twin`:
 //
 //	TWIN_HISTORY   histories to replay, one on each line, instead of fresh ones
 //	TWIN_SEED      the first seed; by default it comes from the clock
-//	TWIN_COUNT     the number of fresh histories, or of repeats
+//	TWIN_COUNT     the number of fresh histories, or with TWIN_HISTORY that of schedules
 //	TWIN_STEPS     the number of steps in each
 //	TWIN_PARALLEL  how many run side by side on kfake
 //	TWIN_PATIENCE  how long to wait for what must happen, such as 20s
