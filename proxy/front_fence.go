@@ -9,6 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
@@ -94,7 +95,8 @@ func (f *Front) Drop() {
 		})
 		for c, of := range l.orphans {
 			if of == f {
-				c.Abort()
+				eventloop.Reset(c)
+				delete(l.orphans, c)
 			}
 		}
 		return 0

@@ -197,10 +197,23 @@ func (s *session) leaveFront() {
 	if f.routing.Load().level != levelOpen {
 		f.tally.unread.Add(int64(s.unanswered(switched.Kind.Changes)))
 	}
-	if s.writing() {
-		l.orphans[up] = f
-		up.AtEnd(func() { delete(l.orphans, up) })
+	if !s.writing() {
+		return
 	}
+	l.orphans[up] = f
+	// A connection that is reset while its writes are young never hears when the broker is done, so they get their time anyway.
+	left, bounded := s.grace()
+	reset, done := time.Now().Add(left), s.active.Add(staleAfter)
+	if left > 0 {
+		done = time.Now().Add(s.p.limits().linger())
+	}
+	up.AtEnd(func() {
+		if bounded && !time.Now().Before(reset) && time.Now().Before(done) {
+			l.AfterFunc(time.Until(done), func() { delete(l.orphans, up) })
+		} else {
+			delete(l.orphans, up)
+		}
+	})
 }
 
 // lacks reports whether a cluster behind the front has no broker with this id. Any of its brokers then stands in, and

@@ -178,6 +178,20 @@ func TestFenceWaitsForWritesW7(t *testing.T) {
 	}
 }
 
+// The connection is reset (W21), but the broker may have the write already.
+func TestFenceWaitsForAWriteThatWasGivenUpW7(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r, c := openFront(t)
+		r.sendSlow(c, produceFrame(slow, -1))
+		c.Close()
+		time.Sleep(2 * staleAfter)
+		r.fenceFails()
+		r.src.release()
+		time.Sleep(Limits{}.withDefaults().linger())
+		r.fence()
+	})
+}
+
 func TestFenceSkipsLongPollsW7(t *testing.T) {
 	for _, frame := range [][]byte{fetchFrame(slow), request(protocol.KeyJoinGroup, 2, slow, nil, nil)} {
 		bubble.Sub(t, "", func(t *bubble.T) {

@@ -114,7 +114,7 @@ func (s *session) consume(b []byte) int {
 			continue
 		}
 		s.staleness.never = s.staleness.never || head.noAnswer
-		if head.verdict == reqStream && s.stale() {
+		if head.verdict == reqStream && s.stale(head.key) {
 			s.passOn(b[run:i])
 			s.close(ReasonClientEOF, errStale)
 			return i

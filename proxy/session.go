@@ -181,7 +181,7 @@ func (s *session) settle() {
 	if s.upstream == nil && s.dialing == nil && len(s.pending) > 0 && !s.precheck() {
 		return
 	}
-	if s.clientEOF && quiet && (len(s.pending) == 0 || s.upstream == nil || s.visit.held) && s.dialing == nil {
+	if s.clientEOF && (quiet && (len(s.pending) == 0 || s.upstream == nil || s.visit.held) && s.dialing == nil || s.stuck()) {
 		s.close(ReasonClientEOF, nil)
 		return
 	}
@@ -407,14 +407,8 @@ func (s *session) close(reason CloseReason, err error) {
 		s.client.Finish(s.p.limits().linger())
 	}
 	s.client.AtEnd(func() { s.p.countOut(s.ip) })
-	switch {
-	case s.upstream == nil:
-	case s.stuck():
-		eventloop.Reset(s.upstream)
-	case reason == ReasonProtocolError:
-		s.upstream.Abort()
-	default:
-		s.upstream.Finish(s.p.limits().linger())
+	if s.upstream != nil {
+		s.closeUpstream(reason)
 	}
 	s.abandonRequests()
 	s.release()

@@ -10,7 +10,11 @@ import (
 
 // A process that has hung wakes up with old requests in its sockets. Their clients have given those connections up, and
 // have gone on elsewhere. Passed on now, an old EndTxn ends a later transaction, an old commit sets a group back, and an
-// old transactional Produce makes the broker refuse all later batches of that producer (W21).
+// old transactional Produce makes the broker refuse all later batches of that producer (W21). The same happens if a link to
+// the broker is cut and comes back, because the kernel goes on sending after an orderly close.
+//
+// So no request leaves this machine later than staleAfter after its client has gone. An EndTxn gets no such grace. Its client
+// repeats it elsewhere and begins the next transaction within milliseconds, and without KIP-890 the broker can't tell the two apart.
 
 // staleAfter is the age from which a request is dropped if its client has closed the connection. A client may send a last
 // request and close at once, and a broker would carry that out.
@@ -24,22 +28,65 @@ type staleness struct {
 	is     bool
 	// never is set by a Produce with acks=0. Its client counts each one as written, and sends none again.
 	never bool
+	// watched says that a timer will look whether the session is stuck.
+	watched bool
 }
 
 // stale reports whether the client's remaining requests are old, and nobody waits for their answers. It asks the socket
-// once in staleAfter at most, which is at once after any longer standstill.
-func (s *session) stale() bool {
+// once in staleAfter at most, which is at once after any longer standstill, and before each EndTxn.
+func (s *session) stale(key int16) bool {
 	st := &s.staleness
+	if key == protocol.KeyEndTxn && s.client.HungUp() {
+		st.is = true
+	}
 	if now := time.Now(); !st.is && now.Sub(st.looked) >= staleAfter {
 		st.looked, st.is = now, s.client.HungUp() && eventloop.Silence(s.client) >= staleAfter
 	}
 	return st.is && !st.never
 }
 
-// stuck reports whether the broker has left old requests unanswered. They may not have reached it, and after an orderly
-// close the kernel would deliver them whenever the link comes back.
+// grace returns how much longer the requests that the broker has not answered may be on their way, once the client has gone. It
+// returns false if there are none, or if they must get there however long that takes.
+func (s *session) grace() (left time.Duration, bounded bool) {
+	if s.fifo.len() == 0 || s.staleness.never {
+		return 0, false
+	}
+	for a := range s.fifo.all {
+		if a.key == protocol.KeyEndTxn {
+			return 0, true
+		}
+	}
+	return max(staleAfter-time.Since(s.active), 0), true
+}
+
+// stuck reports whether that time is over. Otherwise the session settles again when it will be.
 func (s *session) stuck() bool {
-	return s.fifo.len() > 0 && time.Since(s.active) >= staleAfter && !s.staleness.never
+	left, bounded := s.grace()
+	if st := &s.staleness; left > 0 && !st.watched {
+		st.watched = true
+		s.l.AfterFunc(left, func() {
+			s.enter()
+			defer s.leave()
+			st.watched = false
+		})
+	}
+	return bounded && left == 0
+}
+
+// closeUpstream ends the broker's connection of a session that has ended. Only a reset makes the kernel drop what it has not delivered.
+func (s *session) closeUpstream(reason CloseReason) {
+	upstream := s.upstream
+	switch left, bounded := s.grace(); {
+	case bounded && (left == 0 || reason == ReasonProtocolError):
+		eventloop.Reset(upstream)
+	case reason == ReasonProtocolError:
+		upstream.Abort()
+	default:
+		if bounded {
+			upstream.AtEnd(s.l.AfterFunc(left, func() { eventloop.Reset(upstream) }))
+		}
+		upstream.Finish(s.p.limits().linger())
+	}
 }
 
 // dropsStale closes the session if the exchange's request is stale.
@@ -49,7 +96,7 @@ func (x *exchange) dropsStale() bool {
 			x.s.staleness.never = true
 		}
 	}
-	if !x.s.stale() {
+	if !x.s.stale(x.hdr.Key) {
 		return false
 	}
 	x.s.close(ReasonClientEOF, errStale)

@@ -73,22 +73,46 @@ func TestW21OldRequestsOfAClosedConnection(t *testing.T) {
 }
 
 func TestW21AStuckConnectionIsReset(t *testing.T) {
+	heartbeat, endTxn := request(keyHeartbeat, 0, 3, nil, nil), request(protocol.KeyEndTxn, 0, 3, nil, nil)
+	handled := request(protocol.KeyListOffsets, 1, 3, nil, nil)
 	for _, c := range []struct {
-		acks   byte
-		waited time.Duration
-		reset  bool
-	}{{1, 2 * staleAfter, true}, {1, 0, false}, {0, 2 * staleAfter, false}} {
-		bubble.Test(t, func(t *bubble.T) {
+		name          string
+		requests      []byte
+		waited, hangs time.Duration // before the client closes, and before the broker wakes
+		reset         bool
+	}{
+		{"old requests", append(emptyProduce(1), heartbeat...), 2 * staleAfter, 3 * staleAfter, true},
+		{"a last request", append(emptyProduce(1), heartbeat...), 0, staleAfter / 2, false},
+		{"a last request that becomes old", append(emptyProduce(1), heartbeat...), 0, 2 * staleAfter, true},
+		{"one that is handled", handled, staleAfter / 4, 2 * staleAfter, true},
+		{"an EndTxn", endTxn, staleAfter / 4, staleAfter / 2, true},
+		{"acks=0", append(emptyProduce(0), heartbeat...), 2 * staleAfter, time.Minute, false},
+	} {
+		bubble.Sub(t, c.name, func(t *bubble.T) {
 			ended := make(chan error, 1)
 			client := dialRaw(t, testProxy(t, scriptedBroker(t, func(conn net.Conn) {
-				time.Sleep(time.Minute)                   // the broker hangs
+				time.Sleep(c.hangs)
 				_, err := conn.Write(answerFrame(3, nil)) // after an orderly close, only the second write would fail
 				ended <- err
-			}), nil))
-			client.send(append(emptyProduce(c.acks), request(keyHeartbeat, 0, 3, nil, nil)...))
+			}), func(o *Options) { o.handler = asksWhole() }))
+			client.send(c.requests)
 			time.Sleep(c.waited)
 			require.NoError(t, client.Close())
-			require.Equal(t, c.reset, <-ended != nil, "%+v", c)
+			require.Equal(t, c.reset, <-ended != nil)
 		})
 	}
+}
+
+// The link from the client comes back, and delivers the request together with the close.
+func TestW21AnEndTxnOfAClosedConnection(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		arrived := make(chan []byte, 1)
+		client := dialRaw(t, testProxy(t, scriptedBroker(t, func(conn net.Conn) {
+			b, _ := io.ReadAll(conn)
+			arrived <- b
+		}), nil))
+		client.send(request(protocol.KeyEndTxn, 0, 3, nil, nil))
+		require.NoError(t, client.Close())
+		require.Empty(t, <-arrived)
+	})
 }

@@ -16,7 +16,7 @@ func socketOf(c Conn) *sockConn {
 
 // Reset is like Abort, but the peer reads an error instead of the end of the stream.
 func Reset(c Conn) {
-	if sock := socketOf(c); sock != nil {
+	if sock := socketOf(c); sock != nil && !sock.closed {
 		sock.sysReset()
 	}
 	c.Abort()

@@ -88,6 +88,7 @@ func withZeroLoss() []string {
 		"sites peer pair brokers far zero: elect new; lose",
 		"sites peer pair far zero: freeze front-1 12000; wait 11900; lose; wipe",
 		// An owner that lives is evicted: by mistake, in a short hang, and while only its requests get through (M30).
+		// In the first, an evicted owner's late entry in the spool hid those of its successor, and a commit was lost (Z3).
 		"sites peer pair far zero txn: wait 4000; evict front-1; wait 300; evict front-2; wait 400; lose",
 		"sites peer pair far zero: settle; freeze front-1 2500; wait 2600; lose",
 		"sites peer pair brokers zero: settle; mute new front-1; wait 3000; mend; wait 100; lose",
@@ -113,5 +114,7 @@ func withZeroLoss() []string {
 		"sites peer zero waves: move shop; move readers; wait 2000; collapse",
 		// Two fronts lifted the hold at once, and the higher lift never ended.
 		"sites peer zero far goon: move-ledger 17955; settle",
+		// A front's kernel kept a commit while the link was cut. Its client had left, and it ended a later transaction (W21).
+		"sites peer zero: switch; wait 2000; sever; probe",
 	}
 }
