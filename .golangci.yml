@@ -2,7 +2,7 @@ version: "2"
 
 run:
   timeout: 20m
-  build-tags: [long, install]
+  build-tags: [kafka, stories, long, install]
 
 linters:
   default: standard # errcheck, govet, ineffassign, staticcheck, unused

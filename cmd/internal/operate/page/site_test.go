@@ -1,3 +1,5 @@
+//go:build stories
+
 package page_test
 
 import (

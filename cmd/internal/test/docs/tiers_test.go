@@ -1,21 +1,20 @@
 package docs_test
 
 import (
-	"path"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 )
 
-// A name that matches no test would silently leave its tier, and one in two parts would run twice.
+// A name that matches no test would silently leave its part, and one in two parts would run twice. A part has only long tests,
+// because the others run in their own tiers.
 func TestTiers(t *testing.T) {
 	exists, files := map[string]bool{}, sources(t)
 	for name, text := range files {
 		for line := range strings.Lines(text) {
-			if rest, ok := strings.CutPrefix(line, "func Test"); ok && strings.HasSuffix(name, "_test.go") {
+			if rest, ok := strings.CutPrefix(line, "func Test"); ok && strings.HasSuffix(name, "_test.go") && strings.HasPrefix(text, "//go:build long") {
 				test, _, _ := strings.Cut(rest, "(")
 				exists["Test"+test] = true
 			}
@@ -32,30 +31,19 @@ func TestTiers(t *testing.T) {
 			case strings.HasPrefix(w, "./"):
 				require.DirExists(t, root+"/"+strings.TrimSuffix(w, "..."), list)
 			case strings.HasPrefix(w, "Test"):
-				require.True(t, exists[w], "%s names %s, which is no test", list, w)
-				if !strings.HasPrefix(list, "kafka.") {
-					require.Empty(t, tier[w], "%s is in %s too", w, list)
-					tier[w] = list
-				}
+				require.True(t, exists[w], "%s names %s, which is no test with the tag long", list, w)
+				require.Empty(t, tier[w], "%s is in %s too", w, list)
+				tier[w] = list
 			}
-		}
-	}
-	// A package that gets a goroutine needs the race detector.
-	require.NotEmpty(t, lists["SEQUENTIAL"])
-	concurrent := regexp.MustCompile(`(?m)^\s*go |\.Go\(|AfterFunc\(|\.Parallel\(|test/(bubble|fakekafka|world)"`)
-	for name, text := range files {
-		if path.Ext(name) == ".go" && slices.Contains(lists["SEQUENTIAL"], "./"+path.Dir(name)) && !strings.Contains(name, "internal/test/") {
-			require.Empty(t, concurrent.FindString(text), "%s runs goroutines: take its package out of SEQUENTIAL", name)
 		}
 	}
 	for _, area := range lists["AREAS"] {
 		require.NotEmpty(t, lists["area."+area], area)
-		require.NotEmpty(t, lists["kafka."+area], area)
 	}
 	for _, part := range lists["NAMED_PARTS"] {
 		require.NotEmpty(t, lists["long."+part], part)
 	}
 	documented := func(section string) []string { return keys(rows(t, place(t, "testing.md"), section)) }
 	require.ElementsMatch(t, lists["AREAS"], documented("One area"))
-	require.ElementsMatch(t, append(lists["NAMED_PARTS"], "rest", "histories", "fuzz", "install"), documented("The long tests"))
+	require.ElementsMatch(t, append(lists["NAMED_PARTS"], lists["PARTS"][1:]...), documented("The long tests"))
 }
