@@ -1,18 +1,13 @@
 package logins
 
 import (
-	"bufio"
 	"cmp"
-	"context"
 	"crypto/tls"
-	_ "embed"
-	"errors"
 	"fmt"
 	"io"
 	"net"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -23,16 +18,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/clientfile"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login/krb5conf"
-	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
-	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
 )
 
 func TestLogins(t *testing.T) { all(t, lockstep{}) }
-
-func TestLoginsOfKafka(t *testing.T) {
-	testkafka.Require(t)
-	all(t, startKafka(t))
-}
 
 func all(t *testing.T, r reader) {
 	for name, part := range map[string]func(*testing.T, reader){
@@ -63,7 +51,7 @@ func both(want string) result { return result{want: want} }
 func (x result) check(t *testing.T, r reader, got string, why error) {
 	t.Helper()
 	require.Equal(t, x.kafka == "", x.because == "", "a difference needs its reason")
-	if _, ok := r.(*kafka); ok {
+	if _, ours := r.(lockstep); !ours {
 		x.want = cmp.Or(x.kafka, x.want)
 	}
 	require.Equal(t, x.want, cmp.Or(got, refused), "%v", why)
@@ -167,71 +155,4 @@ func (lockstep) realms(_ *testing.T, path, host string) (string, error) {
 	realm := conf.LibDefaults.DefaultRealm
 	kdcs := strings.ReplaceAll(strings.Join(conf.KDCs(realm), " "), ":88", "") // Java adds the default port later
 	return fmt.Sprintf("%s at %s, broker in %s", realm, kdcs, cmp.Or(conf.RealmOf(host), realm)), nil
-}
-
-//go:embed testdata/Logins.java
-var javaSource []byte
-
-// kafka is a JVM with Kafka's classes.
-type kafka struct {
-	in  io.Writer
-	out *bufio.Reader
-}
-
-func startKafka(t *testing.T) *kafka {
-	args, err := clients.JavaProgram(t.Context(), t.TempDir(), "Logins", javaSource)
-	require.NoError(t, err)
-	ctx, cancel := context.WithCancel(context.Background())
-	args = slices.Insert(args, len(args)-1, "--add-opens=java.security.jgss/sun.security.krb5=ALL-UNNAMED")
-	cmd := testkafka.Command(ctx, args[0], args[1:]...)
-	var log strings.Builder
-	cmd.Stderr = &log
-	in, inErr := cmd.StdinPipe()
-	out, outErr := cmd.StdoutPipe()
-	t.Cleanup(func() {
-		cancel()
-		if _ = cmd.Wait(); t.Failed() {
-			t.Log(testkafka.Tail(log.String(), 20))
-		}
-	})
-	require.NoError(t, errors.Join(inErr, outErr, cmd.Start()))
-	return &kafka{in, bufio.NewReader(out)}
-}
-
-func (k *kafka) ask(t *testing.T, words ...string) (string, error) {
-	_, err := fmt.Fprintln(k.in, strings.Join(words, "\t"))
-	require.NoError(t, err)
-	for {
-		line, err := k.out.ReadString('\n')
-		require.NoError(t, err)
-		switch word, rest, _ := strings.Cut(strings.TrimSuffix(line, "\n"), " "); word {
-		case "ok":
-			return rest, nil
-		case refused:
-			return "", errors.New(rest)
-		}
-		t.Log(line) // a warning of the JVM
-	}
-}
-
-func (k *kafka) dial(t *testing.T, properties string, port int, host string) error {
-	_, err := k.ask(t, "dial", properties, strconv.Itoa(port), host)
-	return err
-}
-
-func (k *kafka) accept(t *testing.T, properties string, port int) error {
-	_, err := k.ask(t, "accept", properties, strconv.Itoa(port))
-	return err
-}
-
-func (k *kafka) user(t *testing.T, properties, jaas string) (string, error) {
-	return k.ask(t, "user", properties, jaas)
-}
-
-func (k *kafka) token(t *testing.T, properties string) (string, error) {
-	return k.ask(t, "token", properties)
-}
-
-func (k *kafka) realms(t *testing.T, path, host string) (string, error) {
-	return k.ask(t, "realms", path, host)
 }

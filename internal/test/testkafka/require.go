@@ -8,12 +8,13 @@ import (
 	"testing"
 )
 
-// Require declares that a test needs Java, and perhaps further programs. That, and not what its package imports,
-// decides a test's tier: `make test-unit` sets LOCKSTEP_JAVA=no and so leaves it to the tiers with real Kafka.
+// Require declares that a test needs Java, and perhaps further programs. A build tag decides a test's tier, and a plain
+// `go test ./...` must start no broker. So a test that gets here without such a tag fails, and is not skipped unseen.
 func Require(t testing.TB, programs ...string) {
 	t.Helper()
-	if os.Getenv("LOCKSTEP_JAVA") == "no" {
-		t.Skip("it needs Java, so it runs in make test or make test-long")
+	if !tagged {
+		t.Fatalf("%s needs Java, but was built without a tag: move it to a file named *_long_test.go that begins with //go:build long, "+
+			"and run it with go test -tags long", t.Name())
 	}
 	RequirePrograms(t, append([]string{"java", "javac", "mvn"}, programs...)...)
 }

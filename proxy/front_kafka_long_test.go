@@ -1,3 +1,5 @@
+//go:build long
+
 package proxy
 
 import (
@@ -19,12 +21,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
-
-// twoKafkas is a front between two real clusters. No mirror runs, so each record stays where it was written.
-type twoKafkas struct {
-	*frontRig
-	direct [2]string // by side
-}
 
 func TestFrontBetweenRealClusters(t *testing.T) {
 	direct := [2]string{testkafka.Start(t, testkafka.Options{}).Bootstrap(), testkafka.Start(t, testkafka.Options{}).Bootstrap()}
@@ -50,26 +46,12 @@ func TestFrontBetweenRealClusters(t *testing.T) {
 	run("W16", twoKafkas.members)
 }
 
-func (k twoKafkas) kgo(addr string, opts ...kgo.Opt) *kgo.Client {
-	quick := []kgo.Opt{kgo.SeedBrokers(addr), kgo.MetadataMinAge(10 * time.Millisecond), kgo.RetryBackoffFn(func(int) time.Duration { return 50 * time.Millisecond })}
-	cl, err := kgo.NewClient(append(quick, opts...)...)
-	require.NoError(k.t, err)
-	k.t.Cleanup(cl.Close)
-	return cl
-}
-
 // producer knows no topic ids, because they differ without a mirror.
 func (k twoKafkas) producer(topic string, produceVersion int16, opts ...kgo.Opt) *kgo.Client {
 	v := kversion.Stable()
 	v.SetMaxKeyVersion(protocol.KeyMetadata, 6)
 	v.SetMaxKeyVersion(protocol.KeyProduce, produceVersion)
 	return k.kgo(k.p.Addr().String(), append(opts, kgo.MaxVersions(v), kgo.DefaultProduceTopic(topic))...)
-}
-
-func (k twoKafkas) send(cl *kgo.Client, value string) error {
-	ctx, cancel := context.WithTimeout(k.t.Context(), testPatience)
-	defer cancel()
-	return cl.ProduceSync(ctx, kgo.StringRecord(value)).FirstErr()
 }
 
 func (k twoKafkas) commit(cl *kgo.Client, value string) {

@@ -1,10 +1,9 @@
+//go:build long
+
 package proxy
 
 import (
 	"context"
-	"encoding/binary"
-	"io"
-	"net"
 	"testing"
 	"time"
 
@@ -119,37 +118,4 @@ func TestMirrorOverKafka(t *testing.T) {
 	}, 30*time.Second, 50*time.Millisecond)
 	cl.Close()
 	readMirrorWithFranz(t, c.Seeds())
-}
-
-// factConn sends requests in the version they say.
-type factConn struct {
-	t testing.TB
-	c net.Conn
-}
-
-func dialFacts(t testing.TB, addr string) *factConn {
-	c, err := net.Dial("tcp", addr)
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = c.Close() })
-	return &factConn{t, c}
-}
-
-func factAsk[R kmsg.Response](r *factConn, q kmsg.Request) R {
-	frame := protocol.AppendRequestHeader(make([]byte, 4), q.Key(), q.GetVersion(), 1, []byte("facts"))
-	frame = q.AppendTo(frame)
-	binary.BigEndian.PutUint32(frame, uint32(len(frame)-4))
-	require.NoError(r.t, r.c.SetDeadline(time.Now().Add(time.Minute)))
-	_, err := r.c.Write(frame)
-	require.NoError(r.t, err)
-	var size [4]byte
-	_, err = io.ReadFull(r.c, size[:])
-	require.NoError(r.t, err)
-	body := make([]byte, binary.BigEndian.Uint32(size[:]))
-	_, err = io.ReadFull(r.c, body)
-	require.NoError(r.t, err)
-	_, n, err := protocol.ParseResponseHeader(q.Key(), q.GetVersion(), body)
-	require.NoError(r.t, err)
-	resp := q.ResponseKind()
-	require.NoError(r.t, resp.ReadFrom(body[n:]))
-	return resp.(R)
 }

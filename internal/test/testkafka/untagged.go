@@ -1,0 +1,5 @@
+//go:build !kafka && !long && !foreign && !install
+
+package testkafka
+
+const tagged = false
