@@ -11,7 +11,7 @@ import (
 var Version string
 
 // follows is the newest release that this code includes. docs/how-to/upgrade.md lists them all.
-const follows = "0.4"
+const follows = "0.5"
 
 // String names the build, as instances tell it to each other.
 func String() string {

@@ -118,7 +118,7 @@ func (s *surfaces) declared() {
 	// These include the fields that appear only after a fault.
 	tags := git(s.t, slices.Concat([]string{"grep", "-ohE", `json:"[a-zA-Z_]+`}, commit,
 		[]string{"--", "cmd/*.go", "internal/*.go", "mirror/*.go", ":!*_test.go", ":!internal/test*", ":!cmd/internal/test*", ":!internal/e2e", ":!internal/monitoring", ":(exclude,glob)internal/ledger/*.go"})...)
-	if s.release == "" || s.release == e2e.Release04 { // `detach --json` prints the ledger's own type for a group's move
+	if s.release == "" || s.release == e2e.Release04 || s.release == e2e.Release05 { // `detach --json` prints the ledger's own type for a group's move
 		tags += git(s.t, slices.Concat([]string{"grep", "-ohE", `json:"[a-zA-Z_]+`}, commit, []string{"--", "internal/ledger/detached.go"})...)
 	}
 	for _, tag := range strings.Fields(tags) {
@@ -177,6 +177,7 @@ func (s *surfaces) observed() {
 	s.since(e2e.Release03, "ledger export", "ledger rebuild --json", "ledger move",
 		"set --mirror dc1 --max-bytes-per-second config --json", `POST /v1/settings {"mirror":"dc1","max_bytes_per_second":"config"}`)
 	s.since(e2e.Release04, "waves --json", "GET /v1/waves")
+	s.since(e2e.Release05, "lift --json", `POST /v1/lift {"end":true}`)
 	s.ask("list --json", "status --json", "describe --json", "describe --groups --json", "instances --json", "acls --mirror dc1 --json",
 		"verify --mirror dc1 --caught-up --json", "describe --topic missing --json", "stop", "resume --all --json", "forget nobody",
 		"GET /livez", "GET /readyz", "GET /metrics", "GET /v1/status", "GET /v1/mirrors", "GET /v1/partitions", "GET /v1/topics",
