@@ -103,7 +103,7 @@ func parse(args []string, env func(string) string) (s settings, onlyDocs bool, e
 	f.StringVar(&s.results, "results", filepath.Join("bench", "results"), "folder for results")
 	f.StringVar(&s.docs, "docs", "", "folder in which benchmarks.md and its charts are written from the results; empty: not")
 	f.BoolVar(&onlyDocs, "only-docs", false, "measure nothing, write -docs")
-	f.StringVar(&s.givenBudget, "budget", or("BENCH_BUDGET", ""), "time for all; default: quick 4m, core 25m, others none (BENCH_BUDGET)")
+	f.StringVar(&s.givenBudget, "budget", or("BENCH_BUDGET", ""), "time for all; default: quick 5m, core 35m, others none (BENCH_BUDGET)")
 	if err := f.Parse(args); err != nil {
 		return s, false, err
 	}
@@ -113,9 +113,9 @@ func parse(args []string, env func(string) string) (s settings, onlyDocs bool, e
 	s.mode = scenario.Mode(*mode)
 	switch s.mode {
 	case scenario.Quick:
-		s.budget = orTime(s.budget, 4*time.Minute)
+		s.budget = orTime(s.budget, 5*time.Minute)
 	case scenario.Core:
-		s.budget = orTime(s.budget, 25*time.Minute)
+		s.budget = orTime(s.budget, 35*time.Minute)
 	case scenario.Full, scenario.Proxy, scenario.Growth, scenario.Switch, scenario.Sizes, scenario.Shapes, scenario.ZeroLoss, scenario.Gate:
 		s.budget = orTime(s.budget, 24*time.Hour)
 	default:

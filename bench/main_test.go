@@ -22,14 +22,14 @@ func TestParse(t *testing.T) {
 	require.NoError(t, err)
 	require.False(t, only)
 	require.Equal(t, scenario.Core, s.mode)
-	require.Equal(t, 25*time.Minute, s.budget)
+	require.Equal(t, 35*time.Minute, s.budget)
 	require.InDelta(t, 1, s.scale, 0)
 
 	s, _, err = parse([]string{"-only", "wan"}, env(map[string]string{
 		"BENCH": "quick", "BENCH_SCALE": "0.1", "PROFILE": "1", "BENCH_PROXY_ADDR": "kroxylicious=127.0.0.1:9,127.0.0.1:10", "BENCH_PROXY_UPSTREAM": "127.0.0.1:11",
 	}))
 	require.NoError(t, err)
-	require.Equal(t, 4*time.Minute, s.budget)
+	require.Equal(t, 5*time.Minute, s.budget)
 	require.True(t, s.profile)
 	require.True(t, s.only.MatchString("wan"))
 	require.Equal(t, []scenario.Other{{Name: "kroxylicious", Addr: "127.0.0.1:9"}, {Name: "127.0.0.1:10", Addr: "127.0.0.1:10"}}, s.others)

@@ -48,8 +48,8 @@ func measureAll(ctx context.Context, s settings) error {
 	u.result = &report.Run{
 		Mode: string(s.mode), Budget: s.givenBudget, Started: u.began.UTC().Truncate(time.Second), Machine: measure.ThisMachine(), LoadStart: measure.Load(), Scale: s.scale,
 		Versions: versions(ctx), Settings: map[string]string{
-			"Lockstep":                 "default configuration, acks=" + s.acks,
-			"Brokers":                  "one each, heap and collector as Kafka's scripts set them (1 GiB, G1), replication factor 1, default configuration but for two network and three I/O threads",
+			"Lockstep":                 "a file with `clusters` and one instance at the destination's site, unless a scenario says otherwise; default settings, acks=" + s.acks,
+			"Brokers":                  "one each, heap and collector as Kafka's scripts set them (1 GiB, G1), replication factor 1, two network and three I/O threads, and Kafka's delay of 3 s for a new group",
 			"Brokers' logs":            where,
 			"kgo copier":               "franz-go's defaults; tuned: fetches of 32 MiB (4 MiB for a partition), batches of 1 MB, linger 5 ms, and, without replicas, acks=1",
 			"MirrorMaker 2":            "heap 2 GiB, defaults but for replication factors of 1; tuned: " + peer.MM2Settings,
@@ -60,7 +60,7 @@ func measureAll(ctx context.Context, s settings) error {
 	}
 	if s.mode == scenario.ZeroLoss {
 		u.result.Settings = map[string]string{
-			"Lockstep":      "default configuration, but for zero_loss",
+			"Lockstep":      "a file with `clusters`; default settings, but for zero_loss",
 			"Brokers":       "heap and collector as Kafka's scripts set them (1 GiB, G1), only the JVM's quick compiler, two network and three I/O threads; the stretched cluster has a fetcher for each partition",
 			"Brokers' logs": where,
 		}
@@ -154,8 +154,19 @@ func (u *suite) leaveOut(what string) {
 
 // scenarios ends early only when a broker is gone or the time is.
 func (u *suite) scenarios(ctx context.Context) error {
+	o := scenario.Options{Mode: u.s.mode, Rounds: u.s.rounds, Others: u.s.others, Builds: u.s.builds, Peers: u.s.peers}
+	for _, b := range o.Builds {
+		knows, err := peer.KnowsClusters(ctx, b.Addr)
+		if err != nil {
+			return err
+		}
+		if !knows {
+			o.OneWay = true
+			fmt.Printf("%s is older than the key clusters, so each build that is compared with it gets the older form\n", b.Name)
+		}
+	}
 	var list []*scenario.Scenario
-	for _, s := range scenario.All(u.lab, scenario.Options{Mode: u.s.mode, Rounds: u.s.rounds, Others: u.s.others, Builds: u.s.builds, Peers: u.s.peers}) {
+	for _, s := range scenario.All(u.lab, o) {
 		if u.s.only.MatchString(s.Name) {
 			list = append(list, s)
 		}

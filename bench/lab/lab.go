@@ -9,12 +9,15 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
@@ -122,8 +125,8 @@ func (l *Lab) broker(name string, listeners ...testkafka.Listener) testkafka.Opt
 		JVMArgs: append([]string{"-Xms1g", compiler, "-XX:ReservedCodeCacheSize=128m", "-XX:-UseSerialGC"}, JVMScript...),
 		Props: map[string]string{
 			"log.segment.delete.delay.ms": "1000", "log.cleaner.dedupe.buffer.size": "67108864",
-			"log.retention.check.interval.ms": "3600000", "message.max.bytes": "4194304",
-			"broker.session.timeout.ms": "9000", "broker.heartbeat.interval.ms": "1000",
+			"log.retention.check.interval.ms": "3600000",
+			"broker.session.timeout.ms":       "9000", "broker.heartbeat.interval.ms": "1000",
 		},
 	}
 }
@@ -212,17 +215,28 @@ func Create(ctx context.Context, c *testkafka.Cluster, topic string, partitions 
 	}
 }
 
-// Clear deletes all topics of a cluster but the broker's own and keep, and
+// Clear empties Lockstep's group, and deletes all topics of a cluster but the broker's own and keep. It
 // waits until they are gone: the next peer finds a cluster as new.
 func Clear(ctx context.Context, c *testkafka.Cluster, keep ...string) error {
-	adm, err := Admin(c)
+	keep = append([]string{"__consumer_offsets", "__transaction_state", "__share_group_state"}, keep...)
+	return wipe(ctx, c.Seeds(), func(topic string) bool { return !slices.Contains(keep, topic) })
+}
+
+// Forget is Clear for Lockstep's own topics only. A source has them too, and an instance that found a ledger on only one
+// cluster would not make a first start.
+func Forget(ctx context.Context, seeds ...string) error {
+	return wipe(ctx, seeds, func(topic string) bool { return strings.HasPrefix(topic, "__lockstep") })
+}
+
+func wipe(ctx context.Context, seeds []string, goes func(topic string) bool) error {
+	cl, err := kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.MetadataMinAge(50*time.Millisecond))
 	if err != nil {
 		return err
 	}
-	defer adm.Close()
-	kept := map[string]bool{"__consumer_offsets": true, "__transaction_state": true, "__share_group_state": true}
-	for _, k := range keep {
-		kept[k] = true
+	defer cl.Close()
+	adm := kadm.NewClient(cl)
+	if err := dissolve(ctx, adm); err != nil {
+		return fmt.Errorf("remove the members of group %s: %w", ledger.Group, err)
 	}
 	for {
 		topics, err := adm.ListTopicsWithInternal(ctx)
@@ -231,7 +245,7 @@ func Clear(ctx context.Context, c *testkafka.Cluster, keep ...string) error {
 		}
 		var names []string
 		for _, t := range topics.Names() {
-			if !kept[t] {
+			if goes(t) {
 				names = append(names, t)
 			}
 		}
@@ -245,6 +259,29 @@ func Clear(ctx context.Context, c *testkafka.Cluster, keep ...string) error {
 			return err
 		}
 	}
+}
+
+// dissolve empties Lockstep's group. The last instance of a site stays a member when it ends. The next one would thus be spared
+// the brokers' delay for a new group, or wait for a session's end if its id is another.
+func dissolve(ctx context.Context, adm *kadm.Client) error {
+	listed, err := adm.ListGroups(ctx) // a new cluster has no coordinator to ask
+	if _, exists := listed[ledger.Group]; err != nil || !exists {
+		return err
+	}
+	groups, err := adm.DescribeGroups(ctx, ledger.Group)
+	if err != nil {
+		return err
+	}
+	var ids []string
+	for _, m := range groups[ledger.Group].Members {
+		if m.InstanceID != nil {
+			ids = append(ids, *m.InstanceID)
+		}
+	}
+	if len(ids) > 0 {
+		_, err = adm.LeaveGroup(ctx, kadm.LeaveGroup(ledger.Group).InstanceIDs(ids...)) // a member's error says that it has gone meanwhile
+	}
+	return err
 }
 
 // Delete deletes topics; those that aren't there don't matter.

@@ -11,7 +11,7 @@ import (
 // The caller calls end, and not Close.
 func (l *Lab) Standby(ctx context.Context) (_ *Lab, end func(), err error) {
 	props := patientReplicas(3)
-	props["broker.session.timeout.ms"], props["group.initial.rebalance.delay.ms"] = "9000", "3000"
+	props["broker.session.timeout.ms"] = "9000"
 	c, err := testkafka.Up(ctx, l.Dir, testkafka.Options{Name: "standby", Brokers: 3, Heap: "512m", LogRoot: l.logs, Logf: l.Logf, Props: props})
 	if err != nil {
 		return nil, nil, fmt.Errorf("start the standby: %w", err)

@@ -2,12 +2,12 @@ package peer
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
+	"os/exec"
 	"regexp"
 	"strconv"
 	"strings"
@@ -21,8 +21,7 @@ import (
 // Lockstep is a running instance.
 type Lockstep struct {
 	*Process
-	Addr    string // bootstrap address of its proxy
-	Front   string // bootstrap address of its front, if it has one
+	Addr    string // bootstrap address of its listener
 	Admin   string // host:port
 	Config  string // its file
 	ports   *testkafka.Ports
@@ -31,27 +30,32 @@ type Lockstep struct {
 }
 
 // LockstepOptions are what a scenario wants; the rest are defaults.
+//
+// The file has the key clusters, as `lockstep init --standby` writes it. It calls the source near and the destination far.
+// The instance stands at far, where it makes the copy, and its listener shows the source until a switch.
 type LockstepOptions struct {
-	Topics  []string // mirrored; empty: no mirror, the proxy alone
+	Topics  []string // mirrored; empty: the proxy alone, with the one cluster that a migration leaves in the file
 	Source  string   // where the source is reached; empty: directly
 	Dest    string   // the same for the destination
 	Extra   string   // lines for the mirror, as "groups: {interval: 5s}"
 	Profile string   // name for a CPU profile, if profiles are wanted
-	Front   bool     // it has a second listener, which is the mirror's front
-	Closes  bool     // that front has close_at_switch
-	Sites   bool     // it stands in front of both clusters, at the source's site; it needs Topics
-	Far     bool     // with Sites, it stands at the destination's site instead
+	Near    bool     // it stands at the source's site instead
+	Machine int      // tells the instances of a site apart; one that starts again on a machine has the same id
+	Closes  bool     // its listener has close_at_switch
 
-	ports *testkafka.Ports // is reserved ahead if another instance has to name this one
+	// OneWay writes the older form with the key destination, whose listener shows the copy. Whoever sets it says why.
+	OneWay bool
+	Front  bool // with OneWay, the listener is the mirror's front instead
 }
+
+// The mirror of each form has a name of its own, because instances of both may share a ledger.
+const pairedMirror, oneWayMirror = "sites", "bench"
 
 // StartLockstep starts an instance and waits until it is ready.
 func StartLockstep(ctx context.Context, l *lab.Lab, o LockstepOptions) (_ *Lockstep, err error) {
-	ports := o.ports
-	if ports == nil {
-		if ports, err = testkafka.ReservePorts(16); err != nil {
-			return nil, err
-		}
+	ports, err := testkafka.ReservePorts(8)
+	if err != nil {
+		return nil, err
 	}
 	ls := &Lockstep{Addr: ports.Addr(0), Admin: ports.Addr(1), ports: ports, lab: l, options: o}
 	defer func() {
@@ -59,14 +63,6 @@ func StartLockstep(ctx context.Context, l *lab.Lab, o LockstepOptions) (_ *Locks
 			ports.Release()
 		}
 	}()
-	if o.Source == "" {
-		o.Source = l.Source.Addr(1)
-	}
-	front := ""
-	if o.Front {
-		ls.Front = ports.Addr(8)
-		front = fmt.Sprintf(`, {address: %q, broker_ports: "%d-%d", cutover: bench, close_at_switch: %t}`, ls.Front, ports.First+9, ports.First+15, o.Closes)
-	}
 	login := ""
 	if l.LogsIn {
 		password, err := tempFile(l, "password-*", lab.Password)
@@ -75,34 +71,62 @@ func StartLockstep(ctx context.Context, l *lab.Lab, o LockstepOptions) (_ *Locks
 		}
 		login = fmt.Sprintf(", tls: {enabled: true, ca_file: %q}, sasl: {mechanism: SCRAM-SHA-512, username: %s, password_file: %q}", l.Certificate(), lab.User, password)
 	}
-	from, to := fmt.Sprintf("bootstrap: [%q]%s", o.Source, login), fmt.Sprintf("bootstrap: [%q]%s", cmp.Or(o.Dest, l.Dest.Addr(1)), login)
-	if o.Dest == "" && l.Dest.Brokers() > 1 { // one of them may be down
-		to = `bootstrap: ["` + strings.Join(l.Dest.Seeds(), `", "`) + `"]` + login
-	}
-	name, clusters, source := "bench", "destination: {"+to+"}\n", "    source: {"+from+"}\n"
-	if o.Sites { // its mirror has a name of its own, because it shares its ledgers with the other instances
-		site := map[bool]string{false: "near", true: "far"}[o.Far]
-		name, clusters, source = "sites", "clusters: [{name: near, "+from+"}, {name: far, "+to+"}]\ninstance: {site: "+site+", id: "+site+"-"+strconv.Itoa(ports.First)+"}\n", ""
-	}
-	text := fmt.Sprintf("listeners: [{address: %q, broker_ports: \"%d-%d\"}%s]\n%sadmin: {address: %q}\nlog: {level: warn}\n",
-		ls.Addr, ports.First+2, ports.First+7, front, clusters, ls.Admin)
-	if len(o.Topics) > 0 {
-		var include []string
-		for _, t := range o.Topics {
-			include = append(include, fmt.Sprintf("%q", regexp.QuoteMeta(t)))
+	reach := func(at string, c *testkafka.Cluster) string {
+		if at == "" { // one of its brokers may be down
+			at = strings.Join(c.Seeds(), `", "`)
 		}
-		text += fmt.Sprintf("mirrors:\n  - name: %s\n    acks: %s\n%s    topics: {include: [%s]}\n", name, l.Acks, source, strings.Join(include, ", "))
-		if o.Extra != "" {
-			text += "    " + o.Extra + "\n"
-		}
+		return `bootstrap: ["` + at + `"]` + login
 	}
-	if ls.Config, err = tempFile(l, "lockstep-*.yaml", text); err != nil {
+	if ls.Config, err = tempFile(l, "lockstep-*.yaml", ls.file(reach(o.Source, l.Source), reach(o.Dest, l.Dest))); err != nil {
 		return nil, err
 	}
 	if err := ls.serve(ctx); err != nil {
 		return nil, err
 	}
 	return ls, nil
+}
+
+// file returns the configuration, given the keys that lead to each cluster. The mirror is last, so that Reload can add to it.
+func (ls *Lockstep) file(source, dest string) string {
+	o := ls.options
+	listener := fmt.Sprintf(`address: %q, broker_ports: "%d-%d"`, ls.Addr, ls.ports.First+2, ls.ports.First+7)
+	if o.Front {
+		listener += ", switch: " + oneWayMirror
+	}
+	if o.Closes {
+		listener += ", close_at_switch: true"
+	}
+	text := fmt.Sprintf("listeners: [{%s}]\nadmin: {address: %q}\nlog: {level: warn}\n", listener, ls.Admin)
+	var include []string
+	for _, t := range o.Topics {
+		include = append(include, strconv.Quote(regexp.QuoteMeta(t)))
+	}
+	topics := "include: [" + strings.Join(include, ", ") + "]"
+	switch {
+	case len(o.Topics) == 0:
+		return text + "clusters: [{name: far, " + dest + "}]\n"
+	case o.OneWay:
+		text += fmt.Sprintf("destination: {%s}\nmirrors:\n  - name: %s\n    source: {%s}\n    topics: {%s}\n", dest, oneWayMirror, source, topics)
+	default:
+		site := map[bool]string{false: "far", true: "near"}[o.Near]
+		text += fmt.Sprintf("clusters: [{name: near, %s}, {name: far, %s}]\ninstance: {site: %s, id: %[3]s-%d}\n", source, dest, site, o.Machine)
+		text += fmt.Sprintf("mirrors:\n  - name: %s\n    topics: {%s, on_exclude: hold}\n", pairedMirror, topics)
+	}
+	text += "    acks: " + ls.lab.Acks + "\n"
+	if o.Extra != "" {
+		text += "    " + o.Extra + "\n"
+	}
+	return text
+}
+
+// KnowsClusters reports whether a build of Lockstep reads the key clusters. Releases before 0.4 don't, and they don't name
+// the release that they follow either.
+func KnowsClusters(ctx context.Context, program string) (bool, error) {
+	out, err := exec.CommandContext(ctx, program, "version").Output()
+	if err != nil {
+		return false, fmt.Errorf("%s version: %w", program, err)
+	}
+	return bytes.Contains(out, []byte("follows release")), nil
 }
 
 // serve starts the process and waits until it is ready.

@@ -7,6 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/bench/lab"
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
 func TestMM2Properties(t *testing.T) {
@@ -25,6 +27,32 @@ func TestHAProxyConfig(t *testing.T) {
 	text := haproxyConfig(lab.Relayed{Outer: "127.0.0.1:1", Inner: "127.0.0.1:2"})
 	require.Contains(t, text, "bind 127.0.0.1:1\n")
 	require.Contains(t, text, "server one 127.0.0.1:2\n")
+}
+
+// A scenario gets the file of the guides unless it asks for the older form.
+func TestLockstepFile(t *testing.T) {
+	load := func(o LockstepOptions) *config.Config {
+		ls := &Lockstep{Addr: "127.0.0.1:100", Admin: "127.0.0.1:101", ports: &testkafka.Ports{First: 100}, lab: &lab.Lab{Acks: "all"}, options: o}
+		c, err := config.Parse([]byte(ls.file(`bootstrap: ["127.0.0.1:1"]`, `bootstrap: ["127.0.0.1:2"]`)))
+		require.NoError(t, err)
+		require.Equal(t, []string{"127.0.0.1:2"}, c.Destination.Bootstrap)
+		return c
+	}
+	topics := []string{"a"}
+	c := load(LockstepOptions{Topics: topics})
+	require.True(t, c.Paired())
+	require.Equal(t, c.Clusters[1].Name, c.Instance.Site, "it makes the copy")
+	require.NotEqual(t, c.Instance.ID, load(LockstepOptions{Topics: topics, Machine: 1}).Instance.ID)
+	c = load(LockstepOptions{Topics: topics, Near: true, Closes: true})
+	require.Equal(t, c.Clusters[0].Name, c.Instance.Site)
+	require.True(t, c.Listeners[0].CloseAtSwitch)
+
+	require.Empty(t, load(LockstepOptions{}).Mirrors)
+	for _, front := range []bool{false, true} {
+		c = load(LockstepOptions{Topics: topics, OneWay: true, Front: front})
+		require.False(t, c.Paired())
+		require.Equal(t, front, c.FrontOf(&c.Listeners[0]) != nil)
+	}
 }
 
 func TestShares(t *testing.T) {

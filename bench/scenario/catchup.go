@@ -77,7 +77,7 @@ func holes() kind {
 func many() kind {
 	return kind{
 		name: "catchup-500", title: "Catch-up, 500 partitions",
-		about: "500 partitions with 256 KiB each, batches of 8 to 16 records of 1 KiB, from the start of the peer until all is there; making the topic on the destination included.",
+		about: "500 partitions with 256 KiB each, batches of 8 to 16 records of 1 KiB, from the start of the peer until all is there; making the topic on the destination and the brokers' delay for Lockstep's new group included.",
 		shape: lab.Shape{Topic: "catchup-500", Partitions: 500, Bytes: 128 << 20, Record: 1024, Min: 8, Max: 16},
 		whole: true,
 	}
@@ -132,7 +132,7 @@ func catchUp(l *lab.Lab, o Options, k kind) *Scenario {
 	}
 	add(report.Subject, func(ctx context.Context, _ int) (map[string]float64, error) {
 		began := time.Now()
-		p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{shape.Topic}, Profile: k.name})
+		p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{shape.Topic}, Profile: k.name, OneWay: o.OneWay})
 		if err != nil {
 			return nil, err
 		}

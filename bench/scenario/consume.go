@@ -36,7 +36,7 @@ func consume(l *lab.Lab, o Options) *Scenario {
 	s := &Scenario{
 		Scenario: report.Scenario{
 			Name: "consume", Title: "Consuming a mirrored topic", Chart: "mb_s", Ratios: []string{"mb_s", "cpu_s_gb"}, Limits: []string{"direct"},
-			About: "Two connections read 2 GiB of a mirrored topic, which they go through several times, 1 KiB records in batches of about 128 KiB, and throw it away. Through Lockstep offsets and leader epochs are the source's; " +
+			About: "After `lockstep switch`, two connections read 2 GiB of a mirrored topic, which they go through several times, 1 KiB records in batches of about 128 KiB, and throw it away. Through Lockstep offsets and leader epochs are the source's; " +
 				"direct and through HAProxy the same bytes come with the destination's offsets and the stamps in them. CPU is the proxy's.",
 			Metrics: []string{"mb_s", "cpu_s_gb", "dest_cpu_s_gb", "rss_mb"},
 		},
@@ -48,11 +48,7 @@ func consume(l *lab.Lab, o Options) *Scenario {
 			if data, err = l.Fill(ctx, shape); err != nil {
 				return err
 			}
-			began := time.Now()
-			if ls, err = peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{shape.Topic}, Profile: "consume"}); err != nil {
-				return err
-			}
-			if _, err = (&copying{l: l, proc: ls.Process, data: data, dst: shape.Topic, began: began}).watch(ctx); err != nil {
+			if ls, err = startSwitched(ctx, l, data, "consume"); err != nil {
 				return err
 			}
 			haproxy, missing = peer.StartHAProxy(ctx, l)

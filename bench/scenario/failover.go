@@ -22,7 +22,8 @@ func failover(l *lab.Lab, o Options) *Scenario {
 			Name: "failover", Title: "Failover under load", Metrics: []string{"unwritable_s", "stop_s", "missing"}, Ratios: []string{"unwritable_s"},
 			About: "A producer writes up to 10,000 records of 1 KiB a second to 50 partitions of the source. It ends, `lockstep failover` runs at once, and a new producer writes through the proxy. " +
 				"The time runs from the last acknowledgement on the source until each partition has acknowledged a write on the destination; nobody's time to decide is in it. " +
-				"In the second case, Lockstep loses all connections to the source with that last acknowledgement, and new ones are refused.",
+				"In the second case, Lockstep loses all connections to the source with that last acknowledgement, and new ones are refused. " +
+				"Lockstep has the older file with `destination`, and no front.",
 		},
 		Rounds: o.rounds(),
 		Runs: []Run{{Peer: report.Subject, Do: func(ctx context.Context, _ int) ([]report.Sample, error) {
@@ -54,7 +55,8 @@ func failOver(ctx context.Context, l *lab.Lab, lose bool) (map[string]float64, e
 		return nil, err
 	}
 	defer link.Close()
-	p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{failoverTopic}, Source: l.FarSource.Outer, Profile: "failover"})
+	// With clusters, clients fail over by a switch, which switchAmongQuiet measures.
+	p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{failoverTopic}, Source: l.FarSource.Outer, Profile: "failover", OneWay: true})
 	if err != nil {
 		return nil, err
 	}

@@ -25,7 +25,7 @@ func growth(l *lab.Lab, o Options) []*Scenario {
 	for _, q := range []quantity{
 		{
 			name: "growth-partitions", title: "Growth: partitions", axis: "partitions", chart: "seconds", metrics: []string{"seconds", "cpu_s", "rss_mb"},
-			about: "A topic with so many partitions and one batch of 16 KiB in each, from the start of Lockstep until all is mirrored; making the topic on the destination included.",
+			about: "A topic with so many partitions and one batch of 16 KiB in each, from the start of Lockstep until all is mirrored; making the topic on the destination and the brokers' delay for Lockstep's new group included.",
 			xs:    []int{10, 100, 500, 1000, 2000, 5000}, do: manyPartitions,
 		},
 		{
@@ -35,7 +35,7 @@ func growth(l *lab.Lab, o Options) []*Scenario {
 		},
 		{
 			name: "growth-spans", title: "Growth: spans and generations", axis: "failovers before", chart: "stop_s", metrics: []string{"stop_s", "start_s", "consume_mb_s", "rss_mb"},
-			about: "A topic that was stopped and started so many times, with some records mirrored in between: each time adds a native span and a generation. Then `stop`, `start`, and reading all of it through the proxy.",
+			about: "A topic that was stopped and started so many times, with some records mirrored in between: each time adds a native span and a generation. Then `stop`, `start`, and reading all of it through the proxy. Lockstep has the older file with `destination`.",
 			xs:    failovers, do: spans,
 		},
 		{
@@ -45,7 +45,7 @@ func growth(l *lab.Lab, o Options) []*Scenario {
 		},
 		{
 			name: "growth-groups", title: "Growth: consumer groups", axis: "groups", chart: "seconds", metrics: []string{"seconds", "cpu_s", "rss_mb"},
-			about: "So many consumer groups with committed offsets in 4 partitions, from the start of Lockstep until all of them are on the destination (`groups.interval` 1 s).",
+			about: "So many consumer groups with committed offsets in 4 partitions, from the start of Lockstep until all of them are on the destination (`groups.interval` 1 s), the brokers' delay for Lockstep's new group included.",
 			xs:    []int{10, 100, 1000, 10_000}, do: manyGroups,
 		},
 	} {
@@ -122,7 +122,8 @@ func spans(ctx context.Context, l *lab.Lab, profile string, n int) (_ map[string
 	if err != nil {
 		return nil, err
 	}
-	p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{topic}, Profile: profile})
+	// With clusters, no listener shows the copy while it is made.
+	p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{topic}, Profile: profile, OneWay: true})
 	if err != nil {
 		return nil, err
 	}

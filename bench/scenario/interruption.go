@@ -21,7 +21,7 @@ func interruption(l *lab.Lab, o Options) *Scenario {
 	s := &Scenario{
 		Scenario: report.Scenario{
 			Name: "interruption", Title: "One of two instances goes", Metrics: []string{"seconds"},
-			About: "Two instances in front of one destination with default settings (instance.session_timeout 10 s), a topic of one partition that gets 100 records a second. " +
+			About: "Two instances at the destination's site with default settings (instance.session_timeout 10 s), a topic of one partition that gets 100 records a second. " +
 				"The instance that mirrors it is ended; measured is the longest pause between two records on the destination from then until the other one has mirrored a record that was written after the end of the first.",
 		},
 		Rounds: map[Mode]int{Core: 2, Full: 10}[o.Mode],
@@ -53,7 +53,7 @@ func takeOver(ctx context.Context, l *lab.Lab, sig syscall.Signal) (time.Duratio
 	}
 	var both [2]*peer.Lockstep
 	for i := range both {
-		p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{topic}})
+		p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{topic}, Machine: i})
 		if err != nil {
 			return 0, err
 		}
@@ -154,7 +154,7 @@ func stopMany(l *lab.Lab, o Options) *Scenario {
 		},
 		Rounds: map[Mode]int{Core: 1, Full: 5}[o.Mode],
 		Runs: []Run{{Peer: report.Subject, Do: func(ctx context.Context, _ int) ([]report.Sample, error) {
-			return one(stopAndStart(ctx, l, n))
+			return one(stopAndStart(ctx, l, o, n))
 		}}, {Peer: "direct produce", Do: func(ctx context.Context, _ int) ([]report.Sample, error) {
 			return one(appendToEach(ctx, l, n))
 		}}},
@@ -184,7 +184,7 @@ func appendToEach(ctx context.Context, l *lab.Lab, partitions int) (map[string]f
 	return map[string]float64{"stop_s": time.Since(began).Seconds()}, err
 }
 
-func stopAndStart(ctx context.Context, l *lab.Lab, partitions int) (map[string]float64, error) {
+func stopAndStart(ctx context.Context, l *lab.Lab, o Options, partitions int) (map[string]float64, error) {
 	shape := stopped(partitions)
 	topic := shape.Topic
 	if err := clear(ctx, l); err != nil {
@@ -195,7 +195,7 @@ func stopAndStart(ctx context.Context, l *lab.Lab, partitions int) (map[string]f
 		return nil, err
 	}
 	began := time.Now()
-	p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{topic}, Profile: "stop"})
+	p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{topic}, Profile: "stop", OneWay: o.OneWay})
 	if err != nil {
 		return nil, err
 	}

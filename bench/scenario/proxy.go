@@ -36,7 +36,8 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 			Name: "proxy", Title: "The proxy alone", Chart: "consume_cpu_s_gb", Limits: []string{"direct"},
 			Ratios: []string{"produce_mb_s", "consume_mb_s", "produce_cpu_s_gb", "consume_cpu_s_gb", "through_p50_ms", "through_p99_ms", "idle_rss_mb"},
 			About: "No topic is mirrored: everything passes through. 2 GiB of 1 KiB records in batches of about 128 KiB are produced, and consumed twice, over two connections; " +
-				"1,000 records a second are sent on a fixed schedule and consumed, both through the proxy; 1,000 connections are idle. \"Added\" is the difference to \"direct\" in the same round, from due to consumed. CPU and RSS are the proxy's.",
+				"1,000 records a second are sent on a fixed schedule and consumed, both through the proxy; 1,000 connections are idle. \"Added\" is the difference to \"direct\" in the same round, from due to consumed. CPU and RSS are the proxy's. " +
+				"Lockstep's file has one cluster, that of the front at two sites has two, and that of the front before a switch has the older key `destination`.",
 			Metrics: []string{
 				"produce_mb_s", "consume_mb_s", "produce_cpu_s_gb", "consume_cpu_s_gb", "ack_p50_ms", "ack_p99_ms", "through_p50_ms", "through_p99_ms",
 				"added_p50_ms", "added_p99_ms", "rss_mb", "idle_rss_mb", "idle_kb_connection",
@@ -51,12 +52,13 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 			if ls, err = peer.StartLockstep(ctx, l, peer.LockstepOptions{Profile: "proxy"}); err != nil {
 				return err
 			}
-			// The front's source is the broker that all other peers lead to.
-			reversed := peer.LockstepOptions{Front: true, Profile: "front", Topics: []string{"none-such"}, Source: l.Dest.Addr(1), Dest: l.Source.Addr(1)}
+			// The front's source is the broker that all other peers lead to. The older form's front is measured beside that of
+			// clusters, to show what a second ledger costs a request.
+			reversed := peer.LockstepOptions{OneWay: true, Front: true, Profile: "front", Topics: []string{"none-such"}, Source: l.Dest.Addr(1), Dest: l.Source.Addr(1)}
 			if front, err = peer.StartLockstep(ctx, l, reversed); err != nil {
 				return err
 			}
-			reversed.Front, reversed.Sites, reversed.Profile = false, true, "sites"
+			reversed.OneWay, reversed.Front, reversed.Near, reversed.Profile = false, false, true, "sites"
 			if sites, err = peer.StartLockstep(ctx, l, reversed); err != nil {
 				return err
 			}
@@ -92,7 +94,7 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 		}})
 	}
 	add(report.Subject, func() (string, int, error) { return ls.Addr, ls.Pid(), nil })
-	add(report.Front, func() (string, int, error) { return front.Front, front.Pid(), nil })
+	add(report.Front, func() (string, int, error) { return front.Addr, front.Pid(), nil })
 	add(report.FrontAtTwoSites, func() (string, int, error) { return sites.Addr, sites.Pid(), nil })
 	add("HAProxy", func() (string, int, error) {
 		if missing != nil {

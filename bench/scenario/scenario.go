@@ -3,6 +3,7 @@ package scenario
 
 import (
 	"context"
+	"errors"
 	"regexp"
 	"slices"
 	"strconv"
@@ -18,8 +19,8 @@ type Mode string
 
 // Modes.
 const (
-	Quick Mode = "quick" // at most 4 minutes
-	Core  Mode = "core"  // at most 25
+	Quick Mode = "quick" // at most 5 minutes
+	Core  Mode = "core"  // at most 35
 	Full  Mode = "full"  // hours
 	Proxy Mode = "proxy" // the proxy alone, beside other proxies
 	// Growth is how time and memory go with size: 5 minutes on 2 cores.
@@ -87,6 +88,9 @@ type Options struct {
 	Others []Other        // Kafka-aware proxies that somebody else runs
 	Builds []Other        // other builds of Lockstep to compare with; Addr is the program's path
 	Peers  *regexp.Regexp // only these; nil: all
+	// OneWay says that one of the Builds is too old for the key clusters. Where they take part, all then get the older form,
+	// or the forms would be compared instead of the builds.
+	OneWay bool
 }
 
 // Other is such a proxy.
@@ -197,7 +201,7 @@ func plural(n int, what string) string {
 	return strconv.Itoa(n) + " " + what + "s"
 }
 
-// keepSource in place of topics to keep: nothing of the source is touched.
+// keepSource in place of topics to keep: only Lockstep's own go from the source.
 const keepSource = "*"
 
 const tidyTime = 30 * time.Second
@@ -208,7 +212,7 @@ func tidy(ctx context.Context, l *lab.Lab, keep ...string) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tidyTime)
 	defer cancel()
 	if len(keep) == 1 && keep[0] == keepSource {
-		_ = lab.Clear(ctx, l.Dest)
+		_ = errors.Join(lab.Clear(ctx, l.Dest), lab.Forget(ctx, l.Source.Seeds()...))
 		return
 	}
 	_ = clear(ctx, l, keep...)

@@ -137,6 +137,12 @@ func (s shaped) copy(ctx context.Context, w *way, name string) (map[string]float
 		c.proc = p
 		return c.watch(ctx)
 	}
+	if s.source != "" { // it is none of the lab's clusters, so no turn has tidied it
+		if err := lab.Forget(ctx, s.source); err != nil {
+			return nil, err
+		}
+		c.began = time.Now()
+	}
 	p, err := peer.StartLockstep(ctx, w.Lab, peer.LockstepOptions{Topics: []string{s.data.Topic}, Source: s.source, Dest: w.dest, Profile: s.data.Topic})
 	if err != nil {
 		return nil, err

@@ -1,6 +1,7 @@
 package scenario
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -59,6 +60,27 @@ func startMirrored(ctx context.Context, l *lab.Lab, data lab.Data, profile strin
 	if _, err = (&copying{l: l, proc: ls.Process, data: data, dst: data.Topic, began: time.Now(), whole: true}).watch(ctx); err != nil {
 		ls.End()
 		return nil, err
+	}
+	return ls, nil
+}
+
+// startSwitched is startMirrored, and then switches. Only so do clients get to the copy.
+func startSwitched(ctx context.Context, l *lab.Lab, data lab.Data, profile string) (*peer.Lockstep, error) {
+	ls, err := startMirrored(ctx, l, data, profile)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, turnLimit)
+	defer cancel()
+	s := peer.Alone(ls)
+	if err = s.AwaitReady(ctx, "far"); err == nil {
+		var r peer.Attempt
+		r, err = s.Switch(ctx, "far")
+		err = cmp.Or(err, r.Err())
+	}
+	if err != nil {
+		ls.End()
+		return nil, fmt.Errorf("switch to the copy: %w\n%s", err, s.Tail())
 	}
 	return ls, nil
 }

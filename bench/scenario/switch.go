@@ -43,7 +43,8 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 		Scenario: report.Scenario{
 			Name: name, Title: "The switch, " + plural(partitions, "partition"), Ratios: []string{"producer_p50_s", "consumer_p50_s"},
 			About: "Ten producers and ten consumers (Java, librdkafka, franz-go, sarama and kafka-python) run at 1,000 records/s, in five bursts a second, " +
-				"while `lockstep switch` moves them there and back by turns. Both clusters have three brokers and no initial rebalance delay. " +
+				"while `lockstep switch` moves them there and back by turns. Each site has three brokers and one instance, and the clients use the second site's. " +
+				"The brokers let an empty classic group wait for 3 s, as Kafka does by default. " +
 				"The clients' topics have " + plural(replicas, "replica") + ", and the ledger and Kafka's own topics three. `--max-pause` is " + switchPause.String() + ". " +
 				"Brokers wait up to 2 s for a transaction's markers. Clients have their default timeouts and back-offs, " +
 				"but the pause before franz-go's classic member rejoins stays at 250 ms, and doesn't double with each switch. " +
@@ -158,19 +159,22 @@ func (m *moving) byLockstep(ctx context.Context) ([]report.Sample, error) {
 	if err != nil {
 		return nil, err
 	}
-	s, err := peer.StartSwitcher(ctx, m.l, append(quiet, m.crowd.Topics()...), m.closes)
+	near := peer.LockstepOptions{Topics: append(quiet, m.crowd.Topics()...), Closes: m.closes}
+	far := near
+	near.Profile, far.Profile = "switch-near", "switch-far"
+	s, err := peer.StartSites(ctx, m.l, near, far, switchPause)
 	if err != nil {
 		return nil, err
 	}
 	defer s.End()
 	defer m.crowd.Close() // Lockstep would wait for their connections
-	if err := m.warm(ctx, s.New.Front); err != nil {
+	if err := m.warm(ctx, s.Far.Addr); err != nil {
 		return nil, fmt.Errorf("%w\n%s", err, s.Tail())
 	}
 	var shut []float64
 	steps := stepTimes{}
 	for i := range m.times {
-		r, err := m.switchOnce(ctx, s, i%2 == 1)
+		r, err := m.switchOnce(ctx, s, []string{"far", "near"}[i%2])
 		if err != nil {
 			return nil, fmt.Errorf("switch %d: %w\n%s", i+1, err, s.Tail())
 		}
@@ -178,12 +182,12 @@ func (m *moving) byLockstep(ctx context.Context) ([]report.Sample, error) {
 		shut = append(shut, float64(r.PauseMillis)/1000)
 		m.l.Logf("%3.0f s: switch %d of %d: shut for %.2f s, steps in ms %v; %v", time.Since(m.began).Seconds(), i+1, m.times, shut[i], r.Steps, m.crowd.Latest())
 		if (i+1)%settleEvery == 0 {
-			if err := m.crowd.Committed(ctx, s.New.Front); err != nil {
+			if err := m.crowd.Committed(ctx, s.Far.Addr); err != nil {
 				return nil, fmt.Errorf("after switch %d: %w\n%s", i+1, err, s.Tail())
 			}
 		}
 	}
-	samples, verdict, err := m.judge(ctx, s.New.Front)
+	samples, verdict, err := m.judge(ctx, s.Far.Addr)
 	if err != nil {
 		return nil, fmt.Errorf("%w\n%s", err, s.Tail())
 	}
@@ -215,17 +219,17 @@ func (all stepTimes) into(values map[string]float64) map[string]float64 {
 
 // switchOnce returns when all clients work on the other side. The waits of an
 // attempt that is given up count towards this switch.
-func (m *moving) switchOnce(ctx context.Context, s *peer.Switcher, back bool) (r peer.Attempt, err error) {
+func (m *moving) switchOnce(ctx context.Context, s *peer.Sites, to string) (r peer.Attempt, err error) {
 	ctx, cancel := context.WithTimeout(ctx, switchPatience)
 	defer cancel()
 	for attempt := range switchAttempts {
-		if err := s.AwaitReady(ctx, back, switchPause); err != nil {
+		if err := s.AwaitReady(ctx, to); err != nil {
 			return r, err
 		}
 		if attempt == 0 {
 			m.crowd.Mark()
 		}
-		if r, err = s.Switch(ctx, back, switchPause); err != nil {
+		if r, err = s.Switch(ctx, to); err != nil {
 			return r, err
 		}
 		if r.Outcome == "switched" {

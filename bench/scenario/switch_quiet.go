@@ -31,7 +31,7 @@ func switchAmongQuiet(l *lab.Lab) *Scenario {
 			Name: "switch-10000", Title: fmt.Sprintf("The switch, %s, %d of them busy", plural(busyPartitions+topics*quietTopicSize, "partition"), busyPartitions),
 			About: "The twenty clients of the other switches write 1,000 records/s to the busy partitions, while `lockstep switch` moves them there and back by turns. " +
 				"The other partitions lie in topics of " + plural(quietTopicSize, "partition") + ". Each has one record, and an offset of a group without members. " +
-				"Both clusters have one broker. `--max-pause` is " + switchPause.String() + ", so that a slow switch is measured instead of given up. " +
+				"Each site has one broker and one instance. `--max-pause` is " + switchPause.String() + ", so that a slow switch is measured instead of given up. " +
 				"At the end, one producer writes to the busy partitions, the source's broker and instance are killed, and `--lost` follows.",
 			Metrics: []string{
 				"switches", "given_up", "fenced_p50_s", "fenced_max_s", "producer_p50_s", "consumer_p50_s", "missing", "doubled", "out_of_order", "skipped", "api_errors",
@@ -93,7 +93,7 @@ func (m *moving) makeQuiet(ctx context.Context) (names []string, _ error) {
 }
 
 // loseSource times a failover, and adds that to the values.
-func (m *moving) loseSource(ctx context.Context, s *peer.Switcher, values map[string]float64) error {
+func (m *moving) loseSource(ctx context.Context, s *peer.Sites, values map[string]float64) error {
 	ctx, cancel := context.WithTimeout(ctx, switchPatience)
 	defer cancel()
 	m.crowd.Close()
@@ -101,12 +101,12 @@ func (m *moving) loseSource(ctx context.Context, s *peer.Switcher, values map[st
 	for _, topic := range m.crowd.Topics() {
 		busy = append(busy, spread(topic, m.partitions/crowdTopics, m.partitions/crowdTopics, nil)...)
 	}
-	w, err := startWriter(ctx, s.New.Front, busy)
+	w, err := startWriter(ctx, s.Far.Addr, busy)
 	if err != nil {
 		return err
 	}
 	defer w.end()
-	if err := errors.Join(s.AwaitReady(ctx, false, switchPause), lab.Sleep(ctx, idleSettles), m.l.Source.Kill(1), s.Old.Kill()); err != nil {
+	if err := errors.Join(s.AwaitReady(ctx, "far"), lab.Sleep(ctx, idleSettles), m.l.Source.Kill(1), s.Near.Kill()); err != nil {
 		return err
 	}
 	if err := lab.Sleep(ctx, 5*time.Second); err != nil { // no operator is quicker

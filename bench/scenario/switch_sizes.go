@@ -1,7 +1,6 @@
 package scenario
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,7 +30,7 @@ func sizes(l *lab.Lab) []*Scenario {
 		switchAmongQuiet(l),
 		sized{
 			name: "switch-50000", title: fmt.Sprintf("%s, %d of them busy", plural(topics*each, "partition"), busyPartitions),
-			about:  "Both clusters are kfake, which runs inside the bench. One instance mirrors, and there is no way back. `--max-pause` has its default.",
+			about:  "Both clusters are kfake, which runs inside the bench. Only the destination's site has an instance, so nothing is copied back. `--max-pause` has its default.",
 			topics: topics, each: each, busy: busyPartitions, times: 1, lay: onFakes,
 		}.scenario(l),
 		manyWaves(l),
@@ -77,12 +76,7 @@ func (z sized) run(ctx context.Context, w *way) (map[string]float64, error) {
 		return nil, err
 	}
 	near.Topics, far.Topics, near.Profile, far.Profile = topics, topics, z.name+"-near", z.name+"-far"
-	var s *peer.Sites
-	if z.times == 1 {
-		s, err = peer.StartAlone(ctx, w.Lab, far)
-	} else {
-		s, err = peer.StartSites(ctx, w.Lab, near, far, 0)
-	}
+	s, err := z.install(ctx, w.Lab, near, far)
 	if err != nil {
 		return nil, err
 	}
@@ -91,7 +85,7 @@ func (z sized) run(ctx context.Context, w *way) (map[string]float64, error) {
 		return nil, fmt.Errorf("%w\n%s", err, s.Tail())
 	}
 	w.Logf("all partitions are mirrored")
-	producer, err := startWriter(ctx, cmp.Or(s.Near.Front, s.Near.Addr), spread(topics[0], z.busy, z.busy, nil))
+	producer, err := startWriter(ctx, s.Near.Addr, spread(topics[0], z.busy, z.busy, nil))
 	if err != nil {
 		return nil, fmt.Errorf("%w\n%s", err, s.Tail())
 	}
@@ -115,6 +109,14 @@ func (z sized) run(ctx context.Context, w *way) (map[string]float64, error) {
 		"switches": float64(z.times), "fenced_p50_s": f.Median, "fenced_max_s": f.Max, "producer_p50_s": p.Median, "producer_max_s": p.Max,
 		"command_s": report.SpreadOf(commands).Median,
 	}), nil
+}
+
+func (z sized) install(ctx context.Context, l *lab.Lab, near, far peer.LockstepOptions) (*peer.Sites, error) {
+	if z.times > 1 {
+		return peer.StartSites(ctx, l, near, far, 0)
+	}
+	ls, err := peer.StartLockstep(ctx, l, far)
+	return peer.Alone(ls), err
 }
 
 func onBrokers(ctx context.Context, w *way, topics []string, each int) (near, far peer.LockstepOptions, err error) {

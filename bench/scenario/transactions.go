@@ -33,7 +33,8 @@ func transactions(l *lab.Lab, o Options) *Scenario {
 				"The copier reads committed records and writes without transactions, so a failover would find some of them in part.",
 			Metrics: []string{"p50_ms", "p99_ms", "mb_s", "cpu_pct", "rss_mb"},
 		},
-		Rounds: o.rounds(),
+		Rounds:  o.rounds(),
+		Prepare: func(ctx context.Context) error { return clear(ctx, l) },
 	}
 	add := func(name string, start func(ctx context.Context, topic string) (*peer.Process, func(), error)) {
 		s.Runs = append(s.Runs, Run{Peer: name, Warms: name == report.Subject, Do: func(ctx context.Context, _ int) ([]report.Sample, error) {
@@ -51,7 +52,7 @@ func transactions(l *lab.Lab, o Options) *Scenario {
 		}})
 	}
 	add(report.Subject, func(ctx context.Context, topic string) (*peer.Process, func(), error) {
-		p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{topic}, Profile: s.Name})
+		p, err := peer.StartLockstep(ctx, l, peer.LockstepOptions{Topics: []string{topic}, Profile: s.Name, OneWay: o.OneWay})
 		if err != nil {
 			return nil, nil, err
 		}

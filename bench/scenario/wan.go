@@ -172,7 +172,7 @@ func (d distance) scenario(l *lab.Lab, o Options) *Scenario {
 	}
 	add(report.Subject, func(ctx context.Context, data lab.Data) (*peer.Process, string, func(), error) {
 		w.Build = l.Build // w may have a lab of its own
-		p, err := peer.StartLockstep(ctx, w.Lab, peer.LockstepOptions{Topics: []string{data.Topic}, Source: w.source, Dest: w.dest, Profile: d.name})
+		p, err := peer.StartLockstep(ctx, w.Lab, peer.LockstepOptions{Topics: []string{data.Topic}, Source: w.source, Dest: w.dest, Profile: d.name, OneWay: o.OneWay})
 		if err != nil {
 			return nil, "", nil, err
 		}

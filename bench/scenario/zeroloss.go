@@ -104,8 +104,8 @@ func (a *apart) prepare(ctx context.Context) error {
 // install starts an instance at each site, and returns the front at the source's when the topic is protected.
 func (a *apart) install(ctx context.Context) (front string, _ error) {
 	var both []*peer.Lockstep
-	for _, o := range []peer.LockstepOptions{{Dest: a.Near.Outer, Profile: "zero-loss-front"}, {Source: a.FarSource.Outer, Far: true, Profile: "zero-loss-owner"}} {
-		o.Sites, o.Topics, o.Extra = true, []string{protectedTopic, unprotectedTopic}, "zero_loss: {topics: ["+protectedTopic+"]}"
+	for _, o := range []peer.LockstepOptions{{Dest: a.Near.Outer, Near: true, Profile: "zero-loss-front"}, {Source: a.FarSource.Outer, Profile: "zero-loss-owner"}} {
+		o.Topics, o.Extra = []string{protectedTopic, unprotectedTopic}, "zero_loss: {topics: ["+protectedTopic+"]}"
 		ls, err := peer.StartLockstep(ctx, a.Lab, o)
 		if err != nil {
 			return "", err

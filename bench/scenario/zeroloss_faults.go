@@ -69,8 +69,8 @@ func (f *faulty) prepare(ctx context.Context) (err error) {
 	if err := errors.Join(lab.Create(ctx, f.Source, protectedTopic, faultPartitions, nil), lab.Create(ctx, f.Dest, "plain", faultPartitions, nil)); err != nil {
 		return err
 	}
-	for _, ls := range []**peer.Lockstep{&f.near, &f.far[0], &f.far[1]} {
-		o := peer.LockstepOptions{Sites: true, Far: ls != &f.near, Topics: f.topics, Extra: `zero_loss: {topics: [".*"]}`}
+	for i, ls := range []**peer.Lockstep{&f.near, &f.far[0], &f.far[1]} {
+		o := peer.LockstepOptions{Near: ls == &f.near, Machine: i, Topics: f.topics, Extra: `zero_loss: {topics: [".*"]}`}
 		if *ls, err = peer.StartLockstep(ctx, f.Lab, o); err != nil {
 			return err
 		}
