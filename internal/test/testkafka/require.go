@@ -31,7 +31,19 @@ func RequirePrograms(t testing.TB, programs ...string) {
 	if len(lacking) == 0 {
 		return
 	}
-	needs := strings.Join(lacking, ", ") + ". On Debian or Ubuntu, run: sudo .ci/install-tools tests"
+	lacks(t, strings.Join(lacking, ", ")+". On Debian or Ubuntu, run: sudo .ci/install-tools tests")
+}
+
+// RequireCommit is like RequirePrograms, for a commit of the repository's history.
+func RequireCommit(t testing.TB, commit string) {
+	t.Helper()
+	if exec.CommandContext(t.Context(), "git", "cat-file", "-e", commit+"^{commit}").Run() != nil {
+		lacks(t, "commit "+commit+", which only a clone with its history has. In a shallow clone, run: git fetch --unshallow")
+	}
+}
+
+func lacks(t testing.TB, needs string) {
+	t.Helper()
 	if os.Getenv("CI") == "true" {
 		t.Fatalf("NOT TESTED: %s needs %s", t.Name(), needs)
 	}

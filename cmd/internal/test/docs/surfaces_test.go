@@ -43,7 +43,7 @@ func missing(want []string, have map[string]bool) string {
 
 // collect returns the lines that the binary of a release shows. An empty release is the working tree.
 func collect(t *testing.T, bin, release string, want []string) map[string]bool {
-	example := git(t, "show", e2e.Release01+":deploy/lockstep.yaml")
+	example := page(t, "cmd/internal/test/docs/testdata/lockstep-0.1.yaml")
 	example = strings.Replace(example, "    topics:", "    groups: {interval: 1s}\n    topics:", 1)
 	s := &surfaces{t: t, w: workshopFor(t, bin, example), release: release, want: want, have: map[string]bool{}}
 	defer s.w.end()
@@ -73,7 +73,6 @@ func (s *surfaces) add(format string, a ...any) {
 
 // declared adds what no single run shows in full. In each release, tests hold the two pages to the code.
 func (s *surfaces) declared() {
-	commit := strings.Fields(s.release)
 	page := func(name string) string {
 		switch s.release {
 		case "":
@@ -115,14 +114,31 @@ func (s *surfaces) declared() {
 			s.add("metric %s %s {%s}", c[0], c[1], c[2])
 		}
 	})
-	// These include the fields that appear only after a fault.
-	tags := git(s.t, slices.Concat([]string{"grep", "-ohE", `json:"[a-zA-Z_]+`}, commit,
-		[]string{"--", "cmd/*.go", "internal/*.go", "mirror/*.go", ":!*_test.go", ":!internal/test*", ":!cmd/internal/test*", ":!internal/e2e", ":!internal/monitoring", ":(exclude,glob)internal/ledger/*.go"})...)
-	if s.release == "" || s.release == e2e.Release04 || s.release == e2e.Release05 { // `detach --json` prints the ledger's own type for a group's move
-		tags += git(s.t, slices.Concat([]string{"grep", "-ohE", `json:"[a-zA-Z_]+`}, commit, []string{"--", "internal/ledger/detached.go"})...)
+	s.fields()
+}
+
+// fields adds the names in the source's JSON tags, which include those that appear only after a fault.
+func (s *surfaces) fields() {
+	tag := regexp.MustCompile(`json:"([a-zA-Z_]+)`)
+	product := regexp.MustCompile(`^(cmd|internal|mirror)/.*\.go$`)
+	unseen := regexp.MustCompile(`_test\.go$|^(cmd/)?internal/test|^internal/(e2e|monitoring)/|^internal/ledger/[^/]*$`)
+	files := map[string]string{}
+	if s.release == "" {
+		files = sources(s.t) // a source archive has no repository
+	} else {
+		for line := range strings.Lines(git(s.t, "grep", "-oE", tag.String(), s.release, "--", "*.go")) {
+			name, text, _ := strings.Cut(strings.TrimPrefix(line, s.release+":"), ":")
+			files[name] += text
+		}
 	}
-	for _, tag := range strings.Fields(tags) {
-		s.add("field %s", strings.TrimPrefix(tag, `json:"`))
+	// Since 0.4, `detach --json` prints the ledger's own type for a group's move.
+	printed := !slices.Contains([]string{e2e.Release01, e2e.Release02, e2e.Release03}, s.release)
+	for name, text := range files {
+		if product.MatchString(name) && !unseen.MatchString(name) || printed && name == "internal/ledger/detached.go" {
+			for _, m := range tag.FindAllStringSubmatch(text, -1) {
+				s.add("field %s", m[1])
+			}
+		}
 	}
 }
 

@@ -31,6 +31,7 @@ func Releases() []Release {
 // binary is kept in the cache, next to Kafka's jars.
 func BinaryAt(t testing.TB, commit string) *Binary {
 	t.Helper()
+	testkafka.RequireCommit(t, commit)
 	cache, err := testkafka.CacheDir()
 	require.NoError(t, err)
 	b := &Binary{dir: filepath.Join(cache, "lockstep-"+commit)}
@@ -41,8 +42,7 @@ func BinaryAt(t testing.TB, commit string) *Binary {
 		}
 		ctx, tree := t.Context(), t.TempDir()
 		const export = `git -C "$(git rev-parse --show-toplevel)" archive "$1" | tar -x -C "$2"`
-		require.NoError(t, testkafka.Run(ctx, ".", "sh", "-c", export, "sh", commit, tree),
-			"this test needs commit %s; in a shallow clone, run git fetch --unshallow", commit)
+		require.NoError(t, testkafka.Run(ctx, ".", "sh", "-c", export, "sh", commit, tree))
 
 		// The rename keeps a build that was interrupted out of the cache.
 		require.NoError(t, os.MkdirAll(b.dir, 0o755))
