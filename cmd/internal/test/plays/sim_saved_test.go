@@ -115,6 +115,6 @@ func withZeroLoss() []string {
 		// Two fronts lifted the hold at once, and the higher lift never ended.
 		"sites peer zero far goon: move-ledger 17955; settle",
 		// A front's kernel kept a commit while the link was cut. Its client had left, and it ended a later transaction (W21).
-		"sites peer zero: switch; wait 2000; sever; probe",
+		"sites peer pair zero waves: elect new; wait 33; mute new clients; wait 14570; divide; wait 26; lull 1933; move dc1; move shop; wait 378; aim readers; freeze front-1 12256; wait 17; lose; freeze front-1 9805; wait 2310; settle; lull 3670; move readers; wait 45; aim shop; switch; wait 344; cut clients new; wait 13283; sever; probe; slow new old 291; wait 13",
 	}
 }
