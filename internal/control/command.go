@@ -9,7 +9,6 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
@@ -309,7 +308,7 @@ func (s *Service) await(ctx context.Context, r Request, found []*ledger.Partitio
 		changed := s.o.View.Changed()
 		now := make([]*ledger.Partition, 0, len(found))
 		left, failed, deleted := 0, false, false
-		outs := make([]Outcome, len(found))
+		outs, orphans := make([]Outcome, len(found)), map[string]string{}
 		for i, p := range found {
 			cur := s.o.View.Partition(p.Topic, p.Partition)
 			if cur == nil {
@@ -317,12 +316,13 @@ func (s *Service) await(ctx context.Context, r Request, found []*ledger.Partitio
 			}
 			now = append(now, cur)
 			o, text := outcome(r.Verb, cur, seqs[name(p)])
-			// With leave to discard the copy, a start follows the topic that has taken the deleted one's name.
-			if f := fate.Orphan(s.o.View, p.Topic); o == OutcomeWaiting && goals[r.Verb] == epoch.StateMirroring && f != nil && (!f.Again || r.Verb != Start || !r.DiscardLocal) {
-				o, text = OutcomeFailed, "the source has deleted the topic: `lockstep failover` keeps its copy and opens it for writes"
-				if f.Cause != fate.Disaster { // otherwise the copy may be the last
-					text += ", and " + problem.Hint("delete --topic", p.Topic) + " drops it"
-				}
+			if _, asked := orphans[p.Topic]; !asked {
+				orphans[p.Topic] = s.orphaned(r, p.Topic)
+			}
+			// What befalls a whole topic is told once, whether or not a partition's owner has already refused the command in
+			// its own words. Two texts would read as two troubles, and the second one's remedy would fail after the first's.
+			if why := orphans[p.Topic]; why != "" && o != OutcomeDone {
+				o, text = OutcomeFailed, why
 			}
 			outs[i] = Outcome{Outcome: o, Text: text}
 			failed = failed || o == OutcomeFailed

@@ -29,6 +29,24 @@ func (s *Service) fates(sel Selection) []*fate.Fate {
 	})
 }
 
+// orphaned returns why a request can't make a topic follow, if that is because the source has deleted it.
+func (s *Service) orphaned(r Request, topic string) string {
+	f := fate.Orphan(s.o.View, topic)
+	// With leave to discard the copy, a start follows the topic that has taken the deleted one's name.
+	if f == nil || goals[r.Verb] != epoch.StateMirroring || f.Again && r.Verb == Start && r.DiscardLocal {
+		return ""
+	}
+	why := "the source has deleted the topic"
+	if f.Again {
+		why += " and created it again"
+	}
+	why += ": `lockstep failover` keeps its copy and opens it for writes"
+	if f.Cause != fate.Disaster { // otherwise the copy may be the last
+		why += ", and " + problem.Hint("delete --topic", topic) + " drops it"
+	}
+	return why
+}
+
 // deleteTopics drops the copies of topics that the source has deleted. It also gives up a copy that was deleted here.
 func (s *Service) deleteTopics(ctx context.Context, r Request) (*Result, error) {
 	if _, err := r.matcher(true); err != nil {
