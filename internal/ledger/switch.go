@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
 // The notes of a switch all have the mirror's name as their id. They therefore share a ledger partition, and an
@@ -62,6 +63,7 @@ type switches struct {
 	states    sync.Map                     // mirror → *Switch
 	proposals map[noteKey]int64            // the Seq of each proposal in the ledger
 	members   map[string]map[string]Member // by mirror and instance
+	frontLeft map[string]time.Time         // by mirror, when this view last saw a front's acknowledgement go
 	changed   chan struct{}
 	arrived   atomic.Int64 // when a switch was last about to bring clients here, in ms
 }
@@ -108,6 +110,10 @@ func (s *switches) announce() {
 func (s *switches) applyMember(mirror, escaped string, n *Note) {
 	id, err := url.PathUnescape(escaped)
 	if n == nil || err != nil {
+		// Compaction, or a view that has begun later, leaves only the tombstone, and that may be a front's.
+		if was, known := s.members[mirror][id]; was.Front || !known {
+			s.frontLeft[mirror] = time.Now()
+		}
 		delete(s.members[mirror], id)
 		return
 	}
@@ -155,6 +161,26 @@ func (v *View) Members(mirror string) map[string]Member {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return maps.Clone(v.switches.members[mirror])
+}
+
+// Fronted reports whether a mirror has a front, or has had one that may only be restarting (W37).
+//
+// An instance takes its acknowledgement away when it ends, and its successor answers for the ledger before it has stored a
+// new one. So a missing acknowledgement proves nothing by itself: a front is gone only once an instance has run for a while
+// without it. The view notes each departure as it reads the ledger, so the answer is the same whenever the caller first asks.
+func (v *View) Fronted(mirror string, now time.Time) bool {
+	v.mu.Lock()
+	left, registered := v.switches.frontLeft[mirror], false
+	for _, m := range v.switches.members[mirror] {
+		registered = registered || m.Front
+	}
+	v.mu.Unlock()
+	if registered || left.IsZero() {
+		return registered
+	}
+	return now.Sub(left) < timing.FrontReturns || !slices.ContainsFunc(v.Instances(), func(i *Instance) bool {
+		return now.Before(i.Lease) && !i.Started.IsZero() && now.Sub(i.Started) >= timing.FrontReturns
+	})
 }
 
 // markPrefix begins Command.By of a switch's commands. The mark is no field, so that earlier releases can read them.

@@ -2,12 +2,15 @@ package ledger
 
 import (
 	"fmt"
+	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
 func TestW8FirstProposalWins(t *testing.T) {
@@ -64,5 +67,44 @@ func TestStoredSwitch(t *testing.T) {
 		require.Equal(t, map[string]Member{"pod/1": {Seq: 4, Front: true}}, v.Members("m"))
 		require.NoError(t, w.DeleteInstance(ctx, "pod/1"))
 		c.until(ctx, func() bool { return len(v.Members("m")) == 0 })
+	})
+}
+
+func TestW37AFrontOutlastsItsRestart(t *testing.T) {
+	onCluster(t, func(t testing.TB) {
+		c := newCluster(t)
+		c.ensure()
+		ctx, v := c.ctx(), c.view(ViewOptions{})
+		require.NoError(t, v.WaitReady(ctx))
+		w := c.writer(v)
+		for _, id := range []string{"front", "plain"} {
+			require.NoError(t, w.PutMember(ctx, id, "a", Member{Front: id == "front"}))
+		}
+		require.NoError(t, w.PutNotes(ctx, memberNote.With("c").Tombstone("compacted")))
+		require.NoError(t, w.DeleteInstance(ctx, "a"))
+		c.until(ctx, func() bool { return len(v.Members("front"))+len(v.Members("plain")) == 0 })
+
+		// Nobody has asked while the fronts were there, and the second view has not even run then.
+		late, err := ReadOnce(ctx, ViewOptions{Client: c.opts()})
+		require.NoError(t, err)
+		back := time.Now().Add(time.Hour)
+		for _, view := range []*View{v, late} {
+			for _, mirror := range []string{"front", "compacted"} {
+				require.True(t, view.Fronted(mirror, time.Now()), mirror)
+				require.True(t, view.Fronted(mirror, back), "no instance has run without it")
+			}
+			require.False(t, view.Fronted("unknown", time.Now()))
+		}
+		require.False(t, v.Fronted("plain", time.Now()))
+
+		run := func(id string, from, until time.Time) {
+			require.NoError(t, w.PutInstance(ctx, &Instance{ID: id, Started: from, Lease: until}))
+			c.until(ctx, func() bool { return slices.ContainsFunc(v.Instances(), func(i *Instance) bool { return i.ID == id }) })
+		}
+		run("killed", back.Add(-2*time.Hour), back.Add(-time.Minute))
+		require.True(t, v.Fronted("front", time.Now()), "it restarts beside an instance without a front")
+		run("a", back, back.Add(time.Hour))
+		require.True(t, v.Fronted("front", back.Add(timing.FrontReturns/2)), "its instance has only just come back")
+		require.False(t, v.Fronted("front", back.Add(timing.FrontReturns)))
 	})
 }

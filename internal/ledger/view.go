@@ -83,7 +83,9 @@ func NewView(o ViewOptions) *View {
 		index: newIndex(), wanted: make(chan struct{}, 1), located: make(chan struct{}), ready: make(chan struct{}), changed: make(chan struct{}), moved: make(chan struct{}),
 		instances: map[string]*Instance{}, settings: map[string]*MirrorSettings{},
 		configs: map[string]*TopicConfigs{}, acls: map[string]*ACLs{}, broken: map[string]error{}, feeds: map[*Feed]bool{},
-		switches: switches{proposals: map[noteKey]int64{}, members: map[string]map[string]Member{}, changed: make(chan struct{})},
+		switches: switches{
+			proposals: map[noteKey]int64{}, members: map[string]map[string]Member{}, frontLeft: map[string]time.Time{}, changed: make(chan struct{}),
+		},
 	}
 	for i := range v.parts {
 		v.parts[i].reset(0)

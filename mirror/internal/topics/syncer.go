@@ -122,7 +122,6 @@ type Syncer struct {
 
 	state  atomic.Pointer[State] // only Run's goroutine replaces it
 	begin  beginning             // only a sync uses it
-	fronts knownFronts
 	rounds jobs.Rounds
 	resync jobs.Wake
 	gained jobs.Wake

@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -114,7 +112,9 @@ func (s *Syncer) mayCut(topic string, p int32) bool {
 // fronted reports whether a front shows this cluster. Its clients still write here after an operator has stopped a single
 // topic on the other side, so that stop must not begin a failback.
 func (s *Syncer) fronted(topic string) bool {
-	if v := s.local.View; v.Clients(s.o.Name).Here && hasFront(v, s.o.Name) {
+	now := time.Now()
+	ours := s.local.View.Fronted(s.o.Name, now)
+	if ours && s.local.View.Clients(s.o.Name).Here {
 		return true
 	}
 	theirs, _ := s.theirs.Followed()
@@ -124,7 +124,7 @@ func (s *Syncer) fronted(topic string) bool {
 	parts := []*ledger.Partition{theirs.Partition(topic, 0)}
 	if parts[0] == nil { // their copy may just have been deleted, so the other topics tell whose source this cluster is
 		parts = theirs.All()
-		if hasFront(s.local.View, s.o.Name) && s.o.Kin != nil { // this wave's fronts show the source, wherever the other waves are
+		if ours && s.o.Kin != nil { // this wave's fronts show the source, wherever the other waves are
 			parts = slices.DeleteFunc(parts, func(p *ledger.Partition) bool {
 				return p.Record != nil && p.Record.Mirror != s.o.Name && s.o.Kin(p.Record.Mirror)
 			})
@@ -132,42 +132,8 @@ func (s *Syncer) fronted(topic string) bool {
 	}
 	self := s.local.Instance.ClusterID()
 	return slices.ContainsFunc(parts, func(p *ledger.Partition) bool {
-		return p.Record != nil && p.Record.SourceCluster == self && !theirs.Clients(p.Record.Mirror).Here &&
-			s.fronts.has(p.Record.Mirror, hasFront(theirs, p.Record.Mirror), time.Now())
+		return p.Record != nil && p.Record.SourceCluster == self && !theirs.Clients(p.Record.Mirror).Here && theirs.Fronted(p.Record.Mirror, now)
 	})
-}
-
-func hasFront(v *ledger.View, mirror string) bool {
-	return slices.ContainsFunc(slices.Collect(maps.Values(v.Members(mirror))), func(m ledger.Member) bool { return m.Front })
-}
-
-// frontReturns is how long a front counts after it was first missed. An instance that restarts answers for its ledger a
-// moment before it has registered its front again.
-const frontReturns = 30 * time.Second
-
-// knownFronts remembers which of the source's mirrors have had a front.
-type knownFronts struct {
-	mu     sync.Mutex
-	missed map[string]time.Time // by mirror; zero while the front is there
-}
-
-// has reports whether a mirror counts as having a front, given what the source's ledger says now.
-func (k *knownFronts) has(mirror string, registered bool, now time.Time) bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	since, had := k.missed[mirror]
-	switch {
-	case registered:
-		if k.missed == nil {
-			k.missed = map[string]time.Time{}
-		}
-		k.missed[mirror] = time.Time{}
-	case had && since.IsZero():
-		k.missed[mirror] = now
-	default:
-		return had && now.Sub(since) < frontReturns
-	}
-	return true
 }
 
 func echoed() error {

@@ -65,6 +65,8 @@ func savedTwinHistories() []string {
 		"peer follow: switch; create alpha 1; write alpha 0 7; settle; switch; direct-delete alpha; kill first; switch",
 		// The cluster that clients used began a failback while the front restarted.
 		"peer: create alpha 1; write alpha 0 4; stop alpha; settle; restart first; restart first; restart first; write alpha 0 1; switch",
+		// So did one that had not asked for that front before its restart.
+		"peer: create alpha 1; write alpha 0 4; stop alpha; restart first; restart first; restart first; write alpha 0 1; switch",
 		// An offset that was carried back outlived its group.
 		"slow: create alpha 1; write alpha 0 8; switch; reset readers alpha 0 5; switch; delete-group readers; switch",
 		// A new topic waited for the next regular sync of an instance that had not seen it.
@@ -134,6 +136,8 @@ func savedTwinHistories() []string {
 		// No command ended the trouble with a lost cluster's topic that the clients had deleted meanwhile.
 		"peer follow slow: create alpha 1; write alpha 0 6; switch; switch; settle; lose; delete alpha; settle; switch",
 		"peer: create alpha 2; write alpha 0 6; switch; switch; settle; lose; delete alpha; settle; switch",
+		// A failback told of one deleted topic in two ways, and the second advice failed after the first.
+		"peer: create alpha 2; write alpha 0 6; switch; switch; lose; delete alpha; switch",
 		// An instance that owned no partition kept a misspelt pattern to itself. Which one owns them is left to chance.
 		"peer: create alpha 1; second; settle; restart second; misspell; restart first; settle; misspell",
 		// A copy that began anew behind the fence ignored the switch's command, and the clients waited to the limit.
