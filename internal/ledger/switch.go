@@ -163,7 +163,7 @@ func (v *View) Members(mirror string) map[string]Member {
 	return maps.Clone(v.switches.members[mirror])
 }
 
-// Fronted reports whether a mirror has a front, or has had one that may only be restarting (W37).
+// Fronted reports whether a mirror has a front, or has had one that may only be restarting (W38).
 //
 // An instance takes its acknowledgement away when it ends, and its successor answers for the ledger before it has stored a
 // new one. So a missing acknowledgement proves nothing by itself: a front is gone only once an instance has run for a while

@@ -70,7 +70,7 @@ func TestStoredSwitch(t *testing.T) {
 	})
 }
 
-func TestW37AFrontOutlastsItsRestart(t *testing.T) {
+func TestW38AFrontOutlastsItsRestart(t *testing.T) {
 	onCluster(t, func(t testing.TB) {
 		c := newCluster(t)
 		c.ensure()

@@ -15,7 +15,7 @@ const (
 	InMemory = SpoolAfter + time.Second
 	// ReportLife is how long an instance's report, or a reading of the ledger, counts as current.
 	ReportLife = 5 * time.Second
-	// FrontReturns is how long instances must run without a front that has left the ledger before it counts as gone (W37).
+	// FrontReturns is how long instances must run without a front that has left the ledger before it counts as gone (W38).
 	FrontReturns = 30 * time.Second
 )
 
