@@ -32,11 +32,12 @@ type deletion struct {
 	cause fate.Cause
 }
 
-// review notes the source's deletions in the ledger, and returns the copies that are to be dropped.
-func (s *Syncer) review(ctx context.Context, r review) (drop []fate.Fate, _ error) {
+// review notes the source's deletions in the ledger, and returns the copies that are to be dropped. unproven says that some
+// broker has not answered for one of them.
+func (s *Syncer) review(ctx context.Context, r review) (drop []fate.Fate, unproven bool, _ error) {
 	all := s.deletions(ctx, r)
 	if len(all) == 0 {
-		return nil, nil
+		return nil, false, nil
 	}
 	there, here := askAll(ctx, s.o.Client, sortedKeys(all)), askAll(ctx, s.local.Client, sortedKeys(all))
 	var g errgroup.Group
@@ -52,6 +53,8 @@ func (s *Syncer) review(ctx context.Context, r review) (drop []fate.Fate, _ erro
 		}
 		note.Again, note.Cause = d.facts.Source == Other, d.cause
 		switch next := Next(d.facts); {
+		case next == Wait:
+			unproven = true
 		case next == Drop:
 			drop = append(drop, note)
 		case next == Keep:
@@ -63,7 +66,7 @@ func (s *Syncer) review(ctx context.Context, r review) (drop []fate.Fate, _ erro
 			g.Go(func() error { return s.endUnborn(ctx, d.life) })
 		}
 	}
-	return drop, g.Wait()
+	return drop, unproven, g.Wait()
 }
 
 // endUnborn ends a topic that the source has deleted before its copy began. The empty topic that Lockstep has created
@@ -207,11 +210,14 @@ func (s *Syncer) restarting(topic string, present ledger.ID) bool {
 }
 
 // followDeletions is the part of a sync that concerns deleted topics. Each topic's note has one owner.
-func (s *Syncer) followDeletions(ctx context.Context, l *Snapshot) {
+//
+// A topic that the source has deleted is either noted, or looked at again soon. Its partitions fail by themselves, and without the
+// note a switch is refused because they are FAILED. So followDeletions reports whether a deletion has yet to be noted.
+func (s *Syncer) followDeletions(ctx context.Context, l *Snapshot) (unnoted bool) {
 	r := review{found: l.Found, listed: l.Listed, means: func(topic string) bool { return s.local.Owned.Has(fate.Home(topic)) }}
 	s.keepOriginals(ctx, r)
 	s.dropOriginals(ctx, r)
-	drop, err := s.review(ctx, r)
+	drop, unproven, err := s.review(ctx, r)
 	for _, f := range drop {
 		s.log.Warn("the source has deleted a topic, and topics.delete_after has passed: its copy is deleted", "topic", f.Topic)
 		was := s.local.lifeOf(f.Topic)
@@ -222,6 +228,7 @@ func (s *Syncer) followDeletions(ctx context.Context, l *Snapshot) {
 	if err = errors.Join(err, s.dropOldWitnesses(ctx, r)); err != nil && ctx.Err() == nil {
 		s.log.Warn("a deletion on the source is not noted in the ledger yet", "err", err)
 	}
+	return unproven || err != nil
 }
 
 const stillHere = "the source has deleted it, but it is still here: "
@@ -273,14 +280,14 @@ func (s *Syncer) CarryDeletions(ctx context.Context, o *ledger.StopOrder, found 
 		s.awaitWitnesses(ctx)
 	}
 	if s.keepOriginals(ctx, r); !r.fenced {
-		_, err = s.review(ctx, r)
+		_, _, err = s.review(ctx, r)
 		return nil, err // a stop keeps every copy, and its commands may still be on their way
 	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	kept = map[string]string{}
 	maps.Copy(kept, s.dropOriginals(ctx, r))
-	drop, err := s.review(ctx, r) // it comes second, because a regular sync may just have given records to an original
+	drop, _, err := s.review(ctx, r) // it comes second, because a regular sync may just have given records to an original
 	var mu sync.Mutex
 	var dropping sync.WaitGroup
 	for _, f := range drop {

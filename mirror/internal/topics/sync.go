@@ -66,7 +66,7 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 		return err
 	}
 	originals := s.originalsDue()
-	s.followDeletions(ctx, l)
+	unnoted := s.followDeletions(ctx, l)
 	s.begin.err = s.decideBeginnings(ctx, l)
 	next := make(map[string]*Topic, len(found))
 	var g errgroup.Group
@@ -102,7 +102,9 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 			s.host.Failed(name, "", false)
 		}
 	}
-	s.publish(func(st *State) { st.Topics, st.left, st.originals, st.At = next, left, originals, l.Began })
+	s.publish(func(st *State) {
+		st.Topics, st.left, st.originals, st.unnoted, st.At = next, left, originals, unnoted, l.Began
+	})
 	s.warnOfConfigs(old, next)
 	return nil
 }

@@ -158,6 +158,36 @@ func TestACopyThatIsDeletedHereLeavesTheLedger(t *testing.T) {
 	})
 }
 
+// Only all brokers prove a deletion, and a request to one of them may fail. The next regular sync is an hour away.
+func TestADeletionIsNotedSoonAfterAFailedProof(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t, kfake.SeedTopics(1, "t"))
+		r.begun()
+		_, err := r.src.DeleteTopic(t.Context(), "t")
+		require.NoError(t, err)
+		var answers atomic.Bool
+		r.there.ControlKey(int16(kmsg.Metadata), func(q kmsg.Request) (kmsg.Response, error, bool) {
+			r.there.KeepControl()
+			if answers.Load() || len(q.(*kmsg.MetadataRequest).Topics) == 0 {
+				return nil, nil, false
+			}
+			return nil, errors.New("the connection breaks"), true
+		})
+		r.o.RetryMin = time.Second
+		var running sync.WaitGroup
+		t.Cleanup(running.Wait)
+		l := r.look(t.Context())
+		r.publish(func(st *State) { st.Topics = nil }) // as after a restart, so that nothing else asks for the topic by name
+		running.Go(func() { r.ahead <- l })
+		running.Go(func() { r.Run(t.Context()) })
+		eventually(t, "a sync", func() bool { return r.First() == nil })
+		require.NoError(t, r.State().Err)
+		require.Nil(t, fate.Orphan(r.view, "t"))
+		answers.Store(true)
+		eventually(t, "the deletion is noted", func() bool { return fate.Orphan(r.view, "t") != nil })
+	})
+}
+
 // The note may say that clients have deleted the topic here, or that its copy is the last.
 func TestAnUnreadableFateDecidesNothing(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {

@@ -85,6 +85,7 @@ type State struct {
 
 	left      map[string]string
 	originals map[ledger.ID]bool // as that sync found them: see originalsDue
+	unnoted   bool               // see followDeletions
 }
 
 // Topic is a topic as a sync left it.
@@ -237,9 +238,14 @@ func (s *Syncer) Run(ctx context.Context) {
 			again = time.After(retry)
 		default:
 			s.host.Synced(nil, 0)
-			pauses.Reset()
+			unnoted := s.State().unnoted
+			if !unnoted {
+				pauses.Reset()
+			}
 			if pending = s.Pending(); pending {
 				again = time.After(PendingPause)
+			} else if unnoted {
+				again = time.After(pauses.Next())
 			}
 		}
 		s.rounds.Finish(last.asked, err)
