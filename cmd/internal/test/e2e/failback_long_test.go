@@ -257,3 +257,29 @@ func TestFailbackUnderTraffic(t *testing.T) {
 	}
 	w.stop(t)
 }
+
+// TestFailbackLMO is E4: the last mirrored epoch alone would not be enough.
+func TestFailbackLMO(t *testing.T) {
+	ctx := withTimeout(t, 5*time.Minute)
+	a, b := sides(t)
+	replicated(ctx, t, a.Cluster, exampleTopic)
+	a.Up()
+	b.Mirrors("a", a.Bootstrap(), []string{exampleTopic}, "bump_step: 10", "replication_factor: 2")
+	put(ctx, t, a.Bootstrap(), exampleTopic, 0, "a0")
+	put(ctx, t, a.Bootstrap(), exampleTopic, 1, "a1")
+	b.Up()
+	b.WaitState(ctx, exampleTopic, 1, "MIRRORING")
+	b.Same(ctx, b.Bootstrap(), a.Bootstrap(), exampleTopic, 0)
+	p := stop(ctx, t, b.Lockstep, exampleTopic)
+	require.Equal(t, []int64{0, 2}, []int64{int64(p.LME), p.LMO})
+	put(ctx, t, a.Cluster.Bootstrap(), exampleTopic, 2, "lost2")
+	put(ctx, t, b.Bootstrap(), exampleTopic, 2, "b2")
+	require.Regexp(t, `^0\(0\) a0, 1\(0\) a1, 2\(\d+\) b2$`, log(ctx, t, b.Bootstrap(), exampleTopic))
+	a.Mirrors("b", b.Bootstrap(), []string{exampleTopic}, "bump_step: 10", "replication_factor: 2")
+	a.Stop()
+	a.Launch()
+	a.WaitState(ctx, exampleTopic, 1, "MIRRORING")
+	a.Same(ctx, a.Bootstrap(), b.Bootstrap(), exampleTopic, 0)
+	require.NotContains(t, a.Log(), "ULE_RECOVERY", "phase one cut it, not the fetch")
+	require.Equal(t, []string{"2(0) lost2"}, exported(ctx, t, a.Lockstep))
+}

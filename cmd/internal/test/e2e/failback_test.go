@@ -1,3 +1,5 @@
+//go:build kafka
+
 package e2e_test
 
 import (
@@ -13,7 +15,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
-	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
@@ -62,29 +63,6 @@ func replicated(ctx context.Context, t *testing.T, c *testkafka.Cluster, topic s
 	require.NoError(t, content.WaitLeader(ctx, c.Bootstrap(), topic, 0, func(p oracle.Partition) bool { return p.Addr != "" }))
 }
 
-// put writes a record at an address and checks the offset it gets.
-func put(ctx context.Context, t *testing.T, bootstrap, topic string, want int64, value string) {
-	t.Helper()
-	var base int64
-	require.NoError(t, await.Poll{Every: 200 * time.Millisecond, Limit: time.Minute}.For(ctx, func(ctx context.Context) (err error) {
-		base, err = content.Produce(ctx, bootstrap, topic, 0, content.Batch(1_700_000_000_000+want, "k", value))
-		return err
-	}), "write %s at %s", value, bootstrap)
-	require.Equal(t, want, base, "offset of %s", value)
-}
-
-// log is a partition's records as "offset(epoch) value".
-func log(ctx context.Context, t *testing.T, bootstrap, topic string) string {
-	t.Helper()
-	recs, err := oracle.Dump(ctx, bootstrap, topic, 0, oracle.ReadCommitted)
-	require.NoError(t, err)
-	out := make([]string, len(recs))
-	for i, r := range recs {
-		out[i] = fmt.Sprintf("%d(%d) %s", r.Offset, r.LeaderEpoch, r.Value)
-	}
-	return strings.Join(out, ", ")
-}
-
 // steady is for brokers that nobody kills: one that is slow for some seconds is not taken for dead, which would cost a
 // leader epoch that exact numbers don't have.
 var steady = map[string]string{"broker.session.timeout.ms": "30000", "replica.lag.time.max.ms": "30000"}
@@ -95,14 +73,6 @@ func sides(t *testing.T) (a, b *e2e.Side) {
 	ca := testkafka.Start(t, testkafka.Options{Name: "a", Brokers: 2, Props: steady})
 	cb := testkafka.Start(t, testkafka.Options{Name: "b", Brokers: 2, Props: steady})
 	return e2e.NewSide(t, &binary, "a", ca), e2e.NewSide(t, &binary, "b", cb)
-}
-
-// end is the high watermark at an address.
-func end(ctx context.Context, t *testing.T, bootstrap, topic string) int64 {
-	t.Helper()
-	o, err := oracle.ListOffset(ctx, bootstrap, topic, 0, oracle.ReadUncommitted, oracle.Latest)
-	require.NoError(t, err)
-	return o.Offset
 }
 
 func stop(ctx context.Context, t *testing.T, l *e2e.Lockstep, topic string) e2e.PartitionStatus {
@@ -168,32 +138,6 @@ func TestFailback(t *testing.T) {
 	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3, 4(4) a4", log(ctx, t, b.Bootstrap(), exampleTopic))
 	require.NotContains(t, b.Log(), "ULE_RECOVERY")
 	require.Equal(t, []string{"4(3) lost4"}, exported(ctx, t, b.Lockstep))
-}
-
-// TestFailbackLMO is E4: the last mirrored epoch alone would not be enough.
-func TestFailbackLMO(t *testing.T) {
-	ctx := withTimeout(t, 5*time.Minute)
-	a, b := sides(t)
-	replicated(ctx, t, a.Cluster, exampleTopic)
-	a.Up()
-	b.Mirrors("a", a.Bootstrap(), []string{exampleTopic}, "bump_step: 10", "replication_factor: 2")
-	put(ctx, t, a.Bootstrap(), exampleTopic, 0, "a0")
-	put(ctx, t, a.Bootstrap(), exampleTopic, 1, "a1")
-	b.Up()
-	b.WaitState(ctx, exampleTopic, 1, "MIRRORING")
-	b.Same(ctx, b.Bootstrap(), a.Bootstrap(), exampleTopic, 0)
-	p := stop(ctx, t, b.Lockstep, exampleTopic)
-	require.Equal(t, []int64{0, 2}, []int64{int64(p.LME), p.LMO})
-	put(ctx, t, a.Cluster.Bootstrap(), exampleTopic, 2, "lost2")
-	put(ctx, t, b.Bootstrap(), exampleTopic, 2, "b2")
-	require.Regexp(t, `^0\(0\) a0, 1\(0\) a1, 2\(\d+\) b2$`, log(ctx, t, b.Bootstrap(), exampleTopic))
-	a.Mirrors("b", b.Bootstrap(), []string{exampleTopic}, "bump_step: 10", "replication_factor: 2")
-	a.Stop()
-	a.Launch()
-	a.WaitState(ctx, exampleTopic, 1, "MIRRORING")
-	a.Same(ctx, a.Bootstrap(), b.Bootstrap(), exampleTopic, 0)
-	require.NotContains(t, a.Log(), "ULE_RECOVERY", "phase one cut it, not the fetch")
-	require.Equal(t, []string{"2(0) lost2"}, exported(ctx, t, a.Lockstep))
 }
 
 // exported is what `lockstep diverged export` gives for the example topic, as "offset(epoch) value".

@@ -4,18 +4,13 @@ package e2e_test
 
 import (
 	"bytes"
-	"context"
 	"crypto/x509"
 	"encoding/json"
 	"encoding/pem"
 	"fmt"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/pavlo-v-chernykh/keystore-go/v4"
 	"github.com/stretchr/testify/require"
@@ -26,7 +21,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
-	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
@@ -36,25 +30,6 @@ const (
 	oddPassword        = `c4nary "ä" \ #=;`
 	oddPasswordInAFile = `c4nary \\"\u00e4\\" \\\\ #=;`
 )
-
-// firstHour is a newcomer's folder, in which lockstep and kafka-acls.sh are on the path.
-type firstHour struct {
-	*testing.T
-	ctx       context.Context
-	dir, host string
-}
-
-// newFolder has only lockstep in it.
-func newFolder(t *testing.T) *firstHour {
-	h := &firstHour{T: t, ctx: withTimeout(t, 8*time.Minute), dir: t.TempDir()}
-	// The file has more ports than a block, so the block only stands for a loopback address that no other test has.
-	ports, err := testkafka.ReservePorts(1)
-	require.NoError(t, err)
-	t.Cleanup(ports.Release)
-	h.host = fmt.Sprintf("127.%d.%d.1", ports.First>>8, ports.First&255)
-	require.NoError(t, os.Symlink(binary.Path(t), filepath.Join(h.dir, "lockstep")))
-	return h
-}
 
 func newFirstHour(t *testing.T) *firstHour {
 	h := newFolder(t)
@@ -104,54 +79,6 @@ sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule require
 	}
 	h.save("kafka-acls.sh", "#!/bin/sh\nexec java "+strings.Join(java, " ")+" org.apache.kafka.tools.AclCommand \"$@\"\n")
 	return h
-}
-
-func (h *firstHour) save(name, text string) {
-	require.NoError(h, os.WriteFile(filepath.Join(h.dir, name), []byte(text), 0o700))
-}
-
-func (h *firstHour) read(name string) string {
-	b, err := os.ReadFile(filepath.Join(h.dir, name))
-	require.NoError(h, err)
-	return string(b)
-}
-
-func (h *firstHour) shell(line string) *exec.Cmd {
-	cmd := exec.Command("sh", "-c", "exec "+line)
-	cmd.Dir, cmd.Env = h.dir, append(os.Environ(), "PATH="+h.dir+":"+os.Getenv("PATH"))
-	return cmd
-}
-
-func (h *firstHour) run(line string) string {
-	h.Helper()
-	out, err := h.shell(line).CombinedOutput()
-	require.NoError(h, err, "%s\n%s", line, out)
-	return string(out)
-}
-
-// await repeats a command until it succeeds.
-func (h *firstHour) await(line string) (out []byte) {
-	h.Helper()
-	require.NoError(h, await.Poll{Every: 500 * time.Millisecond, Limit: 90 * time.Second}.For(h.ctx, func(context.Context) (err error) {
-		if out, err = h.shell(line).CombinedOutput(); err != nil {
-			return fmt.Errorf("%s: %w\n%s", line, err, out)
-		}
-		return nil
-	}))
-	return out
-}
-
-func (h *firstHour) serve(line string) *testkafka.Process {
-	log := filepath.Join(h.TempDir(), "log")
-	p, err := testkafka.StartProcess(h.shell(line), log)
-	require.NoError(h, err)
-	h.Cleanup(func() {
-		require.NoError(h, p.Kill())
-		if b, _ := os.ReadFile(log); h.Failed() {
-			h.Logf("%s:\n%s", line, b[max(len(b)-6000, 0):])
-		}
-	})
-	return p
 }
 
 // grant runs the commands that an output has, as they stand.

@@ -3,77 +3,256 @@
 package e2e_test
 
 import (
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
+	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
+	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
+	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
 
-// TestMigrationRunbook gives the commands of docs/migration.md with this test's addresses.
-// TestMigrationEndsWithoutLockstep has real applications for its last steps.
-func TestMigrationRunbook(t *testing.T) {
-	c, g := newCountry(t, "old", "new", false), newGuide(t, "migration.md")
-	g.ctx = c.ctx
-	old, site := c.sites[0].kafka, c.sites[1]
-	l1, l2 := site.machines[0], site.machines[1]
-	line := func(command string) string {
-		t.Helper()
-		g.tick(strings.TrimPrefix(command, "lockstep "))
-		return strings.NewReplacer("lockstep.example:9092", c.address(), "l1,l2", site.hosts()).Replace(command)
+// migration moves clients with a file for one direction, as docs/how-to/two-parts.md describes.
+type migration struct {
+	*guide
+	old, new *e2e.Side
+	export   string
+}
+
+func TestMigrationInOneDirection(t *testing.T) {
+	m := newMigration(t)
+	m.addMirror()
+	m.moveClients()
+	m.passGates()
+	m.findWriter()
+	m.switchAndTakeBack()
+	m.collectLateRecords()
+	m.goBackAfterWrites()
+	m.switchOldClusterOff()
+	m.takeLockstepOut()
+}
+
+func newMigration(t *testing.T) *migration {
+	m := &migration{guide: &guide{t: t}, export: filepath.Join(t.TempDir(), "late.jsonl")}
+	side := func(name string) *e2e.Side {
+		return e2e.NewSide(t, &binary, name, testkafka.Start(t, testkafka.Options{Name: name, Props: map[string]string{
+			"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS",
+			"broker.session.timeout.ms": "30000",
+		}}))
 	}
-	toNew := func() {
-		l1.say(line("lockstep switch --to new --check")+" --max-pause 60s", "^Ready to switch: yes")
-		l1.switchWith(line("lockstep switch --to new"))
-		g.order()
-		l1.say("lockstep list", " 2 MIRRORING")
+	m.old, m.new = side("old"), side("new")
+	m.ctx = withTimeout(t, 3*time.Minute)
+	return m
+}
+
+// try runs a command with this test's addresses.
+func (m *migration) try(command string) (out string, code int) {
+	m.t.Helper()
+	args := strings.Fields(strings.NewReplacer("late.jsonl", m.export, "old.example:9192", m.old.Bootstrap()).Replace(command))
+	switch args[0] {
+	case "serve":
+		m.new.Up()
+		return "", 0
+	case "switch":
+		args = append(args, "--max-pause", "60s") // for a loaded machine
 	}
+	return m.new.CLI(m.ctx, args...)
+}
 
-	put(c.ctx, t, old.Bootstrap(), "audit", 0, "shared")
-	c.once(line("lockstep init --source old.properties --destination new.properties --address lockstep.example:9092 --hosts l1,l2"), "^Wrote lockstep.yaml")
-	c.once(line("lockstep check"), "^Ready to serve")
-	c.distribute(site, "lockstep-haproxy.cfg")
-	site.start(line("lockstep serve"), line("haproxy -f lockstep-haproxy.cfg"))
-	l2.say(line("lockstep status"), "^Ready to fail over")
-	g.connect(c.address())
-	g.order()
-	l2.say(line("lockstep verify --mirror dc1"), "are equal: 2 records")
+func (m *migration) run(command, want string) {
+	m.t.Helper()
+	out, code := m.try(command)
+	require.Zero(m.t, code, m.new.LogTail(30))
+	require.Contains(m.t, out, want)
+}
 
-	toNew()
-	l2.switchWith(line("lockstep switch --to old"))
-	g.order()
-	toNew()
+// await repeats a command until its output matches.
+func (m *migration) await(command, pattern string) {
+	m.t.Helper()
+	await.Poll{Every: 500 * time.Millisecond, Limit: 90 * time.Second}.Until(m.ctx, m.t, command+" says "+pattern, func() bool {
+		out, _ := m.try(command)
+		return regexp.MustCompile(pattern).MatchString(out)
+	})
+}
 
-	put(c.ctx, t, old.Bootstrap(), "audit", end(c.ctx, t, old.Bootstrap(), "audit"), "forgotten")
-	l1.say(line("lockstep status"), "written to past the proxy")
-	l1.once(line("lockstep diverged list"), "audit")
-	l1.once(line("lockstep diverged export --all --output stray.jsonl"), "^Exported 1 record ")
-	l1.once(line("lockstep diverged import --all --input stray.jsonl"), `Imported 1 record\.`)
-	require.Contains(t, log(c.ctx, t, c.address(), "audit"), "forgotten")
+func (m *migration) switchOver() {
+	m.t.Helper()
+	m.await("switch --mirror dc1 --check", `^Ready to switch: yes`)
+	m.run("switch --mirror dc1", "Switched: the clients of dc1 are on the destination.")
+}
 
-	for i, m := range site.machines {
-		m.save("lockstep.yaml", regexp.MustCompile(`(?m)^  - name: old\n(    .*\n)+|^mirrors:\n( .*\n)+`).ReplaceAllString(m.read("lockstep.yaml"), ""))
-		require.NoError(t, site.instances[i].Stop(time.Minute))
-		site.startInstance(i, "lockstep serve")
-		m.await("lockstep list")
-		g.order()
+func (m *migration) addMirror() {
+	for _, topic := range []string{"orders", "audit"} {
+		require.NoError(m.t, content.CreateTopic(m.ctx, m.old.Cluster.Bootstrap(), topic, 1, nil))
 	}
-	l1.once(line("lockstep delete --mirror dc1"), "^Deleted")
-	old.Close()
-	g.order()
+	m.writeFile()
+	m.new.AddFront("dc1")
+	m.new.Mirrors("dc1", m.old.Cluster.Bootstrap(), []string{".*"}, "acls: {enabled: true}", "same_offsets: {enabled: true}", "# way back")
+	m.run("check", "Ready to serve")
+	m.run("serve", "")
+}
 
-	l1.once(line("lockstep detach --all"), "Detached: 2 topics")
-	g.order()
-	l1.say(line("lockstep detach --check"), "^Detached: 2 topics")
-	l2.say(line("lockstep status"), `(?s)^Detached: Lockstep still has.*127\.0\.0\.1`)
-	g.producer.Close()
-	g.consumer.Close()
-	g.connect(site.kafka.Bootstrap())
-	l2.say(line("lockstep status"), "^Detached: no client for")
-	for _, instance := range site.instances {
-		require.NoError(t, instance.Kill())
+// writeFile only looks at the file of init, because the rig has its own ports. TestFirstHour goes on with such a file.
+func (m *migration) writeFile() {
+	const command = "init --one-way --source old.properties --destination new.properties --address lockstep.example:9092"
+	cmd := exec.CommandContext(m.ctx, binary.Path(m.t), strings.Fields(command)...)
+	cmd.Dir = m.t.TempDir()
+	for name, side := range map[string]*e2e.Side{"old.properties": m.old, "new.properties": m.new} {
+		require.NoError(m.t, os.WriteFile(filepath.Join(cmd.Dir, name), []byte("bootstrap.servers="+side.Cluster.Bootstrap()), 0o600))
 	}
-	g.order()
-	g.finish()
+	out, err := cmd.CombinedOutput()
+	require.NoError(m.t, err, "%s", out)
+	c, err := config.Load(filepath.Join(cmd.Dir, "lockstep.yaml"))
+	require.NoError(m.t, err)
+	require.Equal(m.t, "dc1", c.Listeners[0].Cutover)
+	require.True(m.t, c.Mirrors[0].ACLs.WritesAtOnce)
+	require.True(m.t, c.Mirrors[0].SameOffsets.Enabled)
+}
+
+func (m *migration) moveClients() {
+	m.connect(m.new.Front())
+	m.order()
+	m.order()
+	m.new.WaitState(m.ctx, "audit", 1, "MIRRORING")
+	m.new.WaitGroup(m.ctx, "orders", "shop", "synced", 2)
+	m.run("verify --mirror dc1", "Both sides are equal: 2 records of 2 partitions")
+}
+
+// passGates has the check find a missing user and a right that is held back, and follows its advice.
+func (m *migration) passGates() {
+	addUser := func(s *e2e.Side) {
+		done, err := admin(m.t, s.Cluster).AlterUserSCRAMs(m.ctx, nil, []kadm.UpsertSCRAM{{User: "shop", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "p"}})
+		require.NoError(m.t, err)
+		require.NoError(m.t, done.Error())
+	}
+	addUser(m.old)
+	_, err := admin(m.t, m.old.Cluster).CreateACLs(m.ctx, kadm.NewACLs().Topics("orders").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:shop").Operations(kadm.OpWrite))
+	require.NoError(m.t, err)
+	m.await("switch --mirror dc1 --check", `(?s)^Ready to switch: no.*✗ rights: .*acls.writes_at_once.*✗ users: .*"shop"`)
+	out, code := m.try("switch --mirror dc1")
+	require.Equal(m.t, 1, code)
+	require.Contains(m.t, out, "Nothing was changed.")
+
+	addUser(m.new)
+	m.new.ReplaceConfig("acls: {enabled: true}", "acls: {enabled: true, writes_at_once: true}")
+	m.new.Reload()
+	m.await("switch --mirror dc1 --check", `^Ready to switch: yes.*\n! way back: .*\n--wide`)
+}
+
+// findWriter has a forgotten producer write to the old cluster during a switch.
+func (m *migration) findWriter() {
+	direct := groupClient(m.t, m.old.Cluster.Bootstrap(), kgo.ProducerLinger(0))
+	write := func() { assert.NoError(m.t, direct.ProduceSync(m.ctx, &kgo.Record{Topic: "audit"}).FirstErr()) }
+	write()
+	stop := keepDoing(m.t, time.Millisecond, write)
+	out, code := m.try("switch --mirror dc1")
+	stop()
+	require.Equal(m.t, 1, code)
+	require.Regexp(m.t, `(?s)^Given up: .*stay on the source.*Topic audit grew by .* past the front`, out)
+	m.order()
+	require.Equal(m.t, m.next, end(m.ctx, m.t, m.old.Cluster.Bootstrap(), "orders"))
+}
+
+// keepDoing repeats f until stop is called or the test ends.
+func keepDoing(t *testing.T, pause time.Duration, f func()) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for ; ctx.Err() == nil; time.Sleep(pause) {
+			f()
+		}
+	})
+	stop = func() { cancel(); wg.Wait() }
+	t.Cleanup(stop)
+	return stop
+}
+
+func (m *migration) switchAndTakeBack() {
+	m.switchOver()
+	commitOffset(m.ctx, m.t, m.new.Front(), "report", "orders", 2, 1000)
+	m.run("switch --mirror dc1 --back", "are on the source.")
+	at, leaderEpoch := committedOffset(m.ctx, m.t, m.old.Cluster.Bootstrap(), "report", "orders")
+	require.Equal(m.t, []int64{2, -1}, []int64{at, int64(leaderEpoch)}, "carried back without the new cluster's epoch")
+	m.order()
+	m.switchOver()
+	m.order()
+	require.Equal(m.t, m.next-1, end(m.ctx, m.t, m.old.Cluster.Bootstrap(), "orders"))
+}
+
+func (m *migration) collectLateRecords() {
+	put(m.ctx, m.t, m.old.Cluster.Bootstrap(), "orders", m.next-1, "forgotten")
+	until(m.ctx, m.t, "a count of late records", func() bool {
+		_, metrics, _ := m.new.Get(m.ctx, "/metrics")
+		return regexp.MustCompile(`(?m)^lockstep_mirror_late_records\{.*\} 1$`).MatchString(metrics)
+	})
+	m.run("late list", "The source has 1 ")
+	m.run("late export --all --output late.jsonl", "")
+	saved, err := os.ReadFile(m.export)
+	require.NoError(m.t, err)
+	require.Equal(m.t, 1, strings.Count(string(saved), `"orders"`))
+	m.run("late append --all", "Appended 1 record.")
+	m.run("late append --all", "Appended 0 records.")
+	m.receive("forgotten")
+	m.next++
+	until(m.ctx, m.t, "the marker of the append", func() bool { return end(m.ctx, m.t, m.new.Front(), "orders") == m.next })
+	m.order()
+}
+
+func (m *migration) goBackAfterWrites() {
+	m.await("switch --mirror dc1 --check --back", "Ready to switch: no, because .*orders.* was written here")
+	peer, code := m.try("peer --mirror dc1 --address old.example:9192")
+	require.Zero(m.t, code)
+	m.old.WriteConfig()
+	m.old.EditFile(func(string) string { return peer })
+	m.old.Launch()
+	m.new.ReplaceConfig(m.old.Cluster.Bootstrap(), m.old.Bootstrap())
+	m.new.ReplaceConfig("# way back", m.old.SourceAdmin())
+	m.new.Reload()
+	m.await("switch --mirror dc1 --check --back", "Ready to switch: yes")
+	m.run("switch --mirror dc1 --back", "are on the source.")
+	m.order()
+	m.switchOver()
+	m.order()
+	require.Len(m.t, m.old.Same(m.ctx, m.old.Bootstrap(), m.new.Bootstrap(), "orders", 0), int(m.next)-1, "all but the marker")
+}
+
+func (m *migration) switchOldClusterOff() {
+	m.old.Stop()
+	m.old.Cluster.Close()
+	m.order()
+	m.run("delete --mirror dc1", "dc1")
+	m.order()
+	m.new.Stop()
+	m.new.EditFile(func(text string) string {
+		return regexp.MustCompile(`(?m)^ +(cutover|switch): .*\n|^mirrors:\n( .*\n)+`).ReplaceAllString(text, "")
+	})
+	m.new.Launch()
+	m.order()
+}
+
+// takeLockstepOut has the two clients go on at the brokers. TestMigrationEndsWithoutLockstep does so with real applications.
+func (m *migration) takeLockstepOut() {
+	m.run("detach --all", "Detached: 2 topics")
+	m.order()
+	m.await("detach --check", `^Detached: 2 topics`)
+	m.await("status", `^Detached: Lockstep still has`)
+	m.producer.Close()
+	m.consumer.Close()
+	m.connect(m.new.Cluster.Bootstrap())
+	m.await("status", `^Detached: no client for`)
+	m.new.Stop()
+	m.order()
 }

@@ -3,16 +3,135 @@
 package e2e_test
 
 import (
+	"context"
 	"crypto/rand"
+	"fmt"
+	"os/exec"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
+	"github.com/lockstep-kafka/lockstep/internal/test/testprometheus"
 )
+
+// watchedSite is a Lockstep that a real Prometheus scrapes. It mirrors the topics "watched-…".
+type watchedSite struct {
+	stopSite
+	side *e2e.Side
+	prom *testprometheus.Prometheus
+}
+
+// watchSite returns when the topics are mirrored and no alert fires.
+func watchSite(t *testing.T, src, dst *testkafka.Cluster, topics ...string) watchedSite {
+	side := e2e.NewSide(t, &binary, "watched", dst)
+	side.Mirrors("dc1", src.Bootstrap(), []string{"watched-.*"}, "groups: {include: [watched], interval: 1s}", "acls: {enabled: false}", "spool_max_bytes: 1MiB")
+	s := watchedSite{stopSite{side.Lockstep, t, withTimeout(t, 3*time.Minute), src, dst}, side, testprometheus.Start(t, strings.TrimPrefix(side.Admin(), "http://"))}
+	for _, topic := range topics {
+		s.create(topic, 1, 10, nil)
+	}
+	commitOffset(s.ctx, t, src.Bootstrap(), "watched", topics[0], 3, -1)
+	s.fire("Down")
+	side.Up()
+	for _, topic := range topics {
+		s.mirrored(topic, 1, 10)
+	}
+	s.alerts("none", func(firing map[string]string) bool { return len(firing) == 0 })
+	s.shows("Verdict", "1")
+	return s
+}
+
+func (s watchedSite) alerts(want string, ok func(firing map[string]string) bool) {
+	s.t.Helper()
+	require.NoError(s.t, await.Poll{Every: 250 * time.Millisecond, Limit: 2 * time.Minute}.For(s.t.Context(), func(context.Context) error {
+		if firing := s.prom.Firing(); !ok(firing) {
+			return fmt.Errorf("want the alerts %s, but these fire: %v", want, firing)
+		}
+		return nil
+	}))
+}
+
+// fire waits until each alert has fired. A name may be followed by a colon and a part of the summary.
+func (s watchedSite) fire(alerts ...string) {
+	s.t.Helper()
+	s.alerts(strings.Join(alerts, ", "), func(firing map[string]string) bool {
+		alerts = slices.DeleteFunc(alerts, func(alert string) bool {
+			name, text, _ := strings.Cut(alert, ": ")
+			return firing[name] != "" && strings.Contains(firing[name], text)
+		})
+		return len(alerts) == 0
+	})
+}
+
+func (s watchedSite) shows(panel string, values ...string) {
+	s.t.Helper()
+	s.alerts("of a dashboard whose "+panel+" shows "+strings.Join(values, ","), func(map[string]string) bool { return slices.Equal(s.prom.Dashboard()[panel], values) })
+}
+
+func (s watchedSite) deleteRecords(c *testkafka.Cluster, topic string, below int64) {
+	var at kadm.Offsets
+	at.AddOffset(topic, 0, below, -1)
+	resp, err := kadm.NewClient(groupClient(s.t, c.Bootstrap())).DeleteRecords(s.ctx, at)
+	require.NoError(s.t, err)
+	require.NoError(s.t, resp.Error())
+}
+
+func TestPrometheus(t *testing.T) {
+	const paused, stopped, bypassed, replaced = "watched-paused", "watched-stopped", "watched-bypassed", "watched-replaced"
+	testkafka.Require(t, "promtool")
+	s := watchSite(t, kafka.Source(t), destination(t, 1), paused, stopped, bypassed, replaced)
+	s.shows("Records not here", "0")
+	s.shows("Topics that can't be mirrored", "0")
+
+	source := s.producer()
+	s.says("pause", "--topic", paused)
+	s.send(source, paused, 0, "behind", 5)
+	_, code := s.CLI(s.ctx, "drill", "--topic", paused)
+	require.Equal(t, 1, code)
+	s.says("stop", "--topic", stopped, "--now")
+	s.send(source, stopped, 0, "late", 3)
+	require.Error(t, groupClient(t, s.Bootstrap()).ProduceSync(s.ctx, &kgo.Record{Topic: bypassed}).FirstErr())
+	s.send(groupClient(t, s.dst.Bootstrap()), bypassed, 0, "past the proxy", 1)
+	s.send(source, bypassed, 0, "next", 1)
+	s.fire("Lag: Topic watched-paused of mirror dc1", "FailoverLoss: mirror dc1", "DrillFailed", "DrillOverdue", "LateWrites: "+stopped, "DirectWriter: "+bypassed, "NeedsAttention: late")
+	s.shows("Written to the source after a failover", "3")
+	s.shows("Latest drill", "0")
+
+	s.deleteRecords(s.src, paused, 12)
+	s.says("resume", "--topic", paused)
+	_, err := kadm.NewClient(source).DeleteTopic(s.ctx, replaced)
+	require.NoError(t, err)
+	s.create(replaced, 1, 0, nil)
+	s.fire("SourceRemovedRecords: "+paused, "PartitionFailed: "+replaced, "TopicFailed: "+replaced, "FailoverNotReady")
+	s.shows("Verdict", "3")
+	s.shows("Partitions FAILED", "1")
+	for panel, values := range s.prom.Dashboard() {
+		if panel != "Switch" && !strings.HasPrefix(panel, "Errors of") { // it has no front, and may have had no such error
+			require.NotEmpty(t, values, panel)
+		}
+	}
+
+	_, metrics, err := s.Get(s.ctx, "/metrics")
+	require.NoError(t, err)
+	lint := exec.CommandContext(s.ctx, "promtool", "check", "metrics")
+	lint.Stdin = strings.NewReader(metrics)
+	out, err := lint.CombinedOutput()
+	require.NoError(t, err, "%s", out)
+
+	s.Kill9()
+	s.fire("Down", "InstanceDown")
+	for _, tile := range []string{"Verdict", "Loses at most", "Partitions FAILED", "Topics that can't be mirrored"} {
+		s.shows(tile) // neither 0 nor the last value
+	}
+}
 
 // These troubles need clusters of their own: rights are taken away, and both clusters die.
 func TestPrometheusInOutages(t *testing.T) {

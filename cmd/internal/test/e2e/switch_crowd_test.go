@@ -1,21 +1,17 @@
+//go:build stories
+
 package e2e_test
 
 import (
 	"context"
-	"encoding/json"
 	"os"
 	"path/filepath"
-	"slices"
-	"strings"
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
-	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/test/crowd"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
@@ -141,84 +137,4 @@ func (s crowdSite) thereAndBack(ctx context.Context, roundTrips int) {
 func TestCrowdW3W4W5W16ThereAndBack(t *testing.T) {
 	ctx := withTimeout(t, 4*time.Minute)
 	newCrowdSite(ctx, t, crowd.Twenty(), testkafka.Options{}, testkafka.Options{}).thereAndBack(ctx, 2)
-}
-
-// No Lockstep stands in front of the source. A switch is given up, the next is taken back at once, and the third stays.
-func TestCrowdW11FromABareSource(t *testing.T) {
-	ctx := withTimeout(t, 4*time.Minute)
-	s := newCrowdSite(ctx, t, crowd.Twenty(), testkafka.Options{}, testkafka.Options{})
-	s.begin(ctx, s.a.Cluster.Bootstrap())
-
-	s.b.WaitSwitchable(ctx)
-	s.Mark()
-	out, code := s.b.TrySwitch(ctx, "--max-pause", "50ms", "--force", "--json")
-	var report switchover.Report
-	require.NoError(t, json.Unmarshal([]byte(out), &report))
-	require.Equal(t, switchover.GivenUp, report.Outcome)
-	require.NotZero(t, code)
-	require.NoError(t, s.Progress(ctx))
-
-	require.NoError(t, s.Rest(ctx))
-	s.move(ctx)
-	s.joined(ctx, s.b) // so the consumers have seen the destination's higher epochs
-	s.move(ctx, "--back")
-	require.NoError(t, s.Write())
-	s.worksAt(ctx, s.a)
-
-	s.move(ctx)
-	s.worksAt(ctx, s.b)
-	v := s.verdict(ctx)
-	require.NoError(t, v.Err())
-	givenUp := v.Moves[0]
-	require.Zero(t, givenUp.MostAborts()+givenUp.Rejoins+givenUp.ReadAgain, "clients noticed the switch that was given up: %v", givenUp)
-}
-
-// joined waits until every group has members in a cluster.
-func (s crowdSite) joined(ctx context.Context, side *e2e.Side) {
-	s.t.Helper()
-	adm := kadm.NewClient(moveClient(s.t, side.Cluster.Addr(1)))
-	require.EventuallyWithT(s.t, func(t *assert.CollectT) {
-		stable, err := adm.ListGroups(ctx, "Stable")
-		require.NoError(t, err)
-		require.Subset(t, stable.Groups(), s.Groups())
-	}, 2*time.Minute, 250*time.Millisecond)
-}
-
-// The source is killed while the mirror has everything, so nothing may be missing. Producers write into the outage.
-func TestCrowdSourceLost(t *testing.T) {
-	ctx := withTimeout(t, 4*time.Minute)
-	s := newCrowdSite(ctx, t, crowd.Twenty(), testkafka.Options{}, testkafka.Options{})
-	s.begin(ctx, s.a.Cluster.Bootstrap())
-	require.NoError(t, s.verdict(ctx).Err())
-	s.same(ctx, s.b.Bootstrap(), s.a.Cluster.Bootstrap())
-
-	require.NoError(t, s.a.Cluster.Kill(1))
-	require.NoError(t, s.Write())
-	s.move(ctx, "--source-lost")
-	s.worksAt(ctx, s.b)
-	v := s.verdict(ctx)
-	delete(v.Faults, crowd.Rewound) // the source may have died with commits that were not synced yet
-	// sarama gives a request up after three retries, 100 ms apart, so its application notices every outage.
-	v.Faults[crowd.APIError] = slices.DeleteFunc(v.Faults[crowd.APIError], func(e string) bool { return strings.HasPrefix(e, string(crowd.Sarama)) })
-	require.NoError(t, v.Err())
-}
-
-// Producers have several batches of each partition unanswered at every move, and find some leaders elsewhere.
-func TestCrowdW17BusyProducers(t *testing.T) {
-	t.Run("connections stay", func(t *testing.T) { busyProducers(t, false, 2) })
-	t.Run("connections close", func(t *testing.T) { busyProducers(t, true, 4) })
-}
-
-func busyProducers(t *testing.T, closes bool, roundTrips int) {
-	ctx, two := withTimeout(t, 6*time.Minute), testkafka.Options{Brokers: 2}
-	var clients []crowd.Client
-	for _, l := range []crowd.Library{crowd.Java, crowd.Librdkafka, crowd.Franz, crowd.KafkaPython} {
-		clients = append(clients, crowd.Client{Library: l, Role: crowd.Idempotent})
-	}
-	clients = append(clients, crowd.Client{Library: crowd.Java, Role: crowd.Classic})
-	s := newCrowdSite(ctx, t, clients, two, two, func(o *crowd.Options) { o.Partitions, o.Tick = 8, 20*time.Millisecond })
-	if closes {
-		s.b.CloseAtSwitch()
-	}
-	s.thereAndBack(ctx, roundTrips)
 }

@@ -3,12 +3,22 @@
 package e2e_test
 
 import (
+	"bytes"
+	"context"
 	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
 	"net/url"
+	"strconv"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
 	adminapi "github.com/lockstep-kafka/lockstep/internal/admin"
@@ -16,7 +26,126 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
+	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
+
+// counting writes 0, 1, 2 … to partition 0 of a topic with one idempotent producer, which is never restarted.
+type counting struct {
+	topic string
+	acked atomic.Int64
+	err   atomic.Pointer[error]
+	stop  func()
+}
+
+func startCounting(ctx context.Context, t *testing.T, topic string, seeds ...string) *counting {
+	t.Helper()
+	cl, err := kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(250*time.Millisecond))
+	require.NoError(t, err)
+	c := &counting{topic: topic}
+	var over atomic.Bool
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for ; !over.Load(); time.Sleep(50 * time.Millisecond) {
+			r := &kgo.Record{Topic: topic, Value: strconv.AppendInt(nil, c.acked.Load(), 10)}
+			if err := cl.ProduceSync(ctx, r).FirstErr(); err != nil {
+				c.err.Store(&err)
+				return
+			}
+			c.acked.Add(1)
+		}
+	})
+	c.stop = func() { over.Store(true); wg.Wait() }
+	t.Cleanup(func() { cl.Close(); c.stop() })
+	return c
+}
+
+// goesOn waits for more acknowledgements.
+func (c *counting) goesOn(t *testing.T) {
+	t.Helper()
+	want := c.acked.Load() + 5
+	require.Eventually(t, func() bool { return c.acked.Load() >= want || c.err.Load() != nil }, 2*time.Minute, 20*time.Millisecond, "the producer is stuck")
+	if err := c.err.Load(); err != nil {
+		t.Fatalf("the producer failed: %v", *err)
+	}
+}
+
+// exact ends the producer and checks that an address shows each of its records once, in order.
+func (c *counting) exact(ctx context.Context, t *testing.T, bootstrap string) {
+	t.Helper()
+	c.goesOn(t)
+	c.stop()
+	recs, err := oracle.Dump(ctx, bootstrap, c.topic, 0, oracle.ReadCommitted)
+	require.NoError(t, err)
+	for n, r := range recs {
+		require.Equal(t, strconv.Itoa(n), string(r.Value), "offset %d", r.Offset)
+	}
+	require.EqualValues(t, c.acked.Load(), len(recs))
+}
+
+// refusingHeldOnce relays to a peer's admin API, and returns its own address. It keeps the first attempt in HELD long
+// enough for other mirrors to react, and then makes it fail.
+func refusingHeldOnce(t *testing.T, peer string) string {
+	t.Helper()
+	to, err := url.Parse(peer)
+	require.NoError(t, err)
+	relay := httputil.NewSingleHostReverseProxy(to)
+	var refused atomic.Bool
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		if bytes.Contains(body, []byte(`"step":3`)) && !refused.Swap(true) {
+			time.Sleep(3 * time.Second)
+			http.Error(w, "not this time", http.StatusBadGateway)
+			return
+		}
+		r.Body = io.NopCloser(bytes.NewReader(body))
+		relay.ServeHTTP(w, r)
+	}))
+	t.Cleanup(server.Close)
+	return server.Listener.Addr().String()
+}
+
+// W13: a hanging transaction keeps the source's stable offset from moving. W15: another mirror of the same instance,
+// and a mirror of the switched mirror, notice neither an attempt that is given up nor the switch.
+func TestW13W15SwitchBesideOthers(t *testing.T) {
+	const topic, other = "beside-switched", "beside-other"
+	ctx := withTimeout(t, 3*time.Minute)
+	src := testkafka.Start(t, testkafka.Options{Name: "old"})
+	for _, name := range []string{topic, other} {
+		require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), name, 1, nil))
+	}
+	b, c := e2e.NewSide(t, &binary, "b", destination(t, 1)), e2e.NewSide(t, &binary, "c", destination(t, 1))
+	b.AddFront("dc1")
+	a := e2e.NewSide(t, &binary, "a", src)
+	a.Mirrors("dc1", b.Bootstrap(), []string{topic})
+	b.Mirrors("dc1", a.Bootstrap(), []string{topic}, fmt.Sprintf("source_admin: {address: %q}", refusingHeldOnce(t, a.Admin())))
+	b.Mirrors("other", a.Bootstrap(), []string{other})
+	c.Mirrors("chain", b.Bootstrap(), []string{topic})
+	a.Up()
+	b.Up()
+	c.Up()
+	c.WaitState(ctx, topic, 1, "MIRRORING")
+	moved, stays := startCounting(ctx, t, topic, b.Front()), startCounting(ctx, t, other, src.Seeds()...)
+	moved.goesOn(t)
+	_, _, _, err := content.HangTransaction(ctx, src.Bootstrap(), topic, 0, "beside-hangs")
+	require.NoError(t, err)
+	moved.goesOn(t)
+
+	b.WaitSwitchable(ctx)
+	out, code := b.TrySwitch(ctx, "--abort-transactions")
+	require.Equal(t, 1, code)
+	require.Contains(t, out, "not this time")
+	require.Empty(t, a.Describe(ctx, topic), "the peer has begun a failback")
+	moved.goesOn(t)
+	out = b.Switch(ctx, "--abort-transactions")
+	require.Contains(t, out, "Open transactions that their producers must repeat: 1.")
+	require.NotContains(t, out, "Nothing is missing")
+	moved.exact(ctx, t, b.Front())
+	require.NotContains(t, c.Log(), "FAILED")
+	a.Same(ctx, a.Bootstrap(), b.Bootstrap(), topic, 0)
+	c.Same(ctx, c.Bootstrap(), b.Bootstrap(), topic, 0)
+	stays.exact(ctx, t, src.Bootstrap())
+	b.Same(ctx, b.Bootstrap(), src.Bootstrap(), other, 0)
+}
 
 // The driver, another instance or the peer is killed or frozen when an attempt has reached a step, or the leader changes
 // on the cluster that clients leave. The attempt may end either way. The producer must go on, the next switch must work,

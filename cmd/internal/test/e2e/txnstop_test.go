@@ -1,3 +1,5 @@
+//go:build stories
+
 package e2e_test
 
 import (

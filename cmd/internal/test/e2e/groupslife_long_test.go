@@ -1,0 +1,182 @@
+//go:build long
+
+package e2e_test
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/groupdelete"
+	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
+	"github.com/lockstep-kafka/lockstep/internal/verdict"
+)
+
+// People delete groups, set them back and commit on the wrong side. No sweep helps: the interval is an hour.
+func TestLifeOfAGroup(t *testing.T) {
+	site := newGroupSite(t, "")
+	for _, x := range []struct {
+		name string
+		test func(*groupSite)
+	}{
+		{"while it is mirrored", (*groupSite).whileMirrored},
+		{"a switch and back", (*groupSite).overASwitch},
+		{"a failback", (*groupSite).overAFailback},
+		{"without the right to delete", (*groupSite).withoutDelete},
+	} {
+		t.Run(x.name, func(t *testing.T) {
+			s := *site
+			s.t, s.ctx = t, withTimeout(t, 90*time.Second)
+			x.test(&s)
+		})
+	}
+}
+
+func (s *groupSite) deleteGroup(adm *kadm.Client, group string) {
+	s.t.Helper()
+	resp, err := adm.DeleteGroup(s.ctx, group)
+	require.NoError(s.t, errors.Join(err, resp.Err))
+}
+
+func (s *groupSite) lists(adm *kadm.Client, group string) bool {
+	s.t.Helper()
+	listed, err := adm.ListGroups(s.ctx)
+	require.NoError(s.t, err)
+	return slices.Contains(listed.Groups(), group)
+}
+
+// syncedAt commits for groups on the source, and returns when the ledger calls their offsets here copies.
+func (s *groupSite) syncedAt(l *e2e.Lockstep, topic string, at int64, groups ...string) {
+	s.t.Helper()
+	for _, g := range groups {
+		s.commit(g, topic, 1, at)
+	}
+	for _, g := range groups {
+		s.arrives(g, 1, at)
+	}
+	s.report(l, 0, "groups", "sync", "--topic", topic) // it is answered after the cycle that has written them
+}
+
+func (s *groupSite) whileMirrored() {
+	const topic, odd = "life", "life-a\nb `c`"
+	t := s.t
+	s.topic(topic, 1, 1000)
+	l := e2e.Start(t, &binary, s.mirror(topic, "1h"))
+	s.syncedAt(l, topic, 1000, "life-again", "life-reset", "life-gone", "life-here", odd)
+
+	s.deleteGroup(s.there, "life-again")
+	until(s.ctx, t, "the deletion", func() bool { return !s.lists(s.here, "life-again") })
+	s.syncedAt(l, topic, 20, "life-again", "life-ahead")
+
+	s.deleteGroup(s.here, "life-here")
+	s.arrives("life-here", 1, 1000)
+
+	l.Kill9()
+	s.commit("life-reset", topic, 1, 20)
+	s.deleteGroup(s.there, "life-gone")
+	l.Launch()
+	l.WaitReady()
+	s.arrives("life-reset", 1, 20)
+	until(s.ctx, t, "the deletion", func() bool { return !s.lists(s.here, "life-gone") })
+
+	ahead := func() verdict.Result {
+		commitOffset(s.ctx, t, l.Bootstrap(), "life-ahead", topic, 1000, -1)
+		return s.judges(l, `^Not ready to fail over: .*group "life-ahead" would skip 9[78]0 records`)
+	}
+	v := ahead()
+	trouble := v.Troubles[slices.IndexFunc(v.Troubles, func(t verdict.Trouble) bool { return t.Kind == verdict.KindGroups })]
+	_, code := l.CLI(s.ctx, trouble.Command[1:]...)
+	require.Zero(t, code)
+	require.True(t, s.stands("life-ahead", 1, 20))
+	s.judges(l, "^Ready to fail over")
+	ahead()
+	s.commit("life-ahead", topic, 1, 30)
+	s.arrives("life-ahead", 1, 30)
+	s.judges(l, "^Ready to fail over")
+
+	ahead()
+	s.deleteGroup(s.there, odd)
+	require.NoError(t, content.DeleteRecords(s.ctx, s.setup.Source.Bootstrap(), topic, 0, 15))
+	out, _ := l.CLI(s.ctx, "stop", "--topic", topic)
+	require.False(t, s.lists(s.here, odd))
+	starts, err := kadm.NewClient(groupClient(t, l.Bootstrap())).ListStartOffsets(s.ctx, topic)
+	require.NoError(t, err)
+	require.EqualValues(t, 15, starts[topic][0].Offset)
+	require.Contains(t, out, "1 group would skip 970 records")
+	require.Contains(t, out, "lockstep groups sync --all --rewind --group life-ahead")
+	s.report(l, 0, "groups", "sync", "--all", "--rewind", "--group", "life-ahead")
+	require.True(t, s.stands("life-ahead", 1, 30))
+	l.Stop()
+}
+
+func (s *groupSite) overASwitch() {
+	const topic = "fence"
+	t := s.t
+	s.topic(topic, 1, 100)
+	setup := s.mirror(topic, "1h")
+	setup.Front, setup.SourceBootstrap = true, ""
+	l := e2e.Start(t, &binary, setup)
+	s.syncedAt(l, topic, 50, "fence-before", "fence-after", "fence-reset")
+
+	commitOffset(s.ctx, t, l.Bootstrap(), "fence-reset", topic, 90, -1)
+	s.judges(l, "would skip 40 records")
+	out, code := l.TrySwitch(s.ctx, "--check")
+	require.NotZero(t, code)
+	require.Contains(t, strings.Join(strings.Fields(out), " "), "would skip 40")
+	s.report(l, 0, "groups", "sync", "--topic", topic, "--rewind", "--group", "fence-reset")
+
+	l.WaitSwitchable(s.ctx)
+	s.deleteGroup(s.there, "fence-before")
+	l.Switch(s.ctx)
+	require.False(t, s.lists(s.here, "fence-before"))
+
+	s.deleteGroup(s.here, "fence-after")
+	commitOffset(s.ctx, t, l.Front(), "fence-reset", topic, 5, -1)
+	l.Switch(s.ctx, "--back")
+	require.False(t, s.lists(s.there, "fence-after"))
+	at, _ := committedOffset(s.ctx, t, s.setup.Source.Bootstrap(), "fence-reset", topic)
+	require.EqualValues(t, 5, at)
+	l.Stop()
+}
+
+func (s *groupSite) overAFailback() {
+	const topic = "return"
+	t := s.t
+	a, b := e2e.NewSide(t, &binary, "a", s.setup.Source), e2e.NewSide(t, &binary, "b", s.setup.Destination)
+	s.topic(topic, 1, 100)
+	b.Mirrors("a", a.Cluster.Bootstrap(), []string{topic})
+	b.Up()
+	s.syncedAt(b.Lockstep, topic, 50, "return-deleted", "return-reset")
+	stop(s.ctx, t, b.Lockstep, topic)
+	s.commit("return-own", topic, 1, 60)
+	s.deleteGroup(s.here, "return-deleted")
+	commitOffset(s.ctx, t, b.Bootstrap(), "return-reset", topic, 5, -1)
+
+	s.here, s.there = s.there, s.here
+	a.Mirrors("b", b.Bootstrap(), []string{topic})
+	a.Up()
+	s.arrives("return-reset", 1, 5)
+	until(s.ctx, t, "the deletion", func() bool { return !s.lists(s.here, "return-deleted") })
+	require.True(t, s.stands("return-own", 1, 60))
+}
+
+func (s *groupSite) withoutDelete() {
+	const topic, group = "undeletable", "undeletable-g"
+	s.topic(topic, 1, 10)
+	s.commit(group, topic, 1, 5)
+	s.acl(kadm.NewACLs().Groups(group).Allow("User:ANONYMOUS").Operations(kadm.OpRead))
+	until(s.ctx, s.t, "the refusal", func() bool {
+		_, err := s.there.DeleteOffsets(s.ctx, group, kadm.TopicsSet{topic: {1: {}}})
+		return errors.Is(err, kerr.GroupAuthorizationFailed)
+	})
+	require.NoError(s.t, groupdelete.Offsets(s.ctx, s.writer, group, kadm.TopicsSet{topic: {0: {}}}, true))
+	at, _ := committedOffset(s.ctx, s.t, s.setup.Source.Bootstrap(), group, topic)
+	require.EqualValues(s.t, -1, at)
+}

@@ -1,0 +1,79 @@
+//go:build stories
+
+package e2e_test
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// TestMigrationRunbook gives the commands of docs/migration.md with this test's addresses.
+// TestMigrationEndsWithoutLockstep has real applications for its last steps.
+func TestMigrationRunbook(t *testing.T) {
+	c, g := newCountry(t, "old", "new", false), newGuide(t, "migration.md")
+	g.ctx = c.ctx
+	old, site := c.sites[0].kafka, c.sites[1]
+	l1, l2 := site.machines[0], site.machines[1]
+	line := func(command string) string {
+		t.Helper()
+		g.tick(strings.TrimPrefix(command, "lockstep "))
+		return strings.NewReplacer("lockstep.example:9092", c.address(), "l1,l2", site.hosts()).Replace(command)
+	}
+	toNew := func() {
+		l1.say(line("lockstep switch --to new --check")+" --max-pause 60s", "^Ready to switch: yes")
+		l1.switchWith(line("lockstep switch --to new"))
+		g.order()
+		l1.say("lockstep list", " 2 MIRRORING")
+	}
+
+	put(c.ctx, t, old.Bootstrap(), "audit", 0, "shared")
+	c.once(line("lockstep init --source old.properties --destination new.properties --address lockstep.example:9092 --hosts l1,l2"), "^Wrote lockstep.yaml")
+	c.once(line("lockstep check"), "^Ready to serve")
+	c.distribute(site, "lockstep-haproxy.cfg")
+	site.start(line("lockstep serve"), line("haproxy -f lockstep-haproxy.cfg"))
+	l2.say(line("lockstep status"), "^Ready to fail over")
+	g.connect(c.address())
+	g.order()
+	l2.say(line("lockstep verify --mirror dc1"), "are equal: 2 records")
+
+	toNew()
+	l2.switchWith(line("lockstep switch --to old"))
+	g.order()
+	toNew()
+
+	put(c.ctx, t, old.Bootstrap(), "audit", end(c.ctx, t, old.Bootstrap(), "audit"), "forgotten")
+	l1.say(line("lockstep status"), "written to past the proxy")
+	l1.once(line("lockstep diverged list"), "audit")
+	l1.once(line("lockstep diverged export --all --output stray.jsonl"), "^Exported 1 record ")
+	l1.once(line("lockstep diverged import --all --input stray.jsonl"), `Imported 1 record\.`)
+	require.Contains(t, log(c.ctx, t, c.address(), "audit"), "forgotten")
+
+	for i, m := range site.machines {
+		m.save("lockstep.yaml", regexp.MustCompile(`(?m)^  - name: old\n(    .*\n)+|^mirrors:\n( .*\n)+`).ReplaceAllString(m.read("lockstep.yaml"), ""))
+		require.NoError(t, site.instances[i].Stop(time.Minute))
+		site.startInstance(i, "lockstep serve")
+		m.await("lockstep list")
+		g.order()
+	}
+	l1.once(line("lockstep delete --mirror dc1"), "^Deleted")
+	old.Close()
+	g.order()
+
+	l1.once(line("lockstep detach --all"), "Detached: 2 topics")
+	g.order()
+	l1.say(line("lockstep detach --check"), "^Detached: 2 topics")
+	l2.say(line("lockstep status"), `(?s)^Detached: Lockstep still has.*127\.0\.0\.1`)
+	g.producer.Close()
+	g.consumer.Close()
+	g.connect(site.kafka.Bootstrap())
+	l2.say(line("lockstep status"), "^Detached: no client for")
+	for _, instance := range site.instances {
+		require.NoError(t, instance.Kill())
+	}
+	g.order()
+	g.finish()
+}

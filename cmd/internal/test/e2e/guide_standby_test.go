@@ -1,0 +1,70 @@
+//go:build stories
+
+package e2e_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// TestStandbyRunbook gives the commands of docs/standby.md with this test's addresses, each at another machine.
+func TestStandbyRunbook(t *testing.T) {
+	c, g := newCountry(t, "primary", "standby", false), newGuide(t, "standby.md")
+	require.LessOrEqual(t, len(g.ran), 11, "the guide stays short")
+	g.ctx = c.ctx
+	primary, standby := c.sites[0], c.sites[1]
+	p1, p2, s1, s2 := primary.machines[0], primary.machines[1], standby.machines[0], standby.machines[1]
+	line := func(command string) string {
+		t.Helper()
+		g.tick(strings.TrimPrefix(command, "lockstep "))
+		return strings.NewReplacer("kafka.example:9092", c.address(), "p1,p2", primary.hosts(), "s1,s2", standby.hosts()).Replace(command)
+	}
+	start := func(p *place) {
+		at := strings.NewReplacer("primary", p.name).Replace
+		p.start(at(line("LOCKSTEP_SITE=primary lockstep serve")), at(line("haproxy -f lockstep-haproxy-primary.cfg")))
+	}
+
+	put(c.ctx, t, primary.kafka.Bootstrap(), "audit", 0, "shared")
+	c.once(line("lockstep init --standby --source primary.properties --destination standby.properties --address kafka.example:9092 "+
+		"--hosts primary=p1,p2 --hosts standby=s1,s2"), "^Wrote lockstep.yaml")
+	c.once(line("lockstep check"), "^Ready to serve")
+	for _, p := range c.sites {
+		c.distribute(p, "lockstep-haproxy-"+p.name+".cfg")
+		start(p)
+	}
+	for _, m := range []*firstHour{p1, p2, s1, s2} {
+		m.say(line("lockstep status"), "^Ready to fail over")
+	}
+	g.connect(c.address())
+	g.order()
+	s2.await("lockstep verify --mirror dc1 --caught-up")
+	s2.await("lockstep groups sync --mirror dc1 --all")
+	p1.once(line("lockstep ledger export --output ledger.json"), "Exported the ledger")
+
+	c.link.Cut()
+	put(c.ctx, t, c.address(), "audit", 1, "stranded")
+	c.lose(primary)
+	s1.say(line("lockstep status"), "(?i)^.*(primary.*unreachable|unreachable.*primary)")
+	s1.once(line("lockstep switch --to standby --lost"), "Switched: .*standby")
+	g.order()
+
+	c.restore(primary)
+	start(primary)
+	p1.say(line("lockstep status"), "lockstep failback")
+	g.order()
+	p1.say(line("lockstep failback --all"), "Mirroring again")
+	s2.once(line("lockstep diverged export --all --output cut.jsonl"), `^Exported 1 record `)
+	require.NotContains(t, log(c.ctx, t, c.address(), "audit"), "stranded")
+	s2.once(line("lockstep diverged import --all --skip-transactions --input cut.jsonl"), `Imported 1 record\.`)
+	s2.once(line("lockstep diverged import --all --skip-transactions --input cut.jsonl"), `Imported 0 records\.`)
+	p2.once(line("lockstep check"), "^Ready to serve")
+
+	p2.switchWith(line("lockstep switch --to primary"))
+	g.order()
+	require.Equal(t, 1, strings.Count(log(c.ctx, t, c.address(), "audit"), "stranded"))
+	s1.say(line("lockstep status"), "^Ready to fail over")
+	s1.once(line("lockstep check"), "^Ready to serve")
+	g.finish()
+}
