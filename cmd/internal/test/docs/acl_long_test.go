@@ -58,7 +58,7 @@ func TestRightsAreEnough(t *testing.T) {
 
 	var binary e2e.Binary
 	t.Cleanup(binary.Remove)
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"rights"}, Mirror: []string{"groups: {interval: 1s}"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.BareSource, Source: src, Destination: dst, Include: []string{"rights"}, Mirror: []string{"groups: {interval: 1s}"}})
 	l.WaitCaughtUp(ctx, "rights", 1)
 	l.CompareRaw(ctx, "rights", 0)
 	l.WaitGroup(ctx, "rights", "rights-group", "synced", 3)

@@ -61,7 +61,7 @@ func allReplicas(t *testing.T, serveOnly bool) {
 	ctx := withTimeout(t, 10*time.Minute)
 	src, dst := uleSource(ctx, t), destination(t, 1)
 	putAll(ctx, t, src, 0, "a", 5)
-	f := e2e.PrepareFleet(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{uleTopic}, Mirror: []string{"unclean_leader_election: true"}}, 2)
+	f := e2e.PrepareFleet(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{uleTopic}, Mirror: []string{"unclean_leader_election: true"}}, 2)
 	a, b := f[0], f[1]
 	b.Reconfigure(func(s *e2e.Setup) { s.ServeOnly = serveOnly })
 	for _, l := range f {
@@ -205,7 +205,7 @@ func produceOn(ctx context.Context, c *oracle.Conn, topic, value string) error {
 // Two Locksteps with other settings for one mirror: the second one says so, with the keys, and the first one shows it.
 func TestInstancesConfiguredDifferently(t *testing.T) {
 	ctx := withTimeout(t, 4*time.Minute)
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := sharedSource(t), destination(t, 1)
 	f := e2e.PrepareFleet(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"differ-.*"}}, 2)
 	a, b := f[0], f[1]
 	a.Launch()

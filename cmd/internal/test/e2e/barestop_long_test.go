@@ -18,7 +18,7 @@ import (
 func TestH3H4StopLeavesNoRecord(t *testing.T) {
 	const plain, elected, empty, compacted, markers = "bare-plain", "bare-elected", "bare-empty", "bare-compacted", "bare-markers"
 	ctx := withTimeout(t, 3*time.Minute)
-	src, dst := kafka.Source(t), sharedDestination(t)
+	src, dst := sharedSource(t), sharedDestination(t)
 	dense := []string{plain, elected, empty, compacted}
 	for _, topic := range dense {
 		configs := map[string]string{}
@@ -35,7 +35,7 @@ func TestH3H4StopLeavesNoRecord(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, abort(ctx))
 	require.NoError(t, content.WaitDecided(ctx, src.Bootstrap(), markers, 0))
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"bare-.*"}, Limits: []string{"drain_timeout: 1s"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, Include: []string{"bare-.*"}, Limits: []string{"drain_timeout: 1s"}})
 	for _, topic := range append(dense, markers) {
 		l.WaitState(ctx, topic, 1, "MIRRORING")
 		l.WaitCaughtUp(ctx, topic, 1)

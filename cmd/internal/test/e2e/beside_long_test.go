@@ -30,7 +30,7 @@ func TestWhatPeopleDoBesideTheVerbs(t *testing.T) {
 		s.create(topic, 1, 10, nil)
 	}
 	s.create("s-compacted", 1, 10, map[string]string{"cleanup.policy": "compact"})
-	s.Lockstep = e2e.Start(t, &binary, e2e.Setup{Source: s.src, Destination: s.dst, Include: []string{"s-.*"}, Front: true})
+	s.Lockstep = e2e.Start(t, &binary, e2e.Setup{Older: e2e.BareSource, Source: s.src, Destination: s.dst, Include: []string{"s-.*"}, Front: true})
 	there, here := kadm.NewClient(s.producer()), kadm.NewClient(groupClient(t, s.dst.Bootstrap()))
 	// comesTo repeats a command until its output matches.
 	comesTo := func(pattern string, args ...string) {

@@ -86,7 +86,7 @@ func TestReadersOutlastTheBroker(t *testing.T) {
 	short := map[string]string{"quota.window.num": "2"} // so that a quota bites after one second, not ten
 	src := testkafka.Start(t, testkafka.Options{Name: "source", Props: short})
 	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Props: short})
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"quota", "marker"}, Mirror: []string{"min_compaction_lag: 1ms", "merge_small_batches: false"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{"quota", "marker"}, Mirror: []string{"min_compaction_lag: 1ms", "merge_small_batches: false"}})
 
 	t.Run("quotas", func(t *testing.T) {
 		ctx, l := withTimeout(t, time.Minute), l.For(t)
@@ -193,7 +193,7 @@ func (s *servingBroker) OnFetchBatchRead(b kgo.BrokerMetadata, _ string, _ int32
 // follower can't answer.
 func TestReadersOfAFollower(t *testing.T) {
 	const topic = "near"
-	ctx, src := withTimeout(t, 2*time.Minute), kafka.Source(t)
+	ctx, src := withTimeout(t, 2*time.Minute), sharedSource(t)
 	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Brokers: 2, Props: map[string]string{
 		"replica.selector.class": "org.apache.kafka.common.replica.RackAwareReplicaSelector", "broker.rack": "rack1",
 		"replica.lag.time.max.ms": "30000", "broker.session.timeout.ms": "9000",
@@ -208,7 +208,7 @@ func TestReadersOfAFollower(t *testing.T) {
 	for range 10 {
 		appendBatch(ctx, t, src.Bootstrap(), topic, "a=1", "b=2")
 	}
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"replication_factor: 2"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"replication_factor: 2"}})
 	l.WaitCaughtUp(ctx, topic, 1)
 	md, err := kadm.NewClient(franzAt(t, dst.Bootstrap())).Metadata(ctx, topic)
 	require.NoError(t, err)
@@ -242,7 +242,7 @@ func TestReadersOfAFollower(t *testing.T) {
 // A destination whose remote reads are over their quota answers without records (KIP-405).
 func TestReadersOfATieredTopic(t *testing.T) {
 	const topic = "tiered"
-	ctx, src := withTimeout(t, 2*time.Minute), kafka.Source(t)
+	ctx, src := withTimeout(t, 2*time.Minute), sharedSource(t)
 	dst := tieredCluster(ctx, t, "destination", map[string]string{
 		// Each remote read uses up the quota for about two seconds.
 		"remote.log.manager.fetch.max.bytes.per.second": "1", "remote.log.manager.fetch.quota.window.num": "2",
@@ -251,7 +251,7 @@ func TestReadersOfATieredTopic(t *testing.T) {
 	for range 20 {
 		appendBatch(ctx, t, src.Bootstrap(), topic, "a=1", "b=2")
 	}
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"merge_small_batches: false"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"merge_small_batches: false"}})
 	l.WaitCaughtUp(ctx, topic, 1)
 	l.Stop()
 	require.NoError(t, content.DeleteRecords(ctx, dst.Bootstrap(), topic, 0, 10))
@@ -289,10 +289,10 @@ func TestReadersOfATieredTopic(t *testing.T) {
 // The destination loses its disks and comes back empty at its address: first with the same cluster id, then with another.
 func TestDestinationComesBackEmpty(t *testing.T) {
 	const topic = "replaced"
-	ctx, src, dst := withTimeout(t, 2*time.Minute), kafka.Source(t), destination(t, 1)
+	ctx, src, dst := withTimeout(t, 2*time.Minute), sharedSource(t), destination(t, 1)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, nil))
 	appendBatch(ctx, t, src.Bootstrap(), topic, "a=1", "b=2")
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}})
+	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{topic}})
 	l.WaitCaughtUp(ctx, topic, 1)
 	for i, line := range []string{"", "cluster.id=YW5vdGhlci1jbHVzdGVyIQ"} {
 		require.NoError(t, dst.Kill(1))
@@ -325,8 +325,8 @@ func TestDestinationComesBackEmpty(t *testing.T) {
 // keeps changing. A member that follows one with another instance id waits for that one's session, with or without
 // the proxy, because a static member does not leave its group when it closes.
 func TestStaticMembersGetTheirFirstRecords(t *testing.T) {
-	ctx, src, dst := withTimeout(t, 2*time.Minute), kafka.Source(t), destination(t, 1)
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"churn-.*"}})
+	ctx, src, dst := withTimeout(t, 2*time.Minute), sharedSource(t), destination(t, 1)
+	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{"churn-.*"}})
 	first := func(addr, topic, group, instance string) (time.Duration, error) {
 		began := time.Now()
 		cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ConsumeTopics(topic), kgo.ConsumerGroup(group), kgo.InstanceID(instance), kgo.DisableAutoCommit())

@@ -79,7 +79,7 @@ func (l *Lockstep) WaitMirroring(ctx context.Context, topic string, partitions i
 	var p int32
 	l.wait(ctx, func(ctx context.Context) error {
 		for ; p < partitions; p++ {
-			if got, err := oracle.ListOffset(ctx, l.Bootstrap(), topic, p, oracle.ReadUncommitted, oracle.Latest); err != nil || got.Offset <= 0 {
+			if got, err := oracle.ListOffset(ctx, l.Copy(), topic, p, oracle.ReadUncommitted, oracle.Latest); err != nil || got.Offset <= 0 {
 				return errors.Join(fmt.Errorf("nothing of %s-%d is shown", topic, p), err)
 			}
 		}
@@ -91,7 +91,7 @@ func (l *Lockstep) waitEnd(ctx context.Context, topic string, partition int32, w
 	return await.Poll{Every: 100 * time.Millisecond}.For(ctx, l.whileAlive(func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 		defer cancel()
-		switch got, err := oracle.ListOffset(ctx, l.Bootstrap(), topic, partition, oracle.ReadUncommitted, oracle.Latest); {
+		switch got, err := oracle.ListOffset(ctx, l.Copy(), topic, partition, oracle.ReadUncommitted, oracle.Latest); {
 		case err != nil:
 			return fmt.Errorf("end of %s-%d: %w", topic, partition, err)
 		case want <= got.Offset && got.Offset <= most: // markers behind the last record count with the next checkpoint
@@ -110,7 +110,7 @@ func (l *Lockstep) CompareRaw(ctx context.Context, topic string, partition int32
 	l.t.Helper()
 	want := l.SourceRecs(ctx, topic, partition)
 	for _, iso := range levels {
-		got, err := oracle.Dump(ctx, l.Bootstrap(), topic, partition, iso)
+		got, err := oracle.Dump(ctx, l.Copy(), topic, partition, iso)
 		if err != nil {
 			l.t.Fatalf("%s-%d %v: %v\n%s", topic, partition, iso, err, l.LogTail(40))
 		}
@@ -122,7 +122,7 @@ func (l *Lockstep) CompareRaw(ctx context.Context, topic string, partition int32
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	got, err := oracle.ListOffset(ctx, l.Bootstrap(), topic, partition, oracle.ReadCommitted, oracle.Earliest)
+	got, err := oracle.ListOffset(ctx, l.Copy(), topic, partition, oracle.ReadCommitted, oracle.Earliest)
 	if err != nil {
 		l.t.Fatal(err)
 	}
@@ -152,7 +152,7 @@ func (l *Lockstep) CompareAll(ctx context.Context, topic string) []oracle.Rec {
 // CompareClient reads through the proxy with one client and compares. Its reading has to end by itself.
 func (l *Lockstep) CompareClient(ctx context.Context, r clients.Reader, read clients.Read, want []oracle.Rec) clients.Result {
 	l.t.Helper()
-	read.Bootstrap, read.Expect = l.Bootstrap(), len(want)
+	read.Bootstrap, read.Expect = l.Copy(), len(want)
 	began := time.Now()
 	defer func() {
 		l.t.Logf("%s read %s (%v) in %.1fs", r.Name, read.Topic, read.Isolation, time.Since(began).Seconds())

@@ -39,7 +39,7 @@ func TestConfigsThroughFailovers(t *testing.T) {
 		{"lost", func(c *ruleCase, ctx context.Context) { c.lost(ctx, src) }},
 	} {
 		t.Run(x.name, func(t *testing.T) {
-			side := e2e.NewSide(t, &binary, "configs", dst)
+			side := e2e.NewSide(t, &binary, e2e.WithoutFront, "configs", dst)
 			side.Mirrors(x.name, src.Bootstrap(), []string{x.name + ".*"})
 			x.run(&ruleCase{Side: side, t: t, src: src.Bootstrap(), from: admin(t, src), to: admin(t, dst)}, withTimeout(t, 2*time.Minute))
 		})
@@ -206,7 +206,7 @@ func (c *ruleCase) switched(ctx context.Context, src *testkafka.Cluster) {
 	c.remove(ctx, kadm.NewClient(cl), compacted, "delete.retention.ms")
 	want[times]["cleanup.policy"], want[compacted]["cleanup.policy"] = "compact", "compact,delete"
 	delete(want[compacted], "delete.retention.ms")
-	back := e2e.NewSide(t, &binary, "back", src)
+	back := e2e.NewSide(t, &binary, e2e.TwoInstallations, "back", src)
 	back.Mirrors("back", c.Bootstrap(), []string{"switched.*"})
 	back.Up()
 	back.WaitState(ctx, times, 2, "MIRRORING")

@@ -38,7 +38,7 @@ func newDrillSite(ctx context.Context, t *testing.T, src, dst *testkafka.Cluster
 }
 
 func (s *drillSite) up(name string) *e2e.Lockstep {
-	side := e2e.NewSide(s.t, &binary, name, s.dst)
+	side := e2e.NewSide(s.t, &binary, e2e.WithoutFront, name, s.dst)
 	side.Mirrors("dc1", s.src.Bootstrap(), []string{"drilled-.*"}, "groups: {include: [drilled]}")
 	side.ReplaceConfig("metadata_refresh: 500ms", "metadata_refresh: 1h")
 	side.Up()
@@ -111,7 +111,7 @@ func (s *drillSite) undone(result string) {
 func TestDrill(t *testing.T) {
 	const busy, table, open = "drilled-busy", "drilled-table", "drilled-open"
 	ctx := withTimeout(t, 3*time.Minute)
-	s := newDrillSite(ctx, t, kafka.Source(t), destination(t, 1))
+	s := newDrillSite(ctx, t, sharedSource(t), destination(t, 1))
 	s.create(busy, 1, 20, nil)
 	s.create(table, 4, 30, map[string]string{"cleanup.policy": "compact", "message.timestamp.type": "LogAppendTime"})
 	s.create(open, 1, 5, nil)

@@ -19,8 +19,8 @@ import (
 // replica is elected. Offsets up to 5 may be of either branch; everything behind them is equal after the next alignment.
 func TestE6SupportSwitchedOn(t *testing.T) {
 	ctx := withTimeout(t, 6*time.Minute)
-	a := e2e.NewSide(t, &binary, "a", uleSource(ctx, t))
-	b := e2e.NewSide(t, &binary, "b", destination(t, 1))
+	a := e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", uleSource(ctx, t))
+	b := e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", destination(t, 1))
 	putAll(ctx, t, a.Cluster, 0, "a", 2)
 	a.Up()
 	b.Mirrors("a", a.Bootstrap(), []string{uleTopic}, "bump_step: 1")

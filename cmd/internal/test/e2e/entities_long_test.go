@@ -92,14 +92,14 @@ func TestGroupConfigsAndQuotasOnRealBrokers(t *testing.T) {
 	allowed := rule{kmsg.ACLResourceTypeGroup, "queue", kmsg.ACLOperationAll, "ANONYMOUS", true}
 	addRules(ctx, t, dst, denied, allowed)
 
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"t"}, Front: true, Mirror: []string{"copy_quotas: always", "max_bytes_per_second: 2MiB"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"t"}, Mirror: []string{"copy_quotas: always", "max_bytes_per_second: 2MiB"}})
 	want := map[string]float64{"{user=<default>}": 1000, "{user=alice}": 2000, "{user=bob}": 9000}
 	until(ctx, t, fmt.Sprint(want), func() bool { return maps.Equal(want, rates()) })
 	l.WaitCaughtUp(ctx, "t", 1)
 	until(ctx, t, "the value that the brokers take", func() bool {
 		return maps.Equal(groupConfigsOf(ctx, t, to, "app"), map[string]string{"streams.session.timeout.ms": "50000"})
 	})
-	switching, code := l.TrySwitch(ctx, "--check")
+	switching, code := l.TrySwitch(ctx, "--to", e2e.Standby, "--check")
 	require.NotZero(t, code, switching)
 	checked, code := l.CLI(ctx, "check")
 	require.Zero(t, code, checked)
@@ -116,6 +116,6 @@ func TestGroupConfigsAndQuotasOnRealBrokers(t *testing.T) {
 	_, err = kadm.NewClient(to).AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{{User: "alice", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: "p"}})
 	require.NoError(t, err)
 	setGroupConfigs(ctx, t, from, "queue", map[string]string{"share.auto.offset.reset": ""})
-	l.Switch(ctx)
+	l.Switch(ctx, "--to", e2e.Standby)
 	require.Equal(t, map[string]string{"share.isolation.level": "read_committed"}, groupConfigsOf(ctx, t, to, "queue"))
 }

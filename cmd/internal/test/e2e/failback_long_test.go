@@ -16,6 +16,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
@@ -261,25 +262,80 @@ func TestFailbackUnderTraffic(t *testing.T) {
 // TestFailbackLMO is E4: the last mirrored epoch alone would not be enough.
 func TestFailbackLMO(t *testing.T) {
 	ctx := withTimeout(t, 5*time.Minute)
+	a, b, l := twoClusters(ctx, t, "bump_step: 10")
+	put(ctx, t, a.Bootstrap(), exampleTopic, 0, "a0")
+	put(ctx, t, a.Bootstrap(), exampleTopic, 1, "a1")
+	l.Launch()
+	follows(ctx, l, b)
+	p := failOver(ctx, t, l, e2e.Standby, exampleTopic)
+	require.Equal(t, []int64{0, 2}, []int64{int64(p.LME), p.LMO})
+	put(ctx, t, a.Bootstrap(), exampleTopic, 2, "lost2")
+	put(ctx, t, l.Front(), exampleTopic, 2, "b2")
+	require.Regexp(t, `^0\(0\) a0, 1\(0\) a1, 2\(\d+\) b2$`, log(ctx, t, l.Front(), exampleTopic))
+	l.Verb(ctx, nil, "failback", "--all", "--timeout", "90s")
+	follows(ctx, l, a)
+	require.NotContains(t, l.Log(), "ULE_RECOVERY", "phase one cut it, not the fetch")
+	require.Equal(t, []string{"2(0) lost2"}, exported(ctx, t, l))
+}
+
+// TestFailbackOfTwoInstallations is TestFailback without a front.
+func TestFailbackOfTwoInstallations(t *testing.T) {
+	ctx := withTimeout(t, 6*time.Minute)
 	a, b := sides(t)
 	replicated(ctx, t, a.Cluster, exampleTopic)
 	a.Up()
-	b.Mirrors("a", a.Bootstrap(), []string{exampleTopic}, "bump_step: 10", "replication_factor: 2")
+	b.Mirrors("a", a.Bootstrap(), []string{exampleTopic}, "bump_step: 1", "replication_factor: 2")
 	put(ctx, t, a.Bootstrap(), exampleTopic, 0, "a0")
+	elect(ctx, t, a.Cluster, exampleTopic)
 	put(ctx, t, a.Bootstrap(), exampleTopic, 1, "a1")
 	b.Up()
 	b.WaitState(ctx, exampleTopic, 1, "MIRRORING")
 	b.Same(ctx, b.Bootstrap(), a.Bootstrap(), exampleTopic, 0)
+	require.Equal(t, "0(0) a0, 1(1) a1", log(ctx, t, b.Bootstrap(), exampleTopic))
+
+	// E2: failover to B, which writes 2(2) 3(3); A has 2(1), which was never mirrored.
 	p := stop(ctx, t, b.Lockstep, exampleTopic)
-	require.Equal(t, []int64{0, 2}, []int64{int64(p.LME), p.LMO})
-	put(ctx, t, a.Cluster.Bootstrap(), exampleTopic, 2, "lost2")
+	require.Equal(t, []int64{1, 2}, []int64{int64(p.LME), p.LMO})
+	require.EqualValues(t, 2, p.Left.Offset)
+	require.EqualValues(t, 1, p.Left.Epoch)
+	require.EqualValues(t, 2, p.Left.SourceEnd)
 	put(ctx, t, b.Bootstrap(), exampleTopic, 2, "b2")
-	require.Regexp(t, `^0\(0\) a0, 1\(0\) a1, 2\(\d+\) b2$`, log(ctx, t, b.Bootstrap(), exampleTopic))
-	a.Mirrors("b", b.Bootstrap(), []string{exampleTopic}, "bump_step: 10", "replication_factor: 2")
+	elect(ctx, t, b.Cluster, exampleTopic)
+	put(ctx, t, b.Bootstrap(), exampleTopic, 3, "b3")
+	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3", log(ctx, t, b.Bootstrap(), exampleTopic))
+	put(ctx, t, a.Cluster.Bootstrap(), exampleTopic, 2, "lost2")
+	a.Mirrors("b", b.Bootstrap(), []string{exampleTopic}, "bump_step: 1", "replication_factor: 2")
 	a.Stop()
 	a.Launch()
 	a.WaitState(ctx, exampleTopic, 1, "MIRRORING")
 	a.Same(ctx, a.Bootstrap(), b.Bootstrap(), exampleTopic, 0)
-	require.NotContains(t, a.Log(), "ULE_RECOVERY", "phase one cut it, not the fetch")
-	require.Equal(t, []string{"2(0) lost2"}, exported(ctx, t, a.Lockstep))
+	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3", log(ctx, t, a.Bootstrap(), exampleTopic))
+	require.NotContains(t, a.Log(), "ULE_RECOVERY")
+	require.Equal(t, []string{"2(1) lost2"}, exported(ctx, t, a.Lockstep))
+
+	// E3: failover to A, which writes 4(4); B wrote 4(3) that A never saw.
+	p = stop(ctx, t, a.Lockstep, exampleTopic)
+	require.Equal(t, []int64{3, 4}, []int64{int64(p.LME), p.LMO})
+	put(ctx, t, a.Bootstrap(), exampleTopic, 4, "a4")
+	put(ctx, t, b.Bootstrap(), exampleTopic, 4, "lost4")
+	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3, 4(4) a4", log(ctx, t, a.Bootstrap(), exampleTopic))
+	start(ctx, t, b.Lockstep, exampleTopic)
+	b.Same(ctx, b.Bootstrap(), a.Bootstrap(), exampleTopic, 0)
+	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3, 4(4) a4", log(ctx, t, b.Bootstrap(), exampleTopic))
+	require.NotContains(t, b.Log(), "ULE_RECOVERY")
+	require.Equal(t, []string{"4(3) lost4"}, exported(ctx, t, b.Lockstep))
+}
+
+// sides are two clusters of two brokers with a Lockstep in front of each.
+func sides(t *testing.T) (a, b *e2e.Side) {
+	t.Helper()
+	ca := testkafka.Start(t, testkafka.Options{Name: "a", Brokers: 2, Props: steady})
+	cb := testkafka.Start(t, testkafka.Options{Name: "b", Brokers: 2, Props: steady})
+	return e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", ca), e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", cb)
+}
+
+func start(ctx context.Context, t *testing.T, l *e2e.Lockstep, topic string) {
+	t.Helper()
+	l.Verb(ctx, nil, "start", "--topic", topic, "--timeout", "90s")
+	l.WaitState(ctx, topic, 1, "MIRRORING")
 }

@@ -67,77 +67,69 @@ func replicated(ctx context.Context, t *testing.T, c *testkafka.Cluster, topic s
 // leader epoch that exact numbers don't have.
 var steady = map[string]string{"broker.session.timeout.ms": "30000", "replica.lag.time.max.ms": "30000"}
 
-// sides are two clusters of two brokers with a Lockstep in front of each.
-func sides(t *testing.T) (a, b *e2e.Side) {
-	t.Helper()
-	ca := testkafka.Start(t, testkafka.Options{Name: "a", Brokers: 2, Props: steady})
-	cb := testkafka.Start(t, testkafka.Options{Name: "b", Brokers: 2, Props: steady})
-	return e2e.NewSide(t, &binary, "a", ca), e2e.NewSide(t, &binary, "b", cb)
-}
-
-func stop(ctx context.Context, t *testing.T, l *e2e.Lockstep, topic string) e2e.PartitionStatus {
-	t.Helper()
-	var got struct {
-		Partitions []e2e.PartitionStatus `json:"partitions"`
-	}
-	l.Verb(ctx, &got, "stop", "--topic", topic, "--timeout", "60s")
-	require.Len(t, got.Partitions, 1)
-	require.Equal(t, "STOPPED", got.Partitions[0].State)
-	return got.Partitions[0]
-}
-
-func start(ctx context.Context, t *testing.T, l *e2e.Lockstep, topic string) {
-	t.Helper()
-	l.Verb(ctx, nil, "start", "--topic", topic, "--timeout", "90s")
-	l.WaitState(ctx, topic, 1, "MIRRORING")
-}
-
 // TestFailback is E2 and E3 with their exact numbers, on real clusters.
 func TestFailback(t *testing.T) {
 	ctx := withTimeout(t, 6*time.Minute)
-	a, b := sides(t)
-	replicated(ctx, t, a.Cluster, exampleTopic)
-	a.Up()
-	b.Mirrors("a", a.Bootstrap(), []string{exampleTopic}, "bump_step: 1", "replication_factor: 2")
+	a, b, l := twoClusters(ctx, t, "bump_step: 1")
 	put(ctx, t, a.Bootstrap(), exampleTopic, 0, "a0")
-	elect(ctx, t, a.Cluster, exampleTopic)
+	elect(ctx, t, a, exampleTopic)
 	put(ctx, t, a.Bootstrap(), exampleTopic, 1, "a1")
-	b.Up()
-	b.WaitState(ctx, exampleTopic, 1, "MIRRORING")
-	b.Same(ctx, b.Bootstrap(), a.Bootstrap(), exampleTopic, 0)
-	require.Equal(t, "0(0) a0, 1(1) a1", log(ctx, t, b.Bootstrap(), exampleTopic))
+	l.Launch()
+	follows(ctx, l, b)
+	require.Equal(t, "0(0) a0, 1(1) a1", log(ctx, t, l.Look(b), exampleTopic))
 
 	// E2: failover to B, which writes 2(2) 3(3); A has 2(1), which was never mirrored.
-	p := stop(ctx, t, b.Lockstep, exampleTopic)
+	p := failOver(ctx, t, l, e2e.Standby, exampleTopic)
 	require.Equal(t, []int64{1, 2}, []int64{int64(p.LME), p.LMO})
 	require.EqualValues(t, 2, p.Left.Offset)
 	require.EqualValues(t, 1, p.Left.Epoch)
 	require.EqualValues(t, 2, p.Left.SourceEnd)
-	put(ctx, t, b.Bootstrap(), exampleTopic, 2, "b2")
-	elect(ctx, t, b.Cluster, exampleTopic)
-	put(ctx, t, b.Bootstrap(), exampleTopic, 3, "b3")
-	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3", log(ctx, t, b.Bootstrap(), exampleTopic))
-	put(ctx, t, a.Cluster.Bootstrap(), exampleTopic, 2, "lost2")
-	a.Mirrors("b", b.Bootstrap(), []string{exampleTopic}, "bump_step: 1", "replication_factor: 2")
-	a.Stop()
-	a.Launch()
-	a.WaitState(ctx, exampleTopic, 1, "MIRRORING")
-	a.Same(ctx, a.Bootstrap(), b.Bootstrap(), exampleTopic, 0)
-	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3", log(ctx, t, a.Bootstrap(), exampleTopic))
-	require.NotContains(t, a.Log(), "ULE_RECOVERY")
-	require.Equal(t, []string{"2(1) lost2"}, exported(ctx, t, a.Lockstep))
+	put(ctx, t, l.Front(), exampleTopic, 2, "b2")
+	elect(ctx, t, b, exampleTopic)
+	put(ctx, t, l.Front(), exampleTopic, 3, "b3")
+	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3", log(ctx, t, l.Front(), exampleTopic))
+	put(ctx, t, a.Bootstrap(), exampleTopic, 2, "lost2")
+	l.Verb(ctx, nil, "failback", "--all", "--timeout", "90s")
+	follows(ctx, l, a)
+	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3", log(ctx, t, l.Look(a), exampleTopic))
+	require.Equal(t, []string{"2(1) lost2"}, exported(ctx, t, l))
 
-	// E3: failover to A, which writes 4(4); B wrote 4(3) that A never saw.
-	p = stop(ctx, t, a.Lockstep, exampleTopic)
+	// E3: failover to A, which writes 4(4); B has 4(3), which A never saw.
+	p = failOver(ctx, t, l, e2e.Primary, exampleTopic)
 	require.Equal(t, []int64{3, 4}, []int64{int64(p.LME), p.LMO})
-	put(ctx, t, a.Bootstrap(), exampleTopic, 4, "a4")
+	put(ctx, t, l.Front(), exampleTopic, 4, "a4")
 	put(ctx, t, b.Bootstrap(), exampleTopic, 4, "lost4")
-	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3, 4(4) a4", log(ctx, t, a.Bootstrap(), exampleTopic))
-	start(ctx, t, b.Lockstep, exampleTopic)
-	b.Same(ctx, b.Bootstrap(), a.Bootstrap(), exampleTopic, 0)
-	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3, 4(4) a4", log(ctx, t, b.Bootstrap(), exampleTopic))
-	require.NotContains(t, b.Log(), "ULE_RECOVERY")
-	require.Equal(t, []string{"4(3) lost4"}, exported(ctx, t, b.Lockstep))
+	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3, 4(4) a4", log(ctx, t, l.Front(), exampleTopic))
+	l.Verb(ctx, nil, "failback", "--all", "--timeout", "90s")
+	follows(ctx, l, b)
+	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3, 4(4) a4", log(ctx, t, l.Look(b), exampleTopic))
+	require.Equal(t, []string{"4(3) lost4"}, exported(ctx, t, l))
+	require.NotContains(t, l.Log(), "ULE_RECOVERY")
+}
+
+// twoClusters starts two clusters of two brokers, of which the first has the example topic, and prepares a Lockstep.
+func twoClusters(ctx context.Context, t *testing.T, mirror ...string) (a, b *testkafka.Cluster, l *e2e.Lockstep) {
+	t.Helper()
+	a = testkafka.Start(t, testkafka.Options{Name: e2e.Primary, Brokers: 2, Props: steady})
+	b = testkafka.Start(t, testkafka.Options{Name: e2e.Standby, Brokers: 2, Props: steady})
+	replicated(ctx, t, a, exampleTopic)
+	return a, b, e2e.Prepare(t, &binary, e2e.Setup{Source: a, Destination: b, Include: []string{exampleTopic}, Mirror: mirror, Limits: []string{"drain_timeout: 1s"}})
+}
+
+// follows waits until the cluster without clients mirrors the example topic, and has what the front shows.
+func follows(ctx context.Context, l *e2e.Lockstep, c *testkafka.Cluster) {
+	l.WaitState(ctx, exampleTopic, 1, "MIRRORING")
+	l.Same(ctx, l.Look(c), l.Front(), exampleTopic, 0)
+}
+
+// failOver moves the clients as if the other cluster were lost, and returns what has become of a topic's only partition.
+func failOver(ctx context.Context, t *testing.T, l *e2e.Lockstep, to, topic string) e2e.PartitionStatus {
+	t.Helper()
+	l.Verb(ctx, nil, "switch", "--to", to, "--lost", "--max-pause", "60s")
+	got := l.DescribeAt(ctx, to, topic)
+	require.Len(t, got, 1)
+	require.Equal(t, "STOPPED", got[0].State)
+	return got[0]
 }
 
 // exported is what `lockstep diverged export` gives for the example topic, as "offset(epoch) value".

@@ -101,17 +101,17 @@ func (f Fleet) WaitSpread(ctx context.Context, topic string, partitions int) tim
 	return time.Since(began)
 }
 
-// Ends watches the ends of a topic's partitions on the source and through one instance.
+// Ends watches the ends of a topic's partitions on the source and in the copy.
 type Ends struct {
 	l        *Lockstep
 	topic    string
 	src, dst *kadm.Client
 }
 
-// WatchEnds looks through this instance.
+// WatchEnds looks at [Lockstep.Copy].
 func (l *Lockstep) WatchEnds(topic string) *Ends {
 	l.t.Helper()
-	return l.watchEnds(topic, l.Bootstrap())
+	return l.watchEnds(topic, l.Copy())
 }
 
 // WatchPhysicalEnds looks at the destination itself, where offsets are others, so that only Stalls makes sense.
@@ -156,7 +156,7 @@ func (e *Ends) Moved(ctx context.Context, began time.Time) time.Duration {
 			}
 		})
 		if err != nil || len(behind) > 0 {
-			return errors.Join(fmt.Errorf("%s is behind through %s: %v", e.topic, e.l.ID(), behind), err)
+			return errors.Join(fmt.Errorf("%s is behind: %v", e.topic, behind), err)
 		}
 		return nil
 	}))

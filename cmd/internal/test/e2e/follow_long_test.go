@@ -29,7 +29,7 @@ var slow = regexp.MustCompile(`time(d )?out|deadline exceeded|not done within|to
 // (SO-01, SO-03), names that are left out (LP-03); and a healthy mirror warns of nothing (CF-07).
 func TestTopicsFollowTheSource(t *testing.T) {
 	testkafka.Require(t, "python3")
-	src := kafka.Source(t)
+	src := sharedSource(t)
 	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Props: map[string]string{
 		"log.message.timestamp.after.max.ms": "3600000", "log.message.timestamp.before.max.ms": "3600000", "message.max.bytes": "100000",
 	}})
@@ -111,7 +111,7 @@ func TestTopicsFollowTheSource(t *testing.T) {
 
 	// The log start, into the middle of the batch 30…34.
 	start := func() int64 {
-		o, err := oracle.ListOffset(ctx, l.Bootstrap(), "follow-trim", 0, oracle.ReadCommitted, oracle.Earliest)
+		o, err := oracle.ListOffset(ctx, l.Copy(), "follow-trim", 0, oracle.ReadCommitted, oracle.Earliest)
 		require.NoError(t, err)
 		return o.Offset
 	}

@@ -10,12 +10,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// front is a second listener, which shows a mirror's source until the switch. The first port of its block is for
+// front is the second listener of an older form, which shows a mirror's source until the switch. The first port of its block is for
 // bootstrap, and broker id n has the (2+n)-th.
 type front struct {
 	mirror string
 	ports  *testkafka.Ports
-	closes bool
 }
 
 // AddFront adds a front for a mirror to the configurations that are written from now on.
@@ -29,34 +28,40 @@ func (l *Lockstep) AddFront(mirror string) {
 	l.front = &front{mirror: mirror, ports: ports}
 }
 
-// CloseAtSwitch makes the front treat every client like one with a SASL login.
-func (l *Lockstep) CloseAtSwitch() { l.front.closes = true }
-
 // listeners returns the configuration's block of that name, without a final newline.
 func (l *Lockstep) listeners() string {
 	text := fmt.Sprintf("listeners:\n  - address: %s\n    broker_ports: %d-%d", l.Bootstrap(), l.ports.First+2, l.ports.First+15)
 	if f := l.front; f != nil {
 		text += fmt.Sprintf("\n  - address: %s\n    broker_ports: %d-%d\n    cutover: %s", l.Front(), f.ports.First+1, f.ports.First+15, f.mirror)
-		if f.closes {
-			text += "\n    close_at_switch: true"
-		}
+	}
+	if l.setup.CloseAtSwitch {
+		text += "\n    close_at_switch: true"
 	}
 	return text
 }
 
 // Front is the front's bootstrap address.
-func (l *Lockstep) Front() string { return l.front.ports.Addr(0) }
+func (l *Lockstep) Front() string {
+	if l.paired() {
+		return l.Bootstrap()
+	}
+	return l.front.ports.Addr(0)
+}
 
 // SourceAdmin returns the line by which another Lockstep's mirror names this one as its way back.
 func (l *Lockstep) SourceAdmin() string {
 	return fmt.Sprintf("source_admin: {address: %q}", l.ports.Addr(1))
 }
 
-// TrySwitch runs `lockstep switch` for the front's mirror. Unless the flags say otherwise, the pause may be as long as
-// a loaded machine needs.
+// TrySwitch runs `lockstep switch`, in an older form for the front's mirror. Unless the flags say otherwise, the pause may be
+// as long as a loaded machine needs.
 func (l *Lockstep) TrySwitch(ctx context.Context, flags ...string) (out string, code int) {
 	l.t.Helper()
-	return l.CLI(ctx, append([]string{"switch", "--mirror", l.front.mirror, "--max-pause", "60s"}, flags...)...)
+	args := []string{"switch", "--max-pause", "60s"}
+	if !l.paired() {
+		args = append(args, "--mirror", l.front.mirror)
+	}
+	return l.CLI(ctx, append(args, flags...)...)
 }
 
 // WaitSwitchable waits until `lockstep switch --check` says yes.

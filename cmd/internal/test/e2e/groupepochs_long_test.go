@@ -46,16 +46,16 @@ func TestGroupEpochsAfterManyElections(t *testing.T) {
 		commitOffset(ctx, t, src.Bootstrap(), group, topic, at.offset, at.epoch)
 		l.WaitGroup(ctx, topic, group, "synced", at.offset)
 	}
-	stop(ctx, t, l, topic)
+	failOver(ctx, t, l, e2e.Standby, topic)
 	for i := range int64(3) {
-		put(ctx, t, l.Bootstrap(), topic, elections+1+i, "local")
+		put(ctx, t, l.Front(), topic, elections+1+i, "local")
 	}
 	for group, first := range map[string]int64{"middle": 5, "end": elections + 1} {
-		_, epoch := committedOffset(ctx, t, l.Bootstrap(), group, topic)
+		_, epoch := committedOffset(ctx, t, l.Front(), group, topic)
 		logged := len(l.Log())
 		want := int(elections + 4 - first)
 		res, err := clients.JavaRead(ctx, clients.Read{
-			Bootstrap: l.Bootstrap(), Topic: topic, From: "group", Group: group, Subscribe: true, Reset: "none", Max: want, Expect: want, Timeout: 2 * time.Minute, Set: map[string]string{"fetch.max.wait.ms": "5000"},
+			Bootstrap: l.Front(), Topic: topic, From: "group", Group: group, Subscribe: true, Reset: "none", Max: want, Expect: want, Timeout: 2 * time.Minute, Set: map[string]string{"fetch.max.wait.ms": "5000"},
 		})
 		require.NoError(t, err, group)
 		require.Len(t, res.Recs, want, "%s, committed with epoch %d", group, epoch)

@@ -51,14 +51,14 @@ func lastSynced(ctx context.Context, t *testing.T, l *e2e.Lockstep, dst *testkaf
 // OT-23, OT-29), with what was committed just before the stop (final sync). OT-03, OT-05, OT-09, GR-05, OT-11 aside.
 func TestGroupsFollow(t *testing.T) {
 	testkafka.Require(t, "python3")
-	src, dst := kafka.Source(t), sharedDestination(t)
+	src, dst := sharedSource(t), sharedDestination(t)
 	ctx := withTimeout(t, 4*time.Minute)
 	const topic = "followed"
 	k, err := content.Get("log-start")
 	require.NoError(t, err)
 	require.NoError(t, k.Fill(ctx, src, topic))
 	l := e2e.Start(t, &binary, e2e.Setup{
-		Source: src, Destination: dst, Include: []string{topic},
+		Older: e2e.WithoutFront, Source: src, Destination: dst, Include: []string{topic},
 		Mirror: []string{"groups:", "  interval: 1s", "  exclude: [followed-not]"},
 	})
 	l.WaitCaughtUp(ctx, topic, 1)
@@ -174,7 +174,7 @@ func TestGroupsFollow(t *testing.T) {
 
 // OT-01: kill -9 in the middle of copying, five times; a group's offset here is never above the end here.
 func TestGroupsWhileCopying(t *testing.T) {
-	src, dst := kafka.Source(t), sharedDestination(t)
+	src, dst := sharedSource(t), sharedDestination(t)
 	ctx := withTimeout(t, 5*time.Minute)
 	const topic, records, at = "copying", 1000, 500
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, map[string]string{"retention.ms": "-1"}))
@@ -189,7 +189,7 @@ func TestGroupsWhileCopying(t *testing.T) {
 	})
 	check := func() int64 {
 		here, _ := committedOffset(ctx, t, dst.Bootstrap(), "copying-g", topic)
-		end, err := kadm.NewClient(groupClient(t, l.Bootstrap())).ListEndOffsets(ctx, topic)
+		end, err := kadm.NewClient(groupClient(t, l.Copy())).ListEndOffsets(ctx, topic)
 		require.NoError(t, err)
 		o, ok := end.Lookup(topic, 0)
 		if !ok || o.Err != nil {
@@ -211,9 +211,9 @@ func TestGroupsWhileCopying(t *testing.T) {
 	check()
 }
 
-// OT-19: 4,000 groups with two partitions each, all exact; then a failover takes what changed last along.
+// OT-19: 4,000 groups with two partitions each, all exact; then a switch takes what changed last along.
 func TestFourThousandGroups(t *testing.T) {
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := sharedSource(t), destination(t, 1)
 	ctx := withTimeout(t, 10*time.Minute)
 	const topic, groups = "many-groups", 4000
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 2, map[string]string{"retention.ms": "-1"}))
@@ -271,9 +271,9 @@ func TestFourThousandGroups(t *testing.T) {
 	})
 	all(1)
 	began = time.Now()
-	l.Verb(ctx, nil, "stop", "--topic", topic, "--timeout", "60s")
-	t.Logf("stop, with the last sync, took %.1fs", time.Since(began).Seconds())
-	require.True(t, exact(1), "after the stop")
+	l.Switch(ctx, "--to", e2e.Standby)
+	t.Logf("the switch, with the last sync, took %.1fs", time.Since(began).Seconds())
+	require.True(t, exact(1), "after the switch")
 }
 
 func fetchAll(ctx context.Context, adm *kadm.Client, n int, name func(int) string) (kadm.FetchOffsetsResponses, error) {
@@ -305,7 +305,7 @@ func TestGroupsAndBrokers(t *testing.T) {
 	go func() {
 		defer close(ended)
 		_, _ = clients.JavaRead(followed, clients.Read{
-			Bootstrap: l.Bootstrap(), Topic: topic, From: "group", Group: "b848", Subscribe: true, Follow: true, Timeout: 2 * time.Minute,
+			Bootstrap: l.Copy(), Topic: topic, From: "group", Group: "b848", Subscribe: true, Follow: true, Timeout: 2 * time.Minute,
 			Set: map[string]string{"group.protocol": "consumer"},
 		})
 	}()

@@ -19,7 +19,7 @@ func TestGroupsAtFailback(t *testing.T) {
 	const topic = "back"
 	s := newGroupSite(t, "")
 	s.ctx = withTimeout(t, time.Minute)
-	a, b := e2e.NewSide(t, &binary, "a", s.setup.Source), e2e.NewSide(t, &binary, "b", s.setup.Destination)
+	a, b := e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", s.setup.Source), e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", s.setup.Destination)
 	s.topic(topic, 1, 10)
 	txn := groupClient(t, a.Cluster.Bootstrap(), kgo.TransactionalID(topic), kgo.TransactionTimeout(10*time.Minute))
 	require.NoError(t, txn.BeginTransaction())

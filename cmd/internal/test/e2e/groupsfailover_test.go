@@ -46,7 +46,7 @@ func newGroupSite(t *testing.T, heap string) *groupSite {
 	writer := groupClient(t, src.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	return &groupSite{
 		t: t, ctx: withTimeout(t, 10*time.Minute), relay: relay.ToBroker(t, ports.Addr(1), ports.Addr(0)), writer: writer,
-		setup: e2e.Setup{Source: src, Destination: dst, SourceBootstrap: ports.Addr(1)},
+		setup: e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, SourceBootstrap: ports.Addr(1)},
 		there: kadm.NewClient(writer), here: kadm.NewClient(groupClient(t, dst.Bootstrap())),
 	}
 }

@@ -149,7 +149,7 @@ func (s *groupSite) overASwitch() {
 func (s *groupSite) overAFailback() {
 	const topic = "return"
 	t := s.t
-	a, b := e2e.NewSide(t, &binary, "a", s.setup.Source), e2e.NewSide(t, &binary, "b", s.setup.Destination)
+	a, b := e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", s.setup.Source), e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", s.setup.Destination)
 	s.topic(topic, 1, 100)
 	b.Mirrors("a", a.Cluster.Bootstrap(), []string{topic})
 	b.Up()

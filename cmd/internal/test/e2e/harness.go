@@ -2,7 +2,6 @@
 package e2e
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -61,16 +60,18 @@ func (b *Binary) Remove() {
 	}
 }
 
-// Setup is what one Lockstep runs with.
+// Setup is what one Lockstep runs with. Its file has the key clusters, as those of `lockstep init` have.
 type Setup struct {
 	Source, Destination *testkafka.Cluster
+	// Older, if given, makes it a file with destination and a mirror's source.
+	Older Older
 	// SourceBootstrap and DestinationBootstrap, if given, are where Lockstep reaches them: through a relay.
 	SourceBootstrap, DestinationBootstrap string
 	// Include are the topic expressions of the one mirror, "dc1".
 	Include []string
 	// Acks is "all" (also when empty) or "leader".
 	Acks string
-	// ServeOnly: no mirror is configured, the instance serves clients only.
+	// ServeOnly goes with Older: no mirror is configured, the instance serves clients only.
 	ServeOnly bool
 	// Mirror are further lines of the mirror's block, without indentation.
 	Mirror []string
@@ -84,8 +85,10 @@ type Setup struct {
 	SessionTimeout string
 	// Limits are further lines of the limits block, without indentation.
 	Limits []string
-	// Front adds a second listener, which is the front of "dc1".
+	// Front goes with Older. It adds a second listener, which is the front of "dc1".
 	Front bool
+	// CloseAtSwitch makes the front treat every client like one with a SASL login.
+	CloseAtSwitch bool
 }
 
 // Lockstep is a running `lockstep serve`.
@@ -95,6 +98,8 @@ type Lockstep struct {
 	program Program
 	ports   *testkafka.Ports
 	front   *front
+	looks   *looks
+	atFront bool
 	conf    string
 	log     string
 	proc    Process
@@ -118,15 +123,21 @@ func Prepare(t testing.TB, p Program, s Setup) *Lockstep {
 	if s.SessionTimeout == "" {
 		s.SessionTimeout = "6s"
 	}
-	dir := t.TempDir()
-	l := &Lockstep{
-		t: t, setup: s, program: p, ports: p.Prepare(t),
-		conf: filepath.Join(dir, "lockstep.yaml"), log: filepath.Join(dir, s.Instance+".log"),
-	}
+	l := newLockstep(t, p, s, s.Instance+".log")
 	if s.Front {
 		l.AddFront("dc1")
 	}
 	l.Reconfigure(func(*Setup) {})
+	return l
+}
+
+func newLockstep(t testing.TB, p Program, s Setup, log string) *Lockstep {
+	t.Helper()
+	dir := t.TempDir()
+	l := &Lockstep{
+		t: t, setup: s, program: p, ports: p.Prepare(t), looks: &looks{t: t, all: map[*testkafka.Cluster]*look{}},
+		conf: filepath.Join(dir, "lockstep.yaml"), log: filepath.Join(dir, log),
+	}
 	t.Cleanup(l.finish)
 	return l
 }
@@ -135,7 +146,11 @@ func Prepare(t testing.TB, p Program, s Setup) *Lockstep {
 func (l *Lockstep) Reconfigure(change func(*Setup)) {
 	l.t.Helper()
 	change(&l.setup)
-	if err := os.WriteFile(l.conf, []byte(l.config()), 0o644); err != nil {
+	text := l.config()
+	if l.paired() != strings.Contains(text, "\nclusters:") || l.paired() && l.front != nil {
+		l.t.Fatalf("Setup.Older is %q, which doesn't fit this file:\n%s", l.setup.Older, text)
+	}
+	if err := os.WriteFile(l.conf, []byte(text), 0o644); err != nil {
 		l.t.Fatal(err)
 	}
 }
@@ -162,46 +177,7 @@ func (l *Lockstep) For(t testing.TB) *Lockstep {
 	return &c
 }
 
-// config: bootstrap on the block's first port, admin on the second, broker id n on the (3+n)-th.
-func (l *Lockstep) config() string {
-	var b strings.Builder
-	p := func(format string, a ...any) { fmt.Fprintf(&b, format+"\n", a...) }
-	if l.setup.Config != nil {
-		b.WriteString(l.setup.Config(l.Bootstrap()))
-		p("admin:\n  address: %s\nlog:\n  level: debug\ninstance:\n  id: %s", l.ports.Addr(1), cmp.Or(l.setup.Site, "e2e"))
-		if l.setup.Site != "" {
-			p("  site: %s", l.setup.Site)
-		}
-		return b.String()
-	}
-	p("%s", l.listeners())
-	p("destination:\n  bootstrap: [%s]", cmp.Or(l.setup.DestinationBootstrap, l.setup.Destination.Bootstrap()))
-	if !l.setup.ServeOnly {
-		l.mirrorConfig(p)
-	}
-	p("admin:\n  address: %s", l.ports.Addr(1))
-	// Static membership: a restart after kill -9 takes its partitions back at once.
-	p("instance:\n  id: %s\n  session_timeout: %s", l.setup.Instance, l.setup.SessionTimeout)
-	if len(l.setup.Limits) > 0 {
-		p("limits:\n  %s", strings.Join(l.setup.Limits, "\n  "))
-	}
-	p("log:\n  level: debug")
-	return b.String()
-}
-
-func (l *Lockstep) mirrorConfig(p func(string, ...any)) {
-	p("mirrors:\n  - name: dc1\n    source:\n      bootstrap: [%s]", cmp.Or(l.setup.SourceBootstrap, l.setup.Source.Bootstrap()))
-	p("    topics:\n      include: [\"%s\"]", strings.Join(l.setup.Include, `", "`))
-	if l.setup.Acks != "" {
-		p("    acks: %s", l.setup.Acks)
-	}
-	p("    metadata_refresh: 1s\n    retry_backoff_max: 2s\n    retry_attempts: 1000")
-	for _, m := range l.setup.Mirror {
-		p("    %s", m)
-	}
-}
-
-// Bootstrap is the proxy's address.
+// Bootstrap is the first listener's address. With clusters that is the front, and otherwise it shows the destination.
 func (l *Lockstep) Bootstrap() string { return l.ports.Addr(0) }
 
 // Admin is the base URL of the admin address.
@@ -219,6 +195,7 @@ func (l *Lockstep) Launch() {
 	}
 	l.proc = p
 	l.WaitReady()
+	l.must(l.looks.renew())
 }
 
 // WaitReady waits until /readyz answers 200.
@@ -310,6 +287,7 @@ func (l *Lockstep) LogTail(lines int) string {
 
 // finish stops what still runs and looks for what must never be in the log.
 func (l *Lockstep) finish() {
+	l.looks.close()
 	if l.proc != nil && l.proc.Alive() {
 		_ = l.proc.Signal(syscall.SIGCONT)
 		if err := l.proc.Stop(patience); err != nil {

@@ -45,7 +45,7 @@ func hostedDestination(ctx context.Context, t *testing.T) (_ *testkafka.Cluster,
 // What check says of brokers with rules is what serve, stop and detach then meet.
 func TestBrokersWithRules(t *testing.T) {
 	const topic = "hosted-orders"
-	src := kafka.Source(t)
+	src := sharedSource(t)
 	for _, s := range services() {
 		t.Run(s.mirror, func(t *testing.T) { s.asDestination(withTimeout(t, time.Minute), t, src) })
 	}
@@ -53,7 +53,7 @@ func TestBrokersWithRules(t *testing.T) {
 	dst, setRules := hostedDestination(ctx, t)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, map[string]string{"cleanup.policy": "compact"}))
 	appendNumbers(ctx, t, src.Bootstrap(), topic, 0, 10)
-	l := e2e.Prepare(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, Limits: []string{"drain_timeout: 1s"}})
+	l := e2e.Prepare(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, Include: []string{topic}, Limits: []string{"drain_timeout: 1s"}})
 	verb := []string{"check"}
 	says := func(code int, texts ...string) {
 		t.Helper()

@@ -50,7 +50,7 @@ func TestClientsKeepTheirIdentity(t *testing.T) {
 	ca.Files(t, dir, "own", "lockstep")
 	ca.Files(t, dir, "server", "server", "127.0.0.1")
 	atSource := "own"
-	l := e2e.Start(t, &binary, e2e.Setup{Front: true, Config: func(bootstrap string) string {
+	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.BareSource, Front: true, Config: func(bootstrap string) string {
 		return strings.ReplaceAll(fmt.Sprintf(`listeners:
   - address: %s
     broker_ports: %s

@@ -113,7 +113,7 @@ func runIncident(t *testing.T, in incident, acks string) {
 	ctx := withTimeout(t, 5*time.Minute)
 	var src, dst *testkafka.Cluster
 	if in.source == 0 {
-		src = kafka.Source(t)
+		src = sharedSource(t)
 	} else {
 		src = testkafka.Start(t, testkafka.Options{Name: "source", Brokers: in.source})
 	}
@@ -142,12 +142,9 @@ func runIncident(t *testing.T, in incident, acks string) {
 	t.Logf("%d records acknowledged, %d shown (aborted ones are not)", n, shown)
 	require.Positive(t, shown)
 
-	// And once more by a Lockstep that knows nothing but what it finds in the destination.
+	// And once more by a Lockstep that knows nothing but what it finds in the clusters.
 	l.Restart()
-	l.WaitCaughtUp(ctx, topic, incidentPartitions)
-	for p := range int32(incidentPartitions) {
-		l.CompareRaw(ctx, topic, p)
-	}
+	sameAfterASwitch(ctx, t, e2e.Fleet{l}, topic, incidentPartitions)
 }
 
 // A source that is gone takes nothing away from the readers, and mirroring goes on when it is back.
@@ -157,7 +154,7 @@ func TestSourceGone(t *testing.T) {
 	k, err := content.Get("codecs")
 	require.NoError(t, err)
 	require.NoError(t, k.Fill(ctx, src, "gone"))
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"gone"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{"gone"}})
 	l.WaitCaughtUp(ctx, "gone", 1)
 	want := l.CompareRaw(ctx, "gone", 0)
 	require.NoError(t, src.Kill(1))

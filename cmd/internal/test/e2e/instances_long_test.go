@@ -5,7 +5,6 @@ package e2e_test
 import (
 	"context"
 	"fmt"
-	"net"
 	"strings"
 	"testing"
 	"time"
@@ -29,8 +28,9 @@ import (
 func TestTwoInstances(t *testing.T) {
 	const topic, partitions = "shared", 8
 	ctx := withTimeout(t, 3*time.Minute)
-	src := kafka.Source(t)
-	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Props: map[string]string{"group.min.session.timeout.ms": "1000"}})
+	short := map[string]string{"group.min.session.timeout.ms": "1000"} // for the instances' session of 3 s
+	src := testkafka.Start(t, testkafka.Options{Name: "source", Props: short})
+	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Props: short})
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, partitions, nil))
 	traffic := e2e.StartTraffic(t, src, topic, partitions)
 	f := e2e.StartFleet(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, SessionTimeout: "3s"}, 2)
@@ -52,8 +52,9 @@ func TestTwoInstances(t *testing.T) {
 	t.Logf("revived: spread again after %v", f.WaitSpread(ctx, topic, partitions))
 
 	n := traffic.Stop(t)
-	t.Logf("%d records acknowledged, %d shown", n, sameEverywhere(ctx, t, f, topic, partitions))
+	t.Logf("%d records acknowledged, %d shown", n, sameAfterASwitch(ctx, t, f, topic, partitions))
 	for _, l := range f {
+		l = l.AtFront()
 		want := l.CompareRaw(ctx, topic, 0)
 		l.CompareClient(ctx, clients.Readers()[2], clients.Read{Topic: topic, Isolation: oracle.ReadUncommitted}, want)
 	}
@@ -136,7 +137,7 @@ func within(t *testing.T, what string, took, limit time.Duration) {
 func TestInstances(t *testing.T) {
 	const topic, partitions, session = "scaled", 24, 10 * time.Second
 	ctx := withTimeout(t, 10*time.Minute)
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := sharedSource(t), destination(t, 1)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, partitions, nil))
 	traffic := e2e.StartTraffic(t, src, topic, partitions)
 	f := e2e.PrepareFleet(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, SessionTimeout: session.String()}, 3)
@@ -204,14 +205,14 @@ func TestInstances(t *testing.T) {
 	})
 	f.WaitSpread(ctx, topic, partitions)
 	n := traffic.Stop(t)
-	t.Logf("%d records acknowledged, %d shown", n, sameEverywhere(ctx, t, f, topic, partitions))
+	t.Logf("%d records acknowledged, %d shown", n, sameAfterASwitch(ctx, t, f, topic, partitions))
 }
 
 // LA-07: a destination broker is gone for 30 s: the partitions go on when others lead them.
 func TestDestinationBrokerGone(t *testing.T) {
 	const topic, partitions = "outage", 6
 	ctx := withTimeout(t, 6*time.Minute)
-	src := kafka.Source(t)
+	src := sharedSource(t)
 	dst := destination(t, 3)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, partitions, nil))
 	traffic := e2e.StartTraffic(t, src, topic, partitions)
@@ -237,13 +238,13 @@ func TestDestinationBrokerGone(t *testing.T) {
 		require.NoError(t, waitInSync(ctx, dst))
 	}
 	traffic.Stop(t)
-	sameEverywhere(ctx, t, f, topic, partitions)
+	sameAfterASwitch(ctx, t, f, topic, partitions)
 }
 
 // RO-03: instances are killed in turn while topics are discovered: all of them are created and mirrored.
 func TestKilledInDiscovery(t *testing.T) {
 	ctx := withTimeout(t, 6*time.Minute)
-	src, dst := kafka.Source(t), sharedDestination(t)
+	src, dst := sharedSource(t), sharedDestination(t)
 	f := e2e.StartFleet(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"found-.*"}}, 2)
 	var names []string
 	for round := range 8 {
@@ -259,8 +260,7 @@ func TestKilledInDiscovery(t *testing.T) {
 	}
 	for _, name := range names {
 		f[0].WaitCaughtUp(ctx, name, 2)
-		f[1].WaitCaughtUp(ctx, name, 2) // its view may be a little behind
-		f[1].CompareRaw(ctx, name, 1)
+		f[0].CompareRaw(ctx, name, 1)
 	}
 }
 
@@ -278,12 +278,7 @@ func TestLinkFlaps(t *testing.T) {
 	_, err = way.Listen(t, ports.Addr(0), ports.Addr(1))
 	require.NoError(t, err)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, partitions, nil))
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Config: func(bootstrap string) string {
-		_, port, _ := net.SplitHostPort(bootstrap)
-		return fmt.Sprintf("listeners:\n  - address: %s\n    broker_ports: %s\ndestination:\n  bootstrap: [%s]\n"+
-			"mirrors:\n  - name: dc1\n    source:\n      bootstrap: [%s]\n    topics:\n      include: [%s]\n    metadata_refresh: 1s\n    retry_backoff_max: 2s\n",
-			bootstrap, portRange(port), dst.Bootstrap(), ports.Addr(0), topic)
-	}})
+	l := e2e.Start(t, &binary, e2e.Setup{Source: src, SourceBootstrap: ports.Addr(0), Destination: dst, Include: []string{topic}})
 	l.WaitState(ctx, topic, partitions, "MIRRORING")
 	backoff.Sleep(ctx, 6*time.Second) // checkpoints
 	adm := admin(t, dst)
@@ -307,7 +302,7 @@ func TestLinkFlaps(t *testing.T) {
 	}
 	for p := range int32(20) {
 		until(ctx, t, "mirroring goes on", func() bool {
-			end, err := oracle.ListOffset(ctx, l.Bootstrap(), topic, p*50, oracle.ReadCommitted, oracle.Latest)
+			end, err := oracle.ListOffset(ctx, l.Copy(), topic, p*50, oracle.ReadCommitted, oracle.Latest)
 			return err == nil && end.Offset == 1
 		})
 	}
@@ -328,9 +323,15 @@ func TestLinkFlaps(t *testing.T) {
 	}
 }
 
-// portRange: the harness's block: bootstrap, admin, then brokers.
-func portRange(bootstrap string) string {
-	var n int
-	_, _ = fmt.Sscan(bootstrap, &n)
-	return fmt.Sprintf("%d-%d", n+2, n+15)
+// sameAfterASwitch compares the copy with the source, and then what each instance shows of it after a switch. It returns
+// the number of records.
+func sameAfterASwitch(ctx context.Context, t *testing.T, f e2e.Fleet, topic string, partitions int32) int {
+	t.Helper()
+	sameEverywhere(ctx, t, f[:1], topic, partitions)
+	f[0].Switch(ctx, "--to", e2e.Standby)
+	var fronts e2e.Fleet
+	for _, l := range f {
+		fronts = append(fronts, l.AtFront())
+	}
+	return sameEverywhere(ctx, t, fronts, topic, partitions)
 }

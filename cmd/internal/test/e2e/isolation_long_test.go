@@ -24,7 +24,7 @@ import (
 // go on, and it comes back when Lockstep has set the source's setting again (DU-05, ME-07).
 func TestOneFailingPartitionOfHundreds(t *testing.T) {
 	ctx := withTimeout(t, 4*time.Minute)
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := sharedSource(t), destination(t, 1)
 	const topic, partitions, bad = "isolated", 300, 123
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, partitions, nil))
 	cl := groupClient(t, src.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
@@ -81,7 +81,7 @@ func TestOneFailingPartitionOfHundreds(t *testing.T) {
 			want = 2 + tries
 		}
 		require.Eventually(t, func() bool {
-			end, err := oracle.ListOffset(ctx, l.Bootstrap(), topic, p, oracle.ReadUncommitted, oracle.Latest)
+			end, err := oracle.ListOffset(ctx, l.Copy(), topic, p, oracle.ReadUncommitted, oracle.Latest)
 			return err == nil && end.Offset == int64(want)
 		}, time.Minute, 100*time.Millisecond)
 		require.Len(t, l.CompareRaw(ctx, topic, p), want)

@@ -59,7 +59,7 @@ func TestKerberos(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(front.Release)
 	service := "kafka/lockstep.test"
-	l := e2e.Prepare(t, &binary, e2e.Setup{Source: src, Destination: dst, Config: func(bootstrap string) string {
+	l := e2e.Prepare(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Config: func(bootstrap string) string {
 		return fmt.Sprintf(`listeners:
   - {address: %q, advertised_host: lockstep.test, broker_ports: %s}
   - {address: %q, advertised_host: lockstep.test, broker_ports: %s, cutover: dc1}

@@ -101,7 +101,7 @@ func TestBothCleaners(t *testing.T) {
 			until(ctx, t, "both cleaners have passed", func() bool {
 				var err, err2 error
 				want, err = oracle.Dump(ctx, src.Bootstrap(), k.topic, 0, oracle.ReadCommitted)
-				got, err2 = oracle.Dump(ctx, l.Bootstrap(), k.topic, 0, oracle.ReadCommitted)
+				got, err2 = oracle.Dump(ctx, l.Copy(), k.topic, 0, oracle.ReadCommitted)
 				if err != nil || err2 != nil || len(want) == 0 || strings.HasPrefix(string(want[0].Key), "old") {
 					return false
 				}
@@ -164,7 +164,7 @@ func TestRetentionAndPosition(t *testing.T) {
 	}
 	l.Restart()
 	l.WaitCaughtUp(ctx, "expire", 1)
-	end, err := oracle.ListOffset(ctx, l.Bootstrap(), "expire", 0, oracle.ReadCommitted, oracle.Latest)
+	end, err := oracle.ListOffset(ctx, l.Copy(), "expire", 0, oracle.ReadCommitted, oracle.Latest)
 	require.NoError(t, err)
 	require.EqualValues(t, 20, end.Offset)
 	require.NoError(t, content.SetConfig(ctx, src.Bootstrap(), "expire", "retention.ms", "-1"))
@@ -208,7 +208,7 @@ func TestSO07LogStartFarUp(t *testing.T) {
 	l.WaitCaughtUp(ctx, "far", 1)
 	want := l.CompareAll(ctx, "far")
 	require.Equal(t, far, want[0].Offset)
-	first, err := oracle.ListOffset(ctx, l.Bootstrap(), "far", 0, oracle.ReadCommitted, oracle.Earliest)
+	first, err := oracle.ListOffset(ctx, l.Copy(), "far", 0, oracle.ReadCommitted, oracle.Earliest)
 	require.NoError(t, err)
 	require.Equal(t, far, first.Offset)
 	physical, err := oracle.Batches(ctx, dst.Bootstrap(), "far", 0)
@@ -222,7 +222,7 @@ func TestSO07LogStartFarUp(t *testing.T) {
 func TestSchemaRegistryTopic(t *testing.T) {
 	testkafka.Require(t, "python3")
 	ctx := withTimeout(t, 4*time.Minute)
-	src, dst := kafka.Source(t), sharedDestination(t)
+	src, dst := sharedSource(t), sharedDestination(t)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), "_schemas", 1, cleaned("compact")))
 	put := func(ts int64, key, value any) {
 		k, err := json.Marshal(key)
@@ -287,7 +287,7 @@ func TestSchemaRegistryTopic(t *testing.T) {
 	want := l.CompareAll(ctx, "_schemas")
 	store := read(want)
 	for _, r := range clients.Readers() {
-		got, err := r.Read(ctx, clients.Read{Bootstrap: l.Bootstrap(), Topic: "_schemas", Isolation: oracle.ReadCommitted, Expect: len(want)})
+		got, err := r.Read(ctx, clients.Read{Bootstrap: l.Copy(), Topic: "_schemas", Isolation: oracle.ReadCommitted, Expect: len(want)})
 		require.NoError(t, err)
 		require.Equal(t, store, read(got.Recs), r.Name)
 	}
@@ -303,10 +303,10 @@ func TestSchemaRegistryTopic(t *testing.T) {
 	require.Len(t, ids, 38)
 
 	// After a failover the registry here goes on: its next id is one above.
-	l.Verb(ctx, nil, "stop", "--topic", "_schemas", "--timeout", "1m")
-	_, err := content.Produce(ctx, l.Bootstrap(), "_schemas", 0, content.BatchOfBytes(oracle.None, ts, []byte(`{"keytype":"NOOP","magic":0}`), nil))
+	failOver(ctx, t, l, e2e.Standby, "_schemas")
+	_, err := content.Produce(ctx, l.Front(), "_schemas", 0, content.BatchOfBytes(oracle.None, ts, []byte(`{"keytype":"NOOP","magic":0}`), nil))
 	require.NoError(t, err)
-	got, err := oracle.Dump(ctx, l.Bootstrap(), "_schemas", 0, oracle.ReadCommitted)
+	got, err := oracle.Dump(ctx, l.Front(), "_schemas", 0, oracle.ReadCommitted)
 	require.NoError(t, err)
 	require.Empty(t, oracle.Diff(want, got[:len(want)]))
 	require.Equal(t, want[len(want)-1].Offset+1, got[len(want)].Offset)
@@ -366,7 +366,7 @@ func TestTwoThousandPartitions(t *testing.T) {
 	same := func() bool {
 		there, err := from.ListEndOffsets(ctx, "wide")
 		require.NoError(t, err)
-		pcl, err := kgo.NewClient(kgo.SeedBrokers(l.Bootstrap()))
+		pcl, err := kgo.NewClient(kgo.SeedBrokers(l.Copy()))
 		require.NoError(t, err)
 		defer pcl.Close()
 		here, err := kadm.NewClient(pcl).ListEndOffsets(ctx, "wide")
@@ -409,5 +409,5 @@ func TestTwoThousandPartitions(t *testing.T) {
 		t.Logf("read %d records from %s in %.1fs", len(out), bootstrap, time.Since(began).Seconds())
 		return out
 	}
-	require.Equal(t, read(src.Bootstrap()), read(l.Bootstrap()))
+	require.Equal(t, read(src.Bootstrap()), read(l.Copy()))
 }

@@ -16,9 +16,9 @@ import (
 
 // Two transactions are open at the stop. The source aborts one, which loses nothing, and commits the other.
 func TestAnAbortAfterTheStopIsNotLate(t *testing.T) {
-	ctx, src := withTimeout(t, 2*time.Minute), kafka.Source(t)
+	ctx, src, dst := withTimeout(t, 2*time.Minute), sharedSource(t), destination(t, 1)
 	topics := []string{"ends-in-abort", "ends-in-commit"}
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: destination(t, 1), Include: topics})
+	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: topics})
 	var open []*kgo.Client
 	for _, topic := range topics {
 		require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, nil))
@@ -29,7 +29,10 @@ func TestAnAbortAfterTheStopIsNotLate(t *testing.T) {
 		require.NoError(t, moveClient(t, src.Bootstrap()).ProduceSync(ctx, &kgo.Record{Topic: topic}).FirstErr())
 		open = append(open, cl)
 	}
-	l.Verb(ctx, nil, "stop", "--mirror", "dc1", "--all", "--timeout", "120s")
+	for _, topic := range topics { // --lost doesn't catch up
+		waitSpooled(ctx, t, dst.Bootstrap(), topic, 2)
+	}
+	l.Switch(ctx, "--to", e2e.Standby, "--lost")
 
 	require.NoError(t, open[0].EndTransaction(ctx, kgo.TryAbort))
 	for end(ctx, t, src.Bootstrap(), topics[0]) < 3 {

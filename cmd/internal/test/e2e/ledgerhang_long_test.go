@@ -18,7 +18,7 @@ import (
 func TestM19HangingLedgerTransaction(t *testing.T) {
 	const topic = "ledger-hangs"
 	ctx := withTimeout(t, time.Minute)
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := sharedSource(t), destination(t, 1)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, nil))
 	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}})
 	l.WaitState(ctx, topic, 1, "MIRRORING")

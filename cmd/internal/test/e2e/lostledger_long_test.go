@@ -39,7 +39,7 @@ func appendNumbers(ctx context.Context, t *testing.T, at, topic string, first, e
 func TestLostLedger(t *testing.T) {
 	const running, stopped, twice, compacted, aged, ordinary = "lostl-running", "lostl-stopped", "lostl-twice", "lostl-compacted", "lostl-aged", "ordinary"
 	ctx := withTimeout(t, 3*time.Minute)
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := sharedSource(t), destination(t, 1)
 	for _, topic := range []string{running, stopped, twice, aged} {
 		require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, nil))
 		appendNumbers(ctx, t, src.Bootstrap(), topic, 0, 100)
@@ -51,7 +51,7 @@ func TestLostLedger(t *testing.T) {
 	require.NoError(t, kind.Fill(ctx, src, compacted))
 	require.NoError(t, content.CreateTopic(ctx, dst.Bootstrap(), ordinary, 1, nil))
 	appendNumbers(ctx, t, dst.Bootstrap(), ordinary, 0, 3)
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"lostl-.*"}, Front: true, Limits: []string{"drain_timeout: 1s"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, Include: []string{"lostl-.*"}, Front: true, Limits: []string{"drain_timeout: 1s"}})
 	proxy, adm, dir := l.Bootstrap(), adminAt(t, dst.Bootstrap()), t.TempDir()
 	all := []string{running, stopped, twice, compacted, aged}
 	for _, topic := range all {

@@ -14,8 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
 
-// The tests of the main job on real Kafka. They share the source cluster (each with topics of its own) and the
-// binary. Each begins with a destination that has no ledger.
+// The tests of the main job on real Kafka. They share the binary, and many of them two brokers. Each begins with clusters
+// that have no ledger.
 var (
 	kafka  testkafka.Pair
 	binary e2e.Binary
@@ -33,14 +33,23 @@ func destination(t *testing.T, brokers int) *testkafka.Cluster {
 	return testkafka.Start(t, testkafka.Options{Name: "destination", Brokers: brokers})
 }
 
-// sharedDestination is an emptied broker, for a test that neither ends nor reconfigures it, and that can bear the
-// transactional ids of the tests before. Nothing else may use it until the test ends.
+// sharedSource and sharedDestination are emptied brokers, for a test that doesn't reconfigure them, and that can bear the
+// transactional ids of the tests before. Nothing else may use them until the test ends.
+func sharedSource(t *testing.T) *testkafka.Cluster {
+	t.Helper()
+	return emptied(t, kafka.Source(t), "source")
+}
+
 func sharedDestination(t *testing.T) *testkafka.Cluster {
 	t.Helper()
-	c := kafka.Destination(t)
+	return emptied(t, kafka.Destination(t), "destination")
+}
+
+func emptied(t *testing.T, c *testkafka.Cluster, name string) *testkafka.Cluster {
+	t.Helper()
 	if err := content.Wipe(t.Context(), c.Bootstrap()); err != nil {
-		t.Logf("the shared destination can't be emptied, so the test gets its own: %v", err)
-		return destination(t, 1)
+		t.Logf("the shared %s can't be emptied, so the test gets its own: %v", name, err)
+		return testkafka.Start(t, testkafka.Options{Name: name})
 	}
 	return c
 }

@@ -48,7 +48,7 @@ func TestMigrationInOneDirection(t *testing.T) {
 func newMigration(t *testing.T) *migration {
 	m := &migration{guide: &guide{t: t}, export: filepath.Join(t.TempDir(), "late.jsonl")}
 	side := func(name string) *e2e.Side {
-		return e2e.NewSide(t, &binary, name, testkafka.Start(t, testkafka.Options{Name: name, Props: map[string]string{
+		return e2e.NewSide(t, &binary, e2e.BareSource, name, testkafka.Start(t, testkafka.Options{Name: name, Props: map[string]string{
 			"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS",
 			"broker.session.timeout.ms": "30000",
 		}}))

@@ -27,7 +27,7 @@ type moveSites struct{ a, b *e2e.Side }
 func newMoveSites(t *testing.T, sourceVersion string) moveSites {
 	t.Helper()
 	site := func(name, version string) *e2e.Side {
-		return e2e.NewSide(t, &binary, name, testkafka.Start(t, testkafka.Options{Name: name, Version: version, Brokers: 1, Props: steady}))
+		return e2e.NewSide(t, &binary, e2e.TwoInstallations, name, testkafka.Start(t, testkafka.Options{Name: name, Version: version, Brokers: 1, Props: steady}))
 	}
 	s := moveSites{site("a", sourceVersion), site("b", testkafka.DefaultVersion)}
 	s.b.Mirrors("from-a", s.a.Bootstrap(), []string{"move-.*"}, "groups: {interval: 1s}")

@@ -25,8 +25,8 @@ import (
 func TestNewestKafka(t *testing.T) {
 	const topic, group = "new-codecs", "new-group"
 	ctx, topics := withTimeout(t, 3*time.Minute), []string{topic, "new-transactions", "new-compacted"}
-	a := e2e.NewSide(t, &binary, "a", testkafka.Start(t, testkafka.Options{Name: "a", Props: steady}))
-	b := e2e.NewSide(t, &binary, "b", testkafka.Start(t, testkafka.Options{Name: "b", Props: steady, Version: testkafka.NewestVersion}))
+	a := e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", testkafka.Start(t, testkafka.Options{Name: "a", Props: steady}))
+	b := e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", testkafka.Start(t, testkafka.Options{Name: "b", Props: steady, Version: testkafka.NewestVersion}))
 	fill := func(c *testkafka.Cluster, prefix string) {
 		for _, name := range []string{"codecs", "transactions", "compacted"} {
 			k, err := content.Get(name)

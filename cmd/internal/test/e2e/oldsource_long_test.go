@@ -34,7 +34,7 @@ func fromOldSource(ctx context.Context, t *testing.T, src, dst *testkafka.Cluste
 	}
 	commitOffset(ctx, t, src.Bootstrap(), "old-group", "old-codecs", 3, 0)
 	l := e2e.Start(t, &binary, e2e.Setup{
-		Source: src, Destination: dst, Include: []string{"old-.*"}, Mirror: []string{"groups:", "  interval: 1s"},
+		Older: e2e.OldSource, Source: src, Destination: dst, Include: []string{"old-.*"}, Mirror: []string{"groups:", "  interval: 1s"},
 	})
 	for _, name := range kinds {
 		l.WaitCaughtUp(ctx, "old-"+name, 1)
@@ -97,7 +97,7 @@ func TestOldSourceUncleanElection(t *testing.T) {
 			src, dst := testkafka.Start(t, testkafka.Options{Name: "source", Brokers: 3, Version: v}), destination(t, 1)
 			uncleanTopic(ctx, t, src)
 			putAll(ctx, t, src, 0, "a", 5)
-			l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{uleTopic}})
+			l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.OldSource, Source: src, Destination: dst, Include: []string{uleTopic}})
 			beforeLoss(ctx, t, src)
 			l.WaitCaughtUp(ctx, uleTopic, 1)
 			require.Len(t, l.CompareRaw(ctx, uleTopic, 0), 10)
@@ -143,7 +143,7 @@ func TestOldSourceUpgraded(t *testing.T) {
 	uncleanTopic(ctx, t, src)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), incidentTopic, incidentPartitions, nil))
 	l := e2e.Start(t, &binary, e2e.Setup{
-		Source: src, Destination: dst, Include: []string{uleTopic, incidentTopic}, Mirror: []string{"unclean_leader_election: true"},
+		Older: e2e.OldSource, Source: src, Destination: dst, Include: []string{uleTopic, incidentTopic}, Mirror: []string{"unclean_leader_election: true"},
 	})
 	traffic := e2e.StartTraffic(t, src, incidentTopic, incidentPartitions)
 	l.WaitMirroring(ctx, incidentTopic, incidentPartitions)

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -17,7 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// Side is a cluster and the Lockstep in front of it; two of them mirror one another's topics.
+// Side is a cluster and the Lockstep in front of it, in one of the older forms; two of them mirror one another's topics.
 type Side struct {
 	*Lockstep
 	Cluster *testkafka.Cluster
@@ -26,14 +25,9 @@ type Side struct {
 }
 
 // NewSide reserves ports, so that the other side can name this one, and starts nothing.
-func NewSide(t testing.TB, b *Binary, name string, c *testkafka.Cluster) *Side {
+func NewSide(t testing.TB, b *Binary, why Older, name string, c *testkafka.Cluster) *Side {
 	t.Helper()
-	dir := t.TempDir()
-	l := &Lockstep{
-		t: t, setup: Setup{Source: c, Destination: c}, program: b, ports: b.Prepare(t),
-		conf: filepath.Join(dir, "lockstep.yaml"), log: filepath.Join(dir, "lockstep-"+name+".log"),
-	}
-	t.Cleanup(l.finish)
+	l := newLockstep(t, b, Setup{Source: c, Destination: c, Older: why}, "lockstep-"+name+".log")
 	return &Side{Lockstep: l, Cluster: c, name: name}
 }
 
@@ -147,7 +141,18 @@ type Held struct {
 // Describe asks the admin API for a topic's partitions; none when the topic is not mirrored.
 func (l *Lockstep) Describe(ctx context.Context, topic string) []PartitionStatus {
 	l.t.Helper()
-	code, body, err := l.Get(ctx, "/v1/partitions?topic="+topic)
+	return l.describe(ctx, "topic="+topic)
+}
+
+// DescribeAt is Describe for one of two clusters. Describe takes the one without clients.
+func (l *Lockstep) DescribeAt(ctx context.Context, cluster, topic string) []PartitionStatus {
+	l.t.Helper()
+	return l.describe(ctx, "cluster="+cluster+"&topic="+topic)
+}
+
+func (l *Lockstep) describe(ctx context.Context, query string) []PartitionStatus {
+	l.t.Helper()
+	code, body, err := l.Get(ctx, "/v1/partitions?"+query)
 	if err != nil || code != 200 {
 		return nil
 	}

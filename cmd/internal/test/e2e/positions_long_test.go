@@ -21,7 +21,7 @@ import (
 // Records that come while the mirror runs, with leader changes of the source between them.
 func TestNewRecordsAndEpochs(t *testing.T) {
 	testkafka.Require(t, "python3")
-	src, dst := kafka.Source(t), sharedDestination(t)
+	src, dst := sharedSource(t), sharedDestination(t)
 	ctx := withTimeout(t, 4*time.Minute)
 	k, err := content.Get("epochs")
 	require.NoError(t, err)
@@ -31,7 +31,7 @@ func TestNewRecordsAndEpochs(t *testing.T) {
 	want := l.CompareAll(ctx, "live-epochs")
 
 	// The leader epoch shown is never behind the records': consumers would ask for metadata for ever.
-	meta, err := oracle.Lookup(ctx, l.Bootstrap(), "live-epochs", 0)
+	meta, err := oracle.Lookup(ctx, l.Copy(), "live-epochs", 0)
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, meta.Epoch, want[len(want)-1].LeaderEpoch)
 
@@ -39,7 +39,7 @@ func TestNewRecordsAndEpochs(t *testing.T) {
 	chain := chainOf(want)
 	end := want[len(want)-1].Offset + 1
 	for e := int32(0); e <= chain[len(chain)-1].epoch; e++ {
-		gotE, gotO, err := oracle.EndOffsetFor(ctx, l.Bootstrap(), "live-epochs", 0, e)
+		gotE, gotO, err := oracle.EndOffsetFor(ctx, l.Copy(), "live-epochs", 0, e)
 		require.NoError(t, err)
 		wantE, wantO := endOffsetFor(chain, e, end)
 		require.Equal(t, [2]int64{int64(wantE), wantO}, [2]int64{int64(gotE), gotO}, "epoch %d of %v", e, chain)
@@ -58,7 +58,7 @@ func TestNewRecordsAndEpochs(t *testing.T) {
 		read.Bootstrap = src.Bootstrap()
 		direct, err := clients.JavaRead(ctx, read)
 		require.NoError(t, err)
-		read.Bootstrap = l.Bootstrap()
+		read.Bootstrap = l.Copy()
 		proxied, err := clients.JavaRead(ctx, read)
 		require.NoError(t, err)
 		wantM, wantCut := direct.Find("truncation", 0)
@@ -105,7 +105,7 @@ func endOffsetFor(chain []epochStart, e int32, end int64) (int32, int64) {
 // From the middle of a batch, from a timestamp, in a group that commits and resumes; and the lag tool agrees.
 func TestPositionsAndGroups(t *testing.T) {
 	testkafka.Require(t, "python3")
-	src, dst := kafka.Source(t), sharedDestination(t)
+	src, dst := sharedSource(t), sharedDestination(t)
 	ctx := withTimeout(t, 5*time.Minute)
 	const topic = "positions"
 	k, err := content.Get("log-start")
@@ -113,6 +113,8 @@ func TestPositionsAndGroups(t *testing.T) {
 	require.NoError(t, k.Fill(ctx, src, topic))
 	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}})
 	l.WaitCaughtUp(ctx, topic, 1)
+	l.Switch(ctx, "--to", e2e.Standby)
+	l = l.AtFront()
 	all := l.CompareRaw(ctx, topic, 0)
 	from := func(offset int64) []oracle.Rec { return all[offset-all[0].Offset:] }
 	for _, iso := range []oracle.Isolation{oracle.ReadUncommitted, oracle.ReadCommitted} {
@@ -162,7 +164,7 @@ func lagColumns(t *testing.T, out, topic string) (current, end, lag string) {
 // All kinds of ListOffsets, by Java's Admin, at both isolation levels: the first *shown* record of a time, the
 // largest timestamp shown, virtual start and end.
 func TestListOffsets(t *testing.T) {
-	src, dst := kafka.Source(t), sharedDestination(t)
+	src, dst := sharedSource(t), sharedDestination(t)
 	ctx := withTimeout(t, 4*time.Minute)
 	kinds := []string{"timestamps", "transactions", "log-start", "log-append", "all-deleted"}
 	for _, name := range kinds {
@@ -195,7 +197,7 @@ func TestListOffsets(t *testing.T) {
 				}
 			}
 		}
-		got, err := clients.JavaOffsets(ctx, l.Bootstrap(), topic, 1, times...)
+		got, err := clients.JavaOffsets(ctx, l.Copy(), topic, 1, times...)
 		require.NoError(t, err)
 		for _, m := range got {
 			w, ok := want[m.Spec]

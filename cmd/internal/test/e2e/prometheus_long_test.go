@@ -32,7 +32,7 @@ type watchedSite struct {
 
 // watchSite returns when the topics are mirrored and no alert fires.
 func watchSite(t *testing.T, src, dst *testkafka.Cluster, topics ...string) watchedSite {
-	side := e2e.NewSide(t, &binary, "watched", dst)
+	side := e2e.NewSide(t, &binary, e2e.WithoutFront, "watched", dst)
 	side.Mirrors("dc1", src.Bootstrap(), []string{"watched-.*"}, "groups: {include: [watched], interval: 1s}", "acls: {enabled: false}", "spool_max_bytes: 1MiB")
 	s := watchedSite{stopSite{side.Lockstep, t, withTimeout(t, 3*time.Minute), src, dst}, side, testprometheus.Start(t, strings.TrimPrefix(side.Admin(), "http://"))}
 	for _, topic := range topics {
@@ -87,7 +87,7 @@ func (s watchedSite) deleteRecords(c *testkafka.Cluster, topic string, below int
 func TestPrometheus(t *testing.T) {
 	const paused, stopped, bypassed, replaced = "watched-paused", "watched-stopped", "watched-bypassed", "watched-replaced"
 	testkafka.Require(t, "promtool")
-	s := watchSite(t, kafka.Source(t), destination(t, 1), paused, stopped, bypassed, replaced)
+	s := watchSite(t, sharedSource(t), destination(t, 1), paused, stopped, bypassed, replaced)
 	s.shows("Records not here", "0")
 	s.shows("Topics that can't be mirrored", "0")
 

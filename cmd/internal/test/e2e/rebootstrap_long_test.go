@@ -21,9 +21,9 @@ import (
 // docs/reference/clients.md says of it.
 func TestRebootstrap(t *testing.T) {
 	ctx := withTimeout(t, 6*time.Minute)
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := sharedSource(t), destination(t, 1)
 	require.NoError(t, content.CreateTopic(ctx, dst.Bootstrap(), "plain", 1, map[string]string{"retention.ms": "-1"}))
-	f := e2e.PrepareFleet(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"mirrored-.*"}, Limits: []string{"drain_timeout: 5s"}}, 2)
+	f := e2e.PrepareFleet(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{"mirrored-.*"}, Limits: []string{"drain_timeout: 5s"}}, 2)
 	f[0].Launch()
 
 	const n = 20

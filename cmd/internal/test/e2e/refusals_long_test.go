@@ -19,12 +19,12 @@ import (
 // and state; every other topic passes untouched.
 func TestWritesRefusedOnMirrorTopics(t *testing.T) {
 	testkafka.Require(t, "python3")
-	src, dst := kafka.Source(t), sharedDestination(t)
+	src, dst := sharedSource(t), sharedDestination(t)
 	ctx := withTimeout(t, 3*time.Minute)
 	k, err := content.Get("values")
 	require.NoError(t, err)
 	require.NoError(t, k.Fill(ctx, src, "refused"))
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"refused"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{"refused"}})
 	l.WaitCaughtUp(ctx, "refused", 1)
 
 	java, err := clients.JavaProduce(ctx, l.Bootstrap(), "refused", 0, 1)
@@ -61,7 +61,7 @@ func TestWritesRefusedOnMirrorTopics(t *testing.T) {
 
 // Who writes to the destination directly, past the proxy, is hidden from the proxy's clients.
 func TestForeignWritesAreHidden(t *testing.T) {
-	src, dst := kafka.Source(t), sharedDestination(t)
+	src, dst := sharedSource(t), sharedDestination(t)
 	ctx := withTimeout(t, 3*time.Minute)
 	k, err := content.Get("codecs")
 	require.NoError(t, err)
@@ -83,7 +83,7 @@ func TestForeignWritesAreHidden(t *testing.T) {
 
 // An open transaction on the source: nothing of it and nothing behind it is shown until it is decided.
 func TestOpenTransaction(t *testing.T) {
-	src, dst := kafka.Source(t), sharedDestination(t)
+	src, dst := sharedSource(t), sharedDestination(t)
 	ctx := withTimeout(t, 3*time.Minute)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), "open-txn", 1, nil))
 	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"open-txn"}})

@@ -56,7 +56,7 @@ func (g ghosts) send(req kmsg.Request) {
 
 func TestW16DismissMembersOfEveryKind(t *testing.T) {
 	const topic = "dismiss"
-	src := kafka.Source(t)
+	src := sharedSource(t)
 	ctx := withTimeout(t, time.Minute)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, nil))
 	cl := groupClient(t, src.Bootstrap())
@@ -107,10 +107,10 @@ func TestW16DismissMembersOfEveryKind(t *testing.T) {
 // when the command returns, and no offset of a transaction that was still open.
 func TestSwitchTakesTheLastCommits(t *testing.T) {
 	const topic, partitions = "lastcommits", 12
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := sharedSource(t), destination(t, 1)
 	ctx := withTimeout(t, 2*time.Minute)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, partitions, nil))
-	fleet := e2e.StartFleet(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, Front: true}, 2)
+	fleet := e2e.StartFleet(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}}, 2)
 	fleet.WaitSpread(ctx, topic, partitions)
 	app := groupClient(t, fleet[1].Front(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	var rounds atomic.Int64
@@ -135,9 +135,9 @@ func TestSwitchTakesTheLastCommits(t *testing.T) {
 	})
 	g.classic(topic+"2", topic, nil, true)
 
-	fleet[0].WaitSwitchable(ctx)
+	fleet[0].WaitSwitchable(ctx, "--to", e2e.Standby)
 	stop := keepDoing(t, 20*time.Millisecond, round)
-	fleet[1].Switch(ctx, "--abort-transactions") // the one above never ends
+	fleet[1].Switch(ctx, "--to", e2e.Standby, "--abort-transactions") // the one above never ends
 	stop()
 	selected := func(name string) bool { return strings.HasPrefix(name, topic) }
 	here, err := regroup.Committed(kadm.RequireStable(ctx), groupClient(t, dst.Bootstrap()), selected, selected)

@@ -136,7 +136,7 @@ func (s *steadyClients) knock(addr string) *heartbeat {
 func TestCleanRestart(t *testing.T) {
 	rounds, _ := strconv.Atoi(os.Getenv("LOCKSTEP_RESTARTS"))
 	rounds = max(rounds, 2)
-	src := kafka.Source(t)
+	src := sharedSource(t)
 	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Props: map[string]string{"group.initial.rebalance.delay.ms": "3000"}}) // Kafka's default
 	handover := filepath.Join(t.TempDir(), "h")
 	for _, how := range []string{"handover", "activation", "unaided"} {
@@ -146,7 +146,7 @@ func TestCleanRestart(t *testing.T) {
 			require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), mirrored, 1, nil))
 			require.NoError(t, content.CreateTopic(ctx, dst.Bootstrap(), ordinary, 1, nil))
 			require.NoError(t, content.CreateTopic(ctx, dst.Bootstrap(), quiet, 1, nil))
-			l := e2e.Prepare(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"restart-.*"}})
+			l := e2e.Prepare(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{"restart-.*"}})
 			var sockets []*os.File
 			if how == "activation" {
 				sockets = l.HoldSockets()

@@ -25,14 +25,14 @@ import (
 // that has no partitions for a moment makes it rebalance. The mirror of another topic goes on meanwhile.
 func TestRollingRestart(t *testing.T) {
 	ctx := withTimeout(t, 8*time.Minute)
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := sharedSource(t), destination(t, 1)
 	forever := map[string]string{"retention.ms": "-1"} // put's records are old
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), "rolled-stopped", 1, forever))
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), "rolled-mirror", 4, nil))
 	require.NoError(t, content.CreateTopic(ctx, dst.Bootstrap(), "plain", 1, forever))
 	put(ctx, t, src.Bootstrap(), "rolled-stopped", 0, "mirrored")
 	put(ctx, t, dst.Bootstrap(), "plain", 0, "first")
-	f := e2e.StartFleet(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"rolled-.*"}, Limits: []string{"drain_timeout: 10s"}}, 2)
+	f := e2e.StartFleet(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{"rolled-.*"}, Limits: []string{"drain_timeout: 10s"}}, 2)
 	f[0].WaitCaughtUp(ctx, "rolled-stopped", 1)
 	stop(ctx, t, f[1], "rolled-stopped")
 	traffic := e2e.StartTraffic(t, src, "rolled-mirror", 4)

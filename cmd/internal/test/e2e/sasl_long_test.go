@@ -144,7 +144,7 @@ func startSecured(ctx context.Context, t *testing.T, topics ...string) *secured 
 	s.ca.Files(t, s.dir, "server", "lockstep", "127.0.0.1")
 	tlstest.Write(t, filepath.Join(s.dir, "password"), []byte(lockstepPassword+"\n"))
 	tlstest.Write(t, filepath.Join(s.dir, "secret"), []byte(lockstepSecret+"\n"))
-	s.l = e2e.Start(t, &binary, e2e.Setup{Source: s.src, Destination: s.dst, Config: func(bootstrap string) string {
+	s.l = e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: s.src, Destination: s.dst, Config: func(bootstrap string) string {
 		s.addr = bootstrap
 		_, port, err := net.SplitHostPort(bootstrap)
 		require.NoError(t, err)
@@ -369,14 +369,15 @@ func TestOwnMechanismsRenew(t *testing.T) {
 			token()
 			l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Config: func(bootstrap string) string {
 				return strings.ReplaceAll(fmt.Sprintf(`listeners: [{address: %q, broker_ports: %s}]
-destination: {bootstrap: [%q], tls: {enabled: true, ca_file: DIR/ca.pem}, sasl: %s}
+clusters:
+  - {name: primary, bootstrap: [%q], tls: {enabled: true, ca_file: DIR/ca.pem}, sasl: %s}
+  - {name: standby, bootstrap: [%q], tls: {enabled: true, ca_file: DIR/ca.pem}, sasl: %s}
 mirrors:
   - name: dc1
-    source: {bootstrap: [%q], tls: {enabled: true, ca_file: DIR/ca.pem}, sasl: %s}
     topics: {include: [%q]}
     metadata_refresh: 1s
     groups: {interval: 2s}
-`, bootstrap, brokerPorts(t, bootstrap), dstAddr, x.sasl, srcAddr, x.sasl, topic), "DIR", dir)
+`, bootstrap, brokerPorts(t, bootstrap), srcAddr, x.sasl, dstAddr, x.sasl, topic), "DIR", dir)
 			}})
 			renewing, stop := context.WithCancel(ctx)
 			var wg sync.WaitGroup

@@ -68,7 +68,7 @@ func (s service) asDestination(ctx context.Context, t *testing.T, src *testkafka
 		topics = append(topics, s.mirror+"-compacted")
 		require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topics[1], 1, map[string]string{"cleanup.policy": "compact", "max.message.bytes": "3670016", "min.cleanable.dirty.ratio": "0.2"}))
 	}
-	l := e2e.Prepare(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: topics, Limits: []string{"drain_timeout: 1s"}})
+	l := e2e.Prepare(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, Include: topics, Limits: []string{"drain_timeout: 1s"}})
 	check := func(code int, text string, include []string, lines ...string) {
 		t.Helper()
 		l.Reconfigure(func(c *e2e.Setup) { c.Include, c.Mirror = include, lines })

@@ -64,7 +64,7 @@ func setShare(ctx context.Context, t *testing.T, c *testkafka.Cluster, group, to
 // Share groups: where they start follows the source, and a group reads on at the destination's brokers with the very
 // record that was next. The topic begins at an offset above 0, so that here and there are different places.
 func TestShareGroupsFollow(t *testing.T) {
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := sharedSource(t), destination(t, 1)
 	ctx := withTimeout(t, 3*time.Minute)
 	const topic = "dealt"
 	k, err := content.Get("log-start")

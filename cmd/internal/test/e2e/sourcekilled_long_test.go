@@ -47,7 +47,7 @@ func TestSourceKilledAtRandom(t *testing.T) {
 	rounds, err := strconv.Atoi(cmp.Or(os.Getenv("LOCKSTEP_FAILOVER_ROUNDS"), "50"))
 	require.NoError(t, err)
 	src, dst := testkafka.Start(t, testkafka.Options{Name: "source"}), destination(t, 1)
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"killed-.*"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, Include: []string{"killed-.*"}})
 	var sum killedFigures
 	for i := range rounds {
 		t.Run(fmt.Sprint("round", i+1), func(t *testing.T) {

@@ -22,7 +22,7 @@ func TestFrontRestartsWhileTheStandbyIsDown(t *testing.T) {
 	src := testkafka.Start(t, testkafka.Options{Name: "primary", Props: steady})
 	dst := testkafka.Start(t, testkafka.Options{Name: "standby", Props: steady})
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, kept()))
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, Front: true})
+	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.BareSource, Source: src, Destination: dst, Include: []string{topic}, Front: true})
 	put(ctx, t, l.Front(), topic, 0, "before")
 	l.WaitState(ctx, topic, 1, "MIRRORING")
 

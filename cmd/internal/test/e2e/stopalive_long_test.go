@@ -100,7 +100,7 @@ func TestLateEndsWithFailback(t *testing.T) {
 	const topic = "s-back"
 	s := stopSite{t: t, ctx: withTimeout(t, 4*time.Minute), src: testkafka.Start(t, testkafka.Options{Name: "source"}), dst: destination(t, 1)}
 	s.create(topic, 1, 3, nil)
-	a, b := e2e.NewSide(t, &binary, "a", s.src), e2e.NewSide(t, &binary, "b", s.dst)
+	a, b := e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", s.src), e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", s.dst)
 	a.Up()
 	b.Mirrors("dc1", a.Bootstrap(), []string{topic})
 	b.Up()
@@ -134,7 +134,7 @@ func TestLateBelowTheStop(t *testing.T) {
 	ctx := withTimeout(t, 4*time.Minute)
 	s := stopSite{t: t, ctx: ctx, src: uleSource(ctx, t), dst: destination(t, 1)}
 	putAll(ctx, t, s.src, 0, "a", 5)
-	s.Lockstep = e2e.Start(t, &binary, e2e.Setup{Source: s.src, Destination: s.dst, Include: []string{uleTopic}})
+	s.Lockstep = e2e.Start(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: s.src, Destination: s.dst, Include: []string{uleTopic}})
 	beforeLoss(ctx, t, s.src)
 	s.WaitCaughtUp(ctx, uleTopic, 1)
 	require.EqualValues(t, 10, s.report("--all").Partitions[0].Left.Offset)

@@ -55,7 +55,7 @@ func TestKilledWhileStopping(t *testing.T) {
 			}
 		}
 	}
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, DestinationBootstrap: addr, Include: []string{"stopped-.*"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, DestinationBootstrap: addr, Include: []string{"stopped-.*"}})
 	for n := range most {
 		for kind := range stopKinds {
 			l.WaitCaughtUp(ctx, name(n, kind), 1)
@@ -123,7 +123,7 @@ func TestStopWithoutSourceAndBroker(t *testing.T) {
 			require.NoError(t, err)
 		}
 	}
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"replication_factor: 3"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"replication_factor: 3"}})
 	l.WaitCaughtUp(ctx, topic, 3)
 	// Partition 0 goes on on the source while it is paused: neither its records nor its new end are known here.
 	l.Verb(ctx, nil, "pause", "--topic", topic)

@@ -32,7 +32,7 @@ type stopSite struct {
 
 // launch starts an instance.
 func (s stopSite) launch(name string, lines ...string) stopSite {
-	side := e2e.NewSide(s.t, &binary, name, s.dst)
+	side := e2e.NewSide(s.t, &binary, e2e.WithoutFront, name, s.dst)
 	side.Mirrors("dc1", s.src.Bootstrap(), []string{"s-.*"}, lines...)
 	side.ReplaceConfig("metadata_refresh: 500ms", "metadata_refresh: 1h")
 	side.Up()

@@ -4,8 +4,8 @@ package e2e_test
 
 import (
 	"context"
-	"crypto/tls"
 	_ "embed"
+	"crypto/tls"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -110,8 +110,8 @@ func newAppsSite(ctx context.Context, t *testing.T, built *e2e.Binary) *appsSite
 		require.NoError(t, err)
 	}
 	s.old = old
-	s.a = e2e.Prepare(t, built, e2e.Setup{Source: fresh, Destination: old, Instance: "peer"})
-	s.b = e2e.Prepare(t, built, e2e.Setup{Source: old, Destination: fresh, Front: true})
+	s.a = e2e.Prepare(t, built, e2e.Setup{Older: e2e.TwoInstallations, Source: fresh, Destination: old, Instance: "peer"})
+	s.b = e2e.Prepare(t, built, e2e.Setup{Older: e2e.TwoInstallations, Source: old, Destination: fresh, Front: true})
 	listener := func(address string, skip uint16, more string) string {
 		port := netip.MustParseAddrPort(address).Port()
 		return fmt.Sprintf("  - {address: %q, broker_ports: %d-%d, tls: {enabled: true, cert_file: DIR/server.crt, key_file: DIR/server.key}%s}\n", address, port+skip, port+15, more)

@@ -34,7 +34,7 @@ func TestCrowdOfOtherRoles(t *testing.T) {
 func TestCrowdW9ClosedConnections(t *testing.T) {
 	ctx := withTimeout(t, 5*time.Minute)
 	s := newCrowdSite(ctx, t, crowd.Twenty(), testkafka.Options{}, testkafka.Options{})
-	s.b.CloseAtSwitch()
+	s.setup.CloseAtSwitch = true
 	s.thereAndBack(ctx, 2)
 }
 
@@ -51,25 +51,28 @@ func TestCrowdW9ToANewerKafka(t *testing.T) {
 func TestCrowdW10FewerBrokersAndALateWayBack(t *testing.T) {
 	ctx := withTimeout(t, 5*time.Minute)
 	s := newCrowdSite(ctx, t, crowd.Twenty(), testkafka.Options{Brokers: 2}, testkafka.Options{})
-	s.begin(ctx, s.a.Cluster.Bootstrap())
+	s.setup.Older, s.setup.Front = e2e.TwoInstallations, true
+	s.begin(ctx)
 	s.move(ctx)
-	s.worksAt(ctx, s.b)
+	s.worksAt(ctx, s.setup.Destination)
 
-	s.wayBack()
-	s.b.ReplaceConfig(s.a.Cluster.Bootstrap()+"]", s.a.Bootstrap()+"]\n    "+s.a.SourceAdmin())
-	s.b.Reload()
+	peer := e2e.NewSide(t, &binary, e2e.TwoInstallations, "peer", s.setup.Source)
+	peer.Mirrors("dc1", s.l.Bootstrap(), s.Topics())
+	peer.Up()
+	s.l.Reconfigure(func(to *e2e.Setup) { to.SourceBootstrap, to.Mirror = peer.Bootstrap(), []string{peer.SourceAdmin()} })
+	s.l.Reload()
 	s.move(ctx, "--back")
-	s.worksAt(ctx, s.a)
+	s.worksAt(ctx, s.setup.Source)
 	require.NoError(t, s.verdict(ctx).Err())
 	s.namesTheLeader(ctx)
 }
 
 // namesTheLeader writes to the wrong one of two brokers. The refusal must lead to the right one, as clients see it.
-func (s crowdSite) namesTheLeader(ctx context.Context) {
+func (s *crowdSite) namesTheLeader(ctx context.Context) {
 	t, topic := s.t, s.Topics()[0]
-	want, err := oracle.Lookup(ctx, s.b.Front(), topic, 0)
+	want, err := oracle.Lookup(ctx, s.l.Front(), topic, 0)
 	require.NoError(t, err)
-	brokers, err := oracle.BrokerIDs(ctx, s.b.Front())
+	brokers, err := oracle.BrokerIDs(ctx, s.l.Front())
 	require.NoError(t, err)
 	c, err := oracle.Dial(ctx, brokers[3-want.Leader])
 	require.NoError(t, err)
@@ -91,11 +94,12 @@ func (s crowdSite) namesTheLeader(ctx context.Context) {
 func TestCrowdW11FromABareSource(t *testing.T) {
 	ctx := withTimeout(t, 4*time.Minute)
 	s := newCrowdSite(ctx, t, crowd.Twenty(), testkafka.Options{}, testkafka.Options{})
-	s.begin(ctx, s.a.Cluster.Bootstrap())
+	s.setup.Older, s.setup.Front = e2e.BareSource, true
+	s.begin(ctx)
 
-	s.b.WaitSwitchable(ctx)
+	s.l.WaitSwitchable(ctx)
 	s.Mark()
-	out, code := s.b.TrySwitch(ctx, "--max-pause", "50ms", "--force", "--json")
+	out, code := s.l.TrySwitch(ctx, "--max-pause", "50ms", "--force", "--json")
 	var report switchover.Report
 	require.NoError(t, json.Unmarshal([]byte(out), &report))
 	require.Equal(t, switchover.GivenUp, report.Outcome)
@@ -104,13 +108,13 @@ func TestCrowdW11FromABareSource(t *testing.T) {
 
 	require.NoError(t, s.Rest(ctx))
 	s.move(ctx)
-	s.joined(ctx, s.b) // so the consumers have seen the destination's higher epochs
+	s.joined(ctx, s.setup.Destination) // so the consumers have seen the destination's higher epochs
 	s.move(ctx, "--back")
 	require.NoError(t, s.Write())
-	s.worksAt(ctx, s.a)
+	s.worksAt(ctx, s.setup.Source)
 
 	s.move(ctx)
-	s.worksAt(ctx, s.b)
+	s.worksAt(ctx, s.setup.Destination)
 	v := s.verdict(ctx)
 	require.NoError(t, v.Err())
 	givenUp := v.Moves[0]
@@ -118,9 +122,9 @@ func TestCrowdW11FromABareSource(t *testing.T) {
 }
 
 // joined waits until every group has members in a cluster.
-func (s crowdSite) joined(ctx context.Context, side *e2e.Side) {
+func (s *crowdSite) joined(ctx context.Context, c *testkafka.Cluster) {
 	s.t.Helper()
-	adm := kadm.NewClient(moveClient(s.t, side.Cluster.Addr(1)))
+	adm := kadm.NewClient(moveClient(s.t, c.Addr(1)))
 	require.EventuallyWithT(s.t, func(t *assert.CollectT) {
 		stable, err := adm.ListGroups(ctx, "Stable")
 		require.NoError(t, err)
@@ -132,14 +136,14 @@ func (s crowdSite) joined(ctx context.Context, side *e2e.Side) {
 func TestCrowdSourceLost(t *testing.T) {
 	ctx := withTimeout(t, 4*time.Minute)
 	s := newCrowdSite(ctx, t, crowd.Twenty(), testkafka.Options{}, testkafka.Options{})
-	s.begin(ctx, s.a.Cluster.Bootstrap())
+	s.begin(ctx)
 	require.NoError(t, s.verdict(ctx).Err())
-	s.same(ctx, s.b.Bootstrap(), s.a.Cluster.Bootstrap())
+	s.same(ctx, s.l.Copy(), s.setup.Source.Bootstrap())
 
-	require.NoError(t, s.a.Cluster.Kill(1))
+	require.NoError(t, s.setup.Source.Kill(1))
 	require.NoError(t, s.Write())
-	s.move(ctx, "--source-lost")
-	s.worksAt(ctx, s.b)
+	s.move(ctx, "--to", e2e.Standby, "--lost")
+	s.worksAt(ctx, s.setup.Destination)
 	v := s.verdict(ctx)
 	delete(v.Faults, crowd.Rewound) // the source may have died with commits that were not synced yet
 	// sarama gives a request up after three retries, 100 ms apart, so its application notices every outage.
@@ -161,8 +165,6 @@ func busyProducers(t *testing.T, closes bool, roundTrips int) {
 	}
 	clients = append(clients, crowd.Client{Library: crowd.Java, Role: crowd.Classic})
 	s := newCrowdSite(ctx, t, clients, two, two, func(o *crowd.Options) { o.Partitions, o.Tick = 8, 20*time.Millisecond })
-	if closes {
-		s.b.CloseAtSwitch()
-	}
+	s.setup.CloseAtSwitch = closes
 	s.thereAndBack(ctx, roundTrips)
 }

@@ -113,9 +113,9 @@ func TestW13W15SwitchBesideOthers(t *testing.T) {
 	for _, name := range []string{topic, other} {
 		require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), name, 1, nil))
 	}
-	b, c := e2e.NewSide(t, &binary, "b", destination(t, 1)), e2e.NewSide(t, &binary, "c", destination(t, 1))
+	b, c := e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", destination(t, 1)), e2e.NewSide(t, &binary, e2e.TwoInstallations, "c", destination(t, 1))
 	b.AddFront("dc1")
-	a := e2e.NewSide(t, &binary, "a", src)
+	a := e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", src)
 	a.Mirrors("dc1", b.Bootstrap(), []string{topic})
 	b.Mirrors("dc1", a.Bootstrap(), []string{topic}, fmt.Sprintf("source_admin: {address: %q}", refusingHeldOnce(t, a.Admin())))
 	b.Mirrors("other", a.Bootstrap(), []string{other})
@@ -157,9 +157,9 @@ func TestW12W13SwitchWithFaults(t *testing.T) {
 	old := testkafka.Start(t, testkafka.Options{Name: "old", Brokers: 2, Props: props})
 	dst := testkafka.Start(t, testkafka.Options{Name: "new", Brokers: 2, Props: props})
 	require.NoError(t, content.CreateTopic(ctx, old.Bootstrap(), topic, partitions, nil))
-	peer := e2e.NewSide(t, &binary, "peer", old)
+	peer := e2e.NewSide(t, &binary, e2e.TwoInstallations, "peer", old)
 	f := e2e.PrepareFleet(t, &binary, e2e.Setup{
-		Source: old, SourceBootstrap: peer.Bootstrap(), Destination: dst, Include: []string{topic},
+		Older: e2e.TwoInstallations, Source: old, SourceBootstrap: peer.Bootstrap(), Destination: dst, Include: []string{topic},
 		Front: true, SessionTimeout: "4s", Mirror: []string{peer.SourceAdmin()},
 	}, 2)
 	peer.Mirrors("dc1", f.Bootstrap(), []string{topic})

@@ -30,7 +30,7 @@ func TestW5W16ProducersGoOnAndZombiesDont(t *testing.T) {
 	src := testkafka.Start(t, testkafka.Options{Name: "old", Props: steady})
 	dst := testkafka.Start(t, testkafka.Options{Name: "new", Brokers: 2, Props: steady})
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, partitions, nil))
-	setup := e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, Front: true}
+	setup := e2e.Setup{Older: e2e.BareSource, Source: src, Destination: dst, Include: []string{topic}, Front: true}
 	one := e2e.Start(t, &binary, setup)
 	setup.Instance = "two"
 	two := e2e.Start(t, &binary, setup)

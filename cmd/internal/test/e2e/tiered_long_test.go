@@ -64,14 +64,14 @@ func TestATieredSource(t *testing.T) {
 	}
 	awaitRemote(ctx, t, src, topic, 20)
 	copyInto := func(t *testing.T, dst *testkafka.Cluster) (checked, switching, status string) {
-		l := e2e.Prepare(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, Front: true})
+		l := e2e.Prepare(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}})
 		checked, code := l.CLI(ctx, "check")
 		require.Zero(t, code, checked)
 		all, _ := l.CLI(ctx, "check", "--json")
 		l.Launch()
 		l.WaitCaughtUp(ctx, topic, 1)
-		l.WaitSwitchable(ctx)
-		switching, _ = l.TrySwitch(ctx, "--check")
+		l.WaitSwitchable(ctx, "--to", e2e.Standby)
+		switching, _ = l.TrySwitch(ctx, "--to", e2e.Standby, "--check")
 		status, _ = l.CLI(ctx, "describe", "--topic", topic)
 		return checked + all, switching, status
 	}

@@ -86,9 +86,10 @@ func TestSecureListener(t *testing.T) {
     sni: {bootstrap_host: kafka.test, broker_host: "b%%d.kafka.test"}
     tls: {enabled: true, cert_file: DIR/server.crt, key_file: DIR/server.key, client_ca_file: DIR/clients-ca.pem, client_auth: required}
     broker_certificate: {cert_file: DIR/apps.crt, key_file: DIR/apps.key}
-destination:
-  bootstrap: [%s]
-  tls: {enabled: true, ca_file: DIR/ca.pem, cert_file: DIR/own.crt, key_file: DIR/own.key, min_version: 1.3}
+clusters:
+  - name: new
+    bootstrap: [%s]
+    tls: {enabled: true, ca_file: DIR/ca.pem, cert_file: DIR/own.crt, key_file: DIR/own.key, min_version: 1.3}
 `, bootstrap, secure), "DIR", dir)
 	}})
 	_, port, err := net.SplitHostPort(address)

@@ -49,7 +49,7 @@ func runLives(t *testing.T, instance string, limit time.Duration, lives []life) 
 		t.Run(x.name, func(t *testing.T) {
 			x.run(&lifeCase{
 				t: t, ctx: withTimeout(t, limit), mirror: x.name, src: src.Bootstrap(), dst: dst.Bootstrap(),
-				a: e2e.NewSide(t, &binary, instance+"-a", src), b: e2e.NewSide(t, &binary, instance+"-b", dst),
+				a: e2e.NewSide(t, &binary, e2e.WithoutFront, instance+"-a", src), b: e2e.NewSide(t, &binary, e2e.WithoutFront, instance+"-b", dst),
 			})
 		})
 	}

@@ -56,7 +56,7 @@ func TestTopicRules(t *testing.T) {
 		{"check", func(c *ruleCase, ctx context.Context) { c.beforeStart(ctx, ports.Addr(0)) }},
 	} {
 		t.Run(x.name, func(t *testing.T) {
-			side := e2e.NewSide(t, &binary, "rules", dst)
+			side := e2e.NewSide(t, &binary, e2e.WithoutFront, "rules", dst)
 			side.Mirrors(x.name, src.Bootstrap(), []string{x.name + ".*"})
 			x.run(&ruleCase{Side: side, t: t, src: src.Bootstrap(), from: admin(t, src), to: admin(t, dst)}, withTimeout(t, time.Minute))
 		})
@@ -343,7 +343,7 @@ func (c *ruleCase) beforeStart(ctx context.Context, users string) {
 	require.NotContains(t, found, "__lockstep_spool")
 
 	// The same user on the destination's side.
-	back := e2e.Prepare(t, &binary, e2e.Setup{Config: func(bootstrap string) string {
+	back := e2e.Prepare(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Config: func(bootstrap string) string {
 		return fmt.Sprintf(`listeners: [{address: %q, broker_ports: 1100-1110}]
 destination: {bootstrap: [%q], sasl: {mechanism: PLAIN, username: 007, password_env: LOCKSTEP_TEST_PASSWORD}}
 mirrors: [{name: back, source: {bootstrap: [%q]}, topics: {include: [check]}}]

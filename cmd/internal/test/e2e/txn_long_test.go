@@ -22,7 +22,7 @@ import (
 // TX-05: a transaction of 100,000 records comes at once when it is committed, behind one that was aborted; the
 // position of a group that committed inside of it, and at its end, is carried over exactly.
 func TestLargeTransaction(t *testing.T) {
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := sharedSource(t), destination(t, 1)
 	ctx := withTimeout(t, 5*time.Minute)
 	const topic, n = "txn-large", 100_000
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, nil))
@@ -51,7 +51,7 @@ func TestLargeTransaction(t *testing.T) {
 	require.Equal(t, verify.Equal, r.Outcome)
 	require.EqualValues(t, n, r.Records)
 	for _, iso := range []oracle.Isolation{oracle.ReadCommitted, oracle.ReadUncommitted} {
-		require.Len(t, values(ctx, t, l.Bootstrap(), topic, iso), n)
+		require.Len(t, values(ctx, t, l.Copy(), topic, iso), n)
 	}
 }
 
@@ -83,12 +83,12 @@ func values(ctx context.Context, t *testing.T, bootstrap, topic string, iso orac
 func waitEnd(ctx context.Context, t *testing.T, l *e2e.Lockstep, topic string, partition int32, want int64) {
 	t.Helper()
 	err := await.Poll{Every: 100 * time.Millisecond, Limit: 30 * time.Second}.For(ctx, func(ctx context.Context) error {
-		last, err := oracle.LiveEnd(ctx, l.Bootstrap(), topic, partition)
+		last, err := oracle.LiveEnd(ctx, l.Copy(), topic, partition)
 		if err != nil {
 			return err
 		}
 		for _, iso := range []oracle.Isolation{oracle.ReadUncommitted, oracle.ReadCommitted} {
-			if o, err := oracle.ListOffset(ctx, l.Bootstrap(), topic, partition, iso, oracle.Latest); err != nil || o.Offset < want || o.Offset > want && last != want {
+			if o, err := oracle.ListOffset(ctx, l.Copy(), topic, partition, iso, oracle.Latest); err != nil || o.Offset < want || o.Offset > want && last != want {
 				return errors.Join(fmt.Errorf("%s-%d ends at %d for %v, want %d", topic, partition, o.Offset, iso, want), err)
 			}
 		}

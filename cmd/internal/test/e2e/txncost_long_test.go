@@ -21,7 +21,7 @@ import (
 // T7: the first release, which has no window, and today's code mirror the same traffic side by side. The test prints
 // their ratios of CPU time and asserts those of bytes. Run it without the race detector.
 func TestTransactionsCost(t *testing.T) {
-	ctx, src := withTimeout(t, 4*time.Minute), kafka.Source(t)
+	ctx, src := withTimeout(t, 4*time.Minute), sharedSource(t)
 	loads := []struct {
 		topic              string
 		producers, records int // records of 1 KiB in each of a transaction's ten batches
@@ -33,7 +33,7 @@ func TestTransactionsCost(t *testing.T) {
 	var both []*e2e.Lockstep
 	for _, b := range []*e2e.Binary{e2e.BinaryAt(t, e2e.Release01), &binary} {
 		both = append(both, e2e.Start(t, b, e2e.Setup{
-			Source: src, Destination: destination(t, 1), Include: []string{"cost-.*"}, Mirror: []string{"groups:", "  enabled: false"},
+			Older: e2e.EarlierRelease, Source: src, Destination: destination(t, 1), Include: []string{"cost-.*"}, Mirror: []string{"groups:", "  enabled: false"},
 		}))
 	}
 	used := func(topic string) (cpu, bytes [2]float64) {

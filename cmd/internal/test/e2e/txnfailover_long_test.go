@@ -27,7 +27,7 @@ import (
 //   - TX-11: a transactional producer goes on through the proxy after the failover, exactly once, though its own
 //     transaction was open on the source; nobody is blocked by that.
 func TestTransactionsOverFailover(t *testing.T) {
-	src, dst := kafka.Source(t), destination(t, 1)
+	src, dst := sharedSource(t), destination(t, 1)
 	ctx := withTimeout(t, 3*time.Minute)
 	const held, mixed, moved, ids = "txn-held", "txn-mixed", "txn-moved", "txn-ids"
 	for topic, partitions := range map[string]int32{held: 3, moved: 1, ids: 1} {
@@ -38,7 +38,7 @@ func TestTransactionsOverFailover(t *testing.T) {
 	require.NoError(t, k.Fill(ctx, src, mixed))
 	writeIdempotent(ctx, t, src.Bootstrap(), ids, "s", 20)
 
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"txn-.*"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, Include: []string{"txn-.*"}})
 	l.WaitCaughtUp(ctx, mixed, 1)
 	l.CompareRaw(ctx, mixed, 0)
 

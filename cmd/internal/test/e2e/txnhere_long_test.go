@@ -24,8 +24,8 @@ import (
 // TX-07: where the source's log ends in a marker, readers get to the end that a stop leaves.
 func TestH9TransactionsOnTheDestination(t *testing.T) {
 	ctx := withTimeout(t, 6*time.Minute)
-	a := e2e.NewSide(t, &binary, "a", testkafka.Start(t, testkafka.Options{Name: "a"}))
-	b := e2e.NewSide(t, &binary, "b", testkafka.Start(t, testkafka.Options{Name: "b"}))
+	a := e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", testkafka.Start(t, testkafka.Options{Name: "a"}))
+	b := e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", testkafka.Start(t, testkafka.Options{Name: "b"}))
 	const topic = "txn-here"
 	require.NoError(t, content.CreateTopic(ctx, a.Cluster.Bootstrap(), topic, 1, nil))
 	a.Up()

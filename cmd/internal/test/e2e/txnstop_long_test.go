@@ -46,37 +46,37 @@ func TestStreamsOverAFailover(t *testing.T) {
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), out, 1, nil))
 	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{in, out}})
 	l.WaitState(ctx, out, 1, "MIRRORING")
-	app, input := startStreams(ctx, t, src.Bootstrap(), in, out), manual(t, src.Bootstrap())
+	app, input := startStreams(ctx, t, l.Front(), in, out), manual(t, src.Bootstrap())
 	for n, flowing := 0, 0; flowing < 200; time.Sleep(25 * time.Millisecond) {
 		require.True(t, app.Alive(), "the application has ended")
 		for p := range int32(threads) {
 			input.Produce(ctx, &kgo.Record{Topic: in, Partition: p, Value: []byte(strconv.Itoa(n))}, nil)
 			n++
 		}
-		if end(ctx, t, l.Bootstrap(), out) > int64(n/2) {
+		if end(ctx, t, l.Copy(), out) > int64(n/2) {
 			flowing++
 		}
 	}
 	require.NoError(t, src.Kill(1))
 	require.NoError(t, app.Kill())
-	shown := readCommitted(ctx, t, l.Bootstrap(), out)
-	l.Verb(ctx, nil, "stop", "--all")
-	kept := readCommitted(ctx, t, l.Bootstrap(), out)
+	shown := readCommitted(ctx, t, l.Copy(), out)
+	stopped := failOver(ctx, t, l, e2e.Standby, out)
+	kept := readCommitted(ctx, t, l.Front(), out)
 	require.Empty(t, oracle.Diff(shown, kept[:min(len(kept), len(shown))]))
 
 	missing := map[string]bool{}
 	for p := range int32(threads) {
-		recs, err := oracle.Dump(ctx, l.Bootstrap(), in, p, oracle.ReadCommitted)
+		recs, err := oracle.Dump(ctx, l.Front(), in, p, oracle.ReadCommitted)
 		require.NoError(t, err)
 		for _, r := range recs {
 			missing[string(r.Value)] = true
 		}
 	}
 	inputs := len(missing)
-	startStreams(ctx, t, l.Bootstrap(), in, out)
+	startStreams(ctx, t, l.Front(), in, out)
 	var outputs []string
 	await.Poll{Every: time.Second}.Until(ctx, t, "each input has an output", func() bool {
-		outputs = values(ctx, t, l.Bootstrap(), out, oracle.ReadCommitted)
+		outputs = values(ctx, t, l.Front(), out, oracle.ReadCommitted)
 		for _, v := range outputs {
 			delete(missing, v)
 		}
@@ -85,7 +85,7 @@ func TestStreamsOverAFailover(t *testing.T) {
 	t.Logf("%d records were shown and %d kept; %d inputs gave %d outputs", len(shown), len(kept), inputs, len(outputs))
 
 	require.NoError(t, src.StartBroker(ctx, 1))
-	require.Empty(t, oracle.Diff(committedBelow(ctx, t, src.Bootstrap(), out, 0, l.Describe(ctx, out)[0].LMO), kept))
+	require.Empty(t, oracle.Diff(committedBelow(ctx, t, src.Bootstrap(), out, 0, stopped.LMO), kept))
 }
 
 // T3, T6: a gibibyte is committed behind an open transaction. The source dies, then Lockstep, and the leader of the
@@ -96,7 +96,7 @@ func TestStopBehindAnOpenTransaction(t *testing.T) {
 	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Brokers: 2, Props: steady})
 	const topic, bulk = "txn-open", 1 << 20
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, nil))
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"replication_factor: 2"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"replication_factor: 2"}})
 	open := manual(t, src.Bootstrap(), kgo.TransactionalID("open"), kgo.TransactionTimeout(15*time.Minute))
 	require.NoError(t, open.BeginTransaction())
 	require.NoError(t, open.ProduceSync(ctx, &kgo.Record{Topic: topic}).FirstErr())
@@ -129,7 +129,7 @@ func TestStopBehindAnOpenTransaction(t *testing.T) {
 // H9: Kafka 2.8 has no ListTransactions. A transaction that is open in its log must not block a stop.
 func TestStopEndsTransactionsOnKafka28(t *testing.T) {
 	ctx := withTimeout(t, 3*time.Minute)
-	src, dst := kafka.Source(t), testkafka.Start(t, testkafka.Options{Name: "destination", Version: "2.8.2"})
+	src, dst := sharedSource(t), testkafka.Start(t, testkafka.Options{Name: "destination", Version: "2.8.2"})
 	const topic = "txn-old-destination"
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, nil))
 	writeBulk(ctx, t, src.Bootstrap(), topic, 3)
@@ -138,8 +138,8 @@ func TestStopEndsTransactionsOnKafka28(t *testing.T) {
 	direct := manual(t, dst.Bootstrap(), kgo.TransactionalID("direct"), kgo.TransactionTimeout(15*time.Minute))
 	require.NoError(t, direct.BeginTransaction())
 	require.NoError(t, direct.ProduceSync(ctx, &kgo.Record{Topic: topic}).FirstErr())
-	require.EqualValues(t, 3, stop(ctx, t, l, topic).LMO)
+	require.EqualValues(t, 3, failOver(ctx, t, l, e2e.Standby, topic).LMO)
 	require.Equal(t, 1, aborts(ctx, t, dst, topic))
-	writeBulk(ctx, t, l.Bootstrap(), topic, 1)
-	require.Len(t, readCommitted(ctx, t, l.Bootstrap(), topic), 4)
+	writeBulk(ctx, t, l.Front(), topic, 1)
+	require.Len(t, readCommitted(ctx, t, l.Front(), topic), 4)
 }

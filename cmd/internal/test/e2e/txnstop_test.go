@@ -131,8 +131,8 @@ func writeBulk(ctx context.Context, t *testing.T, bootstrap, topic string, n int
 // A, which then fails back, and is failed over to once more.
 func TestTransactionsAtAFailover(t *testing.T) {
 	ctx := withTimeout(t, 4*time.Minute)
-	a := e2e.NewSide(t, &binary, "a", testkafka.Start(t, testkafka.Options{Name: "a", Props: steady}))
-	b := e2e.NewSide(t, &binary, "b", testkafka.Start(t, testkafka.Options{Name: "b", Props: steady}))
+	a := e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", testkafka.Start(t, testkafka.Options{Name: "a", Props: steady}))
+	b := e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", testkafka.Start(t, testkafka.Options{Name: "b", Props: steady}))
 	const hanging = "txn-hanging"
 	loads := map[string]overlapping{
 		"txn-3":         {3, 100 * time.Millisecond, map[string]string{"message.timestamp.type": "LogAppendTime"}},

@@ -29,7 +29,7 @@ func TestUncleanElectionOff(t *testing.T) {
 	backoff.Sleep(ctx, 3*time.Second)
 	l.WaitState(ctx, uleTopic, 1, "FAILED")
 	require.NotContains(t, l.Log(), "ULE_RECOVERY", "not tried again by itself")
-	have, err := oracle.Dump(ctx, l.Bootstrap(), uleTopic, 0, oracle.ReadCommitted)
+	have, err := oracle.Dump(ctx, l.Copy(), uleTopic, 0, oracle.ReadCommitted)
 	require.NoError(t, err)
 	require.Empty(t, oracle.Diff(old, have), "what is mirrored stays readable")
 	l.Restart()

@@ -128,7 +128,7 @@ func TestUncleanElection(t *testing.T) {
 				}
 				return string(rec.Value) == "c7" // the last one of all
 			}
-			res, err := r.Read(ctx, clients.Read{Bootstrap: l.Bootstrap(), Topic: uleTopic, Follow: true, Reset: "earliest", Timeout: 4 * time.Minute, Each: each})
+			res, err := r.Read(ctx, clients.Read{Bootstrap: l.Copy(), Topic: uleTopic, Follow: true, Reset: "earliest", Timeout: 4 * time.Minute, Each: each})
 			got <- followed{r.Name, res, err}
 		})
 	}
@@ -150,7 +150,7 @@ func TestUncleanElection(t *testing.T) {
 	// Positions beyond the cut, validated with their epochs: everybody is told.
 	epoch := old[9].LeaderEpoch
 	for _, r := range clients.Readers() {
-		res, err := r.Read(ctx, clients.Read{Bootstrap: l.Bootstrap(), Topic: uleTopic, From: "offset:10", Epoch: &epoch, Reset: "none", Timeout: time.Minute, Expect: 3})
+		res, err := r.Read(ctx, clients.Read{Bootstrap: l.Copy(), Topic: uleTopic, From: "offset:10", Epoch: &epoch, Reset: "none", Timeout: time.Minute, Expect: 3})
 		require.NoError(t, err, r.Name)
 		_, told := res.Find("truncation", 0)
 		_, outOfRange := res.Find("out-of-range", 0)

@@ -89,7 +89,7 @@ func TestUpgradeInMidStep(t *testing.T) {
 	addRules(ctx, t, dst, reader("local"))
 	commitOffset(ctx, t, src.Bootstrap(), "midstep", grouped, 2, 0)
 	l := e2e.Start(t, e2e.BinaryAt(t, e2e.Release01), e2e.Setup{
-		Source: src, Destination: dst, DestinationBootstrap: ports.Addr(1), Include: []string{"midstep-.*"},
+		Older: e2e.EarlierRelease, Source: src, Destination: dst, DestinationBootstrap: ports.Addr(1), Include: []string{"midstep-.*"},
 		Mirror: []string{"acls: {enabled: true}", "groups: {interval: 1s}"},
 	})
 	inStep(2, "stays", "leaves", "local")
@@ -146,12 +146,12 @@ func TestUpgradeInMidStep(t *testing.T) {
 func TestUpgradeRollingAndBack(t *testing.T) {
 	const mirrored, stopped, partitions = "rollup-mirrored", "rollup-stopped", 24
 	ctx := withTimeout(t, 5*time.Minute)
-	src, dst := kafka.Source(t), testkafka.Start(t, testkafka.Options{Name: "destination", Props: steady})
+	src, dst := sharedSource(t), testkafka.Start(t, testkafka.Options{Name: "destination", Props: steady})
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), mirrored, partitions, nil))
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), stopped, 1, nil))
 	old := e2e.BinaryAt(t, e2e.Release01)
 	binary.Path(t) // built before the load begins
-	f := e2e.StartFleet(t, old, e2e.Setup{Source: src, Destination: dst, Include: []string{"rollup-.*"}, SessionTimeout: "30s", Limits: []string{"drain_timeout: 3s"}}, 3)
+	f := e2e.StartFleet(t, old, e2e.Setup{Older: e2e.EarlierRelease, Source: src, Destination: dst, Include: []string{"rollup-.*"}, SessionTimeout: "30s", Limits: []string{"drain_timeout: 3s"}}, 3)
 	f.WaitSpread(ctx, mirrored, partitions)
 	f[0].WaitState(ctx, stopped, 1, "MIRRORING")
 	stop(ctx, t, f[0], stopped)

@@ -44,7 +44,7 @@ func upgradeFrom(t *testing.T, release string) {
 	u := &upgrade{t: t, release: release}
 	u.src = testkafka.Start(t, testkafka.Options{Name: "source", Props: steady})
 	u.dst = testkafka.Start(t, testkafka.Options{Name: "destination", Props: steady})
-	setup := e2e.Setup{Source: u.src, Destination: u.dst, Include: []string{"upgrade-.*"}, Instance: "old"}
+	setup := e2e.Setup{Older: e2e.EarlierRelease, Source: u.src, Destination: u.dst, Include: []string{"upgrade-.*"}, Instance: "old"}
 	u.old = e2e.Prepare(t, e2e.BinaryAt(t, release), setup)
 	setup.Instance = "today"
 	u.today = e2e.Prepare(t, &binary, setup)

@@ -15,7 +15,7 @@ func (l *Lockstep) Verify(ctx context.Context, topics ...string) verify.Report {
 	l.t.Helper()
 	r, err := verify.Run(ctx, verify.Options{
 		Source:      []kgo.Opt{kgo.SeedBrokers(strings.Split(l.setup.Source.Bootstrap(), ",")...)},
-		Destination: []kgo.Opt{kgo.SeedBrokers(l.Bootstrap())},
+		Destination: []kgo.Opt{kgo.SeedBrokers(l.Copy())},
 		Topics:      topics,
 		CaughtUp:    true,
 	})

@@ -65,7 +65,7 @@ func TestSourceChangesItsVersion(t *testing.T) {
 		put(ctx, t, src.Bootstrap(), topic, i, "a")
 	}
 	l := e2e.Start(t, &binary, e2e.Setup{
-		Source: src, SourceBootstrap: addr, Destination: dst, Include: []string{"versions.*"}, Mirror: []string{"unclean_leader_election: true"},
+		Older: e2e.OldSource, Source: src, SourceBootstrap: addr, Destination: dst, Include: []string{"versions.*"}, Mirror: []string{"unclean_leader_election: true"},
 	})
 	same := func(want int, topics ...string) {
 		t.Helper()

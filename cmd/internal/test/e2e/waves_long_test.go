@@ -84,7 +84,7 @@ func (s *estateSite) configure(mirrors ...estate.Mirror) {
 		entries += fmt.Sprintf("  - {name: %s, source: {bootstrap: [%q], %s}, metadata_refresh: 3s, %s}\n", m.Name, s.source, login, m.Keys)
 	}
 	text := fmt.Sprintf("listeners:\n%sdestination: {bootstrap: [%q], %s}\nmirrors:\n%slimits: {drain_timeout: 1s}\n", listeners, s.destination, login, entries)
-	s.Reconfigure(func(o *e2e.Setup) { o.Config = func(string) string { return text } })
+	s.Reconfigure(func(o *e2e.Setup) { o.Older, o.Config = e2e.BareSource, func(string) string { return text } })
 }
 
 func (s *estateSite) way(address string) []kgo.Opt {
@@ -136,7 +136,7 @@ func TestW30ShareConsumersAndWavesOnKafka(t *testing.T) {
 	text := fmt.Sprintf("listeners:\n%sdestination: {bootstrap: [%q]}\nmirrors: [{name: dc1, source: {bootstrap: [%q]}, topics: {include: [jobs]}, ",
 		s.listener(0, ", switch: dc1"), s.new.Bootstrap(), s.old.Bootstrap()) +
 		"groups: {interval: 1h}, waves: [{name: queue, clients: {ids: ['.*-moves-.*']}}, {name: writers, clients: {ids: [kgo]}, topics: [jobs]}]}]\nlimits: {drain_timeout: 1s}\n"
-	s.Reconfigure(func(o *e2e.Setup) { o.Config = func(string) string { return text } })
+	s.Reconfigure(func(o *e2e.Setup) { o.Older, o.Config = e2e.BareSource, func(string) string { return text } })
 	s.Launch()
 	q := &queue{t: t, ctx: ctx, address: s.front(0), groups: map[string]func() deliveries{}, written: map[job]bool{}, settled: map[string]deliveries{}}
 	backlog := q.write(0, "first", "second")

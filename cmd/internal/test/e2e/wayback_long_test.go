@@ -22,7 +22,7 @@ import (
 func twoSites(ctx context.Context, t *testing.T, include string, topics ...string) (a, b *e2e.Side) {
 	t.Helper()
 	side := func(name string) *e2e.Side {
-		return e2e.NewSide(t, &binary, name, testkafka.Start(t, testkafka.Options{Name: name, Props: steady}))
+		return e2e.NewSide(t, &binary, e2e.TwoInstallations, name, testkafka.Start(t, testkafka.Options{Name: name, Props: steady}))
 	}
 	a, b = side("a"), side("b")
 	for _, topic := range topics {
@@ -54,19 +54,21 @@ func commitOne(ctx context.Context, t *testing.T, bootstrap, topic string) {
 func TestSwitchWithIdleMarkers(t *testing.T) {
 	ctx := withTimeout(t, time.Minute)
 	topics := []string{"marker-1", "marker-2", "marker-3"}
-	a, b := twoSites(ctx, t, "marker-.*", topics...)
+	src, dst := sharedSource(t), sharedDestination(t)
+	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: topics})
 	for _, topic := range topics {
-		b.WaitState(ctx, topic, 1, "MIRRORING")
+		require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, nil))
+		l.WaitState(ctx, topic, 1, "MIRRORING")
 	}
 	for i, before := range []string{"marker-1", "", "marker-2", "marker-3", "", "marker-1"} {
 		if before != "" {
-			commitOne(ctx, t, b.Front(), before)
+			commitOne(ctx, t, l.Front(), before)
 		}
-		require.Contains(t, b.Switch(ctx, [][]string{nil, {"--back"}}[i%2]...), "Nothing is missing")
+		require.Contains(t, l.Switch(ctx, "--to", []string{e2e.Standby, e2e.Primary}[i%2]), "Nothing is missing")
 	}
 	for topic, want := range map[string]int64{"marker-1": 4, "marker-2": 2, "marker-3": 2} {
-		require.Len(t, b.Same(ctx, b.Bootstrap(), a.Bootstrap(), topic, 0), int(want/2))
-		require.Equal(t, want, end(ctx, t, b.Front(), topic))
+		require.Len(t, l.Same(ctx, l.Copy(), l.Front(), topic, 0), int(want/2))
+		require.Equal(t, want, end(ctx, t, l.Front(), topic))
 	}
 }
 

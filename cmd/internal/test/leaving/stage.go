@@ -38,6 +38,7 @@ func fakeClusters(t testing.TB, p e2e.Program) Stage {
 	start := func(id string) *kfake.Cluster { return fakekafka.Start(t, kfake.NumBrokers(1), kfake.ClusterID(id)) }
 	src, dst := start("old"), start("new")
 	return Stage{program: p, fake: dst, Setup: e2e.Setup{
+		Older:  e2e.WithoutFront,
 		Source: &testkafka.Cluster{}, SourceBootstrap: src.ListenAddrs()[0],
 		Destination: &testkafka.Cluster{}, DestinationBootstrap: dst.ListenAddrs()[0],
 	}}

@@ -84,7 +84,7 @@ func matrix(t *testing.T, s setup) {
 		}
 		topics = append(topics, foreign.Topic{Name: topic, Count: len(recs[topic])})
 	}
-	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{s.name + "-mirrored-.*"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{s.name + "-mirrored-.*"}})
 	for _, m := range topics {
 		l.WaitCaughtUp(ctx, m.Name, 1)
 	}
