@@ -87,23 +87,27 @@ func (o Options) withDefaults() (Options, error) {
 	return o, nil
 }
 
-// commonProps is what tests want of every node: quick failure detection, quick ISR shrink, small internal topics,
-// timestamps of any age accepted, a cleaner that looks often.
+// commonProps makes a node small, and quick to notice a dead broker. What a client gets as an answer stays Kafka's default. A test
+// that needs something else sets it in Options.Props, and says why.
 func commonProps() map[string]string {
 	return map[string]string{
+		// A killed broker loses its partitions, and may return, after 2 s instead of 9 s, and a silent follower leaves the ISR as soon.
 		"broker.session.timeout.ms": "2000", "broker.heartbeat.interval.ms": "300",
 		"controller.quorum.election.timeout.ms": "200", "controller.quorum.fetch.timeout.ms": "2000",
 		"controller.quorum.election.backoff.max.ms": "100",
 		"replica.lag.time.max.ms":                   "2000", "replica.fetch.wait.max.ms": "100", "replica.fetch.backoff.ms": "100",
 		"controlled.shutdown.retry.backoff.ms": "200",
-		"offsets.topic.num.partitions":         "4", "transaction.state.log.num.partitions": "4",
+
+		// The coordinators' topics fit one broker.
+		"offsets.topic.num.partitions": "4", "transaction.state.log.num.partitions": "4",
 		"transaction.state.log.min.isr": "1", "share.coordinator.state.topic.min.isr": "1",
 		"share.coordinator.state.topic.num.partitions": "4",
-		"group.initial.rebalance.delay.ms":             "0",
-		"num.network.threads":                          "2", "num.io.threads": "3", "background.threads": "2",
-		"log.cleaner.dedupe.buffer.size": "4194304", "log.cleaner.backoff.ms": "200",
-		"num.recovery.threads.per.data.dir": "1",
-		"auto.leader.rebalance.enable":      "false", "auto.create.topics.enable": "false",
-		"log.message.timestamp.after.max.ms": "9223372036854775807",
+
+		// Several nodes share two cores.
+		"num.network.threads": "2", "num.io.threads": "3", "background.threads": "2",
+		"num.recovery.threads.per.data.dir": "1", "log.cleaner.dedupe.buffer.size": "4194304",
+
+		// The cleaner gets to a topic within a test.
+		"log.cleaner.backoff.ms": "200",
 	}
 }

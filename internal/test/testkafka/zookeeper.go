@@ -50,8 +50,7 @@ func jarSource(version string) (file []byte, props []string) {
 func (c *Cluster) zooKeeperProps(id int, logs string) map[string]string {
 	p := commonProps()
 	maps.DeleteFunc(p, func(k, _ string) bool {
-		return strings.HasPrefix(k, "controller.") || strings.HasPrefix(k, "broker.") || strings.HasPrefix(k, "share.") ||
-			k == "log.message.timestamp.after.max.ms"
+		return strings.HasPrefix(k, "controller.") || strings.HasPrefix(k, "broker.") || strings.HasPrefix(k, "share.")
 	})
 	rf := strconv.Itoa(min(3, c.opts.Brokers))
 	maps.Copy(p, map[string]string{

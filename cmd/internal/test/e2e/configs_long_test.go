@@ -25,7 +25,7 @@ import (
 
 // TestConfigsThroughFailovers follows topics' configs through a switch, a failback and a lost source.
 func TestConfigsThroughFailovers(t *testing.T) {
-	props := map[string]string{"default.replication.factor": "1", "log.cleaner.backoff.ms": "200"}
+	props := map[string]string{"default.replication.factor": "1"} // so that a copy with two replicas has them from its source
 	src := testkafka.Start(t, testkafka.Options{Name: "source", Brokers: 2, Props: props})
 	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Brokers: 2, Props: props})
 	for _, x := range []struct {

@@ -63,9 +63,9 @@ func replicated(ctx context.Context, t *testing.T, c *testkafka.Cluster, topic s
 	require.NoError(t, content.WaitLeader(ctx, c.Bootstrap(), topic, 0, func(p oracle.Partition) bool { return p.Addr != "" }))
 }
 
-// steady is for brokers that nobody kills: one that is slow for some seconds is not taken for dead, which would cost a
-// leader epoch that exact numbers don't have.
-var steady = map[string]string{"broker.session.timeout.ms": "30000", "replica.lag.time.max.ms": "30000"}
+// steady is for brokers whose leaders change only when the test says so. One that is slow for some seconds is not taken for
+// dead, and no leader returns to its preferred replica. Either would cost a leader epoch that exact numbers don't have.
+var steady = map[string]string{"broker.session.timeout.ms": "30000", "replica.lag.time.max.ms": "30000", "auto.leader.rebalance.enable": "false"}
 
 // TestFailback is E2 and E3 with their exact numbers, on real clusters.
 func TestFailback(t *testing.T) {

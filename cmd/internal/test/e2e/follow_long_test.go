@@ -31,7 +31,7 @@ func TestTopicsFollowTheSource(t *testing.T) {
 	testkafka.Require(t, "python3")
 	src := sharedSource(t)
 	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Props: map[string]string{
-		"log.message.timestamp.after.max.ms": "3600000", "log.message.timestamp.before.max.ms": "3600000", "message.max.bytes": "100000",
+		"log.message.timestamp.before.max.ms": "3600000", "message.max.bytes": "100000",
 	}})
 	ctx := withTimeout(t, 5*time.Minute)
 	for name, kind := range map[string]string{"follow-times": "timestamps", "follow-large": "large", "follow-trim": "log-start"} {

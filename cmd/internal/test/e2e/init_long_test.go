@@ -52,6 +52,7 @@ func newFirstHour(t *testing.T) *firstHour {
 		c, address := saslKafka(t, ca, t.TempDir(), role, map[string]string{
 			"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS;User:admin",
 			"listener.name.secure.scram-sha-512.connections.max.reauth.ms": "0", "broker.session.timeout.ms": "30000",
+			"group.initial.rebalance.delay.ms": "0", // the check of a switch warns of any other value, and the tests allow no warning
 		})
 		for _, user := range []string{"admin", "mirror", "narrow"} {
 			made, err := adminOf(t, c).AlterUserSCRAMs(h.ctx, nil, []kadm.UpsertSCRAM{{User: user, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: oddPassword}})

@@ -50,7 +50,8 @@ func newMigration(t *testing.T) *migration {
 	side := func(name string) *e2e.Side {
 		return e2e.NewSide(t, &binary, e2e.BareSource, name, testkafka.Start(t, testkafka.Options{Name: name, Props: map[string]string{
 			"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS",
-			"broker.session.timeout.ms": "30000",
+			"broker.session.timeout.ms":        "30000",
+			"group.initial.rebalance.delay.ms": "0", // the check of a switch warns of any other value, and the test counts its warnings
 		}}))
 	}
 	m.old, m.new = side("old"), side("new")

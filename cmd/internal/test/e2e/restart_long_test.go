@@ -21,7 +21,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
-	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
 
@@ -136,8 +135,7 @@ func (s *steadyClients) knock(addr string) *heartbeat {
 func TestCleanRestart(t *testing.T) {
 	rounds, _ := strconv.Atoi(os.Getenv("LOCKSTEP_RESTARTS"))
 	rounds = max(rounds, 2)
-	src := sharedSource(t)
-	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Props: map[string]string{"group.initial.rebalance.delay.ms": "3000"}}) // Kafka's default
+	src, dst := sharedSource(t), destination(t, 1)
 	handover := filepath.Join(t.TempDir(), "h")
 	for _, how := range []string{"handover", "activation", "unaided"} {
 		t.Run(how, func(t *testing.T) {

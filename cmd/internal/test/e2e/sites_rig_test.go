@@ -131,7 +131,7 @@ func (c *country) bridge(n int, port string) {
 func (c *country) startKafka(p *place) {
 	near, far := c.ip(p.n+nearBroker), c.ip(p.n+farBroker+overLink)
 	protocol, login := "PLAINTEXT", ""
-	props := map[string]string{"broker.session.timeout.ms": "9000", "group.min.session.timeout.ms": "1000"}
+	props := map[string]string{"broker.session.timeout.ms": "9000"} // Kafka's default
 	if c.ca != nil {
 		cert, key := c.ca.Issue(c.T, p.name, near, far)
 		c.save(p.name+".pem", string(key)+string(cert))

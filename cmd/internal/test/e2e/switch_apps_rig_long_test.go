@@ -134,6 +134,8 @@ func (s *appsSite) cluster(ctx context.Context, name, asSource, asDestination st
 		"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS",
 		"listener.name.secure.scram-sha-512.connections.max.reauth.ms": "0",
 		"broker.session.timeout.ms":                                    "9000", // the default; a broker that was killed can't return sooner
+
+		"group.initial.rebalance.delay.ms": "0", // the check of a switch warns of any other value, and noWarning allows none
 	})
 	adm := adminOf(s.t, c)
 	for user, password := range map[string]string{asSource: lockstepPassword, asDestination: lockstepPassword, "app": clientPassword} {

@@ -153,7 +153,7 @@ func TestW13W15SwitchBesideOthers(t *testing.T) {
 func TestW12W13SwitchWithFaults(t *testing.T) {
 	const topic, partitions = "faults", 6
 	ctx := withTimeout(t, 10*time.Minute)
-	props := map[string]string{"group.min.session.timeout.ms": "1000", "group.initial.rebalance.delay.ms": "0"}
+	props := map[string]string{"group.min.session.timeout.ms": "1000"} // for the instances' session of 4 s
 	old := testkafka.Start(t, testkafka.Options{Name: "old", Brokers: 2, Props: props})
 	dst := testkafka.Start(t, testkafka.Options{Name: "new", Brokers: 2, Props: props})
 	require.NoError(t, content.CreateTopic(ctx, old.Bootstrap(), topic, partitions, nil))

@@ -28,7 +28,8 @@ const uleTopic = "ule"
 // uleSource is a source of three brokers with a topic on brokers 1 and 2 that allows unclean elections.
 func uleSource(ctx context.Context, t *testing.T) *testkafka.Cluster {
 	t.Helper()
-	c := testkafka.Start(t, testkafka.Options{Name: "source", Brokers: 3})
+	// The tests decide who leads, so no leader may return to its preferred replica.
+	c := testkafka.Start(t, testkafka.Options{Name: "source", Brokers: 3, Props: map[string]string{"auto.leader.rebalance.enable": "false"}})
 	uncleanTopic(ctx, t, c)
 	return c
 }

@@ -21,6 +21,7 @@ var (
 func TestMain(m *testing.M) {
 	awstest.Isolate()
 	kafka.DestinationOptions.Props = map[string]string{
+		// The tests wait for retention, which by default runs every 5 minutes.
 		"log.retention.check.interval.ms": "2000", "log.initial.task.delay.ms": "0", "broker.session.timeout.ms": "60000",
 		"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true",
 	}

@@ -60,7 +60,7 @@ func matrix(t *testing.T, s setup) {
 	ctx, cancel := context.WithTimeout(t.Context(), 12*time.Minute)
 	t.Cleanup(cancel)
 	s.destination.Name, s.destination.Props = "destination", map[string]string{
-		// The new groups' members hear of an assignment with their heartbeat: 5 s by default.
+		// The new groups' members hear of an assignment with their heartbeat. With the default of 5 s, the cases would mostly wait.
 		"group.consumer.min.heartbeat.interval.ms": "200", "group.consumer.heartbeat.interval.ms": "300",
 		"group.share.min.heartbeat.interval.ms": "200", "group.share.heartbeat.interval.ms": "300",
 	}

@@ -25,7 +25,7 @@ import (
 // more by itself: their ETL tests, six chains of consumers at a time, now and then stand still on two cores.
 func TestFranzSuite(t *testing.T) {
 	src := kafka.Source(t)
-	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Brokers: 3, Heap: "700m", Props: map[string]string{"auto.create.topics.enable": "true"}})
+	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Brokers: 3, Heap: "700m"})
 	timeout, err := time.ParseDuration(env("FOREIGN_TIMEOUT", "10m"))
 	require.NoError(t, err)
 	suite, err := foreign.FranzSuite(t.Context(), t.TempDir())

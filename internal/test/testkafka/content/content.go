@@ -30,6 +30,7 @@ type Kind struct {
 	// Restarts says that filling moves the leader: the brokers of the cluster are restarted, or the partition moved.
 	Restarts bool
 	fill     func(context.Context, *Filler) error
+	future   bool // it has timestamps far ahead
 }
 
 // Kinds are all of them, the quick ones first.
@@ -37,7 +38,7 @@ func Kinds() []Kind {
 	return []Kind{
 		{Name: "values", fill: fillValues},
 		{Name: "codecs", fill: fillCodecs},
-		{Name: "timestamps", fill: fillTimestamps},
+		{Name: "timestamps", fill: fillTimestamps, future: true},
 		{Name: "large", fill: fillLarge, Configs: map[string]string{"max.message.bytes": "4194304"}},
 		{Name: "log-append", fill: fillLogAppend, Configs: map[string]string{"message.timestamp.type": "LogAppendTime"}},
 		{Name: "log-start", fill: fillLogStart},
@@ -64,11 +65,36 @@ func Get(name string) (Kind, error) {
 func (k Kind) Fill(ctx context.Context, c *testkafka.Cluster, topic string) error {
 	configs := map[string]string{"retention.ms": "-1"}
 	maps.Copy(configs, k.Configs)
+	if k.future {
+		if err := allowFuture(ctx, c, configs); err != nil {
+			return err
+		}
+	}
 	if err := CreateTopic(ctx, c.Bootstrap(), topic, 1, configs); err != nil {
 		return err
 	}
 	if err := k.fill(ctx, &Filler{Cluster: c, Topic: topic}); err != nil {
 		return fmt.Errorf("content: fill %s (%s): %w", topic, k.Name, err)
+	}
+	return nil
+}
+
+// allowFuture lifts the limit of Kafka 4, which takes timestamps up to an hour ahead. Old brokers have neither limit nor key.
+func allowFuture(ctx context.Context, c *testkafka.Cluster, configs map[string]string) error {
+	const key = "message.timestamp.after.max.ms"
+	adm, err := kadm.NewOptClient(kgo.SeedBrokers(c.Seeds()...))
+	if err != nil {
+		return fmt.Errorf("content: %w", err)
+	}
+	defer adm.Close()
+	brokers, err := adm.DescribeBrokerConfigs(ctx, 1)
+	if err != nil {
+		return fmt.Errorf("content: the broker's configs: %w", err)
+	}
+	for _, config := range brokers[0].Configs {
+		if config.Key == "log."+key {
+			configs[key] = "9223372036854775807"
+		}
 	}
 	return nil
 }
