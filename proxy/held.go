@@ -118,6 +118,9 @@ func (s *session) safe(a *held.Answer, head, body []byte) [][]byte {
 // toClient writes answers, or parts of them, in their order.
 func (s *session) toClient(pieces [][]byte) {
 	if len(s.held.list) == 0 {
+		if s.ahead {
+			pieces[0] = s.unsent(pieces[0])
+		}
 		s.client.Writev(pieces)
 		return
 	}

@@ -281,7 +281,7 @@ func (s *session) deliver(b []byte) {
 	case len(s.held.list) > 0:
 		s.queueBehind(b)
 	default:
-		s.client.Write(b)
+		s.client.Write(s.unsent(b))
 	}
 }
 

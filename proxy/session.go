@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"crypto/x509"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -53,6 +54,7 @@ type session struct {
 	brokerErr    error // the error that came with brokerEOF
 	clientFull   bool  // what waits for the client is above the mark
 	upstreamFull bool
+	ahead        bool // see beginAnswer
 	draining     bool
 	aged         bool    // see age.go
 	ageShare     float64 // of limits.MaxAge
@@ -207,6 +209,9 @@ func (s *session) precheck() bool {
 		return false
 	}
 	if ok && len(s.pending) >= protocol.FrameSizeLen+minRequest && s.identify() {
+		if int16(binary.BigEndian.Uint16(s.pending[protocol.FrameSizeLen:])) == protocol.KeyApiVersions {
+			s.beginAnswer()
+		}
 		s.dial()
 	}
 	return true
@@ -382,10 +387,8 @@ func (s *session) close(reason CloseReason, err error) {
 	if s.unwatch != nil {
 		s.unwatch()
 	}
-	// franz-go takes an orderly close before its first answer for missing TLS or a missing login, and fails its records. It
-	// retries after a reset (ErrFirstReadEOF in kgo/broker.go). A reset may destroy unread answers, but there are none.
 	if reason.invitesRetry(err) && s.visit.asked <= int64(s.unanswered(func(switched.Kind) bool { return true })) {
-		eventloop.Reset(s.client)
+		s.inviteRetry()
 	}
 	delete(s.l.sessions, s)
 	s.leaveFront()
@@ -412,6 +415,33 @@ func (s *session) close(reason CloseReason, err error) {
 	}
 	s.abandonRequests()
 	s.release()
+}
+
+// inviteRetry is for a connection that ends before its first answer. franz-go takes an orderly close then for missing TLS or a
+// missing login, and fails its records (ErrFirstReadEOF in kgo/broker.go). It retries after a reset, which has no unread
+// answer to destroy, and after an answer to ApiVersions that breaks off.
+func (s *session) inviteRetry() {
+	if s.beginAnswer(); !s.ahead {
+		eventloop.Reset(s.client)
+	}
+}
+
+// beginAnswer sends a balancer's client the first byte of its first answer, which is zero in any size below 16 MiB. HAProxy turns
+// a reset into an orderly close, and closes like that by itself when the instance is no longer ready (W37).
+func (s *session) beginAnswer() {
+	if s.listener.ProxyProtocol != ProxyOff && s.requests == 0 && !s.ahead {
+		s.ahead = true
+		s.client.Write([]byte{0})
+	}
+}
+
+// unsent returns the next bytes for the client without the one that beginAnswer has sent.
+func (s *session) unsent(b []byte) []byte {
+	if !s.ahead || len(b) == 0 {
+		return b
+	}
+	s.ahead = false
+	return b[1:]
 }
 
 // openRequests yields the client's requests that have no answer yet, oldest first.

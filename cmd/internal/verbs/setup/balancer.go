@@ -78,6 +78,8 @@ listen lockstep
   bind {{.}}
 {{- end}}
   balance leastconn
+  # While no instance is ready, new connections are reset. After an orderly close, some clients would give their records up.
+  tcp-request connection reject if { nbsrv(lockstep) eq 0 }
   # An instance that is shutting down gets no new clients, and ends its connections in order.
   option httpchk GET /readyz?ending=404
   http-check disable-on-404
