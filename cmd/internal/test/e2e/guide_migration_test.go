@@ -9,13 +9,15 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// TestMigrationRunbook gives the commands of docs/migration.md with this test's addresses.
+// TestMigrationRunbook gives the commands of docs/migration.md with this test's addresses, while clients are at work.
 // TestMigrationEndsWithoutLockstep has real applications for its last steps.
 func TestMigrationRunbook(t *testing.T) {
 	c, g := newCountry(t, "old", "new", false), newGuide(t, "migration.md")
 	g.ctx = c.ctx
+	w := newWorkload(c)
 	old, site := c.sites[0].kafka, c.sites[1]
 	l1, l2 := site.machines[0], site.machines[1]
 	line := func(command string) string {
@@ -27,7 +29,8 @@ func TestMigrationRunbook(t *testing.T) {
 		l1.say(line("lockstep switch --to new --check")+" --max-pause 60s", "^Ready to switch: yes")
 		l1.switchWith(line("lockstep switch --to new"))
 		g.order()
-		l1.say("lockstep list", " 2 MIRRORING")
+		w.goesOn()
+		l1.say("lockstep list", " 5 MIRRORING")
 	}
 
 	put(c.ctx, t, old.Bootstrap(), "audit", 0, "shared")
@@ -36,13 +39,15 @@ func TestMigrationRunbook(t *testing.T) {
 	c.distribute(site, "lockstep-haproxy.cfg")
 	site.start(line("lockstep serve"), line("haproxy -f lockstep-haproxy.cfg"))
 	l2.say(line("lockstep status"), "^Ready to fail over")
-	g.connect(c.address())
+	g.connect(c.address(), kgo.Dialer(c.dial))
 	g.order()
 	l2.say(line("lockstep verify --mirror dc1"), "are equal: 2 records")
+	w.start(c.address())
 
 	toNew()
 	l2.switchWith(line("lockstep switch --to old"))
 	g.order()
+	w.goesOn()
 	toNew()
 
 	put(c.ctx, t, old.Bootstrap(), "audit", end(c.ctx, t, old.Bootstrap(), "audit"), "forgotten")
@@ -63,17 +68,22 @@ func TestMigrationRunbook(t *testing.T) {
 	old.Close()
 	g.order()
 
-	l1.once(line("lockstep detach --all"), "Detached: 2 topics")
+	l1.once(line("lockstep detach --all"), "Detached: 3 topics")
 	g.order()
-	l1.say(line("lockstep detach --check"), "^Detached: 2 topics")
+	l1.say(line("lockstep detach --check"), "^Detached: 3 topics")
 	l2.say(line("lockstep status"), `(?s)^Detached: Lockstep still has.*127\.0\.0\.1`)
 	g.producer.Close()
 	g.consumer.Close()
 	g.connect(site.kafka.Bootstrap())
+	w.goesOn()
+	w.stop()
+	w.start(site.kafka.Bootstrap())
 	l2.say(line("lockstep status"), "^Detached: no client for")
 	for _, instance := range site.instances {
 		require.NoError(t, instance.Kill())
 	}
 	g.order()
+	w.goesOn()
+	w.judge(site.kafka.Bootstrap())
 	g.finish()
 }

@@ -3,17 +3,21 @@
 package e2e_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// TestStandbyRunbook gives the commands of docs/standby.md with this test's addresses, each at another machine.
+// TestStandbyRunbook gives the commands of docs/standby.md with this test's addresses, each at another machine, while
+// clients are at work. The lost site takes their last records along, and the guide brings each back once.
 func TestStandbyRunbook(t *testing.T) {
 	c, g := newCountry(t, "primary", "standby", false), newGuide(t, "standby.md")
 	require.LessOrEqual(t, len(g.ran), 11, "the guide stays short")
 	g.ctx = c.ctx
+	w := newWorkload(c)
 	primary, standby := c.sites[0], c.sites[1]
 	p1, p2, s1, s2 := primary.machines[0], primary.machines[1], standby.machines[0], standby.machines[1]
 	line := func(command string) string {
@@ -37,34 +41,43 @@ func TestStandbyRunbook(t *testing.T) {
 	for _, m := range []*firstHour{p1, p2, s1, s2} {
 		m.say(line("lockstep status"), "^Ready to fail over")
 	}
-	g.connect(c.address())
+	g.connect(c.address(), kgo.Dialer(c.dial))
 	g.order()
 	s2.await("lockstep verify --mirror dc1 --caught-up")
 	s2.await("lockstep groups sync --mirror dc1 --all")
+	w.start(c.address())
 	p1.once(line("lockstep ledger export --output ledger.json"), "Exported the ledger")
 
 	c.link.Cut()
 	put(c.ctx, t, c.address(), "audit", 1, "stranded")
+	w.writes()
 	c.lose(primary)
 	s1.say(line("lockstep status"), "(?i)^.*(primary.*unreachable|unreachable.*primary)")
+	w.forgetCommits()
 	s1.once(line("lockstep switch --to standby --lost"), "Switched: .*standby")
 	g.order()
+	w.goesOn()
+	lost := w.missing(c.address())
+	require.NotEmpty(t, lost, "the primary has acknowledged records after the link was cut")
 
 	c.restore(primary)
+	w.stranded = w.log(primary.kafka.Bootstrap())
 	start(primary)
 	p1.say(line("lockstep status"), "lockstep failback")
 	g.order()
 	p1.say(line("lockstep failback --all"), "Mirroring again")
-	s2.once(line("lockstep diverged export --all --output cut.jsonl"), `^Exported 1 record `)
+	s2.once(line("lockstep diverged export --all --output cut.jsonl"), fmt.Sprintf(`^Exported %d records `, 1+w.cut(c.address())))
 	require.NotContains(t, log(c.ctx, t, c.address(), "audit"), "stranded")
-	s2.once(line("lockstep diverged import --all --skip-transactions --input cut.jsonl"), `Imported 1 record\.`)
+	s2.once(line("lockstep diverged import --all --skip-transactions --input cut.jsonl"), fmt.Sprintf(`Imported %d records\.`, 1+len(lost)))
 	s2.once(line("lockstep diverged import --all --skip-transactions --input cut.jsonl"), `Imported 0 records\.`)
 	p2.once(line("lockstep check"), "^Ready to serve")
 
 	p2.switchWith(line("lockstep switch --to primary"))
 	g.order()
+	w.goesOn()
 	require.Equal(t, 1, strings.Count(log(c.ctx, t, c.address(), "audit"), "stranded"))
 	s1.say(line("lockstep status"), "^Ready to fail over")
 	s1.once(line("lockstep check"), "^Ready to serve")
+	w.judge(c.address(), lost...)
 	g.finish()
 }

@@ -52,11 +52,11 @@ func (g *guide) finish() {
 	}
 }
 
-func (g *guide) connect(address string) {
-	g.producer = groupClient(g.t, address)
-	g.consumer = groupClient(g.t, address, kgo.ConsumeTopics("orders"), kgo.ConsumerGroup("shop"), kgo.DisableAutoCommit(),
+func (g *guide) connect(address string, opts ...kgo.Opt) {
+	g.producer = groupClient(g.t, address, opts...)
+	g.consumer = groupClient(g.t, address, append(opts, kgo.ConsumeTopics("orders"), kgo.ConsumerGroup("shop"), kgo.DisableAutoCommit(),
 		kgo.HeartbeatInterval(300*time.Millisecond), kgo.FetchMaxWait(500*time.Millisecond),
-		kgo.SessionTimeout(15*time.Second)) // a switch back waits for the member that was left behind
+		kgo.SessionTimeout(15*time.Second))...) // a switch back waits for the member that was left behind
 }
 
 // order sends one record from the producer to the consumer, which must get nothing else.

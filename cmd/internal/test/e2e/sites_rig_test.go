@@ -100,14 +100,9 @@ func newCountry(t *testing.T, first, second string, secure bool) *country {
 			}
 		}
 	}
-	// For clients at neither site, the name leads to the first balancer that takes a connection.
+	// This serves the clients that have no c.dial. Unlike a name, it turns a balancer's reset into an orderly close.
 	for _, port := range []string{frontPort, brokerPort} {
-		_, err := (&relay.Relay{Via: func(ctx context.Context, network, address string) (net.Conn, error) {
-			if conn, err := new(net.Dialer).DialContext(ctx, network, address); err == nil {
-				return conn, nil
-			}
-			return new(net.Dialer).DialContext(ctx, network, c.sites[1].balancer.host+port)
-		}}).Listen(t, c.host+port, c.sites[0].balancer.host+port)
+		_, err := (&relay.Relay{Via: c.dial}).Listen(t, c.host+port, c.host+port)
 		require.NoError(t, err)
 	}
 	t.Cleanup(c.link.Mend)
@@ -117,9 +112,29 @@ func newCountry(t *testing.T, first, second string, secure bool) *country {
 	return c
 }
 
-// bridge lets the other site reach a port.
+// dial is how clients at neither site connect. For them, the name leads to the first balancer that takes a connection.
+func (c *country) dial(ctx context.Context, network, address string) (conn net.Conn, err error) {
+	port, named := strings.CutPrefix(address, c.host+":")
+	if !named {
+		return new(net.Dialer).DialContext(ctx, network, address)
+	}
+	for _, p := range c.sites {
+		if conn, err = new(net.Dialer).DialContext(ctx, network, p.balancer.host+":"+port); err == nil {
+			break
+		}
+	}
+	return conn, err
+}
+
+// bridge lets the other site reach a port. The news that nothing listens there has to cross the link too, so a lost site is silent.
 func (c *country) bridge(n int, port string) {
-	_, err := (&relay.Relay{Carry: func(client, server net.Conn) {
+	_, err := (&relay.Relay{Via: func(ctx context.Context, network, address string) (net.Conn, error) {
+		if conn, err := new(net.Dialer).DialContext(ctx, network, address); err == nil {
+			return conn, nil
+		}
+		ended, other := net.Pipe()
+		return ended, other.Close()
+	}, Carry: func(client, server net.Conn) {
 		if port == frontPort || port == brokerPort {
 			c.crossed.Add(1)
 		}

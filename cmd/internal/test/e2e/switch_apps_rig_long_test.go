@@ -4,8 +4,8 @@ package e2e_test
 
 import (
 	"context"
-	_ "embed"
 	"crypto/tls"
+	_ "embed"
 	"fmt"
 	"maps"
 	"net/netip"
