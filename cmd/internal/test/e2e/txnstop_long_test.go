@@ -4,9 +4,15 @@ package e2e_test
 
 import (
 	"context"
+	"fmt"
+	"maps"
+	"math/rand/v2"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -20,6 +26,204 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
+
+// overlapping is producers that each write one transaction after the other into one partition.
+type overlapping struct {
+	producers int
+	lasts     time.Duration // of one transaction, on average
+	configs   map[string]string
+}
+
+const txnRecords = 4
+
+// start runs the producers until the returned function is called. Every fifth transaction aborts.
+func (o overlapping) start(ctx context.Context, t *testing.T, bootstrap, topic, round string) (end func()) {
+	running, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	for i := range o.producers {
+		id := fmt.Sprintf("%s-%s-%d", topic, round, i)
+		cl := groupClient(t, bootstrap, kgo.TransactionalID(id), kgo.TransactionTimeout(10*time.Minute), kgo.ProducerLinger(0))
+		wg.Go(func() {
+			for n := 0; running.Err() == nil; n++ {
+				err := cl.BeginTransaction()
+				for k := 0; k < txnRecords && err == nil; k++ {
+					r := &kgo.Record{Topic: topic, Key: fmt.Appendf(nil, "%s/%d/%d", id, n, k), Value: fmt.Appendf(nil, "%s/%d", id, n)}
+					err = cl.ProduceSync(ctx, r).FirstErr()
+					time.Sleep(rand.N(2 * o.lasts / txnRecords))
+				}
+				if err == nil {
+					err = cl.EndTransaction(ctx, n%5 != 4)
+				}
+				if err != nil && ctx.Err() == nil {
+					t.Errorf("producer %s: %v", id, err)
+					return
+				}
+			}
+		})
+	}
+	end = func() { cancel(); wg.Wait() }
+	t.Cleanup(end)
+	return end
+}
+
+// committedBelow works out from the raw batches at an address which records had been committed when its log ended at an
+// offset. It begins at offset from.
+func committedBelow(ctx context.Context, t *testing.T, bootstrap, topic string, from, below int64) (committed []oracle.Rec) {
+	t.Helper()
+	batches, err := oracle.Batches(ctx, bootstrap, topic, 0)
+	require.NoError(t, err)
+	open := map[int64][]oracle.Rec{}
+	for _, b := range batches {
+		if b.Base < from || b.Base >= below {
+			continue
+		}
+		if b.Control() {
+			abort, err := b.AbortMarker()
+			require.NoError(t, err)
+			if !abort {
+				committed = append(committed, open[b.ProducerID]...)
+			}
+			delete(open, b.ProducerID)
+			continue
+		}
+		recs, err := b.Recs(0)
+		require.NoError(t, err)
+		if b.Transactional() {
+			open[b.ProducerID] = append(open[b.ProducerID], recs...)
+		} else {
+			committed = append(committed, recs...)
+		}
+	}
+	slices.SortFunc(committed, func(a, b oracle.Rec) int { return int(a.Offset - b.Offset) })
+	return committed
+}
+
+func readCommitted(ctx context.Context, t *testing.T, bootstrap, topic string) []oracle.Rec {
+	t.Helper()
+	recs, err := oracle.Dump(ctx, bootstrap, topic, 0, oracle.ReadCommitted)
+	require.NoError(t, err)
+	return recs
+}
+
+// waitSpooled waits until the spool of a topic reaches a source offset.
+func waitSpooled(ctx context.Context, t *testing.T, destination, topic string, next int64) {
+	t.Helper()
+	spool := "__lockstep_spool_" + topic
+	require.NoError(t, content.WaitLeader(ctx, destination, spool, 0, func(p oracle.Partition) bool { return p.Addr != "" }))
+	c, _, err := oracle.DialLeader(ctx, destination, spool, 0)
+	require.NoError(t, err)
+	defer c.Close()
+	await.Poll{Every: 500 * time.Millisecond}.Until(ctx, t, "the spool has the records", func() bool {
+		last, err := oracle.Fetch(ctx, c, spool, 0, max(end(ctx, t, destination, spool)-1, 0), oracle.ReadUncommitted)
+		require.NoError(t, err)
+		return strings.Contains(string(last.RecordBatches), fmt.Sprintf(`"next":%d,`, next))
+	})
+}
+
+// writeBulk writes n records of 1 KiB.
+func writeBulk(ctx context.Context, t *testing.T, bootstrap, topic string, n int) {
+	t.Helper()
+	cl, value := groupClient(t, bootstrap, kgo.ProducerBatchCompression(kgo.NoCompression())), make([]byte, 1<<10)
+	var first kgo.FirstErrPromise
+	for range n {
+		cl.Produce(ctx, &kgo.Record{Topic: topic, Value: value}, first.Promise())
+	}
+	require.NoError(t, first.Err())
+}
+
+// T1 to T6, T8: B is cut off from A while transactions overlap there, and fails over. The producers go on committing on
+// A, which then fails back, and is failed over to once more.
+func TestTransactionsAtAFailover(t *testing.T) {
+	ctx := withTimeout(t, 4*time.Minute)
+	a := e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", testkafka.Start(t, testkafka.Options{Name: "a", Props: steady}))
+	b := e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", testkafka.Start(t, testkafka.Options{Name: "b", Props: steady}))
+	const hanging = "txn-hanging"
+	loads := map[string]overlapping{
+		"txn-3":         {3, 100 * time.Millisecond, map[string]string{"message.timestamp.type": "LogAppendTime"}},
+		"txn-12":        {12, 100 * time.Millisecond, nil},
+		"txn-6-long":    {6, 1500 * time.Millisecond, nil},
+		"txn-compacted": {4, 400 * time.Millisecond, map[string]string{"cleanup.policy": "compact"}},
+	}
+	topics := append(slices.Sorted(maps.Keys(loads)), hanging)
+	for _, topic := range topics {
+		configs := loads[topic].configs
+		if topic == hanging { // its first batch is years old, and a broker applies retention 30 s after its start
+			configs = map[string]string{"retention.ms": "-1"}
+		}
+		require.NoError(t, content.CreateTopic(ctx, a.Cluster.Bootstrap(), topic, 1, configs))
+	}
+	a.Up()
+	b.Mirrors("a", a.Bootstrap(), topics)
+	b.Up()
+
+	// More than fits into memory lies behind a hanging transaction, and the next owner finds it in the spool.
+	const bulk = 40 << 10
+	_, _, _, err := content.HangTransaction(ctx, a.Cluster.Bootstrap(), hanging, 0, "hanging")
+	require.NoError(t, err)
+	writeBulk(ctx, t, a.Cluster.Bootstrap(), hanging, bulk)
+	waitSpooled(ctx, t, b.Cluster.Bootstrap(), hanging, 1+bulk)
+	require.Empty(t, readCommitted(ctx, t, b.Bootstrap(), hanging), "T4")
+	b.Restart()
+
+	// failOver writes at an address until the other side has been stopped, and judges what that keeps.
+	failOver := func(round, writeAt string, to *e2e.Side, cutOff func()) {
+		var producers []func()
+		began, shown := map[string]int64{}, map[string][]oracle.Rec{}
+		for topic, load := range loads {
+			began[topic] = end(ctx, t, writeAt, topic)
+			producers = append(producers, load.start(ctx, t, writeAt, topic, round))
+		}
+		for topic, load := range loads {
+			for end(ctx, t, to.Bootstrap(), topic) < began[topic]+int64(3*txnRecords*load.producers) {
+				time.Sleep(100 * time.Millisecond)
+			}
+		}
+		cutOff()
+		for topic := range loads {
+			shown[topic] = readCommitted(ctx, t, to.Bootstrap(), topic)
+		}
+		to.Verb(ctx, nil, "stop", "--all", "--now", "--timeout", "3m")
+		for _, end := range producers {
+			end()
+		}
+		for topic := range loads {
+			lmo, kept := to.Describe(ctx, topic)[0].LMO, readCommitted(ctx, t, to.Bootstrap(), topic)
+			t.Logf("%s: %d records were shown, %d are kept, up to offset %d", topic, len(shown[topic]), len(kept), lmo)
+			require.Empty(t, oracle.Diff(shown[topic], kept[:min(len(kept), len(shown[topic]))]), "T1: %s", topic)
+			records := map[string]int{}
+			for _, r := range kept {
+				records[string(r.Value)]++
+			}
+			for txn, n := range records {
+				require.Equal(t, txnRecords, n, "T2: transaction %s", txn)
+			}
+			kept = slices.DeleteFunc(kept, func(r oracle.Rec) bool { return r.Offset < began[topic] })
+			require.Empty(t, oracle.Diff(committedBelow(ctx, t, writeAt, topic, began[topic], lmo), kept), "T2: %s", topic)
+		}
+	}
+	failBack := func(old, active *e2e.Side) {
+		for _, topic := range topics {
+			old.WaitState(ctx, topic, 1, "MIRRORING")
+		}
+		for topic := range loads {
+			old.Same(ctx, old.Bootstrap(), active.Bootstrap(), topic, 0) // T5
+		}
+		require.NotContains(t, old.Log(), "ULE_RECOVERY")
+	}
+
+	failOver("first", a.Cluster.Bootstrap(), b, a.Kill9)
+	require.Len(t, readCommitted(ctx, t, b.Bootstrap(), hanging), bulk, "T3")
+	b.Restart()
+	a.Mirrors("b", b.Bootstrap(), topics)
+	a.Launch()
+	failBack(a, b)
+	require.Len(t, readCommitted(ctx, t, a.Bootstrap(), hanging), bulk)
+	require.EqualValues(t, 1+bulk+1, end(ctx, t, a.Cluster.Bootstrap(), hanging), "R7: one abort marker, and nothing is copied back")
+
+	failOver("second", b.Bootstrap(), a, func() {})
+	b.Verb(ctx, nil, "start", "--all", "--timeout", "3m")
+	failBack(b, a)
+}
 
 // startStreams runs testdata/Streams.java.
 func startStreams(ctx context.Context, t *testing.T, bootstrap, from, to string, more ...string) *testkafka.Process {

@@ -1,4 +1,4 @@
-//go:build stories
+//go:build long
 
 package leaving
 
