@@ -15,6 +15,7 @@ import (
 // TestMigrationRunbook gives the commands of docs/migration.md with this test's addresses, while clients are at work.
 // TestMigrationEndsWithoutLockstep has real applications for its last steps.
 func TestMigrationRunbook(t *testing.T) {
+	t.Parallel() // the guides mostly wait for groups and leases
 	c, g := newCountry(t, "old", "new", false), newGuide(t, "migration.md")
 	g.ctx = c.ctx
 	w := newWorkload(c)
@@ -43,8 +44,10 @@ func TestMigrationRunbook(t *testing.T) {
 	g.order()
 	l2.say(line("lockstep verify --mirror dc1"), "are equal: 2 records")
 	w.start(c.address())
+	w.commits()
 
 	toNew()
+	w.commits()
 	l2.switchWith(line("lockstep switch --to old"))
 	g.order()
 	w.goesOn()

@@ -14,6 +14,7 @@ import (
 // TestStandbyRunbook gives the commands of docs/standby.md with this test's addresses, each at another machine, while
 // clients are at work. The lost site takes their last records along, and the guide brings each back once.
 func TestStandbyRunbook(t *testing.T) {
+	t.Parallel() // the guides mostly wait for groups and leases
 	c, g := newCountry(t, "primary", "standby", false), newGuide(t, "standby.md")
 	require.LessOrEqual(t, len(g.ran), 11, "the guide stays short")
 	g.ctx = c.ctx
@@ -46,6 +47,7 @@ func TestStandbyRunbook(t *testing.T) {
 	s2.await("lockstep verify --mirror dc1 --caught-up")
 	s2.await("lockstep groups sync --mirror dc1 --all")
 	w.start(c.address())
+	w.commits()
 	p1.once(line("lockstep ledger export --output ledger.json"), "Exported the ledger")
 
 	c.link.Cut()
@@ -72,6 +74,7 @@ func TestStandbyRunbook(t *testing.T) {
 	s2.once(line("lockstep diverged import --all --skip-transactions --input cut.jsonl"), `Imported 0 records\.`)
 	p2.once(line("lockstep check"), "^Ready to serve")
 
+	w.commits()
 	p2.switchWith(line("lockstep switch --to primary"))
 	g.order()
 	w.goesOn()

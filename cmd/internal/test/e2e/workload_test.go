@@ -152,6 +152,7 @@ func (w *workload) forgetCommits() {
 // await holds the lock while it asks.
 func (w *workload) await(what string, ok func() bool) {
 	w.t.Helper()
+	defer func(began time.Time) { w.t.Logf("%s after %.1f s", what, time.Since(began).Seconds()) }(time.Now())
 	await.Poll{Every: 100 * time.Millisecond, Limit: 2 * time.Minute}.Until(w.ctx, w.t, what, func() bool {
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -176,6 +177,22 @@ func (w *workload) goesOn() {
 				}
 			}
 			if len(reached) < workloadPartitions {
+				return false
+			}
+		}
+		return true
+	})
+}
+
+// commits waits until the group has committed in every partition once more, so that the next move has offsets to carry.
+func (w *workload) commits() {
+	w.t.Helper()
+	w.mu.Lock()
+	had := maps.Clone(w.committed)
+	w.mu.Unlock()
+	w.await("the group commits", func() bool {
+		for p := range int32(workloadPartitions) {
+			if w.committed[p] <= had[p] {
 				return false
 			}
 		}
