@@ -59,7 +59,11 @@ func (f *fetch) hole(p *fetchPart, c *cursor, raw protocol.FetchPartition, out p
 		return -1
 	}
 	if s.Kind == epoch.Mirrored {
-		if end := endBelow(p.log, raw.HighWatermark); p.offset < s.VStart && end.ok && end.v == s.VStart && p.log.Record.Shadow == nil {
+		// The checkpoint of the owner before may end below the span, with only markers and aborted records in between.
+		end := endBelow(p.log, raw.HighWatermark)
+		last, told := sourceEnd(p.log, raw.HighWatermark)
+		empty := end.ok && end.v == s.VStart || last <= p.offset && told == s.VStart
+		if p.offset < s.VStart && empty && p.log.Record.Shadow == nil {
 			return s.VStart
 		}
 		return -1

@@ -269,6 +269,26 @@ func TestH11TwoEnds(t *testing.T) {
 	}
 }
 
+// A new owner begins its generation behind the markers, and writes no checkpoint while the partition is idle. Readers at the
+// other instances still get to the end that they are told.
+func TestH11TheEndIsInReachAfterATakeOver(t *testing.T) {
+	b := newBench(t)
+	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
+	h.Append(4, 0)
+	cp := h.Checkpoint()
+	cp.Position, h.VEnd = 6, 6 // an aborted record and its marker
+	h.TakeOver()
+	b.Mirror("m", 0, h.Log).Checkpoint = cp
+	require.EqualValues(t, 6, offsetsOf(b, 7, protocol.TimestampLatest).Offset)
+
+	p := respond[*kmsg.FetchResponse](b, proxytest.FetchOne(11, "m", [16]byte{}, 4, 1000)).Topics[0].Partitions[0]
+	require.Zero(t, p.ErrorCode)
+	batches, err := oracle.ParseBatches(p.RecordBatches)
+	require.NoError(t, err)
+	require.Len(t, batches, 1)
+	require.EqualValues(t, 6, batches[0].Next())
+}
+
 // M13: ListOffsets carries the epoch of the chain, never the one shown in
 // metadata, which OffsetForLeaderEpoch would know nothing of.
 func TestM13EpochsOfListOffsets(t *testing.T) {
