@@ -41,6 +41,7 @@ func (m *Manager) groupSyncOf(s *source) {
 	}
 	looks := &groupLooks{s: s}
 	o.Look, o.Changed, o.Versions = looks.all, looks.changed, looks.versions
+	o.Tenure = func(k partkey.Key) int64 { return m.owned.Tenure(ledger.PartitionOf(k.Topic, k.Partition)) }
 	// A commit may come late. It is dropped if this instance no longer owns the partition, or no longer mirrors it.
 	o.Mine = func(k partkey.Key, stopped bool) bool {
 		p := s.engine.Partition(k.Topic, k.Partition)

@@ -225,8 +225,11 @@ func (e *entry) inStep(now time.Time, dst Offset) {
 	}
 }
 
+// mine reports whether this instance has owned a partition without a break since p was made.
+func (s *Sync) mine(p *Part) bool { return s.o.Mine(p.Key, p.stopped) && s.tenure(p.Key) == p.tenure }
+
 func (s *Sync) mayWrite(p *Part) bool {
-	return s.o.Mine(p.Key, p.stopped) && (s.o.Due == nil || !s.o.Due(p.Key))
+	return s.mine(p) && (s.o.Due == nil || !s.o.Due(p.Key))
 }
 
 // commit writes a job's offsets of the partitions that this instance still owns.

@@ -25,7 +25,10 @@ type Part struct {
 	partkey.Key
 	member *active.Member[*Part]
 	id     int32 // orders a group's entries
-	gone   bool  // another instance owns it now
+	gone   bool  // another instance owns it now, or has in between
+	// All that is known of the partition was read in this tenure. A cycle that waits for a lost source can outlast the loss and
+	// the return of a partition, and must not set its groups back behind what the other owner has carried over meanwhile.
+	tenure int64
 	bounds Bounds
 	reason Reason // why it is not synced now, or 0
 	since  int64  // when reason was set, in Unix seconds

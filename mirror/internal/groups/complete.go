@@ -69,6 +69,7 @@ func (s *Sync) finishDue(ctx context.Context) bool {
 			p.bounds, p.reason, p.stopped, p.since, parts[p] = b, Stopped, true, s.now().Unix(), true
 		}
 	}
+	s.prune(false)
 	s.mu.Unlock()
 	if len(all) > 0 {
 		s.storeStops(ctx, parts, all)

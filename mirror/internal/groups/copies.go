@@ -184,7 +184,7 @@ func (s *Sync) saveCopies(ctx context.Context, stopping partSet) {
 			p.unsaved = false
 			continue
 		}
-		if s.o.Mine(p.Key, p.stopped) {
+		if s.mine(p) {
 			note := groupreport.CopiesNote.New(ledger.RecordKey(p.Topic, p.Partition), *c)
 			notes, saved[p], size = append(notes, note), c, size+len(note.Value)
 		}

@@ -116,6 +116,7 @@ func (s *Sync) finish(ctx context.Context) {
 		}
 	}
 	s.outdate(resumed)
+	s.prune(false)
 	s.mu.Unlock()
 	asked := s.syncNow(ctx, parts, last, true)
 	for try := 1; last.fenced && try < fencedTries && (!asked || parts.unfinished()) && s.fenced(); try++ {

@@ -172,7 +172,7 @@ func (s *Sync) save(ctx context.Context) error {
 	var notes []*ledger.Note
 	var saved []*report
 	for _, p := range s.unsettled() {
-		if p.report == nil || !p.report.unsaved || !s.o.Mine(p.Key, p.stopped) {
+		if p.report == nil || !p.report.unsaved || !s.mine(p) {
 			continue
 		}
 		note := groupreport.ReportNote.New(ledger.RecordKey(p.Topic, p.Partition), p.report.Report)

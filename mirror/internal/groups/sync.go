@@ -38,6 +38,8 @@ type Options struct {
 	FencedReach func() map[partkey.Key]Reach
 	// Mine reports whether a partition is still owned, and stopped or mirrored as expected.
 	Mine func(k partkey.Key, stopped bool) bool
+	// Tenure returns a number that changes whenever this instance takes a partition over. It is called under the Sync's lock.
+	Tenure func(partkey.Key) int64
 	// Due reports whether a switch has been decided without a partition's stop. Nothing is committed for it then.
 	Due    func(partkey.Key) bool
 	Places Places
@@ -104,11 +106,12 @@ type Sync struct {
 	inheritFailed int       // see inheritTries
 
 	// That goroutine changes these under mu, and others read them under mu.
-	mu     sync.Mutex
-	topics map[string][]*Part // by partition number, with nil for gaps
-	ids    int32
-	groups map[string]*group
-	health health
+	mu      sync.Mutex
+	topics  map[string][]*Part // by partition number, with nil for gaps
+	ids     int32
+	dropped bool // some entries belong to partitions that are gone
+	groups  map[string]*group
+	health  health
 
 	// Others change these too, under mu.
 	hints   map[string]hint
@@ -271,7 +274,9 @@ func (s *Sync) look() (ready, cut bool) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	lost := whole && s.dropOthers(looks)
+	if whole {
+		s.dropOthers(looks)
+	}
 	resumed := partSet{}
 	for k, l := range looks {
 		p := s.part(k)
@@ -295,9 +300,16 @@ func (s *Sync) look() (ready, cut bool) {
 	if len(looks) > 0 || whole {
 		s.ready = s.anyPart(mirrored)
 	}
-	if ready = s.ready; !lost && !cut {
-		return ready, cut
+	s.prune(cut)
+	return s.ready, cut
+}
+
+// prune removes the entries of the partitions that were dropped. After a cut it has all groups compared. mu is held.
+func (s *Sync) prune(cut bool) {
+	if !s.dropped && !cut {
+		return
 	}
+	s.dropped = false
 	for name, g := range s.groups {
 		g.entries = slices.DeleteFunc(g.entries, func(e entry) bool { return e.part.gone })
 		if len(g.entries) == 0 && g.reason == 0 {
@@ -306,23 +318,33 @@ func (s *Sync) look() (ready, cut bool) {
 			s.touch(g)
 		}
 	}
-	return ready, cut
 }
 
-// dropOthers forgets the partitions that a whole look lacks, and reports whether there were any. mu is held.
-func (s *Sync) dropOthers(looks map[partkey.Key]Scope) (lost bool) {
+func (s *Sync) tenure(k partkey.Key) int64 {
+	if s.o.Tenure == nil {
+		return 0
+	}
+	return s.o.Tenure(k)
+}
+
+// drop forgets a partition. Its entries stay until the next prune. mu is held.
+func (s *Sync) drop(p *Part) {
+	p.gone, s.topics[p.Topic][p.Partition], s.dropped = true, nil, true
+	p.member.Remove()
+}
+
+// dropOthers forgets the partitions that a whole look lacks. mu is held.
+func (s *Sync) dropOthers(looks map[partkey.Key]Scope) {
 	for t, ps := range s.topics {
 		for i, p := range ps {
 			if _, ok := looks[partkey.Of(t, int32(i))]; p != nil && !ok {
-				p.gone, ps[i], lost = true, nil, true
-				p.member.Remove()
+				s.drop(p)
 			}
 		}
 		if !slices.ContainsFunc(ps, func(p *Part) bool { return p != nil }) {
 			delete(s.topics, t)
 		}
 	}
-	return lost
 }
 
 // outdate lets nothing count that the source said about partitions before their stop. Clients may have moved or deleted
@@ -343,15 +365,18 @@ func (s *Sync) outdate(parts partSet) {
 
 // part returns a partition, which it adds if it is new. mu is held.
 func (s *Sync) part(k partkey.Key) *Part {
-	if p := s.find(k.Topic, k.Partition); p != nil {
+	tenure := s.tenure(k)
+	if p := s.find(k.Topic, k.Partition); p != nil && p.tenure == tenure {
 		return p
+	} else if p != nil {
+		s.drop(p)
 	}
 	ps := s.topics[k.Topic]
 	if n := int(k.Partition) + 1; n > len(ps) {
 		ps = append(ps, make([]*Part, n-len(ps))...)
 	}
 	s.ids++
-	ps[k.Partition] = &Part{Key: k, id: s.ids, began: s.cycles}
+	ps[k.Partition] = &Part{Key: k, id: s.ids, tenure: tenure, began: s.cycles}
 	ps[k.Partition].member = s.active.Add(ps[k.Partition])
 	s.topics[k.Topic] = ps
 	return ps[k.Partition]

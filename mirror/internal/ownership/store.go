@@ -34,6 +34,7 @@ type Store struct {
 	mu    sync.Mutex
 	parts map[int32]bool
 	lost  map[int32]bool // no longer owned, but their mirrored partitions may still run here
+	taken [ledger.Partitions]int64
 }
 
 // NewStore returns a store that has acquired nothing yet.
@@ -60,7 +61,15 @@ func (o *Store) Take(ctx context.Context, n int32) error {
 		return fmt.Errorf("ledger partition %d: its mirrored partitions are still running here: %w", n, ledger.ErrNotAcquired)
 	}
 	o.parts[n] = true
+	o.taken[n]++
 	return nil
+}
+
+// Tenure counts how often a ledger partition has been taken. While that stays the same, no other owner has come in between.
+func (o *Store) Tenure(n int32) int64 {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.taken[n]
 }
 
 func (o *Store) confirmed() error {

@@ -90,6 +90,7 @@ func withZeroLoss() []string {
 		// An owner that lives is evicted: by mistake, in a short hang, and while only its requests get through (M30).
 		// In the first, an evicted owner's late entry in the spool hid those of its successor, and a commit was lost (Z3).
 		"sites peer pair far zero txn: wait 4000; evict front-1; wait 300; evict front-2; wait 400; lose",
+		// In the second, an owner that came back set a share group back to what it had read before.
 		"sites peer pair far zero: settle; freeze front-1 2500; wait 2600; lose",
 		"sites peer pair brokers zero: settle; mute new front-1; wait 3000; mend; wait 100; lose",
 		// Retries of batches that a killed owner had mirrored left a gap in the sequences, and killed the producer (W3).
