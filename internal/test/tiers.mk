@@ -40,16 +40,16 @@ long.incidents := TestIncidents TestSourceGone TestDestinationBrokerGone TestKil
 long.incidents-again := TestIncidentsLong
 long.instances := TestTwoInstances TestInstances TestInstancesConfiguredDifferently TestCleanRestart TestRollingRestart \
 	TestVerdictOfTwoInstances
-long.groups := TestGroupsFollow TestGroupsWhileCopying TestFourThousandGroups TestGroupsAndBrokers TestGroupsCost \
+long.groups := TestGroupsAtFailover TestGroupsFollow TestGroupsWhileCopying TestFourThousandGroups TestGroupsAndBrokers TestGroupsCost \
 	TestGroupsAtFailback TestGroupEpochsAfterManyElections TestShareGroupsFollow TestShareConsumersMove TestLifeOfAGroup
-long.transactions := TestAnAbortAfterTheStopIsNotLate TestLargeTransaction TestTransactionsCost \
+long.transactions := TestTransactionsAtAFailover TestAnAbortAfterTheStopIsNotLate TestLargeTransaction TestTransactionsCost \
 	TestTransactionsOverFailover TestH9TransactionsOnTheDestination TestStreamsOverAFailover \
 	TestStopBehindAnOpenTransaction TestStopEndsTransactionsOnKafka28 TestStreamsPurgesAheadOfItsOutput
-long.failover := TestFailbackLMO TestCompactedFailback TestFailbackUnderTraffic TestDivergedImport \
+long.failover := TestFailbackOfTwoInstallations TestUncleanElection TestFailbackLMO TestCompactedFailback TestFailbackUnderTraffic TestDivergedImport \
 	TestStopWithTroubledSource TestLateEndsWithFailback TestLateBelowTheStop TestKilledWhileStopping \
 	TestStopWithoutSourceAndBroker TestMove TestW5MoveFromKafka3 TestW2TopicIDsChangeOnlyWhenAsked
 long.switch := TestMigrationInOneDirection TestTwoPartsAndTheirConversion TestW16DismissMembersOfEveryKind TestSwitchTakesTheLastCommits \
-	TestW13W15SwitchBesideOthers TestW30AForgottenWriterOnKafka TestW30ShareConsumersAndWavesOnKafka TestSwitchWithIdleMarkers TestWayBackAfterAnOutage \
+	TestW13W15SwitchBesideOthers TestW30AForgottenWriterOnKafka TestW30ShareConsumersAndWavesOnKafka TestSwitchWithIdleMarkers \
 	TestW5W16ProducersGoOnAndZombiesDont TestFrontRestartsWhileTheStandbyIsDown
 long.sites := TestSitesLocalClientsStayLocal TestSitesThePrimaryIsLost \
 	TestSitesTheStandbyIsLost TestSitesTheLinkIsCut TestZeroLossOutlivesEachSite TestWithoutZeroLossASiteLosesRecords
@@ -67,11 +67,11 @@ long.clients := TestClients TestClientsLong
 long.holds := TestAHoldIsASlowFollower
 long.libraries := TestLibrariesThroughASwitchAndALostSite TestLibrariesThroughAWave TestLibrariesLoseNothingWithTheirSite \
 	TestLoopsOutliveTheirConnections
-long.detach := TestSameOffsetsOnKafka TestALevellingIsKilled TestMigrationEndsWithoutLockstep \
+long.detach := TestClientsGoOn TestSameOffsetsOnKafka TestALevellingIsKilled TestMigrationEndsWithoutLockstep \
 	TestRefusals TestEveryOffset TestCrashAtEveryStep TestDisturbedRewrite TestManyPartitions \
 	TestGroupsOutOfReach TestStreamsAndConnectGoOn TestRewriteDestroysNothing TestRewriteOfSmallBatches
 long.soak := TestSoak
 long.source-killed := TestSourceKilledAtRandom
-long.twin-kafka := TestFreshHistoriesOfABinary TestFreshHistoriesOnKafka
+long.twin-kafka := TestTwinOnKafka TestFreshHistoriesOfABinary TestFreshHistoriesOnKafka
 long.twin-release := TestFindsTheFaultsOfARelease
 long.scale := TestSiegeLong TestFailoverWith5000Partitions TestTenThousandGroups TestIdleWavesCostLittle

@@ -8,7 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 )
 
-// These tests run a binary. Those in virtual time stand in cmd/internal/test/worlds.
+// These tests run a binary. Those in virtual time stand in cmd/internal/test/plays.
 
 var today e2e.Binary
 
