@@ -1,5 +1,6 @@
 # The scripts of CI source this file. need installs Debian's packages if a program is missing.
 arguments=$*
+PATH=$PATH:/usr/sbin # it has haproxy, and only root has it on the PATH
 need() { # need PROGRAM PACKAGE...
 	command -v "$1" >/dev/null && return
 	command -v apt-get >/dev/null || { echo "$1 is missing. Install what Debian calls ${*:2}." >&2; exit 1; }
