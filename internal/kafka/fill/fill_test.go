@@ -143,6 +143,7 @@ func TestHolesAndFirst(t *testing.T) {
 				plain.Produce(ctx, kgo.StringRecord(fmt.Sprint(i)), nil)
 			}
 			require.NoError(t, plain.Flush(ctx))
+			time.Sleep(time.Millisecond) // the client may still be draining, and would send the next records in two batches
 		}
 		require.False(t, holes())
 		for offset, want := range map[int64]int64{0: 0, 10: 10, 15: 10, 20: 20} {
