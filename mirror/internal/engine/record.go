@@ -155,11 +155,12 @@ func (p *Partition) usable(rec *ledger.Record) *ledger.Checkpoint {
 	if s == nil || s.Checkpoint == nil || s.Checkpoint.Lineage != rec.Lineage {
 		return nil
 	}
-	cp, l := *s.Checkpoint, &rec.Log
+	cp, l := s.Checkpoint, &rec.Log
 	// A new generation replaces the one that the checkpoint names, if that has no batch. The position still holds unless the log
 	// was cut, so an owner that dies before its first checkpoint leaves as much as it has found.
 	if rec.Shadow == nil && l.Open() != nil && !l.HasGeneration(cp.Under) && cp.StateEpoch >= rec.CutAt && l.Chain.At(cp.Position-1) == cp.LastEpoch {
+		cp = new(*cp) // the view's is shared
 		cp.Under = l.Open().Gen
 	}
-	return &cp
+	return cp
 }
