@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
@@ -176,41 +177,80 @@ func find(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []l
 	slices.Sort(names)
 	by := make([][]*physical, len(names))
 	for _, places := range []int64{fewPlaces, manyPlaces} {
-		err := inParallel(ctx, names, func(ctx context.Context, i int, name string) (err error) {
-			if by[i] == nil {
-				by[i], err = lostOf(ctx, view, stops, logs[name], was[name], places)
+		var doubtful []*physical
+		for i, name := range names {
+			if by[i] == nil && unknown(view, name) && (was[name] || view.Topic(name)) {
+				by[i] = logs[name]
 			}
-			return err
-		})
-		if found = slices.Concat(by...); err != nil || len(found) == 0 {
-			return nil, err
+			if by[i] == nil {
+				doubtful = append(doubtful, logs[name]...)
+			}
+		}
+		doubtful = slices.DeleteFunc(doubtful, func(l *physical) bool { return view.Partition(l.Topic, l.Partition) != nil })
+		samples := sampleAll(ctx, doubtful, places)
+		for i, name := range names {
+			if by[i] != nil {
+				continue
+			}
+			if by[i], err = lostOf(logs[name], samples, stops, unknown(view, name)); err != nil {
+				return nil, err
+			}
+		}
+		if found = slices.Concat(by...); len(found) == 0 {
+			return nil, nil
 		}
 	}
 	return found, nil
 }
 
-// lostOf returns a topic's partitions that lack their entries. One sign is enough for a topic of which the ledger knows
-// nothing. Otherwise each partition needs its own, because partitions may have been added after a failover.
-func lostOf(ctx context.Context, view *ledger.View, stops Stops, logs []*physical, sign bool, places int64) (lost []*physical, unread error) {
-	whole := true
-	view.EachOf(logs[0].Topic, func(p *ledger.Partition) { whole = whole && p.Lost() != nil })
-	if whole && (sign || view.Topic(logs[0].Topic)) {
-		return logs, nil
-	}
+// unknown reports whether the ledger has nothing about a topic but marks of its loss.
+func unknown(view *ledger.View, topic string) bool {
+	all := true
+	view.EachOf(topic, func(p *ledger.Partition) { all = all && p.Lost() != nil })
+	return all
+}
+
+// sample is what a look at a partition's batches has shown.
+type sample struct {
+	stamped bool
+	err     error
+}
+
+// samplers is how many partitions are looked at together. Clients wait for a first survey, and a broker sends a batch of
+// only one partition in each small answer. So many requests share a round trip.
+const samplers = 256
+
+func sampleAll(ctx context.Context, logs []*physical, places int64) map[*physical]*sample {
+	var g errgroup.Group
+	g.SetLimit(samplers)
+	out := make(map[*physical]*sample, len(logs))
 	for _, l := range logs {
-		if view.Partition(l.Topic, l.Partition) != nil {
-			continue
-		}
-		switch stamped, err := l.stamped(ctx, places); {
+		s := &sample{}
+		out[l] = s
+		g.Go(func() error {
+			s.stamped, s.err = l.stamped(ctx, places)
+			return nil
+		})
+	}
+	_ = g.Wait() // each sample has its own error
+	return out
+}
+
+// lostOf returns a topic's partitions that lack their entries. One sign is enough for a topic of which the ledger knows
+// nothing (whole). Otherwise each partition needs its own, because partitions may have been added after a failover.
+func lostOf(logs []*physical, samples map[*physical]*sample, stops Stops, whole bool) (lost []*physical, unread error) {
+	for _, l := range logs {
+		switch s := samples[l]; {
+		case s == nil: // it has its entry
 		case stops.Of(l.TopicID, l.Partition) != nil:
 			lost = append(lost, l)
-		case errors.Is(err, kerr.TopicAuthorizationFailed):
+		case errors.Is(s.err, kerr.TopicAuthorizationFailed):
 			return nil, nil // Lockstep may read the topics that it has mirrored
-		case err != nil:
-			unread = fmt.Errorf("read %s, to tell whether an earlier ledger has described it: %w", partkey.Of(l.Topic, l.Partition), err)
-		case stamped && whole:
+		case s.err != nil:
+			unread = fmt.Errorf("read %s, to tell whether an earlier ledger has described it: %w", partkey.Of(l.Topic, l.Partition), s.err)
+		case s.stamped && whole:
 			return logs, nil
-		case stamped:
+		case s.stamped:
 			lost = append(lost, l)
 		}
 	}

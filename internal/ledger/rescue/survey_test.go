@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
+	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
 )
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
@@ -68,6 +69,26 @@ func TestSurveyRemembers(t *testing.T) {
 		require.NoError(t, s.Store(ctx, rebuilt, nil))
 		require.Empty(t, survey())
 		require.False(t, s.View.Topic("aged"))
+	})
+}
+
+// Clients wait for the first survey, so its time must not be a round trip for each partition.
+func TestSurveyLooksAtManyPartitionsInOneRoundTrip(t *testing.T) {
+	const partitions, oneWay = 200, 50 * time.Millisecond
+	bubble.Run(t, bubble.Options{Net: simnet.Options{Latency: oneWay}}, func(t *bubble.T) {
+		fake := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(partitions, "wide"))
+		cl := fakekafka.Client(t, fake, kgo.RecordPartitioner(kgo.ManualPartitioner()))
+		var records []*kgo.Record
+		for n := range int32(2 * partitions) {
+			records = append(records, &kgo.Record{Topic: "wide", Partition: n / 2})
+		}
+		require.NoError(t, cl.ProduceSync(t.Context(), records...).FirstErr())
+
+		began := time.Now()
+		lost, err := Lost(t.Context(), cl, nil)
+		require.NoError(t, err)
+		require.Empty(t, lost)
+		require.Less(t, time.Since(began), 30*2*oneWay)
 	})
 }
 
