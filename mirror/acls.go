@@ -138,7 +138,8 @@ func (s *source) mirrored() map[string]bool {
 // aclsRest reports whether the clients are here, and no rule is left to give. A sync would then undo what their
 // administrators revoke.
 func (s *source) aclsRest() bool {
-	if !s.o.ACLs.AtOnce {
+	// A cluster that has never taken a rule, such as the one that has always had the clients, holds none back.
+	if taken, err := s.m.opts.View.ACLs(s.o.Name); !s.o.ACLs.AtOnce && (err != nil || len(taken) > 0) {
 		return false
 	}
 	theirs, _ := topicsHost{s}.Followed()

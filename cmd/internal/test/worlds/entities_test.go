@@ -216,6 +216,28 @@ func TestARevokedACLStaysRevoked(t *testing.T) {
 	})
 }
 
+func TestTheClusterInUseTakesNoRuleOfItsStandby(t *testing.T) {
+	runTwoSites(t, func(s *twoSites) {
+		c := configure(s)
+		rule := func(user string) *kadm.ACLBuilder {
+			return kadm.NewACLs().Topics("t").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:" + user).AllowHosts("*").Operations(kadm.OpRead)
+		}
+		for site, cl := range c.brokers {
+			_, err := kadm.NewClient(cl).CreateACLs(c.Context(), rule(site))
+			require.NoError(c, err)
+		}
+		s.mirrorKeys = ", acls: {enabled: true}"
+		s.start(primary)
+		s.start(standby)
+		time.Sleep(130 * time.Second)
+		for site, want := range map[string]int{primary: 1, standby: 2} {
+			found, err := kadm.NewClient(c.brokers[site]).DescribeACLs(c.Context(), rule(primary).Allow("User:"+primary, "User:"+standby))
+			require.NoError(c, err)
+			require.Equal(c, want, len(found[0].Described)+len(found[1].Described), site)
+		}
+	})
+}
+
 func TestASwitchIsGivenUpIfTheLastQuotasAreUnknown(t *testing.T) {
 	runConfigured(t, []string{"a"}, func(c configured) {
 		fake := c.clusters[primary]
