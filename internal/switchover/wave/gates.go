@@ -107,7 +107,9 @@ func (s *Service) orderGates(r switchover.Request) []switchover.Gate {
 		}
 	}
 	silent, starting := s.unwatched(f, r.Mirror)
-	found := slices.Concat(silent, s.conflicts(r, recent, true), s.stuckInputs(r, e), s.replacedInputs(r, e), s.conflicts(r, old, false))
+	stuck, coming := s.stuckInputs(r, e)
+	replaced := s.replacedInputs(r, e)
+	found := slices.Concat(silent, s.conflicts(r, recent, true), stuck, replaced, s.conflicts(r, old, false))
 	if now.Sub(seen.Missed) < waves.Recent {
 		found = append(found, problem.Problem{
 			Cause:  fmt.Sprintf("the fronts have missed some of what their clients do, because an instance keeps at most %d uses of names", waves.MostUses),
@@ -118,7 +120,8 @@ func (s *Service) orderGates(r switchover.Request) []switchover.Gate {
 		return []switchover.Gate{{Name: "order", Level: switchover.OK, Text: "no client is parted from what it writes or reads, " + watched(seen.Since, now)}}
 	}
 	g := switchover.GateOf(found...)
-	g.Name, g.Passing = "order", starting && len(recent) == 0
+	lasts := len(recent)+len(replaced) > 0 || len(silent) > 0 && !starting || len(stuck) > 0 && !coming
+	g.Name, g.Passing = "order", g.Level == switchover.No && !lasts
 	return []switchover.Gate{g}
 }
 
@@ -208,20 +211,23 @@ func (s *Service) mend(r switchover.Request, c waves.Conflict) string {
 	return "move the readers first with " + s.Towards(c.Mirror, epoch.SideDestination).Hint() + ", or " + join
 }
 
-// stuckInputs finds the partitions of other mirrors that the clients read, and that would not catch up.
-func (s *Service) stuckInputs(r switchover.Request, e *waves.Estate) []problem.Problem {
+// stuckInputs finds the partitions of other mirrors that the clients read, and that would not catch up. coming says
+// that all are about to be copied, as a new partition is.
+func (s *Service) stuckInputs(r switchover.Request, e *waves.Estate) (_ []problem.Problem, coming bool) {
 	var stuck []string
+	coming = true
 	for topic := range e.Inputs(r.Mirror) {
 		s.View.EachOf(topic, func(p *ledger.Partition) {
 			if !r.Back && !switchover.Flows(p) {
 				stuck = append(stuck, partkey.Of(topic, p.Partition).String())
+				coming = coming && p.Record != nil && p.Record.State != epoch.StateFailed && switchover.Desired(p) == epoch.StateMirroring
 			}
 		})
 	}
 	if slices.Sort(stuck); len(stuck) == 0 {
-		return nil
+		return nil, false
 	}
-	return []problem.Problem{{Blocks: true, Cause: "the clients read " + switchover.Some(stuck) + ", which another mirror is not copying now", Remedy: "ask `lockstep describe` why"}}
+	return []problem.Problem{{Blocks: true, Cause: "the clients read " + switchover.Some(stuck) + ", which another mirror is not copying now", Remedy: "ask `lockstep describe` why"}}, coming
 }
 
 // replacedInputs finds the topics of other mirrors that the clients would find with the records of an earlier topic of that name.
