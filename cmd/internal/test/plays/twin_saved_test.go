@@ -201,5 +201,9 @@ func savedTwinHistories() []string {
 		"peer sites waves: create gamma 1; switch; transact gamma 0 4; settle; transact gamma 0 3; lose; back; create beta 1; write beta 0 9; back",
 		// Answers about the other cluster came from a copy or a leftover, and an end fell below a transaction's marker.
 		"peer sites waves: create alpha 1; create beta 1; transact alpha 0 2; commit tools alpha 0 2; look tools; switch; look tools; delete-group tools; switch; config beta compression.type=gzip; look dc1",
+		// A switch was refused instead of waiting for the copy of a new partition that its clients read.
+		"peer sites waves: create alpha 1; write alpha 0 7; create gamma 1; write gamma 0 4; as billing; trim alpha 0 6; look tools; look tools; finish; pause beta; commit billing gamma 0 10; grow alpha; write alpha 1 2; as dc1; grow gamma; write gamma 1 1; create beta 2; grow alpha; write alpha 2 2; switch",
+		// The front still refuses compaction when a trim has removed the hidden records.
+		"peer: create beta 1; write beta 0 2; switch; stray-write beta 0; switch; trim beta 0 5; config beta cleanup.policy=compact,delete",
 	}
 }

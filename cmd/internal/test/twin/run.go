@@ -49,6 +49,7 @@ type run struct {
 	unseen  map[string]change // topics that were made, deleted or grown since Lockstep has certainly looked
 	deleted map[string]bool   // topics that were deleted since the last switch, and that the next one may keep
 	gone    map[string]bool   // topics that a step has tried to delete
+	hid     map[string]bool   // topics that had hidden records when a step trimmed them
 	shown   map[[16]byte]topicView
 	stopped map[string][16]byte // the topics that an operator has stopped, with the ids that they had on the plain cluster
 	strays
@@ -80,7 +81,7 @@ func (r *run) now() view { return r.past[len(r.past)-1].view }
 func (g rig) play(t testing.TB, h plot.History) plot.Outcome {
 	r := &run{
 		rig: g, History: h, began: time.Now(), plain: &client{address: g.Plain}, excused: map[string]int{},
-		unseen: map[string]change{}, deleted: map[string]bool{}, gone: map[string]bool{}, shown: map[[16]byte]topicView{}, stopped: map[string][16]byte{},
+		unseen: map[string]change{}, deleted: map[string]bool{}, gone: map[string]bool{}, hid: map[string]bool{}, shown: map[[16]byte]topicView{}, stopped: map[string][16]byte{},
 	}
 	r.late, r.adopted = map[string][]string{}, map[string]*wave{}
 	r.makeWaves()

@@ -32,6 +32,7 @@ func (r *run) administer(ctx context.Context, s plot.Step) error {
 	if len(r.now().topics[topic].partitions) != len(before.partitions) {
 		if r.changed(topic, intact); !r.now().has(topic, 0) {
 			delete(r.late, topic)
+			delete(r.hid, topic)
 		}
 		// While Lockstep is down, clients use the brokers. No front has then seen that the deletion was meant.
 		if !r.now().has(topic, 0) && (!r.Has(follow) || strings.HasPrefix(s.Verb, "direct-") || r.front.address == r.Old) {
@@ -44,12 +45,13 @@ func (r *run) administer(ctx context.Context, s plot.Step) error {
 	return r.allWritable(ctx, "after "+s.Verb)
 }
 
-// refusesCompaction reports whether the front has refused to compact a topic that has hidden records.
+// refusesCompaction reports whether the front has refused to compact a topic that has hidden records. The front goes by
+// the ledger, so it still refuses when a trim has removed them.
 func (r *run) refusesCompaction(ctx context.Context, s plot.Step) (bool, error) {
 	if !r.switched || s.Verb != "config" || r.actor(s).onNew != r.onNew || !strings.Contains(s.Args[1], "compact") {
 		return false, nil
 	}
-	if hides, err := r.hidesRecords(ctx, s.Args[0]); !hides {
+	if hides, err := r.hidesRecords(ctx, s.Args[0]); !hides && !r.hid[s.Args[0]] {
 		return false, err
 	}
 	if err := r.reach(ctx); err != nil {
@@ -110,6 +112,13 @@ func (r *run) within(topic string, partition, n int) int64 {
 }
 
 func (r *run) trim(ctx context.Context, s plot.Step) error {
+	if r.switched {
+		hides, err := r.hidesRecords(ctx, s.Args[0])
+		if err != nil {
+			return err
+		}
+		r.hid[s.Args[0]] = r.hid[s.Args[0]] || hides
+	}
 	return r.twice(ctx, s, deleteRecords(s.Args[0], int32(s.Number(1)), r.within(s.Args[0], s.Number(1), s.Number(2))))
 }
 
