@@ -3,9 +3,7 @@ package foreign
 import (
 	"context"
 	"embed"
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 
@@ -143,21 +141,8 @@ func golang(ctx context.Context) ([]string, error) {
 
 // moduleDir finds internal/test/foreign/golang above the working directory: a nested module can't be embedded.
 func moduleDir() (string, error) {
-	wd, err := os.Getwd()
-	if err != nil {
-		return "", fmt.Errorf("foreign: %w", err)
-	}
-	for d := wd; ; d = filepath.Dir(d) {
-		p := filepath.Join(d, "internal", "test", "foreign", "golang")
-		if _, err := os.Stat(filepath.Join(p, "go.mod")); err == nil {
-			return p, nil
-		} else if !errors.Is(err, fs.ErrNotExist) {
-			return "", fmt.Errorf("foreign: %w", err)
-		}
-		if d == filepath.Dir(d) {
-			return "", fmt.Errorf("foreign: %s is not in the repository", wd)
-		}
-	}
+	root, err := testkafka.Repository()
+	return filepath.Join(root, "internal", "test", "foreign", "golang"), err
 }
 
 // java compiles the driver against a version's jars. Matrix.java is for all versions, New.java for today's.

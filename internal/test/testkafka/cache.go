@@ -23,13 +23,8 @@ var pom []byte
 
 var versionRE = regexp.MustCompile(`^\d+\.\d+\.\d+$`)
 
-// CacheDir is the folder for what is made once per machine: jars, class-data archives, Python environments.
-// It is LOCKSTEP_CACHE when set; else .cache in the repository that the working directory is in; else a folder
-// under the user's cache directory.
-func CacheDir() (string, error) {
-	if d := os.Getenv("LOCKSTEP_CACHE"); d != "" {
-		return filepath.Abs(d)
-	}
+// Repository returns the top folder of the source tree that the working directory is in.
+func Repository() (string, error) {
 	wd, err := os.Getwd()
 	if err != nil {
 		return "", fmt.Errorf("testkafka: working directory: %w", err)
@@ -37,15 +32,27 @@ func CacheDir() (string, error) {
 	for d := wd; ; d = filepath.Dir(d) {
 		mod, err := os.ReadFile(filepath.Join(d, "go.mod"))
 		if err == nil && bytes.HasPrefix(mod, []byte("module github.com/lockstep-kafka/lockstep\n")) {
-			cache := filepath.Join(d, ".cache")
-			if real, err := filepath.EvalSymlinks(cache); err == nil {
-				cache = real // one folder that several clones share has one name: it is part of the class path
-			}
-			return cache, nil
+			return d, nil
 		}
 		if d == filepath.Dir(d) {
-			break
+			return "", fmt.Errorf("testkafka: %s is not in the repository", wd)
 		}
+	}
+}
+
+// CacheDir is the folder for what is made once per machine: jars, class-data archives, Python environments.
+// It is LOCKSTEP_CACHE when set; else .cache in the repository that the working directory is in; else a folder
+// under the user's cache directory.
+func CacheDir() (string, error) {
+	if d := os.Getenv("LOCKSTEP_CACHE"); d != "" {
+		return filepath.Abs(d)
+	}
+	if root, err := Repository(); err == nil {
+		cache := filepath.Join(root, ".cache")
+		if resolved, err := filepath.EvalSymlinks(cache); err == nil {
+			cache = resolved // one folder that several clones share has one name: it is part of the class path
+		}
+		return cache, nil
 	}
 	u, err := os.UserCacheDir()
 	if err != nil {

@@ -21,12 +21,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// deploy is the folder's path from any package directly below internal.
-const deploy = "../../../deploy"
+func deploy(t testing.TB) string {
+	t.Helper()
+	root, err := testkafka.Repository()
+	require.NoError(t, err)
+	return filepath.Join(root, "deploy")
+}
 
 func file(t testing.TB, name string) string {
 	t.Helper()
-	b, err := os.ReadFile(filepath.Join(deploy, name))
+	b, err := os.ReadFile(filepath.Join(deploy(t), name))
 	require.NoError(t, err)
 	return string(b)
 }

@@ -5,4 +5,4 @@ package testprometheus
 import "testing"
 
 // No rule may fail on the series of another rule's test.
-func TestAllRulesTogether(t *testing.T) { promtool(t, deploy, "test", "rules", "alerts_test.yml") }
+func TestAllRulesTogether(t *testing.T) { promtool(t, deploy(t), "test", "rules", "alerts_test.yml") }

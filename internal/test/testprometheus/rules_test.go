@@ -46,8 +46,8 @@ func TestRules(t *testing.T) {
 	for n, rule := range rules {
 		require.True(t, tested[n], "add a test of %s to deploy/alerts_test.yml", strings.Fields(rule)[2])
 	}
-	promtool(t, deploy, "check", "config", "prometheus.yml")
-	promtool(t, deploy, "check", "rules", "alerts.yml")
+	promtool(t, deploy(t), "check", "config", "prometheus.yml")
+	promtool(t, deploy(t), "check", "rules", "alerts.yml")
 	promtool(t, dir, args...)
 }
 
