@@ -127,8 +127,11 @@ func (c *ruleCase) undone(ctx context.Context) {
 		return false
 	})
 	c.prints(ctx, 0, "Strimzi's Topic Operator", "describe")
+	// A running mirror could notice the foreign record first, and rebuild the topic from the source.
+	c.CLI(ctx, "pause", "--topic", topic)
+	c.WaitState(ctx, topic, 1, "PAUSED")
 	c.put(ctx, c.Cluster.Bootstrap(), topic, "0", "written past the proxy")
-	c.CLI(ctx, "stop", "--topic", topic)
+	c.CLI(ctx, "stop", "--topic", topic, "--now")
 	c.WaitState(ctx, topic, 1, "STOPPED")
 	got, err := oracle.Dump(ctx, c.Bootstrap(), topic, 0, oracle.ReadCommitted)
 	require.NoError(t, err)

@@ -4,6 +4,7 @@ package e2e_test
 
 import (
 	"context"
+	"maps"
 	"os"
 	"path/filepath"
 	"testing"
@@ -27,7 +28,7 @@ const (
 )
 
 // hostedDestination starts a broker with a CreateTopicPolicy and an AlterConfigPolicy, whose rules can be changed.
-func hostedDestination(ctx context.Context, t *testing.T) (_ *testkafka.Cluster, setRules func(string)) {
+func hostedDestination(ctx context.Context, t *testing.T, props map[string]string) (_ *testkafka.Cluster, setRules func(string)) {
 	testkafka.Require(t)
 	libs, err := testkafka.Libs(ctx, testkafka.DefaultVersion)
 	require.NoError(t, err)
@@ -36,10 +37,9 @@ func hostedDestination(ctx context.Context, t *testing.T) (_ *testkafka.Cluster,
 	rules := filepath.Join(dir, "rules")
 	setRules = func(text string) { require.NoError(t, os.WriteFile(rules, []byte(text), 0o644)) }
 	setRules("")
-	return testkafka.Start(t, testkafka.Options{
-		Name: "destination", Classes: dir, JVMArgs: []string{"-Dhosted.rules=" + rules},
-		Props: map[string]string{"create.topic.policy.class.name": "HostedRules", "alter.config.policy.class.name": "HostedRules"},
-	}), setRules
+	all := map[string]string{"create.topic.policy.class.name": "HostedRules", "alter.config.policy.class.name": "HostedRules"}
+	maps.Copy(all, props)
+	return testkafka.Start(t, testkafka.Options{Name: "destination", Classes: dir, JVMArgs: []string{"-Dhosted.rules=" + rules}, Props: all}), setRules
 }
 
 // What check says of brokers with rules is what serve, stop and detach then meet.
@@ -50,7 +50,7 @@ func TestBrokersWithRules(t *testing.T) {
 		t.Run(s.mirror, func(t *testing.T) { s.asDestination(withTimeout(t, time.Minute), t, src) })
 	}
 	ctx := withTimeout(t, 2*time.Minute)
-	dst, setRules := hostedDestination(ctx, t)
+	dst, setRules := hostedDestination(ctx, t, nil)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, map[string]string{"cleanup.policy": "compact"}))
 	appendNumbers(ctx, t, src.Bootstrap(), topic, 0, 10)
 	l := e2e.Prepare(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, Include: []string{topic}, Limits: []string{"drain_timeout: 1s"}})

@@ -58,7 +58,12 @@ func (s service) asDestination(ctx context.Context, t *testing.T, src *testkafka
 	require.NoError(t, err)
 	example := regexp.MustCompile(`(?im)^\|[^|]*` + strings.TrimPrefix(s.mirror, "to-") + "[^|]*\\| `(configs: [^`]*)`").FindSubmatch(page)
 	require.NotNil(t, example)
-	dst, setRules := hostedDestination(ctx, t)
+	var props map[string]string
+	if strings.Contains(s.rules, "message.timestamp.difference.max.ms") {
+		// That key is from before Kafka 4, which first limited timestamps by default.
+		props = map[string]string{"log.message.timestamp.after.max.ms": "9223372036854775807"}
+	}
+	dst, setRules := hostedDestination(ctx, t, props)
 	setRules(s.rules)
 
 	topics, unfit := []string{s.mirror + "-plain"}, s.mirror+"-unfit"

@@ -281,7 +281,7 @@ func TestTroublesThatEndInAFailover(t *testing.T) {
 
 	_, err := s.there.DeleteTopic(s.ctx, "t-doomed")
 	require.NoError(t, err)
-	s.named("1 topic deleted on the source", "its records stay here")
+	s.named("1 topic deleted on the source", "its copy is read-only, and stays until you decide")
 	l.Verb(s.ctx, nil, "stop", "--topic", "t-doomed")
 	s.well()
 

@@ -64,7 +64,7 @@ func TestStopWithTroubledSource(t *testing.T) {
 		s.waitGauge("lag_known", "s-deleted", 0)
 		r := s.report("--topic", "s-deleted")
 		require.False(t, r.Complete)
-		require.Equal(t, "the source no longer has the partition", r.Partitions[0].Left.Why)
+		require.Equal(t, "the source no longer has the partition; its records are kept here", r.Partitions[0].Left.Why)
 	})
 	s.run("frozen", func(t *testing.T, s stopSite) {
 		s.mirrored("s-frozen", 1, 10)

@@ -34,7 +34,7 @@ func TestCrowdOfOtherRoles(t *testing.T) {
 func TestCrowdW9ClosedConnections(t *testing.T) {
 	ctx := withTimeout(t, 5*time.Minute)
 	s := newCrowdSite(ctx, t, crowd.Twenty(), testkafka.Options{}, testkafka.Options{})
-	s.setup.CloseAtSwitch = true
+	s.setup.CloseAtSwitch, s.closes = true, true
 	s.thereAndBack(ctx, 2)
 }
 
@@ -44,7 +44,9 @@ func TestCrowdW9ToANewerKafka(t *testing.T) {
 	clients := slices.DeleteFunc(crowd.Twenty(), func(c crowd.Client) bool { // Kafka 3.9 has the new group protocol switched off
 		return c.Role == crowd.Consumer || c.Role == crowd.ConsumerStatic
 	})
-	newCrowdSite(ctx, t, clients, testkafka.Options{Version: "3.9.1"}, testkafka.Options{}).thereAndBack(ctx, 2)
+	s := newCrowdSite(ctx, t, clients, testkafka.Options{Version: "3.9.1"}, testkafka.Options{})
+	s.closes = true // on the way back, those that have learned the newer versions
+	s.thereAndBack(ctx, 2)
 }
 
 // The new cluster lacks a broker id that clients know, and the way back is set up only after the switch.

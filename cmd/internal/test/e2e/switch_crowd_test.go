@@ -20,6 +20,7 @@ const crowdPartitions = 3
 
 // crowdSite is a crowd of clients at a front, which shows the setup's source first.
 type crowdSite struct {
+	closes bool // a switch closes some of the clients' connections
 	*crowd.Crowd
 	t          *testing.T
 	setup      e2e.Setup
@@ -107,15 +108,23 @@ func (s *crowdSite) same(ctx context.Context, follower, leader string) {
 
 // thereAndBack switches by turns. In the first round trip the groups settle on each side.
 // Later ones don't wait for that, so some members come back before they have noticed that they were away.
+// Where connections are closed they wait too, because sarama's Consume returns EOF if that interrupts its JoinGroup.
 func (s *crowdSite) thereAndBack(ctx context.Context, roundTrips int) {
+	goOn := func(at *testkafka.Cluster) {
+		if s.closes {
+			s.worksAt(ctx, at)
+		} else {
+			require.NoError(s.t, s.Progress(ctx))
+		}
+	}
 	s.begin(ctx)
 	s.move(ctx, "--to", e2e.Standby)
 	s.worksAt(ctx, s.setup.Destination)
 	s.move(ctx, "--to", e2e.Primary)
 	for range roundTrips - 1 {
-		require.NoError(s.t, s.Progress(ctx))
+		goOn(s.setup.Source)
 		s.move(ctx, "--to", e2e.Standby)
-		require.NoError(s.t, s.Progress(ctx))
+		goOn(s.setup.Destination)
 		s.move(ctx, "--to", e2e.Primary)
 	}
 	s.worksAt(ctx, s.setup.Source)

@@ -168,6 +168,7 @@ func (d *twoParts) convert() {
 	d.primary.serve("env LOCKSTEP_SITE=primary lockstep serve")
 	for _, to := range []string{"standby", "primary"} {
 		d.order()
+		d.say(d.primary, "switch --to "+to+" --check", "^Ready to switch: yes")
 		d.primary.switchTo(to)
 	}
 	d.order()
