@@ -25,6 +25,8 @@ type Checker struct {
 	Job                Job
 	// Source are the records of each mirrored topic as a read_committed reader of the source gets them.
 	Source map[string][]oracle.Rec
+	// Ends are the source's ends of those topics, which may lie behind markers.
+	Ends map[string]int64
 	// Brokers are the addresses under which the proxy shows brokers.
 	Brokers []string
 }
@@ -242,7 +244,7 @@ func (c *Checker) admin(ctx context.Context, client Client, p string, got []Line
 	}
 	v := got[0].Admin
 	recs := c.Source[c.Job.Mirrored[0].Name]
-	start, end := recs[0].Offset, recs[len(recs)-1].Offset+1
+	start, end := recs[0].Offset, c.Ends[c.Job.Mirrored[0].Name]
 	slices.Sort(v.Addresses)
 	switch {
 	case v.Partitions != 3:
@@ -361,7 +363,7 @@ func javaSplit(s string) []string {
 func (c *Checker) tools(ctx context.Context, p string, got []Line) error {
 	m := c.Job.Mirrored[0].Name
 	recs := c.Source[m]
-	end := recs[len(recs)-1].Offset + 1
+	end := c.Ends[m]
 	var offsets []string
 	for _, r := range recs {
 		offsets = append(offsets, fmt.Sprintf("Offset:%d\n", r.Offset))

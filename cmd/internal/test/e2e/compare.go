@@ -60,6 +60,22 @@ func (l *Lockstep) waitEnds(ctx context.Context, topic string, partitions int32,
 	}
 }
 
+// WaitSourceEnd waits until the copy shows the source's stable end, and returns it. Behind a last marker, that takes until the
+// next checkpoint.
+func (l *Lockstep) WaitSourceEnd(ctx context.Context, topic string, partition int32) int64 {
+	l.t.Helper()
+	end, err := oracle.ListOffset(ctx, l.setup.Source.Bootstrap(), topic, partition, oracle.ReadCommitted, oracle.Latest)
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	at := l.Copy()
+	await.Poll{Every: 100 * time.Millisecond, Limit: patience}.Until(ctx, l.t, "the source's end of "+topic, func() bool {
+		shown, err := oracle.ListOffset(ctx, at, topic, partition, oracle.ReadCommitted, oracle.Latest)
+		return err == nil && shown.Offset == end.Offset
+	})
+	return end.Offset
+}
+
 // WaitPosition waits until a partition has taken in the source's log up to an offset, which may lie behind markers
 // and aborted records.
 func (l *Lockstep) WaitPosition(ctx context.Context, topic string, partition int32, want int64) {

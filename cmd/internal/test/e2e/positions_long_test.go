@@ -179,14 +179,8 @@ func TestListOffsets(t *testing.T) {
 		recs := l.SourceRecs(ctx, topic, 0)
 		start, err := oracle.ListOffset(ctx, src.Bootstrap(), topic, 0, oracle.ReadCommitted, oracle.Earliest)
 		require.NoError(t, err)
-		end, err := oracle.ListOffset(ctx, src.Bootstrap(), topic, 0, oracle.ReadCommitted, oracle.Latest)
-		require.NoError(t, err)
-		// The end passes the last markers with the next checkpoint.
-		until(ctx, t, "the source's end", func() bool {
-			shown, err := oracle.ListOffset(ctx, l.Copy(), topic, 0, oracle.ReadCommitted, oracle.Latest)
-			return err == nil && shown.Offset == end.Offset
-		})
-		want := map[string]oracle.Rec{"earliest": {Offset: start.Offset}, "latest": {Offset: end.Offset}, "earliest-local": {Offset: start.Offset}}
+		end := l.WaitSourceEnd(ctx, topic, 0)
+		want := map[string]oracle.Rec{"earliest": {Offset: start.Offset}, "latest": {Offset: end}, "earliest-local": {Offset: start.Offset}}
 		times := []int64{0, 1, 1_700_000_000_000, 1_700_000_000_205, 9_000_000_000_000_000_000}
 		for _, ts := range times {
 			want[fmt.Sprint(ts)] = firstAt(recs, ts)

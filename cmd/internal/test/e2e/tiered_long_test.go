@@ -77,9 +77,9 @@ func TestATieredSource(t *testing.T) {
 	}
 	t.Run("plain", func(t *testing.T) {
 		checked, switching, status := copyInto(t, destination(t, 1))
-		require.Contains(t, checked, "needs about 2 MB, of which the source keeps about 2 MB in remote storage")
+		require.Contains(t, checked, "needs about 2 MB, of which cluster primary keeps about 2 MB in remote storage")
 		for _, said := range []string{checked, switching} {
-			require.Contains(t, said, "disks get all that the source keeps in tiered storage for 1 topic (tiered), because it refuses remote.storage.enable")
+			require.Contains(t, said, "disks get all that cluster primary keeps in tiered storage for 1 topic (tiered), because it refuses remote.storage.enable")
 		}
 		require.Contains(t, status, "lands on the brokers' disks")
 	})

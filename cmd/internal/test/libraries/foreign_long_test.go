@@ -85,8 +85,10 @@ func matrix(t *testing.T, s setup) {
 		topics = append(topics, foreign.Topic{Name: topic, Count: len(recs[topic])})
 	}
 	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{s.name + "-mirrored-.*"}})
+	ends := map[string]int64{}
 	for _, m := range topics {
 		l.WaitCaughtUp(ctx, m.Name, 1)
+		ends[m.Name] = l.WaitSourceEnd(ctx, m.Name, 0)
 	}
 	var brokers []string
 	for i := range dst.Brokers() {
@@ -112,7 +114,7 @@ func matrix(t *testing.T, s setup) {
 		}
 		jobs[i].clients = append(jobs[i].clients, c)
 		jobs[i].checks = append(jobs[i].checks, &foreign.Checker{
-			Destination: dst.Bootstrap(), Proxy: l.Bootstrap(), Source: recs, Brokers: brokers,
+			Destination: dst.Bootstrap(), Proxy: l.Bootstrap(), Source: recs, Ends: ends, Brokers: brokers,
 			Job: foreign.Job{Bootstrap: l.Bootstrap(), Prefix: s.name, Mirrored: mine, Client: c.Name, Cases: slices.DeleteFunc(slices.Clone(c.Cases), func(k foreign.Case) bool { return !s.cases(k) })},
 		})
 	}
