@@ -112,6 +112,12 @@ func Missed(v *ledger.View, parts []*ledger.Partition) (texts []string) {
 	return tidy(texts)
 }
 
+// Restoring reports whether a topic is failed over, and is known to have the configs that mirroring needs still.
+func Restoring(v *ledger.View, topic string) bool {
+	t, _ := TopicNote.Shared(v, topic) // waiting would not make a note readable
+	return t != nil && !t.Restored && FailedOver(v, topic)
+}
+
 // patience bounds how long a failover waits for the configs, because clients need their topics more.
 const patience = 10 * time.Second
 

@@ -10,6 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
@@ -42,9 +43,24 @@ func (s *leader) report(mirror string) (*switchover.Report, error) {
 	} else if r.Attempt != st.Attempt || st.Leader != "" {
 		r = switchover.Report{Mirror: mirror, Attempt: st.Attempt, By: st.By, At: st.At, Outcome: outcome(st), Why: st.Why}
 		r.Back = !s.Paired() && st.Side == epoch.SideDestination != (r.Outcome == switchover.Switched)
+		if r.Outcome == switchover.Switched && s.opening(mirror, st) {
+			r.Outcome, r.Doing = switchover.Running, "open"
+		}
 	}
 	r.State, r.Way = st.State(), s.Way()
 	return &r, nil
+}
+
+// opening reports whether the stops that follow a decision are still under way. The attempt's own report waits for them. This
+// serves where another instance drives the attempt, or has died after the decision. It gives up as late as that report would.
+func (s *leader) opening(mirror string, st ledger.Switch) bool {
+	since := st.At
+	if me := s.Instance(s.ID); me != nil && me.Started.After(since) {
+		since = me.Started
+	}
+	return time.Since(since) < stopsWait && slices.ContainsFunc(s.Partitions(mirror), func(p *ledger.Partition) bool {
+		return s.View.Due(p) || p.Partition == 0 && confignote.Restoring(s.View, p.Topic)
+	})
 }
 
 // lastReport returns the stored report, or an empty one.

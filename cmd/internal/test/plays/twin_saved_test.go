@@ -205,5 +205,7 @@ func savedTwinHistories() []string {
 		"peer sites waves: create alpha 1; write alpha 0 7; create gamma 1; write gamma 0 4; as billing; trim alpha 0 6; look tools; look tools; finish; pause beta; commit billing gamma 0 10; grow alpha; write alpha 1 2; as dc1; grow gamma; write gamma 1 1; create beta 2; grow alpha; write alpha 2 2; switch",
 		// The front still refuses compaction when a trim has removed the hidden records.
 		"peer: create beta 1; write beta 0 2; switch; stray-write beta 0; switch; trim beta 0 5; config beta cleanup.policy=compact,delete",
+		// An instance that was killed just after the decision said "switched" before the stops had followed.
+		"peer follow: create beta 1; write beta 0 2; crash-switch first 204",
 	}
 }
