@@ -6,6 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
@@ -20,13 +21,13 @@ func (s *session) portable() bool {
 	return !s.listener.CloseAtSwitch && !s.visit.loggedIn && !s.draining && there.covers(s.visit.offered)
 }
 
-// onlyFetches reports whether the broker owes nothing but answers to Fetch, and no frame is under way.
-func (s *session) onlyFetches() bool {
+// onlyWaits reports whether the broker owes nothing but answers that the front can give in its place, and no frame is under way.
+func (s *session) onlyWaits() bool {
 	if s.writing() || s.resp.midFrame() || s.asked.claim != nil || s.answers.claim != nil || len(s.held.list) > 0 {
 		return false
 	}
 	for h := range s.openRequests {
-		if h.key != protocol.KeyFetch {
+		if endOfWait(h) == nil {
 			return false
 		}
 	}
@@ -38,7 +39,7 @@ func (s *session) carryOver() {
 	s.enter()
 	defer s.leave()
 	for h := range s.openRequests {
-		s.client.Write(endOfFetch(h))
+		s.client.Write(endOfWait(h))
 	}
 	s.abandonRequests()
 	s.upstream.Finish(s.p.limits().linger())
@@ -48,6 +49,17 @@ func (s *session) carryOver() {
 	s.upstream, s.upstreamFull, s.route, s.known, s.state = nil, false, nil, nil, virtual.ConnState{}
 	s.brokerID = s.visit.wanted
 	s.visit.departure, s.visit.throttle = departure{}, throttle{}
+}
+
+// endOfWait returns the answer that ends a request which brokers keep for long, or nil for any other request.
+func endOfWait(h requestHead) []byte {
+	if h.key == protocol.KeyFetch {
+		return endOfFetch(h)
+	}
+	if body := switched.Resigned(h.key, h.version); body != nil {
+		return framed(h, body)
+	}
+	return nil
 }
 
 // endOfFetch returns an answer without records, on which clients send a whole Fetch at once. franz-go would stop using

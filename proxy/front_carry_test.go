@@ -82,6 +82,26 @@ func TestMoveEndsLongPollsW9(t *testing.T) {
 	})
 }
 
+// With Kafka's defaults, a JoinGroup waits 3 s in an empty group.
+func TestMoveEndsARebalanceAsAnElectionDoesW9(t *testing.T) {
+	join, sync := &kmsg.JoinGroupResponse{Version: 2}, &kmsg.SyncGroupResponse{Version: 2}
+	for a, code := range map[kmsg.Response]*int16{join: &join.ErrorCode, sync: &sync.ErrorCode} {
+		bubble.Sub(t, kmsg.NameForKey(a.Key()), func(t *bubble.T) {
+			r, c := carryingFront(t)
+			r.sendSlow(c, request(a.Key(), a.GetVersion(), slow, nil, nil))
+			r.fence()
+			c.send(produceFrame(3, 1))
+			r.Open(epoch.SideDestination, 0)
+			corr, body := c.answer()
+			require.EqualValues(t, slow, corr)
+			require.NoError(t, a.ReadFrom(body))
+			require.Equal(t, kerr.NotCoordinator.Code, *code)
+			c.hears(3, "destination")
+			require.Zero(t, closedFor(r.p, ReasonSwitched))
+		})
+	}
+}
+
 // fetchAsker handles each Fetch as the mirror topics' handler does, with a request of its own.
 type fetchAsker struct {
 	noHandler
@@ -122,7 +142,6 @@ func TestMoveClosesWhatCantBeCarriedW14(t *testing.T) {
 			c.hears(2, "source")
 		},
 		"close_at_switch": func(r *frontRig, _ *rawClient) { r.p.listeners[0].CloseAtSwitch = true },
-		"a rebalance":     func(r *frontRig, c *rawClient) { r.sendSlow(c, request(protocol.KeyJoinGroup, 2, slow, nil, nil)) },
 		"a heartbeat that stays unanswered": func(r *frontRig, c *rawClient) {
 			r.sendSlow(c, request(keyHeartbeat, 0, slow, nil, nil))
 		},

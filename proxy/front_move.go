@@ -138,7 +138,7 @@ func (s *session) move() {
 	}
 	late, patience := time.Since(s.visit.due), moveWait
 	if s.portable() {
-		if patience = carryWait; s.onlyFetches() {
+		if patience = carryWait; s.onlyWaits() {
 			s.warnOfAcks0()
 			s.carryOver()
 			return

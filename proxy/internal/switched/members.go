@@ -40,6 +40,18 @@ func Later(hdr protocol.RequestHeader, frame []byte) []byte {
 	return a.AppendTo(nil)
 }
 
+// Resigned returns the body of the answer that a member in a rebalance gets when its broker ceases to be the coordinator. It is
+// nil for other requests. A closed connection is no substitute, because sarama hands its EOF to the application.
+func Resigned(key, version int16) []byte {
+	switch code := kerr.NotCoordinator.Code; key {
+	case protocol.KeyJoinGroup:
+		return (&kmsg.JoinGroupResponse{Version: version, ErrorCode: code, Generation: -1}).AppendTo(nil)
+	case protocol.KeySyncGroup:
+		return (&kmsg.SyncGroupResponse{Version: version, ErrorCode: code}).AppendTo(nil)
+	}
+	return nil
+}
+
 // namesItsProtocol is the first version of SyncGroup with the group's protocol type (KIP-559).
 const namesItsProtocol = 5
 
