@@ -20,7 +20,8 @@ func TestCountersDontJumpAtASwitch(t *testing.T) {
 		}
 		return r
 	}
-	values := func(b bothHalves) (out []string) {
+	values := func(idle int) (out []string) {
+		b := bothHalves{[2]prometheus.Gatherer{half(1, "a"), half(10, "b")}, func(string) int { return idle }}
 		all, err := prometheus.Gatherers{b}.Gather()
 		require.NoError(t, err)
 		for _, f := range all {
@@ -30,7 +31,6 @@ func TestCountersDontJumpAtASwitch(t *testing.T) {
 		}
 		return out
 	}
-	a, b := half(1, "a"), half(10, "b")
-	require.Equal(t, []string{"gaps_total 1", "gaps_total 10", "gaps_total 11", "lag 1", "lockstep_groups_owed 10"}, values(bothHalves{idle: a, inUse: b}))
-	require.Equal(t, []string{"gaps_total 1", "gaps_total 10", "gaps_total 11", "lag 10", "lockstep_groups_owed 1"}, values(bothHalves{idle: b, inUse: a}))
+	require.Equal(t, []string{"gaps_total 1", "gaps_total 10", "gaps_total 11", "lag 1", "lockstep_groups_owed 10"}, values(0))
+	require.Equal(t, []string{"gaps_total 1", "gaps_total 10", "gaps_total 11", "lag 10", "lockstep_groups_owed 1"}, values(1))
 }

@@ -1,6 +1,7 @@
 package worlds
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -49,6 +50,26 @@ func TestWavesAtTwoSites(t *testing.T) {
 		s.Switch("dc1", "--back")
 		time.Sleep(5 * time.Second)
 		s.Audit(c)
+	})
+}
+
+// A moved wave is copied in the other direction than the rest of its mirror, and the alerts must see both.
+func TestMetricsFollowEachWave(t *testing.T) {
+	onBothClusters(t, "", func(s *estate.Site, _ *estate.Crowd) {
+		lagging := func() (topics []string) {
+			time.Sleep(time.Minute)
+			behind := regexp.MustCompile(`lockstep_mirror_lag_seconds{mirror="(\w+)",partition="0",topic="(\w+)"} \d\d`)
+			for _, n := range s.Nodes() {
+				for _, m := range behind.FindAllStringSubmatch(scrape(s, s.Net.Host("old", "prometheus"), n.Address(world.AdminPort)), -1) {
+					topics = append(topics, m[2]+" of "+m[1])
+				}
+			}
+			return topics
+		}
+		require.Empty(s, lagging())
+		s.Says("pause --topic in", 0, "")
+		s.Says("pause --topic out", 0, "")
+		require.ElementsMatch(s, []string{"in of dc1", "out of middle"}, lagging())
 	})
 }
 

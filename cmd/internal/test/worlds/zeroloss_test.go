@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 )
@@ -364,12 +365,8 @@ func TestZeroLossBeginsAndEndsWithAllFiles(t *testing.T) {
 		restart(standby, holding)
 		s.awaitProtected(primary, "t")
 
-		resp, err := (&http.Client{Transport: s.Net.Host(primary, "prometheus").Transport()}).Get("http://" + instanceIP(primary) + ":9644/metrics")
-		require.NoError(s, err)
-		defer resp.Body.Close()
-		metrics, err := io.ReadAll(resp.Body)
-		require.NoError(s, err)
-		require.Contains(s, string(metrics), `lockstep_zero_loss_protected{mirror="dc1",topic="t"} 1`)
+		metrics := scrape(s, s.Net.Host(primary, "prometheus"), instanceIP(primary)+":9644")
+		require.Contains(s, metrics, `lockstep_zero_loss_protected{mirror="dc1",topic="t"} 1`)
 
 		restart(standby, "")
 		require.Contains(s, s.run(primary, "status --wide"), "instance at-standby runs without zero_loss")
@@ -385,4 +382,14 @@ func TestADrillTriesZeroLoss(t *testing.T) {
 		require.Contains(s, s.run(primary, "drill --json"), "1 topic protected; zero_loss adds")
 		s.awaitProtected(standby, "t")
 	})
+}
+
+// scrape returns the metrics at an admin address.
+func scrape(t require.TestingT, from network.Net, admin string) string {
+	resp, err := (&http.Client{Transport: from.Transport()}).Get("http://" + admin + "/metrics")
+	require.NoError(t, err)
+	defer resp.Body.Close()
+	metrics, err := io.ReadAll(resp.Body)
+	require.NoError(t, err)
+	return string(metrics)
 }
