@@ -25,6 +25,8 @@ type TopicStatus struct {
 	State         string
 	Reason        string // the short word of a TopicFailed
 	Text          string
+	// Replaced says that the source surely has another topic under this name. The ledger notes that once all its brokers agree.
+	Replaced bool
 }
 
 // maxTopicRows bounds how many of them are listed.

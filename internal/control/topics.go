@@ -9,6 +9,8 @@ type Topic struct {
 	State  string `json:"state"`            // FAILED, EXCLUDED or UNSELECTED
 	Reason string `json:"reason,omitempty"` // of FAILED, in one word
 	Text   string `json:"text"`
+	// Replaced says that the source surely has another topic under this name. The ledger notes that once all its brokers agree.
+	Replaced bool `json:"-"`
 }
 
 // Topics returns the selected topics that this instance knows not to be mirrored, failed ones first. left counts

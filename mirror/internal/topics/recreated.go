@@ -2,6 +2,7 @@ package topics
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -15,6 +16,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
+var errReplaced = errors.New("deleted and created again on the source")
+
 // hold fails a topic whose name the source has given to another one, or may have. The new topic's further partitions
 // would show readers a mixture of two topics, and its retention could delete what is left of the old one, so neither
 // follows. The old partitions stay planned, so that each records its failure in the ledger.
@@ -26,7 +29,7 @@ func (s *Syncer) hold(ctx context.Context, t *Topic, l life, have *kadm.TopicDet
 		}
 	}
 	if sure {
-		return refuse(fault.Recreated, "topic %s was deleted and created again on the source, and the new one is not mirrored. %s", l.Topic, Choices(l.Topic))
+		return refuse(fault.Recreated, "topic %s was %w, and the new one is not mirrored. %s", l.Topic, errReplaced, Choices(l.Topic))
 	}
 	return refuse(fault.Recreated, "topic %s may have been deleted and created again on the source, so its new partitions and configs are not mirrored. "+
 		"%s keeps the old records; after that, %s follows the source's present topic", l.Topic, problem.Hint("failover --topic", l.Topic), problem.Hint("failback --topic", l.Topic, "--discard-local"))

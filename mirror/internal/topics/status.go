@@ -33,6 +33,8 @@ type Status struct {
 	State         string
 	Reason        string // the short word of a StateFailed
 	Text          string
+	// Replaced says that the source surely has another topic under this name. The ledger notes that once all its brokers agree.
+	Replaced bool
 }
 
 // Trouble is what the verdict says of a topic that has failed. apart says that it is of a wave whose mirror is on the other cluster.
@@ -57,7 +59,7 @@ func (s *Syncer) Failed() (rows []Status) {
 		if t.Err == nil || errors.Is(t.Err, ErrPending) {
 			continue
 		}
-		row := Status{Mirror: s.o.Name, Topic: name, State: StateFailed, Reason: Reason(t.Err), Text: t.Err.Error()}
+		row := Status{Mirror: s.o.Name, Topic: name, State: StateFailed, Reason: Reason(t.Err), Text: t.Err.Error(), Replaced: errors.Is(t.Err, errReplaced)}
 		if row.Reason == fault.Recreated && (fate.Of(s.local.View, name).Over() || !s.local.View.Topic(name)) {
 			continue // the old copy has gone since that sync, so the advice no longer applies
 		}

@@ -28,7 +28,9 @@ func (s *survey) index() {
 		s.entries[partitionName(p.Topic, p.Partition)] = p
 	}
 	for _, t := range s.Topics {
-		if t.Mirror == s.Mirror && t.State == string(epoch.StateFailed) {
+		// A deletion never refuses a switch: it is either noted, and then a warning, or about to be, and then the switch waits. Any
+		// instance refuses a replaced topic at once, but only its owner writes the note, so that refusal must not count here.
+		if t.Mirror == s.Mirror && t.State == string(epoch.StateFailed) && !t.Replaced {
 			s.refused[t.Topic] = t.Text
 		}
 		if t.Mirror == s.Mirror && t.Reason == "destination_topic_deleted" {
