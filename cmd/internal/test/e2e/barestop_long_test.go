@@ -35,7 +35,7 @@ func TestH3H4StopLeavesNoRecord(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, abort(ctx))
 	require.NoError(t, content.WaitDecided(ctx, src.Bootstrap(), markers, 0))
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, Include: []string{"bare-.*"}, Limits: []string{"drain_timeout: 1s"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"bare-.*"}, Limits: []string{"drain_timeout: 1s"}})
 	for _, topic := range append(dense, markers) {
 		l.WaitState(ctx, topic, 1, "MIRRORING")
 		l.WaitCaughtUp(ctx, topic, 1)
@@ -53,7 +53,9 @@ func TestH3H4StopLeavesNoRecord(t *testing.T) {
 	}
 	elect(elected)
 	appendNumbers(ctx, t, src.Bootstrap(), plain, 10, 20)
-	l.Verb(ctx, nil, "stop", "--mirror", "dc1", "--all")
+	l.WaitCaughtUp(ctx, plain, 1)
+	l.WaitPosition(ctx, markers, 0, 2)
+	l.FailOver(ctx, e2e.Standby)
 	elect(elected)
 
 	same := func(topic string) {
@@ -71,7 +73,7 @@ func TestH3H4StopLeavesNoRecord(t *testing.T) {
 		require.Equal(t, want, appendNumbers(ctx, t, l.Bootstrap(), topic, 0, 10), topic)
 		same(topic)
 	}
-	require.Equal(t, end(ctx, t, src.Bootstrap(), markers), appendNumbers(ctx, t, l.Bootstrap(), markers, 0, 1))
+	require.EqualValues(t, 2, appendNumbers(ctx, t, l.Bootstrap(), markers, 0, 1))
 	conn, _, err := oracle.DialLeader(ctx, l.Bootstrap(), markers, 0)
 	require.NoError(t, err)
 	defer conn.Close()
@@ -94,8 +96,9 @@ func TestH3H4StopLeavesNoRecord(t *testing.T) {
 	require.Zero(t, code)
 	require.NotContains(t, out, `"own"`)
 
-	// The start drops the span from the ledger. Only its description still knows the offsets of the records that are cut.
-	l.Verb(ctx, nil, "start", "--topic", markers)
+	// The failback drops the span from the ledger. Only its description still knows the offsets of the records that are cut.
+	l.FailOver(ctx, e2e.Primary)
+	l.FailBack(ctx)
 	out, _ = l.CLI(ctx, "diverged", "list", "--json", "--topic", markers)
 	require.Regexp(t, `(?s)"first_offset": *2,.*"origin": *"native"`, out)
 }

@@ -86,7 +86,7 @@ func TestReadersOutlastTheBroker(t *testing.T) {
 	short := map[string]string{"quota.window.num": "2"} // so that a quota bites after one second, not ten
 	src := testkafka.Start(t, testkafka.Options{Name: "source", Props: short})
 	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Props: short})
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{"quota", "marker"}, Mirror: []string{"min_compaction_lag: 1ms", "merge_small_batches: false"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{"quota", "marker"}, Mirror: []string{"min_compaction_lag: 1ms", "merge_small_batches: false"}})
 
 	t.Run("quotas", func(t *testing.T) {
 		ctx, l := withTimeout(t, time.Minute), l.For(t)
@@ -208,7 +208,7 @@ func TestReadersOfAFollower(t *testing.T) {
 	for range 10 {
 		appendBatch(ctx, t, src.Bootstrap(), topic, "a=1", "b=2")
 	}
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"replication_factor: 2"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"replication_factor: 2"}})
 	l.WaitCaughtUp(ctx, topic, 1)
 	md, err := kadm.NewClient(franzAt(t, dst.Bootstrap())).Metadata(ctx, topic)
 	require.NoError(t, err)
@@ -233,7 +233,7 @@ func TestReadersOfAFollower(t *testing.T) {
 	wantOffsets(ctx, t, cl, 20, 21)
 	require.Equal(t, follower, from.Load())
 	l.WaitPosition(ctx, topic, 0, 22)
-	l.Verb(ctx, nil, "stop", "--mirror", "dc1", "--all")
+	l.FailOver(ctx, e2e.Standby)
 	everyClient()
 	appendBatch(ctx, t, l.Bootstrap(), topic, "c=3")
 	wantOffsets(ctx, t, cl, 22, 23)
@@ -251,7 +251,7 @@ func TestReadersOfATieredTopic(t *testing.T) {
 	for range 20 {
 		appendBatch(ctx, t, src.Bootstrap(), topic, "a=1", "b=2")
 	}
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"merge_small_batches: false"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"merge_small_batches: false"}})
 	l.WaitCaughtUp(ctx, topic, 1)
 	l.Stop()
 	require.NoError(t, content.DeleteRecords(ctx, dst.Bootstrap(), topic, 0, 10))
@@ -292,7 +292,7 @@ func TestDestinationComesBackEmpty(t *testing.T) {
 	ctx, src, dst := withTimeout(t, 2*time.Minute), sharedSource(t), destination(t, 1)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, nil))
 	appendBatch(ctx, t, src.Bootstrap(), topic, "a=1", "b=2")
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{topic}})
+	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}})
 	l.WaitCaughtUp(ctx, topic, 1)
 	for i, line := range []string{"", "cluster.id=YW5vdGhlci1jbHVzdGVyIQ"} {
 		require.NoError(t, dst.Kill(1))
@@ -312,12 +312,14 @@ func TestDestinationComesBackEmpty(t *testing.T) {
 		require.NoError(t, dst.StartBroker(ctx, 1))
 		began := time.Now()
 		appendBatch(ctx, t, src.Bootstrap(), topic, "c=3")
+		l.WaitPosition(ctx, topic, 0, int64(3+i))
+		l.LookAnew()
 		l.WaitCaughtUp(ctx, topic, 1)
 		t.Logf("mirrored again after %v", time.Since(began))
 		require.Len(t, l.CompareRaw(ctx, topic, 0), 3+i)
 		require.Equal(t, i+1, strings.Count(l.Log(), "the destination became another cluster"))
 		out, _ := l.CLI(ctx, "status")
-		require.Contains(t, out, "the destination became another cluster")
+		require.Contains(t, out, "cluster standby became another cluster")
 	}
 }
 
@@ -326,7 +328,7 @@ func TestDestinationComesBackEmpty(t *testing.T) {
 // the proxy, because a static member does not leave its group when it closes.
 func TestStaticMembersGetTheirFirstRecords(t *testing.T) {
 	ctx, src, dst := withTimeout(t, 2*time.Minute), sharedSource(t), destination(t, 1)
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{"churn-.*"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{"churn-.*"}})
 	first := func(addr, topic, group, instance string) (time.Duration, error) {
 		began := time.Now()
 		cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ConsumeTopics(topic), kgo.ConsumerGroup(group), kgo.InstanceID(instance), kgo.DisableAutoCommit())

@@ -4,6 +4,7 @@ package e2e_test
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
 
@@ -47,42 +49,36 @@ func putKeyed(ctx context.Context, t *testing.T, bootstrap, topic string, want i
 // shown, with the cleaner kept off until it takes over; a direct write is written over at a stop whose source is gone.
 func TestCompactedFailback(t *testing.T) {
 	ctx := withTimeout(t, 5*time.Minute)
-	a, b := sides(t)
-	cl, err := kgo.NewClient(kgo.SeedBrokers(a.Cluster.Seeds()...))
+	a, b := steadyPair(t)
+	cl, err := kgo.NewClient(kgo.SeedBrokers(a.Seeds()...))
 	require.NoError(t, err)
 	defer cl.Close()
 	_, err = kadm.NewClient(cl).CreateTopic(ctx, 1, 2, map[string]*string{"cleanup.policy": kadm.StringPtr("compact")}, exampleTopic)
 	require.NoError(t, err)
-	a.Up()
-	b.Mirrors("a", a.Bootstrap(), []string{exampleTopic}, "bump_step: 10", "replication_factor: 2")
-	putKeyed(ctx, t, a.Bootstrap(), exampleTopic, 0, "a0")
-	putKeyed(ctx, t, a.Bootstrap(), exampleTopic, 1, "a1")
-	b.Up()
-	b.WaitState(ctx, exampleTopic, 1, "MIRRORING")
-	b.Same(ctx, b.Bootstrap(), a.Bootstrap(), exampleTopic, 0)
-	stop(ctx, t, b.Lockstep, exampleTopic)
-	putKeyed(ctx, t, a.Cluster.Bootstrap(), exampleTopic, 2, "lost2")
-	putKeyed(ctx, t, b.Bootstrap(), exampleTopic, 2, "b2")
-	a.Mirrors("b", b.Bootstrap(), []string{exampleTopic}, "bump_step: 10", "replication_factor: 2")
-	a.Stop()
-	a.Launch()
-	a.WaitState(ctx, exampleTopic, 1, "MIRRORING")
-	a.Same(ctx, a.Bootstrap(), b.Bootstrap(), exampleTopic, 0)
-	require.Regexp(t, `^0\(0\) a0, 1\(0\) a1, 2\(\d+\) b2$`, log(ctx, t, a.Bootstrap(), exampleTopic))
-	require.Contains(t, a.Log(), "clients read the old copy")
-	until(ctx, t, "the switch, in the log", func() bool { return strings.Contains(a.Log(), "clients read the new copy") })
-	require.Eventually(t, func() bool { return cleanerRatio(ctx, t, a.Cluster.Seeds(), exampleTopic) == "0.5" }, time.Minute, 200*time.Millisecond, "the cleaner may run again")
+	l := e2e.Start(t, &binary, e2e.Setup{Source: a, Destination: b, Include: []string{exampleTopic}, Mirror: []string{"bump_step: 10"}})
+	putKeyed(ctx, t, l.Front(), exampleTopic, 0, "a0")
+	putKeyed(ctx, t, l.Front(), exampleTopic, 1, "a1")
+	follows(ctx, l, b)
+	failOver(ctx, t, l, e2e.Standby, exampleTopic)
+	putKeyed(ctx, t, a.Bootstrap(), exampleTopic, 2, "lost2")
+	putKeyed(ctx, t, l.Front(), exampleTopic, 2, "b2")
+	l.FailBack(ctx)
+	follows(ctx, l, a)
+	require.Regexp(t, `^0\(0\) a0, 1\(0\) a1, 2\(\d+\) b2$`, log(ctx, t, l.Look(a), exampleTopic))
+	require.Contains(t, l.Log(), "clients read the old copy")
+	until(ctx, t, "the switch, in the log", func() bool { return strings.Contains(l.Log(), "clients read the new copy") })
+	require.Eventually(t, func() bool { return cleanerRatio(ctx, t, a.Seeds(), exampleTopic) == "0.5" }, time.Minute, 200*time.Millisecond, "the cleaner may run again")
 
 	// TD-03: something was written past the proxy, and the source is gone.
-	base, err := content.Produce(ctx, a.Cluster.Bootstrap(), exampleTopic, 0, content.Batch(1_700_000_000_000, "a0", "past the proxy"))
+	require.NoError(t, errors.Join(b.Kill(1), b.Kill(2)))
+	base, err := content.Produce(ctx, a.Bootstrap(), exampleTopic, 0, content.Batch(1_700_000_000_000, "a0", "past the proxy"))
 	require.NoError(t, err)
 	require.Greater(t, base, int64(5), "physical: all of it is there twice")
-	b.Stop()
-	before := log(ctx, t, a.Bootstrap(), exampleTopic)
-	p := stop(ctx, t, a.Lockstep, exampleTopic)
+	before := log(ctx, t, l.Look(a), exampleTopic)
+	p := failOver(ctx, t, l, e2e.Primary, exampleTopic)
 	require.EqualValues(t, 3, p.LMO)
-	require.Equal(t, before, log(ctx, t, a.Bootstrap(), exampleTopic))
-	require.Contains(t, a.Log(), "the copy is shown now")
-	require.Eventually(t, func() bool { return cleanerRatio(ctx, t, a.Cluster.Seeds(), exampleTopic) == "0.5" }, time.Minute, 200*time.Millisecond, "the cleaner may run again after the stop")
-	putKeyed(ctx, t, a.Bootstrap(), exampleTopic, 3, "a3")
+	require.Equal(t, before, log(ctx, t, l.Front(), exampleTopic))
+	require.Contains(t, l.Log(), "the copy is shown now")
+	require.Eventually(t, func() bool { return cleanerRatio(ctx, t, a.Seeds(), exampleTopic) == "0.5" }, time.Minute, 200*time.Millisecond, "the cleaner may run again after the stop")
+	putKeyed(ctx, t, l.Front(), exampleTopic, 3, "a3")
 }

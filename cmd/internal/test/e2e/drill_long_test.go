@@ -38,18 +38,18 @@ func newDrillSite(ctx context.Context, t *testing.T, src, dst *testkafka.Cluster
 }
 
 func (s *drillSite) up(name string) *e2e.Lockstep {
-	side := e2e.NewSide(s.t, &binary, e2e.WithoutFront, name, s.dst)
-	side.Mirrors("dc1", s.src.Bootstrap(), []string{"drilled-.*"}, "groups: {include: [drilled]}")
-	side.ReplaceConfig("metadata_refresh: 500ms", "metadata_refresh: 1h")
-	side.Up()
+	l := e2e.Start(s.t, &binary, e2e.Setup{
+		Source: s.src, Destination: s.dst, Instance: name, Include: []string{"drilled-.*"}, Refresh: "1h",
+		Mirror: []string{"groups: {include: [drilled]}"}, Limits: []string{"drain_timeout: 1s"},
+	})
 	if s.view == nil {
-		s.Lockstep = side.Lockstep
+		s.Lockstep = l
 		s.view = ledger.NewView(ledger.ViewOptions{Client: []kgo.Opt{kgo.SeedBrokers(s.dst.Seeds()...)}, Logger: slog.New(slog.DiscardHandler)})
 		var wg sync.WaitGroup
 		wg.Go(func() { _ = s.view.Run(s.ctx) })
 		s.t.Cleanup(wg.Wait)
 	}
-	return side.Lockstep
+	return l
 }
 
 // begin starts a drill, and returns when it has passed a step. rest waits for the drill's end.
@@ -128,7 +128,7 @@ func TestDrill(t *testing.T) {
 	t.Log("a drill on a topic of its own")
 	_, last := s.says("drill")
 	require.Contains(t, last, "The drill passed for a topic of its own")
-	s.undone(last)
+	s.undone("The drill passed for a topic of its own")
 
 	records := func() (all []ledger.Record) {
 		for _, p := range s.view.All() {
@@ -143,8 +143,8 @@ func TestDrill(t *testing.T) {
 	defer wg.Wait()
 	defer stopClients()
 	var read atomic.Int64
-	writer, intruder := s.producer(), groupClient(t, s.Bootstrap())
-	reader := groupClient(t, s.Bootstrap(), kgo.ConsumeTopics(busy))
+	writer, intruder := groupClient(t, s.Front()), groupClient(t, s.Copy())
+	reader := groupClient(t, s.Copy(), kgo.ConsumeTopics(busy))
 	wg.Go(func() {
 		for i := 0; clients.Err() == nil; i++ {
 			assert.NoError(t, writer.ProduceSync(ctx, &kgo.Record{Topic: busy, Value: fmt.Append(nil, i)}).FirstErr())
@@ -256,11 +256,12 @@ func TestDrillInTrouble(t *testing.T) {
 	require.NoError(t, p.Kill())
 	rest()
 	require.NoError(t, s.src.Kill(1))
-	s.Restart()
-	stop := s.report("--all")
+	s.RestartShut()
+	s.FailOver(ctx, e2e.Standby)
+	stop := s.report("--all", "--cluster", e2e.Standby)
 	require.Len(t, stop.Partitions, 2, "a real stop leaves the stand-ins out")
 	until(ctx, t, "a clean destination and a warning", func() bool {
-		_, status, _ := s.Get(ctx, "/v1/status")
+		_, status, _ := s.Get(ctx, "/v1/status?cluster="+e2e.Standby)
 		return strings.Contains(status, "a drill has left topics behind") && len(s.leftovers(s.dst)) == 0
 	})
 	require.NoError(t, s.src.StartBroker(ctx, 1))

@@ -16,7 +16,6 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
@@ -272,7 +271,7 @@ func TestFailbackLMO(t *testing.T) {
 	put(ctx, t, a.Bootstrap(), exampleTopic, 2, "lost2")
 	put(ctx, t, l.Front(), exampleTopic, 2, "b2")
 	require.Regexp(t, `^0\(0\) a0, 1\(0\) a1, 2\(\d+\) b2$`, log(ctx, t, l.Front(), exampleTopic))
-	l.Verb(ctx, nil, "failback", "--all", "--timeout", "90s")
+	l.FailBack(ctx)
 	follows(ctx, l, a)
 	require.NotContains(t, l.Log(), "ULE_RECOVERY", "phase one cut it, not the fetch")
 	require.Equal(t, []string{"2(0) lost2"}, exported(ctx, t, l))
@@ -329,8 +328,7 @@ func TestFailbackOfTwoInstallations(t *testing.T) {
 // sides are two clusters of two brokers with a Lockstep in front of each.
 func sides(t *testing.T) (a, b *e2e.Side) {
 	t.Helper()
-	ca := testkafka.Start(t, testkafka.Options{Name: "a", Brokers: 2, Props: steady})
-	cb := testkafka.Start(t, testkafka.Options{Name: "b", Brokers: 2, Props: steady})
+	ca, cb := steadyPair(t)
 	return e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", ca), e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", cb)
 }
 

@@ -89,7 +89,7 @@ func TestFailback(t *testing.T) {
 	put(ctx, t, l.Front(), exampleTopic, 3, "b3")
 	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3", log(ctx, t, l.Front(), exampleTopic))
 	put(ctx, t, a.Bootstrap(), exampleTopic, 2, "lost2")
-	l.Verb(ctx, nil, "failback", "--all", "--timeout", "90s")
+	l.FailBack(ctx)
 	follows(ctx, l, a)
 	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3", log(ctx, t, l.Look(a), exampleTopic))
 	require.Equal(t, []string{"2(1) lost2"}, exported(ctx, t, l))
@@ -100,18 +100,24 @@ func TestFailback(t *testing.T) {
 	put(ctx, t, l.Front(), exampleTopic, 4, "a4")
 	put(ctx, t, b.Bootstrap(), exampleTopic, 4, "lost4")
 	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3, 4(4) a4", log(ctx, t, l.Front(), exampleTopic))
-	l.Verb(ctx, nil, "failback", "--all", "--timeout", "90s")
+	l.FailBack(ctx)
 	follows(ctx, l, b)
 	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3, 4(4) a4", log(ctx, t, l.Look(b), exampleTopic))
 	require.Equal(t, []string{"4(3) lost4"}, exported(ctx, t, l))
 	require.NotContains(t, l.Log(), "ULE_RECOVERY")
 }
 
-// twoClusters starts two clusters of two brokers, of which the first has the example topic, and prepares a Lockstep.
+// steadyPair starts two clusters of two brokers.
+func steadyPair(t *testing.T) (a, b *testkafka.Cluster) {
+	t.Helper()
+	return testkafka.Start(t, testkafka.Options{Name: e2e.Primary, Brokers: 2, Props: steady}),
+		testkafka.Start(t, testkafka.Options{Name: e2e.Standby, Brokers: 2, Props: steady})
+}
+
+// twoClusters starts such a pair, of which the first has the example topic, and prepares a Lockstep.
 func twoClusters(ctx context.Context, t *testing.T, mirror ...string) (a, b *testkafka.Cluster, l *e2e.Lockstep) {
 	t.Helper()
-	a = testkafka.Start(t, testkafka.Options{Name: e2e.Primary, Brokers: 2, Props: steady})
-	b = testkafka.Start(t, testkafka.Options{Name: e2e.Standby, Brokers: 2, Props: steady})
+	a, b = steadyPair(t)
 	replicated(ctx, t, a, exampleTopic)
 	return a, b, e2e.Prepare(t, &binary, e2e.Setup{Source: a, Destination: b, Include: []string{exampleTopic}, Mirror: mirror, Limits: []string{"drain_timeout: 1s"}})
 }
@@ -125,7 +131,7 @@ func follows(ctx context.Context, l *e2e.Lockstep, c *testkafka.Cluster) {
 // failOver moves the clients as if the other cluster were lost, and returns what has become of a topic's only partition.
 func failOver(ctx context.Context, t *testing.T, l *e2e.Lockstep, to, topic string) e2e.PartitionStatus {
 	t.Helper()
-	l.Verb(ctx, nil, "switch", "--to", to, "--lost", "--max-pause", "60s")
+	l.FailOver(ctx, to)
 	got := l.DescribeAt(ctx, to, topic)
 	require.Len(t, got, 1)
 	require.Equal(t, "STOPPED", got[0].State)

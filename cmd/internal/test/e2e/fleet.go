@@ -38,6 +38,9 @@ func StartFleet(t testing.TB, b *Binary, s Setup, n int) Fleet {
 	for _, l := range f {
 		l.Launch()
 	}
+	if s.Ahead {
+		f[0].MoveAhead(t.Context())
+	}
 	return f
 }
 

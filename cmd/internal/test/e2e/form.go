@@ -12,6 +12,9 @@ const (
 	Standby = "standby"
 )
 
+// AheadWave is the mirror's key for [Setup.Ahead].
+const AheadWave = `waves: [{name: ahead, clients: {ids: [".*"]}}]`
+
 // Older says why a test needs one of the forms of docs/how-to/two-parts.md. Without a reason it gets a file with clusters.
 type Older string
 
@@ -53,6 +56,9 @@ func (l *Lockstep) config() string {
 	p("admin:\n  address: %s", l.ports.Addr(1))
 	// Static membership: a restart after kill -9 takes its partitions back at once.
 	p("instance:\n  id: %s\n  session_timeout: %s", s.Instance, s.SessionTimeout)
+	if s.Site != "" {
+		p("  site: %s", s.Site)
+	}
 	if len(s.Limits) > 0 {
 		p("limits:\n  %s", strings.Join(s.Limits, "\n  "))
 	}
@@ -72,7 +78,10 @@ func (l *Lockstep) mirrorConfig(p func(string, ...any)) {
 	if l.setup.Acks != "" {
 		p("    acks: %s", l.setup.Acks)
 	}
-	p("    metadata_refresh: 1s\n    retry_backoff_max: 2s\n    retry_attempts: 1000")
+	p("    metadata_refresh: %s\n    retry_backoff_max: 2s\n    retry_attempts: 1000", cmp.Or(l.setup.Refresh, "1s"))
+	if l.setup.Ahead {
+		p("    %s", AheadWave)
+	}
 	for _, m := range l.setup.Mirror {
 		p("    %s", m)
 	}

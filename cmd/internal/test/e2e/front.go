@@ -2,11 +2,13 @@ package e2e
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
@@ -94,4 +96,26 @@ func (l *Lockstep) Switch(ctx context.Context, flags ...string) string {
 			l.t.Fatalf("lockstep switch %s: exit code %d", strings.Join(flags, " "), code)
 		}
 	}
+}
+
+// MoveAhead moves the wave of [Setup.Ahead] to the standby.
+func (l *Lockstep) MoveAhead(ctx context.Context) {
+	l.t.Helper()
+	l.Switch(ctx, "--mirror", "ahead", "--to", Standby)
+}
+
+// FailOver moves the clients to a cluster as if the other one were lost.
+func (l *Lockstep) FailOver(ctx context.Context, to string) {
+	l.t.Helper()
+	l.Verb(ctx, nil, "switch", "--to", to, "--lost")
+}
+
+// FailBack lets the cluster that a failover has left follow the other one. Like an operator, it waits until status asks for that.
+func (l *Lockstep) FailBack(ctx context.Context) {
+	l.t.Helper()
+	l.wait(ctx, func(ctx context.Context) error {
+		_, body, err := l.Get(ctx, "/v1/verdict")
+		return errors.Join(err, await.Unless(strings.Contains(body, "only after a failback"), "status asks for no failback: %s", body))
+	})
+	l.Verb(ctx, nil, "failback", "--all", "--timeout", "3m")
 }

@@ -47,8 +47,8 @@ func lastSynced(ctx context.Context, t *testing.T, l *e2e.Lockstep, dst *testkaf
 }
 
 // Groups of Java, librdkafka and franz-go, classic and KIP-848, consume a part on the source and commit; after the
-// failover each resumes through the destination's proxy at exactly the record after the last one committed (OT-15,
-// OT-23, OT-29), with what was committed just before the stop (final sync). OT-03, OT-05, OT-09, GR-05, OT-11 aside.
+// switch each resumes at the front at exactly the record after the last one committed (OT-15,
+// OT-23, OT-29), with what was committed just before the switch. OT-03, OT-05, OT-09, GR-05, OT-11 aside.
 func TestGroupsFollow(t *testing.T) {
 	testkafka.Require(t, "python3")
 	src, dst := sharedSource(t), sharedDestination(t)
@@ -58,7 +58,7 @@ func TestGroupsFollow(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, k.Fill(ctx, src, topic))
 	l := e2e.Start(t, &binary, e2e.Setup{
-		Older: e2e.WithoutFront, Source: src, Destination: dst, Include: []string{topic},
+		Source: src, Destination: dst, Include: []string{topic},
 		Mirror: []string{"groups:", "  interval: 1s", "  exclude: [followed-not]"},
 	})
 	l.WaitCaughtUp(ctx, topic, 1)
@@ -120,7 +120,7 @@ func TestGroupsFollow(t *testing.T) {
 	require.EqualValues(t, -1, at)
 
 	// GR-05: one that has members here is left alone.
-	member := groupClient(t, l.Bootstrap(), kgo.ConsumerGroup("followed-active"), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit())
+	member := groupClient(t, l.Copy(), kgo.ConsumerGroup("followed-active"), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit())
 	require.Eventually(t, func() bool { // as it joins, until it is seen
 		pctx, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
 		defer cancel()
@@ -146,10 +146,9 @@ func TestGroupsFollow(t *testing.T) {
 	require.Zero(t, code)
 	require.Contains(t, out, "followed-848")
 
-	// Right before the stop: its last sync takes it along.
+	// The switch takes along what is committed right before it.
 	commitOffset(ctx, t, src.Bootstrap(), "followed-librdkafka", topic, after+3, all[11].LeaderEpoch)
-	stop(ctx, t, l, topic)
-	lastSynced(ctx, t, l, dst, "followed-librdkafka", topic, after+3)
+	l.Switch(ctx, "--to", e2e.Standby)
 	end := all[len(all)-1].Offset + 1
 	put(ctx, t, l.Bootstrap(), topic, end, "local")
 	next := map[string]int64{"java": after, "librdkafka": after + 3, "franz-go": after + 1}
@@ -165,9 +164,12 @@ func TestGroupsFollow(t *testing.T) {
 		require.Equal(t, next[c.Name], got[0].Offset, c.group)
 		require.Equal(t, end, got[len(got)-1].Offset, c.group)
 	}
-	// STOPPED: whatever the source says, the groups of here go their own way.
+	// From now on the primary follows, whatever is committed there.
 	commitOffset(ctx, t, src.Bootstrap(), "followed-java", topic, end, -1)
-	require.Eventually(t, func() bool { return l.Groups(ctx, topic)["followed-java"].State == "stopped" }, 30*time.Second, 100*time.Millisecond)
+	until(ctx, t, "the offset on the primary", func() bool {
+		at, _ := committedOffset(ctx, t, src.Bootstrap(), "followed-java", topic)
+		return at == end+1
+	})
 	at, _ = committedOffset(ctx, t, dst.Bootstrap(), "followed-java", topic)
 	require.Equal(t, end+1, at)
 }

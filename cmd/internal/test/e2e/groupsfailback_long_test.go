@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
@@ -19,44 +18,38 @@ func TestGroupsAtFailback(t *testing.T) {
 	const topic = "back"
 	s := newGroupSite(t, "")
 	s.ctx = withTimeout(t, time.Minute)
-	a, b := e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", s.setup.Source), e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", s.setup.Destination)
+	primary := s.setup.Source.Bootstrap()
 	s.topic(topic, 1, 10)
-	txn := groupClient(t, a.Cluster.Bootstrap(), kgo.TransactionalID(topic), kgo.TransactionTimeout(10*time.Minute))
+	txn := groupClient(t, primary, kgo.TransactionalID(topic), kgo.TransactionTimeout(10*time.Minute))
 	require.NoError(t, txn.BeginTransaction())
 	require.NoError(t, txn.ProduceSync(s.ctx, &kgo.Record{Topic: topic}).FirstErr())
 	s.write(topic, 1, 10)
 	s.commit("lingers", topic, 1, 5)
-	member := groupClient(t, a.Cluster.Bootstrap(), kgo.ConsumerGroup("lingers"), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(), kgo.InstanceID("m"), kgo.SessionTimeout(10*time.Minute))
+	member := groupClient(t, primary, kgo.ConsumerGroup("lingers"), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(), kgo.InstanceID("m"), kgo.SessionTimeout(10*time.Minute))
 	require.NoError(t, member.PollRecords(s.ctx, 1).Err())
 	member.Close()
-	b.Mirrors("a", a.Cluster.Bootstrap(), []string{topic})
-	b.Up()
+	s.setup.Include = []string{topic}
+	l := e2e.Start(t, &binary, s.setup)
 	s.arrives("lingers", 1, 5)
-	require.EqualValues(t, 21, stop(s.ctx, t, b.Lockstep, topic).LMO)
+	require.EqualValues(t, 21, failOver(s.ctx, t, l, e2e.Standby, topic).LMO)
 
 	require.NoError(t, txn.EndTransaction(s.ctx, kgo.TryCommit))
 	s.write(topic, 1, 5)
 	for group, at := range map[string]int64{"inside": 15, "above": 25} {
-		commitOffset(s.ctx, t, a.Cluster.Bootstrap(), group, topic, at, 0)
-		commitOffset(s.ctx, t, a.Cluster.Bootstrap(), group+"-no-epoch", topic, at, -1)
+		commitOffset(s.ctx, t, primary, group, topic, at, 0)
+		commitOffset(s.ctx, t, primary, group+"-no-epoch", topic, at, -1)
 	}
 	for at := int64(21); at < 30; at++ {
-		put(s.ctx, t, b.Bootstrap(), topic, at, "local")
+		put(s.ctx, t, l.Front(), topic, at, "local")
 	}
-	commitOffset(s.ctx, t, b.Bootstrap(), "lingers", topic, 28, -1)
+	commitOffset(s.ctx, t, l.Front(), "lingers", topic, 28, -1)
 
 	s.here, s.there = s.there, s.here
-	a.Mirrors("b", b.Bootstrap(), []string{topic})
-	a.Up()
+	l.FailBack(s.ctx)
 	s.arrives("above", 1, 21)
 	s.arrives("above-no-epoch", 1, 21)
-	require.Len(t, a.Same(s.ctx, a.Bootstrap(), b.Bootstrap(), topic, 0), 29)
-	r := s.report(a.Lockstep, 0, "stop", "--topic", topic)
-	require.Len(t, r.Offsets, 1)
-	require.True(t, r.Offsets[0].Owed)
-	_, err := s.here.LeaveGroup(s.ctx, kadm.LeaveGroup("lingers").InstanceIDs("m"))
-	require.NoError(t, err)
-	s.arrives("lingers", 1, 28)
+	require.Len(t, l.Same(s.ctx, l.Look(s.setup.Source), l.Front(), topic, 0), 29)
+	s.arrives("lingers", 1, 28) // Lockstep dismisses the members of the cluster that the clients have left
 	require.True(t, s.stands("inside", 1, 15))
 	require.True(t, s.stands("inside-no-epoch", 1, 15))
 }

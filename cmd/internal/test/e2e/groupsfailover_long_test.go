@@ -46,7 +46,7 @@ func newGroupSite(t *testing.T, heap string) *groupSite {
 	writer := groupClient(t, src.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	return &groupSite{
 		t: t, ctx: withTimeout(t, 10*time.Minute), relay: relay.ToBroker(t, ports.Addr(1), ports.Addr(0)), writer: writer,
-		setup: e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, SourceBootstrap: ports.Addr(1)},
+		setup: e2e.Setup{Source: src, Destination: dst, SourceBootstrap: ports.Addr(1)},
 		there: kadm.NewClient(writer), here: kadm.NewClient(groupClient(t, dst.Bootstrap())),
 	}
 }
@@ -142,9 +142,10 @@ func TestGroupsAtFailover(t *testing.T) {
 	}
 	run("following", (*groupSite).following)
 	run("clamp", (*groupSite).clamp)
-	run("lingering members", (*groupSite).lingering)
 	run("R9 with two instances", (*groupSite).outputFirst)
 	run("rights", (*groupSite).rights)
+	// This one moves the clients, so it has its own clusters.
+	t.Run("lingering members", func(t *testing.T) { newGroupSite(t, "").lingering() })
 }
 
 // Commits follow without a sweep, by the offsets topic and by polling.
@@ -203,7 +204,7 @@ func (s *groupSite) lingering() {
 		s.commit(g, topic, 1, 399)
 		s.arrives(g, 1, 399)
 		if i < 2 {
-			m := groupClient(t, l.Bootstrap(), kgo.ConsumerGroup(g), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(), kgo.InstanceID("m"), kgo.SessionTimeout(10*time.Minute))
+			m := groupClient(t, l.Copy(), kgo.ConsumerGroup(g), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(), kgo.InstanceID("m"), kgo.SessionTimeout(10*time.Minute))
 			require.Len(t, m.PollRecords(s.ctx, 1).Records(), 1)
 			members = append(members, m)
 		}
@@ -212,8 +213,9 @@ func (s *groupSite) lingering() {
 	members[0].Close() // a static member does not leave, just like a killed one
 	s.arrives("linger-none", 1, 742)
 
-	out, _ := l.CLI(s.ctx, "stop", "--topic", topic)
-	require.Regexp(t, `2 of 3 groups are not in step with the source`, out)
+	l.FailOver(s.ctx, e2e.Standby)
+	out, _ := l.CLI(s.ctx, "failover", "--cluster", e2e.Standby, "--topic", topic)
+	require.Regexp(t, `2 of 3 groups are not in step with cluster primary`, out)
 	require.Regexp(t, `linger-dead\W+linger\W+0\W+742\W+399\W+343\W+active_here`, out)
 	require.NoError(t, members[1].CommitUncommittedOffsets(s.ctx))
 	members[1].Close()
@@ -234,18 +236,21 @@ func (s *groupSite) lingering() {
 	require.Equal(t, "m742", got[topic][0].Metadata)
 	s.relay.OnRequest(nil)
 	moved := []control.GroupOffset{{Group: "linger-live", Topic: topic, SourceOffset: 742, DestinationOffset: 400, State: "moved_here"}}
-	r := s.report(l, 0, "stop", "--topic", topic)
+	r := s.report(l, 0, "failover", "--cluster", e2e.Standby, "--topic", topic)
 	require.Equal(t, 2, r.InStep)
 	require.Equal(t, moved, r.Offsets)
 
 	// Commits on the source after the stop come only on demand, and never reach into local records.
 	put(s.ctx, t, l.Bootstrap(), topic, 800, "local")
 	s.commit("linger-none", topic, 1, 900)
-	until(s.ctx, t, "an answer of the source", func() bool { r = s.report(l, 1, "groups", "sync", "--topic", topic); return r.Asked })
+	until(s.ctx, t, "an answer of the source", func() bool {
+		r = s.report(l, 1, "groups", "sync", "--cluster", e2e.Standby, "--topic", topic)
+		return r.Asked
+	})
 	require.Equal(t, moved, r.Offsets)
 	s.arrives("linger-none", 1, 800)
 	require.True(t, s.stands("linger-live", 1, 400))
-	require.Equal(t, 1, s.report(l, 0, "groups", "sync", "--topic", topic, "--group", "linger-live", "--force").InStep)
+	require.Equal(t, 1, s.report(l, 0, "groups", "sync", "--cluster", e2e.Standby, "--topic", topic, "--group", "linger-live", "--force").InStep)
 	require.True(t, s.stands("linger-live", 1, 742))
 }
 

@@ -21,7 +21,6 @@ import (
 
 // People delete groups, set them back and commit on the wrong side. No sweep helps: the interval is an hour.
 func TestLifeOfAGroup(t *testing.T) {
-	site := newGroupSite(t, "")
 	for _, x := range []struct {
 		name string
 		test func(*groupSite)
@@ -32,9 +31,9 @@ func TestLifeOfAGroup(t *testing.T) {
 		{"without the right to delete", (*groupSite).withoutDelete},
 	} {
 		t.Run(x.name, func(t *testing.T) {
-			s := *site
-			s.t, s.ctx = t, withTimeout(t, 90*time.Second)
-			x.test(&s)
+			s := newGroupSite(t, "")
+			s.ctx = withTimeout(t, 90*time.Second)
+			x.test(s)
 		})
 	}
 }
@@ -87,7 +86,7 @@ func (s *groupSite) whileMirrored() {
 	until(s.ctx, t, "the deletion", func() bool { return !s.lists(s.here, "life-gone") })
 
 	ahead := func() verdict.Result {
-		commitOffset(s.ctx, t, l.Bootstrap(), "life-ahead", topic, 1000, -1)
+		commitOffset(s.ctx, t, l.Copy(), "life-ahead", topic, 1000, -1)
 		return s.judges(l, `^Not ready to fail over: .*group "life-ahead" would skip 9[78]0 records`)
 	}
 	v := ahead()
@@ -106,7 +105,7 @@ func (s *groupSite) whileMirrored() {
 	require.NoError(t, content.DeleteRecords(s.ctx, s.setup.Source.Bootstrap(), topic, 0, 15))
 	out, _ := l.CLI(s.ctx, "stop", "--topic", topic)
 	require.False(t, s.lists(s.here, odd))
-	starts, err := kadm.NewClient(groupClient(t, l.Bootstrap())).ListStartOffsets(s.ctx, topic)
+	starts, err := kadm.NewClient(groupClient(t, l.Copy())).ListStartOffsets(s.ctx, topic)
 	require.NoError(t, err)
 	require.EqualValues(t, 15, starts[topic][0].Offset)
 	require.Contains(t, out, "1 group would skip 970 records")
@@ -120,26 +119,24 @@ func (s *groupSite) overASwitch() {
 	const topic = "fence"
 	t := s.t
 	s.topic(topic, 1, 100)
-	setup := s.mirror(topic, "1h")
-	setup.Front, setup.SourceBootstrap = true, ""
-	l := e2e.Start(t, &binary, setup)
+	l := e2e.Start(t, &binary, s.mirror(topic, "1h"))
 	s.syncedAt(l, topic, 50, "fence-before", "fence-after", "fence-reset")
 
-	commitOffset(s.ctx, t, l.Bootstrap(), "fence-reset", topic, 90, -1)
+	commitOffset(s.ctx, t, l.Copy(), "fence-reset", topic, 90, -1)
 	s.judges(l, "would skip 40 records")
-	out, code := l.TrySwitch(s.ctx, "--check")
+	out, code := l.TrySwitch(s.ctx, "--to", e2e.Standby, "--check")
 	require.NotZero(t, code)
 	require.Contains(t, strings.Join(strings.Fields(out), " "), "would skip 40")
 	s.report(l, 0, "groups", "sync", "--topic", topic, "--rewind", "--group", "fence-reset")
 
-	l.WaitSwitchable(s.ctx)
+	l.WaitSwitchable(s.ctx, "--to", e2e.Standby)
 	s.deleteGroup(s.there, "fence-before")
-	l.Switch(s.ctx)
+	l.Switch(s.ctx, "--to", e2e.Standby)
 	require.False(t, s.lists(s.here, "fence-before"))
 
 	s.deleteGroup(s.here, "fence-after")
 	commitOffset(s.ctx, t, l.Front(), "fence-reset", topic, 5, -1)
-	l.Switch(s.ctx, "--back")
+	l.Switch(s.ctx, "--to", e2e.Primary)
 	require.False(t, s.lists(s.there, "fence-after"))
 	at, _ := committedOffset(s.ctx, t, s.setup.Source.Bootstrap(), "fence-reset", topic)
 	require.EqualValues(t, 5, at)
@@ -149,19 +146,16 @@ func (s *groupSite) overASwitch() {
 func (s *groupSite) overAFailback() {
 	const topic = "return"
 	t := s.t
-	a, b := e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", s.setup.Source), e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", s.setup.Destination)
 	s.topic(topic, 1, 100)
-	b.Mirrors("a", a.Cluster.Bootstrap(), []string{topic})
-	b.Up()
-	s.syncedAt(b.Lockstep, topic, 50, "return-deleted", "return-reset")
-	stop(s.ctx, t, b.Lockstep, topic)
+	l := e2e.Start(t, &binary, s.mirror(topic, "1h"))
+	s.syncedAt(l, topic, 50, "return-deleted", "return-reset")
+	l.FailOver(s.ctx, e2e.Standby)
 	s.commit("return-own", topic, 1, 60)
 	s.deleteGroup(s.here, "return-deleted")
-	commitOffset(s.ctx, t, b.Bootstrap(), "return-reset", topic, 5, -1)
+	commitOffset(s.ctx, t, l.Front(), "return-reset", topic, 5, -1)
 
 	s.here, s.there = s.there, s.here
-	a.Mirrors("b", b.Bootstrap(), []string{topic})
-	a.Up()
+	l.FailBack(s.ctx)
 	s.arrives("return-reset", 1, 5)
 	until(s.ctx, t, "the deletion", func() bool { return !s.lists(s.here, "return-deleted") })
 	require.True(t, s.stands("return-own", 1, 60))

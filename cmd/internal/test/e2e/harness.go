@@ -2,13 +2,16 @@
 package e2e
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -16,6 +19,8 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/network"
+	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
@@ -65,6 +70,9 @@ type Setup struct {
 	Source, Destination *testkafka.Cluster
 	// Older, if given, makes it a file with destination and a mirror's source.
 	Older Older
+	// Ahead puts all clients into a wave without topics, which Start and StartFleet move to the standby. They read the copies
+	// there, while the test writes at the primary's brokers. A Config must have [AheadWave] in its mirror.
+	Ahead bool
 	// SourceBootstrap and DestinationBootstrap, if given, are where Lockstep reaches them: through a relay.
 	SourceBootstrap, DestinationBootstrap string
 	// Include are the topic expressions of the one mirror, "dc1".
@@ -73,11 +81,13 @@ type Setup struct {
 	Acks string
 	// ServeOnly goes with Older: no mirror is configured, the instance serves clients only.
 	ServeOnly bool
+	// Refresh is metadata_refresh, "1s" when empty.
+	Refresh string
 	// Mirror are further lines of the mirror's block, without indentation.
 	Mirror []string
 	// Config, if given, is the whole configuration but for admin, instance and log; it gets the address for bootstrap.
 	Config func(bootstrap string) string
-	// Site goes with Config: the cluster next to which the instance runs, which is also its id.
+	// Site is the cluster next to which the instance runs. With Config it is also its id.
 	Site string
 	// Instance is the instance's id, "e2e" when empty; several Locksteps in front of one destination need several.
 	Instance string
@@ -111,6 +121,9 @@ func Start(t testing.TB, b *Binary, s Setup) *Lockstep {
 	t.Helper()
 	l := Prepare(t, b, s)
 	l.Launch()
+	if s.Ahead {
+		l.MoveAhead(t.Context())
+	}
 	return l
 }
 
@@ -189,13 +202,18 @@ func (l *Lockstep) BrokerAddr(id int) string { return l.ports.Addr(2 + id) }
 // Launch starts the process and waits for /readyz.
 func (l *Lockstep) Launch() {
 	l.t.Helper()
+	l.serve()
+	l.WaitReady()
+	l.LookAnew()
+}
+
+func (l *Lockstep) serve() {
+	l.t.Helper()
 	p, err := l.program.Serve(l.t, l.conf, l.log)
 	if err != nil {
 		l.t.Fatal(err)
 	}
 	l.proc = p
-	l.WaitReady()
-	l.must(l.looks.renew())
 }
 
 // WaitReady waits until /readyz answers 200.
@@ -255,6 +273,20 @@ func (l *Lockstep) Restart() {
 	l.t.Helper()
 	l.Kill9()
 	l.Launch()
+}
+
+// RestartShut is Restart while the cluster with the clients is down. The front stays shut then, so this waits only until the
+// other cluster's ledger is read.
+func (l *Lockstep) RestartShut() {
+	l.t.Helper()
+	l.Kill9()
+	l.serve()
+	l.wait(l.t.Context(), func(ctx context.Context) error {
+		_, body, err := l.Get(ctx, switchover.PathClusters)
+		var s switchover.Sites
+		err = cmp.Or(err, json.Unmarshal([]byte(body), &s))
+		return cmp.Or(err, await.Unless(slices.ContainsFunc(s.Clusters[:], func(c switchover.Site) bool { return c.Readable }), "no ledger is read: %s", body))
+	})
 }
 
 // Pause stops the process as it is; Continue lets it go on.

@@ -42,18 +42,17 @@ func hostedDestination(ctx context.Context, t *testing.T, props map[string]strin
 	return testkafka.Start(t, testkafka.Options{Name: "destination", Classes: dir, JVMArgs: []string{"-Dhosted.rules=" + rules}, Props: all}), setRules
 }
 
-// What check says of brokers with rules is what serve, stop and detach then meet.
+// What check says of brokers with rules is what serve, a failover and detach then meet.
 func TestBrokersWithRules(t *testing.T) {
 	const topic = "hosted-orders"
-	src := sharedSource(t)
 	for _, s := range services() {
-		t.Run(s.mirror, func(t *testing.T) { s.asDestination(withTimeout(t, time.Minute), t, src) })
+		t.Run(s.mirror, func(t *testing.T) { s.asDestination(withTimeout(t, time.Minute), t) })
 	}
-	ctx := withTimeout(t, 2*time.Minute)
+	ctx, src := withTimeout(t, 2*time.Minute), sharedSource(t)
 	dst, setRules := hostedDestination(ctx, t, nil)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, map[string]string{"cleanup.policy": "compact"}))
 	appendNumbers(ctx, t, src.Bootstrap(), topic, 0, 10)
-	l := e2e.Prepare(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, Include: []string{topic}, Limits: []string{"drain_timeout: 1s"}})
+	l := e2e.Prepare(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, Limits: []string{"drain_timeout: 1s"}})
 	verb := []string{"check"}
 	says := func(code int, texts ...string) {
 		t.Helper()
@@ -86,7 +85,7 @@ func TestBrokersWithRules(t *testing.T) {
 		"cleanup.policy": "compact", "unclean.leader.election.enable": "false", "compression.type": "producer", "max.message.bytes": "8388608", "min.insync.replicas": "1",
 	}, own)
 	l.WaitState(ctx, topic, 1, "MIRRORING")
-	l.Verb(ctx, nil, "stop", "--topic", topic)
+	l.FailOver(ctx, e2e.Standby)
 	span := protocol.Batch(content.Batch(time.Now().UnixMilli(), "lockstep.span.1", "{}")) // an earlier release's record needs a rewrite
 	require.NoError(t, span.WriteStamp(protocol.Stamp{Flags: epoch.FlagHidden}))
 	_, err = content.Produce(ctx, dst.Bootstrap(), topic, 0, span)

@@ -49,25 +49,25 @@ func TestClientsKeepTheirIdentity(t *testing.T) {
 	ca.OwnFiles(t, dir, "issuer")
 	ca.Files(t, dir, "own", "lockstep")
 	ca.Files(t, dir, "server", "server", "127.0.0.1")
-	atSource := "own"
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.BareSource, Front: true, Config: func(bootstrap string) string {
+	ca.Files(t, dir, "primary", "lockstep")
+	l := e2e.Start(t, &binary, e2e.Setup{Config: func(bootstrap string) string {
 		return strings.ReplaceAll(fmt.Sprintf(`listeners:
   - address: %s
     broker_ports: %s
-    cutover: dc1
     tls: {enabled: true, cert_file: DIR/server.crt, key_file: DIR/server.key, client_ca_file: DIR/clients-ca.pem, client_auth: optional}
     client_identity: {ca_cert_file: DIR/issuer.crt, ca_key_file: DIR/issuer.key, exclude: ["CN=admin"]}
-destination:
-  bootstrap: [%s]
-  tls: {enabled: true, ca_file: DIR/ca.pem, cert_file: DIR/own.crt, key_file: DIR/own.key}
+clusters:
+  - name: primary
+    bootstrap: [%s]
+    tls: {enabled: true, ca_file: DIR/ca.pem, cert_file: DIR/primary.crt, key_file: DIR/primary.key}
+  - name: standby
+    bootstrap: [%s]
+    tls: {enabled: true, ca_file: DIR/ca.pem, cert_file: DIR/own.crt, key_file: DIR/own.key}
 mirrors:
   - name: dc1
-    source:
-      bootstrap: [%s]
-      tls: {enabled: true, ca_file: DIR/ca.pem, cert_file: DIR/%[5]s.crt, key_file: DIR/%[5]s.key}
     topics: {include: [identity]}
 limits: {drain_timeout: 1s}
-`, bootstrap, brokerPortsAfter(bootstrap), dstAddr, srcAddr, atSource), "DIR", dir)
+`, bootstrap, brokerPortsAfter(bootstrap), srcAddr, dstAddr), "DIR", dir)
 	}})
 	as := func(signer *tlstest.CA, subject ...any) []kgo.Opt {
 		settings := &tls.Config{RootCAs: ca.Pool}
@@ -114,10 +114,10 @@ limits: {drain_timeout: 1s}
 	l.WaitState(ctx, topic, 1, "MIRRORING")
 	rightsHold(src, 0)
 	before := lost.n.Load()
-	l.Switch(ctx)
+	l.Switch(ctx, "--to", e2e.Standby)
 	rightsHold(dst, 1)
 	require.Equal(t, before, lost.n.Load(), "the writer's connections stay open")
-	require.EqualValues(t, 1, end(ctx, t, src.Bootstrap(), topic))
+	l.WaitPosition(ctx, topic, 0, 2) // the primary follows
 	require.Contains(t, l.Log(), "would get Lockstep's rights")
 	require.Contains(t, l.Log(), "client_identity.exclude names it")
 
@@ -133,10 +133,7 @@ limits: {drain_timeout: 1s}
 
 	later := as(clientCA, "CN", "later")
 	require.NoError(t, ping(later))
-	atSource = "later"
-	ca.Files(t, dir, atSource, "later")
-	l.Reconfigure(func(*e2e.Setup) {})
-	l.Reload()
-	until("a reload has made it Lockstep's name", later, false)
+	ca.Files(t, dir, "primary", "later")
+	until("a new certificate has made it Lockstep's name", later, false)
 	require.NoError(t, ping(as(clientCA, "CN", "reader")))
 }

@@ -5,7 +5,6 @@ package e2e_test
 import (
 	"context"
 	"crypto/rand"
-	"fmt"
 	"testing"
 	"time"
 
@@ -154,7 +153,7 @@ func TestSourceGone(t *testing.T) {
 	k, err := content.Get("codecs")
 	require.NoError(t, err)
 	require.NoError(t, k.Fill(ctx, src, "gone"))
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{"gone"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{"gone"}})
 	l.WaitCaughtUp(ctx, "gone", 1)
 	want := l.CompareRaw(ctx, "gone", 0)
 	require.NoError(t, src.Kill(1))
@@ -167,15 +166,4 @@ func TestSourceGone(t *testing.T) {
 	require.NoError(t, err)
 	l.WaitCaughtUp(ctx, "gone", 1)
 	l.CompareRaw(ctx, "gone", 0)
-}
-
-// TestIncidentsLong repeats every incident, also with acks=leader.
-func TestIncidentsLong(t *testing.T) {
-	for i := range 3 {
-		for _, acks := range []string{"all", "leader"} {
-			for _, in := range incidents() {
-				t.Run(fmt.Sprintf("%s/%s/%d", in.name, acks, i), func(t *testing.T) { runIncident(t, in, acks) })
-			}
-		}
-	}
 }

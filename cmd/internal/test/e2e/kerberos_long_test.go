@@ -55,25 +55,22 @@ func TestKerberos(t *testing.T) {
 	appendNumbers(ctx, t, src.Bootstrap(), topic, 0, 10)
 
 	keytab, cache := kdc.Add("lockstep/host", "-maxlife", "15 seconds"), kdc.Kinit("mirror", kdc.Add("mirror"))
-	front, err := testkafka.ReservePorts(16)
-	require.NoError(t, err)
-	t.Cleanup(front.Release)
 	service := "kafka/lockstep.test"
-	l := e2e.Prepare(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Config: func(bootstrap string) string {
+	l := e2e.Prepare(t, &binary, e2e.Setup{Source: src, Destination: dst, Config: func(bootstrap string) string {
 		return fmt.Sprintf(`listeners:
   - {address: %q, advertised_host: lockstep.test, broker_ports: %s}
-  - {address: %q, advertised_host: lockstep.test, broker_ports: %s, cutover: dc1}
-destination:
-  bootstrap: [%s]
-  sasl: {mechanism: GSSAPI, username: lockstep/host@LOCKSTEP.TEST, kerberos: {keytab_file: %s, service: %s, config_file: %s}}
+clusters:
+  - name: primary
+    bootstrap: [%s]
+    sasl: {mechanism: GSSAPI, username: mirror, kerberos: {ticket_cache_file: %s, config_file: %s}}
+  - name: standby
+    bootstrap: [%s]
+    sasl: {mechanism: GSSAPI, username: lockstep/host@LOCKSTEP.TEST, kerberos: {keytab_file: %s, service: %s, config_file: %[5]s}}
 mirrors:
   - name: dc1
-    source:
-      bootstrap: [%s]
-      sasl: {mechanism: GSSAPI, username: mirror, kerberos: {ticket_cache_file: %s, config_file: %[8]s}}
     topics: {include: [kerberos]}
 limits: {drain_timeout: 1s}
-`, bootstrap, brokerPortsAfter(bootstrap), front.Addr(0), brokerPortsAfter(front.Addr(0)), dstAddr, keytab, service, kdc.Config, srcAddr, cache)
+`, bootstrap, brokerPortsAfter(bootstrap), srcAddr, cache, kdc.Config, dstAddr, keytab, service)
 	}})
 	checkSays := func(code int, text string) {
 		t.Helper()
@@ -105,8 +102,8 @@ limits: {drain_timeout: 1s}
 	made, err := adminOf(t, dst).CreateACLs(ctx, kadm.NewACLs().Topics(topic).Groups("app").ResourcePatternType(kadm.ACLPatternLiteral).Allow("User:app").AllowHosts("*").Operations(kadm.OpRead))
 	require.NoError(t, err)
 	require.NoError(t, made[0].Err)
-	consume := func(listener string) string {
-		_, port, err := net.SplitHostPort(listener)
+	consume := func() string {
+		_, port, err := net.SplitHostPort(l.Front())
 		require.NoError(t, err)
 		args, err := testkafka.Java(ctx, testkafka.DefaultVersion, t.TempDir())
 		require.NoError(t, err)
@@ -115,11 +112,11 @@ limits: {drain_timeout: 1s}
 		out, _ := exec.CommandContext(ctx, "java", args...).CombinedOutput() // its exit code is 0 after a refusal too
 		return string(out)
 	}
-	require.Contains(t, consume(l.Bootstrap()), "Processed a total of 10 messages")
-	require.Contains(t, consume(front.Addr(0)), "Authentication failed", "the source's principal has another name")
+	require.Contains(t, consume(), "Authentication failed", "the source's principal has another name")
 
 	await.Poll{Every: 200 * time.Millisecond}.Until(ctx, t, "the ticket is renewed twice", func() bool { return issued() >= before+2 })
 	appendNumbers(ctx, t, src.Bootstrap(), topic, 10, 20)
 	waitEndOf(ctx, t, adminOf(t, dst), l, topic, 20)
-	require.EqualValues(t, 20, stop(ctx, t, l, topic).LMO)
+	require.EqualValues(t, 20, failOver(ctx, t, l, e2e.Standby, topic).LMO)
+	require.Contains(t, consume(), "Processed a total of 10 messages")
 }

@@ -38,7 +38,7 @@ type looks struct {
 // Copy is the address at which a test reads what is mirrored into the destination.
 func (l *Lockstep) Copy() string {
 	l.t.Helper()
-	if !l.paired() || l.atFront {
+	if !l.paired() || l.atFront || l.setup.Ahead {
 		return l.Bootstrap()
 	}
 	return l.Look(l.setup.Destination)
@@ -50,6 +50,12 @@ func (l *Lockstep) Look(c *testkafka.Cluster) string {
 	addr, err := l.looks.at(c)
 	l.must(err)
 	return addr
+}
+
+// LookAnew restarts those proxies, which can't follow a cluster that has lost its ledger.
+func (l *Lockstep) LookAnew() {
+	l.t.Helper()
+	l.must(l.looks.renew())
 }
 
 // AtFront is the same Lockstep, whose comparisons read at its front. It is for the time after a switch to the standby.

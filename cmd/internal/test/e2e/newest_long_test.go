@@ -25,8 +25,9 @@ import (
 func TestNewestKafka(t *testing.T) {
 	const topic, group = "new-codecs", "new-group"
 	ctx, topics := withTimeout(t, 3*time.Minute), []string{topic, "new-transactions", "new-compacted"}
-	a := e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", testkafka.Start(t, testkafka.Options{Name: "a", Props: steady}))
-	b := e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", testkafka.Start(t, testkafka.Options{Name: "b", Props: steady, Version: testkafka.NewestVersion}))
+	a := testkafka.Start(t, testkafka.Options{Name: "a", Props: steady})
+	b := testkafka.Start(t, testkafka.Options{Name: "b", Props: steady, Version: testkafka.NewestVersion})
+	l := e2e.Prepare(t, &binary, e2e.Setup{Source: a, Destination: b, Include: []string{"new-.*", "born-.*"}, Mirror: []string{"groups: {interval: 1s}"}})
 	fill := func(c *testkafka.Cluster, prefix string) {
 		for _, name := range []string{"codecs", "transactions", "compacted"} {
 			k, err := content.Get(name)
@@ -34,53 +35,49 @@ func TestNewestKafka(t *testing.T) {
 			require.NoError(t, k.Fill(ctx, c, prefix+name))
 		}
 	}
-	same := func(follower, leader *e2e.Side, topics []string) {
-		awaitMirroring(ctx, follower, topics)
+	same := func(follower *testkafka.Cluster, topics []string) {
 		for _, topic := range topics {
-			follower.WaitPosition(ctx, topic, 0, end(ctx, t, leader.Bootstrap(), topic))
-			require.NotEmpty(t, follower.Same(ctx, follower.Bootstrap(), leader.Bootstrap(), topic, 0))
+			l.WaitState(ctx, topic, 1, "MIRRORING")
+			l.WaitPosition(ctx, topic, 0, end(ctx, t, l.Front(), topic))
+			require.NotEmpty(t, l.Same(ctx, l.Look(follower), l.Front(), topic, 0))
 		}
 	}
-	fill(a.Cluster, "new-")
-	commitOffset(ctx, t, a.Cluster.Bootstrap(), group, topic, 3, 0)
-	b.Mirrors("a", a.Bootstrap(), topics, "groups: {interval: 1s}")
-	a.Up()
-	b.Verb(ctx, nil, "check")
-	b.Up()
-	everyAPIIsReviewed(ctx, t, b)
-	same(b, a, topics)
-	b.WaitGroup(ctx, topic, group, "synced", 3)
+	fill(a, "new-")
+	commitOffset(ctx, t, a.Bootstrap(), group, topic, 3, 0)
+	l.Verb(ctx, nil, "check")
+	l.Launch()
+	everyAPIIsReviewed(ctx, t, b, l.Copy())
+	same(b, topics)
+	l.WaitGroup(ctx, topic, group, "synced", 3)
 
-	moveVerb(ctx, b, "stop", topics...)
+	l.FailOver(ctx, e2e.Standby)
 	next := end(ctx, t, a.Bootstrap(), topic)
-	put(ctx, t, b.Bootstrap(), topic, next, "written on the newest")
-	commitByTopicID(ctx, t, b, a, group, topic, next)
+	put(ctx, t, l.Front(), topic, next, "written on the newest")
+	commitByTopicID(ctx, t, l.Front(), b, a, group, topic, next)
 	// Its own Java client begins with a version of ApiVersions that the proxy doesn't offer.
 	java, err := testkafka.Java(ctx, testkafka.NewestVersion, t.TempDir())
 	require.NoError(t, err)
-	out, err := exec.CommandContext(ctx, "java", append(java, "org.apache.kafka.tools.consumer.ConsoleConsumer", "--bootstrap-server", b.Bootstrap(),
+	out, err := exec.CommandContext(ctx, "java", append(java, "org.apache.kafka.tools.consumer.ConsoleConsumer", "--bootstrap-server", l.Front(),
 		"--topic", topic, "--group", group, "--command-property", "group.protocol=consumer", "--max-messages", "1", "--timeout-ms", "60000")...).Output()
 	require.NoError(t, err)
 	require.Contains(t, string(out), "written on the newest")
 
-	fill(b.Cluster, "born-")
+	fill(b, "born-")
 	all := append(slices.Clone(topics), "born-codecs", "born-transactions", "born-compacted")
-	a.Mirrors("b", b.Bootstrap(), all, "groups: {interval: 1s}")
-	a.Reload()
-	same(a, b, all)
-	a.WaitGroup(ctx, topic, group, "synced", next+1)
-	moveVerb(ctx, a, "stop", all...)
-	put(ctx, t, a.Bootstrap(), topic, next+1, "written after the failback")
+	l.FailBack(ctx)
+	same(a, all)
+	l.WaitGroup(ctx, topic, group, "synced", next+1)
+	l.Switch(ctx, "--to", e2e.Primary)
+	put(ctx, t, l.Front(), topic, next+1, "written after the failback")
 	for _, other := range topics[1:] {
-		appendNumbers(ctx, t, a.Bootstrap(), other, 0, 1)
+		appendNumbers(ctx, t, l.Front(), other, 0, 1)
 	}
-	moveVerb(ctx, b, "start", topics...)
-	same(b, a, topics)
-	require.NotRegexp(t, `aligned.*live=true anew=true`, a.Log()+b.Log(), "nothing is copied anew")
+	same(b, topics)
+	require.NotRegexp(t, `aligned.*live=true anew=true`, l.Log(), "nothing is copied anew")
 }
 
 // everyAPIIsReviewed fails if the brokers have a key or a version that the table neither offers nor hides on purpose.
-func everyAPIIsReviewed(ctx context.Context, t *testing.T, s *e2e.Side) {
+func everyAPIIsReviewed(ctx context.Context, t *testing.T, c *testkafka.Cluster, proxy string) {
 	newest := func(at string) map[int16]int16 {
 		req := kmsg.NewPtrApiVersionsRequest()
 		req.ClientSoftwareName, req.ClientSoftwareVersion = "test", "1"
@@ -93,7 +90,7 @@ func everyAPIIsReviewed(ctx context.Context, t *testing.T, s *e2e.Side) {
 		}
 		return out
 	}
-	want := newest(s.Cluster.Bootstrap())
+	want := newest(c.Bootstrap())
 	require.EqualValues(t, 5, want[protocol.KeyApiVersions])
 	want[protocol.KeyApiVersions] = 4
 	for key := range want {
@@ -103,15 +100,15 @@ func everyAPIIsReviewed(ctx context.Context, t *testing.T, s *e2e.Side) {
 			delete(want, key)
 		}
 	}
-	require.Equal(t, want, newest(s.Bootstrap()))
+	require.Equal(t, want, newest(proxy))
 }
 
 // commitByTopicID commits an offset in a transaction, under the id that the topic has at its former source (KIP-1319).
-func commitByTopicID(ctx context.Context, t *testing.T, at, former *e2e.Side, group, topic string, offset int64) {
-	topics, err := adminOf(t, former.Cluster).ListTopics(ctx, topic)
+func commitByTopicID(ctx context.Context, t *testing.T, front string, at, former *testkafka.Cluster, group, topic string, offset int64) {
+	topics, err := adminOf(t, former).ListTopics(ctx, topic)
 	require.NoError(t, err)
 	id := [16]byte(topics[topic].ID)
-	cl := franzAt(t, at.Bootstrap(), kgo.TransactionalID("by-id"))
+	cl := franzAt(t, front, kgo.TransactionalID("by-id"))
 	req := kmsg.NewPtrTxnOffsetCommitRequest()
 	req.TransactionalID, req.Group = "by-id", group
 	req.ProducerID, req.ProducerEpoch, err = cl.ProducerID(ctx)
@@ -126,7 +123,7 @@ func commitByTopicID(ctx context.Context, t *testing.T, at, former *e2e.Side, gr
 	require.NoError(t, err)
 	require.NoError(t, kerr.ErrorForCode(ended.ErrorCode))
 	await.Poll{Every: 100 * time.Millisecond}.Until(ctx, t, "the offset is committed", func() bool {
-		got, _ := committedOffset(ctx, t, at.Cluster.Bootstrap(), group, topic)
+		got, _ := committedOffset(ctx, t, at.Bootstrap(), group, topic)
 		return got == offset
 	})
 }

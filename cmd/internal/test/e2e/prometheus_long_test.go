@@ -26,21 +26,22 @@ import (
 // watchedSite is a Lockstep that a real Prometheus scrapes. It mirrors the topics "watched-…".
 type watchedSite struct {
 	stopSite
-	side *e2e.Side
 	prom *testprometheus.Prometheus
 }
 
 // watchSite returns when the topics are mirrored and no alert fires.
 func watchSite(t *testing.T, src, dst *testkafka.Cluster, topics ...string) watchedSite {
-	side := e2e.NewSide(t, &binary, e2e.WithoutFront, "watched", dst)
-	side.Mirrors("dc1", src.Bootstrap(), []string{"watched-.*"}, "groups: {include: [watched], interval: 1s}", "acls: {enabled: false}", "spool_max_bytes: 1MiB")
-	s := watchedSite{stopSite{side.Lockstep, t, withTimeout(t, 3*time.Minute), src, dst}, side, testprometheus.Start(t, strings.TrimPrefix(side.Admin(), "http://"))}
+	l := e2e.Prepare(t, &binary, e2e.Setup{
+		Source: src, Destination: dst, Include: []string{"watched-.*"}, Limits: []string{"drain_timeout: 1s"},
+		Mirror: []string{"groups: {include: [watched], interval: 1s}", "spool_max_bytes: 1MiB"},
+	})
+	s := watchedSite{stopSite{l, t, withTimeout(t, 3*time.Minute), src, dst}, testprometheus.Start(t, strings.TrimPrefix(l.Admin(), "http://"))}
 	for _, topic := range topics {
 		s.create(topic, 1, 10, nil)
 	}
 	commitOffset(s.ctx, t, src.Bootstrap(), "watched", topics[0], 3, -1)
 	s.fire("Down")
-	side.Up()
+	l.Launch()
 	for _, topic := range topics {
 		s.mirrored(topic, 1, 10)
 	}
@@ -85,9 +86,10 @@ func (s watchedSite) deleteRecords(c *testkafka.Cluster, topic string, below int
 }
 
 func TestPrometheus(t *testing.T) {
-	const paused, stopped, bypassed, replaced = "watched-paused", "watched-stopped", "watched-bypassed", "watched-replaced"
+	const paused, forgotten, bypassed, replaced = "watched-paused", "watched-forgotten", "watched-bypassed", "watched-replaced"
+	const late = "Written to the source after a failover"
 	testkafka.Require(t, "promtool")
-	s := watchSite(t, sharedSource(t), destination(t, 1), paused, stopped, bypassed, replaced)
+	s := watchSite(t, sharedSource(t), destination(t, 1), paused, forgotten, bypassed, replaced)
 	s.shows("Records not here", "0")
 	s.shows("Topics that can't be mirrored", "0")
 
@@ -96,13 +98,9 @@ func TestPrometheus(t *testing.T) {
 	s.send(source, paused, 0, "behind", 5)
 	_, code := s.CLI(s.ctx, "drill", "--topic", paused)
 	require.Equal(t, 1, code)
-	s.says("stop", "--topic", stopped, "--now")
-	s.send(source, stopped, 0, "late", 3)
-	require.Error(t, groupClient(t, s.Bootstrap()).ProduceSync(s.ctx, &kgo.Record{Topic: bypassed}).FirstErr())
 	s.send(groupClient(t, s.dst.Bootstrap()), bypassed, 0, "past the proxy", 1)
 	s.send(source, bypassed, 0, "next", 1)
-	s.fire("Lag: Topic watched-paused of mirror dc1", "FailoverLoss: mirror dc1", "DrillFailed", "DrillOverdue", "LateWrites: "+stopped, "DirectWriter: "+bypassed, "NeedsAttention: late")
-	s.shows("Written to the source after a failover", "3")
+	s.fire("Lag: Topic watched-paused of mirror dc1", "FailoverLoss: mirror dc1", "DrillFailed", "DrillOverdue", "DirectWriter: "+bypassed, "NeedsAttention: drill")
 	s.shows("Latest drill", "0")
 
 	s.deleteRecords(s.src, paused, 12)
@@ -114,7 +112,8 @@ func TestPrometheus(t *testing.T) {
 	s.shows("Verdict", "3")
 	s.shows("Partitions FAILED", "1")
 	for panel, values := range s.prom.Dashboard() {
-		if panel != "Switch" && !strings.HasPrefix(panel, "Errors of") { // it has no front, and may have had no such error
+		// It has not failed over yet, no client uses the copy, and it may have had no such error.
+		if panel != late && panel != "Requests refused on mirrored topics" && !strings.HasPrefix(panel, "Errors of") {
 			require.NotEmpty(t, values, panel)
 		}
 	}
@@ -125,6 +124,11 @@ func TestPrometheus(t *testing.T) {
 	lint.Stdin = strings.NewReader(metrics)
 	out, err := lint.CombinedOutput()
 	require.NoError(t, err, "%s", out)
+
+	s.FailOver(s.ctx, e2e.Standby)
+	s.send(source, forgotten, 0, "late", 3)
+	s.fire("LateWrites: " + forgotten)
+	until(s.ctx, t, "the late records on the dashboard", func() bool { return slices.Contains(s.prom.Dashboard()[late], "3") })
 
 	s.Kill9()
 	s.fire("Down", "InstanceDown")
@@ -168,28 +172,27 @@ func TestPrometheusInOutages(t *testing.T) {
 
 	addRules(s.ctx, t, src, rule{kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationAll, "ANONYMOUS", true},
 		rule{kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationDescribe, "ANONYMOUS", false})
-	s.side.ReplaceConfig("enabled: false", "enabled: true")
+	s.Reconfigure(func(c *e2e.Setup) { c.Mirror = append(c.Mirror, "acls: {enabled: true}") })
 	s.Reload()
 	s.fire("AclsNotInStep")
 
 	addRules(s.ctx, t, s.dst, group)
 	until(s.ctx, t, "the rule", func() bool { return rulesOf(s.ctx, t, s.dst)[group] })
 	commitOffset(s.ctx, t, src.Bootstrap(), "watched", orders, 10, -1)
-	s.says("stop", "--topic", orders)
-	s.fire("GroupsOwed")
+	until(s.ctx, t, "the commit is heard of", func() bool { return s.Groups(s.ctx, orders)["watched"].SourceOffset == 10 })
 
 	require.NoError(t, src.Kill(1))
 	s.fire("SourceUnheard: mirror dc1", "SourceAway", "LagUnknown: "+blocked, "GroupSyncStale", "FailoverNotReady")
 	s.shows("Verdict", "4")
-	s.says("stop", "--all")
-	s.shows("Verdict", "2")
+	s.FailOver(s.ctx, e2e.Standby)
+	s.fire("GroupsOwed")
 	s.alerts("of a dead source to end with the failover", func(f map[string]string) bool {
-		return f["SourceUnheard"]+f["SourceAway"]+f["LagUnknown"]+f["Lag"]+f["GroupSyncStale"]+f["FailoverNotReady"]+f["FailoverLoss"]+f["GroupsBehind"]+f["GroupsHeld"] == ""
+		return f["SourceUnheard"]+f["SourceAway"]+f["LagUnknown"]+f["Lag"]+f["GroupSyncStale"]+f["FailoverLoss"]+f["GroupsBehind"]+f["GroupsHeld"] == ""
 	})
 
 	require.NoError(t, s.dst.Kill(1))
 	groupClient(t, s.Bootstrap(), kgo.ConsumeTopics(orders))
-	s.fire("LedgerNotReadable", "DestinationAway", "SharesWithoutOwner")
+	s.fire("ClusterUnreadable: standby", "FrontShut", "SharesWithoutOwner")
 	require.NotEmpty(t, s.prom.Dashboard()["Errors of fetch, produce and connections"])
 	s.Kill9()
 }

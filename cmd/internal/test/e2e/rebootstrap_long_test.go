@@ -21,9 +21,9 @@ import (
 // docs/reference/clients.md says of it.
 func TestRebootstrap(t *testing.T) {
 	ctx := withTimeout(t, 6*time.Minute)
-	src, dst := sharedSource(t), destination(t, 1)
-	require.NoError(t, content.CreateTopic(ctx, dst.Bootstrap(), "plain", 1, map[string]string{"retention.ms": "-1"}))
-	f := e2e.PrepareFleet(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{"mirrored-.*"}, Limits: []string{"drain_timeout: 5s"}}, 2)
+	src, dst := sharedSource(t), sharedDestination(t)
+	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), "plain", 1, map[string]string{"retention.ms": "-1"}))
+	f := e2e.PrepareFleet(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"plain"}, Limits: []string{"drain_timeout: 5s"}}, 2)
 	f[0].Launch()
 
 	const n = 20
@@ -54,7 +54,7 @@ func TestRebootstrap(t *testing.T) {
 			r.done <- err
 		}()
 	}
-	adm := adminOf(t, dst)
+	adm := adminOf(t, src)
 	until(ctx, t, "all readers are members, over the only instance there is", func() bool {
 		groups, err := adm.DescribeGroups(ctx)
 		stable := 0
@@ -68,7 +68,7 @@ func TestRebootstrap(t *testing.T) {
 	f[1].Launch()
 	f[0].Stop()
 	for i := range int64(n) {
-		put(ctx, t, dst.Bootstrap(), "plain", i, "x")
+		put(ctx, t, src.Bootstrap(), "plain", i, "x")
 	}
 	for _, r := range readers {
 		if r.comes {

@@ -24,7 +24,7 @@ func TestWritesRefusedOnMirrorTopics(t *testing.T) {
 	k, err := content.Get("values")
 	require.NoError(t, err)
 	require.NoError(t, k.Fill(ctx, src, "refused"))
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{"refused"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{"refused"}})
 	l.WaitCaughtUp(ctx, "refused", 1)
 
 	java, err := clients.JavaProduce(ctx, l.Bootstrap(), "refused", 0, 1)

@@ -41,7 +41,7 @@ func TestStreamsPurgesAheadOfItsOutput(t *testing.T) {
 		require.NoError(t, s.writer.Flush(s.ctx))
 		time.Sleep(50 * time.Millisecond)
 	}
-	proxy := kadm.NewClient(groupClient(t, l.Bootstrap()))
+	proxy := kadm.NewClient(groupClient(t, l.Copy()))
 	start := func(adm *kadm.Client) int64 {
 		starts, _ := adm.ListStartOffsets(s.ctx, middle) // the topic comes with the application
 		return starts[middle][0].Offset
@@ -67,7 +67,7 @@ func TestStreamsPurgesAheadOfItsOutput(t *testing.T) {
 	l.WaitPosition(s.ctx, in, 0, int64(inputs))
 	require.NoError(t, s.setup.Source.Kill(1))
 	require.NoError(t, app.Kill())
-	l.Verb(s.ctx, nil, "stop", "--all", "--now")
+	l.FailOver(s.ctx, e2e.Standby)
 	held, _ := committedOffset(s.ctx, t, l.Bootstrap(), group, middle)
 	require.Less(t, held, purged, "the output has not lagged")
 	require.LessOrEqual(t, start(proxy), held)

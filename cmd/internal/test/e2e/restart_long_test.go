@@ -144,7 +144,7 @@ func TestCleanRestart(t *testing.T) {
 			require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), mirrored, 1, nil))
 			require.NoError(t, content.CreateTopic(ctx, dst.Bootstrap(), ordinary, 1, nil))
 			require.NoError(t, content.CreateTopic(ctx, dst.Bootstrap(), quiet, 1, nil))
-			l := e2e.Prepare(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{"restart-.*"}})
+			l := e2e.Prepare(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{"restart-.*"}})
 			var sockets []*os.File
 			if how == "activation" {
 				sockets = l.HoldSockets()
@@ -152,6 +152,9 @@ func TestCleanRestart(t *testing.T) {
 			l.Spawn(sockets, "--handover", handover)
 			l.WaitReady()
 			l.WaitState(ctx, mirrored, 1, "MIRRORING")
+			if how == "handover" { // the ledgers keep that for the other two
+				l.MoveAhead(ctx)
+			}
 
 			s := &steadyClients{t: t}
 			t.Cleanup(s.wg.Wait)

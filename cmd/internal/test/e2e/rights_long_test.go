@@ -234,7 +234,7 @@ func TestACLsOnRealBrokers(t *testing.T) {
 	full := rule{topic, "acl", kmsg.ACLOperationAll, "dave", true}
 	addRules(ctx, t, src, all, read, write, reader, full, rule{topic, "unmirrored", kmsg.ACLOperationRead, "bob", true})
 	addRules(ctx, t, dst, all, own)
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, Include: []string{"acl"}, Mirror: []string{"acls:", "  enabled: true", `  exclude_principals: ["User:ANONYMOUS"]`}})
+	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"acl"}, Mirror: []string{"acls:", "  enabled: true", `  exclude_principals: ["User:ANONYMOUS"]`}})
 	l.WaitCaughtUp(ctx, "acl", 1)
 	here := func(want ...rule) {
 		t.Helper()
@@ -285,6 +285,6 @@ func TestACLsOnRealBrokers(t *testing.T) {
 	here(append([]rule{all, own, read}, parts...)...)
 
 	require.NoError(t, src.Kill(1))
-	l.Verb(ctx, nil, "stop", "--topic", "acl", "--timeout", "1m")
+	l.FailOver(ctx, e2e.Standby)
 	here(all, own, read, write, full)
 }

@@ -32,7 +32,7 @@ func TestRollingRestart(t *testing.T) {
 	require.NoError(t, content.CreateTopic(ctx, dst.Bootstrap(), "plain", 1, forever))
 	put(ctx, t, src.Bootstrap(), "rolled-stopped", 0, "mirrored")
 	put(ctx, t, dst.Bootstrap(), "plain", 0, "first")
-	f := e2e.StartFleet(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{"rolled-.*"}, Limits: []string{"drain_timeout: 10s"}}, 2)
+	f := e2e.StartFleet(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{"rolled-.*"}, Limits: []string{"drain_timeout: 10s"}}, 2)
 	f[0].WaitCaughtUp(ctx, "rolled-stopped", 1)
 	stop(ctx, t, f[1], "rolled-stopped")
 	traffic := e2e.StartTraffic(t, src, "rolled-mirror", 4)

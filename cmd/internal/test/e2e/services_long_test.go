@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
-	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
 
@@ -52,8 +51,8 @@ func services() []service {
 	}
 }
 
-// asDestination follows the service's example in docs/how-to/services.md, from the check to the first write after a failover.
-func (s service) asDestination(ctx context.Context, t *testing.T, src *testkafka.Cluster) {
+// asDestination follows the service's example in docs/how-to/services.md, from the check to the first write after a switch.
+func (s service) asDestination(ctx context.Context, t *testing.T) {
 	page, err := os.ReadFile("../../../../docs/how-to/services.md")
 	require.NoError(t, err)
 	example := regexp.MustCompile(`(?im)^\|[^|]*` + strings.TrimPrefix(s.mirror, "to-") + "[^|]*\\| `(configs: [^`]*)`").FindSubmatch(page)
@@ -63,6 +62,7 @@ func (s service) asDestination(ctx context.Context, t *testing.T, src *testkafka
 		// That key is from before Kafka 4, which first limited timestamps by default.
 		props = map[string]string{"log.message.timestamp.after.max.ms": "9223372036854775807"}
 	}
+	src := sharedSource(t)
 	dst, setRules := hostedDestination(ctx, t, props)
 	setRules(s.rules)
 
@@ -73,7 +73,7 @@ func (s service) asDestination(ctx context.Context, t *testing.T, src *testkafka
 		topics = append(topics, s.mirror+"-compacted")
 		require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topics[1], 1, map[string]string{"cleanup.policy": "compact", "max.message.bytes": "3670016", "min.cleanable.dirty.ratio": "0.2"}))
 	}
-	l := e2e.Prepare(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, Include: topics, Limits: []string{"drain_timeout: 1s"}})
+	l := e2e.Prepare(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: topics, Limits: []string{"drain_timeout: 1s"}})
 	check := func(code int, text string, include []string, lines ...string) {
 		t.Helper()
 		l.Reconfigure(func(c *e2e.Setup) { c.Include, c.Mirror = include, lines })
@@ -95,10 +95,10 @@ func (s service) asDestination(ctx context.Context, t *testing.T, src *testkafka
 	for _, topic := range topics {
 		appendNumbers(ctx, t, src.Bootstrap(), topic, 0, 10)
 		l.WaitState(ctx, topic, 1, "MIRRORING")
-		require.Len(t, l.Same(ctx, l.Bootstrap(), src.Bootstrap(), topic, 0), 10)
+		require.Len(t, l.Same(ctx, l.Copy(), src.Bootstrap(), topic, 0), 10)
 	}
+	l.Switch(ctx, "--to", e2e.Standby)
 	for _, topic := range topics {
-		stop(ctx, t, l, topic)
 		require.EqualValues(t, 10, appendNumbers(ctx, t, l.Bootstrap(), topic, 10, 11))
 	}
 }

@@ -72,7 +72,7 @@ func TestSoak(t *testing.T) {
 		createReplicated(ctx, t, src, topic.name, topic.partitions, topic.configs)
 	}
 	f := e2e.StartFleet(t, &binary, e2e.Setup{
-		Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{"soak-.*"},
+		Ahead: true, Source: src, Destination: dst, Include: []string{"soak-.*"},
 		Mirror: []string{"replication_factor: 3", "groups:", "  interval: 2s"},
 	}, 3)
 	s := &soak{T: t, ctx: ctx, src: src, dst: dst, f: f}

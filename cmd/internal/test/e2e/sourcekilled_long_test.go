@@ -40,14 +40,14 @@ const (
 	answerInFlight = 250 * time.Millisecond
 )
 
-// TestSourceKilledAtRandom kills the source under load and fails over, LOCKSTEP_FAILOVER_ROUNDS times (default 50). It
+// TestSourceKilledAtRandom kills the source under load, fails over and returns, LOCKSTEP_FAILOVER_ROUNDS times (default 50). It
 // checks promises about time, so it needs a machine that has nothing else to do. Run it with -v for the figures.
 func TestSourceKilledAtRandom(t *testing.T) {
 	testkafka.Require(t, "python3")
 	rounds, err := strconv.Atoi(cmp.Or(os.Getenv("LOCKSTEP_FAILOVER_ROUNDS"), "50"))
 	require.NoError(t, err)
 	src, dst := testkafka.Start(t, testkafka.Options{Name: "source"}), destination(t, 1)
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, Include: []string{"killed-.*"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"killed-.*"}})
 	var sum killedFigures
 	for i := range rounds {
 		t.Run(fmt.Sprint("round", i+1), func(t *testing.T) {
@@ -59,13 +59,13 @@ func TestSourceKilledAtRandom(t *testing.T) {
 			r.judgeRecords()
 			r.judgeReport()
 			r.judgeGroups()
-			_, err := kadm.NewClient(groupClient(t, src.Bootstrap())).DeleteTopic(r.ctx, r.topic)
-			require.NoError(t, err)
 		})
+		l.FailBack(t.Context())
+		l.Switch(t.Context(), "--to", e2e.Primary)
 	}
 	require.NotEmpty(t, sum.toWrite)
 	slices.Sort(sum.toWrite)
-	t.Logf("RESULT %d failovers; from stop to the first local write in every partition: median %v, worst %v", len(sum.toWrite), sum.toWrite[len(sum.toWrite)/2], slices.Max(sum.toWrite))
+	t.Logf("RESULT %d failovers; from the command to the first local write in every partition: median %v, worst %v", len(sum.toWrite), sum.toWrite[len(sum.toWrite)/2], slices.Max(sum.toWrite))
 	t.Logf("RESULT %d records acknowledged, %d missing, the oldest from %v before the kill; groups at most %v back", sum.acked, sum.lost, sum.oldestLost, sum.groupsBack)
 	t.Logf("RESULT %d transactions here, %d of them in only some of their partitions", sum.txns, sum.split)
 }
@@ -100,7 +100,7 @@ type killedRound struct {
 func (r *killedRound) loadAndKill() {
 	t := r.t
 	require.NoError(t, content.CreateTopic(r.ctx, r.src.Bootstrap(), r.topic, killedParts, nil))
-	load, err := clients.StartLoad(r.ctx, t.TempDir(), r.src.Bootstrap(), r.topic, killedParts,
+	load, err := clients.StartLoad(r.ctx, t.TempDir(), r.l.Front(), r.topic, killedParts,
 		strings.Fields("plain idempotent transactional transactional transactional group group group"),
 		strings.Fields("plain idempotent idempotent transactional transactional group group"))
 	require.NoError(t, err)
@@ -152,7 +152,8 @@ func (r *killedRound) failOver() {
 			return err
 		})
 	}
-	r.l.Verb(r.ctx, &r.stop, "stop", "--topic", r.topic)
+	r.l.FailOver(r.ctx, e2e.Standby)
+	r.l.Verb(r.ctx, &r.stop, "failover", "--cluster", e2e.Standby, "--topic", r.topic) // it repeats the report of each partition
 	require.NoError(r.t, writers.Wait())
 	require.Len(r.t, r.stop.Partitions, killedParts)
 	for p, part := range r.stop.Partitions {

@@ -109,20 +109,20 @@ func TestVerdictOfTwoInstances(t *testing.T) {
 	require.NoError(t, s.setup.Source.Kill(1))
 	died := time.Now()
 	b.Kill9()
-	s.checks(a, 5, "^Source unreachable")
+	s.checks(a, 5, "^Cluster primary unreachable")
 	t.Logf("MEASURED: status advised a failover %v after the source died", time.Since(died).Round(100*time.Millisecond))
-	const gone = `^Source unreachable for .*: a failover loses .* the topic was at most [\d.]+ s behind; group offsets were at most [\d.]+ s behind\n`
+	const gone = `^Cluster primary unreachable for .*: a failover loses .* the topic was at most [\d.]+ s behind; group offsets were at most [\d.]+ s behind\n`
 	s.shows(a, monitor.PathOverview, fmt.Sprintf("Instance %s took over from %s", a.ID(), b.ID()))
 	s.judges(a, gone)
-	a.Restart()
+	a.RestartShut()
 	v := s.judges(a, gone)
 	require.WithinRange(t, before(&v, v.LossSeconds), whole.Add(-time.Second), died)
-	require.Equal(t, "lockstep failover --mirror dc1 --all", v.Command.String())
+	require.Equal(t, "lockstep switch --to standby --lost", v.Command.String())
 	s.shows(a, "/metrics", `lockstep_failover_loss_records{mirror="dc1"} NaN`)
 	s.shows(a, monitor.PathOverview, "Paused by ")
 
-	a.Verb(s.ctx, nil, "stop", "--mirror", "dc1", "--all")
-	s.checks(a, 6, "^Failed over: clients can write to 1 topic here\n")
+	a.FailOver(s.ctx, e2e.Standby)
+	s.checks(a, 4, "^Not ready to fail over: .*the clients are on standby, and nothing is copied")
 }
 
 // troubledSite has two instances. The operator looks at the first.
@@ -239,13 +239,13 @@ func TestTroublesThatAreMended(t *testing.T) {
 		return true
 	})
 	s.backlog(100)
-	s.named("1 partition behind", "the link to the source")
+	s.named("1 partition behind", "the link to cluster primary")
 	s.relay.OnRequest(nil)
 	s.well()
 
 	s.quota(s.there, "consumer_byte_rate", false)
 	s.backlog(100)
-	s.named("partitions? behind", "the source throttles Lockstep")
+	s.named("partitions? behind", "cluster primary throttles Lockstep")
 	s.quota(s.there, "consumer_byte_rate", true)
 	s.well()
 
@@ -255,12 +255,12 @@ func TestTroublesThatAreMended(t *testing.T) {
 	s.well()
 
 	require.NoError(t, dst.Kill(1))
-	s.named("destination unreachable", "brokers of the destination are down")
+	s.named("cluster standby unreachable", "brokers of cluster standby are down")
 	s.addDisk(disk)
 	require.NoError(t, dst.StartBroker(s.ctx, 1))
 	s.topic("t-disk", 1, 10)
 	s.judges(l, "^Ready to fail over.* of 4 topics")
-	s.shows(l, monitor.PathOverview, "The destination elected a new leader")
+	s.shows(l, monitor.PathOverview, "Cluster standby elected a new leader")
 
 	// The broker's next checkpoint on that disk fails with "No space left on device".
 	require.DirExists(t, filepath.Join(disk, "t-disk-0"))
@@ -268,7 +268,7 @@ func TestTroublesThatAreMended(t *testing.T) {
 	until(s.ctx, t, "a full disk", func() bool { return os.Symlink("/dev/full", full) == nil })
 	until(s.ctx, t, "the broker's error", func() bool { return strings.Contains(dst.Logs(1), "No space left on device") })
 	s.write("t-disk", 1, 10)
-	s.named("1 partition can't be written to the destination", "(?i:disk)")
+	s.named("1 partition can't be written to cluster standby", "(?i:disk)")
 	require.NoError(t, dst.Kill(1))
 	require.NoError(t, os.Remove(full))
 	require.NoError(t, dst.StartBroker(s.ctx, 1))
@@ -281,21 +281,21 @@ func TestTroublesThatEndInAFailover(t *testing.T) {
 
 	_, err := s.there.DeleteTopic(s.ctx, "t-doomed")
 	require.NoError(t, err)
-	s.named("1 topic deleted on the source", "its copy is read-only, and stays until you decide")
+	s.named("1 topic deleted on cluster primary", "its copy is read-only, and stays until you decide")
 	l.Verb(s.ctx, nil, "stop", "--topic", "t-doomed")
 	s.well()
 
 	// A frozen source refuses nothing, so it takes longest to notice.
 	require.NoError(t, src.Pause(1))
-	s.named("source unreachable for", "(no answer|time|deadline)")
-	s.page.Click("#verdict [data-action=stop]")
+	s.named("cluster primary unreachable for", "(no answer|time|deadline)")
+	s.page.Click("#verdict [data-action=lost]")
 	s.page.Click("[data-confirm]")
-	s.page.Shows("dialog", "Done: 14 of 14 partitions")
+	s.page.Shows("dialog", "Done: the clients are on standby")
 	s.page.Click("[data-close]")
-	s.page.Shows("#verdict h1", "^Failed over: clients can write to 3 topics here$")
+	s.page.Shows("#verdict h1", "^Not ready to fail over: .*(the clients are on standby|only after a failback)")
 
 	require.NoError(t, src.Continue(1))
 	s.write("t-one", 1, 7)
 	s.named("1 partition with late records", "somebody still writes to the old cluster")
-	s.checks(l, 6, "^Failed over: .*; the source has 7 late records")
+	s.checks(l, 4, "^Both clusters have taken writes: primary has records that standby lacks")
 }

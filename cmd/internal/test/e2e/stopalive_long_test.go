@@ -100,29 +100,25 @@ func TestLateEndsWithFailback(t *testing.T) {
 	const topic = "s-back"
 	s := stopSite{t: t, ctx: withTimeout(t, 4*time.Minute), src: testkafka.Start(t, testkafka.Options{Name: "source"}), dst: destination(t, 1)}
 	s.create(topic, 1, 3, nil)
-	a, b := e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", s.src), e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", s.dst)
-	a.Up()
-	b.Mirrors("dc1", a.Bootstrap(), []string{topic})
-	b.Up()
-	s.Lockstep = b.Lockstep
-	require.True(t, s.report("--mirror", "dc1", "--all").Complete)
-	put(s.ctx, t, a.Bootstrap(), topic, 3, "late")
+	s.Lockstep = e2e.Start(t, &binary, e2e.Setup{Source: s.src, Destination: s.dst, Include: []string{topic}})
+	s.mirrored(topic, 1, 3)
+	s.FailOver(s.ctx, e2e.Standby)
+	put(s.ctx, t, s.src.Bootstrap(), topic, 3, "late")
 	s.waitGauge("late_records", topic, 1)
-	put(s.ctx, t, b.Bootstrap(), topic, 3, "b3")
-	put(s.ctx, t, b.Bootstrap(), topic, 4, "b4")
+	put(s.ctx, t, s.Front(), topic, 3, "b3")
+	put(s.ctx, t, s.Front(), topic, 4, "b4")
 
-	a.Mirrors("dc1", b.Bootstrap(), []string{topic})
-	a.Restart()
-	a.WaitState(s.ctx, topic, 1, "MIRRORING")
+	s.FailBack(s.ctx)
+	s.WaitState(s.ctx, topic, 1, "MIRRORING")
 	all, _ := s.says("late", "append", "--all")
-	require.Contains(t, all, "the source has mirrored it from here since")
+	require.Contains(t, all, "has mirrored it from here since")
 	require.Regexp(t, `^Appended 0 records\.\n`, all)
 	s.waitGauge("late_records", topic, "")
 
 	// On the way back, the other side's record of its earlier stop is no failback.
-	s.Lockstep = a.Lockstep
-	require.True(t, s.report("--all").Complete)
-	put(s.ctx, t, b.Bootstrap(), topic, 5, "b5")
+	s.mirrored(topic, 1, 5)
+	s.FailOver(s.ctx, e2e.Primary)
+	put(s.ctx, t, s.dst.Bootstrap(), topic, 5, "b5")
 	s.waitGauge("late_records", topic, 1)
 	all, _ = s.says("late", "append", "--all")
 	require.Regexp(t, `^Appended 1 record\.\n`, all)

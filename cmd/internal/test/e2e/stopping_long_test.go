@@ -4,7 +4,6 @@ package e2e_test
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"sync/atomic"
 	"testing"
@@ -55,7 +54,7 @@ func TestKilledWhileStopping(t *testing.T) {
 			}
 		}
 	}
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, DestinationBootstrap: addr, Include: []string{"stopped-.*"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, DestinationBootstrap: addr, Include: []string{"stopped-.*"}})
 	for n := range most {
 		for kind := range stopKinds {
 			l.WaitCaughtUp(ctx, name(n, kind), 1)
@@ -123,7 +122,7 @@ func TestStopWithoutSourceAndBroker(t *testing.T) {
 			require.NoError(t, err)
 		}
 	}
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"replication_factor: 3"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"replication_factor: 3"}})
 	l.WaitCaughtUp(ctx, topic, 3)
 	// Partition 0 goes on on the source while it is paused: neither its records nor its new end are known here.
 	l.Verb(ctx, nil, "pause", "--topic", topic)
@@ -153,17 +152,13 @@ func TestStopWithoutSourceAndBroker(t *testing.T) {
 	}
 	require.NoError(t, src.Kill(1))
 	require.NoError(t, dst.Kill(3))
-	l.Restart()
+	l.RestartShut()
 	began := time.Now()
-	out, code := l.CLI(ctx, "stop", "--topic", topic, "--timeout", "90s", "--json")
-	require.Zero(t, code)
+	l.FailOver(ctx, e2e.Standby)
 	t.Logf("MEASURED FO-05: a stop without the source and one broker less took %.1fs", time.Since(began).Seconds())
-	var got struct {
-		Partitions []e2e.PartitionStatus `json:"partitions"`
-	}
-	require.NoError(t, json.Unmarshal([]byte(out), &got))
-	require.Len(t, got.Partitions, 3)
-	for _, p := range got.Partitions {
+	got := l.DescribeAt(ctx, e2e.Standby, topic)
+	require.Len(t, got, 3)
+	for _, p := range got {
 		require.Equal(t, "STOPPED", p.State)
 		require.EqualValues(t, p.Partition+2, p.LMO)
 		require.EqualValues(t, p.LMO, p.Left.Offset)
@@ -174,7 +169,7 @@ func TestStopWithoutSourceAndBroker(t *testing.T) {
 		require.NoError(t, err)
 		require.Empty(t, oracle.Diff(want[p.Partition], recs))
 	}
-	text, code := l.CLI(ctx, "stop", "--topic", topic, "--wide")
+	text, code := l.CLI(ctx, "failover", "--cluster", e2e.Standby, "--topic", topic, "--wide")
 	require.Zero(t, code)
 	for p := range 3 {
 		require.Regexp(t, fmt.Sprintf(`left\s+│\s+%d\s+│ STOPPED`, p), text)

@@ -140,7 +140,7 @@ func (s stopSite) dump(bootstrap, topic string, partition int32) []oracle.Rec {
 // equal checks that a partition has the source's n records at their offsets.
 func (s stopSite) equal(topic string, partition int32, n int) {
 	s.t.Helper()
-	got := s.dump(s.Bootstrap(), topic, partition)
+	got := s.dump(s.Copy(), topic, partition)
 	require.Empty(s.t, oracle.Diff(s.dump(s.src.Bootstrap(), topic, partition), got))
 	require.Equal(s.t, n, len(got))
 }

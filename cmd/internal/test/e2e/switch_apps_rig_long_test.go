@@ -8,7 +8,6 @@ import (
 	_ "embed"
 	"fmt"
 	"maps"
-	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -70,8 +69,8 @@ func appFrameworks() []string { return []string{"streams", "connect", "flink"} }
 
 func allApps() []string { return append(appFrameworks(), appProducers()...) }
 
-// appsSite has two clusters with SASL_SSL, SCRAM and ACLs, a Lockstep in front of each, and applications at b's front.
-// Each Lockstep has a user of its own, with exactly the documented rights.
+// appsSite has two clusters with SASL_SSL, SCRAM and ACLs, an instance next to each, and applications at the front of b,
+// which is the standby's. Lockstep's user has exactly the documented rights.
 type appsSite struct {
 	t    *testing.T
 	dir  string
@@ -103,49 +102,45 @@ func newAppsSite(ctx context.Context, t *testing.T, built *e2e.Binary) *appsSite
 	tlstest.Write(t, filepath.Join(s.dir, "ca.pem"), s.ca.PEM)
 	tlstest.Write(t, filepath.Join(s.dir, "password"), []byte(lockstepPassword))
 	s.ca.Files(t, s.dir, "server", "lockstep", "127.0.0.1")
-	old, oldAddr := s.cluster(ctx, "old", "lockstep", "peer")
-	fresh, freshAddr := s.cluster(ctx, "new", "peer", "lockstep")
+	old, oldAddr := s.cluster(ctx, "old")
+	fresh, freshAddr := s.cluster(ctx, "new")
 	for _, name := range append(allApps(), "in") {
 		_, err := adminOf(t, old).CreateTopic(ctx, appsPartitions, 1, nil, "app."+name)
 		require.NoError(t, err)
 	}
 	s.old = old
-	s.a = e2e.Prepare(t, built, e2e.Setup{Older: e2e.TwoInstallations, Source: fresh, Destination: old, Instance: "peer"})
-	s.b = e2e.Prepare(t, built, e2e.Setup{Older: e2e.TwoInstallations, Source: old, Destination: fresh, Front: true})
-	listener := func(address string, skip uint16, more string) string {
-		port := netip.MustParseAddrPort(address).Port()
-		return fmt.Sprintf("  - {address: %q, broker_ports: %d-%d, tls: {enabled: true, cert_file: DIR/server.crt, key_file: DIR/server.key}%s}\n", address, port+skip, port+15, more)
+	file := func(bootstrap string) string {
+		const login = "tls: {enabled: true, ca_file: DIR/ca.pem}, sasl: {mechanism: SCRAM-SHA-512, username: lockstep, password_file: DIR/password}"
+		return strings.ReplaceAll(fmt.Sprintf(`listeners:
+  - {address: %q, broker_ports: %s, tls: {enabled: true, cert_file: DIR/server.crt, key_file: DIR/server.key}}
+clusters:
+  - {name: primary, bootstrap: [%q], %s}
+  - {name: standby, bootstrap: [%q], %[4]s}
+mirrors:
+  - {name: dc1, topics: {include: ['app\..*']}, retry_backoff_max: 1s, metadata_refresh: 3s}
+limits: {drain_timeout: 1s}
+`, bootstrap, brokerPortsAfter(bootstrap), oldAddr, login, freshAddr), "DIR", s.dir)
 	}
-	configure := func(l *e2e.Lockstep, user, front, source, destination, more string) {
-		login := "tls: {enabled: true, ca_file: DIR/ca.pem}, sasl: {mechanism: SCRAM-SHA-512, username: " + user + ", password_file: DIR/password}"
-		text := fmt.Sprintf("listeners:\n%s%sdestination: {bootstrap: [%q], %s}\nmirrors:\n  - name: dc1\n    source: {bootstrap: [%q], %s}\n"+
-			"    topics: {include: ['app\\..*']}\n    acls: {exclude_principals: ['User:lockstep', 'User:peer']}\n    retry_backoff_max: 1s\n    metadata_refresh: 3s\n    %s\nlimits: {drain_timeout: 1s}\n",
-			listener(l.Bootstrap(), 2, ""), front, destination, login, source, login, more)
-		l.Reconfigure(func(o *e2e.Setup) { o.Config = func(string) string { return strings.ReplaceAll(text, "DIR", s.dir) } })
-		l.Launch()
-	}
-	configure(s.a, "peer", "", s.b.Bootstrap(), oldAddr, "")
-	configure(s.b, "lockstep", listener(s.b.Front(), 1, ", cutover: dc1"), s.a.Bootstrap(), freshAddr, s.a.SourceAdmin())
+	s.a = e2e.Start(t, built, e2e.Setup{Source: old, Destination: fresh, Site: e2e.Primary, Config: file})
+	s.b = e2e.Start(t, built, e2e.Setup{Source: old, Destination: fresh, Site: e2e.Standby, Config: file})
 	return s
 }
 
-func (s *appsSite) cluster(ctx context.Context, name, asSource, asDestination string) (*testkafka.Cluster, string) {
+func (s *appsSite) cluster(ctx context.Context, name string) (*testkafka.Cluster, string) {
 	c, addr := saslKafka(s.t, s.ca, s.dir, name, map[string]string{
 		"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS",
 		"listener.name.secure.scram-sha-512.connections.max.reauth.ms": "0",
 		"broker.session.timeout.ms":                                    "9000", // the default; a broker that was killed can't return sooner
-
-		"group.initial.rebalance.delay.ms": "0", // the check of a switch warns of any other value, and noWarning allows none
 	})
 	adm := adminOf(s.t, c)
-	for user, password := range map[string]string{asSource: lockstepPassword, asDestination: lockstepPassword, "app": clientPassword} {
+	for user, password := range map[string]string{"lockstep": lockstepPassword, "app": clientPassword} {
 		made, err := adm.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{{User: user, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: password}})
 		require.NoError(s.t, err)
 		require.NoError(s.t, made.Error())
 	}
 	m := config.DefaultMirror()
 	m.Topics.Include = []string{`app\..*`}
-	for user, grants := range map[string][]rights.Grant{asSource: rights.Source(&m), asDestination: rights.Destination(&m), "app": {
+	for user, grants := range map[string][]rights.Grant{"lockstep": append(rights.Source(&m), rights.Destination(&m)...), "app": {
 		{Kind: rights.Topic, Name: "app.", Prefix: true, Operations: []string{"Read", "Write", "Create", "Delete", "DescribeConfigs"}},
 		{Kind: rights.Group, Name: "app.", Prefix: true, Operations: []string{"Read"}},
 		{Kind: rights.Transaction, Name: "app.", Prefix: true, Operations: []string{"Write"}},

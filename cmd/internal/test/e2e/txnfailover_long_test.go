@@ -38,7 +38,7 @@ func TestTransactionsOverFailover(t *testing.T) {
 	require.NoError(t, k.Fill(ctx, src, mixed))
 	writeIdempotent(ctx, t, src.Bootstrap(), ids, "s", 20)
 
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, Include: []string{"txn-.*"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{"txn-.*"}})
 	l.WaitCaughtUp(ctx, mixed, 1)
 	l.CompareRaw(ctx, mixed, 0)
 
@@ -99,7 +99,7 @@ func TestTransactionsOverFailover(t *testing.T) {
 	require.ErrorIs(t, err, kerr.PolicyViolation)
 	require.NoError(t, early.EndTransaction(ctx, kgo.TryAbort))
 
-	l.Verb(ctx, nil, "stop", "--all")
+	l.FailOver(ctx, e2e.Standby)
 	waitEnd(ctx, t, l, moved, 0, 4)                               // behind the record that is left out; nobody is blocked: LSO and end are the same
 	again := manual(t, l.Bootstrap(), kgo.TransactionalID("app")) // the application, restarted here
 	commit(ctx, t, again, moved, "a3", "a4")

@@ -135,8 +135,8 @@ func writeBulk(ctx context.Context, t *testing.T, bootstrap, topic string, n int
 // A, which then fails back, and is failed over to once more.
 func TestTransactionsAtAFailover(t *testing.T) {
 	ctx := withTimeout(t, 4*time.Minute)
-	a := e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", testkafka.Start(t, testkafka.Options{Name: "a", Props: steady}))
-	b := e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", testkafka.Start(t, testkafka.Options{Name: "b", Props: steady}))
+	a, link, linked := relayed(t, e2e.Primary)
+	b := testkafka.Start(t, testkafka.Options{Name: e2e.Standby, Props: steady})
 	const hanging = "txn-hanging"
 	loads := map[string]overlapping{
 		"txn-3":         {3, 100 * time.Millisecond, map[string]string{"message.timestamp.type": "LogAppendTime"}},
@@ -150,44 +150,43 @@ func TestTransactionsAtAFailover(t *testing.T) {
 		if topic == hanging { // its first batch is years old, and a broker applies retention 30 s after its start
 			configs = map[string]string{"retention.ms": "-1"}
 		}
-		require.NoError(t, content.CreateTopic(ctx, a.Cluster.Bootstrap(), topic, 1, configs))
+		require.NoError(t, content.CreateTopic(ctx, a.Bootstrap(), topic, 1, configs))
 	}
-	a.Up()
-	b.Mirrors("a", a.Bootstrap(), topics)
-	b.Up()
+	l := e2e.Start(t, &binary, e2e.Setup{Source: a, SourceBootstrap: linked, Destination: b, Include: topics})
 
 	// More than fits into memory lies behind a hanging transaction, and the next owner finds it in the spool.
 	const bulk = 40 << 10
-	_, _, _, err := content.HangTransaction(ctx, a.Cluster.Bootstrap(), hanging, 0, "hanging")
+	_, _, _, err := content.HangTransaction(ctx, a.Bootstrap(), hanging, 0, "hanging")
 	require.NoError(t, err)
-	writeBulk(ctx, t, a.Cluster.Bootstrap(), hanging, bulk)
-	waitSpooled(ctx, t, b.Cluster.Bootstrap(), hanging, 1+bulk)
-	require.Empty(t, readCommitted(ctx, t, b.Bootstrap(), hanging), "T4")
-	b.Restart()
+	writeBulk(ctx, t, a.Bootstrap(), hanging, bulk)
+	waitSpooled(ctx, t, b.Bootstrap(), hanging, 1+bulk)
+	require.Empty(t, readCommitted(ctx, t, l.Copy(), hanging), "T4")
+	l.Restart()
 
-	// failOver writes at an address until the other side has been stopped, and judges what that keeps.
-	failOver := func(round, writeAt string, to *e2e.Side, cutOff func()) {
+	// failOver writes at the brokers of one cluster until the other has taken over, and judges what that keeps.
+	failOver := func(name string, from, to *testkafka.Cluster, cutOff func()) {
 		var producers []func()
+		left := l.Look(from)
 		began, shown := map[string]int64{}, map[string][]oracle.Rec{}
 		for topic, load := range loads {
-			began[topic] = end(ctx, t, writeAt, topic)
-			producers = append(producers, load.start(ctx, t, writeAt, topic, round))
+			began[topic] = end(ctx, t, left, topic)
+			producers = append(producers, load.start(ctx, t, from.Bootstrap(), topic, name))
 		}
 		for topic, load := range loads {
-			for end(ctx, t, to.Bootstrap(), topic) < began[topic]+int64(3*txnRecords*load.producers) {
+			for end(ctx, t, l.Look(to), topic) < began[topic]+int64(3*txnRecords*load.producers) {
 				time.Sleep(100 * time.Millisecond)
 			}
 		}
 		cutOff()
 		for topic := range loads {
-			shown[topic] = readCommitted(ctx, t, to.Bootstrap(), topic)
+			shown[topic] = readCommitted(ctx, t, l.Look(to), topic)
 		}
-		to.Verb(ctx, nil, "stop", "--all", "--now", "--timeout", "3m")
+		l.FailOver(ctx, name)
 		for _, end := range producers {
 			end()
 		}
 		for topic := range loads {
-			lmo, kept := to.Describe(ctx, topic)[0].LMO, readCommitted(ctx, t, to.Bootstrap(), topic)
+			lmo, kept := l.DescribeAt(ctx, name, topic)[0].LMO, readCommitted(ctx, t, l.Front(), topic)
 			t.Logf("%s: %d records were shown, %d are kept, up to offset %d", topic, len(shown[topic]), len(kept), lmo)
 			require.Empty(t, oracle.Diff(shown[topic], kept[:min(len(kept), len(shown[topic]))]), "T1: %s", topic)
 			records := map[string]int{}
@@ -198,31 +197,33 @@ func TestTransactionsAtAFailover(t *testing.T) {
 				require.Equal(t, txnRecords, n, "T2: transaction %s", txn)
 			}
 			kept = slices.DeleteFunc(kept, func(r oracle.Rec) bool { return r.Offset < began[topic] })
-			require.Empty(t, oracle.Diff(committedBelow(ctx, t, writeAt, topic, began[topic], lmo), kept), "T2: %s", topic)
+			require.Empty(t, oracle.Diff(committedBelow(ctx, t, left, topic, began[topic], lmo), kept), "T2: %s", topic)
 		}
 	}
-	failBack := func(old, active *e2e.Side) {
+	failBack := func(old *testkafka.Cluster) {
+		l.FailBack(ctx)
 		for _, topic := range topics {
-			old.WaitState(ctx, topic, 1, "MIRRORING")
+			l.WaitState(ctx, topic, 1, "MIRRORING")
 		}
 		for topic := range loads {
-			old.Same(ctx, old.Bootstrap(), active.Bootstrap(), topic, 0) // T5
+			l.Same(ctx, l.Look(old), l.Front(), topic, 0) // T5
 		}
-		require.NotContains(t, old.Log(), "ULE_RECOVERY")
+		require.NotContains(t, l.Log(), "ULE_RECOVERY")
 	}
 
-	failOver("first", a.Cluster.Bootstrap(), b, a.Kill9)
-	require.Len(t, readCommitted(ctx, t, b.Bootstrap(), hanging), bulk, "T3")
-	b.Restart()
-	a.Mirrors("b", b.Bootstrap(), topics)
-	a.Launch()
-	failBack(a, b)
-	require.Len(t, readCommitted(ctx, t, a.Bootstrap(), hanging), bulk)
-	require.EqualValues(t, 1+bulk+1, end(ctx, t, a.Cluster.Bootstrap(), hanging), "R7: one abort marker, and nothing is copied back")
+	failOver(e2e.Standby, a, b, func() {
+		link.OnRequest(func(int16, []byte) bool { return false })
+		link.Cut()
+	})
+	require.Len(t, readCommitted(ctx, t, l.Front(), hanging), bulk, "T3")
+	link.OnRequest(nil)
+	l.Restart()
+	failBack(a)
+	require.Len(t, readCommitted(ctx, t, l.Look(a), hanging), bulk)
+	require.EqualValues(t, 1+bulk+1, end(ctx, t, a.Bootstrap(), hanging), "R7: one abort marker, and nothing is copied back")
 
-	failOver("second", b.Bootstrap(), a, func() {})
-	b.Verb(ctx, nil, "start", "--all", "--timeout", "3m")
-	failBack(b, a)
+	failOver(e2e.Primary, b, a, func() {})
+	failBack(b)
 }
 
 // startStreams runs testdata/Streams.java.
@@ -300,17 +301,17 @@ func TestStopBehindAnOpenTransaction(t *testing.T) {
 	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Brokers: 2, Props: steady})
 	const topic, bulk = "txn-open", 1 << 20
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, nil))
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"replication_factor: 2"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}, Mirror: []string{"replication_factor: 2"}})
 	open := manual(t, src.Bootstrap(), kgo.TransactionalID("open"), kgo.TransactionTimeout(15*time.Minute))
 	require.NoError(t, open.BeginTransaction())
 	require.NoError(t, open.ProduceSync(ctx, &kgo.Record{Topic: topic}).FirstErr())
 	writeBulk(ctx, t, src.Bootstrap(), topic, bulk)
 	waitSpooled(ctx, t, dst.Bootstrap(), topic, 1+bulk)
 	require.NoError(t, src.Kill(1))
-	l.Restart()
+	l.RestartShut()
 	elect(ctx, t, dst, topic)
 	began := time.Now()
-	l.Verb(ctx, nil, "stop", "--all", "--timeout", "5m")
+	l.FailOver(ctx, e2e.Standby)
 	t.Logf("the stop took %v", time.Since(began).Round(100*time.Millisecond))
 
 	reader := manual(t, l.Bootstrap(), kgo.ConsumeTopics(topic))

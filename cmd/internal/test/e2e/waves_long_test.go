@@ -133,10 +133,10 @@ func TestW30AForgottenWriterOnKafka(t *testing.T) {
 func TestW30ShareConsumersAndWavesOnKafka(t *testing.T) {
 	ctx := withTimeout(t, 4*time.Minute)
 	s := newEstateSite(ctx, t, jobsTopic)
-	text := fmt.Sprintf("listeners:\n%sdestination: {bootstrap: [%q]}\nmirrors: [{name: dc1, source: {bootstrap: [%q]}, topics: {include: [jobs]}, ",
-		s.listener(0, ", switch: dc1"), s.new.Bootstrap(), s.old.Bootstrap()) +
+	text := fmt.Sprintf("listeners:\n%sclusters: [{name: old, bootstrap: [%q]}, {name: new, bootstrap: [%q]}]\nmirrors: [{name: dc1, topics: {include: [jobs]}, ",
+		s.listener(0, ""), s.old.Bootstrap(), s.new.Bootstrap()) +
 		"groups: {interval: 1h}, waves: [{name: queue, clients: {ids: ['.*-moves-.*']}}, {name: writers, clients: {ids: [kgo]}, topics: [jobs]}]}]\nlimits: {drain_timeout: 1s}\n"
-	s.Reconfigure(func(o *e2e.Setup) { o.Older, o.Config = e2e.BareSource, func(string) string { return text } })
+	s.Reconfigure(func(o *e2e.Setup) { o.Config = func(string) string { return text } })
 	s.Launch()
 	q := &queue{t: t, ctx: ctx, address: s.front(0), groups: map[string]func() deliveries{}, written: map[job]bool{}, settled: map[string]deliveries{}}
 	backlog := q.write(0, "first", "second")
@@ -151,11 +151,11 @@ func TestW30ShareConsumersAndWavesOnKafka(t *testing.T) {
 		await.Poll{Every: 100 * time.Millisecond, Limit: time.Minute}.Until(ctx, t, "the member gets "+value, func() bool { return len(q.groups["moves"]()[j]) > 0 })
 	}
 
-	s.comesTo(ctx, "switch --max-pause 60s --mirror queue")
+	s.comesTo(ctx, "switch --to new --max-pause 60s --mirror queue")
 	gets("copied")
-	out, _ := s.CLI(ctx, "switch", "--check", "--mirror", "writers")
+	out, _ := s.CLI(ctx, "switch", "--to", "new", "--check", "--mirror", "writers")
 	require.Regexp(t, `client "\S*-stays-\S*" at \S+ of mirror dc1 reads topic jobs of wave writers`, out)
-	s.comesTo(ctx, "switch --max-pause 60s --mirror writers --force")
+	s.comesTo(ctx, "switch --to new --max-pause 60s --mirror writers --force")
 	gets("written")
 	await.Poll{Every: 100 * time.Millisecond, Limit: time.Minute}.Until(ctx, t, "the forgotten member fails", func() bool {
 		printed, _ := os.ReadFile(logs["stays"]) // it is read again

@@ -56,7 +56,7 @@ type job struct {
 }
 
 func matrix(t *testing.T, s setup) {
-	src := kafka.Source(t)
+	src := testkafka.Start(t, testkafka.Options{Name: "source"})
 	ctx, cancel := context.WithTimeout(t.Context(), 12*time.Minute)
 	t.Cleanup(cancel)
 	s.destination.Name, s.destination.Props = "destination", map[string]string{
@@ -84,7 +84,7 @@ func matrix(t *testing.T, s setup) {
 		}
 		topics = append(topics, foreign.Topic{Name: topic, Count: len(recs[topic])})
 	}
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{s.name + "-mirrored-.*"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{s.name + "-mirrored-.*"}})
 	ends := map[string]int64{}
 	for _, m := range topics {
 		l.WaitCaughtUp(ctx, m.Name, 1)

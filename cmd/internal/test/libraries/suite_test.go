@@ -30,7 +30,7 @@ func TestFranzSuite(t *testing.T) {
 	require.NoError(t, err)
 	suite, err := foreign.FranzSuite(t.Context(), t.TempDir())
 	require.NoError(t, err)
-	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: src, Destination: dst, Include: []string{"mirrored-.*"}})
+	l := e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{"mirrored-.*"}})
 	logs := os.Getenv("LOCKSTEP_KEEP_LOGS")
 	if logs == "" {
 		logs = t.TempDir()
