@@ -1,5 +1,7 @@
 //go:build long
 
+//test:part logins
+
 package proxy
 
 import (

@@ -1,5 +1,7 @@
 //go:build long
 
+//test:part scale
+
 package proxy
 
 import (

@@ -20,58 +20,9 @@ area.verbs         := ./cmd/internal/cli ./cmd/internal/verbs/... ./internal/adm
 area.config        := ./internal/config/... ./internal/kafka/... ./internal/kconn/... ./cmd/internal/app/... ./internal/test/logins
 area.docs          := ./cmd/internal/test/docs ./internal/gen/...
 
-# The tests with the tag long take hours, so they are cut into parts (long.NAME). Those that no part names run in `rest`. Split a
-# part that takes more than 20 minutes.
-NAMED_PARTS := mirror brokers versions incidents incidents-again instances groups transactions failover switch sites exactly-once switch-faults crowd apps apps-lost status logins clients holds libraries detach soak source-killed twin-kafka twin-release scale
-PARTS       := $(NAMED_PARTS) rest stories race sim sim-sites twin schedules histories fuzz install
-
-long.mirror := TestNewRecordsAndEpochs TestPositionsAndGroups TestListOffsets TestTopicsFollowTheSource TestTopicRules \
-	TestWritesRefusedOnMirrorTopics TestForeignWritesAreHidden TestOpenTransaction TestBothCleaners \
-	TestRetentionAndPosition TestSO07LogStartFarUp TestSchemaRegistryTopic TestKarapace TestHU01HugeRecord TestTwoThousandPartitions \
-	TestOneFailingPartitionOfHundreds TestRO01NewSourceBroker TestTopicLife TestConfigsThroughFailovers TestFirstCopy
-long.brokers := TestReadersOutlastTheBroker TestReadersOfAFollower TestReadersOfATieredTopic TestATieredSource \
-	TestDestinationComesBackEmpty TestStaticMembersGetTheirFirstRecords TestUncleanElectionOff TestAllReplicas \
-	TestE6SupportSwitchedOn TestRebootstrap
-long.versions := TestOldSource TestOldSourceEveryKind TestOldSourceUncleanElection TestOldSourceUpgraded \
-	TestSourceChangesItsVersion TestUpgradeFromOlderReleases TestUpgradeInMidStep TestUpgradeRollingAndBack TestUpgradeAfterAClaim \
-	TestZooKeeperUpgrade TestNewestKafka
-long.incidents := TestIncidents TestSourceGone TestDestinationBrokerGone TestKilledInDiscovery \
-	TestLinkFlaps TestM19HangingLedgerTransaction TestLostLedger TestH3H4StopLeavesNoRecord
-long.incidents-again := TestIncidentsLong
-long.instances := TestTwoInstances TestInstances TestInstancesConfiguredDifferently TestCleanRestart TestRollingRestart \
-	TestVerdictOfTwoInstances
-long.groups := TestGroupsAtFailover TestGroupsFollow TestGroupsWhileCopying TestFourThousandGroups TestGroupsAndBrokers TestGroupsCost \
-	TestGroupsAtFailback TestGroupEpochsAfterManyElections TestShareGroupsFollow TestShareConsumersMove TestLifeOfAGroup
-long.transactions := TestTransactionsAtAFailover TestAnAbortAfterTheStopIsNotLate TestLargeTransaction TestTransactionsCost \
-	TestTransactionsOverFailover TestH9TransactionsOnTheDestination TestStreamsOverAFailover \
-	TestStopBehindAnOpenTransaction TestStopEndsTransactionsOnKafka28 TestStreamsPurgesAheadOfItsOutput
-long.failover := TestFailbackOfTwoInstallations TestUncleanElection TestFailbackLMO TestCompactedFailback TestFailbackUnderTraffic TestDivergedImport \
-	TestStopWithTroubledSource TestLateEndsWithFailback TestLateBelowTheStop TestKilledWhileStopping \
-	TestStopWithoutSourceAndBroker TestMove TestW5MoveFromKafka3 TestW2TopicIDsChangeOnlyWhenAsked
-long.switch := TestMigrationInOneDirection TestTwoPartsAndTheirConversion TestW16DismissMembersOfEveryKind TestSwitchTakesTheLastCommits \
-	TestW13W15SwitchBesideOthers TestW30AForgottenWriterOnKafka TestW30ShareConsumersAndWavesOnKafka TestSwitchWithIdleMarkers \
-	TestW5W16ProducersGoOnAndZombiesDont TestFrontRestartsWhileTheStandbyIsDown
-long.sites := TestSitesLocalClientsStayLocal TestSitesThePrimaryIsLost \
-	TestSitesTheStandbyIsLost TestSitesTheLinkIsCut TestZeroLossOutlivesEachSite TestWithoutZeroLossASiteLosesRecords
-long.exactly-once := TestStreamsIsExactThroughLostClusters
-long.switch-faults := TestW12W13SwitchWithFaults
-long.crowd := TestCrowdW11FromABareSource TestCrowdSourceLost TestCrowdW17BusyProducers TestCrowdOfOtherRoles \
-	TestCrowdW9ClosedConnections TestCrowdW9ToANewerKafka TestCrowdW10FewerBrokersAndALateWayBack
-long.apps := TestW31APipelineMovesInWavesOnKafka TestApplicationsW5W18W19ThroughSwitches TestAppsAtABroker
-long.apps-lost := TestApplicationsW5ThroughLostSources
-long.status := TestDrill TestDrillInTrouble TestPrometheus TestPrometheusInOutages TestTroublesThatAreMended \
-	TestTroublesThatEndInAFailover TestWhatPeopleDoBesideTheVerbs
-long.logins := TestSASLOverTLS TestSecureListener TestOwnMechanismsRenew TestClientsBySASL TestRightsLostAndBack TestClientsKeepTheirIdentity \
-	TestACLsOnRealBrokers TestGroupConfigsAndQuotasOnRealBrokers TestRightsAreEnough TestFirstHour TestFirstHourWithBothDirections TestSASLOverKafka TestBrokersWithRules TestKerberos TestLoginsOfKafka TestTicketsWithOrdinaryFiles
-long.clients := TestClients TestClientsLong
-long.holds := TestAHoldIsASlowFollower
-long.libraries := TestLibrariesThroughASwitchAndALostSite TestLibrariesThroughAWave TestLibrariesLoseNothingWithTheirSite \
-	TestLoopsOutliveTheirConnections
-long.detach := TestClientsGoOn TestSameOffsetsOnKafka TestALevellingIsKilled TestMigrationEndsWithoutLockstep \
-	TestRefusals TestEveryOffset TestCrashAtEveryStep TestDisturbedRewrite TestManyPartitions \
-	TestGroupsOutOfReach TestStreamsAndConnectGoOn TestRewriteDestroysNothing TestRewriteOfSmallBatches
-long.soak := TestSoak
-long.source-killed := TestSourceKilledAtRandom
-long.twin-kafka := TestTwinOnKafka TestFreshHistoriesOfABinary TestFreshHistoriesOnKafka
-long.twin-release := TestFindsTheFaultsOfARelease
-long.scale := TestSiegeLong TestFailoverWith5000Partitions TestTenThousandGroups TestIdleWavesCostLittle
+# The tests with the tag long take hours, so they are cut into parts. Each file names its part below its tag, as in "//test:part groups".
+# That is no build tag, because the parts of a package share their helpers. Split a part that takes more than 20 minutes.
+FILE_PARTS := $(sort $(shell grep -rh --include='*_test.go' '^//test:part ' $(sources) | cut -d ' ' -f 2))
+# These parts have their own targets.
+OTHER_PARTS := stories race sim sim-sites twin schedules histories fuzz install
+PARTS := $(FILE_PARTS) $(OTHER_PARTS)

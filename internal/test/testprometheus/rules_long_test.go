@@ -1,5 +1,7 @@
 //go:build long
 
+//test:part rest
+
 package testprometheus
 
 import "testing"

@@ -1,5 +1,7 @@
 //go:build long
 
+//test:part logins
+
 package e2e_test
 
 import (

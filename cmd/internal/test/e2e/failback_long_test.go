@@ -1,5 +1,7 @@
 //go:build long
 
+//test:part failover
+
 package e2e_test
 
 import (

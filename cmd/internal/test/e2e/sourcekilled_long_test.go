@@ -1,5 +1,7 @@
 //go:build long
 
+//test:part source-killed
+
 package e2e_test
 
 import (

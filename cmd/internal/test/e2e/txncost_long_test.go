@@ -1,5 +1,7 @@
 //go:build long && linux
 
+//test:part transactions
+
 package e2e_test
 
 import (

@@ -1,5 +1,7 @@
 //go:build long
 
+//test:part transactions
+
 package e2e_test
 
 import (

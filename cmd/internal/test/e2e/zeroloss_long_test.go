@@ -1,5 +1,7 @@
 //go:build long
 
+//test:part sites
+
 package e2e_test
 
 import (

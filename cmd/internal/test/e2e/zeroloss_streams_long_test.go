@@ -1,5 +1,7 @@
 //go:build long
 
+//test:part exactly-once
+
 package e2e_test
 
 import (

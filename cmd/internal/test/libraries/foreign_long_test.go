@@ -1,5 +1,7 @@
 //go:build long
 
+//test:part clients
+
 package libraries_test
 
 import (

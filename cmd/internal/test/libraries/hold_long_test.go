@@ -1,5 +1,7 @@
 //go:build long
 
+//test:part holds
+
 package libraries_test
 
 import (

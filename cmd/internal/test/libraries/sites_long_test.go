@@ -1,5 +1,7 @@
 //go:build long
 
+//test:part libraries
+
 package libraries_test
 
 import (

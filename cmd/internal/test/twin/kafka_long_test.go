@@ -1,5 +1,7 @@
 //go:build long
 
+//test:part twin-kafka
+
 package twin_test
 
 import (

@@ -1,5 +1,7 @@
 //go:build long
 
+//test:part twin-release
+
 package twin_test
 
 import (
