@@ -1,0 +1,32 @@
+package systopic
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+)
+
+func TestUnderscoresAloneMakeNoSystemTopic(t *testing.T) {
+	excluded := regexp.MustCompile(`\A(` + strings.Join(Expressions(), "|") + `)\z`)
+	for name, want := range map[string]bool{
+		"__consumer_offsets":                    true,
+		"__remote_log_metadata":                 true,
+		"__lockstep_spool_orders":               true,
+		"__mirror_state":                        true,
+		"__amazon_msk_canary_state":             true,
+		"__confluent.support.metrics":           true,
+		"__internal_confluent_only_broker_info": true,
+		"__strimzi_store_topic":                 true,
+		"__debezium-heartbeat.shop":             false,
+		"__amazon_msk_connect_offsets_shop":     false,
+		"_schemas":                              false,
+		"shop.__consumer_offsets":               false,
+	} {
+		if Is(name, false) != want || excluded.MatchString(name) != want {
+			t.Errorf("%s: Is says %t, and the expressions %t; want %t", name, Is(name, false), excluded.MatchString(name), want)
+		}
+	}
+	if !Is("unheard-of", true) {
+		t.Error("a topic that the brokers call internal counts as an application's")
+	}
+}
