@@ -31,6 +31,8 @@ type Gate struct {
 	Answers bool `json:"answers,omitempty"`
 	// Broken are the partitions without which a forced switch goes on.
 	Broken []string `json:"broken,omitempty"`
+	// Replaced are the topics of which it warns that the source has created them again. Any other such topic ends an attempt.
+	Replaced []string `json:"replaced,omitempty"`
 	Measures
 }
 

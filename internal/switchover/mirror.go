@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network"
+	"github.com/lockstep-kafka/lockstep/internal/proof"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
@@ -47,6 +49,8 @@ type Clusters struct {
 	Progress func() verdict.Progress
 	// Restarts reports whether a STOPPED partition starts again by itself. [Half.SetMirrors] sets it too.
 	Restarts func(*ledger.Partition) bool
+	// Others judges those of the source's topics that the switch doesn't move. Whoever calls [Mirror].Gates sets it.
+	Others func(ctx context.Context, all kadm.TopicDetails) proof.Result
 }
 
 // Judge says what a failover has lost of protected topics, also in words. st is its state behind the fence. Either result may be empty.

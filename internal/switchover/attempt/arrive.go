@@ -1,13 +1,11 @@
 package attempt
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -20,8 +18,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger/completenote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
-	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/proof"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
@@ -38,6 +36,8 @@ type arrived struct {
 	Facts    string              `json:"facts,omitempty"`
 	Writers  []switchover.Writer `json:"writers,omitempty"`
 	Warnings []string            `json:"warnings,omitempty"`
+	// Instance has the arrival in its memory, so no other one can conclude it. A peer of an earlier release doesn't send it.
+	Instance string `json:"instance,omitempty"`
 
 	raise        int32 // see epoch.Switch
 	zeroLoss     *zeroloss.Report
@@ -52,7 +52,6 @@ type arrival struct {
 	st      ledger.Switch
 	force   bool
 	without without
-	began   time.Time
 
 	first    *finalEnds
 	still    ends.Cluster // the source's, once they stood still
@@ -65,12 +64,20 @@ type arrival struct {
 	answers  completenote.Answers
 	complete []*ledger.Partition    // those that stop after the decision, as they were before it
 	quiet    map[string]*quietTopic // they do too, and are in no other field
+
+	// A planned switch has these for its comparisons.
+	foretold  []string                       // see [attempt.foretold]
+	replaced  []string                       // see [leader.replaced]
+	last      ends.Cluster                   // the source's, just before the decision
+	moving    map[string][]*ledger.Partition // by topic, as they were then
+	found     proof.Result
+	concluded bool          // found is from after the decision
+	opened    time.Duration // how long after it the last busy partition took writes
 }
 
 // arrive mirrors up to the source's ends and no further. The partitions take no writes until the switch is pointed.
-func (s *leader) arrive(ctx context.Context, m *switchover.Mirror, st ledger.Switch, force bool, first *finalEnds, step stepper) (*arrival, error) {
-	a := &arrival{s: s, m: m, st: st, force: force || st.Lost, first: first, without: first.without, began: time.Now(), given: map[partkey.Key]ledger.ID{}}
-	a.Warnings = a.without.warnings()
+func (s *leader) arrive(ctx context.Context, m *switchover.Mirror, st ledger.Switch, o order, first *finalEnds, step stepper) (*arrival, error) {
+	a := &arrival{s: s, m: m, st: st, force: o.Force || st.Lost, foretold: o.Foretold, first: first, without: first.without, given: map[partkey.Key]ledger.ID{}}
 	for _, x := range []struct {
 		name        string
 		run         func(context.Context) error
@@ -90,9 +97,8 @@ func (s *leader) arrive(ctx context.Context, m *switchover.Mirror, st ledger.Swi
 			return a, err
 		}
 	}
-	if a.judgeLoss(ctx); !st.Lost || len(a.complete) == 0 { // only its stop says what a partition may have lost
-		a.describe()
-		a.nameKept()
+	if a.judgeLoss(ctx); st.Lost && len(a.complete) == 0 { // only its stop says what a partition may have lost
+		a.describeLoss()
 	}
 	return a, nil
 }
@@ -106,18 +112,18 @@ func (a *arrived) unlessForced(force bool, cause string) error {
 	return nil
 }
 
-func (a *arrival) sourceEnds(ctx context.Context, read func(context.Context) (ends.Cluster, error)) (ends.Cluster, error) {
-	e, err := read(ctx)
-	if err != nil {
-		return e, unreadEnds(err)
-	}
-	e = a.withoutQuiet(e)
-	return e, a.withoutEchoes(ctx, e)
+// takeStill keeps a reading of the source's ends, without the quiet topics and the echoes.
+func (a *arrival) takeStill(ctx context.Context, e ends.Cluster) error {
+	maps.DeleteFunc(a.quiet, func(name string, _ *quietTopic) bool { return !ends.Alike(a.first.survey.ends.Topics, e.Topics, name) })
+	a.still = a.withoutQuiet(e)
+	echoes, err := a.echoes(ctx, e.Topics)
+	maps.DeleteFunc(a.still.Of, func(k partkey.Key, _ *ends.End) bool { return echoes[k.Topic] })
+	return err
 }
 
 // awaitStill waits until the source's ends are final and can be fetched. Mostly the first reading shows that. A writer
 // that it misses is found after the stop, which must then be undone.
-func (a *arrival) awaitStill(ctx context.Context) (err error) {
+func (a *arrival) awaitStill(ctx context.Context) error {
 	var listing sync.WaitGroup
 	defer listing.Wait()
 	if v := a.first.survey; v != nil && v.here != nil {
@@ -126,9 +132,9 @@ func (a *arrival) awaitStill(ctx context.Context) (err error) {
 	} else {
 		listing.Go(func() { a.here = destinationTopics(ctx, a.m) })
 	}
-	if a.still, err = a.first.get(ctx); err == nil {
-		a.still = a.withoutQuiet(a.still)
-		err = a.withoutEchoes(ctx, a.still)
+	now, err := a.first.get(ctx)
+	if err == nil {
+		err = a.takeStill(ctx, now)
 	}
 	if err != nil || !a.still.Unsettled() {
 		return err
@@ -139,7 +145,10 @@ func (a *arrival) awaitStill(ctx context.Context) (err error) {
 			return err
 		}
 		backoff.Sleep(ctx, stillTime-time.Since(before.At))
-		if a.still, err = a.sourceEnds(ctx, a.first.read); err != nil {
+		if now, err = a.first.read(ctx); err != nil {
+			return unreadEnds(err)
+		}
+		if err := a.takeStill(ctx, now); err != nil {
 			return err
 		}
 		grown, markers, unreplicated := growth(before, a.still)
@@ -181,9 +190,6 @@ func (a *arrival) pastTheFront(ctx context.Context, grown map[partkey.Key]int64,
 	var topics []string
 	for _, w := range a.Writers {
 		topics = append(topics, w.Topic)
-	}
-	if a.force {
-		return a.unlessForced(true, "somebody writes to "+switchover.Some(topics)+" past the front, and those records stay behind")
 	}
 	return fmt.Errorf("somebody writes to %s past the front: give that producer the front's address, or leave its records behind with --force", switchover.Some(topics))
 }
@@ -357,117 +363,6 @@ func (a *arrival) takenOrComplete() []*ledger.Partition {
 		}
 	}
 	return all
-}
-
-// lastEnds reads the source's ends again, but not of the partitions that were quiet and are complete. Their owners were
-// still fetching after the first reading, and would have copied a record that came past the front.
-func (a *arrival) lastEnds(ctx context.Context) (ends.Cluster, error) {
-	if a.stopsLater() {
-		open := maps.Clone(a.still.Of)
-		for _, p := range a.complete {
-			if _, listed := a.drained.End(p.Topic, p.Partition); !listed && p.Position() == open[keyOf(p)].Log {
-				delete(open, keyOf(p))
-			}
-		}
-		if last, err := a.still.Again(ctx, slices.Collect(maps.Keys(open))); err == nil {
-			return last, nil
-		}
-	}
-	return a.sourceEnds(ctx, ends.Reading{Client: a.m.Source, Wanted: a.s.Concerns(a.m), Without: a.without.has}.Read)
-}
-
-// compare proves that each log ends where the source's does now.
-func (a *arrival) compare(ctx context.Context) error {
-	backoff.Sleep(ctx, stillTime-time.Since(a.still.At))
-	last, err := a.lastEnds(ctx)
-	if err != nil {
-		return err
-	}
-	grown, _, _ := growth(a.still, last)
-	a.withoutOrphans(last)
-	missing := maps.Clone(last.Of)
-	taken := a.takenOrComplete()
-	for _, p := range taken {
-		k, left := keyOf(p), p.Record.Left
-		if !switchover.Stopped(p) {
-			left = &ledger.Left{Offset: p.Position()}
-		}
-		there, was := last.Of[k], a.still.Of[k]
-		switch {
-		case there == nil: // the source has deleted the topic
-		case a.force && left.Offset < there.Log && left.WasFailed():
-			a.goWithout(k)
-			continue
-		case was == nil || left.Offset < min(was.Log, there.Log) || left.Offset > there.Log:
-			why := problem.Hint("describe --topic", p.Topic) + " shows its state"
-			if was == nil || was.Epoch != there.Epoch {
-				why = "it is new, or its leader has changed"
-			}
-			return fmt.Errorf("%v ends at offset %d, but was mirrored up to %d: %s", k, there.Log, left.Offset, cmp.Or(left.Why, why))
-		case left.Part || p.Record.Lacks:
-			if err := a.unlessForced(a.force, fmt.Sprintf("%v may lack a part of a transaction, or values of keys", k)); err != nil {
-				return err
-			}
-		}
-		delete(missing, k)
-	}
-	topics := map[string]bool{}
-	for k := range missing {
-		topics[k.Topic] = true
-	}
-	a.Topics = slices.Collect(maps.Keys(a.quiet))
-	for _, p := range taken {
-		if !topics[p.Topic] && p.Partition == 0 && !a.without.inTopic(p.Topic) {
-			a.Topics = append(a.Topics, p.Topic)
-		}
-	}
-	if len(topics) > 0 {
-		if err := a.unlessForced(a.force, "topic "+switchover.Some(slices.Sorted(maps.Keys(topics)))+" is not mirrored with all its partitions"); err != nil {
-			return err
-		}
-	}
-	if len(grown) > 0 {
-		return a.pastTheFront(ctx, grown, a.still.At, last.At)
-	}
-	return nil
-}
-
-// describe says what the destination has.
-func (a *arrival) describe() {
-	parts := a.taken()
-	open := map[int64]bool{}
-	for _, p := range parts {
-		for _, t := range p.Record.Left.Open {
-			open[t.Producer] = true
-		}
-	}
-	all := len(a.takenOrComplete())
-	for _, t := range a.quiet {
-		all += len(t.parts)
-	}
-	stop, assurance, rest := plural.Of(all, "partition")+" failed over", "", ""
-	switch {
-	case len(a.m.Waves.Waves()) > 0 && len(a.partitions())+len(a.quiet) == 0:
-		stop = strings.TrimSpace("It has no topic of its own. " + a.zeroLossText)
-	case a.st.Lost:
-		stop += ". " + a.loss(parts)
-		if n := len(a.commands) - len(parts); n > 0 {
-			a.Warnings = append(a.Warnings, plural.Of(n, "partition")+" could not fail over or had mirrored nothing; `lockstep describe` shows which")
-		}
-	case len(a.Warnings) > 0:
-		stop += "; the warnings say what stays behind."
-	case len(open) > 0:
-		stop += " at the last record."
-	default:
-		stop, assurance = stop+" at the last record.", " Nothing is missing."
-	}
-	if g := a.groups; g != nil && g.Unknown == 0 && g.InStep+g.NotInStep > 0 {
-		rest += fmt.Sprintf(" Groups with their last known offsets: %d of %d.", g.InStep, g.InStep+g.NotInStep)
-	}
-	if len(open) > 0 {
-		rest += fmt.Sprintf(" Open transactions that their producers must repeat: %d.", len(open))
-	}
-	a.Data, a.Facts = stop+assurance+rest, stop+rest
 }
 
 // checkConfigs reads what the stop has done about the source's last configs and ACLs. Then it waits for the topics that

@@ -34,6 +34,7 @@ type attempt struct {
 	deadline time.Time // of the states behind the fence
 	decided  time.Time
 	arrival  *arrival // nil unless the clients come here
+	there    arrived  // what the peer has answered instead
 	along    arrived  // what the escort has found
 	behind   unfollowed
 	ahead    *producersAhead
@@ -167,20 +168,39 @@ func (a *attempt) conclude(ctx context.Context) {
 	a.s.While(ctx, a.m.Mirror, func(now ledger.Switch) bool { return now.Attempt == st.Attempt && now.Side == st.Side }, func(ctx context.Context) {
 		switch a.st = st; {
 		case a.req.Back && a.peer != nil:
-			_ = a.step("open", func() error { // finish tells the decision again, and names an error
-				ctx, cancel := context.WithTimeout(ctx, longestPause)
-				defer cancel()
-				got, err := a.arriveThere(ctx, order{})
-				if got.Data != "" {
-					a.sumUp(got, true)
-				}
-				return err
-			})
-		case a.arrival != nil && a.arrival.stopsLater():
+			_ = a.step("open", func() error { return a.concludeThere(ctx) }) // finish tells the decision again, and names an error
+		case a.arrival != nil && (!a.req.SourceLost || a.arrival.stopsLater()):
 			_ = a.step("open", func() error { a.arrival.conclude(ctx); return nil })
-			a.sumUp(a.arrival.arrived, true)
+			a.sumUp(a.arrival.told(), true)
 		}
 	})
+}
+
+// concludeTries bounds the orders that it takes to reach one of a peer's instances through their balancer.
+const concludeTries = 40
+
+// concludeThere has the peer conclude its arrival.
+func (a *attempt) concludeThere(ctx context.Context) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, longestPause)
+	defer cancel()
+	var got arrived
+	for n := 1; n <= concludeTries; n++ {
+		o := order{Instance: a.there.Instance}
+		if n == concludeTries { // any instance can wait for the stops
+			o.Instance = ""
+		}
+		if got, err = a.arriveThere(ctx, o); err != nil || got.Instance == o.Instance || o.Instance == "" {
+			break
+		}
+	}
+	if got.Data == "" {
+		if got = a.there; got.Instance != "" {
+			got.Warnings = append(got.Warnings, "it is not known whether every copy is whole, because instance "+got.Instance+
+				" did not compare the clusters after the decision: `lockstep status` names records that have stayed behind")
+		}
+	}
+	a.sumUp(got, true)
+	return err
 }
 
 // giveUp tries until the ledger has a decision. That may be POINTED, if its write has landed without an answer (W8).
@@ -316,15 +336,17 @@ func (a *attempt) prepare(ctx context.Context) (err error) {
 
 // arrive makes the side that clients go to complete.
 func (a *attempt) arrive(ctx context.Context, final *finalEnds, touched *ledger.Touched) (got arrived, err error) {
+	o := order{Force: a.req.Force, Without: a.without(), Foretold: a.foretold(), Touched: touched}
 	switch {
 	case !a.req.Back:
-		a.arrival, err = a.s.arrive(ctx, a.m, a.st, a.req.Force, final, a.step)
-		return a.arrival.arrived, err
+		a.arrival, err = a.s.arrive(ctx, a.m, a.st, o, final, a.step)
+		return a.arrival.toldUnless(err), err
 	case a.peer == nil:
 		return a.returnAtOnce(ctx)
 	}
 	a.note(func(r *switchover.Report) { r.Doing = "catch up" })
-	return a.arriveThere(ctx, order{Force: a.req.Force, Without: a.without(), Touched: touched})
+	a.there, err = a.arriveThere(ctx, o)
+	return a.there, err
 }
 
 // arriveThere has the peer do its part of the arrival in the present state.

@@ -286,7 +286,7 @@ func TestW13SourceChangesBehindTheFence(t *testing.T) {
 		}},
 		"writer":        {change: write, want: switchover.GivenUp, says: "writes to orders past the front"},
 		"forced writer": {change: write, force: true, want: switchover.Switched, says: "the warnings say what stays behind"},
-		"new topic": {want: switchover.Switched, says: "orders2 was created past the front", change: func(r *rig) error {
+		"new topic": {want: switchover.Switched, says: "orders2 was created during the switch", change: func(r *rig) error {
 			_, err := kadm.NewClient(r.source).CreateTopic(r.t.Context(), 1, 1, nil, "orders2")
 			return err
 		}},

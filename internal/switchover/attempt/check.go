@@ -180,18 +180,18 @@ func (s *leader) wayGates(ctx context.Context, r request, p *plan) []switchover.
 	case r.SourceLost:
 		return []switchover.Gate{s.lostGate(ctx, p.m, p.st)}
 	case s.Paired():
-		return append(p.m.Gates(ctx, p.m.Clusters), s.instancesNow(r.Mirror))
+		return append(s.gates(ctx, p.m), s.instancesNow(r.Mirror))
 	case r.Back && slices.ContainsFunc(s.Partitions(r.Mirror), s.detached):
 		return []switchover.Gate{switchover.Never("way back", "`lockstep detach` has taken topics out of the mirror", "mirror this cluster into the other one as a new move")}
 	case p.peer == nil && r.Back:
 		return s.atOnceGates(ctx, r, p.m)
 	case p.peer == nil:
-		return append(p.m.Gates(ctx, p.m.Clusters), switchover.Warn("way back", "--back works only until the first write to the destination",
+		return append(s.gates(ctx, p.m), switchover.Warn("way back", "--back works only until the first write to the destination",
 			"to go back later, put a Lockstep in front of the source and set source_admin (docs/how-to/two-parts.md)"))
 	}
 	gates := s.peerGates(ctx, r, p)
 	if !r.Back {
-		gates = append(p.m.Gates(ctx, p.m.Clusters), gates...)
+		gates = append(s.gates(ctx, p.m), gates...)
 	}
 	return gates
 }

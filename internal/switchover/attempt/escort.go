@@ -132,8 +132,8 @@ func (a *escort) stayingWith(c *wave.Company, topic string) string {
 
 // copies reports whether the destination has a partition of the source's topic, and not one of an earlier topic of that name.
 func (a *escort) copies(k partkey.Key, source *ask.Picture) bool {
-	p, id := a.s.View.Partition(k.Topic, k.Partition), ledger.ID(source.Topic(k.Topic).ID)
-	return p != nil && p.Record != nil && p.Record.Begun() && (id.IsZero() || p.Record.SourceTopicID.IsZero() || id == p.Record.SourceTopicID)
+	p := a.s.View.Partition(k.Topic, k.Partition)
+	return p != nil && p.Record != nil && p.Record.Begun() && copies(p.Record, source.Topic(k.Topic))
 }
 
 // awaitInputs waits until every instance can serve the clients' positions. That takes a checkpoint, because a position may lie in

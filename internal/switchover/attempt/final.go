@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
@@ -30,8 +31,9 @@ type finalEnds struct {
 	without without
 	once    turn.Once[ends.Cluster]
 
-	survey *survey       // nil if all has to be read
-	stale  []partkey.Key // the partitions whose ends may have moved since
+	survey   *survey            // nil if all has to be read
+	stale    []partkey.Key      // the partitions whose ends may have moved since
+	unlisted []ledger.TopicHash // the touched topics that it lacks
 }
 
 // goOnFrom limits the reading to the topics that clients have touched since a survey. Either may be nil. A topic that is not quiet
@@ -40,17 +42,23 @@ func (f *finalEnds) goOnFrom(v *survey, t *ledger.Touched, view *ledger.View) {
 	if v == nil || t == nil {
 		return
 	}
-	topics := v.touchedTopics(t, view)
-	if topics == nil {
-		return
-	}
-	f.survey = v
+	topics, unlisted := touchedTopics(t.Topics, v.ends.Topics, view) // the next reading lists the new ones
+	f.survey, f.unlisted = v, unlisted
 	maps.DeleteFunc(v.quiet, func(name string, q *quietTopic) bool { return topics[name] || view.TopicVersion(name) != q.version })
 	for k, end := range v.ends.Of {
 		if topics[k.Topic] || end.Stable != end.Log || v.quiet != nil && v.quiet[k.Topic] == nil {
 			f.stale = append(f.stale, k)
 		}
 	}
+}
+
+// hidden counts the touched topics that neither the survey nor a later list has.
+func (f *finalEnds) hidden(later *ask.Picture, view *ledger.View) int {
+	if len(f.unlisted) == 0 {
+		return 0
+	}
+	_, still := touchedTopics(f.unlisted, later, view)
+	return len(still)
 }
 
 // read reads anew whatever may have changed.

@@ -92,6 +92,11 @@ func (a *attempt) returnAtOnce(ctx context.Context) (got arrived, err error) {
 		if len(l.written) > 0 && !a.req.DiscardLocal {
 			return fmt.Errorf("topic %s has been written here meanwhile", switchover.Some(l.written))
 		}
+		if len(l.own) > 0 { // the gates can't have seen those that were written since
+			if err := got.unlessForced(a.req.Force, "the records of topic "+switchover.Some(l.own)+" exist only here"); err != nil {
+				return err
+			}
+		}
 		there, err := ends.Read(ctx, a.m.Source, a.s.Concerns(a.m))
 		if err != nil {
 			return fmt.Errorf("the source's ends can't be read: %w", err)
@@ -104,7 +109,7 @@ func (a *attempt) returnAtOnce(ctx context.Context) (got arrived, err error) {
 	got.Topics, got.Data = l.written, "No mirror topic was written here, so the source lacks nothing of them."
 	if len(l.written) > 0 {
 		got.Data = fmt.Sprintf("What was written to %s here is cut; %s shows it.", switchover.Some(l.written), problem.Hint("diverged list --topic", l.written[0]))
-		got.Warnings = []string{"restart the consumers of these topics: their positions may lie in records that the source never had"}
+		got.Warnings = append(got.Warnings, "restart the consumers of these topics: their positions may lie in records that the source never had")
 	}
 	got.Facts = got.Data
 	err = a.step("groups", func() error {

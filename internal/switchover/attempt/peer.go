@@ -35,15 +35,18 @@ type order struct {
 	Mirror string `json:"mirror"`
 	Leader string `json:"leader"` // the id of the sender's destination cluster
 	// State is the sender's. Without it, the peer changes nothing and answers with its gates.
-	State   *epoch.Switch `json:"state,omitempty"`
-	By      string        `json:"by,omitempty"`
-	Why     string        `json:"why,omitempty"`
-	Arrive  bool          `json:"arrive,omitempty"` // clients are to move to the peer, which prepares its stops, arrives or awaits them
-	Force   bool          `json:"force,omitempty"`
-	Topics  []string      `json:"topics,omitempty"`  // with HELD: those that the sender has taken over
-	Without without       `json:"without,omitempty"` // with Arrive
+	State    *epoch.Switch `json:"state,omitempty"`
+	By       string        `json:"by,omitempty"`
+	Why      string        `json:"why,omitempty"`
+	Arrive   bool          `json:"arrive,omitempty"` // clients are to move to the peer, which prepares its stops, arrives or awaits them
+	Force    bool          `json:"force,omitempty"`
+	Topics   []string      `json:"topics,omitempty"`   // with HELD: those that the sender has taken over
+	Without  without       `json:"without,omitempty"`  // with Arrive
+	Foretold []string      `json:"foretold,omitempty"` // likewise; the peer's own gates have named them
 	// Touched may come with Arrive behind the fence, if every instance on both sides has watched.
 	Touched *ledger.Touched `json:"touched,omitempty"`
+	// Instance may come with Arrive after the decision. Any other instance then answers at once.
+	Instance string `json:"instance,omitempty"`
 }
 
 type answer struct {
@@ -132,7 +135,7 @@ func (s *leader) introduce(ctx context.Context, m *switchover.Mirror, o order, a
 		a.Gates = append(a.Gates, g)
 	}
 	if o.Arrive {
-		a.Gates = append(a.Gates, m.Gates(ctx, m.Clusters)...)
+		a.Gates = append(a.Gates, s.gates(ctx, m)...)
 	}
 	return nil
 }
@@ -143,7 +146,7 @@ func (s *leader) obey(ctx context.Context, m *switchover.Mirror, o order, a *ans
 	case err != nil:
 		return err
 	case o.State.Settled():
-		if o.Arrive {
+		if o.Arrive && (o.Instance == "" || o.Instance == s.ID) {
 			a.Arrived = s.concludeFor(ctx, m, st)
 		}
 		return nil
@@ -166,7 +169,7 @@ func (s *leader) obey(ctx context.Context, m *switchover.Mirror, o order, a *ans
 		final := s.finalEnds(m, m.Source, o.Without)
 		final.goOnFrom(s.takeSurvey(m.Mirror, st), o.Touched, s.View)
 		var got *arrival
-		got, err = s.arrive(ctx, m, st, o.Force, final, func(name string, f func() error) error {
+		got, err = s.arrive(ctx, m, st, o, final, func(name string, f func() error) error {
 			began := time.Now()
 			err := f()
 			if err == nil {
@@ -174,7 +177,7 @@ func (s *leader) obey(ctx context.Context, m *switchover.Mirror, o order, a *ans
 			}
 			return err
 		})
-		a.Arrived = got.arrived
+		a.Arrived = got.toldUnless(err)
 		s.following.Store(got)
 	})
 	return err

@@ -4,15 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/completenote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
@@ -150,7 +148,7 @@ func (s *leader) awaitDue(ctx context.Context, parts []*ledger.Partition) []*led
 	parts = slices.Clone(parts)
 	for moved := time.Now(); ; {
 		before := len(parts)
-		if parts = slices.DeleteFunc(parts, func(p *ledger.Partition) bool { return !s.View.Due(s.View.Partition(p.Topic, p.Partition)) }); len(parts) < before {
+		if parts = s.stillDue(parts); len(parts) < before {
 			moved = time.Now()
 		}
 		if len(parts) == 0 || time.Since(moved) > stopsWait || !backoff.Sleep(ctx, switchover.QuickPause+min(time.Duration(len(parts))*200*time.Microsecond, 2*time.Second)) {
@@ -159,76 +157,62 @@ func (s *leader) awaitDue(ctx context.Context, parts []*ledger.Partition) []*led
 	}
 }
 
-// conclude follows the decision. It waits for the stops of the complete partitions, and adds what they tell.
+// conclude follows the decision. It waits for the stops of the complete partitions, and adds what they and the source tell.
 func (a *arrival) conclude(ctx context.Context) {
-	for name, t := range a.quiet {
-		a.complete = append(a.complete, t.parts...)
-		a.rouse(name)
-	}
-	parts, warned := a.complete, len(a.Warnings)
+	var last comparison
+	var looking sync.WaitGroup
 	if !a.st.Lost {
-		a.lookBack(ctx)
+		looking.Go(func() { last = a.lookBack(ctx) })
 	}
-	if due := a.s.awaitDue(ctx, parts); len(due) > 0 {
+	began, due := time.Now(), a.s.awaitDue(ctx, a.complete)
+	a.opened = time.Since(began)
+	var quiet []*ledger.Partition
+	for _, t := range a.quiet {
+		quiet = append(quiet, t.parts...)
+	}
+	if len(due) == 0 {
+		due = a.s.awaitDue(ctx, quiet)
+	} else { // the stops don't get on, and one wait for that is enough
+		due = a.s.stillDue(slices.Concat(due, quiet))
+	}
+	if looking.Wait(); len(due) > 0 {
+		a.opened = 0
 		a.Warnings = append(a.Warnings, fmt.Sprintf("%s take no writes yet, such as %v: %s shows why",
 			plural.Of(len(due), "partition"), keyOf(due[0]), problem.Hint("describe --topic", due[0].Topic)))
 	}
-	short := map[string]bool{}
+	parts := slices.Concat(a.complete, quiet)
+	var short []string
 	for _, was := range parts {
-		if p := a.s.View.Partition(was.Topic, was.Partition); p != nil && p.Record != nil && switchover.Stopped(p) && p.Position() < was.Position() {
-			short[partkey.Of(p.Topic, p.Partition).String()] = true
+		if a.newest(was).Position() < was.Position() {
+			short = append(short, keyOf(was).String())
 		}
 	}
-	if len(short) > 0 {
-		a.Warnings = append(a.Warnings, "the destination has lost records of partition "+switchover.Some(slices.Sorted(maps.Keys(short)))+
+	if slices.Sort(short); len(short) > 0 {
+		a.Warnings = append(a.Warnings, "the destination has lost records of partition "+switchover.Some(short)+
 			" just after the switch: `lockstep describe` shows where each ends")
 	}
 	a.Warnings = append(a.Warnings, confignote.Await(ctx, a.s.View, parts)...)
-	if a.complete = nil; a.st.Lost {
-		a.describe()
-		a.nameKept()
-	} else if len(a.Warnings) > warned {
-		a.Data = a.Facts
+	if a.concluded = true; a.st.Lost {
+		a.describeLoss()
+	} else {
+		a.judge(ctx, last)
 	}
 }
 
-// concludeFor concludes the arrival that a peer has ordered. An instance that has not seen it only waits, and returns nothing.
+// stillDue removes the partitions that have stopped.
+func (s *leader) stillDue(parts []*ledger.Partition) []*ledger.Partition {
+	return slices.DeleteFunc(parts, func(p *ledger.Partition) bool { return !s.View.Due(s.View.Partition(p.Topic, p.Partition)) })
+}
+
+// concludeFor concludes the arrival that a peer has ordered. An instance that has not seen it only waits, and tells its id.
 func (s *leader) concludeFor(ctx context.Context, m *switchover.Mirror, st ledger.Switch) arrived {
 	a := s.following.Load()
-	if a == nil || a.m.Mirror != m.Mirror || a.st.Attempt != st.Attempt || !s.following.CompareAndSwap(a, nil) || !a.stopsLater() {
+	if a == nil || a.m.Mirror != m.Mirror || a.st.Attempt != st.Attempt || !s.following.CompareAndSwap(a, nil) {
 		s.awaitDue(ctx, s.Partitions(m.Mirror))
-		return arrived{}
+		return arrived{Instance: s.ID}
 	}
 	a.conclude(ctx)
-	return a.arrived
-}
-
-// lookBack finds what has come past the front since the first reading of the ends. It asks under the leader epochs of that
-// reading, so the records that the way back copies don't count.
-func (a *arrival) lookBack(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
-	defer cancel()
-	keys, grown := make([]partkey.Key, len(a.complete)), map[partkey.Key]int64{}
-	for i, p := range a.complete {
-		keys[i] = keyOf(p)
-	}
-	for k, end := range a.still.Topics.Fenced().Offsets(ctx, logread.LogEnd, keys).Known() {
-		if n := end - a.still.Of[k].Log; n > 0 {
-			grown[k] = n
-		}
-	}
-	if a.force = true; len(grown) > 0 && len(a.Writers) == 0 { // the clients have moved, so all that is left to do is to warn
-		_ = a.pastTheFront(ctx, grown, a.still.At, time.Now())
-	}
-	_, names, _ := ends.Topics(ctx, a.m.Source, a.s.Concerns(a.m))
-	names = slices.DeleteFunc(names, func(name string) bool { _, known := a.still.Topics.Topics[name]; return known })
-	if len(names) == 0 {
-		return
-	}
-	here, err := ask.Question{Topics: names}.Ask(ctx, a.m.Destination) // the way back creates the clients' new topics there
-	if names = slices.DeleteFunc(names, func(name string) bool { return err == nil && len(here.Topic(name).Partitions) > 0 }); len(names) > 0 {
-		a.Warnings = append(a.Warnings, "topic "+switchover.Some(names)+" was created past the front during the switch, and is not mirrored")
-	}
+	return a.told()
 }
 
 // serveWanted runs on every instance. It renews the stop of each partition that a client here waits for, which its owner then

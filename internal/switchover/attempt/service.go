@@ -5,6 +5,7 @@
 //   - attempt.go goes through the states. acks.go waits for the instances, and watch.go reads the clusters before the fence.
 //   - arrive.go makes the cluster that clients go to complete, and prepare.go lets its stops follow the decision. quiet.go leaves
 //     out the topics that nobody has touched. leave.go checks the cluster that they leave.
+//   - compare.go and evidence.go hold all topics of that cluster against their copies, and describe.go tells the result.
 //   - producers.go and transactions.go carry the transactional producers over, and escort.go what the clients read of other mirrors.
 //   - peer.go has the other cluster's ledger follow, over HTTP or in this process. sites.go has what else differs at two sites.
 //   - upkeep.go runs on every instance. It finishes what a dead one has left, and starts the mirror on the side that clients have left.

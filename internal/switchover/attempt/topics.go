@@ -9,7 +9,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
@@ -66,64 +65,45 @@ func (a *arrival) carryTopics(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// withoutEchoes removes the source's copies of this cluster's own topics from a reading of its ends, because clients will
-// find the originals here. A Lockstep in front of the source shows such a copy under the original's id. It does the same with
-// one that has failed over and has the clients' records, so only its ledger tells them apart.
-func (a *arrival) withoutEchoes(ctx context.Context, e ends.Cluster) error {
-	echoes := map[string]bool{}
-	for k := range e.Of {
-		if !a.s.View.Topic(k.Topic) {
-			echoes[k.Topic] = true
-		}
+// echoes finds the source's copies of this cluster's own topics, of which clients will find the originals here. A Lockstep in front
+// of the source shows such a copy under the original's id. It does the same with one that has failed over and has the clients'
+// records, so only its ledger tells them apart.
+func (a *arrival) echoes(ctx context.Context, all *ask.Picture) (map[string]bool, error) {
+	there := selected(all, a.m)
+	maps.DeleteFunc(there, func(topic string, _ listed) bool { return a.s.View.Topic(topic) || a.moving[topic] != nil })
+	if len(there) == 0 {
+		return nil, nil
 	}
-	if len(echoes) == 0 {
-		return nil
-	}
-	there := selected(e.Topics, a.m)
 	here, err := listTopics(ctx, a.m.Destination, a.m)
 	if err != nil {
-		return fmt.Errorf("the cluster that clients go to does not answer: %w", err)
+		return nil, fmt.Errorf("the cluster that clients go to does not answer: %w", err)
 	}
-	for topic := range echoes {
-		id := here[topic].id
-		echoes[topic] = !id.IsZero() && id == there[topic].id && a.s.Copier().Echoes(ctx, a.m.Mirror, topic, a.began)
+	echoes := map[string]bool{}
+	for topic, t := range there {
+		echoes[topic] = !t.id.IsZero() && t.id == here[topic].id && t.partitions <= here[topic].partitions && a.s.Copier().Echoes(ctx, a.m.Mirror, topic, all.Asked)
 	}
-	maps.DeleteFunc(e.Of, func(k partkey.Key, _ *ends.End) bool { return echoes[k.Topic] })
-	return nil
+	return echoes, nil
 }
 
-// withoutOrphans removes the topics that the source has deleted and created again from a reading of its ends. Their
-// copies are of the earlier topics, and the gates have warned of that.
-func (a *arrival) withoutOrphans(e ends.Cluster) {
-	again := map[string]bool{}
-	for _, f := range fate.All(a.s.View) {
-		if f.Again && fate.Orphan(a.s.View, f.Topic) != nil {
-			again[f.Topic] = true
+// replaced returns the topics that the source has deleted and created again by the ledger, which needs no topic ids for that. After the
+// decision it can't tell any more.
+func (s *leader) replaced() (topics []string) {
+	for _, f := range fate.All(s.View) {
+		if f.Again && fate.Orphan(s.View, f.Topic) != nil {
+			topics = append(topics, f.Topic)
 		}
 	}
-	for k := range e.Of {
-		if again[k.Topic] {
-			delete(e.Of, k)
-		}
-	}
-	if len(again) > 0 {
-		a.Warnings = append(a.Warnings, "topic "+switchover.Some(slices.Sorted(maps.Keys(again)))+" was deleted and created again: clients get the old one, and the new one's records stay behind")
-	}
+	return topics
 }
 
-// nameKept warns of the topics that the source has deleted and that are back now. The gates can't have named one whose
-// deletion was only noticed behind the fence.
-func (a *arrival) nameKept() {
-	var kept []string
-	for _, f := range fate.All(a.s.View) {
-		if !f.Again && f.Mirror == a.m.Mirror && fate.Orphan(a.s.View, f.Topic) != nil {
-			kept = append(kept, f.Topic)
+// foretold returns those of which the gates have warned the operator.
+func (a *attempt) foretold() (topics []string) {
+	a.note(func(r *switchover.Report) {
+		for _, g := range r.Check.Gates {
+			topics = append(topics, g.Replaced...)
 		}
-	}
-	if slices.Sort(kept); len(kept) > 0 {
-		a.Data = a.Facts // nobody can tell where those topics ended
-		a.Warnings = append(a.Warnings, "topic "+switchover.Some(kept)+" was gone on the cluster that clients have left, and is kept here with its records: delete it if they don't need it")
-	}
+	})
+	return topics
 }
 
 // undoneGates names what clients have done to topics here that the way back may undo. A peer's own gates cover the

@@ -123,22 +123,26 @@ func (s *leader) takeSurvey(mirror string, st ledger.Switch) *survey {
 	return nil
 }
 
-// touchedTopics returns their names, or nil if one is not in the survey. Clients know a mirror topic by the id that it shows.
-func (v *survey) touchedTopics(t *ledger.Touched, view *ledger.View) map[string]bool {
+// touchedTopics returns the names of the touched topics that a cluster has listed, and the hashes of the others. Clients know a
+// mirror topic by the id that it shows.
+func touchedTopics(touched []ledger.TopicHash, all *ask.Picture, view *ledger.View) (names map[string]bool, unlisted []ledger.TopicHash) {
 	names, found := map[string]bool{}, map[ledger.TopicHash]bool{}
-	for name, topic := range v.ends.Topics.Topics {
-		id := ledger.ID(topic.ID)
-		if ids := view.TopicIDs(name); ids.Own == id && !ids.Shown.IsZero() {
-			id = ids.Shown
-		}
-		for _, h := range [...]ledger.TopicHash{ledger.HashTopic([]byte(name)), ledger.HashTopic(id[:])} {
-			if _, ok := slices.BinarySearch(t.Topics, h); ok {
+	look := func(name string, listed ledger.ID) {
+		ids := view.TopicIDs(name)
+		for _, known := range [...][]byte{[]byte(name), listed[:], ids.Shown[:], ids.Own[:]} {
+			h := ledger.HashTopic(known)
+			if _, ok := slices.BinarySearch(touched, h); ok {
 				names[name], found[h] = true, true
 			}
 		}
 	}
-	if len(found) < len(t.Topics) {
-		return nil
+	for name, topic := range all.Topics {
+		look(name, ledger.ID(topic.ID))
 	}
-	return names
+	if len(found) < len(touched) { // the fronts of other sources are watched too
+		for name := range view.Topics() {
+			look(name, ledger.ID{})
+		}
+	}
+	return names, slices.DeleteFunc(slices.Clone(touched), func(h ledger.TopicHash) bool { return found[h] })
 }

@@ -35,16 +35,7 @@ func (a *attempt) without() (w without) {
 	return slices.Compact(w)
 }
 
-// goWithout adds a partition whose stop has failed, and names it in the report.
+// goWithout adds a partition whose stop has failed.
 func (a *arrival) goWithout(k partkey.Key) {
-	one := without{k.String()}
-	a.without = slices.Sorted(slices.Values(slices.Concat(a.without, one)))
-	a.Warnings = append(a.Warnings, one.warnings()...)
-}
-
-func (w without) warnings() []string {
-	if len(w) == 0 {
-		return nil
-	}
-	return []string{"partition " + switchover.Some(w) + " may lack records, and may take no writes: `lockstep describe` shows its state, and `lockstep late list` the records"}
+	a.without = slices.Sorted(slices.Values(append(slices.Clone(a.without), k.String())))
 }

@@ -113,17 +113,41 @@ func (e Cluster) takeStable(ctx context.Context, keys []partkey.Key, stable ask.
 	return high.Err()
 }
 
-// Renew returns a copy of an earlier result in which all ends of some partitions are newer. If one of those has another leader,
-// it reads the whole cluster again.
+// Renew returns a copy of an earlier result with a new list of all topics, in which the ends of some partitions are newer. If one of
+// those has another leader, or a wanted topic has come, gone or grown, it reads the whole cluster again.
 func (r Reading) Renew(ctx context.Context, was Cluster, keys []partkey.Key) (Cluster, error) {
 	var stable ask.Listed
+	var all *ask.Picture
+	var unlisted error
 	var asking sync.WaitGroup
-	asking.Go(func() { stable = was.Topics.Fenced().Offsets(ctx, logread.Stable, keys) })
-	now, err := was.Again(ctx, keys)
-	if asking.Wait(); err != nil || now.takeStable(ctx, keys, stable) != nil {
+	if r.Stable {
+		asking.Go(func() { stable = was.Topics.Fenced().Offsets(ctx, logread.Stable, keys) })
+	}
+	now := Cluster{At: time.Now(), Of: maps.Clone(was.Of), Topics: was.Topics}
+	asking.Go(func() { all, unlisted = ask.All(ctx, r.Client) })
+	err := now.readLogs(ctx, keys)
+	if asking.Wait(); err != nil || unlisted != nil || r.changed(was.Topics, all) || r.Stable && now.takeStable(ctx, keys, stable) != nil {
 		return r.Read(ctx)
 	}
+	now.Topics = all
 	return now, nil
+}
+
+func (r Reading) changed(was, now *ask.Picture) bool {
+	for _, p := range []*ask.Picture{was, now} {
+		for name, t := range p.Topics {
+			if !Alike(was, now, name) && r.Wanted(name, t.IsInternal) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// Alike reports whether two lists have the same topic under a name, with as many partitions.
+func Alike(was, now *ask.Picture, name string) bool {
+	a, b := was.Topic(name), now.Topic(name)
+	return a.Err == nil && b.Err == nil && a.ID == b.ID && len(a.Partitions) == len(b.Partitions)
 }
 
 func (e Cluster) readLogs(ctx context.Context, keys []partkey.Key) error {
@@ -137,12 +161,6 @@ func (e Cluster) readLogs(ctx context.Context, keys []partkey.Key) error {
 		e.Of[k] = &all[i]
 	}
 	return nil
-}
-
-// Again returns a copy in which the log ends of some of the partitions are newer. It fails if one has another leader.
-func (e Cluster) Again(ctx context.Context, keys []partkey.Key) (Cluster, error) {
-	e.At, e.Of = time.Now(), maps.Clone(e.Of)
-	return e, e.readLogs(ctx, keys)
 }
 
 // Topics lists a cluster's topics, and names the wanted ones.

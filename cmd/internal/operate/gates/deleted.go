@@ -33,7 +33,9 @@ func (s *survey) deletedTopics(f *findings) {
 		after := s.Config.Topics.DeleteAfter.Std()
 		k := kind{again: o.Again, lost: o.Cause == fate.Disaster}
 		k.follows = after > 0 && !k.lost && (o.Cause == fate.ByClient || time.Since(o.At) >= after)
-		by[k] = append(by[k], topic)
+		if by[k] = append(by[k], topic); o.Again {
+			f.replaced = append(f.replaced, topic)
+		}
 	}
 	for _, k := range []kind{{lost: true}, {lost: true, again: true}, {}, {again: true}, {follows: true}, {follows: true, again: true}} {
 		topics := by[k]

@@ -142,6 +142,7 @@ type findings struct {
 	firm           bool
 	passing        int      // how many of the noes end by themselves
 	bad            []string // the partitions without which a forced switch goes on
+	replaced       []string // see [switchover.Gate]
 }
 
 func (f *findings) no(cause, remedy string) {
@@ -184,7 +185,7 @@ func (f *findings) gate(name string) switchover.Gate {
 	}
 	g := switchover.GateOf(found...)
 	g.Name, g.Text, g.Firm, g.Broken, g.Measures = name, plain.Cause(g.Text), f.firm, f.bad, f.Measures
-	g.Passing = f.passing > 0 && f.passing == len(f.noes)
+	g.Passing, g.Replaced = f.passing > 0 && f.passing == len(f.noes), slices.Sorted(slices.Values(f.replaced))
 	return g
 }
 

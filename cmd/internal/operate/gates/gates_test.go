@@ -23,6 +23,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/proof"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
@@ -39,6 +40,7 @@ type rig struct {
 	parts    []*ledger.Partition
 	ids      ledger.TopicIDs
 	stale    bool
+	others   []proof.Topic
 	progress verdict.Progress
 	acls     control.ACLs
 	synced   []control.Group
@@ -153,7 +155,10 @@ func newRig(t testing.TB, partitions int32) *rig {
 		Clusters: switchover.Clusters{
 			Mirror: "dc1", Source: r.src.client(), Destination: r.dst.client(),
 			Topic: func(name string) bool { return strings.HasPrefix(name, "orders") }, Group: func(name string) bool { return name == "g" },
-			Whole:    func(name string) bool { return r.Topic(name) },
+			Whole: func(name string) bool { return r.Topic(name) },
+			Others: func(context.Context, kadm.TopicDetails) proof.Result {
+				return proof.Judge(proof.Evidence{Listed: true, Topics: r.others})
+			},
 			Progress: func() verdict.Progress { return r.progress },
 		},
 		Config: &mirror, Login: config.Destination{Bootstrap: []string{"new:9092"}}, Ledger: r,
@@ -253,7 +258,8 @@ func TestGates(t *testing.T) {
 		{"lag", ok, "behind, going by its checkpoints (3 KB)", backlog(verdict.Backlog{Bytes: 3000, Seconds: 0.001})},
 		{"partitions", no, "in LOG_ALIGNMENT: wait", aligning(time.Second)},
 		{"partitions", no, "in LOG_ALIGNMENT: nothing has moved for 60 s", aligning(time.Minute)},
-		{"other topics", warning, "leaves topic audit behind", func(r *rig) { r.create("audit") }},
+		{"other topics", warning, "leaves topic audit behind", func(r *rig) { r.others = []proof.Topic{{Name: "audit", Place: proof.Unselected}} }},
+		{"other topics", no, "not known whether the copy of audit is whole", func(r *rig) { r.others = []proof.Topic{{Name: "audit", Place: proof.Moved}} }},
 		{"topic ids", no, "another id for topic orders", func(r *rig) { r.ids.Shown = ledger.ID{} }},
 		{"ports", no, "no port for broker 1", func(r *rig) { r.Listeners[1].BrokerPorts.Last = 100 }},
 		{"ports", no, "no port for broker 101 of the source", func(r *rig) {

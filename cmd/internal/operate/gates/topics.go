@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -20,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/proof"
 )
 
 func (s *survey) index() {
@@ -276,20 +276,19 @@ func behind(p *ledger.Partition, end int64) (offsets int64, live bool) {
 	return max(end-position, 0), false
 }
 
-// otherTopics only warns, because a source may serve clients that never come through the front.
-func (s *survey) otherTopics(_ context.Context, f *findings) {
-	f.well = "the mirror selects every topic that the source shows to Lockstep"
-	var left []string
-	shown := map[string]bool{} // another mirror has them
-	for _, p := range s.Ledger.All() {
-		shown[p.Topic] = p.Record != nil && p.Record.Mirror != s.Mirror && p.Record.SourceCluster == s.src.meta.Cluster
-	}
-	for name, t := range s.src.meta.Topics {
-		if !t.IsInternal && !strings.HasPrefix(name, "__") && !s.Whole(name) && !shown[name] && s.orphans[name] == nil {
-			left = append(left, name)
+// otherTopics is about those that the switch doesn't move. It only warns of the ones that no mirror selects, because a source may serve
+// clients that never come through the front.
+func (s *survey) otherTopics(ctx context.Context, f *findings) {
+	f.well = "the mirror selects every topic that the source shows to Lockstep, except those of Kafka, its vendors and Lockstep"
+	found := s.Others(ctx, s.src.meta.Topics)
+	for _, x := range found.Findings() {
+		if x.Kind == proof.Unread {
+			f.notYet(x.Cause, askCheck)
+		} else {
+			f.no(x.Cause, x.Before+", or add --force to leave them behind")
 		}
 	}
-	if len(left) > 0 {
+	if left := found.Topics(proof.LeftOut); len(left) > 0 {
 		f.warn("the switch leaves "+some("topic", left)+" behind on the source", "select every topic that clients of the front use with topics.include and topics.exclude")
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
@@ -77,5 +78,26 @@ func TestW36AQuietTopicIsWrittenPastTheFront(t *testing.T) {
 		assert.Contains(s, out+problems, "somebody writes to t1 past the front")
 		s.settle(false)
 		s.switches(false)
+	})
+}
+
+// To a switch, a topic that doesn't exist looks like one that Lockstep may not describe.
+func TestW36AWriteToAnUnlistedTopicLeavesTheOthersQuiet(t *testing.T) {
+	runTwoParts(t, 2, 2, 10*time.Millisecond, func(s *twoParts) {
+		write := func() error {
+			q := kmsg.NewPtrProduceRequest()
+			q.Topics = []kmsg.ProduceRequestTopic{{Topic: "hidden", TopicID: [16]byte{7}, Partitions: []kmsg.ProduceRequestTopicPartition{{}}}}
+			_, err := q.RequestWith(s.Context(), s.producer.SeedBrokers()[0])
+			return err
+		}
+		require.NoError(s, write()) // the client has its connection then
+		defer s.afterSurvey(write)()
+		out, problems, code := s.try("--json")
+		require.Zero(s, code, out+problems)
+		assert.Contains(s, out, "clients have sent records to 1 topic that Lockstep's user may not describe")
+		assert.NotContains(s, out, "Nothing is missing")
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		assert.Contains(s, s.fenced.drained, `"surveyed":true}`)
 	})
 }

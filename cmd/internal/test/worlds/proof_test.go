@@ -1,0 +1,110 @@
+package worlds
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/cmd/internal/cli"
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/estate"
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
+	"github.com/lockstep-kafka/lockstep/internal/switchover"
+)
+
+const assured = "Nothing is missing."
+
+func onTopics(t *testing.T, shape world.Shape, keys string, f func(*estate.Site), topics ...string) {
+	t.Parallel()
+	world.Run(t, world.Options{Main: cli.Execute}, func(w *world.World) {
+		f(estate.Start(w, estate.Options{Shape: shape, Topics: topics, Mirrors: []estate.Mirror{{Name: "dc1", Keys: keys}}}))
+	})
+}
+
+func TestW39SomebodyMeddlesPastTheFront(t *testing.T) {
+	t.Parallel()
+	const moved, stayed = switchover.Switched, switchover.GivenUp
+	for _, c := range []struct {
+		act, moment, question, flags string
+		want                         switchover.Outcome
+		says                         string
+	}{
+		{act: "grow", moment: "fenced", want: moved, says: assured},
+		{act: "create", moment: "fenced", want: moved, says: assured},
+		{act: "replace", moment: "fenced", want: stayed, says: "alpha was deleted and created again during the switch"},
+		{act: "replace", moment: "fenced", flags: "--force", want: moved, says: "alpha was deleted and created again during the switch"},
+		{act: "grow", moment: "drained", want: stayed, says: "alpha-2 has no copy"},
+		{act: "grow", moment: "drained", flags: "--force", want: moved, says: "alpha-2 has no copy"},
+		{act: "create", moment: "drained", want: stayed, says: "topic fresh is not mirrored"},
+		{act: "none", moment: "drained", question: "topics", want: stayed, says: "can't be read"},
+		{act: "grow", moment: "pointed", want: moved, says: "alpha-2 has no copy"},
+		{act: "replace", moment: "pointed", want: moved, says: "alpha was deleted and created again"},
+		{act: "delete", moment: "pointed", want: moved, says: "alpha was gone"},
+		{act: "write", moment: "pointed", question: "offsets", want: moved, says: "not known whether the copy of alpha-0"},
+		{act: "create", moment: "pointed", question: "topics", want: moved, says: "did not list its topics"},
+	} {
+		t.Run(fmt.Sprint(c.act, " ", c.moment, " ", c.question, c.flags), func(t *testing.T) {
+			onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Site) {
+				s.ComesTo("switch --to new --check --wide", 0, "every partition is MIRRORING")
+				m := world.Meddling{From: s.Source, To: s.Destination, Moment: c.moment, Act: c.act, Topic: "alpha", Question: cmp.Or(c.question, "none"), For: time.Hour}
+				if c.act == "create" {
+					m.Topic = "fresh"
+				}
+				end := s.Meddle(m)
+				out, _ := s.Run("switch --to new --json " + c.flags)
+				got := end()
+				require.True(s, got.Reached, out)
+				require.NoError(s, got.Err)
+				var r switchover.Report
+				require.NoError(s, json.NewDecoder(strings.NewReader(out)).Decode(&r))
+				said := fmt.Sprint(r.Why, r.Data, r.Warnings)
+				require.Equal(s, c.want, r.Outcome, said)
+				require.Contains(s, said, c.says)
+				require.Equal(s, c.says == assured, strings.Contains(said, "Nothing is missing"), said)
+				if got.Record != nil && (c.says == assured || c.want == stayed) {
+					require.True(s, got.Finds(s.Context(), s.Connect("reader", s.Front("dc1"))))
+				}
+			}, "alpha", "beta", "gamma")
+		})
+	}
+}
+
+func TestW39TheAssuranceNamesWhatTheMirrorLeavesOut(t *testing.T) {
+	onTopics(t, world.TwoSites, `topics: {include: [".*"]}`, func(s *estate.Site) {
+		s.ComesTo("switch --to new --check", 0, `leaves topic __debezium-heartbeat\.shop behind`)
+		s.Says("switch --to new --json", 0, `Nothing is missing but what the mirror leaves out: topic __debezium-heartbeat\.shop\.`)
+	}, "alpha", "__debezium-heartbeat.shop")
+}
+
+func TestW39RecordsUnderAMovedWavesNameRefuseTheNextSwitch(t *testing.T) {
+	t.Parallel()
+	const keys = `topics: {include: [".*"]}, waves: [{name: billing, clients: {ids: [biller]}, topics: ["billing-.*"]}]`
+	write := func(s *estate.Site, topic string) {
+		require.NoError(s, s.Connect("stray", s.Source.Addr(0)).ProduceSync(s.Context(), &kgo.Record{Topic: topic}).FirstErr())
+	}
+	t.Run("a namesake", func(t *testing.T) {
+		onTopics(t, world.TwoSites, keys, func(s *estate.Site) {
+			s.Switch("billing", "--to new")
+			require.NoError(s, s.Source.CreateTopic("billing-b", 1, nil))
+			s.ComesTo("switch --to new --check", 0, "Ready to switch: yes")
+			write(s, "billing-b")
+			require.NoError(s, s.Destination.CreateTopic("billing-b", 1, nil))
+			s.Says("switch --to new --json", 1, `"refused".*billing-b belongs to clients that have moved`)
+			require.NotContains(s, s.Says("switch --to new --force --json", 0, `"warnings".*billing-b belongs to clients that have moved`), "Nothing is missing")
+		}, "billing-a", "stay")
+	})
+	t.Run("late records", func(t *testing.T) {
+		onTopics(t, world.Alone, keys, func(s *estate.Site) {
+			s.Switch("billing")
+			write(s, "billing-a")
+			s.Says("switch --mirror dc1 --json", 1, `"refused".*billing-a was written to past the front.*lockstep late append --topic billing-a`)
+			s.Says("late append --topic billing-a", 0, "1 record")
+			require.Contains(s, s.Switch("dc1"), assured)
+		}, "billing-a", "stay")
+	})
+}

@@ -1,0 +1,243 @@
+package attempt
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/proof"
+	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
+)
+
+// A planned switch holds all topics of the source against their copies twice (W39). The comparison before the decision can still give
+// the attempt up. Clients wait for it, so it asks for few ends. The one after the decision asks for all, and alone gives the assurance.
+
+// comparison is what one of them has read of the source.
+type comparison struct {
+	all    *ask.Picture
+	listed bool          // all is not left over from the comparison before
+	topics []proof.Topic // those of all; the ones that move lack their partitions
+	echoes map[string]bool
+	end    func(partkey.Key) (offset int64, known bool)
+}
+
+// atFence returns where a log ended when the fronts had passed their last write on, or nil.
+func (a *arrival) atFence(k partkey.Key) *ends.End {
+	if a.quiet[k.Topic] != nil {
+		return a.first.survey.ends.Of[k]
+	}
+	return a.still.Of[k]
+}
+
+// lastEnds reads the source's ends again, but not of the partitions that were quiet and are complete. Their owners were
+// still fetching after the first reading, and would have copied a record that came past the front.
+func (a *arrival) lastEnds(ctx context.Context) (ends.Cluster, error) {
+	r := ends.Reading{Client: a.m.Source, Wanted: a.s.Concerns(a.m), Without: a.without.has}
+	if !a.stopsLater() {
+		return r.Read(ctx)
+	}
+	open := maps.Clone(a.still.Of)
+	for _, p := range a.complete {
+		if _, listed := a.drained.End(p.Topic, p.Partition); !listed && p.Position() == open[keyOf(p)].Log {
+			delete(open, keyOf(p))
+		}
+	}
+	return r.Renew(ctx, a.still, slices.Collect(maps.Keys(open)))
+}
+
+// compare fails unless the copies are whole, as far as that can be known before the decision.
+func (a *arrival) compare(ctx context.Context) (err error) {
+	backoff.Sleep(ctx, stillTime-time.Since(a.still.At))
+	if a.last, err = a.lastEnds(ctx); err != nil {
+		return unreadEnds(err)
+	}
+	c := comparison{all: a.last.Topics, listed: true, end: func(k partkey.Key) (int64, bool) {
+		if e := cmp.Or(a.last.Of[k], a.atFence(k)); e != nil {
+			return e.Log, true
+		}
+		return 0, false
+	}}
+	// The fronts have closed the topics that moved before, and the check has just looked at them.
+	c.topics = putOff(a.s.places(a.m, c.all.Topics), proof.Moved)
+	if c.echoes, err = a.echoes(ctx, c.all); err != nil {
+		return err
+	}
+	a.noteMoving(c)
+	a.judge(ctx, c)
+	unsafe := a.found.Topics(proof.Uncopied, proof.Unread, proof.Waived, proof.Replaced)
+	a.Topics = slices.DeleteFunc(slices.Collect(maps.Keys(a.moving)), func(topic string) bool {
+		_, found := slices.BinarySearch(unsafe, topic)
+		return found || a.without.inTopic(topic)
+	})
+	for _, f := range a.found.Findings() {
+		switch {
+		case f.Kind == proof.Differs:
+			return a.differs(a.found.Of(f.Kind)[0], c)
+		case f.Kind.Blocks() && !a.force:
+			return fmt.Errorf("%s: %s, or leave those records behind with --force", f.Cause, f.Before)
+		}
+	}
+	return nil
+}
+
+// noteMoving keeps the partitions that will take the clients' writes. A forced switch goes without one that failed before its end.
+func (a *arrival) noteMoving(c comparison) {
+	a.moving, a.replaced = map[string][]*ledger.Partition{}, a.s.replaced()
+	for name, t := range a.quiet {
+		a.moving[name] = t.parts
+	}
+	for _, p := range a.takenOrComplete() {
+		if end, _ := c.end(keyOf(p)); a.force && switchover.Stopped(p) && p.Position() < end && p.Record.Left.WasFailed() {
+			a.goWithout(keyOf(p))
+		} else {
+			a.moving[p.Topic] = append(a.moving[p.Topic], p)
+		}
+	}
+}
+
+// differs explains why a copy ends elsewhere than its original.
+func (a *arrival) differs(k partkey.Key, c comparison) error {
+	of := a.moving[k.Topic]
+	p, why := a.newest(of[slices.IndexFunc(of, func(p *ledger.Partition) bool { return keyOf(p) == k })]), problem.Hint("describe --topic", k.Topic)+" shows its state"
+	if was := a.atFence(k); was == nil || was.Epoch != c.all.Topics[k.Topic].Partitions[k.Partition].LeaderEpoch {
+		why = "it is new, or its leader has changed"
+	}
+	if switchover.Stopped(p) {
+		why = cmp.Or(p.Record.Left.Why, why)
+	}
+	end, _ := c.end(k)
+	return fmt.Errorf("%v ends at offset %d, but was mirrored up to %d: %s", k, end, p.Position(), why)
+}
+
+// newest returns a partition as this attempt's stop has left it, or else as it was.
+func (a *arrival) newest(was *ledger.Partition) *ledger.Partition {
+	p := a.s.View.Partition(was.Topic, was.Partition)
+	if p == nil || p.Record == nil || p.Record.Left == nil || !switchover.Stopped(p) || p.Record.TopicID != was.Record.TopicID {
+		return was
+	}
+	return p
+}
+
+// judge adds the copies to a comparison, and keeps what package proof makes of it.
+func (a *arrival) judge(ctx context.Context, c comparison) {
+	e, grown := proof.Evidence{Listed: c.listed, Topics: c.topics, Hidden: a.first.hidden(c.all, a.s.View)}, map[partkey.Key]int64{}
+	for i := range e.Topics {
+		if t := &e.Topics[i]; t.Place == proof.Moves || a.moving[t.Name] != nil {
+			*t = a.evidence(t.Name, c, grown)
+		}
+	}
+	for name := range a.moving {
+		if _, listed := c.all.Topics[name]; !listed {
+			e.Topics = append(e.Topics, proof.Topic{Name: name, Gone: true})
+		}
+	}
+	if a.found = proof.Judge(e); len(grown) > 0 {
+		a.Writers = writers(ctx, a.m.Source, grown, a.still.At, c.all.Asked)
+	}
+}
+
+// evidence describes a topic that moves. It adds the partitions that were written to behind the fence to grown.
+func (a *arrival) evidence(name string, c comparison, grown map[partkey.Key]int64) proof.Topic {
+	there := c.all.Topics[name]
+	_, known := a.still.Topics.Topics[name]
+	t := proof.Topic{Name: name, New: !known, Partitions: make([]proof.Partition, len(there.Partitions))}
+	t.Replaced, t.Foretold = slices.Contains(a.replaced, name), slices.Contains(a.foretold, name)
+	for _, was := range a.moving[name] {
+		p := a.newest(was)
+		if t.Replaced = t.Replaced || !copies(p.Record, there); int(p.Partition) < len(t.Partitions) {
+			t.Partitions[p.Partition].Copy = copyOf(a.s.View, p)
+		}
+	}
+	for n := range t.Partitions {
+		k, p := partkey.Of(name, int32(n)), &t.Partitions[n]
+		p.Echo, p.Waived = c.echoes[name], a.without.has(k)
+		p.End, p.Read = c.end(k)
+		if was := a.atFence(k); was != nil && p.Read && p.End > was.Log && !t.Replaced {
+			p.Grown = p.End - was.Log
+			grown[k] = p.Grown
+		}
+	}
+	return t
+}
+
+// copyOf describes a partition that is STOPPED or complete.
+func copyOf(view *ledger.View, p *ledger.Partition) proof.Copy {
+	c := proof.Copy{Exists: true, End: p.Position(), Torn: p.Record.Lacks, Begun: beginnote.Of(view, p.Record) > 0}
+	if left := p.Record.Left; left != nil && switchover.Stopped(p) {
+		c.Torn, c.Open, c.Trimmed = c.Torn || left.Part, len(left.Open) > 0, left.Trimmed
+	}
+	return c
+}
+
+// lookBack reads all of the source once more, after the decision.
+func (a *arrival) lookBack(ctx context.Context) comparison {
+	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
+	defer cancel()
+	var offsets map[partkey.Key]int64
+	var reading sync.WaitGroup
+	reading.Go(func() { offsets = a.endsAfterDecision(ctx) })
+	c := comparison{all: a.last.Topics}
+	_ = ask.Persist(ctx, func() error { // the report says that the list is missing
+		all, err := ask.All(ctx, a.m.Source)
+		if err == nil {
+			c.all, c.listed = all, true
+		}
+		return err
+	})
+	c.topics = a.s.places(a.m, c.all.Topics)
+	a.s.readMoved(ctx, a.m, c.all.Topics, c.topics)
+	var uncopied []string
+	for _, t := range c.topics {
+		if t.Place == proof.Moves && a.moving[t.Name] == nil {
+			uncopied = append(uncopied, t.Name)
+		}
+	}
+	others := c.all.Offsets(ctx, logread.LogEnd, c.all.Keys(uncopied...))
+	c.echoes, _ = a.echoes(ctx, c.all) // without them, those topics are named as not mirrored
+	reading.Wait()
+	maps.Insert(offsets, others.Known())
+	c.end = func(k partkey.Key) (int64, bool) { end, known := offsets[k]; return end, known }
+	return c
+}
+
+// endsAfterDecision leaves out the logs whose ends it can't find out. It asks under the leader epochs from before the decision, because
+// the way back may begin at any moment. That cuts what has come past the front, and appends this cluster's records under a new epoch.
+func (a *arrival) endsAfterDecision(ctx context.Context) map[partkey.Key]int64 {
+	offsets, before := map[partkey.Key]int64{}, a.last.Topics.Fenced()
+	var keys []partkey.Key
+	for _, parts := range a.moving {
+		for _, p := range parts {
+			keys = append(keys, keyOf(p))
+		}
+	}
+	for began, pauses := time.Now(), backoff.New(switchover.QuickPause, switchover.RetryPause); ; {
+		told := before.Offsets(ctx, logread.LogEnd, keys)
+		maps.Insert(offsets, told.Known())
+		keys = slices.DeleteFunc(told.Failed(), func(k partkey.Key) bool {
+			err := told.Of(k.Topic, k.Partition).Err
+			over := errors.Is(err, kerr.FencedLeaderEpoch)
+			if e := a.last.Of[k]; over && e != nil { // that epoch has ended, so the reading behind the fence is the last one
+				offsets[k] = e.Log
+			}
+			return over || ask.Absent(err) || !ask.Passing(err)
+		})
+		if len(keys) == 0 || time.Since(began) > switchover.AskLimit || !pauses.Sleep(ctx) {
+			return offsets
+		}
+	}
+}

@@ -1,0 +1,159 @@
+package attempt
+
+import (
+	"context"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/systopic"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/latenote"
+	"github.com/lockstep-kafka/lockstep/internal/proof"
+	"github.com/lockstep-kafka/lockstep/internal/switchover"
+)
+
+// This file sorts all topics of a mirror's source for package proof, and gathers the evidence about those that have moved before.
+
+// gates runs those of a mirror. The topics that are to move get their proof only behind the fence.
+func (s *leader) gates(ctx context.Context, m *switchover.Mirror) []switchover.Gate {
+	c := m.Clusters
+	c.Others = func(ctx context.Context, all kadm.TopicDetails) proof.Result {
+		topics := s.places(m, all)
+		s.readMoved(ctx, m, all, topics)
+		return proof.Judge(proof.Evidence{Listed: true, Topics: putOff(topics, proof.Moves)})
+	}
+	return m.Gates(ctx, c)
+}
+
+// putOff leaves the topics of one place to another step.
+func putOff(topics []proof.Topic, place proof.Place) []proof.Topic {
+	for i := range topics {
+		if topics[i].Place == place {
+			topics[i].Place = proof.Later
+		}
+	}
+	return topics
+}
+
+// places says what becomes of each topic of the source at a mirror's switch.
+func (s *leader) places(m *switchover.Mirror, all kadm.TopicDetails) []proof.Topic {
+	moves, siblings := s.Concerns(m), s.Siblings(m.Mirror)
+	place := func(t kadm.TopicDetail) proof.Place {
+		switch {
+		case ledger.DrillTopic(t.Topic):
+			return proof.Unwanted
+		case moves(t.Topic, t.IsInternal):
+			return proof.Moves
+		}
+		switch of := s.siblingWith(siblings, t); {
+		case of == "" && systopic.Is(t.Topic, t.IsInternal):
+			return proof.Unwanted
+		case of == "":
+			return proof.Unselected
+		case s.Where(of).Side != s.Cluster.Side():
+			return proof.Later
+		}
+		if f := fate.Of(s.View, t.Topic); f.Over() && f.Cause == fate.Retired && f.Source == ledger.ID(t.ID) {
+			return proof.Unwanted
+		}
+		return proof.Moved
+	}
+	topics := make([]proof.Topic, 0, len(all))
+	for name, t := range all {
+		topics = append(topics, proof.Topic{Name: name, Place: place(t)})
+	}
+	return topics
+}
+
+// siblingWith returns the one that has a topic, or "".
+func (s *leader) siblingWith(siblings []string, t kadm.TopicDetail) string {
+	if p := s.View.Partition(t.Topic, 0); p != nil && p.Record != nil && slices.Contains(siblings, p.Record.Mirror) {
+		return p.Record.Mirror
+	}
+	for _, name := range siblings {
+		if m := s.Mirrors()[name]; m != nil && !t.IsInternal && m.Topic(t.Topic) {
+			return name
+		}
+	}
+	return ""
+}
+
+// readMoved completes the topics that have moved before. It asks nothing about those that the way back copies.
+func (s *leader) readMoved(ctx context.Context, m *switchover.Mirror, all kadm.TopicDetails, topics []proof.Topic) {
+	var moved []proof.Topic // they share their partitions with topics
+	for i := range topics {
+		if t := &topics[i]; t.Place == proof.Moved {
+			t.Partitions = make([]proof.Partition, len(all[t.Name].Partitions))
+			moved = append(moved, *t)
+		}
+	}
+	if len(moved) == 0 {
+		return
+	}
+	doubtful := func() []string {
+		return proof.Judge(proof.Evidence{Topics: moved}).Topics(proof.Unread, proof.Late, proof.Stranded)
+	}
+	_ = s.findCopies(ctx, m, all, moved, time.Time{})                           // whatever stays in doubt gets a second look
+	starts, ends, _ := ask.Bounds(ctx, m.Source, logread.LogEnd, doubtful()...) // each partition has its own error
+	eachPartition(moved, func(topic string, n int32, p *proof.Partition) {
+		start, end := starts.Of(topic, n), ends.Of(topic, n)
+		p.Read, p.Start, p.End = start.Err == nil && end.Err == nil, start.Offset, end.Offset
+	})
+	// The way back may have begun since the first look, and a log then grows by this cluster's own records.
+	if left := doubtful(); len(left) > 0 && s.findCopies(ctx, m, all, moved, time.Now()) != nil {
+		eachPartition(moved, func(topic string, _ int32, p *proof.Partition) {
+			_, doubted := slices.BinarySearch(left, topic)
+			p.Read = p.Read && !doubted
+		})
+	}
+}
+
+func eachPartition(topics []proof.Topic, f func(topic string, n int32, p *proof.Partition)) {
+	for _, t := range topics {
+		for n := range t.Partitions {
+			f(t.Name, int32(n), &t.Partitions[n])
+		}
+	}
+}
+
+// findCopies notes how much this cluster has of each partition, by both ledgers. The error is that of the source's.
+func (s *leader) findCopies(ctx context.Context, m *switchover.Mirror, all kadm.TopicDetails, topics []proof.Topic, since time.Time) error {
+	echoed, err := s.Copier().EchoedUpTo(ctx, m.Mirror, since)
+	eachPartition(topics, func(topic string, n int32, p *proof.Partition) {
+		if here := s.View.Partition(topic, n); here != nil && here.Record != nil && copies(here.Record, all[topic]) {
+			p.Copy = proof.Copy{Exists: true, End: s.kept(here)}
+		}
+		if err != nil {
+			return
+		}
+		if end := echoed(topic, n); end > 0 {
+			p.Echo, p.Copy = end == math.MaxInt64, proof.Copy{Exists: true, End: max(p.Copy.End, end)}
+		}
+	})
+	return err
+}
+
+// kept returns the first offset of the source that a partition has neither copied nor appended as a late record. One that is still
+// being copied will get them all.
+func (s *leader) kept(p *ledger.Partition) int64 {
+	switch {
+	case switchover.Flows(p) && s.View.Role(p).Follows():
+		return math.MaxInt64
+	case !latenote.Stopped(p.Record):
+		return p.Position()
+	}
+	appended, _ := latenote.AppendedOf(s.View, p.Record) // without the note, more records count as missing
+	return max(latenote.SeenOf(s.View, p.Record).From, appended.Next)
+}
+
+// copies reports whether a record is about a topic of the source, and not about an earlier one of its name. Kafka has no ids before 2.8.
+func copies(r *ledger.Record, t kadm.TopicDetail) bool {
+	id := ledger.ID(t.ID)
+	return id.IsZero() || r.SourceTopicID.IsZero() || id == r.SourceTopicID
+}

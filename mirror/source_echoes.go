@@ -1,0 +1,39 @@
+package mirror
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+)
+
+// EchoedUpTo reads the ledger of a mirror's source as it was at since or later. The function that it returns tells below which offset
+// a partition there is a copy of this destination's. That is math.MaxInt64 while the copy goes on, and 0 if it is no such copy.
+func (m *Manager) EchoedUpTo(ctx context.Context, mirror string, since time.Time) (func(topic string, partition int32) int64, error) {
+	s := m.source(mirror)
+	if s == nil {
+		return nil, fmt.Errorf("this instance does not run mirror %s", mirror)
+	}
+	theirs, _, err := s.sourceView(ctx, since)
+	if err == nil && theirs != nil {
+		_, err = s.readSince(ctx, theirs, since)
+	}
+	if err != nil {
+		return nil, err
+	}
+	self := m.self()
+	return func(topic string, partition int32) int64 {
+		if theirs == nil {
+			return 0
+		}
+		switch p := theirs.Partition(topic, partition); {
+		case p == nil || p.Record == nil || p.Record.SourceCluster != self && !slices.Contains(p.Record.Path, self):
+			return 0
+		case theirs.Role(p).Follows():
+			return math.MaxInt64
+		default:
+			return max(p.Position(), 0)
+		}
+	}, nil
+}
