@@ -14,6 +14,12 @@ func TestSimAfterTheDecision(t *testing.T) {
 	s.Run(t, s.Parsed(t, afterTheDecision()...))
 }
 
+// The way back has its own paths: through a mirror's handlers at two sites, and by orders to a peer's instances.
+func TestSimPastTheFront(t *testing.T) {
+	s := simulation(t)
+	s.Run(t, s.Parsed(t, "sites peer: switch; meddle pointed write offsets 2000", "peer pair: switch; meddle held grow none 0"))
+}
+
 func TestSimWithZeroLoss(t *testing.T) {
 	s := simulation(t)
 	s.Run(t, s.Parsed(t, withZeroLoss()...))

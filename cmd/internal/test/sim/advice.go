@@ -3,6 +3,7 @@ package sim
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"strings"
 	"time"
 
@@ -66,6 +67,9 @@ func (r *run) switchAsPromised(ctx context.Context, at *instance, line string) e
 		began := time.Now()
 		rep := r.trySwitch(ctx, at, line)
 		if rep.Outcome == "switched" {
+			if warned := strings.Join(rep.Warnings, "; "); regexp.MustCompile("is not known whether|past the front|has no copy|does not end where").MatchString(warned) {
+				return plot.Final(plot.Faultf("a switch that nothing has disturbed doubts its copy", "%s", warned))
+			}
 			return nil
 		}
 		err := plot.Faultf("a switch that was ready is "+rep.Outcome, "%s", rep.Why)

@@ -39,6 +39,7 @@
 //  7. No end, committed offset or position has gone back for a client, except by what a loss has taken.
 //
 // On the way, each command that Lockstep suggests must work at the first try, and so must a switch that it has called ready.
+// A record that came past the fronts during a planned switch is there afterwards, or the report names it and gives no assurance.
 //
 // Each exception is an excuse with a name. It holds only for the records and the fault that explain it, and with V=1 a run
 // prints how often it was used.
@@ -64,6 +65,7 @@
 //	producers.go, zombies.go       how producers differ, and those that are fenced
 //	shares.go                      the share group, and its rules
 //	steps.go, disaster.go          what breaks
+//	meddle.go                      who goes past the fronts during a switch
 //	sites.go                       what differs for one installation at both sites
 //	waves.go                       what differs with waves
 //	zeroloss.go, transactions.go   what differs with zero_loss

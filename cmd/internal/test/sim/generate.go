@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
 )
 
 // author writes a history as a few scenes. It keeps track of the clients' side only so that most steps have an effect.
@@ -21,8 +22,23 @@ func generate(seed uint64) plot.History {
 	if a.IntN(4) == 0 {
 		a.succession()
 	}
-	a.lulls()
+	if a.lulls(); a.IntN(4) == 0 {
+		a.meddling()
+	}
 	return a.History
+}
+
+// meddling lets somebody go past the fronts in one of the planned switches, or in one more at the end.
+func (a *author) meddling() {
+	step := plot.NewStep("meddle", a.OneOf(world.Moments()...), a.OneOf(world.Acts()...), "none", 0)
+	if step.Args[1] == "none" || a.IntN(2) == 0 {
+		step = plot.NewStep("meddle", step.Args[0], step.Args[1], a.OneOf(world.Questions()[1:]...), 1+a.IntN([]int{300, 3000, 20000}[a.IntN(3)]))
+	}
+	if n := slices.IndexFunc(a.Steps, func(s plot.Step) bool { return s.Verb == "switch" }); n >= 0 {
+		a.Steps[n] = step
+	} else {
+		a.Steps = append(a.Steps, step)
+	}
 }
 
 // lulls lets some switches find their topics quiet. The producers go on in the middle of one, or after it.

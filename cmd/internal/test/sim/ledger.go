@@ -70,7 +70,7 @@ func (r *run) rebuildLedger(ctx context.Context, s plot.Step) error {
 	if err := r.settle(ctx, s); err != nil {
 		return err
 	}
-	moves := []string{"switch", "begin-switch", "lose", "sever", "empty", "die"}
+	moves := []string{"switch", "begin-switch", "meddle", "lose", "sever", "empty", "die"}
 	if r.Has("sites") || slices.ContainsFunc(r.Steps[:r.step], func(s plot.Step) bool { return slices.Contains(moves, s.Verb) }) {
 		return errIdle
 	}

@@ -49,11 +49,12 @@ func verbs() map[string]verb {
 		// The operator does these.
 		"settle":         {"", (*run).rest}, // mends, and follows advice until all is well
 		"switch":         {"", (*run).switchOver},
-		"begin-switch":   {"N", (*run).beginSwitch}, // the next step comes N into the attempt, whatever is broken
-		"pointed":        {"", (*run).pointed},      // waits until that attempt has decided, and its stops are still to come
-		"divide":         {"", (*run).divide},       // names the waves, which a history without this step has from its start
-		"aim":            {"WAVE", (*run).aim},      // each later switch moves this wave, or one that has to go before it
-		"move":           {"WAVE", (*run).move},     // aims, and switches until the wave has moved
+		"begin-switch":   {"N", (*run).beginSwitch},                // the next step comes N into the attempt, whatever is broken
+		"pointed":        {"", (*run).pointed},                     // waits until that attempt has decided, and its stops are still to come
+		"meddle":         {"MOMENT ACT QUESTION N", (*run).meddle}, // a switch in which somebody acts at the brokers, and questions fail for N
+		"divide":         {"", (*run).divide},                      // names the waves, which a history without this step has from its start
+		"aim":            {"WAVE", (*run).aim},                     // each later switch moves this wave, or one that has to go before it
+		"move":           {"WAVE", (*run).move},                    // aims, and switches until the wave has moved
 		"pause":          {"TOPIC", (*run).pause},
 		"lose":           {"", stirred((*run).lose)},  // the site in use goes dark, and the operator fails over
 		"sever":          {"", stirred((*run).lose)},  // the same, but it is only the link between the sites

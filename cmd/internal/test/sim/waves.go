@@ -18,8 +18,8 @@ const (
 )
 
 const wavesKey = `waves: [{name: ` + readersWave + `, clients: {ids: ["reader-.*", "sharer-.*", auditor]}}, ` +
-	`{name: ` + appWave + `, clients: {ids: [application]}, topics: [` + outputTopic + `]}, ` +
-	`{name: ` + shopWave + `, clients: {ids: [".*-protocol", "heir-.*", probe]}, topics: [` + ordersTopic + `]}]`
+	`{name: ` + appWave + `, clients: {ids: [application]}, topics: [` + outputTopic + `, ` + appWave + `-aside-.*]}, ` +
+	`{name: ` + shopWave + `, clients: {ids: [".*-protocol", "heir-.*", probe]}, topics: [` + ordersTopic + `, ` + shopWave + `-aside-.*]}]`
 
 // waveNames returns the waves and the mirror, in an order in which they can move to the new cluster.
 func waveNames() []string { return []string{readersWave, appWave, shopWave, mirrorName} }

@@ -36,6 +36,8 @@ func (w *weather) step(s plot.Step) (end func(idle bool)) {
 		return func(bool) {}
 	case "switch", "begin-switch", "move", "divide", "detach", "lift":
 		during.fault = false
+	case "meddle":
+		during.fault = s.Args[2] != "none"
 	case "freeze":
 		after = millis(s.Number(1))
 	case "hang":
