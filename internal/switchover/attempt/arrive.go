@@ -67,7 +67,7 @@ type arrival struct {
 
 	// A planned switch has these for its comparisons.
 	foretold  []string                       // see [attempt.foretold]
-	replaced  []string                       // see [leader.replaced]
+	orphans   map[string]bool                // see [leader.orphans]
 	last      ends.Cluster                   // the source's, just before the decision
 	moving    map[string][]*ledger.Partition // by topic, as they were then
 	found     proof.Result

@@ -97,7 +97,7 @@ func (a *arrival) compare(ctx context.Context) (err error) {
 
 // noteMoving keeps the partitions that will take the clients' writes. A forced switch goes without one that failed before its end.
 func (a *arrival) noteMoving(c comparison) {
-	a.moving, a.replaced = map[string][]*ledger.Partition{}, a.s.replaced()
+	a.moving, a.orphans = map[string][]*ledger.Partition{}, a.s.orphans(a.m.Mirror)
 	for name, t := range a.quiet {
 		a.moving[name] = t.parts
 	}
@@ -141,7 +141,7 @@ func (a *arrival) judge(ctx context.Context, c comparison) {
 			*t = a.evidence(t.Name, c, grown)
 		}
 	}
-	for name := range a.moving {
+	for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(a.moving)), maps.Keys(a.orphans)) {
 		if _, listed := c.all.Topics[name]; !listed {
 			e.Topics = append(e.Topics, proof.Topic{Name: name, Gone: true})
 		}
@@ -156,7 +156,7 @@ func (a *arrival) evidence(name string, c comparison, grown map[partkey.Key]int6
 	there := c.all.Topics[name]
 	_, known := a.still.Topics.Topics[name]
 	t := proof.Topic{Name: name, New: !known, Partitions: make([]proof.Partition, len(there.Partitions))}
-	t.Replaced, t.Foretold = slices.Contains(a.replaced, name), slices.Contains(a.foretold, name)
+	t.Replaced, t.Foretold = a.orphans[name], slices.Contains(a.foretold, name)
 	for _, was := range a.moving[name] {
 		p := a.newest(was)
 		if t.Replaced = t.Replaced || !copies(p.Record, there); int(p.Partition) < len(t.Partitions) {

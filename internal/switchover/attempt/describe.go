@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/proof"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
@@ -81,10 +80,8 @@ func (a *arrival) describeLoss() {
 	a.Data += a.rest(parts)
 	a.Facts = a.Data
 	kept := proof.Evidence{Listed: true} // by the mirror, before the source was lost
-	for _, f := range fate.All(a.s.View) {
-		if !f.Again && f.Mirror == a.m.Mirror && fate.Orphan(a.s.View, f.Topic) != nil {
-			kept.Topics = append(kept.Topics, proof.Topic{Name: f.Topic, Gone: true})
-		}
+	for name, again := range a.s.orphans(a.m.Mirror) {
+		kept.Topics = append(kept.Topics, proof.Topic{Name: name, Gone: !again, Replaced: again, Foretold: again})
 	}
 	a.Warnings = slices.Concat(a.Warnings, warnings(proof.Judge(kept)))
 }

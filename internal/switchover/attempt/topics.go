@@ -85,18 +85,19 @@ func (a *arrival) echoes(ctx context.Context, all *ask.Picture) (map[string]bool
 	return echoes, nil
 }
 
-// replaced returns the topics that the source has deleted and created again by the ledger, which needs no topic ids for that. After the
-// decision it can't tell any more.
-func (s *leader) replaced() (topics []string) {
+// orphans returns a mirror's topics that the source has deleted, by the ledger, and whether each was created again. That needs no topic
+// ids, and covers a copy that has not begun. After the decision the ledger can't tell any more.
+func (s *leader) orphans(mirror string) (again map[string]bool) {
+	again = map[string]bool{}
 	for _, f := range fate.All(s.View) {
-		if f.Again && fate.Orphan(s.View, f.Topic) != nil {
-			topics = append(topics, f.Topic)
+		if fate.Orphan(s.View, f.Topic) != nil && fate.CopyOf(s.View, f.Topic).Mirror == mirror {
+			again[f.Topic] = f.Again
 		}
 	}
-	return topics
+	return again
 }
 
-// foretold returns those of which the gates have warned the operator.
+// foretold returns the topics that were created again, as far as the gates have warned the operator of that.
 func (a *attempt) foretold() (topics []string) {
 	a.note(func(r *switchover.Report) {
 		for _, g := range r.Check.Gates {

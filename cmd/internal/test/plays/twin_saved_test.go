@@ -28,6 +28,8 @@ func faultsOfARelease() (histories []string) {
 // Each of these histories has found a fault. They are kept as text, because a seed changes its meaning with the generator.
 func savedTwinHistories() []string {
 	return []string{
+		// A deleted topic whose copy had not begun was back, and the report did not name it.
+		"peer: create alpha 1; mend; reset readers beta 0 9; delete alpha; switch",
 		// The gate advised a start that was refused.
 		"peer: create alpha 1; settle; stop alpha; switch",
 		// The peer took an empty topic over when its stopped copy was deleted.
