@@ -65,6 +65,9 @@ func (x *exchange) Homes() (waves.Homes, epoch.Side) { return x.s.homes(), x.s.r
 // Joined implements [guard.Housed].
 func (x *exchange) Joined(group string) bool { return x.s.joined(group) }
 
+// Written implements [guard.Housed].
+func (x *exchange) Written() *guard.Written { return &x.s.visit.watch.written }
+
 // Aside implements [guard.Housed].
 func (x *exchange) Aside(work func(context.Context), then func()) {
 	if !x.s.p.background(func(ctx context.Context) {

@@ -29,6 +29,8 @@ type watch struct {
 	// shares has the topics of the share session. It is nil until the client has named them all.
 	shares map[[16]byte]bool
 
+	written guard.Written
+
 	period time.Time // when the sample began
 	sample []requestShape
 }
@@ -141,8 +143,11 @@ func (s *session) renewFacts() {
 // looksInto reports whether a request must be buffered for lookInto.
 func (s *session) looksInto(h requestHead) bool {
 	r, w := s.rules(), &s.visit.watch
-	if r == nil || h.key == protocol.KeyProduce {
+	if r == nil {
 		return false
+	}
+	if h.key == protocol.KeyProduce { // it may have to wait for its topic's home
+		return r.Homes != nil && s.route.side == epoch.SideDestination
 	}
 	closed := s.route.side == epoch.SideSource && len(r.Topics)+len(r.Groups) > 0
 	switch {
@@ -173,6 +178,10 @@ func (w *watch) samples(h requestHead, now time.Time) bool {
 func (s *session) lookInto(x *exchange, h requestHead) {
 	r, w := s.rules(), &s.visit.watch
 	if r == nil || !h.looked {
+		return
+	}
+	if h.key == protocol.KeyProduce {
+		x.guarded = s.req.produce.Homeless
 		return
 	}
 	if w.samples(h, s.active) {

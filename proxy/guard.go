@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/guard"
@@ -90,6 +91,9 @@ func (s *session) watchBuffered(x *exchange) error {
 	head, err := x.produceHead()
 	if err == nil && head.acks == 0 {
 		p.Heard = s.hearsAcks0()
+	}
+	if h := s.homes(); h != nil && s.route.side == epoch.SideDestination {
+		p.Homes, p.Written = h, &s.visit.watch.written
 	}
 	s.brief(p)
 	if err := p.Feed(x.frame); err != nil {

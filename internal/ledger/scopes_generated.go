@@ -5,7 +5,7 @@ package ledger
 // Scope returns the scope with which the note's subject is declared.
 func (n *Note) Scope() Scope {
 	switch n.Subject {
-	case "begin", "begin-there", "detached", "groups-sync", "late-gained", "source-configs", "topic-id":
+	case "begin", "begin-there", "detached", "groups-sync", "late-gained", "source-configs", "topic-id", "wave-unwritten":
 		return PerTopic
 	case "fill", "groups", "groups-copies", "late", "late-appended", "producers", "producers-saved", "rewrite-first", "rewritten", "trim":
 		return PerPartition
@@ -29,6 +29,8 @@ func (n *Note) Scope() Scope {
 	switch {
 	case n.matches("wave-topic.*"):
 		return PerMirror
+	case n.matches("wave-claim.*"):
+		return PerTask
 	case n.matches("uses-new.*"):
 		return PerInstance
 	case n.matches("txn-taking.*"):

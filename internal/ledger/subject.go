@@ -22,7 +22,7 @@ const (
 	AfterTopic                // Its id begins with a topic, which it outlives. Its writer removes it.
 	PerMirror                 // Its id names a mirror. It stays until its writer replaces or removes it.
 	PerInstance               // It belongs to an instance, and is removed when that has ended.
-	PerTask                   // It belongs to a stop, a drill or a deletion, and is removed when that is long over.
+	PerTask                   // It belongs to a stop, a drill, a creation or a deletion, and is removed when that is long over.
 	PerCluster                // There is only one, and it stays.
 	PerLedger                 // It describes the ledger's own topic, so no import or move takes it along as it is.
 )

@@ -17,6 +17,8 @@ const (
 	ReportLife = 5 * time.Second
 	// FrontReturns is how long instances must run without a front that has left the ledger before it counts as gone (W38).
 	FrontReturns = 30 * time.Second
+	// ClaimLife is how long a claim keeps the other cluster from a new topic's name. By then the brokers show the topic, or never will.
+	ClaimLife = 2 * time.Minute
 )
 
 // These let a front do without a ledger.

@@ -20,6 +20,7 @@ func TestEachDurationLeavesRoomForThoseThatItRestsOn(t *testing.T) {
 		"a front that starts again at once finds its cluster in use":          {2*ServedEvery + Lease, InUseFor},
 		"a proof outlasts a restart that waits for the ledger":                {2*ProofRenewal + Lease, ProofLife},
 		"a front that restarts is registered before it counts as gone":        {2 * Lease, FrontReturns},
+		"a creation that was passed on under a claim lands before that ends":  {2 * LateWrite, ClaimLife},
 		"an idle ledger doesn't look unheard":                                 {2 * fetchWait, UnheardAfter},
 		"a lift counts as possible before the other site can go on by itself": {UnheardAfter, StalledAfter},
 		"go_on comes before any write is refused":                             {StalledAfter, StandsAfter},

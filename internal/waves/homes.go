@@ -30,6 +30,8 @@ func (h Home) Away(side epoch.Side) bool { return h.Elsewhere(side) || h.Mirror 
 
 // Homes answers for one front. Only the methods with a context may block.
 type Homes interface {
+	// Name returns that of a topic in the ledger, or "".
+	Name(id [16]byte) string
 	// Topic takes a name or an id.
 	Topic(name string, id [16]byte) Home
 	// Group is not sure of a group that only the source can tell about.
@@ -38,11 +40,13 @@ type Homes interface {
 	Find(ctx context.Context, groups []string) (map[string]Home, error)
 	// Anchors returns a moved topic for each of some groups that has offsets in one on the source.
 	Anchors(ctx context.Context, groups []string) (map[string]string, error)
-	// Birthplace says where a topic of some name would live. It is not sure of one that the front's wave may adopt.
+	// Birthplace says where a topic of some name would live. It is not sure of one that its creator must claim.
 	Birthplace(name string) (_ Home, sure bool)
-	// Adopt gives such topics to that wave, and returns those that the source has already. With unasked, it does so only if the
-	// destination creates the topics that clients merely name.
-	Adopt(ctx context.Context, topics []string, unasked bool) (exist []string, _ error)
+	// Homeless reports whether a write on the destination must claim its topic first.
+	Homeless(name string) bool
+	// Claim tries to give such topics their home on a side, and returns where each lives. Its error is about those that it leaves out.
+	// unasked says that the client has merely named them. The destination may then create them, but they get no home by that.
+	Claim(ctx context.Context, side epoch.Side, topics []string, unasked bool) (map[string]Home, error)
 	// Ask sends a request to a cluster, with Lockstep's own login.
 	Ask(ctx context.Context, side epoch.Side, req kmsg.Request) (kmsg.Response, error)
 }

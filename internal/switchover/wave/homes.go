@@ -2,18 +2,13 @@ package wave
 
 import (
 	"context"
-	"fmt"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
-	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/regroup"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
@@ -39,13 +34,20 @@ func (h homes) of(mirror string) waves.Home {
 	return waves.HomeOf(mirror, h.s.Where(mirror))
 }
 
+// Name implements [waves.Homes].
+func (h homes) Name(id [16]byte) string {
+	name, known := h.s.View.TopicByAlias(id)
+	if !known {
+		name, _ = h.s.View.TopicByID(id)
+	}
+	return name
+}
+
 // Topic goes by the ledger, and for a topic that it lacks by the wave that names it.
 func (h homes) Topic(name string, id [16]byte) waves.Home {
-	view, known := h.s.View, name != ""
-	if !known {
-		if name, known = view.TopicByAlias(id); !known {
-			name, known = view.TopicByID(id)
-		}
+	view := h.s.View
+	if name == "" {
+		name = h.Name(id)
 	}
 	switch p, sel := view.Partition(name, 0), h.s.Selection(h.mirror); {
 	case p != nil && p.Record != nil:
@@ -56,7 +58,7 @@ func (h homes) Topic(name string, id [16]byte) waves.Home {
 			return waves.Home{}
 		}
 		return home
-	case known && sel != nil && h.s.IsWave(sel.OfTopic(name)) && h.s.selects(sel.OfTopic(name), name):
+	case name != "" && sel != nil && h.s.IsWave(sel.OfTopic(name)) && h.s.selects(sel.OfTopic(name), name):
 		return h.of(sel.OfTopic(name))
 	}
 	return waves.Home{}
@@ -117,63 +119,6 @@ func (h homes) Anchors(ctx context.Context, groups []string) (map[string]string,
 	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
 	return regroup.AnyTopic(ctx, m.Source, groups, func(topic string) bool { return h.Topic(topic, [16]byte{}).Away(epoch.SideSource) })
-}
-
-// Birthplace gives a topic that no wave names to the wave of its creator, who mostly is its writer. A wave that only reads gets
-// none, because a console creates topics for others. Nor does one with a peer, which would not hear of it.
-func (h homes) Birthplace(name string) (_ waves.Home, sure bool) {
-	s, sel := h.s, h.s.Selection(h.mirror)
-	if sel == nil || s.View.Topic(name) || sel.OfTopic(name) != sel.Mirror() || !s.selects(sel.Mirror(), name) {
-		return h.Topic(name, [16]byte{}), true
-	}
-	m := s.Mirrors()[h.mirror]
-	adopts := sel.Writes(h.mirror) && !s.Stays(h.mirror) && s.Stays(sel.Mirror()) && m != nil && m.Peer == nil
-	return h.of(sel.Mirror()), !adopts
-}
-
-// Adopt stores the notes before the topics are created, so that no client can create them on the source too.
-func (h homes) Adopt(ctx context.Context, topics []string, unasked bool) (exist []string, _ error) {
-	m, err := h.s.Mirror(h.mirror)
-	if err != nil {
-		return nil, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
-	defer cancel()
-	there, err := ask.Topics(ctx, m.Source, topics...)
-	if err == nil {
-		err = there.Unsure()
-	}
-	if err != nil {
-		return nil, fmt.Errorf("the source does not say whether it has the topic: %w", err)
-	}
-	var notes []*ledger.Note
-	for _, topic := range topics {
-		if there.Topic(topic).Err == nil {
-			exist = append(exist, topic)
-		} else {
-			notes = append(notes, wavenote.Adopt(h.mirror, topic))
-		}
-	}
-	if len(notes) == 0 || unasked && !createsUnasked(ctx, m.Destination) {
-		return exist, nil
-	}
-	defer h.s.SetRules()
-	return exist, h.s.Writer.PutNotes(ctx, notes...)
-}
-
-// createsUnasked is true unless a cluster says that it creates no topic for a Metadata request.
-func createsUnasked(ctx context.Context, cl *kgo.Client) bool {
-	p, err := ask.Topics(ctx, cl)
-	if err != nil || len(p.Brokers) == 0 {
-		return true
-	}
-	configs, _ := ask.BrokerConfigs(ctx, cl, p.Brokers[0].NodeID)
-	for _, c := range configs {
-		if c.Values["auto.create.topics.enable"] == "false" {
-			return false
-		}
-	}
-	return true
 }
 
 // Ask implements [waves.Homes].

@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
@@ -35,8 +36,9 @@ type Service struct {
 	watching atomic.Bool
 	told     atomic.Pointer[told]
 
-	mu     sync.Mutex
-	asleep map[string]sleepers
+	mu       sync.Mutex
+	asleep   map[string]sleepers
+	outcomes map[outcome]time.Time
 }
 
 // New returns a service for each half that the pair has. They do nothing until Run.
@@ -46,7 +48,7 @@ func New(p *switchover.Pair, o Options) [2]*Service {
 		if h == nil {
 			continue
 		}
-		s := &Service{Half: h, halves: &halves, asleep: map[string]sleepers{}}
+		s := &Service{Half: h, halves: &halves, asleep: map[string]sleepers{}, outcomes: map[outcome]time.Time{}}
 		if h.Cluster == sites.Second {
 			s.o = o
 		}

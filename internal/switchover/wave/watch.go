@@ -98,6 +98,7 @@ type watcher struct {
 	s       *Service
 	earlier wavenote.Seen // without its uses, which are in the table
 	noted   time.Time
+	claims  map[string]time.Time // when it first saw each
 }
 
 func (w *watcher) run(ctx context.Context) {
@@ -113,6 +114,9 @@ func (w *watcher) run(ctx context.Context) {
 		}
 		if err := s.putBack(try); err != nil && ctx.Err() == nil {
 			s.Logger.Warn("a wave that has left the file stays in the ledger for now", "err", err)
+		}
+		if err := w.endClaims(try); err != nil && ctx.Err() == nil {
+			s.Logger.Warn("old claims to the names of new topics stay in the ledger for now", "err", err)
 		}
 		cancel()
 	}

@@ -151,6 +151,9 @@ func (s *Syncer) notePoints(ctx context.Context, l *Snapshot, names []string) er
 // placeBeginning has the ledger say where a topic's logs begin, before a partition is cut or copied.
 func (s *Syncer) placeBeginning(ctx context.Context, t *Topic, began bool) error {
 	name, view := t.Source.Topic, s.local.View
+	if err := s.awaitHome(ctx, t); err != nil {
+		return err
+	}
 	if !began && len(t.taken) == 0 && s.begin.err != nil && s.mayBeginLate(name, t.Configs) {
 		return s.begin.err
 	}

@@ -15,6 +15,7 @@ import (
 // takes another id for another topic. With all set it gets the source's too, at a
 // time when no partition is open for writes. So does a topic whose clients a switch
 // has taken to the source, because they may know a newer topic of that name there.
+// One that a reader has only named counts as new, because its writers will move here.
 func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error {
 	view, name, want := s.local.View, t.Source.Topic, ledger.ID(t.Source.ID)
 	if c := view.Clients(s.o.Name); c.Attempt > 0 && !c.Here {
@@ -36,7 +37,7 @@ func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error 
 		}
 		s.log.Warn("an instance of an earlier version is running, so clients will see the destination's own topic id: after the upgrade, set topics.source_ids to all", "topic", name)
 		want = ledger.ID{}
-	case !began && t.taken != nil:
+	case !began && t.taken != nil && (len(t.taken) > 0 || !s.unwritten(name)):
 		want = ledger.ID{}
 	}
 	if want == noted || began && noted.IsZero() && want == view.TopicIDs(name).Own {

@@ -69,7 +69,7 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 		return refuse(fault.Loop, "a front sends its clients to this cluster: it is an ordinary topic here")
 	}
 	if n, m := len(t.Source.Partitions), len(have.Partitions); m > n {
-		return partitionCount(name, m, n)
+		return s.makeWay(ctx, have, partitionCount(name, m, n))
 	}
 	full, records, err := s.holding(ctx, name)
 	if err != nil {

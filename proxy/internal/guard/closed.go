@@ -156,7 +156,7 @@ func refuseShareFetch(x Exchange, q *kmsg.ShareFetchRequest) (refused bool) {
 		first, answer.TopicID = cmp.Or(first, no), t.TopicID
 		for _, p := range t.Partitions {
 			a := kmsg.NewShareFetchResponseTopicPartition()
-			a.Partition, a.ErrorCode, a.ErrorMessage, a.Records = p.Partition, no.code, new(no.message()), []byte{}
+			a.Partition, a.ErrorCode, a.ErrorMessage, a.Records = p.Partition, no.code, no.message(), []byte{}
 			answer.Partitions = append(answer.Partitions, a)
 		}
 		own.Topics = append(own.Topics, answer)

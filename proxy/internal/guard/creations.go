@@ -2,6 +2,7 @@ package guard
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -10,6 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
@@ -20,7 +22,7 @@ func createsNone(x Exchange, q *kmsg.MetadataRequest) {
 	look := kmsg.NewPtrMetadataRequest()
 	look.Version, look.AllowAutoTopicCreation = max(q.Version, createsOnRequest), false
 	for _, t := range q.Topics {
-		if t.Topic != nil && (ledger.OwnTopic(*t.Topic) || far.bornAfar(*t.Topic)) {
+		if t.Topic != nil && (ledger.OwnTopic(*t.Topic) || far.mayLiveAfar(*t.Topic)) {
 			look.Topics = append(look.Topics, kmsg.MetadataRequestTopic{Topic: t.Topic})
 		}
 	}
@@ -36,10 +38,11 @@ func createsNone(x Exchange, q *kmsg.MetadataRequest) {
 				create.Topics = append(create.Topics, kmsg.CreateTopicsRequestTopic{Topic: *t.Topic, NumPartitions: 1, ReplicationFactor: -1})
 			}
 		}
-		_, create.Version, _ = x.UpstreamVersion(create.Key())
+		_, newest, _ := x.UpstreamVersion(create.Key())
+		create.Version = min(newest, create.MaxVersion())
 		far.claim(create, true, func() {
 			(&sifter{topic: func(name string, _ [16]byte) *refusal {
-				if absent[name] && (ledger.OwnTopic(name) || far.bornAfar(name)) {
+				if absent[name] && (ledger.OwnTopic(name) || far.mayLiveAfar(name)) {
 					return &refusal{code: kerr.UnknownTopicOrPartition.Code} // a reader may have asked, so that is worth no warning
 				}
 				return nil
@@ -48,53 +51,77 @@ func createsNone(x Exchange, q *kmsg.MetadataRequest) {
 	})
 }
 
-// bornAfar reports whether a topic without a copy is to live on the other cluster, unless the connection's wave adopts it.
-func (l *located) bornAfar(name string) bool {
+// mayLiveAfar reports whether a topic without a copy is to live on the other cluster, or has yet to be claimed.
+func (l *located) mayLiveAfar(name string) bool {
 	if l == nil {
 		return false
 	}
-	home, _ := l.homes.Birthplace(name)
-	return home.Away(l.side) && !home.Copied
+	if no, claimed := l.topics[name]; claimed {
+		return no != nil
+	}
+	home, sure := l.homes.Birthplace(name)
+	return !sure || home.Away(l.side) && !home.Copied
 }
 
-// claim has the connection's wave adopt the topics that it may, and then calls then. The broker validates the creation first, so
-// only a client with the right to create a topic decides where it lives.
+// claim claims the topics that need it, and then calls then. The broker validates the creation first, so only a client with the
+// right to create a topic decides where it lives.
 func (l *located) claim(q *kmsg.CreateTopicsRequest, unasked bool, then func()) {
+	if l == nil {
+		then()
+		return
+	}
+	l.validation = q.ValidateOnly
 	try := *q
-	try.ValidateOnly, try.Topics = true, slices.DeleteFunc(slices.Clone(q.Topics), func(t kmsg.CreateTopicsRequestTopic) bool {
-		if l == nil {
-			return true
-		}
+	try.Version, try.ValidateOnly = max(q.Version, validates), true
+	try.Topics = slices.DeleteFunc(slices.Clone(q.Topics), func(t kmsg.CreateTopicsRequestTopic) bool {
 		_, sure := l.homes.Birthplace(t.Topic)
 		return sure
 	})
-	if len(try.Topics) == 0 || q.ValidateOnly || q.Version < validates {
+	if len(try.Topics) == 0 || q.ValidateOnly {
 		then()
 		return
 	}
 	virtual.Ask(l, &try, func(r *kmsg.CreateTopicsResponse) {
-		var valid, exist []string
+		var valid []string
 		for _, t := range r.Topics {
-			if l.topics[t.Topic] = nil; t.ErrorCode == 0 { // the broker refuses the others again
+			switch {
+			case unasked && (t.ErrorCode == kerr.TopicAuthorizationFailed.Code || t.ErrorCode == kerr.InvalidTopicException.Code):
+				l.topics[t.Topic] = nil // the broker refuses that again, in the words of Metadata
+			case unasked, t.ErrorCode == 0: // on demand, a broker takes its own defaults, and need not be the controller
 				valid = append(valid, t.Topic)
+			default: // a second try could succeed, and would have no claim
+				l.topics[t.Topic] = likeBroker(t.ErrorCode, t.ErrorMessage)
 			}
 		}
-		if len(valid) == 0 {
-			then()
-			return
-		}
-		var err error
-		l.Aside(func(ctx context.Context) { exist, err = l.homes.Adopt(ctx, valid, unasked) }, func() {
-			for _, name := range valid {
-				if slices.Contains(exist, name) {
-					l.topics[name] = &refusal{code: kerr.TopicAlreadyExists.Code, why: fmt.Sprintf("the topic %q exists on the source, and is about to be mirrored", name)}
-				} else if err != nil {
-					l.topics[name] = &refusal{code: kerr.RequestTimedOut.Code, why: fmt.Sprintf("the topic %q can't be given a home now: %v", name, err)}
-				}
-			}
-			then()
-		})
+		l.settle(valid, unasked, then)
 	})
+}
+
+// settle enters the outcome of a claim in l.topics, and then calls then.
+func (l *located) settle(topics []string, unasked bool, then func()) {
+	if len(topics) == 0 {
+		then()
+		return
+	}
+	var homes map[string]waves.Home
+	var err error
+	l.Aside(func(ctx context.Context) { homes, err = l.homes.Claim(ctx, l.side, topics, unasked) }, func() {
+		for _, name := range topics {
+			switch home, decided := homes[name]; {
+			case !decided:
+				l.topics[name] = undecided(name, err)
+			case home.Elsewhere(l.side) && (unasked || l.Header().Key == kmsg.CreateTopics.Int16() && l.side == epoch.SideDestination):
+				l.topics[name] = &refusal{code: kerr.TopicAlreadyExists.Code, why: fmt.Sprintf("the topic %q exists on the %v, and is about to be mirrored", name, home.Side)}
+			default:
+				l.topics[name] = l.ofHome(home, "topic", name)
+			}
+		}
+		then()
+	})
+}
+
+func undecided(topic string, why error) *refusal {
+	return &refusal{code: kerr.RequestTimedOut.Code, why: fmt.Sprintf("the topic %q can't be given a home now: %v", topic, why)}
 }
 
 // validates is the first version of CreateTopics that can leave it at a validation.
@@ -109,8 +136,11 @@ func (l *located) creation(name string) *refusal {
 	if home.Copied && l.side == epoch.SideDestination { // many applications create their topics at each start, and expect to hear that they exist
 		return nil
 	}
-	if !sure && l.Header().Version >= validates { // it is only a validation
+	switch {
+	case sure:
+		return l.ofHome(home, "topic", name)
+	case l.validation:
 		return nil
 	}
-	return l.ofHome(home, "topic", name)
+	return undecided(name, errors.New("a wave has just been switched"))
 }

@@ -7,7 +7,9 @@
 //   - produce.go does the same for a Produce while it streams.
 //   - ids.go knows the topics' ids.
 //   - closed.go refuses in the same way what has left a front's source with another mirror.
-//   - homes.go refuses an administrator's change of what lives on the other cluster, and creations.go gives a new topic its home.
+//   - homes.go refuses an administrator's change of what lives on the other cluster.
+//   - creations.go gives a new topic its home, and writes.go does so at a moved client's first write.
+//   - rights.go asks the broker what the client may do.
 //   - questions.go answers truly about what lives there, or refuses.
 package guard
 
@@ -104,6 +106,10 @@ type Exchange interface {
 // Handle refuses the parts of a request that would change something of Lockstep's, and admits the rest.
 func Handle(x Exchange) {
 	hdr := x.Header()
+	if housed, ok := x.(Housed); ok && hdr.Key == protocol.KeyProduce {
+		houseWrites(housed)
+		return
+	}
 	body, req := x.Frame()[hdr.HeaderLen:], kmsg.RequestForKey(hdr.Key)
 	api, _ := protocol.LookupAPI(hdr.Key)
 	if most := api.MaxHandled(len(body)); len(body) > most {
@@ -137,7 +143,9 @@ func dispatch(x Exchange, req kmsg.Request) {
 		deletesNone(x, q)
 	case *kmsg.AddPartitionsToTxnRequest:
 		// Producers abort after this error, and take any that Kafka doesn't give here for fatal.
-		decide(x, q, func(name string, _ [16]byte) *refusal { return ofTopic(name).as(kerr.TopicAuthorizationFailed) })
+		far.claimByTransaction(q, func() {
+			decide(x, q, func(name string, _ [16]byte) *refusal { return ofTopic(name).as(kerr.TopicAuthorizationFailed) })
+		})
 	default:
 		decide(x, q, func(name string, _ [16]byte) *refusal { return ofTopic(name) })
 	}

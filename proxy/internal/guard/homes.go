@@ -26,6 +26,8 @@ type Housed interface {
 	Homes() (_ waves.Homes, side epoch.Side)
 	// Joined reports whether the connection has been let into a group before.
 	Joined(group string) bool
+	// Written returns the connection's memory of topic ids.
+	Written() *Written
 	// Aside runs work off the event loop, and then calls then on it.
 	Aside(work func(context.Context), then func())
 	// RefusedFromAfar hears why a request was refused.
@@ -46,6 +48,8 @@ type located struct {
 	asks   bool // the request changes nothing
 	groups map[string]*refusal
 	topics map[string]*refusal // those that it has tried to claim
+
+	validation bool // it is a CreateTopics that creates nothing
 }
 
 // locate calls then with an exchange that knows what the request may not change, or not ask about.
@@ -157,7 +161,7 @@ func (l *located) ofHome(home waves.Home, kind, name string) *refusal {
 }
 
 func (l *located) said(no *refusal) *refusal {
-	if no != nil {
+	if no != nil && !no.plain {
 		l.RefusedFromAfar(no.why)
 	}
 	return no
@@ -170,7 +174,7 @@ func (l *located) topic(name string, id [16]byte) *refusal {
 	case l.Header().Key == kmsg.CreateTopics.Int16():
 		return l.said(l.creation(name))
 	}
-	no := l.said(l.ofHome(l.homes.Topic(name, id), "topic", cmp.Or(name, fmt.Sprintf("%x", id))))
+	no := l.said(cmp.Or(l.topics[name], l.ofHome(l.homes.Topic(name, id), "topic", cmp.Or(name, fmt.Sprintf("%x", id)))))
 	if l.Header().Key == protocol.KeyAddPartitionsToTxn { // its marker would be written into the copy
 		return no.as(unlessPassing(no, kerr.ConcurrentTransactions))
 	}

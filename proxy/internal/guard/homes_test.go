@@ -49,6 +49,7 @@ func (f *movedFront) Header() protocol.RequestHeader {
 }
 func (f *movedFront) Frame() []byte                   { return f.req.AppendTo(nil) }
 func (*movedFront) Closed() *waves.Rules              { return nil }
+func (*movedFront) Written() *Written                 { return new(Written) }
 func (*movedFront) Release([]byte)                    {}
 func (*movedFront) Joined(string) bool                { return false }
 func (f *movedFront) Admit(body []byte, _ moved.Edit) { f.admitted, f.changed = true, body != nil }
@@ -94,12 +95,20 @@ func (s sourceOf) Birthplace(name string) (waves.Home, bool) {
 	return s.Topic(name, [16]byte{}), true
 }
 
-func (s sourceOf) Adopt(_ context.Context, topics []string, _ bool) (exist []string, _ error) {
-	if topics[0] == "unnamed-there" || s.down != nil {
-		return slices.DeleteFunc(topics, func(t string) bool { return t != "unnamed-there" }), s.down
+func (sourceOf) Name([16]byte) string { return "" }
+
+func (sourceOf) Homeless(name string) bool { return strings.HasPrefix(name, "unnamed") }
+
+func (s sourceOf) Claim(_ context.Context, side epoch.Side, topics []string, _ bool) (map[string]waves.Home, error) {
+	switch {
+	case s.down != nil:
+		return nil, s.down
+	case topics[0] == "unnamed-there":
+		side = side.Other()
+	default:
+		s.adopted = topics
 	}
-	s.adopted = topics
-	return nil, nil
+	return map[string]waves.Home{topics[0]: {Mirror: "m", Side: side}}, nil
 }
 
 func (s sourceOf) Ask(_ context.Context, _ epoch.Side, req kmsg.Request) (kmsg.Response, error) {
@@ -284,7 +293,7 @@ func TestListsAndConfigsAreTrueWhileWavesAreApart(t *testing.T) {
 	}
 }
 
-func TestAWaveAdoptsWhatItsClientMayCreate(t *testing.T) {
+func TestAClientClaimsOnlyWhatItMayCreate(t *testing.T) {
 	broker := func(req kmsg.Request) kmsg.Response {
 		if q, ok := req.(*kmsg.MetadataRequest); ok {
 			return &kmsg.MetadataResponse{Topics: []kmsg.MetadataResponseTopic{{Topic: q.Topics[0].Topic, ErrorCode: kerr.UnknownTopicOrPartition.Code}}}
@@ -297,7 +306,7 @@ func TestAWaveAdoptsWhatItsClientMayCreate(t *testing.T) {
 		}
 		return &kmsg.CreateTopicsResponse{Topics: []kmsg.CreateTopicsResponseTopic{a}}
 	}
-	for name, want := range map[string]int16{"unnamed": 0, "unnamed-denied": 0, "unnamed-there": kerr.TopicAlreadyExists.Code, "named": kerr.PolicyViolation.Code} {
+	for name, want := range map[string]int16{"unnamed": 0, "unnamed-denied": kerr.TopicAuthorizationFailed.Code, "unnamed-there": kerr.TopicAlreadyExists.Code, "named": kerr.PolicyViolation.Code} {
 		f := &movedFront{req: &kmsg.CreateTopicsRequest{Version: 5, Topics: []kmsg.CreateTopicsRequestTopic{{Topic: name}}}, side: epoch.SideDestination, broker: broker}
 		require.Equal(t, want, f.code(t), name)
 		require.Equal(t, name == "unnamed", len(f.adopted) > 0, name)
@@ -305,7 +314,7 @@ func TestAWaveAdoptsWhatItsClientMayCreate(t *testing.T) {
 		f = &movedFront{req: &kmsg.MetadataRequest{Version: 9, AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}}, side: epoch.SideDestination, broker: broker}
 		Handle(f)
 		require.Equal(t, name == "unnamed", len(f.adopted) > 0, name)
-		require.Equal(t, name != "unnamed", f.changed, "%s is taken out of the request", name)
+		require.Equal(t, name == "named" || name == "unnamed-there", f.changed, "%s is taken out of the request", name)
 	}
 }
 

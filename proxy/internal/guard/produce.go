@@ -27,6 +27,12 @@ type Produce struct {
 	Heard func(byID bool, topic []byte)
 	// News is what this request names, and the door does not know.
 	News []waves.Fact
+	// Homes and Written are set for one request of a moved client. Homeless then says that it needs [Handle].
+	Homes    waves.Homes
+	Written  *Written
+	Homeless bool
+
+	further func(byID bool, topic []byte) *refusal // judges what is not refused otherwise; it may be nil
 
 	admitted []byte       // the last topic that the door has known, which most requests repeat
 	under    *waves.Rules // what was closed then
@@ -111,6 +117,7 @@ func (p *Produce) Begin(version int16, ids *IDs, skip int) {
 	p.ids, p.version, p.field, p.skip = ids, version, atClientID, skip
 	p.number, p.digits, p.entries = 0, 0, 0
 	p.whole, p.current, p.refused, p.Heard, p.News = nil, nil, nil, nil, nil
+	p.Homes, p.Homeless = nil, false
 }
 
 // Feed takes the next bytes of the request, and may change them. After an error they must not reach the broker.
@@ -293,7 +300,13 @@ func (p *Produce) judge(text []byte, last *byte) {
 	if p.current == nil && p.Door != nil && (p.under != p.Closed || string(p.admitted) != string(text)) {
 		p.current = p.atDoor(byID, text)
 	}
+	if p.current == nil && p.further != nil {
+		p.current = p.further(byID, text)
+	}
 	if p.current == nil {
+		if p.Homes != nil && p.Written.NeedsHome(p.Homes, byID, text) {
+			p.Homeless = true
+		}
 		if p.Writer != nil {
 			p.Writer.Writes(text)
 		}
@@ -339,7 +352,7 @@ func answerProduce(version int16, refused []refusedTopic) moved.Edit {
 			out, message := kmsg.ProduceResponseTopic{Topic: t.asked.name, TopicID: t.asked.id}, t.no.message()
 			for _, partition := range t.partitions {
 				o := kmsg.NewProduceResponseTopicPartition()
-				o.Partition, o.BaseOffset, o.ErrorCode, o.ErrorMessage = partition, -1, t.no.code, &message
+				o.Partition, o.BaseOffset, o.ErrorCode, o.ErrorMessage = partition, -1, t.no.code, message
 				out.Partitions = append(out.Partitions, o)
 			}
 			a.Topics = append(a.Topics, out)

@@ -14,20 +14,31 @@ import (
 
 // refusal is the answer to a part of a request. A nil refusal admits it.
 type refusal struct {
-	code int16
-	what string // as in `the topic "__lockstep_ledger"`; empty if the refusal is worth no warning
-	why  string // the whole message, unless the thing is Lockstep's own
+	code  int16
+	what  string // as in `the topic "__lockstep_ledger"`; empty if the refusal is worth no warning
+	why   string // the whole message, unless the thing is Lockstep's own
+	plain bool   // the broker would answer the same, and why is its message
 }
 
-func (r *refusal) message() string {
-	return cmp.Or(r.why, r.what+" is Lockstep's own, and clients of its listeners can only read it; an administrator can change it at the brokers")
+// likeBroker returns the refusal that the broker has given, or would give. Its message may be nil.
+func likeBroker(code int16, message *string) *refusal {
+	return &refusal{code: code, why: *cmp.Or(message, new("")), plain: true}
+}
+
+func (r *refusal) message() *string {
+	if r.plain && r.why == "" {
+		return nil
+	}
+	return new(cmp.Or(r.why, r.what+" is Lockstep's own, and clients of its listeners can only read it; an administrator can change it at the brokers"))
 }
 
 func (r *refusal) as(err *kerr.Error) *refusal {
-	if r == nil {
-		return nil
+	if r == nil || r.plain {
+		return r
 	}
-	return &refusal{err.Code, r.what, r.why}
+	other := *r
+	other.code = err.Code
+	return &other
 }
 
 func refuseIf(own bool, err *kerr.Error, kind, name string) *refusal {

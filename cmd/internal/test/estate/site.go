@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
@@ -35,6 +36,7 @@ type Options struct {
 	Shape   world.Shape
 	Topics  []string // each gets two partitions
 	Mirrors []Mirror
+	Fake    []kfake.Opt // for both clusters
 }
 
 // Start returns a site whose two instances are ready. At two sites, the second runs next to the source. A peer is a third.
@@ -45,7 +47,7 @@ func Start(w *world.World, o Options) *Site {
 		world.WithPeer: {{"peer"}, {"front-0", "front-1"}},
 		world.TwoSites: {{"front-1"}, {"front-0"}},
 	}
-	in := w.Install(world.Plan{Shape: o.Shape, Instances: instances[o.Shape], Brokers: 2, Balanced: true, Mirrors: o.Mirrors})
+	in := w.Install(world.Plan{Shape: o.Shape, Instances: instances[o.Shape], Brokers: 2, Balanced: true, Mirrors: o.Mirrors, Fake: o.Fake})
 	s := &Site{World: w, Installation: in, Source: in.Sites[0].Cluster, Destination: in.Sites[1].Cluster, instances: make([]*world.Instance, len(in.Nodes()))}
 	for _, topic := range o.Topics {
 		require.NoError(w, s.Source.CreateTopic(topic, 2, nil))

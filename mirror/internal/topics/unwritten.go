@@ -1,0 +1,72 @@
+package topics
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
+)
+
+// A moved wave's reader may name a topic before its writer creates it on the source. The brokers here have then made an empty one
+// with their defaults, which must decide nothing about the copy.
+
+// unwritten reports whether a topic here was made in that way. No front lets a write into it while the source has the name.
+func (s *Syncer) unwritten(topic string) bool {
+	view := s.local.View
+	return wavenote.UnwrittenNote.Find(view, topic) != nil && !view.Topic(topic) && !view.Clients(s.o.Name).Here
+}
+
+// neverWritten reports whether each log of a topic ends at 0.
+func neverWritten(ctx context.Context, cl *kgo.Client, t *kadm.TopicDetail) (bool, error) {
+	ends, _ := ask.Offsets(ctx, cl, logread.HighWatermark, t.Topic) // each partition has its own error
+	for p := range t.Partitions {
+		if end := ends.Of(t.Topic, p); end.Err != nil || end.Offset != 0 {
+			return false, end.Err
+		}
+	}
+	return true, nil
+}
+
+// awaitHome keeps the mirror of the other direction from copying such a topic. Its clients, who have stayed here, could not write the copy.
+func (s *Syncer) awaitHome(ctx context.Context, t *Topic) error {
+	name := t.Source.Topic
+	theirs, _ := s.theirs.Followed()
+	if view := s.local.View; theirs == nil || view.Topic(name) || !view.Clients(s.o.Name).Here || len(wavenote.WaveNote.All(theirs)) == 0 {
+		return nil
+	}
+	if _, err := s.theirs.Sync(ctx, theirs, time.Now()); err != nil || wavenote.UnwrittenNote.Find(theirs, name) == nil {
+		return err
+	}
+	empty, err := neverWritten(ctx, s.o.Client, &t.Source)
+	if empty {
+		return refuse(fault.Loop, "a client has only named it there, and it will live where it is first written")
+	}
+	if wave := wavenote.Adopted(theirs)[name]; wave != "" && wave != s.o.Name { // this instance's selection is about to say so too
+		return refuse(fault.Loop, "wave %s has just adopted it", wave)
+	}
+	return err
+}
+
+// makeWay deletes such a topic, unless it has ever had a record. It returns ErrPending then, and otherwise why the topic doesn't fit.
+func (s *Syncer) makeWay(ctx context.Context, have *kadm.TopicDetail, misfit error) error {
+	if !s.unwritten(have.Topic) || ledger.ID(have.ID).IsZero() {
+		return misfit
+	}
+	if empty, _ := neverWritten(ctx, s.local.Client, have); !empty { // the next sync asks again
+		return misfit
+	}
+	if err := s.local.deleteByID(ctx, have.Topic, ledger.ID(have.ID)); err != nil {
+		return fmt.Errorf("%w; it is empty, but %w", misfit, err)
+	}
+	s.log.Info("an empty topic that the brokers had created on demand is deleted, because the source's has fewer partitions", "topic", have.Topic)
+	s.local.Instance.RefreshDestination()
+	return ErrPending
+}
