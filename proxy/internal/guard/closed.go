@@ -62,7 +62,7 @@ func (p *Produce) see(kind waves.Kind, byID bool, name []byte) (known bool) {
 
 func movedAway(code int16, kind, name, mirror string) *refusal {
 	what := fmt.Sprintf("the %s %.*q", kind, maxName, name)
-	return &refusal{code: code, what: what, why: fmt.Sprintf("%s has moved to the destination with mirror %s, and this client has not", what, mirror)}
+	return &refusal{code: code, what: what, about: subject{kind, name}, why: fmt.Sprintf("%s has moved to the destination with mirror %s, and this client has not", what, mirror)}
 }
 
 // ofClosed judges a topic in a request of an API. Until the switch is decided, the client is to try again.
@@ -79,7 +79,7 @@ func ofClosed(r *waves.Rules, key int16, name string, id [16]byte) *refusal {
 		later, never = kerr.ConcurrentTransactions, kerr.TopicAuthorizationFailed
 	}
 	if !c.Moved {
-		return &refusal{code: later.Code, why: fmt.Sprintf("the topic %q takes no writes while the clients of mirror %s are being switched", name, c.Mirror)}
+		return &refusal{code: later.Code, about: subject{"topic", name}, why: fmt.Sprintf("the topic %q takes no writes while the clients of mirror %s are being switched", name, c.Mirror)}
 	}
 	return movedAway(never.Code, "topic", name, c.Mirror)
 }
@@ -146,10 +146,21 @@ func refuseFetch(x Exchange, q *kmsg.FetchRequest) {
 // refuseShareFetch refuses the start of a share session that names a topic which has moved. It passes no other topic on, because
 // no acknowledgement could follow, and the broker would give those records up.
 func refuseShareFetch(x Exchange, q *kmsg.ShareFetchRequest) (refused bool) {
+	var found []*refusal
+	for _, t := range q.Topics {
+		found = append(found, ofClosed(x.Closed(), protocol.KeyFetch, "", t.TopicID))
+	}
+	if refused = cmp.Or(found...) != nil; refused {
+		vet(x, q, found, func(vetted func(*refusal) *refusal) { answerShareFetch(x, q, found, vetted) })
+	}
+	return refused
+}
+
+func answerShareFetch(x Exchange, q *kmsg.ShareFetchRequest, found []*refusal, vetted func(*refusal) *refusal) {
 	var first *refusal
 	own := q.ResponseKind().(*kmsg.ShareFetchResponse)
-	for _, t := range q.Topics {
-		no, answer := ofClosed(x.Closed(), protocol.KeyFetch, "", t.TopicID), kmsg.NewShareFetchResponseTopic()
+	for i, t := range q.Topics {
+		no, answer := vetted(found[i]), kmsg.NewShareFetchResponseTopic()
 		if no == nil {
 			continue
 		}
@@ -161,11 +172,8 @@ func refuseShareFetch(x Exchange, q *kmsg.ShareFetchRequest) (refused bool) {
 		}
 		own.Topics = append(own.Topics, answer)
 	}
-	if first != nil {
-		x.Refused(first.told())
-		x.After(refusalPace, func() { x.Reply([][]byte{own.AppendTo(nil)}) })
-	}
-	return first != nil
+	x.Refused(first.told())
+	x.After(refusalPace, func() { x.Reply([][]byte{own.AppendTo(nil)}) })
 }
 
 func ofNone(string, [16]byte) *refusal { return nil }

@@ -110,8 +110,8 @@ func (l *located) settle(topics []string, unasked bool, then func()) {
 			switch home, decided := homes[name]; {
 			case !decided:
 				l.topics[name] = undecided(name, err)
-			case home.Elsewhere(l.side) && (unasked || l.Header().Key == kmsg.CreateTopics.Int16() && l.side == epoch.SideDestination):
-				l.topics[name] = &refusal{code: kerr.TopicAlreadyExists.Code, why: fmt.Sprintf("the topic %q exists on the %v, and is about to be mirrored", name, home.Side)}
+			case home.Elsewhere(l.side) && l.Header().Key == kmsg.CreateTopics.Int16() && l.side == epoch.SideDestination:
+				l.topics[name] = fromAfar(kerr.TopicAlreadyExists, subject{"topic", name}, fmt.Sprintf("the topic %q exists on the source, and is about to be mirrored", name))
 			default:
 				l.topics[name] = l.ofHome(home, "topic", name)
 			}
@@ -121,7 +121,7 @@ func (l *located) settle(topics []string, unasked bool, then func()) {
 }
 
 func undecided(topic string, why error) *refusal {
-	return &refusal{code: kerr.RequestTimedOut.Code, why: fmt.Sprintf("the topic %q can't be given a home now: %v", topic, why)}
+	return fromAfar(kerr.RequestTimedOut, subject{"topic", topic}, fmt.Sprintf("the topic %q can't be given a home now: %v", topic, why))
 }
 
 // validates is the first version of CreateTopics that can leave it at a validation.

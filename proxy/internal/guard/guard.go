@@ -9,7 +9,7 @@
 //   - closed.go refuses in the same way what has left a front's source with another mirror.
 //   - homes.go refuses an administrator's change of what lives on the other cluster.
 //   - creations.go gives a new topic its home, and writes.go does so at a moved client's first write.
-//   - rights.go asks the broker what the client may do.
+//   - rights.go asks the broker what the client may do, and vet.go puts a missing right before any word about waves.
 //   - questions.go answers truly about what lives there, or refuses.
 package guard
 
@@ -175,6 +175,29 @@ func decide(x Exchange, req kmsg.Request, topic func(name string, id [16]byte) *
 
 // refuse answers the whole request if s has a refusal already. Otherwise it answers the entries that s refuses, and admits the rest.
 func (s *sifter) refuse(x Exchange, req kmsg.Request) {
+	var found []*refusal
+	s.final = func(no *refusal) *refusal { // this pass takes nothing out
+		if no != nil {
+			found = append(found, no)
+		}
+		return nil
+	}
+	if s.final(s.first); s.first == nil && s.topic != nil {
+		s.sift(reflect.ValueOf(req).Elem(), reflect.ValueOf(req.ResponseKind()).Elem())
+	}
+	if len(found) == 0 {
+		x.Admit(nil, nil)
+		return
+	}
+	vet(x, req, found, func(vetted func(*refusal) *refusal) {
+		far, _ := x.(*located)
+		s.final = func(no *refusal) *refusal { return far.said(vetted(no)) }
+		s.first = s.final(s.first)
+		s.answer(x, req)
+	})
+}
+
+func (s *sifter) answer(x Exchange, req kmsg.Request) {
 	own, left := req.ResponseKind(), 0
 	q, a := reflect.ValueOf(req).Elem(), reflect.ValueOf(own).Elem()
 	if s.first != nil {

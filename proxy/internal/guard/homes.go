@@ -101,9 +101,9 @@ func (l *located) find(unsure, deleted []string, then func()) {
 			switch l.groups[group] = l.ofHome(found[group], "group", group); {
 			case anchors[group] != "":
 				why := fmt.Sprintf("the group %.*q has offsets in the topic %q, which has moved to the destination, so it can be deleted once it has moved too", maxName, group, anchors[group])
-				l.groups[group] = &refusal{code: kerr.GroupAuthorizationFailed.Code, why: why}
+				l.groups[group] = fromAfar(kerr.GroupAuthorizationFailed, subject{"group", group}, why)
 			case err != nil && l.groups[group] == nil:
-				l.groups[group] = &refusal{code: kerr.CoordinatorLoadInProgress.Code, why: fmt.Sprintf("the source does not say what it has of the group %.*q: %v", maxName, group, err)}
+				l.groups[group] = fromAfar(kerr.CoordinatorLoadInProgress, subject{"group", group}, fmt.Sprintf("the source does not say what it has of the group %.*q: %v", maxName, group, err))
 			}
 		}
 		then()
@@ -150,19 +150,25 @@ func (l *located) ofHome(home waves.Home, kind, name string) *refusal {
 	if kind == "group" {
 		later, never = kerr.CoordinatorLoadInProgress, kerr.GroupAuthorizationFailed
 	}
-	what := fmt.Sprintf("the %s %.*q", kind, maxName, name)
+	what := subject{kind, name}
 	if home.Moving {
-		return &refusal{code: later.Code, why: fmt.Sprintf("no client can %s %s while those of mirror %s are being switched", verb, what, home.Mirror)}
+		return fromAfar(later, what, fmt.Sprintf("no client can %s %v while those of mirror %s are being switched", verb, what, home.Mirror))
 	}
-	if !l.asks { // a console asks about everything all day
-		virtual.TurnAway(l.Housed, what)
-	}
-	return &refusal{code: never.Code, why: fmt.Sprintf("%s lives on the %v with mirror %s, so only a client there can %s it", what, home.Side, home.Mirror, verb)}
+	no := fromAfar(never, what, fmt.Sprintf("%v lives on the %v with mirror %s, so only a client there can %s it", what, home.Side, home.Mirror, verb))
+	no.stray = !l.asks // a console asks about everything all day
+	return no
 }
 
+func fromAfar(err *kerr.Error, about subject, why string) *refusal {
+	return &refusal{code: err.Code, why: why, about: about, afar: true}
+}
+
+// said tells the log and the status of a refusal that the client gets.
 func (l *located) said(no *refusal) *refusal {
-	if no != nil && !no.plain {
-		l.RefusedFromAfar(no.why)
+	if no != nil && no.afar {
+		if l.RefusedFromAfar(no.why); no.stray {
+			virtual.TurnAway(l.Housed, no.about.String())
+		}
 	}
 	return no
 }
@@ -172,9 +178,11 @@ func (l *located) topic(name string, id [16]byte) *refusal {
 	case l == nil:
 		return nil
 	case l.Header().Key == kmsg.CreateTopics.Int16():
-		return l.said(l.creation(name))
+		return l.creation(name)
+	case name == "":
+		name = l.homes.Name(id)
 	}
-	no := l.said(cmp.Or(l.topics[name], l.ofHome(l.homes.Topic(name, id), "topic", cmp.Or(name, fmt.Sprintf("%x", id)))))
+	no := cmp.Or(l.topics[name], l.ofHome(l.homes.Topic(name, id), "topic", name))
 	if l.Header().Key == protocol.KeyAddPartitionsToTxn { // its marker would be written into the copy
 		return no.as(unlessPassing(no, kerr.ConcurrentTransactions))
 	}
@@ -204,5 +212,5 @@ func (l *located) group(name string) *refusal {
 	if l == nil {
 		return nil
 	}
-	return l.said(l.groups[name])
+	return l.groups[name]
 }

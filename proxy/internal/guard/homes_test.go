@@ -68,7 +68,7 @@ func (f *movedFront) Ask(req kmsg.Request, cb func([]byte, error)) {
 	cb(answer.AppendTo(nil), nil)
 }
 
-func (*movedFront) UpstreamVersion(int16) (_, _ int16, _ bool) { return 0, 7, true }
+func (*movedFront) UpstreamVersion(int16) (_, _ int16, _ bool) { return 0, 12, true }
 
 func (*movedFront) Aside(work func(context.Context), then func()) {
 	work(context.Background())
@@ -315,6 +315,54 @@ func TestAClientClaimsOnlyWhatItMayCreate(t *testing.T) {
 		Handle(f)
 		require.Equal(t, name == "unnamed", len(f.adopted) > 0, name)
 		require.Equal(t, name == "named" || name == "unnamed-there", f.changed, "%s is taken out of the request", name)
+	}
+}
+
+// withRights answers as a broker does for a client that has some rights on every topic, and none on a group.
+func withRights(t *testing.T, ops int32) func(kmsg.Request) kmsg.Response {
+	return func(req kmsg.Request) kmsg.Response {
+		a, code := req.ResponseKind(), kerr.TopicAuthorizationFailed.Code
+		switch q := req.(type) {
+		case *kmsg.MetadataRequest:
+			require.False(t, q.AllowAutoTopicCreation)
+			return &kmsg.MetadataResponse{Topics: []kmsg.MetadataResponseTopic{{Topic: q.Topics[0].Topic, AuthorizedOperations: ops}}}
+		case *kmsg.FindCoordinatorRequest:
+			return a
+		case *kmsg.DescribeGroupsRequest:
+			code = kerr.GroupAuthorizationFailed.Code
+		default:
+			sent := kmsg.RequestForKey(req.Key())
+			require.NoError(t, protocol.DecodeBody(req.GetVersion(), req.AppendTo(nil), sent))
+			require.True(t, reflect.ValueOf(sent).Elem().FieldByName("ValidateOnly").Bool())
+		}
+		echo(reflect.ValueOf(req).Elem(), reflect.ValueOf(a).Elem(), likeBroker(code, nil))
+		return a
+	}
+}
+
+func TestAClientWithoutTheRightHearsNothingOfWaves(t *testing.T) {
+	const topic = kmsg.ConfigResourceTypeTopic
+	for _, req := range []kmsg.Request{
+		&kmsg.DeleteTopicsRequest{Version: 5, TopicNames: []string{"stays"}},
+		&kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{{Topic: "stays", Partitions: make([]kmsg.DeleteRecordsRequestTopicPartition, 1)}}},
+		&kmsg.AlterConfigsRequest{Resources: []kmsg.AlterConfigsRequestResource{{ResourceType: topic, ResourceName: "stays"}}},
+		&kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: topic, ResourceName: "fenced"}}},
+		&kmsg.CreatePartitionsRequest{Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: "stays"}}},
+		&kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{{Topic: "named"}}},
+		&kmsg.AddPartitionsToTxnRequest{Topics: []kmsg.AddPartitionsToTxnRequestTopic{{Topic: "fenced", Partitions: []int32{0}}}},
+		&kmsg.AddPartitionsToTxnRequest{Topics: []kmsg.AddPartitionsToTxnRequestTopic{{Topic: "unnamed", Partitions: []int32{0}}}},
+		&kmsg.DescribeProducersRequest{Topics: []kmsg.DescribeProducersRequestTopic{{Topic: "stays", Partitions: []int32{0}}}},
+		&kmsg.ConsumerGroupDescribeRequest{Groups: []string{"stays"}},
+	} {
+		name, want := kmsg.NameForKey(req.Key()), kerr.TopicAuthorizationFailed
+		if strings.Contains(name, "Group") {
+			want = kerr.GroupAuthorizationFailed
+		}
+		f := &movedFront{req: req, side: epoch.SideDestination, broker: withRights(t, 1<<kmsg.ACLOperationDescribe)}
+		require.Equal(t, want.Code, f.code(t), name)
+		require.NotContains(t, string(f.answer), "mirror", name)
+		require.Empty(t, f.logged, name)
+		require.Empty(t, f.adopted, name)
 	}
 }
 

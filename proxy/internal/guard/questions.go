@@ -33,9 +33,7 @@ func (l *located) answers(req kmsg.Request) bool {
 		if !l.asks {
 			return false
 		}
-		s := sifter{group: l.group, topic: func(name string, id [16]byte) *refusal {
-			return l.said(l.ofHome(l.homes.Topic(name, id), "topic", name))
-		}}
+		s := sifter{group: l.group, topic: l.topic}
 		if group := subjectGroup(req); group != "" { // its offsets are its own, in whichever topic
 			s.first, s.topic = l.group(group), nil
 		}

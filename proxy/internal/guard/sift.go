@@ -18,6 +18,10 @@ type refusal struct {
 	what  string // as in `the topic "__lockstep_ledger"`; empty if the refusal is worth no warning
 	why   string // the whole message, unless the thing is Lockstep's own
 	plain bool   // the broker would answer the same, and why is its message
+
+	about subject
+	afar  bool // it comes from the homes
+	stray bool // and shows a client on the wrong side
 }
 
 // likeBroker returns the refusal that the broker has given, or would give. Its message may be nil.
@@ -91,6 +95,8 @@ type sifter struct {
 	topic func(name string, id [16]byte) *refusal
 	group func(name string) *refusal
 	first *refusal
+	// final has the last word on each refusal, which may be nil.
+	final func(*refusal) *refusal
 }
 
 func (s *sifter) judge(list string, entry reflect.Value) *refusal {
@@ -138,7 +144,7 @@ func (s *sifter) sift(q, a reflect.Value) (left int) {
 
 func (s *sifter) keeps(list string, entry, a reflect.Value) bool {
 	answers := a.FieldByName(strings.NewReplacer("TopicNames", "Topics", "GroupIDs", "Groups").Replace(list))
-	if no := s.judge(list, entry); no != nil {
+	if no := s.final(s.judge(list, entry)); no != nil {
 		s.first = cmp.Or(s.first, no)
 		answers.Set(reflect.Append(answers, answerTo(entry, answers, no)))
 		return false

@@ -146,33 +146,30 @@ func startSecured(ctx context.Context, t *testing.T, topics ...string) *secured 
 	s.ca.Files(t, s.dir, "server", "lockstep", "127.0.0.1")
 	tlstest.Write(t, filepath.Join(s.dir, "password"), []byte(lockstepPassword+"\n"))
 	tlstest.Write(t, filepath.Join(s.dir, "secret"), []byte(lockstepSecret+"\n"))
-	s.l = e2e.Start(t, &binary, e2e.Setup{Older: e2e.ShowsTheCopy, Source: s.src, Destination: s.dst, Config: func(bootstrap string) string {
+	s.l = e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: s.src, Destination: s.dst, Config: func(bootstrap string) string {
 		s.addr = bootstrap
-		_, port, err := net.SplitHostPort(bootstrap)
-		require.NoError(t, err)
-		var n int
-		_, err = fmt.Sscan(port, &n)
-		require.NoError(t, err)
 		return strings.ReplaceAll(fmt.Sprintf(`listeners:
   - address: %s
-    broker_ports: %d-%d
+    broker_ports: %s
     tls: {enabled: true, cert_file: DIR/server.crt, key_file: DIR/server.key}
-destination:
-  bootstrap: [%s]
-  tls: {enabled: true, ca_file: DIR/ca.pem}
-  sasl: {mechanism: SCRAM-SHA-512, username: lockstep, password_file: DIR/password}
+clusters:
+  - name: primary
+    bootstrap: [%s]
+    tls: {enabled: true, ca_file: DIR/ca.pem}
+    sasl:
+      mechanism: OAUTHBEARER
+      oauth: {token_url: %q, client_id: lockstep, client_secret_file: DIR/secret}
+  - name: standby
+    bootstrap: [%s]
+    tls: {enabled: true, ca_file: DIR/ca.pem}
+    sasl: {mechanism: SCRAM-SHA-512, username: lockstep, password_file: DIR/password}
 mirrors:
   - name: dc1
-    source:
-      bootstrap: [%s]
-      tls: {enabled: true, ca_file: DIR/ca.pem}
-      sasl:
-        mechanism: OAUTHBEARER
-        oauth: {token_url: %q, client_id: lockstep, client_secret_file: DIR/secret}
+    %s
     topics: {include: ["%s"]}
     metadata_refresh: 1s
     retry_backoff_max: 2s
-`, bootstrap, n+2, n+15, s.dstAddr, srcAddr, idp.URL, strings.Join(topics, `", "`)), "DIR", s.dir)
+`, bootstrap, brokerPorts(t, bootstrap), srcAddr, idp.URL, s.dstAddr, e2e.AheadWave, strings.Join(topics, `", "`)), "DIR", s.dir)
 	}})
 	for _, topic := range topics {
 		s.l.WaitState(ctx, topic, 1, "MIRRORING")
