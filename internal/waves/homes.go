@@ -36,7 +36,7 @@ type Homes interface {
 	Topic(name string, id [16]byte) Home
 	// Group is not sure of a group that only the source can tell about.
 	Group(name string) (_ Home, sure bool)
-	// Find asks the source about such groups.
+	// Find asks the source about such groups. Its error is about those that it leaves out.
 	Find(ctx context.Context, groups []string) (map[string]Home, error)
 	// Anchors returns a moved topic for each of some groups that has offsets in one on the source.
 	Anchors(ctx context.Context, groups []string) (map[string]string, error)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
@@ -91,11 +90,10 @@ func (h homes) Find(ctx context.Context, groups []string) (map[string]waves.Home
 	}
 	ctx, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
-	listed, err := kadm.NewClient(m.Source).ListGroups(ctx)
+	there, err := regroup.Exist(ctx, m.Source, groups)
 	found, e := map[string]waves.Home{}, h.s.estate(h.s.families(), h.mirror, h.s.seen().Uses)
 	stays := func(name string) bool {
-		_, there := listed[name]
-		return there || slices.ContainsFunc(e.Uses, func(u waves.Use) bool {
+		return there[name] || slices.ContainsFunc(e.Uses, func(u waves.Use) bool {
 			return u.Kind == waves.Joins && u.Name == name && !e.Moved[e.MirrorOf(u.Client)]
 		})
 	}
@@ -105,6 +103,8 @@ func (h homes) Find(ctx context.Context, groups []string) (map[string]waves.Home
 			found[name] = home
 		} else if stays(name) && m.Waves != nil {
 			found[name] = h.of(m.Waves.Mirror())
+		} else if _, told := there[name]; told {
+			found[name] = waves.Home{}
 		}
 	}
 	return found, err

@@ -98,11 +98,12 @@ func (l *located) find(unsure, deleted []string, then func()) {
 		}
 	}, func() {
 		for _, group := range slices.Concat(unsure, deleted) {
-			switch l.groups[group] = l.ofHome(found[group], "group", group); {
+			home, told := found[group]
+			switch l.groups[group] = l.ofHome(home, "group", group); {
 			case anchors[group] != "":
 				why := fmt.Sprintf("the group %.*q has offsets in the topic %q, which has moved to the destination, so it can be deleted once it has moved too", maxName, group, anchors[group])
 				l.groups[group] = fromAfar(kerr.GroupAuthorizationFailed, subject{"group", group}, why)
-			case err != nil && l.groups[group] == nil:
+			case err != nil && !told:
 				l.groups[group] = fromAfar(kerr.CoordinatorLoadInProgress, subject{"group", group}, fmt.Sprintf("the source does not say what it has of the group %.*q: %v", maxName, group, err))
 			}
 		}
