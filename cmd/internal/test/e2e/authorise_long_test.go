@@ -227,6 +227,8 @@ var byDesign = map[string]string{
 	// After a stop, a producer id that the coordinator doesn't know may be one from the source (W5).
 	"reader/TxnOffsetCommit/moving":  "TRANSACTION_ABORTABLE",
 	"reader/TxnOffsetCommit/stopped": "TRANSACTION_ABORTABLE",
+	// The topic's producers are on the other cluster, and the copy would say that it has none.
+	"reader/DescribeProducers/moving": "TOPIC_AUTHORIZATION_FAILED",
 }
 
 // authorisation asks broker and proxy the same, as several users, about mirror topics and others: the proxy tells
@@ -308,4 +310,20 @@ func (s *secured) authorisation(ctx context.Context) {
 	}
 	require.Empty(t, wrong, "%d of %d differ:\n%s", len(wrong), asked, strings.Join(wrong, "\n"))
 	t.Logf("%d questions, answered alike", asked)
+}
+
+// withoutLogin: a client hears nothing of a topic that lives on the other cluster before it has logged in.
+func (s *secured) withoutLogin(ctx context.Context) {
+	refused := []string{"DeleteTopics by names", "DeleteRecords", "AlterConfigs", "IncrementalAlterConfigs", "CreatePartitions", "AddPartitionsToTxn", "DescribeProducers"}
+	for _, name := range refused {
+		q := questions()[slices.IndexFunc(questions(), func(q question) bool { return q.name == name })]
+		d := &kconn.Dialer{TLS: func(string) *tls.Config { c := s.tls(); c.ServerName = "127.0.0.1"; return c }}
+		c, err := d.Init().Dial(ctx, s.l.BrokerAddr(1))
+		require.NoError(s.t, err)
+		req := q.req("moving", [16]byte{})
+		req.SetVersion(min(1, req.MaxVersion()))
+		_, err = c.Request(ctx, req)
+		require.Error(s.t, err, name)
+		_ = c.Close()
+	}
 }

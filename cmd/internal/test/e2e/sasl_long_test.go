@@ -275,6 +275,7 @@ func TestSASLOverTLS(t *testing.T) {
 
 	s.otherClients(ctx)
 	s.authorisation(ctx)
+	s.withoutLogin(ctx)
 	require.Zero(t, sessionsEnded(s.dst), "destination")
 	require.Zero(t, sessionsEnded(s.src), "source")
 	require.Greater(t, s.tokens.Load(), int64(1))
