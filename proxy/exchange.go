@@ -34,6 +34,7 @@ type exchange struct {
 	plain   bool             // and no handler wants to see it
 
 	withheld func(held.Withheld) // see OnWithheld
+	headers  []held.Header       // see held.Request
 
 	// dropped is set if the exchange ended normally. Answers that still arrive are discarded.
 	dropped bool

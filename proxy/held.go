@@ -87,7 +87,7 @@ func (s *session) answer(h requestHead, q held.Request, pieces [][]byte) {
 		s.close(ReasonProtocolError, fmt.Errorf("answer to key %d version %d can't be read: %w", h.key, h.version, err))
 		return
 	}
-	if a.Passes() {
+	if a.Passes() && (len(q.Headers) == 0 || len(s.held.list) == 0) { // behind a held answer, a write may become overdue too
 		if pieces = s.safe(&a, pieces[0], body); pieces != nil {
 			s.toClient(pieces)
 		}
@@ -173,10 +173,25 @@ func (q *heldAnswers) waits() bool {
 	return a.due.After(time.Now())
 }
 
-// watchHeld makes sure that a timer rings when the first answer is due.
+// overdueAfter is how long an answer is held before its client may give up on it. Some do so without closing the connection.
+const overdueAfter = 500 * time.Millisecond
+
+// noteOverdue tells the gate of all writes in the queue.
+func (q *heldAnswers) noteOverdue() {
+	for _, a := range q.list {
+		a.Overdue(a.body)
+	}
+}
+
+// watchHeld makes sure that a timer rings when the first answer is overdue, and when it has waited long enough.
 func (s *session) watchHeld() {
 	q := &s.held
 	due := q.due()
+	if late := q.list[0].came.Add(overdueAfter); !late.After(time.Now()) {
+		q.noteOverdue()
+	} else if late.Before(due) {
+		due = late
+	}
 	if q.timer != nil && !q.rings.After(due) {
 		return
 	}
@@ -213,6 +228,7 @@ func (s *session) releaseHeld() {
 
 // dropHeld discards the answers of a session that has closed.
 func (s *session) dropHeld() {
+	s.held.noteOverdue()
 	if s.held.timer != nil {
 		s.held.timer()
 	}

@@ -6,14 +6,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/guard"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/held"
 )
 
-// wantedByGate reports whether a request must be buffered, because the hold of its answer depends on it, or because it may have to
+// wantedByGate reports whether a request must be buffered, because the hold of an answer depends on it, or because it may have to
 // be refused.
 func (s *session) wantedByGate(key int16) bool {
 	if key == protocol.KeyProduce {
 		return s.route.gate != nil && s.route.gate.Stalled()
+	}
+	if key == protocol.KeyEndTxn {
+		return s.gated(protocol.KeyProduce) && !s.route.gate.Overdue().Empty()
 	}
 	return held.Reads(key) && s.gated(key)
 }
@@ -25,7 +29,7 @@ func (x *exchange) request(since int64) held.Request {
 	case x.s.route == nil || x.s.route.gate == nil:
 	case key == protocol.KeyProduce:
 		p, _ := x.produceHead() // the guard has read the request
-		q.Timeout = p.timeout
+		q.Timeout, q.Headers = p.timeout, x.headers
 	case x.s.wantedByGate(key):
 		q.Read(key, x.hdr.Version, x.frame[x.hdr.HeaderLen:])
 	}
@@ -36,6 +40,45 @@ func (x *exchange) request(since int64) held.Request {
 func (x *exchange) OnWithheld(f func(held.Withheld)) bool {
 	x.withheld = f
 	return x.s.route.gate != nil
+}
+
+// beginHeaders has the batch headers of a Produce collected, and reports whether a gate needs them.
+func (s *session) beginHeaders(version int16, skip int) bool {
+	if !s.gated(protocol.KeyProduce) {
+		return false
+	}
+	if s.req.headers == nil {
+		s.req.headers = &guard.Headers{}
+	}
+	s.req.headers.Begin(version, skip)
+	return true
+}
+
+// followProduce sees each piece of a Produce that streams. It returns false if it has closed the session.
+func (s *session) followProduce(b []byte) bool {
+	if h := s.req.headers; h != nil {
+		if h.Feed(b); s.req.left == 0 {
+			if found := h.End(); len(found) > 0 && s.fifo.len() > 0 {
+				s.fifo.newest().request.Headers = found
+			}
+		}
+	}
+	return s.watchStreamed(b)
+}
+
+// readHeaders takes those of a whole Produce, before any handler changes them.
+func (x *exchange) readHeaders() {
+	if x.s.beginHeaders(x.hdr.Version, minRequest) {
+		x.s.req.headers.Feed(x.frame)
+		x.headers = x.s.req.headers.End()
+	}
+}
+
+// watchEnding lets the gate hear of the end of a transaction that may have an overdue batch.
+func (x *exchange) watchEnding() {
+	if x.hdr.Key == protocol.KeyEndTxn && x.s.wantedByGate(x.hdr.Key) {
+		x.amend = x.amend.Then(held.Ending(x.s.route.gate, x.hdr.Version, x.frame[x.hdr.HeaderLen:]))
+	}
 }
 
 // refuseStalled takes the records of partitions that stand still out of a Produce, before any handler sees it.

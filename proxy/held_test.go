@@ -13,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/overdue"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
@@ -22,6 +23,7 @@ type slowCopy struct{ safe, grace atomic.Int64 }
 
 func (g *slowCopy) Grace() time.Duration { return time.Duration(g.grace.Load()) }
 
+func (*slowCopy) Overdue() *overdue.Table          { return overdue.New() }
 func (*slowCopy) Active() bool                     { return true }
 func (*slowCopy) Position() int64                  { return 0 }
 func (*slowCopy) Stalled() bool                    { return false }

@@ -25,6 +25,7 @@ type requestParser struct {
 
 	watched bool // the frame that streams is a Produce
 	produce guard.Produce
+	headers *guard.Headers // nil until a gate needs them
 }
 
 func (r *requestParser) midFrame() bool { return r.left > 0 || r.size > 0 || len(r.carry) > 0 }
@@ -70,7 +71,7 @@ func (s *session) consume(b []byte) int {
 		switch {
 		case r.left > 0:
 			n := min(r.left, len(b)-i)
-			if r.left -= n; r.watched && !s.watchStreamed(b[i:i+n]) {
+			if r.left -= n; r.watched && !s.followProduce(b[i:i+n]) {
 				return i
 			}
 			i += n
@@ -143,10 +144,12 @@ func (s *session) consume(b []byte) int {
 				r.produce.Begin(head.version, &s.route.topology.own, protocol.FrameSizeLen+minRequest)
 				if head.noAnswer {
 					r.produce.Heard = s.hearsAcks0()
+				} else {
+					s.beginHeaders(head.version, protocol.FrameSizeLen+minRequest)
 				}
 			}
 			if n := len(r.carry); n > 0 {
-				if r.left -= n; r.watched && !s.watchStreamed(r.carry) {
+				if r.left -= n; r.watched && !s.followProduce(r.carry) {
 					return i
 				}
 				s.passOn(r.carry)
@@ -321,6 +324,7 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 			s.badFrame(err)
 			return
 		}
+		x.readHeaders()
 		x.refuseStalled()
 	}
 	if h.key == protocol.KeyDeleteRecords {
@@ -328,6 +332,7 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 	}
 	x.guarded = guard.Concerns(h.key, h.version, frame, len(frame))
 	s.lookInto(x, h)
+	x.watchEnding()
 	x.decider, x.plain = s.decider(h.key), x.local == nil && !x.guarded && (!h.taken || !s.concerns(x))
 	if x.plain && x.decider == nil {
 		x.Forward()

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/overdue"
 )
 
 // Need is what must be safe before a client may get one partition's part of an answer.
@@ -150,4 +151,6 @@ type Gate interface {
 	End(n *Need) End
 	// SawAcks0 hears that a client writes to a need's topic with acks=0.
 	SawAcks0(client string, n *Need)
+	// Overdue returns the appended batches that their producers may take for failed.
+	Overdue() *overdue.Table
 }

@@ -4,6 +4,7 @@
 //
 //   - held.go says how long an answer waits.
 //   - produce.go has the errors of writes, and refuses those to a partition that stands still.
+//   - overdue.go acknowledges no other records under the sequence numbers of a write that was held.
 //   - fetch.go and list_offsets.go end the log at the safe offset.
 //   - share_fetch.go takes acquired records out.
 package held
@@ -28,6 +29,7 @@ func Concerns(key int16) bool {
 type Request struct {
 	Since   int64         // see [zeroloss.Need]
 	Timeout time.Duration // of a Produce
+	Headers []Header      // of its idempotent batches
 	// Withheld hears of the records that a ShareFetch goes without. It may be nil.
 	Withheld func(Withheld)
 
@@ -57,6 +59,10 @@ type Answer struct {
 	unmet  []place
 	gives  bool // it has records that need not wait
 	beyond bool // it shows an end beyond the safe offset
+
+	failed  bool // a write has an error from the start
+	refused bool // it may be that of [Refuse]
+	overdue bool // see [Answer.Overdue]
 }
 
 // place is a need of the partition that has a number in the answer's order.
@@ -117,7 +123,7 @@ func (a *Answer) Patience() time.Duration {
 
 // Safe returns a body without what is not safe now, in pieces that may alias it. It returns nil if the body can stay as it is.
 func (a *Answer) Safe(body []byte) ([][]byte, error) {
-	if len(a.unmet) == 0 && !a.beyond {
+	if again := a.settle(body); !again && len(a.unmet) == 0 && !a.beyond {
 		return nil, nil
 	}
 	return a.walk(body, true, func(number int, _ zeroloss.Need) *zeroloss.Need {
@@ -155,7 +161,9 @@ func (a *Answer) walk(body []byte, last bool, f visit) ([][]byte, error) {
 	}
 	switch r := r.(type) {
 	case *kmsg.ProduceResponse:
-		produce(r, f)
+		if a.produce(r, f); last {
+			a.failDropped(r)
+		}
 	case *kmsg.ListOffsetsResponse:
 		a.listOffsets(r, f)
 	case *kmsg.ShareFetchResponse:

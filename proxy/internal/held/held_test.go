@@ -12,6 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/overdue"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -20,8 +21,10 @@ type marks struct {
 	safe, stable int64
 	unknown      bool // clients may have been told of more
 	lag          time.Duration
+	table        *overdue.Table
 }
 
+func (m *marks) Overdue() *overdue.Table       { return m.table }
 func (*marks) Active() bool                    { return true }
 func (*marks) Stalled() bool                   { return true }
 func (*marks) Grace() time.Duration            { return 0 }

@@ -5,8 +5,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/overdue"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 )
@@ -19,7 +21,7 @@ const (
 )
 
 // produce waits for a batch's first offset, because batches are mirrored whole.
-func produce(r *kmsg.ProduceResponse, f visit) {
+func (a *Answer) produce(r *kmsg.ProduceResponse, f visit) {
 	number := 0
 	for _, t := range r.Topics {
 		for i := range t.Partitions {
@@ -29,6 +31,7 @@ func produce(r *kmsg.ProduceResponse, f visit) {
 			if number++; p.ErrorCode == kerr.DuplicateSequenceNumber.Code || p.ErrorCode == 0 && p.BaseOffset < 0 {
 				n.Safe, n.End, n.Blind = 0, -1, true
 			} else if p.ErrorCode != 0 {
+				a.failed, a.refused = true, a.refused || p.ErrorCode == kerr.NotEnoughReplicas.Code
 				continue
 			}
 			if f(number, n) != nil {
@@ -45,9 +48,12 @@ func fail(p *kmsg.ProduceResponseTopicPartition, err *kerr.Error, message string
 // Refuse takes the records out of a Produce whose partitions stand still, so that retries don't pile up. It returns the new body
 // and the change to its answer, or nil if there are none. The partitions stay in the request, so that the broker still refuses
 // a client that may not write them. To any other it says that the records are missing, and appends nothing.
+//
+// Refusals use up a library's few retries within seconds, after which it takes an appended batch for failed. So the retry of such
+// a batch waits again, and the broker drops it. A transaction's writes wait too, because its timeout ends them.
 func Refuse(g zeroloss.Gate, version int16, body []byte) ([]byte, moved.Edit) {
 	q := kmsg.NewPtrProduceRequest()
-	if protocol.DecodeBody(version, body, q) != nil || q.Acks == 0 { // a broker needs no follower for acks=0
+	if protocol.DecodeBody(version, body, q) != nil || q.Acks == 0 || q.TransactionID != nil { // a broker needs no follower for acks=0
 		return nil, nil
 	}
 	type place struct {
@@ -58,7 +64,8 @@ func Refuse(g zeroloss.Gate, version int16, body []byte) ([]byte, moved.Edit) {
 	for _, t := range q.Topics {
 		for i, p := range t.Partitions {
 			at := place{partkey.Of(t.Topic, p.Partition), t.TopicID}
-			if refused[at] || g.Lag(&zeroloss.Need{Key: at.Key, ID: at.id}) >= timing.StandsAfter {
+			stands := g.Lag(&zeroloss.Need{Key: at.Key, ID: at.id}) >= timing.StandsAfter
+			if refused[at] || stands && !appended(g, hashOf(version, t.Topic, t.TopicID), p) {
 				t.Partitions[i].Records, refused[at] = []byte{}, true
 			}
 		}
@@ -83,4 +90,10 @@ func Refuse(g zeroloss.Gate, version int16, body []byte) ([]byte, moved.Edit) {
 		}
 		return a.AppendTo(nil), nil
 	}
+}
+
+// appended reports whether the broker has a batch under the sequence number of a partition's records.
+func appended(g zeroloss.Gate, topic ledger.TopicHash, p kmsg.ProduceRequestTopicPartition) bool {
+	b, _, err := protocol.NextBatch(p.Records)
+	return err == nil && g.Overdue().Has(overdue.Stream{Producer: b.ProducerID(), Topic: uint64(topic), Partition: p.Partition}, b.ProducerEpoch(), b.BaseSequence())
 }

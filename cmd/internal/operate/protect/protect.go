@@ -3,6 +3,7 @@
 //
 //   - gate.go decides which answers the front releases, and names.go finds the topics that they are about.
 //   - lag.go says how far a copy is behind, and acks0.go who writes without waiting for it.
+//   - overdue.go tells the other fronts of the writes whose answers have waited for long.
 //   - upkeep.go keeps the source's ledger and the destination's journal in step.
 //   - lift.go stores an operator's lifts.
 //   - status.go says what is protected, and report.go what a failover has lost. copies.go judges the copies for the status.
@@ -29,6 +30,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/journal"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/overdue"
 )
 
 var (
@@ -71,6 +73,8 @@ type Keeper struct {
 	process  atomic.Pointer[string] // as in a zeroloss.Word
 	names    names
 	acks0    acks0
+	overdue  *overdue.Table
+	ownNote  string // the id of this front's notes
 	settings atomic.Pointer[settings]
 	stalls   atomic.Bool               // see Stalled
 	silent   atomic.Pointer[time.Time] // since when the journal can't be read, or nil
@@ -103,6 +107,7 @@ func New(o Options) *Keeper {
 		o: o, asked: make(chan struct{}, 1), released: zeroloss.Offsets{}, knows: map[string]bool{}, waits: map[partkey.Key]*wait{},
 		asks: map[partkey.Key]bool{}, askedAt: new(atomic.Int64),
 	}
+	k.overdue, k.ownNote = overdue.New(), k.noteID(o.ID)
 	k.names.wake = make(chan struct{}, 1)
 	k.journal = journal.New(journal.Options{Client: o.JournalClient, Replicas: o.Replicas, Logger: o.Logger, Changed: o.Recheck})
 	k.process.Store(new(rand.Text()[:13]))
@@ -200,7 +205,9 @@ func (k *Keeper) Run(ctx context.Context) (err error) {
 		during, cancel := context.WithCancel(ctx)
 		var wg sync.WaitGroup
 		wg.Go(func() { defer cancel(); err = k.journal.Run(during) })
-		for _, f := range []func(context.Context){k.sendAsks, k.findNames, k.keepJournal, k.keepTransactions, k.watchSettings} {
+		for _, f := range []func(context.Context){
+			k.sendAsks, k.findNames, k.keepJournal, k.keepTransactions, k.watchSettings, k.tellOverdue, k.hearOverdue,
+		} {
 			wg.Go(func() { f(during) })
 		}
 		k.watch(during)

@@ -1,0 +1,74 @@
+package guard
+
+import (
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/held"
+)
+
+// Headers follows a request as [Produce] does, and collects the headers of the batches that have a producer id. It changes nothing.
+type Headers struct {
+	walk    Produce
+	next    held.Header
+	size    int // of the records that next begins
+	missing int // how many bytes of next have yet to come
+	found   []held.Header
+}
+
+// maxHeaders bounds the memory for one request. It is far above the partitions that a broker leads.
+const maxHeaders = 50_000
+
+// Begin starts a request, whose client id follows the first skip bytes that Feed gets.
+func (h *Headers) Begin(version int16, skip int) {
+	h.walk.Begin(version, nil, skip)
+	h.missing, h.found = 0, nil
+}
+
+// Feed takes the next bytes of the request. It does nothing unless one has begun.
+func (h *Headers) Feed(b []byte) {
+	for p := &h.walk; len(b) > 0; {
+		if h.missing > 0 { // these bytes are among those to skip
+			h.readHeader(b)
+		}
+		n := min(p.skip, len(b))
+		if b, p.skip = b[n:], p.skip-n; len(b) == 0 {
+			return
+		}
+		switch p.field {
+		case atEnd:
+			return
+		case atTransaction:
+			p.skip = p.all
+			p.toTopics()
+		case atTopic:
+			n = min(p.all-p.have, len(b))
+			copy(p.text[min(p.have, maxName):], b[:n])
+			if b, p.have = b[n:], p.have+n; p.have == p.all {
+				h.next.Topic, p.field = ledger.HashTopic(p.text[:min(p.all, maxName)]), atPartitionCount
+			}
+		case atPartition:
+			h.next.Partition = h.next.Partition<<8 | int32(b[0])
+			p.readNumber(b[:1])
+			b = b[1:]
+		case atRecordsSize:
+			if b = p.readNumber(b); p.skip >= len(h.next.Bytes) {
+				h.size, h.missing = p.skip, len(h.next.Bytes)
+			}
+		default:
+			b = p.readNumber(b)
+		}
+	}
+}
+
+func (h *Headers) readHeader(b []byte) {
+	batch := h.next.Batch()
+	h.missing -= copy(batch[len(batch)-h.missing:], b)
+	if h.missing == 0 && batch.Magic() == 2 && batch.ProducerID() >= 0 && batch.Size() <= h.size && len(h.found) < maxHeaders {
+		h.found = append(h.found, h.next)
+	}
+}
+
+// End ends the request, and returns its headers.
+func (h *Headers) End() (found []held.Header) {
+	found, h.found, h.missing, h.walk.field = h.found, nil, 0, atEnd
+	return found
+}

@@ -1,0 +1,42 @@
+package guard
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/memlog"
+	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/held"
+)
+
+func TestHeadersAreFoundInChunksOfAnySize(t *testing.T) {
+	var h Headers
+	for version := int16(withTransaction); version <= protocol.MaxVersion(protocol.KeyProduce); version++ {
+		q, records := &kmsg.ProduceRequest{Version: version, TransactionID: new("app")}, []memlog.Record{{Value: "v"}}
+		var want []held.Header
+		for n, name := range []string{"first", "second"} {
+			id, batch := [16]byte{byte(n + 1)}, memlog.Batch{Records: records, Idempotent: true, Producer: 7, Sequence: int32(n)}.Bytes()
+			q.Topics = append(q.Topics, kmsg.ProduceRequestTopic{Topic: name, TopicID: id, Partitions: []kmsg.ProduceRequestTopicPartition{
+				{Partition: 1, Records: memlog.Batch{Records: records}.Bytes()}, {Partition: 2}, {Partition: 3, Records: batch[:30]}, {Partition: 70_000, Records: batch},
+			}})
+			if version >= ByID {
+				name = string(id[:])
+			}
+			want = append(want, held.Header{Topic: ledger.HashTopic([]byte(name)), Partition: 70_000, Bytes: [protocol.BatchHeaderSize]byte(batch)})
+		}
+		frame := q.AppendTo(protocol.AppendRequestHeader(nil, protocol.KeyProduce, version, 1, []byte("client")))
+		for size := 1; size <= len(frame); size++ {
+			h.Begin(version, 8)
+			for chunk := range slices.Chunk(frame, size) {
+				h.Feed(chunk)
+			}
+			require.Equal(t, want, h.End(), "version %d in chunks of %d", version, size)
+		}
+		h.Feed(frame)
+		require.Empty(t, h.End(), "no request has begun")
+	}
+}
