@@ -52,7 +52,8 @@ type heldAnswers struct {
 type heldAnswer struct {
 	held.Answer
 	request    requestHead
-	came, due  time.Time // due is zero until it is the first
+	came       time.Time
+	first, due time.Time // both are zero until it is the first
 	graced     bool      // due has been put off
 	head, body []byte    // head begins with the size
 	behind     []byte    // the answers that follow, and need no gate
@@ -159,7 +160,10 @@ func (s *session) muted() bool {
 func (q *heldAnswers) due() time.Time {
 	a := q.list[0]
 	if a.due.IsZero() {
-		a.due = time.Now().Add(a.Patience())
+		a.first = time.Now()
+	}
+	if a.due.IsZero() || a.Key == protocol.KeyListOffsets {
+		a.due = a.first.Add(a.Patience())
 	}
 	return a.due
 }

@@ -49,6 +49,9 @@ func (i *Instance) Site() (cluster string, paired bool) {
 // KeepsLifts reports whether the instance lets a lift of zero_loss last for the time that an operator has given.
 func (i *Instance) KeepsLifts() bool { return i.Mirrors[siteEntry]["lifts"] != "" }
 
+// KeepsBounds reports whether the instance obeys a note of zero_loss on how much it shows.
+func (i *Instance) KeepsBounds() bool { return i.Mirrors[siteEntry]["bounds"] != "" }
+
 // MirrorNames yields the names of the mirrors that the instance declares.
 func (i *Instance) MirrorNames(yield func(string) bool) {
 	for name := range i.Mirrors {
@@ -60,7 +63,7 @@ func (i *Instance) MirrorNames(yield func(string) bool) {
 
 // AtSite returns [Instance.Mirrors] for an instance of an installation at two sites.
 func AtSite(mirrors map[string]map[string]string, cluster string) map[string]map[string]string {
-	out := map[string]map[string]string{siteEntry: {"cluster": cluster, "lifts": "last"}}
+	out := map[string]map[string]string{siteEntry: {"cluster": cluster, "lifts": "last", "bounds": "kept"}}
 	maps.Copy(out, mirrors)
 	return out
 }

@@ -7,6 +7,7 @@
 //
 //   - A partition's owner claims it, and then tells with marks how far it is safe.
 //   - A front holds an answer until a mark covers it (hold.go). It gives its word on how far it has read the journal.
+//   - Without the journal, fronts agree on where a log ends by their bounds (bound.go).
 //   - A lift suspends the hold. It is stored in the source's ledger, because the destination may be away. A [Begin] ends it,
 //     and each partition is held again once it has caught up (upkeep.go).
 //   - report.go says which topics are protected, and what a failover has lost.

@@ -21,6 +21,8 @@ type Need struct {
 	Since int64
 	// Timeout is how long the answer may wait without being offered again, or 0 if that is short.
 	Timeout time.Duration
+	// Asked is set if the client wants to know the log's end. That must cover all that any front had shown by this time.
+	Asked time.Time
 	// Blind says that the answer acknowledges records without their offset.
 	Blind bool
 	// Unsure says that the answer doesn't tell whether its transactions have ended. They may stay open for long, so instead of
@@ -84,7 +86,7 @@ type End struct {
 	Known bool
 }
 
-// End is known only for a partition whose marks cover all that any front has released (Z17).
+// End is known only for a partition whose marks cover all that any front has released without reading further (Z17).
 func (f Front) End(k partkey.Key) End {
 	s, p := f.Journal, f.Journal.Part(k)
 	known := s.Covers(k.Topic) && f.Holds(k) && !p.Behind && p.Upto >= max(s.Need, p.Need, 1) && p.Safe >= p.MostSafe && p.Stable >= p.MostStable
@@ -147,7 +149,7 @@ type Gate interface {
 	Stalled() bool
 	// Grace returns for how much longer no write is to fail, because the other cluster has just come back.
 	Grace() time.Duration
-	// End is [Front.End] for a need's partition.
+	// End returns that of a need's partition. Answers are offered again when it may have become known.
 	End(n *Need) End
 	// SawAcks0 hears that a client writes to a need's topic with acks=0.
 	SawAcks0(client string, n *Need)

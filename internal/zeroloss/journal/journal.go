@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
@@ -136,6 +137,26 @@ func (j *Journal) Err() error {
 		return j.err
 	}
 	return errSilent
+}
+
+// Quiet reports whether a poll's answer is overdue. That comes seconds before [Journal.Err], and may mean nothing.
+func (j *Journal) Quiet() bool {
+	j.mu.RLock()
+	defer j.mu.RUnlock()
+	return time.Since(j.readAt) > 2*poll+poll/2
+}
+
+// Sync returns nil when the state has all that any reader could see before the call.
+func (j *Journal) Sync(ctx context.Context) error {
+	l := j.leader.Load()
+	if l == nil {
+		return errSilent
+	}
+	end, err := logread.OffsetOf(ctx, l.broker, logread.HighWatermark, l.target)
+	if err != nil {
+		return err
+	}
+	return j.Await(ctx, func(s *zeroloss.State) bool { return s.At >= end })
 }
 
 // Await waits until done returns true for a state that is loaded.

@@ -96,14 +96,15 @@ const (
 	usualTimeout = 30 * time.Second
 	// readPatience is short, because a reader's other partitions and its heartbeats wait too, and it asks again at once.
 	readPatience = 500 * time.Millisecond
-	// errorPatience is for an end of which nothing can be said yet, such as that of a new topic.
-	errorPatience = 2 * time.Second
+	// errorPatience is for an end of which nothing can be said yet, such as that of a new topic. It outlasts the time in which
+	// the fronts notice a silent journal and store their bounds.
+	errorPatience = 4 * time.Second
 	// sharePatience is long, because records that a ShareFetch goes without cost one of their few deliveries.
 	sharePatience = 5 * time.Second
 )
 
 // Patience returns how long the answer may wait. A reader doesn't wait for a copy that is known to lag, unless it would get
-// nothing and ask again at once.
+// nothing and ask again at once. The patience of a ListOffsets shrinks when its ends become known.
 func (a *Answer) Patience() time.Duration {
 	keepsUp := func(p place) bool { return a.Gate.Lag(&p.Need) < zeroloss.LagsAfter }
 	switch {

@@ -1,6 +1,8 @@
 package held
 
 import (
+	"time"
+
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -32,11 +34,11 @@ func (q *Request) readListOffsets(version int16, body []byte) {
 
 // listOffsets waits too, because Spark and others store its answers.
 func (a *Answer) listOffsets(r *kmsg.ListOffsetsResponse, f visit) {
-	number := 0
+	number, now := 0, time.Now()
 	for _, t := range r.Topics {
 		for i := range t.Partitions {
 			p := &t.Partitions[i]
-			n := zeroloss.Need{Key: partkey.Of(t.Topic, p.Partition), Safe: p.Offset, End: -1}
+			n := zeroloss.Need{Key: partkey.Of(t.Topic, p.Partition), Safe: p.Offset, End: -1, Asked: now}
 			for _, old := range p.OldStyleOffsets {
 				n.Safe = max(n.Safe, old)
 			}

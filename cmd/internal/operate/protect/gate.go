@@ -46,7 +46,11 @@ func (k *Keeper) Passes(n *zeroloss.Need) (passes bool) {
 	k.journal.Read(func(s *zeroloss.State) {
 		f := k.front(s)
 		covered := s.Covers(n.Topic) || f.Promise.Covers(n.Topic) || k.file.Load().covers.Covers(n.Topic)
-		if passes = !covered || s.Meets(n) || k.copied(n.Topic); passes {
+		if passes = !covered; passes {
+			return
+		}
+		free, safe := k.mayShow(s), s.Meets(n) || k.ends.bounds.Load().Meet(s, n)
+		if passes = safe && (free || !f.Holds(n.Key)) || k.copied(n.Topic); passes || safe {
 			return
 		}
 		k.mu.Lock()

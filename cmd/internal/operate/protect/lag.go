@@ -57,19 +57,3 @@ func (k *Keeper) Lag(n *zeroloss.Need) (lag time.Duration) {
 	})
 	return lag
 }
-
-// End implements [zeroloss.Gate].
-func (k *Keeper) End(n *zeroloss.Need) (end zeroloss.End) {
-	if !k.named(n) {
-		return end
-	}
-	k.journal.Read(func(s *zeroloss.State) { end = k.front(s).End(n.Key) })
-	if !end.Known {
-		return end
-	}
-	// Until the destination follows again, the journal has the marks of the clients' last stay on the source.
-	p := k.o.Source.Partition(n.Topic, n.Partition)
-	stale := p != nil && p.Record != nil && p.Record.Left != nil && end.Safe < p.Record.Left.Offset
-	end.Known = !stale && !k.copied(n.Topic)
-	return end
-}

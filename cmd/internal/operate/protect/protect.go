@@ -3,6 +3,7 @@
 //
 //   - gate.go decides which answers the front releases, and names.go finds the topics that they are about.
 //   - lag.go says how far a copy is behind, and acks0.go who writes without waiting for it.
+//   - ends.go says where a log ends for readers, and bound.go promises the other fronts to show no more.
 //   - overdue.go tells the other fronts of the writes whose answers have waited for long.
 //   - upkeep.go keeps the source's ledger and the destination's journal in step.
 //   - lift.go stores an operator's lifts.
@@ -73,6 +74,8 @@ type Keeper struct {
 	process  atomic.Pointer[string] // as in a zeroloss.Word
 	names    names
 	acks0    acks0
+	ends     ends
+	bound    ownBound
 	overdue  *overdue.Table
 	ownNote  string // the id of this front's notes
 	settings atomic.Pointer[settings]
@@ -108,7 +111,8 @@ func New(o Options) *Keeper {
 		asks: map[partkey.Key]bool{}, askedAt: new(atomic.Int64),
 	}
 	k.overdue, k.ownNote = overdue.New(), k.noteID(o.ID)
-	k.names.wake = make(chan struct{}, 1)
+	k.names.wake, k.bound.wake = make(chan struct{}, 1), make(chan struct{}, 1)
+	k.ends.init()
 	k.journal = journal.New(journal.Options{Client: o.JournalClient, Replicas: o.Replicas, Logger: o.Logger, Changed: o.Recheck})
 	k.process.Store(new(rand.Text()[:13]))
 	k.settings.Store(&settings{})
@@ -207,6 +211,7 @@ func (k *Keeper) Run(ctx context.Context) (err error) {
 		wg.Go(func() { defer cancel(); err = k.journal.Run(during) })
 		for _, f := range []func(context.Context){
 			k.sendAsks, k.findNames, k.keepJournal, k.keepTransactions, k.watchSettings, k.tellOverdue, k.hearOverdue,
+			k.keepBound, k.followBounds, k.syncJournal, k.syncLedger,
 		} {
 			wg.Go(func() { f(during) })
 		}

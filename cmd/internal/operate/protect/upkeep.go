@@ -31,7 +31,7 @@ func (k *Keeper) keepJournal(ctx context.Context) {
 	u := &upkeep{Keeper: k, dropped: time.Now()}
 	for ctx.Err() == nil {
 		stirred, there := k.journal.Stirred(), k.o.Destination.SwitchChanged()
-		for _, step := range []func(context.Context) error{u.giveWord, u.promiseAndBegin, u.callRoll, u.dropCopied, u.dropDeleted} {
+		for _, step := range []func(context.Context) error{u.giveWord, u.promiseAndBegin, u.callRoll, u.dropCopied, u.dropDeleted, u.dropBounds} {
 			if k.journal.Err() != nil {
 				break
 			}

@@ -64,6 +64,7 @@ func TestAWriteTimesOutAndItsRetriesAreRefusedBeforeTheAppend(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			runProtected(t, holding, func(s *twoSites, _ map[string]*kgo.Client) {
+				time.Sleep(idleFront)
 				c.stop(s)
 				const timeout = 45 * time.Second // longer than a front remembers a reader's wait
 				errs, took := s.writeOnce(c.acks, timeout, "t")

@@ -1,0 +1,110 @@
+package protect
+
+import (
+	"context"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+)
+
+// boundNote holds the position in the journal beyond which a front shows nothing.
+var boundNote = ledger.Declare[zeroloss.Bound]("zero-loss-bound", ledger.PerInstance, "959c0bd5")
+
+// idleAfter is how long a front has had no protected answer when it stores a bound. One at the destination's site can store none
+// once that site is lost or cut off, and the others would then never know the end.
+const idleAfter = 10 * time.Second
+
+// ownBound is what this front knows of its bound beside the note.
+type ownBound struct {
+	pending atomic.Int64 // the lowest position of one that may be stored although the view lacks it, or 0
+	used    atomic.Bool  // an answer has needed the marks
+	wake    chan struct{}
+}
+
+// mayShow reports whether the front's bound lets it go by a state's marks. Otherwise it has that bound taken back.
+func (k *Keeper) mayShow(s *zeroloss.State) bool {
+	if !k.bound.used.Load() {
+		k.bound.used.Store(true)
+	}
+	pending := k.bound.pending.Load()                    // first, because it is cleared when the view has the note
+	stored, _ := boundNote.Shared(k.o.Source, k.ownNote) // nobody relies on one that can't be read
+	if pending > 0 && s.At > pending || stored != nil && s.At > stored.At {
+		wake(k.bound.wake)
+		return false
+	}
+	return true
+}
+
+// keepBound stores a bound while the front is idle or hears nothing from the journal, until ctx ends.
+func (k *Keeper) keepBound(ctx context.Context) {
+	var failing bool
+	for used := time.Now(); backoff.SleepOrWake(ctx, pace, k.bound.wake); {
+		if k.bound.used.Swap(false) {
+			used = time.Now()
+		}
+		note := k.dueBound(time.Since(used) >= idleAfter)
+		if note == nil {
+			continue
+		}
+		err := k.putNotes(ctx, note)
+		if leaving, _ := k.leaving(); err != nil && !failing && !leaving && note.Value == nil && ctx.Err() == nil {
+			k.o.Logger.Warn("the answers about protected topics wait until this instance can write to the source's ledger", "err", err)
+		}
+		if failing = err != nil; failing {
+			backoff.Sleep(ctx, pace)
+			continue
+		}
+		k.bound.pending.Store(0)
+		k.o.Recheck()
+	}
+}
+
+// dueBound returns the note to write, or nil. A front that has never read the journal leaves its predecessor's as it is.
+func (k *Keeper) dueBound(idle bool) *ledger.Note {
+	stored, _ := boundNote.Shared(k.o.Source, k.ownNote) // one that can't be read is replaced
+	unsure, quiet := k.bound.pending.Load() > 0, k.journal.Quiet()
+	if leaving, _ := k.leaving(); leaving || !idle && !quiet { // clients that a switch brings back must not wait for this
+		if stored != nil || unsure {
+			return boundNote.Tombstone(k.ownNote)
+		}
+		return nil
+	}
+	var b zeroloss.Bound
+	k.journal.Read(func(s *zeroloss.State) {
+		if s.At == 0 || stored != nil && !unsure && (idle || stored.At == s.At) {
+			return
+		}
+		// The state can't move on during this call, so no answer passes by a later one.
+		k.bound.pending.CompareAndSwap(0, s.At)
+		if b.At = s.At; quiet {
+			b = k.front(s).Bound()
+		}
+	})
+	if b.At == 0 {
+		return nil
+	}
+	if note := boundNote.New(k.ownNote, b); len(note.Value) <= ledger.MaxNoteBytes {
+		return note
+	}
+	return boundNote.New(k.ownNote, zeroloss.Bound{At: b.At})
+}
+
+// dropBounds removes those of the fronts that have left. That is always safe, because a missing bound promises nothing.
+func (u *upkeep) dropBounds(ctx context.Context) error {
+	var gone []*ledger.Note
+	if all := boundNote.All(u.o.Source); len(all) > 0 {
+		u.judge(func(known zeroloss.Upkeep) {
+			for _, n := range all {
+				id, ours := strings.CutPrefix(n.ID, u.noteID(""))
+				if _, registered := known.Registered[id]; ours && !registered && known.Journal.Fronts[id] == nil {
+					gone = append(gone, n.Tombstone())
+				}
+			}
+		})
+	}
+	return u.o.Writer.PutNotes(ctx, gone...)
+}

@@ -1,0 +1,139 @@
+package protect
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/turn"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+)
+
+// A log's end never goes back at a broker (KIP-207), and sarama resets a group whose offset lies beyond it. So a front calls its
+// marks the end only if it has made sure after the question that no front has shown more (Z17).
+
+// ends has what that takes.
+type ends struct {
+	journal, ledger reading
+	bounds          atomic.Pointer[otherBounds]
+	synced          chan struct{} // the ledger has been read
+}
+
+func (e *ends) init() {
+	e.synced = make(chan struct{}, 1)
+	e.bounds.Store(&otherBounds{Bounds: zeroloss.Bounds{nil}})
+	for _, r := range []*reading{&e.journal, &e.ledger} {
+		r.wake = make(chan struct{}, 1)
+		r.began.Store(&time.Time{})
+	}
+}
+
+// otherBounds were taken from a view that had all that was written before a time.
+type otherBounds struct {
+	zeroloss.Bounds
+	synced time.Time
+}
+
+// reading reads a log to its end on demand. Those who ask meanwhile share the next request.
+type reading struct {
+	began atomic.Pointer[time.Time] // when the last one that has succeeded did
+	wake  chan struct{}
+}
+
+// since reports whether all is read that was written before t, and otherwise asks for that.
+func (r *reading) since(t time.Time) bool {
+	read := r.began.Load().After(t)
+	if !read {
+		wake(r.wake)
+	}
+	return read
+}
+
+// readingPause lets most answers get their marks instead, and makes a reading later than its question by any clock.
+const readingPause = 20 * time.Millisecond
+
+func (r *reading) run(ctx context.Context, read func(context.Context, time.Time) error, done func()) {
+	for turn.Wait(ctx, r.wake) && backoff.Sleep(ctx, readingPause) {
+		limit, cancel := context.WithTimeout(ctx, requestLimit)
+		if began := time.Now(); read(limit, began) == nil {
+			r.began.Store(&began)
+		}
+		cancel()
+		done() // after a failure, an answer that still waits asks again
+	}
+}
+
+// End implements [zeroloss.Gate].
+func (k *Keeper) End(n *zeroloss.Need) (end zeroloss.End) {
+	if !k.named(n) {
+		return end
+	}
+	// These come before the state and the lifts are read, which are then at least as new.
+	others, exact := k.ends.bounds.Load(), !n.Asked.IsZero()
+	current, synced := k.journal.Err() == nil, true
+	if exact {
+		current, synced = k.ends.journal.since(n.Asked), k.ends.ledger.since(n.Asked) && others.synced.After(n.Asked)
+	}
+	k.journal.Read(func(s *zeroloss.State) {
+		if synced && k.front(s).End(n.Key).Known {
+			end = others.Highest(s, n.Key)
+			end.Known = (k.mayShow(s) || !exact) && (current || end.Known)
+		}
+	})
+	if !end.Known {
+		return end
+	}
+	// Until the destination follows again, the journal has the marks of the clients' last stay on the source.
+	p := k.o.Source.Partition(n.Topic, n.Partition)
+	stale := p != nil && p.Record != nil && p.Record.Left != nil && end.Safe < p.Record.Left.Offset
+	end.Known = !stale && !k.copied(n.Topic)
+	return end
+}
+
+// syncJournal and syncLedger serve End until ctx ends. The ledger is needed also beside the journal, because it has the lifts.
+func (k *Keeper) syncJournal(ctx context.Context) {
+	k.ends.journal.run(ctx, func(ctx context.Context, _ time.Time) error { return k.journal.Sync(ctx) }, k.o.Recheck)
+}
+
+func (k *Keeper) syncLedger(ctx context.Context) {
+	k.ends.ledger.run(ctx, func(ctx context.Context, t time.Time) error {
+		_, err := k.o.Source.Sync(ctx, t)
+		return err
+	}, func() { wake(k.ends.synced) })
+}
+
+// followBounds reads those of the other fronts until ctx ends.
+func (k *Keeper) followBounds(ctx context.Context) {
+	fronts := map[string]bool{}
+	for backoff.SleepOrWake(ctx, pace, k.ends.synced) {
+		now := &otherBounds{synced: *k.ends.ledger.began.Load()}
+		if !k.journal.Quiet() { // otherwise one that has left may have shown more
+			clear(fronts)
+		}
+		maps.Copy(fronts, k.registered())
+		k.journal.Read(func(s *zeroloss.State) {
+			for id := range s.Fronts {
+				if _, registered := fronts[id]; !registered {
+					fronts[id] = true
+				}
+			}
+		})
+		for _, i := range k.o.Source.Instances() { // an earlier release may have taken a bound's id over
+			fronts[i.ID] = fronts[i.ID] && i.KeepsBounds()
+		}
+		delete(fronts, k.o.ID)
+		for _, id := range slices.Sorted(maps.Keys(fronts)) {
+			var b *zeroloss.Bound
+			if fronts[id] {
+				b, _ = boundNote.Shared(k.o.Source, k.noteID(id)) // one that can't be read promises nothing
+			}
+			now.Bounds = append(now.Bounds, b)
+		}
+		if was := k.ends.bounds.Swap(now); !was.synced.Equal(now.synced) || !slices.Equal(was.Bounds, now.Bounds) {
+			k.o.Recheck()
+		}
+	}
+}

@@ -1,0 +1,64 @@
+package zeroloss
+
+import "github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+
+// Each front reads the journal by itself, so they stand at different marks when it falls silent. They still share the source.
+
+// Bound is a front's promise in the source's ledger: it has shown nothing by the journal's later entries, and won't while the
+// promise stands.
+type Bound struct {
+	At int64 `json:"at"` // a position
+	// Marks are the ends that it knows there, by topic. They are for the fronts that have read less, and may be left out.
+	Marks map[string]map[int32]BoundMark `json:"marks,omitempty"`
+}
+
+// BoundMark is a [Mark] in short.
+type BoundMark struct {
+	Token  uint64 `json:"t"`
+	Safe   int64  `json:"s"`
+	Stable int64  `json:"l"`
+}
+
+// Bound returns the front's position with its marks.
+func (f Front) Bound() Bound {
+	b := Bound{At: f.Journal.At, Marks: map[string]map[int32]BoundMark{}}
+	for k, p := range f.Journal.Each {
+		if !f.End(k).Known {
+			continue
+		}
+		if b.Marks[k.Topic] == nil {
+			b.Marks[k.Topic] = map[int32]BoundMark{}
+		}
+		b.Marks[k.Topic][k.Partition] = BoundMark{p.Token, p.Safe, p.Stable}
+	}
+	return b
+}
+
+// Bounds are those of all other fronts, with nil for each that has none.
+type Bounds []*Bound
+
+// Highest returns the highest marks that any front is known to have read. It is Known if none can have shown more.
+func (all Bounds) Highest(s *State, k partkey.Key) End {
+	p := s.Part(k)
+	end := End{p.Safe, p.Stable, true}
+	for _, b := range all {
+		switch {
+		case b == nil:
+			end.Known = false
+		case b.At <= s.At:
+		case p.Token == 0 || b.Marks[k.Topic][k.Partition].Token != p.Token: // another claim may be about another log
+			end.Known = false
+		default:
+			m := b.Marks[k.Topic][k.Partition]
+			end.Safe, end.Stable = max(end.Safe, m.Safe), max(end.Stable, m.Stable)
+		}
+	}
+	return end
+}
+
+// Meet reports whether the marks of another front cover a need, so that readers reach the end that they are told. Nobody can
+// say whether such a mark is older than the request, so it covers no answer in which the source has less (Z4).
+func (all Bounds) Meet(s *State, n *Need) bool {
+	end := all.Highest(s, n.Key)
+	return !n.Blind && n.Ask == nil && (n.End < 0 || n.End >= end.Safe) && n.Safe <= end.Safe && n.Stable <= end.Stable
+}
