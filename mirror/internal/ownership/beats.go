@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
@@ -28,8 +29,10 @@ import (
 
 const (
 	beatPace = 250 * time.Millisecond
-	// beatLimit ends a request before others could miss so many beats.
-	beatLimit = time.Second
+	// lateAfter is when a member asks whether the coordinator has changed, before others could miss so many beats.
+	lateAfter = time.Second
+	// beatLimit ends a request to the same coordinator. That closes its connection, and the others would count during the new login.
+	beatLimit = 5 * time.Second
 	// leastPatience is how many beats a member may miss.
 	leastPatience = 6
 	// Each eviction that a member has outlived doubles that, so that a busy machine doesn't evict in circles. It does so up to
@@ -73,7 +76,7 @@ func (all silences) count(self string, beats []beat) (silent []string) {
 	return silent
 }
 
-// excuse follows a beat of its own that has failed. The others get time to find the coordinator again.
+// excuse follows a beat of its own that has failed or was late. The others get time to find the coordinator again.
 func (all silences) excuse() {
 	for _, s := range all {
 		s.missed = -leastPatience
@@ -124,13 +127,17 @@ func (w *Owner) beatWhen(ctx context.Context, due <-chan struct{}, member *kgo.C
 	versions.SetMaxKeyVersion(int16(kmsg.OffsetFetch), 7)
 	versions.SetMaxKeyVersion(int16(kmsg.FindCoordinator), 3)
 	// A commit that waits for replicas must not hold up the connection of the heartbeats.
-	cl, err := kgo.NewClient(append(slices.Clone(w.o.Client), kgo.ClientID(clientid.Owner), kgo.MaxVersions(versions), kgo.RequestRetries(0))...)
-	if err != nil {
-		w.log.Warn("other instances will notice only after a session if this one dies", "err", err)
-		return
+	var clients [2]*kgo.Client
+	for i := range clients {
+		cl, err := kgo.NewClient(append(slices.Clone(w.o.Client), kgo.ClientID(clientid.Owner), kgo.MaxVersions(versions), kgo.RequestRetries(0))...)
+		if err != nil {
+			w.log.Warn("other instances will notice only after a session if this one dies", "err", err)
+			return
+		}
+		defer cl.Close()
+		clients[i] = cl
 	}
-	defer cl.Close()
-	b, others := &beater{cl: cl, group: w.o.group, topic: topic}, silences{}
+	b, others := &beater{cl: clients[0], aside: clients[1], group: w.o.group, topic: topic}, silences{}
 	for n, was := int64(1), ""; turn.Wait(ctx, due); n++ {
 		id, generation := member.GroupMetadata()
 		w.mu.Lock()
@@ -143,8 +150,11 @@ func (w *Owner) beatWhen(ctx context.Context, due <-chan struct{}, member *kgo.C
 		if id == "" || len(parts) == 0 {
 			continue
 		}
+		began := time.Now()
 		beats, err := b.exchange(ctx, own, generation, slices.Min(parts))
-		if err == nil {
+		if time.Since(began) >= lateAfter {
+			others.excuse()
+		} else if err == nil {
 			err = w.evict(ctx, b, others, others.count(id, beats))
 		}
 		if err != nil {
@@ -168,7 +178,7 @@ func (w *Owner) evict(ctx context.Context, b *beater, others silences, members [
 	for _, id := range members {
 		req.Members = append(req.Members, kmsg.LeaveGroupRequestMember{MemberID: id})
 	}
-	ctx, cancel := context.WithTimeout(ctx, beatLimit)
+	ctx, cancel := b.whileCoordinator(ctx)
 	defer cancel()
 	resp, err := req.RequestWith(ctx, b.coordinator)
 	if err != nil {
@@ -187,8 +197,26 @@ func (w *Owner) evict(ctx context.Context, b *beater, others silences, members [
 // beater talks to the group's coordinator.
 type beater struct {
 	cl           *kgo.Client
+	aside        *kgo.Client // for questions that must not queue behind a late beat
 	group, topic string
 	coordinator  *kgo.Broker // nil if it must be looked up
+	node         int32       // its id
+}
+
+// whileCoordinator returns the context for a request, which may be late unless another broker has become the coordinator.
+func (b *beater) whileCoordinator(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(ctx, beatLimit)
+	var asking sync.WaitGroup
+	asking.Go(func() {
+		for pause := lateAfter; backoff.Sleep(ctx, pause); pause = beatPace {
+			limit, done := context.WithTimeout(ctx, lateAfter) // it may have reached the silent broker
+			node, err := b.lookUp(limit, b.aside)
+			if done(); err == nil && node != b.node {
+				cancel()
+			}
+		}
+	})
+	return ctx, func() { cancel(); asking.Wait() }
 }
 
 // exchange stores a beat, and then reads all.
@@ -198,7 +226,7 @@ func (b *beater) exchange(ctx context.Context, own beat, generation, partition i
 			return nil, fmt.Errorf("find the coordinator: %w", err)
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, beatLimit)
+	ctx, cancel := b.whileCoordinator(ctx)
 	defer cancel()
 	if err := b.store(ctx, own, generation, partition); err != nil {
 		return nil, fmt.Errorf("commit: %w", err)
@@ -220,22 +248,26 @@ func (b *beater) exchange(ctx context.Context, own beat, generation, partition i
 	return beats, kerr.ErrorForCode(resp.ErrorCode)
 }
 
-// find also dials, which may take longer than a beat may.
-func (b *beater) find(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, 3*beatLimit)
+// find also dials.
+func (b *beater) find(ctx context.Context) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, 3*lateAfter)
 	defer cancel()
-	req := kmsg.NewPtrFindCoordinatorRequest()
-	req.CoordinatorKey = b.group
-	resp, err := req.RequestWith(ctx, b.cl)
-	if err != nil {
+	if b.node, err = b.lookUp(ctx, b.cl); err != nil {
 		return err
 	}
-	if err := kerr.ErrorForCode(resp.ErrorCode); err != nil {
-		return err
-	}
-	b.coordinator = b.cl.Broker(int(resp.NodeID))
+	b.coordinator = b.cl.Broker(int(b.node))
 	_, err = b.coordinator.Request(ctx, kmsg.NewPtrApiVersionsRequest())
 	return err
+}
+
+func (b *beater) lookUp(ctx context.Context, cl *kgo.Client) (node int32, _ error) {
+	req := kmsg.NewPtrFindCoordinatorRequest()
+	req.CoordinatorKey = b.group
+	resp, err := req.RequestWith(ctx, cl)
+	if err != nil {
+		return 0, err
+	}
+	return resp.NodeID, kerr.ErrorForCode(resp.ErrorCode)
 }
 
 func (b *beater) store(ctx context.Context, own beat, generation, partition int32) error {

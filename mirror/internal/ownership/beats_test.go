@@ -1,6 +1,7 @@
 package ownership
 
 import (
+	"context"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -8,8 +9,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
@@ -100,5 +104,29 @@ func TestM30AMemberThatHasSleptAsksFirst(t *testing.T) {
 		require.False(t, healthy)
 		time.Sleep(time.Second)
 		require.Len(t, a.Owned(), half)
+	})
+}
+
+func TestM30ALateBeatIsGivenUpOnlyForAnotherCoordinator(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		const late = 3 * time.Second
+		fake := fakekafka.Start(t, kfake.NumBrokers(1))
+		fake.ControlKey(int16(kmsg.OffsetCommit), func(q kmsg.Request) (kmsg.Response, error, bool) {
+			fake.KeepControl()
+			fake.SleepControl(func() { time.Sleep(late) })
+			return &kmsg.OffsetCommitResponse{Version: q.GetVersion(), Topics: []kmsg.OffsetCommitResponseTopic{{
+				Partitions: []kmsg.OffsetCommitResponseTopicPartition{{ErrorCode: kerr.RebalanceInProgress.Code}},
+			}}}, nil, true
+		})
+		versions := kgo.MaxVersions(kversion.V2_8_0())
+		b := &beater{cl: fakekafka.ClientAt(t, fake.ListenAddrs(), versions), aside: fakekafka.ClientAt(t, fake.ListenAddrs(), versions), group: "g", topic: "t"}
+		_, err := b.exchange(t.Context(), beat{}, 1, 0)
+		require.ErrorIs(t, err, kerr.RebalanceInProgress, "the answer has come, so its connection has lasted")
+		b.node++
+		began := time.Now()
+		_, err = b.exchange(t.Context(), beat{}, 1, 0)
+		require.ErrorIs(t, err, context.Canceled)
+		require.Less(t, time.Since(began), lateAfter+beatPace)
+		time.Sleep(late)
 	})
 }
