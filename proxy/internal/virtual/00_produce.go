@@ -45,7 +45,7 @@ func (h *Handlers) handleProduce(x Exchange, version int16, body []byte) {
 		badRequest(x, err)
 		return
 	}
-	f.awaitSwitch(arrivalWait)
+	f.awaitSwitch(0)
 }
 
 func (f *produce) start() {

@@ -68,15 +68,17 @@ func (h *Handlers) readOnly(p *ledger.Partition) int16 {
 	return kerr.PolicyViolation.Code
 }
 
-// A Produce waits for a switch or a levelling for at most arrivalWait, and is then refused with a retriable error.
+// A Produce waits for a switch or a levelling for at most arrivalWait, and is then refused with a retriable error. With acks=0,
+// a refusal would lose its records unnoticed. So that waits for stopsWait, in which another instance takes over from a dead owner.
 const (
 	arrivalWait = 3 * time.Second
 	arrivalPoll = 5 * time.Millisecond
+	latePoll    = 100 * time.Millisecond // after arrivalWait
 )
 
 // awaitSwitch starts the request once none of its partitions is about to open. It does not wait while clients are
 // leaving this cluster, because their fence waits for the answer.
-func (f *produce) awaitSwitch(left time.Duration) {
+func (f *produce) awaitSwitch(waited time.Duration) {
 	waits := false
 	for _, t := range f.q.Topics {
 		name, ok := f.h.mirrorTopic(t.Name, t.ID)
@@ -89,11 +91,14 @@ func (f *produce) awaitSwitch(left time.Duration) {
 			waits = f.mayOpen(p) && !leaving || waits
 		}
 	}
-	if waits && left > 0 {
-		f.x.After(arrivalPoll, func() { f.awaitSwitch(left - arrivalPoll) })
-		return
+	switch {
+	case waits && waited < arrivalWait:
+		f.x.After(arrivalPoll, func() { f.awaitSwitch(waited + arrivalPoll) })
+	case waits && f.q.Acks == 0 && waited < stopsWait:
+		f.x.After(latePoll, func() { f.awaitSwitch(waited + latePoll) })
+	default:
+		f.start()
 	}
-	f.start()
 }
 
 // aheadOfFence reports whether the request passed the mirror's front just before it was shut for the way back. That

@@ -87,6 +87,22 @@ func TestLaggingViewRefusesNoMovedClientW12(t *testing.T) {
 	require.Equal(t, kerr.PolicyViolation.Code, produceOne(b, sequenced(t, 7, 4)).ErrorCode, "the partition really is mirrored")
 }
 
+func TestAWriteWithoutAcksWaitsForALateStop(t *testing.T) {
+	for late, written := range map[time.Duration]bool{20 * time.Second: true, 2 * stopsWait: false} {
+		b, h := stoppedBench(t)
+		b.switchIs(epoch.SideSource, epoch.SwitchHeld)
+		end, began := h.Part.End(), b.now
+		b.onWait = func() {
+			if b.now.Sub(began) >= late {
+				b.switchIs(epoch.SideDestination, epoch.SwitchSettled)
+			}
+		}
+		r := b.run(proxytest.ProduceReq(0, map[string][]byte{"m": proxytest.Dense(t, 0, 1, 5)}))
+		require.Equal(t, written, h.Part.End() > end)
+		require.Equal(t, written, r.closed != FaultAcks0Refused)
+	}
+}
+
 func TestNoBatchOvertakesARefusedOneW8(t *testing.T) {
 	for _, next := range []uint32{1<<31 - 1, 0, 1} {
 		b, h := stoppedBench(t)
