@@ -232,7 +232,7 @@ func (m *model) step() {
 
 // lose returns what is false in the status before the loss, or in the report after it.
 func (m *model) lose() (r *Report, err error) {
-	for _, t := range m.journal.Topics(Others{m.lift, m.registered()}) {
+	for _, t := range m.journal.Topics(Others{Lift: m.lift, Registered: m.registered()}) {
 		if k := partkey.Of(t.Name, 0); t.Protected && m.told[k] > m.copied[k] {
 			return nil, fmt.Errorf("%s is called protected", t.Name)
 		}
@@ -252,7 +252,7 @@ func (m *model) lose() (r *Report, err error) {
 		}
 	}
 	m.append(Entry{Close: true})
-	r = m.journal.Report(Others{heard, m.registered()}, claim, func(k partkey.Key) *Kept { return &Kept{End: m.copied[k]} })
+	r = m.journal.Report(Others{Lift: heard, Registered: m.registered()}, claim, func(k partkey.Key) *Kept { return &Kept{End: m.copied[k]} })
 	unheard := m.ordered.After(heard.Join(m.journal.Heard).Join(m.journal.Ended))
 	for _, topic := range r.Whole {
 		if k := partkey.Of(topic, 0); m.told[k] > m.copied[k] && (!r.Conditional || !unheard) {
@@ -334,7 +334,7 @@ func TestALiftThatLastsHoldsNothingUntilItEnds(t *testing.T) {
 		for _, f := range m.fronts {
 			require.False(t, f.Holds(partkey.Of("a", 0)), "seed %d", seed)
 		}
-		for _, topic := range m.journal.Topics(Others{m.lift, m.registered()}) {
+		for _, topic := range m.journal.Topics(Others{Lift: m.lift, Registered: m.registered()}) {
 			require.Equal(t, Lifted, topic.Cause, "seed %d", seed)
 		}
 		left := Upkeep{Front: m.fronts[0].Front, Agreed: &m.terms, Lasting: m.lasting}
@@ -351,7 +351,7 @@ func TestProtectionReturnsByItself(t *testing.T) {
 		}
 		m.lasting = 0
 		m.calm()
-		topics := m.journal.Topics(Others{m.lift, m.registered()})
+		topics := m.journal.Topics(Others{Lift: m.lift, Registered: m.registered()})
 		require.Len(t, topics, len(m.end))
 		for _, topic := range topics {
 			require.True(t, topic.Protected, "seed %d: %+v", seed, topic)

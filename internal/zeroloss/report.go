@@ -18,6 +18,8 @@ const (
 	Behind      Cause = "behind"       // it has not caught up since the hold began
 	NoKey       Cause = "no_key"       // a front's file lacks the key
 	Unconfirmed Cause = "unconfirmed"  // a front has not said that it holds the topic
+	Acks1       Cause = "acks_1"       // a front is not known to hold the answers to acks=1
+	Garbled     Cause = "garbled"      // an entry that may be a lift can't be read
 	Unread      Cause = "unread"       // the journal can't be read
 	Unheard     Cause = "unheard"      // the source's ledger, which would have a lift, can't be read
 	NotBegun    Cause = "not_begun"    // the terms are not in force
@@ -37,6 +39,10 @@ type Topic struct {
 type Others struct {
 	Lift       Lift            // by the source's ledger, as last read
 	Registered map[string]bool // as in [Upkeep]
+	Garbled    bool            // an entry of that ledger that may be a lift can't be read
+	Weak       string          // see [State.Weakest]
+	// Listed has the number of partitions of each topic that a report must speak of, whether or not the journal knows them.
+	Listed map[string]int32
 }
 
 // judge answers whether all that fronts have released of a partition is safe, provided that they know of no further lift.
@@ -45,10 +51,14 @@ type judge struct {
 	all  Topic  // a cause that applies to all
 	last string // the front that has seen least
 	seen int64
+	weak string
 }
 
 func (s *State) judge(o Others) judge {
-	j := judge{State: s, seen: s.At}
+	j := judge{State: s, seen: s.At, weak: o.Weak}
+	if o.Garbled {
+		j.all = Topic{Cause: Garbled}
+	}
 	for _, id := range slices.Sorted(maps.Keys(s.Fronts)) {
 		if w := s.Fronts[id]; w.Loose {
 			j.all = Topic{Cause: NoKey, Front: id}
@@ -75,8 +85,10 @@ func (j judge) of(p *Part) Topic {
 		return Topic{Cause: Behind}
 	case j.seen < max(j.From, p.From):
 		return Topic{Cause: Unconfirmed, Front: j.last}
-	case p.Upto < max(j.Need, p.Need, 1):
+	case p.Upto < max(j.Need, p.Need, j.Weak, 1):
 		return Topic{Cause: Behind}
+	case j.weak != "":
+		return Topic{Cause: Acks1, Front: j.weak}
 	}
 	return Topic{Protected: true}
 }
@@ -110,7 +122,7 @@ type Loss struct {
 	To int64 `json:"to"`
 }
 
-// Report says what a failover has lost of the topics that the terms cover. Each is Whole, or else Lost or Unknown or both.
+// Report says what a failover has lost of the topics that are to be protected. Each is Whole, or else Lost or Unknown or both.
 type Report struct {
 	// Whole are the topics of which the destination has all that fronts have acknowledged or shown.
 	Whole []string `json:"whole"`
@@ -139,7 +151,7 @@ func (s *State) Answered(o Others, claim int64) bool {
 // Report judges the failover with a claim, after an entry that has closed the journal. kept returns nil for a partition that
 // has not failed over, or of which nobody can say what it has.
 func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Report {
-	r, j, answered, told := &Report{Whole: []string{}}, s.judge(o), s.Answered(o, claim), s.told(claim)
+	r, j, answered, told := &Report{Whole: []string{}}, s.judge(o), s.Answered(o, claim), s.told(o, claim)
 	for _, topic := range slices.Sorted(maps.Keys(told)) {
 		var unknown Topic
 		lost, conditional, undecided := len(r.Lost), false, false
@@ -147,13 +159,15 @@ func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Rep
 			k := partkey.Of(topic, n)
 			p, has := s.Part(k), kept(k)
 			switch t := j.of(&p); {
+			case !s.Covers(topic):
+				unknown = Topic{Cause: NotBegun}
 			case has == nil && p.History == "" && told[topic][n] > 0: // the mirror has never got to it
 				r.Lost = append(r.Lost, Loss{topic, n, 0, told[topic][n] - 1})
 			case has == nil:
 				unknown = Topic{Cause: NotKept}
 			case has.firstMissing(&p, told[topic][n]) < told[topic][n]:
 				r.Lost = append(r.Lost, Loss{topic, n, has.firstMissing(&p, told[topic][n]), told[topic][n] - 1})
-			case answered && p.Upto >= max(s.Forgot, 1):
+			case answered && o.Weak == "" && p.Upto >= max(s.Forgot, 1):
 			case !t.Protected:
 				unknown = t
 			case s.Terms.GoOn:
@@ -175,8 +189,13 @@ func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Rep
 }
 
 // told returns how far clients may have been told of each partition, as far as that is known.
-func (s *State) told(claim int64) Offsets {
+func (s *State) told(o Others, claim int64) Offsets {
 	told := Offsets{}
+	for topic, count := range o.Listed {
+		for n := range count {
+			told.Raise(partkey.Of(topic, n), 0)
+		}
+	}
 	for k, p := range s.Each {
 		told.Raise(k, p.MostSafe)
 	}

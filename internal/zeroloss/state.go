@@ -1,6 +1,7 @@
 package zeroloss
 
 import (
+	"cmp"
 	"math"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
@@ -22,6 +23,9 @@ type State struct {
 	Need int64 `json:"need,omitempty"`
 	// Forgot is when a witness was last lost: no living process knows all that was released before.
 	Forgot int64 `json:"forgot,omitempty"`
+	// Weak is when that last was a front which may have answered acks=1 at once. It is never above Forgot, so the owners of any
+	// release compare their copies after it.
+	Weak int64 `json:"weak,omitempty"`
 	// Stirred is when owners last got something to do other than mirroring.
 	Stirred int64 `json:"stirred,omitempty"`
 
@@ -65,8 +69,8 @@ type Part struct {
 	Need int64 `json:"need,omitempty"`
 }
 
-// Restore makes a state usable that was decoded.
-func (s *State) Restore() { s.selection = Select(s.Terms) }
+// Restore makes a state usable that was decoded. An earlier release's snapshot lacks Weak.
+func (s *State) Restore() { s.selection, s.Weak = Select(s.Terms), cmp.Or(s.Weak, s.Forgot) }
 
 // Covers reports whether the terms in force are about a topic.
 func (s *State) Covers(topic string) bool { return s.selection.Covers(topic) }
@@ -133,7 +137,7 @@ func (s *State) rare(e *Entry) {
 	case e.Gone != nil:
 		if was := s.Fronts[e.Gone.Front]; was != nil && was.Process == e.Gone.Process {
 			s.caughtOn(was, math.MaxInt64)
-			s.Forgot = s.At
+			s.lose(was)
 			delete(s.Fronts, was.Front)
 		}
 	case e.Begin != nil && e.Begin.After == s.Begun:
@@ -201,7 +205,7 @@ func (s *State) mark(m Mark) {
 func (s *State) word(w Word) {
 	was := s.Fronts[w.Front]
 	if was == nil || was.Process != w.Process {
-		if s.Forgot = s.At; w.Owes {
+		if s.lose(was); w.Owes {
 			s.Need = s.At
 		}
 	}

@@ -2,7 +2,6 @@ package protect
 
 import (
 	"context"
-	"crypto/rand"
 	"maps"
 	"math"
 	"slices"
@@ -223,6 +222,6 @@ func (k *Keeper) remember() {
 	}
 	if leaving && claim == 0 && (len(k.released) > 0 || k.blind) { // a failback may give those offsets to other records
 		k.released, k.blind = zeroloss.Offsets{}, false
-		k.process.Store(new(rand.Text()[:13]))
+		k.newProcess()
 	}
 }

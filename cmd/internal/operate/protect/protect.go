@@ -114,11 +114,13 @@ func New(o Options) *Keeper {
 	k.names.wake, k.bound.wake = make(chan struct{}, 1), make(chan struct{}, 1)
 	k.ends.init()
 	k.journal = journal.New(journal.Options{Client: o.JournalClient, Replicas: o.Replicas, Logger: o.Logger, Changed: o.Recheck})
-	k.process.Store(new(rand.Text()[:13]))
+	k.newProcess()
 	k.settings.Store(&settings{})
 	k.SetTerms(zeroloss.Terms{}, nil)
 	return k
 }
+
+func (k *Keeper) newProcess() { k.process.Store(new(rand.Text()[:13] + zeroloss.HoldsAcks1)) }
 
 // SetTerms takes what the configuration says, and the digests of its mirror. The terms come into force when all instances have them.
 func (k *Keeper) SetTerms(t zeroloss.Terms, digest map[string]string) {

@@ -11,6 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
@@ -32,12 +33,29 @@ func (k *Keeper) Report(ctx context.Context, st epoch.Switch) (r *zeroloss.Repor
 	}); err != nil {
 		return nil, "Zero loss can't be confirmed, because " + why(zeroloss.Topic{Cause: zeroloss.Unread}) + "."
 	}
+	current, err := k.o.Destination.Sync(ctx, time.Now())
+	if err != nil {
+		return nil, "Zero loss can't be confirmed, because the destination's ledger can't be read to its end."
+	}
 	heard := k.o.Source.FreshAt() // before the lifts are read
 	others := k.others()
+	others.Listed = k.listed(current, st.Claim)
 	k.journal.Read(func(s *zeroloss.State) { r = s.Report(others, st.Claim, k.kept) })
 	k.reportTransactions(ctx, r, others, st.Claim)
 	r.Acks0 = k.allAcks0()
 	return r, words(r, heard) + acks0Words(r.Acks0)
+}
+
+// listed is for [zeroloss.Others].Listed. It counts the partitions whose entries can't be read too.
+func (k *Keeper) listed(v ledger.Current, claim int64) map[string]int32 {
+	counts := map[string]int32{}
+	for topic := range v.Topics() {
+		asked := k.Protects(topic) || k.file.Load().covers.Covers(topic)
+		if asked && !ledger.DrillTopic(topic) && !k.deleted(topic) && !k.goneBefore(topic, claim) {
+			v.EachOf(topic, func(p *ledger.Partition) { counts[topic] = max(counts[topic], p.Partition+1) })
+		}
+	}
+	return counts
 }
 
 // awaitWords waits only if every front has acknowledged the fence, because the words of some prove nothing.

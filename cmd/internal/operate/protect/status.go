@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
@@ -15,7 +16,24 @@ import (
 )
 
 func (k *Keeper) others() zeroloss.Others {
-	return zeroloss.Others{Lift: k.lift(), Registered: k.registered()}
+	_, err := liftNote.Shared(k.o.Source, k.o.Mirror)
+	o := zeroloss.Others{Lift: k.lift(), Registered: k.registered(), Garbled: err != nil || k.o.Source.Switch(k.o.Mirror).Err != nil}
+	earlier := k.earlierReleases()
+	k.journal.Read(func(s *zeroloss.State) { o.Weak = s.Weakest(earlier) })
+	return o
+}
+
+// earlierReleases is for [zeroloss.State.Weakest]. Release 0.5 brought both lasting lifts and the hold of acks=1, and the next one
+// both bounds and the word that tells of that hold.
+func (k *Keeper) earlierReleases() map[string]bool {
+	all, holds := slices.Concat(k.o.Source.Instances(), k.o.Destination.Instances()), map[string]bool{}
+	slices.SortFunc(all, func(a, b *ledger.Instance) int { return a.Lease.Compare(b.Lease) })
+	for _, i := range all { // an instance's newer entry counts
+		if holds[i.ID] = i.KeepsLifts(); i.KeepsBounds() {
+			delete(holds, i.ID)
+		}
+	}
+	return holds
 }
 
 // unlessLifted is the condition of an instance that has last read the source's ledger at a time, which may be zero.
@@ -127,6 +145,10 @@ func why(t zeroloss.Topic) string {
 		return "instance " + t.Front + " runs without zero_loss"
 	case zeroloss.Unconfirmed:
 		return "instance " + t.Front + " has not confirmed the hold"
+	case zeroloss.Acks1:
+		return "instance " + t.Front + " runs an earlier release, which may answer writes with acks=1 before they are copied"
+	case zeroloss.Garbled:
+		return "an entry of the source's ledger that may lift the hold can't be read"
 	case zeroloss.Unread:
 		return "the journal on the destination can't be read"
 	case zeroloss.Unheard:
@@ -158,6 +180,10 @@ func (k *Keeper) unprotected(t zeroloss.Topic) verdict.Trouble {
 		out.Title, out.Remedy = "not known to be protected", "Ask an instance at the other site. If that site is lost, the failover's report says more."
 	case zeroloss.Unconfirmed:
 		out.Remedy, out.Command = "Start it again, or forget it if it is gone for good.", problem.Run("forget", t.Front)
+	case zeroloss.Acks1:
+		out.Remedy, out.Command = "Upgrade it, or forget it if it is gone for good. Writes with acks=all are held meanwhile.", problem.Run("instances")
+	case zeroloss.Garbled:
+		out.Remedy, out.Command = "Ask an instance of the newest release.", problem.Run("instances")
 	case zeroloss.NoKey, zeroloss.NotBegun:
 		out.Remedy, out.Command = "Give all instances the same file, and forget those that are gone.", problem.Run("instances")
 	case zeroloss.NotMirrored:

@@ -1,0 +1,38 @@
+package zeroloss
+
+import (
+	"maps"
+	"slices"
+	"strings"
+)
+
+// A front of release 0.4 answers acks=1 at once, and keeps no account of it. So the weakest front decides what is protected.
+
+// HoldsAcks1 ends the [Word].Process of a front that holds those answers. A field would be lost in an earlier release's snapshot.
+const HoldsAcks1 = "+acks1"
+
+func (w *Word) holdsAcks1() bool { return strings.HasSuffix(w.Process, HoldsAcks1) }
+
+// Weakest returns a front that is not known to hold the answers to acks=1, or "". earlier has the instances whose releases don't
+// say that in their words, each with whether it holds them.
+func (s *State) Weakest(earlier map[string]bool) string {
+	ids := slices.AppendSeq(slices.Collect(maps.Keys(earlier)), maps.Keys(s.Fronts))
+	slices.Sort(ids)
+	for _, id := range ids {
+		holds, known := earlier[id]
+		if w := s.Fronts[id]; !known {
+			holds = w.holdsAcks1() || w.Process == "" // a front that has given no word has another cause
+		}
+		if !holds {
+			return id
+		}
+	}
+	return ""
+}
+
+// lose notes that a process has ended or another has begun. was is the front's last word, or nil.
+func (s *State) lose(was *Word) {
+	if s.Forgot = s.At; s.Weak == 0 || was != nil && !was.holdsAcks1() { // 0 would look like an earlier release's snapshot
+		s.Weak = s.At
+	}
+}
