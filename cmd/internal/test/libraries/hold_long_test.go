@@ -7,10 +7,12 @@ package libraries_test
 import (
 	"context"
 	"fmt"
+	"net"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -24,6 +26,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/foreign"
+	"github.com/lockstep-kafka/lockstep/internal/test/relay"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
 )
@@ -45,8 +48,8 @@ type side struct {
 	answers map[string]int // of each new client in the long hold: the records that it has read, or the offset that it was told
 }
 
-// Every library meets the same holds at a cluster whose follower is frozen, and at a front whose standby is. None may fare
-// worse at the front. Both sides play at the same time, so that they have the same machine.
+// Every library meets the same holds at a cluster whose follower is frozen, and at two fronts whose standby is. None may lose a
+// record or fare worse at the fronts. Both sides play at the same time, so that they have the same machine.
 func TestAHoldIsASlowFollower(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 	defer cancel()
@@ -138,25 +141,39 @@ func withFollower(ctx context.Context, t *testing.T, steady *foreign.Steady) *si
 	return s
 }
 
-// withStandby starts two clusters and a Lockstep with zero_loss.transactions.
+// withStandby starts two clusters with zero_loss.transactions, and an instance at each. Clients' connections go to the two fronts in turn.
 func withStandby(ctx context.Context, t *testing.T, steady *foreign.Steady) *side {
 	props := patient()
 	primary := testkafka.Start(t, testkafka.Options{Name: "primary", Props: props})
 	standby := testkafka.Start(t, testkafka.Options{Name: "standby", Props: props})
-	l := e2e.Prepare(t, usersBinary(t), e2e.Setup{Source: primary, Destination: standby})
-	s := &side{cast: newCast(t, steady, "front", l.Bootstrap()), cluster: standby, frozen: 1}
+	ports, err := testkafka.ReservePorts(3)
+	require.NoError(t, err)
+	t.Cleanup(ports.Release)
+	s := &side{cast: newCast(t, steady, "front", ports.Addr(0)), cluster: standby, frozen: 1}
 	s.create(ctx, primary)
-	l.Reconfigure(func(o *e2e.Setup) {
-		o.Config = func(bootstrap string) string {
-			_, first, _ := strings.Cut(l.BrokerAddr(0), ":")
-			_, last, _ := strings.Cut(l.BrokerAddr(9), ":")
-			return fmt.Sprintf("listeners: [{address: %q, broker_ports: %s-%s}]\nclusters: [{name: primary, bootstrap: [%q]}, {name: standby, bootstrap: [%q]}]\n"+
+	built, hosts := usersBinary(t), []string{"127.0.0.2", "127.0.0.3"}
+	var fronts []*e2e.Lockstep
+	for i, site := range []string{"primary", "standby"} {
+		fronts = append(fronts, e2e.Prepare(t, built, e2e.Setup{Source: primary, Destination: standby, Instance: site, Site: site, Config: func(string) string {
+			return fmt.Sprintf("listeners: [{address: '%s:%d', advertised_host: 127.0.0.1, broker_ports: %d-%d}]\n"+
+				"clusters: [{name: primary, bootstrap: [%q]}, {name: standby, bootstrap: [%q]}]\n"+
 				"mirrors: [{name: dc1, topics: {include: ['.*']}, zero_loss: {transactions: true}}]\nlimits: {drain_timeout: 1s}\n",
-				bootstrap, first, last, primary.Bootstrap(), standby.Bootstrap())
-		}
-	})
-	l.Launch()
-	says(ctx, t, l, "Transactions are protected", "status")
+				hosts[i], ports.First, ports.First+1, ports.First+2, primary.Bootstrap(), standby.Bootstrap())
+		}}))
+	}
+	for _, l := range fronts {
+		l.Launch()
+	}
+	for i := range 3 {
+		var turn atomic.Int64
+		_, err := (&relay.Relay{Via: func(ctx context.Context, network, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, network, fmt.Sprintf("%s:%d", hosts[turn.Add(1)%2], ports.First+i))
+		}}).Listen(t, ports.Addr(i), fmt.Sprintf("%s:%d", hosts[0], ports.First+i))
+		require.NoError(t, err)
+	}
+	for _, l := range fronts {
+		says(ctx, t, l, "Transactions are protected", "status")
+	}
 	return s
 }
 
@@ -265,7 +282,7 @@ func knownToBeWorse(p part, st story, f fate) bool {
 	case "aiokafka":
 		return p.Role == foreign.Producer && p.Option == "" && f.lost+f.doubled == 0
 	case "kafkajs":
-		return p.writes() && f.lost <= 1 && f.doubled <= 1
+		return p.writes() && f.lost == 0 && f.doubled <= 1
 	case "librdkafka-old":
 		return p.Option == "idempotent" && f.lost+f.errors == 0 && f.doubled == 1
 	}
@@ -291,7 +308,7 @@ func compare(t *testing.T, cluster, front *side, stories []story) string {
 			line := fmt.Sprintf("%s, %v: at the cluster %v; at the front %v", st.title, p, r, f)
 			worse, mark := f.lost > r.lost || more(f.doubled, r.doubled) || more(f.errors, r.errors) || more(f.replaced, r.replaced), ""
 			switch {
-			case !r.hangs && (f.hangs || f.back > r.back+laterBy), worse && !knownToBeWorse(p, st, f):
+			case f.lost > 0, !r.hangs && (f.hangs || f.back > r.back+laterBy), worse && !knownToBeWorse(p, st, f):
 				t.Error("WORSE:", line)
 			case worse:
 				t.Log("KNOWN TO BE WORSE:", line)

@@ -49,8 +49,18 @@ class Client {
     await this.connect()
     await this.gate('send')
     const n = this.number()
-    await this.producer.send({ topic: this.topic, messages: [{ value: String(n) }] }).then(() => this.say('ACKED', n), e => this.say('FAILED', n, e.message))
+    await this.producer.send({ topic: this.topic, messages: [{ value: String(n) }] }).then(() => this.say('ACKED', n), e => {
+      this.say('FAILED', n, e.message)
+      this.replaceAfter(e)
+    })
     await sleep(1)
+  }
+
+  // kafkajs never recovers from a wrong sequence number.
+  replaceAfter(e) {
+    if (!this.producer || (e.cause || e).type !== 'OUT_OF_ORDER_SEQUENCE_NUMBER') return
+    this.say('REPLACED', e.message)
+    this.producer = undefined
   }
 
   async transaction(numbers, offset) {
@@ -71,6 +81,7 @@ class Client {
         this.say('REPLACED', fatal.message)
         this.producer = undefined
       })
+      this.replaceAfter(e)
       return false
     }
     numbers.forEach(n => this.say('ACKED', n))
