@@ -154,7 +154,7 @@ func (p *fetchPart) moved(now *ledger.Partition) bool {
 // outOfRange handles a broker's "out of range" or "diverging". Both refer to the physical log and prove nothing about
 // the virtual one, so confirm checks the client's position first (H12).
 func (f *fetch) outOfRange(p *fetchPart, done func()) {
-	f.x.State().cursor(p.partKey, p.log).doubt()
+	f.x.State().cursor(p.partKey, p.log).forget()
 	if p.tried { // a second refusal comes from a lagging follower, or a leader that lost its tail
 		p.fail(retryLater)
 		done()
@@ -349,15 +349,18 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out pick, reco
 		}
 		last = s.to
 	}
-	if !f.sentOn(c, p) {
-		c.hole = -1
-	}
 	c.deadPE = max(c.deadPE, out.deadPE)
 	p.outcome = outNothing
 	to := f.hole(p, c, raw, out)
+	if len(pieces) > 0 && p.onlyEmptied(out) {
+		pieces = [][]byte{protocol.MarkerBatch(end-1, out.batches[len(out.batches)-1].at.Epoch)}
+		if f.deliversMarkers() {
+			pieces, to = nil, -1
+		}
+	}
 	switch {
-	case len(pieces) == 0 && to >= 0 && c.hole < 0:
-		pieces = append(pieces, f.sendOver(c, p, out, to))
+	case len(pieces) == 0 && to >= 0:
+		pieces = append(pieces, p.sendOver(c, out, to))
 	case len(pieces) == 0 && !out.held && p.behindLastRecord(raw.HighWatermark) >= 0:
 		end = p.behindLastRecord(raw.HighWatermark)
 		pieces = append(pieces, p.overMarkers(c, out, end))
@@ -402,6 +405,9 @@ func (p *fetchPart) marks(raw protocol.FetchPartition, out pick, end, seen int64
 	hw := max(end, seen, ofSource, l.Start, l.Spans[0].VStart)
 	if known.ok {
 		hw = max(hw, known.v) // the distance to the broker's high watermark would count dead batches (H14)
+	}
+	if raw.HighWatermark >= open.PStart && p.log.Record.Shadow == nil {
+		hw = max(hw, open.VStart) // it may begin behind a hole, and have no checkpoint yet
 	}
 	a := &p.answer
 	a.HighWatermark, a.LastStableOffset = hw, hw

@@ -14,7 +14,10 @@ import (
 // front of the open native span. A late write of an old owner leaves one inside
 // that span. After a failback the first hole lies in front of a mirrored span that
 // may still be empty. A reader that polls until it reaches the end offset must get
-// over all these, so the proxy sends it an empty batch that covers the hole.
+// over all these, so the proxy sends it a marker at the hole's last offset.
+//
+// An empty batch would not do. librdkafka and kafkajs move their positions only by
+// records, which includes markers, and kafka-go's Reader goes back to offset 1.
 
 // brokerWait returns how long the broker may hold this round's Fetch. The broker
 // knows nothing of holes and would wait for records, so it gets no time while a
@@ -27,8 +30,8 @@ func (f *fetch) brokerWait() time.Duration {
 			continue
 		}
 		switch s := nativeSpan(p.log.Log); {
-		case s != nil && (p.offset < s.VStart && p.p >= s.PStart && !f.justSwitched(p) || p.astray(p.p)):
-			if !f.sentOn(f.x.State().cursor(p.partKey, p.log), p) {
+		case s != nil && (p.offset < s.VStart && p.p >= s.PStart || p.astray(p.p)):
+			if !f.deliversMarkers() {
 				wait = min(wait, 0)
 			}
 		case !p.decided() && !p.hurried && p.behindLastRecord(maxOffset) >= 0:
@@ -41,14 +44,11 @@ func (f *fetch) brokerWait() time.Duration {
 	return wait
 }
 
-// producersArrive is how long producers may take after a switch's stop to write again.
-const producersArrive = 5 * time.Second
-
-// justSwitched reports whether a record is likely to take the reader over the hole soon. librdkafka doubles its fetch
-// size for each answer that has only empty batches, and reports an error once that has reached 1 GiB
-// (rd_kafka_msgset_reader_run). The stop's time may come from another machine's clock.
-func (f *fetch) justSwitched(p *fetchPart) bool {
-	return p.log.Mark() > 0 && p.log.Record.Left != nil && f.h.now().Sub(p.log.Record.Left.At).Abs() < producersArrive
+// deliversMarkers reports whether the client may be kafka-go's Reader, which hands markers to its application like records.
+// It gets none where the source had none, and waits for the next record instead. Java has sessions at that version,
+// and sarama shows no position.
+func (f *fetch) deliversMarkers() bool {
+	return f.q.Version == 10 && f.q.SessionEpoch == sessionEpochFinal
 }
 
 // hole returns the virtual offset behind the hole that the reader stands in, or -1
@@ -59,19 +59,16 @@ func (f *fetch) hole(p *fetchPart, c *cursor, raw protocol.FetchPartition, out p
 		return -1
 	}
 	if s.Kind == epoch.Mirrored {
-		// The checkpoint of the owner before may end below the span, with only markers and aborted records in between.
-		end := endBelow(p.log, raw.HighWatermark)
-		last, told := sourceEnd(p.log, raw.HighWatermark)
-		empty := end.ok && end.v == s.VStart || last <= p.offset && told == s.VStart
-		if p.offset < s.VStart && empty && p.log.Record.Shadow == nil {
+		// A rebuild may bring back records that the cleaner has removed here, so readers wait for it.
+		if p.offset < s.VStart && out.next >= raw.HighWatermark && p.log.Record.Shadow == nil {
 			return s.VStart
 		}
 		return -1
 	}
+	if f.deliversMarkers() && (p.offset >= s.VStart || p.log.Log.Skipped() < s.VStart) {
+		return -1
+	}
 	if p.offset < s.VStart {
-		if f.justSwitched(p) {
-			return -1
-		}
 		return s.VStart
 	}
 	end := raw.HighWatermark
@@ -116,7 +113,7 @@ func (f *fetch) overHole(p *fetchPart, raw protocol.FetchPartition, out pick, do
 			return
 		}
 	}
-	if c := f.x.State().cursor(p.partKey, p.log); f.hole(p, c, raw, out) < 0 || f.sentOn(c, p) {
+	if c := f.x.State().cursor(p.partKey, p.log); f.hole(p, c, raw, out) < 0 {
 		done(0)
 		return
 	}
@@ -150,14 +147,8 @@ func (f *fetch) checkLeader(p *fetchPart, done func()) {
 	})
 }
 
-// sentOn reports whether the client recently got the empty batch for this offset.
-func (f *fetch) sentOn(c *cursor, p *fetchPart) bool {
-	return c.hole == p.offset && f.h.now().Sub(c.holeAt) < holeAgain
-}
-
-// sendOver returns the empty batch that takes the reader to v. A client gets it
-// once per holeAgain, because one that ignores empty batches would ask in a tight loop.
-func (f *fetch) sendOver(c *cursor, p *fetchPart, out pick, v int64) protocol.Batch {
+// sendOver returns the marker that takes the reader to v.
+func (p *fetchPart) sendOver(c *cursor, out pick, v int64) protocol.Batch {
 	l := p.log.Log
 	s := l.Open()
 	e := l.Chain.At(v - 1)
@@ -167,10 +158,22 @@ func (f *fetch) sendOver(c *cursor, p *fetchPart, out pick, v int64) protocol.Ba
 	case e < 0: // no record lies below, but the reader needs an epoch to detect a later cut
 		e = l.Chain.At(v)
 	}
-	p.outcome, c.hole, c.holeAt = outAnswer, p.offset, f.h.now()
+	p.outcome = outAnswer
 	c.lose()
 	if v > s.VStart || out.next == s.PStart {
 		c.advance(mark{v, out.next, -1})
 	}
-	return protocol.HoleBatch(p.offset, v, e)
+	return protocol.MarkerBatch(v-1, e)
+}
+
+// onlyEmptied reports whether the cleaner has emptied all that the reader would get. At a broker, the next records or the
+// last marker would follow in the same answer. Here they may lie in another span, or be missing.
+func (p *fetchPart) onlyEmptied(out pick) bool {
+	native := nativeSpan(p.log.Log)
+	for i := range out.batches {
+		if s := &out.batches[i]; s.at.VEnd > p.offset && s.batch.NumRecords() > 0 || native != nil && s.at.P >= native.PStart {
+			return false
+		}
+	}
+	return true
 }

@@ -272,7 +272,7 @@ func TestH14HighWatermark(t *testing.T) {
 	lp := b.Mirror("m", 0, h.Log)
 	q := proxytest.FetchOne(11, "m", [16]byte{}, 0, 1)
 	p := only(t, b.fetch(q))
-	require.EqualValues(t, 100, p.HighWatermark, "nobody has told the end: that of what is returned")
+	require.EqualValues(t, 150, p.HighWatermark, "nobody has told the end: where the open span begins")
 	lp.Checkpoint = h.Checkpoint()
 	p = only(t, b.fetch(q))
 	require.EqualValues(t, 160, p.HighWatermark)

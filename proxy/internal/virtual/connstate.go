@@ -40,12 +40,8 @@ type cursor struct {
 	// ru is set if the partition is read uncommitted, because alarm found an open transaction in a mirrored span (H16).
 	ru bool
 	// sound is when the broker last confirmed that it has everything below the open native span (native.go).
-	sound time.Time
-	bump  int32 // the log's bump at the last use
-	// hole is the offset for which the client got an empty batch at holeAt. It is -1 once the client has asked for
-	// another offset.
-	hole   int64
-	holeAt time.Time
+	sound  time.Time
+	bump   int32 // the log's bump at the last use
 	deadPE int32 // newest physical epoch of the dead batches skipped in the open native span, or -1
 	// far is a physical offset that the next request may use although it is astray, because one request could not read
 	// past all the dead batches.
@@ -63,9 +59,6 @@ type cursor struct {
 
 // earlyAgain is how often the proxy checks whether a client that waits above the log's end is out of range after all.
 const earlyAgain = time.Second
-
-// holeAgain is the time after which the empty batch for a hole is sent again, in case the client dropped it.
-const holeAgain = 5 * time.Second
 
 // mark says that a read of virtual offset v continues at physical offset p, where the previous batch's chain end is
 // chain. After a look-up chain is -1, and the first batch only has to reach down to v.
@@ -142,14 +135,7 @@ func (c *cursor) advance(m mark) {
 // forget resets what the cursor knows of the log. It keeps ru.
 func (c *cursor) forget() {
 	c.lose()
-	c.seen, c.hole, c.deadPE, c.far, c.sound, c.early = -1, -1, -1, -1, time.Time{}, time.Time{}
-}
-
-// doubt is like forget, but remembers the last empty batch that the client got.
-func (c *cursor) doubt() {
-	hole, at := c.hole, c.holeAt
-	c.forget()
-	c.hole, c.holeAt = hole, at
+	c.seen, c.deadPE, c.far, c.sound, c.early = -1, -1, -1, time.Time{}, time.Time{}
 }
 
 // lose drops both marks, so the next read needs a look-up.

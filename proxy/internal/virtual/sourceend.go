@@ -27,8 +27,7 @@ func (p *fetchPart) behindLastRecord(hw int64) int64 {
 	return -1
 }
 
-// overMarkers returns the batch that takes such a reader to the end. It is a marker, as on the source. After a few empty
-// batches librdkafka would give up.
+// overMarkers returns the batch that takes such a reader to the end. It is a marker, as on the source.
 func (p *fetchPart) overMarkers(c *cursor, out pick, end int64) protocol.Batch {
 	p.outcome = outAnswer
 	c.advance(mark{p.offset, p.p, p.chain})

@@ -82,27 +82,6 @@ func TestH10LeaseAtTheAnswer(t *testing.T) {
 	require.Equal(t, end, h.Part.End())
 }
 
-// librdkafka reports an error after ten answers that have only an empty batch, so a switch gives records time to come.
-func TestH11HoleWaitsForProducersAfterASwitch(t *testing.T) {
-	b, h := chainBench(t)
-	h.Stop(3, 100) // behind v12..14
-	h.Show(b.Destination)
-	p := b.View.Partition("m", 0)
-	p.Record.Left, p.Command = &ledger.Left{At: b.now}, &ledger.Command{Seq: p.Record.CommandSeq, By: ledger.Marked(2)}
-	poll := func() []byte {
-		q := proxytest.FetchOne(12, "m", [16]byte{}, 12, 1000)
-		q.MaxWaitMillis = 500
-		a := respond[*kmsg.FetchResponse](b, q).Topics[0].Partitions[0]
-		require.Zero(t, a.ErrorCode)
-		return a.RecordBatches
-	}
-	require.Empty(t, poll())
-	b.pass(producersArrive)
-	x, _, err := protocol.NextBatch(poll())
-	require.NoError(t, err)
-	require.EqualValues(t, 15, x.NextOffset(), "nobody has written")
-}
-
 // Nobody has written since the stop, and the topic is mirrored again. Its end is still the stop's, so readers must reach that.
 func TestH11HoleAfterAFailback(t *testing.T) {
 	b, h := chainBench(t)
@@ -118,9 +97,8 @@ func TestH11HoleAfterAFailback(t *testing.T) {
 		q := proxytest.FetchOne(12, "m", [16]byte{}, 12, 1000)
 		q.Topics[0].Partitions[0].CurrentLeaderEpoch = clients
 		p := only(t, b.fetch(q))
-		x, _, err := protocol.NextBatch(p.RecordBatches)
-		require.NoError(t, err)
-		require.Equal(t, []int64{12, 15, 0, 15}, []int64{x.BaseOffset(), x.NextOffset(), int64(x.NumRecords()), p.HighWatermark})
+		requireMarker(t, p.RecordBatches, 15)
+		require.EqualValues(t, 15, p.HighWatermark)
 	}
 
 	h.Append(2, 0)
@@ -151,7 +129,7 @@ func TestH11NoHoleWhereRecordsWereMirroredAgain(t *testing.T) {
 }
 
 // H11, TX-07: the source's log ended in a marker and aborted records, and was
-// stopped there: the end is LMO, and whoever stands before it is sent on to it by a batch without records, once.
+// stopped there: the end is LMO, and whoever stands before it is sent on to it by a marker.
 func TestH11HoleBeforeTheNativeSpan(t *testing.T) {
 	b, h := chainBench(t)
 	h.Foreign(2)
@@ -166,20 +144,9 @@ func TestH11HoleBeforeTheNativeSpan(t *testing.T) {
 		require.EqualValues(t, 15, p.LastStableOffset)
 		return p
 	}
-	for _, offset := range []int64{12, 14, 12} {
-		x, rest, err := protocol.NextBatch(at(offset).RecordBatches)
-		require.NoError(t, err)
-		require.Empty(t, rest)
-		require.True(t, x.CheckCRC())
-		require.Equal(t, []int64{offset, 15, 0, 7, -1, 0}, []int64{
-			x.BaseOffset(), x.NextOffset(), int64(x.NumRecords()), int64(x.PartitionLeaderEpoch()), x.ProducerID(), int64(x.Attributes()),
-		})
-		require.Empty(t, at(offset).RecordBatches, "a client that stays there doesn't ask all the time")
-		require.Empty(t, at(offset).RecordBatches)
+	for _, offset := range []int64{12, 12, 14, 12} { // a client may drop an answer, or seek back
+		require.EqualValues(t, 7, requireMarker(t, at(offset).RecordBatches, 15).PartitionLeaderEpoch())
 	}
-	b.now = b.now.Add(holeAgain)
-	require.NotEmpty(t, at(12).RecordBatches, "it may have dropped the first one")
-	require.Empty(t, at(12).RecordBatches)
 	require.Empty(t, at(15).RecordBatches, "the end")
 	recs, next := readBatches(t, at(10).RecordBatches)
 	require.EqualValues(t, 12, next, "what is left of the source's log")
@@ -223,11 +190,7 @@ func TestLateWriteAtTheEndOfANativeSpan(t *testing.T) {
 		require.EqualValues(t, 17, hw)
 		for range 2 {
 			_, _, _, x := at(next)
-			require.NotEmpty(t, x, "sent on to the end")
-			require.Equal(t, []int64{14, 17, 0, 116, -1}, []int64{x.BaseOffset(), x.NextOffset(), int64(x.NumRecords()), int64(x.PartitionLeaderEpoch()), x.ProducerID()})
-			_, _, _, x = at(next)
-			require.Empty(t, x, "a client that stays there doesn't ask all the time")
-			b.now = b.now.Add(holeAgain)
+			require.EqualValues(t, 116, requireMarker(t, x, 17).PartitionLeaderEpoch())
 		}
 		_, _, _, x := at(17)
 		require.Empty(t, x, "the end")

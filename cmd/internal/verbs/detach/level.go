@@ -111,7 +111,7 @@ func (s *Session) sameFrom(r *Report) []int64 {
 func (s *Session) skipped(topic string, same []int64) []int64 {
 	skipped := slices.Clone(same)
 	for i := range same {
-		// An empty batch takes readers over the jump. A longer one needs several, and they would stand within it meanwhile.
+		// Earlier releases take readers over the jump with an empty batch. A longer one needs several, and they would stand within it meanwhile.
 		if from := s.view.Partition(topic, int32(i)).Log.Skipped(); from < same[i] && same[i]-from <= math.MaxInt32 {
 			skipped[i] = from
 		}
