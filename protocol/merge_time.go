@@ -16,6 +16,17 @@ func (r *Recoder) ByAppendTime(b Batch, from int64) ([]byte, error) {
 		return b, nil
 	}
 	var all []byte
+	err := r.EachAppendTime(b, from, func(one Batch) bool {
+		all = append(all, one...)
+		return true
+	})
+	return all, err
+}
+
+// EachAppendTime calls f with a new batch with LogAppendTime for each time of b's records, until f returns false. It leaves
+// out those that end at or below offset from. f must not use r.
+func (r *Recoder) EachAppendTime(b Batch, from int64, f func(Batch) bool) error {
+	more := true
 	var first, last, count int32
 	var at int64
 	flush := func(last int32) error {
@@ -33,13 +44,16 @@ func (r *Recoder) ByAppendTime(b Batch, from int64) ([]byte, error) {
 		out.putInt64(offMaxTimestamp, at)
 		out.setAttributes(out.Attributes() | attrLogAppendTime)
 		out.renewCRC()
-		all = append(all, out...)
+		more = f(out)
 		return nil
 	}
 	err := r.rebuild(b, func(rec *RecordView) error {
 		if count > 0 && b.Timestamp(*rec) != at {
 			if err := flush(last); err != nil {
 				return err
+			}
+			if !more {
+				return errStop
 			}
 		}
 		if count == 0 {
@@ -50,8 +64,8 @@ func (r *Recoder) ByAppendTime(b Batch, from int64) ([]byte, error) {
 		r.appendRecord(rec, rec.Headers, nil)
 		return nil
 	})
-	if err == nil {
+	if err == nil && count > 0 {
 		err = flush(b.LastOffsetDelta())
 	}
-	return all, err
+	return err
 }

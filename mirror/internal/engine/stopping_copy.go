@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -226,17 +225,23 @@ func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
 		return nil, err
 	}
 	rec := protocol.NewRecoder(protocol.DefaultMaxOut)
-	err := x.each(ctx, x.st.Position, func(b protocol.Batch, open bool) error {
+	err := x.each(ctx, x.st.Position, func(b protocol.Batch, is traits) error {
 		err := x.outrunCleaner(ctx)
 		if err != nil {
 			return err
 		}
 		base := b.BaseOffset()
-		if b, err = x.latest.thin(rec, b); err != nil {
+		if b, err = x.latest.thin(rec, b); err == nil && b != nil && is.merged {
+			b, err = rec.ByAppendTime(b, 0)
+		}
+		if err != nil {
 			return fault.New(fault.Destination, "the destination's batch with offset %d can't be read: %w", base, err)
 		}
-		stop := chunks.Walk(&x.st, -1, b, nil, func(c chunks.Chunk) { err = x.append(ctx, c, open, gen, rec) })
-		return cmp.Or(err, uncopied(stop))
+		var run chunks.Run // it merges the append times again, and so stamps them as such
+		if err := uncopied(chunks.Walk(&x.st, -1, b, nil, func(c chunks.Chunk) { run.Add(c, run.Size() > 0) })); err != nil || run.Size() == 0 {
+			return err
+		}
+		return x.append(ctx, &run, is.open, gen, rec)
 	})
 	if err != nil {
 		return nil, err
@@ -249,20 +254,21 @@ func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
 	return &x.out, nil
 }
 
-func (x *localCopy) append(ctx context.Context, c chunks.Chunk, open bool, gen int16, rec *protocol.Recoder) error {
-	raw := append(protocol.Batch(nil), c.Batch...)
-	var err error
-	if c.Slow {
-		if raw, err = rec.Densify(raw, raw.LogAppendTime()); err != nil {
-			return fault.New(fault.Destination, "the destination's batch with offset %d can't be re-encoded: %w", c.Base, err)
-		}
-	}
+func (x *localCopy) append(ctx context.Context, run *chunks.Run, open bool, gen int16, rec *protocol.Recoder) (err error) {
+	c, parts := run.Take()
+	x.st.ChainEnd = c.Base + c.Count
 	c.Stamp.Gen = gen
 	c.Stamp.Flags &^= epoch.FlagOpen
 	if open {
 		c.Stamp.Flags |= epoch.FlagOpen
 	}
-	if err := raw.WriteStamp(c.Stamp); err != nil {
+	raw := append(protocol.Batch(nil), c.Batch...)
+	if c.Slow {
+		raw, err = chunks.Recode(rec, raw, parts, c.Stamp)
+	} else {
+		err = raw.WriteStamp(c.Stamp)
+	}
+	if err != nil {
 		return fault.New(fault.Destination, "the destination's batch with offset %d can't be prepared for the destination: %w", c.Base, err)
 	}
 	base, err := produce.One(ctx, x.c, x.dst, x.p.topic, x.p.partition, raw, x.p.eng.Tuning.ProduceTimeout)

@@ -37,7 +37,7 @@ func (x *localCopy) outrunCleaner(ctx context.Context) (err error) {
 	}
 	x.latest = latestOffsets{}
 	rec := protocol.NewRecoder(protocol.DefaultMaxOut)
-	return x.each(ctx, x.st.Position, func(b protocol.Batch, _ bool) error {
+	return x.each(ctx, x.st.Position, func(b protocol.Batch, _ traits) error {
 		if err := rec.Records(b, func(r protocol.RecordView) bool {
 			x.latest[keyDigest(r.Key)] = b.BaseOffset() + int64(r.OffsetDelta)
 			return true

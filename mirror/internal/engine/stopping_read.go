@@ -44,8 +44,8 @@ func (x *localCopy) findSpares(ctx context.Context) error {
 	})
 }
 
-// readSpares is a [spares.Read].
-func (x *localCopy) readSpares(ctx context.Context, from int64) (map[int64]protocol.Batch, error) {
+// readSpares serves a [spares.Read].
+func (x *localCopy) readSpares(ctx context.Context, r *restorer, from int64) (map[int64]protocol.Batch, error) {
 	a, err := conns.FetchOnce(ctx, x.c, x.dst.Of(x.p.topic, x.p.partition), from, 1<<20, 0)
 	if err != nil {
 		return nil, err
@@ -58,7 +58,7 @@ func (x *localCopy) readSpares(ctx context.Context, from int64) (map[int64]proto
 		at, ok, err := x.spare(raw)
 		if err == nil && ok {
 			b := logread.Header(raw)
-			out[at.P], err = restored(raw, b, b.V, b.Epoch)
+			out[at.P], err = r.restore(raw, b.V, b.Epoch)
 		}
 		if err != nil {
 			return nil, err
@@ -67,27 +67,39 @@ func (x *localCopy) readSpares(ctx context.Context, from int64) (map[int64]proto
 	return out, nil
 }
 
-// restored returns a copy of a batch as the source would send it.
-func restored(raw protocol.Batch, b epoch.Batch, v int64, leaderEpoch int32) (out protocol.Batch, err error) {
-	logAppend := b.Flags&epoch.FlagLogAppend != 0
-	switch out = slices.Clone(raw); {
-	case !b.Stamped:
-		out.SetBase(v, leaderEpoch)
-	case b.Flags&epoch.FlagRenumbered != 0:
-		if out, err = protocol.Undensify(out, v, leaderEpoch, logAppend); err != nil {
-			return nil, fault.New(fault.Destination, "the destination's batch at offset %d can't be read: %w", b.P, err)
-		}
-	case logAppend:
-		out.RestoreLogAppend(v, leaderEpoch)
-	default:
-		out.Restore(v, leaderEpoch)
+// restorer restores the batches of one reading. It remembers the offsets of those with merged append times, because such a
+// batch stays in one piece, and then looks like one with CreateTime. Split up, each time would cost the stop a round trip.
+type restorer struct {
+	rec    *protocol.Recoder
+	merged []spares.Place
+}
+
+// restore returns a copy of a batch as the source would send it.
+func (r *restorer) restore(raw protocol.Batch, v int64, leaderEpoch int32) (protocol.Batch, error) {
+	out, merged, err := logread.Restore(r.rec, slices.Clone(raw), v, leaderEpoch)
+	if err != nil {
+		return nil, fault.New(fault.Destination, "the destination's batch at offset %d can't be read: %w", raw.BaseOffset(), err)
+	}
+	if merged {
+		r.merged = append(r.merged, spares.Place{V: v, VEnd: out.NextOffset()})
 	}
 	return out, nil
 }
 
-// each calls f for the committed records from virtual offset v on, in order. open says that a transaction of the source
-// is open after the batch.
-func (x *localCopy) each(ctx context.Context, v int64, f func(b protocol.Batch, open bool) error) error {
+// mergedAt reports whether offset v lies in a batch with merged append times. v must not fall from one call to the next.
+func (r *restorer) mergedAt(v int64) bool {
+	r.merged = slices.DeleteFunc(r.merged, func(m spares.Place) bool { return m.VEnd <= v })
+	return slices.ContainsFunc(r.merged, func(m spares.Place) bool { return m.V <= v })
+}
+
+// traits are what a stamp says of a batch, and the restored batch doesn't.
+type traits struct {
+	open   bool // a transaction of the source is open after it
+	merged bool // see logread.Restore
+}
+
+// each calls f for the committed records from virtual offset v on, in order.
+func (x *localCopy) each(ctx context.Context, v int64, f func(protocol.Batch, traits) error) error {
 	view := &x.rec.Log
 	end, first := view.Open(), &view.Spans[max(view.SpanAtV(v), 0)]
 	from := first.PStart
@@ -95,16 +107,18 @@ func (x *localCopy) each(ctx context.Context, v int64, f func(b protocol.Batch, 
 		from += max(v-first.VStart, 0)
 	}
 	from = max(from, x.start) // retention or DeleteRecords may have taken the span's first batches
-	weaver, committed := spares.New(x.spares, v, x.readSpares), chunks.Cursor{Position: v, Floor: -1, Epoch: -1}
+	r := &restorer{rec: protocol.NewRecoder(protocol.DefaultMaxOut)}
+	read := func(ctx context.Context, p int64) (map[int64]protocol.Batch, error) { return x.readSpares(ctx, r, p) }
+	weaver, committed := spares.New(x.spares, v, read), chunks.Cursor{Position: v, Floor: -1, Epoch: -1}
 	openAt := map[int64]bool{} // by the end of a batch
-	emit := func(b protocol.Batch) error { return f(b, openAt[b.NextOffset()]) }
+	emit := func(b protocol.Batch) error { return f(b, traits{openAt[b.NextOffset()], r.mergedAt(b.BaseOffset())}) }
 	for from < end.PStart {
 		records, aborted, err := x.p.dest.ReadStable(ctx, x.c, x.dst, from)
 		if err != nil {
 			return err
 		}
 		clear(openAt)
-		shown, next, err := shownIn(records, view, from, openAt)
+		shown, next, err := r.shownIn(records, view, from, openAt)
 		if err != nil {
 			return err
 		}
@@ -133,7 +147,7 @@ func (x *localCopy) each(ctx context.Context, v int64, f func(b protocol.Batch, 
 
 // shownIn returns the live batches of an answer as the source would send them, and the physical offset to read next. It
 // notes in openAt where they leave a transaction open.
-func shownIn(records []byte, view *epoch.Log, from int64, openAt map[int64]bool) (shown []byte, next int64, _ error) {
+func (r *restorer) shownIn(records []byte, view *epoch.Log, from int64, openAt map[int64]bool) (shown []byte, next int64, _ error) {
 	next = from
 	for raw := range window.Batches(records) {
 		if raw.NextOffset() <= next {
@@ -145,7 +159,7 @@ func shownIn(records []byte, view *epoch.Log, from int64, openAt map[int64]bool)
 		}
 		b := logread.Header(raw)
 		if at, verdict := view.Classify(b); verdict == epoch.Live {
-			out, err := restored(raw, b, at.V, at.Epoch)
+			out, err := r.restore(raw, at.V, at.Epoch)
 			if err != nil {
 				return nil, next, err
 			}

@@ -133,16 +133,8 @@ func (b batch) live() bool { return b.verdict == epoch.Live }
 
 // shown returns a live batch as clients of the proxy get it. It may change b's bytes.
 func (b batch) shown(r *protocol.Recoder) (protocol.Batch, error) {
-	logAppend := b.flags&epoch.FlagLogAppend != 0
-	switch {
-	case b.flags&epoch.FlagRenumbered != 0:
-		return r.Undensify(b.Batch, b.V, b.Epoch, logAppend)
-	case logAppend:
-		b.RestoreLogAppend(b.V, b.Epoch)
-	default:
-		b.Restore(b.V, b.Epoch)
-	}
-	return b.Batch, nil
+	out, _, err := logread.Restore(r, b.Batch, b.V, b.Epoch) // only its records are compared
+	return out, err
 }
 
 // each calls f for the batches from the log's start to physical offset end. If committed is set, end must be stable.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/writeback"
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -89,16 +90,7 @@ func (f *found) removed(d *dead, v int64) bool {
 // restored calls f for the records of a physical batch, as clients saw them at offset v under leader epoch e.
 func restored(b protocol.Batch, v int64, e int32, commit int64, f func(writeback.Record) error) (err error) {
 	p := b.BaseOffset()
-	switch s, stamped := b.ReadStamp(); {
-	case !stamped:
-		b.SetBase(v, e)
-	case s.Flags&epoch.FlagRenumbered != 0:
-		b, err = protocol.Undensify(b, v, e, s.Flags&epoch.FlagLogAppend != 0)
-	case s.Flags&epoch.FlagLogAppend != 0:
-		b.RestoreLogAppend(v, e)
-	default:
-		b.Restore(v, e)
-	}
+	b, _, err = logread.Restore(protocol.NewRecoder(protocol.DefaultMaxOut), b, v, e) // an export has no type of time
 	if err == nil {
 		err = writeback.Records(b, commit, f)
 	}
