@@ -33,6 +33,8 @@ type fetch struct {
 	resp     protocol.FetchResponse // newest answer of the broker
 	ruResp   protocol.FetchResponse // of the read_uncommitted side request, needed because a Fetch has one isolation level (H16)
 	held     [][]byte               // their buffers
+	room     room                   // of this round's answer
+	asked    int32                  // the most bytes that the broker was asked for
 	throttle int32
 	surveyed bool // this round has asked for the bounds that its look-ups need
 	hurried  bool // this round gave the broker less time than the client allows
@@ -138,6 +140,7 @@ func (f *fetch) send(parts []*fetchPart, wait time.Duration, isolation int8, int
 	q.MaxWaitMillis = int32(max(wait, 0) / time.Millisecond)
 	q.MinBytes, q.IsolationLevel, q.Rack = f.q.MinBytes, isolation, f.rack()
 	q.MaxBytes = min(f.q.MaxBytes, f.upstreamMax())
+	f.asked = max(f.asked, q.MaxBytes)
 	q.SessionID, q.SessionEpoch = 0, sessionEpochFinal
 	var t *protocol.FetchRequestTopic
 	for _, p := range parts {

@@ -17,6 +17,7 @@ import (
 // judge sets the outcome of each partition for this round.
 func (f *fetch) judge() {
 	f.collect()
+	f.room = room{int(min(f.q.MaxBytes, max(f.asked, brokerFetchMax))), true}
 	inTurn(len(f.parts), func(i int, next func()) {
 		p := f.parts[i]
 		switch {
@@ -30,6 +31,7 @@ func (f *fetch) judge() {
 			} else if a := &p.answer; a.ErrorCode != 0 || len(a.Records) > 0 || a.Diverging.Set || a.PreferredReplica >= 0 {
 				p.outcome = outAnswer
 			}
+			f.count(p)
 			next()
 		default:
 			f.judgePart(p, next)
@@ -177,8 +179,9 @@ func (f *fetch) outOfRange(p *fetchPart, done func()) {
 // shown is a live batch that the client will get, with its place in the answer's records.
 type shown struct {
 	hit
-	from, to int            // in the records
-	slow     protocol.Batch // what the client gets, for a batch that had to be re-encoded
+	from, to int    // in the records
+	chain    int64  // the chain's end before it, -1: not known
+	slow     []byte // what the client gets, for a batch that had to be re-encoded
 }
 
 // pick is what a walk over an answer's records found.
@@ -187,6 +190,7 @@ type pick struct {
 	next    int64 // physical offset to read on from
 	chain   int64 // chain end there, -1: not known
 	held    bool
+	full    bool // the answer has no room for what comes next
 	hidden  int
 	pe      int32 // newest physical epoch of the live batches in the open native span
 	deadPE  int32 // the same for the dead batches there, or -1
@@ -256,7 +260,7 @@ func (p *fetchPart) choose(records []byte) pick {
 		if at.Span == len(l.Spans)-1 && !e.Stamped {
 			out.pe = max(out.pe, e.PEpoch)
 		}
-		out.batches = append(out.batches, shown{hit: hit{b, e, at}, from: from, to: from + len(b)})
+		out.batches = append(out.batches, shown{hit: hit{b, e, at}, from: from, to: from + len(b), chain: out.chain})
 		out.next, out.chain = e.PEnd(), e.ChainEnd()
 		if !e.Stamped || p.inJump {
 			out.chain = at.VEnd
@@ -289,7 +293,8 @@ func (f *fetch) show(p *fetchPart, raw protocol.FetchPartition, done func()) {
 			done()
 			return
 		}
-		f.slow(p, &out, func() {
+		f.fit(p, &out, func() {
+			out.full = out.full || !f.roomFor(p).fits(markerSize)
 			f.overHole(p, raw, out, func(code int16) {
 				if code != 0 {
 					p.fail(code)
@@ -330,17 +335,11 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out pick, reco
 			continue // a renumbered batch turned out to end below the requested offset
 		}
 		end = s.at.VEnd
-		switch {
-		case s.slow != nil:
+		if s.slow != nil {
 			pieces, last = append(pieces, s.slow), -1
 			continue
-		case !s.head.Stamped:
-			s.batch.SetBase(s.at.V, s.at.Epoch)
-		case s.head.Flags&epoch.FlagLogAppend != 0:
-			s.batch.RestoreLogAppend(s.at.V, s.at.Epoch)
-		default:
-			s.batch.Restore(s.at.V, s.at.Epoch)
 		}
+		logread.RestoreHeader(s.batch, s.at.V, s.at.Epoch)
 		if last >= 0 && last == s.from { // neighbours stay one piece
 			n := len(pieces) - 1
 			pieces[n] = records[s.from-len(pieces[n]) : s.to]
@@ -353,15 +352,12 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out pick, reco
 	p.outcome = outNothing
 	to := f.hole(p, c, raw, out)
 	if len(pieces) > 0 && p.onlyEmptied(out) {
-		pieces = [][]byte{protocol.MarkerBatch(end-1, out.batches[len(out.batches)-1].at.Epoch)}
-		if f.deliversMarkers() {
-			pieces, to = nil, -1
-		}
+		pieces, to = f.overEmptied(p, &out, end), -1
 	}
 	switch {
 	case len(pieces) == 0 && to >= 0:
 		pieces = append(pieces, p.sendOver(c, out, to))
-	case len(pieces) == 0 && !out.held && p.behindLastRecord(raw.HighWatermark) >= 0:
+	case len(pieces) == 0 && !out.held && !out.full && p.behindLastRecord(raw.HighWatermark) >= 0:
 		end = p.behindLastRecord(raw.HighWatermark)
 		pieces = append(pieces, p.overMarkers(c, out, end))
 	case len(pieces) > 0:
@@ -393,6 +389,7 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out pick, reco
 		AbortedNull: f.q.IsolationLevel == 0, LogStartOffset: -1,
 	}
 	p.marks(raw, out, end, c.seen)
+	f.count(p)
 	f.logStart(p, raw.LogStartOffset, done)
 }
 

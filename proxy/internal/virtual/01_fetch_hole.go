@@ -55,7 +55,7 @@ func (f *fetch) deliversMarkers() bool {
 // if it stands in none.
 func (f *fetch) hole(p *fetchPart, c *cursor, raw protocol.FetchPartition, out pick) int64 {
 	s := p.log.Log.Open()
-	if p.otherLeader || out.held || out.next < s.PStart || raw.HighWatermark < s.PStart {
+	if p.otherLeader || out.held || out.full || out.next < s.PStart || raw.HighWatermark < s.PStart {
 		return -1
 	}
 	if s.Kind == epoch.Mirrored {
@@ -176,4 +176,16 @@ func (p *fetchPart) onlyEmptied(out pick) bool {
 		}
 	}
 	return true
+}
+
+// overEmptied returns what the reader gets in place of such batches, which reach up to end.
+func (f *fetch) overEmptied(p *fetchPart, out *pick, end int64) [][]byte {
+	switch {
+	case f.deliversMarkers():
+		return nil
+	case !f.roomFor(p).fits(markerSize):
+		out.stopAt(0, false)
+		return nil
+	}
+	return [][]byte{protocol.MarkerBatch(end-1, out.batches[len(out.batches)-1].at.Epoch)}
 }

@@ -4,72 +4,76 @@ import (
 	"bytes"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// slow re-encodes renumbered batches on a worker. It works on copies: the
-// answer's buffer may be gone before it is done.
-func (f *fetch) slow(p *fetchPart, out *pick, done func()) {
-	type job struct {
-		i    int
-		b    protocol.Batch
-		v    int64
-		e    int32
-		flag bool
-		each []byte // b as several batches, if it is merged of some with LogAppendTime
-	}
-	var jobs []job
+// fit cuts a pick down to the room in the answer. The size of a renumbered batch is known only once it is restored, which a
+// worker does. That works on copies, because the answer's buffer may be gone before it is done.
+func (f *fetch) fit(p *fetchPart, out *pick, done func()) {
+	room, slow := f.roomFor(p), false
 	for i := range out.batches {
 		if s := &out.batches[i]; s.head.Flags&epoch.FlagRenumbered != 0 && s.head.Stamped && !p.inJump {
-			jobs = append(jobs, job{i, bytes.Clone(s.batch), s.at.V, s.at.Epoch, s.head.Flags&epoch.FlagLogAppend != 0, nil})
+			s.slow, slow = bytes.Clone(s.batch), true
 		}
 	}
-	if len(jobs) == 0 {
+	if !slow {
+		_ = p.fill(nil, out, room) // only restoring can fail
 		done()
 		return
 	}
 	var err error
-	from := p.offset
-	f.h.work.offload(f.x, func() {
-		r := protocol.NewRecoder(protocol.DefaultMaxOut)
-		for i := range jobs {
-			j := &jobs[i]
-			var b protocol.Batch
-			if b, err = r.Undensify(j.b, j.v, j.e, j.flag); err == nil {
-				j.b = bytes.Clone(b) // the recoder may use its buffer again
-			}
-			if err == nil && j.flag && b.NumRecords() > 0 {
-				j.each, err = r.ByAppendTime(j.b, from)
-			}
-			if err != nil {
-				jobs = jobs[:i]
-				return
-			}
-		}
-	}, func() {
-		end := len(out.batches)
-		for _, j := range jobs {
-			j.b = p.stretched(j.b, out.batches[j.i].at)
-			if out.batches[j.i].slow = j.b; j.each != nil {
-				out.batches[j.i].slow = j.each
-			}
-			out.batches[j.i].at.VEnd = j.b.NextOffset()
-			end = j.i + 1
-		}
-		if err != nil {
-			// The client gets only the batches before the one that failed.
+	f.h.work.offload(f.x, func() { err = p.fill(protocol.NewRecoder(protocol.DefaultMaxOut), out, room) }, func() {
+		if err != nil { // the client gets only the batches before the one that failed
 			f.x.Log().Error("a renumbered batch can't be put back", "topic", p.partKey.Topic, "partition", p.partKey.Partition, "err", err)
-			n := 0
-			for n < len(out.batches) && (out.batches[n].head.Flags&epoch.FlagRenumbered == 0 || out.batches[n].slow != nil) {
-				n++
-			}
-			if n < len(out.batches) {
-				out.next, out.chain = out.batches[n].at.P, -1
-			}
-			out.batches, out.held = out.batches[:max(n, min(end, n))], true
+			out.chain, out.held = -1, true
 		}
 		done()
 	})
+}
+
+// fill counts the picked batches, and restores those that fit has copied, until the room is used up.
+func (p *fetchPart) fill(r *protocol.Recoder, out *pick, room room) (err error) {
+	for i := range out.batches {
+		s, whole := &out.batches[i], false
+		if s.slow == nil {
+			whole = room.take(s.to - s.from)
+		} else if whole, err = p.restore(r, s, &room); err != nil {
+			s.slow = nil
+		}
+		if !whole {
+			out.stopAt(i, s.slow != nil)
+			return err
+		}
+	}
+	return nil
+}
+
+// restore replaces the copy of a renumbered batch by what the client gets of it, and reports whether the rest of it had room.
+func (p *fetchPart) restore(r *protocol.Recoder, s *shown, room *room) (whole bool, _ error) {
+	stored := s.slow
+	if s.slow = nil; !room.fits(protocol.BatchHeaderSize) {
+		return false, nil
+	}
+	b, merged, err := logread.Restore(r, stored, s.at.V, s.at.Epoch)
+	if err != nil {
+		return false, err
+	}
+	b = p.stretched(b, s.at)
+	if s.at.VEnd = b.NextOffset(); s.at.VEnd <= p.offset {
+		return true, nil
+	}
+	add := func(one protocol.Batch) bool {
+		if whole = room.take(len(one)); whole {
+			s.slow, s.at.VEnd = append(s.slow, one...), one.NextOffset()
+		}
+		return whole
+	}
+	if !merged {
+		return add(b), nil
+	}
+	err = r.EachAppendTime(b, p.offset, add)
+	return whole && err == nil, err
 }
 
 // stretched returns b, unless the cleaner has emptied it and it is the last live

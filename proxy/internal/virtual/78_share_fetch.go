@@ -22,6 +22,7 @@ type shareFetch struct {
 	got      []*acquired
 	answered time.Time
 	told     bool // the exchange tells what its gate withholds
+	served   bool // the answer has records of a surplus
 }
 
 func (h *Handlers) handleShareFetch(x Exchange, version int16, body []byte) {
@@ -105,6 +106,9 @@ func (f *shareFetch) servable(p *sharePart) bool {
 	return now != nil && len(p.parked) == 0 && !rebuilt(now) && !f.h.rewriting(p.topic) && (f.h.switches == nil || !f.h.switches.Provisional(now))
 }
 
+// fetches reports whether the request asks for records.
+func (f *shareFetch) fetches() bool { return !f.q.IsRenewAck && f.epoch != sessionEpochFinal }
+
 // upstream returns the request that brings the broker's session in line with the client's.
 func (f *shareFetch) upstream() *kmsg.ShareFetchRequest {
 	up := *f.q
@@ -115,7 +119,7 @@ func (f *shareFetch) upstream() *kmsg.ShareFetchRequest {
 	}
 	up.MaxBytes = min(up.MaxBytes, most)
 	up.MinBytes = min(up.MinBytes, up.MaxBytes)
-	fetches := !f.q.IsRenewAck && f.epoch != sessionEpochFinal
+	fetches, sated := f.fetches(), f.s.hasSurplus()
 	named, forgotten := map[[16]byte]int{}, map[[16]byte]int{}
 	for _, p := range f.s.parts {
 		entry := kmsg.ShareFetchRequestTopicPartition{Partition: p.partition, PartitionMaxBytes: p.maxBytes}
@@ -124,7 +128,7 @@ func (f *shareFetch) upstream() *kmsg.ShareFetchRequest {
 				entry.AcknowledgementBatches = append(entry.AcknowledgementBatches, kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch(a))
 			}
 		}
-		due := p.wanted && f.servable(p)
+		due := p.wanted && !sated && f.servable(p)
 		if len(entry.AcknowledgementBatches) > 0 || due && fetches && !p.fetched {
 			t := inTopic(&up.Topics, named, p.id, kmsg.ShareFetchRequestTopic{TopicID: p.id})
 			t.Partitions, p.fetched = append(t.Partitions, entry), true
@@ -175,6 +179,12 @@ func (f *shareFetch) deliver() {
 		return
 	}
 	own, places := f.ownAcknowledge(0), map[[16]byte]int{}
+	for _, p := range f.s.parts {
+		if acks := f.giveBack(p); len(acks) > 0 {
+			addAcks(own, places, p, acks)
+			f.left = slices.DeleteFunc(f.left, func(q *sharePart) bool { return q == p }) // a request names a partition once
+		}
+	}
 	for _, p := range f.left {
 		if len(p.parked) > 0 {
 			addAcks(own, places, p, f.unpark(p))
@@ -190,6 +200,7 @@ func (f *shareFetch) deliver() {
 		}
 		addAcks(own, places, g.part, hidden)
 	}
+	f.fit()
 	if len(own.Topics) == 0 || f.epoch == sessionEpochFinal {
 		f.linger()
 		return
@@ -205,7 +216,7 @@ const shareLinger = 500 * time.Millisecond
 
 // linger replies. A broker answers at once if its session has no partition, and the client would then spin.
 func (f *shareFetch) linger() {
-	idle := len(f.left) > 0 && len(f.acks) == 0
+	idle := len(f.left) > 0 && len(f.acks) == 0 && !f.served
 	for _, p := range f.s.parts {
 		idle = idle && !p.fetched
 	}
@@ -230,11 +241,6 @@ func (f *shareFetch) reply() {
 		t := inTopic(&f.r.Topics, places, p.shown, kmsg.ShareFetchResponseTopic{TopicID: p.shown})
 		t.Partitions, told[p] = append(t.Partitions, a), true
 	}
-	say := func(p *sharePart, code int16) {
-		a := kmsg.NewShareFetchResponseTopicPartition()
-		a.Partition, a.ErrorCode, a.CurrentLeader.LeaderID, a.CurrentLeader.LeaderEpoch = p.partition, code, -1, -1
-		tell(p, a)
-	}
 	for _, t := range theirs {
 		for _, a := range t.Partitions {
 			if p := f.s.parts[shareKey{t.TopicID, a.Partition}]; p != nil {
@@ -244,16 +250,22 @@ func (f *shareFetch) reply() {
 	}
 	for p, acks := range f.acks {
 		if !told[p] && len(acks.physical) == 0 {
-			say(p, 0)
+			tell(p, p.emptyAnswer(0))
 		}
 	}
 	for _, p := range f.left {
 		if !told[p] && f.acks[p] == nil && p.topic != "" && f.h.shareLog(p) == nil {
-			say(p, retryLater)
+			tell(p, p.emptyAnswer(retryLater))
 		}
 	}
 	f.s.tidy()
 	replyKmsg(f.x, f.r)
+}
+
+func (p *sharePart) emptyAnswer(code int16) kmsg.ShareFetchResponseTopicPartition {
+	a := kmsg.NewShareFetchResponseTopicPartition()
+	a.Partition, a.ErrorCode, a.CurrentLeader.LeaderID, a.CurrentLeader.LeaderEpoch = p.partition, code, -1, -1
+	return a
 }
 
 // noSharedMirrors is noMirrors for the answer to a ShareFetch.

@@ -3,6 +3,7 @@ package virtual
 import (
 	"bytes"
 	"slices"
+	"sort"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -36,12 +37,17 @@ type shareBatch struct {
 	batch protocol.Batch
 	head  epoch.Batch
 	// A renumbered batch has these, unless it can't be read.
-	restored protocol.Batch
+	restored []byte
 	runs     []translate.Run
 }
 
 func (b *shareBatch) renumbered() bool {
 	return b.head.Stamped && b.head.Flags&epoch.FlagRenumbered != 0
+}
+
+// recoded reports whether the client's batches may have other sizes than the broker's.
+func (g *acquired) recoded() bool {
+	return slices.ContainsFunc(g.batches, func(b shareBatch) bool { return b.renumbered() })
 }
 
 func newAcquired(p *sharePart, a *kmsg.ShareFetchResponseTopicPartition) *acquired {
@@ -116,14 +122,12 @@ func (f *shareFetch) decode(done func()) {
 		r := protocol.NewRecoder(protocol.DefaultMaxOut)
 		for _, b := range jobs {
 			e := b.head
-			whole, err := r.Undensify(b.batch, e.V, e.Epoch, e.Flags&epoch.FlagLogAppend != 0)
+			whole, merged, err := logread.Restore(r, b.batch, e.V, e.Epoch)
+			if merged {
+				whole, err = r.ByAppendTime(whole, 0)
+			}
 			if err != nil {
 				continue
-			}
-			if whole = bytes.Clone(whole); e.Flags&epoch.FlagLogAppend != 0 { // the recoder uses its buffer again
-				if whole, err = r.ByAppendTime(whole, 0); err != nil {
-					continue
-				}
 			}
 			if b.runs, err = translate.Runs(r, b.batch, epoch.Placed{P: e.P, PEnd: e.PEnd(), V: e.V, Epoch: e.Epoch}, e.Flags); err == nil {
 				b.restored = whole
@@ -224,7 +228,7 @@ func (f *shareFetch) sort(g *acquired) (hidden []acknowledgement, ok bool) {
 	}
 	// The batches that are shown move up within the answer's buffer, unless one of them has another size now.
 	records, from, dead := a.Records[:0], int64(0), 0
-	if slices.ContainsFunc(g.batches, func(b shareBatch) bool { return b.renumbered() }) {
+	if g.recoded() {
 		records = make([]byte, 0, len(a.Records))
 	}
 	for i := range g.batches {
@@ -247,7 +251,7 @@ func (f *shareFetch) sort(g *acquired) (hidden []acknowledgement, ok bool) {
 				}
 			}
 			if from = at.VEnd; some {
-				records = append(records, b.restored...)
+				records = appendAcquired(records, b.restored, s.shown)
 			}
 		}
 		s.below(b.head.PEnd(), s.hide)
@@ -259,18 +263,27 @@ func (f *shareFetch) sort(g *acquired) (hidden []acknowledgement, ok bool) {
 	return s.hidden, !slices.ContainsFunc(s.runs, func(r translate.Run) bool { return !g.part.held.add(r) })
 }
 
+// appendAcquired appends those of some batches that have an offset in one of the sorted ranges. A member may have locked
+// only a few of the batches that are stored as one.
+func appendAcquired(records, batches []byte, ranges []acquiredRange) []byte {
+	for {
+		b, rest, err := protocol.NextBatch(batches)
+		if err != nil {
+			return records
+		}
+		i := sort.Search(len(ranges), func(i int) bool { return ranges[i].LastOffset >= b.BaseOffset() })
+		if batches = rest; i < len(ranges) && ranges[i].FirstOffset < b.NextOffset() {
+			records = append(records, b...)
+		}
+	}
+}
+
 // restore gives a live batch the form that it has on the source, and returns its offsets.
 func (b *shareBatch) restore(at epoch.Placed) []translate.Run {
-	switch {
-	case b.renumbered():
+	if b.renumbered() {
 		return b.runs
-	case !b.head.Stamped:
-		b.batch.SetBase(at.V, at.Epoch)
-	case b.head.Flags&epoch.FlagLogAppend != 0:
-		b.batch.RestoreLogAppend(at.V, at.Epoch)
-	default:
-		b.batch.Restore(at.V, at.Epoch)
 	}
+	logread.RestoreHeader(b.batch, at.V, at.Epoch)
 	b.restored = b.batch
 	return []translate.Run{{V: at.V, P: at.P, N: at.PEnd - at.P}}
 }

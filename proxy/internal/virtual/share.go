@@ -38,6 +38,7 @@ type sharePart struct {
 	fetched  bool     // the broker's session has it
 	held     held
 	parked   []parked
+	surplus  *surplus  // nil unless an answer had no room for some records
 	withheld *withheld // nil unless a gate has kept records from the member
 }
 

@@ -1,0 +1,41 @@
+package oracle
+
+import (
+	"encoding/binary"
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// WithinLimits checks the size of an answer to a Fetch that names all its partitions. Only the answer's first batch may exceed
+// the limit of its partition or that of the request (KIP-74).
+func WithinLimits(q *kmsg.FetchRequest, r *kmsg.FetchResponse) error {
+	total := 0
+	for _, t := range r.Topics {
+		for _, p := range t.Partitions {
+			n := len(p.RecordBatches)
+			first := total == 0 && n >= batchHeader && n == 12+int(binary.BigEndian.Uint32(p.RecordBatches[8:]))
+			if total += n; n == 0 || first {
+				continue
+			}
+			if most := partitionLimit(q, t, p.Partition); n > most {
+				return fmt.Errorf("an answer has %d bytes of partition %d, and the request allows %d", n, p.Partition, most)
+			}
+			if total > int(q.MaxBytes) {
+				return fmt.Errorf("an answer has at least %d bytes of records, and the request allows %d", total, q.MaxBytes)
+			}
+		}
+	}
+	return nil
+}
+
+func partitionLimit(q *kmsg.FetchRequest, of kmsg.FetchResponseTopic, partition int32) int {
+	for _, t := range q.Topics {
+		for _, p := range t.Partitions {
+			if p.Partition == partition && (of.Topic == "" && t.TopicID == of.TopicID || of.Topic != "" && t.Topic == of.Topic) {
+				return int(p.PartitionMaxBytes)
+			}
+		}
+	}
+	return 0
+}
