@@ -34,36 +34,32 @@ func (d *partitionFlags) each(cmd *cobra.Command, f func(p *ledger.Partition, s 
 	if err != nil {
 		return err
 	}
-	var all []*ledger.Partition
-	err = withView(ctx, opts, func(v *ledger.View) error {
-		if all = v.All(); d.awaitFailback(v, sittingOf(ctx).other) {
-			fmt.Fprintf(cmd.ErrOrStderr(), "%s Run %s first, and then this command again: only the failback cuts the records that the source lacks.\n",
-				markWarning, (&partitionFlags{sel: d.sel}).suggest("failback").Hint())
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
 	cl, err := kgo.NewClient(opts...)
 	if err != nil {
 		return fmt.Errorf("client for the destination: %w", err)
 	}
 	defer cl.Close()
-	r := diverged.NewReader(cl)
-	if all, err = d.choose(all); err != nil {
-		return err
-	}
-	for _, p := range all {
-		s, err := r.Partition(ctx, p)
+	return withView(ctx, opts, func(v *ledger.View) error {
+		if d.awaitFailback(v, sittingOf(ctx).other) {
+			fmt.Fprintf(cmd.ErrOrStderr(), "%s Run %s first, and then this command again: only the failback cuts the records that the source lacks.\n",
+				markWarning, (&partitionFlags{sel: d.sel}).suggest("failback").Hint())
+		}
+		all, err := d.choose(v.All())
 		if err != nil {
 			return err
 		}
-		if err := f(p, s); err != nil {
-			return err
+		r := diverged.NewReader(cl)
+		for _, p := range all {
+			s, err := r.Current(ctx, v, p)
+			if err != nil {
+				return err
+			}
+			if err := f(p, s); err != nil {
+				return err
+			}
 		}
-	}
-	return nil
+		return nil
+	})
 }
 
 // awaitFailback reports whether a selected partition has not followed the other cluster since clients left it in a failover.

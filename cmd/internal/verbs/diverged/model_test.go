@@ -396,11 +396,14 @@ func (w *world) clean(i int) {
 	}
 }
 
+func (w *world) record() *ledger.Record {
+	return &ledger.Record{Log: *w.book.Log, Shadow: w.book.Shadow, Lineage: w.book.Self.Lineage, Past: w.book.Self.Before, Cut: w.cut}
+}
+
 // diverged returns the records that the product reports.
 func (w *world) diverged() (all []Record) {
 	ctx := context.Background()
-	rec := &ledger.Record{Log: *w.book.Log, Lineage: w.book.Self.Lineage, Past: w.book.Self.Before, Cut: w.cut}
-	f, err := newScan(rec, w.stops, w.compacted).run(ctx, &w.phys)
+	f, err := newScan(w.record(), w.stops, w.compacted).run(ctx, &w.phys)
 	require.NoError(w.t, err)
 	require.NoError(w.t, f.each(ctx, &w.phys, func(r Record) error { all = append(all, r); return nil }))
 	return all
@@ -429,7 +432,7 @@ func (w *world) check() {
 		for i, r := range e.Records {
 			got, is := listed[r.Value]
 			switch {
-			case r.Removed:
+			case r.Removed, w.book.Shadow != nil && w.shadow[b.BaseOffset()]: // a rebuild's batch counts once it is shown
 			case !e.counts():
 				require.False(w.t, is, "record %s was never committed", r.Value)
 			case visible[r.Value]:

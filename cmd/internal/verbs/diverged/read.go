@@ -2,7 +2,9 @@ package diverged
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -22,17 +24,76 @@ type Reader struct {
 // NewReader returns a reader that uses cl, which must connect to the destination's brokers and not to a proxy.
 func NewReader(cl *kgo.Client) *Reader { return &Reader{cl: cl} }
 
-// Partition scans one mirror partition.
+// Partition scans one mirror partition as p describes it. That is enough to look its live records up.
 func (r *Reader) Partition(ctx context.Context, p *ledger.Partition) (*Partition, error) {
+	return r.partition(ctx, p, func() (*ledger.Record, error) { return p.Record, nil })
+}
+
+// Current is Partition for a caller that wants the dead records while a mirror may run. view must follow the ledger.
+func (r *Reader) Current(ctx context.Context, view *ledger.View, p *ledger.Partition) (*Partition, error) {
+	return r.partition(ctx, p, func() (*ledger.Record, error) { return newestRecord(ctx, view, partkey.Of(p.Topic, p.Partition)) })
+}
+
+func (r *Reader) partition(ctx context.Context, p *ledger.Partition, newest func() (*ledger.Record, error)) (*Partition, error) {
 	out := &Partition{key: partkey.Of(p.Topic, p.Partition), log: writeback.LogOf(r.cl, p.Topic, p.Partition)}
 	err := p.Err
 	if err == nil {
-		out.found, err = r.scan(ctx, p.Record, out.log)
+		out.found, err = settled(p.Record, func(rec *ledger.Record) (*found, error) {
+			if rec != p.Record {
+				r.stops = nil // the change may have been a stop or a start
+			}
+			return r.scan(ctx, rec, out.log)
+		}, newest)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", out.key, err)
 	}
 	return out, nil
+}
+
+// mostScans is more than a failback with a rebuild needs.
+const mostScans = 8
+
+// settled scans a log until the ledger is the same before and after. A record that is older than the log takes all batches
+// of a newer span for dead, although clients read them.
+func settled(rec *ledger.Record, scan func(*ledger.Record) (*found, error), newest func() (*ledger.Record, error)) (*found, error) {
+	for range mostScans {
+		f, err := scan(rec)
+		if err != nil || len(f.dead) == 0 {
+			return f, err
+		}
+		now, err := newest()
+		if err != nil {
+			return nil, err
+		}
+		if sameSpans(rec, now) {
+			return f, nil
+		}
+		rec = now
+	}
+	return nil, errors.New("its mirror began anew each time that the log was read: pause the topic, and run this command again")
+}
+
+// sameSpans reports whether no span has begun and no generation was given out between two records.
+func sameSpans(a, b *ledger.Record) bool {
+	x, y := a.Log.Open(), b.Log.Open()
+	return a.Lineage == b.Lineage && a.Log.LastGen == b.Log.LastGen && (x == y || x != nil && y != nil && *x == *y)
+}
+
+// ledgerWait bounds the wait for the ledger's end.
+const ledgerWait = time.Minute
+
+func newestRecord(ctx context.Context, view *ledger.View, k partkey.Key) (*ledger.Record, error) {
+	ctx, cancel := context.WithTimeout(ctx, ledgerWait)
+	defer cancel()
+	if _, err := view.Sync(ctx, time.Now()); err != nil {
+		return nil, err
+	}
+	p := view.Partition(k.Topic, k.Partition)
+	if p == nil || p.Record == nil && p.Err == nil {
+		return nil, errors.New("it was removed from the ledger while its log was read")
+	}
+	return p.Record, p.Err
 }
 
 func (r *Reader) scan(ctx context.Context, rec *ledger.Record, physical writeback.Log) (*found, error) {

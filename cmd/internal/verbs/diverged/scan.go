@@ -117,6 +117,9 @@ func (s *scan) take(b protocol.Batch) {
 	case v == epoch.Invalid:
 		s.unknown++
 		return
+	case coming(s.branch.record, h):
+		s.live.interrupt()
+		return
 	case v == epoch.Live && s.zone != nil && s.zone.end == 0 && !s.zone.adopted:
 		s.zone = nil
 	}
@@ -137,6 +140,16 @@ func (s *scan) take(b protocol.Batch) {
 		s.live.interrupt()
 		s.dead = append(s.dead, d)
 	}
+}
+
+// coming reports whether a batch belongs to a generation that the owner fills before it shows it: that of a rebuild, or one
+// that it has reserved for a stop's window or for stranded batches. No cut has removed such a batch.
+func coming(r *ledger.Record, h epoch.Batch) bool {
+	open := r.Log.Open()
+	if !h.Stamped || open == nil || open.Kind != epoch.Mirrored || h.P < open.PStart || r.Log.HasGeneration(h.Gen) {
+		return false
+	}
+	return h.Gen == r.Log.LastGen || r.Shadow != nil && r.Shadow.Log.HasGeneration(h.Gen)
 }
 
 // begins returns the physical start of the first span.
