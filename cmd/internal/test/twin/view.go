@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
@@ -208,12 +209,16 @@ func (c *client) offsets(ctx context.Context, counts map[string]int, timestamp i
 	return all, err
 }
 
+// fetchLimit varies a partition's limit with the offset. A history's logs are short, so only a small limit is ever reached.
+// That of the whole request stays large, because kfake names no aborted transactions in an answer that it cuts short.
+func fetchLimit(offset int64) int32 { return [...]int32{400, 1 << 20}[offset%2] }
+
 // read returns the records that a read_committed consumer gets, and notes their batches in p. Each transaction of a
 // history is a single batch.
 func (c *client) read(ctx context.Context, topic string, id [16]byte, partition int32, p *partitionView) (all []oracle.Rec, _ error) {
 	for next, lastEpoch := p.start, int32(-1); next < p.stable; {
 		from := kmsg.NewFetchRequestTopicPartition()
-		from.Partition, from.FetchOffset, from.CurrentLeaderEpoch, from.PartitionMaxBytes = partition, next, p.epoch, 1<<20
+		from.Partition, from.FetchOffset, from.CurrentLeaderEpoch, from.PartitionMaxBytes = partition, next, p.epoch, fetchLimit(next)
 		from.LastFetchedEpoch = lastEpoch
 		req := kmsg.NewPtrFetchRequest()
 		req.ReplicaID, req.SessionEpoch, req.IsolationLevel, req.MaxWaitMillis, req.MinBytes, req.MaxBytes = -1, -1, 1, 500, 1, 1<<20
@@ -234,6 +239,9 @@ func (c *client) read(ctx context.Context, topic string, id [16]byte, partition 
 		}
 		if answer.DivergingEpoch.EndOffset >= 0 {
 			return nil, fmt.Errorf("a reader at offset %d is told of a truncation to %d", next, answer.DivergingEpoch.EndOffset)
+		}
+		if err := oracle.WithinLimits(req, resp); err != nil {
+			return nil, plot.Final(fmt.Errorf("at offset %d: %w", next, err))
 		}
 		batches, err := oracle.ParseBatches(answer.RecordBatches)
 		if err != nil {
