@@ -120,6 +120,9 @@ func (f *shareFetch) upstream() *kmsg.ShareFetchRequest {
 	up.MaxBytes = min(up.MaxBytes, most)
 	up.MinBytes = min(up.MinBytes, up.MaxBytes)
 	fetches, sated := f.fetches(), f.s.hasSurplus()
+	if sated {
+		up.MaxWaitMillis = 0 // the member's records are here already
+	}
 	named, forgotten := map[[16]byte]int{}, map[[16]byte]int{}
 	for _, p := range f.s.parts {
 		entry := kmsg.ShareFetchRequestTopicPartition{Partition: p.partition, PartitionMaxBytes: p.maxBytes}
