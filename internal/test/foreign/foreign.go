@@ -40,6 +40,9 @@ const (
 	Tools Case = "tools"
 	// Reauth keeps one connection for longer than SASL sessions last; of Node alone, and not among Cases.
 	Reauth Case = "reauth"
+	// End reads each mirrored topic until the client's position is the end that it is told, or for 30 s. Its lines have the
+	// isolation level as Session, and the position as Offset. It is not among Cases.
+	End Case = "end"
 )
 
 // Cases are all of them in their order.
@@ -111,6 +114,8 @@ type Line struct {
 	Value     []byte `json:"v"`
 	Codec     string `json:"codec"`
 
+	// Told is the end that the case End was told.
+	Told int64 `json:"told"`
 	// What Admin saw: see the drivers' admin.
 	Admin *AdminView `json:"admin"`
 	// Text is a tool's output.

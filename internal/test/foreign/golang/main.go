@@ -21,6 +21,8 @@ type client interface {
 	admin(ctx context.Context, create, mirrored string) (adminView, error)
 	// txn commits c0…c2, aborts x0…x2, and commits d0, d1 together with offset 7 of the mirrored topic for a group.
 	txn(ctx context.Context, topic, mirrored, group, id string) error
+	// toEnd reads at an isolation level until it is at the end that it is told, or until ctx ends.
+	toEnd(ctx context.Context, t topic, level int) (position, told int64, err error)
 	// share reads n records in a share group, which is set to begin at the topic's start.
 	share(ctx context.Context, topic, group string, n int) ([]rec, error)
 }
@@ -111,6 +113,8 @@ func (r *run) one(ctx context.Context, c string) error {
 			}
 		}
 		return nil
+	case "end":
+		return r.end()
 	case "admin":
 		v, err := r.c.admin(ctx, r.prefix+"-new", r.mirrored[0].name)
 		if err != nil {

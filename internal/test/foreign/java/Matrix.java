@@ -54,6 +54,7 @@ public class Matrix {
             case "produce": produce(); return;
             case "group": group("group", Map.of()); return;
             case "admin": admin(); return;
+            case "end": end(); return;
             case "txn": txn(); return;
             case "kip848": group("kip848", Map.of("group.protocol", "consumer")); break;
             default:
@@ -145,6 +146,23 @@ public class Matrix {
             }
         }
         k.commitSync(done);
+    }
+
+    private static void end() {
+        for (String topic : MIRRORED.keySet()) {
+            for (int level = 0; level < 2; level++) {
+                Properties p = props(Map.of("isolation.level", level == 0 ? "read_uncommitted" : "read_committed", "fetch.max.wait.ms", "200"));
+                try (KafkaConsumer<byte[], byte[]> k = new KafkaConsumer<>(p, new ByteArrayDeserializer(), new ByteArrayDeserializer())) {
+                    TopicPartition tp = new TopicPartition(topic, 0);
+                    k.assign(List.of(tp));
+                    k.seek(tp, 0);
+                    long told = k.endOffsets(List.of(tp)).get(tp);
+                    long until = System.currentTimeMillis() + 30_000;
+                    while (k.position(tp) < told && System.currentTimeMillis() < until) k.poll(Duration.ofMillis(100));
+                    line("end", "\"topic\":" + str(topic) + ",\"session\":" + level + ",\"o\":" + k.position(tp) + ",\"told\":" + told);
+                }
+            }
+        }
     }
 
     private static void admin() throws Exception {

@@ -52,7 +52,35 @@ async function consume(kase, topic, group, n, session) {
   }
 }
 
+// toEnd returns the position, which kafkajs shows only in this event.
+async function toEnd(topic, level, told) {
+  const consumer = kafka.consumer({ groupId: `${prefix}-end-${topic}-${level}`, readUncommitted: level === 0, maxWaitTimeInMs: 200, retry: { retries: 10 } })
+  let position = 0
+  consumer.on(consumer.events.END_BATCH_PROCESS, ({ payload }) => { position = Number(payload.lastOffset) + 1 })
+  try {
+    await consumer.connect()
+    await consumer.subscribe({ topics: [topic], fromBeginning: true })
+    await consumer.run({ autoCommit: false, eachMessage: async () => {} })
+    for (const until = Date.now() + 30000; position < told && Date.now() < until;) await new Promise((go) => setTimeout(go, 100))
+  } finally {
+    await consumer.disconnect()
+  }
+  return position
+}
+
 const cases = {
+  async end() {
+    const admin = kafka.admin()
+    await admin.connect()
+    try {
+      await Promise.all(mirrored.flatMap(({ name: topic }) => [0, 1].map(async (level) => {
+        const told = Number((await admin.fetchTopicOffsets(topic))[0].high)
+        line({ case: 'end', topic, session: level, o: await toEnd(topic, level, told), told })
+      })))
+    } finally {
+      await admin.disconnect()
+    }
+  },
   async produce() {
     for (const [codec, c] of Object.entries(codecs)) {
       const producer = kafka.producer({ idempotent: true })

@@ -18,6 +18,10 @@ def consume(*a):
     return asyncio.run(_consume(*a))
 
 
+def to_end(*a):
+    return asyncio.run(_to_end(*a))
+
+
 def admin(*a):
     return asyncio.run(_admin(*a))
 
@@ -65,6 +69,21 @@ async def _consume(topic, group, n, _):
     finally:
         await c.stop()
     return out
+
+
+async def _to_end(topic, isolation, until):
+    c = AIOKafkaConsumer(bootstrap_servers=BOOTSTRAP, client_id="aiokafka", isolation_level=isolation, fetch_max_wait_ms=200)
+    await c.start()
+    try:
+        tp = TopicPartition(topic, 0)
+        c.assign([tp])
+        c.seek(tp, 0)
+        told = (await c.end_offsets([tp]))[tp]
+        while await c.position(tp) < told and time.time() < until:
+            await c.getmany(timeout_ms=100)
+        return await c.position(tp), told
+    finally:
+        await c.stop()
 
 
 async def _admin(create, mirrored):

@@ -42,6 +42,12 @@ class Run:
 
     kip848 = group
 
+    def end(self, case):
+        for topic, _ in self.mirrored:
+            for level, isolation in enumerate(["read_uncommitted", "read_committed"]):
+                position, told = self.lib.to_end(topic, isolation, time.time() + 30)
+                line(client=self.name, case=case, topic=topic, session=level, o=position, told=told)
+
     def admin(self, case):
         line(client=self.name, case=case, admin=self.lib.admin(self.prefix + "-new", self.mirrored[0][0]))
 

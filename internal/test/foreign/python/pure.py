@@ -53,6 +53,20 @@ def consume(topic, group, n, _):
     return out
 
 
+def to_end(topic, isolation, until):
+    c = KafkaConsumer(bootstrap_servers=BOOTSTRAP.split(","), client_id="kafka-python", isolation_level=isolation, fetch_max_wait_ms=200)
+    try:
+        tp = TopicPartition(topic, 0)
+        c.assign([tp])
+        c.seek(tp, 0)
+        told = c.end_offsets([tp])[tp]
+        while c.position(tp) < told and time.time() < until:
+            c.poll(timeout_ms=100)
+        return c.position(tp), told
+    finally:
+        c.close(autocommit=False)
+
+
 def admin(create, mirrored):
     a = KafkaAdminClient(bootstrap_servers=BOOTSTRAP.split(","), client_id="kafka-python")
     try:

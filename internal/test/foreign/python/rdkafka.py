@@ -57,6 +57,19 @@ def consume(topic, group, n, new_protocol):
     return out
 
 
+def to_end(topic, isolation, until):
+    c = Consumer(settings(group_id="unused", enable_auto_commit=False, isolation_level=isolation, fetch_wait_max_ms=200))
+    tp = TopicPartition(topic, 0, 0)
+    told = c.get_watermark_offsets(tp, timeout=20)[1]
+    c.assign([tp])
+    while (position := c.position([tp])[0].offset) < told and time.time() < until:
+        m = c.poll(0.1)
+        if m is not None and m.error():
+            raise KafkaException(m.error())
+    c.close()
+    return position, told
+
+
 def admin(create, mirrored):
     a = AdminClient(settings())
     a.create_topics([NewTopic(create, num_partitions=3, replication_factor=1)])[create].result(20)
