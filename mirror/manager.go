@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
@@ -151,7 +152,7 @@ func New(o Options) (*Manager, error) {
 	m := &Manager{opts: o, log: o.Logger, learned: make(chan struct{}), owned: ownership.NewStore(o.View, o.Writer), metrics: newManagerMetrics(o.Registerer), groups: groups.NewMetrics(o.Registerer)}
 	m.life, m.end = context.WithCancel(context.Background())
 	var err error
-	if m.client, err = kgo.NewClient(o.Destination.Client...); err != nil {
+	if m.client, err = transit.NewClient(o.Destination.Client...); err != nil {
 		return nil, fmt.Errorf("client for the destination: %w", err)
 	}
 	m.admin, m.clients = kadm.NewClient(m.client), conns.NewClients(m.client, o.Destination.Client)

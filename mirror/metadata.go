@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
@@ -187,7 +188,7 @@ func brokers(ctx context.Context, cl *kgo.Client) (p *ask.Picture, err error) {
 // answered runs a small request with a short timeout. If the cluster accepts
 // connections and never answers, the error names its addresses.
 func answered(ctx context.Context, cl *kgo.Client, do func(context.Context) error) error {
-	tctx, cancel := context.WithTimeout(ctx, answerWait)
+	tctx, cancel := transit.WithTimeout(ctx, answerWait, cl)
 	defer cancel()
 	err := do(tctx)
 	if err != nil && ctx.Err() == nil && tctx.Err() != nil {
@@ -208,7 +209,7 @@ func firstUnsure(c *engine.Cluster) error {
 // know is missing in the answer; one that it can't answer for now is Unsure, so
 // that it isn't taken for deleted.
 func metadata(ctx context.Context, cl *kgo.Client, topics []string) (*engine.Cluster, error) {
-	ctx, cancel := context.WithTimeout(ctx, metadataLimit)
+	ctx, cancel := transit.WithTimeout(ctx, metadataLimit, cl)
 	defer cancel()
 	m, err := askMetadata(ctx, cl, topics)
 	if err != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
@@ -65,7 +66,7 @@ func (x *purger) round(ctx context.Context) error {
 		x.s.warn("disk")
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, retentionEvery)
+	ctx, cancel := transit.WithTimeout(ctx, retentionEvery)
 	defer cancel()
 	meta, err := metadata(ctx, x.s.m.client, sortedKeys(names))
 	if err != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/trimnote"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
@@ -155,7 +156,7 @@ func (w *retentionWatch) compare(ctx context.Context) error {
 		age := synced[name].Configs.Retention().Millis
 		byAge[age] = append(byAge[age], name)
 	}
-	ctx, cancel := context.WithTimeout(ctx, retentionEvery)
+	ctx, cancel := transit.WithTimeout(ctx, retentionEvery)
 	defer cancel()
 	for age, names := range byAge {
 		starts, _ := ask.Offsets(ctx, w.s.forChores(), logread.Start, names...)
@@ -192,7 +193,7 @@ func lossOf(f logFront, start, young int64, src, dst topicrules.Retention) reten
 // readFronts updates w.fronts. It returns, by topic, the partitions that begin
 // above the source's last known log start, and the destination's log starts.
 func (w *retentionWatch) readFronts(ctx context.Context, parts map[partkey.Key]*ledger.Partition, names []string) (map[string][]partkey.Key, ask.Listed, error) {
-	ctx, cancel := context.WithTimeout(ctx, retentionEvery)
+	ctx, cancel := transit.WithTimeout(ctx, retentionEvery)
 	defer cancel()
 	starts, _ := ask.Offsets(ctx, w.s.m.client, logread.Start, names...)
 	failed := starts.Unanswered()
@@ -334,7 +335,7 @@ func (w *retentionWatch) pinEmptied(ctx context.Context, parts map[partkey.Key]*
 			notes = append(notes, n)
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, retentionEvery)
+	ctx, cancel := transit.WithTimeout(ctx, retentionEvery)
 	defer cancel()
 	if err := m.opts.Writer.PutNotes(ctx, notes...); err != nil {
 		return fmt.Errorf("note the starts of empty logs: %w", err)

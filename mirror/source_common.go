@@ -12,6 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
@@ -39,7 +40,7 @@ func (m *Manager) commonOf(o MirrorOptions) (*common, error) {
 			return s.common, nil
 		}
 	}
-	client, err := kgo.NewClient(o.Source.Client...)
+	client, err := transit.NewClient(o.Source.Client...)
 	if err != nil {
 		return nil, fmt.Errorf("client for the source: %w", err)
 	}
@@ -50,7 +51,7 @@ func (m *Manager) commonOf(o MirrorOptions) (*common, error) {
 	m.commons = append(m.commons, c)
 	cut := len(o.Waves.Waves()) > 0
 	if cut {
-		chores, err := kgo.NewClient(o.Source.Client...)
+		chores, err := transit.NewClient(o.Source.Client...)
 		if err != nil {
 			return nil, fmt.Errorf("second client for the source: %w", err)
 		}

@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/stops"
@@ -24,7 +25,7 @@ import (
 
 // askHigh asks the source for the high watermarks of some partitions.
 func (s *source) askHigh(ctx context.Context, recs []*ledger.Record, wait stops.Patience) *stops.Ends {
-	ctx, cancel := context.WithTimeoutCause(ctx, wait.Silence, fmt.Errorf("no answer within %v", wait.Silence))
+	ctx, cancel := transit.WithTimeoutCause(ctx, wait.Silence, fmt.Errorf("no answer within %v", wait.Silence), s.client)
 	defer cancel()
 	topics := map[string]bool{}
 	for _, r := range recs {

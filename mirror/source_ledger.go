@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
@@ -99,7 +100,7 @@ func handsOver(st ledger.Switch) bool {
 
 // readSince waits until v has read everything that was written before since.
 func (s *source) readSince(ctx context.Context, v *ledger.View, since time.Time) (ledger.Current, error) {
-	ctx, cancel := context.WithTimeout(ctx, ledgerWait)
+	ctx, cancel := transit.WithTimeout(ctx, ledgerWait)
 	defer cancel()
 	f := s.theirs.Load()
 	defer context.AfterFunc(f.running, cancel)()
@@ -164,7 +165,7 @@ func (s *source) sourceView(ctx context.Context, since time.Time) (view *ledger.
 	l.mu.Unlock()
 	if !fresh {
 		began := time.Now()
-		lctx, cancel := context.WithTimeout(ctx, lookWait)
+		lctx, cancel := transit.WithTimeout(ctx, lookWait, s.client)
 		e, err := s.endpoint(lctx, l.addresses())
 		cancel()
 		if ctx.Err() != nil { // the result of a cancelled look is not stored for other callers

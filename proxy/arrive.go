@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
@@ -25,6 +26,7 @@ type arrival struct {
 	ip       netip.Addr        // the client's address, once admitIP has counted it
 	cert     *x509.Certificate // see listener.verified
 	upstream eventloop.NetConn // to its broker, if that was dialled first
+	own      *transit.Conn     // the client's end, if that is Lockstep itself
 }
 
 // accept counts a new connection and hands it to a loop. If the listener expects a PROXY header or TLS, a goroutine

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/priority"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
@@ -107,7 +108,19 @@ func (p *Proxy) admitInner(a arrival) (net.Conn, error) {
 		near.Close()
 		return nil, err
 	}
+	if a.upstream != nil { // the client is Lockstep's own, and no second session
+		a.own = transit.Wrap(near)
+		near = a.own
+	}
 	p.admit()
 	p.place(c, a)
 	return near, nil
+}
+
+// tellProgress lets a client in this process know that its broker is sending. It gets no byte of an answer that is buffered
+// until the last has come, and would take a slow link for a silent broker.
+func (s *session) tellProgress() {
+	if s.own != nil {
+		s.own.Received()
+	}
 }

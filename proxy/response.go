@@ -242,6 +242,7 @@ func (s *session) Filled(_ eventloop.Conn, n int) {
 	s.enter()
 	defer s.leave()
 	s.active = time.Now()
+	s.tellProgress()
 	r := &s.resp
 	s.l.holdFrame(n, r.size)
 	r.frame = r.frame[:len(r.frame)+n]

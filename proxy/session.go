@@ -14,6 +14,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
@@ -45,6 +46,7 @@ type session struct {
 
 	client   eventloop.Conn
 	upstream eventloop.Conn // nil until it is connected
+	own      *transit.Conn  // see tellProgress
 	dialing  context.CancelFunc
 	depth    int
 	closed   bool
@@ -93,7 +95,7 @@ const prebufferBytes = 64 << 10
 
 // newSession starts a session on the loop; client is not attached yet.
 func (p *Proxy) newSession(l *loop, client eventloop.NetConn, a arrival) {
-	s := &session{p: p, l: l, client: client, ip: a.ip, cert: a.cert, listener: a.listener, front: a.listener.front, brokerID: a.brokerID, started: time.Now(), ageShare: randomShare()}
+	s := &session{p: p, l: l, client: client, own: a.own, ip: a.ip, cert: a.cert, listener: a.listener, front: a.listener.front, brokerID: a.brokerID, started: time.Now(), ageShare: randomShare()}
 	s.active, s.visit.wanted = s.started, a.brokerID
 	s.log = p.log.With("conn", client.Remote())
 	if a.brokerID >= 0 {
@@ -268,6 +270,7 @@ func (s *session) OnData(c eventloop.Conn, b []byte) {
 	defer s.leave()
 	s.active = time.Now()
 	if c == s.upstream {
+		s.tellProgress()
 		if s.answers.claim != nil { // TLS read these bytes together with the stashed ones
 			s.stashAnswers(b)
 			return
@@ -303,6 +306,7 @@ func (s *session) OnEOF(c eventloop.Conn, err error) {
 		if errors.Is(err, io.EOF) {
 			err = nil
 		}
+		s.tellProgress()
 		if s.answers.claim != nil { // TLS may deliver the end together with the stashed bytes
 			s.brokerEOF, s.brokerErr = true, err
 			return

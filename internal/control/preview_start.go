@@ -8,6 +8,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
@@ -100,7 +101,7 @@ func (s *Service) sharedWithSource(ctx context.Context, found []*ledger.Partitio
 	if s.o.Shared == nil || len(recs) == 0 {
 		return out, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, sharedPatience)
+	ctx, cancel := transit.WithTimeout(ctx, sharedPatience)
 	defer cancel()
 	shared, err := s.o.Shared(ctx, recs)
 	for i, upTo := range shared {

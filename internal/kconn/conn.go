@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
 // Range is a span of API versions, both ends included.
@@ -26,7 +28,8 @@ const allocFrom = 8 << 10
 type Conn struct {
 	d        *Dialer
 	addr     string
-	nc       net.Conn
+	nc       net.Conn // link, or TLS over it
+	link     *transit.Conn
 	corr     int32
 	versions map[int16]Range
 	features map[string]Range
@@ -166,11 +169,8 @@ func (c *Conn) exchange(ctx context.Context, key, version int16, flexible bool, 
 	if err := ctx.Err(); err != nil {
 		return nil, false, err
 	}
-	deadline := time.Now().Add(c.d.RequestTimeout + wait)
-	if d, ok := ctx.Deadline(); ok && d.Before(deadline) {
-		deadline = d
-	}
-	if err := c.nc.SetDeadline(deadline); err != nil {
+	defer c.link.Await(ctx).End()
+	if err := c.nc.SetDeadline(time.Now().Add(c.d.RequestTimeout + wait)); err != nil {
 		return nil, false, err
 	}
 	stop := context.AfterFunc(ctx, func() { _ = c.nc.SetDeadline(time.Unix(1, 0)) })
@@ -194,7 +194,11 @@ func (c *Conn) exchange(ctx context.Context, key, version int16, flexible bool, 
 	c.head = h
 	out := make(net.Buffers, 0, len(body)+1)
 	out = append(append(out, h), body...)
-	if n, err := writeAll(c.nc, out); err != nil {
+	to := c.nc
+	if c.d.TLS == nil && c.link.Watch(size) {
+		to = c.link.Conn // only the socket itself takes all slices in one call
+	}
+	if n, err := writeAll(to, out); err != nil {
 		return nil, n > 0, err
 	}
 	sentAt := time.Now()

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
 // LockstepFeature is the feature key that only Lockstep's proxy adds to
@@ -32,7 +33,7 @@ type Dialer struct {
 	SoftwareVersion string
 
 	DialTimeout    time.Duration // TCP, TLS, versions and SASL together; 10 s
-	RequestTimeout time.Duration // 30 s
+	RequestTimeout time.Duration // 30 s, without the time in which bytes move
 	SocketBuffer   int           // SO_RCVBUF and SO_SNDBUF in bytes; 0: the system's choice
 	MaxFrame       int32         // largest response accepted, in bytes; 100 MiB
 	Pool           *Pool         // provides the response buffers; dialers may share it
@@ -113,7 +114,11 @@ func (d *Dialer) open(ctx context.Context, addr string) (*Conn, error) {
 			_ = t.SetWriteBuffer(d.SocketBuffer)
 		}
 	}
-	if d.TLS != nil {
+	if d.TLS == nil {
+		nc = newSocket(nc)
+	}
+	link := transit.Wrap(nc)
+	if nc = link; d.TLS != nil {
 		tc := tls.Client(nc, d.TLS(addr))
 		if err := tc.HandshakeContext(ctx); err != nil {
 			nc.Close()
@@ -124,7 +129,7 @@ func (d *Dialer) open(ctx context.Context, addr string) (*Conn, error) {
 		}
 		nc = tc
 	}
-	return &Conn{d: d, addr: addr, nc: newSocket(nc)}, nil
+	return &Conn{d: d, addr: addr, nc: nc, link: link}, nil
 }
 
 // apiVersions asks at version v. If the broker answers UNSUPPORTED_VERSION, which has a v0 body, it asks again at

@@ -28,6 +28,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/network"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
@@ -615,6 +616,7 @@ func FuzzAnswer(f *testing.F) {
 	d := (&Dialer{MaxFrame: 1 << 16}).Init()
 	f.Fuzz(func(t *testing.T, answer []byte, tags bool) {
 		c := &Conn{d: d, addr: "fuzz", nc: readOnly{r: bytes.NewReader(answer)}}
+		c.link = &transit.Conn{Conn: c.nc}
 		key := int16(kmsg.Heartbeat)
 		version := int16(0)
 		if tags {

@@ -22,7 +22,7 @@ const (
 	iovMax    = 1024
 )
 
-// newSocket returns other kinds of connections, such as those with TLS, unchanged.
+// newSocket returns other kinds of connections unchanged.
 func newSocket(nc net.Conn) net.Conn {
 	if t, ok := nc.(*net.TCPConn); ok {
 		if raw, err := t.SyscallConn(); err == nil {
@@ -31,6 +31,8 @@ func newSocket(nc net.Conn) net.Conn {
 	}
 	return nc
 }
+
+func (s *socket) SyscallConn() (syscall.RawConn, error) { return s.raw, nil }
 
 // call makes a system call as soon as the socket is ready for it. Its errors look like those of package net.
 func (s *socket) call(op string, wait func(func(fd uintptr) bool) error, try func(fd int) (int, error)) (n int, err error) {

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
@@ -52,7 +53,7 @@ func (f *follower) reset(position int64) {
 // retries after all other errors, and meanwhile the view merely stops being fresh.
 func (v *View) Run(ctx context.Context) error {
 	opts := append(slices.Clone(v.opts.Client), ledgerVersions(), kgo.ClientID(clientid.Ledger), kgo.RequestRetries(2))
-	cl, err := kgo.NewClient(opts...)
+	cl, err := transit.NewClient(opts...)
 	if err != nil {
 		return fmt.Errorf("ledger: client for the destination: %w", err)
 	}
@@ -272,9 +273,9 @@ func (r *reader) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest
 	// The lease counts from before the request, because the answer may be that old.
 	sent := time.Now()
 	// A broker that hangs is given up well within the lease.
-	ctx, cancel := context.WithTimeoutCause(ctx, r.v.opts.FetchWait+max(r.v.opts.Lease/4, time.Second), errHangs)
+	ctx, cancel := transit.WithTimeoutCause(transit.Observe(ctx, r.v.reading.Moved), r.v.opts.FetchWait+max(r.v.opts.Lease/4, time.Second), errHangs)
 	defer cancel()
-	kresp, err := r.cl.Broker(int(broker)).Request(ctx, req)
+	kresp, err := transit.Broker(r.cl, broker).Request(ctx, req)
 	if err != nil {
 		return false, err
 	}

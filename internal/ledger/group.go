@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
 // Writes that arrive while their ledger partition has a transaction under way share the next one (group commit). A
@@ -246,7 +248,7 @@ func (w *Writer) store(ctx context.Context, n int32, p *producer, in []*write) (
 }
 
 func (w *Writer) readBack(ctx context.Context, n int32, end int64) error {
-	ctx, cancel := context.WithTimeout(ctx, TransactionTimeout) // a marker that never comes must lead to Renew
+	ctx, cancel := transit.WithTimeout(ctx, TransactionTimeout) // a marker that never comes must lead to Renew
 	defer cancel()
 	if err := w.view.WaitFor(ctx, n, end); err != nil {
 		return fmt.Errorf("partition %d: written, but not read back: %w", n, errors.Join(ErrUnknownOutcome, err))

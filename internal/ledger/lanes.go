@@ -14,6 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
 // A broker reads a connection's next request only when it has answered the one before (Processor.processCompletedReceives
@@ -107,7 +109,7 @@ func (b *broker) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, 
 	}
 	defer joined()
 	defer b.giveBack(cl)
-	ctx, cancel := context.WithTimeout(ctx, attempt)
+	ctx, cancel := transit.WithTimeout(ctx, attempt, cl)
 	defer cancel()
 	return cl.SeedBrokers()[0].Request(ctx, req)
 }
@@ -177,7 +179,7 @@ func (b *broker) open(joined loggedIn) (*kgo.Client, error) {
 	case len(b.all) >= maxLanes:
 		return nil, nil
 	}
-	cl, err := kgo.NewClient(append(slices.Clone(b.of.opts), kgo.SeedBrokers(b.addr), kgo.DisableClientMetrics(), kgo.MetadataMaxAge(time.Hour), kgo.WithHooks(joined))...)
+	cl, err := transit.NewClient(append(slices.Clone(b.of.opts), kgo.SeedBrokers(b.addr), kgo.DisableClientMetrics(), kgo.MetadataMaxAge(time.Hour), kgo.WithHooks(joined))...)
 	if err != nil {
 		return nil, fmt.Errorf("client for the broker at %s: %w", b.addr, err)
 	}

@@ -34,6 +34,7 @@ func (v *View) Since(t time.Time) (Current, bool) {
 
 // Sync waits until the view has all that was written before t. Callers that wait together share their requests.
 func (v *View) Sync(ctx context.Context, t time.Time) (Current, error) {
+	defer v.reading.Await(ctx).End()
 	for {
 		read := v.nextRead()
 		if c, ok := v.Since(t); ok {

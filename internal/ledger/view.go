@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
@@ -56,6 +57,7 @@ type View struct {
 	twice   atomic.Bool // the other name holds a ledger too
 	name    string      // of the topic; set once, before located is closed
 	located chan struct{}
+	reading transit.Meter // its fetches
 
 	mu        sync.Mutex // guards the fields below, and writes to those above
 	changed   chan struct{}
@@ -118,6 +120,7 @@ func ReadOnce(ctx context.Context, o ViewOptions) (*View, error) {
 
 // WaitReady waits for the first full read. Until then, a missing entry may simply be unread.
 func (v *View) WaitReady(ctx context.Context) error {
+	defer v.reading.Await(ctx).End()
 	select {
 	case <-v.ready:
 		return nil
@@ -285,6 +288,7 @@ func (v *View) WaitFor(ctx context.Context, ledgerPartition int32, offset int64)
 	if ledgerPartition < 0 || ledgerPartition >= Partitions {
 		return fmt.Errorf("ledger: no partition %d, it has %d", ledgerPartition, Partitions)
 	}
+	defer v.reading.Await(ctx).End()
 	for {
 		v.mu.Lock()
 		st, moved := &v.parts[ledgerPartition], v.moved

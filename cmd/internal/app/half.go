@@ -21,6 +21,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
 	"github.com/lockstep-kafka/lockstep/internal/version"
 )
@@ -65,7 +66,7 @@ func (h *half) connect(c *config.Config) (err error) {
 		return err
 	}
 	h.follow(h.sec)
-	if h.client, err = kgo.NewClient(h.opts...); err != nil {
+	if h.client, err = transit.NewClient(h.opts...); err != nil {
 		return fmt.Errorf("client for the destination: %w", err)
 	}
 	h.closes = append(h.closes, h.client.Close)

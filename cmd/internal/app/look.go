@@ -14,6 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
 
@@ -36,7 +37,7 @@ func Look(ctx context.Context, d config.Destination, patience time.Duration) (op
 	wg.Go(func() { fail(view.Run(life)) })
 	wg.Go(func() { _ = p.Run(life) }) // it fails only when it can't start
 	end = func() { p.Hurry(); cancel(); wg.Wait() }
-	ctx, stop := context.WithTimeout(ctx, patience)
+	ctx, stop := transit.WithTimeout(ctx, patience)
 	defer stop()
 	if err = view.WaitReady(ctx); err == nil {
 		d.TLS = config.TLS{}

@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 )
 
@@ -116,29 +117,30 @@ func half(ctx context.Context, c *config.Config, r role) (*config.Config, error)
 const secondLedgerWait = 5 * time.Second
 
 func clusterInUse(ctx context.Context, c *config.Config, mirror string) (_ sites.Cluster, views [2]*ledger.View, _ error) {
-	ctx, cancel := context.WithTimeout(ctx, ledgerWait)
+	ctx, cancel := transit.WithTimeout(ctx, ledgerWait)
 	defer cancel()
 	var errs [2]error
-	var late [2]*time.Timer
+	var reading transit.Meter
+	var oneRead sync.Once
 	var wg sync.WaitGroup
 	for i := range views {
 		wg.Go(func() {
 			opts, _, err := login.Destination(network.Of(ctx), c.Into(i).Destination)
 			var v *ledger.View
 			if err == nil {
-				v, err = ledger.ReadOnce(ctx, ledger.ViewOptions{Client: opts, Logger: slog.New(slog.DiscardHandler)})
+				v, err = ledger.ReadOnce(transit.Observe(ctx, reading.Moved), ledger.ViewOptions{Client: opts, Logger: slog.New(slog.DiscardHandler)})
 			}
 			if errs[i] = err; err == nil {
-				views[i], errs[i], late[i] = v, v.Clients(mirror).Err, time.AfterFunc(secondLedgerWait, cancel)
+				views[i], errs[i] = v, v.Clients(mirror).Err
+				oneRead.Do(func() {
+					late, end := transit.WithTimeout(ctx, secondLedgerWait)
+					wait := reading.Await(late)
+					context.AfterFunc(late, func() { wait.End(); end(); cancel() })
+				})
 			}
 		})
 	}
 	wg.Wait()
-	for _, t := range late {
-		if t != nil {
-			t.Stop()
-		}
-	}
 	states := ledger.States(mirror, views)
 	later, ok := states.Later()
 	switch {

@@ -20,6 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
@@ -33,7 +34,7 @@ const ledgerWait = 2 * time.Minute
 // withView calls f with a live view of the destination's ledger. The view outlasts an interrupt, so that f can end in
 // order.
 func withView(ctx context.Context, dest []kgo.Opt, f func(*ledger.View) error) error {
-	ctx, cancel := context.WithTimeout(ctx, ledgerWait)
+	ctx, cancel := transit.WithTimeout(ctx, ledgerWait)
 	defer cancel()
 	view, end, err := ledger.Follow(ctx, ledger.ViewOptions{Client: dest, Logger: slog.New(slog.DiscardHandler)})
 	defer end()

@@ -22,6 +22,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
 // Topics asks for the cluster's id, its brokers and the named topics. Without names it asks for no topic.
@@ -53,6 +54,7 @@ func (q Question) Ask(ctx context.Context, to kmsg.Requestor) (*Picture, error) 
 		ctx, done = untilAway(ctx, cl)
 		defer done()
 	}
+	defer transit.Of(cl).Await(ctx).End()
 	resp, err := q.request().RequestWith(ctx, to)
 	if away, ok := errors.AsType[awayError](context.Cause(ctx)); ok && err != nil {
 		return p, away.error

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
 // Picture is a cluster's metadata. Topics has an entry for each name that was asked for, with an Err if the topic is
@@ -137,7 +138,7 @@ func (p *Picture) Leader(topic string, partition int32) (kmsg.Requestor, logread
 	if err != nil {
 		return nil, target, about(k, err)
 	}
-	return p.cl.Broker(int(id)), target, nil
+	return transit.Broker(p.cl, id), target, nil
 }
 
 // about names the place of an error.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
 const (
@@ -81,7 +82,7 @@ func (s Site) Keep(ctx context.Context, rf int, log *slog.Logger) {
 func (k *keeper) start(ctx context.Context, rf int) chan func() error {
 	done, load, some := make(chan func() error, 1), !k.loaded, maps.Clone(k.due)
 	go func() {
-		ctx, cancel := context.WithTimeout(ctx, keepWait)
+		ctx, cancel := transit.WithTimeout(ctx, keepWait, k.Client)
 		defer cancel()
 		if load {
 			stored, err := ReadStops(ctx, k.Client)

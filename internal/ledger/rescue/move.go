@@ -19,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
 // A move copies the ledger from its former name to today's:
@@ -120,7 +121,7 @@ func (m *Mover) follow(ctx context.Context, f func(context.Context) error) (err 
 	g.Go(func() error { return m.to.Run(following) })
 	g.Go(func() error {
 		defer stop()
-		reading, cancel := context.WithTimeout(ctx, keepWait)
+		reading, cancel := transit.WithTimeout(ctx, keepWait)
 		defer cancel()
 		if err := errors.Join(m.from.WaitReady(reading), m.to.WaitReady(reading)); err != nil {
 			return err

@@ -9,6 +9,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
@@ -21,7 +22,7 @@ type Ahead struct {
 
 // NewAhead connects at the first write. The caller must close the result.
 func (j *Journal) NewAhead() (*Ahead, error) {
-	cl, err := kgo.NewClient(append(slices.Clone(j.o.Client), kgo.ClientID(clientid.Journal), kgo.RequestRetries(0))...)
+	cl, err := transit.NewClient(append(slices.Clone(j.o.Client), kgo.ClientID(clientid.Journal), kgo.RequestRetries(0))...)
 	if err != nil {
 		return nil, fmt.Errorf("client for the journal: %w", err)
 	}
@@ -33,7 +34,7 @@ func (a *Ahead) Close() { a.cl.Close() }
 
 // Write returns when the broker has answered.
 func (a *Ahead) Write(ctx context.Context, entries ...zeroloss.Entry) error {
-	ctx, cancel := context.WithTimeout(ctx, requestLimit)
+	ctx, cancel := transit.WithTimeout(ctx, requestLimit)
 	defer cancel()
 	value, err := record{Entries: entries}.encode()
 	if err != nil {

@@ -13,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -65,7 +66,7 @@ func (f *follower) run(ctx context.Context) {
 
 // step reads once.
 func (f *follower) step(ctx context.Context) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, poll+requestLimit)
+	ctx, cancel := transit.WithTimeout(ctx, poll+requestLimit)
 	defer cancel()
 	l := f.j.leader.Load()
 	if l == nil {

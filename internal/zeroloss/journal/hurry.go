@@ -9,6 +9,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
@@ -70,7 +71,7 @@ func (j *Journal) hurry(ctx context.Context) {
 
 // readAhead takes in what the leader has now. The follower deals with any error, because it gets the same one.
 func (j *Journal) readAhead(ctx context.Context, f *followed) error {
-	ctx, cancel := context.WithTimeout(ctx, poll+requestLimit)
+	ctx, cancel := transit.WithTimeout(ctx, poll+requestLimit)
 	defer cancel()
 	position := func() int64 {
 		j.mu.RLock()

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
@@ -96,7 +97,7 @@ func (l *leader) produce(ctx context.Context, value []byte) (at int64, err error
 	if l == nil {
 		return 0, errNoLeader
 	}
-	ctx, cancel := context.WithTimeout(ctx, requestLimit)
+	ctx, cancel := transit.WithTimeout(ctx, requestLimit)
 	defer cancel()
 	req := kmsg.NewPtrProduceRequest()
 	req.Acks, req.TimeoutMillis = -1, int32(requestLimit.Milliseconds())

@@ -33,9 +33,10 @@ type Sight struct {
 	Agreed   bool      // it runs, and the source has confirmed that both logs agree
 	Appended time.Time // the source got its last record no later than this
 	Failed   bool
-	Excused  bool   // it is being filled, or the destination is away, so that it could not stop either
-	Hopeless string // why it can never catch up
-	Trouble  string // its last error
+	Excused  bool          // it is being filled, or the destination is away, so that it could not stop either
+	Carrying time.Duration // grows while its connections transfer requests and answers, which moves no position until their end
+	Hopeless string        // why it can never catch up
+	Trouble  string        // its last error
 }
 
 // Tally is what the rounds so far have shown about a partition.
@@ -49,6 +50,7 @@ type partition struct {
 	Tally
 	first, end, target, position int64
 	began, grew, progressed      time.Time
+	carrying                     time.Duration
 }
 
 // Plan follows the partitions of one stop. The zero value is ready to use.
@@ -125,6 +127,10 @@ func (p *Plan[K]) see(now time.Time, k K, s Sight) *partition {
 		return x
 	}
 	x.Behind = max(x.end-s.Position, 0)
+	if s.Trouble == "" { // otherwise the bytes are its neighbours'
+		x.progressed = x.progressed.Add(min(max(s.Carrying-x.carrying, 0), now.Sub(x.progressed)))
+	}
+	x.carrying = s.Carrying
 	if s.Position != x.position || s.Excused || s.Agreed && x.Behind == 0 {
 		x.position, x.progressed = s.Position, now
 	}

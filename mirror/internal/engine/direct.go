@@ -15,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fetchsession"
@@ -158,7 +159,7 @@ func (w *watch) count(p *Partition, by int) {
 
 // plan puts the open partitions that have been idle since a time into the next requests.
 func (w *watch) plan(ctx context.Context, since time.Time) {
-	ctx, cancel := context.WithTimeout(ctx, directLimit)
+	ctx, cancel := transit.WithTimeout(ctx, directLimit)
 	defer cancel()
 	planned := map[partkey.Key]bool{}
 	for p := range w.open {
@@ -203,7 +204,7 @@ func (b *brokerWatch) ask(ctx context.Context, e *Engine, addr string) {
 	if b.high, b.err = map[int]int64{}, errUnvouched; len(b.want)+len(b.kept) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, directLimit)
+	ctx, cancel := transit.WithTimeout(ctx, directLimit)
 	defer cancel()
 	b.err = e.dst.With(ctx, addr, func(c *kconn.Conn) error {
 		v, err := c.Version(int16(kmsg.Fetch), 4, b.session.Newest(b.want))
@@ -246,7 +247,7 @@ func (w *watch) take(ctx context.Context, b *brokerWatch) {
 		}
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, directLimit)
+	ctx, cancel := transit.WithTimeout(ctx, directLimit)
 	defer cancel()
 	for i := range b.session.Len() {
 		q := b.session.Asked(i)

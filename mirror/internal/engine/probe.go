@@ -149,7 +149,7 @@ func (p *Partition) Sight(refused string) catchup.Sight {
 	defer p.mu.Unlock()
 	s := p.look()
 	x := catchup.Sight{
-		Mine: true, Position: p.knownPosition(s), Appended: s.LastAppend,
+		Mine: true, Position: p.knownPosition(s), Appended: s.LastAppend, Carrying: p.pipe.Carrying(),
 		Agreed:  p.fetchesAnswered(s) && !p.shadowing(),
 		Failed:  p.rec.State == epoch.StateFailed,
 		Excused: p.dst.Known && p.dst.Broker < 0 || p.filling.getsOn(),

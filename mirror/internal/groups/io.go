@@ -15,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/together"
 )
 
@@ -59,7 +60,7 @@ func newCluster(opts []kgo.Opt) (*cluster, error) {
 	// those of topics that are not mirrored.
 	v.SetMaxKeyVersion(int16(kmsg.OffsetFetch), 9)
 	v.SetMaxKeyVersion(int16(kmsg.OffsetCommit), 9)
-	cl, err := kgo.NewClient(append(append([]kgo.Opt{}, opts...), kgo.MaxVersions(v), kgo.RequestRetries(3), kgo.RetryTimeout(groupRetryTimeout))...)
+	cl, err := transit.NewClient(append(append([]kgo.Opt{}, opts...), kgo.MaxVersions(v), kgo.RequestRetries(3), kgo.RetryTimeout(groupRetryTimeout))...)
 	if err != nil {
 		return nil, err
 	}
@@ -78,7 +79,7 @@ type listedGroup struct {
 // did not answer, and err if none did.
 func (c *cluster) list(ctx context.Context, limit time.Duration) (groups map[string]listedGroup, missing, err error) {
 	groups = map[string]listedGroup{}
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	ctx, cancel := transit.WithTimeout(ctx, limit, c.cl)
 	defer cancel()
 	n := 0
 	shards := c.cl.RequestSharded(ctx, kmsg.NewPtrListGroupsRequest())

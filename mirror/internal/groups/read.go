@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/together"
 )
 
@@ -73,7 +74,7 @@ func (s *Sync) greet(ctx context.Context, limit time.Duration, since time.Time) 
 }
 
 func (s *Sync) listOn(ctx context.Context, c *cluster, limit time.Duration, since time.Time) (listed, error) {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	ctx, cancel := transit.WithTimeout(ctx, limit, c.cl)
 	defer cancel()
 	return recent(ctx, s, &c.groups, since, func() (listed, error) {
 		groups, missing, err := c.list(ctx, limit)
@@ -253,7 +254,7 @@ func (s *Sync) read(ctx context.Context, picked map[string]bool, x pass, limit t
 			s.touch(g)
 		}
 	}
-	rctx, cancel := context.WithTimeout(ctx, limit)
+	rctx, cancel := transit.WithTimeout(ctx, limit, s.src.cl)
 	defer cancel()
 	s.readDecided(ctx, rctx, names, x, take)
 	s.src.shareOffsets(rctx, shares, s.mirroredEnd, func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {

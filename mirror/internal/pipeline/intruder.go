@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -54,7 +55,7 @@ func (p *Pipeline) examine(ctx context.Context) error {
 	if s == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, examineWait)
+	ctx, cancel := transit.WithTimeout(ctx, examineWait)
 	defer cancel()
 	var markers int64
 	err := p.ws.DestPool.With(ctx, dst.Addr, func(c *kconn.Conn) error {

@@ -15,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
@@ -120,7 +121,7 @@ func (p *Pipeline) spoolDone(err error) {
 
 // withSpool lends f a connection to the leader of the partition's spool.
 func (p *Pipeline) withSpool(ctx context.Context, create bool, f func(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string) error) error {
-	ctx, cancel := context.WithTimeout(ctx, spoolWait)
+	ctx, cancel := transit.WithTimeout(ctx, spoolWait)
 	defer cancel()
 	topic := SpoolTopic(p.topic)
 	for try := 0; ; try++ {

@@ -7,7 +7,10 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
+	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/priority"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
@@ -233,6 +236,8 @@ type brokerLoop struct {
 	side   int // which of a pipeline's seats is with this loop
 	// routed is the loop that has the list of partitions: this one, or the fetcher that has started it (fetcher_busy.go).
 	routed *brokerLoop
+	// carrying sums up the nanoseconds in which its requests and answers were in transfer.
+	carrying atomic.Int64
 
 	awake  active.Set[*Pipeline]
 	listed active.Cursor // when sorted was taken; these two belong to the loop's goroutine
@@ -277,6 +282,7 @@ func (l *brokerLoop) awakeParts() []*Pipeline {
 
 // begin gives the goroutine its context, which retire ends too.
 func (l *brokerLoop) begin(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx = transit.Observe(ctx, func(from, to time.Time) { l.carrying.Add(int64(to.Sub(from))) })
 	ctx, cancel := context.WithCancel(priority.With(ctx, l.level))
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -285,6 +291,18 @@ func (l *brokerLoop) begin(ctx context.Context) (context.Context, context.Cancel
 		cancel()
 	}
 	return ctx, cancel
+}
+
+// Carrying grows while the pipeline's fetcher or writer is in the middle of a transfer. It jumps when the pipeline gets others.
+func (p *Pipeline) Carrying() (d time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, s := range p.seats {
+		if s.loop != nil && p.flowing {
+			d += time.Duration(s.loop.carrying.Load())
+		}
+	}
+	return d
 }
 
 // retire ends the loop; its goroutine is waited for by Workers.Run.

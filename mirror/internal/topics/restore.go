@@ -13,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
@@ -94,7 +95,7 @@ func (lc *Local) restore(ctx context.Context, due map[string]*confignote.Topic) 
 	if len(due) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, restoreLimit)
+	ctx, cancel := transit.WithTimeout(ctx, restoreLimit, lc.Client)
 	defer cancel()
 	found, err := topicadmin.Describe(ctx, lc.Client, sortedKeys(due))
 	if err != nil {

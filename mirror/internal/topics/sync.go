@@ -15,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
@@ -42,7 +43,7 @@ func (s *Syncer) Pending() bool {
 // sync makes the destination's topics fit a snapshot of the source. A topic that
 // can't be mirrored keeps its error, and does not hold up the others.
 func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
-	ctx, cancel := context.WithTimeout(ctx, SyncLimit)
+	ctx, cancel := transit.WithTimeout(ctx, SyncLimit, s.o.Client, s.local.Client)
 	defer cancel()
 	found, left := maps.Clone(l.Found), maps.Clone(l.Left)
 	maps.DeleteFunc(found, func(name string, _ kadm.TopicDetail) bool { return Discarded(s.local.View, name) }) // the look may be older than a drill's end

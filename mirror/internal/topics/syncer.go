@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
@@ -194,7 +195,7 @@ type lookResult struct {
 }
 
 func (s *Syncer) look(ctx context.Context) lookResult {
-	ctx, cancel := context.WithTimeout(ctx, SyncLimit)
+	ctx, cancel := transit.WithTimeout(ctx, SyncLimit, s.o.Client)
 	defer cancel()
 	asked := time.Now()
 	l, err := s.host.Look(ctx)

@@ -20,6 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
@@ -178,7 +179,7 @@ func (k *checker) destination(ctx context.Context) *side {
 	if s == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	ctx, cancel := transit.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	k.versions(ctx, s, destinationNeeds)
 	k.brokerPorts(s)
@@ -208,7 +209,7 @@ func (k *checker) mirror(ctx context.Context, m *config.Mirror, dst *side) {
 		return
 	}
 	defer src.cl.Close()
-	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	ctx, cancel := transit.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	k.versions(ctx, src, sourceNeeds)
 	k.identities(ctx, src, m)
@@ -221,7 +222,7 @@ func (k *checker) mirror(ctx context.Context, m *config.Mirror, dst *side) {
 
 // compare holds a source's topics and groups against the destination, which may be nil.
 func (k *checker) compare(ctx context.Context, m *config.Mirror, filter *mirror.TopicFilter, src, dst *side) {
-	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	ctx, cancel := transit.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	selected, configs := k.topics(ctx, m, filter, src, dst)
 	k.groups(ctx, m, src, dst)

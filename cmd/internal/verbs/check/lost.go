@@ -4,11 +4,12 @@ import (
 	"context"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
 // lostLedger finds the topics that a start would refuse, because an earlier ledger has described them.
 func (k *checker) lostLedger(ctx context.Context, s *side) {
-	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	ctx, cancel := transit.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	view, err := s.ledger(ctx)
 	if err == nil {

@@ -13,13 +13,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
 // deselected names each mirrored topic that this file no longer selects. It needs
 // no source, because excluding a topic opens it while the source is down too.
 func (k *checker) deselected(ctx context.Context, m *config.Mirror, filter *mirror.TopicFilter, dst *side) {
-	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	ctx, cancel := transit.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	v, err := dst.ledger(ctx)
 	if err != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
@@ -75,7 +76,7 @@ func With(ctx context.Context, o Options, f func(context.Context, *Session) erro
 	g.Go(func() error { return s.view.Run(following) })
 	g.Go(func() error {
 		defer stop()
-		reading, cancel := context.WithTimeout(ctx, patience)
+		reading, cancel := transit.WithTimeout(ctx, patience)
 		defer cancel()
 		if err := s.view.WaitReady(reading); err != nil {
 			return err

@@ -19,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/latenote"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
 // gainedNote holds how far a partition has been appended that the source has gained after a stop. Its id ends in the
@@ -39,9 +40,9 @@ type offsets map[partkey.Key]int64
 // Ranges asks the source where the late records of the selected partitions lie, and returns them sorted. It fails only
 // if the source as a whole can't be used.
 func (s *Source) Ranges(ctx context.Context) ([]Range, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := transit.WithTimeout(ctx, patience)
 	defer cancel()
-	cl, err := kgo.NewClient(s.Client...)
+	cl, err := transit.NewClient(s.Client...)
 	if err != nil {
 		return nil, err
 	}
@@ -267,7 +268,7 @@ func leftOutAfter(g *Range) error {
 }
 
 func metadata(ctx context.Context, destination *kgo.Client) (kadm.Metadata, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := transit.WithTimeout(ctx, patience)
 	defer cancel()
 	meta, err := ask.All(ctx, destination)
 	if err != nil {

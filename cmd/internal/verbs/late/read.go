@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/latenote"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
 // patience is how long a cluster may take to answer.
@@ -73,9 +74,9 @@ type Source struct {
 
 // SourceLedger reads a source's ledger to its end. It returns nil if the source has none.
 func SourceLedger(ctx context.Context, source []kgo.Opt) (v *ledger.View, _ error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := transit.WithTimeout(ctx, patience)
 	defer cancel()
-	cl, err := kgo.NewClient(source...)
+	cl, err := transit.NewClient(source...)
 	if err != nil {
 		return nil, err
 	}
@@ -93,10 +94,10 @@ func SourceLedger(ctx context.Context, source []kgo.Opt) (v *ledger.View, _ erro
 type clients struct{ source, destination *kgo.Client }
 
 func (s *Source) connect() (c clients, err error) {
-	if c.source, err = kgo.NewClient(s.Client...); err != nil {
+	if c.source, err = transit.NewClient(s.Client...); err != nil {
 		return c, err
 	}
-	if c.destination, err = kgo.NewClient(s.Destination...); err != nil {
+	if c.destination, err = transit.NewClient(s.Destination...); err != nil {
 		c.source.Close()
 	}
 	return c, err
@@ -137,7 +138,7 @@ func ReadCommitted(ctx context.Context, source []kgo.Opt, topic string, partitio
 	if from >= to {
 		return nil
 	}
-	cl, err := kgo.NewClient(append(slices.Clone(source),
+	cl, err := transit.NewClient(append(slices.Clone(source),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {partition: kgo.NewOffset().At(from)}}),
 		kgo.ConsumeResetOffset(kgo.NoResetOffset()), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.KeepControlRecords(), // the range may end in a marker
@@ -147,7 +148,7 @@ func ReadCommitted(ctx context.Context, source []kgo.Opt, topic string, partitio
 	}
 	defer cl.Close()
 	for next := from; next < to; {
-		limit, cancel := context.WithTimeout(ctx, patience)
+		limit, cancel := transit.WithTimeout(ctx, patience, cl)
 		got := cl.PollFetches(limit)
 		cancel()
 		if err := got.Err(); err != nil {

@@ -10,6 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/beginnote"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
 // omit takes the records out of the comparison that topics.begin_at has left out. It reads the ledger only if a
@@ -90,7 +91,7 @@ func (r *run) ledger(ctx context.Context) (*ledger.View, error) {
 }
 
 func (r *run) readLedger(ctx context.Context) (*ledger.View, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.o.Patience)
+	ctx, cancel := transit.WithTimeout(ctx, r.o.Patience)
 	defer cancel()
 	listed, err := ask.All(ctx, r.dst.cl)
 	former := listed.Topic(ledger.FormerTopic)

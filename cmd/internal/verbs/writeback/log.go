@@ -10,6 +10,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -59,7 +60,7 @@ func (l remoteLog) Batches(ctx context.Context, from, to int64, f func(protocol.
 
 // ask calls f with the partition's leader, and waits for an election.
 func (l remoteLog) ask(ctx context.Context, f func(context.Context, kmsg.Requestor, logread.Target) error) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := transit.WithTimeout(ctx, patience)
 	defer cancel()
 	return ask.Persist(ctx, func() error {
 		leader, t, err := ask.Leader(ctx, l.cl, l.topic, l.partition)

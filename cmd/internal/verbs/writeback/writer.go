@@ -22,6 +22,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
 // TransactionalID is the same for every run, so that a second one fences the
@@ -31,10 +32,17 @@ const TransactionalID = ledger.TransactionalIDPrefix + "late"
 // patience is how long the destination may take to answer.
 const patience = 30 * time.Second
 
-// The Writer sends this much at a time. It also commits then, unless that would split a unit.
+// The Writer sends at most this much at a time. It also commits then, unless that would split a unit.
 const (
 	chunkBytes   = 2 << 20
 	chunkRecords = 10_000
+)
+
+// The brokers abort a transaction at its timeout, however well it gets on. So the first chunk is small, and each further one has
+// what the link has lately carried in chunkTime.
+const (
+	leastChunkBytes = 64 << 10
+	chunkTime       = ledger.TransactionTimeout / 4
 )
 
 // A transaction that must hold more than shortBytes gets a second more for each bytesASecond. The others keep the
@@ -58,6 +66,7 @@ type Writer struct {
 	view     *ledger.View
 	limits   map[string]int32 // max.message.bytes by topic
 	passage  passage
+	carries  int // bytes in chunkTime
 
 	// These fields describe the next transaction.
 	begun   bool
@@ -78,7 +87,7 @@ var ErrFenced = errors.New("another append or import has taken over, or the dest
 // shows all that they committed. What is left to write must be decided after it has returned. units has seen the
 // records that will be added or skipped.
 func New(ctx context.Context, dest []kgo.Opt, view *ledger.View, topics []string, compacted bool, units *Units) (_ *Writer, err error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := transit.WithTimeout(ctx, patience)
 	defer cancel()
 	w := &Writer{view: view, patience: patience, limits: map[string]int32{}, Written: NewWritten(view), stops: map[*ledger.Record]bool{}, plain: map[string]bool{}}
 	if err := w.readConfigs(ctx, dest, topics, compacted); err != nil {
@@ -86,7 +95,7 @@ func New(ctx context.Context, dest []kgo.Opt, view *ledger.View, topics []string
 	}
 	w.passage = newPassage(units)
 	for timeout := timeoutFor(units.longest()); ; timeout = max(timeout/2, ledger.TransactionTimeout) {
-		if w.cl, err = kgo.NewClient(append(slices.Clone(dest),
+		if w.cl, err = transit.NewClient(append(slices.Clone(dest),
 			kgo.TransactionalID(TransactionalID), kgo.TransactionTimeout(timeout),
 			kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchMaxBytesFn(w.batchLimit),
 		)...); err != nil {
@@ -185,7 +194,7 @@ func (w *Writer) Add(ctx context.Context, stop *ledger.Record, r Record) (due bo
 		w.plain[r.Topic] = true
 	}
 	w.Pass(r)
-	full := w.size >= chunkBytes || len(w.chunk) >= chunkRecords
+	full := w.size >= max(w.carries, leastChunkBytes) || len(w.chunk) >= chunkRecords
 	switch {
 	case len(w.passage.open) == 0:
 		return full || w.begun, nil
@@ -240,9 +249,13 @@ func (w *Writer) Commit(ctx context.Context, notes ...*ledger.Note) error {
 }
 
 func (w *Writer) flush(ctx context.Context) error {
-	records := w.chunk
+	records, size, began := w.chunk, w.size, time.Now()
 	w.chunk, w.size = nil, 0
-	return w.send(ctx, records)
+	err := w.send(ctx, records)
+	if size >= leastChunkBytes {
+		w.carries = int(min(int64(size)*int64(chunkTime)/int64(time.Since(began)+1), chunkBytes))
+	}
+	return err
 }
 
 func (w *Writer) send(ctx context.Context, records []*kgo.Record) error {
@@ -261,7 +274,7 @@ func (w *Writer) send(ctx context.Context, records []*kgo.Record) error {
 // step takes one step of a transaction.
 func (w *Writer) step(ctx context.Context, f func(context.Context) error) error {
 	// An interrupt lets the step finish, so that the transaction can be ended. Left open, it would hold readers up.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), w.patience)
+	ctx, cancel := transit.WithTimeout(context.WithoutCancel(ctx), w.patience, w.cl)
 	defer cancel()
 	// An idempotent producer ignores its context while a batch is unanswered, and would wait for a dead broker for ever.
 	defer context.AfterFunc(ctx, w.disconnect)()

@@ -1,0 +1,30 @@
+package transit
+
+import (
+	"net"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+func outflowOf(nc net.Conn) outflow {
+	s, ok := nc.(syscall.Conn)
+	if _, tcp := nc.LocalAddr().(*net.TCPAddr); !ok || !tcp {
+		return nil
+	}
+	raw, err := s.SyscallConn()
+	if err != nil {
+		return nil
+	}
+	return func() (last time.Time, more bool) {
+		_ = raw.Control(func(fd uintptr) { // nothing leaves a closed socket
+			if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
+				// Data is also sent again into a link that is cut, and a peer that reads nothing still acknowledges probes.
+				last = time.Now().Add(-time.Duration(max(info.Last_data_sent, info.Last_ack_recv)) * time.Millisecond)
+				more = info.Unacked > 0 || info.Notsent_bytes > 0
+			}
+		})
+		return last, more
+	}
+}

@@ -1,0 +1,7 @@
+//go:build !linux
+
+package transit
+
+import "net"
+
+func outflowOf(net.Conn) outflow { return nil }
