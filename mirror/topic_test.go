@@ -142,7 +142,7 @@ func TestPA03RefusedLater(t *testing.T) {
 			resp := req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
 			rr := kmsg.NewIncrementalAlterConfigsResponseResource()
 			rr.ResourceType, rr.ResourceName = req.Resources[0].ResourceType, "t"
-			rr.ErrorCode, rr.ErrorMessage = kerr.PolicyViolation.Code, kmsg.StringPtr("retention is a day here")
+			rr.ErrorCode, rr.ErrorMessage = kerr.PolicyViolation.Code, kmsg.StringPtr("batches are small here")
 			resp.Resources = append(resp.Resources, rr)
 			return resp, nil, true
 		})
@@ -167,10 +167,9 @@ func TestPA03RefusedLater(t *testing.T) {
 			})
 			require.Contains(t, rows[0].Text, words)
 		}
-		day := "86400000"
-		_, err := there.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.ms", Value: &day}}, "t")
+		_, err := there.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "max.message.bytes", Value: new("9000000")}}, "t")
 		require.NoError(t, err)
-		named("alter_configs", "retention is a day here")
+		named("alter_configs", "batches are small here")
 		write("t")
 		write("u")
 		mirrored("t", 0, 2)

@@ -18,7 +18,7 @@ import (
 // their configs from the rules that the mirror goes by.
 
 // TryTopics returns, by topic, why the destination would refuse to create the copy of a source topic. rf is the
-// mirror's replication factor, or 0 if it has none.
+// mirror's replication factor, or 0 if it has none. The error says so if the mirror would do without the refused config.
 func TryTopics(ctx context.Context, dst *kadm.Client, f ConfigFilter, minCompactionLag time.Duration, rf int16, sources kadm.ResourceConfigs) map[string]error {
 	refused := map[string]error{}
 	if len(sources) == 0 {
@@ -26,19 +26,22 @@ func TryTopics(ctx context.Context, dst *kadm.Client, f ConfigFilter, minCompact
 	}
 	defaults := topicadmin.Inherits(ctx, dst, sources[0].Name)
 	tried := map[string]error{} // by configs, which most topics share
+	try := func(topic string, p topicrules.Plan) error {
+		key := fmt.Sprint(p.Alter)
+		if _, ok := tried[key]; !ok {
+			tried[key] = tryCreation(ctx, dst, topic, cmp.Or(rf, -1), p.Alter)
+			if trial.Refused(tried[key]) {
+				tried[key] = tryCreation(ctx, dst, topic, cmp.Or(rf, -1), p.Beyond(defaults).Alter)
+			}
+		}
+		return tried[key]
+	}
 	for _, src := range sources {
 		facts := topicrules.Facts{Source: topicadmin.ConfigsOf(src.Configs), Rules: topicrules.Rules{Filter: f.rules(), MinLag: minCompactionLag}}
 		facts.Defaults = defaults
-		required := facts.Plan().Without(facts.Optional()...)
-		key := fmt.Sprint(required.Alter)
-		if _, ok := tried[key]; !ok {
-			tried[key] = tryCreation(ctx, dst, src.Name, cmp.Or(rf, -1), required.Alter)
-			if trial.Refused(tried[key]) {
-				tried[key] = tryCreation(ctx, dst, src.Name, cmp.Or(rf, -1), required.Beyond(defaults).Alter)
-			}
-		}
-		if trial.Refused(tried[key]) {
-			refused[src.Name] = tried[key]
+		plan := facts.Plan()
+		if err := try(src.Name, plan.Without(facts.Implied()...)); trial.Refused(err) {
+			refused[src.Name] = cmp.Or(try(src.Name, plan.Without(facts.Optional()...)), fmt.Errorf("%w: %w", trial.ErrDispensable, err))
 		}
 	}
 	return refused

@@ -17,6 +17,9 @@ func Refused(err error) bool {
 	return errors.Is(err, kerr.PolicyViolation) || errors.Is(err, kerr.InvalidConfig)
 }
 
+// ErrDispensable marks the refusal of a config that the records don't need.
+var ErrDispensable = errors.New("the copy does without a config that the destination refuses")
+
 // Configs returns the needed configs together with as many of the wanted ones as the brokers accept, and the sorted
 // keys of those that they refuse. validate must change nothing. It is called once if nothing is refused.
 //

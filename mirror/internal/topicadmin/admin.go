@@ -52,7 +52,7 @@ func refusal(reason, format string, args ...any) error {
 type Topic struct {
 	kadm.TopicDetail
 	Configs topicrules.Configs // as they were before Ensure altered any; nil if unknown
-	Refused []string           // a warning for each optional config that was refused
+	Refused map[string]string  // a warning for each optional key that was refused
 }
 
 // Wish describes what a destination topic should be.
@@ -158,24 +158,24 @@ func Inherits(ctx context.Context, dst *kadm.Client, topic string) topicrules.Co
 
 // apply alters the topic's configs, and returns a warning for each optional one
 // that the destination refuses.
-func (a *Admin) apply(ctx context.Context, w Wish, plan topicrules.Plan) (refused []string, err error) {
-	required := plan.Without(w.Optional...).Alter
-	if err = a.alter(ctx, w.Topic, plan); !RefusedConfig(err) || len(required) == len(plan.Alter) {
+func (a *Admin) apply(ctx context.Context, w Wish, plan topicrules.Plan) (refused map[string]string, err error) {
+	required, each := plan.Without(w.Optional...), plan.ByKey()
+	if err = a.alter(ctx, w.Topic, plan); !RefusedConfig(err) || len(required.ByKey()) == len(each) {
 		return nil, err
 	}
+	refused = map[string]string{}
 	for _, k := range w.Optional {
-		v, ok := plan.Alter[k]
-		if !ok {
-			continue
-		}
-		switch err := a.alter(ctx, w.Topic, topicrules.Plan{Alter: map[string]string{k: v}}); {
+		v, sets := plan.Alter[k]
+		switch err := a.alter(ctx, w.Topic, each[k]); {
+		case RefusedConfig(err) && sets:
+			refused[k] = fmt.Sprintf("%s=%s is in force on the source and can't be set here, so %s: %v", k, v, topicrules.Without(k), err)
 		case RefusedConfig(err):
-			refused = append(refused, fmt.Sprintf("%s=%s is in force on the source and can't be set here, so %s: %v", k, v, topicrules.Without(k), err))
+			refused[k] = fmt.Sprintf("%s is no longer wanted and can't be deleted here: %v", k, err)
 		case err != nil:
 			return nil, err
 		}
 	}
-	return refused, a.alter(ctx, w.Topic, topicrules.Plan{Alter: required, Drop: plan.Drop})
+	return refused, a.alter(ctx, w.Topic, required)
 }
 
 // RefusedConfig reports whether the destination has refused a config for good.

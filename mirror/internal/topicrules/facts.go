@@ -39,7 +39,9 @@ func (f Facts) Plan() Plan {
 	if n := f.minInSync(); n > 0 {
 		want[minInSync] = strconv.FormatInt(n, 10)
 	}
-	set := maps.Clone(f.Set)
+	set := map[string]string{}
+	maps.Copy(set, f.Set)
+	f.replaceFormerBound(want, set)
 	f.tier(want, set)
 	if f.Held {
 		for _, k := range HoldKeys() {
@@ -93,18 +95,37 @@ func (f Facts) together(p Plan, want map[string]string) {
 	}
 }
 
-// Optional returns the keys without which the topic can still be mirrored. A destination whose policy forbids the
-// source brokers' defaults must still get the records.
+// Optional returns the keys without whose change the topic can still be mirrored, in the order in which they are tried.
 func (f Facts) Optional() []string {
+	implied := f.Implied()
+	own, _ := f.Source.Split()
+	maps.DeleteFunc(own, func(k, _ string) bool { return !f.Rules.Filter.follows(k) })
+	maps.Copy(own, f.Set)
+	maps.DeleteFunc(own, func(k, _ string) bool { return f.needs(k) || slices.Contains(implied, k) })
+	return append(slices.Sorted(maps.Keys(own)), implied...)
+}
+
+// Implied returns those of the optional keys that follow from the source's brokers, its replicas or its tiers.
+func (f Facts) Implied() []string {
 	return slices.Concat(Inherited(f.Source, f.Rules.Filter), f.tierKeys(), []string{minInSync})
+}
+
+// needs reports whether the brokers could change, refuse or wrongly clean mirrored records without a key's change.
+func (f Facts) needs(key string) bool {
+	switch key {
+	case "retention.ms", "retention.bytes": // see together
+		return f.Source.Compacted() && !f.Source.deletes() && (f.Rules.Fills || f.Set["cleanup.policy"] == fillPolicy)
+	case formerBound:
+		return !f.Defaults.splitsBound()
+	}
+	return slices.Contains(overridden(), key)
 }
 
 // overridden returns the keys whose values mirroring chooses for itself.
 func overridden() []string {
 	return []string{
-		"cleanup.policy", "compression.type", deadLetters, "max.compaction.lag.ms", "max.message.bytes", "message.timestamp.after.max.ms",
-		"message.timestamp.before.max.ms", "message.timestamp.difference.max.ms", "message.timestamp.type",
-		"min.compaction.lag.ms", "retention.bytes",
+		"cleanup.policy", "compression.type", deadLetters, "max.compaction.lag.ms", "max.message.bytes",
+		boundAfter, boundBefore, formerBound, "message.timestamp.type", "min.compaction.lag.ms", "retention.bytes",
 	}
 }
 
@@ -113,7 +134,8 @@ func (f Facts) restore() Plan {
 	p := Plan{Alter: map[string]string{}}
 	for _, k := range overridden() {
 		have, known := f.Topic[k]
-		if !known || have.Dynamic && have.Value != f.Set[k] {
+		hidden := k == formerBound && have.Value == "" // as Kafka 4 shows it
+		if !known || have.Dynamic && have.Value != f.Set[k] && !hidden {
 			continue
 		}
 		want, wanted := f.afterFailover(k, have)
@@ -147,13 +169,10 @@ func (f Facts) afterFailover(key string, have Entry) (Entry, bool) {
 		if room -= max(f.Source.Int("segment.bytes"), 1); room > 0 {
 			return Entry{strconv.FormatInt(keep+room, 10), true}, true
 		}
-	case "message.timestamp.before.max.ms", "message.timestamp.after.max.ms":
-		// Kafka 3.6 split one bound into these two, and Kafka 4 knows only them.
-		const both = "message.timestamp.difference.max.ms"
-		_, knownHere := f.Topic[both]
-		if old, has := f.Source[both]; has && limit(src.Value) == math.MaxInt64 && (!ok || !knownHere && limit(old.Value) < math.MaxInt64) {
-			return old, true
-		}
+	case boundBefore, boundAfter:
+		return f.sourceBound(key)
+	case formerBound:
+		return src, src.Value != "" && !f.Topic.splitsBound()
 	}
 	return src, ok
 }

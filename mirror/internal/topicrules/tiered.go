@@ -2,6 +2,7 @@ package topicrules
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger/confignote"
 )
@@ -81,6 +82,8 @@ func Without(key string) string {
 		return "all that the topic has in remote storage lands on the brokers' disks (list " + RemoteStorage + " in configs.exclude if they have room)"
 	case slices.Contains(tierConfigs(), key):
 		return "the brokers' disks may hold more of the topic"
+	case key == minInSync || strings.Contains(key, "retention."):
+		return "the destination may keep less"
 	}
-	return "the destination may keep less"
+	return "the copy goes on without it"
 }

@@ -61,7 +61,7 @@ func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 	fit.at, fit.source = time.Now(), topicrules.Relevant(src)
 	facts := topicrules.Facts{
 		Source: src, Rules: s.o.Rules,
-		Destination: topicrules.Destination{Defaults: known},
+		Destination: topicrules.Destination{Defaults: known, Set: view.TopicConfigs(name)},
 		Replicas:    topicrules.Replicas{Source: topicadmin.Replicas(t.Source.Partitions), Chosen: s.o.Replicas > 0},
 	}
 	var note *confignote.Topic
@@ -117,6 +117,11 @@ func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 	if err != nil {
 		return err
 	}
+	if !fit.at.IsZero() {
+		if err := s.noteRefused(ctx, name, note, slices.DeleteFunc(sortedKeys(d.Refused), func(k string) bool { return slices.Contains(facts.Implied(), k) })); err != nil {
+			return err
+		}
+	}
 	if len(d.Refused) > 0 {
 		fit.altered = nil
 	}
@@ -126,7 +131,7 @@ func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 	}
 	facts.Replicas.Here = topicadmin.Replicas(d.Partitions)
 	t.raised = topicrules.Raised(src, s.o.Rules.Filter)
-	t.warnings = append(append(topicrules.Excluded(src, d.Configs, s.o.Rules.Filter), d.Refused...), facts.Weaker()...)
+	t.warnings = append(append(topicrules.Excluded(src, d.Configs, s.o.Rules.Filter), slices.Sorted(maps.Values(d.Refused))...), facts.Weaker()...)
 	t.warnings = slices.Concat(t.warnings, facts.Untiered(), s.lacksKeys(t))
 	if fit.contested() {
 		t.warnings = append(t.warnings, "somebody keeps taking back configs that Lockstep has set on the destination ("+fit.undoneWhat+"), and Lockstep sets them again. "+
@@ -134,6 +139,19 @@ func (s *Syncer) fitTopic(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 			"have it leave the topic alone while it is mirrored, in Strimzi by the KafkaTopic's annotation strimzi.io/managed: \"false\"")
 	}
 	return nil
+}
+
+// noteRefused leaves the keys that don't follow the source for a failover's report, because a sync's warnings end with the mirroring.
+func (s *Syncer) noteRefused(ctx context.Context, topic string, note *confignote.Topic, keys []string) error {
+	var texts []string
+	for _, k := range keys {
+		texts = append(texts, fmt.Sprintf("topic %s differs from its source in %s, because the destination refuses the change", topic, k))
+	}
+	if slices.Equal(note.Refused, texts) || s.Rested(topic) {
+		return nil
+	}
+	note.Refused = texts
+	return s.local.Writer.PutNotes(ctx, confignote.TopicNote.New(topic, *note))
 }
 
 // filling reports whether a partition of a topic has filler to delete, or is about to. Only a first note shows that the

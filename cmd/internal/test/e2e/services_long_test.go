@@ -84,7 +84,7 @@ func (s service) asDestination(ctx context.Context, t *testing.T) {
 			require.NotContains(t, out, "cleaner be switched off")
 		}
 	}
-	check(1, "rule: segment.bytes", topics)
+	check(0, "rule: segment.bytes", topics)
 	check(1, "rule: "+s.because, []string{unfit}, string(example[1]))
 	if !s.compacted {
 		check(0, "cleaner be switched off", []string{unfit}, string(example[1]), "min_compaction_lag: 0s")

@@ -3,6 +3,7 @@ package check
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -62,12 +63,17 @@ func (k *checker) policies(ctx context.Context, m *config.Mirror, filter mirror.
 		}
 	}
 	topics := map[string][]string{} // by reason
+	dispensable := map[string]bool{}
 	for name, err := range mirror.TryTopics(ctx, dst.adm, filter, m.MinCompactionLag.Std(), int16(m.ReplicationFactor), absent) {
 		topics[err.Error()] = append(topics[err.Error()], name)
+		dispensable[err.Error()] = errors.Is(err, trial.ErrDispensable)
 	}
 	for _, why := range slices.Sorted(maps.Keys(topics)) {
-		slices.Sort(topics[why])
-		k.add(Fail, m.Name, "destination topics", "%v can't be created: %s; name the config in configs.exclude if it is the source's own, or exclude the topics", topics[why], why)
+		if slices.Sort(topics[why]); dispensable[why] {
+			k.add(Warn, m.Name, "destination topics", "%v: %s; allow it there, or name it in configs.exclude", topics[why], why)
+			continue
+		}
+		k.add(Fail, m.Name, "destination topics", "%v can't be created: %s; the records need that config, so allow it there, change it on the source, or exclude the topics", topics[why], why)
 	}
 	if slices.Sort(compacted); len(compacted) > 0 && trial.Refused(k.noHold) {
 		k.add(Warn, m.Name, "cleaner", "%v are compacted, and can't be rebuilt after a cut while they are mirrored, because the brokers don't let their cleaner be switched off. "+
