@@ -36,7 +36,7 @@ func (s *survey) shareStarts(ctx context.Context, f *findings, names []string, c
 		for i, name := range names {
 			names[i] = quoted(name)
 		}
-		f.no("the destination can't take the offsets of "+some("share group", names), "upgrade it to Kafka 4.2, or list them in groups.exclude")
+		f.no("the destination can't take the offsets of "+some("share group", names), "upgrade it to Kafka 4.2.1 or later, or list them in groups.exclude")
 		return nil, nil
 	}
 	s.dropUnstarted(ctx, f, here, there)
