@@ -12,7 +12,9 @@ clusters:
 mirrors:
   - name: dc1
     topics:
-      include: [".*"]              # whole names; those that begin with __ are excluded
+      include: [".*"]              # whole names
+      exclude:                     # each cluster's own topics
+        - "__(consumer_offsets|transaction_state|share_group_state|remote_log_metadata|lockstep|mirror_state|amazon_msk_canary|auto_balancer_metrics|confluent|internal_confluent|strimzi|CruiseControlMetrics|KafkaCruiseControl).*"
       on_exclude: hold             # a topic that you exclude later stays read-only
 
 admin:

@@ -54,7 +54,11 @@ func Select(all ...Terms) *Selection {
 	return s
 }
 
-// Covers reports whether a topic is selected. Those of Kafka and of Lockstep, which begin with two underscores, never are.
+// Coverable reports whether any terms can cover a topic. It leaves out more than the topics of Kafka and Lockstep, because
+// all releases must read the same from stored terms. Otherwise a report would vouch for answers that an older front never held.
+func Coverable(topic string) bool { return !strings.HasPrefix(topic, "__") }
+
+// Covers reports whether a topic is selected.
 func (s *Selection) Covers(topic string) bool {
 	if s == nil {
 		return false
@@ -65,7 +69,7 @@ func (s *Selection) Covers(topic string) bool {
 	matches := func(list []*regexp.Regexp) bool {
 		return slices.ContainsFunc(list, func(re *regexp.Regexp) bool { return re.MatchString(topic) })
 	}
-	covered := !strings.HasPrefix(topic, "__") && slices.ContainsFunc(s.each, func(t [3][]*regexp.Regexp) bool {
+	covered := Coverable(topic) && slices.ContainsFunc(s.each, func(t [3][]*regexp.Regexp) bool {
 		return matches(t[0]) && matches(t[1]) && !matches(t[2])
 	})
 	s.known.Store(topic, covered)

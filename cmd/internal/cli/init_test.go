@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/systopic"
 )
 
 // initSays runs init in a folder of its own, and returns what it prints and what it writes.
@@ -77,21 +78,23 @@ func TestInitIgnoresNoFlag(t *testing.T) {
 	}
 
 	for want, args := range map[string][]string{
-		"--mm2 takes one value":             {"--mm2", flows},
-		`so "first:1" is ignored`:           {"--address", "first:1", "--address", "second:1"},
-		"--topics replaces the topics":      {"--topics", "mine"},
-		`"a,b" has a comma`:                 {"--topics", "a,b"},
-		`because "__.*" of topics.exclude`:  {"--topics", "__schemas"},
-		`"target\\..+" selects nothing`:     {"--topics", `target\..+`},
-		`"target.orders" selects nothing`:   {"--topics", "target.orders"},
-		"is a topic of Lockstep itself":     {"--topics", "__lockstep_ledger"},
-		"((source|target)\\.)*heartbeats, ": nil,
+		"--mm2 takes one value":              {"--mm2", flows},
+		`so "first:1" is ignored`:            {"--address", "first:1", "--address", "second:1"},
+		"--topics replaces the topics":       {"--topics", "mine"},
+		`"a,b" has a comma`:                  {"--topics", "a,b"},
+		`"__strimzi_canary" selects nothing`: {"--topics", "__strimzi_canary"},
+		`"target\\..+" selects nothing`:      {"--topics", `target\..+`},
+		`"target.orders" selects nothing`:    {"--topics", "target.orders"},
+		"is a topic of Lockstep itself":      {"--topics", "__lockstep_ledger"},
+		"((source|target)\\.)*heartbeats, ":  nil,
 	} {
 		out, _, code := initSays(t, append([]string{"--mm2", connector}, args...)...)
 		require.Zero(t, code, out)
 		require.Contains(t, strings.Join(strings.Fields(out), " "), want)
 	}
-	out, _, _ := initSays(t, "--mm2", connector, "--source", "source", "--topics", `a{1,3}`, "--topics", "_.*", "--topics", "try.heartbeats")
+	out, _, _ := initSays(t, "--mm2", connector, "--source", "source", "--topics", `a{1,3}`, "--topics", "_.*", "--topics", "try.heartbeats", "--topics", "__debezium-heartbeat.shop")
 	require.NotRegexp(t, "comma|selects|ignored", out)
+	_, file, _ := initSays(t, "--source", "127.0.0.1:1", "--destination", "127.0.0.1:2")
+	require.Contains(t, file, systopic.Expression())
 	require.Contains(t, out, "Wrote")
 }

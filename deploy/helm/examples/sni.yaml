@@ -23,4 +23,5 @@ config:
     - name: dc1
       topics:
         include: [".*"]
+        exclude: ["__(consumer_offsets|transaction_state|share_group_state|remote_log_metadata|lockstep|mirror_state|amazon_msk_canary|auto_balancer_metrics|confluent|internal_confluent|strimzi|CruiseControlMetrics|KafkaCruiseControl).*"]
         on_exclude: hold

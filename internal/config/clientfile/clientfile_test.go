@@ -254,10 +254,10 @@ func TestMirrorMaker(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{"e:1", "all", "w:1", "west"},
 		[]string{f.Source.Login.Bootstrap[0], f.Source.Login.SASL.Username, f.Destination.Login.Bootstrap[0], f.Destination.Login.SASL.Username})
-	want := config.DefaultMirror()
+	want := config.NewMirror()
 	want.Name, want.ReplicationFactor, want.Groups.Exclude = "east", 2, []string{"test-.*"}
 	want.Topics.Include = []string{`orders\..*`, "audit"}
-	want.Topics.Exclude = []string{`mm2-.*\.internal`, `.*\.checkpoints\.internal`, `((east|third|west)\.)*heartbeats`, `west\..*`, `.*\.tmp`, "__.*"}
+	want.Topics.Exclude = []string{want.Topics.Exclude[0], `mm2-.*\.internal`, `.*\.checkpoints\.internal`, `((east|third|west)\.)*heartbeats`, `west\..*`, `.*\.tmp`, "__.*"}
 	require.Equal(t, want, f.Mirror)
 	require.True(t, f.NoACLs)
 	require.Regexp(t, `^"\(\?!tmp\).\*" of east->west.topics is not carried over.*\n.*prefix "east."\ntopics.exclude also.*\n.*not carried over: tasks.max$`, strings.Join(f.Notes, "\n"))

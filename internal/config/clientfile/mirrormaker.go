@@ -42,7 +42,7 @@ func ReadMirrorMaker(path, source, target string) (*Flow, error) {
 }
 
 func flowOf(s settings, path, source, target string) (f *Flow, err error) {
-	f = &Flow{Mirror: config.DefaultMirror()}
+	f = &Flow{Mirror: config.NewMirror()}
 	var from, to, own settings
 	switch {
 	case ofConnector(s):
@@ -188,7 +188,7 @@ func (f *Flow) selection(r *reader, source, target string, aliases []string) {
 	// Applications that move need these too.
 	var kept []string
 	if r.first("topics.exclude", "topics.blacklist") == nil {
-		kept = append(kept, `topics that end in "internal" or ".replica"`)
+		kept = append(kept, `applications' topics that begin with "__", or end in "internal" or ".replica"`)
 	}
 	if m.Groups.Enabled && r.first("groups.exclude", "groups.blacklist") == nil {
 		kept = append(kept, "the groups of Connect and of console consumers")

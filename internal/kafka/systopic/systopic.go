@@ -5,10 +5,7 @@
 // __amazon_msk_connect_offsets_*. A name in doubt is an application's, because nobody is told about the others.
 package systopic
 
-import (
-	"regexp"
-	"strings"
-)
+import "strings"
 
 // prefixes begin the names. Each has two underscores, so the default of topics.exclude leaves all of them out.
 func prefixes() []string {
@@ -18,7 +15,7 @@ func prefixes() []string {
 		// Lockstep. The second name is also that of KIP-1279.
 		"__lockstep", "__mirror_state",
 		// Amazon MSK, AutoMQ, Confluent, Strimzi and Cruise Control.
-		"__amazon_msk_canary", "__auto_balancer_metrics", "__confluent.support", "__internal_confluent", "__strimzi",
+		"__amazon_msk_canary", "__auto_balancer_metrics", "__confluent", "__internal_confluent", "__strimzi",
 		"__CruiseControlMetrics", "__KafkaCruiseControl",
 	}
 }
@@ -34,11 +31,11 @@ func Is(name string, internal bool) bool {
 	return internal
 }
 
-// Expressions returns the value of topics.exclude that leaves out just the names that [Is] knows.
-func Expressions() []string {
+// Expression returns the entry of topics.exclude that leaves out just the names that [Is] knows.
+func Expression() string {
 	all := prefixes()
 	for i, prefix := range all {
-		all[i] = regexp.QuoteMeta(prefix) + ".*"
+		all[i] = strings.TrimPrefix(prefix, "__")
 	}
-	return all
+	return "__(" + strings.Join(all, "|") + ").*"
 }

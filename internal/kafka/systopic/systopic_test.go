@@ -1,13 +1,15 @@
 package systopic
 
 import (
+	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
 )
 
 func TestUnderscoresAloneMakeNoSystemTopic(t *testing.T) {
-	excluded := regexp.MustCompile(`\A(` + strings.Join(Expressions(), "|") + `)\z`)
+	excluded := regexp.MustCompile(`\A(` + Expression() + `)\z`)
 	for name, want := range map[string]bool{
 		"__consumer_offsets":                    true,
 		"__remote_log_metadata":                 true,
@@ -23,10 +25,20 @@ func TestUnderscoresAloneMakeNoSystemTopic(t *testing.T) {
 		"shop.__consumer_offsets":               false,
 	} {
 		if Is(name, false) != want || excluded.MatchString(name) != want {
-			t.Errorf("%s: Is says %t, and the expressions %t; want %t", name, Is(name, false), excluded.MatchString(name), want)
+			t.Errorf("%s: Is says %t, and the expression %t; want %t", name, Is(name, false), excluded.MatchString(name), want)
 		}
 	}
 	if !Is("unheard-of", true) {
 		t.Error("a topic that the brokers call internal counts as an application's")
+	}
+}
+
+func TestTheExamplesLeaveOutJustThese(t *testing.T) {
+	files, _ := filepath.Glob("../../../deploy/helm/examples/*.yaml")
+	for _, file := range append(files, "../../../deploy/lockstep.yaml") {
+		text, err := os.ReadFile(file)
+		if err != nil || strings.Contains(string(text), `include: [".*"]`) && !strings.Contains(string(text), Expression()) {
+			t.Errorf("%s must exclude %s (%v)", file, Expression(), err)
+		}
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/systopic"
 )
 
 // Idle is an expression of topics.include that matches no topic.
@@ -22,7 +24,7 @@ func IdleIncludes(f *TopicFilter, names []string) (idle []Idle) {
 		}
 		found, word := Idle{Expression: x}, longestWord(x)
 		for _, name := range names {
-			left := !strings.HasPrefix(name, "__") && !Matches(f.include, name) && !f.Excluded(name)
+			left := !systopic.Is(name, false) && !Matches(f.include, name) && !f.Excluded(name)
 			if left && (found.Like == "" || name < found.Like) && len(word) >= 4 && edits(word, strings.ToLower(name)) <= min(len(word)/4, 2) {
 				found.Like = name
 			}

@@ -30,6 +30,7 @@ func (k *checker) topics(ctx context.Context, m *config.Mirror, filter *mirror.T
 	}
 	all := listed.Topics
 	all.FilterInternal()
+	k.underscores(m, filter, all)
 	var names []string
 	selected := kadm.TopicDetails{}
 	partitions, bad := 0, 0

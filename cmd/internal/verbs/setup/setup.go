@@ -190,7 +190,7 @@ func read(o Options) (f *clientfile.Flow, err error) {
 	if o.MirrorMaker != "" {
 		return clientfile.ReadMirrorMaker(o.MirrorMaker, cmp.Or(o.Source...), cmp.Or(o.Destination...))
 	}
-	f = &clientfile.Flow{Mirror: config.DefaultMirror()}
+	f = &clientfile.Flow{Mirror: config.NewMirror()}
 	f.Mirror.Name, f.Mirror.Topics.Include = "dc1", []string{".*"}
 	if f.Source, err = clientfile.Read(o.Source); err != nil {
 		return nil, fmt.Errorf("--source: %w", err)
@@ -219,7 +219,7 @@ func (p *plan) render() (*config.Config, string, error) {
 	m.Topics.OnExclude = config.OnExcludeHold
 	m.SameOffsets.Enabled = !p.Standby                 // a migration ends without Lockstep, and this can't be switched on later
 	if p.src.enforced && p.dst.enforced && !p.noACLs { // a switch is refused while the destination lacks the clients' rules
-		m.ACLs.Enabled, m.ACLs.WritesAtOnce = true, true
+		m.ACLs.Enabled, m.ACLs.WritesAtOnce, m.ACLs.Exclude = true, true, []string{config.SystemACLs()}
 	}
 	c.Mirrors = []config.Mirror{*m}
 	switch s := m.Source; {

@@ -33,6 +33,7 @@ func (p *plan) text(c *config.Config) (string, error) {
 		"destination":                  "The cluster that Lockstep writes to" + ids(p.dst) + ".",
 		"mirrors[0].source":            "The cluster that it reads" + ids(p.src) + ".",
 		"mirrors[0].topics.include":    "Regular expressions for whole names.",
+		"mirrors[0].topics.exclude":    "Kafka, its vendors and Lockstep have their own topics on each cluster.",
 		"mirrors[0].topics.on_exclude": "A topic that you exclude later stays read-only.",
 		"mirrors[0].acls":              "Clients need their rights on both clusters, so the ACLs are copied.",
 		"mirrors[0].zero_loss":         "Clients of these topics wait for both clusters (docs/how-to/zero-loss.md).",
