@@ -167,16 +167,21 @@ func TestAPlannedStopCarriesConfigsAndACLs(t *testing.T) {
 }
 
 func TestAStopNamesConfigsThatStayBehind(t *testing.T) {
-	bubble.Test(t, func(t *bubble.T) {
-		r := newConfigRig(t, 1, 1, "compression.type=zstd", "message.timestamp.type=LogAppendTime").start()
-		r.answerAlter(kerr.PolicyViolation.Code, "retention.ms", "compression.type")
-		r.set(r.from, "retention.ms=2592000000")
-		said := r.stop(true)
-		require.Len(t, said, 2)
-		require.Contains(t, said[0], "topic t may lack the source's latest configs")
-		require.Contains(t, said[1], "topic t keeps mirroring's compression.type=producer")
-		require.Equal(t, "LogAppendTime", r.own(r.to, "t")["message.timestamp.type"], "one refusal holds up no other config")
-	})
+	for key, text := range map[string]string{
+		"retention.ms":      "topic t differs from its source in retention.ms",
+		"max.message.bytes": "topic t may lack the source's latest configs", // the records need it
+	} {
+		bubble.Test(t, func(t *bubble.T) {
+			r := newConfigRig(t, 1, 1, "compression.type=zstd", "message.timestamp.type=LogAppendTime").start()
+			r.answerAlter(kerr.PolicyViolation.Code, key, "compression.type")
+			r.set(r.from, key+"=9000000")
+			said := r.stop(true)
+			require.Len(t, said, 2)
+			require.Contains(t, said[0], text)
+			require.Contains(t, said[1], "topic t keeps mirroring's compression.type=producer")
+			require.Equal(t, "LogAppendTime", r.own(r.to, "t")["message.timestamp.type"], "one refusal holds up no other config")
+		})
+	}
 }
 
 func TestConfigsAfterALostSource(t *testing.T) {
