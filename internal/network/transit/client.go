@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// meters are those of one client. franz-go doesn't tell which connection carries a request, so they go by broker.
+// meters are those of some clients. franz-go doesn't tell which connection carries a request, so they go by broker.
 type meters struct {
 	all     Meter
 	brokers sync.Map // *Meter by id
@@ -34,12 +34,16 @@ func (m *meters) OnBrokerConnect(b kgo.BrokerMetadata, _ time.Duration, nc net.C
 	}
 }
 
-// NewClient is kgo.NewClient for a client that is used under [WithTimeout]. Its dialer must [Wrap] its connections, as that
-// of package login does. franz-go's own timeouts need only that.
-func NewClient(opts ...kgo.Opt) (*kgo.Client, error) {
+// Options let [WithTimeout] see the transfers of the clients that get them, all together. Their dialer must [Wrap] its
+// connections. Package login sees to both.
+func Options() []kgo.Opt {
 	m := new(meters)
-	own := []kgo.Opt{kgo.WithContext(context.WithValue(context.Background(), metersKey{}, m)), kgo.WithHooks(m)}
-	return kgo.NewClient(slices.Concat(own, opts)...)
+	return []kgo.Opt{kgo.WithContext(context.WithValue(context.Background(), metersKey{}, m)), kgo.WithHooks(m)}
+}
+
+// NewClient is kgo.NewClient for a client whose timeouts must not wait for the transfers of others with the same options.
+func NewClient(opts ...kgo.Opt) (*kgo.Client, error) {
+	return kgo.NewClient(slices.Concat(opts, Options())...)
 }
 
 func metersOf(cl *kgo.Client) *meters {
@@ -50,7 +54,7 @@ func metersOf(cl *kgo.Client) *meters {
 	return m
 }
 
-// Of returns the meter of all of a client's transfers, or nil unless it comes from [NewClient].
+// Of returns the meter of all of a client's transfers, or nil unless it has [Options].
 func Of(cl *kgo.Client) *Meter {
 	if m := metersOf(cl); m != nil {
 		return &m.all

@@ -9,7 +9,7 @@ import (
 )
 
 // WithTimeout is context.WithTimeout without the time of transfers. Those are the ones that are awaited under the result, as
-// kconn, ask and a ledger's view do by themselves, and all of the given clients, which come from [NewClient].
+// kconn, ask and a ledger's view do by themselves, and all of the given clients.
 //
 // It is for the patience with a peer. A lease, or a limit on how long clients wait, needs a plain timeout.
 func WithTimeout(ctx context.Context, d time.Duration, clients ...*kgo.Client) (context.Context, context.CancelFunc) {

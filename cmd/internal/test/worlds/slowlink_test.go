@@ -96,14 +96,18 @@ func TestVerbsOutlastASlowLink(t *testing.T) {
 	runSlow(t, world.Alone, func(s slowSite) {
 		cl := s.writer(s.Source.Addr(0))
 		s.crawl("old", "new")
-		s.put(cl, 1, bulkyBytes)
+		s.put(cl, 1, bulkyBytes/2)
 		s.Says("failover --topic far --timeout 5m", 0, "")
 		s.awaitStored(s.Destination, "far", 1)
 
 		s.crawl(simnet.Anywhere, "operator")
 		s.crawl("operator", simnet.Anywhere)
 		s.Says("verify", 0, "1 record")
-		s.put(cl, 40, 10_000)
-		s.Says("late append --all", 0, "40 ")
+		s.put(cl, 20, 10_000)
+		s.Says("late append --all", 0, "20 ")
+		s.Says("failback --topic far --discard-local", 0, "")
+		s.Says("diverged export --all --output cut.jsonl", 0, "Exported 20 records")
+		s.Switch("dc1")
+		s.Says("detach --topic far --rewrite --discard-hidden", 0, "(?i)detached")
 	})
 }

@@ -7,12 +7,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
-	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
 // Reach returns a client of a cluster that has answered, with the cluster's id and brokers. Its errors have a remedy.
 func Reach(ctx context.Context, opts []kgo.Opt) (*kgo.Client, kadm.Metadata, error) {
-	cl, err := transit.NewClient(append(opts, kgo.RetryTimeout(connectTimeout), kgo.DialTimeout(connectTimeout/2))...)
+	cl, err := kgo.NewClient(append(opts, kgo.RetryTimeout(connectTimeout), kgo.DialTimeout(connectTimeout/2))...)
 	if err != nil {
 		return nil, kadm.Metadata{}, err
 	}

@@ -13,7 +13,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/writeback"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
 // Import writes the records of an export to their STOPPED partitions, as new records.
@@ -78,7 +77,7 @@ const (
 // Run checks the whole file before it writes the first record, and a dry run ends after the same checks. After an error,
 // Records counts those that are known to be committed.
 func (im *Import) Run(ctx context.Context) (_ Imported, err error) {
-	if im.cl, err = transit.NewClient(im.Destination...); err != nil {
+	if im.cl, err = kgo.NewClient(im.Destination...); err != nil {
 		return Imported{}, err
 	}
 	defer im.cl.Close()
@@ -218,7 +217,7 @@ func (im *Import) search(ctx context.Context, x *writeback.Retries, stop *ledger
 	if source == nil {
 		return nil
 	}
-	cl, err := transit.NewClient(source.Client...)
+	cl, err := kgo.NewClient(source.Client...)
 	if err != nil {
 		return err
 	}

@@ -42,7 +42,7 @@ type offsets map[partkey.Key]int64
 func (s *Source) Ranges(ctx context.Context) ([]Range, error) {
 	ctx, cancel := transit.WithTimeout(ctx, patience)
 	defer cancel()
-	cl, err := transit.NewClient(s.Client...)
+	cl, err := kgo.NewClient(s.Client...)
 	if err != nil {
 		return nil, err
 	}

@@ -76,7 +76,7 @@ type Source struct {
 func SourceLedger(ctx context.Context, source []kgo.Opt) (v *ledger.View, _ error) {
 	ctx, cancel := transit.WithTimeout(ctx, patience)
 	defer cancel()
-	cl, err := transit.NewClient(source...)
+	cl, err := kgo.NewClient(source...)
 	if err != nil {
 		return nil, err
 	}
@@ -94,10 +94,10 @@ func SourceLedger(ctx context.Context, source []kgo.Opt) (v *ledger.View, _ erro
 type clients struct{ source, destination *kgo.Client }
 
 func (s *Source) connect() (c clients, err error) {
-	if c.source, err = transit.NewClient(s.Client...); err != nil {
+	if c.source, err = kgo.NewClient(s.Client...); err != nil {
 		return c, err
 	}
-	if c.destination, err = transit.NewClient(s.Destination...); err != nil {
+	if c.destination, err = kgo.NewClient(s.Destination...); err != nil {
 		c.source.Close()
 	}
 	return c, err
@@ -138,7 +138,7 @@ func ReadCommitted(ctx context.Context, source []kgo.Opt, topic string, partitio
 	if from >= to {
 		return nil
 	}
-	cl, err := transit.NewClient(append(slices.Clone(source),
+	cl, err := kgo.NewClient(append(slices.Clone(source),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {partition: kgo.NewOffset().At(from)}}),
 		kgo.ConsumeResetOffset(kgo.NoResetOffset()), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.KeepControlRecords(), // the range may end in a marker

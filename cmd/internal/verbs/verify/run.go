@@ -16,7 +16,6 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
 // Run compares the two clusters. It returns an error if it could compare nothing, if ctx ended, or if it couldn't write
@@ -61,7 +60,7 @@ type run struct {
 }
 
 func (r *run) connect(what string, opts []kgo.Opt) (*cluster, error) {
-	cl, err := transit.NewClient(opts...)
+	cl, err := kgo.NewClient(opts...)
 	if err != nil {
 		return nil, fmt.Errorf("client of the %s: %w", what, err)
 	}

@@ -95,7 +95,7 @@ func New(ctx context.Context, dest []kgo.Opt, view *ledger.View, topics []string
 	}
 	w.passage = newPassage(units)
 	for timeout := timeoutFor(units.longest()); ; timeout = max(timeout/2, ledger.TransactionTimeout) {
-		if w.cl, err = transit.NewClient(append(slices.Clone(dest),
+		if w.cl, err = kgo.NewClient(append(slices.Clone(dest),
 			kgo.TransactionalID(TransactionalID), kgo.TransactionTimeout(timeout),
 			kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchMaxBytesFn(w.batchLimit),
 		)...); err != nil {

@@ -1,0 +1,32 @@
+package journal
+
+import (
+	"crypto/rand"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
+	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
+	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+)
+
+func TestAJournalIsWrittenAndReadOverASlowLink(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		c := fakekafka.Start(t)
+		t.Net.SetLink(simnet.Anywhere, simnet.Anywhere, simnet.Link{Rate: 10_000})
+		j := open(t, c, login.Options(t.Net.Host("far", "front"), c.ListenAddrs(), login.Security{})...)
+		many := []zeroloss.Entry{claim(), mark(7)}
+		for range 5000 {
+			many = append(many, zeroloss.Entry{Claim: &zeroloss.Claim{Topic: rand.Text(), Token: 1, History: "h"}})
+		}
+		began := time.Now()
+		_, err := j.Write(t.Context(), many...)
+		require.NoError(t, err)
+		require.Greater(t, time.Since(began), poll+requestLimit)
+		awaitSafe(t, j, 7)
+	})
+}
