@@ -10,10 +10,10 @@ import (
 )
 
 // claimNote holds that a front is about to give a new topic its home on one side.
-var claimNote = ledger.Declare[time.Time]("wave-claim.*", ledger.PerTask, "959c0bd5")
+var claimNote = ledger.Declare[time.Time]("wave-claim.*", ledger.PerTask, "53227ffc")
 
 // UnwrittenNote holds that a moved client has had a topic created by merely naming it, which gives it no home.
-var UnwrittenNote = ledger.Declare[time.Time]("wave-unwritten", ledger.PerTopic, "959c0bd5")
+var UnwrittenNote = ledger.Declare[time.Time]("wave-unwritten", ledger.PerTopic, "53227ffc")
 
 func claimsOf(side epoch.Side) ledger.Subject[time.Time] {
 	if side == epoch.SideSource {

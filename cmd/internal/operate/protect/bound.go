@@ -12,7 +12,7 @@ import (
 )
 
 // boundNote holds the position in the journal beyond which a front shows nothing.
-var boundNote = ledger.Declare[zeroloss.Bound]("zero-loss-bound", ledger.PerInstance, "959c0bd5")
+var boundNote = ledger.Declare[zeroloss.Bound]("zero-loss-bound", ledger.PerInstance, "5678b828")
 
 // idleAfter is how long a front has had no protected answer when it stores a bound. One at the destination's site can store none
 // once that site is lost or cut off, and the others would then never know the end.

@@ -12,7 +12,7 @@ import (
 )
 
 // overdueNote holds the batches that are appended, and whose answers a front has held for long.
-var overdueNote = ledger.Declare[[]overdue.Batch]("zero-loss-overdue", ledger.PerInstance, "959c0bd5").Loose()
+var overdueNote = ledger.Declare[[]overdue.Batch]("zero-loss-overdue", ledger.PerInstance, "7b27f804").Loose()
 
 const (
 	// mostShared keeps a note below [ledger.MaxNoteBytes]. Only this front knows of the older batches then.
