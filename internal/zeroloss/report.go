@@ -7,6 +7,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/proof"
 )
 
 // Cause says why a topic is not protected, or why its loss is not known.
@@ -153,33 +154,42 @@ func (s *State) Answered(o Others, claim int64) bool {
 func (s *State) Report(o Others, claim int64, kept func(partkey.Key) *Kept) *Report {
 	r, j, answered, told := &Report{Whole: []string{}}, s.judge(o), s.Answered(o, claim), s.told(o, claim)
 	for _, topic := range slices.Sorted(maps.Keys(told)) {
-		var unknown Topic
-		lost, conditional, undecided := len(r.Lost), false, false
-		for _, n := range slices.Sorted(maps.Keys(told[topic])) {
-			k := partkey.Of(topic, n)
+		// The source can't be asked. So a log counts as ending where clients were told, and as read if the fronts vouch for that.
+		numbers := slices.Sorted(maps.Keys(told[topic]))
+		parts := make([]proof.Partition, len(numbers))
+		unknown, conditional, undecided := Topic{}, false, false
+		for i, n := range numbers {
+			k, x := partkey.Of(topic, n), &parts[i]
 			p, has := s.Part(k), kept(k)
+			if x.End = told[topic][n]; has != nil {
+				x.Copy = proof.Copy{Exists: true, End: min(has.firstMissing(&p, x.End), x.End)}
+			}
 			switch t := j.of(&p); {
 			case !s.Covers(topic):
 				unknown = Topic{Cause: NotBegun}
-			case has == nil && p.History == "" && told[topic][n] > 0: // the mirror has never got to it
-				r.Lost = append(r.Lost, Loss{topic, n, 0, told[topic][n] - 1})
+			case has == nil && p.History == "" && x.End > 0: // the mirror has never got to it
+				x.Read, x.Copy.Exists = true, true
 			case has == nil:
 				unknown = Topic{Cause: NotKept}
-			case has.firstMissing(&p, told[topic][n]) < told[topic][n]:
-				r.Lost = append(r.Lost, Loss{topic, n, has.firstMissing(&p, told[topic][n]), told[topic][n] - 1})
-			case answered && o.Weak == "" && p.Upto >= max(s.Forgot, 1):
+			case x.Copy.End < x.End, answered && o.Weak == "" && p.Upto >= max(s.Forgot, 1):
+				x.Read = true
 			case !t.Protected:
 				unknown = t
 			case s.Terms.GoOn:
 				unknown = Topic{Cause: MayGoOn}
 			default:
-				conditional = true
+				x.Read, conditional = true, true
 			}
 			undecided = undecided || has != nil && (has.Torn || len(has.Open) > 0)
 		}
+		found := proof.Judge(proof.Evidence{Listed: true, Topics: []proof.Topic{{Name: topic, Partitions: parts}}})
+		for _, k := range found.Of(proof.Differs) {
+			r.Lost = append(r.Lost, Loss{topic, numbers[k.Partition], parts[k.Partition].Copy.End, parts[k.Partition].End - 1})
+		}
 		if unknown.Name = topic; unknown.Cause != "" { // also beside a known loss, which may not be all
 			r.Unknown = append(r.Unknown, unknown)
-		} else if len(r.Lost) == lost {
+		}
+		if found.Whole() {
 			if r.Whole, r.Conditional = append(r.Whole, topic), r.Conditional || conditional; undecided {
 				r.Undecided = append(r.Undecided, topic)
 			}

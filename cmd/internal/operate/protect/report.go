@@ -43,7 +43,7 @@ func (k *Keeper) Report(ctx context.Context, st epoch.Switch) (r *zeroloss.Repor
 	k.journal.Read(func(s *zeroloss.State) { r = s.Report(others, st.Claim, k.kept) })
 	k.reportTransactions(ctx, r, others, st.Claim)
 	r.Acks0 = k.allAcks0()
-	return r, words(r, heard) + acks0Words(r.Acks0)
+	return r, words(r, heard, k.uncovered()) + acks0Words(r.Acks0)
 }
 
 // listed is for [zeroloss.Others].Listed. It counts the partitions whose entries can't be read too.
@@ -83,7 +83,7 @@ func (k *Keeper) kept(key partkey.Key) *zeroloss.Kept {
 	return &zeroloss.Kept{End: r.Left.Offset, Open: r.Left.Open, Torn: r.Left.Part}
 }
 
-func words(r *zeroloss.Report, heard time.Time) string {
+func words(r *zeroloss.Report, heard time.Time, uncovered string) string {
 	var sentences, lost []string
 	for _, l := range r.Lost {
 		lost = append(lost, fmt.Sprintf("%v from offset %d to at least %d", partkey.Of(l.Topic, l.Partition), l.From, l.To))
@@ -113,7 +113,7 @@ func words(r *zeroloss.Report, heard time.Time) string {
 		sentences = append(sentences, "Zero loss can't be confirmed for "+some(names)+", because "+cause)
 	}
 	if r.Transactions != nil {
-		sentences = append(sentences, txnWords(r, heard))
+		sentences = append(sentences, txnWords(r, heard, uncovered))
 	}
 	if len(sentences) == 0 {
 		return "Zero loss can't be confirmed, because the copy of no protected topic had begun."

@@ -2,12 +2,14 @@ package protect
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
@@ -33,7 +35,7 @@ func (k *Keeper) statusOfTransactions(z *verdict.ZeroLoss, troubles *verdict.Fin
 		return
 	}
 	if standing.Protected {
-		z.Text += " Transactions are protected."
+		z.Text += " Transactions are protected" + k.uncovered() + "."
 		return
 	}
 	t := k.unprotected(zeroloss.Topic{Cause: standing.Cause, Front: standing.Front})
@@ -74,8 +76,19 @@ func (k *Keeper) reportTransactions(ctx context.Context, r *zeroloss.Report, oth
 	}
 }
 
+// uncovered returns a clause that names the mirrored topics which no terms can cover, or "" if there are none.
+func (k *Keeper) uncovered() string {
+	names := slices.DeleteFunc(slices.Collect(maps.Keys(k.o.Destination.Topics())), func(topic string) bool {
+		return zeroloss.Coverable(topic) || ledger.DrillTopic(topic)
+	})
+	if slices.Sort(names); len(names) == 0 {
+		return ""
+	}
+	return ", except in " + some(names)
+}
+
 // txnWords returns a sentence without its full stop.
-func txnWords(r *zeroloss.Report, heard time.Time) string {
+func txnWords(r *zeroloss.Report, heard time.Time, except string) string {
 	t := r.Transactions
 	switch {
 	case t.Cause == zeroloss.NoOffsets:
@@ -87,7 +100,7 @@ func txnWords(r *zeroloss.Report, heard time.Time) string {
 	case !t.Whole:
 		return "Transactions may be torn, because " + why(zeroloss.Topic{Cause: t.Cause, Front: t.Front})
 	}
-	const whole = "In the mirrored topics, every transaction that passed a front is whole with its offsets, or absent and never acknowledged"
+	whole := "In the mirrored topics" + except + ", every transaction that passed a front is whole with its offsets, or absent and never acknowledged"
 	switch {
 	case !t.Conditional:
 		return whole

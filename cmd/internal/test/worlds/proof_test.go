@@ -108,3 +108,11 @@ func TestW39RecordsUnderAMovedWavesNameRefuseTheNextSwitch(t *testing.T) {
 		}, "billing-a", "stay")
 	})
 }
+
+func TestW39ZeroLossNamesTheTopicsThatItCannotCover(t *testing.T) {
+	onTopics(t, world.TwoSites, `topics: {include: [".*"], exclude: [other]}, zero_loss: {topics: [".*"], transactions: true}`, func(s *estate.Site) {
+		s.ComesTo("status", 0, "Transactions are protected, except in __beats")
+		s.Lose("old")
+		s.ComesTo("switch --to new --lost --json", 0, "is missing in alpha[,.] .*In the mirrored topics, except in __beats, every transaction")
+	}, "alpha", "__beats")
+}
