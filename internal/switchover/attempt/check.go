@@ -10,6 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
@@ -57,7 +58,7 @@ func (s *leader) plan(ctx context.Context, r request) (*plan, error) {
 }
 
 func (s *leader) planFor(ctx context.Context, r request, m *switchover.Mirror) *plan {
-	ctx, cancel := context.WithTimeout(ctx, checkLimit)
+	ctx, cancel := transit.WithTimeout(ctx, checkLimit)
 	defer cancel()
 	m = s.Apart(m)
 	p := &plan{m: m, st: s.State(r.Mirror), peer: s.peerOf(m)}

@@ -13,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
@@ -95,7 +96,7 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 
 // synced reports whether the view has all that was written before a time, and waits a while for that.
 func (s *Syncer) synced(ctx context.Context, since time.Time) bool {
-	ctx, cancel := context.WithTimeout(ctx, timing.Lease)
+	ctx, cancel := transit.WithTimeout(ctx, timing.Lease)
 	defer cancel()
 	_, err := s.local.View.Sync(ctx, since)
 	return err == nil

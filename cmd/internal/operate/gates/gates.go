@@ -24,6 +24,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/plain"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
@@ -118,7 +119,7 @@ type check struct {
 }
 
 func together(ctx context.Context, gates []check) []switchover.Gate {
-	ctx, cancel := context.WithTimeout(ctx, askLimit)
+	ctx, cancel := transit.WithTimeout(ctx, askLimit)
 	defer cancel()
 	out := make([]switchover.Gate, len(gates))
 	var wg sync.WaitGroup
