@@ -18,12 +18,16 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
+	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 )
 
-func TestMain(m *testing.M) { leaktest.Main(m) }
+func TestMain(m *testing.M) {
+	awstest.Isolate()
+	leaktest.Main(m)
+}
 
 // cluster is what the tests of this package talk to: the one named by
 // LOCKSTEP_TEST_BOOTSTRAP (a real one, that nobody else uses), else kfake.

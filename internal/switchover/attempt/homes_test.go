@@ -35,6 +35,6 @@ func TestEachTopicAndGroupHasOneHome(t *testing.T) {
 		require.False(t, sure)
 		found, err := moved.Find(t.Context(), []string{"asleep", "new"})
 		require.NoError(t, err)
-		require.Equal(t, map[string]waves.Home{"asleep": {Mirror: testMirror}}, found)
+		require.Equal(t, map[string]waves.Home{"asleep": {Mirror: testMirror}, "new": {}}, found)
 	})
 }

@@ -8,11 +8,17 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/login"
+	"github.com/lockstep-kafka/lockstep/internal/test/awstest"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
+
+func TestMain(m *testing.M) {
+	awstest.Isolate()
+	m.Run()
+}
 
 func TestAJournalIsWrittenAndReadOverASlowLink(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
