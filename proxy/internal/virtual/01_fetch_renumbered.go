@@ -35,7 +35,8 @@ func (f *fetch) fit(p *fetchPart, out *pick, done func()) {
 // fill counts the picked batches, and restores those that fit has copied, until the room is used up.
 func (p *fetchPart) fill(r *protocol.Recoder, out *pick, room room) (err error) {
 	for i := range out.batches {
-		s, whole := &out.batches[i], false
+		s := &out.batches[i]
+		var whole bool
 		if s.slow == nil {
 			whole = room.take(s.to - s.from)
 		} else if whole, err = p.restore(r, s, &room); err != nil {
