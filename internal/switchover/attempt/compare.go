@@ -44,8 +44,12 @@ func (a *arrival) atFence(k partkey.Key) *ends.End {
 	return a.still.Of[k]
 }
 
-// lastEnds reads the source's ends again, but not of the partitions that were quiet and are complete. Their owners were
-// still fetching after the first reading, and would have copied a record that came past the front.
+// fewEnds are so few that they may all go into the requests that are sent anyway. That matters because the way back of a small mirror
+// can overtake the reading after the decision, which would leave a quiet partition without a proof.
+const fewEnds = 1000
+
+// lastEnds reads the source's ends again. If they are many, it leaves out the partitions that were quiet and are complete. Their
+// owners were still fetching after the first reading, and would have copied a record that came past the front.
 func (a *arrival) lastEnds(ctx context.Context) (ends.Cluster, error) {
 	r := ends.Reading{Client: a.m.Source, Wanted: a.s.Concerns(a.m), Without: a.without.has}
 	if !a.stopsLater() {
@@ -57,7 +61,16 @@ func (a *arrival) lastEnds(ctx context.Context) (ends.Cluster, error) {
 			delete(open, keyOf(p))
 		}
 	}
-	return r.Renew(ctx, a.still, slices.Collect(maps.Keys(open)))
+	all := slices.Collect(maps.Keys(a.still.Of))
+	for _, t := range a.quiet {
+		for _, p := range t.parts {
+			all = append(all, keyOf(p))
+		}
+	}
+	if len(all) > fewEnds {
+		all = slices.Collect(maps.Keys(open))
+	}
+	return r.Renew(ctx, a.still, all)
 }
 
 // compare fails unless the copies are whole, as far as that can be known before the decision.

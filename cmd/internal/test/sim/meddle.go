@@ -77,8 +77,8 @@ func (r *run) judgeMeddled(ctx context.Context, m world.Meddling, got world.Medd
 		return nil
 	}
 	warned := strings.Join(rep.Warnings, "; ")
-	// The last comparison before the decision follows the owners' answers. It doesn't ask for the ends of quiet topics.
-	knowable := slices.Index(world.Moments(), m.Moment) < slices.Index(world.Moments(), "held") && (m.Act != "write" || m.Moment == "armed")
+	// The last comparison before the decision follows the owners' answers.
+	knowable := slices.Index(world.Moments(), m.Moment) < slices.Index(world.Moments(), "held")
 	switch {
 	case strings.Contains(rep.Data, "Nothing is missing"):
 		return plot.Faultf("nothing is said to be missing, but a record is", "%s: %s", m.Topic, rep.Data)

@@ -207,6 +207,10 @@ func TestThePauseHoldsOnlyWhatItMust(t *testing.T) {
 	if n, err := strconv.Atoi(os.Getenv("PAUSE_PARTITIONS")); err == nil {
 		topics = max(n/each, topics)
 	}
+	once := 0
+	if topics*each <= 1000 {
+		once = topics * each
+	}
 	runTwoParts(t, topics, each, roundTrip, func(s *twoParts) {
 		for _, back := range []bool{false, true} {
 			time.Sleep(checkpointed)
@@ -215,7 +219,7 @@ func TestThePauseHoldsOnlyWhatItMust(t *testing.T) {
 			assert.LessOrEqual(s, r.PauseMillis/roundTrip.Milliseconds(), int64(32), "round trips in a row")
 			assert.LessOrEqual(s, f.transactions, 0, "no partition stops behind the fence")
 			assert.LessOrEqual(s, f.plain, 25)
-			assert.LessOrEqual(s, f.offsets, 6*each+busy, "nobody asks about a quiet topic")
+			assert.LessOrEqual(s, f.offsets, 6*each+busy+once, "nobody asks about a quiet topic, except once in a small mirror")
 			assert.LessOrEqual(s, f.reread, 0)
 			assert.LessOrEqual(s, f.metadata, 16)
 			if !back {
