@@ -45,6 +45,12 @@ func (c *Checkpoint) Shown(r *Record) int64 {
 	return c.EndShown
 }
 
+// Stands reports whether the offsets from V to Position still hold no record in the log of r. That is a fact about the source's log, so
+// it outlasts the generations that the checkpoint names. Only a cut ends it.
+func (c *Checkpoint) Stands(r *Record) bool {
+	return c.Lineage == r.Lineage && r.Shadow == nil && c.StateEpoch >= r.CutAt && r.Log.Chain.At(c.Position-1) == c.LastEpoch
+}
+
 // Key is the checkpoint's key in the ledger topic.
 func (c *Checkpoint) Key() string { return CheckpointKey(c.Topic, c.Partition) }
 

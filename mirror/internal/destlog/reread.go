@@ -205,13 +205,17 @@ func (d *Reader) ViewTail(ctx context.Context, rec *ledger.Record, dst conns.Lea
 }
 
 // Passed adds to a reading the offsets that this owner has passed without writing a batch. If it remembers nothing, those of
-// the checkpoint count, which may be nil. Readers have been taken that far.
-func (m Written) Passed(l *epoch.Log, ph Ends, cp *ledger.Checkpoint, got *epoch.Recovered) {
+// the checkpoint count, which may be nil. Readers have been taken that far. rec is needed only with a checkpoint.
+func (m Written) Passed(l *epoch.Log, ph Ends, rec *ledger.Record, cp *ledger.Checkpoint, got *epoch.Recovered) {
 	switch t := m.Tail; {
 	case l.Open() == nil || l.Open().Kind != epoch.Mirrored:
 	case m.Known:
 		got.Skip(l, ph.Bound, epoch.Checkpoint{Gen: t.Gen, Under: t.Under, Position: t.Position, Open: t.OpenAt})
-	case cp != nil:
+	case cp == nil:
+	case got.Basis == epoch.BasisLog && got.VEnd == cp.V && got.Position < cp.Position && cp.Stands(rec):
+		// The checkpoint's last batch has been written again since (H31).
+		got.Position, got.Open, got.LastEpoch = cp.Position, cp.Open, cp.LastEpoch
+	default:
 		got.Skip(l, ph.Bound, epoch.Checkpoint{Gen: cp.Gen, Under: cp.Under, Position: cp.Position, Open: cp.Open})
 	}
 }

@@ -158,7 +158,7 @@ func (p *Partition) usable(rec *ledger.Record) *ledger.Checkpoint {
 	cp, l := s.Checkpoint, &rec.Log
 	// A new generation replaces the one that the checkpoint names, if that has no batch. The position still holds unless the log
 	// was cut, so an owner that dies before its first checkpoint leaves as much as it has found.
-	if rec.Shadow == nil && l.Open() != nil && !l.HasGeneration(cp.Under) && cp.StateEpoch >= rec.CutAt && l.Chain.At(cp.Position-1) == cp.LastEpoch {
+	if l.Open() != nil && !l.HasGeneration(cp.Under) && cp.Stands(rec) {
 		cp = new(*cp) // the view's is shared
 		cp.Under = l.Open().Gen
 	}

@@ -106,7 +106,7 @@ func (p *recovering) step(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		m.Passed(l, ph, cp, &got)
+		m.Passed(l, ph, rec, cp, &got)
 		if next, t, err = p.continued(ctx, c, r, l, dst, ph, got, anchor); err != nil {
 			return err
 		}

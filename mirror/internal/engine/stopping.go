@@ -48,7 +48,7 @@ type stopping struct {
 	unwritten bool     // the ledger doesn't say STOPPING yet
 
 	stranded stranded.Rewriter
-	kept     bool // it has written batches again, so the pipeline's memory of the log is outdated
+	kept     *destlog.Tail // of the batches that it has written again, which outdates the pipeline's memory of the log
 
 	producersNote *ledger.Note // may be nil
 	noteFor       noteBasis
@@ -176,8 +176,8 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 		// not be there to send it again (T1). A new owner would count it too.
 		m.Unsure = -1
 	}
-	if p.kept {
-		m = destlog.Written{Unsure: -1}
+	if p.kept != nil && l.HasGeneration(p.kept.Gen) {
+		m = destlog.Written{Known: true, Tail: *p.kept, Unsure: -1}
 	}
 	cp := p.usable(rec)
 	var lost *epoch.Repair
@@ -206,7 +206,7 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 				r.Recovered.Dead.SameAhead++ // this owner has seen such a dead batch earlier in the log
 			}
 		}
-		m.Passed(l, ph, cp, &r.Recovered)
+		m.Passed(l, ph, rec, cp, &r.Recovered)
 		st.Read, p.start = r, ph.Start
 		return nil
 	})
@@ -220,7 +220,7 @@ func (p *stopping) stopRead(ctx context.Context, st *epoch.Stop, rec *ledger.Rec
 	st.Read = nil
 	kept, err := p.keep(ctx, &p.stranded, rec, stranded.Reading{Log: l, Leader: dst, Ends: ph, Recovered: read.Recovered, Checkpoint: cp, Written: m})
 	if kept != nil {
-		p.kept = true
+		p.kept = &kept.Tail
 		return p.put(ctx, func(r *ledger.Record) { books.Set(r, books.Lowered(books.Of(rec, ""), l, kept.Log)) })
 	}
 	if err == nil {

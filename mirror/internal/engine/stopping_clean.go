@@ -134,7 +134,7 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 		if err != nil {
 			return err
 		}
-		if m.Passed(l, ph, nil, &got.Recovered); got.Foreign > 0 || got.Lost || max(got.Position, l.Start) != at.tail.Position {
+		if m.Passed(l, ph, nil, nil, &got.Recovered); got.Foreign > 0 || got.Lost || max(got.Position, l.Start) != at.tail.Position {
 			return errNotClean
 		}
 		r.read.Recovered, r.lastTS = got.Recovered, got.LastTS

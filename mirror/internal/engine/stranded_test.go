@@ -68,6 +68,38 @@ func TestH31ConfirmedUnderANewEpoch(t *testing.T) {
 	}
 }
 
+// Readers have been taken over the marker. A log that ended before it would give its offset to a record that they skip.
+func TestH31TheLastMarkerOutlastsTheCopy(t *testing.T) {
+	copied := func(b *site) { b.meta(); b.reads(0, 1, 2) }
+	for name, meanwhile := range map[string]func(b *site){
+		"a recovery":                 copied,
+		"a stop":                     func(b *site) { b.want(epoch.StatePaused); b.is(epoch.StatePaused); b.meta() },
+		"a new owner":                func(b *site) { b.run(); b.reads(0, 1, 2) },
+		"a new owner after the copy": func(b *site) { copied(b); b.run(); time.Sleep(time.Second) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *bubble.T) {
+				a, b, _ := txnSites(t)
+				a.play(".")
+				b.mirrors(a)
+				b.holdsAll()
+				b.phys.with("t", 0, func(l *fakeLog) { l.epoch++ })
+				a.play("x x x+")
+				eventually(t, "the marker to be passed", func() bool {
+					return b.partition(func(p *Partition) bool { return p.look().Tail.Position == 4 })
+				})
+				b.store.checkpoint(b.eng.Checkpoints()[0])
+				a.cutOff()
+				meanwhile(b)
+				b.want(epoch.StateStopped)
+				b.is(epoch.StateStopped)
+				require.Equal(t, a.records(), b.records())
+				require.EqualValues(t, 4, b.rec().Left.Offset)
+			})
+		})
+	}
+}
+
 func TestH31SmallBatchesAreKeptAsOne(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		_, b := strand(t, false)

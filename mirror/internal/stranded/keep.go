@@ -89,17 +89,30 @@ func (k *Rewriter) Keep(ctx context.Context, o Owner, r Reading) (*Kept, error) 
 		return nil, fmt.Errorf("write again what was confirmed under a new leader epoch: %w", err)
 	}
 	o.Logger.Info("batches that were confirmed under a new leader epoch are written again", "from", x.log.Open().VStart, "to", x.tail.VEnd, "epoch", r.Leader.Epoch)
-	x.log.Chain = r.Log.Chain.Truncate(x.tail.VEnd) // a batch is sent only when the ledger has its epoch
+	for _, t := range r.tails() { // readers have been taken over the markers behind the last batch
+		if t.P == found.proven && t.VEnd == x.tail.VEnd && t.Position > x.tail.Position {
+			x.tail.Position, x.tail.Epoch, x.tail.OpenAt = t.Position, t.Epoch, t.OpenAt
+		}
+	}
+	x.log.Chain = r.Log.Chain.Truncate(x.tail.Position) // a batch is sent or passed only when the ledger has its epoch
 	return &Kept{x.log, x.tail}, nil
 }
 
-func (r *Reading) confirmed() (all []confirmed) {
+// tails returns the ends of the open generation that the destination has confirmed to this owner, or to an earlier one.
+func (r *Reading) tails() (all []destlog.Tail) {
 	gen := r.Log.Open().Gen
 	if t := r.Written.Tail; r.Written.Known && t.Gen == gen {
-		all = append(all, confirmed{t.P, t.ChainEnd})
+		all = append(all, t)
 	}
 	if cp := r.Checkpoint; cp != nil && cp.Gen == gen {
-		all = append(all, confirmed{cp.P, cp.ChainEnd})
+		all = append(all, destlog.Tail{VEnd: cp.V, ChainEnd: cp.ChainEnd, P: cp.P, Position: cp.Position, Epoch: cp.LastEpoch, OpenAt: cp.Open})
+	}
+	return all
+}
+
+func (r *Reading) confirmed() (all []confirmed) {
+	for _, t := range r.tails() {
+		all = append(all, confirmed{t.P, t.ChainEnd})
 	}
 	return all
 }
@@ -215,6 +228,6 @@ func (x *copier) flush(ctx context.Context) (err error) {
 	}
 	open := c.Stamp.Flags&epoch.FlagOpen != 0
 	x.at = base + c.Count
-	x.tail = destlog.Tail{VEnd: c.Next, ChainEnd: x.gathered.ChainEnd, P: x.at, Position: c.Next, Epoch: c.Epoch, Open: open, OpenAt: open, Gen: gen}
+	x.tail = destlog.Tail{VEnd: c.Next, ChainEnd: x.gathered.ChainEnd, P: x.at, Position: c.Next, Epoch: c.Epoch, Open: open, OpenAt: open, Gen: gen, Under: gen}
 	return nil
 }

@@ -398,14 +398,15 @@ func (p *fetchPart) marks(raw protocol.FetchPartition, out pick, end, seen int64
 	l := p.log.Log
 	open := l.Spans[len(l.Spans)-1]
 	known := endBelow(p.log, raw.HighWatermark)
-	_, ofSource := sourceEnd(p.log, raw.HighWatermark)
-	hw := max(end, seen, ofSource, l.Start, l.Spans[0].VStart)
+	hw := max(end, seen, l.Start, l.Spans[0].VStart)
 	if known.ok {
 		hw = max(hw, known.v) // the distance to the broker's high watermark would count dead batches (H14)
 	}
 	if raw.HighWatermark >= open.PStart && p.log.Record.Shadow == nil {
 		hw = max(hw, open.VStart) // it may begin behind a hole, and have no checkpoint yet
 	}
+	_, ofSource := sourceEnd(p.log, raw.HighWatermark, hw)
+	hw = max(hw, ofSource)
 	a := &p.answer
 	a.HighWatermark, a.LastStableOffset = hw, hw
 	if open.Kind == epoch.Native && raw.HighWatermark >= open.PStart {

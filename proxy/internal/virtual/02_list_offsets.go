@@ -241,7 +241,7 @@ func (f *listOffsets) latest(l *offsetLookup, r *reader, hw int64, next func()) 
 			if nativeSpan(l.log.Log) != nil {
 				pe = nativeEpoch(l.log.Log, hw, e.virtual, l.raw.LeaderEpoch)
 			}
-			_, end := sourceEnd(l.log, hw)
+			_, end := sourceEnd(l.log, hw, e.virtual)
 			if s := l.log.Log.Open(); s.Kind == epoch.Mirrored && l.log.Record.Shadow == nil {
 				end = max(end, s.VStart) // it may begin behind a hole, and have no checkpoint yet
 			}

@@ -289,6 +289,33 @@ func TestH11TheEndIsInReachAfterATakeOver(t *testing.T) {
 	require.EqualValues(t, 6, batches[0].Next())
 }
 
+// A new generation has its first checkpoint only seconds later.
+func TestH11TheEndOutlastsANewGeneration(t *testing.T) {
+	for name, x := range map[string]struct {
+		then  func(h *proxytest.History)
+		cutAt int64
+		want  int64
+	}{
+		"the last batch is written again": {then: func(h *proxytest.History) { h.LoseAndMirrorAgain(1) }, want: 8},
+		"it is not there again yet":       {then: func(h *proxytest.History) { h.Cut(4) }, want: 4},
+		"a generation begins lower":       {then: (*proxytest.History).TakeOver, want: 8},
+		"the source has lost the marker":  {then: (*proxytest.History).TakeOver, cutAt: 1, want: 6},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newBench(t)
+			h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
+			h.Append(4, 0)
+			h.Append(2, 0)
+			cp := h.Checkpoint()
+			cp.Position, cp.LastEpoch = 8, h.Src
+			x.then(h)
+			p := b.Mirror("m", 0, h.Log)
+			p.Checkpoint, p.Record.CutAt = cp, x.cutAt
+			require.Equal(t, x.want, offsetsOf(b, 7, protocol.TimestampLatest).Offset)
+		})
+	}
+}
+
 // M13: ListOffsets carries the epoch of the chain, never the one shown in
 // metadata, which OffsetForLeaderEpoch would know nothing of.
 func TestM13EpochsOfListOffsets(t *testing.T) {

@@ -10,18 +10,22 @@ import (
 // A mirrored partition ends where its source does, although the markers and aborted records there are not copied (H11).
 
 // sourceEnd returns the offset up to which a mirrored log has all records, if that lies behind the last one. It goes by the
-// checkpoint even on the owner, because all instances and any later stop know that. hw is the broker's high watermark.
-func sourceEnd(p *ledger.Partition, hw int64) (lastRecord, end int64) {
-	cp := checkpointOf(p)
-	if cp == nil || cp.P > hw || p.Record.Shadow != nil || p.Log.Open().Kind != epoch.Mirrored {
-		return -1, -1
+// checkpoint even on the owner, because all instances and any later stop know that. hw is the broker's high watermark, and reached an offset
+// up to which the caller has seen the log's records.
+func sourceEnd(p *ledger.Partition, hw, reached int64) (lastRecord, end int64) {
+	switch cp := p.Checkpoint; {
+	case cp == nil || p.Record == nil || cp.P > hw || p.Record.Shadow != nil || p.Log.Open().Kind != epoch.Mirrored:
+	case cp.V <= reached && cp.Stands(p.Record): // a new generation must not lower the end until its first checkpoint (H31)
+		return cp.V, cp.Position
+	case checkpointOf(p) != nil:
+		return cp.V, positionOf(p.Log, cp)
 	}
-	return cp.V, positionOf(p.Log, cp)
+	return -1, -1
 }
 
 // behindLastRecord returns the end that lies ahead of a reader which has had all records, or -1.
 func (p *fetchPart) behindLastRecord(hw int64) int64 {
-	if last, end := sourceEnd(p.log, hw); last <= p.offset && p.offset < end && p.offset >= p.log.Log.Open().VStart {
+	if last, end := sourceEnd(p.log, hw, p.offset); last <= p.offset && p.offset < end && p.offset >= p.log.Log.Open().VStart {
 		return end
 	}
 	return -1
