@@ -209,5 +209,7 @@ func savedTwinHistories() []string {
 		"peer: create beta 1; write beta 0 2; switch; stray-write beta 0; switch; trim beta 0 5; config beta cleanup.policy=compact,delete",
 		// An instance that was killed just after the decision said "switched" before the stops had followed.
 		"peer follow: create beta 1; write beta 0 2; crash-switch first 204",
+		// A group that a moved wave has adopted stays with that wave, whatever its name.
+		"waves: create alpha 1; create beta 2; switch; as tools; commit odd alpha 0 7; switch; back; commit odd alpha 0 7",
 	}
 }

@@ -91,7 +91,7 @@ func (r *run) focus(s plot.Step, args string) *wave {
 	staying := slices.IndexFunc(r.waves, func(w *wave) bool { return !w.onNew })
 	switch {
 	case strings.HasPrefix(args, "GROUP"):
-		return r.ofGroup(s.Args[0])
+		return r.ofGroup(groupName(s.Args[0]))
 	case strings.HasPrefix(args, "TOPIC"):
 		return r.ofTopic(s.Args[0])
 	case strings.HasPrefix(args, "WAVE"):
