@@ -6,11 +6,14 @@ import (
 	"math"
 	"slices"
 	"time"
+
+	"github.com/lockstep-kafka/lockstep/mirror/internal/books"
 )
 
 // EchoedUpTo reads the ledger of a mirror's source as it was at since or later. The function that it returns tells below which offset
 // a partition there is a copy of this destination's. That is math.MaxInt64 while the copy goes on, and 0 if it is no such copy.
-func (m *Manager) EchoedUpTo(ctx context.Context, mirror string, since time.Time) (func(topic string, partition int32) int64, error) {
+// ownEnd is where that partition's log ended before it was cut to become the copy. It is -1 if that has not happened.
+func (m *Manager) EchoedUpTo(ctx context.Context, mirror string, since time.Time) (func(topic string, partition int32) (upTo, ownEnd int64), error) {
 	s := m.source(mirror)
 	if s == nil {
 		return nil, fmt.Errorf("this instance does not run mirror %s", mirror)
@@ -23,17 +26,20 @@ func (m *Manager) EchoedUpTo(ctx context.Context, mirror string, since time.Time
 		return nil, err
 	}
 	self := m.self()
-	return func(topic string, partition int32) int64 {
+	return func(topic string, partition int32) (upTo, ownEnd int64) {
 		if theirs == nil {
-			return 0
+			return 0, -1
 		}
-		switch p := theirs.Partition(topic, partition); {
-		case p == nil || p.Record == nil || p.Record.SourceCluster != self && !slices.Contains(p.Record.Path, self):
-			return 0
-		case theirs.Role(p).Follows():
-			return math.MaxInt64
-		default:
-			return max(p.Position(), 0)
+		p := theirs.Partition(topic, partition)
+		if p == nil || p.Record == nil || p.Record.SourceCluster != self && !slices.Contains(p.Record.Path, self) {
+			return 0, -1
 		}
+		if upTo, ownEnd = max(p.Position(), 0), -1; theirs.Role(p).Follows() {
+			upTo = math.MaxInt64
+		}
+		if p.Record.Cut != nil && !books.Of(p.Record, "").BeforeCut() {
+			ownEnd = p.Record.Cut.End
+		}
+		return upTo, ownEnd
 	}, nil
 }

@@ -15,6 +15,8 @@ type Evidence struct {
 	// Listed says that Topics has all that the cluster has just listed.
 	Listed bool
 	Topics []Topic
+	// Partly says that Lockstep's user may not describe every name, so the cluster may have more topics than it lists.
+	Partly bool
 	// Hidden counts the topics that clients have written to, and that the cluster doesn't list for Lockstep's user.
 	Hidden int
 }
@@ -87,9 +89,10 @@ const (
 	Empty // a New topic without records and without a copy
 	Open
 
-	// The configuration asks for these, so they only narrow the assurance.
+	// The configuration and the rights ask for these, so they only narrow the assurance.
 	LeftOut
 	Begun
+	Unseen // see [Evidence.Partly]
 	kinds
 )
 
@@ -112,6 +115,9 @@ func Judge(e Evidence) Result {
 	}
 	if !e.Listed {
 		add(Unlisted, "", -1)
+	}
+	if e.Partly {
+		add(Unseen, "", -1)
 	}
 	for range e.Hidden {
 		add(Hidden, "", -1)

@@ -51,6 +51,7 @@ func TestJudge(t *testing.T) {
 		"new and empty":     {Empty, func(_ *Evidence, t *Topic, p *Partition) { t.New, *p = true, Partition{Read: true} }},
 		"open":              {Open, func(_ *Evidence, _ *Topic, p *Partition) { p.Copy.Open = true }},
 		"unselected":        {LeftOut, func(_ *Evidence, t *Topic, _ *Partition) { t.Place = Unselected }},
+		"unseen":            {Unseen, func(e *Evidence, _ *Topic, _ *Partition) { e.Partly = true }},
 		"begun":             {Begun, func(_ *Evidence, _ *Topic, p *Partition) { p.Copy.Begun = true }},
 	} {
 		e := Evidence{Listed: true, Topics: []Topic{
@@ -68,6 +69,8 @@ func TestJudge(t *testing.T) {
 			require.Equal(t, "Nothing is missing.", r.Assurance(), name)
 		case LeftOut, Begun:
 			require.Regexp(t, "^Nothing is missing but .*orders", r.Assurance(), name)
+		case Unseen:
+			require.Regexp(t, "^Nothing is missing but .*may not describe", r.Assurance(), name)
 		case Open, Unlisted, Hidden:
 			require.Empty(t, r.Assurance(), name)
 		default:

@@ -19,6 +19,9 @@ func (r Result) Assurance() string {
 	if topics := r.Topics(Begun); len(topics) > 0 {
 		left = append(left, "the records of "+problem.Some(topics, named)+" from before topics.begin_at")
 	}
+	if len(r.found[Unseen]) > 0 {
+		left = append(left, "any topic that Lockstep's user may not describe")
+	}
 	switch {
 	case !r.Whole():
 		return ""

@@ -56,7 +56,8 @@ type Copier interface {
 	// Echoes reports whether a mirror's source copies a topic from here, by its ledger as read after since.
 	Echoes(ctx context.Context, mirror, topic string, since time.Time) bool
 	// EchoedUpTo tells below which offset a partition of that source is a copy of the one here. It is math.MaxInt64 while that goes on.
-	EchoedUpTo(ctx context.Context, mirror string, since time.Time) (func(topic string, partition int32) int64, error)
+	// ownEnd is where its log ended before it was cut to become that copy, or -1.
+	EchoedUpTo(ctx context.Context, mirror string, since time.Time) (func(topic string, partition int32) (upTo, ownEnd int64), error)
 	// AwaitsSource reports whether the other cluster has yet to stop a partition for a switch.
 	AwaitsSource(mirror, topic string, partition int32) bool
 	// ReadAhead opens the connections that a mirror's switch will need, and finds its quiet topics.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
@@ -31,6 +32,7 @@ import (
 type comparison struct {
 	all    *ask.Picture
 	listed bool          // all is not left over from the comparison before
+	partly bool          // the source hides some names from Lockstep's user
 	topics []proof.Topic // those of all; the ones that move lack their partitions
 	echoes map[string]bool
 	end    func(partkey.Key) (offset int64, known bool)
@@ -44,8 +46,8 @@ func (a *arrival) atFence(k partkey.Key) *ends.End {
 	return a.still.Of[k]
 }
 
-// fewEnds are so few that they may all go into the requests that are sent anyway. That matters because the way back of a small mirror
-// can overtake the reading after the decision, which would leave a quiet partition without a proof.
+// fewEnds are so few that they may all go into the requests that are sent anyway. A record that has come past the front into a quiet
+// partition then gives the attempt up. With more, only the report can name one that has come after the owner's last Fetch.
 const fewEnds = 1000
 
 // lastEnds reads the source's ends again. If they are many, it leaves out the partitions that were quiet and are complete. Their
@@ -148,7 +150,7 @@ func (a *arrival) newest(was *ledger.Partition) *ledger.Partition {
 
 // judge adds the copies to a comparison, and keeps what package proof makes of it.
 func (a *arrival) judge(ctx context.Context, c comparison) {
-	e, grown := proof.Evidence{Listed: c.listed, Topics: c.topics, Hidden: a.first.hidden(c.all, a.s.View)}, map[partkey.Key]int64{}
+	e, grown := proof.Evidence{Listed: c.listed, Partly: c.partly, Topics: c.topics, Hidden: a.first.hidden(c.all, a.s.View)}, map[partkey.Key]int64{}
 	for i := range e.Topics {
 		if t := &e.Topics[i]; t.Place == proof.Moves || a.moving[t.Name] != nil {
 			*t = a.evidence(t.Name, c, grown)
@@ -208,6 +210,9 @@ func (a *arrival) lookBack(ctx context.Context) comparison {
 	_ = ask.Persist(ctx, func() error { // the report says that the list is missing
 		all, err := ask.All(ctx, a.m.Source)
 		if err == nil {
+			c.partly, err = hidesTopics(ctx, a.m.Source)
+		}
+		if err == nil {
 			c.all, c.listed = all, true
 		}
 		return err
@@ -228,29 +233,49 @@ func (a *arrival) lookBack(ctx context.Context) comparison {
 	return c
 }
 
-// endsAfterDecision leaves out the logs whose ends it can't find out. It asks under the leader epochs from before the decision, because
-// the way back may begin at any moment. That cuts what has come past the front, and appends this cluster's records under a new epoch.
+// hidesTopics reports whether a cluster's list of all topics may lack some. Brokers silently leave out those that the user may not
+// describe, but they refuse a question about such a name whether or not the topic exists.
+func hidesTopics(ctx context.Context, cl *kgo.Client) (bool, error) {
+	const anyName = "lockstep-probe"
+	p, err := ask.Topics(ctx, cl, anyName)
+	return errors.Is(p.Topic(anyName).Err, kerr.TopicAuthorizationFailed), err
+}
+
+// endsAfterDecision leaves out the logs whose ends it can't find out. The way back may begin at any moment. It cuts what has come past
+// the front, and appends this cluster's records. So an answer counts only if the source's ledger has no such cut afterwards, and
+// otherwise that ledger tells where the log had ended.
 func (a *arrival) endsAfterDecision(ctx context.Context) map[partkey.Key]int64 {
-	offsets, before := map[partkey.Key]int64{}, a.last.Topics.Fenced()
+	offsets, leaders := map[partkey.Key]int64{}, a.last.Topics
 	var keys []partkey.Key
 	for _, parts := range a.moving {
 		for _, p := range parts {
 			keys = append(keys, keyOf(p))
 		}
 	}
-	for began, pauses := time.Now(), backoff.New(switchover.QuickPause, switchover.RetryPause); ; {
-		told := before.Offsets(ctx, logread.LogEnd, keys)
-		maps.Insert(offsets, told.Known())
-		keys = slices.DeleteFunc(told.Failed(), func(k partkey.Key) bool {
-			err := told.Of(k.Topic, k.Partition).Err
-			over := errors.Is(err, kerr.FencedLeaderEpoch)
-			if e := a.last.Of[k]; over && e != nil { // that epoch has ended, so the reading behind the fence is the last one
-				offsets[k] = e.Log
-			}
-			return over || ask.Absent(err) || !ask.Passing(err)
-		})
+	for began, pauses := time.Now(), backoff.New(switchover.QuickPause, switchover.RetryPause); len(keys) > 0; {
+		told := leaders.Offsets(ctx, logread.LogEnd, keys)
+		if echoed, err := a.s.Copier().EchoedUpTo(ctx, a.m.Mirror, time.Now()); err == nil {
+			keys = slices.DeleteFunc(keys, func(k partkey.Key) (settled bool) {
+				answer := told.Of(k.Topic, k.Partition)
+				switch _, ownEnd := echoed(k.Topic, k.Partition); {
+				case ownEnd >= 0:
+					if offsets[k] = ownEnd; a.atFence(k) != nil { // a cut doesn't count the markers at the end
+						offsets[k] = max(ownEnd, a.atFence(k).Log)
+					}
+				case answer.Err == nil:
+					offsets[k] = answer.Offset
+				default:
+					return ask.Absent(answer.Err) || !ask.Passing(answer.Err)
+				}
+				return true
+			})
+		}
 		if len(keys) == 0 || time.Since(began) > switchover.AskLimit || !pauses.Sleep(ctx) {
-			return offsets
+			break
+		}
+		if now, err := ask.All(ctx, a.m.Source); err == nil {
+			leaders = now
 		}
 	}
+	return offsets
 }

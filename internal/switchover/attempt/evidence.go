@@ -132,7 +132,7 @@ func (s *leader) findCopies(ctx context.Context, m *switchover.Mirror, all kadm.
 		if err != nil {
 			return
 		}
-		if end := echoed(topic, n); end > 0 {
+		if end, _ := echoed(topic, n); end > 0 {
 			p.Echo, p.Copy = end == math.MaxInt64, proof.Copy{Exists: true, End: max(p.Copy.End, end)}
 		}
 	})

@@ -49,22 +49,21 @@ func Questions() []string {
 	return []string{"none", "topics", "offsets", "transactions", "groups", "configs"}
 }
 
-func questionOf(r kmsg.Request) string {
+// asks reports whether a request is of one of the [Questions], or for "log ends" of those that a switch itself reads.
+func asks(r kmsg.Request, question string) bool {
 	switch r := r.(type) {
 	case *kmsg.MetadataRequest:
-		if r.Topics == nil {
-			return "topics"
-		}
+		return question == "topics" && r.Topics == nil
 	case *kmsg.ListOffsetsRequest:
-		return "offsets"
+		return question == "offsets" || question == "log ends" && r.ReplicaID == -2
 	case *kmsg.ListTransactionsRequest:
-		return "transactions"
+		return question == "transactions"
 	case *kmsg.ListGroupsRequest:
-		return "groups"
+		return question == "groups"
 	case *kmsg.DescribeConfigsRequest:
-		return "configs"
+		return question == "configs"
 	}
-	return ""
+	return false
 }
 
 // Meddling is what happens past the fronts at one moment of the next switch, on the cluster that the clients leave.
@@ -111,7 +110,7 @@ func (w *World) Meddle(m Meddling) (end func() Meddled) {
 			got.Reached = true
 			acting.Add(1)
 		}
-		return act, !over && c == m.From && time.Now().Before(failsUntil) && questionOf(r) == m.Question, over
+		return act, !over && c == m.From && time.Now().Before(failsUntil) && asks(r, m.Question), over
 	}
 	for _, c := range []*Cluster{m.From, m.To} {
 		c.Control(func(r kmsg.Request) (kmsg.Response, error, bool) {

@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/cli"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/estate"
@@ -70,6 +72,69 @@ func TestW39SomebodyMeddlesPastTheFront(t *testing.T) {
 					require.True(s, got.Finds(s.Context(), s.Connect("reader", s.Front("dc1"))))
 				}
 			}, "alpha", "beta", "gamma")
+		})
+	}
+}
+
+// The way back cuts such a record, and the log then ends just where the copy does.
+func TestW39TheWayBackOvertakesTheLastReading(t *testing.T) {
+	for _, c := range []struct {
+		act, says string
+		more      int32 // partitions; with many, the quiet ones are not read behind the fence
+	}{
+		{"write", "somebody writes to alpha past the front", 1},
+		{"write", "somebody writes to alpha past the front", 1000},
+		{"none", assured, 1000},
+	} {
+		t.Run(fmt.Sprint(c.act, " ", c.more), func(t *testing.T) {
+			onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Site) {
+				require.NoError(s, s.Source.CreateTopic("more", c.more, nil))
+				writer := s.Connect("writer", s.Front("dc1"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+				require.NoError(s, writer.ProduceSync(s.Context(), &kgo.Record{Topic: "alpha"}).FirstErr())
+				s.ComesTo("status --check", 0, "of 2 topics")
+				s.ComesTo("switch --to new --check --wide", 0, "every partition is MIRRORING")
+				time.Sleep(checkpointed)
+				end := s.Meddle(world.Meddling{From: s.Source, To: s.Destination, Moment: "pointed", Act: c.act, Topic: "alpha", Question: "log ends", For: 3 * time.Second})
+				out, _ := s.Run("switch --to new --json")
+				require.True(s, end().Reached, out)
+				require.Contains(s, out, c.says)
+				require.Equal(s, c.says == assured, strings.Contains(out, "Nothing is missing"), out)
+				require.Regexp(s, `msg=aligned .*topic=alpha partition=0`, s.Logged(1), "the way back has not been first")
+			}, "alpha")
+		})
+	}
+}
+
+func TestW39TheAssuranceNamesWhatLockstepMayNotSee(t *testing.T) {
+	onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Site) {
+		s.Source.ControlKey(int16(kmsg.Metadata), func(req kmsg.Request) (kmsg.Response, error, bool) {
+			s.Source.KeepControl()
+			q := req.(*kmsg.MetadataRequest)
+			if len(q.Topics) != 1 || q.Topics[0].Topic == nil || *q.Topics[0].Topic != "lockstep-probe" {
+				return nil, nil, false
+			}
+			answer := q.ResponseKind().(*kmsg.MetadataResponse)
+			answer.Topics = []kmsg.MetadataResponseTopic{{Topic: q.Topics[0].Topic, ErrorCode: kerr.TopicAuthorizationFailed.Code}}
+			return answer, nil, true
+		})
+		s.ComesTo("switch --to new --check", 0, "Ready to switch: yes")
+		s.Says("switch --to new --json", 0, "Nothing is missing but what the mirror leaves out: any topic that Lockstep's user may not describe")
+	}, "alpha")
+}
+
+func TestW39ADetachedWaveDoesNotHoldUpTheNextSwitch(t *testing.T) {
+	for name, keys := range map[string]string{"translated": "", "same offsets": ", same_offsets: {enabled: true}"} {
+		t.Run(name, func(t *testing.T) {
+			onTopics(t, world.Alone, estate.WithWaves("{name: billing, clients: {ids: [biller]}, topics: [bills]}")+keys, func(s *estate.Site) {
+				biller := s.Connect("biller", s.Front("dc1"))
+				require.NoError(s, biller.ProduceSync(s.Context(), &kgo.Record{Topic: "bills"}).FirstErr())
+				s.Switch("billing")
+				require.NoError(s, biller.ProduceSync(s.Context(), &kgo.Record{Topic: "bills"}).FirstErr())
+				biller.Close()
+				s.ComesTo("detach --topic bills", 0, "Detached")
+				require.NoError(s, s.Connect("biller", s.Destination.Addr(0)).ProduceSync(s.Context(), &kgo.Record{Topic: "bills"}).FirstErr())
+				require.Contains(s, s.Switch("dc1"), assured)
+			}, "bills", "stay")
 		})
 	}
 }
