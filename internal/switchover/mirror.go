@@ -29,6 +29,7 @@ type Mirror struct {
 	SourceOptions []kgo.Opt        // from which the service makes Clusters.Source when it first needs it
 	Bootstrap     []string         // of the source
 	Watch         time.Duration    // how long the source is watched after a stop
+	DeleteAfter   time.Duration    // how long the copy of a deleted topic is kept; 0 is until an operator decides
 	BumpStep      int32            // of the mirror
 	Peer          *Peer            // nil if no Lockstep in front of the source takes part
 	Waves         *waves.Selection // of the whole mirror, if this is one of its waves; it may be nil

@@ -73,7 +73,7 @@ func (h *half) switchable(c *config.Config, m *config.Mirror, o *mirror.MirrorOp
 	out := &switchover.Mirror{
 		Clusters:      switchover.Clusters{Mirror: m.Name, Destination: h.client, Topic: o.Filter.Within(h.view, o.Waves, m.Name).Match, Whole: o.Filter.Match},
 		Waves:         o.Waves,
-		SourceOptions: o.Source.Client, Bootstrap: m.Source.Bootstrap, Watch: o.WatchAfterStop, BumpStep: m.BumpStep,
+		SourceOptions: o.Source.Client, Bootstrap: m.Source.Bootstrap, Watch: o.WatchAfterStop, DeleteAfter: o.DeleteAfter, BumpStep: m.BumpStep,
 		Gates: func(ctx context.Context, both switchover.Clusters) []switchover.Gate {
 			return h.switchGates(ctx, c, both)
 		},

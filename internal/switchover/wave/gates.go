@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
@@ -107,9 +108,8 @@ func (s *Service) orderGates(r switchover.Request) []switchover.Gate {
 		}
 	}
 	silent, starting := s.unwatched(f, r.Mirror)
-	stuck, coming := s.stuckInputs(r, e)
-	replaced := s.replacedInputs(r, e)
-	found := slices.Concat(silent, s.conflicts(r, recent, true), stuck, replaced, s.conflicts(r, old, false))
+	inputs, coming := s.unreadyInputs(r, e)
+	found := slices.Concat(silent, s.conflicts(r, recent, true), inputs, s.conflicts(r, old, false))
 	if now.Sub(seen.Missed) < waves.Recent {
 		found = append(found, problem.Problem{
 			Cause:  fmt.Sprintf("the fronts have missed some of what their clients do, because an instance keeps at most %d uses of names", waves.MostUses),
@@ -120,7 +120,7 @@ func (s *Service) orderGates(r switchover.Request) []switchover.Gate {
 		return []switchover.Gate{{Name: "order", Level: switchover.OK, Text: "no client is parted from what it writes or reads, " + watched(seen.Since, now)}}
 	}
 	g := switchover.GateOf(found...)
-	lasts := len(recent)+len(replaced) > 0 || len(silent) > 0 && !starting || len(stuck) > 0 && !coming
+	lasts := len(recent) > 0 || len(silent) > 0 && !starting || !coming
 	g.Name, g.Passing = "order", g.Level == switchover.No && !lasts
 	return []switchover.Gate{g}
 }
@@ -211,36 +211,56 @@ func (s *Service) mend(r switchover.Request, c waves.Conflict) string {
 	return "move the readers first with " + s.Towards(c.Mirror, epoch.SideDestination).Hint() + ", or " + join
 }
 
-// stuckInputs finds the partitions of other mirrors that the clients read, and that would not catch up. coming says
-// that all are about to be copied, as a new partition is.
-func (s *Service) stuckInputs(r switchover.Request, e *waves.Estate) (_ []problem.Problem, coming bool) {
+// unreadyInputs finds the topics of other mirrors that the clients would find out of date. coming says that each ends by itself, as
+// with a new partition.
+func (s *Service) unreadyInputs(r switchover.Request, e *waves.Estate) (found []problem.Problem, coming bool) {
+	if r.Back {
+		return nil, true
+	}
+	replaced, coming := s.replacedInputs(r.Mirror, e)
 	var stuck []string
-	coming = true
 	for topic := range e.Inputs(r.Mirror) {
 		s.View.EachOf(topic, func(p *ledger.Partition) {
-			if !r.Back && !switchover.Flows(p) {
+			if !switchover.Flows(p) && !slices.Contains(replaced, topic) {
 				stuck = append(stuck, partkey.Of(topic, p.Partition).String())
 				coming = coming && p.Record != nil && p.Record.State != epoch.StateFailed && switchover.Desired(p) == epoch.StateMirroring
 			}
 		})
 	}
-	if slices.Sort(stuck); len(stuck) == 0 {
-		return nil, false
+	if slices.Sort(stuck); len(stuck) > 0 {
+		found = append(found, problem.Problem{Blocks: true, Cause: "the clients read " + switchover.Some(stuck) + ", which another mirror is not copying now", Remedy: "ask `lockstep describe` why"})
 	}
-	return []problem.Problem{{Blocks: true, Cause: "the clients read " + switchover.Some(stuck) + ", which another mirror is not copying now", Remedy: "ask `lockstep describe` why"}}, coming
+	for _, topic := range replaced[:min(len(replaced), conflictsNamed)] {
+		found = append(found, problem.Problem{
+			Blocks: true, Cause: "topic " + topic + " was deleted and created again, and the clients would get the copy of the old one",
+			Remedy: problem.Hint("delete --mirror", e.Topics[topic], "--topic", topic) + " mirrors the new one instead",
+		})
+	}
+	return found, coming
 }
 
-// replacedInputs finds the topics of other mirrors that the clients would find with the records of an earlier topic of that name.
-func (s *Service) replacedInputs(r switchover.Request, e *waves.Estate) (found []problem.Problem) {
+// dropsSoon is how long a switch waits for topics.delete_after.
+const dropsSoon = time.Minute
+
+// replacedInputs returns the staying topics whose copies have the records of an earlier topic of that name, sorted. coming says that
+// each copy is about to be dropped, or that the ledger has yet to note what becomes of it.
+func (s *Service) replacedInputs(mirror string, e *waves.Estate) (topics []string, coming bool) {
+	coming = true
 	for _, f := range fate.All(s.View) {
-		if !r.Back && f.Again && e.Staying(r.Mirror, f.Topic) && fate.Orphan(s.View, f.Topic) != nil && len(found) < conflictsNamed {
-			found = append(found, problem.Problem{
-				Blocks: true, Cause: "topic " + f.Topic + " was deleted and created again, and the clients would get the copy of the old one",
-				Remedy: problem.Hint("delete --mirror", e.Topics[f.Topic], "--topic", f.Topic) + " mirrors the new one instead",
-			})
+		if f.Again && e.Staying(mirror, f.Topic) && fate.Orphan(s.View, f.Topic) != nil {
+			m := s.Mirrors()[f.Mirror]
+			drops := m != nil && m.DeleteAfter > 0 && f.Cause != fate.Disaster && time.Until(f.At.Add(m.DeleteAfter)) < dropsSoon
+			topics, coming = append(topics, f.Topic), coming && f.Error == "" && (drops || f.Step == fate.Dropping)
 		}
 	}
-	return found
+	refused, _, _ := s.Control.Topics(control.Selection{}) // only a pattern can be wrong
+	for _, t := range refused {
+		if t.Replaced && e.Staying(mirror, t.Topic) && fate.CopyOf(s.View, t.Topic).Follows {
+			topics = append(topics, t.Topic)
+		}
+	}
+	slices.Sort(topics)
+	return slices.Compact(topics), coming
 }
 
 // Remain says that some waves are left, and how to move them.

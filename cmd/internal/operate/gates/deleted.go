@@ -25,7 +25,7 @@ func (s *survey) setOrphansAside() {
 	s.Topic = func(topic string) bool { return selected(topic) && s.orphans[topic] == nil }
 }
 
-// deletedTopics warns of the topics that the source has deleted. The other gates leave those out.
+// deletedTopics names the topics that the source has deleted, and says no if a new one would stay behind. The other gates leave those out.
 func (s *survey) deletedTopics(f *findings) {
 	type kind struct{ again, follows, lost bool }
 	by := map[kind][]string{}
@@ -54,7 +54,7 @@ func (s *survey) deletedTopics(f *findings) {
 		case k.follows:
 			f.warn(name+" was deleted on the source, so the switch deletes it here too", keep)
 		case k.again:
-			f.warn(name+" was deleted and created again on the source, so clients would get the old one and lose the new one's records", drop+" mirrors the new one instead, and "+keep)
+			f.no(name+" was deleted and created again on the source, so clients would get the old one and lose the new one's records", drop+" mirrors the new one instead, and --force goes on with the old one")
 		default:
 			f.warn(name+" was deleted on the source, and would be back with its old records", drop+" drops it, and "+keep)
 		}

@@ -28,8 +28,8 @@ func (s *survey) index() {
 		s.entries[partitionName(p.Topic, p.Partition)] = p
 	}
 	for _, t := range s.Topics {
-		// A deletion never refuses a switch: it is either noted, and then a warning, or about to be, and then the switch waits. Any
-		// instance refuses a replaced topic at once, but only its owner writes the note, so that refusal must not count here.
+		// A deletion is judged by its note, for which a switch waits. Any instance refuses a replaced topic at once, but only its
+		// owner writes the note, so that refusal must not count here.
 		if t.Mirror == s.Mirror && t.State == string(epoch.StateFailed) && !t.Replaced {
 			s.refused[t.Topic] = t.Text
 		}

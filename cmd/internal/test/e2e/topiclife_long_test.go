@@ -342,10 +342,13 @@ func (c *lifeCase) switchAlone() {
 		out, _ := c.b.TrySwitch(c.ctx, append(flags, "--check", "--json")...)
 		return out
 	}
-	out := says()
+	out, code := c.b.TrySwitch(c.ctx, "--json")
+	require.NotZero(c.t, code, "the new topic would stay behind")
 	require.Contains(c.t, out, "topic alone-gone was deleted on the source")
 	require.Contains(c.t, out, "topic alone-again was deleted and created again")
-	require.NotContains(c.t, c.b.Switch(c.ctx), "Nothing is missing")
+	out, code = c.b.TrySwitch(c.ctx, "--force")
+	require.Zero(c.t, code, out)
+	require.NotContains(c.t, out, "Nothing is missing")
 	c.holds(front, "gone", 0, "old")
 
 	c.remove(front, "later")

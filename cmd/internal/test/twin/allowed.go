@@ -25,7 +25,7 @@ func Allowed() []string {
 		// comparison.groups lets a start in a hole pass. The twin's share groups have no members, so the simulation checks the rest.
 		"A share group [gets some records again](groups.md#share-groups) after a switch, and its delivery counts begin anew. Its start may be shown at the next record if it lies in a hole, and can't be set beyond the log's end. Its lag may be off while it passes hidden records.",
 		// run.dropKept
-		"Unless deletions follow and it was deleted through the front, a topic that was deleted before a switch is back after it, even in place of a new one of its name. The switch warns of that.",
+		"Unless deletions follow and it was deleted through the front, a topic that was deleted before a switch is back after it. The switch warns of that, and is refused if a new topic has that name.",
 		// The function deletable keeps histories from doing that.
 		"Groups that were deleted many at once keep their offsets. The verdict says so.",
 		// run.arrived

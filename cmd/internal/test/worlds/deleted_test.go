@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/cli"
@@ -36,7 +37,59 @@ func TestASwitchWaitsUntilADeletionIsNoted(t *testing.T) {
 		s.ComesTo("describe --topic alpha", 0, "FAILED")
 		time.Sleep(time.Minute) // each instance has synced its topics by then
 		time.AfterFunc(5*time.Second, func() { sure.Store(true) })
-		s.Says("switch --to new", 0, "Switched")
+		s.Says("switch --to new", exitFailed, "alpha was deleted and created again on cluster old, so clients would get the old one")
 		require.True(s, sure.Load(), "the switch has not waited")
 	})
+}
+
+// replace deletes a topic at the source's brokers, and writes one record to a new one of its name.
+func replace(s *estate.Site, topic string) {
+	_, err := s.Admin(s.Source).DeleteTopic(s.Context(), topic)
+	require.NoError(s, err)
+	require.NoError(s, s.Source.CreateTopic(topic, 1, nil))
+	require.NoError(s, s.Connect("stray", s.Source.Addr(0)).ProduceSync(s.Context(), &kgo.Record{Topic: topic, Value: []byte("new")}).FirstErr())
+}
+
+func TestW39ATopicThatWasCreatedAgainRefusesTheSwitch(t *testing.T) {
+	for name, then := range map[string]func(*estate.Site){
+		"mirrored anew": func(s *estate.Site) {
+			s.Says("delete --topic alpha", 0, "Deleted")
+			s.ComesTo("switch --to new --check --wide", 0, "every partition is MIRRORING")
+			s.Says("switch --to new --json", 0, assured)
+		},
+		"forced": func(s *estate.Site) {
+			require.NotContains(s, s.Says("switch --to new --force --json", 0, "the new one's records stay behind"), "Nothing is missing")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Site) {
+				s.ComesTo("status --check", 0, "of 3 topics")
+				replace(s, "alpha")
+				s.ComesTo("switch --to new --check", exitFailed, "alpha was deleted and created again.*lockstep delete --topic alpha")
+				s.Says("switch --to new --json", exitFailed, `"refused"`)
+				then(s)
+			}, "alpha", "beta", "gamma")
+		})
+	}
+}
+
+func TestAWaveWaitsForAnInputThatIsCopiedAnew(t *testing.T) {
+	for after, code := range map[string]int{"10s": 0, "1h": exitFailed} {
+		t.Run(after, func(t *testing.T) {
+			keys := `topics: {include: [".*"], delete_after: ` + after + `}, waves: [{name: tools, clients: {ids: [tool]}}]`
+			onTopics(t, world.TwoSites, keys, func(s *estate.Site) {
+				s.ComesTo("status --check", 0, "of 3 topics")
+				reader := s.Connect("tool", s.Front("dc1"), kgo.ConsumeTopics("alpha"))
+				time.Sleep(5 * time.Second)
+				reader.Close()
+				replace(s, "alpha")
+				s.ComesTo("describe --topic alpha", 0, "FAILED")
+				s.Says("switch --mirror tools --to new", code, map[int]string{0: "Switched", exitFailed: "lockstep delete .*--topic alpha"}[code])
+				if code == 0 {
+					found := world.Meddled{Record: &kgo.Record{Topic: "alpha", Value: []byte("new")}}
+					require.True(s, found.Finds(s.Context(), s.Connect("tool", s.Front("dc1"))))
+				}
+			}, "alpha", "beta", "gamma")
+		})
+	}
 }
