@@ -21,6 +21,9 @@ const (
 	ClaimLife = 2 * time.Minute
 )
 
+// ArrivalWait is how long a front lets a write wait for its partition's stop. It then refuses the write, so that the producer tries again.
+const ArrivalWait = 3 * time.Second
+
 // These let a front do without a ledger.
 const (
 	// InUseFor is how long a cluster may have been without clients if a front is to show it without the other site (W24).

@@ -10,15 +10,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/proof"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
 // This file says in words what the cluster that clients go to has.
 
-const (
-	noTopic = "It has no topic of its own."
-	// longWait is the time after which a front refuses a write that waits for its partition's stop, so that the producer tries again.
-	longWait = 3 * time.Second
-)
+const noTopic = "It has no topic of its own."
 
 // told returns what the arrival has found so far.
 func (a *arrival) told() arrived {
@@ -44,7 +41,7 @@ func (a *arrival) told() arrived {
 	default:
 		stop += " at the last record."
 	}
-	if a.opened > longWait {
+	if a.opened > timing.ArrivalWait {
 		rest += fmt.Sprintf(" The last busy partition took writes %v after the clients had moved.", a.opened.Round(100*time.Millisecond))
 	}
 	got.Data, got.Facts = stop+assurance+rest, stop+rest

@@ -97,7 +97,7 @@ func (a *attempt) openTransactions(ctx context.Context, listed kadm.DescribedTra
 		}
 	}
 	// A stable offset is read apart from the high watermark, so only a later reading proves that it stays behind.
-	for now, since := first, time.Now(); err == nil; now, err = a.s.stableEnds(a.m, from, a.without()).Renew(ctx, now, slices.Collect(maps.Keys(held))) {
+	for now, since := first, time.Now(); err == nil; now, err = a.s.stableEnds(a.m, from, a.without()).Refresh(ctx, now, slices.Collect(maps.Keys(held))) {
 		maps.DeleteFunc(held, func(k partkey.Key, was *ends.End) bool {
 			return named[k] || now.Of[k] == nil || now.Of[k].Stable >= was.High
 		})

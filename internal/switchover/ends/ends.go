@@ -113,20 +113,37 @@ func (e Cluster) takeStable(ctx context.Context, keys []partkey.Key, stable ask.
 	return high.Err()
 }
 
-// Renew returns a copy of an earlier result with a new list of all topics, in which the ends of some partitions are newer. If one of
-// those has another leader, or a wanted topic has come, gone or grown, it reads the whole cluster again.
-func (r Reading) Renew(ctx context.Context, was Cluster, keys []partkey.Key) (Cluster, error) {
+// Refresh returns a copy of an earlier result in which the ends of some partitions are newer. If one of those has another leader, it
+// reads the whole cluster again.
+func (r Reading) Refresh(ctx context.Context, was Cluster, keys []partkey.Key) (Cluster, error) {
+	if now, err := r.refresh(ctx, was, keys); err == nil {
+		return now, nil
+	}
+	return r.Read(ctx)
+}
+
+func (r Reading) refresh(ctx context.Context, was Cluster, keys []partkey.Key) (Cluster, error) {
 	var stable ask.Listed
-	var all *ask.Picture
-	var unlisted error
 	var asking sync.WaitGroup
 	if r.Stable {
 		asking.Go(func() { stable = was.Topics.Fenced().Offsets(ctx, logread.Stable, keys) })
 	}
 	now := Cluster{At: time.Now(), Of: maps.Clone(was.Of), Topics: was.Topics}
-	asking.Go(func() { all, unlisted = ask.All(ctx, r.Client) })
 	err := now.readLogs(ctx, keys)
-	if asking.Wait(); err != nil || unlisted != nil || r.changed(was.Topics, all) || r.Stable && now.takeStable(ctx, keys, stable) != nil {
+	if asking.Wait(); err == nil && r.Stable {
+		err = now.takeStable(ctx, keys, stable)
+	}
+	return now, err
+}
+
+// Renew is Refresh with a new list of all topics. It also reads the whole cluster again if a wanted topic has come, gone or grown.
+func (r Reading) Renew(ctx context.Context, was Cluster, keys []partkey.Key) (Cluster, error) {
+	var all *ask.Picture
+	var unlisted error
+	var listing sync.WaitGroup
+	listing.Go(func() { all, unlisted = ask.All(ctx, r.Client) })
+	now, err := r.refresh(ctx, was, keys)
+	if listing.Wait(); err != nil || unlisted != nil || r.changed(was.Topics, all) {
 		return r.Read(ctx)
 	}
 	now.Topics = all

@@ -7,6 +7,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/timing"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -71,7 +72,7 @@ func (h *Handlers) readOnly(p *ledger.Partition) int16 {
 // A Produce waits for a switch or a levelling for at most arrivalWait, and is then refused with a retriable error. With acks=0,
 // a refusal would lose its records unnoticed. So that waits for stopsWait, in which another instance takes over from a dead owner.
 const (
-	arrivalWait = 3 * time.Second
+	arrivalWait = timing.ArrivalWait
 	arrivalPoll = 5 * time.Millisecond
 	latePoll    = 100 * time.Millisecond // after arrivalWait
 )
