@@ -32,12 +32,7 @@ import (
 func TestRightsAreEnough(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	authorizer := map[string]string{
-		"authorizer.class.name":          "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-		"allow.everyone.if.no.acl.found": "true", // a resource with any ACL is closed but for what is allowed
-	}
-	src := testkafka.Start(t, testkafka.Options{Name: "source", Props: authorizer})
-	dst := testkafka.Start(t, testkafka.Options{Name: "destination", Props: authorizer})
+	src, dst := authorizing(t)
 	k, err := content.Get("transactions")
 	require.NoError(t, err)
 	require.NoError(t, k.Fill(ctx, src, "rights"))
@@ -48,15 +43,7 @@ func TestRightsAreEnough(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, committed.Error())
 
-	_, rights, ok := strings.Cut(page(t, "docs/reference/rights.md"), "\n## Rights of Lockstep's own users\n")
-	require.True(t, ok)
-	rights, _, _ = strings.Cut(rights, "\n## ")
-	_, dest, ok := strings.Cut(rights, "\nDestination:\n")
-	require.True(t, ok)
-	dest, source, ok := strings.Cut(dest, "\nSource:\n")
-	require.True(t, ok)
-	grant(ctx, t, src, source, kmsg.ACLOperationAlter, kmsg.ACLOperationAlterConfigs, kmsg.ACLOperationWrite) // what this test does on the source
-	grant(ctx, t, dst, dest)
+	grantBoth(ctx, t, src, dst)
 
 	var binary e2e.Binary
 	t.Cleanup(binary.Remove)
@@ -120,6 +107,50 @@ func TestRightsAreEnough(t *testing.T) {
 		require.Error(t, err, "%s", out)
 		require.Contains(t, string(out), words)
 	}
+}
+
+// With those rights, the source lists only some of its topics, and a switch must not vouch for the others.
+func TestASwitchWithTheLeastRightsExceptsHiddenTopics(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	src, dst := authorizing(t)
+	for _, topic := range []string{"rights", "hidden"} {
+		require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), topic, 1, nil))
+		_, err := content.Produce(ctx, src.Bootstrap(), topic, 0, content.Batch(time.Now().UnixMilli(), "k", "v"))
+		require.NoError(t, err)
+	}
+	grantBoth(ctx, t, src, dst)
+	var binary e2e.Binary
+	t.Cleanup(binary.Remove)
+	l := e2e.Start(t, &binary, e2e.Setup{Older: e2e.BareSource, Front: true, Source: src, Destination: dst, Include: []string{".*"}, Mirror: []string{"groups: {include: [rights-group]}"}})
+	l.WaitCaughtUp(ctx, "rights", 1)
+	require.Contains(t, l.Switch(ctx, "--json"), "Nothing is missing but what the mirror leaves out: any topic that Lockstep's user may not describe.")
+}
+
+// authorizing starts two clusters that are open until they get an ACL.
+func authorizing(t *testing.T) (src, dst *testkafka.Cluster) {
+	t.Helper()
+	authorizer := map[string]string{
+		"authorizer.class.name":          "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+		"allow.everyone.if.no.acl.found": "true", // a resource with any ACL is closed but for what is allowed
+	}
+	src = testkafka.Start(t, testkafka.Options{Name: "source", Props: authorizer})
+	dst = testkafka.Start(t, testkafka.Options{Name: "destination", Props: authorizer})
+	return src, dst
+}
+
+// grantBoth leaves Lockstep the rights of rights.md.
+func grantBoth(ctx context.Context, t *testing.T, src, dst *testkafka.Cluster) {
+	t.Helper()
+	_, rights, ok := strings.Cut(page(t, "docs/reference/rights.md"), "\n## Rights of Lockstep's own users\n")
+	require.True(t, ok)
+	rights, _, _ = strings.Cut(rights, "\n## ")
+	_, dest, ok := strings.Cut(rights, "\nDestination:\n")
+	require.True(t, ok)
+	dest, source, ok := strings.Cut(dest, "\nSource:\n")
+	require.True(t, ok)
+	grant(ctx, t, src, source, kmsg.ACLOperationAlter, kmsg.ACLOperationAlterConfigs, kmsg.ACLOperationWrite) // what the tests do on the source
+	grant(ctx, t, dst, dest)
 }
 
 // ungrant takes back what grant gave of one kind of resource.
