@@ -64,7 +64,10 @@ func TestNewestKafka(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, string(out), "written on the newest")
 
+	// A copy that began before the cleaner had run would rightly keep the records that the original loses then.
+	l.Stop()
 	fill(b, "born-")
+	l.Launch()
 	all := append(slices.Clone(topics), "born-codecs", "born-transactions", "born-compacted")
 	l.FailBack(ctx)
 	same(a, all)
