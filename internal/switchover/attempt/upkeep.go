@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -134,7 +135,11 @@ func (s *leader) afterLeaving(ctx context.Context, mirror string) {
 		return
 	}
 	if m = s.Apart(m); m.Group != nil {
-		_, err := regroup.Dismiss(ctx, m.Destination, m.Group, m.Topic)
+		// A group that no front has seen yet may be a sibling's, and its members are then at work here.
+		alone := !slices.ContainsFunc(s.Siblings(mirror), func(name string) bool { return s.Where(name).Side == s.Cluster.Side() })
+		if alone {
+			_, err = regroup.Dismiss(ctx, m.Destination, m.Group, m.Topic)
+		}
 		if c := (wave.Company{Along: *s.Along(mirror)}); err == nil && len(c.Groups) > 0 {
 			_, err = regroup.Dismiss(ctx, m.Destination, c.Has, func(string) bool { return true })
 		}

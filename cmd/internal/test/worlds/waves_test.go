@@ -107,6 +107,25 @@ func TestAWaveKeepsTheSameOffsets(t *testing.T) {
 	})
 }
 
+// No front has seen the reader's group yet, so nothing says that it belongs to the wave that stays.
+func TestAWaveThatGoesBackEvictsNoMemberOfAnother(t *testing.T) {
+	onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Site) {
+		s.Switch("dc1", "--to new")
+		s.Connect("reader", s.Front("dc1"), kgo.ConsumerGroup("readers"), kgo.ConsumeTopics("bills"), kgo.HeartbeatInterval(5*time.Minute), kgo.SessionTimeout(5*time.Minute))
+		time.Sleep(5 * time.Second)
+		members := func() int {
+			described, err := s.Admin(s.Destination).DescribeGroups(s.Context(), "readers")
+			require.NoError(s, err)
+			return len(described["readers"].Members)
+		}
+		require.Equal(s, 1, members())
+		cutOut(s, "{name: readers, clients: {ids: [reader]}}", "{name: billing, clients: {ids: [biller]}, topics: [bills]}")
+		s.Switch("billing", "--to old")
+		time.Sleep(5 * time.Second)
+		require.Equal(s, 1, members())
+	}, "bills", "other")
+}
+
 func TestAWaveIsCutOutAndPutBackWithoutACopy(t *testing.T) {
 	onPipeline(t, world.Alone, "", func(s *estate.Site, c *estate.Crowd) {
 		closed := func() {
