@@ -31,6 +31,8 @@ const patience = 4 * time.Minute
 type Binary struct {
 	// WithoutRace builds it as users get it, even for a test that runs with the race detector.
 	WithoutRace bool
+	// Unstamped leaves the commit out of its version, as Go does in a test's own binary. Both then pass for one release.
+	Unstamped bool
 
 	once   sync.Once
 	dir    string
@@ -48,6 +50,9 @@ func (b *Binary) Path(t testing.TB) string {
 		args := []string{"build", "-o", filepath.Join(b.dir, "lockstep")}
 		if raceDetector && !b.WithoutRace {
 			args = append(args, "-race")
+		}
+		if b.Unstamped {
+			args = append(args, "-buildvcs=false")
 		}
 		args = append(args, "github.com/lockstep-kafka/lockstep/cmd/lockstep")
 		b.err = testkafka.Run(context.Background(), ".", "go", args...)

@@ -64,18 +64,24 @@ func (s *site) killAt(ctx context.Context, step, topic string, ending *sync.Wait
 			}
 		},
 	}
+	ended := make(chan error, 1)
 	ending.Go(func() {
 		defer kill()
-		_ = detach.With(life, o, func(ctx context.Context, d *detach.Session) error {
+		ended <- detach.With(life, o, func(ctx context.Context, d *detach.Session) error {
 			reports, err := d.Check(ctx, topic)
 			if err == nil {
 				_, err = d.Detach(ctx, reports)
+			}
+			if err == nil {
+				err = fmt.Errorf("its obstacles are %q", reports[0].Obstacles)
 			}
 			return err
 		})
 	})
 	<-life.Done()
-	require.True(s, dead.Load(), "the command never came to %q", step)
+	if !dead.Load() {
+		s.Fatalf("the command never came to %q: %v", step, <-ended)
+	}
 }
 
 // The command dies before each of its steps. Clients go on when its hold has run out, and a second run finishes the work.

@@ -15,7 +15,7 @@ import (
 // The tests share both clusters and the ledger. Each has its own topics, and runs its own Lockstep.
 var (
 	kafka  testkafka.Pair
-	binary e2e.Binary
+	binary = e2e.Binary{Unstamped: true}
 )
 
 func TestMain(m *testing.M) {
