@@ -297,10 +297,17 @@ func (c linkConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
+// bareSource is a copier whose source has no ledger.
+type bareSource struct{ *mirror.Manager }
+
+func (bareSource) EchoedUpTo(context.Context, string, time.Time) (func(string, int32) (upTo, ownEnd int64), error) {
+	return func(string, int32) (int64, int64) { return 0, -1 }, nil
+}
+
 // newService completes a half whose mirrors, if any run, take no part in a switch beyond their ledger.
 func newService(id string, h *switchover.Half, fronts map[string]switchover.Front) *Service {
 	h.Pair, h.Cluster = &switchover.Pair{ID: id, Halves: [2]*switchover.Half{sites.Second: h}}, sites.Second
-	h.Copier, h.Progress = func() switchover.Copier { return new(mirror.Manager) }, func(string) verdict.Progress { return verdict.Progress{} }
+	h.Copier, h.Progress = func() switchover.Copier { return bareSource{new(mirror.Manager)} }, func(string) verdict.Progress { return verdict.Progress{} }
 	h.Drain, h.Sole = func(context.Context) error { return nil }, func() error { return nil }
 	halves := wave.New(h.Pair, wave.Options{Fronts: fronts})
 	return New(halves, front.New(halves, front.Options{Logger: h.Logger}))
