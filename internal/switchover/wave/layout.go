@@ -12,6 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/timing"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
@@ -75,6 +76,11 @@ func (s *Service) arrange() {
 func (s *Service) CutOut(ctx context.Context, wave, mirror string) error {
 	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
 	defer cancel()
+	if s.Paired() { // an instance that has just started must not take a wave for new because it has read only one ledger yet
+		brief, cancel := context.WithTimeout(ctx, timing.UnheardAfter)
+		_ = s.Halves[s.Cluster.Other()].View.WaitReady(brief) // a wave can begin while the other site is away
+		cancel()
+	}
 	own, whole := s.State(wave), s.State(mirror)
 	switch {
 	case s.Paired() && !s.Inherits(wave, s.Cluster): // the other ledger's decision counts
