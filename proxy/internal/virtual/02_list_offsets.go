@@ -33,6 +33,7 @@ type offsetLookup struct {
 	current   int32
 	isolation int8 // that of the client for a STOPPED partition, else read_uncommitted
 	log       *ledger.Partition
+	before    progress // when the request came
 	raw       kmsg.ListOffsetsResponseTopicPartition
 	out       kmsg.ListOffsetsResponseTopicPartition
 
@@ -67,6 +68,7 @@ func (h *Handlers) handleListOffsets(x Exchange, version int16, body []byte) {
 			p.CurrentLeaderEpoch = -1
 			if l.log != nil {
 				p.CurrentLeaderEpoch = fencedBy(l.log, l.current)
+				l.before = progress{l.log.Checkpoint, l.log.Tail()}
 			}
 			f.lookups = append(f.lookups, l)
 			if l.log != nil && nativeSpan(l.log.Log) != nil {
@@ -222,33 +224,6 @@ func (l *offsetLookup) fail(code int16) {
 func (l *offsetLookup) answer(v, timestamp int64, epoch int32) {
 	l.fail(0)
 	l.out.Offset, l.out.Timestamp, l.out.LeaderEpoch = v, timestamp, epoch
-}
-
-// latest answers with the virtual end below the broker's high watermark hw. A mirrored span has no open transactions,
-// so both isolation levels get the same end there, unless the source has told a moved client more.
-func (f *listOffsets) latest(l *offsetLookup, r *reader, hw int64, next func()) {
-	if s := l.log.Log.Continued(); s != nil && l.isolation != 0 && s.PStart <= hw && hw < s.PEnd {
-		v := l.log.Log.NativeAt(hw) // a transaction is open since before the log was levelled
-		l.answer(v, -1, l.log.Log.Chain.At(v))
-		next()
-		return
-	}
-	r.tail(l.log, hw, func(e ends, code int16) {
-		if code != 0 {
-			l.fail(code)
-		} else {
-			pe := l.log.Log.Chain.Newest()
-			if nativeSpan(l.log.Log) != nil {
-				pe = nativeEpoch(l.log.Log, hw, e.virtual, l.raw.LeaderEpoch)
-			}
-			_, end := sourceEnd(l.log, hw, e.virtual)
-			if s := l.log.Log.Open(); s.Kind == epoch.Mirrored && l.log.Record.Shadow == nil {
-				end = max(end, s.VStart) // it may begin behind a hole, and have no checkpoint yet
-			}
-			l.answer(max(e.virtual, end, f.h.told(f.x, l.log).At(f.q.IsolationLevel)), -1, pe)
-		}
-		next()
-	})
 }
 
 // earliest answers with the virtual offset of the log start, or of the local log start for timestamp -4. The first
