@@ -33,7 +33,7 @@ func Orphaned(f *fate.Fate, mirror string) Trouble {
 		t = Trouble{
 			Kind: KindSourceLoss, Blocks: true, Title: "lost at once by the source",
 			Cause: "no client is known to have deleted them, so their copies may be the last. Those can be read here, and Lockstep deletes none of them. " +
-				"New topics of their names are not mirrored",
+				"New topics of their names are not mirrored, so a switch leaves their records behind",
 			Remedy: "If that was meant, " + problem.Hint("delete --mirror", mirror, "--regex", ".*") + " drops the copies of all topics that the source lacks. Otherwise bring the clients here.",
 		}
 	case f.Again:
@@ -97,7 +97,7 @@ func (c *Census) toCopy() problem.Command {
 	switch {
 	case !c.Front:
 		return c.Run("failover", "--all")
-	case c.states[string(epoch.StateFailed)] > 0: // a switch's checks say no to those
+	case c.states[string(epoch.StateFailed)] > 0 || c.Replaced: // a switch's checks say no to those
 		return c.Run("switch", "--force")
 	}
 	return c.Run("switch")

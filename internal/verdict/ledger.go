@@ -27,6 +27,8 @@ type Census struct {
 	Findings Findings
 	// Losses are the groups and ACLs that the source has lost at once.
 	Losses []*lossnote.Loss
+	// Replaced says that the source has a new topic under the name of a copy that is kept.
+	Replaced bool
 	// Bare is for how long the mirror has had no partition.
 	Bare time.Duration
 

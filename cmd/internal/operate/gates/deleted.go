@@ -46,7 +46,7 @@ func (s *survey) deletedTopics(f *findings) {
 		keep, drop := problem.Hint("failover --topic", first)+" keeps it", problem.Hint("delete --topic", first)
 		switch {
 		case k.lost && k.again:
-			f.warn("the source has lost "+name+" and uses the name again, so clients get the old records, and the new ones stay behind", "save the new records first if you need them")
+			f.no("the source has lost "+name+" and uses the name again, so clients would get the old records and lose the new ones", "save the new records if you need them, and then --force goes on with the old ones")
 		case k.lost:
 			f.warn("the source has lost "+name+", and the switch brings clients to the records that are kept here", "`lockstep status` says more")
 		case k.follows && k.again:

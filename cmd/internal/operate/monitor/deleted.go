@@ -17,6 +17,7 @@ func (m *Monitor) deletedTopics(by map[string]*verdict.Census) map[string]bool {
 		case c == nil:
 		case fate.Orphan(m.o.View, f.Topic) != nil:
 			orphans[f.Topic] = true
+			c.Replaced = c.Replaced || f.Again
 			c.Findings.Add("topic", f.Topic, verdict.Orphaned(f, c.Name))
 		case f.Missing(m.o.View):
 			c.Findings.Add("topic", f.Topic, verdict.Lost(f))

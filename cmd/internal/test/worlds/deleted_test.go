@@ -73,6 +73,20 @@ func TestW39ATopicThatWasCreatedAgainRefusesTheSwitch(t *testing.T) {
 	}
 }
 
+// The copies may be the last ones, so the verdict advises a switch. That must work, and only that may leave the new records behind.
+func TestW39ANameThatIsUsedAgainAfterALossRefusesTheSwitch(t *testing.T) {
+	onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Site) {
+		s.ComesTo("status --check", 0, "of 3 topics")
+		_, err := s.Admin(s.Source).DeleteTopic(s.Context(), "beta")
+		require.NoError(s, err)
+		replace(s, "alpha")
+		s.ComesTo("switch --to new --check", exitFailed, "has lost topic alpha and uses the name again")
+		s.Says("switch --to new --json", exitFailed, `"refused"`)
+		s.ComesTo("status --check", exitNotNow, "lockstep switch .*--force")
+		require.NotContains(s, s.Says("switch --to new --force --json", 0, "the new one's records stay behind"), "Nothing is missing")
+	}, "alpha", "beta", "gamma")
+}
+
 func TestAWaveWaitsForAnInputThatIsCopiedAnew(t *testing.T) {
 	for after, code := range map[string]int{"10s": 0, "1h": exitFailed} {
 		t.Run(after, func(t *testing.T) {
