@@ -1,6 +1,9 @@
 package virtual
 
 import (
+	"context"
+	"errors"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
@@ -74,10 +77,32 @@ func (a *shareChange) add(topic string, partition int32, start *int64) {
 		a.failed = groupWaits
 	case !a.h.inJump(p, *start):
 		a.due = append(a.due, &groupOffset{
-			group: a.q.GroupID, topic: topic, partition: partition, offset: start, log: p.Log, given: min(*start, epoch.MaxVirtualOffset), bounded: true,
+			group: a.q.GroupID, topic: topic, partition: partition, offset: start, log: p.Log, given: min(*start, epoch.MaxVirtualOffset), startIn: p,
 			refuse: func(code int16) { a.failed = code },
 		})
 	}
+}
+
+var errNotCopied = errors.New("the copy has not reached the offset")
+
+// startWithin limits the brokers' offset of a start to their log. While the log is mirrored, the source may have records between the
+// copy's end and the start. The group would get those, so the client must retry until they are here.
+func (o *groupOffset) startWithin(ctx context.Context, t Translator, k partkey.Key, at int64) (int64, error) {
+	hw, err := t.End(ctx, k)
+	if at = min(at, hw); err != nil || o.log.Open().Kind != epoch.Mirrored {
+		return at, err
+	}
+	reached, err := t.Translate(ctx, k, o.log, at, false)
+	if err != nil {
+		return 0, err
+	}
+	if lastRecord, end := sourceEnd(o.startIn, hw, reached); lastRecord <= reached {
+		reached = max(reached, end)
+	}
+	if reached < o.given {
+		return 0, errNotCopied
+	}
+	return at, nil
 }
 
 func (a *shareChange) send(x Exchange) {

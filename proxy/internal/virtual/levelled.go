@@ -66,8 +66,8 @@ type groupOffset struct {
 	offset        *int64
 	epoch         *int32
 	refuse        func(code int16)
-	old           bool // the client needs the old offset, even within the jump
-	bounded       bool // the brokers' offset must not lie beyond their log
+	old           bool              // the client needs the old offset, even within the jump
+	startIn       *ledger.Partition // set for a share group's new start, which must lie within that log
 	log           *epoch.Log
 	move          *ledger.Note // may say that the stored offset is still an old one
 	given, result int64
@@ -180,11 +180,10 @@ func (o *groupOffset) translate(ctx context.Context, t Translator, toBrokers boo
 	}
 	k := partkey.Of(o.topic, o.partition)
 	at, err := t.Translate(ctx, k, o.log, o.given, toBrokers)
-	if err != nil || !o.bounded {
+	if err != nil || o.startIn == nil {
 		return at, err
 	}
-	end, err := t.End(ctx, k)
-	return min(at, end), err
+	return o.startWithin(ctx, t, k, at)
 }
 
 // inJump reports whether a client's offset is the brokers', although it lies below the level.

@@ -211,5 +211,7 @@ func savedTwinHistories() []string {
 		"peer follow: create beta 1; write beta 0 2; crash-switch first 204",
 		// A group that a moved wave has adopted stays with that wave, whatever its name.
 		"waves: create alpha 1; create beta 2; switch; as tools; commit odd alpha 0 7; switch; back; commit odd alpha 0 7",
+		// A share group's start was silently lowered to the end of a copy that lagged.
+		"peer sites waves: create alpha 1; create beta 1; as tools; grow alpha; write alpha 1 1; write beta 0 4; switch; as tools; commit queue alpha 1 8",
 	}
 }
