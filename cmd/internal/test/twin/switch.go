@@ -38,7 +38,7 @@ func (r *run) insist(ctx context.Context, what string, try func() (ok bool, g ga
 	tries := 0
 	return poll(ctx, func() error {
 		tries++
-		promise := r.promise(ctx, tries == 1)
+		promise, promised := r.promise(ctx, tries == 1), time.Now()
 		ok, g, why := try()
 		if ok {
 			return nil
@@ -50,9 +50,9 @@ func (r *run) insist(ctx context.Context, what string, try func() (ok bool, g ga
 			promise = "" // a peer that has just come back is taking back the stops of an attempt that was given up
 		}
 		if g.Ready && what == "the switch" {
-			promise = "the gates say"
+			promise, promised = "the gates say", time.Now()
 		}
-		if promise != "" && (!g.Ready || what == "the switch") && !r.explained(g, why) {
+		if promise != "" && (!g.Ready || what == "the switch") && !r.explained(g, why, promised) {
 			return plot.Final(plot.Faultf(promise+" ready, but "+what+" is refused", "%s", why))
 		}
 		objections := r.objections(g)
@@ -87,9 +87,9 @@ func (r *run) promise(ctx context.Context, firstTry bool) string {
 }
 
 // explained reports whether a refusal names a topic for which no verdict speaks. An operator has stopped it, or somebody has
-// changed it or a group at the other cluster's brokers since Lockstep has certainly looked. Or it was deleted so lately that
-// only the switch's own look at the source could know.
-func (r *run) explained(g gates, why string) bool {
+// changed it or a group at the other cluster's brokers since Lockstep has certainly looked. Or it was deleted so shortly before
+// the promise that only the switch's own look at the source could know.
+func (r *run) explained(g gates, why string, promised time.Time) bool {
 	for _, one := range g.Gates {
 		if one.Level == "no" {
 			why += " " + one.Text
@@ -101,7 +101,7 @@ func (r *run) explained(g gates, why string) bool {
 		r.excuse("ready, but refused for a topic that an operator has stopped")
 	case slices.ContainsFunc(r.touched, names):
 		r.excuse("ready, but refused for a topic or a group that somebody has just changed at the other cluster's brokers")
-	case slices.ContainsFunc(slices.Collect(maps.Keys(r.deleted)), func(topic string) bool { return names(topic) && time.Since(r.unseen[topic].at) < 2*time.Second }):
+	case slices.ContainsFunc(slices.Collect(maps.Keys(r.deleted)), func(topic string) bool { return names(topic) && promised.Sub(r.unseen[topic].at) < 2*time.Second }):
 		r.excuse("ready, but refused for a topic that a client has deleted less than 2 s before")
 	default:
 		return false
