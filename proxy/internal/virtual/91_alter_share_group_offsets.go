@@ -96,10 +96,8 @@ func (o *groupOffset) startWithin(ctx context.Context, t Translator, k partkey.K
 	if err != nil {
 		return 0, err
 	}
-	if lastRecord, end := sourceEnd(o.startIn, hw, reached); lastRecord <= reached {
-		reached = max(reached, end)
-	}
-	if reached < o.given {
+	// The log lacks the source's last markers, and whatever retention has removed. The checkpoint counts both.
+	if _, end := sourceEnd(o.startIn, at, reached); max(reached, end) < o.given {
 		return 0, errNotCopied
 	}
 	return at, nil

@@ -1,22 +1,45 @@
 package virtual
 
 import (
+	"context"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
+// batchless translates as if retention had removed every batch, so that no stamp tells how far the copy has come.
+type batchless struct{ ahead }
+
+func (e *batchless) Translate(ctx context.Context, k partkey.Key, l *epoch.Log, _ int64, toBrokers bool) (int64, error) {
+	if toBrokers {
+		return e.End(ctx, k)
+	}
+	return l.Open().VStart, nil
+}
+
 func TestAShareGroupsStartWaitsForTheCopy(t *testing.T) {
+	requireStarts(t, &ahead{}, map[int64][]int64{16: {19}, 17: {20}, 18: {20}, 19: nil})
+}
+
+func TestAShareGroupStartsAtTheEndOfAnEmptiedCopy(t *testing.T) {
+	requireStarts(t, &batchless{}, map[int64][]int64{17: {20}, 18: {20}, 19: nil})
+}
+
+// requireStarts checks what the broker is sent for each start. Where that is nothing, the client must be told to retry.
+func requireStarts(t *testing.T, translator Translator, starts map[int64][]int64) {
+	t.Helper()
 	c := newGrowingCopy(t, 0)
 	c.Foreign(3)
 	c.Append(13, 0)
 	c.storeCheckpoint(1) // the records end at 17, which is 20 at the brokers, and a marker follows
 	proxytest.NewAdminBroker(t, c.Broker)
-	c.h.translator = &ahead{}
-	for start, want := range map[int64][]int64{16: {19}, 17: {20}, 18: {20}, 19: nil} {
+	c.h.translator = translator
+	for start, want := range starts {
 		c.Broker.Asked = nil
 		r := respond[*kmsg.AlterShareGroupOffsetsResponse](c.bench, &kmsg.AlterShareGroupOffsetsRequest{
 			GroupID: "g",
