@@ -68,12 +68,12 @@ func (l *offsetLookup) endAt(p *ledger.Partition, hw, reached int64) (end int64,
 	}
 	_, end = sourceEnd(p, hw, reached)
 	end = max(end, reached, open.VStart) // the span may begin behind a hole, and have no checkpoint yet
+	// Without the present tail, a client that may not read the log would fall back to the checkpoint.
+	if t := l.before.tail; l.reader.denied && t.Known && t.PEnd <= hw {
+		end = max(end, t.VEnd)
+	}
 	if l.elected() {
 		return end, true // the new leader may really have less
-	}
-	// If the tail has passed hw meanwhile, a client that may not read the log would fall back to the checkpoint.
-	if t := l.before.tail; t.Known && t.PEnd <= hw {
-		end = max(end, t.VEnd)
 	}
 	// With acks=1, a checkpoint can be ahead of the followers. If a hole lies in between, an earlier one may have shown its end.
 	cp := checkpointOf(p)

@@ -115,3 +115,13 @@ func TestH34InstancesAgreeAfterAnUnnoticedElection(t *testing.T) {
 	c.publishTail() // now this is the owner, to which the broker has confirmed the dead batch
 	c.endsAt(6)
 }
+
+func TestH34AnElectionLowersNoEndForAClientThatMayOnlyDescribe(t *testing.T) {
+	c := newGrowingCopy(t, 0)
+	c.denyReads()
+	c.Append(2, 0)
+	c.publishTail()
+	c.endsAt(6)
+	c.Part.Lead(c.Part.Epoch + 1)
+	c.endsAt(6)
+}

@@ -63,6 +63,7 @@ func (r *reader) tail(p *ledger.Partition, hw int64, cb func(e ends, code int16)
 				})
 			case code == kerr.TopicAuthorizationFailed.Code && known.ok:
 				// The client may describe the topic but not read it. It gets the checkpoint, which is at most 10 s old.
+				r.denied = true
 				cb(known.ends(), 0)
 			case code != 0:
 				cb(ends{}, code)

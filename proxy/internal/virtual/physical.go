@@ -69,6 +69,8 @@ type reader struct {
 	private *chart
 	// optional is set if the caller can do without the result. No read then waits for remote storage.
 	optional bool
+
+	denied bool // tail has done without the log, which the client may not read
 }
 
 // chart returns the cache for the log that r reads.
