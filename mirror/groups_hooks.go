@@ -9,6 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/completenote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
@@ -26,7 +27,7 @@ func (m *Manager) groupSyncOf(s *source) {
 	}
 	o.Fenced, o.Gone, o.SourceNotes, o.MirroredBack = s.behindFence, s.gone, s.sourceNotes, s.mirroredBack
 	o.FencedReach = func() map[partkey.Key]groups.Reach { return s.reachOf(true) }
-	o.Left = s.goneGroups
+	o.Left, o.Seats = s.goneGroups, seatnote.Book{View: m.opts.View}
 	o.Warn = func(texts []string) {
 		list := make([]Warning, len(texts))
 		for i, text := range texts {

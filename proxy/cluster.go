@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
+	"github.com/lockstep-kafka/lockstep/internal/seats"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
@@ -15,6 +17,8 @@ type cluster struct {
 	bootstrap []string
 	topology  *topology
 	nextSeed  atomic.Uint32
+	seats     seatnote.Book // zero unless the cluster has a ledger
+	roll      seats.Roll
 
 	tls         func(addr string) *tls.Config            // for clients' connections; nil: plaintext
 	listenerTLS map[string]func(addr string) *tls.Config // see Source.ListenerTLS
@@ -32,7 +36,8 @@ type route struct {
 	moved   time.Time     // when clients were sent here from the other side, or zero
 	warned  atomic.Bool   // about records with acks=0 that were lost when clients left
 	// gathered is how long after moved Connect's workers may form their group, or 0 until the first has tried.
-	gathered atomic.Int64
+	gathered    atomic.Int64
+	seatsUnread atomic.Bool // see readSeats
 }
 
 func (p *Proxy) newCluster(side epoch.Side, s Source) (*cluster, error) {

@@ -14,6 +14,7 @@
 //     other mirrors of its source, and front_watch.go notes what its clients write and read. front_waves.go gives each wave
 //     a front behind the same listeners, and front_refused.go keeps who was on the wrong cluster.
 //     front_throttle.go keeps the requests of a client that is over its quota. touched.go tells a switch which topics were written.
+//   - members.go translates the members of groups that have moved, and notes who is a member.
 //   - held.go keeps answers back until the other cluster has what they tell of. internal/held reads them, and
 //     held_request.go has what that needs of their requests.
 //   - wake.go closes an idle connection of a librdkafka producer that hangs.

@@ -178,14 +178,15 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 	switch {
 	case f.twin != nil:
 		r.handler, as = at.handlers, epoch.SideDestination
+		f.p.readSeats(r)
 		if raise > 0 {
-			r.handler = switched.NewReturn(raise, moving).WithEnds(returnnote.Get(at.view, f.mirror))
+			r.handler = switched.NewReturn(raise, moving, r.cluster).WithEnds(returnnote.Get(at.view, f.mirror))
 			r.through = &route{cluster: r.cluster, handler: at.handlers}
 		}
 		book, noted = txnnote.OfCluster(book, f.sideOf(side.Other()).book(f.mirror))
 	case side == epoch.SideSource:
 		if r.handler = (noHandler{}); moving || raise > 0 {
-			r.handler = switched.NewReturn(raise, moving)
+			r.handler = switched.NewReturn(raise, moving, r.cluster)
 		}
 	}
 	inner, ok := r.handler.(switched.Handler)
@@ -194,7 +195,7 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 	if f.tellStay(side, stay); stay != nil {
 		if len(stay.IDs) > 0 || stay.Blind {
 			if !ok {
-				inner = switched.NewReturn(raise, moving)
+				inner = switched.NewReturn(raise, moving, r.cluster)
 			}
 			carried := switched.NewCarried(inner, f.coordinators(side), book, stay)
 			if carried.Adopted = func(t txnnote.Taking) { takings.note(t) }; as == epoch.SideDestination && at.handlers != nil {

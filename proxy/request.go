@@ -256,7 +256,7 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 		return 0, h, nil
 	}
 	h.looked = s.looksInto(h)
-	if h.taken = s.route.handler.Takes(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr}); h.taken || h.looked || s.decider(h.key) != nil || s.wantedByGate(h.key) {
+	if h.taken = s.route.handler.Takes(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr}); h.taken || h.looked || s.decider(h.key) != nil || s.wantedByGate(h.key) || s.needsMember(h) {
 		switch most := api.MaxHandled(s.p.limits().MaxFrameBytes); {
 		case size <= most, !api.Has(protocol.TouchHandled): // only the requests of handled APIs grow when decoded
 			h.verdict = reqBuffer
@@ -332,6 +332,7 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 	}
 	x.guarded = guard.Concerns(h.key, h.version, frame, len(frame))
 	s.lookInto(x, h)
+	s.seatMember(x)
 	x.watchEnding()
 	x.decider, x.plain = s.decider(h.key), x.local == nil && !x.guarded && (!h.taken || !s.concerns(x))
 	if x.plain && x.decider == nil {

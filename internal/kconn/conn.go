@@ -3,6 +3,7 @@
 package kconn
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -38,6 +39,7 @@ type Conn struct {
 	closed   atomic.Bool
 	rtt      time.Duration // 0: nothing answered yet
 	head     []byte        // request header, reused
+	as       *string       // see RequestAs
 
 	mutedUntil time.Time // end of the last answer's throttle time; zero: none
 
@@ -106,6 +108,13 @@ func (c *Conn) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, er
 		return nil, err
 	}
 	return c.request(ctx, req)
+}
+
+// RequestAs is [Conn.Request] under another client id than the dialer's.
+func (c *Conn) RequestAs(ctx context.Context, clientID string, req kmsg.Request) (kmsg.Response, error) {
+	c.as = &clientID
+	defer func() { c.as = nil }()
+	return c.Request(ctx, req)
 }
 
 func (c *Conn) request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
@@ -185,8 +194,8 @@ func (c *Conn) exchange(ctx context.Context, key, version int16, flexible bool, 
 	h = binary.BigEndian.AppendUint16(h, uint16(key))
 	h = binary.BigEndian.AppendUint16(h, uint16(version))
 	h = binary.BigEndian.AppendUint32(h, uint32(c.corr))
-	h = binary.BigEndian.AppendUint16(h, uint16(len(c.d.ClientID)))
-	h = append(h, c.d.ClientID...)
+	id := *cmp.Or(c.as, &c.d.ClientID)
+	h = append(binary.BigEndian.AppendUint16(h, uint16(len(id))), id...)
 	if flexible {
 		h = append(h, 0)
 	}

@@ -63,7 +63,7 @@ func (i *Instance) MirrorNames(yield func(string) bool) {
 
 // AtSite returns [Instance.Mirrors] for an instance of an installation at two sites.
 func AtSite(mirrors map[string]map[string]string, cluster string) map[string]map[string]string {
-	out := map[string]map[string]string{siteEntry: {"cluster": cluster, "lifts": "last", "bounds": "kept"}}
+	out := map[string]map[string]string{siteEntry: {"cluster": cluster, "lifts": "last", "bounds": "kept", "seats": "classic"}}
 	maps.Copy(out, mirrors)
 	return out
 }
@@ -123,6 +123,11 @@ const servesPrepared = "+prepared"
 // AllServePrepared reports whether every instance that may be running does so.
 func AllServePrepared(instances []*Instance, now time.Time) bool {
 	return !slices.ContainsFunc(instances, func(i *Instance) bool { return !i.prepares && i.mayServe(now) })
+}
+
+// AllServeSeats reports whether every instance that may still serve translates members to their seats.
+func AllServeSeats(instances []*Instance, now time.Time) bool {
+	return !slices.ContainsFunc(instances, func(i *Instance) bool { return i.Mirrors[siteEntry]["seats"] == "" && i.mayServe(now) })
 }
 
 func (i *Instance) mayServe(now time.Time) bool {

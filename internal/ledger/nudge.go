@@ -2,6 +2,7 @@ package ledger
 
 import (
 	"context"
+	"strings"
 	"sync"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
@@ -49,8 +50,11 @@ type subjectNotes struct {
 	n int // under View.mu
 }
 
-// file enters a note under its subject, or removes it if n is nil. v.mu is held.
+// file enters a note under its subject, or removes it if n is nil. A subject such as a.b also counts as a.*. v.mu is held.
 func (v *View) file(k noteKey, n *Note) {
+	if family, part, ok := strings.Cut(k.subject, "."); ok && part != "*" {
+		v.file(noteKey{family + ".*", part + "/" + k.id}, n)
+	}
 	found, ok := v.about.Load(k.subject)
 	if !ok {
 		found = &subjectNotes{}

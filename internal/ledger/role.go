@@ -45,6 +45,9 @@ func States(mirror string, views [2]*View) (s sites.States) {
 	return s
 }
 
+// Step says how far the attempt has come.
+func (c Clients) Step() epoch.SwitchStep { return c.state.Step }
+
 // Under returns the role of a partition whose newest command has a mark.
 func (c Clients) Under(mark int64) sites.Partition { return sites.Under(c.state, mark) }
 

@@ -15,11 +15,11 @@ func (n *Note) Scope() Scope {
 		return PerOriginal
 	case "fate":
 		return AfterTopic
-	case "acls-asked", "begin-decided", "drill-result", "entity-configs", "fence-problems", "groups-reach", "rate-limit", "rate-use", "return-ends", "source-loss", "switch-along", "switch-drained", "switch-ends", "switch-report", "switch-stayed", "txn-latest", "watch", "wave", "zero-loss", "zero-loss-lasting", "zero-loss-lift":
+	case "acls-asked", "begin-decided", "drill-result", "entity-configs", "fence-problems", "groups-reach", "groups-skipping", "rate-limit", "rate-use", "return-ends", "source-loss", "switch-along", "switch-drained", "switch-ends", "switch-report", "switch-stayed", "txn-latest", "watch", "wave", "zero-loss", "zero-loss-lasting", "zero-loss-lift":
 		return PerMirror
 	case "clients", "status-details", "status-refused", "status-report", "uses", "zero-loss-bound", "zero-loss-overdue":
 		return PerInstance
-	case "client-deleted", "drill", "drill-end", "stop-order", "stop-progress", "stop-topics":
+	case "client-deleted", "drill", "drill-end", "seats-doubt", "seats-vacant", "stop-order", "stop-progress", "stop-topics":
 		return PerTask
 	case "status-events":
 		return PerCluster
@@ -47,7 +47,11 @@ func (n *Note) Scope() Scope {
 		return PerMirror
 	case n.matches("switch-complete.*"):
 		return PerMirror
+	case n.matches("seats.*"):
+		return PerTask
 	case n.matches("member.*"):
+		return PerInstance
+	case n.matches("heard.*"):
 		return PerInstance
 	}
 	return Undeclared

@@ -22,7 +22,7 @@ const (
 	AfterTopic                // Its id begins with a topic, which it outlives. Its writer removes it.
 	PerMirror                 // Its id names a mirror. It stays until its writer replaces or removes it.
 	PerInstance               // It belongs to an instance, and is removed when that has ended.
-	PerTask                   // It belongs to a stop, a drill, a creation or a deletion, and is removed when that is long over.
+	PerTask                   // It belongs to a stop, a switch, a drill, a creation or a deletion, and is removed when that is long over.
 	PerCluster                // There is only one, and it stays.
 	PerLedger                 // It describes the ledger's own topic, so no import or move takes it along as it is.
 )
@@ -87,7 +87,13 @@ func (s Subject[T]) Find(v Notes, id string) *Note {
 	return v.Note(s.name, id)
 }
 
-// All returns the subject's notes, sorted by id.
+// Any reports whether [Subject.All] would return a note.
+func (s Subject[T]) Any(v *View) bool {
+	_, ok := v.about.Load(s.name)
+	return ok
+}
+
+// All returns the subject's notes, sorted by id. If its name ends with .*, those are the notes of every part.
 func (s Subject[T]) All(v *View) (out []*Note) {
 	if notes, ok := v.about.Load(s.name); ok {
 		for _, n := range notes.(*subjectNotes).Range {

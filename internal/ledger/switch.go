@@ -299,8 +299,10 @@ func (v *View) memberships(instance string) (es []entry) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for mirror, members := range v.switches.members {
-		if n := touchedNote.With(url.PathEscape(instance)).Find(v, mirror); n != nil {
-			es = append(es, entry{key: n.Key()})
+		for _, n := range []*Note{touchedNote.With(url.PathEscape(instance)).Find(v, mirror), heardNote.With(url.PathEscape(instance)).Find(v, mirror)} {
+			if n != nil {
+				es = append(es, entry{key: n.Key()})
+			}
 		}
 		if _, ok := members[instance]; ok {
 			es = append(es, entry{key: memberNote.With(url.PathEscape(instance)).Tombstone(mirror).Key()})

@@ -5,6 +5,7 @@
 // Each part imports only those above it in this list:
 //
 //   - ends reads where a cluster's logs end, and regroup carries groups over.
+//   - seating builds the running groups on the other cluster.
 //   - wave keeps the mirrors and waves of one source apart, and knows what their clients use.
 //   - front runs on every instance. It opens and shuts the fronts as the ledgers say, and acknowledges.
 //   - attempt runs on the instance that took the command, and goes through the states.

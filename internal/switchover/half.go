@@ -7,7 +7,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+
 	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/txnnote"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
@@ -36,6 +39,9 @@ type Half struct {
 	Writer  *ledger.Writer
 	Control *control.Service
 	Logger  *slog.Logger
+	// Client and Dialer reach the cluster's brokers.
+	Client *kgo.Client
+	Dialer *kconn.Dialer
 	// Copier returns what runs the mirrors now.
 	Copier func() Copier
 	// Drain returns when the writes to mirror topics that began before the call have ended.

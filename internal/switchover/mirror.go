@@ -17,6 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/proof"
+	"github.com/lockstep-kafka/lockstep/internal/seats"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
@@ -79,6 +80,8 @@ type Front interface {
 	Drop()
 	// Clients says what clients have seen since the last fence began.
 	Clients() Clients
+	// Members has the members of groups that the instance has heard on a side.
+	Members(side epoch.Side) *seats.Roll
 	// SetRules says what the front refuses on the source. It doesn't block, and the rules may be nil.
 	SetRules(*waves.Rules)
 	// Settle returns nil when the source has handled the writes that passed before the call, and may touch what the rules close.

@@ -197,13 +197,7 @@ func (h *half) newMirrors(c *config.Config) (*mirrors, error) {
 	// Rewritten batches need buffers beyond the memory limit. A smaller pool would
 	// allocate them again for every fetch.
 	pool := &kconn.Pool{Keep: 2 * int(c.Limits.MirrorMemory)}
-	dialer := func(on network.Net, s login.Security) *kconn.Dialer {
-		d := &kconn.Dialer{TLS: s.TLSFor(), ClientID: clientid.Main, MaxFrame: int32(c.Limits.MaxFrameBytes), Pool: pool, DialFunc: on.DialContext}
-		if s.SASL != nil {
-			d.SASL = []sasl.Mechanism{s.SASL}
-		}
-		return d.Init()
-	}
+	dialer := func(on network.Net, s login.Security) *kconn.Dialer { return newDialer(c, on, s, pool) }
 	o := mirror.Options{
 		Destination: mirror.Access{Client: h.opts, Dialer: dialer(h.process.net, h.sec)},
 		View:        h.view, Writer: h.writer, MemoryLimit: int64(c.Limits.MirrorMemory),
@@ -283,4 +277,13 @@ func mirrorOptions(c *config.Config, m *config.Mirror) (mirror.MirrorOptions, er
 		o.Filter = o.Filter.WithAllSourceIDs()
 	}
 	return o, nil
+}
+
+// newDialer returns one for Lockstep's own connections. pool may be nil.
+func newDialer(c *config.Config, on network.Net, s login.Security, pool *kconn.Pool) *kconn.Dialer {
+	d := &kconn.Dialer{TLS: s.TLSFor(), ClientID: clientid.Main, MaxFrame: int32(c.Limits.MaxFrameBytes), Pool: pool, DialFunc: on.DialContext}
+	if s.SASL != nil {
+		d.SASL = []sasl.Mechanism{s.SASL}
+	}
+	return d.Init()
 }

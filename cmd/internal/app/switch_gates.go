@@ -6,6 +6,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/operate/gates"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
@@ -17,6 +18,7 @@ func (h *half) switchGates(ctx context.Context, running *config.Config, c switch
 		all := gates.Run(ctx, gates.Options{
 			Orphan:   func(topic string) *fate.Fate { return fate.Orphan(h.view, topic) },
 			Unfenced: h.view.Clients(c.Mirror).Unfenced,
+			Seats:    seatnote.Book{View: h.view}, Paired: h.waves.Paired(),
 			Clusters: c, Config: m, Login: running.Destination, Listeners: running.Listeners, Ledger: h.view, ACLs: h.acls, Groups: h.groups, Topics: topics,
 		})
 		if m.SameOffsets.Enabled {

@@ -25,6 +25,7 @@ func (a *app) newSwitch(c *config.Config) {
 		pair.Names[h.cluster()], pair.Halves[h.cluster()] = h.name, &switchover.Half{
 			Pair: pair, Cluster: h.cluster(), View: h.view, Writer: h.urgent, Control: h.control, Logger: h.log, Drain: h.drain(h.config(c)),
 			Copier: func() switchover.Copier { return h.mirrors.manager() }, Progress: h.monitor.Progress, ProgressSince: h.monitor.ProgressSince,
+			Client: h.client, Dialer: newDialer(c, h.process.net, h.sec, nil),
 			Sole: func() error { return h.onlyOne(c.Admin.Address) },
 		}
 	}

@@ -96,8 +96,10 @@ func addSwitch(a *answer, r *switchover.Report) {
 	}
 	a.list(markBad, writers)
 	a.list(markWarning, r.Warnings)
-	if r.Check != nil {
-		addGates(a, r.Check.Gates)
+	if r.Check != nil { // the warnings say what has really happened to the consumers
+		addGates(a, slices.DeleteFunc(slices.Clone(r.Check.Gates), func(g switchover.Gate) bool {
+			return g.Name == "consumers" && g.Level != switchover.OK && r.Outcome == switchover.Switched
+		}))
 	}
 	a.say("%s", withFullStop(r.Watch))
 }
@@ -106,6 +108,7 @@ func addSwitch(a *answer, r *switchover.Report) {
 func switchStep(name string) string {
 	return cmp.Or(map[string]string{
 		"":             "Switching",
+		"seat":         "Building the running groups on the other cluster",
 		"arm":          "Preparing all instances",
 		"transactions": "Waiting for open transactions to end",
 		"prepare":      "Preparing the partitions' failover",
@@ -116,6 +119,7 @@ func switchStep(name string) string {
 		"groups":       "Carrying the groups' offsets over",
 		"compare":      "Comparing both clusters",
 		"configs":      "Comparing configs and ACLs",
+		"members":      "Following the last changes of the groups",
 		"point":        "Moving the clients",
 		"open":         "The clients have moved; opening the other partitions for writes",
 	}[name], name)

@@ -1,4 +1,4 @@
-// Package groupdelete removes committed offsets of a group that has no members.
+// Package groupdelete removes committed offsets of a group that no client is a member of.
 package groupdelete
 
 import (
@@ -15,9 +15,9 @@ import (
 
 // Offsets removes a group's offsets of some partitions. If whole is set and none remain, it removes the group too.
 //
-// Deleting takes the right Delete on the group. Without it, Offsets commits -1, which takes only Read and which
+// Deleting takes the right Delete on the group, and no member may subscribe to the topic. Otherwise Offsets commits -1, which
 // consumers take for no offset. The group then stays listed until that commit expires.
-func Offsets(ctx context.Context, cl *kgo.Client, group string, partitions kadm.TopicsSet, whole bool) error {
+func Offsets(ctx context.Context, cl *kgo.Client, group string, partitions kadm.TopicsSet, whole bool, commit func(kadm.Offsets) error) error {
 	adm := kadm.NewClient(cl)
 	deleted, err := adm.DeleteOffsets(ctx, group, partitions)
 	if errors.Is(err, kerr.GroupIDNotFound) {
@@ -27,7 +27,7 @@ func Offsets(ctx context.Context, cl *kgo.Client, group string, partitions kadm.
 	if err != nil {
 		var none kadm.Offsets
 		partitions.Each(func(topic string, p int32) { none.AddOffset(topic, p, -1, -1) })
-		if err := adm.CommitAllOffsets(ctx, group, none); err != nil {
+		if err := commit(none); err != nil {
 			return fmt.Errorf("delete the offsets: %w", err)
 		}
 		return nil

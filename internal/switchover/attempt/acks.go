@@ -58,7 +58,7 @@ func (s *leader) acknowledged(ctx context.Context, mirror string, st ledger.Swit
 		case len(silent) == 0:
 			err = nil
 		case st.Step == epoch.SwitchArmed:
-			err = fmt.Errorf("instance %s did not answer: upgrade it if it runs an earlier release, or run %s if it is gone for good", switchover.Some(silent), problem.Hint("forget", silent[0]))
+			err = unanswered(silent)
 		case holdup != "":
 			err = fmt.Errorf("%s; %s", holdup, holdupRemedy)
 		default:
@@ -67,6 +67,10 @@ func (s *leader) acknowledged(ctx context.Context, mirror string, st ledger.Swit
 		return err == nil
 	})
 	return err
+}
+
+func unanswered(silent []string) error {
+	return fmt.Errorf("instance %s did not answer: upgrade it if it runs an earlier release, or run %s if it is gone for good", switchover.Some(silent), problem.Hint("forget", silent[0]))
 }
 
 // Fronts die with their site, so a switch from a lost source goes on without those that don't answer. That gives up W6: one

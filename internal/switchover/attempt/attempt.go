@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/seating"
 )
 
 // longestPause bounds Request.MaxPauseMillis. It also is the limit of a switch from a lost source, whose clients
@@ -33,9 +34,11 @@ type attempt struct {
 	fenced   time.Time // when the fence began
 	deadline time.Time // of the states behind the fence
 	decided  time.Time
-	arrival  *arrival // nil unless the clients come here
-	there    arrived  // what the peer has answered instead
-	along    arrived  // what the escort has found
+	arrival  *arrival      // nil unless the clients come here
+	there    arrived       // what the peer has answered instead
+	along    arrived       // what the escort has found
+	members  arrived       // the warnings about groups that move without their members
+	seats    *seating.Move // nil unless the attempt is planned, and at two sites
 	behind   unfollowed
 	ahead    *producersAhead
 	armed    watched
@@ -223,6 +226,12 @@ func (a *attempt) giveUp(ctx context.Context, cause error) {
 }
 
 func (a *attempt) drive(ctx context.Context) error {
+	if a.s.Paired() && !a.req.SourceLost {
+		defer a.beginSeating(ctx)()
+		if err := a.step("seat", func() error { return a.seat(ctx) }); err != nil {
+			return err
+		}
+	}
 	if err := a.step("arm", func() (err error) {
 		ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
 		defer cancel()
@@ -239,7 +248,8 @@ func (a *attempt) drive(ctx context.Context) error {
 	}
 	limit := a.req.MaxPause()
 	if a.req.SourceLost {
-		limit = longestPause
+		limit, a.members.Warnings = longestPause, a.s.skippingAfterLoss(a.m.Mirror)
+		a.s.clearSeats(ctx)
 	} else if err := a.step("transactions", func() error { return a.awaitTransactions(ctx, limit) }); err != nil {
 		return err
 	} else if err := a.step("prepare", func() error { return a.prepare(ctx) }); err != nil {
@@ -278,7 +288,12 @@ func (a *attempt) behindFence(ctx context.Context) error {
 	both.Go(func() (err error) { a.handover, err = a.handOver(shared, final); return err })
 	both.Go(func() (err error) { got, err = a.arrive(shared, final, touched); return err })
 	both.Go(func() (err error) { a.along, err = a.escort.bringAlong(shared); return err })
+	var look *seating.Look
+	both.Go(func() (err error) { look, err = a.lookAtMembers(shared); return err })
 	err := both.Wait()
+	if err == nil && a.seats != nil {
+		err = a.step("members", func() error { return a.finishSeats(ctx, look, got) })
+	}
 	raise := max(a.st.Raise, got.raise, a.along.raise)
 	if err == nil && a.s.Paired() {
 		raise = max(a.unfollowed(ctx), a.along.raise, a.req.joint.raise)
@@ -316,6 +331,7 @@ func (a *attempt) sumUp(got arrived, done bool) {
 	}
 	if done {
 		a.handover.tell(&got)
+		got.Warnings = append(got.Warnings, a.members.Warnings...)
 	}
 	a.note(func(r *switchover.Report) {
 		r.Writers, r.Data, r.Warnings, r.ZeroLoss, r.ZeroLossText = got.Writers, got.Data, got.Warnings, got.zeroLoss, got.zeroLossText

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
@@ -15,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/seating"
 )
 
 // checkLimit bounds a whole check.
@@ -27,9 +29,11 @@ type plan struct {
 	states sites.States  // both ledgers' states, for a half
 	peer   *peer         // nil if this Lockstep switches alone
 	check  *switchover.Check
+	// forecast is nil unless the running groups were examined.
+	forecast *seating.Forecast
 }
 
-// check says whether a switch would work now. It changes nothing.
+// check says whether a switch would work now. It changes nothing that a client could notice.
 func (s *leader) check(ctx context.Context, r request) (*switchover.Check, error) {
 	around, of := s.SiblingsSeq(r.Mirror), s.Mirrors()[r.Mirror]
 	m, err := s.requested(r)
@@ -41,6 +45,7 @@ func (s *leader) check(ctx context.Context, r request) (*switchover.Check, error
 	}
 	p := s.planFor(ctx, r, m)
 	doubt(p.check)
+	s.noteSkipping(ctx, p)
 	if ctx.Err() == nil && !r.SourceLost && !r.DiscardLocal && r.MaxPause() == switchover.DefaultMaxPause && r.Back == (p.st.Side == epoch.SideDestination) {
 		s.mu.Lock()
 		s.checks[r.Mirror] = checked{*p.check, p.st.Seq + around, of}
@@ -181,7 +186,12 @@ func (s *leader) wayGates(ctx context.Context, r request, p *plan) []switchover.
 	case r.SourceLost:
 		return []switchover.Gate{s.lostGate(ctx, p.m, p.st)}
 	case s.Paired():
-		return append(s.gates(ctx, p.m), s.instancesNow(r.Mirror))
+		var consumers switchover.Gate
+		var beside sync.WaitGroup
+		beside.Go(func() { consumers = s.consumers(ctx, p) })
+		gates := s.gates(ctx, p.m)
+		beside.Wait()
+		return append(gates, consumers, s.instancesNow(r.Mirror))
 	case r.Back && slices.ContainsFunc(s.Partitions(r.Mirror), s.detached):
 		return []switchover.Gate{switchover.Never("way back", "`lockstep detach` has taken topics out of the mirror", "mirror this cluster into the other one as a new move")}
 	case p.peer == nil && r.Back:

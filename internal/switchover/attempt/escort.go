@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/regroup"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/seating"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/wave"
 )
 
@@ -26,8 +27,9 @@ type escort struct {
 	s     *wave.Service
 	m     *switchover.Mirror
 	req   switchover.Request
-	lead  *leader // of the attempt
-	raise int32   // that the clients have on the source
+	lead  *leader       // of the attempt
+	raise int32         // that the clients have on the source
+	seats *seating.Move // may be nil
 }
 
 // announce tells the siblings which groups they must leave alone from the fence on.
@@ -40,7 +42,7 @@ func (a *attempt) announce(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	a.escort = &escort{s: s, m: m, req: a.s.ForwardOf(a.req.Request), lead: a.s, raise: a.st.Raise}
+	a.escort = &escort{s: s, m: m, req: a.s.ForwardOf(a.req.Request), lead: a.s, raise: a.st.Raise, seats: a.seats}
 	if a.req.SourceLost && a.escort.req.Back { // the notes are in the lost cluster's ledger
 		return nil
 	}
@@ -87,7 +89,7 @@ func (a *escort) bringAlong(ctx context.Context) (got arrived, err error) {
 	if len(c.Groups) > 0 {
 		places, err = regroup.Find(ctx, from, to, c.Has, func(topic string) bool { return a.stayingWith(c, topic) != "" })
 	}
-	if err == nil && a.m.Group != nil { // the offsets of a group that is not mirrored may never have been on both clusters
+	if places.Seats = a.seats; err == nil && a.m.Group != nil { // the offsets of a group that is not mirrored may never have been on both clusters
 		err = places.Clear(ctx, from, to, a.m.Group)
 	}
 	for _, of := range places.All() {
@@ -249,7 +251,7 @@ func (a *escort) outrankInputs(ctx context.Context, c *wave.Company, offsets reg
 // carryBack replaces the source's offsets. The groups were closed there, so those are out of date even if they are higher.
 func (a *escort) carryBack(ctx context.Context, c *wave.Company, places regroup.Places) error {
 	// Members that can't be dismissed only matter if they keep an offset from being committed.
-	_, stay := regroup.Dismiss(ctx, a.m.Source, c.Has, func(string) bool { return true })
+	_, stay := regroup.Dismiss(ctx, a.m.Source, func(group string) bool { return c.Has(group) && !a.seats.Has(group) }, func(string) bool { return true })
 	if err := places.CommitBack(ctx, a.m.Destination, a.m.Source, a.s.LogOf); err != nil {
 		return cmp.Or(stay, err)
 	}

@@ -86,6 +86,9 @@ func estimateOf(gates []switchover.Gate, partitions, quiet, stops int, last swit
 	}
 	e.ProducersMillis = producers.Milliseconds()
 	e.ConsumersMillis = (producers + heartbeatWait + millis(m.RebalanceMillis)).Milliseconds()
+	if slices.ContainsFunc(gates, func(g switchover.Gate) bool { return g.Name == consumersGate && g.Level == switchover.OK }) { // nobody joins again
+		e.ConsumersMillis = (producers + retryWait).Milliseconds()
+	}
 	if m.TransactionalIDs > 0 { // they wait for the open transactions, and afterwards look for their coordinator too
 		e.TransactionalMillis = (drain + producers + retryWait).Milliseconds()
 	}
@@ -99,7 +102,7 @@ func workOf(r switchover.Report) (work, drain time.Duration, planned bool) {
 		switch s.Name {
 		case "transactions":
 			drain, planned = millis(s.Millis), true
-		case "arm", "prepare", "catch up", "open":
+		case "seat", "arm", "prepare", "catch up", "open":
 		default:
 			work += millis(s.Millis)
 		}

@@ -22,6 +22,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/seats"
 	"github.com/lockstep-kafka/lockstep/internal/sites"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/front"
@@ -312,3 +313,5 @@ func newService(id string, h *switchover.Half, fronts map[string]switchover.Fron
 	halves := wave.New(h.Pair, wave.Options{Fronts: fronts})
 	return New(halves, front.New(halves, front.Options{Logger: h.Logger}))
 }
+
+func (*instance) Members(epoch.Side) *seats.Roll { return &seats.Roll{} }

@@ -7,6 +7,7 @@
 //     out the topics that nobody has touched. leave.go checks the cluster that they leave.
 //   - compare.go and evidence.go hold all topics of that cluster against their copies, and describe.go tells the result.
 //   - producers.go and transactions.go carry the transactional producers over, and escort.go what the clients read of other mirrors.
+//   - members.go has the members of groups move along, and members_check.go names the groups whose members can't.
 //   - peer.go has the other cluster's ledger follow, over HTTP or in this process. sites.go has what else differs at two sites.
 //   - upkeep.go runs on every instance. It finishes what a dead one has left, and starts the mirror on the side that clients have left.
 package attempt
@@ -85,6 +86,7 @@ func (s *leader) lead(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { s.serveWanted(ctx) })
+	wg.Go(func() { s.keepSeatsTidy(ctx) })
 	inherited, kept := map[string]int64{}, map[string]bool{}
 	for _, mirror := range s.View.Switched() {
 		inherited[mirror] = s.State(mirror).Seq

@@ -26,6 +26,7 @@ func (d *driver) acknowledge(ctx context.Context, h *wave.Service) {
 	d.vouchers.Delete(d.mirror)
 	d.wake()
 	ack := ledger.Member{Front: d.front != nil}
+	var call rollCall
 	for more := ctx.Err() == nil; more; {
 		wait := d.await(ctx, d.news[c])
 		e, st := d.effect.Load(), d.Stored(d.mirror, c)
@@ -47,9 +48,17 @@ func (d *driver) acknowledge(ctx context.Context, h *wave.Service) {
 		if e.touched != nil && e.By == c {
 			with = append(with, e.touched.Note(d.mirror, d.ID))
 		}
+		heard, answered := d.answer(call, c, ack.Seq)
+		if heard != nil {
+			with = append(with, heard)
+		}
 		// Comparing with the ledger also mends a note that a late write has replaced.
-		if st.Step != epoch.SwitchHeld && h.View.Members(d.mirror)[d.ID] != told && store(ctx, h, d.mirror, told, with...) != nil {
-			backoff.Sleep(ctx, switchover.RetryPause)
+		if st.Step != epoch.SwitchHeld && (heard != nil || h.View.Members(d.mirror)[d.ID] != told) {
+			if store(ctx, h, d.mirror, told, with...) == nil {
+				call = answered
+			} else {
+				backoff.Sleep(ctx, switchover.RetryPause)
+			}
 		}
 		if d.Paired() && e.shows(c) && e.Step == epoch.SwitchSettled && time.Since(d.served(c)) > timing.ServedEvery {
 			try, cancel := context.WithTimeout(ctx, time.Second)

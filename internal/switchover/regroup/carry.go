@@ -20,6 +20,21 @@ import (
 type Places struct {
 	committed, starts Offsets
 	gone              map[string]kadm.TopicsSet // by group, the offsets that only the other cluster has
+	// Seats may be set if some of the groups have seats on that cluster.
+	Seats Seats
+}
+
+// Seats commits the offsets of groups whose members are seats.
+type Seats interface {
+	Has(group string) bool
+	Commit(ctx context.Context, group string, offsets kadm.Offsets) error
+}
+
+func (p Places) commit(ctx context.Context, adm *kadm.Client, group string, offsets kadm.Offsets) error {
+	if p.Seats != nil && p.Seats.Has(group) {
+		return p.Seats.Commit(ctx, group, offsets)
+	}
+	return commitOffsets(ctx, adm, group, offsets)
 }
 
 // Find returns the places of the selected groups in the selected topics of from, for a move to another cluster. Along with an
@@ -44,7 +59,7 @@ func Find(ctx context.Context, from, to *kgo.Client, group, topic func(string) b
 // Clear deletes the offsets in to that the selected groups no longer have in from.
 func (p Places) Clear(ctx context.Context, from, to *kgo.Client, group func(string) bool) error {
 	maps.DeleteFunc(p.gone, func(name string, _ kadm.TopicsSet) bool { return !group(name) })
-	return deleteAll(ctx, from, to, p.gone)
+	return deleteAll(ctx, from, to, p.gone, p.commit)
 }
 
 // AnyTopic returns for each of some groups of any kind one of the selected topics in which it has an offset.
@@ -101,17 +116,17 @@ func (p Places) All() Offsets {
 	return all
 }
 
-// Commit puts the groups at their places in the copies that a cluster's brokers hold. The groups must have no members there.
+// Commit puts the groups at their places in the copies that a cluster's brokers hold. The groups must have no members there but seats.
 func (p Places) Commit(ctx context.Context, cl *kgo.Client, logs Logs) error {
 	starts, err := p.starts.translated(ctx, cl, logs, translate.Partition.ToBrokers)
-	return errors.Join(eachGroup(ctx, cl, p.committed, commitOffsets), err, eachGroup(ctx, cl, starts, commitStarts))
+	return errors.Join(eachGroup(ctx, cl, p.committed, p.commit), err, eachGroup(ctx, cl, starts, commitStarts))
 }
 
 // CommitBack is Commit in the other direction, for places that were read at the brokers of from. It lowers those that lie beyond
 // the logs of to.
 func (p Places) CommitBack(ctx context.Context, from, to *kgo.Client, logs Logs) error {
 	starts, err := p.starts.translated(ctx, from, logs, translate.Partition.FromBrokers)
-	return errors.Join(commitAll(ctx, to, p.committed, commitOffsets), err, commitAll(ctx, to, starts, commitStarts))
+	return errors.Join(commitAll(ctx, to, p.committed, p.commit), err, commitAll(ctx, to, starts, commitStarts))
 }
 
 // committer commits the offsets of one group.

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync/atomic"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -25,7 +24,13 @@ const (
 // holds up no other. A member that is still alive joins again.
 func Dismiss(ctx context.Context, cl *kgo.Client, group, topic func(string) bool) (members int, err error) {
 	// A group that rebalances and has never committed may read any topic. To join once more costs it little.
-	groups, err := occupied(ctx, cl, group, func(g Group) bool { return g.hidden && len(g.topics) == 0 || slices.ContainsFunc(g.topics, topic) })
+	groups, err := occupied(ctx, cl, group, func(g Group) bool { return g.MayRead(topic) })
+	members, failed := Remove(ctx, cl, groups)
+	return members, cmp.Or(failed, err)
+}
+
+// Remove is like [Dismiss], for members that were found before.
+func Remove(ctx context.Context, cl *kgo.Client, groups []Group) (members int, _ error) {
 	var removed atomic.Int64
 	var all errgroup.Group
 	all.SetLimit(groupsAtOnce)
@@ -39,7 +44,7 @@ func Dismiss(ctx context.Context, cl *kgo.Client, group, topic func(string) bool
 			return nil
 		})
 	}
-	err = cmp.Or(all.Wait(), err)
+	err := all.Wait()
 	return int(removed.Load()), err
 }
 

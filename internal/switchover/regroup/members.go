@@ -18,6 +18,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 )
 
 // Kind is a group's protocol, as ListGroups names it.
@@ -38,11 +40,27 @@ func kindOf(g kadm.ListedGroup) Kind { return cmp.Or(Kind(strings.ToLower(g.Grou
 type Group struct {
 	Name    string
 	Kind    Kind
-	Members []string // their ids
+	Members []string                         // their ids
+	Classic kmsg.DescribeGroupsResponseGroup // zero for any other kind
 
 	topics []string
+	owned  kadm.TopicsSet
 	hidden bool // its members are consumers, and it doesn't tell their topics because it rebalances
 	err    error
+}
+
+// Consumes reports whether the members read partitions. Connect's workers, for example, don't.
+func (g Group) Consumes() bool { return g.Kind != Classic || g.Classic.ProtocolType == "consumer" }
+
+// MayRead reports whether the group reads a selected topic, or doesn't tell.
+func (g Group) MayRead(topic func(string) bool) bool {
+	return g.hidden && len(g.topics) == 0 || slices.ContainsFunc(g.topics, topic)
+}
+
+// Among reports whether sorted groups have one of some name.
+func Among(groups []Group, name string) bool {
+	_, found := slices.BinarySearchFunc(groups, name, func(g Group, name string) int { return cmp.Compare(g.Name, name) })
+	return found
 }
 
 // Occupied returns the selected groups that have members and read a selected
@@ -52,8 +70,14 @@ func Occupied(ctx context.Context, cl *kgo.Client, group, topic func(string) boo
 }
 
 func occupied(ctx context.Context, cl *kgo.Client, group func(string) bool, counts func(Group) bool) ([]Group, error) {
-	adm := kadm.NewClient(cl)
-	listed, failed := adm.ListGroups(ctx)
+	found, err := Running(ctx, cl, group)
+	err = cmp.Or(err, topicsFromOffsets(ctx, kadm.NewClient(cl), found))
+	return slices.DeleteFunc(found, func(g Group) bool { return !counts(g) }), err
+}
+
+// Running is like [Occupied], whatever the groups read.
+func Running(ctx context.Context, cl *kgo.Client, group func(string) bool) ([]Group, error) {
+	listed, failed := kadm.NewClient(cl).ListGroups(ctx)
 	names := map[Kind][]string{}
 	for name, g := range listed {
 		if g.State != "Empty" && g.State != "Dead" && group(name) {
@@ -71,8 +95,6 @@ func occupied(ctx context.Context, cl *kgo.Client, group func(string) bool, coun
 			}
 		}
 	}
-	failed = cmp.Or(failed, topicsFromOffsets(ctx, adm, found))
-	found = slices.DeleteFunc(found, func(g Group) bool { return !counts(g) })
 	slices.SortFunc(found, func(a, b Group) int { return cmp.Compare(a.Name, b.Name) })
 	if failed != nil {
 		return found, fmt.Errorf("find the groups' members: %w", failed)
@@ -106,73 +128,37 @@ func topicsFromOffsets(ctx context.Context, adm *kadm.Client, groups []Group) (e
 	return err
 }
 
-func describe(ctx context.Context, cl *kgo.Client, kind Kind, names []string) (out []Group, _ error) {
-	adm := kadm.NewClient(cl)
-	switch kind {
-	case Consumer:
-		described, err := adm.DescribeConsumerGroups(ctx, names...)
-		for name, d := range described {
-			members := ids(d.Members, func(m kadm.ConsumerGroupMember) string { return m.MemberID })
-			out = append(out, Group{Name: name, Members: members, topics: append(d.SubscribedTopics(), d.TargetPartitions().Topics()...), err: d.Err})
-		}
-		return out, err
-	case Share:
-		described, err := adm.DescribeShareGroups(ctx, names...)
-		for name, d := range described {
-			members := ids(d.Members, func(m kadm.ShareGroupMember) string { return m.MemberID })
-			out = append(out, Group{Name: name, Members: members, topics: d.SubscribedTopics(), err: d.Err})
-		}
-		return out, err
-	case Streams:
-		for _, name := range names {
-			out = append(out, describeStreams(ctx, cl, name))
-		}
-		return out, nil
-	}
-	described, err := adm.DescribeGroups(ctx, names...)
-	for name, d := range described {
-		members := ids(d.Members, func(m kadm.DescribedGroupMember) string { return m.MemberID })
-		out = append(out, Group{Name: name, Members: members, topics: d.JoinTopics(), hidden: d.ProtocolType == "consumer" && d.State != "Stable", err: d.Err})
-	}
-	return out, err
-}
-
-func describeStreams(ctx context.Context, cl *kgo.Client, name string) Group {
-	req := kmsg.NewPtrStreamsGroupDescribeRequest()
-	req.Groups = []string{name}
-	resp, err := req.RequestWith(ctx, coordinator{cl, name})
-	g := Group{Name: name, err: err}
-	if err != nil {
-		return g
-	}
-	for _, d := range resp.Groups {
-		g.Members = ids(d.Members, func(m kmsg.StreamsGroupDescribeResponseGroupMember) string { return m.MemberID })
-		if g.err = kerr.ErrorForCode(d.ErrorCode); d.Topology != nil {
-			for _, s := range d.Topology.Subtopologies {
-				g.topics = append(g.topics, s.SourceTopics...)
+// LackOffsets reports which groups own a partition of a selected topic without an offset. After an error, it includes those that may.
+func LackOffsets(ctx context.Context, cl *kgo.Client, groups []Group, topic func(string) bool) (lacking map[string]bool, err error) {
+	lacking = map[string]bool{}
+	groups = slices.DeleteFunc(slices.Clone(groups), func(g Group) bool { return len(g.owned) == 0 && !g.hidden })
+	for some := range slices.Chunk(groups, groupsAFetch) {
+		fetched := kadm.NewClient(cl).FetchManyOffsets(ctx, ids(some, func(g Group) string { return g.Name })...)
+		for _, g := range some {
+			r := fetched[g.Name]
+			r.Fetched.KeepFunc(func(o kadm.OffsetResponse) bool { return o.Err == nil && o.At >= 0 })
+			owned, failed := g.owned, ofGroup(g.Name, r.Err)
+			if g.hidden && failed == nil { // it is taken to own all of the topics for which it has committed
+				owned, failed = allPartitions(ctx, cl, r.CommittedPartitions().Topics())
 			}
+			err, lacking[g.Name] = cmp.Or(err, failed), len(owned) == 0
+			owned.Each(func(t string, p int32) {
+				if _, has := r.Fetched.Lookup(t, p); !has && topic(t) {
+					lacking[g.Name] = true
+				}
+			})
 		}
 	}
-	return g
+	return lacking, err
 }
 
-func ids[M any](members []M, id func(M) string) (out []string) {
-	for _, m := range members {
-		out = append(out, id(m))
+func allPartitions(ctx context.Context, cl *kgo.Client, topics []string) (kadm.TopicsSet, error) {
+	if len(topics) == 0 {
+		return nil, nil
 	}
-	return out
-}
-
-// coordinator routes the requests of streams groups, which kgo can't route.
-type coordinator struct {
-	cl    *kgo.Client
-	group string
-}
-
-func (c coordinator) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
-	found := kadm.NewClient(c.cl).FindGroupCoordinators(ctx, c.group)[c.group]
-	if found.Err != nil {
-		return nil, found.Err
+	p, err := ask.Topics(ctx, cl, topics...)
+	if err != nil {
+		return nil, err
 	}
-	return c.cl.Broker(int(found.NodeID)).RetriableRequest(ctx, req)
+	return p.Topics.TopicsSet(), nil
 }

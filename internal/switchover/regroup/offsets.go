@@ -73,7 +73,7 @@ func CarryBack(ctx context.Context, w Way) (Offsets, error) {
 	}
 	gone := w.plan(ours, theirs)
 	err = commitAll(ctx, w.To, ours, commitOffsets)
-	err = errors.Join(err, deleteAll(ctx, w.From, w.To, gone))
+	err = errors.Join(err, deleteAll(ctx, w.From, w.To, gone, commitOffsets))
 	starts, failed := carrySharesBack(ctx, w)
 	maps.Copy(ours, starts)
 	return ours, errors.Join(err, failed)
@@ -153,7 +153,7 @@ func eachGroup(ctx context.Context, cl *kgo.Client, groups Offsets, commit commi
 
 // deleteAll deletes offsets in to that from does not list. It makes sure that from has their topics, because a cluster
 // also lists no offsets of a topic that was deleted or that the user may not describe.
-func deleteAll(ctx context.Context, from, to *kgo.Client, gone map[string]kadm.TopicsSet) error {
+func deleteAll(ctx context.Context, from, to *kgo.Client, gone map[string]kadm.TopicsSet, commit committer) error {
 	adm := kadm.NewClient(from)
 	var all errgroup.Group
 	all.SetLimit(groupsAtOnce)
@@ -170,7 +170,9 @@ func deleteAll(ctx context.Context, from, to *kgo.Client, gone map[string]kadm.T
 			if maps.DeleteFunc(partitions, func(t string, _ map[int32]struct{}) bool { return !slices.Contains(topics, t) }); len(partitions) == 0 {
 				return nil
 			}
-			return ofGroup(name, groupdelete.Offsets(ctx, to, name, partitions, len(left) == 0))
+			return ofGroup(name, groupdelete.Offsets(ctx, to, name, partitions, len(left) == 0, func(none kadm.Offsets) error {
+				return commit(ctx, kadm.NewClient(to), name, none)
+			}))
 		})
 	}
 	return all.Wait()

@@ -50,6 +50,21 @@ func (s *Service) NoteAlong(ctx context.Context, mirror string, keep bool, liste
 	return c, s.StoreAlong(ctx, mirror, c.Along)
 }
 
+// Moves returns a function that reports whether a group moves with a mirror's clients, by what the fronts have noted so far.
+func (s *Service) Moves(mirror string) func(group string) bool {
+	if len(s.Siblings(mirror)) == 0 {
+		return func(string) bool { return true }
+	}
+	e := s.estate(s.families(), mirror, s.seen().Uses)
+	used, noted := Company{Along: wavenote.Along{Groups: e.Groups(mirror)}}, Company{}
+	if waves.Leaving(s.Where(mirror)) {
+		noted.Along = *s.Along(mirror)
+	}
+	return func(group string) bool {
+		return used.Has(group) || noted.Has(group) || e.Named != nil && e.Named(group) == mirror
+	}
+}
+
 // StoreAlong stores a company, unless the ledger has it.
 func (s *Service) StoreAlong(ctx context.Context, mirror string, along wavenote.Along) error {
 	if reflect.DeepEqual(along, *s.Along(mirror)) {

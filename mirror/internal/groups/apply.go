@@ -2,6 +2,7 @@ package groups
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -63,7 +64,7 @@ func (s *Sync) applyTo(ctx context.Context, names []string, x pass) {
 	var g errgroup.Group
 	g.SetLimit(groupCommits)
 	for _, j := range s.staying(jobs) {
-		g.Go(func() error { s.commit(ctx, j); s.remove(ctx, j); return nil })
+		g.Go(func() error { s.commit(ctx, j, x); s.remove(ctx, j, x); return nil })
 	}
 	_ = g.Wait()
 }
@@ -233,7 +234,7 @@ func (s *Sync) mayWrite(p *Part) bool {
 }
 
 // commit writes a job's offsets of the partitions that this instance still owns.
-func (s *Sync) commit(ctx context.Context, j job) {
+func (s *Sync) commit(ctx context.Context, j job, x pass) {
 	var list []groupCommit
 	var places []int
 	for i, c := range j.list {
@@ -247,7 +248,7 @@ func (s *Sync) commit(ctx context.Context, j job) {
 	// A commit that was given up could land after the next one, so a stop waits for it.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askLimit)
 	defer cancel()
-	errs := s.send(ctx, j.g, list)
+	errs := s.send(ctx, j.g, list, x)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.now()
@@ -263,7 +264,7 @@ func (s *Sync) commit(ctx context.Context, j job) {
 		}
 		r := commitReason(err)
 		e.mark(r, now)
-		if r != Active {
+		if r != Active && !errors.Is(err, errSeating) {
 			failed = err
 		}
 	}

@@ -18,6 +18,7 @@
 // says which of them are copies (copies.go).
 //
 // Groups that have moved with another mirror of the source are left alone (left.go).
+// Members that a switch has put here don't count as clients (seats.go).
 // Each wave has a Sync, and common.go has what those share.
 //
 // Where zero_loss protects transactions, their offsets follow its journal (outcomes.go).

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
+	"github.com/lockstep-kafka/lockstep/internal/seats"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/together"
 )
 
@@ -298,11 +299,10 @@ type groupCommit struct {
 	meta *string
 }
 
-// commit commits offsets without a member id, which brokers allow only for a group
-// without members. It returns one error or nil for each offset.
-func (c *cluster) commit(ctx context.Context, group string, list []groupCommit) []error {
+// commit commits offsets in a member's name. It returns one error or nil for each offset.
+func (c *cluster) commit(ctx context.Context, group string, as seats.Name, list []groupCommit) []error {
 	req := kmsg.NewPtrOffsetCommitRequest()
-	req.Group, req.Generation = group, -1
+	req.Group, req.MemberID, req.Generation = group, as.ID, as.Generation
 	topics := map[string]int{}
 	for i := range list {
 		x := &list[i]

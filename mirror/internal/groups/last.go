@@ -123,6 +123,9 @@ func (s *Sync) finish(ctx context.Context) {
 		backoff.Sleep(ctx, time.Duration(try)*fencedPace)
 		asked = s.syncNow(ctx, parts, last, true)
 	}
+	for s.fenced() && ctx.Err() == nil && s.tellDoubts(ctx) != nil {
+		backoff.Sleep(ctx, fencedPace)
+	}
 	for _, x := range all {
 		if !asked || !last.fenced {
 			x.quiet = nil

@@ -62,5 +62,5 @@ func (s *Sync) Settle(ctx context.Context) error {
 		return err
 	}
 	s.writing.End()
-	return nil
+	return s.tellDoubts(ctx)
 }

@@ -78,6 +78,9 @@ func (s *Sync) listOn(ctx context.Context, c *cluster, limit time.Duration, sinc
 	defer cancel()
 	return recent(ctx, s, &c.groups, since, func() (listed, error) {
 		groups, missing, err := c.list(ctx, limit)
+		if c == s.dst {
+			s.withoutSeats(groups)
+		}
 		return listed{listing{groups, s.now(), missing == nil}, missing}, err
 	})
 }

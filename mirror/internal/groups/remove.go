@@ -1,6 +1,7 @@
 package groups
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -8,12 +9,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/groupdelete"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
 var errSourceAway = errors.New("the source does not confirm that the offset is gone")
 
 // remove deletes the offsets of a job that the source no longer has.
-func (s *Sync) remove(ctx context.Context, j job) {
+func (s *Sync) remove(ctx context.Context, j job, x pass) {
 	var parts []*Part
 	for _, i := range j.gone {
 		if p := j.g.entries[i].part; s.mayWrite(p) {
@@ -38,7 +40,13 @@ func (s *Sync) remove(ctx context.Context, j job) {
 		if whole := w == nil || w.offsets == 0; j.g.share {
 			err = groupdelete.ShareOffsets(ctx, s.dst.cl, j.g.name, doomed.Topics(), whole)
 		} else {
-			err = groupdelete.Offsets(ctx, s.dst.cl, j.g.name, doomed, whole)
+			err = groupdelete.Offsets(ctx, s.dst.cl, j.g.name, doomed, whole, func(none kadm.Offsets) error {
+				var list []groupCommit
+				none.Each(func(o kadm.Offset) {
+					list = append(list, groupCommit{Key: partkey.Of(o.Topic, o.Partition), Offset: noOffset})
+				})
+				return cmp.Or(s.commitAsAnybody(ctx, j.g.name, list, x)...)
+			})
 		}
 		why = commitReason(err)
 	}

@@ -154,9 +154,9 @@ func (s *Sync) placed(name string, p *Part) int64 {
 }
 
 // send commits a group's offsets on the destination.
-func (s *Sync) send(ctx context.Context, g *group, list []groupCommit) []error {
+func (s *Sync) send(ctx context.Context, g *group, list []groupCommit, x pass) []error {
 	if !g.share {
-		return s.dst.commit(ctx, g.name, list)
+		return s.commitAsAnybody(ctx, g.name, list, x)
 	}
 	moved := make([]groupCommit, len(list))
 	for i, c := range list {

@@ -12,11 +12,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 )
 
-// Options connect a Sync to its mirror. All but Changed, Due, Fenced, FencedReach, Gone, Left, Versions, SourceNotes and MirroredBack are
+// Options connect a Sync to its mirror. All but Changed, Due, Fenced, FencedReach, Gone, Left, Seats, Versions, SourceNotes and MirroredBack are
 // required. The Sync holds no lock while it calls Look, Changed, Reach, Mine, PassStart, SourceID and Warn.
 type Options struct {
 	Mirror   string
@@ -48,6 +49,7 @@ type Options struct {
 	// SourceID returns the mirrored cluster's id, or "" while it is unknown.
 	SourceID func() string
 	Notes    ledger.Notes
+	Seats    seatnote.Book
 	PutNotes func(context.Context, ...*ledger.Note) error
 	// SourceNotes returns the notes in the source's own ledger, or nil if it is no Lockstep.
 	SourceNotes func(context.Context) (ledger.Notes, error)
@@ -116,6 +118,7 @@ type Sync struct {
 	// Others change these too, under mu.
 	hints   map[string]hint
 	waiting []*lastSync
+	doubts  []seatnote.Attempt // see tellDoubts
 	cancel  context.CancelFunc // of the running cycle
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/internal/seats"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -43,6 +44,12 @@ type Stops interface {
 	StoppedWithin(d time.Duration) bool
 }
 
+// Members knows some of the members of this cluster's classic groups.
+type Members interface {
+	// Issued tells whether a member has its id from this cluster.
+	Issued(group, member string) bool
+}
+
 // Concerns tells whether [Errors] needs to see the requests of an API now.
 func Concerns(s Stops, key, version int16) bool {
 	switch key {
@@ -63,8 +70,8 @@ func Concerns(s Stops, key, version int16) bool {
 }
 
 // Errors returns what changes the error codes in the answer to a request. It reads
-// only the first fields of the request's body.
-func Errors(s Stops, hdr protocol.RequestHeader, body []byte) Edit {
+// only the first fields of the request's body. members may be nil.
+func Errors(s Stops, members Members, hdr protocol.RequestHeader, body []byte) Edit {
 	if !Concerns(s, hdr.Key, hdr.Version) {
 		return nil
 	}
@@ -86,6 +93,9 @@ func Errors(s Stops, hdr protocol.RequestHeader, body []byte) Edit {
 	switch hdr.Key {
 	case protocol.KeyProduce, protocol.KeyAddPartitionsToTxn, protocol.KeyAddOffsetsToTxn, protocol.KeyTxnOffsetCommit:
 		return TransactionErrors(hdr)
+	}
+	if q := seats.Read(hdr.Key, hdr.Version, body); q != nil && members != nil && members.Issued(q.Group, q.Client.ID) {
+		return nil // if such a member is fenced, it has a successor
 	}
 	return groupErrors(s, hdr, &r)
 }

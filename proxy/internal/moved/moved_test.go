@@ -74,7 +74,7 @@ func TestW4W5Errors(t *testing.T) {
 		r := c.q.ResponseKind()
 		codeOf(r).SetInt(int64(c.broker.Code))
 		hdr := protocol.RequestHeader{Key: c.q.Key(), Version: c.q.GetVersion(), ClientID: []byte(c.client)}
-		apply(t, Errors(stoppedAgo(c.ago), hdr, c.q.AppendTo(nil)), r)
+		apply(t, Errors(stoppedAgo(c.ago), nil, hdr, c.q.AppendTo(nil)), r)
 		require.EqualValues(t, c.want.Code, codeOf(r).Int(), "case %d, %T", i, c.q)
 	}
 }
@@ -91,7 +91,7 @@ func apply(t *testing.T, e Edit, r kmsg.Response) {
 func TestOrdinaryProduceCostsNothing(t *testing.T) {
 	body := (&kmsg.ProduceRequest{Version: 13}).AppendTo(nil)
 	var e Edit
-	require.Zero(t, testing.AllocsPerRun(100, func() { e = Errors(stoppedAgo(0), protocol.RequestHeader{Version: 13}, body) }))
+	require.Zero(t, testing.AllocsPerRun(100, func() { e = Errors(stoppedAgo(0), nil, protocol.RequestHeader{Version: 13}, body) }))
 	require.Nil(t, e)
 }
 
@@ -129,7 +129,7 @@ func FuzzRequests(f *testing.F) {
 	f.Add(protocol.KeyJoinGroup, int16(9), []byte{0xff, 0xff, 0xff, 0xff, 0x0f})
 	f.Add(protocol.KeyConsumerGroupHeartbeat, int16(0), (&kmsg.ConsumerGroupHeartbeatRequest{}).AppendTo(nil))
 	f.Fuzz(func(t *testing.T, key, version int16, body []byte) {
-		e := TopicIDs(oneTopic{}, key, version, body).Then(Errors(stoppedAgo(0), protocol.RequestHeader{Key: key, Version: version}, body))
+		e := TopicIDs(oneTopic{}, key, version, body).Then(Errors(stoppedAgo(0), nil, protocol.RequestHeader{Key: key, Version: version}, body))
 		if e != nil {
 			_, err := e(nil)
 			require.Error(t, err)

@@ -30,17 +30,18 @@ type Handler interface {
 // partition's current epoch in answers, and lowers it in requests. The epochs of records stay as they are. To a client,
 // that looks like a series of elections during which nothing was written.
 type Return struct {
-	order producers.Order
-	raise int32
-	ends  returnnote.Ends
-	at    time.Time // when the clients came back; zero if that was before this process began
+	order   producers.Order
+	raise   int32
+	members moved.Members
+	ends    returnnote.Ends
+	at      time.Time // when the clients came back; zero if that was before this process began
 }
 
 var _ Handler = (*Return)(nil)
 
 // NewReturn returns the handler for one stay on the source. now says that the clients are just coming back.
-func NewReturn(raise int32, now bool) *Return {
-	r := &Return{raise: raise}
+func NewReturn(raise int32, now bool, members moved.Members) *Return {
+	r := &Return{raise: raise, members: members}
 	if now {
 		r.at = time.Now()
 	}
@@ -82,7 +83,7 @@ func (r *Return) Outgoing(hdr protocol.RequestHeader, asked bool, body ...[]byte
 			return func(answer []byte) ([]byte, error) { return r.raiseFetch(version, answer) }
 		}
 	}
-	return moved.Errors(r, hdr, body[0])
+	return moved.Errors(r, r.members, hdr, body[0])
 }
 
 // lower turns a request's epochs into the source's. A current epoch from before the return becomes 0, which the broker

@@ -14,6 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/moved"
 )
 
 // Handlers answers clients' requests about mirror topics. One value serves all connections, on several event loops at
@@ -28,6 +29,7 @@ type Handlers struct {
 	notes            ledger.Notes                     // the same view; nil if it has no notes
 	decider          atomic.Pointer[zeroloss.Decider] // see UseDecider
 	putTrim          PutTrim
+	members          moved.Members
 	refusals         refusalLog
 	detach           detachView
 	translator       Translator
@@ -68,14 +70,15 @@ type Options struct {
 	Workers          int   // goroutines for decompression, default 2
 	FetchUpstreamMax int32 // bytes, default 8 MiB
 	Counters         Counters
-	Translator       Translator // if it is nil, share groups' offsets and those below a level can't be translated
-	PutTrim          PutTrim    // if it is nil, DeleteRecords in a hole moves the start to the next record
+	Translator       Translator    // if it is nil, share groups' offsets and those below a level can't be translated
+	PutTrim          PutTrim       // if it is nil, DeleteRecords in a hole moves the start to the next record
+	Members          moved.Members // if it is nil, any member may have come from the source
 }
 
 // New returns handlers that answer from o.View.
 func New(o Options) *Handlers {
 	h := &Handlers{
-		view: o.View, log: o.Logger, count: o.Counters, putTrim: o.PutTrim,
+		view: o.View, log: o.Logger, count: o.Counters, putTrim: o.PutTrim, members: o.Members,
 		fetchUpstreamMax: o.FetchUpstreamMax, now: time.Now, translator: o.Translator,
 	}
 	h.moves, _ = o.View.(movesView)

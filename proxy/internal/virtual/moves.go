@@ -29,7 +29,7 @@ func (h *Handlers) Outgoing(hdr protocol.RequestHeader, asked bool, body ...[]by
 	if h.moves == nil || len(body) == 0 {
 		return nil
 	}
-	edit := moved.Errors(h.moves, hdr, body[0])
+	edit := moved.Errors(h.moves, h.members, hdr, body[0])
 	switch {
 	case !asked && (hdr.Key == protocol.KeyProduce || hdr.Key == protocol.KeyFetch):
 		return edit // these are passed on only if they name no mirror topic

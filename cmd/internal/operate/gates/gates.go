@@ -24,6 +24,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/plain"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
@@ -40,7 +41,7 @@ type Ledger interface {
 	TopicIDs(topic string) ledger.TopicIDs
 }
 
-// Options holds what the gates look at. All fields but Orphan and Unfenced are required.
+// Options holds what the gates look at. All fields but Orphan, Unfenced, Paired and Seats are required.
 type Options struct {
 	switchover.Clusters
 	Config    *config.Mirror
@@ -51,6 +52,9 @@ type Options struct {
 	Orphan func(topic string) *fate.Fate
 	// Unfenced says that the clients have left the destination without a fence, so its topics may need an operator's failback.
 	Unfenced bool
+	// Paired says that the installation is at two sites, where members move to the destination's Seats.
+	Paired bool
+	Seats  seatnote.Book
 	// ACLs compares the mirror's ACLs on both clusters.
 	ACLs func(ctx context.Context, mirror string) (*control.ACLs, error)
 	// Topics are those that this instance knows not to be mirrored.

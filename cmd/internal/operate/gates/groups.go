@@ -24,17 +24,12 @@ const groupsCompared = 1000
 // occupied returns the groups whose members read the mirror's topics in a cluster, whether selected or not.
 func (s *survey) occupied(ctx context.Context, c *cluster) ([]regroup.Group, error) {
 	return c.occupied.Get(ctx, func() ([]regroup.Group, error) {
-		return regroup.Occupied(ctx, c.cl, func(name string) bool { return name != mirror.Group }, s.Topic)
+		return regroup.Occupied(ctx, c.cl, func(name string) bool { return name != mirror.Group && (c == s.src || !s.Seats.Vacant(name)) }, s.Topic)
 	})
 }
 
 func (s *survey) carries(group string) bool {
 	return s.Group != nil && group != mirror.Group && s.Group(group)
-}
-
-func among(groups []regroup.Group, name string) bool {
-	_, found := slices.BinarySearchFunc(groups, name, func(g regroup.Group, name string) int { return cmp.Compare(g.Name, name) })
-	return found
 }
 
 func namesOf(groups []regroup.Group, keep func(regroup.Group) bool) (names []string) {
@@ -131,7 +126,7 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 		if _, read := copies[k]; !read {
 			copies[k] = groupreport.ReadCopies(s.Ledger, o.Topic, o.Partition)
 		}
-		return copies[k].Has(name) && !among(moved, name)
+		return copies[k].Has(name) && !regroup.Among(moved, name)
 	}
 	sharesHere, sharesThere := s.shareStarts(ctx, f, shares, copied)
 	maps.Copy(here, sharesHere)
@@ -157,7 +152,7 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 			early.add(name, missed)
 		}
 		switch {
-		case skipped > 0 && among(moved, name) && !among(reading, name):
+		case skipped > 0 && regroup.Among(moved, name) && !regroup.Among(reading, name):
 			ahead.add(name, skipped)
 		case skipped > 0:
 			skipping.add(name, skipped)
@@ -168,7 +163,7 @@ func (s *survey) compareOffsets(ctx context.Context, f *findings, group func(str
 	f.well = "the offsets of " + plural.Of(len(there), "group") + " are on the destination"
 	if skipping.records > 0 {
 		first := ""
-		if slices.ContainsFunc(skipping.groups, func(name string) bool { return among(moved, name) }) { // the brokers refuse a rewind until then
+		if slices.ContainsFunc(skipping.groups, func(name string) bool { return regroup.Among(moved, name) }) { // the brokers refuse a rewind until then
 			first = "end its members on the destination, and then "
 		}
 		f.no(skipping.String()+", since a client has committed further on the destination",
@@ -207,10 +202,10 @@ func (s *survey) members(ctx context.Context, f *findings) {
 		f.unknown("which groups have members", err, askCheck)
 	}
 	f.well = "no group has members on both clusters"
-	if both := namesOf(here, func(g regroup.Group) bool { return s.carries(g.Name) && among(there, g.Name) }); len(both) > 0 {
+	if both := namesOf(here, func(g regroup.Group) bool { return s.carries(g.Name) && regroup.Among(there, g.Name) }); len(both) > 0 {
 		f.no("both clusters have members of "+some("group", both)+", so the last offsets can't be written", "end the destination's members; killed ones stay until their session timeout")
 	}
-	if only := namesOf(here, func(g regroup.Group) bool { return s.carries(g.Name) && !among(there, g.Name) }); len(only) > 0 {
+	if only := namesOf(here, func(g regroup.Group) bool { return s.carries(g.Name) && !regroup.Among(there, g.Name) }); len(only) > 0 {
 		f.warn("the destination already has members of "+some("group", only)+", whose offsets don't follow the source", "list groups that have moved for good in groups.exclude")
 	}
 	s.protocols(ctx, f, there)

@@ -13,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/clientnote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/latenote"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
@@ -134,6 +135,9 @@ func (m *Monitor) count(f *verdict.Facts, l *look, mirrors Mirrors) {
 	for _, name := range slices.Sorted(maps.Keys(by)) {
 		if m.fills[name] == nil {
 			m.fills[name] = &verdict.FillWatch{}
+		}
+		if groups, _ := seatnote.SkippingNote.Shared(view, name); groups != nil && !view.Clients(name).Here { // the next check replaces an unreadable one
+			by[name].CountUncommitted(*groups)
 		}
 		m.fills[name].Time(by[name], l.now)
 		if f.Mirrors = append(f.Mirrors, by[name]); by[name].Empty() && f.LedgerFresh {

@@ -172,7 +172,9 @@ func (s *groupSite) withoutDelete() {
 		_, err := s.there.DeleteOffsets(s.ctx, group, kadm.TopicsSet{topic: {1: {}}})
 		return errors.Is(err, kerr.GroupAuthorizationFailed)
 	})
-	require.NoError(s.t, groupdelete.Offsets(s.ctx, s.writer, group, kadm.TopicsSet{topic: {0: {}}}, true))
+	require.NoError(s.t, groupdelete.Offsets(s.ctx, s.writer, group, kadm.TopicsSet{topic: {0: {}}}, true, func(none kadm.Offsets) error {
+		return s.there.CommitAllOffsets(s.ctx, group, none)
+	}))
 	at, _ := committedOffset(s.ctx, s.t, s.setup.Source.Bootstrap(), group, topic)
 	require.EqualValues(s.t, -1, at)
 }

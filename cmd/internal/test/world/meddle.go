@@ -72,6 +72,7 @@ type Meddling struct {
 	Moment   string
 	Act      string
 	Topic    string // with two partitions, unless the act creates it
+	Do       func() // runs before the act, unless it is nil
 	// From then on, that cluster closes the connection at each Question of a kind, For a while.
 	Question string
 	For      time.Duration
@@ -123,6 +124,9 @@ func (w *World) Meddle(m Meddling) (end func() Meddled) {
 			case act:
 				c.SleepControl(func() {
 					defer acting.Done()
+					if m.Do != nil {
+						m.Do()
+					}
 					record, err := m.act(w.Context(), cl)
 					mu.Lock()
 					defer mu.Unlock()

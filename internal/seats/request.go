@@ -1,0 +1,241 @@
+package seats
+
+import (
+	"encoding/binary"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kbin"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
+
+// NamesMember reports whether the requests of an API name a member of a classic group.
+func NamesMember(key, version int16) bool {
+	switch kmsg.Key(key) {
+	case kmsg.OffsetCommit:
+		return version >= 1
+	case kmsg.TxnOffsetCommit:
+		return version >= 3
+	}
+	return KeepsMember(key) || kmsg.Key(key) == kmsg.LeaveGroup
+}
+
+// KeepsMember reports whether the answers of an API tell a member that it is in its group.
+func KeepsMember(key int16) bool {
+	return key == protocol.KeyHeartbeat || key == protocol.KeyJoinGroup || key == protocol.KeySyncGroup
+}
+
+const (
+	// mostProtocols bounds those that are noted for a member. Clients list up to three.
+	mostProtocols = 16
+	// mostDecoded bounds a request that is decoded as a whole, because it grows by that.
+	mostDecoded = 1 << 20
+)
+
+// Request is a member's request.
+type Request struct {
+	Group  string
+	Client Name // as the client has sent it
+
+	key, version int16
+	flexible     bool
+	from, to     int // where Client stands in the body
+	terms        Terms
+	static       bool
+	seat         Name              // as the coordinator gets it
+	rejoin       bool              // the client must not get its seat's assignment
+	leaving      map[string]string // the clients' ids, by their seats'
+}
+
+type reader struct {
+	kbin.Reader
+	flexible bool
+}
+
+// text returns "" for null.
+func (r *reader) text() string {
+	if r.flexible {
+		return string(r.CompactNullableBytes())
+	}
+	return string(r.Span(max(int(r.Int16()), 0)))
+}
+
+// Read reads the first fields of a request's body. It returns nil if the request names no member, or can't be read.
+func Read(key, version int16, body []byte) *Request {
+	if !NamesMember(key, version) {
+		return nil
+	}
+	api, _ := protocol.LookupAPI(key)
+	q := &Request{key: key, version: version, flexible: api.Flexible(version)}
+	r := &reader{kbin.Reader{Src: body}, q.flexible}
+	switch q.Group = r.text(); kmsg.Key(key) {
+	case kmsg.TxnOffsetCommit: // that was the transactional id
+		q.Group = r.text()
+		r.Span(8 + 2) // the producer's id and epoch
+	case kmsg.JoinGroup:
+		q.terms.SessionMillis = r.Int32()
+		if q.terms.RebalanceMillis = q.terms.SessionMillis; version >= 1 {
+			q.terms.RebalanceMillis = r.Int32()
+		}
+	}
+	if q.from = len(body) - len(r.Src); q.hasGeneration() {
+		q.Client.Generation = r.Int32()
+	}
+	if !q.listsMembers() {
+		q.Client.ID = r.text()
+	}
+	if q.to, q.seat = len(body)-len(r.Src), q.Client; key == protocol.KeyJoinGroup {
+		q.readProtocols(r)
+	}
+	if !r.Ok() {
+		return nil
+	}
+	return q
+}
+
+func (q *Request) hasGeneration() bool {
+	return q.key != protocol.KeyJoinGroup && kmsg.Key(q.key) != kmsg.LeaveGroup
+}
+
+func (q *Request) listsMembers() bool { return kmsg.Key(q.key) == kmsg.LeaveGroup && q.version >= 3 }
+
+func (q *Request) readProtocols(r *reader) {
+	q.static = q.version >= 5 && r.text() != ""
+	r.text() // their type
+	count, skip := r.ArrayLen, func() { r.Bytes() }
+	if q.flexible {
+		count, skip = r.CompactArrayLen, func() {
+			r.CompactBytes()
+			for tags := r.Uvarint(); tags > 0 && r.Ok(); tags-- {
+				r.Uvarint()
+				r.Span(int(r.Uvarint()))
+			}
+		}
+	}
+	for range min(count(), mostProtocols) {
+		q.terms.Protocols = append(q.terms.Protocols, r.text())
+		skip()
+	}
+}
+
+// Translate returns the body that the coordinator gets, or nil if that is the client's. c may be nil.
+func (q *Request) Translate(c *Chart, body []byte) []byte {
+	if c == nil {
+		return nil
+	}
+	if q.listsMembers() {
+		return q.translateLeaving(c, body)
+	}
+	if q.seat, q.rejoin = c.translate(q.Client); q.seat == q.Client {
+		return q.findLeader(c, body)
+	}
+	out := slices.Clone(body[:q.from])
+	if q.hasGeneration() {
+		out = kbin.AppendInt32(out, q.seat.Generation)
+	}
+	if q.flexible {
+		out = kbin.AppendCompactString(out, q.seat.ID)
+	} else {
+		out = kbin.AppendString(out, q.seat.ID)
+	}
+	return append(out, body[q.to:]...)
+}
+
+func (q *Request) translateLeaving(c *Chart, body []byte) []byte {
+	leave := kmsg.NewPtrLeaveGroupRequest()
+	if len(body) > mostDecoded || protocol.DecodeBody(q.version, body, leave) != nil {
+		return nil
+	}
+	seatOf := map[string]string{}
+	for _, s := range c.Seats {
+		for _, name := range s.Names {
+			seatOf[name.ID] = s.ID
+		}
+	}
+	q.leaving = map[string]string{}
+	for i, m := range leave.Members {
+		if seat, ok := seatOf[m.MemberID]; ok {
+			leave.Members[i].MemberID, q.leaving[seat] = seat, m.MemberID
+		}
+	}
+	return leave.AppendTo(nil)
+}
+
+// findLeader has a leaderless group rebalance when a static member restarts. That may have been the only client which watched for
+// new partitions, and its successor would be told that it follows. So it joins with a made-up protocol, and is asked to join again.
+func (q *Request) findLeader(c *Chart, body []byte) []byte {
+	q.rejoin = c.Leaderless && q.Client.Generation == c.Generation
+	join := kmsg.NewPtrJoinGroupRequest()
+	if !c.Leaderless || !q.static || q.Client.ID != "" || len(body) > mostDecoded || protocol.DecodeBody(q.version, body, join) != nil || len(join.Protocols) == 0 {
+		return nil
+	}
+	join.Protocols = append(join.Protocols, kmsg.JoinGroupRequestProtocol{Name: marker + *join.InstanceID})
+	return join.AppendTo(nil)
+}
+
+// NeedsAnswer reports whether [Request.Answer] must be called.
+func (q *Request) NeedsAnswer() bool { return KeepsMember(q.key) || len(q.leaving) > 0 }
+
+// Answer returns the body that the client gets, which may be the coordinator's own after a change in place. The sighting is nil
+// unless the coordinator has accepted the member.
+//
+// left says that the clients may have left that cluster. Lockstep then removes their members there, which must not evict a client
+// whose front has yet to read the decision.
+func (q *Request) Answer(body []byte, left bool) ([]byte, *Sighting) {
+	if len(q.leaving) > 0 {
+		return q.answerLeaving(body), nil
+	}
+	r := &reader{kbin.Reader{Src: body}, q.flexible}
+	if q.version >= 2 || q.version == 1 && q.key != protocol.KeyJoinGroup {
+		r.Int32() // the throttle time
+	}
+	codeAt := r.Src
+	switch code := r.Int16(); {
+	case !r.Ok():
+	case left && (code == kerr.UnknownMemberID.Code || code == kerr.IllegalGeneration.Code || code == kerr.FencedInstanceID.Code):
+		binary.BigEndian.PutUint16(codeAt, uint16(kerr.NotCoordinator.Code))
+	case code == 0 && q.key == protocol.KeyJoinGroup:
+		return body, q.joined(r)
+	case code == 0 && q.key == protocol.KeySyncGroup && q.rejoin:
+		return (&kmsg.SyncGroupResponse{Version: q.version, ErrorCode: kerr.RebalanceInProgress.Code}).AppendTo(nil), nil
+	case code == 0, code == kerr.RebalanceInProgress.Code && q.key == protocol.KeyHeartbeat:
+		s := &Sighting{Group: q.Group, Name: q.seat}
+		if q.seat.ID != q.Client.ID {
+			s.As = q.Client.ID
+		}
+		if s.Generation != fenced { // a coordinator that is loading accepts any heartbeat
+			return body, s
+		}
+	}
+	return body, nil
+}
+
+func (q *Request) joined(r *reader) *Sighting {
+	s := &Sighting{Group: q.Group, Terms: q.terms}
+	if s.Generation = r.Int32(); q.version >= 7 {
+		r.text() // the protocol's type
+	}
+	r.text() // its name
+	if s.Leader = r.text(); q.version >= 9 {
+		r.Bool() // whether to skip the assignment
+	}
+	if s.ID = r.text(); !r.Ok() {
+		return nil
+	}
+	return s
+}
+
+func (q *Request) answerLeaving(body []byte) []byte {
+	a := kmsg.NewPtrLeaveGroupResponse()
+	if protocol.DecodeBody(q.version, body, a) != nil {
+		return body
+	}
+	for i, m := range a.Members {
+		if id, ok := q.leaving[m.MemberID]; ok {
+			a.Members[i].MemberID = id
+		}
+	}
+	return a.AppendTo(nil)
+}

@@ -1,0 +1,195 @@
+package attempt
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
+	"github.com/lockstep-kafka/lockstep/internal/seats"
+	"github.com/lockstep-kafka/lockstep/internal/switchover"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/seating"
+)
+
+// At two sites, a planned attempt makes the groups' seats before it copies ARMED into the ledger that the fronts obey. So no client
+// waits for them, while the attempt can be cancelled or given up like any other.
+
+const (
+	// seatLimit bounds that step, and seatRounds how often it takes up groups that have started meanwhile.
+	seatLimit  = 3 * time.Minute
+	seatRounds = 3
+	// hearLimit is how long it waits for a group of which no front has heard, as after their restart. Stock clients send a
+	// heartbeat every 3 s.
+	hearLimit = 10 * time.Second
+)
+
+// beginSeating returns the function that ends it, after the decision.
+func (a *attempt) beginSeating(ctx context.Context) (end func()) {
+	a.seats = seating.New(seating.Options{
+		Attempt: seatnote.Attempt{Mirror: a.m.Mirror, Number: a.st.Attempt}, From: a.s.seatSource(a.m), To: a.s.seatCluster(), Dialer: a.s.Dialer,
+	})
+	ctx, cancel := context.WithCancel(ctx)
+	var keeping sync.WaitGroup
+	keeping.Go(func() { a.seats.Keep(ctx) })
+	return func() {
+		cancel()
+		keeping.Wait()
+		a.seats.Close()
+	}
+}
+
+// seat makes the seats.
+func (a *attempt) seat(ctx context.Context) error {
+	if a.s.clearSeats(ctx); a.seats.From.Unable != "" {
+		return nil
+	}
+	for began, rounds, done := time.Now(), 1, false; ; {
+		// The answers to the fence have only what is newer than those to the last ARMED.
+		if err := a.hearFronts(ctx); err != nil || done {
+			return err
+		}
+		moves := a.s.Forward().Moves(a.m.Mirror)
+		look, err := a.seats.Look(ctx)
+		if err != nil && !a.req.Force {
+			return fmt.Errorf("%s: %w", membersUnknown, err)
+		}
+		if known := err == nil; !known || !look.Any(moves) { // the look behind the fence tries again
+			return nil
+		}
+		var fresh, unheard bool
+		if err := a.stayArmed(ctx, func(ctx context.Context) (err error) {
+			fresh, unheard, err = a.seats.Prepare(ctx, look, moves, began.Add(seatLimit))
+			return err
+		}); err != nil {
+			return fmt.Errorf("the groups can't be built on the destination: %w", err)
+		}
+		switch {
+		case fresh && rounds < seatRounds:
+			rounds++
+		case unheard && time.Since(began) < hearLimit:
+			backoff.Sleep(ctx, switchover.RetryPause)
+		default: // a refusal costs the clients nothing yet
+			if _, err := a.evictions(ctx, look, moves); err != nil {
+				return err
+			}
+			done = true
+		}
+		if err := a.renew(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+const membersUnknown = "it is not known which groups have members, so their consumers may skip records"
+
+// renew stores ARMED again. That gives the attempt more time, and the fronts answer it with the members that they have heard.
+func (a *attempt) renew(ctx context.Context) error {
+	next := a.st
+	next.Seq++
+	if err := a.s.Store(ctx, a.m.Mirror, next); err != nil {
+		return err
+	}
+	a.st = next
+	return nil
+}
+
+// stayArmed renews the state while f runs. A longer limit would also keep the attempt of a dead instance for longer.
+func (a *attempt) stayArmed(ctx context.Context, f func(context.Context) error) error {
+	running, done := context.WithCancel(ctx)
+	var renewing errgroup.Group
+	renewing.Go(func() (err error) {
+		defer done()
+		for err == nil && backoff.Sleep(running, switchover.ArmLimit/3) {
+			err = a.renew(ctx)
+		}
+		return err
+	})
+	err := f(running)
+	done()
+	if failed := renewing.Wait(); failed != nil {
+		return failed
+	}
+	return err
+}
+
+// hearFronts waits for each front's answer to the present state.
+func (a *attempt) hearFronts(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, switchover.ArmLimit)
+	defer cancel()
+	there := a.s.other
+	for _, id := range slices.Sorted(maps.Keys(there.Fronts(a.m.Mirror))) {
+		if !there.View.UntilSwitch(ctx, func() bool {
+			h := there.View.Heard(a.m.Mirror, id)
+			return h.Attempt == a.st.Attempt && h.Seq >= a.st.Seq || !there.Fronts(a.m.Mirror)[id].Front
+		}) {
+			return unanswered([]string{id})
+		}
+		if err := a.seats.Hear(there.View.Heard(a.m.Mirror, id)); err != nil {
+			return fmt.Errorf("instance %s: %w", id, err)
+		}
+	}
+	return nil
+}
+
+// lookAtMembers runs behind the fence. It returns nil if there is nothing to go by.
+func (a *attempt) lookAtMembers(ctx context.Context) (*seating.Look, error) {
+	if a.seats == nil {
+		return nil, nil
+	}
+	if a.seats.From.Unable == "" {
+		if err := a.hearFronts(ctx); err != nil {
+			return nil, err
+		}
+	}
+	ctx, cancel := context.WithDeadline(ctx, a.seatsDue())
+	defer cancel()
+	look, err := a.seats.Look(ctx)
+	if err != nil {
+		return nil, a.members.unlessForced(a.req.Force, fmt.Sprintf("%s: %v", membersUnknown, err))
+	}
+	return look, nil
+}
+
+// seatsDue leaves a part of the pause for the decision.
+func (a *attempt) seatsDue() time.Time { return a.deadline.Add(-a.req.MaxPause() / 5) }
+
+// finishSeats follows the last sync of the groups. look is that of lookAtMembers.
+func (a *attempt) finishSeats(ctx context.Context, look *seating.Look, got arrived) (err error) {
+	moves := a.s.Forward().Moves(a.m.Mirror)
+	if look == nil { // no group keeps seats that may be out of date
+		look = &seating.Look{}
+	}
+	if a.seats.From.Unable == "" {
+		unsure := a.req.Force && len(got.Warnings)+len(a.along.Warnings)+len(a.without()) > 0
+		if err := a.seats.Finish(ctx, look, moves, a.seatsDue(), unsure); err != nil {
+			return fmt.Errorf("the groups can't be built on the destination: %w", err)
+		}
+	}
+	warnings, err := a.evictions(ctx, look, moves)
+	a.members.Warnings = append(a.members.Warnings, warnings...)
+	return err
+}
+
+// evictions tells of the groups that have no seats. It fails if one may skip records, unless the operator has accepted that.
+func (a *attempt) evictions(ctx context.Context, look *seating.Look, moves func(string) bool) (warnings []string, _ error) {
+	evicted, unheard, err := a.seats.Evictions(ctx, look, moves)
+	if err != nil && !a.req.Force {
+		return nil, fmt.Errorf("it is not known whether consumers would skip records: %w", err)
+	}
+	for _, p := range seats.Tell(evicted) {
+		if warnings = append(warnings, p.Cause); p.Blocks && !a.req.Force {
+			return nil, fmt.Errorf("%s: %s", p.Cause, p.Remedy)
+		}
+	}
+	if len(unheard) > 0 {
+		warnings = append(warnings, "no front has heard a member of "+seats.Some(unheard)+
+			": members that use the brokers' own address stay on the source, and any others "+seats.Skips.String())
+	}
+	return warnings, nil
+}

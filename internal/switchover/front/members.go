@@ -1,0 +1,41 @@
+package front
+
+import (
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/sites"
+)
+
+// rollCall tells an attempt which members of groups the front has heard on the cluster that they are to leave. The front answers each
+// ARMED that only the other ledger has, and the fence. Clients wait for that last answer, so it has only the changes.
+type rollCall struct {
+	answered ledger.Heard // without its members
+	version  int64        // the roll's, at that answer
+}
+
+// answer returns the note that is due in c's ledger or nil, and what the call is once that is stored. acked is the state that the
+// front acknowledges with it.
+func (d *driver) answer(call rollCall, c sites.Cluster, acked int64) (*ledger.Note, rollCall) {
+	if !d.Paired() || d.front == nil {
+		return nil, call
+	}
+	var due ledger.Heard
+	own, leading := d.Stored(d.mirror, c), d.Stored(d.mirror, c.Other())
+	switch {
+	case own.Step == epoch.SwitchFenced && own.Leader != "" && acked == own.Seq:
+		due = ledger.Heard{Attempt: own.Attempt, Seq: own.LeaderSeq}
+	case own.Settled() && leading.Step == epoch.SwitchArmed && leading.Leader == "" && !leading.Lost:
+		due = ledger.Heard{Attempt: leading.Attempt, Seq: leading.Seq}
+	}
+	again := due.Attempt == call.answered.Attempt
+	if due.Seq == 0 || again && due.Seq <= call.answered.Seq {
+		return nil, call
+	}
+	if !again || own.Settled() {
+		call.version = 0
+	}
+	news := d.front.Members(c.Side()).Since(call.version, time.Now())
+	return due.Note(d.mirror, d.ID, news), rollCall{due, news.Version}
+}

@@ -1,0 +1,128 @@
+package seating
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
+	"github.com/lockstep-kafka/lockstep/internal/seats"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/regroup"
+)
+
+// Source is the cluster that the groups leave.
+type Source struct {
+	Client *kgo.Client
+	Book   seatnote.Book
+	// Topic and Group report whether the other cluster has a copy of a topic, or of a group's offsets.
+	Topic, Group func(name string) bool
+	// Unable says why no group can get seats. It is empty if they can.
+	Unable string
+}
+
+func ofClients(group string) bool { return group != ledger.Group && !ledger.DrillTopic(group) }
+
+// matters reports whether a group is taken for one of the fronts' clients, even if no front has heard of it.
+func (s Source) matters(g regroup.Group) bool {
+	return s.Group(g.Name) && (!g.Consumes() || g.MayRead(s.Topic))
+}
+
+// occupied reports whether a group on the other cluster has members of its own. Those that have moved here may still be listed there.
+func (s Source) occupied(there regroup.Group, seated []string) bool {
+	came := s.Book.Chart(there.Name)
+	return slices.ContainsFunc(there.Members, func(id string) bool { return !came.Replaces(id) && !slices.Contains(seated, id) })
+}
+
+// why says why a group's members will join again in any case, or is empty.
+func (s Source) why(g regroup.Group) string {
+	switch g.Kind {
+	case regroup.Classic:
+		if s.Unable == "" && seats.RejoinsByHabit(g.Classic) {
+			return seats.ByHabit
+		}
+		return s.Unable
+	case regroup.Share:
+		return "no share consumer can"
+	}
+	return "they have group.protocol=" + string(g.Kind)
+}
+
+// fates says what would happen to some groups without their members.
+func (s Source) fates(ctx context.Context, groups []regroup.Group) (map[string]seats.Fate, error) {
+	var lacking map[string]bool
+	err := persist(ctx, func(ctx context.Context) (err error) {
+		lacking, err = regroup.LackOffsets(ctx, s.Client, groups, s.Topic)
+		return err
+	})
+	fates := map[string]seats.Fate{}
+	for _, g := range groups {
+		switch {
+		case g.Kind == regroup.Share:
+			fates[g.Name] = seats.Redelivers
+		case !g.Consumes():
+			fates[g.Name] = seats.Rejoins
+		case lacking[g.Name]:
+			fates[g.Name] = seats.Skips
+		default:
+			fates[g.Name] = seats.Repeats
+		}
+	}
+	return fates, err
+}
+
+// Forecast says what a switch would do to the running groups.
+type Forecast struct {
+	Moving    int // groups that take their members along
+	Evictions []seats.Eviction
+	Skipping  []string // the sorted groups that may skip records at a failover, where all are evicted
+}
+
+// Forecast asks only the cluster that the groups leave.
+func (s Source) Forecast(ctx context.Context, moves func(group string) bool) (f Forecast, _ error) {
+	groups, err := regroup.Running(ctx, s.Client, func(name string) bool { return ofClients(name) && s.Group(name) && moves(name) })
+	if err != nil {
+		return f, err
+	}
+	groups = slices.DeleteFunc(groups, func(g regroup.Group) bool { return !s.matters(g) })
+	fates, err := s.fates(ctx, groups)
+	for _, g := range groups {
+		if why := s.why(g); why != "" {
+			f.Evictions = append(f.Evictions, seats.Eviction{Group: g.Name, Why: why, Fate: fates[g.Name]})
+		} else {
+			f.Moving++
+		}
+		if fates[g.Name] == seats.Skips {
+			f.Skipping = append(f.Skipping, g.Name)
+		}
+	}
+	return f, err
+}
+
+// Evictions returns the groups of a look whose members will join again. Those of which no front has heard are apart, because their members
+// have ended or use the brokers' own address.
+func (m *Move) Evictions(ctx context.Context, l *Look, moves func(group string) bool) (evicted []seats.Eviction, unheard []string, _ error) {
+	var groups []regroup.Group
+	for _, g := range l.from {
+		e, failure := seats.Eviction{Group: g.Name, Why: m.From.why(g)}, m.failed[g.Name]
+		switch {
+		case !moves(g.Name) || m.Has(g.Name) && e.Why == "" || !m.From.matters(g):
+			continue
+		case errors.Is(failure, seats.ErrUnheard) && !m.partial:
+			if seats.Stable(g.Classic) { // otherwise it is just starting, and its members join the other cluster instead
+				unheard = append(unheard, g.Name)
+			}
+			continue
+		case failure != nil:
+			e.Why = failure.Error()
+		}
+		groups, evicted = append(groups, g), append(evicted, e)
+	}
+	fates, err := m.From.fates(ctx, groups)
+	for i := range evicted {
+		evicted[i].Fate = fates[evicted[i].Group]
+	}
+	return evicted, unheard, err
+}
