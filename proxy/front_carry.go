@@ -27,7 +27,7 @@ func (s *session) onlyWaits() bool {
 		return false
 	}
 	for h := range s.openRequests {
-		if endOfWait(h) == nil {
+		if s.endOfWait(h) == nil {
 			return false
 		}
 	}
@@ -39,7 +39,7 @@ func (s *session) carryOver() {
 	s.enter()
 	defer s.leave()
 	for h := range s.openRequests {
-		s.client.Write(endOfWait(h))
+		s.client.Write(s.endOfWait(h))
 	}
 	s.abandonRequests()
 	s.upstream.Finish(s.p.limits().linger())
@@ -52,9 +52,9 @@ func (s *session) carryOver() {
 }
 
 // endOfWait returns the answer that ends a request which brokers keep for long, or nil for any other request.
-func endOfWait(h requestHead) []byte {
+func (s *session) endOfWait(h requestHead) []byte {
 	if h.key == protocol.KeyFetch {
-		return endOfFetch(h)
+		return framed(h, s.noRecords(h.version))
 	}
 	if body := switched.Resigned(h.key, h.version); body != nil {
 		return framed(h, body)
@@ -62,15 +62,24 @@ func endOfWait(h requestHead) []byte {
 	return nil
 }
 
-// endOfFetch returns an answer without records, on which clients send a whole Fetch at once. franz-go would stop using
-// fetch sessions after an answer without an error, and after FETCH_SESSION_ID_NOT_FOUND for a session's first request
-// (source.fetch in kgo/source.go).
-func endOfFetch(h requestHead) []byte { return framed(h, noFetchSession(h.version)) }
+// noRecords returns the body of an answer on which the client sends a whole Fetch at once. kafka-go has no fetch sessions, and
+// would hand an error about one to its application.
+func (s *session) noRecords(version int16) []byte {
+	if s.visit.sessionless {
+		return emptyFetch(version, 0)
+	}
+	return noFetchSession(version)
+}
 
-// noFetchSession returns the body of that answer.
+// noFetchSession returns the body of an answer that ends a fetch session. franz-go would stop using them after an answer without an
+// error, and after FETCH_SESSION_ID_NOT_FOUND for a session's first request (source.fetch in kgo/source.go).
 func noFetchSession(version int16) []byte {
+	return emptyFetch(version, kerr.InvalidFetchSessionEpoch.Code)
+}
+
+func emptyFetch(version, code int16) []byte {
 	var body protocol.Parts
-	(&protocol.FetchResponse{Version: version, ErrorCode: kerr.InvalidFetchSessionEpoch.Code}).Encode(&body)
+	(&protocol.FetchResponse{Version: version, ErrorCode: code}).Encode(&body)
 	return bytes.Join(body.Bufs(), nil)
 }
 

@@ -45,7 +45,7 @@ func (s *session) makeWay() {
 	}
 	for holdsUpHeartbeat(s.pending) && s.fenced(s.pending) {
 		_, size, _ := peekKind(s.pending)
-		answer := answerLater(s.pending[protocol.FrameSizeLen:size])
+		answer := s.answerLater(s.pending[protocol.FrameSizeLen:size])
 		if answer == nil {
 			return
 		}
@@ -59,14 +59,14 @@ func (s *session) makeWay() {
 // fetchWithError is the first version of Fetch whose answer has an error code of its own.
 const fetchWithError = 7
 
-func answerLater(request []byte) []byte {
+func (s *session) answerLater(request []byte) []byte {
 	hdr, err := protocol.ParseRequestHeader(request)
 	if api, _ := protocol.LookupAPI(hdr.Key); err != nil || hdr.Version < api.Min || hdr.Version > api.Max {
 		return nil
 	}
 	head := requestHead{key: hdr.Key, version: hdr.Version, corr: hdr.CorrelationID}
 	if hdr.Key == protocol.KeyFetch && hdr.Version >= fetchWithError {
-		return endOfFetch(head)
+		return framed(head, s.noRecords(hdr.Version))
 	}
 	if body := switched.Later(hdr, request); body != nil {
 		return framed(head, body)

@@ -2,7 +2,9 @@ package proxy
 
 import (
 	"context"
+	"maps"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/waves"
@@ -12,19 +14,21 @@ import (
 
 // visit is the state that a session has because its listener is a front.
 type visit struct {
-	held      bool          // its next request waits until the front lets it pass
-	asked     int64         // its requests other than ApiVersions
-	wanted    int32         // the broker whose address it has dialled
-	loggedIn  bool          // it has begun SASL
-	offered   *versions     // the answer to its last ApiVersions, or nil
-	urgent    bool          // a heartbeat waits behind the held request, and the timer of makeWay runs
-	client    *waves.Client // nil until its first request
-	inquiry   inquiry
-	settling  settling
-	watch     watch
-	acks0     acks0
-	throttle  throttle
-	gathering bool // the timer of gathers runs
+	held        bool          // its next request waits until the front lets it pass
+	asked       int64         // its requests other than ApiVersions
+	wanted      int32         // the broker whose address it has dialled
+	loggedIn    bool          // it has begun SASL
+	offered     *versions     // the answer to its last ApiVersions, or nil
+	urgent      bool          // a heartbeat waits behind the held request, and the timer of makeWay runs
+	client      *waves.Client // nil until its first request
+	inquiry     inquiry
+	settling    settling
+	watch       watch
+	acks0       acks0
+	throttle    throttle
+	gathering   bool // the timer of gathers runs
+	sessionless bool // its last Fetch has asked for no fetch session
+	produces    bool
 	// beats says that it has sent a classic member's heartbeat, and works that it has done more than be a member.
 	beats, works bool
 	// restless says that a timer runs, and impatient that it has run out. See nextRoute.
@@ -38,8 +42,8 @@ type departure struct {
 	due     time.Time // when that timer first ran
 }
 
-// note takes a request that the client has sent.
-func (v *visit) note(key int16) {
+// note takes the start of a request that the client has sent, without its size.
+func (v *visit) note(key int16, start []byte) {
 	if key != protocol.KeyApiVersions {
 		v.asked++
 	}
@@ -49,6 +53,13 @@ func (v *visit) note(key int16) {
 	case protocol.KeyHeartbeat:
 		v.beats = true
 	case protocol.KeyApiVersions, protocol.KeyJoinGroup, protocol.KeySyncGroup:
+	case protocol.KeyProduce:
+		v.works, v.produces = true, true
+	case protocol.KeyFetch:
+		if sessionless, known := switched.Sessionless(start); known {
+			v.sessionless = sessionless
+		}
+		v.works = true
 	default:
 		v.works = true
 	}
@@ -69,6 +80,8 @@ const (
 	// memberLag is how much later a connection closes that only keeps a membership, as a Connect worker's does. The worker
 	// logs in again on its other connection meanwhile, and so finds its new coordinator at once (W19).
 	memberLag = 3 * time.Second
+	// lastLag outlasts moveWait, the 100 ms in which Java's consumer notices a closed connection, and its reconnect.backoff.ms.
+	lastLag = 400 * time.Millisecond
 )
 
 // nextRoute returns the route for a session that wants a broker, or nil while its front is shut. Such a client waits
@@ -123,9 +136,21 @@ func (s *session) gateChanged() {
 		wait := rand.N(spread + 1)
 		if v := s.visit; v.loggedIn && v.beats && !v.works {
 			wait += memberLag
+		} else if s.closesLast() {
+			wait += spread + lastLag
 		}
 		s.l.AfterFunc(wait, s.move)
 	}
+}
+
+// closesLast reports whether a connection stays until its client may dial the other brokers again, as it could in a rolling restart.
+// From 4.0 on, Java forgets its metadata if it has just lost all brokers, and a group's leader then begins a rebalance (W42).
+func (s *session) closesLast() bool {
+	brokers := s.route.topology.snap.Load().brokers
+	if !s.movesMembers() || s.visit.produces || s.portable() || len(brokers) < 2 {
+		return false
+	}
+	return s.visit.wanted == slices.Max(slices.Collect(maps.Keys(brokers)))
 }
 
 // move carries a session over to the route that its front has now, or else closes it, as soon as its answers are out.

@@ -140,7 +140,7 @@ func (s *session) withholds(a *awaited) bool {
 }
 
 // withhold replaces the records of an answer that has not begun.
-func (a *awaited) withhold() {
+func (s *session) withhold(a *awaited) {
 	version := a.version
-	a.kind, a.edit = respRewrite, func([]byte) ([]byte, error) { return noFetchSession(version), nil }
+	a.kind, a.edit = respRewrite, func([]byte) ([]byte, error) { return s.noRecords(version), nil }
 }

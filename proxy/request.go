@@ -128,7 +128,7 @@ func (s *session) consume(b []byte) int {
 			s.asked.paid = 0 // the room is not needed: the topic is no mirror's any more
 		}
 		s.requests++
-		s.visit.note(head.key)
+		s.visit.note(head.key, start[protocol.FrameSizeLen:])
 		s.beginTouching(head)
 		s.wakeIfStuck(head)
 		s.introduce(head, start)

@@ -136,7 +136,7 @@ func (s *session) consumeAnswers(b []byte) {
 			a.kind = respRewrite
 		}
 		if r.headN == 0 && s.withholds(a) {
-			a.withhold()
+			s.withhold(a)
 		}
 		if a.kind <= respTail && r.headN < 8 && s.gated(a.key) {
 			a.kind = respRewrite

@@ -10,6 +10,8 @@
 package switched
 
 import (
+	"encoding/binary"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -54,16 +56,38 @@ func KindOf(key int16) Kind {
 // fetchWithoutReplica is the first version of Fetch that begins with the time to wait (KIP-903).
 const fetchWithoutReplica = 15
 
-// DontWait changes a whole Fetch request in place, so that the broker answers at once. It reports whether it could.
-func DontWait(frame []byte) bool {
-	hdr, err := protocol.ParseRequestHeader(frame)
+// fetchWithSession is the first version of Fetch that can have a session.
+const fetchWithSession = 7
+
+// fromWait returns the part of a Fetch that begins with the time to wait, as far as it is there, and its version.
+func fromWait(start []byte) ([]byte, int16) {
+	hdr, err := protocol.ParseRequestHeader(start)
 	at := hdr.HeaderLen
 	if hdr.Version < fetchWithoutReplica {
 		at += 4
 	}
-	if err != nil || len(frame) < at+4 {
+	if err != nil || len(start) < at {
+		return nil, 0
+	}
+	return start[at:], hdr.Version
+}
+
+// DontWait changes a whole Fetch request in place, so that the broker answers at once. It reports whether it could.
+func DontWait(frame []byte) bool {
+	b, _ := fromWait(frame)
+	if len(b) < 4 {
 		return false
 	}
-	clear(frame[at : at+4])
+	clear(b[:4])
 	return true
+}
+
+// Sessionless reports whether the start of a Fetch asks for no fetch session, if it is long enough to tell.
+func Sessionless(start []byte) (sessionless, known bool) {
+	const epochAt = 4 + 4 + 4 + 1 + 4 // the wait, two sizes, the isolation level and the session's id
+	b, version := fromWait(start)
+	if version < fetchWithSession || len(b) < epochAt+4 {
+		return false, false
+	}
+	return int32(binary.BigEndian.Uint32(b[epochAt:])) < 0, true
 }

@@ -74,3 +74,16 @@ func TestAnAdoptionWithTheClientsOwnIdentityIsNoStartHere(t *testing.T) {
 	require.False(t, startedHere(client, &producers.Holder{ProducerID: 103, TimeoutMillis: signed(unknownTimeoutMillis)}))
 	require.False(t, startedHere(client, &producers.Holder{ProducerID: 104, TimeoutMillis: unknownTimeoutMillis}))
 }
+
+func TestSessionless(t *testing.T) {
+	for q := (&kmsg.FetchRequest{Version: fetchWithSession, ReplicaID: -1, SessionID: -1}); q.Version <= q.MaxVersion(); q.Version++ {
+		for q.SessionEpoch = -1; q.SessionEpoch <= 1; q.SessionEpoch++ {
+			frame := kmsg.NewRequestFormatter().AppendRequest(nil, q, 1)[protocol.FrameSizeLen:]
+			for n := range len(frame) + 1 {
+				sessionless, known := Sessionless(frame[:n])
+				require.True(t, known || n < len(frame))
+				require.Equal(t, known && q.SessionEpoch < 0, sessionless)
+			}
+		}
+	}
+}

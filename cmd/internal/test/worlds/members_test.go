@@ -293,3 +293,29 @@ func TestAGroupThatNeverSettlesBlocksNoSwitch(t *testing.T) {
 		require.NotContains(a, noticed, "lost")
 	})
 }
+
+// closings notes when a client first fails to read from each broker.
+type closings struct{ at sync.Map }
+
+func (c *closings) OnBrokerRead(b kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, err error) {
+	if err != nil && key == kmsg.Fetch.Int16() {
+		c.at.LoadOrStore(b.NodeID, time.Now())
+	}
+}
+
+func TestW42AConsumerKeepsOneBrokerWhileItLosesTheOthers(t *testing.T) {
+	withAudience(t, estate.WithWaves(), func(a *audience) {
+		a.ListenerKeys = ", close_at_switch: true"
+		a.Configure()
+		a.restartAll()
+		for p := range int32(2) {
+			require.NoError(a, a.Source.MoveTopicPartition("in", p, p))
+		}
+		var closed closings
+		a.join("g", "a", kgo.WithHooks(&closed))
+		a.unnoticed(func() { closed.at.Clear(); a.moveTo("new") })
+		first, _ := closed.at.Load(int32(0))
+		last, _ := closed.at.Load(int32(1))
+		require.Greater(a, last.(time.Time).Sub(first.(time.Time)), 200*time.Millisecond)
+	})
+}
