@@ -12,7 +12,7 @@ import (
 )
 
 // heardNote holds the members of groups that an instance has heard, for a switch. Its subject is heard.INSTANCE.
-var heardNote = Declare[Heard]("heard.*", PerInstance, "0000000")
+var heardNote = Declare[Heard]("heard.*", PerInstance, "9952a59d")
 
 // Heard is an instance's answer to a state of an attempt.
 type Heard struct {

@@ -16,13 +16,13 @@ import (
 
 var (
 	// GroupNote holds the seats of one group, until none of them is a member any more. Its subject has a digest of the group's name.
-	GroupNote = ledger.Declare[Group]("seats.*", ledger.PerTask, "0000000").Loose()
+	GroupNote = ledger.Declare[Group]("seats.*", ledger.PerTask, "9952a59d").Loose()
 	// VacantNote holds an attempt whose seats no client has taken.
-	VacantNote = ledger.Declare[Attempt]("seats-vacant", ledger.PerTask, "0000000")
+	VacantNote = ledger.Declare[Attempt]("seats-vacant", ledger.PerTask, "9952a59d")
 	// DoubtNote holds an attempt in which a seat has committed a copied offset without an answer.
-	DoubtNote = ledger.Declare[Attempt]("seats-doubt", ledger.PerTask, "0000000")
+	DoubtNote = ledger.Declare[Attempt]("seats-doubt", ledger.PerTask, "9952a59d")
 	// SkippingNote holds the running groups of the source that own a partition without an offset.
-	SkippingNote = ledger.Declare[[]string]("groups-skipping", ledger.PerMirror, "0000000")
+	SkippingNote = ledger.Declare[[]string]("groups-skipping", ledger.PerMirror, "9952a59d")
 )
 
 // Attempt names one attempt of a switch.
