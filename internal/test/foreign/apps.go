@@ -22,7 +22,7 @@ type Framework string
 // These are the frameworks. SIGTERM ends each of them in order.
 const (
 	// KafkaStreams counts with exactly_once_v2. It creates the topics ID-digits-repartition and ID-counts-changelog. It
-	// prints "streams DIED", and "streams RESTORED" when it reads its changelog. Its store is on disk if its Client has
+	// prints "streams" and REBALANCING, RUNNING or DIED, or RESTORED when it reads its changelog. Its store is on disk if its Client has
 	// default.dsl.store=rocksDB.
 	KafkaStreams Framework = "streams"
 	// Connect has two workers in one JVM. A sink connector writes the input to a file, at least once, and a source connector

@@ -19,7 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
 )
 
-// SteadyInput is the topic, with one partition, that all steady clients read. Its values are numbers.
+// SteadyInput is the topic that all steady clients read. Its values are numbers. Only the role Plain can read several partitions.
 const SteadyInput = "in"
 
 // Role is what a steady client does until it is stopped.
@@ -35,6 +35,9 @@ const (
 	Transformer Role = "transform"
 	// Reader reads the input in a group, from its beginning.
 	Reader Role = "read"
+	// Plain reads the input in a group from its end, and handles no error: it is started again. Its Option says whether it commits by
+	// "hand", by "timer" or "never". In Java and librdkafka, "cooperative" and "static" are variants of "timer".
+	Plain Role = "plain"
 	// Sharer reads the input in a share group.
 	Sharer Role = "share"
 	// Asker asks once for the input's latest offset.
@@ -60,6 +63,7 @@ type Actor struct {
 //	ACKED NUMBER        the record is acknowledged, or its transaction is committed
 //	FAILED NUMBER text
 //	GOT NUMBER          it has read a record
+//	ASSIGNED            a Plain has been through a rebalance
 //	END NUMBER          the answer that an Asker has got
 //	ERROR text          any other call has failed
 //	REPLACED text       its producer can't go on

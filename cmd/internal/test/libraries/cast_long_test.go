@@ -106,12 +106,17 @@ func idempotentByDefault(library string) bool {
 func (c *cast) part(l foreign.Client, role foreign.Role, option, title string) part {
 	name := strings.TrimSuffix(fmt.Sprintf("%s.%s.%s-%s", c.prefix, l.Name, role, option), "-")
 	p := part{Actor: foreign.Actor{Name: name, Library: l.Name, Role: role, Bootstrap: c.address, Option: option}, title: title}
-	p.library, _, _ = strings.Cut(strings.Replace(l.Library, ", Kafka Streams and tools", "", 1), " (")
+	p.library = shortName(l)
 	if role == foreign.Producer || role == foreign.Transactor || role == foreign.Transformer {
 		p.Topic = name
 	}
 	p.Group = groupOn(name, map[bool]int{true: 1}[role == foreign.Transformer])
 	return p
+}
+
+func shortName(l foreign.Client) string {
+	name, _, _ := strings.Cut(strings.Replace(l.Library, ", Kafka Streams and tools", "", 1), " (")
+	return name
 }
 
 // groupOn returns a group whose offsets are in the given one of two partitions.

@@ -194,15 +194,18 @@ func allowed(p part, st story, f fate) bool {
 	case f.lost > 0:
 		return false
 	case !p.writes():
-		return true
+		return st.title == lostProtected || p.Role == foreign.Sharer || rejoins(p.Library) || f.doubled+f.errors == 0
 	case st.title == lostProtected:
 		return f.doubled == 0 || p.Role == foreign.Producer && p.Option != "idempotent" && !idempotentByDefault(p.Library)
 	}
-	// These commit a transaction's offsets without their group's generation, so any rebalance can make them repeat output.
-	unfenced := p.Role == foreign.Transformer && slices.Contains([]string{"sarama", "aiokafka", "kafkajs"}, p.Library)
+	// kafkajs commits a transaction's offsets without its group's generation, so any rebalance can make it repeat output.
+	unfenced := p.Role == foreign.Transformer && rejoins(p.Library)
 	impatient := p.Option == "deadline" && f.why == context.DeadlineExceeded.Error() && st.over.Add(f.back).Sub(st.from) > 4*time.Second
-	return (f.doubled == 0 || unfenced) && f.replaced == 0 && (f.errors == 0 || p.Role == foreign.Transformer || impatient)
+	return (f.doubled == 0 || unfenced) && f.replaced == 0 && (f.errors == 0 || unfenced || impatient)
 }
+
+// rejoins reports whether a library's consumers join their group again whenever its coordinator changes.
+func rejoins(library string) bool { return library == "kafka-go" || library == "kafkajs" }
 
 // inBrief returns the manual's word for what an application had to deal with.
 func inBrief(p part, f fate) string {

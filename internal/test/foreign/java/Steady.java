@@ -2,11 +2,14 @@ import java.io.BufferedReader;
 import java.io.InputStreamReader;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Collection;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Properties;
+import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
+import org.apache.kafka.clients.consumer.CooperativeStickyAssignor;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.producer.KafkaProducer;
@@ -88,6 +91,7 @@ public class Steady extends Thread {
             case "transact" -> transact();
             case "transform" -> transform();
             case "read" -> read();
+            case "plain" -> plain();
             default -> latest();
         }
     }
@@ -189,6 +193,27 @@ public class Steady extends Thread {
         try (KafkaConsumer<String, String> c = consumer()) {
             c.subscribe(List.of(input.topic()));
             while (!stopped) for (ConsumerRecord<String, String> r : c.poll(Duration.ofSeconds(1))) say("GOT " + r.value());
+        }
+    }
+
+    void plain() {
+        Properties p = settings();
+        p.put("group.id", group);
+        if (option.equals("hand") || option.equals("never")) p.put("enable.auto.commit", "false");
+        if (option.equals("cooperative")) p.put("partition.assignment.strategy", CooperativeStickyAssignor.class.getName());
+        if (option.equals("static")) p.put("group.instance.id", name);
+        try (KafkaConsumer<String, String> c = new KafkaConsumer<>(p, new StringDeserializer(), new StringDeserializer())) {
+            c.subscribe(List.of(input.topic()), new ConsumerRebalanceListener() {
+                public void onPartitionsRevoked(Collection<TopicPartition> partitions) {}
+
+                public void onPartitionsAssigned(Collection<TopicPartition> partitions) {
+                    say("ASSIGNED");
+                }
+            });
+            while (!stopped) {
+                for (ConsumerRecord<String, String> r : c.poll(Duration.ofSeconds(1))) say("GOT " + r.value());
+                if (option.equals("hand")) c.commitSync();
+            }
         }
     }
 

@@ -50,6 +50,7 @@ public class StreamsJob {
         KafkaStreams streams = new KafkaStreams(builder.build(), p);
         streams.setStateListener((now, was) -> {
             if (now == KafkaStreams.State.PENDING_ERROR) System.out.println("streams DIED");
+            if (now.isRunningOrRebalancing()) System.out.println("streams " + now);
         });
         streams.setGlobalStateRestoreListener(new StateRestoreListener() {
             public void onRestoreStart(TopicPartition partition, String store, long from, long end) {}

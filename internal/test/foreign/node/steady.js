@@ -9,7 +9,7 @@ class Client {
   constructor(name, role, bootstrap, topic, group, option) {
     Object.assign(this, { name, role, topic, group, option, next: 0 })
     // The default of 1 s for a connection is too short for a busy machine.
-    this.kafka = new Kafka({ brokers: [bootstrap], clientId: name, connectionTimeout: 10000, logLevel: logLevel.WARN, logCreator: () => ({ log }) => console.error(name, log.message, log.error || '') })
+    this.kafka = new Kafka({ brokers: bootstrap.split(','), clientId: name, connectionTimeout: 10000, logLevel: logLevel.WARN, logCreator: () => ({ log }) => console.error(name, log.message, log.error || '') })
   }
 
   say(...words) {
@@ -102,10 +102,12 @@ class Client {
       this.say('ERROR', payload.error.message)
       goesOn &&= payload.restart
     })
+    const plain = this.role === 'plain'
+    if (plain) consumer.on(consumer.events.GROUP_JOIN, () => this.say('ASSIGNED'))
     try {
       await consumer.connect()
-      await consumer.subscribe({ topic: input, fromBeginning: true })
-      await consumer.run({ autoCommit, eachBatch: async ({ batch }) => { if (goesOn && !(await handle(batch.messages))) goesOn = false } })
+      await consumer.subscribe({ topic: input, fromBeginning: !plain })
+      await consumer.run({ autoCommit, eachBatch: async ({ batch }) => { if (goesOn && !(await handle(batch.messages, batch.partition, consumer))) goesOn = false } })
       while (goesOn && !this.stopped) await sleep(0.2)
     } finally {
       await consumer.disconnect()
@@ -126,6 +128,14 @@ class Client {
   read() {
     return this.consume(true, messages => {
       messages.forEach(m => this.say('GOT', m.value))
+      return true
+    })
+  }
+
+  plain() {
+    return this.consume(this.option === 'timer', async (messages, partition, consumer) => {
+      messages.forEach(m => this.say('GOT', m.value))
+      if (this.option === 'hand') await consumer.commitOffsets([{ topic: input, partition, offset: String(Number(messages.at(-1).offset) + 1) }])
       return true
     })
   }

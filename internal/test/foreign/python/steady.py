@@ -110,6 +110,17 @@ class Client:
                 time.sleep(1)
         self.close_consumer()
 
+    def plain(self) -> None:
+        self.open_plain(self.option not in ("hand", "never"))
+        try:
+            while not self.stopped:
+                for _, value in (records := self.poll()):
+                    self.say("GOT", int(value))
+                if records and self.option == "hand":
+                    self.commit_position()
+        finally:
+            self.close_consumer()
+
     def latest(self):
         self.stopped = True
         self.say("END", self.end())
@@ -146,6 +157,12 @@ class Librdkafka(Client):
         self.c.subscribe([INPUT])
         self.close_consumer = self.c.close
 
+    def open_plain(self, by_timer: bool) -> None:
+        more = {"cooperative": {"partition.assignment.strategy": "cooperative-sticky"}, "static": {"group.instance.id": self.name}}.get(self.option, {})
+        self.c = library.Consumer(self.settings({"group.id": self.group, "enable.auto.commit": by_timer, **more}))
+        self.c.subscribe([INPUT], on_assign=lambda *_: self.say("ASSIGNED"))
+        self.close_consumer, self.commit_position = self.c.close, lambda: self.c.commit(asynchronous=False)
+
     def poll(self):
         records, wait = [], 1
         while (m := self.c.poll(wait)) is not None:
@@ -168,7 +185,7 @@ class Pure(Client):
     """What kafka-python and aiokafka have in common."""
 
     def settings(self):
-        return dict(bootstrap_servers=self.bootstrap, client_id=self.name)
+        return dict(bootstrap_servers=self.bootstrap.split(","), client_id=self.name)
 
     def producer_settings(self, transactional):
         more = {"all": {"acks": "all"}, "idempotent": {"enable_idempotence": True}}.get(self.option, {})
@@ -177,6 +194,10 @@ class Pure(Client):
     def consumer_settings(self, transactional):
         more = dict(enable_auto_commit=False, isolation_level="read_committed") if transactional else {}
         return dict(**self.settings(), group_id=self.group, auto_offset_reset="earliest", **more)
+
+    def listener(self) -> object:
+        calls = {"on_partitions_assigned": lambda *_: self.say("ASSIGNED"), "on_partitions_revoked": lambda *_: None}
+        return type("Listener", (library.ConsumerRebalanceListener,), calls)()
 
 
 class KafkaPython(Pure):
@@ -198,6 +219,11 @@ class KafkaPython(Pure):
     def open_consumer(self, transactional):
         self.c = library.KafkaConsumer(INPUT, **self.consumer_settings(transactional))
         self.close_consumer = self.c.close
+
+    def open_plain(self, by_timer: bool) -> None:
+        self.c = library.KafkaConsumer(**self.settings(), group_id=self.group, enable_auto_commit=by_timer)
+        self.c.subscribe([INPUT], listener=self.listener())
+        self.close_consumer, self.commit_position = self.c.close, self.c.commit
 
     def poll(self):
         # If a poll times out while the member joins, kafka-python 3.0.12 never completes that join.
@@ -236,6 +262,11 @@ class Aiokafka(Pure):
     def open_consumer(self, transactional):
         self.c = wait(started(library.AIOKafkaConsumer, INPUT, **self.consumer_settings(transactional)))
         self.close_consumer = lambda: wait(self.c.stop())
+
+    def open_plain(self, by_timer: bool) -> None:
+        self.c = wait(started(library.AIOKafkaConsumer, **self.settings(), group_id=self.group, enable_auto_commit=by_timer))
+        loop.call_soon_threadsafe(lambda: self.c.subscribe([INPUT], listener=self.listener()))
+        self.close_consumer, self.commit_position = lambda: wait(self.c.stop()), lambda: wait(self.c.commit())
 
     def poll(self):
         return [(m.offset, m.value) for ms in wait(self.c.getmany(timeout_ms=1000)).values() for m in ms]

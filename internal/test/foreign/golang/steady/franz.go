@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -13,7 +14,7 @@ import (
 type franz struct{ *client }
 
 func (f franz) options(more ...kgo.Opt) []kgo.Opt {
-	return append(more, kgo.SeedBrokers(f.bootstrap), kgo.ClientID(f.name), kgo.DefaultProduceTopic(f.topic))
+	return append(more, kgo.SeedBrokers(strings.Split(f.bootstrap, ",")...), kgo.ClientID(f.name), kgo.DefaultProduceTopic(f.topic))
 }
 
 func (f franz) produce(ctx context.Context) error {

@@ -19,6 +19,7 @@ type library interface {
 	transact(ctx context.Context) error
 	transform(ctx context.Context) error
 	read(ctx context.Context) error
+	plain(ctx context.Context) error
 	end(ctx context.Context) (int64, error)
 }
 
@@ -64,7 +65,7 @@ func (c *client) run(ctx context.Context, name string) {
 		}
 		return
 	}
-	play := map[string]func(context.Context) error{"produce": lib.produce, "transact": lib.transact, "transform": lib.transform, "read": lib.read, "share": lib.read}[c.role]
+	play := map[string]func(context.Context) error{"produce": lib.produce, "transact": lib.transact, "transform": lib.transform, "read": lib.read, "share": lib.read, "plain": lib.plain}[c.role]
 	for ctx.Err() == nil {
 		if err := play(ctx); err != nil && ctx.Err() == nil {
 			c.say("ERROR", err)

@@ -1,0 +1,90 @@
+package main
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/IBM/sarama"
+	kafka "github.com/segmentio/kafka-go"
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// This file has the role "plain" of each library.
+
+func (f franz) plain(ctx context.Context) error {
+	opts := f.options(kgo.ConsumerGroup(f.group), kgo.ConsumeTopics(f.input), kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()),
+		kgo.OnPartitionsAssigned(func(context.Context, *kgo.Client, map[string][]int32) { f.say("ASSIGNED") }))
+	if f.option != "timer" {
+		opts = append(opts, kgo.DisableAutoCommit())
+	}
+	cl, err := kgo.NewClient(opts...)
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	for err == nil {
+		fetches := cl.PollFetches(ctx)
+		fetches.EachRecord(func(r *kgo.Record) { f.say("GOT", string(r.Value)) })
+		if err = fetches.Err(); err == nil && f.option == "hand" {
+			err = cl.CommitUncommittedOffsets(ctx)
+		}
+	}
+	return err
+}
+
+func (s *saramaClient) plain(ctx context.Context) error {
+	c := sarama.NewConfig()
+	c.ClientID, c.Consumer.Offsets.AutoCommit.Enable = s.name, s.option == "timer"
+	group, err := sarama.NewConsumerGroup(strings.Split(s.bootstrap, ","), s.group, c)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = group.Close() }() // the error of Consume counts
+	for err == nil && ctx.Err() == nil {
+		err = group.Consume(ctx, []string{s.input}, plainHandler{s.client})
+	}
+	return err
+}
+
+type plainHandler struct{ *client }
+
+func (h plainHandler) Setup(sarama.ConsumerGroupSession) error { h.say("ASSIGNED"); return nil }
+func (plainHandler) Cleanup(sarama.ConsumerGroupSession) error { return nil }
+
+func (h plainHandler) ConsumeClaim(session sarama.ConsumerGroupSession, claim sarama.ConsumerGroupClaim) error {
+	for m := range claim.Messages() {
+		if h.say("GOT", string(m.Value)); h.option != "never" {
+			session.MarkMessage(m, "")
+		}
+		if h.option == "hand" {
+			session.Commit()
+		}
+	}
+	return nil
+}
+
+func (s segmentio) plain(ctx context.Context) error {
+	c := kafka.ReaderConfig{Brokers: strings.Split(s.bootstrap, ","), GroupID: s.group, Topic: s.input, Dialer: s.dialer(), StartOffset: kafka.LastOffset}
+	c.Logger = kafka.LoggerFunc(func(format string, _ ...any) { // a Reader has no callback
+		if strings.HasPrefix(format, "subscribed to topics") {
+			s.say("ASSIGNED")
+		}
+	})
+	if s.option == "timer" {
+		c.CommitInterval = time.Second
+	}
+	r := kafka.NewReader(c)
+	defer func() { _ = r.Close() }() // the error below counts
+	for {
+		m, err := r.FetchMessage(ctx)
+		if err != nil {
+			return err
+		}
+		if s.say("GOT", string(m.Value)); s.option != "never" {
+			if err := r.CommitMessages(ctx, m); err != nil {
+				return err
+			}
+		}
+	}
+}
