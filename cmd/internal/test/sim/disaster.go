@@ -105,6 +105,12 @@ func (r *run) failOver(ctx context.Context, l *loss, to *site) error {
 	r.lastLoss.Store(&l.left)
 	l.said += " " + rep.Data
 	r.noteAssurance(l, rep)
+	l.untimed = map[string]time.Time{}
+	for _, topic := range topics() {
+		if regexp.MustCompile(`For partition [^.]*` + topic + `-[^.]*, it is not known from what time`).MatchString(rep.Data) {
+			l.untimed[topic] = l.since
+		}
+	}
 	if all := regexp.MustCompile(`acknowledged after (.*? UTC)`).FindAllStringSubmatch(rep.Data, -1); all != nil { // one for each wave
 		at, err := time.Parse("2006-01-02 15:04:05.000 MST", slices.MinFunc(all, slices.Compare)[1])
 		if at.After(l.since) {

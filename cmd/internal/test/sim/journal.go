@@ -56,6 +56,8 @@ type loss struct {
 	// since is the latest of the times up to which verdict and report have promised that nothing is missing.
 	since time.Time
 	said  string
+	// untimed has the verdict's time alone, for the topics of which the report says that it knows none.
+	untimed map[string]time.Time
 	// until is when the old cluster took no more writes, as far as anybody could tell. It is zero before that.
 	until time.Time
 	// unready says that the verdict before it was not green.
@@ -71,8 +73,12 @@ type loss struct {
 	unheardLift   bool      // that condition does not hold
 }
 
-func (l *loss) covers(t time.Time) bool {
-	return !t.Before(l.since) && (l.until.IsZero() || t.Before(l.until))
+func (l *loss) covers(topic string, t time.Time) bool {
+	since, untimed := l.untimed[topic]
+	if !untimed {
+		since = l.since
+	}
+	return !t.Before(since) && (l.until.IsZero() || t.Before(l.until))
 }
 
 // journal holds all that the clients were told. It is safe for concurrent use.

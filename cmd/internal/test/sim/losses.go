@@ -94,7 +94,7 @@ func (p place) log() place { return place{topic: p.topic, partition: p.partition
 func (a *auditor) takenBy(at place, t time.Time) (found []*loss) {
 	for _, l := range a.losses {
 		// The report's time is not about the topics that it calls whole. The rule for protected ones judges those.
-		room := l.covers(t) || l == a.lossBefore(t) && (slices.Contains(l.assured.Whole, at.topic) || a.liftedUnheard(l, t))
+		room := l.covers(at.topic, t) || l == a.lossBefore(t) && (slices.Contains(l.assured.Whole, at.topic) || a.liftedUnheard(l, t))
 		if room && !slices.Contains(l.spared, at.topic) && !a.keptBy(l, at).sent.After(t) {
 			found = append(found, l)
 		}
