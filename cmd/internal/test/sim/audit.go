@@ -70,7 +70,7 @@ func (r *run) audit(ctx context.Context, _ plot.Step) error {
 		}
 		r.journal.mu.Lock()
 		if err = a.records(); err == nil { // the other rules count on a write for each record
-			err = cmp.Or(a.promises(), a.transactions(), a.writes(), a.deliveries(), a.shares(), a.outputs(), a.offsets())
+			err = cmp.Or(a.promises(), a.transactions(), a.writes(), a.deliveries(), a.repeats(), a.shares(), a.outputs(), a.offsets())
 		}
 		r.journal.mu.Unlock()
 		if excuses = a.excuses; err != nil {

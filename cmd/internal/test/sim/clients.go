@@ -247,7 +247,11 @@ const readerGroup, applicationGroup = "readers", "application"
 
 // read is a member of the group that must get every record.
 func (c *crowd) read(ctx context.Context, name string) {
-	cl := c.client(name, append(c.member(readerGroup, topics()...), kgo.AutoCommitInterval(2*time.Second))...)
+	// By default franz-go would leave its last poll uncommitted, so that any rebalance repeated records.
+	handOver := kgo.OnPartitionsRevoked(func(ctx context.Context, cl *kgo.Client, _ map[string][]int32) {
+		_ = cl.CommitUncommittedOffsets(ctx) // a failure shows as records that are read twice
+	})
+	cl := c.client(name, append(c.member(readerGroup, topics()...), kgo.AutoCommitInterval(2*time.Second), handOver)...)
 	defer cl.Close()
 	for ctx.Err() == nil {
 		fetches := cl.PollFetches(ctx)

@@ -37,6 +37,8 @@
 //  6. If they have said that of transactions at every loss, each is whole or absent, no acknowledged commit is missing, and the
 //     application is exact.
 //  7. No end, committed offset or position has gone back for a client, except by what a loss has taken.
+//  8. At two sites, the readers have got no record twice without a fault. A static member outlasts each planned switch, its
+//     zombie stays fenced, and its successor fences it.
 //
 // On the way, each command that Lockstep suggests must work at the first try, and so must a switch that it has called ready.
 // A record that came past the fronts during a planned switch is there afterwards, or the report names it and gives no assurance.
@@ -64,6 +66,7 @@
 //	clients.go, journal.go         the clients, and what they were told
 //	producers.go, zombies.go       how producers differ, and those that are fenced
 //	shares.go                      the share group, and its rules
+//	members.go                     the rules for members of groups
 //	steps.go, disaster.go          what breaks
 //	meddle.go                      who goes past the fronts during a switch
 //	sites.go                       what differs for one installation at both sites

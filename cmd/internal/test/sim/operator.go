@@ -197,7 +197,7 @@ func (r *run) switchOver(ctx context.Context, s plot.Step) error {
 	if r.onNew && !r.goesBack() {
 		return errIdle
 	}
-	if err := r.switchAsPromised(ctx, r.new.instances[0], r.switchLine()); err != nil {
+	if err := r.withStaticMember(ctx, func() error { return r.switchAsPromised(ctx, r.new.instances[0], r.switchLine()) }); err != nil {
 		return err
 	}
 	r.arrived(r.next())

@@ -158,7 +158,7 @@ func (d *demo) move(ctx context.Context, to int, lost bool) (string, error) {
 	if err := d.ready(ctx, r); err != nil {
 		return "", err
 	}
-	before := d.clients.seen(0)
+	before, again := d.clients.seen(0), d.now().Again
 	d.clients.longestWait()
 	var report switchover.Report
 	if err := retry(ctx, func() (err error) {
@@ -193,6 +193,9 @@ func (d *demo) move(ctx context.Context, to int, lost bool) (string, error) {
 		return "", err
 	}
 	s := d.now()
+	if !lost && s.Again > again {
+		return "", fmt.Errorf("the consumer has read %s records twice at a planned switch", digits(s.Again-again))
+	}
 	return fmt.Sprintf("Offsets go on from %s to %s. Lost %s, doubled %s, waited %.1f s.",
 		digits(last.Offset), digits(next.Offset), digits(s.Lost), digits(s.Doubled), d.clients.longestWait().Seconds()), nil
 }
