@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -45,7 +44,7 @@ func TestApplicationsW5W18W19ThroughSwitches(t *testing.T) {
 	s.start(ctx, nil)
 	s.b.WaitSwitchable(ctx, "--to", e2e.Standby)
 	s.goOn(ctx, allApps())
-	losses := s.count(workerLost)
+	losses, restores := s.count(workerLost), s.count("streams RESTORED")
 	for i := range rounds(20) {
 		flags := []string{"--to", []string{e2e.Standby, e2e.Primary}[i%2]}
 		if i < 2 {
@@ -64,13 +63,14 @@ func TestApplicationsW5W18W19ThroughSwitches(t *testing.T) {
 		}
 		require.Empty(t, s.troubles())
 		require.Equal(t, losses, s.count(workerLost), "a Connect worker took itself for lost")
+		require.Empty(t, report.Warnings)
+		require.Equal(t, restores, s.count("streams RESTORED"))
 	}
 
 	tallies, outputs := s.tallies(ctx)
 	assert.Zero(t, tallies["streams"])
 	assert.Zero(t, tallies["flink"])
-	// Connect's sink reads again what it had not committed, as after any rebalance. Its source is exact.
-	assert.Empty(t, tallies["connect"].Wrong)
+	assert.Zero(t, tallies["connect"])
 	sunk, err := s.apps["connect"].Sunk()
 	require.NoError(t, err)
 	assert.ElementsMatch(t, sunk[:len(outputs["connect"])], outputs["connect"])
@@ -89,15 +89,12 @@ func TestApplicationsW5W18W19ThroughSwitches(t *testing.T) {
 }
 
 // noWarning checks that the documented rights satisfy every gate. A busy machine may leave a question unanswered once.
-// The one warning that stays is about Kafka's default delay for new groups.
 func (s *appsSite) noWarning(ctx context.Context, flags []string) {
 	assert.NoError(s.t, await.Poll{Every: time.Second, Limit: 20 * time.Second}.For(ctx, func(context.Context) error {
 		var check switchover.Check
 		out, _ := s.b.TrySwitch(ctx, append(flags, "--check", "--json")...)
 		require.NoError(s.t, json.Unmarshal([]byte(out), &check))
-		if left := slices.DeleteFunc(check.Gates, func(g switchover.Gate) bool {
-			return g.Level == switchover.OK || g.Name == "rebalance" && strings.Contains(g.Text, "at least 3s")
-		}); len(left) > 0 {
+		if left := slices.DeleteFunc(check.Gates, func(g switchover.Gate) bool { return g.Level == switchover.OK }); len(left) > 0 {
 			return fmt.Errorf("%+v", left)
 		}
 		return nil
