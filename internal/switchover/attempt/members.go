@@ -156,8 +156,8 @@ func (a *attempt) lookAtMembers(ctx context.Context) (*seating.Look, error) {
 	return look, nil
 }
 
-// seatsDue leaves a part of the pause for the decision.
-func (a *attempt) seatsDue() time.Time { return a.deadline.Add(-a.req.MaxPause() / 5) }
+// seatsDue leaves a part of the remaining pause for the decision.
+func (a *attempt) seatsDue() time.Time { return a.deadline.Add(-time.Until(a.deadline) / 5) }
 
 // finishSeats follows the last sync of the groups. look is that of lookAtMembers.
 func (a *attempt) finishSeats(ctx context.Context, look *seating.Look, got arrived) (err error) {

@@ -252,6 +252,9 @@ func (m *Move) note(group string) seatnote.Group {
 
 // follow gives a group the seats of a plan, which may be nil. If that fails before timely ends, the group is left without any.
 func (m *Move) follow(ctx, timely context.Context, name string, p *seats.Plan, x pass) error {
+	if x.sealed && m.Has(name) { // replacing seats takes only moments, so a lack of time rather ends the attempt
+		timely = ctx
+	}
 	var failure error
 	if p != nil {
 		var s *seated
@@ -264,6 +267,9 @@ func (m *Move) follow(ctx, timely context.Context, name string, p *seats.Plan, x
 			}
 			failure = errors.New("they are too many for the ledger")
 		}
+	}
+	if ctx.Err() != nil {
+		return errLate
 	}
 	err := persist(ctx, func(ctx context.Context) error {
 		if s := m.seatsOf(name); p == nil && s != nil {
@@ -283,7 +289,7 @@ func (m *Move) follow(ctx, timely context.Context, name string, p *seats.Plan, x
 	return m.To.Writer.PutNotes(ctx, m.note(name).Note().Tombstone())
 }
 
-var errLate = errors.New("the other cluster did not take them in time")
+var errLate = errors.New("the other cluster did not take the members in time")
 
 // build tries until the coordinator refuses the seats.
 func (m *Move) build(ctx context.Context, p *seats.Plan, x pass) (s *seated, _ error) {

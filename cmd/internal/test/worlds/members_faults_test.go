@@ -198,3 +198,18 @@ func TestW40ALateCopyOverwritesNoCommit(t *testing.T) {
 		require.ErrorIs(a, a.send(a.Destination.Addr(0), late.Load()), kerr.UnknownMemberID)
 	})
 }
+
+func TestAPauseThatRunsOutEvictsNobody(t *testing.T) {
+	withAudience(t, estate.WithWaves(), func(a *audience) {
+		member := a.join("g", "a")
+		var loading atomic.Bool
+		a.onSeats(func(*kmsg.JoinGroupRequest) *kerr.Error {
+			return map[bool]*kerr.Error{true: kerr.CoordinatorLoadInProgress}[loading.Load()]
+		})
+		noticed := a.through(func() {
+			defer a.at("prepared", func() { loading.Store(true); member.ForceRebalance(); time.Sleep(time.Second) })()
+			a.Says("switch --to new", exitFailed, "Given up.*--max-pause")
+		})
+		require.NotContains(a, noticed, "lost")
+	})
+}
