@@ -125,7 +125,9 @@ func (d *drillFlags) configure(ctx context.Context, conf *config.Config) error {
 		return err
 	}
 	o.Source, o.Proxy, o.Mirror = sides.Source, sides.Destination, cmp.Or(d.parts.sel.Mirror, conf.Mirrors[0].Name)
-	d.parts.sel.Mirror = o.Mirror
+	if len(d.parts.sel.Topics) == 0 || len(conf.Mirrors) > 1 { // a topic that is named may belong to a wave of the one mirror
+		d.parts.sel.Mirror = o.Mirror
+	}
 	if g := conf.MirrorNamed(o.Mirror).Groups; g.Enabled {
 		filter, err := mirror.NewTopicFilter(g.Include, g.Exclude)
 		if err != nil {

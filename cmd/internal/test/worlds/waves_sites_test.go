@@ -53,6 +53,14 @@ func TestWavesAtTwoSites(t *testing.T) {
 	})
 }
 
+func TestADrillFindsTheTopicOfAWave(t *testing.T) {
+	onTopics(t, world.TwoSites, estate.WithWaves(`{name: shop, clients: {ids: [shop]}, topics: [orders]}`), func(s *estate.Site) {
+		s.ComesTo("status --check", 0, "of 2 topics")
+		s.Says("drill --topic events --topic orders", 0, "")
+		s.Says("verify --mirror dc1 --topic orders", 0, "") // the drill suggests that if the copy differs
+	}, "events", "orders")
+}
+
 // A moved wave is copied in the other direction than the rest of its mirror, and the alerts must see both.
 func TestMetricsFollowEachWave(t *testing.T) {
 	onBothClusters(t, "", func(s *estate.Site, _ *estate.Crowd) {
