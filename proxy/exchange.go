@@ -178,7 +178,9 @@ func (x *exchange) Reply(body [][]byte) {
 	s := x.s
 	s.enter()
 	defer s.leave()
-	if x.amend != nil {
+	if s.withholds(x.hdr.Key) { // after a way back, the source has mirror topics too
+		body = [][]byte{s.noRecords(x.hdr.Version)}
+	} else if x.amend != nil {
 		whole, err := x.amend(bytes.Join(body, nil))
 		if err != nil {
 			s.close(ReasonProtocolError, err)

@@ -128,11 +128,11 @@ func stayPut(r *waves.Rules, facts map[waves.Fact]struct{}) bool {
 	return true
 }
 
-// withholds reports whether the client must not get the records in the next answer. Other mirrors' topics go on growing behind
+// withholds reports whether the client must not get the records in an answer. Other mirrors' topics go on growing behind
 // the fence, and a long poll would carry their reader past the ends that the switch waits for (W31).
-func (s *session) withholds(a *awaited) bool {
+func (s *session) withholds(key int16) bool {
 	f := s.front
-	if f == nil || a.key != protocol.KeyFetch || a.kind == respAsk {
+	if f == nil || key != protocol.KeyFetch {
 		return false
 	}
 	r, g := f.rules.Load(), f.routing.Load()

@@ -135,7 +135,7 @@ func (s *session) consumeAnswers(b []byte) {
 		if bringsRecords(a.key) && a.kind != respAsk && r.headN < tailHead && a.topics != s.route.topicsVersion() {
 			a.kind = respRewrite
 		}
-		if r.headN == 0 && s.withholds(a) {
+		if r.headN == 0 && a.kind != respAsk && s.withholds(a.key) {
 			s.withhold(a)
 		}
 		if a.kind <= respTail && r.headN < 8 && s.gated(a.key) {
