@@ -91,7 +91,7 @@ func TestAnAcceptedMemberIsSighted(t *testing.T) {
 	})
 }
 
-func TestW41TheClusterThatWasLeftEvictsNobody(t *testing.T) {
+func TestW44TheClusterThatWasLeftEvictsNobody(t *testing.T) {
 	beat := requestsOf(Name{"m", 1})[0]
 	eachVersion(beat, func(v int16) {
 		for left, want := range map[bool]*kerr.Error{true: kerr.NotCoordinator, false: kerr.UnknownMemberID} {

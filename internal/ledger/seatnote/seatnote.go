@@ -97,7 +97,7 @@ func (b Book) Untaken(a Attempt) bool {
 // Committer returns the seat as which the source's offsets may be committed now, and its attempt. Brokers refuse a commit
 // without a member while a group has any. last says that the attempt waits for the answer.
 //
-// The client will commit as the same seat, so no coordinator could fence a copy that came late (W40). Behind the fence, the
+// The client will commit as the same seat, so no coordinator could fence a copy that came late (W43). Behind the fence, the
 // decision may fall before this view shows it, and only a commit that the attempt waits for is safe.
 func (b Book) Committer(group string, last bool) (seat seats.Name, of Attempt, ok bool) {
 	g := b.Group(group)

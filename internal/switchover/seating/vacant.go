@@ -82,7 +82,7 @@ func (m *Move) Commit(ctx context.Context, group string, offsets kadm.Offsets) e
 	})
 }
 
-// mayCommitLate reports whether a copied offset may still be on its way, and could overwrite a client's commit (W40). New seats
+// mayCommitLate reports whether a copied offset may still be on its way, and could overwrite a client's commit (W43). New seats
 // then fence it. An owner notes a commit without an answer before it calls its partitions complete. One that has lost them can't.
 func (m *Move) mayCommitLate(ctx context.Context) bool {
 	var reading errgroup.Group

@@ -49,7 +49,7 @@ func (s *Sync) commitAsAnybody(ctx context.Context, group string, list []groupCo
 	return errs
 }
 
-// tellDoubts lets a switch know that a seat's commit may still land (W40). It must precede whatever that switch waits for.
+// tellDoubts lets a switch know that a seat's commit may still land (W43). It must precede whatever that switch waits for.
 func (s *Sync) tellDoubts(ctx context.Context) error {
 	s.mu.Lock()
 	s.doubts = slices.DeleteFunc(s.doubts, func(a seatnote.Attempt) bool {

@@ -182,7 +182,7 @@ func TestADeadDriversSeatsHinderNoFailover(t *testing.T) {
 	})
 }
 
-func TestW40ALateCopyOverwritesNoCommit(t *testing.T) {
+func TestW43ALateCopyOverwritesNoCommit(t *testing.T) {
 	withAudience(t, estate.WithWaves(), func(a *audience) {
 		a.join("g", "a", kgo.AutoCommitInterval(100*time.Millisecond))
 		var late atomic.Pointer[kmsg.OffsetCommitRequest]
