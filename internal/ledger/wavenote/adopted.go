@@ -20,6 +20,16 @@ func HasAdopted(v ledger.Notes, wave, topic string) bool {
 	return adoptedNote.With(topic).Find(v, wave) != nil
 }
 
+// JustAdopted returns the wave that has adopted a topic within the last minute, or "". Later, the file may give it to another.
+func JustAdopted(v *ledger.View, topic string) string {
+	for _, n := range adoptedNote.With(topic).All(v) {
+		if at, _ := adoptedNote.Read(n); at != nil && time.Since(*at) < time.Minute { // the selection needs no readable time
+			return n.ID
+		}
+	}
+	return ""
+}
+
 // Adopted returns the wave of each such topic. If two waves have created one at once, the one with the lesser name has it.
 func Adopted(v *ledger.View) map[string]string {
 	waves, prefix := map[string]string{}, adoptedNote.With("").Name()

@@ -15,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
@@ -47,6 +48,7 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	defer cancel()
 	found, left := maps.Clone(l.Found), maps.Clone(l.Left)
 	maps.DeleteFunc(found, func(name string, _ kadm.TopicDetail) bool { return Discarded(s.local.View, name) }) // the look may be older than a drill's end
+	s.leaveToAdopters(found)
 	if s.Deleted() {
 		clear(found)
 		clear(left)
@@ -108,6 +110,18 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	})
 	s.warnOfConfigs(old, next)
 	return nil
+}
+
+// leaveToAdopters takes out the new topics that another wave has just created on the source. The selection hears of that only a
+// moment later, and a topic that had got its records under this name would stay behind at that wave's switch.
+func (s *Syncer) leaveToAdopters(found map[string]kadm.TopicDetail) {
+	theirs, _ := s.theirs.Followed()
+	if theirs == nil {
+		return
+	}
+	maps.DeleteFunc(found, func(topic string, _ kadm.TopicDetail) bool {
+		return !s.local.View.Topic(topic) && cmp.Or(wavenote.JustAdopted(theirs, topic), s.o.Name) != s.o.Name
+	})
 }
 
 // missing asks by name for the topics that the source no longer lists. A topic
