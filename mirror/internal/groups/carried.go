@@ -3,6 +3,7 @@ package groups
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -25,8 +26,15 @@ func (s *Sync) vouch(before time.Time, cycleErr error) {
 	for _, r := range s.gate.rounds {
 		if r.after == nil {
 			r.after = &before
+			for _, held := range r.offsets {
+				// A partition's first sweep finds commits of any age, and after a recopy none of them is here.
+				if slices.ContainsFunc(held, func(h heldOffset) bool { return h.part.began > s.vouched && !ledger.DrillTopic(h.part.Topic) }) {
+					r.after = new(time.Time)
+				}
+			}
 		}
 	}
+	s.vouched = s.plan.done
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c := &s.health.carried
@@ -38,8 +46,9 @@ func (s *Sync) vouch(before time.Time, cycleErr error) {
 	if c.Why = why; cycleErr != nil && !s.contact.down {
 		c.Why = cycleErr.Error()
 	}
-	// Only a whole sweep finds every commit of a new partition.
-	unread := s.uncopied()
+	// Only a whole sweep finds every commit of a new partition. In a recopy, a cycle may find no partition at all, and the verdict
+	// would take its time for that of the new copies.
+	unread := s.uncopied() || len(s.topics) == 0 && len(s.plan.watched) > 0
 	if unread {
 		c.Safe = time.Time{}
 	}

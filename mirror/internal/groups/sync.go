@@ -92,6 +92,7 @@ type Sync struct {
 
 	// These belong to the goroutine that runs the cycles.
 	cycles  int32 // counts from 1
+	vouched int32 // plan.done at the last call of vouch
 	plan    schedule
 	gate    offsetGate
 	ready   bool // a partition was mirrored at the last look
