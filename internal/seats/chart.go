@@ -62,12 +62,12 @@ func (c *Chart) Replaces(id string) bool {
 	return c != nil && slices.ContainsFunc(c.Seats, func(s Seat) bool { return len(s.Names) > 0 && s.Names[0].ID == id })
 }
 
-// translate returns the name under which the coordinator knows a client. c may be nil.
+// translate returns the name under which the coordinator knows a client.
 //
 // A client may be ahead of its seat, because a JoinGroup that has passed before the fence can be answered at any time. It is no
 // zombie then, so it may commit. But the seat lacks the assignment of that generation.
 func (c *Chart) translate(client Name) (seat Name, ahead bool) {
-	for i := 0; c != nil && i < len(c.Seats); i++ {
+	for i := range c.Seats {
 		for _, known := range c.Seats[i].Names {
 			switch {
 			case known.ID != client.ID:

@@ -167,8 +167,11 @@ func (q *Request) translateLeaving(c *Chart, body []byte) []byte {
 // new partitions, and its successor would be told that it follows. So it joins with a made-up protocol, and is asked to join again.
 func (q *Request) findLeader(c *Chart, body []byte) []byte {
 	q.rejoin = c.Leaderless && q.Client.Generation == c.Generation
+	if !c.Leaderless || !q.static || q.Client.ID != "" || len(body) > mostDecoded {
+		return nil
+	}
 	join := kmsg.NewPtrJoinGroupRequest()
-	if !c.Leaderless || !q.static || q.Client.ID != "" || len(body) > mostDecoded || protocol.DecodeBody(q.version, body, join) != nil || len(join.Protocols) == 0 {
+	if protocol.DecodeBody(q.version, body, join) != nil || len(join.Protocols) == 0 {
 		return nil
 	}
 	join.Protocols = append(join.Protocols, kmsg.JoinGroupRequestProtocol{Name: marker + *join.InstanceID})

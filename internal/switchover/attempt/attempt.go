@@ -381,6 +381,10 @@ func (a *attempt) arriveThere(ctx context.Context, o order) (arrived, error) {
 func (a *attempt) advance(ctx context.Context) error {
 	next := a.st
 	next.Switch, next.LimitMillis = a.st.Next(), time.Until(a.deadline).Milliseconds()
+	return a.store(ctx, next)
+}
+
+func (a *attempt) store(ctx context.Context, next ledger.Switch) error {
 	if err := a.s.Store(ctx, a.m.Mirror, next); err != nil {
 		return err
 	}

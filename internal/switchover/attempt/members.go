@@ -92,11 +92,7 @@ const membersUnknown = "it is not known which groups have members, so their cons
 func (a *attempt) renew(ctx context.Context) error {
 	next := a.st
 	next.Seq++
-	if err := a.s.Store(ctx, a.m.Mirror, next); err != nil {
-		return err
-	}
-	a.st = next
-	return nil
+	return a.store(ctx, next)
 }
 
 // stayArmed renews the state while f runs. A longer limit would also keep the attempt of a dead instance for longer.

@@ -10,6 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/seats"
 )
 
 func describe(ctx context.Context, cl *kgo.Client, kind Kind, names []string) (out []Group, _ error) {
@@ -55,7 +57,7 @@ func describeClassic(ctx context.Context, cl *kgo.Client, names []string) (out [
 
 func classic(d kmsg.DescribeGroupsResponseGroup) Group {
 	g := Group{Name: d.Group, Kind: Classic, Classic: d, err: kerr.ErrorForCode(d.ErrorCode)}
-	g.hidden = g.Consumes() && d.State != "Stable"
+	g.hidden = g.Consumes() && !seats.Stable(d)
 	for _, m := range d.Members {
 		if g.Members = append(g.Members, m.MemberID); !g.Consumes() {
 			continue

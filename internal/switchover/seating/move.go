@@ -61,7 +61,6 @@ type Move struct {
 	heard   seats.Heard
 	partial bool              // a front has heard more members than it can tell
 	owners  map[string]string // of the partitions, before the first seat was made; see [Move.mayCommitLate]
-	unheard map[string]bool   // as of the last look
 
 	mu     sync.Mutex
 	noted  map[string]*seated // the groups that have a note; nil while they have no seats
@@ -130,18 +129,19 @@ func (m *Move) Prepare(ctx context.Context, l *Look, moves func(group string) bo
 			return false, false, err
 		}
 	}
-	plans := m.plan(l, moves)
+	plans, unheard := m.plan(l, moves)
 	for name := range plans {
 		fresh = fresh || m.seatsOf(name) == nil
 	}
-	return fresh, len(m.unheard) > 0, m.apply(ctx, l, plans, pass{until: until})
+	return fresh, unheard, m.apply(ctx, l, plans, pass{until: until})
 }
 
 // Finish runs behind the fence, after the last offsets have been copied. It follows the changes since Prepare, so l must be from
 // behind the fence too. With unsure, the attempt has not waited for every copy.
 func (m *Move) Finish(ctx context.Context, l *Look, moves func(group string) bool, until time.Time, unsure bool) error {
 	x := pass{until: until, sealed: true, anew: unsure || len(m.all()) > 0 && m.mayCommitLate(ctx)}
-	if err := m.apply(ctx, l, m.plan(l, moves), x); err != nil {
+	plans, _ := m.plan(l, moves)
+	if err := m.apply(ctx, l, plans, x); err != nil {
 		return err
 	}
 	var all errgroup.Group
@@ -159,11 +159,10 @@ func (m *Move) Finish(ctx context.Context, l *Look, moves func(group string) boo
 var errOccupied = errors.New("the other cluster has members of the same group")
 
 // plan returns the plans for the groups that are to have seats, and notes why the others have none.
-func (m *Move) plan(l *Look, moves func(group string) bool) map[string]*seats.Plan {
+func (m *Move) plan(l *Look, moves func(group string) bool) (_ map[string]*seats.Plan, unheard bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	plans := map[string]*seats.Plan{}
-	m.unheard = map[string]bool{}
 	maps.DeleteFunc(m.failed, func(_ string, err error) bool { // these may have passed
 		return errors.Is(err, errOccupied) || errors.Is(err, seats.ErrUnheard) || errors.Is(err, seats.ErrUnsettled)
 	})
@@ -176,7 +175,7 @@ func (m *Move) plan(l *Look, moves func(group string) bool) map[string]*seats.Pl
 		switch {
 		case err != nil:
 			if m.failed[g.Name] = err; m.From.matters(g) {
-				m.unheard[g.Name] = true
+				unheard = true
 			}
 		case m.From.occupied(l.to[g.Name], own.ids) && (own.plan != nil || !m.To.Book.Vacant(g.Name)):
 			m.failed[g.Name] = errOccupied
@@ -184,7 +183,7 @@ func (m *Move) plan(l *Look, moves func(group string) bool) map[string]*seats.Pl
 			plans[g.Name] = p
 		}
 	}
-	return plans
+	return plans, unheard
 }
 
 // pass says how the seats follow the plans.
