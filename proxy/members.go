@@ -22,6 +22,12 @@ func (c *cluster) Issued(group, member string) bool {
 	return c.roll.Has(group, member) || c.seats.Chart(group).Seat(member) != nil
 }
 
+// Seated implements [moved.Members].
+func (c *cluster) Seated(group string) bool {
+	g := c.seats.Group(group)
+	return g != nil && c.seats.View.Clients(g.Mirror).Attempt == g.Number
+}
+
 // movesMembers reports whether the session's front is at two sites.
 func (s *session) movesMembers() bool { return s.front != nil && s.front.twin != nil }
 

@@ -63,7 +63,7 @@ func (i *Instance) MirrorNames(yield func(string) bool) {
 
 // AtSite returns [Instance.Mirrors] for an instance of an installation at two sites.
 func AtSite(mirrors map[string]map[string]string, cluster string) map[string]map[string]string {
-	out := map[string]map[string]string{siteEntry: {"cluster": cluster, "lifts": "last", "bounds": "kept", "seats": "classic"}}
+	out := map[string]map[string]string{siteEntry: {"cluster": cluster, "lifts": "last", "bounds": "kept", "seats": "classic consumer"}}
 	maps.Copy(out, mirrors)
 	return out
 }
@@ -127,7 +127,9 @@ func AllServePrepared(instances []*Instance, now time.Time) bool {
 
 // AllServeSeats reports whether every instance that may still serve translates members to their seats.
 func AllServeSeats(instances []*Instance, now time.Time) bool {
-	return !slices.ContainsFunc(instances, func(i *Instance) bool { return i.Mirrors[siteEntry]["seats"] == "" && i.mayServe(now) })
+	return !slices.ContainsFunc(instances, func(i *Instance) bool {
+		return !strings.Contains(i.Mirrors[siteEntry]["seats"], "consumer") && i.mayServe(now)
+	})
 }
 
 func (i *Instance) mayServe(now time.Time) bool {

@@ -1,12 +1,12 @@
-// Package seats has the rules by which the members of a classic group move to another cluster. It does no I/O.
+// Package seats has the rules by which the members of a group move to another cluster. It does no I/O.
 //
 // A coordinator chooses its members' ids and the group's generation, so the other cluster can't be told the old ones. Before a
 // planned switch, Lockstep joins the group there once for each member, and gives each such seat that member's assignment. From then
-// on, proxies put the seat's id and generation into the member's requests. The member learns that id at its next rebalance.
+// on, proxies put the seat's id and generation into the member's requests. A classic member learns that id at its next rebalance.
 //
 //   - roll.go keeps what fronts hear of the members, because DescribeGroups tells too little.
-//   - plan.go decides which seats a group needs.
-//   - chart.go says which seat a request is for, and request.go changes the request.
+//   - plan.go decides which seats a classic group needs, and consumer.go does so for the consumer protocol (KIP-848).
+//   - chart.go says which seat a request is for, and request.go changes the request. heartbeat.go adds what that protocol needs.
 //   - eviction.go tells what happens to a group that gets no seats.
 package seats
 
@@ -42,6 +42,9 @@ type Chart struct {
 	Seats      []Seat `json:"seats,omitempty"` // the first one leads the group
 	// Leaderless says that the first seat may not be that of the client which takes itself for the leader.
 	Leaderless bool `json:"leaderless,omitempty"`
+	// Base is 0 for a classic group. With the consumer protocol, it is the highest epoch that a client may have brought along. Clients
+	// see their seats' epochs raised by it, so that no new epoch equals an old one.
+	Base int32 `json:"base,omitempty"`
 }
 
 // fenced is a generation that no group reaches. A zombie's own might equal that of the seats by chance.
@@ -71,6 +74,10 @@ func (c *Chart) translate(client Name) (seat Name, ahead bool) {
 		for _, known := range c.Seats[i].Names {
 			switch {
 			case known.ID != client.ID:
+			case c.Base > 0 && client.Generation <= joinEpoch:
+				return Name{c.Seats[i].ID, client.Generation}, false
+			case c.Base > 0 && client.Generation > c.Base:
+				return Name{c.Seats[i].ID, client.Generation - c.Base}, false
 			case client.Generation < known.Generation:
 				return Name{c.Seats[i].ID, fenced}, false
 			default:

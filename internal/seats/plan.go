@@ -25,6 +25,7 @@ type Plan struct {
 	Leaderless  bool // see [Chart]
 	// Rebalancing says that the last of Members stands for no client. When it leaves, the rebalance goes on at the new coordinator.
 	Rebalancing bool
+	Upgrade     *Upgrade // nil for a classic group
 }
 
 // Member is a client in a [Plan]. The first one leads.
@@ -197,6 +198,9 @@ func (p *Plan) Sync(member int, ids []string, generation int32) *kmsg.SyncGroupR
 // Chart returns the result of a plan.
 func (p *Plan) Chart(ids []string, generation int32) Chart {
 	c := Chart{Generation: generation, Leaderless: p.Leaderless}
+	if p.Upgrade != nil {
+		c.Base = p.Upgrade.Base
+	}
 	for i, m := range p.clients() {
 		c.Seats = append(c.Seats, Seat{ID: ids[i], Names: m.Names, Terms: m.Terms})
 	}

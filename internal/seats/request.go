@@ -11,20 +11,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// NamesMember reports whether the requests of an API name a member of a classic group.
+// NamesMember reports whether the requests of an API name a member of a classic group, or of one with the consumer protocol.
 func NamesMember(key, version int16) bool {
 	switch kmsg.Key(key) {
 	case kmsg.OffsetCommit:
 		return version >= 1
 	case kmsg.TxnOffsetCommit:
 		return version >= 3
+	case kmsg.OffsetFetch:
+		return version >= 9
 	}
 	return KeepsMember(key) || kmsg.Key(key) == kmsg.LeaveGroup
 }
 
 // KeepsMember reports whether the answers of an API tell a member that it is in its group.
 func KeepsMember(key int16) bool {
-	return key == protocol.KeyHeartbeat || key == protocol.KeyJoinGroup || key == protocol.KeySyncGroup
+	return key == protocol.KeyHeartbeat || key == protocol.KeyJoinGroup || key == protocol.KeySyncGroup || key == protocol.KeyConsumerGroupHeartbeat
 }
 
 const (
@@ -44,6 +46,9 @@ type Request struct {
 	from, to     int // where Client stands in the body
 	terms        Terms
 	static       bool
+	partial      bool              // it is a ConsumerGroupHeartbeat that leaves something out
+	repeat       bool              // the client must send a full one instead
+	base         int32             // see [Chart]
 	seat         Name              // as the coordinator gets it
 	rejoin       bool              // the client must not get its seat's assignment
 	leaving      map[string]string // the clients' ids, by their seats'
@@ -70,6 +75,9 @@ func Read(key, version int16, body []byte) *Request {
 	api, _ := protocol.LookupAPI(key)
 	q := &Request{key: key, version: version, flexible: api.Flexible(version)}
 	r := &reader{kbin.Reader{Src: body}, q.flexible}
+	if key == protocol.KeyOffsetFetch && r.CompactArrayLen() != 1 { // a member asks only about its own group
+		return nil
+	}
 	switch q.Group = r.text(); kmsg.Key(key) {
 	case kmsg.TxnOffsetCommit: // that was the transactional id
 		q.Group = r.text()
@@ -80,14 +88,20 @@ func Read(key, version int16, body []byte) *Request {
 			q.terms.RebalanceMillis = r.Int32()
 		}
 	}
-	if q.from = len(body) - len(r.Src); q.hasGeneration() {
+	if q.from = len(body) - len(r.Src); q.generationFirst() {
 		q.Client.Generation = r.Int32()
 	}
 	if !q.listsMembers() {
 		q.Client.ID = r.text()
 	}
-	if q.to, q.seat = len(body)-len(r.Src), q.Client; key == protocol.KeyJoinGroup {
+	if q.generationLast() {
+		q.Client.Generation = r.Int32()
+	}
+	switch q.to, q.seat = len(body)-len(r.Src), q.Client; key {
+	case protocol.KeyJoinGroup:
 		q.readProtocols(r)
+	case protocol.KeyConsumerGroupHeartbeat:
+		q.partial = !readsFull(r, version)
 	}
 	if !r.Ok() {
 		return nil
@@ -95,8 +109,12 @@ func Read(key, version int16, body []byte) *Request {
 	return q
 }
 
-func (q *Request) hasGeneration() bool {
-	return q.key != protocol.KeyJoinGroup && kmsg.Key(q.key) != kmsg.LeaveGroup
+func (q *Request) generationFirst() bool {
+	return q.key != protocol.KeyJoinGroup && kmsg.Key(q.key) != kmsg.LeaveGroup && !q.generationLast()
+}
+
+func (q *Request) generationLast() bool {
+	return q.key == protocol.KeyConsumerGroupHeartbeat || q.key == protocol.KeyOffsetFetch
 }
 
 func (q *Request) listsMembers() bool { return kmsg.Key(q.key) == kmsg.LeaveGroup && q.version >= 3 }
@@ -131,14 +149,20 @@ func (q *Request) Translate(c *Chart, body []byte) []byte {
 	if q.seat, q.rejoin = c.translate(q.Client); q.seat == q.Client {
 		return q.findLeader(c, body)
 	}
+	if q.base = c.Base; q.partial && q.Client.Generation <= c.Base && q.seat.Generation == c.Generation {
+		q.seat.Generation, q.repeat = fenced, true
+	}
 	out := slices.Clone(body[:q.from])
-	if q.hasGeneration() {
+	if q.generationFirst() {
 		out = kbin.AppendInt32(out, q.seat.Generation)
 	}
 	if q.flexible {
 		out = kbin.AppendCompactString(out, q.seat.ID)
 	} else {
 		out = kbin.AppendString(out, q.seat.ID)
+	}
+	if q.generationLast() {
+		out = kbin.AppendInt32(out, q.seat.Generation)
 	}
 	return append(out, body[q.to:]...)
 }
@@ -189,6 +213,9 @@ func (q *Request) NeedsAnswer() bool { return KeepsMember(q.key) || len(q.leavin
 func (q *Request) Answer(body []byte, left bool) ([]byte, *Sighting) {
 	if len(q.leaving) > 0 {
 		return q.answerLeaving(body), nil
+	}
+	if q.key == protocol.KeyConsumerGroupHeartbeat { // a front holds those back from its fence on
+		return q.answerHeartbeat(body)
 	}
 	r := &reader{kbin.Reader{Src: body}, q.flexible}
 	if q.version >= 2 || q.version == 1 && q.key != protocol.KeyJoinGroup {

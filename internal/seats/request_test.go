@@ -140,7 +140,7 @@ func TestAMemberThatLeavesGetsItsOwnIDBack(t *testing.T) {
 }
 
 func FuzzRequest(f *testing.F) {
-	for _, q := range requestsOf(Name{"old", 7}) {
+	for _, q := range append(requestsOf(Name{"old", 7}), consumerRequestsOf(Name{"old", 7})...) {
 		eachVersion(q, func(v int16) {
 			body := q.AppendTo(nil)
 			f.Add(q.Key(), v, body, q.ResponseKind().AppendTo(nil))
@@ -152,7 +152,7 @@ func FuzzRequest(f *testing.F) {
 		if q == nil {
 			return
 		}
-		c.Leaderless = true
+		c.Leaderless, c.Base = true, int32(len(answer)%2*7)
 		if translated := q.Translate(c, body); translated != nil {
 			again := Read(key, version, translated)
 			require.NotNil(t, again)

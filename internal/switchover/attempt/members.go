@@ -25,7 +25,7 @@ const (
 	seatLimit  = 3 * time.Minute
 	seatRounds = 3
 	// hearLimit is how long it waits for a group of which no front has heard, as after their restart. Stock clients send a
-	// heartbeat every 3 s.
+	// heartbeat every 3 to 5 s.
 	hearLimit = 10 * time.Second
 )
 

@@ -43,7 +43,7 @@ func (s *leader) seatSource(m *switchover.Mirror) seating.Source {
 func (s *leader) consumers(ctx context.Context, p *plan) switchover.Gate {
 	ctx, cancel := transit.WithTimeout(ctx, switchover.AskLimit)
 	defer cancel()
-	f, err := s.seatSource(p.m).Forecast(ctx, s.Forward().Moves(p.m.Mirror))
+	f, err := s.seatSource(p.m).Forecast(ctx, s.seatCluster(), s.Forward().Moves(p.m.Mirror))
 	if err != nil {
 		return switchover.Warn(consumersGate, fmt.Sprintf("it is not known whether the running groups can take their members along (%v)", err), "check again; the switch itself does so too")
 	}

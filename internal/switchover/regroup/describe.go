@@ -18,12 +18,7 @@ func describe(ctx context.Context, cl *kgo.Client, kind Kind, names []string) (o
 	adm := kadm.NewClient(cl)
 	switch kind {
 	case Consumer:
-		described, err := adm.DescribeConsumerGroups(ctx, names...)
-		for name, d := range described {
-			members, owned := ids(d.Members, func(m kadm.ConsumerGroupMember) string { return m.MemberID }), d.TargetPartitions()
-			out = append(out, Group{Name: name, Members: members, topics: append(d.SubscribedTopics(), owned.Topics()...), owned: owned, err: d.Err})
-		}
-		return out, err
+		return describeConsumers(ctx, cl, names)
 	case Share:
 		described, err := adm.DescribeShareGroups(ctx, names...)
 		for name, d := range described {
@@ -72,6 +67,29 @@ func classic(d kmsg.DescribeGroupsResponseGroup) Group {
 		}
 	}
 	g.topics = slices.Compact(slices.Sorted(slices.Values(g.topics)))
+	return g
+}
+
+func describeConsumers(ctx context.Context, cl *kgo.Client, names []string) (out []Group, err error) {
+	for _, shard := range cl.RequestSharded(ctx, &kmsg.ConsumerGroupDescribeRequest{Groups: names}) {
+		if err = cmp.Or(err, shard.Err); shard.Err == nil {
+			for _, d := range shard.Resp.(*kmsg.ConsumerGroupDescribeResponse).Groups {
+				out = append(out, consumers(d))
+			}
+		}
+	}
+	return out, err
+}
+
+func consumers(d seats.ConsumerGroup) Group {
+	g := Group{Name: d.Group, Kind: Consumer, Consumer: d, err: kerr.ErrorForCode(d.ErrorCode)}
+	for _, m := range d.Members {
+		g.Members, g.topics = append(g.Members, m.MemberID), append(g.topics, m.SubscribedTopics...)
+		for _, t := range m.TargetAssignment.TopicPartitions {
+			g.owned.Add(t.Topic, t.Partitions...)
+		}
+	}
+	g.topics = slices.Compact(slices.Sorted(slices.Values(append(g.topics, g.owned.Topics()...))))
 	return g
 }
 

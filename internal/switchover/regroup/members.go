@@ -40,8 +40,10 @@ func kindOf(g kadm.ListedGroup) Kind { return cmp.Or(Kind(strings.ToLower(g.Grou
 type Group struct {
 	Name    string
 	Kind    Kind
-	Members []string                         // their ids
-	Classic kmsg.DescribeGroupsResponseGroup // zero for any other kind
+	Members []string // their ids
+	// These are zero for any other kind.
+	Classic  kmsg.DescribeGroupsResponseGroup
+	Consumer kmsg.ConsumerGroupDescribeResponseGroup
 
 	topics []string
 	owned  kadm.TopicsSet

@@ -1,6 +1,7 @@
 package seating
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -36,6 +37,11 @@ func (s Source) occupied(there regroup.Group, seated []string) bool {
 	return slices.ContainsFunc(there.Members, func(id string) bool { return !came.Replaces(id) && !slices.Contains(seated, id) })
 }
 
+// seatable reports whether a group is of a kind that can get seats.
+func seatable(g regroup.Group) bool {
+	return g.Kind == regroup.Classic || g.Kind == regroup.Consumer && seats.Unfit(g.Consumer) == ""
+}
+
 // why says why a group's members will join again in any case, or is empty.
 func (s Source) why(g regroup.Group) string {
 	switch g.Kind {
@@ -44,6 +50,8 @@ func (s Source) why(g regroup.Group) string {
 			return seats.ByHabit
 		}
 		return s.Unable
+	case regroup.Consumer:
+		return cmp.Or(s.Unable, seats.Unfit(g.Consumer))
 	case regroup.Share:
 		return "no share consumer can"
 	}
@@ -80,16 +88,22 @@ type Forecast struct {
 	Skipping  []string // the sorted groups that may skip records at a failover, where all are evicted
 }
 
-// Forecast asks only the cluster that the groups leave.
-func (s Source) Forecast(ctx context.Context, moves func(group string) bool) (f Forecast, _ error) {
+// Forecast changes nothing on either cluster.
+func (s Source) Forecast(ctx context.Context, to Cluster, moves func(group string) bool) (f Forecast, _ error) {
 	groups, err := regroup.Running(ctx, s.Client, func(name string) bool { return ofClients(name) && s.Group(name) && moves(name) })
 	if err != nil {
 		return f, err
 	}
 	groups = slices.DeleteFunc(groups, func(g regroup.Group) bool { return !s.matters(g) })
 	fates, err := s.fates(ctx, groups)
+	upgraded := func(g regroup.Group) bool { return g.Kind == regroup.Consumer && s.why(g) == "" }
+	refuses := slices.ContainsFunc(groups, upgraded) && to.refusesUpgrades(ctx)
 	for _, g := range groups {
-		if why := s.why(g); why != "" {
+		why := s.why(g)
+		if refuses && upgraded(g) {
+			why = errNoUpgrade.Error()
+		}
+		if why != "" {
 			f.Evictions = append(f.Evictions, seats.Eviction{Group: g.Name, Why: why, Fate: fates[g.Name]})
 		} else {
 			f.Moving++
@@ -111,7 +125,7 @@ func (m *Move) Evictions(ctx context.Context, l *Look, moves func(group string) 
 		case !moves(g.Name) || m.Has(g.Name) && e.Why == "" || !m.From.matters(g):
 			continue
 		case errors.Is(failure, seats.ErrUnheard) && !m.partial:
-			if seats.Stable(g.Classic) { // otherwise it is just starting, and its members join the other cluster instead
+			if g.Kind == regroup.Consumer || seats.Stable(g.Classic) { // otherwise it is just starting, and its members join the other cluster instead
 				unheard = append(unheard, g.Name)
 			}
 			continue

@@ -155,7 +155,7 @@ func (c *coordinators) remove(ctx context.Context, group string, ids []string) e
 // cleaning up after the clients' last stay.
 func forGood(err error) error {
 	switch e, _ := errors.AsType[*kerr.Error](err); {
-	case errors.Is(err, errOccupied):
+	case errors.Is(err, errOccupied), errors.Is(err, errNoUpgrade), errors.Is(err, errReassigned):
 		return err
 	case !refused(err), errors.Is(err, kerr.UnknownMemberID), errors.Is(err, kerr.RebalanceInProgress), errors.Is(err, kerr.IllegalGeneration):
 		return nil

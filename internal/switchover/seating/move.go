@@ -1,7 +1,7 @@
 // Package seating builds the running groups of one cluster on the other, by the rules of package seats.
 //
 //   - move.go keeps an attempt's seats like the groups, until the clients take them. join.go makes those of one group, and
-//     vacant.go keeps them alive and commits through them.
+//     vacant.go keeps them alive and commits through them. upgrade.go gives them the consumer protocol, where their clients have it.
 //   - forecast.go finds the groups that would move without their members.
 //   - clear.go removes seats and notes that nobody needs any more.
 package seating
@@ -18,8 +18,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
-	"golang.org/x/sync/errgroup"
-	"golang.org/x/sync/semaphore"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
@@ -31,12 +29,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/regroup"
 )
 
-const (
-	// seatsAtOnce bounds the connections on which seats wait to join. A larger group joins alone.
-	seatsAtOnce = 256
-	// groupLimit bounds the time for the seats of one group, and countLimit the part of it that raises their generation.
-	groupLimit, countLimit = 30 * time.Second, time.Second
-)
+// groupLimit bounds the time for the seats of one group, and countLimit the part of it that raises their generation.
+const groupLimit, countLimit = 30 * time.Second, time.Second
 
 // Cluster is the one that gets the seats.
 type Cluster struct {
@@ -96,7 +90,7 @@ type Look struct {
 
 // Any reports whether a group that moves could get seats.
 func (l *Look) Any(moves func(group string) bool) bool {
-	return slices.ContainsFunc(l.from, func(g regroup.Group) bool { return g.Kind == regroup.Classic && moves(g.Name) })
+	return slices.ContainsFunc(l.from, func(g regroup.Group) bool { return seatable(g) && moves(g.Name) })
 }
 
 // Look describes the groups.
@@ -144,16 +138,23 @@ func (m *Move) Finish(ctx context.Context, l *Look, moves func(group string) boo
 	if err := m.apply(ctx, l, plans, x); err != nil {
 		return err
 	}
-	var all errgroup.Group
-	all.SetLimit(requestsAtOnce)
+	if err := m.upgradeAll(ctx); err != nil {
+		return err
+	}
+	return m.eachSeated(ctx, func(p *seats.Plan) bool { return p.Rebalancing }, func(s *seated) error {
+		return persist(ctx, func(ctx context.Context) error { return m.to.remove(ctx, s.plan.Group, s.ids[len(s.ids)-1:]) })
+	})
+}
+
+// eachSeated calls f for some of the groups that have seats.
+func (m *Move) eachSeated(ctx context.Context, selects func(*seats.Plan) bool, f func(*seated) error) error {
+	all := newCrew()
 	for name, s := range m.all() {
-		if s != nil && s.plan.Rebalancing {
-			all.Go(func() error {
-				return persist(ctx, func(ctx context.Context) error { return m.to.remove(ctx, name, s.ids[len(s.ids)-1:]) })
-			})
+		if s != nil && selects(s.plan) {
+			all.start(ctx, name, s.plan, func() error { return f(s) })
 		}
 	}
-	return all.Wait()
+	return all.wait(ctx)
 }
 
 var errOccupied = errors.New("the other cluster has members of the same group")
@@ -164,14 +165,14 @@ func (m *Move) plan(l *Look, moves func(group string) bool) (_ map[string]*seats
 	defer m.mu.Unlock()
 	plans := map[string]*seats.Plan{}
 	maps.DeleteFunc(m.failed, func(_ string, err error) bool { // these may have passed
-		return errors.Is(err, errOccupied) || errors.Is(err, seats.ErrUnheard) || errors.Is(err, seats.ErrUnsettled)
+		return errors.Is(err, errOccupied) || errors.Is(err, seats.ErrUnheard) || errors.Is(err, seats.ErrUnsettled) || errors.Is(err, seats.ErrRevoking)
 	})
 	for _, g := range l.from {
-		if g.Kind != regroup.Classic || !moves(g.Name) || m.failed[g.Name] != nil {
+		if !seatable(g) || !moves(g.Name) || m.failed[g.Name] != nil {
 			continue
 		}
 		own := cmp.Or(m.noted[g.Name], &seated{})
-		p, err := seats.NewPlan(g.Classic, m.heard, m.From.Book.Chart(g.Name), own.plan)
+		p, err := m.planOf(g, own.plan)
 		switch {
 		case err != nil:
 			if m.failed[g.Name] = err; m.From.matters(g) {
@@ -184,6 +185,13 @@ func (m *Move) plan(l *Look, moves func(group string) bool) (_ map[string]*seats
 		}
 	}
 	return plans, unheard
+}
+
+func (m *Move) planOf(g regroup.Group, earlier *seats.Plan) (*seats.Plan, error) {
+	if g.Kind == regroup.Consumer {
+		return seats.NewConsumerPlan(g.Consumer, m.heard, m.From.Book.Chart(g.Name), earlier)
+	}
+	return seats.NewPlan(g.Classic, m.heard, m.From.Book.Chart(g.Name), earlier)
 }
 
 // pass says how the seats follow the plans.
@@ -200,28 +208,14 @@ func (m *Move) apply(ctx context.Context, l *Look, plans map[string]*seats.Plan,
 	}
 	timely, cancel := context.WithDeadline(ctx, x.until)
 	defer cancel()
-	var all errgroup.Group
-	room := semaphore.NewWeighted(seatsAtOnce)
+	all := newCrew()
 	for name, s := range m.all() {
-		p, weight := plans[name], int64(1)
-		if p != nil {
-			if there := l.to[name]; !x.anew && s != nil && s.plan.Equal(p) && seats.Stable(there.Classic) && len(there.Members) == len(s.ids) {
-				continue
-			}
-			weight = min(int64(len(p.Members)), seatsAtOnce)
+		p, there := plans[name], l.to[name]
+		if x.anew || s == nil || !s.plan.Equal(p) || !seats.Stable(there.Classic) || len(there.Members) != len(s.ids) {
+			all.start(ctx, name, p, func() error { return m.follow(ctx, timely, name, p, x) })
 		}
-		if room.Acquire(ctx, weight) != nil {
-			break
-		}
-		all.Go(func() error {
-			defer room.Release(weight)
-			if err := m.follow(ctx, timely, name, p, x); err != nil {
-				return fmt.Errorf("group %s: %w", switchover.Quote(name), err)
-			}
-			return nil
-		})
 	}
-	return cmp.Or(all.Wait(), ctx.Err())
+	return all.wait(ctx)
 }
 
 // reserve gives the new groups a note, in place of those of earlier attempts.
@@ -270,11 +264,18 @@ func (m *Move) follow(ctx, timely context.Context, name string, p *seats.Plan, x
 	if ctx.Err() != nil {
 		return errLate
 	}
-	err := persist(ctx, func(ctx context.Context) error {
-		if s := m.seatsOf(name); p == nil && s != nil {
-			return m.to.remove(ctx, name, s.ids)
+	if s := m.seatsOf(name); p == nil && s != nil {
+		return m.unseat(ctx, name, s.ids, nil)
+	}
+	return m.unseat(ctx, name, nil, failure) // a seat that was still joining has not told its id
+}
+
+// unseat removes a group's note and seats, which it looks up if their ids are nil. failure may be nil.
+func (m *Move) unseat(ctx context.Context, name string, ids []string, failure error) error {
+	err := persist(ctx, func(ctx context.Context) (err error) {
+		if ids == nil {
+			ids, err = m.ownMembers(ctx, name, m.to.members)
 		}
-		ids, err := m.ownMembers(ctx, name) // a seat that was still joining has not told its id
 		return cmp.Or(err, m.to.remove(ctx, name, ids))
 	})
 	if err != nil && !refused(err) { // without the right to remove seats, there was none to make them
@@ -299,7 +300,7 @@ func (m *Move) build(ctx context.Context, p *seats.Plan, x pass) (s *seated, _ e
 		counting /= 20
 	}
 	for pauses := backoff.New(switchover.QuickPause, switchover.RetryPause); ctx.Err() == nil; pauses.Sleep(ctx) {
-		old, err := m.ownMembers(ctx, p.Group)
+		old, err := m.formerSeats(ctx, p)
 		if err == nil {
 			s, err = m.to.seat(ctx, p, old, counting)
 		}
@@ -313,10 +314,21 @@ func (m *Move) build(ctx context.Context, p *seats.Plan, x pass) (s *seated, _ e
 	return nil, errLate
 }
 
+// formerSeats returns the members that the seats of a plan replace. It removes those of the consumer protocol at once, because a
+// group takes no classic leader beside them.
+func (m *Move) formerSeats(ctx context.Context, p *seats.Plan) ([]string, error) {
+	ids, err := m.ownMembers(ctx, p.Group, m.to.members)
+	if err != nil || len(ids) > 0 || p.Upgrade == nil {
+		return ids, err
+	}
+	ids, err = m.ownMembers(ctx, p.Group, m.to.upgradedMembers)
+	return nil, cmp.Or(err, m.to.remove(ctx, p.Group, ids))
+}
+
 // ownMembers returns the members of a group that has a note. This instance may have been frozen for long enough that they are
 // clients by now, so the ledger must say afterwards that the attempt still runs.
-func (m *Move) ownMembers(ctx context.Context, group string) ([]string, error) {
-	ids, err := m.to.members(ctx, group)
+func (m *Move) ownMembers(ctx context.Context, group string, list func(context.Context, string) ([]string, error)) ([]string, error) {
+	ids, err := list(ctx, group)
 	if err != nil || len(ids) == 0 {
 		return nil, err
 	}

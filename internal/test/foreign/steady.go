@@ -37,6 +37,7 @@ const (
 	Reader Role = "read"
 	// Plain reads the input in a group from its end, and handles no error: it is started again. Its Option says whether it commits by
 	// "hand", by "timer" or "never". In Java and librdkafka, "cooperative" and "static" are variants of "timer".
+	// The prefix "kip848-" sets group.protocol=consumer.
 	Plain Role = "plain"
 	// Sharer reads the input in a share group.
 	Sharer Role = "share"

@@ -44,10 +44,12 @@ type Stops interface {
 	StoppedWithin(d time.Duration) bool
 }
 
-// Members knows some of the members of this cluster's classic groups.
+// Members knows some of the members of this cluster's groups.
 type Members interface {
 	// Issued tells whether a member has its id from this cluster.
 	Issued(group, member string) bool
+	// Seated tells whether a group has brought its members along at the last switch, so that none is left from an earlier stay.
+	Seated(group string) bool
 }
 
 // Concerns tells whether [Errors] needs to see the requests of an API now.
@@ -94,11 +96,19 @@ func Errors(s Stops, members Members, hdr protocol.RequestHeader, body []byte) E
 	case protocol.KeyProduce, protocol.KeyAddPartitionsToTxn, protocol.KeyAddOffsetsToTxn, protocol.KeyTxnOffsetCommit:
 		return TransactionErrors(hdr)
 	}
-	if q := seats.Read(hdr.Key, hdr.Version, body); q != nil && members != nil && members.Issued(q.Group, q.Client.ID) {
-		return nil // if such a member is fenced, it has a successor
+	if q := seats.Read(hdr.Key, hdr.Version, body); q != nil && members != nil {
+		// A member of the consumer protocol has the same id on every cluster.
+		if members.Seated(q.Group) || hdr.Key != protocol.KeyConsumerGroupHeartbeat && members.Issued(q.Group, q.Client.ID) {
+			s = unmoved{}
+		}
 	}
 	return groupErrors(s, hdr, &r)
 }
+
+// unmoved is for a member that can't meet its own earlier id. If it is fenced, it has a rival.
+type unmoved struct{}
+
+func (unmoved) StoppedWithin(time.Duration) bool { return false }
 
 // leadingCode edits an answer whose error code follows its throttle time.
 func leadingCode(change func(code int16) int16) Edit {

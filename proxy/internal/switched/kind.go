@@ -38,6 +38,8 @@ func KindOf(key int16) Kind {
 	switch kmsg.Key(key) {
 	case kmsg.OffsetCommit, kmsg.LeaveGroup, kmsg.EndTxn, kmsg.ShareAcknowledge:
 		return Finishing
+	case kmsg.ConsumerGroupHeartbeat: // it joins, leaves, and hands partitions over (W45)
+		return Finishing
 	case kmsg.Fetch:
 		return Reading
 	case kmsg.JoinGroup, kmsg.SyncGroup, kmsg.ShareFetch:
@@ -45,7 +47,7 @@ func KindOf(key int16) Kind {
 	case kmsg.ListOffsets, kmsg.OffsetFetch, kmsg.OffsetForLeaderEpoch:
 		return Asking
 	case kmsg.ApiVersions, kmsg.SASLHandshake, kmsg.SASLAuthenticate, kmsg.Metadata, kmsg.FindCoordinator,
-		kmsg.Heartbeat, kmsg.ConsumerGroupHeartbeat, kmsg.ShareGroupHeartbeat, kmsg.StreamsGroupHeartbeat,
+		kmsg.Heartbeat, kmsg.ShareGroupHeartbeat, kmsg.StreamsGroupHeartbeat,
 		kmsg.DescribeCluster, kmsg.DescribeTopicPartitions,
 		kmsg.DescribeConfigs, kmsg.ListGroups, kmsg.DescribeGroups, kmsg.ConsumerGroupDescribe:
 		return Harmless

@@ -8,10 +8,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// IsHeartbeat reports whether an API keeps a client in its group.
+// IsHeartbeat reports whether an API keeps a client in its group, and passes a fence.
 func IsHeartbeat(key int16) bool {
 	switch kmsg.Key(key) {
-	case kmsg.Heartbeat, kmsg.ConsumerGroupHeartbeat, kmsg.ShareGroupHeartbeat, kmsg.StreamsGroupHeartbeat:
+	case kmsg.Heartbeat, kmsg.ShareGroupHeartbeat, kmsg.StreamsGroupHeartbeat:
 		return true
 	}
 	return false

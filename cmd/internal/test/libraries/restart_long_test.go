@@ -71,7 +71,10 @@ func newAudience(ctx context.Context, t *testing.T, prefix, address string) *aud
 	for _, l := range foreign.Clients() {
 		ways := []string{"hand", "timer", "never"}
 		if l.Name == "java" || l.Name == "librdkafka" {
-			ways = append(ways, "cooperative", "static")
+			ways = append(ways, "cooperative", "static", "kip848-static")
+		}
+		if slices.Contains(l.Cases, foreign.KIP848) {
+			ways = append(ways, "kip848-hand", "kip848-timer", "kip848-never")
 		}
 		for _, way := range ways {
 			g, name := plainGroup{library: shortName(l), commits: way}, prefix+"."+l.Name+"."+way

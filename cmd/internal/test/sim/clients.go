@@ -251,7 +251,11 @@ func (c *crowd) read(ctx context.Context, name string) {
 	handOver := kgo.OnPartitionsRevoked(func(ctx context.Context, cl *kgo.Client, _ map[string][]int32) {
 		_ = cl.CommitUncommittedOffsets(ctx) // a failure shows as records that are read twice
 	})
-	cl := c.client(name, append(c.member(readerGroup, topics()...), kgo.AutoCommitInterval(2*time.Second), handOver)...)
+	opts := append(c.member(readerGroup, topics()...), kgo.AutoCommitInterval(2*time.Second), handOver)
+	if c.Has("kip848") {
+		opts = append(opts, kgo.ServerSideBalancer())
+	}
+	cl := c.client(name, opts...)
 	defer cl.Close()
 	for ctx.Err() == nil {
 		fetches := cl.PollFetches(ctx)

@@ -25,6 +25,7 @@ func generate(seed uint64) plot.History {
 	if a.lulls(); a.IntN(4) == 0 {
 		a.meddling()
 	}
+	a.Set("kip848", a.Has("sites") && a.IntN(3) == 0)
 	return a.History
 }
 

@@ -68,6 +68,7 @@ func (c *Cluster) start() {
 	}, c.o.Fake...)...)
 	require.NoError(c.w, err)
 	coordinate(c.Cluster)
+	upgradeGroups(c.Cluster)
 	answerEpochs(c.Cluster)
 	raiseShareStarts(c.Cluster)
 }

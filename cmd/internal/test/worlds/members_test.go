@@ -91,13 +91,15 @@ func (a *audience) join(group, name string, opts ...kgo.Opt) *kgo.Client {
 	return cl
 }
 
-// joinAll starts two members each in a cooperative, an eager and a static group, and in one that never commits.
+// joinAll starts two members each in a cooperative, an eager and a static group, in one that never commits, and in two of KIP-848.
 func (a *audience) joinAll() {
 	for _, name := range []string{"a", "b"} {
 		a.join("cooperative", name)
 		a.join("eager", name, kgo.Balancers(kgo.RangeBalancer()))
 		a.join("static", name, kgo.InstanceID(name))
 		a.join("cache", name, kgo.DisableAutoCommit())
+		a.join("consumer", name, kgo.ServerSideBalancer())
+		a.join("ranged", name, kgo.ServerSideBalancer(), kgo.Balancers(kgo.RangeBalancer()), kgo.InstanceID(name))
 	}
 }
 
@@ -135,8 +137,9 @@ func (a *audience) moveTo(cluster string) {
 }
 
 func (a *audience) members(c *world.Cluster, group string) int {
-	described, _ := a.Admin(c).DescribeGroups(a.ctx, group) // a group that doesn't exist has none
-	return len(described[group].Members)
+	classic, _ := a.Admin(c).DescribeGroups(a.ctx, group) // a group that doesn't exist has none
+	upgraded, _ := a.Admin(c).DescribeConsumerGroups(a.ctx, group)
+	return len(classic[group].Members) + len(upgraded[group].Members)
 }
 
 func (a *audience) restartAll() {
@@ -165,13 +168,14 @@ func TestMembersDontNoticeSwitches(t *testing.T) {
 	withAudience(t, estate.WithWaves(), func(a *audience) {
 		a.joinAll()
 		a.unnoticed(func() {
-			a.Says("switch --to new --check --wide", 0, "the members of 4 running groups move along")
+			a.Says("switch --to new --check --wide", 0, "the members of 6 running groups move along")
 			for _, to := range []string{"new", "old", "new"} {
 				a.moveTo(to)
 			}
 		})
 		noticed := a.through(func() {
 			a.join("cooperative", "c")
+			a.join("consumer", "c", kgo.ServerSideBalancer())
 			a.join("eager", "c", kgo.Balancers(kgo.RangeBalancer()))
 		})
 		require.Regexp(a, `^(\w+ \w: (assigned|revoked)\n?)+$`, noticed, "a later rebalance is an ordinary one")
@@ -256,18 +260,24 @@ func TestAGroupChangesDuringASwitch(t *testing.T) {
 					a.join("eager", "a", eager, hasty)
 					a.join("shrinks", "a", hasty)
 					leaver := a.join("shrinks", "b")
+					modern := kgo.ServerSideBalancer()
+					a.join("grows848", "a", modern)
+					a.join("shrinks848", "a", modern)
+					modernLeaver := a.join("shrinks848", "b", modern)
 					noticed := a.through(func() {
 						defer a.at(moment, func() {
 							a.join("grows", "b")
 							a.join("eager", "b", eager)
 							a.join("starts", "a", kgo.DisableAutoCommit(), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 							leaver.Close()
+							a.join("grows848", "b", modern)
+							modernLeaver.Close()
 							time.Sleep(wait)
 						})()
 						a.moveTo("new")
 					})
 					require.Regexp(a, `^(\w+ \w: (assigned|revoked)\n?)+$`, noticed)
-					for group, n := range map[string]int{"grows": 2, "eager": 2, "shrinks": 1, "starts": 1} {
+					for group, n := range map[string]int{"grows": 2, "eager": 2, "shrinks": 1, "starts": 1, "grows848": 2, "shrinks848": 1} {
 						require.Equal(a, n, a.members(a.Destination, group), group)
 					}
 				})

@@ -199,9 +199,10 @@ public class Steady extends Thread {
     void plain() {
         Properties p = settings();
         p.put("group.id", group);
-        if (option.equals("hand") || option.equals("never")) p.put("enable.auto.commit", "false");
+        if (option.startsWith("kip848-")) p.put("group.protocol", "consumer");
+        if (option.endsWith("hand") || option.endsWith("never")) p.put("enable.auto.commit", "false");
         if (option.equals("cooperative")) p.put("partition.assignment.strategy", CooperativeStickyAssignor.class.getName());
-        if (option.equals("static")) p.put("group.instance.id", name);
+        if (option.endsWith("static")) p.put("group.instance.id", name);
         try (KafkaConsumer<String, String> c = new KafkaConsumer<>(p, new StringDeserializer(), new StringDeserializer())) {
             c.subscribe(List.of(input.topic()), new ConsumerRebalanceListener() {
                 public void onPartitionsRevoked(Collection<TopicPartition> partitions) {}
@@ -212,7 +213,7 @@ public class Steady extends Thread {
             });
             while (!stopped) {
                 for (ConsumerRecord<String, String> r : c.poll(Duration.ofSeconds(1))) say("GOT " + r.value());
-                if (option.equals("hand")) c.commitSync();
+                if (option.endsWith("hand")) c.commitSync();
             }
         }
     }

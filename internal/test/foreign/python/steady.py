@@ -111,12 +111,12 @@ class Client:
         self.close_consumer()
 
     def plain(self) -> None:
-        self.open_plain(self.option not in ("hand", "never"))
+        self.open_plain(not self.option.endswith(("hand", "never")))
         try:
             while not self.stopped:
                 for _, value in (records := self.poll()):
                     self.say("GOT", int(value))
-                if records and self.option == "hand":
+                if records and self.option.endswith("hand"):
                     self.commit_position()
         finally:
             self.close_consumer()
@@ -131,7 +131,9 @@ class Librdkafka(Client):
         return {"bootstrap.servers": self.bootstrap, "client.id": self.name, **more}
 
     def open_producer(self, transactional):
-        more = {"all": {"acks": "all"}, "idempotent": {"enable.idempotence": True}, "no-rebootstrap": {"metadata.recovery.strategy": "none"}}.get(self.option, {})
+        more = {"all": {"acks": "all"}, "idempotent": {"enable.idempotence": True}, "no-rebootstrap": {"metadata.recovery.strategy": "none"}}.get(way, {})
+        if way != self.option:
+            more["group.protocol"] = "consumer"
         self.p = library.Producer(self.settings({**more, **({"transactional.id": self.name} if transactional else {})}))
         if transactional:
             self.p.init_transactions()
@@ -158,6 +160,7 @@ class Librdkafka(Client):
         self.close_consumer = self.c.close
 
     def open_plain(self, by_timer: bool) -> None:
+        way = self.option.removeprefix("kip848-")
         more = {"cooperative": {"partition.assignment.strategy": "cooperative-sticky"}, "static": {"group.instance.id": self.name}}.get(self.option, {})
         self.c = library.Consumer(self.settings({"group.id": self.group, "enable.auto.commit": by_timer, **more}))
         self.c.subscribe([INPUT], on_assign=lambda *_: self.say("ASSIGNED"))

@@ -15,7 +15,11 @@ import (
 func (f franz) plain(ctx context.Context) error {
 	opts := f.options(kgo.ConsumerGroup(f.group), kgo.ConsumeTopics(f.input), kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()),
 		kgo.OnPartitionsAssigned(func(context.Context, *kgo.Client, map[string][]int32) { f.say("ASSIGNED") }))
-	if f.option != "timer" {
+	way, modern := strings.CutPrefix(f.option, "kip848-")
+	if modern {
+		opts = append(opts, kgo.ServerSideBalancer())
+	}
+	if way != "timer" {
 		opts = append(opts, kgo.DisableAutoCommit())
 	}
 	cl, err := kgo.NewClient(opts...)
@@ -26,7 +30,7 @@ func (f franz) plain(ctx context.Context) error {
 	for err == nil {
 		fetches := cl.PollFetches(ctx)
 		fetches.EachRecord(func(r *kgo.Record) { f.say("GOT", string(r.Value)) })
-		if err = fetches.Err(); err == nil && f.option == "hand" {
+		if err = fetches.Err(); err == nil && way == "hand" {
 			err = cl.CommitUncommittedOffsets(ctx)
 		}
 	}

@@ -1,0 +1,129 @@
+//go:build long
+
+//test:part groups
+
+package e2e_test
+
+import (
+	"context"
+	"maps"
+	"regexp"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
+	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
+)
+
+// consumerSites starts two clusters with the topic "in", and an instance.
+func consumerSites(ctx context.Context, t *testing.T, standbyVersion, policy string) *e2e.Lockstep {
+	props := maps.Clone(steady)
+	props["group.consumer.heartbeat.interval.ms"], props["group.consumer.min.heartbeat.interval.ms"] = "1000", "1000"
+	primary := testkafka.Start(t, testkafka.Options{Name: "primary", Props: maps.Clone(props)})
+	props["group.consumer.migration.policy"] = policy
+	standby := testkafka.Start(t, testkafka.Options{Name: "standby", Version: standbyVersion, Props: props})
+	require.NoError(t, content.CreateTopic(ctx, primary.Bootstrap(), "in", 6, nil))
+	return e2e.Start(t, &binary, e2e.Setup{Source: primary, Destination: standby, Include: []string{"in"}})
+}
+
+// feed writes a round of records, which takes some heartbeats, and waits until so many groups have got each of them once.
+func (g *runningGroups) feed(ctx context.Context, groups int64) {
+	const records = 24
+	producer, want := groupClient(g.t, g.address, kgo.RecordPartitioner(kgo.RoundRobinPartitioner())), g.got.Load()+groups*records
+	defer producer.Close()
+	for range records {
+		require.NoError(g.t, producer.ProduceSync(ctx, &kgo.Record{Topic: "in"}).FirstErr())
+		backoff.Sleep(ctx, 200*time.Millisecond)
+	}
+	until(ctx, g.t, "the records", func() bool { return g.got.Load() >= want })
+	require.Equal(g.t, [2]int64{want, 0}, [2]int64{g.got.Load(), g.errors.Load()}, "records and errors")
+}
+
+// Kafka 4.0 runs its assignor when it upgrades a group, and later versions don't.
+func TestTheConsumerProtocolMovesBetweenVersions(t *testing.T) {
+	for _, version := range []string{"4.0.0", testkafka.NewestVersion} {
+		t.Run(version, func(t *testing.T) {
+			ctx := withTimeout(t, 5*time.Minute)
+			l := consumerSites(ctx, t, version, "bidirectional")
+			g, modern := newRunningGroups(t, l.Bootstrap()), kgo.ServerSideBalancer()
+			for _, id := range []string{"a", "b", "c"} {
+				g.join(ctx, "cache", false, modern, kgo.DisableAutoCommit())
+				g.join(ctx, "ranged", true, modern, kgo.Balancers(kgo.RangeBalancer()))
+				g.join(ctx, "static", true, modern, kgo.InstanceID(id))
+			}
+			g.awaitStable(ctx, 3, "cache", "ranged", "static")
+			g.feed(ctx, 3)
+			before := g.assigned.Load()
+			for _, route := range [][]string{{"standby"}, {"primary", "standby", "primary"}} {
+				for _, to := range route {
+					require.NotContains(t, l.Switch(ctx, "--to", to), "member")
+				}
+				g.feed(ctx, 3)
+				require.Equal(t, before, g.assigned.Load())
+			}
+			g.join(ctx, "ranged", true, modern, kgo.Balancers(kgo.RangeBalancer()))
+			g.awaitStable(ctx, 4, "ranged")
+			g.feed(ctx, 3)
+		})
+	}
+}
+
+func (g *runningGroups) awaitStable(ctx context.Context, members int, groups ...string) {
+	adm := kadm.NewClient(groupClient(g.t, g.address))
+	for _, name := range groups {
+		until(ctx, g.t, "group "+name+" is stable", func() bool {
+			all, _ := adm.DescribeConsumerGroups(ctx, name) // after an error it asks again
+			return all[name].State == "Stable" && len(all[name].Members) == members
+		})
+	}
+}
+
+func TestW45ARevocationGoesOnAtTheOtherCluster(t *testing.T) {
+	ctx := withTimeout(t, 5*time.Minute)
+	l := consumerSites(ctx, t, "", "upgrade")
+	g, modern := newRunningGroups(t, l.Bootstrap()), kgo.ServerSideBalancer()
+	held, release := context.WithCancel(ctx)
+	defer release()
+	var revoking atomic.Bool
+	g.join(ctx, "g", true, modern, kgo.OnPartitionsRevoked(func(_ context.Context, _ *kgo.Client, lost map[string][]int32) {
+		if len(lost) > 0 {
+			revoking.Store(true)
+			<-held.Done()
+		}
+	}), kgo.OnPartitionsLost(func(context.Context, *kgo.Client, map[string][]int32) { g.errors.Add(1) }))
+	g.feed(ctx, 1)
+	l.WaitSwitchable(ctx, "--to", "standby")
+	heir := g.join(ctx, "g", true, modern)
+	until(ctx, t, "the revocation", revoking.Load)
+	require.NotContains(t, l.Switch(ctx, "--to", "standby"), "member")
+	require.Never(t, func() bool { return len(heir.CommittedOffsets()) > 0 }, 4*time.Second, 100*time.Millisecond)
+	release()
+	g.awaitStable(ctx, 2, "g")
+	g.feed(ctx, 1)
+	require.Len(t, heir.CommittedOffsets()["in"], 3)
+}
+
+func TestAClusterThatUpgradesNoGroupIsNamed(t *testing.T) {
+	const why = `group "g" .*needs group.consumer.migration.policy=bidirectional.* may skip records`
+	ctx := withTimeout(t, 5*time.Minute)
+	l := consumerSites(ctx, t, "", "disabled")
+	g := newRunningGroups(t, l.Bootstrap())
+	g.join(ctx, "g", false, kgo.ServerSideBalancer(), kgo.DisableAutoCommit())
+	g.feed(ctx, 1)
+	until(ctx, t, "the check's refusal", func() bool {
+		out, _ := l.TrySwitch(ctx, "--to", "standby", "--check")
+		return regexp.MustCompile("no, because the members of " + why).MatchString(out)
+	})
+	before := g.assigned.Load()
+	out, code := l.TrySwitch(ctx, "--to", "standby", "--force")
+	require.Zero(t, code, out)
+	require.Regexp(t, why, out)
+	until(ctx, t, "the member joins again", func() bool { return g.assigned.Load() > before })
+}

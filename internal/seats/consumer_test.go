@@ -1,0 +1,137 @@
+package seats
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// consumerOf makes a member that has some partitions of the topic t, and is to get others. Each digit is one.
+func consumerOf(id string, epoch int32, has, target string) consumer {
+	assignment := func(digits string) kmsg.Assignment {
+		t := kmsg.AssignmentTopicPartition{Topic: "t"}
+		for _, d := range digits {
+			t.Partitions = append(t.Partitions, d-'0')
+		}
+		return kmsg.Assignment{TopicPartitions: []kmsg.AssignmentTopicPartition{t}}
+	}
+	return consumer{MemberID: id, MemberType: 1, MemberEpoch: epoch, SubscribedTopics: []string{"t"}, Assignment: assignment(has), TargetAssignment: assignment(target)}
+}
+
+func groupAt(state string, epoch int32, members ...consumer) ConsumerGroup {
+	return ConsumerGroup{Group: "g", State: state, Epoch: epoch, AssignmentEpoch: epoch, Members: members}
+}
+
+func heardOfA() Heard { return Heard{{"g", "a"}: {}} }
+
+func planFor(t *testing.T, g ConsumerGroup, came *Chart, earlier *Plan) *Plan {
+	t.Helper()
+	p, err := NewConsumerPlan(g, heardOfA(), came, earlier)
+	require.NoError(t, err)
+	return p
+}
+
+func TestW45ASeatHasWhatItsClientMayStillRead(t *testing.T) {
+	before := planFor(t, groupAt("Stable", 4, consumerOf("a", 4, "012", "012")), nil, nil)
+	revoking := groupAt("Reconciling", 5, consumerOf("a", 4, "01", "01"), consumerOf("b", 5, "", "2"))
+	heirless := groupAt("Assigning", 5, consumerOf("a", 4, "01", "01"))
+	heirless.Epoch++
+	for _, g := range []ConsumerGroup{revoking, heirless} {
+		require.Equal(t, before.Members[0].Assignment, planFor(t, g, nil, before).Members[0].Assignment)
+		for _, earlier := range []*Plan{
+			nil,
+			planFor(t, groupAt("Stable", 3, consumerOf("a", 3, "01", "01")), nil, nil),
+			planFor(t, groupAt("Reconciling", 4, consumerOf("a", 4, "01", "012")), nil, nil),
+		} {
+			_, err := NewConsumerPlan(g, heardOfA(), nil, earlier)
+			require.ErrorIs(t, err, ErrRevoking)
+		}
+	}
+	released := groupAt("Reconciling", 5, consumerOf("a", 5, "01", "01"), consumerOf("b", 5, "", "2"))
+	require.Len(t, planFor(t, released, nil, before).Upgrade.members[0].holds, 2)
+}
+
+func TestTheNewCoordinatorAssignsWhatIsLeft(t *testing.T) {
+	epochs := func(state string, size int, m consumer) (all []int32) {
+		for _, q := range planFor(t, groupAt(state, 4, m), nil, nil).Last([]string{"seat"}, func(string) int { return size }) {
+			all = append(all, q.MemberEpoch)
+		}
+		return all
+	}
+	require.Empty(t, epochs("Stable", 2, consumerOf("a", 4, "01", "01")))
+	require.Equal(t, []int32{0, -1}, epochs("Stable", 3, consumerOf("a", 4, "01", "01")), "a new partition")
+	require.Equal(t, []int32{-2, 0, -1}, epochs("Reconciling", 2, consumerOf("a", -2, "01", "01")))
+}
+
+func TestAnUpgradeMustKeepThePartitions(t *testing.T) {
+	p, ids := planFor(t, groupAt("Stable", 4, consumerOf("a", 4, "0", "0"), consumerOf("b", 4, "1", "1")), nil, nil), []string{"x", "y"}
+	require.True(t, p.Kept(ids, groupAt("Stable", 3, consumerOf("y", 3, "12", "12"), consumerOf("x", 3, "0", "0"))))
+	require.False(t, p.Kept(ids, groupAt("Stable", 3, consumerOf("y", 3, "0", "0"), consumerOf("x", 3, "1", "1"))))
+	require.False(t, p.Kept(ids, groupAt("Reconciling", 3, consumerOf("y", 2, "1", "1"), consumerOf("x", 3, "0", "0"))))
+}
+
+func fullBeat(n Name) *kmsg.ConsumerGroupHeartbeatRequest {
+	return &kmsg.ConsumerGroupHeartbeatRequest{
+		Group: "g", MemberID: n.ID, MemberEpoch: n.Generation, RackID: new("r"), RebalanceTimeoutMillis: 1000,
+		SubscribedTopicNames: []string{"t", "u"}, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{},
+	}
+}
+
+func consumerRequestsOf(n Name) []kmsg.Request {
+	fetch := &kmsg.OffsetFetchRequest{Groups: []kmsg.OffsetFetchRequestGroup{{Group: "g", MemberID: &n.ID, MemberEpoch: n.Generation}}}
+	return append(requestsOf(n)[2:4], fetch, fullBeat(n))
+}
+
+func TestEpochsAreTranslatedThroughTwoSwitches(t *testing.T) {
+	first := planFor(t, groupAt("Stable", 7, consumerOf("a", 7, "0", "0")), nil, nil).Chart([]string{"x"}, 2)
+	straightBack := planFor(t, groupAt("Stable", 2, consumerOf("x", 2, "0", "0")), &first, nil).Chart([]string{"y"}, 3)
+	later := planFor(t, groupAt("Stable", 4, consumerOf("x", 4, "0", "0")), &first, nil).Chart([]string{"y"}, 3)
+	for c, epochs := range map[*Chart]map[int32]int32{
+		&first:        {-2: -2, -1: -1, 0: 0, 2: fenced, 6: fenced, 7: 2, 8: 1, 9: 2, 10: 3},
+		&straightBack: {6: fenced, 7: 3, 9: 3, 12: 3, 13: 4},
+		&later:        {7: fenced, 10: fenced, 11: 3, 14: 3},
+	} {
+		for client, seat := range epochs {
+			for i, q := range consumerRequestsOf(Name{"a", client}) {
+				eachVersion(q, func(v int16) {
+					want := consumerRequestsOf(Name{c.Seats[0].ID, seat})[i]
+					want.SetVersion(v)
+					_, got := pass(c, q)
+					require.Equal(t, want.AppendTo(nil), got, "%T v%d with epoch %d", q, v, client)
+				})
+			}
+		}
+	}
+}
+
+func TestW45TheFirstHeartbeatMustBeAFullOne(t *testing.T) {
+	c := &Chart{Generation: 2, Base: 7, Seats: []Seat{{ID: "the-seat", Names: []Name{{"a", 7}}}}}
+	assigned := &kmsg.ConsumerGroupHeartbeatResponseAssignment{Topics: []kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic{{Partitions: []int32{1}}}}
+	accepted := kmsg.ConsumerGroupHeartbeatResponse{MemberID: new("a"), MemberEpoch: 9, Assignment: assigned}
+	for _, x := range []struct {
+		epoch int32
+		full  bool
+		want  kmsg.ConsumerGroupHeartbeatResponse
+	}{
+		{7, true, accepted},
+		{9, false, accepted},
+		{7, false, kmsg.ConsumerGroupHeartbeatResponse{ErrorCode: kerr.NotCoordinator.Code}},
+		{6, false, kmsg.ConsumerGroupHeartbeatResponse{ErrorCode: kerr.FencedMemberEpoch.Code}},
+	} {
+		beat := fullBeat(Name{"a", x.epoch})
+		if !x.full {
+			beat.Topics = nil
+		}
+		q, body := pass(c, beat)
+		require.NoError(t, beat.ReadFrom(body))
+		a := kmsg.ConsumerGroupHeartbeatResponse{ErrorCode: kerr.FencedMemberEpoch.Code}
+		if beat.MemberEpoch == 2 {
+			a = kmsg.ConsumerGroupHeartbeatResponse{MemberID: &beat.MemberID, MemberEpoch: 2, Assignment: assigned}
+		}
+		got, s := q.Answer(a.AppendTo(nil), false)
+		require.Equal(t, x.want.AppendTo(nil), got, x)
+		require.Equal(t, a.ErrorCode == 0, s != nil)
+	}
+}

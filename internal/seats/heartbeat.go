@@ -1,0 +1,57 @@
+package seats
+
+import (
+	"encoding/binary"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kbin"
+	"github.com/twmb/franz-go/pkg/kerr"
+)
+
+// A member of the consumer protocol keeps its id for life, so the answers to its heartbeats are translated too.
+//
+// Its heartbeats leave out what has not changed. But its seat lacks its rebalance timeout, and may have a partition that the client
+// has just given up, which nobody would then read (W45). So the new coordinator must first get a full heartbeat, which it answers with the
+// whole assignment. Any other goes there with an epoch that is refused, and the client hears NOT_COORDINATOR, on which it sends a full one.
+
+// readsFull reports whether a heartbeat is a full one. r stands behind the epoch.
+func readsFull(r *reader, version int16) bool {
+	r.text() // the instance id
+	r.text() // the rack
+	timeout, topics := r.Int32(), r.CompactArrayLen()
+	for range topics {
+		r.CompactBytes()
+	}
+	regex := version >= 1 && r.CompactNullableBytes() != nil
+	r.text() // the assignor
+	return timeout != -1 && (topics >= 0 || regex) && r.CompactArrayLen() >= 0
+}
+
+func (q *Request) answerHeartbeat(body []byte) ([]byte, *Sighting) {
+	const codeAt = 4 // behind the throttle time
+	r := &reader{kbin.Reader{Src: body}, true}
+	r.Span(codeAt)
+	code := r.Int16()
+	r.text() // the error's message
+	idAt := len(body) - len(r.Src)
+	id, epoch := r.text(), r.Int32()
+	switch {
+	case !r.Ok():
+		return body, nil
+	case code != 0:
+		if q.repeat && code == kerr.FencedMemberEpoch.Code {
+			binary.BigEndian.PutUint16(body[codeAt:], uint16(kerr.NotCoordinator.Code))
+		}
+		return body, nil
+	}
+	var s *Sighting
+	if epoch > 0 {
+		s = &Sighting{Group: q.Group, Name: Name{id, epoch}}
+		epoch += q.base
+	}
+	if q.seat.ID == q.Client.ID {
+		return body, s
+	}
+	out := kbin.AppendCompactString(slices.Clone(body[:idAt]), q.Client.ID)
+	return append(kbin.AppendInt32(out, epoch), r.Src...), s
+}
