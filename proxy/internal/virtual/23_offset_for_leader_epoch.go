@@ -3,6 +3,7 @@ package virtual
 import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
@@ -25,6 +26,7 @@ type epochLookup struct {
 	// anchor is the native span if the question to the broker also checks that it is sound. After a switch, librdkafka asks about
 	// each partition in a request of its own.
 	anchor *epoch.Span
+	ended  bool // see [Handlers.justEnded]
 	check  nativeCheck
 	reader *reader
 }
@@ -69,6 +71,7 @@ func (h *Handlers) handleOffsetForLeaderEpoch(x Exchange, version int16, body []
 				} else if s := nativeSpan(l.log.Log); s != nil && s.PStart > 0 && l.asked < l.log.Log.Chain.Newest() {
 					p.LeaderEpoch, l.anchor = s.PEpoch, s
 				}
+				l.ended = !l.native && h.justEnded(l)
 			}
 			f.parts = append(f.parts, l)
 		}
@@ -82,6 +85,18 @@ func (h *Handlers) handleOffsetForLeaderEpoch(x Exchange, version int16, body []
 		f.index()
 		f.prepare(func() { inTurn(len(f.parts), func(i int, next func()) { f.answer(f.parts[i], next) }, f.reply) })
 	})
+}
+
+// validating is how long after a stop its consumers may take to validate their positions.
+const validating = time.Minute
+
+// justEnded reports whether a client asks for the epoch that a stop has just ended. The ledger alone then answers, which saves two
+// requests for each partition. The log start could raise that end only if records from after the stop were deleted already, and
+// no record of that epoch lies in between (F12).
+func (h *Handlers) justEnded(l *epochLookup) bool {
+	found, end := l.log.Log.EndOffsetFor(l.asked, epoch.MaxVirtualOffset)
+	native, left := nativeSpan(l.log.Log), l.log.Record.Left
+	return native != nil && found == l.asked && end == native.VStart && left != nil && h.now().Sub(left.At) < validating
 }
 
 // prepare asks the questions that the partitions have in common (survey.go).
@@ -98,7 +113,7 @@ func (f *epochLookups) prepare(done func()) {
 		} else {
 			checks = append(checks, &l.check)
 		}
-		if !l.native {
+		if !l.native && !l.ended {
 			readers = append(readers, l.reader)
 		}
 	}
@@ -177,6 +192,9 @@ func (f *epochLookups) look(l *epochLookup, above bool, next func()) {
 		switch {
 		case code != 0:
 			l.code = code
+			next()
+		case !above && l.ended:
+			l.epoch, l.end = now.Log.EndOffsetFor(l.asked, epoch.MaxVirtualOffset)
 			next()
 		case above || !l.native:
 			f.fromChain(l, r, above, next)
