@@ -253,7 +253,8 @@ func (s *Syncer) Unfit(topic string, since time.Time) []string {
 	}
 	why := "the topic to get the configs that mirroring needs"
 	if asked, _, err := s.rounds.Newest(); asked.Before(since) {
-		s.Soon()
+		s.unfit.Store(topic, since)
+		s.refits.Wake()
 	} else if err = cmp.Or(err, s.Err(topic)); err != nil { // the sync tries again by itself
 		why += ": " + err.Error()
 	}

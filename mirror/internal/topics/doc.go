@@ -9,6 +9,7 @@
 //
 //   - rule.go: [Next], the pure rule for a topic's life. life.go and listing.go gather its facts.
 //   - syncer.go, sync.go: the loop, and one sync of the topics that the source lists. admin.go sends its requests.
+//   - refit.go: syncs of only the topics that wait.
 //   - records.go, id.go: a partition's first ledger record, and the topic id that clients see.
 //   - begin.go: copies that begin at the end or at a time.
 //   - takeover.go: a topic that exists here before it is mirrored.

@@ -68,13 +68,17 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	if err != nil {
 		return err
 	}
-	originals := s.originalsDue()
+	originals, owned := s.originalsDue(), s.local.Owned.Mine()
 	unnoted := s.followDeletions(ctx, l)
 	s.begin.err = s.decideBeginnings(ctx, l)
 	next := make(map[string]*Topic, len(found))
 	var g errgroup.Group
 	g.SetLimit(atOnce)
 	for _, name := range names {
+		if prev := old[name]; prev != nil && was.look == l && was.owned == owned && s.unchanged(prev) {
+			next[name] = prev
+			continue
+		}
 		t := &Topic{Source: found[name], Configs: src[name]}
 		next[name] = t
 		if prev := old[name]; prev != nil && prev.Err == nil && prev.Dest != nil && (prev.Source.ID == t.Source.ID || s.begun(name)) {
@@ -107,6 +111,7 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	}
 	s.publish(func(st *State) {
 		st.Topics, st.left, st.originals, st.unnoted, st.At = next, left, originals, unnoted, l.Began
+		st.look, st.owned = l, owned
 	})
 	s.warnOfConfigs(old, next)
 	return nil

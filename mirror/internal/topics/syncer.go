@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -42,7 +43,7 @@ type Host interface {
 	Look(ctx context.Context) (*Snapshot, error)
 	// Accepted says that a look is of the right cluster, and that a sync begins with it.
 	Accepted(l *Snapshot)
-	// Synced says that a sync has ended. After an error the next one follows within retry.
+	// Synced says that a sync has ended, unless it had nothing to do. After an error the next one follows within retry.
 	Synced(err error, retry time.Duration)
 	// Failed says that a topic has begun or ceased to be refused.
 	Failed(topic, reason string, failed bool)
@@ -73,7 +74,7 @@ type Snapshot struct {
 	Configs       map[string]topicrules.Configs
 }
 
-// LookGood is how long a look is reused by a sync that waits for ledger partitions.
+// LookGood is how long a look is reused for topics that wait for ledger records or for their configs.
 const LookGood = 15 * time.Second
 
 // State is what the syncs have found. Nothing in it changes after it was returned.
@@ -85,8 +86,10 @@ type State struct {
 	Bare    map[string]bool   // as in [Snapshot]
 
 	left      map[string]string
-	originals map[ledger.ID]bool // as that sync found them: see originalsDue
-	unnoted   bool               // see followDeletions
+	originals map[ledger.ID]bool      // as that sync found them: see originalsDue
+	unnoted   bool                    // see followDeletions
+	owned     [ledger.Partitions]bool // when that sync began
+	look      *Snapshot               // by which it went
 }
 
 // Topic is a topic as a sync left it.
@@ -127,6 +130,8 @@ type Syncer struct {
 	rounds jobs.Rounds
 	resync jobs.Wake
 	gained jobs.Wake
+	refits jobs.Wake
+	unfit  sync.Map // since when a partition has waited for its configs, by topic
 	ahead  chan lookResult
 }
 
@@ -137,7 +142,7 @@ const atOnce = 16
 func (lc *Local) NewSyncer(o Options, host Host, theirs SourceLedger) *Syncer {
 	s := &Syncer{
 		o: o, local: lc, host: host, theirs: theirs, src: kadm.NewClient(o.Client), dst: kadm.NewClient(lc.Client), log: lc.Logger.With("mirror", o.Name),
-		resync: make(jobs.Wake, 1), gained: make(jobs.Wake, 1), ahead: make(chan lookResult, 1),
+		resync: make(jobs.Wake, 1), gained: make(jobs.Wake, 1), refits: make(jobs.Wake, 1), ahead: make(chan lookResult, 1),
 	}
 	s.state.Store(&State{})
 	lc.syncers = append(lc.syncers, s)
@@ -221,10 +226,10 @@ func (s *Syncer) Run(ctx context.Context) {
 	defer tick.Stop()
 	pauses := backoff.New(s.o.RetryMin, s.o.Refresh)
 	for ctx.Err() == nil {
-		if last.err == nil && (last.Snapshot == nil || time.Since(last.Began) > LookGood || s.overtaken(last.Listed)) {
+		if last.err == nil && !s.reusable(last.Snapshot) {
 			last = s.look(ctx)
 		}
-		err := last.err
+		err, before := last.err, s.State()
 		if err == nil {
 			err = s.sync(ctx, last.Snapshot)
 		}
@@ -238,7 +243,9 @@ func (s *Syncer) Run(ctx context.Context) {
 			s.host.Synced(err, retry)
 			again = time.After(retry)
 		default:
-			s.host.Synced(nil, 0)
+			if now := s.State(); before.Err != nil || before.look != now.look || !maps.Equal(before.Topics, now.Topics) {
+				s.host.Synced(nil, 0)
+			}
 			unnoted := s.State().unnoted
 			if !unnoted {
 				pauses.Reset()
@@ -250,20 +257,34 @@ func (s *Syncer) Run(ctx context.Context) {
 			}
 		}
 		s.rounds.Finish(last.asked, err)
-		gained := false
-		select {
-		case <-tick.C:
-		case <-again:
-			gained = true
-		case <-s.gained:
-			gained = true
-		case <-s.resync:
-		case <-ctx.Done():
-		}
-		if !pending || !gained {
+		if sameLook := s.await(ctx, last.Snapshot, tick.C, again); !pending || !sameLook {
 			last = lookResult{}
 		}
 	}
+}
+
+// await returns when the next sync is due, and reports whether a look that is reusable will do. l may be nil.
+func (s *Syncer) await(ctx context.Context, l *Snapshot, tick, again <-chan time.Time) (sameLook bool) {
+	for {
+		select {
+		case <-s.refits:
+			if s.refit(ctx, l) {
+				continue
+			}
+		case <-again:
+			return true
+		case <-s.gained:
+			return true
+		case <-tick:
+		case <-s.resync:
+		case <-ctx.Done():
+		}
+		return false
+	}
+}
+
+func (s *Syncer) reusable(l *Snapshot) bool {
+	return l != nil && time.Since(l.Began) <= LookGood && !s.overtaken(l.Listed)
 }
 
 // Cluster returns the source's id, or "" while that is unknown.

@@ -1,0 +1,89 @@
+package topics
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
+)
+
+// On the way back, the topics begin one after the other. If each of them caused a sync of all, the requests would grow with the
+// square of their number.
+
+// unchanged reports whether another sync with the same look, and the same ledger partitions, would leave a topic as it is. It asks
+// no cluster.
+func (s *Syncer) unchanged(t *Topic) bool {
+	if !errors.Is(t.Err, ErrPending) {
+		return t.Err == nil
+	}
+	theirs, _ := s.theirs.Followed()
+	name, lacksOwn, lacks := t.Source.Topic, false, false
+	for p := range int32(len(t.Source.Partitions)) {
+		if s.local.View.Partition(name, p) != nil {
+			continue
+		}
+		if theirs != nil && theirs.Due(theirs.Partition(name, p)) {
+			return true
+		}
+		lacksOwn, lacks = lacksOwn || s.local.Owned.Has(ledger.PartitionOf(name, p)), true
+	}
+	return lacks && !lacksOwn
+}
+
+// refit syncs only the topics for which [Syncer.Unfit] has asked, with the newest look and the source's present configs. It reports
+// false at any doubt, and a sync of all must follow then.
+func (s *Syncer) refit(ctx context.Context, l *Snapshot) bool {
+	was := s.State()
+	var names []string
+	for name := range s.unfit.Range {
+		if since, _ := s.unfit.LoadAndDelete(name); !s.lastFit(name.(string)).at.After(since.(time.Time)) {
+			names = append(names, name.(string))
+		}
+	}
+	if len(names) == 0 {
+		return true
+	}
+	if was.Err != nil || !s.reusable(l) || s.Deleted() || slices.ContainsFunc(names, func(name string) bool {
+		t := was.Topics[name]
+		return t == nil || t.Err != nil || t.Dest == nil || !t.missed.IsZero()
+	}) {
+		return false
+	}
+	ctx, cancel := transit.WithTimeout(ctx, SyncLimit, s.o.Client, s.local.Client)
+	defer cancel()
+	slices.Sort(names)
+	configs, err := topicadmin.Configs(ctx, s.src, names...)
+	known, unknown := topicadmin.Defaults(ctx, s.local.Client, s.local.View.Name())
+	if err != nil || unknown != nil {
+		return false
+	}
+	next := maps.Clone(was.Topics)
+	var doubt atomic.Bool
+	var g errgroup.Group
+	g.SetLimit(atOnce)
+	for _, name := range names {
+		t := &Topic{Source: next[name].Source, Configs: configs[name], Dest: next[name].Dest}
+		next[name] = t
+		g.Go(func() error {
+			if s.ensure(ctx, t, t.Configs, known, l.Bare, l.Listed) != nil || t.fit.at.IsZero() {
+				doubt.Store(true)
+			}
+			return nil
+		})
+	}
+	if _ = g.Wait(); doubt.Load() {
+		return false
+	}
+	s.publish(func(st *State) { st.Topics = next })
+	s.warnOfConfigs(was.Topics, next)
+	s.host.Synced(nil, 0)
+	return true
+}

@@ -1,0 +1,54 @@
+package topics
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kfake"
+
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
+)
+
+func TestTheSameLookSyncsOnlyWhatCanGetOn(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r, foreign := newRig(t, kfake.SeedTopics(2, "t")), ledger.PartitionOf("t", 1)
+		r.local.Owned.Fence(foreign)
+		l := r.looked()
+		again := func() *Topic {
+			require.NoError(t, r.sync(t.Context(), l))
+			return r.State().Topics["t"]
+		}
+		waiting := again()
+		require.ErrorIs(t, waiting.Err, ErrPending)
+		require.Same(t, waiting, again())
+		require.NoError(t, r.local.Owned.Take(t.Context(), foreign))
+		done := again()
+		require.NoError(t, done.Err)
+		require.Same(t, done, again())
+		require.NotSame(t, done, r.synced())
+	})
+}
+
+func TestAnUnfitTopicNeedsNoSyncOfAll(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t, kfake.SeedTopics(1, "t"))
+		r.begun()
+		l := r.looked()
+		_, err := r.src.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "delete.retention.ms", Value: new("7000")}}, "t")
+		require.NoError(t, err)
+		since := time.Now()
+		require.NotEmpty(t, r.Unfit("t", since))
+		time.Sleep(time.Second)
+		require.True(t, r.refit(t.Context(), l))
+		require.Empty(t, r.Unfit("t", since))
+		require.Empty(t, r.resync)
+		require.Equal(t, 7*time.Second, r.State().Topics["t"].Dest.KeepsTombs, "the look's configs are too old")
+
+		time.Sleep(LookGood)
+		require.NotEmpty(t, r.Unfit("t", time.Now()))
+		require.False(t, r.refit(t.Context(), l))
+	})
+}
