@@ -100,8 +100,8 @@ func NewEngine(o EngineOptions) *Engine {
 		SourceLedger: o.SourceLedger, Unready: o.Unready, EndTxns: o.EndTxns, Cleaner: o.Cleaner, Fenced: o.Fenced,
 	}
 	if last := o.LastGroups; last != nil {
-		inner.LastGroups = func(ctx context.Context, k partkey.Key, b groups.Bounds) error {
-			return last(ctx, partKey{k}, groupBounds{b})
+		inner.LastGroups = func(ctx context.Context, k partkey.Key, b groups.Bounds) ([]*ledger.Note, error) {
+			return nil, last(ctx, partKey{k}, groupBounds{b})
 		}
 	}
 	e := engine.New(inner)

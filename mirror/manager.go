@@ -255,7 +255,11 @@ func (m *Manager) newEngine(s *source, o MirrorOptions, memory *engine.Memory, m
 	}
 	if s != nil {
 		if o.Groups != nil { // their sync is made after the engine, whose logs it reads
-			eo.LastGroups = func(ctx context.Context, k partkey.Key, b groups.Bounds) error { return s.groups.Last(ctx, k, b) }
+			eo.LastGroups = func(ctx context.Context, k partkey.Key, b groups.Bounds) ([]*ledger.Note, error) {
+				notes, err := s.groups.Last(ctx, k, b)
+				// An entry that can't be read is never overwritten, and must not hold up the stop.
+				return slices.DeleteFunc(notes, func(n *ledger.Note) bool { return m.opts.View.Broken()[n.Key()] != nil }), err
+			}
 		}
 		eo.RefreshSource, eo.Clusters, eo.SourceLedger, eo.Unclean, eo.Unready = s.poll.refresh, s.clusters, s.sourceRecord, s.unclean, s.unready
 		if eo.Configs, eo.Swept = (topicsHost{s}), newSweeps(s).swept; len(s.parts) > 0 {

@@ -73,6 +73,12 @@ func (h stopsHost) CompleteGroups(ctx context.Context, parts []stops.Partition, 
 	return h.s.groups.Complete(ctx, bounds, quiet)
 }
 
+func (h stopsHost) ExpectStops(n int) {
+	if h.s.groups != nil {
+		h.s.groups.Expect(n)
+	}
+}
+
 func (h stopsHost) Unsynced() map[string]bool {
 	if h.s.groups == nil {
 		return nil

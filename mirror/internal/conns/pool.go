@@ -34,8 +34,12 @@ type stock struct {
 	idle   map[string][]*kconn.Conn
 	least  map[string]int // the fewest idle ones at an address since the last Trim
 	down   map[string]downUntil
+	offers map[string]versions  // those of the newest connection to an address
 	spare  map[string]spareConn // opened ahead for the first fetcher
 }
+
+// versions is [kconn.Conn.Version].
+type versions func(key, lo, hi int16) (int16, error)
 
 // turns names the look-ups that wait for each other.
 type turns struct {
@@ -58,7 +62,9 @@ const downFor = 200 * time.Millisecond
 
 // NewPool returns an empty pool that connects through d.
 func NewPool(d *kconn.Dialer) *Pool {
-	return poolOf(&stock{d: d, least: map[string]int{}, idle: map[string][]*kconn.Conn{}, down: map[string]downUntil{}, spare: map[string]spareConn{}})
+	return poolOf(&stock{
+		d: d, offers: map[string]versions{}, least: map[string]int{}, idle: map[string][]*kconn.Conn{}, down: map[string]downUntil{}, spare: map[string]spareConn{},
+	})
 }
 
 // Beside returns a pool that lends the same connections, and is closed together with p. The look-ups of the two never wait
@@ -106,10 +112,13 @@ func (p *Pool) get(ctx context.Context, addr string) (*kconn.Conn, error) {
 	}
 	p.mu.Unlock()
 	c, err := p.d.Dial(ctx, addr)
-	if err != nil && ctx.Err() == nil {
-		p.mu.Lock()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if err == nil {
+		p.offers[addr] = c.Version
+	} else if ctx.Err() == nil {
 		p.down[addr] = downUntil{time.Now().Add(downFor), err}
-		p.mu.Unlock()
+		delete(p.offers, addr)
 	}
 	return c, err
 }

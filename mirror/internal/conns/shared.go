@@ -32,9 +32,13 @@ const (
 // other callers, because a request costs a broker far more than a partition in it. From the first question that gets no
 // good answer this way, f asks alone.
 func (p *Pool) Share(ctx context.Context, addr string, f func(Broker) error) error {
-	s := &shared{pool: p, addr: addr}
-	if err := p.With(ctx, addr, func(c *kconn.Conn) error { s.version = c.Version; return nil }); err != nil {
-		return err
+	p.mu.Lock()
+	s := &shared{pool: p, addr: addr, version: p.offers[addr]} // many callers that each borrowed a connection for that would open new ones
+	p.mu.Unlock()
+	if s.version == nil {
+		if err := p.With(ctx, addr, func(c *kconn.Conn) error { s.version = c.Version; return nil }); err != nil {
+			return err
+		}
 	}
 	err := f(s)
 	if s.endTurn != nil {
@@ -46,7 +50,7 @@ func (p *Pool) Share(ctx context.Context, addr string, f func(Broker) error) err
 type shared struct {
 	pool    *Pool
 	addr    string
-	version func(key, lo, hi int16) (int16, error)
+	version versions
 	reads   int
 	endTurn func() // set once it asks alone
 }

@@ -120,7 +120,8 @@ type Options struct {
 	EndTxns func(ctx context.Context, topic string, partition int32) error
 	// LastGroups syncs a partition's group offsets within these bounds before it becomes STOPPED. It must return in a
 	// bounded time, and may be nil.
-	LastGroups func(ctx context.Context, k partkey.Key, b groups.Bounds) error
+	// The notes that it returns are stored with the stop.
+	LastGroups func(ctx context.Context, k partkey.Key, b groups.Bounds) ([]*ledger.Note, error)
 	// Swept reports whether a topic is one of many whose records the source has deleted at once. It may be nil.
 	Swept func(ctx context.Context, topic string) (bool, error)
 	// Cleaner suspends compaction on the destination. It may be nil.

@@ -78,7 +78,8 @@ func (p *stopping) lastGroups(ctx context.Context, st *epoch.Stop, l *epoch.Log)
 	final := p.lastBounds(groups.Final(l), p.since)
 	final.Due = p.due()
 	p.mu.Unlock()
-	if err := p.eng.LastGroups(ctx, p.Key(), final); err != nil && ctx.Err() == nil {
+	var err error
+	if p.groupsNotes, err = p.eng.LastGroups(ctx, p.Key(), final); err != nil && ctx.Err() == nil {
 		p.slog.Warn("group offsets are not synced up to the failover: the offsets of the last sync remain", "err", err)
 	}
 	return false

@@ -8,6 +8,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
@@ -20,7 +21,7 @@ func TestLastGroupsOnlyForANewSpan(t *testing.T) {
 	require.NoError(t, err)
 	syncs := 0
 	p := &stopping{Partition: runningPartition(t)}
-	p.eng.LastGroups = func(context.Context, partkey.Key, groups.Bounds) error { syncs++; return nil }
+	p.eng.LastGroups = func(context.Context, partkey.Key, groups.Bounds) ([]*ledger.Note, error) { syncs++; return nil, nil }
 	require.True(t, p.lastGroups(t.Context(), &epoch.Stop{Book: epoch.Book{Log: native}}, native))
 	require.Zero(t, syncs)
 

@@ -99,7 +99,7 @@ func (s *fakeStore) Clients(string) ledger.Clients {
 
 func (s *fakeStore) Put(ctx context.Context, r *ledger.Record) error { return s.PutNoted(ctx, r, nil) }
 
-func (s *fakeStore) PutNoted(_ context.Context, r *ledger.Record, note *ledger.Note) error {
+func (s *fakeStore) PutNoted(_ context.Context, r *ledger.Record, notes ...*ledger.Note) error {
 	s.mu.Lock()
 	onPut := s.onPut
 	s.mu.Unlock()
@@ -128,8 +128,10 @@ func (s *fakeStore) PutNoted(_ context.Context, r *ledger.Record, note *ledger.N
 	}
 	c := *r
 	s.puts = append(s.puts, &c)
-	if note != nil {
-		s.notes = append(s.notes, note)
+	for _, note := range notes {
+		if note != nil {
+			s.notes = append(s.notes, note)
+		}
 	}
 	s.offset++
 	s.parts[k] = &ledger.Partition{Topic: r.Topic, Partition: r.Partition, Record: &c, Log: &c.Log, Checkpoint: old.Checkpoint, Command: old.Command, RecordOffset: s.offset, Live: old.Live}

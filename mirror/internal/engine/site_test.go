@@ -126,7 +126,7 @@ func (s *site) run() {
 		Unclean:    func(string) bool { return s.unclean.Load() },
 		Cleaner:    s.cleaner,
 		Spools:     s.spool,
-		LastGroups: s.lastGroups,
+		LastGroups: s.withoutNotes(),
 		AbortTxns:  s.abortTxns,
 		Unready:    s.unready,
 		EndTxns: func(context.Context, string, int32) error {
@@ -436,4 +436,14 @@ func (s *said) String() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.text.String()
+}
+
+func (s *site) withoutNotes() func(context.Context, partkey.Key, groups.Bounds) ([]*ledger.Note, error) {
+	last := s.lastGroups
+	if last == nil {
+		return nil
+	}
+	return func(ctx context.Context, k partkey.Key, b groups.Bounds) ([]*ledger.Note, error) {
+		return nil, last(ctx, k, b)
+	}
 }

@@ -50,7 +50,8 @@ type stopping struct {
 	stranded stranded.Rewriter
 	kept     *destlog.Tail // of the batches that it has written again, which outdates the pipeline's memory of the log
 
-	producersNote *ledger.Note // may be nil
+	groupsNotes   []*ledger.Note // those that the last sync of the groups has left to the stop
+	producersNote *ledger.Note   // may be nil
 	noteFor       noteBasis
 }
 
@@ -279,9 +280,9 @@ func (p *stopping) prepareNote(ctx context.Context, step epoch.StopStep, st *epo
 	return nil
 }
 
-// store writes a record together with the note.
+// store writes a record together with its notes.
 func (p *stopping) store(ctx context.Context, r *ledger.Record) error {
-	return p.eng.store.PutNoted(ctx, r, p.producersNote)
+	return p.eng.store.PutNoted(ctx, r, append([]*ledger.Note{p.producersNote}, p.groupsNotes...)...)
 }
 
 // writeStopped makes the partition STOPPED: pair, bump, chain, native span and state

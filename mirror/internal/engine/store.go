@@ -11,8 +11,8 @@ import (
 type wholeStore interface {
 	Store
 	ledger.Notes
-	// PutNoted is like Put, and stores the note, if there is one, in the same transaction.
-	PutNoted(ctx context.Context, r *ledger.Record, note *ledger.Note) error
+	// PutNoted is like Put, and stores the notes that are not nil in the same transaction.
+	PutNoted(ctx context.Context, r *ledger.Record, notes ...*ledger.Note) error
 	// OlderInstance reports whether an instance runs that can't read the newest format.
 	OlderInstance() bool
 	Clients(mirror string) ledger.Clients
@@ -30,7 +30,7 @@ func wholeOf(s Store) wholeStore {
 // bareStore serves an engine without a manager. Such an engine makes no notes, and knows no instances and no switch.
 type bareStore struct{ Store }
 
-func (s bareStore) PutNoted(ctx context.Context, r *ledger.Record, _ *ledger.Note) error {
+func (s bareStore) PutNoted(ctx context.Context, r *ledger.Record, _ ...*ledger.Note) error {
 	return s.Put(ctx, r)
 }
 

@@ -2,8 +2,10 @@ package groups
 
 import (
 	"context"
+	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
 )
 
@@ -54,10 +56,31 @@ func (s *Sync) sumUp(x *lastSync, parts partSet, last pass) partSet {
 	return taken
 }
 
+// expected are the stops that wait for each other.
+type expected struct {
+	stops int
+	until time.Time
+}
+
+// dueGather is how much longer each partition lets them wait. That runs out if one has no leader.
+const dueGather = 500 * time.Microsecond
+
+// Expect lets so many stops that are due go on together. Each ledger partition then stores its share in one transaction.
+func (s *Sync) Expect(stops int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.expected = expected{stops, time.Now().Add(lastGather + time.Duration(stops)*dueGather)}
+}
+
 // finishDue serves the stops that follow a decision, and reports whether there were any. An owner that has not made the
 // last sync knows nothing of the groups, and its report says so.
 func (s *Sync) finishDue(ctx context.Context) bool {
-	parts := partSet{}
+	s.mu.Lock()
+	x := s.expected
+	s.expected = expected{}
+	s.mu.Unlock()
+	s.awaitWaiting(ctx, time.Until(x.until), func(waiting int) bool { return waiting >= x.stops })
+	parts, asker := partSet{}, map[*Part]*lastSync{}
 	s.mu.Lock()
 	all := s.takeWaiting(true)
 	for _, x := range all {
@@ -66,13 +89,24 @@ func (s *Sync) finishDue(ctx context.Context) bool {
 			if !p.stopped || p.report == nil {
 				p.report = &report{}
 			}
+			p.copies = groupreport.ReadCopies(s.o.Notes, p.Topic, p.Partition) // an earlier try of the stop may not have stored its note
 			p.bounds, p.reason, p.stopped, p.since, parts[p] = b, Stopped, true, s.now().Unix(), true
+			asker[p] = x
 		}
 	}
 	s.prune(false)
 	s.mu.Unlock()
-	if len(all) > 0 {
-		s.storeStops(ctx, parts, all)
+	parts.markStopped()
+	copies := s.changedCopies(parts)
+	for p, x := range asker {
+		key := ledger.RecordKey(p.Topic, p.Partition)
+		x.notes, p.report.unsaved = append(x.notes, groupreport.ReportNote.New(key, p.report.Report)), false
+		if c := copies[p]; c != nil {
+			x.notes, p.copies, p.unsaved = append(x.notes, groupreport.CopiesNote.New(key, *c)), c, false
+		}
+	}
+	for _, x := range all {
+		x.done <- nil
 	}
 	return len(all) > 0
 }

@@ -145,9 +145,8 @@ func (s *Sync) keptCopies(p *Part) map[groupreport.Hash]int64 {
 	return map[groupreport.Hash]int64{}
 }
 
-// saveCopies writes the notes that have changed. Those of the stopping partitions can't wait, because a failback may
-// read them right after the stop.
-func (s *Sync) saveCopies(ctx context.Context, stopping partSet) {
+// changedCopies returns what the notes that are to be written will say.
+func (s *Sync) changedCopies(stopping partSet) map[*Part]*groupreport.Copies {
 	groups := map[*Part]map[groupreport.Hash]int64{}
 	for _, p := range s.unsettled() {
 		due := stopping[p] || stopping == nil && (p.local() || mirrored(p) && !s.now().Before(s.copiesDue))
@@ -158,7 +157,7 @@ func (s *Sync) saveCopies(ctx context.Context, stopping partSet) {
 		}
 	}
 	if len(groups) == 0 {
-		return
+		return nil
 	}
 	for name, g := range s.groups {
 		h := groupreport.HashOf(name)
@@ -172,8 +171,7 @@ func (s *Sync) saveCopies(ctx context.Context, stopping partSet) {
 			}
 		}
 	}
-	var notes []*ledger.Note
-	saved, size := map[*Part]*groupreport.Copies{}, 0
+	changed := map[*Part]*groupreport.Copies{}
 	for p, of := range groups {
 		var stop *groupreport.Stop
 		if p.local() || stopping[p] && p.report.Stop != nil { // a complete one has no stop yet
@@ -185,9 +183,20 @@ func (s *Sync) saveCopies(ctx context.Context, stopping partSet) {
 			continue
 		}
 		if s.mine(p) {
-			note := groupreport.CopiesNote.New(ledger.RecordKey(p.Topic, p.Partition), *c)
-			notes, saved[p], size = append(notes, note), c, size+len(note.Value)
+			changed[p] = c
 		}
+	}
+	return changed
+}
+
+// saveCopies writes the notes that have changed. Those of the stopping partitions can't wait, because a failback may
+// read them right after the stop.
+func (s *Sync) saveCopies(ctx context.Context, stopping partSet) {
+	var notes []*ledger.Note
+	saved, size := s.changedCopies(stopping), 0
+	for p, c := range saved {
+		note := groupreport.CopiesNote.New(ledger.RecordKey(p.Topic, p.Partition), *c)
+		notes, size = append(notes, note), size+len(note.Value)
 	}
 	if len(notes) == 0 {
 		return

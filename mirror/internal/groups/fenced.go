@@ -62,14 +62,19 @@ func (s *Sync) gather(ctx context.Context, x pass) {
 			expected++
 		}
 	}
-	for limit := time.After(lastGather + time.Duration(expected)*fencedGather); ; {
+	s.awaitWaiting(ctx, lastGather+time.Duration(expected)*fencedGather, func(waiting int) bool { return waiting >= expected || !s.fenced() })
+}
+
+// awaitWaiting returns when enough partitions wait for their last sync, or after some time.
+func (s *Sync) awaitWaiting(ctx context.Context, patience time.Duration, enough func(waiting int) bool) {
+	for limit := time.After(patience); ; {
 		s.mu.Lock()
 		waiting := 0
 		for _, x := range s.waiting {
 			waiting += len(x.bounds)
 		}
 		s.mu.Unlock()
-		if waiting >= expected || !s.fenced() {
+		if enough(waiting) {
 			return
 		}
 		select {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/groupreport"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
@@ -20,6 +21,7 @@ type lastSync struct {
 	quiet  map[string]bool // see quiet.go
 	due    bool            // see [Bounds].Due
 	result *Completion     // nil unless the stops are to follow a switch's decision
+	notes  []*ledger.Note  // for a stop that is due
 	done   chan error
 }
 
@@ -38,8 +40,13 @@ const (
 
 // Last syncs the groups of a partition that is about to be STOPPED with these
 // bounds. It returns when the report is stored or the time is over.
-func (s *Sync) Last(ctx context.Context, k partkey.Key, b Bounds) error {
-	return s.await(ctx, &lastSync{bounds: map[partkey.Key]Bounds{k: b}, due: b.Due})
+// If the stop is due, clients wait for it. So the notes are returned instead, and the caller must store them with the stop.
+func (s *Sync) Last(ctx context.Context, k partkey.Key, b Bounds) ([]*ledger.Note, error) {
+	x := &lastSync{bounds: map[partkey.Key]Bounds{k: b}, due: b.Due}
+	if err := s.await(ctx, x); err != nil {
+		return nil, err
+	}
+	return x.notes, nil
 }
 
 func (s *Sync) await(ctx context.Context, x *lastSync) error {
@@ -141,10 +148,7 @@ func (s *Sync) finish(ctx context.Context) {
 
 // storeStops writes the notes of the partitions that are about to be STOPPED, and lets those go on.
 func (s *Sync) storeStops(ctx context.Context, parts partSet, all []*lastSync) {
-	for p := range parts {
-		p.report.Stop, p.report.unsaved, p.unsaved = groupreport.StopOf(p.bounds.Log), true, true
-		p.unsettle()
-	}
+	parts.markStopped()
 	s.saveCopies(ctx, parts)
 	err := s.save(ctx)
 	for _, x := range all {
@@ -153,6 +157,13 @@ func (s *Sync) storeStops(ctx context.Context, parts partSet, all []*lastSync) {
 }
 
 type partSet map[*Part]bool
+
+func (ps partSet) markStopped() {
+	for p := range ps {
+		p.report.Stop, p.report.unsaved, p.unsaved = groupreport.StopOf(p.bounds.Log), true, true
+		p.unsettle()
+	}
+}
 
 func (ps partSet) has(p *Part) bool { return ps[p] }
 

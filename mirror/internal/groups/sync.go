@@ -117,10 +117,11 @@ type Sync struct {
 	health  health
 
 	// Others change these too, under mu.
-	hints   map[string]hint
-	waiting []*lastSync
-	doubts  []seatnote.Attempt // see tellDoubts
-	cancel  context.CancelFunc // of the running cycle
+	hints    map[string]hint
+	waiting  []*lastSync
+	expected expected
+	doubts   []seatnote.Attempt // see tellDoubts
+	cancel   context.CancelFunc // of the running cycle
 }
 
 // New returns a Sync that has not connected yet. It must precede the Run of its Common.

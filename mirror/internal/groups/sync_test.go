@@ -422,14 +422,14 @@ func TestGroupLastSync(t *testing.T) {
 		}
 		r.commit(r.a, "g", "t", 1, 400, 0)
 		r.commit(r.a, "late", "t", 1, 7, 0)
-		require.NoError(t, r.s.Last(ctx, partkey.Of("t", 1), final(900)))
+		requireLast(ctx, t, r.s, partkey.Of("t", 1), final(900))
 		at1, _ := r.here("g", "t", 1)
 		require.EqualValues(t, 400, at1)
 		at1, _ = r.here("late", "t", 1)
 		require.EqualValues(t, 7, at1)
 		// A commit above the final end comes down to it; the source is gone by now.
 		r.src.Close()
-		require.NoError(t, r.s.Last(ctx, partkey.Of("t", 0), final(1100)))
+		requireLast(ctx, t, r.s, partkey.Of("t", 0), final(1100))
 		at0, e := r.here("g", "t", 0)
 		require.EqualValues(t, 1100, at0, "the source's last known commit, up to the final end")
 		require.Zero(t, e)
@@ -550,7 +550,7 @@ func TestGroupCyclesGoOnAfterAStop(t *testing.T) {
 		go func() { ended <- r.s.Run(ctx) }()
 		defer func() { cancel(); require.NoError(t, <-ended) }()
 		for i := range int64(3) {
-			require.NoError(t, r.s.Last(ctx, partkey.Of("t", 0), Final(stoppedLog(t))))
+			requireLast(ctx, t, r.s, partkey.Of("t", 0), Final(stoppedLog(t)))
 			r.commit(r.a, "g", "t", 1, i, 0)
 			eventually(t, "the commit follows", func() bool { return r.state("g", "t", 1).Group != "" && r.state("g", "t", 1).DestinationOffset == i })
 		}
@@ -565,3 +565,11 @@ func fakeClient(t testing.TB, c *kfake.Cluster, o ...kgo.Opt) *kgo.Client {
 }
 
 var eventually = await.Poll{Every: 10 * time.Millisecond, Limit: time.Minute}.Eventually
+
+// requireLast is for a stop that is not due, whose notes the sync stores itself.
+func requireLast(ctx context.Context, t testing.TB, s *Sync, k partkey.Key, b Bounds) {
+	t.Helper()
+	notes, err := s.Last(ctx, k, b)
+	require.NoError(t, err)
+	require.Empty(t, notes)
+}

@@ -16,7 +16,7 @@ import (
 type Writer interface {
 	Acquire(ctx context.Context, n int32) error
 	Renew(ctx context.Context, n int32) error
-	PutNoted(ctx context.Context, r *ledger.Record, note *ledger.Note) error
+	PutNoted(ctx context.Context, r *ledger.Record, notes ...*ledger.Note) error
 	PutAll(ctx context.Context, rs []*ledger.Record) []error
 	PutCheckpoints(ctx context.Context, cps []ledger.Checkpoint) error
 }
@@ -181,12 +181,12 @@ func (o *Store) Clients(mirror string) ledger.Clients { return o.view.Clients(mi
 
 // Put writes a record. After a failed write it first renews the ledger partition, which reveals whether that write has
 // landed. If it has, Put returns [ledger.ErrConflict], and the caller must redo its change on the newest record.
-func (o *Store) Put(ctx context.Context, r *ledger.Record) error { return o.PutNoted(ctx, r, nil) }
+func (o *Store) Put(ctx context.Context, r *ledger.Record) error { return o.PutNoted(ctx, r) }
 
-// PutNoted is like Put, and stores a note with the record as [ledger.Writer.PutNoted] does.
-func (o *Store) PutNoted(ctx context.Context, r *ledger.Record, note *ledger.Note) error {
+// PutNoted is like Put, and stores notes with the record as [ledger.Writer.PutNoted] does.
+func (o *Store) PutNoted(ctx context.Context, r *ledger.Record, notes ...*ledger.Note) error {
 	n := ledger.PartitionOf(r.Topic, r.Partition)
-	return o.write(ctx, n, func() error { return o.writer.PutNoted(ctx, r, note) })
+	return o.write(ctx, n, func() error { return o.writer.PutNoted(ctx, r, notes...) })
 }
 
 // PutAll writes many records together, and returns the error for each.

@@ -17,6 +17,8 @@ import (
 const (
 	// turnSize keeps a turn so short that such a partition is not held up by it.
 	turnSize = 400
+	// fewQuiet partitions stop with the busy ones. A topic of transactions can look quiet, because ARMED holds those back.
+	fewQuiet = 3 * turnSize
 	// turnLimit keeps a partition without a leader from holding up the later turns.
 	turnLimit = 2 * time.Second
 	turnPoll  = 10 * time.Millisecond
@@ -51,9 +53,12 @@ func (s *Mirror) stopDue(ctx context.Context) {
 		}
 		return parts
 	}
-	s.stopTogether(ctx, due(true))
-	quiet := due(false)
-	if len(quiet) > 3*turnSize && !drained.Lost() {
+	first, quiet := due(true), due(false)
+	if len(quiet) <= fewQuiet {
+		first, quiet = append(first, quiet...), nil
+	}
+	s.Host.ExpectStops(len(first))
+	if s.stopTogether(ctx, first); len(quiet) > 0 && !drained.Lost() {
 		backoff.Sleep(ctx, clientsFirst)
 	}
 	slices.SortFunc(quiet, func(a, b *ledger.Partition) int { return cmp.Compare(a.Home, b.Home) })

@@ -118,6 +118,8 @@ type Host interface {
 	Checkpoint(ctx context.Context)
 	// CompleteGroups is the last sync of the groups of complete partitions and quiet topics. It returns nil if the mirror syncs none.
 	CompleteGroups(ctx context.Context, parts []Partition, quiet map[string]bool) (*groups.Completion, error)
+	// ExpectStops says that so many stops that are due begin now, so that they can be stored together.
+	ExpectStops(n int)
 	// Unsynced returns the topics in which a group stands elsewhere than on the source.
 	Unsynced() map[string]bool
 }

@@ -134,6 +134,8 @@ func (*rig) Trimmed() map[string]bool                { return nil }
 
 func (*rig) Checkpoint(context.Context) {}
 
+func (*rig) ExpectStops(int) {}
+
 func (*rig) CompleteGroups(context.Context, []Partition, map[string]bool) (*groups.Completion, error) {
 	return nil, nil
 }

@@ -42,7 +42,8 @@ type twoParts struct {
 	stray    *kgo.Client // goes past the front
 
 	mu       sync.Mutex
-	surveyed chan struct{} // see afterSurvey
+	surveyed chan struct{}                        // see afterSurvey
+	see      func(cluster string, r kmsg.Request) // may be nil
 	shut     bool
 	fenced   fenced
 }
@@ -149,6 +150,9 @@ func (s *twoParts) switches(back bool) (r switchover.Report, f fenced) {
 func (s *twoParts) count(cluster string, r kmsg.Request) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.see != nil {
+		s.see(cluster, r)
+	}
 	f := &s.fenced
 	if r, ok := r.(*kmsg.ProduceRequest); ok && cluster == "new" && r.Topics[0].Topic == ledger.Topic {
 		switch batch := r.Topics[0].Partitions[0].Records; {
