@@ -63,8 +63,8 @@ func (g *runningGroups) join(ctx context.Context, group string, byHand bool, opt
 // upgradable is a program that can be replaced at the same address.
 type upgradable struct{ e2e.Program }
 
-// firstSeats is the commit that first stored the notes about seats.
-const firstSeats = "9952a59d"
+// firstSeats is the commit that first stored the notes about seats, and firstUpgrades did so for the consumer protocol.
+const firstSeats, firstUpgrades = "9952a59d", "d785ae25"
 
 // The members join under release 0.5, and never again until the migration has ended.
 func TestMembersOutlastAnUpgradeASwitchAndADetach(t *testing.T) {
@@ -81,7 +81,7 @@ func TestMembersOutlastAnUpgradeASwitchAndADetach(t *testing.T) {
 	}
 	setup := e2e.Setup{Source: primary, Destination: standby, Config: file(fmt.Sprintf("clusters: [{name: primary, bootstrap: %q}, {name: standby, bootstrap: %q}]\n"+
 		"mirrors: [{name: dc1, topics: {include: [in]}, same_offsets: {enabled: true}}]", primary.Bootstrap(), standby.Bootstrap()))}
-	release, first := e2e.BinaryAt(t, e2e.Release05), e2e.BinaryAt(t, firstSeats)
+	release, first, second := e2e.BinaryAt(t, e2e.Release05), e2e.BinaryAt(t, firstSeats), e2e.BinaryAt(t, firstUpgrades)
 	binary.Path(t) // no member may wait for the compiler
 	program := &upgradable{release}
 	l := e2e.Prepare(t, program, setup)
@@ -99,6 +99,8 @@ func TestMembersOutlastAnUpgradeASwitchAndADetach(t *testing.T) {
 		statics[id] = static(id)
 	}
 	producer, written := groupClient(t, l.Bootstrap(), kgo.RecordPartitioner(kgo.RoundRobinPartitioner())), int64(0)
+	var modern *runningGroups
+	var joined int64
 	unnoticed := func(what string) {
 		for range 20 { // this takes some heartbeats
 			require.NoError(t, producer.ProduceSync(ctx, &kgo.Record{Topic: "in"}).FirstErr())
@@ -107,6 +109,10 @@ func TestMembersOutlastAnUpgradeASwitchAndADetach(t *testing.T) {
 		}
 		until(ctx, t, "the records after "+what, func() bool { return g.got.Load() >= 3*written })
 		require.Equal(t, [3]int64{3 * written, 6, 0}, [3]int64{g.got.Load(), g.assigned.Load(), g.errors.Load()}, "records, rebalances and errors after %s", what)
+		if modern != nil {
+			until(ctx, t, "those of KIP-848", func() bool { return modern.got.Load() >= written })
+			require.Equal(t, [3]int64{written, joined, 0}, [3]int64{modern.got.Load(), modern.assigned.Load(), modern.errors.Load()}, what)
+		}
 	}
 	upgrade := func(to e2e.Program) {
 		l.Stop()
@@ -129,17 +135,16 @@ func TestMembersOutlastAnUpgradeASwitchAndADetach(t *testing.T) {
 	older.Stop()
 	l.WaitSwitchable(ctx, "--to", "standby")
 
-	modern := newRunningGroups(t, l.Bootstrap())
-	member := modern.join(ctx, "modern", false, kgo.DisableAutoCommit(), kgo.ServerSideBalancer())
-	until(ctx, t, "the member of KIP-848 reads", func() bool { return modern.got.Load() == written })
-	refused(`group "modern" .*group.protocol=consumer`)
-	member.Close()
-
 	upgrade(first)
 	l.Switch(ctx, "--to", "standby")
 	unnoticed("the switch")
-	upgrade(&binary)
+	upgrade(second)
+	modern = newRunningGroups(t, l.Bootstrap())
+	modern.join(ctx, "modern", true, kgo.ServerSideBalancer())
+	until(ctx, t, "the member of KIP-848 reads", func() bool { return modern.got.Load() == written })
+	joined = modern.assigned.Load()
 	l.Switch(ctx, "--to", "primary")
+	upgrade(&binary)
 	l.Switch(ctx, "--to", "standby")
 	unnoticed("two more switches")
 	older.Verb(ctx, nil, "diverged", "list") // the manual's check before going back
@@ -165,6 +170,11 @@ func TestMembersOutlastAnUpgradeASwitchAndADetach(t *testing.T) {
 }
 
 func TestAThousandGroupsMoveWithTheirMembers(t *testing.T) {
+	t.Run("classic", func(t *testing.T) { moveAThousandGroups(t) })
+	t.Run("consumer", func(t *testing.T) { moveAThousandGroups(t, kgo.ServerSideBalancer()) })
+}
+
+func moveAThousandGroups(t *testing.T, opts ...kgo.Opt) {
 	const groups = 1000
 	ctx := withTimeout(t, 10*time.Minute)
 	primary := testkafka.Start(t, testkafka.Options{Name: "primary", Props: steady})
@@ -175,7 +185,7 @@ func TestAThousandGroupsMoveWithTheirMembers(t *testing.T) {
 	l := e2e.Start(t, built, e2e.Setup{Source: primary, Destination: standby, Include: []string{"in"}})
 	g := newRunningGroups(t, l.Bootstrap())
 	for i := range groups {
-		g.join(ctx, fmt.Sprint("group-", i), true, kgo.DisableClientMetrics())
+		g.join(ctx, fmt.Sprint("group-", i), true, append(opts, kgo.DisableClientMetrics())...)
 		backoff.Sleep(ctx, 10*time.Millisecond)
 	}
 	for n, to := range []string{"", "standby", "primary", "standby"} {

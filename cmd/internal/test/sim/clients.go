@@ -227,10 +227,14 @@ func (c *crowd) survives(ctx context.Context, name string, began time.Time, err 
 }
 
 func (c *crowd) member(group string, topics ...string) []kgo.Opt {
-	return []kgo.Opt{
+	opts := []kgo.Opt{
 		kgo.ConsumerGroup(group), kgo.ConsumeTopics(topics...), kgo.SessionTimeout(20 * time.Second), kgo.RebalanceTimeout(20 * time.Second),
 		kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()), kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()), // so a reset shows as a skip
 	}
+	if c.Has("kip848") {
+		opts = append(opts, kgo.ServerSideBalancer())
+	}
+	return opts
 }
 
 // judge looks at the errors that a poll has returned.
@@ -251,11 +255,7 @@ func (c *crowd) read(ctx context.Context, name string) {
 	handOver := kgo.OnPartitionsRevoked(func(ctx context.Context, cl *kgo.Client, _ map[string][]int32) {
 		_ = cl.CommitUncommittedOffsets(ctx) // a failure shows as records that are read twice
 	})
-	opts := append(c.member(readerGroup, topics()...), kgo.AutoCommitInterval(2*time.Second), handOver)
-	if c.Has("kip848") {
-		opts = append(opts, kgo.ServerSideBalancer())
-	}
-	cl := c.client(name, opts...)
+	cl := c.client(name, append(c.member(readerGroup, topics()...), kgo.AutoCommitInterval(2*time.Second), handOver)...)
 	defer cl.Close()
 	for ctx.Err() == nil {
 		fetches := cl.PollFetches(ctx)

@@ -21,7 +21,7 @@
 //	acks1    another one writes with acks=1, and never retries
 //	packed   they compress with gzip, lz4 or snappy, and the idempotent one sends bursts of small batches
 //	hasty    their requests time out after a second, and the idempotent one gives records up after five
-//	kip848   the group of readers has group.protocol=consumer
+//	kip848   the readers and the application have group.protocol=consumer
 //
 // An idempotent producer, two transactional ones, a group of two readers, a share group of two and an exactly-once
 // application run throughout, behind a load balancer. After the last step the faults end, and an operator follows Lockstep's advice. Then this must hold:

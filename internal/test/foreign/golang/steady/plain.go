@@ -17,7 +17,8 @@ func (f franz) plain(ctx context.Context) error {
 		kgo.OnPartitionsAssigned(func(context.Context, *kgo.Client, map[string][]int32) { f.say("ASSIGNED") }))
 	way, modern := strings.CutPrefix(f.option, "kip848-")
 	if modern {
-		opts = append(opts, kgo.ServerSideBalancer())
+		// The older franz-go, which is built from this file too, lacks ServerSideBalancer.
+		opts = append(opts, kgo.WithContext(context.WithValue(context.Background(), "opt_in_kafka_next_gen_balancer_beta", true))) //nolint:staticcheck // franz-go chose the key
 	}
 	if way != "timer" {
 		opts = append(opts, kgo.DisableAutoCommit())
