@@ -24,6 +24,7 @@ func TestTheSameLookSyncsOnlyWhatCanGetOn(t *testing.T) {
 		waiting := again()
 		require.ErrorIs(t, waiting.Err, ErrPending)
 		require.Same(t, waiting, again())
+		r.local.Owned.Stopped(map[int32]bool{foreign: true})
 		require.NoError(t, r.local.Owned.Take(t.Context(), foreign))
 		done := again()
 		require.NoError(t, done.Err)
