@@ -45,6 +45,10 @@ type Eviction struct {
 // refuses no switch.
 const ByHabit = "their library takes a new coordinator for a rebalance"
 
+// Denied is the cause for a group that can't be described. It refuses no switch either, because such a group mostly belongs to an
+// application that the mirror leaves out.
+const Denied = "they read a topic that Lockstep's user may not describe"
+
 // RejoinsByHabit recognises kafkajs by its assignor, and kafka-go by its default client id.
 func RejoinsByHabit(g Group) bool {
 	return g.Protocol == "RoundRobinAssigner" || slices.ContainsFunc(g.Members, func(m kmsg.DescribeGroupsResponseGroupMember) bool {
@@ -71,10 +75,12 @@ func Tell(all []Eviction) []problem.Problem {
 				Cause:  "the members of " + Some(byCause[why]) + " can't move along (" + why + "), so they " + Fate(fate).String(),
 				Remedy: "stop them for the switch if that would do harm",
 			}
-			if Fate(fate) == Skips {
+			if why == Denied {
+				p.Remedy = "grant Describe on their topics, or put them into groups.exclude if they don't use the front"
+			} else if Fate(fate) == Skips {
 				p.Remedy = SkipRemedy
 			}
-			if Fate(fate) != Skips || why == ByHabit {
+			if Fate(fate) != Skips || why == ByHabit || why == Denied {
 				warnings = append(warnings, p)
 				continue
 			}

@@ -47,12 +47,16 @@ type Group struct {
 
 	topics []string
 	owned  kadm.TopicsSet
-	hidden bool // its members are consumers, and it doesn't tell their topics because it rebalances
+	hidden bool // its members are consumers, and it doesn't tell their topics because it rebalances or is denied
 	err    error
 }
 
 // Consumes reports whether the members read partitions. Connect's workers, for example, don't.
 func (g Group) Consumes() bool { return g.Kind != Classic || g.Classic.ProtocolType == "consumer" }
+
+// Denied reports whether the members read a topic that the user may not describe. Brokers then tell nothing about the group, unless it is
+// a classic one.
+func (g Group) Denied() bool { return errors.Is(g.err, kerr.TopicAuthorizationFailed) }
 
 // MayRead reports whether the group reads a selected topic, or doesn't tell.
 func (g Group) MayRead(topic func(string) bool) bool {
@@ -73,11 +77,14 @@ func Occupied(ctx context.Context, cl *kgo.Client, group, topic func(string) boo
 
 func occupied(ctx context.Context, cl *kgo.Client, group func(string) bool, counts func(Group) bool) ([]Group, error) {
 	found, err := Running(ctx, cl, group)
+	if i := slices.IndexFunc(found, Group.Denied); i >= 0 {
+		err = cmp.Or(err, ofGroup(found[i].Name, found[i].err))
+	}
 	err = cmp.Or(err, topicsFromOffsets(ctx, kadm.NewClient(cl), found))
-	return slices.DeleteFunc(found, func(g Group) bool { return !counts(g) }), err
+	return slices.DeleteFunc(found, func(g Group) bool { return g.Denied() || !counts(g) }), err
 }
 
-// Running is like [Occupied], whatever the groups read.
+// Running is like [Occupied], whatever the groups read. It includes those that are denied.
 func Running(ctx context.Context, cl *kgo.Client, group func(string) bool) ([]Group, error) {
 	listed, failed := kadm.NewClient(cl).ListGroups(ctx)
 	names := map[Kind][]string{}
@@ -91,8 +98,12 @@ func Running(ctx context.Context, cl *kgo.Client, group func(string) bool) ([]Gr
 		groups, err := describe(ctx, cl, kind, names)
 		failed = cmp.Or(failed, err)
 		for _, g := range groups {
-			failed = cmp.Or(failed, ofGroup(g.Name, g.err))
-			if g.Kind = kind; len(g.Members) > 0 {
+			if g.Denied() {
+				g.hidden = true
+			} else {
+				failed = cmp.Or(failed, ofGroup(g.Name, g.err))
+			}
+			if g.Kind = kind; len(g.Members) > 0 || g.Denied() {
 				found = append(found, g)
 			}
 		}

@@ -34,16 +34,19 @@ func (s Source) matters(g regroup.Group) bool {
 // occupied reports whether a group on the other cluster has members of its own. Those that have moved here may still be listed there.
 func (s Source) occupied(there regroup.Group, seated []string) bool {
 	came := s.Book.Chart(there.Name)
-	return slices.ContainsFunc(there.Members, func(id string) bool { return !came.Replaces(id) && !slices.Contains(seated, id) })
+	return there.Denied() || slices.ContainsFunc(there.Members, func(id string) bool { return !came.Replaces(id) && !slices.Contains(seated, id) })
 }
 
 // seatable reports whether a group is of a kind that can get seats.
 func seatable(g regroup.Group) bool {
-	return g.Kind == regroup.Classic || g.Kind == regroup.Consumer && seats.Unfit(g.Consumer) == ""
+	return g.Kind == regroup.Classic || g.Kind == regroup.Consumer && !g.Denied() && seats.Unfit(g.Consumer) == ""
 }
 
 // why says why a group's members will join again in any case, or is empty.
 func (s Source) why(g regroup.Group) string {
+	if g.Denied() {
+		return seats.Denied
+	}
 	switch g.Kind {
 	case regroup.Classic:
 		if s.Unable == "" && seats.RejoinsByHabit(g.Classic) {
@@ -108,7 +111,7 @@ func (s Source) Forecast(ctx context.Context, to Cluster, moves func(group strin
 		} else {
 			f.Moving++
 		}
-		if fates[g.Name] == seats.Skips {
+		if fates[g.Name] == seats.Skips && !g.Denied() {
 			f.Skipping = append(f.Skipping, g.Name)
 		}
 	}
