@@ -45,6 +45,8 @@ type Chart struct {
 	// Base is 0 for a classic group. With the consumer protocol, it is the highest epoch that a client may have brought along. Clients
 	// see their seats' epochs raised by it, so that no new epoch equals an old one.
 	Base int32 `json:"base,omitempty"`
+	// Unsettled says that such a client may have other partitions than its seat, so that it must hear its whole assignment.
+	Unsettled bool `json:"unsettled,omitempty"`
 }
 
 // fenced is a generation that no group reaches. A zombie's own might equal that of the seats by chance.

@@ -21,9 +21,12 @@ type consumer = kmsg.ConsumerGroupDescribeResponseGroupMember
 // These are the epochs with which a member joins, leaves, and leaves for a restart.
 const joinEpoch, leaveEpoch, awayEpoch = 0, -1, -2
 
+// beforeUpgrade is the protocol of the seats while they are classic ones. Any name would do.
+const beforeUpgrade = "range"
+
 // Upgrade is the part of a [Plan] that only a group of the consumer protocol has.
 type Upgrade struct {
-	Base     int32 // see [Chart]
+	base     int32 // see [Chart]
 	assignor string
 	settled  bool
 	members  []upgraded // for each member of the plan
@@ -110,17 +113,24 @@ func NewConsumerPlan(g ConsumerGroup, heard Heard, came *Chart, earlier *Plan) (
 		return nil, err
 	}
 	u := &Upgrade{assignor: g.AssignorName, settled: g.State == "Stable"}
-	p := &Plan{Group: g.Group, Type: "consumer", Protocol: "range", Upgrade: u}
+	p := &Plan{Group: g.Group, Type: "consumer", Protocol: beforeUpgrade, Upgrade: u}
 	for i, m := range g.Members {
 		names, shown := consumerNames(m, came)
-		u.Base = max(u.Base, shown)
+		u.base = max(u.base, shown)
+		terms := heard[memberKey{g.Group, m.MemberID}].Terms
+		if seat := came.Seat(m.MemberID); seat != nil {
+			if terms.Protocols == nil {
+				terms = seat.Terms
+			}
+			u.settled = u.settled && (!came.Unsettled || m.MemberEpoch != came.Generation) // its client may not have heard yet
+		}
 		u.members = append(u.members, upgraded{
 			topics: slices.Sorted(slices.Values(m.SubscribedTopics)), rack: m.RackID, epoch: m.MemberEpoch, holds: holds[i],
 			awaits: m.MemberEpoch == g.AssignmentEpoch && !holds[i].include(partitionsOf(m.TargetAssignment)),
 		})
 		p.Members = append(p.Members, Member{
 			// A made-up instance id keeps the members' order, by which the range assignor deals.
-			Names: names, Client: m.ClientID, Instance: cmp.Or(m.InstanceID, new(marker+m.MemberID)),
+			Names: names, Terms: terms, Client: m.ClientID, Instance: cmp.Or(m.InstanceID, new(marker+m.MemberID)),
 			Metadata: (&kmsg.ConsumerMemberMetadata{Topics: u.members[i].topics}).AppendTo(nil), Assignment: holds[i].assignment(),
 		})
 	}
@@ -181,6 +191,7 @@ func holdings(g ConsumerGroup, earlier *Plan) (holds []partitions, _ error) {
 func (p *Plan) Replace(member int, id string) *kmsg.ConsumerGroupHeartbeatRequest {
 	m := p.Upgrade.members[member]
 	q := p.enter(id, m.topics)
+	q.RebalanceTimeoutMillis = p.Members[member].RebalanceMillis
 	if q.InstanceID, q.RackID = p.Members[member].Instance, m.rack; p.Upgrade.assignor != "" {
 		q.ServerAssignor = &p.Upgrade.assignor
 	}
@@ -194,12 +205,18 @@ func (p *Plan) enter(id string, topics []string) *kmsg.ConsumerGroupHeartbeatReq
 	}
 }
 
-// Kept reports whether the upgraded seats all have the group's epoch, and whatever their clients may read.
-func (p *Plan) Kept(ids []string, g ConsumerGroup) bool {
-	return len(g.Members) == len(ids) && !slices.ContainsFunc(g.Members, func(m consumer) bool {
-		i := slices.Index(ids, m.MemberID)
-		return i < 0 || m.MemberEpoch != g.Epoch || !partitionsOf(m.Assignment).include(p.Upgrade.members[i].holds)
-	})
+// Kept returns the chart of upgraded seats that their coordinator may have assigned anew. It fails unless they all have the group's
+// epoch, and whatever their clients may read.
+func (p *Plan) Kept(ids []string, g ConsumerGroup) (c Chart, ok bool) {
+	c = p.Chart(ids, g.Epoch)
+	for _, m := range g.Members {
+		i, has := slices.Index(ids, m.MemberID), partitionsOf(m.Assignment)
+		if i < 0 || m.MemberEpoch != g.Epoch || !has.include(p.Upgrade.members[i].holds) {
+			return c, false
+		}
+		c.Unsettled = c.Unsettled || len(has) > len(p.Upgrade.members[i].holds)
+	}
+	return c, len(g.Members) == len(ids)
 }
 
 // Topics returns those that the members subscribe to.

@@ -67,9 +67,32 @@ func TestTheNewCoordinatorAssignsWhatIsLeft(t *testing.T) {
 
 func TestAnUpgradeMustKeepThePartitions(t *testing.T) {
 	p, ids := planFor(t, groupAt("Stable", 4, consumerOf("a", 4, "0", "0"), consumerOf("b", 4, "1", "1")), nil, nil), []string{"x", "y"}
-	require.True(t, p.Kept(ids, groupAt("Stable", 3, consumerOf("y", 3, "12", "12"), consumerOf("x", 3, "0", "0"))))
-	require.False(t, p.Kept(ids, groupAt("Stable", 3, consumerOf("y", 3, "0", "0"), consumerOf("x", 3, "1", "1"))))
-	require.False(t, p.Kept(ids, groupAt("Reconciling", 3, consumerOf("y", 2, "1", "1"), consumerOf("x", 3, "0", "0"))))
+	keptAndUnsettled := func(members ...consumer) [2]bool {
+		c, ok := p.Kept(ids, groupAt("Stable", 3, members...))
+		return [2]bool{ok, c.Unsettled}
+	}
+	require.Equal(t, [2]bool{true, false}, keptAndUnsettled(consumerOf("y", 3, "1", "1"), consumerOf("x", 3, "0", "0")))
+	require.Equal(t, [2]bool{true, true}, keptAndUnsettled(consumerOf("y", 3, "12", "12"), consumerOf("x", 3, "0", "0")))
+	require.Zero(t, keptAndUnsettled(consumerOf("y", 3, "0", "0"), consumerOf("x", 3, "1", "1")))
+	require.Zero(t, keptAndUnsettled(consumerOf("y", 2, "1", "1"), consumerOf("x", 3, "0", "0")))
+}
+
+func TestASettledMemberKeepsItsTimeoutAndGetsNoError(t *testing.T) {
+	beat := fullBeat(Name{"a", 7})
+	q, _ := pass(nil, beat)
+	_, s := q.Answer((&kmsg.ConsumerGroupHeartbeatResponse{MemberID: new("a"), MemberEpoch: 7}).AppendTo(nil), false)
+	heard := Heard{}
+	heard.Add(*s)
+	p, err := NewConsumerPlan(groupAt("Stable", 7, consumerOf("a", 7, "0", "0")), heard, nil, nil)
+	require.NoError(t, err)
+	c := p.Chart([]string{"x"}, 2)
+	for _, plan := range []*Plan{p, planFor(t, groupAt("Stable", 2, consumerOf("x", 2, "0", "0")), &c, nil)} {
+		require.Equal(t, beat.RebalanceTimeoutMillis, plan.Replace(0, "x").RebalanceTimeoutMillis)
+	}
+	beat.Topics = nil
+	_, body := pass(&c, beat)
+	require.NoError(t, beat.ReadFrom(body))
+	require.EqualValues(t, 2, beat.MemberEpoch)
 }
 
 func fullBeat(n Name) *kmsg.ConsumerGroupHeartbeatRequest {
@@ -107,7 +130,7 @@ func TestEpochsAreTranslatedThroughTwoSwitches(t *testing.T) {
 }
 
 func TestW45TheFirstHeartbeatMustBeAFullOne(t *testing.T) {
-	c := &Chart{Generation: 2, Base: 7, Seats: []Seat{{ID: "the-seat", Names: []Name{{"a", 7}}}}}
+	c := &Chart{Generation: 2, Base: 7, Unsettled: true, Seats: []Seat{{ID: "the-seat", Names: []Name{{"a", 7}}}}}
 	assigned := &kmsg.ConsumerGroupHeartbeatResponseAssignment{Topics: []kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic{{Partitions: []int32{1}}}}
 	accepted := kmsg.ConsumerGroupHeartbeatResponse{MemberID: new("a"), MemberEpoch: 9, Assignment: assigned}
 	for _, x := range []struct {

@@ -10,21 +10,24 @@ import (
 
 // A member of the consumer protocol keeps its id for life, so the answers to its heartbeats are translated too.
 //
-// Its heartbeats leave out what has not changed. But its seat lacks its rebalance timeout, and may have a partition that the client
+// Its heartbeats leave out what has not changed. But in a group that was rebalancing, its seat may have a partition that the client
 // has just given up, which nobody would then read (W45). So the new coordinator must first get a full heartbeat, which it answers with the
 // whole assignment. Any other goes there with an epoch that is refused, and the client hears NOT_COORDINATOR, on which it sends a full one.
+// Other groups are spared that, because franz-go aborts a transaction after it.
 
-// readsFull reports whether a heartbeat is a full one. r stands behind the epoch.
-func readsFull(r *reader, version int16) bool {
+// readHeartbeat reads on behind the epoch.
+func (q *Request) readHeartbeat(r *reader) {
 	r.text() // the instance id
 	r.text() // the rack
 	timeout, topics := r.Int32(), r.CompactArrayLen()
 	for range topics {
 		r.CompactBytes()
 	}
-	regex := version >= 1 && r.CompactNullableBytes() != nil
+	regex := q.version >= 1 && r.CompactNullableBytes() != nil
 	r.text() // the assignor
-	return timeout != -1 && (topics >= 0 || regex) && r.CompactArrayLen() >= 0
+	if q.partial = timeout == -1 || topics < 0 && !regex || r.CompactArrayLen() < 0; timeout > 0 {
+		q.terms = Terms{SessionMillis: usualSessionMillis, RebalanceMillis: timeout, Protocols: []string{beforeUpgrade}}
+	}
 }
 
 func (q *Request) answerHeartbeat(body []byte) ([]byte, *Sighting) {
@@ -46,7 +49,7 @@ func (q *Request) answerHeartbeat(body []byte) ([]byte, *Sighting) {
 	}
 	var s *Sighting
 	if epoch > 0 {
-		s = &Sighting{Group: q.Group, Name: Name{id, epoch}}
+		s = &Sighting{Group: q.Group, Name: Name{id, epoch}, Terms: q.terms}
 		epoch += q.base
 	}
 	if q.seat.ID == q.Client.ID {

@@ -101,7 +101,7 @@ func Read(key, version int16, body []byte) *Request {
 	case protocol.KeyJoinGroup:
 		q.readProtocols(r)
 	case protocol.KeyConsumerGroupHeartbeat:
-		q.partial = !readsFull(r, version)
+		q.readHeartbeat(r)
 	}
 	if !r.Ok() {
 		return nil
@@ -149,7 +149,7 @@ func (q *Request) Translate(c *Chart, body []byte) []byte {
 	if q.seat, q.rejoin = c.translate(q.Client); q.seat == q.Client {
 		return q.findLeader(c, body)
 	}
-	if q.base = c.Base; q.partial && q.Client.Generation <= c.Base && q.seat.Generation == c.Generation {
+	if q.base = c.Base; c.Unsettled && q.partial && q.Client.Generation <= c.Base && q.seat.Generation == c.Generation {
 		q.seat.Generation, q.repeat = fenced, true
 	}
 	out := slices.Clone(body[:q.from])

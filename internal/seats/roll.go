@@ -13,7 +13,7 @@ type Sighting struct {
 	Name
 	// As is the id that the client has used instead, if a proxy has translated it.
 	As string `json:"as,omitempty"`
-	// Only a JoinGroup tells these.
+	// Only a JoinGroup tells these, and some heartbeats of the consumer protocol tell the first.
 	Terms
 	Leader string `json:"leader,omitempty"`
 }

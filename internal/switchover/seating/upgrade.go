@@ -100,11 +100,12 @@ func (m *Move) upgrade(ctx context.Context, s *seated) error {
 	if err := persist(ctx, func(ctx context.Context) (err error) { g, err = m.to.describeUpgraded(ctx, s.plan.Group); return err }); err != nil {
 		return err
 	}
-	if !s.plan.Kept(s.ids, g) {
+	chart, kept := s.plan.Kept(s.ids, g)
+	if !kept {
 		return errReassigned
 	}
 	n := m.note(s.plan.Group)
-	n.Chart, n.Sealed = s.plan.Chart(s.ids, g.Epoch), true
+	n.Chart, n.Sealed = chart, true
 	return m.To.Writer.PutNotes(ctx, n.Note())
 }
 

@@ -7,16 +7,22 @@ package e2e_test
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
 )
@@ -99,4 +105,61 @@ func (s *appsSite) noWarning(ctx context.Context, flags []string) {
 		}
 		return nil
 	}))
+}
+
+// Two loops of KIP-848 commit in transactions. Another team's group reads a topic that Lockstep's user may not see.
+func TestTheConsumerProtocolMovesWithLoginsAndTheLeastRights(t *testing.T) {
+	ctx := withTimeout(t, 5*time.Minute)
+	s := newAppsSite(ctx, t, &binary)
+	_, err := adminOf(t, s.old).CreateTopic(ctx, 1, 1, nil, "hidden")
+	require.NoError(t, err)
+	groupClient(t, s.old.Bootstrap(), kgo.ConsumerGroup("stranger"), kgo.ConsumeTopics("hidden"), kgo.ServerSideBalancer())
+	var committed, noticed atomic.Int64
+	var looping sync.WaitGroup
+	defer looping.Wait()
+	for _, id := range []string{"app.a", "app.b"} {
+		loop, err := kgo.NewGroupTransactSession(s.options(kgo.TransactionalID(id), kgo.ConsumerGroup("app.loop"), kgo.ConsumeTopics(appsInput), kgo.ServerSideBalancer(),
+			kgo.OnPartitionsAssigned(func(context.Context, *kgo.Client, map[string][]int32) { noticed.Add(1) }))...)
+		require.NoError(t, err)
+		defer loop.Close()
+		looping.Go(func() {
+			for in := loop.PollFetches(ctx); !in.IsClientClosed() && ctx.Err() == nil; in = loop.PollFetches(ctx) {
+				failed := errors.Join(in.Err(), loop.Begin(), loop.ProduceSync(ctx, &kgo.Record{Topic: "app.franz-go"}).FirstErr())
+				if done, err := loop.End(ctx, failed == nil); done {
+					committed.Add(int64(in.NumRecords()))
+				} else {
+					t.Log(id, "has aborted:", failed, err)
+					noticed.Add(1)
+				}
+			}
+		})
+	}
+	feeder := s.reader()
+	defer feeder.Close()
+	feed := func() { // it takes longer than a heartbeat
+		for range 30 {
+			assert.NoError(t, feeder.ProduceSync(ctx, s.nextInput()).FirstErr())
+			backoff.Sleep(ctx, 250*time.Millisecond)
+		}
+	}
+	until(ctx, t, "the group is stable", func() bool {
+		all, _ := kadm.NewClient(feeder).DescribeConsumerGroups(ctx, "app.loop") // after an error it asks again
+		return all["app.loop"].State == "Stable" && len(all["app.loop"].Members) == 2
+	})
+	feed()
+	before := noticed.Load()
+	for _, to := range []string{e2e.Standby, e2e.Primary} {
+		s.b.WaitSwitchable(ctx, "--to", to)
+		var feeding sync.WaitGroup
+		feeding.Go(feed)
+		out := s.b.Switch(ctx, "--to", to)
+		feeding.Wait()
+		require.NotContains(t, out, "app.loop")
+		if to == e2e.Standby {
+			require.Regexp(t, `group "stranger" .*may not describe`, out)
+		}
+		feed()
+		until(ctx, t, "all input is committed", func() bool { return committed.Load() >= s.number.Load() })
+		require.Equal(t, [2]int64{s.number.Load(), before}, [2]int64{committed.Load(), noticed.Load()})
+	}
 }

@@ -240,8 +240,12 @@ func (s *appsSite) nextInput() *kgo.Record {
 }
 
 func (s *appsSite) client(opts ...kgo.Opt) (*kgo.Client, error) {
-	return kgo.NewClient(append(opts, kgo.SeedBrokers(s.b.Front()), kgo.DialTLSConfig(&tls.Config{RootCAs: s.ca.Pool}),
-		kgo.SASL(scram.Auth{User: "app", Pass: clientPassword}.AsSha512Mechanism()))...)
+	return kgo.NewClient(s.options(opts...)...)
+}
+
+func (s *appsSite) options(opts ...kgo.Opt) []kgo.Opt {
+	return append(opts, kgo.SeedBrokers(s.b.Front()), kgo.DialTLSConfig(&tls.Config{RootCAs: s.ca.Pool}),
+		kgo.SASL(scram.Auth{User: "app", Pass: clientPassword}.AsSha512Mechanism()))
 }
 
 // reader returns a client that reads some applications' committed output. Its pauses are short, because they count as theirs.
