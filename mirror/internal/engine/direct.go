@@ -34,6 +34,8 @@ const (
 	// may have lost the end of an idle log (F4b).
 	directEvery = 3 * time.Second
 	directLimit = 5 * time.Second // for the questions to one broker
+	// directTries outlast an election. The stretch mostly holds only the marker of a transaction that a failback has ended.
+	directTries = 3
 )
 
 // incidents holds what the verdict says about a partition's past. It needs no lock.
@@ -58,6 +60,7 @@ type watch struct {
 	seen    map[*Engine]*active.Cursor
 	open    map[*Partition]struct{}         // those that may flow, and that no session keeps
 	read    map[*Partition]pipeline.Stretch // what is read already behind the last mirrored batch, if anything
+	unread  map[*Partition]unread
 	keeper  map[*Partition]*brokerWatch
 	brokers map[string]*brokerWatch // by address
 }
@@ -78,7 +81,7 @@ type brokerWatch struct {
 func (e *Engine) WatchDirect(ctx context.Context, refresh time.Duration, beside ...*Engine) {
 	w := &watch{
 		Engine: e, seen: map[*Engine]*active.Cursor{e: new(active.Cursor)}, open: map[*Partition]struct{}{}, read: map[*Partition]pipeline.Stretch{},
-		keeper: map[*Partition]*brokerWatch{}, brokers: map[string]*brokerWatch{},
+		unread: map[*Partition]unread{}, keeper: map[*Partition]*brokerWatch{}, brokers: map[string]*brokerWatch{},
 	}
 	for _, other := range beside {
 		w.seen[other] = new(active.Cursor)
@@ -165,8 +168,8 @@ func (w *watch) plan(ctx context.Context, since time.Time) {
 	for p := range w.open {
 		_, dst := p.leaders()
 		now := p.pipe.Snapshot()
-		if s := now.Foreign; p.past.read.Swap(s) != s && !p.readForeign(ctx, dst, s.From, s.To) {
-			p.writtenPast() // a needless alarm is better than a missed one
+		if !w.judge(ctx, p, dst, now.Foreign) {
+			continue
 		}
 		if !now.Flowing || p.removed() {
 			delete(w.open, p) // its next start is a change
@@ -195,6 +198,33 @@ func (w *watch) plan(ctx context.Context, since time.Time) {
 	if len(w.open) == 0 {
 		w.open = map[*Partition]struct{}{} // a map that was once large stays slow to walk
 	}
+}
+
+// unread is a stretch of another writer that could not be read yet.
+type unread struct {
+	pipeline.Stretch
+	tries int
+}
+
+// judge reads a partition's newest stretch of another writer, which may be nil. It returns false if the next round must try again.
+func (w *watch) judge(ctx context.Context, p *Partition, dst conns.Leader, newest *pipeline.Stretch) bool {
+	u, due := w.unread[p]
+	if delete(w.unread, p); p.past.read.Swap(newest) != newest {
+		if !due {
+			u.Stretch = *newest
+		}
+		u.From, u.To, due = min(u.From, newest.From), max(u.To, newest.To), true
+	}
+	if !due || p.readForeign(ctx, dst, u.From, u.To) {
+		return true
+	}
+	if u.tries++; u.tries < directTries {
+		w.unread[p] = u
+		w.RefreshDest()
+		return false
+	}
+	p.writtenPast() // a needless alarm is better than a missed one
+	return true
 }
 
 var errUnvouched = errors.New("the answer says nothing about the partitions that it leaves out")

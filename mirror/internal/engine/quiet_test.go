@@ -12,6 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fetchsession"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
 // quietRig has no active partition, and the cursor has seen all changes.
@@ -140,5 +141,25 @@ func TestTheWatchTellsOfANewLeader(t *testing.T) {
 		r.dst.with("t", 4, func(l *fakeLog) { l.epoch++ })
 		time.Sleep(directEvery + time.Second)
 		require.Equal(t, []string{"t"}, r.eng.Unwatched(), "the next poll asks for the topic")
+	})
+}
+
+func TestAStretchThatCantBeReadIsNoAlarmAtOnce(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r, _ := quietRig(t)
+		p, w := r.eng.Partition("t", 4), &watch{Engine: r.eng, unread: map[*Partition]unread{}}
+		_, dst := p.leaders()
+		wrong := dst
+		wrong.Epoch++
+		own := &pipeline.Stretch{To: 1}
+		require.False(t, w.judge(t.Context(), p, wrong, own))
+		require.True(t, w.judge(t.Context(), p, dst, own))
+		require.Nil(t, p.past.direct.Load())
+
+		own = new(*own)
+		for try := 1; try <= directTries; try++ {
+			require.Equal(t, try == directTries, w.judge(t.Context(), p, wrong, own))
+		}
+		require.NotNil(t, p.past.direct.Load())
 	})
 }
