@@ -66,6 +66,7 @@ func Goals() []Goal {
 		{"switch", "", "consumer_max_s", "", 5},
 		{"switch-1000", "", "fenced_p50_s", "", 0.7},
 		{"switch-1000", "", "producer_p50_s", "an election, without Lockstep", 2},
+		{"switch-1000", "", "producer_p50_s", "", 2},
 		{"switch-written", "", "fenced_p50_s", "", 1.5},
 		{"switch-10000", "", "fenced_p50_s", "", 1},
 		{"switch-10000", "", "lost_first_s", "", 3},

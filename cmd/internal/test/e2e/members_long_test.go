@@ -64,7 +64,7 @@ func (g *runningGroups) join(ctx context.Context, group string, byHand bool, opt
 type upgradable struct{ e2e.Program }
 
 // firstSeats is the commit that first stored the notes about seats, and firstUpgrades did so for the consumer protocol.
-const firstSeats, firstUpgrades = "9952a59d", "d785ae25"
+const firstSeats, firstUpgrades = "9952a59d", "007bc549"
 
 // The members join under release 0.5, and never again until the migration has ended.
 func TestMembersOutlastAnUpgradeASwitchAndADetach(t *testing.T) {
