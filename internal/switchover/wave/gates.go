@@ -49,6 +49,12 @@ func (s *Service) wavesGate(r switchover.Request, m *switchover.Mirror) []switch
 	if ids := slices.DeleteFunc(wavenote.Dissenters(view, sel, time.Now()), func(id string) bool { return id == s.ID }); len(ids) > 0 {
 		return []switchover.Gate{switchover.Never(name, "instance "+switchover.Some(ids)+" has other waves in mirror "+sel.Mirror(), "give all instances the same file")}
 	}
+	// Such a wave would stay behind without clients, and keep its groups closed on the cluster that they go to.
+	if ending := slices.DeleteFunc(slices.Clone(view.Switched()), func(wave string) bool {
+		return wavenote.Whole(view, wave) != m.Mirror || !s.removed(wave) || len(s.Partitions(wave)) > 0
+	}); len(ending) > 0 {
+		return notYet("wave "+switchover.Some(ending)+" has left the file, and is still being removed from the ledger", "check again in a moment")
+	}
 	if len(sel.Waves()) == 0 && len(s.Siblings(m.Mirror)) == 0 {
 		return nil
 	}

@@ -106,16 +106,21 @@ func (s *Service) CutOut(ctx context.Context, wave, mirror string) error {
 	return s.Writer.PutNotes(ctx, wavenote.WaveNote.New(wave, wavenote.Wave{Of: mirror}))
 }
 
+// removed reports whether a name in the ledger is that of a wave which no instance has any more, and which is where its mirror is.
+func (s *Service) removed(wave string) bool {
+	mirror := wavenote.Whole(s.View, wave)
+	sel := s.Selection(mirror)
+	return mirror != wave && sel != nil && s.Selection(wave) == nil && len(wavenote.Dissenters(s.View, sel, time.Now())) == 0 && wavenote.Together(s.View, wave, mirror)
+}
+
 // putBack ends the waves that no instance has any more, once their mirror has all that was theirs.
 func (s *Service) putBack(ctx context.Context) error {
 	view := s.View
 	for _, wave := range view.Switched() {
-		mirror := wavenote.Whole(view, wave)
-		sel := s.Selection(mirror)
-		if mirror == wave || sel == nil || s.Selection(wave) != nil || len(wavenote.Dissenters(view, sel, time.Now())) > 0 ||
-			!wavenote.Together(view, wave, mirror) {
+		if !s.removed(wave) {
 			continue
 		}
+		mirror := wavenote.Whole(view, wave)
 		// Its clients have seen the raised epochs (W11), and a partition takes writes only from the state on that has stopped it.
 		next, own, left := s.State(mirror), s.State(wave), len(s.Partitions(wave)) > 0
 		if next.Raise < own.Raise || left && next.Side == epoch.SideDestination && next.Seq < own.Seq {

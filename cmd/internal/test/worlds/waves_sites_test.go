@@ -53,6 +53,17 @@ func TestWavesAtTwoSites(t *testing.T) {
 	})
 }
 
+func TestASwitchWaitsUntilRemovedWavesHaveLeftTheLedger(t *testing.T) {
+	onBothClusters(t, "", func(s *estate.Site, c *estate.Crowd) {
+		s.Switch("dc1")
+		s.Mirrors[0].Keys = estate.WithWaves()
+		s.Configure()
+		s.ComesTo("switch --to old", 0, "Switched")
+		time.Sleep(10 * time.Second)
+		s.Audit(c)
+	})
+}
+
 func TestADrillFindsTheTopicOfAWave(t *testing.T) {
 	onTopics(t, world.TwoSites, estate.WithWaves(`{name: shop, clients: {ids: [shop]}, topics: [orders]}`), func(s *estate.Site) {
 		s.ComesTo("status --check", 0, "of 2 topics")
