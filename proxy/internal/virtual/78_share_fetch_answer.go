@@ -97,7 +97,10 @@ func fateOf(p *ledger.Partition, e epoch.Batch, current bool) (epoch.Placed, fat
 	case e.P < open.PStart:
 		return placed, fateHidden
 	case rebuilt(p), p.Record.State == epoch.StateFailed:
-	case current, e.PEnd() <= confirmed(p): // otherwise it may belong to a span that this instance has yet to read
+	case e.PEnd() <= confirmed(p):
+		return placed, fateHidden
+	case verdict == epoch.DeadGeneration && e.Gen == l.LastGen: // the owner has reserved it, and stores its span after its batches (H31)
+	case current: // otherwise it may belong to a span that this instance has yet to read
 		return placed, fateHidden
 	}
 	return placed, fateOpen

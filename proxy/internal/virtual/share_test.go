@@ -328,6 +328,26 @@ func TestShareFetchWaitsForAShadow(t *testing.T) {
 	require.Equal(t, []int16{2, 2, 1}, []int16{m.counts[0], m.counts[1], m.counts[2]})
 }
 
+// After an election, the owner writes confirmed batches again before their generation has a span (H31).
+func TestShareFetchWaitsForAReservedGeneration(t *testing.T) {
+	b, h, m := shareBench(t)
+	m.fetch(100)
+	require.Zero(t, m.acknowledge(ack(0, 11, proxytest.Accept)))
+	reserving := *h.Log
+	h.TakeOver()
+	h.Append(3, 0)
+	reserving.LastGen = h.Gen()
+	b.Mirror("m", 0, &reserving)
+	for range 10 {
+		got, _ := m.fetch(100)
+		require.Empty(t, got)
+	}
+	h.Show(b.Destination)
+	m.fetch(100)
+	got, _ := m.fetch(100)
+	require.Equal(t, []int64{12, 13, 14}, delivered(got))
+}
+
 func TestShareFetchOfAStaleView(t *testing.T) {
 	b, _, m := shareBench(t)
 	b.View.IsFresh = false
