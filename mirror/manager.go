@@ -261,6 +261,7 @@ func (m *Manager) newEngine(s *source, o MirrorOptions, memory *engine.Memory, m
 				return slices.DeleteFunc(notes, func(n *ledger.Note) bool { return m.opts.View.Broken()[n.Key()] != nil }), err
 			}
 		}
+		eo.UnlessLost = s.unlessLost
 		eo.RefreshSource, eo.Clusters, eo.SourceLedger, eo.Unclean, eo.Unready = s.poll.refresh, s.clusters, s.sourceRecord, s.unclean, s.unready
 		if eo.Configs, eo.Swept = (topicsHost{s}), newSweeps(s).swept; len(s.parts) > 0 {
 			eo.Beside = s.parts[0].engine

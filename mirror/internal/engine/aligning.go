@@ -131,12 +131,12 @@ func (p *aligning) askAhead(ctx context.Context, al *epoch.Alignment, src conns.
 	var asking sync.WaitGroup
 	if src.Broker >= 0 {
 		asking.Go(func() {
-			early.at, early.err = p.eng.ends.src.Look(ctx, src.Addr, p.topic, p.partition, src.Epoch, conns.Earliest)
+			early.at, early.err = p.sourceOffset(ctx, src, conns.Earliest)
 		})
 	}
 	if src.Broker >= 0 && src.Epoch == 0 && al.Book.Log.Open() == nil {
 		asking.Go(func() {
-			if end, err := p.eng.ends.src.Look(ctx, src.Addr, p.topic, p.partition, src.Epoch, conns.Latest); err == nil {
+			if end, err := p.sourceOffset(ctx, src, conns.Latest); err == nil {
 				early.end = end
 			}
 		})
@@ -252,7 +252,7 @@ func (p *aligning) alignCut(ctx context.Context, al *epoch.Alignment, step epoch
 	}
 	start, err := early.of(src)
 	if err != nil {
-		start, err = p.eng.ends.src.Look(ctx, src.Addr, p.topic, p.partition, src.Epoch, conns.Earliest)
+		start, err = p.sourceOffset(ctx, src, conns.Earliest)
 	}
 	if err != nil {
 		return err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -416,6 +417,22 @@ func TestAlignmentAsksTogether(t *testing.T) {
 		r.start()
 		r.reached(0, 3)
 		require.Equal(t, int32(1), times.Load())
+	})
+}
+
+func TestAnAlignmentDoesNotWaitForALostSource(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t, 1)
+		r.src.onList = func(*kmsg.ListOffsetsRequest) error { <-t.Context().Done(); return io.EOF }
+		r.unlessLost = func(ctx context.Context) (context.Context, func()) { return context.WithTimeout(ctx, time.Second) }
+		var steps atomic.Int32
+		r.sourceLedger = func(context.Context, string, int32) epoch.SourceRecord {
+			steps.Add(1)
+			return epoch.SourceRecord{Reading: epoch.Present, State: epoch.StateStopping, Opening: true, From: "destination"}
+		}
+		r.start()
+		time.Sleep(3 * time.Second) // less than a request's timeout
+		require.Greater(t, steps.Load(), int32(1))
 	})
 }
 

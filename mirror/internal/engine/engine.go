@@ -109,6 +109,8 @@ type Options struct {
 	Unclean func(topic string) bool
 	// SplitsTimes reports whether all instances serve merged batches with LogAppendTime. It may be nil.
 	SplitsTimes func() bool
+	// UnlessLost returns the context for a question to the source, which ends if an operator declares that source lost.
+	UnlessLost func(context.Context) (_ context.Context, done func())
 	// SourceLedger returns a partition's record in the source's own ledger. It must read that ledger up to an end that
 	// is no older than the call.
 	SourceLedger func(ctx context.Context, topic string, partition int32) epoch.SourceRecord
@@ -193,6 +195,9 @@ func New(o Options) *Engine {
 	}
 	if o.Unclean == nil {
 		o.Unclean = func(string) bool { return false }
+	}
+	if o.UnlessLost == nil {
+		o.UnlessLost = func(ctx context.Context) (context.Context, func()) { return ctx, func() {} }
 	}
 	if o.SourceLedger == nil {
 		o.SourceLedger = func(context.Context, string, int32) epoch.SourceRecord {

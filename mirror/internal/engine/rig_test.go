@@ -162,6 +162,7 @@ type rig struct {
 	maxFrame   int32 // of the source's answers
 	memory     int64
 	// sourceLedger is Options.SourceLedger; nil: the source has none.
+	unlessLost   func(context.Context) (context.Context, func())
 	sourceLedger func(ctx context.Context, topic string, partition int32) epoch.SourceRecord
 
 	eng  *Engine
@@ -211,6 +212,7 @@ func (r *rig) start() {
 		Logger:       slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug})),
 		Fenced:       func(topic string, _ int32) { r.fenced <- topic },
 		SourceLedger: r.sourceLedger,
+		UnlessLost:   r.unlessLost,
 		SplitsTimes:  func() bool { return !r.olderProxy },
 	})
 	ctx, cancel := context.WithCancel(context.Background())

@@ -40,7 +40,7 @@ func (p *running) askSource(ctx context.Context) error {
 		x.Ask()
 	}
 	var step epoch.TruncStep
-	err := p.eng.src.With(ctx, src.Addr, func(c *kconn.Conn) (err error) {
+	err := p.withSource(ctx, src, func(ctx context.Context, c *kconn.Conn) (err error) {
 		step, err = p.truncation(ctx, c, x, src)
 		if err == nil && a.Kind == pipeline.NewLeader {
 			err = p.pipe.CheckWindow(ctx, c, src)
@@ -142,7 +142,7 @@ func (p *running) truncated(step epoch.TruncStep) error {
 // restartAtSource starts over with an empty log at the source's log start.
 func (p *running) restartAtSource(ctx context.Context, a *pipeline.Question, r regen) error {
 	src, _ := p.leaders()
-	return p.eng.src.With(ctx, src.Addr, func(c *kconn.Conn) error {
+	return p.withSource(ctx, src, func(ctx context.Context, c *kconn.Conn) error {
 		start, err := conns.ListOffset(ctx, c, p.topic, p.partition, src.Epoch, conns.Earliest)
 		if err != nil {
 			return err

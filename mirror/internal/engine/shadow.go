@@ -61,7 +61,7 @@ func (p *recovering) beside(ctx context.Context, c *kconn.Conn, r *regen, b epoc
 	}
 	if !s.Keep {
 		src, _ := p.leaders()
-		err := p.eng.src.With(ctx, src.Addr, func(c *kconn.Conn) (err error) {
+		err := p.withSource(ctx, src, func(ctx context.Context, c *kconn.Conn) (err error) {
 			s.From, err = conns.ListOffset(ctx, c, p.topic, p.partition, src.Epoch, conns.Earliest)
 			return err
 		})
@@ -170,7 +170,7 @@ func (p *running) switchOver(ctx context.Context) error {
 	}
 	x.Ask()
 	var step epoch.TruncStep
-	err := p.eng.src.With(ctx, src.Addr, func(c *kconn.Conn) (err error) {
+	err := p.withSource(ctx, src, func(ctx context.Context, c *kconn.Conn) (err error) {
 		step, err = p.truncation(ctx, c, x, src)
 		return err
 	})
