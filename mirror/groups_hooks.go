@@ -7,8 +7,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/completenote"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/fate"
 	"github.com/lockstep-kafka/lockstep/internal/ledger/seatnote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
@@ -97,94 +95,6 @@ func (s *source) gone() bool {
 func (s *source) behindFence() bool {
 	st := s.m.opts.View.Switch(s.o.Name)
 	return st.Step == epoch.SwitchFenced && !st.Lost
-}
-
-// groupReach returns how far each partition of the mirror is. Group offsets wait for that, so that no group runs ahead
-// of its own output (R9).
-func (s *source) groupReach() map[partkey.Key]groups.Reach { return s.reachOf(false) }
-
-// reachOf can leave out the topics that a switch has found quiet.
-func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
-	out, mine := map[partkey.Key]groups.Reach{}, s.m.owned.Mine()
-	if !onlyBusy {
-		out = make(map[partkey.Key]groups.Reach, s.reachSize.Load())
-		defer func() { s.reachSize.Store(int64(len(out))) }()
-	}
-	selected, fenced := map[string]bool{}, s.behindFence()
-	alongside := s.alongside(fenced)
-	drained, _ := completenote.DrainedNote.Shared(s.m.opts.View, s.o.Name) // without it, the source is asked for all ends
-	if drained != nil && (!fenced || drained.Seq != s.m.opts.View.Switch(s.o.Name).Seq) {
-		drained = nil
-	}
-	add := func(e *ledger.Partition) {
-		if e.Record == nil {
-			return
-		}
-		of := s
-		if e.Record.Mirror != s.o.Name {
-			if of = alongside[e.Record.Mirror]; of == nil {
-				return
-			}
-		}
-		if _, ok := selected[e.Topic]; !ok {
-			// The copy of a topic that the source has deleted gets nothing more, also if the name is in use again.
-			selected[e.Topic] = of.o.Filter.Match(e.Topic) && fate.Orphan(s.m.opts.View, e.Topic) == nil
-		}
-		if !selected[e.Topic] {
-			return
-		}
-		r := storedReach(e)
-		r.InHand, r.Mine, r.Switched = r.Stored, mine[e.Home], e.Mark() > 0
-		if drained != nil && of == s && e.Prepared() && e.Command.At.Equal(drained.At) {
-			_, listed := drained.End(e.Topic, e.Partition)
-			r.Quiet = !listed
-		}
-		if r.Motion == groups.Ended && s.m.opts.View.Role(e).Restarts() { // the clients write to it on the source already
-			r.Motion, r.Stop = groups.Stalled, 0
-		}
-		if p := of.engine.Partition(e.Topic, e.Partition); p != nil && r.Mine && r.Motion != groups.Ended && !r.Quiet {
-			if kept, ok := p.Kept(fenced); ok {
-				r.InHand = kept
-			}
-			if r.Stop != 0 && p.Stopping() {
-				r.Motion = groups.Ending
-			}
-		}
-		out[partkey.Key{Topic: e.Topic, Partition: e.Partition}] = r
-	}
-	for topic := range s.m.opts.View.Topics() {
-		if !onlyBusy || drained == nil || !drained.Quiet(topic) {
-			s.m.opts.View.EachOf(topic, add)
-		}
-	}
-	return out
-}
-
-// storedReach is what the ledger says about a partition's progress.
-func storedReach(e *ledger.Partition) groups.Reach {
-	rec := e.Record
-	r := groups.Reach{Stored: -1, StateEpoch: rec.StateEpoch}
-	if cp := e.Checkpoint; cp != nil && cp.Lineage == rec.Lineage && cp.StateEpoch >= rec.CutAt {
-		r.Stored = cp.Position
-	}
-	if c := e.Command; c != nil && c.Desired == epoch.StateStopped {
-		r.Stop = c.At.UnixNano()
-	}
-	switch {
-	case rec.State == epoch.StateStopped:
-		if r.Motion = groups.Ended; rec.Left != nil {
-			r.Stored = rec.Left.Offset
-		}
-	case rec.State == epoch.StateStopping:
-		r.Motion = groups.Ending
-	case rec.State == epoch.StatePaused, rec.State == epoch.StatePausing:
-		r.Motion = groups.Paused
-	case rec.Shadow != nil:
-		r.Motion = groups.Resting
-	case rec.State != epoch.StateMirroring:
-		r.Motion = groups.Stalled
-	}
-	return r
 }
 
 // detached reports whether a STOPPED partition's groups must be left alone. After a detach they have the brokers'

@@ -45,7 +45,7 @@ type Reach struct {
 	Motion Motion
 	// Stop is the same for all partitions of one stop command, and 0 without one.
 	Stop       int64
-	Switched   bool // a switch has stopped it, so it mirrors again together with all others
+	Switched   bool // a switch has moved its clients, so it is not in its first copy, and mirrors again together with all others
 	Quiet      bool // behind the fence of a switch, its checkpoint was found at the source's end
 	Mine       bool
 	StateEpoch int64 // of the partition's record
@@ -199,7 +199,7 @@ func (t *offsetGate) observeSome(reach map[partkey.Key]Reach) {
 	for k, r := range reach {
 		st := t.standings[k]
 		if st == nil {
-			st = &standing{excused: !first || r.Stored < 0, target: unknownEnd}
+			st = &standing{excused: !r.Switched && (!first || r.Stored < 0), target: unknownEnd}
 			t.standings[k] = st
 		}
 		if st.paused = r.Motion == Paused; r.Motion == Resting || r.Motion == Ended && !r.Switched {

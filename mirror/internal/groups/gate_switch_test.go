@@ -18,4 +18,9 @@ func TestR9ASwitchExcusesNoPartition(t *testing.T) {
 	}
 	require.False(t, gate.standings[switched].excused)
 	require.True(t, gate.standings[failedOver].excused)
+
+	ofAWave, created := partkey.Of("wave", 0), partkey.Of("new", 0)
+	gate.observe(map[partkey.Key]Reach{ofAWave: {Motion: Stalled, Stored: -1, Switched: true}, created: {}}, time.Now())
+	require.False(t, gate.standings[ofAWave].excused, "a wave that goes back is new only to the gate")
+	require.True(t, gate.standings[created].excused)
 }

@@ -46,6 +46,8 @@ func found() []string {
 		"same: elect new; wait 2404; mend; sever; detach",
 		// A group was copied ahead of its output in a paused topic (R9).
 		"pair: pause output; wait 8000; lose",
+		// The same happened with the output of a wave that had just gone back.
+		"sites peer pair brokers far waves packed: lull 122; move dc1; lull 291; move app; freeze peer-2 9894; pause orders; lose",
 		// A drill took batches under a new leader epoch for missing while they were written again.
 		"peer: elect new; wait 485; slow front-1 old 44; wait 40; drill",
 		// The clients came back to topics that had never followed, and a transactional producer's sequences were not lowered.

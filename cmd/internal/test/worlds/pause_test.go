@@ -36,6 +36,7 @@ import (
 type twoParts struct {
 	*world.World
 	dir      string
+	old      *world.Cluster
 	topics   []string
 	each     int // partitions of a topic
 	producer *kgo.Client
@@ -99,7 +100,7 @@ func runTwoParts(t *testing.T, topics, each int, roundTrip time.Duration, f func
 			_, err := n.Serve()
 			require.NoError(w, err)
 		}
-		s.stray = s.producer
+		s.stray, s.old = s.producer, source
 		s.dir = in.Sites[1].Nodes[0].Dir
 		s.producer = w.Client(w.Net.Host("site", "client"), in.Sites[1].Address(world.FrontPort), manual...)
 		s.settle(false)
