@@ -72,6 +72,17 @@ func (v *View) Held(p *Partition) bool {
 // Due is [sites.Partition.Due] for a partition that may be nil. It takes no lock.
 func (v *View) Due(p *Partition) bool { return p.Prepared() && v.Role(p).Due() }
 
+// Complete reports whether a partition only awaits the stop of a planned switch, and p says where its copy ends. The last
+// checkpoint lies in another ledger partition than the decision, so the view must have been read to its end since. It takes no lock.
+func (v *View) Complete(p *Partition) bool {
+	if !v.Due(p) || v.Provisional(p) || p.Record.State != epoch.StateMirroring {
+		return false
+	}
+	decision, _ := v.switches.states.Load(p.Record.Mirror) // no stop is due without one
+	_, current := v.Since(decision.(*readSwitch).read)
+	return current && v.Partition(p.Topic, p.Partition) == p
+}
+
 // Provisional reports whether readers of a partition must wait. A switch's stop has appended records that lie behind an
 // open transaction, and they are cut again unless the switch is pointed (W15). Or the readers come from a lost source, and
 // only the stop can tell those who are ahead where the log ends (W35). It takes no lock.

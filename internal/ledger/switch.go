@@ -58,9 +58,15 @@ type Member struct {
 	WaitMillis  int64 `json:"waitMs,omitempty"`
 }
 
+// readSwitch is a state, and when the view has read it.
+type readSwitch struct {
+	Switch
+	read time.Time
+}
+
 // switches holds the notes of all switches. The view's lock guards the plain maps.
 type switches struct {
-	states    sync.Map                     // mirror → *Switch
+	states    sync.Map                     // mirror → *readSwitch
 	proposals map[noteKey]int64            // the Seq of each proposal in the ledger
 	members   map[string]map[string]Member // by mirror and instance
 	frontLeft map[string]time.Time         // by mirror, when this view last saw a front's acknowledgement go
@@ -98,7 +104,7 @@ func (s *switches) apply(k noteKey, n *Note, offset int64) {
 	if next.offset = offset; next.Step == epoch.SwitchHeld && next.Side == epoch.SideSource {
 		s.arrived.Store(max(s.arrived.Load(), next.At.UnixMilli()))
 	}
-	s.states.Store(k.id, next)
+	s.states.Store(k.id, &readSwitch{*next, time.Now()})
 	s.announce()
 }
 
@@ -129,7 +135,7 @@ func (s *switches) applyMember(mirror, escaped string, n *Note) {
 
 func (s *switches) state(mirror string) Switch {
 	if found, ok := s.states.Load(mirror); ok {
-		return *found.(*Switch)
+		return found.(*readSwitch).Switch
 	}
 	return Switch{}
 }

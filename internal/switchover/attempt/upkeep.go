@@ -42,6 +42,9 @@ func (s *leader) upkeep(ctx context.Context, mirror string, inherited int64) {
 			if left && st.Instance == s.ID {
 				wg.Go(func() { s.afterLeaving(ctx, mirror) })
 			}
+			if came {
+				wg.Go(func() { _, _ = s.View.Sync(ctx, time.Now()) }) // only so that [ledger.View.Complete] holds sooner
+			}
 			if came && st.Instance == s.ID && !st.Lost {
 				wg.Go(func() { s.DismissAlong(ctx, mirror) })
 			}

@@ -284,7 +284,8 @@ func (f *fetch) seek(p *fetchPart, done func()) {
 	})
 }
 
-// adrift returns the readers of the partitions for which the connection knows no physical offset.
+// adrift returns the readers of the partitions for which the connection knows no physical offset, or will know none after
+// a stop that may land any moment.
 func (f *fetch) adrift() (readers []*reader) {
 	for _, p := range f.parts {
 		if !p.mirror {
@@ -294,7 +295,7 @@ func (f *fetch) adrift() (readers []*reader) {
 		if c := f.x.State().cursors[p.partKey]; c != nil && log != nil && c.spans == spansOf(log) {
 			_, known = c.find(p.offset)
 		}
-		if log != nil && !known {
+		if log != nil && (!known || log.Prepared()) {
 			readers = append(readers, f.reader(p.partKey))
 		}
 	}

@@ -28,6 +28,7 @@ type epochLookup struct {
 	// each partition in a request of its own.
 	anchor *epoch.Span
 	ended  bool // see [Handlers.justEnded]
+	ending bool // see [Handlers.aboutToEnd]
 	check  nativeCheck
 	reader *reader
 }
@@ -71,6 +72,8 @@ func (h *Handlers) handleOffsetForLeaderEpoch(x Exchange, version int16, body []
 					p.LeaderEpoch = l.asked - l.log.Log.Open().Bump
 				} else if s := nativeSpan(l.log.Log); s != nil && s.PStart > 0 && l.asked < l.log.Log.Chain.Newest() {
 					p.LeaderEpoch, l.anchor = s.PEpoch, s
+				} else if l.ending = h.aboutToEnd(l); l.ending {
+					p.LeaderEpoch = l.log.Log.Open().PEpoch
 				}
 				l.ended = !l.native && h.justEnded(l)
 			}
@@ -100,6 +103,13 @@ func (h *Handlers) justEnded(l *epochLookup) bool {
 	return native != nil && found == l.asked && end == native.VStart && left != nil && h.now().Sub(left.At) < validating
 }
 
+// aboutToEnd reports whether a client asks for an epoch that the stop of a planned switch will end. It gets the answer that it
+// would get after the stop. An epoch without records would otherwise be unknown until then, and franz-go pays seconds for a retry.
+func (h *Handlers) aboutToEnd(l *epochLookup) bool {
+	log := l.log.Log
+	return h.switches != nil && l.asked >= max(log.Chain.Newest(), 0) && l.asked < log.Shown(log.Open().PEpoch) && h.switches.Complete(l.log)
+}
+
 // prepare asks the questions that the partitions have in common (survey.go).
 func (f *epochLookups) prepare(done func()) {
 	var checks []*nativeCheck
@@ -114,11 +124,21 @@ func (f *epochLookups) prepare(done func()) {
 		} else {
 			checks = append(checks, &l.check)
 		}
-		if !l.native && !l.ended {
+		l.ending = l.ending && l.raw.EndOffset == checkpointed(l.log) // otherwise the checkpoint is not the last one after all
+		if !l.native && !l.ended && !l.ending {
 			readers = append(readers, l.reader)
 		}
 	}
 	f.h.sound(f.x, true, checks, func() { survey(readers, done) })
+}
+
+// checkpointed returns the physical end of a mirrored log, as far as the ledger knows.
+func checkpointed(p *ledger.Partition) int64 {
+	end := p.Log.Open().PStart
+	if cp := checkpointOf(p); cp != nil {
+		end = max(end, cp.P)
+	}
+	return end
 }
 
 // index matches the broker's answers to the look-ups. A partition that the client
@@ -169,6 +189,13 @@ func (f *epochLookups) answer(l *epochLookup, next func()) {
 	}
 	if _, ok := physicalEpoch(now, l.current); !ok || now.Log.Bump != l.log.Log.Bump && l.current >= 0 {
 		l.code = kerr.FencedLeaderEpoch.Code
+		next()
+		return
+	}
+	if l.ending {
+		if l.epoch, l.end = l.log.Log.Chain.Newest(), l.log.Position(); l.epoch < 0 {
+			l.epoch = l.asked
+		}
 		next()
 		return
 	}

@@ -47,10 +47,12 @@ func survey(readers []*reader, done func()) {
 	})
 }
 
-// stillSurveyed drops the bounds from a survey if the partition's record has changed since.
+// stillSurveyed drops the bounds from a survey if the partition's record has changed since, unless a stop has only ended the log
+// where the survey saw it end. After a switch, hundreds of stops land during one request.
 func (r *reader) stillSurveyed(now *ledger.Partition) {
 	if was := r.surveyed; was != nil && (was.Record != now.Record || was.Log != now.Log) {
-		r.bounded = false
+		s := nativeSpan(now.Log)
+		r.bounded = r.bounded && was.Prepared() && s != nil && s.PStart == r.end && now.Log.NativeEpoch() == r.leader
 	}
 	r.surveyed = nil
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
@@ -60,4 +61,19 @@ func TestManyPartitionsCostFewRoundTrips(t *testing.T) {
 		check(a.Partition, a.ErrorCode, int64(a.Partition)+3, next)
 	}
 	require.Len(t, b.Broker.Asked, 4+2+3)
+}
+
+func TestASurveyOutlastsOnlyAStopAtItsEnd(t *testing.T) {
+	for _, appended := range []int{0, 2} {
+		b, h := chainBench(t)
+		was := b.View.Partition("m", 0)
+		was.Command = &ledger.Command{By: ledger.Preparing(1, false)}
+		r := &reader{bounded: true, surveyed: was, end: h.Part.End(), leader: h.Part.Epoch}
+		if appended > 0 {
+			h.Append(appended, 0)
+		}
+		h.StopBare(0, 0)
+		r.stillSurveyed(b.Mirror("m", 0, h.Log))
+		require.Equal(t, appended == 0, r.bounded)
+	}
 }

@@ -14,6 +14,7 @@ import (
 // switchView is what the handlers need of ledger.View while clients are switched between two clusters.
 type switchView interface {
 	Clients(mirror string) ledger.Clients
+	Complete(p *ledger.Partition) bool
 	Held(p *ledger.Partition) bool
 	Provisional(p *ledger.Partition) bool
 	Want(p *ledger.Partition)

@@ -20,6 +20,7 @@ import (
 type fakeSwitch struct {
 	state       epoch.Switch
 	provisional bool
+	complete    bool
 }
 
 func (f fakeSwitch) Clients(string) ledger.Clients { return ledger.Switch{Switch: f.state}.Clients() }
@@ -27,6 +28,8 @@ func (f fakeSwitch) Held(*ledger.Partition) bool   { return !f.state.Writable(1)
 func (fakeSwitch) Want(*ledger.Partition)          {}
 
 func (f fakeSwitch) Provisional(*ledger.Partition) bool { return f.provisional }
+
+func (f fakeSwitch) Complete(*ledger.Partition) bool { return f.complete }
 
 func (b *bench) switchIs(side epoch.Side, step epoch.SwitchStep) {
 	b.h.switches = fakeSwitch{state: epoch.Switch{Seq: 1, Side: side, Step: step}}
@@ -129,7 +132,7 @@ func TestProvisionalRecordsAreNotShownW15(t *testing.T) {
 		h.Append(2, 0)
 		h.Stop(0, 100)
 		h.Show(b.Destination)
-		b.h.switches = fakeSwitch{epoch.Switch{Seq: 1, Step: epoch.SwitchHeld}, true}
+		b.h.switches = fakeSwitch{state: epoch.Switch{Seq: 1, Step: epoch.SwitchHeld}, provisional: true}
 	}
 	for _, when := range []string{"during a long poll", "before the request"} {
 		p := fetch()
@@ -209,4 +212,24 @@ func TestAStopThatIsStillDueRefusesNoMovedClientW12(t *testing.T) {
 	p.Record.State = epoch.StateLogAlignment
 	p.Command = &ledger.Command{Seq: p.Record.CommandSeq + 1, Desired: epoch.StateStopped, By: ledger.Marked(1)}
 	require.Equal(t, retryLater, produceOne(b, sequenced(t, 7, 4)).ErrorCode)
+}
+
+func TestEpochsEndBeforeTheStopOfAPlannedSwitchAsAfterIt(t *testing.T) {
+	b, h := chainBench(t)
+	b.h.switches = fakeSwitch{complete: true}
+	p := b.View.Partition("m", 0)
+	p.Checkpoint = &ledger.Checkpoint{Lineage: p.Record.Lineage, Gen: h.Gen(), V: 12, P: h.Part.End() - 1, Position: 12}
+	require.Equal(t, kerr.UnknownLeaderEpoch.Code, epochEnd(b, 4, 8, -1).ErrorCode, "the log has gone on from that checkpoint")
+	p.Checkpoint.P++
+	ends := func() (all []kmsg.OffsetForLeaderEpochResponseTopicPartition) {
+		for asked := range int32(10) { // the last two have no records
+			all = append(all, epochEnd(b, 4, asked, -1))
+		}
+		return all
+	}
+	before := ends()
+	b.h.switches = nil
+	h.StopBare(0, 0)
+	h.Show(b.Destination)
+	require.Equal(t, ends(), before)
 }
