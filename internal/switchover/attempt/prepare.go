@@ -221,9 +221,12 @@ func (s *leader) serveWanted(ctx context.Context) {
 	for ctx.Err() == nil {
 		var stops []ledger.Command
 		for _, p := range s.View.Wanted(ctx) {
-			c := *p.Command
-			c.CatchUp = false
-			stops = append(stops, c)
+			// A topic that was written to lately is in the owners' first turn, which more writes would only slow down.
+			if d := completenote.Of(s.View, p.Record.Mirror, p.Command.At); d == nil || d.Ends[p.Topic] == nil {
+				c := *p.Command
+				c.CatchUp = false
+				stops = append(stops, c)
+			}
 		}
 		try, cancel := context.WithTimeout(ctx, switchover.AskLimit)
 		_ = s.Writer.PutCommands(try, stops...) // the client's next look asks again

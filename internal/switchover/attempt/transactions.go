@@ -47,11 +47,12 @@ func (a *attempt) awaitTransactions(ctx context.Context, limit time.Duration) er
 		limit = min(limit, switchover.DefaultMaxPause)
 	}
 	from, _ := a.clusters()
-	deadline := time.Now().Add(limit)
+	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, limit+switchover.AskLimit)
 	defer cancel()
-	for pauses := backoff.New(switchover.QuickPause, switchover.RetryPause/2); ; pauses.Sleep(ctx) {
-		late := time.Now().After(deadline)
+	// The other producers are waiting, so a pause adds at most a tenth to that.
+	for ; ; backoff.Sleep(ctx, min(max(time.Since(began)/10, switchover.QuickPause), switchover.RetryPause/2)) {
+		late := time.Since(began) > limit
 		listed, _, err := describeTransactions(ctx, from, ongoing)
 		var open []string
 		reading := a.s.finalEnds(a.m, from, a.without())

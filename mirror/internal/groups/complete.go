@@ -2,6 +2,7 @@ package groups
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
@@ -96,7 +97,11 @@ func (s *Sync) finishDue(ctx context.Context) bool {
 	}
 	s.prune(false)
 	s.mu.Unlock()
+	if len(all) == 0 {
+		return false
+	}
 	parts.markStopped()
+	var byHome [ledger.Partitions][]*lastSync
 	copies := s.changedCopies(parts)
 	for p, x := range asker {
 		key := ledger.RecordKey(p.Topic, p.Partition)
@@ -104,9 +109,13 @@ func (s *Sync) finishDue(ctx context.Context) bool {
 		if c := copies[p]; c != nil {
 			x.notes, p.copies, p.unsaved = append(x.notes, groupreport.CopiesNote.New(key, *c)), c, false
 		}
+		home := ledger.PartitionOf(p.Topic, p.Partition)
+		byHome[home] = append(byHome[home], x)
 	}
-	for _, x := range all {
+	// A thousand stops take longer to make their records than a transaction takes to begin. In any other order, most ledger
+	// partitions would need a second one.
+	for _, x := range slices.Concat(byHome[:]...) {
 		x.done <- nil
 	}
-	return len(all) > 0
+	return true
 }
