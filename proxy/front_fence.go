@@ -175,8 +175,8 @@ func (s *session) fenced(b []byte) bool {
 		return false
 	}
 	g := f.routing.Load()
-	s.visit.held = g.route != s.route || s.visit.settling.paused || g.level != levelOpen && !g.level.admits(b) || g.hold != nil && s.wouldBegin(g.hold, b) ||
-		s.awaitsSeats(b) || s.gathers(b)
+	s.visit.held = g.route != s.route || s.visit.settling.paused || g.level != levelOpen && !g.level.admits(b) && !s.beatOverdue() ||
+		g.hold != nil && s.wouldBegin(g.hold, b) || s.awaitsSeats(b) || s.gathers(b)
 	if !s.visit.held {
 		return false
 	}

@@ -33,6 +33,27 @@ func (s *session) watchHeartbeat(b []byte) {
 		s.visit.urgent = true
 		s.l.AfterFunc(heartbeatWait, s.makeWay)
 	}
+	if v := &s.visit; v.beatHeld.IsZero() && beginsWith(b, protocol.KeyConsumerGroupHeartbeat) {
+		v.beatHeld = time.Now()
+		s.l.AfterFunc(beatLimit, func() {
+			if !s.closed {
+				s.gateChanged()
+			}
+		})
+	}
+}
+
+func beginsWith(b []byte, key int16) bool {
+	return len(b) >= protocol.FrameSizeLen+minRequest && int16(binary.BigEndian.Uint16(b[protocol.FrameSizeLen:])) == key
+}
+
+// beatLimit outlasts the default of --max-pause, and is less than the 10 s after which franz-go gives a request up.
+const beatLimit = 7 * time.Second
+
+// beatOverdue reports whether the fence has held a heartbeat of the consumer protocol for so long that it must pass, or its member's
+// session would end. The client then gets NOT_COORDINATOR in place of the answer, so no partition changes hands (W45).
+func (s *session) beatOverdue() bool {
+	return !s.visit.beatHeld.IsZero() && time.Since(s.visit.beatHeld) >= beatLimit
 }
 
 // makeWay answers the held requests in front of a heartbeat, as far as they have an answer that means "later".
@@ -93,7 +114,7 @@ func (r *route) gatherLeft(after time.Duration) time.Duration {
 // run their tasks while they join again, so a worker that formed the group alone would start them all a second time. An
 // assignment counts only with its SyncGroup, which the broker refuses once another member has joined.
 func (s *session) gathers(b []byte) bool {
-	if len(b) < protocol.FrameSizeLen+minRequest || int16(binary.BigEndian.Uint16(b[protocol.FrameSizeLen:])) != protocol.KeySyncGroup {
+	if !beginsWith(b, protocol.KeySyncGroup) {
 		return false
 	}
 	after := time.Since(s.route.moved)

@@ -20,6 +20,7 @@ type visit struct {
 	loggedIn    bool          // it has begun SASL
 	offered     *versions     // the answer to its last ApiVersions, or nil
 	urgent      bool          // a heartbeat waits behind the held request, and the timer of makeWay runs
+	beatHeld    time.Time     // since when the held request is a heartbeat of the consumer protocol, or zero
 	client      *waves.Client // nil until its first request
 	inquiry     inquiry
 	settling    settling

@@ -9,6 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/seats"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 	"github.com/lockstep-kafka/lockstep/protocol"
+	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
 // Every listener translates members to their seats, because clients outlive a mirror and its front. The request still goes over
@@ -25,7 +26,11 @@ func (c *cluster) Issued(group, member string) bool {
 // Seated implements [moved.Members].
 func (c *cluster) Seated(group string) bool {
 	g := c.seats.Group(group)
-	return g != nil && c.seats.View.Clients(g.Mirror).Attempt == g.Number
+	if g == nil {
+		return false
+	}
+	clients := c.seats.View.Clients(g.Mirror)
+	return clients.Attempt == g.Number || clients.Attempt == g.Number+1 && (clients.Moving || clients.GivenUp)
 }
 
 // movesMembers reports whether the session's front is at two sites.
@@ -33,12 +38,16 @@ func (s *session) movesMembers() bool { return s.front != nil && s.front.twin !=
 
 // needsMember reports whether a request must be buffered for seatMember.
 func (s *session) needsMember(h requestHead) bool {
-	return seats.NamesMember(h.key, h.version) && s.listener.inner == nil && (s.movesMembers() && seats.KeepsMember(h.key) || s.route.seats.Any())
+	return !s.visit.beatHeld.IsZero() || seats.NamesMember(h.key, h.version) && s.listener.inner == nil && (s.movesMembers() && seats.KeepsMember(h.key) || s.route.seats.Any())
 }
 
 // seatMember puts a member's seat into a whole request, and notes what the answer tells of the member.
 func (s *session) seatMember(x *exchange) {
 	r, body := s.route, x.frame[x.hdr.HeaderLen:]
+	if s.beatOverdue() {
+		x.amend = x.amend.Then(func([]byte) ([]byte, error) { return switched.Resigned(x.hdr.Key, x.hdr.Version), nil })
+	}
+	s.visit.beatHeld = time.Time{}
 	q := seats.Read(x.hdr.Key, x.hdr.Version, body)
 	if q == nil || s.listener.inner != nil {
 		return

@@ -8,10 +8,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// IsHeartbeat reports whether an API keeps a client in its group, and passes a fence.
+// IsHeartbeat reports whether an API keeps a client in its group.
 func IsHeartbeat(key int16) bool {
 	switch kmsg.Key(key) {
-	case kmsg.Heartbeat, kmsg.ShareGroupHeartbeat, kmsg.StreamsGroupHeartbeat:
+	case kmsg.Heartbeat, kmsg.ConsumerGroupHeartbeat, kmsg.ShareGroupHeartbeat, kmsg.StreamsGroupHeartbeat:
 		return true
 	}
 	return false
@@ -40,7 +40,7 @@ func Later(hdr protocol.RequestHeader, frame []byte) []byte {
 	return a.AppendTo(nil)
 }
 
-// Resigned returns the body of the answer that a member in a rebalance gets when its broker ceases to be the coordinator. It is
+// Resigned returns the body of the answer that a member gets when its broker ceases to be the coordinator. It is
 // nil for other requests. A closed connection is no substitute, because sarama hands its EOF to the application.
 func Resigned(key, version int16) []byte {
 	switch code := kerr.NotCoordinator.Code; key {
@@ -48,6 +48,8 @@ func Resigned(key, version int16) []byte {
 		return (&kmsg.JoinGroupResponse{Version: version, ErrorCode: code, Generation: -1}).AppendTo(nil)
 	case protocol.KeySyncGroup:
 		return (&kmsg.SyncGroupResponse{Version: version, ErrorCode: code}).AppendTo(nil)
+	case protocol.KeyConsumerGroupHeartbeat:
+		return (&kmsg.ConsumerGroupHeartbeatResponse{Version: version, ErrorCode: code}).AppendTo(nil)
 	}
 	return nil
 }

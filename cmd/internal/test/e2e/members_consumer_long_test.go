@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
@@ -126,4 +127,57 @@ func TestAClusterThatUpgradesNoGroupIsNamed(t *testing.T) {
 	require.Zero(t, code, out)
 	require.Regexp(t, why, out)
 	until(ctx, t, "the member joins again", func() bool { return g.assigned.Load() > before })
+}
+
+func TestTheConsumerProtocolFollowsChangesAroundASwitch(t *testing.T) {
+	ctx := withTimeout(t, 5*time.Minute)
+	l := consumerSites(ctx, t, "", "bidirectional")
+	g, modern, adm := newRunningGroups(t, l.Bootstrap()), kgo.ServerSideBalancer(), kadm.NewClient(groupClient(t, l.Bootstrap()))
+	static := func(id string) *kgo.Client { return g.join(ctx, "static", true, modern, kgo.InstanceID(id)) }
+	staying, restarting := static("a"), static("b")
+	g.join(ctx, "cache", false, modern, kgo.DisableAutoCommit())
+	g.awaitStable(ctx, 2, "static")
+	g.feed(ctx, 2)
+
+	t.Log("a static member is away during the switch")
+	l.WaitSwitchable(ctx, "--to", "standby")
+	before := g.assigned.Load()
+	id, _ := restarting.GroupMetadata()
+	restarting.Close()
+	// franz-go leaves without its instance id, which Kafka refuses.
+	left, err := (&kmsg.ConsumerGroupHeartbeatRequest{Group: "static", MemberID: id, MemberEpoch: -2, InstanceID: new("b")}).RequestWith(ctx, staying)
+	require.NoError(t, err)
+	require.Zero(t, left.ErrorCode)
+	require.NotContains(t, l.Switch(ctx, "--to", "standby"), "member")
+	static("b")
+	g.feed(ctx, 2)
+	require.Equal(t, before+1, g.assigned.Load())
+
+	t.Log("the topic grows just before the switch")
+	l.WaitSwitchable(ctx, "--to", "primary")
+	_, err = adm.CreatePartitions(ctx, 2, "in")
+	require.NoError(t, err)
+	require.NotContains(t, l.Switch(ctx, "--to", "primary"), "member")
+	g.feed(ctx, 2)
+
+	t.Log("a mixed group and one with a regular expression are named, and the others move")
+	others := newRunningGroups(t, l.Bootstrap())
+	others.join(ctx, "regex", true, modern, kgo.ConsumeRegex())
+	others.join(ctx, "mixed", true, modern)
+	others.awaitStable(ctx, 1, "regex", "mixed")
+	others.join(ctx, "mixed", true, kgo.Balancers(kgo.RangeBalancer()))
+	others.awaitStable(ctx, 2, "mixed")
+	before = g.assigned.Load()
+	out := l.Switch(ctx, "--to", "standby")
+	require.Regexp(t, `"regex" .*regular expression`, out)
+	require.Regexp(t, `"mixed" .*only some of them`, out)
+	g.feed(ctx, 2)
+	require.Equal(t, before, g.assigned.Load())
+
+	t.Log("translated members join again after a failover")
+	l.WaitSwitchable(ctx, "--to", "primary")
+	out, code := l.TrySwitch(ctx, "--to", "primary", "--lost", "--force")
+	require.Zero(t, code, out)
+	until(ctx, t, "their assignments", func() bool { return g.assigned.Load() >= before+3 })
+	g.awaitStable(ctx, 2, "static")
 }

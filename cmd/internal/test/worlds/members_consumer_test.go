@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/estate"
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
 )
 
 // These tests are about groups with group.protocol=consumer. Those that call joinAll have two of them too.
@@ -101,4 +102,21 @@ func TestAGroupWithABrokersRegexIsNamed(t *testing.T) {
 			a.Says("switch --to new", exitFailed, unwrapped(`Refused: .*group "?g"? .*regular expression.* may skip records`))
 		})
 	})
+}
+
+func TestMembersOutlastAFrontThatStaysShut(t *testing.T) {
+	t.Parallel()
+	for pause, exit := range map[string]int{"70s": exitFailed, "2m": 0} {
+		t.Run(pause, func(t *testing.T) {
+			withAudience(t, estate.WithWaves(), func(a *audience) {
+				a.joinAll()
+				a.unnoticed(func() {
+					defer a.Meddle(world.Meddling{From: a.Source, To: a.Destination, Moment: "fenced", Act: "none", Question: "log ends", For: 80 * time.Second})()
+					began := time.Now()
+					a.Says("switch --to new --max-pause "+pause, exit, "")
+					require.Greater(a, time.Since(began), 70*time.Second)
+				})
+			})
+		})
+	}
 }
