@@ -5,7 +5,10 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"sync"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
@@ -40,6 +43,9 @@ func (s Site) Keep(ctx context.Context, rf int, log *slog.Logger) {
 	defer tick.Stop()
 	var working chan func() error // gets what to do with the result of the job that runs
 	var pause <-chan time.Time
+	var creating sync.WaitGroup
+	defer creating.Wait()
+	creating.Go(func() { s.createAhead(ctx, rf) })
 	failing := false
 	for pauses := backoff.New(200*time.Millisecond, time.Minute); ; {
 		if working == nil && pause == nil && (!k.loaded || len(k.due) > 0) {
@@ -75,6 +81,16 @@ func (s Site) Keep(ctx context.Context, rf int, log *slog.Logger) {
 			}
 			return
 		}
+	}
+}
+
+// createAhead creates the topic when a switch to this cluster begins, so that the brokers need not do it while producers wait.
+func (s Site) createAhead(ctx context.Context, rf int) {
+	coming := func(mirror string) bool { c := s.View.Clients(mirror); return c.Moving && !c.Here && !c.Lost }
+	if s.View.UntilSwitch(ctx, func() bool { return slices.ContainsFunc(s.View.Switched(), coming) }) {
+		ctx, cancel := context.WithTimeout(ctx, keepWait)
+		defer cancel()
+		_ = ledger.EnsureNamed(ctx, kadm.NewClient(s.Client), ledger.StopsTopic, rf) // the first write tries again, and reports
 	}
 }
 
