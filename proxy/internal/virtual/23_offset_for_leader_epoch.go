@@ -52,6 +52,27 @@ func (h *Handlers) handleOffsetForLeaderEpoch(x Exchange, version int16, body []
 		badRequest(x, err)
 		return
 	}
+	h.awaitComplete(x, q, 0)
+}
+
+// completeWait bounds the wait for a view that has just read a switch's decision, and is reading the rest of the ledger.
+const completeWait = time.Second
+
+// awaitComplete starts the look-ups once [Handlers.aboutToEnd] can tell.
+func (h *Handlers) awaitComplete(x Exchange, q *kmsg.OffsetForLeaderEpochRequest, waited time.Duration) {
+	for _, t := range q.Topics {
+		for _, asked := range t.Partitions {
+			p := h.partition(partkey.Of(t.Topic, asked.Partition), [16]byte{})
+			if waited < completeWait && p.Prepared() && p.Record.State == epoch.StateMirroring && h.clientsOf(p).Of(p).Due() && !h.switches.Complete(p) {
+				x.After(rereadPoll, func() { h.awaitComplete(x, q, waited+rereadPoll) })
+				return
+			}
+		}
+	}
+	h.lookUpEpochs(x, q)
+}
+
+func (h *Handlers) lookUpEpochs(x Exchange, q *kmsg.OffsetForLeaderEpochRequest) {
 	f := &epochLookups{h: h, x: x, time: lookupTime{h.now, lookupPatience}}
 	for i := range q.Topics {
 		t := &q.Topics[i]

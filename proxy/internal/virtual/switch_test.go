@@ -216,8 +216,11 @@ func TestAStopThatIsStillDueRefusesNoMovedClientW12(t *testing.T) {
 
 func TestEpochsEndBeforeTheStopOfAPlannedSwitchAsAfterIt(t *testing.T) {
 	b, h := chainBench(t)
-	b.h.switches = fakeSwitch{complete: true}
+	pointed := epoch.Switch{Seq: 3, Side: epoch.SideDestination}
+	b.onWait = func() { b.h.switches = fakeSwitch{state: pointed, complete: true} }
+	b.onWait()
 	p := b.View.Partition("m", 0)
+	p.Command = &ledger.Command{By: ledger.Preparing(1, false)}
 	p.Checkpoint = &ledger.Checkpoint{Lineage: p.Record.Lineage, Gen: h.Gen(), V: 12, P: h.Part.End() - 1, Position: 12}
 	require.Equal(t, kerr.UnknownLeaderEpoch.Code, epochEnd(b, 4, 8, -1).ErrorCode, "the log has gone on from that checkpoint")
 	p.Checkpoint.P++
@@ -227,6 +230,7 @@ func TestEpochsEndBeforeTheStopOfAPlannedSwitchAsAfterIt(t *testing.T) {
 		}
 		return all
 	}
+	b.h.switches = fakeSwitch{state: pointed} // the view has only just read the decision
 	before := ends()
 	b.h.switches = nil
 	h.StopBare(0, 0)
