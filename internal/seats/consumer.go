@@ -7,6 +7,8 @@ import (
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
 // With the consumer protocol (KIP-848) the coordinator assigns, and no request can tell it what. But it keeps the assignments of a
@@ -40,18 +42,13 @@ type upgraded struct {
 	awaits bool // it may get more partitions in that epoch
 }
 
-type partition struct {
-	topic  string
-	number int32
-}
-
-type partitions map[partition]bool
+type partitions map[partkey.Key]bool
 
 func partitionsOf(a kmsg.Assignment) partitions {
 	all := partitions{}
 	for _, t := range a.TopicPartitions {
 		for _, p := range t.Partitions {
-			all[partition{t.Topic, p}] = true
+			all[partkey.Of(t.Topic, p)] = true
 		}
 	}
 	return all
@@ -70,7 +67,7 @@ func (all partitions) include(some partitions) bool {
 func (all partitions) assignment() []byte {
 	byTopic := map[string][]int32{}
 	for p := range all {
-		byTopic[p.topic] = append(byTopic[p.topic], p.number)
+		byTopic[p.Topic] = append(byTopic[p.Topic], p.Partition)
 	}
 	var a kmsg.ConsumerMemberAssignment
 	for _, topic := range slices.Sorted(maps.Keys(byTopic)) {
@@ -236,7 +233,7 @@ func (p *Plan) Last(ids []string, size func(topic string) int) (all []*kmsg.Cons
 	held := map[string]int{}
 	for i, m := range p.Upgrade.members {
 		for of := range m.holds {
-			held[of.topic]++
+			held[of.Topic]++
 		}
 		if m.epoch == awayEpoch {
 			all = append(all, &kmsg.ConsumerGroupHeartbeatRequest{Group: p.Group, MemberID: ids[i], MemberEpoch: awayEpoch, InstanceID: p.Members[i].Instance})
