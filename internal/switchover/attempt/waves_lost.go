@@ -11,6 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/wavenote"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
@@ -68,7 +69,23 @@ func (a *attempt) withWaves(r switchover.Report) switchover.Report {
 		}
 		r.Warnings = slices.Concat(r.Warnings, slices.DeleteFunc(slices.Clone(w.Warnings), func(text string) bool { return slices.Contains(r.Warnings, text) }))
 	}
+	if left := a.formerWaves(); len(left) > 0 && r.Outcome == switchover.Switched {
+		r.Warnings = append(slices.Clip(r.Warnings), "wave "+switchover.Some(left)+" has left the file, but not the ledger, so its topics and groups have not failed over: "+
+			"put it back into the file, reload, and run the command again")
+	}
 	return r
+}
+
+// formerWaves returns those that a failover can't take along, because no instance runs them any more.
+func (a *attempt) formerWaves() []string {
+	if !a.req.SourceLost || a.req.along {
+		return nil
+	}
+	view := a.s.View
+	return slices.DeleteFunc(view.Switched(), func(name string) bool {
+		whole := wavenote.Whole(view, name)
+		return whole == name || whole != wavenote.Whole(view, a.m.Mirror) || a.m.Waves.Has(name) || view.Clients(name).Here
+	})
 }
 
 // awaitLostInputs waits a while for the siblings that fail over at the same time. A reader that is ahead of a partition would

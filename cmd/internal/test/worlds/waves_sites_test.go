@@ -64,6 +64,19 @@ func TestASwitchWaitsUntilRemovedWavesHaveLeftTheLedger(t *testing.T) {
 	})
 }
 
+func TestAFailoverNamesWavesThatHaveJustLeftTheFile(t *testing.T) {
+	onBothClusters(t, "", func(s *estate.Site, _ *estate.Crowd) {
+		s.Switch("dc1")
+		s.Mirrors[0].Keys = estate.WithWaves()
+		s.Configure()
+		time.Sleep(300 * time.Millisecond)
+		s.Says("switch --to old --lost --force", 0, unwrapped("middle.* has left the file.* put it back"))
+		cutOut(s, sinkWave, middleWave)
+		require.NotContains(s, s.Says("switch --to old --lost --force", 0, unwrapped("middle have moved too")), "left the file")
+		require.NoError(s, s.Connect("middle", s.Front("dc1")).ProduceSync(s.Context(), &kgo.Record{Topic: "out"}).FirstErr())
+	})
+}
+
 func TestADrillFindsTheTopicOfAWave(t *testing.T) {
 	onTopics(t, world.TwoSites, estate.WithWaves(`{name: shop, clients: {ids: [shop]}, topics: [orders]}`), func(s *estate.Site) {
 		s.ComesTo("status --check", 0, "of 2 topics")
