@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/switchover/regroup"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
@@ -113,14 +113,13 @@ func (r *run) outlast(ctx context.Context, s plot.Step) error {
 		if err := r.heldFor(ctx, d); err != nil {
 			return err
 		}
-		groups, err := kadm.NewClient(cl).DescribeGroups(ctx, readerGroup)
+		groups, err := regroup.Running(ctx, cl, func(name string) bool { return name == readerGroup })
 		if err != nil {
 			return err
 		}
-		for _, m := range groups[readerGroup].Members {
-			members[i] = append(members[i], m.MemberID)
+		for _, g := range groups {
+			members[i] = slices.Sorted(slices.Values(g.Members))
 		}
-		slices.Sort(members[i])
 	}
 	if len(members[0]) != 2 || !slices.Equal(members[0], members[1]) {
 		return plot.Faultf("a group loses a member during a hold", "%v", members)
