@@ -261,6 +261,9 @@ func (a *attempt) drive(ctx context.Context) error {
 	defer cancel()
 	err := a.behindFence(ctx)
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		if a.escort != nil { // the step that had no time left is not to blame
+			err = cmp.Or(a.escort.slow, err)
+		}
 		return fmt.Errorf("clients would have waited longer than %v (--max-pause): %w%s", limit, err, a.backlogBefore())
 	}
 	return err

@@ -30,6 +30,7 @@ type escort struct {
 	lead  *leader       // of the attempt
 	raise int32         // that the clients have on the source
 	seats *seating.Move // may be nil
+	slow  error         // why the wait for the inputs has taken most of the pause, or nil
 }
 
 // announce tells the siblings which groups they must leave alone from the fence on.
@@ -201,7 +202,7 @@ func (a *escort) awaitInputs(ctx context.Context, c *wave.Company, offsets regro
 		return len(needs) == 0
 	}
 	last := there // the newest reading, which tells a slow copy from an open transaction
-	for !copied() && ctx.Err() == nil {
+	for began := time.Now(); !copied() && ctx.Err() == nil; {
 		moment, cancel := context.WithTimeout(ctx, time.Second)
 		view.Until(moment, copied)
 		if cancel(); copied() {
@@ -210,19 +211,27 @@ func (a *escort) awaitInputs(ctx context.Context, c *wave.Company, offsets regro
 		if now, err := inputs.Read(ctx); err == nil {
 			last = now
 		}
+		if deadline, ok := ctx.Deadline(); ok && time.Since(began) > time.Until(deadline) {
+			a.slow = a.lacking(c, needs, last)
+		}
 	}
 	if len(needs) > 0 {
-		k := slices.MinFunc(slices.Collect(maps.Keys(needs)), partkey.Compare)
-		if e := last.Of[k]; e != nil && e.Stable < needs[k] { // only committed records are copied, and the fence doesn't hold that producer
-			return fmt.Errorf("the clients read %v of mirror %s uncommitted, and a transaction there did not end within that time: switch when it has ended, or with a longer --max-pause",
-				k, a.stayingWith(c, k.Topic))
-		}
-		return fmt.Errorf("the clients read %v of mirror %s, which has not caught up", k, a.stayingWith(c, k.Topic))
+		return a.lacking(c, needs, last)
 	}
 	if slices.Sort(skipped); len(skipped) > 0 {
 		got.Warnings = append(got.Warnings, "the copy of "+switchover.Some(skipped)+" is behind its readers, which may reset")
 	}
 	return nil
+}
+
+// lacking says why the copies have not reached some offsets. last is a reading of the source.
+func (a *escort) lacking(c *wave.Company, needs map[partkey.Key]int64, last ends.Cluster) error {
+	k := slices.MinFunc(slices.Collect(maps.Keys(needs)), partkey.Compare)
+	if e := last.Of[k]; e != nil && e.Stable < needs[k] { // only committed records are copied, and the fence doesn't hold that producer
+		return fmt.Errorf("the clients read %v of mirror %s uncommitted, and a transaction there did not end within that time: switch when it has ended, or with a longer --max-pause",
+			k, a.stayingWith(c, k.Topic))
+	}
+	return fmt.Errorf("the clients read %v of mirror %s, which has not caught up", k, a.stayingWith(c, k.Topic))
 }
 
 // outrankInputs finds the raise for clients that have seen the destination's leader epochs of other mirrors' topics (W11). It drops
