@@ -11,9 +11,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/lockstep-kafka/lockstep/internal/switchover/regroup"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/switchover/regroup"
 )
 
 // zeroLossKey returns what the mirror's entry has beside the usual keys.
