@@ -154,7 +154,7 @@ func (c *cluster) locate(ctx context.Context, groups []string) (at map[int32][]s
 // can't be reached.
 func (c *cluster) forget(group string, err error) {
 	var ke *kerr.Error
-	if errors.As(err, &ke) && !errors.Is(err, kerr.NotCoordinator) && !errors.Is(err, kerr.CoordinatorNotAvailable) {
+	if errors.Is(err, context.Canceled) || errors.As(err, &ke) && !errors.Is(err, kerr.NotCoordinator) && !errors.Is(err, kerr.CoordinatorNotAvailable) {
 		return
 	}
 	c.mu.Lock()

@@ -166,7 +166,11 @@ func (s *Sync) Run(ctx context.Context) error {
 		// A switch's last sync, and then the stops that clients wait for, must not queue behind a look at very many partitions.
 		fenced := s.fenced()
 		if fenced && (stopping || !wasFenced) {
-			yield = began.Add(min(fencedYield*time.Duration(len(s.gate.standings)), askLimit))
+			pause := min(fencedYield*time.Duration(len(s.gate.standings)), askLimit)
+			if !stopping { // the last sync would cancel a cycle's request, which closes the connection that it needs itself
+				pause = max(pause, pace)
+			}
+			yield = began.Add(pause)
 		}
 		if wasFenced = fenced; stopping {
 			cancel()

@@ -221,7 +221,11 @@ func TestThePauseHoldsOnlyWhatItMust(t *testing.T) {
 			time.Sleep(checkpointed)
 			s.write(busy)
 			r, f := s.switches(back)
-			assert.LessOrEqual(s, r.PauseMillis/roundTrip.Milliseconds(), int64(32), "round trips in a row")
+			most := int64(31)
+			if back { // the client picks a broker for Metadata at random, where it may queue behind another request of the same step
+				most = 35
+			}
+			assert.LessOrEqual(s, r.PauseMillis/roundTrip.Milliseconds(), most, "round trips in a row")
 			assert.LessOrEqual(s, f.transactions, 0, "no partition stops behind the fence")
 			assert.LessOrEqual(s, f.plain, 25)
 			assert.LessOrEqual(s, f.offsets, 6*each+busy+once, "nobody asks about a quiet topic, except once in a small mirror")
