@@ -97,6 +97,10 @@ func (s *Service) WavesLeft(r switchover.Request) []string {
 // conflictsNamed bounds the clients that one gate names.
 const conflictsNamed = 3
 
+// leastWatch is the time in which every member names its group: by default, no protocol's heartbeats are more than 5 s apart.
+// A group that no front has seen would not move with its clients.
+const leastWatch = 6 * time.Second
+
 // orderGates says whether a mirror's clients can move while those of its siblings stay where they are.
 func (s *Service) orderGates(r switchover.Request) []switchover.Gate {
 	f := s.families()
@@ -116,6 +120,9 @@ func (s *Service) orderGates(r switchover.Request) []switchover.Gate {
 	silent, starting := s.unwatched(f, r.Mirror)
 	inputs, coming := s.unreadyInputs(r, e)
 	found := slices.Concat(silent, s.conflicts(r, recent, true), inputs, s.conflicts(r, old, false))
+	if now.Sub(seen.Since) < leastWatch || seen.Since.IsZero() && len(seen.Uses) > 0 {
+		found = append(found, problem.Problem{Blocks: true, Cause: "the fronts have only just begun to watch, and may not have seen every group yet", Remedy: "check again in a moment"})
+	}
 	if now.Sub(seen.Missed) < waves.Recent {
 		found = append(found, problem.Problem{
 			Cause:  fmt.Sprintf("the fronts have missed some of what their clients do, because an instance keeps at most %d uses of names", waves.MostUses),

@@ -28,6 +28,8 @@ func TestSimWithZeroLoss(t *testing.T) {
 // Each of these histories has found a fault. They are kept as text, because a seed changes its meaning with the generator.
 func found() []string {
 	return []string{
+		// A wave moved before the fronts had seen a heartbeat of its share group, which stayed behind.
+		"sites peer far zero waves packed @1: divide; wait 216; move shop",
 		// A source that was lost right after the way back killed the idempotent producer (W22).
 		"peer far: switch; switch; sever",
 		// The peer went on reading a ledger that had been made anew, missed a failover, and called itself ready.
