@@ -161,8 +161,8 @@ type rig struct {
 	fenced     chan string
 	maxFrame   int32 // of the source's answers
 	memory     int64
+	unlessLost func(context.Context) (context.Context, func())
 	// sourceLedger is Options.SourceLedger; nil: the source has none.
-	unlessLost   func(context.Context) (context.Context, func())
 	sourceLedger func(ctx context.Context, topic string, partition int32) epoch.SourceRecord
 
 	eng  *Engine
