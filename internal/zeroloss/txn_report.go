@@ -65,11 +65,12 @@ func (s *State) ExactDue() bool {
 	return s.Terms.Transactions && s.Exact < max(s.Begun, s.Need, s.Forgot)
 }
 
-// AllHeld reports whether every front holds every topic, and all that they have released before is safe.
-func (s *State) AllHeld(o Others) bool {
+// AllHeld reports whether every front holds every topic, and all that they have released before is safe. A topic that the
+// source has deleted doesn't count, because its copy can never catch up.
+func (s *State) AllHeld(o Others, deleted func(topic string) bool) bool {
 	j := s.judge(o)
-	for _, p := range s.Each {
-		if !j.of(p).Protected {
+	for k, p := range s.Each {
+		if !j.of(p).Protected && !deleted(k.Topic) {
 			return false
 		}
 	}

@@ -68,11 +68,13 @@ func (u Upkeep) Begin() *Begin {
 	if u.Agreed == nil && s.Terms.None() && u.Promise != nil && len(u.Promise.Terms) > 0 { // the journal was lost
 		b.Terms = u.Promise.Terms[0]
 	}
-	if !u.InUse {
-		b.Anew = b.Anew || s.From == 0
+	// The hold begins with the first partition that catches up. None will if the clients have left, or if all were deleted.
+	if !u.InUse || s.From == 0 {
+		behind := false
 		for _, p := range s.Each {
-			b.Anew = b.Anew || p.Behind
+			behind = behind || p.Behind
 		}
+		b.Anew = b.Anew || behind && !u.InUse || !behind && s.From == 0
 	}
 	if !u.Promise.Equal(u.Due()) || b.Terms.Equal(s.Terms) && (!b.Anew || s.Terms.None()) {
 		return nil

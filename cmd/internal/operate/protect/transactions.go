@@ -105,7 +105,7 @@ func (u *txnUpkeep) awaitEarlier(ctx context.Context) (err error) {
 			*e = earlier{}
 		}
 		// Only a planned switch brings clients without a lift, and that leaves nothing behind.
-		if idle = !known.InUse; due && e.at == 0 && (idle || s.AllHeld(zeroloss.Others{Lift: known.Lift, Registered: known.Registered})) {
+		if idle = !known.InUse; due && e.at == 0 && (idle || s.AllHeld(zeroloss.Others{Lift: known.Lift, Registered: known.Registered}, u.deleted)) {
 			held = s.At
 		}
 	})
@@ -120,7 +120,10 @@ func (u *txnUpkeep) awaitEarlier(ctx context.Context) (err error) {
 		}
 	}
 	u.journal.Read(func(s *zeroloss.State) {
-		maps.DeleteFunc(e.ends, func(k partkey.Key, end int64) bool { p := s.Part(k); return p.MostStable >= min(end, p.MostSafe) })
+		maps.DeleteFunc(e.ends, func(k partkey.Key, end int64) bool {
+			p := s.Part(k)
+			return p.MostStable >= min(end, p.MostSafe) || u.deleted(k.Topic)
+		})
 	})
 	if len(e.ends) > 0 || time.Since(e.asked) < groupsEvery {
 		return nil

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/lockstep-kafka/lockstep/internal/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
 // These are the acceptance cases of zero_loss.transactions. Each transaction writes to the topics left and right, and moves
@@ -292,6 +293,25 @@ func TestATransactionFromBeforeTheHoldDelaysTheProtection(t *testing.T) {
 		s.lose(primary)
 		require.Contains(s, s.failOver(standby), allWhole)
 		s.has(standby, 1, "first")
+	})
+}
+
+// The standby keeps the copy of a deleted topic, which can never catch up.
+func TestADeletedTopicDoesNotDelayTheProtection(t *testing.T) {
+	runTransacting(t, transacting, func(s *twoSites) {
+		require.NoError(s, s.clusters[primary].DeleteTopic("right"))
+		s.awaitProtected(standby, "left", "t")
+		s.link(true)
+		s.run(primary, "lift")
+		time.Sleep(10 * time.Second)
+		require.Contains(s, s.run(primary, "status"), "Transactions are not protected now.")
+		s.link(false)
+		s.awaitExact(primary)
+
+		require.NoError(s, s.clusters[primary].CreateTopic("right", 1, nil))
+		s.awaitCause("right", zeroloss.NotMirrored)
+		said, _ := s.try(primary, "status")
+		require.Contains(s, said, "Transactions are not protected now.")
 	})
 }
 
