@@ -148,7 +148,7 @@ func (v *View) applyNamed(c change) {
 		v.applyNote(c, x)
 	default:
 		if c.err != nil {
-			v.broken[key] = c.err
+			v.markBroken(key, c.err)
 			switch c.key.Kind {
 			case KindMirror: // keep the last known settings, so that no switch reverts by itself
 				return

@@ -289,12 +289,8 @@ func (r *reader) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest
 	if kconn.Throttled(resp) {
 		return false, throttledError(kconn.ThrottleOf(resp))
 	}
-	defer func() {
-		r.v.mu.Lock()
-		defer r.v.mu.Unlock()
-		r.v.markFresh()
-	}()
 	var first error
+	var all []*stretch
 	some := false
 	for ti := range resp.Topics {
 		if resp.Topics[ti].Topic != r.v.name {
@@ -308,44 +304,54 @@ func (r *reader) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest
 			}
 			delete(asked, rp.Partition)
 			some = some || len(rp.RecordBatches) > 0
-			more, err := r.take(ctx, broker, rp, off, sent)
+			s, err := r.decode(ctx, broker, rp, off)
 			if err != nil && first == nil {
 				first = fmt.Errorf("ledger partition %d: %w", rp.Partition, err)
 			}
-			moved = moved || more
+			if s != nil {
+				all = append(all, s)
+			}
 		}
 	}
+	moved = r.v.takeAll(broker, all, sent)
 	if len(asked) > 0 && !some && first == nil { // an answer with records may have been full
 		return moved, fmt.Errorf("%w: %d of %d partitions are not in it", errNonsense, len(asked), len(req.Topics[0].Partitions))
 	}
 	return moved, first
 }
 
-// take applies one partition's answer to a fetch at offset off. moved reports whether the partition advanced or
-// finished loading.
-func (r *reader) take(ctx context.Context, broker int32, rp *kmsg.FetchResponseTopicPartition, off int64, sent time.Time) (moved bool, _ error) {
+// stretch is what one fetch has brought of a ledger partition.
+type stretch struct {
+	partition          int32
+	from, next, stable int64
+	epoch              int32 // of the last batch, or -1
+	changes            []change
+	foreign            error // names the last record that Lockstep has not written
+}
+
+// decode reads one partition's answer to a fetch at offset off. It returns nil if the fetch must be repeated.
+func (r *reader) decode(ctx context.Context, broker int32, rp *kmsg.FetchResponseTopicPartition, off int64) (*stretch, error) {
 	err := kerr.ErrorForCode(rp.ErrorCode)
 	switch {
 	case errors.Is(err, kerr.OffsetOutOfRange):
-		return false, r.outOfRange(ctx, broker, rp.Partition, off)
+		return nil, r.outOfRange(ctx, broker, rp.Partition, off)
 	case err != nil:
-		return false, err
+		return nil, err
 	case rp.DivergingEpoch.EndOffset >= 0:
 		r.lost(rp.Partition, broker, off, 0, fmt.Sprintf("it ends epoch %d at %d", rp.DivergingEpoch.Epoch, rp.DivergingEpoch.EndOffset))
-		return false, nil
+		return nil, nil
 	}
 	fp, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
 		Offset: off, IsolationLevel: kgo.ReadCommitted(), Topic: r.v.name, Partition: rp.Partition,
 	}, rp, r.decomp, nil)
 	if fp.Err != nil {
-		return false, fmt.Errorf("batch at or after offset %d: %w", off, fp.Err)
+		return nil, fmt.Errorf("batch at or after offset %d: %w", off, fp.Err)
 	}
 	end, epoch := lastBatch(rp.RecordBatches)
 	if end > next { // batches with no records left in them
 		next = end
 	}
-	changes := make([]change, 0, len(fp.Records))
-	var foreign []error
+	s := &stretch{partition: rp.Partition, from: off, next: next, stable: rp.LastStableOffset, epoch: epoch, changes: make([]change, 0, len(fp.Records))}
 	for _, rec := range fp.Records {
 		c, err := readEntry(rp.Partition, rec.Key, rec.Value, rec.Offset)
 		if err != nil && rec.Value == nil {
@@ -353,48 +359,59 @@ func (r *reader) take(ctx context.Context, broker int32, rp *kmsg.FetchResponseT
 		}
 		if err != nil {
 			r.v.log.Error("ledger: foreign record", "ledgerPartition", rp.Partition, "offset", rec.Offset, "err", err)
-			foreign = append(foreign, fmt.Errorf("at %s-%d offset %d: %w", r.v.name, rp.Partition, rec.Offset, err))
+			s.foreign = fmt.Errorf("at %s-%d offset %d: %w", r.v.name, rp.Partition, rec.Offset, err)
 			continue
 		}
-		changes = append(changes, c)
+		s.changes = append(s.changes, c)
 	}
+	return s, nil
+}
 
-	v := r.v
+// takeAll applies a whole answer under one lock. Otherwise each ledger partition would wait for that lock behind all whom the
+// one before has woken. moved reports whether a partition advanced or finished loading.
+func (v *View) takeAll(broker int32, all []*stretch, sent time.Time) (moved bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	st := &v.parts[rp.Partition]
-	if st.position != off || st.leader != broker {
-		return false, nil // the answer is stale
-	}
-	for _, err := range foreign {
-		v.broken[fmt.Sprintf("%s-%d", v.name, rp.Partition)] = err
-	}
-	if next > off {
-		st.position, st.started = next, true
-		if epoch >= 0 {
-			st.epoch = epoch
+	for _, s := range all {
+		if st := &v.parts[s.partition]; st.position == s.from && st.leader == broker { // otherwise the answer is stale
+			moved = v.take(s, sent) || moved
 		}
 	}
-	atEnd := st.position >= rp.LastStableOffset
-	moved = next > off || atEnd && st.loading != nil
+	if v.markFresh(); moved { // wake WaitFor
+		close(v.moved)
+		v.moved = make(chan struct{})
+	}
+	return moved
+}
+
+// take applies a stretch that begins at its partition's position. mu is held.
+func (v *View) take(s *stretch, sent time.Time) (moved bool) {
+	st := &v.parts[s.partition]
+	if s.foreign != nil {
+		v.markBroken(fmt.Sprintf("%s-%d", v.name, s.partition), s.foreign)
+	}
+	if s.next > s.from {
+		st.position, st.started = s.next, true
+		if s.epoch >= 0 {
+			st.epoch = s.epoch
+		}
+	}
+	atEnd := st.position >= s.stable
+	moved = s.next > s.from || atEnd && st.loading != nil
 	if st.loading == nil {
-		v.apply(changes)
+		v.apply(s.changes)
 	} else {
-		for _, c := range changes {
+		for _, c := range s.changes {
 			st.loading[c.key.String()] = c
 		}
 		if atEnd {
-			v.loaded(rp.Partition)
+			v.loaded(s.partition)
 		}
 	}
 	if atEnd {
 		st.endAt = sent
 	}
-	if moved { // wake WaitFor
-		close(v.moved)
-		v.moved = make(chan struct{})
-	}
-	return moved, nil
+	return moved
 }
 
 // loaded publishes the entries that a first or repeated read of a partition has found. mu is held.

@@ -41,7 +41,7 @@ func (v *View) noted(k noteKey, n *Note) {
 		err = v.index.moves.stopped(k.id, n)
 	}
 	if err != nil {
-		v.broken[n.Key()] = err
+		v.markBroken(n.Key(), err)
 		v.log.Error("ledger entry can't be read", "key", n.Key(), "err", err)
 	}
 }

@@ -59,20 +59,21 @@ type View struct {
 	located chan struct{}
 	reading transit.Meter // its fetches
 
-	mu        sync.Mutex // guards the fields below, and writes to those above
-	changed   chan struct{}
-	moved     chan struct{} // closed and replaced when a position moves
-	read      chan struct{} // see nextRead
-	parts     [Partitions]follower
-	instances map[string]*Instance
-	settings  map[string]*MirrorSettings
-	configs   map[string]*TopicConfigs
-	acls      map[string]*ACLs
-	broken    map[string]error // entries that belong to no mirror partition
-	feeds     map[*Feed]bool
-	switches  switches
-	vouched   bool
-	topicID   *ID // of the topic that a guarded view reads; nil before the first look
+	mu         sync.Mutex // guards the fields below, and writes to those above
+	changed    chan struct{}
+	moved      chan struct{} // closed and replaced when a position moves
+	read       chan struct{} // see nextRead
+	parts      [Partitions]follower
+	instances  map[string]*Instance
+	settings   map[string]*MirrorSettings
+	configs    map[string]*TopicConfigs
+	acls       map[string]*ACLs
+	broken     map[string]error // entries that belong to no mirror partition
+	everBroken atomic.Bool      // broken has had an entry; until then, a thousand stops that ask about it need no lock
+	feeds      map[*Feed]bool
+	switches   switches
+	vouched    bool
+	topicID    *ID // of the topic that a guarded view reads; nil before the first look
 }
 
 // NewView makes a view; nothing is read until [View.Run].
@@ -262,9 +263,18 @@ func (v *View) Instances() []*Instance {
 // Broken returns, by key, the unreadable entries that belong to no mirror partition. The others appear in
 // [Partition.Err].
 func (v *View) Broken() map[string]error {
+	if !v.everBroken.Load() {
+		return map[string]error{}
+	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return maps.Clone(v.broken)
+}
+
+// markBroken adds to [View.Broken]. mu is held.
+func (v *View) markBroken(key string, err error) {
+	v.broken[key] = err
+	v.everBroken.Store(true)
 }
 
 // Changed returns a channel that is closed at the next change of any entry. To miss no change, call it before reading
