@@ -119,7 +119,7 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 	dst, m := at.leader, destlog.Written{Known: true, Tail: at.tail, Unsure: -1}
 	ph := destlog.Ends{End: at.end, Bound: at.end}
 	// The log start matters only if more than the last batch is read. If retention has taken that, the read fails.
-	if p.compacted || at.tail.Gen != l.Open().Gen || at.tail.P != at.end {
+	if at.end > 0 && (p.compacted || at.tail.Gen != l.Open().Gen || at.tail.P != at.end) {
 		if ph.Start, err = p.eng.ends.dst.Look(ctx, dst.Addr, p.topic, p.partition, dst.Epoch, conns.Earliest); err != nil {
 			return nil, err
 		}
