@@ -80,7 +80,8 @@ func (s *source) reachOf(onlyBusy bool) map[partkey.Key]groups.Reach {
 }
 
 // addWayBack completes a reach with the partitions that a planned switch has just handed to the source. After a first switch,
-// only the source's ledger tells of them, and they get their records here one topic at a time.
+// only the source's ledger tells of them, and they get their records here one topic at a time. Offsets wait for them no longer
+// than for any other partition that is stuck.
 func (s *source) addWayBack(reach map[partkey.Key]groups.Reach) {
 	view, theirs := s.m.opts.View, cmp.Or(s.o.SourceLedger, s.followed())
 	if c := view.Clients(s.o.Name); theirs == nil || c.Here || c.Unfenced || time.Since(c.Since) > groups.StuckLimit {
