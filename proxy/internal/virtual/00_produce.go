@@ -27,6 +27,7 @@ type produce struct {
 	silent bool           // acks=0
 
 	pointed time.Time // see mayOpen
+	misled  []string  // the topics for which redirect has found another leader
 }
 
 // stoppedPart is a STOPPED partition in a Produce request.

@@ -20,13 +20,13 @@ const (
 // to 5 s for its next metadata (MetadataMinAge). It helps even if this broker is the leader, because the epoch is new after a
 // switch. The addresses in the result are still the brokers'.
 func (f *produce) nameLeaders(body []byte, done func(body []byte)) {
-	var topics []string
+	topics := f.misled
 	for _, s := range f.stops {
 		if s.p.Refused() && s.code == retryLater && !slices.Contains(topics, s.key.Topic) {
 			topics = append(topics, s.key.Topic)
 		}
 	}
-	if len(topics) == 0 || f.q.Version < produceWithLeader || addresses(f.x) == nil || muted(f.x) {
+	if len(topics) == 0 || !f.namesLeaders() {
 		done(body)
 		return
 	}
@@ -44,6 +44,10 @@ func (f *produce) nameLeaders(body []byte, done func(body []byte)) {
 		f.addLeaders(r, m)
 		done(r.AppendTo(nil))
 	})
+}
+
+func (f *produce) namesLeaders() bool {
+	return f.q.Version >= produceWithLeader && addresses(f.x) != nil && !muted(f.x)
 }
 
 func (f *produce) addLeaders(r *kmsg.ProduceResponse, m *kmsg.MetadataResponse) {

@@ -1,9 +1,11 @@
 package virtual
 
 import (
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
@@ -82,6 +84,7 @@ const (
 // leaving this cluster, because their fence waits for the answer.
 func (f *produce) awaitSwitch(waited time.Duration) {
 	waits := false
+	var due []partkey.Key // only at the first look
 	for _, t := range f.q.Topics {
 		name, ok := f.h.mirrorTopic(t.Name, t.ID)
 		for i := 0; ok && i < len(t.Partitions); i++ {
@@ -89,11 +92,15 @@ func (f *produce) awaitSwitch(waited time.Duration) {
 			if waits = waits || p != nil && f.h.levelling(p); p == nil || f.h.writable(p) {
 				continue
 			}
-			leaving := f.h.clientsOf(p).Of(p).Leaving()
-			waits = f.mayOpen(p) && !leaving || waits
+			role := f.h.clientsOf(p).Of(p)
+			if waits = f.mayOpen(p) && !role.Leaving() || waits; waited == 0 && role.Due() && !f.h.switches.Provisional(p) {
+				due = append(due, partkey.Of(name, p.Partition))
+			}
 		}
 	}
 	switch {
+	case len(due) > 0 && f.mayRedirect():
+		f.redirect(due, func() { f.awaitSwitch(arrivalPoll) })
 	case waits && waited < arrivalWait:
 		f.x.After(arrivalPoll, func() { f.awaitSwitch(waited + arrivalPoll) })
 	case waits && f.q.Acks == 0 && waited < stopsWait:
@@ -101,6 +108,35 @@ func (f *produce) awaitSwitch(waited time.Duration) {
 	default:
 		f.start()
 	}
+}
+
+// mayRedirect reports whether a refusal before the stop can save the client time. It needs an answer that names the leaders. A
+// producer without transactions would gain nothing, because [produce.inOrder] may refuse it once more after the stop.
+func (f *produce) mayRedirect() bool {
+	return f.q.TransactionalID != nil && f.q.Acks != 0 && f.namesLeaders()
+}
+
+// redirect refuses the request at once if this broker doesn't lead one of some partitions, and otherwise calls wait. The client
+// comes with the other cluster's leaders, and so finds the new ones while the stops are being stored.
+func (f *produce) redirect(due []partkey.Key, wait func()) {
+	q := kmsg.NewPtrOffsetForLeaderEpochRequest()
+	_, hi, _ := f.x.UpstreamVersion(q.Key())
+	q.Version, q.ReplicaID = min(hi, 4), -1
+	for _, k := range due {
+		addEpochQuestion(q, k.Topic, kmsg.OffsetForLeaderEpochRequestTopicPartition{Partition: k.Partition, CurrentLeaderEpoch: -1})
+	}
+	ask(f.x, q, func(r *kmsg.OffsetForLeaderEpochResponse) {
+		for _, t := range r.Topics {
+			if slices.ContainsFunc(t.Partitions, func(p kmsg.OffsetForLeaderEpochResponseTopicPartition) bool { return p.ErrorCode == retryLater }) {
+				f.misled = append(f.misled, t.Topic)
+			}
+		}
+		if len(f.misled) == 0 {
+			wait()
+			return
+		}
+		f.start()
+	})
 }
 
 // aheadOfFence reports whether the request passed the mirror's front just before it was shut for the way back. That

@@ -4,11 +4,14 @@ package worlds
 
 import (
 	"bytes"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
@@ -74,5 +77,49 @@ func TestValidatingAPositionAfterASwitchTakesOneRequest(t *testing.T) {
 		assert.Less(s, validate(), 10, "the way back may ask a few times")
 		time.Sleep(time.Minute)
 		assert.GreaterOrEqual(s, validate(), 20, "retention may have passed the stop by now")
+	})
+}
+
+func TestATransactionFindsItsLeadersWhileTheStopsAreStored(t *testing.T) {
+	runTwoParts(t, 1, 30, 10*time.Millisecond, func(s *twoParts) {
+		cl := s.Client(s.Net.Host("site", "transactor"), s.front, kgo.TransactionalID("app"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+		transact := func() {
+			var records []*kgo.Record
+			for p := range int32(s.each) {
+				records = append(records, &kgo.Record{Topic: "t0", Partition: p})
+			}
+			assert.NoError(s, cl.BeginTransaction())
+			assert.NoError(s, cl.ProduceSync(s.Context(), records...).FirstErr())
+			assert.NoError(s, cl.EndTransaction(s.Context(), kgo.TryCommit))
+		}
+		transact()
+		time.Sleep(checkpointed)
+
+		var once sync.Once
+		var client sync.WaitGroup
+		var stored atomic.Bool
+		var early, late atomic.Int32
+		s.new.Control(func(r kmsg.Request) (kmsg.Response, error, bool) {
+			q, ok := r.(*kmsg.ProduceRequest)
+			if !ok {
+				return nil, nil, false
+			}
+			switch batch := q.Topics[0].Partitions[0].Records; {
+			case bytes.Contains(batch, []byte(`"state":"STOPPED"`)):
+				once.Do(func() { client.Go(transact) })
+				s.new.SleepControl(func() { time.Sleep(time.Second) })
+				stored.Store(true)
+			case len(batch) > 0: // before a refusal, the proxy has the broker authorise an empty write
+			case stored.Load():
+				late.Add(1)
+			default:
+				early.Add(1)
+			}
+			return nil, nil, false
+		})
+		s.switches(false)
+		client.Wait()
+		assert.Positive(s, early.Load(), "refusals before the stops")
+		assert.Zero(s, late.Load(), "refusals after them")
 	})
 }

@@ -36,7 +36,8 @@ import (
 type twoParts struct {
 	*world.World
 	dir      string
-	old      *world.Cluster
+	front    string
+	old, new *world.Cluster
 	topics   []string
 	each     int // partitions of a topic
 	producer *kgo.Client
@@ -100,9 +101,9 @@ func runTwoParts(t *testing.T, topics, each int, roundTrip time.Duration, f func
 			_, err := n.Serve()
 			require.NoError(w, err)
 		}
-		s.stray, s.old = s.producer, source
-		s.dir = in.Sites[1].Nodes[0].Dir
-		s.producer = w.Client(w.Net.Host("site", "client"), in.Sites[1].Address(world.FrontPort), manual...)
+		s.stray, s.old, s.new = s.producer, source, in.Sites[1].Cluster
+		s.dir, s.front = in.Sites[1].Nodes[0].Dir, in.Sites[1].Address(world.FrontPort)
+		s.producer = w.Client(w.Net.Host("site", "client"), s.front, manual...)
 		s.settle(false)
 		f(s)
 	})
