@@ -72,7 +72,7 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 	}
 	turns := 0
 	add := func(who string, move func(*moving, context.Context) ([]report.Sample, error)) {
-		s.Runs = append(s.Runs, Run{Peer: who, Do: func(ctx context.Context, _ int) ([]report.Sample, error) {
+		s.Runs = append(s.Runs, Run{Peer: who, Warms: !rival && who == report.Subject, Do: func(ctx context.Context, _ int) ([]report.Sample, error) {
 			turns++
 			m := &moving{l: site, turn: turns, partitions: partitions, times: int(l.Count(times, min(times, 2)))}
 			return m.run(ctx, move)
@@ -91,7 +91,8 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 			"and starts the clients on the new cluster."
 		add("MirrorMaker 2, by hand", (*moving).byHand)
 	} else {
-		s.About += " Each round has new clients and one switch. In the election, the clients talk to the brokers directly, and each partition has a second replica that becomes its leader. " +
+		s.About += " Each round has new clients and one switch, after one that warms the brokers up. " +
+			"In the election, the clients talk to the brokers directly, and each partition has a second replica that becomes its leader. " +
 			"In the rebalance they do so too, and all members are removed from their groups."
 		s.Limits = []string{election, rebalance}
 		add(election, (*moving).byElection)
