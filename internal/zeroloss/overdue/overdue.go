@@ -6,6 +6,7 @@ package overdue
 
 import (
 	"cmp"
+	"hash/crc32"
 	"maps"
 	"slices"
 	"sync"
@@ -33,9 +34,22 @@ type Stream struct {
 	Partition int32  `json:"p"`
 }
 
+// Owner is a checksum of a transactional id. Both clusters count producer ids from 0, so a producer that has moved may share
+// its id with one that has started here. The zero value is an unknown owner, and matches any.
+type Owner uint32
+
+// Anonymous is the owner of batches without a transactional id.
+const Anonymous Owner = 1
+
+// With returns the owner whose transactional id is that of o followed by some bytes.
+func (o Owner) With(id []byte) Owner { return Owner(crc32.Update(uint32(o), crc32.IEEETable, id)) }
+
+func (o Owner) mayBe(other Owner) bool { return o == other || o == 0 || other == 0 }
+
 // Batch is one that a broker has acknowledged.
 type Batch struct {
 	Stream
+	Owner    Owner  `json:"o,omitempty"`
 	Epoch    int16  `json:"epoch"`
 	Sequence int32  `json:"seq"`
 	Offset   int64  `json:"offset"` // -1 if the broker has not said it
@@ -50,7 +64,7 @@ func (b Batch) Expired() bool { return time.Since(time.Unix(b.At, 0)) > KeptFor 
 
 // samePlace reports whether the broker has taken two batches of a stream for one.
 func (b Batch) samePlace(o Batch) bool {
-	return b.Epoch == o.Epoch && b.Sequence == o.Sequence && (b.Offset == o.Offset || min(b.Offset, o.Offset) < 0)
+	return b.Owner.mayBe(o.Owner) && b.Epoch == o.Epoch && b.Sequence == o.Sequence && (b.Offset == o.Offset || min(b.Offset, o.Offset) < 0)
 }
 
 // Table has the batches of one cluster's fronts. It is safe for concurrent use, and no method blocks.
@@ -126,10 +140,10 @@ func (t *Table) Dropped(b Batch) bool {
 }
 
 // Passed hears of a batch that was acknowledged in time. Its producer has left the earlier ones behind.
-func (t *Table) Passed(s Stream, epoch int16, sequence int32) {
+func (t *Table) Passed(s Stream, o Owner, epoch int16, sequence int32) {
 	t.mu.Lock()
 	defer t.unlock()
-	t.remove(s, func(b Batch) bool { return b.Epoch != epoch || (sequence-b.Sequence)<<1 > 0 }) // sequences wrap at 2^31
+	t.remove(s, func(b Batch) bool { return b.Owner.mayBe(o) && (b.Epoch != epoch || (sequence-b.Sequence)<<1 > 0) }) // sequences wrap at 2^31
 }
 
 func (t *Table) remove(s Stream, over func(Batch) bool) {
@@ -143,7 +157,7 @@ func (t *Table) remove(s Stream, over func(Batch) bool) {
 }
 
 // End hears that a producer's transaction has ended.
-func (t *Table) End(producer int64, epoch int16) {
+func (t *Table) End(owner Owner, producer int64, epoch int16) {
 	t.mu.Lock()
 	defer t.unlock()
 	var all []Batch
@@ -155,7 +169,7 @@ func (t *Table) End(producer int64, epoch int16) {
 		}
 	}
 	for _, b := range all {
-		if b.Ended = true; b.Epoch == epoch && !slices.ContainsFunc(t.find(b), func(o Batch) bool { return o.Ended }) {
+		if b.Ended = true; b.Owner.mayBe(owner) && b.Epoch == epoch && !slices.ContainsFunc(t.find(b), func(o Batch) bool { return o.Ended }) {
 			t.put(b)
 		}
 	}

@@ -2,6 +2,7 @@ package guard
 
 import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/overdue"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/held"
 )
 
@@ -20,7 +21,7 @@ const maxHeaders = 50_000
 // Begin starts a request, whose client id follows the first skip bytes that Feed gets.
 func (h *Headers) Begin(version int16, skip int) {
 	h.walk.Begin(version, nil, skip)
-	h.missing, h.found = 0, nil
+	h.missing, h.found, h.next.Owner = 0, nil, overdue.Anonymous
 }
 
 // Feed takes the next bytes of the request. It does nothing unless one has begun.
@@ -37,8 +38,11 @@ func (h *Headers) Feed(b []byte) {
 		case atEnd:
 			return
 		case atTransaction:
-			p.skip = p.all
-			p.toTopics()
+			n = min(p.all-p.have, len(b))
+			h.next.Owner = h.next.Owner.With(b[:n])
+			if b, p.have = b[n:], p.have+n; p.have == p.all {
+				p.toTopics()
+			}
 		case atTopic:
 			n = min(p.all-p.have, len(b))
 			copy(p.text[min(p.have, maxName):], b[:n])

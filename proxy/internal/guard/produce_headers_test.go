@@ -9,6 +9,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/test/memlog"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/overdue"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/held"
 )
@@ -26,7 +27,7 @@ func TestHeadersAreFoundInChunksOfAnySize(t *testing.T) {
 			if version >= ByID {
 				name = string(id[:])
 			}
-			want = append(want, held.Header{Topic: ledger.HashTopic([]byte(name)), Partition: 70_000, Bytes: [protocol.BatchHeaderSize]byte(batch)})
+			want = append(want, held.Header{Topic: ledger.HashTopic([]byte(name)), Partition: 70_000, Owner: overdue.Anonymous.With([]byte("app")), Bytes: [protocol.BatchHeaderSize]byte(batch)})
 		}
 		frame := q.AppendTo(protocol.AppendRequestHeader(nil, protocol.KeyProduce, version, 1, []byte("client")))
 		for size := 1; size <= len(frame); size++ {

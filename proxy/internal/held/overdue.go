@@ -21,6 +21,7 @@ const reused = "zero_loss: an earlier write under this sequence number was appen
 type Header struct {
 	Topic     ledger.TopicHash // of the name or id
 	Partition int32
+	Owner     overdue.Owner
 	Bytes     [protocol.BatchHeaderSize]byte
 }
 
@@ -53,7 +54,7 @@ func (a *Answer) settle(body []byte) (again bool) {
 	}
 	for i := 0; i < len(a.Headers) && !a.overdue && !a.failed && !table.Empty(); i++ {
 		h := &a.Headers[i]
-		table.Passed(streamOf(h), h.Batch().ProducerEpoch(), h.Batch().BaseSequence())
+		table.Passed(streamOf(h), h.Owner, h.Batch().ProducerEpoch(), h.Batch().BaseSequence())
 	}
 	return again
 }
@@ -81,7 +82,7 @@ func (a *Answer) eachAcknowledged(r *kmsg.ProduceResponse, f func(*kmsg.ProduceR
 		for i, p := range t.Partitions {
 			if h := sent[place{topic, p.Partition}]; h != nil && (p.ErrorCode == 0 || p.ErrorCode == kerr.DuplicateSequenceNumber.Code) {
 				b := h.Batch()
-				f(&t.Partitions[i], overdue.Batch{Stream: streamOf(h), Epoch: b.ProducerEpoch(), Sequence: b.BaseSequence(), Offset: p.BaseOffset, Sum: sumOf(b)})
+				f(&t.Partitions[i], overdue.Batch{Stream: streamOf(h), Owner: h.Owner, Epoch: b.ProducerEpoch(), Sequence: b.BaseSequence(), Offset: p.BaseOffset, Sum: sumOf(b)})
 			}
 		}
 	}
@@ -123,7 +124,7 @@ func Ending(g zeroloss.Gate, version int16, body []byte) moved.Edit {
 		a := kmsg.NewPtrEndTxnResponse()
 		err := protocol.DecodeBody(version, body, a)
 		if err == nil && a.ErrorCode == 0 {
-			g.Overdue().End(q.ProducerID, q.ProducerEpoch)
+			g.Overdue().End(overdue.Anonymous.With([]byte(q.TransactionalID)), q.ProducerID, q.ProducerEpoch)
 		}
 		return body, err
 	}
