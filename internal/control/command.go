@@ -170,18 +170,20 @@ func begun(v Verb, p *ledger.Partition) bool {
 
 // concerned leaves out of a start or a resume the partitions that mirror already, if others of their topic don't: they
 // were added meanwhile. A start that names no topics also leaves out whole topics, such as one that was created on the
-// other cluster during an outage. A selection with nothing to do stays whole.
+// other cluster during an outage. Paused partitions follow too, so they stay as they are. A selection with nothing to do stays whole.
 func (r Request) concerned(found []*ledger.Partition) []*ledger.Partition {
 	if r.Verb != Start && r.Verb != Resume {
 		return found
 	}
+	startsAll := r.Verb == Start && len(r.Topics) == 0
 	mirrors := func(p *ledger.Partition) bool {
 		st := stateOf(p)
-		return !r.goesOn(p) && (st == epoch.StateMirroring || st == epoch.StateLogAlignment || st == epoch.StateEpochFencing)
+		paused := startsAll && (st == epoch.StatePaused || st == epoch.StatePausing)
+		return !r.goesOn(p) && (paused || st == epoch.StateMirroring || st == epoch.StateLogAlignment || st == epoch.StateEpochFencing)
 	}
 	meant := map[string]bool{}
 	for _, p := range found {
-		meant[p.Topic] = meant[p.Topic] || !mirrors(p) || r.Verb == Start && len(r.Topics) == 0
+		meant[p.Topic] = meant[p.Topic] || !mirrors(p) || startsAll
 	}
 	rest := slices.DeleteFunc(slices.Clone(found), func(p *ledger.Partition) bool { return meant[p.Topic] && mirrors(p) })
 	if len(rest) == 0 {

@@ -187,6 +187,24 @@ func TestResumable(t *testing.T) {
 	})
 }
 
+func TestAFailbackOfAllLeavesWhatFollowsAlready(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		s := newStand(t)
+		s.owner = obey
+		s.partition("a", 0, epoch.StateMirroring)
+		s.partition("c", 0, epoch.StatePaused)
+		_, err := s.do(Request{Verb: Start})
+		require.Equal(t, Refused, kind(t, err), "there is nothing to fail back")
+
+		s.partition("b", 0, epoch.StateStopped)
+		_, err = s.do(Request{Verb: Start})
+		require.NoError(t, err)
+		require.Equal(t, epoch.StateMirroring, s.view.Command("b", 0).Desired)
+		require.Nil(t, s.view.Command("a", 0))
+		require.Nil(t, s.view.Command("c", 0), "the pause may keep bad records out")
+	})
+}
+
 // start needs STOPPED or UNKNOWN, pause MIRRORING, resume PAUSED,
 // delete all STOPPED (TD-05); the refusal lists what is in the way, and nothing
 // is written for the others.
@@ -201,11 +219,11 @@ func TestRefusals(t *testing.T) {
 			verb Verb
 			bad  []string
 		}{
-			{Start, []string{"c-0 PAUSED"}}, // a mirrors already
+			{Start, []string{"a-0 MIRRORING", "c-0 PAUSED"}},
 			{Pause, []string{"b-0 STOPPED"}},
 			{Resume, []string{"a-0 MIRRORING", "b-0 STOPPED"}},
 		} {
-			_, err := s.do(Request{Verb: x.verb})
+			_, err := s.do(Request{Verb: x.verb, Selection: Selection{Topics: []string{"a", "b", "c"}}})
 			require.Equal(t, Refused, kind(t, err), x.verb)
 			var e *Error
 			require.True(t, errors.As(err, &e))

@@ -18,7 +18,8 @@ func startCommand() *cobra.Command {
 
 From then on, Lockstep refuses clients' writes to the selected partitions, which must be STOPPED. It keeps the records that
 both sides share and cuts the others, which lockstep diverged can still export. At a terminal it asks before it cuts. The
-command waits until all are MIRRORING, and prints where it has cut.`)
+command waits until all are MIRRORING, and prints where it has cut. Unless you name topics, it leaves out the partitions
+that mirror already or are PAUSED.`)
 	cmd.Example = `  lockstep failback --all --dry-run
   lockstep failback --all`
 	var dryRun bool
