@@ -70,11 +70,8 @@ func (v *View) vouch() {
 func (v *View) Gone() bool { return v.gone.Load() }
 
 // TopicID returns the id of the topic that a guarded view reads. It is zero before the first look, and on brokers without ids.
-func (v *View) TopicID() ID {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return *cmp.Or(v.topicID, &ID{})
-}
+// It takes no lock.
+func (v *View) TopicID() ID { return *cmp.Or(v.topicID.Load(), &ID{}) }
 
 // errGone is retriable, because a broker that has just started may know no topics.
 var errGone = fmt.Errorf("the ledger's topic was deleted: %w", kerr.UnknownTopicOrPartition)
@@ -87,8 +84,9 @@ func (v *View) sawTopic(id *ID, replaced bool) {
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.topicID = cmp.Or(v.topicID, id)
-	gone := v.topicID != nil && (id == nil || *id != *v.topicID)
+	v.topicID.CompareAndSwap(nil, id)
+	first := v.topicID.Load()
+	gone := first != nil && (id == nil || *id != *first)
 	if gone && (id != nil || replaced) {
 		v.fresh.Store(nil)
 	}

@@ -73,7 +73,7 @@ type View struct {
 	feeds      map[*Feed]bool
 	switches   switches
 	vouched    bool
-	topicID    *ID // of the topic that a guarded view reads; nil before the first look
+	topicID    atomic.Pointer[ID] // of the topic that a guarded view reads; nil before the first look
 }
 
 // NewView makes a view; nothing is read until [View.Run].

@@ -7,12 +7,15 @@
 // apart. The package does no I/O.
 package producers
 
-import "hash/crc32"
+import (
+	"encoding/binary"
+	"hash/crc32"
+)
 
 // Every cluster counts producer ids from 0, and a broker takes any id that is
 // not negative. Lockstep uses the high bits to keep producers apart (M24):
 //
-//	bits  0-35  the number that a broker gave
+//	bits  0-35  the number that a broker gave, see Spread
 //	bits 36-52  the Home of the cluster, if the id was given through Lockstep
 //	bits 53-61  the visit: which stop of the partition the producer moved in at
 //	bit  62     set on a batch that Lockstep writes again (H8)
@@ -32,6 +35,15 @@ type Home int64
 // HomeOf derives a cluster's number from its id.
 func HomeOf(cluster string) Home {
 	return Home(crc32.ChecksumIEEE([]byte(cluster))%maxHome + 1)
+}
+
+// Spread makes a cluster's numbers count from a place that follows from the id of its ledger's topic. A cluster that has lost
+// its disks keeps its id and counts from 0 again, while producers still use the numbers of before. But its ledger is new.
+func Spread(id int64, ledger [16]byte) int64 {
+	if id>>numberBits != 0 {
+		return id
+	}
+	return (id + int64(binary.BigEndian.Uint64(ledger[8:]))) & (1<<numberBits - 1) // the last bits of a UUID are random
 }
 
 // Mark returns the id that a client gets for one that a broker gave. An id that

@@ -47,6 +47,21 @@ func TestM24IDsNeverMeet(t *testing.T) {
 	require.EqualValues(t, -1, here.Mark(-1))
 }
 
+func TestM24AClusterThatCountsAnewGivesOtherIDs(t *testing.T) {
+	home, seen := HomeOf("here"), map[int64]bool{}
+	wraps := [16]byte{8: 0xbf, 11: 0xff, 12: 0xff, 13: 0xff, 14: 0xff, 15: 0xf0}
+	for _, ledger := range [][16]byte{{8: 0x80, 11: 3}, {8: 0x80, 12: 7}, wraps} {
+		for number := range int64(1000) {
+			id := home.Mark(Spread(number, ledger))
+			require.True(t, home.gave(id))
+			require.Equal(t, id, Spread(id, ledger), "a Lockstep in front of another leaves the id alone")
+			seen[id] = true
+		}
+	}
+	require.Len(t, seen, 3000)
+	require.EqualValues(t, -1, Spread(-1, wraps))
+}
+
 func TestW3Written(t *testing.T) {
 	var table Table
 	for i := range int32(7) {

@@ -17,7 +17,7 @@ func (h *Handlers) handleInitProducerID(x Exchange, version int16, body []byte) 
 	case err != nil:
 		badRequest(x, err)
 	case q.TransactionalID == nil:
-		markProducerID(x, q)
+		h.markProducerID(x, q)
 	case q.ProducerID >= 0 && h.moves.StoppedWithin(producers.Retention):
 		h.initMoved(x, q, func(r *kmsg.InitProducerIDResponse) { ReplyWithUnusedID(x, q, r) })
 	default:
@@ -25,7 +25,7 @@ func (h *Handlers) handleInitProducerID(x Exchange, version int16, body []byte) 
 	}
 }
 
-func markProducerID(x Exchange, q *kmsg.InitProducerIDRequest) {
+func (h *Handlers) markProducerID(x Exchange, q *kmsg.InitProducerIDRequest) {
 	meta := kmsg.NewPtrMetadataRequest()
 	meta.Version, meta.Topics = 4, []kmsg.MetadataRequestTopic{} // as old as InitProducerId
 	if oldest, _, ok := x.UpstreamVersion(protocol.KeyMetadata); ok {
@@ -34,6 +34,9 @@ func markProducerID(x Exchange, q *kmsg.InitProducerIDRequest) {
 	ask(x, meta, func(m *kmsg.MetadataResponse) {
 		ask(x, q, func(r *kmsg.InitProducerIDResponse) {
 			if r.ErrorCode == 0 && m.ClusterID != nil {
+				if h.moves != nil {
+					r.ProducerID = producers.Spread(r.ProducerID, h.moves.TopicID())
+				}
 				r.ProducerID = producers.HomeOf(*m.ClusterID).Mark(r.ProducerID)
 			}
 			replyKmsg(x, r)

@@ -10,6 +10,7 @@ import (
 // movesView is what the handlers need of ledger.View for clients that move here.
 type movesView interface {
 	moved.Stops
+	TopicID() ledger.ID
 	TopicIDs(topic string) ledger.TopicIDs
 	TopicByAlias(id [16]byte) (string, bool)
 	StopOf(r *ledger.Record) *producers.Stop
