@@ -26,8 +26,8 @@ type produce struct {
 	first  string         // the first refusal's message
 	silent bool           // acks=0
 
-	pointed time.Time // see mayOpen
-	misled  []string  // the topics for which redirect has found another leader
+	pointed    time.Time // see mayOpen
+	redirected []string  // the topics that redirect has refused
 }
 
 // stoppedPart is a STOPPED partition in a Produce request.

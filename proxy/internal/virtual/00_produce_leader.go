@@ -20,7 +20,7 @@ const (
 // to 5 s for its next metadata (MetadataMinAge). It helps even if this broker is the leader, because the epoch is new after a
 // switch. The addresses in the result are still the brokers'.
 func (f *produce) nameLeaders(body []byte, done func(body []byte)) {
-	topics := f.misled
+	topics := f.redirected
 	for _, s := range f.stops {
 		if s.p.Refused() && s.code == retryLater && !slices.Contains(topics, s.key.Topic) {
 			topics = append(topics, s.key.Topic)

@@ -76,8 +76,7 @@ type nativeCheck struct {
 // set. A log needs no check if its open span is not native or begins at physical offset 0.
 func (h *Handlers) sound(x Exchange, anew bool, parts []*nativeCheck, done func()) {
 	now := h.now()
-	q := kmsg.NewPtrOffsetForLeaderEpochRequest()
-	q.ReplicaID = -1
+	q, ok := epochQuestions(x)
 	asked := map[partkey.Key][]*nativeCheck{} // a client may name a partition twice
 	add := func(c *nativeCheck) {
 		c.code = 0
@@ -105,7 +104,6 @@ func (h *Handlers) sound(x Exchange, anew bool, parts []*nativeCheck, done func(
 			add(c)
 		}
 	}
-	_, hi, ok := x.UpstreamVersion(q.Key())
 	if !ok || muted(x) {
 		code := retryLater
 		if !ok {
@@ -119,7 +117,6 @@ func (h *Handlers) sound(x Exchange, anew bool, parts []*nativeCheck, done func(
 		done()
 		return
 	}
-	q.Version = min(hi, 4)
 	ask(x, q, func(r *kmsg.OffsetForLeaderEpochResponse) {
 		for i := range r.Topics {
 			for j := range r.Topics[i].Partitions {
@@ -257,4 +254,12 @@ func nativeOffset(p *ledger.Partition, at int64) (int64, bool) {
 		return -1, false
 	}
 	return v, true
+}
+
+// epochQuestions returns an empty OffsetForLeaderEpoch of a consumer, and whether the broker offers that API.
+func epochQuestions(x Exchange) (*kmsg.OffsetForLeaderEpochRequest, bool) {
+	q := kmsg.NewPtrOffsetForLeaderEpochRequest()
+	_, hi, ok := x.UpstreamVersion(q.Key())
+	q.Version, q.ReplicaID = min(hi, 4), -1
+	return q, ok
 }

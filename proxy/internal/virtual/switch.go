@@ -119,24 +119,28 @@ func (f *produce) mayRedirect() bool {
 // redirect refuses the request at once if this broker doesn't lead one of some partitions, and otherwise calls wait. The client
 // comes with the other cluster's leaders, and so finds the new ones while the stops are being stored.
 func (f *produce) redirect(due []partkey.Key, wait func()) {
-	q := kmsg.NewPtrOffsetForLeaderEpochRequest()
-	_, hi, _ := f.x.UpstreamVersion(q.Key())
-	q.Version, q.ReplicaID = min(hi, 4), -1
+	q, ok := epochQuestions(f.x)
+	if !ok {
+		wait()
+		return
+	}
 	for _, k := range due {
 		addEpochQuestion(q, k.Topic, kmsg.OffsetForLeaderEpochRequestTopicPartition{Partition: k.Partition, CurrentLeaderEpoch: -1})
 	}
 	ask(f.x, q, func(r *kmsg.OffsetForLeaderEpochResponse) {
-		for _, t := range r.Topics {
-			if slices.ContainsFunc(t.Partitions, func(p kmsg.OffsetForLeaderEpochResponseTopicPartition) bool { return p.ErrorCode == retryLater }) {
-				f.misled = append(f.misled, t.Topic)
-			}
-		}
-		if len(f.misled) == 0 {
+		if !slices.ContainsFunc(r.Topics, ledElsewhere) {
 			wait()
 			return
 		}
+		for _, t := range q.Topics {
+			f.redirected = append(f.redirected, t.Topic)
+		}
 		f.start()
 	})
+}
+
+func ledElsewhere(t kmsg.OffsetForLeaderEpochResponseTopic) bool {
+	return slices.ContainsFunc(t.Partitions, func(p kmsg.OffsetForLeaderEpochResponseTopicPartition) bool { return p.ErrorCode == retryLater })
 }
 
 // aheadOfFence reports whether the request passed the mirror's front just before it was shut for the way back. That
