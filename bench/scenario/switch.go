@@ -91,7 +91,7 @@ func switching(l *lab.Lab, name string, partitions, replicas int, times int64, r
 			"and starts the clients on the new cluster."
 		add("MirrorMaker 2, by hand", (*moving).byHand)
 	} else {
-		s.About += " Each round has new clients and one switch, after one that warms the brokers up. " +
+		s.About += " Each round has new clients and one switch. A first round warms the brokers up, and is not counted. " +
 			"In the election, the clients talk to the brokers directly, and each partition has a second replica that becomes its leader. " +
 			"In the rebalance they do so too, and all members are removed from their groups."
 		s.Limits = []string{election, rebalance}
