@@ -142,6 +142,28 @@ func Any(ctx context.Context, cl *kgo.Client) (*Picture, error) {
 	}
 }
 
+// connectLimit is how long a broker that doesn't answer holds up Connect.
+const connectLimit = time.Second
+
+// Connect gives clients a working connection to each broker that they know, as far as that is quickly done. kgo finds an idle
+// connection broken only by using it. After the brokers' restart, a request would so pause for each of them in turn, and kgo's own
+// Metadata gives up at the fourth.
+func Connect(ctx context.Context, clients ...*kgo.Client) {
+	ctx, cancel := context.WithTimeout(ctx, connectLimit)
+	defer cancel()
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	for _, cl := range clients {
+		for _, b := range append(cl.DiscoveredBrokers(), cl.SeedBrokers()...) {
+			asking.Go(func() {
+				if _, err := Topics(ctx, b); err != nil {
+					_, _ = Topics(ctx, b) // whoever needs this broker reports the error
+				}
+			})
+		}
+	}
+}
+
 // Absent reports whether err is the metadata's word that a topic or partition does not exist. Any other error proves nothing.
 func Absent(err error) bool {
 	_, notHere := errors.AsType[notHereError](err)

@@ -2,7 +2,9 @@ package ask
 
 import (
 	"context"
+	"io"
 	"maps"
+	"net"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -213,4 +215,42 @@ func TestSharedLeadersLastWhileTheyAnswer(t *testing.T) {
 		assert.NoError(t, end("a", 2).Err, "what is remembered doesn't prove a partition absent")
 		assert.True(t, Absent(end("a", 3).Err))
 	})
+}
+
+func TestConnectReplacesTheConnectionsThatBrokeWhileIdle(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		c := fakekafka.Start(t, kfake.NumBrokers(5))
+		dial := fakekafka.Client(t, c).OptValue(kgo.Dialer).(func(context.Context, string, string) (net.Conn, error))
+		var restarts atomic.Int32
+		cl := fakekafka.Client(t, c, kgo.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+			conn, err := dial(ctx, network, addr)
+			return &untilRestart{conn, &restarts, restarts.Load()}, err
+		}))
+		list := func() error {
+			_, err := kmsg.NewPtrListGroupsRequest().RequestWith(t.Context(), cl)
+			return err
+		}
+		require.NoError(t, list())
+
+		restarts.Add(1)
+		time.Sleep(10 * time.Second)
+		began := time.Now()
+		Connect(t.Context(), cl)
+		require.NoError(t, list())
+		require.Less(t, time.Since(began), 100*time.Millisecond, "kgo has paused")
+	})
+}
+
+// untilRestart is a connection that takes a request after its broker's restart, as a socket does, and then ends.
+type untilRestart struct {
+	net.Conn
+	restarts *atomic.Int32
+	dialled  int32
+}
+
+func (c *untilRestart) Read(b []byte) (int, error) {
+	if c.restarts.Load() != c.dialled {
+		return 0, io.EOF
+	}
+	return c.Conn.Read(b)
 }

@@ -9,9 +9,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
@@ -63,6 +65,9 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 	if r.DestinationLost {
 		return s.fronts.OpenUnread(ctx, r.Request)
 	}
+	if !r.SourceLost {
+		ask.Connect(ctx, append(s.clientsOf(r.Mirror), s.other.clientsOf(r.Mirror)...)...) // while no application waits yet
+	}
 	if st := s.State(r.Mirror); st.State() == "FREE" && !r.Back && !r.SourceLost {
 		s.Control.LookAtSource(ctx, r.Mirror) // the gates name a topic that is still missing afterwards
 	}
@@ -106,6 +111,18 @@ func (s *leader) begin(ctx context.Context, r request) (*switchover.Report, erro
 	s.driven[r.Mirror] = a
 	s.mu.Unlock()
 	return s.report(r.Mirror)
+}
+
+// clientsOf returns the clients with which a half, which may be nil, switches a mirror.
+func (s *leader) clientsOf(mirror string) []*kgo.Client {
+	if s == nil {
+		return nil
+	}
+	m, err := s.Mirror(mirror)
+	if err != nil {
+		return nil
+	}
+	return []*kgo.Client{m.Source, m.Destination}
 }
 
 // requested validates a request and returns its mirror.
