@@ -136,15 +136,12 @@ func (k *Keeper) liftNotes(r LiftRequest) ([]*ledger.Note, error) {
 	if r.End {
 		return []*ledger.Note{lastingNote.Tombstone(k.o.Mirror)}, nil
 	}
-	promise, err := promiseNote.Shared(k.o.Source, k.o.Mirror)
-	if err != nil {
+	if _, err := promiseNote.Shared(k.o.Source, k.o.Mirror); err != nil {
 		return nil, &control.Error{Kind: control.Refused, Cause: err.Error(), Remedy: "give the command to an instance of the newest release; `lockstep instances` shows them"}
 	}
 	// The ledger may have kept the lower of two lifts, and clocks differ. Only a number above all of them lifts anything.
 	known := k.lift()
-	if k.journal.Read(func(s *zeroloss.State) { known = known.Join(s.Heard).Join(s.Ended) }); promise != nil {
-		known = known.Join(promise.Ended)
-	}
+	k.journal.Read(func(s *zeroloss.State) { known = known.Join(s.Heard).Join(s.Ended) })
 	now := time.Now()
 	number := max(known.Auto+1, now.UnixMilli())
 	if r.ForMillis == 0 {

@@ -149,6 +149,10 @@ func (k *Keeper) lift() zeroloss.Lift {
 	if auto, _ := liftNote.Shared(k.o.Source, k.o.Mirror); auto != nil { // one that can't be read lifts nothing
 		l.Auto = *auto
 	}
+	// An instance that has hung may store its lift after a higher one has ended. The number must not fall with that.
+	if p, _ := promiseNote.Shared(k.o.Source, k.o.Mirror); p != nil {
+		l.Auto = max(l.Auto, p.Ended.Auto)
+	}
 	return l
 }
 
