@@ -150,6 +150,7 @@ func (r *run) empty(ctx context.Context, s plot.Step) error {
 		if strings.HasPrefix(v.Command, "lockstep switch ") {
 			line = v.Command + " --json"
 		}
+		l.served = !strings.Contains(line, "-lost")
 		if rep := r.trySwitch(ctx, r.new.instances[0], line); rep.Outcome != "switched" {
 			return plot.Faultf("the clients can't be brought to the only copy", "%s\n%s", v.Text, rep.Why)
 		}

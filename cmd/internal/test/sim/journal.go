@@ -52,6 +52,8 @@ type delivery struct {
 
 // loss is the failover from a source that was lost.
 type loss struct {
+	// served says that the cluster came back empty and had the clients until a planned switch.
+	served      bool
 	began, left time.Time // the clients had been brought to the other cluster when it was left
 	// since is the latest of the times up to which verdict and report have promised that nothing is missing.
 	since time.Time

@@ -77,8 +77,8 @@ func (r *run) judgeMeddled(ctx context.Context, m world.Meddling, got world.Medd
 		return nil
 	}
 	warned := strings.Join(rep.Warnings, "; ")
-	// The last comparison before the decision follows the owners' answers.
-	knowable := slices.Index(world.Moments(), m.Moment) < slices.Index(world.Moments(), "held")
+	// The last comparison before the decision follows the owners' answers, but it needs none for partitions that have stopped.
+	knowable := slices.Index(world.Moments(), m.Moment) < slices.Index(world.Moments(), "held") && !got.Excepts
 	switch {
 	case strings.Contains(rep.Data, "Nothing is missing"):
 		return plot.Faultf("nothing is said to be missing, but a record is", "%s: %s", m.Topic, rep.Data)

@@ -73,9 +73,13 @@ func (r *run) fence(ctx context.Context, s plot.Step) error {
 }
 
 // staysFenced reports whether a producer must have stayed fenced through a loss. zero_loss promises that with transactions. Without
-// them it takes a record of the successor that verdict or report has counted on.
+// them it takes a record of the successor that verdict or report has counted on. But a planned switch hands over what the coordinator
+// knows, and an empty one has fenced nobody.
 func (r *run) staysFenced(z *zombie, l *loss) bool {
 	over := !l.until.IsZero() && l.until.Before(z.fenced)
+	if l.served {
+		return over || l.left.Before(z.fenced)
+	}
 	return over || slices.Contains(l.spared, ordersTopic) || r.Has("txn") && r.newAuditor(nil).exactThrough(l) || !z.traced.IsZero() && z.traced.Before(l.since)
 }
 

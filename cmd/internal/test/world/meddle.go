@@ -80,7 +80,9 @@ type Meddling struct {
 
 // Meddled is what has come of it.
 type Meddled struct {
-	Reached bool        // the switch has got to the moment
+	Reached bool // the switch has got to the moment
+	// Excepts says that the moment was an owner's answer which names partitions that stop before the decision.
+	Excepts bool
 	Record  *kgo.Record // nil unless one was acknowledged
 	Err     error       // of the act
 }
@@ -103,6 +105,7 @@ func (w *World) Meddle(m Meddling) (end func() Meddled) {
 				act = act || slices.ContainsFunc(t.Partitions, func(p kmsg.ProduceRequestTopicPartition) bool {
 					moment := momentOf(p.Records)
 					armed = armed || moment == "armed"
+					got.Excepts = moment == "complete" && bytes.Contains(p.Records, []byte(`"except"`))
 					return armed && moment == m.Moment
 				})
 			}
