@@ -2,7 +2,10 @@ package safe
 
 import (
 	"context"
+	"errors"
 	"sync"
+
+	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
@@ -81,14 +84,20 @@ func (r *Reporter) write(ctx context.Context, addr string, parts set) (again []*
 	}
 	limit, cancel := context.WithTimeout(ctx, requestLimit)
 	defer cancel()
+	unanswered := false
 	for i, end := range r.engine.DestPool().HighWatermarks(limit, addr, targets) {
 		if end.Err == nil && end.Offset >= ends[i] {
 			proven = append(proven, marks[i])
 		} else {
 			r.engine.RefreshDest() // a new leader makes the partition recover, and move again
+			_, refused := errors.AsType[*kerr.Error](end.Err)
+			unanswered = end.Err != nil && !refused
 		}
 	}
 	if len(proven) == 0 {
+		if unanswered { // each sweep and each batch would otherwise dial a broker that is in trouble
+			backoff.Sleep(ctx, againAfter)
+		}
 		return again
 	}
 	if _, err := r.o.Journal.Write(limit, zeroloss.Entry{Marks: proven}); err != nil {
