@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	judged "github.com/lockstep-kafka/lockstep/internal/verdict"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/exposure"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
@@ -49,7 +50,9 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 		r.Records = max(high-max(inHand, s.SourceStart), 0)
 	}
 	var pace exposure.Pace
-	if r.Records >= 0 {
+	if p.rec.State == epoch.StatePaused {
+		meter.Paused()
+	} else if r.Records >= 0 {
 		pace = meter.Pace(exposure.Sighting{At: now, Position: inHand, Lag: r.Records, Bytes: s.Bytes})
 		r.Pace, r.Gain, r.Still = pace.Bytes, pace.Gain, pace.Still
 	}

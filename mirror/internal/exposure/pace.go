@@ -37,6 +37,9 @@ func (m *Meter) Rested(s Sighting) {
 	}
 }
 
+// Paused makes the pace count from the next sighting, because an operator's pause says nothing about how fast records arrive.
+func (m *Meter) Paused() { m.level, m.pacer = Sighting{}, nil }
+
 // Pace takes a sighting, and returns the pace since the partition fell behind, or about that of the last minute.
 func (m *Meter) Pace(s Sighting) Pace {
 	if s.Lag == 0 {

@@ -21,4 +21,8 @@ func TestPace(t *testing.T) {
 	require.Equal(t, Pace{Gain: -10, Still: 50 * time.Second}, see(660, 200, 4300), "an old burst is forgotten")
 	require.Zero(t, see(665, 100, 4400), "a log that was cut begins anew")
 	require.Zero(t, see(670, 4500, 0))
+	see(675, 4500, 100)
+	m.Paused()
+	require.Zero(t, see(900, 4500, 9000), "a pause is no standstill")
+	require.Equal(t, Pace{Bytes: 100_000, Offsets: 100, Gain: 100}, see(910, 5500, 8000))
 }
