@@ -216,14 +216,15 @@ func TestRefusals(t *testing.T) {
 		s.partition("b", 0, epoch.StateStopped)
 		s.partition("c", 0, epoch.StatePaused)
 		for _, x := range []struct {
-			verb Verb
-			bad  []string
+			verb   Verb
+			topics []string // nil selects all
+			bad    []string
 		}{
-			{Start, []string{"a-0 MIRRORING", "c-0 PAUSED"}},
-			{Pause, []string{"b-0 STOPPED"}},
-			{Resume, []string{"a-0 MIRRORING", "b-0 STOPPED"}},
+			{Start, []string{"a", "b", "c"}, []string{"a-0 MIRRORING", "c-0 PAUSED"}},
+			{Pause, nil, []string{"b-0 STOPPED"}},
+			{Resume, nil, []string{"a-0 MIRRORING", "b-0 STOPPED"}},
 		} {
-			_, err := s.do(Request{Verb: x.verb, Selection: Selection{Topics: []string{"a", "b", "c"}}})
+			_, err := s.do(Request{Verb: x.verb, Selection: Selection{Topics: x.topics}})
 			require.Equal(t, Refused, kind(t, err), x.verb)
 			var e *Error
 			require.True(t, errors.As(err, &e))
