@@ -70,6 +70,9 @@ func (s *source) sourceRecordSince(ctx context.Context, topic string, partition 
 	}
 	p := v.Partition(topic, partition)
 	r := books.Source(p)
+	if r.Reading == epoch.Absent && s.ledgerIsNew(v) {
+		return epoch.SourceRecord{Reading: epoch.Unreadable, Err: "no instance has begun to use that ledger yet"}
+	}
 	if v.Held(p) && r.From == s.m.self() && !handsOver(v.Switch(p.Record.Mirror)) {
 		r.State = epoch.StateStopping // the source's switch may still be given up, and clients would then write here (W15)
 	}
@@ -77,6 +80,15 @@ func (s *source) sourceRecordSince(ctx context.Context, topic string, partition 
 		r.State = epoch.StateStopping
 	}
 	return withShownIDs(r, v.TopicIDs(topic), s.m.self(), s.m.opts.View.TopicIDs(topic))
+}
+
+// ledgerIsNew reports whether a source that is behind a proxy has no instance in its ledger. One that was deleted and created again
+// lacks records until an import or the first instance has filled it, and this cluster's originals would look like strangers meanwhile.
+func (s *source) ledgerIsNew(v *ledger.View) bool {
+	s.led.mu.Lock()
+	proxied := s.led.proxied
+	s.led.mu.Unlock()
+	return proxied && len(v.Instances()) == 0
 }
 
 // unlessLost returns a context that ends a second after an operator has declared the source lost. A partition obeys that

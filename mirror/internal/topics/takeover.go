@@ -52,9 +52,6 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 		default:
 			return refuse(fault.SourceLedger, "topic %s exists here, and the source's ledger can't tell whether it may be mirrored into: %s", name, r.Err)
 		}
-		if r.Reading == epoch.Absent && s.theirsIsNew() {
-			return refuse(fault.SourceLedger, "topic %s exists here, and the source's ledger can't tell whether it may be mirrored into: no instance has begun to use that ledger yet", name)
-		}
 		if r.Opening {
 			return ErrPending
 		}
@@ -95,13 +92,6 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 		t.taken[p] = true
 	}
 	return nil
-}
-
-// theirsIsNew reports whether the source's ledger has no instance. One that was deleted and created again lacks records until an import or
-// the first instance has filled it, and this cluster's originals would look like strangers meanwhile.
-func (s *Syncer) theirsIsNew() bool {
-	theirs, proxied := s.theirs.Followed()
-	return proxied && theirs != nil && len(theirs.Instances()) == 0
 }
 
 // synced reports whether the view has all that was written before a time, and waits a while for that.
