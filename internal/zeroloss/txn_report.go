@@ -105,7 +105,7 @@ func (s *State) ReportTransactions(r *Report, o Others, claim int64, kept func(p
 	t, standing := &TxnReport{}, s.Transactions(o)
 	witnessed := s.Answered(o, claim) && s.Forgot <= s.Exact
 	for _, group := range slices.Sorted(maps.Keys(s.Groups)) {
-		if s.Trusted && slices.ContainsFunc(s.Groups[group], func(o Offset) bool { return (s.Part(o.Key()).History != "" || s.Input(o)) && !stands(o) }) {
+		if s.Trusted && slices.ContainsFunc(s.Groups[group], func(o Offset) bool { return s.Covers(o.Topic) && !stands(o) }) {
 			t.Groups = append(t.Groups, group)
 		}
 	}
@@ -126,9 +126,6 @@ func (s *State) ReportTransactions(r *Report, o Others, claim int64, kept func(p
 		t.Whole, t.Conditional, r.Undecided = true, !witnessed || r.Conditional, nil
 	}
 }
-
-// Input reports whether an offset is in a mirrored topic that no owner has claimed, such as one that stays behind when a wave moves.
-func (s *State) Input(o Offset) bool { return s.Covers(o.Topic) && s.Part(o.Key()).History == "" }
 
 // followed reports whether the partitions have all that is committed, and nothing that is undecided.
 func (s *State) followed(kept func(partkey.Key) *Kept) bool {

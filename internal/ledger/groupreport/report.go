@@ -87,6 +87,9 @@ func StopOf(l *epoch.Log) *Stop { return &Stop{V: l.Open().VStart, P: l.Open().P
 // Describes reports whether r is about a stop of l after which nothing was mirrored.
 func (r *Report) Describes(l *epoch.Log) bool { return r != nil && r.Stop.opened(l) }
 
+// OfLastStop reports whether r is about the very stop that has opened l's newest span. It accepts nil.
+func (r *Report) OfLastStop(l *epoch.Log) bool { return r.Describes(l) && *r.Stop == *StopOf(l) }
+
 func (stop *Stop) opened(l *epoch.Log) bool {
 	if stop == nil {
 		return false

@@ -84,7 +84,7 @@ type Keeper struct {
 	back     atomic.Pointer[time.Time] // when it could last be read again, or nil
 	asked    chan struct{}
 	raising  turn.Turn
-	raised   int64 // the claim for which raiseInputs has run, under that turn
+	raised   int64 // the claim for which raiseOffsets has succeeded, under that turn
 
 	mu       sync.Mutex       // may be taken while the journal is read, and not the other way round
 	released zeroloss.Offsets // without a mark

@@ -56,20 +56,14 @@ func (k *Keeper) reportTransactions(ctx context.Context, r *zeroloss.Report, oth
 			offsets = append(offsets, list...)
 		}
 	})
-	if asked {
-		k.raiseInputs(ctx, claim)
-	}
 	// A coordinator may need a moment, and a group that had members here gets its offsets late.
 	for asked {
+		k.raiseOffsets(ctx, claim, offsets)
 		here := fetchOffsets(ctx, kadm.NewClient(k.o.DestinationClient), offsets)
 		k.journal.Read(func(s *zeroloss.State) {
 			s.ReportTransactions(r, others, claim, k.kept, func(o zeroloss.Offset) bool {
 				at, known := here(o)
-				if s.Input(o) {
-					return known && at >= o.Offset
-				}
-				has := k.kept(o.Key())
-				return known && has != nil && at >= min(o.Offset, has.End)
+				return known && at >= k.owed(o, claim)
 			})
 		})
 		asked = r.Transactions.Cause == zeroloss.NoOffsets && backoff.Sleep(ctx, pace)

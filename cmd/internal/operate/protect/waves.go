@@ -1,11 +1,8 @@
 package protect
 
 import (
-	"context"
 	"maps"
 	"slices"
-
-	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
@@ -48,35 +45,4 @@ func (k *Keeper) closing(claim int64) zeroloss.Entry {
 	var topics []string
 	k.journal.Read(func(s *zeroloss.State) { topics = slices.Collect(maps.Keys(s.Parts)) })
 	return zeroloss.Entry{Close: true, Drop: slices.DeleteFunc(topics, func(topic string) bool { return !k.goneBefore(topic, claim) })}
-}
-
-// raiseInputs gives groups the offsets of their last transactions in topics that were written on the destination all along. No
-// stop does that. It runs once for a claim, before the first of its waves can commit.
-func (k *Keeper) raiseInputs(ctx context.Context, claim int64) {
-	if k.raising.Take(ctx) != nil {
-		return
-	}
-	defer k.raising.End()
-	if k.raised == claim {
-		return
-	}
-	var offsets []zeroloss.Offset
-	k.journal.Read(func(s *zeroloss.State) {
-		for _, list := range s.Groups {
-			offsets = append(offsets, slices.DeleteFunc(slices.Clone(list), func(o zeroloss.Offset) bool { return !s.Trusted || !s.Input(o) })...)
-		}
-	})
-	adm, due := kadm.NewClient(k.o.DestinationClient), map[string]kadm.Offsets{}
-	here := fetchOffsets(ctx, adm, offsets)
-	for _, o := range offsets {
-		if at, known := here(o); known && at < o.Offset {
-			own := due[o.Group]
-			own.Add(kadm.Offset{Topic: o.Topic, Partition: o.Partition, At: o.Offset, LeaderEpoch: -1, Metadata: o.Metadata})
-			due[o.Group] = own
-		}
-	}
-	for group, own := range due {
-		_ = adm.CommitAllOffsets(ctx, group, own) // the report names a group that lacks them
-	}
-	k.raised = claim
 }
