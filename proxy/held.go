@@ -8,6 +8,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/overdue"
 	"github.com/lockstep-kafka/lockstep/protocol"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/held"
 )
@@ -177,9 +178,6 @@ func (q *heldAnswers) waits() bool {
 	return a.due.After(time.Now())
 }
 
-// overdueAfter is how long an answer is held before its client may give up on it. Some do so without closing the connection.
-const overdueAfter = 500 * time.Millisecond
-
 // noteOverdue tells the gate of all writes in the queue.
 func (q *heldAnswers) noteOverdue() {
 	for _, a := range q.list {
@@ -191,7 +189,7 @@ func (q *heldAnswers) noteOverdue() {
 func (s *session) watchHeld() {
 	q := &s.held
 	due := q.due()
-	if late := q.list[0].came.Add(overdueAfter); !late.After(time.Now()) {
+	if late := q.list[0].came.Add(overdue.After); !late.After(time.Now()) {
 		q.noteOverdue()
 	} else if late.Before(due) {
 		due = late

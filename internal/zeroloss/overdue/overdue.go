@@ -17,6 +17,8 @@ import (
 )
 
 const (
+	// After is how long an answer is held before its client may give up on it. Some do so without closing the connection.
+	After = 500 * time.Millisecond
 	// KeptFor is how long brokers remember a silent producer by default (producer.id.expiration.ms).
 	KeptFor = 24 * time.Hour
 	// renewAfter spaces the renewals of a batch whose producer goes on trying.
@@ -57,7 +59,12 @@ type Batch struct {
 	// Ended says that its transaction is over. Even the same records are then no retry, but belong to the next transaction.
 	Ended bool  `json:"ended,omitempty"`
 	At    int64 `json:"at"` // when it was noted, in seconds
+
+	heard time.Time // when this table first had it
 }
+
+// precedes reports whether the batch was sent before a request that came at a time. A later one can't have become overdue yet.
+func (b Batch) precedes(came time.Time) bool { return b.heard.Sub(came) <= After || b.At < came.Unix() }
 
 // Expired reports whether the brokers have forgotten the batch's producer, unless that has gone on.
 func (b Batch) Expired() bool { return time.Since(time.Unix(b.At, 0)) > KeptFor }
@@ -95,7 +102,7 @@ func (t *Table) Add(batches ...Batch) {
 	t.mu.Lock()
 	defer t.unlock()
 	for _, b := range batches {
-		if b.At = cmp.Or(b.At, time.Now().Unix()); b.Ended || len(t.find(b)) == 0 {
+		if b.At, b.heard = cmp.Or(b.At, time.Now().Unix()), time.Now(); b.Ended || len(t.find(b)) == 0 {
 			t.put(b)
 		}
 	}
@@ -156,8 +163,9 @@ func (t *Table) remove(s Stream, over func(Batch) bool) {
 	turn.Wake(t.changed)
 }
 
-// End hears that a producer's transaction has ended.
-func (t *Table) End(owner Owner, producer int64, epoch int16) {
+// End hears that a producer's transaction has ended, by a request that came at a time. While its answer waited, the producer may have
+// sent the request again through another front, and begun the next transaction under the same epoch. That one's batches stay open.
+func (t *Table) End(owner Owner, producer int64, epoch int16, came time.Time) {
 	t.mu.Lock()
 	defer t.unlock()
 	var all []Batch
@@ -169,7 +177,8 @@ func (t *Table) End(owner Owner, producer int64, epoch int16) {
 		}
 	}
 	for _, b := range all {
-		if b.Ended = true; b.Owner.mayBe(owner) && b.Epoch == epoch && !slices.ContainsFunc(t.find(b), func(o Batch) bool { return o.Ended }) {
+		concerned := b.Owner.mayBe(owner) && b.Epoch == epoch && b.precedes(came)
+		if b.Ended = true; concerned && !slices.ContainsFunc(t.find(b), func(o Batch) bool { return o.Ended }) {
 			t.put(b)
 		}
 	}
@@ -182,7 +191,11 @@ func (t *Table) Own() []Batch {
 	for s := range t.own {
 		t.remove(s, Batch.Expired)
 	}
-	return t.sorted()
+	all := t.sorted()
+	for i := range all {
+		all[i].heard = time.Time{} // so that they equal the stored ones
+	}
+	return all
 }
 
 func (t *Table) sorted() []Batch {
@@ -196,8 +209,15 @@ func (t *Table) sorted() []Batch {
 
 // SetOthers takes all that the other fronts have noted, because a producer's next connection may lead to any of them.
 func (t *Table) SetOthers(batches []Batch) {
-	others := map[Stream][]Batch{}
+	t.mu.Lock()
+	was := t.others // which is replaced, but never changed
+	t.mu.Unlock()
+	others, now := map[Stream][]Batch{}, time.Now()
 	for _, b := range batches {
+		b.heard = now
+		if i := slices.IndexFunc(was[b.Stream], b.samePlace); i >= 0 {
+			b.heard = was[b.Stream][i].heard
+		}
 		others[b.Stream] = append(others[b.Stream], b)
 	}
 	t.mu.Lock()

@@ -2,6 +2,8 @@ package overdue
 
 import (
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -11,7 +13,7 @@ func TestAProducerWithTheSameIDChangesNothing(t *testing.T) {
 	for _, owner := range []Owner{moved, Anonymous} {
 		table, b := New(), Batch{Stream: Stream{Producer: 7}, Owner: owner, Sequence: 60}
 		table.Add(b)
-		table.End(local, 7, 0)
+		table.End(local, 7, 0, time.Now())
 		require.False(t, table.Dropped(b))
 		table.Passed(b.Stream, local, 1, 0)
 		require.True(t, table.Has(b.Stream, 0, 60))
@@ -23,7 +25,25 @@ func TestATransactionEndsAlsoInANoteWithoutOwners(t *testing.T) {
 	for _, stored := range []Owner{owner, 0} {
 		table, s := New(), Stream{Producer: 7}
 		table.SetOthers([]Batch{{Stream: s, Owner: stored}})
-		table.End(owner, 7, 0)
+		table.End(owner, 7, 0, time.Now())
 		require.True(t, table.Dropped(Batch{Stream: s, Owner: owner}))
 	}
+}
+
+func TestALateAnswerEndsOnlyItsOwnTransaction(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table, came := New(), time.Now()
+		noted := func(partition int32, after time.Duration) Batch {
+			return Batch{Stream: Stream{Producer: 7, Partition: partition}, At: came.Add(after).Unix()}
+		}
+		byAFastClock, toldLate, next := noted(0, time.Minute), noted(1, -time.Second), noted(2, After)
+		time.Sleep(After / 2)
+		table.SetOthers([]Batch{byAFastClock})
+		time.Sleep(After)
+		table.SetOthers([]Batch{byAFastClock, toldLate, next})
+		table.End(Anonymous, 7, 0, came)
+		require.True(t, table.Dropped(byAFastClock))
+		require.True(t, table.Dropped(toldLate))
+		require.False(t, table.Dropped(next))
+	})
 }

@@ -3,6 +3,7 @@ package held
 import (
 	"hash/crc32"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -116,7 +117,7 @@ func sumOf(header protocol.Batch) uint64 {
 // Ending returns what tells a gate that an EndTxn has succeeded. It changes no answer. Without KIP-890, the next transaction
 // has the same epoch, and the broker would take its first batch for a duplicate of an aborted one.
 func Ending(g zeroloss.Gate, version int16, body []byte) moved.Edit {
-	q := kmsg.NewPtrEndTxnRequest()
+	q, came := kmsg.NewPtrEndTxnRequest(), time.Now()
 	if protocol.DecodeBody(version, body, q) != nil { // the broker refuses it
 		return nil
 	}
@@ -124,7 +125,7 @@ func Ending(g zeroloss.Gate, version int16, body []byte) moved.Edit {
 		a := kmsg.NewPtrEndTxnResponse()
 		err := protocol.DecodeBody(version, body, a)
 		if err == nil && a.ErrorCode == 0 {
-			g.Overdue().End(overdue.Anonymous.With([]byte(q.TransactionalID)), q.ProducerID, q.ProducerEpoch)
+			g.Overdue().End(overdue.Anonymous.With([]byte(q.TransactionalID)), q.ProducerID, q.ProducerEpoch, came)
 		}
 		return body, err
 	}
