@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -35,6 +36,9 @@ const (
 	sendLimit = 9 * time.Second
 	// recordLimit is above it. A coordinator whose follower lags lets its clients time out too, and kafkajs repeats no EndTxn.
 	recordLimit = time.Minute
+	// overtakenAfter is how soon a client whose connection was reset may have sent a request again, and begun its next transaction.
+	// The front need not have heard of the reset.
+	overtakenAfter = 100 * time.Millisecond
 )
 
 // recording takes one request to the broker and to the journal.
@@ -45,8 +49,8 @@ type recording struct {
 	asked   bool // see requestEditor
 	done    func(answer []byte, err error)
 	due     time.Time // until when it may go to the broker
-	last    time.Time // until when it waits for the journal
-	began   int64     // when the transaction began that it was about when it came, or 0
+	came    time.Time
+	began   int64 // when the transaction began that it was about when it came; 0 until that is known, -1 for none
 
 	end     *kmsg.EndTxnRequest // either is nil
 	offsets *kmsg.TxnOffsetCommitRequest
@@ -56,7 +60,7 @@ type recording struct {
 // record sends the exchange's own request. done gets the broker's answer, or an error after which clients try again.
 func (x *exchange) record(version int16, bufs [][]byte, asked bool, done func([]byte, error)) {
 	r := &recording{x: x, version: version, body: bytes.Join(bufs, nil), asked: asked, done: done}
-	r.due, r.last = time.Now().Add(sendLimit), time.Now().Add(recordLimit)
+	r.came, r.due = time.Now(), time.Now().Add(sendLimit)
 	q := kmsg.RequestForKey(x.hdr.Key)
 	if err := protocol.DecodeBody(version, r.body, q); err != nil {
 		x.Close(virtual.FaultBadFrame, err)
@@ -86,13 +90,31 @@ func (r *recording) try() {
 		r.send()
 		return
 	}
-	q, intent := &kmsg.DescribeTransactionsRequest{TransactionalIDs: []string{r.step.ID}}, r.step
+	intent := r.step
+	intent.Since, intent.Intent = r.x.decider.Position(), true
+	r.ifOpen(func(partitions []partkey.Key) {
+		intent.Partitions = partitions
+		r.write(intent, func() {
+			switch {
+			case r.late():
+				r.try()
+			case r.mayBeOvertaken():
+				r.ifOpen(func([]partkey.Key) { r.send() })
+			default:
+				r.send()
+			}
+		})
+	})
+}
+
+// ifOpen calls then if the transaction that an EndTxn came for is open. Otherwise it sees to the answer.
+func (r *recording) ifOpen(then func([]partkey.Key)) {
+	q := &kmsg.DescribeTransactionsRequest{TransactionalIDs: []string{r.step.ID}}
 	if _, _, ok := r.x.UpstreamVersion(q.Key()); !ok {
 		r.x.Log().Warn("no transaction can end, because zero_loss.transactions needs brokers of Kafka 3.0 or later", "transactional_id", r.step.ID)
 		r.refuse(kerr.CoordinatorLoadInProgress.Code)
 		return
 	}
-	intent.Since, intent.Intent = r.x.decider.Position(), true
 	virtual.Ask(r.x, q, func(a *kmsg.DescribeTransactionsResponse) {
 		if len(a.TransactionStates) != 1 {
 			r.refuse(kerr.CoordinatorLoadInProgress.Code)
@@ -101,26 +123,24 @@ func (r *recording) try() {
 		switch t := a.TransactionStates[0]; {
 		case t.ErrorCode != 0 && t.ErrorCode != kerr.TransactionalIDNotFound.Code:
 			r.refuse(t.ErrorCode)
-		case t.State != "Ongoing" || t.ProducerID != intent.Producer || t.ProducerEpoch != intent.Epoch:
+		case t.State != "Ongoing" || t.ProducerID != r.step.Producer || t.ProducerEpoch != r.step.Epoch:
+			r.began = cmp.Or(r.began, -1)
 			r.send() // the coordinator refuses it, or repeats an answer
 		case !r.isAbout(t.StartTimestamp):
 			r.refuse(kerr.CoordinatorNotAvailable.Code)
 		default:
+			var partitions []partkey.Key
 			for _, topic := range t.Topics {
 				for _, n := range topic.Partitions {
-					intent.Partitions = append(intent.Partitions, partkey.Of(topic.Topic, n))
+					partitions = append(partitions, partkey.Of(topic.Topic, n))
 				}
 			}
-			r.write(intent, func() {
-				if r.late() {
-					r.try()
-				} else {
-					r.send()
-				}
-			})
+			then(partitions)
 		}
 	})
 }
+
+func (r *recording) mayBeOvertaken() bool { return time.Since(r.came) > overtakenAfter }
 
 func (r *recording) late() bool { return time.Now().After(r.due) }
 
@@ -209,12 +229,12 @@ func accepted(q *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffsetCommitResponse) (
 func (r *recording) write(step zeroloss.Step, then func()) {
 	x, d := r.x, r.x.decider
 	started := x.s.p.background(func(ctx context.Context) {
-		ctx, cancel := context.WithDeadline(ctx, r.last)
+		ctx, cancel := context.WithDeadline(ctx, r.came.Add(recordLimit))
 		defer cancel()
 		switch {
 		case d.Record(ctx, step):
 			x.Post(then)
-		case ctx.Err() == nil:
+		case ctx.Err() == nil && (r.end != nil || !r.mayBeOvertaken()): // nothing tells which transaction offsets came for
 			x.Post(r.try)
 		default:
 			x.Post(func() { r.refuse(kerr.CoordinatorNotAvailable.Code) }) // as a coordinator whose follower lags

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/lockstep-kafka/lockstep/internal/test/memlog"
+	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
 )
 
 // While the copy stands still, clients must see what they see at a leader whose follower lags.
@@ -156,6 +157,50 @@ func TestACommitOutlastsALongHold(t *testing.T) {
 		s.link(false)
 		s.arrives(done, 30*time.Second)
 		s.has(primary, 1, "first")
+	})
+}
+
+// A balancer may reset a producer's connection, and tell the front nothing.
+func TestAHeldCommitThatWasSentAgainLeavesTheNextTransactionOpen(t *testing.T) {
+	protocol := kgo.MaxVersions(kversion.V3_7_0())
+	runTransacting(t, transacting, func(s *twoSites) {
+		cl := s.transactor(primary, protocol)
+		x := s.transact(cl, "first").consume(1)
+		s.link(true)
+		abandoned, other := make(chan error, 1), s.client(primary, protocol)
+		go func() {
+			q := &kmsg.EndTxnRequest{TransactionalID: "app", ProducerID: x.id, ProducerEpoch: x.epoch, Commit: true}
+			_, err := other.SeedBrokers()[0].Request(s.Context(), q)
+			abandoned <- err
+		}()
+		s.waits(abandoned, 200*time.Millisecond)
+		s.run(primary, "lift")
+		s.arrives(x.commit(), time.Second)
+		s.transact(cl, "second")
+		require.Empty(s, abandoned)
+		s.arrives(abandoned, 5*time.Second)
+		s.has(primary, 1, "first")
+	})
+}
+
+func TestHeldOffsetsThatWereSentAgainStayOutOfTheNextTransaction(t *testing.T) {
+	protocol := kgo.MaxVersions(kversion.V3_7_0())
+	runTransacting(t, transacting, func(s *twoSites) {
+		cl := s.transactor(standby, protocol)
+		x := s.transact(cl, "first").consume(1)
+		s.Net.SetLink("at-primary", standby, simnet.Link{Cut: true})
+		abandoned, other := make(chan error, 1), s.client(primary, protocol)
+		go func() {
+			_, err := other.SeedBrokers()[0].Request(s.Context(), x.offsets(1))
+			abandoned <- err
+		}()
+		s.waits(abandoned, 200*time.Millisecond)
+		s.arrives(x.commit(), time.Second)
+		next := s.transact(cl, "second").consume(2)
+		s.Net.SetLink("at-primary", standby, simnet.Link{Delay: 10 * time.Millisecond})
+		s.arrives(abandoned, 5*time.Second)
+		s.arrives(next.commit(), time.Second)
+		s.has(primary, 2, "first", "second")
 	})
 }
 

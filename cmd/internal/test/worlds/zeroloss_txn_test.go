@@ -79,17 +79,21 @@ func (s *twoSites) transact(cl *kgo.Client, value string) transaction {
 	return transaction{s, cl, id, epoch}
 }
 
+func (x transaction) offsets(offset int64) *kmsg.TxnOffsetCommitRequest {
+	commit := &kmsg.TxnOffsetCommitRequest{TransactionalID: "app", ProducerID: x.id, ProducerEpoch: x.epoch, Group: "app", Generation: -1}
+	commit.Topics = []kmsg.TxnOffsetCommitRequestTopic{{Topic: "t", Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{
+		{Offset: offset, LeaderEpoch: -1, Metadata: new(fmt.Sprint("up to ", offset))},
+	}}}
+	return commit
+}
+
 func (x transaction) consume(offset int64) transaction {
 	x.Helper()
 	add := &kmsg.AddOffsetsToTxnRequest{TransactionalID: "app", ProducerID: x.id, ProducerEpoch: x.epoch, Group: "app"}
 	added, err := add.RequestWith(x.Context(), x.cl)
 	require.NoError(x, err)
 	require.Zero(x, added.ErrorCode)
-	commit := &kmsg.TxnOffsetCommitRequest{TransactionalID: "app", ProducerID: x.id, ProducerEpoch: x.epoch, Group: "app", Generation: -1}
-	commit.Topics = []kmsg.TxnOffsetCommitRequestTopic{{Topic: "t", Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{
-		{Offset: offset, LeaderEpoch: -1, Metadata: new(fmt.Sprint("up to ", offset))},
-	}}}
-	committed, err := commit.RequestWith(x.Context(), x.cl)
+	committed, err := x.offsets(offset).RequestWith(x.Context(), x.cl)
 	require.NoError(x, err)
 	require.Zero(x, committed.Topics[0].Partitions[0].ErrorCode)
 	return x
