@@ -234,7 +234,9 @@ func (r *recording) write(step zeroloss.Step, then func()) {
 		switch {
 		case d.Record(ctx, step):
 			x.Post(then)
-		case ctx.Err() == nil && (r.end != nil || !r.mayBeOvertaken()): // nothing tells which transaction offsets came for
+		case r.offsets != nil && r.mayBeOvertaken() && d.WentOn(step): // they could become part of its next transaction
+			x.Post(func() { r.refuse(kerr.CoordinatorNotAvailable.Code) })
+		case ctx.Err() == nil:
 			x.Post(r.try)
 		default:
 			x.Post(func() { r.refuse(kerr.CoordinatorNotAvailable.Code) }) // as a coordinator whose follower lags

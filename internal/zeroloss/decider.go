@@ -11,6 +11,8 @@ type Decider interface {
 	// Record reports whether the front may go on, because the journal has the step or the hold is lifted. Otherwise the
 	// source must be asked again.
 	Record(ctx context.Context, st Step) bool
+	// WentOn is [State.WentOn].
+	WentOn(st Step) bool
 	// Await is Record for a write to the destination's ledger, which closes stored.
 	Await(ctx context.Context, stored <-chan struct{}) bool
 	// Fate is for the producers that have left the gate's cluster by a failover. It is [State.Fate].

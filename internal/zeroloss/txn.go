@@ -165,6 +165,12 @@ func (s *State) Has(st *Step, at int64) bool {
 	return !slices.ContainsFunc(st.Offsets, func(o Offset) bool { o.TopicID = [16]byte{}; return !slices.Contains(t.Offsets, o) })
 }
 
+// WentOn reports whether a step's producer has begun to end a transaction since the source was asked.
+func (s *State) WentOn(st *Step) bool {
+	p := s.Producers[st.ID]
+	return p != nil && slices.ContainsFunc(p.Txns, func(t Txn) bool { return t.Intent > st.Since })
+}
+
 func (s *State) step(st *Step) {
 	p := s.Producers[st.ID]
 	switch {

@@ -46,6 +46,13 @@ func (k *Keeper) Record(ctx context.Context, st zeroloss.Step) bool {
 	return false
 }
 
+// WentOn implements [zeroloss.Decider].
+func (k *Keeper) WentOn(st zeroloss.Step) (wentOn bool) {
+	st.ID = valid(st.ID)
+	k.journal.Read(func(s *zeroloss.State) { wentOn = s.WentOn(&st) })
+	return wentOn
+}
+
 // Await implements [zeroloss.Decider]. A failover that has begun may have read the ledger already.
 func (k *Keeper) Await(ctx context.Context, stored <-chan struct{}) bool {
 	for since := time.Now(); !k.lifted(ctx, since); {
