@@ -7,7 +7,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
@@ -83,14 +85,18 @@ func (k *Keeper) End(n *zeroloss.Need) (end zeroloss.End) {
 			end.Known = (k.mayShow(s) || !exact) && (current || end.Known)
 		}
 	})
-	if !end.Known {
-		return end
-	}
-	// Until the destination follows again, the journal has the marks of the clients' last stay on the source.
-	p := k.o.Source.Partition(n.Topic, n.Partition)
-	stale := p != nil && p.Record != nil && p.Record.Left != nil && end.Safe < p.Record.Left.Offset
-	end.Known = !stale && !k.copied(n.Topic)
+	end.Known = end.Known && !outdated(end, k.o.Source.Partition(n.Topic, n.Partition))
 	return end
+}
+
+// outdated reports whether marks may be those of the clients' last stay on the source, which the journal has until the destination
+// follows again. p is the source's own partition, or nil. Clients read it before it has stopped, and only the stop notes its end.
+func outdated(end zeroloss.End, p *ledger.Partition) bool {
+	if p == nil || p.Record == nil {
+		return false
+	}
+	r := p.Record
+	return r.State != epoch.StateStopped || r.Left != nil && min(end.Safe, end.Stable) < r.Left.Offset
 }
 
 // syncJournal and syncLedger serve End until ctx ends. The ledger is needed also beside the journal, because it has the lifts.
