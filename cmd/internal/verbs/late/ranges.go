@@ -137,10 +137,28 @@ func (s *Source) rangesOf(l *look, topic string, stopped []*ledger.Record) (out 
 			return gainedNote.New(id, latenote.Appended{Next: next, Records: records})
 		}
 		g.done = func() (latenote.Appended, error) { return gainedNote.Value(s.View, id) }
-		g.place(l, 0)
+		if l.ledger != nil {
+			g.leaveOutOwn(s.Self, l.ledger.Partition(topic, n))
+		}
+		if !g.FailedBack {
+			g.place(l, 0)
+		}
 		out = append(out, g)
 	}
 	return out
+}
+
+// leaveOutOwn is for a partition that was never mirrored here. What the source has copied from it is not late.
+func (g *Range) leaveOutOwn(self string, theirs *ledger.Partition) {
+	if g.here == nil || theirs == nil || theirs.Record == nil || theirs.Record.SourceCluster != self {
+		return
+	}
+	switch r := theirs.Record; {
+	case r.State != epoch.StateStopped:
+		g.Gained, g.FailedBack = false, true
+	case latenote.Stopped(r) && r.SourceTopicID == g.here.TopicID: // a cluster that came back empty has another topic
+		g.Gained, g.fork = false, r.Left.Offset
+	}
 }
 
 // copiesFromHere reports whether the source's topic is a mirror of this cluster's, so that its records came from here.

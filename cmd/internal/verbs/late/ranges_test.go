@@ -1,0 +1,24 @@
+package late
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+)
+
+func TestWhatTheSourceHasCopiedFromHereIsNotLate(t *testing.T) {
+	judge := func(from string, topic byte, state epoch.State) Range {
+		g := Range{Gained: true, here: &ledger.Record{TopicID: ledger.ID{1}}}
+		theirs := &ledger.Record{State: state, SourceCluster: from, SourceTopicID: ledger.ID{topic}, Left: &ledger.Left{Offset: 28}}
+		g.leaveOutOwn("here", &ledger.Partition{Record: theirs})
+		g.here = nil
+		return g
+	}
+	require.Equal(t, Range{fork: 28}, judge("here", 1, epoch.StateStopped))
+	require.Equal(t, Range{FailedBack: true}, judge("here", 1, epoch.StateMirroring))
+	require.Equal(t, Range{Gained: true}, judge("here", 2, epoch.StateStopped))
+	require.Equal(t, Range{Gained: true}, judge("elsewhere", 1, epoch.StateMirroring))
+}
