@@ -23,11 +23,19 @@ type Identity struct {
 // Of returns a holder's identity.
 func Of(h *producers.Holder) Identity { return Identity{h.ProducerID, h.Epoch} }
 
-// aliasBit lies above the ids that brokers give, and within what a JavaScript number can hold.
-const aliasBit = 1 << 52
+// These bits lie above the ids that brokers give, and within what a JavaScript number can hold.
+const (
+	aliasBit       = 1 << 52
+	secondAliasBit = 1 << 51 // is set only beside aliasBit
+)
 
 // Real undoes [Passage.Shown].
-func (i Identity) Real() Identity { return Identity{i.ID &^ aliasBit, i.Epoch} }
+func (i Identity) Real() Identity {
+	if i.ID&aliasBit != 0 {
+		i.ID &^= aliasBit | secondAliasBit
+	}
+	return i
+}
 
 // Sequences holds a sequence number for each topic and partition. Those that it lacks are 0.
 type Sequences map[string]map[int32]int32
@@ -108,6 +116,9 @@ func (p Passage) claimed(i Identity) bool {
 func (p Passage) Shown(given Identity) Identity {
 	if p.claimed(given) {
 		given.ID |= aliasBit
+	}
+	if p.claimed(given) { // it has had both names, and this cluster has come back empty and counts its epochs anew
+		given.ID |= secondAliasBit
 	}
 	return given
 }

@@ -107,3 +107,12 @@ func TestNotesArePinned(t *testing.T) {
 		{"client":{"id":1,"epoch":2},"broker":{"id":3,"epoch":4},"aborted":true},
 		{"topic":"t","partition":1,"sequence":2}]`, string(text))
 }
+
+func TestAProducerThatHasHadBothNamesGetsAThird(t *testing.T) {
+	plain, alias, given := Identity{5, 9}, Identity{5 | aliasBit, 7}, Identity{5, 1}
+	p := Passage{Client: &plain}.After(Adoption{Client: alias, Broker: Identity{5, 0}})
+	require.False(t, p.Outdated(p.Shown(given)))
+	require.Equal(t, given, p.Shown(given).Real())
+	require.True(t, p.Outdated(given))
+	require.True(t, p.Outdated(Identity{alias.ID, 1}))
+}
