@@ -83,6 +83,14 @@ func (b Book) Takings() map[string]Takings {
 	return all
 }
 
+// idExpiry is the brokers' default transactional.id.expiration.ms.
+const idExpiry = 7 * 24 * time.Hour
+
+// Recent reports whether the id was taken so lately that a coordinator with its defaults would still know it.
+func (all Takings) Recent(now time.Time) bool {
+	return slices.ContainsFunc(all, func(t *Taking) bool { return now.Sub(t.At) < idExpiry })
+}
+
 // mostTaken bounds the ids that have takings. A stay has no room for more.
 const mostTaken = 3000
 

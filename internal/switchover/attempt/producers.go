@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -110,7 +111,7 @@ func (a *attempt) passages(ctx context.Context, h *handover, final *finalEnds, h
 	ids := slices.Concat(slices.Collect(maps.Keys(here)), slices.Collect(maps.Keys(there)), slices.Collect(maps.Keys(h.ending.IDs)), slices.Collect(maps.Keys(takings)))
 	ids = slices.DeleteFunc(ids, func(id string) bool { return a.bystanders[id] })
 	slices.Sort(ids)
-	out := map[string]txnnote.Passage{}
+	out, takenLately := map[string]txnnote.Passage{}, a.takenLately()
 	for _, id := range slices.Compact(ids) {
 		l := txnnote.Leaving{Holder: holder(there, id), Lost: lost, Before: h.ending.IDs[id]}
 		var err error
@@ -131,12 +132,23 @@ func (a *attempt) passages(ctx context.Context, h *handover, final *finalEnds, h
 		if unknown != nil || err != nil {
 			p.Broken, p.Next = true, nil
 		}
-		// An id that has expired on both clusters is forgotten.
-		if p.Here != nil || (lost || l.Holder != nil) && p.There != nil || l.Adoption != nil {
+		// An id that has expired on both clusters is forgotten. But one that has come back empty must not forget whom it had fenced.
+		if p.Here != nil || (lost || l.Holder != nil) && p.There != nil || l.Adoption != nil || p.Client != nil && takenLately(id) {
 			out[id] = p
 		}
 	}
 	return out
+}
+
+// takenLately returns what asks the fronts' notes about a transactional id. Clients wait, so those are read only when needed.
+func (a *attempt) takenLately() func(id string) bool {
+	whole := wavenote.Whole(a.s.View, a.m.Mirror)
+	own := sync.OnceValue(a.s.Book(whole).Takings)
+	others := own
+	if a.s.Paired() {
+		others = sync.OnceValue(a.s.other.Book(whole).Takings)
+	}
+	return func(id string) bool { return slices.Concat(own()[id], others()[id]).Recent(time.Now()) }
 }
 
 // tell puts the aborted transactions into the description of the cluster that clients go to.
