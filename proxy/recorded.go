@@ -32,7 +32,7 @@ func (s *session) decider(key int16) zeroloss.Decider {
 }
 
 const (
-	// sendLimit is below the time after which any library gives a request up by default, and sends it again.
+	// sendLimit is below the time after which any library times a request out by default, and sends it again.
 	sendLimit = 9 * time.Second
 	// recordLimit is above it. A coordinator whose follower lags lets its clients time out too, and kafkajs repeats no EndTxn.
 	recordLimit = time.Minute
