@@ -20,6 +20,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
@@ -87,7 +88,18 @@ func newAudience(ctx context.Context, t *testing.T, prefix, address string) *aud
 		}
 	}
 	a.settle(ctx)
+	a.checkProtocols(ctx, producer)
 	return a
+}
+
+// checkProtocols asks the brokers, because a driver that ignores its option would make the table speak of a protocol that never ran.
+func (a *audience) checkProtocols(ctx context.Context, cl *kgo.Client) {
+	modern, err := kadm.NewClient(cl).ListGroupsByType(ctx, []string{"consumer"})
+	require.NoError(a.t, err)
+	for _, g := range a.groups {
+		_, listed := modern[g.members[0].Group]
+		require.Equal(a.t, strings.HasPrefix(g.commits, "kip848-"), listed, "whether %s has KIP-848", g.members[0].Group)
+	}
 }
 
 // calmRecords take longer than the shortest stock session.

@@ -131,9 +131,7 @@ class Librdkafka(Client):
         return {"bootstrap.servers": self.bootstrap, "client.id": self.name, **more}
 
     def open_producer(self, transactional):
-        more = {"all": {"acks": "all"}, "idempotent": {"enable.idempotence": True}, "no-rebootstrap": {"metadata.recovery.strategy": "none"}}.get(way, {})
-        if way != self.option:
-            more["group.protocol"] = "consumer"
+        more = {"all": {"acks": "all"}, "idempotent": {"enable.idempotence": True}, "no-rebootstrap": {"metadata.recovery.strategy": "none"}}.get(self.option, {})
         self.p = library.Producer(self.settings({**more, **({"transactional.id": self.name} if transactional else {})}))
         if transactional:
             self.p.init_transactions()
@@ -161,7 +159,9 @@ class Librdkafka(Client):
 
     def open_plain(self, by_timer: bool) -> None:
         way = self.option.removeprefix("kip848-")
-        more = {"cooperative": {"partition.assignment.strategy": "cooperative-sticky"}, "static": {"group.instance.id": self.name}}.get(self.option, {})
+        more = {"cooperative": {"partition.assignment.strategy": "cooperative-sticky"}, "static": {"group.instance.id": self.name}}.get(way, {})
+        if way != self.option:
+            more["group.protocol"] = "consumer"
         self.c = library.Consumer(self.settings({"group.id": self.group, "enable.auto.commit": by_timer, **more}))
         self.c.subscribe([INPUT], on_assign=lambda *_: self.say("ASSIGNED"))
         self.close_consumer, self.commit_position = self.c.close, lambda: self.c.commit(asynchronous=False)
