@@ -187,12 +187,18 @@ func TestASwitchIsNoWorseThanARollingRestart(t *testing.T) {
 	require.NoError(t, cmp.Or(err, made.Error()))
 
 	control := newAudience(ctx, t, "control", primary.Bootstrap())
-	restart := control.through(ctx, "rolling restart", func() {
+	roll := func() {
 		for id := 1; id <= 2; id++ {
 			require.NoError(t, primary.Stop(id))
 			require.NoError(t, primary.StartBroker(ctx, id))
 			awaitReplicas(ctx, t, primary)
 		}
+	}
+	// There are as many as switches. A single one may move a group's coordinator only once, and its members may be lucky then.
+	restart := control.through(ctx, "two rolling restarts", func() {
+		roll()
+		control.settle(ctx)
+		roll()
 	})
 	control.end()
 
@@ -211,7 +217,7 @@ func TestASwitchIsNoWorseThanARollingRestart(t *testing.T) {
 	a.settle(ctx)
 	switches = append(switches, a.through(ctx, "two that close connections", thereAndBack))
 
-	table := "| library | consumer | rolling restart | two switches | two that close connections, as with logins |\n|---|---|---|---|---|\n"
+	table := "| library | consumer | two rolling restarts | two switches | two that close connections, as with logins |\n|---|---|---|---|---|\n"
 	groups := append(slices.Clone(a.groups), plainGroup{library: "Kafka Streams 4.3.1", commits: "exactly once"})
 	cells := func(i int) string { return fmt.Sprintf("%v | %v | %v", restart[i], switches[0][i], switches[1][i]) }
 	// How much a library that joins again reads twice or skips depends on the moment. So it may only not meet a new kind of harm.
