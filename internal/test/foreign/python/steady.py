@@ -5,6 +5,7 @@ import os
 import sys
 import threading
 import time
+from collections.abc import Callable
 
 gates = threading.Event()
 gates.set()
@@ -12,6 +13,11 @@ gates.set()
 
 class Client:
     """The roles. A subclass has the calls in which the libraries differ."""
+
+    open_plain: Callable[[bool], None]
+    poll: Callable[[], list[tuple[int, bytes]]]
+    commit_position: Callable[[], object]
+    close_consumer: Callable[[], object]
 
     def __init__(self, name, role, bootstrap, topic, group, option):
         self.name, self.role, self.bootstrap, self.topic, self.group, self.option = name, role, bootstrap, topic, group, option

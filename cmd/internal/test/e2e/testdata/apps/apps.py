@@ -53,7 +53,9 @@ class Aiokafka:
     def __init__(self, id):
         loop = asyncio.new_event_loop()
         threading.Thread(target=loop.run_forever).start()
-        run = lambda call: asyncio.run_coroutine_threadsafe(call, loop).result()
+
+        def run(call):
+            return asyncio.run_coroutine_threadsafe(call, loop).result()
 
         async def start():
             self.p = aiokafka.AIOKafkaProducer(**LOGIN, ssl_context=aiokafka.helpers.create_ssl_context(cafile=CA), transactional_id=id)
@@ -72,7 +74,9 @@ def order():
 
 
 def produce(name, library):
-    say = lambda text: os.write(1, f"{name} {text}\n".encode())
+    def say(text: str) -> None:
+        os.write(1, f"{name} {text}\n".encode())
+
     n, has = 0, None
     while True:
         if (now := order()).startswith("rest"):
