@@ -132,7 +132,7 @@ func (a *attempt) passages(ctx context.Context, h *handover, final *finalEnds, h
 		if unknown != nil || err != nil {
 			p.Broken, p.Next = true, nil
 		}
-		// An id that has expired on both clusters is forgotten. But one that has come back empty must not forget whom it had fenced.
+		// An id that has expired on both clusters is forgotten. But a cluster that has come back empty must not forget whom it had fenced.
 		if p.Here != nil || (lost || l.Holder != nil) && p.There != nil || l.Adoption != nil || p.Client != nil && takenLately(id) {
 			out[id] = p
 		}

@@ -147,7 +147,7 @@ func TestACommitOutlastsALongHold(t *testing.T) {
 		done := make(chan error, 1)
 		once := s.client(primary, protocol, kgo.RequestRetries(0), kgo.RequestTimeoutOverhead(time.Minute))
 		go func() {
-			a, err := (&kmsg.EndTxnRequest{TransactionalID: "app", ProducerID: x.id, ProducerEpoch: x.epoch, Commit: true}).RequestWith(s.Context(), once)
+			a, err := x.end().RequestWith(s.Context(), once)
 			if err == nil {
 				err = kerr.ErrorForCode(a.ErrorCode)
 			}
@@ -160,20 +160,25 @@ func TestACommitOutlastsALongHold(t *testing.T) {
 	})
 }
 
-// A balancer may reset a producer's connection, and tell the front nothing.
+// abandon leaves a request waiting at the primary's front, as when a balancer resets a producer's connection and tells the front nothing.
+func (s *twoSites) abandon(protocol kgo.Opt, q kmsg.Request) <-chan error {
+	s.Helper()
+	done, cl := make(chan error, 1), s.client(primary, protocol)
+	go func() {
+		_, err := cl.SeedBrokers()[0].Request(s.Context(), q)
+		done <- err
+	}()
+	s.waits(done, 200*time.Millisecond)
+	return done
+}
+
 func TestAHeldCommitThatWasSentAgainLeavesTheNextTransactionOpen(t *testing.T) {
 	protocol := kgo.MaxVersions(kversion.V3_7_0())
 	runTransacting(t, transacting, func(s *twoSites) {
 		cl := s.transactor(primary, protocol)
 		x := s.transact(cl, "first").consume(1)
 		s.link(true)
-		abandoned, other := make(chan error, 1), s.client(primary, protocol)
-		go func() {
-			q := &kmsg.EndTxnRequest{TransactionalID: "app", ProducerID: x.id, ProducerEpoch: x.epoch, Commit: true}
-			_, err := other.SeedBrokers()[0].Request(s.Context(), q)
-			abandoned <- err
-		}()
-		s.waits(abandoned, 200*time.Millisecond)
+		abandoned := s.abandon(protocol, x.end())
 		s.run(primary, "lift")
 		s.arrives(x.commit(), time.Second)
 		s.transact(cl, "second")
@@ -189,12 +194,7 @@ func TestHeldOffsetsThatWereSentAgainStayOutOfTheNextTransaction(t *testing.T) {
 		cl := s.transactor(standby, protocol)
 		x := s.transact(cl, "first").consume(1)
 		s.Net.SetLink("at-primary", standby, simnet.Link{Cut: true})
-		abandoned, other := make(chan error, 1), s.client(primary, protocol)
-		go func() {
-			_, err := other.SeedBrokers()[0].Request(s.Context(), x.offsets(1))
-			abandoned <- err
-		}()
-		s.waits(abandoned, 200*time.Millisecond)
+		abandoned := s.abandon(protocol, x.offsets(1))
 		s.arrives(x.commit(), time.Second)
 		next := s.transact(cl, "second").consume(2)
 		s.Net.SetLink("at-primary", standby, simnet.Link{Delay: 10 * time.Millisecond})

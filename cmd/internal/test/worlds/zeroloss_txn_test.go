@@ -99,6 +99,10 @@ func (x transaction) consume(offset int64) transaction {
 	return x
 }
 
+func (x transaction) end() *kmsg.EndTxnRequest {
+	return &kmsg.EndTxnRequest{TransactionalID: "app", ProducerID: x.id, ProducerEpoch: x.epoch, Commit: true}
+}
+
 // commit returns a channel that gets the outcome.
 func (x transaction) commit() <-chan error {
 	done := make(chan error, 1)
@@ -108,8 +112,7 @@ func (x transaction) commit() <-chan error {
 
 // commitAgain does what its producer would do at another site, if it had got no answer.
 func (x transaction) commitAgain(site string, protocol kgo.Opt) error {
-	q := &kmsg.EndTxnRequest{TransactionalID: "app", ProducerID: x.id, ProducerEpoch: x.epoch, Commit: true}
-	a, err := q.RequestWith(x.Context(), x.client(site, protocol))
+	a, err := x.end().RequestWith(x.Context(), x.client(site, protocol))
 	require.NoError(x, err)
 	return kerr.ErrorForCode(a.ErrorCode)
 }
